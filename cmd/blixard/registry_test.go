@@ -1,0 +1,135 @@
+package main
+
+import (
+	"archive/tar"
+	"bytes"
+	"io"
+	"maps"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+
+	v1 "github.com/google/go-containerregistry/pkg/v1"
+	"github.com/google/go-containerregistry/pkg/v1/empty"
+	"github.com/google/go-containerregistry/pkg/v1/mutate"
+	"github.com/google/go-containerregistry/pkg/v1/static"
+	"github.com/google/go-containerregistry/pkg/v1/types"
+)
+
+// testImage is a container image for tests.
+type testImage struct {
+	base   string            // NAME of images/NAME.tar from 'scripts/setup --images'; empty: no files
+	links  map[string]string // symbolic links in a second layer, by their paths
+	config v1.Config
+}
+
+// testImages resemble the official images with these names.
+var testImages = map[string]testImage{
+	"debian": {base: "debian", config: v1.Config{Cmd: []string{"bash"}}},
+	"nginx": {base: "nginx", config: v1.Config{Cmd: []string{"nginx", "-g", "daemon off;"}, StopSignal: "SIGQUIT", ExposedPorts: map[string]struct{}{"80/tcp": {}}},
+		links: map[string]string{"var/log/nginx/access.log": "/dev/stdout", "var/log/nginx/error.log": "/dev/stderr", "var/www/html": "/usr/share/nginx/html"}},
+	"python":  {base: "python", config: v1.Config{Cmd: []string{"python3"}}, links: map[string]string{"usr/local/bin/python": "/usr/bin/python3"}},
+	"systemd": {base: "systemd", config: v1.Config{Entrypoint: []string{"/sbin/init"}, StopSignal: "SIGRTMIN+3"}},
+}
+
+// Registry serves images on loopback. Its layers are not compressed, which saves seconds in each test.
+//
+//	c := up(t, 1, withRegistry)
+//	c.Must("image", "pull", startRegistry(t).Image("debian:12"))
+type Registry struct {
+	t     testing.TB
+	Host  string
+	files sync.Map // v1.Layer, by the path of its URL
+}
+
+// withRegistry lets the nodes pull from loopback, and gives them space for writable layers.
+func withRegistry(o *options) {
+	flags := o.flags
+	o.flags = func(i int) []string {
+		return append([]string{"--registry", "127.0.0.1", "--disk", "102400"}, flags(i)...)
+	}
+}
+
+func startRegistry(t testing.TB) *Registry {
+	r := &Registry{t: t}
+	server := httptest.NewServer(r)
+	t.Cleanup(server.Close)
+	r.Host = server.Listener.Addr().String()
+	return r
+}
+
+func (r *Registry) ServeHTTP(w http.ResponseWriter, req *http.Request) {
+	if file, ok := r.files.Load(req.URL.Path); ok {
+		w.Header().Set("Content-Type", string(orPanic(file.(v1.Layer).MediaType())))
+		io.Copy(w, orPanic(file.(v1.Layer).Compressed()))
+	} else if req.URL.Path != "/v2/" {
+		http.NotFound(w, req)
+	}
+}
+
+// Image serves one of testImages as NAME or NAME:TAG, and returns its reference. It skips the test
+// if the image has not been built.
+func (r *Registry) Image(name string) string {
+	r.t.Helper()
+	repository, _, _ := strings.Cut(name, ":")
+	return r.Add(name, testImages[repository])
+}
+
+// Add serves an image as NAME or NAME:TAG, and returns its reference.
+func (r *Registry) Add(name string, i testImage) string {
+	r.t.Helper()
+	repository, tag, ok := strings.Cut(name, ":")
+	if !ok {
+		tag = "latest"
+	}
+	image := i.buildImage(r.t)
+	for _, l := range append(orPanic(image.Layers()), static.NewLayer(orPanic(image.RawConfigFile()), types.DockerConfigJSON)) {
+		r.files.Store("/v2/"+repository+"/blobs/"+orPanic(l.Digest()).String(), l)
+	}
+	r.files.Store("/v2/"+repository+"/manifests/"+tag, static.NewLayer(orPanic(image.RawManifest()), types.DockerManifestSchema2))
+	return r.Host + "/" + name
+}
+
+// baseLayers has a v1.Layer for each file, so that its digest is computed once.
+var baseLayers sync.Map
+
+func (i testImage) buildImage(t testing.TB) v1.Image {
+	t.Helper()
+	kernel, _ := guestFiles(t)
+	var layers []v1.Layer
+	if i.base != "" {
+		path := filepath.Join(filepath.Dir(kernel), "images", i.base+".tar")
+		if !exists(path) {
+			t.Skipf("%s does not exist: 'scripts/setup --images' builds it", path)
+		}
+		l, ok := baseLayers.Load(path)
+		if !ok {
+			l, _ = baseLayers.LoadOrStore(path, static.NewLayer(orPanic(os.ReadFile(path)), types.DockerUncompressedLayer))
+		}
+		layers = append(layers, l.(v1.Layer))
+	}
+	var links bytes.Buffer
+	w := tar.NewWriter(&links)
+	for _, path := range slices.Sorted(maps.Keys(i.links)) {
+		if err := w.WriteHeader(&tar.Header{Typeflag: tar.TypeSymlink, Name: path, Linkname: i.links[path], Mode: 0o777}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	w.Close()
+	layers = append(layers, static.NewLayer(links.Bytes(), types.DockerUncompressedLayer))
+	i.config.Env = append([]string{"PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"}, i.config.Env...)
+	image := orPanic(mutate.ConfigFile(empty.Image, &v1.ConfigFile{OS: "linux", Architecture: "amd64", Config: i.config, RootFS: v1.RootFS{Type: "layers"}}))
+	return orPanic(mutate.AppendLayers(image, layers...))
+}
+
+func orPanic[T any](v T, err error) T {
+	if err != nil {
+		panic(err)
+	}
+	return v
+}

@@ -9,7 +9,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"strings"
+	"regexp"
 	"sync"
 	"time"
 
@@ -177,12 +177,15 @@ func (v *vm) warm(ctx context.Context, d driver, a vmm.Action, c command) (comma
 	return rc.prepareIncoming(ctx, v.place(), a.Instance, c)
 }
 
+// variableArguments are arguments that differ between equal starts. Each daemon measures the
+// frequency of the same counter again.
+var variableArguments = regexp.MustCompile(`\s(blixard\.attempt|tsc_early_khz|tsc)=[0-9]+`)
+
 // bootKey is the same for two starts of which one can go on with the other's memory.
 func (v *vm) bootKey(r reviver, a vmm.Action, c command) (string, error) {
-	attempt := fmt.Sprintf(" blixard.attempt=%d", a.Instance.Attempt)
-	words := []string{"1", v.h.versions[v.rec.Hypervisor], r.machineName(a.Assignment.GetSpec()), c.shape}
-	for _, w := range c.argv {
-		words = append(words, strings.Replace(w, attempt, " blixard.attempt", 1))
+	words := []string{"1", v.h.versions[v.rec.Hypervisor], r.machineName(a.Assignment.GetSpec())}
+	for _, w := range append([]string{c.shape}, c.argv...) {
+		words = append(words, variableArguments.ReplaceAllString(w, " $1"))
 	}
 	image := a.Assignment.GetSpec().GetImage()
 	words = append(words, image.GetKernel().GetDigest(), image.GetInitrd().GetDigest())

@@ -63,6 +63,7 @@ func TestWarmStart(t *testing.T) {
 	r.reopen()
 	r.report("warm still", i, func(v vmm.Report) bool { return v.Ready && v.Warm })
 	end()
+	r.h.drivers[logv1.Hypervisor_HYPERVISOR_QEMU].(*qemu).machine.tscKHz += 10 // two measurements can differ
 	start(true)
 	if again := r.isTold(i, "vm-c-warm"); again == chance {
 		t.Error("two starts draw alike:", again)

@@ -67,7 +67,7 @@ func pack(w *tar.Writer, dir fs.FS, name string, b *bytes.Buffer) error {
 		return err
 	}
 	if int64(b.Len())+st.Size() > MaxPacked-4096 {
-		return fmt.Errorf("%w: with %[2]s, it is larger than %[1]d MiB; the directory of a flake should contain only sources", ErrPack, MaxPacked>>20, name)
+		return fmt.Errorf("%w: with %s, it is larger than %d MiB; the directory of a flake should contain only sources", ErrPack, name, MaxPacked>>20)
 	}
 	h := &tar.Header{Name: name, Size: st.Size(), Mode: 0o644, Format: tar.FormatPAX}
 	if st.Mode()&0o111 != 0 {

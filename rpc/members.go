@@ -22,7 +22,7 @@ func (s members) Status(context.Context, *connect.Request[logv1.StatusRequest]) 
 	return answer(s.status(), "", nil)
 }
 
-// status returns what this node knows about its cluster.
+// status returns this node's view of its cluster.
 func (s members) status() *logv1.StatusResponse {
 	st := s.cfg.Backend.Status()
 	out := &logv1.StatusResponse{

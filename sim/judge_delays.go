@@ -7,7 +7,7 @@ import (
 	"github.com/blixard/blixard/vmm/shim"
 )
 
-// A VM that fails repeatedly on its host is started again after growing delays, until it has run
+// A VM that fails repeatedly on its host is started again after growing delays. The delays are reset when it has run
 // for a while, or its user asks for another start or another spec.
 //
 // The checker counts at most as many failures as the daemon does: only those of a program that

@@ -6,8 +6,8 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// What the cluster says is about what it names: an event about a VM has the name of that VM, the
-// reason in a status is one word, and where a sentence says "the volume", the name of a volume
+// The texts of the cluster name their subjects. An event about a VM has the name of that VM. The
+// reason in a status is one word. After the words "the volume", the name of a volume
 // follows.
 type judgeWords struct{ names texttest.Names }
 

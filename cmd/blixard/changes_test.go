@@ -49,6 +49,7 @@ func TestCommandsOfSeveralNamesPrintOneTable(t *testing.T) {
 	for _, name := range []string{"a", "b"} {
 		c.Must("vm", "create", name, "--on-host-loss", "replace", "--process", "--", "/bin/sleep", "1000")
 		c.Must("volume", "create", name, "--size", "1")
+		c.Must("image", "push", map[string]string{"a": "main.go", "b": "grammar.go"}[name], name)
 		c.Must("network", "create", name, map[string]string{"a": "10.1.0.0/24", "b": "10.2.0.0/24"}[name])
 	}
 	tested := map[string]bool{
@@ -59,7 +60,7 @@ func TestCommandsOfSeveralNamesPrintOneTable(t *testing.T) {
 	for _, step := range []struct{ command, names string }{
 		{"vm stop", "a b"}, {"vm start", "a b"}, {"vm restart", "a b"}, {"vm pause", "a b"}, {"vm resume", "a b"}, {"vm migrate --offline", "a b"},
 		{"node cordon", "n1 n2"}, {"node uncordon", "n1 n2"}, {"node drain --no-wait", "n1 n2"}, {"node restore", "n1 n2"},
-		{"vm delete", "a b"}, {"volume delete", "a b"}, {"network delete", "a b"},
+		{"vm delete", "a b"}, {"volume delete", "a b"}, {"network delete", "a b"}, {"image delete", "a b"},
 	} {
 		words := strings.Fields(step.command)
 		tested[strings.Join(words[:2], " ")] = true

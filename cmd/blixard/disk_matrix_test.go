@@ -126,6 +126,8 @@ var harmless = map[string]string{
 	"cluster init": "has no VMs yet", "cluster join": "has no VMs yet", "cluster status": "reads",
 	"cluster pins show": "reads", "cluster pins set": "is for builds", "cluster settings show": "reads", "cluster settings set": "changes leases",
 	"disk list": "reads", "image push": "adds an artifact", "image list": "reads",
+	"image pull": "adds an artifact", "image import": "adds an artifact", "image inspect": "reads", "image delete": "is refused for an image in use", "image prune": "as image delete",
+	"kernel list": "reads", "kernel set": "is for new VMs", "down": "stops VMs and their daemon: see vm stop and daemons killed",
 	"network create": "has no disks", "network get": "reads", "network list": "reads", "network delete": "has no disks",
 	"node confirm-off": "ends the wait for a lost host: see host lost and back", "cluster confirm-off": "ends the wait after a restore", "node list": "reads", "node get": "reads", "node top": "reads", "node label": "is for placement", "snapshot get": "reads", "snapshot list": "reads", "volume get": "reads", "volume list": "reads",
 	"vm create": "is how each matrix begins", "vm get": "reads", "vm list": "reads", "vm history": "reads", "vm logs": "reads", "vm console": "is the guest's console",
@@ -136,13 +138,14 @@ var harmless = map[string]string{
 var specFields = map[string][]string{
 	"image": {"own-disk", "sourced-disk"}, "volumes": {"raw-volume", "qcow2-volume", "read-only-volume"},
 	"flake": {"flake-volume"}, "nixos": {"flake-volume"}, "process": {"process-directory"},
-	"shares": {}, // a folder of the host's user, which Blixard neither makes nor deletes
+	"container": {"own-disk", "raw-volume"}, // its layer, and its VOLUME paths
+	"shares":    {},                         // a folder of the host's user, which Blixard neither makes nor deletes
 }
 
 // otherFields are the others.
 var otherFields = []string{
 	"hypervisor", "vcpus", "memory_mib", "restart", "on_host_loss", "labels", "require", "lease_ms", "stop_grace_ms", "priority",
-	"on_update", "prebuild", "health", "networks", "devices", "machine", "warm",
+	"on_update", "prebuild", "health", "networks", "devices", "machine", "warm", "delete_after_end",
 }
 
 func TestDiskMatrix(t *testing.T) {

@@ -70,10 +70,14 @@ func TestMain(m *testing.M) {
 		}
 		defer os.RemoveAll(dir)
 		build := exec.Command("go", "build", "-o", dir+"/",
-			"github.com/blixard/blixard/cmd/blixard", "github.com/blixard/blixard/cmd/blixard-shim", "github.com/blixard/blixard/cmd/blixard-guest")
-		if out, err := build.CombinedOutput(); err != nil {
-			fmt.Fprintf(os.Stderr, "build the programs: %v\n%s", err, out)
-			return 1
+			"github.com/blixard/blixard/cmd/blixard", "github.com/blixard/blixard/cmd/blixard-shim")
+		agent := exec.Command("go", "build", "-trimpath", "-buildvcs=false", "-ldflags=-s -w -buildid=", "-o", dir+"/", "github.com/blixard/blixard/cmd/blixard-guest")
+		agent.Env = append(os.Environ(), "CGO_ENABLED=0") // an initrd has no C library
+		for _, build := range []*exec.Cmd{build, agent} {
+			if out, err := build.CombinedOutput(); err != nil {
+				fmt.Fprintf(os.Stderr, "build the programs: %v\n%s", err, out)
+				return 1
+			}
 		}
 		bin = dir
 		return m.Run()

@@ -7,7 +7,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"strconv"
 	"strings"
 	"sync"
 	"syscall"
@@ -91,16 +90,18 @@ func TestLocalCluster(t *testing.T) {
 	l.Fails(failure.ExitError, []string{"no cluster on this machine", "blixard run IMAGE"}, "vm", "list")
 	l.Fails(failure.ExitError, []string{"no cluster on this machine"}, "vm", "start", "web")
 	l.Fails(failure.ExitConflict, []string{"no local cluster"}, "down")
-	r := l.Run("vm", "create", "web", "--process", "--", "/bin/sh", "-c", "echo pid $$; exec sleep 1000")
+	r := l.Run("vm", "create", "web", "--process", "--", "/bin/sleep", "1000")
 	if r.code != 0 || !strings.Contains(r.err, "Started a cluster on this machine") {
 		t.Fatalf("the first VM: %v", r)
 	}
 	if out, err := exec.Command("ss", "-ltnp").Output(); err == nil && strings.Contains(string(out), fmt.Sprintf("pid=%d,", l.daemon())) {
 		t.Errorf("the daemon listens on a port:\n%s", out)
 	}
-	pid := func() string {
-		out := l.Must("vm", "logs", "web")
-		return out[strings.LastIndex(strings.TrimSpace(out), "\n")+1:]
+	pid := func() int { // the VM itself has another number, in its PID namespace
+		for _, s := range (&Node{t: t, RunAt: l.run}).Running() {
+			return s.VM.PID
+		}
+		return 0
 	}
 	first := pid()
 
@@ -109,16 +110,16 @@ func TestLocalCluster(t *testing.T) {
 	if out := l.Must("vm", "list"); !strings.Contains(out, "Running") {
 		t.Errorf("after the end of the daemon:\n%s", out)
 	}
-	if now := pid(); now != first {
-		t.Errorf("the VM was %q and is %q", first, now)
+	if now := pid(); now != first || now == 0 {
+		t.Errorf("the VM was process %d and is %d", first, now)
 	}
 
 	l.Must("vm", "create", "off", "--process", "--", "/bin/sleep", "1000")
 	l.Must("vm", "stop", "off")
 	l.Must("down")
 	l.Must("down") // nothing is left to do
-	if n, err := strconv.Atoi(strings.Fields(first)[1]); err != nil || syscall.Kill(n, 0) == nil {
-		t.Errorf("after down, the VM still runs: %q, %v", first, err)
+	if syscall.Kill(first, 0) == nil {
+		t.Errorf("after down, the VM still runs as process %d", first)
 	}
 	l.Fails(failure.ExitError, []string{"is stopped", "blixard start"}, "vm", "list")
 

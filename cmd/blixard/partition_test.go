@@ -2,7 +2,6 @@ package main
 
 import (
 	"errors"
-	"fmt"
 	"strings"
 	"testing"
 	"time"
@@ -91,13 +90,10 @@ func TestCutOffHost(t *testing.T) {
 func (c *Cluster) epoch(n *Node) (epoch uint64) {
 	c.t.Helper()
 	c.Eventually(20*time.Second, "the epoch of "+n.Name, func() error {
-		out := c.Run("node", "get", n.Name, "-o", "wide")
-		if out.code != 0 {
-			return errors.New(out.err)
+		state, err := stateOf(ctx(c.t), c.Client())
+		if err == nil {
+			epoch = state.NodeByName(n.Name).GetHost().GetEpoch()
 		}
-		lines := strings.Split(out.out, "\n")
-		at := strings.Index(lines[0], "EPOCH")
-		_, err := fmt.Sscan(lines[1][at:], &epoch)
 		return err
 	})
 	return epoch

@@ -37,7 +37,7 @@ var testImages = map[string]testImage{
 	"systemd": {base: "systemd", config: v1.Config{Entrypoint: []string{"/sbin/init"}, StopSignal: "SIGRTMIN+3"}},
 }
 
-// Registry serves images on loopback. Its layers are not compressed, which saves seconds in each test.
+// Registry serves images on loopback. The layers are not compressed, which saves seconds in each test.
 //
 //	c := up(t, 1, withRegistry)
 //	c.Must("image", "pull", startRegistry(t).Image("debian:12"))
@@ -72,7 +72,7 @@ func (r *Registry) ServeHTTP(w http.ResponseWriter, req *http.Request) {
 	}
 }
 
-// Image serves one of testImages as NAME or NAME:TAG, and returns its reference. It skips the test
+// Image serves one of testImages as NAME or NAME:TAG, and returns its reference. The test is skipped
 // if the image has not been built.
 func (r *Registry) Image(name string) string {
 	r.t.Helper()

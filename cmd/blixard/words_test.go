@@ -110,8 +110,8 @@ func TestImageNames(t *testing.T) {
 		}
 		return path
 	}
-	a, b := file("bzImage", "a"), file("b", "b")
-	c.Fails(failure.ExitUsage, []string{"bzImage is not a valid image name", "image push " + a + " NAME"}, "image", "push", a)
+	a, b := file("bz+Image", "a"), file("b", "b")
+	c.Fails(failure.ExitUsage, []string{"bz+Image is not a valid image name", "image push " + a + " NAME"}, "image", "push", a)
 	for _, push := range []struct {
 		file, name, note string
 	}{

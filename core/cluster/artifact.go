@@ -38,7 +38,7 @@ func inputs(spec *logv1.VMSpec, pins *logv1.Pins) []*logv1.Artifact {
 	return list
 }
 
-// missing refuses what needs an artifact that the cluster does not have.
+// missing refuses a request that needs an artifact that the cluster does not have.
 func (s *State) missing(list []*logv1.Artifact) *logv1.Response {
 	for _, a := range list {
 		if s.Artifact(a.Digest) == nil {
@@ -161,7 +161,7 @@ func (s *State) artifactDue(loggedTime uint64) bool {
 }
 
 // collect ends the sessions whose clients are gone, and forgets artifacts that nothing
-// has needed for the grace time. Their holders delete what the cluster does not know.
+// has needed for the grace time. Nodes then delete their copies.
 func (s *State) collect(e *entry) *logv1.Response {
 	for p := s.sessionDue(s.meta.LoggedTime); p != nil; p = s.sessionDue(s.meta.LoggedTime) {
 		s.endSession(e, p)

@@ -15,7 +15,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// What is true after every entry. Each test of this package has it checked, whatever it is about: see
+// These rules hold after every entry. Each test of this package checks them, whatever it is about: see
 // driver.apply.
 
 // invariants has what the checks remember between two entries.
@@ -88,6 +88,11 @@ func (d *driver) owned(cmd *logv1.Command, is *logv1.VM) string {
 	case *logv1.Command_RemoveNode:
 		if op.RemoveNode.Lost {
 			return ""
+		}
+	case *logv1.Command_HostReport:
+		if was.Spec.DeleteAfterEnd && is.Deleting {
+			was = copyVM(was)
+			was.Run, was.Deleting = false, true
 		}
 	case *logv1.Command_Fence:
 		if !is.Run { // it was lost with the disks for which it waits

@@ -107,7 +107,7 @@ func (s *State) observe(e *entry, n *logv1.Node, o *logv1.Observation) {
 	s.put(vmKey(vm.Name), vm)
 }
 
-// deleteAfterEnd deletes a VM that has ended, if its spec says so. Both are the caller's own copies.
+// deleteAfterEnd deletes a VM that has ended, if it has delete_after_end. Both are the caller's own copies.
 func (s *State) deleteAfterEnd(e *entry, n *logv1.Node, vm *logv1.VM) {
 	st := vm.Status
 	if !vm.Spec.GetDeleteAfterEnd() || vm.Deleting || st.Attempt == 0 || !over(vm) && (vm.Run || st.Phase != logv1.Phase_PHASE_STOPPED) {

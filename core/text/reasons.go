@@ -22,7 +22,7 @@ var (
 	CopyingMemory          = define("CopyingMemory", "the memory is being copied", "")
 	CreateElsewhereAndCopy = define("CreateElsewhereAndCopy", "create a VM on another host, and copy the files", "")
 	DataLostToo            = define("DataLostToo", "with all data that the VM has written there; 'blixard vm start %[1]s' shows how to continue without it", "")
-	DeletedAfterEnd        = define("DeletedAfterEnd", "deleted after its end, as its spec says: %[1]s", "")
+	DeletedAfterEnd        = define("DeletedAfterEnd", "deleted after its end, as its spec requires: %[1]s", "")
 	DeletedByUser          = define("DeletedByUser", "deleted by a user", "")
 	DeletedHostGone        = define("DeletedHostGone", "deleted; its host was lost, and its longest lease has expired", "")
 	DeletingBecause        = define("DeletingBecause", "the VM is being deleted: %[1]s", "")

@@ -132,7 +132,7 @@ func (h *Host) receive(ctx context.Context, dir string, next func() (*logv1.Volu
 	need := int64(0)
 	for _, f := range m.Files {
 		if f.Size < 0 || f.Size > 1<<47 || !filepath.IsLocal(f.Name) {
-			return fmt.Errorf("%w: %s has an invalid path or size: %[4].80q, %[3]d bytes", ErrDisk, manifestFile, f.Size, f.Name)
+			return fmt.Errorf("%w: %s has an invalid path or size: %.80q, %d bytes", ErrDisk, manifestFile, f.Name, f.Size)
 		}
 		need += f.Size
 	}

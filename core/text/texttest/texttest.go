@@ -1,4 +1,4 @@
-// Package texttest finds wrong words in what a cluster says: events, statuses and errors.
+// Package texttest finds wrong words in the texts of a cluster: events, statuses and errors.
 //
 // # The model
 //
@@ -70,9 +70,9 @@ func (n *Names) Event(e *logv1.Event) string {
 	case !word.MatchString(e.Type):
 		return fmt.Sprintf("an event has the type %q", e.Type)
 	case e.Vm != "" && !n.nouns[e.Vm]["vm"]:
-		return fmt.Sprintf("the event %s is about the VM %q, which is none", e.Type, e.Vm)
+		return fmt.Sprintf("the event %s is about the VM %q, which is unknown", e.Type, e.Vm)
 	case e.Node != "" && !n.nouns[e.Node]["node"]:
-		return fmt.Sprintf("the event %s is about the node %q, which is none", e.Type, e.Node)
+		return fmt.Sprintf("the event %s is about the node %q, which is unknown", e.Type, e.Node)
 	}
 	return n.Text(e.Message)
 }

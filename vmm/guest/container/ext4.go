@@ -14,7 +14,7 @@ import (
 )
 
 // empty is an empty ext4 file system of 16 MiB: the numbers and contents of its blocks that are
-// not zero. Its features let it grow to any size while it is mounted.
+// not zero. The features let it grow to any size while it is mounted.
 //
 //	truncate -s 16M F
 //	mke2fs -t ext4 -b 4096 -i 2048 -J size=4 -m 0 -O 64bit,meta_bg,^resize_inode,metadata_csum,extent,^orphan_file

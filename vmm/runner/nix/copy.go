@@ -77,7 +77,7 @@ func (b *Builder) fetch(ctx context.Context, address, path string, l *log) error
 			return nil
 		}
 	}
-	return fmt.Errorf("received %[2].200q, not %[1]s", path, lastLine(out))
+	return fmt.Errorf("received %.200q, not %s", lastLine(out), path)
 }
 
 func lastLine(s string) string { return s[strings.LastIndexByte(s, '\n')+1:] }

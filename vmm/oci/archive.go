@@ -60,7 +60,7 @@ func (a archive) index(f io.ReadSeeker) error {
 			return fmt.Errorf("%w: the archive has more than %d files", ErrLimit, maxArchiveFiles)
 		}
 		switch h.Typeflag {
-		case tar.TypeReg, tar.TypeRegA:
+		case tar.TypeReg:
 			offset, err := f.Seek(0, io.SeekCurrent) // the reader has read the header, and no more
 			if err != nil {
 				return err

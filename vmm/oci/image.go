@@ -134,7 +134,7 @@ func (t *tree) add(ctx context.Context, l layer) error {
 	if err := t.layer(in); err != nil {
 		return err
 	}
-	// What follows the end of the archive is part of the digest.
+	// Bytes after the end of the archive are part of the digest.
 	if _, err := io.Copy(io.Discard, in); err != nil {
 		return fmt.Errorf("read: %w", err)
 	}

@@ -264,6 +264,9 @@ func TestHarmfulImagesAreRefused(t *testing.T) {
 		"is a file and not a direc": {{name: "a", data: "x"}, {name: "a/b", data: "x"}},
 		"more bytes than the limit": {{name: "a", data: strings.Repeat("x", 1<<20)}},
 		"too many files":            slices.Repeat([]file{{name: "a/"}}, 200),
+		"leaves the root":           {{name: "a/up", link: "../../../etc"}, {name: "a/up/x", data: "x"}},
+		"have too many files":       {{name: strings.Repeat("a/", 200)}},
+		"layers have too many":      {{name: "a", xattr: strings.Repeat("x", 60_000)}},
 		"more than 255 bytes":       {{name: strings.Repeat("a", 300), data: "x"}},
 	} {
 		i, err := open(archiveOf(t, imageOf(t, layerOf(t, files...))))
@@ -274,18 +277,49 @@ func TestHarmfulImagesAreRefused(t *testing.T) {
 			t.Errorf("the refusal is %v, want %q", err, want)
 		}
 	}
+}
 
-	// Links that leave the root stay within it.
-	i, err := open(archiveOf(t, imageOf(t, layerOf(t, file{name: "a/"}, file{name: "a/up", link: "../../../etc"}, file{name: "a/up/x", data: "x"}))))
+func TestHugeConfigurationIsNotRead(t *testing.T) {
+	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if strings.Contains(r.URL.Path, "/blobs/") {
+			t.Error("the configuration was requested")
+		}
+		w.Header().Set("Content-Type", "application/vnd.oci.image.manifest.v1+json")
+		fmt.Fprintf(w, `{"schemaVersion":2,"config":{"size":%d,"digest":"sha256:%064d"}}`, int64(1)<<40, 0)
+	}))
+	defer s.Close()
+	p := &Puller{Registries: []string{"127.0.0.1"}, Architecture: "amd64"}
+	if _, err := p.Pull(t.Context(), s.Listener.Addr().String()+"/app", "", nil); !errors.Is(err, ErrLimit) {
+		t.Errorf("the error is %v", err)
+	}
+}
+
+func TestPullChoosesArchitecture(t *testing.T) {
+	s := httptest.NewServer(registry.New(registry.Logger(log.New(io.Discard, "", 0))))
+	defer s.Close()
+	repository, err := name.NewRepository(s.Listener.Addr().String() + "/app")
 	if err != nil {
 		t.Fatal(err)
 	}
-	image, err := convert(t, i, DefaultLimits)
-	if err != nil {
+	var index v1.ImageIndex = empty.Index
+	var img v1.Image
+	for _, architecture := range []string{"arm64", "amd64"} {
+		img = imageOf(t, layerOf(t, file{name: architecture}))
+		index = mutate.AppendManifests(index, mutate.IndexAddendum{Add: img, Descriptor: v1.Descriptor{Platform: &v1.Platform{OS: "linux", Architecture: architecture}}})
+	}
+	want, err := img.Digest()
+	if err := errors.Join(err, remote.WriteIndex(repository.Tag("both"), index), remote.Write(repository.Tag("amd64"), img)); err != nil {
 		t.Fatal(err)
 	}
-	if got := list(t, image); !slices.Contains(got, "etc/x x") {
-		t.Errorf("the files are %q", got)
+	p := &Puller{Registries: []string{"127.0.0.1"}, Architecture: "amd64"}
+	if i, err := p.Pull(t.Context(), repository.Name()+":both", "", nil); err != nil || i.ManifestDigest != want.Hex {
+		t.Errorf("the image is %+v: %v", i, err)
+	}
+	p.Architecture = "riscv64"
+	for _, tag := range []string{":both", ":amd64"} {
+		if _, err := p.Pull(t.Context(), repository.Name()+tag, "", nil); err == nil || !strings.Contains(err.Error(), "linux/riscv64") {
+			t.Errorf("%s: the error is %v", tag, err)
+		}
 	}
 }
 

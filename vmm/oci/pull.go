@@ -44,7 +44,7 @@ var ErrNotFound = errors.New("the registry does not have the image, or requires 
 // ErrAddress is a connection that is refused.
 var ErrAddress = errors.New("the address is not public, and this host does not allow it")
 
-// Pull reads an image's manifest and configuration. Its layers are read by Write, which calls
+// Pull reads an image's manifest and configuration. The layers are read by Write, which calls
 // progress with the number of bytes so far. Token is for the repository, and may be empty.
 func (p *Puller) Pull(ctx context.Context, reference, token string, progress func(done int64)) (*Image, error) {
 	p.once.Do(p.connect)
@@ -103,6 +103,13 @@ func (p *Puller) Pull(ctx context.Context, reference, token string, progress fun
 }
 
 func (p *Puller) read(img v1.Image) (*Image, error) {
+	manifest, err := img.Manifest()
+	if err != nil {
+		return nil, err
+	}
+	if size := manifest.Config.Size; size < 0 || size > maxConfig { // the library reads all of it into memory
+		return nil, fmt.Errorf("%w: its configuration has %d bytes", ErrLimit, size)
+	}
 	config, err := img.RawConfigFile()
 	if err != nil {
 		return nil, err

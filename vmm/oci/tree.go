@@ -29,6 +29,8 @@ const (
 	maxName     = 255
 	maxLinks    = 40 // that a path leads through, as in the kernel
 	maxPathDeep = 255
+	entryBytes  = 256 // of names and attributes that count as one more entry
+	recordBytes = 48  // of memory for an attribute, without its name and value
 )
 
 func newTree(w *erofs.Writer, limits Limits) *tree {
@@ -52,13 +54,25 @@ func (t *tree) layer(r io.Reader) error {
 		if err != nil {
 			return notTar(err)
 		}
-		if t.files--; t.files < 0 {
-			return fmt.Errorf("%w: its layers have too many files", ErrLimit)
+		size := len(h.Name) + len(h.Linkname)
+		for key, value := range h.PAXRecords {
+			size += len(key) + len(value) + recordBytes
+		}
+		if err := t.countFiles(1 + size/entryBytes); err != nil {
+			return err
 		}
 		if err := t.entry(h, archive); err != nil {
 			return fmt.Errorf("%.200q: %w", h.Name, err)
 		}
 	}
+}
+
+// countFiles counts entries against the limit, which bounds the memory of the tree.
+func (t *tree) countFiles(n int) error {
+	if t.files -= n; t.files < 0 {
+		return fmt.Errorf("%w: its layers have too many files", ErrLimit)
+	}
+	return nil
 }
 
 func notTar(err error) error {
@@ -130,7 +144,7 @@ func (t *tree) entry(h *tar.Header, data io.Reader) error {
 		if i = dir.Entries[name]; i == nil || !i.IsDir() {
 			i = newDir()
 		}
-	case tar.TypeReg, tar.TypeRegA, tar.TypeGNUSparse:
+	case tar.TypeReg, tar.TypeGNUSparse:
 		if t.data -= h.Size; t.data < 0 {
 			return fmt.Errorf("%w: its files have more bytes than the limit", ErrLimit)
 		}
@@ -209,12 +223,17 @@ func (t *tree) dir(parts []string) (*erofs.Inode, error) {
 		name, dir := parts[0], at[len(at)-1]
 		parts = parts[1:]
 		if name == ".." {
-			at = at[:max(1, len(at)-1)]
+			if at = at[:len(at)-1]; len(at) == 0 {
+				return nil, fmt.Errorf("%w: a link on the path leaves the root", ErrInvalid)
+			}
 			continue
 		}
 		i := dir.Entries[name]
 		switch {
 		case i == nil:
+			if err := t.countFiles(1); err != nil {
+				return nil, err
+			}
 			i = newDir()
 			dir.Entries[name] = i
 		case i.Mode&erofs.TypeMask == erofs.TypeLink:

@@ -213,8 +213,8 @@ func (i *Inode) measure() (err error) {
 	return nil
 }
 
-// place gives an inode its number, at an offset or soon after, and returns the end. What is
-// stored with an inode is in one block with it.
+// place gives an inode its number, at an offset or soon after, and returns the end. The data
+// stored with an inode are in one block with it.
 func (i *Inode) place(at uint64) uint64 {
 	size := inodeSize + uint64(len(i.packed)) + i.tail
 	at = (at + 1<<slotBits - 1) >> slotBits << slotBits

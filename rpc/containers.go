@@ -10,6 +10,7 @@ import (
 	"io"
 	"os"
 	"runtime"
+	"sync"
 
 	"connectrpc.com/connect"
 	"golang.org/x/sys/unix"
@@ -28,9 +29,12 @@ type Containers struct {
 	Puller *oci.Puller
 	// Dir has the files of images that are being converted.
 	Dir string
-	// Kernel returns a kernel of this machine, with the agent. It returns nil if the agent has the
-	// digest of one that the cluster has.
-	Kernel func(agent string) (*hostkernel.Packed, error)
+	// Kernel returns a kernel of this machine with the agent, after a test boot. The result is nil if that
+	// version with that digest of the agent is not wanted.
+	Kernel func(ctx context.Context, wanted func(version, agent string) bool) (*hostkernel.Packed, error)
+
+	mu            sync.Mutex
+	kernelOffered bool // by this process
 }
 
 // reserved is how much of a disk no image fills.
@@ -56,28 +60,32 @@ func (s imageService) pull(ctx context.Context, m *blixardv1.PullImageRequest, s
 	if err != nil {
 		return nil, err
 	}
-	if image := view.Image(reference); image.GetContainer() != nil && m.Policy != blixardv1.PullPolicy_PULL_POLICY_ALWAYS {
-		return image, s.keepKernel(ctx)
+	report := func(step string) { _ = stream.Send(&blixardv1.PullImageResponse{Message: step}) } // a client that has gone has ended ctx
+	old := view.Image(reference)
+	stored := old.GetContainer() != nil && len(old.Nodes) > 0
+	if stored && m.Policy != blixardv1.PullPolicy_PULL_POLICY_ALWAYS {
+		return old, s.keepKernel(ctx, report)
 	}
 	if m.Policy == blixardv1.PullPolicy_PULL_POLICY_NEVER {
 		return nil, apierr.Refuse(logv1.ErrorCode_ERROR_CODE_NOT_FOUND, "", "the cluster does not have the image "+m.Reference, "pull it: 'blixard image pull "+m.Reference+"'")
 	}
-	if err := s.keepKernel(ctx); err != nil {
+	if err := s.keepKernel(ctx, report); err != nil {
 		return nil, err
 	}
 	var total, shown int64
 	progress := func(done int64) {
 		if done-shown >= max(1<<20, total/100) || done == total {
 			shown = done
-			_ = stream.Send(&blixardv1.PullImageResponse{Message: "pulling " + reference, DoneBytes: uint64(done), TotalBytes: uint64(total)}) // who has gone has ended ctx
+			_ = stream.Send(&blixardv1.PullImageResponse{Message: "pulling " + reference, DoneBytes: uint64(done), TotalBytes: uint64(total)})
 		}
 	}
-	if err := stream.Send(&blixardv1.PullImageResponse{Message: "asking the registry for " + reference}); err != nil {
-		return nil, err
-	}
+	report("asking the registry for " + reference)
 	i, err := s.cfg.Containers.Puller.Pull(ctx, reference, m.Token, progress)
 	if err != nil {
 		return nil, pullError(reference, err)
+	}
+	if stored && old.Container.ManifestDigest == i.ManifestDigest {
+		return old, nil
 	}
 	total = i.Size
 	image, err := s.keepContainer(ctx, i, []string{reference})
@@ -91,7 +99,7 @@ func pullError(name string, err error) error {
 	case err == nil, errors.As(err, &refusal), errors.Is(err, context.Canceled):
 		return err
 	case errors.Is(err, oci.ErrNotFound):
-		return apierr.Refuse(logv1.ErrorCode_ERROR_CODE_NOT_FOUND, "", "the registry does not have the image "+name+", or requires a login", "check the name; private images need a token")
+		return apierr.Refuse(logv1.ErrorCode_ERROR_CODE_NOT_FOUND, "", "the registry does not have the image "+name+", or requires a login", "check the name; for a private image, run 'docker login' or 'podman login' first")
 	case errors.Is(err, oci.ErrAddress):
 		return apierr.Refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "", "the image "+name+" is at an address that is not public", "if you trust the registry, start this node with 'blixard serve --registry HOST'")
 	case errors.Is(err, oci.ErrInvalid), errors.Is(err, oci.ErrLimit):
@@ -124,7 +132,7 @@ func (s imageService) importImage(ctx context.Context, stream *connect.ClientStr
 		}
 		references = []string{reference}
 	}
-	if err := s.keepKernel(ctx); err != nil {
+	if err := s.keepKernel(ctx, func(string) {}); err != nil {
 		return nil, err
 	}
 	f, limits, err := s.temporary()
@@ -180,7 +188,7 @@ func (s imageService) temporary() (*os.File, oci.Limits, error) {
 	return f, limits, nil
 }
 
-// keepContainer converts an image, stores the file, and has the cluster know its names.
+// keepContainer converts an image, stores the file, and records its names.
 func (s imageService) keepContainer(ctx context.Context, i *oci.Image, references []string) (*logv1.ArtifactRecord, error) {
 	f, limits, err := s.temporary()
 	if err != nil {

@@ -3,6 +3,7 @@ package rpc
 import (
 	"archive/tar"
 	"bytes"
+	"context"
 	"io"
 	"log"
 	"net/http/httptest"
@@ -85,8 +86,8 @@ func TestContainerImages(t *testing.T) {
 	}
 
 	a, dir, kernels := &node{}, t.TempDir(), 0
-	a.containers = &Containers{Puller: &oci.Puller{Registries: []string{"127.0.0.1"}, Architecture: "amd64"}, Dir: dir, Kernel: func(agent string) (*hostkernel.Packed, error) {
-		if agent == strings.Repeat("a", 64) {
+	a.containers = &Containers{Puller: &oci.Puller{Registries: []string{"127.0.0.1"}, Architecture: "amd64"}, Dir: dir, Kernel: func(_ context.Context, wanted func(version, agent string) bool) (*hostkernel.Packed, error) {
+		if !wanted("6.1", strings.Repeat("a", 64)) {
 			return nil, nil
 		}
 		kernels++

@@ -16,13 +16,16 @@ import (
 // imageService is ImageService of the public API.
 type imageService struct{ *Server }
 
+// maxImageUsers is how many VMs the status of an image names.
+const maxImageUsers = 100
+
 func (s imageService) GetImage(ctx context.Context, req *connect.Request[blixardv1.GetImageRequest]) (*connect.Response[blixardv1.Image], error) {
 	view, a, err := s.find(ctx, req.Msg.Name, req.Msg.Stale)
 	if err != nil {
 		return answer[blixardv1.Image](nil, "", err)
 	}
 	image := resource.Image(a, nameIn(view))
-	image.Status.Vms = view.ImageUsers(a.Digest, 100)
+	image.Status.Vms = view.ImageUsers(maxImageUsers)[a.Digest]
 	return answer(image, "", nil)
 }
 
@@ -44,8 +47,14 @@ func (s imageService) find(ctx context.Context, name string, stale bool) (*clust
 
 func (s imageService) ListImages(ctx context.Context, req *connect.Request[blixardv1.ListImagesRequest]) (*connect.Response[blixardv1.ListImagesResponse], error) {
 	p, err := list(ctx, s.Server, req.Msg, func(view *cluster.State, after string, add func(string, *blixardv1.Image) bool) {
+		users := view.ImageUsers(maxImageUsers)
 		view.Artifacts(func(a *logv1.ArtifactRecord) bool {
-			return a.Digest <= after || !matches(a.GetTags().GetLabels(), req.Msg.Labels) || add(a.Digest, resource.Image(a, nameIn(view)))
+			if a.Digest <= after || !matches(a.GetTags().GetLabels(), req.Msg.Labels) {
+				return true
+			}
+			image := resource.Image(a, nameIn(view))
+			image.Status.Vms = users[a.Digest]
+			return add(a.Digest, image)
 		})
 	})
 	if err != nil {

@@ -6,36 +6,85 @@ import (
 	"crypto/sha256"
 	"encoding/hex"
 	"errors"
+	"time"
 
+	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/vmm/guest/hostkernel"
 )
 
-// keepKernel stores the kernel of this machine for VMs with container images, unless the cluster
-// has one with the agent of this version.
-func (s imageService) keepKernel(ctx context.Context) error {
-	if s.cfg.Containers == nil {
+// RefreshKernel offers the kernel of this machine to a cluster that uses container images. A server
+// calls it at its start, which may follow an upgrade of the kernel or of Blixard.
+func (s *Server) RefreshKernel(ctx context.Context) {
+	for {
+		view, err := s.read(ctx, true)
+		if err == nil && (len(view.Kernels()) == 0 || imageService{s}.keepKernel(ctx, func(string) {}) == nil) {
+			return
+		}
+		select {
+		case <-ctx.Done():
+			return
+		case <-time.After(5 * time.Second):
+		}
+	}
+}
+
+// keepKernel ensures that the cluster has a kernel for VMs with container images. Each process also
+// offers the kernel of its machine once, so servers with different agents don't replace it in turns.
+func (s imageService) keepKernel(ctx context.Context, report func(step string)) error {
+	c := s.cfg.Containers
+	if c == nil {
 		return apierr.Refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "", "this node cannot store container images", "ask another node")
 	}
-	view, err := s.read(ctx, true)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	view, err := s.read(ctx, c.kernelOffered)
 	if err != nil {
 		return err
 	}
-	agent := ""
-	if all := view.Kernels(); len(all) > 0 {
-		agent = all[0].Agent
+	stored := view.Kernels()
+	if len(stored) > 0 && c.kernelOffered {
+		return nil
 	}
-	k, err := s.cfg.Containers.Kernel(agent)
+	k, err := c.Kernel(ctx, func(version, agent string) bool {
+		wanted := wantsKernel(stored, version, agent)
+		if wanted {
+			report("testing the kernel " + version)
+		}
+		return wanted
+	})
+	if k != nil {
+		err = s.storeKernel(ctx, k)
+	}
 	var missing *hostkernel.NotFound
 	switch {
-	case errors.As(err, &missing) && agent != "": // the older agent does
-		return nil
+	case ctx.Err() != nil:
+		return context.Cause(ctx)
+	case err != nil && len(stored) > 0:
+		s.cfg.Log.Warn("the kernel of this machine is not stored; new VMs get the kernel that the cluster has", "err", err)
 	case errors.As(err, &missing):
-		return apierr.Refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "", missing.Error(), "install the package "+missing.Package+" on this node; it need not be booted")
-	case err != nil || k == nil:
+		return apierr.Refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "", missing.Error(), "install the package "+missing.Package+" on this node; a reboot is not necessary")
+	case err != nil:
 		return err
 	}
+	c.kernelOffered = true
+	return nil
+}
+
+// wantsKernel reports whether a kernel is newer than all stored ones, or replaces one with another agent.
+func wantsKernel(stored []*logv1.GuestKernel, version, agent string) bool {
+	newest := true
+	for _, k := range stored {
+		if k.Version == version {
+			return k.Agent != agent
+		}
+		newest = newest && vmspec.CompareVersions(version, k.Version) > 0
+	}
+	return newest
+}
+
+func (s imageService) storeKernel(ctx context.Context, k *hostkernel.Packed) (err error) {
 	next := &logv1.GuestKernel{Version: k.Version, Agent: k.Agent}
 	for _, f := range []struct {
 		data []byte

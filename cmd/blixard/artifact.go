@@ -50,7 +50,7 @@ func (r ref) find(ctx context.Context, c *client.Client, t *terminal) (*blixardv
 	path := r.path()
 	f, packed, err := r.open()
 	if errors.Is(err, os.ErrNotExist) && !r.folder {
-		if vmspec.ValidateName(r.text) != nil { // it can only be a path
+		if vmspec.ValidateImageName(r.text) != nil { // it can only be a path
 			return nil, &failure.Failure{Code: failure.ExitNotFound, What: fmt.Sprintf("%s: no such file: %s", r.field, path), Next: "check the path"}
 		}
 		a, err := findImage(ctx, c, r.text)

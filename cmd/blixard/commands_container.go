@@ -2,6 +2,8 @@ package main
 
 import (
 	"archive/tar"
+	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -13,6 +15,7 @@ import (
 
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/vmm/oci"
 )
 
 func (c *ImagePullCmd) Run(g *Globals, t *terminal, s *session) error {
@@ -27,11 +30,51 @@ func (c *ImagePullCmd) Run(g *Globals, t *terminal, s *session) error {
 	return s.show(g, image, func() table { return imageTable([]*blixardv1.Image{image}, time.Now()) })
 }
 
-// pull has the cluster get an image from a registry, and shows the progress.
+func (c *ImagePullCmd) startsLocal() startsLocal   { return always }
+func (c *ImageImportCmd) startsLocal() startsLocal { return always }
+
+// suspendTimeout lifts the default time limit during the transfer of an image, which can take any
+// time. The limit starts again afterwards.
+func (s *session) suspendTimeout() (resume func()) {
+	if s.g.Timeout != nil {
+		return func() {}
+	}
+	s.ctx = s.parent
+	return func() {
+		s.began = time.Now()
+		s.endAfter(s.patience)
+	}
+}
+
+// pull has the cluster get an image from a registry, and shows the progress. The credentials of the
+// user are read only after a pull without them has failed.
 func (s *session) pull(t *terminal, name string, policy blixardv1.PullPolicy) (*blixardv1.Image, error) {
+	defer s.suspendTimeout()()
+	request := &blixardv1.PullImageRequest{Reference: name, Policy: policy}
+	image, refused := s.sendPull(t, request)
+	if code := connect.CodeOf(refused); code != connect.CodeNotFound && code != connect.CodeFailedPrecondition || policy == blixardv1.PullPolicy_PULL_POLICY_NEVER {
+		return image, refused
+	}
+	ctx, cancel := context.WithTimeout(s.ctx, time.Minute)
+	defer cancel()
+	var err error
+	switch request.Token, err = oci.FetchToken(ctx, name); {
+	case request.Token != "":
+		return s.sendPull(t, request)
+	case err == nil || connect.CodeOf(refused) != connect.CodeNotFound:
+		return nil, refused
+	}
+	f := &failure.Failure{Code: failure.ExitError, What: "cannot log in to the registry of " + name, Why: err.Error(), Next: "run 'docker login' or 'podman login' again"}
+	if errors.Is(err, oci.ErrNoTokens) {
+		f.Next = "pull the image with another program, then use 'blixard image import FILE'"
+	}
+	return nil, f
+}
+
+func (s *session) sendPull(t *terminal, request *blixardv1.PullImageRequest) (*blixardv1.Image, error) {
 	p := t.progress()
 	defer p.done()
-	stream, err := s.API.Image.PullImage(s.ctx, connect.NewRequest(&blixardv1.PullImageRequest{Reference: name, Policy: policy}))
+	stream, err := s.API.Image.PullImage(s.ctx, connect.NewRequest(request))
 	if err != nil {
 		return nil, err
 	}
@@ -47,7 +90,7 @@ func (s *session) pull(t *terminal, name string, policy blixardv1.PullPolicy) (*
 			p.say("%s", m.Message)
 		}
 	}
-	return nil, errors.Join(stream.Err(), io.ErrUnexpectedEOF)
+	return nil, cmp.Or(stream.Err(), io.ErrUnexpectedEOF)
 }
 
 func (c *ImageImportCmd) Run(g *Globals, t *terminal, s *session) error {
@@ -56,6 +99,7 @@ func (c *ImageImportCmd) Run(g *Globals, t *terminal, s *session) error {
 		return &failure.Failure{Code: failure.ExitUsage, What: "cannot import " + c.File, Why: err.Error(), Next: "use an archive of 'docker save', the directory of an OCI image layout, or - for standard input"}
 	}
 	defer r.Close()
+	defer s.suspendTimeout()()
 	p := t.progress()
 	defer p.done()
 	stream := s.API.Image.ImportImage(s.ctx)
@@ -68,6 +112,8 @@ func (c *ImageImportCmd) Run(g *Globals, t *terminal, s *session) error {
 		}
 		if done += int64(n); size > 0 {
 			p.say("uploading %s: %d%% of %s", c.File, min(100, 100*done/size), bytesText(uint64(size)))
+		} else {
+			p.say("uploading: %s", bytesText(uint64(done)))
 		}
 		if rerr == io.EOF || rerr == io.ErrUnexpectedEOF {
 			break
@@ -79,6 +125,7 @@ func (c *ImageImportCmd) Run(g *Globals, t *terminal, s *session) error {
 	if err != nil && !errors.Is(err, io.EOF) { // io.EOF: the answer says why
 		return err
 	}
+	p.say("converting the image")
 	image, err := stream.CloseAndReceive()
 	if err != nil {
 		return err
@@ -134,6 +181,8 @@ func (c *ImageInspectCmd) Run(g *Globals, s *session) error {
 		row("command", strings.Join(o.GetCommand(), " "))
 		row("user", o.GetUser())
 		row("directory", o.GetWorkingDir())
+		row("stop signal", o.GetStopSignal())
+		row("architecture", o.GetArchitecture())
 		row("volumes", strings.Join(o.GetVolumes(), ", "))
 		return t
 	})
@@ -208,6 +257,9 @@ func (c *KernelListCmd) Run(g *Globals, s *session) error {
 }
 
 func (c *KernelSetCmd) Run(g *Globals, s *session) error {
+	if c.Version == "newest" {
+		c.Version = ""
+	}
 	return s.change(func(id string) error {
 		r, err := s.API.Image.SetKernel(s.ctx, connect.NewRequest(&blixardv1.SetKernelRequest{RequestId: id, Version: c.Version}))
 		if err != nil {
@@ -218,10 +270,16 @@ func (c *KernelSetCmd) Run(g *Globals, s *session) error {
 }
 
 func kernelTable(kernels []*blixardv1.GuestKernel) table {
-	t := table{head: []string{"VERSION", "KERNEL", "INITRD", "AGE"}}
-	for _, k := range kernels {
+	t := table{head: []string{"VERSION", "NEW VMS", "KERNEL", "INITRD", "AGE"}}
+	for i, k := range kernels {
+		used := ""
+		if k.GetPinned() {
+			used = "yes (pinned)"
+		} else if i == 0 {
+			used = "yes (newest)"
+		}
 		t.names = append(t.names, k.GetVersion())
-		t.rows = append(t.rows, []string{k.GetVersion(), bytesText(k.GetKernel().GetSizeBytes()), bytesText(k.GetInitrd().GetSizeBytes()), age(k.GetCreateTime(), time.Now())})
+		t.rows = append(t.rows, []string{k.GetVersion(), used, bytesText(k.GetKernel().GetSizeBytes()), bytesText(k.GetInitrd().GetSizeBytes()), age(k.GetCreateTime(), time.Now())})
 	}
 	return t
 }

@@ -67,13 +67,25 @@ func (s *session) images(stale bool) (*blixardv1.ListImagesResponse, error) {
 }
 
 func imageTable(images []*blixardv1.Image, now time.Time) table {
-	t := table{head: []string{"NAME", "DIGEST", "SIZE", "NODES", "VMS", "AGE"}}
+	t := table{head: []string{"NAME", "DIGEST", "SIZE", "NODES", "USED BY", "AGE"}}
 	for _, a := range images {
 		id := "sha256:" + a.GetUid()
 		names := strings.Join(imageNames(a), ", ")
 		t.names = append(t.names, failure.Or(a.GetName(), id))
 		t.rows = append(t.rows, []string{names, id, bytesText(a.GetSpec().GetSizeBytes()),
-			fmt.Sprint(len(a.GetStatus().GetNodes())), fmt.Sprint(a.GetStatus().GetUseCount()), age(a.GetCreateTime(), now)})
+			fmt.Sprint(len(a.GetStatus().GetNodes())), imageUsersText(a.GetStatus()), age(a.GetCreateTime(), now)})
 	}
 	return t
+}
+
+func imageUsersText(status *blixardv1.ImageStatus) string {
+	const shown = 3
+	switch vms := status.GetVms(); {
+	case len(vms) > shown:
+		return strings.Join(vms[:shown], ",") + ",..."
+	case len(vms) == 0 && status.GetUseCount() > 0:
+		return "(cluster)" // a guest kernel, or a file of a snapshot or of the pins
+	default:
+		return strings.Join(vms, ",")
+	}
 }

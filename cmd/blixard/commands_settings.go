@@ -37,6 +37,11 @@ func (f *SettingsFlags) message(command string, over *blixardv1.Settings) (*blix
 			return nil, failure.Usagef("--overcommit %v is out of range: want a number from 1 to 100", *f.Overcommit)
 		}
 	}
+	if f.LayerOvercommit != nil {
+		if s.LayerOvercommit = *f.LayerOvercommit; !(s.LayerOvercommit > 0) || math.IsInf(s.LayerOvercommit, 0) {
+			return nil, failure.Usagef("--layer-overcommit %v is out of range: want a number from 1 to 100", *f.LayerOvercommit)
+		}
+	}
 	lease, renew := over.GetLease().AsDuration(), over.GetRenew().AsDuration()
 	if s.Lease != nil {
 		lease = s.Lease.AsDuration()
@@ -109,6 +114,7 @@ func (s *session) showSettings(g *Globals, m *blixardv1.Settings) error {
 		row("kill time", text(m.GetKillTime()), "the longest time that a guest runs after a SIGKILL")
 		row("clock drift", fmt.Sprintf("%.3g%%", m.GetClockDriftPercent()), "the largest error of a host's clock")
 		row("overcommit", fmt.Sprintf("%.3g", m.GetVcpuOvercommit()), "vCPUs for each physical CPU")
+		row("layer-overcommit", fmt.Sprintf("%.3g", m.GetLayerOvercommit()), "GiB of writable layers for each GiB of disk")
 		row("request memory", text(m.GetRequestMemory()), "how long a repeated request gets the first answer")
 		row("level", fmt.Sprint(m.GetLevel()), "the features that all members support")
 		return t

@@ -102,10 +102,11 @@ type ClusterSettingsSetCmd struct {
 
 // SettingsFlags say what of the settings is not left as it is.
 type SettingsFlags struct {
-	Lease      *time.Duration `placeholder:"15s" help:"How long a host may run VMs without contact to the cluster (default 15s)."`
-	Renew      *time.Duration `placeholder:"3s" help:"Interval at which hosts renew their lease (default 3s)."`
-	LongLease  *time.Duration `placeholder:"1h" help:"Lease of VMs that stay on their host when it is lost (default 1h)."`
-	Overcommit *float64       `placeholder:"4" help:"vCPUs allowed per physical CPU (default 4)."`
+	Lease           *time.Duration `placeholder:"15s" help:"How long a host may run VMs without contact to the cluster (default 15s)."`
+	Renew           *time.Duration `placeholder:"3s" help:"Interval at which hosts renew their lease (default 3s)."`
+	LongLease       *time.Duration `placeholder:"1h" help:"Lease of VMs that stay on their host when it is lost (default 1h)."`
+	Overcommit      *float64       `placeholder:"4" help:"vCPUs allowed per physical CPU (default 4)."`
+	LayerOvercommit *float64       `placeholder:"10" help:"GiB of writable layers allowed per GiB of disk (default 10)."`
 }
 
 type ClusterJoinCmd struct {
@@ -303,7 +304,7 @@ type SpecFlags struct {
 	Machine    string            `placeholder:"TYPE" help:"QEMU machine type: microvm (default, boots fastest) or q35 (default with PCI devices)."`
 	Warm       *bool             `negatable:"" help:"Start from a saved boot if the host has one. Needs the guest agent and no writable disks."`
 	Health     string            `placeholder:"PROBE" help:"Health check: agent, process, tcp://HOST:PORT or http://HOST:PORT/PATH. Unhealthy VMs are restarted."`
-	Image      string            `placeholder:"NAME" help:"Container image that the cluster has, such as nginx:1.29. Arguments after -- replace its command." predictor:"image"`
+	Image      string            `placeholder:"NAME" help:"Container image, such as nginx:1.29. Arguments after -- replace its command." predictor:"image"`
 	Kernel     string            `placeholder:"WHAT" help:"Kernel: a file, sha256:DIGEST or an image name." predictor:"image"`
 	Initrd     string            `placeholder:"WHAT" help:"Initial ramdisk: a file, sha256:DIGEST or an image name." predictor:"image"`
 	Cmdline    *string           `placeholder:"TEXT" help:"Additional kernel arguments."`
@@ -576,7 +577,7 @@ type KernelCmd struct {
 type KernelListCmd struct{}
 
 type KernelSetCmd struct {
-	Version string `arg:"" help:"Version of the kernel, as 'blixard kernel list' shows it."`
+	Version string `arg:"" help:"Version of the kernel, as 'blixard kernel list' shows it, or newest."`
 }
 
 type ImagePushCmd struct {

@@ -235,7 +235,7 @@ func (l *localCluster) serve() (ended chan struct{}, err error) {
 // nodeEnvironment returns the environment for a daemon that a command starts. What is meant for
 // this command or for another daemon must not reach it, except for keep.
 func nodeEnvironment(keep ...string) []string {
-	keep = append(keep, "LOG_", "SHIM=", "KVM=", "NIX")
+	keep = append(keep, "LOG_", "SHIM=", "KVM=", "CACHE=", "NIX")
 	return slices.DeleteFunc(os.Environ(), func(e string) bool {
 		return strings.HasPrefix(e, "NOTIFY_SOCKET=") || strings.HasPrefix(e, "BLIXARD_") &&
 			!slices.ContainsFunc(keep, func(k string) bool { return strings.HasPrefix(e, "BLIXARD_"+k) })

@@ -7,6 +7,8 @@ import (
 	"os/exec"
 	"strings"
 	"text/template"
+
+	"github.com/blixard/blixard/cmd/blixard/daemon"
 )
 
 // localUnit is the service of the local cluster.
@@ -25,6 +27,7 @@ Type=notify
 NotifyAccess=main
 ExecStart={{.Command}}
 Environment={{.Path}}
+Environment={{.Cache}}
 Restart=always
 RestartSec=1
 KillMode=process
@@ -47,7 +50,7 @@ func unitText(path, program string, args []string) string {
 		command = append(command, unitQuote(a))
 	}
 	var b bytes.Buffer
-	if err := unitTemplate.Execute(&b, map[string]string{"Command": strings.Join(command, " "), "Path": unitQuote("PATH=" + path)}); err != nil {
+	if err := unitTemplate.Execute(&b, map[string]string{"Command": strings.Join(command, " "), "Path": unitQuote("PATH=" + path), "Cache": unitQuote("BLIXARD_CACHE=" + daemon.SetupCache())}); err != nil {
 		panic(err) // the template itself is wrong
 	}
 	return b.String()

@@ -29,9 +29,11 @@ func (s *State) effective(spec *logv1.VMSpec, old *logv1.VM) (*logv1.VMSpec, *lo
 	if was := WrittenSpec(old).GetContainer(); was != nil {
 		now := old.GetSpec().GetImage()
 		kernel = []*logv1.GuestKernel{{Kernel: now.GetKernel(), Initrd: now.GetInitrd()}}
+		root := vmspec.RootOf(now).GetSource().GetDigest()
 		if was.Reference == c.Reference {
-			i := slices.IndexFunc(now.GetDisks(), func(d *logv1.Disk) bool { return d.Name == vmspec.RootDisk })
-			image = s.Artifact(now.GetDisks()[i].GetSource().GetDigest())
+			image = s.Artifact(root)
+		} else if image.GetDigest() != root {
+			return nil, refuseField("spec.container.reference", text.ContainerChanged, was.Reference)
 		}
 	}
 	switch {
@@ -41,6 +43,9 @@ func (s *State) effective(spec *logv1.VMSpec, old *logv1.VM) (*logv1.VMSpec, *lo
 		return nil, refuseField("spec.container", text.GuestKernelMissing)
 	}
 	next := vmspec.WithImage(spec, &logv1.Artifact{Digest: image.Digest, Size: image.Size}, image.Container, kernel[0])
+	for _, m := range imageMounts(old) {
+		addImageMount(next, m)
+	}
 	if len(next.GetImage().Program.Argv) == 0 {
 		return nil, refuseField("spec.container.args", text.ContainerHasNoCommand, c.Reference)
 	}
@@ -50,8 +55,7 @@ func (s *State) effective(spec *logv1.VMSpec, old *logv1.VM) (*logv1.VMSpec, *lo
 	return next, nil
 }
 
-// Image returns an image by its name, a reference such as nginx, or sha256:DIGEST; nil: there is
-// none.
+// Image returns an image by its name, a reference such as nginx, or sha256:DIGEST, or nil.
 func (s *State) Image(name string) (found *logv1.ArtifactRecord) {
 	if digest, ok := strings.CutPrefix(name, "sha256:"); ok {
 		return s.Artifact(digest)
@@ -128,7 +132,7 @@ func (s *State) deleteImage(e *entry, op *logv1.DeleteImageOp) *logv1.Response {
 		return artifactResponse(s.unname(e, image, name))
 	}
 	if image.References > 0 {
-		if users := s.ImageUsers(image.Digest, 5); len(users) > 0 {
+		if users := s.ImageUsers(5)[image.Digest]; len(users) > 0 {
 			return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.ImageInUse, op.Name, strings.Join(users, ", "))
 		}
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.ImageNeeded, op.Name)
@@ -138,38 +142,39 @@ func (s *State) deleteImage(e *entry, op *logv1.DeleteImageOp) *logv1.Response {
 	return artifactResponse(image)
 }
 
-// forgetArtifact removes the record of an artifact. Its holders delete what the cluster does not
-// know.
+// forgetArtifact removes the record of an artifact. Nodes then delete their copies.
 func (s *State) forgetArtifact(e *entry, a *logv1.ArtifactRecord) {
 	s.del(artifactKey(a.Digest))
 	s.bury(e, &logv1.Removed{Kind: logv1.Kind_KIND_IMAGE, Uid: a.Digest, Name: a.Name})
 }
 
-// ImageUsers returns the names of VMs whose specs, the present or earlier ones, need an
-// artifact, in order and at most most.
-func (s *State) ImageUsers(digest string, most int) (names []string) {
-	needs := func(spec *logv1.VMSpec, pins *logv1.Pins) bool {
-		return slices.ContainsFunc(inputs(spec, pins), func(a *logv1.Artifact) bool { return a.GetDigest() == digest })
-	}
+// ImageUsers returns, for the digest of each artifact, the names of the first VMs whose present or
+// earlier specs need it.
+func (s *State) ImageUsers(most int) map[string][]string {
+	users := map[string][]string{}
 	s.VMs("", func(vm *logv1.VM) bool {
-		if needs(vm.Spec, vm.Pins) || slices.ContainsFunc(s.History(vm.Name), func(g *logv1.Generation) bool { return needs(g.Spec, g.Pins) }) {
-			names = append(names, vm.Name)
+		needed := inputs(vm.Spec, vm.Pins)
+		for _, g := range s.History(vm.Name) {
+			needed = append(needed, inputs(g.Spec, g.Pins)...)
 		}
-		return len(names) < most
+		for _, a := range needed {
+			if names := users[a.Digest]; len(names) < most && !slices.Contains(names, vm.Name) {
+				users[a.Digest] = append(names, vm.Name)
+			}
+		}
+		return true
 	})
-	return names
+	return users
 }
 
-// setKernel makes a kernel the first one.
+// setKernel stores or pins a kernel. The pinned kernel is the first one, and the others follow from
+// the newest to the oldest.
 func (s *State) setKernel(e *entry, op *logv1.SetKernelOp) *logv1.Response {
 	k, old := op.Kernel, s.Kernels()
+	next := clone(&logv1.GuestKernels{Kernels: old}).Kernels
 	same := slices.IndexFunc(old, func(o *logv1.GuestKernel) bool { return o.Version == k.GetVersion() })
-	if k.GetKernel() == nil && k.GetInitrd() == nil {
-		if same < 0 {
-			return refuse(logv1.ErrorCode_ERROR_CODE_NOT_FOUND, text.GuestKernelNotFound, k.GetVersion())
-		}
-		k = old[same]
-	} else {
+	switch {
+	case k.GetKernel() != nil || k.GetInitrd() != nil:
 		if err := vmspec.ValidateKernel(k); err != nil {
 			return &logv1.Response{Error: err}
 		}
@@ -177,14 +182,27 @@ func (s *State) setKernel(e *entry, op *logv1.SetKernelOp) *logv1.Response {
 			return resp
 		}
 		k = clone(k)
-		k.CreateTime = e.time()
-	}
-	next := []*logv1.GuestKernel{k}
-	for i, o := range old {
-		if i != same && len(next) < keptKernels {
-			next = append(next, o)
+		k.CreateTime, k.Pinned = e.time(), same >= 0 && old[same].Pinned
+		next = append(slices.DeleteFunc(next, func(o *logv1.GuestKernel) bool { return o.Version == k.Version }), k)
+	case len(old) == 0:
+		return refuse(logv1.ErrorCode_ERROR_CODE_NOT_FOUND, text.GuestKernelMissing)
+	case same < 0 && k.GetVersion() != "":
+		return refuse(logv1.ErrorCode_ERROR_CODE_NOT_FOUND, text.GuestKernelNotFound, k.Version)
+	default:
+		for i, o := range next {
+			o.Pinned = i == same
 		}
 	}
+	slices.SortFunc(next, func(a, b *logv1.GuestKernel) int {
+		switch {
+		case a.Pinned:
+			return -1
+		case b.Pinned:
+			return 1
+		}
+		return vmspec.CompareVersions(b.Version, a.Version)
+	})
+	next = next[:min(len(next), keptKernels)]
 	for _, o := range next {
 		s.refer(e, kernelFiles(o), +1)
 	}
@@ -192,8 +210,10 @@ func (s *State) setKernel(e *entry, op *logv1.SetKernelOp) *logv1.Response {
 	for _, o := range old {
 		s.refer(e, kernelFiles(o), -1)
 	}
-	s.event(e, "KernelSet", "", "", text.KernelSet.With(k.Version))
-	return &logv1.Response{Result: &logv1.Response_Kernel{Kernel: k}}
+	if len(old) == 0 || old[0].Version != next[0].Version {
+		s.event(e, "KernelSet", "", "", text.KernelSet.With(next[0].Version))
+	}
+	return &logv1.Response{Result: &logv1.Response_Kernel{Kernel: next[0]}}
 }
 
 func kernelFiles(k *logv1.GuestKernel) []*logv1.Artifact {

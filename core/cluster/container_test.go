@@ -163,3 +163,54 @@ func TestKernelsAreKeptWhileTheyAreListed(t *testing.T) {
 		t.Errorf("the kernels are %v", order)
 	}
 }
+
+func TestNewVMsGetNewestKernelUnlessOneIsPinned(t *testing.T) {
+	c := newContainers(t)
+	file := c.file("a")
+	for i, step := range []struct{ store, pin, want string }{
+		{store: "6.9", want: "6.9"}, {store: "6.1", want: "6.9"}, {store: "6.12", want: "6.12"},
+		{pin: "6.12", want: "6.12"}, {store: "6.12", want: "6.12"}, {store: "7.0", want: "6.12"}, {want: "7.0"},
+	} {
+		k := &logv1.GuestKernel{Version: step.pin}
+		if step.store != "" {
+			k = &logv1.GuestKernel{Version: step.store, Kernel: file, Initrd: file}
+		}
+		c.must(&logv1.Command{Op: &logv1.Command_SetKernel{SetKernel: &logv1.SetKernelOp{Kernel: k}}})
+		if got := c.s.Kernels()[0].Version; got != step.want {
+			t.Errorf("step %d: new VMs get %s, want %s", i, got, step.want)
+		}
+	}
+}
+
+func TestVolumePathsOfImageBecomeVolumes(t *testing.T) {
+	for _, temporary := range []bool{false, true} {
+		c := newContainers(t)
+		c.kernel()
+		c.image(c.file("1").Digest, &logv1.ContainerConfig{References: []string{"db:latest"}, Command: []string{"/db"}, Volumes: []string{"/data", "/data/", "/log", "/own", "/sys/fs/cgroup"}})
+		c.must(&logv1.Command{Op: &logv1.Command_CreateVolume{CreateVolume: &logv1.CreateVolumeOp{Name: "own", Spec: &logv1.VolumeSpec{SizeMib: 1}}}})
+		wantVolumes := func(when string, want int) {
+			t.Helper()
+			if got := c.s.volumes.Len(); got != want || c.s.Volume("own") == nil {
+				t.Errorf("delete_after_end %t, %s: %d volumes, want %d", temporary, when, got, want)
+			}
+		}
+		spec := &logv1.VMSpec{
+			Source:  &logv1.VMSpec_Container{Container: &logv1.ContainerImage{Reference: "db"}},
+			Volumes: []*logv1.VolumeMount{{Volume: "own", MountPoint: "/own"}}, DeleteAfterEnd: temporary,
+		}
+		c.must(&logv1.Command{Op: &logv1.Command_CreateVm{CreateVm: &logv1.CreateVMOp{Name: "db", Spec: spec, ValidateOnly: true}}})
+		wantVolumes("after a validation", 1)
+		c.must(&logv1.Command{Op: &logv1.Command_CreateVm{CreateVm: &logv1.CreateVMOp{Name: "db", Spec: spec}}})
+		vm := c.must(&logv1.Command{Op: &logv1.Command_UpdateVm{UpdateVm: &logv1.UpdateVMOp{Name: "db", Merge: true, Spec: &logv1.VMSpec{Vcpus: 2}}}}).GetVm()
+		var paths []string
+		for _, m := range vm.Spec.Volumes {
+			paths = append(paths, m.MountPoint)
+		}
+		if !slices.Equal(paths, []string{"/own", "/data", "/log"}) || len(vm.Volumes) != 3 || len(vm.WrittenSpec.Volumes) != 1 {
+			t.Errorf("the VM is %v", vm)
+		}
+		wantVolumes("after an update", 3)
+		c.must(&logv1.Command{Op: &logv1.Command_DeleteVm{DeleteVm: &logv1.DeleteVMOp{Name: "db"}}})
+		wantVolumes("after the deletion", map[bool]int{false: 3, true: 1}[temporary])
+	}
+}

@@ -30,6 +30,9 @@ func (s *State) setSettings(e *entry, op *logv1.SetSettingsOp) *logv1.Response {
 		s.rekeyHosts(old)
 		s.freed()
 	}
+	if next.LayerOvercommitMilli > old.LayerOvercommitMilli {
+		s.freed()
+	}
 	s.event(e, "SettingsChanged", "", "", changedSettings(old, next))
 	s.retarget(e)
 	return settingsResponse(next)

@@ -229,6 +229,9 @@ func (s *State) reaccount(vm *logv1.VM, atLeast *logv1.Placement) {
 	n, p := s.need(vm.Spec), vm.Placement
 	p.Vcpus = max(vm.Spec.Vcpus, atLeast.GetVcpus())
 	p.MemoryMib = max(n.MemoryMiB, atLeast.GetMemoryMib())
+	if atLeast == nil {
+		n.DiskMiB = min(n.DiskMiB, p.DiskMib) // the overcommit of layers may have been lowered since
+	}
 	p.DiskMib = max(n.DiskMiB, atLeast.GetDiskMib())
 	if p.Devices = devicesFor(vm); atLeast != nil {
 		p.Devices = s.giveDevices(vm.Spec, s.Node(p.NodeId), atLeast.Devices)

@@ -49,10 +49,18 @@ func (s *State) createFrom(e *entry, op *logv1.CreateVMOp, from *logv1.RestoreFr
 		return resp
 	}
 	vm.WrittenSpec, vm.SpecRevision = op.Spec, e.index
+	volumes, resp := s.addImageVolumes(e, vm)
+	if resp != nil {
+		return resp
+	}
 	relabel(e, vm, nil)
 	s.recordDisks(e, vm)
 	if op.ValidateOnly {
 		return vmResponse(vm)
+	}
+	for _, v := range volumes {
+		s.put(volumeKey(v.Name), v)
+		s.event(e, "VolumeCreated", "", "", text.VolumeCreated.With(v.Name, v.Spec.SizeMib))
 	}
 	e.about = vm
 	vm.Pins = s.pinsFor(vm.Spec)

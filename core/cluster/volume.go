@@ -82,11 +82,8 @@ func (s *State) createVolume(e *entry, op *logv1.CreateVolumeOp) *logv1.Response
 		}
 		return refuse(logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, text.VolumeExists, op.Name)
 	}
-	v := &logv1.ClusterVolume{
-		Name: op.Name, Uid: fmt.Sprintf("%d-%d", s.meta.Generation, e.index), Spec: clone(op.Spec), Written: op.Written, CreateTime: e.time(),
-		Status: &logv1.VolumeStatus{Phase: logv1.VolumePhase_VOLUME_PHASE_WAITING, Message: text.VolumeUnplaced.With()},
-	}
-	v.Spec.Format = max(v.Spec.Format, logv1.VolumeFormat_VOLUME_FORMAT_RAW)
+	v := newVolume(e, op.Name, fmt.Sprintf("%d-%d", s.meta.Generation, e.index), clone(op.Spec))
+	v.Written = op.Written
 	var node *logv1.Node
 	switch {
 	case op.Host != "":
@@ -113,6 +110,15 @@ func (s *State) createVolume(e *entry, op *logv1.CreateVolumeOp) *logv1.Response
 	s.addItem(e, &logv1.SessionItem{Volume: v.Name, Uid: v.Uid})
 	s.event(e, "VolumeCreated", "", v.Node, text.VolumeCreated.With(v.Name, v.Spec.SizeMib))
 	return volumeResponse(v)
+}
+
+// newVolume returns a volume without a host.
+func newVolume(e *entry, name, uid string, spec *logv1.VolumeSpec) *logv1.ClusterVolume {
+	spec.Format = max(spec.Format, logv1.VolumeFormat_VOLUME_FORMAT_RAW)
+	return &logv1.ClusterVolume{
+		Name: name, Uid: uid, Spec: spec, CreateTime: e.time(),
+		Status: &logv1.VolumeStatus{Phase: logv1.VolumePhase_VOLUME_PHASE_WAITING, Message: text.VolumeUnplaced.With()},
+	}
 }
 
 // hostFor is the emptiest host with room for a volume, and for a VM beside it.
@@ -147,7 +153,7 @@ func (s *State) noDisk(n *logv1.Node, more uint64) *logv1.Response {
 	return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.NotEnoughDisk, n.Name, free, more)
 }
 
-// bind gives a volume its host, for good. Both are the caller's own, and are not
+// bind gives a volume its host. Both are the caller's own, and are not
 // stored here.
 func (s *State) bind(e *entry, v *logv1.ClusterVolume, node *logv1.Node) {
 	v.NodeId, v.Node, v.OrderRevision = node.Id, node.Name, e.index
@@ -269,8 +275,8 @@ func (s *State) forgetVolume(e *entry, v *logv1.ClusterVolume) {
 	s.freed()
 }
 
-// inTheWay is who has a volume so that somebody else cannot have it, in words: one
-// may write it, or some read it.
+// inTheWay names the VM that keeps another VM from attaching a volume. A volume has one writer, or
+// several readers.
 func (s *State) inTheWay(v *logv1.ClusterVolume, uid string, readOnly bool) (by string) {
 	s.VolumeUses(v.Uid, func(vm *logv1.VM, reads bool) bool {
 		if vm.Uid == uid || readOnly && reads {
@@ -595,12 +601,12 @@ func (s *State) volumesOf(node uint64) (list []*logv1.ClusterVolume) {
 
 // freeVolumes releases the volumes of a VM of which nothing is left, and deletes those that
 // its user wants deleted with it. A volume that the VM only read, or that an update has
-// detached, is not the VM's to take along.
+// detached, is not the VM's to take along. With delete_after_end, the volumes of the image are deleted.
 func (s *State) freeVolumes(e *entry, vm *logv1.VM) {
-	if !vm.DeleteVolumes {
-		return
-	}
 	for _, h := range vm.Volumes {
+		if !vm.DeleteVolumes && !(vm.Spec.DeleteAfterEnd && isImageVolume(vm, h.Volume)) {
+			continue
+		}
 		v := s.VolumeByUID(h.Uid)
 		if v != nil && !h.ReadOnly && !h.Leaving && !v.Deleting && s.inTheWay(v, "", false) == "" {
 			s.condemn(e, v)

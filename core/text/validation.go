@@ -12,6 +12,7 @@ var (
 	BurstOutOfRange       = define("BurstOutOfRange", "%[1]s is out of range", "use 65536 to 1073741824, and at most what passes in a minute")
 	CmdlineInvalid        = define("CmdlineInvalid", "the command line has characters that a kernel can't read", "use printable ASCII in one line")
 	CmdlineWithInterfaces = define("CmdlineWithInterfaces", "%[1]s bytes are too long for a VM with %[2]s interfaces, whose addresses are on the command line, too", "use at most %[3]s")
+	ContainerNeedsAgent   = define("ContainerNeedsAgent", "container images need the guest agent, which does not work with %[1]s yet", "use qemu, or leave out the hypervisor")
 	ContainerEmpty        = define("ContainerEmpty", "the configuration of the image is missing", "add it")
 	DevicesNeedImage      = define("DevicesNeedImage", "only VMs of an image can have devices", "remove them; a NixOS VM names its devices in its own modules (microvm.devices)")
 	DigestInvalid         = define("DigestInvalid", "%[1]q is not a SHA-256 digest", "use the 64 lower-case hexadecimal digits that sha256sum prints")

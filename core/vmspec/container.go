@@ -1,9 +1,12 @@
 package vmspec
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
+	"path"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/blixard/blixard/core/text"
@@ -131,8 +134,8 @@ func shallow(s *logv1.VMSpec) *logv1.VMSpec {
 	return out
 }
 
-// standIn returns a spec with some image in place of the one that a container image names, so
-// that everything else in the spec can be checked without the cluster.
+// standIn returns a spec with a placeholder for its container image. The rest of the spec
+// can then be checked without the cluster.
 func standIn(s *logv1.VMSpec) *logv1.VMSpec {
 	any := &logv1.Artifact{Digest: strings.Repeat("0", 64), Size: 1}
 	return WithImage(s, any, &logv1.ContainerConfig{Command: []string{"program"}}, &logv1.GuestKernel{Kernel: any, Initrd: any})
@@ -280,4 +283,38 @@ func ValidateKernel(k *logv1.GuestKernel) *logv1.Error {
 		return nil
 	}
 	return ValidateDigest("kernel.agent", k.GetAgent())
+}
+
+// CompareVersions compares the versions of two kernels by their numbers.
+func CompareVersions(a, b string) int {
+	numbers := func(version string) (list []int) {
+		for _, digits := range strings.FieldsFunc(version, func(r rune) bool { return r < '0' || r > '9' }) {
+			n, _ := strconv.Atoi(digits) // the largest int after an overflow
+			list = append(list, n)
+		}
+		return list
+	}
+	return cmp.Or(slices.Compare(numbers(a), numbers(b)), strings.Compare(a, b))
+}
+
+// RootOf returns the disk with the container image of a VM, or nil.
+func RootOf(i *logv1.Image) *logv1.Disk {
+	for _, d := range i.GetDisks() {
+		if i.Program != nil && d.Name == RootDisk && d.Source != nil {
+			return d
+		}
+	}
+	return nil
+}
+
+// VolumePaths returns the VOLUME paths of an image at which a volume can be mounted. Images with
+// systemd also declare /sys/fs/cgroup, which the guest provides.
+func VolumePaths(c *logv1.ContainerConfig) (paths []string) {
+	seen := map[string]bool{}
+	for _, p := range c.GetVolumes() {
+		if p = path.Clean("/" + p); checkMountPoint("", p, seen) == nil {
+			paths = append(paths, p)
+		}
+	}
+	return paths
 }

@@ -48,7 +48,7 @@ func TestContainerSpecs(t *testing.T) {
 			s.Volumes = []*logv1.VolumeMount{{Volume: "data", MountPoint: "/proc/x"}}
 		},
 		"spec.volumes[0].disk": func(s *logv1.VMSpec, _ *logv1.ContainerImage) { s.Volumes = []*logv1.VolumeMount{{Volume: "root"}} },
-		"spec.image.program":   func(s *logv1.VMSpec, _ *logv1.ContainerImage) { s.Hypervisor = logv1.Hypervisor_HYPERVISOR_FIRECRACKER },
+		"spec.hypervisor":      func(s *logv1.VMSpec, _ *logv1.ContainerImage) { s.Hypervisor = logv1.Hypervisor_HYPERVISOR_FIRECRACKER },
 		"spec.warm":            func(s *logv1.VMSpec, _ *logv1.ContainerImage) { s.Warm = true },
 	} {
 		if err := ValidateVM("a", spec(change)); err.GetField() != field {

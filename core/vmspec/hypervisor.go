@@ -133,6 +133,9 @@ func checkHypervisor(s *logv1.VMSpec) *logv1.Error {
 	if n := s.GetVcpus(); k != nil && n > k.MaxVCPUs {
 		return invalid("spec.vcpus", text.TooManyVCPUs, k.Name, k.MaxVCPUs, n)
 	}
+	if k != nil && s.GetImage().GetProgram() != nil && k.Answer(logv1.Capability_CAPABILITY_AGENT) != hypervisor.Yes {
+		return invalid("spec.hypervisor", text.ContainerNeedsAgent, k.Name)
+	}
 	left := hypervisor.Able(0) // those that support all that was checked
 	if k != nil {
 		left = []*hypervisor.Kind{k}

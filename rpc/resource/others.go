@@ -154,7 +154,7 @@ func container(c *logv1.ContainerConfig) *blixardv1.ContainerConfig {
 
 // GuestKernel converts a kernel for VMs with container images.
 func GuestKernel(k *logv1.GuestKernel) *blixardv1.GuestKernel {
-	return &blixardv1.GuestKernel{Version: k.Version, Kernel: ref(k.Kernel), Initrd: ref(k.Initrd), CreateTime: k.CreateTime}
+	return &blixardv1.GuestKernel{Version: k.Version, Kernel: ref(k.Kernel), Initrd: ref(k.Initrd), CreateTime: k.CreateTime, Pinned: k.Pinned}
 }
 
 // Event converts an event.

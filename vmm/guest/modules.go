@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"os/exec"
 	"path"
+	"slices"
 	"strings"
 )
 
@@ -16,8 +17,8 @@ type Module struct {
 	Data []byte
 }
 
-// loadOrder has every module after those it needs. We carry the list rather
-// than read modules.dep, because a kernel package that was unpacked and not
+// loadOrder has every module after those it needs. The list must work
+// without modules.dep, because a kernel package that was unpacked and not
 // installed has none.
 var loadOrder = []string{
 	"virtio_ring", "virtio",
@@ -43,24 +44,12 @@ var ErrNoModules = errors.New("no virtio module found")
 // Compressed ones (.ko.xz, .ko.zst) are unpacked here, since only newer
 // kernels can do it themselves.
 func FindModules(dir fs.FS) ([]Module, error) {
-	paths := map[string]string{} // module name -> path
-	err := fs.WalkDir(dir, ".", func(p string, d fs.DirEntry, err error) error {
-		if err != nil {
-			return err
-		}
-		// Modules name themselves with either of - and _ over the years.
-		if base, _, ok := strings.Cut(path.Base(p), ".ko"); ok && d.Type().IsRegular() {
-			if key := canonical(base); paths[key] == "" { // the first one, in WalkDir's sorted order
-				paths[key] = p
-			}
-		}
-		return nil
-	})
+	paths, err := ModulePaths(dir, ".")
 	if err != nil {
 		return nil, fmt.Errorf("find kernel modules: %w", err)
 	}
 	var found []Module
-	for _, name := range loadOrder {
+	for _, name := range withDependencies(dir, loadOrder) {
 		p, ok := paths[canonical(name)]
 		if !ok {
 			continue
@@ -75,6 +64,58 @@ func FindModules(dir fs.FS) ([]Module, error) {
 		return nil, fmt.Errorf("find kernel modules: %w: want a folder such as lib/modules/6.1.0-1-cloud-amd64", ErrNoModules)
 	}
 	return found, nil
+}
+
+// ModulePaths returns the paths of the modules below a directory, by their names with _ for -. The search
+// follows links, which NixOS has there, except those to the sources of the kernel.
+func ModulePaths(root fs.FS, dir string) (map[string]string, error) {
+	paths := map[string]string{}
+	for dirs := []string{dir}; len(dirs) > 0; dirs = dirs[1:] {
+		entries, err := fs.ReadDir(root, dirs[0])
+		if err != nil {
+			return nil, err
+		}
+		for _, e := range entries {
+			p := path.Join(dirs[0], e.Name())
+			info, err := fs.Stat(root, p)
+			switch {
+			case err != nil, e.Name() == "build", e.Name() == "source":
+			case info.IsDir():
+				dirs = append(dirs, p)
+			case strings.Contains(e.Name(), ".ko") && paths[ModuleName(p)] == "":
+				paths[ModuleName(p)] = p
+			}
+		}
+	}
+	return paths, nil
+}
+
+// withDependencies inserts before each module those that modules.dep lists for it.
+func withDependencies(dir fs.FS, names []string) (all []string) {
+	table, _ := fs.ReadFile(dir, "modules.dep")
+	needs := map[string][]string{}
+	for line := range strings.Lines(string(table)) {
+		module, others, _ := strings.Cut(line, ":")
+		needs[ModuleName(module)] = strings.Fields(others)
+	}
+	add := func(name string) {
+		if !slices.ContainsFunc(all, func(n string) bool { return canonical(n) == canonical(name) }) {
+			all = append(all, name)
+		}
+	}
+	for _, name := range names {
+		for _, p := range slices.Backward(needs[canonical(name)]) { // a line has indirect dependencies, too
+			add(ModuleName(p))
+		}
+		add(name)
+	}
+	return all
+}
+
+// ModuleName returns the name of the module in a file, with _ for -.
+func ModuleName(file string) string {
+	name, _, _ := strings.Cut(path.Base(file), ".ko")
+	return canonical(name)
 }
 
 func canonical(name string) string { return strings.ReplaceAll(name, "-", "_") }

@@ -84,6 +84,9 @@ func RunDaemon(ctx context.Context, cfg *Config, stderr io.Writer) error {
 		log.Info("this node is not in a cluster yet: run 'blixard cluster init' to create one, or 'blixard cluster join SERVER' to join one")
 	}
 	systemd.say("READY=1")
+	if d.self.Server && d.world.Load() != nil {
+		go d.server.RefreshKernel(ctx)
+	}
 
 	select {
 	case <-ctx.Done():
@@ -138,7 +141,7 @@ func (d *daemon) open() (listeners []net.Listener, err error) {
 		return listeners, err
 	}
 	d.peers = peer.NewPeers(peer.PeersConfig{TLS: d.tls, Deliver: d.deliver, Log: d.log})
-	served := rpc.Config{Metrics: d.metrics.handler, Answered: d.metrics.answered, Opened: d.metrics.opened, Backend: d, Blobs: d.store, Logs: d, Guests: daemonGuests{d}, Closures: d, Containers: d.cfg.containers(), Disks: d, LeftDisks: d, Arrivals: d, Peers: d.peers, TLS: d.tls, Version: d.cfg.Version, Log: d.log}
+	served := rpc.Config{Metrics: d.metrics.handler, Answered: d.metrics.answered, Opened: d.metrics.opened, Backend: d, Blobs: d.store, Logs: d, Guests: daemonGuests{d}, Closures: d, Containers: d.containers(), Disks: d, LeftDisks: d, Arrivals: d, Peers: d.peers, TLS: d.tls, Version: d.cfg.Version, Log: d.log}
 	if p := FindParser(d.cfg.Nix.Path, d.log); p != nil {
 		served.CheckVM = p.Check
 	}

@@ -1,10 +1,14 @@
 package daemon
 
 import (
+	"bytes"
+	"context"
+	"debug/elf"
 	"errors"
 	"fmt"
 	"io/fs"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"runtime"
 
@@ -13,11 +17,13 @@ import (
 	"github.com/blixard/blixard/rpc"
 	"github.com/blixard/blixard/vmm/guest/hostkernel"
 	"github.com/blixard/blixard/vmm/oci"
+	"github.com/blixard/blixard/vmm/runner"
 )
 
-// containers returns what the node needs to store container images. Nobody but users of this machine
-// reaches a node without a port, so it may use their registries on loopback.
-func (c *Config) containers() *rpc.Containers {
+// containers returns what the node needs to store container images. Only users of this machine
+// reach a node without a port, so it may use their registries on loopback.
+func (d *daemon) containers() *rpc.Containers {
+	c := d.cfg
 	registries := c.Registries
 	if c.Listen == NoPort {
 		registries = append([]string{"localhost", "127.0.0.1", "::1"}, registries...)
@@ -25,16 +31,15 @@ func (c *Config) containers() *rpc.Containers {
 	return &rpc.Containers{
 		Puller: &oci.Puller{Registries: registries, Architecture: runtime.GOARCH},
 		Dir:    filepath.Join(c.DataDir, "images"),
-		Kernel: guestKernel,
+		Kernel: d.findKernel,
 	}
 }
 
-// guestAgent is the program that runs in VMs with container images. It is installed beside ours.
+// guestAgent is the program that runs in VMs with container images. The file is next to blixard.
 const guestAgent = "blixard-guest"
 
-// guestKernel returns a kernel of this machine for VMs with container images, or nil if the agent is
-// the one with the digest.
-func guestKernel(agent string) (*hostkernel.Packed, error) {
+// findKernel is rpc.Containers.Kernel.
+func (d *daemon) findKernel(ctx context.Context, wanted func(version, agent string) bool) (*hostkernel.Packed, error) {
 	self, err := os.Executable()
 	if err != nil {
 		return nil, err
@@ -44,22 +49,47 @@ func guestKernel(agent string) (*hostkernel.Packed, error) {
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, fmt.Errorf("the agent for VMs with container images is missing: %s; scripts/build makes it", path)
 	}
-	if err != nil || hostkernel.AgentDigest(program) == agent {
+	if err != nil {
 		return nil, err
+	}
+	if f, err := elf.NewFile(bytes.NewReader(program)); err != nil || f.Section(".interp") != nil {
+		return nil, fmt.Errorf("the agent %s is not a static program: build it with CGO_ENABLED=0, as scripts/build does", path)
 	}
 	var name unix.Utsname
 	if err := unix.Uname(&name); err != nil {
 		return nil, err
 	}
-	k, err := hostkernel.Find(os.DirFS("/"), unix.ByteSliceToString(name.Release[:]), setupCache())
-	if err != nil {
-		return nil, err
+	var host *runner.Host
+	if w := d.world.Load(); w != nil {
+		host = w.host
 	}
-	return k.Pack(program)
+	var tested *hostkernel.Packed
+	var bootErr error
+	_, err = hostkernel.Find(os.DirFS("/"), unix.ByteSliceToString(name.Release[:]), func(k *hostkernel.Kernel) error {
+		if !wanted(k.Version, hostkernel.AgentDigest(program)) {
+			return nil
+		}
+		packed, err := k.Pack(program)
+		if err != nil {
+			return err
+		}
+		var console string
+		if console, bootErr = runner.BootKernel(ctx, host, packed.Kernel, packed.Initrd); bootErr != nil {
+			return bootErr
+		}
+		if err = hostkernel.CheckConsole(console); err == nil {
+			tested = packed
+		}
+		return err
+	}, SetupCache())
+	if missing := new(hostkernel.NotFound); errors.Is(bootErr, exec.ErrNotFound) && errors.As(err, &missing) {
+		missing.Package = "qemu-system-x86"
+	}
+	return tested, err
 }
 
-// setupCache is where scripts/setup keeps a kernel for machines without one, such as containers.
-func setupCache() string {
+// SetupCache returns where scripts/setup keeps a kernel for machines without one, such as containers.
+func SetupCache() string {
 	if dir := os.Getenv("BLIXARD_CACHE"); dir != "" {
 		return dir
 	}

@@ -1269,8 +1269,10 @@ type GuestKernel struct {
 	Version string    `protobuf:"bytes,1,opt,name=version,proto3" json:"version,omitempty"`
 	Kernel  *ImageRef `protobuf:"bytes,2,opt,name=kernel,proto3" json:"kernel,omitempty"`
 	// The modules of the kernel, and Blixard's agent.
-	Initrd        *ImageRef              `protobuf:"bytes,3,opt,name=initrd,proto3" json:"initrd,omitempty"`
-	CreateTime    *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=create_time,json=createTime,proto3" json:"create_time,omitempty"`
+	Initrd     *ImageRef              `protobuf:"bytes,3,opt,name=initrd,proto3" json:"initrd,omitempty"`
+	CreateTime *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=create_time,json=createTime,proto3" json:"create_time,omitempty"`
+	// SetKernel has chosen this kernel. New VMs get it even if the cluster has a newer one.
+	Pinned        bool `protobuf:"varint,5,opt,name=pinned,proto3" json:"pinned,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1331,6 +1333,13 @@ func (x *GuestKernel) GetCreateTime() *timestamppb.Timestamp {
 		return x.CreateTime
 	}
 	return nil
+}
+
+func (x *GuestKernel) GetPinned() bool {
+	if x != nil {
+		return x.Pinned
+	}
+	return false
 }
 
 type ListKernelsRequest struct {
@@ -1423,9 +1432,10 @@ func (x *ListKernelsResponse) GetKernels() []*GuestKernel {
 }
 
 type SetKernelRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	RequestId     string                 `protobuf:"bytes,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
-	Version       string                 `protobuf:"bytes,2,opt,name=version,proto3" json:"version,omitempty"`
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	RequestId string                 `protobuf:"bytes,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	// Empty: always the newest kernel.
+	Version       string `protobuf:"bytes,2,opt,name=version,proto3" json:"version,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1584,13 +1594,14 @@ const file_blixard_v1_image_proto_rawDesc = "" +
 	"request_id\x18\x01 \x01(\tR\trequestId\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x03 \x01(\tR\x03uid\x12\x1a\n" +
-	"\brevision\x18\x04 \x01(\x04R\brevision\"\xc0\x01\n" +
+	"\brevision\x18\x04 \x01(\x04R\brevision\"\xd8\x01\n" +
 	"\vGuestKernel\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\tR\aversion\x12,\n" +
 	"\x06kernel\x18\x02 \x01(\v2\x14.blixard.v1.ImageRefR\x06kernel\x12,\n" +
 	"\x06initrd\x18\x03 \x01(\v2\x14.blixard.v1.ImageRefR\x06initrd\x12;\n" +
 	"\vcreate_time\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\n" +
-	"createTime\"*\n" +
+	"createTime\x12\x16\n" +
+	"\x06pinned\x18\x05 \x01(\bR\x06pinned\"*\n" +
 	"\x12ListKernelsRequest\x12\x14\n" +
 	"\x05stale\x18\x01 \x01(\bR\x05stale\"H\n" +
 	"\x13ListKernelsResponse\x121\n" +

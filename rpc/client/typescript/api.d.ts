@@ -1642,10 +1642,13 @@ export interface GuestKernel {
   /** The modules of the kernel, and Blixard's agent. */
   initrd?: ImageRef;
   createTime?: string;
+  /** SetKernel has chosen this kernel. New VMs get it even if the cluster has a newer one. */
+  pinned?: boolean;
 }
 
 export interface SetKernelRequest {
   requestId?: string;
+  /** Empty: always the newest kernel. */
   version?: string;
 }
 

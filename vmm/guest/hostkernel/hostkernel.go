@@ -21,9 +21,9 @@ import (
 	"io/fs"
 	"path"
 	"slices"
-	"strconv"
 	"strings"
 
+	"github.com/blixard/blixard/core/vmspec"
 	"github.com/blixard/blixard/vmm/guest"
 )
 
@@ -53,11 +53,15 @@ func (e *NotFound) Error() string {
 	return "this host has no kernel for container images"
 }
 
-// Find returns a kernel that is installed below root: that of the release if there is one, and
-// otherwise the newest. Caches are directories of scripts/setup.
-func Find(root fs.FS, release string, caches ...string) (*Kernel, error) {
+// Find returns the first kernel below root that has the needed modules, and that accept returns no
+// error for. Find tries the kernel of the release, then the others from the newest to the oldest.
+// Caches are directories of scripts/setup.
+func Find(root fs.FS, release string, accept func(*Kernel) error, caches ...string) (*Kernel, error) {
 	var all []*Kernel
 	add := func(version, modules string, images ...string) {
+		if slices.ContainsFunc(all, func(k *Kernel) bool { return k.Version == version && k.modules == strings.TrimPrefix(modules, "usr/") }) {
+			return // /lib is a link to /usr/lib
+		}
 		for _, image := range images {
 			if info, err := fs.Stat(root, image); err == nil && info.Mode().IsRegular() {
 				all = append(all, &Kernel{Version: version, root: root, image: image, modules: modules})
@@ -78,7 +82,7 @@ func Find(root fs.FS, release string, caches ...string) (*Kernel, error) {
 		if (a.Version == release) != (b.Version == release) {
 			return map[bool]int{true: -1, false: 1}[a.Version == release]
 		}
-		return compare(b.Version, a.Version)
+		return vmspec.CompareVersions(b.Version, a.Version)
 	})
 	for _, c := range caches {
 		c = strings.Trim(c, "/")
@@ -92,7 +96,11 @@ func Find(root fs.FS, release string, caches ...string) (*Kernel, error) {
 	for _, k := range all {
 		why := k.check()
 		if why == "" {
-			return k, nil
+			err := accept(k)
+			if err == nil {
+				return k, nil
+			}
+			why = "failed its test: " + err.Error()
 		}
 		missing.Rejected = append(missing.Rejected, k.Version+" "+why)
 	}
@@ -117,38 +125,19 @@ func (k *Kernel) check() string {
 	have := map[string]bool{}
 	builtin, _ := fs.ReadFile(k.root, k.modules+"/modules.builtin")
 	for line := range strings.Lines(string(builtin)) {
-		have[moduleName(strings.TrimSpace(line))] = true
+		have[guest.ModuleName(strings.TrimSpace(line))] = true
 	}
-	_ = fs.WalkDir(k.root, k.modules, func(p string, _ fs.DirEntry, err error) error {
-		if err == nil {
-			have[moduleName(p)] = true
-		}
-		return nil
-	})
+	paths, err := guest.ModulePaths(k.root, k.modules)
+	if err != nil {
+		return "cannot be read: " + err.Error()
+	}
 	for _, n := range needed {
 		// Without modules.builtin, as in an unpacked package, ext4 may be in the kernel.
-		if !have[n] && (builtin != nil || n == "erofs" || n == "overlay") {
+		if !have[n] && paths[n] == "" && (builtin != nil || n == "erofs" || n == "overlay") {
 			return "has no module " + n
 		}
 	}
 	return ""
-}
-
-func moduleName(p string) string {
-	name, _, _ := strings.Cut(path.Base(p), ".ko")
-	return strings.ReplaceAll(name, "-", "_")
-}
-
-// compare compares versions by their numbers.
-func compare(a, b string) int {
-	split := func(s string) []string {
-		return strings.FieldsFunc(s, func(r rune) bool { return r < '0' || r > '9' })
-	}
-	number := func(s string) int { n, _ := strconv.Atoi(s); return n }
-	if c := slices.CompareFunc(split(a), split(b), func(x, y string) int { return number(x) - number(y) }); c != 0 {
-		return c
-	}
-	return strings.Compare(a, b)
 }
 
 // packageOf returns the package that has a kernel, by the distribution.
@@ -201,6 +190,21 @@ func (k *Kernel) Pack(agent []byte) (*Packed, error) {
 		return nil, err
 	}
 	return &Packed{Version: k.Version, Kernel: image, Initrd: initrd.Bytes(), Agent: AgentDigest(agent)}, nil
+}
+
+// CheckConsole returns an error unless the console of a test boot shows that the agent has started,
+// and has loaded the needed modules.
+func CheckConsole(console string) error {
+	for line := range strings.Lines(console) {
+		isAbout := func(module string) bool { return strings.Contains(line, module+".ko") }
+		switch {
+		case strings.Contains(line, "Kernel panic"), strings.Contains(line, "error: load") && slices.ContainsFunc(needed, isAbout):
+			return errors.New(strings.TrimSpace(line))
+		case strings.Contains(line, "blixard-guest: up"):
+			return nil
+		}
+	}
+	return errors.New("the agent did not start")
 }
 
 // AgentDigest names an agent.

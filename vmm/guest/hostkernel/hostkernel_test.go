@@ -1,6 +1,8 @@
 package hostkernel
 
 import (
+	"bytes"
+	"compress/gzip"
 	"errors"
 	"io/fs"
 	"os"
@@ -53,7 +55,7 @@ func TestKernelIsFound(t *testing.T) {
 			"6.1.0-5", "boot/vmlinuz-6.1.0-5",
 		},
 	} {
-		k, err := Find(tree(c.files...), "6.1.0-5")
+		k, err := Find(tree(c.files...), "6.1.0-5", acceptAll)
 		if err != nil {
 			t.Errorf("%s: %v", name, err)
 		} else if k.Version != c.want || k.image != c.image {
@@ -66,7 +68,7 @@ func TestKernelIsFound(t *testing.T) {
 func TestCachedKernelServes(t *testing.T) {
 	files := tree(append(modules("home/me/.cache/blixard/kernel-6.1.0-1/modules", ""), "home/me/.cache/blixard/kernel-6.1.0-1/vmlinuz", "lib/modules/6.5/modules.dep")...)
 	files["home/me/.cache/blixard/kernel-version"] = &fstest.MapFile{Data: []byte("6.1.0-1\n")}
-	k, err := Find(files, "6.5", "/home/me/.cache/blixard")
+	k, err := Find(files, "6.5", acceptAll, "/home/me/.cache/blixard")
 	if err != nil || k.Version != "6.1.0-1" {
 		t.Fatalf("%+v, %v", k, err)
 	}
@@ -75,12 +77,12 @@ func TestCachedKernelServes(t *testing.T) {
 func TestNoKernel(t *testing.T) {
 	files := tree("boot/vmlinuz-5.4", "lib/modules/5.4/kernel/overlay.ko")
 	files["etc/os-release"] = &fstest.MapFile{Data: []byte("ID=ubuntu\nID_LIKE=debian\n")}
-	_, err := Find(files, "5.4")
+	_, err := Find(files, "5.4", acceptAll)
 	var missing *NotFound
 	if !errors.As(err, &missing) || missing.Package != "linux-image-generic" || !strings.Contains(err.Error(), "5.4 has no module erofs") {
 		t.Errorf("%v", err)
 	}
-	if _, err := Find(fstest.MapFS{}, ""); !errors.As(err, &missing) || missing.Package == "" || len(missing.Rejected) > 0 {
+	if _, err := Find(fstest.MapFS{}, "", acceptAll); !errors.As(err, &missing) || missing.Package == "" || len(missing.Rejected) > 0 {
 		t.Errorf("%v", err)
 	}
 }
@@ -92,7 +94,7 @@ func TestPackedKernel(t *testing.T) {
 		t.Skip(err)
 	}
 	cache := filepath.Join(home, ".cache", "blixard")
-	k, err := Find(fs.FS(os.DirFS("/")), "none", cache)
+	k, err := Find(fs.FS(os.DirFS("/")), "none", acceptAll, cache)
 	if err != nil {
 		t.Skipf("no kernel: run scripts/setup (%v)", err)
 	}
@@ -102,5 +104,49 @@ func TestPackedKernel(t *testing.T) {
 	}
 	if !strings.HasPrefix(string(p.Kernel), "\x7fELF") || !strings.Contains(string(p.Initrd), "erofs.ko") || p.Agent != AgentDigest([]byte("agent")) {
 		t.Errorf("a kernel of %d bytes and an initrd of %d", len(p.Kernel), len(p.Initrd))
+	}
+}
+
+func acceptAll(*Kernel) error { return nil }
+
+func TestKernelThatDoesNotBootIsSkipped(t *testing.T) {
+	files := tree(slices.Concat(modules("lib/modules/6.1", ""), modules("lib/modules/6.9", ""), []string{"boot/vmlinuz-6.1", "boot/vmlinuz-6.9"})...)
+	consoles := map[string]string{
+		"6.9": "blixard-guest: error: load 20-erofs.ko: no such file or directory\nblixard-guest: up\n",
+		"6.1": "blixard-guest: error: load 12-pvpanic.ko: invalid argument\nblixard-guest: up\n",
+	}
+	boot := func(k *Kernel) error { return CheckConsole(consoles[k.Version]) }
+	if k, err := Find(files, "6.9", boot); err != nil || k.Version != "6.1" {
+		t.Errorf("%+v, %v", k, err)
+	}
+	delete(consoles, "6.1")
+	if _, err := Find(files, "6.9", boot); err == nil || !strings.Contains(err.Error(), "erofs.ko") || !strings.Contains(err.Error(), "6.1 failed its test") {
+		t.Errorf("the error is %v", err)
+	}
+}
+
+// The modules of NixOS are behind links into its store. In newer kernels, erofs needs other modules.
+func TestLinkedModulesArePackedWithTheirDependencies(t *testing.T) {
+	const dir = "run/booted-system/kernel-modules/lib/modules/6.12"
+	var module bytes.Buffer
+	z := gzip.NewWriter(&module)
+	z.Write([]byte("\x7fELF"))
+	z.Close()
+	files := tree("run/booted-system/kernel")
+	for _, p := range append(modules("store", ".gz"), "store/kernel/netfs.ko.gz") {
+		files[p] = &fstest.MapFile{Data: module.Bytes()}
+	}
+	files[dir+"/kernel"] = &fstest.MapFile{Mode: fs.ModeSymlink, Data: []byte("../../../../../../store/kernel")}
+	files[dir+"/modules.dep"] = &fstest.MapFile{Data: []byte("kernel/erofs.ko.gz: kernel/netfs.ko.gz\nkernel/netfs.ko.gz:\n")}
+	k, err := Find(files, "6.12", acceptAll)
+	if err != nil {
+		t.Fatal(err)
+	}
+	p, err := k.Pack([]byte("agent"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if netfs := bytes.Index(p.Initrd, []byte("netfs.ko")); netfs < 0 || netfs > bytes.Index(p.Initrd, []byte("erofs.ko")) {
+		t.Error("netfs is not loaded before erofs")
 	}
 }

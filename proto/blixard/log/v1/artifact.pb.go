@@ -293,8 +293,10 @@ type GuestKernel struct {
 	// Has the kernel's modules and the agent.
 	Initrd *Artifact `protobuf:"bytes,3,opt,name=initrd,proto3" json:"initrd,omitempty"`
 	// SHA-256 of the agent.
-	Agent         string                 `protobuf:"bytes,4,opt,name=agent,proto3" json:"agent,omitempty"`
-	CreateTime    *timestamppb.Timestamp `protobuf:"bytes,5,opt,name=create_time,json=createTime,proto3" json:"create_time,omitempty"`
+	Agent      string                 `protobuf:"bytes,4,opt,name=agent,proto3" json:"agent,omitempty"`
+	CreateTime *timestamppb.Timestamp `protobuf:"bytes,5,opt,name=create_time,json=createTime,proto3" json:"create_time,omitempty"`
+	// A user has chosen this kernel, so it stays the first one.
+	Pinned        bool `protobuf:"varint,6,opt,name=pinned,proto3" json:"pinned,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -362,6 +364,13 @@ func (x *GuestKernel) GetCreateTime() *timestamppb.Timestamp {
 		return x.CreateTime
 	}
 	return nil
+}
+
+func (x *GuestKernel) GetPinned() bool {
+	if x != nil {
+		return x.Pinned
+	}
+	return false
 }
 
 // GuestKernels are those that the cluster has. New VMs get the first one.
@@ -1065,14 +1074,15 @@ const file_blixard_log_v1_artifact_proto_rawDesc = "" +
 	" \x03(\tR\avolumes\x1a6\n" +
 	"\bEnvEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xde\x01\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xf6\x01\n" +
 	"\vGuestKernel\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\tR\aversion\x120\n" +
 	"\x06kernel\x18\x02 \x01(\v2\x18.blixard.log.v1.ArtifactR\x06kernel\x120\n" +
 	"\x06initrd\x18\x03 \x01(\v2\x18.blixard.log.v1.ArtifactR\x06initrd\x12\x14\n" +
 	"\x05agent\x18\x04 \x01(\tR\x05agent\x12;\n" +
 	"\vcreate_time\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\n" +
-	"createTime\"E\n" +
+	"createTime\x12\x16\n" +
+	"\x06pinned\x18\x06 \x01(\bR\x06pinned\"E\n" +
 	"\fGuestKernels\x125\n" +
 	"\akernels\x18\x01 \x03(\v2\x1b.blixard.log.v1.GuestKernelR\akernels\"e\n" +
 	"\rUploadRequest\x126\n" +

@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_artifact_proto_rawDesc)-2693) + uint(2693-len(file_blixard_log_v1_artifact_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_artifact_proto_rawDesc)-2717) + uint(2717-len(file_blixard_log_v1_artifact_proto_rawDesc))
 
 func (x *ArtifactRecord) sizeWire() (n int) {
 	if x == nil {
@@ -243,6 +243,9 @@ func (x *GuestKernel) sizeWire() (n int) {
 	if x.CreateTime != nil {
 		n += 1 + protowire.SizeBytes(sizeTimestamp(x.CreateTime))
 	}
+	if x.Pinned {
+		n += 1 + 1
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -252,6 +255,10 @@ func (x *GuestKernel) writeWire(b []byte, i int) int {
 		return i
 	}
 	i = putBytes(b, i, x.unknownFields)
+	if x.Pinned {
+		i = putBool(b, i, x.Pinned)
+		i = putVarint(b, i, 48)
+	}
 	if x.CreateTime != nil {
 		{
 			end := i

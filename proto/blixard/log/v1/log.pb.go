@@ -4675,7 +4675,7 @@ func (x *DeleteImageOp) GetName() string {
 // SetKernelOp makes a kernel the one that new VMs with container images get.
 type SetKernelOp struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Only with a version: one that the cluster has.
+	// With files: a kernel to store. Only with a version: the kernel to pin. Empty: pin none.
 	Kernel        *GuestKernel `protobuf:"bytes,1,opt,name=kernel,proto3" json:"kernel,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -1668,10 +1668,13 @@ class GuestKernel(TypedDict, total=False):
     # The modules of the kernel, and Blixard's agent.
     initrd: ImageRef
     createTime: str
+    # SetKernel has chosen this kernel. New VMs get it even if the cluster has a newer one.
+    pinned: bool
 
 
 class SetKernelRequest(TypedDict, total=False):
     requestId: str
+    # Empty: always the newest kernel.
     version: str
 
 

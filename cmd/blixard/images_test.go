@@ -1,0 +1,130 @@
+package main
+
+import (
+	"bytes"
+	"encoding/base64"
+	"fmt"
+	"io/fs"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	v1 "github.com/google/go-containerregistry/pkg/v1"
+	"github.com/google/go-containerregistry/pkg/v1/empty"
+	"github.com/google/go-containerregistry/pkg/v1/layout"
+	"github.com/google/go-containerregistry/pkg/v1/tarball"
+
+	"github.com/blixard/blixard/cmd/blixard/failure"
+)
+
+// Prints runs a command line that has to succeed, and to print all of words.
+func (c *Cluster) Prints(words []string, args ...string) {
+	c.t.Helper()
+	out := c.Must(args...)
+	for _, w := range words {
+		if !strings.Contains(out, w) {
+			c.t.Errorf("blixard %s does not print %q:\n%s", strings.Join(args, " "), w, out)
+		}
+	}
+}
+
+// tinyImage returns an image without files. VMs with it can be created, and can't run.
+func tinyImage(command string) testImage { return testImage{config: v1.Config{Cmd: []string{command}}} }
+
+// The parts share a cluster, because its first image costs a test boot of the kernel.
+func TestImageCommands(t *testing.T) {
+	t.Parallel()
+	r := startRegistry(t)
+	app := r.Add("app:1", tinyImage("/one"))
+	c := up(t, 1, withRegistry)
+
+	c.Must("image", "pull", app)
+	c.Must("vm", "create", "web", "--no-wait", "--require", "rack=none", "--image", app)
+	c.Prints([]string{app, "KiB", "web"}, "image", "list")
+	c.Prints([]string{"/one", "amd64", "web"}, "image", "inspect", app)
+	c.Fails(failure.ExitConflict, []string{"web"}, "image", "delete", app)
+	c.Fails(failure.ExitUsage, []string{"guest agent", "Firecracker"}, "vm", "create", "other", "--image", app, "--hypervisor", "firecracker")
+	c.Fails(failure.ExitNotFound, []string{"does not have the image"}, "image", "pull", r.Host+"/none")
+
+	version := strings.TrimSpace(c.Must("kernel", "list", "-o", "name"))
+	c.Prints([]string{version, "pinned"}, "kernel", "set", version)
+	c.Prints([]string{version, "newest"}, "kernel", "set", "newest")
+	c.Fails(failure.ExitNotFound, []string{"no kernel 1.0"}, "kernel", "set", "1.0")
+
+	before := c.Must("image", "list", "-o", "name")
+	c.Fails(failure.ExitUsage, []string{"'..'"}, "image", "pull", r.Add("app:1", testImage{links: map[string]string{"../x": "y"}}))
+	if after := c.Must("image", "list", "-o", "name"); after != before {
+		t.Errorf("a harmful image has changed the images from\n%sto\n%s", before, after)
+	}
+
+	checkImports(t, c)
+	checkPrivatePull(t, c, r)
+	c.Prints([]string{"saved:1", "layout:1", "private"}, "image", "prune")
+	if after := c.Must("image", "list", "-o", "name"); after != before {
+		t.Errorf("prune has left\n%swant\n%s", after, before)
+	}
+	c.Must("vm", "delete", "-y", "web")
+	c.Must("image", "delete", app)
+
+	file := filepath.Join(t.TempDir(), "debian.img")
+	if err := os.WriteFile(file, []byte("disk"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	c.Must("image", "push", file)
+	c.Must("vm", "create", "dot", "--validate-only", "--kernel", "debian.img")
+}
+
+func checkImports(t *testing.T, c *Cluster) {
+	var archive bytes.Buffer
+	if err := tarball.Write(nil, tinyImage("/saved").buildImage(t), &archive); err != nil {
+		t.Fatal(err)
+	}
+	if r := c.RunInput(archive.String(), "image", "import", "-", "saved:1"); r.code != 0 {
+		t.Error(r)
+	}
+	dir := orPanic(layout.Write(t.TempDir(), empty.Index))
+	if err := dir.AppendImage(tinyImage("/layout").buildImage(t)); err != nil {
+		t.Fatal(err)
+	}
+	c.Must("image", "import", string(dir), "layout:1")
+}
+
+// checkPrivatePull checks that only the command line has the password, and that the node stores no token.
+func checkPrivatePull(t *testing.T, c *Cluster, r *Registry) {
+	const token = "token-for-one-repository"
+	r.Add("private", tinyImage("/private"))
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
+		switch _, password, _ := req.BasicAuth(); {
+		case req.URL.Path == "/token" && password == "right" && req.FormValue("scope") == "repository:private:pull":
+			fmt.Fprintf(w, `{"token":%q}`, token)
+		case req.Header.Get("Authorization") == "Bearer "+token:
+			r.ServeHTTP(w, req)
+		default:
+			w.Header().Set("WWW-Authenticate", `Bearer realm="http://`+req.Host+`/token",service="test"`)
+			w.WriteHeader(http.StatusUnauthorized)
+		}
+	}))
+	defer server.Close()
+	host, dir := server.Listener.Addr().String(), t.TempDir()
+	c.env = append(c.env, "DOCKER_CONFIG="+dir)
+	logIn := func(password string) {
+		config := fmt.Appendf(nil, `{"auths":{%q:{"auth":%q}}}`, host, base64.StdEncoding.EncodeToString([]byte("me:"+password)))
+		if err := os.WriteFile(filepath.Join(dir, "config.json"), config, 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	c.Fails(failure.ExitNotFound, []string{"docker login"}, "image", "pull", host+"/private")
+	logIn("wrong")
+	c.Fails(failure.ExitError, []string{"cannot log in"}, "image", "pull", host+"/private")
+	logIn("right")
+	c.Must("image", "pull", host+"/private")
+	filepath.WalkDir(c.dir, func(path string, _ fs.DirEntry, _ error) error {
+		if data, _ := os.ReadFile(path); bytes.Contains(data, []byte(token)) {
+			t.Errorf("%s contains the token", path)
+		}
+		return nil
+	})
+}

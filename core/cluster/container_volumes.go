@@ -1,0 +1,69 @@
+package cluster
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/blixard/blixard/core/text"
+	"github.com/blixard/blixard/core/vmspec"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+// Each path that a container image declares as VOLUME gets a volume when a VM is created, unless the
+// user mounts something there. These volumes are in VM.spec, and not in VM.written_spec.
+
+// imageVolumeMiB is the size of such a volume, unless the layer of the VM is smaller. A host reserves
+// the whole size of a volume.
+const imageVolumeMiB = 4 << 10
+
+// addImageVolumes attaches the volumes of its image to a new VM, and returns them. They are not
+// stored yet.
+func (s *State) addImageVolumes(e *entry, vm *logv1.VM) (volumes []*logv1.ClusterVolume, _ *logv1.Response) {
+	if vm.WrittenSpec.GetContainer() == nil {
+		return nil, nil
+	}
+	image := vm.Spec.GetImage()
+	for i, path := range vmspec.VolumePaths(s.Artifact(vmspec.RootOf(image).Source.Digest).Container) {
+		name := fmt.Sprintf("%.36s-%s-%d", vm.Name, vm.Uid, i)
+		if !addImageMount(vm.Spec, &logv1.VolumeMount{Volume: name, Disk: fmt.Sprint("image-volume-", i), MountPoint: path}) {
+			continue
+		}
+		if s.Volume(name) != nil {
+			return nil, refuse(logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, text.VolumeExists, name)
+		}
+		v := newVolume(e, name, fmt.Sprintf("%s.%d", vm.Uid, i), &logv1.VolumeSpec{SizeMib: min(imageVolumeMiB, vmspec.LayerMiB(image))})
+		vm.Volumes = append(vm.Volumes, &logv1.VolumeHold{Volume: name, Uid: v.Uid})
+		volumes = append(volumes, v)
+	}
+	if err := vmspec.ValidateVM(vm.Name, vm.Spec); err != nil {
+		return nil, &logv1.Response{Error: err}
+	}
+	return volumes, nil
+}
+
+// addImageMount adds a volume of the image to a spec, and reports whether it did. The mounts of the
+// user take precedence. The volume keeps the VM on its host, whatever on_host_loss was.
+func addImageMount(spec *logv1.VMSpec, m *logv1.VolumeMount) bool {
+	if slices.ContainsFunc(spec.Volumes, func(o *logv1.VolumeMount) bool { return o.MountPoint == m.MountPoint || o.Volume == m.Volume }) ||
+		slices.ContainsFunc(spec.Shares, func(o *logv1.Share) bool { return o.MountPoint == m.MountPoint }) {
+		return false
+	}
+	spec.Volumes = append(slices.Clip(spec.Volumes), m)
+	spec.OnHostLoss = logv1.OnHostLoss_ON_HOST_LOSS_WAIT
+	return true
+}
+
+// imageMounts returns the volumes that a VM has because of its image.
+func imageMounts(vm *logv1.VM) (mounts []*logv1.VolumeMount) {
+	for _, m := range vm.GetSpec().GetVolumes() {
+		if isImageVolume(vm, m.Volume) {
+			mounts = append(mounts, m)
+		}
+	}
+	return mounts
+}
+
+// isImageVolume reports whether a volume of a VM's spec is there because of its image.
+func isImageVolume(vm *logv1.VM, name string) bool {
+	return vm.WrittenSpec.GetContainer() != nil && !slices.ContainsFunc(vm.WrittenSpec.Volumes, func(m *logv1.VolumeMount) bool { return m.Volume == name })
+}

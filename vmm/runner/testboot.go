@@ -1,0 +1,81 @@
+package runner
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"runtime"
+	"syscall"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/guest/tsc"
+)
+
+// testBootTimeout is enough for an emulated boot on a busy machine.
+const testBootTimeout = time.Minute
+
+var errBootHangs = fmt.Errorf("the guest did not power off within %s", testBootTimeout)
+
+// BootKernel boots a kernel under QEMU, with an initrd whose agent powers off at once, and returns the
+// output of the console. The host is nil on a node that runs no VMs: the guest is then emulated.
+func BootKernel(ctx context.Context, h *Host, kernel, initrd []byte) (string, error) {
+	m := testMachine(h)
+	console, err := m.bootOnce(ctx, kernel, initrd)
+	if errors.Is(err, errBootHangs) && !m.kvm { // see bootWatch
+		return m.bootOnce(ctx, kernel, initrd)
+	}
+	return console, err
+}
+
+func (m machine) bootOnce(ctx context.Context, kernel, initrd []byte) (string, error) {
+	accel := "tcg"
+	if m.kvm {
+		accel = "kvm"
+	}
+	cmdline, err := m.cmdline(boot{name: "test", cmdline: "blixard.behave=exit"})
+	if err != nil {
+		return "", err
+	}
+	ctx, cancel := context.WithTimeoutCause(ctx, testBootTimeout, errBootHangs)
+	defer cancel()
+	cmd := exec.CommandContext(ctx, m.program, "-nodefaults", "-no-user-config", "-display", "none", "-no-reboot", "-serial", "stdio",
+		"-M", machineType, "-accel", accel, "-cpu", "max", "-m", "256", "-kernel", "/proc/self/fd/3", "-initrd", "/proc/self/fd/4", "-append", cmdline)
+	for _, data := range [][]byte{kernel, initrd} {
+		fd, err := unix.MemfdCreate("test-boot", unix.MFD_CLOEXEC)
+		if err != nil {
+			return "", err
+		}
+		f := os.NewFile(uintptr(fd), "test-boot")
+		defer f.Close()
+		if _, err := f.Write(data); err != nil {
+			return "", err
+		}
+		cmd.ExtraFiles = append(cmd.ExtraFiles, f)
+	}
+	runtime.LockOSThread() // Pdeathsig follows the thread
+	defer runtime.UnlockOSThread()
+	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	out, err := cmd.CombinedOutput()
+	switch {
+	case ctx.Err() != nil:
+		err = context.Cause(ctx)
+	case errors.As(err, new(*exec.ExitError)):
+		err = fmt.Errorf("QEMU: %w: %s", err, lastLines(string(out), 1, 300))
+	}
+	return string(out), err
+}
+
+func testMachine(h *Host) machine {
+	if h != nil {
+		if q, ok := h.drivers[logv1.Hypervisor_HYPERVISOR_QEMU].(*qemu); ok {
+			return q.machine
+		}
+	}
+	khz, _ := tsc.KHz() // without it, the guest measures the frequency
+	return machine{program: "qemu-system-x86_64", tscKHz: khz}
+}

@@ -159,7 +159,7 @@ func (u *Unit) planAlive(now int64, c Context) *Action {
 	case !u.Seen.Ready:
 		u.say(logv1.Phase_PHASE_STARTING, "Starting", "its hypervisor has not reported yet that it runs")
 	case u.Seen.DiskFull:
-		u.say(logv1.Phase_PHASE_PAUSED, DiskFull, "the disk of its host is full; the VM continues when there is free space")
+		u.say(logv1.Phase_PHASE_PAUSED, DiskFull, "the disk of its host is full or nearly full; the VM continues when there is free space")
 	case u.Seen.Paused && w.Paused:
 		u.say(logv1.Phase_PHASE_PAUSED, "Paused", "")
 	case u.Seen.Paused:

@@ -10,6 +10,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/runner/artifact"
 )
@@ -37,13 +38,14 @@ func checkDisk(d *logv1.Disk) error {
 	return nil
 }
 
-// roomFor says that there is no room for all that some disks can hold.
-func roomFor(state string, disks []*logv1.Disk) error {
-	if len(disks) == 0 {
+// roomFor returns an error unless the disks of an image fit when they are full. Writable layers are
+// overcommitted, and don't count.
+func roomFor(state string, image *logv1.Image) error {
+	if len(image.Disks) == 0 {
 		return nil
 	}
-	var need int64
-	for _, d := range disks {
+	need := -int64(vmspec.LayerMiB(image)) << 20
+	for _, d := range image.Disks {
 		need += max(int64(d.SizeMib)<<20, int64(d.Source.GetSize()))
 	}
 	if err := room(state, need); err != nil {

@@ -42,7 +42,7 @@ func (h *Host) discover() (*logv1.HostFacts, error) {
 		HoldsForks: h.holds, Kvm: &logv1.KVM{Usable: acceleration.Usable, Why: acceleration.Why}, AllowPaths: h.cfg.AllowPaths, PortSpace: portSpace(h.boot),
 	}
 	h.accelerates = facts.Kvm.Usable
-	facts.DiskShortage = h.shortage(nil)
+	facts.DiskShortage = measureShortage(h.at.states(), nil)
 	if facts.Isolation, err = h.isolate(); err != nil {
 		return nil, err
 	}

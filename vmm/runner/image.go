@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"strings"
 
+	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/guest"
 	"github.com/blixard/blixard/vmm/runner/artifact"
@@ -118,7 +119,7 @@ func (m images) files(ctx context.Context, p place, a *logv1.Assignment, i shim.
 	}
 	comes := a.GetMigration().GetRole() == logv1.MigrationRole_MIGRATION_ROLE_TARGET
 	if comes { // all that they can hold may come
-		if err := roomFor(p.state, image.Disks); err != nil {
+		if err := roomFor(p.state, image); err != nil {
 			return boot{}, err
 		}
 	}
@@ -127,10 +128,16 @@ func (m images) files(ctx context.Context, p place, a *logv1.Assignment, i shim.
 		if comes && !d.ReadOnly {
 			store = nil
 		}
-		if err := makeDisk(ctx, store, p.state, d); err != nil {
+		path := diskPath(p.state, d.Name)
+		if d == vmspec.RootOf(image) { // all VMs of a container image read the same file
+			path, err = m.store.Path(ctx, d.Source.Digest)
+		} else {
+			err = makeDisk(ctx, store, p.state, d)
+		}
+		if err != nil {
 			return boot{}, err
 		}
-		made := disk{name: d.Name, path: diskPath(p.state, d.Name), readOnly: d.ReadOnly, format: "raw", rate: d.Limit.GetBytesPerSecond(), ops: d.Limit.GetOpsPerSecond()}
+		made := disk{name: d.Name, path: path, readOnly: d.ReadOnly, format: "raw", rate: d.Limit.GetBytesPerSecond(), ops: d.Limit.GetOpsPerSecond()}
 		if st, err := os.Stat(made.path); err == nil {
 			made.bytes = st.Size()
 		}

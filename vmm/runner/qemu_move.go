@@ -64,6 +64,9 @@ func (s *qemuSession) leftover(ctx context.Context, c *qmp.Client) error {
 // state is what QEMU says of its guest.
 func (s *qemuSession) state(ctx context.Context, c *qmp.Client) (guestState, error) {
 	status, err := c.Status(ctx)
+	s.mu.Lock()
+	short := s.shortage != nil
+	s.mu.Unlock()
 	switch {
 	case err != nil:
 		return notYet, err
@@ -74,7 +77,7 @@ func (s *qemuSession) state(ctx context.Context, c *qmp.Client) (guestState, err
 		s.broken = true
 		s.mu.Unlock()
 		return notYet, c.Execute(ctx, "quit", nil, nil)
-	case status == "io-error":
+	case status == "io-error", status == "paused" && short:
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		if s.full = true; s.held {

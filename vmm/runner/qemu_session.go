@@ -13,6 +13,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/runner/qmp"
 	"github.com/blixard/blixard/vmm/shim"
@@ -32,6 +33,8 @@ type qemuSession struct {
 	turn    chan struct{} // a move of the guest is further than it was
 	pressed chan struct{} // the power button was, while the guest may still boot
 
+	layerBytes int64 // as last measured; only serve uses it
+
 	door    sync.Mutex // held while a guest is let go on
 	offered bool       // it may have left for another host
 
@@ -43,6 +46,9 @@ type qemuSession struct {
 	broken   bool // the processor could not continue the guest
 	full     bool // QEMU paused the guest: the host's disk had no space for a write
 	held     bool // its user has paused it, so free space doesn't resume it
+	stopping bool // the guest was asked to shut down
+	// shortage is why guardLayer has paused the guest; nil once the guest runs again.
+	shortage *logv1.DiskShortage
 }
 
 // again is how long a guest that was paused by a full disk stays paused before
@@ -54,6 +60,9 @@ var again = 5 * time.Second
 const enoughSpace = 16 << 20
 
 func (s *qemuSession) hasSpace() bool {
+	if s.shortage != nil {
+		return measureShortage(s.place.state, s.shortage) == nil
+	}
 	var st unix.Statfs_t
 	dir := cmp.Or(s.place.state, s.place.run)
 	return unix.Statfs(dir, &st) != nil || st.Bavail*uint64(st.Bsize) >= enoughSpace
@@ -109,6 +118,7 @@ func (s *qemuSession) serve(ctx context.Context, c *qmp.Client) {
 	tick := time.NewTicker(again)
 	defer tick.Stop()
 	var press <-chan time.Time
+	s.layerBytes = s.measureLayer()
 	boot := bootWatch{s: s}
 	for ask, known := true, false; ; {
 		if ask {
@@ -146,6 +156,7 @@ func (s *qemuSession) serve(ctx context.Context, c *qmp.Client) {
 			cancel()
 			ask = false
 		case <-tick.C:
+			s.guardLayer(ctx, c)
 			s.goOn(ctx, c)
 			boot.look(ctx, c)
 			ask = !known
@@ -172,7 +183,10 @@ func (s *qemuSession) event(e qmp.Event) {
 	switch e.Name {
 	case "SHUTDOWN":
 		_ = json.Unmarshal(e.Data, &s.shutdown) // what cannot be read says nothing
-	case "STOP", "RESUME":
+	case "STOP":
+		leaveWord(s.moved)
+	case "RESUME":
+		s.shortage = nil
 		leaveWord(s.moved)
 	case "MIGRATION":
 		leaveWord(s.moved)
@@ -231,6 +245,9 @@ func (s *qemuSession) connected(ctx context.Context) (*qmp.Client, error) {
 }
 
 func (s *qemuSession) stop(ctx context.Context, _ *shims.Shim) error {
+	s.mu.Lock()
+	s.stopping = true
+	s.mu.Unlock()
 	return s.with(ctx, func(ctx context.Context, c *qmp.Client) error {
 		if state, err := (qemuControl{c}).state(ctx); err == nil && (state == paused || state == outOfSpace) {
 			if err := s.release(ctx, c); err != nil {

@@ -229,7 +229,7 @@ func (v *vm) freezeInto(ctx context.Context, s saver, spec *logv1.VMSpec, tmp st
 	if err := room(tmp, need); err != nil {
 		return err
 	}
-	was := v.paused
+	was := v.paused && !v.full // free space would resume the guest in the middle
 	begin := time.Now()
 	if !was {
 		v.still.stand(true)

@@ -17,12 +17,12 @@ var spaceEvery = 5 * time.Second
 // disk, and at most 4 GiB.
 func leastFree(size uint64) uint64 { return min(size/20, 4<<30) }
 
-// shortage measures the disk that VMs are on, and returns nil when enough of it is free. A
+// measureShortage measures the disk of a directory, and returns nil when enough of it is free. A
 // shortage ends when half as much again is free, so that a host at the limit doesn't
 // report without end.
-func (h *Host) shortage(before *logv1.DiskShortage) *logv1.DiskShortage {
+func measureShortage(dir string, before *logv1.DiskShortage) *logv1.DiskShortage {
 	var st unix.Statfs_t
-	if unix.Statfs(h.at.states(), &st) != nil {
+	if unix.Statfs(dir, &st) != nil {
 		return before
 	}
 	free, least := st.Bavail*uint64(st.Bsize), leastFree(st.Blocks*uint64(st.Bsize))
@@ -39,7 +39,7 @@ func (h *Host) shortage(before *logv1.DiskShortage) *logv1.DiskShortage {
 // watchSpace reports when the disk becomes nearly full, and when it no longer is.
 func (h *Host) watchSpace(facts *logv1.HostFacts) {
 	h.every(spaceEvery, func() {
-		now := h.shortage(facts.DiskShortage)
+		now := measureShortage(h.at.states(), facts.DiskShortage)
 		if now == facts.DiskShortage {
 			return
 		}

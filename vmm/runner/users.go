@@ -15,6 +15,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/shim"
@@ -310,7 +311,7 @@ func (v *vm) handOver(a vmm.Action, jailed bool) error {
 	}
 	// What it reads, as others may.
 	image := a.Assignment.GetSpec().GetImage()
-	for _, artifact := range []*logv1.Artifact{image.GetKernel(), image.GetInitrd()} {
+	for _, artifact := range []*logv1.Artifact{image.GetKernel(), image.GetInitrd(), vmspec.RootOf(image).GetSource()} {
 		if artifact == nil {
 			continue
 		}

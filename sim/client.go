@@ -171,6 +171,9 @@ type client struct {
 	volumes  bool   // looks after volumes, and nothing else
 	explores bool   // uses all of the API
 	done     func(*Operation)
+
+	containers bool                  // pulls and runs container images
+	pulled     *logv1.AddContainerOp // the rest of its pull
 }
 
 // told is since when a client's revision is one that the cluster had reached: the zero
@@ -238,6 +241,10 @@ func (c *client) next() {
 	}
 	if c.volumes {
 		c.nextVolume()
+		return
+	}
+	if c.containers {
+		c.useContainers()
 		return
 	}
 	if c.explores {

@@ -109,6 +109,12 @@ func (c *client) explore() {
 	cmd := &logv1.Command{}
 	d := drawer{c.choice, c.w, c, f.Name()}
 	d.message(cmd.ProtoReflect().Mutable(f).Message())
+	c.beginCommand(cmd)
+}
+
+func (c *client) beginCommand(cmd *logv1.Command) {
+	m := cmd.ProtoReflect()
+	f := m.WhichOneof(m.Descriptor().Oneofs().ByName("op"))
 	c.w.decided(Ask{Client: c.index, Verb: Explore, Name: string(f.Name()), Command: cmd})
 	c.begin(&Operation{Verb: Explore, Name: string(f.Name()), command: cmd}, nil)
 }

@@ -289,7 +289,7 @@ func (w *World) explained(v *cluster.State, vm *logv1.VM, now bool) bool {
 		return true
 	}
 	ok, vcpus, memory := true, vm.Spec.Vcpus, vm.Spec.MemoryMib
-	disk, only := uint64(0), []uint64(nil)
+	disk, only := reservedDisk(vm.Spec, v.Settings()), []uint64(nil)
 	for _, m := range vm.Spec.Volumes {
 		switch vol := v.Volume(m.Volume); vol.GetNodeId() {
 		case 0:

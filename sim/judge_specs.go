@@ -68,7 +68,7 @@ func (j *judgeSpecs) forget(uid string) {
 
 func (j *judgeSpecs) take(w *World, n *newest, vm *logv1.VM) {
 	for _, d := range vm.Spec.GetImage().GetDisks() {
-		if d.Source != nil && d.SizeMib < imageMib && d.Source.Digest != fileOf(containerFile).Digest { // that holds no disk image
+		if d.Source != nil && d.SizeMib < imageMib && d != vmspec.RootOf(vm.Spec.GetImage()) { // that holds no disk image
 			w.fail("a disk is as large as its image", "index %d: %s of %s has %d MiB, and its image holds %d", n.index, d.Name, vm.Name, d.SizeMib, imageMib)
 		}
 	}
@@ -120,7 +120,7 @@ func (j *judgeSpecs) follow(w *World, n *newest, vm *logv1.VM, last *logv1.VMSpe
 }
 
 // chosen reports whether a client has named the generation that had the VM's spec first, or has
-// changed single fields, which can lead back to an earlier spec.
+// changed single fields. Such a change can lead back to an earlier spec.
 func (j *judgeSpecs) chosen(w *World, vm *logv1.VM) bool {
 	return slices.ContainsFunc(w.history, func(op *Operation) bool {
 		if u := op.command.GetUpdateVm(); u.GetName() == vm.Name && len(u.Fields) > 0 {

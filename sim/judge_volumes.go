@@ -109,11 +109,14 @@ func (j *judgeVolumes) removed(w *World, m *Machine, v *simVolume) {
 	switch {
 	case v.arriving: // it was none
 		return
+	case w.judges.layers.endsWithVM(v.uid):
+		return
 	case j.whole[v.uid] > v.copy:
 		w.fired("LeftBehindRemoved")
 		return
 	}
 	_, index, _ := strings.Cut(v.uid, "-")
+	index, _, _ = strings.Cut(index, ".")
 	created, _ := strconv.ParseUint(index, 10, 64)
 	for _, op := range slices.Concat(w.drops, w.history) {
 		if op.mayDrop(v.name) && (op.Return == 0 || op.Unknown || op.Return >= v.made || op.Revision > created) {

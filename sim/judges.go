@@ -19,6 +19,8 @@ type judges struct {
 	copies      judgeCopies
 	disks       judgeDisks
 	drains      judgeDrains
+	images      judgeImages
+	layers      judgeLayers
 	leaders     judgeLeaders
 	leases      judgeLeases
 	levels      judgeLevels
@@ -44,7 +46,7 @@ type judges struct {
 
 // JudgeNames are all judges there are.
 var JudgeNames = []string{
-	"acknowledged", "addresses", "artifacts", "capacity", "conditions", "contract", "copies", "delays", "devices", "disks", "drains", "histories", "leaders", "leases", "levels", "logs", "memory", "migrations", "placed", "policy", "quorum", "requests", "rest", "roots", "shares", "snapshots", "specs", "states", "undisturbed", "volumes", "warm", "watch", "witness", "words",
+	"acknowledged", "addresses", "artifacts", "capacity", "conditions", "contract", "copies", "delays", "devices", "disks", "drains", "histories", "images", "layers", "leaders", "leases", "levels", "logs", "memory", "migrations", "placed", "policy", "quorum", "requests", "rest", "roots", "shares", "snapshots", "specs", "states", "undisturbed", "volumes", "warm", "watch", "witness", "words",
 }
 
 func (j *judges) reset() {
@@ -58,6 +60,7 @@ func (j *judges) reset() {
 	j.levels.known = map[uint64]uint32{}
 	j.leaders.of = map[uint64]string{}
 	j.copies.forks = map[shim.Instance]bool{}
+	j.layers.temporary = map[string]bool{}
 	j.specs = newJudgeSpecs()
 	j.snapshots = judgeSnapshots{map[string]bool{}, map[string]content{}, map[uint64]uint64{}}
 	j.addresses.of = map[string]string{}

@@ -208,6 +208,8 @@ func (j *judges) follow(w *World, v *cluster.State, changes []cluster.Change) {
 			j.migrations.entry(w, n)
 			j.volumes.entry(w, n)
 			j.disks.entry(w, n)
+			j.images.entry(w, n, changes[:k])
+			j.layers.entry(w, n)
 			j.drains.entry(w, n)
 			j.snapshots.entry(w, n)
 			j.specs.entry(w, n)
@@ -231,6 +233,7 @@ func (j *judges) follow(w *World, v *cluster.State, changes []cluster.Change) {
 	}
 	if !known {
 		j.words.anew(v)
+		j.images.anew(v)
 		j.specs.anew(w, n)
 		j.policy.anew(n)
 	}

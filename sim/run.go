@@ -92,6 +92,11 @@ func (w *World) run() {
 		c.explores = true
 		c.think()
 	}
+	for range w.mix.Containers {
+		c := w.newClient(true)
+		c.containers = true
+		c.think()
+	}
 	if w.cfg.Script == nil {
 		w.nextStrike()
 	}

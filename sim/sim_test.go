@@ -110,6 +110,7 @@ func TestSeeds(t *testing.T) {
 	run("swarm", n-n/4)
 	run("base", n/4)
 	run("exploring", n/6)
+	run("containers", n/12)
 }
 
 // Hundreds of hosts and a thousand VMs, for a few seconds of faults: the smallest

@@ -11,7 +11,7 @@ import (
 )
 
 // A profile is a kind of world; a seed makes one of that kind.
-var profiles = map[string]func(seed uint64) Config{"swarm": Swarm, "base": Base, "calm": Calm, "large": Large, "moving": Roaming, "exploring": Explored}
+var profiles = map[string]func(seed uint64) Config{"swarm": Swarm, "base": Base, "calm": Calm, "large": Large, "moving": Roaming, "exploring": Explored, "containers": Containerized}
 
 const standardProfile = "swarm"
 
@@ -21,7 +21,7 @@ func Profile(name string, seed uint64) (Config, error) {
 	kind, only, some := strings.Cut(name, ":")
 	draw := profiles[kind]
 	if draw == nil {
-		return Config{}, fmt.Errorf("there is no profile %q: swarm, base, calm, large, moving and exploring are, and base:Isolate,Drop is base with those faults only", kind)
+		return Config{}, fmt.Errorf("there is no profile %q: swarm, base, calm, large, moving, exploring and containers are, and base:Isolate,Drop is base with those faults only", kind)
 	}
 	c := draw(seed)
 	c.Profile = name
@@ -50,7 +50,7 @@ func (m *Mix) only(names []string) {
 }
 
 // Swarm draws everything from the seed: another size, other settings, and faults
-// of another kind and number for each. Two of three seeds have a theme besides.
+// of another kind and number for each. Three of four seeds have a theme besides.
 func Swarm(seed uint64) Config {
 	c := Config{Seed: seed, Profile: "swarm"}
 	r := chance{seed}.stream("swarm")
@@ -134,6 +134,14 @@ func Explored(seed uint64) Config {
 	c := Swarm(seed)
 	c.Profile = "exploring"
 	Exploring(&c)
+	return c
+}
+
+// Containerized is a swarm in which most clients pull and run container images.
+func Containerized(seed uint64) Config {
+	c := Swarm(seed)
+	c.Profile = "containers"
+	Containers(&c)
 	return c
 }
 
@@ -227,6 +235,8 @@ type Mix struct {
 	Fickle, Renews float64
 	// Explorers are clients that use all of the API.
 	Explorers int
+	// Containers is the number of clients that pull and run container images. They need Files.
+	Containers int
 	// Loose: every other machine cannot hold a program that forks.
 	Loose bool
 	// Files that are uploaded, and that the VMs which Nix builds need.

@@ -23,7 +23,7 @@ var themes = []theme{
 	{2, Upgrades}, {2, Orphans}, {2, Shims}, {3, Ballooning}, {11, Moving}, {10, Saving}, {7, BackingUp}, {3, Warming}, {5, Exploring},
 }
 
-// drawTheme gives two of three seeds a theme.
+// drawTheme gives three of four seeds a theme.
 func drawTheme(c *Config) {
 	all := 0
 	for _, t := range themes {
@@ -35,6 +35,9 @@ func drawTheme(c *Config) {
 			t.set(c)
 			return
 		}
+	}
+	if i < all/4 { // of the remaining third
+		Containers(c)
 	}
 }
 
@@ -266,6 +269,15 @@ func Exploring(c *Config) {
 	c.Servers, c.Hosts = 3, min(c.Hosts, 2)
 	c.Mix.Explorers, c.Mix.Clients, c.Mix.Think, c.Mix.Safety = 6, 2, 200*time.Millisecond, 40*time.Second
 	c.Mix.Weights["Crash"], c.Mix.Weights["Settle"], c.Mix.Weights["Relabel"] = 1, 1, 1
+}
+
+// Containers has clients pull and run container images, while hosts are lost and disks fill up.
+func Containers(c *Config) {
+	c.images()
+	c.Servers, c.Hosts = 3, min(c.Hosts, 2)
+	c.Mix.Containers, c.Mix.Clients, c.Mix.Files, c.Mix.Think, c.Mix.Safety = 3, 1, 2, 500*time.Millisecond, 90*time.Second
+	c.Mix.Weights = map[string]int{"Crash": 2, "PowerLoss": 2, "Isolate": 2, "Settle": 6, "HostFull": 1, "GuestDiskFull": 2}
+	c.Mix.Every, c.Mix.Longest, c.Mix.BuildFails = 4*time.Second, time.Minute, 0.1 // a host fails to fetch the image
 }
 
 // Shims has shims die at some of the steps of a start and of an end.

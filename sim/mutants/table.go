@@ -65,6 +65,11 @@ const (
 	restoreOnce = "a restore is done once"
 	accounted   = "what runs is accounted"
 	asked       = "what is accounted is what was asked"
+	oneImage    = "a tag names one image"
+	keepsTag    = "a failed pull changes no tag"
+	keepsImage  = "a VM keeps its image and its kernel"
+	layerCounts = "a layer counts with the overcommit factor"
+	pathVolume  = "each VOLUME path has a volume"
 	// Of stories.
 	handed  = "what was handed over never goes on"
 	memory  = "a guest goes on with its memory"
@@ -764,6 +769,39 @@ var All = []Mutant{
 	{
 		Name: "BalloonKept", What: "a guest is never given back what its balloon has taken",
 		Caught: []string{atRest}, Story: balloons, Config: soonAtRest,
+	},
+	// Container images.
+	{
+		Name: "TagOnBothImages", What: "a pull leaves the tag on the older image, too",
+		Caught: []string{oneImage}, Harder: sim.Containers,
+	},
+	{
+		Name: "FailedPullDropsTag", What: "a pull takes the tag from the older image before it checks its own file",
+		Caught: []string{keepsTag}, Harder: sim.Containers,
+	},
+	{
+		Name: "UpdateChangesKernel", What: "an update gives a VM the newest kernel",
+		Caught: []string{keepsImage}, Harder: sim.Containers,
+	},
+	{
+		Name: "UsedImageDeleted", What: "an image is deleted while a VM uses it",
+		Caught: []string{needs}, Harder: sim.Containers,
+	},
+	{
+		Name: "LayerCountedInFull", What: "a writable layer reserves its whole size",
+		Caught: []string{layerCounts, atRest}, Harder: sim.Containers,
+	},
+	{
+		Name: "LayerRecounted", What: "a placed VM reserves more space after the overcommit of layers was lowered",
+		Caught: []string{capacity}, Harder: sim.Containers,
+	},
+	{
+		Name: "LayerDoesNotWait", What: "a VM with a writable layer is replaced when its host is lost",
+		Caught: []string{volumes, newestBytes}, Harder: sim.Containers,
+	},
+	{
+		Name: "UpdateDropsImageVolumes", What: "an update detaches the volumes of the image",
+		Caught: []string{pathVolume}, Harder: sim.Containers,
 	},
 	// Shims.
 	{

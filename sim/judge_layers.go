@@ -1,0 +1,62 @@
+package sim
+
+import (
+	"slices"
+	"strings"
+
+	"github.com/blixard/blixard/core/vmspec"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+// The writable layer of a VM reserves its size divided by the overcommit factor, and each VOLUME path
+// of its image has a volume. The layer is a disk of the VM, so judgeDisks checks its bytes.
+type judgeLayers struct {
+	temporary map[string]bool // uids of VMs whose specs have had delete_after_end
+}
+
+const (
+	layerCounted  = "a layer counts with the overcommit factor"
+	pathHasVolume = "each VOLUME path has a volume"
+)
+
+func (j *judgeLayers) entry(w *World, n *newest) {
+	for _, c := range n.changed {
+		vm := c.is
+		if vm.GetWrittenSpec().GetContainer() == nil {
+			continue
+		}
+		w.judges.judged["layers"]++
+		j.temporary[vm.Uid] = j.temporary[vm.Uid] || vm.Spec.DeleteAfterEnd
+		if p, want := vm.Placement, reservedDisk(vm.Spec, n.meta.Settings); p.GetIncarnation().GetIndex() == n.index && p.DiskMib != want {
+			w.fail(layerCounted, "index %d: %s reserves %d MiB on %s, want %d", n.index, vm.Name, p.DiskMib, p.Node, want)
+		}
+		if !strings.HasPrefix(vm.Name, "app-") { // explorers change the VOLUME paths of an image that is in use
+			continue
+		}
+		for _, path := range w.judges.images.images[vmspec.RootOf(vm.Spec.GetImage()).Source.Digest].GetContainer().GetVolumes() {
+			if !slices.ContainsFunc(vm.Spec.Volumes, func(m *logv1.VolumeMount) bool { return m.MountPoint == path }) {
+				w.fail(pathHasVolume, "index %d: %s has no volume at %s", n.index, vm.Name, path)
+			}
+		}
+	}
+}
+
+// endsWithVM reports whether a volume was created for a VOLUME path of a VM with delete_after_end.
+func (j *judgeLayers) endsWithVM(uid string) bool {
+	vm, _, ofImage := strings.Cut(uid, ".")
+	return ofImage && j.temporary[vm]
+}
+
+// reservedDisk returns the MiB that the disks of a VM with a container image reserve; 0 for other VMs.
+func reservedDisk(spec *logv1.VMSpec, settings *logv1.Settings) (mib uint64) {
+	for _, d := range spec.GetImage().GetDisks() {
+		switch {
+		case spec.GetImage().Program == nil:
+		case d.Name == vmspec.LayerDisk:
+			mib += d.SizeMib * 1000 / uint64(settings.LayerOvercommitMilli)
+		default:
+			mib += d.SizeMib
+		}
+	}
+	return mib
+}

@@ -63,7 +63,7 @@ var may = map[string][]string{
 	"rpc":                   {"vmm/oci", "vmm/guest/hostkernel", "core/text", "rpc/resource", "proto/blixard/v1", "proto/blixard/v1/blixardv1connect", "rpc/client", "core", "core/cluster", "core/diskimage", "core/vmspec", "rpc/socket", "rpc/mtls", "rpc/apierr", "rpc/peer", "proto/blixard/log/v1", "proto/blixard/log/v1/logv1connect"},
 	"vmm/shim/*":            {"vmm/shim", "vmm/shim/*"},
 	"cmd/blixard/failure":   {"rpc/apierr"},
-	"cmd/blixard/daemon":    {"vmm/oci", "vmm/guest/hostkernel", "rpc/client", "cmd/blixard/failure", "core", "core/bolt", "core/cluster", "core/vmspec", "rpc/socket", "rpc/mtls", "nixflake", "rpc", "rpc/apierr", "rpc/peer", "vmm", "vmm/runner", "vmm/runner/*", "vmm/shim/*", "proto/blixard/log/v1", "proto/blixard/log/v1/logv1connect"},
+	"cmd/blixard/daemon":    {"proto/blixard/v1", "proto/blixard/v1/blixardv1connect", "vmm/oci", "vmm/guest/hostkernel", "rpc/client", "cmd/blixard/failure", "core", "core/bolt", "core/cluster", "core/vmspec", "rpc/socket", "rpc/mtls", "nixflake", "rpc", "rpc/apierr", "rpc/peer", "vmm", "vmm/runner", "vmm/runner/*", "vmm/shim/*", "proto/blixard/log/v1", "proto/blixard/log/v1/logv1connect"},
 	"cmd/blixard":           {"vmm/oci", "proto/blixard/v1", "rpc/resource", "rpc/client", "cmd/blixard/failure", "core/vmspec", "cmd/blixard/daemon", "rpc/socket", "rpc/mtls", "vmm/shim/*", "core", "core/bolt", "core/cluster", "core/diskimage", "core/hypervisor", "rpc", "vmm", "vmm/shim", "vmm/guest/*", "vmm/runner", "vmm/runner/*", "nixflake", "proto/blixard/log/v1", "proto/blixard/log/v1/logv1connect"},
 	"cmd/blixard-shim":      {"vmm/shim/shimproc"},
 	"cmd/blixard-guest":     {"vmm/guest/*"},

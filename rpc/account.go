@@ -148,7 +148,7 @@ func short(s string) string {
 	return s
 }
 
-// Method is a procedure as people know it: VM.Create, or CreateVM.
+// Method is a procedure as people know it: CreateVM, or Member.AddMember between nodes.
 func Method(procedure string) string {
 	if _, method, ok := strings.Cut(strings.TrimPrefix(procedure, "/blixard.v1."), "Service/"); ok && strings.HasPrefix(procedure, "/blixard.v1.") {
 		return method

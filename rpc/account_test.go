@@ -14,6 +14,7 @@ import (
 	"connectrpc.com/connect"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/client"
 )
@@ -95,12 +96,12 @@ func TestRequestsAreInTheLog(t *testing.T) {
 	}
 
 	id := client.NewRequestID(w.index)
-	create := &logv1.CreateRequest{Name: "web", Spec: processSpec(), RequestId: strings.ToUpper(id)}
-	created, err := c.VM.Create(ctx, connect.NewRequest(create))
+	create := &blixardv1.CreateVMRequest{Name: "web", Spec: publicSpec(), RequestId: strings.ToUpper(id)}
+	created, err := c.API.VM.CreateVM(ctx, connect.NewRequest(create))
 	if err != nil {
 		t.Fatal(err)
 	}
-	l := log.lines(t, "VM.Create", 1)
+	l := log.lines(t, "CreateVM", 1)
 	has(l[0], map[string]any{"level": "INFO", "request_id": id, "principal": "anonymous", "code": "ok", "name": "web"})
 	if took, ok := l[0]["took"].(float64); !ok || took <= 0 {
 		t.Errorf("it took %v", l[0]["took"])
@@ -117,37 +118,37 @@ func TestRequestsAreInTheLog(t *testing.T) {
 		}
 	}
 	if placed == 0 {
-		t.Errorf("no event of %v has the revision of %v: %v", created.Msg.Vm, l[0], news.Events)
+		t.Errorf("no event of %v has the revision of %v: %v", created.Msg, l[0], news.Events)
 	}
 
 	// One that is refused, and was given its id here.
-	_, err = c.VM.Create(ctx, connect.NewRequest(&logv1.CreateRequest{Name: "web", Spec: processSpec()}))
+	_, err = c.API.VM.CreateVM(ctx, connect.NewRequest(&blixardv1.CreateVMRequest{Name: "web", Spec: publicSpec()}))
 	_, given := apierr.Refused(err)
-	l = log.lines(t, "VM.Create", 2)
+	l = log.lines(t, "CreateVM", 2)
 	has(l[1], map[string]any{"level": "INFO", "request_id": given, "code": "already_exists"})
 	if text, _ := l[1]["error"].(string); given == "" || !strings.Contains(text, "web") {
 		t.Errorf("a refusal under %q: %v", given, l[1])
 	}
 	// One that is refused before it is a command has the id that it came with, bounded.
-	if _, err = c.VM.Stop(ctx, connect.NewRequest(&logv1.StopRequest{Name: "web", RequestId: strings.Repeat("x", 5000)})); err == nil {
+	if _, err = c.API.VM.StopVM(ctx, connect.NewRequest(&blixardv1.StopVMRequest{Name: "web", RequestId: strings.Repeat("x", 5000)})); err == nil {
 		t.Error("that is no request id")
 	}
-	l = log.lines(t, "VM.Stop", 1)
+	l = log.lines(t, "StopVM", 1)
 	has(l[0], map[string]any{"level": "INFO", "request_id": strings.Repeat("x", 1000) + "...", "code": "invalid_argument"})
 
-	if _, err := c.VM.Get(ctx, connect.NewRequest(&logv1.GetRequest{Name: "web"})); err != nil {
+	if _, err := c.API.VM.GetVM(ctx, connect.NewRequest(&blixardv1.GetVMRequest{Name: "web"})); err != nil {
 		t.Fatal(err)
 	}
-	has(log.lines(t, "VM.Get", 1)[0], map[string]any{"level": "DEBUG", "code": "ok", "request_id": nil})
+	has(log.lines(t, "GetVM", 1)[0], map[string]any{"level": "DEBUG", "code": "ok", "request_id": nil})
 	n.mu.Lock()
 	n.outside = true
 	n.mu.Unlock()
-	if _, err := c.Cluster.Join(ctx, connect.NewRequest(&logv1.JoinRequest{Server: "127.0.0.1:1"})); connect.CodeOf(err) != connect.CodeInternal {
+	if _, err := c.API.Cluster.JoinCluster(ctx, connect.NewRequest(&blixardv1.JoinClusterRequest{Server: "127.0.0.1:1"})); connect.CodeOf(err) != connect.CodeInternal {
 		t.Fatalf("join: %v", err)
 	}
-	has(log.lines(t, "Cluster.Join", 1)[0], map[string]any{"level": "WARN", "code": "internal", "error": "not here"})
+	has(log.lines(t, "JoinCluster", 1)[0], map[string]any{"level": "WARN", "code": "internal", "error": "not here"})
 
-	watching, err := c.Watch.Watch(ctx, connect.NewRequest(&logv1.WatchRequest{}))
+	watching, err := c.API.Watch.Watch(ctx, connect.NewRequest(&blixardv1.WatchRequest{}))
 	if err == nil {
 		watching.Receive()
 		err = watching.Err()
@@ -155,8 +156,8 @@ func TestRequestsAreInTheLog(t *testing.T) {
 	if connect.CodeOf(err) == connect.CodeUnknown {
 		t.Errorf("a watch of nothing: %v", err)
 	}
-	has(log.lines(t, "Watch.Watch", 1)[0], map[string]any{"level": "DEBUG", "code": connect.CodeOf(err).String()})
-	if got, _ := open.Load("/blixard.log.v1.WatchService/Watch"); got != connect.CodeOf(err).String() {
+	has(log.lines(t, "Watch", 1)[0], map[string]any{"level": "DEBUG", "code": connect.CodeOf(err).String()})
+	if got, _ := open.Load("/blixard.v1.WatchService/Watch"); got != connect.CodeOf(err).String() {
 		t.Errorf("whoever counts streams has heard %v of the end of it, and the client %v", got, err)
 	}
 }
@@ -168,7 +169,7 @@ func TestPanicsAreSaid(t *testing.T) {
 	serve(t, noTLS, n)
 	one, cancel := context.WithTimeout(t.Context(), 3*time.Second)
 	defer cancel()
-	_, err := dial(t, nil, n).VM.Create(one, connect.NewRequest(&logv1.CreateRequest{Name: "web", Spec: processSpec()}))
+	_, err := dial(t, nil, n).API.VM.CreateVM(one, connect.NewRequest(&blixardv1.CreateVMRequest{Name: "web", Spec: publicSpec()}))
 	n.server.http.ErrorLog.Print("http: TLS handshake error from 127.0.0.1:1: EOF")
 	log.mu.Lock()
 	defer log.mu.Unlock()

@@ -398,6 +398,12 @@ func TestWaitVM(t *testing.T) {
 		t.Fatal(err)
 	}
 
+	if _, err := wait(blixardv1.VMCondition_VM_CONDITION_RUNNING, vm.Revision, 0); err != nil {
+		t.Errorf("without a time to wait: %v", err)
+	}
+	_, err = wait(99, 0, time.Minute)
+	refusedAs(t, err, connect.CodeInvalidArgument, "Invalid")
+
 	// A restart is observed when the VM has been started again.
 	restarted, err := c.RestartVM(ctx, connect.NewRequest(&blixardv1.RestartVMRequest{Name: "web"}))
 	if err != nil {
@@ -514,4 +520,16 @@ func TestResourcesHaveOneShape(t *testing.T) {
 	if checked < 30 {
 		t.Errorf("only %d methods return a resource", checked)
 	}
+}
+
+// Users must not depend on anything that changes with the log.
+func TestPublicAPIImportsNothingInternal(t *testing.T) {
+	protoregistry.GlobalFiles.RangeFilesByPackage("blixard.v1", func(f protoreflect.FileDescriptor) bool {
+		for i := range f.Imports().Len() {
+			if p := f.Imports().Get(i).Package(); p != "blixard.v1" && p != "google.protobuf" {
+				t.Errorf("%s imports %s", f.Path(), p)
+			}
+		}
+		return true
+	})
 }

@@ -30,29 +30,8 @@ const (
 	maxDrain = 256 << 20
 )
 
-// artifacts is ArtifactService.
+// artifacts stores uploads, and implements ArtifactService for other nodes.
 type artifacts struct{ *Server }
-
-func (s artifacts) Upload(ctx context.Context, stream *connect.ClientStream[logv1.UploadRequest]) (*connect.Response[logv1.UploadResponse], error) {
-	out, err := s.upload(ctx, artifactUpload{stream})
-	hearOut(stream, func() bool { return ctx.Err() == nil && s.stopping.Err() == nil })
-	return answer(out, "", err)
-}
-
-// uploadStream is a stream of which the first message has a header, and the others have data.
-type uploadStream interface {
-	Receive() bool
-	Err() error
-	header() *logv1.UploadHeader
-	data() []byte
-}
-
-type artifactUpload struct {
-	*connect.ClientStream[logv1.UploadRequest]
-}
-
-func (u artifactUpload) header() *logv1.UploadHeader { return u.Msg().GetHeader() }
-func (u artifactUpload) data() []byte                { return u.Msg().GetData() }
 
 // hearOut listens to what a client still sends, at most maxDrain bytes of it. An
 // HTTP/1.1 client that is answered before it has sent everything may lose the answer
@@ -66,7 +45,7 @@ func hearOut[M any, P interface {
 	}
 }
 
-func (s artifacts) upload(ctx context.Context, stream uploadStream) (*logv1.UploadResponse, error) {
+func (s artifacts) upload(ctx context.Context, stream imageUpload) (*logv1.ArtifactRecord, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	defer context.AfterFunc(s.stopping, func() { cancel(s.stoppingError()) })()
@@ -80,7 +59,6 @@ func (s artifacts) upload(ctx context.Context, stream uploadStream) (*logv1.Uplo
 	if h == nil {
 		return nil, apierr.Refuse(logv1.ErrorCode_ERROR_CODE_INVALID, "header", "the first message has no header", "send a header first, then the data")
 	}
-	h = &logv1.UploadHeader{Digest: h.Digest, Size: h.Size, Name: h.Name} // the stream's message is used again
 	if err := check(vmspec.ValidateArtifact("header", h.Digest, h.Size)); err != nil {
 		return nil, err
 	}
@@ -96,7 +74,7 @@ func (s artifacts) upload(ctx context.Context, stream uploadStream) (*logv1.Uplo
 	record := view.Artifact(h.Digest)
 	exists := len(record.GetNodes()) > 0
 	if exists && record.Size != h.Size {
-		return nil, apierr.Refuse(logv1.ErrorCode_ERROR_CODE_INVALID, "header.size",
+		return nil, apierr.Refuse(logv1.ErrorCode_ERROR_CODE_INVALID, "header.size_bytes",
 			fmt.Sprintf("this digest has %d bytes in the cluster, not %d", record.Size, h.Size), "use the size of the content in bytes")
 	}
 	if !exists {
@@ -114,11 +92,11 @@ func (s artifacts) upload(ctx context.Context, stream uploadStream) (*logv1.Uplo
 		}
 		record = resp.GetArtifact()
 	}
-	return &logv1.UploadResponse{Artifact: record, Exists: exists}, nil
+	return record, nil
 }
 
 // store puts what comes into this node's store, whole or not at all.
-func (s artifacts) store(ctx context.Context, h *logv1.UploadHeader, stream uploadStream) error {
+func (s artifacts) store(ctx context.Context, h *logv1.UploadHeader, stream imageUpload) error {
 	u := &incoming{ctx: ctx, stream: stream, header: h, sum: sha256.New()}
 	err := s.cfg.Blobs.Put(ctx, u, h.Digest, h.Size)
 	switch {
@@ -137,7 +115,7 @@ func (s artifacts) store(ctx context.Context, h *logv1.UploadHeader, stream uplo
 // what the header said.
 type incoming struct {
 	ctx    context.Context
-	stream uploadStream
+	stream imageUpload
 	header *logv1.UploadHeader
 	sum    hash.Hash
 	got    uint64
@@ -176,7 +154,7 @@ func (u *incoming) next() error {
 		return apierr.Refuse(logv1.ErrorCode_ERROR_CODE_INVALID, "header", "the stream has a second header", "send one artifact with each upload")
 	}
 	if u.got += uint64(len(data)); u.got > u.header.Size {
-		return apierr.Refuse(logv1.ErrorCode_ERROR_CODE_INVALID, "header.size", fmt.Sprintf("the upload has more than the announced %d bytes", u.header.Size), "use the size of the content in bytes")
+		return apierr.Refuse(logv1.ErrorCode_ERROR_CODE_INVALID, "header.size_bytes", fmt.Sprintf("the upload has more than the announced %d bytes", u.header.Size), "use the size of the content in bytes")
 	}
 	u.sum.Write(data)
 	u.rest = data
@@ -185,7 +163,7 @@ func (u *incoming) next() error {
 
 func (u *incoming) whole() error {
 	if u.got < u.header.Size {
-		return apierr.Refuse(logv1.ErrorCode_ERROR_CODE_INVALID, "header.size", fmt.Sprintf("the upload ended after %d of %d bytes", u.got, u.header.Size), "upload it again")
+		return apierr.Refuse(logv1.ErrorCode_ERROR_CODE_INVALID, "header.size_bytes", fmt.Sprintf("the upload ended after %d of %d bytes", u.got, u.header.Size), "upload it again")
 	}
 	if got := hex.EncodeToString(u.sum.Sum(nil)); got != u.header.Digest {
 		return apierr.Refuse(logv1.ErrorCode_ERROR_CODE_INVALID, "header.digest", "the uploaded data have the SHA-256 "+got, "use the digest of the content; the file may have changed during the upload")
@@ -321,44 +299,4 @@ func (s artifacts) download(ctx context.Context, digest string, offset uint64, s
 			return err
 		}
 	}
-}
-
-func (s artifacts) List(ctx context.Context, req *connect.Request[logv1.ArtifactServiceListRequest]) (*connect.Response[logv1.ArtifactServiceListResponse], error) {
-	view, err := s.read(ctx, req.Msg.Stale)
-	if err != nil {
-		return answer[logv1.ArtifactServiceListResponse](nil, "", err)
-	}
-	out := &logv1.ArtifactServiceListResponse{Revision: view.Revision()}
-	view.Artifacts(func(a *logv1.ArtifactRecord) bool {
-		out.Artifacts = append(out.Artifacts, a)
-		return true
-	})
-	return answer(out, "", nil)
-}
-
-func (s artifacts) Tag(ctx context.Context, req *connect.Request[logv1.TagRequest]) (*connect.Response[logv1.TagResponse], error) {
-	m := req.Msg
-	err := check(vmspec.ValidateDigest("digest", m.Digest))
-	if err == nil && m.Name != "" {
-		err = check(vmspec.ValidateImageName(m.Name))
-	}
-	if err != nil {
-		return answer[logv1.TagResponse](nil, "", err)
-	}
-	resp, id, err := s.mutate(ctx, m.RequestId, &logv1.Command{Op: &logv1.Command_Tag{Tag: &logv1.TagOp{Digest: m.Digest, Name: m.Name}}})
-	return answer(&logv1.TagResponse{Artifact: resp.GetArtifact()}, id, err)
-}
-
-func (s artifacts) Announce(ctx context.Context, req *connect.Request[logv1.AnnounceRequest]) (*connect.Response[logv1.AnnounceResponse], error) {
-	m := req.Msg
-	err := onlyNodes(ctx)
-	if err == nil {
-		err = check(vmspec.ValidateArtifact("artifact", m.Digest, m.Size))
-	}
-	if err != nil {
-		return answer[logv1.AnnounceResponse](nil, "", err)
-	}
-	resp, id, err := s.mutate(ctx, m.RequestId, &logv1.Command{Op: &logv1.Command_Announce{
-		Announce: &logv1.AnnounceOp{Digest: m.Digest, Size: m.Size, NodeId: m.NodeId, Gone: m.Gone}}})
-	return answer(&logv1.AnnounceResponse{Artifact: resp.GetArtifact()}, id, err)
 }

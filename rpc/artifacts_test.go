@@ -12,16 +12,17 @@ import (
 	"connectrpc.com/connect"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/client"
 )
 
-func upload(ctx context.Context, c *client.Client, data []byte, digest string, size int, name string) (*logv1.UploadResponse, error) {
-	stream := c.Artifact.Upload(ctx)
-	err := stream.Send(&logv1.UploadRequest{Part: &logv1.UploadRequest_Header{
-		Header: &logv1.UploadHeader{Digest: digest, Size: uint64(size), Name: name}}})
+func upload(ctx context.Context, c *client.Client, data []byte, digest string, size int, name string) (*blixardv1.Image, error) {
+	stream := c.API.Image.UploadImage(ctx)
+	err := stream.Send(&blixardv1.UploadImageRequest{Part: &blixardv1.UploadImageRequest_Header{
+		Header: &blixardv1.UploadImageHeader{Digest: digest, SizeBytes: uint64(size), Name: name}}})
 	for len(data) > 0 && err == nil {
 		n := min(len(data), 1<<20)
-		err = stream.Send(&logv1.UploadRequest{Part: &logv1.UploadRequest_Data{Data: data[:n]}})
+		err = stream.Send(&blixardv1.UploadImageRequest{Part: &blixardv1.UploadImageRequest_Data{Data: data[:n]}})
 		data = data[n:]
 	}
 	if err != nil && !errors.Is(err, io.EOF) {
@@ -90,21 +91,24 @@ func TestUploadIsHeldTwice(t *testing.T) {
 	c, ctx := dial(t, nil, a), t.Context()
 	data := bytes.Repeat([]byte("kernel "), 1<<20)
 	got, err := upload(ctx, c, data, digestOf(data), len(data), "debian")
-	if err != nil || got.Exists || got.Artifact.Name != "debian" || len(got.Artifact.Nodes) < 2 {
+	if err != nil || got.Name != "debian" || len(got.Status.Nodes) < 2 {
 		t.Fatalf("%v, %v", got, err)
 	}
 	if _, ok := b.blobs.Has(digestOf(data)); !ok {
 		t.Fatal("the second server does not hold it")
 	}
 	got, err = upload(ctx, dial(t, nil, c3), data, digestOf(data), len(data), "other")
-	if err != nil || !got.Exists || got.Artifact.Name != "other" {
+	if err != nil || got.Name != "other" {
 		t.Fatalf("again: %v, %v", got, err)
+	}
+	if _, stored := c3.blobs.Has(digestOf(data)); stored {
+		t.Error("an existing image was stored again")
 	}
 	if _, err := upload(ctx, c, data, digestOf(data), len(data)+1, ""); connect.CodeOf(err) != connect.CodeInvalidArgument {
 		t.Errorf("again, with another size: %v", err)
 	}
-	list, err := c.Artifact.List(ctx, connect.NewRequest(&logv1.ArtifactServiceListRequest{}))
-	if err != nil || len(list.Msg.Artifacts) != 1 {
+	list, err := c.API.Image.ListImages(ctx, connect.NewRequest(&blixardv1.ListImagesRequest{}))
+	if err != nil || len(list.Msg.Images) != 1 {
 		t.Errorf("list: %v, %v", list, err)
 	}
 	r, err := NewFetcher(nil).Fetch(ctx, &logv1.ArtifactSource{Artifact: &logv1.Artifact{Digest: digestOf(data)}, Addresses: []string{"127.0.0.1:1", c3.address, b.address}})
@@ -143,16 +147,16 @@ func TestBadUploads(t *testing.T) {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
-	stream := c.Artifact.Upload(t.Context())
-	stream.Send(&logv1.UploadRequest{Part: &logv1.UploadRequest_Data{Data: data[:1]}})
+	stream := c.API.Image.UploadImage(t.Context())
+	stream.Send(&blixardv1.UploadImageRequest{Part: &blixardv1.UploadImageRequest_Data{Data: data[:1]}})
 	if _, err := stream.CloseAndReceive(); connect.CodeOf(err) != connect.CodeInvalidArgument {
 		t.Errorf("no header: %v", err)
 	}
 	// Interrupted in the middle.
 	ctx, cancel := context.WithCancel(t.Context())
-	stream = c.Artifact.Upload(ctx)
-	stream.Send(&logv1.UploadRequest{Part: &logv1.UploadRequest_Header{Header: &logv1.UploadHeader{Digest: good, Size: uint64(len(data))}}})
-	stream.Send(&logv1.UploadRequest{Part: &logv1.UploadRequest_Data{Data: data[:1<<20]}})
+	stream = c.API.Image.UploadImage(ctx)
+	stream.Send(&blixardv1.UploadImageRequest{Part: &blixardv1.UploadImageRequest_Header{Header: &blixardv1.UploadImageHeader{Digest: good, SizeBytes: uint64(len(data))}}})
+	stream.Send(&blixardv1.UploadImageRequest{Part: &blixardv1.UploadImageRequest_Data{Data: data[:1<<20]}})
 	cancel()
 	time.Sleep(50 * time.Millisecond)
 	if left, _ := n.blobs.list(); len(left) != 0 {

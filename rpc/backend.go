@@ -4,6 +4,7 @@ import (
 	"context"
 	"io"
 	"os"
+	"time"
 
 	"github.com/blixard/blixard/core"
 	"github.com/blixard/blixard/core/cluster"
@@ -30,18 +31,18 @@ type Backend interface {
 	// Identity.ClusterID is then empty.
 	Status() core.Status
 	// Init makes a cluster of one out of this node.
-	Init(ctx context.Context, req *logv1.InitRequest) (*logv1.InitResponse, error)
-	// Join makes this node a member of the cluster of req.Server, by AddMember there.
-	Join(ctx context.Context, req *logv1.JoinRequest) (*logv1.JoinResponse, error)
+	Init(ctx context.Context, settings *logv1.Settings) error
+	// Join makes this node a member of the cluster of server, by AddMember there.
+	Join(ctx context.Context, server string) error
 	// Restore makes this node the first of the next generation of the cluster whose
-	// state is given, which is the backend's from now on.
-	Restore(ctx context.Context, backup *cluster.State, opts *logv1.RestoreOptions) (*logv1.RestoreResponse, error)
+	// state is given, which is the backend's from now on. It returns how long the VMs wait before they start.
+	Restore(ctx context.Context, backup *cluster.State, hostsOff bool) (time.Duration, error)
 	// Outside returns a sentence for each node that responds, and is of an earlier generation of the
 	// cluster than the state.
 	Outside(ctx context.Context, state *cluster.State) []string
 	// Rejoin makes this node a member of the present generation of its cluster, by
-	// Readmit at req.Server.
-	Rejoin(ctx context.Context, req *logv1.RejoinRequest) (*logv1.RejoinResponse, error)
+	// Readmit at server.
+	Rejoin(ctx context.Context, server string) error
 }
 
 // Blobs is this node's store of artifacts, by their digest.

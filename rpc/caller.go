@@ -5,8 +5,12 @@ import (
 	"fmt"
 	"net"
 	"net/http"
+	"strings"
+
+	"connectrpc.com/connect"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/proto/blixard/log/v1/logv1connect"
 	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/mtls"
 	"github.com/blixard/blixard/rpc/socket"
@@ -65,11 +69,16 @@ func identify(t *mtls.TLS, next http.Handler) http.Handler {
 	})
 }
 
-// onlyNodes refuses what is a node's business.
-func onlyNodes(ctx context.Context) error {
-	if callerOf(ctx).node {
-		return nil
-	}
-	return apierr.Refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "", "only a node may call this",
-		"use a certificate with the extended key usage serverAuth, as nodes have")
+// guardNodeServices rejects calls of users to the services between nodes. It must run before a request
+// is forwarded, because the next node sees the certificate of this one.
+func guardNodeServices(next http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		service, _, _ := strings.Cut(strings.TrimPrefix(r.URL.Path, "/"), "/")
+		if callerOf(r.Context()).node || service != logv1connect.MemberServiceName && service != logv1connect.ArtifactServiceName {
+			next.ServeHTTP(w, r)
+			return
+		}
+		connect.NewErrorWriter().Write(w, r, apierr.Wire(apierr.Refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "", "only a node may call this",
+			"use a certificate with the extended key usage serverAuth, as nodes have"), ""))
+	})
 }

@@ -10,6 +10,7 @@ import (
 	"connectrpc.com/connect"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 // A client that takes gzip gets it for what is large, and not for what is small;
@@ -28,7 +29,7 @@ func TestSmallAnswersAreNotCompressed(t *testing.T) {
 	}
 	w.mu.Unlock()
 	ask := func(method, body string) (encoding, text string) {
-		req, _ := http.NewRequest("POST", "http://"+n.address+"/blixard.log.v1.VMService/"+method, strings.NewReader(body))
+		req, _ := http.NewRequest("POST", "http://"+n.address+"/blixard.v1.VMService/"+method, strings.NewReader(body))
 		req.Header.Set("Content-Type", "application/json")
 		req.Header.Set("Accept-Encoding", "gzip") // by hand: it is not undone behind our back
 		r, err := http.DefaultClient.Do(req)
@@ -42,15 +43,15 @@ func TestSmallAnswersAreNotCompressed(t *testing.T) {
 		}
 		return r.Header.Get("Content-Encoding"), string(b)
 	}
-	if how, text := ask("Get", `{"name": "vm00007"}`); how != "" || !strings.Contains(text, "vm00007") {
+	if how, text := ask("GetVM", `{"name": "vm00007"}`); how != "" || !strings.Contains(text, "vm00007") {
 		t.Errorf("one VM, %d bytes, comes as %q", len(text), how)
 	}
-	if how, text := ask("List", `{"pageSize": 1000}`); how != "gzip" {
+	if how, text := ask("ListVMs", `{"pageSize": 1000}`); how != "gzip" {
 		t.Errorf("1,000 VMs, %d bytes, come as %q", len(text), how)
 	}
 	c, names := dial(t, nil, n), 0
 	for token := ""; ; {
-		r, err := c.VM.List(t.Context(), connect.NewRequest(&logv1.ListRequest{PageSize: 1000, PageToken: token}))
+		r, err := c.API.VM.ListVMs(t.Context(), connect.NewRequest(&blixardv1.ListVMsRequest{PageSize: 1000, PageToken: token}))
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -99,7 +99,7 @@ func (s diskService) ListLeftDisks(ctx context.Context, _ *connect.Request[blixa
 }
 
 func (s diskService) AttachLeftDisk(ctx context.Context, req *connect.Request[blixardv1.AttachLeftDiskRequest]) (*connect.Response[blixardv1.Volume], error) {
-	v, err := disks(s).attach(ctx, &logv1.DiskServiceAttachLeftRequest{RequestId: req.Msg.RequestId, Id: req.Msg.Id, Volume: req.Msg.Volume})
+	v, err := disks(s).attach(ctx, req.Msg)
 	if err != nil {
 		return answer[blixardv1.Volume](nil, "", err)
 	}
@@ -115,33 +115,6 @@ func (s diskService) DeleteLeftDisk(ctx context.Context, req *connect.Request[bl
 		return answer[blixardv1.LeftDisk](nil, "", err)
 	}
 	return answer(resource.LeftDisk(d), "", nil)
-}
-
-// sessionService is SessionService of the public API.
-type sessionService struct{ *Server }
-
-func (s sessionService) CreateSession(ctx context.Context, req *connect.Request[blixardv1.CreateSessionRequest]) (*connect.Response[blixardv1.Session], error) {
-	return change(ctx, s.Server, req.Msg, sessionCommand(0, false), sessionOf)
-}
-
-func sessionOf(resp *logv1.Response) *blixardv1.Session {
-	return &blixardv1.Session{Id: resp.GetSession().GetId()}
-}
-
-func (s sessionService) RenewSession(ctx context.Context, req *connect.Request[blixardv1.RenewSessionRequest]) (*connect.Response[blixardv1.Session], error) {
-	if err := sessionID(req.Msg.Id); err != nil {
-		return answer[blixardv1.Session](nil, "", err)
-	}
-	return change(ctx, s.Server, req.Msg, sessionCommand(req.Msg.Id, false), sessionOf)
-}
-
-func (s sessionService) DeleteSession(ctx context.Context, req *connect.Request[blixardv1.DeleteSessionRequest]) (*connect.Response[blixardv1.Session], error) {
-	if err := sessionID(req.Msg.Id); err != nil {
-		return answer[blixardv1.Session](nil, "", err)
-	}
-	return change(ctx, s.Server, req.Msg, sessionCommand(req.Msg.Id, true), func(*logv1.Response) *blixardv1.Session {
-		return &blixardv1.Session{Id: req.Msg.Id}
-	})
 }
 
 // snapshotWrite is a snapshot that is created from its files.

@@ -12,11 +12,11 @@ import (
 	"sync"
 	"time"
 
-	"connectrpc.com/connect"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/peer"
 )
@@ -83,7 +83,7 @@ func (s *Server) leftAt(ctx context.Context, host *logv1.Node, method string, q 
 	return list, proto.Unmarshal(b, list)
 }
 
-// disks is DiskService.
+// disks manages the left-behind disks of all hosts.
 type disks struct{ *Server }
 
 // left asks every host for its left-behind disks, and returns the hosts that did not answer.
@@ -141,25 +141,7 @@ func (s disks) find(ctx context.Context, id string) (*logv1.LeftDisk, *logv1.Nod
 	return nil, nil, apierr.Refuse(logv1.ErrorCode_ERROR_CODE_NOT_FOUND, "id", why, "'blixard disk list --left' shows the ids")
 }
 
-func (s disks) ListLeft(ctx context.Context, _ *connect.Request[logv1.DiskServiceListLeftRequest]) (*connect.Response[logv1.DiskServiceListLeftResponse], error) {
-	list, _, silent, err := s.left(ctx)
-	return answer(&logv1.DiskServiceListLeftResponse{Disks: list, Unreachable: silent}, "", err)
-}
-
-func (s disks) DeleteLeft(ctx context.Context, req *connect.Request[logv1.DiskServiceDeleteLeftRequest]) (*connect.Response[logv1.DiskServiceDeleteLeftResponse], error) {
-	d, host, err := s.find(ctx, req.Msg.Id)
-	if err == nil {
-		_, err = s.leftAt(ctx, host, http.MethodDelete, url.Values{"id": {d.Id}})
-	}
-	return answer(&logv1.DiskServiceDeleteLeftResponse{Disk: d}, "", err)
-}
-
-func (s disks) AttachLeft(ctx context.Context, req *connect.Request[logv1.DiskServiceAttachLeftRequest]) (*connect.Response[logv1.DiskServiceAttachLeftResponse], error) {
-	v, err := s.attach(ctx, req.Msg)
-	return answer(&logv1.DiskServiceAttachLeftResponse{Volume: v}, "", err)
-}
-
-func (s disks) attach(ctx context.Context, m *logv1.DiskServiceAttachLeftRequest) (*logv1.ClusterVolume, error) {
+func (s disks) attach(ctx context.Context, m *blixardv1.AttachLeftDiskRequest) (*logv1.ClusterVolume, error) {
 	d, host, err := s.find(ctx, m.Id)
 	if err != nil {
 		return nil, err

@@ -6,7 +6,7 @@
 //	          ┌──────▼───────────────────────────────▼──────┐
 //	Listen ──►│ one listener, TLS 1.3 or loopback only      │
 //	          └──────┬────────────────┬──────────────┬──────┘
-//	     /blixard.log.v1.*/   /blixard.internal/*   /blixard.peer/v1
+//	         /blixard.v1.*/   /blixard.internal/*   /blixard.peer/v1
 //	                 │                │              │
 //	             Server ──────────► Logs, Blobs    Peers
 //	                 │                               │

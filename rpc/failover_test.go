@@ -34,10 +34,10 @@ func TestSilentServer(t *testing.T) {
 	c.Silent = 3 * time.Second
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
-	if _, err := c.VM.Create(ctx, connect.NewRequest(&logv1.CreateRequest{Name: "web", Spec: processSpec()})); err != nil {
+	if _, err := c.API.VM.CreateVM(ctx, connect.NewRequest(&blixardv1.CreateVMRequest{Name: "web", Spec: publicSpec()})); err != nil {
 		t.Errorf("create: %v", err)
 	}
-	if _, err := c.VM.Get(ctx, connect.NewRequest(&logv1.GetRequest{Name: "web"})); err != nil {
+	if _, err := c.API.VM.GetVM(ctx, connect.NewRequest(&blixardv1.GetVMRequest{Name: "web"})); err != nil {
 		t.Errorf("get: %v", err)
 	}
 	// A refusal says more than that another server is silent.
@@ -46,7 +46,7 @@ func TestSilentServer(t *testing.T) {
 	n.mu.Unlock()
 	short, cancel := context.WithTimeout(t.Context(), 5*time.Second)
 	defer cancel()
-	_, err = c.VM.Delete(short, connect.NewRequest(&logv1.DeleteRequest{Name: "web"}))
+	_, err = c.API.VM.DeleteVM(short, connect.NewRequest(&blixardv1.DeleteVMRequest{Name: "web"}))
 	if detail, _ := apierr.Refused(err); detail.GetCode() != logv1.ErrorCode_ERROR_CODE_NO_QUORUM {
 		t.Errorf("no quorum: %v", err)
 	}
@@ -55,7 +55,7 @@ func TestSilentServer(t *testing.T) {
 	defer alone.Close()
 	short, cancel = context.WithTimeout(t.Context(), 200*time.Millisecond)
 	defer cancel()
-	_, err = alone.VM.Get(short, connect.NewRequest(&logv1.GetRequest{Name: "web"}))
+	_, err = alone.API.VM.GetVM(short, connect.NewRequest(&blixardv1.GetVMRequest{Name: "web"}))
 	if connect.CodeOf(err) != connect.CodeDeadlineExceeded || !strings.Contains(err.Error(), mute.Addr().String()) {
 		t.Errorf("alone: %v", err)
 	}
@@ -93,7 +93,7 @@ func TestSilentServerOfAStream(t *testing.T) {
 		c.Silent, c.Quiet = patience, patience
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
-		stream, err := c.VM.Logs(ctx, connect.NewRequest(&logv1.LogsRequest{Name: "web"}))
+		stream, err := c.API.VM.StreamVMLogs(ctx, connect.NewRequest(&blixardv1.StreamVMLogsRequest{Name: "web"}))
 		if err != nil {
 			return "", err
 		}
@@ -105,7 +105,7 @@ func TestSilentServerOfAStream(t *testing.T) {
 	}
 	c := client.Dial([]string{n.address}, nil)
 	defer c.Close()
-	if _, err := c.VM.Create(t.Context(), connect.NewRequest(&logv1.CreateRequest{Name: "web", Spec: processSpec()})); err != nil {
+	if _, err := c.API.VM.CreateVM(t.Context(), connect.NewRequest(&blixardv1.CreateVMRequest{Name: "web", Spec: publicSpec()})); err != nil {
 		t.Fatal(err)
 	}
 	n.logs.write("hello")

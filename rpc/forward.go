@@ -21,11 +21,6 @@ import (
 
 // local are the procedures that each node answers for itself.
 var local = map[string]bool{
-	logv1connect.ClusterServiceStatusProcedure:    true,
-	logv1connect.ClusterServiceInitProcedure:      true,
-	logv1connect.ClusterServiceJoinProcedure:      true,
-	logv1connect.ClusterServiceRejoinProcedure:    true,
-	logv1connect.ClusterServiceRestoreProcedure:   true,
 	logv1connect.ArtifactServiceDownloadProcedure: true,
 
 	blixardv1connect.ClusterServiceGetClusterProcedure:     true,

@@ -14,8 +14,8 @@ import (
 
 	"connectrpc.com/connect"
 
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/proto/blixard/log/v1/logv1connect"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/blixard/v1/blixardv1connect"
 )
 
 const late = 200 * time.Millisecond
@@ -44,7 +44,7 @@ func TestAnswerOvertakesItsRequest(t *testing.T) {
 	a, host := &node{}, &node{hostOnly: true}
 	w := serve(t, noTLS, a, host)
 	w.boot(host.id)
-	if _, err := dial(t, nil, a).VM.Create(t.Context(), connect.NewRequest(&logv1.CreateRequest{Name: "web", Spec: processSpec()})); err != nil {
+	if _, err := dial(t, nil, a).API.VM.CreateVM(t.Context(), connect.NewRequest(&blixardv1.CreateVMRequest{Name: "web", Spec: publicSpec()})); err != nil {
 		t.Fatal(err)
 	}
 	host.logs.write("hello")
@@ -55,7 +55,7 @@ func TestAnswerOvertakesItsRequest(t *testing.T) {
 	defer front.Close()
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
-	stream, err := dial(t, nil, &node{address: front.Listener.Addr().String()}).VM.Logs(ctx, connect.NewRequest(&logv1.LogsRequest{Name: "web", Follow: true}))
+	stream, err := dial(t, nil, &node{address: front.Listener.Addr().String()}).API.VM.StreamVMLogs(ctx, connect.NewRequest(&blixardv1.StreamVMLogsRequest{Name: "web", Follow: true}))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -85,7 +85,7 @@ func TestRefusalKeepsTheConnection(t *testing.T) {
 	for i := range 10 {
 		// The kind of body that has no length: net/http looks for its end by itself.
 		body := io.MultiReader(strings.NewReader(`{"name":`), strings.NewReader(`"web"}`))
-		r, _ := http.NewRequestWithContext(ctx, "POST", "http://"+host.address+logv1connect.VMServiceGetProcedure, body)
+		r, _ := http.NewRequestWithContext(ctx, "POST", "http://"+host.address+blixardv1connect.VMServiceGetVMProcedure, body)
 		r.Header.Set("Content-Type", "application/json")
 		resp, err := c.Do(r)
 		if err != nil {

@@ -9,6 +9,7 @@ import (
 	"connectrpc.com/connect"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/client"
 )
@@ -54,14 +55,14 @@ func TestGuestsThroughAnyNode(t *testing.T) {
 	ctx := t.Context()
 	names := map[string]*node{} // of VMs, by where they are
 	for _, name := range []string{"x", "y", "z"} {
-		r, err := client(a).VM.Create(ctx, connect.NewRequest(&logv1.CreateRequest{Name: name, Spec: processSpec()}))
+		r, err := client(a).API.VM.CreateVM(ctx, connect.NewRequest(&blixardv1.CreateVMRequest{Name: name, Spec: publicSpec()}))
 		if err != nil {
 			t.Fatal(err)
 		}
 		for _, n := range all {
-			if n.id == r.Msg.Vm.Placement.NodeId {
+			if n.id == w.state.VM(r.Msg.Name).Placement.NodeId {
 				names[name] = n
-				n.guests.stats = append(n.guests.stats, &logv1.VMStats{Uid: r.Msg.Vm.Uid, CpuNs: 5, TimeNs: 9})
+				n.guests.stats = append(n.guests.stats, &logv1.VMStats{Uid: r.Msg.Uid, CpuNs: 5, TimeNs: 9})
 			}
 		}
 	}

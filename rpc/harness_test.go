@@ -29,6 +29,7 @@ import (
 	"github.com/blixard/blixard/core"
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/proto/blixard/log/v1/logv1connect"
 	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/client"
 	"github.com/blixard/blixard/rpc/mtls"
@@ -199,25 +200,23 @@ func (n *node) Status() core.Status {
 	return st
 }
 
-func (n *node) Init(context.Context, *logv1.InitRequest) (*logv1.InitResponse, error) {
+func (n *node) Init(context.Context, *logv1.Settings) error {
 	n.outside = false
-	return &logv1.InitResponse{ClusterId: "test", NodeId: n.id}, nil
+	return nil
 }
 
-func (n *node) Restore(_ context.Context, backup *cluster.State, opts *logv1.RestoreOptions) (*logv1.RestoreResponse, error) {
-	m := backup.Meta()
-	return &logv1.RestoreResponse{ClusterId: m.ClusterId, Generation: m.Generation + 1, WaitMs: uint64(len(opts.String()))}, nil
+func (n *node) Restore(_ context.Context, _ *cluster.State, hostsOff bool) (time.Duration, error) {
+	if hostsOff {
+		return 0, nil
+	}
+	return time.Hour, nil
 }
 
 func (n *node) Outside(context.Context, *cluster.State) []string { return nil }
 
-func (n *node) Rejoin(_ context.Context, req *logv1.RejoinRequest) (*logv1.RejoinResponse, error) {
-	return &logv1.RejoinResponse{Renamed: req.Server}, nil
-}
+func (n *node) Rejoin(context.Context, string) error { return nil }
 
-func (n *node) Join(_ context.Context, req *logv1.JoinRequest) (*logv1.JoinResponse, error) {
-	return nil, errors.New("not here")
-}
+func (n *node) Join(context.Context, string) error { return errors.New("not here") }
 
 // dirBlobs is the simplest store that keeps the contract.
 type dirBlobs struct{ dir string }
@@ -385,6 +384,10 @@ func dial(t *testing.T, tls *mtls.TLS, nodes ...*node) *client.Client {
 	c := client.Dial(addresses, tls)
 	t.Cleanup(c.Close)
 	return c
+}
+
+func memberClient(c *client.Client) logv1connect.MemberServiceClient {
+	return client.Service(c, logv1connect.NewMemberServiceClient)
 }
 
 func processSpec() *logv1.VMSpec {

@@ -83,7 +83,7 @@ func (s imageService) UploadImage(ctx context.Context, stream *connect.ClientStr
 	if err != nil {
 		return answer[blixardv1.Image](nil, "", err)
 	}
-	return answer(resource.Image(out.Artifact, s.nodeNames(ctx)), "", nil)
+	return answer(resource.Image(out, s.nodeNames(ctx)), "", nil)
 }
 
 func (s imageService) NameImage(ctx context.Context, req *connect.Request[blixardv1.NameImageRequest]) (*connect.Response[blixardv1.Image], error) {

@@ -11,7 +11,8 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/proto/blixard/log/v1/logv1connect"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/blixard/v1/blixardv1connect"
 	"github.com/blixard/blixard/rpc/apierr"
 )
 
@@ -30,18 +31,18 @@ func TestWatchAfterListMissesNothing(t *testing.T) {
 	c := dial(t, nil, n)
 	createVM(w, "b")
 	createVM(w, "c")
-	req := &logv1.ListRequest{PageSize: 1}
-	first, err := c.VM.List(t.Context(), connect.NewRequest(req))
+	req := &blixardv1.ListVMsRequest{PageSize: 1}
+	first, err := c.API.VM.ListVMs(t.Context(), connect.NewRequest(req))
 	if err != nil {
 		t.Fatal(err)
 	}
 	createVM(w, "a") // behind the page that has just been read
 	req.PageToken = first.Msg.NextPageToken
-	last, err := c.VM.List(t.Context(), connect.NewRequest(req))
+	last, err := c.API.VM.ListVMs(t.Context(), connect.NewRequest(req))
 	if err != nil || last.Msg.NextPageToken != "" {
 		t.Fatal(last, err)
 	}
-	steps, _ := follow(t, c, &logv1.WatchRequest{Vms: true, Revision: last.Msg.Revision})
+	steps, _ := follow(t, c, &blixardv1.WatchRequest{Kinds: []blixardv1.Kind{blixardv1.Kind_KIND_VM}, Revision: last.Msg.Revision})
 	until(t, steps, hasVM("a"))
 }
 
@@ -53,9 +54,9 @@ func TestLargeAnswersArriveInPieces(t *testing.T) {
 	for i := range count {
 		createVM(w, fmt.Sprintf("vm%d", i), strings.Repeat("x", 60_000))
 	}
-	listed, req := 0, &logv1.ListRequest{PageSize: 1000}
+	listed, req := 0, &blixardv1.ListVMsRequest{PageSize: 1000}
 	for {
-		page, err := c.VM.List(t.Context(), connect.NewRequest(req))
+		page, err := c.API.VM.ListVMs(t.Context(), connect.NewRequest(req))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -67,7 +68,7 @@ func TestLargeAnswersArriveInPieces(t *testing.T) {
 			break
 		}
 	}
-	stream, err := c.Watch.Watch(t.Context(), connect.NewRequest(&logv1.WatchRequest{Vms: true}))
+	stream, err := c.API.Watch.Watch(t.Context(), connect.NewRequest(&blixardv1.WatchRequest{Kinds: []blixardv1.Kind{blixardv1.Kind_KIND_VM}}))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -92,7 +93,7 @@ func TestManyStreamsOnOneConnection(t *testing.T) {
 	serve(t, noTLS, n)
 	h := h2c()
 	h.Transport.(*http.Transport).HTTP2 = &http.HTTP2Config{StrictMaxConcurrentRequests: true} // as a gRPC channel
-	watch := logv1connect.NewWatchServiceClient(h, "http://"+n.address, connect.WithGRPC())
+	watch := blixardv1connect.NewWatchServiceClient(h, "http://"+n.address, connect.WithGRPC())
 	for range 300 {
 		stream, err := watch.Watch(t.Context(), connect.NewRequest(everything))
 		if err != nil || !stream.Receive() {
@@ -100,8 +101,8 @@ func TestManyStreamsOnOneConnection(t *testing.T) {
 		}
 		defer stream.Close()
 	}
-	vm := logv1connect.NewVMServiceClient(h, "http://"+n.address, connect.WithGRPC())
-	if _, err := vm.List(t.Context(), connect.NewRequest(&logv1.ListRequest{})); err != nil {
+	vm := blixardv1connect.NewVMServiceClient(h, "http://"+n.address, connect.WithGRPC())
+	if _, err := vm.ListVMs(t.Context(), connect.NewRequest(&blixardv1.ListVMsRequest{})); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -112,7 +113,7 @@ func TestStreamRefusesUnknownField(t *testing.T) {
 	c := dial(t, nil, n)
 	req := proto.CloneOf(everything)
 	req.ProtoReflect().SetUnknown(protowire.AppendVarint(protowire.AppendTag(nil, 99, protowire.VarintType), 1))
-	stream, err := c.Watch.Watch(t.Context(), connect.NewRequest(req))
+	stream, err := c.API.Watch.Watch(t.Context(), connect.NewRequest(req))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -127,7 +128,7 @@ func TestStreamRefusesUnknownField(t *testing.T) {
 func TestStreamIsNotBufferedByProxies(t *testing.T) {
 	n := &node{}
 	serve(t, noTLS, n)
-	stream, err := dial(t, nil, n).Watch.Watch(t.Context(), connect.NewRequest(everything))
+	stream, err := dial(t, nil, n).API.Watch.Watch(t.Context(), connect.NewRequest(everything))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -15,18 +15,13 @@ import (
 
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/apierr"
 )
 
-// Logs finds the VM's host in this server's own copy of the state, so that a
-// console can be read without a quorum, and streams from there.
-func (s vms) Logs(ctx context.Context, req *connect.Request[logv1.LogsRequest], stream *connect.ServerStream[logv1.LogsResponse]) error {
-	return apierr.Wire(s.logs(ctx, req.Msg, func(b []byte, position string) error {
-		return stream.Send(&logv1.LogsResponse{Data: b, Position: position})
-	}), "")
-}
-
-func (s vms) logs(ctx context.Context, m *logv1.LogsRequest, send func(data []byte, position string) error) error {
+// logs streams a log from the VM's host. The host is looked up in the local state, so that a console
+// can be read without a quorum.
+func (s vms) logs(ctx context.Context, m *blixardv1.StreamVMLogsRequest, send func(data []byte, position string) error) error {
 	// An empty piece opens the stream before anything was found or written, and
 	// now and then tells both sides that the other is still there.
 	if err := send(nil, ""); err != nil {
@@ -74,7 +69,7 @@ func isNotFound(err error) bool {
 
 // findLogs returns the host of a log, and opens the log at the request's position. The error is
 // io.EOF if the VM of that position was deleted.
-func (s vms) findLogs(ctx context.Context, m *logv1.LogsRequest) (*cluster.One, Log, error) {
+func (s vms) findLogs(ctx context.Context, m *blixardv1.StreamVMLogsRequest) (*cluster.One, Log, error) {
 	from, err := parseLogPosition(m.Position)
 	if err != nil {
 		return nil, nil, err
@@ -145,7 +140,7 @@ func parseLogPosition(text string) (p logPosition, err error) {
 // returns no data: then Position is that of the beginning.
 type vmLog struct {
 	s       vms
-	request *logv1.LogsRequest
+	request *blixardv1.StreamVMLogsRequest
 	ctx     context.Context
 	cancel  context.CancelFunc
 

@@ -9,7 +9,7 @@ import (
 
 	"connectrpc.com/connect"
 
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 func TestLogsFromAnyServer(t *testing.T) {
@@ -18,11 +18,11 @@ func TestLogsFromAnyServer(t *testing.T) {
 	w.boot(b.id)
 	ctx := t.Context()
 	c := dial(t, nil, a)
-	if _, err := c.VM.Create(ctx, connect.NewRequest(&logv1.CreateRequest{Name: "web", Spec: processSpec()})); err != nil {
+	if _, err := c.API.VM.CreateVM(ctx, connect.NewRequest(&blixardv1.CreateVMRequest{Name: "web", Spec: publicSpec()})); err != nil {
 		t.Fatal(err)
 	}
-	read := func(n *node, req *logv1.LogsRequest) (string, error) {
-		stream, err := dial(t, nil, n).VM.Logs(ctx, connect.NewRequest(req))
+	read := func(n *node, req *blixardv1.StreamVMLogsRequest) (string, error) {
+		stream, err := dial(t, nil, n).API.VM.StreamVMLogs(ctx, connect.NewRequest(req))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -33,12 +33,12 @@ func TestLogsFromAnyServer(t *testing.T) {
 		return out.String(), stream.Err()
 	}
 	for _, n := range []*node{a, b} {
-		if _, err := read(n, &logv1.LogsRequest{Name: "web"}); connect.CodeOf(err) != connect.CodeFailedPrecondition {
+		if _, err := read(n, &blixardv1.StreamVMLogsRequest{Name: "web"}); connect.CodeOf(err) != connect.CodeFailedPrecondition {
 			t.Errorf("%s, no console yet: %v", n.name, err)
 		}
 	}
 	// Who follows waits for the console, and sees what comes.
-	stream, err := c.VM.Logs(ctx, connect.NewRequest(&logv1.LogsRequest{Name: "web", Follow: true}))
+	stream, err := c.API.VM.StreamVMLogs(ctx, connect.NewRequest(&blixardv1.StreamVMLogsRequest{Name: "web", Follow: true}))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -59,13 +59,13 @@ func TestLogsFromAnyServer(t *testing.T) {
 		t.Fatalf("then: %q, %v", got, stream.Err())
 	}
 	for _, n := range []*node{a, b} {
-		if got, err := read(n, &logv1.LogsRequest{Name: "web"}); got != "hello world" || err != nil {
+		if got, err := read(n, &blixardv1.StreamVMLogsRequest{Name: "web"}); got != "hello world" || err != nil {
 			t.Errorf("%s: %q, %v", n.name, got, err)
 		}
-		if got, err := read(n, &logv1.LogsRequest{Name: "web", TailBytes: 2}); got != "ld" || err != nil {
+		if got, err := read(n, &blixardv1.StreamVMLogsRequest{Name: "web", TailBytes: 2}); got != "ld" || err != nil {
 			t.Errorf("%s, tail: %q, %v", n.name, got, err)
 		}
-		if _, err := read(n, &logv1.LogsRequest{Name: "nope"}); connect.CodeOf(err) != connect.CodeNotFound {
+		if _, err := read(n, &blixardv1.StreamVMLogsRequest{Name: "nope"}); connect.CodeOf(err) != connect.CodeNotFound {
 			t.Errorf("%s, no such VM: %v", n.name, err)
 		}
 	}
@@ -77,7 +77,7 @@ func TestLogsFromAnyServer(t *testing.T) {
 		t.Errorf("the host stops: %v", stream.Err())
 	}
 	<-down.Done()
-	if _, err := read(a, &logv1.LogsRequest{Name: "web"}); connect.CodeOf(err) != connect.CodeUnavailable || !strings.Contains(err.Error(), "host n2") {
+	if _, err := read(a, &blixardv1.StreamVMLogsRequest{Name: "web"}); connect.CodeOf(err) != connect.CodeUnavailable || !strings.Contains(err.Error(), "host n2") {
 		t.Errorf("the host is gone: %v", err)
 	}
 }
@@ -90,9 +90,9 @@ func TestFollowedLogsContinue(t *testing.T) {
 	w.boot(b.id)
 	ctx := t.Context()
 	cl := dial(t, nil, a, b, c)
-	spec := processSpec()
-	spec.OnHostLoss = logv1.OnHostLoss_ON_HOST_LOSS_REPLACE
-	if _, err := cl.VM.Create(ctx, connect.NewRequest(&logv1.CreateRequest{Name: "web", Spec: spec})); err != nil {
+	spec := publicSpec()
+	spec.OnHostLoss = blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE
+	if _, err := cl.API.VM.CreateVM(ctx, connect.NewRequest(&blixardv1.CreateVMRequest{Name: "web", Spec: spec})); err != nil {
 		t.Fatal(err)
 	}
 	b.logs.write("cut off|one ")
@@ -100,7 +100,7 @@ func TestFollowedLogsContinue(t *testing.T) {
 	var got strings.Builder
 	ended := make(chan error, 1)
 	go func() {
-		ended <- cl.FollowLogs(ctx, &logv1.LogsRequest{Name: "web", TailBytes: 4}, func(b []byte) error {
+		ended <- cl.FollowLogs(ctx, &blixardv1.StreamVMLogsRequest{Name: "web", TailBytes: 4}, func(b []byte) error {
 			mu.Lock()
 			defer mu.Unlock()
 			got.Write(b)
@@ -138,7 +138,7 @@ func TestFollowedLogsContinue(t *testing.T) {
 	c.logs.write("three ")
 	await("one two three ")
 
-	if _, err := cl.VM.Delete(ctx, connect.NewRequest(&logv1.DeleteRequest{Name: "web"})); err != nil {
+	if _, err := cl.API.VM.DeleteVM(ctx, connect.NewRequest(&blixardv1.DeleteVMRequest{Name: "web"})); err != nil {
 		t.Fatal(err)
 	}
 	c.logs.write("last")
@@ -158,10 +158,10 @@ func TestLogsOfAVMWithoutAHost(t *testing.T) {
 	n := &node{}
 	serve(t, noTLS, n)
 	c := dial(t, nil, n)
-	if _, err := c.VM.Create(t.Context(), connect.NewRequest(&logv1.CreateRequest{Name: "web", Spec: processSpec()})); err != nil {
+	if _, err := c.API.VM.CreateVM(t.Context(), connect.NewRequest(&blixardv1.CreateVMRequest{Name: "web", Spec: publicSpec()})); err != nil {
 		t.Fatal(err)
 	}
-	stream, err := c.VM.Logs(t.Context(), connect.NewRequest(&logv1.LogsRequest{Name: "web"}))
+	stream, err := c.API.VM.StreamVMLogs(t.Context(), connect.NewRequest(&blixardv1.StreamVMLogsRequest{Name: "web"}))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -180,14 +180,14 @@ func TestBuildLogsFromAnyServer(t *testing.T) {
 	a, b := &node{}, &node{}
 	w := serve(t, noTLS, a, b)
 	ctx := t.Context()
-	flake := &logv1.VMSpec{Source: &logv1.VMSpec_Flake{Flake: &logv1.Flake{From: &logv1.Flake_Ref{Ref: "github:me/infra"}}}}
-	for name, spec := range map[string]*logv1.VMSpec{"web": flake, "run": processSpec()} {
-		if _, err := dial(t, nil, a).VM.Create(ctx, connect.NewRequest(&logv1.CreateRequest{Name: name, Spec: spec})); err != nil {
+	flake := &blixardv1.VMSpec{Source: &blixardv1.VMSpec_Flake{Flake: &blixardv1.Flake{From: &blixardv1.Flake_Ref{Ref: "github:me/infra"}}}}
+	for name, spec := range map[string]*blixardv1.VMSpec{"web": flake, "run": publicSpec()} {
+		if _, err := dial(t, nil, a).API.VM.CreateVM(ctx, connect.NewRequest(&blixardv1.CreateVMRequest{Name: name, Spec: spec})); err != nil {
 			t.Fatal(err)
 		}
 	}
-	read := func(n *node, req *logv1.LogsRequest) (string, error) {
-		stream, err := dial(t, nil, n).VM.Logs(ctx, connect.NewRequest(req))
+	read := func(n *node, req *blixardv1.StreamVMLogsRequest) (string, error) {
+		stream, err := dial(t, nil, n).API.VM.StreamVMLogs(ctx, connect.NewRequest(req))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -200,7 +200,7 @@ func TestBuildLogsFromAnyServer(t *testing.T) {
 	refused := func(name, want string) {
 		t.Helper()
 		for _, n := range []*node{a, b} {
-			if _, err := read(n, &logv1.LogsRequest{Name: name, Build: true}); connect.CodeOf(err) != connect.CodeFailedPrecondition || !strings.Contains(err.Error(), want) {
+			if _, err := read(n, &blixardv1.StreamVMLogsRequest{Name: name, Build: true}); connect.CodeOf(err) != connect.CodeFailedPrecondition || !strings.Contains(err.Error(), want) {
 				t.Errorf("%s, %s: %v", n.name, name, err)
 			}
 		}
@@ -212,10 +212,10 @@ func TestBuildLogsFromAnyServer(t *testing.T) {
 	b.logs.write("console")
 	b.logs.build.write("building\n")
 	for _, n := range []*node{a, b} {
-		if got, err := read(n, &logv1.LogsRequest{Name: "web", Build: true}); got != "building\n" || err != nil {
+		if got, err := read(n, &blixardv1.StreamVMLogsRequest{Name: "web", Build: true}); got != "building\n" || err != nil {
 			t.Errorf("%s: %q, %v", n.name, got, err)
 		}
-		if got, err := read(n, &logv1.LogsRequest{Name: "web"}); got != "console" || err != nil {
+		if got, err := read(n, &blixardv1.StreamVMLogsRequest{Name: "web"}); got != "console" || err != nil {
 			t.Errorf("%s, its console: %q, %v", n.name, got, err)
 		}
 	}

@@ -9,46 +9,13 @@ import (
 	"connectrpc.com/connect"
 
 	"github.com/blixard/blixard/core"
-	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/rpc/apierr"
 )
 
-// members is ClusterService.
+// members implements MemberService for other nodes.
 type members struct{ *Server }
-
-func (s members) Status(context.Context, *connect.Request[logv1.StatusRequest]) (*connect.Response[logv1.StatusResponse], error) {
-	return answer(s.status(), "", nil)
-}
-
-// status returns this node's view of its cluster.
-func (s members) status() *logv1.StatusResponse {
-	st := s.cfg.Backend.Status()
-	out := &logv1.StatusResponse{
-		ClusterId: st.Identity.ClusterID, Generation: st.Identity.Generation, NodeId: st.Identity.ID, Node: st.Identity.Name,
-		LeaderId: st.Leader, Term: st.Term, Committed: st.Committed, Applied: st.Applied,
-		Nodes: st.Servers, Version: s.cfg.Version,
-	}
-	unsettled := ""
-	if st.Identity.ClusterID != "" && st.Identity.Server {
-		// A node that is stopping has no copy to show; the rest is still true.
-		if view, err := s.cfg.Backend.Read(context.Background(), true); err == nil && view != nil {
-			out.Nodes, out.Settings, out.Applied = nodesOf(view), view.Settings(), view.Revision()
-			unsettled = view.UnsettledUntil()
-			out.StateHash = fmt.Sprintf("%016x", view.Hash())
-		}
-	}
-	out.Summary = summary(st, out.Nodes)
-	if unsettled != "" {
-		out.Summary += " The cluster was restored from a backup: " + unsettled + "."
-	}
-	return out
-}
-
-func (s members) GetRevision(context.Context, *connect.Request[logv1.GetRevisionRequest]) (*connect.Response[logv1.GetRevisionResponse], error) {
-	return answer(&logv1.GetRevisionResponse{Revision: s.cfg.Backend.Status().Applied}, "", s.member())
-}
 
 // summary says in one sentence how the cluster is, seen from here.
 func summary(st core.Status, nodes []*logv1.Node) string {
@@ -81,30 +48,8 @@ func summary(st core.Status, nodes []*logv1.Node) string {
 		voters/2+1, voters)
 }
 
-func (s members) Init(ctx context.Context, req *connect.Request[logv1.InitRequest]) (*connect.Response[logv1.InitResponse], error) {
-	if err := s.outside(); err != nil {
-		return answer[logv1.InitResponse](nil, "", err)
-	}
-	if _, err := cluster.CompleteSettings(req.Msg.Settings); err != nil {
-		return answer[logv1.InitResponse](nil, "", apierr.Refuse(logv1.ErrorCode_ERROR_CODE_INVALID, "settings", err.Error(), "leave a field empty for its default"))
-	}
-	out, err := s.cfg.Backend.Init(ctx, req.Msg)
-	return answer(out, "", err)
-}
-
-func (s members) Join(ctx context.Context, req *connect.Request[logv1.JoinRequest]) (*connect.Response[logv1.JoinResponse], error) {
-	if err := s.outside(); err != nil {
-		return answer[logv1.JoinResponse](nil, "", err)
-	}
-	if err := checkAddress("server", req.Msg.Server); err != nil {
-		return answer[logv1.JoinResponse](nil, "", err)
-	}
-	out, err := s.cfg.Backend.Join(ctx, req.Msg)
-	return answer(out, "", err)
-}
-
 // outside refuses what only a node without a cluster can do.
-func (s members) outside() error {
+func (s *Server) outside() error {
 	id := s.cfg.Backend.Status().Identity
 	if id.ClusterID == "" {
 		return nil
@@ -120,9 +65,6 @@ func (s members) AddMember(ctx context.Context, req *connect.Request[logv1.AddMe
 }
 
 func (s members) addMember(ctx context.Context, m *logv1.AddMemberRequest) (*logv1.AddMemberResponse, string, error) {
-	if err := onlyNodes(ctx); err != nil {
-		return nil, "", err
-	}
 	if err := check(vmspec.ValidateName(m.Name)); err != nil {
 		return nil, "", err
 	}
@@ -156,19 +98,39 @@ func (s members) admitted(ctx context.Context, n *logv1.Node) (*logv1.AddMemberR
 	return out, nil
 }
 
-func (s members) RemoveMember(ctx context.Context, req *connect.Request[logv1.RemoveMemberRequest]) (*connect.Response[logv1.RemoveMemberResponse], error) {
-	if err := check(vmspec.ValidateName(req.Msg.Name)); err != nil {
-		return answer[logv1.RemoveMemberResponse](nil, "", err)
-	}
-	resp, id, err := s.mutate(ctx, req.Msg.RequestId, &logv1.Command{Op: &logv1.Command_RemoveNode{
-		RemoveNode: &logv1.RemoveNodeOp{Name: req.Msg.Name, Lost: req.Msg.Lost, Off: req.Msg.Off, NodeId: req.Msg.NodeId}}})
-	return answer(&logv1.RemoveMemberResponse{Node: resp.GetNode()}, id, err)
-}
-
 func checkAddress(field, address string) error {
 	host, port, err := net.SplitHostPort(address)
 	if n, perr := strconv.ParseUint(port, 10, 16); err != nil || perr != nil || n == 0 || host == "" || len(address) > 300 {
 		return apierr.Refuse(logv1.ErrorCode_ERROR_CODE_INVALID, field, fmt.Sprintf("%.80q is not a HOST:PORT that other nodes can use", address), "write it like 10.0.0.1:7420 or [fd00::1]:7420")
 	}
 	return nil
+}
+
+func (s members) Readmit(ctx context.Context, req *connect.Request[logv1.ReadmitRequest]) (*connect.Response[logv1.ReadmitResponse], error) {
+	out, id, err := s.readmit(ctx, req.Msg)
+	return answer(out, id, err)
+}
+
+func (s members) readmit(ctx context.Context, m *logv1.ReadmitRequest) (*logv1.ReadmitResponse, string, error) {
+	if err := checkAddress("member.address", m.GetMember().GetAddress()); err != nil {
+		return nil, "", err
+	}
+	view, err := s.read(ctx, true)
+	if err != nil {
+		return nil, "", err
+	}
+	if own := view.Meta().GetClusterId(); own != m.ClusterId {
+		return nil, "", apierr.Refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "cluster_id",
+			fmt.Sprintf("this is cluster %s, and the node belongs to %s", own, m.ClusterId), "use the address of a server of the restored cluster")
+	}
+	n := m.Member
+	resp, id, err := s.mutate(ctx, m.RequestId, &logv1.Command{Op: &logv1.Command_Readmit{Readmit: &logv1.ReadmitOp{
+		NodeId: m.NodeId, Generation: m.Generation,
+		Node: &logv1.AddNodeOp{Name: n.Name, Address: n.Address, Server: n.Server, Host: n.Host, Level: n.Level},
+	}}})
+	if err != nil {
+		return nil, id, err
+	}
+	out, err := s.admitted(ctx, resp.GetNode())
+	return &logv1.ReadmitResponse{Member: out}, id, err
 }

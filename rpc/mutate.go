@@ -12,6 +12,7 @@ import (
 
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/text"
+	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/client"
@@ -64,9 +65,10 @@ func submit(ctx context.Context, b Backend, cmd *logv1.Command) (resp *logv1.Res
 }
 
 // seal hashes the operation, so that a request id that comes again with another
-// one is noticed.
+// one is noticed. The revision is left out: a client that reads the resource again before a retry
+// sends the revision of its own change.
 func seal(cmd *logv1.Command) error {
-	b, err := proto.MarshalOptions{Deterministic: true}.Marshal(&logv1.Command{Op: cmd.Op, IfUid: cmd.IfUid, IfRevision: cmd.IfRevision, Tags: cmd.Tags})
+	b, err := proto.MarshalOptions{Deterministic: true}.Marshal(&logv1.Command{Op: cmd.Op, IfUid: cmd.IfUid, Tags: cmd.Tags})
 	if err != nil {
 		return err
 	}
@@ -89,6 +91,22 @@ func (s *Server) read(ctx context.Context, stale bool) (*cluster.State, error) {
 		return nil, err
 	}
 	return s.cfg.Backend.Read(ctx, stale)
+}
+
+// findNamed returns the record with a name, and the state that has it.
+func findNamed[T any](ctx context.Context, s *Server, name string, stale bool, get func(*cluster.State, string) *T, missing *text.Template) (*cluster.State, *T, error) {
+	if err := check(vmspec.ValidateName(name)); err != nil {
+		return nil, nil, err
+	}
+	view, err := s.read(ctx, stale)
+	if err != nil {
+		return nil, nil, err
+	}
+	record := get(view, name)
+	if record == nil {
+		return nil, nil, notFound(missing, name)
+	}
+	return view, record, nil
 }
 
 // answer makes a Connect answer of what a handler found.

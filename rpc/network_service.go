@@ -6,6 +6,7 @@ import (
 	"connectrpc.com/connect"
 
 	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -41,14 +42,15 @@ func networkIn(view *cluster.State, n *logv1.ClusterNetwork) *blixardv1.Network 
 }
 
 func (s networkService) GetNetwork(ctx context.Context, req *connect.Request[blixardv1.GetNetworkRequest]) (*connect.Response[blixardv1.Network], error) {
-	old, err := networks(s).get(ctx, &logv1.NetworkServiceGetRequest{Name: req.Msg.Name, Stale: req.Msg.Stale})
+	view, record, err := findNamed(ctx, s.Server, req.Msg.Name, req.Msg.Stale, (*cluster.State).Network, text.NetworkNotFound)
 	if err != nil {
 		return answer[blixardv1.Network](nil, "", err)
 	}
-	n := resource.Network(old.Network, old.Size, old.Used)
-	for _, a := range old.Addresses {
-		n.Status.Addresses = append(n.Status.Addresses, &blixardv1.NetworkAddress{Address: a.Address, Vm: a.Vm})
-	}
+	n := networkIn(view, record)
+	view.Addresses(n.Name, func(address, vm string) bool {
+		n.Status.Addresses = append(n.Status.Addresses, &blixardv1.NetworkAddress{Address: address, Vm: vm})
+		return len(n.Status.Addresses) < maxPage
+	})
 	return answer(n, "", nil)
 }
 

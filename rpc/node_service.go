@@ -3,13 +3,18 @@ package rpc
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"slices"
+	"strings"
 
 	"connectrpc.com/connect"
 
 	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/text"
+	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/resource"
 )
 
@@ -17,14 +22,14 @@ import (
 type nodeService struct{ *Server }
 
 func (s nodeService) GetNode(ctx context.Context, req *connect.Request[blixardv1.GetNodeRequest]) (*connect.Response[blixardv1.Node], error) {
-	old, err := nodes(s).get(ctx, &logv1.NodeServiceGetRequest{Name: req.Msg.Name, Stale: req.Msg.Stale})
+	view, record, err := findNamed(ctx, s.Server, req.Msg.Name, req.Msg.Stale, (*cluster.State).NodeByName, text.NodeNotFound)
 	if err != nil {
 		return answer[blixardv1.Node](nil, "", err)
 	}
-	n := resource.Node(old.Node, old.Reason)
-	n.Status.Details = resource.NodeDetails(old.Node.GetHost().GetFacts())
+	n := resource.Node(record, view.Unready(record))
+	n.Status.Details = resource.NodeDetails(record.GetHost().GetFacts())
 	if n.Status.Drain != nil {
-		n.Status.Drain.Moves = resource.Each(old.Moves, resource.DrainMove)
+		n.Status.Drain.Moves = resource.Each(view.DrainMoves(false, record), resource.DrainMove)
 	}
 	return answer(n, "", nil)
 }
@@ -71,4 +76,74 @@ func (s nodeService) DrainNode(ctx context.Context, req *connect.Request[blixard
 
 func (s nodeService) RestoreNode(ctx context.Context, req *connect.Request[blixardv1.RestoreNodeRequest]) (*connect.Response[blixardv1.Node], error) {
 	return s.changeNode(ctx, req.Msg, &logv1.Command{Op: &logv1.Command_RestoreNode{RestoreNode: &logv1.RestoreNodeOp{Name: req.Msg.Name}}})
+}
+
+func nodesOf(view *cluster.State) (list []*logv1.Node) {
+	view.Nodes(func(n *logv1.Node) bool {
+		list = append(list, n)
+		return true
+	})
+	return list
+}
+
+// PlanNodeDrain returns what would become of the VMs of nodes.
+func (s nodeService) PlanNodeDrain(ctx context.Context, req *connect.Request[blixardv1.PlanNodeDrainRequest]) (*connect.Response[blixardv1.PlanNodeDrainResponse], error) {
+	m := req.Msg
+	if len(m.Names) == 0 {
+		return answer[blixardv1.PlanNodeDrainResponse](nil, "", apierr.Refuse(logv1.ErrorCode_ERROR_CODE_INVALID, "names", "the request names no node", "name at least one"))
+	}
+	view, err := s.read(ctx, false)
+	if err != nil {
+		return answer[blixardv1.PlanNodeDrainResponse](nil, "", err)
+	}
+	var nodes []*logv1.Node
+	for _, name := range m.Names {
+		if bad := cmp.Or(vmspec.ValidateName(name), view.MayDrain(&logv1.DrainOp{Name: name, StopLocal: m.StopLocal})); bad != nil {
+			return answer[blixardv1.PlanNodeDrainResponse](nil, "", check(bad))
+		}
+		if n := view.NodeByName(name); !slices.Contains(nodes, n) {
+			nodes = append(nodes, n)
+		}
+	}
+	return answer(&blixardv1.PlanNodeDrainResponse{Moves: resource.Each(view.DrainMoves(m.StopLocal, nodes...), resource.DrainMove)}, "", nil)
+}
+
+func (s nodeService) ConfirmNodeOff(ctx context.Context, req *connect.Request[blixardv1.ConfirmNodeOffRequest]) (*connect.Response[blixardv1.Node], error) {
+	m := req.Msg
+	op := &logv1.ConfirmOffOp{Name: m.Name}
+	view, err := s.read(ctx, false)
+	if err == nil {
+		n := view.NodeByName(m.Name)
+		op.Epoch = n.GetHost().GetEpoch() // the confirmation covers no later one
+		since := m.UnreachableSince
+		if n != nil && since != nil && !since.AsTime().Equal(n.GetHost().GetSilentSince().AsTime()) {
+			err = apierr.Refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "unreachable_since", m.Name+" has responded in the meantime", "'blixard node get "+m.Name+"' shows its state")
+		}
+	}
+	if err != nil {
+		return answer[blixardv1.Node](nil, "", err)
+	}
+	return s.changeNode(ctx, m, &logv1.Command{Op: &logv1.Command_ConfirmOff{ConfirmOff: op}})
+}
+
+// mayRemove refuses to remove labels that a host was started with: they would remain.
+func (s nodeService) mayRemove(ctx context.Context, m *blixardv1.UpdateNodeRequest) error {
+	view, err := s.read(ctx, true)
+	if err != nil {
+		return err
+	}
+	n := view.NodeByName(m.Name)
+	for _, path := range m.UpdateMask {
+		key, ok := strings.CutPrefix(path, "labels.")
+		if _, set := m.Labels[key]; !ok || set {
+			continue
+		}
+		value, started := n.GetHost().GetFacts().GetLabels()[key]
+		if _, changed := n.GetTags().GetLabels()[key]; started && !changed {
+			return apierr.Refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, path,
+				fmt.Sprintf("the label %s of node %s cannot be removed: the node was started with --label %s=%s", key, m.Name, key, value),
+				fmt.Sprintf("restart the node without this label, or change its value: blixard node label %s %s=VALUE", m.Name, key))
+		}
+	}
+	return nil
 }

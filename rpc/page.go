@@ -3,6 +3,8 @@ package rpc
 import (
 	"cmp"
 	"context"
+	"encoding/base64"
+	"encoding/binary"
 	"fmt"
 
 	"google.golang.org/protobuf/proto"
@@ -11,6 +13,13 @@ import (
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/rpc/apierr"
+)
+
+const (
+	maxPage = 1000
+	// maxAnswer is the size in bytes at which a page or a piece of a watch ends. Ordinary gRPC
+	// clients refuse messages of more than 4 MiB.
+	maxAnswer = 1 << 20
 )
 
 // pageRequest asks for a page of a list.
@@ -64,4 +73,33 @@ func list[T proto.Message](ctx context.Context, s *Server, m pageRequest, each f
 		return true
 	})
 	return p, nil
+}
+
+func matches(have, want map[string]string) bool {
+	for k, v := range want {
+		if got, ok := have[k]; !ok || got != v {
+			return false
+		}
+	}
+	return true
+}
+
+func pageToken(name string, revision uint64) string {
+	return base64.RawURLEncoding.EncodeToString(append(binary.BigEndian.AppendUint64(nil, revision), name...))
+}
+
+// parsePage returns the key of the last item on the page before, and the list's revision.
+func parsePage(token string) (key string, revision uint64, err error) {
+	if token == "" {
+		return "", 0, nil
+	}
+	b, err := base64.RawURLEncoding.DecodeString(token)
+	if err != nil || len(b) <= 8 {
+		return "", 0, badPage()
+	}
+	return string(b[8:]), binary.BigEndian.Uint64(b), nil
+}
+
+func badPage() error {
+	return apierr.Refuse(logv1.ErrorCode_ERROR_CODE_INVALID, "page_token", "no list has returned this token", "use next_page_token unchanged, or begin again without one")
 }

@@ -13,6 +13,7 @@ import (
 
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/client"
 )
 
@@ -206,13 +207,17 @@ func (r *Replicator) ask(ctx context.Context) (func(digest string) bool, error) 
 	defer c.Close()
 	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
 	defer cancel()
-	list, err := c.Artifact.List(ctx, connect.NewRequest(&logv1.ArtifactServiceListRequest{}))
-	if err != nil {
-		return nil, err
-	}
 	digests := map[string]bool{}
-	for _, a := range list.Msg.GetArtifacts() {
-		digests[a.GetDigest()] = true
+	for token := ""; ; {
+		page, err := c.API.Image.ListImages(ctx, connect.NewRequest(&blixardv1.ListImagesRequest{PageToken: token}))
+		if err != nil {
+			return nil, err
+		}
+		for _, image := range page.Msg.Images {
+			digests[image.Uid] = true
+		}
+		if token = page.Msg.NextPageToken; token == "" {
+			return func(digest string) bool { return digests[digest] }, nil
+		}
 	}
-	return func(digest string) bool { return digests[digest] }, nil
 }

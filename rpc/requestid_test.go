@@ -8,6 +8,7 @@ import (
 
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/client"
 )
@@ -31,7 +32,7 @@ func TestClientRenewsExpiredRequestID(t *testing.T) {
 	w.boot(n.id)
 	sleeper, user, other, ctx := dial(t, nil, n), dial(t, nil, n), dial(t, nil, n), t.Context()
 	create := func(c *client.Client, name, id string) error {
-		_, err := c.VM.Create(ctx, connect.NewRequest(&logv1.CreateRequest{Name: name, Spec: processSpec(), RequestId: id}))
+		_, err := c.API.VM.CreateVM(ctx, connect.NewRequest(&blixardv1.CreateVMRequest{Name: name, Spec: publicSpec(), RequestId: id}))
 		return err
 	}
 	old, err := user.NewRequestID(ctx)
@@ -76,7 +77,7 @@ func TestClientRenewsOnlyUnexecutedRequests(t *testing.T) {
 		w.mu.Lock()
 		w.refusals = x.refusals
 		w.mu.Unlock()
-		_, err := c.VM.Create(ctx, connect.NewRequest(&logv1.CreateRequest{Name: x.name, Spec: processSpec()}))
+		_, err := c.API.VM.CreateVM(ctx, connect.NewRequest(&blixardv1.CreateVMRequest{Name: x.name, Spec: publicSpec()}))
 		if detail, _ := apierr.Refused(err); detail.GetCode() != x.want || (err == nil) != (x.want == 0) {
 			t.Errorf("refused at the %s attempt: %v", x.name, err)
 		}
@@ -89,7 +90,7 @@ func TestServerMakesRequestID(t *testing.T) {
 	w := serve(t, noTLS, n)
 	w.boot(n.id)
 	w.refusals = []logv1.ErrorCode{idExpired}
-	status, body := post(t, "http://"+n.address+"/blixard.log.v1.VMService/Create", "application/json", `{"name":"a","spec":{"process":{"argv":["/bin/true"]}}}`)
+	status, body := post(t, "http://"+n.address+"/blixard.v1.VMService/CreateVM", "application/json", `{"name":"a","spec":{"process":{"argv":["/bin/true"]}}}`)
 	if status != 200 || !strings.Contains(body, `"uid"`) {
 		t.Errorf("%d %s", status, body)
 	}

@@ -114,17 +114,9 @@ func (s *Server) Handler() http.Handler {
 		connect.WithInterceptors(account{s}, publicErrors{}, refuseUnknown{}),
 	)
 	api := http.NewServeMux()
-	api.Handle(logv1connect.NewVMServiceHandler(vms{s}, opts))
 	api.Handle(logv1connect.NewGuestServiceHandler(guests{s}, opts))
-	api.Handle(logv1connect.NewNodeServiceHandler(nodes{s}, opts))
-	api.Handle(logv1connect.NewNetworkServiceHandler(networks{s}, opts))
-	api.Handle(logv1connect.NewVolumeServiceHandler(volumes{s}, opts))
-	api.Handle(logv1connect.NewDiskServiceHandler(disks{s}, opts))
-	api.Handle(logv1connect.NewSnapshotServiceHandler(snapshots{s}, opts))
-	api.Handle(logv1connect.NewSessionServiceHandler(sessions{s}, opts))
-	api.Handle(logv1connect.NewClusterServiceHandler(members{s}, opts))
+	api.Handle(logv1connect.NewMemberServiceHandler(members{s}, opts))
 	api.Handle(logv1connect.NewArtifactServiceHandler(artifacts{s}, opts))
-	api.Handle(logv1connect.NewWatchServiceHandler(watches{s}, opts))
 	api.Handle(blixardv1connect.NewVMServiceHandler(vmService{s}, opts))
 	api.Handle(blixardv1connect.NewNodeServiceHandler(nodeService{s}, opts))
 	api.Handle(blixardv1connect.NewVolumeServiceHandler(volumeService{s}, opts))
@@ -141,14 +133,9 @@ func (s *Server) Handler() http.Handler {
 		blixardv1connect.VMServiceName, blixardv1connect.NodeServiceName, blixardv1connect.VolumeServiceName, blixardv1connect.NetworkServiceName,
 		blixardv1connect.SnapshotServiceName, blixardv1connect.ImageServiceName, blixardv1connect.EventServiceName, blixardv1connect.WatchServiceName,
 		blixardv1connect.ClusterServiceName, blixardv1connect.DiskServiceName, blixardv1connect.SessionServiceName,
-		logv1connect.VMServiceName, logv1connect.NodeServiceName,
-		logv1connect.NetworkServiceName, logv1connect.ClusterServiceName, logv1connect.ArtifactServiceName,
-		logv1connect.WatchServiceName, logv1connect.GuestServiceName, logv1connect.VolumeServiceName, logv1connect.SnapshotServiceName,
-		logv1connect.SessionServiceName,
-		logv1connect.DiskServiceName,
 	}
 	mux := http.NewServeMux()
-	mux.Handle("/", notTooBig(s.forward(api)))
+	mux.Handle("/", notTooBig(guardNodeServices(s.forward(api))))
 	mux.Handle(grpchealth.NewHandler(health{s, grpchealth.NewStaticChecker(names...)}))
 	reflector := grpcreflect.NewStaticReflector(names...)
 	mux.Handle(grpcreflect.NewHandlerV1(reflector))

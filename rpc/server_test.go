@@ -11,9 +11,11 @@ import (
 
 	"connectrpc.com/connect"
 	"google.golang.org/protobuf/encoding/protowire"
+	"google.golang.org/protobuf/types/known/durationpb"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/proto/blixard/log/v1/logv1connect"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/blixard/v1/blixardv1connect"
 	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/client"
 )
@@ -23,48 +25,48 @@ func TestAVMsLife(t *testing.T) {
 	w := serve(t, noTLS, n)
 	w.boot(n.id)
 	c, ctx := dial(t, nil, n), t.Context()
-	create := &logv1.CreateRequest{Name: "web-1", Spec: processSpec(), RequestId: strings.ToUpper(client.NewRequestID(w.index))}
-	got, err := c.VM.Create(ctx, connect.NewRequest(create))
+	create := &blixardv1.CreateVMRequest{Name: "web-1", Spec: publicSpec(), RequestId: strings.ToUpper(client.NewRequestID(w.index))}
+	got, err := c.API.VM.CreateVM(ctx, connect.NewRequest(create))
 	if err != nil {
 		t.Fatal(err)
 	}
 	if id := got.Header().Get(apierr.RequestIDHeader); id != strings.ToLower(create.RequestId) {
 		t.Errorf("request id %q comes back as %q", create.RequestId, id)
 	}
-	again, err := c.VM.Create(ctx, connect.NewRequest(create))
-	if err != nil || again.Msg.Vm.Uid != got.Msg.Vm.Uid {
+	again, err := c.API.VM.CreateVM(ctx, connect.NewRequest(create))
+	if err != nil || again.Msg.Uid != got.Msg.Uid {
 		t.Fatalf("the same request twice: %v, %v", again, err)
 	}
 	create.Spec.Vcpus = 2
-	if _, err = c.VM.Create(ctx, connect.NewRequest(create)); connect.CodeOf(err) != connect.CodeAborted {
+	if _, err = c.API.VM.CreateVM(ctx, connect.NewRequest(create)); connect.CodeOf(err) != connect.CodeAborted {
 		t.Fatalf("a request id with another payload: %v", err)
 	}
-	_, err = c.VM.Create(ctx, connect.NewRequest(&logv1.CreateRequest{Name: "web-1", Spec: processSpec()}))
+	_, err = c.API.VM.CreateVM(ctx, connect.NewRequest(&blixardv1.CreateVMRequest{Name: "web-1", Spec: publicSpec()}))
 	if d, id := apierr.Refused(err); connect.CodeOf(err) != connect.CodeAlreadyExists || d.GetCode() != logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS || id == "" {
 		t.Fatalf("a name twice: %v, %v, %q", err, d, id)
 	}
-	get, err := c.VM.Get(ctx, connect.NewRequest(&logv1.GetRequest{Name: "web-1"}))
-	if err != nil || get.Msg.Node != "n1" {
+	get, err := c.API.VM.GetVM(ctx, connect.NewRequest(&blixardv1.GetVMRequest{Name: "web-1"}))
+	if err != nil || get.Msg.Status.Node != "n1" {
 		t.Fatalf("get: %v, %v", get, err)
 	}
-	stop, err := c.VM.Stop(ctx, connect.NewRequest(&logv1.StopRequest{Name: "web-1"}))
-	if err != nil || stop.Msg.Vm.Run {
+	stop, err := c.API.VM.StopVM(ctx, connect.NewRequest(&blixardv1.StopVMRequest{Name: "web-1"}))
+	if err != nil || stop.Msg.DesiredState != blixardv1.DesiredState_DESIRED_STATE_STOPPED {
 		t.Fatalf("stop: %v, %v", stop, err)
 	}
-	start, err := c.VM.Start(ctx, connect.NewRequest(&logv1.StartRequest{Name: "web-1"}))
-	if err != nil || !start.Msg.Vm.Run {
+	start, err := c.API.VM.StartVM(ctx, connect.NewRequest(&blixardv1.StartVMRequest{Name: "web-1"}))
+	if err != nil || start.Msg.DesiredState != blixardv1.DesiredState_DESIRED_STATE_RUNNING {
 		t.Fatalf("start: %v, %v", start, err)
 	}
-	restart, err := c.VM.Restart(ctx, connect.NewRequest(&logv1.RestartRequest{Name: "web-1"}))
-	if err != nil || restart.Msg.Vm.RunGeneration != start.Msg.Vm.RunGeneration+1 {
+	restart, err := c.API.VM.RestartVM(ctx, connect.NewRequest(&blixardv1.RestartVMRequest{Name: "web-1"}))
+	if err != nil || w.state.VM("web-1").RunGeneration != 3 {
 		t.Fatalf("restart: %v, %v", restart, err)
 	}
-	explain, err := c.VM.Explain(ctx, connect.NewRequest(&logv1.ExplainRequest{Name: "web-1"}))
+	explain, err := c.API.VM.ExplainVM(ctx, connect.NewRequest(&blixardv1.ExplainVMRequest{Name: "web-1"}))
 	if err != nil || len(explain.Msg.Verdicts) != 1 {
 		t.Fatalf("explain: %v, %v", explain, err)
 	}
-	del, err := c.VM.Delete(ctx, connect.NewRequest(&logv1.DeleteRequest{Name: "web-1"}))
-	if err != nil || !del.Msg.Vm.Deleting {
+	del, err := c.API.VM.DeleteVM(ctx, connect.NewRequest(&blixardv1.DeleteVMRequest{Name: "web-1"}))
+	if err != nil || del.Msg.DesiredState != blixardv1.DesiredState_DESIRED_STATE_DELETED {
 		t.Fatalf("delete: %v, %v", del, err)
 	}
 	for _, cmd := range w.cmds {
@@ -78,38 +80,38 @@ func TestNodesAndMembers(t *testing.T) {
 	a, b := &node{}, &node{hostOnly: true}
 	serve(t, noTLS, a, b)
 	c, ctx := dial(t, nil, a), t.Context()
-	list, err := c.Node.List(ctx, connect.NewRequest(&logv1.NodeServiceListRequest{}))
+	list, err := c.API.Node.ListNodes(ctx, connect.NewRequest(&blixardv1.ListNodesRequest{}))
 	if err != nil || len(list.Msg.Nodes) != 2 {
 		t.Fatalf("list: %v, %v", list, err)
 	}
-	cordon, err := c.Node.Cordon(ctx, connect.NewRequest(&logv1.CordonRequest{Name: "n2"}))
-	if err != nil || !cordon.Msg.Node.Cordoned {
+	cordon, err := c.API.Node.CordonNode(ctx, connect.NewRequest(&blixardv1.CordonNodeRequest{Name: "n2"}))
+	if err != nil || !cordon.Msg.Spec.Cordoned {
 		t.Fatalf("cordon: %v, %v", cordon, err)
 	}
-	uncordon, err := c.Node.Uncordon(ctx, connect.NewRequest(&logv1.UncordonRequest{Name: "n2"}))
-	if err != nil || uncordon.Msg.Node.Cordoned {
+	uncordon, err := c.API.Node.UncordonNode(ctx, connect.NewRequest(&blixardv1.UncordonNodeRequest{Name: "n2"}))
+	if err != nil || uncordon.Msg.Spec.Cordoned {
 		t.Fatalf("uncordon: %v, %v", uncordon, err)
 	}
-	if _, err := c.Node.Get(ctx, connect.NewRequest(&logv1.NodeServiceGetRequest{Name: "nope"})); connect.CodeOf(err) != connect.CodeNotFound {
+	if _, err := c.API.Node.GetNode(ctx, connect.NewRequest(&blixardv1.GetNodeRequest{Name: "nope"})); connect.CodeOf(err) != connect.CodeNotFound {
 		t.Errorf("a node that is not there: %v", err)
 	}
-	add, err := c.Cluster.AddMember(ctx, connect.NewRequest(&logv1.AddMemberRequest{Name: "n3", Address: "127.0.0.1:1", Host: true, Level: 1}))
+	add, err := memberClient(c).AddMember(ctx, connect.NewRequest(&logv1.AddMemberRequest{Name: "n3", Address: "127.0.0.1:1", Host: true, Level: 1}))
 	if err != nil || add.Msg.NodeId == 0 || add.Msg.ClusterId != "test" || len(add.Msg.Servers) != 1 {
 		t.Fatalf("add: %v, %v", add, err)
 	}
 	for _, address := range []string{"", "x", "x:0", ":7420", "x:99999", "x:y"} {
-		if _, err := c.Cluster.AddMember(ctx, connect.NewRequest(&logv1.AddMemberRequest{Name: "n4", Address: address, Host: true})); connect.CodeOf(err) != connect.CodeInvalidArgument {
+		if _, err := memberClient(c).AddMember(ctx, connect.NewRequest(&logv1.AddMemberRequest{Name: "n4", Address: address, Host: true})); connect.CodeOf(err) != connect.CodeInvalidArgument {
 			t.Errorf("address %q: %v", address, err)
 		}
 	}
-	if _, err := c.Cluster.RemoveMember(ctx, connect.NewRequest(&logv1.RemoveMemberRequest{Name: "n3"})); err != nil {
+	if _, err := c.API.Cluster.RemoveNode(ctx, connect.NewRequest(&blixardv1.RemoveNodeRequest{Name: "n3"})); err != nil {
 		t.Error(err)
 	}
-	st, err := c.Cluster.Status(ctx, connect.NewRequest(&logv1.StatusRequest{}))
-	if err != nil || st.Msg.StateHash == "" || st.Msg.Summary == "" || st.Msg.Settings == nil {
+	st, err := c.API.Cluster.GetCluster(ctx, connect.NewRequest(&blixardv1.GetClusterRequest{}))
+	if err != nil || st.Msg.Status.StateHash == "" || st.Msg.Status.Message == "" || st.Msg.Revision == 0 {
 		t.Errorf("status: %v, %v", st, err)
 	}
-	if _, err := c.Cluster.Init(ctx, connect.NewRequest(&logv1.InitRequest{})); connect.CodeOf(err) != connect.CodeFailedPrecondition {
+	if _, err := c.API.Cluster.CreateCluster(ctx, connect.NewRequest(&blixardv1.CreateClusterRequest{})); connect.CodeOf(err) != connect.CodeFailedPrecondition {
 		t.Errorf("init of a member: %v", err)
 	}
 }
@@ -119,21 +121,21 @@ func TestBeforeTheCluster(t *testing.T) {
 	serve(t, noTLS, n)
 	n.outside = true
 	c, ctx := dial(t, nil, n), t.Context()
-	_, err := c.VM.Get(ctx, connect.NewRequest(&logv1.GetRequest{Name: "a"}))
+	_, err := c.API.VM.GetVM(ctx, connect.NewRequest(&blixardv1.GetVMRequest{Name: "a"}))
 	if d, _ := apierr.Refused(err); connect.CodeOf(err) != connect.CodeFailedPrecondition || !strings.Contains(d.GetAdvice(), "cluster init") {
 		t.Errorf("get: %v", err)
 	}
-	st, err := c.Cluster.Status(ctx, connect.NewRequest(&logv1.StatusRequest{}))
-	if err != nil || st.Msg.ClusterId != "" || !strings.Contains(st.Msg.Summary, "cluster init") {
+	st, err := c.API.Cluster.GetCluster(ctx, connect.NewRequest(&blixardv1.GetClusterRequest{}))
+	if err != nil || st.Msg.Id != "" || !strings.Contains(st.Msg.Status.Message, "cluster init") {
 		t.Errorf("status: %v, %v", st, err)
 	}
-	if _, err := c.Cluster.Init(ctx, connect.NewRequest(&logv1.InitRequest{Settings: &logv1.Settings{LeaseMs: 1}})); connect.CodeOf(err) != connect.CodeInvalidArgument {
+	if _, err := c.API.Cluster.CreateCluster(ctx, connect.NewRequest(&blixardv1.CreateClusterRequest{Settings: &blixardv1.Settings{Lease: durationpb.New(time.Millisecond)}})); connect.CodeOf(err) != connect.CodeInvalidArgument {
 		t.Errorf("init with nonsense: %v", err)
 	}
-	if _, err := c.Cluster.Join(ctx, connect.NewRequest(&logv1.JoinRequest{Server: "nowhere"})); connect.CodeOf(err) != connect.CodeInvalidArgument {
+	if _, err := c.API.Cluster.JoinCluster(ctx, connect.NewRequest(&blixardv1.JoinClusterRequest{Server: "nowhere"})); connect.CodeOf(err) != connect.CodeInvalidArgument {
 		t.Errorf("join nowhere: %v", err)
 	}
-	if _, err := c.Cluster.Init(ctx, connect.NewRequest(&logv1.InitRequest{})); err != nil {
+	if _, err := c.API.Cluster.CreateCluster(ctx, connect.NewRequest(&blixardv1.CreateClusterRequest{})); err != nil {
 		t.Errorf("init: %v", err)
 	}
 }
@@ -148,9 +150,9 @@ func TestListPages(t *testing.T) {
 		w.apply(&logv1.Command{Op: &logv1.Command_CreateVm{CreateVm: &logv1.CreateVMOp{Name: name, Spec: spec}}})
 	}
 	pages := func(labels map[string]string) (names string) {
-		req := &logv1.ListRequest{PageSize: 2, Labels: labels}
+		req := &blixardv1.ListVMsRequest{PageSize: 2, Labels: labels}
 		for {
-			got, err := c.VM.List(ctx, connect.NewRequest(req))
+			got, err := c.API.VM.ListVMs(ctx, connect.NewRequest(req))
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -169,8 +171,8 @@ func TestListPages(t *testing.T) {
 	if got := pages(map[string]string{"odd": "no"}); got != "bd" {
 		t.Errorf("pages %q", got)
 	}
-	for _, req := range []*logv1.ListRequest{{PageToken: "!"}, {PageToken: "aaaa"}, {PageToken: pageToken("..", 1)}, {PageSize: 1001}, {Labels: map[string]string{"": ""}}} {
-		if _, err := c.VM.List(ctx, connect.NewRequest(req)); connect.CodeOf(err) != connect.CodeInvalidArgument {
+	for _, req := range []*blixardv1.ListVMsRequest{{PageToken: "!"}, {PageToken: "aaaa"}, {PageSize: 1001}, {Labels: map[string]string{"": ""}}} {
+		if _, err := c.API.VM.ListVMs(ctx, connect.NewRequest(req)); connect.CodeOf(err) != connect.CodeInvalidArgument {
 			t.Errorf("%v: %v", req, err)
 		}
 	}
@@ -196,24 +198,24 @@ func TestCurl(t *testing.T) {
 		status     int
 		has        string
 	}{
-		{logv1connect.VMServiceCreateProcedure, `{"name":"a","spec":{"process":{"argv":["/bin/true"]}}}`, 200, `"uid"`},
-		{logv1connect.VMServiceGetProcedure, `{"name":"a"}`, 200, `"name":"a"`},
-		{logv1connect.VMServiceGetProcedure, `{"name":"b"}`, 404, `"not_found"`},
-		{logv1connect.VMServiceGetProcedure, `{"nome":"b"}`, 400, `nome`},
-		{logv1connect.VMServiceGetProcedure, `{"name":"../etc"}`, 400, `lower-case`},
-		{logv1connect.VMServiceGetProcedure, `{"name":`, 400, ``},
-		{logv1connect.VMServiceGetProcedure, ``, 400, `empty`},
-		{logv1connect.VMServiceCreateProcedure, `{"name":"c","spec":{"vcpu":1}}`, 400, `vcpu`},
-		{logv1connect.VMServiceCreateProcedure, `{"name":"c","spec":{"vcpus":-1}}`, 400, `-1`},
-		{logv1connect.VMServiceCreateProcedure, `{"name":"c","spec":{"vcpus":1e99}}`, 400, ``},
-		{logv1connect.VMServiceCreateProcedure, `{"name":"c","spec":{"vcpus":300,"process":{"argv":["/x"]}}}`, 400, `spec.vcpus`},
-		{logv1connect.VMServiceCreateProcedure, `{"name":"c","requestId":"no","spec":{"process":{"argv":["/x"]}}}`, 400, `REVISION-RANDOM`},
-		{logv1connect.VMServiceCreateProcedure, `{"name":"c","requestId":"99-0123456789abcdef0123456789abcdef","spec":{"process":{"argv":["/x"]}}}`, 400, `not reached`},
-		{logv1connect.VMServiceCreateProcedure, `{"name":"` + strings.Repeat("x", maxRequest) + `"}`, 413, `thelimitis4194304`},
+		{blixardv1connect.VMServiceCreateVMProcedure, `{"name":"a","spec":{"process":{"argv":["/bin/true"]}}}`, 200, `"uid"`},
+		{blixardv1connect.VMServiceGetVMProcedure, `{"name":"a"}`, 200, `"name":"a"`},
+		{blixardv1connect.VMServiceGetVMProcedure, `{"name":"b"}`, 404, `"not_found"`},
+		{blixardv1connect.VMServiceGetVMProcedure, `{"nome":"b"}`, 400, `nome`},
+		{blixardv1connect.VMServiceGetVMProcedure, `{"name":"../etc"}`, 400, `lower-case`},
+		{blixardv1connect.VMServiceGetVMProcedure, `{"name":`, 400, ``},
+		{blixardv1connect.VMServiceGetVMProcedure, ``, 400, `empty`},
+		{blixardv1connect.VMServiceCreateVMProcedure, `{"name":"c","spec":{"vcpu":1}}`, 400, `vcpu`},
+		{blixardv1connect.VMServiceCreateVMProcedure, `{"name":"c","spec":{"vcpus":-1}}`, 400, `-1`},
+		{blixardv1connect.VMServiceCreateVMProcedure, `{"name":"c","spec":{"vcpus":1e99}}`, 400, ``},
+		{blixardv1connect.VMServiceCreateVMProcedure, `{"name":"c","spec":{"vcpus":300,"process":{"argv":["/x"]}}}`, 400, `spec.vcpus`},
+		{blixardv1connect.VMServiceCreateVMProcedure, `{"name":"c","requestId":"no","spec":{"process":{"argv":["/x"]}}}`, 400, `REVISION-RANDOM`},
+		{blixardv1connect.VMServiceCreateVMProcedure, `{"name":"c","requestId":"99-0123456789abcdef0123456789abcdef","spec":{"process":{"argv":["/x"]}}}`, 400, `not reached`},
+		{blixardv1connect.VMServiceCreateVMProcedure, `{"name":"` + strings.Repeat("x", maxRequest) + `"}`, 413, `thelimitis4194304`},
 	} {
 		for _, ct := range []string{"application/json", "application/json; charset=utf-8"} {
 			status, body := post(t, base+c.path, ct, c.body)
-			if strings.HasSuffix(c.path, "Create") && strings.Contains(body, "exists") {
+			if strings.HasSuffix(c.path, "CreateVM") && strings.Contains(body, "exists") {
 				continue // the second content type
 			}
 			if status != c.status || !strings.Contains(strings.ReplaceAll(body, " ", ""), strings.ReplaceAll(c.has, " ", "")) {
@@ -222,7 +224,7 @@ func TestCurl(t *testing.T) {
 		}
 	}
 	// NO_SIDE_EFFECTS: also by GET.
-	resp, err := http.Get(base + logv1connect.VMServiceGetProcedure + `?connect=v1&encoding=json&message=%7B%22name%22%3A%22a%22%7D`)
+	resp, err := http.Get(base + blixardv1connect.VMServiceGetVMProcedure + `?connect=v1&encoding=json&message=%7B%22name%22%3A%22a%22%7D`)
 	if err != nil || resp.StatusCode != 200 {
 		t.Errorf("GET: %v, %v", resp, err)
 	}
@@ -233,9 +235,9 @@ func TestUnknownBinaryField(t *testing.T) {
 	n := &node{}
 	serve(t, noTLS, n)
 	c := dial(t, nil, n)
-	spec := processSpec()
+	spec := publicSpec()
 	spec.GetProcess().ProtoReflect().SetUnknown(protowire.AppendVarint(protowire.AppendTag(nil, 99, protowire.VarintType), 1))
-	_, err := c.VM.Create(t.Context(), connect.NewRequest(&logv1.CreateRequest{Name: "a", Spec: spec}))
+	_, err := c.API.VM.CreateVM(t.Context(), connect.NewRequest(&blixardv1.CreateVMRequest{Name: "a", Spec: spec}))
 	if d, _ := apierr.Refused(err); d.GetField() != "spec.process" {
 		t.Errorf("an unknown field: %v", err)
 	}
@@ -251,11 +253,11 @@ func TestGRPC(t *testing.T) {
 	a, host := &node{}, &node{hostOnly: true}
 	serve(t, noTLS, a, host)
 	for _, n := range []*node{a, host} {
-		c := logv1connect.NewVMServiceClient(h2c(), "http://"+n.address, connect.WithGRPC())
-		if _, err := c.Create(t.Context(), connect.NewRequest(&logv1.CreateRequest{Name: n.name, Spec: processSpec()})); err != nil {
+		c := blixardv1connect.NewVMServiceClient(h2c(), "http://"+n.address, connect.WithGRPC())
+		if _, err := c.CreateVM(t.Context(), connect.NewRequest(&blixardv1.CreateVMRequest{Name: n.name, Spec: publicSpec()})); err != nil {
 			t.Errorf("%s: %v", n.name, err)
 		}
-		_, err := c.Get(t.Context(), connect.NewRequest(&logv1.GetRequest{Name: "nope"}))
+		_, err := c.GetVM(t.Context(), connect.NewRequest(&blixardv1.GetVMRequest{Name: "nope"}))
 		if d, _ := apierr.Refused(err); connect.CodeOf(err) != connect.CodeNotFound || d == nil {
 			t.Errorf("%s: %v", n.name, err)
 		}
@@ -275,11 +277,11 @@ func TestHostForwards(t *testing.T) {
 	down, cancel := context.WithTimeout(ctx, 20*time.Second)
 	defer cancel()
 	a.server.Shutdown(down)
-	if _, err := c.VM.Create(ctx, connect.NewRequest(&logv1.CreateRequest{Name: "a", Spec: processSpec()})); err != nil {
+	if _, err := c.API.VM.CreateVM(ctx, connect.NewRequest(&blixardv1.CreateVMRequest{Name: "a", Spec: publicSpec()})); err != nil {
 		t.Fatal(err)
 	}
-	st, err := c.Cluster.Status(ctx, connect.NewRequest(&logv1.StatusRequest{}))
-	if err != nil || st.Msg.Node != "n3" {
+	st, err := c.API.Cluster.GetCluster(ctx, connect.NewRequest(&blixardv1.GetClusterRequest{}))
+	if err != nil || st.Msg.Status.Node != "n3" {
 		t.Errorf("status: %v, %v", st, err)
 	}
 	data := bytes.Repeat([]byte("x"), 3<<20)
@@ -297,7 +299,7 @@ func TestHostForwards(t *testing.T) {
 	}
 	stop()
 	b.server.Shutdown(down)
-	_, err = c.VM.Get(ctx, connect.NewRequest(&logv1.GetRequest{Name: "a"}))
+	_, err = c.API.VM.GetVM(ctx, connect.NewRequest(&blixardv1.GetVMRequest{Name: "a"}))
 	if d, _ := apierr.Refused(err); connect.CodeOf(err) != connect.CodeUnavailable || d.GetAdvice() == "" {
 		t.Errorf("no server left: %v", err)
 	}
@@ -315,21 +317,21 @@ func TestClientRetriesUnderOneID(t *testing.T) {
 		w.down = false
 		w.mu.Unlock()
 	})
-	if _, err := c.VM.Create(t.Context(), connect.NewRequest(&logv1.CreateRequest{Name: "a", Spec: processSpec()})); err != nil {
+	if _, err := c.API.VM.CreateVM(t.Context(), connect.NewRequest(&blixardv1.CreateVMRequest{Name: "a", Spec: publicSpec()})); err != nil {
 		t.Fatal(err)
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 	defer cancel()
 	a.server.Shutdown(ctx)
 	for range 3 {
-		if _, err := c.VM.Get(t.Context(), connect.NewRequest(&logv1.GetRequest{Name: "a"})); err != nil {
+		if _, err := c.API.VM.GetVM(t.Context(), connect.NewRequest(&blixardv1.GetVMRequest{Name: "a"})); err != nil {
 			t.Fatal(err)
 		}
 	}
 	b.server.Shutdown(ctx)
 	long, cancel := context.WithTimeout(t.Context(), 24*time.Hour) // which the client must not use up
 	defer cancel()
-	if _, err := c.VM.Get(long, connect.NewRequest(&logv1.GetRequest{Name: "a"})); connect.CodeOf(err) != connect.CodeUnavailable {
+	if _, err := c.API.VM.GetVM(long, connect.NewRequest(&blixardv1.GetVMRequest{Name: "a"})); connect.CodeOf(err) != connect.CodeUnavailable {
 		t.Errorf("nobody there: %v", err)
 	}
 }
@@ -340,11 +342,11 @@ func TestClientLeaves(t *testing.T) {
 	w := serve(t, noTLS, n)
 	w.boot(n.id)
 	c := dial(t, nil, n)
-	if _, err := c.VM.Create(t.Context(), connect.NewRequest(&logv1.CreateRequest{Name: "a", Spec: processSpec()})); err != nil {
+	if _, err := c.API.VM.CreateVM(t.Context(), connect.NewRequest(&blixardv1.CreateVMRequest{Name: "a", Spec: publicSpec()})); err != nil {
 		t.Fatal(err)
 	}
 	ctx, cancel := context.WithCancel(t.Context())
-	stream, err := c.VM.Logs(ctx, connect.NewRequest(&logv1.LogsRequest{Name: "a", Follow: true}))
+	stream, err := c.API.VM.StreamVMLogs(ctx, connect.NewRequest(&blixardv1.StreamVMLogsRequest{Name: "a", Follow: true}))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -354,7 +356,7 @@ func TestClientLeaves(t *testing.T) {
 	if connect.CodeOf(stream.Err()) != connect.CodeCanceled {
 		t.Errorf("a stream that was left: %v", stream.Err())
 	}
-	if _, err := c.VM.Get(t.Context(), connect.NewRequest(&logv1.GetRequest{Name: "a"})); err != nil {
+	if _, err := c.API.VM.GetVM(t.Context(), connect.NewRequest(&blixardv1.GetVMRequest{Name: "a"})); err != nil {
 		t.Error(err)
 	}
 }
@@ -371,7 +373,7 @@ func TestSpecIsLookedAt(t *testing.T) {
 	w := serve(t, noTLS, n)
 	w.boot(n.id)
 	c := dial(t, nil, n)
-	bad := processSpec()
+	bad := publicSpec()
 	bad.GetProcess().Argv[0] = "/bad"
 	refused := func(err error) {
 		t.Helper()
@@ -379,15 +381,16 @@ func TestSpecIsLookedAt(t *testing.T) {
 			t.Error(err)
 		}
 	}
+	createVM(w, "old")
 	before := len(w.cmds)
-	_, err := c.VM.Create(t.Context(), connect.NewRequest(&logv1.CreateRequest{Name: "web", Spec: bad}))
+	_, err := c.API.VM.CreateVM(t.Context(), connect.NewRequest(&blixardv1.CreateVMRequest{Name: "web", Spec: bad}))
 	refused(err)
-	_, err = c.VM.Update(t.Context(), connect.NewRequest(&logv1.UpdateRequest{Name: "web", Spec: bad, ValidateOnly: true}))
+	_, err = c.API.VM.UpdateVM(t.Context(), connect.NewRequest(&blixardv1.UpdateVMRequest{Name: "old", Spec: bad, ValidateOnly: true}))
 	refused(err)
 	if len(w.cmds) != before {
 		t.Errorf("%d commands", len(w.cmds)-before)
 	}
-	if _, err := c.VM.Create(t.Context(), connect.NewRequest(&logv1.CreateRequest{Name: "web", Spec: processSpec()})); err != nil {
+	if _, err := c.API.VM.CreateVM(t.Context(), connect.NewRequest(&blixardv1.CreateVMRequest{Name: "web", Spec: publicSpec()})); err != nil {
 		t.Error(err)
 	}
 }

@@ -8,19 +8,12 @@ import (
 	"time"
 
 	"connectrpc.com/connect"
-	"google.golang.org/protobuf/proto"
 
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/rpc/apierr"
 )
-
-func (s snapshots) Read(ctx context.Context, req *connect.Request[logv1.SnapshotServiceReadRequest], stream *connect.ServerStream[logv1.SnapshotServiceReadResponse]) error {
-	return apierr.Wire(s.stream(ctx, req.Msg.Name, func(p *logv1.VMSnapshot, d *logv1.VolumeData) error {
-		return stream.Send(&logv1.SnapshotServiceReadResponse{Snapshot: p, Data: d})
-	}), "")
-}
 
 // stream sends a snapshot, and then its files.
 func (s snapshots) stream(ctx context.Context, name string, send func(*logv1.VMSnapshot, *logv1.VolumeData) error) error {
@@ -52,30 +45,6 @@ func (s snapshots) stream(ctx context.Context, name string, send func(*logv1.VMS
 		return err
 	}
 	return apierr.Refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "", err.Error(), "'blixard snapshot get "+name+"' shows whether it is still there, and 'blixard node get "+host.Name+"' its host")
-}
-
-func (s snapshots) Write(ctx context.Context, stream *connect.ClientStream[logv1.SnapshotServiceWriteRequest]) (*connect.Response[logv1.SnapshotServiceWriteResponse], error) {
-	p, err := s.writeOld(ctx, stream)
-	if err != nil {
-		drain(ctx, s.Server, stream)
-	}
-	return answer(&logv1.SnapshotServiceWriteResponse{Snapshot: p}, "", err)
-}
-
-func (s snapshots) writeOld(ctx context.Context, stream *connect.ClientStream[logv1.SnapshotServiceWriteRequest]) (*logv1.VMSnapshot, error) {
-	if !stream.Receive() {
-		return nil, errors.Join(stream.Err(), apierr.Refuse(logv1.ErrorCode_ERROR_CODE_INVALID, "options", "the stream is empty", "send options and a part first"))
-	}
-	opts, first := proto.CloneOf(stream.Msg().GetOptions()), proto.CloneOf(stream.Msg().GetData())
-	of := opts.GetSnapshot()
-	if of == nil || first == nil {
-		return nil, apierr.Refuse(logv1.ErrorCode_ERROR_CODE_INVALID, "options", "the first message has no options, or no part", "send both first, then the other parts")
-	}
-	p, err := s.write(ctx, &snapshotWrite{requestID: opts.RequestId, name: opts.Name, host: opts.Host, session: opts.Session, of: of}, following(first, stream))
-	if err == nil {
-		drain(ctx, s.Server, stream)
-	}
-	return p, err
 }
 
 // write creates a snapshot from the files that next returns.
@@ -137,3 +106,6 @@ func (s snapshots) giveUp(ctx context.Context, p *logv1.VMSnapshot, why error) (
 	}
 	return nil, apierr.Refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "", fmt.Sprintf("%s can't resume from this memory: %v", p.Node, why), "correct the cause, and run the command again, or use another host")
 }
+
+// snapshots reads and writes the files of snapshots.
+type snapshots struct{ *Server }

@@ -6,6 +6,7 @@ import (
 	"connectrpc.com/connect"
 
 	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -33,11 +34,11 @@ func (s snapshotService) CreateSnapshot(ctx context.Context, req *connect.Reques
 }
 
 func (s snapshotService) GetSnapshot(ctx context.Context, req *connect.Request[blixardv1.GetSnapshotRequest]) (*connect.Response[blixardv1.Snapshot], error) {
-	old, err := snapshots(s).Get(ctx, connect.NewRequest(&logv1.SnapshotServiceGetRequest{Name: req.Msg.Name, Stale: req.Msg.Stale}))
+	_, record, err := findNamed(ctx, s.Server, req.Msg.Name, req.Msg.Stale, (*cluster.State).Snapshot, text.SnapshotNotFound)
 	if err != nil {
-		return nil, err
+		return answer[blixardv1.Snapshot](nil, "", err)
 	}
-	return answer(resource.Snapshot(old.Msg.Snapshot), "", nil)
+	return answer(resource.Snapshot(record), "", nil)
 }
 
 func (s snapshotService) ListSnapshots(ctx context.Context, req *connect.Request[blixardv1.ListSnapshotsRequest]) (*connect.Response[blixardv1.ListSnapshotsResponse], error) {
@@ -79,6 +80,6 @@ func (s snapshotService) CloneSnapshot(ctx context.Context, req *connect.Request
 	if err := check(vmspec.ValidateName(m.Vm)); err != nil {
 		return answer[blixardv1.VM](nil, "", err)
 	}
-	return s.changeVM(ctx, m, &logv1.Command{Op: &logv1.Command_CloneSnapshot{
+	return s.changeVM(ctx, m, &logv1.Command{Tags: tagsOf(m.Labels, m.Annotations), Op: &logv1.Command_CloneSnapshot{
 		CloneSnapshot: &logv1.CloneSnapshotOp{Name: m.Name, Vm: m.Vm, Memory: m.Memory}}})
 }

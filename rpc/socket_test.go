@@ -34,7 +34,7 @@ func TestClientOfUnixSocket(t *testing.T) {
 	t.Cleanup(c.Close)
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 	defer cancel()
-	if _, err := c.VM.Create(ctx, connect.NewRequest(&logv1.CreateRequest{Name: "web", Spec: processSpec()})); err != nil {
+	if _, err := c.API.VM.CreateVM(ctx, connect.NewRequest(&blixardv1.CreateVMRequest{Name: "web", Spec: publicSpec()})); err != nil {
 		t.Fatal(err)
 	}
 	w.mu.Lock()
@@ -52,7 +52,7 @@ func TestClientOfUnixSocket(t *testing.T) {
 	if err != stop {
 		t.Errorf("the watch ended with %v", err)
 	}
-	_, err = c.Cluster.AddMember(ctx, connect.NewRequest(&logv1.AddMemberRequest{Name: "n2", Address: "10.0.0.2:1"}))
+	_, err = memberClient(c).AddMember(ctx, connect.NewRequest(&logv1.AddMemberRequest{Name: "n2", Address: "10.0.0.2:1"}))
 	if err == nil || !strings.Contains(err.Error(), "only a node") {
 		t.Errorf("a local program acts as a node: %v", err)
 	}

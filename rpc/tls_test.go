@@ -15,7 +15,9 @@ import (
 
 	"connectrpc.com/connect"
 
+	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/client"
 	"github.com/blixard/blixard/rpc/mtls"
 )
@@ -57,7 +59,7 @@ func TestTLS(t *testing.T) {
 	get := func(tls *mtls.TLS) error {
 		ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
 		defer cancel()
-		_, err := dial(t, tls, n).Node.List(ctx, connect.NewRequest(&logv1.NodeServiceListRequest{}))
+		_, err := dial(t, tls, n).API.Node.ListNodes(ctx, connect.NewRequest(&blixardv1.ListNodesRequest{}))
 		return err
 	}
 	if err := get(ca.user("alice")); err != nil {
@@ -87,7 +89,7 @@ func TestTLS(t *testing.T) {
 	alice := ca.user("alice")
 	for i, through := range []*node{n, host} {
 		name := string(rune('a' + i))
-		if _, err := dial(t, alice, through).VM.Create(t.Context(), connect.NewRequest(&logv1.CreateRequest{Name: name, Spec: processSpec()})); err != nil {
+		if _, err := dial(t, alice, through).API.VM.CreateVM(t.Context(), connect.NewRequest(&blixardv1.CreateVMRequest{Name: name, Spec: publicSpec()})); err != nil {
 			t.Fatal(err)
 		}
 		if got := w.cmds[len(w.cmds)-1].Principal; got != "alice" {
@@ -95,13 +97,20 @@ func TestTLS(t *testing.T) {
 		}
 	}
 	// A user speaks for nobody else, and is no node.
-	forged := connect.NewRequest(&logv1.CreateRequest{Name: "c", Spec: processSpec()})
+	forged := connect.NewRequest(&blixardv1.CreateVMRequest{Name: "c", Spec: publicSpec()})
 	forged.Header().Set(principalHeader, "root")
-	if _, err := dial(t, alice, n).VM.Create(t.Context(), forged); err != nil || w.cmds[len(w.cmds)-1].Principal != "alice" {
+	if _, err := dial(t, alice, n).API.VM.CreateVM(t.Context(), forged); err != nil || w.cmds[len(w.cmds)-1].Principal != "alice" {
 		t.Errorf("a forged principal: %v, %q", err, w.cmds[len(w.cmds)-1].Principal)
 	}
-	if _, err := dial(t, alice, n).Cluster.AddMember(t.Context(), connect.NewRequest(&logv1.AddMemberRequest{Name: "x", Address: "a:1", Host: true})); connect.CodeOf(err) != connect.CodeFailedPrecondition {
-		t.Errorf("a user adds a member: %v", err)
+	for _, through := range []*node{n, host} {
+		_, err := memberClient(dial(t, alice, through)).AddMember(t.Context(), connect.NewRequest(&logv1.AddMemberRequest{Name: "x", Address: "a:1", Host: true, Level: cluster.Level}))
+		if err == nil || !strings.Contains(err.Error(), "only a node") {
+			t.Errorf("a user adds a member through %s: %v", through.name, err)
+		}
+		_, err = NewFetcher(alice).Fetch(t.Context(), &logv1.ArtifactSource{Artifact: &logv1.Artifact{Digest: digestOf(nil)}, Addresses: []string{through.address}})
+		if err == nil || !strings.Contains(err.Error(), "only a node") {
+			t.Errorf("a user reads the store of %s: %v", through.name, err)
+		}
 	}
 	resp, err := (&http.Client{Transport: client.Transport(alice)}).Get("https://" + n.address + logsPath + "?tail=0")
 	if err != nil || resp.StatusCode != http.StatusForbidden {
@@ -130,7 +139,7 @@ func TestRefusedCertificateIsReportedAtOnce(t *testing.T) {
 		"the client has no TLS":         {nil, "400 Bad Request"},
 	} {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-		_, err := dial(t, c.tls, n, n).VM.Delete(ctx, connect.NewRequest(&logv1.DeleteRequest{Name: "web"}))
+		_, err := dial(t, c.tls, n, n).API.VM.DeleteVM(ctx, connect.NewRequest(&blixardv1.DeleteVMRequest{Name: "web"}))
 		if err == nil || ctx.Err() != nil || !strings.Contains(err.Error(), c.want) {
 			t.Errorf("%s: %v, %v", name, err, ctx.Err())
 		}

@@ -7,6 +7,7 @@ import (
 	"connectrpc.com/connect"
 
 	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -175,16 +176,16 @@ func (s vmService) ListVMGenerations(ctx context.Context, req *connect.Request[b
 }
 
 func (s vmService) ExplainVM(ctx context.Context, req *connect.Request[blixardv1.ExplainVMRequest]) (*connect.Response[blixardv1.ExplainVMResponse], error) {
-	old, err := vms(s).Explain(ctx, connect.NewRequest(&logv1.ExplainRequest{Name: req.Msg.Name, Stale: req.Msg.Stale}))
+	view, vm, err := findNamed(ctx, s.Server, req.Msg.Name, req.Msg.Stale, (*cluster.State).VM, text.VMNotFound)
 	if err != nil {
-		return nil, err
+		return answer[blixardv1.ExplainVMResponse](nil, "", err)
 	}
-	return answer(&blixardv1.ExplainVMResponse{Summary: old.Msg.Summary, Verdicts: resource.Verdicts(old.Msg.Verdicts)}, "", nil)
+	out, refusal := view.Explain(vm.Name)
+	return answer(&blixardv1.ExplainVMResponse{Summary: out.GetSummary(), Verdicts: resource.Verdicts(out.GetVerdicts())}, "", check(refusal))
 }
 
 func (s vmService) StreamVMLogs(ctx context.Context, req *connect.Request[blixardv1.StreamVMLogsRequest], stream *connect.ServerStream[blixardv1.StreamVMLogsResponse]) error {
-	m := req.Msg
-	return apierr.Wire(vms(s).logs(ctx, &logv1.LogsRequest{Name: m.Name, Follow: m.Follow, TailBytes: m.TailBytes, Build: m.Build, Position: m.Position}, func(b []byte, position string) error {
+	return apierr.Wire(vms(s).logs(ctx, req.Msg, func(b []byte, position string) error {
 		return stream.Send(&blixardv1.StreamVMLogsResponse{Data: b, Position: position})
 	}), "")
 }

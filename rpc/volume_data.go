@@ -15,6 +15,8 @@ import (
 	"connectrpc.com/connect"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/rpc/apierr"
@@ -117,12 +119,6 @@ func readPart(r io.Reader) (*logv1.VolumeData, error) {
 	return p, proto.Unmarshal(b[1:], p)
 }
 
-func (s volumes) Read(ctx context.Context, req *connect.Request[logv1.VolumeServiceReadRequest], stream *connect.ServerStream[logv1.VolumeServiceReadResponse]) error {
-	return apierr.Wire(s.readDisk(ctx, req.Msg.Name, req.Msg.Vm, req.Msg.Disk, func(p *logv1.VolumeData) error {
-		return stream.Send(&logv1.VolumeServiceReadResponse{Data: p})
-	}), "")
-}
-
 // readDisk sends the content of a volume, or of a disk that belongs to a VM.
 func (s volumes) readDisk(ctx context.Context, volume, vm, disk string, send func(*logv1.VolumeData) error) error {
 	ctx, cancel := context.WithCancelCause(ctx)
@@ -142,7 +138,7 @@ func (s volumes) readDisk(ctx context.Context, volume, vm, disk string, send fun
 // locate finds the host of a disk, and what it is called there.
 func (s volumes) locate(ctx context.Context, volume, name, disk string) (url.Values, *logv1.Node, error) {
 	if name == "" {
-		view, v, err := s.find(ctx, volume, false)
+		view, v, err := findNamed(ctx, s.Server, volume, false, (*cluster.State).Volume, text.VolumeNotFound)
 		if err != nil {
 			return nil, nil, err
 		}
@@ -212,57 +208,8 @@ func (s *Server) askHost(ctx context.Context, method string, host *logv1.Node, p
 	return nil, fmt.Errorf("%s: %s", host.Name, bytes.TrimSpace(why))
 }
 
-func (s volumes) Write(ctx context.Context, stream *connect.ClientStream[logv1.VolumeServiceWriteRequest]) (*connect.Response[logv1.VolumeServiceWriteResponse], error) {
-	v, err := s.writeOld(ctx, stream)
-	if err != nil {
-		drain(ctx, s.Server, stream)
-	}
-	return answer(&logv1.VolumeServiceWriteResponse{Volume: v}, "", err)
-}
-
-// parts are a stream of a disk's, or a snapshot's.
-type parts[T any] interface {
-	*T
-	GetData() *logv1.VolumeData
-}
-
-// following gives a stream's parts, of which the first has come: io.EOF after the last.
-func following[T any, P parts[T]](first *logv1.VolumeData, stream *connect.ClientStream[T]) func() (*logv1.VolumeData, error) {
-	return func() (*logv1.VolumeData, error) {
-		if p := first; p != nil {
-			first = nil
-			return p, nil
-		}
-		if !stream.Receive() {
-			if err := stream.Err(); err != nil {
-				return nil, err
-			}
-			return nil, io.EOF
-		}
-		return proto.CloneOf(P(stream.Msg()).GetData()), nil
-	}
-}
-
-// drain reads some of what follows a refusal, as Upload does.
-func drain[T any, P parts[T]](ctx context.Context, s *Server, stream *connect.ClientStream[T]) {
-	for n := 0; n < maxDrain && ctx.Err() == nil && s.stopping.Err() == nil && stream.Receive(); {
-		n += len(P(stream.Msg()).GetData().GetChunk().GetData()) + 1
-	}
-}
-
 // volumeMade is how long a host may take to say that it has what it was sent.
 const volumeMade = time.Minute
-
-func (s volumes) writeOld(ctx context.Context, stream *connect.ClientStream[logv1.VolumeServiceWriteRequest]) (*logv1.ClusterVolume, error) {
-	if !stream.Receive() {
-		return nil, errors.Join(stream.Err(), apierr.Refuse(logv1.ErrorCode_ERROR_CODE_INVALID, "options", "the stream is empty", "send options and a header first"))
-	}
-	opts, first := proto.CloneOf(stream.Msg().GetOptions()), proto.CloneOf(stream.Msg().GetData())
-	if opts == nil || first.GetHeader() == nil {
-		return nil, apierr.Refuse(logv1.ErrorCode_ERROR_CODE_INVALID, "options", "the first message has no options, or no header", "send both first, then the chunks")
-	}
-	return s.write(ctx, &volumeWrite{requestID: opts.RequestId, name: opts.Name, host: opts.Host, beside: opts.Beside, session: opts.Session}, following(first, stream))
-}
 
 // volumeWrite is a volume that is created with content.
 type volumeWrite struct {
@@ -388,3 +335,6 @@ func (s volumes) made(ctx context.Context, v *logv1.ClusterVolume) (*logv1.Clust
 		}
 	}
 }
+
+// volumes reads and writes the content of volumes.
+type volumes struct{ *Server }

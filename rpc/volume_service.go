@@ -7,6 +7,7 @@ import (
 	"connectrpc.com/connect"
 
 	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -50,7 +51,7 @@ func (s volumeService) volumeOf(ctx context.Context) func(*logv1.Response) *blix
 }
 
 func (s volumeService) GetVolume(ctx context.Context, req *connect.Request[blixardv1.GetVolumeRequest]) (*connect.Response[blixardv1.Volume], error) {
-	view, v, err := volumes(s).find(ctx, req.Msg.Name, req.Msg.Stale)
+	view, v, err := findNamed(ctx, s.Server, req.Msg.Name, req.Msg.Stale, (*cluster.State).Volume, text.VolumeNotFound)
 	if err != nil {
 		return answer[blixardv1.Volume](nil, "", err)
 	}

@@ -37,7 +37,12 @@ func (s watchService) watch(ctx context.Context, m *blixardv1.WatchRequest, send
 	if err := check(vmspec.ValidateLabels("labels", m.Labels)); err != nil {
 		return err
 	}
-	err := streamChanges(ctx, watches(s), m.Revision, slices.Contains(m.Kinds, blixardv1.Kind_KIND_EVENT),
+	if m.Name != "" && !slices.Contains(m.Kinds, blixardv1.Kind_KIND_IMAGE) { // names of images have other rules
+		if err := check(vmspec.ValidateName(m.Name)); err != nil {
+			return err
+		}
+	}
+	err := streamChanges(ctx, s, m.Revision, slices.Contains(m.Kinds, blixardv1.Kind_KIND_EVENT),
 		func(after uint64, news cluster.News, view *cluster.State) ([]*blixardv1.WatchResponse, bool) {
 			step := &watchStep{request: m, after: after, last: &blixardv1.WatchResponse{}}
 			step.list = []*blixardv1.WatchResponse{step.last}

@@ -9,27 +9,28 @@ import (
 	"connectrpc.com/connect"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/client"
 )
 
-var everything = &logv1.WatchRequest{Vms: true, Nodes: true, Events: true}
+var everything = &blixardv1.WatchRequest{Kinds: []blixardv1.Kind{blixardv1.Kind_KIND_VM, blixardv1.Kind_KIND_NODE, blixardv1.Kind_KIND_EVENT}}
 
 // follow gives the steps that a watcher is told, in a channel.
-func follow(t *testing.T, c *client.Client, req *logv1.WatchRequest) (steps chan *logv1.WatchResponse, end chan error) {
-	steps, end = make(chan *logv1.WatchResponse, 100), make(chan error, 1)
+func follow(t *testing.T, c *client.Client, req *blixardv1.WatchRequest) (steps chan *blixardv1.WatchResponse, end chan error) {
+	steps, end = make(chan *blixardv1.WatchResponse, 100), make(chan error, 1)
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		end <- c.Follow(ctx, req, func(r *logv1.WatchResponse) error { steps <- r; return nil })
+		end <- c.FollowResources(ctx, req, func(r *blixardv1.WatchResponse) error { steps <- r; return nil })
 	}()
 	t.Cleanup(func() { cancel(); <-done })
 	return steps, end
 }
 
 // until gives the first step of which ok is true.
-func until(t *testing.T, steps chan *logv1.WatchResponse, ok func(*logv1.WatchResponse) bool) *logv1.WatchResponse {
+func until(t *testing.T, steps chan *blixardv1.WatchResponse, ok func(*blixardv1.WatchResponse) bool) *blixardv1.WatchResponse {
 	t.Helper()
 	for late := time.After(time.Minute); ; {
 		select {
@@ -46,8 +47,8 @@ func until(t *testing.T, steps chan *logv1.WatchResponse, ok func(*logv1.WatchRe
 	}
 }
 
-func hasVM(name string) func(*logv1.WatchResponse) bool {
-	return func(r *logv1.WatchResponse) bool {
+func hasVM(name string) func(*blixardv1.WatchResponse) bool {
+	return func(r *blixardv1.WatchResponse) bool {
 		for _, vm := range r.Vms {
 			if vm.Name == name {
 				return true
@@ -66,7 +67,7 @@ func TestWatch(t *testing.T) {
 	c, ctx := dial(t, nil, a, b), t.Context()
 	create := func(name string) {
 		t.Helper()
-		if _, err := c.VM.Create(ctx, connect.NewRequest(&logv1.CreateRequest{Name: name, Spec: processSpec()})); err != nil {
+		if _, err := c.API.VM.CreateVM(ctx, connect.NewRequest(&blixardv1.CreateVMRequest{Name: name, Spec: publicSpec()})); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -77,8 +78,8 @@ func TestWatch(t *testing.T) {
 		t.Fatal("not all there is", first)
 	}
 	seen := map[string]int{}
-	count := func(ok func(*logv1.WatchResponse) bool) func(*logv1.WatchResponse) bool {
-		return func(r *logv1.WatchResponse) bool {
+	count := func(ok func(*blixardv1.WatchResponse) bool) func(*blixardv1.WatchResponse) bool {
+		return func(r *blixardv1.WatchResponse) bool {
 			for _, e := range r.Events {
 				seen[e.Type+" "+e.Vm]++
 			}
@@ -97,10 +98,12 @@ func TestWatch(t *testing.T) {
 	if seen["VMPlaced one"] != 1 || seen["VMPlaced two"] != 1 || seen["VMPlaced before"] != 0 {
 		t.Fatal("events are missing or told twice", seen)
 	}
-	if _, err := c.VM.Stop(ctx, connect.NewRequest(&logv1.StopRequest{Name: "two"})); err != nil {
+	if _, err := c.API.VM.StopVM(ctx, connect.NewRequest(&blixardv1.StopVMRequest{Name: "two"})); err != nil {
 		t.Fatal(err)
 	}
-	until(t, steps, func(r *logv1.WatchResponse) bool { return hasVM("two")(r) && !r.Vms[0].Run })
+	until(t, steps, func(r *blixardv1.WatchResponse) bool {
+		return hasVM("two")(r) && r.Vms[0].DesiredState == blixardv1.DesiredState_DESIRED_STATE_STOPPED
+	})
 }
 
 // Without a quorum a server does not go on as if nothing were, and the watcher
@@ -109,12 +112,12 @@ func TestWatchWithoutQuorum(t *testing.T) {
 	n := &node{}
 	w := serve(t, noTLS, n)
 	c := dial(t, nil, n)
-	stream, err := c.Watch.Watch(t.Context(), connect.NewRequest(everything))
+	stream, err := c.API.Watch.Watch(t.Context(), connect.NewRequest(everything))
 	if err != nil || !stream.Receive() {
 		t.Fatal(err, stream.Err())
 	}
 	steps, _ := follow(t, c, everything)
-	until(t, steps, func(*logv1.WatchResponse) bool { return true })
+	until(t, steps, func(*blixardv1.WatchResponse) bool { return true })
 	w.mu.Lock()
 	w.down = true
 	w.mu.Unlock()
@@ -127,7 +130,9 @@ func TestWatchWithoutQuorum(t *testing.T) {
 	w.down = false
 	w.mu.Unlock()
 	w.boot(n.id)
-	until(t, steps, func(r *logv1.WatchResponse) bool { return len(r.Nodes) == 1 && r.Nodes[0].Host.Epoch == 1 })
+	until(t, steps, func(r *blixardv1.WatchResponse) bool {
+		return len(r.Nodes) == 1 && r.Nodes[0].Status.Phase == blixardv1.NodePhase_NODE_PHASE_READY
+	})
 }
 
 func TestWatchRefuses(t *testing.T) {
@@ -140,15 +145,15 @@ func TestWatchRefuses(t *testing.T) {
 	}
 	w.mu.Unlock()
 	for _, test := range []struct {
-		req  *logv1.WatchRequest
+		req  *blixardv1.WatchRequest
 		code connect.Code
 	}{
-		{&logv1.WatchRequest{}, connect.CodeInvalidArgument},
-		{&logv1.WatchRequest{Vms: true, Vm: "No Name"}, connect.CodeInvalidArgument},
-		{&logv1.WatchRequest{Vms: true, Revision: 1 << 40}, connect.CodeFailedPrecondition},
-		{&logv1.WatchRequest{Events: true, Revision: 3}, connect.CodeOutOfRange},
+		{&blixardv1.WatchRequest{}, connect.CodeInvalidArgument},
+		{&blixardv1.WatchRequest{Kinds: []blixardv1.Kind{blixardv1.Kind_KIND_VM}, Name: "No Name"}, connect.CodeInvalidArgument},
+		{&blixardv1.WatchRequest{Kinds: []blixardv1.Kind{blixardv1.Kind_KIND_VM}, Revision: 1 << 40}, connect.CodeFailedPrecondition},
+		{&blixardv1.WatchRequest{Kinds: []blixardv1.Kind{blixardv1.Kind_KIND_EVENT}, Revision: 3}, connect.CodeOutOfRange},
 	} {
-		err := c.Follow(t.Context(), test.req, func(*logv1.WatchResponse) error { return errors.New("was told something") })
+		err := c.FollowResources(t.Context(), test.req, func(*blixardv1.WatchResponse) error { return errors.New("was told something") })
 		if connect.CodeOf(err) != test.code {
 			t.Errorf("%v: %v, want %v", test.req, err, test.code)
 		}
@@ -156,7 +161,7 @@ func TestWatchRefuses(t *testing.T) {
 	// Many things come in several messages, and are one step.
 	var events int
 	enough := errors.New("enough")
-	err := c.Follow(t.Context(), &logv1.WatchRequest{Events: true}, func(r *logv1.WatchResponse) error {
+	err := c.FollowResources(t.Context(), &blixardv1.WatchRequest{Kinds: []blixardv1.Kind{blixardv1.Kind_KIND_EVENT}}, func(r *blixardv1.WatchResponse) error {
 		events = len(r.Events)
 		return enough
 	})

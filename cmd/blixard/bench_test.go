@@ -11,7 +11,7 @@ import (
 
 	"connectrpc.com/connect"
 
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/client"
 )
 
@@ -26,7 +26,7 @@ func BenchmarkCluster(b *testing.B) {
 	for _, clients := range []int{1, 64, 256} {
 		b.Run(fmt.Sprintf("create/clients=%d", clients), func(b *testing.B) {
 			load(b, c, clients, func(ctx context.Context, r *client.Client, name string) error {
-				_, err := r.VM.Create(ctx, connect.NewRequest(&logv1.CreateRequest{Name: name, Spec: tooBig()}))
+				_, err := r.API.VM.CreateVM(ctx, connect.NewRequest(&blixardv1.CreateVMRequest{Name: name, Spec: tooBig()}))
 				return err
 			})
 		})
@@ -34,7 +34,7 @@ func BenchmarkCluster(b *testing.B) {
 	for _, clients := range []int{1, 64, 256} {
 		b.Run(fmt.Sprintf("get/clients=%d", clients), func(b *testing.B) {
 			load(b, c, clients, func(ctx context.Context, r *client.Client, _ string) error {
-				_, err := r.VM.Get(ctx, connect.NewRequest(&logv1.GetRequest{Name: "warm"}))
+				_, err := r.API.VM.GetVM(ctx, connect.NewRequest(&blixardv1.GetVMRequest{Name: "warm"}))
 				return err
 			})
 		})
@@ -51,13 +51,13 @@ func BenchmarkCreateToExec(b *testing.B) {
 	for i := 0; b.Loop(); i++ {
 		name := fmt.Sprintf("exec-%d", i)
 		start := time.Now()
-		spec := &logv1.VMSpec{MemoryMib: 32, Restart: logv1.RestartPolicy_RESTART_POLICY_NEVER,
-			Source: &logv1.VMSpec_Process{Process: &logv1.Process{Argv: []string{"/bin/date", "+%s.%N"}}}}
-		if _, err := r.VM.Create(ctx(b), connect.NewRequest(&logv1.CreateRequest{Name: name, Spec: spec})); err != nil {
+		spec := &blixardv1.VMSpec{MemoryBytes: 32 << 20, RestartPolicy: blixardv1.RestartPolicy_RESTART_POLICY_NEVER,
+			Source: &blixardv1.VMSpec_Process{Process: &blixardv1.Process{Argv: []string{"/bin/date", "+%s.%N"}}}}
+		if _, err := r.API.VM.CreateVM(ctx(b), connect.NewRequest(&blixardv1.CreateVMRequest{Name: name, Spec: spec})); err != nil {
 			b.Fatal(err)
 		}
 		took = append(took, executedAt(b, r, name).Sub(start))
-		if _, err := r.VM.Delete(ctx(b), connect.NewRequest(&logv1.DeleteRequest{Name: name})); err != nil {
+		if _, err := r.API.VM.DeleteVM(ctx(b), connect.NewRequest(&blixardv1.DeleteVMRequest{Name: name})); err != nil {
 			b.Fatal(err)
 		}
 	}
@@ -69,7 +69,7 @@ func executedAt(b *testing.B, r *client.Client, name string) (at time.Time) {
 	eventually(b, 20*time.Second, name+" printed the time", func() error {
 		short, cancel := context.WithTimeout(ctx(b), 5*time.Second)
 		defer cancel()
-		stream, err := r.VM.Logs(short, connect.NewRequest(&logv1.LogsRequest{Name: name}))
+		stream, err := r.API.VM.StreamVMLogs(short, connect.NewRequest(&blixardv1.StreamVMLogsRequest{Name: name}))
 		if err != nil {
 			return err
 		}
@@ -104,12 +104,12 @@ func bytesLines(text []byte) func(yield func(string) bool) {
 	}
 }
 
-func tooBig() *logv1.VMSpec {
-	return &logv1.VMSpec{MemoryMib: 1 << 20, Source: &logv1.VMSpec_Process{Process: &logv1.Process{Argv: []string{"/bin/true"}}}}
+func tooBig() *blixardv1.VMSpec {
+	return &blixardv1.VMSpec{MemoryBytes: 1 << 40, Source: &blixardv1.VMSpec_Process{Process: &blixardv1.Process{Argv: []string{"/bin/true"}}}}
 }
 
 func warm(b *testing.B, c *Cluster) {
-	if _, err := c.Client().VM.Create(ctx(b), connect.NewRequest(&logv1.CreateRequest{Name: "warm", Spec: tooBig()})); err != nil && connect.CodeOf(err) != connect.CodeAlreadyExists {
+	if _, err := c.Client().API.VM.CreateVM(ctx(b), connect.NewRequest(&blixardv1.CreateVMRequest{Name: "warm", Spec: tooBig()})); err != nil && connect.CodeOf(err) != connect.CodeAlreadyExists {
 		b.Fatal(err)
 	}
 }

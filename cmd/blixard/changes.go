@@ -32,9 +32,10 @@ type shown struct {
 
 // wait is what a command waits for.
 type wait struct {
-	what string                                      // such as "create web"
-	next string                                      // the advice if the wait ends early
-	get  func() error                                // asks the cluster for the present state
+	what string // such as "create web"
+	next string // the advice if the wait ends early
+	// get asks the cluster for the present state. It may wait for a change, for at most patience.
+	get  func(patience time.Duration) error
 	done func() (state string, done bool, err error) // judges what get has received
 	// more is shown on a terminal if nothing else is waited for. close ends it. Both may
 	// be nil.
@@ -57,7 +58,7 @@ type waitFor[T any] struct {
 // returns the zero value or that it was not found.
 func newWait[T any](what, next string, get func() (T, error), done func(T) (state string, ended bool, err error)) *waitFor[T] {
 	w := &waitFor[T]{wait: wait{what: what, next: next}}
-	w.get = func() error {
+	w.get = func(time.Duration) error {
 		now, err := get()
 		if connect.CodeOf(err) == connect.CodeNotFound {
 			err = nil
@@ -175,6 +176,9 @@ func (s *session) showAll(results []shown) error {
 	return all.print(s.out, s.g.Output == "wide")
 }
 
+// longestPause is the longest time between two updates of the progress.
+const longestPause = 500 * time.Millisecond
+
 // awaitAll waits until each change is done or has failed, and shows the progress. It
 // continues while no server answers or the cluster has no leader.
 func (s *session) awaitAll(all []*wait) {
@@ -188,12 +192,13 @@ func (s *session) awaitAll(all []*wait) {
 		}
 	}()
 	start := time.Now()
-	for pause := 20 * time.Millisecond; ; pause = min(pause*3/2, 500*time.Millisecond) {
+	for pause := 20 * time.Millisecond; ; pause = min(pause*3/2, longestPause) {
+		round := time.Now()
 		var waiting []*wait
 		var states []string
 		for _, w := range all {
 			if !w.ended {
-				s.look(w)
+				s.look(w, max(0, longestPause-time.Since(round)))
 			}
 			if !w.ended {
 				waiting = append(waiting, w)
@@ -218,7 +223,7 @@ func (s *session) awaitAll(all []*wait) {
 			}
 		}
 		select {
-		case <-time.After(pause):
+		case <-time.After(pause - time.Since(round)):
 			continue
 		case <-s.ctx.Done():
 		}
@@ -230,11 +235,11 @@ func (s *session) awaitAll(all []*wait) {
 }
 
 // look asks for the state of a change once.
-func (s *session) look(w *wait) {
+func (s *session) look(w *wait, patience time.Duration) {
 	if w.state == "" {
 		w.state = "no answer yet"
 	}
-	switch err := w.get(); {
+	switch err := w.get(patience); {
 	case err == nil:
 		w.state, w.ended, w.err = w.done()
 		w.ended = w.ended || w.err != nil

@@ -14,6 +14,7 @@ import (
 
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 // A console is two things: the log that its VM writes, which any number of people
@@ -50,7 +51,7 @@ func (c *VMConsoleCmd) Run(t *terminal, ctx *runContext, s *session) error {
 		}()
 		return nil
 	})
-	err := s.FollowLogs(both, &logv1.LogsRequest{Name: c.Name, TailBytes: c.Tail}, func(b []byte) error {
+	err := s.FollowLogs(both, &blixardv1.StreamVMLogsRequest{Name: c.Name, TailBytes: c.Tail}, func(b []byte) error {
 		if err := begin(); err != nil { // a server has answered
 			return err
 		}

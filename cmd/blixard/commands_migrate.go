@@ -5,9 +5,10 @@ import (
 	"strings"
 
 	"connectrpc.com/connect"
+	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/blixard/blixard/cmd/blixard/failure"
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 func (c *VMMigrateCmd) Run(s *session) error {
@@ -15,54 +16,18 @@ func (c *VMMigrateCmd) Run(s *session) error {
 		if c.To != "" || c.Offline || c.Within != 0 {
 			return failure.Usagef("--cancel cannot be combined with --to, --offline or --within")
 		}
-		return power(s, c.Names, "call its move off", func(s *session, id, name string) (*logv1.VM, error) {
-			r, err := s.VM.CancelMigration(s.ctx, connect.NewRequest(&logv1.CancelMigrationRequest{RequestId: id, Name: name}))
-			if err != nil {
-				return nil, err
-			}
-			return r.Msg.GetVm(), nil
-		}, stayed)
+		return s.changeVMs("cancel the move of", c.Names, nil, func(id, name string) (vmResponse, error) {
+			return s.API.VM.CancelVMMigration(s.ctx, connect.NewRequest(&blixardv1.CancelVMMigrationRequest{RequestId: id, Name: name}))
+		}, until(blixardv1.VMCondition_VM_CONDITION_NOT_MIGRATING))
 	}
-	return power(s, c.Names, "move", func(s *session, id, name string) (*logv1.VM, error) {
-		r, err := s.VM.Migrate(s.ctx, connect.NewRequest(&logv1.MigrateRequest{
-			RequestId: id, Name: name, To: c.To, Offline: c.Offline, TimeoutMs: uint32(c.Within.Milliseconds()),
-		}))
-		if err != nil {
-			return nil, err
-		}
-		return r.Msg.GetVm(), nil
-	}, moved)
-}
-
-// moved is done once the move that from has is, and the VM runs.
-func moved(from *logv1.VM) func(*logv1.VM) (bool, error) {
-	return func(v *logv1.VM) (bool, error) {
-		m := v.GetMigration()
-		switch {
-		case v == nil || v.GetDeleting():
-			return false, &failure.Failure{Code: failure.ExitConflict, What: "the VM is gone", Why: errGone.Error()}
-		case m.GetId() != from.GetMigration().GetId():
-			return false, &failure.Failure{Code: failure.ExitConflict, What: fmt.Sprintf("VM %s was moved again during the wait", v.GetName())}
-		case m.GetState() == logv1.MigrationState_MIGRATION_STATE_FAILED:
-			return false, &failure.Failure{Code: failure.ExitError, What: fmt.Sprintf("VM %s was not moved", v.GetName()), Why: m.GetMessage(), Next: "blixard vm get " + v.GetName()}
-		}
-		return m.GetState() == logv1.MigrationState_MIGRATION_STATE_DONE && v.GetStatus().GetPhase() == logv1.Phase_PHASE_RUNNING, nil
-	}
-}
-
-// stayed is done once nothing is left of the move that from has.
-func stayed(from *logv1.VM) func(*logv1.VM) (bool, error) {
-	return func(v *logv1.VM) (bool, error) {
-		if v == nil || v.GetDeleting() {
-			return false, &failure.Failure{Code: failure.ExitConflict, What: "the VM is gone", Why: errGone.Error()}
-		}
-		m := v.GetMigration()
-		return m.GetId() != from.GetMigration().GetId() || m.GetState() == logv1.MigrationState_MIGRATION_STATE_FAILED, nil
-	}
+	return s.changeVMs("move", c.Names, nil, func(id, name string) (vmResponse, error) {
+		return s.API.VM.MigrateVM(s.ctx, connect.NewRequest(&blixardv1.MigrateVMRequest{
+			RequestId: id, Name: name, Node: c.To, Offline: c.Offline, Timeout: durationpb.New(c.Within)}))
+	}, until(blixardv1.VMCondition_VM_CONDITION_MIGRATED))
 }
 
 // migrationText is how far a move is, or why the last one failed, in a line.
-func migrationText(m *logv1.Migration) string {
+func migrationText(m *blixardv1.VMMigration) string {
 	s := strings.ToLower(strings.ReplaceAll(strings.TrimPrefix(m.GetState().String(), "MIGRATION_STATE_"), "_", " "))
 	text := "Move from " + m.GetFrom()
 	if m.GetTo() != "" {
@@ -72,8 +37,8 @@ func migrationText(m *logv1.Migration) string {
 	if m.GetMessage() != "" {
 		text += ": " + m.GetMessage()
 	}
-	if p := m.GetProgress(); p != nil && m.GetState() == logv1.MigrationState_MIGRATION_STATE_SENDING {
-		text += fmt.Sprintf(" (%d MiB sent, %d left)", p.GetSentBytes()>>20, p.GetLeftBytes()>>20)
+	if m.GetSentBytes() > 0 && m.GetState() == blixardv1.MigrationState_MIGRATION_STATE_SENDING {
+		text += fmt.Sprintf(" (%d MiB sent, %d left)", m.GetSentBytes()>>20, m.GetRemainingBytes()>>20)
 	}
 	return text
 }

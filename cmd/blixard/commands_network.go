@@ -7,7 +7,6 @@ import (
 
 	"connectrpc.com/connect"
 
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
@@ -87,19 +86,19 @@ func (c *NetworkDeleteCmd) Run(g *Globals, t *terminal, s *session) error {
 }
 
 // networkNotes say what a VM's interfaces have.
-func networkNotes(vm *logv1.VM) (notes []string) {
-	for i, w := range vm.GetSpec().GetNetworks() {
-		if i >= len(vm.GetAttachments()) {
+func networkNotes(vm *blixardv1.VM) (notes []string) {
+	for i, w := range vm.GetEffectiveSpec().GetInterfaces() {
+		if i >= len(vm.GetStatus().GetInterfaces()) {
 			break
 		}
-		a := vm.GetAttachments()[i]
+		a := vm.GetStatus().GetInterfaces()[i]
 		note := fmt.Sprintf("eth%d: %s on network %s, %s", i, a.GetAddress(), a.GetNetwork(), a.GetMac())
 		if w.GetUser() != nil {
 			note = fmt.Sprintf("eth%d: user network, %s", i, a.GetMac())
 		}
 		for _, p := range w.GetPorts() {
 			note += fmt.Sprintf("; port %d of its host leads to its %d", p.GetHostPort(), p.GetGuestPort())
-			if p.GetProtocol() == logv1.Protocol_PROTOCOL_UDP {
+			if p.GetProtocol() == blixardv1.Protocol_PROTOCOL_UDP {
 				note += "/udp"
 			}
 		}

@@ -9,7 +9,6 @@ import (
 	"connectrpc.com/connect"
 
 	"github.com/blixard/blixard/cmd/blixard/failure"
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
@@ -123,45 +122,31 @@ func (c *SnapshotRestoreCmd) Run(g *Globals, t *terminal, s *session) error {
 	if err := t.confirm(g, "Revert the VM to the snapshot "+c.Name+"? Later changes are lost, also on its disks."); err != nil {
 		return err
 	}
-	return s.change(func(id string) error {
-		r, err := s.Snapshot.Restore(s.ctx, connect.NewRequest(&logv1.SnapshotServiceRestoreRequest{RequestId: id, Name: c.Name}))
-		if err != nil {
-			return err
-		}
-		return s.restored(r.Msg.GetVm(), "snapshot restore")
-	})
+	return s.changeVMs("snapshot restore", []string{c.Name}, nil, func(id, name string) (vmResponse, error) {
+		return s.API.Snapshot.RestoreSnapshot(s.ctx, connect.NewRequest(&blixardv1.RestoreSnapshotRequest{RequestId: id, Name: name}))
+	}, until(vmStarted))
 }
 
 func (c *VMCloneCmd) Run(s *session) error {
-	return s.change(func(id string) error {
-		r, err := s.Snapshot.Clone(s.ctx, connect.NewRequest(&logv1.SnapshotServiceCloneRequest{RequestId: id, Name: c.Snapshot, Vm: c.Name, Memory: c.Memory}))
-		if err != nil {
-			return err
-		}
-		return s.restored(r.Msg.GetVm(), "clone")
-	})
+	r, err := s.API.Snapshot.GetSnapshot(s.ctx, connect.NewRequest(&blixardv1.GetSnapshotRequest{Name: c.Snapshot}))
+	if err != nil {
+		return err
+	}
+	original, err := s.vmOfSnapshot(r.Msg)
+	if err != nil {
+		return err
+	}
+	return s.changeVMs("clone", []string{c.Name}, nil, func(id, name string) (vmResponse, error) {
+		return s.API.Snapshot.CloneSnapshot(s.ctx, connect.NewRequest(&blixardv1.CloneSnapshotRequest{
+			RequestId: id, Name: c.Snapshot, Vm: name, Memory: c.Memory, Labels: original.GetLabels()}))
+	}, until(vmStarted))
 }
 
-// restored waits until a VM has gone on from its snapshot, if that is wanted, and
-// shows it. A start from a snapshot that fails is told at once: it is tried again,
-// and who asked may know better.
-func (s *session) restored(vm *logv1.VM, what string) error {
-	node := s.nodeOf(vm)
-	if s.g.Wait {
-		later, first := running(vm, again), vm.GetStatus().GetSequence()
-		var err error
-		vm, node, err = s.awaitVM(what, vm, func(v *logv1.VM) (bool, error) {
-			st := v.GetStatus()
-			if v.GetRestore() != nil && st.GetPhase() == logv1.Phase_PHASE_FAILED && st.GetSequence() > first {
-				return false, &failure.Failure{Code: failure.ExitError, What: fmt.Sprintf("the VM %s does not start from the snapshot %s", v.GetName(), v.GetRestore().GetName()),
-					Why: st.GetMessage(), Next: "Blixard tries again; 'blixard vm restart " + v.GetName() + "' gives up, and starts the VM with its earlier disks"}
-			}
-			done, err := later(v)
-			return done && v.GetRestore() == nil, err
-		})
-		if err != nil {
-			return err
-		}
+// vmOfSnapshot returns the VM of which a snapshot was taken, or nil if the VM was deleted.
+func (s *session) vmOfSnapshot(p *blixardv1.Snapshot) (*blixardv1.VM, error) {
+	vm, err := s.getVM(p.GetSpec().GetVm())
+	if connect.CodeOf(err) == connect.CodeNotFound || err == nil && vm.GetUid() != p.GetSpec().GetVmUid() {
+		return nil, nil
 	}
-	return s.showVM(vm, node)
+	return vm, err
 }

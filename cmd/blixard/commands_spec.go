@@ -1,18 +1,19 @@
 package main
 
 import (
-	"context"
+	"cmp"
 	"fmt"
+	"maps"
 	"reflect"
 	"slices"
 	"strings"
 	"time"
 
 	"connectrpc.com/connect"
-	"google.golang.org/protobuf/proto"
 
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 // What changes the spec of a VM that is there. Each spec that it had is a
@@ -26,11 +27,11 @@ func (c *VMUpdateCmd) Run(t *terminal, s *session) error {
 	if drafts != nil {
 		return s.updateAll(drafts, c)
 	}
-	r, err := s.VM.Get(s.ctx, connect.NewRequest(&logv1.GetRequest{Name: c.Name}))
+	vm, err := s.getVM(c.Name)
 	if err != nil {
 		return err
 	}
-	d, err := c.draft(r.Msg.GetVm())
+	d, err := c.draft(vm)
 	if err != nil {
 		return err
 	}
@@ -46,7 +47,7 @@ func (c *VMUpdateCmd) drafts(t *terminal) ([]*draft, error) {
 		return nil, failure.Usagef("the name of the VM is missing: name the VM and what to change, or use -f FILE")
 	case len(c.File) == 0 && same:
 		return nil, &failure.Failure{Code: failure.ExitUsage, What: "nothing to change",
-			Next: fmt.Sprintf("give -f FILE with the whole new spec, or flags such as --memory or --flake; blixard vm get %s -o yaml shows the spec", c.Name)}
+			Next: fmt.Sprintf("give -f FILE with the whole new spec, or flags such as --memory or --flake; 'blixard vm get %s --spec' prints the spec", c.Name)}
 	case len(c.File) == 0:
 		return nil, nil
 	case !same:
@@ -68,8 +69,11 @@ func names(drafts []*draft) string {
 }
 
 // draft is the present spec with what the flags change.
-func (c *VMUpdateCmd) draft(vm *logv1.VM) (*draft, error) {
-	d := &draft{name: c.Name, spec: proto.CloneOf(vm.GetSpec()), read: vm}
+func (c *VMUpdateCmd) draft(vm *blixardv1.VM) (*draft, error) {
+	d, err := draftOf(vm)
+	if err != nil {
+		return nil, err
+	}
 	if err := c.SpecFlags.change(d, "--restart-policy", c.RestartPolicy); err != nil {
 		return nil, err
 	}
@@ -80,7 +84,7 @@ func (c *VMUpdateCmd) draft(vm *logv1.VM) (*draft, error) {
 		// What was right without the disk, or the share, may lose it.
 		d.spec.OnHostLoss = logv1.OnHostLoss_ON_HOST_LOSS_UNSPECIFIED
 	}
-	err := c.SpecFlags.source(d, c.Argv)
+	err = c.SpecFlags.source(d, c.Argv)
 	if err != nil && len(c.Argv) > 0 && c.Restart && !c.Process {
 		return nil, failure.Usagef("unexpected argument %s; --restart restarts now, and --restart-policy sets the policy", c.Argv[0])
 	}
@@ -93,124 +97,122 @@ func (s *session) updateAll(drafts []*draft, c *VMUpdateCmd) error {
 		return err
 	}
 	prepare := func(name string) error { return byName[name].resolve(s.ctx, s.Client, s.terminal) }
-	update := func(id, name string) (*logv1.VM, vmDone, error) {
-		d := byName[name]
-		r, err := s.VM.Update(s.ctx, connect.NewRequest(&logv1.UpdateRequest{
-			RequestId: id, Name: d.name, Spec: d.spec, ValidateOnly: c.ValidateOnly, Restart: c.Restart,
-			Uid: d.read.GetUid(), SpecGeneration: d.read.GetSpecGeneration()}))
-		if err != nil {
-			return nil, nil, err
-		}
-		return r.Msg.GetVm(), upToDate(r.Msg.GetVm(), false), nil
+	update := func(id, name string) (vmResponse, error) {
+		return s.updateVM(id, byName[name], c.ValidateOnly, c.Restart)
 	}
 	if c.ValidateOnly {
 		return s.validateVMs("changed", names, prepare, update)
 	}
-	return s.changeVMs("update", names, prepare, update)
+	return s.changeVMs("update", names, prepare, update, upToDate)
 }
 
-// upToDate is done once a VM's host has built what its newest spec needs, and the VM runs
-// with that if it should run.
-func upToDate(vm *logv1.VM, prebuild bool) vmDone {
-	done := built(vm, prebuild)
-	if vm.GetRun() && (vm.GetRestartWhenBuilt() || idle(vm)) {
-		done = both(running(vm, renewed), done)
+// updateVM replaces the spec and the labels of a VM with those of a draft.
+func (s *session) updateVM(requestID string, d *draft, validateOnly, restart bool) (vmResponse, error) {
+	spec, err := d.publicSpec()
+	if err == nil && d.read == nil {
+		d.read, err = s.getVM(d.name)
 	}
-	return done
+	if err != nil {
+		return nil, err
+	}
+	r, err := s.API.VM.UpdateVM(s.ctx, connect.NewRequest(&blixardv1.UpdateVMRequest{
+		RequestId: requestID, Name: d.name, Uid: d.read.GetUid(), Revision: d.read.GetRevision(),
+		Spec: spec, Labels: d.spec.Labels, UpdateMask: []string{"spec", "labels"}, ValidateOnly: validateOnly, Restart: restart}))
+	removed := maps.Clone(d.read.GetLabels())
+	for key := range d.spec.Labels {
+		delete(removed, key)
+	}
+	if err == nil && len(removed) > 0 {
+		fmt.Fprintf(s.err, "The update removes these labels of %s: %s\n", d.name, labelText(removed))
+	}
+	return r, err
 }
 
-// settle waits until a VM is as its newest spec says, and shows it.
-func (s *session) settle(what string, vm *logv1.VM) error {
-	node := ""
-	if s.g.Wait {
-		var err error
-		if vm, node, err = s.awaitVM(what, vm, upToDate(vm, false)); err != nil {
-			return err
-		}
+// upToDate is the goal after a change of a spec: the host has built the spec. A VM that restarts
+// for it, or does not run yet, has also started.
+func upToDate(vm *blixardv1.VM) []blixardv1.VMCondition {
+	phase := vm.GetStatus().GetPhase()
+	retries := vm.GetEffectiveSpec().GetRestartPolicy() != blixardv1.RestartPolicy_RESTART_POLICY_NEVER || vm.GetStatus().GetReason() == "BuildFailed"
+	switch {
+	case !shouldRun(vm):
+		return nil
+	case vm.GetStatus().GetRestartPending():
+		return []blixardv1.VMCondition{vmStarted}
+	case phase == blixardv1.VMPhase_VM_PHASE_PENDING, phase == blixardv1.VMPhase_VM_PHASE_BUILDING, phase == blixardv1.VMPhase_VM_PHASE_FAILED && retries:
+		return []blixardv1.VMCondition{vmBuilt, vmStarted}
 	}
-	return s.showVM(vm, failure.Or(node, s.nodeOf(vm)))
-}
-
-// idle says that nothing of a VM runs that an update would leave alone.
-func idle(vm *logv1.VM) bool {
-	switch vm.GetStatus().GetPhase() {
-	case logv1.Phase_PHASE_PENDING, logv1.Phase_PHASE_BUILDING, logv1.Phase_PHASE_FAILED:
-		return true
-	}
-	return false
+	return []blixardv1.VMCondition{vmBuilt}
 }
 
 func (c *VMRollbackCmd) Run(s *session) error {
-	return s.change(func(id string) error {
-		r, err := s.VM.Rollback(s.ctx, connect.NewRequest(&logv1.RollbackRequest{
-			RequestId: id, Name: c.Name, SpecGeneration: c.To, Restart: c.Restart}))
-		if err != nil {
-			return err
-		}
-		return s.settle("rollback", r.Msg.GetVm())
-	})
+	return s.changeVMs("rollback", []string{c.Name}, nil, func(id, name string) (vmResponse, error) {
+		return s.API.VM.RollbackVM(s.ctx, connect.NewRequest(&blixardv1.RollbackVMRequest{RequestId: id, Name: name, Generation: c.To, Restart: c.Restart}))
+	}, upToDate)
 }
 
 func (c *VMBuildCmd) Run(s *session) error {
 	if c.Restart && !c.Refresh {
 		return failure.Usagef("--restart needs --refresh; 'blixard vm restart' restarts a VM with its newest build")
 	}
-	return s.changeVMs("build", c.Names, nil, func(id, name string) (*logv1.VM, vmDone, error) {
-		r, err := s.VM.Build(s.ctx, connect.NewRequest(&logv1.BuildRequest{
+	return s.changeVMs("build", c.Names, nil, func(id, name string) (vmResponse, error) {
+		return s.API.VM.BuildVM(s.ctx, connect.NewRequest(&blixardv1.BuildVMRequest{
 			RequestId: id, Name: name, Refresh: c.Refresh, Prebuild: c.Prebuild, Restart: c.Restart}))
-		if err != nil {
-			return nil, nil, err
+	}, func(vm *blixardv1.VM) []blixardv1.VMCondition {
+		if c.Prebuild != nil {
+			return append(upToDate(vm), blixardv1.VMCondition_VM_CONDITION_PREBUILT)
 		}
-		return r.Msg.GetVm(), upToDate(r.Msg.GetVm(), c.Prebuild != nil), nil
+		return upToDate(vm)
 	})
 }
 
 func (c *VMHistoryCmd) Run(g *Globals, s *session) error {
-	r, err := s.VM.Get(s.ctx, connect.NewRequest(&logv1.GetRequest{Name: c.Name}))
+	vm, err := s.getVM(c.Name)
 	if err != nil {
 		return err
 	}
-	return s.show(g, r.Msg, func() table { return historyTable(r.Msg, time.Now()) })
+	r, err := s.API.VM.ListVMGenerations(s.ctx, connect.NewRequest(&blixardv1.ListVMGenerationsRequest{Name: c.Name}))
+	if err != nil {
+		return err
+	}
+	return s.show(g, r.Msg, func() table { return historyTable(vm, r.Msg.GetGenerations(), time.Now()) })
 }
 
 // historyTable has the newest spec first.
-func historyTable(r *logv1.GetResponse, now time.Time) table {
+func historyTable(vm *blixardv1.VM, generations []*blixardv1.VMGeneration, now time.Time) table {
 	t := table{
 		head: []string{"GENERATION", "STATE", "WHAT", "MEMORY", "SIZE", "REPLACED"},
 		wide: []string{"RUNNER"},
 	}
-	vm := r.GetVm()
-	row := func(n uint32, spec *logv1.VMSpec, runner *logv1.Runner, replaced string) {
-		size := ""
-		if runner.GetClosureBytes() > 0 {
-			size = bytesText(runner.GetClosureBytes())
+	for _, g := range generations {
+		n, memory, size := g.GetGeneration(), "default", ""
+		if bytes := g.GetSpec().GetMemoryBytes(); bytes > 0 {
+			memory = sizeText(bytes)
+		}
+		if bytes := g.GetBuild().GetSizeBytes(); bytes > 0 {
+			size = bytesText(bytes)
 		}
 		t.names = append(t.names, fmt.Sprint(n))
-		t.rows = append(t.rows, []string{fmt.Sprint(n), generationState(vm, n), sourceText(spec), mib(spec.GetMemoryMib()), size, replaced, runner.GetStorePath()})
+		t.rows = append(t.rows, []string{fmt.Sprint(n), generationState(vm, n), sourceText(g.GetSpec()), memory, size, age(g.GetReplaceTime(), now), g.GetBuild().GetPath()})
 	}
-	row(vm.GetSpecGeneration(), vm.GetSpec(), vm.GetRunner(), "")
-	for _, h := range slices.Backward(r.GetHistory()) {
-		row(h.GetSpecGeneration(), h.GetSpec(), h.GetRunner(), age(h.GetCreateTime(), now))
-	}
-	if len(r.GetHistory()) > 0 {
+	if len(generations) > 1 {
 		t.notes = []string{fmt.Sprintf("blixard vm rollback %s [--to GENERATION] takes one back.", vm.GetName())}
 	}
 	return t
 }
 
 // generationState is what a spec is to its VM now.
-func generationState(vm *logv1.VM, n uint32) string {
+func generationState(vm *blixardv1.VM, n uint32) string {
 	var s []string
-	newest := n == vm.GetSpecGeneration()
+	newest := n == vm.GetGeneration()
 	if newest {
 		s = append(s, "newest")
 	}
-	if vm.GetStatus().GetSpecGeneration() == n && vm.GetStatus().GetPhase() == logv1.Phase_PHASE_RUNNING {
+	if vm.GetStatus().GetGeneration() == n && vm.GetStatus().GetPhase() == blixardv1.VMPhase_VM_PHASE_RUNNING {
 		s = append(s, "running")
 	}
 	switch {
-	case !newest || !nixBuilt(vm) || !vm.GetRun():
-	case vm.GetStatus().GetBuildMessage() != "":
+	case !newest || !nixBuilt(vm) || !shouldRun(vm):
+	case vm.GetStatus().GetBuild().GetMessage() != "":
 		s = append(s, "build failed")
 	case builds(vm):
 		s = append(s, "building")
@@ -219,7 +221,7 @@ func generationState(vm *logv1.VM, n uint32) string {
 }
 
 // sourceText says in a word or two what a spec boots.
-func sourceText(s *logv1.VMSpec) string {
+func sourceText(s *blixardv1.VMSpec) string {
 	switch {
 	case s.GetFlake() != nil:
 		from := s.GetFlake().GetRef()
@@ -242,73 +244,51 @@ func sourceText(s *logv1.VMSpec) string {
 		}
 		return strings.TrimSpace("nixos " + strings.Join(parts, ", "))
 	case s.GetImage() != nil:
-		return "image " + shortDigest(s.GetImage().GetKernel())
+		return "image " + s.GetImage().GetReference()
+	case s.GetBoot() != nil:
+		return "kernel " + shortDigest(s.GetBoot().GetKernel())
 	case s.GetProcess() != nil:
 		return "process " + s.GetProcess().GetArgv()[0]
 	}
 	return ""
 }
 
-func shortDigest(a *logv1.Artifact) string {
+func shortDigest(a *blixardv1.ImageRef) string {
 	return "sha256:" + a.GetDigest()[:min(12, len(a.GetDigest()))]
 }
 
 // buildNotes say what is built for a VM, where it is, and what its next start
 // will be with.
-func buildNotes(v *logv1.VM, node func(id uint64) string) (notes []string) {
+func buildNotes(v *blixardv1.VM) (notes []string) {
 	note := func(format string, args ...any) { notes = append(notes, fmt.Sprintf(format, args...)) }
-	st, gen := v.GetStatus(), v.GetSpecGeneration()
-	nodes := func(ids []uint64) string {
-		var s []string
-		for _, id := range ids {
-			s = append(s, node(id))
-		}
-		return strings.Join(s, ", ")
+	st, gen := v.GetStatus(), v.GetGeneration()
+	build := st.GetBuild()
+	if build.GetPath() != "" {
+		note("Runner: %s (%s with its dependencies), on %s", build.GetPath(), bytesText(build.GetSizeBytes()), cmp.Or(strings.Join(build.GetNodes(), ", "), "no host"))
 	}
-	if r := v.GetRunner(); r != nil {
-		note("Runner: %s (%s with its dependencies), on %s", r.GetStorePath(), bytesText(r.GetClosureBytes()), failure.Or(nodes(r.GetNodes()), "no host"))
-	}
-	if want := v.GetPreparedNodes(); len(want) > 0 {
-		text := "Prepared on " + nodes(want)
-		if missing := unprepared(v); len(missing) > 0 {
-			text += "; pending on " + nodes(missing)
+	others := build.GetPrebuildNodes()
+	if len(others) > 0 {
+		text := "Prepared on " + strings.Join(others, ", ")
+		if missing := slices.DeleteFunc(slices.Clone(others), func(n string) bool { return slices.Contains(build.GetNodes(), n) }); len(missing) > 0 {
+			text += "; pending on " + strings.Join(missing, ", ")
 		}
 		note("%s", text)
 	}
-	if n := v.GetSpec().GetPrebuild(); n > uint32(len(v.GetPreparedNodes())) && v.GetRunner() != nil {
-		note("It should be prepared on %d hosts, but only %d others can run it; 'blixard vm explain %s' shows why", n, len(v.GetPreparedNodes()), v.GetName())
+	if n := v.GetSpec().GetPrebuild(); n > uint32(len(others)) && build.GetPath() != "" {
+		note("It should be prepared on %d hosts, but only %d others can run it; 'blixard vm explain %s' shows why", n, len(others), v.GetName())
 	}
-	runs := st.GetSpecGeneration()
+	runs := st.GetGeneration()
 	switch {
-	case gen <= 1 || runs == 0 || runs >= gen || !v.GetRun():
-	case st.GetBuildMessage() != "":
-		note("Spec generation %d could not be built; the VM runs with %d: %s", gen, runs, firstLine(st.GetBuildMessage()))
+	case gen <= 1 || runs == 0 || runs >= gen || !shouldRun(v):
+	case build.GetMessage() != "":
+		note("Spec generation %d could not be built; the VM runs with %d: %s", gen, runs, firstLine(build.GetMessage()))
 		note("blixard vm logs --build %s shows more; blixard vm rollback %s takes the spec back", v.GetName(), v.GetName())
 	case !ready(v):
 		note("Spec generation %d is being built; the VM runs with %d until then", gen, runs)
-	case v.GetRestartWhenBuilt():
+	case st.GetRestartPending():
 		note("Spec generation %d is built, and the VM is being restarted with it", gen)
 	default:
 		note("Spec generation %d is built, and takes effect at the next start (blixard vm restart %s); the VM runs with %d", gen, v.GetName(), runs)
 	}
 	return notes
-}
-
-// nodeNames returns a function that returns the name of a node. The first call of that function
-// asks the cluster for all of them.
-func (s *session) nodeNames() func(uint64) string {
-	var known map[uint64]string
-	return func(id uint64) string {
-		if known == nil {
-			known = map[uint64]string{}
-			ctx, cancel := context.WithTimeout(s.parent, time.Second) // a watch outlives s.ctx
-			defer cancel()
-			if r, err := s.Node.List(ctx, connect.NewRequest(&logv1.NodeServiceListRequest{Stale: true})); err == nil {
-				for _, n := range r.Msg.GetNodes() {
-					known[n.GetId()] = n.GetName()
-				}
-			}
-		}
-		return failure.Or(known[id], fmt.Sprintf("node %d", id))
-	}
 }

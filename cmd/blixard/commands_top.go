@@ -14,6 +14,7 @@ import (
 
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 // What VMs take, and what they take now: hosts count only upwards, so a rate is the
@@ -72,17 +73,19 @@ func top[T proto.Message](s *session, ctx *runContext, interval time.Duration, o
 }
 
 func (c *NodeTopCmd) Run(ctx *runContext, s *session) error {
-	var nodes []*logv1.Node
+	var nodes []*blixardv1.Node
 	return top(s, ctx, c.Interval, c.Once, func(s *session) (*logv1.StatsResponse, error) {
-		r, err := s.Node.List(s.ctx, connect.NewRequest(&logv1.NodeServiceListRequest{Stale: true}))
+		r, err := pages(func(token string) (*connect.Response[blixardv1.ListNodesResponse], error) {
+			return s.API.Node.ListNodes(s.ctx, connect.NewRequest(&blixardv1.ListNodesRequest{PageToken: token, Stale: true}))
+		})
 		if err != nil {
 			return nil, err
 		}
-		nodes = slices.DeleteFunc(r.Msg.GetNodes(), func(n *logv1.Node) bool {
-			return n.GetHost() == nil || len(c.Names) > 0 && !slices.Contains(c.Names, n.GetName())
+		nodes = slices.DeleteFunc(r.GetNodes(), func(n *blixardv1.Node) bool {
+			return !n.GetStatus().GetHost() || len(c.Names) > 0 && !slices.Contains(c.Names, n.GetName())
 		})
 		for _, name := range c.Names {
-			if !slices.ContainsFunc(nodes, func(n *logv1.Node) bool { return n.GetName() == name }) {
+			if !slices.ContainsFunc(nodes, func(n *blixardv1.Node) bool { return n.GetName() == name }) {
 				return nil, &failure.Failure{Code: failure.ExitNotFound, What: fmt.Sprintf("found no host named %q", name), Next: "'blixard node list' shows the nodes"}
 			}
 		}
@@ -91,14 +94,14 @@ func (c *NodeTopCmd) Run(ctx *runContext, s *session) error {
 			return nil, err
 		}
 		stats.Msg.Vms = slices.DeleteFunc(stats.Msg.GetVms(), func(v *logv1.VMStats) bool {
-			return !slices.ContainsFunc(nodes, func(n *logv1.Node) bool { return n.GetName() == v.GetNode() })
+			return !slices.ContainsFunc(nodes, func(n *blixardv1.Node) bool { return n.GetName() == v.GetNode() })
 		})
 		return stats.Msg, nil
 	}, func(last, now *logv1.StatsResponse) table { return nodeTopTable(nodes, last, now) })
 }
 
 // nodeTopTable sums up what the VMs of each host use.
-func nodeTopTable(nodes []*logv1.Node, before, now *logv1.StatsResponse) table {
+func nodeTopTable(nodes []*blixardv1.Node, before, now *logv1.StatsResponse) table {
 	old := map[string]*logv1.VMStats{}
 	for _, v := range before.GetVms() {
 		old[v.GetUid()+" "+v.GetNode()] = v
@@ -117,8 +120,8 @@ func nodeTopTable(nodes []*logv1.Node, before, now *logv1.StatsResponse) table {
 			received += rate(o, v, (*logv1.VMStats).GetNetworkReceivedBytes)
 			sent += rate(o, v, (*logv1.VMStats).GetNetworkSentBytes)
 		}
-		row := []string{n.GetName(), fmt.Sprint(vms), fmt.Sprintf("%.1f%%", cpu), fmt.Sprintf("%d%%", 100*n.GetHost().GetFacts().GetCapacity().GetVcpus()),
-			bytesText(memory), mib(n.GetHost().GetFacts().GetCapacity().GetMemoryMib()), bytesText(uint64(received)), bytesText(uint64(sent))}
+		row := []string{n.GetName(), fmt.Sprint(vms), fmt.Sprintf("%.1f%%", cpu), fmt.Sprintf("%d%%", 100*n.GetStatus().GetCapacity().GetVcpus()),
+			bytesText(memory), sizeText(n.GetStatus().GetCapacity().GetMemoryBytes()), bytesText(uint64(received)), bytesText(uint64(sent))}
 		if slices.Contains(now.GetSilent(), n.GetName()) {
 			row = []string{n.GetName(), "no answer", "", "", "", "", "", ""}
 		}

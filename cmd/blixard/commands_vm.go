@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -12,7 +13,7 @@ import (
 	"connectrpc.com/connect"
 
 	"github.com/blixard/blixard/cmd/blixard/failure"
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 func (c *VMCreateCmd) Run(t *terminal, s *session) error {
@@ -25,18 +26,21 @@ func (c *VMCreateCmd) Run(t *terminal, s *session) error {
 		return err
 	}
 	prepare := func(name string) error { return byName[name].resolve(s.ctx, s.Client, s.terminal) }
-	create := func(id, name string) (*logv1.VM, vmDone, error) {
-		r, err := s.VM.Create(s.ctx, connect.NewRequest(&logv1.CreateRequest{
-			RequestId: id, Name: name, Spec: byName[name].spec, ValidateOnly: c.ValidateOnly}))
-		if err != nil {
-			return nil, nil, err
-		}
-		return r.Msg.GetVm(), running(r.Msg.GetVm(), placed), nil
-	}
+	create := func(id, name string) (vmResponse, error) { return s.createVM(id, byName[name], c.ValidateOnly) }
 	if c.ValidateOnly {
 		return s.validateVMs("created", names, prepare, create)
 	}
-	return s.changeVMs("create", names, prepare, create)
+	return s.changeVMs("create", names, prepare, create, until(vmStarted))
+}
+
+// createVM creates the VM of a draft whose files are in the cluster.
+func (s *session) createVM(requestID string, d *draft, validateOnly bool) (vmResponse, error) {
+	spec, err := d.publicSpec()
+	if err != nil {
+		return nil, err
+	}
+	return s.API.VM.CreateVM(s.ctx, connect.NewRequest(&blixardv1.CreateVMRequest{
+		RequestId: requestID, Name: d.name, Labels: d.spec.Labels, Spec: spec, ValidateOnly: validateOnly}))
 }
 
 func (c *VMCreateCmd) drafts(t *terminal) ([]*draft, error) {
@@ -82,42 +86,66 @@ func (s *session) validateVMs(what string, names []string, prepare func(name str
 			return err
 		}
 		return s.change(func(id string) error {
-			vm, _, err := ask(id, name)
+			r, err := ask(id, name)
 			if err != nil {
 				return err
 			}
-			return s.showValid(vm, what)
+			return s.showValid(r.Msg, what)
 		})
 	})
 }
 
 // showValid shows a VM that was only checked: it has no life to show.
-func (s *session) showValid(vm *logv1.VM, done string) error {
+func (s *session) showValid(vm *blixardv1.VM, done string) error {
 	if s.g.Output == "table" || s.g.Output == "wide" {
 		_, err := fmt.Fprintf(s.out, "VM %s is valid; nothing was %s\n", vm.GetName(), done)
 		return err
 	}
-	return s.showVM(vm, "")
+	return s.showVM(vm)
 }
 
-// showVM shows one VM, and what is to be said of it; more is for who asked about it.
-func (s *session) showVM(vm *logv1.VM, node string, more ...string) error {
-	return s.show(s.g, vm, func() table { return s.vmDetails(vm, node, more...) })
+// showVM shows one VM with its notes, and with more of them.
+func (s *session) showVM(vm *blixardv1.VM, more ...string) error {
+	return s.show(s.g, vm, func() table { return vmDetails(vm, more...) })
 }
 
-// vmDetails is a table of one VM with notes.
-func (s *session) vmDetails(vm *logv1.VM, node string, more ...string) table {
-	t := vmTable([]*logv1.VM{vm}, func(*logv1.VM) string { return node }, time.Now())
-	t.notes = slices.Concat(statusNotes(vm), more, memoryNotes(vm), buildNotes(vm, s.nodeNames()), networkNotes(vm), volumeNotes(vm), deviceNotes(vm))
+// vmDetails returns a table of one VM with notes.
+func vmDetails(vm *blixardv1.VM, more ...string) table {
+	t := vmTable([]*blixardv1.VM{vm}, time.Now())
+	t.notes = slices.Concat(statusNotes(vm), more, memoryNotes(vm), buildNotes(vm), networkNotes(vm), volumeNotes(vm), deviceNotes(vm))
 	return t
 }
 
+func (s *session) getVM(name string) (*blixardv1.VM, error) {
+	r, err := s.API.VM.GetVM(s.ctx, connect.NewRequest(&blixardv1.GetVMRequest{Name: name}))
+	if err != nil {
+		return nil, err
+	}
+	return r.Msg, nil
+}
+
 func (c *VMGetCmd) Run(s *session) error {
-	r, err := s.VM.Get(s.ctx, connect.NewRequest(&logv1.GetRequest{Name: c.Name, Stale: c.Stale}))
+	r, err := s.API.VM.GetVM(s.ctx, connect.NewRequest(&blixardv1.GetVMRequest{Name: c.Name, Stale: c.Stale}))
 	if err != nil {
 		return err
 	}
-	return s.showVM(r.Msg.GetVm(), r.Msg.GetNode(), warmNotes(r.Msg.GetVm())...)
+	if c.Spec {
+		return s.printSpecFile(r.Msg)
+	}
+	return s.showVM(r.Msg, warmNotes(r.Msg)...)
+}
+
+// printSpecFile prints a VM as a file for 'vm create -f' and 'vm update -f'.
+func (s *session) printSpecFile(vm *blixardv1.VM) error {
+	d, err := draftOf(vm)
+	if err != nil {
+		return err
+	}
+	b, err := marshal("yaml", d.spec)
+	if err == nil {
+		_, err = fmt.Fprintf(s.out, "name: %s\n%s", d.name, b)
+	}
+	return err
 }
 
 func (c *VMListCmd) Run(g *Globals, t *terminal, ctx *runContext, s *session) error {
@@ -128,28 +156,14 @@ func (c *VMListCmd) Run(g *Globals, t *terminal, ctx *runContext, s *session) er
 	if err != nil {
 		return err
 	}
-	return s.show(g, all, func() table {
-		return vmTable(all.GetVms(), func(v *logv1.VM) string { return all.GetNodes()[v.GetPlacement().GetNodeId()] }, time.Now())
-	})
+	return s.show(g, all, func() table { return vmTable(all.GetVms(), time.Now()) })
 }
 
 // listVMs returns all pages of a list.
-func (s *session) listVMs(labels map[string]string, stale bool) (*logv1.ListResponse, error) {
-	all := &logv1.ListResponse{Nodes: map[uint64]string{}}
-	for token := ""; ; {
-		r, err := s.VM.List(s.ctx, connect.NewRequest(&logv1.ListRequest{PageSize: 1000, PageToken: token, Stale: stale, Labels: labels}))
-		if err != nil {
-			return nil, err
-		}
-		all.Vms = append(all.Vms, r.Msg.GetVms()...)
-		for id, n := range r.Msg.GetNodes() {
-			all.Nodes[id] = n
-		}
-		all.Revision = r.Msg.GetRevision()
-		if token = r.Msg.GetNextPageToken(); token == "" {
-			return all, nil
-		}
-	}
+func (s *session) listVMs(labels map[string]string, stale bool) (*blixardv1.ListVMsResponse, error) {
+	return pages(func(token string) (*connect.Response[blixardv1.ListVMsResponse], error) {
+		return s.API.VM.ListVMs(s.ctx, connect.NewRequest(&blixardv1.ListVMsRequest{PageToken: token, Stale: stale, Labels: labels}))
+	})
 }
 
 func (c *VMStartCmd) Run(g *Globals, t *terminal, s *session) error {
@@ -158,55 +172,33 @@ func (c *VMStartCmd) Run(g *Globals, t *terminal, s *session) error {
 			return err
 		}
 	}
-	return power(s, c.Names, "start", func(s *session, id, name string) (*logv1.VM, error) {
-		r, err := s.VM.Start(s.ctx, connect.NewRequest(&logv1.StartRequest{RequestId: id, Name: name, NewDisks: c.NewDisks}))
-		if err != nil {
-			return nil, err
-		}
-		return r.Msg.GetVm(), nil
-	}, func(v *logv1.VM) func(*logv1.VM) (bool, error) { return running(v, placed) })
+	return s.changeVMs("start", c.Names, nil, func(id, name string) (vmResponse, error) {
+		return s.API.VM.StartVM(s.ctx, connect.NewRequest(&blixardv1.StartVMRequest{RequestId: id, Name: name, NewDisks: c.NewDisks}))
+	}, until(vmStarted))
 }
 
 func (c *VMStopCmd) Run(s *session) error {
-	return power(s, c.Names, "stop", func(s *session, id, name string) (*logv1.VM, error) {
-		r, err := s.VM.Stop(s.ctx, connect.NewRequest(&logv1.StopRequest{RequestId: id, Name: name}))
-		if err != nil {
-			return nil, err
-		}
-		return r.Msg.GetVm(), nil
-	}, func(*logv1.VM) func(*logv1.VM) (bool, error) { return stopped })
+	return s.changeVMs("stop", c.Names, nil, func(id, name string) (vmResponse, error) {
+		return s.API.VM.StopVM(s.ctx, connect.NewRequest(&blixardv1.StopVMRequest{RequestId: id, Name: name}))
+	}, until(vmStopped))
 }
 
 func (c *VMRestartCmd) Run(s *session) error {
-	return power(s, c.Names, "restart", func(s *session, id, name string) (*logv1.VM, error) {
-		r, err := s.VM.Restart(s.ctx, connect.NewRequest(&logv1.RestartRequest{RequestId: id, Name: name}))
-		if err != nil {
-			return nil, err
-		}
-		return r.Msg.GetVm(), nil
-	}, func(v *logv1.VM) func(*logv1.VM) (bool, error) {
-		return running(v, again)
-	})
+	return s.changeVMs("restart", c.Names, nil, func(id, name string) (vmResponse, error) {
+		return s.API.VM.RestartVM(s.ctx, connect.NewRequest(&blixardv1.RestartVMRequest{RequestId: id, Name: name}))
+	}, until(vmStarted))
 }
 
 func (c *VMPauseCmd) Run(s *session) error {
-	return power(s, c.Names, "pause", func(s *session, id, name string) (*logv1.VM, error) {
-		r, err := s.VM.Pause(s.ctx, connect.NewRequest(&logv1.PauseRequest{RequestId: id, Name: name}))
-		if err != nil {
-			return nil, err
-		}
-		return r.Msg.GetVm(), nil
-	}, func(*logv1.VM) func(*logv1.VM) (bool, error) { return paused })
+	return s.changeVMs("pause", c.Names, nil, func(id, name string) (vmResponse, error) {
+		return s.API.VM.PauseVM(s.ctx, connect.NewRequest(&blixardv1.PauseVMRequest{RequestId: id, Name: name}))
+	}, until(vmPaused))
 }
 
 func (c *VMResumeCmd) Run(s *session) error {
-	return power(s, c.Names, "resume", func(s *session, id, name string) (*logv1.VM, error) {
-		r, err := s.VM.Resume(s.ctx, connect.NewRequest(&logv1.ResumeRequest{RequestId: id, Name: name}))
-		if err != nil {
-			return nil, err
-		}
-		return r.Msg.GetVm(), nil
-	}, func(*logv1.VM) func(*logv1.VM) (bool, error) { return resumed })
+	return s.changeVMs("resume", c.Names, nil, func(id, name string) (vmResponse, error) {
+		return s.API.VM.ResumeVM(s.ctx, connect.NewRequest(&blixardv1.ResumeVMRequest{RequestId: id, Name: name}))
+	}, until(vmStarted))
 }
 
 func (c *VMDeleteCmd) Run(g *Globals, t *terminal, s *session) error {
@@ -218,6 +210,7 @@ func (c *VMDeleteCmd) Run(g *Globals, t *terminal, s *session) error {
 	case c.UID != "" && len(c.Names) > 1:
 		return failure.Usagef("--uid names one VM")
 	}
+	uids := map[string]string{} // another VM may get a name while the user is asked
 	if len(c.Label) > 0 {
 		list, err := s.listVMs(c.Label, false)
 		if err != nil {
@@ -225,6 +218,7 @@ func (c *VMDeleteCmd) Run(g *Globals, t *terminal, s *session) error {
 		}
 		for _, vm := range list.GetVms() {
 			c.Names = append(c.Names, vm.GetName())
+			uids[vm.GetName()] = vm.GetUid()
 		}
 		if len(c.Names) == 0 {
 			fmt.Fprintln(t.err, "No VM has these labels.")
@@ -241,50 +235,27 @@ func (c *VMDeleteCmd) Run(g *Globals, t *terminal, s *session) error {
 	if err := t.confirm(g, what); err != nil {
 		return err
 	}
-	return power(s, c.Names, "delete", func(s *session, id, name string) (*logv1.VM, error) {
-		r, err := s.VM.Delete(s.ctx, connect.NewRequest(&logv1.DeleteRequest{RequestId: id, Name: name, Uid: c.UID, Volumes: c.Volumes}))
+	return s.changeAll(c.Names, nil, func(id, name string) (*changed, error) {
+		r, err := s.API.VM.DeleteVM(s.ctx, connect.NewRequest(&blixardv1.DeleteVMRequest{RequestId: id, Name: name, Uid: cmp.Or(c.UID, uids[name]), DeleteVolumes: c.Volumes}))
 		if err != nil {
 			return nil, err
 		}
-		return r.Msg.GetVm(), nil
-	}, func(*logv1.VM) func(*logv1.VM) (bool, error) { return gone })
-}
-
-// power changes whether VMs run, or where.
-func power(s *session, names []string, what string,
-	ask func(s *session, id, name string) (*logv1.VM, error),
-	done func(*logv1.VM) vmDone,
-) error {
-	return s.changeVMs(what, names, nil, func(id, name string) (*logv1.VM, vmDone, error) {
-		vm, err := ask(s, id, name)
-		if err != nil {
-			return nil, nil, err
-		}
-		return vm, done(vm), nil
+		w := s.vmWait("delete", r.Msg, vmDeleted)
+		return &changed{wait: &w.wait, show: func() shown {
+			if w.ended && (g.Output == "table" || g.Output == "wide") {
+				return shown{text: fmt.Sprintf("VM %s is deleted\n", name) + volumesLeft(r.Msg, c.Volumes)}
+			}
+			return vmResult(r.Msg, len(c.Names) > 1)
+		}}, nil
 	})
 }
 
-// nodeOf is the name of the node that a VM was placed on, if that is soon known:
-// what changes a VM answers with the VM alone.
-func (s *session) nodeOf(vm *logv1.VM) string {
-	if vm.GetPlacement().GetNodeId() == 0 {
-		return ""
-	}
-	ctx, cancel := context.WithTimeout(s.ctx, time.Second)
-	defer cancel()
-	r, err := s.VM.Get(ctx, connect.NewRequest(&logv1.GetRequest{Name: vm.GetName(), Stale: true}))
-	if err != nil || r.Msg.GetVm().GetPlacement().GetNodeId() != vm.GetPlacement().GetNodeId() {
-		return ""
-	}
-	return r.Msg.GetNode()
-}
-
 func (c *VMLogsCmd) Run(t *terminal, ctx *runContext, s *session) error {
-	req := &logv1.LogsRequest{Name: c.Name, Follow: c.Follow, TailBytes: c.Tail, Build: c.Build}
+	req := &blixardv1.StreamVMLogsRequest{Name: c.Name, Follow: c.Follow, TailBytes: c.Tail, Build: c.Build}
 	if c.Follow {
 		return s.followLogs(ctx, req)
 	}
-	stream, err := s.VM.Logs(s.ctx, connect.NewRequest(req))
+	stream, err := s.API.VM.StreamVMLogs(s.ctx, connect.NewRequest(req))
 	if err != nil {
 		return err
 	}
@@ -301,7 +272,7 @@ func (c *VMLogsCmd) Run(t *terminal, ctx *runContext, s *session) error {
 }
 
 // followLogs prints a log until it ends, or ctx does.
-func (s *session) followLogs(ctx context.Context, req *logv1.LogsRequest) error {
+func (s *session) followLogs(ctx context.Context, req *blixardv1.StreamVMLogsRequest) error {
 	err := s.FollowLogs(ctx, req, func(b []byte) error {
 		_, err := s.out.Write(b)
 		return err
@@ -313,15 +284,19 @@ func (s *session) followLogs(ctx context.Context, req *logv1.LogsRequest) error 
 }
 
 func (c *VMExplainCmd) Run(g *Globals, t *terminal, s *session) error {
-	r, err := s.VM.Explain(s.ctx, connect.NewRequest(&logv1.ExplainRequest{Name: c.Name, Stale: c.Stale}))
+	r, err := s.API.VM.ExplainVM(s.ctx, connect.NewRequest(&blixardv1.ExplainVMRequest{Name: c.Name, Stale: c.Stale}))
 	if err != nil {
 		return err
 	}
 	if g.Output == "table" || g.Output == "wide" {
+		vm, err := s.API.VM.GetVM(s.ctx, connect.NewRequest(&blixardv1.GetVMRequest{Name: c.Name, Stale: c.Stale}))
+		if err != nil {
+			return err
+		}
 		fmt.Fprintf(t.out, "%s\n", oneLine(r.Msg.GetSummary()))
-		for _, n := range statusNotes(r.Msg.GetVm()) {
+		for _, n := range statusNotes(vm.Msg) {
 			n = strings.TrimSuffix(n, "; 'blixard vm explain "+c.Name+"' shows the reason") // which this is
-			fmt.Fprintf(t.out, "%s: %s\n", phaseText(r.Msg.GetVm()), oneLine(n))
+			fmt.Fprintf(t.out, "%s: %s\n", phaseText(vm.Msg), oneLine(n))
 		}
 		fmt.Fprintln(t.out)
 	}

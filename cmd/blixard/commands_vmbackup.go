@@ -13,7 +13,6 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/blixard/blixard/cmd/blixard/failure"
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
@@ -54,8 +53,8 @@ func (c *VMBackupCmd) backup(g *Globals, t *terminal, s *session) error {
 }
 
 // withoutMemory backs up a VM that writes nothing, and fails if the VM ran in between.
-func (c *VMBackupCmd) withoutMemory(g *Globals, t *terminal, s *session, vm *logv1.VM) error {
-	image := vm.GetSpec().GetImage()
+func (c *VMBackupCmd) withoutMemory(g *Globals, t *terminal, s *session, vm *blixardv1.VM) error {
+	image := vm.GetEffectiveSpec().GetBoot()
 	if image == nil {
 		return &failure.Failure{Code: failure.ExitConflict, What: fmt.Sprintf("VM %s cannot be backed up", c.Name), Why: "the VM does not boot from an image", Next: "copy its data from inside the VM"}
 	}
@@ -68,8 +67,8 @@ func (c *VMBackupCmd) withoutMemory(g *Globals, t *terminal, s *session, vm *log
 		return err
 	}
 	now, err := s.still(c.Name)
-	if err != nil || now.GetUid() != vm.GetUid() || now.GetStatus().GetAttempt() != vm.GetStatus().GetAttempt() ||
-		now.GetSpecGeneration() != vm.GetSpecGeneration() || now.GetPauseRevision() != vm.GetPauseRevision() {
+	if err != nil || now.GetUid() != vm.GetUid() || now.GetStatus().GetStartCount() != vm.GetStatus().GetStartCount() ||
+		now.GetGeneration() != vm.GetGeneration() || now.GetPauseRevision() != vm.GetPauseRevision() {
 		return errors.Join(&failure.Failure{Code: failure.ExitConflict, What: "the backup failed", Why: "the VM was started, resumed or changed while its disks were copied", Next: "run the command again"}, err)
 	}
 	head, err := keepBackup(f)
@@ -87,7 +86,7 @@ func (c *VMBackupCmd) withoutMemory(g *Globals, t *terminal, s *session, vm *log
 }
 
 // keepBackup reads what was written again, whole, and gives it its name.
-func keepBackup(f *newFile) (*logv1.VMBackupHeader, error) {
+func keepBackup(f *newFile) (*blixardv1.VMBackup, error) {
 	if _, err := f.Seek(0, io.SeekStart); err != nil {
 		return nil, err
 	}
@@ -102,24 +101,26 @@ var errRuns = errors.New("it runs")
 
 // still returns a VM that writes nothing at the moment. Of a paused VM that an update has
 // changed, it has the spec with which the VM was started: its disks are those of that spec.
-func (s *session) still(name string) (*logv1.VM, error) {
-	r, err := s.VM.Get(s.ctx, connect.NewRequest(&logv1.GetRequest{Name: name}))
+func (s *session) still(name string) (*blixardv1.VM, error) {
+	vm, err := s.getVM(name)
 	if err != nil {
 		return nil, err
 	}
-	vm := r.Msg.GetVm()
 	switch p := vm.GetStatus().GetPhase(); {
-	case p == logv1.Phase_PHASE_STOPPED && !vm.GetRun():
+	case p == blixardv1.VMPhase_VM_PHASE_STOPPED && !shouldRun(vm):
 		return vm, nil
-	case p == logv1.Phase_PHASE_PAUSED && vm.GetPaused():
-		runs := vm.GetStatus().GetSpecGeneration()
-		if runs == vm.GetSpecGeneration() {
+	case p == blixardv1.VMPhase_VM_PHASE_PAUSED && shouldPause(vm):
+		runs := vm.GetStatus().GetGeneration()
+		if runs == vm.GetGeneration() {
 			return vm, nil
 		}
-		for _, g := range r.Msg.GetHistory() {
-			if g.GetSpecGeneration() == runs {
-				vm = proto.CloneOf(vm)
-				vm.Spec = g.Spec
+		r, err := s.API.VM.ListVMGenerations(s.ctx, connect.NewRequest(&blixardv1.ListVMGenerationsRequest{Name: name}))
+		if err != nil {
+			return nil, err
+		}
+		for _, g := range r.Msg.GetGenerations() {
+			if g.GetGeneration() == runs {
+				vm.EffectiveSpec = g.EffectiveSpec
 				return vm, nil
 			}
 		}
@@ -134,41 +135,42 @@ func (s *session) still(name string) (*logv1.VM, error) {
 // pauseFor pauses a VM for as long as a session lasts, and waits until it is paused.
 func (s *session) pauseFor(name string, id uint64) error {
 	return s.change(func(request string) error {
-		r, err := s.VM.Pause(s.ctx, connect.NewRequest(&logv1.PauseRequest{RequestId: request, Name: name, Session: id}))
+		r, err := s.API.VM.PauseVM(s.ctx, connect.NewRequest(&blixardv1.PauseVMRequest{RequestId: request, Name: name, Session: id}))
 		if err == nil {
-			_, _, err = s.awaitVM("pause", r.Msg.GetVm(), paused)
+			_, err = s.awaitVM("pause", r.Msg, vmPaused)
 		}
 		return err
 	})
 }
 
-func (s *session) backupVM(vm *logv1.VM, to io.Writer) error {
-	status, err := s.Cluster.Status(s.ctx, connect.NewRequest(&logv1.StatusRequest{}))
+func (s *session) backupVM(vm *blixardv1.VM, to io.Writer) error {
+	status, err := s.API.Cluster.GetCluster(s.ctx, connect.NewRequest(&blixardv1.GetClusterRequest{}))
 	if err != nil {
 		return err
 	}
-	image := vm.GetSpec().GetImage()
-	h := &logv1.VMBackupHeader{
-		Name: vm.GetName(), Uid: vm.GetUid(), ClusterId: status.Msg.GetClusterId(), Spec: vm.GetSpec(), CreateTime: timestamppb.Now(),
-		Version: versionText(), Artifacts: []*logv1.Artifact{image.GetKernel()}, Paused: vm.GetPaused(),
+	image := vm.GetEffectiveSpec().GetBoot()
+	h := &blixardv1.VMBackup{
+		Name: vm.GetName(), Uid: vm.GetUid(), ClusterId: status.Msg.GetId(), Spec: vm.GetEffectiveSpec(), CreateTime: timestamppb.Now(),
+		Version: versionText(), Images: []*blixardv1.ImageRef{image.GetKernel()}, Paused: shouldPause(vm),
+		Labels: vm.GetLabels(), Annotations: vm.GetAnnotations(),
 	}
 	if image.GetInitrd() != nil {
-		h.Artifacts = append(h.Artifacts, image.GetInitrd())
+		h.Images = append(h.Images, image.GetInitrd())
 	}
-	var reads []*logv1.VolumeServiceReadRequest
+	var reads []*blixardv1.ReadDiskRequest
 	for _, d := range image.GetDisks() {
-		h.Disks = append(h.Disks, &logv1.BackupDisk{Disk: d.GetName()})
-		reads = append(reads, &logv1.VolumeServiceReadRequest{Vm: vm.GetName(), Disk: d.GetName()})
+		h.Disks = append(h.Disks, &blixardv1.VMBackupDisk{Disk: d.GetName()})
+		reads = append(reads, &blixardv1.ReadDiskRequest{Vm: vm.GetName(), Disk: d.GetName()})
 	}
-	for _, m := range vm.GetSpec().GetVolumes() {
-		h.Disks = append(h.Disks, &logv1.BackupDisk{Disk: m.GetDisk(), Volume: m.GetVolume()})
-		reads = append(reads, &logv1.VolumeServiceReadRequest{Name: m.GetVolume()})
+	for _, m := range vm.GetEffectiveSpec().GetVolumes() {
+		h.Disks = append(h.Disks, &blixardv1.VMBackupDisk{Disk: m.GetDisk(), Volume: m.GetVolume()})
+		reads = append(reads, &blixardv1.ReadDiskRequest{Volume: m.GetVolume()})
 	}
 	w, err := newBackupWriter(to, h)
 	if err != nil {
 		return err
 	}
-	for _, a := range h.Artifacts {
+	for _, a := range h.Images {
 		if err := s.download(a, w); err != nil {
 			return err
 		}
@@ -181,8 +183,8 @@ func (s *session) backupVM(vm *logv1.VM, to io.Writer) error {
 	return w.end()
 }
 
-func (s *session) download(a *logv1.Artifact, w *backupWriter) error {
-	stream, err := s.Artifact.Download(s.ctx, connect.NewRequest(&logv1.DownloadRequest{Digest: a.GetDigest()}))
+func (s *session) download(a *blixardv1.ImageRef, w *backupWriter) error {
+	stream, err := s.API.Image.DownloadImage(s.ctx, connect.NewRequest(&blixardv1.DownloadImageRequest{Name: a.GetDigest()}))
 	if err != nil {
 		return err
 	}
@@ -191,21 +193,21 @@ func (s *session) download(a *logv1.Artifact, w *backupWriter) error {
 	for stream.Receive() {
 		b := stream.Msg().GetData()
 		n += uint64(len(b))
-		if err := w.message(&logv1.VMBackupPart{Part: &logv1.VMBackupPart_Artifact{Artifact: b}}); err != nil {
+		if err := w.message(&blixardv1.VMBackupPart{Part: &blixardv1.VMBackupPart_Image{Image: b}}); err != nil {
 			return err
 		}
 	}
 	if err := stream.Err(); err != nil {
 		return err
 	}
-	if n != a.GetSize() {
-		return fmt.Errorf("received %d bytes of %s, expected %d", n, a.GetDigest(), a.GetSize())
+	if n != a.GetSizeBytes() {
+		return fmt.Errorf("received %d bytes of %s, expected %d", n, a.GetDigest(), a.GetSizeBytes())
 	}
 	return nil
 }
 
-func (s *session) readDisk(r *logv1.VolumeServiceReadRequest, w *backupWriter) error {
-	stream, err := s.Volume.Read(s.ctx, connect.NewRequest(r))
+func (s *session) readDisk(r *blixardv1.ReadDiskRequest, w *backupWriter) error {
+	stream, err := s.API.Disk.ReadDisk(s.ctx, connect.NewRequest(r))
 	if err != nil {
 		return err
 	}
@@ -217,8 +219,8 @@ func (s *session) readDisk(r *logv1.VolumeServiceReadRequest, w *backupWriter) e
 // its end does not come.
 func allParts[T any, P interface {
 	*T
-	GetData() *logv1.VolumeData
-}](stream *connect.ServerStreamForClient[T], write func(*logv1.VolumeData) error) error {
+	GetData() *blixardv1.DiskData
+}](stream *connect.ServerStreamForClient[T], write func(*blixardv1.DiskData) error) error {
 	ended := false
 	for stream.Receive() {
 		p := P(stream.Msg()).GetData()
@@ -256,13 +258,13 @@ func (c *VMRestoreCmd) Run(s *session) error {
 	return s.temporarily(func(id uint64) error { return c.restore(s, id, head, f) })
 }
 
-func (c *VMRestoreCmd) restore(s *session, id uint64, head *logv1.VMBackupHeader, f io.Reader) error {
+func (c *VMRestoreCmd) restore(s *session, id uint64, head *blixardv1.VMBackup, f io.Reader) error {
 	name := failure.Or(c.Name, head.GetName())
 	b, err := newBackupReader(f)
 	if err != nil {
 		return err
 	}
-	for _, a := range head.GetArtifacts() {
+	for _, a := range head.GetImages() {
 		if err := s.upload(a, b); err != nil {
 			return err
 		}
@@ -277,86 +279,77 @@ func (c *VMRestoreCmd) restore(s *session, id uint64, head *logv1.VMBackupHeader
 		if err != nil {
 			return err
 		}
-		host = is.GetNode()
+		host = is.GetStatus().GetNode()
 	}
-	return s.change(func(request string) error {
-		r, err := s.VM.Create(s.ctx, connect.NewRequest(&logv1.CreateRequest{RequestId: request, Name: name, Spec: spec}))
-		if err != nil {
-			return err
-		}
-		vm, node := r.Msg.GetVm(), ""
-		if s.g.Wait {
-			if vm, node, err = s.awaitVM("restore", vm, running(vm, placed)); err != nil {
-				return err
-			}
-		}
-		return s.showVM(vm, node)
-	})
+	return s.changeVMs("restore", []string{name}, nil, func(request, name string) (vmResponse, error) {
+		return s.API.VM.CreateVM(s.ctx, connect.NewRequest(&blixardv1.CreateVMRequest{
+			RequestId: request, Name: name, Labels: head.GetLabels(), Annotations: head.GetAnnotations(), Spec: spec}))
+	}, until(vmStarted))
 }
 
 // restoredSpec is the spec of a restored VM, whose disks are volumes, and what those
 // are called.
-func restoredSpec(name string, h *logv1.VMBackupHeader) (*logv1.VMSpec, []string) {
+func restoredSpec(name string, h *blixardv1.VMBackup) (*blixardv1.VMSpec, []string) {
 	spec := proto.CloneOf(h.GetSpec())
 	readOnly := map[string]bool{}
-	for _, d := range spec.GetImage().GetDisks() {
+	for _, d := range spec.GetBoot().GetDisks() {
 		readOnly[d.GetName()] = d.GetReadOnly()
 	}
 	for _, m := range spec.GetVolumes() {
 		readOnly[m.GetDisk()] = m.GetReadOnly()
 	}
-	if i := spec.GetImage(); i != nil {
-		i.Disks = slices.DeleteFunc(i.Disks, func(d *logv1.Disk) bool {
-			return slices.ContainsFunc(h.GetDisks(), func(b *logv1.BackupDisk) bool { return b.GetDisk() == d.GetName() })
+	if i := spec.GetBoot(); i != nil {
+		i.Disks = slices.DeleteFunc(i.Disks, func(d *blixardv1.Disk) bool {
+			return slices.ContainsFunc(h.GetDisks(), func(b *blixardv1.VMBackupDisk) bool { return b.GetDisk() == d.GetName() })
 		})
 	}
 	spec.Volumes = nil
 	var names []string
 	for _, d := range h.GetDisks() {
 		v := name[:min(len(name), 42)] + "-" + d.GetDisk()
-		spec.Volumes = append(spec.Volumes, &logv1.VolumeMount{Volume: v, Disk: d.GetDisk(), ReadOnly: readOnly[d.GetDisk()]})
+		spec.Volumes = append(spec.Volumes, &blixardv1.VolumeMount{Volume: v, Disk: d.GetDisk(), ReadOnly: readOnly[d.GetDisk()]})
 		names = append(names, v)
 	}
 	if len(names) > 0 {
-		spec.OnHostLoss = logv1.OnHostLoss_ON_HOST_LOSS_WAIT
+		spec.OnHostLoss = blixardv1.OnHostLoss_ON_HOST_LOSS_WAIT
 	}
 	return spec, names
 }
 
 // upload brings the next artifact of a backup to the cluster.
-func (s *session) upload(a *logv1.Artifact, b *backupReader) error {
+func (s *session) upload(a *blixardv1.ImageRef, b *backupReader) error {
 	f, err := scratchFile()
 	if err != nil {
 		return err
 	}
 	defer f.Close()
-	for n := uint64(0); n < a.GetSize(); {
+	for n := uint64(0); n < a.GetSizeBytes(); {
 		p, err := b.next()
 		if err != nil {
 			return err
 		}
-		if _, err := f.Write(p.GetArtifact()); err != nil || len(p.GetArtifact()) == 0 {
+		if _, err := f.Write(p.GetImage()); err != nil || len(p.GetImage()) == 0 {
 			return errors.Join(err, errVMBackup)
 		}
-		n += uint64(len(p.GetArtifact()))
+		n += uint64(len(p.GetImage()))
 	}
-	_, err = s.Upload(s.ctx, &blixardv1.UploadImageHeader{Digest: a.GetDigest(), SizeBytes: a.GetSize()}, f)
+	_, err = s.Upload(s.ctx, &blixardv1.UploadImageHeader{Digest: a.GetDigest(), SizeBytes: a.GetSizeBytes()}, f)
 	return err
 }
 
 // writeDisk makes the next disk of a backup a volume.
-func (s *session) writeDisk(session uint64, name, disk, host string, beside *logv1.VMSpec, b *backupReader) (*logv1.ClusterVolume, error) {
+func (s *session) writeDisk(session uint64, name, disk, host string, beside *blixardv1.VMSpec, b *backupReader) (*blixardv1.Volume, error) {
 	vm := proto.CloneOf(beside)
 	vm.Volumes = nil
-	opts := &logv1.VolumeServiceWriteOptions{Name: name, Host: host, Beside: vm, Session: session}
-	stream := s.Volume.Write(s.ctx)
+	opts := &blixardv1.WriteVolumeOptions{Name: name, Node: host, VmSpec: vm, Session: session}
+	stream := s.API.Disk.WriteVolume(s.ctx)
 	for ended := false; !ended; {
 		data, err := b.nextOf(disk)
 		if err != nil {
 			return nil, err
 		}
 		ended = data.GetEnd() != nil
-		if stream.Send(&logv1.VolumeServiceWriteRequest{Options: opts, Data: data}) != nil {
+		if stream.Send(&blixardv1.WriteVolumeRequest{Options: opts, Data: data}) != nil {
 			break // the answer says why
 		}
 		opts = nil
@@ -365,5 +358,5 @@ func (s *session) writeDisk(session uint64, name, disk, host string, beside *log
 	if err != nil {
 		return nil, err
 	}
-	return r.Msg.GetVolume(), nil
+	return r.Msg, nil
 }

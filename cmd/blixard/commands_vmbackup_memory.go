@@ -61,7 +61,7 @@ func (c *VMBackupCmd) ofSnapshot(g *Globals, t *terminal, s *session, name strin
 	}
 	m := head.GetMemory()
 	fmt.Fprintf(t.out, "%s is VM %s with its memory and %s.\n", c.File, head.GetName(), howMany(len(head.GetDisks()), "disk"))
-	fmt.Fprintf(t.out, "It can only be restored with its memory by %s %s, on %s.\n", hypervisor.NameOf(m.GetHypervisor()), m.GetVersion(), m.GetMachine())
+	fmt.Fprintf(t.out, "It can only be restored with its memory by %s %s, on %s.\n", hypervisor.NameOf(logv1.Hypervisor(m.GetHypervisor())), m.GetHypervisorVersion(), m.GetMachine())
 	return nil
 }
 
@@ -71,8 +71,8 @@ func (c *VMBackupCmd) orPause(s *session, err error) error {
 	if connect.CodeOf(err) != connect.CodeFailedPrecondition || f.Next != "" {
 		return err
 	}
-	r, gone := s.VM.Get(s.ctx, connect.NewRequest(&logv1.GetRequest{Name: c.Name}))
-	if gone != nil || r.Msg.GetVm().GetSpec().GetImage() == nil || r.Msg.GetVm().GetDeleting() {
+	vm, gone := s.getVM(c.Name)
+	if gone != nil || vm.GetEffectiveSpec().GetBoot() == nil || vm.GetDesiredState() == blixardv1.DesiredState_DESIRED_STATE_DELETED {
 		return err
 	}
 	f.Next = fmt.Sprintf("'blixard vm backup --pause %s %s' takes its disks and volumes, without the memory", c.Name, c.File)
@@ -94,11 +94,11 @@ func (s *session) takeSnapshot(session uint64, name, vm string) error {
 }
 
 func (s *session) backupSnapshot(name, vm string, to *os.File) error {
-	status, err := s.Cluster.Status(s.ctx, connect.NewRequest(&logv1.StatusRequest{}))
+	status, err := s.API.Cluster.GetCluster(s.ctx, connect.NewRequest(&blixardv1.GetClusterRequest{}))
 	if err != nil {
 		return err
 	}
-	stream, err := s.Snapshot.Read(s.ctx, connect.NewRequest(&logv1.SnapshotServiceReadRequest{Name: name}))
+	stream, err := s.API.Snapshot.ReadSnapshot(s.ctx, connect.NewRequest(&blixardv1.ReadSnapshotRequest{Name: name}))
 	if err != nil {
 		return err
 	}
@@ -106,36 +106,39 @@ func (s *session) backupSnapshot(name, vm string, to *os.File) error {
 	if !stream.Receive() {
 		return cmp.Or(stream.Err(), error(errVMBackup))
 	}
-	p := stream.Msg().GetSnapshot()
+	snapshot := stream.Msg().GetSnapshot()
+	p, st := snapshot.GetSpec(), snapshot.GetStatus()
 	if p.GetVm() != vm {
 		return &failure.Failure{Code: failure.ExitUsage, What: fmt.Sprintf("the snapshot %s is of the VM %s", name, p.GetVm()), Next: "'blixard snapshot list " + vm + "' shows those of " + vm}
 	}
-	image := p.GetSpec().GetImage()
-	h := &logv1.VMBackupHeader{
-		Name: vm, Uid: p.GetVmUid(), ClusterId: status.Msg.GetClusterId(), Spec: p.GetSpec(), CreateTime: timestamppb.Now(), Version: versionText(),
-		Memory: &logv1.BackupMemory{
-			Hypervisor: p.GetHypervisor(), Version: p.GetImage().GetVersion(), Machine: p.GetImage().GetMachine(),
-			SpecGeneration: p.GetSpecGeneration(), SizeBytes: p.GetImage().GetSizeBytes(),
-		},
+	original, err := s.vmOfSnapshot(snapshot)
+	if err != nil {
+		return err
 	}
-	for _, a := range []*logv1.Artifact{image.GetKernel(), image.GetInitrd()} {
+	image := p.GetVmSpec().GetBoot()
+	h := &blixardv1.VMBackup{
+		Name: vm, Uid: p.GetVmUid(), ClusterId: status.Msg.GetId(), Spec: p.GetVmSpec(), CreateTime: timestamppb.Now(), Version: versionText(),
+		Labels: original.GetLabels(), Annotations: original.GetAnnotations(),
+		Memory: &blixardv1.VMBackupMemory{Hypervisor: st.GetHypervisor(), HypervisorVersion: st.GetHypervisorVersion(), Machine: st.GetMachine(), SizeBytes: st.GetSizeBytes()},
+	}
+	for _, a := range []*blixardv1.ImageRef{image.GetKernel(), image.GetInitrd()} {
 		if a != nil {
-			h.Artifacts = append(h.Artifacts, a)
+			h.Images = append(h.Images, a)
 		}
 	}
 	for _, d := range image.GetDisks() {
 		if d.GetSource() != nil {
-			h.Artifacts = append(h.Artifacts, d.GetSource())
+			h.Images = append(h.Images, d.GetSource())
 		}
 		if !d.GetReadOnly() {
-			h.Disks = append(h.Disks, &logv1.BackupDisk{Disk: d.GetName()})
+			h.Disks = append(h.Disks, &blixardv1.VMBackupDisk{Disk: d.GetName()})
 		}
 	}
 	// As the snapshot's files come.
-	slices.SortFunc(h.Disks, func(a, b *logv1.BackupDisk) int { return cmp.Compare(a.Disk+".raw", b.Disk+".raw") })
-	need := p.GetImage().GetSizeBytes()
-	for _, a := range h.Artifacts {
-		need += a.GetSize()
+	slices.SortFunc(h.Disks, func(a, b *blixardv1.VMBackupDisk) int { return cmp.Compare(a.Disk+".raw", b.Disk+".raw") })
+	need := st.GetSizeBytes()
+	for _, a := range h.Images {
+		need += a.GetSizeBytes()
 	}
 	if err := roomFor(to, need); err != nil {
 		return err
@@ -144,7 +147,7 @@ func (s *session) backupSnapshot(name, vm string, to *os.File) error {
 	if err != nil {
 		return err
 	}
-	for _, a := range h.Artifacts {
+	for _, a := range h.Images {
 		if err := s.download(a, w); err != nil {
 			return err
 		}
@@ -169,23 +172,21 @@ func roomFor(f *os.File, need uint64) error {
 
 // goOn makes a VM that goes on with the memory of a backup. The snapshot on the way is
 // deleted once the VM runs.
-func (c *VMRestoreCmd) goOn(s *session, session uint64, name string, h *logv1.VMBackupHeader, b *backupReader) error {
+func (c *VMRestoreCmd) goOn(s *session, session uint64, name string, h *blixardv1.VMBackup, b *backupReader) error {
 	snapshot := stamped("restore", name)
 	if err := s.writeSnapshot(session, snapshot, name, c.Host, h, b); err != nil {
 		return c.orBoot(err)
 	}
-	return s.change(func(request string) error {
-		r, err := s.Snapshot.Clone(s.ctx, connect.NewRequest(&logv1.SnapshotServiceCloneRequest{RequestId: request, Name: snapshot, Vm: name, Memory: true}))
-		if err != nil {
-			return c.orBoot(err)
-		}
-		err = s.restored(r.Msg.GetVm(), "restore")
-		var f *failure.Failure
-		if errors.As(err, &f) && f.Code == failure.ExitError {
-			f.Next = fmt.Sprintf("it is tried again; 'blixard vm delete %s' and 'blixard vm restore --no-memory %s' boot it from its disks", name, c.File)
-		}
-		return err
-	})
+	err := s.changeVMs("restore", []string{name}, nil, func(request, name string) (vmResponse, error) {
+		r, err := s.API.Snapshot.CloneSnapshot(s.ctx, connect.NewRequest(&blixardv1.CloneSnapshotRequest{
+			RequestId: request, Name: snapshot, Vm: name, Memory: true, Labels: h.GetLabels(), Annotations: h.GetAnnotations()}))
+		return r, c.orBoot(err)
+	}, until(vmStarted))
+	var f *failure.Failure
+	if errors.As(err, &f) && f.Code == failure.ExitError {
+		f.Next = fmt.Sprintf("it is tried again; 'blixard vm delete %s' and 'blixard vm restore --no-memory %s' boot it from its disks", name, c.File)
+	}
+	return err
 }
 
 // orBoot offers what can be had without the memory, where things refuse it.
@@ -198,12 +199,13 @@ func (c *VMRestoreCmd) orBoot(err error) error {
 	return &f
 }
 
-func (s *session) writeSnapshot(session uint64, name, vm, host string, h *logv1.VMBackupHeader, b *backupReader) error {
+func (s *session) writeSnapshot(session uint64, name, vm, host string, h *blixardv1.VMBackup, b *backupReader) error {
 	m := h.GetMemory()
-	opts := &logv1.SnapshotServiceWriteOptions{Name: name, Host: host, Session: session, Snapshot: &logv1.VMSnapshot{
-		Vm: vm, Spec: h.GetSpec(), Hypervisor: m.GetHypervisor(), Image: &logv1.SnapshotImage{Version: m.GetVersion(), Machine: m.GetMachine()},
-	}}
-	stream := s.Snapshot.Write(s.ctx)
+	opts := &blixardv1.WriteSnapshotOptions{
+		Name: name, Node: host, Session: session, Vm: vm, VmSpec: h.GetSpec(),
+		Hypervisor: m.GetHypervisor(), HypervisorVersion: m.GetHypervisorVersion(), Machine: m.GetMachine(),
+	}
+	stream := s.API.Snapshot.WriteSnapshot(s.ctx)
 	for {
 		p, err := b.next()
 		if errors.Is(err, io.EOF) {
@@ -215,7 +217,7 @@ func (s *session) writeSnapshot(session uint64, name, vm, host string, h *logv1.
 		if err != nil {
 			return err
 		}
-		if stream.Send(&logv1.SnapshotServiceWriteRequest{Options: opts, Data: p.GetFile()}) != nil {
+		if stream.Send(&blixardv1.WriteSnapshotRequest{Options: opts, Data: p.GetFile()}) != nil {
 			break // the answer says why
 		}
 		opts = nil

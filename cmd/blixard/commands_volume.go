@@ -207,8 +207,8 @@ func (c *VMUpdateCmd) detach(s *logv1.VMSpec) error {
 }
 
 // volumeNotes say which volumes a VM has.
-func volumeNotes(vm *logv1.VM) (notes []string) {
-	for _, m := range vm.GetSpec().GetVolumes() {
+func volumeNotes(vm *blixardv1.VM) (notes []string) {
+	for _, m := range vm.GetEffectiveSpec().GetVolumes() {
 		note := "Volume " + m.GetVolume()
 		if m.GetDisk() != m.GetVolume() {
 			note += ", which it sees as disk " + m.GetDisk()
@@ -218,8 +218,8 @@ func volumeNotes(vm *logv1.VM) (notes []string) {
 		}
 		notes = append(notes, note)
 	}
-	for _, h := range vm.GetVolumes() {
-		if h.GetLeaving() {
+	for _, h := range vm.GetStatus().GetVolumes() {
+		if h.GetDetaching() {
 			notes = append(notes, fmt.Sprintf("Volume %s is of an earlier spec: it is given back when the VM runs with the newest (blixard vm restart %s)", h.GetVolume(), vm.GetName()))
 		}
 	}
@@ -227,11 +227,11 @@ func volumeNotes(vm *logv1.VM) (notes []string) {
 }
 
 // volumesLeft says what becomes of the volumes of a deleted VM.
-func volumesLeft(vm *logv1.VM, deleted bool) (text string) {
+func volumesLeft(vm *blixardv1.VM, deleted bool) (text string) {
 	var kept, gone []string
-	for _, h := range vm.GetVolumes() {
+	for _, h := range vm.GetStatus().GetVolumes() {
 		list := &kept
-		if deleted && !h.GetReadOnly() && !h.GetLeaving() {
+		if deleted && !h.GetReadOnly() && !h.GetDetaching() {
 			list = &gone
 		}
 		if !slices.Contains(*list, h.GetVolume()) {

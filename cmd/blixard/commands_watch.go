@@ -15,7 +15,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/blixard/blixard/cmd/blixard/failure"
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 // What follows the cluster prints lines as they come: columns of a fixed width,
@@ -39,9 +39,9 @@ func (c *EventsCmd) Run(g *Globals, t *terminal, ctx *runContext) error {
 		use = ctx
 	}
 	shown := 0
-	err = w.follow(use, &logv1.WatchRequest{Events: true, Vm: c.VM, Revision: revision}, func(step *logv1.WatchResponse, since uint64) error {
+	err = w.follow(use, &blixardv1.WatchRequest{Kinds: []blixardv1.Kind{blixardv1.Kind_KIND_EVENT}, Name: c.VM, Node: c.Node, Revision: revision}, func(step *blixardv1.WatchResponse, since uint64) error {
 		for _, e := range step.Events {
-			if c.Node != "" && e.GetNode() != c.Node || e.GetWallTime() < from || e.Index <= since {
+			if e.GetTime().AsTime().UnixNano() < from || e.Revision <= since {
 				continue
 			}
 			if err := w.line(e, eventLine(e)); err != nil {
@@ -81,14 +81,14 @@ func (c *EventsCmd) since(now time.Time) (revision uint64, from int64, err error
 
 // noEvents says why there is nothing to show of a VM.
 func (w *watch) noEvents(name string) error {
-	_, err := w.VM.Get(w.ctx, connect.NewRequest(&logv1.GetRequest{Name: name}))
+	_, err := w.getVM(name)
 	if err == nil {
 		fmt.Fprintf(w.err, "No such events of %s are stored.\n", name)
 	}
 	return err
 }
 
-func eventLine(e *logv1.Event) string {
+func eventLine(e *blixardv1.Event) string {
 	about := e.GetVm()
 	if n := e.GetNode(); n != "" && about != "" {
 		about += " on " + n
@@ -99,34 +99,31 @@ func eventLine(e *logv1.Event) string {
 	if p := e.GetPrincipal(); p != "" {
 		who = "  (" + p + ")"
 	}
-	return fmt.Sprintf("%s  %6d  %-16s  %-20s  %s%s", time.Unix(0, e.GetWallTime()).Local().Format("2006-01-02 15:04:05"),
-		e.GetIndex(), e.GetType(), about, e.GetMessage(), who)
+	return fmt.Sprintf("%s  %6d  %-16s  %-20s  %s%s", e.GetTime().AsTime().Local().Format("2006-01-02 15:04:05"),
+		e.GetRevision(), e.GetType(), about, e.GetMessage(), who)
 }
 
 // watch prints VMs as they change, until the user has seen enough.
 func (c *VMListCmd) watch(g *Globals, t *terminal, ctx *runContext) error {
-	if len(c.Label) > 0 || c.Stale {
-		return failure.Usagef("--watch cannot be combined with --label or --stale")
+	if c.Stale {
+		return failure.Usagef("--watch cannot be combined with --stale")
 	}
 	w, err := newWatch(g, t, ctx)
 	if err != nil {
 		return err
 	}
 	defer w.close()
-	nodes, vms := map[uint64]string{}, map[string]string{} // names, by id and by uid
-	return w.follow(ctx, &logv1.WatchRequest{Vms: true, Nodes: true}, func(step *logv1.WatchResponse, since uint64) error {
-		for _, n := range step.Nodes {
-			nodes[n.Id] = n.Name
-		}
+	vms := map[string]string{} // names by uid
+	return w.follow(ctx, &blixardv1.WatchRequest{Kinds: []blixardv1.Kind{blixardv1.Kind_KIND_VM}, Labels: c.Label}, func(step *blixardv1.WatchResponse, since uint64) error {
 		if since != 0 { // the step has every VM that exists
 			for _, uid := range slices.Sorted(maps.Keys(vms)) {
-				if !slices.ContainsFunc(step.Vms, func(vm *logv1.VM) bool { return vm.Uid == uid }) {
-					step.Removed = append(step.Removed, &logv1.Removed{Kind: logv1.Kind_KIND_VM, Name: vms[uid], Uid: uid})
+				if !slices.ContainsFunc(step.Vms, func(vm *blixardv1.VM) bool { return vm.Uid == uid }) {
+					step.Removed = append(step.Removed, &blixardv1.Removal{Kind: blixardv1.Kind_KIND_VM, Name: vms[uid], Uid: uid})
 				}
 			}
 		}
 		for _, r := range step.Removed {
-			if r.Uid == "" {
+			if vms[r.Uid] == "" && len(c.Label) > 0 { // removals are not filtered by labels
 				continue
 			}
 			delete(vms, r.Uid)
@@ -140,7 +137,7 @@ func (c *VMListCmd) watch(g *Globals, t *terminal, ctx *runContext) error {
 			if notes := statusNotes(vm); len(notes) > 0 {
 				note = notes[0]
 			}
-			if err := w.line(vm, vmLine(vm.Name, nodes[vm.GetPlacement().GetNodeId()], phaseText(vm), note)); err != nil {
+			if err := w.line(vm, vmLine(vm.Name, vm.GetStatus().GetNode(), phaseText(vm), note)); err != nil {
 				return err
 			}
 		}
@@ -176,13 +173,13 @@ func newWatch(g *Globals, t *terminal, ctx context.Context) (*watch, error) {
 	return w, err
 }
 
-// follow is Client.Follow for as long as one likes. After an interruption so long that the cluster
+// follow is Client.FollowResources for as long as one likes. After an interruption so long that the cluster
 // doesn't keep all changes since, it begins again: that step has everything, and since is the
 // revision up to which it was shown before, which is otherwise 0.
-func (w *watch) follow(ctx context.Context, req *logv1.WatchRequest, f func(step *logv1.WatchResponse, since uint64) error) error {
+func (w *watch) follow(ctx context.Context, req *blixardv1.WatchRequest, f func(step *blixardv1.WatchResponse, since uint64) error) error {
 	shown, since := uint64(0), uint64(0)
 	for {
-		err := w.Follow(ctx, req, func(step *logv1.WatchResponse) error {
+		err := w.FollowResources(ctx, req, func(step *blixardv1.WatchResponse) error {
 			err := f(step, since)
 			shown, since = step.Revision, 0
 			return err
@@ -200,7 +197,7 @@ func (w *watch) line(m proto.Message, text string) error {
 		_, err := fmt.Fprintln(w.out, oneLine(text))
 		return err
 	}
-	b, err := marshal("json", w.public(m))
+	b, err := marshal("json", m)
 	if err != nil {
 		return err
 	}

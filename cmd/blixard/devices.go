@@ -8,6 +8,7 @@ import (
 
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 // devices reads --device: gpu, gpu=2, or none.
@@ -35,9 +36,9 @@ func (c *SpecFlags) devices(s *logv1.VMSpec) error {
 }
 
 // deviceNotes say which devices a VM has.
-func deviceNotes(vm *logv1.VM) (notes []string) {
-	for _, d := range vm.GetPlacement().GetDevices() {
-		notes = append(notes, fmt.Sprintf("device %s: %s of %s", d.GetKind(), d.GetAddress(), vm.GetPlacement().GetNode()))
+func deviceNotes(vm *blixardv1.VM) (notes []string) {
+	for _, d := range vm.GetStatus().GetDevices() {
+		notes = append(notes, fmt.Sprintf("device %s: %s of %s", d.GetKind(), d.GetAddress(), vm.GetStatus().GetNode()))
 	}
 	return notes
 }

@@ -425,7 +425,7 @@ func (m *matrix) marksOn(vm, disk string) ([]string, error) {
 	last := ""
 	for end := time.Now().Add(patience); time.Now().Before(end); time.Sleep(50 * time.Millisecond) {
 		v, node := m.VM(vm)
-		last = fmt.Sprintf("%s on %q: %s %s", phaseText(v), node, v.GetStatus().GetMessage(), v.GetStatus().GetLastFailure().GetMessage())
+		last = fmt.Sprintf("%s on %q: %s %s", recordPhase(v), node, v.GetStatus().GetMessage(), v.GetStatus().GetLastFailure().GetMessage())
 		if v.GetStatus().GetPhase() != logv1.Phase_PHASE_RUNNING {
 			continue
 		}

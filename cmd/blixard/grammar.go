@@ -368,6 +368,7 @@ type VMHistoryCmd struct {
 
 type VMGetCmd struct {
 	Name  string `arg:"" help:"Name of the VM." predictor:"vm"`
+	Spec  bool   `help:"Print the VM as a file for 'vm create -f' and 'vm update -f'."`
 	Stale bool   `help:"Read the local copy of the server, which may lag behind."`
 }
 

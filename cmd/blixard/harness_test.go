@@ -355,6 +355,8 @@ func stateOf(ctx context.Context, c *client.Client) (*cluster.State, error) {
 	return state, err
 }
 
+func recordPhase(v *logv1.VM) string { return camel(v.GetStatus().GetPhase().String(), "PHASE_") }
+
 // HostOf is the node that a VM is placed on.
 func (c *Cluster) HostOf(vm string) *Node {
 	c.t.Helper()
@@ -371,7 +373,7 @@ func (c *Cluster) Await(name string, d time.Duration, what string, is func(v *lo
 	c.Eventually(d, name+" "+what, func() error {
 		v, node := c.VM(name)
 		if !is(v, node) {
-			return fmt.Errorf("it is %s on %q: %s", phaseText(v), node, v.GetStatus().GetMessage())
+			return fmt.Errorf("it is %s on %q: %s", recordPhase(v), node, v.GetStatus().GetMessage())
 		}
 		return nil
 	})

@@ -20,7 +20,6 @@ import (
 	"connectrpc.com/connect"
 
 	"github.com/blixard/blixard/cmd/blixard/failure"
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/runner/cgroup"
 )
@@ -226,12 +225,12 @@ func (l *leaks) try(what string, args ...string) {
 func (l *leaks) kill(name, what string) {
 	l.daemon.RLock()
 	defer l.daemon.RUnlock()
-	r, err := l.Client().VM.Get(ctx(l.t), connect.NewRequest(&logv1.GetRequest{Name: name, Stale: true}))
+	r, err := l.Client().API.VM.GetVM(ctx(l.t), connect.NewRequest(&blixardv1.GetVMRequest{Name: name, Stale: true}))
 	if err != nil {
 		return
 	}
 	for _, n := range l.nodes {
-		s, ok := n.Running()[r.Msg.GetVm().GetUid()]
+		s, ok := n.Running()[r.Msg.GetUid()]
 		if !ok {
 			continue
 		}

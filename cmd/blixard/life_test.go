@@ -17,6 +17,7 @@ import (
 
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/client"
 )
 
@@ -207,7 +208,7 @@ func TestRequestIDs(t *testing.T) {
 		log, err := os.ReadFile(c.Node(1).log)
 		var codes []string
 		for line := range strings.Lines(string(log)) {
-			if _, rest, ok := strings.Cut(line, "INFO msg=request procedure=VM.Create principal=anonymous code="); ok && strings.Contains(line, "request_id="+id) {
+			if _, rest, ok := strings.Cut(line, "INFO msg=request procedure=CreateVM principal=anonymous code="); ok && strings.Contains(line, "request_id="+id) {
 				code, _, _ := strings.Cut(rest, " ")
 				codes = append(codes, code)
 			}
@@ -432,11 +433,11 @@ func TestRealVM(t *testing.T) {
 func TestCurl(t *testing.T) {
 	t.Parallel()
 	c := up(t, 1)
-	r, err := c.Client().VM.List(ctx(t), connect.NewRequest(&logv1.ListRequest{}))
+	r, err := c.Client().API.VM.ListVMs(ctx(t), connect.NewRequest(&blixardv1.ListVMsRequest{}))
 	if err != nil || len(r.Msg.GetVms()) != 0 {
 		t.Fatal(r, err)
 	}
-	body := postJSON(t, "http://"+c.Node(1).Addr+"/blixard.log.v1.VMService/List", `{}`)
+	body := postJSON(t, "http://"+c.Node(1).Addr+"/blixard.v1.VMService/ListVMs", `{}`)
 	if !strings.Contains(body, "revision") {
 		t.Errorf("curl sees %s", body)
 	}

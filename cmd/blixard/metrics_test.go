@@ -95,8 +95,8 @@ func TestMetrics(t *testing.T) {
 	is(first, 0, 0, "blixard_vms_waiting", "reason", "Unsettled")
 	is(first, 64<<20, 64<<20, "blixard_host_allocated", "node", "n1", "resource", "memory_bytes")
 	is(first, 4096<<20, 4096<<20, "blixard_host_capacity", "node", "n1", "resource", "memory_bytes")
-	is(first, 2, 10, "blixard_request_duration_seconds", "method", "VM.Create", "code", "ok")
-	is(first, 1, 10, "blixard_request_duration_seconds", "method", "VM.Get", "code", "not_found")
+	is(first, 2, 10, "blixard_request_duration_seconds", "method", "CreateVM", "code", "ok")
+	is(first, 1, 10, "blixard_request_duration_seconds", "method", "GetVM", "code", "not_found")
 	is(first, 1, 64<<20, "blixard_vm_resident_memory_bytes", "vm", "busy", "uid", busy.GetUid())
 	is(first, 1, 10, "blixard_vm_processes", "vm", "busy")
 
@@ -123,7 +123,7 @@ func TestMetrics(t *testing.T) {
 		}
 	}
 	for _, want := range []func() error{
-		grows("blixard_streams_open", "method", "Watch.Watch"),
+		grows("blixard_streams_open", "method", "Watch"),
 		grows("blixard_events_total", "type", "VMPlaced"),
 		grows("blixard_events_total", "type", "VMFailed"),
 		grows("blixard_vm_order_duration_seconds", "order", "Start", "result", "failed"),
@@ -145,10 +145,10 @@ func TestMetrics(t *testing.T) {
 	_ = follow.Process.Kill()
 	_ = follow.Wait()
 	c.Eventually(30*time.Second, "a stream that was left is not open", func() error {
-		if open, _ := value(n.scrape(), "blixard_streams_open", "method", "Watch.Watch"); open != 0 {
+		if open, _ := value(n.scrape(), "blixard_streams_open", "method", "Watch"); open != 0 {
 			return fmt.Errorf("%v are", open)
 		}
-		return grows("blixard_streams_ended_total", "method", "Watch.Watch", "code", "canceled")()
+		return grows("blixard_streams_ended_total", "method", "Watch", "code", "canceled")()
 	})
 	c.Must("vm", "delete", "-y", "busy")
 	after := n.scrape()

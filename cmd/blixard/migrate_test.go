@@ -18,6 +18,7 @@ import (
 	"connectrpc.com/connect"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 // A real guest goes from host to host while it counts on its console, and on a disk of
@@ -173,11 +174,11 @@ func (r *roamer) keptAll() {
 // move moves it, and waits until it has.
 func (r *roamer) move(to string) *logv1.Migration {
 	r.t.Helper()
-	resp, err := r.Client().VM.Migrate(ctx(r.t), connect.NewRequest(&logv1.MigrateRequest{Name: "roamer", To: to}))
+	resp, err := r.Client().API.VM.MigrateVM(ctx(r.t), connect.NewRequest(&blixardv1.MigrateVMRequest{Name: "roamer", Node: to}))
 	if err != nil {
 		r.t.Fatalf("migrate: %v", err)
 	}
-	id := resp.Msg.GetVm().GetMigration().GetId()
+	id := resp.Msg.GetStatus().GetMigration().GetId()
 	var m *logv1.Migration
 	r.Eventually(120*time.Second, "the end of the move", func() error {
 		v, _ := r.VM("roamer")
@@ -357,11 +358,11 @@ func TestKillWhileItMoves(t *testing.T) {
 				source := r.HostOf("roamer")
 				target := c.Named(r.another())
 				leader := c.Leader()
-				resp, err := c.Client().VM.Migrate(ctx(t), connect.NewRequest(&logv1.MigrateRequest{Name: "roamer", To: target.Name}))
+				resp, err := c.Client().API.VM.MigrateVM(ctx(t), connect.NewRequest(&blixardv1.MigrateVMRequest{Name: "roamer", Node: target.Name}))
 				if err != nil {
 					t.Fatal(err)
 				}
-				id, reached := resp.Msg.GetVm().GetMigration().GetId(), state(0)
+				id, reached := resp.Msg.GetStatus().GetMigration().GetId(), state(0)
 				for end := time.Now().Add(60 * time.Second); reached < at && time.Now().Before(end); {
 					v, _ := c.VM("roamer")
 					if v.GetMigration().GetId() != id {
@@ -399,7 +400,7 @@ func TestKillWhileItMoves(t *testing.T) {
 						return fmt.Errorf("the move is %v", m)
 					}
 					if !isRunning(v, node) {
-						return fmt.Errorf("it is %s: %v", phaseText(v), v.GetStatus())
+						return fmt.Errorf("it is %s: %v", recordPhase(v), v.GetStatus())
 					}
 					var on []string
 					for _, n := range c.nodes {

@@ -247,7 +247,7 @@ func TestFlakeOfOnesOwn(t *testing.T) {
 
 	// One that cannot be built changes nothing that runs.
 	infra(t, flake, "three'")
-	r = c.Fails(failure.ExitError, []string{"spec generation 3 of VM web could not be built; it goes on with generation 2", "vm logs --build web", "vm rollback web"},
+	r = c.Fails(failure.ExitError, []string{"VM web continues with spec generation 2, because generation 3 could not be built", "vm logs --build web", "vm rollback web"},
 		"vm", "update", "web", "--flake", flake+"#web", "--restart")
 	if out := c.Must("vm", "logs", "--build", "web"); !strings.Contains(out, "failed: ") {
 		t.Errorf("the log of a build that failed: %q", out)

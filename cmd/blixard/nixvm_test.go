@@ -18,6 +18,7 @@ import (
 
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/guest/tsc"
 )
 
@@ -409,13 +410,13 @@ func TestTenFlakeVMsRecover(t *testing.T) {
 		c.Must("vm", "create", fmt.Sprint("vm", i), "--no-wait", "--on-host-loss", "replace", "--memory", "64", "--flake", ref)
 	}
 	all := func(is func(*logv1.VM, string) bool) error {
-		r, err := c.Client().VM.List(ctx(t), connect.NewRequest(&logv1.ListRequest{}))
+		r, err := c.Client().API.VM.ListVMs(ctx(t), connect.NewRequest(&blixardv1.ListVMsRequest{}))
 		if err != nil {
 			return err
 		}
-		for _, v := range r.Msg.Vms {
-			if node := r.Msg.Nodes[v.GetPlacement().GetNodeId()]; !is(v, node) {
-				return fmt.Errorf("%s is %s on %q: %s", v.Name, phaseText(v), node, v.GetStatus().GetMessage())
+		for _, listed := range r.Msg.Vms {
+			if v, node := c.VM(listed.Name); !is(v, node) {
+				return fmt.Errorf("%s is %s on %q: %s", v.Name, recordPhase(v), node, v.GetStatus().GetMessage())
 			}
 		}
 		if len(r.Msg.Vms) != vms {

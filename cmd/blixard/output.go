@@ -18,7 +18,6 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/blixard/blixard/core/cluster"
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
@@ -215,7 +214,7 @@ func printable(s string) string {
 	}, s)
 }
 
-func vmTable(vms []*logv1.VM, node func(*logv1.VM) string, now time.Time) table {
+func vmTable(vms []*blixardv1.VM, now time.Time) table {
 	t := table{
 		head: []string{"NAME", "NODE", "PHASE", "HEALTH", "HYPERVISOR", "VCPUS", "MEMORY", "AGE"},
 		wide: []string{"UID", "ATTEMPT", "LABELS", "REASON", "MESSAGE"},
@@ -223,9 +222,9 @@ func vmTable(vms []*logv1.VM, node func(*logv1.VM) string, now time.Time) table 
 	for _, v := range vms {
 		t.names = append(t.names, v.GetName())
 		t.rows = append(t.rows, []string{
-			v.GetName(), node(v), phaseText(v), healthText(v), hypervisorText(v),
-			fmt.Sprint(max(v.GetSpec().GetVcpus(), 1)), mib(memoryOf(v)), age(v.GetCreateTime(), now),
-			v.GetUid(), fmt.Sprint(v.GetStatus().GetAttempt()), labelText(v.GetSpec().GetLabels()),
+			v.GetName(), v.GetStatus().GetNode(), phaseText(v), healthText(v), hypervisorText(v),
+			fmt.Sprint(v.GetEffectiveSpec().GetVcpus()), sizeText(v.GetEffectiveSpec().GetMemoryBytes()), age(v.GetCreateTime(), now),
+			v.GetUid(), fmt.Sprint(v.GetStatus().GetStartCount()), labelText(v.GetLabels()),
 			v.GetStatus().GetReason(), firstLine(v.GetStatus().GetMessage()),
 		})
 	}
@@ -233,25 +232,25 @@ func vmTable(vms []*logv1.VM, node func(*logv1.VM) string, now time.Time) table 
 }
 
 // statusNotes are what a VM's status has to say beyond its phase.
-func statusNotes(v *logv1.VM) []string {
+func statusNotes(v *blixardv1.VM) []string {
 	st := v.GetStatus()
-	if v.GetPaused() && st.GetPhase() == logv1.Phase_PHASE_PAUSED {
+	if shouldPause(v) && st.GetPhase() == blixardv1.VMPhase_VM_PHASE_PAUSED {
 		return []string{"Paused by its user (blixard vm resume " + v.GetName() + ")"}
 	}
 	var notes []string
-	if m := v.GetMigration(); m.GetState() != 0 && m.GetState() != logv1.MigrationState_MIGRATION_STATE_DONE {
+	if m := v.GetStatus().GetMigration(); m.GetState() != 0 && m.GetState() != blixardv1.MigrationState_MIGRATION_STATE_DONE {
 		notes = append(notes, migrationText(m))
 	}
-	if st.GetHealth() == logv1.HealthState_HEALTH_STATE_UNHEALTHY {
+	if st.GetHealth() == blixardv1.HealthState_HEALTH_STATE_UNHEALTHY {
 		notes = append(notes, "Unhealthy: "+firstLine(st.GetHealthMessage()))
 	}
 	if crashLoops(v) {
 		notes = append(notes, fmt.Sprintf("CrashLoop: it has failed %d times in a row, the last time %s, and is tried again, later each time (blixard vm logs %s)",
-			st.GetFailures(), cluster.LastEnd(st), v.GetName()))
+			st.GetFailureCount(), lastEnd(st), v.GetName()))
 	}
-	if f := st.GetLastFailure(); f != nil && st.GetAttempt() > f.GetAttempt() {
+	if f := st.GetLastFailure(); f != nil && st.GetStartCount() > f.GetStart() {
 		notes = append(notes, fmt.Sprintf("Restarted %s ago, after attempt %d: %s: %s",
-			age(f.GetTime(), time.Now()), f.GetAttempt(), f.GetReason(), firstLine(f.GetMessage())))
+			age(f.GetTime(), time.Now()), f.GetStart(), f.GetReason(), firstLine(f.GetMessage())))
 	}
 	if st.GetMessage() == "" {
 		return notes
@@ -263,11 +262,32 @@ func statusNotes(v *logv1.VM) []string {
 	return append(notes, note)
 }
 
+// lastEnd returns how a VM ended last. A VM that did not start has no exit code.
+func lastEnd(st *blixardv1.VMStatus) string {
+	reason, code := st.GetLastFailure().GetReason(), st.GetLastFailure().GetExitCode()
+	if st.GetPhase() == blixardv1.VMPhase_VM_PHASE_FAILED {
+		reason, code = st.GetReason(), st.GetExitCode()
+	}
+	if code == 0 && reason != "" {
+		return "by " + reason
+	}
+	return fmt.Sprintf("with exit code %d", code)
+}
+
+// shouldRun reports whether a VM was neither stopped nor deleted.
+func shouldRun(v *blixardv1.VM) bool {
+	return v.GetDesiredState() == blixardv1.DesiredState_DESIRED_STATE_RUNNING || shouldPause(v)
+}
+
+func shouldPause(v *blixardv1.VM) bool {
+	return v.GetDesiredState() == blixardv1.DesiredState_DESIRED_STATE_PAUSED
+}
+
 // warmNotes say how a VM was started that may start from its saved boot.
-func warmNotes(v *logv1.VM) []string {
+func warmNotes(v *blixardv1.VM) []string {
 	st := v.GetStatus()
 	switch {
-	case !v.GetSpec().GetWarm() || st.GetPhase() != logv1.Phase_PHASE_RUNNING:
+	case !v.GetEffectiveSpec().GetWarm() || st.GetPhase() != blixardv1.VMPhase_VM_PHASE_RUNNING:
 		return nil
 	case st.GetWarm():
 		return []string{"Started warm: from its saved boot"}
@@ -275,17 +295,10 @@ func warmNotes(v *logv1.VM) []string {
 	return []string{"Started cold: it has booted"}
 }
 
-func memoryOf(v *logv1.VM) uint64 {
-	if m := v.GetSpec().GetMemoryMib(); m != 0 {
-		return m
-	}
-	return 512
-}
-
-func phaseText(v *logv1.VM) string { return camel(v.GetStatus().GetPhase().String(), "PHASE_") }
+func phaseText(v *blixardv1.VM) string { return camel(v.GetStatus().GetPhase().String(), "VM_PHASE_") }
 
 // healthText is what probes have shown, or that it fails again and again.
-func healthText(v *logv1.VM) string {
+func healthText(v *blixardv1.VM) string {
 	if crashLoops(v) {
 		return "CrashLoop"
 	}
@@ -293,19 +306,16 @@ func healthText(v *logv1.VM) string {
 }
 
 // crashLoops says that a VM ends again and again.
-func crashLoops(v *logv1.VM) bool {
-	return v.GetRun() && v.GetStatus().GetFailures() >= cluster.CrashLoops
+func crashLoops(v *blixardv1.VM) bool {
+	return shouldRun(v) && v.GetStatus().GetFailureCount() >= cluster.CrashLoops
 }
 
-func hypervisorText(v *logv1.VM) string {
-	h := v.GetPlacement().GetHypervisor()
-	if r := v.GetRunner().GetHypervisor(); r != 0 {
-		h = r // as the flake has it
-	}
+func hypervisorText(v *blixardv1.VM) string {
+	h := v.GetStatus().GetHypervisor()
 	if h == 0 {
-		h = v.GetSpec().GetHypervisor()
+		h = v.GetEffectiveSpec().GetHypervisor()
 	}
-	if h == logv1.Hypervisor_HYPERVISOR_PROCESS || v.GetSpec().GetProcess() != nil {
+	if h == blixardv1.Hypervisor_HYPERVISOR_PROCESS || v.GetEffectiveSpec().GetProcess() != nil {
 		return "process (no isolation)"
 	}
 	if h == 0 {
@@ -467,7 +477,7 @@ func age(t *timestamppb.Timestamp, now time.Time) string {
 	return fmt.Sprintf("%dd", int(d.Hours()/24))
 }
 
-func verdictTable(verdicts []*logv1.Verdict) table {
+func verdictTable(verdicts []*blixardv1.PlacementVerdict) table {
 	t := table{head: []string{"NODE", "VERDICT", "LOAD", "WHY NOT"}}
 	for _, v := range verdicts {
 		verdict := "does not fit"
@@ -479,7 +489,7 @@ func verdictTable(verdicts []*logv1.Verdict) table {
 		}
 		t.names = append(t.names, v.GetNode())
 		t.rows = append(t.rows, []string{v.GetNode(), verdict,
-			fmt.Sprintf("%.1f%%", float64(v.GetLoad())/1e4), strings.Join(v.GetReasons(), "; ")})
+			fmt.Sprintf("%.1f%%", v.GetLoadPercent()), strings.Join(v.GetReasons(), "; ")})
 	}
 	return t
 }

@@ -39,7 +39,7 @@ var printed = map[string]proto.Message{
 	"vm create": &blixardv1.VM{}, "vm get": &blixardv1.VM{}, "vm list": &blixardv1.ListVMsResponse{}, "vm explain": &blixardv1.ExplainVMResponse{},
 	"vm start": &blixardv1.VM{}, "vm stop": &blixardv1.VM{}, "vm restart": &blixardv1.VM{}, "vm pause": &blixardv1.VM{}, "vm resume": &blixardv1.VM{},
 	"vm delete": &blixardv1.VM{}, "vm update": &blixardv1.VM{}, "vm rollback": &blixardv1.VM{}, "vm build": &blixardv1.VM{}, "vm migrate": &blixardv1.VM{},
-	"vm resize": &blixardv1.VM{}, "vm clone": &blixardv1.VM{}, "vm backup": &logv1.VMBackupHeader{}, "vm restore": &blixardv1.VM{},
+	"vm resize": &blixardv1.VM{}, "vm clone": &blixardv1.VM{}, "vm backup": &blixardv1.VMBackup{}, "vm restore": &blixardv1.VM{},
 	"vm history": &blixardv1.ListVMGenerationsResponse{}, "vm top": &logv1.StatsResponse{}, "node top": &logv1.StatsResponse{}, "vm exec": &logv1.ExecResponse{},
 	"volume get": &blixardv1.Volume{}, "volume create": &blixardv1.Volume{}, "volume grow": &blixardv1.Volume{},
 	"volume list": &blixardv1.ListVolumesResponse{},

@@ -14,8 +14,10 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/blixard/blixard/cmd/blixard/failure"
+	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/rpc/resource"
 )
 
 // A draft is one VM as its user described it: a spec whose artifacts are still
@@ -25,7 +27,26 @@ type draft struct {
 	spec *logv1.VMSpec
 	refs []ref
 	// read is the VM that the spec was made from, when it was.
-	read *logv1.VM
+	read *blixardv1.VM
+}
+
+// draftOf returns an existing VM as its user wrote it.
+func draftOf(vm *blixardv1.VM) (*draft, error) {
+	spec, bad := resource.SpecRecord(vm.GetSpec(), false)
+	if bad != nil {
+		return nil, refused(bad)
+	}
+	spec.Labels = vm.GetLabels()
+	return &draft{name: vm.GetName(), spec: spec, read: vm}, nil
+}
+
+// publicSpec returns the spec for the API. The spec is checked first, so that an error names the
+// field as a spec file does, and so that the conversion loses nothing.
+func (d *draft) publicSpec() (*blixardv1.VMSpec, error) {
+	if bad := vmspec.ValidateVM(d.name, d.spec); bad != nil {
+		return nil, refused(bad)
+	}
+	return resource.Spec(d.spec), nil
 }
 
 // ref is one artifact of a draft that has still to be found.

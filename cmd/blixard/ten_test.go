@@ -52,7 +52,7 @@ func TestTenVMs(t *testing.T) {
 			for _, name := range names {
 				v, on := c.VM(name)
 				if s := v.GetStatus(); !right(on) || s.GetPhase() != logv1.Phase_PHASE_RUNNING || real && s.GetFailures() > 0 {
-					return fmt.Errorf("%s is %s on %q: %s", name, phaseText(v), on, s.GetMessage())
+					return fmt.Errorf("%s is %s on %q: %s", name, recordPhase(v), on, s.GetMessage())
 				}
 			}
 			return nil

@@ -3,6 +3,7 @@ package main
 import (
 	"bytes"
 	"errors"
+	"fmt"
 	"strings"
 	"testing"
 	"time"
@@ -13,6 +14,8 @@ import (
 
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/rpc/resource"
 )
 
 // parsed is a command line as kong reads it.
@@ -88,7 +91,7 @@ func TestFlakePathInAFile(t *testing.T) {
 
 // Flags change what they say of the spec that there is, and nothing else.
 func TestUpdateByFlags(t *testing.T) {
-	vm := &logv1.VM{Name: "web", Spec: &logv1.VMSpec{
+	vm := &logv1.VM{Name: "web", Tags: &logv1.Tags{Labels: map[string]string{"a": "1"}}, Spec: &logv1.VMSpec{
 		Vcpus: 2, MemoryMib: 512, Priority: 5, Prebuild: 2, Labels: map[string]string{"a": "1"}, StopGraceMs: 1000,
 		Restart: logv1.RestartPolicy_RESTART_POLICY_ALWAYS, OnHostLoss: logv1.OnHostLoss_ON_HOST_LOSS_REPLACE,
 		Source: &logv1.VMSpec_Image{Image: &logv1.Image{Kernel: &logv1.Artifact{Digest: "k"}, Cmdline: "quiet"}},
@@ -115,7 +118,7 @@ func TestUpdateByFlags(t *testing.T) {
 	} {
 		u := parsed(t, append([]string{"vm", "update", "web"}, strings.Fields(c.args)...)...).VM.Update
 		before := proto.CloneOf(vm)
-		d, err := u.draft(vm)
+		d, err := u.draft(publicVM(vm))
 		want := proto.CloneOf(vm.Spec)
 		c.want(want)
 		if err != nil || !proto.Equal(d.spec, want) || !proto.Equal(vm, before) {
@@ -133,7 +136,7 @@ func TestUpdateByFlags(t *testing.T) {
 		u := parsed(t, append([]string{"vm", "update"}, strings.Fields(args)...)...).VM.Update
 		drafts, err := u.drafts(&terminal{})
 		if err == nil && drafts == nil {
-			_, err = u.draft(vm)
+			_, err = u.draft(publicVM(vm))
 		}
 		if err == nil || failure.AsFailure(err).Code != failure.ExitUsage || !strings.Contains(err.Error(), want) {
 			t.Errorf("%q: %v", args, err)
@@ -141,13 +144,17 @@ func TestUpdateByFlags(t *testing.T) {
 	}
 }
 
+func nodeName(id uint64) string { return fmt.Sprint("n", id) }
+
+func publicVM(v *logv1.VM) *blixardv1.VM { return resource.VM(v, nodeName) }
+
 func processSource(argv ...string) *logv1.VMSpec_Process {
 	return &logv1.VMSpec_Process{Process: &logv1.Process{Argv: argv}}
 }
 
 // nixVM is a VM that Nix builds, with spec generation 3, as its host sees it.
 func nixVM(phase logv1.Phase, runs, has uint32, change ...func(*logv1.VM)) *logv1.VM {
-	v := &logv1.VM{Name: "web", Uid: "1-1", Run: true, SpecGeneration: 3, Placement: &logv1.Placement{NodeId: 1},
+	v := &logv1.VM{Name: "web", Uid: "1-1", Run: true, SpecGeneration: 3, Placement: &logv1.Placement{NodeId: 1, Node: "n1"},
 		Spec:   &logv1.VMSpec{Source: &logv1.VMSpec_Nixos{Nixos: &logv1.Nixos{}}},
 		Status: &logv1.VMStatus{Phase: phase, Attempt: 1, SpecGeneration: runs, BuiltGeneration: has, Sequence: 10}}
 	for _, f := range change {
@@ -156,63 +163,8 @@ func nixVM(phase logv1.Phase, runs, has uint32, change ...func(*logv1.VM)) *logv
 	return v
 }
 
-// first is what comes of waiting for two things, one after the other.
-func first(one, other string) string {
-	if one != "done" {
-		return one
-	}
-	return other
-}
-
-func TestWaitingForBuilds(t *testing.T) {
-	const up, failed = logv1.Phase_PHASE_RUNNING, logv1.Phase_PHASE_FAILED
-	from := nixVM(up, 2, 2, func(v *logv1.VM) { v.Status.Sequence = 9 })
-	says := func(s string) func(*logv1.VM) { return func(v *logv1.VM) { v.Status.BuildMessage = s } }
-	runner := func(nodes, prepared []uint64) func(*logv1.VM) {
-		return func(v *logv1.VM) {
-			v.Runner, v.PreparedNodes = &logv1.Runner{StorePath: "/nix/store/x", Nodes: nodes}, prepared
-		}
-	}
-	old := func(v *logv1.VM) { v.Status.Sequence = 9 }
-	for name, c := range map[string]struct {
-		v                   *logv1.VM
-		built, ready, renew string // "": not yet; "done"; or words of the failure
-	}{
-		"is being built":        {v: nixVM(up, 2, 2)},
-		"is built":              {nixVM(up, 2, 3, runner([]uint64{1}, nil)), "done", "done", ""},
-		"runs with it":          {nixVM(up, 3, 0, runner([]uint64{1}, nil)), "done", "done", "done"},
-		"not on all hosts":      {nixVM(up, 3, 3, runner([]uint64{1, 4}, []uint64{4, 5})), "done", "", "done"},
-		"on all hosts":          {nixVM(up, 3, 3, runner([]uint64{1, 4, 5}, []uint64{4, 5})), "done", "done", "done"},
-		"fails beside":          {nixVM(up, 2, 2, says("error: no\nreally")), "it goes on with generation 2", "it goes on", "vm rollback web"},
-		"failed before":         {v: nixVM(up, 2, 2, says("error: no"), old)},
-		"fails before a start":  {nixVM(failed, 0, 0, func(v *logv1.VM) { v.Status.Reason = "BuildFailed" }), "could not be built", "could not", "vm logs --build web"},
-		"crashes":               {v: nixVM(failed, 2, 2)},
-		"is stopped":            {nixVM(logv1.Phase_PHASE_STOPPED, 2, 2, func(v *logv1.VM) { v.Run = false }), "done", "done", ""},
-		"is deleted":            {nil, "gone", "gone", "gone"},
-		"updated once more":     {nixVM(up, 2, 2, func(v *logv1.VM) { v.SpecGeneration = 4 }), "done", "done", ""},
-		"an image that crashes": {v: nixVM(failed, 2, 2, func(v *logv1.VM) { v.Spec.Source, v.Status.Reason = processSource("x"), "BuildFailed" })},
-	} {
-		for what, w := range map[string]struct {
-			want string
-			is   func(*logv1.VM) (bool, error)
-		}{"built": {c.built, built(from, false)}, "prepared": {c.ready, built(from, true)}, "renewed": {c.renew, running(from, renewed)},
-			"renewed and prepared": {first(c.renew, c.ready), both(running(from, renewed), built(from, true))}} {
-			ok, err := w.is(c.v)
-			got := map[bool]string{true: "done"}[ok]
-			if err != nil {
-				f := failure.AsFailure(err)
-				got = f.What + " " + f.Why + " " + f.Next
-			}
-			if w.want == "" && got != "" || !strings.Contains(got, w.want) {
-				t.Errorf("%s, %s: want %q, got %q", name, what, w.want, got)
-			}
-		}
-	}
-}
-
 func TestBuildNotes(t *testing.T) {
 	const up = logv1.Phase_PHASE_RUNNING
-	node := func(id uint64) string { return map[uint64]string{1: "n1", 2: "n2"}[id] }
 	with := func(v *logv1.VM) {
 		v.Runner = &logv1.Runner{StorePath: "/nix/store/abc-web", ClosureBytes: 3 << 30, Nodes: []uint64{1}}
 		v.PreparedNodes, v.Spec.Prebuild = []uint64{2}, 3
@@ -226,7 +178,7 @@ func TestBuildNotes(t *testing.T) {
 			v.Status.BuildMessage = "the build of x failed: error: attribute x missing\nerror: attribute x missing\n       at a.nix:1"
 		}),
 	} {
-		notes := strings.Join(buildNotes(v, node), "\n")
+		notes := strings.Join(buildNotes(publicVM(v)), "\n")
 		for w := range strings.SplitSeq(want, "|") {
 			if !strings.Contains(notes, w) || want == "" && notes != "" {
 				t.Errorf("want %s\n got %s", w, notes)
@@ -240,13 +192,13 @@ func TestHistoryTable(t *testing.T) {
 	v := nixVM(logv1.Phase_PHASE_RUNNING, 2, 2)
 	v.Spec.MemoryMib = 1024
 	v.Spec.GetNixos().Modules = []*logv1.NixosModule{{Source: &logv1.NixosModule_FlakePart{FlakePart: "webserver"}}, {Source: &logv1.NixosModule_Inline{Inline: "{}"}}}
-	r := &logv1.GetResponse{Vm: v, History: []*logv1.Generation{
+	generations := resource.Generations(v, []*logv1.Generation{
 		{SpecGeneration: 2, Spec: &logv1.VMSpec{MemoryMib: 512, Source: &logv1.VMSpec_Flake{Flake: &logv1.Flake{
 			Attribute: "web", From: &logv1.Flake_Packed{Packed: &logv1.Artifact{Digest: strings.Repeat("a", 64)}}}}},
 			Runner: &logv1.Runner{StorePath: "/nix/store/abc-web", ClosureBytes: 1 << 30}, CreateTime: timestamppb.New(now.Add(-time.Hour))},
-	}}
+	}, nodeName)
 	var b bytes.Buffer
-	if err := historyTable(r, now).print(&b, true); err != nil {
+	if err := historyTable(publicVM(v), generations, now).print(&b, true); err != nil {
 		t.Fatal(err)
 	}
 	want := `

@@ -12,16 +12,16 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/blixard/blixard/core/cluster"
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 // A VM's backup is a file:
 //
-//	"blixard vm backup 1\n"  VMBackupHeader  VMBackupPart ... VMBackupPart  sha256 of all before
+//	"blixard vm backup 2\n"  VMBackup  VMBackupPart ... VMBackupPart  sha256 of all before
 //
 // where messages are delimited by their length, and the last part is the end. It is
 // read as it is written: a part at a time, whatever its size.
-const vmBackupMagic = "blixard vm backup 1\n"
+const vmBackupMagic = "blixard vm backup 2\n"
 
 var errVMBackup = errors.New("the file is not a complete VM backup")
 
@@ -32,7 +32,7 @@ type backupWriter struct {
 	all io.Writer
 }
 
-func newBackupWriter(w io.Writer, h *logv1.VMBackupHeader) (*backupWriter, error) {
+func newBackupWriter(w io.Writer, h *blixardv1.VMBackup) (*backupWriter, error) {
 	b := &backupWriter{to: bufio.NewWriter(w), sum: sha256.New()}
 	b.all = io.MultiWriter(b.to, b.sum)
 	if _, err := io.WriteString(b.all, vmBackupMagic); err != nil {
@@ -46,16 +46,16 @@ func (b *backupWriter) message(m proto.Message) error {
 	return err
 }
 
-func (b *backupWriter) disk(p *logv1.VolumeData) error {
-	return b.message(&logv1.VMBackupPart{Part: &logv1.VMBackupPart_Disk{Disk: p}})
+func (b *backupWriter) disk(p *blixardv1.DiskData) error {
+	return b.message(&blixardv1.VMBackupPart{Part: &blixardv1.VMBackupPart_Disk{Disk: p}})
 }
 
-func (b *backupWriter) file(p *logv1.VolumeData) error {
-	return b.message(&logv1.VMBackupPart{Part: &logv1.VMBackupPart_File{File: p}})
+func (b *backupWriter) file(p *blixardv1.DiskData) error {
+	return b.message(&blixardv1.VMBackupPart{Part: &blixardv1.VMBackupPart_File{File: p}})
 }
 
 func (b *backupWriter) end() error {
-	err := b.message(&logv1.VMBackupPart{Part: &logv1.VMBackupPart_End{End: true}})
+	err := b.message(&blixardv1.VMBackupPart{Part: &blixardv1.VMBackupPart_End{End: true}})
 	if err == nil {
 		_, err = b.to.Write(b.sum.Sum(nil))
 	}
@@ -68,12 +68,12 @@ func (b *backupWriter) end() error {
 // backupReader reads one.
 type backupReader struct {
 	r      *cluster.Summed
-	head   *logv1.VMBackupHeader
+	head   *blixardv1.VMBackup
 	within bool // the disk that nextOf looks for
 }
 
 func newBackupReader(r io.Reader) (*backupReader, error) {
-	b := &backupReader{r: cluster.NewSummed(r), head: &logv1.VMBackupHeader{}}
+	b := &backupReader{r: cluster.NewSummed(r), head: &blixardv1.VMBackup{}}
 	if !b.r.Begins(vmBackupMagic) {
 		return nil, fmt.Errorf("%w: the header is missing or of another version", errVMBackup)
 	}
@@ -84,8 +84,8 @@ func newBackupReader(r io.Reader) (*backupReader, error) {
 }
 
 // next is the next part; io.EOF after the last, when the sum of all is right.
-func (b *backupReader) next() (*logv1.VMBackupPart, error) {
-	p := &logv1.VMBackupPart{}
+func (b *backupReader) next() (*blixardv1.VMBackupPart, error) {
+	p := &blixardv1.VMBackupPart{}
 	if err := b.r.Message(p, 1<<20); err != nil {
 		return nil, fmt.Errorf("%w: a part of it does not decode: %w", errVMBackup, err)
 	}
@@ -103,7 +103,7 @@ func (b *backupReader) next() (*logv1.VMBackupPart, error) {
 
 // nextOf is the next part of a disk. Of a snapshot's files, what is not of that disk, and
 // comes before, is passed over.
-func (b *backupReader) nextOf(disk string) (*logv1.VolumeData, error) {
+func (b *backupReader) nextOf(disk string) (*blixardv1.DiskData, error) {
 	for {
 		p, err := b.next()
 		if err != nil {
@@ -116,7 +116,7 @@ func (b *backupReader) nextOf(disk string) (*logv1.VolumeData, error) {
 			return nil, errVMBackup
 		}
 		if h := p.GetFile().GetHeader(); h != nil {
-			b.within = h.GetName() == "disks/"+disk+".raw"
+			b.within = h.GetPath() == "disks/"+disk+".raw"
 		}
 		if b.within {
 			return p.GetFile(), nil
@@ -125,7 +125,7 @@ func (b *backupReader) nextOf(disk string) (*logv1.VolumeData, error) {
 }
 
 // check reads all of a backup.
-func checkVMBackup(r io.Reader) (*logv1.VMBackupHeader, error) {
+func checkVMBackup(r io.Reader) (*blixardv1.VMBackup, error) {
 	b, err := newBackupReader(r)
 	for err == nil {
 		_, err = b.next()

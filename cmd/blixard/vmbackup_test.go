@@ -12,16 +12,17 @@ import (
 
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 // A backup of a VM that is cut off anywhere, or has any bit flipped, is refused.
 func TestADamagedVMBackupIsRefused(t *testing.T) {
 	var file bytes.Buffer
-	w, err := newBackupWriter(&file, &logv1.VMBackupHeader{Name: "web", Disks: []*logv1.BackupDisk{{Disk: "data"}}})
-	for _, p := range []*logv1.VolumeData{
-		{Part: &logv1.VolumeData_Header{Header: &logv1.VolumeHeader{SizeMib: 1, Bytes: 1 << 20}}},
-		{Part: &logv1.VolumeData_Chunk{Chunk: &logv1.VolumeChunk{Offset: 4096, Data: []byte("abc")}}},
-		{Part: &logv1.VolumeData_End{End: &logv1.VolumeEnd{Chunks: 1, Sha256: make([]byte, 32)}}},
+	w, err := newBackupWriter(&file, &blixardv1.VMBackup{Name: "web", Disks: []*blixardv1.VMBackupDisk{{Disk: "data"}}})
+	for _, p := range []*blixardv1.DiskData{
+		{Part: &blixardv1.DiskData_Header{Header: &blixardv1.DiskHeader{SizeBytes: 1 << 20, ContentBytes: 1 << 20}}},
+		{Part: &blixardv1.DiskData_Chunk{Chunk: &blixardv1.DiskChunk{Offset: 4096, Data: []byte("abc")}}},
+		{Part: &blixardv1.DiskData_End{End: &blixardv1.DiskEnd{ChunkCount: 1, Sha256: make([]byte, 32)}}},
 	} {
 		err = errors.Join(err, w.disk(p))
 	}

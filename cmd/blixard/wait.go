@@ -1,74 +1,86 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 	"time"
 
 	"connectrpc.com/connect"
+	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/blixard/blixard/cmd/blixard/failure"
-	"github.com/blixard/blixard/core/cluster"
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/rpc/client"
 )
 
-// vmDone reports whether the wait for a VM has ended. The VM is nil once it is gone.
-type vmDone = func(*logv1.VM) (bool, error)
+const (
+	vmStarted = blixardv1.VMCondition_VM_CONDITION_STARTED
+	vmStopped = blixardv1.VMCondition_VM_CONDITION_STOPPED
+	vmPaused  = blixardv1.VMCondition_VM_CONDITION_PAUSED
+	vmDeleted = blixardv1.VMCondition_VM_CONDITION_DELETED
+	vmBuilt   = blixardv1.VMCondition_VM_CONDITION_BUILT
+)
 
-// vmChange asks for a change of a VM. It returns the VM, and when the change is done.
-type vmChange func(requestID, name string) (*logv1.VM, vmDone, error)
+// vmResponse is the answer to a change of a VM.
+type vmResponse = *connect.Response[blixardv1.VM]
 
-// changeVMs asks for a change of each VM, waits for all of them, and shows them in one
-// table.
-func (s *session) changeVMs(what string, names []string, prepare func(name string) error, ask vmChange) error {
+// vmChange requests a change of a VM.
+type vmChange func(requestID, name string) (vmResponse, error)
+
+// vmGoal returns the conditions to wait for after a change, in their order.
+type vmGoal func(changed *blixardv1.VM) []blixardv1.VMCondition
+
+// until returns a goal that is the same for all VMs.
+func until(conditions ...blixardv1.VMCondition) vmGoal {
+	return func(*blixardv1.VM) []blixardv1.VMCondition { return conditions }
+}
+
+// changeVMs requests a change of each VM, waits for all of them, and shows them in one table.
+func (s *session) changeVMs(what string, names []string, prepare func(name string) error, ask vmChange, goal vmGoal) error {
 	return s.changeAll(names, prepare, func(id, name string) (*changed, error) {
-		vm, done, err := ask(id, name)
+		r, err := ask(id, name)
 		if err != nil {
 			return nil, err
 		}
-		w := s.vmWait(what, vm, done)
-		return &changed{wait: &w.wait, show: func() shown {
-			switch {
-			case w.last != nil:
-				return s.vmResult(w.last.GetVm(), w.last.GetNode(), len(names) > 1)
-			case w.ended && (s.g.Output == "table" || s.g.Output == "wide"):
-				return shown{text: fmt.Sprintf("VM %s is deleted\n", name) + volumesLeft(vm, vm.GetDeleteVolumes())}
-			}
-			return s.vmResult(vm, s.nodeOf(vm), len(names) > 1)
-		}}, nil
+		w := s.vmWait(what, r.Msg, goal(r.Msg)...)
+		return &changed{wait: &w.wait, show: func() shown { return vmResult(w.last, len(names) > 1) }}, nil
 	})
 }
 
-// vmResult is what is shown of a VM. There are no notes if it is one of several.
-func (s *session) vmResult(vm *logv1.VM, node string, several bool) shown {
+// vmResult returns what is shown of a VM. One of several VMs has no notes.
+func vmResult(vm *blixardv1.VM, several bool) shown {
 	if several {
-		return shown{message: vm, table: vmTable([]*logv1.VM{vm}, func(*logv1.VM) string { return node }, time.Now())}
+		return shown{message: vm, table: vmTable([]*blixardv1.VM{vm}, time.Now())}
 	}
-	return shown{message: vm, table: s.vmDetails(vm, node)}
+	return shown{message: vm, table: vmDetails(vm)}
 }
 
-func (s *session) vmWait(what string, vm *logv1.VM, done vmDone) *waitFor[*logv1.GetResponse] {
+// vmWait returns a wait for some conditions, one after the other. vm is the answer to the change.
+func (s *session) vmWait(what string, vm *blixardv1.VM, conditions ...blixardv1.VMCondition) *waitFor[*blixardv1.VM] {
 	name := vm.GetName()
-	w := newWait(what+" "+name, fmt.Sprintf("blixard vm get %s -o wide, or blixard vm explain %s", name, name),
-		func() (*logv1.GetResponse, error) {
-			r, err := s.VM.Get(s.ctx, connect.NewRequest(&logv1.GetRequest{Name: name}))
-			if err != nil || r.Msg.GetVm().GetUid() != vm.GetUid() {
-				return nil, err
+	w := &waitFor[*blixardv1.VM]{last: vm, wait: wait{what: what + " " + name, next: fmt.Sprintf("blixard vm get %s -o wide, or blixard vm explain %s", name, name)}}
+	w.state = lifeText(vm)
+	w.get = func(patience time.Duration) error {
+		for ; len(conditions) > 0; conditions = conditions[1:] {
+			now, reached, err := s.checkCondition(vm, conditions[0], patience)
+			if w.last = cmp.Or(now, w.last); !reached {
+				return err
 			}
-			return r.Msg, nil
-		}, func(r *logv1.GetResponse) (string, bool, error) {
-			if ended, err := done(r.GetVm()); ended || err != nil {
-				return "", ended, err
-			}
-			if builds(r.GetVm()) {
-				s.allow(buildPatience)
-			}
-			return lifeText(r.GetVm(), r.GetNode()), false, nil
-		})
+		}
+		return nil
+	}
+	w.done = func() (string, bool, error) {
+		if builds(w.last) {
+			s.allow(buildPatience)
+		}
+		return lifeText(w.last), len(conditions) == 0, nil
+	}
 	var build *buildLines
 	w.more = func() string {
-		if build == nil && builds(w.last.GetVm()) {
+		if build == nil && builds(w.last) {
 			build = s.followBuild(name)
 		}
 		return build.last()
@@ -77,11 +89,45 @@ func (s *session) vmWait(what string, vm *logv1.VM, done vmDone) *waitFor[*logv1
 	return w
 }
 
-// awaitVM waits for a change of one VM, and returns the VM and its node.
-func (s *session) awaitVM(what string, vm *logv1.VM, done vmDone) (*logv1.VM, string, error) {
-	r, err := await(s, s.vmWait(what, vm, done))
-	return r.GetVm(), r.GetNode(), err
+// checkCondition waits for a condition for a short time. It also returns the present state of the VM, or nil.
+func (s *session) checkCondition(vm *blixardv1.VM, condition blixardv1.VMCondition, patience time.Duration) (now *blixardv1.VM, reached bool, err error) {
+	r, err := s.API.VM.WaitVM(s.ctx, connect.NewRequest(&blixardv1.WaitVMRequest{
+		Name: vm.GetName(), Uid: vm.GetUid(), Revision: vm.GetRevision(), Condition: condition, Timeout: durationpb.New(patience)}))
+	if err == nil {
+		return r.Msg, true, nil
+	}
+	detail := client.ErrorDetail(err)
+	switch detail.GetReason() {
+	case "TimedOut":
+		now, _ = s.getVM(vm.GetName()) // only for the progress: the next WaitVM reports an error
+		return now, false, nil
+	case "NotFound":
+		err = &failure.Failure{Code: failure.ExitConflict, What: "VM " + vm.GetName() + " is gone", Why: errGone.Error()}
+	case "FailedPrecondition":
+		now, _ = s.getVM(vm.GetName())
+		what, why, _ := strings.Cut(detail.Message, ": ")
+		f := &failure.Failure{Code: failure.ExitConflict, What: what, Why: fewLines(why, 12), Next: detail.Advice}
+		if hasFailedSince(now, vm.GetRevision()) {
+			f.Code = failure.ExitError
+		}
+		err = f
+	}
+	return now, false, err
 }
+
+// hasFailedSince reports whether a VM or its build is failing, or a migration since a revision has failed.
+func hasFailedSince(vm *blixardv1.VM, revision uint64) bool {
+	st := vm.GetStatus()
+	return st.GetPhase() == blixardv1.VMPhase_VM_PHASE_FAILED || st.GetBuild().GetMessage() != "" ||
+		st.GetMigration().GetState() == blixardv1.MigrationState_MIGRATION_STATE_FAILED && st.GetMigration().GetId() >= revision
+}
+
+// awaitVM waits for a change of one VM, and shows the progress. vm is the answer to the change.
+func (s *session) awaitVM(what string, vm *blixardv1.VM, conditions ...blixardv1.VMCondition) (*blixardv1.VM, error) {
+	return await(s, s.vmWait(what, vm, conditions...))
+}
+
+var errGone = errors.New("it was deleted during the wait")
 
 // late says that an error is only our own time being up: it tells nothing that
 // was not known before. The call can notice it before the context itself does.
@@ -109,99 +155,3 @@ func (w *word) due(text string, now time.Time) bool {
 	w.said = true
 	return true
 }
-
-var errGone = errors.New("the VM was deleted while waiting")
-
-// running is done once the VM runs, and later than from says so, and fails when
-// it will not run any more by itself. What from's host had seen before does not
-// count as a failure.
-func running(from *logv1.VM, later func(from, v *logv1.VM) bool) func(*logv1.VM) (bool, error) {
-	return func(v *logv1.VM) (bool, error) {
-		if v == nil || v.GetDeleting() {
-			return false, &failure.Failure{Code: failure.ExitConflict, What: "the VM is gone", Why: errGone.Error()}
-		}
-		if err := unbuildable(from, v); err != nil {
-			return false, err
-		}
-		st := v.GetStatus()
-		switch later := later(from, v); st.GetPhase() {
-		case logv1.Phase_PHASE_RUNNING:
-			return later, nil
-		case logv1.Phase_PHASE_PAUSED: // as its user wants it
-			return later && v.GetPaused(), nil
-		case logv1.Phase_PHASE_PENDING:
-			if st.GetReason() == cluster.NoHostCan {
-				return false, &failure.Failure{Code: failure.ExitConflict, What: "VM " + v.GetName() + " was accepted, but no host can run it now", Why: st.GetMessage(),
-					Next: fmt.Sprintf("the VM starts when a host can run it; 'blixard vm explain %s' shows what each host lacks, 'blixard vm delete %s' deletes the VM", v.GetName(), v.GetName())}
-			}
-		case logv1.Phase_PHASE_STOPPED:
-			if st.GetReason() == "HostDrained" {
-				return false, &failure.Failure{Code: failure.ExitConflict, What: fmt.Sprintf("VM %s does not start", v.GetName()), Why: st.GetMessage(),
-					Next: "blixard node restore " + v.GetPlacement().GetNode()}
-			}
-			if later && !v.GetRun() {
-				return false, &failure.Failure{Code: failure.ExitConflict, What: fmt.Sprintf("VM %s was stopped while waiting", v.GetName())}
-			}
-			if later && st.GetAttempt() > 0 && v.GetSpec().GetRestart() != logv1.RestartPolicy_RESTART_POLICY_ALWAYS &&
-				v.GetSpec().GetRestart() != logv1.RestartPolicy_RESTART_POLICY_UNSPECIFIED {
-				return true, nil // it ran, ended, and shall not run again
-			}
-		case logv1.Phase_PHASE_FAILED:
-			if later && v.GetSpec().GetRestart() == logv1.RestartPolicy_RESTART_POLICY_NEVER {
-				return false, &failure.Failure{Code: failure.ExitError, What: fmt.Sprintf("VM %s failed and will not be restarted", v.GetName()),
-					Why: st.GetMessage(), Next: "blixard vm logs " + v.GetName()}
-			}
-		}
-		return false, nil
-	}
-}
-
-// paused is done once the VM is kept where it is.
-func paused(v *logv1.VM) (bool, error) {
-	switch {
-	case v == nil || v.GetDeleting():
-		return false, &failure.Failure{Code: failure.ExitConflict, What: "the VM is gone", Why: errGone.Error()}
-	case !v.GetPaused():
-		return false, &failure.Failure{Code: failure.ExitConflict, What: fmt.Sprintf("VM %s was resumed, stopped or restarted while waiting", v.GetName())}
-	}
-	return v.GetStatus().GetPhase() == logv1.Phase_PHASE_PAUSED && v.GetStatus().GetReason() == "Paused", nil
-}
-
-// resumed is done once a VM that was paused is so no more, whatever it does then.
-func resumed(v *logv1.VM) (bool, error) {
-	switch {
-	case v == nil || v.GetDeleting():
-		return false, &failure.Failure{Code: failure.ExitConflict, What: "the VM is gone", Why: errGone.Error()}
-	case v.GetPaused():
-		return false, &failure.Failure{Code: failure.ExitConflict, What: fmt.Sprintf("VM %s was paused again while waiting", v.GetName())}
-	}
-	return v.GetStatus().GetPhase() != logv1.Phase_PHASE_PAUSED, nil
-}
-
-// When running counts: once it was placed, in another attempt than before, or
-// with the newest spec.
-
-func placed(_, v *logv1.VM) bool {
-	return v.GetStatus().GetAttempt() > 0 || v.GetPlacement() != nil
-}
-
-func again(from, v *logv1.VM) bool {
-	return v.GetStatus().GetAttempt() > from.GetStatus().GetAttempt() ||
-		v.GetPlacement().GetIncarnation().GetIndex() != from.GetPlacement().GetIncarnation().GetIndex()
-}
-
-func renewed(from, v *logv1.VM) bool {
-	return v.GetStatus().GetSpecGeneration() >= from.GetSpecGeneration()
-}
-
-func stopped(v *logv1.VM) (bool, error) {
-	if v == nil {
-		return false, &failure.Failure{Code: failure.ExitConflict, What: "the VM is gone", Why: errGone.Error()}
-	}
-	if v.GetRun() {
-		return false, &failure.Failure{Code: failure.ExitConflict, What: fmt.Sprintf("VM %s was started while waiting", v.GetName())}
-	}
-	return v.GetStatus().GetPhase() == logv1.Phase_PHASE_STOPPED, nil
-}
-
-func gone(v *logv1.VM) (bool, error) { return v == nil, nil }

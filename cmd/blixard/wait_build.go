@@ -11,8 +11,7 @@ import (
 	"connectrpc.com/connect"
 
 	"github.com/blixard/blixard/cmd/blixard/daemon"
-	"github.com/blixard/blixard/cmd/blixard/failure"
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 // A build takes longer than anything else that is waited for, fails for reasons
@@ -23,59 +22,32 @@ import (
 // is before and after it.
 const buildPatience = time.Hour + 5*time.Minute
 
-func nixBuilt(v *logv1.VM) bool {
-	return v.GetSpec().GetNixos() != nil || v.GetSpec().GetFlake() != nil
+func nixBuilt(v *blixardv1.VM) bool {
+	return v.GetEffectiveSpec().GetNixos() != nil || v.GetEffectiveSpec().GetFlake() != nil
 }
 
-// ready says that the host has everything that the newest spec needs.
-func ready(v *logv1.VM) bool {
-	st := v.GetStatus()
-	return st.GetBuiltGeneration() >= v.GetSpecGeneration() || st.GetSpecGeneration() >= v.GetSpecGeneration()
-}
+// ready reports whether the host has everything that the newest spec needs.
+func ready(v *blixardv1.VM) bool { return v.GetStatus().GetReadyGeneration() >= v.GetGeneration() }
 
 // builds says that a host has to build, or get, what Nix makes of the newest spec.
-func builds(v *logv1.VM) bool {
-	return nixBuilt(v) && v.GetRun() && v.GetPlacement() != nil && !v.GetDeleting() && !ready(v)
+func builds(v *blixardv1.VM) bool {
+	return nixBuilt(v) && shouldRun(v) && v.GetStatus().GetNode() != "" && !ready(v)
 }
 
 // lifeText is how a VM is, in a few words.
-func lifeText(v *logv1.VM, node string) string {
+func lifeText(v *blixardv1.VM) string {
 	s := phaseText(v)
-	if node != "" {
+	if node := v.GetStatus().GetNode(); node != "" {
 		s += " on " + node
 	}
 	st := v.GetStatus()
-	if builds(v) && st.GetPhase() != logv1.Phase_PHASE_BUILDING && st.GetPhase() != logv1.Phase_PHASE_FAILED {
-		s += fmt.Sprintf(", building spec generation %d", v.GetSpecGeneration())
+	if builds(v) && st.GetPhase() != blixardv1.VMPhase_VM_PHASE_BUILDING && st.GetPhase() != blixardv1.VMPhase_VM_PHASE_FAILED {
+		s += fmt.Sprintf(", building spec generation %d", v.GetGeneration())
 	}
 	if m := st.GetMessage(); m != "" {
 		s += ": " + oneLine(firstLine(m))
 	}
 	return s
-}
-
-// unbuildable is why the newest spec of a VM cannot be built, if its host said so
-// after from: it tries again by itself, but seldom with another outcome.
-func unbuildable(from, v *logv1.VM) error {
-	st := v.GetStatus()
-	if !nixBuilt(v) || ready(v) || st.GetSequence() <= from.GetStatus().GetSequence() {
-		return nil
-	}
-	f := &failure.Failure{Code: failure.ExitError, Next: fmt.Sprintf("'blixard vm logs --build %s' shows the build log; the host retries", v.GetName())}
-	switch {
-	case st.GetBuildMessage() != "":
-		f.What = fmt.Sprintf("spec generation %d of VM %s could not be built; it goes on with generation %d", v.GetSpecGeneration(), v.GetName(), st.GetSpecGeneration())
-		f.Why = st.GetBuildMessage()
-		f.Next += fmt.Sprintf("; blixard vm rollback %s takes the spec back", v.GetName())
-	case st.GetPhase() == logv1.Phase_PHASE_FAILED && st.GetReason() == "BuildFailed":
-		f.What = fmt.Sprintf("VM %s could not be built", v.GetName())
-		f.Why = st.GetMessage()
-		f.Next += fmt.Sprintf("; blixard vm update %s gives it another spec, blixard vm delete %s ends it", v.GetName(), v.GetName())
-	default:
-		return nil
-	}
-	f.Why = fewLines(f.Why, 12)
-	return f
 }
 
 // fewLines is a text for explain, without its middle when that is long: Nix says
@@ -95,51 +67,6 @@ func firstLine(s string) string {
 		first += " ..."
 	}
 	return first
-}
-
-// built is done once the host of a VM has what its newest spec needs, and with
-// prebuild the other hosts too. What a VM needs that is stopped, or has no host,
-// is built when it is started.
-func built(from *logv1.VM, prebuild bool) func(*logv1.VM) (bool, error) {
-	return func(v *logv1.VM) (bool, error) {
-		if v == nil || v.GetDeleting() {
-			return false, &failure.Failure{Code: failure.ExitConflict, What: "the VM is gone", Why: errGone.Error()}
-		}
-		if !v.GetRun() || v.GetSpecGeneration() > from.GetSpecGeneration() {
-			return true, nil
-		}
-		if err := unbuildable(from, v); err != nil {
-			return false, err
-		}
-		if !ready(v) {
-			return false, nil
-		}
-		return !prebuild || v.GetRunner() != nil && len(unprepared(v)) == 0, nil
-	}
-}
-
-// both is done once one is, and then the other.
-func both(one, other func(*logv1.VM) (bool, error)) func(*logv1.VM) (bool, error) {
-	return func(v *logv1.VM) (bool, error) {
-		if ok, err := one(v); !ok || err != nil {
-			return ok, err
-		}
-		return other(v)
-	}
-}
-
-// unprepared are the hosts that are to hold a VM's runner ready, and do not yet.
-func unprepared(v *logv1.VM) (nodes []uint64) {
-	has := map[uint64]bool{}
-	for _, id := range v.GetRunner().GetNodes() {
-		has[id] = true
-	}
-	for _, id := range v.GetPreparedNodes() {
-		if !has[id] {
-			nodes = append(nodes, id)
-		}
-	}
-	return nodes
 }
 
 // buildLines reads a build's log while somebody watches the progress.
@@ -170,7 +97,7 @@ func (s *session) followBuild(name string) *buildLines {
 // follow keeps the last line of one stream. That it cannot be had is no news:
 // the log comes when the build begins.
 func (b *buildLines) follow(ctx context.Context, s *session, name string) {
-	stream, err := s.VM.Logs(ctx, connect.NewRequest(&logv1.LogsRequest{Name: name, Build: true, Follow: true, TailBytes: 4096}))
+	stream, err := s.API.VM.StreamVMLogs(ctx, connect.NewRequest(&blixardv1.StreamVMLogsRequest{Name: name, Build: true, Follow: true, TailBytes: 4096}))
 	if err != nil {
 		return
 	}

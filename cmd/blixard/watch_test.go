@@ -17,7 +17,8 @@ import (
 
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/proto/blixard/log/v1/logv1connect"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/blixard/v1/blixardv1connect"
 	"github.com/blixard/blixard/rpc/apierr"
 )
 
@@ -95,21 +96,21 @@ func TestWatchingACluster(t *testing.T) {
 
 // forgetful is a server that ends the first stream, and has forgotten what happened since.
 type forgetful struct {
-	logv1connect.UnimplementedWatchServiceHandler
+	blixardv1connect.UnimplementedWatchServiceHandler
 	asked atomic.Int32
 }
 
-func (f *forgetful) Watch(ctx context.Context, req *connect.Request[logv1.WatchRequest], stream *connect.ServerStream[logv1.WatchResponse]) error {
+func (f *forgetful) Watch(ctx context.Context, req *connect.Request[blixardv1.WatchRequest], stream *connect.ServerStream[blixardv1.WatchResponse]) error {
 	switch f.asked.Add(1) {
 	case 1:
-		return stream.Send(&logv1.WatchResponse{Revision: 5, Vms: []*logv1.VM{{Name: "kept", Uid: "1"}, {Name: "deleted", Uid: "2"}}})
+		return stream.Send(&blixardv1.WatchResponse{Revision: 5, Vms: []*blixardv1.VM{{Name: "kept", Uid: "1"}, {Name: "deleted", Uid: "2"}}})
 	case 2:
 		return apierr.Wire(apierr.Refuse(logv1.ErrorCode_ERROR_CODE_COMPACTED, "revision", "not all is known", ""), "")
 	}
 	if req.Msg.Revision != 0 {
 		return errors.New("it does not begin again")
 	}
-	if err := stream.Send(&logv1.WatchResponse{Revision: 9, Vms: []*logv1.VM{{Name: "kept", Uid: "1"}, {Name: "new", Uid: "3"}}}); err != nil {
+	if err := stream.Send(&blixardv1.WatchResponse{Revision: 9, Vms: []*blixardv1.VM{{Name: "kept", Uid: "1"}, {Name: "new", Uid: "3"}}}); err != nil {
 		return err
 	}
 	<-ctx.Done()
@@ -119,7 +120,7 @@ func (f *forgetful) Watch(ctx context.Context, req *connect.Request[logv1.WatchR
 // After a long interruption, a watch begins again, and shows what was deleted meanwhile.
 func TestWatchContinuesAfterForgottenChanges(t *testing.T) {
 	t.Parallel()
-	_, handler := logv1connect.NewWatchServiceHandler(&forgetful{})
+	_, handler := blixardv1connect.NewWatchServiceHandler(&forgetful{})
 	server := httptest.NewServer(handler)
 	defer server.Close()
 	ctx, cancel := context.WithCancel(t.Context())

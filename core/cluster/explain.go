@@ -8,12 +8,12 @@ import (
 
 // Explain says for every host what placement thinks of it for a VM, as things
 // stand, and where the VM is and why.
-func (s *State) Explain(name string) (*logv1.ExplainResponse, *logv1.Error) {
+func (s *State) Explain(name string) (*logv1.Explanation, *logv1.Error) {
 	vm := s.VM(name)
 	if vm == nil {
 		return nil, noVM(name).Error
 	}
-	out := &logv1.ExplainResponse{Vm: s.Shown(vm), Revision: s.Revision()}
+	out := &logv1.Explanation{Vm: s.Shown(vm), Revision: s.Revision()}
 	n := s.needOf(vm)
 	fits, hosts := 0, 0
 	s.Nodes(func(node *logv1.Node) bool {

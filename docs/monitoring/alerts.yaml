@@ -74,7 +74,7 @@ groups:
           summary: "More than 90% of the cluster's {{ $labels.resource }} are reserved"
           description: "If a host is lost, the others may not have enough free resources for its VMs."
       - alert: BlixardSlow
-        expr: histogram_quantile(0.99, sum by (le) (rate(blixard_request_duration_seconds_bucket{method=~"(Create|Update|Delete|Get)VM|VM[.](Create|Update|Delete|Get)"}[5m]))) > 2
+        expr: histogram_quantile(0.99, sum by (le) (rate(blixard_request_duration_seconds_bucket{method=~"(Create|Update|Delete|Get)VM"}[5m]))) > 2
         for: 10m
         labels: {severity: warning}
         annotations:

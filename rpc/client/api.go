@@ -64,3 +64,12 @@ func (c *Client) WaitVM(ctx context.Context, m *blixardv1.WaitVMRequest) (*blixa
 		}
 	}
 }
+
+// ErrorDetail returns the reason, message and advice in an error of a server, or nil for any other error.
+func ErrorDetail(err error) *blixardv1.Error {
+	detail, _ := apierr.Refused(err)
+	if detail == nil {
+		return nil
+	}
+	return apierr.PublicDetail(detail)
+}

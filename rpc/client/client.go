@@ -27,18 +27,8 @@ import (
 // context ends (30 s, when it has no deadline): it happens once. Where there are
 // several servers, one that takes a call and then is silent is left for the
 // next; so is one that does not begin a stream of logs, or takes nothing of an
-// upload any more. Follow and FollowLogs continue a stream that ends too early.
+// upload any more. FollowResources and FollowLogs continue a stream that ends too early.
 type Client struct {
-	VM       logv1connect.VMServiceClient
-	Node     logv1connect.NodeServiceClient
-	Network  logv1connect.NetworkServiceClient
-	Volume   logv1connect.VolumeServiceClient
-	Disk     logv1connect.DiskServiceClient
-	Snapshot logv1connect.SnapshotServiceClient
-	Cluster  logv1connect.ClusterServiceClient
-	Artifact logv1connect.ArtifactServiceClient
-	Watch    logv1connect.WatchServiceClient
-	Session  logv1connect.SessionServiceClient
 	// API is the public API.
 	API API
 	// Guest's calls are made once: a program that may have run is not run again.
@@ -77,20 +67,18 @@ func Dial(servers []string, t *mtls.TLS) *Client {
 	c.http.DialContext = dialUnix(c.http.DialContext)
 	h := &http.Client{Transport: c}
 	base := c.scheme + "://blixard"
-	opts := connect.WithClientOptions(Plain(), connect.WithInterceptors(connect.UnaryInterceptorFunc(c.retry)))
-	c.VM = logv1connect.NewVMServiceClient(h, base, opts)
-	c.Node = logv1connect.NewNodeServiceClient(h, base, opts)
-	c.Network = logv1connect.NewNetworkServiceClient(h, base, opts)
-	c.Volume = logv1connect.NewVolumeServiceClient(h, base, opts)
-	c.Disk = logv1connect.NewDiskServiceClient(h, base, opts)
-	c.Snapshot = logv1connect.NewSnapshotServiceClient(h, base, opts)
-	c.Cluster = logv1connect.NewClusterServiceClient(h, base, opts)
-	c.Artifact = logv1connect.NewArtifactServiceClient(h, base, opts)
-	c.Watch = logv1connect.NewWatchServiceClient(h, base, opts)
-	c.Session = logv1connect.NewSessionServiceClient(h, base, opts)
-	c.API = newAPI(h, base, opts)
+	c.API = newAPI(h, base, c.options())
 	c.Guest = logv1connect.NewGuestServiceClient(h, base, Plain())
 	return c
+}
+
+func (c *Client) options() connect.ClientOption {
+	return connect.WithClientOptions(Plain(), connect.WithInterceptors(connect.UnaryInterceptorFunc(c.retry)))
+}
+
+// Service returns a client of a service that is not in API, with the retries of c.
+func Service[T any](c *Client, newClient func(connect.HTTPClient, string, ...connect.ClientOption) T) T {
+	return newClient(&http.Client{Transport: c}, c.scheme+"://blixard", c.options())
 }
 
 // Close drops the idle connections.
@@ -126,8 +114,7 @@ func (c *Client) RoundTrip(r *http.Request) (*http.Response, error) {
 		r.Header.Set(apierr.RequestIDHeader, id)
 	}
 	switch r.URL.Path {
-	case logv1connect.VMServiceLogsProcedure, logv1connect.WatchServiceWatchProcedure,
-		blixardv1connect.VMServiceStreamVMLogsProcedure, blixardv1connect.WatchServiceWatchProcedure:
+	case blixardv1connect.VMServiceStreamVMLogsProcedure, blixardv1connect.WatchServiceWatchProcedure:
 		return c.cursor.sendWatched(c.http, r, c.servers, c.Silent, c.Quiet)
 	}
 	return c.cursor.Send(c.http, r, c.servers)
@@ -225,9 +212,6 @@ func (c *Client) noAnswer() error {
 // meantForOne are the calls about the very node that is asked, without an id
 // under which they could be repeated.
 var meantForOne = map[string]bool{
-	logv1connect.ClusterServiceInitProcedure: true,
-	logv1connect.ClusterServiceJoinProcedure: true,
-
 	blixardv1connect.ClusterServiceCreateClusterProcedure: true,
 	blixardv1connect.ClusterServiceJoinClusterProcedure:   true,
 }

@@ -10,8 +10,6 @@ import (
 
 	"connectrpc.com/connect"
 
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/proto/blixard/log/v1/logv1connect"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/proto/blixard/v1/blixardv1connect"
 	"github.com/blixard/blixard/rpc/client"
@@ -20,11 +18,11 @@ import (
 // server stands for a cluster in the examples.
 type server struct {
 	blixardv1connect.UnimplementedVMServiceHandler
-	logv1connect.UnimplementedClusterServiceHandler
+	blixardv1connect.UnimplementedClusterServiceHandler
 }
 
-func (server) GetRevision(context.Context, *connect.Request[logv1.GetRevisionRequest]) (*connect.Response[logv1.GetRevisionResponse], error) {
-	return connect.NewResponse(&logv1.GetRevisionResponse{Revision: 6}), nil
+func (server) GetRevision(context.Context, *connect.Request[blixardv1.GetRevisionRequest]) (*connect.Response[blixardv1.GetRevisionResponse], error) {
+	return connect.NewResponse(&blixardv1.GetRevisionResponse{Revision: 6}), nil
 }
 
 func (server) ListVMs(context.Context, *connect.Request[blixardv1.ListVMsRequest]) (*connect.Response[blixardv1.ListVMsResponse], error) {
@@ -44,7 +42,7 @@ func (server) WaitVM(_ context.Context, r *connect.Request[blixardv1.WaitVMReque
 func startServer() (address string, stop func()) {
 	mux := http.NewServeMux()
 	mux.Handle(blixardv1connect.NewVMServiceHandler(server{}))
-	mux.Handle(logv1connect.NewClusterServiceHandler(server{}))
+	mux.Handle(blixardv1connect.NewClusterServiceHandler(server{}))
 	s := httptest.NewServer(mux)
 	return s.Listener.Addr().String(), s.Close
 }

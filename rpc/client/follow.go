@@ -8,51 +8,28 @@ import (
 	"connectrpc.com/connect"
 	"google.golang.org/protobuf/proto"
 
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/apierr"
 )
 
-// Follow watches the cluster from req.Revision on, and calls f with each step
-// whole: all that was told up to a revision, each once. When a server goes away
-// or falls silent it continues at the next one, where it was, however long that
-// takes. It ends with f's error, with ctx, with a refusal (COMPACTED among them),
-// or when no server has answered at all for 30 s.
-func (c *Client) Follow(ctx context.Context, req *logv1.WatchRequest, f func(*logv1.WatchResponse) error) error {
-	req = proto.CloneOf(req)
-	return follow(ctx, c, req.Revision, func(ctx context.Context, revision uint64) (*connect.ServerStreamForClient[logv1.WatchResponse], error) {
-		req.Revision = revision
-		return c.Watch.Watch(ctx, connect.NewRequest(req))
-	}, f)
-}
-
-// FollowResources is Follow for the public API.
+// FollowResources watches the cluster from req.Revision on. It calls f with each complete step: all
+// changes up to a revision. When a server fails, the watch continues at the next one, however long
+// that takes. FollowResources returns when:
+//   - f returns an error, or ctx ends;
+//   - a server rejects the request, for example with the reason Compacted;
+//   - no server has responded to the first request for 30 s.
 func (c *Client) FollowResources(ctx context.Context, req *blixardv1.WatchRequest, f func(*blixardv1.WatchResponse) error) error {
 	req = proto.CloneOf(req)
-	return follow(ctx, c, req.Revision, func(ctx context.Context, revision uint64) (*connect.ServerStreamForClient[blixardv1.WatchResponse], error) {
-		req.Revision = revision
-		return c.API.Watch.Watch(ctx, connect.NewRequest(req))
-	}, f)
-}
-
-// stepOf is a message of a watch. The last one of a step has a revision.
-type stepOf[T any] interface {
-	*T
-	proto.Message
-	GetRevision() uint64
-}
-
-func follow[T any, P stepOf[T]](ctx context.Context, c *Client, revision uint64, open func(context.Context, uint64) (*connect.ServerStreamForClient[T], error), f func(P) error) error {
 	tries, distrusted := c.tries(), 0
 	var last error // a server's own words
 	for {
 		at := c.cursor.at.Load()
 		var broken error // f's own
-		err := followOnce(ctx, revision, open, func(step P) error {
+		err := c.followOnce(ctx, req, func(step *blixardv1.WatchResponse) error {
 			tries.heard()
 			last = nil
 			if broken = f(step); broken == nil {
-				revision = step.GetRevision()
+				req.Revision = step.GetRevision()
 			}
 			return broken
 		})
@@ -80,17 +57,17 @@ func follow[T any, P stepOf[T]](ctx context.Context, c *Client, revision uint64,
 }
 
 // followOnce follows one stream until it ends.
-func followOnce[T any, P stepOf[T]](ctx context.Context, revision uint64, open func(context.Context, uint64) (*connect.ServerStreamForClient[T], error), f func(P) error) error {
+func (c *Client) followOnce(ctx context.Context, req *blixardv1.WatchRequest, f func(*blixardv1.WatchResponse) error) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	stream, err := open(ctx, revision)
+	stream, err := c.API.Watch.Watch(ctx, connect.NewRequest(req))
 	if err != nil {
 		return err
 	}
 	defer stream.Close()
-	var step P
+	var step *blixardv1.WatchResponse
 	for stream.Receive() {
-		if m := P(stream.Msg()); step == nil {
+		if m := stream.Msg(); step == nil {
 			step = m
 		} else {
 			proto.Merge(step, m)

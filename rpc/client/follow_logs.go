@@ -6,14 +6,14 @@ import (
 	"connectrpc.com/connect"
 	"google.golang.org/protobuf/proto"
 
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 // FollowLogs follows a log of a VM, and calls f with each piece; an empty one only shows that the
 // server answers. The log continues where it was after the server goes away, the host's daemon
 // restarts or the VM moves, however long that takes. FollowLogs returns nil when the VM was
 // deleted, or its build has ended. Otherwise the error is f's or ctx's, or the log was not found.
-func (c *Client) FollowLogs(ctx context.Context, req *logv1.LogsRequest, f func([]byte) error) error {
+func (c *Client) FollowLogs(ctx context.Context, req *blixardv1.StreamVMLogsRequest, f func([]byte) error) error {
 	req = proto.CloneOf(req)
 	req.Follow = true
 	tries := c.tries()
@@ -21,7 +21,7 @@ func (c *Client) FollowLogs(ctx context.Context, req *logv1.LogsRequest, f func(
 		at := c.cursor.at.Load()
 		var broken error // f's own
 		open := false    // the log was found: an earlier piece says nothing
-		err := c.logsOnce(ctx, req, func(m *logv1.LogsResponse) error {
+		err := c.logsOnce(ctx, req, func(m *blixardv1.StreamVMLogsResponse) error {
 			if open = open || m.Position != ""; open {
 				tries.heard()
 			}
@@ -52,10 +52,10 @@ var hopeless = map[connect.Code]bool{
 	connect.CodeInvalidArgument: true, connect.CodeNotFound: true, connect.CodePermissionDenied: true, connect.CodeUnauthenticated: true, connect.CodeUnimplemented: true,
 }
 
-func (c *Client) logsOnce(ctx context.Context, req *logv1.LogsRequest, f func(*logv1.LogsResponse) error) error {
+func (c *Client) logsOnce(ctx context.Context, req *blixardv1.StreamVMLogsRequest, f func(*blixardv1.StreamVMLogsResponse) error) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	stream, err := c.VM.Logs(ctx, connect.NewRequest(req))
+	stream, err := c.API.VM.StreamVMLogs(ctx, connect.NewRequest(req))
 	if err != nil {
 		return err
 	}

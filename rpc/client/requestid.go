@@ -8,7 +8,7 @@ import (
 
 	"connectrpc.com/connect"
 
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 // NewRequestID returns a new request id: REVISION-RANDOM, where revision is one that
@@ -24,7 +24,7 @@ func NewRequestID(revision uint64) string {
 func (c *Client) NewRequestID(ctx context.Context) (string, error) {
 	revision := c.revision.Load()
 	if revision == 0 {
-		r, err := c.Cluster.GetRevision(ctx, connect.NewRequest(&logv1.GetRevisionRequest{}))
+		r, err := c.API.Cluster.GetRevision(ctx, connect.NewRequest(&blixardv1.GetRevisionRequest{}))
 		if err != nil {
 			return "", err
 		}

@@ -1,6 +1,8 @@
 package resource
 
 import (
+	"cmp"
+	"slices"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -106,17 +108,22 @@ func resizing(vm *logv1.VM) bool {
 // succeeded reports whether an end was that of a program that has done its work.
 func succeeded(reason string, exitCode int32) bool { return reason == "Exited" && exitCode == 0 }
 
+// acknowledged returns a revision whose changes the host of a VM has received.
+func acknowledged(vm *logv1.VM) uint64 {
+	if seen := vm.GetStatus().GetAssignmentRevision(); vm.Placement != nil && seen < vm.AssignmentRevision {
+		return seen
+	}
+	return vm.Revision
+}
+
 // observed returns a revision whose changes the status of a VM reflects.
 func observed(vm *logv1.VM) uint64 {
 	st, p := vm.GetStatus(), vm.GetPlacement()
-	revision := vm.Revision
-	if p != nil && st.GetAssignmentRevision() < vm.AssignmentRevision {
-		revision = st.GetAssignmentRevision()
-	}
+	revision := acknowledged(vm)
 	if m := vm.RestartMark; m != nil && vm.Run && p.GetIncarnation().GetIndex() == m.Incarnation && st.GetAttempt() <= m.Attempt {
 		revision = min(revision, m.Revision-1) // the VM has not been restarted yet
 	}
-	if vm.RestartWhenBuilt && st.GetSpecGeneration() < vm.SpecGeneration {
+	if vm.RestartWhenBuilt && vm.Run && st.GetSpecGeneration() < vm.SpecGeneration {
 		revision = min(revision, vm.SpecRevision-1)
 	}
 	return revision
@@ -161,19 +168,16 @@ func devices(list []*logv1.Device) (out []*blixardv1.VMDevice) {
 }
 
 // Generations converts the specs that a VM has and had, the newest first.
-func Generations(vm *logv1.VM, history []*logv1.Generation, nodeName func(uint64) string) []*blixardv1.VMGeneration {
-	list := []*blixardv1.VMGeneration{{
-		Generation: vm.SpecGeneration, Spec: Spec(cluster.WrittenSpec(vm)), Build: build(vm.Runner, vm.SpecGeneration, nodeName),
-	}}
-	for i := len(history) - 1; i >= 0; i-- {
-		h := history[i]
-		spec := h.WrittenSpec
-		if spec == nil {
-			spec = h.Spec
+func Generations(vm *logv1.VM, history []*logv1.Generation, nodeName func(uint64) string) (list []*blixardv1.VMGeneration) {
+	newest := &logv1.Generation{SpecGeneration: vm.SpecGeneration, Spec: vm.Spec, WrittenSpec: vm.WrittenSpec, Runner: vm.Runner}
+	for _, g := range slices.Backward(append(slices.Clone(history), newest)) {
+		out := &blixardv1.VMGeneration{
+			Generation: g.SpecGeneration, Spec: Spec(cmp.Or(g.WrittenSpec, g.Spec)), ReplaceTime: g.CreateTime, Build: build(g.Runner, g.SpecGeneration, nodeName),
 		}
-		list = append(list, &blixardv1.VMGeneration{
-			Generation: h.SpecGeneration, Spec: Spec(spec), ReplaceTime: h.CreateTime, Build: build(h.Runner, h.SpecGeneration, nodeName),
-		})
+		if g.SpecGeneration == vm.GetStatus().GetSpecGeneration() { // all of them could exceed the size limit of gRPC
+			out.EffectiveSpec = Spec(g.Spec)
+		}
+		list = append(list, out)
 	}
 	return list
 }

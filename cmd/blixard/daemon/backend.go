@@ -19,6 +19,7 @@ import (
 	"github.com/blixard/blixard/core"
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/proto/blixard/log/v1/logv1connect"
 	"github.com/blixard/blixard/rpc"
 	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/client"
@@ -182,69 +183,65 @@ func (d *daemon) Export(ctx context.Context, storePath string, to io.Writer) err
 	return err
 }
 
-func (d *daemon) Init(ctx context.Context, req *logv1.InitRequest) (*logv1.InitResponse, error) {
+func (d *daemon) Init(ctx context.Context, settings *logv1.Settings) error {
 	d.life.Lock()
 	defer d.life.Unlock()
 	if err := d.mayEnter(); err != nil {
-		return nil, err
+		return err
 	}
 	if !d.self.Server {
-		return nil, precondition("the first node of a cluster must be a server, and this node is not one", "serve --role server --role host")
+		return precondition("the first node of a cluster must be a server, and this node is not one", "serve --role server --role host")
 	}
 	id := d.self
 	id.ClusterID, id.Generation, id.ID = newClusterID(), 1, cluster.FirstID
-	batch, err := core.Found(id, req.GetSettings(), readTime(bootClock{}))
+	batch, err := core.Found(id, settings, readTime(bootClock{}))
 	if err != nil {
-		return nil, &apierr.Refusal{Detail: &logv1.Error{Code: logv1.ErrorCode_ERROR_CODE_INVALID,
+		return &apierr.Refusal{Detail: &logv1.Error{Code: logv1.ErrorCode_ERROR_CODE_INVALID,
 			Message: err.Error(), Advice: "correct the settings", Field: "settings"}}
 	}
 	if err := d.enter(batch); err != nil {
-		return nil, err
+		return err
 	}
-	return &logv1.InitResponse{ClusterId: id.ClusterID, NodeId: id.ID}, d.settled(ctx)
+	return d.settled(ctx)
 }
 
 // initAlone creates the cluster of a node that no other node can reach.
 func (d *daemon) initAlone() error {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
-	_, err := d.Init(ctx, &logv1.InitRequest{Settings: &logv1.Settings{VcpuOvercommitMilli: 4000}})
-	return err
+	return d.Init(ctx, &logv1.Settings{VcpuOvercommitMilli: 4000})
 }
 
-func (d *daemon) Join(ctx context.Context, req *logv1.JoinRequest) (*logv1.JoinResponse, error) {
+func (d *daemon) Join(ctx context.Context, server string) error {
 	d.life.Lock()
 	defer d.life.Unlock()
 	if err := d.mayEnter(); err != nil {
-		return nil, err
+		return err
 	}
-	if req.GetServer() == "" || req.GetServer() == d.self.Address {
-		return nil, &apierr.Refusal{Detail: &logv1.Error{Code: logv1.ErrorCode_ERROR_CODE_INVALID, Field: "server",
-			Message: fmt.Sprintf("%q is not another node", req.GetServer()), Advice: "name any server of the cluster, as HOST:PORT"}}
+	if server == "" || server == d.self.Address {
+		return &apierr.Refusal{Detail: &logv1.Error{Code: logv1.ErrorCode_ERROR_CODE_INVALID, Field: "server",
+			Message: fmt.Sprintf("%q is not another node", server), Advice: "name any server of the cluster, as HOST:PORT"}}
 	}
-	c := client.Dial([]string{req.GetServer()}, d.tls)
+	c := client.Dial([]string{server}, d.tls)
 	defer c.Close()
 	requestID, err := d.joinID(ctx, c)
 	if err != nil {
-		return nil, d.notAdmitted(req.GetServer(), err)
+		return d.notAdmitted(server, err)
 	}
-	r, err := c.Cluster.AddMember(ctx, connect.NewRequest(&logv1.AddMemberRequest{
+	r, err := client.Service(c, logv1connect.NewMemberServiceClient).AddMember(ctx, connect.NewRequest(&logv1.AddMemberRequest{
 		RequestId: requestID, Name: d.self.Name, AnyName: d.cfg.AnyName, Address: d.self.Address,
 		Server: d.self.Server, Host: d.self.Host, Level: cluster.Level}))
 	if err != nil {
-		return nil, d.notAdmitted(req.GetServer(), err)
+		return d.notAdmitted(server, err)
 	}
 	d.self.Name = cmp.Or(r.Msg.GetName(), d.self.Name)
 	id := d.self
 	id.ClusterID, id.Generation, id.ID = r.Msg.GetClusterId(), r.Msg.GetGeneration(), r.Msg.GetNodeId()
 	batch, err := core.Join(id, r.Msg.GetServers())
 	if err != nil {
-		return nil, err
+		return err
 	}
-	if err := d.enter(batch); err != nil {
-		return nil, err
-	}
-	return &logv1.JoinResponse{ClusterId: id.ClusterID, NodeId: id.ID, Name: id.Name}, nil
+	return d.enter(batch)
 }
 
 // notAdmitted returns why a server did not admit this node. A refusal is final, and leaves

@@ -12,39 +12,37 @@ import (
 	"github.com/blixard/blixard/core"
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/proto/blixard/log/v1/logv1connect"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/client"
 )
 
 // Restore is rpc.Backend. The node is in no cluster, or of an earlier generation
 // of the one that the backup is of: then it stays who it was, and keeps what its
 // VMs have on its disk.
-func (d *daemon) Restore(ctx context.Context, backup *cluster.State, opts *logv1.RestoreOptions) (*logv1.RestoreResponse, error) {
+func (d *daemon) Restore(ctx context.Context, backup *cluster.State, hostsOff bool) (time.Duration, error) {
 	d.life.Lock()
 	defer d.life.Unlock()
 	id, was, err := d.earlier(backup)
 	if err != nil {
-		return nil, err
+		return 0, err
 	}
 	if alive := d.oldServers(ctx, backup, id.ID); len(alive) > 0 {
-		return nil, precondition(fmt.Sprintf("the old cluster is still running: %s", strings.Join(alive, "; ")),
+		return 0, precondition(fmt.Sprintf("the old cluster is still running: %s", strings.Join(alive, "; ")),
 			"stop all of its servers permanently first: as long as one of them can lead, hosts continue to run their VMs, and each VM would run twice")
 	}
-	id, batch, err := core.Restore(id, backup, opts.GetHostsOff(), cluster.Level, readTime(bootClock{}))
+	id, batch, err := core.Restore(id, backup, hostsOff, cluster.Level, readTime(bootClock{}))
 	if err != nil {
-		return nil, precondition(err.Error(), "give this node another --name, or another --role")
+		return 0, precondition(err.Error(), "give this node another --name, or another --role")
 	}
-	out := &logv1.RestoreResponse{ClusterId: id.ClusterID, Generation: id.Generation, NodeId: id.ID}
-	backup.VMs("", func(*logv1.VM) bool {
-		out.Vms++
-		return true
-	})
+	var wait time.Duration
 	if backup.Meta().GetUnsettled() {
-		out.WaitMs = uint64(backup.SettledAfter() / int64(time.Millisecond))
+		wait = time.Duration(backup.SettledAfter()).Truncate(time.Millisecond)
 	}
 	if err := d.reenter(was, batch); err != nil {
-		return nil, err
+		return 0, err
 	}
-	return out, d.settled(ctx)
+	return wait, d.settled(ctx)
 }
 
 // earlier is who this node becomes by a restore, and the world that it leaves.
@@ -82,21 +80,21 @@ func (d *daemon) oldServers(ctx context.Context, backup *cluster.State, self uin
 		servers = append(servers, n)
 		return true
 	})
-	return d.responding(ctx, servers, self, func(r *logv1.StatusResponse) bool { return r.GetClusterId() == backup.Meta().GetClusterId() })
+	return d.responding(ctx, servers, self, func(r *blixardv1.Cluster) bool { return r.GetId() == backup.Meta().GetClusterId() })
 }
 
 // Outside is rpc.Backend.
 func (d *daemon) Outside(ctx context.Context, state *cluster.State) []string {
 	silent, _ := state.OldHosts()
 	m := state.Meta()
-	return d.responding(ctx, silent, 0, func(r *logv1.StatusResponse) bool {
-		return r.GetClusterId() == m.GetClusterId() && r.GetGeneration() < m.GetGeneration()
+	return d.responding(ctx, silent, 0, func(r *blixardv1.Cluster) bool {
+		return r.GetId() == m.GetClusterId() && r.GetGeneration() < m.GetGeneration()
 	})
 }
 
 // responding returns a sentence for each of some nodes that answers as one to be listed, except
 // the node with id self.
-func (d *daemon) responding(ctx context.Context, nodes []*logv1.Node, self uint64, listed func(*logv1.StatusResponse) bool) (alive []string) {
+func (d *daemon) responding(ctx context.Context, nodes []*logv1.Node, self uint64, listed func(*blixardv1.Cluster) bool) (alive []string) {
 	ctx, cancel := context.WithTimeout(ctx, 3*time.Second)
 	defer cancel()
 	var mu sync.Mutex
@@ -108,7 +106,7 @@ func (d *daemon) responding(ctx context.Context, nodes []*logv1.Node, self uint6
 		all.Go(func() {
 			c := client.Dial([]string{n.Address}, d.tls)
 			defer c.Close()
-			r, err := c.Cluster.Status(ctx, connect.NewRequest(&logv1.StatusRequest{}))
+			r, err := c.API.Cluster.GetCluster(ctx, connect.NewRequest(&blixardv1.GetClusterRequest{}))
 			if err != nil || !listed(r.Msg) {
 				return
 			}
@@ -122,38 +120,34 @@ func (d *daemon) responding(ctx context.Context, nodes []*logv1.Node, self uint6
 }
 
 // Rejoin is rpc.Backend.
-func (d *daemon) Rejoin(ctx context.Context, req *logv1.RejoinRequest) (*logv1.RejoinResponse, error) {
+func (d *daemon) Rejoin(ctx context.Context, server string) error {
 	d.life.Lock()
 	defer d.life.Unlock()
 	was := d.world.Load()
 	if was == nil || d.ended {
-		return nil, precondition("this node is not in a cluster", "blixard cluster join "+req.GetServer())
+		return precondition("this node is not in a cluster", "blixard cluster join "+server)
 	}
 	id := was.loop.status.Load().Identity
-	c := client.Dial([]string{req.GetServer()}, d.tls)
+	c := client.Dial([]string{server}, d.tls)
 	defer c.Close()
 	requestID, err := d.joinID(ctx, c)
 	if err != nil {
-		return nil, d.notAdmitted(req.GetServer(), err)
+		return d.notAdmitted(server, err)
 	}
-	r, err := c.Cluster.Readmit(ctx, connect.NewRequest(&logv1.ReadmitRequest{
+	r, err := client.Service(c, logv1connect.NewMemberServiceClient).Readmit(ctx, connect.NewRequest(&logv1.ReadmitRequest{
 		RequestId: requestID, ClusterId: id.ClusterID, NodeId: id.ID, Generation: id.Generation,
 		Member: &logv1.AddMemberRequest{Name: id.Name, Address: id.Address, Server: id.Server, Host: id.Host, Level: cluster.Level},
 	}))
 	if err != nil {
-		return nil, d.notAdmitted(req.GetServer(), err)
+		return d.notAdmitted(server, err)
 	}
 	m := r.Msg.GetMember()
-	out := &logv1.RejoinResponse{ClusterId: id.ClusterID, Generation: m.GetGeneration(), NodeId: id.ID}
-	if m.GetName() != id.Name {
-		out.Renamed = m.GetName()
-	}
 	id.Generation, id.Name = m.GetGeneration(), m.GetName()
 	batch, err := core.Join(id, m.GetServers())
 	if err != nil {
-		return nil, err
+		return err
 	}
-	return out, d.reenter(was, batch)
+	return d.reenter(was, batch)
 }
 
 // reenter leaves the world that was, if any, as a daemon that ends does, and enters

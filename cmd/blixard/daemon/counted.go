@@ -8,7 +8,7 @@ import (
 
 	"github.com/blixard/blixard/core"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/proto/blixard/log/v1/logv1connect"
+	"github.com/blixard/blixard/proto/blixard/v1/blixardv1connect"
 	"github.com/blixard/blixard/rpc"
 	"github.com/blixard/blixard/vmm"
 )
@@ -59,7 +59,7 @@ func NewCounted() *counted {
 	for _, kind := range eventsOfNote {
 		c.events.WithLabelValues(kind)
 	}
-	c.open.WithLabelValues(rpc.Method(logv1connect.WatchServiceWatchProcedure))
+	c.open.WithLabelValues(rpc.Method(blixardv1connect.WatchServiceWatchProcedure))
 	return c
 }
 

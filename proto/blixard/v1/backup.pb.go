@@ -38,7 +38,7 @@ type VMBackup struct {
 	Images []*ImageRef `protobuf:"bytes,9,rep,name=images,proto3" json:"images,omitempty"`
 	// The disks, in the order in which they follow.
 	Disks []*VMBackupDisk `protobuf:"bytes,10,rep,name=disks,proto3" json:"disks,omitempty"`
-	// The VM was paused, so its disks are as after a loss of power.
+	// The VM was paused, so its disks are in the same state as after a power failure.
 	Paused bool `protobuf:"varint,11,opt,name=paused,proto3" json:"paused,omitempty"`
 	// Set if the backup has the memory. The disks are then files of a snapshot, with the paths
 	// disks/NAME.raw.
@@ -161,7 +161,7 @@ func (x *VMBackup) GetMemory() *VMBackupMemory {
 	return nil
 }
 
-// VMBackupMemory says what can continue from the memory in a backup.
+// VMBackupMemory describes the hypervisor that can resume from the memory in a backup.
 type VMBackupMemory struct {
 	state             protoimpl.MessageState `protogen:"open.v1"`
 	Hypervisor        Hypervisor             `protobuf:"varint,1,opt,name=hypervisor,proto3,enum=blixard.v1.Hypervisor" json:"hypervisor,omitempty"`
@@ -378,23 +378,23 @@ type isVMBackupPart_Part interface {
 }
 
 type VMBackupPart_Image struct {
-	// Some of the first image that is not complete yet.
+	// A piece of the first image that is not complete yet.
 	Image []byte `protobuf:"bytes,1,opt,name=image,proto3,oneof"`
 }
 
 type VMBackupPart_Disk struct {
-	// Some of the first disk that has not ended yet.
+	// A piece of the first disk that has not ended yet.
 	Disk *DiskData `protobuf:"bytes,2,opt,name=disk,proto3,oneof"`
 }
 
 type VMBackupPart_File struct {
-	// Some of the first file of the snapshot that has not ended yet. The first file is its
+	// A piece of the first file of the snapshot that has not ended yet. The first file is its
 	// manifest.
 	File *DiskData `protobuf:"bytes,3,opt,name=file,proto3,oneof"`
 }
 
 type VMBackupPart_End struct {
-	// All parts have come.
+	// The last part.
 	End bool `protobuf:"varint,4,opt,name=end,proto3,oneof"`
 }
 

@@ -23,7 +23,7 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// Cluster is what a node knows about its cluster.
+// Cluster is one node's view of its cluster.
 type Cluster struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Empty: the node is not in a cluster.
@@ -98,7 +98,7 @@ func (x *Cluster) GetStatus() *ClusterStatus {
 // ClusterStatus is the state of a cluster, seen from one node.
 type ClusterStatus struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The name of the node that was asked.
+	// The name of the node that was called.
 	Node string `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
 	// The name of the server that leads; empty: none is known.
 	Leader string `protobuf:"bytes,2,opt,name=leader,proto3" json:"leader,omitempty"`
@@ -106,13 +106,13 @@ type ClusterStatus struct {
 	Quorum bool `protobuf:"varint,3,opt,name=quorum,proto3" json:"quorum,omitempty"`
 	// Sentences for people: whether there is a quorum, and what to do next.
 	Message string `protobuf:"bytes,4,opt,name=message,proto3" json:"message,omitempty"`
-	// The version of the node that was asked.
+	// The version of the node that was called.
 	Version string `protobuf:"bytes,5,opt,name=version,proto3" json:"version,omitempty"`
 	// The newest revision that a majority has stored.
 	CommittedRevision uint64 `protobuf:"varint,6,opt,name=committed_revision,json=committedRevision,proto3" json:"committed_revision,omitempty"`
 	// The hash of the state, in hexadecimal. It is equal on all servers at equal revisions.
 	StateHash string `protobuf:"bytes,7,opt,name=state_hash,json=stateHash,proto3" json:"state_hash,omitempty"`
-	// The members. A node that is not a server only knows the servers.
+	// The members. A node that is not a server lists only the servers.
 	Nodes         []*Node `protobuf:"bytes,8,rep,name=nodes,proto3" json:"nodes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -225,7 +225,7 @@ type Settings struct {
 	Level uint32 `protobuf:"varint,8,opt,name=level,proto3" json:"level,omitempty"`
 	// How long after the loss of a host its VMs start elsewhere. It follows from the lease.
 	ReplaceTime *durationpb.Duration `protobuf:"bytes,9,opt,name=replace_time,json=replaceTime,proto3" json:"replace_time,omitempty"`
-	// How long after the loss of a host even VMs that wait for it have surely ended. It follows
+	// How long after the loss of a host even VMs that stay on it have certainly ended. It follows
 	// from the long lease.
 	EndTime *durationpb.Duration `protobuf:"bytes,10,opt,name=end_time,json=endTime,proto3" json:"end_time,omitempty"`
 	// How much larger the writable layers of container images may be than the host's disk
@@ -1089,7 +1089,7 @@ func (x *ClusterBackup) GetVmCount() uint32 {
 type RestoreClusterRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Only in the first message: no VM of the old cluster runs on any machine. Otherwise, its VMs
-	// start when their longest lease has surely ended.
+	// start when their longest lease has certainly ended.
 	HostsOff bool `protobuf:"varint,1,opt,name=hosts_off,json=hostsOff,proto3" json:"hosts_off,omitempty"`
 	// The content of the file.
 	Data          []byte `protobuf:"bytes,2,opt,name=data,proto3" json:"data,omitempty"`

@@ -22,7 +22,7 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// Event says that something has happened.
+// Event records a change in the cluster.
 type Event struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The revision of the cluster at which it happened.
@@ -37,7 +37,7 @@ type Event struct {
 	Node string `protobuf:"bytes,6,opt,name=node,proto3" json:"node,omitempty"`
 	// A sentence for people.
 	Message string `protobuf:"bytes,7,opt,name=message,proto3" json:"message,omitempty"`
-	// Who asked for the change; empty: the cluster itself.
+	// The user who requested the change; empty: the cluster itself.
 	Principal     string `protobuf:"bytes,8,opt,name=principal,proto3" json:"principal,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

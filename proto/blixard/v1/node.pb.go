@@ -256,7 +256,7 @@ func (x *Node) GetStatus() *NodeStatus {
 	return nil
 }
 
-// NodeSpec is what users have asked of a node.
+// NodeSpec is the desired state of a node.
 type NodeSpec struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The node gets no new VMs.
@@ -390,7 +390,7 @@ type NodeStatus struct {
 	Drain *NodeDrainStatus `protobuf:"bytes,12,opt,name=drain,proto3" json:"drain,omitempty"`
 	// Why the node gets no new VMs; empty: it can get some.
 	Message string `protobuf:"bytes,13,opt,name=message,proto3" json:"message,omitempty"`
-	// One word for programs, which says more than the phase: DiskFull, MachineOff, NoLease or
+	// One word for programs, with more detail than the phase: DiskFull, MachineOff, NoLease or
 	// Removed. Empty: none of them.
 	Reason string `protobuf:"bytes,14,opt,name=reason,proto3" json:"reason,omitempty"`
 	// The server votes. A new server first copies the state of the cluster.

@@ -183,7 +183,7 @@ func (x *Snapshot) GetStatus() *SnapshotStatus {
 	return nil
 }
 
-// SnapshotSpec says what was saved.
+// SnapshotSpec identifies the VM that was saved.
 type SnapshotSpec struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Vm    string                 `protobuf:"bytes,1,opt,name=vm,proto3" json:"vm,omitempty"`
@@ -879,7 +879,10 @@ type CloneSnapshotRequest struct {
 	// The name of the new VM.
 	Vm string `protobuf:"bytes,5,opt,name=vm,proto3" json:"vm,omitempty"`
 	// Continue from the saved memory instead of booting from the disks.
-	Memory        bool `protobuf:"varint,6,opt,name=memory,proto3" json:"memory,omitempty"`
+	Memory bool `protobuf:"varint,6,opt,name=memory,proto3" json:"memory,omitempty"`
+	// The labels and annotations of the new VM.
+	Labels        map[string]string `protobuf:"bytes,7,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	Annotations   map[string]string `protobuf:"bytes,8,rep,name=annotations,proto3" json:"annotations,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -954,6 +957,20 @@ func (x *CloneSnapshotRequest) GetMemory() bool {
 		return x.Memory
 	}
 	return false
+}
+
+func (x *CloneSnapshotRequest) GetLabels() map[string]string {
+	if x != nil {
+		return x.Labels
+	}
+	return nil
+}
+
+func (x *CloneSnapshotRequest) GetAnnotations() map[string]string {
+	if x != nil {
+		return x.Annotations
+	}
+	return nil
 }
 
 type ReadSnapshotRequest struct {
@@ -1316,7 +1333,7 @@ const file_blixard_v1_snapshot_proto_rawDesc = "" +
 	"request_id\x18\x01 \x01(\tR\trequestId\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x03 \x01(\tR\x03uid\x12\x1a\n" +
-	"\brevision\x18\x04 \x01(\x04R\brevision\"\x9f\x01\n" +
+	"\brevision\x18\x04 \x01(\x04R\brevision\"\xb5\x03\n" +
 	"\x14CloneSnapshotRequest\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\tR\trequestId\x12\x12\n" +
@@ -1324,7 +1341,15 @@ const file_blixard_v1_snapshot_proto_rawDesc = "" +
 	"\x03uid\x18\x03 \x01(\tR\x03uid\x12\x1a\n" +
 	"\brevision\x18\x04 \x01(\x04R\brevision\x12\x0e\n" +
 	"\x02vm\x18\x05 \x01(\tR\x02vm\x12\x16\n" +
-	"\x06memory\x18\x06 \x01(\bR\x06memory\")\n" +
+	"\x06memory\x18\x06 \x01(\bR\x06memory\x12D\n" +
+	"\x06labels\x18\a \x03(\v2,.blixard.v1.CloneSnapshotRequest.LabelsEntryR\x06labels\x12S\n" +
+	"\vannotations\x18\b \x03(\v21.blixard.v1.CloneSnapshotRequest.AnnotationsEntryR\vannotations\x1a9\n" +
+	"\vLabelsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +
+	"\x10AnnotationsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\")\n" +
 	"\x13ReadSnapshotRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"r\n" +
 	"\x14ReadSnapshotResponse\x120\n" +
@@ -1376,7 +1401,7 @@ func file_blixard_v1_snapshot_proto_rawDescGZIP() []byte {
 }
 
 var file_blixard_v1_snapshot_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_blixard_v1_snapshot_proto_msgTypes = make([]protoimpl.MessageInfo, 22)
+var file_blixard_v1_snapshot_proto_msgTypes = make([]protoimpl.MessageInfo, 24)
 var file_blixard_v1_snapshot_proto_goTypes = []any{
 	(SnapshotPhase)(0),             // 0: blixard.v1.SnapshotPhase
 	(*Snapshot)(nil),               // 1: blixard.v1.Snapshot
@@ -1401,58 +1426,62 @@ var file_blixard_v1_snapshot_proto_goTypes = []any{
 	nil,                            // 20: blixard.v1.ListSnapshotsRequest.LabelsEntry
 	nil,                            // 21: blixard.v1.UpdateSnapshotRequest.LabelsEntry
 	nil,                            // 22: blixard.v1.UpdateSnapshotRequest.AnnotationsEntry
-	(*timestamppb.Timestamp)(nil),  // 23: google.protobuf.Timestamp
-	(*VMSpec)(nil),                 // 24: blixard.v1.VMSpec
-	(Hypervisor)(0),                // 25: blixard.v1.Hypervisor
-	(*durationpb.Duration)(nil),    // 26: google.protobuf.Duration
-	(*DiskData)(nil),               // 27: blixard.v1.DiskData
-	(*VM)(nil),                     // 28: blixard.v1.VM
+	nil,                            // 23: blixard.v1.CloneSnapshotRequest.LabelsEntry
+	nil,                            // 24: blixard.v1.CloneSnapshotRequest.AnnotationsEntry
+	(*timestamppb.Timestamp)(nil),  // 25: google.protobuf.Timestamp
+	(*VMSpec)(nil),                 // 26: blixard.v1.VMSpec
+	(Hypervisor)(0),                // 27: blixard.v1.Hypervisor
+	(*durationpb.Duration)(nil),    // 28: google.protobuf.Duration
+	(*DiskData)(nil),               // 29: blixard.v1.DiskData
+	(*VM)(nil),                     // 30: blixard.v1.VM
 }
 var file_blixard_v1_snapshot_proto_depIdxs = []int32{
 	16, // 0: blixard.v1.Snapshot.labels:type_name -> blixard.v1.Snapshot.LabelsEntry
 	17, // 1: blixard.v1.Snapshot.annotations:type_name -> blixard.v1.Snapshot.AnnotationsEntry
-	23, // 2: blixard.v1.Snapshot.create_time:type_name -> google.protobuf.Timestamp
+	25, // 2: blixard.v1.Snapshot.create_time:type_name -> google.protobuf.Timestamp
 	2,  // 3: blixard.v1.Snapshot.spec:type_name -> blixard.v1.SnapshotSpec
 	3,  // 4: blixard.v1.Snapshot.status:type_name -> blixard.v1.SnapshotStatus
-	24, // 5: blixard.v1.SnapshotSpec.vm_spec:type_name -> blixard.v1.VMSpec
+	26, // 5: blixard.v1.SnapshotSpec.vm_spec:type_name -> blixard.v1.VMSpec
 	0,  // 6: blixard.v1.SnapshotStatus.phase:type_name -> blixard.v1.SnapshotPhase
-	25, // 7: blixard.v1.SnapshotStatus.hypervisor:type_name -> blixard.v1.Hypervisor
-	26, // 8: blixard.v1.SnapshotStatus.pause:type_name -> google.protobuf.Duration
+	27, // 7: blixard.v1.SnapshotStatus.hypervisor:type_name -> blixard.v1.Hypervisor
+	28, // 8: blixard.v1.SnapshotStatus.pause:type_name -> google.protobuf.Duration
 	18, // 9: blixard.v1.CreateSnapshotRequest.labels:type_name -> blixard.v1.CreateSnapshotRequest.LabelsEntry
 	19, // 10: blixard.v1.CreateSnapshotRequest.annotations:type_name -> blixard.v1.CreateSnapshotRequest.AnnotationsEntry
 	20, // 11: blixard.v1.ListSnapshotsRequest.labels:type_name -> blixard.v1.ListSnapshotsRequest.LabelsEntry
 	1,  // 12: blixard.v1.ListSnapshotsResponse.snapshots:type_name -> blixard.v1.Snapshot
 	21, // 13: blixard.v1.UpdateSnapshotRequest.labels:type_name -> blixard.v1.UpdateSnapshotRequest.LabelsEntry
 	22, // 14: blixard.v1.UpdateSnapshotRequest.annotations:type_name -> blixard.v1.UpdateSnapshotRequest.AnnotationsEntry
-	1,  // 15: blixard.v1.ReadSnapshotResponse.snapshot:type_name -> blixard.v1.Snapshot
-	27, // 16: blixard.v1.ReadSnapshotResponse.data:type_name -> blixard.v1.DiskData
-	15, // 17: blixard.v1.WriteSnapshotRequest.options:type_name -> blixard.v1.WriteSnapshotOptions
-	27, // 18: blixard.v1.WriteSnapshotRequest.data:type_name -> blixard.v1.DiskData
-	24, // 19: blixard.v1.WriteSnapshotOptions.vm_spec:type_name -> blixard.v1.VMSpec
-	25, // 20: blixard.v1.WriteSnapshotOptions.hypervisor:type_name -> blixard.v1.Hypervisor
-	4,  // 21: blixard.v1.SnapshotService.CreateSnapshot:input_type -> blixard.v1.CreateSnapshotRequest
-	5,  // 22: blixard.v1.SnapshotService.GetSnapshot:input_type -> blixard.v1.GetSnapshotRequest
-	6,  // 23: blixard.v1.SnapshotService.ListSnapshots:input_type -> blixard.v1.ListSnapshotsRequest
-	8,  // 24: blixard.v1.SnapshotService.UpdateSnapshot:input_type -> blixard.v1.UpdateSnapshotRequest
-	9,  // 25: blixard.v1.SnapshotService.DeleteSnapshot:input_type -> blixard.v1.DeleteSnapshotRequest
-	10, // 26: blixard.v1.SnapshotService.RestoreSnapshot:input_type -> blixard.v1.RestoreSnapshotRequest
-	11, // 27: blixard.v1.SnapshotService.CloneSnapshot:input_type -> blixard.v1.CloneSnapshotRequest
-	12, // 28: blixard.v1.SnapshotService.ReadSnapshot:input_type -> blixard.v1.ReadSnapshotRequest
-	14, // 29: blixard.v1.SnapshotService.WriteSnapshot:input_type -> blixard.v1.WriteSnapshotRequest
-	1,  // 30: blixard.v1.SnapshotService.CreateSnapshot:output_type -> blixard.v1.Snapshot
-	1,  // 31: blixard.v1.SnapshotService.GetSnapshot:output_type -> blixard.v1.Snapshot
-	7,  // 32: blixard.v1.SnapshotService.ListSnapshots:output_type -> blixard.v1.ListSnapshotsResponse
-	1,  // 33: blixard.v1.SnapshotService.UpdateSnapshot:output_type -> blixard.v1.Snapshot
-	1,  // 34: blixard.v1.SnapshotService.DeleteSnapshot:output_type -> blixard.v1.Snapshot
-	28, // 35: blixard.v1.SnapshotService.RestoreSnapshot:output_type -> blixard.v1.VM
-	28, // 36: blixard.v1.SnapshotService.CloneSnapshot:output_type -> blixard.v1.VM
-	13, // 37: blixard.v1.SnapshotService.ReadSnapshot:output_type -> blixard.v1.ReadSnapshotResponse
-	1,  // 38: blixard.v1.SnapshotService.WriteSnapshot:output_type -> blixard.v1.Snapshot
-	30, // [30:39] is the sub-list for method output_type
-	21, // [21:30] is the sub-list for method input_type
-	21, // [21:21] is the sub-list for extension type_name
-	21, // [21:21] is the sub-list for extension extendee
-	0,  // [0:21] is the sub-list for field type_name
+	23, // 15: blixard.v1.CloneSnapshotRequest.labels:type_name -> blixard.v1.CloneSnapshotRequest.LabelsEntry
+	24, // 16: blixard.v1.CloneSnapshotRequest.annotations:type_name -> blixard.v1.CloneSnapshotRequest.AnnotationsEntry
+	1,  // 17: blixard.v1.ReadSnapshotResponse.snapshot:type_name -> blixard.v1.Snapshot
+	29, // 18: blixard.v1.ReadSnapshotResponse.data:type_name -> blixard.v1.DiskData
+	15, // 19: blixard.v1.WriteSnapshotRequest.options:type_name -> blixard.v1.WriteSnapshotOptions
+	29, // 20: blixard.v1.WriteSnapshotRequest.data:type_name -> blixard.v1.DiskData
+	26, // 21: blixard.v1.WriteSnapshotOptions.vm_spec:type_name -> blixard.v1.VMSpec
+	27, // 22: blixard.v1.WriteSnapshotOptions.hypervisor:type_name -> blixard.v1.Hypervisor
+	4,  // 23: blixard.v1.SnapshotService.CreateSnapshot:input_type -> blixard.v1.CreateSnapshotRequest
+	5,  // 24: blixard.v1.SnapshotService.GetSnapshot:input_type -> blixard.v1.GetSnapshotRequest
+	6,  // 25: blixard.v1.SnapshotService.ListSnapshots:input_type -> blixard.v1.ListSnapshotsRequest
+	8,  // 26: blixard.v1.SnapshotService.UpdateSnapshot:input_type -> blixard.v1.UpdateSnapshotRequest
+	9,  // 27: blixard.v1.SnapshotService.DeleteSnapshot:input_type -> blixard.v1.DeleteSnapshotRequest
+	10, // 28: blixard.v1.SnapshotService.RestoreSnapshot:input_type -> blixard.v1.RestoreSnapshotRequest
+	11, // 29: blixard.v1.SnapshotService.CloneSnapshot:input_type -> blixard.v1.CloneSnapshotRequest
+	12, // 30: blixard.v1.SnapshotService.ReadSnapshot:input_type -> blixard.v1.ReadSnapshotRequest
+	14, // 31: blixard.v1.SnapshotService.WriteSnapshot:input_type -> blixard.v1.WriteSnapshotRequest
+	1,  // 32: blixard.v1.SnapshotService.CreateSnapshot:output_type -> blixard.v1.Snapshot
+	1,  // 33: blixard.v1.SnapshotService.GetSnapshot:output_type -> blixard.v1.Snapshot
+	7,  // 34: blixard.v1.SnapshotService.ListSnapshots:output_type -> blixard.v1.ListSnapshotsResponse
+	1,  // 35: blixard.v1.SnapshotService.UpdateSnapshot:output_type -> blixard.v1.Snapshot
+	1,  // 36: blixard.v1.SnapshotService.DeleteSnapshot:output_type -> blixard.v1.Snapshot
+	30, // 37: blixard.v1.SnapshotService.RestoreSnapshot:output_type -> blixard.v1.VM
+	30, // 38: blixard.v1.SnapshotService.CloneSnapshot:output_type -> blixard.v1.VM
+	13, // 39: blixard.v1.SnapshotService.ReadSnapshot:output_type -> blixard.v1.ReadSnapshotResponse
+	1,  // 40: blixard.v1.SnapshotService.WriteSnapshot:output_type -> blixard.v1.Snapshot
+	32, // [32:41] is the sub-list for method output_type
+	23, // [23:32] is the sub-list for method input_type
+	23, // [23:23] is the sub-list for extension type_name
+	23, // [23:23] is the sub-list for extension extendee
+	0,  // [0:23] is the sub-list for field type_name
 }
 
 func init() { file_blixard_v1_snapshot_proto_init() }
@@ -1469,7 +1498,7 @@ func file_blixard_v1_snapshot_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_v1_snapshot_proto_rawDesc), len(file_blixard_v1_snapshot_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   22,
+			NumMessages:   24,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -133,7 +133,7 @@ func (Machine) EnumDescriptor() ([]byte, []int) {
 	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{1}
 }
 
-// RestartPolicy says after which ends a VM starts again.
+// RestartPolicy defines when a VM that has ended is restarted.
 type RestartPolicy int32
 
 const (
@@ -188,7 +188,7 @@ func (RestartPolicy) EnumDescriptor() ([]byte, []int) {
 	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{2}
 }
 
-// OnHostLoss says what happens to a VM when its host is lost.
+// OnHostLoss defines what happens to a VM when its host is lost.
 type OnHostLoss int32
 
 const (
@@ -241,7 +241,7 @@ func (OnHostLoss) EnumDescriptor() ([]byte, []int) {
 	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{3}
 }
 
-// OnUpdate says when a changed spec takes effect.
+// OnUpdate defines when a changed spec takes effect.
 type OnUpdate int32
 
 const (
@@ -353,7 +353,7 @@ type VMSpec struct {
 	Vcpus uint32 `protobuf:"varint,2,opt,name=vcpus,proto3" json:"vcpus,omitempty"`
 	// A multiple of 1 MiB, from 32 MiB to 16 TiB (default 512 MiB).
 	MemoryBytes uint64 `protobuf:"varint,3,opt,name=memory_bytes,json=memoryBytes,proto3" json:"memory_bytes,omitempty"`
-	// What the VM runs. Another source needs another VM.
+	// The system that the VM runs. An update can't change the kind of source.
 	//
 	// Types that are valid to be assigned to Source:
 	//
@@ -1199,7 +1199,7 @@ func (x *Process) GetEnv() map[string]string {
 // Nixos is a NixOS system that the host builds.
 type Nixos struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// At most 16. Without a disk that is mounted at /, the system forgets its files at each
+	// At most 16. Without a disk that is mounted at /, the system loses its files at each
 	// start.
 	Disks []*NixosDisk `protobuf:"bytes,1,rep,name=disks,proto3" json:"disks,omitempty"`
 	// NixOS modules, at most 64.
@@ -1863,7 +1863,7 @@ type Bandwidth struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// 8192 to 1099511627776.
 	BytesPerSecond uint64 `protobuf:"varint,1,opt,name=bytes_per_second,json=bytesPerSecond,proto3" json:"bytes_per_second,omitempty"`
-	// What may pass at once after a pause, 65536 to 1073741824 (default: that of 50 ms).
+	// The data that may pass at once after a pause, 65536 to 1073741824 (default: that of 50 ms).
 	BurstBytes    uint64 `protobuf:"varint,2,opt,name=burst_bytes,json=burstBytes,proto3" json:"burst_bytes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

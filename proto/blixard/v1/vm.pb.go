@@ -93,7 +93,7 @@ const (
 	VMPhase_VM_PHASE_PAUSED   VMPhase = 5
 	VMPhase_VM_PHASE_STOPPING VMPhase = 6
 	VMPhase_VM_PHASE_STOPPED  VMPhase = 7
-	// The VM ended or did not start. Blixard tries again, unless the restart policy says
+	// The VM ended or did not start. Blixard tries again, unless the restart policy is
 	// never.
 	VMPhase_VM_PHASE_FAILED VMPhase = 8
 	// The VM's host does not respond. The VM may still run there.
@@ -297,25 +297,49 @@ const (
 	VMCondition_VM_CONDITION_PAUSED  VMCondition = 3
 	VMCondition_VM_CONDITION_STOPPED VMCondition = 4
 	VMCondition_VM_CONDITION_DELETED VMCondition = 5
+	// The VM runs, or has run: it was paused since, or has ended without a failure.
+	VMCondition_VM_CONDITION_STARTED VMCondition = 6
+	// The host has everything that the newest spec needs. A stopped VM needs nothing.
+	VMCondition_VM_CONDITION_BUILT VMCondition = 7
+	// As VM_CONDITION_BUILT, and all of VMBuild.prebuild_nodes have the result.
+	VMCondition_VM_CONDITION_PREBUILT VMCondition = 8
+	// The memory of the guest is not being changed. VMStatus.memory_message shows a failure.
+	VMCondition_VM_CONDITION_RESIZED VMCondition = 9
+	// The last migration has succeeded, and the VM has started on the target.
+	VMCondition_VM_CONDITION_MIGRATED VMCondition = 10
+	// The last migration has ended, with any result.
+	VMCondition_VM_CONDITION_NOT_MIGRATING VMCondition = 11
 )
 
 // Enum value maps for VMCondition.
 var (
 	VMCondition_name = map[int32]string{
-		0: "VM_CONDITION_UNSPECIFIED",
-		1: "VM_CONDITION_RUNNING",
-		2: "VM_CONDITION_HEALTHY",
-		3: "VM_CONDITION_PAUSED",
-		4: "VM_CONDITION_STOPPED",
-		5: "VM_CONDITION_DELETED",
+		0:  "VM_CONDITION_UNSPECIFIED",
+		1:  "VM_CONDITION_RUNNING",
+		2:  "VM_CONDITION_HEALTHY",
+		3:  "VM_CONDITION_PAUSED",
+		4:  "VM_CONDITION_STOPPED",
+		5:  "VM_CONDITION_DELETED",
+		6:  "VM_CONDITION_STARTED",
+		7:  "VM_CONDITION_BUILT",
+		8:  "VM_CONDITION_PREBUILT",
+		9:  "VM_CONDITION_RESIZED",
+		10: "VM_CONDITION_MIGRATED",
+		11: "VM_CONDITION_NOT_MIGRATING",
 	}
 	VMCondition_value = map[string]int32{
-		"VM_CONDITION_UNSPECIFIED": 0,
-		"VM_CONDITION_RUNNING":     1,
-		"VM_CONDITION_HEALTHY":     2,
-		"VM_CONDITION_PAUSED":      3,
-		"VM_CONDITION_STOPPED":     4,
-		"VM_CONDITION_DELETED":     5,
+		"VM_CONDITION_UNSPECIFIED":   0,
+		"VM_CONDITION_RUNNING":       1,
+		"VM_CONDITION_HEALTHY":       2,
+		"VM_CONDITION_PAUSED":        3,
+		"VM_CONDITION_STOPPED":       4,
+		"VM_CONDITION_DELETED":       5,
+		"VM_CONDITION_STARTED":       6,
+		"VM_CONDITION_BUILT":         7,
+		"VM_CONDITION_PREBUILT":      8,
+		"VM_CONDITION_RESIZED":       9,
+		"VM_CONDITION_MIGRATED":      10,
+		"VM_CONDITION_NOT_MIGRATING": 11,
 	}
 )
 
@@ -2537,7 +2561,7 @@ type WaitVMRequest struct {
 	// The status must reflect this revision: VM.revision in the answer to a change.
 	Revision  uint64      `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
 	Condition VMCondition `protobuf:"varint,4,opt,name=condition,proto3,enum=blixard.v1.VMCondition" json:"condition,omitempty"`
-	// At most 10 min (default 30 s).
+	// At most 10 min (default 30 s). 0: check the condition once.
 	Timeout       *durationpb.Duration `protobuf:"bytes,5,opt,name=timeout,proto3" json:"timeout,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2712,8 +2736,10 @@ type VMGeneration struct {
 	Generation uint32                 `protobuf:"varint,1,opt,name=generation,proto3" json:"generation,omitempty"`
 	Spec       *VMSpec                `protobuf:"bytes,2,opt,name=spec,proto3" json:"spec,omitempty"`
 	// When the next generation replaced it.
-	ReplaceTime   *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=replace_time,json=replaceTime,proto3" json:"replace_time,omitempty"`
-	Build         *VMBuild               `protobuf:"bytes,4,opt,name=build,proto3" json:"build,omitempty"`
+	ReplaceTime *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=replace_time,json=replaceTime,proto3" json:"replace_time,omitempty"`
+	Build       *VMBuild               `protobuf:"bytes,4,opt,name=build,proto3" json:"build,omitempty"`
+	// As VM.effective_spec. Only set for the generation with which the VM was last started.
+	EffectiveSpec *VMSpec `protobuf:"bytes,5,opt,name=effective_spec,json=effectiveSpec,proto3" json:"effective_spec,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2776,6 +2802,13 @@ func (x *VMGeneration) GetBuild() *VMBuild {
 	return nil
 }
 
+func (x *VMGeneration) GetEffectiveSpec() *VMSpec {
+	if x != nil {
+		return x.EffectiveSpec
+	}
+	return nil
+}
+
 type ExplainVMRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -2831,7 +2864,7 @@ func (x *ExplainVMRequest) GetStale() bool {
 
 type ExplainVMResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// A sentence that says where the VM is, and why.
+	// A sentence that explains where the VM is, and why.
 	Summary       string              `protobuf:"bytes,1,opt,name=summary,proto3" json:"summary,omitempty"`
 	Verdicts      []*PlacementVerdict `protobuf:"bytes,2,rep,name=verdicts,proto3" json:"verdicts,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -2882,7 +2915,7 @@ func (x *ExplainVMResponse) GetVerdicts() []*PlacementVerdict {
 	return nil
 }
 
-// PlacementVerdict says whether a host can run a VM.
+// PlacementVerdict shows whether a host can run a VM.
 type PlacementVerdict struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Node   string                 `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
@@ -3356,14 +3389,15 @@ const file_blixard_v1_vm_proto_rawDesc = "" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05stale\x18\x02 \x01(\bR\x05stale\"W\n" +
 	"\x19ListVMGenerationsResponse\x12:\n" +
-	"\vgenerations\x18\x01 \x03(\v2\x18.blixard.v1.VMGenerationR\vgenerations\"\xc0\x01\n" +
+	"\vgenerations\x18\x01 \x03(\v2\x18.blixard.v1.VMGenerationR\vgenerations\"\xfb\x01\n" +
 	"\fVMGeneration\x12\x1e\n" +
 	"\n" +
 	"generation\x18\x01 \x01(\rR\n" +
 	"generation\x12&\n" +
 	"\x04spec\x18\x02 \x01(\v2\x12.blixard.v1.VMSpecR\x04spec\x12=\n" +
 	"\freplace_time\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\vreplaceTime\x12)\n" +
-	"\x05build\x18\x04 \x01(\v2\x13.blixard.v1.VMBuildR\x05build\"<\n" +
+	"\x05build\x18\x04 \x01(\v2\x13.blixard.v1.VMBuildR\x05build\x129\n" +
+	"\x0eeffective_spec\x18\x05 \x01(\v2\x12.blixard.v1.VMSpecR\reffectiveSpec\"<\n" +
 	"\x10ExplainVMRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05stale\x18\x02 \x01(\bR\x05stale\"g\n" +
@@ -3419,14 +3453,21 @@ const file_blixard_v1_vm_proto_rawDesc = "" +
 	"\x14MIGRATION_STATE_DONE\x10\x05\x12\x1e\n" +
 	"\x1aMIGRATION_STATE_CANCELLING\x10\x06\x12\x1a\n" +
 	"\x16MIGRATION_STATE_FAILED\x10\a\x12\x1b\n" +
-	"\x17MIGRATION_STATE_LEAVING\x10\b*\xac\x01\n" +
+	"\x17MIGRATION_STATE_LEAVING\x10\b*\xce\x02\n" +
 	"\vVMCondition\x12\x1c\n" +
 	"\x18VM_CONDITION_UNSPECIFIED\x10\x00\x12\x18\n" +
 	"\x14VM_CONDITION_RUNNING\x10\x01\x12\x18\n" +
 	"\x14VM_CONDITION_HEALTHY\x10\x02\x12\x17\n" +
 	"\x13VM_CONDITION_PAUSED\x10\x03\x12\x18\n" +
 	"\x14VM_CONDITION_STOPPED\x10\x04\x12\x18\n" +
-	"\x14VM_CONDITION_DELETED\x10\x052\x8d\t\n" +
+	"\x14VM_CONDITION_DELETED\x10\x05\x12\x18\n" +
+	"\x14VM_CONDITION_STARTED\x10\x06\x12\x16\n" +
+	"\x12VM_CONDITION_BUILT\x10\a\x12\x19\n" +
+	"\x15VM_CONDITION_PREBUILT\x10\b\x12\x18\n" +
+	"\x14VM_CONDITION_RESIZED\x10\t\x12\x19\n" +
+	"\x15VM_CONDITION_MIGRATED\x10\n" +
+	"\x12\x1e\n" +
+	"\x1aVM_CONDITION_NOT_MIGRATING\x10\v2\x8d\t\n" +
 	"\tVMService\x127\n" +
 	"\bCreateVM\x12\x1b.blixard.v1.CreateVMRequest\x1a\x0e.blixard.v1.VM\x126\n" +
 	"\x05GetVM\x12\x18.blixard.v1.GetVMRequest\x1a\x0e.blixard.v1.VM\"\x03\x90\x02\x01\x12G\n" +
@@ -3552,48 +3593,49 @@ var file_blixard_v1_vm_proto_depIdxs = []int32{
 	46, // 35: blixard.v1.VMGeneration.spec:type_name -> blixard.v1.VMSpec
 	45, // 36: blixard.v1.VMGeneration.replace_time:type_name -> google.protobuf.Timestamp
 	12, // 37: blixard.v1.VMGeneration.build:type_name -> blixard.v1.VMBuild
-	35, // 38: blixard.v1.ExplainVMResponse.verdicts:type_name -> blixard.v1.PlacementVerdict
-	14, // 39: blixard.v1.VMService.CreateVM:input_type -> blixard.v1.CreateVMRequest
-	15, // 40: blixard.v1.VMService.GetVM:input_type -> blixard.v1.GetVMRequest
-	16, // 41: blixard.v1.VMService.ListVMs:input_type -> blixard.v1.ListVMsRequest
-	18, // 42: blixard.v1.VMService.UpdateVM:input_type -> blixard.v1.UpdateVMRequest
-	19, // 43: blixard.v1.VMService.DeleteVM:input_type -> blixard.v1.DeleteVMRequest
-	20, // 44: blixard.v1.VMService.StartVM:input_type -> blixard.v1.StartVMRequest
-	21, // 45: blixard.v1.VMService.StopVM:input_type -> blixard.v1.StopVMRequest
-	22, // 46: blixard.v1.VMService.RestartVM:input_type -> blixard.v1.RestartVMRequest
-	23, // 47: blixard.v1.VMService.PauseVM:input_type -> blixard.v1.PauseVMRequest
-	24, // 48: blixard.v1.VMService.ResumeVM:input_type -> blixard.v1.ResumeVMRequest
-	25, // 49: blixard.v1.VMService.RollbackVM:input_type -> blixard.v1.RollbackVMRequest
-	26, // 50: blixard.v1.VMService.BuildVM:input_type -> blixard.v1.BuildVMRequest
-	27, // 51: blixard.v1.VMService.MigrateVM:input_type -> blixard.v1.MigrateVMRequest
-	28, // 52: blixard.v1.VMService.CancelVMMigration:input_type -> blixard.v1.CancelVMMigrationRequest
-	29, // 53: blixard.v1.VMService.WaitVM:input_type -> blixard.v1.WaitVMRequest
-	30, // 54: blixard.v1.VMService.ListVMGenerations:input_type -> blixard.v1.ListVMGenerationsRequest
-	33, // 55: blixard.v1.VMService.ExplainVM:input_type -> blixard.v1.ExplainVMRequest
-	36, // 56: blixard.v1.VMService.StreamVMLogs:input_type -> blixard.v1.StreamVMLogsRequest
-	5,  // 57: blixard.v1.VMService.CreateVM:output_type -> blixard.v1.VM
-	5,  // 58: blixard.v1.VMService.GetVM:output_type -> blixard.v1.VM
-	17, // 59: blixard.v1.VMService.ListVMs:output_type -> blixard.v1.ListVMsResponse
-	5,  // 60: blixard.v1.VMService.UpdateVM:output_type -> blixard.v1.VM
-	5,  // 61: blixard.v1.VMService.DeleteVM:output_type -> blixard.v1.VM
-	5,  // 62: blixard.v1.VMService.StartVM:output_type -> blixard.v1.VM
-	5,  // 63: blixard.v1.VMService.StopVM:output_type -> blixard.v1.VM
-	5,  // 64: blixard.v1.VMService.RestartVM:output_type -> blixard.v1.VM
-	5,  // 65: blixard.v1.VMService.PauseVM:output_type -> blixard.v1.VM
-	5,  // 66: blixard.v1.VMService.ResumeVM:output_type -> blixard.v1.VM
-	5,  // 67: blixard.v1.VMService.RollbackVM:output_type -> blixard.v1.VM
-	5,  // 68: blixard.v1.VMService.BuildVM:output_type -> blixard.v1.VM
-	5,  // 69: blixard.v1.VMService.MigrateVM:output_type -> blixard.v1.VM
-	5,  // 70: blixard.v1.VMService.CancelVMMigration:output_type -> blixard.v1.VM
-	5,  // 71: blixard.v1.VMService.WaitVM:output_type -> blixard.v1.VM
-	31, // 72: blixard.v1.VMService.ListVMGenerations:output_type -> blixard.v1.ListVMGenerationsResponse
-	34, // 73: blixard.v1.VMService.ExplainVM:output_type -> blixard.v1.ExplainVMResponse
-	37, // 74: blixard.v1.VMService.StreamVMLogs:output_type -> blixard.v1.StreamVMLogsResponse
-	57, // [57:75] is the sub-list for method output_type
-	39, // [39:57] is the sub-list for method input_type
-	39, // [39:39] is the sub-list for extension type_name
-	39, // [39:39] is the sub-list for extension extendee
-	0,  // [0:39] is the sub-list for field type_name
+	46, // 38: blixard.v1.VMGeneration.effective_spec:type_name -> blixard.v1.VMSpec
+	35, // 39: blixard.v1.ExplainVMResponse.verdicts:type_name -> blixard.v1.PlacementVerdict
+	14, // 40: blixard.v1.VMService.CreateVM:input_type -> blixard.v1.CreateVMRequest
+	15, // 41: blixard.v1.VMService.GetVM:input_type -> blixard.v1.GetVMRequest
+	16, // 42: blixard.v1.VMService.ListVMs:input_type -> blixard.v1.ListVMsRequest
+	18, // 43: blixard.v1.VMService.UpdateVM:input_type -> blixard.v1.UpdateVMRequest
+	19, // 44: blixard.v1.VMService.DeleteVM:input_type -> blixard.v1.DeleteVMRequest
+	20, // 45: blixard.v1.VMService.StartVM:input_type -> blixard.v1.StartVMRequest
+	21, // 46: blixard.v1.VMService.StopVM:input_type -> blixard.v1.StopVMRequest
+	22, // 47: blixard.v1.VMService.RestartVM:input_type -> blixard.v1.RestartVMRequest
+	23, // 48: blixard.v1.VMService.PauseVM:input_type -> blixard.v1.PauseVMRequest
+	24, // 49: blixard.v1.VMService.ResumeVM:input_type -> blixard.v1.ResumeVMRequest
+	25, // 50: blixard.v1.VMService.RollbackVM:input_type -> blixard.v1.RollbackVMRequest
+	26, // 51: blixard.v1.VMService.BuildVM:input_type -> blixard.v1.BuildVMRequest
+	27, // 52: blixard.v1.VMService.MigrateVM:input_type -> blixard.v1.MigrateVMRequest
+	28, // 53: blixard.v1.VMService.CancelVMMigration:input_type -> blixard.v1.CancelVMMigrationRequest
+	29, // 54: blixard.v1.VMService.WaitVM:input_type -> blixard.v1.WaitVMRequest
+	30, // 55: blixard.v1.VMService.ListVMGenerations:input_type -> blixard.v1.ListVMGenerationsRequest
+	33, // 56: blixard.v1.VMService.ExplainVM:input_type -> blixard.v1.ExplainVMRequest
+	36, // 57: blixard.v1.VMService.StreamVMLogs:input_type -> blixard.v1.StreamVMLogsRequest
+	5,  // 58: blixard.v1.VMService.CreateVM:output_type -> blixard.v1.VM
+	5,  // 59: blixard.v1.VMService.GetVM:output_type -> blixard.v1.VM
+	17, // 60: blixard.v1.VMService.ListVMs:output_type -> blixard.v1.ListVMsResponse
+	5,  // 61: blixard.v1.VMService.UpdateVM:output_type -> blixard.v1.VM
+	5,  // 62: blixard.v1.VMService.DeleteVM:output_type -> blixard.v1.VM
+	5,  // 63: blixard.v1.VMService.StartVM:output_type -> blixard.v1.VM
+	5,  // 64: blixard.v1.VMService.StopVM:output_type -> blixard.v1.VM
+	5,  // 65: blixard.v1.VMService.RestartVM:output_type -> blixard.v1.VM
+	5,  // 66: blixard.v1.VMService.PauseVM:output_type -> blixard.v1.VM
+	5,  // 67: blixard.v1.VMService.ResumeVM:output_type -> blixard.v1.VM
+	5,  // 68: blixard.v1.VMService.RollbackVM:output_type -> blixard.v1.VM
+	5,  // 69: blixard.v1.VMService.BuildVM:output_type -> blixard.v1.VM
+	5,  // 70: blixard.v1.VMService.MigrateVM:output_type -> blixard.v1.VM
+	5,  // 71: blixard.v1.VMService.CancelVMMigration:output_type -> blixard.v1.VM
+	5,  // 72: blixard.v1.VMService.WaitVM:output_type -> blixard.v1.VM
+	31, // 73: blixard.v1.VMService.ListVMGenerations:output_type -> blixard.v1.ListVMGenerationsResponse
+	34, // 74: blixard.v1.VMService.ExplainVM:output_type -> blixard.v1.ExplainVMResponse
+	37, // 75: blixard.v1.VMService.StreamVMLogs:output_type -> blixard.v1.StreamVMLogsResponse
+	58, // [58:76] is the sub-list for method output_type
+	40, // [40:58] is the sub-list for method input_type
+	40, // [40:40] is the sub-list for extension type_name
+	40, // [40:40] is the sub-list for extension extendee
+	0,  // [0:40] is the sub-list for field type_name
 }
 
 func init() { file_blixard_v1_vm_proto_init() }

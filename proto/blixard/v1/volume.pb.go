@@ -641,7 +641,7 @@ func (x *ListVolumesRequest) GetStale() bool {
 type ListVolumesResponse struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Volumes []*Volume              `protobuf:"bytes,1,rep,name=volumes,proto3" json:"volumes,omitempty"`
-	// Volumes of hosts that the cluster does not know. Only on the last page.
+	// Volumes on hosts that the cluster has no record of. Only on the last page.
 	UnknownVolumes []*UnknownVolume `protobuf:"bytes,4,rep,name=unknown_volumes,json=unknownVolumes,proto3" json:"unknown_volumes,omitempty"`
 	// Empty on the last page.
 	NextPageToken string `protobuf:"bytes,2,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
@@ -709,7 +709,7 @@ func (x *ListVolumesResponse) GetRevision() uint64 {
 	return 0
 }
 
-// UnknownVolume is a volume of a host that the cluster does not know. AttachLeftDisk makes a
+// UnknownVolume is a volume on a host that the cluster has no record of. AttachLeftDisk makes a
 // volume of it.
 type UnknownVolume struct {
 	state protoimpl.MessageState `protogen:"open.v1"`

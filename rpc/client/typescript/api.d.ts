@@ -39,20 +39,20 @@ export type Machine =
   | "MACHINE_MICROVM"
   | "MACHINE_Q35";
 
-/** RestartPolicy says after which ends a VM starts again. */
+/** RestartPolicy defines when a VM that has ended is restarted. */
 export type RestartPolicy =
   | "RESTART_POLICY_UNSPECIFIED"
   | "RESTART_POLICY_ALWAYS"
   | "RESTART_POLICY_ON_FAILURE"
   | "RESTART_POLICY_NEVER";
 
-/** OnHostLoss says what happens to a VM when its host is lost. */
+/** OnHostLoss defines what happens to a VM when its host is lost. */
 export type OnHostLoss =
   | "ON_HOST_LOSS_UNSPECIFIED"
   | "ON_HOST_LOSS_REPLACE"
   | "ON_HOST_LOSS_WAIT";
 
-/** OnUpdate says when a changed spec takes effect. */
+/** OnUpdate defines when a changed spec takes effect. */
 export type OnUpdate =
   | "ON_UPDATE_UNSPECIFIED"
   | "ON_UPDATE_NEXT_START"
@@ -106,7 +106,13 @@ export type VMCondition =
   | "VM_CONDITION_HEALTHY"
   | "VM_CONDITION_PAUSED"
   | "VM_CONDITION_STOPPED"
-  | "VM_CONDITION_DELETED";
+  | "VM_CONDITION_DELETED"
+  | "VM_CONDITION_STARTED"
+  | "VM_CONDITION_BUILT"
+  | "VM_CONDITION_PREBUILT"
+  | "VM_CONDITION_RESIZED"
+  | "VM_CONDITION_MIGRATED"
+  | "VM_CONDITION_NOT_MIGRATING";
 
 /** NodePhase is the phase of a node's life. */
 export type NodePhase =
@@ -221,7 +227,7 @@ export interface ListVolumesRequest {
 
 export interface ListVolumesResponse {
   volumes?: Volume[];
-  /** Volumes of hosts that the cluster does not know. Only on the last page. */
+  /** Volumes on hosts that the cluster has no record of. Only on the last page. */
   unknownVolumes?: UnknownVolume[];
   /** Empty on the last page. */
   nextPageToken?: string;
@@ -229,7 +235,7 @@ export interface ListVolumesResponse {
   revision?: Int64;
 }
 
-/** UnknownVolume is a volume of a host that the cluster does not know. AttachLeftDisk makes a
+/** UnknownVolume is a volume on a host that the cluster has no record of. AttachLeftDisk makes a
  * volume of it. */
 export interface UnknownVolume {
   id?: string;
@@ -507,7 +513,7 @@ export interface Process {
 
 /** Nixos is a NixOS system that the host builds. */
 export interface Nixos {
-  /** At most 16. Without a disk that is mounted at /, the system forgets its files at each
+  /** At most 16. Without a disk that is mounted at /, the system loses its files at each
    * start. */
   disks?: NixosDisk[];
   /** NixOS modules, at most 64. */
@@ -607,7 +613,7 @@ export interface PortForward {
 export interface Bandwidth {
   /** 8192 to 1099511627776. */
   bytesPerSecond?: Int64;
-  /** What may pass at once after a pause, 65536 to 1073741824 (default: that of 50 ms). */
+  /** The data that may pass at once after a pause, 65536 to 1073741824 (default: that of 50 ms). */
   burstBytes?: Int64;
 }
 
@@ -989,7 +995,7 @@ export interface WaitVMRequest {
   /** The status must reflect this revision: VM.revision in the answer to a change. */
   revision?: Int64;
   condition?: VMCondition;
-  /** At most 10 min (default 30 s). */
+  /** At most 10 min (default 30 s). 0: check the condition once. */
   timeout?: string;
 }
 
@@ -1011,6 +1017,8 @@ export interface VMGeneration {
   /** When the next generation replaced it. */
   replaceTime?: string;
   build?: VMBuild;
+  /** As VM.effective_spec. Only set for the generation with which the VM was last started. */
+  effectiveSpec?: VMSpec;
 }
 
 export interface ExplainVMRequest {
@@ -1020,12 +1028,12 @@ export interface ExplainVMRequest {
 }
 
 export interface ExplainVMResponse {
-  /** A sentence that says where the VM is, and why. */
+  /** A sentence that explains where the VM is, and why. */
   summary?: string;
   verdicts?: PlacementVerdict[];
 }
 
-/** PlacementVerdict says whether a host can run a VM. */
+/** PlacementVerdict shows whether a host can run a VM. */
 export interface PlacementVerdict {
   node?: string;
   fits?: boolean;
@@ -1078,7 +1086,7 @@ export interface Node {
   status?: NodeStatus;
 }
 
-/** NodeSpec is what users have asked of a node. */
+/** NodeSpec is the desired state of a node. */
 export interface NodeSpec {
   /** The node gets no new VMs. */
   cordoned?: boolean;
@@ -1117,7 +1125,7 @@ export interface NodeStatus {
   drain?: NodeDrainStatus;
   /** Why the node gets no new VMs; empty: it can get some. */
   message?: string;
-  /** One word for programs, which says more than the phase: DiskFull, MachineOff, NoLease or
+  /** One word for programs, with more detail than the phase: DiskFull, MachineOff, NoLease or
    * Removed. Empty: none of them. */
   reason?: string;
   /** The server votes. A new server first copies the state of the cluster. */
@@ -1248,7 +1256,7 @@ export interface ConfirmNodeOffRequest {
 export interface GetClusterRequest {
 }
 
-/** Cluster is what a node knows about its cluster. */
+/** Cluster is one node's view of its cluster. */
 export interface Cluster {
   /** Empty: the node is not in a cluster. */
   id?: string;
@@ -1261,7 +1269,7 @@ export interface Cluster {
 
 /** ClusterStatus is the state of a cluster, seen from one node. */
 export interface ClusterStatus {
-  /** The name of the node that was asked. */
+  /** The name of the node that was called. */
   node?: string;
   /** The name of the server that leads; empty: none is known. */
   leader?: string;
@@ -1269,13 +1277,13 @@ export interface ClusterStatus {
   quorum?: boolean;
   /** Sentences for people: whether there is a quorum, and what to do next. */
   message?: string;
-  /** The version of the node that was asked. */
+  /** The version of the node that was called. */
   version?: string;
   /** The newest revision that a majority has stored. */
   committedRevision?: Int64;
   /** The hash of the state, in hexadecimal. It is equal on all servers at equal revisions. */
   stateHash?: string;
-  /** The members. A node that is not a server only knows the servers. */
+  /** The members. A node that is not a server lists only the servers. */
   nodes?: Node[];
 }
 
@@ -1311,7 +1319,7 @@ export interface Settings {
   level?: number;
   /** How long after the loss of a host its VMs start elsewhere. It follows from the lease. */
   replaceTime?: string;
-  /** How long after the loss of a host even VMs that wait for it have surely ended. It follows
+  /** How long after the loss of a host even VMs that stay on it have certainly ended. It follows
    * from the long lease. */
   endTime?: string;
   /** How much larger the writable layers of container images may be than the host's disk
@@ -1421,7 +1429,7 @@ export interface ListEventsResponse {
   revision?: Int64;
 }
 
-/** Event says that something has happened. */
+/** Event records a change in the cluster. */
 export interface Event {
   /** The revision of the cluster at which it happened. */
   revision?: Int64;
@@ -1435,7 +1443,7 @@ export interface Event {
   node?: string;
   /** A sentence for people. */
   message?: string;
-  /** Who asked for the change; empty: the cluster itself. */
+  /** The user who requested the change; empty: the cluster itself. */
   principal?: string;
 }
 
@@ -1787,7 +1795,7 @@ export interface Snapshot {
   status?: SnapshotStatus;
 }
 
-/** SnapshotSpec says what was saved. */
+/** SnapshotSpec identifies the VM that was saved. */
 export interface SnapshotSpec {
   vm?: string;
   /** Empty: the snapshot comes from another cluster. */
@@ -1874,6 +1882,9 @@ export interface CloneSnapshotRequest {
   vm?: string;
   /** Continue from the saved memory instead of booting from the disks. */
   memory?: boolean;
+  /** The labels and annotations of the new VM. */
+  labels?: Record<string, string>;
+  annotations?: Record<string, string>;
 }
 
 export interface ReadSnapshotRequest {
@@ -1991,25 +2002,25 @@ export interface Methods {
   drainNode(request?: DrainNodeRequest): Promise<Node>;
   /** RestoreNode ends a drain. VMs that have moved stay where they are. */
   restoreNode(request?: RestoreNodeRequest): Promise<Node>;
-  /** PlanNodeDrain returns what would become of each VM if nodes were drained together. */
+  /** PlanNodeDrain returns what would happen to each VM if nodes were drained together. */
   planNodeDrain(request?: PlanNodeDrainRequest): Promise<PlanNodeDrainResponse>;
   /** ConfirmNodeOff records that a machine was off, or has rebooted, since its host last responded.
    * The VMs of the host start elsewhere without waiting for the end of their leases. If the
    * machine was not off, they run twice. FAILED_PRECONDITION: the host responds. */
   confirmNodeOff(request?: ConfirmNodeOffRequest): Promise<Node>;
-  /** GetCluster returns what the asked node knows about its cluster. It needs no quorum. */
+  /** GetCluster returns the called node's view of its cluster. It needs no quorum. */
   getCluster(request?: GetClusterRequest): Promise<Cluster>;
-  /** GetRevision returns the newest revision that the asked server has applied. Request ids
+  /** GetRevision returns the newest revision that the called server has applied. Request ids
    * begin with such a revision. */
   getRevision(request?: GetRevisionRequest): Promise<GetRevisionResponse>;
-  /** CreateCluster makes the asked node the only member of a new cluster. */
+  /** CreateCluster makes the called node the only member of a new cluster. */
   createCluster(request?: CreateClusterRequest): Promise<Cluster>;
-  /** JoinCluster makes the asked node a member of an existing cluster. */
+  /** JoinCluster makes the called node a member of an existing cluster. */
   joinCluster(request?: JoinClusterRequest): Promise<Cluster>;
   /** RemoveNode removes a node from the cluster. FAILED_PRECONDITION: VMs may still run on the
    * node, or it is the last server. */
   removeNode(request?: RemoveNodeRequest): Promise<Node>;
-  /** GetSettings returns the settings as the asked server has applied them. It needs no quorum. */
+  /** GetSettings returns the settings as the called server has applied them. It needs no quorum. */
   getSettings(request?: GetSettingsRequest): Promise<Settings>;
   /** UpdateSettings changes the settings that are set in the request. VMs keep running. A
    * shorter lease applies to a VM as soon as its host has confirmed it. */
@@ -2019,7 +2030,7 @@ export interface Methods {
   /** SetPins replaces the pins. Existing VMs keep theirs until they are updated, or built with
    * refresh. */
   setPins(request?: SetPinsRequest): Promise<Pins>;
-  /** RejoinCluster makes the asked node, which was in the old cluster, a member of the restored
+  /** RejoinCluster makes the called node, which was in the old cluster, a member of the restored
    * one. The files of its VMs are kept. */
   rejoinCluster(request?: RejoinClusterRequest): Promise<Cluster>;
   /** ConfirmClusterOff records that the machines of the old cluster are off, except those that

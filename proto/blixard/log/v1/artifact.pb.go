@@ -418,89 +418,6 @@ func (x *GuestKernels) GetKernels() []*GuestKernel {
 	return nil
 }
 
-type UploadRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// Types that are valid to be assigned to Part:
-	//
-	//	*UploadRequest_Header
-	//	*UploadRequest_Data
-	Part          isUploadRequest_Part `protobuf_oneof:"part"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *UploadRequest) Reset() {
-	*x = UploadRequest{}
-	mi := &file_blixard_log_v1_artifact_proto_msgTypes[4]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *UploadRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*UploadRequest) ProtoMessage() {}
-
-func (x *UploadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_artifact_proto_msgTypes[4]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use UploadRequest.ProtoReflect.Descriptor instead.
-func (*UploadRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_artifact_proto_rawDescGZIP(), []int{4}
-}
-
-func (x *UploadRequest) GetPart() isUploadRequest_Part {
-	if x != nil {
-		return x.Part
-	}
-	return nil
-}
-
-func (x *UploadRequest) GetHeader() *UploadHeader {
-	if x != nil {
-		if x, ok := x.Part.(*UploadRequest_Header); ok {
-			return x.Header
-		}
-	}
-	return nil
-}
-
-func (x *UploadRequest) GetData() []byte {
-	if x != nil {
-		if x, ok := x.Part.(*UploadRequest_Data); ok {
-			return x.Data
-		}
-	}
-	return nil
-}
-
-type isUploadRequest_Part interface {
-	isUploadRequest_Part()
-}
-
-type UploadRequest_Header struct {
-	Header *UploadHeader `protobuf:"bytes,1,opt,name=header,proto3,oneof"`
-}
-
-type UploadRequest_Data struct {
-	// At most 1 MiB.
-	Data []byte `protobuf:"bytes,2,opt,name=data,proto3,oneof"`
-}
-
-func (*UploadRequest_Header) isUploadRequest_Part() {}
-
-func (*UploadRequest_Data) isUploadRequest_Part() {}
-
 type UploadHeader struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Digest string                 `protobuf:"bytes,1,opt,name=digest,proto3" json:"digest,omitempty"`
@@ -513,7 +430,7 @@ type UploadHeader struct {
 
 func (x *UploadHeader) Reset() {
 	*x = UploadHeader{}
-	mi := &file_blixard_log_v1_artifact_proto_msgTypes[5]
+	mi := &file_blixard_log_v1_artifact_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -525,7 +442,7 @@ func (x *UploadHeader) String() string {
 func (*UploadHeader) ProtoMessage() {}
 
 func (x *UploadHeader) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_artifact_proto_msgTypes[5]
+	mi := &file_blixard_log_v1_artifact_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -538,7 +455,7 @@ func (x *UploadHeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UploadHeader.ProtoReflect.Descriptor instead.
 func (*UploadHeader) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_artifact_proto_rawDescGZIP(), []int{5}
+	return file_blixard_log_v1_artifact_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *UploadHeader) GetDigest() string {
@@ -562,59 +479,6 @@ func (x *UploadHeader) GetName() string {
 	return ""
 }
 
-type UploadResponse struct {
-	state    protoimpl.MessageState `protogen:"open.v1"`
-	Artifact *ArtifactRecord        `protobuf:"bytes,1,opt,name=artifact,proto3" json:"artifact,omitempty"`
-	// The bytes were there already.
-	Exists        bool `protobuf:"varint,2,opt,name=exists,proto3" json:"exists,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *UploadResponse) Reset() {
-	*x = UploadResponse{}
-	mi := &file_blixard_log_v1_artifact_proto_msgTypes[6]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *UploadResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*UploadResponse) ProtoMessage() {}
-
-func (x *UploadResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_artifact_proto_msgTypes[6]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use UploadResponse.ProtoReflect.Descriptor instead.
-func (*UploadResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_artifact_proto_rawDescGZIP(), []int{6}
-}
-
-func (x *UploadResponse) GetArtifact() *ArtifactRecord {
-	if x != nil {
-		return x.Artifact
-	}
-	return nil
-}
-
-func (x *UploadResponse) GetExists() bool {
-	if x != nil {
-		return x.Exists
-	}
-	return false
-}
-
 type DownloadRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Digest        string                 `protobuf:"bytes,1,opt,name=digest,proto3" json:"digest,omitempty"`
@@ -625,7 +489,7 @@ type DownloadRequest struct {
 
 func (x *DownloadRequest) Reset() {
 	*x = DownloadRequest{}
-	mi := &file_blixard_log_v1_artifact_proto_msgTypes[7]
+	mi := &file_blixard_log_v1_artifact_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -637,7 +501,7 @@ func (x *DownloadRequest) String() string {
 func (*DownloadRequest) ProtoMessage() {}
 
 func (x *DownloadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_artifact_proto_msgTypes[7]
+	mi := &file_blixard_log_v1_artifact_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -650,7 +514,7 @@ func (x *DownloadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DownloadRequest.ProtoReflect.Descriptor instead.
 func (*DownloadRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_artifact_proto_rawDescGZIP(), []int{7}
+	return file_blixard_log_v1_artifact_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *DownloadRequest) GetDigest() string {
@@ -676,7 +540,7 @@ type DownloadResponse struct {
 
 func (x *DownloadResponse) Reset() {
 	*x = DownloadResponse{}
-	mi := &file_blixard_log_v1_artifact_proto_msgTypes[8]
+	mi := &file_blixard_log_v1_artifact_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -688,7 +552,7 @@ func (x *DownloadResponse) String() string {
 func (*DownloadResponse) ProtoMessage() {}
 
 func (x *DownloadResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_artifact_proto_msgTypes[8]
+	mi := &file_blixard_log_v1_artifact_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -701,333 +565,12 @@ func (x *DownloadResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DownloadResponse.ProtoReflect.Descriptor instead.
 func (*DownloadResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_artifact_proto_rawDescGZIP(), []int{8}
+	return file_blixard_log_v1_artifact_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *DownloadResponse) GetData() []byte {
 	if x != nil {
 		return x.Data
-	}
-	return nil
-}
-
-type ArtifactServiceListRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Stale         bool                   `protobuf:"varint,1,opt,name=stale,proto3" json:"stale,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ArtifactServiceListRequest) Reset() {
-	*x = ArtifactServiceListRequest{}
-	mi := &file_blixard_log_v1_artifact_proto_msgTypes[9]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ArtifactServiceListRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ArtifactServiceListRequest) ProtoMessage() {}
-
-func (x *ArtifactServiceListRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_artifact_proto_msgTypes[9]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ArtifactServiceListRequest.ProtoReflect.Descriptor instead.
-func (*ArtifactServiceListRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_artifact_proto_rawDescGZIP(), []int{9}
-}
-
-func (x *ArtifactServiceListRequest) GetStale() bool {
-	if x != nil {
-		return x.Stale
-	}
-	return false
-}
-
-type ArtifactServiceListResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Artifacts     []*ArtifactRecord      `protobuf:"bytes,1,rep,name=artifacts,proto3" json:"artifacts,omitempty"`
-	Revision      uint64                 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ArtifactServiceListResponse) Reset() {
-	*x = ArtifactServiceListResponse{}
-	mi := &file_blixard_log_v1_artifact_proto_msgTypes[10]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ArtifactServiceListResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ArtifactServiceListResponse) ProtoMessage() {}
-
-func (x *ArtifactServiceListResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_artifact_proto_msgTypes[10]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ArtifactServiceListResponse.ProtoReflect.Descriptor instead.
-func (*ArtifactServiceListResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_artifact_proto_rawDescGZIP(), []int{10}
-}
-
-func (x *ArtifactServiceListResponse) GetArtifacts() []*ArtifactRecord {
-	if x != nil {
-		return x.Artifacts
-	}
-	return nil
-}
-
-func (x *ArtifactServiceListResponse) GetRevision() uint64 {
-	if x != nil {
-		return x.Revision
-	}
-	return 0
-}
-
-type TagRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	RequestId     string                 `protobuf:"bytes,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
-	Digest        string                 `protobuf:"bytes,2,opt,name=digest,proto3" json:"digest,omitempty"`
-	Name          string                 `protobuf:"bytes,3,opt,name=name,proto3" json:"name,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *TagRequest) Reset() {
-	*x = TagRequest{}
-	mi := &file_blixard_log_v1_artifact_proto_msgTypes[11]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *TagRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*TagRequest) ProtoMessage() {}
-
-func (x *TagRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_artifact_proto_msgTypes[11]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use TagRequest.ProtoReflect.Descriptor instead.
-func (*TagRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_artifact_proto_rawDescGZIP(), []int{11}
-}
-
-func (x *TagRequest) GetRequestId() string {
-	if x != nil {
-		return x.RequestId
-	}
-	return ""
-}
-
-func (x *TagRequest) GetDigest() string {
-	if x != nil {
-		return x.Digest
-	}
-	return ""
-}
-
-func (x *TagRequest) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-type TagResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Artifact      *ArtifactRecord        `protobuf:"bytes,1,opt,name=artifact,proto3" json:"artifact,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *TagResponse) Reset() {
-	*x = TagResponse{}
-	mi := &file_blixard_log_v1_artifact_proto_msgTypes[12]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *TagResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*TagResponse) ProtoMessage() {}
-
-func (x *TagResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_artifact_proto_msgTypes[12]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use TagResponse.ProtoReflect.Descriptor instead.
-func (*TagResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_artifact_proto_rawDescGZIP(), []int{12}
-}
-
-func (x *TagResponse) GetArtifact() *ArtifactRecord {
-	if x != nil {
-		return x.Artifact
-	}
-	return nil
-}
-
-type AnnounceRequest struct {
-	state     protoimpl.MessageState `protogen:"open.v1"`
-	RequestId string                 `protobuf:"bytes,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
-	Digest    string                 `protobuf:"bytes,2,opt,name=digest,proto3" json:"digest,omitempty"`
-	Size      uint64                 `protobuf:"varint,3,opt,name=size,proto3" json:"size,omitempty"`
-	NodeId    uint64                 `protobuf:"varint,4,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
-	// The node holds it no more.
-	Gone          bool `protobuf:"varint,5,opt,name=gone,proto3" json:"gone,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *AnnounceRequest) Reset() {
-	*x = AnnounceRequest{}
-	mi := &file_blixard_log_v1_artifact_proto_msgTypes[13]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *AnnounceRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*AnnounceRequest) ProtoMessage() {}
-
-func (x *AnnounceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_artifact_proto_msgTypes[13]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use AnnounceRequest.ProtoReflect.Descriptor instead.
-func (*AnnounceRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_artifact_proto_rawDescGZIP(), []int{13}
-}
-
-func (x *AnnounceRequest) GetRequestId() string {
-	if x != nil {
-		return x.RequestId
-	}
-	return ""
-}
-
-func (x *AnnounceRequest) GetDigest() string {
-	if x != nil {
-		return x.Digest
-	}
-	return ""
-}
-
-func (x *AnnounceRequest) GetSize() uint64 {
-	if x != nil {
-		return x.Size
-	}
-	return 0
-}
-
-func (x *AnnounceRequest) GetNodeId() uint64 {
-	if x != nil {
-		return x.NodeId
-	}
-	return 0
-}
-
-func (x *AnnounceRequest) GetGone() bool {
-	if x != nil {
-		return x.Gone
-	}
-	return false
-}
-
-type AnnounceResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Artifact      *ArtifactRecord        `protobuf:"bytes,1,opt,name=artifact,proto3" json:"artifact,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *AnnounceResponse) Reset() {
-	*x = AnnounceResponse{}
-	mi := &file_blixard_log_v1_artifact_proto_msgTypes[14]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *AnnounceResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*AnnounceResponse) ProtoMessage() {}
-
-func (x *AnnounceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_artifact_proto_msgTypes[14]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use AnnounceResponse.ProtoReflect.Descriptor instead.
-func (*AnnounceResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_artifact_proto_rawDescGZIP(), []int{14}
-}
-
-func (x *AnnounceResponse) GetArtifact() *ArtifactRecord {
-	if x != nil {
-		return x.Artifact
 	}
 	return nil
 }
@@ -1084,51 +627,18 @@ const file_blixard_log_v1_artifact_proto_rawDesc = "" +
 	"createTime\x12\x16\n" +
 	"\x06pinned\x18\x06 \x01(\bR\x06pinned\"E\n" +
 	"\fGuestKernels\x125\n" +
-	"\akernels\x18\x01 \x03(\v2\x1b.blixard.log.v1.GuestKernelR\akernels\"e\n" +
-	"\rUploadRequest\x126\n" +
-	"\x06header\x18\x01 \x01(\v2\x1c.blixard.log.v1.UploadHeaderH\x00R\x06header\x12\x14\n" +
-	"\x04data\x18\x02 \x01(\fH\x00R\x04dataB\x06\n" +
-	"\x04part\"N\n" +
+	"\akernels\x18\x01 \x03(\v2\x1b.blixard.log.v1.GuestKernelR\akernels\"N\n" +
 	"\fUploadHeader\x12\x16\n" +
 	"\x06digest\x18\x01 \x01(\tR\x06digest\x12\x12\n" +
 	"\x04size\x18\x02 \x01(\x04R\x04size\x12\x12\n" +
-	"\x04name\x18\x03 \x01(\tR\x04name\"d\n" +
-	"\x0eUploadResponse\x12:\n" +
-	"\bartifact\x18\x01 \x01(\v2\x1e.blixard.log.v1.ArtifactRecordR\bartifact\x12\x16\n" +
-	"\x06exists\x18\x02 \x01(\bR\x06exists\"A\n" +
+	"\x04name\x18\x03 \x01(\tR\x04name\"A\n" +
 	"\x0fDownloadRequest\x12\x16\n" +
 	"\x06digest\x18\x01 \x01(\tR\x06digest\x12\x16\n" +
 	"\x06offset\x18\x02 \x01(\x04R\x06offset\"&\n" +
 	"\x10DownloadResponse\x12\x12\n" +
-	"\x04data\x18\x01 \x01(\fR\x04data\"2\n" +
-	"\x1aArtifactServiceListRequest\x12\x14\n" +
-	"\x05stale\x18\x01 \x01(\bR\x05stale\"w\n" +
-	"\x1bArtifactServiceListResponse\x12<\n" +
-	"\tartifacts\x18\x01 \x03(\v2\x1e.blixard.log.v1.ArtifactRecordR\tartifacts\x12\x1a\n" +
-	"\brevision\x18\x02 \x01(\x04R\brevision\"W\n" +
-	"\n" +
-	"TagRequest\x12\x1d\n" +
-	"\n" +
-	"request_id\x18\x01 \x01(\tR\trequestId\x12\x16\n" +
-	"\x06digest\x18\x02 \x01(\tR\x06digest\x12\x12\n" +
-	"\x04name\x18\x03 \x01(\tR\x04name\"I\n" +
-	"\vTagResponse\x12:\n" +
-	"\bartifact\x18\x01 \x01(\v2\x1e.blixard.log.v1.ArtifactRecordR\bartifact\"\x89\x01\n" +
-	"\x0fAnnounceRequest\x12\x1d\n" +
-	"\n" +
-	"request_id\x18\x01 \x01(\tR\trequestId\x12\x16\n" +
-	"\x06digest\x18\x02 \x01(\tR\x06digest\x12\x12\n" +
-	"\x04size\x18\x03 \x01(\x04R\x04size\x12\x17\n" +
-	"\anode_id\x18\x04 \x01(\x04R\x06nodeId\x12\x12\n" +
-	"\x04gone\x18\x05 \x01(\bR\x04gone\"N\n" +
-	"\x10AnnounceResponse\x12:\n" +
-	"\bartifact\x18\x01 \x01(\v2\x1e.blixard.log.v1.ArtifactRecordR\bartifact2\xa2\x03\n" +
-	"\x0fArtifactService\x12I\n" +
-	"\x06Upload\x12\x1d.blixard.log.v1.UploadRequest\x1a\x1e.blixard.log.v1.UploadResponse(\x01\x12O\n" +
-	"\bDownload\x12\x1f.blixard.log.v1.DownloadRequest\x1a .blixard.log.v1.DownloadResponse0\x01\x12d\n" +
-	"\x04List\x12*.blixard.log.v1.ArtifactServiceListRequest\x1a+.blixard.log.v1.ArtifactServiceListResponse\"\x03\x90\x02\x01\x12>\n" +
-	"\x03Tag\x12\x1a.blixard.log.v1.TagRequest\x1a\x1b.blixard.log.v1.TagResponse\x12M\n" +
-	"\bAnnounce\x12\x1f.blixard.log.v1.AnnounceRequest\x1a .blixard.log.v1.AnnounceResponseB7Z5github.com/blixard/blixard/proto/blixard/log/v1;logv1b\x06proto3"
+	"\x04data\x18\x01 \x01(\fR\x04data2b\n" +
+	"\x0fArtifactService\x12O\n" +
+	"\bDownload\x12\x1f.blixard.log.v1.DownloadRequest\x1a .blixard.log.v1.DownloadResponse0\x01B7Z5github.com/blixard/blixard/proto/blixard/log/v1;logv1b\x06proto3"
 
 var (
 	file_blixard_log_v1_artifact_proto_rawDescOnce sync.Once
@@ -1142,57 +652,36 @@ func file_blixard_log_v1_artifact_proto_rawDescGZIP() []byte {
 	return file_blixard_log_v1_artifact_proto_rawDescData
 }
 
-var file_blixard_log_v1_artifact_proto_msgTypes = make([]protoimpl.MessageInfo, 16)
+var file_blixard_log_v1_artifact_proto_msgTypes = make([]protoimpl.MessageInfo, 8)
 var file_blixard_log_v1_artifact_proto_goTypes = []any{
-	(*ArtifactRecord)(nil),              // 0: blixard.log.v1.ArtifactRecord
-	(*ContainerConfig)(nil),             // 1: blixard.log.v1.ContainerConfig
-	(*GuestKernel)(nil),                 // 2: blixard.log.v1.GuestKernel
-	(*GuestKernels)(nil),                // 3: blixard.log.v1.GuestKernels
-	(*UploadRequest)(nil),               // 4: blixard.log.v1.UploadRequest
-	(*UploadHeader)(nil),                // 5: blixard.log.v1.UploadHeader
-	(*UploadResponse)(nil),              // 6: blixard.log.v1.UploadResponse
-	(*DownloadRequest)(nil),             // 7: blixard.log.v1.DownloadRequest
-	(*DownloadResponse)(nil),            // 8: blixard.log.v1.DownloadResponse
-	(*ArtifactServiceListRequest)(nil),  // 9: blixard.log.v1.ArtifactServiceListRequest
-	(*ArtifactServiceListResponse)(nil), // 10: blixard.log.v1.ArtifactServiceListResponse
-	(*TagRequest)(nil),                  // 11: blixard.log.v1.TagRequest
-	(*TagResponse)(nil),                 // 12: blixard.log.v1.TagResponse
-	(*AnnounceRequest)(nil),             // 13: blixard.log.v1.AnnounceRequest
-	(*AnnounceResponse)(nil),            // 14: blixard.log.v1.AnnounceResponse
-	nil,                                 // 15: blixard.log.v1.ContainerConfig.EnvEntry
-	(*timestamppb.Timestamp)(nil),       // 16: google.protobuf.Timestamp
-	(*Tags)(nil),                        // 17: blixard.log.v1.Tags
-	(*Artifact)(nil),                    // 18: blixard.log.v1.Artifact
+	(*ArtifactRecord)(nil),        // 0: blixard.log.v1.ArtifactRecord
+	(*ContainerConfig)(nil),       // 1: blixard.log.v1.ContainerConfig
+	(*GuestKernel)(nil),           // 2: blixard.log.v1.GuestKernel
+	(*GuestKernels)(nil),          // 3: blixard.log.v1.GuestKernels
+	(*UploadHeader)(nil),          // 4: blixard.log.v1.UploadHeader
+	(*DownloadRequest)(nil),       // 5: blixard.log.v1.DownloadRequest
+	(*DownloadResponse)(nil),      // 6: blixard.log.v1.DownloadResponse
+	nil,                           // 7: blixard.log.v1.ContainerConfig.EnvEntry
+	(*timestamppb.Timestamp)(nil), // 8: google.protobuf.Timestamp
+	(*Tags)(nil),                  // 9: blixard.log.v1.Tags
+	(*Artifact)(nil),              // 10: blixard.log.v1.Artifact
 }
 var file_blixard_log_v1_artifact_proto_depIdxs = []int32{
-	16, // 0: blixard.log.v1.ArtifactRecord.create_time:type_name -> google.protobuf.Timestamp
-	17, // 1: blixard.log.v1.ArtifactRecord.tags:type_name -> blixard.log.v1.Tags
+	8,  // 0: blixard.log.v1.ArtifactRecord.create_time:type_name -> google.protobuf.Timestamp
+	9,  // 1: blixard.log.v1.ArtifactRecord.tags:type_name -> blixard.log.v1.Tags
 	1,  // 2: blixard.log.v1.ArtifactRecord.container:type_name -> blixard.log.v1.ContainerConfig
-	15, // 3: blixard.log.v1.ContainerConfig.env:type_name -> blixard.log.v1.ContainerConfig.EnvEntry
-	18, // 4: blixard.log.v1.GuestKernel.kernel:type_name -> blixard.log.v1.Artifact
-	18, // 5: blixard.log.v1.GuestKernel.initrd:type_name -> blixard.log.v1.Artifact
-	16, // 6: blixard.log.v1.GuestKernel.create_time:type_name -> google.protobuf.Timestamp
+	7,  // 3: blixard.log.v1.ContainerConfig.env:type_name -> blixard.log.v1.ContainerConfig.EnvEntry
+	10, // 4: blixard.log.v1.GuestKernel.kernel:type_name -> blixard.log.v1.Artifact
+	10, // 5: blixard.log.v1.GuestKernel.initrd:type_name -> blixard.log.v1.Artifact
+	8,  // 6: blixard.log.v1.GuestKernel.create_time:type_name -> google.protobuf.Timestamp
 	2,  // 7: blixard.log.v1.GuestKernels.kernels:type_name -> blixard.log.v1.GuestKernel
-	5,  // 8: blixard.log.v1.UploadRequest.header:type_name -> blixard.log.v1.UploadHeader
-	0,  // 9: blixard.log.v1.UploadResponse.artifact:type_name -> blixard.log.v1.ArtifactRecord
-	0,  // 10: blixard.log.v1.ArtifactServiceListResponse.artifacts:type_name -> blixard.log.v1.ArtifactRecord
-	0,  // 11: blixard.log.v1.TagResponse.artifact:type_name -> blixard.log.v1.ArtifactRecord
-	0,  // 12: blixard.log.v1.AnnounceResponse.artifact:type_name -> blixard.log.v1.ArtifactRecord
-	4,  // 13: blixard.log.v1.ArtifactService.Upload:input_type -> blixard.log.v1.UploadRequest
-	7,  // 14: blixard.log.v1.ArtifactService.Download:input_type -> blixard.log.v1.DownloadRequest
-	9,  // 15: blixard.log.v1.ArtifactService.List:input_type -> blixard.log.v1.ArtifactServiceListRequest
-	11, // 16: blixard.log.v1.ArtifactService.Tag:input_type -> blixard.log.v1.TagRequest
-	13, // 17: blixard.log.v1.ArtifactService.Announce:input_type -> blixard.log.v1.AnnounceRequest
-	6,  // 18: blixard.log.v1.ArtifactService.Upload:output_type -> blixard.log.v1.UploadResponse
-	8,  // 19: blixard.log.v1.ArtifactService.Download:output_type -> blixard.log.v1.DownloadResponse
-	10, // 20: blixard.log.v1.ArtifactService.List:output_type -> blixard.log.v1.ArtifactServiceListResponse
-	12, // 21: blixard.log.v1.ArtifactService.Tag:output_type -> blixard.log.v1.TagResponse
-	14, // 22: blixard.log.v1.ArtifactService.Announce:output_type -> blixard.log.v1.AnnounceResponse
-	18, // [18:23] is the sub-list for method output_type
-	13, // [13:18] is the sub-list for method input_type
-	13, // [13:13] is the sub-list for extension type_name
-	13, // [13:13] is the sub-list for extension extendee
-	0,  // [0:13] is the sub-list for field type_name
+	5,  // 8: blixard.log.v1.ArtifactService.Download:input_type -> blixard.log.v1.DownloadRequest
+	6,  // 9: blixard.log.v1.ArtifactService.Download:output_type -> blixard.log.v1.DownloadResponse
+	9,  // [9:10] is the sub-list for method output_type
+	8,  // [8:9] is the sub-list for method input_type
+	8,  // [8:8] is the sub-list for extension type_name
+	8,  // [8:8] is the sub-list for extension extendee
+	0,  // [0:8] is the sub-list for field type_name
 }
 
 func init() { file_blixard_log_v1_artifact_proto_init() }
@@ -1201,17 +690,13 @@ func file_blixard_log_v1_artifact_proto_init() {
 		return
 	}
 	file_blixard_log_v1_vm_proto_init()
-	file_blixard_log_v1_artifact_proto_msgTypes[4].OneofWrappers = []any{
-		(*UploadRequest_Header)(nil),
-		(*UploadRequest_Data)(nil),
-	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_log_v1_artifact_proto_rawDesc), len(file_blixard_log_v1_artifact_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   16,
+			NumMessages:   8,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

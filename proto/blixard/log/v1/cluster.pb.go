@@ -141,469 +141,6 @@ func (x *Settings) GetLayerOvercommitMilli() uint32 {
 	return 0
 }
 
-type GetRevisionRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *GetRevisionRequest) Reset() {
-	*x = GetRevisionRequest{}
-	mi := &file_blixard_log_v1_cluster_proto_msgTypes[1]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *GetRevisionRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*GetRevisionRequest) ProtoMessage() {}
-
-func (x *GetRevisionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_cluster_proto_msgTypes[1]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use GetRevisionRequest.ProtoReflect.Descriptor instead.
-func (*GetRevisionRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_cluster_proto_rawDescGZIP(), []int{1}
-}
-
-type GetRevisionResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Revision      uint64                 `protobuf:"varint,1,opt,name=revision,proto3" json:"revision,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *GetRevisionResponse) Reset() {
-	*x = GetRevisionResponse{}
-	mi := &file_blixard_log_v1_cluster_proto_msgTypes[2]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *GetRevisionResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*GetRevisionResponse) ProtoMessage() {}
-
-func (x *GetRevisionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_cluster_proto_msgTypes[2]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use GetRevisionResponse.ProtoReflect.Descriptor instead.
-func (*GetRevisionResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_cluster_proto_rawDescGZIP(), []int{2}
-}
-
-func (x *GetRevisionResponse) GetRevision() uint64 {
-	if x != nil {
-		return x.Revision
-	}
-	return 0
-}
-
-type StatusRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *StatusRequest) Reset() {
-	*x = StatusRequest{}
-	mi := &file_blixard_log_v1_cluster_proto_msgTypes[3]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *StatusRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*StatusRequest) ProtoMessage() {}
-
-func (x *StatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_cluster_proto_msgTypes[3]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use StatusRequest.ProtoReflect.Descriptor instead.
-func (*StatusRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_cluster_proto_rawDescGZIP(), []int{3}
-}
-
-type StatusResponse struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// Empty: this node is in no cluster.
-	ClusterId  string `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
-	Generation uint64 `protobuf:"varint,2,opt,name=generation,proto3" json:"generation,omitempty"`
-	NodeId     uint64 `protobuf:"varint,3,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
-	Node       string `protobuf:"bytes,4,opt,name=node,proto3" json:"node,omitempty"`
-	// 0: no leader is known.
-	LeaderId  uint64 `protobuf:"varint,5,opt,name=leader_id,json=leaderId,proto3" json:"leader_id,omitempty"`
-	Term      uint64 `protobuf:"varint,6,opt,name=term,proto3" json:"term,omitempty"`
-	Committed uint64 `protobuf:"varint,7,opt,name=committed,proto3" json:"committed,omitempty"`
-	Applied   uint64 `protobuf:"varint,8,opt,name=applied,proto3" json:"applied,omitempty"`
-	// This server's own copy; on a host that is no server, what it was told.
-	Nodes    []*Node   `protobuf:"bytes,9,rep,name=nodes,proto3" json:"nodes,omitempty"`
-	Settings *Settings `protobuf:"bytes,10,opt,name=settings,proto3" json:"settings,omitempty"`
-	Version  string    `protobuf:"bytes,11,opt,name=version,proto3" json:"version,omitempty"`
-	// One sentence: quorum or none, and what to do next.
-	Summary string `protobuf:"bytes,12,opt,name=summary,proto3" json:"summary,omitempty"`
-	// Hash of the applied state, hexadecimal; equal on all servers at equal applied.
-	StateHash     string `protobuf:"bytes,13,opt,name=state_hash,json=stateHash,proto3" json:"state_hash,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *StatusResponse) Reset() {
-	*x = StatusResponse{}
-	mi := &file_blixard_log_v1_cluster_proto_msgTypes[4]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *StatusResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*StatusResponse) ProtoMessage() {}
-
-func (x *StatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_cluster_proto_msgTypes[4]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use StatusResponse.ProtoReflect.Descriptor instead.
-func (*StatusResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_cluster_proto_rawDescGZIP(), []int{4}
-}
-
-func (x *StatusResponse) GetClusterId() string {
-	if x != nil {
-		return x.ClusterId
-	}
-	return ""
-}
-
-func (x *StatusResponse) GetGeneration() uint64 {
-	if x != nil {
-		return x.Generation
-	}
-	return 0
-}
-
-func (x *StatusResponse) GetNodeId() uint64 {
-	if x != nil {
-		return x.NodeId
-	}
-	return 0
-}
-
-func (x *StatusResponse) GetNode() string {
-	if x != nil {
-		return x.Node
-	}
-	return ""
-}
-
-func (x *StatusResponse) GetLeaderId() uint64 {
-	if x != nil {
-		return x.LeaderId
-	}
-	return 0
-}
-
-func (x *StatusResponse) GetTerm() uint64 {
-	if x != nil {
-		return x.Term
-	}
-	return 0
-}
-
-func (x *StatusResponse) GetCommitted() uint64 {
-	if x != nil {
-		return x.Committed
-	}
-	return 0
-}
-
-func (x *StatusResponse) GetApplied() uint64 {
-	if x != nil {
-		return x.Applied
-	}
-	return 0
-}
-
-func (x *StatusResponse) GetNodes() []*Node {
-	if x != nil {
-		return x.Nodes
-	}
-	return nil
-}
-
-func (x *StatusResponse) GetSettings() *Settings {
-	if x != nil {
-		return x.Settings
-	}
-	return nil
-}
-
-func (x *StatusResponse) GetVersion() string {
-	if x != nil {
-		return x.Version
-	}
-	return ""
-}
-
-func (x *StatusResponse) GetSummary() string {
-	if x != nil {
-		return x.Summary
-	}
-	return ""
-}
-
-func (x *StatusResponse) GetStateHash() string {
-	if x != nil {
-		return x.StateHash
-	}
-	return ""
-}
-
-type InitRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// Empty fields take their defaults.
-	Settings      *Settings `protobuf:"bytes,1,opt,name=settings,proto3" json:"settings,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *InitRequest) Reset() {
-	*x = InitRequest{}
-	mi := &file_blixard_log_v1_cluster_proto_msgTypes[5]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *InitRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*InitRequest) ProtoMessage() {}
-
-func (x *InitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_cluster_proto_msgTypes[5]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use InitRequest.ProtoReflect.Descriptor instead.
-func (*InitRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_cluster_proto_rawDescGZIP(), []int{5}
-}
-
-func (x *InitRequest) GetSettings() *Settings {
-	if x != nil {
-		return x.Settings
-	}
-	return nil
-}
-
-type InitResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	ClusterId     string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
-	NodeId        uint64                 `protobuf:"varint,2,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *InitResponse) Reset() {
-	*x = InitResponse{}
-	mi := &file_blixard_log_v1_cluster_proto_msgTypes[6]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *InitResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*InitResponse) ProtoMessage() {}
-
-func (x *InitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_cluster_proto_msgTypes[6]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use InitResponse.ProtoReflect.Descriptor instead.
-func (*InitResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_cluster_proto_rawDescGZIP(), []int{6}
-}
-
-func (x *InitResponse) GetClusterId() string {
-	if x != nil {
-		return x.ClusterId
-	}
-	return ""
-}
-
-func (x *InitResponse) GetNodeId() uint64 {
-	if x != nil {
-		return x.NodeId
-	}
-	return 0
-}
-
-type JoinRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// host:port of any server of the cluster.
-	Server        string `protobuf:"bytes,1,opt,name=server,proto3" json:"server,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *JoinRequest) Reset() {
-	*x = JoinRequest{}
-	mi := &file_blixard_log_v1_cluster_proto_msgTypes[7]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *JoinRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*JoinRequest) ProtoMessage() {}
-
-func (x *JoinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_cluster_proto_msgTypes[7]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use JoinRequest.ProtoReflect.Descriptor instead.
-func (*JoinRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_cluster_proto_rawDescGZIP(), []int{7}
-}
-
-func (x *JoinRequest) GetServer() string {
-	if x != nil {
-		return x.Server
-	}
-	return ""
-}
-
-type JoinResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	ClusterId     string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
-	NodeId        uint64                 `protobuf:"varint,2,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
-	Name          string                 `protobuf:"bytes,3,opt,name=name,proto3" json:"name,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *JoinResponse) Reset() {
-	*x = JoinResponse{}
-	mi := &file_blixard_log_v1_cluster_proto_msgTypes[8]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *JoinResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*JoinResponse) ProtoMessage() {}
-
-func (x *JoinResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_cluster_proto_msgTypes[8]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use JoinResponse.ProtoReflect.Descriptor instead.
-func (*JoinResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_cluster_proto_rawDescGZIP(), []int{8}
-}
-
-func (x *JoinResponse) GetClusterId() string {
-	if x != nil {
-		return x.ClusterId
-	}
-	return ""
-}
-
-func (x *JoinResponse) GetNodeId() uint64 {
-	if x != nil {
-		return x.NodeId
-	}
-	return 0
-}
-
-func (x *JoinResponse) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
 type AddMemberRequest struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	RequestId string                 `protobuf:"bytes,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
@@ -621,7 +158,7 @@ type AddMemberRequest struct {
 
 func (x *AddMemberRequest) Reset() {
 	*x = AddMemberRequest{}
-	mi := &file_blixard_log_v1_cluster_proto_msgTypes[9]
+	mi := &file_blixard_log_v1_cluster_proto_msgTypes[1]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -633,7 +170,7 @@ func (x *AddMemberRequest) String() string {
 func (*AddMemberRequest) ProtoMessage() {}
 
 func (x *AddMemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_cluster_proto_msgTypes[9]
+	mi := &file_blixard_log_v1_cluster_proto_msgTypes[1]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -646,7 +183,7 @@ func (x *AddMemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddMemberRequest.ProtoReflect.Descriptor instead.
 func (*AddMemberRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_cluster_proto_rawDescGZIP(), []int{9}
+	return file_blixard_log_v1_cluster_proto_rawDescGZIP(), []int{1}
 }
 
 func (x *AddMemberRequest) GetRequestId() string {
@@ -713,7 +250,7 @@ type AddMemberResponse struct {
 
 func (x *AddMemberResponse) Reset() {
 	*x = AddMemberResponse{}
-	mi := &file_blixard_log_v1_cluster_proto_msgTypes[10]
+	mi := &file_blixard_log_v1_cluster_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -725,7 +262,7 @@ func (x *AddMemberResponse) String() string {
 func (*AddMemberResponse) ProtoMessage() {}
 
 func (x *AddMemberResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_cluster_proto_msgTypes[10]
+	mi := &file_blixard_log_v1_cluster_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -738,7 +275,7 @@ func (x *AddMemberResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddMemberResponse.ProtoReflect.Descriptor instead.
 func (*AddMemberResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_cluster_proto_rawDescGZIP(), []int{10}
+	return file_blixard_log_v1_cluster_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *AddMemberResponse) GetClusterId() string {
@@ -776,872 +313,6 @@ func (x *AddMemberResponse) GetName() string {
 	return ""
 }
 
-type RemoveMemberRequest struct {
-	state     protoimpl.MessageState `protogen:"open.v1"`
-	RequestId string                 `protobuf:"bytes,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
-	Name      string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	// The node does not respond and will never return. It loses its vote and its name at
-	// once. VMs that may still run on its machine stay placed there, under a new name of the
-	// node, until their leases have ended. Data that only that machine had is given up.
-	Lost bool `protobuf:"varint,3,opt,name=lost,proto3" json:"lost,omitempty"`
-	// With lost: the machine is off, as in NodeService.ConfirmOff. No VM waits for its lease.
-	Off bool `protobuf:"varint,4,opt,name=off,proto3" json:"off,omitempty"`
-	// Remove only the node with this id, not a later one with its name; 0: either.
-	NodeId        uint64 `protobuf:"varint,5,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *RemoveMemberRequest) Reset() {
-	*x = RemoveMemberRequest{}
-	mi := &file_blixard_log_v1_cluster_proto_msgTypes[11]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *RemoveMemberRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*RemoveMemberRequest) ProtoMessage() {}
-
-func (x *RemoveMemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_cluster_proto_msgTypes[11]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use RemoveMemberRequest.ProtoReflect.Descriptor instead.
-func (*RemoveMemberRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_cluster_proto_rawDescGZIP(), []int{11}
-}
-
-func (x *RemoveMemberRequest) GetRequestId() string {
-	if x != nil {
-		return x.RequestId
-	}
-	return ""
-}
-
-func (x *RemoveMemberRequest) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-func (x *RemoveMemberRequest) GetLost() bool {
-	if x != nil {
-		return x.Lost
-	}
-	return false
-}
-
-func (x *RemoveMemberRequest) GetOff() bool {
-	if x != nil {
-		return x.Off
-	}
-	return false
-}
-
-func (x *RemoveMemberRequest) GetNodeId() uint64 {
-	if x != nil {
-		return x.NodeId
-	}
-	return 0
-}
-
-type RemoveMemberResponse struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// The node as it is left: its name is a new one if VMs may still run there.
-	Node          *Node `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *RemoveMemberResponse) Reset() {
-	*x = RemoveMemberResponse{}
-	mi := &file_blixard_log_v1_cluster_proto_msgTypes[12]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *RemoveMemberResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*RemoveMemberResponse) ProtoMessage() {}
-
-func (x *RemoveMemberResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_cluster_proto_msgTypes[12]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use RemoveMemberResponse.ProtoReflect.Descriptor instead.
-func (*RemoveMemberResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_cluster_proto_rawDescGZIP(), []int{12}
-}
-
-func (x *RemoveMemberResponse) GetNode() *Node {
-	if x != nil {
-		return x.Node
-	}
-	return nil
-}
-
-type GetPinsRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Stale         bool                   `protobuf:"varint,1,opt,name=stale,proto3" json:"stale,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *GetPinsRequest) Reset() {
-	*x = GetPinsRequest{}
-	mi := &file_blixard_log_v1_cluster_proto_msgTypes[13]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *GetPinsRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*GetPinsRequest) ProtoMessage() {}
-
-func (x *GetPinsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_cluster_proto_msgTypes[13]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use GetPinsRequest.ProtoReflect.Descriptor instead.
-func (*GetPinsRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_cluster_proto_rawDescGZIP(), []int{13}
-}
-
-func (x *GetPinsRequest) GetStale() bool {
-	if x != nil {
-		return x.Stale
-	}
-	return false
-}
-
-type GetPinsResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Pins          *Pins                  `protobuf:"bytes,1,opt,name=pins,proto3" json:"pins,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *GetPinsResponse) Reset() {
-	*x = GetPinsResponse{}
-	mi := &file_blixard_log_v1_cluster_proto_msgTypes[14]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *GetPinsResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*GetPinsResponse) ProtoMessage() {}
-
-func (x *GetPinsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_cluster_proto_msgTypes[14]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use GetPinsResponse.ProtoReflect.Descriptor instead.
-func (*GetPinsResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_cluster_proto_rawDescGZIP(), []int{14}
-}
-
-func (x *GetPinsResponse) GetPins() *Pins {
-	if x != nil {
-		return x.Pins
-	}
-	return nil
-}
-
-type SetPinsRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	RequestId     string                 `protobuf:"bytes,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
-	Pins          *Pins                  `protobuf:"bytes,2,opt,name=pins,proto3" json:"pins,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *SetPinsRequest) Reset() {
-	*x = SetPinsRequest{}
-	mi := &file_blixard_log_v1_cluster_proto_msgTypes[15]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *SetPinsRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*SetPinsRequest) ProtoMessage() {}
-
-func (x *SetPinsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_cluster_proto_msgTypes[15]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use SetPinsRequest.ProtoReflect.Descriptor instead.
-func (*SetPinsRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_cluster_proto_rawDescGZIP(), []int{15}
-}
-
-func (x *SetPinsRequest) GetRequestId() string {
-	if x != nil {
-		return x.RequestId
-	}
-	return ""
-}
-
-func (x *SetPinsRequest) GetPins() *Pins {
-	if x != nil {
-		return x.Pins
-	}
-	return nil
-}
-
-type SetPinsResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Pins          *Pins                  `protobuf:"bytes,1,opt,name=pins,proto3" json:"pins,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *SetPinsResponse) Reset() {
-	*x = SetPinsResponse{}
-	mi := &file_blixard_log_v1_cluster_proto_msgTypes[16]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *SetPinsResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*SetPinsResponse) ProtoMessage() {}
-
-func (x *SetPinsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_cluster_proto_msgTypes[16]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use SetPinsResponse.ProtoReflect.Descriptor instead.
-func (*SetPinsResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_cluster_proto_rawDescGZIP(), []int{16}
-}
-
-func (x *SetPinsResponse) GetPins() *Pins {
-	if x != nil {
-		return x.Pins
-	}
-	return nil
-}
-
-type GetSettingsRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *GetSettingsRequest) Reset() {
-	*x = GetSettingsRequest{}
-	mi := &file_blixard_log_v1_cluster_proto_msgTypes[17]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *GetSettingsRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*GetSettingsRequest) ProtoMessage() {}
-
-func (x *GetSettingsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_cluster_proto_msgTypes[17]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use GetSettingsRequest.ProtoReflect.Descriptor instead.
-func (*GetSettingsRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_cluster_proto_rawDescGZIP(), []int{17}
-}
-
-type GetSettingsResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Settings      *Settings              `protobuf:"bytes,1,opt,name=settings,proto3" json:"settings,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *GetSettingsResponse) Reset() {
-	*x = GetSettingsResponse{}
-	mi := &file_blixard_log_v1_cluster_proto_msgTypes[18]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *GetSettingsResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*GetSettingsResponse) ProtoMessage() {}
-
-func (x *GetSettingsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_cluster_proto_msgTypes[18]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use GetSettingsResponse.ProtoReflect.Descriptor instead.
-func (*GetSettingsResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_cluster_proto_rawDescGZIP(), []int{18}
-}
-
-func (x *GetSettingsResponse) GetSettings() *Settings {
-	if x != nil {
-		return x.Settings
-	}
-	return nil
-}
-
-type UpdateSettingsRequest struct {
-	state     protoimpl.MessageState `protogen:"open.v1"`
-	RequestId string                 `protobuf:"bytes,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
-	// Empty fields stay as they are. The level is nobody's to set.
-	Settings      *Settings `protobuf:"bytes,2,opt,name=settings,proto3" json:"settings,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *UpdateSettingsRequest) Reset() {
-	*x = UpdateSettingsRequest{}
-	mi := &file_blixard_log_v1_cluster_proto_msgTypes[19]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *UpdateSettingsRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*UpdateSettingsRequest) ProtoMessage() {}
-
-func (x *UpdateSettingsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_cluster_proto_msgTypes[19]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use UpdateSettingsRequest.ProtoReflect.Descriptor instead.
-func (*UpdateSettingsRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_cluster_proto_rawDescGZIP(), []int{19}
-}
-
-func (x *UpdateSettingsRequest) GetRequestId() string {
-	if x != nil {
-		return x.RequestId
-	}
-	return ""
-}
-
-func (x *UpdateSettingsRequest) GetSettings() *Settings {
-	if x != nil {
-		return x.Settings
-	}
-	return nil
-}
-
-type UpdateSettingsResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Settings      *Settings              `protobuf:"bytes,1,opt,name=settings,proto3" json:"settings,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *UpdateSettingsResponse) Reset() {
-	*x = UpdateSettingsResponse{}
-	mi := &file_blixard_log_v1_cluster_proto_msgTypes[20]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *UpdateSettingsResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*UpdateSettingsResponse) ProtoMessage() {}
-
-func (x *UpdateSettingsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_cluster_proto_msgTypes[20]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use UpdateSettingsResponse.ProtoReflect.Descriptor instead.
-func (*UpdateSettingsResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_cluster_proto_rawDescGZIP(), []int{20}
-}
-
-func (x *UpdateSettingsResponse) GetSettings() *Settings {
-	if x != nil {
-		return x.Settings
-	}
-	return nil
-}
-
-type BackupRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// The asked server's own copy, which may lag: also where there is no quorum.
-	Stale         bool `protobuf:"varint,1,opt,name=stale,proto3" json:"stale,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *BackupRequest) Reset() {
-	*x = BackupRequest{}
-	mi := &file_blixard_log_v1_cluster_proto_msgTypes[21]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *BackupRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*BackupRequest) ProtoMessage() {}
-
-func (x *BackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_cluster_proto_msgTypes[21]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use BackupRequest.ProtoReflect.Descriptor instead.
-func (*BackupRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_cluster_proto_rawDescGZIP(), []int{21}
-}
-
-func (x *BackupRequest) GetStale() bool {
-	if x != nil {
-		return x.Stale
-	}
-	return false
-}
-
-type BackupResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Data          []byte                 `protobuf:"bytes,1,opt,name=data,proto3" json:"data,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *BackupResponse) Reset() {
-	*x = BackupResponse{}
-	mi := &file_blixard_log_v1_cluster_proto_msgTypes[22]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *BackupResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*BackupResponse) ProtoMessage() {}
-
-func (x *BackupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_cluster_proto_msgTypes[22]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use BackupResponse.ProtoReflect.Descriptor instead.
-func (*BackupResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_cluster_proto_rawDescGZIP(), []int{22}
-}
-
-func (x *BackupResponse) GetData() []byte {
-	if x != nil {
-		return x.Data
-	}
-	return nil
-}
-
-type RestoreRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// With the first part.
-	Options       *RestoreOptions `protobuf:"bytes,1,opt,name=options,proto3" json:"options,omitempty"`
-	Data          []byte          `protobuf:"bytes,2,opt,name=data,proto3" json:"data,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *RestoreRequest) Reset() {
-	*x = RestoreRequest{}
-	mi := &file_blixard_log_v1_cluster_proto_msgTypes[23]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *RestoreRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*RestoreRequest) ProtoMessage() {}
-
-func (x *RestoreRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_cluster_proto_msgTypes[23]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use RestoreRequest.ProtoReflect.Descriptor instead.
-func (*RestoreRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_cluster_proto_rawDescGZIP(), []int{23}
-}
-
-func (x *RestoreRequest) GetOptions() *RestoreOptions {
-	if x != nil {
-		return x.Options
-	}
-	return nil
-}
-
-func (x *RestoreRequest) GetData() []byte {
-	if x != nil {
-		return x.Data
-	}
-	return nil
-}
-
-type RestoreOptions struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// Somebody's word that nothing of the earlier generation is alive anywhere: else
-	// its VMs are started when their longest lease has surely ended.
-	HostsOff      bool `protobuf:"varint,1,opt,name=hosts_off,json=hostsOff,proto3" json:"hosts_off,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *RestoreOptions) Reset() {
-	*x = RestoreOptions{}
-	mi := &file_blixard_log_v1_cluster_proto_msgTypes[24]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *RestoreOptions) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*RestoreOptions) ProtoMessage() {}
-
-func (x *RestoreOptions) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_cluster_proto_msgTypes[24]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use RestoreOptions.ProtoReflect.Descriptor instead.
-func (*RestoreOptions) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_cluster_proto_rawDescGZIP(), []int{24}
-}
-
-func (x *RestoreOptions) GetHostsOff() bool {
-	if x != nil {
-		return x.HostsOff
-	}
-	return false
-}
-
-type RestoreResponse struct {
-	state      protoimpl.MessageState `protogen:"open.v1"`
-	ClusterId  string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
-	Generation uint64                 `protobuf:"varint,2,opt,name=generation,proto3" json:"generation,omitempty"`
-	NodeId     uint64                 `protobuf:"varint,3,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
-	Vms        uint32                 `protobuf:"varint,4,opt,name=vms,proto3" json:"vms,omitempty"`
-	// Milliseconds until what the earlier generation made may be started.
-	WaitMs        uint64 `protobuf:"varint,5,opt,name=wait_ms,json=waitMs,proto3" json:"wait_ms,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *RestoreResponse) Reset() {
-	*x = RestoreResponse{}
-	mi := &file_blixard_log_v1_cluster_proto_msgTypes[25]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *RestoreResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*RestoreResponse) ProtoMessage() {}
-
-func (x *RestoreResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_cluster_proto_msgTypes[25]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use RestoreResponse.ProtoReflect.Descriptor instead.
-func (*RestoreResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_cluster_proto_rawDescGZIP(), []int{25}
-}
-
-func (x *RestoreResponse) GetClusterId() string {
-	if x != nil {
-		return x.ClusterId
-	}
-	return ""
-}
-
-func (x *RestoreResponse) GetGeneration() uint64 {
-	if x != nil {
-		return x.Generation
-	}
-	return 0
-}
-
-func (x *RestoreResponse) GetNodeId() uint64 {
-	if x != nil {
-		return x.NodeId
-	}
-	return 0
-}
-
-func (x *RestoreResponse) GetVms() uint32 {
-	if x != nil {
-		return x.Vms
-	}
-	return 0
-}
-
-func (x *RestoreResponse) GetWaitMs() uint64 {
-	if x != nil {
-		return x.WaitMs
-	}
-	return 0
-}
-
-type RejoinRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// host:port of any server of the restored cluster.
-	Server        string `protobuf:"bytes,1,opt,name=server,proto3" json:"server,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *RejoinRequest) Reset() {
-	*x = RejoinRequest{}
-	mi := &file_blixard_log_v1_cluster_proto_msgTypes[26]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *RejoinRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*RejoinRequest) ProtoMessage() {}
-
-func (x *RejoinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_cluster_proto_msgTypes[26]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use RejoinRequest.ProtoReflect.Descriptor instead.
-func (*RejoinRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_cluster_proto_rawDescGZIP(), []int{26}
-}
-
-func (x *RejoinRequest) GetServer() string {
-	if x != nil {
-		return x.Server
-	}
-	return ""
-}
-
-type RejoinResponse struct {
-	state      protoimpl.MessageState `protogen:"open.v1"`
-	ClusterId  string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
-	Generation uint64                 `protobuf:"varint,2,opt,name=generation,proto3" json:"generation,omitempty"`
-	NodeId     uint64                 `protobuf:"varint,3,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
-	// Its name, if that is another one now.
-	Renamed       string `protobuf:"bytes,4,opt,name=renamed,proto3" json:"renamed,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *RejoinResponse) Reset() {
-	*x = RejoinResponse{}
-	mi := &file_blixard_log_v1_cluster_proto_msgTypes[27]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *RejoinResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*RejoinResponse) ProtoMessage() {}
-
-func (x *RejoinResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_cluster_proto_msgTypes[27]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use RejoinResponse.ProtoReflect.Descriptor instead.
-func (*RejoinResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_cluster_proto_rawDescGZIP(), []int{27}
-}
-
-func (x *RejoinResponse) GetClusterId() string {
-	if x != nil {
-		return x.ClusterId
-	}
-	return ""
-}
-
-func (x *RejoinResponse) GetGeneration() uint64 {
-	if x != nil {
-		return x.Generation
-	}
-	return 0
-}
-
-func (x *RejoinResponse) GetNodeId() uint64 {
-	if x != nil {
-		return x.NodeId
-	}
-	return 0
-}
-
-func (x *RejoinResponse) GetRenamed() string {
-	if x != nil {
-		return x.Renamed
-	}
-	return ""
-}
-
 type ReadmitRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	RequestId     string                 `protobuf:"bytes,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
@@ -1655,7 +326,7 @@ type ReadmitRequest struct {
 
 func (x *ReadmitRequest) Reset() {
 	*x = ReadmitRequest{}
-	mi := &file_blixard_log_v1_cluster_proto_msgTypes[28]
+	mi := &file_blixard_log_v1_cluster_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1667,7 +338,7 @@ func (x *ReadmitRequest) String() string {
 func (*ReadmitRequest) ProtoMessage() {}
 
 func (x *ReadmitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_cluster_proto_msgTypes[28]
+	mi := &file_blixard_log_v1_cluster_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1680,7 +351,7 @@ func (x *ReadmitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadmitRequest.ProtoReflect.Descriptor instead.
 func (*ReadmitRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_cluster_proto_rawDescGZIP(), []int{28}
+	return file_blixard_log_v1_cluster_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *ReadmitRequest) GetRequestId() string {
@@ -1727,7 +398,7 @@ type ReadmitResponse struct {
 
 func (x *ReadmitResponse) Reset() {
 	*x = ReadmitResponse{}
-	mi := &file_blixard_log_v1_cluster_proto_msgTypes[29]
+	mi := &file_blixard_log_v1_cluster_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1739,7 +410,7 @@ func (x *ReadmitResponse) String() string {
 func (*ReadmitResponse) ProtoMessage() {}
 
 func (x *ReadmitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_cluster_proto_msgTypes[29]
+	mi := &file_blixard_log_v1_cluster_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1752,7 +423,7 @@ func (x *ReadmitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadmitResponse.ProtoReflect.Descriptor instead.
 func (*ReadmitResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_cluster_proto_rawDescGZIP(), []int{29}
+	return file_blixard_log_v1_cluster_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *ReadmitResponse) GetMember() *AddMemberResponse {
@@ -1762,127 +433,11 @@ func (x *ReadmitResponse) GetMember() *AddMemberResponse {
 	return nil
 }
 
-type ConfirmOldOffRequest struct {
-	state     protoimpl.MessageState `protogen:"open.v1"`
-	RequestId string                 `protobuf:"bytes,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
-	// Change nothing, and return which machines must be off.
-	ValidateOnly bool `protobuf:"varint,2,opt,name=validate_only,json=validateOnly,proto3" json:"validate_only,omitempty"`
-	// The machines that the operator has checked: ids of ConfirmOldOffResponse.off.
-	NodeIds       []uint64 `protobuf:"varint,3,rep,packed,name=node_ids,json=nodeIds,proto3" json:"node_ids,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ConfirmOldOffRequest) Reset() {
-	*x = ConfirmOldOffRequest{}
-	mi := &file_blixard_log_v1_cluster_proto_msgTypes[30]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ConfirmOldOffRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ConfirmOldOffRequest) ProtoMessage() {}
-
-func (x *ConfirmOldOffRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_cluster_proto_msgTypes[30]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ConfirmOldOffRequest.ProtoReflect.Descriptor instead.
-func (*ConfirmOldOffRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_cluster_proto_rawDescGZIP(), []int{30}
-}
-
-func (x *ConfirmOldOffRequest) GetRequestId() string {
-	if x != nil {
-		return x.RequestId
-	}
-	return ""
-}
-
-func (x *ConfirmOldOffRequest) GetValidateOnly() bool {
-	if x != nil {
-		return x.ValidateOnly
-	}
-	return false
-}
-
-func (x *ConfirmOldOffRequest) GetNodeIds() []uint64 {
-	if x != nil {
-		return x.NodeIds
-	}
-	return nil
-}
-
-type ConfirmOldOffResponse struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// Hosts that do not respond: their machines must be off.
-	Off []*Node `protobuf:"bytes,1,rep,name=off,proto3" json:"off,omitempty"`
-	// Hosts that respond. Their VMs continue there, or end before they start elsewhere.
-	Responding    []*Node `protobuf:"bytes,2,rep,name=responding,proto3" json:"responding,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ConfirmOldOffResponse) Reset() {
-	*x = ConfirmOldOffResponse{}
-	mi := &file_blixard_log_v1_cluster_proto_msgTypes[31]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ConfirmOldOffResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ConfirmOldOffResponse) ProtoMessage() {}
-
-func (x *ConfirmOldOffResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_cluster_proto_msgTypes[31]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ConfirmOldOffResponse.ProtoReflect.Descriptor instead.
-func (*ConfirmOldOffResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_cluster_proto_rawDescGZIP(), []int{31}
-}
-
-func (x *ConfirmOldOffResponse) GetOff() []*Node {
-	if x != nil {
-		return x.Off
-	}
-	return nil
-}
-
-func (x *ConfirmOldOffResponse) GetResponding() []*Node {
-	if x != nil {
-		return x.Responding
-	}
-	return nil
-}
-
 var File_blixard_log_v1_cluster_proto protoreflect.FileDescriptor
 
 const file_blixard_log_v1_cluster_proto_rawDesc = "" +
 	"\n" +
-	"\x1cblixard/log/v1/cluster.proto\x12\x0eblixard.log.v1\x1a\x19blixard/log/v1/node.proto\x1a\x17blixard/log/v1/vm.proto\"\xc5\x02\n" +
+	"\x1cblixard/log/v1/cluster.proto\x12\x0eblixard.log.v1\x1a\x19blixard/log/v1/node.proto\"\xc5\x02\n" +
 	"\bSettings\x12\x19\n" +
 	"\brenew_ms\x18\x01 \x01(\rR\arenewMs\x12\x19\n" +
 	"\blease_ms\x18\x02 \x01(\rR\aleaseMs\x12\"\n" +
@@ -1892,43 +447,7 @@ const file_blixard_log_v1_cluster_proto_rawDesc = "" +
 	"\x15vcpu_overcommit_milli\x18\x06 \x01(\rR\x13vcpuOvercommitMilli\x12(\n" +
 	"\x10dedupe_window_ms\x18\a \x01(\rR\x0ededupeWindowMs\x12\x14\n" +
 	"\x05level\x18\b \x01(\rR\x05level\x125\n" +
-	"\x16layer_overcommit_milli\x18\xfa\x01 \x01(\rR\x14layerOvercommitMilli\"\x14\n" +
-	"\x12GetRevisionRequest\"1\n" +
-	"\x13GetRevisionResponse\x12\x1a\n" +
-	"\brevision\x18\x01 \x01(\x04R\brevision\"\x0f\n" +
-	"\rStatusRequest\"\x9a\x03\n" +
-	"\x0eStatusResponse\x12\x1d\n" +
-	"\n" +
-	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x1e\n" +
-	"\n" +
-	"generation\x18\x02 \x01(\x04R\n" +
-	"generation\x12\x17\n" +
-	"\anode_id\x18\x03 \x01(\x04R\x06nodeId\x12\x12\n" +
-	"\x04node\x18\x04 \x01(\tR\x04node\x12\x1b\n" +
-	"\tleader_id\x18\x05 \x01(\x04R\bleaderId\x12\x12\n" +
-	"\x04term\x18\x06 \x01(\x04R\x04term\x12\x1c\n" +
-	"\tcommitted\x18\a \x01(\x04R\tcommitted\x12\x18\n" +
-	"\aapplied\x18\b \x01(\x04R\aapplied\x12*\n" +
-	"\x05nodes\x18\t \x03(\v2\x14.blixard.log.v1.NodeR\x05nodes\x124\n" +
-	"\bsettings\x18\n" +
-	" \x01(\v2\x18.blixard.log.v1.SettingsR\bsettings\x12\x18\n" +
-	"\aversion\x18\v \x01(\tR\aversion\x12\x18\n" +
-	"\asummary\x18\f \x01(\tR\asummary\x12\x1d\n" +
-	"\n" +
-	"state_hash\x18\r \x01(\tR\tstateHash\"C\n" +
-	"\vInitRequest\x124\n" +
-	"\bsettings\x18\x01 \x01(\v2\x18.blixard.log.v1.SettingsR\bsettings\"F\n" +
-	"\fInitResponse\x12\x1d\n" +
-	"\n" +
-	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x17\n" +
-	"\anode_id\x18\x02 \x01(\x04R\x06nodeId\"%\n" +
-	"\vJoinRequest\x12\x16\n" +
-	"\x06server\x18\x01 \x01(\tR\x06server\"Z\n" +
-	"\fJoinResponse\x12\x1d\n" +
-	"\n" +
-	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x17\n" +
-	"\anode_id\x18\x02 \x01(\x04R\x06nodeId\x12\x12\n" +
-	"\x04name\x18\x03 \x01(\tR\x04name\"\xbc\x01\n" +
+	"\x16layer_overcommit_milli\x18\xfa\x01 \x01(\rR\x14layerOvercommitMilli\"\xbc\x01\n" +
 	"\x10AddMemberRequest\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\tR\trequestId\x12\x12\n" +
@@ -1946,63 +465,7 @@ const file_blixard_log_v1_cluster_proto_rawDesc = "" +
 	"generation\x12\x17\n" +
 	"\anode_id\x18\x03 \x01(\x04R\x06nodeId\x12.\n" +
 	"\aservers\x18\x04 \x03(\v2\x14.blixard.log.v1.NodeR\aservers\x12\x12\n" +
-	"\x04name\x18\x05 \x01(\tR\x04name\"\x87\x01\n" +
-	"\x13RemoveMemberRequest\x12\x1d\n" +
-	"\n" +
-	"request_id\x18\x01 \x01(\tR\trequestId\x12\x12\n" +
-	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
-	"\x04lost\x18\x03 \x01(\bR\x04lost\x12\x10\n" +
-	"\x03off\x18\x04 \x01(\bR\x03off\x12\x17\n" +
-	"\anode_id\x18\x05 \x01(\x04R\x06nodeId\"@\n" +
-	"\x14RemoveMemberResponse\x12(\n" +
-	"\x04node\x18\x01 \x01(\v2\x14.blixard.log.v1.NodeR\x04node\"&\n" +
-	"\x0eGetPinsRequest\x12\x14\n" +
-	"\x05stale\x18\x01 \x01(\bR\x05stale\";\n" +
-	"\x0fGetPinsResponse\x12(\n" +
-	"\x04pins\x18\x01 \x01(\v2\x14.blixard.log.v1.PinsR\x04pins\"Y\n" +
-	"\x0eSetPinsRequest\x12\x1d\n" +
-	"\n" +
-	"request_id\x18\x01 \x01(\tR\trequestId\x12(\n" +
-	"\x04pins\x18\x02 \x01(\v2\x14.blixard.log.v1.PinsR\x04pins\";\n" +
-	"\x0fSetPinsResponse\x12(\n" +
-	"\x04pins\x18\x01 \x01(\v2\x14.blixard.log.v1.PinsR\x04pins\"\x14\n" +
-	"\x12GetSettingsRequest\"K\n" +
-	"\x13GetSettingsResponse\x124\n" +
-	"\bsettings\x18\x01 \x01(\v2\x18.blixard.log.v1.SettingsR\bsettings\"l\n" +
-	"\x15UpdateSettingsRequest\x12\x1d\n" +
-	"\n" +
-	"request_id\x18\x01 \x01(\tR\trequestId\x124\n" +
-	"\bsettings\x18\x02 \x01(\v2\x18.blixard.log.v1.SettingsR\bsettings\"N\n" +
-	"\x16UpdateSettingsResponse\x124\n" +
-	"\bsettings\x18\x01 \x01(\v2\x18.blixard.log.v1.SettingsR\bsettings\"%\n" +
-	"\rBackupRequest\x12\x14\n" +
-	"\x05stale\x18\x01 \x01(\bR\x05stale\"$\n" +
-	"\x0eBackupResponse\x12\x12\n" +
-	"\x04data\x18\x01 \x01(\fR\x04data\"^\n" +
-	"\x0eRestoreRequest\x128\n" +
-	"\aoptions\x18\x01 \x01(\v2\x1e.blixard.log.v1.RestoreOptionsR\aoptions\x12\x12\n" +
-	"\x04data\x18\x02 \x01(\fR\x04data\"-\n" +
-	"\x0eRestoreOptions\x12\x1b\n" +
-	"\thosts_off\x18\x01 \x01(\bR\bhostsOff\"\x94\x01\n" +
-	"\x0fRestoreResponse\x12\x1d\n" +
-	"\n" +
-	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x1e\n" +
-	"\n" +
-	"generation\x18\x02 \x01(\x04R\n" +
-	"generation\x12\x17\n" +
-	"\anode_id\x18\x03 \x01(\x04R\x06nodeId\x12\x10\n" +
-	"\x03vms\x18\x04 \x01(\rR\x03vms\x12\x17\n" +
-	"\await_ms\x18\x05 \x01(\x04R\x06waitMs\"'\n" +
-	"\rRejoinRequest\x12\x16\n" +
-	"\x06server\x18\x01 \x01(\tR\x06server\"\x82\x01\n" +
-	"\x0eRejoinResponse\x12\x1d\n" +
-	"\n" +
-	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x1e\n" +
-	"\n" +
-	"generation\x18\x02 \x01(\x04R\n" +
-	"generation\x12\x17\n" +
-	"\anode_id\x18\x03 \x01(\x04R\x06nodeId\x12\x18\n" +
-	"\arenamed\x18\x04 \x01(\tR\arenamed\"\xc1\x01\n" +
+	"\x04name\x18\x05 \x01(\tR\x04name\"\xc1\x01\n" +
 	"\x0eReadmitRequest\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\tR\trequestId\x12\x1d\n" +
@@ -2014,32 +477,9 @@ const file_blixard_log_v1_cluster_proto_rawDesc = "" +
 	"generation\x128\n" +
 	"\x06member\x18\x05 \x01(\v2 .blixard.log.v1.AddMemberRequestR\x06member\"L\n" +
 	"\x0fReadmitResponse\x129\n" +
-	"\x06member\x18\x01 \x01(\v2!.blixard.log.v1.AddMemberResponseR\x06member\"u\n" +
-	"\x14ConfirmOldOffRequest\x12\x1d\n" +
-	"\n" +
-	"request_id\x18\x01 \x01(\tR\trequestId\x12#\n" +
-	"\rvalidate_only\x18\x02 \x01(\bR\fvalidateOnly\x12\x19\n" +
-	"\bnode_ids\x18\x03 \x03(\x04R\anodeIds\"u\n" +
-	"\x15ConfirmOldOffResponse\x12&\n" +
-	"\x03off\x18\x01 \x03(\v2\x14.blixard.log.v1.NodeR\x03off\x124\n" +
-	"\n" +
-	"responding\x18\x02 \x03(\v2\x14.blixard.log.v1.NodeR\n" +
-	"responding2\xd5\t\n" +
-	"\x0eClusterService\x12L\n" +
-	"\x06Status\x12\x1d.blixard.log.v1.StatusRequest\x1a\x1e.blixard.log.v1.StatusResponse\"\x03\x90\x02\x01\x12[\n" +
-	"\vGetRevision\x12\".blixard.log.v1.GetRevisionRequest\x1a#.blixard.log.v1.GetRevisionResponse\"\x03\x90\x02\x01\x12A\n" +
-	"\x04Init\x12\x1b.blixard.log.v1.InitRequest\x1a\x1c.blixard.log.v1.InitResponse\x12A\n" +
-	"\x04Join\x12\x1b.blixard.log.v1.JoinRequest\x1a\x1c.blixard.log.v1.JoinResponse\x12P\n" +
-	"\tAddMember\x12 .blixard.log.v1.AddMemberRequest\x1a!.blixard.log.v1.AddMemberResponse\x12Y\n" +
-	"\fRemoveMember\x12#.blixard.log.v1.RemoveMemberRequest\x1a$.blixard.log.v1.RemoveMemberResponse\x12O\n" +
-	"\aGetPins\x12\x1e.blixard.log.v1.GetPinsRequest\x1a\x1f.blixard.log.v1.GetPinsResponse\"\x03\x90\x02\x01\x12J\n" +
-	"\aSetPins\x12\x1e.blixard.log.v1.SetPinsRequest\x1a\x1f.blixard.log.v1.SetPinsResponse\x12V\n" +
-	"\vGetSettings\x12\".blixard.log.v1.GetSettingsRequest\x1a#.blixard.log.v1.GetSettingsResponse\x12_\n" +
-	"\x0eUpdateSettings\x12%.blixard.log.v1.UpdateSettingsRequest\x1a&.blixard.log.v1.UpdateSettingsResponse\x12N\n" +
-	"\x06Backup\x12\x1d.blixard.log.v1.BackupRequest\x1a\x1e.blixard.log.v1.BackupResponse\"\x03\x90\x02\x010\x01\x12L\n" +
-	"\aRestore\x12\x1e.blixard.log.v1.RestoreRequest\x1a\x1f.blixard.log.v1.RestoreResponse(\x01\x12G\n" +
-	"\x06Rejoin\x12\x1d.blixard.log.v1.RejoinRequest\x1a\x1e.blixard.log.v1.RejoinResponse\x12\\\n" +
-	"\rConfirmOldOff\x12$.blixard.log.v1.ConfirmOldOffRequest\x1a%.blixard.log.v1.ConfirmOldOffResponse\x12J\n" +
+	"\x06member\x18\x01 \x01(\v2!.blixard.log.v1.AddMemberResponseR\x06member2\xad\x01\n" +
+	"\rMemberService\x12P\n" +
+	"\tAddMember\x12 .blixard.log.v1.AddMemberRequest\x1a!.blixard.log.v1.AddMemberResponse\x12J\n" +
 	"\aReadmit\x12\x1e.blixard.log.v1.ReadmitRequest\x1a\x1f.blixard.log.v1.ReadmitResponseB7Z5github.com/blixard/blixard/proto/blixard/log/v1;logv1b\x06proto3"
 
 var (
@@ -2054,95 +494,28 @@ func file_blixard_log_v1_cluster_proto_rawDescGZIP() []byte {
 	return file_blixard_log_v1_cluster_proto_rawDescData
 }
 
-var file_blixard_log_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 32)
+var file_blixard_log_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 5)
 var file_blixard_log_v1_cluster_proto_goTypes = []any{
-	(*Settings)(nil),               // 0: blixard.log.v1.Settings
-	(*GetRevisionRequest)(nil),     // 1: blixard.log.v1.GetRevisionRequest
-	(*GetRevisionResponse)(nil),    // 2: blixard.log.v1.GetRevisionResponse
-	(*StatusRequest)(nil),          // 3: blixard.log.v1.StatusRequest
-	(*StatusResponse)(nil),         // 4: blixard.log.v1.StatusResponse
-	(*InitRequest)(nil),            // 5: blixard.log.v1.InitRequest
-	(*InitResponse)(nil),           // 6: blixard.log.v1.InitResponse
-	(*JoinRequest)(nil),            // 7: blixard.log.v1.JoinRequest
-	(*JoinResponse)(nil),           // 8: blixard.log.v1.JoinResponse
-	(*AddMemberRequest)(nil),       // 9: blixard.log.v1.AddMemberRequest
-	(*AddMemberResponse)(nil),      // 10: blixard.log.v1.AddMemberResponse
-	(*RemoveMemberRequest)(nil),    // 11: blixard.log.v1.RemoveMemberRequest
-	(*RemoveMemberResponse)(nil),   // 12: blixard.log.v1.RemoveMemberResponse
-	(*GetPinsRequest)(nil),         // 13: blixard.log.v1.GetPinsRequest
-	(*GetPinsResponse)(nil),        // 14: blixard.log.v1.GetPinsResponse
-	(*SetPinsRequest)(nil),         // 15: blixard.log.v1.SetPinsRequest
-	(*SetPinsResponse)(nil),        // 16: blixard.log.v1.SetPinsResponse
-	(*GetSettingsRequest)(nil),     // 17: blixard.log.v1.GetSettingsRequest
-	(*GetSettingsResponse)(nil),    // 18: blixard.log.v1.GetSettingsResponse
-	(*UpdateSettingsRequest)(nil),  // 19: blixard.log.v1.UpdateSettingsRequest
-	(*UpdateSettingsResponse)(nil), // 20: blixard.log.v1.UpdateSettingsResponse
-	(*BackupRequest)(nil),          // 21: blixard.log.v1.BackupRequest
-	(*BackupResponse)(nil),         // 22: blixard.log.v1.BackupResponse
-	(*RestoreRequest)(nil),         // 23: blixard.log.v1.RestoreRequest
-	(*RestoreOptions)(nil),         // 24: blixard.log.v1.RestoreOptions
-	(*RestoreResponse)(nil),        // 25: blixard.log.v1.RestoreResponse
-	(*RejoinRequest)(nil),          // 26: blixard.log.v1.RejoinRequest
-	(*RejoinResponse)(nil),         // 27: blixard.log.v1.RejoinResponse
-	(*ReadmitRequest)(nil),         // 28: blixard.log.v1.ReadmitRequest
-	(*ReadmitResponse)(nil),        // 29: blixard.log.v1.ReadmitResponse
-	(*ConfirmOldOffRequest)(nil),   // 30: blixard.log.v1.ConfirmOldOffRequest
-	(*ConfirmOldOffResponse)(nil),  // 31: blixard.log.v1.ConfirmOldOffResponse
-	(*Node)(nil),                   // 32: blixard.log.v1.Node
-	(*Pins)(nil),                   // 33: blixard.log.v1.Pins
+	(*Settings)(nil),          // 0: blixard.log.v1.Settings
+	(*AddMemberRequest)(nil),  // 1: blixard.log.v1.AddMemberRequest
+	(*AddMemberResponse)(nil), // 2: blixard.log.v1.AddMemberResponse
+	(*ReadmitRequest)(nil),    // 3: blixard.log.v1.ReadmitRequest
+	(*ReadmitResponse)(nil),   // 4: blixard.log.v1.ReadmitResponse
+	(*Node)(nil),              // 5: blixard.log.v1.Node
 }
 var file_blixard_log_v1_cluster_proto_depIdxs = []int32{
-	32, // 0: blixard.log.v1.StatusResponse.nodes:type_name -> blixard.log.v1.Node
-	0,  // 1: blixard.log.v1.StatusResponse.settings:type_name -> blixard.log.v1.Settings
-	0,  // 2: blixard.log.v1.InitRequest.settings:type_name -> blixard.log.v1.Settings
-	32, // 3: blixard.log.v1.AddMemberResponse.servers:type_name -> blixard.log.v1.Node
-	32, // 4: blixard.log.v1.RemoveMemberResponse.node:type_name -> blixard.log.v1.Node
-	33, // 5: blixard.log.v1.GetPinsResponse.pins:type_name -> blixard.log.v1.Pins
-	33, // 6: blixard.log.v1.SetPinsRequest.pins:type_name -> blixard.log.v1.Pins
-	33, // 7: blixard.log.v1.SetPinsResponse.pins:type_name -> blixard.log.v1.Pins
-	0,  // 8: blixard.log.v1.GetSettingsResponse.settings:type_name -> blixard.log.v1.Settings
-	0,  // 9: blixard.log.v1.UpdateSettingsRequest.settings:type_name -> blixard.log.v1.Settings
-	0,  // 10: blixard.log.v1.UpdateSettingsResponse.settings:type_name -> blixard.log.v1.Settings
-	24, // 11: blixard.log.v1.RestoreRequest.options:type_name -> blixard.log.v1.RestoreOptions
-	9,  // 12: blixard.log.v1.ReadmitRequest.member:type_name -> blixard.log.v1.AddMemberRequest
-	10, // 13: blixard.log.v1.ReadmitResponse.member:type_name -> blixard.log.v1.AddMemberResponse
-	32, // 14: blixard.log.v1.ConfirmOldOffResponse.off:type_name -> blixard.log.v1.Node
-	32, // 15: blixard.log.v1.ConfirmOldOffResponse.responding:type_name -> blixard.log.v1.Node
-	3,  // 16: blixard.log.v1.ClusterService.Status:input_type -> blixard.log.v1.StatusRequest
-	1,  // 17: blixard.log.v1.ClusterService.GetRevision:input_type -> blixard.log.v1.GetRevisionRequest
-	5,  // 18: blixard.log.v1.ClusterService.Init:input_type -> blixard.log.v1.InitRequest
-	7,  // 19: blixard.log.v1.ClusterService.Join:input_type -> blixard.log.v1.JoinRequest
-	9,  // 20: blixard.log.v1.ClusterService.AddMember:input_type -> blixard.log.v1.AddMemberRequest
-	11, // 21: blixard.log.v1.ClusterService.RemoveMember:input_type -> blixard.log.v1.RemoveMemberRequest
-	13, // 22: blixard.log.v1.ClusterService.GetPins:input_type -> blixard.log.v1.GetPinsRequest
-	15, // 23: blixard.log.v1.ClusterService.SetPins:input_type -> blixard.log.v1.SetPinsRequest
-	17, // 24: blixard.log.v1.ClusterService.GetSettings:input_type -> blixard.log.v1.GetSettingsRequest
-	19, // 25: blixard.log.v1.ClusterService.UpdateSettings:input_type -> blixard.log.v1.UpdateSettingsRequest
-	21, // 26: blixard.log.v1.ClusterService.Backup:input_type -> blixard.log.v1.BackupRequest
-	23, // 27: blixard.log.v1.ClusterService.Restore:input_type -> blixard.log.v1.RestoreRequest
-	26, // 28: blixard.log.v1.ClusterService.Rejoin:input_type -> blixard.log.v1.RejoinRequest
-	30, // 29: blixard.log.v1.ClusterService.ConfirmOldOff:input_type -> blixard.log.v1.ConfirmOldOffRequest
-	28, // 30: blixard.log.v1.ClusterService.Readmit:input_type -> blixard.log.v1.ReadmitRequest
-	4,  // 31: blixard.log.v1.ClusterService.Status:output_type -> blixard.log.v1.StatusResponse
-	2,  // 32: blixard.log.v1.ClusterService.GetRevision:output_type -> blixard.log.v1.GetRevisionResponse
-	6,  // 33: blixard.log.v1.ClusterService.Init:output_type -> blixard.log.v1.InitResponse
-	8,  // 34: blixard.log.v1.ClusterService.Join:output_type -> blixard.log.v1.JoinResponse
-	10, // 35: blixard.log.v1.ClusterService.AddMember:output_type -> blixard.log.v1.AddMemberResponse
-	12, // 36: blixard.log.v1.ClusterService.RemoveMember:output_type -> blixard.log.v1.RemoveMemberResponse
-	14, // 37: blixard.log.v1.ClusterService.GetPins:output_type -> blixard.log.v1.GetPinsResponse
-	16, // 38: blixard.log.v1.ClusterService.SetPins:output_type -> blixard.log.v1.SetPinsResponse
-	18, // 39: blixard.log.v1.ClusterService.GetSettings:output_type -> blixard.log.v1.GetSettingsResponse
-	20, // 40: blixard.log.v1.ClusterService.UpdateSettings:output_type -> blixard.log.v1.UpdateSettingsResponse
-	22, // 41: blixard.log.v1.ClusterService.Backup:output_type -> blixard.log.v1.BackupResponse
-	25, // 42: blixard.log.v1.ClusterService.Restore:output_type -> blixard.log.v1.RestoreResponse
-	27, // 43: blixard.log.v1.ClusterService.Rejoin:output_type -> blixard.log.v1.RejoinResponse
-	31, // 44: blixard.log.v1.ClusterService.ConfirmOldOff:output_type -> blixard.log.v1.ConfirmOldOffResponse
-	29, // 45: blixard.log.v1.ClusterService.Readmit:output_type -> blixard.log.v1.ReadmitResponse
-	31, // [31:46] is the sub-list for method output_type
-	16, // [16:31] is the sub-list for method input_type
-	16, // [16:16] is the sub-list for extension type_name
-	16, // [16:16] is the sub-list for extension extendee
-	0,  // [0:16] is the sub-list for field type_name
+	5, // 0: blixard.log.v1.AddMemberResponse.servers:type_name -> blixard.log.v1.Node
+	1, // 1: blixard.log.v1.ReadmitRequest.member:type_name -> blixard.log.v1.AddMemberRequest
+	2, // 2: blixard.log.v1.ReadmitResponse.member:type_name -> blixard.log.v1.AddMemberResponse
+	1, // 3: blixard.log.v1.MemberService.AddMember:input_type -> blixard.log.v1.AddMemberRequest
+	3, // 4: blixard.log.v1.MemberService.Readmit:input_type -> blixard.log.v1.ReadmitRequest
+	2, // 5: blixard.log.v1.MemberService.AddMember:output_type -> blixard.log.v1.AddMemberResponse
+	4, // 6: blixard.log.v1.MemberService.Readmit:output_type -> blixard.log.v1.ReadmitResponse
+	5, // [5:7] is the sub-list for method output_type
+	3, // [3:5] is the sub-list for method input_type
+	3, // [3:3] is the sub-list for extension type_name
+	3, // [3:3] is the sub-list for extension extendee
+	0, // [0:3] is the sub-list for field type_name
 }
 
 func init() { file_blixard_log_v1_cluster_proto_init() }
@@ -2151,14 +524,13 @@ func file_blixard_log_v1_cluster_proto_init() {
 		return
 	}
 	file_blixard_log_v1_node_proto_init()
-	file_blixard_log_v1_vm_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_log_v1_cluster_proto_rawDesc), len(file_blixard_log_v1_cluster_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   32,
+			NumMessages:   5,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

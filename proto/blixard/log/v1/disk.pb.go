@@ -200,288 +200,6 @@ func (x *LeftDisks) GetDisks() []*LeftDisk {
 	return nil
 }
 
-type DiskServiceListLeftRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *DiskServiceListLeftRequest) Reset() {
-	*x = DiskServiceListLeftRequest{}
-	mi := &file_blixard_log_v1_disk_proto_msgTypes[2]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *DiskServiceListLeftRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*DiskServiceListLeftRequest) ProtoMessage() {}
-
-func (x *DiskServiceListLeftRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_disk_proto_msgTypes[2]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use DiskServiceListLeftRequest.ProtoReflect.Descriptor instead.
-func (*DiskServiceListLeftRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_disk_proto_rawDescGZIP(), []int{2}
-}
-
-type DiskServiceListLeftResponse struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	Disks []*LeftDisk            `protobuf:"bytes,1,rep,name=disks,proto3" json:"disks,omitempty"`
-	// Names of hosts that did not answer.
-	Unreachable   []string `protobuf:"bytes,2,rep,name=unreachable,proto3" json:"unreachable,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *DiskServiceListLeftResponse) Reset() {
-	*x = DiskServiceListLeftResponse{}
-	mi := &file_blixard_log_v1_disk_proto_msgTypes[3]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *DiskServiceListLeftResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*DiskServiceListLeftResponse) ProtoMessage() {}
-
-func (x *DiskServiceListLeftResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_disk_proto_msgTypes[3]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use DiskServiceListLeftResponse.ProtoReflect.Descriptor instead.
-func (*DiskServiceListLeftResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_disk_proto_rawDescGZIP(), []int{3}
-}
-
-func (x *DiskServiceListLeftResponse) GetDisks() []*LeftDisk {
-	if x != nil {
-		return x.Disks
-	}
-	return nil
-}
-
-func (x *DiskServiceListLeftResponse) GetUnreachable() []string {
-	if x != nil {
-		return x.Unreachable
-	}
-	return nil
-}
-
-type DiskServiceAttachLeftRequest struct {
-	state     protoimpl.MessageState `protogen:"open.v1"`
-	RequestId string                 `protobuf:"bytes,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
-	Id        string                 `protobuf:"bytes,2,opt,name=id,proto3" json:"id,omitempty"`
-	// Name of the new volume.
-	Volume        string `protobuf:"bytes,3,opt,name=volume,proto3" json:"volume,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *DiskServiceAttachLeftRequest) Reset() {
-	*x = DiskServiceAttachLeftRequest{}
-	mi := &file_blixard_log_v1_disk_proto_msgTypes[4]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *DiskServiceAttachLeftRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*DiskServiceAttachLeftRequest) ProtoMessage() {}
-
-func (x *DiskServiceAttachLeftRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_disk_proto_msgTypes[4]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use DiskServiceAttachLeftRequest.ProtoReflect.Descriptor instead.
-func (*DiskServiceAttachLeftRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_disk_proto_rawDescGZIP(), []int{4}
-}
-
-func (x *DiskServiceAttachLeftRequest) GetRequestId() string {
-	if x != nil {
-		return x.RequestId
-	}
-	return ""
-}
-
-func (x *DiskServiceAttachLeftRequest) GetId() string {
-	if x != nil {
-		return x.Id
-	}
-	return ""
-}
-
-func (x *DiskServiceAttachLeftRequest) GetVolume() string {
-	if x != nil {
-		return x.Volume
-	}
-	return ""
-}
-
-type DiskServiceAttachLeftResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Volume        *ClusterVolume         `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *DiskServiceAttachLeftResponse) Reset() {
-	*x = DiskServiceAttachLeftResponse{}
-	mi := &file_blixard_log_v1_disk_proto_msgTypes[5]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *DiskServiceAttachLeftResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*DiskServiceAttachLeftResponse) ProtoMessage() {}
-
-func (x *DiskServiceAttachLeftResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_disk_proto_msgTypes[5]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use DiskServiceAttachLeftResponse.ProtoReflect.Descriptor instead.
-func (*DiskServiceAttachLeftResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_disk_proto_rawDescGZIP(), []int{5}
-}
-
-func (x *DiskServiceAttachLeftResponse) GetVolume() *ClusterVolume {
-	if x != nil {
-		return x.Volume
-	}
-	return nil
-}
-
-type DiskServiceDeleteLeftRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *DiskServiceDeleteLeftRequest) Reset() {
-	*x = DiskServiceDeleteLeftRequest{}
-	mi := &file_blixard_log_v1_disk_proto_msgTypes[6]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *DiskServiceDeleteLeftRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*DiskServiceDeleteLeftRequest) ProtoMessage() {}
-
-func (x *DiskServiceDeleteLeftRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_disk_proto_msgTypes[6]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use DiskServiceDeleteLeftRequest.ProtoReflect.Descriptor instead.
-func (*DiskServiceDeleteLeftRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_disk_proto_rawDescGZIP(), []int{6}
-}
-
-func (x *DiskServiceDeleteLeftRequest) GetId() string {
-	if x != nil {
-		return x.Id
-	}
-	return ""
-}
-
-type DiskServiceDeleteLeftResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Disk          *LeftDisk              `protobuf:"bytes,1,opt,name=disk,proto3" json:"disk,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *DiskServiceDeleteLeftResponse) Reset() {
-	*x = DiskServiceDeleteLeftResponse{}
-	mi := &file_blixard_log_v1_disk_proto_msgTypes[7]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *DiskServiceDeleteLeftResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*DiskServiceDeleteLeftResponse) ProtoMessage() {}
-
-func (x *DiskServiceDeleteLeftResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_disk_proto_msgTypes[7]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use DiskServiceDeleteLeftResponse.ProtoReflect.Descriptor instead.
-func (*DiskServiceDeleteLeftResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_disk_proto_rawDescGZIP(), []int{7}
-}
-
-func (x *DiskServiceDeleteLeftResponse) GetDisk() *LeftDisk {
-	if x != nil {
-		return x.Disk
-	}
-	return nil
-}
-
 var File_blixard_log_v1_disk_proto protoreflect.FileDescriptor
 
 const file_blixard_log_v1_disk_proto_rawDesc = "" +
@@ -502,28 +220,7 @@ const file_blixard_log_v1_disk_proto_rawDesc = "" +
 	" \x01(\x04R\asizeMib\x12\x12\n" +
 	"\x04path\x18\v \x01(\tR\x04path\";\n" +
 	"\tLeftDisks\x12.\n" +
-	"\x05disks\x18\x01 \x03(\v2\x18.blixard.log.v1.LeftDiskR\x05disks\"\x1c\n" +
-	"\x1aDiskServiceListLeftRequest\"o\n" +
-	"\x1bDiskServiceListLeftResponse\x12.\n" +
-	"\x05disks\x18\x01 \x03(\v2\x18.blixard.log.v1.LeftDiskR\x05disks\x12 \n" +
-	"\vunreachable\x18\x02 \x03(\tR\vunreachable\"e\n" +
-	"\x1cDiskServiceAttachLeftRequest\x12\x1d\n" +
-	"\n" +
-	"request_id\x18\x01 \x01(\tR\trequestId\x12\x0e\n" +
-	"\x02id\x18\x02 \x01(\tR\x02id\x12\x16\n" +
-	"\x06volume\x18\x03 \x01(\tR\x06volume\"V\n" +
-	"\x1dDiskServiceAttachLeftResponse\x125\n" +
-	"\x06volume\x18\x01 \x01(\v2\x1d.blixard.log.v1.ClusterVolumeR\x06volume\".\n" +
-	"\x1cDiskServiceDeleteLeftRequest\x12\x0e\n" +
-	"\x02id\x18\x01 \x01(\tR\x02id\"M\n" +
-	"\x1dDiskServiceDeleteLeftResponse\x12,\n" +
-	"\x04disk\x18\x01 \x01(\v2\x18.blixard.log.v1.LeftDiskR\x04disk2\xcd\x02\n" +
-	"\vDiskService\x12h\n" +
-	"\bListLeft\x12*.blixard.log.v1.DiskServiceListLeftRequest\x1a+.blixard.log.v1.DiskServiceListLeftResponse\"\x03\x90\x02\x01\x12i\n" +
-	"\n" +
-	"AttachLeft\x12,.blixard.log.v1.DiskServiceAttachLeftRequest\x1a-.blixard.log.v1.DiskServiceAttachLeftResponse\x12i\n" +
-	"\n" +
-	"DeleteLeft\x12,.blixard.log.v1.DiskServiceDeleteLeftRequest\x1a-.blixard.log.v1.DiskServiceDeleteLeftResponseB7Z5github.com/blixard/blixard/proto/blixard/log/v1;logv1b\x06proto3"
+	"\x05disks\x18\x01 \x03(\v2\x18.blixard.log.v1.LeftDiskR\x05disksB7Z5github.com/blixard/blixard/proto/blixard/log/v1;logv1b\x06proto3"
 
 var (
 	file_blixard_log_v1_disk_proto_rawDescOnce sync.Once
@@ -537,38 +234,22 @@ func file_blixard_log_v1_disk_proto_rawDescGZIP() []byte {
 	return file_blixard_log_v1_disk_proto_rawDescData
 }
 
-var file_blixard_log_v1_disk_proto_msgTypes = make([]protoimpl.MessageInfo, 8)
+var file_blixard_log_v1_disk_proto_msgTypes = make([]protoimpl.MessageInfo, 2)
 var file_blixard_log_v1_disk_proto_goTypes = []any{
-	(*LeftDisk)(nil),                      // 0: blixard.log.v1.LeftDisk
-	(*LeftDisks)(nil),                     // 1: blixard.log.v1.LeftDisks
-	(*DiskServiceListLeftRequest)(nil),    // 2: blixard.log.v1.DiskServiceListLeftRequest
-	(*DiskServiceListLeftResponse)(nil),   // 3: blixard.log.v1.DiskServiceListLeftResponse
-	(*DiskServiceAttachLeftRequest)(nil),  // 4: blixard.log.v1.DiskServiceAttachLeftRequest
-	(*DiskServiceAttachLeftResponse)(nil), // 5: blixard.log.v1.DiskServiceAttachLeftResponse
-	(*DiskServiceDeleteLeftRequest)(nil),  // 6: blixard.log.v1.DiskServiceDeleteLeftRequest
-	(*DiskServiceDeleteLeftResponse)(nil), // 7: blixard.log.v1.DiskServiceDeleteLeftResponse
-	(*timestamppb.Timestamp)(nil),         // 8: google.protobuf.Timestamp
-	(VolumeFormat)(0),                     // 9: blixard.log.v1.VolumeFormat
-	(*ClusterVolume)(nil),                 // 10: blixard.log.v1.ClusterVolume
+	(*LeftDisk)(nil),              // 0: blixard.log.v1.LeftDisk
+	(*LeftDisks)(nil),             // 1: blixard.log.v1.LeftDisks
+	(*timestamppb.Timestamp)(nil), // 2: google.protobuf.Timestamp
+	(VolumeFormat)(0),             // 3: blixard.log.v1.VolumeFormat
 }
 var file_blixard_log_v1_disk_proto_depIdxs = []int32{
-	8,  // 0: blixard.log.v1.LeftDisk.left_time:type_name -> google.protobuf.Timestamp
-	9,  // 1: blixard.log.v1.LeftDisk.format:type_name -> blixard.log.v1.VolumeFormat
-	0,  // 2: blixard.log.v1.LeftDisks.disks:type_name -> blixard.log.v1.LeftDisk
-	0,  // 3: blixard.log.v1.DiskServiceListLeftResponse.disks:type_name -> blixard.log.v1.LeftDisk
-	10, // 4: blixard.log.v1.DiskServiceAttachLeftResponse.volume:type_name -> blixard.log.v1.ClusterVolume
-	0,  // 5: blixard.log.v1.DiskServiceDeleteLeftResponse.disk:type_name -> blixard.log.v1.LeftDisk
-	2,  // 6: blixard.log.v1.DiskService.ListLeft:input_type -> blixard.log.v1.DiskServiceListLeftRequest
-	4,  // 7: blixard.log.v1.DiskService.AttachLeft:input_type -> blixard.log.v1.DiskServiceAttachLeftRequest
-	6,  // 8: blixard.log.v1.DiskService.DeleteLeft:input_type -> blixard.log.v1.DiskServiceDeleteLeftRequest
-	3,  // 9: blixard.log.v1.DiskService.ListLeft:output_type -> blixard.log.v1.DiskServiceListLeftResponse
-	5,  // 10: blixard.log.v1.DiskService.AttachLeft:output_type -> blixard.log.v1.DiskServiceAttachLeftResponse
-	7,  // 11: blixard.log.v1.DiskService.DeleteLeft:output_type -> blixard.log.v1.DiskServiceDeleteLeftResponse
-	9,  // [9:12] is the sub-list for method output_type
-	6,  // [6:9] is the sub-list for method input_type
-	6,  // [6:6] is the sub-list for extension type_name
-	6,  // [6:6] is the sub-list for extension extendee
-	0,  // [0:6] is the sub-list for field type_name
+	2, // 0: blixard.log.v1.LeftDisk.left_time:type_name -> google.protobuf.Timestamp
+	3, // 1: blixard.log.v1.LeftDisk.format:type_name -> blixard.log.v1.VolumeFormat
+	0, // 2: blixard.log.v1.LeftDisks.disks:type_name -> blixard.log.v1.LeftDisk
+	3, // [3:3] is the sub-list for method output_type
+	3, // [3:3] is the sub-list for method input_type
+	3, // [3:3] is the sub-list for extension type_name
+	3, // [3:3] is the sub-list for extension extendee
+	0, // [0:3] is the sub-list for field type_name
 }
 
 func init() { file_blixard_log_v1_disk_proto_init() }
@@ -583,9 +264,9 @@ func file_blixard_log_v1_disk_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_log_v1_disk_proto_rawDesc), len(file_blixard_log_v1_disk_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   8,
+			NumMessages:   2,
 			NumExtensions: 0,
-			NumServices:   1,
+			NumServices:   0,
 		},
 		GoTypes:           file_blixard_log_v1_disk_proto_goTypes,
 		DependencyIndexes: file_blixard_log_v1_disk_proto_depIdxs,

@@ -164,278 +164,6 @@ func (x *SessionItem) GetUid() string {
 	return ""
 }
 
-type SessionServiceCreateRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	RequestId     string                 `protobuf:"bytes,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *SessionServiceCreateRequest) Reset() {
-	*x = SessionServiceCreateRequest{}
-	mi := &file_blixard_log_v1_session_proto_msgTypes[2]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *SessionServiceCreateRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*SessionServiceCreateRequest) ProtoMessage() {}
-
-func (x *SessionServiceCreateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_session_proto_msgTypes[2]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use SessionServiceCreateRequest.ProtoReflect.Descriptor instead.
-func (*SessionServiceCreateRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_session_proto_rawDescGZIP(), []int{2}
-}
-
-func (x *SessionServiceCreateRequest) GetRequestId() string {
-	if x != nil {
-		return x.RequestId
-	}
-	return ""
-}
-
-type SessionServiceCreateResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Session       *Session               `protobuf:"bytes,1,opt,name=session,proto3" json:"session,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *SessionServiceCreateResponse) Reset() {
-	*x = SessionServiceCreateResponse{}
-	mi := &file_blixard_log_v1_session_proto_msgTypes[3]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *SessionServiceCreateResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*SessionServiceCreateResponse) ProtoMessage() {}
-
-func (x *SessionServiceCreateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_session_proto_msgTypes[3]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use SessionServiceCreateResponse.ProtoReflect.Descriptor instead.
-func (*SessionServiceCreateResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_session_proto_rawDescGZIP(), []int{3}
-}
-
-func (x *SessionServiceCreateResponse) GetSession() *Session {
-	if x != nil {
-		return x.Session
-	}
-	return nil
-}
-
-type SessionServiceRenewRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	RequestId     string                 `protobuf:"bytes,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
-	Id            uint64                 `protobuf:"varint,2,opt,name=id,proto3" json:"id,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *SessionServiceRenewRequest) Reset() {
-	*x = SessionServiceRenewRequest{}
-	mi := &file_blixard_log_v1_session_proto_msgTypes[4]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *SessionServiceRenewRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*SessionServiceRenewRequest) ProtoMessage() {}
-
-func (x *SessionServiceRenewRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_session_proto_msgTypes[4]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use SessionServiceRenewRequest.ProtoReflect.Descriptor instead.
-func (*SessionServiceRenewRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_session_proto_rawDescGZIP(), []int{4}
-}
-
-func (x *SessionServiceRenewRequest) GetRequestId() string {
-	if x != nil {
-		return x.RequestId
-	}
-	return ""
-}
-
-func (x *SessionServiceRenewRequest) GetId() uint64 {
-	if x != nil {
-		return x.Id
-	}
-	return 0
-}
-
-type SessionServiceRenewResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Session       *Session               `protobuf:"bytes,1,opt,name=session,proto3" json:"session,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *SessionServiceRenewResponse) Reset() {
-	*x = SessionServiceRenewResponse{}
-	mi := &file_blixard_log_v1_session_proto_msgTypes[5]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *SessionServiceRenewResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*SessionServiceRenewResponse) ProtoMessage() {}
-
-func (x *SessionServiceRenewResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_session_proto_msgTypes[5]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use SessionServiceRenewResponse.ProtoReflect.Descriptor instead.
-func (*SessionServiceRenewResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_session_proto_rawDescGZIP(), []int{5}
-}
-
-func (x *SessionServiceRenewResponse) GetSession() *Session {
-	if x != nil {
-		return x.Session
-	}
-	return nil
-}
-
-type SessionServiceDeleteRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	RequestId     string                 `protobuf:"bytes,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
-	Id            uint64                 `protobuf:"varint,2,opt,name=id,proto3" json:"id,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *SessionServiceDeleteRequest) Reset() {
-	*x = SessionServiceDeleteRequest{}
-	mi := &file_blixard_log_v1_session_proto_msgTypes[6]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *SessionServiceDeleteRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*SessionServiceDeleteRequest) ProtoMessage() {}
-
-func (x *SessionServiceDeleteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_session_proto_msgTypes[6]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use SessionServiceDeleteRequest.ProtoReflect.Descriptor instead.
-func (*SessionServiceDeleteRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_session_proto_rawDescGZIP(), []int{6}
-}
-
-func (x *SessionServiceDeleteRequest) GetRequestId() string {
-	if x != nil {
-		return x.RequestId
-	}
-	return ""
-}
-
-func (x *SessionServiceDeleteRequest) GetId() uint64 {
-	if x != nil {
-		return x.Id
-	}
-	return 0
-}
-
-type SessionServiceDeleteResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *SessionServiceDeleteResponse) Reset() {
-	*x = SessionServiceDeleteResponse{}
-	mi := &file_blixard_log_v1_session_proto_msgTypes[7]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *SessionServiceDeleteResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*SessionServiceDeleteResponse) ProtoMessage() {}
-
-func (x *SessionServiceDeleteResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_session_proto_msgTypes[7]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use SessionServiceDeleteResponse.ProtoReflect.Descriptor instead.
-func (*SessionServiceDeleteResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_session_proto_rawDescGZIP(), []int{7}
-}
-
 var File_blixard_log_v1_session_proto protoreflect.FileDescriptor
 
 const file_blixard_log_v1_session_proto_rawDesc = "" +
@@ -450,27 +178,7 @@ const file_blixard_log_v1_session_proto_rawDesc = "" +
 	"\x02vm\x18\x01 \x01(\tR\x02vm\x12\x1a\n" +
 	"\bsnapshot\x18\x02 \x01(\tR\bsnapshot\x12\x16\n" +
 	"\x06volume\x18\x03 \x01(\tR\x06volume\x12\x10\n" +
-	"\x03uid\x18\x04 \x01(\tR\x03uid\"<\n" +
-	"\x1bSessionServiceCreateRequest\x12\x1d\n" +
-	"\n" +
-	"request_id\x18\x01 \x01(\tR\trequestId\"Q\n" +
-	"\x1cSessionServiceCreateResponse\x121\n" +
-	"\asession\x18\x01 \x01(\v2\x17.blixard.log.v1.SessionR\asession\"K\n" +
-	"\x1aSessionServiceRenewRequest\x12\x1d\n" +
-	"\n" +
-	"request_id\x18\x01 \x01(\tR\trequestId\x12\x0e\n" +
-	"\x02id\x18\x02 \x01(\x04R\x02id\"P\n" +
-	"\x1bSessionServiceRenewResponse\x121\n" +
-	"\asession\x18\x01 \x01(\v2\x17.blixard.log.v1.SessionR\asession\"L\n" +
-	"\x1bSessionServiceDeleteRequest\x12\x1d\n" +
-	"\n" +
-	"request_id\x18\x01 \x01(\tR\trequestId\x12\x0e\n" +
-	"\x02id\x18\x02 \x01(\x04R\x02id\"\x1e\n" +
-	"\x1cSessionServiceDeleteResponse2\xbc\x02\n" +
-	"\x0eSessionService\x12c\n" +
-	"\x06Create\x12+.blixard.log.v1.SessionServiceCreateRequest\x1a,.blixard.log.v1.SessionServiceCreateResponse\x12`\n" +
-	"\x05Renew\x12*.blixard.log.v1.SessionServiceRenewRequest\x1a+.blixard.log.v1.SessionServiceRenewResponse\x12c\n" +
-	"\x06Delete\x12+.blixard.log.v1.SessionServiceDeleteRequest\x1a,.blixard.log.v1.SessionServiceDeleteResponseB7Z5github.com/blixard/blixard/proto/blixard/log/v1;logv1b\x06proto3"
+	"\x03uid\x18\x04 \x01(\tR\x03uidB7Z5github.com/blixard/blixard/proto/blixard/log/v1;logv1b\x06proto3"
 
 var (
 	file_blixard_log_v1_session_proto_rawDescOnce sync.Once
@@ -484,32 +192,18 @@ func file_blixard_log_v1_session_proto_rawDescGZIP() []byte {
 	return file_blixard_log_v1_session_proto_rawDescData
 }
 
-var file_blixard_log_v1_session_proto_msgTypes = make([]protoimpl.MessageInfo, 8)
+var file_blixard_log_v1_session_proto_msgTypes = make([]protoimpl.MessageInfo, 2)
 var file_blixard_log_v1_session_proto_goTypes = []any{
-	(*Session)(nil),                      // 0: blixard.log.v1.Session
-	(*SessionItem)(nil),                  // 1: blixard.log.v1.SessionItem
-	(*SessionServiceCreateRequest)(nil),  // 2: blixard.log.v1.SessionServiceCreateRequest
-	(*SessionServiceCreateResponse)(nil), // 3: blixard.log.v1.SessionServiceCreateResponse
-	(*SessionServiceRenewRequest)(nil),   // 4: blixard.log.v1.SessionServiceRenewRequest
-	(*SessionServiceRenewResponse)(nil),  // 5: blixard.log.v1.SessionServiceRenewResponse
-	(*SessionServiceDeleteRequest)(nil),  // 6: blixard.log.v1.SessionServiceDeleteRequest
-	(*SessionServiceDeleteResponse)(nil), // 7: blixard.log.v1.SessionServiceDeleteResponse
+	(*Session)(nil),     // 0: blixard.log.v1.Session
+	(*SessionItem)(nil), // 1: blixard.log.v1.SessionItem
 }
 var file_blixard_log_v1_session_proto_depIdxs = []int32{
 	1, // 0: blixard.log.v1.Session.items:type_name -> blixard.log.v1.SessionItem
-	0, // 1: blixard.log.v1.SessionServiceCreateResponse.session:type_name -> blixard.log.v1.Session
-	0, // 2: blixard.log.v1.SessionServiceRenewResponse.session:type_name -> blixard.log.v1.Session
-	2, // 3: blixard.log.v1.SessionService.Create:input_type -> blixard.log.v1.SessionServiceCreateRequest
-	4, // 4: blixard.log.v1.SessionService.Renew:input_type -> blixard.log.v1.SessionServiceRenewRequest
-	6, // 5: blixard.log.v1.SessionService.Delete:input_type -> blixard.log.v1.SessionServiceDeleteRequest
-	3, // 6: blixard.log.v1.SessionService.Create:output_type -> blixard.log.v1.SessionServiceCreateResponse
-	5, // 7: blixard.log.v1.SessionService.Renew:output_type -> blixard.log.v1.SessionServiceRenewResponse
-	7, // 8: blixard.log.v1.SessionService.Delete:output_type -> blixard.log.v1.SessionServiceDeleteResponse
-	6, // [6:9] is the sub-list for method output_type
-	3, // [3:6] is the sub-list for method input_type
-	3, // [3:3] is the sub-list for extension type_name
-	3, // [3:3] is the sub-list for extension extendee
-	0, // [0:3] is the sub-list for field type_name
+	1, // [1:1] is the sub-list for method output_type
+	1, // [1:1] is the sub-list for method input_type
+	1, // [1:1] is the sub-list for extension type_name
+	1, // [1:1] is the sub-list for extension extendee
+	0, // [0:1] is the sub-list for field type_name
 }
 
 func init() { file_blixard_log_v1_session_proto_init() }
@@ -523,9 +217,9 @@ func file_blixard_log_v1_session_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_log_v1_session_proto_rawDesc), len(file_blixard_log_v1_session_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   8,
+			NumMessages:   2,
 			NumExtensions: 0,
-			NumServices:   1,
+			NumServices:   0,
 		},
 		GoTypes:           file_blixard_log_v1_session_proto_goTypes,
 		DependencyIndexes: file_blixard_log_v1_session_proto_depIdxs,

@@ -5364,1795 +5364,6 @@ func (x *MigrationProgress) GetExpectedDowntimeMs() uint32 {
 	return 0
 }
 
-type CreateRequest struct {
-	state     protoimpl.MessageState `protogen:"open.v1"`
-	RequestId string                 `protobuf:"bytes,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
-	Name      string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	Spec      *VMSpec                `protobuf:"bytes,3,opt,name=spec,proto3" json:"spec,omitempty"`
-	// Check everything and change nothing.
-	ValidateOnly  bool `protobuf:"varint,4,opt,name=validate_only,json=validateOnly,proto3" json:"validate_only,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *CreateRequest) Reset() {
-	*x = CreateRequest{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[50]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *CreateRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*CreateRequest) ProtoMessage() {}
-
-func (x *CreateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[50]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use CreateRequest.ProtoReflect.Descriptor instead.
-func (*CreateRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{50}
-}
-
-func (x *CreateRequest) GetRequestId() string {
-	if x != nil {
-		return x.RequestId
-	}
-	return ""
-}
-
-func (x *CreateRequest) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-func (x *CreateRequest) GetSpec() *VMSpec {
-	if x != nil {
-		return x.Spec
-	}
-	return nil
-}
-
-func (x *CreateRequest) GetValidateOnly() bool {
-	if x != nil {
-		return x.ValidateOnly
-	}
-	return false
-}
-
-type CreateResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Vm            *VM                    `protobuf:"bytes,1,opt,name=vm,proto3" json:"vm,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *CreateResponse) Reset() {
-	*x = CreateResponse{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[51]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *CreateResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*CreateResponse) ProtoMessage() {}
-
-func (x *CreateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[51]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use CreateResponse.ProtoReflect.Descriptor instead.
-func (*CreateResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{51}
-}
-
-func (x *CreateResponse) GetVm() *VM {
-	if x != nil {
-		return x.Vm
-	}
-	return nil
-}
-
-type GetRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// Answer from this server's own copy, which may lag.
-	Stale         bool `protobuf:"varint,2,opt,name=stale,proto3" json:"stale,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *GetRequest) Reset() {
-	*x = GetRequest{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[52]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *GetRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*GetRequest) ProtoMessage() {}
-
-func (x *GetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[52]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use GetRequest.ProtoReflect.Descriptor instead.
-func (*GetRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{52}
-}
-
-func (x *GetRequest) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-func (x *GetRequest) GetStale() bool {
-	if x != nil {
-		return x.Stale
-	}
-	return false
-}
-
-type GetResponse struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	Vm    *VM                    `protobuf:"bytes,1,opt,name=vm,proto3" json:"vm,omitempty"`
-	// Name of the node it is placed on; empty when on none.
-	Node string `protobuf:"bytes,2,opt,name=node,proto3" json:"node,omitempty"`
-	// The specs before this one, the newest last; at most 5.
-	History       []*Generation `protobuf:"bytes,3,rep,name=history,proto3" json:"history,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *GetResponse) Reset() {
-	*x = GetResponse{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[53]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *GetResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*GetResponse) ProtoMessage() {}
-
-func (x *GetResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[53]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use GetResponse.ProtoReflect.Descriptor instead.
-func (*GetResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{53}
-}
-
-func (x *GetResponse) GetVm() *VM {
-	if x != nil {
-		return x.Vm
-	}
-	return nil
-}
-
-func (x *GetResponse) GetNode() string {
-	if x != nil {
-		return x.Node
-	}
-	return ""
-}
-
-func (x *GetResponse) GetHistory() []*Generation {
-	if x != nil {
-		return x.History
-	}
-	return nil
-}
-
-type ListRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// At most 1000; 0 means 100.
-	PageSize uint32 `protobuf:"varint,1,opt,name=page_size,json=pageSize,proto3" json:"page_size,omitempty"`
-	// From the response before; a cursor at a revision.
-	PageToken string `protobuf:"bytes,2,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
-	Stale     bool   `protobuf:"varint,3,opt,name=stale,proto3" json:"stale,omitempty"`
-	// Only VMs with all of these labels.
-	Labels        map[string]string `protobuf:"bytes,4,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ListRequest) Reset() {
-	*x = ListRequest{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[54]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ListRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ListRequest) ProtoMessage() {}
-
-func (x *ListRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[54]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ListRequest.ProtoReflect.Descriptor instead.
-func (*ListRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{54}
-}
-
-func (x *ListRequest) GetPageSize() uint32 {
-	if x != nil {
-		return x.PageSize
-	}
-	return 0
-}
-
-func (x *ListRequest) GetPageToken() string {
-	if x != nil {
-		return x.PageToken
-	}
-	return ""
-}
-
-func (x *ListRequest) GetStale() bool {
-	if x != nil {
-		return x.Stale
-	}
-	return false
-}
-
-func (x *ListRequest) GetLabels() map[string]string {
-	if x != nil {
-		return x.Labels
-	}
-	return nil
-}
-
-type ListResponse struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	Vms   []*VM                  `protobuf:"bytes,1,rep,name=vms,proto3" json:"vms,omitempty"`
-	// Empty on the last page.
-	NextPageToken string `protobuf:"bytes,2,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
-	// Log index that the answer shows.
-	Revision uint64 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
-	// Names of the nodes that the VMs are placed on.
-	Nodes         map[uint64]string `protobuf:"bytes,4,rep,name=nodes,proto3" json:"nodes,omitempty" protobuf_key:"varint,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ListResponse) Reset() {
-	*x = ListResponse{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[55]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ListResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ListResponse) ProtoMessage() {}
-
-func (x *ListResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[55]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ListResponse.ProtoReflect.Descriptor instead.
-func (*ListResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{55}
-}
-
-func (x *ListResponse) GetVms() []*VM {
-	if x != nil {
-		return x.Vms
-	}
-	return nil
-}
-
-func (x *ListResponse) GetNextPageToken() string {
-	if x != nil {
-		return x.NextPageToken
-	}
-	return ""
-}
-
-func (x *ListResponse) GetRevision() uint64 {
-	if x != nil {
-		return x.Revision
-	}
-	return 0
-}
-
-func (x *ListResponse) GetNodes() map[uint64]string {
-	if x != nil {
-		return x.Nodes
-	}
-	return nil
-}
-
-type DeleteRequest struct {
-	state     protoimpl.MessageState `protogen:"open.v1"`
-	RequestId string                 `protobuf:"bytes,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
-	Name      string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	// When set, deletes only this incarnation of the name.
-	Uid string `protobuf:"bytes,3,opt,name=uid,proto3" json:"uid,omitempty"`
-	// Also its volumes, but for those that another VM has.
-	Volumes       bool `protobuf:"varint,120,opt,name=volumes,proto3" json:"volumes,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *DeleteRequest) Reset() {
-	*x = DeleteRequest{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[56]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *DeleteRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*DeleteRequest) ProtoMessage() {}
-
-func (x *DeleteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[56]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use DeleteRequest.ProtoReflect.Descriptor instead.
-func (*DeleteRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{56}
-}
-
-func (x *DeleteRequest) GetRequestId() string {
-	if x != nil {
-		return x.RequestId
-	}
-	return ""
-}
-
-func (x *DeleteRequest) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-func (x *DeleteRequest) GetUid() string {
-	if x != nil {
-		return x.Uid
-	}
-	return ""
-}
-
-func (x *DeleteRequest) GetVolumes() bool {
-	if x != nil {
-		return x.Volumes
-	}
-	return false
-}
-
-type DeleteResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Vm            *VM                    `protobuf:"bytes,1,opt,name=vm,proto3" json:"vm,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *DeleteResponse) Reset() {
-	*x = DeleteResponse{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[57]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *DeleteResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*DeleteResponse) ProtoMessage() {}
-
-func (x *DeleteResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[57]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use DeleteResponse.ProtoReflect.Descriptor instead.
-func (*DeleteResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{57}
-}
-
-func (x *DeleteResponse) GetVm() *VM {
-	if x != nil {
-		return x.Vm
-	}
-	return nil
-}
-
-type StartRequest struct {
-	state     protoimpl.MessageState `protogen:"open.v1"`
-	RequestId string                 `protobuf:"bytes,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
-	Name      string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	// VMDisk.name of missing disks that the caller gives up: the VM gets new, empty ones.
-	// FAILED_PRECONDITION: a disk is missing that is not named here.
-	NewDisks      []string `protobuf:"bytes,200,rep,name=new_disks,json=newDisks,proto3" json:"new_disks,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *StartRequest) Reset() {
-	*x = StartRequest{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[58]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *StartRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*StartRequest) ProtoMessage() {}
-
-func (x *StartRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[58]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use StartRequest.ProtoReflect.Descriptor instead.
-func (*StartRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{58}
-}
-
-func (x *StartRequest) GetRequestId() string {
-	if x != nil {
-		return x.RequestId
-	}
-	return ""
-}
-
-func (x *StartRequest) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-func (x *StartRequest) GetNewDisks() []string {
-	if x != nil {
-		return x.NewDisks
-	}
-	return nil
-}
-
-type StartResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Vm            *VM                    `protobuf:"bytes,1,opt,name=vm,proto3" json:"vm,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *StartResponse) Reset() {
-	*x = StartResponse{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[59]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *StartResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*StartResponse) ProtoMessage() {}
-
-func (x *StartResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[59]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use StartResponse.ProtoReflect.Descriptor instead.
-func (*StartResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{59}
-}
-
-func (x *StartResponse) GetVm() *VM {
-	if x != nil {
-		return x.Vm
-	}
-	return nil
-}
-
-type StopRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	RequestId     string                 `protobuf:"bytes,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
-	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *StopRequest) Reset() {
-	*x = StopRequest{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[60]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *StopRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*StopRequest) ProtoMessage() {}
-
-func (x *StopRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[60]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use StopRequest.ProtoReflect.Descriptor instead.
-func (*StopRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{60}
-}
-
-func (x *StopRequest) GetRequestId() string {
-	if x != nil {
-		return x.RequestId
-	}
-	return ""
-}
-
-func (x *StopRequest) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-type StopResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Vm            *VM                    `protobuf:"bytes,1,opt,name=vm,proto3" json:"vm,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *StopResponse) Reset() {
-	*x = StopResponse{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[61]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *StopResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*StopResponse) ProtoMessage() {}
-
-func (x *StopResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[61]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use StopResponse.ProtoReflect.Descriptor instead.
-func (*StopResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{61}
-}
-
-func (x *StopResponse) GetVm() *VM {
-	if x != nil {
-		return x.Vm
-	}
-	return nil
-}
-
-type RestartRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	RequestId     string                 `protobuf:"bytes,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
-	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *RestartRequest) Reset() {
-	*x = RestartRequest{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[62]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *RestartRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*RestartRequest) ProtoMessage() {}
-
-func (x *RestartRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[62]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use RestartRequest.ProtoReflect.Descriptor instead.
-func (*RestartRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{62}
-}
-
-func (x *RestartRequest) GetRequestId() string {
-	if x != nil {
-		return x.RequestId
-	}
-	return ""
-}
-
-func (x *RestartRequest) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-type RestartResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Vm            *VM                    `protobuf:"bytes,1,opt,name=vm,proto3" json:"vm,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *RestartResponse) Reset() {
-	*x = RestartResponse{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[63]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *RestartResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*RestartResponse) ProtoMessage() {}
-
-func (x *RestartResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[63]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use RestartResponse.ProtoReflect.Descriptor instead.
-func (*RestartResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{63}
-}
-
-func (x *RestartResponse) GetVm() *VM {
-	if x != nil {
-		return x.Vm
-	}
-	return nil
-}
-
-type PauseRequest struct {
-	state     protoimpl.MessageState `protogen:"open.v1"`
-	RequestId string                 `protobuf:"bytes,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
-	Name      string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	// The pause ends with this session; 0: when the VM is resumed, stopped or restarted.
-	Session       uint64 `protobuf:"varint,3,opt,name=session,proto3" json:"session,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *PauseRequest) Reset() {
-	*x = PauseRequest{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[64]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *PauseRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*PauseRequest) ProtoMessage() {}
-
-func (x *PauseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[64]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use PauseRequest.ProtoReflect.Descriptor instead.
-func (*PauseRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{64}
-}
-
-func (x *PauseRequest) GetRequestId() string {
-	if x != nil {
-		return x.RequestId
-	}
-	return ""
-}
-
-func (x *PauseRequest) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-func (x *PauseRequest) GetSession() uint64 {
-	if x != nil {
-		return x.Session
-	}
-	return 0
-}
-
-type PauseResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Vm            *VM                    `protobuf:"bytes,1,opt,name=vm,proto3" json:"vm,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *PauseResponse) Reset() {
-	*x = PauseResponse{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[65]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *PauseResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*PauseResponse) ProtoMessage() {}
-
-func (x *PauseResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[65]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use PauseResponse.ProtoReflect.Descriptor instead.
-func (*PauseResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{65}
-}
-
-func (x *PauseResponse) GetVm() *VM {
-	if x != nil {
-		return x.Vm
-	}
-	return nil
-}
-
-type ResumeRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	RequestId     string                 `protobuf:"bytes,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
-	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ResumeRequest) Reset() {
-	*x = ResumeRequest{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[66]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ResumeRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ResumeRequest) ProtoMessage() {}
-
-func (x *ResumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[66]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ResumeRequest.ProtoReflect.Descriptor instead.
-func (*ResumeRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{66}
-}
-
-func (x *ResumeRequest) GetRequestId() string {
-	if x != nil {
-		return x.RequestId
-	}
-	return ""
-}
-
-func (x *ResumeRequest) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-type ResumeResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Vm            *VM                    `protobuf:"bytes,1,opt,name=vm,proto3" json:"vm,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ResumeResponse) Reset() {
-	*x = ResumeResponse{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[67]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ResumeResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ResumeResponse) ProtoMessage() {}
-
-func (x *ResumeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[67]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ResumeResponse.ProtoReflect.Descriptor instead.
-func (*ResumeResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{67}
-}
-
-func (x *ResumeResponse) GetVm() *VM {
-	if x != nil {
-		return x.Vm
-	}
-	return nil
-}
-
-type UpdateRequest struct {
-	state     protoimpl.MessageState `protogen:"open.v1"`
-	RequestId string                 `protobuf:"bytes,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
-	Name      string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	Spec      *VMSpec                `protobuf:"bytes,3,opt,name=spec,proto3" json:"spec,omitempty"`
-	// Check everything and change nothing.
-	ValidateOnly bool `protobuf:"varint,4,opt,name=validate_only,json=validateOnly,proto3" json:"validate_only,omitempty"`
-	// Restart it once the new spec is built, whatever spec.on_update says.
-	Restart bool `protobuf:"varint,5,opt,name=restart,proto3" json:"restart,omitempty"`
-	// When set: only if this is still the VM's uid, and its newest spec_generation.
-	// Who changes what he has read sets both, or overwrites what others changed
-	// meanwhile. FAILED_PRECONDITION: it is not.
-	Uid            string `protobuf:"bytes,6,opt,name=uid,proto3" json:"uid,omitempty"`
-	SpecGeneration uint32 `protobuf:"varint,7,opt,name=spec_generation,json=specGeneration,proto3" json:"spec_generation,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
-}
-
-func (x *UpdateRequest) Reset() {
-	*x = UpdateRequest{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[68]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *UpdateRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*UpdateRequest) ProtoMessage() {}
-
-func (x *UpdateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[68]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use UpdateRequest.ProtoReflect.Descriptor instead.
-func (*UpdateRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{68}
-}
-
-func (x *UpdateRequest) GetRequestId() string {
-	if x != nil {
-		return x.RequestId
-	}
-	return ""
-}
-
-func (x *UpdateRequest) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-func (x *UpdateRequest) GetSpec() *VMSpec {
-	if x != nil {
-		return x.Spec
-	}
-	return nil
-}
-
-func (x *UpdateRequest) GetValidateOnly() bool {
-	if x != nil {
-		return x.ValidateOnly
-	}
-	return false
-}
-
-func (x *UpdateRequest) GetRestart() bool {
-	if x != nil {
-		return x.Restart
-	}
-	return false
-}
-
-func (x *UpdateRequest) GetUid() string {
-	if x != nil {
-		return x.Uid
-	}
-	return ""
-}
-
-func (x *UpdateRequest) GetSpecGeneration() uint32 {
-	if x != nil {
-		return x.SpecGeneration
-	}
-	return 0
-}
-
-type UpdateResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Vm            *VM                    `protobuf:"bytes,1,opt,name=vm,proto3" json:"vm,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *UpdateResponse) Reset() {
-	*x = UpdateResponse{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[69]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *UpdateResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*UpdateResponse) ProtoMessage() {}
-
-func (x *UpdateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[69]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use UpdateResponse.ProtoReflect.Descriptor instead.
-func (*UpdateResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{69}
-}
-
-func (x *UpdateResponse) GetVm() *VM {
-	if x != nil {
-		return x.Vm
-	}
-	return nil
-}
-
-type RollbackRequest struct {
-	state     protoimpl.MessageState `protogen:"open.v1"`
-	RequestId string                 `protobuf:"bytes,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
-	Name      string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	// One of GetResponse.history; 0 means the newest of them.
-	SpecGeneration uint32 `protobuf:"varint,3,opt,name=spec_generation,json=specGeneration,proto3" json:"spec_generation,omitempty"`
-	// As of Update.
-	Restart       bool `protobuf:"varint,4,opt,name=restart,proto3" json:"restart,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *RollbackRequest) Reset() {
-	*x = RollbackRequest{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[70]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *RollbackRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*RollbackRequest) ProtoMessage() {}
-
-func (x *RollbackRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[70]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use RollbackRequest.ProtoReflect.Descriptor instead.
-func (*RollbackRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{70}
-}
-
-func (x *RollbackRequest) GetRequestId() string {
-	if x != nil {
-		return x.RequestId
-	}
-	return ""
-}
-
-func (x *RollbackRequest) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-func (x *RollbackRequest) GetSpecGeneration() uint32 {
-	if x != nil {
-		return x.SpecGeneration
-	}
-	return 0
-}
-
-func (x *RollbackRequest) GetRestart() bool {
-	if x != nil {
-		return x.Restart
-	}
-	return false
-}
-
-type RollbackResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Vm            *VM                    `protobuf:"bytes,1,opt,name=vm,proto3" json:"vm,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *RollbackResponse) Reset() {
-	*x = RollbackResponse{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[71]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *RollbackResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*RollbackResponse) ProtoMessage() {}
-
-func (x *RollbackResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[71]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use RollbackResponse.ProtoReflect.Descriptor instead.
-func (*RollbackResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{71}
-}
-
-func (x *RollbackResponse) GetVm() *VM {
-	if x != nil {
-		return x.Vm
-	}
-	return nil
-}
-
-type BuildRequest struct {
-	state     protoimpl.MessageState `protogen:"open.v1"`
-	RequestId string                 `protobuf:"bytes,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
-	Name      string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	// Build again, from the newest of what the spec and the cluster's pins refer
-	// to: a new spec generation with the same spec.
-	Refresh bool `protobuf:"varint,3,opt,name=refresh,proto3" json:"refresh,omitempty"`
-	// When set, replaces spec.prebuild.
-	Prebuild *uint32 `protobuf:"varint,4,opt,name=prebuild,proto3,oneof" json:"prebuild,omitempty"`
-	// As of Update.
-	Restart       bool `protobuf:"varint,5,opt,name=restart,proto3" json:"restart,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *BuildRequest) Reset() {
-	*x = BuildRequest{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[72]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *BuildRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*BuildRequest) ProtoMessage() {}
-
-func (x *BuildRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[72]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use BuildRequest.ProtoReflect.Descriptor instead.
-func (*BuildRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{72}
-}
-
-func (x *BuildRequest) GetRequestId() string {
-	if x != nil {
-		return x.RequestId
-	}
-	return ""
-}
-
-func (x *BuildRequest) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-func (x *BuildRequest) GetRefresh() bool {
-	if x != nil {
-		return x.Refresh
-	}
-	return false
-}
-
-func (x *BuildRequest) GetPrebuild() uint32 {
-	if x != nil && x.Prebuild != nil {
-		return *x.Prebuild
-	}
-	return 0
-}
-
-func (x *BuildRequest) GetRestart() bool {
-	if x != nil {
-		return x.Restart
-	}
-	return false
-}
-
-type BuildResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Vm            *VM                    `protobuf:"bytes,1,opt,name=vm,proto3" json:"vm,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *BuildResponse) Reset() {
-	*x = BuildResponse{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[73]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *BuildResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*BuildResponse) ProtoMessage() {}
-
-func (x *BuildResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[73]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use BuildResponse.ProtoReflect.Descriptor instead.
-func (*BuildResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{73}
-}
-
-func (x *BuildResponse) GetVm() *VM {
-	if x != nil {
-		return x.Vm
-	}
-	return nil
-}
-
-type MigrateRequest struct {
-	state     protoimpl.MessageState `protogen:"open.v1"`
-	RequestId string                 `protobuf:"bytes,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
-	Name      string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	// Name of the node; empty: the one with most left among those that fit.
-	To      string `protobuf:"bytes,3,opt,name=to,proto3" json:"to,omitempty"`
-	Offline bool   `protobuf:"varint,4,opt,name=offline,proto3" json:"offline,omitempty"`
-	// How long a live move may take, 1000 to 86400000; 0 means 600000.
-	TimeoutMs uint32 `protobuf:"varint,5,opt,name=timeout_ms,json=timeoutMs,proto3" json:"timeout_ms,omitempty"`
-	// Check everything and change nothing: the answer's migration says where to.
-	ValidateOnly  bool `protobuf:"varint,6,opt,name=validate_only,json=validateOnly,proto3" json:"validate_only,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *MigrateRequest) Reset() {
-	*x = MigrateRequest{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[74]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *MigrateRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*MigrateRequest) ProtoMessage() {}
-
-func (x *MigrateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[74]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use MigrateRequest.ProtoReflect.Descriptor instead.
-func (*MigrateRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{74}
-}
-
-func (x *MigrateRequest) GetRequestId() string {
-	if x != nil {
-		return x.RequestId
-	}
-	return ""
-}
-
-func (x *MigrateRequest) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-func (x *MigrateRequest) GetTo() string {
-	if x != nil {
-		return x.To
-	}
-	return ""
-}
-
-func (x *MigrateRequest) GetOffline() bool {
-	if x != nil {
-		return x.Offline
-	}
-	return false
-}
-
-func (x *MigrateRequest) GetTimeoutMs() uint32 {
-	if x != nil {
-		return x.TimeoutMs
-	}
-	return 0
-}
-
-func (x *MigrateRequest) GetValidateOnly() bool {
-	if x != nil {
-		return x.ValidateOnly
-	}
-	return false
-}
-
-type MigrateResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Vm            *VM                    `protobuf:"bytes,1,opt,name=vm,proto3" json:"vm,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *MigrateResponse) Reset() {
-	*x = MigrateResponse{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[75]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *MigrateResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*MigrateResponse) ProtoMessage() {}
-
-func (x *MigrateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[75]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use MigrateResponse.ProtoReflect.Descriptor instead.
-func (*MigrateResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{75}
-}
-
-func (x *MigrateResponse) GetVm() *VM {
-	if x != nil {
-		return x.Vm
-	}
-	return nil
-}
-
-type CancelMigrationRequest struct {
-	state     protoimpl.MessageState `protogen:"open.v1"`
-	RequestId string                 `protobuf:"bytes,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
-	Name      string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	// When set: only this one.
-	Id            uint64 `protobuf:"varint,3,opt,name=id,proto3" json:"id,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *CancelMigrationRequest) Reset() {
-	*x = CancelMigrationRequest{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[76]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *CancelMigrationRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*CancelMigrationRequest) ProtoMessage() {}
-
-func (x *CancelMigrationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[76]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use CancelMigrationRequest.ProtoReflect.Descriptor instead.
-func (*CancelMigrationRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{76}
-}
-
-func (x *CancelMigrationRequest) GetRequestId() string {
-	if x != nil {
-		return x.RequestId
-	}
-	return ""
-}
-
-func (x *CancelMigrationRequest) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-func (x *CancelMigrationRequest) GetId() uint64 {
-	if x != nil {
-		return x.Id
-	}
-	return 0
-}
-
-type CancelMigrationResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Vm            *VM                    `protobuf:"bytes,1,opt,name=vm,proto3" json:"vm,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *CancelMigrationResponse) Reset() {
-	*x = CancelMigrationResponse{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[77]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *CancelMigrationResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*CancelMigrationResponse) ProtoMessage() {}
-
-func (x *CancelMigrationResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[77]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use CancelMigrationResponse.ProtoReflect.Descriptor instead.
-func (*CancelMigrationResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{77}
-}
-
-func (x *CancelMigrationResponse) GetVm() *VM {
-	if x != nil {
-		return x.Vm
-	}
-	return nil
-}
-
-type LogsRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// Stay and send what comes.
-	Follow bool `protobuf:"varint,2,opt,name=follow,proto3" json:"follow,omitempty"`
-	// Only the last bytes; 0 means everything that is kept.
-	TailBytes uint64 `protobuf:"varint,3,opt,name=tail_bytes,json=tailBytes,proto3" json:"tail_bytes,omitempty"`
-	// The log of its newest build instead of its console.
-	Build bool `protobuf:"varint,4,opt,name=build,proto3" json:"build,omitempty"`
-	// Continue here instead, at the position of an earlier answer. If the VM is on another
-	// host now, its log there follows from the beginning. If the VM was deleted, nothing does.
-	Position      string `protobuf:"bytes,5,opt,name=position,proto3" json:"position,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *LogsRequest) Reset() {
-	*x = LogsRequest{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[78]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *LogsRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*LogsRequest) ProtoMessage() {}
-
-func (x *LogsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[78]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use LogsRequest.ProtoReflect.Descriptor instead.
-func (*LogsRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{78}
-}
-
-func (x *LogsRequest) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-func (x *LogsRequest) GetFollow() bool {
-	if x != nil {
-		return x.Follow
-	}
-	return false
-}
-
-func (x *LogsRequest) GetTailBytes() uint64 {
-	if x != nil {
-		return x.TailBytes
-	}
-	return 0
-}
-
-func (x *LogsRequest) GetBuild() bool {
-	if x != nil {
-		return x.Build
-	}
-	return false
-}
-
-func (x *LogsRequest) GetPosition() string {
-	if x != nil {
-		return x.Position
-	}
-	return ""
-}
-
-// A stream with follow ends without an error when the VM is deleted, or when its build has
-// ended. It ends with UNAVAILABLE when the log continues on another host or the server stops:
-// ask again with the last position.
-type LogsResponse struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// Empty at first, and whenever there was nothing for a few seconds: a client
-	// that hears nothing at all knows that its server is stopped or cut off.
-	Data []byte `protobuf:"bytes,1,opt,name=data,proto3" json:"data,omitempty"`
-	// Where the log continues after these data. Empty in a heartbeat.
-	Position      string `protobuf:"bytes,2,opt,name=position,proto3" json:"position,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *LogsResponse) Reset() {
-	*x = LogsResponse{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[79]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *LogsResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*LogsResponse) ProtoMessage() {}
-
-func (x *LogsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[79]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use LogsResponse.ProtoReflect.Descriptor instead.
-func (*LogsResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{79}
-}
-
-func (x *LogsResponse) GetData() []byte {
-	if x != nil {
-		return x.Data
-	}
-	return nil
-}
-
-func (x *LogsResponse) GetPosition() string {
-	if x != nil {
-		return x.Position
-	}
-	return ""
-}
-
-type ExplainRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Stale         bool                   `protobuf:"varint,2,opt,name=stale,proto3" json:"stale,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ExplainRequest) Reset() {
-	*x = ExplainRequest{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[80]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ExplainRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ExplainRequest) ProtoMessage() {}
-
-func (x *ExplainRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[80]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ExplainRequest.ProtoReflect.Descriptor instead.
-func (*ExplainRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{80}
-}
-
-func (x *ExplainRequest) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-func (x *ExplainRequest) GetStale() bool {
-	if x != nil {
-		return x.Stale
-	}
-	return false
-}
-
 // Verdict says what placement thinks of one host for one VM.
 type Verdict struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
@@ -7170,7 +5381,7 @@ type Verdict struct {
 
 func (x *Verdict) Reset() {
 	*x = Verdict{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[81]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7182,7 +5393,7 @@ func (x *Verdict) String() string {
 func (*Verdict) ProtoMessage() {}
 
 func (x *Verdict) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[81]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7195,7 +5406,7 @@ func (x *Verdict) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Verdict.ProtoReflect.Descriptor instead.
 func (*Verdict) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{81}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *Verdict) GetNodeId() uint64 {
@@ -7240,7 +5451,8 @@ func (x *Verdict) GetLoad() uint32 {
 	return 0
 }
 
-type ExplainResponse struct {
+// Explanation is the verdict of placement about each host, for one VM.
+type Explanation struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Vm       *VM                    `protobuf:"bytes,1,opt,name=vm,proto3" json:"vm,omitempty"`
 	Verdicts []*Verdict             `protobuf:"bytes,2,rep,name=verdicts,proto3" json:"verdicts,omitempty"`
@@ -7251,21 +5463,21 @@ type ExplainResponse struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *ExplainResponse) Reset() {
-	*x = ExplainResponse{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[82]
+func (x *Explanation) Reset() {
+	*x = Explanation{}
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *ExplainResponse) String() string {
+func (x *Explanation) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*ExplainResponse) ProtoMessage() {}
+func (*Explanation) ProtoMessage() {}
 
-func (x *ExplainResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[82]
+func (x *Explanation) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7276,33 +5488,33 @@ func (x *ExplainResponse) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use ExplainResponse.ProtoReflect.Descriptor instead.
-func (*ExplainResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{82}
+// Deprecated: Use Explanation.ProtoReflect.Descriptor instead.
+func (*Explanation) Descriptor() ([]byte, []int) {
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{51}
 }
 
-func (x *ExplainResponse) GetVm() *VM {
+func (x *Explanation) GetVm() *VM {
 	if x != nil {
 		return x.Vm
 	}
 	return nil
 }
 
-func (x *ExplainResponse) GetVerdicts() []*Verdict {
+func (x *Explanation) GetVerdicts() []*Verdict {
 	if x != nil {
 		return x.Verdicts
 	}
 	return nil
 }
 
-func (x *ExplainResponse) GetSummary() string {
+func (x *Explanation) GetSummary() string {
 	if x != nil {
 		return x.Summary
 	}
 	return ""
 }
 
-func (x *ExplainResponse) GetRevision() uint64 {
+func (x *Explanation) GetRevision() uint64 {
 	if x != nil {
 		return x.Revision
 	}
@@ -7724,149 +5936,15 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"sent_bytes\x18\x01 \x01(\x04R\tsentBytes\x12\x1d\n" +
 	"\n" +
 	"left_bytes\x18\x02 \x01(\x04R\tleftBytes\x120\n" +
-	"\x14expected_downtime_ms\x18\x03 \x01(\rR\x12expectedDowntimeMs\"\x93\x01\n" +
-	"\rCreateRequest\x12\x1d\n" +
-	"\n" +
-	"request_id\x18\x01 \x01(\tR\trequestId\x12\x12\n" +
-	"\x04name\x18\x02 \x01(\tR\x04name\x12*\n" +
-	"\x04spec\x18\x03 \x01(\v2\x16.blixard.log.v1.VMSpecR\x04spec\x12#\n" +
-	"\rvalidate_only\x18\x04 \x01(\bR\fvalidateOnly\"4\n" +
-	"\x0eCreateResponse\x12\"\n" +
-	"\x02vm\x18\x01 \x01(\v2\x12.blixard.log.v1.VMR\x02vm\"6\n" +
-	"\n" +
-	"GetRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
-	"\x05stale\x18\x02 \x01(\bR\x05stale\"{\n" +
-	"\vGetResponse\x12\"\n" +
-	"\x02vm\x18\x01 \x01(\v2\x12.blixard.log.v1.VMR\x02vm\x12\x12\n" +
-	"\x04node\x18\x02 \x01(\tR\x04node\x124\n" +
-	"\ahistory\x18\x03 \x03(\v2\x1a.blixard.log.v1.GenerationR\ahistory\"\xdb\x01\n" +
-	"\vListRequest\x12\x1b\n" +
-	"\tpage_size\x18\x01 \x01(\rR\bpageSize\x12\x1d\n" +
-	"\n" +
-	"page_token\x18\x02 \x01(\tR\tpageToken\x12\x14\n" +
-	"\x05stale\x18\x03 \x01(\bR\x05stale\x12?\n" +
-	"\x06labels\x18\x04 \x03(\v2'.blixard.log.v1.ListRequest.LabelsEntryR\x06labels\x1a9\n" +
-	"\vLabelsEntry\x12\x10\n" +
-	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xf1\x01\n" +
-	"\fListResponse\x12$\n" +
-	"\x03vms\x18\x01 \x03(\v2\x12.blixard.log.v1.VMR\x03vms\x12&\n" +
-	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\x12\x1a\n" +
-	"\brevision\x18\x03 \x01(\x04R\brevision\x12=\n" +
-	"\x05nodes\x18\x04 \x03(\v2'.blixard.log.v1.ListResponse.NodesEntryR\x05nodes\x1a8\n" +
-	"\n" +
-	"NodesEntry\x12\x10\n" +
-	"\x03key\x18\x01 \x01(\x04R\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"n\n" +
-	"\rDeleteRequest\x12\x1d\n" +
-	"\n" +
-	"request_id\x18\x01 \x01(\tR\trequestId\x12\x12\n" +
-	"\x04name\x18\x02 \x01(\tR\x04name\x12\x10\n" +
-	"\x03uid\x18\x03 \x01(\tR\x03uid\x12\x18\n" +
-	"\avolumes\x18x \x01(\bR\avolumes\"4\n" +
-	"\x0eDeleteResponse\x12\"\n" +
-	"\x02vm\x18\x01 \x01(\v2\x12.blixard.log.v1.VMR\x02vm\"_\n" +
-	"\fStartRequest\x12\x1d\n" +
-	"\n" +
-	"request_id\x18\x01 \x01(\tR\trequestId\x12\x12\n" +
-	"\x04name\x18\x02 \x01(\tR\x04name\x12\x1c\n" +
-	"\tnew_disks\x18\xc8\x01 \x03(\tR\bnewDisks\"3\n" +
-	"\rStartResponse\x12\"\n" +
-	"\x02vm\x18\x01 \x01(\v2\x12.blixard.log.v1.VMR\x02vm\"@\n" +
-	"\vStopRequest\x12\x1d\n" +
-	"\n" +
-	"request_id\x18\x01 \x01(\tR\trequestId\x12\x12\n" +
-	"\x04name\x18\x02 \x01(\tR\x04name\"2\n" +
-	"\fStopResponse\x12\"\n" +
-	"\x02vm\x18\x01 \x01(\v2\x12.blixard.log.v1.VMR\x02vm\"C\n" +
-	"\x0eRestartRequest\x12\x1d\n" +
-	"\n" +
-	"request_id\x18\x01 \x01(\tR\trequestId\x12\x12\n" +
-	"\x04name\x18\x02 \x01(\tR\x04name\"5\n" +
-	"\x0fRestartResponse\x12\"\n" +
-	"\x02vm\x18\x01 \x01(\v2\x12.blixard.log.v1.VMR\x02vm\"[\n" +
-	"\fPauseRequest\x12\x1d\n" +
-	"\n" +
-	"request_id\x18\x01 \x01(\tR\trequestId\x12\x12\n" +
-	"\x04name\x18\x02 \x01(\tR\x04name\x12\x18\n" +
-	"\asession\x18\x03 \x01(\x04R\asession\"3\n" +
-	"\rPauseResponse\x12\"\n" +
-	"\x02vm\x18\x01 \x01(\v2\x12.blixard.log.v1.VMR\x02vm\"B\n" +
-	"\rResumeRequest\x12\x1d\n" +
-	"\n" +
-	"request_id\x18\x01 \x01(\tR\trequestId\x12\x12\n" +
-	"\x04name\x18\x02 \x01(\tR\x04name\"4\n" +
-	"\x0eResumeResponse\x12\"\n" +
-	"\x02vm\x18\x01 \x01(\v2\x12.blixard.log.v1.VMR\x02vm\"\xe8\x01\n" +
-	"\rUpdateRequest\x12\x1d\n" +
-	"\n" +
-	"request_id\x18\x01 \x01(\tR\trequestId\x12\x12\n" +
-	"\x04name\x18\x02 \x01(\tR\x04name\x12*\n" +
-	"\x04spec\x18\x03 \x01(\v2\x16.blixard.log.v1.VMSpecR\x04spec\x12#\n" +
-	"\rvalidate_only\x18\x04 \x01(\bR\fvalidateOnly\x12\x18\n" +
-	"\arestart\x18\x05 \x01(\bR\arestart\x12\x10\n" +
-	"\x03uid\x18\x06 \x01(\tR\x03uid\x12'\n" +
-	"\x0fspec_generation\x18\a \x01(\rR\x0especGeneration\"4\n" +
-	"\x0eUpdateResponse\x12\"\n" +
-	"\x02vm\x18\x01 \x01(\v2\x12.blixard.log.v1.VMR\x02vm\"\x87\x01\n" +
-	"\x0fRollbackRequest\x12\x1d\n" +
-	"\n" +
-	"request_id\x18\x01 \x01(\tR\trequestId\x12\x12\n" +
-	"\x04name\x18\x02 \x01(\tR\x04name\x12'\n" +
-	"\x0fspec_generation\x18\x03 \x01(\rR\x0especGeneration\x12\x18\n" +
-	"\arestart\x18\x04 \x01(\bR\arestart\"6\n" +
-	"\x10RollbackResponse\x12\"\n" +
-	"\x02vm\x18\x01 \x01(\v2\x12.blixard.log.v1.VMR\x02vm\"\xa3\x01\n" +
-	"\fBuildRequest\x12\x1d\n" +
-	"\n" +
-	"request_id\x18\x01 \x01(\tR\trequestId\x12\x12\n" +
-	"\x04name\x18\x02 \x01(\tR\x04name\x12\x18\n" +
-	"\arefresh\x18\x03 \x01(\bR\arefresh\x12\x1f\n" +
-	"\bprebuild\x18\x04 \x01(\rH\x00R\bprebuild\x88\x01\x01\x12\x18\n" +
-	"\arestart\x18\x05 \x01(\bR\arestartB\v\n" +
-	"\t_prebuild\"3\n" +
-	"\rBuildResponse\x12\"\n" +
-	"\x02vm\x18\x01 \x01(\v2\x12.blixard.log.v1.VMR\x02vm\"\xb1\x01\n" +
-	"\x0eMigrateRequest\x12\x1d\n" +
-	"\n" +
-	"request_id\x18\x01 \x01(\tR\trequestId\x12\x12\n" +
-	"\x04name\x18\x02 \x01(\tR\x04name\x12\x0e\n" +
-	"\x02to\x18\x03 \x01(\tR\x02to\x12\x18\n" +
-	"\aoffline\x18\x04 \x01(\bR\aoffline\x12\x1d\n" +
-	"\n" +
-	"timeout_ms\x18\x05 \x01(\rR\ttimeoutMs\x12#\n" +
-	"\rvalidate_only\x18\x06 \x01(\bR\fvalidateOnly\"5\n" +
-	"\x0fMigrateResponse\x12\"\n" +
-	"\x02vm\x18\x01 \x01(\v2\x12.blixard.log.v1.VMR\x02vm\"[\n" +
-	"\x16CancelMigrationRequest\x12\x1d\n" +
-	"\n" +
-	"request_id\x18\x01 \x01(\tR\trequestId\x12\x12\n" +
-	"\x04name\x18\x02 \x01(\tR\x04name\x12\x0e\n" +
-	"\x02id\x18\x03 \x01(\x04R\x02id\"=\n" +
-	"\x17CancelMigrationResponse\x12\"\n" +
-	"\x02vm\x18\x01 \x01(\v2\x12.blixard.log.v1.VMR\x02vm\"\x8a\x01\n" +
-	"\vLogsRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
-	"\x06follow\x18\x02 \x01(\bR\x06follow\x12\x1d\n" +
-	"\n" +
-	"tail_bytes\x18\x03 \x01(\x04R\ttailBytes\x12\x14\n" +
-	"\x05build\x18\x04 \x01(\bR\x05build\x12\x1a\n" +
-	"\bposition\x18\x05 \x01(\tR\bposition\">\n" +
-	"\fLogsResponse\x12\x12\n" +
-	"\x04data\x18\x01 \x01(\fR\x04data\x12\x1a\n" +
-	"\bposition\x18\x02 \x01(\tR\bposition\":\n" +
-	"\x0eExplainRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
-	"\x05stale\x18\x02 \x01(\bR\x05stale\"\x90\x01\n" +
+	"\x14expected_downtime_ms\x18\x03 \x01(\rR\x12expectedDowntimeMs\"\x90\x01\n" +
 	"\aVerdict\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\tR\x04node\x12\x12\n" +
 	"\x04fits\x18\x03 \x01(\bR\x04fits\x12\x16\n" +
 	"\x06chosen\x18\x04 \x01(\bR\x06chosen\x12\x18\n" +
 	"\areasons\x18\x05 \x03(\tR\areasons\x12\x12\n" +
-	"\x04load\x18\x06 \x01(\rR\x04load\"\xa0\x01\n" +
-	"\x0fExplainResponse\x12\"\n" +
+	"\x04load\x18\x06 \x01(\rR\x04load\"\x9c\x01\n" +
+	"\vExplanation\x12\"\n" +
 	"\x02vm\x18\x01 \x01(\v2\x12.blixard.log.v1.VMR\x02vm\x123\n" +
 	"\bverdicts\x18\x02 \x03(\v2\x17.blixard.log.v1.VerdictR\bverdicts\x12\x18\n" +
 	"\asummary\x18\x03 \x01(\tR\asummary\x12\x1a\n" +
@@ -7957,24 +6035,7 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\x14MIGRATION_STATE_DONE\x10\x05\x12\x1e\n" +
 	"\x1aMIGRATION_STATE_CANCELLING\x10\x06\x12\x1a\n" +
 	"\x16MIGRATION_STATE_FAILED\x10\a\x12\x1b\n" +
-	"\x17MIGRATION_STATE_LEAVING\x10\b2\xb2\t\n" +
-	"\tVMService\x12G\n" +
-	"\x06Create\x12\x1d.blixard.log.v1.CreateRequest\x1a\x1e.blixard.log.v1.CreateResponse\x12C\n" +
-	"\x03Get\x12\x1a.blixard.log.v1.GetRequest\x1a\x1b.blixard.log.v1.GetResponse\"\x03\x90\x02\x01\x12F\n" +
-	"\x04List\x12\x1b.blixard.log.v1.ListRequest\x1a\x1c.blixard.log.v1.ListResponse\"\x03\x90\x02\x01\x12G\n" +
-	"\x06Delete\x12\x1d.blixard.log.v1.DeleteRequest\x1a\x1e.blixard.log.v1.DeleteResponse\x12D\n" +
-	"\x05Start\x12\x1c.blixard.log.v1.StartRequest\x1a\x1d.blixard.log.v1.StartResponse\x12A\n" +
-	"\x04Stop\x12\x1b.blixard.log.v1.StopRequest\x1a\x1c.blixard.log.v1.StopResponse\x12J\n" +
-	"\aRestart\x12\x1e.blixard.log.v1.RestartRequest\x1a\x1f.blixard.log.v1.RestartResponse\x12D\n" +
-	"\x05Pause\x12\x1c.blixard.log.v1.PauseRequest\x1a\x1d.blixard.log.v1.PauseResponse\x12G\n" +
-	"\x06Resume\x12\x1d.blixard.log.v1.ResumeRequest\x1a\x1e.blixard.log.v1.ResumeResponse\x12G\n" +
-	"\x06Update\x12\x1d.blixard.log.v1.UpdateRequest\x1a\x1e.blixard.log.v1.UpdateResponse\x12M\n" +
-	"\bRollback\x12\x1f.blixard.log.v1.RollbackRequest\x1a .blixard.log.v1.RollbackResponse\x12D\n" +
-	"\x05Build\x12\x1c.blixard.log.v1.BuildRequest\x1a\x1d.blixard.log.v1.BuildResponse\x12J\n" +
-	"\aMigrate\x12\x1e.blixard.log.v1.MigrateRequest\x1a\x1f.blixard.log.v1.MigrateResponse\x12b\n" +
-	"\x0fCancelMigration\x12&.blixard.log.v1.CancelMigrationRequest\x1a'.blixard.log.v1.CancelMigrationResponse\x12C\n" +
-	"\x04Logs\x12\x1b.blixard.log.v1.LogsRequest\x1a\x1c.blixard.log.v1.LogsResponse0\x01\x12O\n" +
-	"\aExplain\x12\x1e.blixard.log.v1.ExplainRequest\x1a\x1f.blixard.log.v1.ExplainResponse\"\x03\x90\x02\x01B7Z5github.com/blixard/blixard/proto/blixard/log/v1;logv1b\x06proto3"
+	"\x17MIGRATION_STATE_LEAVING\x10\bB7Z5github.com/blixard/blixard/proto/blixard/log/v1;logv1b\x06proto3"
 
 var (
 	file_blixard_log_v1_vm_proto_rawDescOnce sync.Once
@@ -7989,263 +6050,179 @@ func file_blixard_log_v1_vm_proto_rawDescGZIP() []byte {
 }
 
 var file_blixard_log_v1_vm_proto_enumTypes = make([]protoimpl.EnumInfo, 11)
-var file_blixard_log_v1_vm_proto_msgTypes = make([]protoimpl.MessageInfo, 92)
+var file_blixard_log_v1_vm_proto_msgTypes = make([]protoimpl.MessageInfo, 59)
 var file_blixard_log_v1_vm_proto_goTypes = []any{
-	(Hypervisor)(0),                 // 0: blixard.log.v1.Hypervisor
-	(Capability)(0),                 // 1: blixard.log.v1.Capability
-	(Machine)(0),                    // 2: blixard.log.v1.Machine
-	(RestartPolicy)(0),              // 3: blixard.log.v1.RestartPolicy
-	(OnHostLoss)(0),                 // 4: blixard.log.v1.OnHostLoss
-	(OnUpdate)(0),                   // 5: blixard.log.v1.OnUpdate
-	(LeaseClass)(0),                 // 6: blixard.log.v1.LeaseClass
-	(Phase)(0),                      // 7: blixard.log.v1.Phase
-	(HealthState)(0),                // 8: blixard.log.v1.HealthState
-	(Protocol)(0),                   // 9: blixard.log.v1.Protocol
-	(MigrationState)(0),             // 10: blixard.log.v1.MigrationState
-	(*Artifact)(nil),                // 11: blixard.log.v1.Artifact
-	(*Image)(nil),                   // 12: blixard.log.v1.Image
-	(*Program)(nil),                 // 13: blixard.log.v1.Program
-	(*ContainerImage)(nil),          // 14: blixard.log.v1.ContainerImage
-	(*Disk)(nil),                    // 15: blixard.log.v1.Disk
-	(*Process)(nil),                 // 16: blixard.log.v1.Process
-	(*Nixos)(nil),                   // 17: blixard.log.v1.Nixos
-	(*Network)(nil),                 // 18: blixard.log.v1.Network
-	(*Tap)(nil),                     // 19: blixard.log.v1.Tap
-	(*UserNetwork)(nil),             // 20: blixard.log.v1.UserNetwork
-	(*Volume)(nil),                  // 21: blixard.log.v1.Volume
-	(*RootVolume)(nil),              // 22: blixard.log.v1.RootVolume
-	(*DataVolume)(nil),              // 23: blixard.log.v1.DataVolume
-	(*Share)(nil),                   // 24: blixard.log.v1.Share
-	(*NixosModule)(nil),             // 25: blixard.log.v1.NixosModule
-	(*Kernel)(nil),                  // 26: blixard.log.v1.Kernel
-	(*Flake)(nil),                   // 27: blixard.log.v1.Flake
-	(*VMSpec)(nil),                  // 28: blixard.log.v1.VMSpec
-	(*DeviceRequest)(nil),           // 29: blixard.log.v1.DeviceRequest
-	(*Device)(nil),                  // 30: blixard.log.v1.Device
-	(*VolumeMount)(nil),             // 31: blixard.log.v1.VolumeMount
-	(*VolumeHold)(nil),              // 32: blixard.log.v1.VolumeHold
-	(*Health)(nil),                  // 33: blixard.log.v1.Health
-	(*ProcessProbe)(nil),            // 34: blixard.log.v1.ProcessProbe
-	(*AgentProbe)(nil),              // 35: blixard.log.v1.AgentProbe
-	(*TCPProbe)(nil),                // 36: blixard.log.v1.TCPProbe
-	(*HTTPProbe)(nil),               // 37: blixard.log.v1.HTTPProbe
-	(*Interface)(nil),               // 38: blixard.log.v1.Interface
-	(*Bandwidth)(nil),               // 39: blixard.log.v1.Bandwidth
-	(*DiskLimit)(nil),               // 40: blixard.log.v1.DiskLimit
-	(*UserInterface)(nil),           // 41: blixard.log.v1.UserInterface
-	(*PortForward)(nil),             // 42: blixard.log.v1.PortForward
-	(*HostPort)(nil),                // 43: blixard.log.v1.HostPort
-	(*Attachment)(nil),              // 44: blixard.log.v1.Attachment
-	(*Pins)(nil),                    // 45: blixard.log.v1.Pins
-	(*Runner)(nil),                  // 46: blixard.log.v1.Runner
-	(*Generation)(nil),              // 47: blixard.log.v1.Generation
-	(*RestoreFrom)(nil),             // 48: blixard.log.v1.RestoreFrom
-	(*Incarnation)(nil),             // 49: blixard.log.v1.Incarnation
-	(*Placement)(nil),               // 50: blixard.log.v1.Placement
-	(*VMStatus)(nil),                // 51: blixard.log.v1.VMStatus
-	(*Failure)(nil),                 // 52: blixard.log.v1.Failure
-	(*VM)(nil),                      // 53: blixard.log.v1.VM
-	(*HostLoss)(nil),                // 54: blixard.log.v1.HostLoss
-	(*StartFailure)(nil),            // 55: blixard.log.v1.StartFailure
-	(*Tags)(nil),                    // 56: blixard.log.v1.Tags
-	(*RestartMark)(nil),             // 57: blixard.log.v1.RestartMark
-	(*VMDisk)(nil),                  // 58: blixard.log.v1.VMDisk
-	(*Migration)(nil),               // 59: blixard.log.v1.Migration
-	(*MigrationProgress)(nil),       // 60: blixard.log.v1.MigrationProgress
-	(*CreateRequest)(nil),           // 61: blixard.log.v1.CreateRequest
-	(*CreateResponse)(nil),          // 62: blixard.log.v1.CreateResponse
-	(*GetRequest)(nil),              // 63: blixard.log.v1.GetRequest
-	(*GetResponse)(nil),             // 64: blixard.log.v1.GetResponse
-	(*ListRequest)(nil),             // 65: blixard.log.v1.ListRequest
-	(*ListResponse)(nil),            // 66: blixard.log.v1.ListResponse
-	(*DeleteRequest)(nil),           // 67: blixard.log.v1.DeleteRequest
-	(*DeleteResponse)(nil),          // 68: blixard.log.v1.DeleteResponse
-	(*StartRequest)(nil),            // 69: blixard.log.v1.StartRequest
-	(*StartResponse)(nil),           // 70: blixard.log.v1.StartResponse
-	(*StopRequest)(nil),             // 71: blixard.log.v1.StopRequest
-	(*StopResponse)(nil),            // 72: blixard.log.v1.StopResponse
-	(*RestartRequest)(nil),          // 73: blixard.log.v1.RestartRequest
-	(*RestartResponse)(nil),         // 74: blixard.log.v1.RestartResponse
-	(*PauseRequest)(nil),            // 75: blixard.log.v1.PauseRequest
-	(*PauseResponse)(nil),           // 76: blixard.log.v1.PauseResponse
-	(*ResumeRequest)(nil),           // 77: blixard.log.v1.ResumeRequest
-	(*ResumeResponse)(nil),          // 78: blixard.log.v1.ResumeResponse
-	(*UpdateRequest)(nil),           // 79: blixard.log.v1.UpdateRequest
-	(*UpdateResponse)(nil),          // 80: blixard.log.v1.UpdateResponse
-	(*RollbackRequest)(nil),         // 81: blixard.log.v1.RollbackRequest
-	(*RollbackResponse)(nil),        // 82: blixard.log.v1.RollbackResponse
-	(*BuildRequest)(nil),            // 83: blixard.log.v1.BuildRequest
-	(*BuildResponse)(nil),           // 84: blixard.log.v1.BuildResponse
-	(*MigrateRequest)(nil),          // 85: blixard.log.v1.MigrateRequest
-	(*MigrateResponse)(nil),         // 86: blixard.log.v1.MigrateResponse
-	(*CancelMigrationRequest)(nil),  // 87: blixard.log.v1.CancelMigrationRequest
-	(*CancelMigrationResponse)(nil), // 88: blixard.log.v1.CancelMigrationResponse
-	(*LogsRequest)(nil),             // 89: blixard.log.v1.LogsRequest
-	(*LogsResponse)(nil),            // 90: blixard.log.v1.LogsResponse
-	(*ExplainRequest)(nil),          // 91: blixard.log.v1.ExplainRequest
-	(*Verdict)(nil),                 // 92: blixard.log.v1.Verdict
-	(*ExplainResponse)(nil),         // 93: blixard.log.v1.ExplainResponse
-	nil,                             // 94: blixard.log.v1.Program.EnvEntry
-	nil,                             // 95: blixard.log.v1.ContainerImage.EnvEntry
-	nil,                             // 96: blixard.log.v1.Process.EnvEntry
-	nil,                             // 97: blixard.log.v1.VMSpec.LabelsEntry
-	nil,                             // 98: blixard.log.v1.VMSpec.RequireEntry
-	nil,                             // 99: blixard.log.v1.Tags.LabelsEntry
-	nil,                             // 100: blixard.log.v1.Tags.AnnotationsEntry
-	nil,                             // 101: blixard.log.v1.ListRequest.LabelsEntry
-	nil,                             // 102: blixard.log.v1.ListResponse.NodesEntry
-	(*timestamppb.Timestamp)(nil),   // 103: google.protobuf.Timestamp
+	(Hypervisor)(0),               // 0: blixard.log.v1.Hypervisor
+	(Capability)(0),               // 1: blixard.log.v1.Capability
+	(Machine)(0),                  // 2: blixard.log.v1.Machine
+	(RestartPolicy)(0),            // 3: blixard.log.v1.RestartPolicy
+	(OnHostLoss)(0),               // 4: blixard.log.v1.OnHostLoss
+	(OnUpdate)(0),                 // 5: blixard.log.v1.OnUpdate
+	(LeaseClass)(0),               // 6: blixard.log.v1.LeaseClass
+	(Phase)(0),                    // 7: blixard.log.v1.Phase
+	(HealthState)(0),              // 8: blixard.log.v1.HealthState
+	(Protocol)(0),                 // 9: blixard.log.v1.Protocol
+	(MigrationState)(0),           // 10: blixard.log.v1.MigrationState
+	(*Artifact)(nil),              // 11: blixard.log.v1.Artifact
+	(*Image)(nil),                 // 12: blixard.log.v1.Image
+	(*Program)(nil),               // 13: blixard.log.v1.Program
+	(*ContainerImage)(nil),        // 14: blixard.log.v1.ContainerImage
+	(*Disk)(nil),                  // 15: blixard.log.v1.Disk
+	(*Process)(nil),               // 16: blixard.log.v1.Process
+	(*Nixos)(nil),                 // 17: blixard.log.v1.Nixos
+	(*Network)(nil),               // 18: blixard.log.v1.Network
+	(*Tap)(nil),                   // 19: blixard.log.v1.Tap
+	(*UserNetwork)(nil),           // 20: blixard.log.v1.UserNetwork
+	(*Volume)(nil),                // 21: blixard.log.v1.Volume
+	(*RootVolume)(nil),            // 22: blixard.log.v1.RootVolume
+	(*DataVolume)(nil),            // 23: blixard.log.v1.DataVolume
+	(*Share)(nil),                 // 24: blixard.log.v1.Share
+	(*NixosModule)(nil),           // 25: blixard.log.v1.NixosModule
+	(*Kernel)(nil),                // 26: blixard.log.v1.Kernel
+	(*Flake)(nil),                 // 27: blixard.log.v1.Flake
+	(*VMSpec)(nil),                // 28: blixard.log.v1.VMSpec
+	(*DeviceRequest)(nil),         // 29: blixard.log.v1.DeviceRequest
+	(*Device)(nil),                // 30: blixard.log.v1.Device
+	(*VolumeMount)(nil),           // 31: blixard.log.v1.VolumeMount
+	(*VolumeHold)(nil),            // 32: blixard.log.v1.VolumeHold
+	(*Health)(nil),                // 33: blixard.log.v1.Health
+	(*ProcessProbe)(nil),          // 34: blixard.log.v1.ProcessProbe
+	(*AgentProbe)(nil),            // 35: blixard.log.v1.AgentProbe
+	(*TCPProbe)(nil),              // 36: blixard.log.v1.TCPProbe
+	(*HTTPProbe)(nil),             // 37: blixard.log.v1.HTTPProbe
+	(*Interface)(nil),             // 38: blixard.log.v1.Interface
+	(*Bandwidth)(nil),             // 39: blixard.log.v1.Bandwidth
+	(*DiskLimit)(nil),             // 40: blixard.log.v1.DiskLimit
+	(*UserInterface)(nil),         // 41: blixard.log.v1.UserInterface
+	(*PortForward)(nil),           // 42: blixard.log.v1.PortForward
+	(*HostPort)(nil),              // 43: blixard.log.v1.HostPort
+	(*Attachment)(nil),            // 44: blixard.log.v1.Attachment
+	(*Pins)(nil),                  // 45: blixard.log.v1.Pins
+	(*Runner)(nil),                // 46: blixard.log.v1.Runner
+	(*Generation)(nil),            // 47: blixard.log.v1.Generation
+	(*RestoreFrom)(nil),           // 48: blixard.log.v1.RestoreFrom
+	(*Incarnation)(nil),           // 49: blixard.log.v1.Incarnation
+	(*Placement)(nil),             // 50: blixard.log.v1.Placement
+	(*VMStatus)(nil),              // 51: blixard.log.v1.VMStatus
+	(*Failure)(nil),               // 52: blixard.log.v1.Failure
+	(*VM)(nil),                    // 53: blixard.log.v1.VM
+	(*HostLoss)(nil),              // 54: blixard.log.v1.HostLoss
+	(*StartFailure)(nil),          // 55: blixard.log.v1.StartFailure
+	(*Tags)(nil),                  // 56: blixard.log.v1.Tags
+	(*RestartMark)(nil),           // 57: blixard.log.v1.RestartMark
+	(*VMDisk)(nil),                // 58: blixard.log.v1.VMDisk
+	(*Migration)(nil),             // 59: blixard.log.v1.Migration
+	(*MigrationProgress)(nil),     // 60: blixard.log.v1.MigrationProgress
+	(*Verdict)(nil),               // 61: blixard.log.v1.Verdict
+	(*Explanation)(nil),           // 62: blixard.log.v1.Explanation
+	nil,                           // 63: blixard.log.v1.Program.EnvEntry
+	nil,                           // 64: blixard.log.v1.ContainerImage.EnvEntry
+	nil,                           // 65: blixard.log.v1.Process.EnvEntry
+	nil,                           // 66: blixard.log.v1.VMSpec.LabelsEntry
+	nil,                           // 67: blixard.log.v1.VMSpec.RequireEntry
+	nil,                           // 68: blixard.log.v1.Tags.LabelsEntry
+	nil,                           // 69: blixard.log.v1.Tags.AnnotationsEntry
+	(*timestamppb.Timestamp)(nil), // 70: google.protobuf.Timestamp
 }
 var file_blixard_log_v1_vm_proto_depIdxs = []int32{
-	11,  // 0: blixard.log.v1.Image.kernel:type_name -> blixard.log.v1.Artifact
-	11,  // 1: blixard.log.v1.Image.initrd:type_name -> blixard.log.v1.Artifact
-	15,  // 2: blixard.log.v1.Image.disks:type_name -> blixard.log.v1.Disk
-	13,  // 3: blixard.log.v1.Image.program:type_name -> blixard.log.v1.Program
-	94,  // 4: blixard.log.v1.Program.env:type_name -> blixard.log.v1.Program.EnvEntry
-	95,  // 5: blixard.log.v1.ContainerImage.env:type_name -> blixard.log.v1.ContainerImage.EnvEntry
-	11,  // 6: blixard.log.v1.Disk.source:type_name -> blixard.log.v1.Artifact
-	40,  // 7: blixard.log.v1.Disk.limit:type_name -> blixard.log.v1.DiskLimit
-	96,  // 8: blixard.log.v1.Process.env:type_name -> blixard.log.v1.Process.EnvEntry
-	18,  // 9: blixard.log.v1.Nixos.networks:type_name -> blixard.log.v1.Network
-	21,  // 10: blixard.log.v1.Nixos.volumes:type_name -> blixard.log.v1.Volume
-	24,  // 11: blixard.log.v1.Nixos.shares:type_name -> blixard.log.v1.Share
-	25,  // 12: blixard.log.v1.Nixos.modules:type_name -> blixard.log.v1.NixosModule
-	26,  // 13: blixard.log.v1.Nixos.kernel:type_name -> blixard.log.v1.Kernel
-	19,  // 14: blixard.log.v1.Network.tap:type_name -> blixard.log.v1.Tap
-	20,  // 15: blixard.log.v1.Network.user:type_name -> blixard.log.v1.UserNetwork
-	22,  // 16: blixard.log.v1.Volume.root:type_name -> blixard.log.v1.RootVolume
-	23,  // 17: blixard.log.v1.Volume.data:type_name -> blixard.log.v1.DataVolume
-	11,  // 18: blixard.log.v1.NixosModule.file:type_name -> blixard.log.v1.Artifact
-	11,  // 19: blixard.log.v1.Flake.packed:type_name -> blixard.log.v1.Artifact
-	0,   // 20: blixard.log.v1.VMSpec.hypervisor:type_name -> blixard.log.v1.Hypervisor
-	12,  // 21: blixard.log.v1.VMSpec.image:type_name -> blixard.log.v1.Image
-	16,  // 22: blixard.log.v1.VMSpec.process:type_name -> blixard.log.v1.Process
-	17,  // 23: blixard.log.v1.VMSpec.nixos:type_name -> blixard.log.v1.Nixos
-	27,  // 24: blixard.log.v1.VMSpec.flake:type_name -> blixard.log.v1.Flake
-	14,  // 25: blixard.log.v1.VMSpec.container:type_name -> blixard.log.v1.ContainerImage
-	3,   // 26: blixard.log.v1.VMSpec.restart:type_name -> blixard.log.v1.RestartPolicy
-	4,   // 27: blixard.log.v1.VMSpec.on_host_loss:type_name -> blixard.log.v1.OnHostLoss
-	97,  // 28: blixard.log.v1.VMSpec.labels:type_name -> blixard.log.v1.VMSpec.LabelsEntry
-	98,  // 29: blixard.log.v1.VMSpec.require:type_name -> blixard.log.v1.VMSpec.RequireEntry
-	5,   // 30: blixard.log.v1.VMSpec.on_update:type_name -> blixard.log.v1.OnUpdate
-	33,  // 31: blixard.log.v1.VMSpec.health:type_name -> blixard.log.v1.Health
-	38,  // 32: blixard.log.v1.VMSpec.networks:type_name -> blixard.log.v1.Interface
-	29,  // 33: blixard.log.v1.VMSpec.devices:type_name -> blixard.log.v1.DeviceRequest
-	31,  // 34: blixard.log.v1.VMSpec.volumes:type_name -> blixard.log.v1.VolumeMount
-	2,   // 35: blixard.log.v1.VMSpec.machine:type_name -> blixard.log.v1.Machine
-	24,  // 36: blixard.log.v1.VMSpec.shares:type_name -> blixard.log.v1.Share
-	40,  // 37: blixard.log.v1.VolumeMount.limit:type_name -> blixard.log.v1.DiskLimit
-	34,  // 38: blixard.log.v1.Health.process:type_name -> blixard.log.v1.ProcessProbe
-	35,  // 39: blixard.log.v1.Health.agent:type_name -> blixard.log.v1.AgentProbe
-	36,  // 40: blixard.log.v1.Health.tcp:type_name -> blixard.log.v1.TCPProbe
-	37,  // 41: blixard.log.v1.Health.http:type_name -> blixard.log.v1.HTTPProbe
-	41,  // 42: blixard.log.v1.Interface.user:type_name -> blixard.log.v1.UserInterface
-	42,  // 43: blixard.log.v1.Interface.ports:type_name -> blixard.log.v1.PortForward
-	39,  // 44: blixard.log.v1.Interface.receive:type_name -> blixard.log.v1.Bandwidth
-	39,  // 45: blixard.log.v1.Interface.send:type_name -> blixard.log.v1.Bandwidth
-	9,   // 46: blixard.log.v1.PortForward.protocol:type_name -> blixard.log.v1.Protocol
-	9,   // 47: blixard.log.v1.HostPort.protocol:type_name -> blixard.log.v1.Protocol
-	11,  // 48: blixard.log.v1.Pins.lock:type_name -> blixard.log.v1.Artifact
-	0,   // 49: blixard.log.v1.Runner.hypervisor:type_name -> blixard.log.v1.Hypervisor
-	28,  // 50: blixard.log.v1.Generation.spec:type_name -> blixard.log.v1.VMSpec
-	45,  // 51: blixard.log.v1.Generation.pins:type_name -> blixard.log.v1.Pins
-	46,  // 52: blixard.log.v1.Generation.runner:type_name -> blixard.log.v1.Runner
-	103, // 53: blixard.log.v1.Generation.create_time:type_name -> google.protobuf.Timestamp
-	28,  // 54: blixard.log.v1.Generation.written_spec:type_name -> blixard.log.v1.VMSpec
-	49,  // 55: blixard.log.v1.Placement.incarnation:type_name -> blixard.log.v1.Incarnation
-	6,   // 56: blixard.log.v1.Placement.lease:type_name -> blixard.log.v1.LeaseClass
-	6,   // 57: blixard.log.v1.Placement.target_lease:type_name -> blixard.log.v1.LeaseClass
-	0,   // 58: blixard.log.v1.Placement.hypervisor:type_name -> blixard.log.v1.Hypervisor
-	43,  // 59: blixard.log.v1.Placement.ports:type_name -> blixard.log.v1.HostPort
-	30,  // 60: blixard.log.v1.Placement.devices:type_name -> blixard.log.v1.Device
-	7,   // 61: blixard.log.v1.VMStatus.phase:type_name -> blixard.log.v1.Phase
-	103, // 62: blixard.log.v1.VMStatus.change_time:type_name -> google.protobuf.Timestamp
-	8,   // 63: blixard.log.v1.VMStatus.health:type_name -> blixard.log.v1.HealthState
-	52,  // 64: blixard.log.v1.VMStatus.last_failure:type_name -> blixard.log.v1.Failure
-	103, // 65: blixard.log.v1.Failure.time:type_name -> google.protobuf.Timestamp
-	28,  // 66: blixard.log.v1.VM.spec:type_name -> blixard.log.v1.VMSpec
-	50,  // 67: blixard.log.v1.VM.placement:type_name -> blixard.log.v1.Placement
-	51,  // 68: blixard.log.v1.VM.status:type_name -> blixard.log.v1.VMStatus
-	103, // 69: blixard.log.v1.VM.create_time:type_name -> google.protobuf.Timestamp
-	45,  // 70: blixard.log.v1.VM.pins:type_name -> blixard.log.v1.Pins
-	46,  // 71: blixard.log.v1.VM.runner:type_name -> blixard.log.v1.Runner
-	44,  // 72: blixard.log.v1.VM.attachments:type_name -> blixard.log.v1.Attachment
-	32,  // 73: blixard.log.v1.VM.volumes:type_name -> blixard.log.v1.VolumeHold
-	48,  // 74: blixard.log.v1.VM.restore:type_name -> blixard.log.v1.RestoreFrom
-	59,  // 75: blixard.log.v1.VM.migration:type_name -> blixard.log.v1.Migration
-	58,  // 76: blixard.log.v1.VM.disks:type_name -> blixard.log.v1.VMDisk
-	56,  // 77: blixard.log.v1.VM.tags:type_name -> blixard.log.v1.Tags
-	28,  // 78: blixard.log.v1.VM.written_spec:type_name -> blixard.log.v1.VMSpec
-	57,  // 79: blixard.log.v1.VM.restart_mark:type_name -> blixard.log.v1.RestartMark
-	54,  // 80: blixard.log.v1.VM.host_loss:type_name -> blixard.log.v1.HostLoss
-	55,  // 81: blixard.log.v1.VM.start_failures:type_name -> blixard.log.v1.StartFailure
-	103, // 82: blixard.log.v1.HostLoss.time:type_name -> google.protobuf.Timestamp
-	99,  // 83: blixard.log.v1.Tags.labels:type_name -> blixard.log.v1.Tags.LabelsEntry
-	100, // 84: blixard.log.v1.Tags.annotations:type_name -> blixard.log.v1.Tags.AnnotationsEntry
-	49,  // 85: blixard.log.v1.VMDisk.written_by:type_name -> blixard.log.v1.Incarnation
-	10,  // 86: blixard.log.v1.Migration.state:type_name -> blixard.log.v1.MigrationState
-	50,  // 87: blixard.log.v1.Migration.other:type_name -> blixard.log.v1.Placement
-	60,  // 88: blixard.log.v1.Migration.progress:type_name -> blixard.log.v1.MigrationProgress
-	103, // 89: blixard.log.v1.Migration.start_time:type_name -> google.protobuf.Timestamp
-	103, // 90: blixard.log.v1.Migration.end_time:type_name -> google.protobuf.Timestamp
-	28,  // 91: blixard.log.v1.CreateRequest.spec:type_name -> blixard.log.v1.VMSpec
-	53,  // 92: blixard.log.v1.CreateResponse.vm:type_name -> blixard.log.v1.VM
-	53,  // 93: blixard.log.v1.GetResponse.vm:type_name -> blixard.log.v1.VM
-	47,  // 94: blixard.log.v1.GetResponse.history:type_name -> blixard.log.v1.Generation
-	101, // 95: blixard.log.v1.ListRequest.labels:type_name -> blixard.log.v1.ListRequest.LabelsEntry
-	53,  // 96: blixard.log.v1.ListResponse.vms:type_name -> blixard.log.v1.VM
-	102, // 97: blixard.log.v1.ListResponse.nodes:type_name -> blixard.log.v1.ListResponse.NodesEntry
-	53,  // 98: blixard.log.v1.DeleteResponse.vm:type_name -> blixard.log.v1.VM
-	53,  // 99: blixard.log.v1.StartResponse.vm:type_name -> blixard.log.v1.VM
-	53,  // 100: blixard.log.v1.StopResponse.vm:type_name -> blixard.log.v1.VM
-	53,  // 101: blixard.log.v1.RestartResponse.vm:type_name -> blixard.log.v1.VM
-	53,  // 102: blixard.log.v1.PauseResponse.vm:type_name -> blixard.log.v1.VM
-	53,  // 103: blixard.log.v1.ResumeResponse.vm:type_name -> blixard.log.v1.VM
-	28,  // 104: blixard.log.v1.UpdateRequest.spec:type_name -> blixard.log.v1.VMSpec
-	53,  // 105: blixard.log.v1.UpdateResponse.vm:type_name -> blixard.log.v1.VM
-	53,  // 106: blixard.log.v1.RollbackResponse.vm:type_name -> blixard.log.v1.VM
-	53,  // 107: blixard.log.v1.BuildResponse.vm:type_name -> blixard.log.v1.VM
-	53,  // 108: blixard.log.v1.MigrateResponse.vm:type_name -> blixard.log.v1.VM
-	53,  // 109: blixard.log.v1.CancelMigrationResponse.vm:type_name -> blixard.log.v1.VM
-	53,  // 110: blixard.log.v1.ExplainResponse.vm:type_name -> blixard.log.v1.VM
-	92,  // 111: blixard.log.v1.ExplainResponse.verdicts:type_name -> blixard.log.v1.Verdict
-	61,  // 112: blixard.log.v1.VMService.Create:input_type -> blixard.log.v1.CreateRequest
-	63,  // 113: blixard.log.v1.VMService.Get:input_type -> blixard.log.v1.GetRequest
-	65,  // 114: blixard.log.v1.VMService.List:input_type -> blixard.log.v1.ListRequest
-	67,  // 115: blixard.log.v1.VMService.Delete:input_type -> blixard.log.v1.DeleteRequest
-	69,  // 116: blixard.log.v1.VMService.Start:input_type -> blixard.log.v1.StartRequest
-	71,  // 117: blixard.log.v1.VMService.Stop:input_type -> blixard.log.v1.StopRequest
-	73,  // 118: blixard.log.v1.VMService.Restart:input_type -> blixard.log.v1.RestartRequest
-	75,  // 119: blixard.log.v1.VMService.Pause:input_type -> blixard.log.v1.PauseRequest
-	77,  // 120: blixard.log.v1.VMService.Resume:input_type -> blixard.log.v1.ResumeRequest
-	79,  // 121: blixard.log.v1.VMService.Update:input_type -> blixard.log.v1.UpdateRequest
-	81,  // 122: blixard.log.v1.VMService.Rollback:input_type -> blixard.log.v1.RollbackRequest
-	83,  // 123: blixard.log.v1.VMService.Build:input_type -> blixard.log.v1.BuildRequest
-	85,  // 124: blixard.log.v1.VMService.Migrate:input_type -> blixard.log.v1.MigrateRequest
-	87,  // 125: blixard.log.v1.VMService.CancelMigration:input_type -> blixard.log.v1.CancelMigrationRequest
-	89,  // 126: blixard.log.v1.VMService.Logs:input_type -> blixard.log.v1.LogsRequest
-	91,  // 127: blixard.log.v1.VMService.Explain:input_type -> blixard.log.v1.ExplainRequest
-	62,  // 128: blixard.log.v1.VMService.Create:output_type -> blixard.log.v1.CreateResponse
-	64,  // 129: blixard.log.v1.VMService.Get:output_type -> blixard.log.v1.GetResponse
-	66,  // 130: blixard.log.v1.VMService.List:output_type -> blixard.log.v1.ListResponse
-	68,  // 131: blixard.log.v1.VMService.Delete:output_type -> blixard.log.v1.DeleteResponse
-	70,  // 132: blixard.log.v1.VMService.Start:output_type -> blixard.log.v1.StartResponse
-	72,  // 133: blixard.log.v1.VMService.Stop:output_type -> blixard.log.v1.StopResponse
-	74,  // 134: blixard.log.v1.VMService.Restart:output_type -> blixard.log.v1.RestartResponse
-	76,  // 135: blixard.log.v1.VMService.Pause:output_type -> blixard.log.v1.PauseResponse
-	78,  // 136: blixard.log.v1.VMService.Resume:output_type -> blixard.log.v1.ResumeResponse
-	80,  // 137: blixard.log.v1.VMService.Update:output_type -> blixard.log.v1.UpdateResponse
-	82,  // 138: blixard.log.v1.VMService.Rollback:output_type -> blixard.log.v1.RollbackResponse
-	84,  // 139: blixard.log.v1.VMService.Build:output_type -> blixard.log.v1.BuildResponse
-	86,  // 140: blixard.log.v1.VMService.Migrate:output_type -> blixard.log.v1.MigrateResponse
-	88,  // 141: blixard.log.v1.VMService.CancelMigration:output_type -> blixard.log.v1.CancelMigrationResponse
-	90,  // 142: blixard.log.v1.VMService.Logs:output_type -> blixard.log.v1.LogsResponse
-	93,  // 143: blixard.log.v1.VMService.Explain:output_type -> blixard.log.v1.ExplainResponse
-	128, // [128:144] is the sub-list for method output_type
-	112, // [112:128] is the sub-list for method input_type
-	112, // [112:112] is the sub-list for extension type_name
-	112, // [112:112] is the sub-list for extension extendee
-	0,   // [0:112] is the sub-list for field type_name
+	11, // 0: blixard.log.v1.Image.kernel:type_name -> blixard.log.v1.Artifact
+	11, // 1: blixard.log.v1.Image.initrd:type_name -> blixard.log.v1.Artifact
+	15, // 2: blixard.log.v1.Image.disks:type_name -> blixard.log.v1.Disk
+	13, // 3: blixard.log.v1.Image.program:type_name -> blixard.log.v1.Program
+	63, // 4: blixard.log.v1.Program.env:type_name -> blixard.log.v1.Program.EnvEntry
+	64, // 5: blixard.log.v1.ContainerImage.env:type_name -> blixard.log.v1.ContainerImage.EnvEntry
+	11, // 6: blixard.log.v1.Disk.source:type_name -> blixard.log.v1.Artifact
+	40, // 7: blixard.log.v1.Disk.limit:type_name -> blixard.log.v1.DiskLimit
+	65, // 8: blixard.log.v1.Process.env:type_name -> blixard.log.v1.Process.EnvEntry
+	18, // 9: blixard.log.v1.Nixos.networks:type_name -> blixard.log.v1.Network
+	21, // 10: blixard.log.v1.Nixos.volumes:type_name -> blixard.log.v1.Volume
+	24, // 11: blixard.log.v1.Nixos.shares:type_name -> blixard.log.v1.Share
+	25, // 12: blixard.log.v1.Nixos.modules:type_name -> blixard.log.v1.NixosModule
+	26, // 13: blixard.log.v1.Nixos.kernel:type_name -> blixard.log.v1.Kernel
+	19, // 14: blixard.log.v1.Network.tap:type_name -> blixard.log.v1.Tap
+	20, // 15: blixard.log.v1.Network.user:type_name -> blixard.log.v1.UserNetwork
+	22, // 16: blixard.log.v1.Volume.root:type_name -> blixard.log.v1.RootVolume
+	23, // 17: blixard.log.v1.Volume.data:type_name -> blixard.log.v1.DataVolume
+	11, // 18: blixard.log.v1.NixosModule.file:type_name -> blixard.log.v1.Artifact
+	11, // 19: blixard.log.v1.Flake.packed:type_name -> blixard.log.v1.Artifact
+	0,  // 20: blixard.log.v1.VMSpec.hypervisor:type_name -> blixard.log.v1.Hypervisor
+	12, // 21: blixard.log.v1.VMSpec.image:type_name -> blixard.log.v1.Image
+	16, // 22: blixard.log.v1.VMSpec.process:type_name -> blixard.log.v1.Process
+	17, // 23: blixard.log.v1.VMSpec.nixos:type_name -> blixard.log.v1.Nixos
+	27, // 24: blixard.log.v1.VMSpec.flake:type_name -> blixard.log.v1.Flake
+	14, // 25: blixard.log.v1.VMSpec.container:type_name -> blixard.log.v1.ContainerImage
+	3,  // 26: blixard.log.v1.VMSpec.restart:type_name -> blixard.log.v1.RestartPolicy
+	4,  // 27: blixard.log.v1.VMSpec.on_host_loss:type_name -> blixard.log.v1.OnHostLoss
+	66, // 28: blixard.log.v1.VMSpec.labels:type_name -> blixard.log.v1.VMSpec.LabelsEntry
+	67, // 29: blixard.log.v1.VMSpec.require:type_name -> blixard.log.v1.VMSpec.RequireEntry
+	5,  // 30: blixard.log.v1.VMSpec.on_update:type_name -> blixard.log.v1.OnUpdate
+	33, // 31: blixard.log.v1.VMSpec.health:type_name -> blixard.log.v1.Health
+	38, // 32: blixard.log.v1.VMSpec.networks:type_name -> blixard.log.v1.Interface
+	29, // 33: blixard.log.v1.VMSpec.devices:type_name -> blixard.log.v1.DeviceRequest
+	31, // 34: blixard.log.v1.VMSpec.volumes:type_name -> blixard.log.v1.VolumeMount
+	2,  // 35: blixard.log.v1.VMSpec.machine:type_name -> blixard.log.v1.Machine
+	24, // 36: blixard.log.v1.VMSpec.shares:type_name -> blixard.log.v1.Share
+	40, // 37: blixard.log.v1.VolumeMount.limit:type_name -> blixard.log.v1.DiskLimit
+	34, // 38: blixard.log.v1.Health.process:type_name -> blixard.log.v1.ProcessProbe
+	35, // 39: blixard.log.v1.Health.agent:type_name -> blixard.log.v1.AgentProbe
+	36, // 40: blixard.log.v1.Health.tcp:type_name -> blixard.log.v1.TCPProbe
+	37, // 41: blixard.log.v1.Health.http:type_name -> blixard.log.v1.HTTPProbe
+	41, // 42: blixard.log.v1.Interface.user:type_name -> blixard.log.v1.UserInterface
+	42, // 43: blixard.log.v1.Interface.ports:type_name -> blixard.log.v1.PortForward
+	39, // 44: blixard.log.v1.Interface.receive:type_name -> blixard.log.v1.Bandwidth
+	39, // 45: blixard.log.v1.Interface.send:type_name -> blixard.log.v1.Bandwidth
+	9,  // 46: blixard.log.v1.PortForward.protocol:type_name -> blixard.log.v1.Protocol
+	9,  // 47: blixard.log.v1.HostPort.protocol:type_name -> blixard.log.v1.Protocol
+	11, // 48: blixard.log.v1.Pins.lock:type_name -> blixard.log.v1.Artifact
+	0,  // 49: blixard.log.v1.Runner.hypervisor:type_name -> blixard.log.v1.Hypervisor
+	28, // 50: blixard.log.v1.Generation.spec:type_name -> blixard.log.v1.VMSpec
+	45, // 51: blixard.log.v1.Generation.pins:type_name -> blixard.log.v1.Pins
+	46, // 52: blixard.log.v1.Generation.runner:type_name -> blixard.log.v1.Runner
+	70, // 53: blixard.log.v1.Generation.create_time:type_name -> google.protobuf.Timestamp
+	28, // 54: blixard.log.v1.Generation.written_spec:type_name -> blixard.log.v1.VMSpec
+	49, // 55: blixard.log.v1.Placement.incarnation:type_name -> blixard.log.v1.Incarnation
+	6,  // 56: blixard.log.v1.Placement.lease:type_name -> blixard.log.v1.LeaseClass
+	6,  // 57: blixard.log.v1.Placement.target_lease:type_name -> blixard.log.v1.LeaseClass
+	0,  // 58: blixard.log.v1.Placement.hypervisor:type_name -> blixard.log.v1.Hypervisor
+	43, // 59: blixard.log.v1.Placement.ports:type_name -> blixard.log.v1.HostPort
+	30, // 60: blixard.log.v1.Placement.devices:type_name -> blixard.log.v1.Device
+	7,  // 61: blixard.log.v1.VMStatus.phase:type_name -> blixard.log.v1.Phase
+	70, // 62: blixard.log.v1.VMStatus.change_time:type_name -> google.protobuf.Timestamp
+	8,  // 63: blixard.log.v1.VMStatus.health:type_name -> blixard.log.v1.HealthState
+	52, // 64: blixard.log.v1.VMStatus.last_failure:type_name -> blixard.log.v1.Failure
+	70, // 65: blixard.log.v1.Failure.time:type_name -> google.protobuf.Timestamp
+	28, // 66: blixard.log.v1.VM.spec:type_name -> blixard.log.v1.VMSpec
+	50, // 67: blixard.log.v1.VM.placement:type_name -> blixard.log.v1.Placement
+	51, // 68: blixard.log.v1.VM.status:type_name -> blixard.log.v1.VMStatus
+	70, // 69: blixard.log.v1.VM.create_time:type_name -> google.protobuf.Timestamp
+	45, // 70: blixard.log.v1.VM.pins:type_name -> blixard.log.v1.Pins
+	46, // 71: blixard.log.v1.VM.runner:type_name -> blixard.log.v1.Runner
+	44, // 72: blixard.log.v1.VM.attachments:type_name -> blixard.log.v1.Attachment
+	32, // 73: blixard.log.v1.VM.volumes:type_name -> blixard.log.v1.VolumeHold
+	48, // 74: blixard.log.v1.VM.restore:type_name -> blixard.log.v1.RestoreFrom
+	59, // 75: blixard.log.v1.VM.migration:type_name -> blixard.log.v1.Migration
+	58, // 76: blixard.log.v1.VM.disks:type_name -> blixard.log.v1.VMDisk
+	56, // 77: blixard.log.v1.VM.tags:type_name -> blixard.log.v1.Tags
+	28, // 78: blixard.log.v1.VM.written_spec:type_name -> blixard.log.v1.VMSpec
+	57, // 79: blixard.log.v1.VM.restart_mark:type_name -> blixard.log.v1.RestartMark
+	54, // 80: blixard.log.v1.VM.host_loss:type_name -> blixard.log.v1.HostLoss
+	55, // 81: blixard.log.v1.VM.start_failures:type_name -> blixard.log.v1.StartFailure
+	70, // 82: blixard.log.v1.HostLoss.time:type_name -> google.protobuf.Timestamp
+	68, // 83: blixard.log.v1.Tags.labels:type_name -> blixard.log.v1.Tags.LabelsEntry
+	69, // 84: blixard.log.v1.Tags.annotations:type_name -> blixard.log.v1.Tags.AnnotationsEntry
+	49, // 85: blixard.log.v1.VMDisk.written_by:type_name -> blixard.log.v1.Incarnation
+	10, // 86: blixard.log.v1.Migration.state:type_name -> blixard.log.v1.MigrationState
+	50, // 87: blixard.log.v1.Migration.other:type_name -> blixard.log.v1.Placement
+	60, // 88: blixard.log.v1.Migration.progress:type_name -> blixard.log.v1.MigrationProgress
+	70, // 89: blixard.log.v1.Migration.start_time:type_name -> google.protobuf.Timestamp
+	70, // 90: blixard.log.v1.Migration.end_time:type_name -> google.protobuf.Timestamp
+	53, // 91: blixard.log.v1.Explanation.vm:type_name -> blixard.log.v1.VM
+	61, // 92: blixard.log.v1.Explanation.verdicts:type_name -> blixard.log.v1.Verdict
+	93, // [93:93] is the sub-list for method output_type
+	93, // [93:93] is the sub-list for method input_type
+	93, // [93:93] is the sub-list for extension type_name
+	93, // [93:93] is the sub-list for extension extendee
+	0,  // [0:93] is the sub-list for field type_name
 }
 
 func init() { file_blixard_log_v1_vm_proto_init() }
@@ -8287,16 +6264,15 @@ func file_blixard_log_v1_vm_proto_init() {
 		(*Interface_User)(nil),
 		(*Interface_Network)(nil),
 	}
-	file_blixard_log_v1_vm_proto_msgTypes[72].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_log_v1_vm_proto_rawDesc), len(file_blixard_log_v1_vm_proto_rawDesc)),
 			NumEnums:      11,
-			NumMessages:   92,
+			NumMessages:   59,
 			NumExtensions: 0,
-			NumServices:   1,
+			NumServices:   0,
 		},
 		GoTypes:           file_blixard_log_v1_vm_proto_goTypes,
 		DependencyIndexes: file_blixard_log_v1_vm_proto_depIdxs,

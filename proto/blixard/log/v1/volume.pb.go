@@ -888,642 +888,6 @@ func (x *VolumeOrder) GetArriving() bool {
 	return false
 }
 
-type VolumeServiceCreateRequest struct {
-	state     protoimpl.MessageState `protogen:"open.v1"`
-	RequestId string                 `protobuf:"bytes,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
-	Name      string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	Spec      *VolumeSpec            `protobuf:"bytes,3,opt,name=spec,proto3" json:"spec,omitempty"`
-	// Name of a node; empty: where its first VM is placed.
-	Host          string `protobuf:"bytes,4,opt,name=host,proto3" json:"host,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *VolumeServiceCreateRequest) Reset() {
-	*x = VolumeServiceCreateRequest{}
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[8]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *VolumeServiceCreateRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*VolumeServiceCreateRequest) ProtoMessage() {}
-
-func (x *VolumeServiceCreateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[8]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use VolumeServiceCreateRequest.ProtoReflect.Descriptor instead.
-func (*VolumeServiceCreateRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{8}
-}
-
-func (x *VolumeServiceCreateRequest) GetRequestId() string {
-	if x != nil {
-		return x.RequestId
-	}
-	return ""
-}
-
-func (x *VolumeServiceCreateRequest) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-func (x *VolumeServiceCreateRequest) GetSpec() *VolumeSpec {
-	if x != nil {
-		return x.Spec
-	}
-	return nil
-}
-
-func (x *VolumeServiceCreateRequest) GetHost() string {
-	if x != nil {
-		return x.Host
-	}
-	return ""
-}
-
-type VolumeServiceCreateResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Volume        *ClusterVolume         `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *VolumeServiceCreateResponse) Reset() {
-	*x = VolumeServiceCreateResponse{}
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[9]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *VolumeServiceCreateResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*VolumeServiceCreateResponse) ProtoMessage() {}
-
-func (x *VolumeServiceCreateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[9]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use VolumeServiceCreateResponse.ProtoReflect.Descriptor instead.
-func (*VolumeServiceCreateResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{9}
-}
-
-func (x *VolumeServiceCreateResponse) GetVolume() *ClusterVolume {
-	if x != nil {
-		return x.Volume
-	}
-	return nil
-}
-
-type VolumeServiceGetRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Stale         bool                   `protobuf:"varint,2,opt,name=stale,proto3" json:"stale,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *VolumeServiceGetRequest) Reset() {
-	*x = VolumeServiceGetRequest{}
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[10]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *VolumeServiceGetRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*VolumeServiceGetRequest) ProtoMessage() {}
-
-func (x *VolumeServiceGetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[10]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use VolumeServiceGetRequest.ProtoReflect.Descriptor instead.
-func (*VolumeServiceGetRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{10}
-}
-
-func (x *VolumeServiceGetRequest) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-func (x *VolumeServiceGetRequest) GetStale() bool {
-	if x != nil {
-		return x.Stale
-	}
-	return false
-}
-
-type VolumeServiceGetResponse struct {
-	state  protoimpl.MessageState `protogen:"open.v1"`
-	Volume *ClusterVolume         `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
-	// The VMs that have it.
-	Uses          []*VolumeUse `protobuf:"bytes,2,rep,name=uses,proto3" json:"uses,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *VolumeServiceGetResponse) Reset() {
-	*x = VolumeServiceGetResponse{}
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[11]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *VolumeServiceGetResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*VolumeServiceGetResponse) ProtoMessage() {}
-
-func (x *VolumeServiceGetResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[11]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use VolumeServiceGetResponse.ProtoReflect.Descriptor instead.
-func (*VolumeServiceGetResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{11}
-}
-
-func (x *VolumeServiceGetResponse) GetVolume() *ClusterVolume {
-	if x != nil {
-		return x.Volume
-	}
-	return nil
-}
-
-func (x *VolumeServiceGetResponse) GetUses() []*VolumeUse {
-	if x != nil {
-		return x.Uses
-	}
-	return nil
-}
-
-type VolumeUse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Vm            string                 `protobuf:"bytes,1,opt,name=vm,proto3" json:"vm,omitempty"`
-	ReadOnly      bool                   `protobuf:"varint,2,opt,name=read_only,json=readOnly,proto3" json:"read_only,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *VolumeUse) Reset() {
-	*x = VolumeUse{}
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[12]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *VolumeUse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*VolumeUse) ProtoMessage() {}
-
-func (x *VolumeUse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[12]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use VolumeUse.ProtoReflect.Descriptor instead.
-func (*VolumeUse) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{12}
-}
-
-func (x *VolumeUse) GetVm() string {
-	if x != nil {
-		return x.Vm
-	}
-	return ""
-}
-
-func (x *VolumeUse) GetReadOnly() bool {
-	if x != nil {
-		return x.ReadOnly
-	}
-	return false
-}
-
-type VolumeServiceListRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Stale         bool                   `protobuf:"varint,1,opt,name=stale,proto3" json:"stale,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *VolumeServiceListRequest) Reset() {
-	*x = VolumeServiceListRequest{}
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[13]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *VolumeServiceListRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*VolumeServiceListRequest) ProtoMessage() {}
-
-func (x *VolumeServiceListRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[13]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use VolumeServiceListRequest.ProtoReflect.Descriptor instead.
-func (*VolumeServiceListRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{13}
-}
-
-func (x *VolumeServiceListRequest) GetStale() bool {
-	if x != nil {
-		return x.Stale
-	}
-	return false
-}
-
-type VolumeServiceListResponse struct {
-	state    protoimpl.MessageState      `protogen:"open.v1"`
-	Volumes  []*VolumeServiceGetResponse `protobuf:"bytes,1,rep,name=volumes,proto3" json:"volumes,omitempty"`
-	Revision uint64                      `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
-	// Volumes that a host has and the cluster does not know.
-	Orphans       []*OrphanVolume `protobuf:"bytes,3,rep,name=orphans,proto3" json:"orphans,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *VolumeServiceListResponse) Reset() {
-	*x = VolumeServiceListResponse{}
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[14]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *VolumeServiceListResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*VolumeServiceListResponse) ProtoMessage() {}
-
-func (x *VolumeServiceListResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[14]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use VolumeServiceListResponse.ProtoReflect.Descriptor instead.
-func (*VolumeServiceListResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{14}
-}
-
-func (x *VolumeServiceListResponse) GetVolumes() []*VolumeServiceGetResponse {
-	if x != nil {
-		return x.Volumes
-	}
-	return nil
-}
-
-func (x *VolumeServiceListResponse) GetRevision() uint64 {
-	if x != nil {
-		return x.Revision
-	}
-	return 0
-}
-
-func (x *VolumeServiceListResponse) GetOrphans() []*OrphanVolume {
-	if x != nil {
-		return x.Orphans
-	}
-	return nil
-}
-
-type OrphanVolume struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Node          string                 `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
-	Volume        *VolumeReport          `protobuf:"bytes,2,opt,name=volume,proto3" json:"volume,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *OrphanVolume) Reset() {
-	*x = OrphanVolume{}
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[15]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *OrphanVolume) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*OrphanVolume) ProtoMessage() {}
-
-func (x *OrphanVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[15]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use OrphanVolume.ProtoReflect.Descriptor instead.
-func (*OrphanVolume) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{15}
-}
-
-func (x *OrphanVolume) GetNode() string {
-	if x != nil {
-		return x.Node
-	}
-	return ""
-}
-
-func (x *OrphanVolume) GetVolume() *VolumeReport {
-	if x != nil {
-		return x.Volume
-	}
-	return nil
-}
-
-type VolumeServiceGrowRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	RequestId     string                 `protobuf:"bytes,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
-	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	SizeMib       uint64                 `protobuf:"varint,3,opt,name=size_mib,json=sizeMib,proto3" json:"size_mib,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *VolumeServiceGrowRequest) Reset() {
-	*x = VolumeServiceGrowRequest{}
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[16]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *VolumeServiceGrowRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*VolumeServiceGrowRequest) ProtoMessage() {}
-
-func (x *VolumeServiceGrowRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[16]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use VolumeServiceGrowRequest.ProtoReflect.Descriptor instead.
-func (*VolumeServiceGrowRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{16}
-}
-
-func (x *VolumeServiceGrowRequest) GetRequestId() string {
-	if x != nil {
-		return x.RequestId
-	}
-	return ""
-}
-
-func (x *VolumeServiceGrowRequest) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-func (x *VolumeServiceGrowRequest) GetSizeMib() uint64 {
-	if x != nil {
-		return x.SizeMib
-	}
-	return 0
-}
-
-type VolumeServiceGrowResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Volume        *ClusterVolume         `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *VolumeServiceGrowResponse) Reset() {
-	*x = VolumeServiceGrowResponse{}
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[17]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *VolumeServiceGrowResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*VolumeServiceGrowResponse) ProtoMessage() {}
-
-func (x *VolumeServiceGrowResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[17]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use VolumeServiceGrowResponse.ProtoReflect.Descriptor instead.
-func (*VolumeServiceGrowResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{17}
-}
-
-func (x *VolumeServiceGrowResponse) GetVolume() *ClusterVolume {
-	if x != nil {
-		return x.Volume
-	}
-	return nil
-}
-
-type VolumeServiceDeleteRequest struct {
-	state     protoimpl.MessageState `protogen:"open.v1"`
-	RequestId string                 `protobuf:"bytes,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
-	Name      string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	// When set, deletes only this one of the name.
-	Uid           string `protobuf:"bytes,3,opt,name=uid,proto3" json:"uid,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *VolumeServiceDeleteRequest) Reset() {
-	*x = VolumeServiceDeleteRequest{}
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[18]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *VolumeServiceDeleteRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*VolumeServiceDeleteRequest) ProtoMessage() {}
-
-func (x *VolumeServiceDeleteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[18]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use VolumeServiceDeleteRequest.ProtoReflect.Descriptor instead.
-func (*VolumeServiceDeleteRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{18}
-}
-
-func (x *VolumeServiceDeleteRequest) GetRequestId() string {
-	if x != nil {
-		return x.RequestId
-	}
-	return ""
-}
-
-func (x *VolumeServiceDeleteRequest) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-func (x *VolumeServiceDeleteRequest) GetUid() string {
-	if x != nil {
-		return x.Uid
-	}
-	return ""
-}
-
-type VolumeServiceDeleteResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Volume        *ClusterVolume         `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *VolumeServiceDeleteResponse) Reset() {
-	*x = VolumeServiceDeleteResponse{}
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[19]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *VolumeServiceDeleteResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*VolumeServiceDeleteResponse) ProtoMessage() {}
-
-func (x *VolumeServiceDeleteResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[19]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use VolumeServiceDeleteResponse.ProtoReflect.Descriptor instead.
-func (*VolumeServiceDeleteResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{19}
-}
-
-func (x *VolumeServiceDeleteResponse) GetVolume() *ClusterVolume {
-	if x != nil {
-		return x.Volume
-	}
-	return nil
-}
-
 // VolumeData is a part of a file, as it travels. What no part brings is zero.
 type VolumeData struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1539,7 +903,7 @@ type VolumeData struct {
 
 func (x *VolumeData) Reset() {
 	*x = VolumeData{}
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[20]
+	mi := &file_blixard_log_v1_volume_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1551,7 +915,7 @@ func (x *VolumeData) String() string {
 func (*VolumeData) ProtoMessage() {}
 
 func (x *VolumeData) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[20]
+	mi := &file_blixard_log_v1_volume_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1564,7 +928,7 @@ func (x *VolumeData) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeData.ProtoReflect.Descriptor instead.
 func (*VolumeData) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{20}
+	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *VolumeData) GetPart() isVolumeData_Part {
@@ -1639,7 +1003,7 @@ type VolumeHeader struct {
 
 func (x *VolumeHeader) Reset() {
 	*x = VolumeHeader{}
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[21]
+	mi := &file_blixard_log_v1_volume_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1651,7 +1015,7 @@ func (x *VolumeHeader) String() string {
 func (*VolumeHeader) ProtoMessage() {}
 
 func (x *VolumeHeader) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[21]
+	mi := &file_blixard_log_v1_volume_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1664,7 +1028,7 @@ func (x *VolumeHeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeHeader.ProtoReflect.Descriptor instead.
 func (*VolumeHeader) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{21}
+	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *VolumeHeader) GetFormat() VolumeFormat {
@@ -1707,7 +1071,7 @@ type VolumeChunk struct {
 
 func (x *VolumeChunk) Reset() {
 	*x = VolumeChunk{}
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[22]
+	mi := &file_blixard_log_v1_volume_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1719,7 +1083,7 @@ func (x *VolumeChunk) String() string {
 func (*VolumeChunk) ProtoMessage() {}
 
 func (x *VolumeChunk) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[22]
+	mi := &file_blixard_log_v1_volume_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1732,7 +1096,7 @@ func (x *VolumeChunk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeChunk.ProtoReflect.Descriptor instead.
 func (*VolumeChunk) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{22}
+	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *VolumeChunk) GetOffset() uint64 {
@@ -1762,7 +1126,7 @@ type VolumeEnd struct {
 
 func (x *VolumeEnd) Reset() {
 	*x = VolumeEnd{}
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[23]
+	mi := &file_blixard_log_v1_volume_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1774,7 +1138,7 @@ func (x *VolumeEnd) String() string {
 func (*VolumeEnd) ProtoMessage() {}
 
 func (x *VolumeEnd) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[23]
+	mi := &file_blixard_log_v1_volume_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1787,7 +1151,7 @@ func (x *VolumeEnd) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeEnd.ProtoReflect.Descriptor instead.
 func (*VolumeEnd) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{23}
+	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *VolumeEnd) GetChunks() uint64 {
@@ -1803,662 +1167,6 @@ func (x *VolumeEnd) GetSha256() []byte {
 	}
 	return nil
 }
-
-type VolumeServiceReadRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// A volume; or a VM, and a disk of its own.
-	Name          string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Vm            string `protobuf:"bytes,2,opt,name=vm,proto3" json:"vm,omitempty"`
-	Disk          string `protobuf:"bytes,3,opt,name=disk,proto3" json:"disk,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *VolumeServiceReadRequest) Reset() {
-	*x = VolumeServiceReadRequest{}
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[24]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *VolumeServiceReadRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*VolumeServiceReadRequest) ProtoMessage() {}
-
-func (x *VolumeServiceReadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[24]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use VolumeServiceReadRequest.ProtoReflect.Descriptor instead.
-func (*VolumeServiceReadRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{24}
-}
-
-func (x *VolumeServiceReadRequest) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-func (x *VolumeServiceReadRequest) GetVm() string {
-	if x != nil {
-		return x.Vm
-	}
-	return ""
-}
-
-func (x *VolumeServiceReadRequest) GetDisk() string {
-	if x != nil {
-		return x.Disk
-	}
-	return ""
-}
-
-type VolumeServiceReadResponse struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// An empty one says that the server is still there.
-	Data          *VolumeData `protobuf:"bytes,1,opt,name=data,proto3" json:"data,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *VolumeServiceReadResponse) Reset() {
-	*x = VolumeServiceReadResponse{}
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[25]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *VolumeServiceReadResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*VolumeServiceReadResponse) ProtoMessage() {}
-
-func (x *VolumeServiceReadResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[25]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use VolumeServiceReadResponse.ProtoReflect.Descriptor instead.
-func (*VolumeServiceReadResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{25}
-}
-
-func (x *VolumeServiceReadResponse) GetData() *VolumeData {
-	if x != nil {
-		return x.Data
-	}
-	return nil
-}
-
-type VolumeServiceWriteRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// With the first part.
-	Options       *VolumeServiceWriteOptions `protobuf:"bytes,1,opt,name=options,proto3" json:"options,omitempty"`
-	Data          *VolumeData                `protobuf:"bytes,2,opt,name=data,proto3" json:"data,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *VolumeServiceWriteRequest) Reset() {
-	*x = VolumeServiceWriteRequest{}
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[26]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *VolumeServiceWriteRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*VolumeServiceWriteRequest) ProtoMessage() {}
-
-func (x *VolumeServiceWriteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[26]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use VolumeServiceWriteRequest.ProtoReflect.Descriptor instead.
-func (*VolumeServiceWriteRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{26}
-}
-
-func (x *VolumeServiceWriteRequest) GetOptions() *VolumeServiceWriteOptions {
-	if x != nil {
-		return x.Options
-	}
-	return nil
-}
-
-func (x *VolumeServiceWriteRequest) GetData() *VolumeData {
-	if x != nil {
-		return x.Data
-	}
-	return nil
-}
-
-type VolumeServiceWriteOptions struct {
-	state     protoimpl.MessageState `protogen:"open.v1"`
-	RequestId string                 `protobuf:"bytes,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
-	Name      string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	// Name of a node; empty: one that has room for it, and for the VM beside it.
-	Host   string  `protobuf:"bytes,3,opt,name=host,proto3" json:"host,omitempty"`
-	Beside *VMSpec `protobuf:"bytes,4,opt,name=beside,proto3" json:"beside,omitempty"`
-	// The volume is deleted with this session, unless a VM uses it by then; 0: by its user.
-	Session       uint64 `protobuf:"varint,5,opt,name=session,proto3" json:"session,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *VolumeServiceWriteOptions) Reset() {
-	*x = VolumeServiceWriteOptions{}
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[27]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *VolumeServiceWriteOptions) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*VolumeServiceWriteOptions) ProtoMessage() {}
-
-func (x *VolumeServiceWriteOptions) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[27]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use VolumeServiceWriteOptions.ProtoReflect.Descriptor instead.
-func (*VolumeServiceWriteOptions) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{27}
-}
-
-func (x *VolumeServiceWriteOptions) GetRequestId() string {
-	if x != nil {
-		return x.RequestId
-	}
-	return ""
-}
-
-func (x *VolumeServiceWriteOptions) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-func (x *VolumeServiceWriteOptions) GetHost() string {
-	if x != nil {
-		return x.Host
-	}
-	return ""
-}
-
-func (x *VolumeServiceWriteOptions) GetBeside() *VMSpec {
-	if x != nil {
-		return x.Beside
-	}
-	return nil
-}
-
-func (x *VolumeServiceWriteOptions) GetSession() uint64 {
-	if x != nil {
-		return x.Session
-	}
-	return 0
-}
-
-type VolumeServiceWriteResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Volume        *ClusterVolume         `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *VolumeServiceWriteResponse) Reset() {
-	*x = VolumeServiceWriteResponse{}
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[28]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *VolumeServiceWriteResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*VolumeServiceWriteResponse) ProtoMessage() {}
-
-func (x *VolumeServiceWriteResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[28]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use VolumeServiceWriteResponse.ProtoReflect.Descriptor instead.
-func (*VolumeServiceWriteResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{28}
-}
-
-func (x *VolumeServiceWriteResponse) GetVolume() *ClusterVolume {
-	if x != nil {
-		return x.Volume
-	}
-	return nil
-}
-
-// VMBackupHeader begins the file of a VM's backup. After it come parts, until one that
-// is the end, and the SHA-256 of all that is before it.
-type VMBackupHeader struct {
-	state      protoimpl.MessageState `protogen:"open.v1"`
-	Name       string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Uid        string                 `protobuf:"bytes,2,opt,name=uid,proto3" json:"uid,omitempty"`
-	ClusterId  string                 `protobuf:"bytes,3,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
-	Spec       *VMSpec                `protobuf:"bytes,4,opt,name=spec,proto3" json:"spec,omitempty"`
-	CreateTime *timestamppb.Timestamp `protobuf:"bytes,5,opt,name=create_time,json=createTime,proto3" json:"create_time,omitempty"`
-	// The version of blixard that wrote it.
-	Version string `protobuf:"bytes,6,opt,name=version,proto3" json:"version,omitempty"`
-	// What the spec boots, in the order in which it comes.
-	Artifacts []*Artifact `protobuf:"bytes,7,rep,name=artifacts,proto3" json:"artifacts,omitempty"`
-	// The disks that follow, in their order.
-	Disks []*BackupDisk `protobuf:"bytes,8,rep,name=disks,proto3" json:"disks,omitempty"`
-	// It was paused, not stopped: its disks are as after a loss of power.
-	Paused bool `protobuf:"varint,9,opt,name=paused,proto3" json:"paused,omitempty"`
-	// It goes on with its memory: the disks come as files of the snapshot, whose paths are
-	// disks/NAME.raw.
-	Memory        *BackupMemory `protobuf:"bytes,20,opt,name=memory,proto3" json:"memory,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *VMBackupHeader) Reset() {
-	*x = VMBackupHeader{}
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[29]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *VMBackupHeader) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*VMBackupHeader) ProtoMessage() {}
-
-func (x *VMBackupHeader) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[29]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use VMBackupHeader.ProtoReflect.Descriptor instead.
-func (*VMBackupHeader) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{29}
-}
-
-func (x *VMBackupHeader) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-func (x *VMBackupHeader) GetUid() string {
-	if x != nil {
-		return x.Uid
-	}
-	return ""
-}
-
-func (x *VMBackupHeader) GetClusterId() string {
-	if x != nil {
-		return x.ClusterId
-	}
-	return ""
-}
-
-func (x *VMBackupHeader) GetSpec() *VMSpec {
-	if x != nil {
-		return x.Spec
-	}
-	return nil
-}
-
-func (x *VMBackupHeader) GetCreateTime() *timestamppb.Timestamp {
-	if x != nil {
-		return x.CreateTime
-	}
-	return nil
-}
-
-func (x *VMBackupHeader) GetVersion() string {
-	if x != nil {
-		return x.Version
-	}
-	return ""
-}
-
-func (x *VMBackupHeader) GetArtifacts() []*Artifact {
-	if x != nil {
-		return x.Artifacts
-	}
-	return nil
-}
-
-func (x *VMBackupHeader) GetDisks() []*BackupDisk {
-	if x != nil {
-		return x.Disks
-	}
-	return nil
-}
-
-func (x *VMBackupHeader) GetPaused() bool {
-	if x != nil {
-		return x.Paused
-	}
-	return false
-}
-
-func (x *VMBackupHeader) GetMemory() *BackupMemory {
-	if x != nil {
-		return x.Memory
-	}
-	return nil
-}
-
-type BackupMemory struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// What must run it: only the same goes on with it.
-	Hypervisor     Hypervisor `protobuf:"varint,1,opt,name=hypervisor,proto3,enum=blixard.log.v1.Hypervisor" json:"hypervisor,omitempty"`
-	Version        string     `protobuf:"bytes,2,opt,name=version,proto3" json:"version,omitempty"`
-	Machine        string     `protobuf:"bytes,3,opt,name=machine,proto3" json:"machine,omitempty"`
-	SpecGeneration uint32     `protobuf:"varint,4,opt,name=spec_generation,json=specGeneration,proto3" json:"spec_generation,omitempty"`
-	// Bytes of disk that the snapshot took.
-	SizeBytes     uint64 `protobuf:"varint,5,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *BackupMemory) Reset() {
-	*x = BackupMemory{}
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[30]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *BackupMemory) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*BackupMemory) ProtoMessage() {}
-
-func (x *BackupMemory) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[30]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use BackupMemory.ProtoReflect.Descriptor instead.
-func (*BackupMemory) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{30}
-}
-
-func (x *BackupMemory) GetHypervisor() Hypervisor {
-	if x != nil {
-		return x.Hypervisor
-	}
-	return Hypervisor_HYPERVISOR_UNSPECIFIED
-}
-
-func (x *BackupMemory) GetVersion() string {
-	if x != nil {
-		return x.Version
-	}
-	return ""
-}
-
-func (x *BackupMemory) GetMachine() string {
-	if x != nil {
-		return x.Machine
-	}
-	return ""
-}
-
-func (x *BackupMemory) GetSpecGeneration() uint32 {
-	if x != nil {
-		return x.SpecGeneration
-	}
-	return 0
-}
-
-func (x *BackupMemory) GetSizeBytes() uint64 {
-	if x != nil {
-		return x.SizeBytes
-	}
-	return 0
-}
-
-type BackupDisk struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// As the VM sees it.
-	Disk string `protobuf:"bytes,1,opt,name=disk,proto3" json:"disk,omitempty"`
-	// Name of the volume; empty: a disk of the VM's own.
-	Volume        string `protobuf:"bytes,2,opt,name=volume,proto3" json:"volume,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *BackupDisk) Reset() {
-	*x = BackupDisk{}
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[31]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *BackupDisk) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*BackupDisk) ProtoMessage() {}
-
-func (x *BackupDisk) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[31]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use BackupDisk.ProtoReflect.Descriptor instead.
-func (*BackupDisk) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{31}
-}
-
-func (x *BackupDisk) GetDisk() string {
-	if x != nil {
-		return x.Disk
-	}
-	return ""
-}
-
-func (x *BackupDisk) GetVolume() string {
-	if x != nil {
-		return x.Volume
-	}
-	return ""
-}
-
-type VMBackupPart struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// Types that are valid to be assigned to Part:
-	//
-	//	*VMBackupPart_Artifact
-	//	*VMBackupPart_Disk
-	//	*VMBackupPart_End
-	//	*VMBackupPart_File
-	Part          isVMBackupPart_Part `protobuf_oneof:"part"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *VMBackupPart) Reset() {
-	*x = VMBackupPart{}
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[32]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *VMBackupPart) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*VMBackupPart) ProtoMessage() {}
-
-func (x *VMBackupPart) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[32]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use VMBackupPart.ProtoReflect.Descriptor instead.
-func (*VMBackupPart) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{32}
-}
-
-func (x *VMBackupPart) GetPart() isVMBackupPart_Part {
-	if x != nil {
-		return x.Part
-	}
-	return nil
-}
-
-func (x *VMBackupPart) GetArtifact() []byte {
-	if x != nil {
-		if x, ok := x.Part.(*VMBackupPart_Artifact); ok {
-			return x.Artifact
-		}
-	}
-	return nil
-}
-
-func (x *VMBackupPart) GetDisk() *VolumeData {
-	if x != nil {
-		if x, ok := x.Part.(*VMBackupPart_Disk); ok {
-			return x.Disk
-		}
-	}
-	return nil
-}
-
-func (x *VMBackupPart) GetEnd() bool {
-	if x != nil {
-		if x, ok := x.Part.(*VMBackupPart_End); ok {
-			return x.End
-		}
-	}
-	return false
-}
-
-func (x *VMBackupPart) GetFile() *VolumeData {
-	if x != nil {
-		if x, ok := x.Part.(*VMBackupPart_File); ok {
-			return x.File
-		}
-	}
-	return nil
-}
-
-type isVMBackupPart_Part interface {
-	isVMBackupPart_Part()
-}
-
-type VMBackupPart_Artifact struct {
-	// Of the next artifact that is not complete.
-	Artifact []byte `protobuf:"bytes,1,opt,name=artifact,proto3,oneof"`
-}
-
-type VMBackupPart_Disk struct {
-	// Of the next disk that has not ended.
-	Disk *VolumeData `protobuf:"bytes,2,opt,name=disk,proto3,oneof"`
-}
-
-type VMBackupPart_End struct {
-	// That was all.
-	End bool `protobuf:"varint,3,opt,name=end,proto3,oneof"`
-}
-
-type VMBackupPart_File struct {
-	// Of the next file of the snapshot that has not ended: the manifest, and then what
-	// it names.
-	File *VolumeData `protobuf:"bytes,4,opt,name=file,proto3,oneof"`
-}
-
-func (*VMBackupPart_Artifact) isVMBackupPart_Part() {}
-
-func (*VMBackupPart_Disk) isVMBackupPart_Part() {}
-
-func (*VMBackupPart_End) isVMBackupPart_Part() {}
-
-func (*VMBackupPart_File) isVMBackupPart_Part() {}
 
 var File_blixard_log_v1_volume_proto protoreflect.FileDescriptor
 
@@ -2529,47 +1237,7 @@ const file_blixard_log_v1_volume_proto_rawDesc = "" +
 	"\x04made\x18\x06 \x01(\bR\x04made\x12\x18\n" +
 	"\awritten\x18\a \x01(\bR\awritten\x12\x12\n" +
 	"\x04copy\x18\b \x01(\x04R\x04copy\x12\x1a\n" +
-	"\barriving\x18\t \x01(\bR\barriving\"\x93\x01\n" +
-	"\x1aVolumeServiceCreateRequest\x12\x1d\n" +
-	"\n" +
-	"request_id\x18\x01 \x01(\tR\trequestId\x12\x12\n" +
-	"\x04name\x18\x02 \x01(\tR\x04name\x12.\n" +
-	"\x04spec\x18\x03 \x01(\v2\x1a.blixard.log.v1.VolumeSpecR\x04spec\x12\x12\n" +
-	"\x04host\x18\x04 \x01(\tR\x04host\"T\n" +
-	"\x1bVolumeServiceCreateResponse\x125\n" +
-	"\x06volume\x18\x01 \x01(\v2\x1d.blixard.log.v1.ClusterVolumeR\x06volume\"C\n" +
-	"\x17VolumeServiceGetRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
-	"\x05stale\x18\x02 \x01(\bR\x05stale\"\x80\x01\n" +
-	"\x18VolumeServiceGetResponse\x125\n" +
-	"\x06volume\x18\x01 \x01(\v2\x1d.blixard.log.v1.ClusterVolumeR\x06volume\x12-\n" +
-	"\x04uses\x18\x02 \x03(\v2\x19.blixard.log.v1.VolumeUseR\x04uses\"8\n" +
-	"\tVolumeUse\x12\x0e\n" +
-	"\x02vm\x18\x01 \x01(\tR\x02vm\x12\x1b\n" +
-	"\tread_only\x18\x02 \x01(\bR\breadOnly\"0\n" +
-	"\x18VolumeServiceListRequest\x12\x14\n" +
-	"\x05stale\x18\x01 \x01(\bR\x05stale\"\xb3\x01\n" +
-	"\x19VolumeServiceListResponse\x12B\n" +
-	"\avolumes\x18\x01 \x03(\v2(.blixard.log.v1.VolumeServiceGetResponseR\avolumes\x12\x1a\n" +
-	"\brevision\x18\x02 \x01(\x04R\brevision\x126\n" +
-	"\aorphans\x18\x03 \x03(\v2\x1c.blixard.log.v1.OrphanVolumeR\aorphans\"X\n" +
-	"\fOrphanVolume\x12\x12\n" +
-	"\x04node\x18\x01 \x01(\tR\x04node\x124\n" +
-	"\x06volume\x18\x02 \x01(\v2\x1c.blixard.log.v1.VolumeReportR\x06volume\"h\n" +
-	"\x18VolumeServiceGrowRequest\x12\x1d\n" +
-	"\n" +
-	"request_id\x18\x01 \x01(\tR\trequestId\x12\x12\n" +
-	"\x04name\x18\x02 \x01(\tR\x04name\x12\x19\n" +
-	"\bsize_mib\x18\x03 \x01(\x04R\asizeMib\"R\n" +
-	"\x19VolumeServiceGrowResponse\x125\n" +
-	"\x06volume\x18\x01 \x01(\v2\x1d.blixard.log.v1.ClusterVolumeR\x06volume\"a\n" +
-	"\x1aVolumeServiceDeleteRequest\x12\x1d\n" +
-	"\n" +
-	"request_id\x18\x01 \x01(\tR\trequestId\x12\x12\n" +
-	"\x04name\x18\x02 \x01(\tR\x04name\x12\x10\n" +
-	"\x03uid\x18\x03 \x01(\tR\x03uid\"T\n" +
-	"\x1bVolumeServiceDeleteResponse\x125\n" +
-	"\x06volume\x18\x01 \x01(\v2\x1d.blixard.log.v1.ClusterVolumeR\x06volume\"\xb0\x01\n" +
+	"\barriving\x18\t \x01(\bR\barriving\"\xb0\x01\n" +
 	"\n" +
 	"VolumeData\x126\n" +
 	"\x06header\x18\x01 \x01(\v2\x1c.blixard.log.v1.VolumeHeaderH\x00R\x06header\x123\n" +
@@ -2586,57 +1254,7 @@ const file_blixard_log_v1_volume_proto_rawDesc = "" +
 	"\x04data\x18\x02 \x01(\fR\x04data\";\n" +
 	"\tVolumeEnd\x12\x16\n" +
 	"\x06chunks\x18\x01 \x01(\x04R\x06chunks\x12\x16\n" +
-	"\x06sha256\x18\x02 \x01(\fR\x06sha256\"R\n" +
-	"\x18VolumeServiceReadRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\x12\x0e\n" +
-	"\x02vm\x18\x02 \x01(\tR\x02vm\x12\x12\n" +
-	"\x04disk\x18\x03 \x01(\tR\x04disk\"K\n" +
-	"\x19VolumeServiceReadResponse\x12.\n" +
-	"\x04data\x18\x01 \x01(\v2\x1a.blixard.log.v1.VolumeDataR\x04data\"\x90\x01\n" +
-	"\x19VolumeServiceWriteRequest\x12C\n" +
-	"\aoptions\x18\x01 \x01(\v2).blixard.log.v1.VolumeServiceWriteOptionsR\aoptions\x12.\n" +
-	"\x04data\x18\x02 \x01(\v2\x1a.blixard.log.v1.VolumeDataR\x04data\"\xac\x01\n" +
-	"\x19VolumeServiceWriteOptions\x12\x1d\n" +
-	"\n" +
-	"request_id\x18\x01 \x01(\tR\trequestId\x12\x12\n" +
-	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
-	"\x04host\x18\x03 \x01(\tR\x04host\x12.\n" +
-	"\x06beside\x18\x04 \x01(\v2\x16.blixard.log.v1.VMSpecR\x06beside\x12\x18\n" +
-	"\asession\x18\x05 \x01(\x04R\asession\"S\n" +
-	"\x1aVolumeServiceWriteResponse\x125\n" +
-	"\x06volume\x18\x01 \x01(\v2\x1d.blixard.log.v1.ClusterVolumeR\x06volume\"\x90\x03\n" +
-	"\x0eVMBackupHeader\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
-	"\x03uid\x18\x02 \x01(\tR\x03uid\x12\x1d\n" +
-	"\n" +
-	"cluster_id\x18\x03 \x01(\tR\tclusterId\x12*\n" +
-	"\x04spec\x18\x04 \x01(\v2\x16.blixard.log.v1.VMSpecR\x04spec\x12;\n" +
-	"\vcreate_time\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\n" +
-	"createTime\x12\x18\n" +
-	"\aversion\x18\x06 \x01(\tR\aversion\x126\n" +
-	"\tartifacts\x18\a \x03(\v2\x18.blixard.log.v1.ArtifactR\tartifacts\x120\n" +
-	"\x05disks\x18\b \x03(\v2\x1a.blixard.log.v1.BackupDiskR\x05disks\x12\x16\n" +
-	"\x06paused\x18\t \x01(\bR\x06paused\x124\n" +
-	"\x06memory\x18\x14 \x01(\v2\x1c.blixard.log.v1.BackupMemoryR\x06memory\"\xc6\x01\n" +
-	"\fBackupMemory\x12:\n" +
-	"\n" +
-	"hypervisor\x18\x01 \x01(\x0e2\x1a.blixard.log.v1.HypervisorR\n" +
-	"hypervisor\x12\x18\n" +
-	"\aversion\x18\x02 \x01(\tR\aversion\x12\x18\n" +
-	"\amachine\x18\x03 \x01(\tR\amachine\x12'\n" +
-	"\x0fspec_generation\x18\x04 \x01(\rR\x0especGeneration\x12\x1d\n" +
-	"\n" +
-	"size_bytes\x18\x05 \x01(\x04R\tsizeBytes\"8\n" +
-	"\n" +
-	"BackupDisk\x12\x12\n" +
-	"\x04disk\x18\x01 \x01(\tR\x04disk\x12\x16\n" +
-	"\x06volume\x18\x02 \x01(\tR\x06volume\"\xac\x01\n" +
-	"\fVMBackupPart\x12\x1c\n" +
-	"\bartifact\x18\x01 \x01(\fH\x00R\bartifact\x120\n" +
-	"\x04disk\x18\x02 \x01(\v2\x1a.blixard.log.v1.VolumeDataH\x00R\x04disk\x12\x12\n" +
-	"\x03end\x18\x03 \x01(\bH\x00R\x03end\x120\n" +
-	"\x04file\x18\x04 \x01(\v2\x1a.blixard.log.v1.VolumeDataH\x00R\x04fileB\x06\n" +
-	"\x04part*]\n" +
+	"\x06sha256\x18\x02 \x01(\fR\x06sha256*]\n" +
 	"\fVolumeFormat\x12\x1d\n" +
 	"\x19VOLUME_FORMAT_UNSPECIFIED\x10\x00\x12\x15\n" +
 	"\x11VOLUME_FORMAT_RAW\x10\x01\x12\x17\n" +
@@ -2648,15 +1266,7 @@ const file_blixard_log_v1_volume_proto_rawDesc = "" +
 	"\x12VOLUME_PHASE_READY\x10\x03\x12\x17\n" +
 	"\x13VOLUME_PHASE_FAILED\x10\x04\x12\x15\n" +
 	"\x11VOLUME_PHASE_LOST\x10\x05\x12\x19\n" +
-	"\x15VOLUME_PHASE_DELETING\x10\x062\xb4\x05\n" +
-	"\rVolumeService\x12a\n" +
-	"\x06Create\x12*.blixard.log.v1.VolumeServiceCreateRequest\x1a+.blixard.log.v1.VolumeServiceCreateResponse\x12]\n" +
-	"\x03Get\x12'.blixard.log.v1.VolumeServiceGetRequest\x1a(.blixard.log.v1.VolumeServiceGetResponse\"\x03\x90\x02\x01\x12`\n" +
-	"\x04List\x12(.blixard.log.v1.VolumeServiceListRequest\x1a).blixard.log.v1.VolumeServiceListResponse\"\x03\x90\x02\x01\x12[\n" +
-	"\x04Grow\x12(.blixard.log.v1.VolumeServiceGrowRequest\x1a).blixard.log.v1.VolumeServiceGrowResponse\x12a\n" +
-	"\x06Delete\x12*.blixard.log.v1.VolumeServiceDeleteRequest\x1a+.blixard.log.v1.VolumeServiceDeleteResponse\x12]\n" +
-	"\x04Read\x12(.blixard.log.v1.VolumeServiceReadRequest\x1a).blixard.log.v1.VolumeServiceReadResponse0\x01\x12`\n" +
-	"\x05Write\x12).blixard.log.v1.VolumeServiceWriteRequest\x1a*.blixard.log.v1.VolumeServiceWriteResponse(\x01B7Z5github.com/blixard/blixard/proto/blixard/log/v1;logv1b\x06proto3"
+	"\x15VOLUME_PHASE_DELETING\x10\x06B7Z5github.com/blixard/blixard/proto/blixard/log/v1;logv1b\x06proto3"
 
 var (
 	file_blixard_log_v1_volume_proto_rawDescOnce sync.Once
@@ -2671,107 +1281,47 @@ func file_blixard_log_v1_volume_proto_rawDescGZIP() []byte {
 }
 
 var file_blixard_log_v1_volume_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_blixard_log_v1_volume_proto_msgTypes = make([]protoimpl.MessageInfo, 33)
+var file_blixard_log_v1_volume_proto_msgTypes = make([]protoimpl.MessageInfo, 12)
 var file_blixard_log_v1_volume_proto_goTypes = []any{
-	(VolumeFormat)(0),                   // 0: blixard.log.v1.VolumeFormat
-	(VolumePhase)(0),                    // 1: blixard.log.v1.VolumePhase
-	(*VolumeSpec)(nil),                  // 2: blixard.log.v1.VolumeSpec
-	(*ClusterVolume)(nil),               // 3: blixard.log.v1.ClusterVolume
-	(*VolumeCopy)(nil),                  // 4: blixard.log.v1.VolumeCopy
-	(*VolumeStatus)(nil),                // 5: blixard.log.v1.VolumeStatus
-	(*VolumeReport)(nil),                // 6: blixard.log.v1.VolumeReport
-	(*VolumeInventory)(nil),             // 7: blixard.log.v1.VolumeInventory
-	(*VolumeNews)(nil),                  // 8: blixard.log.v1.VolumeNews
-	(*VolumeOrder)(nil),                 // 9: blixard.log.v1.VolumeOrder
-	(*VolumeServiceCreateRequest)(nil),  // 10: blixard.log.v1.VolumeServiceCreateRequest
-	(*VolumeServiceCreateResponse)(nil), // 11: blixard.log.v1.VolumeServiceCreateResponse
-	(*VolumeServiceGetRequest)(nil),     // 12: blixard.log.v1.VolumeServiceGetRequest
-	(*VolumeServiceGetResponse)(nil),    // 13: blixard.log.v1.VolumeServiceGetResponse
-	(*VolumeUse)(nil),                   // 14: blixard.log.v1.VolumeUse
-	(*VolumeServiceListRequest)(nil),    // 15: blixard.log.v1.VolumeServiceListRequest
-	(*VolumeServiceListResponse)(nil),   // 16: blixard.log.v1.VolumeServiceListResponse
-	(*OrphanVolume)(nil),                // 17: blixard.log.v1.OrphanVolume
-	(*VolumeServiceGrowRequest)(nil),    // 18: blixard.log.v1.VolumeServiceGrowRequest
-	(*VolumeServiceGrowResponse)(nil),   // 19: blixard.log.v1.VolumeServiceGrowResponse
-	(*VolumeServiceDeleteRequest)(nil),  // 20: blixard.log.v1.VolumeServiceDeleteRequest
-	(*VolumeServiceDeleteResponse)(nil), // 21: blixard.log.v1.VolumeServiceDeleteResponse
-	(*VolumeData)(nil),                  // 22: blixard.log.v1.VolumeData
-	(*VolumeHeader)(nil),                // 23: blixard.log.v1.VolumeHeader
-	(*VolumeChunk)(nil),                 // 24: blixard.log.v1.VolumeChunk
-	(*VolumeEnd)(nil),                   // 25: blixard.log.v1.VolumeEnd
-	(*VolumeServiceReadRequest)(nil),    // 26: blixard.log.v1.VolumeServiceReadRequest
-	(*VolumeServiceReadResponse)(nil),   // 27: blixard.log.v1.VolumeServiceReadResponse
-	(*VolumeServiceWriteRequest)(nil),   // 28: blixard.log.v1.VolumeServiceWriteRequest
-	(*VolumeServiceWriteOptions)(nil),   // 29: blixard.log.v1.VolumeServiceWriteOptions
-	(*VolumeServiceWriteResponse)(nil),  // 30: blixard.log.v1.VolumeServiceWriteResponse
-	(*VMBackupHeader)(nil),              // 31: blixard.log.v1.VMBackupHeader
-	(*BackupMemory)(nil),                // 32: blixard.log.v1.BackupMemory
-	(*BackupDisk)(nil),                  // 33: blixard.log.v1.BackupDisk
-	(*VMBackupPart)(nil),                // 34: blixard.log.v1.VMBackupPart
-	(*timestamppb.Timestamp)(nil),       // 35: google.protobuf.Timestamp
-	(*Tags)(nil),                        // 36: blixard.log.v1.Tags
-	(*VMSpec)(nil),                      // 37: blixard.log.v1.VMSpec
-	(*Artifact)(nil),                    // 38: blixard.log.v1.Artifact
-	(Hypervisor)(0),                     // 39: blixard.log.v1.Hypervisor
+	(VolumeFormat)(0),             // 0: blixard.log.v1.VolumeFormat
+	(VolumePhase)(0),              // 1: blixard.log.v1.VolumePhase
+	(*VolumeSpec)(nil),            // 2: blixard.log.v1.VolumeSpec
+	(*ClusterVolume)(nil),         // 3: blixard.log.v1.ClusterVolume
+	(*VolumeCopy)(nil),            // 4: blixard.log.v1.VolumeCopy
+	(*VolumeStatus)(nil),          // 5: blixard.log.v1.VolumeStatus
+	(*VolumeReport)(nil),          // 6: blixard.log.v1.VolumeReport
+	(*VolumeInventory)(nil),       // 7: blixard.log.v1.VolumeInventory
+	(*VolumeNews)(nil),            // 8: blixard.log.v1.VolumeNews
+	(*VolumeOrder)(nil),           // 9: blixard.log.v1.VolumeOrder
+	(*VolumeData)(nil),            // 10: blixard.log.v1.VolumeData
+	(*VolumeHeader)(nil),          // 11: blixard.log.v1.VolumeHeader
+	(*VolumeChunk)(nil),           // 12: blixard.log.v1.VolumeChunk
+	(*VolumeEnd)(nil),             // 13: blixard.log.v1.VolumeEnd
+	(*timestamppb.Timestamp)(nil), // 14: google.protobuf.Timestamp
+	(*Tags)(nil),                  // 15: blixard.log.v1.Tags
 }
 var file_blixard_log_v1_volume_proto_depIdxs = []int32{
 	0,  // 0: blixard.log.v1.VolumeSpec.format:type_name -> blixard.log.v1.VolumeFormat
 	2,  // 1: blixard.log.v1.ClusterVolume.spec:type_name -> blixard.log.v1.VolumeSpec
 	5,  // 2: blixard.log.v1.ClusterVolume.status:type_name -> blixard.log.v1.VolumeStatus
-	35, // 3: blixard.log.v1.ClusterVolume.create_time:type_name -> google.protobuf.Timestamp
+	14, // 3: blixard.log.v1.ClusterVolume.create_time:type_name -> google.protobuf.Timestamp
 	4,  // 4: blixard.log.v1.ClusterVolume.copies:type_name -> blixard.log.v1.VolumeCopy
-	36, // 5: blixard.log.v1.ClusterVolume.tags:type_name -> blixard.log.v1.Tags
+	15, // 5: blixard.log.v1.ClusterVolume.tags:type_name -> blixard.log.v1.Tags
 	1,  // 6: blixard.log.v1.VolumeStatus.phase:type_name -> blixard.log.v1.VolumePhase
 	0,  // 7: blixard.log.v1.VolumeReport.format:type_name -> blixard.log.v1.VolumeFormat
 	6,  // 8: blixard.log.v1.VolumeInventory.volumes:type_name -> blixard.log.v1.VolumeReport
 	6,  // 9: blixard.log.v1.VolumeNews.changed:type_name -> blixard.log.v1.VolumeReport
 	6,  // 10: blixard.log.v1.VolumeNews.orphans:type_name -> blixard.log.v1.VolumeReport
 	0,  // 11: blixard.log.v1.VolumeOrder.format:type_name -> blixard.log.v1.VolumeFormat
-	2,  // 12: blixard.log.v1.VolumeServiceCreateRequest.spec:type_name -> blixard.log.v1.VolumeSpec
-	3,  // 13: blixard.log.v1.VolumeServiceCreateResponse.volume:type_name -> blixard.log.v1.ClusterVolume
-	3,  // 14: blixard.log.v1.VolumeServiceGetResponse.volume:type_name -> blixard.log.v1.ClusterVolume
-	14, // 15: blixard.log.v1.VolumeServiceGetResponse.uses:type_name -> blixard.log.v1.VolumeUse
-	13, // 16: blixard.log.v1.VolumeServiceListResponse.volumes:type_name -> blixard.log.v1.VolumeServiceGetResponse
-	17, // 17: blixard.log.v1.VolumeServiceListResponse.orphans:type_name -> blixard.log.v1.OrphanVolume
-	6,  // 18: blixard.log.v1.OrphanVolume.volume:type_name -> blixard.log.v1.VolumeReport
-	3,  // 19: blixard.log.v1.VolumeServiceGrowResponse.volume:type_name -> blixard.log.v1.ClusterVolume
-	3,  // 20: blixard.log.v1.VolumeServiceDeleteResponse.volume:type_name -> blixard.log.v1.ClusterVolume
-	23, // 21: blixard.log.v1.VolumeData.header:type_name -> blixard.log.v1.VolumeHeader
-	24, // 22: blixard.log.v1.VolumeData.chunk:type_name -> blixard.log.v1.VolumeChunk
-	25, // 23: blixard.log.v1.VolumeData.end:type_name -> blixard.log.v1.VolumeEnd
-	0,  // 24: blixard.log.v1.VolumeHeader.format:type_name -> blixard.log.v1.VolumeFormat
-	22, // 25: blixard.log.v1.VolumeServiceReadResponse.data:type_name -> blixard.log.v1.VolumeData
-	29, // 26: blixard.log.v1.VolumeServiceWriteRequest.options:type_name -> blixard.log.v1.VolumeServiceWriteOptions
-	22, // 27: blixard.log.v1.VolumeServiceWriteRequest.data:type_name -> blixard.log.v1.VolumeData
-	37, // 28: blixard.log.v1.VolumeServiceWriteOptions.beside:type_name -> blixard.log.v1.VMSpec
-	3,  // 29: blixard.log.v1.VolumeServiceWriteResponse.volume:type_name -> blixard.log.v1.ClusterVolume
-	37, // 30: blixard.log.v1.VMBackupHeader.spec:type_name -> blixard.log.v1.VMSpec
-	35, // 31: blixard.log.v1.VMBackupHeader.create_time:type_name -> google.protobuf.Timestamp
-	38, // 32: blixard.log.v1.VMBackupHeader.artifacts:type_name -> blixard.log.v1.Artifact
-	33, // 33: blixard.log.v1.VMBackupHeader.disks:type_name -> blixard.log.v1.BackupDisk
-	32, // 34: blixard.log.v1.VMBackupHeader.memory:type_name -> blixard.log.v1.BackupMemory
-	39, // 35: blixard.log.v1.BackupMemory.hypervisor:type_name -> blixard.log.v1.Hypervisor
-	22, // 36: blixard.log.v1.VMBackupPart.disk:type_name -> blixard.log.v1.VolumeData
-	22, // 37: blixard.log.v1.VMBackupPart.file:type_name -> blixard.log.v1.VolumeData
-	10, // 38: blixard.log.v1.VolumeService.Create:input_type -> blixard.log.v1.VolumeServiceCreateRequest
-	12, // 39: blixard.log.v1.VolumeService.Get:input_type -> blixard.log.v1.VolumeServiceGetRequest
-	15, // 40: blixard.log.v1.VolumeService.List:input_type -> blixard.log.v1.VolumeServiceListRequest
-	18, // 41: blixard.log.v1.VolumeService.Grow:input_type -> blixard.log.v1.VolumeServiceGrowRequest
-	20, // 42: blixard.log.v1.VolumeService.Delete:input_type -> blixard.log.v1.VolumeServiceDeleteRequest
-	26, // 43: blixard.log.v1.VolumeService.Read:input_type -> blixard.log.v1.VolumeServiceReadRequest
-	28, // 44: blixard.log.v1.VolumeService.Write:input_type -> blixard.log.v1.VolumeServiceWriteRequest
-	11, // 45: blixard.log.v1.VolumeService.Create:output_type -> blixard.log.v1.VolumeServiceCreateResponse
-	13, // 46: blixard.log.v1.VolumeService.Get:output_type -> blixard.log.v1.VolumeServiceGetResponse
-	16, // 47: blixard.log.v1.VolumeService.List:output_type -> blixard.log.v1.VolumeServiceListResponse
-	19, // 48: blixard.log.v1.VolumeService.Grow:output_type -> blixard.log.v1.VolumeServiceGrowResponse
-	21, // 49: blixard.log.v1.VolumeService.Delete:output_type -> blixard.log.v1.VolumeServiceDeleteResponse
-	27, // 50: blixard.log.v1.VolumeService.Read:output_type -> blixard.log.v1.VolumeServiceReadResponse
-	30, // 51: blixard.log.v1.VolumeService.Write:output_type -> blixard.log.v1.VolumeServiceWriteResponse
-	45, // [45:52] is the sub-list for method output_type
-	38, // [38:45] is the sub-list for method input_type
-	38, // [38:38] is the sub-list for extension type_name
-	38, // [38:38] is the sub-list for extension extendee
-	0,  // [0:38] is the sub-list for field type_name
+	11, // 12: blixard.log.v1.VolumeData.header:type_name -> blixard.log.v1.VolumeHeader
+	12, // 13: blixard.log.v1.VolumeData.chunk:type_name -> blixard.log.v1.VolumeChunk
+	13, // 14: blixard.log.v1.VolumeData.end:type_name -> blixard.log.v1.VolumeEnd
+	0,  // 15: blixard.log.v1.VolumeHeader.format:type_name -> blixard.log.v1.VolumeFormat
+	16, // [16:16] is the sub-list for method output_type
+	16, // [16:16] is the sub-list for method input_type
+	16, // [16:16] is the sub-list for extension type_name
+	16, // [16:16] is the sub-list for extension extendee
+	0,  // [0:16] is the sub-list for field type_name
 }
 
 func init() { file_blixard_log_v1_volume_proto_init() }
@@ -2780,16 +1330,10 @@ func file_blixard_log_v1_volume_proto_init() {
 		return
 	}
 	file_blixard_log_v1_vm_proto_init()
-	file_blixard_log_v1_volume_proto_msgTypes[20].OneofWrappers = []any{
+	file_blixard_log_v1_volume_proto_msgTypes[8].OneofWrappers = []any{
 		(*VolumeData_Header)(nil),
 		(*VolumeData_Chunk)(nil),
 		(*VolumeData_End)(nil),
-	}
-	file_blixard_log_v1_volume_proto_msgTypes[32].OneofWrappers = []any{
-		(*VMBackupPart_Artifact)(nil),
-		(*VMBackupPart_Disk)(nil),
-		(*VMBackupPart_End)(nil),
-		(*VMBackupPart_File)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
@@ -2797,9 +1341,9 @@ func file_blixard_log_v1_volume_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_log_v1_volume_proto_rawDesc), len(file_blixard_log_v1_volume_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   33,
+			NumMessages:   12,
 			NumExtensions: 0,
-			NumServices:   1,
+			NumServices:   0,
 		},
 		GoTypes:           file_blixard_log_v1_volume_proto_goTypes,
 		DependencyIndexes: file_blixard_log_v1_volume_proto_depIdxs,

@@ -21,167 +21,6 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-type WatchRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// What is known already: the revision of a List, or of an earlier answer.
-	// 0: nothing is known; the first answers tell all there is.
-	Revision uint64 `protobuf:"varint,1,opt,name=revision,proto3" json:"revision,omitempty"`
-	// What to tell of; at least one.
-	Vms    bool `protobuf:"varint,2,opt,name=vms,proto3" json:"vms,omitempty"`
-	Nodes  bool `protobuf:"varint,3,opt,name=nodes,proto3" json:"nodes,omitempty"`
-	Events bool `protobuf:"varint,4,opt,name=events,proto3" json:"events,omitempty"`
-	// Only this VM, and the events about it; empty: all.
-	Vm            string `protobuf:"bytes,5,opt,name=vm,proto3" json:"vm,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *WatchRequest) Reset() {
-	*x = WatchRequest{}
-	mi := &file_blixard_log_v1_watch_proto_msgTypes[0]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *WatchRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*WatchRequest) ProtoMessage() {}
-
-func (x *WatchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_watch_proto_msgTypes[0]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use WatchRequest.ProtoReflect.Descriptor instead.
-func (*WatchRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_watch_proto_rawDescGZIP(), []int{0}
-}
-
-func (x *WatchRequest) GetRevision() uint64 {
-	if x != nil {
-		return x.Revision
-	}
-	return 0
-}
-
-func (x *WatchRequest) GetVms() bool {
-	if x != nil {
-		return x.Vms
-	}
-	return false
-}
-
-func (x *WatchRequest) GetNodes() bool {
-	if x != nil {
-		return x.Nodes
-	}
-	return false
-}
-
-func (x *WatchRequest) GetEvents() bool {
-	if x != nil {
-		return x.Events
-	}
-	return false
-}
-
-func (x *WatchRequest) GetVm() string {
-	if x != nil {
-		return x.Vm
-	}
-	return ""
-}
-
-type WatchResponse struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// When not 0, everything up to this revision has been told, and a Watch may go
-	// on from it. 0: more answers of the same step follow.
-	Revision uint64 `protobuf:"varint,1,opt,name=revision,proto3" json:"revision,omitempty"`
-	// What is gone. It comes before what is there: a name may be used again.
-	Removed []*Removed `protobuf:"bytes,2,rep,name=removed,proto3" json:"removed,omitempty"`
-	// What is there, as it is at the revision.
-	Vms   []*VM   `protobuf:"bytes,3,rep,name=vms,proto3" json:"vms,omitempty"`
-	Nodes []*Node `protobuf:"bytes,4,rep,name=nodes,proto3" json:"nodes,omitempty"`
-	// What happened, in its order.
-	Events        []*Event `protobuf:"bytes,5,rep,name=events,proto3" json:"events,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *WatchResponse) Reset() {
-	*x = WatchResponse{}
-	mi := &file_blixard_log_v1_watch_proto_msgTypes[1]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *WatchResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*WatchResponse) ProtoMessage() {}
-
-func (x *WatchResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_watch_proto_msgTypes[1]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use WatchResponse.ProtoReflect.Descriptor instead.
-func (*WatchResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_watch_proto_rawDescGZIP(), []int{1}
-}
-
-func (x *WatchResponse) GetRevision() uint64 {
-	if x != nil {
-		return x.Revision
-	}
-	return 0
-}
-
-func (x *WatchResponse) GetRemoved() []*Removed {
-	if x != nil {
-		return x.Removed
-	}
-	return nil
-}
-
-func (x *WatchResponse) GetVms() []*VM {
-	if x != nil {
-		return x.Vms
-	}
-	return nil
-}
-
-func (x *WatchResponse) GetNodes() []*Node {
-	if x != nil {
-		return x.Nodes
-	}
-	return nil
-}
-
-func (x *WatchResponse) GetEvents() []*Event {
-	if x != nil {
-		return x.Events
-	}
-	return nil
-}
-
 // Removed is a VM or a node that is no more.
 type Removed struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -199,7 +38,7 @@ type Removed struct {
 
 func (x *Removed) Reset() {
 	*x = Removed{}
-	mi := &file_blixard_log_v1_watch_proto_msgTypes[2]
+	mi := &file_blixard_log_v1_watch_proto_msgTypes[0]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -211,7 +50,7 @@ func (x *Removed) String() string {
 func (*Removed) ProtoMessage() {}
 
 func (x *Removed) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_watch_proto_msgTypes[2]
+	mi := &file_blixard_log_v1_watch_proto_msgTypes[0]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -224,7 +63,7 @@ func (x *Removed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Removed.ProtoReflect.Descriptor instead.
 func (*Removed) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_watch_proto_rawDescGZIP(), []int{2}
+	return file_blixard_log_v1_watch_proto_rawDescGZIP(), []int{0}
 }
 
 func (x *Removed) GetRevision() uint64 {
@@ -266,27 +105,13 @@ var File_blixard_log_v1_watch_proto protoreflect.FileDescriptor
 
 const file_blixard_log_v1_watch_proto_rawDesc = "" +
 	"\n" +
-	"\x1ablixard/log/v1/watch.proto\x12\x0eblixard.log.v1\x1a\x18blixard/log/v1/log.proto\x1a\x19blixard/log/v1/node.proto\x1a\x17blixard/log/v1/vm.proto\"z\n" +
-	"\fWatchRequest\x12\x1a\n" +
-	"\brevision\x18\x01 \x01(\x04R\brevision\x12\x10\n" +
-	"\x03vms\x18\x02 \x01(\bR\x03vms\x12\x14\n" +
-	"\x05nodes\x18\x03 \x01(\bR\x05nodes\x12\x16\n" +
-	"\x06events\x18\x04 \x01(\bR\x06events\x12\x0e\n" +
-	"\x02vm\x18\x05 \x01(\tR\x02vm\"\xdf\x01\n" +
-	"\rWatchResponse\x12\x1a\n" +
-	"\brevision\x18\x01 \x01(\x04R\brevision\x121\n" +
-	"\aremoved\x18\x02 \x03(\v2\x17.blixard.log.v1.RemovedR\aremoved\x12$\n" +
-	"\x03vms\x18\x03 \x03(\v2\x12.blixard.log.v1.VMR\x03vms\x12*\n" +
-	"\x05nodes\x18\x04 \x03(\v2\x14.blixard.log.v1.NodeR\x05nodes\x12-\n" +
-	"\x06events\x18\x05 \x03(\v2\x15.blixard.log.v1.EventR\x06events\"\x8f\x01\n" +
+	"\x1ablixard/log/v1/watch.proto\x12\x0eblixard.log.v1\x1a\x18blixard/log/v1/log.proto\"\x8f\x01\n" +
 	"\aRemoved\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\tR\x03uid\x12\x17\n" +
 	"\anode_id\x18\x03 \x01(\x04R\x06nodeId\x12\x12\n" +
 	"\x04name\x18\x04 \x01(\tR\x04name\x12)\n" +
-	"\x04kind\x18\xe6\x01 \x01(\x0e2\x14.blixard.log.v1.KindR\x04kind2V\n" +
-	"\fWatchService\x12F\n" +
-	"\x05Watch\x12\x1c.blixard.log.v1.WatchRequest\x1a\x1d.blixard.log.v1.WatchResponse0\x01B7Z5github.com/blixard/blixard/proto/blixard/log/v1;logv1b\x06proto3"
+	"\x04kind\x18\xe6\x01 \x01(\x0e2\x14.blixard.log.v1.KindR\x04kindB7Z5github.com/blixard/blixard/proto/blixard/log/v1;logv1b\x06proto3"
 
 var (
 	file_blixard_log_v1_watch_proto_rawDescOnce sync.Once
@@ -300,29 +125,18 @@ func file_blixard_log_v1_watch_proto_rawDescGZIP() []byte {
 	return file_blixard_log_v1_watch_proto_rawDescData
 }
 
-var file_blixard_log_v1_watch_proto_msgTypes = make([]protoimpl.MessageInfo, 3)
+var file_blixard_log_v1_watch_proto_msgTypes = make([]protoimpl.MessageInfo, 1)
 var file_blixard_log_v1_watch_proto_goTypes = []any{
-	(*WatchRequest)(nil),  // 0: blixard.log.v1.WatchRequest
-	(*WatchResponse)(nil), // 1: blixard.log.v1.WatchResponse
-	(*Removed)(nil),       // 2: blixard.log.v1.Removed
-	(*VM)(nil),            // 3: blixard.log.v1.VM
-	(*Node)(nil),          // 4: blixard.log.v1.Node
-	(*Event)(nil),         // 5: blixard.log.v1.Event
-	(Kind)(0),             // 6: blixard.log.v1.Kind
+	(*Removed)(nil), // 0: blixard.log.v1.Removed
+	(Kind)(0),       // 1: blixard.log.v1.Kind
 }
 var file_blixard_log_v1_watch_proto_depIdxs = []int32{
-	2, // 0: blixard.log.v1.WatchResponse.removed:type_name -> blixard.log.v1.Removed
-	3, // 1: blixard.log.v1.WatchResponse.vms:type_name -> blixard.log.v1.VM
-	4, // 2: blixard.log.v1.WatchResponse.nodes:type_name -> blixard.log.v1.Node
-	5, // 3: blixard.log.v1.WatchResponse.events:type_name -> blixard.log.v1.Event
-	6, // 4: blixard.log.v1.Removed.kind:type_name -> blixard.log.v1.Kind
-	0, // 5: blixard.log.v1.WatchService.Watch:input_type -> blixard.log.v1.WatchRequest
-	1, // 6: blixard.log.v1.WatchService.Watch:output_type -> blixard.log.v1.WatchResponse
-	6, // [6:7] is the sub-list for method output_type
-	5, // [5:6] is the sub-list for method input_type
-	5, // [5:5] is the sub-list for extension type_name
-	5, // [5:5] is the sub-list for extension extendee
-	0, // [0:5] is the sub-list for field type_name
+	1, // 0: blixard.log.v1.Removed.kind:type_name -> blixard.log.v1.Kind
+	1, // [1:1] is the sub-list for method output_type
+	1, // [1:1] is the sub-list for method input_type
+	1, // [1:1] is the sub-list for extension type_name
+	1, // [1:1] is the sub-list for extension extendee
+	0, // [0:1] is the sub-list for field type_name
 }
 
 func init() { file_blixard_log_v1_watch_proto_init() }
@@ -331,17 +145,15 @@ func file_blixard_log_v1_watch_proto_init() {
 		return
 	}
 	file_blixard_log_v1_log_proto_init()
-	file_blixard_log_v1_node_proto_init()
-	file_blixard_log_v1_vm_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_log_v1_watch_proto_rawDesc), len(file_blixard_log_v1_watch_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   3,
+			NumMessages:   1,
 			NumExtensions: 0,
-			NumServices:   1,
+			NumServices:   0,
 		},
 		GoTypes:           file_blixard_log_v1_watch_proto_goTypes,
 		DependencyIndexes: file_blixard_log_v1_watch_proto_depIdxs,

@@ -74,19 +74,19 @@ const (
 
 // ClusterServiceClient is a client for the blixard.v1.ClusterService service.
 type ClusterServiceClient interface {
-	// GetCluster returns what the asked node knows about its cluster. It needs no quorum.
+	// GetCluster returns the called node's view of its cluster. It needs no quorum.
 	GetCluster(context.Context, *connect.Request[v1.GetClusterRequest]) (*connect.Response[v1.Cluster], error)
-	// GetRevision returns the newest revision that the asked server has applied. Request ids
+	// GetRevision returns the newest revision that the called server has applied. Request ids
 	// begin with such a revision.
 	GetRevision(context.Context, *connect.Request[v1.GetRevisionRequest]) (*connect.Response[v1.GetRevisionResponse], error)
-	// CreateCluster makes the asked node the only member of a new cluster.
+	// CreateCluster makes the called node the only member of a new cluster.
 	CreateCluster(context.Context, *connect.Request[v1.CreateClusterRequest]) (*connect.Response[v1.Cluster], error)
-	// JoinCluster makes the asked node a member of an existing cluster.
+	// JoinCluster makes the called node a member of an existing cluster.
 	JoinCluster(context.Context, *connect.Request[v1.JoinClusterRequest]) (*connect.Response[v1.Cluster], error)
 	// RemoveNode removes a node from the cluster. FAILED_PRECONDITION: VMs may still run on the
 	// node, or it is the last server.
 	RemoveNode(context.Context, *connect.Request[v1.RemoveNodeRequest]) (*connect.Response[v1.Node], error)
-	// GetSettings returns the settings as the asked server has applied them. It needs no quorum.
+	// GetSettings returns the settings as the called server has applied them. It needs no quorum.
 	GetSettings(context.Context, *connect.Request[v1.GetSettingsRequest]) (*connect.Response[v1.Settings], error)
 	// UpdateSettings changes the settings that are set in the request. VMs keep running. A
 	// shorter lease applies to a VM as soon as its host has confirmed it.
@@ -98,10 +98,10 @@ type ClusterServiceClient interface {
 	SetPins(context.Context, *connect.Request[v1.SetPinsRequest]) (*connect.Response[v1.Pins], error)
 	// BackupCluster streams a file with the state of the cluster, without disks and images.
 	BackupCluster(context.Context, *connect.Request[v1.BackupClusterRequest]) (*connect.ServerStreamForClient[v1.BackupClusterResponse], error)
-	// RestoreCluster makes the asked node the first server of the cluster in a backup.
+	// RestoreCluster makes the called node the first server of the cluster in a backup.
 	// FAILED_PRECONDITION: another server of the old cluster responds.
 	RestoreCluster(context.Context) *connect.ClientStreamForClient[v1.RestoreClusterRequest, v1.RestoreClusterResponse]
-	// RejoinCluster makes the asked node, which was in the old cluster, a member of the restored
+	// RejoinCluster makes the called node, which was in the old cluster, a member of the restored
 	// one. The files of its VMs are kept.
 	RejoinCluster(context.Context, *connect.Request[v1.RejoinClusterRequest]) (*connect.Response[v1.Cluster], error)
 	// ConfirmClusterOff records that the machines of the old cluster are off, except those that
@@ -291,19 +291,19 @@ func (c *clusterServiceClient) ConfirmClusterOff(ctx context.Context, req *conne
 
 // ClusterServiceHandler is an implementation of the blixard.v1.ClusterService service.
 type ClusterServiceHandler interface {
-	// GetCluster returns what the asked node knows about its cluster. It needs no quorum.
+	// GetCluster returns the called node's view of its cluster. It needs no quorum.
 	GetCluster(context.Context, *connect.Request[v1.GetClusterRequest]) (*connect.Response[v1.Cluster], error)
-	// GetRevision returns the newest revision that the asked server has applied. Request ids
+	// GetRevision returns the newest revision that the called server has applied. Request ids
 	// begin with such a revision.
 	GetRevision(context.Context, *connect.Request[v1.GetRevisionRequest]) (*connect.Response[v1.GetRevisionResponse], error)
-	// CreateCluster makes the asked node the only member of a new cluster.
+	// CreateCluster makes the called node the only member of a new cluster.
 	CreateCluster(context.Context, *connect.Request[v1.CreateClusterRequest]) (*connect.Response[v1.Cluster], error)
-	// JoinCluster makes the asked node a member of an existing cluster.
+	// JoinCluster makes the called node a member of an existing cluster.
 	JoinCluster(context.Context, *connect.Request[v1.JoinClusterRequest]) (*connect.Response[v1.Cluster], error)
 	// RemoveNode removes a node from the cluster. FAILED_PRECONDITION: VMs may still run on the
 	// node, or it is the last server.
 	RemoveNode(context.Context, *connect.Request[v1.RemoveNodeRequest]) (*connect.Response[v1.Node], error)
-	// GetSettings returns the settings as the asked server has applied them. It needs no quorum.
+	// GetSettings returns the settings as the called server has applied them. It needs no quorum.
 	GetSettings(context.Context, *connect.Request[v1.GetSettingsRequest]) (*connect.Response[v1.Settings], error)
 	// UpdateSettings changes the settings that are set in the request. VMs keep running. A
 	// shorter lease applies to a VM as soon as its host has confirmed it.
@@ -315,10 +315,10 @@ type ClusterServiceHandler interface {
 	SetPins(context.Context, *connect.Request[v1.SetPinsRequest]) (*connect.Response[v1.Pins], error)
 	// BackupCluster streams a file with the state of the cluster, without disks and images.
 	BackupCluster(context.Context, *connect.Request[v1.BackupClusterRequest], *connect.ServerStream[v1.BackupClusterResponse]) error
-	// RestoreCluster makes the asked node the first server of the cluster in a backup.
+	// RestoreCluster makes the called node the first server of the cluster in a backup.
 	// FAILED_PRECONDITION: another server of the old cluster responds.
 	RestoreCluster(context.Context, *connect.ClientStream[v1.RestoreClusterRequest]) (*connect.Response[v1.RestoreClusterResponse], error)
-	// RejoinCluster makes the asked node, which was in the old cluster, a member of the restored
+	// RejoinCluster makes the called node, which was in the old cluster, a member of the restored
 	// one. The files of its VMs are kept.
 	RejoinCluster(context.Context, *connect.Request[v1.RejoinClusterRequest]) (*connect.Response[v1.Cluster], error)
 	// ConfirmClusterOff records that the machines of the old cluster are off, except those that

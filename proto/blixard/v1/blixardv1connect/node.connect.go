@@ -71,7 +71,7 @@ type NodeServiceClient interface {
 	DrainNode(context.Context, *connect.Request[v1.DrainNodeRequest]) (*connect.Response[v1.Node], error)
 	// RestoreNode ends a drain. VMs that have moved stay where they are.
 	RestoreNode(context.Context, *connect.Request[v1.RestoreNodeRequest]) (*connect.Response[v1.Node], error)
-	// PlanNodeDrain returns what would become of each VM if nodes were drained together.
+	// PlanNodeDrain returns what would happen to each VM if nodes were drained together.
 	PlanNodeDrain(context.Context, *connect.Request[v1.PlanNodeDrainRequest]) (*connect.Response[v1.PlanNodeDrainResponse], error)
 	// ConfirmNodeOff records that a machine was off, or has rebooted, since its host last responded.
 	// The VMs of the host start elsewhere without waiting for the end of their leases. If the
@@ -223,7 +223,7 @@ type NodeServiceHandler interface {
 	DrainNode(context.Context, *connect.Request[v1.DrainNodeRequest]) (*connect.Response[v1.Node], error)
 	// RestoreNode ends a drain. VMs that have moved stay where they are.
 	RestoreNode(context.Context, *connect.Request[v1.RestoreNodeRequest]) (*connect.Response[v1.Node], error)
-	// PlanNodeDrain returns what would become of each VM if nodes were drained together.
+	// PlanNodeDrain returns what would happen to each VM if nodes were drained together.
 	PlanNodeDrain(context.Context, *connect.Request[v1.PlanNodeDrainRequest]) (*connect.Response[v1.PlanNodeDrainResponse], error)
 	// ConfirmNodeOff records that a machine was off, or has rebooted, since its host last responded.
 	// The VMs of the host start elsewhere without waiting for the end of their leases. If the

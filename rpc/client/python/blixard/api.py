@@ -48,7 +48,7 @@ Machine = Literal[
     "MACHINE_Q35",
 ]
 
-# RestartPolicy says after which ends a VM starts again.
+# RestartPolicy defines when a VM that has ended is restarted.
 RestartPolicy = Literal[
     "RESTART_POLICY_UNSPECIFIED",
     "RESTART_POLICY_ALWAYS",
@@ -56,14 +56,14 @@ RestartPolicy = Literal[
     "RESTART_POLICY_NEVER",
 ]
 
-# OnHostLoss says what happens to a VM when its host is lost.
+# OnHostLoss defines what happens to a VM when its host is lost.
 OnHostLoss = Literal[
     "ON_HOST_LOSS_UNSPECIFIED",
     "ON_HOST_LOSS_REPLACE",
     "ON_HOST_LOSS_WAIT",
 ]
 
-# OnUpdate says when a changed spec takes effect.
+# OnUpdate defines when a changed spec takes effect.
 OnUpdate = Literal[
     "ON_UPDATE_UNSPECIFIED",
     "ON_UPDATE_NEXT_START",
@@ -123,6 +123,12 @@ VMCondition = Literal[
     "VM_CONDITION_PAUSED",
     "VM_CONDITION_STOPPED",
     "VM_CONDITION_DELETED",
+    "VM_CONDITION_STARTED",
+    "VM_CONDITION_BUILT",
+    "VM_CONDITION_PREBUILT",
+    "VM_CONDITION_RESIZED",
+    "VM_CONDITION_MIGRATED",
+    "VM_CONDITION_NOT_MIGRATING",
 ]
 
 # NodePhase is the phase of a node's life.
@@ -244,7 +250,7 @@ class ListVolumesRequest(TypedDict, total=False):
 
 class ListVolumesResponse(TypedDict, total=False):
     volumes: list[Volume]
-    # Volumes of hosts that the cluster does not know. Only on the last page.
+    # Volumes on hosts that the cluster has no record of. Only on the last page.
     unknownVolumes: list[UnknownVolume]
     # Empty on the last page.
     nextPageToken: str
@@ -253,7 +259,7 @@ class ListVolumesResponse(TypedDict, total=False):
 
 
 class UnknownVolume(TypedDict, total=False):
-    """UnknownVolume is a volume of a host that the cluster does not know. AttachLeftDisk makes a
+    """UnknownVolume is a volume on a host that the cluster has no record of. AttachLeftDisk makes a
     volume of it."""
     id: str
     # The name that the volume had on its host; empty: unknown.
@@ -531,7 +537,7 @@ class Process(TypedDict, total=False):
 
 class Nixos(TypedDict, total=False):
     """Nixos is a NixOS system that the host builds."""
-    # At most 16. Without a disk that is mounted at /, the system forgets its files at each
+    # At most 16. Without a disk that is mounted at /, the system loses its files at each
     # start.
     disks: list[NixosDisk]
     # NixOS modules, at most 64.
@@ -631,7 +637,7 @@ class Bandwidth(TypedDict, total=False):
     """Bandwidth limits one direction of an interface."""
     # 8192 to 1099511627776.
     bytesPerSecond: Int64
-    # What may pass at once after a pause, 65536 to 1073741824 (default: that of 50 ms).
+    # The data that may pass at once after a pause, 65536 to 1073741824 (default: that of 50 ms).
     burstBytes: Int64
 
 
@@ -1011,7 +1017,7 @@ class WaitVMRequest(TypedDict, total=False):
     # The status must reflect this revision: VM.revision in the answer to a change.
     revision: Int64
     condition: VMCondition
-    # At most 10 min (default 30 s).
+    # At most 10 min (default 30 s). 0: check the condition once.
     timeout: str
 
 
@@ -1033,6 +1039,8 @@ class VMGeneration(TypedDict, total=False):
     # When the next generation replaced it.
     replaceTime: str
     build: VMBuild
+    # As VM.effective_spec. Only set for the generation with which the VM was last started.
+    effectiveSpec: VMSpec
 
 
 class ExplainVMRequest(TypedDict, total=False):
@@ -1042,13 +1050,13 @@ class ExplainVMRequest(TypedDict, total=False):
 
 
 class ExplainVMResponse(TypedDict, total=False):
-    # A sentence that says where the VM is, and why.
+    # A sentence that explains where the VM is, and why.
     summary: str
     verdicts: list[PlacementVerdict]
 
 
 class PlacementVerdict(TypedDict, total=False):
-    """PlacementVerdict says whether a host can run a VM."""
+    """PlacementVerdict shows whether a host can run a VM."""
     node: str
     fits: bool
     chosen: bool
@@ -1101,7 +1109,7 @@ class Node(TypedDict, total=False):
 
 
 class NodeSpec(TypedDict, total=False):
-    """NodeSpec is what users have asked of a node."""
+    """NodeSpec is the desired state of a node."""
     # The node gets no new VMs.
     cordoned: bool
     # Set while the node is drained.
@@ -1139,7 +1147,7 @@ class NodeStatus(TypedDict, total=False):
     drain: NodeDrainStatus
     # Why the node gets no new VMs; empty: it can get some.
     message: str
-    # One word for programs, which says more than the phase: DiskFull, MachineOff, NoLease or
+    # One word for programs, with more detail than the phase: DiskFull, MachineOff, NoLease or
     # Removed. Empty: none of them.
     reason: str
     # The server votes. A new server first copies the state of the cluster.
@@ -1272,7 +1280,7 @@ class GetClusterRequest(TypedDict, total=False):
 
 
 class Cluster(TypedDict, total=False):
-    """Cluster is what a node knows about its cluster."""
+    """Cluster is one node's view of its cluster."""
     # Empty: the node is not in a cluster.
     id: str
     # Counts the restores of the cluster, from 1.
@@ -1284,7 +1292,7 @@ class Cluster(TypedDict, total=False):
 
 class ClusterStatus(TypedDict, total=False):
     """ClusterStatus is the state of a cluster, seen from one node."""
-    # The name of the node that was asked.
+    # The name of the node that was called.
     node: str
     # The name of the server that leads; empty: none is known.
     leader: str
@@ -1292,13 +1300,13 @@ class ClusterStatus(TypedDict, total=False):
     quorum: bool
     # Sentences for people: whether there is a quorum, and what to do next.
     message: str
-    # The version of the node that was asked.
+    # The version of the node that was called.
     version: str
     # The newest revision that a majority has stored.
     committedRevision: Int64
     # The hash of the state, in hexadecimal. It is equal on all servers at equal revisions.
     stateHash: str
-    # The members. A node that is not a server only knows the servers.
+    # The members. A node that is not a server lists only the servers.
     nodes: list[Node]
 
 
@@ -1335,7 +1343,7 @@ class Settings(TypedDict, total=False):
     level: int
     # How long after the loss of a host its VMs start elsewhere. It follows from the lease.
     replaceTime: str
-    # How long after the loss of a host even VMs that wait for it have surely ended. It follows
+    # How long after the loss of a host even VMs that stay on it have certainly ended. It follows
     # from the long lease.
     endTime: str
     # How much larger the writable layers of container images may be than the host's disk
@@ -1447,7 +1455,7 @@ class ListEventsResponse(TypedDict, total=False):
 
 
 class Event(TypedDict, total=False):
-    """Event says that something has happened."""
+    """Event records a change in the cluster."""
     # The revision of the cluster at which it happened.
     revision: Int64
     time: str
@@ -1460,7 +1468,7 @@ class Event(TypedDict, total=False):
     node: str
     # A sentence for people.
     message: str
-    # Who asked for the change; empty: the cluster itself.
+    # The user who requested the change; empty: the cluster itself.
     principal: str
 
 
@@ -1814,7 +1822,7 @@ class Snapshot(TypedDict, total=False):
 
 
 class SnapshotSpec(TypedDict, total=False):
-    """SnapshotSpec says what was saved."""
+    """SnapshotSpec identifies the VM that was saved."""
     vm: str
     # Empty: the snapshot comes from another cluster.
     vmUid: str
@@ -1900,6 +1908,9 @@ class CloneSnapshotRequest(TypedDict, total=False):
     vm: str
     # Continue from the saved memory instead of booting from the disks.
     memory: bool
+    # The labels and annotations of the new VM.
+    labels: dict[str, str]
+    annotations: dict[str, str]
 
 
 class ReadSnapshotRequest(TypedDict, total=False):
@@ -2085,7 +2096,7 @@ class Methods:
         return self.call("NodeService", "RestoreNode", request, True)
 
     def plan_node_drain(self, **request: Unpack[PlanNodeDrainRequest]) -> PlanNodeDrainResponse:
-        """PlanNodeDrain returns what would become of each VM if nodes were drained together."""
+        """PlanNodeDrain returns what would happen to each VM if nodes were drained together."""
         return self.call("NodeService", "PlanNodeDrain", request, False)
 
     def confirm_node_off(self, **request: Unpack[ConfirmNodeOffRequest]) -> Node:
@@ -2095,20 +2106,20 @@ class Methods:
         return self.call("NodeService", "ConfirmNodeOff", request, True)
 
     def get_cluster(self, **request: Unpack[GetClusterRequest]) -> Cluster:
-        """GetCluster returns what the asked node knows about its cluster. It needs no quorum."""
+        """GetCluster returns the called node's view of its cluster. It needs no quorum."""
         return self.call("ClusterService", "GetCluster", request, False)
 
     def get_revision(self, **request: Unpack[GetRevisionRequest]) -> GetRevisionResponse:
-        """GetRevision returns the newest revision that the asked server has applied. Request ids
+        """GetRevision returns the newest revision that the called server has applied. Request ids
         begin with such a revision."""
         return self.call("ClusterService", "GetRevision", request, False)
 
     def create_cluster(self, **request: Unpack[CreateClusterRequest]) -> Cluster:
-        """CreateCluster makes the asked node the only member of a new cluster."""
+        """CreateCluster makes the called node the only member of a new cluster."""
         return self.call("ClusterService", "CreateCluster", request, False)
 
     def join_cluster(self, **request: Unpack[JoinClusterRequest]) -> Cluster:
-        """JoinCluster makes the asked node a member of an existing cluster."""
+        """JoinCluster makes the called node a member of an existing cluster."""
         return self.call("ClusterService", "JoinCluster", request, False)
 
     def remove_node(self, **request: Unpack[RemoveNodeRequest]) -> Node:
@@ -2117,7 +2128,7 @@ class Methods:
         return self.call("ClusterService", "RemoveNode", request, True)
 
     def get_settings(self, **request: Unpack[GetSettingsRequest]) -> Settings:
-        """GetSettings returns the settings as the asked server has applied them. It needs no quorum."""
+        """GetSettings returns the settings as the called server has applied them. It needs no quorum."""
         return self.call("ClusterService", "GetSettings", request, False)
 
     def update_settings(self, **request: Unpack[UpdateSettingsRequest]) -> Settings:
@@ -2135,7 +2146,7 @@ class Methods:
         return self.call("ClusterService", "SetPins", request, True)
 
     def rejoin_cluster(self, **request: Unpack[RejoinClusterRequest]) -> Cluster:
-        """RejoinCluster makes the asked node, which was in the old cluster, a member of the restored
+        """RejoinCluster makes the called node, which was in the old cluster, a member of the restored
         one. The files of its VMs are kept."""
         return self.call("ClusterService", "RejoinCluster", request, False)
 

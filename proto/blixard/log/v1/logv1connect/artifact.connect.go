@@ -33,33 +33,15 @@ const (
 // reflection-formatted method names, remove the leading slash and convert the remaining slash to a
 // period.
 const (
-	// ArtifactServiceUploadProcedure is the fully-qualified name of the ArtifactService's Upload RPC.
-	ArtifactServiceUploadProcedure = "/blixard.log.v1.ArtifactService/Upload"
 	// ArtifactServiceDownloadProcedure is the fully-qualified name of the ArtifactService's Download
 	// RPC.
 	ArtifactServiceDownloadProcedure = "/blixard.log.v1.ArtifactService/Download"
-	// ArtifactServiceListProcedure is the fully-qualified name of the ArtifactService's List RPC.
-	ArtifactServiceListProcedure = "/blixard.log.v1.ArtifactService/List"
-	// ArtifactServiceTagProcedure is the fully-qualified name of the ArtifactService's Tag RPC.
-	ArtifactServiceTagProcedure = "/blixard.log.v1.ArtifactService/Tag"
-	// ArtifactServiceAnnounceProcedure is the fully-qualified name of the ArtifactService's Announce
-	// RPC.
-	ArtifactServiceAnnounceProcedure = "/blixard.log.v1.ArtifactService/Announce"
 )
 
 // ArtifactServiceClient is a client for the blixard.log.v1.ArtifactService service.
 type ArtifactServiceClient interface {
-	// Upload stores one artifact. The first message carries the header, the rest
-	// data. It answers once two servers hold it (or all, when there are fewer),
-	// or at once with exists when the cluster already has it.
-	Upload(context.Context) *connect.ClientStreamForClient[v1.UploadRequest, v1.UploadResponse]
-	// Download streams one artifact that this node itself holds.
+	// Download streams an artifact that this node stores.
 	Download(context.Context, *connect.Request[v1.DownloadRequest]) (*connect.ServerStreamForClient[v1.DownloadResponse], error)
-	List(context.Context, *connect.Request[v1.ArtifactServiceListRequest]) (*connect.Response[v1.ArtifactServiceListResponse], error)
-	// Tag names an artifact and keeps it from collection; an empty name removes the name.
-	Tag(context.Context, *connect.Request[v1.TagRequest]) (*connect.Response[v1.TagResponse], error)
-	// Announce says that a node holds an artifact, or holds it no more. Nodes call it.
-	Announce(context.Context, *connect.Request[v1.AnnounceRequest]) (*connect.Response[v1.AnnounceResponse], error)
 }
 
 // NewArtifactServiceClient constructs a client for the blixard.log.v1.ArtifactService service. By
@@ -73,35 +55,10 @@ func NewArtifactServiceClient(httpClient connect.HTTPClient, baseURL string, opt
 	baseURL = strings.TrimRight(baseURL, "/")
 	artifactServiceMethods := v1.File_blixard_log_v1_artifact_proto.Services().ByName("ArtifactService").Methods()
 	return &artifactServiceClient{
-		upload: connect.NewClient[v1.UploadRequest, v1.UploadResponse](
-			httpClient,
-			baseURL+ArtifactServiceUploadProcedure,
-			connect.WithSchema(artifactServiceMethods.ByName("Upload")),
-			connect.WithClientOptions(opts...),
-		),
 		download: connect.NewClient[v1.DownloadRequest, v1.DownloadResponse](
 			httpClient,
 			baseURL+ArtifactServiceDownloadProcedure,
 			connect.WithSchema(artifactServiceMethods.ByName("Download")),
-			connect.WithClientOptions(opts...),
-		),
-		list: connect.NewClient[v1.ArtifactServiceListRequest, v1.ArtifactServiceListResponse](
-			httpClient,
-			baseURL+ArtifactServiceListProcedure,
-			connect.WithSchema(artifactServiceMethods.ByName("List")),
-			connect.WithIdempotency(connect.IdempotencyNoSideEffects),
-			connect.WithClientOptions(opts...),
-		),
-		tag: connect.NewClient[v1.TagRequest, v1.TagResponse](
-			httpClient,
-			baseURL+ArtifactServiceTagProcedure,
-			connect.WithSchema(artifactServiceMethods.ByName("Tag")),
-			connect.WithClientOptions(opts...),
-		),
-		announce: connect.NewClient[v1.AnnounceRequest, v1.AnnounceResponse](
-			httpClient,
-			baseURL+ArtifactServiceAnnounceProcedure,
-			connect.WithSchema(artifactServiceMethods.ByName("Announce")),
 			connect.WithClientOptions(opts...),
 		),
 	}
@@ -109,16 +66,7 @@ func NewArtifactServiceClient(httpClient connect.HTTPClient, baseURL string, opt
 
 // artifactServiceClient implements ArtifactServiceClient.
 type artifactServiceClient struct {
-	upload   *connect.Client[v1.UploadRequest, v1.UploadResponse]
 	download *connect.Client[v1.DownloadRequest, v1.DownloadResponse]
-	list     *connect.Client[v1.ArtifactServiceListRequest, v1.ArtifactServiceListResponse]
-	tag      *connect.Client[v1.TagRequest, v1.TagResponse]
-	announce *connect.Client[v1.AnnounceRequest, v1.AnnounceResponse]
-}
-
-// Upload calls blixard.log.v1.ArtifactService.Upload.
-func (c *artifactServiceClient) Upload(ctx context.Context) *connect.ClientStreamForClient[v1.UploadRequest, v1.UploadResponse] {
-	return c.upload.CallClientStream(ctx)
 }
 
 // Download calls blixard.log.v1.ArtifactService.Download.
@@ -126,34 +74,10 @@ func (c *artifactServiceClient) Download(ctx context.Context, req *connect.Reque
 	return c.download.CallServerStream(ctx, req)
 }
 
-// List calls blixard.log.v1.ArtifactService.List.
-func (c *artifactServiceClient) List(ctx context.Context, req *connect.Request[v1.ArtifactServiceListRequest]) (*connect.Response[v1.ArtifactServiceListResponse], error) {
-	return c.list.CallUnary(ctx, req)
-}
-
-// Tag calls blixard.log.v1.ArtifactService.Tag.
-func (c *artifactServiceClient) Tag(ctx context.Context, req *connect.Request[v1.TagRequest]) (*connect.Response[v1.TagResponse], error) {
-	return c.tag.CallUnary(ctx, req)
-}
-
-// Announce calls blixard.log.v1.ArtifactService.Announce.
-func (c *artifactServiceClient) Announce(ctx context.Context, req *connect.Request[v1.AnnounceRequest]) (*connect.Response[v1.AnnounceResponse], error) {
-	return c.announce.CallUnary(ctx, req)
-}
-
 // ArtifactServiceHandler is an implementation of the blixard.log.v1.ArtifactService service.
 type ArtifactServiceHandler interface {
-	// Upload stores one artifact. The first message carries the header, the rest
-	// data. It answers once two servers hold it (or all, when there are fewer),
-	// or at once with exists when the cluster already has it.
-	Upload(context.Context, *connect.ClientStream[v1.UploadRequest]) (*connect.Response[v1.UploadResponse], error)
-	// Download streams one artifact that this node itself holds.
+	// Download streams an artifact that this node stores.
 	Download(context.Context, *connect.Request[v1.DownloadRequest], *connect.ServerStream[v1.DownloadResponse]) error
-	List(context.Context, *connect.Request[v1.ArtifactServiceListRequest]) (*connect.Response[v1.ArtifactServiceListResponse], error)
-	// Tag names an artifact and keeps it from collection; an empty name removes the name.
-	Tag(context.Context, *connect.Request[v1.TagRequest]) (*connect.Response[v1.TagResponse], error)
-	// Announce says that a node holds an artifact, or holds it no more. Nodes call it.
-	Announce(context.Context, *connect.Request[v1.AnnounceRequest]) (*connect.Response[v1.AnnounceResponse], error)
 }
 
 // NewArtifactServiceHandler builds an HTTP handler from the service implementation. It returns the
@@ -163,49 +87,16 @@ type ArtifactServiceHandler interface {
 // and JSON codecs. They also support gzip compression.
 func NewArtifactServiceHandler(svc ArtifactServiceHandler, opts ...connect.HandlerOption) (string, http.Handler) {
 	artifactServiceMethods := v1.File_blixard_log_v1_artifact_proto.Services().ByName("ArtifactService").Methods()
-	artifactServiceUploadHandler := connect.NewClientStreamHandler(
-		ArtifactServiceUploadProcedure,
-		svc.Upload,
-		connect.WithSchema(artifactServiceMethods.ByName("Upload")),
-		connect.WithHandlerOptions(opts...),
-	)
 	artifactServiceDownloadHandler := connect.NewServerStreamHandler(
 		ArtifactServiceDownloadProcedure,
 		svc.Download,
 		connect.WithSchema(artifactServiceMethods.ByName("Download")),
 		connect.WithHandlerOptions(opts...),
 	)
-	artifactServiceListHandler := connect.NewUnaryHandler(
-		ArtifactServiceListProcedure,
-		svc.List,
-		connect.WithSchema(artifactServiceMethods.ByName("List")),
-		connect.WithIdempotency(connect.IdempotencyNoSideEffects),
-		connect.WithHandlerOptions(opts...),
-	)
-	artifactServiceTagHandler := connect.NewUnaryHandler(
-		ArtifactServiceTagProcedure,
-		svc.Tag,
-		connect.WithSchema(artifactServiceMethods.ByName("Tag")),
-		connect.WithHandlerOptions(opts...),
-	)
-	artifactServiceAnnounceHandler := connect.NewUnaryHandler(
-		ArtifactServiceAnnounceProcedure,
-		svc.Announce,
-		connect.WithSchema(artifactServiceMethods.ByName("Announce")),
-		connect.WithHandlerOptions(opts...),
-	)
 	return "/blixard.log.v1.ArtifactService/", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch r.URL.Path {
-		case ArtifactServiceUploadProcedure:
-			artifactServiceUploadHandler.ServeHTTP(w, r)
 		case ArtifactServiceDownloadProcedure:
 			artifactServiceDownloadHandler.ServeHTTP(w, r)
-		case ArtifactServiceListProcedure:
-			artifactServiceListHandler.ServeHTTP(w, r)
-		case ArtifactServiceTagProcedure:
-			artifactServiceTagHandler.ServeHTTP(w, r)
-		case ArtifactServiceAnnounceProcedure:
-			artifactServiceAnnounceHandler.ServeHTTP(w, r)
 		default:
 			http.NotFound(w, r)
 		}
@@ -215,22 +106,6 @@ func NewArtifactServiceHandler(svc ArtifactServiceHandler, opts ...connect.Handl
 // UnimplementedArtifactServiceHandler returns CodeUnimplemented from all methods.
 type UnimplementedArtifactServiceHandler struct{}
 
-func (UnimplementedArtifactServiceHandler) Upload(context.Context, *connect.ClientStream[v1.UploadRequest]) (*connect.Response[v1.UploadResponse], error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.log.v1.ArtifactService.Upload is not implemented"))
-}
-
 func (UnimplementedArtifactServiceHandler) Download(context.Context, *connect.Request[v1.DownloadRequest], *connect.ServerStream[v1.DownloadResponse]) error {
 	return connect.NewError(connect.CodeUnimplemented, errors.New("blixard.log.v1.ArtifactService.Download is not implemented"))
-}
-
-func (UnimplementedArtifactServiceHandler) List(context.Context, *connect.Request[v1.ArtifactServiceListRequest]) (*connect.Response[v1.ArtifactServiceListResponse], error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.log.v1.ArtifactService.List is not implemented"))
-}
-
-func (UnimplementedArtifactServiceHandler) Tag(context.Context, *connect.Request[v1.TagRequest]) (*connect.Response[v1.TagResponse], error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.log.v1.ArtifactService.Tag is not implemented"))
-}
-
-func (UnimplementedArtifactServiceHandler) Announce(context.Context, *connect.Request[v1.AnnounceRequest]) (*connect.Response[v1.AnnounceResponse], error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.log.v1.ArtifactService.Announce is not implemented"))
 }

@@ -21,8 +21,8 @@ import (
 const _ = connect.IsAtLeastVersion1_13_0
 
 const (
-	// ClusterServiceName is the fully-qualified name of the ClusterService service.
-	ClusterServiceName = "blixard.log.v1.ClusterService"
+	// MemberServiceName is the fully-qualified name of the MemberService service.
+	MemberServiceName = "blixard.log.v1.MemberService"
 )
 
 // These constants are the fully-qualified names of the RPCs defined in this package. They're
@@ -33,538 +33,108 @@ const (
 // reflection-formatted method names, remove the leading slash and convert the remaining slash to a
 // period.
 const (
-	// ClusterServiceStatusProcedure is the fully-qualified name of the ClusterService's Status RPC.
-	ClusterServiceStatusProcedure = "/blixard.log.v1.ClusterService/Status"
-	// ClusterServiceGetRevisionProcedure is the fully-qualified name of the ClusterService's
-	// GetRevision RPC.
-	ClusterServiceGetRevisionProcedure = "/blixard.log.v1.ClusterService/GetRevision"
-	// ClusterServiceInitProcedure is the fully-qualified name of the ClusterService's Init RPC.
-	ClusterServiceInitProcedure = "/blixard.log.v1.ClusterService/Init"
-	// ClusterServiceJoinProcedure is the fully-qualified name of the ClusterService's Join RPC.
-	ClusterServiceJoinProcedure = "/blixard.log.v1.ClusterService/Join"
-	// ClusterServiceAddMemberProcedure is the fully-qualified name of the ClusterService's AddMember
-	// RPC.
-	ClusterServiceAddMemberProcedure = "/blixard.log.v1.ClusterService/AddMember"
-	// ClusterServiceRemoveMemberProcedure is the fully-qualified name of the ClusterService's
-	// RemoveMember RPC.
-	ClusterServiceRemoveMemberProcedure = "/blixard.log.v1.ClusterService/RemoveMember"
-	// ClusterServiceGetPinsProcedure is the fully-qualified name of the ClusterService's GetPins RPC.
-	ClusterServiceGetPinsProcedure = "/blixard.log.v1.ClusterService/GetPins"
-	// ClusterServiceSetPinsProcedure is the fully-qualified name of the ClusterService's SetPins RPC.
-	ClusterServiceSetPinsProcedure = "/blixard.log.v1.ClusterService/SetPins"
-	// ClusterServiceGetSettingsProcedure is the fully-qualified name of the ClusterService's
-	// GetSettings RPC.
-	ClusterServiceGetSettingsProcedure = "/blixard.log.v1.ClusterService/GetSettings"
-	// ClusterServiceUpdateSettingsProcedure is the fully-qualified name of the ClusterService's
-	// UpdateSettings RPC.
-	ClusterServiceUpdateSettingsProcedure = "/blixard.log.v1.ClusterService/UpdateSettings"
-	// ClusterServiceBackupProcedure is the fully-qualified name of the ClusterService's Backup RPC.
-	ClusterServiceBackupProcedure = "/blixard.log.v1.ClusterService/Backup"
-	// ClusterServiceRestoreProcedure is the fully-qualified name of the ClusterService's Restore RPC.
-	ClusterServiceRestoreProcedure = "/blixard.log.v1.ClusterService/Restore"
-	// ClusterServiceRejoinProcedure is the fully-qualified name of the ClusterService's Rejoin RPC.
-	ClusterServiceRejoinProcedure = "/blixard.log.v1.ClusterService/Rejoin"
-	// ClusterServiceConfirmOldOffProcedure is the fully-qualified name of the ClusterService's
-	// ConfirmOldOff RPC.
-	ClusterServiceConfirmOldOffProcedure = "/blixard.log.v1.ClusterService/ConfirmOldOff"
-	// ClusterServiceReadmitProcedure is the fully-qualified name of the ClusterService's Readmit RPC.
-	ClusterServiceReadmitProcedure = "/blixard.log.v1.ClusterService/Readmit"
+	// MemberServiceAddMemberProcedure is the fully-qualified name of the MemberService's AddMember RPC.
+	MemberServiceAddMemberProcedure = "/blixard.log.v1.MemberService/AddMember"
+	// MemberServiceReadmitProcedure is the fully-qualified name of the MemberService's Readmit RPC.
+	MemberServiceReadmitProcedure = "/blixard.log.v1.MemberService/Readmit"
 )
 
-// ClusterServiceClient is a client for the blixard.log.v1.ClusterService service.
-type ClusterServiceClient interface {
-	// Status never needs a quorum: it says what this node knows.
-	Status(context.Context, *connect.Request[v1.StatusRequest]) (*connect.Response[v1.StatusResponse], error)
-	// GetRevision returns the index of the newest log entry that the asked server has
-	// applied. Request ids begin with one.
-	GetRevision(context.Context, *connect.Request[v1.GetRevisionRequest]) (*connect.Response[v1.GetRevisionResponse], error)
-	// Init makes a cluster of one out of this node, which is in none.
-	Init(context.Context, *connect.Request[v1.InitRequest]) (*connect.Response[v1.InitResponse], error)
-	// Join makes this node, which is in no cluster, a member of one.
-	Join(context.Context, *connect.Request[v1.JoinRequest]) (*connect.Response[v1.JoinResponse], error)
-	// AddMember admits a node; the node itself calls it while it joins.
+// MemberServiceClient is a client for the blixard.log.v1.MemberService service.
+type MemberServiceClient interface {
+	// AddMember admits the calling node.
 	AddMember(context.Context, *connect.Request[v1.AddMemberRequest]) (*connect.Response[v1.AddMemberResponse], error)
-	// RemoveMember takes a node out. FAILED_PRECONDITION: VMs may still run on it,
-	// or it is the last server.
-	RemoveMember(context.Context, *connect.Request[v1.RemoveMemberRequest]) (*connect.Response[v1.RemoveMemberResponse], error)
-	// GetPins returns where NixOS VMs that are created now get their inputs.
-	GetPins(context.Context, *connect.Request[v1.GetPinsRequest]) (*connect.Response[v1.GetPinsResponse], error)
-	// SetPins changes that. VMs that exist keep theirs until they are updated, or
-	// built with refresh.
-	SetPins(context.Context, *connect.Request[v1.SetPinsRequest]) (*connect.Response[v1.SetPinsResponse], error)
-	// GetSettings returns the constants that all nodes agree on, as the asked server has
-	// applied them: also where there is no quorum.
-	GetSettings(context.Context, *connect.Request[v1.GetSettingsRequest]) (*connect.Response[v1.GetSettingsResponse], error)
-	// UpdateSettings changes the constants of a cluster that runs. What is shortened
-	// counts for a VM's host once it has acknowledged it, what is made longer at
-	// once. FAILED_PRECONDITION: a VM, or what is placed on a host, is in the way.
-	UpdateSettings(context.Context, *connect.Request[v1.UpdateSettingsRequest]) (*connect.Response[v1.UpdateSettingsResponse], error)
-	// Backup returns the whole state, as a file for Restore: what VMs there are, and
-	// all that is known of them; no disks, no artifacts.
-	Backup(context.Context, *connect.Request[v1.BackupRequest]) (*connect.ServerStreamForClient[v1.BackupResponse], error)
-	// Restore makes this node the first server of the next generation of the cluster
-	// that a backup is of. It is in no cluster, or of an earlier generation of that
-	// one. FAILED_PRECONDITION: another server of an earlier generation still answers.
-	Restore(context.Context) *connect.ClientStreamForClient[v1.RestoreRequest, v1.RestoreResponse]
-	// Rejoin makes this node, which is of an earlier generation of a restored cluster,
-	// a member of the present one, as what it was. Its VMs keep their files.
-	Rejoin(context.Context, *connect.Request[v1.RejoinRequest]) (*connect.Response[v1.RejoinResponse], error)
-	// ConfirmOldOff records, after a restore, that the machines of the old cluster are off, except those
-	// that respond. Its VMs then start at once, instead of when their longest lease has
-	// surely ended. FAILED_PRECONDITION: a machine responds that has not rejoined.
-	ConfirmOldOff(context.Context, *connect.Request[v1.ConfirmOldOffRequest]) (*connect.Response[v1.ConfirmOldOffResponse], error)
-	// Readmit takes a node of an earlier generation into a restored cluster; the node
-	// itself calls it.
+	// Readmit admits the calling node to a restored cluster. The node was a member before the restore.
 	Readmit(context.Context, *connect.Request[v1.ReadmitRequest]) (*connect.Response[v1.ReadmitResponse], error)
 }
 
-// NewClusterServiceClient constructs a client for the blixard.log.v1.ClusterService service. By
+// NewMemberServiceClient constructs a client for the blixard.log.v1.MemberService service. By
 // default, it uses the Connect protocol with the binary Protobuf Codec, asks for gzipped responses,
 // and sends uncompressed requests. To use the gRPC or gRPC-Web protocols, supply the
 // connect.WithGRPC() or connect.WithGRPCWeb() options.
 //
 // The URL supplied here should be the base URL for the Connect or gRPC server (for example,
 // http://api.acme.com or https://acme.com/grpc).
-func NewClusterServiceClient(httpClient connect.HTTPClient, baseURL string, opts ...connect.ClientOption) ClusterServiceClient {
+func NewMemberServiceClient(httpClient connect.HTTPClient, baseURL string, opts ...connect.ClientOption) MemberServiceClient {
 	baseURL = strings.TrimRight(baseURL, "/")
-	clusterServiceMethods := v1.File_blixard_log_v1_cluster_proto.Services().ByName("ClusterService").Methods()
-	return &clusterServiceClient{
-		status: connect.NewClient[v1.StatusRequest, v1.StatusResponse](
-			httpClient,
-			baseURL+ClusterServiceStatusProcedure,
-			connect.WithSchema(clusterServiceMethods.ByName("Status")),
-			connect.WithIdempotency(connect.IdempotencyNoSideEffects),
-			connect.WithClientOptions(opts...),
-		),
-		getRevision: connect.NewClient[v1.GetRevisionRequest, v1.GetRevisionResponse](
-			httpClient,
-			baseURL+ClusterServiceGetRevisionProcedure,
-			connect.WithSchema(clusterServiceMethods.ByName("GetRevision")),
-			connect.WithIdempotency(connect.IdempotencyNoSideEffects),
-			connect.WithClientOptions(opts...),
-		),
-		init: connect.NewClient[v1.InitRequest, v1.InitResponse](
-			httpClient,
-			baseURL+ClusterServiceInitProcedure,
-			connect.WithSchema(clusterServiceMethods.ByName("Init")),
-			connect.WithClientOptions(opts...),
-		),
-		join: connect.NewClient[v1.JoinRequest, v1.JoinResponse](
-			httpClient,
-			baseURL+ClusterServiceJoinProcedure,
-			connect.WithSchema(clusterServiceMethods.ByName("Join")),
-			connect.WithClientOptions(opts...),
-		),
+	memberServiceMethods := v1.File_blixard_log_v1_cluster_proto.Services().ByName("MemberService").Methods()
+	return &memberServiceClient{
 		addMember: connect.NewClient[v1.AddMemberRequest, v1.AddMemberResponse](
 			httpClient,
-			baseURL+ClusterServiceAddMemberProcedure,
-			connect.WithSchema(clusterServiceMethods.ByName("AddMember")),
-			connect.WithClientOptions(opts...),
-		),
-		removeMember: connect.NewClient[v1.RemoveMemberRequest, v1.RemoveMemberResponse](
-			httpClient,
-			baseURL+ClusterServiceRemoveMemberProcedure,
-			connect.WithSchema(clusterServiceMethods.ByName("RemoveMember")),
-			connect.WithClientOptions(opts...),
-		),
-		getPins: connect.NewClient[v1.GetPinsRequest, v1.GetPinsResponse](
-			httpClient,
-			baseURL+ClusterServiceGetPinsProcedure,
-			connect.WithSchema(clusterServiceMethods.ByName("GetPins")),
-			connect.WithIdempotency(connect.IdempotencyNoSideEffects),
-			connect.WithClientOptions(opts...),
-		),
-		setPins: connect.NewClient[v1.SetPinsRequest, v1.SetPinsResponse](
-			httpClient,
-			baseURL+ClusterServiceSetPinsProcedure,
-			connect.WithSchema(clusterServiceMethods.ByName("SetPins")),
-			connect.WithClientOptions(opts...),
-		),
-		getSettings: connect.NewClient[v1.GetSettingsRequest, v1.GetSettingsResponse](
-			httpClient,
-			baseURL+ClusterServiceGetSettingsProcedure,
-			connect.WithSchema(clusterServiceMethods.ByName("GetSettings")),
-			connect.WithClientOptions(opts...),
-		),
-		updateSettings: connect.NewClient[v1.UpdateSettingsRequest, v1.UpdateSettingsResponse](
-			httpClient,
-			baseURL+ClusterServiceUpdateSettingsProcedure,
-			connect.WithSchema(clusterServiceMethods.ByName("UpdateSettings")),
-			connect.WithClientOptions(opts...),
-		),
-		backup: connect.NewClient[v1.BackupRequest, v1.BackupResponse](
-			httpClient,
-			baseURL+ClusterServiceBackupProcedure,
-			connect.WithSchema(clusterServiceMethods.ByName("Backup")),
-			connect.WithIdempotency(connect.IdempotencyNoSideEffects),
-			connect.WithClientOptions(opts...),
-		),
-		restore: connect.NewClient[v1.RestoreRequest, v1.RestoreResponse](
-			httpClient,
-			baseURL+ClusterServiceRestoreProcedure,
-			connect.WithSchema(clusterServiceMethods.ByName("Restore")),
-			connect.WithClientOptions(opts...),
-		),
-		rejoin: connect.NewClient[v1.RejoinRequest, v1.RejoinResponse](
-			httpClient,
-			baseURL+ClusterServiceRejoinProcedure,
-			connect.WithSchema(clusterServiceMethods.ByName("Rejoin")),
-			connect.WithClientOptions(opts...),
-		),
-		confirmOldOff: connect.NewClient[v1.ConfirmOldOffRequest, v1.ConfirmOldOffResponse](
-			httpClient,
-			baseURL+ClusterServiceConfirmOldOffProcedure,
-			connect.WithSchema(clusterServiceMethods.ByName("ConfirmOldOff")),
+			baseURL+MemberServiceAddMemberProcedure,
+			connect.WithSchema(memberServiceMethods.ByName("AddMember")),
 			connect.WithClientOptions(opts...),
 		),
 		readmit: connect.NewClient[v1.ReadmitRequest, v1.ReadmitResponse](
 			httpClient,
-			baseURL+ClusterServiceReadmitProcedure,
-			connect.WithSchema(clusterServiceMethods.ByName("Readmit")),
+			baseURL+MemberServiceReadmitProcedure,
+			connect.WithSchema(memberServiceMethods.ByName("Readmit")),
 			connect.WithClientOptions(opts...),
 		),
 	}
 }
 
-// clusterServiceClient implements ClusterServiceClient.
-type clusterServiceClient struct {
-	status         *connect.Client[v1.StatusRequest, v1.StatusResponse]
-	getRevision    *connect.Client[v1.GetRevisionRequest, v1.GetRevisionResponse]
-	init           *connect.Client[v1.InitRequest, v1.InitResponse]
-	join           *connect.Client[v1.JoinRequest, v1.JoinResponse]
-	addMember      *connect.Client[v1.AddMemberRequest, v1.AddMemberResponse]
-	removeMember   *connect.Client[v1.RemoveMemberRequest, v1.RemoveMemberResponse]
-	getPins        *connect.Client[v1.GetPinsRequest, v1.GetPinsResponse]
-	setPins        *connect.Client[v1.SetPinsRequest, v1.SetPinsResponse]
-	getSettings    *connect.Client[v1.GetSettingsRequest, v1.GetSettingsResponse]
-	updateSettings *connect.Client[v1.UpdateSettingsRequest, v1.UpdateSettingsResponse]
-	backup         *connect.Client[v1.BackupRequest, v1.BackupResponse]
-	restore        *connect.Client[v1.RestoreRequest, v1.RestoreResponse]
-	rejoin         *connect.Client[v1.RejoinRequest, v1.RejoinResponse]
-	confirmOldOff  *connect.Client[v1.ConfirmOldOffRequest, v1.ConfirmOldOffResponse]
-	readmit        *connect.Client[v1.ReadmitRequest, v1.ReadmitResponse]
+// memberServiceClient implements MemberServiceClient.
+type memberServiceClient struct {
+	addMember *connect.Client[v1.AddMemberRequest, v1.AddMemberResponse]
+	readmit   *connect.Client[v1.ReadmitRequest, v1.ReadmitResponse]
 }
 
-// Status calls blixard.log.v1.ClusterService.Status.
-func (c *clusterServiceClient) Status(ctx context.Context, req *connect.Request[v1.StatusRequest]) (*connect.Response[v1.StatusResponse], error) {
-	return c.status.CallUnary(ctx, req)
-}
-
-// GetRevision calls blixard.log.v1.ClusterService.GetRevision.
-func (c *clusterServiceClient) GetRevision(ctx context.Context, req *connect.Request[v1.GetRevisionRequest]) (*connect.Response[v1.GetRevisionResponse], error) {
-	return c.getRevision.CallUnary(ctx, req)
-}
-
-// Init calls blixard.log.v1.ClusterService.Init.
-func (c *clusterServiceClient) Init(ctx context.Context, req *connect.Request[v1.InitRequest]) (*connect.Response[v1.InitResponse], error) {
-	return c.init.CallUnary(ctx, req)
-}
-
-// Join calls blixard.log.v1.ClusterService.Join.
-func (c *clusterServiceClient) Join(ctx context.Context, req *connect.Request[v1.JoinRequest]) (*connect.Response[v1.JoinResponse], error) {
-	return c.join.CallUnary(ctx, req)
-}
-
-// AddMember calls blixard.log.v1.ClusterService.AddMember.
-func (c *clusterServiceClient) AddMember(ctx context.Context, req *connect.Request[v1.AddMemberRequest]) (*connect.Response[v1.AddMemberResponse], error) {
+// AddMember calls blixard.log.v1.MemberService.AddMember.
+func (c *memberServiceClient) AddMember(ctx context.Context, req *connect.Request[v1.AddMemberRequest]) (*connect.Response[v1.AddMemberResponse], error) {
 	return c.addMember.CallUnary(ctx, req)
 }
 
-// RemoveMember calls blixard.log.v1.ClusterService.RemoveMember.
-func (c *clusterServiceClient) RemoveMember(ctx context.Context, req *connect.Request[v1.RemoveMemberRequest]) (*connect.Response[v1.RemoveMemberResponse], error) {
-	return c.removeMember.CallUnary(ctx, req)
-}
-
-// GetPins calls blixard.log.v1.ClusterService.GetPins.
-func (c *clusterServiceClient) GetPins(ctx context.Context, req *connect.Request[v1.GetPinsRequest]) (*connect.Response[v1.GetPinsResponse], error) {
-	return c.getPins.CallUnary(ctx, req)
-}
-
-// SetPins calls blixard.log.v1.ClusterService.SetPins.
-func (c *clusterServiceClient) SetPins(ctx context.Context, req *connect.Request[v1.SetPinsRequest]) (*connect.Response[v1.SetPinsResponse], error) {
-	return c.setPins.CallUnary(ctx, req)
-}
-
-// GetSettings calls blixard.log.v1.ClusterService.GetSettings.
-func (c *clusterServiceClient) GetSettings(ctx context.Context, req *connect.Request[v1.GetSettingsRequest]) (*connect.Response[v1.GetSettingsResponse], error) {
-	return c.getSettings.CallUnary(ctx, req)
-}
-
-// UpdateSettings calls blixard.log.v1.ClusterService.UpdateSettings.
-func (c *clusterServiceClient) UpdateSettings(ctx context.Context, req *connect.Request[v1.UpdateSettingsRequest]) (*connect.Response[v1.UpdateSettingsResponse], error) {
-	return c.updateSettings.CallUnary(ctx, req)
-}
-
-// Backup calls blixard.log.v1.ClusterService.Backup.
-func (c *clusterServiceClient) Backup(ctx context.Context, req *connect.Request[v1.BackupRequest]) (*connect.ServerStreamForClient[v1.BackupResponse], error) {
-	return c.backup.CallServerStream(ctx, req)
-}
-
-// Restore calls blixard.log.v1.ClusterService.Restore.
-func (c *clusterServiceClient) Restore(ctx context.Context) *connect.ClientStreamForClient[v1.RestoreRequest, v1.RestoreResponse] {
-	return c.restore.CallClientStream(ctx)
-}
-
-// Rejoin calls blixard.log.v1.ClusterService.Rejoin.
-func (c *clusterServiceClient) Rejoin(ctx context.Context, req *connect.Request[v1.RejoinRequest]) (*connect.Response[v1.RejoinResponse], error) {
-	return c.rejoin.CallUnary(ctx, req)
-}
-
-// ConfirmOldOff calls blixard.log.v1.ClusterService.ConfirmOldOff.
-func (c *clusterServiceClient) ConfirmOldOff(ctx context.Context, req *connect.Request[v1.ConfirmOldOffRequest]) (*connect.Response[v1.ConfirmOldOffResponse], error) {
-	return c.confirmOldOff.CallUnary(ctx, req)
-}
-
-// Readmit calls blixard.log.v1.ClusterService.Readmit.
-func (c *clusterServiceClient) Readmit(ctx context.Context, req *connect.Request[v1.ReadmitRequest]) (*connect.Response[v1.ReadmitResponse], error) {
+// Readmit calls blixard.log.v1.MemberService.Readmit.
+func (c *memberServiceClient) Readmit(ctx context.Context, req *connect.Request[v1.ReadmitRequest]) (*connect.Response[v1.ReadmitResponse], error) {
 	return c.readmit.CallUnary(ctx, req)
 }
 
-// ClusterServiceHandler is an implementation of the blixard.log.v1.ClusterService service.
-type ClusterServiceHandler interface {
-	// Status never needs a quorum: it says what this node knows.
-	Status(context.Context, *connect.Request[v1.StatusRequest]) (*connect.Response[v1.StatusResponse], error)
-	// GetRevision returns the index of the newest log entry that the asked server has
-	// applied. Request ids begin with one.
-	GetRevision(context.Context, *connect.Request[v1.GetRevisionRequest]) (*connect.Response[v1.GetRevisionResponse], error)
-	// Init makes a cluster of one out of this node, which is in none.
-	Init(context.Context, *connect.Request[v1.InitRequest]) (*connect.Response[v1.InitResponse], error)
-	// Join makes this node, which is in no cluster, a member of one.
-	Join(context.Context, *connect.Request[v1.JoinRequest]) (*connect.Response[v1.JoinResponse], error)
-	// AddMember admits a node; the node itself calls it while it joins.
+// MemberServiceHandler is an implementation of the blixard.log.v1.MemberService service.
+type MemberServiceHandler interface {
+	// AddMember admits the calling node.
 	AddMember(context.Context, *connect.Request[v1.AddMemberRequest]) (*connect.Response[v1.AddMemberResponse], error)
-	// RemoveMember takes a node out. FAILED_PRECONDITION: VMs may still run on it,
-	// or it is the last server.
-	RemoveMember(context.Context, *connect.Request[v1.RemoveMemberRequest]) (*connect.Response[v1.RemoveMemberResponse], error)
-	// GetPins returns where NixOS VMs that are created now get their inputs.
-	GetPins(context.Context, *connect.Request[v1.GetPinsRequest]) (*connect.Response[v1.GetPinsResponse], error)
-	// SetPins changes that. VMs that exist keep theirs until they are updated, or
-	// built with refresh.
-	SetPins(context.Context, *connect.Request[v1.SetPinsRequest]) (*connect.Response[v1.SetPinsResponse], error)
-	// GetSettings returns the constants that all nodes agree on, as the asked server has
-	// applied them: also where there is no quorum.
-	GetSettings(context.Context, *connect.Request[v1.GetSettingsRequest]) (*connect.Response[v1.GetSettingsResponse], error)
-	// UpdateSettings changes the constants of a cluster that runs. What is shortened
-	// counts for a VM's host once it has acknowledged it, what is made longer at
-	// once. FAILED_PRECONDITION: a VM, or what is placed on a host, is in the way.
-	UpdateSettings(context.Context, *connect.Request[v1.UpdateSettingsRequest]) (*connect.Response[v1.UpdateSettingsResponse], error)
-	// Backup returns the whole state, as a file for Restore: what VMs there are, and
-	// all that is known of them; no disks, no artifacts.
-	Backup(context.Context, *connect.Request[v1.BackupRequest], *connect.ServerStream[v1.BackupResponse]) error
-	// Restore makes this node the first server of the next generation of the cluster
-	// that a backup is of. It is in no cluster, or of an earlier generation of that
-	// one. FAILED_PRECONDITION: another server of an earlier generation still answers.
-	Restore(context.Context, *connect.ClientStream[v1.RestoreRequest]) (*connect.Response[v1.RestoreResponse], error)
-	// Rejoin makes this node, which is of an earlier generation of a restored cluster,
-	// a member of the present one, as what it was. Its VMs keep their files.
-	Rejoin(context.Context, *connect.Request[v1.RejoinRequest]) (*connect.Response[v1.RejoinResponse], error)
-	// ConfirmOldOff records, after a restore, that the machines of the old cluster are off, except those
-	// that respond. Its VMs then start at once, instead of when their longest lease has
-	// surely ended. FAILED_PRECONDITION: a machine responds that has not rejoined.
-	ConfirmOldOff(context.Context, *connect.Request[v1.ConfirmOldOffRequest]) (*connect.Response[v1.ConfirmOldOffResponse], error)
-	// Readmit takes a node of an earlier generation into a restored cluster; the node
-	// itself calls it.
+	// Readmit admits the calling node to a restored cluster. The node was a member before the restore.
 	Readmit(context.Context, *connect.Request[v1.ReadmitRequest]) (*connect.Response[v1.ReadmitResponse], error)
 }
 
-// NewClusterServiceHandler builds an HTTP handler from the service implementation. It returns the
+// NewMemberServiceHandler builds an HTTP handler from the service implementation. It returns the
 // path on which to mount the handler and the handler itself.
 //
 // By default, handlers support the Connect, gRPC, and gRPC-Web protocols with the binary Protobuf
 // and JSON codecs. They also support gzip compression.
-func NewClusterServiceHandler(svc ClusterServiceHandler, opts ...connect.HandlerOption) (string, http.Handler) {
-	clusterServiceMethods := v1.File_blixard_log_v1_cluster_proto.Services().ByName("ClusterService").Methods()
-	clusterServiceStatusHandler := connect.NewUnaryHandler(
-		ClusterServiceStatusProcedure,
-		svc.Status,
-		connect.WithSchema(clusterServiceMethods.ByName("Status")),
-		connect.WithIdempotency(connect.IdempotencyNoSideEffects),
-		connect.WithHandlerOptions(opts...),
-	)
-	clusterServiceGetRevisionHandler := connect.NewUnaryHandler(
-		ClusterServiceGetRevisionProcedure,
-		svc.GetRevision,
-		connect.WithSchema(clusterServiceMethods.ByName("GetRevision")),
-		connect.WithIdempotency(connect.IdempotencyNoSideEffects),
-		connect.WithHandlerOptions(opts...),
-	)
-	clusterServiceInitHandler := connect.NewUnaryHandler(
-		ClusterServiceInitProcedure,
-		svc.Init,
-		connect.WithSchema(clusterServiceMethods.ByName("Init")),
-		connect.WithHandlerOptions(opts...),
-	)
-	clusterServiceJoinHandler := connect.NewUnaryHandler(
-		ClusterServiceJoinProcedure,
-		svc.Join,
-		connect.WithSchema(clusterServiceMethods.ByName("Join")),
-		connect.WithHandlerOptions(opts...),
-	)
-	clusterServiceAddMemberHandler := connect.NewUnaryHandler(
-		ClusterServiceAddMemberProcedure,
+func NewMemberServiceHandler(svc MemberServiceHandler, opts ...connect.HandlerOption) (string, http.Handler) {
+	memberServiceMethods := v1.File_blixard_log_v1_cluster_proto.Services().ByName("MemberService").Methods()
+	memberServiceAddMemberHandler := connect.NewUnaryHandler(
+		MemberServiceAddMemberProcedure,
 		svc.AddMember,
-		connect.WithSchema(clusterServiceMethods.ByName("AddMember")),
+		connect.WithSchema(memberServiceMethods.ByName("AddMember")),
 		connect.WithHandlerOptions(opts...),
 	)
-	clusterServiceRemoveMemberHandler := connect.NewUnaryHandler(
-		ClusterServiceRemoveMemberProcedure,
-		svc.RemoveMember,
-		connect.WithSchema(clusterServiceMethods.ByName("RemoveMember")),
-		connect.WithHandlerOptions(opts...),
-	)
-	clusterServiceGetPinsHandler := connect.NewUnaryHandler(
-		ClusterServiceGetPinsProcedure,
-		svc.GetPins,
-		connect.WithSchema(clusterServiceMethods.ByName("GetPins")),
-		connect.WithIdempotency(connect.IdempotencyNoSideEffects),
-		connect.WithHandlerOptions(opts...),
-	)
-	clusterServiceSetPinsHandler := connect.NewUnaryHandler(
-		ClusterServiceSetPinsProcedure,
-		svc.SetPins,
-		connect.WithSchema(clusterServiceMethods.ByName("SetPins")),
-		connect.WithHandlerOptions(opts...),
-	)
-	clusterServiceGetSettingsHandler := connect.NewUnaryHandler(
-		ClusterServiceGetSettingsProcedure,
-		svc.GetSettings,
-		connect.WithSchema(clusterServiceMethods.ByName("GetSettings")),
-		connect.WithHandlerOptions(opts...),
-	)
-	clusterServiceUpdateSettingsHandler := connect.NewUnaryHandler(
-		ClusterServiceUpdateSettingsProcedure,
-		svc.UpdateSettings,
-		connect.WithSchema(clusterServiceMethods.ByName("UpdateSettings")),
-		connect.WithHandlerOptions(opts...),
-	)
-	clusterServiceBackupHandler := connect.NewServerStreamHandler(
-		ClusterServiceBackupProcedure,
-		svc.Backup,
-		connect.WithSchema(clusterServiceMethods.ByName("Backup")),
-		connect.WithIdempotency(connect.IdempotencyNoSideEffects),
-		connect.WithHandlerOptions(opts...),
-	)
-	clusterServiceRestoreHandler := connect.NewClientStreamHandler(
-		ClusterServiceRestoreProcedure,
-		svc.Restore,
-		connect.WithSchema(clusterServiceMethods.ByName("Restore")),
-		connect.WithHandlerOptions(opts...),
-	)
-	clusterServiceRejoinHandler := connect.NewUnaryHandler(
-		ClusterServiceRejoinProcedure,
-		svc.Rejoin,
-		connect.WithSchema(clusterServiceMethods.ByName("Rejoin")),
-		connect.WithHandlerOptions(opts...),
-	)
-	clusterServiceConfirmOldOffHandler := connect.NewUnaryHandler(
-		ClusterServiceConfirmOldOffProcedure,
-		svc.ConfirmOldOff,
-		connect.WithSchema(clusterServiceMethods.ByName("ConfirmOldOff")),
-		connect.WithHandlerOptions(opts...),
-	)
-	clusterServiceReadmitHandler := connect.NewUnaryHandler(
-		ClusterServiceReadmitProcedure,
+	memberServiceReadmitHandler := connect.NewUnaryHandler(
+		MemberServiceReadmitProcedure,
 		svc.Readmit,
-		connect.WithSchema(clusterServiceMethods.ByName("Readmit")),
+		connect.WithSchema(memberServiceMethods.ByName("Readmit")),
 		connect.WithHandlerOptions(opts...),
 	)
-	return "/blixard.log.v1.ClusterService/", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	return "/blixard.log.v1.MemberService/", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch r.URL.Path {
-		case ClusterServiceStatusProcedure:
-			clusterServiceStatusHandler.ServeHTTP(w, r)
-		case ClusterServiceGetRevisionProcedure:
-			clusterServiceGetRevisionHandler.ServeHTTP(w, r)
-		case ClusterServiceInitProcedure:
-			clusterServiceInitHandler.ServeHTTP(w, r)
-		case ClusterServiceJoinProcedure:
-			clusterServiceJoinHandler.ServeHTTP(w, r)
-		case ClusterServiceAddMemberProcedure:
-			clusterServiceAddMemberHandler.ServeHTTP(w, r)
-		case ClusterServiceRemoveMemberProcedure:
-			clusterServiceRemoveMemberHandler.ServeHTTP(w, r)
-		case ClusterServiceGetPinsProcedure:
-			clusterServiceGetPinsHandler.ServeHTTP(w, r)
-		case ClusterServiceSetPinsProcedure:
-			clusterServiceSetPinsHandler.ServeHTTP(w, r)
-		case ClusterServiceGetSettingsProcedure:
-			clusterServiceGetSettingsHandler.ServeHTTP(w, r)
-		case ClusterServiceUpdateSettingsProcedure:
-			clusterServiceUpdateSettingsHandler.ServeHTTP(w, r)
-		case ClusterServiceBackupProcedure:
-			clusterServiceBackupHandler.ServeHTTP(w, r)
-		case ClusterServiceRestoreProcedure:
-			clusterServiceRestoreHandler.ServeHTTP(w, r)
-		case ClusterServiceRejoinProcedure:
-			clusterServiceRejoinHandler.ServeHTTP(w, r)
-		case ClusterServiceConfirmOldOffProcedure:
-			clusterServiceConfirmOldOffHandler.ServeHTTP(w, r)
-		case ClusterServiceReadmitProcedure:
-			clusterServiceReadmitHandler.ServeHTTP(w, r)
+		case MemberServiceAddMemberProcedure:
+			memberServiceAddMemberHandler.ServeHTTP(w, r)
+		case MemberServiceReadmitProcedure:
+			memberServiceReadmitHandler.ServeHTTP(w, r)
 		default:
 			http.NotFound(w, r)
 		}
 	})
 }
 
-// UnimplementedClusterServiceHandler returns CodeUnimplemented from all methods.
-type UnimplementedClusterServiceHandler struct{}
+// UnimplementedMemberServiceHandler returns CodeUnimplemented from all methods.
+type UnimplementedMemberServiceHandler struct{}
 
-func (UnimplementedClusterServiceHandler) Status(context.Context, *connect.Request[v1.StatusRequest]) (*connect.Response[v1.StatusResponse], error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.log.v1.ClusterService.Status is not implemented"))
+func (UnimplementedMemberServiceHandler) AddMember(context.Context, *connect.Request[v1.AddMemberRequest]) (*connect.Response[v1.AddMemberResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.log.v1.MemberService.AddMember is not implemented"))
 }
 
-func (UnimplementedClusterServiceHandler) GetRevision(context.Context, *connect.Request[v1.GetRevisionRequest]) (*connect.Response[v1.GetRevisionResponse], error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.log.v1.ClusterService.GetRevision is not implemented"))
-}
-
-func (UnimplementedClusterServiceHandler) Init(context.Context, *connect.Request[v1.InitRequest]) (*connect.Response[v1.InitResponse], error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.log.v1.ClusterService.Init is not implemented"))
-}
-
-func (UnimplementedClusterServiceHandler) Join(context.Context, *connect.Request[v1.JoinRequest]) (*connect.Response[v1.JoinResponse], error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.log.v1.ClusterService.Join is not implemented"))
-}
-
-func (UnimplementedClusterServiceHandler) AddMember(context.Context, *connect.Request[v1.AddMemberRequest]) (*connect.Response[v1.AddMemberResponse], error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.log.v1.ClusterService.AddMember is not implemented"))
-}
-
-func (UnimplementedClusterServiceHandler) RemoveMember(context.Context, *connect.Request[v1.RemoveMemberRequest]) (*connect.Response[v1.RemoveMemberResponse], error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.log.v1.ClusterService.RemoveMember is not implemented"))
-}
-
-func (UnimplementedClusterServiceHandler) GetPins(context.Context, *connect.Request[v1.GetPinsRequest]) (*connect.Response[v1.GetPinsResponse], error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.log.v1.ClusterService.GetPins is not implemented"))
-}
-
-func (UnimplementedClusterServiceHandler) SetPins(context.Context, *connect.Request[v1.SetPinsRequest]) (*connect.Response[v1.SetPinsResponse], error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.log.v1.ClusterService.SetPins is not implemented"))
-}
-
-func (UnimplementedClusterServiceHandler) GetSettings(context.Context, *connect.Request[v1.GetSettingsRequest]) (*connect.Response[v1.GetSettingsResponse], error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.log.v1.ClusterService.GetSettings is not implemented"))
-}
-
-func (UnimplementedClusterServiceHandler) UpdateSettings(context.Context, *connect.Request[v1.UpdateSettingsRequest]) (*connect.Response[v1.UpdateSettingsResponse], error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.log.v1.ClusterService.UpdateSettings is not implemented"))
-}
-
-func (UnimplementedClusterServiceHandler) Backup(context.Context, *connect.Request[v1.BackupRequest], *connect.ServerStream[v1.BackupResponse]) error {
-	return connect.NewError(connect.CodeUnimplemented, errors.New("blixard.log.v1.ClusterService.Backup is not implemented"))
-}
-
-func (UnimplementedClusterServiceHandler) Restore(context.Context, *connect.ClientStream[v1.RestoreRequest]) (*connect.Response[v1.RestoreResponse], error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.log.v1.ClusterService.Restore is not implemented"))
-}
-
-func (UnimplementedClusterServiceHandler) Rejoin(context.Context, *connect.Request[v1.RejoinRequest]) (*connect.Response[v1.RejoinResponse], error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.log.v1.ClusterService.Rejoin is not implemented"))
-}
-
-func (UnimplementedClusterServiceHandler) ConfirmOldOff(context.Context, *connect.Request[v1.ConfirmOldOffRequest]) (*connect.Response[v1.ConfirmOldOffResponse], error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.log.v1.ClusterService.ConfirmOldOff is not implemented"))
-}
-
-func (UnimplementedClusterServiceHandler) Readmit(context.Context, *connect.Request[v1.ReadmitRequest]) (*connect.Response[v1.ReadmitResponse], error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.log.v1.ClusterService.Readmit is not implemented"))
+func (UnimplementedMemberServiceHandler) Readmit(context.Context, *connect.Request[v1.ReadmitRequest]) (*connect.Response[v1.ReadmitResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.log.v1.MemberService.Readmit is not implemented"))
 }

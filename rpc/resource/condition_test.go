@@ -1,0 +1,107 @@
+package resource
+
+import (
+	"strconv"
+	"strings"
+	"testing"
+
+	"github.com/blixard/blixard/core/cluster"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+)
+
+func TestFulfils(t *testing.T) {
+	type change = func(*logv1.VM)
+	phase := func(p logv1.Phase, reason string) change {
+		return func(v *logv1.VM) { v.Status.Phase, v.Status.Reason = p, reason }
+	}
+	builtOn := func(nodes ...uint64) change {
+		return func(v *logv1.VM) { v.Status.BuiltGeneration, v.Runner = 3, &logv1.Runner{Nodes: nodes} }
+	}
+	migration := func(id uint64, state logv1.MigrationState) change {
+		return func(v *logv1.VM) { v.Migration = &logv1.Migration{Id: id, State: state} }
+	}
+	changes := map[string]change{
+		"restart-when-built": func(v *logv1.VM) { v.RestartWhenBuilt = true },
+		"restart":            func(v *logv1.VM) { v.RestartMark = &logv1.RestartMark{Attempt: 1, Revision: 10} },
+		"stop":               func(v *logv1.VM) { v.Run = false },
+		"pause":              func(v *logv1.VM) { v.Paused = true },
+		"delete":             func(v *logv1.VM) { v.Deleting = true },
+		"restore":            func(v *logv1.VM) { v.Restore = &logv1.RestoreFrom{Name: "before"} },
+		"never":              func(v *logv1.VM) { v.Spec.Restart = logv1.RestartPolicy_RESTART_POLICY_NEVER },
+		"process":            func(v *logv1.VM) { v.Spec.Source = &logv1.VMSpec_Process{} },
+		"old-report":         func(v *logv1.VM) { v.Status.AssignmentRevision = 9 },
+		"runs-newest":        func(v *logv1.VM) { v.Status.SpecGeneration = 3 },
+		"build-error":        func(v *logv1.VM) { v.Status.BuildMessage = "error: no" },
+		"unhealthy":          func(v *logv1.VM) { v.Status.Health = logv1.HealthState_HEALTH_STATE_UNHEALTHY },
+		"too-much-memory":    func(v *logv1.VM) { v.Status.BootedMemoryMib, v.Status.MemoryMib = 128, 128 },
+		"built":              builtOn(1),
+		"prebuilt":           builtOn(1, 2),
+		"first-build-error":  phase(logv1.Phase_PHASE_FAILED, "BuildFailed"),
+		"crashed":            phase(logv1.Phase_PHASE_FAILED, "Crashed"),
+		"ended":              phase(logv1.Phase_PHASE_STOPPED, "Exited"),
+		"drained":            phase(logv1.Phase_PHASE_STOPPED, "HostDrained"),
+		"paused":             phase(logv1.Phase_PHASE_PAUSED, "Paused"),
+		"disk-full":          phase(logv1.Phase_PHASE_PAUSED, "DiskFull"),
+		"no-host":            phase(logv1.Phase_PHASE_PENDING, cluster.NoHostCan),
+		"moving":             migration(10, logv1.MigrationState_MIGRATION_STATE_SENDING),
+		"moved":              migration(10, logv1.MigrationState_MIGRATION_STATE_DONE),
+		"moved-later":        migration(11, logv1.MigrationState_MIGRATION_STATE_DONE),
+		"not-moved":          migration(10, logv1.MigrationState_MIGRATION_STATE_FAILED),
+	}
+	// A result is "true", "false", or a part of the error.
+	for state, results := range map[string]map[string]string{
+		"":                                {"BUILT": "false", "PREBUILT": "false", "RUNNING": "true", "HEALTHY": "true", "RESIZED": "true", "DELETED": "not deleted", "PAUSED": "not paused", "STOPPED": "always"},
+		"old-report":                      {"UNSPECIFIED": "false", "STARTED": "false"},
+		"built restart-when-built":        {"BUILT": "true", "PREBUILT": "false", "STARTED": "false"},
+		"prebuilt":                        {"PREBUILT": "true"},
+		"runs-newest restart-when-built":  {"BUILT": "true", "STARTED": "true"},
+		"build-error":                     {"BUILT": "continues with spec generation 2", "PREBUILT": "could not be built", "RUNNING": "true"},
+		"build-error restart-when-built":  {"STARTED": "vm rollback web"},
+		"build-error old-report":          {"BUILT": "false"},
+		"first-build-error":               {"BUILT": "could not be built", "STARTED": "vm logs --build web"},
+		"first-build-error process":       {"BUILT": "false", "STARTED": "false"},
+		"crashed":                         {"BUILT": "false", "STARTED": "false"},
+		"crashed never":                   {"STARTED": "will not be restarted", "STOPPED": "true"},
+		"ended never":                     {"STARTED": "true", "RUNNING": "has ended", "STOPPED": "true"},
+		"stop":                            {"BUILT": "true", "PREBUILT": "true", "STARTED": "was stopped", "STOPPED": "false"},
+		"stop ended restart-when-built":   {"STOPPED": "true", "UNSPECIFIED": "true"},
+		"pause paused restart-when-built": {"PAUSED": "true"},
+		"pause paused":                    {"STARTED": "true", "RUNNING": "was paused"},
+		"pause disk-full":                 {"PAUSED": "false"},
+		"restart":                         {"STARTED": "false"},
+		"restart drained":                 {"RUNNING": "node restore n1"},
+		"restart no-host":                 {"RUNNING": "no host can run it"},
+		"restore":                         {"RUNNING": "false"},
+		"restore crashed":                 {"RUNNING": "snapshot before"},
+		"unhealthy":                       {"RUNNING": "true", "HEALTHY": "false"},
+		"too-much-memory":                 {"RESIZED": "false"},
+		"delete":                          {"DELETED": "false", "BUILT": "being deleted", "STARTED": "being deleted"},
+		"moving":                          {"MIGRATED": "false", "NOT_MIGRATING": "false"},
+		"moved":                           {"MIGRATED": "true", "NOT_MIGRATING": "true"},
+		"moved-later":                     {"MIGRATED": "moved again"},
+		"not-moved":                       {"MIGRATED": "was not moved", "NOT_MIGRATING": "true"},
+	} {
+		// The VM got generation 3 at revision 10, and still runs with generation 2.
+		vm := &logv1.VM{
+			Name: "web", Run: true, Revision: 12, SpecGeneration: 3, SpecRevision: 10, AssignmentRevision: 10,
+			Placement: &logv1.Placement{Node: "n1"}, PreparedNodes: []uint64{2},
+			Spec:   &logv1.VMSpec{MemoryMib: 64, Source: &logv1.VMSpec_Nixos{Nixos: &logv1.Nixos{}}},
+			Status: &logv1.VMStatus{Phase: logv1.Phase_PHASE_RUNNING, Attempt: 1, SpecGeneration: 2, BuiltGeneration: 2, AssignmentRevision: 10},
+		}
+		for name := range strings.FieldsSeq(state) {
+			changes[name](vm)
+		}
+		for name, want := range results {
+			condition, known := blixardv1.VMCondition_value["VM_CONDITION_"+name]
+			ok, err := Fulfils(vm, blixardv1.VMCondition(condition), 10)
+			got := strconv.FormatBool(ok)
+			if err != nil {
+				got = err.Message + "; " + err.Advice
+			}
+			if !known || !strings.Contains(got, want) {
+				t.Errorf("%q, %s: got %q, want %q", state, name, got, want)
+			}
+		}
+	}
+}

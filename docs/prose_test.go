@@ -45,6 +45,7 @@ var (
 	exceptions = regexp.MustCompile(`(?i)\b(?:there (?:is|are|was|were) no|(?:goes|go|going|went) on to|(?:is|are|was|were) no (?:longer|more))\b`)
 	unclear    = regexp.MustCompile(`^(?:Its?|What|One that|Of|That) `)
 	word       = regexp.MustCompile(`[\w/'-]*[A-Za-z][\w/'-]*`)
+	protoCode  = regexp.MustCompile(`(?m)^.*?(?://|$)`)
 	sentence   = regexp.MustCompile(`[.!?:;]\s+`)
 	code       = regexp.MustCompile("`[^`]*`|\\]\\([^)]*\\)")
 )
@@ -148,7 +149,7 @@ func goTexts(t *testing.T, path string, f func(line int, text string, comment bo
 // TestProse counts alerts per directory. The recorded numbers may only fall: 'go test ./docs
 // -rewrite' records lower ones, and -show DIR prints the alerts.
 func TestProse(t *testing.T) {
-	out, err := exec.Command("git", "-C", "..", "ls-files", "-z", "*.go", "*.md").Output()
+	out, err := exec.Command("git", "-C", "..", "ls-files", "-z", "*.go", "*.md", "proto/blixard/v1/*.proto").Output()
 	if err != nil {
 		t.Skip("not a git checkout:", err)
 	}
@@ -171,6 +172,9 @@ func TestProse(t *testing.T) {
 		text, err := os.ReadFile(path)
 		if err != nil {
 			continue // deleted, and not committed yet
+		}
+		if strings.HasSuffix(name, ".proto") {
+			text = protoCode.ReplaceAll(text, nil)
 		}
 		for _, p := range paragraphs(string(text)) {
 			report(1, p, false)

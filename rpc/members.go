@@ -34,13 +34,13 @@ func summary(st core.Status, nodes []*logv1.Node) string {
 	case st.Removed:
 		return "This node was removed from the cluster. It has stopped its VMs and kept their disks. To let it join as a new node with these disks, delete blixard.db in its data directory."
 	case !st.Identity.Server && st.Granted:
-		return fmt.Sprintf("This host has a lease, so it reaches the servers. One of these %d can show more.", len(nodes))
+		return fmt.Sprintf("This host has a lease, so it reaches the servers. Ask one of the %d servers for details.", len(nodes))
 	case !st.Identity.Server && st.Refusal != "":
 		return "This host responds, but gets no lease: " + st.Refusal + "."
 	case !st.Identity.Server:
 		return "This host has no lease, because it can't reach the leader. Check 'blixard cluster status' on the servers."
 	case st.Quorum && voters == 1:
-		return "There is a quorum, of a single server: its loss stops the cluster. Add two with 'blixard cluster join'."
+		return "There is a quorum, but only one server: its loss stops the cluster. Add two servers with 'blixard cluster join'."
 	case st.Quorum:
 		return fmt.Sprintf("There is a quorum of %d servers; %s leads.", voters, leader)
 	}
@@ -101,7 +101,7 @@ func (s members) admitted(ctx context.Context, n *logv1.Node) (*logv1.AddMemberR
 func checkAddress(field, address string) error {
 	host, port, err := net.SplitHostPort(address)
 	if n, perr := strconv.ParseUint(port, 10, 16); err != nil || perr != nil || n == 0 || host == "" || len(address) > 300 {
-		return apierr.Refuse(logv1.ErrorCode_ERROR_CODE_INVALID, field, fmt.Sprintf("%.80q is not a HOST:PORT that other nodes can use", address), "write it like 10.0.0.1:7420 or [fd00::1]:7420")
+		return apierr.Refuse(logv1.ErrorCode_ERROR_CODE_INVALID, field, fmt.Sprintf("%.80q is not a HOST:PORT that other nodes can use", address), "write it like 10.0.0.1:7946 or [fd00::1]:7946")
 	}
 	return nil
 }

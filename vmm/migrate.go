@@ -99,7 +99,7 @@ func (u *Unit) planReceive(now int64, c Context) *Action {
 		u.failMove(why)
 		return nil
 	case u.buildOf == u.spec() && u.build == 0 && u.built != u.spec():
-		u.failMove("this host can't get what it needs: " + u.message)
+		u.failMove("this host can't build or fetch the VM's files: " + u.message)
 		return nil
 	case !u.leased(now, c):
 		u.say(logv1.Phase_PHASE_PENDING, "NoLease", "its host has no lease")

@@ -92,7 +92,7 @@ func (u *Unit) result(r *logv1.SnapshotResult) {
 func (u *Unit) untaken() {
 	for _, o := range u.Want.GetSnapshots() {
 		if u.snapshots[o.Uid] == nil {
-			u.result(&logv1.SnapshotResult{Uid: o.Uid, Message: "the VM has ended before it was taken"})
+			u.result(&logv1.SnapshotResult{Uid: o.Uid, Message: "the VM ended before the snapshot was taken"})
 		}
 	}
 }

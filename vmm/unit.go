@@ -232,7 +232,7 @@ func (u *Unit) finishBuild(now int64, d Done) {
 	switch {
 	case cancelled:
 		if u.Seen.Liveness != Alive {
-			u.say(logv1.Phase_PHASE_PENDING, "Cancelled", "what it needs is not fetched any more")
+			u.say(logv1.Phase_PHASE_PENDING, "Cancelled", "the build or download was cancelled")
 		}
 	case d.Err == "":
 		u.built, u.runner = u.buildOf, d.Runner

@@ -160,7 +160,7 @@ func TestWrongAdvice(t *testing.T) {
 		"blixard vm stop NAME, or blixard vm get NAME --hard":     "has no flag --hard",
 		"a stale read (--stale) needs no quorum":                  "",
 		"give --staler":                                           "has no flag --staler",
-		"allow more with --timeout":                               "",
+		"increase --timeout":                                      "",
 		"give it more memory (vm update --memory)":                "",
 		"give it more memory (vm update --memories)":              "has no flag --memories",
 	} {

@@ -44,7 +44,7 @@ func (a *aliases) expand(n *yaml.Node) (*yaml.Node, error) {
 	for i, c := range n.Content {
 		if n.Kind == yaml.MappingNode && i%2 == 0 && c.ShortTag() == "!!merge" {
 			if merged != nil {
-				return nil, a.fail(c, "<< is there twice; merge several mappings with <<: [*a, *b]")
+				return nil, a.fail(c, "<< occurs twice; merge several mappings with <<: [*a, *b]")
 			}
 			merged = n.Content[i+1]
 		}

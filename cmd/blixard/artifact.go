@@ -42,7 +42,7 @@ func (r ref) find(ctx context.Context, c *client.Client, t *terminal) (*blixardv
 	if digest, ok := strings.CutPrefix(r.text, "sha256:"); ok {
 		a, err := findImage(ctx, c, digest)
 		if a == nil && err == nil {
-			err = &failure.Failure{Code: failure.ExitNotFound, What: fmt.Sprintf("%s: the cluster does not have the artifact %s", r.field, r.text),
+			err = &failure.Failure{Code: failure.ExitNotFound, What: fmt.Sprintf("%s: the cluster does not have the image %s", r.field, r.text),
 				Next: "pass the file itself, or upload it with 'blixard image push FILE'"}
 		}
 		return a, err

@@ -144,12 +144,12 @@ func (s *session) change(do func(requestID string) error) error {
 // failing the code of the first.
 func (s *session) each(names []string, do func(name string) error) error {
 	if len(names) > 1 && s.g.RequestID != "" {
-		return failure.Usagef("--request-id is for one change, and these are %d", len(names))
+		return failure.Usagef("--request-id identifies one change, but the command has %d names", len(names))
 	}
 	return s.collect(names, func(name string) error {
 		if name != names[0] && errors.Is(s.ctx.Err(), context.DeadlineExceeded) {
 			return &failure.Failure{Code: failure.ExitTimeout, What: name + " was not changed",
-				Why: fmt.Sprintf("the time limit of %s for all names was reached", s.patience), Next: "allow more with --timeout, or name fewer"}
+				Why: fmt.Sprintf("the time limit of %s for all names was reached", s.patience), Next: "increase --timeout, or use fewer names"}
 		}
 		return do(name)
 	})

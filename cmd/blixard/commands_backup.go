@@ -44,7 +44,7 @@ func (c *ClusterBackupCmd) Run(g *Globals, t *terminal, s *session) error {
 	if g.Output == "json" || g.Output == "yaml" {
 		return s.show(g, described(header), nil)
 	}
-	fmt.Fprintf(t.out, "%s is cluster %s, generation %d, at revision %d: %d VMs on %d nodes.\nThe backup does not include disks or images.\n",
+	fmt.Fprintf(t.out, "%s contains cluster %s, generation %d, at revision %d: %d VMs on %d nodes.\nThe backup does not include disks or images.\n",
 		c.File, header.GetClusterId(), header.GetGeneration(), header.GetRevision(), header.GetVms(), len(header.GetNodes()))
 	return nil
 }

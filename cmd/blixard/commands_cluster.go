@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -61,9 +62,9 @@ func (c *ClusterStatusCmd) Run(g *Globals, t *terminal, s *session) error {
 	st := m.GetStatus()
 	if g.Output == "table" || g.Output == "wide" {
 		fmt.Fprintf(t.out, "Cluster:  %s\nAsked:    %s (%s)\nLeader:   %s",
-			failure.Or(m.GetId(), "none"), failure.Or(st.GetNode(), "?"), st.GetVersion(), failure.Or(st.GetLeader(), "none known"))
+			cmp.Or(m.GetId(), "none"), cmp.Or(st.GetNode(), "?"), st.GetVersion(), cmp.Or(st.GetLeader(), "none known"))
 		if m.GetRevision() != 0 { // of a server
-			fmt.Fprintf(t.out, "\nRevision: %d of %d, state %s", m.GetRevision(), st.GetCommittedRevision(), failure.Or(st.GetStateHash(), "-"))
+			fmt.Fprintf(t.out, "\nRevision: %d of %d, state %s", m.GetRevision(), st.GetCommittedRevision(), cmp.Or(st.GetStateHash(), "-"))
 		}
 		fmt.Fprintf(t.out, "\n%s\n\n", oneLine(st.GetMessage()))
 		if len(st.GetNodes()) == 0 {
@@ -78,19 +79,19 @@ func (c *ClusterStatusCmd) Run(g *Globals, t *terminal, s *session) error {
 	})
 }
 
-func (c *ClusterRemoveCmd) Run(g *Globals, t *terminal, ctx *runContext, s *session) error {
+func (c *ClusterRemoveCmd) Run(g *Globals, t *terminal, s *session) error {
 	uid := ""
 	switch {
 	case c.Off && !c.Lost:
 		return &failure.Failure{Code: failure.ExitUsage, What: "--off needs --lost", Why: "a node whose machine is off is removed as lost", Next: "blixard cluster remove --lost --off " + c.Name}
 	case c.Lost:
-		n, err := c.warn(g, t, ctx)
+		n, err := c.warn(g, t, s)
 		if err != nil {
 			return err
 		}
 		uid = n.GetUid()
 	default:
-		if err := t.confirm(g, fmt.Sprintf("Take node %s out of the cluster?", c.Name)); err != nil {
+		if err := t.confirm(g, fmt.Sprintf("Remove node %s from the cluster?", c.Name)); err != nil {
 			return err
 		}
 	}
@@ -151,17 +152,12 @@ func (s *session) awaitRemoved(n *blixardv1.Node) error {
 
 // warn shows what a removal as lost gives up, and asks for a confirmation, once
 // the node has stopped responding.
-func (c *ClusterRemoveCmd) warn(g *Globals, t *terminal, ctx *runContext) (*blixardv1.Node, error) {
+func (c *ClusterRemoveCmd) warn(g *Globals, t *terminal, s *session) (*blixardv1.Node, error) {
 	if !g.Yes && !t.asks() {
 		return nil, &failure.Failure{Code: failure.ExitUsage, What: "--lost needs a confirmation",
-			Why:  "the node can never return, and what only its disks hold is given up",
+			Why:  "the node can never return, and data that only its disks have are lost",
 			Next: "blixard cluster remove --lost -y " + c.Name + " confirms it in a script"}
 	}
-	s, err := open(g, t, ctx)
-	if err != nil {
-		return nil, err
-	}
-	defer s.close()
 	n, err := s.awaitSilence(c.Name, g.Wait)
 	if err != nil {
 		return nil, err
@@ -170,20 +166,20 @@ func (c *ClusterRemoveCmd) warn(g *Globals, t *terminal, ctx *runContext) (*blix
 	if err != nil {
 		return nil, err
 	}
-	fmt.Fprintf(t.err, "Node %s (%s) loses its vote and its name, and can only return as a new node.\nWhat only its disks hold is given up.\n",
+	fmt.Fprintf(t.err, "Node %s (%s) loses its vote and its name, and can only return as a new node.\nData that only its disks have are lost.\n",
 		c.Name, oneLine(n.GetStatus().GetAddress()))
 	if len(vms) > 0 {
 		fmt.Fprintf(t.err, "VMs placed there: %s\n", strings.Join(vms, " "))
 		if !c.Off {
-			fmt.Fprint(t.err, "They start elsewhere when they have surely ended there, or at once with --off, if the machine is off.\n")
+			fmt.Fprint(t.err, "They start elsewhere when their leases have expired, or at once with --off, if the machine is off.\n")
 		}
-		fmt.Fprint(t.err, "VMs that wait for their host stay stopped.\n")
+		fmt.Fprint(t.err, "VMs that stay on their host (on_host_loss: wait) remain stopped.\n")
 	}
 	if !c.Off {
 		return n, t.confirm(g, fmt.Sprintf("Remove %s as lost?", c.Name))
 	}
 	warnOff(t, c.Name)
-	return n, t.confirm(g, fmt.Sprintf("Is the machine of %s off, and shall the node be removed?", c.Name))
+	return n, t.confirm(g, fmt.Sprintf("Confirm that the machine of %s is off, and remove the node?", c.Name))
 }
 
 // warnOff says what depends on the confirmation that a machine is off.
@@ -210,7 +206,7 @@ func (s *session) awaitSilence(name string, wait bool) (*blixardv1.Node, error) 
 		if phase := n.GetStatus().GetPhase(); phase == blixardv1.NodePhase_NODE_PHASE_UNREACHABLE || phase == blixardv1.NodePhase_NODE_PHASE_LOST || !wait || time.Since(start) > patience {
 			return n, nil
 		}
-		p.say("%s responded a few seconds ago: waiting until it does not (%ds)", name, int(time.Since(start).Seconds()))
+		p.say("%s responded a few seconds ago: waiting until it stops responding (%ds)", name, int(time.Since(start).Seconds()))
 		select {
 		case <-time.After(200 * time.Millisecond):
 		case <-s.ctx.Done():

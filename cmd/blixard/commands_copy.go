@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"fmt"
 	"io"
 	"os"
@@ -24,7 +25,7 @@ func (c *VMCopyCmd) Run(s *session) error {
 	case (fromVM == "") == (toVM == ""):
 		return failure.Usagef("want one local file and one file in a VM, such as ./site.conf web:/etc/site.conf")
 	case !strings.HasPrefix(from, "/") && fromVM != "", !strings.HasPrefix(to, "/") && toVM != "":
-		return failure.Usagef("a file in a VM needs an absolute path, such as %s:/etc/hosts", failure.Or(fromVM, toVM))
+		return failure.Usagef("a file in a VM needs an absolute path, such as %s:/etc/hosts", cmp.Or(fromVM, toVM))
 	}
 	if fromVM != "" {
 		return s.copyOut(fromVM, from, to)

@@ -30,7 +30,7 @@ func (c *DiskListCmd) Run(g *Globals, s *session) error {
 		return err
 	}
 	if silent := r.Msg.GetUnreachableNodes(); len(silent) > 0 {
-		return &failure.Failure{Code: failure.ExitPartial, What: "not every host was asked", Why: strings.Join(silent, ", ") + " did not answer", Next: "blixard node list"}
+		return &failure.Failure{Code: failure.ExitPartial, What: "the list is incomplete", Why: strings.Join(silent, ", ") + " did not answer", Next: "blixard node list"}
 	}
 	return nil
 }
@@ -59,7 +59,7 @@ func leftTable(list []*blixardv1.LeftDisk, now time.Time) table {
 	for _, d := range list {
 		t.names = append(t.names, d.GetId())
 		t.rows = append(t.rows, []string{
-			d.GetId(), d.GetNode(), failure.Or(d.GetVm(), "-"), failure.Or(d.GetDisk(), "-"), bytesText(d.GetUsedBytes()), age(d.GetLeaveTime(), now), d.GetReason(),
+			d.GetId(), d.GetNode(), cmp.Or(d.GetVm(), "-"), cmp.Or(d.GetDisk(), "-"), bytesText(d.GetUsedBytes()), age(d.GetLeaveTime(), now), d.GetReason(),
 			d.GetVmUid(), d.GetPath(),
 		})
 	}

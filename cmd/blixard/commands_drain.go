@@ -194,7 +194,7 @@ func drainText(n *blixardv1.Node) string {
 	}{
 		{blixardv1.DrainStep_DRAIN_STEP_MOVING, "moving"},
 		{blixardv1.DrainStep_DRAIN_STEP_STOPPING, "stopping"},
-		{blixardv1.DrainStep_DRAIN_STEP_WAITS, "no room elsewhere for"},
+		{blixardv1.DrainStep_DRAIN_STEP_WAITS, "no other host for"},
 	} {
 		if names := by[w.step]; len(names) > 0 {
 			text += "; " + w.word + " " + someOf(names)
@@ -239,8 +239,8 @@ func remaining(n *blixardv1.Node) error {
 	name := n.GetName()
 	if len(wait) > 0 {
 		f := &failure.Failure{Code: failure.ExitPartial, What: fmt.Sprintf("%s still runs %s", name, someOf(append(wait, stay...))),
-			Why:  "no other host can take " + someOf(wait) + " now (" + why[0] + ")",
-			Next: fmt.Sprintf("add a host, or free some of another: the VMs move then, without this command; or end the drain with blixard node restore %s", name)}
+			Why:  "no other host can run " + someOf(wait) + " now (" + why[0] + ")",
+			Next: fmt.Sprintf("add a host, or free resources on another one: the VMs then move automatically; 'blixard node restore %s' ends the drain", name)}
 		if len(stay) > 0 {
 			f.Why += "; " + someOf(stay) + " cannot leave the host: see --stop-local"
 		}
@@ -250,7 +250,7 @@ func remaining(n *blixardv1.Node) error {
 		return nil
 	}
 	return &failure.Failure{Code: failure.ExitPartial, What: fmt.Sprintf("%s still runs %s", name, someOf(stay)),
-		Why:  "their disks keep them on this host, and they can't move while running (blixard node drain " + name + " --dry-run says why)",
+		Why:  "their disks keep them on this host, and they can't move while running (blixard node drain " + name + " --dry-run shows the reason)",
 		Next: fmt.Sprintf("blixard node drain %s --stop-local stops them there, until blixard node restore %s", name, name)}
 }
 

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"fmt"
 	"path/filepath"
 	"strings"
@@ -19,10 +20,10 @@ func (c *ImagePushCmd) Run(g *Globals, t *terminal, s *session) error {
 		return &failure.Failure{Code: failure.ExitUsage, What: "cannot push " + c.File, Why: err.Error(), Next: "use a readable file, such as a kernel, an initrd or a disk image"}
 	}
 	defer f.Close()
-	name := failure.Or(c.Name, filepath.Base(c.File))
+	name := cmp.Or(c.Name, filepath.Base(c.File))
 	if refused := vmspec.ValidateImageName(name); refused != nil && c.Name == "" {
 		f := failure.Usagef("%s is not a valid image name: %s", name, refused.GetMessage())
-		f.Next = fmt.Sprintf("give one: blixard image push %s NAME; %s", c.File, refused.GetAdvice())
+		f.Next = fmt.Sprintf("choose a name: blixard image push %s NAME; %s", c.File, refused.GetAdvice())
 		return f
 	}
 	before, err := s.images(false)
@@ -71,7 +72,7 @@ func imageTable(images []*blixardv1.Image, now time.Time) table {
 	for _, a := range images {
 		id := "sha256:" + a.GetUid()
 		names := strings.Join(imageNames(a), ", ")
-		t.names = append(t.names, failure.Or(a.GetName(), id))
+		t.names = append(t.names, cmp.Or(a.GetName(), id))
 		t.rows = append(t.rows, []string{names, id, bytesText(a.GetSpec().GetSizeBytes()),
 			fmt.Sprint(len(a.GetStatus().GetNodes())), imageUsersText(a.GetStatus()), age(a.GetCreateTime(), now)})
 	}

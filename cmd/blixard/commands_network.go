@@ -97,7 +97,7 @@ func networkNotes(vm *blixardv1.VM) (notes []string) {
 			note = fmt.Sprintf("eth%d: user network, %s", i, a.GetMac())
 		}
 		for _, p := range w.GetPorts() {
-			note += fmt.Sprintf("; port %d of its host leads to its %d", p.GetHostPort(), p.GetGuestPort())
+			note += fmt.Sprintf("; host port %d is forwarded to guest port %d", p.GetHostPort(), p.GetGuestPort())
 			if p.GetProtocol() == blixardv1.Protocol_PROTOCOL_UDP {
 				note += "/udp"
 			}

@@ -127,7 +127,7 @@ func (d *draft) readLocally() (map[string][]byte, error) {
 	contents := map[string][]byte{}
 	for _, r := range d.refs {
 		if strings.HasPrefix(r.text, "sha256:") {
-			return nil, r.fail("its content is in a cluster, and render asks none; give the file")
+			return nil, r.fail("'vm render' works offline and can't read images of a cluster; use the path of the file")
 		}
 		f, _, err := r.open()
 		if err != nil {

@@ -50,7 +50,7 @@ func (c *NodeGetCmd) Run(g *Globals, t *terminal, s *session) error {
 	err = s.show(g, n, func() table {
 		tab := nodeTable([]*blixardv1.Node{n}, time.Now())
 		if why := n.GetStatus().GetMessage(); why != "" {
-			tab.notes = append(tab.notes, "takes no new VM: "+why)
+			tab.notes = append(tab.notes, "accepts no new VMs: "+why)
 		}
 		if labels := labelText(n.GetLabels()); labels != "" {
 			tab.notes = append(tab.notes, "labels: "+labels)

@@ -40,7 +40,7 @@ func (s *session) showPins(p *blixardv1.Pins) error {
 		if l := p.GetLock(); l != nil {
 			t.notes = append(t.notes, fmt.Sprintf("Locked by sha256:%s (%s).", l.GetDigest(), bytesText(l.GetSizeBytes())))
 		} else {
-			t.notes = append(t.notes, "Not locked: the first build of each VM takes the newest there is, and keeps to it. blixard cluster pins set --lock FILE locks them for all.")
+			t.notes = append(t.notes, "Not locked: the first build of each VM locks the newest versions for that VM. 'blixard cluster pins set --lock FILE' locks them for all VMs.")
 		}
 		return t
 	})
@@ -60,14 +60,14 @@ func pinned(p *blixardv1.Pins) []pin {
 		{"blixard-modules", p.GetModules(), p.GetModules() == ""},
 	}
 	if p.GetModules() == "" {
-		list[3].ref = "those of the daemon that builds"
+		list[3].ref = "the modules of the building host"
 	}
 	return list
 }
 
 func (c *ClusterPinsSetCmd) Run(t *terminal, s *session) error {
 	if *c == (ClusterPinsSetCmd{}) {
-		return &failure.Failure{Code: failure.ExitUsage, What: "nothing to change", Next: "give references such as --nixpkgs github:NixOS/nixpkgs/nixos-25.11, --lock FILE, or all of them by -f FILE"}
+		return &failure.Failure{Code: failure.ExitUsage, What: "nothing to change", Next: "use references such as --nixpkgs github:NixOS/nixpkgs/nixos-25.11, --lock FILE, or -f FILE for all pins"}
 	}
 	if c.File != "" && *c != (ClusterPinsSetCmd{File: c.File}) {
 		return failure.Usagef("-f replaces all pins, and cannot be combined with other flags")
@@ -92,7 +92,7 @@ func (c *ClusterPinsSetCmd) Run(t *terminal, s *session) error {
 	if pins.Lock != nil {
 		lock, err := s.content(pins.Lock)
 		if err != nil {
-			return fmt.Errorf("cannot hold the lock against the references: %w", err)
+			return fmt.Errorf("cannot compare the lock with the references: %w", err)
 		}
 		if err := checkLock(lock, pins); err != nil {
 			return err
@@ -138,7 +138,7 @@ func (s *session) content(a *blixardv1.ImageRef) ([]byte, error) {
 		return nil, err
 	}
 	if sum := sha256.Sum256(b); hex.EncodeToString(sum[:]) != a.GetDigest() {
-		return nil, fmt.Errorf("the content of sha256:%s is another one", a.GetDigest())
+		return nil, fmt.Errorf("the downloaded file does not have the digest sha256:%s", a.GetDigest())
 	}
 	return b, nil
 }
@@ -150,5 +150,5 @@ func checkLock(lock []byte, p *blixardv1.Pins) error {
 		return nil
 	}
 	return &failure.Failure{Code: failure.ExitUsage, What: "the pins are not changed", Why: strings.TrimPrefix(err.Error(), "nixflake: "),
-		Next: "make the lock of the flake that is built: blixard vm render -f SPEC -o DIR with the same references, nix flake lock path:DIR, and give DIR/flake.lock"}
+		Next: "run 'blixard vm render -f SPEC -o DIR' with the same references; then run 'nix flake lock path:DIR', and use DIR/flake.lock"}
 }

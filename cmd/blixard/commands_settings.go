@@ -110,7 +110,7 @@ func (s *session) showSettings(g *Globals, m *blixardv1.Settings) error {
 		text := func(d *durationpb.Duration) string { return d.AsDuration().Round(100 * time.Millisecond).String() }
 		row("renew", text(m.GetRenew()), "how often hosts renew their leases")
 		row("lease", text(m.GetLease()), "for VMs that are replaced; after the loss of a host, they run elsewhere within "+text(m.GetReplaceTime()))
-		row("long lease", text(m.GetLongLease()), "for VMs that wait for their host; they have certainly ended after "+text(m.GetEndTime()))
+		row("long lease", text(m.GetLongLease()), "for VMs that stay on their host; they have certainly ended after "+text(m.GetEndTime()))
 		row("kill time", text(m.GetKillTime()), "the longest time that a guest runs after a SIGKILL")
 		row("clock drift", fmt.Sprintf("%.3g%%", m.GetClockDriftPercent()), "the largest error of a host's clock")
 		row("overcommit", fmt.Sprintf("%.3g", m.GetVcpuOvercommit()), "vCPUs for each physical CPU")

@@ -47,7 +47,7 @@ func (c *VMUpdateCmd) drafts(t *terminal) ([]*draft, error) {
 		return nil, failure.Usagef("the name of the VM is missing: name the VM and what to change, or use -f FILE")
 	case len(c.File) == 0 && same:
 		return nil, &failure.Failure{Code: failure.ExitUsage, What: "nothing to change",
-			Next: fmt.Sprintf("give -f FILE with the whole new spec, or flags such as --memory or --flake; 'blixard vm get %s --spec' prints the spec", c.Name)}
+			Next: fmt.Sprintf("use -f FILE with the whole new spec, or flags such as --memory or --flake; 'blixard vm get %s --spec' prints the spec", c.Name)}
 	case len(c.File) == 0:
 		return nil, nil
 	case !same:
@@ -195,7 +195,7 @@ func historyTable(vm *blixardv1.VM, generations []*blixardv1.VMGeneration, now t
 		t.rows = append(t.rows, []string{fmt.Sprint(n), generationState(vm, n), sourceText(g.GetSpec()), memory, size, age(g.GetReplaceTime(), now), g.GetBuild().GetPath()})
 	}
 	if len(generations) > 1 {
-		t.notes = []string{fmt.Sprintf("blixard vm rollback %s [--to GENERATION] takes one back.", vm.GetName())}
+		t.notes = []string{fmt.Sprintf("'blixard vm rollback %s [--to GENERATION]' restores an earlier spec.", vm.GetName())}
 	}
 	return t
 }
@@ -240,7 +240,7 @@ func sourceText(s *blixardv1.VMSpec) string {
 			}
 		}
 		if n := len(s.GetNixos().GetModules()) - len(parts); n > 0 {
-			parts = append(parts, fmt.Sprintf("%d of its own", n))
+			parts = append(parts, fmt.Sprintf("%d custom", n))
 		}
 		return strings.TrimSpace("nixos " + strings.Join(parts, ", "))
 	case s.GetImage() != nil:
@@ -275,14 +275,14 @@ func buildNotes(v *blixardv1.VM) (notes []string) {
 		note("%s", text)
 	}
 	if n := v.GetSpec().GetPrebuild(); n > uint32(len(others)) && build.GetPath() != "" {
-		note("It should be prepared on %d hosts, but only %d others can run it; 'blixard vm explain %s' shows why", n, len(others), v.GetName())
+		note("The build should be prepared on %d hosts, but only %d others can run it; 'blixard vm explain %s' shows why", n, len(others), v.GetName())
 	}
 	runs := st.GetGeneration()
 	switch {
 	case gen <= 1 || runs == 0 || runs >= gen || !shouldRun(v):
 	case build.GetMessage() != "":
 		note("Spec generation %d could not be built; the VM runs with %d: %s", gen, runs, firstLine(build.GetMessage()))
-		note("blixard vm logs --build %s shows more; blixard vm rollback %s takes the spec back", v.GetName(), v.GetName())
+		note("'blixard vm logs --build %s' shows the build log; 'blixard vm rollback %s' restores the earlier spec", v.GetName(), v.GetName())
 	case !ready(v):
 		note("Spec generation %d is being built; the VM runs with %d until then", gen, runs)
 	case st.GetRestartPending():

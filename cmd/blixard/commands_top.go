@@ -229,7 +229,7 @@ func (c *VMExecCmd) Run(g *Globals, t *terminal, s *session) error {
 		return nil
 	}
 	if m.GetTimedOut() {
-		return &failure.Failure{Code: failure.ExitTimeout, What: fmt.Sprintf("%s was ended after %s", c.Argv[0], limit), Next: "allow more with --timeout"}
+		return &failure.Failure{Code: failure.ExitTimeout, What: fmt.Sprintf("%s was ended after %s", c.Argv[0], limit), Next: "increase --timeout"}
 	}
 	if m.GetExitCode() != 0 {
 		return failure.ProgramExit(m.GetExitCode())

@@ -148,9 +148,9 @@ func (s *session) printSpecFile(vm *blixardv1.VM) error {
 	return err
 }
 
-func (c *VMListCmd) Run(g *Globals, t *terminal, ctx *runContext, s *session) error {
+func (c *VMListCmd) Run(g *Globals, ctx *runContext, s *session) error {
 	if c.Watch {
-		return c.watch(g, t, ctx)
+		return c.watch(ctx, s)
 	}
 	all, err := s.listVMs(c.Label, c.Stale)
 	if err != nil {
@@ -204,11 +204,11 @@ func (c *VMResumeCmd) Run(s *session) error {
 func (c *VMDeleteCmd) Run(g *Globals, t *terminal, s *session) error {
 	switch {
 	case len(c.Label) > 0 && (len(c.Names) > 0 || c.UID != ""):
-		return failure.Usagef("--label chooses the VMs: give no names and no --uid with it")
+		return failure.Usagef("--label cannot be combined with names or --uid")
 	case len(c.Label) == 0 && len(c.Names) == 0:
 		return failure.Usagef("want the names of VMs, or --label KEY=VALUE")
 	case c.UID != "" && len(c.Names) > 1:
-		return failure.Usagef("--uid names one VM")
+		return failure.Usagef("--uid requires exactly one name")
 	}
 	uids := map[string]string{} // another VM may get a name while the user is asked
 	if len(c.Label) > 0 {
@@ -228,9 +228,9 @@ func (c *VMDeleteCmd) Run(g *Globals, t *terminal, s *session) error {
 			fmt.Fprintln(t.err, strings.Join(c.Names, " "))
 		}
 	}
-	what := "Delete VM " + c.Names[0] + " and everything it owns?"
+	what := "Delete VM " + c.Names[0] + " and its disks?"
 	if k := len(c.Names); k > 1 {
-		what = fmt.Sprintf("Delete %d VMs and everything they own?", k)
+		what = fmt.Sprintf("Delete %d VMs and their disks?", k)
 	}
 	if err := t.confirm(g, what); err != nil {
 		return err

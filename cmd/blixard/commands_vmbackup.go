@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -20,7 +21,7 @@ func (c *VMBackupCmd) Run(g *Globals, t *terminal, s *session) error {
 	s.allow(buildPatience)
 	err := c.backup(g, t, s)
 	if err != nil && s.ctx.Err() != nil { // what it waited for does not go on without it
-		f := &failure.Failure{Code: failure.ExitTimeout, What: fmt.Sprintf("the backup of %s is not done within %s", c.Name, s.patience), Why: "nothing of it is left, and the VM is as it was", Next: "allow more with --timeout"}
+		f := &failure.Failure{Code: failure.ExitTimeout, What: fmt.Sprintf("the backup of %s is not done within %s", c.Name, s.patience), Why: "the incomplete file was removed, and the VM is unchanged", Next: "increase --timeout"}
 		if errors.Is(s.ctx.Err(), context.Canceled) {
 			f.Code, f.What, f.Next = failure.ExitInterrupted, "the backup of "+c.Name+" was interrupted", ""
 		}
@@ -78,9 +79,9 @@ func (c *VMBackupCmd) withoutMemory(g *Globals, t *terminal, s *session, vm *bli
 	if g.Output == "json" || g.Output == "yaml" {
 		return s.show(g, head, nil)
 	}
-	fmt.Fprintf(t.out, "%s is VM %s with %s.\n", c.File, head.GetName(), howMany(len(head.GetDisks()), "disk"))
+	fmt.Fprintf(t.out, "%s contains VM %s with %s.\n", c.File, head.GetName(), howMany(len(head.GetDisks()), "disk"))
 	if head.GetPaused() {
-		fmt.Fprintln(t.out, "The VM was paused: the copy is as after a loss of power.")
+		fmt.Fprintln(t.out, "The VM was paused: the disks in the backup are in the same state as after a power failure.")
 	}
 	return nil
 }
@@ -259,7 +260,7 @@ func (c *VMRestoreCmd) Run(s *session) error {
 }
 
 func (c *VMRestoreCmd) restore(s *session, id uint64, head *blixardv1.VMBackup, f io.Reader) error {
-	name := failure.Or(c.Name, head.GetName())
+	name := cmp.Or(c.Name, head.GetName())
 	b, err := newBackupReader(f)
 	if err != nil {
 		return err

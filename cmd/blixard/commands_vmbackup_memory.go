@@ -60,7 +60,7 @@ func (c *VMBackupCmd) ofSnapshot(g *Globals, t *terminal, s *session, name strin
 		return s.show(g, head, nil)
 	}
 	m := head.GetMemory()
-	fmt.Fprintf(t.out, "%s is VM %s with its memory and %s.\n", c.File, head.GetName(), howMany(len(head.GetDisks()), "disk"))
+	fmt.Fprintf(t.out, "%s contains VM %s with its memory and %s.\n", c.File, head.GetName(), howMany(len(head.GetDisks()), "disk"))
 	fmt.Fprintf(t.out, "It can only be restored with its memory by %s %s, on %s.\n", hypervisor.NameOf(logv1.Hypervisor(m.GetHypervisor())), m.GetHypervisorVersion(), m.GetMachine())
 	return nil
 }
@@ -75,7 +75,7 @@ func (c *VMBackupCmd) orPause(s *session, err error) error {
 	if gone != nil || vm.GetEffectiveSpec().GetBoot() == nil || vm.GetDesiredState() == blixardv1.DesiredState_DESIRED_STATE_DELETED {
 		return err
 	}
-	f.Next = fmt.Sprintf("'blixard vm backup --pause %s %s' takes its disks and volumes, without the memory", c.Name, c.File)
+	f.Next = fmt.Sprintf("'blixard vm backup --pause %s %s' copies the disks and volumes, without the memory", c.Name, c.File)
 	return &f
 }
 
@@ -109,7 +109,7 @@ func (s *session) backupSnapshot(name, vm string, to *os.File) error {
 	snapshot := stream.Msg().GetSnapshot()
 	p, st := snapshot.GetSpec(), snapshot.GetStatus()
 	if p.GetVm() != vm {
-		return &failure.Failure{Code: failure.ExitUsage, What: fmt.Sprintf("the snapshot %s is of the VM %s", name, p.GetVm()), Next: "'blixard snapshot list " + vm + "' shows those of " + vm}
+		return &failure.Failure{Code: failure.ExitUsage, What: fmt.Sprintf("the snapshot %s belongs to the VM %s", name, p.GetVm()), Next: "'blixard snapshot list " + vm + "' shows the snapshots of " + vm}
 	}
 	original, err := s.vmOfSnapshot(snapshot)
 	if err != nil {
@@ -184,7 +184,7 @@ func (c *VMRestoreCmd) goOn(s *session, session uint64, name string, h *blixardv
 	}, until(vmStarted))
 	var f *failure.Failure
 	if errors.As(err, &f) && f.Code == failure.ExitError {
-		f.Next = fmt.Sprintf("it is tried again; 'blixard vm delete %s' and 'blixard vm restore --no-memory %s' boot it from its disks", name, c.File)
+		f.Next = fmt.Sprintf("Blixard tries again; 'blixard vm delete %s' and 'blixard vm restore --no-memory %s' boot it from its disks", name, c.File)
 	}
 	return err
 }
@@ -195,7 +195,7 @@ func (c *VMRestoreCmd) orBoot(err error) error {
 		return err
 	}
 	f := *failure.AsFailure(err)
-	f.Next = "'blixard vm restore --no-memory " + c.File + "' boots it from its disks, wherever there is room"
+	f.Next = "'blixard vm restore --no-memory " + c.File + "' boots the VM from its disks, on any suitable host"
 	return &f
 }
 

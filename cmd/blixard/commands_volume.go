@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"slices"
@@ -39,9 +40,9 @@ func (c *VolumeGrowCmd) Run(s *session) error {
 }
 
 func (c *VolumeDeleteCmd) Run(g *Globals, t *terminal, s *session) error {
-	what := "Delete volume " + c.Names[0] + " and all that it holds?"
+	what := "Delete volume " + c.Names[0] + " and its content?"
 	if k := len(c.Names); k > 1 {
-		what = fmt.Sprintf("Delete %d volumes and all that they hold?", k)
+		what = fmt.Sprintf("Delete %d volumes and their content?", k)
 	}
 	if err := t.confirm(g, what); err != nil {
 		return err
@@ -77,8 +78,8 @@ func (c *VolumeListCmd) Run(g *Globals, s *session) error {
 	return s.show(g, all, func() table {
 		tab := volumeTable(all.GetVolumes(), time.Now())
 		for _, v := range all.GetUnknownVolumes() {
-			tab.notes = append(tab.notes, fmt.Sprintf("%s has a volume that the cluster does not know: %s, called %s, %s. 'blixard disk attach %s NAME' makes a volume of it",
-				v.GetNode(), v.GetId(), failure.Or(v.GetName(), "?"), sizeText(v.GetSizeBytes()), v.GetId()))
+			tab.notes = append(tab.notes, fmt.Sprintf("%s has an unknown volume: %s, named %s, %s. 'blixard disk attach %s NAME' adds it to the cluster",
+				v.GetNode(), v.GetId(), cmp.Or(v.GetName(), "?"), sizeText(v.GetSizeBytes()), v.GetId()))
 		}
 		return tab
 	})
@@ -211,7 +212,7 @@ func volumeNotes(vm *blixardv1.VM) (notes []string) {
 	for _, m := range vm.GetEffectiveSpec().GetVolumes() {
 		note := "Volume " + m.GetVolume()
 		if m.GetDisk() != m.GetVolume() {
-			note += ", which it sees as disk " + m.GetDisk()
+			note += ", attached as disk " + m.GetDisk()
 		}
 		if m.GetReadOnly() {
 			note += ", read-only"
@@ -220,7 +221,7 @@ func volumeNotes(vm *blixardv1.VM) (notes []string) {
 	}
 	for _, h := range vm.GetStatus().GetVolumes() {
 		if h.GetDetaching() {
-			notes = append(notes, fmt.Sprintf("Volume %s is of an earlier spec: it is given back when the VM runs with the newest (blixard vm restart %s)", h.GetVolume(), vm.GetName()))
+			notes = append(notes, fmt.Sprintf("Volume %s belongs to an earlier spec, and is released at the next start (blixard vm restart %s)", h.GetVolume(), vm.GetName()))
 		}
 	}
 	return notes

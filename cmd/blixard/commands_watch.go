@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"maps"
 	"slices"
 	"strconv"
@@ -24,16 +23,15 @@ import (
 // errShown ends a watch that was to show only what there is.
 var errShown = errors.New("all is shown")
 
-func (c *EventsCmd) Run(g *Globals, t *terminal, ctx *runContext) error {
+func (c *EventsCmd) Run(ctx *runContext, s *session) error {
 	revision, from, err := c.since(time.Now())
 	if err != nil {
 		return err
 	}
-	w, err := newWatch(g, t, ctx)
+	w, err := newWatch(s)
 	if err != nil {
 		return err
 	}
-	defer w.close()
 	use := w.ctx
 	if c.Follow {
 		use = ctx
@@ -104,15 +102,14 @@ func eventLine(e *blixardv1.Event) string {
 }
 
 // watch prints VMs as they change, until the user has seen enough.
-func (c *VMListCmd) watch(g *Globals, t *terminal, ctx *runContext) error {
+func (c *VMListCmd) watch(ctx *runContext, s *session) error {
 	if c.Stale {
 		return failure.Usagef("--watch cannot be combined with --stale")
 	}
-	w, err := newWatch(g, t, ctx)
+	w, err := newWatch(s)
 	if err != nil {
 		return err
 	}
-	defer w.close()
 	vms := map[string]string{} // names by uid
 	return w.follow(ctx, &blixardv1.WatchRequest{Kinds: []blixardv1.Kind{blixardv1.Kind_KIND_VM}, Labels: c.Label}, func(step *blixardv1.WatchResponse, since uint64) error {
 		if since != 0 { // the step has every VM that exists
@@ -156,21 +153,18 @@ func vmLine(name, node, phase, note string) string {
 type watch struct {
 	*session
 	json *json.Encoder
-	out  io.Writer
 }
 
-func newWatch(g *Globals, t *terminal, ctx context.Context) (*watch, error) {
-	w := &watch{out: t.out}
-	switch g.Output {
+func newWatch(s *session) (*watch, error) {
+	w := &watch{session: s}
+	switch s.g.Output {
 	case "json":
-		w.json = json.NewEncoder(t.out)
+		w.json = json.NewEncoder(s.out)
 	case "table", "wide":
 	default:
-		return nil, failure.Usagef("-o %s is not supported here: use table or json", g.Output)
+		return nil, failure.Usagef("-o %s is not supported here: use table or json", s.g.Output)
 	}
-	var err error
-	w.session, err = open(g, t, ctx)
-	return w, err
+	return w, nil
 }
 
 // follow is Client.FollowResources for as long as one likes. After an interruption so long that the cluster

@@ -95,7 +95,7 @@ func TestEventsAndDeletionsAreChosen(t *testing.T) {
 	if out := c.Must("node", "top", "--once", "--interval", "1s"); !strings.Contains(out, "n1") || !strings.Contains(out, "n2") {
 		t.Error(out)
 	}
-	c.Fails(2, []string{"--label chooses the VMs"}, "vm", "delete", "-l", "run=7", "c")
+	c.Fails(2, []string{"--label cannot be combined"}, "vm", "delete", "-l", "run=7", "c")
 	c.Must("vm", "delete", "-l", "run=7")
 	if out := c.Must("vm", "list", "-o", "name"); strings.TrimSpace(out) != "c" {
 		t.Errorf("these are left: %s", out)

@@ -151,7 +151,7 @@ func TestDrainEndsWhenNothingCanMove(t *testing.T) {
 	big("b")
 	vm, _ := c.VM("a")
 	pid := c.Named(host).PID(vm)
-	c.Fails(failure.ExitPartial, []string{host + " still runs a", "no other host can take a", "has 1096 MiB of free memory, and 3000 are needed", "node restore " + host}, "node", "drain", host)
+	c.Fails(failure.ExitPartial, []string{host + " still runs a", "no other host can run a", "has 1096 MiB of free memory, and 3000 are needed", "node restore " + host}, "node", "drain", host)
 	if out := c.Must("node", "get", host); !strings.Contains(out, "has 1096 MiB of free memory, and 3000 are needed") || !strings.Contains(out, "Draining") {
 		t.Errorf("node get:\n%s", out)
 	}
@@ -199,7 +199,7 @@ func TestDrainOfSeveral(t *testing.T) {
 
 	// The last one has nowhere to send anything; what is said of it is what was seen.
 	r := c.Fails(failure.ExitPartial, []string{"n3 still runs a, b, c, d"}, "node", "drain", "n3")
-	if !strings.Contains(r.out, "0 of 4 moved; no room elsewhere for a, b, c, d") {
+	if !strings.Contains(r.out, "0 of 4 moved; no other host for a, b, c, d") {
 		t.Errorf("what is left is not listed: %s", r.out)
 	}
 	r = c.Run("node", "drain", "n1", "n3")

@@ -311,7 +311,7 @@ func TestPins(t *testing.T) {
 			}
 		}
 	}
-	shown("nixpkgs github:NixOS/nixpkgs/nixos-unstable (the default)", "blixard-modules those of the daemon that builds", "Not locked")
+	shown("nixpkgs github:NixOS/nixpkgs/nixos-unstable (the default)", "blixard-modules the modules of the building host", "Not locked")
 	c.Fails(failure.ExitUsage, []string{"it has nixpkgs from github:me/nixpkgs, and the cluster's pins have it from github:NixOS/nixpkgs/nixos-unstable"}, "cluster", "pins", "set", "--lock", lock)
 	c.Fails(failure.ExitUsage, []string{"is not a flake reference"}, "cluster", "pins", "set", "--microvm", "nonsense")
 	c.Fails(failure.ExitUsage, []string{"nothing to change"}, "cluster", "pins", "set")

@@ -245,7 +245,7 @@ func statusNotes(v *blixardv1.VM) []string {
 		notes = append(notes, "Unhealthy: "+firstLine(st.GetHealthMessage()))
 	}
 	if crashLoops(v) {
-		notes = append(notes, fmt.Sprintf("CrashLoop: it has failed %d times in a row, the last time %s, and is tried again, later each time (blixard vm logs %s)",
+		notes = append(notes, fmt.Sprintf("CrashLoop: the VM has failed %d times in a row, the last time %s; the delay before each restart grows (blixard vm logs %s)",
 			st.GetFailureCount(), lastEnd(st), v.GetName()))
 	}
 	if f := st.GetLastFailure(); f != nil && st.GetStartCount() > f.GetStart() {
@@ -292,7 +292,7 @@ func warmNotes(v *blixardv1.VM) []string {
 	case st.GetWarm():
 		return []string{"Started warm: from its saved boot"}
 	}
-	return []string{"Started cold: it has booted"}
+	return []string{"Started cold: with a normal boot"}
 }
 
 func phaseText(v *blixardv1.VM) string { return camel(v.GetStatus().GetPhase().String(), "VM_PHASE_") }

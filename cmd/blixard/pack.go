@@ -33,7 +33,7 @@ func (r ref) open() (f *os.File, packed string, err error) {
 	}
 	st, err := f.Stat()
 	if err == nil && st.Size() > r.most {
-		err = fmt.Errorf("%s is %s long, and may have %s", path, bytesText(uint64(st.Size())), bytesText(uint64(r.most)))
+		err = fmt.Errorf("%s has %s, and the limit is %s", path, bytesText(uint64(st.Size())), bytesText(uint64(r.most)))
 	}
 	if err != nil {
 		f.Close()
@@ -65,10 +65,10 @@ func packFolder(dir string) (*os.File, string, error) {
 		if len(ignored) > 3 {
 			ignored, more = ignored[:3], ", ..."
 		}
-		said += fmt.Sprintf(", without what git ignores (%s%s)", oneLine(strings.Join(ignored, ", ")), more)
+		said += fmt.Sprintf(", without the files that git ignores (%s%s)", oneLine(strings.Join(ignored, ", ")), more)
 	}
 	if unasked {
-		said += ", with what git ignores: git could not be asked"
+		said += ", including files that git ignores, because git could not be run"
 	}
 	f, err := scratchFile()
 	if err != nil {

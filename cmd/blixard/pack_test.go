@@ -89,12 +89,12 @@ func TestPackLeavesOutWhatGitIgnores(t *testing.T) {
 	}
 	want := []string{"flake.nix", "new.nix", "sub/web.nix"}
 	names, said, err := packedNames(t, ref{text: dir, folder: true})
-	if err != nil || !slices.Equal(names, want) || !strings.Contains(said, "3 files") || !strings.Contains(said, "without what git ignores (.env, sub/disk.qcow2, target/)") {
+	if err != nil || !slices.Equal(names, want) || !strings.Contains(said, "3 files") || !strings.Contains(said, "without the files that git ignores (.env, sub/disk.qcow2, target/)") {
 		t.Errorf("%q, %q, %v", names, said, err)
 	}
 	// Without git's word, everything goes, and that is said.
 	t.Setenv("PATH", t.TempDir())
-	if names, said, err := packedNames(t, ref{text: dir, folder: true}); err != nil || !slices.Equal(names, all) || !strings.Contains(said, "git could not be asked") {
+	if names, said, err := packedNames(t, ref{text: dir, folder: true}); err != nil || !slices.Equal(names, all) || !strings.Contains(said, "git could not be run") {
 		t.Errorf("git fails: %q, %q, %v", names, said, err)
 	}
 }
@@ -109,7 +109,7 @@ func TestModuleIsBounded(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, _, err := drafts[0].refs[0].open(); err == nil || !strings.Contains(err.Error(), "2.0 MiB long, and may have 1.0 MiB") {
+	if _, _, err := drafts[0].refs[0].open(); err == nil || !strings.Contains(err.Error(), "2.0 MiB, and the limit is 1.0 MiB") {
 		t.Error(err)
 	}
 	drafts, err = parseSpecs([]byte("name: a\nimage: {kernel: big.nix}"), "f", dir)

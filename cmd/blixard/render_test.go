@@ -118,7 +118,7 @@ func TestRenderRefuses(t *testing.T) {
 		"name: a\nhypervisor: firecracker\nnixos: {networks: [user: {}]}":          "no support for user network in Firecracker",
 		"name: a\nhypervisor: qemu\nmemory_mib: 2048\nnixos: {}":                   "QEMU hangs with exactly 2048 MiB",
 		"name: a\nnixos: {modules: [{file: ./nothing.nix}]}":                       "no such file",
-		"name: a\nnixos: {modules: [{file: 'sha256:00'}]}":                         "render asks none",
+		"name: a\nnixos: {modules: [{file: 'sha256:00'}]}":                         "works offline",
 		"name: a\nnixos: {modules: [{inline: a, file: b}]}":                        "nixos.modules[0] has either inline or file",
 		"name: a\nflake: {packed: .}":                                              "flake.nix is missing",
 		"name: a\nnixos: {volumes: [{data: {path: x.img, size: 1}}]}":              `did you mean "size_mib"?`,

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"maps"
@@ -103,7 +104,7 @@ func (c *VMCreateCmd) draft() (*draft, error) {
 		return nil, err
 	}
 	if d.spec.Source == nil {
-		return nil, failure.Usagef("a VM needs --flake REF, or --kernel WHAT (and mostly --initrd or --disk), or --process -- PROGRAM, or all of it in a file: -f FILE")
+		return nil, failure.Usagef("a VM needs one of --image NAME, --flake REF, --kernel FILE, --process -- PROGRAM and -f FILE")
 	}
 	return d, nil
 }
@@ -172,7 +173,7 @@ func healthFlag(text string, old *logv1.Health) (*logv1.Health, error) {
 	}
 	var port uint64
 	if u.Scheme == "tcp" || u.Scheme == "http" {
-		if port, err = strconv.ParseUint(failure.Or(u.Port(), map[string]string{"http": "80"}[u.Scheme]), 10, 16); err != nil {
+		if port, err = strconv.ParseUint(cmp.Or(u.Port(), map[string]string{"http": "80"}[u.Scheme]), 10, 16); err != nil {
 			return nil, failure.Usagef("--health %s: want a port, as in %s://127.0.0.1:8080", text, u.Scheme)
 		}
 	}
@@ -342,7 +343,7 @@ func (d *draft) flake(text string) error {
 	path, local := localFlake(where)
 	if !local {
 		if !strings.Contains(where, ":") {
-			next := "give a folder as ./" + where
+			next := "write a directory as ./" + where
 			if strings.Contains(where, "/") {
 				next += ", or github:" + where
 			}
@@ -362,7 +363,7 @@ func localFlake(ref string) (string, bool) {
 	path, said := strings.CutPrefix(ref, "path:")
 	if said || path == "" || path == "." || path == ".." ||
 		strings.HasPrefix(path, "./") || strings.HasPrefix(path, "../") || strings.HasPrefix(path, "/") {
-		return failure.Or(path, "."), true
+		return cmp.Or(path, "."), true
 	}
 	return ref, false
 }
@@ -387,7 +388,7 @@ func (d *draft) disk(text string) (*logv1.Disk, error) {
 			}
 			disk.SizeMib = n
 		default:
-			return nil, failure.Usagef("--disk %s: %q is none of name=N, source=WHAT, size=MIB, ro", text, part)
+			return nil, failure.Usagef("--disk %s: %q is not one of name=N, source=IMAGE, size=MIB, ro", text, part)
 		}
 	}
 	return disk, nil

@@ -158,10 +158,10 @@ func (r *specReader) read(n *yaml.Node) (*draft, error) {
 			continue
 		}
 		if r.draft.name != "" {
-			return nil, r.fail(k, "name is there twice")
+			return nil, r.fail(k, "name occurs twice")
 		}
 		if v.Kind != yaml.ScalarNode || v.Value == "" {
-			return nil, r.fail(v, "name: want a word")
+			return nil, r.fail(v, "name: want a string")
 		}
 		r.draft.name = v.Value
 	}
@@ -194,7 +194,7 @@ func (r *specReader) message(n *yaml.Node, m protoreflect.Message, path string) 
 			return r.fail(k, "unknown field %q%s", path+k.Value, guess(k.Value, fields))
 		}
 		if seen[f.FullName()] {
-			return r.fail(k, "%s is there twice", path+k.Value)
+			return r.fail(k, "%s occurs twice", path+k.Value)
 		}
 		seen[f.FullName()] = true
 		if o := f.ContainingOneof(); o != nil {
@@ -244,7 +244,7 @@ func (r *specReader) field(n *yaml.Node, m protoreflect.Message, f protoreflect.
 	}
 	if f.Name() == "ref" && isFlake(f.ContainingMessage()) {
 		if where, local := localFlake(v.String()); local {
-			return r.fail(n, "%s: %s is on this machine only; write path: %s, and it is packed", path, v, where)
+			return r.fail(n, "%s: %s is on this machine only; write path: %s to upload the directory", path, v, where)
 		}
 	}
 	m.Set(f, v)
@@ -331,7 +331,7 @@ func (r *specReader) stringMap(n *yaml.Node, m protoreflect.Map, path string) er
 		}
 		key := protoreflect.ValueOfString(k).MapKey()
 		if m.Has(key) {
-			return r.fail(n.Content[i], "%s.%s is there twice", path, k)
+			return r.fail(n.Content[i], "%s.%s occurs twice", path, k)
 		}
 		m.Set(key, protoreflect.ValueOfString(v))
 	}
@@ -381,7 +381,7 @@ func (r *specReader) scalar(n *yaml.Node, f protoreflect.FieldDescriptor, path s
 	case protoreflect.EnumKind:
 		e, ok := enumByName(f.Enum(), text)
 		if !ok {
-			return v, r.fail(n, "%s: %q is none of %s", path, text, enumNames(f.Enum()))
+			return v, r.fail(n, "%s: %q is not one of %s", path, text, enumNames(f.Enum()))
 		}
 		return protoreflect.ValueOfEnum(protoreflect.EnumNumber(e)), nil
 	}

@@ -33,7 +33,7 @@ type UpCmd struct {
 	Keep      bool          `help:"Keep the directory at the end."`
 	Lease     time.Duration `placeholder:"15s" help:"Lease duration. A shorter lease restarts lost VMs sooner (minimum 3s)."`
 	AllowPath []string      `placeholder:"DIR" help:"Directory that VMs may share (vm create --share). Repeatable."`
-	ServeFlag []string      `name:"serve-flag" sep:"none" hidden:"" help:"Given to every serve as it is."`
+	ServeFlag []string      `name:"serve-flag" sep:"none" hidden:"" help:"Flags to pass to each 'blixard serve'."`
 }
 
 // upState is DIR/up.json: what a script needs to know of the cluster.
@@ -114,7 +114,7 @@ func (u *upCluster) prepare() (err error) {
 	u.state.Keep = u.Keep || u.Dir != ""
 	if b, err := os.ReadFile(u.file()); err == nil {
 		if err := json.Unmarshal(b, &u.state); err != nil {
-			return fmt.Errorf("%s: %w; remove the folder, or name another with --dir", u.file(), err)
+			return fmt.Errorf("%s: %w; remove the directory, or name another with --dir", u.file(), err)
 		}
 		return nil
 	}
@@ -347,7 +347,7 @@ func (u *upCluster) ready(ctx context.Context) ([]*blixardv1.Node, error) {
 		}
 		select {
 		case <-ctx.Done():
-			return nil, &failure.Failure{Code: failure.ExitTimeout, What: "the cluster did not come up within " + u.g.timeout().String(), Why: waits}
+			return nil, &failure.Failure{Code: failure.ExitTimeout, What: "the cluster did not start within " + u.g.timeout().String(), Why: waits}
 		case <-time.After(50 * time.Millisecond):
 		}
 	}

@@ -28,7 +28,7 @@ func (u *upCluster) hold() error {
 	lock, err := lockUp(u.dir)
 	if err != nil {
 		u.Keep = true // it is not ours to remove
-		return fmt.Errorf("%s: another 'blixard up' keeps that cluster up: %w", u.dir, err)
+		return fmt.Errorf("%s: another 'blixard up' runs that cluster: %w", u.dir, err)
 	}
 	u.lock = lock
 	return nil
@@ -78,7 +78,7 @@ func left(dir string) string {
 	defer lock.Close()
 	for _, n := range state.Nodes {
 		if n.PID != 0 && syscall.Kill(n.PID, 0) == nil {
-			return fmt.Sprintf("A 'blixard up' was killed (%s); its node %s, process %d, has not ended yet: the next one cleans up.", dir, n.Name, n.PID)
+			return fmt.Sprintf("A 'blixard up' was killed (%s); its node %s, process %d, has not ended yet: the next 'blixard up' cleans up.", dir, n.Name, n.PID)
 		}
 	}
 	vms := 0
@@ -86,23 +86,23 @@ func left(dir string) string {
 		k, err := n.sweep()
 		vms += k
 		if err != nil {
-			return fmt.Sprintf("A 'blixard up' was killed (%s), and what it ran cannot be ended: %v", dir, err)
+			return fmt.Sprintf("A 'blixard up' was killed (%s), and its processes cannot be ended: %v", dir, err)
 		}
 	}
 	if err := os.RemoveAll(dir); err != nil {
-		return fmt.Sprintf("A 'blixard up' was killed, and its folder cannot be removed: %v", err)
+		return fmt.Sprintf("A 'blixard up' was killed, and its directory cannot be removed: %v", err)
 	}
-	ended := "Nothing of it ran any more"
+	ended := "No VMs were left"
 	if vms > 0 {
-		ended = "What it still ran was ended"
+		ended = "The remaining VMs were ended"
 	}
-	return fmt.Sprintf("A 'blixard up' was killed (%s). %s, and its folder is removed.", dir, ended)
+	return fmt.Sprintf("A 'blixard up' was killed (%s). %s, and its directory was removed.", dir, ended)
 }
 
 // sweep ends the VMs of a node that does not run, and counts those that ran.
 func (n upNode) sweep() (ran int, err error) {
 	if !strings.HasPrefix(filepath.Base(n.Run), runPrefix) {
-		return 0, fmt.Errorf("%s is no run directory of ours", n.Run)
+		return 0, fmt.Errorf("%s is not a run directory of 'blixard up'", n.Run)
 	}
 	dirs, _ := filepath.Glob(filepath.Join(n.Run, "*", "v", "*"))
 	for _, d := range dirs {

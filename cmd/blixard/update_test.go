@@ -78,7 +78,7 @@ func TestFlakePathInAFile(t *testing.T) {
 	for in, want := range map[string]string{
 		"name: a\nflake:\n  ref: ./infra":                         "f:3: flake.ref: ./infra is on this machine only; write path: ./infra",
 		"name: a\nflake:\n  ref: path:/srv/infra":                 "write path: /srv/infra",
-		"name: a\nflake: {path: a, packed: b}":                    "packed is there twice",
+		"name: a\nflake: {path: a, packed: b}":                    "packed occurs twice",
 		"name: a\nflake: {path: a, ref: 'github:a/b'}":            "flake has either packed or ref, not both",
 		"name: a\nnixos: {modules: [{file: [a]}]}":                "nixos.modules[0].file",
 		"name: a\nnixos: {volumes: [{data: {path: x, size: 1}}]}": `did you mean "size_mib"?`,
@@ -171,9 +171,9 @@ func TestBuildNotes(t *testing.T) {
 	}
 	for want, v := range map[string]*logv1.VM{
 		"": {Name: "a", Spec: &logv1.VMSpec{}, SpecGeneration: 1},
-		"Runner: /nix/store/abc-web (3.0 GiB with its dependencies), on n1|Prepared on n2; pending on n2|It should be prepared on 3 hosts, but only 1 others": nixVM(up, 3, 3, with),
-		"Spec generation 3 is being built; the VM runs with 2 until then":                                                                                     nixVM(up, 2, 2),
-		"Spec generation 3 is built, and takes effect at the next start (blixard vm restart web); the VM runs with 2":                                         nixVM(up, 2, 3),
+		"Runner: /nix/store/abc-web (3.0 GiB with its dependencies), on n1|Prepared on n2; pending on n2|The build should be prepared on 3 hosts, but only 1 others": nixVM(up, 3, 3, with),
+		"Spec generation 3 is being built; the VM runs with 2 until then":                                                                                            nixVM(up, 2, 2),
+		"Spec generation 3 is built, and takes effect at the next start (blixard vm restart web); the VM runs with 2":                                                nixVM(up, 2, 3),
 		"Spec generation 3 could not be built; the VM runs with 2: the build of x failed: error: attribute x missing ...|vm rollback web": nixVM(up, 2, 2, func(v *logv1.VM) {
 			v.Status.BuildMessage = "the build of x failed: error: attribute x missing\nerror: attribute x missing\n       at a.nix:1"
 		}),
@@ -203,9 +203,9 @@ func TestHistoryTable(t *testing.T) {
 	}
 	want := `
 GENERATION   STATE              WHAT                              MEMORY   SIZE      REPLACED   RUNNER
-3            newest, building   nixos webserver, 1 of its own     1024Mi   -         -          -
+3            newest, building   nixos webserver, 1 custom     1024Mi   -         -          -
 2            running            flake packed sha256:aaaaaaaaaaaa#web   512Mi    1.0 GiB   60m        /nix/store/abc-web
-blixard vm rollback web [--to GENERATION] takes one back.
+'blixard vm rollback web [--to GENERATION]' restores an earlier spec.
 `
 	if strings.Join(strings.Fields(b.String()), " ") != strings.Join(strings.Fields(want), " ") {
 		t.Errorf("%s", &b)

@@ -87,7 +87,7 @@ func newBackupReader(r io.Reader) (*backupReader, error) {
 func (b *backupReader) next() (*blixardv1.VMBackupPart, error) {
 	p := &blixardv1.VMBackupPart{}
 	if err := b.r.Message(p, 1<<20); err != nil {
-		return nil, fmt.Errorf("%w: a part of it does not decode: %w", errVMBackup, err)
+		return nil, fmt.Errorf("%w: decode a part: %w", errVMBackup, err)
 	}
 	if p.Part == nil {
 		return nil, fmt.Errorf("%w: a part has an unknown type", errVMBackup)

@@ -22,7 +22,7 @@ func TestWarmStart(t *testing.T) {
 	if out := c.Must(create("web", "--warm", "--network", "user", "--cmdline", "blixard.tick=100ms")...); strings.Contains(out, "Started") {
 		t.Errorf("create says what only get is asked for:\n%s", out)
 	}
-	if out := c.Must("vm", "get", "web"); !strings.Contains(out, "Started cold: it has booted") {
+	if out := c.Must("vm", "get", "web"); !strings.Contains(out, "Started cold: with a normal boot") {
 		t.Errorf("get says:\n%s", out)
 	}
 	saved := func() []string {

@@ -138,7 +138,7 @@ func Listen(address string, t *TLS) (net.Listener, error) {
 func loopback(address string) error {
 	host, _, err := net.SplitHostPort(address)
 	if err != nil {
-		return fmt.Errorf("listen: %w: use HOST:PORT, such as 127.0.0.1:7420", err)
+		return fmt.Errorf("listen: %w: use HOST:PORT, such as 127.0.0.1:7946", err)
 	}
 	ips := []net.IP{net.ParseIP(host)}
 	if ips[0] == nil && host != "" {

@@ -61,7 +61,7 @@ func FindModules(dir fs.FS) ([]Module, error) {
 		found = append(found, Module{Name: name, Data: data})
 	}
 	if len(found) == 0 {
-		return nil, fmt.Errorf("find kernel modules: %w: want a folder such as lib/modules/6.1.0-1-cloud-amd64", ErrNoModules)
+		return nil, fmt.Errorf("find kernel modules: %w: want a directory such as lib/modules/6.1.0-1-cloud-amd64", ErrNoModules)
 	}
 	return found, nil
 }

@@ -149,7 +149,7 @@ func (s *volumes) unknown() (list []*logv1.LeftDisk) {
 			continue
 		}
 		list = append(list, &logv1.LeftDisk{
-			Id: r.Uid, Disk: r.Name, Reason: "the cluster does not know this volume", Path: s.disk(r.Uid), SizeBytes: uint64(blocksOf(s.dir(r.Uid))),
+			Id: r.Uid, Disk: r.Name, Reason: "the cluster has no record of this volume", Path: s.disk(r.Uid), SizeBytes: uint64(blocksOf(s.dir(r.Uid))),
 			Format: max(r.Format, logv1.VolumeFormat_VOLUME_FORMAT_RAW), SizeMib: r.SizeMib, LeftTime: changed(s.disk(r.Uid)),
 		})
 	}

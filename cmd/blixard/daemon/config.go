@@ -227,7 +227,7 @@ func (c *Config) Validate() error {
 		return err
 	}
 	if c.Cgroup != "" && c.Cgroup != "none" && !filepath.IsAbs(c.Cgroup) {
-		return failure.Usagef("cgroup %q: want a folder below /sys/fs/cgroup, or none", c.Cgroup)
+		return failure.Usagef("cgroup %q: want a directory below /sys/fs/cgroup, or none", c.Cgroup)
 	}
 	if !slices.Contains(kvm.Uses(), c.KVM) {
 		return failure.Usagef("kvm %q: want auto, yes or no", c.KVM)

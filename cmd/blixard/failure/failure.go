@@ -1,6 +1,7 @@
 package failure
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -100,7 +101,7 @@ func AsFailure(err error) *Failure {
 		return fromConnect(err, c)
 	}
 	if errors.Is(err, context.DeadlineExceeded) {
-		return &Failure{Code: ExitTimeout, What: "timed out", Why: err.Error(), Next: "allow more with --timeout"}
+		return &Failure{Code: ExitTimeout, What: "timed out", Why: err.Error(), Next: "increase --timeout"}
 	}
 	return &Failure{Code: ExitError, What: err.Error()}
 }
@@ -135,13 +136,13 @@ func fromConnect(err error, c *connect.Error) *Failure {
 		}
 	case connect.CodeDeadlineExceeded:
 		f.Code = ExitTimeout
-		f.Next = Or(f.Next, "allow more with --timeout; repeating the command with the same --request-id is safe")
+		f.Next = cmp.Or(f.Next, "increase --timeout; repeating the command with the same --request-id is safe")
 	case connect.CodeUnavailable:
 		if detail != nil {
 			f.Code = ExitNoQuorum
-			f.Next = Or(f.Next, "'blixard cluster status' shows which servers are missing; repeating the command with the same --request-id is safe")
+			f.Next = cmp.Or(f.Next, "'blixard cluster status' shows which servers are missing; repeating the command with the same --request-id is safe")
 		} else {
-			f.Next = Or(f.Next, "check that a node runs at this address, or set --server to another node")
+			f.Next = cmp.Or(f.Next, "check that a node runs at this address, or set --server to another node")
 		}
 	}
 	return f
@@ -179,13 +180,6 @@ func IsUnanswered(err error) bool {
 		return true
 	}
 	return false
-}
-
-func Or(a, b string) string {
-	if a != "" {
-		return a
-	}
-	return b
 }
 
 // UsageError turns what kong says of a command line into a failure. Kong has

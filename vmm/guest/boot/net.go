@@ -63,7 +63,7 @@ func (n *Nets) ip(value string) error {
 	}
 	bits, size := net.IPMask(mask.AsSlice()).Size()
 	if size == 0 {
-		return errors.New("the netmask is none")
+		return errors.New("the netmask is not valid")
 	}
 	one.Addr = netip.PrefixFrom(addr, bits)
 	var err error

@@ -101,7 +101,7 @@ func (s *Store) Put(ctx context.Context, r io.Reader, digest string, size uint64
 	}
 	if err := s.write(ctx, r, path, digest, size); err != nil {
 		if errors.Is(err, unix.ENOSPC) || errors.Is(err, unix.EDQUOT) {
-			err = fmt.Errorf("%w: %s: free some on the disk of %s: %w", ErrFull, short(digest), s.dir, err)
+			err = fmt.Errorf("%w: %s: free space on the disk of %s: %w", ErrFull, short(digest), s.dir, err)
 		}
 		return err
 	}
@@ -119,7 +119,7 @@ func (s *Store) room(digest string, size uint64) error {
 	}
 	free := fs.Bavail * uint64(fs.Bsize)
 	if free < reserve || size > free-reserve {
-		return fmt.Errorf("%w: %s has %d MiB, the disk of %s has %d MiB free and keeps %d: free some",
+		return fmt.Errorf("%w: %s has %d MiB, the disk of %s has %d MiB free and reserves %d: free disk space",
 			ErrFull, short(digest), size>>20, s.dir, free>>20, reserve>>20)
 	}
 	return nil

@@ -104,11 +104,11 @@ func count() (time.Duration, error) {
 	copy(mem[program:], code)
 	region := memoryRegion{size: memory, userspace: uint64(uintptr(unsafe.Pointer(&mem[0])))}
 	if _, err := ioctl(vm, setUserMemoryRegion, unsafe.Pointer(&region), 0); err != nil {
-		return 0, fmt.Errorf("give it memory: %w", err)
+		return 0, fmt.Errorf("set up the guest's memory: %w", err)
 	}
 	vcpu, err := ioctl(vm, createVCPU, nil, 0)
 	if err != nil {
-		return 0, fmt.Errorf("give it a processor: %w", err)
+		return 0, fmt.Errorf("create a vCPU: %w", err)
 	}
 	size, err := ioctl(kvm, getVCPUMmapSize, nil, 0)
 	if err != nil {
@@ -116,7 +116,7 @@ func count() (time.Duration, error) {
 	}
 	state, err := unix.Mmap(vcpu, 0, size, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED)
 	if err != nil {
-		return 0, fmt.Errorf("see the processor's state: %w", err)
+		return 0, fmt.Errorf("map the state of the vCPU: %w", err)
 	}
 	if err := identify(kvm, vcpu); err != nil {
 		return 0, err
@@ -152,10 +152,10 @@ func identify(kvm, vcpu int) error {
 	all := make([]byte, 8+most*entry) // struct kvm_cpuid2
 	binary.LittleEndian.PutUint32(all, most)
 	if _, err := ioctl(kvm, getSupportedCPUID, unsafe.Pointer(&all[0]), 0); err != nil {
-		return fmt.Errorf("ask what a processor can be: %w", err)
+		return fmt.Errorf("read the supported CPUID: %w", err)
 	}
 	if _, err := ioctl(vcpu, setCPUID, unsafe.Pointer(&all[0]), 0); err != nil {
-		return fmt.Errorf("say what its processor is: %w", err)
+		return fmt.Errorf("set the CPUID: %w", err)
 	}
 	return nil
 }

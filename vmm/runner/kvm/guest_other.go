@@ -8,5 +8,5 @@ import (
 )
 
 func count() (time.Duration, error) {
-	return 0, errors.New("hardware virtualisation is looked for on amd64 only")
+	return 0, errors.New("hardware virtualisation is detected only on amd64")
 }

@@ -1,0 +1,94 @@
+// Package archive copies files as tar archives, with the rules of "docker cp".
+//
+// An archive has one top entry with everything else below it. The top entry is named after the
+// copied file or directory, or "." for the content of a directory. Sockets, devices and FIFOs are
+// left out.
+package archive
+
+import (
+	"archive/tar"
+	"bytes"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+)
+
+// TopName returns the name of the top entry in the archive of a path.
+func TopName(path string) string {
+	if name := filepath.Base(path); name != "/" && name != ".." {
+		return name
+	}
+	return "."
+}
+
+// Pack writes the archive of a path. With followLink, a path that is a symbolic link stands for its
+// target. Links below the path are never followed.
+func Pack(w io.Writer, path string, followLink bool) (err error) {
+	top := TopName(path)
+	if followLink {
+		if path, err = filepath.EvalSymlinks(path); err != nil {
+			return err
+		}
+	}
+	tw := tar.NewWriter(w)
+	err = filepath.Walk(path, func(file string, info fs.FileInfo, err error) error {
+		if err != nil {
+			return err
+		}
+		if info.Mode().Type()&^(fs.ModeDir|fs.ModeSymlink) != 0 {
+			if file == path {
+				return fmt.Errorf("%s is not a regular file or a directory", path)
+			}
+			return nil
+		}
+		below, err := filepath.Rel(path, file)
+		if err != nil {
+			return err
+		}
+		return packFile(tw, file, filepath.Join(top, below), info)
+	})
+	if err != nil {
+		return err
+	}
+	return tw.Close()
+}
+
+func packFile(tw *tar.Writer, file, name string, info fs.FileInfo) (err error) {
+	var target string
+	if info.Mode()&fs.ModeSymlink != 0 {
+		if target, err = os.Readlink(file); err != nil {
+			return err
+		}
+	}
+	h, err := tar.FileInfoHeader(info, target)
+	if err != nil {
+		return err
+	}
+	h.Name = name
+	if !info.Mode().IsRegular() {
+		return tw.WriteHeader(h)
+	}
+	f, err := os.Open(file)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	var content io.Reader = f
+	if h.Size <= int64(os.Getpagesize()) { // files in /proc and /sys report 0 or a page as their size
+		data, err := io.ReadAll(io.LimitReader(f, 16<<20))
+		if err != nil {
+			return err
+		}
+		content, h.Size = bytes.NewReader(data), int64(len(data))
+	}
+	if err := tw.WriteHeader(h); err != nil {
+		return err
+	}
+	if _, err = io.CopyN(tw, content, h.Size); errors.Is(err, io.EOF) {
+		return fmt.Errorf("%s became shorter while it was copied", file)
+	}
+	return err
+}

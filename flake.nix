@@ -12,14 +12,15 @@
       # The modules are a flake of their own, which needs nothing of this one.
       modules = (import ./nixflake/modules/flake.nix).outputs { };
 
-      blixard = { buildGoModule }: buildGoModule {
+      blixard = { buildGoModule, stdenv }: buildGoModule {
         pname = "blixard";
         version = self.shortRev or "dirty";
         src = self;
         # Changes with go.sum (go mod vendor -o DIR && nix hash path DIR); nix prints
         # the right one when it is stale.
         vendorHash = "sha256-cGNn5rvA4DUU82Dio3zNtOs+1ihyFdkRSCAoxD+PSWI=";
-        subPackages = [ "cmd/blixard" "cmd/blixard-shim" "cmd/blixard-sim" ];
+        subPackages = [ "cmd/blixard" "cmd/blixard-shim" "cmd/blixard-sim" ]
+          ++ lib.optional stdenv.hostPlatform.isx86_64 "cmd/blixard-guest";
         env.CGO_ENABLED = 0;
         meta = {
           description = "One machine out of many, for microVMs";

@@ -41,12 +41,13 @@ var may = map[string][]string{
 	// The real world.
 	"core/bolt":             {"core"},
 	"vmm/guest":             {},
-	"vmm/guest/agent":       {},
+	"vmm/guest/agent":       {"vmm/guest/archive"},
+	"vmm/guest/archive":     {},
 	"vmm/guest/hostkernel":  {"core/vmspec", "vmm/guest"},
 	"vmm/guest/boot":        {},
 	"vmm/guest/marks":       {},
 	"vmm/guest/tsc":         {},
-	"vmm/guest/container":   {},
+	"vmm/guest/container":   {"vmm/guest/archive"},
 	"vmm/oci/erofs":         {},
 	"vmm/oci":               {"vmm/oci/erofs"},
 	"vmm/runner/*":          {"vmm/shim/*", "core", "vmm", "vmm/shim", "vmm/guest/*", "vmm/runner/*", "proto/blixard/log/v1"},
@@ -60,10 +61,10 @@ var may = map[string][]string{
 	"rpc/client":            {"proto/blixard/v1", "proto/blixard/v1/blixardv1connect", "rpc/mtls", "rpc/apierr", "proto/blixard/log/v1", "proto/blixard/log/v1/logv1connect"},
 	"rpc/client/controller": {"rpc/client", "proto/blixard/v1"},
 	"rpc/resource":          {"core/hypervisor", "core/text", "core/cluster", "core/vmspec", "proto/blixard/log/v1", "proto/blixard/v1"},
-	"rpc":                   {"vmm/oci", "vmm/guest/hostkernel", "core/text", "rpc/resource", "proto/blixard/v1", "proto/blixard/v1/blixardv1connect", "rpc/client", "core", "core/cluster", "core/diskimage", "core/vmspec", "rpc/socket", "rpc/mtls", "rpc/apierr", "rpc/peer", "proto/blixard/log/v1", "proto/blixard/log/v1/logv1connect"},
+	"rpc":                   {"vmm/oci", "vmm/guest/agent", "vmm/guest/hostkernel", "core/text", "rpc/resource", "proto/blixard/v1", "proto/blixard/v1/blixardv1connect", "rpc/client", "core", "core/cluster", "core/diskimage", "core/vmspec", "rpc/socket", "rpc/mtls", "rpc/apierr", "rpc/peer", "proto/blixard/log/v1", "proto/blixard/log/v1/logv1connect"},
 	"vmm/shim/*":            {"vmm/shim", "vmm/shim/*"},
 	"cmd/blixard/failure":   {"rpc/apierr"},
-	"cmd/blixard/daemon":    {"proto/blixard/v1", "proto/blixard/v1/blixardv1connect", "vmm/oci", "vmm/guest/hostkernel", "rpc/client", "cmd/blixard/failure", "core", "core/bolt", "core/cluster", "core/vmspec", "rpc/socket", "rpc/mtls", "nixflake", "rpc", "rpc/apierr", "rpc/peer", "vmm", "vmm/runner", "vmm/runner/*", "vmm/shim/*", "proto/blixard/log/v1", "proto/blixard/log/v1/logv1connect"},
+	"cmd/blixard/daemon":    {"proto/blixard/v1", "proto/blixard/v1/blixardv1connect", "vmm/oci", "proto/blixard/v1", "vmm/guest/agent", "vmm/guest/hostkernel", "rpc/client", "cmd/blixard/failure", "core", "core/bolt", "core/cluster", "core/vmspec", "rpc/socket", "rpc/mtls", "nixflake", "rpc", "rpc/apierr", "rpc/peer", "vmm", "vmm/runner", "vmm/runner/*", "vmm/shim/*", "proto/blixard/log/v1", "proto/blixard/log/v1/logv1connect"},
 	"cmd/blixard":           {"vmm/oci", "proto/blixard/v1", "rpc/resource", "rpc/client", "cmd/blixard/failure", "core/vmspec", "cmd/blixard/daemon", "rpc/socket", "rpc/mtls", "vmm/shim/*", "core", "core/bolt", "core/cluster", "core/diskimage", "core/hypervisor", "rpc", "vmm", "vmm/shim", "vmm/guest/*", "vmm/runner", "vmm/runner/*", "nixflake", "proto/blixard/log/v1", "proto/blixard/log/v1/logv1connect"},
 	"cmd/blixard-shim":      {"vmm/shim/shimproc"},
 	"cmd/blixard-guest":     {"vmm/guest/*"},
@@ -74,7 +75,7 @@ var may = map[string][]string{
 }
 
 // pure packages decide. Nothing in them can tell the time, wait, or meet chance.
-var pure = []string{"core", "core/cluster", "core/diskimage", "core/hypervisor", "core/schedule", "core/text", "core/vmspec", "vmm", "vmm/shim", "vmm/guest/agent"}
+var pure = []string{"core", "core/cluster", "core/diskimage", "core/hypervisor", "core/schedule", "core/text", "core/vmspec", "vmm", "vmm/shim"}
 
 var impure = []string{
 	"time", "os", "net", "net/http", "sync", "sync/atomic", "math/rand", "math/rand/v2", "crypto/rand", "context",

@@ -12,7 +12,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
-	"github.com/blixard/blixard/proto/blixard/log/v1/logv1connect"
+	"github.com/blixard/blixard/proto/blixard/v1/blixardv1connect"
 	"github.com/blixard/blixard/rpc/apierr"
 )
 
@@ -24,9 +24,7 @@ type account struct{ *Server }
 // quiet are procedures that change nothing in the cluster and come in floods, a key
 // or a piece of a file at a time.
 var quiet = map[string]bool{
-	logv1connect.GuestServiceReadFileProcedure:     true,
-	logv1connect.GuestServiceWriteFileProcedure:    true,
-	logv1connect.GuestServiceWriteConsoleProcedure: true,
+	blixardv1connect.GuestServiceWriteVMConsoleProcedure: true,
 }
 
 // note is what is found out about a request on its way.

@@ -48,6 +48,9 @@ func (s *Server) forward(next http.Handler) http.Handler {
 			r.Out.URL.Scheme = s.cfg.TLS.Scheme()
 			r.Out.URL.Host = "server"
 			r.Out.Host = ""
+			if r.In.ProtoMajor == 2 && r.Out.Body != nil {
+				r.Out.Body = r.In.Body // the proxy's wrapper ignores Close, so the answer would end only after the client's input
+			}
 			r.Out.Header.Set(principalHeader, callerOf(r.In.Context()).principal)
 		},
 		ErrorHandler: func(w http.ResponseWriter, r *http.Request, err error) {
@@ -97,6 +100,9 @@ func (f *fallback) RoundTrip(r *http.Request) (*http.Response, error) {
 	t := f.h1
 	if r.ProtoMajor == 2 || strings.HasPrefix(r.Header.Get("Content-Type"), "application/grpc") {
 		t = f.h2
+	}
+	if client.IsDuplex(r) {
+		t = f.s.duplex
 	}
 	if r.ProtoMajor != 1 || r.Body == nil {
 		return f.cursor.Send(t, r, addresses)

@@ -15,24 +15,23 @@ import (
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/proto/blixard/log/v1/logv1connect"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/blixard/v1/blixardv1connect"
 	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/client"
+	"github.com/blixard/blixard/vmm/guest/agent"
 )
 
-// guests is GuestService. A server finds a VM's host in its own copy of the state, so
-// that guests can be reached without a quorum, and calls the same procedure there,
-// with the VM's uid beside it: then it is the host's to do.
+// guests is GuestService. A server finds a VM's host in its own copy of the state, so that guests can
+// be reached without a quorum. It then calls the same procedure on that host, with the VM's uid.
 type guests struct{ *Server }
 
-// Guests is what is asked of the VMs that live on this host. The errors are for
-// people, but for a context's.
+// Guests reaches the VMs on this host. Users see the texts of the errors.
 type Guests interface {
-	// Stats lists those that live, without their names.
-	Stats(ctx context.Context) []*logv1.VMStats
-	Exec(ctx context.Context, uid string, r *logv1.ExecRequest) (*logv1.ExecResponse, error)
-	ReadFile(ctx context.Context, uid string, r *logv1.ReadFileRequest) (*logv1.ReadFileResponse, error)
-	WriteFile(ctx context.Context, uid string, r *logv1.WriteFileRequest) error
+	// Stats lists the running VMs, without their names.
+	Stats(ctx context.Context) []*blixardv1.VMStats
+	// WithAgent waits until the agent of a VM responds, and calls do with its connection.
+	WithAgent(ctx context.Context, uid string, do func(*agent.Client) error) error
 	WriteConsole(ctx context.Context, uid string, data []byte) error
 }
 
@@ -49,63 +48,20 @@ func hereOnly(ctx context.Context, h http.Header) (uid string) {
 	return uid
 }
 
-const (
-	maxStdin = 512 << 10
-	maxPiece = 256 << 10
-	maxTyped = 64 << 10
-	maxExec  = 3_600_000
-)
+const maxTyped = 64 << 10
 
-func (s guests) Exec(ctx context.Context, req *connect.Request[logv1.ExecRequest]) (*connect.Response[logv1.ExecResponse], error) {
-	m := req.Msg
-	switch {
-	case len(m.Argv) == 0 || m.Argv[0] == "":
-		return nil, apierr.Wire(apierr.Refuse(logv1.ErrorCode_ERROR_CODE_INVALID, "argv", "the program is missing", "use a program and its arguments"), "")
-	case len(m.Stdin) > maxStdin:
-		return nil, apierr.Wire(apierr.Refuse(logv1.ErrorCode_ERROR_CODE_INVALID, "stdin", fmt.Sprintf("%d bytes are too many", len(m.Stdin)), "give at most 524288; copy what is longer into a file of the guest"), "")
-	case m.TimeoutMs > maxExec:
-		return nil, apierr.Wire(apierr.Refuse(logv1.ErrorCode_ERROR_CODE_INVALID, "timeout_ms", fmt.Sprintf("%d is too long", m.TimeoutMs), "give at most 3600000"), "")
-	}
-	return guestCall(ctx, s, m.Name, req, s.awake, logv1connect.GuestServiceClient.Exec, func(uid string) (*logv1.ExecResponse, error) {
-		return s.cfg.Guests.Exec(ctx, uid, m)
-	})
-}
-
-func (s guests) ReadFile(ctx context.Context, req *connect.Request[logv1.ReadFileRequest]) (*connect.Response[logv1.ReadFileResponse], error) {
-	if err := guestPath(req.Msg.Path); err != nil {
-		return nil, err
-	}
-	return guestCall(ctx, s, req.Msg.Name, req, s.awake, logv1connect.GuestServiceClient.ReadFile, func(uid string) (*logv1.ReadFileResponse, error) {
-		return s.cfg.Guests.ReadFile(ctx, uid, req.Msg)
-	})
-}
-
-func (s guests) WriteFile(ctx context.Context, req *connect.Request[logv1.WriteFileRequest]) (*connect.Response[logv1.WriteFileResponse], error) {
-	if err := guestPath(req.Msg.Path); err != nil {
-		return nil, err
-	}
-	if n := len(req.Msg.Data); n > maxPiece {
-		return nil, apierr.Wire(apierr.Refuse(logv1.ErrorCode_ERROR_CODE_INVALID, "data", fmt.Sprintf("%d bytes are too many", n), "give at most 262144 at a time"), "")
-	}
-	return guestCall(ctx, s, req.Msg.Name, req, s.awake, logv1connect.GuestServiceClient.WriteFile, func(uid string) (*logv1.WriteFileResponse, error) {
-		return &logv1.WriteFileResponse{}, s.cfg.Guests.WriteFile(ctx, uid, req.Msg)
-	})
-}
-
-func (s guests) WriteConsole(ctx context.Context, req *connect.Request[logv1.WriteConsoleRequest]) (*connect.Response[logv1.WriteConsoleResponse], error) {
+func (s guests) WriteVMConsole(ctx context.Context, req *connect.Request[blixardv1.WriteVMConsoleRequest]) (*connect.Response[blixardv1.WriteVMConsoleResponse], error) {
 	if n := len(req.Msg.Data); n > maxTyped {
-		return nil, apierr.Wire(apierr.Refuse(logv1.ErrorCode_ERROR_CODE_INVALID, "data", fmt.Sprintf("%d bytes are too many", n), "give at most 65536 at a time"), "")
+		return nil, invalidField("data", fmt.Sprintf("%d bytes are too many", n), "send at most 65536 at a time")
 	}
-	return guestCall(ctx, s, req.Msg.Name, req, s.whatever, logv1connect.GuestServiceClient.WriteConsole, func(uid string) (*logv1.WriteConsoleResponse, error) {
-		return &logv1.WriteConsoleResponse{}, s.cfg.Guests.WriteConsole(ctx, uid, req.Msg.Data)
+	return connect.NewResponse(&blixardv1.WriteVMConsoleResponse{}), s.callGuest(ctx, guestCall{
+		name: req.Msg.Name, header: req.Header(),
+		local: func(ctx context.Context, uid string) error { return s.cfg.Guests.WriteConsole(ctx, uid, req.Msg.Data) },
+		remote: func(ctx context.Context, host blixardv1connect.GuestServiceClient) error {
+			_, err := host.WriteVMConsole(ctx, connect.NewRequest(req.Msg))
+			return err
+		},
 	})
-}
-
-func guestPath(path string) error {
-	if !strings.HasPrefix(path, "/") || strings.ContainsRune(path, 0) {
-		return apierr.Wire(apierr.Refuse(logv1.ErrorCode_ERROR_CODE_INVALID, "path", fmt.Sprintf("%.100q is not an absolute path", path), "begin it with /"), "")
-	}
-	return nil
 }
 
 // awake refuses a VM that is paused: no agent answers in it, and whoever asks would wait
@@ -125,53 +81,87 @@ func asleep(vm *logv1.VM) bool {
 	return vm.GetPaused() && vm.GetStatus().GetPhase() == logv1.Phase_PHASE_PAUSED
 }
 
-// whatever refuses nothing: a console is its hypervisor's, and hears what is typed once
-// its guest goes on.
-func (s guests) whatever(context.Context, *logv1.VM) error { return nil }
+// guestCall is a call that the host of a VM carries out.
+type guestCall struct {
+	name, uid string // an empty uid matches each VM
+	header    http.Header
+	// One of local and withAgent is set, and is called on the host.
+	local     func(ctx context.Context, uid string) error
+	withAgent func(context.Context, *agent.Client) error
+	// remote is called on other nodes.
+	remote func(context.Context, blixardv1connect.GuestServiceClient) error
+}
 
-// guestCall does something with a VM on its host: here, or there. The first node that
-// hears of it asks whether it may.
-func guestCall[Req, Resp any](ctx context.Context, s guests, name string, req *connect.Request[Req],
-	may func(context.Context, *logv1.VM) error,
-	there func(logv1connect.GuestServiceClient, context.Context, *connect.Request[Req]) (*connect.Response[Resp], error),
-	here func(uid string) (*Resp, error),
-) (*connect.Response[Resp], error) {
-	uid := hereOnly(ctx, req.Header())
-	if uid == "" {
-		vm, host, err := s.guest(ctx, name)
-		if err != nil {
-			return nil, apierr.Wire(err, "")
-		}
-		if err := may(ctx, vm); err != nil {
-			return nil, apierr.Wire(err, "")
-		}
-		if host.Id != s.cfg.Backend.Status().Identity.ID {
-			return passOn(ctx, s, host, vm, req, there)
-		}
-		uid = vm.Uid
+// callGuest carries out a call on the VM's host, and returns an error for the client.
+func (s guests) callGuest(ctx context.Context, call guestCall) error {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	defer context.AfterFunc(s.stopping, cancel)()
+	switch err := s.routeCall(ctx, call); {
+	case err != nil && s.stopping.Err() != nil:
+		return apierr.Wire(s.stoppingError(), "")
+	case err == nil || errors.As(err, new(*connect.Error)):
+		return err
+	default:
+		return apierr.Wire(err, "")
 	}
-	if s.cfg.Guests == nil {
-		return nil, apierr.Wire(notHere(name, "this node does not run VMs (started with --role server)"), "")
+}
+
+func (s guests) routeCall(ctx context.Context, call guestCall) error {
+	if uid := hereOnly(ctx, call.header); uid != "" {
+		return s.callLocally(ctx, uid, call)
 	}
-	out, err := here(uid)
-	if err != nil && ctx.Err() == nil {
-		err = notHere(name, err.Error())
+	vm, host, err := s.guest(ctx, call.name, call.uid)
+	if err == nil && call.withAgent != nil {
+		err = s.awake(ctx, vm)
 	}
-	return answer(out, "", err)
+	if err != nil {
+		return err
+	}
+	if host.Id == s.cfg.Backend.Status().Identity.ID {
+		return s.callLocally(ctx, vm.Uid, call)
+	}
+	err = call.remote(ctx, s.hostClient(ctx, host, vm.Uid))
+	if err != nil && !connect.IsWireError(err) && ctx.Err() == nil {
+		return apierr.Refuse(logv1.ErrorCode_ERROR_CODE_NO_QUORUM, "", fmt.Sprintf("the VM %s is on the host %s (%s), which does not respond: %v", vm.Name, host.Name, host.Address, errors.Unwrap(err)),
+			"see 'blixard node get "+host.Name+"'; repeat the command when the VM has moved")
+	}
+	return err
+}
+
+func (s guests) callLocally(ctx context.Context, uid string, call guestCall) (err error) {
+	switch {
+	case s.cfg.Guests == nil:
+		err = errors.New("this node does not run VMs (started with --role server)")
+	case call.local != nil:
+		err = call.local(ctx, uid)
+	default:
+		err = s.cfg.Guests.WithAgent(ctx, uid, func(c *agent.Client) error { return call.withAgent(ctx, c) })
+	}
+	switch {
+	case err == nil || ctx.Err() != nil || errors.As(err, new(*connect.Error)):
+		return err
+	case errors.As(err, new(agent.Error)):
+		return apierr.Refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "", fmt.Sprintf("in the VM %s: %v", call.name, err), "")
+	}
+	return notHere(call.name, err.Error())
 }
 
 func notHere(name, why string) *apierr.Refusal {
-	return apierr.Refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "", fmt.Sprintf("the VM %s: %s", name, why), "'blixard vm get "+name+"' says how it is")
+	return apierr.Refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "", fmt.Sprintf("the VM %s: %s", name, why), "'blixard vm get "+name+"' shows its state")
 }
 
 // guest is a VM and the node that it is placed on.
-func (s guests) guest(ctx context.Context, name string) (*logv1.VM, *logv1.Node, error) {
+func (s guests) guest(ctx context.Context, name, uid string) (*logv1.VM, *logv1.Node, error) {
 	v := vms(s)
 	one, err := v.find(ctx, name, true)
-	if err != nil || one.Node == nil { // our own copy may lag
+	if err != nil || one.Node == nil || uid != "" && uid != one.VM.Uid { // our own copy may lag
 		if one, err = v.find(ctx, name, false); err != nil {
 			return nil, nil, err
 		}
+	}
+	if uid != "" && uid != one.VM.Uid {
+		return nil, nil, apierr.Refuse(logv1.ErrorCode_ERROR_CODE_NOT_FOUND, "uid", "the VM "+name+" has another uid", "")
 	}
 	if one.Node == nil {
 		return nil, nil, apierr.Refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "", fmt.Sprintf("the VM %s has no host", name), "'blixard vm explain "+name+"' shows the reason")
@@ -179,35 +169,31 @@ func (s guests) guest(ctx context.Context, name string) (*logv1.VM, *logv1.Node,
 	return one.VM, one.Node, nil
 }
 
-// passOn asks the VM's host.
-func passOn[Req, Resp any](ctx context.Context, s guests, host *logv1.Node, vm *logv1.VM, req *connect.Request[Req],
-	there func(logv1connect.GuestServiceClient, context.Context, *connect.Request[Req]) (*connect.Response[Resp], error),
-) (*connect.Response[Resp], error) {
-	next := connect.NewRequest(req.Msg)
-	next.Header().Set(guestHeader, vm.Uid)
-	next.Header().Set(principalHeader, callerOf(ctx).principal)
-	r, err := there(s.at(host), ctx, next)
-	if err != nil && !connect.IsWireError(err) && ctx.Err() == nil { // it was not the host who said so
-		err = apierr.Wire(apierr.Refuse(logv1.ErrorCode_ERROR_CODE_NO_QUORUM, "", fmt.Sprintf("the VM %s is on the host %s (%s), which does not respond: %v", vm.Name, host.Name, host.Address, errors.Unwrap(err)),
-			"see 'blixard node get "+host.Name+"'; repeat the command when the VM has moved"), "")
-	}
-	if err != nil {
-		return nil, err
-	}
-	return connect.NewResponse(r.Msg), nil
+// hostClient returns the GuestService of a host, for calls about the VM with a uid.
+func (s guests) hostClient(ctx context.Context, host *logv1.Node, uid string) blixardv1connect.GuestServiceClient {
+	return blixardv1connect.NewGuestServiceClient(hostCaller{s.Server, uid, callerOf(ctx).principal}, s.cfg.TLS.Scheme()+"://"+host.Address, client.Plain())
 }
 
-// at is the GuestService of another node.
-func (s guests) at(n *logv1.Node) logv1connect.GuestServiceClient {
-	return logv1connect.NewGuestServiceClient(s.call, s.cfg.TLS.Scheme()+"://"+n.Address, client.Plain())
+type hostCaller struct {
+	server         *Server
+	uid, principal string
+}
+
+func (c hostCaller) Do(r *http.Request) (*http.Response, error) {
+	r.Header.Set(guestHeader, c.uid)
+	r.Header.Set(principalHeader, c.principal)
+	if client.IsDuplex(r) {
+		return c.server.duplex.RoundTrip(r)
+	}
+	return c.server.call.Do(r)
 }
 
 // statsPatience is how long a host is waited for that may be dead.
 const statsPatience = 3 * time.Second
 
-func (s guests) Stats(ctx context.Context, req *connect.Request[logv1.StatsRequest]) (*connect.Response[logv1.StatsResponse], error) {
+func (s guests) ListVMStats(ctx context.Context, req *connect.Request[blixardv1.ListVMStatsRequest]) (*connect.Response[blixardv1.ListVMStatsResponse], error) {
 	if hereOnly(ctx, req.Header()) != "" {
-		out := &logv1.StatsResponse{}
+		out := &blixardv1.ListVMStatsResponse{}
 		if s.cfg.Guests != nil {
 			out.Vms = s.cfg.Guests.Stats(ctx)
 		}
@@ -222,7 +208,7 @@ func (s guests) Stats(ctx context.Context, req *connect.Request[logv1.StatsReque
 }
 
 // stats asks all hosts that have a VM that is wanted.
-func (s guests) stats(ctx context.Context, view *cluster.State, names []string) (*logv1.StatsResponse, error) {
+func (s guests) stats(ctx context.Context, view *cluster.State, names []string) (*blixardv1.ListVMStatsResponse, error) {
 	for _, n := range names {
 		if view.VM(n) == nil {
 			return nil, notFound(text.VMNotFound, n)
@@ -239,7 +225,7 @@ func (s guests) stats(ctx context.Context, view *cluster.State, names []string) 
 	defer cancel()
 	var wait sync.WaitGroup
 	var mu sync.Mutex
-	out := &logv1.StatsResponse{}
+	out := &blixardv1.ListVMStatsResponse{}
 	for id := range hosts {
 		host := view.Node(id)
 		if host == nil {
@@ -250,7 +236,7 @@ func (s guests) stats(ctx context.Context, view *cluster.State, names []string) 
 			mu.Lock()
 			defer mu.Unlock()
 			if err != nil {
-				out.Silent = append(out.Silent, host.Name)
+				out.UnreachableNodes = append(out.UnreachableNodes, host.Name)
 				return
 			}
 			for _, u := range list {
@@ -259,27 +245,25 @@ func (s guests) stats(ctx context.Context, view *cluster.State, names []string) 
 					continue
 				}
 				u.Name, u.Node = vm.Name, host.Name
-				u.Vcpus, u.MemoryMib = max(vm.GetPlacement().GetVcpus(), 1), vm.GetPlacement().GetMemoryMib()
+				u.Vcpus, u.MemoryBytes = max(vm.GetPlacement().GetVcpus(), 1), vm.GetPlacement().GetMemoryMib()<<20
 				out.Vms = append(out.Vms, u)
 			}
 		})
 	}
 	wait.Wait()
-	slices.Sort(out.Silent)
-	slices.SortFunc(out.Vms, func(a, b *logv1.VMStats) int { return strings.Compare(a.Name+" "+a.Node, b.Name+" "+b.Node) })
+	slices.Sort(out.UnreachableNodes)
+	slices.SortFunc(out.Vms, func(a, b *blixardv1.VMStats) int { return strings.Compare(a.Name+" "+a.Node, b.Name+" "+b.Node) })
 	return out, nil
 }
 
-func (s guests) statsOf(ctx context.Context, host *logv1.Node) ([]*logv1.VMStats, error) {
+func (s guests) statsOf(ctx context.Context, host *logv1.Node) ([]*blixardv1.VMStats, error) {
 	if host.Id == s.cfg.Backend.Status().Identity.ID {
 		if s.cfg.Guests == nil {
 			return nil, nil
 		}
 		return s.cfg.Guests.Stats(ctx), nil
 	}
-	req := connect.NewRequest(&logv1.StatsRequest{})
-	req.Header().Set(guestHeader, allGuests)
-	r, err := s.at(host).Stats(ctx, req)
+	r, err := s.hostClient(ctx, host, allGuests).ListVMStats(ctx, connect.NewRequest(&blixardv1.ListVMStatsRequest{}))
 	if err != nil {
 		return nil, err
 	}

@@ -1,41 +1,53 @@
 package rpc
 
 import (
+	"bytes"
 	"context"
-	"errors"
+	"fmt"
+	"net"
 	"strings"
 	"testing"
 
 	"connectrpc.com/connect"
 
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
-	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/client"
+	"github.com/blixard/blixard/vmm/guest/agent"
 )
 
 // fakeGuests says what it was asked.
 type fakeGuests struct {
 	node  string
-	stats []*logv1.VMStats
+	stats []*blixardv1.VMStats
 	typed []string
 }
 
-func (g *fakeGuests) Stats(context.Context) []*logv1.VMStats { return g.stats }
+func (g *fakeGuests) Stats(context.Context) []*blixardv1.VMStats { return g.stats }
 
-func (g *fakeGuests) Exec(_ context.Context, uid string, r *logv1.ExecRequest) (*logv1.ExecResponse, error) {
-	if r.Argv[0] == "nothing" {
-		return nil, errors.New("no agent answers in it")
+// WithAgent connects to a real agent, which runs programs on this machine.
+func (g *fakeGuests) WithAgent(_ context.Context, uid string, do func(*agent.Client) error) error {
+	host, guest := net.Pipe()
+	go (&agent.Server{Defaults: agent.Command{Env: []string{"GUEST=" + g.node + " " + uid}}}).Serve(guest)
+	c := agent.NewClient(host)
+	defer c.Close()
+	return do(c)
+}
+
+// execVM returns the output of a program, followed by its exit code.
+func execVM(ctx context.Context, c *client.Client, start *blixardv1.ExecVMStart, input string) (string, error) {
+	stream := c.API.Guest.ExecVM(ctx)
+	defer stream.CloseResponse()
+	stream.Send(&blixardv1.ExecVMRequest{Part: &blixardv1.ExecVMRequest_Start{Start: start}})
+	for out := ""; ; {
+		m, err := stream.Receive()
+		if out += string(m.GetStdout()); err != nil || m.GetExit() != nil {
+			return fmt.Sprint(out, m.GetExit().GetExitCode()), err
+		}
+		if m.GetStarted() {
+			stream.Send(&blixardv1.ExecVMRequest{Part: &blixardv1.ExecVMRequest_Stdin{Stdin: []byte(input)}})
+			stream.CloseRequest()
+		}
 	}
-	return &logv1.ExecResponse{ExitCode: 7, Stdout: []byte(g.node + " " + uid + " " + strings.Join(r.Argv, " "))}, nil
-}
-
-func (g *fakeGuests) ReadFile(_ context.Context, _ string, r *logv1.ReadFileRequest) (*logv1.ReadFileResponse, error) {
-	return &logv1.ReadFileResponse{Data: []byte(r.Path), End: true}, nil
-}
-
-func (g *fakeGuests) WriteFile(context.Context, string, *logv1.WriteFileRequest) error {
-	return errors.New("the disk is full")
 }
 
 func (g *fakeGuests) WriteConsole(_ context.Context, uid string, data []byte) error {
@@ -62,40 +74,43 @@ func TestGuestsThroughAnyNode(t *testing.T) {
 		for _, n := range all {
 			if n.id == w.state.VM(r.Msg.Name).Placement.NodeId {
 				names[name] = n
-				n.guests.stats = append(n.guests.stats, &logv1.VMStats{Uid: r.Msg.Uid, CpuNs: 5, TimeNs: 9})
+				n.guests.stats = append(n.guests.stats, &blixardv1.VMStats{Uid: r.Msg.Uid, ProcessCount: 5})
 			}
 		}
 	}
 	for _, asked := range all {
-		k := client(asked).Guest
+		k := client(asked).API.Guest
 		for name, host := range names {
-			r, err := k.Exec(ctx, connect.NewRequest(&logv1.ExecRequest{Name: name, Argv: []string{"do", "it"}}))
-			if err != nil || r.Msg.ExitCode != 7 || !strings.HasPrefix(string(r.Msg.Stdout), host.name+" 1-") || !strings.HasSuffix(string(r.Msg.Stdout), " do it") {
-				t.Errorf("%s asked about %s on %s: %v, %v", asked.name, name, host.name, r, err)
+			start := &blixardv1.ExecVMStart{Name: name, Argv: []string{"sh", "-c", "echo $GUEST; cat; exit 7"}}
+			if out, err := execVM(ctx, client(asked), start, "input "); err != nil || !strings.HasPrefix(out, host.name+" 1-") || !strings.HasSuffix(out, "\ninput 7") {
+				t.Errorf("%s asked about %s on %s: %q, %v", asked.name, name, host.name, out, err)
 			}
-			if _, err := k.WriteConsole(ctx, connect.NewRequest(&logv1.WriteConsoleRequest{Name: name, Data: []byte(asked.name)})); err != nil {
+			start.Uid = "1-999"
+			if _, err := execVM(ctx, client(asked), start, ""); connect.CodeOf(err) != connect.CodeNotFound {
+				t.Errorf("with another uid: %v", err)
+			}
+			if _, err := k.WriteVMConsole(ctx, connect.NewRequest(&blixardv1.WriteVMConsoleRequest{Name: name, Data: []byte(asked.name)})); err != nil {
 				t.Error(err)
 			}
-			_, err = k.Exec(ctx, connect.NewRequest(&logv1.ExecRequest{Name: name, Argv: []string{"nothing"}}))
-			if d, _ := apierr.Refused(err); connect.CodeOf(err) != connect.CodeFailedPrecondition || !strings.Contains(d.GetMessage(), name+": no agent answers") {
-				t.Errorf("%s asked about %s: %v", asked.name, name, err)
+			upload := k.CopyToVM(ctx)
+			upload.Send(&blixardv1.CopyToVMRequest{Part: &blixardv1.CopyToVMRequest_Header{Header: &blixardv1.CopyToVMHeader{Name: name, Path: t.TempDir()}}})
+			for upload.Send(&blixardv1.CopyToVMRequest{Part: &blixardv1.CopyToVMRequest_Data{Data: bytes.Repeat([]byte("x"), 100_000)}}) == nil {
 			}
-			_, err = k.WriteFile(ctx, connect.NewRequest(&logv1.WriteFileRequest{Name: name, Path: "/x"}))
-			if d, _ := apierr.Refused(err); !strings.Contains(d.GetMessage(), "the disk is full") {
-				t.Errorf("write: %v", err)
+			if _, err := upload.CloseAndReceive(); connect.CodeOf(err) != connect.CodeFailedPrecondition || !strings.Contains(err.Error(), name+": archive/tar: invalid") {
+				t.Errorf("%s, an endless invalid archive for %s: %v", asked.name, name, err)
 			}
 		}
-		r, err := k.Stats(ctx, connect.NewRequest(&logv1.StatsRequest{}))
-		if err != nil || len(r.Msg.Vms) != 3 || r.Msg.Vms[0].Name != "x" || r.Msg.Vms[2].Node != names["z"].name || r.Msg.Vms[1].Vcpus != 1 || r.Msg.Vms[1].CpuNs != 5 {
+		r, err := k.ListVMStats(ctx, connect.NewRequest(&blixardv1.ListVMStatsRequest{}))
+		if err != nil || len(r.Msg.Vms) != 3 || r.Msg.Vms[0].Name != "x" || r.Msg.Vms[2].Node != names["z"].name || r.Msg.Vms[1].Vcpus != 1 || r.Msg.Vms[1].ProcessCount != 5 {
 			t.Errorf("stats of all, by %s: %v, %v", asked.name, r, err)
 		}
-		r, err = k.Stats(ctx, connect.NewRequest(&logv1.StatsRequest{Names: []string{"y"}}))
+		r, err = k.ListVMStats(ctx, connect.NewRequest(&blixardv1.ListVMStatsRequest{Names: []string{"y"}}))
 		if err != nil || len(r.Msg.Vms) != 1 || r.Msg.Vms[0].Name != "y" {
 			t.Errorf("stats of one: %v, %v", r, err)
 		}
 		for want, err := range map[connect.Code]error{
-			connect.CodeNotFound:        last(k.Stats(ctx, connect.NewRequest(&logv1.StatsRequest{Names: []string{"q"}}))),
-			connect.CodeInvalidArgument: last(k.ReadFile(ctx, connect.NewRequest(&logv1.ReadFileRequest{Name: "x", Path: "relative"}))),
+			connect.CodeNotFound:        last(k.ListVMStats(ctx, connect.NewRequest(&blixardv1.ListVMStatsRequest{Names: []string{"q"}}))),
+			connect.CodeInvalidArgument: last(execVM(ctx, client(asked), &blixardv1.ExecVMStart{Name: "x"}, "")),
 		} {
 			if connect.CodeOf(err) != want {
 				t.Errorf("want %s, got %v", want, err)
@@ -113,8 +128,8 @@ func TestGuestsThroughAnyNode(t *testing.T) {
 		gone = names["y"]
 	}
 	gone.server.http.Close()
-	r, err := client(a).Guest.Stats(ctx, connect.NewRequest(&logv1.StatsRequest{}))
-	if err != nil || len(r.Msg.Vms) != 2 || len(r.Msg.Silent) != 1 || r.Msg.Silent[0] != gone.name {
+	r, err := client(a).API.Guest.ListVMStats(ctx, connect.NewRequest(&blixardv1.ListVMStatsRequest{}))
+	if err != nil || len(r.Msg.Vms) != 2 || len(r.Msg.UnreachableNodes) != 1 || r.Msg.UnreachableNodes[0] != gone.name {
 		t.Errorf("one host is gone: %v, %v", r, err)
 	}
 }

@@ -100,7 +100,8 @@ func TestFollowedLogsContinue(t *testing.T) {
 	var got strings.Builder
 	ended := make(chan error, 1)
 	go func() {
-		ended <- cl.FollowLogs(ctx, &blixardv1.StreamVMLogsRequest{Name: "web", TailBytes: 4}, func(b []byte) error {
+		ended <- cl.FollowLogs(ctx, &blixardv1.StreamVMLogsRequest{Name: "web", TailBytes: 4}, func(m *blixardv1.StreamVMLogsResponse) error {
+			b := m.Data
 			mu.Lock()
 			defer mu.Unlock()
 			got.Write(b)

@@ -63,7 +63,8 @@ type Server struct {
 	cfg  Config
 	http *http.Server
 	// call reaches the other nodes' ports.
-	call *http.Client
+	call   *http.Client
+	duplex *http.Transport
 	// stopping ends the streams.
 	stopping context.Context
 	stop     context.CancelFunc
@@ -86,7 +87,7 @@ func NewServer(cfg Config) *Server {
 	if cfg.Log == nil {
 		cfg.Log = slog.Default()
 	}
-	s := &Server{cfg: cfg, call: &http.Client{Transport: client.Transport(cfg.TLS)}}
+	s := &Server{cfg: cfg, call: &http.Client{Transport: client.Transport(cfg.TLS)}, duplex: client.DuplexTransport(cfg.TLS)}
 	s.stopping, s.stop = context.WithCancel(context.Background())
 	s.http = &http.Server{
 		Handler:           s.Handler(),
@@ -114,7 +115,7 @@ func (s *Server) Handler() http.Handler {
 		connect.WithInterceptors(account{s}, publicErrors{}, refuseUnknown{}),
 	)
 	api := http.NewServeMux()
-	api.Handle(logv1connect.NewGuestServiceHandler(guests{s}, opts))
+	api.Handle(blixardv1connect.NewGuestServiceHandler(guests{s}, opts))
 	api.Handle(logv1connect.NewMemberServiceHandler(members{s}, opts))
 	api.Handle(logv1connect.NewArtifactServiceHandler(artifacts{s}, opts))
 	api.Handle(blixardv1connect.NewVMServiceHandler(vmService{s}, opts))
@@ -132,7 +133,7 @@ func (s *Server) Handler() http.Handler {
 	names := []string{
 		blixardv1connect.VMServiceName, blixardv1connect.NodeServiceName, blixardv1connect.VolumeServiceName, blixardv1connect.NetworkServiceName,
 		blixardv1connect.SnapshotServiceName, blixardv1connect.ImageServiceName, blixardv1connect.EventServiceName, blixardv1connect.WatchServiceName,
-		blixardv1connect.ClusterServiceName, blixardv1connect.DiskServiceName, blixardv1connect.SessionServiceName,
+		blixardv1connect.ClusterServiceName, blixardv1connect.DiskServiceName, blixardv1connect.SessionServiceName, blixardv1connect.GuestServiceName,
 	}
 	mux := http.NewServeMux()
 	mux.Handle("/", notTooBig(guardNodeServices(s.forward(api))))

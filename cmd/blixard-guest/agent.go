@@ -3,11 +3,13 @@
 package main
 
 import (
+	"cmp"
+	"errors"
+	"io"
 	"os"
 	"os/signal"
 	"path/filepath"
 	"strings"
-	"sync"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -15,24 +17,29 @@ import (
 	"github.com/blixard/blixard/vmm/guest/agent"
 )
 
-// serveAgent finds the agent's port and answers on it for ever. A machine
-// without one is given up on after a while.
-func serveAgent(out *console, state *agentState) {
-	path := ""
-	for wait := 5 * time.Millisecond; path == ""; wait *= 2 {
-		if wait > time.Minute {
-			return
-		}
-		if path = findPort("/sys/class/virtio-ports", agent.Port); path == "" {
-			time.Sleep(wait)
-		}
+// serveAgent serves the agent's port. It returns only if the machine has none.
+func serveAgent(out *console, server *agent.Server) {
+	port, err := openPort(agent.Port)
+	if errors.Is(err, errNoPort) {
+		return
 	}
-	port, err := openPort(path)
+	changed := make(chan os.Signal, 1)
+	if err == nil {
+		err = port.notifyChanges(changed)
+	}
 	if err != nil {
 		out.say("error: agent port: %v", err)
 		return
 	}
-	out.say("error: agent port: %v", port.serve(state))
+	for {
+		if err := server.Serve(port); err != io.EOF {
+			out.say("error: agent port: %v", err)
+		}
+		select {
+		case <-changed:
+		case <-time.After(2 * time.Second): // the driver does not always send its signal
+		}
+	}
 }
 
 // findPort is the device of the virtio-serial port with that name, or "".
@@ -46,95 +53,58 @@ func findPort(class, name string) string {
 	return ""
 }
 
-// port is the guest's end. It is read and written with blocking calls: Go's
-// poller does not get on with these devices.
-type port struct {
-	fd      int
-	hostSig chan os.Signal // the host came or went
-	writing sync.Mutex
+// port is the descriptor of a virtio-serial port. Go's poller does not work with these devices, so
+// all calls block.
+type port int
+
+var errNoPort = errors.New("the machine does not have this port")
+
+// openPort waits a minute for the port with a name.
+func openPort(name string) (port, error) {
+	for wait := 2 * time.Millisecond; wait < 15*time.Second; wait += wait / 4 {
+		if path := findPort("/sys/class/virtio-ports", name); path != "" {
+			fd, err := unix.Open(path, unix.O_RDWR|unix.O_CLOEXEC, 0)
+			return port(fd), err
+		}
+		time.Sleep(wait)
+	}
+	return -1, errNoPort
 }
 
-func openPort(path string) (*port, error) {
-	fd, err := unix.Open(path, unix.O_RDWR|unix.O_CLOEXEC, 0)
-	if err != nil {
-		return nil, err
+// notifyChanges sends to a channel when a host connects or disconnects.
+func (p port) notifyChanges(changed chan<- os.Signal) error {
+	signal.Notify(changed, unix.SIGIO)
+	if _, err := unix.FcntlInt(uintptr(p), unix.F_SETOWN, os.Getpid()); err != nil {
+		return err
 	}
-	p := &port{fd: fd, hostSig: make(chan os.Signal, 1)}
-	// While no host is there a read returns 0 at once, for ever. The driver
-	// sends SIGIO when that changes, so that we need not ask again and again.
-	signal.Notify(p.hostSig, unix.SIGIO)
-	if _, err := unix.FcntlInt(uintptr(fd), unix.F_SETOWN, os.Getpid()); err != nil {
-		return nil, err
-	}
-	if _, err := unix.FcntlInt(uintptr(fd), unix.F_SETFL, unix.O_RDWR|unix.O_ASYNC); err != nil {
-		return nil, err
-	}
-	return p, nil
+	_, err := unix.FcntlInt(uintptr(p), unix.F_SETFL, unix.O_RDWR|unix.O_ASYNC)
+	return err
 }
 
-func (p *port) serve(state *agentState) error {
-	var lines agent.Lines
-	buf := make([]byte, 64<<10)
+// Read returns io.EOF while no host is connected.
+func (p port) Read(b []byte) (int, error) {
 	for {
-		n, err := unix.Read(p.fd, buf)
-		switch {
+		switch n, err := unix.Read(int(p), b); {
 		case err == unix.EINTR || err == unix.EAGAIN:
-			continue
-		case err != nil:
-			return err
-		case n == 0:
-			lines.Reset()
-			p.awaitHost()
-			continue
-		}
-		err = lines.Feed(buf[:n], func(line []byte) {
-			state.handle(line, p.send)
-		})
-		if err != nil {
-			p.send(agent.Response{Error: err.Error()})
+		case n > 0:
+			return n, nil
+		default:
+			return 0, cmp.Or(err, io.EOF)
 		}
 	}
 }
 
-// patience is how long we wait for a signal that a host has come before we look
-// ourselves: drivers do not always send one, and a host that asks how we are does not
-// wait for long. To look is to wake, so not more often.
-const patience = 2 * time.Second
-
-// awaitHost waits for a signal, but not for ever. One that comes between the
-// read and here is kept.
-func (p *port) awaitHost() {
-	t := time.NewTimer(patience)
-	defer t.Stop()
-	select {
-	case <-p.hostSig:
-	case <-t.C:
-	}
-}
-
-// send drops the response if the host has gone: a write would wait for the
-// next host, and give it an answer to a question that it never asked.
-func (p *port) send(r agent.Response) {
-	line, err := agent.Encode(r)
-	if err != nil {
-		line, _ = agent.Encode(agent.Response{ID: r.ID, Error: err.Error()})
-	}
-	p.writing.Lock()
-	defer p.writing.Unlock()
-	for len(line) > 0 && p.hostIsThere() {
-		n, err := unix.Write(p.fd, line) // 32 KiB at most
-		if err == unix.EINTR {
-			continue
+// Write blocks while no host is connected.
+func (p port) Write(b []byte) (written int, err error) {
+	for written < len(b) {
+		switch n, err := unix.Write(int(p), b[written:]); {
+		case err == unix.ENOMEM: // the driver needs contiguous memory
+			time.Sleep(10 * time.Millisecond)
+		case err == nil:
+			written += n
+		case err != unix.EINTR:
+			return written, err
 		}
-		if err != nil || n <= 0 {
-			return
-		}
-		line = line[n:]
 	}
-}
-
-func (p *port) hostIsThere() bool {
-	fds := []unix.PollFd{{Fd: int32(p.fd), Events: unix.POLLOUT}}
-	_, err := unix.Poll(fds, 0)
-	return err != nil || fds[0].Revents&unix.POLLHUP == 0
+	return written, nil
 }

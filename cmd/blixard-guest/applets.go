@@ -33,7 +33,6 @@ var errQuiet = errors.New("failed")
 
 // linkApplets gives every applet a name in /bin.
 func linkApplets(out *console) {
-	os.Setenv("PATH", "/bin")
 	if err := os.MkdirAll("/bin", 0o755); err != nil {
 		out.say("error: %v", err)
 	}

@@ -1,18 +1,18 @@
 //go:build linux && amd64
 
-// Command blixard-guest is the whole user space of our own guest: the static
-// program that runs as PID 1 in the microVMs of the demo and of the tests.
+// Command blixard-guest is the static program that Blixard runs in guests. It has three roles, and
+// serves the agent's port (package vmm/guest/agent) in each:
 //
-// The machine. It mounts what a Linux program expects, loads the kernel
-// modules that it was packed with (see package vmm/guest), reads who it is
-// from the kernel's command line (package vmm/guest/boot), and then does
-// three things at once until one of them ends it:
+//   - In a VM with a container image, it is process 1, mounts the image and runs its program.
+//   - Under the name blixard-agent, it is a service of another system, such as NixOS.
+//   - Otherwise, it is the whole user space of the guest for the demo and the tests.
 //
-//   - it prints a line to the console each tick, so that anyone can see that
-//     it lives, and that its counter never goes back or stands still;
-//   - it waits for the power button, and powers off;
-//   - it answers a host on the agent's port (package vmm/guest/agent).
+// As process 1, it loads the kernel modules that it was packed with (package vmm/guest), and reads
+// the kernel's command line (package vmm/guest/boot).
 //
+// # The guest for tests
+//
+// The guest prints a line with a counter at each tick, and powers off when the power button is pressed.
 // With interfaces to configure, it echoes on TCP port 7, and greets whom it is
 // told to, a line each time that the greeting comes back.
 //
@@ -22,7 +22,6 @@
 //	blixard-guest: tick N name=NAME
 //	blixard-guest: power button, shutting down
 //	blixard-guest: power button, ignored
-//	blixard-guest: shutting down, asked by the agent
 //	blixard-guest: net DEVICE ADDRESS/BITS
 //	blixard-guest: reached HOST:PORT
 //	blixard-guest: disk SERIAL of BYTES holds "NOTE"
@@ -44,6 +43,7 @@
 package main
 
 import (
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -51,14 +51,24 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/blixard/blixard/vmm/guest/agent"
 	"github.com/blixard/blixard/vmm/guest/boot"
+	"github.com/blixard/blixard/vmm/guest/container"
 )
 
 func main() {
-	if os.Getpid() != 1 {
-		os.Exit(applet(filepath.Base(os.Args[0]), os.Args[1:]))
+	switch name := filepath.Base(os.Args[0]); {
+	case name == "blixard-agent":
+		runService()
+		os.Exit(1)
+	case os.Getpid() != 1:
+		os.Exit(applet(name, os.Args[1:]))
+	case name == launcherName:
+		runLauncher()
+		os.Exit(agent.ExitFailed)
 	}
 	mountErr := mountAll()
+	markTime("agent started")
 	out := openConsole()
 	if mountErr != nil {
 		out.say("error: %v", mountErr)
@@ -74,23 +84,43 @@ func main() {
 	if err != nil {
 		out.say("error: %v", err)
 	}
-	live(out, params)
-}
-
-// live never returns.
-func live(out *console, p boot.Params) {
 	for _, err := range loadModules("/modules") {
 		out.say("error: %v", err)
 	}
-	linkApplets(out)
-
+	markTime("modules loaded")
 	pressed := watchPowerButton()
-	asked := make(chan struct{}, 1)
-	who := &identity{out: out, name: p.Name, uid: p.UID, attempt: p.Attempt}
-	if err := setHostname(p.Name); err != nil {
+	if err := setHostname(params.Name); err != nil {
 		out.say("error: %v", err)
 	}
-	go serveAgent(out, &agentState{who: who, shutdown: asked, refresh: refresh})
+	switch config, err := container.Read("/"); {
+	case err == nil:
+		runProgram(out, params, config, pressed)
+	case errors.Is(err, os.ErrNotExist):
+		runTestGuest(out, params, pressed)
+	default:
+		out.say("error: %v", err)
+	}
+}
+
+// runService serves the agent's port in a system with an init of its own.
+func runService() {
+	serveAgent(&console{os.Stderr}, &agent.Server{
+		Defaults: agent.Command{Env: []string{"PATH=" + os.Getenv("PATH")}},
+		Restored: func(r agent.Restored) (time.Duration, error) {
+			r.Name = "" // the system's configuration sets the host name
+			return refresh(r)
+		},
+	})
+}
+
+// runTestGuest never returns.
+func runTestGuest(out *console, p boot.Params, pressed <-chan press) {
+	linkApplets(out)
+	go serveAgent(out, &agent.Server{Restored: func(r agent.Restored) (time.Duration, error) {
+		step, err := refresh(r)
+		out.say("restored name=%s uid=%s attempt=%d clock=%+.3fs", r.Name, r.UID, r.Attempt, step.Seconds())
+		return step, err
+	}})
 
 	leaveNotes(out, p)
 	mountShares(out, p)
@@ -127,7 +157,7 @@ func live(out *console, p boot.Params) {
 				out.say("error: disk %s: %v", p.Count, err)
 				continue // what was not written down is not said
 			}
-			name, _, _ := who.is()
+			name, _ := os.Hostname()
 			out.say("tick %d name=%s", n, name)
 			n++
 		case how := <-pressed:
@@ -137,9 +167,6 @@ func live(out *console, p boot.Params) {
 			}
 			out.say("%s, shutting down", how)
 			end(how.end)
-		case <-asked:
-			out.say("shutting down, asked by the agent")
-			end(powerOff)
 		case <-crash:
 			end(panicKernel)
 		}

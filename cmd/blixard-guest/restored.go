@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"sync"
 	"time"
 	"unsafe"
 
@@ -16,31 +15,8 @@ import (
 	"github.com/blixard/blixard/vmm/guest/agent"
 )
 
-// identity is who this guest is: what it was told at its boot, or since, when it
-// goes on from a snapshot.
-type identity struct {
-	out *console
-
-	mu        sync.Mutex
-	name, uid string
-	attempt   uint64
-}
-
-func (i *identity) is() (name, uid string, attempt uint64) {
-	i.mu.Lock()
-	defer i.mu.Unlock()
-	return i.name, i.uid, i.attempt
-}
-
-func (i *identity) become(r agent.RestoredRequest, step time.Duration) {
-	i.mu.Lock()
-	i.name, i.uid, i.attempt = r.Name, r.UID, r.Attempt
-	i.mu.Unlock()
-	i.out.say("restored name=%s uid=%s attempt=%d clock=%+.3fs", r.Name, r.UID, r.Attempt, step.Seconds())
-}
-
-// refresh takes the seed, the time and the name. One that fails keeps no other back.
-func refresh(r agent.RestoredRequest) (step time.Duration, err error) {
+// refresh sets the seed, the time and the name, if there is one. It continues after a failure.
+func refresh(r agent.Restored) (step time.Duration, err error) {
 	err = reseed(r.Seed)
 	now, before := unix.NsecToTimespec(r.UnixNS), time.Now()
 	if clockErr := unix.ClockSettime(unix.CLOCK_REALTIME, &now); clockErr != nil {
@@ -48,7 +24,10 @@ func refresh(r agent.RestoredRequest) (step time.Duration, err error) {
 	} else {
 		step = time.Unix(0, r.UnixNS).Sub(before.Round(0))
 	}
-	return step, errors.Join(err, setHostname(r.Name))
+	if r.Name != "" {
+		err = errors.Join(err, setHostname(r.Name))
+	}
+	return step, err
 }
 
 func setHostname(name string) error {

@@ -43,6 +43,9 @@ func child(n *kong.Node, name string) *kong.Node {
 
 // hasFlag reports whether a command accepts a flag: its own, or one of all commands.
 func hasFlag(n *kong.Node, flag string) bool {
+	if len(flag) > 2 && flag[1] != '-' { // such as -it
+		return hasFlag(n, flag[:2]) && hasFlag(n, "-"+flag[2:])
+	}
 	for _, group := range n.AllFlags(false) {
 		for _, f := range group {
 			names := append([]string{"--" + f.Name, "-" + string(f.Short)}, "--no-"+f.Name)
@@ -83,7 +86,7 @@ func wrongAdvice(root, ran *kong.Node, text string) (wrong []string) {
 				word = strings.TrimLeft(word, `'"(`)
 			}
 			c := child(n, ends.ReplaceAllString(word, ""))
-			if c == nil {
+			if c == nil || n == root && slices.Contains([]string{"run", "start", "stop"}, c.Name) && (i == 0 || !strings.HasSuffix(words[i-1], "blixard")) { // ordinary verbs
 				break
 			}
 			n = c
@@ -159,6 +162,8 @@ func TestWrongAdvice(t *testing.T) {
 		"'blixard vm stop --hard NAME' ends it":                   "has no flag --hard",
 		"blixard vm stop NAME, or blixard vm get NAME --hard":     "has no flag --hard",
 		"a stale read (--stale) needs no quorum":                  "",
+		"blixard run -ix NAME":                                    "has no flag -ix",
+		"start it with --stale":                                   "",
 		"give --staler":                                           "has no flag --staler",
 		"increase --timeout":                                      "",
 		"give it more memory (vm update --memory)":                "",

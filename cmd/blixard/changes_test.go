@@ -55,7 +55,8 @@ func TestCommandsOfSeveralNamesPrintOneTable(t *testing.T) {
 	tested := map[string]bool{
 		// These read, or need more than these VMs have.
 		"vm top": true, "node top": true, "vm build": true, "snapshot delete": true, "disk delete": true,
-		"node label": true, // of one node
+		"node label": true,                  // of one node
+		"vm run":     true, "vm exec": true, // the words of a command
 	}
 	for _, step := range []struct{ command, names string }{
 		{"vm stop", "a b"}, {"vm start", "a b"}, {"vm restart", "a b"}, {"vm pause", "a b"}, {"vm resume", "a b"}, {"vm migrate --offline", "a b"},

@@ -13,7 +13,6 @@ import (
 	"golang.org/x/term"
 
 	"github.com/blixard/blixard/cmd/blixard/failure"
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
@@ -51,11 +50,12 @@ func (c *VMConsoleCmd) Run(t *terminal, ctx *runContext, s *session) error {
 		}()
 		return nil
 	})
-	err := s.FollowLogs(both, &blixardv1.StreamVMLogsRequest{Name: c.Name, TailBytes: c.Tail}, func(b []byte) error {
+	out := filterEscapes(t.out, screenEscapes)
+	err := s.FollowLogs(both, &blixardv1.StreamVMLogsRequest{Name: c.Name, TailBytes: c.Tail}, func(m *blixardv1.StreamVMLogsResponse) error {
 		if err := begin(); err != nil { // a server has answered
 			return err
 		}
-		_, err := t.out.Write(b)
+		_, err := out.Write(m.Data)
 		return err
 	})
 	select {
@@ -81,7 +81,7 @@ func (s *session) typeOn(ctx context.Context, name string, in io.Reader, keyboar
 		}
 		if len(data) > 0 {
 			one, cancel := context.WithTimeout(ctx, s.g.timeout())
-			_, werr := s.Guest.WriteConsole(one, connect.NewRequest(&logv1.WriteConsoleRequest{Name: name, Data: data}))
+			_, werr := s.API.Guest.WriteVMConsole(one, connect.NewRequest(&blixardv1.WriteVMConsoleRequest{Name: name, Data: data}))
 			cancel()
 			if werr != nil && keyboard && ctx.Err() == nil {
 				fmt.Fprintf(s.err, "\r\nNot typed: %s\r\n", oneLine(failure.AsFailure(werr).What))

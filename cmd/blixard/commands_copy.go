@@ -2,113 +2,114 @@ package main
 
 import (
 	"cmp"
-	"fmt"
+	"context"
+	"errors"
 	"io"
 	"os"
-	"path"
-	"path/filepath"
 	"strings"
 
 	"connectrpc.com/connect"
 
 	"github.com/blixard/blixard/cmd/blixard/failure"
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/vmm/guest/archive"
 )
 
-// pieceOfFile is what goes in one call.
-const pieceOfFile = 256 << 10
-
 func (c *VMCopyCmd) Run(s *session) error {
-	fromVM, from := guestFile(c.From)
-	toVM, to := guestFile(c.To)
-	switch {
-	case (fromVM == "") == (toVM == ""):
+	fromVM, from := splitGuestPath(c.From)
+	toVM, to := splitGuestPath(c.To)
+	if (fromVM == "") == (toVM == "") || from == "" || to == "" {
 		return failure.Usagef("want one local file and one file in a VM, such as ./site.conf web:/etc/site.conf")
-	case !strings.HasPrefix(from, "/") && fromVM != "", !strings.HasPrefix(to, "/") && toVM != "":
-		return failure.Usagef("a file in a VM needs an absolute path, such as %s:/etc/hosts", cmp.Or(fromVM, toVM))
 	}
+	ctx := s.parent // the size of the files is not limited, so the time is not either
+	if s.g.Timeout != nil {
+		ctx = s.ctx
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
 	if fromVM != "" {
-		return s.copyOut(fromVM, from, to)
+		return c.copyFromVM(ctx, s, fromVM, from, to)
 	}
-	return s.copyIn(from, toVM, to)
+	return c.copyToVM(ctx, s, from, toVM, to)
 }
 
-// guestFile splits VM:/path; a word without a VM is a file of ours, and so is one
-// that begins as a path does.
-func guestFile(word string) (vm, file string) {
-	name, file, found := strings.Cut(word, ":")
+// splitGuestPath splits VM:PATH. The VM of a local path is empty.
+func splitGuestPath(word string) (vm, path string) {
+	name, path, found := strings.Cut(word, ":")
 	if !found || name == "" || strings.ContainsAny(name, "/.") {
 		return "", word
 	}
-	return name, file
+	return name, "/" + strings.TrimPrefix(path, "/")
 }
 
-// copyOut writes beside the file and renames: half a file never has its name.
-func (s *session) copyOut(vm, from, to string) error {
-	if info, err := os.Stat(to); err == nil && info.IsDir() {
-		to = filepath.Join(to, path.Base(from))
-	}
-	f, err := createFile(to)
+func (c *VMCopyCmd) copyFromVM(ctx context.Context, s *session, vm, from, to string) error {
+	stream, err := s.API.Guest.CopyFromVM(ctx, connect.NewRequest(&blixardv1.CopyFromVMRequest{Name: vm, Path: from, FollowLink: c.FollowLink}))
 	if err != nil {
 		return err
 	}
-	defer f.Close()
-	p := s.progress()
-	defer p.done()
-	for at, end := uint64(0), false; !end; {
-		r, err := s.Guest.ReadFile(s.ctx, connect.NewRequest(&logv1.ReadFileRequest{Name: vm, Path: from, Offset: at}))
-		if err != nil {
-			return err
-		}
-		if at == 0 {
-			if err := f.Chmod(os.FileMode(r.Msg.GetMode()).Perm()); err != nil {
-				return err
-			}
-		}
-		if _, err := f.Write(r.Msg.GetData()); err != nil {
-			return unwritable(to, err)
-		}
-		at += uint64(len(r.Msg.GetData()))
-		end = r.Msg.GetEnd() || len(r.Msg.GetData()) == 0
-		p.say("%s: %s", from, bytesText(at))
+	r := &guestArchive{stream: stream, progress: s.progress()}
+	defer r.progress.done()
+	if to == "-" {
+		_, err = io.Copy(filterEscapes(s.out, colorEscapes), r)
+	} else {
+		err = archive.Unpack(r, to, archive.Options{Top: archive.TopName(from), KeepOwners: c.Archive})
 	}
-	return f.finish()
+	if err != nil { // the text may have names that the guest chose
+		return cmp.Or[error](stream.Err(), &failure.Failure{Code: failure.ExitError, What: "cannot copy to " + to, Why: oneLine(err.Error())})
+	}
+	return nil
 }
 
-func (s *session) copyIn(from, vm, to string) error {
-	f, err := os.Open(from)
-	if err != nil {
-		return &failure.Failure{Code: failure.ExitUsage, What: "cannot read " + from, Why: err.Error()}
+// guestArchive reads the archive in the messages of CopyFromVM.
+type guestArchive struct {
+	stream   *connect.ServerStreamForClient[blixardv1.CopyFromVMResponse]
+	progress *progress
+	rest     []byte
+	total    uint64
+}
+
+func (a *guestArchive) Read(b []byte) (int, error) {
+	for len(a.rest) == 0 {
+		if !a.stream.Receive() {
+			return 0, cmp.Or(a.stream.Err(), io.EOF)
+		}
+		a.rest = a.stream.Msg().GetData()
+		a.total += uint64(len(a.rest))
+		a.progress.say("copied %s", bytesText(a.total))
 	}
-	defer f.Close()
-	info, err := f.Stat()
-	if err == nil && info.IsDir() {
-		return &failure.Failure{Code: failure.ExitUsage, What: from + " is a directory", Next: "copy a tar archive of it, and unpack that with 'blixard vm exec'"}
-	}
-	if err != nil {
-		return err
-	}
-	if strings.HasSuffix(to, "/") {
-		to += filepath.Base(from)
+	n := copy(b, a.rest)
+	a.rest = a.rest[n:]
+	return n, nil
+}
+
+func (c *VMCopyCmd) copyToVM(ctx context.Context, s *session, from, vm, to string) error {
+	in := s.in
+	if from != "-" {
+		if _, err := os.Lstat(from); err != nil {
+			return &failure.Failure{Code: failure.ExitUsage, What: "cannot read " + from, Why: errors.Unwrap(err).Error()}
+		}
+		r, w := io.Pipe()
+		defer r.Close()
+		go func() { w.CloseWithError(archive.Pack(w, from, c.FollowLink)) }()
+		in = r
 	}
 	p := s.progress()
 	defer p.done()
-	buf := make([]byte, pieceOfFile)
-	for at := uint64(0); ; {
-		n, err := io.ReadFull(f, buf)
-		if err != nil && err != io.EOF && err != io.ErrUnexpectedEOF {
-			return fmt.Errorf("read %s: %w", from, err)
+	stream := s.API.Guest.CopyToVM(ctx)
+	next := &blixardv1.CopyToVMRequest{Part: &blixardv1.CopyToVMRequest_Header{
+		Header: &blixardv1.CopyToVMHeader{Name: vm, Path: to, Directory: from == "-", KeepOwners: c.Archive}}}
+	buf := make([]byte, 256<<10)
+	for total := uint64(0); stream.Send(next) == nil; { // CloseAndReceive reports why Send failed
+		n, err := io.ReadFull(in, buf)
+		if err == io.EOF {
+			break
+		} else if err != nil && err != io.ErrUnexpectedEOF {
+			return &failure.Failure{Code: failure.ExitError, What: "cannot read " + from, Why: err.Error()}
 		}
-		if n > 0 || at == 0 { // an empty file is made, too
-			if _, err := s.Guest.WriteFile(s.ctx, connect.NewRequest(&logv1.WriteFileRequest{
-				Name: vm, Path: to, Offset: at, Data: buf[:n], Mode: uint32(info.Mode().Perm())})); err != nil {
-				return err
-			}
-		}
-		at += uint64(n)
-		p.say("%s: %s of %s", from, bytesText(at), bytesText(uint64(info.Size())))
-		if err != nil {
-			return nil
-		}
+		next.Part = &blixardv1.CopyToVMRequest_Data{Data: buf[:n]}
+		total += uint64(n)
+		p.say("copied %s", bytesText(total))
 	}
+	_, err := stream.CloseAndReceive()
+	return err
 }

@@ -2,9 +2,7 @@ package main
 
 import (
 	"cmp"
-	"errors"
 	"fmt"
-	"io"
 	"slices"
 	"strings"
 	"time"
@@ -13,7 +11,6 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/blixard/blixard/cmd/blixard/failure"
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
@@ -21,13 +18,13 @@ import (
 // difference of two looks.
 
 func (c *VMTopCmd) Run(ctx *runContext, s *session) error {
-	return top(s, ctx, c.Interval, c.Once, func(s *session) (*logv1.StatsResponse, error) {
-		r, err := s.Guest.Stats(s.ctx, connect.NewRequest(&logv1.StatsRequest{Names: c.Names}))
+	return top(s, ctx, c.Interval, c.Once, func(s *session) (*blixardv1.ListVMStatsResponse, error) {
+		r, err := s.API.Guest.ListVMStats(s.ctx, connect.NewRequest(&blixardv1.ListVMStatsRequest{Names: c.Names}))
 		if err != nil {
 			return nil, err
 		}
 		return r.Msg, nil
-	}, func(last, now *logv1.StatsResponse) table { return topTable(last, now, c.Sort) })
+	}, func(last, now *blixardv1.ListVMStatsResponse) table { return topTable(last, now, c.Sort) })
 }
 
 // top shows what has been used between two looks, once or until the user stops it.
@@ -74,7 +71,7 @@ func top[T proto.Message](s *session, ctx *runContext, interval time.Duration, o
 
 func (c *NodeTopCmd) Run(ctx *runContext, s *session) error {
 	var nodes []*blixardv1.Node
-	return top(s, ctx, c.Interval, c.Once, func(s *session) (*logv1.StatsResponse, error) {
+	return top(s, ctx, c.Interval, c.Once, func(s *session) (*blixardv1.ListVMStatsResponse, error) {
 		r, err := pages(func(token string) (*connect.Response[blixardv1.ListNodesResponse], error) {
 			return s.API.Node.ListNodes(s.ctx, connect.NewRequest(&blixardv1.ListNodesRequest{PageToken: token, Stale: true}))
 		})
@@ -89,20 +86,20 @@ func (c *NodeTopCmd) Run(ctx *runContext, s *session) error {
 				return nil, &failure.Failure{Code: failure.ExitNotFound, What: fmt.Sprintf("found no host named %q", name), Next: "'blixard node list' shows the nodes"}
 			}
 		}
-		stats, err := s.Guest.Stats(s.ctx, connect.NewRequest(&logv1.StatsRequest{}))
+		stats, err := s.API.Guest.ListVMStats(s.ctx, connect.NewRequest(&blixardv1.ListVMStatsRequest{}))
 		if err != nil {
 			return nil, err
 		}
-		stats.Msg.Vms = slices.DeleteFunc(stats.Msg.GetVms(), func(v *logv1.VMStats) bool {
+		stats.Msg.Vms = slices.DeleteFunc(stats.Msg.GetVms(), func(v *blixardv1.VMStats) bool {
 			return !slices.ContainsFunc(nodes, func(n *blixardv1.Node) bool { return n.GetName() == v.GetNode() })
 		})
 		return stats.Msg, nil
-	}, func(last, now *logv1.StatsResponse) table { return nodeTopTable(nodes, last, now) })
+	}, func(last, now *blixardv1.ListVMStatsResponse) table { return nodeTopTable(nodes, last, now) })
 }
 
 // nodeTopTable sums up what the VMs of each host use.
-func nodeTopTable(nodes []*blixardv1.Node, before, now *logv1.StatsResponse) table {
-	old := map[string]*logv1.VMStats{}
+func nodeTopTable(nodes []*blixardv1.Node, before, now *blixardv1.ListVMStatsResponse) table {
+	old := map[string]*blixardv1.VMStats{}
 	for _, v := range before.GetVms() {
 		old[v.GetUid()+" "+v.GetNode()] = v
 	}
@@ -115,14 +112,14 @@ func nodeTopTable(nodes []*blixardv1.Node, before, now *logv1.StatsResponse) tab
 			}
 			o := old[v.GetUid()+" "+v.GetNode()]
 			vms++
-			cpu += rate(o, v, (*logv1.VMStats).GetCpuNs) / 1e7
-			memory += v.GetMemoryBytes()
-			received += rate(o, v, (*logv1.VMStats).GetNetworkReceivedBytes)
-			sent += rate(o, v, (*logv1.VMStats).GetNetworkSentBytes)
+			cpu += rate(o, v, cpuNanoseconds) / 1e7
+			memory += v.GetMemoryUsedBytes()
+			received += rate(o, v, (*blixardv1.VMStats).GetNetworkReceivedBytes)
+			sent += rate(o, v, (*blixardv1.VMStats).GetNetworkSentBytes)
 		}
 		row := []string{n.GetName(), fmt.Sprint(vms), fmt.Sprintf("%.1f%%", cpu), fmt.Sprintf("%d%%", 100*n.GetStatus().GetCapacity().GetVcpus()),
 			bytesText(memory), sizeText(n.GetStatus().GetCapacity().GetMemoryBytes()), bytesText(uint64(received)), bytesText(uint64(sent))}
-		if slices.Contains(now.GetSilent(), n.GetName()) {
+		if slices.Contains(now.GetUnreachableNodes(), n.GetName()) {
 			row = []string{n.GetName(), "no answer", "", "", "", "", "", ""}
 		}
 		t.names, t.rows = append(t.names, n.GetName()), append(t.rows, row)
@@ -131,21 +128,21 @@ func nodeTopTable(nodes []*blixardv1.Node, before, now *logv1.StatsResponse) tab
 }
 
 // topTable shows what was taken between two looks; before may be nil.
-func topTable(before, now *logv1.StatsResponse, by string) table {
-	old := map[string]*logv1.VMStats{}
+func topTable(before, now *blixardv1.ListVMStatsResponse, by string) table {
+	old := map[string]*blixardv1.VMStats{}
 	for _, v := range before.GetVms() {
 		old[v.GetUid()+" "+v.GetNode()] = v
 	}
 	list := slices.Clone(now.GetVms())
-	cpu := func(v *logv1.VMStats) float64 {
-		return rate(old[v.GetUid()+" "+v.GetNode()], v, (*logv1.VMStats).GetCpuNs) / 1e7
+	cpu := func(v *blixardv1.VMStats) float64 {
+		return rate(old[v.GetUid()+" "+v.GetNode()], v, cpuNanoseconds) / 1e7
 	}
-	slices.SortStableFunc(list, func(a, b *logv1.VMStats) int {
+	slices.SortStableFunc(list, func(a, b *blixardv1.VMStats) int {
 		switch by {
 		case "cpu":
 			return cmp.Compare(cpu(b), cpu(a))
 		case "memory":
-			return cmp.Compare(b.GetMemoryBytes(), a.GetMemoryBytes())
+			return cmp.Compare(b.GetMemoryUsedBytes(), a.GetMemoryUsedBytes())
 		}
 		return 0 // they come by name
 	})
@@ -155,11 +152,11 @@ func topTable(before, now *logv1.StatsResponse, by string) table {
 	}
 	for _, v := range list {
 		o := old[v.GetUid()+" "+v.GetNode()]
-		read, written := (*logv1.VMStats).GetStorageReadBytes, (*logv1.VMStats).GetStorageWrittenBytes
+		read, written := (*blixardv1.VMStats).GetStorageReadBytes, (*blixardv1.VMStats).GetStorageWrittenBytes
 		if v.DiskReadBytes != nil { // what the guest does says more than what its host writes back
-			read, written = (*logv1.VMStats).GetDiskReadBytes, (*logv1.VMStats).GetDiskWrittenBytes
+			read, written = (*blixardv1.VMStats).GetDiskReadBytes, (*blixardv1.VMStats).GetDiskWrittenBytes
 		}
-		per := func(of func(*logv1.VMStats) uint64) string {
+		per := func(of func(*blixardv1.VMStats) uint64) string {
 			if o == nil {
 				return ""
 			}
@@ -171,12 +168,12 @@ func topTable(before, now *logv1.StatsResponse, by string) table {
 		}
 		t.names = append(t.names, v.GetName())
 		t.rows = append(t.rows, []string{
-			v.GetName(), v.GetNode(), percent, bytesText(v.GetMemoryBytes()), mib(v.GetMemoryMib()),
-			per(read), per(written), per((*logv1.VMStats).GetNetworkReceivedBytes), per((*logv1.VMStats).GetNetworkSentBytes),
-			fmt.Sprint(v.GetVcpus()), time.Duration(v.GetCpuNs()).Round(10 * time.Millisecond).String(), fmt.Sprint(v.GetProcesses()), v.GetUid(),
+			v.GetName(), v.GetNode(), percent, bytesText(v.GetMemoryUsedBytes()), sizeText(v.GetMemoryBytes()),
+			per(read), per(written), per((*blixardv1.VMStats).GetNetworkReceivedBytes), per((*blixardv1.VMStats).GetNetworkSentBytes),
+			fmt.Sprint(v.GetVcpus()), v.GetCpuTime().AsDuration().Round(10 * time.Millisecond).String(), fmt.Sprint(v.GetProcessCount()), v.GetUid(),
 		})
 	}
-	if n := now.GetSilent(); len(n) > 0 {
+	if n := now.GetUnreachableNodes(); len(n) > 0 {
 		t.notes = append(t.notes, fmt.Sprintf("%s did not answer: what runs there is not shown", strings.Join(n, ", ")))
 	}
 	return t
@@ -184,63 +181,11 @@ func topTable(before, now *logv1.StatsResponse, by string) table {
 
 // rate is how much more of something there is a second later; of an instance that was
 // started meanwhile, which counts from 0 again, nothing.
-func rate(old, now *logv1.VMStats, of func(*logv1.VMStats) uint64) float64 {
-	if old == nil || of(now) < of(old) || now.GetTimeNs() <= old.GetTimeNs() {
+func rate(old, now *blixardv1.VMStats, of func(*blixardv1.VMStats) uint64) float64 {
+	if old == nil || of(now) < of(old) || now.GetClock().AsDuration() <= old.GetClock().AsDuration() {
 		return 0
 	}
-	return float64(of(now)-of(old)) / (float64(now.GetTimeNs()-old.GetTimeNs()) / 1e9)
+	return float64(of(now)-of(old)) / (float64(now.GetClock().AsDuration()-old.GetClock().AsDuration()) / 1e9)
 }
 
-func (c *VMExecCmd) Run(g *Globals, t *terminal, s *session) error {
-	var stdin []byte
-	if c.Stdin {
-		const most = 512 << 10
-		var err error
-		if stdin, err = io.ReadAll(io.LimitReader(t.in, most+1)); err != nil {
-			return err
-		}
-		if len(stdin) > most {
-			return &failure.Failure{Code: failure.ExitUsage, What: "the standard input is longer than 512 KiB", Next: fmt.Sprintf("blixard vm copy FILE %s:/tmp/in, and have the program read that", c.Name)}
-		}
-	}
-	limit := min(s.patience, time.Hour)
-	s.endAfter(limit + 10*time.Second) // the agent ends it at its time, and says so
-	r, err := s.Guest.Exec(s.ctx, connect.NewRequest(&logv1.ExecRequest{
-		Name: c.Name, Argv: c.Argv, Env: environment(c.Env), Stdin: stdin, TimeoutMs: uint32(max(limit.Milliseconds(), 1))}))
-	if err != nil {
-		return err
-	}
-	m := r.Msg
-	structured := g.Output == "json" || g.Output == "yaml"
-	if structured {
-		err = s.show(g, m, nil)
-	} else {
-		_, out := t.out.Write(m.GetStdout())
-		_, errs := t.err.Write(m.GetStderr())
-		err = errors.Join(out, errs)
-	}
-	switch {
-	case err != nil:
-		return err
-	case m.GetCut():
-		return &failure.Failure{Code: failure.ExitError, What: "the output of " + c.Argv[0] + " is incomplete", Why: "vm exec transfers at most 256 KiB of each stream",
-			Next: fmt.Sprintf("have the program write to a file in the VM, then run blixard vm copy %s:/FILE .", c.Name)}
-	case structured:
-		return nil
-	}
-	if m.GetTimedOut() {
-		return &failure.Failure{Code: failure.ExitTimeout, What: fmt.Sprintf("%s was ended after %s", c.Argv[0], limit), Next: "increase --timeout"}
-	}
-	if m.GetExitCode() != 0 {
-		return failure.ProgramExit(m.GetExitCode())
-	}
-	return nil
-}
-
-func environment(m map[string]string) (list []string) {
-	for k, v := range m {
-		list = append(list, k+"="+v)
-	}
-	slices.Sort(list)
-	return list
-}
+func cpuNanoseconds(v *blixardv1.VMStats) uint64 { return uint64(v.GetCpuTime().AsDuration()) }

@@ -255,28 +255,13 @@ func (c *VMLogsCmd) Run(t *terminal, ctx *runContext, s *session) error {
 	if c.Follow {
 		return s.followLogs(ctx, req)
 	}
-	stream, err := s.API.VM.StreamVMLogs(s.ctx, connect.NewRequest(req))
-	if err != nil {
-		return err
-	}
-	defer stream.Close()
-	for stream.Receive() {
-		if _, err := t.out.Write(stream.Msg().GetData()); err != nil {
-			return err // our reader has gone
-		}
-	}
-	if ctx.Err() != nil {
-		return errors.Join(ctx.Err(), stream.Err())
-	}
-	return stream.Err()
+	return s.copyLog(s.ctx, filterEscapes(t.out, colorEscapes), req)
 }
 
 // followLogs prints a log until it ends, or ctx does.
 func (s *session) followLogs(ctx context.Context, req *blixardv1.StreamVMLogsRequest) error {
-	err := s.FollowLogs(ctx, req, func(b []byte) error {
-		_, err := s.out.Write(b)
-		return err
-	})
+	out := filterEscapes(s.out, colorEscapes)
+	err := s.FollowLogs(ctx, req, func(m *blixardv1.StreamVMLogsResponse) error { return writeLogPiece(out, req, m) })
 	if ctx.Err() != nil {
 		return errors.Join(ctx.Err(), err)
 	}

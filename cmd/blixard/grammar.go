@@ -6,15 +6,25 @@ import "time"
 type CLI struct {
 	Globals
 
-	VM       VMCmd       `cmd:"" name:"vm" group:"Daily work:" help:"Manage VMs: create, list, stop, logs, console, exec, ..."`
-	Node     NodeCmd     `cmd:"" group:"Daily work:" help:"Show nodes, and prepare them for maintenance."`
-	Events   EventsCmd   `cmd:"" group:"Daily work:" help:"Show events of VMs and nodes."`
-	Volume   VolumeCmd   `cmd:"" group:"Storage and networks:" help:"Manage volumes: disks that exist independently of any VM."`
-	Disk     DiskCmd     `cmd:"" group:"Storage and networks:" help:"Show the disks of VMs, and manage left-behind disks."`
-	Snapshot SnapshotCmd `cmd:"" group:"Storage and networks:" help:"Manage VM snapshots (memory and disks)."`
-	Image    ImageCmd    `cmd:"" group:"Storage and networks:" help:"Manage container images and other files that VMs boot from."`
-	Kernel   KernelCmd   `cmd:"" group:"Storage and networks:" help:"Choose the kernel for VMs with container images."`
-	Network  NetworkCmd  `cmd:"" group:"Storage and networks:" help:"Manage networks that VMs attach to."`
+	Run    VMRunCmd    `cmd:"" group:"Daily work:" help:"Run a container image in a new VM."`
+	Exec   VMExecCmd   `cmd:"" group:"Daily work:" help:"Run a command in a VM."`
+	Cp     VMCopyCmd   `cmd:"" group:"Daily work:" help:"Copy files to or from a VM."`
+	Ps     PsCmd       `cmd:"" group:"Daily work:" help:"List running VMs."`
+	Logs   LogsCmd     `cmd:"" group:"Daily work:" help:"Show the output of a VM."`
+	Stop   VMStopCmd   `cmd:"" group:"Daily work:" help:"Shut down VMs. Their files are kept."`
+	Start  VMStartCmd  `cmd:"" group:"Daily work:" help:"Start stopped VMs."`
+	Rm     RmCmd       `cmd:"" group:"Daily work:" help:"Delete VMs and their files. Volumes are kept."`
+	Attach VMAttachCmd `cmd:"" hidden:"" help:"Connect to the main program of a VM. Ctrl-P Ctrl-Q disconnects."`
+
+	VM       VMCmd       `cmd:"" name:"vm" group:"Resources:" help:"Manage VMs: create, update, explain, move, console, ..."`
+	Node     NodeCmd     `cmd:"" group:"Resources:" help:"Show nodes, and prepare them for maintenance."`
+	Events   EventsCmd   `cmd:"" group:"Resources:" help:"Show events of VMs and nodes."`
+	Volume   VolumeCmd   `cmd:"" group:"Resources:" help:"Manage volumes: disks that exist independently of any VM."`
+	Disk     DiskCmd     `cmd:"" group:"Resources:" help:"Show the disks of VMs, and manage left-behind disks."`
+	Snapshot SnapshotCmd `cmd:"" group:"Resources:" help:"Manage VM snapshots (memory and disks)."`
+	Image    ImageCmd    `cmd:"" group:"Resources:" help:"Manage container images and other files that VMs boot from."`
+	Kernel   KernelCmd   `cmd:"" group:"Resources:" help:"Choose the kernel for VMs with container images."`
+	Network  NetworkCmd  `cmd:"" group:"Resources:" help:"Manage networks that VMs attach to."`
 	Up       UpCmd       `cmd:"" group:"Clusters:" help:"Run a development cluster on this machine."`
 	Serve    ServeCmd    `cmd:"" group:"Clusters:" help:"Run a node of a cluster on this machine."`
 	Down     DownCmd     `cmd:"" group:"Clusters:" help:"Stop the cluster that 'blixard run' has started, and its VMs. Their data are kept."`
@@ -279,8 +289,10 @@ type VMCmd struct {
 	Logs     VMLogsCmd     `cmd:"" help:"Show the console output of a VM, or its build log."`
 	Console  VMConsoleCmd  `cmd:"" help:"Open the console of a VM. Ctrl-] closes it."`
 	Top      VMTopCmd      `cmd:"" help:"Show live resource usage of VMs."`
-	Exec     VMExecCmd     `cmd:"" help:"Run a command in a VM and exit with its exit code (needs the guest agent)."`
-	Copy     VMCopyCmd     `cmd:"" aliases:"cp" help:"Copy a file to or from a VM (needs the guest agent)."`
+	Run      VMRunCmd      `cmd:"" help:"Run a container image in a new VM."`
+	Exec     VMExecCmd     `cmd:"" help:"Run a command in a VM."`
+	Attach   VMAttachCmd   `cmd:"" help:"Connect to the main program of a VM. Ctrl-P Ctrl-Q disconnects."`
+	Copy     VMCopyCmd     `cmd:"" aliases:"cp" help:"Copy files to or from a VM."`
 	Explain  VMExplainCmd  `cmd:"" help:"Explain why a VM is on its host, or why it has none."`
 	Render   VMRenderCmd   `cmd:"" help:"Write a VM's Nix flake to a directory (-o DIR). Works offline."`
 }
@@ -450,18 +462,6 @@ type VMTopCmd struct {
 	Interval time.Duration `default:"2s" placeholder:"2s" help:"Time between updates."`
 	Sort     string        `enum:"name,cpu,memory" default:"name" placeholder:"WHAT" help:"Sort by name, cpu or memory (default name)."`
 	Once     bool          `help:"Print once and exit."`
-}
-
-type VMExecCmd struct {
-	Name  string            `arg:"" help:"Name of the VM." predictor:"vm"`
-	Argv  []string          `arg:"" help:"The program and its arguments, after --."`
-	Env   map[string]string `mapsep:"none" placeholder:"NAME=VALUE" help:"Environment variable for the program. Repeatable."`
-	Stdin bool              `short:"i" help:"Send standard input to the program (at most 512 KiB)."`
-}
-
-type VMCopyCmd struct {
-	From string `arg:"" help:"Source: a local file or VM:/PATH."`
-	To   string `arg:"" help:"Destination: a local file or directory, VM:/PATH or VM:/DIR/."`
 }
 
 type VMExplainCmd struct {

@@ -27,13 +27,13 @@ func TestTop(t *testing.T) {
 		var out struct {
 			Vms []struct {
 				Name, Node  string
-				MemoryBytes string `json:"memory_bytes"`
-				CPUNs       string `json:"cpu_ns"`
+				MemoryBytes string `json:"memory_used_bytes"`
+				CPUTime     string `json:"cpu_time"`
 			}
 		}
 		text := c.Must("--server", n.Addr, "vm", "top", "-o", "json")
 		if err := json.Unmarshal([]byte(text), &out); err != nil || len(out.Vms) != 2 || out.Vms[0].Name != "busy" || out.Vms[1].Name != "idle" ||
-			out.Vms[0].Node != c.HostOf("busy").Name || len(out.Vms[1].MemoryBytes) < 5 || out.Vms[0].CPUNs == "" {
+			out.Vms[0].Node != c.HostOf("busy").Name || len(out.Vms[1].MemoryBytes) < 5 || out.Vms[0].CPUTime == "" {
 			t.Errorf("%s says %v:\n%s", n.Name, err, text)
 		}
 	}
@@ -60,16 +60,16 @@ func TestTop(t *testing.T) {
 		t.Errorf("one host is stopped:\n%s", out)
 	}
 	// A program has no agent, and no keyboard.
-	c.Fails(failure.ExitConflict, []string{"the VM idle: no agent answers in it", "process runs a program, which has no agent"}, "vm", "exec", "idle", "--", "true")
+	c.Fails(failure.ExitNotRun, []string{"the VM idle: the guest agent does not respond", "process runs a program, which has no agent"}, "vm", "exec", "idle", "--", "true")
 	r := c.RunInput("x", "vm", "console", "idle")
 	if r.code != failure.ExitConflict || !strings.Contains(r.err, "its console does not support input") {
 		t.Errorf("console: %v", r)
 	}
 	c.Must("--no-wait", "vm", "stop", "idle")
 	c.Await("idle", 30*time.Second, "is stopped", phaseIs(logv1.Phase_PHASE_STOPPED))
-	c.Fails(failure.ExitConflict, []string{"it does not run"}, "vm", "exec", "idle", "--", "true")
+	c.Fails(failure.ExitNotRun, []string{"it does not run"}, "vm", "exec", "idle", "--", "true")
 	c.Fails(failure.ExitUsage, []string{"one local file and one file in a VM"}, "vm", "copy", "a", "b")
-	c.Fails(failure.ExitUsage, []string{"absolute path"}, "vm", "copy", "a", "idle:b")
+	c.Fails(failure.ExitUsage, []string{"cannot read a"}, "vm", "copy", "a", "idle:b")
 }
 
 // A program is run in a real guest, files go in and out, and its console is read by
@@ -86,7 +86,7 @@ func TestInsideARealGuest(t *testing.T) {
 		far = "n2"
 	}
 	at := func(args ...string) []string { return append([]string{"--server", c.Named(far).Addr}, args...) }
-	if out := c.Must(at("vm", "exec", "web", "--env", "A=b", "--", "env")...); !strings.Contains(out, "A=b\n") {
+	if out := c.Must(at("vm", "exec", "--env", "A=b", "web", "--", "env")...); !strings.Contains(out, "A=b\n") {
 		t.Errorf("env says %q", out)
 	}
 	if r := c.RunInput("through\n", at("vm", "exec", "-i", "web", "--", "cat")...); r.code != 0 || r.out != "through\n" {
@@ -95,8 +95,8 @@ func TestInsideARealGuest(t *testing.T) {
 	if r := c.Run(at("vm", "exec", "web", "--", "false")...); r.code != 1 || r.err != "" {
 		t.Errorf("false: %v", r)
 	}
-	c.Fails(failure.ExitConflict, []string{"the agent says: run /none"}, at("vm", "exec", "web", "--", "/none")...)
-	c.Fails(failure.ExitTimeout, []string{"sleep was ended after 1s"}, at("--timeout", "1s", "vm", "exec", "web", "--", "sleep", "100")...)
+	c.Fails(127, []string{"/none: no such file"}, at("vm", "exec", "web", "--", "/none")...)
+	c.Fails(failure.ExitNotRun, []string{"did not end within 1s"}, at("--timeout", "1s", "vm", "exec", "web", "--", "sleep", "100")...)
 
 	dir := t.TempDir()
 	whole := bytes.Repeat([]byte("0123456789abcdef"), 50_000) // 800 kB
@@ -112,10 +112,8 @@ func TestInsideARealGuest(t *testing.T) {
 	if info, _ := os.Stat(filepath.Join(dir, "out")); info.Mode().Perm() != 0o640 {
 		t.Errorf("its mode is %s", info.Mode())
 	}
-	for _, flags := range [][]string{nil, {"-o", "json"}} {
-		if r := c.Run(at(append(flags, "vm", "exec", "web", "--", "cat", "/file")...)...); r.code != failure.ExitError || len(r.out) < 256<<10 || !strings.Contains(r.err, "the output of cat is incomplete") {
-			t.Errorf("800 kB of output with %v: exit %d, %d bytes, %s", flags, r.code, len(r.out), r.err)
-		}
+	if out := c.Must(at("vm", "exec", "web", "cat", "/file")...); out != string(whole) {
+		t.Errorf("got %d of 800,000 bytes of output", len(out))
 	}
 	c.Fails(failure.ExitConflict, []string{"no such file"}, at("vm", "copy", "web:/none", dir)...)
 

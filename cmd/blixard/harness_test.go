@@ -271,7 +271,9 @@ func (c *Cluster) Run(args ...string) result { return c.RunInput("", args...) }
 // RunInput has a standard input, too.
 func (c *Cluster) RunInput(input string, args ...string) result {
 	c.t.Helper()
-	return run1(c.t, c.Command(ctx(c.t), args...), input)
+	limited, cancel := context.WithTimeout(context.Background(), bootPatience) // a command has its own --timeout
+	defer cancel()
+	return run1(c.t, c.Command(limited, args...), input)
 }
 
 func run1(t testing.TB, cmd *exec.Cmd, input string) result {

@@ -47,7 +47,7 @@ type local struct {
 	data, run string
 }
 
-func newLocal(t *testing.T) *local {
+func newLocal(t testing.TB) *local {
 	t.Helper()
 	run, err := os.MkdirTemp(runBase(), "bx-")
 	if err != nil {

@@ -16,6 +16,7 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"os"
@@ -77,7 +78,11 @@ func runUntil(ctx context.Context, args []string, in io.Reader, out, err io.Writ
 		return exited
 	}
 	if e != nil {
-		return failure.Explain(err, failure.UsageError(args, e), "")
+		var command *kong.Node
+		if p := (*kong.ParseError)(nil); errors.As(e, &p) && p.Context != nil {
+			command = p.Context.Selected()
+		}
+		return explainError(err, command, failure.UsageError(args, e), "")
 	}
 	if _, folder := k.Selected().Target.Addr().Interface().(folderWriter); !folder && !slices.Contains(outputs, cli.Output) {
 		return failure.Explain(err, failure.Usagef("--output must be one of %s, not %q", strings.Join(outputs, ", "), cli.Output), "")
@@ -88,7 +93,18 @@ func runUntil(ctx context.Context, args []string, in io.Reader, out, err io.Writ
 		fmt.Fprintln(err, "blixard: interrupted")
 		return failure.ExitInterrupted
 	}
-	return failure.Explain(err, adviseStale(k.Selected(), e), cli.Globals.RequestID)
+	return explainError(err, k.Selected(), adviseStale(k.Selected(), e), cli.Globals.RequestID)
+}
+
+// explainError prints the error of a command, which may be nil, and returns the exit code.
+func explainError(w io.Writer, command *kong.Node, err error, requestID string) int {
+	code := failure.Explain(w, err, requestID)
+	if command != nil && err != nil && !errors.As(err, new(failure.ProgramExit)) {
+		if _, ok := command.Target.Addr().Interface().(programRunner); ok {
+			return failure.ExitNotRun
+		}
+	}
+	return code
 }
 
 // adviseStale adds to the failure of a read without a quorum that the command can do
@@ -131,11 +147,9 @@ func runCommand(k *kong.Context, g *Globals, t *terminal, ctx *runContext) error
 const description = `Runs microVMs on a cluster of machines.
 
 Examples:
-  blixard vm create web --kernel vmlinuz --initrd initrd --memory 256
-  blixard vm list
-  blixard vm logs -f web
-  blixard vm exec web -- uname -a
-  blixard node drain n2
+  blixard run -it debian:12
+  blixard run -d --name web -p 8080:80 nginx
+  blixard vm explain web
 
 ` + failure.ExitCodes
 

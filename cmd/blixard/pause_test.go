@@ -25,8 +25,8 @@ func TestPauseAndResume(t *testing.T) {
 		t.Errorf("pause says:\n%s", out)
 	}
 	c.Must("vm", "pause", "web") // which it is
-	for _, verb := range [][]string{{"exec", "web", "--", "true"}, {"copy", "web:/x", filepath.Join(t.TempDir(), "x")}} {
-		c.Fails(failure.ExitConflict, []string{"the VM web is paused", "blixard vm resume web"}, append([]string{"vm"}, verb...)...)
+	for code, verb := range map[int][]string{failure.ExitNotRun: {"exec", "web", "--", "true"}, failure.ExitConflict: {"copy", "web:/x", filepath.Join(t.TempDir(), "x")}} {
+		c.Fails(code, []string{"the VM web is paused", "blixard vm resume web"}, append([]string{"vm"}, verb...)...)
 	}
 	if out := c.Must("vm", "explain", "web"); !strings.Contains(out, "paused until 'blixard vm resume web'") {
 		t.Errorf("explain: %s", out)

@@ -14,7 +14,6 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
@@ -40,7 +39,8 @@ var printed = map[string]proto.Message{
 	"vm start": &blixardv1.VM{}, "vm stop": &blixardv1.VM{}, "vm restart": &blixardv1.VM{}, "vm pause": &blixardv1.VM{}, "vm resume": &blixardv1.VM{},
 	"vm delete": &blixardv1.VM{}, "vm update": &blixardv1.VM{}, "vm rollback": &blixardv1.VM{}, "vm build": &blixardv1.VM{}, "vm migrate": &blixardv1.VM{},
 	"vm resize": &blixardv1.VM{}, "vm clone": &blixardv1.VM{}, "vm backup": &blixardv1.VMBackup{}, "vm restore": &blixardv1.VM{},
-	"vm history": &blixardv1.ListVMGenerationsResponse{}, "vm top": &logv1.StatsResponse{}, "node top": &logv1.StatsResponse{}, "vm exec": &logv1.ExecResponse{},
+	"vm history": &blixardv1.ListVMGenerationsResponse{}, "vm top": &blixardv1.ListVMStatsResponse{}, "node top": &blixardv1.ListVMStatsResponse{},
+	"run": &blixardv1.VM{}, "vm run": &blixardv1.VM{}, "stop": &blixardv1.VM{}, "start": &blixardv1.VM{}, "rm": &blixardv1.VM{}, "ps": &blixardv1.ListVMsResponse{},
 	"volume get": &blixardv1.Volume{}, "volume create": &blixardv1.Volume{}, "volume grow": &blixardv1.Volume{},
 	"volume list": &blixardv1.ListVolumesResponse{},
 }
@@ -145,7 +145,7 @@ func TestOutputSchemaIsCurrent(t *testing.T) {
 		checkOutput(t, strings.Fields(command), string(b))
 	}
 	// So does an element of a list, and a value of a map.
-	filled := &logv1.StatsResponse{Vms: []*logv1.VMStats{{Name: "web"}}}
+	filled := &blixardv1.ListVMStatsResponse{Vms: []*blixardv1.VMStats{{Name: "web"}}}
 	if b, err := marshal("json", filled); err != nil || !strings.Contains(string(b), `"disk_read_bytes": null`) {
 		t.Errorf("%v: %s", err, b)
 	} else {

@@ -27,6 +27,8 @@ type API struct {
 	Cluster  blixardv1connect.ClusterServiceClient
 	Disk     blixardv1connect.DiskServiceClient
 	Session  blixardv1connect.SessionServiceClient
+	// Calls of Guest are not repeated, because their program may have run.
+	Guest blixardv1connect.GuestServiceClient
 }
 
 func newAPI(h connect.HTTPClient, base string, opts connect.ClientOption) API {
@@ -42,6 +44,7 @@ func newAPI(h connect.HTTPClient, base string, opts connect.ClientOption) API {
 		Cluster:  blixardv1connect.NewClusterServiceClient(h, base, opts),
 		Disk:     blixardv1connect.NewDiskServiceClient(h, base, opts),
 		Session:  blixardv1connect.NewSessionServiceClient(h, base, opts),
+		Guest:    blixardv1connect.NewGuestServiceClient(h, base, Plain()),
 	}
 }
 

@@ -15,7 +15,6 @@ import (
 	"connectrpc.com/connect"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/proto/blixard/log/v1/logv1connect"
 	"github.com/blixard/blixard/proto/blixard/v1/blixardv1connect"
 	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/mtls"
@@ -31,8 +30,6 @@ import (
 type Client struct {
 	// API is the public API.
 	API API
-	// Guest's calls are made once: a program that may have run is not run again.
-	Guest logv1connect.GuestServiceClient
 
 	servers []string
 	cursor  Cursor
@@ -40,6 +37,7 @@ type Client struct {
 	revision atomic.Uint64
 	scheme   string
 	http     *http.Transport
+	duplex   *http.Transport
 	Silent   time.Duration // silentPatience
 	Stuck    time.Duration // uploadStuck
 	Quiet    time.Duration // quietPatience
@@ -63,12 +61,12 @@ const (
 // Dial makes a client of the servers at these addresses: HOST:PORT, or unix:///PATH for the socket
 // of a node on this machine, which needs no TLS. Nothing is sent yet.
 func Dial(servers []string, t *mtls.TLS) *Client {
-	c := &Client{servers: servers, scheme: t.Scheme(), http: Transport(t), Silent: silentPatience, Stuck: uploadStuck, Quiet: quietPatience}
+	c := &Client{servers: servers, scheme: t.Scheme(), http: Transport(t), duplex: DuplexTransport(t), Silent: silentPatience, Stuck: uploadStuck, Quiet: quietPatience}
 	c.http.DialContext = dialUnix(c.http.DialContext)
+	c.duplex.DialContext = c.http.DialContext
 	h := &http.Client{Transport: c}
 	base := c.scheme + "://blixard"
 	c.API = newAPI(h, base, c.options())
-	c.Guest = logv1connect.NewGuestServiceClient(h, base, Plain())
 	return c
 }
 
@@ -102,6 +100,21 @@ func Transport(t *mtls.TLS) *http.Transport {
 	}
 }
 
+// IsDuplex reports whether the server of a call may respond while the client still sends.
+func IsDuplex(r *http.Request) bool {
+	return r.URL.Path == blixardv1connect.GuestServiceExecVMProcedure || r.URL.Path == blixardv1connect.GuestServiceCopyToVMProcedure
+}
+
+// DuplexTransport returns an HTTP/2 transport with one connection for each call. On a shared
+// connection, a guest that does not read would use up the window of all calls.
+func DuplexTransport(t *mtls.TLS) *http.Transport {
+	duplex := Transport(t)
+	duplex.Protocols, duplex.DisableKeepAlives = new(http.Protocols), true
+	duplex.Protocols.SetHTTP2(true)
+	duplex.Protocols.SetUnencryptedHTTP2(true)
+	return duplex
+}
+
 // RoundTrip sends a request to the server of the day, and to the next ones when
 // it cannot be reached at all.
 func (c *Client) RoundTrip(r *http.Request) (*http.Response, error) {
@@ -112,6 +125,9 @@ func (c *Client) RoundTrip(r *http.Request) (*http.Response, error) {
 		r = r.WithContext(r.Context()) // a copy: the original is the caller's
 		r.Header = r.Header.Clone()
 		r.Header.Set(apierr.RequestIDHeader, id)
+	}
+	if IsDuplex(r) {
+		return c.cursor.Send(c.duplex, r, c.servers)
 	}
 	switch r.URL.Path {
 	case blixardv1connect.VMServiceStreamVMLogsProcedure, blixardv1connect.WatchServiceWatchProcedure:

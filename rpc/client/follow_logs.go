@@ -13,7 +13,7 @@ import (
 // server answers. The log continues where it was after the server goes away, the host's daemon
 // restarts or the VM moves, however long that takes. FollowLogs returns nil when the VM was
 // deleted, or its build has ended. Otherwise the error is f's or ctx's, or the log was not found.
-func (c *Client) FollowLogs(ctx context.Context, req *blixardv1.StreamVMLogsRequest, f func([]byte) error) error {
+func (c *Client) FollowLogs(ctx context.Context, req *blixardv1.StreamVMLogsRequest, f func(*blixardv1.StreamVMLogsResponse) error) error {
 	req = proto.CloneOf(req)
 	req.Follow = true
 	tries := c.tries()
@@ -25,7 +25,7 @@ func (c *Client) FollowLogs(ctx context.Context, req *blixardv1.StreamVMLogsRequ
 			if open = open || m.Position != ""; open {
 				tries.heard()
 			}
-			if broken = f(m.Data); broken == nil && m.Position != "" {
+			if broken = f(m); broken == nil && m.Position != "" {
 				req.Position = m.Position
 			}
 			return broken

@@ -33,7 +33,7 @@ var loadOrder = []string{
 	"vsock", "vmw_vsock_virtio_transport_common", "vmw_vsock_virtio_transport",
 	"fuse", "virtiofs",
 	"pvpanic", "pvpanic-mmio", "pvpanic-pci",
-	"libcrc32c", "crc16", "mbcache", "jbd2", "ext4", "lz4_decompress", "erofs", "overlay", // container images
+	"crc32c_generic", "libcrc32c", "crc16", "mbcache", "jbd2", "ext4", "lz4_decompress", "erofs", "overlay", // container images
 }
 
 // ErrNoModules is a folder without a single module that we know.

@@ -3,9 +3,8 @@ package guest_test
 import (
 	"bufio"
 	"bytes"
-	"encoding/json"
-	"errors"
 	"fmt"
+	"io"
 	"net"
 	"os"
 	"os/exec"
@@ -33,41 +32,36 @@ func TestBoot(t *testing.T) {
 		vm.awaitLine(fmt.Sprintf("blixard-guest: tick %d name=web", n))
 	}
 
-	a := vm.agent()
-	if r := a.ask(agent.Request{ID: 1, Op: agent.Ping}); !r.OK || r.Name != "web" || r.UptimeMS <= 0 {
-		t.Errorf("ping: %+v", r)
+	a := agent.NewClient(vm.dial("agent"))
+	in := bytes.Repeat([]byte("through the guest \xfe"), 100_000)
+	cat, err := a.Exec(t.Context(), agent.Command{Argv: []string{"cat"}})
+	if err != nil {
+		t.Fatal(err)
 	}
-	if r := a.ask(agent.Request{ID: 2, Op: agent.Info}); !r.OK || r.Info == nil || r.Info.UID != "u-1" ||
-		r.Info.Attempt != 3 || r.Info.CPUs != 1 || r.Info.MemTotalBytes == 0 {
-		t.Errorf("info: %+v", r)
-	}
-	if r := a.ask(agent.Request{ID: 3, Op: "fly"}); r.OK || !strings.Contains(r.Error, `unknown op "fly"`) {
-		t.Errorf("unknown op: %+v", r)
-	}
-	if r := a.ask(execOf(4, 0, "no-such-program")); r.OK || !strings.Contains(r.Error, "no-such-program") {
-		t.Errorf("no such program: %+v", r)
-	}
-	echo := execOf(5, 0, "cat")
-	echo.Exec.Stdin = []byte("through the guest")
-	if r := a.ask(echo); !r.OK || r.Exec.Exit != 0 || string(r.Exec.Stdout) != "through the guest" {
-		t.Errorf("cat: %+v", r)
-	}
-	if r := a.ask(execOf(6, 0, "cat", "/nowhere")); !r.OK || r.Exec.Exit != 1 || len(r.Exec.Stderr) == 0 {
-		t.Errorf("a program that fails: %+v, %+v", r, r.Exec)
-	}
-	if r := a.ask(execOf(7, 300, "sleep", "1h")); !r.OK || !r.Exec.TimedOut || r.Exec.Exit != 128+9 {
-		t.Errorf("a program that takes too long: %+v, %+v", r, r.Exec)
-	}
-	if r := a.ask(execOf(8, 0, "cat", "/init")); !r.OK || !r.Exec.Bounded || len(r.Exec.Stdout) != agent.MaxOutput {
-		t.Errorf("a program that says too much: ok %v, %.60q", r.OK, r.Error)
+	go func() { cat.Write(in); cat.CloseInput() }()
+	var out bytes.Buffer
+	if exit, err := cat.Wait(agent.Output{Stdout: &out}); err != nil || exit.Code != 0 || !bytes.Equal(out.Bytes(), in) {
+		t.Errorf("cat: %+v, %v, %d bytes", exit, err, out.Len())
 	}
 
-	// A host that goes away in the middle of a line does not disturb the next.
-	a.write(`{"id":9,"op":"pi`)
-	a.conn.Close()
-	b := vm.agent()
-	if r := b.ask(agent.Request{ID: 10, Op: agent.Ping}); !r.OK {
-		t.Errorf("ping by the next host: %+v", r)
+	// A host that leaves in the middle of a transfer does not disturb the next.
+	for range 3 {
+		flood, err := a.Exec(t.Context(), agent.Command{Argv: []string{"cat", "/dev/zero"}})
+		if err != nil {
+			t.Fatal(err)
+		}
+		go flood.Write(in)
+		r, w := io.Pipe()
+		go func() { _, err := flood.Wait(agent.Output{Stdout: w}); w.CloseWithError(err) }()
+		if _, err := io.CopyN(io.Discard, r, 1<<20); err != nil {
+			t.Fatal(err)
+		}
+		a.Close()
+		r.Close()
+		a = agent.NewClient(vm.dial("agent"))
+		if err := a.Ping(t.Context()); err != nil {
+			t.Fatalf("ping by the next host: %v", err)
+		}
 	}
 
 	vm.powerdown()
@@ -84,11 +78,6 @@ func TestADeafGuestSurvivesThePowerButton(t *testing.T) {
 	for n := after + 1; n <= after+5; n++ {
 		vm.awaitLine(fmt.Sprintf("blixard-guest: tick %d name=deaf", n))
 	}
-	// The agent is another way in, and is obeyed.
-	if r := vm.agent().ask(agent.Request{ID: 1, Op: agent.Shutdown}); !r.OK {
-		t.Errorf("shutdown: %+v", r)
-	}
-	vm.awaitExit(0)
 }
 
 func TestAGuestCanExitWithACode(t *testing.T) {
@@ -102,10 +91,6 @@ func TestAGuestCanCrash(t *testing.T) {
 	vm.awaitExit(0) // -no-reboot: QEMU takes the reset after a panic for the end
 	vm.awaitLine("blixard-guest: tick 1")
 	vm.awaitLine("Kernel panic - not syncing: Attempted to kill init!")
-}
-
-func execOf(id uint64, timeoutMS int64, argv ...string) agent.Request {
-	return agent.Request{ID: id, Op: agent.Exec, Exec: &agent.ExecRequest{Argv: argv, TimeoutMS: timeoutMS}}
 }
 
 // vm is a running QEMU.
@@ -282,51 +267,6 @@ func (v *vm) powerdown() {
 		}
 		if line, err := r.ReadBytes('\n'); err != nil || bytes.Contains(line, []byte(`"error"`)) {
 			v.t.Fatalf("QMP %s: %s, %v", command, line, err)
-		}
-	}
-}
-
-// client is the host's end of the agent's port.
-type client struct {
-	t    *testing.T
-	conn net.Conn
-	in   *bufio.Reader
-}
-
-func (v *vm) agent() *client {
-	v.t.Helper()
-	c := v.dial("agent")
-	a := &client{v.t, c, bufio.NewReaderSize(c, agent.MaxLine)}
-	a.write(agent.Hello)
-	return a
-}
-
-func (a *client) write(s string) {
-	a.t.Helper()
-	if _, err := a.conn.Write([]byte(s)); err != nil {
-		a.t.Fatal(err)
-	}
-}
-
-// ask sends a request and waits for its response, ignoring those to others.
-func (a *client) ask(req agent.Request) agent.Response {
-	a.t.Helper()
-	line, err := json.Marshal(req)
-	if err != nil {
-		a.t.Fatal(err)
-	}
-	a.write(string(line) + "\n")
-	for {
-		line, err := a.in.ReadBytes('\n')
-		if err != nil {
-			a.t.Fatal(errors.Join(fmt.Errorf("no response to %+v", req), err))
-		}
-		r, err := agent.DecodeResponse(line)
-		if err != nil {
-			a.t.Fatal(err)
-		}
-		if r.ID == req.ID {
-			return r
 		}
 	}
 }

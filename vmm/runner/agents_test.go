@@ -11,24 +11,23 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/blixard/blixard/vmm/guest/agent"
 )
 
-// guestAgent answers on a socket as a guest does behind QEMU: one connection at a
-// time, and answers as they are ready.
+// guestAgent serves a socket as QEMU does: one connection at a time.
 type guestAgent struct {
-	at      string
-	conns   chan net.Conn
-	release chan struct{} // lets an exec end
-	// restored answers one who says so; nil for not at all.
-	restored func(*agent.RestoredRequest) *agent.Response
+	agent.Server
+	at    string
+	conns chan net.Conn
+	deaf  atomic.Bool // new connections get no answer
 }
 
 func newGuestAgent(t *testing.T) *guestAgent {
-	g := &guestAgent{at: filepath.Join(t.TempDir(), "agent"), conns: make(chan net.Conn, 16), release: make(chan struct{})}
+	g := &guestAgent{at: filepath.Join(t.TempDir(), "agent"), conns: make(chan net.Conn, 64)}
 	l, err := net.Listen("unix", g.at)
 	if err != nil {
 		t.Fatal(err)
@@ -41,101 +40,47 @@ func newGuestAgent(t *testing.T) *guestAgent {
 				return
 			}
 			g.conns <- c
-			g.serve(c)
+			if g.deaf.Load() {
+				io.Copy(io.Discard, c)
+			}
+			g.Serve(c)
 		}
 	}()
 	return g
 }
 
-func (g *guestAgent) serve(c net.Conn) {
-	var lines agent.Lines
-	var mu sync.Mutex
-	say := func(r agent.Response) {
-		line, _ := agent.Encode(r)
-		mu.Lock()
-		defer mu.Unlock()
-		c.Write(line)
-	}
-	buf := make([]byte, 4096)
-	for {
-		n, err := c.Read(buf)
-		_ = lines.Feed(buf[:n], func(line []byte) {
-			r, err := agent.DecodeRequest(line)
-			if err != nil {
-				say(agent.Response{ID: r.ID, Error: err.Error()})
-				return
-			}
-			if r.Op == agent.Exec {
-				go func() {
-					<-g.release
-					say(agent.Response{ID: r.ID, OK: true, Exec: &agent.ExecResponse{Exit: 7, Stdout: []byte(r.Exec.Argv[0])}})
-				}()
-				return
-			}
-			if r.Op == agent.Restored && g.restored != nil {
-				if a := g.restored(r.Restored); a != nil {
-					a.ID = r.ID
-					say(*a)
-				}
-			}
-			if r.Op == agent.Ping {
-				say(agent.Response{ID: r.ID, OK: true})
-			}
-		})
+// runInGuest returns the output of a program that succeeds.
+func runInGuest(ctx context.Context, h *Host, uid string, argv ...string) (string, error) {
+	var out strings.Builder
+	err := h.WithAgent(ctx, uid, func(c *agent.Client) error {
+		s, err := c.Exec(ctx, agent.Command{Argv: argv})
 		if err != nil {
-			return
+			return err
 		}
-	}
+		if exit, err := s.Wait(agent.Output{Stdout: &out}); err != nil || exit.Code != 0 {
+			return fmt.Errorf("%+v, %v", exit, err)
+		}
+		return nil
+	})
+	return out.String(), err
 }
 
-// One connection serves all who ask: a program that runs keeps no probe waiting.
-func TestOneConnectionToAnAgent(t *testing.T) {
+func TestCallersShareAgentConnection(t *testing.T) {
 	t.Parallel()
 	g := newGuestAgent(t)
 	a := new(agents)
 	defer a.close()
-	done := make(chan error, 1)
-	go func() {
-		r, err := a.call(t.Context(), g.at, agent.Request{Op: agent.Exec, Exec: &agent.ExecRequest{Argv: []string{"sleep"}}})
-		if err == nil && (r.Exec == nil || r.Exec.Exit != 7 || string(r.Exec.Stdout) != "sleep") {
-			err = fmt.Errorf("%+v", r)
-		}
-		done <- err
-	}()
-	for range 3 {
-		if err := a.ping(until(t, ""), g.at); err != nil {
-			t.Fatalf("a probe beside a program: %v", err)
-		}
+	err := a.use(t.Context(), g.at, func(c *agent.Client) error {
+		// A probe that times out must not end the shell of a user.
+		_ = a.use(t.Context(), g.at, func(*agent.Client) error { return context.DeadlineExceeded })
+		return errors.Join(a.ping(until(t, ""), g.at), c.Ping(until(t, "")))
+	})
+	if err != nil || len(g.conns) != 1 {
+		t.Fatalf("%v, %d connections", err, len(g.conns))
 	}
-	close(g.release)
-	if err := <-done; err != nil {
-		t.Error(err)
-	}
-	if n := len(g.conns); n != 1 {
-		t.Errorf("%d connections", n)
-	}
-	// One that ends is made anew; what waits for it hears of it.
 	(<-g.conns).Close()
-	if err := a.ping(until(t, ""), g.at); err != nil && !errors.Is(err, errAgentGone) {
-		t.Error(err)
-	}
 	if err := a.ping(until(t, ""), g.at); err != nil {
-		t.Errorf("over a new connection: %v", err)
-	}
-	// A refusal is one, and ends nothing.
-	_, err := a.call(until(t, ""), g.at, agent.Request{Op: agent.Read, Read: &agent.ReadRequest{Path: "relative"}})
-	if err == nil || !strings.Contains(err.Error(), "no absolute path") {
-		t.Errorf("a relative path: %v", err)
-	}
-	if n := len(g.conns); n != 1 {
-		t.Errorf("%d connections more", n)
-	}
-	// A guest that hears nothing costs its caller's time, and the connection.
-	if _, err := a.call(until(t, "deadline exceeded"), g.at, agent.Request{Op: agent.Info}); !errors.Is(err, context.DeadlineExceeded) {
-		t.Errorf("no answer: %v", err)
-	}
-	if err := a.ping(until(t, ""), g.at); err != nil {
-		t.Errorf("after a silence: %v", err)
+		t.Errorf("after the end of the connection: %v", err)
 	}
 }
 

@@ -452,11 +452,11 @@ func (r rig) clockAfterPause(t *testing.T, i shim.Instance, a *logv1.Assignment)
 	var late time.Duration
 	for end := time.Now().Add(patience); time.Now().Before(end); time.Sleep(100 * time.Millisecond) {
 		before := time.Now()
-		answer, err := r.h.Exec(t.Context(), i.UID, &logv1.ExecRequest{Argv: []string{"date"}})
+		answer, err := runInGuest(t.Context(), r.h, i.UID, "date")
 		if err != nil {
 			continue // busy: it is asked again
 		}
-		now, err := time.Parse(time.RFC3339Nano, strings.TrimSpace(string(answer.Stdout)))
+		now, err := time.Parse(time.RFC3339Nano, strings.TrimSpace(answer))
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -4,7 +4,6 @@ import (
 	"context"
 	"crypto/rand"
 	"errors"
-	"fmt"
 	"path/filepath"
 	"time"
 
@@ -48,7 +47,7 @@ func (v *vm) inform() {
 	v.h.wait.Go(func() {
 		ctx, cancel := context.WithTimeout(v.h.ctx, informPatience)
 		defer cancel()
-		step, err := v.h.agents.restored(ctx, filepath.Join(v.at.run, agentSocket), agent.RestoredRequest{Name: told, UID: i.UID, Attempt: uint64(i.Attempt)})
+		step, err := v.h.agents.restored(ctx, filepath.Join(v.at.run, agentSocket), agent.Restored{Name: told, UID: i.UID, Attempt: uint64(i.Attempt)})
 		if v.h.ctx.Err() != nil {
 			return // the next daemon tells it
 		}
@@ -75,13 +74,13 @@ func (v *vm) inform() {
 }
 
 // restored tells a guest that it was, and gives by how much its clock was moved.
-func (a *agents) restored(ctx context.Context, at string, r agent.RestoredRequest) (time.Duration, error) {
+func (a *agents) restored(ctx context.Context, at string, r agent.Restored) (time.Duration, error) {
 	for {
 		step, err := a.tellRestored(ctx, at, r)
 		switch {
 		case err == nil:
 			return step, nil
-		case errors.Is(err, unix.ENOENT), errors.Is(err, errRefused):
+		case errors.Is(err, unix.ENOENT), errors.As(err, new(agent.Error)):
 			return 0, err
 		}
 		select {
@@ -92,7 +91,7 @@ func (a *agents) restored(ctx context.Context, at string, r agent.RestoredReques
 	}
 }
 
-func (a *agents) tellRestored(ctx context.Context, at string, r agent.RestoredRequest) (time.Duration, error) {
+func (a *agents) tellRestored(ctx context.Context, at string, r agent.Restored) (time.Duration, error) {
 	ctx, cancel := context.WithTimeout(ctx, informOnce)
 	defer cancel()
 	// It may take a moment until an agent hears that somebody is there: the time is of
@@ -105,16 +104,10 @@ func (a *agents) tellRestored(ctx context.Context, at string, r agent.RestoredRe
 		return 0, err
 	}
 	r.UnixNS = time.Now().UnixNano()
-	answer, err := a.call(ctx, at, agent.Request{Op: agent.Restored, Restored: &r})
-	switch {
-	case answer.Error != "":
-		return 0, fmt.Errorf("%w: %w", errRefused, err)
-	case err != nil:
-		return 0, err
-	case answer.Restored == nil:
-		return 0, nil
-	}
-	return time.Duration(answer.Restored.StepMS) * time.Millisecond, nil
+	var step time.Duration
+	err := a.use(ctx, at, func(c *agent.Client) (err error) {
+		step, err = c.SetRestored(ctx, r)
+		return err
+	})
+	return step, err
 }
-
-var errRefused = errors.New("the guest agent does not support this")

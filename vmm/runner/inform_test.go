@@ -21,21 +21,21 @@ func TestWhoIsToldThatItWasRestored(t *testing.T) {
 	g := newGuestAgent(t)
 	var a agents
 	defer a.close()
-	var heard []agent.RestoredRequest
-	answers := []*agent.Response{nil, {OK: true, Restored: &agent.RestoredResponse{StepMS: 1500}}, {Error: `unknown op "restored"`}}
-	g.restored = func(r *agent.RestoredRequest) *agent.Response {
-		heard = append(heard, *r)
-		if len(answers) == 0 {
-			return nil
+	var heard []agent.Restored
+	g.Restored = func(r agent.Restored) (time.Duration, error) {
+		switch heard = append(heard, r); len(heard) {
+		case 2:
+			return 1500 * time.Millisecond, nil
+		case 3:
+			return 0, errors.New("no clock")
 		}
-		next := answers[0]
-		answers = answers[1:]
-		return next
+		<-t.Context().Done()
+		return 0, nil
 	}
 	tell := func(patience time.Duration, at string) (time.Duration, error) {
 		ctx, cancel := context.WithTimeout(t.Context(), patience)
 		defer cancel()
-		return a.restored(ctx, at, agent.RestoredRequest{Name: "web", UID: "1-7", Attempt: 2})
+		return a.restored(ctx, at, agent.Restored{Name: "web", UID: "1-7", Attempt: 2})
 	}
 	begin := time.Now()
 	if step, err := tell(time.Minute, g.at); err != nil || step != 1500*time.Millisecond {
@@ -47,7 +47,7 @@ func TestWhoIsToldThatItWasRestored(t *testing.T) {
 	if first, second := time.Unix(0, heard[0].UnixNS), time.Unix(0, heard[1].UnixNS); first.Before(begin.Round(0)) || !second.After(first) || second.After(time.Now()) {
 		t.Errorf("told %v and %v", first, second)
 	}
-	if _, err := tell(time.Minute, g.at); !errors.Is(err, errRefused) || len(heard) != 3 {
+	if _, err := tell(time.Minute, g.at); !errors.Is(err, agent.Error("no clock")) || len(heard) != 3 {
 		t.Error(err, len(heard))
 	}
 	if _, err := tell(time.Minute, filepath.Join(t.TempDir(), "none")); !errors.Is(err, unix.ENOENT) {

@@ -139,9 +139,8 @@ func TestADiskIsAsFastAsItMayBe(t *testing.T) {
 	read := func(device string) time.Duration {
 		t.Helper()
 		begin := time.Now()
-		answer, err := b.h.Exec(t.Context(), "1-5", &logv1.ExecRequest{Argv: []string{"cat", device}, TimeoutMs: 60_000})
-		if err != nil || answer.GetExitCode() != 0 {
-			t.Fatalf("cat %s: %v, %v", device, answer.GetExitCode(), err)
+		if _, err := runInGuest(t.Context(), b.h, "1-5", "cat", device); err != nil {
+			t.Fatalf("cat %s: %v", device, err)
 		}
 		return time.Since(begin)
 	}

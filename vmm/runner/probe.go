@@ -15,7 +15,6 @@ import (
 	"github.com/blixard/blixard/core"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm"
-	"github.com/blixard/blixard/vmm/guest/agent"
 )
 
 // A probe asks once how a guest is, beside whatever else is done for its VM. What
@@ -92,12 +91,6 @@ func (a *agents) ask(ctx context.Context, h *logv1.Health, agentAt string) error
 
 func connect(ctx context.Context, host string, port uint32) (net.Conn, error) {
 	return (&net.Dialer{}).DialContext(ctx, "tcp", net.JoinHostPort(host, strconv.FormatUint(uint64(port), 10)))
-}
-
-// ping asks the agent in a guest whether it is there.
-func (a *agents) ping(ctx context.Context, at string) error {
-	_, err := a.call(ctx, at, agent.Request{Op: agent.Ping})
-	return err
 }
 
 // late is why a call failed: our own time being up says more than what it broke.

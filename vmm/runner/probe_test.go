@@ -1,10 +1,9 @@
 package runner
 
 import (
-	"bufio"
 	"context"
+	"errors"
 	"fmt"
-	"io"
 	"net"
 	"net/http"
 	"net/http/httptest"
@@ -17,7 +16,6 @@ import (
 	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/vmm/guest/agent"
 )
 
 // until returns the time that a probe has: long, so that a busy machine doesn't matter, unless
@@ -101,49 +99,15 @@ func TestProbesOfAnAgent(t *testing.T) {
 	if err := new(agents).ask(until(t, ""), agentProbe, at); err == nil || !causedByHost(err) {
 		t.Errorf("without a socket: %v", err)
 	}
-	l, err := net.Listen("unix", at)
-	if err != nil {
-		t.Fatal(err)
+	g, a := newGuestAgent(t), new(agents)
+	defer a.close()
+	g.deaf.Store(true)
+	if err := a.ask(until(t, "deadline exceeded"), agentProbe, g.at); !errors.Is(err, context.DeadlineExceeded) || causedByHost(err) {
+		t.Errorf("without an answer: %v", err)
 	}
-	defer l.Close()
-	answers := make(chan func(agent.Request) string, 1)
-	go func() {
-		for {
-			c, err := l.Accept()
-			if err != nil {
-				return
-			}
-			say := <-answers
-			r := bufio.NewReader(c)
-			for {
-				line, err := r.ReadString('\n')
-				if err != nil {
-					break
-				}
-				if req, err := agent.DecodeRequest([]byte(line)); err == nil {
-					io.WriteString(c, say(req))
-				}
-			}
-			c.Close()
-		}
-	}()
-	for _, c := range []struct {
-		say  func(agent.Request) string
-		want string
-	}{
-		{func(r agent.Request) string {
-			return fmt.Sprintf("ruins}\n{\"id\":7,\"ok\":false}\n{\"id\":%d,\"ok\":true}\n", r.ID)
-		}, ""},
-		{func(r agent.Request) string { return fmt.Sprintf("{\"id\":%d,\"error\":\"ill\"}\n", r.ID) }, "the agent says: ill"},
-		{func(agent.Request) string { return "{\"id\":7,\"ok\":true}\n" }, "deadline exceeded"},
-	} {
-		answers <- c.say
-		a := new(agents)
-		err := a.ask(until(t, c.want), agentProbe, at)
-		a.close()
-		if (err == nil) != (c.want == "") || err != nil && !strings.Contains(err.Error(), c.want) {
-			t.Errorf("got %v, want %q", err, c.want)
-		}
+	g.deaf.Store(false)
+	if err := a.ask(until(t, ""), agentProbe, g.at); err != nil {
+		t.Errorf("over a new connection: %v", err)
 	}
 }
 

@@ -1,16 +1,22 @@
 package runner
 
 import (
+	"encoding/json"
 	"errors"
+	"fmt"
 	"io"
 	"maps"
 	"os"
 	"path/filepath"
 	"slices"
+	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/guest"
+	"github.com/blixard/blixard/vmm/guest/agent"
 	"github.com/blixard/blixard/vmm/guest/container"
+	"github.com/blixard/blixard/vmm/shim/vmdir"
 )
 
 // programFile is where in a VM's directory its initrd is, when that has what the agent starts.
@@ -43,7 +49,7 @@ func withProgram(a *logv1.Assignment, b *boot) error {
 	if err := guest.Write(to, []guest.File{{Path: container.ConfigFile, Data: programOf(a).Encode()}}); err != nil {
 		return err
 	}
-	b.initrd = path
+	b.initrd, b.program = path, true
 	return errors.Join(to.Close(), os.Rename(path+".new", path))
 }
 
@@ -51,7 +57,10 @@ func withProgram(a *logv1.Assignment, b *boot) error {
 func programOf(a *logv1.Assignment) *container.Config {
 	spec := a.GetSpec()
 	p := spec.GetImage().GetProgram()
-	c := &container.Config{Hostname: a.Name, Argv: p.Argv, Dir: p.WorkingDir, User: p.User, StopSignal: p.StopSignal, Terminal: p.Terminal}
+	c := &container.Config{
+		Hostname: a.Name, Argv: p.Argv, Dir: p.WorkingDir, User: p.User, Terminal: p.Terminal, AwaitClient: p.AwaitClient,
+		StopSignal: p.StopSignal, StopGrace: time.Duration(spec.StopGraceMs) * time.Millisecond,
+	}
 	for _, k := range slices.Sorted(maps.Keys(p.Env)) {
 		c.Env = append(c.Env, k+"="+p.Env[k])
 	}
@@ -67,4 +76,19 @@ func programOf(a *logv1.Assignment) *container.Config {
 	}
 	slices.SortStableFunc(c.Mounts, func(a, b container.Mount) int { return len(a.Path) - len(b.Path) }) // a directory before what is in it
 	return c
+}
+
+// exitLog is the file in a VM's run directory with the data of container.ExitPort.
+const exitLog = "exit"
+
+// programExit returns how the program of a guest has ended, or nil if the guest has not reported it.
+func programExit(p place) *vmm.Exit {
+	var exit agent.Exit
+	if data, err := vmdir.ReadFile(filepath.Join(p.run, exitLog), 16<<10); err != nil || json.Unmarshal(data, &exit) != nil {
+		return nil
+	}
+	if exit.Message != "" {
+		return &vmm.Exit{Code: int32(exit.Code), Reason: Exited, Message: fmt.Sprintf("the program did not start: %.300s", agent.Printable(exit.Message))}
+	}
+	return &vmm.Exit{Code: int32(exit.Code), Reason: Exited, Message: fmt.Sprintf("the program ended with exit code %d", exit.Code)}
 }

@@ -27,10 +27,13 @@ func (q *qemu) prepare(ctx context.Context, p place, a *logv1.Assignment, i shim
 	if err != nil {
 		return command{}, err
 	}
-	if err := clean(p.run, qmpSocket, consoleSocket, agentSocket, qemuLog, outgoingSocket, incomingSocket, diskSocket); err != nil {
+	if err := clean(p.run, qmpSocket, consoleSocket, agentSocket, qemuLog, exitLog, outgoingSocket, incomingSocket, diskSocket); err != nil {
 		return command{}, err
 	}
 	c := command{argv: argv, env: []string{"PATH=/usr/bin:/bin"}, dir: p.run, output: p.log(qemuLog), logs: []shim.Log{p.piped(p.consoleLog())}, balloon: q.machine.balloon(b)}
+	if b.program {
+		c.logs = append(c.logs, p.piped(p.log(exitLog)))
+	}
 	c.shape = q.machine.shape(b)
 	for i, d := range b.disks {
 		if !d.readOnly {

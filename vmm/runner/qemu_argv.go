@@ -6,6 +6,7 @@ import (
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/guest/agent"
+	"github.com/blixard/blixard/vmm/guest/container"
 	"github.com/blixard/blixard/vmm/shim"
 )
 
@@ -68,6 +69,7 @@ type boot struct {
 	shares    []share
 	place     place
 	q35       bool // QEMU: a PC with PCI
+	program   bool // the guest runs the program of a container image
 }
 
 type disk struct {
@@ -124,6 +126,10 @@ func (m machine) argv(b boot) ([]string, error) {
 		"-device", b.virtio("rng"),
 		"-device", "isa-debug-exit,iobase=0xf4,iosize=0x04",
 	}
+	if b.program {
+		argv = append(argv, b.outputPort("log", container.LogPort, b.place.consoleLog())...)
+		argv = append(argv, b.outputPort("exit", container.ExitPort, b.place.log(exitLog))...)
+	}
 	if !b.q35 {
 		argv = append(argv, "-global", "virtio-mmio.force-legacy=false")
 	}
@@ -176,6 +182,14 @@ func (m machine) argv(b boot) ([]string, error) {
 		argv = append(argv, "-initrd", b.initrd)
 	}
 	return append(argv, "-append", cmdline), nil
+}
+
+// outputPort returns the arguments for a virtio-serial port whose data go to a log.
+func (b boot) outputPort(id, name string, to shim.Log) []string {
+	return []string{
+		"-chardev", "file,id=" + id + ",append=on,path=" + escape(b.place.piped(to).Pipe),
+		"-device", "virtserialport,bus=vs.0,chardev=" + id + ",name=" + name,
+	}
 }
 
 // memory is how much QEMU gives the guest: under emulation two pages more than asked.

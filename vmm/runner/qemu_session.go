@@ -337,7 +337,7 @@ func (s *qemuSession) ended(e shim.Exit, ready bool) *vmm.Exit {
 	case e.Code != 0:
 		return &vmm.Exit{Code: int32(e.Code), Reason: Exited, Message: fmt.Sprintf("the guest ended with exit code %d", e.Code)}
 	}
-	return &vmm.Exit{Reason: Exited, Message: "the guest powered off"}
+	return cmp.Or(programExit(s.place), &vmm.Exit{Reason: Exited, Message: "the guest powered off"})
 }
 
 // brokenExit is how a guest ended that KVM could not continue.

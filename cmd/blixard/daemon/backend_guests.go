@@ -3,10 +3,13 @@ package daemon
 import (
 	"context"
 	"errors"
+	"time"
 
 	"golang.org/x/sys/unix"
+	"google.golang.org/protobuf/types/known/durationpb"
 
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/vmm/guest/agent"
 	"github.com/blixard/blixard/vmm/runner"
 )
 
@@ -22,16 +25,16 @@ func (g daemonGuests) host() (*runner.Host, error) {
 	return nil, errNoHost
 }
 
-func (g daemonGuests) Stats(context.Context) (all []*logv1.VMStats) {
+func (g daemonGuests) Stats(context.Context) (all []*blixardv1.VMStats) {
 	h, err := g.host()
 	if err != nil {
 		return nil
 	}
 	for _, u := range h.Usage() {
-		s := &logv1.VMStats{
-			Uid: u.UID, TimeNs: bootNs(), CpuNs: uint64(u.CPUSeconds * 1e9), MemoryBytes: u.MemoryBytes,
+		s := &blixardv1.VMStats{
+			Uid: u.UID, Clock: durationpb.New(sinceBoot()), CpuTime: durationpb.New(time.Duration(u.CPUSeconds * 1e9)), MemoryUsedBytes: u.MemoryBytes,
 			StorageReadBytes: u.ReadBytes, StorageWrittenBytes: u.WrittenBytes,
-			NetworkReceivedBytes: u.Received, NetworkSentBytes: u.Sent, Processes: uint32(u.Processes),
+			NetworkReceivedBytes: u.Received, NetworkSentBytes: u.Sent, ProcessCount: uint32(u.Processes),
 		}
 		if u.Disks {
 			s.DiskReadBytes, s.DiskWrittenBytes = &u.DiskRead, &u.DiskWritten
@@ -41,35 +44,18 @@ func (g daemonGuests) Stats(context.Context) (all []*logv1.VMStats) {
 	return all
 }
 
-// bootNs is a clock that only goes on.
-func bootNs() uint64 {
+func sinceBoot() time.Duration {
 	var ts unix.Timespec
 	_ = unix.ClockGettime(unix.CLOCK_BOOTTIME, &ts) // it is there since Linux 2.6.39
-	return uint64(ts.Nano())
+	return time.Duration(ts.Nano())
 }
 
-func (g daemonGuests) Exec(ctx context.Context, uid string, r *logv1.ExecRequest) (*logv1.ExecResponse, error) {
-	h, err := g.host()
-	if err != nil {
-		return nil, err
-	}
-	return h.Exec(ctx, uid, r)
-}
-
-func (g daemonGuests) ReadFile(ctx context.Context, uid string, r *logv1.ReadFileRequest) (*logv1.ReadFileResponse, error) {
-	h, err := g.host()
-	if err != nil {
-		return nil, err
-	}
-	return h.ReadFile(ctx, uid, r)
-}
-
-func (g daemonGuests) WriteFile(ctx context.Context, uid string, r *logv1.WriteFileRequest) error {
+func (g daemonGuests) WithAgent(ctx context.Context, uid string, do func(*agent.Client) error) error {
 	h, err := g.host()
 	if err != nil {
 		return err
 	}
-	return h.WriteFile(ctx, uid, r)
+	return h.WithAgent(ctx, uid, do)
 }
 
 func (g daemonGuests) WriteConsole(ctx context.Context, uid string, data []byte) error {

@@ -24,6 +24,8 @@ const (
 	ExitNoQuorum = 5
 	ExitTimeout  = 6
 	ExitPartial  = 7
+	// ExitNotRun is for all errors of commands that exit with the code of a program, as in Docker.
+	ExitNotRun = 125
 	// exitInterrupted is what shells make of a SIGINT.
 	ExitInterrupted = 130
 )

@@ -174,7 +174,7 @@ type ExecVMStart struct {
 	// Give the program a terminal of this size. Its stderr then arrives as stdout.
 	Terminal *TerminalSize `protobuf:"bytes,7,opt,name=terminal,proto3" json:"terminal,omitempty"`
 	// Attach to the main program of a VM that was started from a container image, and run nothing.
-	// The main program continues when the client leaves. Only name and uid may also be set.
+	// The main program continues when the client leaves. Only name, uid and terminal may also be set.
 	Attach        bool `protobuf:"varint,8,opt,name=attach,proto3" json:"attach,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -1,138 +1,301 @@
 package agent
 
 import (
+	"bufio"
 	"bytes"
+	"context"
+	"crypto/rand"
 	"errors"
-	"reflect"
+	"io"
+	"net"
+	"os"
+	"path/filepath"
+	"strconv"
 	"strings"
+	"syscall"
 	"testing"
-
-	"pgregory.net/rapid"
+	"time"
 )
 
-func TestWireFormat(t *testing.T) {
-	// The wire is frozen: a host must understand a guest of another release.
-	for _, c := range []struct {
-		v    any
+// socketPair returns the ends of a port, which has a buffer like the real one.
+func socketPair(t testing.TB) (host, guest *os.File) {
+	fds, err := syscall.Socketpair(syscall.AF_UNIX, syscall.SOCK_STREAM|syscall.SOCK_NONBLOCK|syscall.SOCK_CLOEXEC, 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	host, guest = os.NewFile(uintptr(fds[0]), "host"), os.NewFile(uintptr(fds[1]), "guest")
+	host.SetDeadline(time.Now().Add(2 * time.Minute))
+	t.Cleanup(func() { host.Close(); guest.Close() })
+	return host, guest
+}
+
+func connectTo(t testing.TB, s *Server) *Client {
+	host, guest := socketPair(t)
+	go s.Serve(guest)
+	return NewClient(host)
+}
+
+func shell(script string) Command { return Command{Argv: []string{"sh", "-c", script}} }
+
+func must[T any](v T, err error) T {
+	if err != nil {
+		panic(err)
+	}
+	return v
+}
+
+func TestExecTransfersAnySize(t *testing.T) {
+	s := must(connectTo(t, &Server{}).Exec(t.Context(), shell("cat; echo done >&2; exit 42")))
+	in := make([]byte, 8<<20)
+	rand.Read(in)
+	copy(in[1000:], hello)
+	go func() { s.Write(in); s.CloseInput() }()
+	var out, errs bytes.Buffer
+	if exit := must(s.Wait(Output{Stdout: &out, Stderr: &errs})); exit.Code != 42 || !bytes.Equal(out.Bytes(), in) || errs.String() != "done\n" {
+		t.Errorf("%+v, %d bytes, %q", exit, out.Len(), &errs)
+	}
+}
+
+func TestExecResults(t *testing.T) {
+	c := connectTo(t, &Server{Defaults: Command{Env: []string{"A=1", "B=1"}, Dir: "/dev"}})
+	for _, want := range []struct {
+		Command
+		code uint8
+		text string
+	}{
+		{Command{Argv: shell("echo $A$B; pwd").Argv, Env: []string{"B=2"}}, 0, "12\n/dev\n"},
+		{shell("kill -9 $$"), 137, ""},
+		{shell("exec 3<&0; cat <&3 & echo a child remains"), 0, "a child remains"},
+		{Command{Argv: []string{"none"}}, 127, "none: executable file not found"},
+		{Command{Argv: []string{"/none"}}, 127, "no such file"},
+		{Command{Argv: []string{"/etc/passwd"}}, 126, "permission denied"},
+		{Command{Argv: []string{"sh"}, Dir: "/none"}, 126, "directory /none does not exist"},
+		{Command{Argv: []string{"sh"}, User: "none"}, 126, `"none" is not in /etc/passwd`},
+	} {
+		var out strings.Builder
+		exit := must(must(c.Exec(t.Context(), want.Command)).Wait(Output{Stdout: &out}))
+		if exit.Code != want.code || !strings.Contains(out.String()+exit.Message, want.text) {
+			t.Errorf("%+v: got %+v, %q", want, exit, &out)
+		}
+	}
+}
+
+// readLines returns a function that returns the next line of a program, and then its exit code.
+func readLines(s Session) func() string {
+	r, w := io.Pipe()
+	go func() {
+		exit, err := s.Wait(Output{Stdout: w})
+		if err == nil {
+			io.WriteString(w, "exit "+strconv.Itoa(int(exit.Code))+"\n")
+		}
+		w.CloseWithError(err)
+	}()
+	lines := bufio.NewReader(r)
+	return func() string { return strings.TrimSpace(must(lines.ReadString('\n'))) }
+}
+
+func TestTerminalHasSizeAndSignals(t *testing.T) {
+	command := shell("stty -echo; trap 'stty size' WINCH; trap 'exit 3' INT; stty size; while :; do sleep 0.05 & wait; done 2>/dev/null")
+	command.Terminal = &Size{Rows: 10, Columns: 20}
+	s := must(connectTo(t, &Server{}).Exec(t.Context(), command))
+	next := readLines(s)
+	for _, step := range []struct {
+		do   func()
 		want string
 	}{
-		{Request{ID: 1, Op: Ping}, `{"id":1,"op":"ping"}`},
-		{
-			Request{ID: 2, Op: Exec, Exec: &ExecRequest{Argv: []string{"echo", "hi"}, Env: []string{"A=1"}, Stdin: []byte("in"), TimeoutMS: 50}},
-			`{"id":2,"op":"exec","exec":{"argv":["echo","hi"],"env":["A=1"],"stdin_b64":"aW4=","timeout_ms":50}}`,
-		},
-		{Response{ID: 1, OK: true, Name: "web", UptimeMS: 4210}, `{"id":1,"ok":true,"name":"web","uptime_ms":4210}`},
-		{
-			Response{ID: 2, OK: true, Exec: &ExecResponse{Exit: 7, Stdout: []byte("out"), Bounded: true}},
-			`{"id":2,"ok":true,"exec":{"exit":7,"stdout_b64":"b3V0","stderr_b64":null,"bounded":true}}`,
-		},
-		{Request{ID: 4, Op: Read, Read: &ReadRequest{Path: "/a", Offset: 5}}, `{"id":4,"op":"read","read":{"path":"/a","offset":5}}`},
-		{Request{ID: 5, Op: Write, Write: &WriteRequest{Path: "/a", Mode: 384, Data: []byte("in")}}, `{"id":5,"op":"write","write":{"path":"/a","mode":384,"data_b64":"aW4="}}`},
-		{Response{ID: 4, OK: true, Read: &ReadResponse{Data: []byte("out"), Mode: 420, End: true}}, `{"id":4,"ok":true,"read":{"data_b64":"b3V0","mode":420,"end":true}}`},
-		{Response{ID: 3, Error: "no"}, `{"id":3,"ok":false,"error":"no"}`},
+		{func() {}, "10 20"},
+		{func() { s.Resize(Size{30, 40}) }, "30 40"},
+		{func() { s.Write([]byte{3}) }, "exit 3"},
 	} {
-		got, err := Encode(c.v)
-		if err != nil || string(got) != c.want+"\n" {
-			t.Errorf("Encode(%+v)\n got %s, %v\nwant %s", c.v, got, err, c.want)
+		step.do()
+		if got := next(); got != step.want {
+			t.Fatalf("got %q, want %q", got, step.want)
 		}
 	}
 }
 
-func TestDecodeRequestSaysWhatIsWrong(t *testing.T) {
-	for _, c := range []struct {
-		line, want string
-		id         uint64
-	}{
-		{`{"id":7,"op":"fly"}`, `unknown op "fly"`, 7},
-		{`{"id":7}`, "no op", 7},
-		{`{"id":7,"op":"exec"}`, "needs exec.argv", 7},
-		{`{"id":7,"op":"exec","exec":{"argv":[""]}}`, "needs exec.argv", 7},
-		{`{"id":7,"op":"exec","exec":{"argv":["a"],"timeout_ms":-1}}`, "negative", 7},
-		{`{"id":7,"op":5}`, "cannot unmarshal", 7},
-		{`{"id":-7,"op":"ping"}`, "cannot unmarshal", 0},
-		{`nonsense`, "invalid character", 0},
-	} {
-		r, err := DecodeRequest([]byte(c.line))
-		if err == nil || !strings.Contains(err.Error(), c.want) || r.ID != c.id {
-			t.Errorf("DecodeRequest(%s) = %+v, %v; want id %d and an error with %q", c.line, r, err, c.id, c.want)
+// The stream is full in both directions. Other streams work, and canceling still kills the program.
+func TestStalledStreamBlocksNothingElse(t *testing.T) {
+	c := connectTo(t, &Server{})
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	stalled := must(c.Exec(ctx, shell("echo $$; exec yes")))
+	go io.Copy(stalled, rand.Reader)
+	pid := must(strconv.Atoi(readLines(stalled)()))
+	for len(stalled.stream.unacked) < window || len(stalled.stream.in) < window/2 {
+		must(0, c.Ping(t.Context()))
+	}
+	other := must(c.Exec(t.Context(), shell("echo ready; exec sleep 1000")))
+	next := readLines(other)
+	next()
+	other.Signal("SIGTERM")
+	if got := next(); got != "exit 143" {
+		t.Error(got)
+	}
+	cancel()
+	for syscall.Kill(pid, 0) == nil {
+		must(0, c.Ping(t.Context())) // fails at the deadline of the port
+	}
+}
+
+func TestNewHostFindsAgentAfterAnyBytes(t *testing.T) {
+	var old bytes.Buffer
+	old.WriteString(hello + strings.Repeat("N", nonceSize))
+	escaper{&old}.Write(append(frame{escape, kindOpen, []byte(`{"op":"ping"}`)}.encode(), frame{escape, kindData, []byte(hello)}.encode()...))
+	for cut := range old.Len() + 1 {
+		host, guest := socketPair(t)
+		go new(Server).Serve(guest)
+		host.Write(old.Bytes()[:cut])
+		if err := NewClient(host).Ping(t.Context()); err != nil {
+			t.Errorf("after %d bytes: %v", cut, err)
 		}
 	}
 }
 
-func TestTheLongestResponseFitsALine(t *testing.T) {
-	out := bytes.Repeat([]byte{0xff}, MaxOutput)
-	line, err := Encode(Response{ID: 1<<64 - 1, OK: true, Exec: &ExecResponse{Exit: 255, Stdout: out, Stderr: out, Bounded: true, TimedOut: true}})
-	if err != nil || len(line) > MaxLine {
-		t.Fatalf("%d bytes, %v", len(line), err)
-	}
-	if _, err := Encode(Request{Op: Exec, Exec: &ExecRequest{Argv: []string{strings.Repeat("x", MaxLine)}}}); !errors.Is(err, ErrLineTooLong) {
-		t.Fatalf("a message beyond MaxLine: %v", err)
+// acceptHandshake plays the guest's part of the handshake.
+func acceptHandshake(guest io.ReadWriter) {
+	b := make([]byte, len(hello)+nonceSize)
+	io.ReadFull(guest, b)
+	guest.Write(b[len(hello):])
+}
+
+func TestRestartedAgentEndsOldConnection(t *testing.T) {
+	host, guest := socketPair(t)
+	c := NewClient(host)
+	acceptHandshake(guest)
+	go new(Server).Serve(guest)
+	if err := c.Ping(t.Context()); !errors.Is(err, ErrClosed) || !strings.Contains(err.Error(), "unexpected frame") {
+		t.Error(err)
 	}
 }
 
-// However a stream is cut into reads, the same lines come out.
-func TestLinesDoNotDependOnReads(t *testing.T) {
-	rapid.Check(t, func(t *rapid.T) {
-		stream := rapid.StringMatching(`[ab\n]{0,60}`).Draw(t, "stream")
-		var want []string
-		whole := strings.Split(stream, "\n")
-		for _, line := range whole[:len(whole)-1] {
-			if line != "" {
-				want = append(want, line)
-			}
+// Never change these bytes: running VMs send and expect them.
+const (
+	firstRequest = "\x00\x00\x00\x01\x01\x00\x00\x00\x6d" + `{"op":"exec","command":{"argv":["cat"],"env":["A=b"],"dir":"/","user":"u","terminal":{"rows":1,"columns":2}}}` +
+		"\x00\x00\x00\x01\x05\x00\x00\x00\x01\xfe\x00" +
+		"\x00\x00\x00\x01\x04\x00\x00\x00\x13" + `{"signal":"SIGINT"}` +
+		"\x00\x00\x00\x01\x07\x00\x00\x00\x00"
+	firstResponse = "\x00\x00\x00\x01\x08\x00\x00\x00\x00" +
+		"\x00\x00\x00\x01\x05\x00\x00\x00\x03out" +
+		"\x00\x00\x00\x01\x06\x00\x00\x00\x03err" +
+		"\x00\x00\x00\x01\x09\x00\x00\x00\x13" + `{"exit":{"code":7}}`
+)
+
+func TestClientTalksToFirstAgent(t *testing.T) {
+	host, guest := socketPair(t)
+	c := NewClient(host)
+	read := func(n int) string { return string(must(io.ReadAll(io.LimitReader(guest, int64(n))))) }
+	if got := read(3); got != "\xfe\xfe\x01" || window != 16 || maxPayload != 32759 {
+		t.Fatalf("%q, or the limits have changed", got)
+	}
+	guest.WriteString(read(26))
+	s := must(c.Exec(t.Context(), Command{Argv: []string{"cat"}, Env: []string{"A=b"}, Dir: "/", User: "u", Terminal: &Size{1, 2}}))
+	s.Write([]byte{0xfe})
+	s.Signal("SIGINT")
+	s.CloseInput()
+	if got := read(len(firstRequest)); got != firstRequest {
+		t.Errorf("the request is\n%q, want\n%q", got, firstRequest)
+	}
+	guest.WriteString(firstResponse)
+	var out, errs strings.Builder
+	if exit := must(s.Wait(Output{Stdout: &out, Stderr: &errs})); exit.Code != 7 || out.String() != "out" || errs.String() != "err" {
+		t.Error(exit, &out, &errs)
+	}
+}
+
+var hostileBytes = map[string]string{
+	"exceeded its window":   strings.Repeat(string(frame{1, kindData, nil}.encode()), window+1),
+	"closed streams":        string(frame{2, kindData, nil}.encode()),
+	"the limit is":          "\x00\x00\x00\x01\x05\xff\xff\xff\xff",
+	"unexpected frame":      string(frame{1, kindOpen, nil}.encode()),
+	"before they were sent": string(frame{1, kindAck, nil}.encode()),
+}
+
+func TestClientDisconnectsHostileGuest(t *testing.T) {
+	for want, data := range hostileBytes {
+		host, guest := socketPair(t)
+		c := NewClient(host)
+		acceptHandshake(guest)
+		must(c.Exec(t.Context(), shell("")))
+		guest.WriteString(data)
+		<-c.conn.ctx.Done()
+		if err := c.Ping(t.Context()); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("got %v, want %q", err, want)
 		}
-		var got []string
-		var l Lines
-		for rest := stream; rest != ""; {
-			n := rapid.IntRange(1, len(rest)).Draw(t, "read")
-			if err := l.Feed([]byte(rest[:n]), func(line []byte) { got = append(got, string(line)) }); err != nil {
-				t.Fatal(err)
-			}
-			rest = rest[n:]
+	}
+}
+
+func TestPingEndsDuringFlood(t *testing.T) {
+	host, guest := socketPair(t)
+	c := NewClient(host)
+	acceptHandshake(guest)
+	go func() { // keeps to the window: half of it after each frame of the host
+		for _, err := readFrame(guest, maxRequest); err == nil; _, err = readFrame(guest, maxRequest) {
+			guest.Write(bytes.Repeat(frame{1, kindData, nil}.encode(), window/2))
 		}
-		if !reflect.DeepEqual(got, want) {
-			t.Fatalf("got %q, want %q", got, want)
+	}()
+	if err := c.Ping(t.Context()); err == nil || !strings.Contains(err.Error(), "not requested") {
+		t.Error(err)
+	}
+}
+
+func FuzzClient(f *testing.F) {
+	f.Add(firstResponse)
+	f.Add(string(frame{1, kindResult, []byte(`{"error":"\u001b]2;x"}`)}.encode()))
+	for _, data := range hostileBytes {
+		f.Add(data)
+	}
+	f.Fuzz(func(t *testing.T, data string) {
+		host, guest := net.Pipe()
+		c := NewClient(host)
+		defer c.Close()
+		acceptHandshake(guest)
+		s := must(c.Exec(t.Context(), shell("")))
+		go func() { io.WriteString(guest, data); guest.Close() }()
+		exit, err := s.Wait(Output{Stdout: io.Discard})
+		if err != nil {
+			exit.Message = err.Error()
+		}
+		if strings.ContainsAny(exit.Message, "\x1b\n\u009b") || len(exit.Message) > 4000 {
+			t.Errorf("%q", exit.Message)
 		}
 	})
 }
 
-func TestATooLongLineIsDroppedAndTheNextIsRead(t *testing.T) {
-	var l Lines
-	var got []string
-	yield := func(line []byte) { got = append(got, string(line)) }
-	chunk := bytes.Repeat([]byte{'x'}, MaxLine/2+1)
-	if err := l.Feed(chunk, yield); err != nil {
-		t.Fatal(err)
-	}
-	if err := l.Feed(chunk, yield); !errors.Is(err, ErrLineTooLong) {
-		t.Fatalf("got %v", err)
-	}
-	if len(l.pending) != 0 {
-		t.Fatalf("%d bytes kept of a dropped line", len(l.pending))
-	}
-	if err := l.Feed([]byte("tail\nnext\r\n"), yield); err != nil {
-		t.Fatal(err)
-	}
-	if !reflect.DeepEqual(got, []string{"next"}) {
-		t.Fatalf("got %q", got)
+func TestMainProgramOutlivesItsClient(t *testing.T) {
+	var log bytes.Buffer
+	program := NewMain(&log)
+	go func() {
+		<-program.Attached()
+		command := shell("stty -echo; stty size; read word; echo $word; exit 4")
+		command.Terminal = &Size{}
+		program.Finish(t.Context(), program.Run(command, nil))
+	}()
+	c := connectTo(t, &Server{Main: program})
+	ctx, leave := context.WithCancel(t.Context())
+	first := readLines(must(c.Attach(ctx, &Size{5, 6})))()
+	leave()
+	s := must(c.Attach(t.Context(), nil))
+	io.WriteString(s, "again\n")
+	next := readLines(s)
+	if got := first + "," + next() + "," + next(); got != "5 6,again,exit 4" || log.String() != "5 6\r\nagain\r\n" {
+		t.Errorf("%q, and the log has %q", got, &log)
 	}
 }
 
-func FuzzDecodeRequest(f *testing.F) {
-	f.Add([]byte(`{"id":1,"op":"ping"}`))
-	f.Add([]byte(`{"id":2,"op":"exec","exec":{"argv":["a"],"stdin_b64":"aW4="}}`))
-	f.Fuzz(func(t *testing.T, line []byte) {
-		r, err := DecodeRequest(line)
-		if err != nil {
-			return
+func TestCopyReportsErrorsOfTheGuest(t *testing.T) {
+	c, none := connectTo(t, &Server{}), Copy{Path: filepath.Join(t.TempDir(), "none")}
+	for _, err := range []error{c.CopyFrom(t.Context(), none, io.Discard), c.CopyTo(t.Context(), none, rand.Reader)} {
+		if !errors.As(err, new(Error)) {
+			t.Error(err)
 		}
-		again, err := Encode(r)
-		if err != nil {
-			return // longer when escaped
+	}
+}
+
+func TestParseSignal(t *testing.T) {
+	for name, want := range map[string]syscall.Signal{"SIGQUIT": 3, "term": 15, "9": 9, "SIGRTMIN+3": 37, "RTMAX-1": 63, "": 0, "65": 0, "-1": 0} {
+		if got := ParseSignal(name); got != want {
+			t.Errorf("%q: %d", name, got)
 		}
-		back, err := DecodeRequest(bytes.TrimSpace(again))
-		if err != nil || back.ID != r.ID || back.Op != r.Op {
-			t.Fatalf("%q decoded to %+v, which came back as %+v, %v", line, r, back, err)
-		}
-	})
+	}
 }

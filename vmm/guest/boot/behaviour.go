@@ -13,7 +13,7 @@ import (
 type Kind uint8
 
 const (
-	// Normal ticks until the power button or the agent says shut down.
+	// Normal ticks until the power button is pressed.
 	Normal Kind = iota
 	// Deaf is Normal, but ignores the power button: only a kill ends it.
 	Deaf

@@ -13,10 +13,20 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"time"
 )
 
 // ConfigFile is the path of the configuration in the initramfs.
 const ConfigFile = "blixard/program.json"
+
+// The virtio-serial ports that a guest with a program writes to. The VM's shim stores their data, so
+// nothing is lost while no daemon runs.
+const (
+	// LogPort receives the output of the program.
+	LogPort = "org.blixard.log"
+	// ExitPort receives the end of the program: an agent.Exit in JSON.
+	ExitPort = "org.blixard.exit"
+)
 
 // Config says what a guest runs.
 type Config struct {
@@ -29,9 +39,11 @@ type Config struct {
 	User string `json:"user,omitempty"`
 	// StopSignal asks the program to end, such as SIGQUIT; empty: SIGTERM.
 	StopSignal string `json:"stop_signal,omitempty"`
+	// StopGrace is the time between the power button and the end of the VM.
+	StopGrace time.Duration `json:"stop_grace,omitempty"`
 	// Terminal gives the program a terminal.
 	Terminal bool `json:"terminal,omitempty"`
-	// AwaitClient starts the program when a client attaches, or after a minute.
+	// AwaitClient delays the first start of the program until a client attaches, at most a minute.
 	AwaitClient bool    `json:"await_client,omitempty"`
 	Mounts      []Mount `json:"mounts,omitempty"`
 }

@@ -81,7 +81,8 @@ func mountExt4(device, dir string, readOnly bool) error {
 	if err := format(disk); err != nil {
 		return fmt.Errorf("format %s: %w", device, err)
 	}
-	if err := mount(device, dir, "ext4", 0, ""); err != nil {
+	// Both options keep the host's file sparse.
+	if err := mount(device, dir, "ext4", 0, "noinit_itable,discard"); err != nil {
 		return err
 	}
 	size, err := disk.Seek(0, io.SeekEnd)

@@ -4,15 +4,19 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"net/netip"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"time"
 	"unsafe"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/blixard/blixard/vmm/guest/archive"
 )
 
 // Disks of the image and of what the program writes, by their serials.
@@ -21,96 +25,147 @@ const (
 	layerDisk = "layer"
 )
 
-// Root is the root directory of the program.
-const Root = "/blixard/root"
-
 const (
+	rootDir  = "/blixard/root"
 	imageDir = "/blixard/image"
 	layerDir = "/blixard/layer"
+	// stagingDir is where a volume is mounted while it is filled.
+	stagingDir = "/dev/.volume"
 )
 
-// Prepare mounts everything that the program sees.
-func (c *Config) Prepare(nameservers []netip.Addr) error {
-	image, err := Disk(imageDisk)
-	if err != nil {
-		return err
+// Enter makes the image the root directory of this process, and mounts everything that the program
+// sees. Enter reports whether the writable layer was used by an earlier start.
+func (c *Config) Enter(nameservers []netip.Addr) (used bool, err error) {
+	if used, err = mountRoot(); err != nil {
+		return used, err
 	}
-	layer, err := Disk(layerDisk)
-	if err != nil {
-		return err
+	if err := switchRoot(); err != nil {
+		return used, err
 	}
-	if err := mount(image, imageDir, "erofs", unix.MS_RDONLY, ""); err != nil {
-		return err
-	}
-	if err := mountExt4(layer, layerDir, false); err != nil {
-		return err
-	}
-	upper, work := filepath.Join(layerDir, "upper"), filepath.Join(layerDir, "work")
-	if err := errors.Join(os.MkdirAll(upper, 0o755), os.MkdirAll(work, 0o755)); err != nil {
-		return err
-	}
-	if err := mount("overlay", Root, "overlay", 0, "lowerdir="+imageDir+",upperdir="+upper+",workdir="+work); err != nil {
-		return err
-	}
-	for _, m := range []struct{ kind, dir, options string }{
-		{"proc", "proc", ""}, {"sysfs", "sys", ""}, {"devtmpfs", "dev", ""},
-		{"devpts", "dev/pts", "newinstance,ptmxmode=0666,mode=620,gid=5"}, {"tmpfs", "dev/shm", "mode=1777"},
-	} {
-		if err := mount(m.kind, filepath.Join(Root, m.dir), m.kind, 0, m.options); err != nil {
-			return err
-		}
+	if err := c.writeNames(nameservers); err != nil && !errors.Is(err, unix.ENOSPC) { // a full VM must start, to be cleaned up
+		return used, err
 	}
 	for _, m := range c.Mounts {
 		if err := m.mount(); err != nil {
-			return fmt.Errorf("mount %s%s at %s: %w", m.Disk, m.Share, m.Path, err)
+			return used, fmt.Errorf("mount %s%s at %s: %w", m.Disk, m.Share, m.Path, err)
 		}
 	}
-	root, err := os.OpenRoot(Root)
+	return used, os.MkdirAll(cmp.Or(c.Dir, "/"), 0o755)
+}
+
+// Leave writes all data to the disks. The volumes are unmounted, because a read-only disk can't
+// replay a journal.
+func (c *Config) Leave() {
+	unix.Sync()
+	for _, m := range slices.Backward(c.Mounts) {
+		_ = unix.Unmount(m.Path, unix.MNT_DETACH) // the program may have unmounted it
+	}
+}
+
+func mountRoot() (used bool, err error) {
+	image, err := findDisk(imageDisk)
 	if err != nil {
-		return err
+		return false, err
 	}
-	defer root.Close()
-	if err := root.MkdirAll(inRoot(c.Dir), 0o755); err != nil {
-		return fmt.Errorf("make the working directory %s: %w", c.Dir, err)
+	layer, err := findDisk(layerDisk)
+	if err != nil {
+		return false, err
 	}
-	return c.writeNames(root, nameservers)
+	if err := mount(image, imageDir, "erofs", unix.MS_RDONLY, ""); err != nil {
+		return false, err
+	}
+	if err := mountExt4(layer, layerDir, false); err != nil {
+		return false, err
+	}
+	upper, work := filepath.Join(layerDir, "upper"), filepath.Join(layerDir, "work")
+	_, err = os.Stat(upper)
+	used = err == nil
+	if err := errors.Join(os.MkdirAll(upper, 0o755), os.MkdirAll(work, 0o755)); err != nil {
+		return used, err
+	}
+	return used, mount("overlay", rootDir, "overlay", 0, "lowerdir="+imageDir+",upperdir="+upper+",workdir="+work)
 }
 
-// inRoot returns an absolute path as package os wants it below a Root.
-func inRoot(path string) string {
-	return cmp.Or(strings.TrimPrefix(filepath.Clean("/"+path), "/"), ".")
+// switchRoot does what switch_root(8) does: an initramfs does not support pivot_root. Afterwards,
+// absolute links of the image lead to places in the image.
+func switchRoot() error {
+	if err := cmp.Or(os.Chdir(rootDir), unix.Mount(".", "/", "", unix.MS_MOVE, ""), unix.Chroot("."), os.Chdir("/")); err != nil {
+		return fmt.Errorf("change the root directory: %w", err)
+	}
+	for _, m := range []struct{ kind, dir, options string }{
+		{"proc", "/proc", ""}, {"sysfs", "/sys", ""}, {"cgroup2", "/sys/fs/cgroup", ""}, {"devtmpfs", "/dev", ""},
+		{"devpts", "/dev/pts", "ptmxmode=0666,mode=620,gid=5"}, {"tmpfs", "/dev/shm", "mode=1777"},
+	} {
+		if err := mount(m.kind, m.dir, m.kind, 0, m.options); err != nil {
+			return err
+		}
+	}
+	for name, target := range map[string]string{"fd": "", "stdin": "/0", "stdout": "/1", "stderr": "/2"} {
+		if err := os.Symlink("/proc/self/fd"+target, "/dev/"+name); err != nil {
+			return err
+		}
+	}
+	// As in Docker, every user may use ping and ports below 1024.
+	return errors.Join(
+		os.WriteFile("/proc/sys/net/ipv4/ip_unprivileged_port_start", []byte("0"), 0),
+		os.WriteFile("/proc/sys/net/ipv4/ping_group_range", []byte("0 2147483647"), 0))
 }
 
-// mount mounts a volume or a share. The links of an image lead to places in the image.
 func (m Mount) mount() error {
-	root, err := os.OpenRoot(Root)
-	if err != nil {
-		return err
-	}
-	defer root.Close()
-	at := inRoot(m.Path)
-	if err := root.MkdirAll(at, 0o755); err != nil {
-		return err
-	}
-	dir := filepath.Join(Root, at)
 	if m.Share != "" {
 		var flags uintptr
 		if m.ReadOnly {
 			flags = unix.MS_RDONLY
 		}
-		return mount(m.Share, dir, "virtiofs", flags, "")
+		return mount(m.Share, m.Path, "virtiofs", flags, "")
 	}
-	device, err := Disk(m.Disk)
+	device, err := findDisk(m.Disk)
 	if err != nil {
 		return err
 	}
-	return mountExt4(device, dir, m.ReadOnly)
+	if m.ReadOnly {
+		return mountExt4(device, m.Path, true)
+	}
+	defer os.Remove(stagingDir)
+	if err := cmp.Or(os.MkdirAll(m.Path, 0o755), mountExt4(device, stagingDir, false)); err != nil {
+		return err
+	}
+	if err := fillVolume(stagingDir, m.Path); err != nil {
+		return fmt.Errorf("copy the files of the image to the volume: %w", err)
+	}
+	return unix.Mount(stagingDir, m.Path, "", unix.MS_MOVE, "")
 }
 
-// writeNames writes the files by which programs find the name of the guest and a name server. The
-// image's own files are kept if the program's user has changed them.
-func (c *Config) writeNames(root *os.Root, nameservers []netip.Addr) error {
-	if err := root.MkdirAll("etc", 0o755); err != nil {
+// fillVolume gives a new volume the files, the owner and the mode that the image has at its place.
+// A new volume has only lost+found, which databases reject. Under another name, it marks an unfinished copy.
+func fillVolume(volume, from string) error {
+	unfinished := filepath.Join(volume, ".blixard-unfinished")
+	if entries, err := os.ReadDir(volume); err == nil && len(entries) == 1 && entries[0].Name() == "lost+found" {
+		if err := os.Rename(filepath.Join(volume, "lost+found"), unfinished); err != nil {
+			return err
+		}
+	}
+	if _, err := os.Stat(unfinished); err != nil {
+		return nil
+	}
+	r, w := io.Pipe()
+	defer r.Close()
+	go func() { w.CloseWithError(archive.Pack(w, from+"/.", false)) }()
+	var st unix.Stat_t
+	if err := cmp.Or(archive.Unpack(r, volume, archive.Options{KeepOwners: true, KeepSetID: true}), unix.Stat(from, &st)); err != nil {
+		return err
+	}
+	if err := cmp.Or(os.Chown(volume, int(st.Uid), int(st.Gid)), unix.Chmod(volume, st.Mode&0o7777)); err != nil {
+		return err
+	}
+	unix.Sync()
+	return os.Remove(unfinished)
+}
+
+// writeNames writes the files by which programs find the name of the guest and a name server. As in
+// Docker, each start writes them again: a clone has another name, and a network may have changed.
+func (c *Config) writeNames(nameservers []netip.Addr) error {
+	if err := os.MkdirAll("/etc", 0o755); err != nil {
 		return err
 	}
 	resolv := ""
@@ -118,17 +173,17 @@ func (c *Config) writeNames(root *os.Root, nameservers []netip.Addr) error {
 		resolv += "nameserver " + n.String() + "\n"
 	}
 	for name, text := range map[string]string{
-		"etc/hostname":    c.Hostname + "\n",
-		"etc/hosts":       "127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback\n127.0.1.1\t" + c.Hostname + "\n",
-		"etc/resolv.conf": resolv,
+		"/etc/hostname":    c.Hostname + "\n",
+		"/etc/hosts":       "127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback\n127.0.1.1\t" + c.Hostname + "\n",
+		"/etc/resolv.conf": resolv,
 	} {
-		if _, err := os.Lstat(filepath.Join(layerDir, "upper", name)); err == nil || text == "" {
+		if old, _ := os.ReadFile(name); text == "" || string(old) == text {
 			continue
 		}
-		if err := root.Remove(name); err != nil && !errors.Is(err, fs.ErrNotExist) { // it may be a link
+		if err := os.Remove(name); err != nil && !errors.Is(err, fs.ErrNotExist) { // it may be a link
 			return err
 		}
-		if err := root.WriteFile(name, []byte(text), 0o644); err != nil {
+		if err := os.WriteFile(name, []byte(text), 0o644); err != nil {
 			return err
 		}
 	}
@@ -138,8 +193,8 @@ func (c *Config) writeNames(root *os.Root, nameservers []netip.Addr) error {
 // diskPatience is how long a disk may take to appear.
 const diskPatience = 10 * time.Second
 
-// Disk returns the device of the disk with a serial.
-func Disk(serial string) (string, error) {
+// findDisk returns the device of the disk with a serial.
+func findDisk(serial string) (string, error) {
 	for end := time.Now().Add(diskPatience); ; time.Sleep(5 * time.Millisecond) {
 		disks, _ := filepath.Glob("/sys/block/vd*/serial")
 		for _, file := range disks {

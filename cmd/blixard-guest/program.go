@@ -1,0 +1,245 @@
+//go:build linux && amd64
+
+package main
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net/netip"
+	"os"
+	"os/exec"
+	"runtime"
+	"strconv"
+	"strings"
+	"syscall"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/blixard/blixard/vmm/guest/agent"
+	"github.com/blixard/blixard/vmm/guest/boot"
+	"github.com/blixard/blixard/vmm/guest/container"
+)
+
+// clientPatience is how long a program waits for the client that has created its VM.
+const clientPatience = time.Minute
+
+// runProgram runs the program of a container image, and then ends the guest.
+func runProgram(out *console, p boot.Params, c *container.Config, pressed <-chan press) {
+	stopping, stop := context.WithCancel(context.Background())
+	go func() {
+		for range pressed {
+			stop()
+		}
+	}()
+	var log io.Writer = out.f
+	if port, err := openPort(container.LogPort); err == nil {
+		log = port
+	}
+	exitPort, portErr := openPort(container.ExitPort)
+	printk, _ := os.OpenFile("/proc/sys/kernel/printk", os.O_WRONLY, 0) // while /proc is certain to exist
+	nameservers, netErr := configureNetwork(p.Nets.List())
+	used, err := c.Enter(nameservers)
+	markTime("image mounted")
+
+	ns, program := &namespace{ready: make(chan struct{})}, agent.NewMain(log)
+	command := agent.Command{Argv: c.Argv, Env: append([]string{"HOSTNAME=" + c.Hostname, "container=blixard"}, c.Env...), Dir: c.Dir, User: c.User}
+	go serveAgent(out, &agent.Server{Defaults: command, Start: ns.startBeside, Main: program, Restored: refresh})
+	if c.Terminal {
+		command.Terminal = &agent.Size{Rows: 24, Columns: 80}
+	}
+	if c.AwaitClient && !used {
+		select {
+		case <-program.Attached():
+		case <-stopping.Done():
+		case <-time.After(clientPatience):
+		}
+	}
+	exit := agent.Exit{Code: agent.ExitFailed}
+	switch err := errors.Join(netErr, err); {
+	case err != nil:
+		exit.Message = err.Error()
+	case stopping.Err() != nil:
+		exit.Message = "the VM was stopped before its program started"
+	default:
+		context.AfterFunc(stopping, func() { ns.stopInit(c) })
+		exit = program.Run(command, ns.startInit)
+	}
+	c.Leave()
+	switch ns.endSignal() { // reboot(2) reports its command to the parent of a PID namespace
+	case syscall.SIGHUP:
+		restart()
+	case syscall.SIGINT:
+		exit.Code = 0
+	}
+	if exit.Message != "" {
+		fmt.Fprintf(log, "blixard: %s\n", exit.Message)
+	}
+	if portErr == nil {
+		_ = json.NewEncoder(exitPort).Encode(exit)
+	}
+	program.Finish(stopping, exit)
+	_, _ = printk.WriteString("0") // keeps "reboot: Power down" out of the program's log
+	powerOff()
+}
+
+// markTime writes a step of the start to the kernel's log, where dmesg shows it with its time.
+func markTime(step string) {
+	_ = os.WriteFile("/dev/kmsg", []byte("<6>blixard-guest: "+step+"\n"), 0)
+}
+
+// configureNetwork configures loopback and the interfaces, and returns their name servers.
+func configureNetwork(nets []boot.Net) (nameservers []netip.Addr, err error) {
+	if err := configure("lo", boot.Net{Addr: netip.MustParsePrefix("127.0.0.1/8")}); err != nil {
+		return nil, err
+	}
+	for _, n := range nets {
+		name, err := interfaceOf(n)
+		if err != nil {
+			return nil, err
+		}
+		if err := configure(name, n); err != nil {
+			return nil, err
+		}
+		for _, server := range n.DNS {
+			if server.IsValid() {
+				nameservers = append(nameservers, server)
+			}
+		}
+	}
+	return nameservers, nil
+}
+
+// namespace is the PID namespace of a container image. Its program is process 1 there, which systemd
+// requires. The kernel ends all other processes with that one.
+type namespace struct {
+	ready chan struct{} // closed when init runs
+	init  *exec.Cmd
+	file  *os.File
+}
+
+// launcherName is the name under which this program prepares a namespace from the inside.
+const launcherName = "blixard-launcher"
+
+// launch is the first argument of the launcher. The others are those of the program.
+type launch struct {
+	Path string
+	User *syscall.Credential
+}
+
+// startInit starts the first process. Only a process in the namespace can mount its /proc, so the
+// launcher runs first.
+func (n *namespace) startInit(cmd *exec.Cmd) error {
+	// The limit of open files that images expect from Docker.
+	if err := syscall.Setrlimit(syscall.RLIMIT_NOFILE, &syscall.Rlimit{Cur: 1 << 20, Max: 1 << 20}); err != nil {
+		return err
+	}
+	path := cmd.Path
+	order, err := json.Marshal(launch{path, cmd.SysProcAttr.Credential})
+	if err != nil {
+		return err
+	}
+	failures, w, err := os.Pipe()
+	if err != nil {
+		return err
+	}
+	defer failures.Close()
+	outerProc, err := os.Open("/proc")
+	if err != nil {
+		return err
+	}
+	defer outerProc.Close()
+	cmd.Path, cmd.Args = "/proc/self/exe", append([]string{launcherName, string(order)}, cmd.Args...)
+	cmd.SysProcAttr.Credential, cmd.SysProcAttr.Cloneflags, cmd.ExtraFiles = nil, unix.CLONE_NEWPID, []*os.File{w}
+	if err := cmp.Or(cmd.Start(), w.Close()); err != nil {
+		return err
+	}
+	if errno, _ := io.ReadAll(failures); len(errno) > 0 {
+		return fmt.Errorf("%s: %w", path, syscall.Errno(errno[0]))
+	}
+	if fd, err := unix.Openat(int(outerProc.Fd()), fmt.Sprintf("%d/ns/pid", cmd.Process.Pid), unix.O_RDONLY|unix.O_CLOEXEC, 0); err == nil {
+		n.file = os.NewFile(uintptr(fd), "PID namespace")
+	}
+	n.init = cmd
+	close(n.ready)
+	markTime("program started")
+	return nil
+}
+
+// runLauncher becomes the program, or writes the number of an error to descriptor 3.
+func runLauncher() {
+	const failures = 3
+	syscall.CloseOnExec(failures)
+	var l launch
+	err := cmp.Or(json.Unmarshal([]byte(os.Args[1]), &l), unix.Mount("proc", "/proc", "proc", 0, ""))
+	if u := l.User; u != nil && err == nil {
+		var groups []int
+		for _, g := range u.Groups {
+			groups = append(groups, int(g))
+		}
+		err = cmp.Or(syscall.Setgroups(groups), syscall.Setgid(int(u.Gid)), syscall.Setuid(int(u.Uid)))
+	}
+	if err == nil {
+		err = syscall.Exec(l.Path, os.Args[2:], os.Environ())
+	}
+	errno := syscall.EINVAL
+	errors.As(err, &errno)
+	_, _ = unix.Write(failures, []byte{byte(errno)})
+}
+
+// startBeside starts another process in the namespace, as soon as that exists.
+func (n *namespace) startBeside(cmd *exec.Cmd) error {
+	<-n.ready
+	started := make(chan error)
+	go func() {
+		runtime.LockOSThread() // and never unlocked, so that the changed thread ends with this goroutine
+		if err := unix.Setns(int(n.file.Fd()), unix.CLONE_NEWPID); err != nil {
+			started <- fmt.Errorf("enter the namespace of the main program: %v", err)
+			return
+		}
+		started <- cmd.Start()
+	}()
+	return <-started
+}
+
+// stopInit sends the stop signal, and later SIGKILL. The host kills the whole VM at the end of the
+// grace period, so some of that time is reserved for writing cached data.
+func (n *namespace) stopInit(c *container.Config) {
+	<-n.ready
+	time.AfterFunc(c.StopGrace-min(c.StopGrace/4, 5*time.Second), func() { _ = n.init.Process.Kill() })
+	go unix.Sync()
+	signal := cmp.Or(agent.ParseSignal(c.StopSignal), syscall.SIGTERM)
+	if !initHandles(signal) {
+		// Either the program is in sigwait, or it is still starting and the kernel drops this signal.
+		_ = n.init.Process.Signal(signal)
+		for handled := false; !handled; handled = initHandles(signal) {
+			time.Sleep(200 * time.Millisecond)
+		}
+	}
+	_ = n.init.Process.Signal(signal)
+}
+
+// initHandles reports whether the first process catches or blocks a signal.
+func initHandles(signal syscall.Signal) bool {
+	status, _ := os.ReadFile("/proc/1/status")
+	for line := range strings.Lines(string(status)) {
+		if name, value, _ := strings.Cut(line, ":"); name == "SigCgt" || name == "SigBlk" {
+			if mask, _ := strconv.ParseUint(strings.TrimSpace(value), 16, 64); mask&(1<<(signal-1)) != 0 {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// endSignal returns the signal that has ended the first process, or a negative number.
+func (n *namespace) endSignal() syscall.Signal {
+	if n.init == nil {
+		return -1
+	}
+	return n.init.ProcessState.Sys().(syscall.WaitStatus).Signal()
+}

@@ -1,0 +1,271 @@
+package main
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"os/signal"
+	"strings"
+	"sync"
+	"syscall"
+
+	"connectrpc.com/connect"
+	"golang.org/x/sys/unix"
+	"golang.org/x/term"
+
+	"github.com/blixard/blixard/cmd/blixard/failure"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+)
+
+// programRunner is a command that exits with the exit code of a program in a VM. Its own errors
+// have the exit code failure.ExitNotRun.
+type programRunner interface{ runsProgram() }
+
+func (*VMExecCmd) runsProgram()   {}
+func (*VMAttachCmd) runsProgram() {}
+func (*VMRunCmd) runsProgram()    {}
+
+func (c *VMExecCmd) Run(s *session) error {
+	name, argv := splitCommand(c.Words)
+	if len(argv) == 0 || strings.HasPrefix(argv[0], "-") {
+		return &failure.Failure{What: "a command must follow the name of the VM", Next: "put flags first, as in 'blixard exec -it " + name + " sh'"}
+	}
+	env, err := c.environment()
+	if err := cmp.Or(err, c.checkInput(s.terminal)); err != nil {
+		return err
+	}
+	return s.runProgram(&blixardv1.ExecVMStart{Name: name, Argv: argv, Env: env, WorkingDir: c.Workdir, User: c.User}, c.Interactive, c.TTY)
+}
+
+func (c *VMAttachCmd) Run(s *session) error {
+	vm, err := s.getVM(c.Name)
+	if err != nil {
+		return err
+	}
+	return s.attachToVM(vm, true)
+}
+
+func (s *session) attachToVM(vm *blixardv1.VM, input bool) error {
+	tty := vm.GetEffectiveSpec().GetBoot().GetProgram().GetTerminal()
+	return s.runProgram(&blixardv1.ExecVMStart{Name: vm.GetName(), Uid: vm.GetUid(), Attach: true}, input, tty)
+}
+
+// splitCommand splits "NAME [--] COMMAND...".
+func splitCommand(words []string) (name string, argv []string) {
+	if len(words) > 1 && words[0] == "--" {
+		words = words[1:]
+	}
+	if len(words) > 1 && words[1] == "--" {
+		return words[0], words[2:]
+	}
+	return words[0], words[1:]
+}
+
+// environment returns the variables of --env-file and --env.
+func (f *ProgramFlags) environment() (map[string]string, error) {
+	var words []string
+	for _, file := range f.EnvFile {
+		text, err := os.ReadFile(file)
+		if err != nil {
+			return nil, failure.Usagef("--env-file: %v", err)
+		}
+		for line := range strings.Lines(string(text)) {
+			if line = strings.TrimLeft(strings.TrimRight(line, "\r\n"), " \t"); line != "" && line[0] != '#' {
+				words = append(words, line)
+			}
+		}
+	}
+	env := map[string]string{}
+	for _, word := range append(words, f.Env...) {
+		name, value, ok := strings.Cut(word, "=")
+		if !ok {
+			value, ok = os.LookupEnv(name)
+		}
+		if ok {
+			env[name] = value
+		}
+	}
+	return env, nil
+}
+
+// checkInput rejects a pipe as the input of a terminal, where the program would never see its end.
+func (f *ProgramFlags) checkInput(t *terminal) error {
+	if f.Interactive && f.TTY && !isTerminal(t.in) {
+		return &failure.Failure{What: "standard input is not a terminal", Next: "use -i without -t"}
+	}
+	return nil
+}
+
+// detachKeys are Ctrl-P and Ctrl-Q, as in Docker.
+const detachKeys = "\x10\x11"
+
+var (
+	errDetached = fmt.Errorf("detached: %w", failure.ProgramExit(0))
+	// errAbandoned means that the user no longer waits for the program.
+	errAbandoned = fmt.Errorf("abandoned: %w", failure.ProgramExit(failure.ExitInterrupted))
+)
+
+// remoteProgram connects a program in a VM to the standard files of this process.
+type remoteProgram struct {
+	*terminal
+	ctx    context.Context
+	cancel context.CancelCauseFunc
+	mu     sync.Mutex // for Send
+	stream *connect.BidiStreamForClient[blixardv1.ExecVMRequest, blixardv1.ExecVMResponse]
+}
+
+// runProgram runs a program to its end, which it returns as nil or a failure.ProgramExit. Only an
+// explicit --timeout limits the time, and only without a terminal.
+func (s *session) runProgram(start *blixardv1.ExecVMStart, input, tty bool) error {
+	p := &remoteProgram{terminal: s.terminal}
+	p.ctx, p.cancel = context.WithCancelCause(context.WithoutCancel(s.parent))
+	defer p.cancel(nil)
+	if s.g.Timeout != nil && !tty {
+		var cancel context.CancelFunc
+		p.ctx, cancel = context.WithDeadlineCause(p.ctx, s.began.Add(s.patience), &failure.Failure{
+			What: fmt.Sprintf("the program did not end within %s", s.patience), Next: "allow more with --timeout"})
+		defer cancel()
+	}
+	if tty {
+		start.Terminal = p.windowSize()
+	}
+	// The server gets no deadline, so that it never reports the end of the time first.
+	call, endCall := context.WithCancel(context.WithoutCancel(p.ctx))
+	p.stream = s.API.Guest.ExecVM(call)
+	p.sendMessage(&blixardv1.ExecVMRequest{Part: &blixardv1.ExecVMRequest_Start{Start: start}})
+	context.AfterFunc(p.ctx, func() {
+		endCall()
+		_ = p.stream.CloseResponse() // HTTP/2 does not notice the context while it waits for input
+	})
+	keepRunning := context.AfterFunc(s.parent, func() { p.cancel(errAbandoned) })
+	defer keepRunning()
+	progress := s.progress()
+	if start.Attach {
+		progress.say("starting the program in %s", start.Name)
+	}
+	m, err := p.stream.Receive()
+	progress.done()
+	if m.GetStarted() {
+		signals := make(chan os.Signal, 4)
+		signal.Notify(signals, append(endSignals(nil), syscall.SIGWINCH)...)
+		defer signal.Stop(signals)
+		keepRunning()
+		go p.forwardSignals(signals)
+		m, err = p.exchangeData(input, tty, start.Attach)
+	}
+	switch exit := m.GetExit(); {
+	case err != nil:
+		return cmp.Or(context.Cause(p.ctx), err)
+	case exit.GetMessage() != "":
+		fmt.Fprintf(s.err, "blixard: the program did not start in %s\n  why:     %s\n", start.Name, oneLine(exit.Message))
+		return failure.ProgramExit(exit.ExitCode)
+	case exit.GetExitCode() != 0:
+		return failure.ProgramExit(exit.ExitCode)
+	}
+	return nil
+}
+
+// sendMessage ignores errors, which Receive reports with their cause.
+func (p *remoteProgram) sendMessage(m *blixardv1.ExecVMRequest) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	_ = p.stream.Send(m)
+}
+
+// exchangeData copies input and output, and returns the message with the program's end.
+func (p *remoteProgram) exchangeData(input, tty, detachable bool) (*blixardv1.ExecVMResponse, error) {
+	in, allowed := p.in, colorEscapes
+	if !input {
+		in = strings.NewReader("")
+	}
+	if tty {
+		allowed = screenEscapes
+	}
+	if f, ok := in.(*os.File); ok && tty && isTerminal(f) {
+		old, err := term.MakeRaw(int(f.Fd()))
+		if err != nil {
+			return nil, err
+		}
+		defer term.Restore(int(f.Fd()), old)
+	}
+	go p.forwardInput(in, tty && detachable)
+	stdout, stderr := filterEscapes(p.out, allowed), filterEscapes(p.err, allowed)
+	for {
+		m, err := p.stream.Receive()
+		if b := m.GetStdout(); len(b) > 0 {
+			_, err = stdout.Write(b)
+		} else if b := m.GetStderr(); len(b) > 0 {
+			_, err = stderr.Write(b)
+		}
+		if errors.Is(err, syscall.EPIPE) {
+			return nil, errAbandoned
+		}
+		if err != nil || m.GetExit() != nil {
+			return m, err
+		}
+	}
+}
+
+func (p *remoteProgram) forwardInput(in io.Reader, detachable bool) {
+	buf := make([]byte, 1+64<<10) // begins with the last byte of the previous read
+	for p.ctx.Err() == nil {
+		n, err := in.Read(buf[1:])
+		if detachable && bytes.Contains(buf[:1+n], []byte(detachKeys)) {
+			p.cancel(errDetached)
+			return
+		}
+		if n > 0 {
+			p.sendMessage(&blixardv1.ExecVMRequest{Part: &blixardv1.ExecVMRequest_Stdin{Stdin: buf[1 : 1+n]}})
+			buf[0] = buf[n]
+		}
+		if err == io.EOF {
+			p.sendMessage(&blixardv1.ExecVMRequest{Part: &blixardv1.ExecVMRequest_StdinEnd{StdinEnd: true}})
+			return
+		} else if err != nil {
+			p.cancel(fmt.Errorf("read standard input: %w", err))
+		}
+	}
+}
+
+// forwardSignals passes on the size of the window and the first signal. A second signal or a closed
+// terminal ends the wait, because the program may ignore signals.
+func (p *remoteProgram) forwardSignals(signals <-chan os.Signal) {
+	for signaled := false; ; {
+		select {
+		case <-p.ctx.Done():
+			return
+		case sig := <-signals:
+			switch { // sending blocks while the program does not read its input
+			case sig == syscall.SIGWINCH:
+				go p.sendWindowSize()
+			case signaled || sig == syscall.SIGHUP:
+				p.cancel(errAbandoned)
+			default:
+				signaled = true
+				go p.sendMessage(&blixardv1.ExecVMRequest{Part: &blixardv1.ExecVMRequest_Signal{Signal: unix.SignalName(sig.(syscall.Signal))}})
+			}
+		}
+	}
+}
+
+// sendWindowSize measures under the lock, so that the last message has the newest size.
+func (p *remoteProgram) sendWindowSize() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	_ = p.stream.Send(&blixardv1.ExecVMRequest{Part: &blixardv1.ExecVMRequest_Resize{Resize: p.windowSize()}})
+}
+
+func (t *terminal) windowSize() *blixardv1.TerminalSize {
+	for _, file := range []any{t.out, t.in} {
+		if f, ok := file.(*os.File); ok {
+			if columns, rows, _ := term.GetSize(int(f.Fd())); columns > 0 {
+				return &blixardv1.TerminalSize{Rows: uint32(rows), Columns: uint32(columns)}
+			}
+		}
+	}
+	return &blixardv1.TerminalSize{Rows: 24, Columns: 80}
+}

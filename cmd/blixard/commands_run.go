@@ -1,0 +1,286 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"math/rand/v2"
+	"os"
+	"os/signal"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"syscall"
+	"time"
+
+	"connectrpc.com/connect"
+
+	"github.com/blixard/blixard/cmd/blixard/failure"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+)
+
+func (c *VMRunCmd) startsLocal() startsLocal { return always }
+
+func (c *VMRunCmd) Run(g *Globals, t *terminal, ctx *runContext) error {
+	d, err := c.draftVM(t)
+	if err != nil {
+		return err // before a mistake starts a cluster
+	}
+	s, err := open(g, t, ctx)
+	if err != nil {
+		return err
+	}
+	defer s.close()
+	policy := blixardv1.PullPolicy(blixardv1.PullPolicy_value["PULL_POLICY_"+strings.ToUpper(c.Pull)])
+	if _, err := s.pull(t, d.spec.GetContainer().Reference, policy); err != nil {
+		return err
+	}
+	vm, err := c.createVM(s, d)
+	if err == nil && (g.Wait || !c.Detach) {
+		vm, err = c.awaitStart(s, vm)
+	}
+	switch {
+	case err != nil:
+		return err
+	case c.Detach:
+		return s.showDetached(vm)
+	}
+	return c.runInForeground(s, vm)
+}
+
+// draftVM returns the VM that the flags describe.
+func (c *VMRunCmd) draftVM(t *terminal) (*draft, error) {
+	image, err := c.containerImage()
+	if err == nil && !c.Detach {
+		err = c.checkInput(t)
+	}
+	if err != nil {
+		return nil, err
+	}
+	restart := strings.NewReplacer("no", "never", "unless-stopped", "always").Replace(c.Restart)
+	offline := slices.Equal(c.Network, []string{"none"})
+	switch {
+	case c.Rm && restart != "never":
+		return nil, failure.Usagef("--rm can't be combined with --restart %s", c.Restart)
+	case offline && len(c.Publish) > 0:
+		return nil, failure.Usagef("--network none can't be combined with --publish")
+	case !(c.Cpus >= 0 && c.Cpus <= 256):
+		return nil, failure.Usagef("--cpus %v: want 1 to 256", c.Cpus)
+	}
+	d := &draft{name: cmp.Or(c.Name, randomName()), spec: &logv1.VMSpec{
+		Source: &logv1.VMSpec_Container{Container: image}, DeleteAfterEnd: c.Rm, MemoryMib: uint64(c.Memory), Vcpus: uint32(math.Ceil(c.Cpus)),
+	}}
+	flags := SpecFlags{Hypervisor: c.Hypervisor, Health: c.Health, Port: c.Publish, Label: c.Label, Require: c.Require, OnHostLoss: c.OnHostLoss, StopGrace: &c.StopGrace}
+	if !offline {
+		flags.Network = c.Network
+	}
+	if c.Rm && len(c.Volume) == 0 {
+		flags.OnHostLoss = cmp.Or(c.OnHostLoss, "replace")
+	}
+	if err := flags.change(d, "--restart", restart); err != nil {
+		return nil, err
+	}
+	for i, text := range c.Volume {
+		mount, err := parseVolumeFlag(text)
+		if err != nil {
+			return nil, err
+		}
+		mount.Disk = fmt.Sprintf("mount-%d", i) // the name of a volume may be too long for a serial
+		d.spec.Volumes = append(d.spec.Volumes, mount)
+	}
+	_, err = d.publicSpec()
+	return d, err
+}
+
+func (c *VMRunCmd) containerImage() (image *logv1.ContainerImage, err error) {
+	// In the background, only a terminal keeps the input of a program open.
+	image = &logv1.ContainerImage{WorkingDir: c.Workdir, User: c.User, SizeMib: uint64(c.Size), Terminal: c.TTY || c.Detach && c.Interactive, AwaitClient: !c.Detach}
+	image.Reference, image.Args = splitCommand(c.Words)
+	switch {
+	case c.Entrypoint == nil:
+	case *c.Entrypoint != "":
+		image.Entrypoint = []string{*c.Entrypoint}
+	case len(image.Args) == 0:
+		return nil, failure.Usagef("an empty --entrypoint requires a command")
+	default:
+		image.Entrypoint, image.Args = image.Args, nil
+	}
+	image.Env, err = c.environment()
+	return image, err
+}
+
+// parseVolumeFlag parses NAME:/PATH[:ro].
+func parseVolumeFlag(text string) (*logv1.VolumeMount, error) {
+	name, rest, _ := strings.Cut(text, ":")
+	path, mode, _ := strings.Cut(rest, ":")
+	switch {
+	case !strings.HasPrefix(path, "/") || !slices.Contains([]string{"", "ro", "rw"}, mode):
+		return nil, failure.Usagef("--volume %s: want NAME:/PATH or NAME:/PATH:ro", text)
+	case strings.Contains(name, "/") || strings.HasPrefix(name, "."):
+		return nil, &failure.Failure{What: "--volume " + text + ": local directories can't be mounted", Why: "the VM may run on another machine",
+			Next: "use the name of a volume, and copy the files with 'blixard cp'"}
+	}
+	return &logv1.VolumeMount{Volume: name, MountPoint: path, ReadOnly: mode == "ro"}, nil
+}
+
+// newVolumeBytes is small, because a host reserves the whole size of a volume.
+const newVolumeBytes = 4 << 30
+
+// createVM creates a VM and its missing volumes.
+func (c *VMRunCmd) createVM(s *session, d *draft) (vm *blixardv1.VM, err error) {
+	for _, mount := range d.spec.Volumes {
+		if mount.ReadOnly {
+			continue // a new volume has no file system
+		}
+		_, err := s.API.Volume.CreateVolume(s.ctx, connect.NewRequest(&blixardv1.CreateVolumeRequest{Name: mount.Volume, Spec: &blixardv1.VolumeSpec{SizeBytes: newVolumeBytes}}))
+		if err != nil && connect.CodeOf(err) != connect.CodeAlreadyExists {
+			return nil, err
+		}
+	}
+	for try := 2; ; try++ {
+		err := s.change(func(id string) error {
+			r, err := s.createVM(id, d, false)
+			if err == nil {
+				vm = r.Msg
+			}
+			return err
+		})
+		if connect.CodeOf(err) != connect.CodeAlreadyExists || try > 100 {
+			return vm, err
+		}
+		if c.Name != "" {
+			return nil, &failure.Failure{What: "a VM named " + c.Name + " exists", Next: "choose another --name, or delete that VM with 'blixard rm " + c.Name + "'"}
+		}
+		d.name = fmt.Sprintf("%s-%d", randomName(), try)
+	}
+}
+
+// hostPatience is how long run waits for a suitable host, which may be starting. 'vm create' waits longer.
+const hostPatience = 10 * time.Second
+
+// awaitStart waits for the start of a new VM. A VM that did not start is deleted, so that it does not
+// start later without its user, and the corrected command can use its name.
+func (c *VMRunCmd) awaitStart(s *session, vm *blixardv1.VM) (now *blixardv1.VM, err error) {
+	now = vm
+	for end := time.Now().Add(hostPatience); err == nil && now.GetStatus().GetNode() == "" && time.Now().Before(end); {
+		now, _, err = s.checkCondition(vm, vmStarted, time.Second)
+	}
+	if now.GetStatus().GetNode() == "" && now.GetStatus().GetPhase() == blixardv1.VMPhase_VM_PHASE_PENDING {
+		err = &failure.Failure{What: "no host can run the VM", Why: now.Status.Message, Next: "'blixard ps -a' and 'blixard node list' show what is in use"}
+	} else if now, err = s.awaitVM("start", vm, vmStarted); err == nil || c.Detach && s.late(err) {
+		return now, err
+	} else if now.GetStatus().GetReason() == "Exited" {
+		return now, nil // the program was faster than this command
+	}
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(s.parent), time.Minute)
+	defer cancel()
+	if why := s.findFailure(ctx, vm); why != "" {
+		err = &failure.Failure{What: "the VM did not start", Why: why}
+	}
+	if _, gone := s.API.VM.DeleteVM(ctx, connect.NewRequest(&blixardv1.DeleteVMRequest{Name: vm.Name, Uid: vm.Uid})); gone == nil {
+		_, _ = s.WaitVM(ctx, &blixardv1.WaitVMRequest{Name: vm.Name, Uid: vm.Uid, Condition: vmDeleted}) // the first error matters
+	}
+	return nil, err
+}
+
+// findFailure returns why a VM has failed, or "". The events remain when --rm has deleted the VM.
+func (s *session) findFailure(ctx context.Context, vm *blixardv1.VM) string {
+	if r, err := s.API.Event.ListEvents(ctx, connect.NewRequest(&blixardv1.ListEventsRequest{VmUid: vm.Uid, AfterRevision: vm.Revision})); err == nil {
+		for _, e := range r.Msg.Events {
+			if e.Type == "VMFailed" {
+				return e.Message
+			}
+		}
+	}
+	return ""
+}
+
+// showDetached prints the name of a VM, and what happens when its host is lost.
+func (s *session) showDetached(vm *blixardv1.VM) error {
+	if s.g.Output != defaultOutput {
+		return s.showVM(vm)
+	}
+	name, host := vm.GetName(), cmp.Or(vm.GetStatus().GetNode(), "its host")
+	switch spec := vm.GetEffectiveSpec(); {
+	case spec.GetOnHostLoss() == blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE:
+		fmt.Fprintf(s.err, "If %s is lost, %s starts on another host, without the files that it has written.\n", host, name)
+	case len(spec.GetVolumes()) > 0:
+		fmt.Fprintf(s.err, "If %s is lost, %s waits for that host, which has its volumes.\n", host, name)
+	default:
+		fmt.Fprintf(s.err, "If %s is lost, %s waits for that host, which has its files (see --on-host-loss).\n", host, name)
+	}
+	_, err := fmt.Fprintln(s.out, name)
+	return err
+}
+
+// runInForeground attaches to the program of a new VM. Unless the user detaches, it returns when the
+// VM has ended, so that the next command finds its name, ports and volumes free.
+func (c *VMRunCmd) runInForeground(s *session, vm *blixardv1.VM) error {
+	brokenPipe := make(chan os.Signal, 1)
+	signal.Notify(brokenPipe, syscall.SIGPIPE) // 'blixard run ... | head' must stop the VM, too
+	defer signal.Stop(brokenPipe)
+	err := s.attachToVM(vm, c.Interactive)
+	abandoned := errors.Is(err, errAbandoned) || s.g.Timeout != nil && !c.TTY && time.Since(s.began) >= s.patience
+	switch {
+	case errors.Is(err, errDetached):
+		fmt.Fprintf(s.err, "\n%s continues to run. 'blixard attach %[1]s' returns to it.\n", vm.GetName())
+		return nil
+	case !abandoned && err != nil && !errors.As(err, new(failure.ProgramExit)):
+		return &failure.Failure{What: "lost the connection to the program in " + vm.GetName(), Why: failure.AsFailure(err).Error(),
+			Next: fmt.Sprintf("see 'blixard logs %s'; if the VM still runs, use 'blixard attach %[1]s'", vm.GetName())}
+	}
+	ctx, stop := signal.NotifyContext(context.WithoutCancel(s.parent), endSignals(nil)...)
+	defer stop()
+	ctx, cancel := context.WithTimeout(ctx, c.StopGrace+time.Minute)
+	defer cancel()
+	if endErr := s.finishVM(ctx, vm, abandoned); endErr != nil && connect.CodeOf(endErr) != connect.CodeNotFound && ctx.Err() != context.Canceled {
+		fmt.Fprintf(s.err, "blixard: %s may still run: %s\n", vm.GetName(), failure.AsFailure(endErr).What)
+	}
+	return err
+}
+
+// finishVM waits for the end of a VM whose program has ended, or stops the VM.
+func (s *session) finishVM(ctx context.Context, vm *blixardv1.VM, stop bool) error {
+	if stop {
+		p := s.progress()
+		defer p.done()
+		p.say("stopping %s", vm.GetName())
+		if _, err := s.API.VM.StopVM(ctx, connect.NewRequest(&blixardv1.StopVMRequest{Name: vm.GetName(), Uid: vm.GetUid()})); err != nil {
+			return err
+		}
+	} else if vm.GetEffectiveSpec().GetRestartPolicy() != blixardv1.RestartPolicy_RESTART_POLICY_NEVER {
+		return nil
+	}
+	condition := vmStopped
+	if vm.GetSpec().GetDeleteAfterEnd() {
+		condition = vmDeleted
+	}
+	_, err := s.WaitVM(ctx, &blixardv1.WaitVMRequest{Name: vm.GetName(), Uid: vm.GetUid(), Condition: condition})
+	return err
+}
+
+// sizeFlag is a number of MiB, written as 512, 512m, 1.5g or 2GiB.
+type sizeFlag uint64
+
+var sizePattern = regexp.MustCompile(`^(\d{1,8}(?:\.\d+)?)(?:([kmgt])(?:i?b)?)?$`)
+
+func (s *sizeFlag) UnmarshalText(text []byte) error {
+	m := sizePattern.FindStringSubmatch(strings.ToLower(string(text)))
+	if m == nil {
+		return fmt.Errorf("%q is not a size such as 512m or 2g", text)
+	}
+	n, err := strconv.ParseFloat(m[1], 64)
+	*s = sizeFlag(math.Ceil(n * map[string]float64{"k": 1.0 / 1024, "": 1, "m": 1, "g": 1 << 10, "t": 1 << 20}[m[2]]))
+	return err
+}
+
+// randomName returns a name such as brisk-otter.
+func randomName() string {
+	adjectives := strings.Fields("amber bold brave bright brisk calm clever cosy eager fair gentle glad happy jolly keen kind")
+	animals := strings.Fields("badger beaver bison crane falcon finch fox hare heron ibex lynx marten moose otter owl puffin raven seal walrus wren")
+	return adjectives[rand.N(len(adjectives))] + "-" + animals[rand.N(len(animals))]
+}

@@ -1,0 +1,286 @@
+package main
+
+import (
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strconv"
+	"strings"
+	"sync"
+	"syscall"
+	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/blixard/blixard/cmd/blixard/failure"
+)
+
+// bootPatience is for an emulated guest on a busy machine.
+const bootPatience = 5 * time.Minute
+
+// screen is a command on a terminal.
+type screen struct {
+	*Cluster
+	cmd    *exec.Cmd
+	master *os.File
+	mu     sync.Mutex
+	text   string
+}
+
+func (c *Cluster) openScreen(args ...string) *screen {
+	s := &screen{Cluster: c, cmd: c.Command(c.t.Context(), args...), master: orPanic(os.OpenFile("/dev/ptmx", os.O_RDWR|unix.O_NOCTTY, 0))}
+	c.t.Cleanup(func() { s.master.Close() })
+	fd := int(s.master.Fd())
+	orPanic(0, unix.IoctlSetPointerInt(fd, unix.TIOCSPTLCK, 0))
+	tty := orPanic(os.OpenFile(fmt.Sprint("/dev/pts/", orPanic(unix.IoctlGetUint32(fd, unix.TIOCGPTN))), os.O_RDWR|unix.O_NOCTTY, 0))
+	defer tty.Close()
+	s.setSize(30, 200)
+	s.cmd.Stdin, s.cmd.Stdout, s.cmd.Stderr = tty, tty, tty
+	s.cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true, Setctty: true}
+	orPanic(0, s.cmd.Start())
+	go io.Copy(s, s.master)
+	return s
+}
+
+func (s *screen) Write(p []byte) (int, error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.text += string(p)
+	return len(p), nil
+}
+
+func (s *screen) setSize(rows, columns uint16) {
+	orPanic(0, unix.IoctlSetWinsize(int(s.master.Fd()), unix.TIOCSWINSZ, &unix.Winsize{Row: rows, Col: columns}))
+}
+
+// expect types keys, waits for new output that matches a pattern, and returns its submatches.
+func (s *screen) expect(keys, pattern string) (match []string) {
+	s.t.Helper()
+	s.master.WriteString(keys)
+	s.Eventually(bootPatience, pattern, func() error {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		if match = regexp.MustCompile(pattern).FindStringSubmatch(s.text); match == nil {
+			if strings.Contains(s.text, "blixard: ") {
+				s.t.Fatalf("waiting for %s: %q", pattern, s.text)
+			}
+			return fmt.Errorf("the screen shows %q", s.text)
+		}
+		_, s.text, _ = strings.Cut(s.text, match[0])
+		return nil
+	})
+	return match
+}
+
+func (s *screen) expectExit(keys string, code int) {
+	s.t.Helper()
+	s.master.WriteString(keys)
+	defer time.AfterFunc(bootPatience, func() { s.cmd.Process.Kill() }).Stop()
+	if err := s.cmd.Wait(); s.cmd.ProcessState.ExitCode() != code {
+		s.t.Fatalf("%v: %v, want exit code %d\n%s", s.cmd.Args, err, code, s.text)
+	}
+}
+
+// expectOutput runs a command that must succeed with output that matches a pattern.
+func (c *Cluster) expectOutput(pattern string, args ...string) {
+	c.t.Helper()
+	if out := c.Must(args...); !regexp.MustCompile(pattern).MatchString(out) {
+		c.t.Errorf("%q: got %q, want %s", args, out, pattern)
+	}
+}
+
+// newMachine returns a machine without a cluster, and a registry.
+func newMachine(t testing.TB) (*Cluster, *Registry) {
+	l := newLocal(t)
+	l.env = append(l.env, "BLIXARD_TIMEOUT="+bootPatience.String())
+	return l.Cluster, startRegistry(t)
+}
+
+// TestRunCommandsOfReadme runs the first commands of the README on a machine without a cluster.
+func TestRunCommandsOfReadme(t *testing.T) {
+	t.Parallel()
+	c, registry := newMachine(t)
+	checkShell(c, registry.Image("debian:12"))
+	checkWebServer(c, registry.Image("nginx"))
+	c.expectOutput(`^42\n$`, "run", "--rm", "-v", "data:/data", registry.Image("python:3.13"), "python", "-c", "print(6*7)")
+	c.expectOutput(`^$`, "ps", "-aq")
+	c.expectOutput(`^data\n$`, "volume", "list", "-o", "name")
+}
+
+func checkShell(c *Cluster, image string) {
+	s := c.openScreen("run", "-it", image)
+	name := s.expect("", `root@([a-z]+-[a-z]+):/# `)[1]
+	s.expect("stty size; echo pid $$\r", `30 200\s+pid 1\s`)
+	s.setSize(40, 150)
+	s.expect("until stty size | grep 40; do sleep 0.1; done\r", `40 150`)
+	s.expect(`printf '\e]52;c;AA==\a\e[31mred\e]2;title\a\e[m\n'`+"\r", `\r\x1b\[31mred\x1b\[m`)
+	s.expect("sh -c 'echo $((6*7)); exec sleep 1000'\r", `42\r`)
+	s.expect("\x03", `/# `)
+	s.expectExit(detachKeys, 0)
+	s = c.openScreen("attach", name)
+	s.expect("echo code $?\r", `code 130`)
+	s.expectExit("exit 4\r", 4)
+	c.expectOutput(`code 130`, "logs", "-f", name)
+	c.expectOutput(name+` .*debian:12 +bash +Exited \(4\)`, "ps", "-a")
+	c.Must("rm", name)
+}
+
+func checkWebServer(c *Cluster, image string) {
+	t := c.t.(*testing.T)
+	port := strconv.Itoa(freePort(t))
+	if r := c.Run("run", "-d", "--name", "web", "-p", port+":80", "--stop-grace", "2m", image); r.out != "web\n" || !strings.Contains(r.err, "web waits for that host") {
+		t.Fatal(r)
+	}
+	s := c.openScreen("exec", "-it", "web", "bash")
+	s.expect("", `root@web:/# `)
+	s.expect("cat /proc/1/comm\r", `nginx`)
+	s.expectExit("exit\r", 0)
+	c.expectOutput(`^www-data /tmp b /var/www\n$`, "exec", "-u", "www-data", "-w", "/tmp", "-e", "A=b", "web", "sh", "-c", "echo $(id -un) $PWD $A $HOME >/dev/stdout")
+
+	site := filepath.Join(t.TempDir(), "site")
+	orPanic(0, os.Mkdir(site, 0o755))
+	orPanic(0, os.WriteFile(site+"/index.html", []byte("copied"), 0o644))
+	c.Must("cp", site, "web:/usr/share/nginx/html")
+	logs := c.openScreen("logs", "-f", "web")
+	c.Eventually(bootPatience, "nginx serves the copy", func() error {
+		r, err := (&http.Client{Timeout: 20 * time.Second}).Get("http://127.0.0.1:" + port + "/site/")
+		if err != nil {
+			return err
+		}
+		defer r.Body.Close()
+		if body, _ := io.ReadAll(r.Body); string(body) != "copied" {
+			return fmt.Errorf("got %q", body)
+		}
+		return nil
+	})
+	logs.expect("", `GET /site/ HTTP/1.1" 200`)
+	c.Must("cp", "web:/usr/share/nginx/html/site", site+"-again")
+	if got := orPanic(os.ReadFile(site + "-again/index.html")); string(got) != "copied" {
+		t.Errorf("copied back: %q", got)
+	}
+	c.expectOutput(`web .* Running +0.0.0.0:`+port+`->80/tcp`, "ps")
+	c.Fails(failure.ExitConflict, []string{"blixard stop web"}, "rm", "web")
+	c.Fails(failure.ExitNotRun, []string{"a VM named web exists"}, "run", "--name", "web", image)
+	c.Fails(failure.ExitNotRun, []string{port}, "run", "--rm", "-p", port+":80", image)
+	taken := orPanic(net.Listen("tcp4", "127.0.0.1:0"))
+	defer taken.Close()
+	c.Fails(failure.ExitNotRun, []string{"is in use by"}, "run", "--rm", "-p", taken.Addr().String()+":80", image)
+	c.Must("stop", "web")
+	logs.expectExit("", 0)
+	c.expectOutput(`^[^\n]*GET /site/[^\n]*\n$`, "logs", "-n", "1", "web")
+	c.expectOutput(`^web\n$`, "rm", "web")
+}
+
+func TestRunRejectsMistakesWithoutStartingCluster(t *testing.T) {
+	t.Parallel()
+	l := newLocal(t)
+	for args, want := range map[string]string{
+		"--privileged x":             "unknown flag --privileged",
+		"-it x":                      "not a terminal",
+		"-m lots x":                  "not a size",
+		"-v ./site:/site x":          "blixard cp",
+		"-v data x":                  "NAME:/PATH",
+		"--rm --restart always x":    "--rm can't be combined",
+		"--hypervisor firecracker x": "agent",
+	} {
+		l.Fails(failure.ExitNotRun, []string{want}, strings.Fields("run "+args)...)
+	}
+	if exists(l.data) {
+		t.Error("a cluster was created")
+	}
+}
+
+func skipUnlessSlow(t *testing.T) {
+	if os.Getenv("BLIXARD_SLOW") == "" {
+		t.Skip("boots many guests: scripts/test-slow runs it")
+	}
+	t.Parallel()
+}
+
+func TestRunReportsEndOfProgram(t *testing.T) {
+	skipUnlessSlow(t)
+	c, registry := newMachine(t)
+	image := registry.Image("debian:12")
+	c.Fails(127, []string{"none: executable file not found"}, "run", "--rm", image, "none")
+	c.Fails(126, []string{"/etc/passwd: permission denied"}, "run", "--rm", "--entrypoint", "/etc/passwd", image)
+	input := strings.Repeat("0123456789abcdef", 1<<20)
+	if r := c.RunInput(input, "run", "-i", "--rm", "-u", "7:8", "-w", "/new", image, "sh", "-c", "cat; echo $(id -u):$(id -G) $PWD >/dev/stderr; exit 130"); r.code != 130 || r.out != input || !strings.HasSuffix(r.err, "7:8 /new\n") {
+		t.Errorf("exit code %d, %d bytes, %q", r.code, len(r.out), r.err)
+	}
+	s := c.openScreen("run", "--rm", "--stop-grace", "2s", image, "sh", "-c", "trap 'echo ignored' INT; echo ready; while :; do sleep 1; done")
+	s.expect("", "ready")
+	s.expect("\x03", "ignored")
+	s.expectExit("\x03", failure.ExitInterrupted)
+	c.expectOutput(`^$`, "ps", "-aq")
+}
+
+func TestRunKeepsFilesOfKilledProgram(t *testing.T) {
+	skipUnlessSlow(t)
+	c, registry := newMachine(t)
+	image := registry.Image("debian:12")
+	c.Must("run", "-d", "--name", "a", "-v", "data:/etc/skel", "-v", "mail:/var/spool/mail", image, "sleep", "1000")
+	c.expectOutput(`^mail 2775\n$`, "exec", "a", "sh", "-c", "echo layer >/file; echo volume >/etc/skel/file; ls -A /var/mail; stat -c '%G %a' /var/mail")
+	c.Must("stop", "a")
+	c.Must("start", "a")
+	c.expectOutput(`^layer\n$`, "exec", "a", "cat", "/file")
+	c.Must("rm", "-f", "a")
+	c.expectOutput(`^volume\n.*bashrc`, "run", "--rm", "-v", "data:/data:ro", image, "cat", "/data/file", "/data/.bashrc")
+}
+
+func TestRunSystemd(t *testing.T) {
+	skipUnlessSlow(t)
+	c, registry := newMachine(t)
+	c.Must("run", "-d", "--name", "a", "--stop-grace", "2m", registry.Image("systemd"))
+	c.Eventually(bootPatience, "systemd has started all units", func() error {
+		if r := c.Run("exec", "a", "systemctl", "is-system-running", "--wait"); r.out != "running\n" {
+			return fmt.Errorf("%v", r)
+		}
+		return nil
+	})
+	c.Must("exec", "a", "systemd-run", "-p", "ExecStopPost=touch /stopped", "sleep", "1000")
+	c.Must("stop", "a")
+	c.Must("start", "a")
+	c.Must("exec", "a", "test", "-e", "/stopped")
+	c.Must("stop", "a") // possibly before systemd handles signals
+	c.expectOutput(`Exited \(0\)`, "ps", "-a")
+}
+
+// BenchmarkRun measures 'blixard run --rm IMAGE true'. A second run measures the parts: its program
+// prints the times at which the agent took its steps.
+func BenchmarkRun(b *testing.B) {
+	c, registry := newMachine(b)
+	image := registry.Image("debian:12")
+	c.Must("run", "--rm", image, "true")
+	sums := map[string]time.Duration{}
+	for b.Loop() {
+		c.Must("run", "--rm", image, "true")
+		b.StopTimer()
+		last := time.Now()
+		lap := func(part string, end time.Time) { sums[part], last = sums[part]+end.Sub(last), end }
+		c.Must("--no-wait", "run", "-d", "--name", "parts", image, "cat", "/dev/kmsg")
+		lap("1-place", time.Now())
+		c.Must("start", "parts")
+		lap("2-prepare", time.Now())
+		logs, steps := c.openScreen("logs", "-f", "parts"), map[string]time.Duration{}
+		for steps["program started"] == 0 {
+			m := logs.expect("", `(\d+),-;blixard-guest: ([a-z ]+)\r`)
+			steps[m[2]] = orPanic(time.ParseDuration(m[1] + "us"))
+		}
+		zero := time.Now().Add(-steps["program started"])
+		lap("3-boot", zero.Add(steps["agent started"]))
+		lap("4-modules", zero.Add(steps["modules loaded"]))
+		lap("5-mounts", zero.Add(steps["image mounted"]))
+		lap("6-launch", zero.Add(steps["program started"]))
+		c.Must("rm", "-f", "parts")
+		b.StartTimer()
+	}
+	for part, sum := range sums {
+		b.ReportMetric(sum.Seconds()/float64(b.N), part+"-s")
+	}
+}

@@ -1,0 +1,138 @@
+package agent
+
+import (
+	"bufio"
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"os/exec"
+	"slices"
+	"syscall"
+	"time"
+
+	"github.com/blixard/blixard/vmm/guest/archive"
+)
+
+// Server is the agent in a guest. Each field may be empty.
+type Server struct {
+	// Defaults has the environment, the directory and the user of programs.
+	Defaults Command
+	// Start starts a program in place of its own method.
+	Start func(*exec.Cmd) error
+	// Main is the program that clients attach to.
+	Main *Main
+	// Restored updates the guest, and returns by how much it moved the clock.
+	Restored func(Restored) (time.Duration, error)
+}
+
+// Serve serves one connection after another, until a read or a write fails. The error is io.EOF
+// if no host is connected to the port.
+func (s *Server) Serve(port io.ReadWriter) error {
+	r := unescaper{bufio.NewReaderSize(port, 64<<10)}
+	_, err := r.Read(make([]byte, 1))
+	if err == nil {
+		// The host is connected to an earlier agent. An invalid frame makes it connect again.
+		if _, err = port.Write(frame{kind: kindClose}.encode()); err == nil {
+			_, err = io.Copy(io.Discard, r)
+		}
+	}
+	for errors.Is(err, errHello) {
+		err = s.serveConn(r, port)
+	}
+	if err == nil || errors.Is(err, io.ErrUnexpectedEOF) {
+		return io.EOF
+	}
+	return err
+}
+
+func (s *Server) serveConn(r io.Reader, w io.Writer) error {
+	nonce := make([]byte, nonceSize)
+	if _, err := io.ReadFull(r, nonce); err != nil {
+		return err
+	}
+	if _, err := w.Write(nonce); err != nil {
+		return err
+	}
+	c, written := newConn(), make(chan struct{})
+	go func() {
+		defer close(written)
+		c.writeFrames(w)
+	}()
+	defer func() {
+		c.cancel(ErrClosed)
+		<-written // no frame of this connection may follow the next handshake
+	}()
+	for {
+		f, err := readFrame(r, maxRequest)
+		switch {
+		case err != nil:
+		case f.kind == kindOpen:
+			var opened *stream
+			if opened, err = c.addStream(f.stream); err == nil {
+				go s.serveStream(opened, f.payload)
+			}
+		case f.kind == kindClose:
+			c.removeStream(f.stream)
+		default:
+			err = c.deliverFrame(f)
+		}
+		if err != nil {
+			return err
+		}
+	}
+}
+
+func (s *Server) serveStream(st *stream, payload []byte) {
+	res, err := s.handleRequest(st, payload)
+	if err != nil {
+		res = result{Error: Printable(err.Error())}
+	}
+	_ = st.send(kindResult, encodeJSON(res)) // fails only if the host has left
+}
+
+func (s *Server) handleRequest(st *stream, payload []byte) (res result, err error) {
+	var r request
+	if err := json.Unmarshal(payload, &r); err != nil {
+		return res, err
+	}
+	switch {
+	case r.Op == opPing:
+	case r.Op == opExec:
+		res.Exit = s.runCommand(st, r.Command)
+	case r.Op == opAttach && s.Main == nil:
+		err = errors.New("only VMs with a container image have a main program")
+	case r.Op == opAttach:
+		res.Exit, err = s.Main.attach(st, r.Command.Terminal)
+	case r.Op == opPack:
+		w := bufio.NewWriterSize(streamWriter{st, kindData}, maxPayload)
+		if err = archive.Pack(w, r.Copy.Path, r.Copy.FollowLink); err == nil {
+			err = w.Flush()
+		}
+	case r.Op == opUnpack:
+		err = archive.Unpack(&streamReader{stream: st}, r.Copy.Path, archive.Options{Directory: r.Copy.Directory, KeepOwners: r.Copy.KeepOwners, KeepSetID: true})
+	case r.Op == opRestored && s.Restored != nil:
+		var step time.Duration
+		step, err = s.Restored(r.Restored)
+		res.StepMS = step.Milliseconds()
+	default:
+		err = fmt.Errorf("the agent does not support the operation %q", r.Op)
+	}
+	return res, err
+}
+
+func (s *Server) runCommand(st *stream, c Command) Exit {
+	c.Env = slices.Concat(s.Defaults.Env, c.Env)
+	c.Dir, c.User = cmp.Or(c.Dir, s.Defaults.Dir), cmp.Or(c.User, s.Defaults.User)
+	p, exit := startProcess(c, s.Start)
+	if p == nil {
+		return exit
+	}
+	defer context.AfterFunc(st.ctx, func() { p.signalGroup(syscall.SIGKILL) })()
+	_ = st.send(kindStarted, nil) // if the host has left, the program is killed
+	go p.forwardInput(st)
+	go p.forwardControls(st)
+	return p.wait(streamWriter{st, kindData}, streamWriter{st, kindStderr})
+}

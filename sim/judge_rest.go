@@ -288,6 +288,9 @@ func (w *World) explained(v *cluster.State, vm *logv1.VM, now bool) bool {
 	if now && v.Unsettled(vm) {
 		return true
 	}
+	if w.generation > 1 && waits(vm) && len(missingDisks(vm)) > 0 && vm.GetStatus().GetReason() == "DiskMissing" {
+		return true // the VM may have run since the backup, so its owner is to decide
+	}
 	ok, vcpus, memory := true, vm.Spec.Vcpus, vm.Spec.MemoryMib
 	disk, only := reservedDisk(vm.Spec, v.Settings()), []uint64(nil)
 	for _, m := range vm.Spec.Volumes {

@@ -86,7 +86,7 @@ func (s *State) needsDisks(n *schedule.Need, vm *logv1.VM) {
 		return // it is to leave them, or they go with it
 	}
 	for _, d := range vm.Disks {
-		if !hasContent(d) || !waitsForHost(vm) && !schedulable(s.Node(d.NodeId)) {
+		if !hasContent(d) || !waitsForHost(vm) && !s.fitsNode(*n, s.Node(d.NodeId)) {
 			continue
 		}
 		local := schedule.Local{Host: d.NodeId, What: text.DiskNamed.With(d.Name), Where: d.Node}
@@ -94,6 +94,16 @@ func (s *State) needsDisks(n *schedule.Need, vm *logv1.VM) {
 			n.Local = append(n.Local, local)
 		}
 	}
+}
+
+// fitsNode reports whether a VM with a need can be placed on a node now.
+func (s *State) fitsNode(n schedule.Need, node *logv1.Node) bool {
+	if !schedulable(node) {
+		return false
+	}
+	h := scheduleHost(node, s.overcommit())
+	s.lookAt(h, n, "")
+	return len(schedule.Obstacles(nil, h, n)) == 0
 }
 
 // bindDisks gives the disks of a VM, the caller's own copy, the host on which it is placed.

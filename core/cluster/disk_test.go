@@ -444,3 +444,29 @@ func TestNoGenerationIsUsedTwice(t *testing.T) {
 		uids[vm.Uid], uids[vm.Disks[0].Uid] = true, true
 	}
 }
+
+func TestReplaceableVMDoesNotWaitForSpaceOnItsOldHost(t *testing.T) {
+	d := disked(t, replace, "data")
+	d.qemu = true
+	first := d.VM("web").Placement
+	cordonOthers := func(cordoned bool) {
+		for _, id := range d.hostsByID() {
+			if id != first.NodeId {
+				d.cordonOf(d.Node(id).Name, cordoned)
+			}
+		}
+	}
+	cordonOthers(true)
+	d.fenceBoth(first.NodeId)
+	large := createOp("large", 2048, replace)
+	large.GetCreateVm().Spec.Priority = 1
+	accepted(t, d.request(large))
+	d.boot(first.NodeId)
+	if d.VM("large").GetPlacement().GetNodeId() != first.NodeId || d.VM("web").Placement != nil {
+		t.Fatalf("the old host is not full: %v", d.Node(first.NodeId))
+	}
+	cordonOthers(false)
+	if vm := d.VM("web"); vm.Placement == nil {
+		t.Errorf("other hosts are empty, and the status is %v", vm.Status)
+	}
+}

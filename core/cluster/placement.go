@@ -544,7 +544,10 @@ func (s *State) placeWaiting(e *entry, vm *logv1.VM, none []schedule.Need) []sch
 	if s.Unsettled(vm) && vm.GetStatus().GetReason() == "Unsettled" {
 		return none
 	}
-	if reason, message := s.disksMissing(vm); reason != "" && vm.GetStatus().GetReason() == reason && vm.Status.Message == message {
+	if reason, message := s.disksMissing(vm); reason != "" {
+		if vm.GetStatus().GetReason() != reason || vm.Status.Message != message {
+			s.place(e, copyVM(vm)) // only updates the status
+		}
 		return none
 	}
 	n := s.needOf(vm)

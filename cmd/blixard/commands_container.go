@@ -71,6 +71,19 @@ func (s *session) pull(t *terminal, name string, policy blixardv1.PullPolicy) (*
 	return nil, f
 }
 
+// pullMissingImage pulls the container image of a valid draft, unless the cluster has it.
+func (s *session) pullMissingImage(d *draft) error {
+	image := d.spec.GetContainer()
+	if image == nil {
+		return nil
+	}
+	_, err := d.publicSpec()
+	if err == nil {
+		_, err = s.pull(s.terminal, image.Reference, blixardv1.PullPolicy_PULL_POLICY_MISSING)
+	}
+	return err
+}
+
 func (s *session) sendPull(t *terminal, request *blixardv1.PullImageRequest) (*blixardv1.Image, error) {
 	p := t.progress()
 	defer p.done()

@@ -25,6 +25,11 @@ func (c *VMCreateCmd) Run(t *terminal, s *session) error {
 	if err != nil {
 		return err
 	}
+	for _, d := range drafts {
+		if err := s.pullMissingImage(d); err != nil {
+			return err
+		}
+	}
 	prepare := func(name string) error { return byName[name].resolve(s.ctx, s.Client, s.terminal) }
 	create := func(id, name string) (vmResponse, error) { return s.createVM(id, byName[name], c.ValidateOnly) }
 	if c.ValidateOnly {

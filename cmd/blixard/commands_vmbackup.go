@@ -14,6 +14,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/blixard/blixard/cmd/blixard/failure"
+	"github.com/blixard/blixard/core/vmspec"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
@@ -160,6 +161,10 @@ func (s *session) backupVM(vm *blixardv1.VM, to io.Writer) error {
 	}
 	var reads []*blixardv1.ReadDiskRequest
 	for _, d := range image.GetDisks() {
+		if image.GetProgram() != nil && d.GetName() == vmspec.RootDisk { // the VM has no copy of its container image
+			h.Images = append(h.Images, d.GetSource())
+			continue
+		}
 		h.Disks = append(h.Disks, &blixardv1.VMBackupDisk{Disk: d.GetName()})
 		reads = append(reads, &blixardv1.ReadDiskRequest{Vm: vm.GetName(), Disk: d.GetName()})
 	}
@@ -292,12 +297,12 @@ func (c *VMRestoreCmd) restore(s *session, id uint64, head *blixardv1.VMBackup, 
 // are called.
 func restoredSpec(name string, h *blixardv1.VMBackup) (*blixardv1.VMSpec, []string) {
 	spec := proto.CloneOf(h.GetSpec())
-	readOnly := map[string]bool{}
+	readOnly, mountPoints := map[string]bool{}, map[string]string{}
 	for _, d := range spec.GetBoot().GetDisks() {
 		readOnly[d.GetName()] = d.GetReadOnly()
 	}
 	for _, m := range spec.GetVolumes() {
-		readOnly[m.GetDisk()] = m.GetReadOnly()
+		readOnly[m.GetDisk()], mountPoints[m.GetDisk()] = m.GetReadOnly(), m.GetMountPoint()
 	}
 	if i := spec.GetBoot(); i != nil {
 		i.Disks = slices.DeleteFunc(i.Disks, func(d *blixardv1.Disk) bool {
@@ -308,7 +313,7 @@ func restoredSpec(name string, h *blixardv1.VMBackup) (*blixardv1.VMSpec, []stri
 	var names []string
 	for _, d := range h.GetDisks() {
 		v := name[:min(len(name), 42)] + "-" + d.GetDisk()
-		spec.Volumes = append(spec.Volumes, &blixardv1.VolumeMount{Volume: v, Disk: d.GetDisk(), ReadOnly: readOnly[d.GetDisk()]})
+		spec.Volumes = append(spec.Volumes, &blixardv1.VolumeMount{Volume: v, Disk: d.GetDisk(), ReadOnly: readOnly[d.GetDisk()], MountPoint: mountPoints[d.GetDisk()]})
 		names = append(names, v)
 	}
 	if len(names) > 0 {

@@ -41,8 +41,11 @@ func TestImageCommands(t *testing.T) {
 	app := r.Add("app:1", tinyImage("/one"))
 	c := up(t, 1, withRegistry)
 
-	c.Must("image", "pull", app)
-	c.Must("vm", "create", "web", "--no-wait", "--require", "rack=none", "--image", app)
+	specs := fmt.Sprintf("name: web\nimage: %s\nrequire: {rack: none}\n---\nname: long\nimage: {reference: %[1]q, user: www}\nrequire: {rack: none}\n", app)
+	if r := c.RunInput(specs, "vm", "create", "--no-wait", "-f", "-"); r.code != 0 {
+		t.Fatal(r)
+	}
+	c.Prints([]string{"user: www", "MODE: fast"}, "vm", "update", "long", "--no-wait", "--image", app, "--env", "MODE=fast", "-o", "yaml")
 	c.Prints([]string{app, "KiB", "web"}, "image", "list")
 	c.Prints([]string{"/one", "amd64", "web"}, "image", "inspect", app)
 	c.Fails(failure.ExitConflict, []string{"web"}, "image", "delete", app)
@@ -66,7 +69,7 @@ func TestImageCommands(t *testing.T) {
 	if after := c.Must("image", "list", "-o", "name"); after != before {
 		t.Errorf("prune has left\n%swant\n%s", after, before)
 	}
-	c.Must("vm", "delete", "-y", "web")
+	c.Must("vm", "delete", "-y", "web", "long")
 	c.Must("image", "delete", app)
 
 	file := filepath.Join(t.TempDir(), "debian.img")

@@ -217,7 +217,12 @@ func (c *SpecFlags) source(d *draft, argv []string) error {
 	case c.Image != "" && (image || c.Process || c.Flake != ""):
 		return failure.Usagef("--image cannot be combined with --kernel, --initrd, --cmdline, --disk, --flake or --process")
 	case c.Image != "":
-		d.spec.Source = &logv1.VMSpec_Container{Container: &logv1.ContainerImage{Reference: c.Image, Args: argv, Env: c.Env}}
+		i := cmp.Or(d.spec.GetContainer(), &logv1.ContainerImage{}) // an update keeps the other fields
+		i.Reference, i.Env = c.Image, merge(i.Env, c.Env)
+		if len(argv) > 0 {
+			i.Args = argv
+		}
+		d.spec.Source = &logv1.VMSpec_Container{Container: i}
 		return nil
 	case c.Flake != "" && (image || c.Process):
 		return failure.Usagef("--flake cannot be combined with --kernel, --initrd, --cmdline, --disk or --process")

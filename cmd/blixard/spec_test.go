@@ -159,7 +159,7 @@ func TestParseSpecsRefuses(t *testing.T) {
 		"name: a\nvcpus: 1e3":               "is not a number from 0",
 		"name: a\nvcpus:":                   "f:2: vcpus: want a number",
 		"name: a\nrestart: maybe":           `f:2: restart: "maybe" is not one of always, on-failure, never`,
-		"name: a\nimage: x":                 "f:2: image: want a mapping",
+		"name: a\nimage: [x]":               "f:2: image: want a mapping",
 		"name: a\nimage:\n  kernel: ''":     "image.kernel: want a file",
 		"name: a\nimage:\n  kernl: x":       `f:3: unknown field "image.kernl"; did you mean "kernel"?`,
 		"name: a\nimage: {}\nprocess: {}":   "f:3: a VM has either image or process, not both",

@@ -190,6 +190,9 @@ func (r *specReader) message(n *yaml.Node, m protoreflect.Message, path string) 
 		if k.Value == "path" && isFlake(m.Descriptor()) {
 			f = fields.ByName("packed") // a folder here, which is what a user has
 		}
+		if path == "" && k.Value == "image" && namesContainerImage(v) {
+			f = fields.ByName("container")
+		}
 		if f == nil || k.Kind != yaml.ScalarNode {
 			return r.fail(k, "unknown field %q%s", path+k.Value, guess(k.Value, fields))
 		}
@@ -235,6 +238,10 @@ func (r *specReader) field(n *yaml.Node, m protoreflect.Message, f protoreflect.
 		last.disk = f.ContainingMessage().Name() == "Disk"
 		m.Set(f, protoreflect.ValueOfMessage(a.ProtoReflect()))
 		return nil
+	case f.Name() == "container" && n.Kind == yaml.ScalarNode:
+		reference, err := r.text(n, path)
+		m.Set(f, protoreflect.ValueOfMessage((&logv1.ContainerImage{Reference: reference}).ProtoReflect()))
+		return err
 	case f.Message() != nil:
 		return r.message(n, m.Mutable(f).Message(), path+".")
 	}
@@ -249,6 +256,16 @@ func (r *specReader) field(n *yaml.Node, m protoreflect.Message, f protoreflect.
 	}
 	m.Set(f, v)
 	return nil
+}
+
+// namesContainerImage reports whether the value of "image" is a container image, and not a kernel with disks.
+func namesContainerImage(n *yaml.Node) bool {
+	for i := 0; i < len(n.Content); i += 2 {
+		if n.Content[i].Value == "reference" {
+			return true
+		}
+	}
+	return n.Kind == yaml.ScalarNode
 }
 
 func isFlake(d protoreflect.MessageDescriptor) bool {

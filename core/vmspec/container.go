@@ -169,11 +169,6 @@ func checkProgram(i *logv1.Image) *logv1.Error {
 	if i.GetInitrd() == nil {
 		return invalid("spec.image.initrd", text.ProgramNeedsAgent)
 	}
-	for _, name := range []string{RootDisk, LayerDisk} {
-		if !slices.ContainsFunc(i.GetDisks(), func(d *logv1.Disk) bool { return d.GetName() == name && d.GetReadOnly() == (name == RootDisk) }) {
-			return invalid("spec.image.disks", text.ProgramNeedsDisk, name)
-		}
-	}
 	if len(p.GetArgv()) == 0 {
 		return invalid(field+".argv", text.ProgramMissing)
 	}
@@ -223,6 +218,21 @@ func checkProgramWords(field string, argv []string, env map[string]string) *logv
 	}
 	if size > maxProgram {
 		return invalid(field, text.ProgramTooLong, size, maxProgram)
+	}
+	return nil
+}
+
+// checkProgramDisks checks that a VM with a program has its image and its layer. After the restore of
+// a backup, the layer is a volume.
+func checkProgramDisks(s *logv1.VMSpec) *logv1.Error {
+	const field = "spec.image.disks"
+	isLayer := func(m *logv1.VolumeMount) bool { return DiskOf(m) == LayerDisk && !m.GetReadOnly() }
+	switch {
+	case s.GetImage().GetProgram() == nil:
+	case !RootOf(s.GetImage()).GetReadOnly():
+		return invalid(field, text.ProgramNeedsDisk, RootDisk)
+	case !slices.Contains(OwnDisks(s), LayerDisk) && !slices.ContainsFunc(s.Volumes, isLayer):
+		return invalid(field, text.ProgramNeedsDisk, LayerDisk)
 	}
 	return nil
 }

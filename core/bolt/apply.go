@@ -8,11 +8,11 @@ import (
 	"go.etcd.io/bbolt"
 )
 
-// maxKeyLen is what core.Op promises.
+// maxKeyLen is the limit that core.Op documents.
 const maxKeyLen = 1 << 10
 
-// check says why no disk can hold op.
-func check(op core.Op) error {
+// validateOp returns an error if op exceeds the limits of a disk.
+func validateOp(op core.Op) error {
 	switch {
 	case op.Table >= core.Tables:
 		return fmt.Errorf("table %d does not exist", op.Table)
@@ -28,8 +28,8 @@ func check(op core.Op) error {
 
 func isRange(op core.Op) bool { return op.Range || len(op.End) > 0 }
 
-// apply makes the changes of group in tx, in order, and keeps s with them.
-func apply(tx *bbolt.Tx, s *summaries, group []core.Batch) error {
+// applyBatches applies the batches to tx in order, and updates the summaries.
+func applyBatches(tx *bbolt.Tx, s *summaries, group []core.Batch) error {
 	for _, b := range group {
 		for _, op := range b.Ops {
 			if err := applyOp(tx, &s[op.Table], op); err != nil {
@@ -45,41 +45,41 @@ func applyOp(tx *bbolt.Tx, s *summary, op core.Op) error {
 	case isRange(op) && len(op.Key) == 0 && len(op.End) == 0:
 		return clearTable(tx, s, op.Table)
 	case isRange(op):
-		return removeRange(table(tx, op.Table), s, op.Key, op.End)
+		return removeRange(tableBucket(tx, op.Table), s, op.Key, op.End)
 	case op.Value == nil:
-		return remove(table(tx, op.Table), s, op.Key)
+		return removeRecord(tableBucket(tx, op.Table), s, op.Key)
 	default:
-		return put(table(tx, op.Table), s, op)
+		return putRecord(tableBucket(tx, op.Table), s, op)
 	}
 }
 
-func table(tx *bbolt.Tx, t core.Table) *bbolt.Bucket {
+func tableBucket(tx *bbolt.Tx, t core.Table) *bbolt.Bucket {
 	b := tx.Bucket(bucketName(t))
 	if t == core.Log {
-		// Entries come in the order of their keys: leave no room between them.
+		// Entries are only appended, so pages can be filled completely.
 		b.FillPercent = 1
 	}
 	return b
 }
 
-func put(b *bbolt.Bucket, s *summary, op core.Op) error {
-	if err := forget(b, s, op.Key); err != nil {
+func putRecord(b *bbolt.Bucket, s *summary, op core.Op) error {
+	if err := dropFromSummary(b, s, op.Key); err != nil {
 		return err
 	}
-	stored, crc := seal(op.Table, op.Key, op.Value)
+	stored, crc := sealValue(op.Table, op.Key, op.Value)
 	s.add(crc)
 	return b.Put(op.Key, stored)
 }
 
-func remove(b *bbolt.Bucket, s *summary, key []byte) error {
-	if err := forget(b, s, key); err != nil {
+func removeRecord(b *bbolt.Bucket, s *summary, key []byte) error {
+	if err := dropFromSummary(b, s, key); err != nil {
 		return err
 	}
 	return b.Delete(key)
 }
 
-// forget takes the record of key, if there is one, out of the summary.
-func forget(b *bbolt.Bucket, s *summary, key []byte) error {
+// dropFromSummary takes the record of key, if there is one, out of the summary.
+func dropFromSummary(b *bbolt.Bucket, s *summary, key []byte) error {
 	old := b.Get(key)
 	if old == nil {
 		return nil

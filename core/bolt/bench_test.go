@@ -29,7 +29,7 @@ func BenchmarkWrite(b *testing.B) {
 	}
 }
 
-// What each choice in Options.bbolt brings.
+// BenchmarkChoices measures the effect of each setting in Options.bbolt.
 func BenchmarkChoices(b *testing.B) {
 	for _, c := range []struct {
 		name    string

@@ -16,9 +16,8 @@ import (
 	"github.com/blixard/blixard/core"
 )
 
-// The tests of this file run this program again as a child, which writes batches
-// until it is killed or cannot go on. What it writes follows from its seed, so
-// that the parent knows it too.
+// The tests in this file run the test binary as a child, which writes batches until it is killed or
+// fails. The batches follow from a seed, so the parent can compute them too.
 const childEnv = "BLIXARD_BOLT_CHILD"
 
 func TestMain(m *testing.M) {
@@ -28,7 +27,7 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// child says "open", then the Seq of every report, then "failed: ..." if it must.
+// child prints "open", the Seq of every report, and "failed: ..." after an error.
 func child(args []string) {
 	path := args[0]
 	seed, _ := strconv.ParseUint(args[1], 10, 64)

@@ -59,7 +59,7 @@ func (h *harness) Open() (core.Disk, core.Image) {
 	return counting{h}, image
 }
 
-func (h *harness) gate(point) bool {
+func (h *harness) gate(crashPoint) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return !h.ended

@@ -15,9 +15,8 @@ import (
 	"go.etcd.io/bbolt"
 )
 
-// A damaged file is refused, or the damage is where nobody reads. Never wrong
-// data, never a panic, never a hang; a refused file keeps every byte, and an
-// accepted one stays good when it is written to.
+// A damaged file is rejected and left unchanged, unless the damage is in unused bytes. An accepted
+// file has the right data, and stays valid after more writes.
 func TestDamage(t *testing.T) {
 	whole, image := database(t, 1, 60)
 	used := highWater(t, whole)
@@ -55,7 +54,7 @@ func TestDamage(t *testing.T) {
 
 func page(r *rand.Rand, used int) int { return r.IntN(used/4096) * 4096 }
 
-// highWater is where the pages that bbolt knows of end.
+// highWater returns the end of the pages that bbolt has allocated.
 func highWater(t testing.TB, b []byte) int {
 	f, err := openFile(bytes.NewReader(b), int64(len(b)))
 	if err != nil {
@@ -83,7 +82,7 @@ func tryDamaged(t *testing.T, path string, b []byte, image core.Image) (accepted
 	if !equalImages(got, image) {
 		t.Fatal("wrong data was accepted")
 	}
-	// What was accepted must not hurt later.
+	// An accepted file must stay valid.
 	extra := core.Op{Table: core.State, Key: []byte("vm/150x"), Value: []byte("more")}
 	d.Write(core.Batch{Seq: 1, Ops: []core.Op{extra, {Table: core.Log, Key: logKey(1 << 40), Value: []byte("entry")}}})
 	d.Write(core.Batch{Seq: 2, Ops: []core.Op{{Table: core.State, Key: extra.Key}, {Table: core.Log, Key: logKey(1 << 40)}}})
@@ -105,7 +104,7 @@ func TestRefused(t *testing.T) {
 	whole, image := database(t, 3, 20)
 	used := highWater(t, whole)
 	newer := reseal(t, whole, func(b *bbolt.Bucket) {
-		v, _ := seal(own, versionKey, binary.BigEndian.AppendUint32(nil, version+6))
+		v, _ := sealValue(ownTable, versionKey, binary.BigEndian.AppendUint32(nil, version+6))
 		b.Put(versionKey, v)
 	})
 	foreign := func() []byte {
@@ -227,7 +226,7 @@ func TestInUse(t *testing.T) {
 	mustOpen(t, path, Options{LockWait: time.Millisecond})
 }
 
-// Of many who create at once, one gets it, and nothing is left lying about.
+// Concurrent calls create one database, and leave no temporary files.
 func TestCreateRace(t *testing.T) {
 	dir := t.TempDir()
 	path := filepath.Join(dir, "db")

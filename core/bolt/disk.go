@@ -17,39 +17,38 @@ type Disk struct {
 	opts Options
 	file *os.File
 	db   *bbolt.DB
-	// summaries of what is committed. Only run uses them, as it does db.
+	// summaries describe the committed tables. Only the writing goroutine uses them and db.
 	summaries summaries
-	// Of the reserve, which only run uses, too: the file's size and the time when it was
-	// last made, and whether there was less space than that.
-	reserved int64
-	tried    time.Time
-	short    bool
+	// The last reservation: the file's size, the time, and whether there was too little space. Only
+	// the writing goroutine uses these fields.
+	reservedAtSize int64
+	reserveTime    time.Time
+	reserveIsShort bool
 
 	mu     sync.Mutex
 	wake   *sync.Cond
 	queue  []core.Batch
 	closed bool
 
-	done   chan struct{} // closed when run has ended
+	done   chan struct{} // closed when the writing goroutine has ended
 	failed error         // set before done
 }
 
-// point is a place where a test may end the life of a disk.
-type point int
+// crashPoint is a place where a test can simulate a crash.
+type crashPoint int
 
 const (
-	beforeCommit point = iota
+	beforeCommit crashPoint = iota
 	beforeReport
 )
 
 var errGate = errors.New("ended by a test")
 
-// Write queues a batch and returns at once. The batch, keys and values included,
-// must not be changed until it is reported. A batch that no disk can hold is a
-// bug of the caller, and panics.
+// Write queues a batch and returns at once. The batch, with its keys and values, must not change
+// until it is reported. Write panics if an operation exceeds the limits.
 func (d *Disk) Write(b core.Batch) {
 	for i, op := range b.Ops {
-		if err := check(op); err != nil {
+		if err := validateOp(op); err != nil {
 			panic(fmt.Sprintf("bolt: operation %d of batch %d: %v", i, b.Seq, err))
 		}
 	}
@@ -61,8 +60,8 @@ func (d *Disk) Write(b core.Batch) {
 	}
 }
 
-// Close writes what is queued, ends, and lets go of the file. Batches that come
-// later are dropped. It returns the error that Failed was called with, if any.
+// Close writes the queued batches and releases the file. Later batches are dropped. Close returns
+// the error that was passed to Failed, if any.
 func (d *Disk) Close() error {
 	d.mu.Lock()
 	d.closed = true
@@ -70,30 +69,30 @@ func (d *Disk) Close() error {
 	d.mu.Unlock()
 	<-d.done
 	if errors.Is(d.failed, errPanic) {
-		release(d.file)
+		releaseFile(d.file)
 		return d.failed
 	}
 	return errors.Join(d.failed, d.db.Close())
 }
 
-// run writes until the disk is closed or a write fails.
-func (d *Disk) run() {
+// writeLoop writes until the disk is closed or a write fails.
+func (d *Disk) writeLoop() {
 	defer close(d.done)
 	for {
-		group := d.take()
+		group := d.takeBatches()
 		if group == nil {
 			return
 		}
 		begin := time.Now()
-		if err := d.commit(group); err != nil {
-			d.fail(group, err)
+		if err := d.commitBatches(group); err != nil {
+			d.stopWithError(group, err)
 			return
 		}
-		d.reserve()
+		d.reserveSpace()
 		if d.opts.Took != nil {
 			d.opts.Took(time.Since(begin))
 		}
-		if !d.pass(beforeReport) {
+		if !d.passGate(beforeReport) {
 			d.failed = errGate
 			return
 		}
@@ -103,8 +102,8 @@ func (d *Disk) run() {
 	}
 }
 
-// take waits for batches and takes all there are; nil means the end.
-func (d *Disk) take() []core.Batch {
+// takeBatches waits for batches and returns all queued ones, or nil after Close.
+func (d *Disk) takeBatches() []core.Batch {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	for len(d.queue) == 0 && !d.closed {
@@ -115,7 +114,7 @@ func (d *Disk) take() []core.Batch {
 	return group
 }
 
-func (d *Disk) fail(group []core.Batch, err error) {
+func (d *Disk) stopWithError(group []core.Batch, err error) {
 	d.mu.Lock()
 	d.closed, d.queue = true, nil
 	d.mu.Unlock()
@@ -123,26 +122,26 @@ func (d *Disk) fail(group []core.Batch, err error) {
 		d.failed = err
 		return
 	}
-	d.failed = fmt.Errorf("bolt: write batch %d to %s: %w; the node stops; %s", group[0].Seq, d.path, err, next(err))
+	d.failed = fmt.Errorf("bolt: write batch %d to %s: %w; the node stops; %s", group[0].Seq, d.path, err, adviceFor(err))
 	if d.opts.Failed != nil {
 		d.opts.Failed(d.failed)
 	}
 }
 
-func (d *Disk) pass(p point) bool { return d.opts.gate == nil || d.opts.gate(p) }
+func (d *Disk) passGate(p crashPoint) bool { return d.opts.gate == nil || d.opts.gate(p) }
 
-// commit writes a group of batches in one transaction.
-func (d *Disk) commit(group []core.Batch) (err error) {
-	if !d.pass(beforeCommit) {
+// commitBatches writes a group of batches in one transaction.
+func (d *Disk) commitBatches(group []core.Batch) (err error) {
+	if !d.passGate(beforeCommit) {
 		return errGate
 	}
-	defer guard(&err)()
+	defer recoverFault(&err)()
 	tx, err := d.db.Begin(true)
 	if err != nil {
 		return err
 	}
 	changed := d.summaries
-	if err := apply(tx, &changed, group); err != nil {
+	if err := applyBatches(tx, &changed, group); err != nil {
 		return errors.Join(err, tx.Rollback())
 	}
 	if err := tx.Commit(); err != nil {

@@ -1,23 +1,20 @@
-// Package bolt is the real disk of a node, on bbolt.
+// Package bolt stores the log and the state of a node in a bbolt file.
 //
 // # Model
 //
-// A disk is three ordered tables (core.Meta, core.Log, core.State) in one file,
-// changed by batches. One goroutine takes whatever batches have queued up,
-// writes them in one bbolt transaction (two syncs, however many there are), and
-// then reports the last of them. So each batch is there whole or not at all, and
-// batch n+1 never without batch n.
+// A disk has three ordered tables (core.Meta, core.Log, core.State), which are changed by batches.
+// One goroutine writes all queued batches in one transaction with two syncs, and then reports the
+// last of them. So each batch is atomic, and batches become durable in order.
 //
-// At Open everything is read once, checked, and handed over as a core.Image.
-// After that the disk is only written: a node answers reads from its memory.
+// Open reads and checks everything, and returns it as a core.Image. After that the disk is only
+// written, because a node answers reads from memory.
 //
-// # What bbolt does not notice
+// # Detecting damage
 //
-// bbolt has checksums on its two meta pages only: a flipped bit in a record, a
-// lost page or a truncated file give wrong data, an endless loop or a crash. And
-// where the newer meta page is damaged it takes the older one, which silently
-// takes back a transaction that was acknowledged: a vote, or a committed entry.
-// So this package reads the file itself, before bbolt sees it (page.go, load.go):
+// bbolt has checksums only on its two meta pages. A flipped bit, a lost page or a truncated file
+// cause wrong data, an endless loop or a crash. If the newer meta page is damaged, bbolt uses the
+// older one. This silently undoes an acknowledged transaction, such as a vote. So this package
+// checks the file before bbolt opens it (page.go, load.go):
 //
 //   - both meta pages are valid, and one transaction apart;
 //   - the file is as long as the high-water mark of its pages;
@@ -29,17 +26,15 @@
 //     checksums), in the same transaction, so that a missing, an extra or an old
 //     record is noticed too.
 //
-// A file that fails any of these is refused with ErrCorrupt, and not one byte of
-// it is changed. What remains unchecked is what nobody reads: free pages, the
-// slack behind a page's last element, and the file behind the high-water mark.
+// A file that fails a check is rejected with ErrCorrupt, and left unchanged. Unused bytes are not
+// checked: free pages, the rest of a page, and the file after the high-water mark.
 //
-// Assumed: a 512-byte sector is written whole or not at all (a meta page's data
-// is its first 80 bytes), and the drive keeps what it said it synced. A drive
-// that forgets its last writes as a whole is not noticed here.
+// The drive must write a 512-byte sector atomically, and keep all data that it has synced. The loss
+// of the last complete transactions is not detected.
 //
 // # File
 //
-// A bbolt file of four buckets; its free list is not stored, but found at Open.
+// The file has four buckets. The free list is not stored: Open rebuilds it.
 //
 //	bucket   key        value
 //	blixard  "version"  format version, 4 bytes big endian, crc
@@ -51,9 +46,8 @@
 //	crc = CRC-32C(table, length of key in 4 bytes big endian, key, value),
 //	      4 bytes big endian; the table is core.Table, or 255 in bucket blixard
 //
-// The first row never changes: by it a file of a newer version is known and
-// refused with ErrNewer.
+// The first row is the same in all formats, so that a newer file can be rejected with ErrNewer.
 //
-// A new file is made beside its place and linked there when it is complete, so
-// that an empty or half-written file is always damage and never a beginning.
+// A new file gets its final name only when it is complete. So an empty or incomplete file always
+// means damage.
 package bolt

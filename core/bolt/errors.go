@@ -9,20 +9,20 @@ import (
 )
 
 var (
-	// ErrCorrupt: the file is not what was written. It was not changed.
+	// ErrCorrupt means that the file is damaged. Open has not changed it.
 	ErrCorrupt = errors.New("the database is damaged")
-	// ErrNewer: the file has a format that this program does not know.
+	// ErrNewer means that this version does not support the format of the file.
 	ErrNewer = errors.New("the database was written by a newer version of blixard")
-	// ErrInUse: another process has the file open.
+	// ErrInUse means that another process has the file open.
 	ErrInUse = errors.New("the database is already in use by another daemon")
 )
 
-func corrupt(format string, args ...any) error {
+func corruptionError(format string, args ...any) error {
 	return fmt.Errorf("%w: %s", ErrCorrupt, fmt.Sprintf(format, args...))
 }
 
-// next is what to do about err.
-func next(err error) string {
+// adviceFor returns what the operator should do about err.
+func adviceFor(err error) string {
 	switch {
 	case errors.Is(err, ErrCorrupt):
 		return "it was not changed: check the drive, move the database elsewhere, " +
@@ -31,9 +31,9 @@ func next(err error) string {
 		return "it was not changed: start the newer version of blixard again"
 	case errors.Is(err, ErrInUse):
 		return "stop that daemon, or start this one with another --data-dir"
-	case is(err, syscall.ENOSPC), is(err, syscall.EDQUOT):
+	case isErrno(err, syscall.ENOSPC), isErrno(err, syscall.EDQUOT):
 		return "acknowledged changes are safe: free disk space, and start the node again"
-	case is(err, syscall.EFBIG):
+	case isErrno(err, syscall.EFBIG):
 		return "acknowledged changes are safe: raise the limit on file sizes, and start the node again"
 	case errors.Is(err, os.ErrPermission):
 		return "allow the user of the daemon to read and write there"
@@ -44,7 +44,7 @@ func next(err error) string {
 	}
 }
 
-// is also finds an errno of which bbolt has kept the text only.
-func is(err error, errno syscall.Errno) bool {
+// isErrno reports whether err is errno. bbolt keeps only the text of some errors.
+func isErrno(err error, errno syscall.Errno) bool {
 	return errors.Is(err, errno) || strings.HasSuffix(err.Error(), ": "+errno.Error())
 }

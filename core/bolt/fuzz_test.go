@@ -8,15 +8,15 @@ import (
 	"testing"
 )
 
-// FuzzOpen changes a small database and reads it. The input is a list of changes
-// of 5 bytes: where (3), what to add to the byte (1), and how (1):
+// FuzzOpen changes a small database and reads it. The input is a list of changes of 5 bytes: the
+// offset (3), a value to add (1), and flags (1):
 //
 //	bit 0: cut the file there instead
 //	bit 1: then make the checksum of the first meta page right, as damage does
 //	       not but an attacker would: the result may then be an older truth
 //	bit 2: the same for the second
 //
-// Whatever comes, it is an error that says what is wrong, or the right data.
+// The result must be a descriptive error, or the right data.
 func FuzzOpen(f *testing.F) {
 	whole, image := database(f, 6, 40)
 	f.Add([]byte{})
@@ -52,7 +52,7 @@ func FuzzOpen(f *testing.F) {
 				}
 			}
 		}
-		got, _, err := load(bytes.NewReader(b), int64(len(b)))
+		got, _, err := loadImage(bytes.NewReader(b), int64(len(b)))
 		switch {
 		case err != nil:
 			if !errors.Is(err, ErrCorrupt) {

@@ -8,48 +8,48 @@ import (
 	"github.com/blixard/blixard/core"
 )
 
-// load reads and checks a whole database. It believes nothing that it reads,
-// takes memory and time in proportion to size, and never panics.
-func load(r io.ReaderAt, size int64) (core.Image, summaries, error) {
+// loadImage reads and checks a whole database. For any content, it uses memory and time in proportion to
+// size, and never panics.
+func loadImage(r io.ReaderAt, size int64) (core.Image, summaries, error) {
 	var image core.Image
 	var found summaries
 	f, err := openFile(r, size)
 	if err != nil {
 		return image, found, err
 	}
-	buckets, err := f.buckets()
+	buckets, err := f.readBuckets()
 	if err != nil {
 		return image, found, err
 	}
-	stored, err := f.own(buckets[string(ownBucket)])
+	stored, err := f.readSummaries(buckets[string(ownBucket)])
 	if err != nil {
 		return image, found, err
 	}
 	for t := range core.Table(core.Tables) {
 		value, ok := buckets[t.String()]
 		if !ok {
-			return image, found, corrupt("table %s is missing", t)
+			return image, found, corruptionError("table %s is missing", t)
 		}
-		if image[t], found[t], err = f.table(t, value); err != nil {
+		if image[t], found[t], err = f.readTable(t, value); err != nil {
 			return core.Image{}, found, fmt.Errorf("table %s: %w", t, err)
 		}
 		if found[t] != stored[t] {
-			return core.Image{}, found, corrupt("table %s has %d records with checksum %x, want %d with checksum %x",
+			return core.Image{}, found, corruptionError("table %s has %d records with checksum %x, want %d with checksum %x",
 				t, found[t].count, found[t].sum, stored[t].count, stored[t].sum)
 		}
 	}
 	if len(buckets) != 1+core.Tables {
-		return core.Image{}, found, corrupt("the file has %d buckets", len(buckets))
+		return core.Image{}, found, corruptionError("the file has %d buckets", len(buckets))
 	}
 	return image, found, nil
 }
 
-// buckets returns the header of each bucket by its name.
-func (f *file) buckets() (map[string][]byte, error) {
+// readBuckets returns the header of each bucket by its name.
+func (f *file) readBuckets() (map[string][]byte, error) {
 	all := map[string][]byte{}
-	err := f.walk(f.root, func(e element) error {
+	err := f.walkTree(f.root, func(e element) error {
 		if !e.bucket {
-			return corrupt("the record %.64q is not in a table", e.key)
+			return corruptionError("the record %.64q is not in a table", e.key)
 		}
 		all[string(e.key)] = e.value
 		return nil
@@ -57,50 +57,50 @@ func (f *file) buckets() (map[string][]byte, error) {
 	return all, err
 }
 
-// own reads our own bucket: the version first, since nothing else is known of a
-// file of another one.
-func (f *file) own(header []byte) (summaries, error) {
+// readSummaries returns the summaries in the bucket blixard. The version is checked first, because other
+// formats may differ in everything else.
+func (f *file) readSummaries(header []byte) (summaries, error) {
 	if header == nil {
-		return summaries{}, corrupt("bucket %s is missing: this is not a database of blixard", ownBucket)
+		return summaries{}, corruptionError("bucket %s is missing: this is not a database of blixard", ownBucket)
 	}
 	records := map[string][]byte{}
-	err := f.bucket(header, func(e element) error {
+	err := f.walkBucket(header, func(e element) error {
 		records[string(e.key)] = e.value
 		return nil
 	})
 	if err != nil {
 		return summaries{}, err
 	}
-	v, _, err := unseal(own, versionKey, records[string(versionKey)])
+	v, _, err := unsealValue(ownTable, versionKey, records[string(versionKey)])
 	if err != nil {
 		return summaries{}, err
 	}
 	if len(v) != 4 {
-		return summaries{}, corrupt("the format version has %d bytes", len(v))
+		return summaries{}, corruptionError("the format version has %d bytes", len(v))
 	}
 	if n := binary.BigEndian.Uint32(v); n > version {
 		return summaries{}, fmt.Errorf("%w: the file has format %d, and this version supports formats up to %d", ErrNewer, n, version)
 	} else if n != version {
-		return summaries{}, corrupt("the file has format %d", n)
+		return summaries{}, corruptionError("the file has format %d", n)
 	}
 	if len(records) != 2 {
-		return summaries{}, corrupt("bucket %s has %d records", ownBucket, len(records))
+		return summaries{}, corruptionError("bucket %s has %d records", ownBucket, len(records))
 	}
-	s, _, err := unseal(own, summaryKey, records[string(summaryKey)])
+	s, _, err := unsealValue(ownTable, summaryKey, records[string(summaryKey)])
 	if err != nil {
 		return summaries{}, err
 	}
 	return decodeSummaries(s)
 }
 
-func (f *file) table(t core.Table, header []byte) ([]core.KV, summary, error) {
+func (f *file) readTable(t core.Table, header []byte) ([]core.KV, summary, error) {
 	var records []core.KV
 	var found summary
-	err := f.bucket(header, func(e element) error {
+	err := f.walkBucket(header, func(e element) error {
 		if e.bucket {
-			return corrupt("the record %.64q is a bucket", e.key)
+			return corruptionError("the record %.64q is a bucket", e.key)
 		}
-		value, crc, err := unseal(t, e.key, e.value)
+		value, crc, err := unsealValue(t, e.key, e.value)
 		if err != nil {
 			return err
 		}

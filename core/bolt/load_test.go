@@ -10,9 +10,8 @@ import (
 	"go.etcd.io/bbolt"
 )
 
-// What our reader accepts is all that bbolt ever writes, and it finds the same
-// in it: after every one of many batches, with splits, merges and whole tables
-// that come and go.
+// The reader accepts every file that bbolt writes, and returns the same records. The batches cause
+// splits, merges and deletions of whole tables.
 func TestReaderAgreesWithBolt(t *testing.T) {
 	for seed := range uint64(4) {
 		path := filepath.Join(t.TempDir(), "db")
@@ -27,7 +26,7 @@ func TestReaderAgreesWithBolt(t *testing.T) {
 				t.Fatal(err)
 			}
 			info, _ := d.file.Stat()
-			image, found, err := load(d.file, info.Size())
+			image, found, err := loadImage(d.file, info.Size())
 			if err != nil {
 				t.Fatalf("seed %d, batch %d: %v", seed, seq, err)
 			}

@@ -15,20 +15,18 @@ import (
 	"go.etcd.io/bbolt"
 )
 
-// Options of a disk.
+// Options configures a Disk.
 type Options struct {
 	// Wrote is called when batches have become durable: all up to its Seq. It is
 	// called in order, by one goroutine, and may call Write but not Close.
 	Wrote func(core.Wrote)
-	// Failed is called at most once, by the same goroutine, when a write failed.
-	// The batches that Wrote did not name may or may not be there; nothing is
-	// written any more.
+	// Failed is called at most once, by the same goroutine, when a write fails. Batches that Wrote
+	// has not reported may or may not be stored. Nothing is written afterwards.
 	Failed func(error)
-	// Took is called by the same goroutine with how long each transaction took that
-	// was written, until it was durable; nil: nobody wants to know.
+	// Took, if set, is called by the same goroutine with the duration of each transaction.
 	Took func(time.Duration)
-	// LockWait is how long to wait for another process to let go of the file;
-	// 0 means a second, so that a restart can overtake the end of the life before.
+	// LockWait is how long to wait for another process to release the file (default 1 s). After a
+	// restart, the old process may still be exiting.
 	LockWait time.Duration
 
 	// Reserve is disk space that the file holds for its next transactions, in bytes. It
@@ -37,14 +35,14 @@ type Options struct {
 
 	// tune changes bbolt's options, in benchmarks.
 	tune func(*bbolt.Options)
-	// gate is called around every commit, in tests: false ends the life there.
-	gate func(point) bool
+	// gate is called before and after every commit, in tests. Returning false simulates a crash.
+	gate func(crashPoint) bool
 }
 
 func (o Options) bbolt() *bbolt.Options {
 	b := &bbolt.Options{
-		// Stored, the free list would be written again with every commit. It is
-		// found at Open instead, where everything is read anyway.
+		// A stored free list would be rewritten with every commit. Open reads everything anyway,
+		// and rebuilds it.
 		NoFreelistSync: true,
 		// The same writes make the same file, as far as bbolt can.
 		FreelistType: bbolt.FreelistArrayType,
@@ -58,24 +56,22 @@ func (o Options) bbolt() *bbolt.Options {
 	return b
 }
 
-// Open opens the disk at path, makes it when there is none, and returns all that
-// it holds. Its errors wrap ErrCorrupt, ErrNewer, ErrInUse, or what the operating
-// system said. A file that is refused is not changed.
+// Open opens or creates the disk at path, and returns its content. Errors wrap ErrCorrupt,
+// ErrNewer, ErrInUse, or an error of the operating system. A rejected file is not changed.
 //
-// The records of the image share memory by pages of the file: copy a small one
-// that is kept for long.
+// Records on the same page share memory. Copy a small record before keeping it for long.
 func Open(path string, opts Options) (*Disk, core.Image, error) {
-	d, image, err := open(path, opts)
+	d, image, err := openDisk(path, opts)
 	if err != nil {
-		return nil, core.Image{}, fmt.Errorf("bolt: open %s: %w; %s", path, err, next(err))
+		return nil, core.Image{}, fmt.Errorf("bolt: open %s: %w; %s", path, err, adviceFor(err))
 	}
-	go d.run()
+	go d.writeLoop()
 	return d, image, nil
 }
 
-func open(path string, opts Options) (_ *Disk, _ core.Image, err error) {
+func openDisk(path string, opts Options) (_ *Disk, _ core.Image, err error) {
 	if _, err := os.Stat(path); errors.Is(err, os.ErrNotExist) {
-		if err := create(path); err != nil {
+		if err := createDatabase(path); err != nil {
 			return nil, core.Image{}, fmt.Errorf("create it: %w", err)
 		}
 	} else if err != nil {
@@ -88,10 +84,10 @@ func open(path string, opts Options) (_ *Disk, _ core.Image, err error) {
 	}
 	defer func() {
 		if err != nil {
-			release(f)
+			releaseFile(f)
 		}
 	}()
-	if err := lock(f, opts.LockWait); err != nil {
+	if err := lockFile(f, opts.LockWait); err != nil {
 		return nil, core.Image{}, err
 	}
 	info, err := f.Stat()
@@ -101,7 +97,7 @@ func open(path string, opts Options) (_ *Disk, _ core.Image, err error) {
 	if !info.Mode().IsRegular() {
 		return nil, core.Image{}, fmt.Errorf("it is not a regular file (%s)", info.Mode())
 	}
-	image, found, err := load(f, info.Size())
+	image, found, err := loadImage(f, info.Size())
 	if err != nil {
 		return nil, core.Image{}, err
 	}
@@ -111,23 +107,23 @@ func open(path string, opts Options) (_ *Disk, _ core.Image, err error) {
 	}
 	d := &Disk{path: path, opts: opts, file: f, db: db, summaries: found, done: make(chan struct{})}
 	d.wake = sync.NewCond(&d.mu)
-	d.reserve()
+	d.reserveSpace()
 	return d, image, nil
 }
 
 // openBolt hands the open, locked and checked file to bbolt. The lock belongs to
 // the open file, so bbolt gets it at once.
 func openBolt(f *os.File, opts Options) (db *bbolt.DB, err error) {
-	defer guard(&err)()
+	defer recoverFault(&err)()
 	b := opts.bbolt()
 	b.OpenFile = func(string, int, os.FileMode) (*os.File, error) { return f, nil }
 	b.Timeout = time.Second
 	return bbolt.Open(f.Name(), 0, b)
 }
 
-// guard makes an error of a panic, also of the fault that a mapped file raises
-// when it cannot be read (a bad sector, or someone cut it short).
-func guard(err *error) func() {
+// recoverFault converts a panic to an error. This includes faults of the mapped file, after a bad sector
+// or a truncation.
+func recoverFault(err *error) func() {
 	before := debug.SetPanicOnFault(true)
 	return func() {
 		debug.SetPanicOnFault(before)
@@ -137,11 +133,11 @@ func guard(err *error) func() {
 	}
 }
 
-// errPanic: bbolt may hold its locks, and must not be called again.
+// errPanic means that bbolt may still hold its locks, and must not be called again.
 var errPanic = errors.New("bbolt can't open the file")
 
-// lock takes the file for this process. bbolt takes the same lock.
-func lock(f *os.File, wait time.Duration) error {
+// lockFile takes the exclusive lock that bbolt also uses.
+func lockFile(f *os.File, wait time.Duration) error {
 	if wait == 0 {
 		wait = time.Second
 	}
@@ -159,17 +155,17 @@ func lock(f *os.File, wait time.Duration) error {
 	}
 }
 
-// release lets go of a file that bbolt may still have mapped: a mapping keeps the
-// lock of a closed file.
-func release(f *os.File) {
+// releaseFile unlocks and closes a file. Closing alone would keep the lock while bbolt has the file
+// mapped.
+func releaseFile(f *os.File) {
 	_ = syscall.Flock(int(f.Fd()), syscall.LOCK_UN)
 	f.Close()
 }
 
-// create makes an empty database beside path and links it there once it is
+// createDatabase makes an empty database beside path and links it there once it is
 // complete and durable. It never replaces a file: of two processes that create
 // at once, the second finds the file of the first.
-func create(path string) error {
+func createDatabase(path string) error {
 	dir := filepath.Dir(path)
 	f, err := os.CreateTemp(dir, filepath.Base(path)+".new-*")
 	if err != nil {
@@ -178,7 +174,7 @@ func create(path string) error {
 	name := f.Name()
 	defer os.Remove(name)
 	f.Close()
-	if err := format(name); err != nil {
+	if err := formatDatabase(name); err != nil {
 		return err
 	}
 	if err := os.Link(name, path); err != nil && !errors.Is(err, os.ErrExist) {
@@ -187,8 +183,7 @@ func create(path string) error {
 		}
 		return nil
 	}
-	// What a crash left of earlier attempts, and what another process is making
-	// right now, can no longer be linked.
+	// Other temporary files are from crashes, or from processes that have lost the race.
 	stale, _ := filepath.Glob(path + ".new-*")
 	for _, s := range stale {
 		os.Remove(s)
@@ -196,9 +191,9 @@ func create(path string) error {
 	return syncDir(dir)
 }
 
-// format writes an empty database into an empty file.
-func format(name string) (err error) {
-	defer guard(&err)()
+// formatDatabase writes an empty database into an empty file.
+func formatDatabase(name string) (err error) {
+	defer recoverFault(&err)()
 	db, err := bbolt.Open(name, 0o600, Options{}.bbolt())
 	if err != nil {
 		return err
@@ -213,7 +208,7 @@ func format(name string) (err error) {
 		if err != nil {
 			return err
 		}
-		v, _ := seal(own, versionKey, binary.BigEndian.AppendUint32(nil, version))
+		v, _ := sealValue(ownTable, versionKey, binary.BigEndian.AppendUint32(nil, version))
 		if err := b.Put(versionKey, v); err != nil {
 			return err
 		}
@@ -227,7 +222,7 @@ func format(name string) (err error) {
 
 // put stores the summaries in our own bucket.
 func (s *summaries) put(b *bbolt.Bucket) error {
-	v, _ := seal(own, summaryKey, s.encode())
+	v, _ := sealValue(ownTable, summaryKey, s.encode())
 	return b.Put(summaryKey, v)
 }
 

@@ -9,8 +9,8 @@ import (
 	"io"
 )
 
-// This file reads what bbolt writes, believing nothing. bbolt uses the byte
-// order of the machine, so a file from a machine of the other order has no magic.
+// This file parses the format of bbolt, and checks every field. bbolt uses the byte order of the
+// machine, so a file with the other order has a wrong magic number.
 //
 //	page    id 8 | flags 2 | count 2 | overflow 4 | elements | keys and values
 //	leaf    flags 4 | pos 4 | key size 4 | value size 4     pos: from the element
@@ -41,21 +41,21 @@ const (
 
 var native = binary.NativeEndian
 
-// meta is one of the two pages that say where everything is.
+// meta is the content of one of the two meta pages.
 type meta struct{ pageSize, root, pages, tx uint64 }
 
 // file is a bbolt file that is being read.
 type file struct {
 	r io.ReaderAt
 	meta
-	// seen[p] says that page p belongs to something: it may do so once.
+	// seen[p] is true once page p was referenced. A second reference means damage.
 	seen []bool
 }
 
 // openFile reads the meta pages.
 func openFile(r io.ReaderAt, size int64) (*file, error) {
 	if size == 0 {
-		return nil, corrupt("the file is empty")
+		return nil, corruptionError("the file is empty")
 	}
 	first, err := readMeta(r, 0)
 	if err != nil {
@@ -71,10 +71,10 @@ func openFile(r io.ReaderAt, size int64) (*file, error) {
 	}
 	older := first.tx + second.tx - newest.tx
 	if first.pageSize != second.pageSize || first.tx%2 != 0 || second.tx%2 != 1 || older+1 != newest.tx {
-		return nil, corrupt("the two meta pages are not of successive transactions (%d and %d)", first.tx, second.tx)
+		return nil, corruptionError("the two meta pages are not of successive transactions (%d and %d)", first.tx, second.tx)
 	}
 	if limit := uint64(size) / newest.pageSize; newest.pages > limit {
-		return nil, corrupt("the file is truncated: it should have %d pages of %d bytes, but has %d",
+		return nil, corruptionError("the file is truncated: it should have %d pages of %d bytes, but has %d",
 			newest.pages, newest.pageSize, limit)
 	}
 	return &file{r: r, meta: newest, seen: make([]bool, newest.pages)}, nil
@@ -96,49 +96,49 @@ func readMeta(r io.ReaderAt, offset int64) (meta, error) {
 	}
 	switch {
 	case native.Uint32(b) != magic:
-		return m, corrupt("no meta page at byte %d: this is not a database of blixard, or its first pages are lost", offset)
+		return m, corruptionError("no meta page at byte %d: this is not a database of blixard, or its first pages are lost", offset)
 	case native.Uint64(b[metaLen-8:]) != sum.Sum64():
-		return m, corrupt("the meta page at byte %d does not match its checksum", offset)
+		return m, corruptionError("the meta page at byte %d does not match its checksum", offset)
 	case native.Uint32(b[4:]) != boltVersion:
-		return m, corrupt("the meta page at byte %d has version %d", offset, native.Uint32(b[4:]))
+		return m, corruptionError("the meta page at byte %d has version %d", offset, native.Uint32(b[4:]))
 	case m.pageSize < minPageSize || m.pageSize > maxPageSize || m.pageSize&(m.pageSize-1) != 0:
-		return m, corrupt("the meta page at byte %d has an invalid page size of %d bytes", offset, m.pageSize)
+		return m, corruptionError("the meta page at byte %d has an invalid page size of %d bytes", offset, m.pageSize)
 	case m.tx > 1 && native.Uint64(b[32:]) != noFreelist:
 		// The first two transactions are bbolt's own, and do store one.
-		return m, corrupt("the meta page at byte %d has a free list, which blixard does not use", offset)
+		return m, corruptionError("the meta page at byte %d has a free list, which blixard does not use", offset)
 	}
 	return m, nil
 }
 
-// readFull tells a file that ended from a drive that cannot read.
+// readFull fills b. The end of the file is ErrCorrupt, and an I/O error is not.
 func readFull(r io.ReaderAt, b []byte, offset int64) error {
 	n, err := r.ReadAt(b, offset)
 	if n == len(b) {
 		return nil
 	}
 	if errors.Is(err, io.EOF) {
-		return corrupt("the file is truncated: it ends before byte %d", offset+int64(n))
+		return corruptionError("the file is truncated: it ends before byte %d", offset+int64(n))
 	}
 	return fmt.Errorf("read %d bytes at byte %d: %w", len(b), offset, err)
 }
 
-// claim notes that pages [id, id+n) belong to something.
-func (f *file) claim(id, n uint64) error {
+// claimPages marks the pages [id, id+n) as used, and fails if one already is.
+func (f *file) claimPages(id, n uint64) error {
 	if id < firstPage || id >= f.pages || n > f.pages-id {
-		return corrupt("page %d (and %d more) is outside of the %d pages", id, n-1, f.pages)
+		return corruptionError("page %d (and %d more) is outside of the %d pages", id, n-1, f.pages)
 	}
 	for p := id; p < id+n; p++ {
 		if f.seen[p] {
-			return corrupt("page %d is used twice", p)
+			return corruptionError("page %d is used twice", p)
 		}
 		f.seen[p] = true
 	}
 	return nil
 }
 
-// node reads page id with its overflow pages.
-func (f *file) node(id uint64) (*node, error) {
-	if err := f.claim(id, 1); err != nil {
+// readNode reads page id with its overflow pages.
+func (f *file) readNode(id uint64) (*node, error) {
+	if err := f.claimPages(id, 1); err != nil {
 		return nil, err
 	}
 	b := make([]byte, f.pageSize)
@@ -147,10 +147,10 @@ func (f *file) node(id uint64) (*node, error) {
 		return nil, err
 	}
 	if got := native.Uint64(b); got != id {
-		return nil, corrupt("page %d has the number %d", id, got)
+		return nil, corruptionError("page %d has the number %d", id, got)
 	}
 	if more := uint64(native.Uint32(b[12:])); more > 0 {
-		if err := f.claim(id+1, more); err != nil {
+		if err := f.claimPages(id+1, more); err != nil {
 			return nil, err
 		}
 		b = make([]byte, (1+more)*f.pageSize)
@@ -163,12 +163,12 @@ func (f *file) node(id uint64) (*node, error) {
 		return nil, fmt.Errorf("page %d: %w", id, err)
 	}
 	if want := (uint64(n.used) + f.pageSize - 1) / f.pageSize * f.pageSize; want != uint64(len(b)) {
-		return nil, corrupt("page %d has %d bytes, but its content needs %d", id, n.used, len(b))
+		return nil, corruptionError("page %d has %d bytes, but its content needs %d", id, n.used, len(b))
 	}
 	return n, nil
 }
 
-// element of a node: of a leaf a key and its value, of a branch a key and a page.
+// element is a key with its value in a leaf, or with its page in a branch.
 type element struct {
 	bucket     bool
 	key, value []byte
@@ -187,13 +187,13 @@ func parseNode(b []byte) (*node, error) {
 	flags, count := native.Uint16(b[8:]), int(native.Uint16(b[10:]))
 	n := &node{leaf: flags == leafFlag, used: headerLen + count*leafLen}
 	if flags != leafFlag && flags != branchFlag {
-		return nil, corrupt("the page is neither a leaf nor a branch (%#x)", flags)
+		return nil, corruptionError("the page is neither a leaf nor a branch (%#x)", flags)
 	}
 	if !n.leaf && count == 0 {
-		return nil, corrupt("the branch has no children")
+		return nil, corruptionError("the branch has no children")
 	}
 	if n.used > len(b) {
-		return nil, corrupt("the %d elements do not fit", count)
+		return nil, corruptionError("the %d elements do not fit", count)
 	}
 	n.elements = make([]element, count)
 	for i := range n.elements {
@@ -204,7 +204,7 @@ func parseNode(b []byte) (*node, error) {
 		if n.leaf {
 			kind := native.Uint32(raw)
 			if kind > bucketFlag {
-				return nil, corrupt("element %d has the kind %d", i, kind)
+				return nil, corruptionError("element %d has the kind %d", i, kind)
 			}
 			e.bucket = kind == bucketFlag
 			pos, keyLen, valueLen = native.Uint32(raw[4:]), native.Uint32(raw[8:]), native.Uint32(raw[12:])
@@ -212,47 +212,47 @@ func parseNode(b []byte) (*node, error) {
 			pos, keyLen, e.page = native.Uint32(raw), native.Uint32(raw[4:]), native.Uint64(raw[8:])
 		}
 		if at+int(pos) != n.used || keyLen == 0 || uint64(keyLen)+uint64(valueLen) > uint64(len(b)-n.used) {
-			return nil, corrupt("element %d is at the wrong position", i)
+			return nil, corruptionError("element %d is at the wrong position", i)
 		}
 		value := n.used + int(keyLen)
 		end := value + int(valueLen)
 		e.key, e.value = b[n.used:value:value], b[value:end:end]
 		n.used = end
 		if i > 0 && bytes.Compare(n.elements[i-1].key, e.key) >= 0 {
-			return nil, corrupt("element %d is out of order", i)
+			return nil, corruptionError("element %d is out of order", i)
 		}
 		n.elements[i] = e
 	}
 	return n, nil
 }
 
-// bucket calls each, in the order of the keys, for every element of the bucket
-// that value, the value of a leaf's element, describes.
-func (f *file) bucket(value []byte, each func(element) error) error {
+// walkBucket calls each for the elements of a bucket, in the order of their keys. value is the header
+// of the bucket.
+func (f *file) walkBucket(value []byte, each func(element) error) error {
 	if len(value) < bucketLen {
-		return corrupt("a bucket's header has %d bytes", len(value))
+		return corruptionError("a bucket's header has %d bytes", len(value))
 	}
 	root, sequence := native.Uint64(value), native.Uint64(value[8:])
 	if sequence != 0 {
-		return corrupt("a bucket has sequence %d, which blixard does not use", sequence)
+		return corruptionError("a bucket has sequence %d, which blixard does not use", sequence)
 	}
 	if root != 0 {
 		if len(value) != bucketLen {
-			return corrupt("a bucket's header has %d bytes", len(value))
+			return corruptionError("a bucket's header has %d bytes", len(value))
 		}
-		return f.walk(root, each)
+		return f.walkTree(root, each)
 	}
 	// A small bucket is a page of its own inside the value.
 	inner := value[bucketLen:]
 	if len(inner) < headerLen || native.Uint64(inner) != 0 || native.Uint32(inner[12:]) != 0 {
-		return corrupt("a small bucket has no page")
+		return corruptionError("a small bucket has no page")
 	}
 	n, err := parseNode(inner)
 	if err != nil {
 		return fmt.Errorf("small bucket: %w", err)
 	}
 	if !n.leaf || n.used != len(inner) {
-		return corrupt("a small bucket has %d bytes, but its content needs %d", n.used, len(inner))
+		return corruptionError("a small bucket has %d bytes, but its content needs %d", n.used, len(inner))
 	}
 	for _, e := range n.elements {
 		if err := each(e); err != nil {
@@ -262,22 +262,22 @@ func (f *file) bucket(value []byte, each func(element) error) error {
 	return nil
 }
 
-// walk calls each for every element of the tree under page root.
-func (f *file) walk(root uint64, each func(element) error) error {
+// walkTree calls each for every element of the tree under page root.
+func (f *file) walkTree(root uint64, each func(element) error) error {
 	var last []byte
 	var down func(id uint64, first []byte, depth int) error
 	down = func(id uint64, first []byte, depth int) error {
 		if depth > maxDepth {
-			return corrupt("page %d is more than %d pages deep", id, maxDepth)
+			return corruptionError("page %d is more than %d pages deep", id, maxDepth)
 		}
-		n, err := f.node(id)
+		n, err := f.readNode(id)
 		if err != nil {
 			return err
 		}
 		// bbolt finds a page in its parent by its first key, so they are equal.
 		// Only a root may be empty.
 		if first != nil && (len(n.elements) == 0 || !bytes.Equal(first, n.elements[0].key)) {
-			return corrupt("page %d does not begin with the key in its parent", id)
+			return corruptionError("page %d does not begin with the key in its parent", id)
 		}
 		for _, e := range n.elements {
 			if !n.leaf {
@@ -287,7 +287,7 @@ func (f *file) walk(root uint64, each func(element) error) error {
 				continue
 			}
 			if last != nil && bytes.Compare(last, e.key) >= 0 {
-				return corrupt("page %d is out of order", id)
+				return corruptionError("page %d is out of order", id)
 			}
 			last = e.key
 			if err := each(e); err != nil {

@@ -10,10 +10,10 @@ import (
 const (
 	// version of the format that this program writes, and the newest it reads.
 	version = 1
-	// crcLen bytes stand behind every value.
+	// crcLen is the length of the checksum after every value.
 	crcLen = 4
-	// own is the table byte in the checksums of our own bucket.
-	own = core.Table(255)
+	// ownTable is the table byte in the checksums of our own bucket.
+	ownTable = core.Table(255)
 )
 
 var (
@@ -35,8 +35,8 @@ func checksum(t core.Table, key, value []byte) uint32 {
 	return crc32.Update(crc, castagnoli, value)
 }
 
-// seal returns what is stored for value, and its checksum.
-func seal(t core.Table, key, value []byte) ([]byte, uint32) {
+// sealValue returns value with its checksum appended, and the checksum.
+func sealValue(t core.Table, key, value []byte) ([]byte, uint32) {
 	crc := checksum(t, key, value)
 	stored := make([]byte, 0, len(value)+crcLen)
 	stored = append(stored, value...)
@@ -46,13 +46,13 @@ func seal(t core.Table, key, value []byte) ([]byte, uint32) {
 // crcOf returns the checksum that a stored value carries.
 func crcOf(stored []byte) (uint32, error) {
 	if len(stored) < crcLen {
-		return 0, corrupt("a record of %d bytes is shorter than its checksum", len(stored))
+		return 0, corruptionError("a record of %d bytes is shorter than its checksum", len(stored))
 	}
 	return binary.BigEndian.Uint32(stored[len(stored)-crcLen:]), nil
 }
 
-// unseal checks a stored value. The result shares its memory.
-func unseal(t core.Table, key, stored []byte) ([]byte, uint32, error) {
+// unsealValue checks a stored value. The result shares its memory.
+func unsealValue(t core.Table, key, stored []byte) ([]byte, uint32, error) {
 	crc, err := crcOf(stored)
 	if err != nil {
 		return nil, 0, err
@@ -60,13 +60,13 @@ func unseal(t core.Table, key, stored []byte) ([]byte, uint32, error) {
 	n := len(stored) - crcLen
 	value := stored[:n:n]
 	if checksum(t, key, value) != crc {
-		return nil, 0, corrupt("the record with key %.64q does not match its checksum", key)
+		return nil, 0, corruptionError("the record with key %.64q does not match its checksum", key)
 	}
 	return value, crc, nil
 }
 
-// summary is what all records of a table come to. It is kept as records come
-// and go, and does not depend on their order.
+// summary is the number of records in a table, and the sum of their checksums. Neither depends on
+// the order of changes.
 type summary struct{ count, sum uint64 }
 
 func (s *summary) add(crc uint32)  { s.count++; s.sum += uint64(crc) }
@@ -86,7 +86,7 @@ func (s *summaries) encode() []byte {
 func decodeSummaries(b []byte) (summaries, error) {
 	var s summaries
 	if len(b) != 16*len(s) {
-		return s, corrupt("the summary of the tables has %d bytes", len(b))
+		return s, corruptionError("the summary of the tables has %d bytes", len(b))
 	}
 	for i := range s {
 		s[i].count = binary.BigEndian.Uint64(b[16*i:])

@@ -10,7 +10,7 @@ import (
 	"github.com/blixard/blixard/core"
 )
 
-// A disk with a reserve goes on when somebody else has filled the file system.
+// A disk with a reserve still commits after another process has filled the file system.
 func TestReserveOnFullFileSystem(t *testing.T) {
 	for _, reserve := range []int64{0, 8 << 20} {
 		dir := t.TempDir()

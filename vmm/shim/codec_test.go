@@ -164,7 +164,7 @@ func TestNegotiate(t *testing.T) {
 	}
 }
 
-// What one program alone is written as is what shims before lists of them read.
+// A single program is encoded in the form that older shims read.
 func TestPrograms(t *testing.T) {
 	for text, p := range map[string]Programs{
 		`{"beside":["/a","b"]}`:          {{"/a", "b"}},

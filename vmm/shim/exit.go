@@ -1,13 +1,12 @@
 package shim
 
-// Exit is the shim's last word: exit.json in the VM's directory. A directory
-// with a free lock and no exit.json belonged to a shim that was killed, at its
-// deadline or otherwise.
+// Exit is the content of exit.json, which a shim writes last. A directory with a free lock and no
+// exit.json belonged to a shim that was killed.
 type Exit struct {
 	Version  int      `json:"version"`
 	Instance Instance `json:"instance"`
 	Reason   Reason   `json:"reason"`
-	// Error is the text of what went wrong, for the reasons that are refusals.
+	// Error explains why the VM was not started.
 	Error string `json:"error,omitempty"`
 	// Code is the program's exit code, Signal the signal that ended it. One of
 	// them means something, and only if the program ran.
@@ -21,7 +20,7 @@ type Exit struct {
 
 const ExitVersion = 1
 
-// Reason says why a VM is not running.
+// Reason is why a VM is not running.
 type Reason string
 
 const (
@@ -37,7 +36,7 @@ const (
 
 // Exit codes of the shim itself.
 const (
-	CodeEnded   = 0 // the VM ran and ended; exit.json says how
+	CodeEnded   = 0 // the VM ran and ended; exit.json has the details
 	CodeTrouble = 1 // nothing could be done at all; see stderr
 	CodeUsage   = 2
 	CodeLocked  = 3 // another shim, or what it left, has the directory; nothing was touched

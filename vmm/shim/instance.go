@@ -21,9 +21,8 @@ func (i Instance) String() string {
 	return fmt.Sprintf("%s@%d.%d#%d", i.UID, i.Generation, i.Index, i.Attempt)
 }
 
-// Host names who may run things: a machine, in one boot, in one epoch of its
-// membership. The epoch is given by the replicated state and bound to one boot
-// id; a lease page belongs to exactly one Host.
+// Host identifies a machine in one boot and one epoch of its membership. The replicated state
+// assigns each epoch to one boot id. A lease page belongs to exactly one Host.
 type Host struct {
 	ID         string `json:"id"`
 	Generation uint64 `json:"generation"`
@@ -31,7 +30,7 @@ type Host struct {
 	Epoch      uint64 `json:"epoch"`
 }
 
-const maxHostID = 63 // what the page has room for
+const maxHostID = 63 // limited by the layout of the page
 
 func (h Host) validate() error {
 	if h.ID == "" || len(h.ID) > maxHostID || strings.ContainsRune(h.ID, 0) {
@@ -41,8 +40,8 @@ func (h Host) validate() error {
 	return err
 }
 
-// covers says that a page of host p may bind what host h runs: the same machine
-// in the same boot, and no older membership than the one in effect.
+// covers reports whether a page of host p may apply to VMs of host h. The machine and boot must be
+// the same, and the epoch must not be older.
 func (h Host) covers(p Host) bool {
 	if p.ID != h.ID || p.Boot != h.Boot {
 		return false

@@ -2,7 +2,7 @@ package shim
 
 import "fmt"
 
-// Phase is where a shim is in its one life.
+// Phase is the state of a shim.
 type Phase string
 
 const (
@@ -18,18 +18,18 @@ const (
 	Over     Phase = "over"
 )
 
-// InputKind says what happened.
+// InputKind is the type of an Input.
 type InputKind string
 
 const (
 	Begin   InputKind = "begin"   // first, once
-	Locked  InputKind = "locked"  // Held or Err: not
+	Locked  InputKind = "locked"  // failed if Held or Err is set
 	Loaded  InputKind = "loaded"  // Start and Boot, or Err
 	Paged   InputKind = "paged"   // Path was read: Page, or Err
-	Armed   InputKind = "armed"   // the timer stands at Deadline (0: off), or Err: as before
+	Armed   InputKind = "armed"   // the timer is set to Deadline (0: off), or Err: unchanged
 	Forked  InputKind = "forked"  // the VM runs as PID, or Err: nothing runs
 	Exited  InputKind = "exited"  // the program ended
-	Swept   InputKind = "swept"   // nothing of the VM lives; Status is the program's
+	Swept   InputKind = "swept"   // all processes of the VM have ended; Status is the program's
 	Asked   InputKind = "asked"   // a daemon on Conn made a Request
 	Stopped InputKind = "stopped" // the shim itself was sent Signal
 )
@@ -51,12 +51,12 @@ type Input struct {
 	Signal   int       `json:"signal,omitempty"`
 }
 
-// OutputKind says what to do.
+// OutputKind is the type of an Output.
 type OutputKind string
 
 const (
 	Lock    OutputKind = "lock"    // take the directory's lock -> Locked
-	Load    OutputKind = "load"    // forget the last life's files, read start.json -> Loaded
+	Load    OutputKind = "load"    // remove the files of the previous shim, read start.json -> Loaded
 	Read    OutputKind = "read"    // read the page Path, not before At -> Paged
 	Arm     OutputKind = "arm"     // set the kernel's timer to Deadline (0: off) -> Armed
 	Fork    OutputKind = "fork"    // start the VM -> Forked, later Exited
@@ -65,13 +65,12 @@ const (
 	Sweep   OutputKind = "sweep"   // kill all that is left of the VM -> Swept
 	Record  OutputKind = "record"  // write exit.json durably, tell the daemons
 	Reply   OutputKind = "reply"   // answer the Request ID on Conn
-	Die     OutputKind = "die"     // SIGKILL yourself: the kernel's timer should have
+	Die     OutputKind = "die"     // SIGKILL the shim: the kernel's timer is overdue
 	End     OutputKind = "end"     // exit with Code
 )
 
-// Output is one thing to do. Outputs are done in the order given, each before
-// the next Input is taken. One Read that must wait is kept: a later one with an
-// At replaces it.
+// Output is an effect. The caller performs all outputs in order, before the next Input. At most one
+// delayed Read is pending: a later Read with At replaces it.
 type Output struct {
 	Kind     OutputKind `json:"kind"`
 	Path     string     `json:"path,omitempty"`
@@ -92,8 +91,7 @@ type Machine struct {
 	Instance Instance `json:"instance"`
 	Host     Host     `json:"host"` // of the page in effect, or of the order to start
 	Path     string   `json:"path,omitempty"`
-	// Deadline is the time the kernel's timer stands at; 0: it does not stand.
-	// While a change is under way it is the old one.
+	// Deadline is the time of the kernel's timer; 0: off. During a change, it is the old time.
 	Deadline uint64  `json:"deadlineNs,omitempty"`
 	Change   *Change `json:"change,omitempty"`
 	PID      int     `json:"pid,omitempty"`
@@ -102,30 +100,28 @@ type Machine struct {
 	Status   Status  `json:"status,omitzero"`
 }
 
-// Change is a move of the timer under way: because the page has grown, or
-// because a daemon asked for another page.
+// Change is a pending change of the timer, after an extension of the page or a rebind request.
 type Change struct {
 	Path     string `json:"path,omitempty"`
 	Host     Host   `json:"host,omitzero"`
-	Deadline uint64 `json:"deadlineNs,omitempty"` // what the timer was told
-	Armed    bool   `json:"armed,omitempty"`      // it was told
-	Rebind   bool   `json:"rebind,omitempty"`     // and these want to know:
+	Deadline uint64 `json:"deadlineNs,omitempty"` // the new time
+	Armed    bool   `json:"armed,omitempty"`      // Arm was output
+	Rebind   bool   `json:"rebind,omitempty"`     // requested by Conn with ID, which gets a reply
 	Conn     uint64 `json:"conn,omitempty"`
 	ID       uint64 `json:"id,omitempty"`
 }
 
-// Passed says that the armed deadline has passed. It never stops being true.
+// Passed reports whether the armed deadline has passed. Once true, it stays true.
 func (m *Machine) Passed(now uint64) bool { return m.Deadline != 0 && now >= m.Deadline }
 
-// Step takes one thing that happened at now, CLOCK_BOOTTIME in ns, and says
-// what to do. An input that does not belong to the phase is ignored: it is
-// about something that is over.
+// Step handles an input at now (CLOCK_BOOTTIME in ns), and returns the effects. An input of an
+// earlier phase is ignored.
 func (m *Machine) Step(now uint64, in Input) []Output {
 	if m.Phase == Over {
 		return nil
 	}
 	if m.Passed(now) {
-		return m.lapse(now)
+		return m.endLapsed(now)
 	}
 	switch m.Phase {
 	case Fresh:
@@ -135,58 +131,58 @@ func (m *Machine) Step(now uint64, in Input) []Output {
 		}
 	case Locking:
 		if in.Kind == Locked {
-			return m.locked(in)
+			return m.handleLocked(in)
 		}
 	case Loading:
 		if in.Kind == Loaded {
-			return m.loaded(now, in)
+			return m.handleLoaded(now, in)
 		}
 	case Reading:
 		if in.Kind == Paged {
-			return m.read(now, in)
+			return m.handleFirstPage(now, in)
 		}
 	case Arming:
 		if in.Kind == Armed {
-			return m.armed(now, in)
+			return m.handleArmed(now, in)
 		}
 	case Checking:
 		if in.Kind == Paged {
-			return m.checked(now, in)
+			return m.handleSecondPage(now, in)
 		}
 	case Forking:
 		if in.Kind == Forked {
-			return m.forked(now, in)
+			return m.handleForked(now, in)
 		}
 	case Running:
-		return m.running(now, in)
+		return m.stepRunning(now, in)
 	case Sweeping:
 		if in.Kind == Swept {
-			return m.swept(now, in)
+			return m.handleSwept(now, in)
 		}
 	}
 	if in.Kind == Asked {
-		return []Output{m.reply(in, ErrorPhase+": "+string(m.Phase))}
+		return []Output{m.replyTo(in, ErrorPhase+": "+string(m.Phase))}
 	}
 	return nil
 }
 
-// lapse ends a shim whose deadline has passed. Once a VM may exist there is
-// nothing left to ask or to record: the kernel should have killed us already.
-func (m *Machine) lapse(now uint64) []Output {
+// endLapsed ends a shim whose deadline has passed. If a VM may exist, the shim kills itself at once and
+// records nothing.
+func (m *Machine) endLapsed(now uint64) []Output {
 	if m.Phase == Arming || m.Phase == Checking {
-		return m.refuse(now, ReasonLapsed, CodeLapsed, "the deadline passed before the VM was started")
+		return m.refuseStart(now, ReasonLapsed, CodeLapsed, "the deadline passed before the VM was started")
 	}
 	m.Phase = Over
 	return []Output{{Kind: Die}}
 }
 
-// refuse ends a shim whose VM never ran.
-func (m *Machine) refuse(now uint64, why Reason, code int, text string) []Output {
+// refuseStart ends a shim whose VM never ran.
+func (m *Machine) refuseStart(now uint64, why Reason, code int, text string) []Output {
 	m.Phase = Over
-	return []Output{{Kind: Record, Exit: m.exit(now, why, text)}, {Kind: End, Code: code}}
+	return []Output{{Kind: Record, Exit: m.exitReport(now, why, text)}, {Kind: End, Code: code}}
 }
 
-func (m *Machine) exit(now uint64, why Reason, text string) *Exit {
+func (m *Machine) exitReport(now uint64, why Reason, text string) *Exit {
 	return &Exit{
 		Version: ExitVersion, Instance: m.Instance, Reason: why, Error: text,
 		Code: m.Status.Code, Signal: m.Status.Signal, Asked: m.Asked,
@@ -194,12 +190,11 @@ func (m *Machine) exit(now uint64, why Reason, text string) *Exit {
 	}
 }
 
-func (m *Machine) reply(in Input, err string) Output {
+func (m *Machine) replyTo(in Input, err string) Output {
 	return Output{Kind: Reply, Conn: in.Conn, ID: in.Request.ID, Error: err}
 }
 
-// State is what the machine knows of a State; who carries it out fills in the
-// processes.
+// State returns the state of the shim. The caller adds the details of the processes.
 func (m *Machine) State() State {
 	return State{
 		Phase: m.Phase, Instance: m.Instance, Host: m.Host, Page: m.Path,
@@ -208,7 +203,7 @@ func (m *Machine) State() State {
 	}
 }
 
-// badPage says why a page read must not bind this shim, or "".
+// badPage returns why a page can't apply to this shim, or "".
 func (m *Machine) badPage(in Input) string {
 	if in.Err != "" {
 		return in.Err

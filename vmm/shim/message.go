@@ -6,7 +6,7 @@ import (
 	"fmt"
 )
 
-// The daemon and a shim talk over a unix socket in JSON, one message a line.
+// The daemon and a shim exchange lines of JSON over a unix socket.
 //
 //	shim   -> {"type":"hello","min":1,"max":1,"state":{...}}         first, always
 //	daemon -> {"v":1,"id":7,"type":"kill","signal":15}
@@ -17,15 +17,14 @@ import (
 //
 // # Versions
 //
-// A shim is as old as its VM, a daemon is as new as its last upgrade. So the
-// shim speaks first and says which versions it understands; the daemon, which
-// must understand those of the release before its own, takes the highest both
-// know and marks every request with it. No common version is an error of the
-// daemon's: it leaves that shim alone, and the VM lives on until its deadline.
+// A shim runs as long as its VM, so it can be older than the daemon. The hello has the versions
+// that the shim supports. The daemon puts the highest common version in every request, and must
+// support those of the previous release. Without a common version, the daemon leaves the shim
+// alone, and the VM runs until its deadline.
 //
-// Within a version, fields and message types may be added: both sides skip what
-// they do not know, and a shim answers an unknown type with the error
-// "unknown". A version is raised only when something old changes its meaning.
+// Within a version, fields and message types may be added. Both sides ignore unknown fields, and a
+// shim answers an unknown type with the error "unknown". The version rises only when an existing
+// meaning changes.
 const (
 	ProtocolMin = 1
 	ProtocolMax = 1
@@ -52,7 +51,7 @@ const (
 	ErrorTimer   = "timer"   // the kernel refused
 )
 
-// Request is what a daemon says.
+// Request is a message from the daemon.
 type Request struct {
 	V      int    `json:"v"`
 	ID     uint64 `json:"id"`
@@ -61,7 +60,7 @@ type Request struct {
 	Page   string `json:"page,omitempty"`
 }
 
-// Message is what a shim says.
+// Message is a message from a shim.
 type Message struct {
 	Type  string `json:"type"`
 	Min   int    `json:"min,omitempty"` // hello
@@ -72,8 +71,7 @@ type Message struct {
 	Exit  *Exit  `json:"exit,omitempty"`  // exit
 }
 
-// State is what a shim tells about itself: in a hello, in a reply, and in
-// shim.json, which survives it.
+// State describes a shim in a hello, in a reply, and in shim.json, which remains after its end.
 type State struct {
 	Phase    Phase    `json:"phase"`
 	Instance Instance `json:"instance"`
@@ -97,14 +95,13 @@ type Process struct {
 	Start uint64 `json:"start,omitempty"` // field 22 of /proc/PID/stat
 }
 
-// ErrMessage says that a line is not a message.
+// ErrMessage means that a line is not a valid message.
 var ErrMessage = errors.New("bad message")
 
-// DecodeRequest reads one line of a daemon's. A line that is no JSON object
-// gives ErrMessage; whether the request makes sense is for the machine.
+// DecodeRequest decodes a line from the daemon, or returns ErrMessage. Machine checks the content.
 func DecodeRequest(line []byte) (Request, error) { return decodeLine[Request](line) }
 
-// DecodeMessage reads one line of a shim's.
+// DecodeMessage decodes a line from a shim.
 func DecodeMessage(line []byte) (Message, error) {
 	m, err := decodeLine[Message](line)
 	if err == nil && m.Type == MsgHello && (m.State == nil || m.Min < 1 || m.Max < m.Min) {
@@ -125,7 +122,7 @@ func decodeLine[T any](line []byte) (T, error) {
 	return v, nil
 }
 
-// EncodeLine gives the line of a Request or a Message, newline included.
+// EncodeLine returns the line for a Request or a Message, with its newline.
 func EncodeLine(v any) []byte {
 	b, err := json.Marshal(v)
 	if err != nil {
@@ -134,7 +131,7 @@ func EncodeLine(v any) []byte {
 	return append(b, '\n')
 }
 
-// Negotiate gives the version to speak with a shim that said hello.
+// Negotiate returns the highest version that the daemon and a shim both support.
 func Negotiate(hello Message) (int, error) {
 	v := min(hello.Max, ProtocolMax)
 	if v < max(hello.Min, ProtocolMin) {

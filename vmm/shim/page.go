@@ -8,10 +8,10 @@ import (
 	"hash/crc32"
 )
 
-// Page is what a lease page says: whose lease it is, and until when.
+// Page is the content of a lease page: the holder of the lease, and its deadline.
 //
-// The layout is frozen: a shim reads it for as long as its VM lives, through
-// upgrades of the daemon. Integers are little-endian.
+// The layout must never change, because running shims read it across upgrades of the daemon.
+// Integers are little-endian.
 //
 //	offset size
 //	     0    8  magic "BLXLEASE"
@@ -29,7 +29,7 @@ import (
 //	             by one atomic 8-byte store
 //	   136 3960  zero; a reader ignores them
 //
-// A deadline of 0 has passed: it means that nothing was ever granted.
+// A deadline of 0 means that no lease was granted, and counts as passed.
 type Page struct {
 	Host     Host   `json:"host"`
 	Lease    uint64 `json:"leaseNs"`
@@ -46,12 +46,12 @@ const (
 	pageHostSize = 1 + maxHostID
 )
 
-// ErrPage says that some bytes are not a lease page this shim can trust.
+// ErrPage means that the data are not a valid lease page.
 var ErrPage = errors.New("bad lease page")
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// EncodePage gives the bytes of a page.
+// EncodePage returns the bytes of a page.
 func EncodePage(p Page) ([]byte, error) {
 	if err := p.Host.validate(); err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrPage, err)

@@ -15,11 +15,10 @@ import (
 type Start struct {
 	Version  int      `json:"version"`
 	Instance Instance `json:"instance"`
-	// Host is who is asked to start it. The page must be of this very host; the
-	// boot id must be the running kernel's.
+	// Host must be that of the page, and its boot id that of the running kernel.
 	Host Host `json:"host"`
-	// Page is the path of the lease page; empty: nothing binds, which is right
-	// only while the cluster has one host, or the VM is never re-placed.
+	// Page is the path of the lease page; empty: no lease. This is safe only with a single host, or
+	// for a VM that never starts elsewhere.
 	Page string `json:"page,omitempty"`
 
 	Argv []string `json:"argv"`           // argv[0] is an absolute path
@@ -31,14 +30,14 @@ type Start struct {
 	Console Log `json:"console,omitzero"`
 	// Logs are those that the program opens itself.
 	Logs []Log `json:"logs,omitempty"`
-	// PIDNamespace holds a program that forks: when the shim dies, the kernel
-	// kills everything in the namespace. Refused where it cannot be had.
+	// PIDNamespace makes the kernel kill all children of the program when the shim ends. The start
+	// fails if no namespace can be created.
 	PIDNamespace bool `json:"pidNamespace,omitempty"`
-	// Cgroup is a cgroup2 directory that does not exist yet: the shim makes it,
-	// starts the program in it, and removes it at the end. It must be fresh for
-	// every start: in a cgroup that was killed once, the kernel kills newborns.
+	// Cgroup is a cgroup2 directory that the shim creates for the program, and removes at the end.
+	// Each start needs a new one, because the kernel kills new processes in a cgroup that was
+	// killed before.
 	Cgroup string `json:"cgroup,omitempty"`
-	// Steps are what else runs around the program.
+	// Steps are other programs that run before, beside or after Argv.
 	Steps *Steps `json:"steps,omitempty"`
 }
 
@@ -46,8 +45,7 @@ type Start struct {
 // that no program can fill the disk.
 type Log struct {
 	File string `json:"file"`
-	// Pipe is an existing FIFO that the program opens in place of the file. Of Console it
-	// is empty.
+	// Pipe is an existing FIFO that the program opens in place of the file. Console has none.
 	Pipe string `json:"pipe,omitempty"`
 	// Keep is how many bytes are kept; the file uses up to a quarter more.
 	Keep int64 `json:"keep"`
@@ -63,7 +61,7 @@ func (l Log) validate() error {
 	return nil
 }
 
-// Steps surround a program that cannot run alone:
+// Steps are helpers of a program that can't run alone:
 //
 //	Before   one after the other; each must end with 0     as the shim's user
 //	Beside   all at once, until the program ends; they make Sockets   as the shim's user;
@@ -71,15 +69,13 @@ func (l Log) validate() error {
 //	Argv     when all Sockets are there                     as User
 //	Stop     whenever the shim is asked to send a SIGTERM   as User, with MAINPID
 //
-// They have the program's environment, directory and console, and end with it.
-// The standard input of the program and of Stop is a pipe that nobody writes to
-// and that stays open. A step that fails, or takes longer than Seconds, ends it
-// all with the exit code StepFailed, and a line on the console that says why.
-// Without Stop, a SIGTERM is the program's.
+// Steps have the program's environment, directory and console, and end with it. The standard input
+// of the program and of Stop is an open pipe without data. A step that fails or exceeds Seconds
+// ends the VM with the exit code StepFailed, and writes the reason to the console. Without Stop,
+// the program receives the SIGTERM.
 //
-// They need an init that is not the program: with them there is one without a
-// PID namespace, too, but then what forks is held only as long as that init
-// lives.
+// An init process runs the steps, also without a PID namespace. In that case, children of the
+// program can outlive a killed init.
 type Steps struct {
 	Before  [][]string `json:"before,omitempty"`
 	Beside  Programs   `json:"beside,omitempty"`
@@ -88,11 +84,11 @@ type Steps struct {
 	Seconds uint32     `json:"seconds,omitempty"` // default: 60
 }
 
-// Programs run at the same time. In JSON one alone is a list of words, which is all
-// that shims before these knew.
+// Programs run at the same time. In JSON, a single program is a flat list of strings, as older
+// shims require.
 type Programs [][]string
 
-// MarshalJSON keeps what older shims can read as they read it.
+// MarshalJSON writes a single program in the flat form.
 func (p Programs) MarshalJSON() ([]byte, error) {
 	if len(p) == 1 {
 		return json.Marshal(p[0])
@@ -100,7 +96,7 @@ func (p Programs) MarshalJSON() ([]byte, error) {
 	return json.Marshal([][]string(p))
 }
 
-// UnmarshalJSON reads both.
+// UnmarshalJSON reads both forms.
 func (p *Programs) UnmarshalJSON(b []byte) error {
 	var one []string
 	if err := json.Unmarshal(b, &one); err == nil {
@@ -119,14 +115,14 @@ const Self = "/proc/self/exe"
 // StepFailed is the exit code of a program of which a step failed.
 const StepFailed = 125
 
-// StepSays begins the line that says why a step failed; WhileItRan ends it when it was
-// one beside the program, which ran by then.
+// StepSays begins the console line of a failed step. WhileItRan ends the line if the program was
+// already running.
 const (
 	StepSays   = "blixard: "
 	WhileItRan = " while the VM ran"
 )
 
-// User is who the program runs as.
+// User has the ids under which the program runs.
 type User struct {
 	UID    uint32   `json:"uid"`
 	GID    uint32   `json:"gid"`
@@ -138,11 +134,11 @@ const (
 	MaxStart     = 1 << 20 // bytes of start.json
 )
 
-// ErrStart says that start.json is not an order this shim can carry out.
+// ErrStart means that start.json is not valid for this shim.
 var ErrStart = errors.New("bad start.json")
 
-// DecodeStart reads start.json. An unknown field is refused: it may be a demand
-// (hold it, bind it) that this shim does not know how to meet.
+// DecodeStart decodes start.json. Unknown fields are rejected, because they could be safety
+// requirements that this shim would ignore.
 func DecodeStart(b []byte) (Start, error) {
 	var s Start
 	if len(b) > MaxStart {
@@ -162,7 +158,7 @@ func DecodeStart(b []byte) (Start, error) {
 	return s, nil
 }
 
-// Validate says what is wrong with a Start, or nil.
+// Validate returns the first problem of s, or nil.
 func (s Start) Validate() error {
 	bad := func(why string) error { return fmt.Errorf("%w: %s", ErrStart, why) }
 	if s.Version != StartVersion {

@@ -11,51 +11,48 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// Fetcher opens a stream of an artifact's bytes, from one of the addresses of
-// its source. Ensure gives it one address at a time, verifies what comes, and
-// closes it. A stream that stands still must end with an error: the Fetcher has
-// the timeouts.
+// Fetcher opens a stream of an artifact. Ensure passes one address at a time, verifies the data,
+// and closes the stream. The Fetcher must end a stalled stream with an error.
 type Fetcher interface {
 	Fetch(ctx context.Context, source *logv1.ArtifactSource) (io.ReadCloser, error)
 }
 
-// Rounds over all the addresses, and the pauses between them.
+// pauses has the delay before each round over all addresses.
 var pauses = []time.Duration{0, 300 * time.Millisecond, 2 * time.Second}
 
-// Ensure makes the store have the artifact of a source: it fetches what is not
-// there, from each address in turn, some times over. Two that want the same one
-// fetch it once.
+// Ensure fetches an artifact unless the store has it. Each address is tried several times.
+// Concurrent calls for one artifact fetch it once.
 func (s *Store) Ensure(ctx context.Context, fetcher Fetcher, source *logv1.ArtifactSource) error {
 	a := source.GetArtifact()
-	if _, err := s.path(a.GetDigest()); err != nil {
+	if _, err := s.pathOf(a.GetDigest()); err != nil {
 		return err
 	}
-	err := s.check(ctx, a)
+	err := s.checkStored(ctx, a)
 	if err == nil || !errors.Is(err, ErrMissing) && !errors.Is(err, ErrCorrupt) {
 		return err
 	}
 	if fetcher == nil || len(source.Addresses) == 0 {
 		return fmt.Errorf("%w: %s, and no node is known to have it: push the image again", ErrMissing, a.Digest)
 	}
-	defer s.lock(a.Digest)()
+	defer s.lockDigest(a.Digest)()
 	if have, ok := s.Has(a.Digest); ok && have == a.Size {
-		return nil // the one before us fetched it
+		return nil // a concurrent call has fetched it
 	}
 	for _, pause := range pauses {
 		select {
 		case <-ctx.Done():
-			return fmt.Errorf("fetch artifact %s: %w", short(a.Digest), ctx.Err())
+			return fmt.Errorf("fetch artifact %s: %w", shortDigest(a.Digest), ctx.Err())
 		case <-time.After(pause):
 		}
-		if err = s.round(ctx, fetcher, source); err == nil || errors.Is(err, ErrFull) || ctx.Err() != nil {
+		if err = s.tryAddresses(ctx, fetcher, source); err == nil || errors.Is(err, ErrFull) || ctx.Err() != nil {
 			return err
 		}
 	}
 	return err
 }
 
-// check says whether the artifact is there as it should be.
-func (s *Store) check(ctx context.Context, a *logv1.Artifact) error {
+// checkStored returns an error unless the store has the artifact with the right content and size.
+func (s *Store) checkStored(ctx context.Context, a *logv1.Artifact) error {
 	f, err := s.Open(ctx, a.Digest)
 	if err != nil {
 		return err
@@ -68,20 +65,20 @@ func (s *Store) check(ctx context.Context, a *logv1.Artifact) error {
 	return err
 }
 
-// round asks each address once.
-func (s *Store) round(ctx context.Context, fetcher Fetcher, source *logv1.ArtifactSource) error {
+// tryAddresses asks each address once.
+func (s *Store) tryAddresses(ctx context.Context, fetcher Fetcher, source *logv1.ArtifactSource) error {
 	var words []string
 	for _, address := range source.Addresses {
-		err := s.fetch(ctx, fetcher, address, source.Artifact)
+		err := s.fetchFrom(ctx, fetcher, address, source.Artifact)
 		if err == nil || errors.Is(err, ErrFull) {
 			return err
 		}
 		words = append(words, fmt.Sprintf("%s: %v", address, err))
 	}
-	return fmt.Errorf("fetch artifact %s: %s", short(source.Artifact.Digest), strings.Join(words, "; "))
+	return fmt.Errorf("fetch artifact %s: %s", shortDigest(source.Artifact.Digest), strings.Join(words, "; "))
 }
 
-func (s *Store) fetch(ctx context.Context, fetcher Fetcher, address string, a *logv1.Artifact) error {
+func (s *Store) fetchFrom(ctx context.Context, fetcher Fetcher, address string, a *logv1.Artifact) error {
 	r, err := fetcher.Fetch(ctx, &logv1.ArtifactSource{Artifact: a, Addresses: []string{address}})
 	if err != nil {
 		return err

@@ -16,13 +16,13 @@ import (
 )
 
 var (
-	// ErrDigest is a name that is not 64 lowercase hexadecimal digits.
+	// ErrDigest means that a name is not 64 lowercase hexadecimal digits.
 	ErrDigest = errors.New("not a SHA-256 digest: want 64 lowercase hexadecimal digits")
-	// ErrMissing says that the store does not have the artifact.
+	// ErrMissing means that the store does not have the artifact.
 	ErrMissing = errors.New("no such artifact here")
-	// ErrCorrupt says that bytes are not those that the digest names.
+	// ErrCorrupt means that the data do not match their digest or size.
 	ErrCorrupt = errors.New("corrupt artifact")
-	// ErrFull says that the disk has no room for it.
+	// ErrFull means that the disk has too little free space.
 	ErrFull = errors.New("no space for the artifact")
 )
 
@@ -32,7 +32,7 @@ type Store struct {
 	dir string
 
 	mu       sync.Mutex
-	verified map[string]print       // what was hashed in this process
+	verified map[string]fingerprint // what was hashed in this process
 	busy     map[string]*sync.Mutex // one fetch or check of a digest at a time
 }
 
@@ -42,21 +42,20 @@ type Info struct {
 	Size   uint64
 }
 
-// print tells a file from what it was before.
-type print struct {
+// fingerprint has the attributes of a file that change with its content.
+type fingerprint struct {
 	ino          uint64
 	size         int64
 	ctime, mtime unix.Timespec
 }
 
-// Open opens the store in dir, which it makes if need be, and removes what a
-// crash left half written.
+// Open opens or creates the store in dir, and removes incomplete files.
 func Open(dir string) (*Store, error) {
-	s := &Store{dir: dir, verified: map[string]print{}, busy: map[string]*sync.Mutex{}}
-	if err := os.RemoveAll(s.tmp()); err != nil {
+	s := &Store{dir: dir, verified: map[string]fingerprint{}, busy: map[string]*sync.Mutex{}}
+	if err := os.RemoveAll(s.tempDir()); err != nil {
 		return nil, fmt.Errorf("open the artifact store: %w", err)
 	}
-	for _, d := range []string{s.tmp(), filepath.Join(dir, "sha256")} {
+	for _, d := range []string{s.tempDir(), filepath.Join(dir, "sha256")} {
 		if err := os.MkdirAll(d, 0o700); err != nil {
 			return nil, fmt.Errorf("open the artifact store: %w", err)
 		}
@@ -64,16 +63,16 @@ func Open(dir string) (*Store, error) {
 	return s, nil
 }
 
-func (s *Store) tmp() string { return filepath.Join(s.dir, "tmp") }
+func (s *Store) tempDir() string { return filepath.Join(s.dir, "tmp") }
 
-func (s *Store) path(digest string) (string, error) {
+func (s *Store) pathOf(digest string) (string, error) {
 	if !ValidDigest(digest) {
 		return "", fmt.Errorf("%w, not %.80q", ErrDigest, digest)
 	}
 	return filepath.Join(s.dir, "sha256", digest[:2], digest), nil
 }
 
-// ValidDigest says whether a string can name an artifact.
+// ValidDigest reports whether a string can name an artifact.
 func ValidDigest(digest string) bool {
 	if len(digest) != 64 {
 		return false
@@ -86,22 +85,22 @@ func ValidDigest(digest string) bool {
 	return true
 }
 
-// Put stores the bytes of r, which must be size bytes with that digest. What is
-// there already is not read again: r is left as it is.
+// Put stores the data of r, which must have the digest and size. If the artifact exists, r is not
+// read.
 func (s *Store) Put(ctx context.Context, r io.Reader, digest string, size uint64) error {
-	path, err := s.path(digest)
+	path, err := s.pathOf(digest)
 	if err != nil {
 		return err
 	}
 	if have, ok := s.Has(digest); ok && have == size {
 		return nil
 	}
-	if err := s.room(digest, size); err != nil {
+	if err := s.checkSpace(digest, size); err != nil {
 		return err
 	}
-	if err := s.write(ctx, r, path, digest, size); err != nil {
+	if err := s.writeVerified(ctx, r, path, digest, size); err != nil {
 		if errors.Is(err, unix.ENOSPC) || errors.Is(err, unix.EDQUOT) {
-			err = fmt.Errorf("%w: %s: free space on the disk of %s: %w", ErrFull, short(digest), s.dir, err)
+			err = fmt.Errorf("%w: %s: free space on the disk of %s: %w", ErrFull, shortDigest(digest), s.dir, err)
 		}
 		return err
 	}
@@ -111,8 +110,8 @@ func (s *Store) Put(ctx context.Context, r io.Reader, digest string, size uint64
 // reserve is left free on the disk: the daemon's own log and state live there.
 const reserve = 64 << 20
 
-// room refuses early what cannot fit.
-func (s *Store) room(digest string, size uint64) error {
+// checkSpace returns ErrFull if an artifact would not leave the reserve free.
+func (s *Store) checkSpace(digest string, size uint64) error {
 	var fs unix.Statfs_t
 	if err := unix.Statfs(s.dir, &fs); err != nil {
 		return fmt.Errorf("artifact store %s: %w", s.dir, err)
@@ -120,15 +119,15 @@ func (s *Store) room(digest string, size uint64) error {
 	free := fs.Bavail * uint64(fs.Bsize)
 	if free < reserve || size > free-reserve {
 		return fmt.Errorf("%w: %s has %d MiB, the disk of %s has %d MiB free and reserves %d: free disk space",
-			ErrFull, short(digest), size>>20, s.dir, free>>20, reserve>>20)
+			ErrFull, shortDigest(digest), size>>20, s.dir, free>>20, reserve>>20)
 	}
 	return nil
 }
 
-func (s *Store) write(ctx context.Context, r io.Reader, path, digest string, size uint64) (err error) {
-	f, err := os.CreateTemp(s.tmp(), digest[:12]+"-")
+func (s *Store) writeVerified(ctx context.Context, r io.Reader, path, digest string, size uint64) (err error) {
+	f, err := os.CreateTemp(s.tempDir(), digest[:12]+"-")
 	if err != nil {
-		return fmt.Errorf("store artifact %s: %w", short(digest), err)
+		return fmt.Errorf("store artifact %s: %w", shortDigest(digest), err)
 	}
 	defer func() {
 		f.Close()
@@ -136,60 +135,59 @@ func (s *Store) write(ctx context.Context, r io.Reader, path, digest string, siz
 	}()
 	sum := sha256.New()
 	// One byte more than announced is enough to know that there is too much.
-	n, err := io.Copy(io.MultiWriter(f, sum), io.LimitReader(reader{ctx, r}, int64(min(size, 1<<62))+1))
+	n, err := io.Copy(io.MultiWriter(f, sum), io.LimitReader(contextReader{ctx, r}, int64(min(size, 1<<62))+1))
 	if err != nil {
-		return fmt.Errorf("store artifact %s: after %d of %d bytes: %w", short(digest), n, size, err)
+		return fmt.Errorf("store artifact %s: after %d of %d bytes: %w", shortDigest(digest), n, size, err)
 	}
 	if uint64(n) != size {
-		return fmt.Errorf("%w: %s has %s bytes than the announced %d", ErrCorrupt, short(digest),
+		return fmt.Errorf("%w: %s has %s bytes than the announced %d", ErrCorrupt, shortDigest(digest),
 			map[bool]string{true: "more", false: "fewer"}[uint64(n) > size], size)
 	}
 	if got := hex.EncodeToString(sum.Sum(nil)); got != digest {
 		return fmt.Errorf("%w: the data for %s have the digest %s", ErrCorrupt, digest, got)
 	}
 	if err := errors.Join(f.Chmod(0o400), f.Sync()); err != nil {
-		return fmt.Errorf("store artifact %s: %w", short(digest), err)
+		return fmt.Errorf("store artifact %s: %w", shortDigest(digest), err)
 	}
 	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
-		return fmt.Errorf("store artifact %s: %w", short(digest), err)
+		return fmt.Errorf("store artifact %s: %w", shortDigest(digest), err)
 	}
 	if err := os.Rename(f.Name(), path); err != nil {
-		return fmt.Errorf("store artifact %s: %w", short(digest), err)
+		return fmt.Errorf("store artifact %s: %w", shortDigest(digest), err)
 	}
 	if err := syncDir(filepath.Dir(path)); err != nil {
-		return fmt.Errorf("store artifact %s: %w", short(digest), err)
+		return fmt.Errorf("store artifact %s: %w", shortDigest(digest), err)
 	}
-	if p, err := look(path); err == nil {
-		s.remember(digest, p)
+	if p, err := readFingerprint(path); err == nil {
+		s.markVerified(digest, p)
 	}
 	return nil
 }
 
-// reader ends a copy when its context does.
-type reader struct {
+// contextReader ends a copy when its context does.
+type contextReader struct {
 	ctx context.Context
 	r   io.Reader
 }
 
-func (r reader) Read(b []byte) (int, error) {
+func (r contextReader) Read(b []byte) (int, error) {
 	if err := r.ctx.Err(); err != nil {
 		return 0, err
 	}
 	return r.r.Read(b)
 }
 
-// Has says whether the artifact is there, and its size. It does not look into it.
+// Has returns the size of an artifact, and reports whether it exists. The content is not verified.
 func (s *Store) Has(digest string) (size uint64, ok bool) {
-	path, err := s.path(digest)
+	path, err := s.pathOf(digest)
 	if err != nil {
 		return 0, false
 	}
-	p, err := look(path)
+	p, err := readFingerprint(path)
 	return uint64(p.size), err == nil
 }
 
-// Path gives the file of an artifact that was verified. It is the store's: read
-// it, do not change it.
+// Path verifies an artifact and returns its file, which the caller must not change.
 func (s *Store) Path(ctx context.Context, digest string) (string, error) {
 	f, err := s.Open(ctx, digest)
 	if err != nil {
@@ -201,30 +199,30 @@ func (s *Store) Path(ctx context.Context, digest string) (string, error) {
 
 // Open opens an artifact that was verified; the caller closes it.
 func (s *Store) Open(ctx context.Context, digest string) (*os.File, error) {
-	path, err := s.path(digest)
+	path, err := s.pathOf(digest)
 	if err != nil {
 		return nil, err
 	}
-	defer s.lock(digest)()
+	defer s.lockDigest(digest)()
 	f, err := os.OpenFile(path, os.O_RDONLY|unix.O_NOFOLLOW|unix.O_NONBLOCK, 0)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, fmt.Errorf("%w: %s", ErrMissing, digest)
 	}
 	if err == nil {
-		err = s.verify(ctx, f, path, digest)
+		err = s.verifyFile(ctx, f, path, digest)
 		if err != nil {
 			f.Close()
 		}
 	}
 	if err != nil {
-		return nil, fmt.Errorf("open artifact %s: %w", short(digest), err)
+		return nil, fmt.Errorf("open artifact %s: %w", shortDigest(digest), err)
 	}
 	return f, nil
 }
 
-// verify hashes what this process has not hashed yet.
-func (s *Store) verify(ctx context.Context, f *os.File, path, digest string) error {
-	p, err := look(path)
+// verifyFile hashes a file, unless this process has done so since its last change.
+func (s *Store) verifyFile(ctx context.Context, f *os.File, path, digest string) error {
+	p, err := readFingerprint(path)
 	if err != nil {
 		return err
 	}
@@ -235,7 +233,7 @@ func (s *Store) verify(ctx context.Context, f *os.File, path, digest string) err
 		return nil
 	}
 	sum := sha256.New()
-	if _, err := io.Copy(sum, reader{ctx, f}); err != nil {
+	if _, err := io.Copy(sum, contextReader{ctx, f}); err != nil {
 		return err
 	}
 	if got := hex.EncodeToString(sum.Sum(nil)); got != digest {
@@ -245,17 +243,17 @@ func (s *Store) verify(ctx context.Context, f *os.File, path, digest string) err
 	if _, err := f.Seek(0, io.SeekStart); err != nil {
 		return err
 	}
-	s.remember(digest, p)
+	s.markVerified(digest, p)
 	return nil
 }
 
-func (s *Store) remember(digest string, p print) {
+func (s *Store) markVerified(digest string, p fingerprint) {
 	s.mu.Lock()
 	s.verified[digest] = p
 	s.mu.Unlock()
 }
 
-// List gives what is there, by ascending digest.
+// List returns the artifacts in the order of their digests.
 func (s *Store) List() ([]Info, error) {
 	var all []Info
 	err := filepath.WalkDir(filepath.Join(s.dir, "sha256"), func(_ string, d fs.DirEntry, err error) error {
@@ -280,21 +278,20 @@ func (s *Store) List() ([]Info, error) {
 	return all, nil
 }
 
-// Delete removes an artifact; one that is not there is removed already. Whoever
-// has it open keeps it.
+// Delete removes an artifact, if it exists. Open files stay readable.
 func (s *Store) Delete(digest string) error {
-	path, err := s.path(digest)
+	path, err := s.pathOf(digest)
 	if err != nil {
 		return err
 	}
 	if err := os.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return fmt.Errorf("delete artifact %s: %w", short(digest), err)
+		return fmt.Errorf("delete artifact %s: %w", shortDigest(digest), err)
 	}
 	return nil
 }
 
-// lock takes the lock of one digest and gives the function that releases it.
-func (s *Store) lock(digest string) (unlock func()) {
+// lockDigest takes the lock of one digest and gives the function that releases it.
+func (s *Store) lockDigest(digest string) (unlock func()) {
 	s.mu.Lock()
 	m := s.busy[digest]
 	if m == nil {
@@ -306,15 +303,15 @@ func (s *Store) lock(digest string) (unlock func()) {
 	return m.Unlock
 }
 
-func look(path string) (print, error) {
+func readFingerprint(path string) (fingerprint, error) {
 	var st unix.Stat_t
 	if err := unix.Lstat(path, &st); err != nil {
-		return print{}, err
+		return fingerprint{}, err
 	}
 	if st.Mode&unix.S_IFMT != unix.S_IFREG {
-		return print{}, fmt.Errorf("%s is not a regular file", path)
+		return fingerprint{}, fmt.Errorf("%s is not a regular file", path)
 	}
-	return print{st.Ino, st.Size, st.Ctim, st.Mtim}, nil
+	return fingerprint{st.Ino, st.Size, st.Ctim, st.Mtim}, nil
 }
 
 func syncDir(dir string) error {
@@ -325,4 +322,4 @@ func syncDir(dir string) error {
 	return errors.Join(d.Sync(), d.Close())
 }
 
-func short(digest string) string { return digest[:min(12, len(digest))] }
+func shortDigest(digest string) string { return digest[:min(12, len(digest))] }

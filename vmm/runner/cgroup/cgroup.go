@@ -1,4 +1,4 @@
-// Package cgroup keeps what a VM takes of its host within bounds: cgroup v2.
+// Package cgroup limits the resources of VMs with cgroup v2.
 //
 // # The model
 //
@@ -9,18 +9,15 @@
 //	        <VM>/             its bounds: memory.max, cpu.max, cpu.weight, pids.max
 //	            <attempt>/    made by the shim, fresh for every start, and removed by it
 //
-// A cgroup with processes of its own cannot divide what it has (the kernel's rule
-// of no internal processes), and in one that was killed once the kernel kills
-// newborns. So the bounds are on a VM's own cgroup, and its processes in one below
-// it that no earlier start has used. What is in it, whoever its parent is, is found
-// and ended at once, by cgroup.kill.
+// A cgroup with processes can't enable controllers for its children. The kernel also kills new
+// processes in a cgroup that was killed before. So the limits are on the VM's cgroup, and each
+// start gets a new cgroup below it. cgroup.kill ends all processes there at once.
 //
-// BASE is never the cgroup that a service manager starts us in: once it is divided,
-// nothing could be started in it again.
+// BASE is never the cgroup in which a service manager starts the daemon. With controllers enabled
+// there, the next start would fail.
 //
-// Where a controller is missing, its bound is: Tree.Bounds says which there are, and
-// Tree.Lacks why not the others. Without any of them the cgroups still hold what is
-// forked.
+// A missing controller only turns its limit off: see Tree.Bounds and Tree.Lacks. Without any
+// controller, the cgroups still contain all processes of a VM.
 package cgroup
 
 import (
@@ -39,22 +36,22 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Tree is what one daemon has of the cgroups.
+// Tree is the cgroups of one daemon.
 type Tree struct {
 	base, own string
-	made      bool // the base, in the root
-	held      int  // the lock: while we have it, nobody else removes what is ours
-	// Bounds that can be set: of cpu, memory and pids those that are to be had.
+	made      bool // the base was created in the root cgroup
+	lockFD    int  // the lock, which keeps other daemons from removing the tree
+	// Bounds lists the available controllers, of cpu, memory and pids.
 	Bounds []string
-	// Lacks says why the others are not; nil: none is missing.
+	// Lacks explains why controllers are missing; nil: all are available.
 	Lacks error
 }
 
 // Limits of one VM. 0: none.
 type Limits struct {
 	MemoryBytes uint64
-	// CPUs that it may take at most, in hundredths; Weight is its share of those
-	// that others want, too: 1 to 10000, and 100 for others than VMs.
+	// CPUs is the maximum, in hundredths of a CPU. Weight is the share under contention, from 1 to
+	// 10000. Other cgroups have 100.
 	CPUs, Weight uint64
 	Processes    uint64
 }
@@ -62,20 +59,19 @@ type Limits struct {
 // controllers that we use, as the kernel calls them.
 var controllers = []string{"cpu", "memory", "pids"}
 
-// system is where the kernel says which cgroup we are in, and what is mounted.
+// system reads the mounts and the cgroup of this process from a proc file system.
 type system struct{ proc string }
 
-// Open finds what is ours to divide, and takes a part of it for the daemon of an
-// identity. That is, in this order: the folder that is named; the parent of our own
-// cgroup, where that was delegated to us (systemd: Delegate=yes with
-// DelegateSubgroup=); and the root, where we are in it ourselves.
-func Open(named, identity string) (*Tree, error) { return system{"/proc"}.open(named, identity) }
+// Open creates the tree of the daemon with an identity, below the named directory. Without one, the
+// base is the parent of the daemon's cgroup, if systemd has delegated it (Delegate=yes with
+// DelegateSubgroup=). A daemon in the root cgroup creates a base there.
+func Open(named, identity string) (*Tree, error) { return system{"/proc"}.openTree(named, identity) }
 
-func (s system) open(named, identity string) (*Tree, error) {
+func (s system) openTree(named, identity string) (*Tree, error) {
 	base := named
 	if base == "" {
 		var err error
-		if base, err = s.base(); err != nil {
+		if base, err = s.findBase(); err != nil {
 			return nil, err
 		}
 	}
@@ -88,20 +84,20 @@ func (s system) open(named, identity string) (*Tree, error) {
 		}
 		return nil, fmt.Errorf("%s is not in a cgroup2 file system", base)
 	}
-	above := s.above(base)
-	t := &Tree{base: base, own: filepath.Join(base, Name(identity)), made: above != "" && named == "", held: -1}
-	if err := t.take(); err != nil {
+	above := s.rootAbove(base)
+	t := &Tree{base: base, own: filepath.Join(base, Name(identity)), made: above != "" && named == "", lockFD: -1}
+	if err := t.createLocked(); err != nil {
 		return nil, fmt.Errorf("create the cgroup of the shims: %w", err)
 	}
 	missing := map[string][]string{}
 	for _, c := range controllers {
 		var err error
-		for _, dir := range []string{above, base, t.own} { // a cgroup can give its children what it has itself
+		for _, dir := range []string{above, base, t.own} { // a controller must be enabled at every level
 			if err == nil {
-				err = enable(dir, c)
+				err = enableController(dir, c)
 			}
 		}
-		if err == nil && !slices.Contains(words(filepath.Join(t.Shims(), "cgroup.controllers")), c) {
+		if err == nil && !slices.Contains(readFields(filepath.Join(t.Shims(), "cgroup.controllers")), c) {
 			err = errors.New("the kernel does not enable it in the cgroup of the shims")
 		}
 		if err != nil {
@@ -121,18 +117,18 @@ func (s system) open(named, identity string) (*Tree, error) {
 }
 
 const (
-	ours     = "blixard." // begins the name of each daemon's cgroup
-	lockName = "lock"
+	namePrefix = "blixard." // begins the name of each daemon's cgroup
+	lockName   = "lock"
 )
 
-// Name is that of a daemon's cgroup.
+// Name returns the name of a daemon's cgroup.
 func Name(identity string) string {
 	h := sha256.Sum256([]byte(identity))
-	return ours + hex.EncodeToString(h[:])[:12]
+	return namePrefix + hex.EncodeToString(h[:])[:12]
 }
 
-// mkdir makes a cgroup and those above it, while another daemon may be removing one
-// of those that it was the last in.
+// mkdir creates a cgroup with its parents. It retries, because another daemon may be removing an
+// empty parent.
 func mkdir(dir string) (err error) {
 	for range 5 {
 		if err = os.MkdirAll(dir, 0o755); !errors.Is(err, os.ErrNotExist) {
@@ -142,14 +138,14 @@ func mkdir(dir string) (err error) {
 	return err
 }
 
-// take makes our own cgroup, and holds it against the sweeps of others.
-func (t *Tree) take() error {
+// createLocked creates the daemon's cgroup, and locks it against SweepOthers.
+func (t *Tree) createLocked() error {
 	for {
 		dir := filepath.Join(t.own, lockName)
 		if err := mkdir(dir); err != nil {
 			return err
 		}
-		fd, err := lock(dir, unix.LOCK_SH)
+		fd, err := lockCgroup(dir, unix.LOCK_SH)
 		if errors.Is(err, unix.ENOENT) {
 			continue
 		}
@@ -158,15 +154,15 @@ func (t *Tree) take() error {
 		}
 		var ours, there unix.Stat_t
 		if unix.Fstat(fd, &ours) == nil && unix.Stat(dir, &there) == nil && ours.Ino == there.Ino {
-			t.held = fd
+			t.lockFD = fd
 			return mkdir(t.Shims())
 		}
-		unix.Close(fd) // somebody has removed it in between
+		unix.Close(fd) // another daemon has removed the directory meanwhile
 	}
 }
 
-// lock takes the lock of a cgroup, which ends with the process.
-func lock(dir string, how int) (int, error) {
+// lockCgroup takes the lock of a cgroup, which ends with the process.
+func lockCgroup(dir string, how int) (int, error) {
 	fd, err := unix.Open(dir, unix.O_RDONLY|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
 	if err != nil {
 		return -1, err
@@ -182,17 +178,17 @@ func lock(dir string, how int) (int, error) {
 	}
 }
 
-// above is the parent of a base that is one of ours in the root; "" otherwise: what
-// was named or delegated has been given what it has.
-func (s system) above(base string) string {
-	if root, own, err := s.where(); err == nil && own == "/" && filepath.Dir(base) == root {
+// rootAbove returns the root cgroup if the daemon is in it and base is its child, and "" otherwise.
+// Other parents belong to the service manager.
+func (s system) rootAbove(base string) string {
+	if root, own, err := s.findOwnCgroup(); err == nil && own == "/" && filepath.Dir(base) == root {
 		return root
 	}
 	return ""
 }
 
-// where is cgroup2 mounted, and which cgroup are we in?
-func (s system) where() (mount, own string, err error) {
+// findOwnCgroup returns the mount point of cgroup2, and the cgroup of this process.
+func (s system) findOwnCgroup() (mount, own string, err error) {
 	mounts, err := os.ReadFile(filepath.Join(s.proc, "self/mountinfo"))
 	if err != nil {
 		return "", "", err
@@ -221,8 +217,8 @@ func (s system) where() (mount, own string, err error) {
 	return "", "", errors.New("this process is not in a cgroup of version 2")
 }
 
-func (s system) base() (string, error) {
-	mount, own, err := s.where()
+func (s system) findBase() (string, error) {
+	mount, own, err := s.findOwnCgroup()
 	if err != nil {
 		return "", err
 	}
@@ -230,16 +226,15 @@ func (s system) base() (string, error) {
 		return filepath.Join(mount, "blixard"), nil
 	}
 	parent := filepath.Join(mount, filepath.Dir(own))
-	if parent != mount && delegated(parent) {
+	if parent != mount && isDelegated(parent) {
 		return parent, nil
 	}
 	return "", fmt.Errorf("the daemon can't create cgroups below its own (%s): set Delegate=yes and DelegateSubgroup=daemon in its systemd unit, or name another cgroup (serve --cgroup)", own)
 }
 
-// delegated says whether a service manager has left a cgroup to us, which it says by
-// an attribute. To own it is not enough: a session's slices are their user's, and the
-// user's service manager's to divide.
-func delegated(dir string) bool {
+// isDelegated reports whether a service manager has marked a cgroup as delegated. Ownership is not
+// enough: a user owns the slices of a session, but the service manager controls them.
+func isDelegated(dir string) bool {
 	for _, name := range []string{"trusted.delegate", "user.delegate"} {
 		b := make([]byte, 8)
 		if n, err := unix.Getxattr(dir, name, b); err == nil && string(b[:n]) == "1" {
@@ -254,60 +249,59 @@ func isCgroup(dir string) bool {
 	return unix.Statfs(dir, &st) == nil && st.Type == unix.CGROUP2_SUPER_MAGIC
 }
 
-// enable has a cgroup give a controller to its children.
-func enable(dir, controller string) error {
+// enableController enables a controller for the children of a cgroup.
+func enableController(dir, controller string) error {
 	if dir == "" {
 		return nil
 	}
-	if slices.Contains(words(filepath.Join(dir, "cgroup.subtree_control")), controller) {
+	if slices.Contains(readFields(filepath.Join(dir, "cgroup.subtree_control")), controller) {
 		return nil
 	}
-	if !slices.Contains(words(filepath.Join(dir, "cgroup.controllers")), controller) {
+	if !slices.Contains(readFields(filepath.Join(dir, "cgroup.controllers")), controller) {
 		return fmt.Errorf("%s does not have it (it may be mounted as version 1, or not enabled in the parent cgroup)", dir)
 	}
-	if err := write(dir, "cgroup.subtree_control", "+"+controller); err != nil {
+	if err := writeControl(dir, "cgroup.subtree_control", "+"+controller); err != nil {
 		return fmt.Errorf("%s can't enable it for its children: %w", dir, err)
 	}
 	return nil
 }
 
-func words(file string) []string {
+func readFields(file string) []string {
 	b, _ := os.ReadFile(file)
 	return strings.Fields(string(b))
 }
 
-func write(dir, file, text string) error {
+func writeControl(dir, file, text string) error {
 	return os.WriteFile(filepath.Join(dir, file), []byte(text), 0)
 }
 
-// Shims is the cgroup of the shims.
+// Shims returns the cgroup of the shims.
 func (t *Tree) Shims() string { return filepath.Join(t.own, "shims") }
 
-func (t *Tree) vm(uid string) string {
+func (t *Tree) vmDir(uid string) string {
 	h := sha256.Sum256([]byte(uid))
 	return filepath.Join(t.own, hex.EncodeToString(h[:])[:16])
 }
 
-// Prepare makes a VM's cgroup anew, with bounds as far as there are any, and gives
-// the path at which the shim makes that of this attempt. Nothing of the VM may be
-// alive.
+// Prepare recreates the cgroup of a VM that is not running, with the available limits. It returns
+// the path at which the shim creates the cgroup of this attempt.
 func (t *Tree) Prepare(uid, attempt string, l Limits) (string, error) {
 	if err := t.Remove(uid); err != nil {
 		return "", err
 	}
-	dir := t.vm(uid)
+	dir := t.vmDir(uid)
 	if err := mkdir(dir); err != nil {
 		return "", fmt.Errorf("create the VM's cgroup: %w", err)
 	}
 	for _, c := range t.Bounds {
-		if err := l.set(dir, c); err != nil {
+		if err := l.applyTo(dir, c); err != nil {
 			return "", errors.Join(fmt.Errorf("set the limits of the VM's cgroup: %w", err), os.Remove(dir))
 		}
 	}
 	return filepath.Join(dir, attempt), nil
 }
 
-func (l Limits) set(dir, controller string) error {
+func (l Limits) applyTo(dir, controller string) error {
 	number := func(n uint64) string {
 		if n == 0 {
 			return "max"
@@ -316,25 +310,24 @@ func (l Limits) set(dir, controller string) error {
 	}
 	switch controller {
 	case "memory":
-		// What is short of memory ends as a whole: half a VM is of no use.
-		return errors.Join(write(dir, "memory.max", number(l.MemoryBytes)), write(dir, "memory.oom.group", "1"))
+		// The OOM killer must end all processes of the VM together.
+		return errors.Join(writeControl(dir, "memory.max", number(l.MemoryBytes)), writeControl(dir, "memory.oom.group", "1"))
 	case "cpu":
 		const period = 100_000 // µs
 		most := "max"
 		if l.CPUs > 0 {
 			most = number(l.CPUs * period / 100)
 		}
-		return errors.Join(write(dir, "cpu.max", most+" "+strconv.Itoa(period)), write(dir, "cpu.weight", strconv.FormatUint(min(max(l.Weight, 1), 10000), 10)))
+		return errors.Join(writeControl(dir, "cpu.max", most+" "+strconv.Itoa(period)), writeControl(dir, "cpu.weight", strconv.FormatUint(min(max(l.Weight, 1), 10000), 10)))
 	case "pids":
-		return write(dir, "pids.max", number(l.Processes))
+		return writeControl(dir, "pids.max", number(l.Processes))
 	}
 	return nil
 }
 
-// Starved says that something of the VM's newest attempt was ended because it wanted
-// more memory than it may have.
+// Starved reports whether the OOM killer has ended a process of the VM's newest attempt.
 func (t *Tree) Starved(uid string) bool {
-	b, _ := os.ReadFile(filepath.Join(t.vm(uid), "memory.events"))
+	b, _ := os.ReadFile(filepath.Join(t.vmDir(uid), "memory.events"))
 	for line := range strings.Lines(string(b)) {
 		if n, ok := strings.CutPrefix(line, "oom_kill "); ok && strings.TrimSpace(n) != "0" {
 			return true
@@ -343,10 +336,10 @@ func (t *Tree) Starved(uid string) bool {
 	return false
 }
 
-// Remove removes a VM's cgroup. There may be none; nothing of the VM may be alive.
-func (t *Tree) Remove(uid string) error { return remove(t.vm(uid)) }
+// Remove removes the cgroup of a VM that is not running, if it exists.
+func (t *Tree) Remove(uid string) error { return removeWithChildren(t.vmDir(uid)) }
 
-func remove(dir string) error {
+func removeWithChildren(dir string) error {
 	below, err := os.ReadDir(dir)
 	if errors.Is(err, os.ErrNotExist) {
 		return nil
@@ -367,11 +360,11 @@ func rmdir(dir string) error {
 	return nil
 }
 
-// Sweep removes the cgroups that are of none of these VMs and in which nothing is.
+// Sweep removes the empty cgroups, except those of the given VMs.
 func (t *Tree) Sweep(uids []string) error {
 	known := map[string]bool{t.Shims(): true, filepath.Join(t.own, lockName): true}
 	for _, uid := range uids {
-		known[t.vm(uid)] = true
+		known[t.vmDir(uid)] = true
 	}
 	all, err := os.ReadDir(t.own)
 	if err != nil {
@@ -383,17 +376,17 @@ func (t *Tree) Sweep(uids []string) error {
 		if !e.IsDir() || known[dir] {
 			continue
 		}
-		if empty(dir) {
-			errs = append(errs, remove(dir))
+		if isEmpty(dir) {
+			errs = append(errs, removeWithChildren(dir))
 		}
 	}
 	return errors.Join(errs...)
 }
 
-// SweepOthers removes what daemons of other identities have left beside ours: those that
-// were killed, and of which nothing lives. One that runs holds its own.
+// SweepOthers removes the empty trees of daemons that were killed. A running daemon holds the lock
+// of its tree.
 func (t *Tree) SweepOthers(ctx context.Context) error {
-	all, err := filepath.Glob(filepath.Join(t.base, ours+"*"))
+	all, err := filepath.Glob(filepath.Join(t.base, namePrefix+"*"))
 	errs := []error{err}
 	for _, dir := range all {
 		if ctx.Err() != nil {
@@ -408,22 +401,22 @@ func (t *Tree) SweepOthers(ctx context.Context) error {
 
 func sweepOther(dir string) error {
 	held := filepath.Join(dir, lockName)
-	fd, err := lock(held, unix.LOCK_EX|unix.LOCK_NB)
+	fd, err := lockCgroup(held, unix.LOCK_EX|unix.LOCK_NB)
 	if errors.Is(err, unix.EWOULDBLOCK) || errors.Is(err, unix.ENOENT) {
-		return nil // it lives; or is of an older blixard, and nobody knows
+		return nil // the daemon runs, or is of a version without the lock
 	}
 	if err != nil {
 		return err
 	}
 	defer unix.Close(fd)
-	if !empty(dir) {
+	if !isEmpty(dir) {
 		return nil
 	}
 	below, err := os.ReadDir(dir)
 	errs := []error{err}
 	for _, e := range below {
 		if e.IsDir() && e.Name() != lockName {
-			errs = append(errs, remove(filepath.Join(dir, e.Name())))
+			errs = append(errs, removeWithChildren(filepath.Join(dir, e.Name())))
 		}
 	}
 	if err := errors.Join(append(errs, rmdir(held))...); err != nil {
@@ -433,27 +426,27 @@ func sweepOther(dir string) error {
 	return nil
 }
 
-// empty says that there is no process in a cgroup, nor below it.
-func empty(dir string) bool {
+// isEmpty reports whether a cgroup and its descendants have no processes.
+func isEmpty(dir string) bool {
 	events, _ := os.ReadFile(filepath.Join(dir, "cgroup.events"))
 	return bytes.Contains(events, []byte("populated 0\n"))
 }
 
-func (t *Tree) letGo() {
-	if t.held >= 0 {
-		unix.Close(t.held)
+func (t *Tree) releaseLock() {
+	if t.lockFD >= 0 {
+		unix.Close(t.lockFD)
 	}
-	t.held = -1
+	t.lockFD = -1
 }
 
-// Close removes what nothing is in: all of it, when no VM lives.
+// Close releases the lock, and removes the tree if it has no VMs.
 func (t *Tree) Close() {
-	defer t.letGo()
+	defer t.releaseLock()
 	all, _ := os.ReadDir(t.own)
 	if slices.ContainsFunc(all, func(e os.DirEntry) bool {
 		return e.IsDir() && e.Name() != lockName && e.Name() != filepath.Base(t.Shims())
 	}) {
-		return // there are VMs; the lock stays, by which others know what to sweep
+		return // VMs are left; other daemons need the lock directory to sweep the tree later
 	}
 	if unix.Rmdir(t.Shims()) == nil && unix.Rmdir(filepath.Join(t.own, lockName)) == nil && unix.Rmdir(t.own) == nil && t.made {
 		_ = unix.Rmdir(t.base) // other daemons may be in it

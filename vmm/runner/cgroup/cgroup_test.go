@@ -32,7 +32,7 @@ func TestWhereWeAre(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		base, err := system{dir}.base()
+		base, err := system{dir}.findBase()
 		if base != c.base || (err == nil) != (c.err == "") || err != nil && !strings.Contains(err.Error(), c.err) {
 			t.Errorf("%s: %q, %v", name, base, err)
 		}
@@ -57,17 +57,16 @@ func here(t *testing.T) *Tree {
 	return tree
 }
 
-// What a VM forks is in its cgroup, and is ended with it, whatever controllers there
-// are; nothing is left.
+// Children of a VM are in its cgroup and end with it, with any set of controllers.
 func TestTheLifeOfACgroup(t *testing.T) {
 	tree := here(t)
 	t.Logf("%s bounds %v; lacks: %v", tree.own, tree.Bounds, tree.Lacks)
-	if delegated(tree.own) {
+	if isDelegated(tree.own) {
 		t.Error("nobody has delegated it")
 	}
 	if err := unix.Setxattr(tree.own, "user.delegate", []byte("1"), 0); err != nil {
 		t.Logf("not tried: what is delegated: %v", err)
-	} else if !delegated(tree.own) {
+	} else if !isDelegated(tree.own) {
 		t.Error("it is delegated")
 	}
 	for _, attempt := range []string{"1.1.1", "1.1.2"} {
@@ -76,9 +75,9 @@ func TestTheLifeOfACgroup(t *testing.T) {
 			t.Fatal(err)
 		}
 		cmd := inside(t, leaf, "/bin/sh", "-c", "sleep 100 & setsid sleep 100 & wait")
-		for end := time.Now().Add(10 * time.Second); len(words(filepath.Join(leaf, "cgroup.procs"))) < 3; time.Sleep(time.Millisecond) {
+		for end := time.Now().Add(10 * time.Second); len(readFields(filepath.Join(leaf, "cgroup.procs"))) < 3; time.Sleep(time.Millisecond) {
 			if time.Now().After(end) {
-				t.Fatalf("what it forks is not with it: %q", words(filepath.Join(leaf, "cgroup.procs")))
+				t.Fatalf("what it forks is not with it: %q", readFields(filepath.Join(leaf, "cgroup.procs")))
 			}
 		}
 		if err := tree.Remove("vm"); err == nil {
@@ -87,11 +86,11 @@ func TestTheLifeOfACgroup(t *testing.T) {
 		if err := tree.Sweep(nil); err != nil {
 			t.Error(err)
 		}
-		if err := write(leaf, "cgroup.kill", "1"); err != nil {
+		if err := writeControl(leaf, "cgroup.kill", "1"); err != nil {
 			t.Fatal(err)
 		}
 		_ = cmd.Wait()
-		for end := time.Now().Add(10 * time.Second); len(words(filepath.Join(leaf, "cgroup.procs"))) > 0; time.Sleep(time.Millisecond) {
+		for end := time.Now().Add(10 * time.Second); len(readFields(filepath.Join(leaf, "cgroup.procs"))) > 0; time.Sleep(time.Millisecond) {
 			if time.Now().After(end) {
 				t.Fatal("what it has forked was not ended")
 			}
@@ -100,19 +99,19 @@ func TestTheLifeOfACgroup(t *testing.T) {
 	if err := tree.Sweep([]string{"vm"}); err != nil {
 		t.Error(err)
 	}
-	if _, err := os.Stat(tree.vm("vm")); err != nil {
+	if _, err := os.Stat(tree.vmDir("vm")); err != nil {
 		t.Errorf("a VM that is known: %v", err)
 	}
 	if err := tree.Sweep(nil); err != nil {
 		t.Error(err)
 	}
-	if _, err := os.Stat(tree.vm("vm")); err == nil {
+	if _, err := os.Stat(tree.vmDir("vm")); err == nil {
 		t.Error("the cgroup of a VM that is gone is left")
 	}
 }
 
-// What a daemon that was killed has left goes with the next one, whoever that is; not
-// what a daemon holds, nor anything that lives.
+// Any later daemon removes the tree of a killed one. Locked trees and those with processes are
+// kept.
 func TestWhatAKilledDaemonLeaves(t *testing.T) {
 	tree := here(t)
 	other := func(name string) *Tree {
@@ -130,13 +129,13 @@ func TestWhatAKilledDaemonLeaves(t *testing.T) {
 		return o
 	}
 	killed, lives, runs := other(" killed"), other(" lives"), other(" runs")
-	cmd := inside(t, filepath.Join(runs.vm("vm"), "1.1.1"), "/bin/sleep", "100")
-	killed.letGo()
-	runs.letGo()
+	cmd := inside(t, filepath.Join(runs.vmDir("vm"), "1.1.1"), "/bin/sleep", "100")
+	killed.releaseLock()
+	runs.releaseLock()
 	if err := tree.SweepOthers(t.Context()); err != nil {
 		t.Error(err)
 	}
-	for dir, stays := range map[string]bool{killed.own: false, lives.vm("vm"): true, runs.vm("vm"): true, tree.Shims(): true} {
+	for dir, stays := range map[string]bool{killed.own: false, lives.vmDir("vm"): true, runs.vmDir("vm"): true, tree.Shims(): true} {
 		if _, err := os.Stat(dir); (err == nil) != stays {
 			t.Errorf("%s stays: %t, want %t", dir, err == nil, stays)
 		}
@@ -158,7 +157,7 @@ func inside(t testing.TB, leaf string, argv ...string) *exec.Cmd {
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { _ = write(leaf, "cgroup.kill", "1"); _ = cmd.Wait() })
+	t.Cleanup(func() { _ = writeControl(leaf, "cgroup.kill", "1"); _ = cmd.Wait() })
 	return cmd
 }
 

@@ -38,7 +38,7 @@ func TestMain(m *testing.M) {
 		os.Exit(0)
 	case role == "fork":
 		var errs error
-		for range 32 { // traced, they stand still before they have cost anything
+		for range 32 { // traced processes stop before they use any resources
 			if _, err := syscall.ForkExec("/proc/self/exe", []string{"x"}, &syscall.ProcAttr{Sys: &syscall.SysProcAttr{Ptrace: true}}); err != nil {
 				errs = err
 			}
@@ -63,7 +63,7 @@ type ending struct {
 	text string
 }
 
-// bounds tries each of them, and says what came of it.
+// bounds exceeds each limit, and returns the results.
 func bounds() string {
 	var out strings.Builder
 	say := func(format string, args ...any) { fmt.Fprintf(&out, format+"\n", args...) }
@@ -87,8 +87,8 @@ func bounds() string {
 			return ending{code: -1}
 		}
 		_ = cmd.Wait()
-		_ = write(leaf, "cgroup.kill", "1")
-		for end := time.Now().Add(5 * time.Second); len(words(leaf+"/cgroup.procs")) > 0 && time.Now().Before(end); {
+		_ = writeControl(leaf, "cgroup.kill", "1")
+		for end := time.Now().Add(5 * time.Second); len(readFields(leaf+"/cgroup.procs")) > 0 && time.Now().Before(end); {
 			time.Sleep(time.Millisecond)
 		}
 		state := cmd.ProcessState

@@ -1,22 +1,19 @@
-// Package links makes the ends on this host of what VMs are plugged into: a tap
-// for each interface, and the bridges that the taps are plugged into.
+// Package links creates the host's side of VM networks: a tap for each interface, and the bridges
+// for the taps.
 //
 // # The model
 //
 //	guest ── hypervisor ── tap ── bridge ── the host, and what the operator plugs in
 //
-// A tap's name says whose it is: bt, five characters of the daemon, seven of the
-// VM's uid, and the interface's number. So nothing needs to be written down: what is
-// left behind by a crash at any step is found by its name, and is known to be ours
-// and of whom; what has another name is not ours, and is never touched.
+// The name of a tap identifies its owner: bt, five characters for the daemon, seven for the VM, and
+// the index of the interface. So links that a crash leaves behind are found without any records.
+// Links with other names are never changed.
 //
-// A bridge may be the operator's: one that is there is used as it is. One that we
-// make is marked by its alias, and is removed with the last tap that was plugged
-// into it. It comes into being under a name of ours, and gets the wanted one when it
-// is marked: one without the mark is never taken for ours, and none is left behind
-// without it.
+// An existing bridge of the operator is used unchanged. A bridge that this package creates is
+// marked by its alias, and is removed with its last tap. A new bridge has a temporary name until it
+// is marked, so that a crash can't leave an unmarked bridge with the final name.
 //
-// Daemons that share a machine share its bridges: a lock on a file orders them.
+// Daemons on one machine share its bridges, and use a lock for changes.
 package links
 
 import (
@@ -42,18 +39,18 @@ type Links struct {
 	host string // five characters
 }
 
-// New is for the daemon of an identity; dir is the same for all daemons of this
-// machine.
-func New(dir, identity string) *Links { return &Links{dir, short(5, "host", identity)} }
+// New returns the links of the daemon with an identity. dir must be the same for all daemons of
+// this machine.
+func New(dir, identity string) *Links { return &Links{dir, shortHash(5, "host", identity)} }
 
 // Plug is one interface of a VM.
 type Plug struct {
 	// Index of the interface, below 10.
 	Index int
-	// Bridge that it is plugged into; Address is the host's on it, with its length,
-	// when we make it.
+	// Bridge is the bridge to attach to. Address is the host's address with its prefix length, for
+	// a bridge that this package creates.
 	Bridge, Address string
-	// Receive and Send bound what the guest gets and what it sends.
+	// Receive and Send limit the traffic to and from the guest.
 	Receive, Send Rate
 }
 
@@ -62,12 +59,12 @@ const (
 	bridgePrefix = "bb"
 	funnelPrefix = "bf"
 	mark         = "blixard" // a bridge's alias
-	// MaxPlugs of one VM.
+	// MaxPlugs is the largest number of interfaces of a VM.
 	MaxPlugs = 10
 )
 
-// short is a short name for some words.
-func short(digits int, words ...string) string {
+// shortHash returns the first characters of a hash of some strings.
+func shortHash(digits int, words ...string) string {
 	h := sha256.New()
 	for _, w := range words {
 		fmt.Fprintf(h, "%d:%s", len(w), w)
@@ -75,36 +72,35 @@ func short(digits int, words ...string) string {
 	return strings.ToLower(base32.StdEncoding.EncodeToString(h.Sum(nil)))[:digits]
 }
 
-// Tap is the name of a VM's tap.
+// Tap returns the name of a VM's tap.
 func (l *Links) Tap(uid string, index int) string {
-	return fmt.Sprintf("%s%d", l.taps(uid), index)
+	return fmt.Sprintf("%s%d", l.tapNamePrefix(uid), index)
 }
 
-func (l *Links) taps(uid string) string { return tapPrefix + l.host + short(7, "vm", uid) }
+func (l *Links) tapNamePrefix(uid string) string { return tapPrefix + l.host + shortHash(7, "vm", uid) }
 
 // between is called between any two steps; tests end the process there.
 var between = func(string) {}
 
-// Plug makes all that a VM is plugged into. What an attempt before has left is
-// removed first: nothing of the VM may be alive. Its taps are for owner to open, or
-// for us when that is nil.
+// Plug creates the taps and bridges of a VM that is not running, after removing those of an earlier
+// start. The taps belong to owner, or to the daemon if owner is nil.
 func (l *Links) Plug(uid string, plugs []Plug, owner *shim.User) error {
-	return l.locked(func() error {
-		if err := l.unplug(uid); err != nil {
+	return l.withLock(func() error {
+		if err := l.removeTaps(uid); err != nil {
 			return err
 		}
 		for _, p := range plugs {
 			between("bridge")
-			b, err := l.bridge(p)
+			b, err := l.ensureBridge(p)
 			if err != nil {
 				return fmt.Errorf("bridge %s: %w", p.Bridge, err)
 			}
 			between("tap")
 			name := l.Tap(uid, p.Index)
-			if err := l.tap(name, uid, b, owner); err != nil {
+			if err := l.createTap(name, uid, b, owner); err != nil {
 				return fmt.Errorf("tap %s: %w", name, err)
 			}
-			if err := bound(name, uid, p); err != nil {
+			if err := limitTap(name, uid, p); err != nil {
 				return fmt.Errorf("limit the traffic of tap %s: %w", name, err)
 			}
 		}
@@ -112,24 +108,23 @@ func (l *Links) Plug(uid string, plugs []Plug, owner *shim.User) error {
 	})
 }
 
-// Unplug removes all that a VM was plugged into. There may be nothing.
+// Unplug removes the taps of a VM, if it has any, and the bridges that become unused.
 func (l *Links) Unplug(uid string) error {
 	if _, err := os.Stat(l.lockFile()); errors.Is(err, os.ErrNotExist) {
-		return nil // nothing was ever plugged in here
+		return nil // no link was ever created
 	}
-	return l.locked(func() error { return l.unplug(uid) })
+	return l.withLock(func() error { return l.removeTaps(uid) })
 }
 
-// Sweep removes the taps of this daemon that are of none of these VMs, and our
-// bridges that nothing is plugged into.
+// Sweep removes the unused bridges, and the taps of this daemon except those of the given VMs.
 func (l *Links) Sweep(uids []string) error {
 	if _, err := os.Stat(l.lockFile()); errors.Is(err, os.ErrNotExist) {
 		return nil
 	}
-	return l.locked(func() error {
+	return l.withLock(func() error {
 		known := map[string]bool{}
 		for _, uid := range uids {
-			known[l.taps(uid)] = true
+			known[l.tapNamePrefix(uid)] = true
 		}
 		all, err := netlink.LinkList()
 		if err != nil {
@@ -142,19 +137,19 @@ func (l *Links) Sweep(uids []string) error {
 				errs = append(errs, netlink.LinkDel(link))
 			}
 		}
-		return errors.Join(append(errs, l.tidy())...)
+		return errors.Join(append(errs, l.removeUnusedBridges())...)
 	})
 }
 
-// Able says whether this host can be plugged into anything: by doing it.
+// Able returns an error unless the daemon can create a tap and a bridge.
 func (l *Links) Able() error {
 	uid := "able"
-	return l.locked(func() error {
-		if err := l.tap(l.Tap(uid, 0), uid, nil, nil); err != nil {
+	return l.withLock(func() error {
+		if err := l.createTap(l.Tap(uid, 0), uid, nil, nil); err != nil {
 			return fmt.Errorf("create a tap: %w", err)
 		}
-		err := l.unplug(uid)
-		b := &netlink.Bridge{LinkAttrs: netlink.LinkAttrs{Name: l.fresh()}}
+		err := l.removeTaps(uid)
+		b := &netlink.Bridge{LinkAttrs: netlink.LinkAttrs{Name: l.temporaryBridgeName()}}
 		if e := netlink.LinkAdd(b); e != nil {
 			return fmt.Errorf("create a bridge: %w", e)
 		}
@@ -162,15 +157,15 @@ func (l *Links) Able() error {
 	})
 }
 
-// Subnets are the ranges of IPv4 addresses of which this host has one, but for its
-// loopback and the bridges that we made.
+// Subnets returns the IPv4 ranges of this host, except those of loopback and of the bridges that
+// this package created.
 func Subnets() (list []string, err error) {
 	all, err := netlink.LinkList()
 	if err != nil {
 		return nil, err
 	}
 	for _, link := range all {
-		if link.Attrs().Flags&net.FlagLoopback != 0 || ours(link) {
+		if link.Attrs().Flags&net.FlagLoopback != 0 || isMarked(link) {
 			continue
 		}
 		addrs, err := netlink.AddrList(link, netlink.FAMILY_V4)
@@ -186,7 +181,7 @@ func Subnets() (list []string, err error) {
 	return slices.Compact(list), nil
 }
 
-// Traffic is what the guest of a VM has received and sent by its taps, so many.
+// Traffic returns the bytes that a guest has received and sent. taps is the number of its taps.
 func (l *Links) Traffic(uid string, taps int) (received, sent uint64) {
 	for i := 0; i < MaxPlugs && taps > 0; i++ {
 		link, err := netlink.LinkByName(l.Tap(uid, i))
@@ -201,14 +196,14 @@ func (l *Links) Traffic(uid string, taps int) (received, sent uint64) {
 	return received, sent
 }
 
-// fresh is the name under which a bridge of this daemon comes into being.
-func (l *Links) fresh() string { return bridgePrefix + l.host + "new" }
+// temporaryBridgeName returns the name of a new bridge until it is marked.
+func (l *Links) temporaryBridgeName() string { return bridgePrefix + l.host + "new" }
 
 func (l *Links) lockFile() string { return filepath.Join(l.dir, "links.lock") }
 
-// locked keeps the daemons apart that share this network, wherever their directories
-// are: by the network namespace itself, and by a file for those of before.
-func (l *Links) locked(do func() error) error {
+// withLock runs do under a lock on the network namespace, which excludes daemons with any directory.
+// Older versions lock only the file.
+func (l *Links) withLock(do func() error) error {
 	if err := os.MkdirAll(l.dir, 0o700); err != nil {
 		return err
 	}
@@ -230,15 +225,15 @@ func (l *Links) locked(do func() error) error {
 	return do()
 }
 
-// bridge is the one that is wanted: the one that is there, or one of ours.
-func (l *Links) bridge(p Plug) (netlink.Link, error) {
+// ensureBridge returns the bridge of p, and creates it if necessary.
+func (l *Links) ensureBridge(p Plug) (netlink.Link, error) {
 	link, err := netlink.LinkByName(p.Bridge)
 	if err == nil {
 		if link.Type() != "bridge" {
 			return nil, fmt.Errorf("it exists, and is not a bridge (%s): use another name for the network's bridge", link.Type())
 		}
-		if ours(link) {
-			if err := address(link, p.Address); err != nil {
+		if isMarked(link) {
+			if err := addAddress(link, p.Address); err != nil {
 				return nil, err
 			}
 		}
@@ -247,13 +242,13 @@ func (l *Links) bridge(p Plug) (netlink.Link, error) {
 	if !errors.As(err, new(netlink.LinkNotFoundError)) {
 		return nil, err
 	}
-	if err := l.abandoned(); err != nil {
+	if err := l.removeTemporaryBridge(); err != nil {
 		return nil, err
 	}
 	// A bridge without a hardware address of its own takes a port's, and loses it
 	// with the port.
 	h := sha256.Sum256([]byte(p.Bridge + l.host))
-	attrs := netlink.LinkAttrs{Name: l.fresh(), HardwareAddr: net.HardwareAddr{2, h[0], h[1], h[2], h[3], h[4]}}
+	attrs := netlink.LinkAttrs{Name: l.temporaryBridgeName(), HardwareAddr: net.HardwareAddr{2, h[0], h[1], h[2], h[3], h[4]}}
 	link = &netlink.Bridge{LinkAttrs: attrs}
 	if err := netlink.LinkAdd(link); err != nil {
 		return nil, err
@@ -261,7 +256,7 @@ func (l *Links) bridge(p Plug) (netlink.Link, error) {
 	for _, step := range []func() error{
 		func() error { return netlink.LinkSetAlias(link, mark) },
 		func() error { return netlink.LinkSetName(link, p.Bridge) },
-		func() error { return address(link, p.Address) },
+		func() error { return addAddress(link, p.Address) },
 		func() error { return netlink.LinkSetUp(link) },
 	} {
 		between("bridge step")
@@ -272,11 +267,11 @@ func (l *Links) bridge(p Plug) (netlink.Link, error) {
 	return link, nil
 }
 
-func ours(link netlink.Link) bool { return link.Attrs().Alias == mark }
+func isMarked(link netlink.Link) bool { return link.Attrs().Alias == mark }
 
-// address gives the host its own on a bridge that we made; two networks may share
-// one.
-func address(link netlink.Link, text string) error {
+// addAddress adds the host's address to a bridge that this package created. Two networks may share a
+// bridge.
+func addAddress(link netlink.Link, text string) error {
 	a, err := netlink.ParseAddr(text)
 	if err != nil {
 		return err
@@ -300,8 +295,8 @@ func address(link netlink.Link, text string) error {
 	return nil
 }
 
-// tap makes a tap that stays when nobody has it open.
-func (l *Links) tap(name, uid string, bridge netlink.Link, owner *shim.User) error {
+// createTap creates a persistent tap.
+func (l *Links) createTap(name, uid string, bridge netlink.Link, owner *shim.User) error {
 	t := &netlink.Tuntap{
 		LinkAttrs: netlink.LinkAttrs{Name: name}, Mode: netlink.TUNTAP_MODE_TAP,
 		Flags: netlink.TUNTAP_NO_PI | netlink.TUNTAP_VNET_HDR,
@@ -327,8 +322,8 @@ func (l *Links) tap(name, uid string, bridge netlink.Link, owner *shim.User) err
 	return netlink.LinkSetUp(t)
 }
 
-// unplug removes a VM's taps, and the bridges that are of no use any more.
-func (l *Links) unplug(uid string) error {
+// removeTaps removes the taps of a VM, and the bridges that become unused.
+func (l *Links) removeTaps(uid string) error {
 	removed := false
 	for i := range 2 * MaxPlugs {
 		name := l.Tap(uid, i/2)
@@ -354,11 +349,11 @@ func (l *Links) unplug(uid string) error {
 	if !removed {
 		return nil
 	}
-	return l.tidy()
+	return l.removeUnusedBridges()
 }
 
-// tidy removes our bridges that nothing is plugged into.
-func (l *Links) tidy() error {
+// removeUnusedBridges removes the marked bridges that have no ports.
+func (l *Links) removeUnusedBridges() error {
 	all, err := netlink.LinkList()
 	if err != nil {
 		return err
@@ -367,18 +362,18 @@ func (l *Links) tidy() error {
 	for _, link := range all {
 		used[link.Attrs().MasterIndex] = true
 	}
-	errs := []error{l.abandoned()}
+	errs := []error{l.removeTemporaryBridge()}
 	for _, link := range all {
-		if link.Type() == "bridge" && ours(link) && !used[link.Attrs().Index] && link.Attrs().Name != l.fresh() {
+		if link.Type() == "bridge" && isMarked(link) && !used[link.Attrs().Index] && link.Attrs().Name != l.temporaryBridgeName() {
 			errs = append(errs, netlink.LinkDel(link))
 		}
 	}
 	return errors.Join(errs...)
 }
 
-// abandoned removes a bridge of this daemon that did not come to its name.
-func (l *Links) abandoned() error {
-	link, err := netlink.LinkByName(l.fresh())
+// removeTemporaryBridge removes a bridge that a crash has left with its temporary name.
+func (l *Links) removeTemporaryBridge() error {
+	link, err := netlink.LinkByName(l.temporaryBridgeName())
 	if errors.As(err, new(netlink.LinkNotFoundError)) {
 		return nil
 	}

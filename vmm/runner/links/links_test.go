@@ -89,7 +89,7 @@ func TestPlug(t *testing.T) {
 	namespace(t)
 	l := New(t.TempDir(), "me")
 	expect(t, "at first")
-	for range 2 { // what is there already is made anew
+	for range 2 { // existing links are created again
 		if err := l.Plug("1-1", twoPlugs, nil); err != nil {
 			t.Fatal(err)
 		}
@@ -125,7 +125,7 @@ func TestPlug(t *testing.T) {
 	expect(t, "all unplugged")
 }
 
-// What is not ours stays as it is.
+// Links of other programs are not changed.
 func TestOthersAreLeftAlone(t *testing.T) {
 	namespace(t)
 	dir := t.TempDir()
@@ -233,8 +233,8 @@ func TestKilledBetweenAnyTwoSteps(t *testing.T) {
 func TestOneAtATime(t *testing.T) {
 	a, b := New(t.TempDir(), "a"), New(t.TempDir(), "b")
 	inside := make(chan error, 1)
-	err := a.locked(func() error {
-		go func() { inside <- b.locked(func() error { return nil }) }()
+	err := a.withLock(func() error {
+		go func() { inside <- b.withLock(func() error { return nil }) }()
 		select {
 		case err := <-inside:
 			t.Errorf("two are in there at once (%v)", err)

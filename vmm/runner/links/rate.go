@@ -9,27 +9,24 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// What a guest gets is what its tap sends, and waits there in a token bucket (tbf). A
-// tap has no queue for what comes from it, so what a guest sends is led through an
-// ifb, its funnel, which has, and which gives it back to the tap's bridge:
+// Traffic to a guest waits in a token bucket (tbf) of its tap. A tap has no queue for the other
+// direction. So traffic from the guest passes an ifb device, the funnel, which has one:
 //
 //	guest ◄── tap ◄── tbf ◄── bridge
 //	guest ──► tap ──► funnel ──► tbf ──► bridge
 //
-// It is done by the host's kernel, outside of the hypervisor, and for all of them
-// alike: a guest that has broken into its own cannot lift it.
+// The host's kernel enforces the limits, so a guest that controls its hypervisor can't lift them.
 
-// Rate is how much may pass; the zero value: all.
+// Rate is a bandwidth limit. The zero value means no limit.
 type Rate struct{ BytesPerSecond, BurstBytes uint64 }
 
 const (
-	leastBurst = 64 << 10 // what a guest hands over at once (GSO)
-	// patience of a packet in the queue, as a part of a second.
+	leastBurst = 64 << 10 // the largest packet of a guest (GSO)
+	// A packet waits in the queue for at most 1/patience seconds.
 	patience = 10
 )
 
-// funnelOf is the name of a tap's funnel, and tapOf that of the tap that a tap or a
-// funnel is; "" of other links.
+// funnelOf returns the name of a tap's funnel.
 func funnelOf(tap string) string { return funnelPrefix + strings.TrimPrefix(tap, tapPrefix) }
 
 func tapOf(link netlink.Link) string {
@@ -43,15 +40,15 @@ func tapOf(link netlink.Link) string {
 	return ""
 }
 
-// bound sets what may pass a tap.
-func bound(name, uid string, p Plug) error {
+// limitTap applies the limits of p to a tap.
+func limitTap(name, uid string, p Plug) error {
 	tap, err := netlink.LinkByName(name)
 	if err != nil {
 		return err
 	}
 	if p.Receive.BytesPerSecond > 0 {
 		between("receive")
-		if err := shape(tap, p.Receive); err != nil {
+		if err := addTokenBucket(tap, p.Receive); err != nil {
 			return fmt.Errorf("traffic to the VM: %w", err)
 		}
 	}
@@ -67,7 +64,7 @@ func bound(name, uid string, p Plug) error {
 	root, in := netlink.MakeHandle(1, 0), netlink.MakeHandle(0xffff, 0)
 	for _, step := range []func() error{
 		func() error { return netlink.LinkSetAlias(funnel, mark+" "+uid) },
-		func() error { return shape(funnel, p.Send) },
+		func() error { return addTokenBucket(funnel, p.Send) },
 		func() error { return netlink.LinkSetUp(funnel) },
 		func() error {
 			return netlink.QdiscAdd(&netlink.Ingress{QdiscAttrs: netlink.QdiscAttrs{LinkIndex: tap.Attrs().Index, Handle: in, Parent: netlink.HANDLE_INGRESS}})
@@ -87,8 +84,8 @@ func bound(name, uid string, p Plug) error {
 	return nil
 }
 
-// shape has what a link sends wait for tokens.
-func shape(link netlink.Link, r Rate) error {
+// addTokenBucket limits the outgoing traffic of a link.
+func addTokenBucket(link netlink.Link, r Rate) error {
 	burst := r.BurstBytes
 	if burst == 0 {
 		burst = max(r.BytesPerSecond/20, leastBurst)

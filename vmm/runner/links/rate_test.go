@@ -68,8 +68,8 @@ func openTap(t *testing.T, name string) int {
 
 const vnetHeader = 10
 
-// send sends frames, in even steps and many more than the bounds let through, and
-// counts the bytes that come out at the other end meanwhile.
+// send sends frames at an even rate, far above the limit. It returns the bytes that arrive in that
+// time.
 func send(t *testing.T, from, to int, d float64) (bytes int) {
 	t.Helper()
 	frame := make([]byte, vnetHeader+1400)

@@ -8,31 +8,30 @@ import (
 
 // # How a guest moves
 //
-// The source is told where to send the guest, and goes on running it meanwhile.
-// When little is left it stops the guest and stands at the door:
+// The source sends the memory while the guest runs. When little is left, the source pauses the
+// guest and waits:
 //
 //	source   setup ► active ► pre-switchover ──continue──► device ► completed
 //	                    └────────────┴──────cancel, or a failure──► the guest runs again, by itself
 //	target   (inmigrate) ──────────────────────────────────────────► loaded, and paused
 //
-// Up to "completed" QEMU lets the guest run again at the source by itself, whatever
-// goes wrong, and also when it has been told to continue. From "completed" on it
-// never does, unless somebody says cont: it must not be said. The source says
-// "completed" only when the target has acknowledged that all of it is loaded
+// Before "completed", QEMU resumes the guest at the source after any failure, even after
+// migrate-continue. The source reports "completed" only when the target has acknowledged everything
 // (the return path).
 //
-// A target that is told to cont before it has all of the guest remembers that, and
-// lets the guest run as soon as it has: that must not be said either.
+// The command cont could create a second copy in two cases, so callers must not send it then. After
+// "completed", cont resumes the guest at the source. A target that is still loading remembers cont,
+// and runs the guest as soon as it is loaded.
 
-// Migration is how far a move is.
+// Migration is the progress of a move.
 type Migration struct {
-	// Status is QEMU's word; "" when there was none.
+	// Status is empty if no move was started.
 	Status string `json:"status"`
-	// Desc is why it failed.
+	// Desc is the reason for a failure.
 	Desc string `json:"error-desc"`
 	// Downtime in milliseconds: from when the guest was stopped until all was sent.
 	Downtime int64 `json:"downtime"`
-	// ExpectedDowntime is what it would be now.
+	// ExpectedDowntime is QEMU's estimate of Downtime.
 	ExpectedDowntime int64 `json:"expected-downtime"`
 	RAM              struct {
 		Transferred uint64 `json:"transferred"`
@@ -42,7 +41,7 @@ type Migration struct {
 	} `json:"ram"`
 }
 
-// What Status says.
+// Values of Migration.Status.
 const (
 	MigrationCompleted = "completed"
 	MigrationFailed    = "failed"
@@ -50,15 +49,15 @@ const (
 	PreSwitchover      = "pre-switchover"
 )
 
-// Over says that nothing more comes of it by itself.
+// Over reports whether the move has ended, or was never started.
 func (m Migration) Over() bool {
 	return m.Status == "" || m.Status == "none" || m.Status == MigrationCompleted || m.Status == MigrationFailed || m.Status == MigrationCancelled
 }
 
-// Limits are what a move may take.
+// Limits configures a move.
 type Limits struct {
-	// Bandwidth in bytes a second, and Downtime in milliseconds that is aimed at.
-	// 0: QEMU's own.
+	// Bandwidth is in bytes per second, and Downtime is a target in milliseconds. 0: QEMU's
+	// default.
 	Bandwidth, Downtime uint64
 }
 
@@ -75,7 +74,7 @@ func (c *Client) SendTo(ctx context.Context, socket string, l Limits) error {
 	if err := c.Execute(ctx, "migrate-set-capabilities", map[string]any{"capabilities": caps}, nil); err != nil {
 		return err
 	}
-	limits := map[string]any{"max-bandwidth": cmp.Or(l.Bandwidth, defaultBandwidth)} // SaveTo has left another
+	limits := map[string]any{"max-bandwidth": cmp.Or(l.Bandwidth, defaultBandwidth)} // SaveTo may have changed it
 
 	if l.Downtime > 0 {
 		limits["downtime-limit"] = l.Downtime
@@ -86,12 +85,11 @@ func (c *Client) SendTo(ctx context.Context, socket string, l Limits) error {
 	return c.Execute(ctx, "migrate", map[string]any{"uri": "unix:" + socket}, nil)
 }
 
-// defaultBandwidth is QEMU's own, bytes a second.
+// defaultBandwidth is QEMU's default, in bytes per second.
 const defaultBandwidth = 128 << 20
 
-// SaveTo sends a guest that stands still to a unix socket, as fast as that takes it:
-// nobody runs meanwhile whom that could disturb. What a move has set of this process
-// is undone.
+// SaveTo sends a paused guest to a unix socket, without a bandwidth limit. It resets the
+// capabilities that SendTo sets.
 func (c *Client) SaveTo(ctx context.Context, socket string) error {
 	caps := []capability{{"pause-before-switchover", false}, {"return-path", false}, {"auto-converge", false}}
 	if err := c.Execute(ctx, "migrate-set-capabilities", map[string]any{"capabilities": caps}, nil); err != nil {
@@ -113,30 +111,29 @@ func (c *Client) ReceiveAt(ctx context.Context, socket string) error {
 	return c.Execute(ctx, "migrate-incoming", map[string]any{"uri": "unix:" + socket}, nil)
 }
 
-// Migration asks how far it is.
+// Migration returns the progress of the move.
 func (c *Client) Migration(ctx context.Context) (Migration, error) {
 	var m Migration
 	err := c.Execute(ctx, "query-migrate", nil, &m)
 	return m, err
 }
 
-// HandOver has a source that stands at PreSwitchover send the rest.
+// HandOver lets a source in PreSwitchover send the rest.
 func (c *Client) HandOver(ctx context.Context) error {
 	return c.Execute(ctx, "migrate-continue", map[string]any{"state": PreSwitchover}, nil)
 }
 
-// CancelMigration ends a move, if it is still to be ended: what became of it, see
-// Migration.
+// CancelMigration cancels a move, unless it is too late. Migration returns the result.
 func (c *Client) CancelMigration(ctx context.Context) error {
 	return c.Execute(ctx, "migrate_cancel", nil, nil)
 }
 
-// Announce has the guest's interfaces tell the switches where they are now.
+// Announce sends packets from the guest's interfaces, so that switches learn their new port.
 func (c *Client) Announce(ctx context.Context) error {
 	return c.Execute(ctx, "announce-self", map[string]any{"initial": 50, "max": 550, "rounds": 5, "step": 100}, nil)
 }
 
-// Version is QEMU's own, with its packager's: equal ones are the same machine.
+// Version returns the version of QEMU and of its package. Equal versions emulate the same machine.
 func (c *Client) Version(ctx context.Context) (string, error) {
 	var v struct {
 		Package string `json:"package"`

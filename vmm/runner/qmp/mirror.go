@@ -15,17 +15,17 @@ import (
 //	         the guest is stopped; the job is ended, which has the
 //	         rest written, and flushed                                (Settle)
 //
-// A mirror that fails disturbs nobody: the guest writes to its own disk first. What
-// is left of one, failed or not, stands until Unmirror.
+// A failed mirror does not affect the guest, which writes to its own disk first. Jobs and block
+// nodes remain until Unmirror.
 
 const mirrorPrefix = "move-"
 
-// MirrorState is how far a mirror is.
+// MirrorState is the progress of a mirror.
 type MirrorState struct {
 	Drive string
-	// Ready: it is in step, but for what was written a moment ago.
+	// Ready means that the target has all data except the newest writes.
 	Ready bool
-	// Over: it has ended; Error says why, when that was not asked for.
+	// Over means that the job has ended. Error is set if it failed.
 	Over  bool
 	Error string
 	// Done of Total bytes; Total grows when the guest writes again.
@@ -43,11 +43,11 @@ type job struct {
 // Export lets one client of a unix socket write a drive's disk. The guest must not
 // run yet.
 func (c *Client) Export(ctx context.Context, socket, drive string) error {
-	node, err := c.node(ctx, drive)
+	node, err := c.blockNode(ctx, drive)
 	if err != nil {
 		return err
 	}
-	exports, err := c.exports(ctx)
+	exports, err := c.listExports(ctx)
 	if err != nil {
 		return err
 	}
@@ -68,7 +68,7 @@ func (c *Client) Export(ctx context.Context, socket, drive string) error {
 	}, nil)
 }
 
-// Unexport takes all disks back: nobody but the guest can write them then.
+// Unexport removes all exports. Afterwards, only the guest can write to the disks.
 func (c *Client) Unexport(ctx context.Context) error {
 	err := c.Execute(ctx, "nbd-server-stop", nil, nil)
 	if err != nil && strings.Contains(err.Error(), "not running") {
@@ -76,10 +76,10 @@ func (c *Client) Unexport(ctx context.Context) error {
 	}
 	for err == nil {
 		var left []string
-		if left, err = c.exports(ctx); err != nil || len(left) == 0 {
+		if left, err = c.listExports(ctx); err != nil || len(left) == 0 {
 			return err
 		}
-		select { // a client is being let go
+		select { // a client is being disconnected
 		case <-ctx.Done():
 			return fmt.Errorf("QEMU still accepts writes to %v: %w", left, ctx.Err())
 		case <-time.After(20 * time.Millisecond):
@@ -88,7 +88,7 @@ func (c *Client) Unexport(ctx context.Context) error {
 	return err
 }
 
-func (c *Client) exports(ctx context.Context) (ids []string, err error) {
+func (c *Client) listExports(ctx context.Context) (ids []string, err error) {
 	var all []struct {
 		ID string `json:"id"`
 	}
@@ -99,8 +99,8 @@ func (c *Client) exports(ctx context.Context) (ids []string, err error) {
 	return ids, err
 }
 
-// node is the block node of a drive.
-func (c *Client) node(ctx context.Context, drive string) (string, error) {
+// blockNode returns the block node of a drive.
+func (c *Client) blockNode(ctx context.Context, drive string) (string, error) {
 	var all []struct {
 		Device   string `json:"device"`
 		Inserted struct {
@@ -133,7 +133,7 @@ func (c *Client) Mirror(ctx context.Context, socket, drive string) error {
 	}, nil)
 }
 
-// Mirrors says how far the mirrors are.
+// Mirrors returns the progress of all mirrors.
 func (c *Client) Mirrors(ctx context.Context) (list []MirrorState, err error) {
 	var jobs []job
 	if err := c.Execute(ctx, "query-jobs", nil, &jobs); err != nil {
@@ -150,11 +150,11 @@ func (c *Client) Mirrors(ctx context.Context) (list []MirrorState, err error) {
 	return list, nil
 }
 
-// Settle ends the mirrors of a guest that is stopped: when it returns nil, each of
-// these drives' targets has every write, on its disk.
+// Settle completes the mirrors of a paused guest. Without an error, the targets have stored every
+// write.
 func (c *Client) Settle(ctx context.Context, drives []string) error {
 	for _, drive := range drives {
-		// Not forced: of a mirror that is ready it means to bring it to its end.
+		// Without force, cancelling a ready mirror completes it.
 		if err := c.Execute(ctx, "block-job-cancel", map[string]any{"device": mirrorPrefix + drive}, nil); err != nil {
 			return err
 		}
@@ -187,7 +187,7 @@ func (c *Client) Settle(ctx context.Context, drives []string) error {
 	}
 }
 
-// Unmirror ends all mirrors, whatever they do, and forgets them.
+// Unmirror cancels all mirrors in any state, and removes their jobs and block nodes.
 func (c *Client) Unmirror(ctx context.Context) error {
 	for {
 		states, err := c.Mirrors(ctx)
@@ -205,7 +205,7 @@ func (c *Client) Unmirror(ctx context.Context) error {
 			}
 			if err := c.Execute(ctx, name, args, nil); err != nil && ctx.Err() != nil {
 				return err
-			} // else it may just have ended: it is looked at again
+			} // after another error, the job may just have ended: the next round checks it
 		}
 		select {
 		case <-ctx.Done():

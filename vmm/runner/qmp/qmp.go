@@ -1,21 +1,17 @@
-// Package qmp is a small client of QEMU's machine protocol: what a manager of
-// microVMs needs of it, and no more.
+// Package qmp is a small client of the QEMU Machine Protocol.
 //
 // # The model
 //
-// QEMU greets, we answer with qmp_capabilities, and from then on the two talk in
-// JSON, one object a line: a command has an id and one answer with that id, and
-// events come in between at any time.
+// QEMU sends a greeting, and the client responds with qmp_capabilities. Each message is one line of
+// JSON. A command and its response have the same id, and events can arrive at any time.
 //
 //	qemu  -> {"QMP":{...}}
 //	us    -> {"execute":"qmp_capabilities","id":1}
 //	qemu  -> {"return":{},"id":1}
 //	qemu  -> {"event":"SHUTDOWN","data":{"guest":true,"reason":"guest-shutdown"}}
 //
-// QEMU serves one client at a time; a second one is not greeted until the first
-// has gone. Nothing here trusts QEMU to answer: every call ends with its
-// context, a line has a bounded length, and a connection whose other side
-// stands still holds up nobody but who called it.
+// QEMU serves one client at a time, and greets the next one when the first has disconnected. QEMU
+// is not trusted: every call ends with its context, and lines have a maximum length.
 package qmp
 
 import (
@@ -30,9 +26,9 @@ import (
 )
 
 var (
-	// ErrClosed says that the connection ended before the answer came.
+	// ErrClosed means that the connection ended before the response.
 	ErrClosed = errors.New("QMP connection closed")
-	// ErrProtocol says that the other side does not speak QMP.
+	// ErrProtocol means that a message is not valid QMP.
 	ErrProtocol = errors.New("not QMP")
 )
 
@@ -65,7 +61,7 @@ type Client struct {
 	event func(Event)
 
 	mu      sync.Mutex // also orders the writes
-	last    uint64
+	lastID  uint64
 	waiting map[uint64]chan message
 	gone    chan struct{}
 }
@@ -85,7 +81,7 @@ type command struct {
 	ID        uint64 `json:"id"`
 }
 
-// Dial connects to the socket, and talks there.
+// Dial connects to a unix socket, and calls Talk.
 func Dial(ctx context.Context, path string, event func(Event)) (*Client, error) {
 	conn, err := (&net.Dialer{}).DialContext(ctx, "unix", path)
 	if err != nil {
@@ -94,14 +90,13 @@ func Dial(ctx context.Context, path string, event func(Event)) (*Client, error) 
 	return Talk(ctx, conn, event)
 }
 
-// Talk begins on a connection, which is the client's from then on, and is done when
-// QEMU has taken our greeting. Events are handed to event, one after the other, from a
-// goroutine of the client's; event must not wait for the client.
+// Talk takes ownership of a connection, and returns after the handshake. A goroutine calls event
+// for each event, in order. event must not wait for the client.
 func Talk(ctx context.Context, conn net.Conn, event func(Event)) (*Client, error) {
 	c := &Client{conn: conn, event: event, waiting: map[uint64]chan message{}, gone: make(chan struct{})}
 	in := bufio.NewReaderSize(conn, maxLine)
 	stop := context.AfterFunc(ctx, func() { conn.SetReadDeadline(time.Unix(1, 0)) })
-	m, err := read(in)
+	m, err := readMessage(in)
 	if !stop() {
 		err = ctx.Err()
 	}
@@ -112,7 +107,7 @@ func Talk(ctx context.Context, conn net.Conn, event func(Event)) (*Client, error
 		conn.Close()
 		return nil, fmt.Errorf("QEMU's greeting: %w", err)
 	}
-	go c.listen(in)
+	go c.readLoop(in)
 	if err := c.Execute(ctx, "qmp_capabilities", nil, nil); err != nil {
 		c.Close()
 		return nil, err
@@ -120,7 +115,7 @@ func Talk(ctx context.Context, conn net.Conn, event func(Event)) (*Client, error
 	return c, nil
 }
 
-func read(in *bufio.Reader) (m message, err error) {
+func readMessage(in *bufio.Reader) (m message, err error) {
 	line, err := in.ReadSlice('\n')
 	if err != nil {
 		return m, err
@@ -131,11 +126,11 @@ func read(in *bufio.Reader) (m message, err error) {
 	return m, nil
 }
 
-func (c *Client) listen(in *bufio.Reader) {
+func (c *Client) readLoop(in *bufio.Reader) {
 	defer close(c.gone)
 	defer c.conn.Close()
 	for {
-		m, err := read(in)
+		m, err := readMessage(in)
 		if err != nil {
 			return
 		}
@@ -158,7 +153,7 @@ func (c *Client) listen(in *bufio.Reader) {
 // Execute runs one command and reads its answer into result, if that is not nil.
 func (c *Client) Execute(ctx context.Context, name string, arguments, result any) error {
 	answer := make(chan message, 1)
-	id, err := c.send(ctx, name, arguments, answer)
+	id, err := c.sendCommand(ctx, name, arguments, answer)
 	defer func() {
 		c.mu.Lock()
 		delete(c.waiting, id)
@@ -171,39 +166,39 @@ func (c *Client) Execute(ctx context.Context, name string, arguments, result any
 	case <-ctx.Done():
 		return fmt.Errorf("%s: QEMU does not respond: %w", name, ctx.Err())
 	case m := <-answer:
-		return finish(name, m, result)
+		return decodeResponse(name, m, result)
 	case <-c.gone:
 		select {
-		case m := <-answer: // its last words
-			return finish(name, m, result)
+		case m := <-answer: // the response arrived just before the end
+			return decodeResponse(name, m, result)
 		default:
 			return fmt.Errorf("%s: %w", name, ErrClosed)
 		}
 	}
 }
 
-func (c *Client) send(ctx context.Context, name string, arguments any, answer chan message) (uint64, error) {
+func (c *Client) sendCommand(ctx context.Context, name string, arguments any, answer chan message) (uint64, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.last++
-	line, err := json.Marshal(command{name, arguments, c.last})
+	c.lastID++
+	line, err := json.Marshal(command{name, arguments, c.lastID})
 	if err != nil {
-		return c.last, err
+		return c.lastID, err
 	}
-	c.waiting[c.last] = answer
+	c.waiting[c.lastID] = answer
 	deadline, ok := ctx.Deadline()
 	if !ok {
 		deadline = time.Now().Add(10 * time.Second)
 	}
 	c.conn.SetWriteDeadline(deadline)
 	if _, err := c.conn.Write(append(line, '\n')); err != nil {
-		c.conn.Close() // half a line would spoil it
-		return c.last, fmt.Errorf("%w: %w", ErrClosed, err)
+		c.conn.Close() // an incomplete line would corrupt the next command
+		return c.lastID, fmt.Errorf("%w: %w", ErrClosed, err)
 	}
-	return c.last, nil
+	return c.lastID, nil
 }
 
-func finish(name string, m message, result any) error {
+func decodeResponse(name string, m message, result any) error {
 	if m.Error != nil {
 		return fmt.Errorf("%s: %w", name, m.Error)
 	}
@@ -219,10 +214,10 @@ func finish(name string, m message, result any) error {
 // Gone is closed when the connection has ended and the last event was handed out.
 func (c *Client) Gone() <-chan struct{} { return c.gone }
 
-// Close ends the connection. The machine goes on.
+// Close ends the connection. The VM continues.
 func (c *Client) Close() error { return c.conn.Close() }
 
-// Status asks what the machine does: "running", "paused", "shutdown", ...
+// Status returns the run state, such as "running", "paused" or "shutdown".
 func (c *Client) Status(ctx context.Context) (string, error) {
 	var s struct {
 		Status string `json:"status"`
@@ -236,19 +231,19 @@ func (c *Client) Powerdown(ctx context.Context) error {
 	return c.Execute(ctx, "system_powerdown", nil, nil)
 }
 
-// Get reads a property of an object of QEMU's, by its path in the tree of them.
+// Get reads a property of the QOM object at a path.
 func (c *Client) Get(ctx context.Context, path, property string, result any) error {
 	return c.Execute(ctx, "qom-get", map[string]string{"path": path, "property": property}, result)
 }
 
-// Monitor asks what only QEMU's monitor for people can tell.
+// Monitor runs a command of the human monitor, for data that QMP does not offer.
 func (c *Client) Monitor(ctx context.Context, command string) (string, error) {
 	var said string
 	err := c.Execute(ctx, "human-monitor-command", map[string]string{"command-line": command}, &said)
 	return said, err
 }
 
-// Reset has the machine begin anew, also where a guest that does so itself is ended.
+// Reset resets the machine. Afterwards, a reset by the guest ends QEMU again.
 func (c *Client) Reset(ctx context.Context) error {
 	action := func(word string) error {
 		return c.Execute(ctx, "set-action", map[string]string{"reboot": word}, nil)
@@ -257,7 +252,7 @@ func (c *Client) Reset(ctx context.Context) error {
 		return err
 	}
 	err := c.Execute(ctx, "system_reset", nil, nil)
-	if ctx.Err() != nil { // what comes next must not be left out
+	if ctx.Err() != nil { // the reboot action must be restored in any case
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(context.WithoutCancel(ctx), time.Second)
 		defer cancel()

@@ -1,22 +1,18 @@
-// Package console is the log of what a VM said: one file over all its attempts,
-// bounded, and readable while it is written.
+// Package console is the output of a VM: one bounded file for all its attempts, readable while it
+// is written.
 //
 // # The model
 //
-// The VM's shim appends to the file what the hypervisor or the program writes into
-// a pipe. Nothing is lost while no daemon runs, and nothing that a guest writes can
-// fill the disk: before the file would exceed its limit, the shim punches a hole
-// where the oldest bytes were:
+// The hypervisor writes to a pipe, and the shim appends the data to the file. So no output is lost
+// while the daemon is down. A guest can't fill the disk, because the shim replaces the oldest bytes
+// with a hole:
 //
 //	0 ........ hole ........ | kept ........................ | end
 //	                         start                           size
 //
-// An offset therefore always means the same byte, and a reader who follows the file
-// doesn't notice the holes. Where the file system has no holes, or the file is longer
-// than 1 TiB, the file is truncated instead. A reader then continues at its beginning.
-//
-// The log of a VM that was removed has no name any more; its readers see that
-// and end.
+// So an offset always means the same byte. If the file system has no holes, or the file exceeds 1
+// TiB, the file is truncated instead. Readers then continue at its beginning. Readers end when the
+// file is deleted.
 package console
 
 import (
@@ -36,9 +32,9 @@ import (
 const (
 	// Keep is the length of a VM's log, in bytes; see Writer.
 	Keep = 16 << 20
-	// longest file, holes included, before it is begun anew.
-	longest = 1 << 40
-	block   = 4096
+	// maxFileSize is the file size, with holes, at which a log is truncated.
+	maxFileSize = 1 << 40
+	block       = 4096
 )
 
 // Mark writes the line that begins an attempt.
@@ -58,14 +54,14 @@ func Mark(path string, attempt uint32) error {
 	return nil
 }
 
-// endsLine says whether what is there ends with a whole line, or is empty.
+// endsLine reports whether a log is empty or ends with a newline.
 func endsLine(path string) bool {
 	last, err := Tail(path, 1)
 	return err != nil || len(last) == 0 || last[0] == '\n'
 }
 
-// start is where the bytes that are kept begin.
-func start(f *os.File) int64 {
+// firstOffset returns the offset of the oldest byte that is kept.
+func firstOffset(f *os.File) int64 {
 	at, err := unix.Seek(int(f.Fd()), 0, unix.SEEK_DATA)
 	if err != nil {
 		return 0
@@ -73,7 +69,7 @@ func start(f *os.File) int64 {
 	return at
 }
 
-// Tail gives the last bytes that are kept, at most most.
+// Tail returns up to most bytes from the end of a log.
 func Tail(path string, most int64) ([]byte, error) {
 	r, err := Open(context.Background(), path, false, uint64(most))
 	if err != nil {
@@ -97,9 +93,8 @@ type Reader struct {
 	closed bool
 }
 
-// Open begins to read: the last tail bytes of what is kept, or all of it when
-// tail is 0. With follow it goes on with what comes, until ctx ends, the reader
-// is closed, or the log is removed.
+// Open returns a reader of the last tail bytes, or of the whole log if tail is 0. With follow, the
+// reader waits for new data until ctx ends, it is closed, or the log is removed.
 func Open(ctx context.Context, path string, follow bool, tail uint64) (*Reader, error) {
 	f, err := os.OpenFile(path, os.O_RDONLY|unix.O_NOFOLLOW|unix.O_NONBLOCK, 0)
 	if err != nil {
@@ -110,7 +105,7 @@ func Open(ctx context.Context, path string, follow bool, tail uint64) (*Reader, 
 		f.Close()
 		return nil, fmt.Errorf("console log: %s is not a regular file", path)
 	}
-	r := &Reader{f: f, follow: follow, at: start(f), id: idOf(f)}
+	r := &Reader{f: f, follow: follow, at: firstOffset(f), id: idOf(f)}
 	if size := st.Size(); tail > 0 && tail < uint64(size-r.at) {
 		r.at = size - int64(tail)
 	}
@@ -118,8 +113,7 @@ func Open(ctx context.Context, path string, follow bool, tail uint64) (*Reader, 
 	return r, nil
 }
 
-// idOf returns what tells a file apart from each other one of its host: its inode number and,
-// where the file system has it, when it was created.
+// idOf identifies a file by its inode number and, if available, its creation time.
 func idOf(f *os.File) string {
 	var st unix.Statx_t
 	if err := unix.Statx(int(f.Fd()), "", unix.AT_EMPTY_PATH, unix.STATX_INO|unix.STATX_BTIME, &st); err != nil {
@@ -141,33 +135,33 @@ func (r *Reader) Position() string {
 func (r *Reader) Resume(position string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.at = start(r.f)
+	r.at = firstOffset(r.f)
 	id, offset, _ := strings.Cut(position, ".")
 	if at, err := strconv.ParseInt(offset, 10, 64); err == nil && id == r.id && at > r.at {
 		r.at = at
 	}
 }
 
-// Until ends a reader who follows when done is closed, once all that was written
-// by then has been read. It is said before the first Read.
+// Until makes the reader stop at the end of the log once done is closed. Call it before the first
+// Read.
 func (r *Reader) Until(done <-chan struct{}) { r.done = done }
 
-const look = 100 * time.Millisecond
+const pollInterval = 100 * time.Millisecond
 
-// Read reads what there is, and when there is nothing waits or ends.
+// Read returns the next data. At the end of the log, a following reader waits.
 func (r *Reader) Read(b []byte) (int, error) {
 	if len(b) == 0 {
 		return 0, nil
 	}
 	for {
-		// Looked at before we read: of a log that is gone or done, all is written.
+		// Check before reading, so that the last data are not missed.
 		over := !r.follow
 		select {
 		case <-r.done:
 			over = true
 		default:
 		}
-		n, gone, err := r.read(b)
+		n, gone, err := r.readAvailable(b)
 		if n > 0 || err != nil {
 			return n, err
 		}
@@ -178,12 +172,12 @@ func (r *Reader) Read(b []byte) (int, error) {
 		case <-r.done:
 		case <-r.ctx.Done():
 			return 0, r.ctx.Err()
-		case <-time.After(look):
+		case <-time.After(pollInterval):
 		}
 	}
 }
 
-func (r *Reader) read(b []byte) (n int, gone bool, err error) {
+func (r *Reader) readAvailable(b []byte) (n int, gone bool, err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.closed {
@@ -194,9 +188,9 @@ func (r *Reader) read(b []byte) (n int, gone bool, err error) {
 		return 0, false, err
 	}
 	if st.Size < r.at {
-		r.at = 0 // cut
+		r.at = 0 // the file was truncated
 	}
-	if r.at < st.Size { // a hole may have come over us
+	if r.at < st.Size { // the position may be in a hole by now
 		if data, err := unix.Seek(int(r.f.Fd()), r.at, unix.SEEK_DATA); err == nil {
 			r.at = data
 		}

@@ -86,7 +86,7 @@ func TestALogIsBoundedAndItsEndIsKept(t *testing.T) {
 		if err := unix.Stat(path, &st); err != nil || st.Blocks*512 > keep+keep/4+block {
 			t.Fatalf("after line %d the log uses %d bytes, %v", i, st.Blocks*512, err)
 		}
-		// The follower loses nothing as long as he keeps up.
+		// A reader that keeps up loses nothing.
 		got := make([]byte, 10_001)
 		if _, err := io.ReadFull(r, got); err != nil || got[0] != byte('a'+i%26) || got[10_000] != '\n' {
 			t.Fatalf("line %d: %q... %v", i, got[:4], err)

@@ -22,7 +22,7 @@ func Append(path string, keep int64) (*Writer, error) {
 		return nil, fmt.Errorf("log: %w", err)
 	}
 	w := &Writer{f: f, keep: keep}
-	if err := w.trim(); err != nil {
+	if err := w.releaseOldest(); err != nil {
 		f.Close()
 		return nil, err
 	}
@@ -35,7 +35,7 @@ func (w *Writer) Write(b []byte) (int, error) {
 	for len(b) > 0 {
 		piece := b[:min(int64(len(b)), w.keep/8+1)]
 		if w.used+int64(len(piece)) > w.keep+w.keep/4 {
-			if err := w.trim(); err != nil {
+			if err := w.releaseOldest(); err != nil {
 				return written, err
 			}
 		}
@@ -49,8 +49,8 @@ func (w *Writer) Write(b []byte) (int, error) {
 	return written, nil
 }
 
-// trim releases the disk space of all but the newest bytes.
-func (w *Writer) trim() error {
+// releaseOldest releases the disk space of all but the newest bytes.
+func (w *Writer) releaseOldest() error {
 	st, err := w.f.Stat()
 	if err != nil {
 		return fmt.Errorf("log: %w", err)
@@ -63,7 +63,7 @@ func (w *Writer) trim() error {
 		w.used = st.Size()
 		return nil
 	}
-	if st.Size() < longest {
+	if st.Size() < maxFileSize {
 		err := unix.Fallocate(int(w.f.Fd()), unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, 0, hole)
 		if err == nil {
 			w.used = st.Size() - hole

@@ -8,7 +8,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Now is CLOCK_BOOTTIME in ns.
+// Now returns CLOCK_BOOTTIME in ns.
 func Now() uint64 {
 	var ts unix.Timespec
 	if err := unix.ClockGettime(unix.CLOCK_BOOTTIME, &ts); err != nil {
@@ -17,7 +17,7 @@ func Now() uint64 {
 	return uint64(ts.Nano())
 }
 
-// BootID is the running kernel's boot id, a lower-case UUID.
+// BootID returns the boot id of the running kernel, a lower-case UUID.
 func BootID() (string, error) {
 	b, err := os.ReadFile("/proc/sys/kernel/random/boot_id")
 	if err != nil {

@@ -1,11 +1,10 @@
-// Package lease is the real side of lease pages: small files that a daemon
-// extends and that shims map. See [shim.Page] for what they hold.
+// Package lease implements lease pages: small files that a daemon extends and that shims map.
+// [shim.Page] describes their content.
 //
-// A page belongs on tmpfs: then it cannot outlive the boot it is about, and no
-// slow disk stands between a grant and its effect. (On a disk it would still be
-// safe: the boot id in it is checked.) Daemons open it one after the other; no
-// state of a page is in a daemon's memory.
+// Pages belong on tmpfs, so that a slow disk can't delay an extension. A page on a disk would still
+// be safe, because its boot id is checked. All state is in the file, so a restarted daemon can
+// continue with it.
 //
-// All times are CLOCK_BOOTTIME in ns, which goes on while the host sleeps. Go's
-// own clock and timers do not, and have no place here.
+// All times are CLOCK_BOOTTIME in ns, which advances while the host sleeps. Go's monotonic clock
+// does not, so this package must not use it.
 package lease

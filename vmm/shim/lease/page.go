@@ -14,8 +14,8 @@ import (
 	"github.com/blixard/blixard/vmm/shim"
 )
 
-// ErrLapsed says that a page's deadline has passed: it is never extended again,
-// and the host needs another epoch.
+// ErrLapsed means that the deadline of a page has passed. The page is never extended again, and the
+// host needs a new epoch.
 var ErrLapsed = errors.New("lease has lapsed")
 
 // Page is one mapped lease page.
@@ -24,9 +24,8 @@ type Page struct {
 	mem  []byte
 }
 
-// Create makes the page's file in dir, or opens the one that is there for the
-// same host and lease. It is there at once and whole, or not at all. The
-// deadline of a page that exists is left as it is.
+// Create atomically creates a page in dir. An existing page for the same host and lease is opened
+// instead, and keeps its deadline.
 func Create(dir string, p shim.Page) (*Page, error) {
 	b, err := shim.EncodePage(p)
 	if err != nil {
@@ -45,7 +44,7 @@ func Create(dir string, p shim.Page) (*Page, error) {
 	if err = errors.Join(err, f.Chmod(0o644), f.Close()); err != nil {
 		return nil, fmt.Errorf("lease page %s: %w", path, err)
 	}
-	// Not rename: shims may have mapped the file that is there.
+	// A rename would replace a file that shims have mapped.
 	if err := os.Link(f.Name(), path); err != nil && !errors.Is(err, os.ErrExist) {
 		return nil, fmt.Errorf("lease page: %w", err)
 	}
@@ -53,12 +52,14 @@ func Create(dir string, p shim.Page) (*Page, error) {
 }
 
 // Open maps a page to extend it.
-func Open(path string) (*Page, error) { return open(path, unix.O_RDWR, unix.PROT_READ|unix.PROT_WRITE) }
+func Open(path string) (*Page, error) {
+	return mapPage(path, unix.O_RDWR, unix.PROT_READ|unix.PROT_WRITE)
+}
 
-// Watch maps a page to read it: a shim's side.
-func Watch(path string) (*Page, error) { return open(path, unix.O_RDONLY, unix.PROT_READ) }
+// Watch maps a page read-only, for a shim.
+func Watch(path string) (*Page, error) { return mapPage(path, unix.O_RDONLY, unix.PROT_READ) }
 
-func open(path string, flags, prot int) (*Page, error) {
+func mapPage(path string, flags, prot int) (*Page, error) {
 	// A FIFO must not block us, and no link may lead us elsewhere.
 	fd, err := unix.Open(path, flags|unix.O_CLOEXEC|unix.O_NOFOLLOW|unix.O_NONBLOCK, 0)
 	if err != nil {
@@ -84,38 +85,37 @@ func open(path string, flags, prot int) (*Page, error) {
 	return p, nil
 }
 
-// Path is the file's.
+// Path returns the path of the file.
 func (p *Page) Path() string { return p.path }
 
-// Load reads the page as it is now. Whoever cuts the file short under us gets a
-// SIGBUS in us, and so, in a shim, the end of the VM: the safe side.
+// Load reads the page. A truncated file causes SIGBUS, which safely ends a shim and its VM.
 func (p *Page) Load() (shim.Page, error) {
 	var b [shim.PageSize]byte
 	copy(b[:], p.mem)
-	binary.NativeEndian.PutUint64(b[shim.DeadlineAt:], atomic.LoadUint64(p.word()))
+	binary.NativeEndian.PutUint64(b[shim.DeadlineAt:], atomic.LoadUint64(p.deadlineWord()))
 	return shim.DecodePage(b[:])
 }
 
-// Extend moves the deadline up to at least deadline. It never moves down, and
-// never once it has passed: then ErrLapsed, for ever.
+// Extend raises the deadline, and never lowers it. Once the deadline has passed, Extend always
+// returns ErrLapsed.
 func (p *Page) Extend(deadline uint64) error {
 	for {
-		raw := atomic.LoadUint64(p.word())
-		old := swap(raw)
+		raw := atomic.LoadUint64(p.deadlineWord())
+		old := swapIfBigEndian(raw)
 		if Now() >= old {
 			return ErrLapsed
 		}
 		if deadline <= old {
 			return nil
 		}
-		if !atomic.CompareAndSwapUint64(p.word(), raw, swap(deadline)) {
+		if !atomic.CompareAndSwapUint64(p.deadlineWord(), raw, swapIfBigEndian(deadline)) {
 			continue
 		}
-		// We may have been stopped between the look and the store. What the shims
-		// had armed has ended their VMs; this page must start no others. (One that
-		// did start meanwhile ends at deadline, which was granted: safe.)
+		// We may have been stopped between the check and the store. Then the timers have ended the
+		// VMs, and the page must not start others. A VM that started meanwhile is safe: it ends at
+		// deadline, which was granted.
 		if Now() >= old {
-			atomic.CompareAndSwapUint64(p.word(), swap(deadline), raw)
+			atomic.CompareAndSwapUint64(p.deadlineWord(), swapIfBigEndian(deadline), raw)
 			return ErrLapsed
 		}
 		return nil
@@ -132,10 +132,10 @@ func (p *Page) Close() error {
 	return unix.Munmap(mem)
 }
 
-func (p *Page) word() *uint64 { return (*uint64)(unsafe.Pointer(&p.mem[shim.DeadlineAt])) }
+func (p *Page) deadlineWord() *uint64 { return (*uint64)(unsafe.Pointer(&p.mem[shim.DeadlineAt])) }
 
-// swap turns the page's little-endian word into the machine's, and back.
-func swap(v uint64) uint64 {
+// swapIfBigEndian turns the page's little-endian word into the machine's, and back.
+func swapIfBigEndian(v uint64) uint64 {
 	var b [8]byte
 	binary.NativeEndian.PutUint64(b[:], v)
 	return binary.LittleEndian.Uint64(b[:])

@@ -11,9 +11,9 @@ import (
 	"github.com/blixard/blixard/vmm/shim/vmdir"
 )
 
-// door is the socket that daemons come to. None of them can hold up the shim:
-// who does not read, or says too much without a newline, is shown out.
-type door struct {
+// controlSocket is the socket that daemons connect to. A daemon can't block the shim: it is disconnected if
+// it does not read, or sends too long a line.
+type controlSocket struct {
 	path  string
 	fd    int // -1: not open
 	last  uint64
@@ -29,7 +29,7 @@ type conn struct {
 
 const maxConns = 16
 
-func (d *door) open(dir string) error {
+func (d *controlSocket) open(dir string) error {
 	path, err := vmdir.SocketPath(dir)
 	if err != nil {
 		return err
@@ -52,7 +52,7 @@ func (d *door) open(dir string) error {
 	return nil
 }
 
-func (d *door) close() {
+func (d *controlSocket) close() {
 	if d.fd < 0 {
 		return
 	}
@@ -64,38 +64,38 @@ func (d *door) close() {
 	d.conns, d.fd = nil, -1
 }
 
-// accept lets one daemon in and greets it.
-func (d *door) accept(state shim.State) {
+// accept accepts a connection, and sends the hello.
+func (d *controlSocket) accept(state shim.State) {
 	fd, _, err := unix.Accept4(d.fd, unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK)
 	if err != nil {
 		return
 	}
-	if len(d.conns) >= maxConns { // the oldest is the likeliest to be forgotten
+	if len(d.conns) >= maxConns { // the oldest is most likely abandoned
 		d.conns[0].gone = true
-		d.clean()
+		d.closeEnded()
 	}
 	d.last++
 	c := &conn{id: d.last, fd: fd}
 	d.conns = append(d.conns, c)
-	c.say(shim.Message{Type: shim.MsgHello, Min: shim.ProtocolMin, Max: shim.ProtocolMax, State: &state})
+	c.sendMessage(shim.Message{Type: shim.MsgHello, Min: shim.ProtocolMin, Max: shim.ProtocolMax, State: &state})
 }
 
-func (d *door) say(id uint64, m shim.Message) {
+func (d *controlSocket) sendTo(id uint64, m shim.Message) {
 	for _, c := range d.conns {
 		if c.id == id {
-			c.say(m)
+			c.sendMessage(m)
 		}
 	}
 }
 
-func (d *door) sayAll(m shim.Message) {
+func (d *controlSocket) sendToAll(m shim.Message) {
 	for _, c := range d.conns {
-		c.say(m)
+		c.sendMessage(m)
 	}
 }
 
-// clean closes the connections that are gone.
-func (d *door) clean() {
+// closeEnded closes the connections that are gone.
+func (d *controlSocket) closeEnded() {
 	kept := d.conns[:0]
 	for _, c := range d.conns {
 		if c.gone {
@@ -107,8 +107,8 @@ func (d *door) clean() {
 	d.conns = kept
 }
 
-// say sends one line, whole or not at all.
-func (c *conn) say(m shim.Message) {
+// sendMessage sends one line. An incomplete write ends the connection.
+func (c *conn) sendMessage(m shim.Message) {
 	line := shim.EncodeLine(m)
 	for !c.gone {
 		n, err := unix.SendmsgN(c.fd, line, nil, nil, unix.MSG_NOSIGNAL)
@@ -120,8 +120,8 @@ func (c *conn) say(m shim.Message) {
 	}
 }
 
-// hear reads what there is and hands over the requests.
-func (c *conn) hear(happened func(shim.Input)) {
+// readRequests reads the available data, and passes each complete request on.
+func (c *conn) readRequests(happened func(shim.Input)) {
 	var chunk [1024]byte
 	n, err := readAgain(c.fd, chunk[:])
 	if errors.Is(err, unix.EAGAIN) {

@@ -27,12 +27,12 @@ type vm struct {
 }
 
 const (
-	inheritedLock = 100 // at least: low numbers are the program's to play with
+	inheritedLock = 100 // the lowest descriptor for the lock; programs may reuse low numbers
 	sweepPatience = 30 * time.Second
 )
 
-// fork starts the VM from this thread. The kernel's timer stands already.
-func (p *process) fork() error {
+// startVM starts the VM from this thread, after the timer was set.
+func (p *process) startVM() error {
 	s := p.start
 	dir := s.Dir
 	if dir == "" {
@@ -49,18 +49,18 @@ func (p *process) fork() error {
 	}
 	defer unix.Close(null)
 	if err := p.openLogs(); err != nil {
-		p.vm.discard()
+		p.vm.abortStart()
 		return err
 	}
 	console, err := p.openConsole()
 	if err != nil {
-		p.vm.discard()
+		p.vm.abortStart()
 		return err
 	}
 	defer unix.Close(console)
 	attr.Files = []uintptr{uintptr(null), uintptr(console), uintptr(console)}
 
-	// The lock goes with the VM, under a number nobody uses by accident.
+	// The VM inherits the lock.
 	held, err := unix.FcntlInt(uintptr(p.lockFD), unix.F_DUPFD, inheritedLock)
 	if err != nil {
 		return fmt.Errorf("keep the lock: %w", err)
@@ -75,9 +75,9 @@ func (p *process) fork() error {
 		defer unix.Close(fd)
 		p.vm.cgroup = s.Cgroup
 		attr.Sys.UseCgroupFD, attr.Sys.CgroupFD = true, fd
-		// Whoever finds us dead must know where to look.
+		// If the shim is killed, the daemon must be able to find the cgroup.
 		if err := vmdir.WriteJSON(p.dir, vmdir.StateFile, p.state()); err != nil {
-			p.vm.discard()
+			p.vm.abortStart()
 			return fmt.Errorf("shim.json: %w", err)
 		}
 	}
@@ -94,7 +94,7 @@ func (p *process) fork() error {
 		err = errors.New("the kernel does not support pidfd: use Linux 5.4 or newer")
 	}
 	if err != nil {
-		p.vm.discard()
+		p.vm.abortStart()
 		return fmt.Errorf("start %s: %w", s.Argv[0], err)
 	}
 	p.vm.process = vmdir.Identify(p.vm.pid)
@@ -105,8 +105,8 @@ func credential(u *shim.User) *syscall.Credential {
 	return &syscall.Credential{Uid: u.UID, Gid: u.GID, Groups: u.Groups}
 }
 
-// freshCgroup makes the cgroup. One that is there already may have been killed
-// once, and then the kernel kills newborns in it.
+// freshCgroup creates a cgroup, and fails if it exists. The kernel kills new processes in a cgroup
+// that was killed before.
 func freshCgroup(dir string) (fd int, err error) {
 	if err := unix.Mkdir(dir, 0o755); err != nil {
 		return -1, fmt.Errorf("create the cgroup %s: %w", dir, err)
@@ -118,8 +118,7 @@ func freshCgroup(dir string) (fd int, err error) {
 	return unix.Open(dir, unix.O_PATH|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
 }
 
-// forkInit starts an init, of a namespace of its own where there is to be one,
-// and through it the program.
+// forkInit starts an init process, in a PID namespace if requested, which starts the program.
 func (p *process) forkInit(attr *syscall.ProcAttr) error {
 	pair, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_SEQPACKET|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
@@ -174,8 +173,8 @@ func userArg(u *shim.User) string {
 	return strings.Join(words, ",")
 }
 
-// signal sends the program a signal. A SIGKILL reaches everything we can name.
-func (v *vm) signal(s syscall.Signal) error {
+// sendSignal sends a signal to the program. SIGKILL also reaches its whole cgroup.
+func (v *vm) sendSignal(s syscall.Signal) error {
 	if v.cgroup != "" && s == unix.SIGKILL {
 		if err := os.WriteFile(v.cgroup+"/cgroup.kill", []byte("1"), 0); err == nil {
 			return nil
@@ -188,28 +187,27 @@ func (v *vm) signal(s syscall.Signal) error {
 	return err
 }
 
-// sweep kills what the program left behind, reaps, and says how the program
-// ended. Until it is reaped it is a zombie, nothing else can take its pid, and
-// its process group is ours to kill; what left the group is held by a namespace
-// or a cgroup, or keeps the directory's lock.
-func (v *vm) sweep() (shim.Status, error) {
+// killRemaining kills the remaining processes, and returns how the program ended. The program is reaped
+// only afterwards, so its process group id can't have been reused. Processes outside the group are
+// ended by the namespace or cgroup, or keep the directory locked.
+func (v *vm) killRemaining() (shim.Status, error) {
 	unix.Kill(-v.pid, unix.SIGKILL)
 	var err error
 	if v.cgroup != "" {
 		err = vmdir.KillCgroup(v.cgroup, sweepPatience)
 	}
 	end := v.reap()
-	if v.ctl >= 0 { // the child was init; a program's end that it had no time to report was a kill
+	if v.ctl >= 0 { // the child is init, which reports the program's status unless it was killed
 		if told := readEnd(v.ctl); told != nil {
 			end = *told
 		}
 	}
-	v.finish()
+	v.flushLogs()
 	return end, err
 }
 
-// discard kills a child that did not become a VM.
-func (v *vm) discard() {
+// abortStart kills a child that did not become a VM.
+func (v *vm) abortStart() {
 	if v.pid > 0 {
 		unix.Kill(v.pid, unix.SIGKILL)
 		v.reap()
@@ -217,7 +215,7 @@ func (v *vm) discard() {
 	if v.cgroup != "" {
 		vmdir.KillCgroup(v.cgroup, sweepPatience)
 	}
-	v.finish()
+	v.flushLogs()
 	*v = vm{pidfd: -1, ctl: -1}
 }
 
@@ -225,7 +223,7 @@ func (v *vm) reap() shim.Status {
 	for {
 		var ws unix.WaitStatus
 		if _, err := unix.Wait4(v.pid, &ws, 0, nil); !errors.Is(err, unix.EINTR) {
-			return status(ws)
+			return statusOf(ws)
 		}
 	}
 }

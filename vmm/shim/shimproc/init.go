@@ -20,7 +20,8 @@ const (
 	initCtl  = 3 // descriptor
 )
 
-// initMain is PID 1 of a VM's namespace, or with steps an init without one:
+// initMain runs the init process of a VM with a PID namespace or steps. The protocol with the shim
+// is:
 //
 //	<- go            not before: whoever says it is alive, and PDEATHSIG stands
 //	-> started       or the text of what went wrong; with steps, before they begin
@@ -32,20 +33,20 @@ func initMain(args []string) int {
 		switch args[0] {
 		case "-user":
 			if user = parseUser(args[1]); user == nil {
-				return trouble(shim.CodeUsage, usage)
+				return printFailure(shim.CodeUsage, usage)
 			}
 		case "-steps":
 			steps = new(shim.Steps)
 			if err := json.Unmarshal([]byte(args[1]), steps); err != nil {
-				return trouble(shim.CodeUsage, usage)
+				return printFailure(shim.CodeUsage, usage)
 			}
 		default:
-			return trouble(shim.CodeUsage, usage)
+			return printFailure(shim.CodeUsage, usage)
 		}
 		args = args[2:]
 	}
 	if len(args) < 2 || args[0] != "--" || steps == nil && unix.Getpid() != 1 {
-		return trouble(shim.CodeUsage, usage)
+		return printFailure(shim.CodeUsage, usage)
 	}
 	args = args[1:]
 	unix.CloseOnExec(initCtl)
@@ -71,7 +72,7 @@ func initMain(args []string) int {
 	unix.Write(initCtl, []byte("started"))
 	go func() {
 		for s := range signals {
-			unix.Kill(pid, s.(syscall.Signal)) // not reaped, or we are gone with it
+			unix.Kill(pid, s.(syscall.Signal)) // init exits right after it has reaped this pid
 		}
 	}()
 	for {
@@ -81,7 +82,7 @@ func initMain(args []string) int {
 			return shim.CodeTrouble
 		}
 		if got == pid {
-			tellEnd(status(ws))
+			reportEnd(statusOf(ws))
 			return 0
 		}
 	}
@@ -91,8 +92,8 @@ func initMain(args []string) int {
 var passedOn = []os.Signal{unix.SIGHUP, unix.SIGINT, unix.SIGQUIT, unix.SIGUSR1, unix.SIGUSR2,
 	unix.SIGALRM, unix.SIGTERM, unix.SIGCONT, unix.SIGTSTP, unix.SIGWINCH}
 
-// tellEnd reports how the program ended.
-func tellEnd(st shim.Status) {
+// reportEnd reports how the program ended.
+func reportEnd(st shim.Status) {
 	var end [8]byte
 	binary.NativeEndian.PutUint32(end[:], uint32(st.Code))
 	binary.NativeEndian.PutUint32(end[4:], uint32(st.Signal))
@@ -135,7 +136,7 @@ func readAgain(fd int, b []byte) (int, error) {
 	}
 }
 
-func status(ws unix.WaitStatus) shim.Status {
+func statusOf(ws unix.WaitStatus) shim.Status {
 	if ws.Signaled() {
 		return shim.Status{Signal: int(ws.Signal())}
 	}

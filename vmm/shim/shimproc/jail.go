@@ -16,30 +16,27 @@ import (
 
 const jailFlag = "-jail"
 
-// Jail is a root directory for a program that goes into it by itself, as Firecracker's
-// jailer does. It is a file system in memory, and what the program is shown of the host
-// is mounted into it: all of it in a mount namespace that ends with the program. So
-// nothing is linked or copied on the host, nothing has to be taken down, and whoever is
-// killed at whatever moment leaves an empty folder.
+// Jail is a root directory for a program that enters it by itself, such as Firecracker's jailer.
+// The directory is a tmpfs with bind mounts, in a mount namespace that ends with the program. So
+// nothing is copied, and a crash leaves only an empty directory.
 type Jail struct {
-	// At is an empty folder of ours, over which that file system is mounted; Root is
-	// the folder in it that will be the program's root.
+	// At is an empty directory for the tmpfs. Root is the program's root directory below it.
 	At   string `json:"at"`
 	Root string `json:"root"`
-	// Bytes is what may be written into it, besides what is mounted.
+	// Bytes is the size of the tmpfs.
 	Bytes uint64  `json:"bytes"`
 	Shown []Shown `json:"shown"`
 }
 
-// Shown is a file or a folder of the host, and where it is in the jail.
+// Shown is a file or directory of the host that is mounted in the jail.
 type Shown struct {
 	From     string `json:"from"`
-	To       string `json:"to"` // from the root on
+	To       string `json:"to"` // relative to the root
 	ReadOnly bool   `json:"readOnly,omitempty"`
 }
 
-// Argv is a command line that makes the jail and becomes the program, as the shim's
-// user. It can be the first word of a step, or of a program that has steps.
+// Argv returns a command line that creates the jail and executes the program, as the shim's user.
+// It works as a step, or as a program with steps.
 func (j Jail) Argv(program ...string) ([]string, error) {
 	text, err := json.Marshal(j)
 	return append([]string{shim.Self, jailFlag, string(text), "--"}, program...), err
@@ -48,25 +45,25 @@ func (j Jail) Argv(program ...string) ([]string, error) {
 func jailMain(args []string) int {
 	var j Jail
 	if len(args) < 3 || args[1] != "--" || json.Unmarshal([]byte(args[0]), &j) != nil {
-		return trouble(shim.CodeUsage, usage)
+		return printFailure(shim.CodeUsage, usage)
 	}
-	if err := j.make(); err != nil {
-		return trouble(shim.StepFailed, fmt.Sprintf("blixard: create the jail: %v\n", err))
+	if err := j.mountRoot(); err != nil {
+		return printFailure(shim.StepFailed, fmt.Sprintf("blixard: create the jail: %v\n", err))
 	}
 	err := unix.Exec(args[2], args[2:], os.Environ())
-	return trouble(shim.StepFailed, fmt.Sprintf("blixard: start the program in the jail: %s: %v\n", args[2], err))
+	return printFailure(shim.StepFailed, fmt.Sprintf("blixard: start the program in the jail: %s: %v\n", args[2], err))
 }
 
-func (j Jail) make() error {
-	if err := ownMounts(); err != nil {
+func (j Jail) mountRoot() error {
+	if err := unshareMounts(); err != nil {
 		return err
 	}
-	// Devices are made in it, and the program runs from it.
+	// The jailer creates devices here and executes from here, so nodev and noexec are not set.
 	options := "mode=0700,nr_inodes=256,size=" + strconv.FormatUint(j.Bytes, 10)
 	if err := unix.Mount("blixard-jail", j.At, "tmpfs", unix.MS_NOSUID, options); err != nil {
 		return os.NewSyscallError("mount tmpfs on "+j.At, err)
 	}
-	mask := unix.Umask(0o022) // the program passes folders that are root's
+	mask := unix.Umask(0o022) // the program must be able to enter directories of root
 	defer unix.Umask(mask)
 	root := filepath.Join(j.At, j.Root)
 	if err := os.MkdirAll(root, 0o755); err != nil {
@@ -76,14 +73,14 @@ func (j Jail) make() error {
 		if !filepath.IsLocal(s.To) {
 			return fmt.Errorf("%q is not a valid path in a jail", s.To)
 		}
-		if err := s.show(filepath.Join(root, s.To)); err != nil {
+		if err := s.mountAt(filepath.Join(root, s.To)); err != nil {
 			return fmt.Errorf("mount %s as %s: %w", s.From, s.To, err)
 		}
 	}
 	return nil
 }
 
-func (s Shown) show(at string) error {
+func (s Shown) mountAt(at string) error {
 	from, err := unix.Open(s.From, unix.O_PATH|unix.O_NOFOLLOW|unix.O_CLOEXEC, 0)
 	if err != nil {
 		return err
@@ -112,19 +109,19 @@ func (s Shown) show(at string) error {
 	if s.ReadOnly {
 		attr |= unix.MOUNT_ATTR_RDONLY
 	}
-	return graft(from, at, attr, 0)
+	return bindMount(from, at, attr, 0)
 }
 
-// ownMounts gives this thread, and what it executes, mounts that nobody else sees.
-func ownMounts() error {
+// unshareMounts moves this thread to a private mount namespace.
+func unshareMounts() error {
 	if err := unix.Unshare(unix.CLONE_NEWNS); err != nil {
 		return os.NewSyscallError("unshare", err)
 	}
 	return os.NewSyscallError("mount", unix.Mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, ""))
 }
 
-// graft mounts an open file or folder at a place.
-func graft(from int, at string, attributes uint64, recursive uint) error {
+// bindMount bind-mounts an open file or directory.
+func bindMount(from int, at string, attributes uint64, recursive uint) error {
 	tree, err := unix.OpenTree(from, "", unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC|unix.AT_EMPTY_PATH|recursive)
 	if err != nil {
 		return os.NewSyscallError("open_tree", err)

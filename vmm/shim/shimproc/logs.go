@@ -29,8 +29,8 @@ type copier struct {
 
 const (
 	copySize = 32 << 10
-	// copyPause after each full buffer limits a program that writes without end to 32 MiB
-	// a second, and the share of a CPU that its shim takes.
+	// copyPause follows each full buffer. This limits the output to 32 MiB per second, and with it
+	// the shim's CPU use.
 	copyPause = time.Millisecond
 	// copyPatience is for the rest of the output of a program that has ended.
 	copyPatience = 2 * time.Second
@@ -51,7 +51,7 @@ func (p *process) openLogs() error {
 			unix.Close(fd)
 			return fmt.Errorf("log %s is not a FIFO (%v)", l.Pipe, err)
 		}
-		if err := p.vm.copy(fd, l); err != nil {
+		if err := p.vm.startCopier(fd, l); err != nil {
 			return err
 		}
 	}
@@ -69,7 +69,7 @@ func (p *process) openConsole() (int, error) {
 	}
 	err := unix.SetNonblock(pair[0], true)
 	if err == nil {
-		err = p.vm.copy(pair[0], p.start.Console)
+		err = p.vm.startCopier(pair[0], p.start.Console)
 	}
 	if err != nil {
 		unix.Close(pair[1])
@@ -78,8 +78,8 @@ func (p *process) openConsole() (int, error) {
 	return pair[1], nil
 }
 
-// copy copies a pipe to its log until the program has ended.
-func (v *vm) copy(fd int, l shim.Log) error {
+// startCopier copies a pipe to its log until the program has ended.
+func (v *vm) startCopier(fd int, l shim.Log) error {
 	log, err := console.Append(l.File, l.Keep)
 	if err != nil {
 		unix.Close(fd)
@@ -119,8 +119,8 @@ func (c *copier) run() {
 	c.pipe.Close()
 }
 
-// finish copies what a program that has ended left in its pipes.
-func (v *vm) finish() {
+// flushLogs copies the data that an ended program has left in its pipes.
+func (v *vm) flushLogs() {
 	for _, c := range v.logs {
 		_ = c.pipe.SetReadDeadline(time.Unix(1, 0)) // closed: it has finished
 	}

@@ -1,27 +1,20 @@
-// Package shimproc is the shim as a process: it carries out what [shim.Machine]
-// decides. It is a package, and not only a command, so that a daemon can be its
-// own shim where no blixard-shim is installed beside it (see package shims).
+// Package shimproc is the shim as a process: it performs the outputs of [shim.Machine]. A daemon
+// imports it to act as its own shim if blixard-shim is not installed (see package shims).
 //
-// The process is one thread that waits in poll(2): for the daemons' socket, for
-// the program's end, and for the time to look at the page. It forks from that
-// thread and never leaves it, because PDEATHSIG follows the thread that forked.
+// One thread waits in poll(2) for the daemon's socket, the end of the program, and the next read of
+// the page. The same thread forks, because PDEATHSIG applies to the forking thread.
 //
-// With a PID namespace there is one more process, the namespace's init: this
-// same binary as `blixard-shim -init`. It starts the program only after the
-// shim has told it to go, which a dead shim cannot: between the fork and the
-// moment PDEATHSIG stands there is no gap. It passes signals on, reaps, and
-// reports the program's end; when it ends, the kernel kills all the rest.
+// A PID namespace has an init process, `blixard-shim -init`. Init starts the program only after a
+// message from the shim. So the program never runs before PDEATHSIG is set. Init forwards signals,
+// reaps children, and reports the end of the program. When init ends, the kernel kills the whole
+// namespace.
 //
-// Around a program that needs others (a tap made before it, a virtiofsd beside
-// it) that init carries out the steps: see steps.go.
+// Init also runs helpers, such as virtiofsd (steps.go). `blixard-shim -share` prepares the
+// directory and socket of a virtiofsd (share.go). `blixard-shim -jail` prepares a root directory
+// (jail.go).
 //
-// A folder of the host is shown to the guest by a virtiofsd beside it, for which
-// `blixard-shim -share` prepares what it may see: see share.go. A program that
-// changes its root directory is started by `blixard-shim -jail`, which makes that
-// directory: see jail.go.
-//
-// A cgroup alone does not hold a program that forks: nobody kills it when the
-// shim dies. It lets the shim and the daemon find and kill what is left.
+// A cgroup does not end its processes when the shim ends. It only lets the shim and the daemon find
+// and kill them.
 package shimproc
 
 import (
@@ -40,11 +33,11 @@ const Name = "blixard-shim"
 
 const usage = "usage: " + Name + " -dir VMDIR [-ready FD]\n"
 
-// Main runs a shim, or a namespace's init, and gives its exit code. It must be
-// called from main.main.
+// Main runs a shim or one of its helpers, and returns the exit code. It must be called from
+// main.main.
 func Main(args []string) int {
 	runtime.LockOSThread()
-	// A shim keeps next to nothing: collect early, and on one processor.
+	// Each VM has a shim, so minimise its memory.
 	runtime.GOMAXPROCS(1)
 	debug.SetGCPercent(10)
 	// A guest that crashes its hypervisor must not fill the disk with a copy of its memory.
@@ -65,7 +58,7 @@ func Main(args []string) int {
 	dir, ready := "", -1
 	for len(args) > 0 {
 		if len(args) < 2 {
-			return trouble(shim.CodeUsage, usage)
+			return printFailure(shim.CodeUsage, usage)
 		}
 		switch args[0] {
 		case "-dir":
@@ -73,21 +66,21 @@ func Main(args []string) int {
 		case "-ready":
 			fd, err := strconv.Atoi(args[1])
 			if err != nil || fd < 3 {
-				return trouble(shim.CodeUsage, usage)
+				return printFailure(shim.CodeUsage, usage)
 			}
 			ready = fd
 		default:
-			return trouble(shim.CodeUsage, usage)
+			return printFailure(shim.CodeUsage, usage)
 		}
 		args = args[2:]
 	}
 	if dir == "" {
-		return trouble(shim.CodeUsage, usage)
+		return printFailure(shim.CodeUsage, usage)
 	}
 	return newProcess(dir, ready).run()
 }
 
-func trouble(code int, text string) int {
+func printFailure(code int, text string) int {
 	os.Stderr.WriteString(text)
 	return code
 }

@@ -14,21 +14,21 @@ import (
 	"github.com/blixard/blixard/vmm/shim/vmdir"
 )
 
-// process carries out one machine.
+// process connects a shim.Machine with the operating system.
 type process struct {
 	dir   string
-	ready int // a pipe to whoever started us, closed when the VM runs; -1: none
+	ready int // a pipe to the parent, closed when the VM runs; -1: none
 	m     shim.Machine
 	inbox []shim.Input
 
-	lockFD int
-	start  shim.Start
-	pages  map[string]*lease.Page
-	look   shim.Output // the Read that waits; Path empty: none
-	timer  *timer
-	vm     vm
-	door   door
-	wake   [2]int // a pipe that signals write to
+	lockFD      int
+	start       shim.Start
+	pages       map[string]*lease.Page
+	pendingRead shim.Output // the Read that waits; Path empty: none
+	timer       *timer
+	vm          vm
+	control     controlSocket
+	wake        [2]int // a pipe that signals write to
 
 	ended bool
 	code  int
@@ -40,87 +40,87 @@ func newProcess(dir string, ready int) *process {
 	}
 	return &process{
 		dir: dir, ready: ready, lockFD: -1,
-		pages: map[string]*lease.Page{}, door: door{fd: -1},
+		pages: map[string]*lease.Page{}, control: controlSocket{fd: -1},
 		inbox: []shim.Input{{Kind: shim.Begin}},
 	}
 }
 
 func (p *process) run() int {
 	if _, err := vmdir.SocketPath(p.dir); err != nil {
-		return trouble(shim.CodeUsage, Name+": "+err.Error()+"\n")
+		return printFailure(shim.CodeUsage, Name+": "+err.Error()+"\n")
 	}
-	if err := p.heedSignals(); err != nil {
-		return trouble(shim.CodeTrouble, Name+": "+err.Error()+"\n")
+	if err := p.forwardSignals(); err != nil {
+		return printFailure(shim.CodeTrouble, Name+": "+err.Error()+"\n")
 	}
 	for {
 		for len(p.inbox) > 0 && !p.ended {
 			in := p.inbox[0]
 			p.inbox = p.inbox[1:]
 			for _, out := range p.m.Step(lease.Now(), in) {
-				p.do(out)
+				p.performOutput(out)
 			}
 		}
 		if p.ended {
-			p.door.close()
+			p.control.close()
 			return p.code
 		}
-		p.wait()
+		p.pollInputs()
 	}
 }
 
-func (p *process) happened(in shim.Input) { p.inbox = append(p.inbox, in) }
+func (p *process) queueInput(in shim.Input) { p.inbox = append(p.inbox, in) }
 
-func text(err error) string {
+func errorText(err error) string {
 	if err == nil {
 		return ""
 	}
 	return err.Error()
 }
 
-func (p *process) complain(what string, err error) {
+func (p *process) logError(what string, err error) {
 	if err != nil {
 		os.Stderr.WriteString(Name + ": " + what + ": " + err.Error() + "\n")
 	}
 }
 
-// do carries out one output. What comes of it goes into the inbox.
-func (p *process) do(out shim.Output) {
+// performOutput performs an output, and puts its result into the inbox.
+func (p *process) performOutput(out shim.Output) {
 	switch out.Kind {
 	case shim.Lock:
 		fd, err := vmdir.Lock(p.dir)
 		p.lockFD = fd
-		p.complain("lock", err)
-		p.happened(shim.Input{Kind: shim.Locked, Held: errors.Is(err, vmdir.ErrLocked), Err: text(err)})
+		p.logError("lock", err)
+		p.queueInput(shim.Input{Kind: shim.Locked, Held: errors.Is(err, vmdir.ErrLocked), Err: errorText(err)})
 	case shim.Load:
-		p.happened(p.load())
+		p.queueInput(p.loadStart())
 	case shim.Read:
 		if out.At == 0 {
-			p.happened(p.readPage(out.Path))
+			p.queueInput(p.readPage(out.Path))
 		} else {
-			p.look = out
+			p.pendingRead = out
 		}
 	case shim.Arm:
-		err := p.arm(out.Deadline)
-		p.happened(shim.Input{Kind: shim.Armed, Deadline: out.Deadline, Err: text(err)})
+		err := p.armTimer(out.Deadline)
+		p.queueInput(shim.Input{Kind: shim.Armed, Deadline: out.Deadline, Err: errorText(err)})
 	case shim.Fork:
-		err := p.fork()
-		p.happened(shim.Input{Kind: shim.Forked, PID: p.vm.pid, Err: text(err)})
+		err := p.startVM()
+		p.queueInput(shim.Input{Kind: shim.Forked, PID: p.vm.pid, Err: errorText(err)})
 	case shim.Publish:
-		p.complain("shim.json", vmdir.WriteJSON(p.dir, vmdir.StateFile, p.state()))
+		p.logError("shim.json", vmdir.WriteJSON(p.dir, vmdir.StateFile, p.state()))
 		p.forgetPages()
 		p.tellReady()
 	case shim.Signal:
-		p.complain("signal", p.vm.signal(syscall.Signal(out.Signal)))
+		p.logError("signal", p.vm.sendSignal(syscall.Signal(out.Signal)))
 	case shim.Sweep:
-		end, err := p.vm.sweep()
-		p.complain("sweep", err)
-		p.happened(shim.Input{Kind: shim.Swept, Status: end})
+		end, err := p.vm.killRemaining()
+		p.logError("sweep", err)
+		p.queueInput(shim.Input{Kind: shim.Swept, Status: end})
 	case shim.Record:
-		p.record(*out.Exit)
+		p.recordExit(*out.Exit)
 	case shim.Reply:
-		p.forgetPages() // one that was refused may be another file next time
+		p.forgetPages() // a rejected page may be replaced before the next request
 		s := p.state()
-		p.door.say(out.Conn, shim.Message{Type: shim.MsgReply, ID: out.ID, Error: out.Error, State: &s})
+		p.control.sendTo(out.Conn, shim.Message{Type: shim.MsgReply, ID: out.ID, Error: out.Error, State: &s})
 	case shim.Die:
 		unix.Kill(unix.Getpid(), unix.SIGKILL)
 	case shim.End:
@@ -128,9 +128,8 @@ func (p *process) do(out shim.Output) {
 	}
 }
 
-// load reads the order to start. We hold the lock: what a shim before us left
-// behind is about a VM that is dead.
-func (p *process) load() shim.Input {
+// loadStart reads start.json. We hold the lock, so the files of an earlier shim are obsolete.
+func (p *process) loadStart() shim.Input {
 	in := shim.Input{Kind: shim.Loaded}
 	for _, name := range []string{vmdir.ExitFile, vmdir.StateFile, vmdir.Socket} {
 		if err := os.Remove(filepath.Join(p.dir, name)); err != nil && !errors.Is(err, os.ErrNotExist) {
@@ -146,9 +145,9 @@ func (p *process) load() shim.Input {
 		in.Boot, err = lease.BootID()
 	}
 	if err == nil {
-		err = p.door.open(p.dir)
+		err = p.control.open(p.dir)
 	}
-	in.Start, in.Err = p.start, text(err)
+	in.Start, in.Err = p.start, errorText(err)
 	return in
 }
 
@@ -163,7 +162,7 @@ func (p *process) readPage(path string) shim.Input {
 	if err == nil {
 		in.Page, err = page.Load()
 	}
-	in.Err = text(err)
+	in.Err = errorText(err)
 	return in
 }
 
@@ -175,12 +174,12 @@ func (p *process) forgetPages() {
 			delete(p.pages, path)
 		}
 	}
-	if p.look.Path != p.m.Path {
-		p.look = shim.Output{}
+	if p.pendingRead.Path != p.m.Path {
+		p.pendingRead = shim.Output{}
 	}
 }
 
-func (p *process) arm(deadline uint64) (err error) {
+func (p *process) armTimer(deadline uint64) (err error) {
 	if p.timer == nil {
 		if p.timer, err = newTimer(); err != nil {
 			return err
@@ -206,10 +205,10 @@ func (p *process) tellReady() {
 	p.ready = -1
 }
 
-func (p *process) record(e shim.Exit) {
+func (p *process) recordExit(e shim.Exit) {
 	e.Wall = time.Now().UTC().Format(time.RFC3339Nano)
-	p.complain("exit.json", vmdir.WriteJSON(p.dir, vmdir.ExitFile, e))
-	p.door.sayAll(shim.Message{Type: shim.MsgExit, Exit: &e})
+	p.logError("exit.json", vmdir.WriteJSON(p.dir, vmdir.ExitFile, e))
+	p.control.sendToAll(shim.Message{Type: shim.MsgExit, Exit: &e})
 	if e.Error != "" {
 		os.Stderr.WriteString(Name + ": " + string(e.Reason) + ": " + e.Error + "\n")
 	}

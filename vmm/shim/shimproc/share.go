@@ -15,15 +15,13 @@ const shareFlag = "-share"
 // shareFD is the listening socket's descriptor, of the server's too.
 const shareFD = 3
 
-// shareMain becomes the program after --, which serves one folder of the host on a
-// socket, and prepares what that may see:
+// shareMain prepares a shared directory and a socket, and executes the server after --.
 //
-//   - The folder is mounted at a place of the VM's, in a mount namespace that ends
-//     with the program. What is shared is what was found by a path without a symbolic
-//     link: a guest that writes in a folder can lead nobody out of it. For reading
-//     only, the mount is: no server has to be believed that it refuses writes.
-//   - The socket listens before the program runs, is the hypervisor's user's and
-//     nobody else's, and is its descriptor 3.
+// The directory is mounted in a private mount namespace. Symbolic links in its path are rejected,
+// because a guest could have created them. The kernel enforces read-only access, so the server need
+// not be trusted.
+//
+// The listening socket is descriptor 3 of the server. Only the hypervisor's user can connect.
 func shareMain(args []string) int {
 	var s sharing
 	for len(args) > 1 && args[0] != "--" {
@@ -36,23 +34,23 @@ func shareMain(args []string) int {
 			s.socket = args[1]
 		case "-user":
 			if s.user = parseUser(args[1]); s.user == nil {
-				return trouble(shim.CodeUsage, usage)
+				return printFailure(shim.CodeUsage, usage)
 			}
 		case "-access":
 			s.readOnly = args[1] != "rw"
 		default:
-			return trouble(shim.CodeUsage, usage)
+			return printFailure(shim.CodeUsage, usage)
 		}
 		args = args[2:]
 	}
 	if len(args) < 2 || args[0] != "--" {
-		return trouble(shim.CodeUsage, usage)
+		return printFailure(shim.CodeUsage, usage)
 	}
 	if err := errors.Join(s.mount(), s.listen()); err != nil {
-		return trouble(shim.CodeTrouble, fmt.Sprintf("blixard: share %s: %v\n", s.source, err))
+		return printFailure(shim.CodeTrouble, fmt.Sprintf("blixard: share %s: %v\n", s.source, err))
 	}
 	err := unix.Exec(args[1], args[1:], os.Environ())
-	return trouble(shim.CodeExec, fmt.Sprintf("blixard: share %s: %s: %v\n", s.source, args[1], err))
+	return printFailure(shim.CodeExec, fmt.Sprintf("blixard: share %s: %s: %v\n", s.source, args[1], err))
 }
 
 type sharing struct {
@@ -62,7 +60,7 @@ type sharing struct {
 }
 
 func (s sharing) mount() error {
-	if err := ownMounts(); err != nil {
+	if err := unshareMounts(); err != nil {
 		return err
 	}
 	folder, err := unix.Openat2(unix.AT_FDCWD, s.source, &unix.OpenHow{
@@ -76,7 +74,7 @@ func (s sharing) mount() error {
 	if s.readOnly {
 		attr |= unix.MOUNT_ATTR_RDONLY
 	}
-	return graft(folder, s.at, attr, unix.AT_RECURSIVE)
+	return bindMount(folder, s.at, attr, unix.AT_RECURSIVE)
 }
 
 func (s sharing) listen() error {
@@ -90,7 +88,7 @@ func (s sharing) listen() error {
 	if err != nil {
 		return err
 	}
-	// It gets its name when whoever waits for that may connect.
+	// The socket gets its final name only when it accepts connections.
 	fresh := s.socket + "~"
 	if err := unix.Unlink(fresh); err != nil && !errors.Is(err, unix.ENOENT) {
 		return err
@@ -116,7 +114,7 @@ func (s sharing) listen() error {
 	return os.NewSyscallError("dup3", unix.Dup3(fd, shareFD, 0))
 }
 
-// ShareStep is the step that serves a folder: user is who connects.
+// ShareStep returns the step that serves a directory to a hypervisor that runs as user.
 func ShareStep(source, at, socket string, readOnly bool, user *shim.User, server ...string) []string {
 	access := "rw"
 	if readOnly {

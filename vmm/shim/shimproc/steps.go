@@ -16,9 +16,8 @@ import (
 	"github.com/blixard/blixard/vmm/shim"
 )
 
-// stepper is an init that carries out steps around its program. It forks from
-// the thread that it began on and waits in one place, for children, signals and
-// time alike.
+// stepper is an init process that runs steps around its program. It forks only from its first
+// thread.
 type stepper struct {
 	steps   *shim.Steps
 	user    *shim.User
@@ -31,8 +30,8 @@ type stepper struct {
 const (
 	stepPatience = 60 * time.Second
 	socketLook   = 20 * time.Millisecond
-	// lonePatience is for a program that ends together with what runs beside it, of which
-	// either may be the first to be seen.
+	// lonePatience is how long the program may outlive a helper. When both end together, either end
+	// can be seen first.
 	lonePatience = 5 * time.Second
 )
 
@@ -42,117 +41,115 @@ func newStepper(steps *shim.Steps, user *shim.User) *stepper {
 	return s
 }
 
-// run gives init's exit code. The program's own end has been told by then.
+// run reports the end of the program to the shim, and returns the exit code of init.
 func (s *stepper) run(argv []string) int {
-	// Without a namespace, what lost its parent is ours all the same.
+	// Adopt orphans also without a namespace.
 	_ = unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
-	limits()
+	raiseLimits()
 	unix.Write(initCtl, []byte("started"))
-	end := s.around(argv)
+	end := s.runSteps(argv)
 	if unix.Getpid() != 1 {
 		killChildren()
 	}
-	tellEnd(end)
+	reportEnd(end)
 	return 0
 }
 
-// around carries out the steps, and gives the program's end.
-func (s *stepper) around(argv []string) shim.Status {
+// runSteps runs the steps and the program, and returns how the program ended.
+func (s *stepper) runSteps(argv []string) shim.Status {
 	for _, step := range s.steps.Before {
-		if end := s.before(step); end != nil {
+		if end := s.runStep(step); end != nil {
 			return *end
 		}
 	}
-	if end := s.start(); end != nil {
+	if end := s.startHelpers(); end != nil {
 		return *end
 	}
 	var err error
-	if s.main, err = s.fork(argv, s.user, true); err != nil {
-		return s.fail(argv, err.Error())
+	if s.main, err = s.startChild(argv, s.user, true); err != nil {
+		return s.reportFailure(argv, err.Error())
 	}
 	for {
-		ended, end := s.next(nil)
+		ended, end := s.awaitChild(nil)
 		if end != nil {
 			return *end
 		}
 		if beside := s.beside[ended.pid]; beside != nil {
-			return s.alone(beside, ended.status)
+			return s.awaitAfterHelper(beside, ended.status)
 		}
 	}
 }
 
-// alone gives the end of a program of which something beside it has ended: its own, when
-// it ends as well, and a failure of it all when it goes on. What it has of the other it
-// waits for in vain (a guest hangs in a share for ever).
-func (s *stepper) alone(argv []string, st shim.Status) shim.Status {
+// awaitAfterHelper waits briefly for the program after a helper has ended. A program that continues counts as
+// failed: without virtiofsd, a guest would hang permanently.
+func (s *stepper) awaitAfterHelper(argv []string, st shim.Status) shim.Status {
 	late := time.NewTimer(lonePatience)
 	defer late.Stop()
 	for {
-		switch ended, end := s.next(late.C); {
+		switch ended, end := s.awaitChild(late.C); {
 		case end != nil:
 			return *end
 		case ended == nil:
-			return s.fail(argv, "it ended with "+ending(st)+shim.WhileItRan)
+			return s.reportFailure(argv, "it ended with "+describeStatus(st)+shim.WhileItRan)
 		}
 	}
 }
 
-// before runs one step to its end; nil: it succeeded.
-func (s *stepper) before(argv []string) *shim.Status {
-	pid, err := s.fork(argv, nil, false)
+// runStep runs one step to its end, and returns nil if it succeeded.
+func (s *stepper) runStep(argv []string) *shim.Status {
+	pid, err := s.startChild(argv, nil, false)
 	if err != nil {
-		return s.failed(argv, err.Error())
+		return s.failureStatus(argv, err.Error())
 	}
-	late := time.NewTimer(s.patience())
+	late := time.NewTimer(s.stepTimeout())
 	defer late.Stop()
 	for {
-		ended, end := s.next(late.C)
+		ended, end := s.awaitChild(late.C)
 		switch {
 		case end != nil:
 			return end
 		case ended == nil:
-			return s.failed(argv, fmt.Sprintf("it has not ended after %v", s.patience()))
+			return s.failureStatus(argv, fmt.Sprintf("it has not ended after %v", s.stepTimeout()))
 		case ended.pid != pid:
 		case ended.status == shim.Status{}:
 			return nil
 		default:
-			return s.failed(argv, "it ended with "+ending(ended.status))
+			return s.failureStatus(argv, "it ended with "+describeStatus(ended.status))
 		}
 	}
 }
 
-// start starts what runs beside the program, and waits until all their sockets are
-// there; nil: they are.
-func (s *stepper) start() *shim.Status {
+// startHelpers starts the helpers, and returns nil once all their sockets exist.
+func (s *stepper) startHelpers() *shim.Status {
 	if len(s.steps.Beside) == 0 {
 		return nil
 	}
-	for _, p := range s.steps.Sockets { // of the life before
-		if socket(p) {
+	for _, p := range s.steps.Sockets { // left by an earlier start
+		if isSocket(p) {
 			os.Remove(p)
 		}
 	}
 	s.beside = map[int][]string{}
 	for _, argv := range s.steps.Beside {
-		pid, err := s.fork(argv, nil, false)
+		pid, err := s.startChild(argv, nil, false)
 		if err != nil {
-			return s.failed(argv, err.Error())
+			return s.failureStatus(argv, err.Error())
 		}
 		s.beside[pid] = argv
 	}
 	look := time.NewTicker(socketLook)
 	defer look.Stop()
-	for late := time.Now().Add(s.patience()); ; {
-		ended, end := s.next(look.C)
+	for late := time.Now().Add(s.stepTimeout()); ; {
+		ended, end := s.awaitChild(look.C)
 		switch {
 		case end != nil:
 			return end
 		case ended != nil && s.beside[ended.pid] != nil:
-			return s.failed(s.beside[ended.pid], "it ended with "+ending(ended.status))
+			return s.failureStatus(s.beside[ended.pid], "it ended with "+describeStatus(ended.status))
 		}
 		missing := ""
 		for _, p := range s.steps.Sockets {
-			if !socket(p) {
+			if !isSocket(p) {
 				missing = p
 			}
 		}
@@ -160,7 +157,7 @@ func (s *stepper) start() *shim.Status {
 			return nil
 		}
 		if time.Now().After(late) {
-			return s.failed(s.steps.Beside[0], fmt.Sprintf("the socket %[2]s does not exist after %[1]v", s.patience(), missing))
+			return s.failureStatus(s.steps.Beside[0], fmt.Sprintf("the socket %[2]s does not exist after %[1]v", s.stepTimeout(), missing))
 		}
 	}
 }
@@ -171,15 +168,14 @@ type ended struct {
 	status shim.Status
 }
 
-// next waits for a child to end or for time to come (nil and nil), and meanwhile
-// heeds signals. An end is the program's, or of who was told to stop before the
-// program was started.
-func (s *stepper) next(timer <-chan time.Time) (*ended, *shim.Status) {
+// awaitChild handles signals until a child ends, or the timer fires (nil, nil). A status means that the
+// program has ended, or was stopped before its start.
+func (s *stepper) awaitChild(timer <-chan time.Time) (*ended, *shim.Status) {
 	for {
 		var ws unix.WaitStatus
 		pid, err := unix.Wait4(-1, &ws, unix.WNOHANG, nil)
 		if err == nil && pid > 0 {
-			st := status(ws)
+			st := statusOf(ws)
 			switch pid {
 			case s.main:
 				return nil, &st
@@ -192,33 +188,33 @@ func (s *stepper) next(timer <-chan time.Time) (*ended, *shim.Status) {
 		case <-timer:
 			return nil, nil
 		case sig := <-s.signals:
-			if end := s.heed(sig.(syscall.Signal)); end != nil {
+			if end := s.handleSignal(sig.(syscall.Signal)); end != nil {
 				return nil, end
 			}
 		}
 	}
 }
 
-// heed passes a signal on.
-func (s *stepper) heed(sig syscall.Signal) *shim.Status {
+// handleSignal forwards a signal to the program, or starts the step Stop.
+func (s *stepper) handleSignal(sig syscall.Signal) *shim.Status {
 	switch {
 	case sig == unix.SIGCHLD:
 	case s.main == 0 && (sig == unix.SIGTERM || sig == unix.SIGINT):
 		return &shim.Status{Signal: int(sig)}
 	case s.main == 0:
 	case sig != unix.SIGTERM || len(s.steps.Stop) == 0:
-		unix.Kill(s.main, sig) // not reaped: it is still that one
+		unix.Kill(s.main, sig) // not reaped yet, so the pid is valid
 	case s.stop == 0:
 		var err error
-		if s.stop, err = s.fork(s.steps.Stop, s.user, true, "MAINPID="+strconv.Itoa(s.main)); err != nil {
-			s.fail(s.steps.Stop, err.Error())
+		if s.stop, err = s.startChild(s.steps.Stop, s.user, true, "MAINPID="+strconv.Itoa(s.main)); err != nil {
+			s.reportFailure(s.steps.Stop, err.Error())
 		}
 	}
 	return nil
 }
 
-// fork starts a program with our console. It dies with us.
-func (s *stepper) fork(argv []string, user *shim.User, open bool, more ...string) (int, error) {
+// startChild starts a child with the same console, which ends when init does.
+func (s *stepper) startChild(argv []string, user *shim.User, open bool, more ...string) (int, error) {
 	attr := &syscall.ProcAttr{Env: append(os.Environ(), more...), Files: []uintptr{0, 1, 2}}
 	attr.Sys = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}
 	if user != nil {
@@ -239,20 +235,20 @@ func (s *stepper) fork(argv []string, user *shim.User, open bool, more ...string
 	return syscall.ForkExec(path, argv, attr)
 }
 
-func (s *stepper) patience() time.Duration {
+func (s *stepper) stepTimeout() time.Duration {
 	if n := s.steps.Seconds; n != 0 {
 		return time.Duration(n) * time.Second
 	}
 	return stepPatience
 }
 
-// fail says on the console what went wrong.
-func (s *stepper) fail(argv []string, why string) shim.Status {
+// reportFailure writes the failure of a step to the console.
+func (s *stepper) reportFailure(argv []string, why string) shim.Status {
 	os.Stderr.WriteString(shim.StepSays + stepName(argv) + " failed: " + strings.TrimSpace(why) + "\n")
 	return shim.Status{Code: shim.StepFailed}
 }
 
-// stepName is that of the program, also where we become it (see share.go).
+// stepName returns the name of a step's program, without a wrapper such as -share.
 func stepName(argv []string) string {
 	if i := slices.Index(argv, "--"); argv[0] == shim.Self && i > 0 && i+1 < len(argv) {
 		argv = argv[i+1:]
@@ -260,25 +256,25 @@ func stepName(argv []string) string {
 	return filepath.Base(argv[0])
 }
 
-func (s *stepper) failed(argv []string, why string) *shim.Status {
-	end := s.fail(argv, why)
+func (s *stepper) failureStatus(argv []string, why string) *shim.Status {
+	end := s.reportFailure(argv, why)
 	return &end
 }
 
-func ending(s shim.Status) string {
+func describeStatus(s shim.Status) string {
 	if s.Signal != 0 {
 		return fmt.Sprintf("signal %d", s.Signal)
 	}
 	return fmt.Sprintf("exit code %d", s.Code)
 }
 
-func socket(path string) bool {
+func isSocket(path string) bool {
 	st, err := os.Lstat(path)
 	return err == nil && st.Mode()&os.ModeSocket != 0
 }
 
-// limits are those that microvm.nix gives its units, as far as we may.
-func limits() {
+// raiseLimits raises the resource limits to those of microvm.nix's units, as far as permitted.
+func raiseLimits() {
 	const files = 1048576
 	var l syscall.Rlimit
 	if err := syscall.Setrlimit(syscall.RLIMIT_NOFILE, &syscall.Rlimit{Cur: files, Max: files}); err != nil &&
@@ -289,8 +285,8 @@ func limits() {
 	_ = syscall.Setrlimit(unix.RLIMIT_MEMLOCK, &syscall.Rlimit{Cur: infinity, Max: infinity})
 }
 
-// killChildren kills what is left of the VM where no namespace does. What loses
-// its parent by that becomes our child, and is killed in the next round.
+// killChildren kills all descendants when there is no namespace. Orphans become our children, and
+// are killed in the next round.
 func killChildren() {
 	me := " " + strconv.Itoa(unix.Getpid()) + " "
 	for {

@@ -7,8 +7,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// timer is the kernel's: at its time this process gets a SIGKILL, whether it
-// runs, is starved, or is stopped. It is not inherited by children.
+// timer is a kernel timer that sends SIGKILL to this process, even if the process is stopped.
+// Children do not inherit it.
 type timer struct{ id int32 }
 
 // sigevent is the kernel's struct sigevent on 64-bit machines.
@@ -32,8 +32,8 @@ func newTimer() (*timer, error) {
 	return t, nil
 }
 
-// set moves the timer to deadline, CLOCK_BOOTTIME in ns; one that has passed
-// kills at once, 0 takes the timer down.
+// set sets the timer to a CLOCK_BOOTTIME in ns. A past deadline kills at once, and 0 turns the
+// timer off.
 func (t *timer) set(deadline uint64) error {
 	spec := struct{ interval, value unix.Timespec }{}
 	if deadline > 0 {

@@ -12,66 +12,66 @@ import (
 	"github.com/blixard/blixard/vmm/shim/lease"
 )
 
-// wait sleeps until something happened, and puts it into the inbox. How long it
-// sleeps decides nothing: the kernel's timer does.
-func (p *process) wait() {
+// pollInputs blocks until there are inputs, and puts them into the inbox. Sleeping too long is safe,
+// because the kernel enforces the deadline.
+func (p *process) pollInputs() {
 	fds := []unix.PollFd{
 		{Fd: int32(p.wake[0]), Events: unix.POLLIN},
-		{Fd: int32(p.door.fd), Events: unix.POLLIN}, // -1 is skipped
+		{Fd: int32(p.control.fd), Events: unix.POLLIN}, // -1 is skipped
 	}
 	running := p.m.Phase == shim.Running
 	if running {
 		fds = append(fds, unix.PollFd{Fd: int32(p.vm.pidfd), Events: unix.POLLIN})
 	}
-	conns := p.door.conns
+	conns := p.control.conns
 	first := len(fds)
 	for _, c := range conns {
 		fds = append(fds, unix.PollFd{Fd: int32(c.fd), Events: unix.POLLIN})
 	}
-	if _, err := unix.Poll(fds, p.patience()); err != nil {
+	if _, err := unix.Poll(fds, p.pollTimeout()); err != nil {
 		return // EINTR
 	}
-	// The page first: what it says may save us.
-	if p.look.Path != "" && lease.Now() >= p.look.At {
-		path := p.look.Path
-		p.look = shim.Output{}
-		p.happened(p.readPage(path))
+	// Read the page first, because an extension is urgent.
+	if p.pendingRead.Path != "" && lease.Now() >= p.pendingRead.At {
+		path := p.pendingRead.Path
+		p.pendingRead = shim.Output{}
+		p.queueInput(p.readPage(path))
 	}
 	if fds[0].Revents != 0 {
 		var b [16]byte
 		readAgain(p.wake[0], b[:])
-		p.happened(shim.Input{Kind: shim.Stopped, Signal: int(unix.SIGTERM)})
+		p.queueInput(shim.Input{Kind: shim.Stopped, Signal: int(unix.SIGTERM)})
 	}
 	for i, c := range conns {
 		if fds[first+i].Revents != 0 {
-			c.hear(p.happened)
+			c.readRequests(p.queueInput)
 		}
 	}
 	if running && fds[2].Revents != 0 {
-		p.happened(shim.Input{Kind: shim.Exited})
+		p.queueInput(shim.Input{Kind: shim.Exited})
 	}
 	if fds[1].Revents != 0 {
-		p.door.accept(p.state())
+		p.control.accept(p.state())
 	}
-	p.door.clean()
+	p.control.closeEnded()
 }
 
-// patience is poll's timeout in ms.
-func (p *process) patience() int {
-	if p.look.Path == "" {
+// pollTimeout returns the timeout for poll, in ms.
+func (p *process) pollTimeout() int {
+	if p.pendingRead.Path == "" {
 		return -1
 	}
 	now := lease.Now()
-	if now >= p.look.At {
+	if now >= p.pendingRead.At {
 		return 0
 	}
-	return int(time.Duration(p.look.At-now)/time.Millisecond) + 1
+	return int(time.Duration(p.pendingRead.At-now)/time.Millisecond) + 1
 }
 
-// heedSignals turns a SIGTERM or SIGINT to the shim into one to the VM: who
-// shuts the machine down does not mean to pull the plug. A SIGHUP means nothing.
-// (Notify, not Ignore: what is ignored stays so in the program.)
-func (p *process) heedSignals() error {
+// forwardSignals forwards SIGTERM and SIGINT to the VM as SIGTERM, so that a shutdown of the host
+// stops it cleanly. SIGHUP is dropped. signal.Ignore is not used, because the program would inherit
+// it.
+func (p *process) forwardSignals() error {
 	if err := unix.Pipe2(p.wake[:], unix.O_CLOEXEC|unix.O_NONBLOCK); err != nil {
 		return err
 	}

@@ -13,48 +13,46 @@ import (
 	"github.com/blixard/blixard/vmm/shim/vmdir"
 )
 
-// Fate is what became of a VM's directory.
+// Fate is the state of the VM in a directory.
 type Fate string
 
 const (
 	None     Fate = "none"     // nothing was ever started here
 	Alive    Fate = "alive"    // a shim answers
-	Silent   Fate = "silent"   // something lives, but no shim answers: stopped, starved, or dead before its VM
-	Ended    Fate = "ended"    // dead, and exit.json says how
-	Vanished Fate = "vanished" // dead without a word: the shim was killed, at its deadline or by hand
+	Silent   Fate = "silent"   // a process exists, but the shim is stopped, starved or has ended
+	Ended    Fate = "ended"    // ended, with an exit.json
+	Vanished Fate = "vanished" // ended without an exit.json: the shim was killed
 )
 
-// State is what a daemon finds.
+// State is the result of Adopt.
 type State struct {
 	Fate Fate
-	// Shim is the shim's own word: its hello if it is Alive, shim.json otherwise;
-	// nil if it never came so far.
+	// Shim is the hello if the fate is Alive, and otherwise the content of shim.json, or nil.
 	Shim *shim.State
 	Exit *shim.Exit // Ended
 }
 
-// ErrVanished says that a VM is dead and its shim left no word.
+// ErrVanished means that a VM has ended, and its shim wrote no exit.json.
 var ErrVanished = errors.New("the shim was killed and left no report")
 
 const dialPatience = 2 * time.Second
 
-// Adopt finds out what became of dir, and takes up its shim if one answers:
-// the Shim is nil unless the fate is Alive.
+// Adopt returns the state of the VM in dir, and a connection to its shim if the fate is Alive.
 func Adopt(dir string) (*Shim, State, error) {
 	if _, err := vmdir.SocketPath(dir); err != nil {
 		return nil, State{}, err
 	}
 	for deadline := time.Now().Add(dialPatience); ; time.Sleep(10 * time.Millisecond) {
-		dead, err := dead(dir)
+		dead, err := checkDead(dir)
 		if err != nil {
 			return nil, State{}, err
 		}
 		if dead {
-			st, err := remains(dir)
+			st, err := readEnded(dir)
 			return nil, st, err
 		}
 		ctx, cancel := context.WithDeadline(context.Background(), deadline)
-		s, err := dial(ctx, dir)
+		s, err := dialShim(ctx, dir)
 		cancel()
 		if err == nil {
 			hello := s.Hello()
@@ -73,8 +71,8 @@ func Adopt(dir string) (*Shim, State, error) {
 	}
 }
 
-// remains reads what a dead VM left.
-func remains(dir string) (State, error) {
+// readEnded reads the files of a VM that has ended.
+func readEnded(dir string) (State, error) {
 	st, err := readState(dir)
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
 		return State{}, err
@@ -94,15 +92,14 @@ func remains(dir string) (State, error) {
 	return State{Fate: Vanished, Shim: st}, nil
 }
 
-// Dead says that nothing of a VM lives in dir: its lock is free, its program or
-// the init of its namespace is gone, and its cgroup is empty. What cannot be
-// looked at is not dead.
+// Dead reports whether all processes of the VM in dir have ended. The lock must be free, the
+// program gone, and the cgroup empty. Dead returns false after an error.
 func Dead(dir string) bool {
-	d, err := dead(dir)
+	d, err := checkDead(dir)
 	return err == nil && d
 }
 
-func dead(dir string) (bool, error) {
+func checkDead(dir string) (bool, error) {
 	held, err := vmdir.Held(dir)
 	if err != nil || held {
 		return false, err
@@ -110,12 +107,12 @@ func dead(dir string) (bool, error) {
 	return unheldDead(dir)
 }
 
-// unheldDead looks for what need not hold the lock: a program that closed all
-// its descriptors, or what is left in a cgroup.
+// unheldDead reports whether processes without the lock have ended too. A program can close its
+// descriptors, or leave children in its cgroup.
 func unheldDead(dir string) (bool, error) {
 	st, err := readState(dir)
 	if errors.Is(err, os.ErrNotExist) {
-		return true, nil // it never came so far as to start anything that is not held by the lock
+		return true, nil // without shim.json, all started processes hold the lock
 	}
 	if err != nil {
 		return false, err
@@ -129,9 +126,8 @@ func unheldDead(dir string) (bool, error) {
 	return vmdir.CgroupEmpty(st.Cgroup)
 }
 
-// Sweep kills, by SIGKILL, what a directory's dead or silent shim left alive,
-// and the shim itself. It is for the fate Silent, and for the cgroup of a VM
-// that Vanished. Dead tells when it worked.
+// Sweep kills the shim of a directory and all processes of its VM, for the fates Silent and
+// Vanished. Dead reports when they have ended.
 func Sweep(dir string) error {
 	st, err := readState(dir)
 	if errors.Is(err, os.ErrNotExist) {

@@ -9,8 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// BenchmarkMemory tells what a shim costs: PSS, its fair share with ten of them
-// at work, RSS, and the part that is its alone.
+// BenchmarkMemory reports the PSS, RSS and private memory of one of ten shims.
 func BenchmarkMemory(b *testing.B) {
 	const shims = 10
 	for _, namespace := range []bool{false, true} {

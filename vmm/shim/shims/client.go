@@ -14,8 +14,7 @@ import (
 	"github.com/blixard/blixard/vmm/shim/vmdir"
 )
 
-// Shim is a connection to one shim. Closing it does nothing to the VM. Its
-// methods may be called from any goroutine.
+// Shim is a connection to one shim, safe for concurrent use. Closing it does not affect the VM.
 type Shim struct {
 	dir     string
 	conn    net.Conn
@@ -27,12 +26,12 @@ type Shim struct {
 	waiting map[uint64]chan shim.Message
 
 	gone chan struct{} // closed when the connection has ended
-	exit *shim.Exit    // the shim's last word, if it came; read after gone
+	exit *shim.Exit    // the exit message, if received; read only after gone is closed
 }
 
 var (
 	errProtocol = errors.New("no common protocol with the shim")
-	// ErrGone says that the connection to the shim ended before it answered.
+	// ErrGone means that the connection ended before the reply.
 	ErrGone = errors.New("the shim has ended")
 )
 
@@ -42,7 +41,7 @@ type RefusedError struct{ Text string }
 
 func (e *RefusedError) Error() string { return "the shim refused: " + e.Text }
 
-func dial(ctx context.Context, dir string) (*Shim, error) {
+func dialShim(ctx context.Context, dir string) (*Shim, error) {
 	path, err := vmdir.SocketPath(dir)
 	if err != nil {
 		return nil, err
@@ -79,12 +78,12 @@ func dial(ctx context.Context, dir string) (*Shim, error) {
 		dir: dir, conn: conn, version: version, hello: *hello.State,
 		waiting: map[uint64]chan shim.Message{}, gone: make(chan struct{}),
 	}
-	go s.listen(in)
+	go s.readLoop(in)
 	return s, nil
 }
 
-// departed is a Shim that has gone before we met it: only Wait is of use.
-func departed(dir string) *Shim {
+// endedShim returns a Shim without a connection, for a shim that has already ended. Only Wait works.
+func endedShim(dir string) *Shim {
 	near, far := net.Pipe()
 	far.Close()
 	s := &Shim{dir: dir, conn: near, version: shim.ProtocolMax, waiting: map[uint64]chan shim.Message{}, gone: make(chan struct{})}
@@ -103,8 +102,8 @@ func readMessage(in *bufio.Reader) (shim.Message, error) {
 	return shim.DecodeMessage(line)
 }
 
-// listen hands answers to who waits for them, until the connection ends.
-func (s *Shim) listen(in *bufio.Reader) {
+// readLoop passes replies to the waiting calls, until the connection ends.
+func (s *Shim) readLoop(in *bufio.Reader) {
 	defer close(s.gone)
 	defer s.conn.Close()
 	for {
@@ -126,43 +125,41 @@ func (s *Shim) listen(in *bufio.Reader) {
 	}
 }
 
-// Dir is the VM's directory.
+// Dir returns the VM's directory.
 func (s *Shim) Dir() string { return s.dir }
 
-// Hello is what the shim said when we met it.
+// Hello returns the state of the shim at the time of the connection.
 func (s *Shim) Hello() shim.State { return s.hello }
 
-// Close ends the connection; the shim and its VM go on.
+// Close ends the connection. The shim and its VM continue.
 func (s *Shim) Close() error { return s.conn.Close() }
 
 // Status asks the shim for its state.
 func (s *Shim) Status(ctx context.Context) (shim.State, error) {
-	return s.ask(ctx, shim.Request{Type: shim.MsgStatus})
+	return s.sendRequest(ctx, shim.Request{Type: shim.MsgStatus})
 }
 
-// Kill has the shim send the VM a signal. SIGKILL reaches all that the shim can
-// name: the program, its namespace, its cgroup.
+// Kill sends a signal to the VM. SIGKILL also reaches its namespace and cgroup.
 func (s *Shim) Kill(ctx context.Context, sig syscall.Signal) error {
-	_, err := s.ask(ctx, shim.Request{Type: shim.MsgKill, Signal: int(sig)})
+	_, err := s.sendRequest(ctx, shim.Request{Type: shim.MsgKill, Signal: int(sig)})
 	return err
 }
 
-// Rebind has the VM bound by another page, or by none if page is empty. It is
-// refused when the deadline in effect, or the new page's, has passed; then
-// nothing has changed.
+// Rebind switches the VM to another lease page, or to none if page is empty. It fails without a
+// change if the old or the new deadline has passed.
 func (s *Shim) Rebind(ctx context.Context, page string) error {
-	_, err := s.ask(ctx, shim.Request{Type: shim.MsgRebind, Page: page})
+	_, err := s.sendRequest(ctx, shim.Request{Type: shim.MsgRebind, Page: page})
 	return err
 }
 
-func (s *Shim) ask(ctx context.Context, r shim.Request) (shim.State, error) {
+func (s *Shim) sendRequest(ctx context.Context, r shim.Request) (shim.State, error) {
 	answer := make(chan shim.Message, 1)
 	s.mu.Lock()
 	s.last++
 	r.V, r.ID = s.version, s.last
 	s.waiting[r.ID] = answer
-	// A short line, which the socket's buffer takes, unless the shim is stopped
-	// and was asked a thousand times. Half a line would spoil the connection.
+	// The write blocks only if a stopped shim has many unread requests. An incomplete line would
+	// corrupt the next request.
 	s.conn.SetWriteDeadline(time.Now().Add(dialPatience))
 	_, err := s.conn.Write(shim.EncodeLine(r))
 	if err != nil {
@@ -179,20 +176,20 @@ func (s *Shim) ask(ctx context.Context, r shim.Request) (shim.State, error) {
 	}
 	select {
 	case m := <-answer:
-		return answered(m)
+		return decodeReply(m)
 	case <-ctx.Done():
 		return shim.State{}, ctx.Err()
 	case <-s.gone:
 		select {
-		case m := <-answer: // its last words
-			return answered(m)
+		case m := <-answer: // the reply arrived just before the end
+			return decodeReply(m)
 		default:
 			return shim.State{}, ErrGone
 		}
 	}
 }
 
-func answered(m shim.Message) (shim.State, error) {
+func decodeReply(m shim.Message) (shim.State, error) {
 	if m.Error != "" {
 		return shim.State{}, &RefusedError{m.Error}
 	}
@@ -202,9 +199,8 @@ func answered(m shim.Message) (shim.State, error) {
 	return *m.State, nil
 }
 
-// Wait waits until nothing of the VM lives, and gives the shim's report, or
-// ErrVanished if the shim was killed. A connection that was lost does not end
-// the wait: the directory tells.
+// Wait blocks until all processes of the VM have ended, also after a lost connection. It returns
+// the shim's report, or ErrVanished if the shim was killed.
 func (s *Shim) Wait(ctx context.Context) (shim.Exit, error) {
 	select {
 	case <-ctx.Done():
@@ -212,7 +208,7 @@ func (s *Shim) Wait(ctx context.Context) (shim.Exit, error) {
 	case <-s.gone:
 	}
 	for pause := time.Millisecond; ; pause = min(2*pause, 100*time.Millisecond) {
-		if dead, err := dead(s.dir); err != nil {
+		if dead, err := checkDead(s.dir); err != nil {
 			return shim.Exit{}, err
 		} else if dead {
 			break
@@ -226,7 +222,7 @@ func (s *Shim) Wait(ctx context.Context) (shim.Exit, error) {
 	if s.exit != nil {
 		return *s.exit, nil
 	}
-	st, err := remains(s.dir)
+	st, err := readEnded(s.dir)
 	if err != nil {
 		return shim.Exit{}, err
 	}

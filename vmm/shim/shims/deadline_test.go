@@ -60,7 +60,7 @@ func TestStoppedShimEndsVM(t *testing.T) {
 	s := h.spawn(start)
 	st := h.status(s)
 	unix.Kill(st.Shim.PID, unix.SIGSTOP)
-	// It is stopped before it can see this: the old deadline counts.
+	// The shim is stopped and can't read the extension, so the old deadline applies.
 	if err := p.Extend(lease.Now() + uint64(time.Hour)); err != nil {
 		t.Fatal(err)
 	}
@@ -111,7 +111,7 @@ func TestLapsedIsForEver(t *testing.T) {
 		t.Fatalf("extend: %v", err)
 	}
 	h.dies(h.dir(0), slack)
-	// Even a page that somebody forces up does not bring the VM back.
+	// Overwriting the deadline does not bring the VM back.
 	f, err := os.OpenFile(p.Path(), os.O_WRONLY, 0)
 	if err != nil {
 		t.Fatal(err)

@@ -1,26 +1,22 @@
-// Package shims is the daemon's side of its shims: it starts them, finds them
-// again after a restart, and asks things of them. See [shim] for what a shim is,
-// and [vmdir] for the directory that a daemon and a shim share.
+// Package shims is the daemon's side of its shims: it starts them, finds them after a restart, and
+// sends them requests. [shim] explains shims, and [vmdir] the directory that a daemon and a shim
+// share.
 //
-// # Where the shim comes from
+// # Finding the program
 //
-// The first of these that is there: $BLIXARD_SHIM; blixard-shim beside our own
-// executable; ../libexec/blixard/blixard-shim from there; and, so that a single
-// copied file works too, our own executable run as "blixard-shim". For that
-// last one the daemon's main must begin with
+// The shim is $BLIXARD_SHIM, or blixard-shim beside the daemon, or ../libexec/blixard/blixard-shim
+// from there. If none exists, the daemon runs its own executable as "blixard-shim". For that, its
+// main must begin with
 //
 //	if shims.Called() {
 //		os.Exit(shims.Main())
 //	}
 //
-// It costs memory: the daemon's text and the init of all its packages. Install
-// both commands.
+// This fallback uses more memory for each VM, so install both commands.
 //
-// # What a daemon may believe
+// # The state of a VM
 //
-// A lock that is held says that something of the VM lives. A free lock, an empty
-// cgroup and a dead process say together that nothing does ([Dead]). An exit.json
-// says how it went; none, with a dead directory, that the shim was killed: at its
-// deadline, or by hand. A shim that is there but does not answer is stopped or
-// starved: it still ends at its deadline.
+// A held lock means that a process of the VM exists. A free lock, an empty cgroup and an ended
+// program together mean that none does ([Dead]). Then exit.json has the reason, unless the shim was
+// killed. A shim that does not respond is stopped or starved, and still ends at its deadline.
 package shims

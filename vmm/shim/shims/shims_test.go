@@ -104,8 +104,7 @@ func TestNamespaceHoldsForks(t *testing.T) {
 	}
 }
 
-// What neither namespace nor cgroup holds keeps the lock, and the directory is
-// not dead: this is why a forking program must be held.
+// Without a namespace or cgroup, a child of the program survives and keeps the directory locked.
 func TestLooseForksKeepTheLock(t *testing.T) {
 	h := newHost(t)
 	s := h.spawn(h.program("sh", "-c", "setsid sleep 3.0881 & exec sleep 300"))
@@ -299,7 +298,7 @@ func TestProgramsSurroundings(t *testing.T) {
 		if !strings.HasPrefix(string(b), want) {
 			t.Errorf("namespace %v: console\n%s\nwant\n%s", namespace, b, want)
 		}
-		// Of ours it has the lock, and nothing else.
+		// The program inherits only the lock.
 		if strings.Contains(string(b), "socket:") || strings.Contains(string(b), "pidfd") || !strings.Contains(string(b), "/lock\n") {
 			t.Errorf("namespace %v: it inherited\n%s", namespace, b)
 		}
@@ -347,7 +346,7 @@ func TestRudeDaemons(t *testing.T) {
 	for range 40 {
 		dialRaw()
 	}
-	// One that speaks a newer version, and a word we do not know, is answered.
+	// A request with a newer version or an unknown type gets a reply.
 	c = dialRaw()
 	in := bufio.NewReader(c)
 	in.ReadString('\n')

@@ -20,26 +20,25 @@ import (
 	"github.com/blixard/blixard/vmm/shim/vmdir"
 )
 
-// Why a VM was not started. For all but ErrLocked, exit.json says it as well.
+// Errors of Spawn. exit.json also has the reason, except for ErrLocked.
 var (
-	ErrLocked = vmdir.ErrLocked // something of a VM lives in the directory
+	ErrLocked = vmdir.ErrLocked // a process of a VM still uses the directory
 	ErrPage   = shim.ErrPage    // missing, corrupt, or another host's
 	ErrLapsed = lease.ErrLapsed // before the VM was started
 	ErrStart  = shim.ErrStart
 	ErrExec   = errors.New("the VM could not be executed")
 )
 
-// Spawner starts shims. The zero value will do.
+// Spawner starts shims. The zero value is valid.
 type Spawner struct {
 	// Binary is the shim; empty: see the package's doc.
 	Binary string
-	// Cgroup is a cgroup2 directory for the shims themselves, so that whoever
-	// kills the daemon's own cgroup does not kill them; empty: they stay where
-	// the daemon is.
+	// Cgroup is a cgroup2 directory for the shims, so that they survive a kill of the daemon's
+	// cgroup; empty: that of the daemon.
 	Cgroup string
 }
 
-// Called says that this process was started to be a shim; see the package's doc.
+// Called reports whether this process was started as a shim.
 func Called() bool { return len(os.Args) > 0 && filepath.Base(os.Args[0]) == shimproc.Name }
 
 // Main is that shim's main.
@@ -50,10 +49,8 @@ func Spawn(ctx context.Context, dir string, start shim.Start) (*Shim, error) {
 	return Spawner{}.Spawn(ctx, dir, start)
 }
 
-// Spawn starts a VM in dir, which it makes if need be, and returns when the VM
-// runs, or ran: one that ended at once is for Wait to tell. An error means that
-// it does not run and will not, with one exception: when ctx ends before that is
-// known, the VM may run, and Adopt tells.
+// Spawn creates dir if necessary, starts a VM there, and returns once the VM has started. After an
+// error the VM does not run, unless ctx has ended: then Adopt returns its state.
 func (s Spawner) Spawn(ctx context.Context, dir string, start shim.Start) (*Shim, error) {
 	if _, err := vmdir.SocketPath(dir); err != nil {
 		return nil, err
@@ -65,20 +62,20 @@ func (s Spawner) Spawn(ctx context.Context, dir string, start shim.Start) (*Shim
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, err
 	}
-	if err := prepare(dir, start); err != nil {
+	if err := writeStart(dir, start); err != nil {
 		return nil, err
 	}
-	binary, err := s.binary()
+	binary, err := s.findBinary()
 	if err != nil {
 		return nil, err
 	}
-	cmd, ready, err := s.launch(binary, dir)
+	cmd, ready, err := s.startShim(binary, dir)
 	if err != nil {
 		return nil, err
 	}
 	ended := make(chan error, 1)
 	said := make(chan bool, 1)
-	go func() { // reaps, for as long as we live
+	go func() { // reaps the shim
 		b, _ := io.ReadAll(ready)
 		ready.Close()
 		said <- len(b) > 0
@@ -89,22 +86,22 @@ func (s Spawner) Spawn(ctx context.Context, dir string, start shim.Start) (*Shim
 		return nil, fmt.Errorf("start VM in %s: %w", dir, ctx.Err())
 	case ok := <-said:
 		if ok {
-			return meet(ctx, dir)
+			return connectStarted(ctx, dir)
 		}
 	}
-	return nil, failure(dir, <-ended)
+	return nil, startError(dir, <-ended)
 }
 
-// meet connects to a shim that has said that its VM runs. If it is dead by then,
-// the Shim has no connection.
-func meet(ctx context.Context, dir string) (*Shim, error) {
+// connectStarted connects to a shim that has started its VM. If the shim has already ended, the result has no
+// connection.
+func connectStarted(ctx context.Context, dir string) (*Shim, error) {
 	for {
-		s, err := dial(ctx, dir)
+		s, err := dialShim(ctx, dir)
 		if err == nil || errors.Is(err, errProtocol) {
 			return s, err
 		}
-		if dead, _ := dead(dir); dead {
-			return departed(dir), nil
+		if dead, _ := checkDead(dir); dead {
+			return endedShim(dir), nil
 		}
 		select {
 		case <-ctx.Done():
@@ -114,10 +111,9 @@ func meet(ctx context.Context, dir string) (*Shim, error) {
 	}
 }
 
-// prepare writes the order to start, unless something lives in the directory.
-// The lock is free again before the shim takes it: one daemon a host, which
-// starts a VM once at a time, is the caller's part; two shims are the lock's.
-func prepare(dir string, start shim.Start) error {
+// writeStart writes start.json, unless a process still uses the directory. The lock is released before
+// the shim takes it, so the caller must not start one VM concurrently.
+func writeStart(dir string, start shim.Start) error {
 	fd, err := vmdir.Lock(dir)
 	if err != nil {
 		return err
@@ -136,8 +132,8 @@ func prepare(dir string, start shim.Start) error {
 	return vmdir.WriteJSON(dir, vmdir.StartFile, start)
 }
 
-// launch starts the shim as the leader of a session of its own.
-func (s Spawner) launch(binary, dir string) (*exec.Cmd, *os.File, error) {
+// startShim starts the shim as the leader of a session of its own.
+func (s Spawner) startShim(binary, dir string) (*exec.Cmd, *os.File, error) {
 	log, err := os.OpenFile(filepath.Join(dir, vmdir.LogFile), os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o600)
 	if err != nil {
 		return nil, nil, err
@@ -151,7 +147,7 @@ func (s Spawner) launch(binary, dir string) (*exec.Cmd, *os.File, error) {
 	cmd := &exec.Cmd{
 		Path:        binary,
 		Args:        []string{shimproc.Name, "-dir", dir, "-ready", strconv.Itoa(3)},
-		Env:         []string{}, // nothing of ours is the shim's to know
+		Env:         []string{}, // the daemon's environment may have secrets
 		Dir:         "/",
 		Stderr:      log,
 		ExtraFiles:  []*os.File{w},
@@ -173,8 +169,8 @@ func (s Spawner) launch(binary, dir string) (*exec.Cmd, *os.File, error) {
 	return cmd, r, nil
 }
 
-// failure turns a shim's exit code into an error that says why.
-func failure(dir string, ended error) error {
+// startError converts the exit code of a shim to an error.
+func startError(dir string, ended error) error {
 	var exit *exec.ExitError
 	if !errors.As(ended, &exit) {
 		return fmt.Errorf("the shim in %s ended before the VM ran: %v", dir, ended)
@@ -193,7 +189,7 @@ func failure(dir string, ended error) error {
 	return fmt.Errorf("%w: %s: %s", why, dir, text)
 }
 
-func (s Spawner) binary() (string, error) {
+func (s Spawner) findBinary() (string, error) {
 	if s.Binary != "" {
 		return s.Binary, nil
 	}

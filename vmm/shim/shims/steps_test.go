@@ -66,7 +66,7 @@ func TestSteps(t *testing.T) {
 			user = 65534
 			start.User = &shim.User{UID: 65534, GID: 65533}
 		}
-		// Of the life before: whoever waits for the socket must not find this one.
+		// A socket from an earlier start must not count.
 		if fd, err := unix.Socket(unix.AF_UNIX, unix.SOCK_STREAM, 0); err != nil || unix.Bind(fd, &unix.SockaddrUnix{Name: start.Dir + "/fs.sock"}) != nil {
 			h.Fatal(err)
 		}
@@ -112,8 +112,7 @@ func TestStepsThatFail(t *testing.T) {
 	})
 }
 
-// What ends beside a program that goes on fails it all: it is needed. What ends a moment
-// before the program, as when that lets go of it, says nothing.
+// The end of a helper fails a program that continues, but not one that ends a moment later.
 func TestAProgramLeftAlone(t *testing.T) {
 	bothWays(t, func(h *host, namespace bool) {
 		for _, c := range []struct {
@@ -139,7 +138,7 @@ func TestAProgramLeftAlone(t *testing.T) {
 	})
 }
 
-// The program's standard input neither ends nor says anything.
+// The program's standard input stays open and has no data.
 func TestStepsKeepTheInputOpen(t *testing.T) {
 	h := newHost(t)
 	start, _ := stepped(h, false, shim.Steps{}, "exec cat")
@@ -155,7 +154,7 @@ func TestStepsKeepTheInputOpen(t *testing.T) {
 	}
 }
 
-// Who is told to stop before his program was started, stops.
+// A stop request also works before the program has started.
 func TestStepsCanBeStopped(t *testing.T) {
 	h := newHost(t)
 	start, console := stepped(h, false, shim.Steps{Before: [][]string{sh("echo here; sleep 300.0773")}, Stop: sh("echo never")}, "echo never")

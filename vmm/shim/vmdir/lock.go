@@ -8,7 +8,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// ErrLocked says that something of a VM lives in the directory.
+// ErrLocked means that a process of a VM still uses the directory.
 var ErrLocked = errors.New("the VM's directory is locked")
 
 func openLock(dir string, flags int) (int, error) {
@@ -37,14 +37,14 @@ func Lock(dir string) (fd int, err error) {
 	return -1, fmt.Errorf("lock of %s: %w", dir, err)
 }
 
-// Unlock gives the lock back at once, whoever has a copy of the descriptor: a program
-// that we start at this moment has one of all that are open, until it is executed.
+// Unlock releases the lock at once. Closing is not enough: a child that is being forked has a copy
+// of the descriptor until its exec.
 func Unlock(fd int) {
 	_ = unix.FcntlFlock(uintptr(fd), unix.F_OFD_SETLK, &unix.Flock_t{Type: unix.F_UNLCK})
 	unix.Close(fd)
 }
 
-// Held says whether somebody holds the lock, without disturbing anybody.
+// Held reports whether a process holds the lock, without taking it.
 func Held(dir string) (bool, error) {
 	fd, err := openLock(dir, 0)
 	if errors.Is(err, unix.ENOENT) {

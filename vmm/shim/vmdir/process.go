@@ -14,26 +14,25 @@ import (
 	"github.com/blixard/blixard/vmm/shim"
 )
 
-// Identify gives the lasting name of a process that we know to exist now.
+// Identify returns the pid and start time of an existing process.
 func Identify(pid int) shim.Process {
-	p, _ := stat(pid)
+	p, _ := readStat(pid)
 	return shim.Process{PID: pid, Start: p.start}
 }
 
-// Alive says whether that process still runs. A zombie runs nothing, unless it is only
-// the first thread of a process whose others have not ended yet. So the init of a PID
-// namespace is alive until its namespace is empty: its last thread sees to that.
+// Alive reports whether a process still runs. A zombie counts while it has other threads. So the
+// init of a PID namespace is alive until the namespace is empty.
 func Alive(p shim.Process) bool {
 	if p.PID <= 0 {
 		return false
 	}
-	now, err := stat(p.PID)
+	now, err := readStat(p.PID)
 	return err == nil && now.start == p.Start && (now.state != 'Z' && now.state != 'X' || now.threads > 1)
 }
 
-// Parent is the process that has started that one, or has it now.
+// Parent returns the pid of the present parent.
 func Parent(pid int) (int, error) {
-	s, err := stat(pid)
+	s, err := readStat(pid)
 	return s.parent, err
 }
 
@@ -44,9 +43,9 @@ type stats struct {
 	state   byte
 }
 
-// stat reads fields 3, 4, 20 and 22 of /proc/PID/stat; field 2 is in parentheses and
+// readStat reads fields 3, 4, 20 and 22 of /proc/PID/stat; field 2 is in parentheses and
 // may hold anything.
-func stat(pid int) (s stats, err error) {
+func readStat(pid int) (s stats, err error) {
 	b, err := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/stat")
 	if err != nil {
 		return s, err
@@ -76,7 +75,7 @@ func KillProcess(p shim.Process) error {
 		return fmt.Errorf("pidfd of %d: %w", p.PID, err)
 	}
 	defer unix.Close(fd)
-	if !Alive(p) { // looked at after the pidfd was had: it is that one, or gone
+	if !Alive(p) { // checked after opening the pidfd, so the pid was not reused
 		return nil
 	}
 	if err := unix.PidfdSendSignal(fd, unix.SIGKILL, nil, 0); err != nil && !errors.Is(err, unix.ESRCH) {
@@ -85,8 +84,8 @@ func KillProcess(p shim.Process) error {
 	return nil
 }
 
-// CgroupEmpty says whether no process is in the cgroup or below it; one that is
-// not there is empty.
+// CgroupEmpty reports whether a cgroup and its descendants have no processes. A missing cgroup is
+// empty.
 func CgroupEmpty(dir string) (bool, error) {
 	b, err := os.ReadFile(filepath.Join(dir, "cgroup.events"))
 	if errors.Is(err, os.ErrNotExist) || errors.Is(err, unix.ENODEV) {

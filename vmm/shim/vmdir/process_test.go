@@ -11,7 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// A test program that is told so ends its first thread, and goes on in others.
+// With this variable, the test binary ends its first thread, and continues in the others.
 const headless = "BLIXARD_TEST_HEADLESS"
 
 func init() {
@@ -39,7 +39,7 @@ func TestAProcessWithoutItsFirstThread(t *testing.T) {
 	defer cmd.Process.Kill()
 	p := Identify(cmd.Process.Pid)
 	for end := time.Now().Add(10 * time.Second); ; time.Sleep(time.Millisecond) {
-		now, err := stat(p.PID)
+		now, err := readStat(p.PID)
 		if err == nil && now.state == 'Z' && now.threads > 1 {
 			break
 		}
@@ -58,7 +58,7 @@ func TestAProcessWithoutItsFirstThread(t *testing.T) {
 			t.Fatal("killed, it counts as alive")
 		}
 	}
-	if now, err := stat(p.PID); err != nil || now.state != 'Z' { // not reaped yet
+	if now, err := readStat(p.PID); err != nil || now.state != 'Z' { // not reaped yet
 		t.Errorf("%+v %v", now, err)
 	}
 	if err := cmd.Wait(); err == nil || !strings.Contains(err.Error(), "killed") {

@@ -1,5 +1,4 @@
-// Package vmdir is a VM's run directory, the one place where a daemon and a shim
-// meet:
+// Package vmdir is the run directory of a VM, which its shim and the daemon share:
 //
 //	lock        held while anything of the VM lives; its content means nothing
 //	start.json  the order to start, by the daemon        (shim.Start)
@@ -8,9 +7,8 @@
 //	shim.log    what the shim itself had to say
 //	exit.json   the end, by the shim, its last act       (shim.Exit)
 //
-// The lock is one of an open file description (fcntl F_OFD_SETLK): children
-// inherit it with the descriptor, it is free when the last of them is gone, and
-// unlike flock it can be asked about without being taken.
+// The lock belongs to an open file description (F_OFD_SETLK). Children inherit it, and it is free
+// when the last of them has ended. Unlike flock, it can be tested without being taken.
 package vmdir
 
 import (
@@ -34,12 +32,12 @@ const (
 	ExitFile  = "exit.json"
 )
 
-// ErrPathTooLong says that the directory's path leaves no room for a socket.
+// ErrPathTooLong means that the path of the socket would exceed the kernel's limit.
 var ErrPathTooLong = errors.New("path too long for a unix socket")
 
 const maxSocket = 107 // sun_path has 108 bytes, one of them NUL
 
-// SocketPath gives the path of the shim's socket.
+// SocketPath returns the path of the shim's socket.
 func SocketPath(dir string) (string, error) {
 	p := filepath.Join(dir, Socket)
 	if len(p) > maxSocket {
@@ -49,7 +47,7 @@ func SocketPath(dir string) (string, error) {
 	return p, nil
 }
 
-// WriteJSON writes a file whole or not at all, durably.
+// WriteJSON writes a file atomically and durably.
 func WriteJSON(dir, name string, v any) (err error) {
 	b, err := json.Marshal(v)
 	if err != nil {
@@ -74,8 +72,7 @@ func WriteJSON(dir, name string, v any) (err error) {
 	return errors.Join(d.Sync(), d.Close())
 }
 
-// ReadFile reads at most most bytes of a plain file: never a FIFO, which would
-// block us, nor more than we asked for.
+// ReadFile reads a regular file of up to most bytes. A FIFO is rejected, because it would block.
 func ReadFile(path string, most int64) ([]byte, error) {
 	f, err := os.OpenFile(path, os.O_RDONLY|unix.O_NOFOLLOW|unix.O_NONBLOCK, 0)
 	if err != nil {

@@ -533,3 +533,10 @@ func TestPublicAPIImportsNothingInternal(t *testing.T) {
 		return true
 	})
 }
+
+func TestConfirmNodeOffChecksUID(t *testing.T) {
+	n := &node{}
+	serve(t, noTLS, n).boot(n.id)
+	_, err := dial(t, nil, n).API.Node.ConfirmNodeOff(t.Context(), connect.NewRequest(&blixardv1.ConfirmNodeOffRequest{Name: n.name, Uid: "99"}))
+	refusedAs(t, err, connect.CodeAborted, "Conflict")
+}

@@ -105,3 +105,12 @@ func TestFulfils(t *testing.T) {
 		}
 	}
 }
+
+func TestRestartIsPendingUntilNewestSpecRuns(t *testing.T) {
+	for runs, want := range map[uint32]bool{1: true, 2: false} {
+		vm := &logv1.VM{Run: true, RestartWhenBuilt: true, SpecGeneration: 2, Status: &logv1.VMStatus{SpecGeneration: runs}}
+		if got := VM(vm, nil).Status.RestartPending; got != want {
+			t.Errorf("with generation %d of 2: %t", runs, got)
+		}
+	}
+}

@@ -47,7 +47,7 @@ func vmStatus(vm *logv1.VM, nodeName func(uint64) string) *blixardv1.VMStatus {
 		Generation: st.GetSpecGeneration(), StartCount: st.GetAttempt(), FailureCount: st.GetFailures(),
 		Health: blixardv1.HealthState(st.GetHealth()), HealthMessage: st.GetHealthMessage(),
 		Migration: migration(vm.Migration), Build: build(vm.Runner, st.GetBuiltGeneration(), nodeName),
-		ReadyGeneration: max(st.GetBuiltGeneration(), st.GetSpecGeneration()), RestartPending: vm.RestartWhenBuilt, Warm: st.GetWarm(), MemoryMessage: cluster.Memory(vm),
+		ReadyGeneration: max(st.GetBuiltGeneration(), st.GetSpecGeneration()), RestartPending: restartPending(vm), Warm: st.GetWarm(), MemoryMessage: cluster.Memory(vm),
 		Resizing: resizing(vm), RestoreSnapshot: vm.GetRestore().GetName(),
 	}
 	if list := vm.PreparedNodes; len(list) > 0 {
@@ -108,6 +108,12 @@ func resizing(vm *logv1.VM) bool {
 // succeeded reports whether an end was that of a program that has done its work.
 func succeeded(reason string, exitCode int32) bool { return reason == "Exited" && exitCode == 0 }
 
+// restartPending reports whether a VM has yet to restart with its newest spec. RestartWhenBuilt stays
+// set after the restart.
+func restartPending(vm *logv1.VM) bool {
+	return vm.RestartWhenBuilt && vm.Run && vm.GetStatus().GetSpecGeneration() < vm.SpecGeneration
+}
+
 // acknowledged returns a revision whose changes the host of a VM has received.
 func acknowledged(vm *logv1.VM) uint64 {
 	if seen := vm.GetStatus().GetAssignmentRevision(); vm.Placement != nil && seen < vm.AssignmentRevision {
@@ -123,7 +129,7 @@ func observed(vm *logv1.VM) uint64 {
 	if m := vm.RestartMark; m != nil && vm.Run && p.GetIncarnation().GetIndex() == m.Incarnation && st.GetAttempt() <= m.Attempt {
 		revision = min(revision, m.Revision-1) // the VM has not been restarted yet
 	}
-	if vm.RestartWhenBuilt && vm.Run && st.GetSpecGeneration() < vm.SpecGeneration {
+	if restartPending(vm) {
 		revision = min(revision, vm.SpecRevision-1)
 	}
 	return revision

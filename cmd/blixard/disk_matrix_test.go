@@ -451,7 +451,7 @@ func (m *matrix) marksOn(vm, disk string) ([]string, error) {
 // when the VM has it again.
 func (m *matrix) updateAndRollBack() {
 	for _, vm := range m.vms() {
-		m.Must("--timeout", "120s", "vm", "update", vm, "--label", "a=b", "--restart")
+		m.Must("--timeout", "120s", "vm", "update", vm, "--priority", "1", "--restart")
 	}
 	cmdline := "blixard.tick=1s blixard.note=own,seeded,added"
 	m.Must("--timeout", "120s", "vm", "update", "image", "--disk", "name=added,size=8", "--cmdline", cmdline, "--restart")

@@ -24,7 +24,7 @@ func (c *client) useContainers() {
 	case n < 6:
 		cmd.Op = c.beginPull(tag)
 	case n < 8:
-		file := fileOf(fileName(r.IntN(c.w.mix.Files)))
+		file := fileOf(fileName(r.IntN(max(c.w.mix.Files, 1))))
 		cmd.Op = &logv1.Command_SetKernel{SetKernel: &logv1.SetKernelOp{Kernel: &logv1.GuestKernel{Version: fmt.Sprint("6.", r.IntN(20)), Kernel: file, Initrd: file}}}
 	case n < 10:
 		cmd.Op = &logv1.Command_DeleteImage{DeleteImage: &logv1.DeleteImageOp{Name: pick(r, "app:2", "sha256:"+imageFile(0).Digest)}}

@@ -3,6 +3,7 @@ package main
 import (
 	"bytes"
 	"encoding/base64"
+	"errors"
 	"fmt"
 	"io/fs"
 	"net/http"
@@ -31,6 +32,13 @@ func (c *Cluster) Prints(words []string, args ...string) {
 	}
 }
 
+// upForImages starts a cluster whose commands have the time for a test boot on a busy machine.
+func upForImages(t *testing.T, nodes int, change ...func(*options)) *Cluster {
+	c := up(t, nodes, append(change, withRegistry)...)
+	c.env = append(c.env, "BLIXARD_TIMEOUT="+bootPatience.String())
+	return c
+}
+
 // tinyImage returns an image without files. VMs with it can be created, and can't run.
 func tinyImage(command string) testImage { return testImage{config: v1.Config{Cmd: []string{command}}} }
 
@@ -39,7 +47,7 @@ func TestImageCommands(t *testing.T) {
 	t.Parallel()
 	r := startRegistry(t)
 	app := r.Add("app:1", tinyImage("/one"))
-	c := up(t, 1, withRegistry)
+	c := upForImages(t, 1)
 
 	specs := fmt.Sprintf("name: web\nimage: %s\nrequire: {rack: none}\n---\nname: long\nimage: {reference: %[1]q, user: www}\nrequire: {rack: none}\n", app)
 	if r := c.RunInput(specs, "vm", "create", "--no-wait", "-f", "-"); r.code != 0 {
@@ -127,6 +135,38 @@ func checkPrivatePull(t *testing.T, c *Cluster, r *Registry) {
 	filepath.WalkDir(c.dir, func(path string, _ fs.DirEntry, _ error) error {
 		if data, _ := os.ReadFile(path); bytes.Contains(data, []byte(token)) {
 			t.Errorf("%s contains the token", path)
+		}
+		return nil
+	})
+}
+
+func TestKernelOfServerIsStoredIfNewerAndBootable(t *testing.T) {
+	skipUnlessSlow(t)
+	if installed, _ := filepath.Glob("/lib/modules/*/kernel"); len(installed) > 0 {
+		t.Skip("the server would prefer the kernel of this machine")
+	}
+	image, cache := startRegistry(t).Add("app", tinyImage("/app")), t.TempDir()
+	kernel, notKernel := guestFiles(t)
+	modules := orPanic(filepath.Glob(filepath.Dir(kernel) + "/kernel-*/modules"))[0]
+	install := func(version, file string) {
+		dir := filepath.Join(cache, "kernel-"+version)
+		if err := errors.Join(os.Mkdir(dir, 0o700), os.Symlink(modules, dir+"/modules"), os.Symlink(file, dir+"/vmlinuz"),
+			os.WriteFile(cache+"/kernel-version", []byte(version), 0o600)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	c := upForImages(t, 1, func(o *options) { o.change = func(_ int, n *Node) { n.env = append(n.env, "BLIXARD_CACHE="+cache) } })
+	c.Fails(failure.ExitConflict, []string{"has no kernel", "install the package"}, "image", "pull", image)
+	install("6.8", notKernel)
+	c.Fails(failure.ExitConflict, []string{"6.8 failed its test"}, "image", "pull", image)
+	install("6.9", kernel)
+	c.Must("image", "pull", image)
+	install("6.10", kernel)
+	c.Node(1).Stop()
+	c.Node(1).Start().Await()
+	c.Eventually(bootPatience, "the newer kernel is the first", func() error {
+		if out := c.Must("kernel", "list", "-o", "name"); out != "6.10\n6.9\n" {
+			return errors.New(out)
 		}
 		return nil
 	})

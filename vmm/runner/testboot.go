@@ -17,7 +17,7 @@ import (
 )
 
 // testBootTimeout is enough for an emulated boot on a busy machine.
-const testBootTimeout = time.Minute
+const testBootTimeout = 2 * time.Minute
 
 var errBootHangs = fmt.Errorf("the guest did not power off within %s", testBootTimeout)
 

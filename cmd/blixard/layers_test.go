@@ -1,0 +1,201 @@
+package main
+
+import (
+	"errors"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+
+	v1 "github.com/google/go-containerregistry/pkg/v1"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+// idleImage returns an image whose program waits.
+func idleImage(config v1.Config) testImage {
+	config.Cmd, config.StopSignal = []string{"sleep", "infinity"}, "SIGKILL"
+	return testImage{base: "debian", config: config}
+}
+
+// findLayers returns the files of the writable layers on a node.
+func (n *Node) findLayers() []string {
+	return orPanic(filepath.Glob(filepath.Join(n.Data, "host", "vms", "*", "disks", "layer.raw")))
+}
+
+func TestLayerAndImageVolumeFollowTheirVM(t *testing.T) {
+	skipUnlessSlow(t)
+	image := startRegistry(t).Add("db", idleImage(v1.Config{User: "mail", WorkingDir: "/tmp", Env: []string{"MODE=fast"}, Volumes: map[string]struct{}{"/var/mail/": {}}}))
+	c := upForImages(t, 2, longLease)
+	c.Must("run", "-d", "--name", "db", image)
+	c.expectOutput(`^mail /tmp fast\n/dev/vd`, "exec", "db", "sh", "-c", "echo $(id -un) $PWD $MODE; grep /var/mail /proc/mounts")
+	want := ""
+	checkAndAppend := func(vm, step string) {
+		t.Helper()
+		c.expectOutput("^"+want+want+"$", "exec", vm, "sh", "-c", "for f in /var/tmp/steps /var/mail/steps; do cat $f; echo "+step+" >>$f; done; sync")
+		want += step + "\n"
+	}
+	checkAndAppend("db", "created")
+	source := c.HostOf("db")
+	c.Must("vm", "migrate", "db")
+	checkAndAppend("db", "moved")
+	target := c.HostOf("db")
+	if used := orPanic(os.Stat(target.findLayers()[0])).Sys().(*syscall.Stat_t).Blocks * 512; target == source || used > 200<<20 {
+		t.Errorf("the VM has moved from %s to %s, and its layer uses %d MiB", source.Name, target.Name, used>>20)
+	}
+	c.Must("vm", "restart", "db") // empties the page cache of the guest
+	checkAndAppend("db", "restarted")
+
+	backup := filepath.Join(t.TempDir(), "backup")
+	c.Must("stop", "db")
+	c.Must("vm", "backup", "db", backup)
+	c.Must("rm", "db")
+	if left := append(source.findLayers(), target.findLayers()...); len(left) > 0 {
+		t.Errorf("layers outlive their VM: %v", left)
+	}
+	c.expectOutput(`^db-\S+\n$`, "volume", "list", "-o", "name")
+	c.Must("vm", "restore", backup)
+	checkAndAppend("db", "restored")
+}
+
+func TestLayerAfterHostLoss(t *testing.T) {
+	skipUnlessSlow(t)
+	image := startRegistry(t).Add("idle", idleImage(v1.Config{}))
+	c := upForImages(t, 3, longLease)
+	c.Must("node", "cordon", "n1", "n2")
+	c.Must("run", "-d", "--name", "stays", image)
+	c.Must("run", "-d", "--name", "leaves", "--rm", image)
+	c.Must("node", "uncordon", "n1", "n2")
+	for _, vm := range []string{"stays", "leaves"} {
+		c.Must("exec", vm, "sh", "-c", "touch /srv/file; sync")
+	}
+	c.Node(3).Lose()
+	c.Await("leaves", bootPatience, "runs elsewhere", runsOff(c.Node(3)))
+	c.expectOutput(`^$`, "exec", "leaves", "ls", "/srv")
+	if host := c.HostOf("stays"); host != c.Node(3) {
+		t.Errorf("a VM with a layer was moved to %s", host.Name)
+	}
+	c.Node(3).Start().Await()
+	c.AwaitReady()
+	c.Must("vm", "restart", "stays")
+	c.expectOutput(`^file\n$`, "exec", "stays", "ls", "/srv")
+}
+
+func TestLayerThatGrowsOnNearlyFullDiskPausesItsVM(t *testing.T) {
+	skipUnlessSlow(t)
+	image := startRegistry(t).Add("idle", idleImage(v1.Config{}))
+	c := upForImages(t, 1, func(o *options) { o.change = func(_ int, n *Node) { smallDisk(t, n, 1200) } })
+	c.Must("run", "-d", "--name", "writer", image, "sh", "-c", "while sleep 1; do head -c 100k /dev/urandom >>/file && sync || exit; done")
+	c.Must("exec", "writer", "true")
+	freeBytes := func() int64 {
+		var st syscall.Statfs_t
+		if err := syscall.Statfs(c.Node(1).Data, &st); err != nil {
+			t.Fatal(err)
+		}
+		return int64(st.Bavail) * st.Bsize
+	}
+	filler := orPanic(os.Create(filepath.Join(c.Node(1).Data, "filler")))
+	defer filler.Close()
+	if err := syscall.Fallocate(int(filler.Fd()), 0, 0, freeBytes()-50<<20); err != nil {
+		t.Fatal(err)
+	}
+	c.Await("writer", bootPatience, "is paused", func(vm *logv1.VM, _ string) bool { return vm.GetStatus().GetReason() == "DiskFull" })
+	c.expectOutput(`paused.*nearly full`, "vm", "explain", "writer")
+	if free := freeBytes(); free < 20<<20 {
+		t.Errorf("the VM was paused with only %d bytes left", free)
+	}
+	if err := filler.Truncate(0); err != nil {
+		t.Fatal(err)
+	}
+	c.Await("writer", bootPatience, "resumes", isRunning)
+	c.Must("exec", "writer", "sh", "-c", "cp /file /copy && sync")
+}
+
+// openDir lets all users enter a temporary directory.
+func openDir(t *testing.T, dir string) {
+	if os.Geteuid() != 0 {
+		t.Skip("only root can become another user")
+	}
+	for ; dir != os.TempDir(); dir = filepath.Dir(dir) {
+		if err := os.Chmod(dir, 0o755); err != nil {
+			t.Fatal(err)
+		}
+	}
+}
+
+func TestLayerIsClonedUnderVMUsers(t *testing.T) {
+	skipUnlessSlow(t)
+	image := startRegistry(t).Add("idle", idleImage(v1.Config{}))
+	openDir(t, t.TempDir())
+	c := upForImages(t, 1, func(o *options) {
+		o.change = func(_ int, n *Node) { n.flags = append(n.flags, "--vm-users", "263000-263009") }
+	})
+	c.Must("run", "-d", "--name", "a", image)
+	c.Must("exec", "a", "sh", "-c", "touch /srv/file; sync")
+	c.Must("snapshot", "create", "a", "saved")
+	c.Must("vm", "clone", "saved", "b")
+	c.expectOutput(`^file\n$`, "exec", "b", "ls", "/srv")
+}
+
+func TestRunWithoutRoot(t *testing.T) {
+	skipUnlessSlow(t)
+	const user = 65534
+	image := startRegistry(t).Add("db", idleImage(v1.Config{Volumes: map[string]struct{}{"/data": {}}}))
+	kernel, _ := guestFiles(t)
+	home := t.TempDir()
+	openDir(t, home)
+	openDir(t, bin)
+	cache := filepath.Join(home, ".cache", "blixard")
+	copyKernel := exec.Command("cp", append([]string{"-rL", "-t", cache}, orPanic(filepath.Glob(filepath.Dir(kernel)+"/kernel-*"))...)...)
+	if err := errors.Join(os.MkdirAll(cache, 0o755), copyKernel.Run(), os.Chown(home, user, user)); err != nil {
+		t.Fatal(err)
+	}
+	must := func(args ...string) string {
+		t.Helper()
+		cmd := exec.Command(filepath.Join(bin, "blixard"), args...)
+		cmd.Dir, cmd.Env = home, []string{"HOME=" + home, "XDG_RUNTIME_DIR=" + home, "PATH=" + os.Getenv("PATH"), "BLIXARD_KVM=no"}
+		cmd.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: user, Gid: user}}
+		r := run1(t, cmd, "")
+		if r.code != 0 {
+			t.Fatalf("%v: %v", args, r)
+		}
+		return r.out
+	}
+	defer must("down")
+	if out := must("run", "--rm", image, "sh", "-c", "touch /file /data/file && id -un && ls /sys/class/net"); !strings.HasPrefix(out, "root\ne") {
+		t.Errorf("the output is %q", out)
+	}
+	eventually(t, bootPatience, "--rm deletes the volume of the image", func() error {
+		if out := must("volume", "list", "-o", "name"); out != "" {
+			return errors.New(out)
+		}
+		return nil
+	})
+}
+
+// The machine of this local cluster is a guest with systemd.
+func TestRunningLocalClusterReturnsAfterReboot(t *testing.T) {
+	skipUnlessSlow(t)
+	c, registry := newMachine(t)
+	c.Must("run", "-d", "--name", "machine", "-m", "1g", registry.Image("systemd"))
+	for _, program := range []string{"blixard", "blixard-shim"} {
+		c.Must("cp", filepath.Join(bin, program), "machine:/usr/bin")
+	}
+	await := func(script string) {
+		t.Helper()
+		c.Eventually(bootPatience, script, func() error {
+			if r := c.Run("exec", "machine", "sh", "-c", "sleep 1; "+script); r.code != 0 {
+				return errors.New(r.String())
+			}
+			return nil
+		})
+	}
+	await("systemctl is-active multi-user.target")
+	c.Must("exec", "machine", "blixard", "vm", "create", "a", "--memory", "32", "--process", "--", "/bin/sh", "-c", "echo >>/starts; exec sleep 1000")
+	await("test -s /starts && sync")
+	c.Must("vm", "restart", "machine")
+	await("test $(wc -l </starts) = 2")
+	c.expectOutput(`^inactive\ndisabled\n$`, "exec", "machine", "sh", "-c", "blixard down; systemctl is-active "+localUnit+"; systemctl is-enabled "+localUnit+" || :")
+}

@@ -48,7 +48,7 @@ func TestFolderTravelsAsOneFile(t *testing.T) {
 		{text: ".", base: testdata, folder: true}:       "flake.nix is missing",
 		{text: "nowhere", base: testdata, folder: true}: "no such file",
 		{text: "runner-flake", base: testdata}:          "not a regular file", // a module is no folder
-		{text: "evaluate.nix", base: testdata, most: 5}: "may have 5 B",
+		{text: "evaluate.nix", base: testdata, most: 5}: "the limit is 5 B",
 	} {
 		if _, _, err := r.open(); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%+v: %v", r, err)

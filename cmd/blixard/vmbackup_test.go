@@ -66,7 +66,7 @@ func TestVMBackupAndRestore(t *testing.T) {
 	if r := c.Run("vm", "backup", "web", file); r.code == 0 || !strings.Contains(r.String(), "or use --pause") {
 		t.Fatal(r)
 	}
-	if r := c.Must("--timeout", "120s", "vm", "backup", "--pause", "web", file); !strings.Contains(r, "3 disks") || !strings.Contains(r, "as after a loss of power") {
+	if r := c.Must("--timeout", "120s", "vm", "backup", "--pause", "web", file); !strings.Contains(r, "3 disks") || !strings.Contains(r, "as after a power failure") {
 		t.Fatal(r)
 	}
 	n := c.ticks("web")

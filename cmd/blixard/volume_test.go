@@ -92,7 +92,7 @@ func TestVolumesOutliveVMs(t *testing.T) {
 	host.Start().Await()
 	c.AwaitReady()
 	c.Eventually(30*time.Second, "the orphan is shown", func() error {
-		if r := c.Must("volume", "list"); !strings.Contains(r, "9-9, called old") {
+		if r := c.Must("volume", "list"); !strings.Contains(r, "9-9, named old") {
 			return fmt.Errorf("%s", r)
 		}
 		return nil

@@ -88,7 +88,10 @@ func (c *VMUpdateCmd) draft(vm *blixardv1.VM) (*draft, error) {
 	if err != nil && len(c.Argv) > 0 && c.Restart && !c.Process {
 		return nil, failure.Usagef("unexpected argument %s; --restart restarts now, and --restart-policy sets the policy", c.Argv[0])
 	}
-	return d, err
+	if err != nil {
+		return nil, err
+	}
+	return d, c.setFields(d)
 }
 
 func (s *session) updateAll(drafts []*draft, c *VMUpdateCmd) error {

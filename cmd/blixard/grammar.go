@@ -338,6 +338,7 @@ type SpecFlags struct {
 	Lease      *time.Duration    `placeholder:"TIME" help:"Lease duration for this VM (default: the cluster's)."`
 	StopGrace  *time.Duration    `placeholder:"TIME" help:"Time to shut down before the VM is killed (default 20s)."`
 	Priority   *int32            `placeholder:"N" help:"Priority from -1000 to 1000. VMs with a higher one are placed first (default 0)."`
+	Set        []string          `sep:"none" placeholder:"KEY=VALUE" help:"Any field of a spec file, such as health.interval_ms=500. An empty value removes it. Repeatable."`
 }
 
 type VMUpdateCmd struct {

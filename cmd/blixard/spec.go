@@ -103,6 +103,9 @@ func (c *VMCreateCmd) draft() (*draft, error) {
 	if err := c.SpecFlags.source(d, c.Argv); err != nil {
 		return nil, err
 	}
+	if err := c.setFields(d); err != nil {
+		return nil, err
+	}
 	if d.spec.Source == nil {
 		return nil, failure.Usagef("a VM needs one of --image NAME, --flake REF, --kernel FILE, --process -- PROGRAM and -f FILE")
 	}

@@ -140,7 +140,23 @@ type specReader struct {
 }
 
 func (r *specReader) fail(n *yaml.Node, format string, args ...any) error {
-	return failure.Usagef("%s:%d: %s", r.file, n.Line, fmt.Sprintf(format, args...))
+	return failure.Usagef("%s: %s", r.positionOf(n), fmt.Sprintf(format, args...))
+}
+
+// positionOf returns the place of a value, for errors. A reader without a file reads --set.
+func (r *specReader) positionOf(n *yaml.Node) string {
+	if r.file == "" {
+		return "--set"
+	}
+	return fmt.Sprintf("%s:%d", r.file, n.Line)
+}
+
+// findField returns the field that a key of a spec file names, or nil.
+func findField(m protoreflect.MessageDescriptor, key string) protoreflect.FieldDescriptor {
+	if key == "path" && isFlake(m) {
+		key = "packed" // The directory is packed when it is uploaded.
+	}
+	return cmp.Or(m.Fields().ByName(protoreflect.Name(key)), m.Fields().ByJSONName(key))
 }
 
 func (r *specReader) read(n *yaml.Node) (*draft, error) {
@@ -183,13 +199,7 @@ func (r *specReader) message(n *yaml.Node, m protoreflect.Message, path string) 
 		if path == "" && isExtension(k.Value) {
 			continue
 		}
-		f := fields.ByName(protoreflect.Name(k.Value))
-		if f == nil {
-			f = fields.ByJSONName(k.Value)
-		}
-		if k.Value == "path" && isFlake(m.Descriptor()) {
-			f = fields.ByName("packed") // a folder here, which is what a user has
-		}
+		f := findField(m.Descriptor(), k.Value)
 		if path == "" && k.Value == "image" && namesContainerImage(v) {
 			f = fields.ByName("container")
 		}
@@ -227,7 +237,7 @@ func (r *specReader) field(n *yaml.Node, m protoreflect.Message, f protoreflect.
 			return r.fail(n, "%s: want a file, sha256:DIGEST or the name of an image", path)
 		}
 		var a proto.Message
-		if field := fmt.Sprintf("%s:%d: %s", r.file, n.Line, path); isImageRef(f) {
+		if field := r.positionOf(n) + ": " + path; isImageRef(f) {
 			a = r.draft.referImage(field, text, r.base)
 		} else {
 			a = r.draft.refer(field, text, r.base)

@@ -1,0 +1,78 @@
+package main
+
+import (
+	"strings"
+
+	"go.yaml.in/yaml/v3"
+	"google.golang.org/protobuf/reflect/protoreflect"
+
+	"github.com/blixard/blixard/cmd/blixard/failure"
+)
+
+// setFields applies the --set flags in their order. Their keys are the fields of a spec file, joined with dots.
+func (c *SpecFlags) setFields(d *draft) error {
+	for _, flag := range c.Set {
+		key, value, ok := strings.Cut(flag, "=")
+		if !ok {
+			return failure.Usagef("--set %s: want KEY=VALUE", flag)
+		}
+		if err := (&specReader{draft: d}).setField(key, value); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// setField replaces one field or map entry of the draft. An empty value removes it.
+func (r *specReader) setField(key, value string) error {
+	n, err := parseFlagValue(key, value)
+	if err != nil {
+		return err
+	}
+	m, path := r.draft.spec.ProtoReflect(), key
+	if field, ok := strings.CutPrefix(key, "image."); ok && r.draft.spec.GetContainer() != nil {
+		path = "container." + field
+	} else if key == "image" && namesContainerImage(n) {
+		path = "container"
+	}
+	for {
+		name, rest, nested := strings.Cut(path, ".")
+		f := findField(m.Descriptor(), name)
+		switch {
+		case f == nil:
+			return r.fail(n, "unknown field %q%s", key, guess(name, m.Descriptor().Fields()))
+		case !nested:
+			if m.Clear(f); value == "" {
+				return nil
+			}
+			return r.field(n, m, f, key)
+		case f.IsMap():
+			entries, entry := m.Mutable(f).Map(), protoreflect.ValueOfString(rest).MapKey()
+			if entries.Clear(entry); value == "" {
+				return nil
+			}
+			text, err := r.text(n, key)
+			entries.Set(entry, protoreflect.ValueOfString(text))
+			return err
+		case f.IsList() || f.Message() == nil:
+			return r.fail(n, "%s: %s can only be set as a whole", key, name)
+		case value == "" && !m.Has(f):
+			m = m.NewField(f).Message() // Removing a field must not create its parent.
+		default:
+			m = m.Mutable(f).Message()
+		}
+		path = rest
+	}
+}
+
+// parseFlagValue parses a list, a mapping or a quoted string as YAML. Any other value is taken literally.
+func parseFlagValue(key, value string) (*yaml.Node, error) {
+	if strings.IndexAny(value, `[{"'`) != 0 {
+		return &yaml.Node{Kind: yaml.ScalarNode, Tag: "!!str", Value: value}, nil
+	}
+	var doc yaml.Node
+	if err := yaml.Unmarshal([]byte(value), &doc); err != nil {
+		return nil, failure.Usagef("--set: %s: %s", key, strings.TrimPrefix(err.Error(), "yaml: "))
+	}
+	return doc.Content[0], nil
+}

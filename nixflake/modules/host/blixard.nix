@@ -36,6 +36,18 @@ in
             default = "127.0.0.1:7946";
             description = "Where to listen. Beyond loopback only with TLS.";
           };
+          vm_users = mkOption {
+            type = types.str;
+            # Above the subordinate ids of users and the ids of systemd's containers.
+            default = "1900000000-1900009999";
+            description = "User ids for the hypervisors of images, one for each VM.";
+          };
+          nix.allow_paths = mkOption {
+            type = types.listOf (types.strMatching "/[A-Za-z0-9._/+@-]*");
+            default = [ ];
+            example = [ "/var/lib/microvms" ];
+            description = "Directories that VMs may use for shares and for volumes with an absolute path.";
+          };
         };
       };
       default = { };
@@ -48,12 +60,6 @@ in
       description = "The daemon's configuration file, as `blixard serve --help` tells. It lands in the store: keys are named in it, not written.";
     };
 
-    user = mkOption {
-      type = types.str;
-      default = "microvm";
-      description = "Who runs the daemon and the VMs. microvm.nix gives taps to `microvm`.";
-    };
-
     openFirewall = mkOption {
       type = types.bool;
       default = false;
@@ -62,18 +68,15 @@ in
   };
 
   config = lib.mkIf cfg.enable {
-    users.users.${cfg.user} = {
+    # The hypervisors of NixOS VMs run as this user, to whom microvm.nix gives their interfaces.
+    users.users.microvm = {
       isSystemUser = true;
       group = "kvm";
-      description = "blixard and its microVMs";
     };
     users.groups.kvm = { };
 
-    boot.kernelModules = [ "tun" "vhost_net" ];
+    boot.kernelModules = [ "tun" "vhost_net" "macvtap" ];
     nix.settings.experimental-features = [ "nix-command" "flakes" ];
-    # What another host built is copied from it: its word is taken, and not a
-    # signature. So this user can do with the store what root can.
-    nix.settings.trusted-users = [ cfg.user ];
 
     networking.firewall.allowedTCPPorts = lib.mkIf cfg.openFirewall [
       (lib.toInt (lib.last (lib.splitString ":" cfg.settings.listen)))
@@ -84,15 +87,17 @@ in
       documentation = [ "https://github.com/blixard/blixard" ];
       wantedBy = [ "multi-user.target" ];
       wants = [ "network-online.target" ];
-      after = [ "network-online.target" ];
+      after = [ "network-online.target" "nix-daemon.socket" ];
       # The scripts of a runner use these, and a build is a child of the daemon.
-      path = [ config.nix.package pkgs.coreutils pkgs.gnused pkgs.gnugrep pkgs.iproute2 pkgs.kmod pkgs.systemd pkgs.git ];
+      path = [ config.nix.package pkgs.coreutils pkgs.gnused pkgs.gnugrep pkgs.iproute2 pkgs.kmod pkgs.systemd pkgs.git config.programs.ssh.package ];
+      # As root, Nix would write to the store itself, which is read-only in this unit.
+      environment.NIX_REMOTE = "daemon";
+      # The daemon is root: it creates PID namespaces and interfaces, changes the user of
+      # hypervisors, and runs virtiofsd-run, which requires root.
       serviceConfig = {
         Type = "notify";
         NotifyAccess = "main";
         ExecStart = "${lib.getExe' cfg.package "blixard"} serve --config ${toml.generate "blixard.toml" cfg.settings}";
-        User = cfg.user;
-        Group = "kvm";
         Restart = "always";
         RestartSec = 1;
 
@@ -100,8 +105,7 @@ in
         # and the kernel's choice of a victim does not end the rest.
         KillMode = "process";
         OOMPolicy = "continue";
-        # Each VM has a cgroup of its own beside ours, with bounds. A scope of its own
-        # would be systemd's to give, which takes a right that this user does not have.
+        # Each VM has a cgroup of its own beside ours, with bounds.
         Delegate = true;
         DelegateSubgroup = "daemon";
         TasksMax = "infinity";
@@ -110,30 +114,33 @@ in
         OOMScoreAdjust = -500;
 
         StateDirectory = "blixard";
-        StateDirectoryMode = "0750";
+        StateDirectoryMode = "0711";
         CacheDirectory = "blixard";
         RuntimeDirectory = "blixard";
         RuntimeDirectoryPreserve = true;
         UMask = "0027";
 
-        # Taps are made and plugged into bridges.
-        AmbientCapabilities = [ "CAP_NET_ADMIN" ];
-        CapabilityBoundingSet = [ "CAP_NET_ADMIN" ];
-        NoNewPrivileges = true;
         ProtectSystem = "strict";
-        ProtectHome = true;
+        ReadWritePaths = map (path: "-${path}") cfg.settings.nix.allow_paths;
+        ProtectHome = "read-only"; # ssh reads the keys of root
         PrivateTmp = true;
         ProtectClock = true;
         ProtectHostname = true;
         ProtectKernelLogs = true;
-        ProtectKernelModules = true;
-        RestrictSUIDSGID = true;
         RestrictRealtime = true;
         LockPersonality = true;
         SystemCallArchitectures = "native";
         RestrictAddressFamilies = [ "AF_UNIX" "AF_INET" "AF_INET6" "AF_NETLINK" "AF_VSOCK" ];
         DevicePolicy = "closed";
-        DeviceAllow = [ "/dev/kvm rw" "/dev/net/tun rw" "/dev/vhost-net rw" "/dev/vhost-vsock rw" ];
+        DeviceAllow = [
+          "/dev/kvm rwm"
+          "/dev/net/tun rwm"
+          "/dev/vhost-net rw"
+          "/dev/vhost-vsock rw"
+          "/dev/vfio/vfio rw"
+          "char-vfio rw"
+          "char-macvtap rw"
+        ];
       };
     };
   };

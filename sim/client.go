@@ -280,6 +280,10 @@ func (c *client) next() {
 			op.Verb = StayVM
 		case 1:
 			op.Verb = LeaveVM
+		case 2, 3:
+			if op.Name == "vm2" { // which has a disk to copy
+				op.Verb = LeaveVM
+			}
 		}
 		op.Verb = c.w.hearsay.first(op.Verb, op.Name)
 	}

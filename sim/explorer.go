@@ -52,6 +52,10 @@ var vocabulary = map[protoreflect.FullName][]string{
 	"blixard.log.v1.NetworkSpec.dns":       {"10.0.0.1", "9.9.9.9"},
 	"blixard.log.v1.Interface.address":     {"10.0.0.77", "10.0.0.78"},
 	"address":                              {"127.0.0.1", "10.0.0.1"},
+	"store_path":                           {"/nix/store/a", "/nix/store/b"},
+	"host_paths":                           {"/srv/0", "/srv/1"},
+	"pci_devices":                          {"0000:01:00.0"},
+	"directory":                            {"/var/lib/microvms/old"},
 	"mac":                                  {"02:00:00:00:00:0a", "02:00:00:00:00:0b"},
 	"blixard.log.v1.HTTPProbe.host":        {"10.0.0.1"},
 	"blixard.log.v1.HTTPProbe.path":        {"/health"},
@@ -142,7 +146,10 @@ func (d drawer) message(m protoreflect.Message) {
 	fields := m.Descriptor().Fields()
 	for i := range fields.Len() {
 		f := fields.Get(i)
-		if f.Name() != "name" && f.Name() != "spec" && d.IntN(2) == 0 {
+		if f.Name() != "name" && f.Name() != "spec" && f.Name() != "key" && m.Descriptor().Name() != "HostKey" && d.IntN(2) == 0 {
+			continue
+		}
+		if f.Name() == "take_over" && nameOf(m) != "web-2" { // which is the flake: other VMs would be refused
 			continue
 		}
 		if o := f.ContainingOneof(); o != nil && m.WhichOneof(o) != nil {
@@ -195,6 +202,14 @@ func (d drawer) spec(name string) *logv1.VMSpec {
 		flake := &logv1.Flake{Attribute: pick(d.Rand, "", "web"), From: &logv1.Flake_Ref{Ref: "github:me/infra"}}
 		if d.w.mix.Files > 0 && d.IntN(2) == 0 {
 			flake.From = &logv1.Flake_Packed{Packed: fileOf(fileName(0))}
+		}
+		if d.IntN(2) == 0 {
+			flake.StorePath = pick(d.Rand, vocabulary["store_path"]...)
+			flake.Config = &logv1.MicrovmConfig{Hypervisor: logv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR, Vcpus: s.Vcpus, MemoryMib: s.MemoryMib}
+			d.vary(flake.Config.ProtoReflect())
+			if s.Vcpus, s.MemoryMib = 0, 0; vmspec.ValidateVM(name, &logv1.VMSpec{Source: &logv1.VMSpec_Flake{Flake: flake}}) != nil {
+				flake.Config = nil
+			}
 		}
 		s.Source, s.Hypervisor = &logv1.VMSpec_Flake{Flake: flake}, logv1.Hypervisor_HYPERVISOR_UNSPECIFIED
 	}
@@ -324,7 +339,7 @@ func (d drawer) text(f protoreflect.FieldDescriptor) string {
 		return pick(d.Rand, explored[d.kind(d.op)]...)
 	case "vm", "volume", "network", "snapshot":
 		return pick(d.Rand, explored[string(f.Name())]...)
-	case "host", "to":
+	case "host", "to", "node":
 		return pick(d.Rand, d.w.machines...).called
 	case "uid":
 		return d.uid()

@@ -33,7 +33,7 @@ func (j *judgeArtifacts) look(w *World, v *cluster.State) {
 	needed := map[string]uint32{}
 	need := func(spec *logv1.VMSpec, pins *logv1.Pins) {
 		image := spec.GetImage()
-		files := []*logv1.Artifact{image.GetKernel(), image.GetInitrd(), spec.GetFlake().GetPacked(), pins.GetLock()}
+		files := []*logv1.Artifact{image.GetKernel(), image.GetInitrd(), spec.GetFlake().GetPacked(), spec.GetFlake().GetClosure(), pins.GetLock()}
 		for _, d := range image.GetDisks() {
 			files = append(files, d.Source)
 		}

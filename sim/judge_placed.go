@@ -4,6 +4,7 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -121,7 +122,7 @@ func (j *judgePlaced) wants(w *World, m *Machine, d *vmDir) bool {
 	if w.judges.newest.nodes[p.GetNodeId()].GetLost() {
 		return false // a host that was removed as lost ends what it runs when it is back
 	}
-	return p != nil && vm.Run && !vm.Deleting && !p.Leaving && !p.Held && asked(vm) == d.gen && !w.judges.specs.mayRenew(vm, d) && w.byID(p.NodeId) == m &&
+	return p != nil && vm.Run && !vm.Deleting && !p.Leaving && !p.Held && !cluster.StoppedForMove(vm) && asked(vm) == d.gen && !w.judges.specs.mayRenew(vm, d) && w.byID(p.NodeId) == m &&
 		p.Incarnation.GetIndex() == i.Index && p.Incarnation.GetGeneration() == i.Generation
 }
 

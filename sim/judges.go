@@ -19,6 +19,7 @@ type judges struct {
 	copies      judgeCopies
 	disks       judgeDisks
 	drains      judgeDrains
+	hostKeys    judgeHostKeys
 	images      judgeImages
 	layers      judgeLayers
 	leaders     judgeLeaders

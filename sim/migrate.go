@@ -123,6 +123,9 @@ func (w *World) later(after int64, f func()) {
 func (d *Daemon) sendVM(a vmm.Action, dir *vmDir) {
 	m, order := d.m, a.Assignment.GetMigration()
 	switch {
+	case order.GetOffline():
+		d.handOverDirectory(a, dir)
+		return
 	case dir == nil || dir.guest == nil || dir.guest.dying || dir.guest.instance != a.Instance || !dir.guest.ready:
 		d.finish(a.Instance.UID, a.ID, "it does not run")
 		return
@@ -337,6 +340,12 @@ func (d *Daemon) unsendVM(a vmm.Action, dir *vmDir) {
 // takeOverVM has a guest that has come run. What that writes down comes first.
 func (d *Daemon) takeOverVM(a vmm.Action, dir *vmDir) {
 	m := d.m
+	if dir != nil && dir.start.Instance == a.Instance && a.Instance.Attempt == 0 { // only its disks have arrived
+		dir.incoming = false
+		m.notice(dir)
+		d.finish(a.Instance.UID, a.ID, m.lost())
+		return
+	}
 	if dir == nil || dir.guest == nil || dir.guest.dying || dir.guest.instance != a.Instance {
 		d.finish(a.Instance.UID, a.ID, "it is not there")
 		return
@@ -415,7 +424,7 @@ const everyWrite = "the running copy has every acknowledged write"
 // too rare to be asked for.
 var MoveProbes = []string{
 	"MoveBegun", "MoveSending", "MoveHandedOver", "MoveSwitched", "MoveDone", "MoveFailed", "MirrorReady", "MovedWithDisks", "NixMoved", "VolumeMirrored", "MovedWithVolume", "LeftBehindRemoved",
-	"LeavesOffline", "LeftOffline", "MoveEndedWhilePreparing", "MoveEndedWhileSending",
+	"LeavesOffline", "LeftOffline", "DisksCopied", "MoveEndedWhilePreparing", "MoveEndedWhileSending",
 	"SourceDiedWhilePreparing", "SourceDiedWhileSending", "SourceDiedWhileHandedOver", "SourceDiedWhileSwitched",
 	"TargetDiedWhilePreparing", "TargetDiedWhileSending", "TargetDiedWhileSwitched",
 	"LeaderDiedWhilePreparing", "LeaderDiedWhileSending", "LeaderDiedWhileHandedOver", "LeaderDiedWhileSwitched",

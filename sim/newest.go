@@ -200,6 +200,7 @@ func (j *judges) follow(w *World, v *cluster.State, changes []cluster.Change) {
 		if n.vms != nil && changes[0].Index == n.index+1 {
 			n.take(changes[:k])
 			j.requests.entry(w, n, changes[:k], j.witness.executed)
+			j.hostKeys.entry(w, n, changes[:k])
 			j.words.entry(w, changes[:k])
 			j.levels.entry(w, n)
 			j.capacity.entry(w, n, v)

@@ -102,6 +102,9 @@ func (m *Machine) nixCollect() {
 // result is here, or at a host that can be reached, builds nothing.
 func (d *Daemon) nixTime(a *logv1.Assignment) (after int64, err string) {
 	m, w := d.m, d.m.w
+	if copiesFromPeer(a) {
+		return between(m.rand, 10*time.Millisecond, 10*time.Second), ""
+	}
 	if dir, _ := m.dirs.Get(a.Uid); dir != nil && m.nix.paths[dir.nix.Of(a.SpecGeneration)] {
 		return between(m.rand, 100*time.Microsecond, 5*time.Millisecond), ""
 	}
@@ -157,7 +160,7 @@ func (d *Daemon) nixObtain(a *logv1.Assignment) *logv1.Runner {
 		m.w.evaluations++
 	}
 	m.nix.paths[path] = true
-	r := &logv1.Runner{StorePath: path, ClosureBytes: 1 << 20, Hypervisor: a.Spec.GetHypervisor()}
+	r := &logv1.Runner{StorePath: path, ClosureBytes: 1 << 20, SharesHost: len(a.Spec.GetNixos().GetShares()) > 0, Hypervisor: a.Spec.GetHypervisor()}
 	if r.Movable = r.Hypervisor == logv1.Hypervisor_HYPERVISOR_QEMU; !r.Movable {
 		r.Stays = "it is none that is moved"
 	}
@@ -187,6 +190,14 @@ func (d *Daemon) nixEnds(a vmm.Action, err string) {
 	if !ok || !dir.of(a.Instance) {
 		d.endBuild(a.Instance.UID, "its directory is gone")
 		return
+	}
+	had := len(dir.written)
+	if err := d.copyDirectory(dir, a.Assignment); err != "" {
+		d.endBuild(a.Instance.UID, err)
+		return
+	}
+	if len(dir.written) != had {
+		d.look(dir)
 	}
 	r := d.nixObtain(a.Assignment)
 	dir.nix = dir.nix.Have(r.StorePath, a.Assignment.GetSpecGeneration())

@@ -1,6 +1,12 @@
 package sim
 
-import "testing"
+import (
+	"fmt"
+	"testing"
+	"time"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
 
 // What Nix built goes live: the target gets it first, without an evaluation, and holds
 // it; the source lets go of it when it is removed there, and whatever is collected on the
@@ -34,6 +40,61 @@ func TestWhatNixBuiltGoesLive(t *testing.T) {
 	if s.evaluations != evaluations {
 		t.Errorf("%d evaluations, and %d before the move", s.evaluations, evaluations)
 	}
+	s.Heal()
+	s.Rest()
+}
+
+// moveOffline returns a story in which the VM a is shutting down for a move with its disk.
+func moveOffline(t *testing.T) (s *story, from, to *Machine) {
+	s, spec := tell(t, Config{}), RoamingNixVM()
+	spec.Hypervisor, spec.OnHostLoss = logv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR, logv1.OnHostLoss_ON_HOST_LOSS_WAIT
+	spec.GetNixos().Volumes = []*logv1.Volume{{Kind: &logv1.Volume_Root{Root: &logv1.RootVolume{SizeMib: 64}}}}
+	s.do(Announce, fileName(0), nil)
+	s.do(Create, "a", spec)
+	_, from = s.runs("a")
+	s.do(LeaveVM, "a", nil)
+	s.moved("a", sendingState)
+	return s, from, s.byID(s.view().VM("a").Migration.Other.NodeId)
+}
+
+// judgeDisks compares the disks at each start with what the VM wrote last.
+func TestOfflineMoveKeepsDisksWhateverFails(t *testing.T) {
+	const copying, switched = logv1.MigrationState_MIGRATION_STATE_HANDED_OVER, logv1.MigrationState_MIGRATION_STATE_SWITCHED
+	for name, disturb := range map[string]func(s *story, from, to *Machine){
+		"nothing":               func(*story, *Machine, *Machine) {},
+		"cancel":                func(s *story, _, _ *Machine) { s.Do(&Operation{Verb: StayVM, Name: "a"}) },
+		"stop and start":        func(s *story, _, _ *Machine) { s.do(Stop, "a", nil); s.do(Start, "a", nil) },
+		"crash of the source":   func(s *story, from, _ *Machine) { s.Strike(Crash{from.N(), time.Second}) },
+		"crash of the target":   func(s *story, _, to *Machine) { s.Strike(Crash{to.N(), time.Second}) },
+		"the source is cut off": func(s *story, from, _ *Machine) { s.Strike(Isolate{from.N(), 40 * time.Second}) },
+		"the target is cut off": func(s *story, _, to *Machine) { s.Strike(Isolate{to.N(), 40 * time.Second}) },
+	} {
+		for _, state := range []logv1.MigrationState{sendingState, copying, switched} {
+			t.Run(fmt.Sprint(name, " ", stepNames[state]), func(t *testing.T) {
+				s, from, to := moveOffline(t)
+				disk := s.view().VM("a").Disks[0].Uid
+				s.moved("a", state)
+				disturb(s, from, to)
+				s.until("the move ends", 20*time.Minute, func() bool { v := s.view(); return v != nil && v.VM("a").Migration.Other == nil })
+				_, host := s.runs("a")
+				vm := s.view().VM("a")
+				moved := vm.Migration.State == doneState
+				if moved != (host == to) || vm.Disks[0].Uid != disk || !moved && (name == "nothing" || state == switched) || moved && name == "cancel" && state == sendingState {
+					t.Errorf("the VM runs on %s with %v after %v", host.Name, vm.Disks, vm.Migration)
+				}
+				s.Heal()
+				s.Rest()
+			})
+		}
+	}
+}
+
+// The source keeps its disks until the target reports them, which a deleted VM never does.
+func TestDeleteRightAfterTheSwitchRemovesBothCopies(t *testing.T) {
+	s, _, to := moveOffline(t)
+	s.moved("a", logv1.MigrationState_MIGRATION_STATE_SWITCHED)
+	s.Strike(Crash{to.N(), 10 * time.Second})
+	s.do(Delete, "a", nil)
 	s.Heal()
 	s.Rest()
 }

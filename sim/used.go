@@ -48,6 +48,7 @@ var unusedReasons = map[protoreflect.FullName]string{
 	"blixard.log.v1.Settings.level":            "no client sets it: it rises with the members' programs",
 	"blixard.log.v1.Command.collect":           "unused artifacts are kept for an hour, and no seed is that long",
 	"blixard.log.v1.Runner.nodes":              "the state fills it in, not a host",
+	"blixard.log.v1.Runner.packages":           "Apply only stores it",
 	"blixard.log.v1.Runner.locked":             "Apply only stores it",
 	"blixard.log.v1.Failure.time":              "the state fills it in, not a host",
 	"google.protobuf.Timestamp":                "as Failure.time",

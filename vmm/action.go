@@ -17,6 +17,7 @@ const (
 	// from the beginning of its first Build on. It holds up
 	// no other order for the VM, which may be running with an older spec; a newer
 	// Build ends it, and so do Kill and Remove.
+	// A Build also copies the VM's directory, for DiskOrder.take_over or an offline move (migrate_disks.go).
 	Build Verb = iota + 1
 	// Start makes the instance run: directory, disks, shim, hypervisor. It is
 	// answered by Done as soon as the shim has been spawned or has refused, and

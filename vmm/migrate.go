@@ -23,6 +23,7 @@ type move struct {
 	failed     uint64 // the one that came to nothing
 	why        string
 	sent       uint64 // the one for which Send was last ordered
+	copied     uint64 // the one for which the copy of the disks was ordered
 	sendAgain  int64  // when Send may be ordered again
 	again      int64  // when Unsend or TakeOver may be
 	takingOver int64  // when TakeOver was first ordered
@@ -62,7 +63,7 @@ func (u *Unit) planSend(now int64, c Context) *Action {
 		return u.await(c, Unsend)
 	}
 	switch {
-	case m == nil || u.move.failed == m.Id:
+	case m == nil || m.Offline || u.move.failed == m.Id:
 	case u.Seen.Instance.Attempt != m.Attempt:
 		u.failMove("it was restarted in the meantime")
 	case out.Failed:
@@ -89,6 +90,8 @@ func (u *Unit) planHandedOver(now int64, c Context) *Action {
 func (u *Unit) planReceive(now int64, c Context) *Action {
 	m := u.Want.Migration
 	switch {
+	case m.Offline:
+		return u.planCopyDisks(c)
 	case u.move.failed == m.Id || u.early(now, u.expect):
 		return nil
 	case u.attempt > 0 && u.incarnation == m.Id:
@@ -176,6 +179,10 @@ func (u *Unit) migration() *logv1.MigrationReport {
 		r.Step = logv1.MigrationStep_MIGRATION_STEP_HANDED_OVER
 	case u.move.failed == m.Id:
 		r.Step, r.Message = logv1.MigrationStep_MIGRATION_STEP_FAILED, u.move.why
+	case m.Offline && u.receives() && u.hasCopiedDisks():
+		r.Step = logv1.MigrationStep_MIGRATION_STEP_LOADED
+	case m.Offline && u.receives() && u.built == u.spec():
+		r.Step = logv1.MigrationStep_MIGRATION_STEP_LISTENING
 	case alive && u.receives() && u.Seen.Incoming == Listening:
 		r.Step = logv1.MigrationStep_MIGRATION_STEP_LISTENING
 	case alive && u.receives() && u.Seen.Incoming == Loaded:

@@ -375,7 +375,13 @@ func (u *Unit) planAbsent(now int64, c Context) *Action {
 // planStart starts a VM of which nothing is alive, if it should run now.
 func (u *Unit) planStart(now int64, c Context) *Action {
 	w := u.Want
-	if w.Migration != nil {
+	if u.hasCopiedDisks() {
+		return u.planTakeOverDisks(now, c)
+	}
+	if w.Migration.GetOffline() && w.Migration.Send {
+		return u.planHandOverDisks(now, c)
+	}
+	if w.Migration != nil && !w.Migration.Offline {
 		if u.handsOver() {
 			u.say(logv1.Phase_PHASE_PAUSED, "HandedOver", "it has ended here, and resumes on another host")
 			return nil

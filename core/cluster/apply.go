@@ -135,6 +135,8 @@ func (s *State) do(e *entry) *logv1.Response {
 		return s.rollbackVM(e, op.RollbackVm)
 	case *logv1.Command_BuildVm:
 		return s.buildVM(e, op.BuildVm)
+	case *logv1.Command_SetHostKey:
+		return s.setHostKey(op.SetHostKey)
 	case *logv1.Command_SetPins:
 		return s.setPins(e, op.SetPins)
 	case *logv1.Command_SetSettings:

@@ -42,6 +42,7 @@ func (s *State) assignment(vm *logv1.VM, node uint64) *logv1.Assignment {
 	}
 	if moving(vm) {
 		a.Migration = s.migrationOrder(vm, node)
+		a.Run = a.Run && !StoppedForMove(vm)
 	}
 	a.Paused = vm.Paused
 	a.Restore, a.Snapshots = vm.Restore, s.orders(vm)
@@ -85,7 +86,9 @@ func (s *State) migrationOrder(vm *logv1.VM, node uint64) *logv1.MigrationOrder 
 	}
 	if other(vm, node) {
 		o = &logv1.MigrationOrder{Id: m.Id, Role: logv1.MigrationRole_MIGRATION_ROLE_TARGET, PeerNodeId: vm.Placement.NodeId}
+		o.Send = m.Offline && m.State == logv1.MigrationState_MIGRATION_STATE_HANDED_OVER
 	}
+	o.Offline = m.Offline
 	o.PeerAddress = s.Node(o.PeerNodeId).GetAddress()
 	return o
 }

@@ -157,6 +157,9 @@ func (s *State) interfaces(vm *logv1.VM) (list []*logv1.InterfaceConfig) {
 
 // hostPorts are the ports of its host that a spec wants, in order.
 func hostPorts(spec *logv1.VMSpec) (list []*logv1.HostPort) {
+	for _, p := range spec.GetFlake().GetConfig().GetPorts() {
+		list = bothPorts(list, []*logv1.HostPort{{Port: p.HostPort, Protocol: vmspec.ProtocolOf(p)}})
+	}
 	for _, w := range spec.GetNetworks() {
 		for _, p := range w.Ports {
 			list = append(list, &logv1.HostPort{Port: p.HostPort, Protocol: vmspec.ProtocolOf(p)})

@@ -34,6 +34,12 @@ func devicesOf(spec *logv1.VMSpec) (list []schedule.Devices) {
 	for _, d := range spec.GetDevices() {
 		list = append(list, schedule.Devices{Kind: d.Kind, Count: int(max(1, d.GetCount()))})
 	}
+	// A flake names each device. The address serves as a kind of which there is one.
+	for _, address := range spec.GetFlake().GetConfig().GetPciDevices() {
+		if d := (schedule.Devices{Kind: address, Count: 1}); !slices.Contains(list, d) {
+			list = append(list, d)
+		}
+	}
 	return list
 }
 
@@ -44,7 +50,7 @@ func (s *State) freeDevices(n *logv1.Node, kind string) (list []*logv1.Device) {
 	all := n.GetHost().GetFacts().GetDevices()
 	for i, d := range all[:min(len(all), vmspec.MaxDevices)] {
 		_, taken := s.devices.Get(deviceKey(n.Id, d.Address))
-		if d.Kind != kind || taken || i > 0 && all[i-1].Address == d.Address {
+		if !isOfKind(d, kind) || taken || i > 0 && all[i-1].Address == d.Address {
 			continue
 		}
 		list = append(list, d)
@@ -68,9 +74,11 @@ func (s *State) countDevices(h *schedule.Host, n schedule.Need, uid string) {
 	}
 }
 
+func isOfKind(d *logv1.Device, kind string) bool { return d.Kind == kind || d.Address == kind }
+
 func ofKind(devices []*logv1.Device, kind string) (list []*logv1.Device) {
 	for _, d := range devices {
-		if d.Kind == kind {
+		if isOfKind(d, kind) {
 			list = append(list, d)
 		}
 	}

@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -36,6 +37,30 @@ func (s *State) recordDisks(e *entry, vm *logv1.VM) {
 		}
 	}
 }
+
+// recordTakeOver has the directory of a new VM begin as a copy of one on a host.
+func (s *State) recordTakeOver(vm *logv1.VM, t *logv1.TakeOver) *logv1.Response {
+	if t == nil {
+		return nil
+	}
+	directory := cmp.Or(t.Directory, vmspec.MicrovmStateDir+"/"+vm.Name)
+	if err := vmspec.ValidateTakeOver(vm.Spec, directory); err != nil {
+		return &logv1.Response{Error: err}
+	}
+	n := s.NodeByName(t.Node)
+	switch {
+	case n == nil:
+		return noNode(t.Node)
+	case n.Host == nil:
+		return refuseField("take_over.node", text.TargetNotHost, t.Node)
+	}
+	d := diskOf(vm, vmspec.Directory)
+	d.TakeOver, d.NodeId, d.Node = directory, n.Id, n.Name
+	return nil
+}
+
+// tiedToHost reports whether a disk has content, or gets it from a directory of its host.
+func tiedToHost(d *logv1.VMDisk) bool { return hasContent(d) || d.TakeOver != "" }
 
 func (s *State) newDisk(e *entry, name string) *logv1.VMDisk {
 	return &logv1.VMDisk{Name: name, Uid: fmt.Sprintf("%d-%d/%s", s.meta.Generation, e.index, name)}
@@ -86,7 +111,7 @@ func (s *State) needsDisks(n *schedule.Need, vm *logv1.VM) {
 		return // it is to leave them, or they go with it
 	}
 	for _, d := range vm.Disks {
-		if !hasContent(d) || !waitsForHost(vm) && !s.fitsNode(*n, s.Node(d.NodeId)) {
+		if !tiedToHost(d) || !waitsForHost(vm) && !s.fitsNode(*n, s.Node(d.NodeId)) {
 			continue
 		}
 		local := schedule.Local{Host: d.NodeId, What: text.DiskNamed.With(d.Name), Where: d.Node}
@@ -140,7 +165,7 @@ func (s *State) leaveDisks(e *entry, vm *logv1.VM, node *logv1.Node) {
 			left = append(left, d.Name)
 			return s.newDisk(e, d.Name)
 		}
-		d.NodeId, d.Node = 0, ""
+		d.NodeId, d.Node, d.TakeOver = 0, "", ""
 		return d
 	})
 	if len(left) > 0 {
@@ -162,7 +187,7 @@ func loseDisks(vm *logv1.VM, node *logv1.Node) {
 // strandedOn returns the VMs without a host whose disks are on a node: they wait for it.
 func (s *State) strandedOn(node uint64) (list []*logv1.VM) {
 	s.VMs("", func(vm *logv1.VM) bool {
-		if vm.Placement == nil && waitsForHost(vm) && slices.ContainsFunc(vm.Disks, func(d *logv1.VMDisk) bool { return d.NodeId == node && d.Missing == "" && hasContent(d) }) {
+		if vm.Placement == nil && waitsForHost(vm) && slices.ContainsFunc(vm.Disks, func(d *logv1.VMDisk) bool { return d.NodeId == node && d.Missing == "" && tiedToHost(d) }) {
 			list = append(list, vm)
 		}
 		return true
@@ -204,11 +229,7 @@ func (s *State) seeDisks(e *entry, n *logv1.Node, vm *logv1.VM, o *logv1.Observa
 	if !slices.ContainsFunc(vm.Disks, func(d *logv1.VMDisk) bool { return seesDisk(vm, d, o) }) {
 		return
 	}
-	if m := vm.Migration; m.GetState() == logv1.MigrationState_MIGRATION_STATE_SWITCHED && m.Other != nil {
-		vm.Migration = clone(m) // the host that it has left may remove them now
-		vm.Migration.AssignmentRevision = e.index
-		s.tell(e, m.Other.NodeId, n)
-	}
+	s.renewRemoval(e, vm, n)
 	changeDisks(vm, func(d *logv1.VMDisk) *logv1.VMDisk {
 		switch {
 		case !seesDisk(vm, d, o):
@@ -223,6 +244,16 @@ func (s *State) seeDisks(e *entry, n *logv1.Node, vm *logv1.VM, o *logv1.Observa
 		}
 		return d
 	})
+}
+
+// renewRemoval sends removalOf again to the host that a VM has moved from, which may still keep the
+// disks. The VM is the caller's own copy; own is as of tell.
+func (s *State) renewRemoval(e *entry, vm *logv1.VM, own *logv1.Node) {
+	if m := vm.Migration; m.GetState() == logv1.MigrationState_MIGRATION_STATE_SWITCHED && m.Other != nil {
+		vm.Migration = clone(m)
+		vm.Migration.AssignmentRevision = e.index
+		s.tell(e, m.Other.NodeId, own)
+	}
 }
 
 // seesDisk reports whether an observation changes the record of a disk.
@@ -308,6 +339,9 @@ func (s *State) diskOrders(vm *logv1.VM, node uint64, specs ...*logv1.VMSpec) (l
 	for _, d := range vm.Disks {
 		if slices.ContainsFunc(specs, func(spec *logv1.VMSpec) bool { return slices.Contains(vmspec.OwnDisks(spec), d.Name) }) {
 			list = append(list, &logv1.DiskOrder{Name: d.Name, Uid: d.Uid, Made: hasContent(d) && d.NodeId == node})
+			if !hasContent(d) {
+				list[len(list)-1].TakeOver = d.TakeOver
+			}
 		}
 	}
 	return list

@@ -170,17 +170,16 @@ func TestALostHostAndItsDisks(t *testing.T) {
 	}
 }
 
-// A VM of any kind that has data moves live or not at all: stopped on one host and started on
-// another, it would lack its disks.
+// A VM with data that an offline move does not copy moves live or not at all.
 func TestDataIsNotLeftByAnOfflineMove(t *testing.T) {
-	flake := &logv1.VMSpec{MemoryMib: 64, Source: &logv1.VMSpec_Flake{Flake: &logv1.Flake{From: &logv1.Flake_Ref{Ref: "github:a/b"}}}}
+	flake := flakeSpec(&logv1.MicrovmConfig{HostPaths: []string{"/srv/db.img"}})
 	for what, spec := range map[string]*logv1.VMSpec{
 		"image": withDisks(open, "data"), "flake": flake, "process": createOp("web", 64, open).GetCreateVm().Spec,
 	} {
 		d := disky()
 		for _, id := range d.hostsByID() {
 			n, f := d.Node(id), facts()
-			f.Nix, f.Capacity.DiskMib = true, 1000
+			f.Nix, f.Capacity.DiskMib, f.AllowPaths = true, 1000, []string{"/srv"}
 			f.Hypervisors = append(f.Hypervisors, &logv1.HypervisorFact{Hypervisor: logv1.Hypervisor_HYPERVISOR_QEMU})
 			d.apply(&logv1.Command{Op: &logv1.Command_HostReport{HostReport: &logv1.HostReportOp{NodeId: id, BootId: n.Host.BootId, Epoch: n.Host.Epoch, Facts: f}}})
 		}
@@ -190,7 +189,7 @@ func TestDataIsNotLeftByAnOfflineMove(t *testing.T) {
 		}
 		d.writes("web")
 		r := d.request(&logv1.Command{Op: &logv1.Command_MigrateVm{MigrateVm: &logv1.MigrateVMOp{Name: "web", Offline: true}}})
-		refused(t, r, "its disks are on")
+		refused(t, r, map[bool]string{false: "its disks are on", true: "it uses /srv/db.img on its host"}[spec == flake])
 		for _, r := range []*logv1.Response{r, d.migrate("web", "")} {
 			if r.Error != nil && (r.Error.Advice == "" || strings.Contains(r.Error.Advice, "--offline")) {
 				t.Errorf("%s: after %q, it advises %q", what, r.Error.Message, r.Error.Advice)

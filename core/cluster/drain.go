@@ -228,7 +228,7 @@ func (s *State) drainLive(e *entry, n *logv1.Node, vm *logv1.VM, r *room) bool {
 	}
 	h, ok := s.liveTarget(r, vm, nil)
 	if ok {
-		s.begin(e, vm, s.Node(h.ID), defaultMigrationMs, true)
+		s.begin(e, vm, s.Node(h.ID), &logv1.MigrateVMOp{})
 	}
 	return ok
 }
@@ -447,6 +447,8 @@ func (s *State) drainMoves(r *room, n *logv1.Node, stopLocal bool, beside []uint
 				m.Message = text.PlanLeftovers.With(lost)
 			case vm.GetMigration().GetOther() != nil && !moving(vm): // it has just arrived
 				m.Message = text.SourceCleansUp.With(s.Node(vm.Migration.Other.NodeId).GetName())
+			case moving(vm) && vm.Migration.Offline:
+				m.Node, m.Message = vm.Migration.To, vm.Migration.Message+lost
 			case vm.GetMigration().GetOther() != nil:
 				m.Node, m.Message = vm.Migration.To, text.PlanLive.With(vm.Migration.To, lost)
 			default:
@@ -534,6 +536,8 @@ func (s *State) underDrain(n *logv1.Node, vm *logv1.VM, st *logv1.VMStatus) {
 		if leavesOffline(vm) || p.UnlessRun {
 			st.Message = text.Leaves.With(n.Name)
 		}
+	case StoppedForMove(vm) && st.Phase == logv1.Phase_PHASE_STOPPING:
+		st.Reason, st.Message = "Moving", text.Leaves.With(n.Name)
 	case p.Held && vm.Run && st.Phase == logv1.Phase_PHASE_STOPPED:
 		st.Reason, st.Message = "HostDrained", text.HeldByDrain.With(n.Name)
 	}

@@ -33,6 +33,7 @@ import (
 //
 // An offline move is the one that drains make: the VM is stopped, leaves, and is
 // placed again, where it was asked for if that is possible by then.
+// migrate_disks.go describes the offline move of a VM with data.
 
 const (
 	defaultMigrationMs = 600_000
@@ -121,6 +122,9 @@ func (s *State) migrate(e *entry, op *logv1.MigrateVMOp) *logv1.Response {
 	if why != "" {
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.CannotMove, op.Name, map[bool]string{false: " live"}[op.Offline], why, advice)
 	}
+	if op.Offline && copiesDisks(vm) {
+		return s.migrateWithDisks(e, vm, to, op)
+	}
 	if op.Offline {
 		return s.migrateOffline(e, vm, to, op.ValidateOnly)
 	}
@@ -129,7 +133,7 @@ func (s *State) migrate(e *entry, op *logv1.MigrateVMOp) *logv1.Response {
 	if !ok {
 		return s.nowhere(vm, to, r, s.liveNeed(vm), true)
 	}
-	vm = s.begin(e, vm, s.Node(h.ID), cmp.Or(op.TimeoutMs, defaultMigrationMs), !op.ValidateOnly)
+	vm = s.begin(e, vm, s.Node(h.ID), op)
 	return vmResponse(vm)
 }
 
@@ -167,6 +171,9 @@ func (s *State) bound(vm *logv1.VM) (why, advice string) {
 	if !staysWithData(vm) {
 		return "", ""
 	}
+	if copiesDisks(vm) {
+		return whyDisksStay(vm)
+	}
 	why = text.DisksOnHost.With(vm.Placement.Node)
 	if hinders, _ := s.immovable(vm); hinders == "" {
 		return why, text.MoveLiveWithDisks.With(vm.Name)
@@ -179,8 +186,8 @@ func staysWithData(vm *logv1.VM) bool { return waitsForHost(vm) && holdsData(vm)
 
 // offline returns how a VM gets to another host that cannot move live.
 func offline(vm *logv1.VM) string {
-	switch {
-	case !staysWithData(vm):
+	switch why, _ := whyDisksStay(vm); {
+	case !staysWithData(vm), copiesDisks(vm) && why == "":
 		return text.MoveOffline.With(vm.Name)
 	case vm.Spec.GetImage() != nil:
 		return text.CopyByBackup.With(vm.Name)
@@ -335,7 +342,7 @@ func hinders(h *schedule.Host, need schedule.Need, n *logv1.Node, unfit func(*lo
 
 // begin gives a VM a second placement, on the target of its live move, and returns
 // it as it is then. What it may not, validating, is stored nowhere.
-func (s *State) begin(e *entry, old *logv1.VM, to *logv1.Node, timeoutMs uint32, store bool) *logv1.VM {
+func (s *State) begin(e *entry, old *logv1.VM, to *logv1.Node, op *logv1.MigrateVMOp) *logv1.VM {
 	vm, target := copyVM(old), copyNode(to)
 	p := vm.Placement
 	o := &logv1.Placement{
@@ -347,10 +354,11 @@ func (s *State) begin(e *entry, old *logv1.VM, to *logv1.Node, timeoutMs uint32,
 	vm.Migration = &logv1.Migration{
 		Id: e.index, State: logv1.MigrationState_MIGRATION_STATE_PREPARING, Other: o, From: p.Node, To: to.Name,
 		Attempt: vm.GetStatus().GetAttempt(), Principal: e.cmd.GetPrincipal(), StartTime: e.time(),
-		Deadline: s.meta.LoggedTime + uint64(timeoutMs)*1e6, AssignmentRevision: e.index,
-		Message: text.TargetPrepares.With(to.Name),
+		Deadline: s.meta.LoggedTime + uint64(cmp.Or(op.TimeoutMs, defaultMigrationMs))*1e6, AssignmentRevision: e.index,
+		Message: text.TargetPrepares.With(to.Name), Offline: op.Offline,
 	}
-	if !store {
+	o.HasDisks = op.Offline // a start that fails there must not delete them
+	if op.ValidateOnly {
 		return vm
 	}
 	s.hold(target, o, +1)
@@ -358,7 +366,11 @@ func (s *State) begin(e *entry, old *logv1.VM, to *logv1.Node, timeoutMs uint32,
 	target.Host.Revision = e.index
 	s.put(nodeKey(to.Id), target)
 	s.assign(e, vm, copyNode(s.Node(p.NodeId)))
-	s.event(e, "VMMigrating", vm.Name, p.Node, text.VMMigratingLive.With(to.Name))
+	what := text.VMMigratingLive.With(to.Name)
+	if op.Offline {
+		what = text.VMMigratingDisks.With(to.Name)
+	}
+	s.event(e, "VMMigrating", vm.Name, p.Node, what)
 	return vm
 }
 
@@ -406,7 +418,7 @@ func (s *State) cancelMigration(e *entry, op *logv1.CancelMigrationOp) *logv1.Re
 		}
 		vm = copyVM(vm)
 		s.abandon(e, vm, nil, text.MoveTimedOut.With())
-	case m.State == logv1.MigrationState_MIGRATION_STATE_HANDED_OVER:
+	case m.State == logv1.MigrationState_MIGRATION_STATE_HANDED_OVER && !m.Offline:
 		return refuse(code, text.MoveTooLate, op.Name, m.From, m.To)
 	default:
 		vm = copyVM(vm)
@@ -420,6 +432,9 @@ func (s *State) cancelMigration(e *entry, op *logv1.CancelMigrationOp) *logv1.Re
 // which is not stored here: the target is to remove what it has, and the source
 // goes on, or is started anew. Own is as of tell.
 func (s *State) abandon(e *entry, vm *logv1.VM, own *logv1.Node, why string) {
+	if StoppedForMove(vm) && vm.Placement != nil {
+		vm.Placement.Starts++ // whatever its restart policy is
+	}
 	m := clone(vm.Migration)
 	m.State, m.Message = logv1.MigrationState_MIGRATION_STATE_CANCELLING, why
 	m.AssignmentRevision = e.index
@@ -488,6 +503,10 @@ func (s *State) observeMove(e *entry, n *logv1.Node, vm *logv1.VM, o *logv1.Obse
 		if m.State != logv1.MigrationState_MIGRATION_STATE_HANDED_OVER {
 			m = clone(m)
 			m.State, m.HandedOverAt, m.Message = logv1.MigrationState_MIGRATION_STATE_HANDED_OVER, s.meta.LoggedTime, text.SwitchingTo.With(m.From, m.To)
+			if m.Offline {
+				m.Message, m.AssignmentRevision = text.CopyingDisks.With(m.From, m.To), e.index
+				s.tell(e, m.Other.NodeId, n)
+			}
 			vm.Migration = m
 			s.event(e, "VMHandedOver", vm.Name, n.Name, text.VMHandedOver.With())
 		}

@@ -87,7 +87,8 @@ func (s *State) need(spec *logv1.VMSpec) schedule.Need {
 	if layers := vmspec.LayerMiB(spec.GetImage()); layers > 0 {
 		n.DiskMiB -= layers - layers*1000/s.layerOvercommit()
 	}
-	n.DiskMiB += vmspec.NixosDiskMiB(spec.GetNixos())
+	n.DiskMiB += vmspec.NixosDiskMiB(spec.GetNixos()) + spec.GetFlake().GetConfig().GetDiskMib()
+	n.Interfaces = vmspec.HostInterfaces(spec)
 	n.Devices = devicesOf(spec)
 	for _, p := range hostPorts(spec) {
 		n.Ports = append(n.Ports, schedulePort(p))
@@ -150,6 +151,24 @@ func (s *State) emptiestFirst(n schedule.Need) iter.Seq[*schedule.Host] {
 func (s *State) lookAt(h *schedule.Host, n schedule.Need, uid string) {
 	s.portsTaken(h, n, uid)
 	s.countDevices(h, n, uid)
+	s.findTakenInterfaces(h, n, uid)
+}
+
+// findTakenInterfaces notes which other VMs of a host have interfaces with the names that a VM needs.
+// The script tap-up of microvm.nix would delete them.
+func (s *State) findTakenInterfaces(h *schedule.Host, n schedule.Need, uid string) {
+	if h.Interfaces = nil; len(n.Interfaces) == 0 {
+		return
+	}
+	h.Interfaces = map[string]string{}
+	s.Placed(h.ID, func(vm *logv1.VM) bool {
+		for _, name := range vmspec.HostInterfaces(vm.Spec) {
+			if vm.Uid != uid {
+				h.Interfaces[name] = vm.Name
+			}
+		}
+		return true
+	})
 }
 
 func schedulePort(p *logv1.HostPort) schedule.Port {
@@ -272,7 +291,7 @@ func (s *State) place(e *entry, vm *logv1.VM) bool {
 		Vcpus:       uint32(n.MilliCPU / 1000), MemoryMib: n.MemoryMiB, DiskMib: n.DiskMiB, Ports: hostPorts(vm.Spec), Devices: s.giveDevices(vm.Spec, node, nil),
 	}
 	s.bindDisks(e, vm)
-	vm.Placement.HasDisks = slices.ContainsFunc(vm.Disks, hasContent)
+	vm.Placement.HasDisks = slices.ContainsFunc(vm.Disks, tiedToHost)
 	s.target(vm, vm.Placement, node)
 	if leavesOffline(vm) {
 		s.endOffline(e, vm, node)
@@ -312,7 +331,7 @@ func (s *State) nobodyCan(n schedule.Need) string {
 			if o.Kind == schedule.Elsewhere || o.Kind == schedule.Snapshot {
 				return true // the host that has the VM's data decides
 			}
-			if o.Forever() && !(o.Kind == schedule.Ports && s.VM(o.Have).GetDeleting()) {
+			if o.Forever() && !((o.Kind == schedule.Ports || o.Kind == schedule.Interface) && s.VM(o.Have).GetDeleting()) {
 				why = append(why, o.Text())
 			}
 		}
@@ -347,6 +366,7 @@ func (s *State) emptied(node *logv1.Node, n schedule.Need) *schedule.Host {
 		h.Devices[d.Kind] = len(ofKind(node.GetHost().GetFacts().GetDevices(), d.Kind))
 	}
 	s.portsTaken(h, n, "")
+	s.findTakenInterfaces(h, n, "")
 	return h
 }
 
@@ -485,6 +505,7 @@ func (s *State) release(e *entry, vm *logv1.VM, node *logv1.Node, why string) {
 	if vm.Placement.Leaving {
 		s.leaveDisks(e, vm, node)
 	}
+	s.renewRemoval(e, vm, node)
 	vm.HostLoss = lossOf(vm, node)
 	vm.Placement = nil
 	if leavesOffline(vm) && !vm.Run {

@@ -36,6 +36,9 @@ func nixStays(vm *logv1.VM) (why, advice string) {
 	case !r.Movable:
 		return r.Stays, ""
 	}
+	if paths := vm.Spec.GetFlake().GetConfig().GetHostPaths(); len(paths) > 0 {
+		return text.UsesHostPath.With(paths[0]), ""
+	}
 	for _, v := range vm.Spec.GetNixos().GetVolumes() {
 		if p := v.GetData().GetPath(); strings.HasPrefix(p, "/") {
 			return text.VolumeIsHostFile.With(p), ""

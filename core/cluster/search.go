@@ -57,6 +57,9 @@ func (s *State) foundVM(e *entry, vm *logv1.VM, n *logv1.Node, f *logv1.FoundVM)
 	if !vm.Searching && !s.meta.Unsettled {
 		return
 	}
+	if len(f.Disks) == 0 && copiesDisks(vm) && vm.Placement.GetNodeId() != n.Id {
+		return // the target of a move has only built the VM
+	}
 	for _, d := range vm.Disks {
 		if newer(d.WrittenBy, f.Incarnation) {
 			return

@@ -4,6 +4,7 @@ import (
 	"path"
 	"slices"
 
+	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -13,12 +14,14 @@ import (
 // folders are those of its host that a spec names.
 func folders(spec *logv1.VMSpec) (list []string) {
 	for _, s := range slices.Concat(spec.GetShares(), spec.GetNixos().GetShares()) {
-		list = append(list, s.Source)
+		if !vmspec.SharesStore(s) {
+			list = append(list, s.Source)
+		}
 	}
 	for _, v := range spec.GetNixos().GetVolumes() {
 		if p := v.GetData().GetPath(); path.IsAbs(p) {
 			list = append(list, p)
 		}
 	}
-	return list
+	return append(list, spec.GetFlake().GetConfig().GetHostPaths()...)
 }

@@ -71,6 +71,8 @@ func decode(key string, value []byte) (proto.Message, error) {
 		m = &logv1.DedupeFloor{}
 	case historyPrefix:
 		m = &logv1.History{}
+	case hostKeyPrefix:
+		m = &logv1.HostKey{}
 	case kernelsKey + "/":
 		m = &logv1.GuestKernels{}
 	case metaKey + "/":

@@ -84,6 +84,9 @@ type Change struct {
 // VM says that the change is one of a VM, and of which name.
 func (c *Change) VM() (name string, ok bool) { return strings.CutPrefix(c.Key, vmPrefix) }
 
+// HostKey reports whether the change is one of an SSH host key, and returns the name of its VM.
+func (c *Change) HostKey() (vm string, ok bool) { return strings.CutPrefix(c.Key, hostKeyPrefix) }
+
 // Volume says that the change is one of a volume, and of which name.
 func (c *Change) Volume() (name string, ok bool) { return strings.CutPrefix(c.Key, volumePrefix) }
 
@@ -164,6 +167,7 @@ const (
 	eventPrefix    = "e/"
 	floorPrefix    = "f/"
 	historyPrefix  = "h/"
+	hostKeyPrefix  = "i/"
 	kernelsKey     = "k"
 	metaKey        = "m"
 	networkPrefix  = "w/"

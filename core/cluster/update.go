@@ -126,6 +126,9 @@ func (s *State) buildVM(e *entry, op *logv1.BuildVMOp) *logv1.Response {
 		s.put(vmKey(vm.Name), vm)
 		return vmResponse(vm)
 	}
+	if vm.Spec.GetFlake().GetClosure() != nil {
+		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.ClosureNotRebuilt, op.Name)
+	}
 	next := &logv1.Generation{Spec: vm.Spec, WrittenSpec: vm.WrittenSpec, Pins: s.pinsFor(vm.Spec)}
 	return s.regenerate(e, vm, next, change{event: "VMRefreshed", fresh: true, restart: op.Restart || vm.Spec.OnUpdate == logv1.OnUpdate_ON_UPDATE_RESTART})
 }

@@ -16,7 +16,7 @@ func (s *State) createVM(e *entry, op *logv1.CreateVMOp) *logv1.Response {
 // createFrom makes a VM that starts from a snapshot; nil: from nothing.
 func (s *State) createFrom(e *entry, op *logv1.CreateVMOp, from *logv1.RestoreFrom) *logv1.Response {
 	if op.Name == "" && op.NamePrefix != "" {
-		op = &logv1.CreateVMOp{Name: s.nameFrom(e, op.NamePrefix), Spec: op.Spec, ValidateOnly: op.ValidateOnly}
+		op = &logv1.CreateVMOp{Name: s.nameFrom(e, op.NamePrefix), Spec: op.Spec, ValidateOnly: op.ValidateOnly, TakeOver: op.TakeOver}
 	}
 	if err := vmspec.ValidateVM(op.Name, op.Spec); err != nil {
 		return &logv1.Response{Error: err}
@@ -55,6 +55,9 @@ func (s *State) createFrom(e *entry, op *logv1.CreateVMOp, from *logv1.RestoreFr
 	}
 	relabel(e, vm, nil)
 	s.recordDisks(e, vm)
+	if resp := s.recordTakeOver(vm, op.TakeOver); resp != nil {
+		return resp
+	}
 	if op.ValidateOnly {
 		return vmResponse(vm)
 	}
@@ -131,6 +134,7 @@ func (s *State) deleteVM(e *entry, op *logv1.DeleteVMOp) *logv1.Response {
 		s.abandon(e, vm, nil, text.WasDeleted.With())
 	}
 	if vm.Placement == nil {
+		s.renewRemoval(e, vm, nil)
 		if s.put(vmKey(vm.Name), vm); vm.GetMigration().GetOther() == nil {
 			s.drop(e, vm)
 		}
@@ -154,6 +158,7 @@ func (s *State) drop(e *entry, vm *logv1.VM) {
 	s.setHistory(e, vm.Name, nil)
 	s.unprepare(e, vm)
 	s.del(vmKey(vm.Name))
+	s.del(hostKeyPrefix + vm.Name)
 	s.freeVolumes(e, vm)
 	s.bury(e, &logv1.Removed{Kind: logv1.Kind_KIND_VM, Uid: vm.Uid, Name: vm.Name})
 	s.event(e, "VMDeleted", vm.Name, "", text.VMDeleted.With())

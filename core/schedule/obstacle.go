@@ -34,6 +34,7 @@ const (
 	Shares
 	Folder
 	Full
+	Interface
 )
 
 // Obstacle is one reason why a VM cannot go to a host.
@@ -100,6 +101,8 @@ func (o Obstacle) Text() string {
 			return text.HostSharesPort.With(o.Where, o.Want, o.Have)
 		}
 		return text.HostPortTaken.With(o.Want, o.Have)
+	case Interface:
+		return text.HostInterfaceTaken.With(o.Want, o.Have)
 	case Device:
 		return o.amount(text.HostDevices, text.HostDevicesOnly, count)
 	case CPU:
@@ -177,6 +180,11 @@ func Obstacles(to []Obstacle, h *Host, need Need) []Obstacle {
 			to = append(to, Obstacle{Kind: Elsewhere, Want: l.What, Have: l.Where})
 		}
 	}
+	for _, name := range need.Interfaces {
+		if vm := h.Interfaces[name]; vm != "" {
+			to = append(to, Obstacle{Kind: Interface, Want: name, Have: vm})
+		}
+	}
 	for _, t := range h.Taken {
 		to = append(to, Obstacle{Kind: Ports, Want: t.Port.String(), Have: t.By, Where: t.Where})
 	}
@@ -194,7 +202,7 @@ func Obstacles(to []Obstacle, h *Host, need Need) []Obstacle {
 // another VM has to release a port.
 func (o Obstacle) Forever() bool {
 	switch o.Kind {
-	case Hypervisors, KVM, Lacks, Nix, Label, Bridges, Shares, Folder, Ports:
+	case Hypervisors, KVM, Lacks, Nix, Label, Bridges, Shares, Folder, Ports, Interface:
 		return true
 	case CPU, Memory, Disk, Device:
 		return o.All

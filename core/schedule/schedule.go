@@ -43,6 +43,8 @@ type Host struct {
 	Folders []string
 	// Taken are the ports that the VM needs and another VM has there.
 	Taken []Taken
+	// Interfaces are the names of other VMs, by the names of their interfaces on the host.
+	Interfaces map[string]string
 	// Devices: how many of each kind nobody has, of the kinds that the VM needs.
 	Devices map[string]int
 	// Empty: nothing on the host is counted as used.
@@ -121,6 +123,8 @@ type Need struct {
 	Folders []string
 	// Ports of the host that lead to it.
 	Ports []Port
+	// Interfaces are the names of the interfaces that it creates on its host.
+	Interfaces []string
 	// Local are things of its own that some host has: it can go nowhere else.
 	Local []Local
 	// Devices of the host that it has to itself, each kind once.
@@ -148,7 +152,7 @@ func (n *Need) AtLeast(m *Need) bool {
 		!slices.ContainsFunc(m.Devices, func(d Devices) bool { return n.devices(d.Kind) < d.Count }) &&
 		!slices.ContainsFunc(m.Folders, func(f string) bool { return !slices.Contains(n.Folders, f) }) &&
 		slices.Equal(n.Accept, m.Accept) && slices.Equal(n.Wants, m.Wants) && maps.Equal(n.Require, m.Require) &&
-		slices.Equal(n.Local, m.Local)
+		slices.Equal(n.Local, m.Local) && slices.Equal(n.Interfaces, m.Interfaces)
 }
 
 // devices is how many of a kind are needed.

@@ -121,7 +121,7 @@ var (
 	UploadHostRemoved     = define("UploadHostRemoved", "the host %[1]s was removed from the cluster during the upload", "start the upload again")
 	VMChanged             = define("VMChanged", "the VM %[1]s %[2]s", "read it again ('blixard vm get %[1]s'), and repeat the change")
 	VMDeleting            = define("VMDeleting", "the VM %[1]s is being deleted", "")
-	VMExists              = define("VMExists", "a VM named %[1]s exists", "use another name, or delete the existing VM")
+	VMExists              = define("VMExists", "a VM named %[1]s exists", "'blixard vm update %[1]s' changes it; or use another name")
 	VMMoving              = define("VMMoving", "the VM %[1]s is moving to another host", "wait for the move to end, or cancel it: 'blixard vm migrate --cancel %[1]s'")
 	VMNotFound            = define("VMNotFound", "found no VM named %[1]q", "'blixard vm list' shows the VMs")
 	VMRestoring           = define("VMRestoring", "the VM %[1]s is starting from the snapshot %[2]s", "wait until it runs")

@@ -1,6 +1,7 @@
 package vmspec
 
 import (
+	"cmp"
 	"fmt"
 	"path"
 	"strconv"
@@ -344,7 +345,15 @@ func checkFlake(s *logv1.VMSpec) *logv1.Error {
 			return err
 		}
 	}
+	if err := checkMicrovmConfig(s); err != nil {
+		return err
+	}
+	if p := f.GetStorePath(); (p != "" || f.GetClosure() != nil) && (!path.IsAbs(p) || len(p) > maxHostPath) {
+		return invalid(field+".store_path", text.PathInvalid, p)
+	}
 	switch from := f.GetFrom().(type) {
+	case *logv1.Flake_Closure:
+		return checkPacked(field+".closure", from.Closure, maxBlobBytes)
 	case *logv1.Flake_Ref:
 		return checkFlakeRef(field+".ref", from.Ref)
 	case *logv1.Flake_Packed:
@@ -407,6 +416,9 @@ func pathRune(r rune) bool { return wordRune(r) || strings.ContainsRune("./+@", 
 
 // CompleteNixos fills in what the user left out of a NixOS system.
 func CompleteNixos(spec *logv1.VMSpec) {
+	if c := spec.GetFlake().GetConfig(); c != nil {
+		spec.Hypervisor, spec.Vcpus, spec.MemoryMib = c.Hypervisor, c.Vcpus, c.MemoryMib
+	}
 	if spec.GetNixos() != nil && spec.Hypervisor == logv1.Hypervisor_HYPERVISOR_UNSPECIFIED {
 		spec.Hypervisor = logv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR
 	}
@@ -438,7 +450,7 @@ func NixArtifacts(spec *logv1.VMSpec) (list []*logv1.Artifact) {
 			list = append(list, f)
 		}
 	}
-	if p := spec.GetFlake().GetPacked(); p != nil {
+	if p := cmp.Or(spec.GetFlake().GetPacked(), spec.GetFlake().GetClosure()); p != nil {
 		list = append(list, p)
 	}
 	return list

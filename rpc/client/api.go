@@ -22,6 +22,7 @@ type API struct {
 	Network  blixardv1connect.NetworkServiceClient
 	Snapshot blixardv1connect.SnapshotServiceClient
 	Image    blixardv1connect.ImageServiceClient
+	Flake    blixardv1connect.FlakeServiceClient
 	Event    blixardv1connect.EventServiceClient
 	Watch    blixardv1connect.WatchServiceClient
 	Cluster  blixardv1connect.ClusterServiceClient
@@ -39,6 +40,7 @@ func newAPI(h connect.HTTPClient, base string, opts connect.ClientOption) API {
 		Network:  blixardv1connect.NewNetworkServiceClient(h, base, opts),
 		Snapshot: blixardv1connect.NewSnapshotServiceClient(h, base, opts),
 		Image:    blixardv1connect.NewImageServiceClient(h, base, opts),
+		Flake:    blixardv1connect.NewFlakeServiceClient(h, base, opts),
 		Event:    blixardv1connect.NewEventServiceClient(h, base, opts),
 		Watch:    blixardv1connect.NewWatchServiceClient(h, base, opts),
 		Cluster:  blixardv1connect.NewClusterServiceClient(h, base, opts),

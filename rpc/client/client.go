@@ -130,7 +130,7 @@ func (c *Client) RoundTrip(r *http.Request) (*http.Response, error) {
 		return c.cursor.Send(c.duplex, r, c.servers)
 	}
 	switch r.URL.Path {
-	case blixardv1connect.VMServiceStreamVMLogsProcedure, blixardv1connect.WatchServiceWatchProcedure:
+	case blixardv1connect.VMServiceStreamVMLogsProcedure, blixardv1connect.FlakeServiceEvaluateFlakeProcedure, blixardv1connect.WatchServiceWatchProcedure:
 		return c.cursor.sendWatched(c.http, r, c.servers, c.Silent, c.Quiet)
 	}
 	return c.cursor.Send(c.http, r, c.servers)

@@ -46,10 +46,12 @@ func Spec(s *logv1.VMSpec) *blixardv1.VMSpec {
 		}
 		out.Source = &blixardv1.VMSpec_Nixos{Nixos: to}
 	case *logv1.VMSpec_Flake:
-		to := &blixardv1.Flake{Attribute: src.Flake.Attribute}
+		to := &blixardv1.Flake{Attribute: src.Flake.Attribute, StorePath: src.Flake.StorePath, Config: microvmConfig(src.Flake.Config)}
 		switch from := src.Flake.From.(type) {
 		case *logv1.Flake_Ref:
 			to.From = &blixardv1.Flake_Ref{Ref: from.Ref}
+		case *logv1.Flake_Closure:
+			to.From = &blixardv1.Flake_Closure{Closure: ref(from.Closure)}
 		case *logv1.Flake_Packed:
 			to.From = &blixardv1.Flake_Packed{Packed: ref(from.Packed)}
 		}
@@ -110,9 +112,7 @@ func share(s *logv1.Share) *blixardv1.Share {
 func networkInterface(n *logv1.Interface) *blixardv1.Interface {
 	out := &blixardv1.Interface{
 		Address: n.Address, Mac: n.Mac, Receive: bandwidth(n.Receive), Send: bandwidth(n.Send),
-		Ports: Each(n.Ports, func(p *logv1.PortForward) *blixardv1.PortForward {
-			return &blixardv1.PortForward{Address: p.Address, HostPort: p.HostPort, GuestPort: p.GuestPort, Protocol: blixardv1.Protocol(p.Protocol)}
-		}),
+		Ports: Each(n.Ports, portForward),
 	}
 	switch k := n.Kind.(type) {
 	case *logv1.Interface_User:
@@ -121,6 +121,20 @@ func networkInterface(n *logv1.Interface) *blixardv1.Interface {
 		out.Kind = &blixardv1.Interface_Network{Network: k.Network}
 	}
 	return out
+}
+
+func portForward(p *logv1.PortForward) *blixardv1.PortForward {
+	return &blixardv1.PortForward{Address: p.Address, HostPort: p.HostPort, GuestPort: p.GuestPort, Protocol: blixardv1.Protocol(p.Protocol)}
+}
+
+func microvmConfig(c *logv1.MicrovmConfig) *blixardv1.MicrovmConfig {
+	if c == nil {
+		return nil
+	}
+	return &blixardv1.MicrovmConfig{
+		Hypervisor: blixardv1.Hypervisor(c.Hypervisor), Vcpus: c.Vcpus, MemoryBytes: c.MemoryMib * mib, DiskBytes: c.DiskMib * mib,
+		HostPaths: c.HostPaths, HostInterfaces: c.HostInterfaces, PciDevices: c.PciDevices, Ports: Each(c.Ports, portForward),
+	}
 }
 
 func bandwidth(b *logv1.Bandwidth) *blixardv1.Bandwidth {

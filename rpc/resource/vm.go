@@ -3,6 +3,7 @@ package resource
 import (
 	"cmp"
 	"slices"
+	"strings"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -166,6 +167,10 @@ func build(r *logv1.Runner, generation uint32, nodeName func(uint64) string) *bl
 	return out
 }
 
+func packages(r *logv1.Runner) []string {
+	return strings.FieldsFunc(r.GetPackages(), func(c rune) bool { return c == '\n' })
+}
+
 func devices(list []*logv1.Device) (out []*blixardv1.VMDevice) {
 	for _, d := range list {
 		out = append(out, &blixardv1.VMDevice{Kind: d.Kind, Address: d.Address})
@@ -179,6 +184,7 @@ func Generations(vm *logv1.VM, history []*logv1.Generation, nodeName func(uint64
 	for _, g := range slices.Backward(append(slices.Clone(history), newest)) {
 		out := &blixardv1.VMGeneration{
 			Generation: g.SpecGeneration, Spec: Spec(cmp.Or(g.WrittenSpec, g.Spec)), ReplaceTime: g.CreateTime, Build: build(g.Runner, g.SpecGeneration, nodeName),
+			Packages: packages(g.Runner),
 		}
 		if g.SpecGeneration == vm.GetStatus().GetSpecGeneration() { // all of them could exceed the size limit of gRPC
 			out.EffectiveSpec = Spec(g.Spec)

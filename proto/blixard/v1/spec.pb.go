@@ -1524,9 +1524,15 @@ type Flake struct {
 	//
 	//	*Flake_Ref
 	//	*Flake_Packed
+	//	*Flake_Closure
 	From isFlake_From `protobuf_oneof:"from"`
 	// The name of a nixosConfiguration or of a package (default: the VM's name).
-	Attribute     string `protobuf:"bytes,3,opt,name=attribute,proto3" json:"attribute,omitempty"`
+	Attribute string `protobuf:"bytes,3,opt,name=attribute,proto3" json:"attribute,omitempty"`
+	// The path of the runner, as evaluated. Required with closure; otherwise hosts ignore it.
+	StorePath string `protobuf:"bytes,5,opt,name=store_path,json=storePath,proto3" json:"store_path,omitempty"`
+	// The result of FlakeService.EvaluateFlake. It provides hypervisor, vcpus and memory of the spec.
+	// The build fails if the flake has other values. Unset for a package that is a runner.
+	Config        *MicrovmConfig `protobuf:"bytes,6,opt,name=config,proto3" json:"config,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1586,11 +1592,34 @@ func (x *Flake) GetPacked() *ImageRef {
 	return nil
 }
 
+func (x *Flake) GetClosure() *ImageRef {
+	if x != nil {
+		if x, ok := x.From.(*Flake_Closure); ok {
+			return x.Closure
+		}
+	}
+	return nil
+}
+
 func (x *Flake) GetAttribute() string {
 	if x != nil {
 		return x.Attribute
 	}
 	return ""
+}
+
+func (x *Flake) GetStorePath() string {
+	if x != nil {
+		return x.StorePath
+	}
+	return ""
+}
+
+func (x *Flake) GetConfig() *MicrovmConfig {
+	if x != nil {
+		return x.Config
+	}
+	return nil
 }
 
 type isFlake_From interface {
@@ -1607,9 +1636,123 @@ type Flake_Packed struct {
 	Packed *ImageRef `protobuf:"bytes,2,opt,name=packed,proto3,oneof"`
 }
 
+type Flake_Closure struct {
+	// The runner at store_path with all dependencies: the output of nix-store --export,
+	// compressed with zstd. Hosts evaluate and build nothing.
+	Closure *ImageRef `protobuf:"bytes,4,opt,name=closure,proto3,oneof"`
+}
+
 func (*Flake_Ref) isFlake_From() {}
 
 func (*Flake_Packed) isFlake_From() {}
+
+func (*Flake_Closure) isFlake_From() {}
+
+// MicrovmConfig is the part of config.microvm that the cluster counts, places and limits a VM by.
+type MicrovmConfig struct {
+	state      protoimpl.MessageState `protogen:"open.v1"`
+	Hypervisor Hypervisor             `protobuf:"varint,1,opt,name=hypervisor,proto3,enum=blixard.v1.Hypervisor" json:"hypervisor,omitempty"`
+	Vcpus      uint32                 `protobuf:"varint,2,opt,name=vcpus,proto3" json:"vcpus,omitempty"`
+	// With microvm.hotplugMem.
+	MemoryBytes uint64 `protobuf:"varint,3,opt,name=memory_bytes,json=memoryBytes,proto3" json:"memory_bytes,omitempty"`
+	// The size of the volumes that are created in the VM's directory.
+	DiskBytes uint64 `protobuf:"varint,4,opt,name=disk_bytes,json=diskBytes,proto3" json:"disk_bytes,omitempty"`
+	// Shares and volumes with an absolute path outside of the Nix store. The host must allow them.
+	HostPaths []string `protobuf:"bytes,5,rep,name=host_paths,json=hostPaths,proto3" json:"host_paths,omitempty"`
+	// Names of tap and macvtap interfaces. One VM of a host has a name.
+	HostInterfaces []string `protobuf:"bytes,6,rep,name=host_interfaces,json=hostInterfaces,proto3" json:"host_interfaces,omitempty"`
+	// Addresses of PCI devices. The host must offer them (serve --device).
+	PciDevices    []string       `protobuf:"bytes,7,rep,name=pci_devices,json=pciDevices,proto3" json:"pci_devices,omitempty"`
+	Ports         []*PortForward `protobuf:"bytes,8,rep,name=ports,proto3" json:"ports,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MicrovmConfig) Reset() {
+	*x = MicrovmConfig{}
+	mi := &file_blixard_v1_spec_proto_msgTypes[13]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MicrovmConfig) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MicrovmConfig) ProtoMessage() {}
+
+func (x *MicrovmConfig) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_spec_proto_msgTypes[13]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MicrovmConfig.ProtoReflect.Descriptor instead.
+func (*MicrovmConfig) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{13}
+}
+
+func (x *MicrovmConfig) GetHypervisor() Hypervisor {
+	if x != nil {
+		return x.Hypervisor
+	}
+	return Hypervisor_HYPERVISOR_UNSPECIFIED
+}
+
+func (x *MicrovmConfig) GetVcpus() uint32 {
+	if x != nil {
+		return x.Vcpus
+	}
+	return 0
+}
+
+func (x *MicrovmConfig) GetMemoryBytes() uint64 {
+	if x != nil {
+		return x.MemoryBytes
+	}
+	return 0
+}
+
+func (x *MicrovmConfig) GetDiskBytes() uint64 {
+	if x != nil {
+		return x.DiskBytes
+	}
+	return 0
+}
+
+func (x *MicrovmConfig) GetHostPaths() []string {
+	if x != nil {
+		return x.HostPaths
+	}
+	return nil
+}
+
+func (x *MicrovmConfig) GetHostInterfaces() []string {
+	if x != nil {
+		return x.HostInterfaces
+	}
+	return nil
+}
+
+func (x *MicrovmConfig) GetPciDevices() []string {
+	if x != nil {
+		return x.PciDevices
+	}
+	return nil
+}
+
+func (x *MicrovmConfig) GetPorts() []*PortForward {
+	if x != nil {
+		return x.Ports
+	}
+	return nil
+}
 
 // Interface is a network interface of a VM.
 type Interface struct {
@@ -1635,7 +1778,7 @@ type Interface struct {
 
 func (x *Interface) Reset() {
 	*x = Interface{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[13]
+	mi := &file_blixard_v1_spec_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1647,7 +1790,7 @@ func (x *Interface) String() string {
 func (*Interface) ProtoMessage() {}
 
 func (x *Interface) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[13]
+	mi := &file_blixard_v1_spec_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1660,7 +1803,7 @@ func (x *Interface) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Interface.ProtoReflect.Descriptor instead.
 func (*Interface) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{13}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Interface) GetKind() isInterface_Kind {
@@ -1768,7 +1911,7 @@ type UserInterface struct {
 
 func (x *UserInterface) Reset() {
 	*x = UserInterface{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[14]
+	mi := &file_blixard_v1_spec_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1780,7 +1923,7 @@ func (x *UserInterface) String() string {
 func (*UserInterface) ProtoMessage() {}
 
 func (x *UserInterface) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[14]
+	mi := &file_blixard_v1_spec_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1793,7 +1936,7 @@ func (x *UserInterface) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UserInterface.ProtoReflect.Descriptor instead.
 func (*UserInterface) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{14}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *UserInterface) GetRestrict() bool {
@@ -1816,7 +1959,7 @@ type TapInterface struct {
 
 func (x *TapInterface) Reset() {
 	*x = TapInterface{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[15]
+	mi := &file_blixard_v1_spec_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1828,7 +1971,7 @@ func (x *TapInterface) String() string {
 func (*TapInterface) ProtoMessage() {}
 
 func (x *TapInterface) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[15]
+	mi := &file_blixard_v1_spec_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1841,7 +1984,7 @@ func (x *TapInterface) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TapInterface.ProtoReflect.Descriptor instead.
 func (*TapInterface) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{15}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *TapInterface) GetName() string {
@@ -1871,7 +2014,7 @@ type Bandwidth struct {
 
 func (x *Bandwidth) Reset() {
 	*x = Bandwidth{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[16]
+	mi := &file_blixard_v1_spec_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1883,7 +2026,7 @@ func (x *Bandwidth) String() string {
 func (*Bandwidth) ProtoMessage() {}
 
 func (x *Bandwidth) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[16]
+	mi := &file_blixard_v1_spec_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1896,7 +2039,7 @@ func (x *Bandwidth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Bandwidth.ProtoReflect.Descriptor instead.
 func (*Bandwidth) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{16}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Bandwidth) GetBytesPerSecond() uint64 {
@@ -1927,7 +2070,7 @@ type PortForward struct {
 
 func (x *PortForward) Reset() {
 	*x = PortForward{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[17]
+	mi := &file_blixard_v1_spec_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1939,7 +2082,7 @@ func (x *PortForward) String() string {
 func (*PortForward) ProtoMessage() {}
 
 func (x *PortForward) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[17]
+	mi := &file_blixard_v1_spec_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1952,7 +2095,7 @@ func (x *PortForward) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PortForward.ProtoReflect.Descriptor instead.
 func (*PortForward) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{17}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *PortForward) GetAddress() string {
@@ -2002,7 +2145,7 @@ type VolumeMount struct {
 
 func (x *VolumeMount) Reset() {
 	*x = VolumeMount{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[18]
+	mi := &file_blixard_v1_spec_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2014,7 +2157,7 @@ func (x *VolumeMount) String() string {
 func (*VolumeMount) ProtoMessage() {}
 
 func (x *VolumeMount) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[18]
+	mi := &file_blixard_v1_spec_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2027,7 +2170,7 @@ func (x *VolumeMount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeMount.ProtoReflect.Descriptor instead.
 func (*VolumeMount) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{18}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *VolumeMount) GetVolume() string {
@@ -2081,7 +2224,7 @@ type Share struct {
 
 func (x *Share) Reset() {
 	*x = Share{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[19]
+	mi := &file_blixard_v1_spec_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2093,7 +2236,7 @@ func (x *Share) String() string {
 func (*Share) ProtoMessage() {}
 
 func (x *Share) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[19]
+	mi := &file_blixard_v1_spec_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2106,7 +2249,7 @@ func (x *Share) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Share.ProtoReflect.Descriptor instead.
 func (*Share) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{19}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Share) GetTag() string {
@@ -2150,7 +2293,7 @@ type DeviceRequest struct {
 
 func (x *DeviceRequest) Reset() {
 	*x = DeviceRequest{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[20]
+	mi := &file_blixard_v1_spec_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2162,7 +2305,7 @@ func (x *DeviceRequest) String() string {
 func (*DeviceRequest) ProtoMessage() {}
 
 func (x *DeviceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[20]
+	mi := &file_blixard_v1_spec_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2175,7 +2318,7 @@ func (x *DeviceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeviceRequest.ProtoReflect.Descriptor instead.
 func (*DeviceRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{20}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *DeviceRequest) GetKind() string {
@@ -2218,7 +2361,7 @@ type Health struct {
 
 func (x *Health) Reset() {
 	*x = Health{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[21]
+	mi := &file_blixard_v1_spec_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2230,7 +2373,7 @@ func (x *Health) String() string {
 func (*Health) ProtoMessage() {}
 
 func (x *Health) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[21]
+	mi := &file_blixard_v1_spec_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2243,7 +2386,7 @@ func (x *Health) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Health.ProtoReflect.Descriptor instead.
 func (*Health) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{21}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Health) GetProbe() isHealth_Probe {
@@ -2362,7 +2505,7 @@ type ProcessProbe struct {
 
 func (x *ProcessProbe) Reset() {
 	*x = ProcessProbe{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[22]
+	mi := &file_blixard_v1_spec_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2374,7 +2517,7 @@ func (x *ProcessProbe) String() string {
 func (*ProcessProbe) ProtoMessage() {}
 
 func (x *ProcessProbe) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[22]
+	mi := &file_blixard_v1_spec_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2387,7 +2530,7 @@ func (x *ProcessProbe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProcessProbe.ProtoReflect.Descriptor instead.
 func (*ProcessProbe) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{22}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{23}
 }
 
 // AgentProbe succeeds when the agent in the guest answers. Only with an image and QEMU.
@@ -2399,7 +2542,7 @@ type AgentProbe struct {
 
 func (x *AgentProbe) Reset() {
 	*x = AgentProbe{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[23]
+	mi := &file_blixard_v1_spec_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2411,7 +2554,7 @@ func (x *AgentProbe) String() string {
 func (*AgentProbe) ProtoMessage() {}
 
 func (x *AgentProbe) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[23]
+	mi := &file_blixard_v1_spec_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2424,7 +2567,7 @@ func (x *AgentProbe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AgentProbe.ProtoReflect.Descriptor instead.
 func (*AgentProbe) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{23}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{24}
 }
 
 // TCPProbe succeeds when a port accepts a connection of the host.
@@ -2439,7 +2582,7 @@ type TCPProbe struct {
 
 func (x *TCPProbe) Reset() {
 	*x = TCPProbe{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[24]
+	mi := &file_blixard_v1_spec_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2451,7 +2594,7 @@ func (x *TCPProbe) String() string {
 func (*TCPProbe) ProtoMessage() {}
 
 func (x *TCPProbe) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[24]
+	mi := &file_blixard_v1_spec_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2464,7 +2607,7 @@ func (x *TCPProbe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TCPProbe.ProtoReflect.Descriptor instead.
 func (*TCPProbe) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{24}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *TCPProbe) GetHost() string {
@@ -2497,7 +2640,7 @@ type HTTPProbe struct {
 
 func (x *HTTPProbe) Reset() {
 	*x = HTTPProbe{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[25]
+	mi := &file_blixard_v1_spec_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2509,7 +2652,7 @@ func (x *HTTPProbe) String() string {
 func (*HTTPProbe) ProtoMessage() {}
 
 func (x *HTTPProbe) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[25]
+	mi := &file_blixard_v1_spec_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2522,7 +2665,7 @@ func (x *HTTPProbe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HTTPProbe.ProtoReflect.Descriptor instead.
 func (*HTTPProbe) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{25}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *HTTPProbe) GetHost() string {
@@ -2673,12 +2816,30 @@ const file_blixard_v1_spec_proto_rawDesc = "" +
 	"\x06source\":\n" +
 	"\x06Kernel\x12\x18\n" +
 	"\apackage\x18\x01 \x01(\tR\apackage\x12\x16\n" +
-	"\x06params\x18\x02 \x03(\tR\x06params\"q\n" +
+	"\x06params\x18\x02 \x03(\tR\x06params\"\xf5\x01\n" +
 	"\x05Flake\x12\x12\n" +
 	"\x03ref\x18\x01 \x01(\tH\x00R\x03ref\x12.\n" +
-	"\x06packed\x18\x02 \x01(\v2\x14.blixard.v1.ImageRefH\x00R\x06packed\x12\x1c\n" +
-	"\tattribute\x18\x03 \x01(\tR\tattributeB\x06\n" +
-	"\x04from\"\xc5\x02\n" +
+	"\x06packed\x18\x02 \x01(\v2\x14.blixard.v1.ImageRefH\x00R\x06packed\x120\n" +
+	"\aclosure\x18\x04 \x01(\v2\x14.blixard.v1.ImageRefH\x00R\aclosure\x12\x1c\n" +
+	"\tattribute\x18\x03 \x01(\tR\tattribute\x12\x1d\n" +
+	"\n" +
+	"store_path\x18\x05 \x01(\tR\tstorePath\x121\n" +
+	"\x06config\x18\x06 \x01(\v2\x19.blixard.v1.MicrovmConfigR\x06configB\x06\n" +
+	"\x04from\"\xb7\x02\n" +
+	"\rMicrovmConfig\x126\n" +
+	"\n" +
+	"hypervisor\x18\x01 \x01(\x0e2\x16.blixard.v1.HypervisorR\n" +
+	"hypervisor\x12\x14\n" +
+	"\x05vcpus\x18\x02 \x01(\rR\x05vcpus\x12!\n" +
+	"\fmemory_bytes\x18\x03 \x01(\x04R\vmemoryBytes\x12\x1d\n" +
+	"\n" +
+	"disk_bytes\x18\x04 \x01(\x04R\tdiskBytes\x12\x1d\n" +
+	"\n" +
+	"host_paths\x18\x05 \x03(\tR\thostPaths\x12'\n" +
+	"\x0fhost_interfaces\x18\x06 \x03(\tR\x0ehostInterfaces\x12\x1f\n" +
+	"\vpci_devices\x18\a \x03(\tR\n" +
+	"pciDevices\x12-\n" +
+	"\x05ports\x18\b \x03(\v2\x17.blixard.v1.PortForwardR\x05ports\"\xc5\x02\n" +
 	"\tInterface\x12/\n" +
 	"\x04user\x18\x01 \x01(\v2\x19.blixard.v1.UserInterfaceH\x00R\x04user\x12\x1a\n" +
 	"\anetwork\x18\x02 \x01(\tH\x00R\anetwork\x12,\n" +
@@ -2785,7 +2946,7 @@ func file_blixard_v1_spec_proto_rawDescGZIP() []byte {
 }
 
 var file_blixard_v1_spec_proto_enumTypes = make([]protoimpl.EnumInfo, 6)
-var file_blixard_v1_spec_proto_msgTypes = make([]protoimpl.MessageInfo, 30)
+var file_blixard_v1_spec_proto_msgTypes = make([]protoimpl.MessageInfo, 31)
 var file_blixard_v1_spec_proto_goTypes = []any{
 	(Hypervisor)(0),             // 0: blixard.v1.Hypervisor
 	(Machine)(0),                // 1: blixard.v1.Machine
@@ -2806,24 +2967,25 @@ var file_blixard_v1_spec_proto_goTypes = []any{
 	(*NixosModule)(nil),         // 16: blixard.v1.NixosModule
 	(*Kernel)(nil),              // 17: blixard.v1.Kernel
 	(*Flake)(nil),               // 18: blixard.v1.Flake
-	(*Interface)(nil),           // 19: blixard.v1.Interface
-	(*UserInterface)(nil),       // 20: blixard.v1.UserInterface
-	(*TapInterface)(nil),        // 21: blixard.v1.TapInterface
-	(*Bandwidth)(nil),           // 22: blixard.v1.Bandwidth
-	(*PortForward)(nil),         // 23: blixard.v1.PortForward
-	(*VolumeMount)(nil),         // 24: blixard.v1.VolumeMount
-	(*Share)(nil),               // 25: blixard.v1.Share
-	(*DeviceRequest)(nil),       // 26: blixard.v1.DeviceRequest
-	(*Health)(nil),              // 27: blixard.v1.Health
-	(*ProcessProbe)(nil),        // 28: blixard.v1.ProcessProbe
-	(*AgentProbe)(nil),          // 29: blixard.v1.AgentProbe
-	(*TCPProbe)(nil),            // 30: blixard.v1.TCPProbe
-	(*HTTPProbe)(nil),           // 31: blixard.v1.HTTPProbe
-	nil,                         // 32: blixard.v1.VMSpec.RequireEntry
-	nil,                         // 33: blixard.v1.ContainerImage.EnvEntry
-	nil,                         // 34: blixard.v1.Program.EnvEntry
-	nil,                         // 35: blixard.v1.Process.EnvEntry
-	(*durationpb.Duration)(nil), // 36: google.protobuf.Duration
+	(*MicrovmConfig)(nil),       // 19: blixard.v1.MicrovmConfig
+	(*Interface)(nil),           // 20: blixard.v1.Interface
+	(*UserInterface)(nil),       // 21: blixard.v1.UserInterface
+	(*TapInterface)(nil),        // 22: blixard.v1.TapInterface
+	(*Bandwidth)(nil),           // 23: blixard.v1.Bandwidth
+	(*PortForward)(nil),         // 24: blixard.v1.PortForward
+	(*VolumeMount)(nil),         // 25: blixard.v1.VolumeMount
+	(*Share)(nil),               // 26: blixard.v1.Share
+	(*DeviceRequest)(nil),       // 27: blixard.v1.DeviceRequest
+	(*Health)(nil),              // 28: blixard.v1.Health
+	(*ProcessProbe)(nil),        // 29: blixard.v1.ProcessProbe
+	(*AgentProbe)(nil),          // 30: blixard.v1.AgentProbe
+	(*TCPProbe)(nil),            // 31: blixard.v1.TCPProbe
+	(*HTTPProbe)(nil),           // 32: blixard.v1.HTTPProbe
+	nil,                         // 33: blixard.v1.VMSpec.RequireEntry
+	nil,                         // 34: blixard.v1.ContainerImage.EnvEntry
+	nil,                         // 35: blixard.v1.Program.EnvEntry
+	nil,                         // 36: blixard.v1.Process.EnvEntry
+	(*durationpb.Duration)(nil), // 37: google.protobuf.Duration
 }
 var file_blixard_v1_spec_proto_depIdxs = []int32{
 	0,  // 0: blixard.v1.VMSpec.hypervisor:type_name -> blixard.v1.Hypervisor
@@ -2832,51 +2994,55 @@ var file_blixard_v1_spec_proto_depIdxs = []int32{
 	13, // 3: blixard.v1.VMSpec.process:type_name -> blixard.v1.Process
 	14, // 4: blixard.v1.VMSpec.nixos:type_name -> blixard.v1.Nixos
 	18, // 5: blixard.v1.VMSpec.flake:type_name -> blixard.v1.Flake
-	19, // 6: blixard.v1.VMSpec.interfaces:type_name -> blixard.v1.Interface
-	24, // 7: blixard.v1.VMSpec.volumes:type_name -> blixard.v1.VolumeMount
-	25, // 8: blixard.v1.VMSpec.shares:type_name -> blixard.v1.Share
-	26, // 9: blixard.v1.VMSpec.devices:type_name -> blixard.v1.DeviceRequest
+	20, // 6: blixard.v1.VMSpec.interfaces:type_name -> blixard.v1.Interface
+	25, // 7: blixard.v1.VMSpec.volumes:type_name -> blixard.v1.VolumeMount
+	26, // 8: blixard.v1.VMSpec.shares:type_name -> blixard.v1.Share
+	27, // 9: blixard.v1.VMSpec.devices:type_name -> blixard.v1.DeviceRequest
 	1,  // 10: blixard.v1.VMSpec.machine:type_name -> blixard.v1.Machine
 	2,  // 11: blixard.v1.VMSpec.restart_policy:type_name -> blixard.v1.RestartPolicy
 	3,  // 12: blixard.v1.VMSpec.on_host_loss:type_name -> blixard.v1.OnHostLoss
 	4,  // 13: blixard.v1.VMSpec.on_update:type_name -> blixard.v1.OnUpdate
-	27, // 14: blixard.v1.VMSpec.health:type_name -> blixard.v1.Health
-	32, // 15: blixard.v1.VMSpec.require:type_name -> blixard.v1.VMSpec.RequireEntry
-	36, // 16: blixard.v1.VMSpec.lease:type_name -> google.protobuf.Duration
-	36, // 17: blixard.v1.VMSpec.stop_grace:type_name -> google.protobuf.Duration
-	33, // 18: blixard.v1.ContainerImage.env:type_name -> blixard.v1.ContainerImage.EnvEntry
-	34, // 19: blixard.v1.Program.env:type_name -> blixard.v1.Program.EnvEntry
+	28, // 14: blixard.v1.VMSpec.health:type_name -> blixard.v1.Health
+	33, // 15: blixard.v1.VMSpec.require:type_name -> blixard.v1.VMSpec.RequireEntry
+	37, // 16: blixard.v1.VMSpec.lease:type_name -> google.protobuf.Duration
+	37, // 17: blixard.v1.VMSpec.stop_grace:type_name -> google.protobuf.Duration
+	34, // 18: blixard.v1.ContainerImage.env:type_name -> blixard.v1.ContainerImage.EnvEntry
+	35, // 19: blixard.v1.Program.env:type_name -> blixard.v1.Program.EnvEntry
 	7,  // 20: blixard.v1.BootImage.kernel:type_name -> blixard.v1.ImageRef
 	7,  // 21: blixard.v1.BootImage.initrd:type_name -> blixard.v1.ImageRef
 	11, // 22: blixard.v1.BootImage.disks:type_name -> blixard.v1.Disk
 	9,  // 23: blixard.v1.BootImage.program:type_name -> blixard.v1.Program
 	7,  // 24: blixard.v1.Disk.source:type_name -> blixard.v1.ImageRef
 	12, // 25: blixard.v1.Disk.limit:type_name -> blixard.v1.DiskLimit
-	35, // 26: blixard.v1.Process.env:type_name -> blixard.v1.Process.EnvEntry
+	36, // 26: blixard.v1.Process.env:type_name -> blixard.v1.Process.EnvEntry
 	15, // 27: blixard.v1.Nixos.disks:type_name -> blixard.v1.NixosDisk
 	16, // 28: blixard.v1.Nixos.modules:type_name -> blixard.v1.NixosModule
 	17, // 29: blixard.v1.Nixos.kernel:type_name -> blixard.v1.Kernel
 	7,  // 30: blixard.v1.NixosModule.file:type_name -> blixard.v1.ImageRef
 	7,  // 31: blixard.v1.Flake.packed:type_name -> blixard.v1.ImageRef
-	20, // 32: blixard.v1.Interface.user:type_name -> blixard.v1.UserInterface
-	21, // 33: blixard.v1.Interface.tap:type_name -> blixard.v1.TapInterface
-	23, // 34: blixard.v1.Interface.ports:type_name -> blixard.v1.PortForward
-	22, // 35: blixard.v1.Interface.receive:type_name -> blixard.v1.Bandwidth
-	22, // 36: blixard.v1.Interface.send:type_name -> blixard.v1.Bandwidth
-	5,  // 37: blixard.v1.PortForward.protocol:type_name -> blixard.v1.Protocol
-	12, // 38: blixard.v1.VolumeMount.limit:type_name -> blixard.v1.DiskLimit
-	28, // 39: blixard.v1.Health.process:type_name -> blixard.v1.ProcessProbe
-	29, // 40: blixard.v1.Health.agent:type_name -> blixard.v1.AgentProbe
-	30, // 41: blixard.v1.Health.tcp:type_name -> blixard.v1.TCPProbe
-	31, // 42: blixard.v1.Health.http:type_name -> blixard.v1.HTTPProbe
-	36, // 43: blixard.v1.Health.start_period:type_name -> google.protobuf.Duration
-	36, // 44: blixard.v1.Health.interval:type_name -> google.protobuf.Duration
-	36, // 45: blixard.v1.Health.timeout:type_name -> google.protobuf.Duration
-	46, // [46:46] is the sub-list for method output_type
-	46, // [46:46] is the sub-list for method input_type
-	46, // [46:46] is the sub-list for extension type_name
-	46, // [46:46] is the sub-list for extension extendee
-	0,  // [0:46] is the sub-list for field type_name
+	7,  // 32: blixard.v1.Flake.closure:type_name -> blixard.v1.ImageRef
+	19, // 33: blixard.v1.Flake.config:type_name -> blixard.v1.MicrovmConfig
+	0,  // 34: blixard.v1.MicrovmConfig.hypervisor:type_name -> blixard.v1.Hypervisor
+	24, // 35: blixard.v1.MicrovmConfig.ports:type_name -> blixard.v1.PortForward
+	21, // 36: blixard.v1.Interface.user:type_name -> blixard.v1.UserInterface
+	22, // 37: blixard.v1.Interface.tap:type_name -> blixard.v1.TapInterface
+	24, // 38: blixard.v1.Interface.ports:type_name -> blixard.v1.PortForward
+	23, // 39: blixard.v1.Interface.receive:type_name -> blixard.v1.Bandwidth
+	23, // 40: blixard.v1.Interface.send:type_name -> blixard.v1.Bandwidth
+	5,  // 41: blixard.v1.PortForward.protocol:type_name -> blixard.v1.Protocol
+	12, // 42: blixard.v1.VolumeMount.limit:type_name -> blixard.v1.DiskLimit
+	29, // 43: blixard.v1.Health.process:type_name -> blixard.v1.ProcessProbe
+	30, // 44: blixard.v1.Health.agent:type_name -> blixard.v1.AgentProbe
+	31, // 45: blixard.v1.Health.tcp:type_name -> blixard.v1.TCPProbe
+	32, // 46: blixard.v1.Health.http:type_name -> blixard.v1.HTTPProbe
+	37, // 47: blixard.v1.Health.start_period:type_name -> google.protobuf.Duration
+	37, // 48: blixard.v1.Health.interval:type_name -> google.protobuf.Duration
+	37, // 49: blixard.v1.Health.timeout:type_name -> google.protobuf.Duration
+	50, // [50:50] is the sub-list for method output_type
+	50, // [50:50] is the sub-list for method input_type
+	50, // [50:50] is the sub-list for extension type_name
+	50, // [50:50] is the sub-list for extension extendee
+	0,  // [0:50] is the sub-list for field type_name
 }
 
 func init() { file_blixard_v1_spec_proto_init() }
@@ -2899,13 +3065,14 @@ func file_blixard_v1_spec_proto_init() {
 	file_blixard_v1_spec_proto_msgTypes[12].OneofWrappers = []any{
 		(*Flake_Ref)(nil),
 		(*Flake_Packed)(nil),
+		(*Flake_Closure)(nil),
 	}
-	file_blixard_v1_spec_proto_msgTypes[13].OneofWrappers = []any{
+	file_blixard_v1_spec_proto_msgTypes[14].OneofWrappers = []any{
 		(*Interface_User)(nil),
 		(*Interface_Network)(nil),
 		(*Interface_Tap)(nil),
 	}
-	file_blixard_v1_spec_proto_msgTypes[21].OneofWrappers = []any{
+	file_blixard_v1_spec_proto_msgTypes[22].OneofWrappers = []any{
 		(*Health_Process)(nil),
 		(*Health_Agent)(nil),
 		(*Health_Tcp)(nil),
@@ -2917,7 +3084,7 @@ func file_blixard_v1_spec_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_v1_spec_proto_rawDesc), len(file_blixard_v1_spec_proto_rawDesc)),
 			NumEnums:      6,
-			NumMessages:   30,
+			NumMessages:   31,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

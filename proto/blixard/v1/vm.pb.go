@@ -1355,7 +1355,9 @@ type CreateVMRequest struct {
 	Annotations map[string]string `protobuf:"bytes,5,rep,name=annotations,proto3" json:"annotations,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	Spec        *VMSpec           `protobuf:"bytes,6,opt,name=spec,proto3" json:"spec,omitempty"`
 	// Check the request and change nothing.
-	ValidateOnly  bool `protobuf:"varint,7,opt,name=validate_only,json=validateOnly,proto3" json:"validate_only,omitempty"`
+	ValidateOnly bool `protobuf:"varint,7,opt,name=validate_only,json=validateOnly,proto3" json:"validate_only,omitempty"`
+	// Only with a flake.
+	TakeOver      *TakeOver `protobuf:"bytes,20,opt,name=take_over,json=takeOver,proto3" json:"take_over,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1439,6 +1441,69 @@ func (x *CreateVMRequest) GetValidateOnly() bool {
 	return false
 }
 
+func (x *CreateVMRequest) GetTakeOver() *TakeOver {
+	if x != nil {
+		return x.TakeOver
+	}
+	return nil
+}
+
+// TakeOver names the directory of a VM of microvm.nix's host module. The new VM starts on that
+// host, with a copy of the directory. It does not start while the service microvm@NAME runs or is enabled.
+type TakeOver struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The name of the host.
+	Node string `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
+	// In /var/lib/microvms, or in a directory that the host allows (default: /var/lib/microvms/NAME).
+	Directory     string `protobuf:"bytes,2,opt,name=directory,proto3" json:"directory,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TakeOver) Reset() {
+	*x = TakeOver{}
+	mi := &file_blixard_v1_vm_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TakeOver) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TakeOver) ProtoMessage() {}
+
+func (x *TakeOver) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_vm_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TakeOver.ProtoReflect.Descriptor instead.
+func (*TakeOver) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *TakeOver) GetNode() string {
+	if x != nil {
+		return x.Node
+	}
+	return ""
+}
+
+func (x *TakeOver) GetDirectory() string {
+	if x != nil {
+		return x.Directory
+	}
+	return ""
+}
+
 type GetVMRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -1450,7 +1515,7 @@ type GetVMRequest struct {
 
 func (x *GetVMRequest) Reset() {
 	*x = GetVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[10]
+	mi := &file_blixard_v1_vm_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1462,7 +1527,7 @@ func (x *GetVMRequest) String() string {
 func (*GetVMRequest) ProtoMessage() {}
 
 func (x *GetVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[10]
+	mi := &file_blixard_v1_vm_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1475,7 +1540,7 @@ func (x *GetVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetVMRequest.ProtoReflect.Descriptor instead.
 func (*GetVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{10}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *GetVMRequest) GetName() string {
@@ -1510,7 +1575,7 @@ type ListVMsRequest struct {
 
 func (x *ListVMsRequest) Reset() {
 	*x = ListVMsRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[11]
+	mi := &file_blixard_v1_vm_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1522,7 +1587,7 @@ func (x *ListVMsRequest) String() string {
 func (*ListVMsRequest) ProtoMessage() {}
 
 func (x *ListVMsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[11]
+	mi := &file_blixard_v1_vm_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1535,7 +1600,7 @@ func (x *ListVMsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListVMsRequest.ProtoReflect.Descriptor instead.
 func (*ListVMsRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{11}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *ListVMsRequest) GetPageSize() uint32 {
@@ -1586,7 +1651,7 @@ type ListVMsResponse struct {
 
 func (x *ListVMsResponse) Reset() {
 	*x = ListVMsResponse{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[12]
+	mi := &file_blixard_v1_vm_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1598,7 +1663,7 @@ func (x *ListVMsResponse) String() string {
 func (*ListVMsResponse) ProtoMessage() {}
 
 func (x *ListVMsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[12]
+	mi := &file_blixard_v1_vm_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1611,7 +1676,7 @@ func (x *ListVMsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListVMsResponse.ProtoReflect.Descriptor instead.
 func (*ListVMsResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{12}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *ListVMsResponse) GetVms() []*VM {
@@ -1658,7 +1723,7 @@ type UpdateVMRequest struct {
 
 func (x *UpdateVMRequest) Reset() {
 	*x = UpdateVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[13]
+	mi := &file_blixard_v1_vm_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1670,7 +1735,7 @@ func (x *UpdateVMRequest) String() string {
 func (*UpdateVMRequest) ProtoMessage() {}
 
 func (x *UpdateVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[13]
+	mi := &file_blixard_v1_vm_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1683,7 +1748,7 @@ func (x *UpdateVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateVMRequest.ProtoReflect.Descriptor instead.
 func (*UpdateVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{13}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *UpdateVMRequest) GetRequestId() string {
@@ -1770,7 +1835,7 @@ type DeleteVMRequest struct {
 
 func (x *DeleteVMRequest) Reset() {
 	*x = DeleteVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[14]
+	mi := &file_blixard_v1_vm_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1782,7 +1847,7 @@ func (x *DeleteVMRequest) String() string {
 func (*DeleteVMRequest) ProtoMessage() {}
 
 func (x *DeleteVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[14]
+	mi := &file_blixard_v1_vm_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1795,7 +1860,7 @@ func (x *DeleteVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteVMRequest.ProtoReflect.Descriptor instead.
 func (*DeleteVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{14}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *DeleteVMRequest) GetRequestId() string {
@@ -1847,7 +1912,7 @@ type StartVMRequest struct {
 
 func (x *StartVMRequest) Reset() {
 	*x = StartVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[15]
+	mi := &file_blixard_v1_vm_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1859,7 +1924,7 @@ func (x *StartVMRequest) String() string {
 func (*StartVMRequest) ProtoMessage() {}
 
 func (x *StartVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[15]
+	mi := &file_blixard_v1_vm_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1872,7 +1937,7 @@ func (x *StartVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartVMRequest.ProtoReflect.Descriptor instead.
 func (*StartVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{15}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *StartVMRequest) GetRequestId() string {
@@ -1922,7 +1987,7 @@ type StopVMRequest struct {
 
 func (x *StopVMRequest) Reset() {
 	*x = StopVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[16]
+	mi := &file_blixard_v1_vm_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1934,7 +1999,7 @@ func (x *StopVMRequest) String() string {
 func (*StopVMRequest) ProtoMessage() {}
 
 func (x *StopVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[16]
+	mi := &file_blixard_v1_vm_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1947,7 +2012,7 @@ func (x *StopVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StopVMRequest.ProtoReflect.Descriptor instead.
 func (*StopVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{16}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *StopVMRequest) GetRequestId() string {
@@ -1990,7 +2055,7 @@ type RestartVMRequest struct {
 
 func (x *RestartVMRequest) Reset() {
 	*x = RestartVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[17]
+	mi := &file_blixard_v1_vm_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2002,7 +2067,7 @@ func (x *RestartVMRequest) String() string {
 func (*RestartVMRequest) ProtoMessage() {}
 
 func (x *RestartVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[17]
+	mi := &file_blixard_v1_vm_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2015,7 +2080,7 @@ func (x *RestartVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestartVMRequest.ProtoReflect.Descriptor instead.
 func (*RestartVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{17}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *RestartVMRequest) GetRequestId() string {
@@ -2060,7 +2125,7 @@ type PauseVMRequest struct {
 
 func (x *PauseVMRequest) Reset() {
 	*x = PauseVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[18]
+	mi := &file_blixard_v1_vm_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2072,7 +2137,7 @@ func (x *PauseVMRequest) String() string {
 func (*PauseVMRequest) ProtoMessage() {}
 
 func (x *PauseVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[18]
+	mi := &file_blixard_v1_vm_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2085,7 +2150,7 @@ func (x *PauseVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseVMRequest.ProtoReflect.Descriptor instead.
 func (*PauseVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{18}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *PauseVMRequest) GetRequestId() string {
@@ -2135,7 +2200,7 @@ type ResumeVMRequest struct {
 
 func (x *ResumeVMRequest) Reset() {
 	*x = ResumeVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[19]
+	mi := &file_blixard_v1_vm_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2147,7 +2212,7 @@ func (x *ResumeVMRequest) String() string {
 func (*ResumeVMRequest) ProtoMessage() {}
 
 func (x *ResumeVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[19]
+	mi := &file_blixard_v1_vm_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2160,7 +2225,7 @@ func (x *ResumeVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumeVMRequest.ProtoReflect.Descriptor instead.
 func (*ResumeVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{19}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *ResumeVMRequest) GetRequestId() string {
@@ -2207,7 +2272,7 @@ type RollbackVMRequest struct {
 
 func (x *RollbackVMRequest) Reset() {
 	*x = RollbackVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[20]
+	mi := &file_blixard_v1_vm_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2219,7 +2284,7 @@ func (x *RollbackVMRequest) String() string {
 func (*RollbackVMRequest) ProtoMessage() {}
 
 func (x *RollbackVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[20]
+	mi := &file_blixard_v1_vm_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2232,7 +2297,7 @@ func (x *RollbackVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RollbackVMRequest.ProtoReflect.Descriptor instead.
 func (*RollbackVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{20}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *RollbackVMRequest) GetRequestId() string {
@@ -2295,7 +2360,7 @@ type BuildVMRequest struct {
 
 func (x *BuildVMRequest) Reset() {
 	*x = BuildVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[21]
+	mi := &file_blixard_v1_vm_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2307,7 +2372,7 @@ func (x *BuildVMRequest) String() string {
 func (*BuildVMRequest) ProtoMessage() {}
 
 func (x *BuildVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[21]
+	mi := &file_blixard_v1_vm_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2320,7 +2385,7 @@ func (x *BuildVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BuildVMRequest.ProtoReflect.Descriptor instead.
 func (*BuildVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{21}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *BuildVMRequest) GetRequestId() string {
@@ -2380,7 +2445,8 @@ type MigrateVMRequest struct {
 	Revision  uint64                 `protobuf:"varint,4,opt,name=revision,proto3" json:"revision,omitempty"`
 	// The name of the target (default: the host with the most free resources).
 	Node string `protobuf:"bytes,5,opt,name=node,proto3" json:"node,omitempty"`
-	// Stop the VM and start it on the target.
+	// Stop the VM and start it on the target. The disks of a NixOS VM that stays on a lost host are
+	// copied in between.
 	Offline bool `protobuf:"varint,6,opt,name=offline,proto3" json:"offline,omitempty"`
 	// 1 s to 24 h (default 10 min).
 	Timeout *durationpb.Duration `protobuf:"bytes,7,opt,name=timeout,proto3" json:"timeout,omitempty"`
@@ -2392,7 +2458,7 @@ type MigrateVMRequest struct {
 
 func (x *MigrateVMRequest) Reset() {
 	*x = MigrateVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[22]
+	mi := &file_blixard_v1_vm_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2404,7 +2470,7 @@ func (x *MigrateVMRequest) String() string {
 func (*MigrateVMRequest) ProtoMessage() {}
 
 func (x *MigrateVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[22]
+	mi := &file_blixard_v1_vm_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2417,7 +2483,7 @@ func (x *MigrateVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MigrateVMRequest.ProtoReflect.Descriptor instead.
 func (*MigrateVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{22}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *MigrateVMRequest) GetRequestId() string {
@@ -2490,7 +2556,7 @@ type CancelVMMigrationRequest struct {
 
 func (x *CancelVMMigrationRequest) Reset() {
 	*x = CancelVMMigrationRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[23]
+	mi := &file_blixard_v1_vm_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2502,7 +2568,7 @@ func (x *CancelVMMigrationRequest) String() string {
 func (*CancelVMMigrationRequest) ProtoMessage() {}
 
 func (x *CancelVMMigrationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[23]
+	mi := &file_blixard_v1_vm_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2515,7 +2581,7 @@ func (x *CancelVMMigrationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelVMMigrationRequest.ProtoReflect.Descriptor instead.
 func (*CancelVMMigrationRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{23}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *CancelVMMigrationRequest) GetRequestId() string {
@@ -2569,7 +2635,7 @@ type WaitVMRequest struct {
 
 func (x *WaitVMRequest) Reset() {
 	*x = WaitVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[24]
+	mi := &file_blixard_v1_vm_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2581,7 +2647,7 @@ func (x *WaitVMRequest) String() string {
 func (*WaitVMRequest) ProtoMessage() {}
 
 func (x *WaitVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[24]
+	mi := &file_blixard_v1_vm_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2594,7 +2660,7 @@ func (x *WaitVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WaitVMRequest.ProtoReflect.Descriptor instead.
 func (*WaitVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{24}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *WaitVMRequest) GetName() string {
@@ -2643,7 +2709,7 @@ type ListVMGenerationsRequest struct {
 
 func (x *ListVMGenerationsRequest) Reset() {
 	*x = ListVMGenerationsRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[25]
+	mi := &file_blixard_v1_vm_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2655,7 +2721,7 @@ func (x *ListVMGenerationsRequest) String() string {
 func (*ListVMGenerationsRequest) ProtoMessage() {}
 
 func (x *ListVMGenerationsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[25]
+	mi := &file_blixard_v1_vm_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2668,7 +2734,7 @@ func (x *ListVMGenerationsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListVMGenerationsRequest.ProtoReflect.Descriptor instead.
 func (*ListVMGenerationsRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{25}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *ListVMGenerationsRequest) GetName() string {
@@ -2695,7 +2761,7 @@ type ListVMGenerationsResponse struct {
 
 func (x *ListVMGenerationsResponse) Reset() {
 	*x = ListVMGenerationsResponse{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[26]
+	mi := &file_blixard_v1_vm_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2707,7 +2773,7 @@ func (x *ListVMGenerationsResponse) String() string {
 func (*ListVMGenerationsResponse) ProtoMessage() {}
 
 func (x *ListVMGenerationsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[26]
+	mi := &file_blixard_v1_vm_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2720,7 +2786,7 @@ func (x *ListVMGenerationsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListVMGenerationsResponse.ProtoReflect.Descriptor instead.
 func (*ListVMGenerationsResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{26}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *ListVMGenerationsResponse) GetGenerations() []*VMGeneration {
@@ -2735,6 +2801,8 @@ type VMGeneration struct {
 	state      protoimpl.MessageState `protogen:"open.v1"`
 	Generation uint32                 `protobuf:"varint,1,opt,name=generation,proto3" json:"generation,omitempty"`
 	Spec       *VMSpec                `protobuf:"bytes,2,opt,name=spec,proto3" json:"spec,omitempty"`
+	// The packages of the build, as "NAME VERSION", sorted.
+	Packages []string `protobuf:"bytes,20,rep,name=packages,proto3" json:"packages,omitempty"`
 	// When the next generation replaced it.
 	ReplaceTime *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=replace_time,json=replaceTime,proto3" json:"replace_time,omitempty"`
 	Build       *VMBuild               `protobuf:"bytes,4,opt,name=build,proto3" json:"build,omitempty"`
@@ -2746,7 +2814,7 @@ type VMGeneration struct {
 
 func (x *VMGeneration) Reset() {
 	*x = VMGeneration{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[27]
+	mi := &file_blixard_v1_vm_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2758,7 +2826,7 @@ func (x *VMGeneration) String() string {
 func (*VMGeneration) ProtoMessage() {}
 
 func (x *VMGeneration) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[27]
+	mi := &file_blixard_v1_vm_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2771,7 +2839,7 @@ func (x *VMGeneration) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VMGeneration.ProtoReflect.Descriptor instead.
 func (*VMGeneration) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{27}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *VMGeneration) GetGeneration() uint32 {
@@ -2784,6 +2852,13 @@ func (x *VMGeneration) GetGeneration() uint32 {
 func (x *VMGeneration) GetSpec() *VMSpec {
 	if x != nil {
 		return x.Spec
+	}
+	return nil
+}
+
+func (x *VMGeneration) GetPackages() []string {
+	if x != nil {
+		return x.Packages
 	}
 	return nil
 }
@@ -2820,7 +2895,7 @@ type ExplainVMRequest struct {
 
 func (x *ExplainVMRequest) Reset() {
 	*x = ExplainVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[28]
+	mi := &file_blixard_v1_vm_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2832,7 +2907,7 @@ func (x *ExplainVMRequest) String() string {
 func (*ExplainVMRequest) ProtoMessage() {}
 
 func (x *ExplainVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[28]
+	mi := &file_blixard_v1_vm_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2845,7 +2920,7 @@ func (x *ExplainVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainVMRequest.ProtoReflect.Descriptor instead.
 func (*ExplainVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{28}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *ExplainVMRequest) GetName() string {
@@ -2873,7 +2948,7 @@ type ExplainVMResponse struct {
 
 func (x *ExplainVMResponse) Reset() {
 	*x = ExplainVMResponse{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[29]
+	mi := &file_blixard_v1_vm_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2885,7 +2960,7 @@ func (x *ExplainVMResponse) String() string {
 func (*ExplainVMResponse) ProtoMessage() {}
 
 func (x *ExplainVMResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[29]
+	mi := &file_blixard_v1_vm_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2898,7 +2973,7 @@ func (x *ExplainVMResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainVMResponse.ProtoReflect.Descriptor instead.
 func (*ExplainVMResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{29}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *ExplainVMResponse) GetSummary() string {
@@ -2931,7 +3006,7 @@ type PlacementVerdict struct {
 
 func (x *PlacementVerdict) Reset() {
 	*x = PlacementVerdict{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[30]
+	mi := &file_blixard_v1_vm_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2943,7 +3018,7 @@ func (x *PlacementVerdict) String() string {
 func (*PlacementVerdict) ProtoMessage() {}
 
 func (x *PlacementVerdict) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[30]
+	mi := &file_blixard_v1_vm_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2956,7 +3031,7 @@ func (x *PlacementVerdict) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlacementVerdict.ProtoReflect.Descriptor instead.
 func (*PlacementVerdict) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{30}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *PlacementVerdict) GetNode() string {
@@ -3012,7 +3087,7 @@ type StreamVMLogsRequest struct {
 
 func (x *StreamVMLogsRequest) Reset() {
 	*x = StreamVMLogsRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[31]
+	mi := &file_blixard_v1_vm_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3024,7 +3099,7 @@ func (x *StreamVMLogsRequest) String() string {
 func (*StreamVMLogsRequest) ProtoMessage() {}
 
 func (x *StreamVMLogsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[31]
+	mi := &file_blixard_v1_vm_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3037,7 +3112,7 @@ func (x *StreamVMLogsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamVMLogsRequest.ProtoReflect.Descriptor instead.
 func (*StreamVMLogsRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{31}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *StreamVMLogsRequest) GetName() string {
@@ -3088,7 +3163,7 @@ type StreamVMLogsResponse struct {
 
 func (x *StreamVMLogsResponse) Reset() {
 	*x = StreamVMLogsResponse{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[32]
+	mi := &file_blixard_v1_vm_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3100,7 +3175,7 @@ func (x *StreamVMLogsResponse) String() string {
 func (*StreamVMLogsResponse) ProtoMessage() {}
 
 func (x *StreamVMLogsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[32]
+	mi := &file_blixard_v1_vm_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3113,7 +3188,7 @@ func (x *StreamVMLogsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamVMLogsResponse.ProtoReflect.Descriptor instead.
 func (*StreamVMLogsResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{32}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *StreamVMLogsResponse) GetData() []byte {
@@ -3249,7 +3324,7 @@ const file_blixard_v1_vm_proto_rawDesc = "" +
 	"sent_bytes\x18\t \x01(\x04R\tsentBytes\x12'\n" +
 	"\x0fremaining_bytes\x18\n" +
 	" \x01(\x04R\x0eremainingBytes\x125\n" +
-	"\bdowntime\x18\v \x01(\v2\x19.google.protobuf.DurationR\bdowntime\"\xbe\x03\n" +
+	"\bdowntime\x18\v \x01(\v2\x19.google.protobuf.DurationR\bdowntime\"\xf1\x03\n" +
 	"\x0fCreateVMRequest\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\tR\trequestId\x12\x12\n" +
@@ -3259,13 +3334,17 @@ const file_blixard_v1_vm_proto_rawDesc = "" +
 	"\x06labels\x18\x04 \x03(\v2'.blixard.v1.CreateVMRequest.LabelsEntryR\x06labels\x12N\n" +
 	"\vannotations\x18\x05 \x03(\v2,.blixard.v1.CreateVMRequest.AnnotationsEntryR\vannotations\x12&\n" +
 	"\x04spec\x18\x06 \x01(\v2\x12.blixard.v1.VMSpecR\x04spec\x12#\n" +
-	"\rvalidate_only\x18\a \x01(\bR\fvalidateOnly\x1a9\n" +
+	"\rvalidate_only\x18\a \x01(\bR\fvalidateOnly\x121\n" +
+	"\ttake_over\x18\x14 \x01(\v2\x14.blixard.v1.TakeOverR\btakeOver\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +
 	"\x10AnnotationsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"8\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"<\n" +
+	"\bTakeOver\x12\x12\n" +
+	"\x04node\x18\x01 \x01(\tR\x04node\x12\x1c\n" +
+	"\tdirectory\x18\x02 \x01(\tR\tdirectory\"8\n" +
 	"\fGetVMRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05stale\x18\x02 \x01(\bR\x05stale\"\xf1\x01\n" +
@@ -3389,12 +3468,13 @@ const file_blixard_v1_vm_proto_rawDesc = "" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05stale\x18\x02 \x01(\bR\x05stale\"W\n" +
 	"\x19ListVMGenerationsResponse\x12:\n" +
-	"\vgenerations\x18\x01 \x03(\v2\x18.blixard.v1.VMGenerationR\vgenerations\"\xfb\x01\n" +
+	"\vgenerations\x18\x01 \x03(\v2\x18.blixard.v1.VMGenerationR\vgenerations\"\x97\x02\n" +
 	"\fVMGeneration\x12\x1e\n" +
 	"\n" +
 	"generation\x18\x01 \x01(\rR\n" +
 	"generation\x12&\n" +
-	"\x04spec\x18\x02 \x01(\v2\x12.blixard.v1.VMSpecR\x04spec\x12=\n" +
+	"\x04spec\x18\x02 \x01(\v2\x12.blixard.v1.VMSpecR\x04spec\x12\x1a\n" +
+	"\bpackages\x18\x14 \x03(\tR\bpackages\x12=\n" +
 	"\freplace_time\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\vreplaceTime\x12)\n" +
 	"\x05build\x18\x04 \x01(\v2\x13.blixard.v1.VMBuildR\x05build\x129\n" +
 	"\x0eeffective_spec\x18\x05 \x01(\v2\x12.blixard.v1.VMSpecR\reffectiveSpec\"<\n" +
@@ -3502,7 +3582,7 @@ func file_blixard_v1_vm_proto_rawDescGZIP() []byte {
 }
 
 var file_blixard_v1_vm_proto_enumTypes = make([]protoimpl.EnumInfo, 5)
-var file_blixard_v1_vm_proto_msgTypes = make([]protoimpl.MessageInfo, 40)
+var file_blixard_v1_vm_proto_msgTypes = make([]protoimpl.MessageInfo, 41)
 var file_blixard_v1_vm_proto_goTypes = []any{
 	(DesiredState)(0),                 // 0: blixard.v1.DesiredState
 	(VMPhase)(0),                      // 1: blixard.v1.VMPhase
@@ -3519,52 +3599,53 @@ var file_blixard_v1_vm_proto_goTypes = []any{
 	(*VMBuild)(nil),                   // 12: blixard.v1.VMBuild
 	(*VMMigration)(nil),               // 13: blixard.v1.VMMigration
 	(*CreateVMRequest)(nil),           // 14: blixard.v1.CreateVMRequest
-	(*GetVMRequest)(nil),              // 15: blixard.v1.GetVMRequest
-	(*ListVMsRequest)(nil),            // 16: blixard.v1.ListVMsRequest
-	(*ListVMsResponse)(nil),           // 17: blixard.v1.ListVMsResponse
-	(*UpdateVMRequest)(nil),           // 18: blixard.v1.UpdateVMRequest
-	(*DeleteVMRequest)(nil),           // 19: blixard.v1.DeleteVMRequest
-	(*StartVMRequest)(nil),            // 20: blixard.v1.StartVMRequest
-	(*StopVMRequest)(nil),             // 21: blixard.v1.StopVMRequest
-	(*RestartVMRequest)(nil),          // 22: blixard.v1.RestartVMRequest
-	(*PauseVMRequest)(nil),            // 23: blixard.v1.PauseVMRequest
-	(*ResumeVMRequest)(nil),           // 24: blixard.v1.ResumeVMRequest
-	(*RollbackVMRequest)(nil),         // 25: blixard.v1.RollbackVMRequest
-	(*BuildVMRequest)(nil),            // 26: blixard.v1.BuildVMRequest
-	(*MigrateVMRequest)(nil),          // 27: blixard.v1.MigrateVMRequest
-	(*CancelVMMigrationRequest)(nil),  // 28: blixard.v1.CancelVMMigrationRequest
-	(*WaitVMRequest)(nil),             // 29: blixard.v1.WaitVMRequest
-	(*ListVMGenerationsRequest)(nil),  // 30: blixard.v1.ListVMGenerationsRequest
-	(*ListVMGenerationsResponse)(nil), // 31: blixard.v1.ListVMGenerationsResponse
-	(*VMGeneration)(nil),              // 32: blixard.v1.VMGeneration
-	(*ExplainVMRequest)(nil),          // 33: blixard.v1.ExplainVMRequest
-	(*ExplainVMResponse)(nil),         // 34: blixard.v1.ExplainVMResponse
-	(*PlacementVerdict)(nil),          // 35: blixard.v1.PlacementVerdict
-	(*StreamVMLogsRequest)(nil),       // 36: blixard.v1.StreamVMLogsRequest
-	(*StreamVMLogsResponse)(nil),      // 37: blixard.v1.StreamVMLogsResponse
-	nil,                               // 38: blixard.v1.VM.LabelsEntry
-	nil,                               // 39: blixard.v1.VM.AnnotationsEntry
-	nil,                               // 40: blixard.v1.CreateVMRequest.LabelsEntry
-	nil,                               // 41: blixard.v1.CreateVMRequest.AnnotationsEntry
-	nil,                               // 42: blixard.v1.ListVMsRequest.LabelsEntry
-	nil,                               // 43: blixard.v1.UpdateVMRequest.LabelsEntry
-	nil,                               // 44: blixard.v1.UpdateVMRequest.AnnotationsEntry
-	(*timestamppb.Timestamp)(nil),     // 45: google.protobuf.Timestamp
-	(*VMSpec)(nil),                    // 46: blixard.v1.VMSpec
-	(Hypervisor)(0),                   // 47: blixard.v1.Hypervisor
-	(*durationpb.Duration)(nil),       // 48: google.protobuf.Duration
+	(*TakeOver)(nil),                  // 15: blixard.v1.TakeOver
+	(*GetVMRequest)(nil),              // 16: blixard.v1.GetVMRequest
+	(*ListVMsRequest)(nil),            // 17: blixard.v1.ListVMsRequest
+	(*ListVMsResponse)(nil),           // 18: blixard.v1.ListVMsResponse
+	(*UpdateVMRequest)(nil),           // 19: blixard.v1.UpdateVMRequest
+	(*DeleteVMRequest)(nil),           // 20: blixard.v1.DeleteVMRequest
+	(*StartVMRequest)(nil),            // 21: blixard.v1.StartVMRequest
+	(*StopVMRequest)(nil),             // 22: blixard.v1.StopVMRequest
+	(*RestartVMRequest)(nil),          // 23: blixard.v1.RestartVMRequest
+	(*PauseVMRequest)(nil),            // 24: blixard.v1.PauseVMRequest
+	(*ResumeVMRequest)(nil),           // 25: blixard.v1.ResumeVMRequest
+	(*RollbackVMRequest)(nil),         // 26: blixard.v1.RollbackVMRequest
+	(*BuildVMRequest)(nil),            // 27: blixard.v1.BuildVMRequest
+	(*MigrateVMRequest)(nil),          // 28: blixard.v1.MigrateVMRequest
+	(*CancelVMMigrationRequest)(nil),  // 29: blixard.v1.CancelVMMigrationRequest
+	(*WaitVMRequest)(nil),             // 30: blixard.v1.WaitVMRequest
+	(*ListVMGenerationsRequest)(nil),  // 31: blixard.v1.ListVMGenerationsRequest
+	(*ListVMGenerationsResponse)(nil), // 32: blixard.v1.ListVMGenerationsResponse
+	(*VMGeneration)(nil),              // 33: blixard.v1.VMGeneration
+	(*ExplainVMRequest)(nil),          // 34: blixard.v1.ExplainVMRequest
+	(*ExplainVMResponse)(nil),         // 35: blixard.v1.ExplainVMResponse
+	(*PlacementVerdict)(nil),          // 36: blixard.v1.PlacementVerdict
+	(*StreamVMLogsRequest)(nil),       // 37: blixard.v1.StreamVMLogsRequest
+	(*StreamVMLogsResponse)(nil),      // 38: blixard.v1.StreamVMLogsResponse
+	nil,                               // 39: blixard.v1.VM.LabelsEntry
+	nil,                               // 40: blixard.v1.VM.AnnotationsEntry
+	nil,                               // 41: blixard.v1.CreateVMRequest.LabelsEntry
+	nil,                               // 42: blixard.v1.CreateVMRequest.AnnotationsEntry
+	nil,                               // 43: blixard.v1.ListVMsRequest.LabelsEntry
+	nil,                               // 44: blixard.v1.UpdateVMRequest.LabelsEntry
+	nil,                               // 45: blixard.v1.UpdateVMRequest.AnnotationsEntry
+	(*timestamppb.Timestamp)(nil),     // 46: google.protobuf.Timestamp
+	(*VMSpec)(nil),                    // 47: blixard.v1.VMSpec
+	(Hypervisor)(0),                   // 48: blixard.v1.Hypervisor
+	(*durationpb.Duration)(nil),       // 49: google.protobuf.Duration
 }
 var file_blixard_v1_vm_proto_depIdxs = []int32{
-	38, // 0: blixard.v1.VM.labels:type_name -> blixard.v1.VM.LabelsEntry
-	39, // 1: blixard.v1.VM.annotations:type_name -> blixard.v1.VM.AnnotationsEntry
-	45, // 2: blixard.v1.VM.create_time:type_name -> google.protobuf.Timestamp
-	46, // 3: blixard.v1.VM.spec:type_name -> blixard.v1.VMSpec
-	46, // 4: blixard.v1.VM.effective_spec:type_name -> blixard.v1.VMSpec
+	39, // 0: blixard.v1.VM.labels:type_name -> blixard.v1.VM.LabelsEntry
+	40, // 1: blixard.v1.VM.annotations:type_name -> blixard.v1.VM.AnnotationsEntry
+	46, // 2: blixard.v1.VM.create_time:type_name -> google.protobuf.Timestamp
+	47, // 3: blixard.v1.VM.spec:type_name -> blixard.v1.VMSpec
+	47, // 4: blixard.v1.VM.effective_spec:type_name -> blixard.v1.VMSpec
 	0,  // 5: blixard.v1.VM.desired_state:type_name -> blixard.v1.DesiredState
 	6,  // 6: blixard.v1.VM.status:type_name -> blixard.v1.VMStatus
 	1,  // 7: blixard.v1.VMStatus.phase:type_name -> blixard.v1.VMPhase
-	45, // 8: blixard.v1.VMStatus.change_time:type_name -> google.protobuf.Timestamp
-	47, // 9: blixard.v1.VMStatus.hypervisor:type_name -> blixard.v1.Hypervisor
+	46, // 8: blixard.v1.VMStatus.change_time:type_name -> google.protobuf.Timestamp
+	48, // 9: blixard.v1.VMStatus.hypervisor:type_name -> blixard.v1.Hypervisor
 	7,  // 10: blixard.v1.VMStatus.last_failure:type_name -> blixard.v1.VMFailure
 	2,  // 11: blixard.v1.VMStatus.health:type_name -> blixard.v1.HealthState
 	8,  // 12: blixard.v1.VMStatus.interfaces:type_name -> blixard.v1.VMInterface
@@ -3573,69 +3654,70 @@ var file_blixard_v1_vm_proto_depIdxs = []int32{
 	13, // 15: blixard.v1.VMStatus.migration:type_name -> blixard.v1.VMMigration
 	12, // 16: blixard.v1.VMStatus.build:type_name -> blixard.v1.VMBuild
 	10, // 17: blixard.v1.VMStatus.disks:type_name -> blixard.v1.VMDisk
-	45, // 18: blixard.v1.VMFailure.time:type_name -> google.protobuf.Timestamp
+	46, // 18: blixard.v1.VMFailure.time:type_name -> google.protobuf.Timestamp
 	3,  // 19: blixard.v1.VMMigration.state:type_name -> blixard.v1.MigrationState
-	45, // 20: blixard.v1.VMMigration.start_time:type_name -> google.protobuf.Timestamp
-	45, // 21: blixard.v1.VMMigration.end_time:type_name -> google.protobuf.Timestamp
-	48, // 22: blixard.v1.VMMigration.downtime:type_name -> google.protobuf.Duration
-	40, // 23: blixard.v1.CreateVMRequest.labels:type_name -> blixard.v1.CreateVMRequest.LabelsEntry
-	41, // 24: blixard.v1.CreateVMRequest.annotations:type_name -> blixard.v1.CreateVMRequest.AnnotationsEntry
-	46, // 25: blixard.v1.CreateVMRequest.spec:type_name -> blixard.v1.VMSpec
-	42, // 26: blixard.v1.ListVMsRequest.labels:type_name -> blixard.v1.ListVMsRequest.LabelsEntry
-	5,  // 27: blixard.v1.ListVMsResponse.vms:type_name -> blixard.v1.VM
-	46, // 28: blixard.v1.UpdateVMRequest.spec:type_name -> blixard.v1.VMSpec
-	43, // 29: blixard.v1.UpdateVMRequest.labels:type_name -> blixard.v1.UpdateVMRequest.LabelsEntry
-	44, // 30: blixard.v1.UpdateVMRequest.annotations:type_name -> blixard.v1.UpdateVMRequest.AnnotationsEntry
-	48, // 31: blixard.v1.MigrateVMRequest.timeout:type_name -> google.protobuf.Duration
-	4,  // 32: blixard.v1.WaitVMRequest.condition:type_name -> blixard.v1.VMCondition
-	48, // 33: blixard.v1.WaitVMRequest.timeout:type_name -> google.protobuf.Duration
-	32, // 34: blixard.v1.ListVMGenerationsResponse.generations:type_name -> blixard.v1.VMGeneration
-	46, // 35: blixard.v1.VMGeneration.spec:type_name -> blixard.v1.VMSpec
-	45, // 36: blixard.v1.VMGeneration.replace_time:type_name -> google.protobuf.Timestamp
-	12, // 37: blixard.v1.VMGeneration.build:type_name -> blixard.v1.VMBuild
-	46, // 38: blixard.v1.VMGeneration.effective_spec:type_name -> blixard.v1.VMSpec
-	35, // 39: blixard.v1.ExplainVMResponse.verdicts:type_name -> blixard.v1.PlacementVerdict
-	14, // 40: blixard.v1.VMService.CreateVM:input_type -> blixard.v1.CreateVMRequest
-	15, // 41: blixard.v1.VMService.GetVM:input_type -> blixard.v1.GetVMRequest
-	16, // 42: blixard.v1.VMService.ListVMs:input_type -> blixard.v1.ListVMsRequest
-	18, // 43: blixard.v1.VMService.UpdateVM:input_type -> blixard.v1.UpdateVMRequest
-	19, // 44: blixard.v1.VMService.DeleteVM:input_type -> blixard.v1.DeleteVMRequest
-	20, // 45: blixard.v1.VMService.StartVM:input_type -> blixard.v1.StartVMRequest
-	21, // 46: blixard.v1.VMService.StopVM:input_type -> blixard.v1.StopVMRequest
-	22, // 47: blixard.v1.VMService.RestartVM:input_type -> blixard.v1.RestartVMRequest
-	23, // 48: blixard.v1.VMService.PauseVM:input_type -> blixard.v1.PauseVMRequest
-	24, // 49: blixard.v1.VMService.ResumeVM:input_type -> blixard.v1.ResumeVMRequest
-	25, // 50: blixard.v1.VMService.RollbackVM:input_type -> blixard.v1.RollbackVMRequest
-	26, // 51: blixard.v1.VMService.BuildVM:input_type -> blixard.v1.BuildVMRequest
-	27, // 52: blixard.v1.VMService.MigrateVM:input_type -> blixard.v1.MigrateVMRequest
-	28, // 53: blixard.v1.VMService.CancelVMMigration:input_type -> blixard.v1.CancelVMMigrationRequest
-	29, // 54: blixard.v1.VMService.WaitVM:input_type -> blixard.v1.WaitVMRequest
-	30, // 55: blixard.v1.VMService.ListVMGenerations:input_type -> blixard.v1.ListVMGenerationsRequest
-	33, // 56: blixard.v1.VMService.ExplainVM:input_type -> blixard.v1.ExplainVMRequest
-	36, // 57: blixard.v1.VMService.StreamVMLogs:input_type -> blixard.v1.StreamVMLogsRequest
-	5,  // 58: blixard.v1.VMService.CreateVM:output_type -> blixard.v1.VM
-	5,  // 59: blixard.v1.VMService.GetVM:output_type -> blixard.v1.VM
-	17, // 60: blixard.v1.VMService.ListVMs:output_type -> blixard.v1.ListVMsResponse
-	5,  // 61: blixard.v1.VMService.UpdateVM:output_type -> blixard.v1.VM
-	5,  // 62: blixard.v1.VMService.DeleteVM:output_type -> blixard.v1.VM
-	5,  // 63: blixard.v1.VMService.StartVM:output_type -> blixard.v1.VM
-	5,  // 64: blixard.v1.VMService.StopVM:output_type -> blixard.v1.VM
-	5,  // 65: blixard.v1.VMService.RestartVM:output_type -> blixard.v1.VM
-	5,  // 66: blixard.v1.VMService.PauseVM:output_type -> blixard.v1.VM
-	5,  // 67: blixard.v1.VMService.ResumeVM:output_type -> blixard.v1.VM
-	5,  // 68: blixard.v1.VMService.RollbackVM:output_type -> blixard.v1.VM
-	5,  // 69: blixard.v1.VMService.BuildVM:output_type -> blixard.v1.VM
-	5,  // 70: blixard.v1.VMService.MigrateVM:output_type -> blixard.v1.VM
-	5,  // 71: blixard.v1.VMService.CancelVMMigration:output_type -> blixard.v1.VM
-	5,  // 72: blixard.v1.VMService.WaitVM:output_type -> blixard.v1.VM
-	31, // 73: blixard.v1.VMService.ListVMGenerations:output_type -> blixard.v1.ListVMGenerationsResponse
-	34, // 74: blixard.v1.VMService.ExplainVM:output_type -> blixard.v1.ExplainVMResponse
-	37, // 75: blixard.v1.VMService.StreamVMLogs:output_type -> blixard.v1.StreamVMLogsResponse
-	58, // [58:76] is the sub-list for method output_type
-	40, // [40:58] is the sub-list for method input_type
-	40, // [40:40] is the sub-list for extension type_name
-	40, // [40:40] is the sub-list for extension extendee
-	0,  // [0:40] is the sub-list for field type_name
+	46, // 20: blixard.v1.VMMigration.start_time:type_name -> google.protobuf.Timestamp
+	46, // 21: blixard.v1.VMMigration.end_time:type_name -> google.protobuf.Timestamp
+	49, // 22: blixard.v1.VMMigration.downtime:type_name -> google.protobuf.Duration
+	41, // 23: blixard.v1.CreateVMRequest.labels:type_name -> blixard.v1.CreateVMRequest.LabelsEntry
+	42, // 24: blixard.v1.CreateVMRequest.annotations:type_name -> blixard.v1.CreateVMRequest.AnnotationsEntry
+	47, // 25: blixard.v1.CreateVMRequest.spec:type_name -> blixard.v1.VMSpec
+	15, // 26: blixard.v1.CreateVMRequest.take_over:type_name -> blixard.v1.TakeOver
+	43, // 27: blixard.v1.ListVMsRequest.labels:type_name -> blixard.v1.ListVMsRequest.LabelsEntry
+	5,  // 28: blixard.v1.ListVMsResponse.vms:type_name -> blixard.v1.VM
+	47, // 29: blixard.v1.UpdateVMRequest.spec:type_name -> blixard.v1.VMSpec
+	44, // 30: blixard.v1.UpdateVMRequest.labels:type_name -> blixard.v1.UpdateVMRequest.LabelsEntry
+	45, // 31: blixard.v1.UpdateVMRequest.annotations:type_name -> blixard.v1.UpdateVMRequest.AnnotationsEntry
+	49, // 32: blixard.v1.MigrateVMRequest.timeout:type_name -> google.protobuf.Duration
+	4,  // 33: blixard.v1.WaitVMRequest.condition:type_name -> blixard.v1.VMCondition
+	49, // 34: blixard.v1.WaitVMRequest.timeout:type_name -> google.protobuf.Duration
+	33, // 35: blixard.v1.ListVMGenerationsResponse.generations:type_name -> blixard.v1.VMGeneration
+	47, // 36: blixard.v1.VMGeneration.spec:type_name -> blixard.v1.VMSpec
+	46, // 37: blixard.v1.VMGeneration.replace_time:type_name -> google.protobuf.Timestamp
+	12, // 38: blixard.v1.VMGeneration.build:type_name -> blixard.v1.VMBuild
+	47, // 39: blixard.v1.VMGeneration.effective_spec:type_name -> blixard.v1.VMSpec
+	36, // 40: blixard.v1.ExplainVMResponse.verdicts:type_name -> blixard.v1.PlacementVerdict
+	14, // 41: blixard.v1.VMService.CreateVM:input_type -> blixard.v1.CreateVMRequest
+	16, // 42: blixard.v1.VMService.GetVM:input_type -> blixard.v1.GetVMRequest
+	17, // 43: blixard.v1.VMService.ListVMs:input_type -> blixard.v1.ListVMsRequest
+	19, // 44: blixard.v1.VMService.UpdateVM:input_type -> blixard.v1.UpdateVMRequest
+	20, // 45: blixard.v1.VMService.DeleteVM:input_type -> blixard.v1.DeleteVMRequest
+	21, // 46: blixard.v1.VMService.StartVM:input_type -> blixard.v1.StartVMRequest
+	22, // 47: blixard.v1.VMService.StopVM:input_type -> blixard.v1.StopVMRequest
+	23, // 48: blixard.v1.VMService.RestartVM:input_type -> blixard.v1.RestartVMRequest
+	24, // 49: blixard.v1.VMService.PauseVM:input_type -> blixard.v1.PauseVMRequest
+	25, // 50: blixard.v1.VMService.ResumeVM:input_type -> blixard.v1.ResumeVMRequest
+	26, // 51: blixard.v1.VMService.RollbackVM:input_type -> blixard.v1.RollbackVMRequest
+	27, // 52: blixard.v1.VMService.BuildVM:input_type -> blixard.v1.BuildVMRequest
+	28, // 53: blixard.v1.VMService.MigrateVM:input_type -> blixard.v1.MigrateVMRequest
+	29, // 54: blixard.v1.VMService.CancelVMMigration:input_type -> blixard.v1.CancelVMMigrationRequest
+	30, // 55: blixard.v1.VMService.WaitVM:input_type -> blixard.v1.WaitVMRequest
+	31, // 56: blixard.v1.VMService.ListVMGenerations:input_type -> blixard.v1.ListVMGenerationsRequest
+	34, // 57: blixard.v1.VMService.ExplainVM:input_type -> blixard.v1.ExplainVMRequest
+	37, // 58: blixard.v1.VMService.StreamVMLogs:input_type -> blixard.v1.StreamVMLogsRequest
+	5,  // 59: blixard.v1.VMService.CreateVM:output_type -> blixard.v1.VM
+	5,  // 60: blixard.v1.VMService.GetVM:output_type -> blixard.v1.VM
+	18, // 61: blixard.v1.VMService.ListVMs:output_type -> blixard.v1.ListVMsResponse
+	5,  // 62: blixard.v1.VMService.UpdateVM:output_type -> blixard.v1.VM
+	5,  // 63: blixard.v1.VMService.DeleteVM:output_type -> blixard.v1.VM
+	5,  // 64: blixard.v1.VMService.StartVM:output_type -> blixard.v1.VM
+	5,  // 65: blixard.v1.VMService.StopVM:output_type -> blixard.v1.VM
+	5,  // 66: blixard.v1.VMService.RestartVM:output_type -> blixard.v1.VM
+	5,  // 67: blixard.v1.VMService.PauseVM:output_type -> blixard.v1.VM
+	5,  // 68: blixard.v1.VMService.ResumeVM:output_type -> blixard.v1.VM
+	5,  // 69: blixard.v1.VMService.RollbackVM:output_type -> blixard.v1.VM
+	5,  // 70: blixard.v1.VMService.BuildVM:output_type -> blixard.v1.VM
+	5,  // 71: blixard.v1.VMService.MigrateVM:output_type -> blixard.v1.VM
+	5,  // 72: blixard.v1.VMService.CancelVMMigration:output_type -> blixard.v1.VM
+	5,  // 73: blixard.v1.VMService.WaitVM:output_type -> blixard.v1.VM
+	32, // 74: blixard.v1.VMService.ListVMGenerations:output_type -> blixard.v1.ListVMGenerationsResponse
+	35, // 75: blixard.v1.VMService.ExplainVM:output_type -> blixard.v1.ExplainVMResponse
+	38, // 76: blixard.v1.VMService.StreamVMLogs:output_type -> blixard.v1.StreamVMLogsResponse
+	59, // [59:77] is the sub-list for method output_type
+	41, // [41:59] is the sub-list for method input_type
+	41, // [41:41] is the sub-list for extension type_name
+	41, // [41:41] is the sub-list for extension extendee
+	0,  // [0:41] is the sub-list for field type_name
 }
 
 func init() { file_blixard_v1_vm_proto_init() }
@@ -3646,14 +3728,14 @@ func file_blixard_v1_vm_proto_init() {
 	file_blixard_v1_spec_proto_init()
 	file_blixard_v1_vm_proto_msgTypes[1].OneofWrappers = []any{}
 	file_blixard_v1_vm_proto_msgTypes[2].OneofWrappers = []any{}
-	file_blixard_v1_vm_proto_msgTypes[21].OneofWrappers = []any{}
+	file_blixard_v1_vm_proto_msgTypes[22].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_v1_vm_proto_rawDesc), len(file_blixard_v1_vm_proto_rawDesc)),
 			NumEnums:      5,
-			NumMessages:   40,
+			NumMessages:   41,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -369,6 +369,8 @@ export interface CreateVMRequest {
   spec?: VMSpec;
   /** Check the request and change nothing. */
   validateOnly?: boolean;
+  /** Only with a flake. */
+  takeOver?: TakeOver;
 }
 
 /** VMSpec describes a VM. A field that is not set has its default. */
@@ -563,8 +565,42 @@ export interface Flake {
   ref?: string;
   /** A directory with a flake.nix as a tar file, at most 64 MiB. */
   packed?: ImageRef;
+  /** The runner at store_path with all dependencies: the output of nix-store --export,
+   * compressed with zstd. Hosts evaluate and build nothing. */
+  closure?: ImageRef;
   /** The name of a nixosConfiguration or of a package (default: the VM's name). */
   attribute?: string;
+  /** The path of the runner, as evaluated. Required with closure; otherwise hosts ignore it. */
+  storePath?: string;
+  /** The result of FlakeService.EvaluateFlake. It provides hypervisor, vcpus and memory of the spec.
+   * The build fails if the flake has other values. Unset for a package that is a runner. */
+  config?: MicrovmConfig;
+}
+
+/** MicrovmConfig is the part of config.microvm that the cluster counts, places and limits a VM by. */
+export interface MicrovmConfig {
+  hypervisor?: Hypervisor;
+  vcpus?: number;
+  /** With microvm.hotplugMem. */
+  memoryBytes?: Int64;
+  /** The size of the volumes that are created in the VM's directory. */
+  diskBytes?: Int64;
+  /** Shares and volumes with an absolute path outside of the Nix store. The host must allow them. */
+  hostPaths?: string[];
+  /** Names of tap and macvtap interfaces. One VM of a host has a name. */
+  hostInterfaces?: string[];
+  /** Addresses of PCI devices. The host must offer them (serve --device). */
+  pciDevices?: string[];
+  ports?: PortForward[];
+}
+
+/** PortForward forwards a port of the host to a port of the guest. */
+export interface PortForward {
+  /** An address of the host (default: all). */
+  address?: string;
+  hostPort?: number;
+  guestPort?: number;
+  protocol?: Protocol;
 }
 
 /** Interface is a network interface of a VM. */
@@ -598,15 +634,6 @@ export interface TapInterface {
   name?: string;
   /** The bridge of the host that the interface is attached to; empty: none. */
   bridge?: string;
-}
-
-/** PortForward forwards a port of the host to a port of the guest. */
-export interface PortForward {
-  /** An address of the host (default: all). */
-  address?: string;
-  hostPort?: number;
-  guestPort?: number;
-  protocol?: Protocol;
 }
 
 /** Bandwidth limits one direction of an interface. */
@@ -693,6 +720,15 @@ export interface HTTPProbe {
   path?: string;
   /** Default: any from 200 to 399. */
   status?: number;
+}
+
+/** TakeOver names the directory of a VM of microvm.nix's host module. The new VM starts on that
+ * host, with a copy of the directory. It does not start while the service microvm@NAME runs or is enabled. */
+export interface TakeOver {
+  /** The name of the host. */
+  node?: string;
+  /** In /var/lib/microvms, or in a directory that the host allows (default: /var/lib/microvms/NAME). */
+  directory?: string;
 }
 
 /** VM is a virtual machine. */
@@ -971,7 +1007,8 @@ export interface MigrateVMRequest {
   revision?: Int64;
   /** The name of the target (default: the host with the most free resources). */
   node?: string;
-  /** Stop the VM and start it on the target. */
+  /** Stop the VM and start it on the target. The disks of a NixOS VM that stays on a lost host are
+   * copied in between. */
   offline?: boolean;
   /** 1 s to 24 h (default 10 min). */
   timeout?: string;
@@ -1014,6 +1051,8 @@ export interface ListVMGenerationsResponse {
 export interface VMGeneration {
   generation?: number;
   spec?: VMSpec;
+  /** The packages of the build, as "NAME VERSION", sorted. */
+  packages?: string[];
   /** When the next generation replaced it. */
   replaceTime?: string;
   build?: VMBuild;
@@ -1445,6 +1484,47 @@ export interface Event {
   message?: string;
   /** The user who requested the change; empty: the cluster itself. */
   principal?: string;
+}
+
+export interface EvaluateFlakeRequest {
+  /** With an attribute: only that VM. Without: all VMs. */
+  flake?: Flake;
+  /** A host with these labels is preferred. The result is for the architecture of the host. */
+  require?: Record<string, string>;
+}
+
+/** EvaluateFlakeResponse is one VM, the name of the fleet, or an empty heartbeat. */
+export interface EvaluateFlakeResponse {
+  /** The output blixard.fleet of the flake. */
+  fleet?: string;
+  vm?: FlakeVM;
+}
+
+/** FlakeVM is a VM in a flake. */
+export interface FlakeVM {
+  name?: string;
+  /** With the options of blixard.vms. Without an attribute in the request, the reference is locked. */
+  spec?: VMSpec;
+  /** The packages that the VM is built from, as "NAME VERSION". The result contains some of them.
+   * Empty with an attribute in the request. */
+  buildInputs?: string[];
+}
+
+export interface EnsureHostKeyRequest {
+  /** The name of the VM. */
+  name?: string;
+  /** If the VM has this public key, it gets a new one, which takes effect at the next start. */
+  replacePublicKey?: string;
+}
+
+/** HostKey is the public part of a VM's SSH host key. */
+export interface HostKey {
+  /** The name of the VM. */
+  name?: string;
+  /** For known_hosts and agenix: ssh-ed25519 AAAA... */
+  publicKey?: string;
+  /** For sops-nix: age1... */
+  ageRecipient?: string;
 }
 
 export interface CopyFromVMRequest {
@@ -2039,6 +2119,9 @@ export interface Methods {
   confirmClusterOff(request?: ConfirmClusterOffRequest): Promise<ConfirmClusterOffResponse>;
   /** ListEvents returns events, the oldest first. */
   listEvents(request?: ListEventsRequest): Promise<ListEventsResponse>;
+  /** EnsureHostKey returns the public SSH host key for the name of a VM, and creates the key if
+   * necessary. The VM need not exist. The key is deleted with the VM. */
+  ensureHostKey(request?: EnsureHostKeyRequest): Promise<HostKey>;
   /** WriteVMConsole types on a VM's console. VMService.StreamVMLogs returns what it shows. */
   writeVMConsole(request?: WriteVMConsoleRequest): Promise<WriteVMConsoleResponse>;
   /** ListVMStats returns what running VMs use of their hosts, in the order of their names. */

@@ -46,6 +46,7 @@ export const methods = {
   rejoinCluster: { service: "ClusterService", method: "RejoinCluster", change: false },
   confirmClusterOff: { service: "ClusterService", method: "ConfirmClusterOff", change: true },
   listEvents: { service: "EventService", method: "ListEvents", change: false },
+  ensureHostKey: { service: "FlakeService", method: "EnsureHostKey", change: false },
   writeVMConsole: { service: "GuestService", method: "WriteVMConsole", change: false },
   listVMStats: { service: "GuestService", method: "ListVMStats", change: false },
   getImage: { service: "ImageService", method: "GetImage", change: false },

@@ -303,6 +303,7 @@ type Command struct {
 	//	*Command_GrowVolume
 	//	*Command_DeleteVolume
 	//	*Command_Found
+	//	*Command_SetHostKey
 	//	*Command_TagOnly
 	//	*Command_AddContainer
 	//	*Command_DeleteImage
@@ -826,6 +827,15 @@ func (x *Command) GetFound() *FoundOp {
 	return nil
 }
 
+func (x *Command) GetSetHostKey() *SetHostKeyOp {
+	if x != nil {
+		if x, ok := x.Op.(*Command_SetHostKey); ok {
+			return x.SetHostKey
+		}
+	}
+	return nil
+}
+
 func (x *Command) GetTagOnly() *TagOnlyOp {
 	if x != nil {
 		if x, ok := x.Op.(*Command_TagOnly); ok {
@@ -1050,6 +1060,10 @@ type Command_Found struct {
 	Found *FoundOp `protobuf:"bytes,200,opt,name=found,proto3,oneof"`
 }
 
+type Command_SetHostKey struct {
+	SetHostKey *SetHostKeyOp `protobuf:"bytes,300,opt,name=set_host_key,json=setHostKey,proto3,oneof"`
+}
+
 type Command_TagOnly struct {
 	TagOnly *TagOnlyOp `protobuf:"bytes,230,opt,name=tag_only,json=tagOnly,proto3,oneof"`
 }
@@ -1157,6 +1171,8 @@ func (*Command_GrowVolume) isCommand_Op() {}
 func (*Command_DeleteVolume) isCommand_Op() {}
 
 func (*Command_Found) isCommand_Op() {}
+
+func (*Command_SetHostKey) isCommand_Op() {}
 
 func (*Command_TagOnly) isCommand_Op() {}
 
@@ -1475,7 +1491,8 @@ type CreateVMOp struct {
 	Spec         *VMSpec                `protobuf:"bytes,2,opt,name=spec,proto3" json:"spec,omitempty"`
 	ValidateOnly bool                   `protobuf:"varint,3,opt,name=validate_only,json=validateOnly,proto3" json:"validate_only,omitempty"`
 	// With an empty name: the name is this and the index of the entry.
-	NamePrefix    string `protobuf:"bytes,230,opt,name=name_prefix,json=namePrefix,proto3" json:"name_prefix,omitempty"`
+	NamePrefix    string    `protobuf:"bytes,230,opt,name=name_prefix,json=namePrefix,proto3" json:"name_prefix,omitempty"`
+	TakeOver      *TakeOver `protobuf:"bytes,300,opt,name=take_over,json=takeOver,proto3" json:"take_over,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1536,6 +1553,13 @@ func (x *CreateVMOp) GetNamePrefix() string {
 		return x.NamePrefix
 	}
 	return ""
+}
+
+func (x *CreateVMOp) GetTakeOver() *TakeOver {
+	if x != nil {
+		return x.TakeOver
+	}
+	return nil
 }
 
 type UpdateVMOp struct {
@@ -5863,11 +5887,192 @@ func (x *Record) GetValue() []byte {
 	return nil
 }
 
+// TakeOver names the directory of a VM of microvm.nix's host module. The new VM starts on that
+// host, with a copy of the directory. It does not start while the service microvm@NAME runs or is enabled.
+type TakeOver struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The name of the host.
+	Node string `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
+	// In /var/lib/microvms, or in a directory that the host allows (default: /var/lib/microvms/NAME).
+	Directory     string `protobuf:"bytes,2,opt,name=directory,proto3" json:"directory,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TakeOver) Reset() {
+	*x = TakeOver{}
+	mi := &file_blixard_log_v1_log_proto_msgTypes[67]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TakeOver) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TakeOver) ProtoMessage() {}
+
+func (x *TakeOver) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_log_v1_log_proto_msgTypes[67]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TakeOver.ProtoReflect.Descriptor instead.
+func (*TakeOver) Descriptor() ([]byte, []int) {
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{67}
+}
+
+func (x *TakeOver) GetNode() string {
+	if x != nil {
+		return x.Node
+	}
+	return ""
+}
+
+func (x *TakeOver) GetDirectory() string {
+	if x != nil {
+		return x.Directory
+	}
+	return ""
+}
+
+// SetHostKeyOp stores the SSH host key for a name of a VM, unless the name has one.
+type SetHostKeyOp struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Key   *HostKey               `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	// The public key of an existing key that is replaced.
+	Replaces      string `protobuf:"bytes,2,opt,name=replaces,proto3" json:"replaces,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SetHostKeyOp) Reset() {
+	*x = SetHostKeyOp{}
+	mi := &file_blixard_log_v1_log_proto_msgTypes[68]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SetHostKeyOp) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SetHostKeyOp) ProtoMessage() {}
+
+func (x *SetHostKeyOp) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_log_v1_log_proto_msgTypes[68]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SetHostKeyOp.ProtoReflect.Descriptor instead.
+func (*SetHostKeyOp) Descriptor() ([]byte, []int) {
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{68}
+}
+
+func (x *SetHostKeyOp) GetKey() *HostKey {
+	if x != nil {
+		return x.Key
+	}
+	return nil
+}
+
+func (x *SetHostKeyOp) GetReplaces() string {
+	if x != nil {
+		return x.Replaces
+	}
+	return ""
+}
+
+// HostKey is the SSH host key of a VM. It may exist before the VM, and is deleted with the VM.
+type HostKey struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The name of the VM.
+	Vm           string `protobuf:"bytes,1,opt,name=vm,proto3" json:"vm,omitempty"`
+	PublicKey    string `protobuf:"bytes,2,opt,name=public_key,json=publicKey,proto3" json:"public_key,omitempty"`
+	AgeRecipient string `protobuf:"bytes,3,opt,name=age_recipient,json=ageRecipient,proto3" json:"age_recipient,omitempty"`
+	// The private key, encrypted with a key from the servers' file secrets.key.
+	Encrypted     []byte `protobuf:"bytes,4,opt,name=encrypted,proto3" json:"encrypted,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *HostKey) Reset() {
+	*x = HostKey{}
+	mi := &file_blixard_log_v1_log_proto_msgTypes[69]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *HostKey) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*HostKey) ProtoMessage() {}
+
+func (x *HostKey) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_log_v1_log_proto_msgTypes[69]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use HostKey.ProtoReflect.Descriptor instead.
+func (*HostKey) Descriptor() ([]byte, []int) {
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{69}
+}
+
+func (x *HostKey) GetVm() string {
+	if x != nil {
+		return x.Vm
+	}
+	return ""
+}
+
+func (x *HostKey) GetPublicKey() string {
+	if x != nil {
+		return x.PublicKey
+	}
+	return ""
+}
+
+func (x *HostKey) GetAgeRecipient() string {
+	if x != nil {
+		return x.AgeRecipient
+	}
+	return ""
+}
+
+func (x *HostKey) GetEncrypted() []byte {
+	if x != nil {
+		return x.Encrypted
+	}
+	return nil
+}
+
 var File_blixard_log_v1_log_proto protoreflect.FileDescriptor
 
 const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\n" +
-	"\x18blixard/log/v1/log.proto\x12\x0eblixard.log.v1\x1a\x1dblixard/log/v1/artifact.proto\x1a\x1cblixard/log/v1/cluster.proto\x1a\x1cblixard/log/v1/network.proto\x1a\x19blixard/log/v1/node.proto\x1a\x1cblixard/log/v1/session.proto\x1a\x1dblixard/log/v1/snapshot.proto\x1a\x17blixard/log/v1/vm.proto\x1a\x1bblixard/log/v1/volume.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xab\x1a\n" +
+	"\x18blixard/log/v1/log.proto\x12\x0eblixard.log.v1\x1a\x1dblixard/log/v1/artifact.proto\x1a\x1cblixard/log/v1/cluster.proto\x1a\x1cblixard/log/v1/network.proto\x1a\x19blixard/log/v1/node.proto\x1a\x1cblixard/log/v1/session.proto\x1a\x1dblixard/log/v1/snapshot.proto\x1a\x17blixard/log/v1/vm.proto\x1a\x1bblixard/log/v1/volume.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xee\x1a\n" +
 	"\aCommand\x12\x1f\n" +
 	"\vlogged_time\x18\x01 \x01(\x04R\n" +
 	"loggedTime\x12\x1b\n" +
@@ -5934,7 +6139,9 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\vgrow_volume\x18y \x01(\v2\x1c.blixard.log.v1.GrowVolumeOpH\x00R\n" +
 	"growVolume\x12E\n" +
 	"\rdelete_volume\x18z \x01(\v2\x1e.blixard.log.v1.DeleteVolumeOpH\x00R\fdeleteVolume\x120\n" +
-	"\x05found\x18\xc8\x01 \x01(\v2\x17.blixard.log.v1.FoundOpH\x00R\x05found\x127\n" +
+	"\x05found\x18\xc8\x01 \x01(\v2\x17.blixard.log.v1.FoundOpH\x00R\x05found\x12A\n" +
+	"\fset_host_key\x18\xac\x02 \x01(\v2\x1c.blixard.log.v1.SetHostKeyOpH\x00R\n" +
+	"setHostKey\x127\n" +
 	"\btag_only\x18\xe6\x01 \x01(\v2\x19.blixard.log.v1.TagOnlyOpH\x00R\atagOnly\x12F\n" +
 	"\radd_container\x18\xfa\x01 \x01(\v2\x1e.blixard.log.v1.AddContainerOpH\x00R\faddContainer\x12C\n" +
 	"\fdelete_image\x18\xfb\x01 \x01(\v2\x1d.blixard.log.v1.DeleteImageOpH\x00R\vdeleteImage\x12=\n" +
@@ -5968,14 +6175,15 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"generation\x18\x02 \x01(\x04R\n" +
 	"generation\x124\n" +
 	"\bsettings\x18\x03 \x01(\v2\x18.blixard.log.v1.SettingsR\bsettings\x12-\n" +
-	"\x04node\x18\x04 \x01(\v2\x19.blixard.log.v1.AddNodeOpR\x04node\"\x93\x01\n" +
+	"\x04node\x18\x04 \x01(\v2\x19.blixard.log.v1.AddNodeOpR\x04node\"\xcb\x01\n" +
 	"\n" +
 	"CreateVMOp\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12*\n" +
 	"\x04spec\x18\x02 \x01(\v2\x16.blixard.log.v1.VMSpecR\x04spec\x12#\n" +
 	"\rvalidate_only\x18\x03 \x01(\bR\fvalidateOnly\x12 \n" +
 	"\vname_prefix\x18\xe6\x01 \x01(\tR\n" +
-	"namePrefix\"\xf6\x01\n" +
+	"namePrefix\x126\n" +
+	"\ttake_over\x18\xac\x02 \x01(\v2\x18.blixard.log.v1.TakeOverR\btakeOver\"\xf6\x01\n" +
 	"\n" +
 	"UpdateVMOp\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12*\n" +
@@ -6314,7 +6522,19 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\arecords\x18\x01 \x03(\v2\x16.blixard.log.v1.RecordR\arecords\"0\n" +
 	"\x06Record\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\fR\x05value*~\n" +
+	"\x05value\x18\x02 \x01(\fR\x05value\"<\n" +
+	"\bTakeOver\x12\x12\n" +
+	"\x04node\x18\x01 \x01(\tR\x04node\x12\x1c\n" +
+	"\tdirectory\x18\x02 \x01(\tR\tdirectory\"U\n" +
+	"\fSetHostKeyOp\x12)\n" +
+	"\x03key\x18\x01 \x01(\v2\x17.blixard.log.v1.HostKeyR\x03key\x12\x1a\n" +
+	"\breplaces\x18\x02 \x01(\tR\breplaces\"{\n" +
+	"\aHostKey\x12\x0e\n" +
+	"\x02vm\x18\x01 \x01(\tR\x02vm\x12\x1d\n" +
+	"\n" +
+	"public_key\x18\x02 \x01(\tR\tpublicKey\x12#\n" +
+	"\rage_recipient\x18\x03 \x01(\tR\fageRecipient\x12\x1c\n" +
+	"\tencrypted\x18\x04 \x01(\fR\tencrypted*~\n" +
 	"\x04Kind\x12\x14\n" +
 	"\x10KIND_UNSPECIFIED\x10\x00\x12\v\n" +
 	"\aKIND_VM\x10\x01\x12\r\n" +
@@ -6360,7 +6580,7 @@ func file_blixard_log_v1_log_proto_rawDescGZIP() []byte {
 }
 
 var file_blixard_log_v1_log_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_blixard_log_v1_log_proto_msgTypes = make([]protoimpl.MessageInfo, 69)
+var file_blixard_log_v1_log_proto_msgTypes = make([]protoimpl.MessageInfo, 72)
 var file_blixard_log_v1_log_proto_goTypes = []any{
 	(Kind)(0),                     // 0: blixard.log.v1.Kind
 	(MigrationStep)(0),            // 1: blixard.log.v1.MigrationStep
@@ -6432,36 +6652,39 @@ var file_blixard_log_v1_log_proto_goTypes = []any{
 	(*BackupHeader)(nil),          // 67: blixard.log.v1.BackupHeader
 	(*Snapshot)(nil),              // 68: blixard.log.v1.Snapshot
 	(*Record)(nil),                // 69: blixard.log.v1.Record
-	nil,                           // 70: blixard.log.v1.TagChange.LabelsEntry
-	nil,                           // 71: blixard.log.v1.TagChange.AnnotationsEntry
-	(*Settings)(nil),              // 72: blixard.log.v1.Settings
-	(*VMSpec)(nil),                // 73: blixard.log.v1.VMSpec
-	(*Pins)(nil),                  // 74: blixard.log.v1.Pins
-	(*Incarnation)(nil),           // 75: blixard.log.v1.Incarnation
-	(*NetworkSpec)(nil),           // 76: blixard.log.v1.NetworkSpec
-	(*VolumeSpec)(nil),            // 77: blixard.log.v1.VolumeSpec
-	(Hypervisor)(0),               // 78: blixard.log.v1.Hypervisor
-	(*SnapshotImage)(nil),         // 79: blixard.log.v1.SnapshotImage
-	(*HostFacts)(nil),             // 80: blixard.log.v1.HostFacts
-	(*VolumeNews)(nil),            // 81: blixard.log.v1.VolumeNews
-	(Phase)(0),                    // 82: blixard.log.v1.Phase
-	(LeaseClass)(0),               // 83: blixard.log.v1.LeaseClass
-	(*Runner)(nil),                // 84: blixard.log.v1.Runner
-	(HealthState)(0),              // 85: blixard.log.v1.HealthState
-	(*SnapshotResult)(nil),        // 86: blixard.log.v1.SnapshotResult
-	(*Failure)(nil),               // 87: blixard.log.v1.Failure
-	(*MigrationProgress)(nil),     // 88: blixard.log.v1.MigrationProgress
-	(*ContainerConfig)(nil),       // 89: blixard.log.v1.ContainerConfig
-	(*GuestKernel)(nil),           // 90: blixard.log.v1.GuestKernel
-	(*VM)(nil),                    // 91: blixard.log.v1.VM
-	(*Node)(nil),                  // 92: blixard.log.v1.Node
-	(*ArtifactRecord)(nil),        // 93: blixard.log.v1.ArtifactRecord
-	(*ClusterNetwork)(nil),        // 94: blixard.log.v1.ClusterNetwork
-	(*ClusterVolume)(nil),         // 95: blixard.log.v1.ClusterVolume
-	(*VMSnapshot)(nil),            // 96: blixard.log.v1.VMSnapshot
-	(*Session)(nil),               // 97: blixard.log.v1.Session
-	(*Generation)(nil),            // 98: blixard.log.v1.Generation
-	(*timestamppb.Timestamp)(nil), // 99: google.protobuf.Timestamp
+	(*TakeOver)(nil),              // 70: blixard.log.v1.TakeOver
+	(*SetHostKeyOp)(nil),          // 71: blixard.log.v1.SetHostKeyOp
+	(*HostKey)(nil),               // 72: blixard.log.v1.HostKey
+	nil,                           // 73: blixard.log.v1.TagChange.LabelsEntry
+	nil,                           // 74: blixard.log.v1.TagChange.AnnotationsEntry
+	(*Settings)(nil),              // 75: blixard.log.v1.Settings
+	(*VMSpec)(nil),                // 76: blixard.log.v1.VMSpec
+	(*Pins)(nil),                  // 77: blixard.log.v1.Pins
+	(*Incarnation)(nil),           // 78: blixard.log.v1.Incarnation
+	(*NetworkSpec)(nil),           // 79: blixard.log.v1.NetworkSpec
+	(*VolumeSpec)(nil),            // 80: blixard.log.v1.VolumeSpec
+	(Hypervisor)(0),               // 81: blixard.log.v1.Hypervisor
+	(*SnapshotImage)(nil),         // 82: blixard.log.v1.SnapshotImage
+	(*HostFacts)(nil),             // 83: blixard.log.v1.HostFacts
+	(*VolumeNews)(nil),            // 84: blixard.log.v1.VolumeNews
+	(Phase)(0),                    // 85: blixard.log.v1.Phase
+	(LeaseClass)(0),               // 86: blixard.log.v1.LeaseClass
+	(*Runner)(nil),                // 87: blixard.log.v1.Runner
+	(HealthState)(0),              // 88: blixard.log.v1.HealthState
+	(*SnapshotResult)(nil),        // 89: blixard.log.v1.SnapshotResult
+	(*Failure)(nil),               // 90: blixard.log.v1.Failure
+	(*MigrationProgress)(nil),     // 91: blixard.log.v1.MigrationProgress
+	(*ContainerConfig)(nil),       // 92: blixard.log.v1.ContainerConfig
+	(*GuestKernel)(nil),           // 93: blixard.log.v1.GuestKernel
+	(*VM)(nil),                    // 94: blixard.log.v1.VM
+	(*Node)(nil),                  // 95: blixard.log.v1.Node
+	(*ArtifactRecord)(nil),        // 96: blixard.log.v1.ArtifactRecord
+	(*ClusterNetwork)(nil),        // 97: blixard.log.v1.ClusterNetwork
+	(*ClusterVolume)(nil),         // 98: blixard.log.v1.ClusterVolume
+	(*VMSnapshot)(nil),            // 99: blixard.log.v1.VMSnapshot
+	(*Session)(nil),               // 100: blixard.log.v1.Session
+	(*Generation)(nil),            // 101: blixard.log.v1.Generation
+	(*timestamppb.Timestamp)(nil), // 102: google.protobuf.Timestamp
 }
 var file_blixard_log_v1_log_proto_depIdxs = []int32{
 	5,   // 0: blixard.log.v1.Command.tags:type_name -> blixard.log.v1.TagChange
@@ -6511,70 +6734,73 @@ var file_blixard_log_v1_log_proto_depIdxs = []int32{
 	29,  // 44: blixard.log.v1.Command.grow_volume:type_name -> blixard.log.v1.GrowVolumeOp
 	30,  // 45: blixard.log.v1.Command.delete_volume:type_name -> blixard.log.v1.DeleteVolumeOp
 	16,  // 46: blixard.log.v1.Command.found:type_name -> blixard.log.v1.FoundOp
-	6,   // 47: blixard.log.v1.Command.tag_only:type_name -> blixard.log.v1.TagOnlyOp
-	54,  // 48: blixard.log.v1.Command.add_container:type_name -> blixard.log.v1.AddContainerOp
-	55,  // 49: blixard.log.v1.Command.delete_image:type_name -> blixard.log.v1.DeleteImageOp
-	56,  // 50: blixard.log.v1.Command.set_kernel:type_name -> blixard.log.v1.SetKernelOp
-	70,  // 51: blixard.log.v1.TagChange.labels:type_name -> blixard.log.v1.TagChange.LabelsEntry
-	71,  // 52: blixard.log.v1.TagChange.annotations:type_name -> blixard.log.v1.TagChange.AnnotationsEntry
-	0,   // 53: blixard.log.v1.TagOnlyOp.kind:type_name -> blixard.log.v1.Kind
-	72,  // 54: blixard.log.v1.InitOp.settings:type_name -> blixard.log.v1.Settings
-	40,  // 55: blixard.log.v1.InitOp.node:type_name -> blixard.log.v1.AddNodeOp
-	73,  // 56: blixard.log.v1.CreateVMOp.spec:type_name -> blixard.log.v1.VMSpec
-	73,  // 57: blixard.log.v1.UpdateVMOp.spec:type_name -> blixard.log.v1.VMSpec
-	74,  // 58: blixard.log.v1.SetPinsOp.pins:type_name -> blixard.log.v1.Pins
-	40,  // 59: blixard.log.v1.RestoreOp.node:type_name -> blixard.log.v1.AddNodeOp
-	17,  // 60: blixard.log.v1.FoundOp.found:type_name -> blixard.log.v1.FoundVM
-	75,  // 61: blixard.log.v1.FoundVM.incarnation:type_name -> blixard.log.v1.Incarnation
-	40,  // 62: blixard.log.v1.ReadmitOp.node:type_name -> blixard.log.v1.AddNodeOp
-	72,  // 63: blixard.log.v1.SetSettingsOp.settings:type_name -> blixard.log.v1.Settings
-	76,  // 64: blixard.log.v1.CreateNetworkOp.spec:type_name -> blixard.log.v1.NetworkSpec
-	77,  // 65: blixard.log.v1.CreateVolumeOp.spec:type_name -> blixard.log.v1.VolumeSpec
-	73,  // 66: blixard.log.v1.CreateVolumeOp.beside:type_name -> blixard.log.v1.VMSpec
-	73,  // 67: blixard.log.v1.AddSnapshotOp.spec:type_name -> blixard.log.v1.VMSpec
-	78,  // 68: blixard.log.v1.AddSnapshotOp.hypervisor:type_name -> blixard.log.v1.Hypervisor
-	79,  // 69: blixard.log.v1.SnapshotAddedOp.image:type_name -> blixard.log.v1.SnapshotImage
-	80,  // 70: blixard.log.v1.HostBootOp.facts:type_name -> blixard.log.v1.HostFacts
-	47,  // 71: blixard.log.v1.HostReportOp.observations:type_name -> blixard.log.v1.Observation
-	80,  // 72: blixard.log.v1.HostReportOp.facts:type_name -> blixard.log.v1.HostFacts
-	46,  // 73: blixard.log.v1.HostReportOp.prepared:type_name -> blixard.log.v1.Prepared
-	81,  // 74: blixard.log.v1.HostReportOp.volumes:type_name -> blixard.log.v1.VolumeNews
-	75,  // 75: blixard.log.v1.Observation.incarnation:type_name -> blixard.log.v1.Incarnation
-	82,  // 76: blixard.log.v1.Observation.phase:type_name -> blixard.log.v1.Phase
-	83,  // 77: blixard.log.v1.Observation.lease:type_name -> blixard.log.v1.LeaseClass
-	84,  // 78: blixard.log.v1.Observation.runner:type_name -> blixard.log.v1.Runner
-	85,  // 79: blixard.log.v1.Observation.health:type_name -> blixard.log.v1.HealthState
-	86,  // 80: blixard.log.v1.Observation.snapshots:type_name -> blixard.log.v1.SnapshotResult
-	87,  // 81: blixard.log.v1.Observation.last_failure:type_name -> blixard.log.v1.Failure
-	48,  // 82: blixard.log.v1.Observation.migration:type_name -> blixard.log.v1.MigrationReport
-	1,   // 83: blixard.log.v1.MigrationReport.step:type_name -> blixard.log.v1.MigrationStep
-	88,  // 84: blixard.log.v1.MigrationReport.progress:type_name -> blixard.log.v1.MigrationProgress
-	89,  // 85: blixard.log.v1.AddContainerOp.container:type_name -> blixard.log.v1.ContainerConfig
-	90,  // 86: blixard.log.v1.SetKernelOp.kernel:type_name -> blixard.log.v1.GuestKernel
-	2,   // 87: blixard.log.v1.Error.code:type_name -> blixard.log.v1.ErrorCode
-	59,  // 88: blixard.log.v1.Response.error:type_name -> blixard.log.v1.Error
-	91,  // 89: blixard.log.v1.Response.vm:type_name -> blixard.log.v1.VM
-	92,  // 90: blixard.log.v1.Response.node:type_name -> blixard.log.v1.Node
-	93,  // 91: blixard.log.v1.Response.artifact:type_name -> blixard.log.v1.ArtifactRecord
-	72,  // 92: blixard.log.v1.Response.settings:type_name -> blixard.log.v1.Settings
-	94,  // 93: blixard.log.v1.Response.network:type_name -> blixard.log.v1.ClusterNetwork
-	95,  // 94: blixard.log.v1.Response.volume:type_name -> blixard.log.v1.ClusterVolume
-	96,  // 95: blixard.log.v1.Response.snapshot:type_name -> blixard.log.v1.VMSnapshot
-	97,  // 96: blixard.log.v1.Response.session:type_name -> blixard.log.v1.Session
-	90,  // 97: blixard.log.v1.Response.kernel:type_name -> blixard.log.v1.GuestKernel
-	98,  // 98: blixard.log.v1.History.generations:type_name -> blixard.log.v1.Generation
-	60,  // 99: blixard.log.v1.DedupeRecord.response:type_name -> blixard.log.v1.Response
-	72,  // 100: blixard.log.v1.Meta.settings:type_name -> blixard.log.v1.Settings
-	74,  // 101: blixard.log.v1.Meta.pins:type_name -> blixard.log.v1.Pins
-	66,  // 102: blixard.log.v1.Meta.known:type_name -> blixard.log.v1.KnownHistory
-	99,  // 103: blixard.log.v1.BackupHeader.create_time:type_name -> google.protobuf.Timestamp
-	92,  // 104: blixard.log.v1.BackupHeader.nodes:type_name -> blixard.log.v1.Node
-	69,  // 105: blixard.log.v1.Snapshot.records:type_name -> blixard.log.v1.Record
-	106, // [106:106] is the sub-list for method output_type
-	106, // [106:106] is the sub-list for method input_type
-	106, // [106:106] is the sub-list for extension type_name
-	106, // [106:106] is the sub-list for extension extendee
-	0,   // [0:106] is the sub-list for field type_name
+	71,  // 47: blixard.log.v1.Command.set_host_key:type_name -> blixard.log.v1.SetHostKeyOp
+	6,   // 48: blixard.log.v1.Command.tag_only:type_name -> blixard.log.v1.TagOnlyOp
+	54,  // 49: blixard.log.v1.Command.add_container:type_name -> blixard.log.v1.AddContainerOp
+	55,  // 50: blixard.log.v1.Command.delete_image:type_name -> blixard.log.v1.DeleteImageOp
+	56,  // 51: blixard.log.v1.Command.set_kernel:type_name -> blixard.log.v1.SetKernelOp
+	73,  // 52: blixard.log.v1.TagChange.labels:type_name -> blixard.log.v1.TagChange.LabelsEntry
+	74,  // 53: blixard.log.v1.TagChange.annotations:type_name -> blixard.log.v1.TagChange.AnnotationsEntry
+	0,   // 54: blixard.log.v1.TagOnlyOp.kind:type_name -> blixard.log.v1.Kind
+	75,  // 55: blixard.log.v1.InitOp.settings:type_name -> blixard.log.v1.Settings
+	40,  // 56: blixard.log.v1.InitOp.node:type_name -> blixard.log.v1.AddNodeOp
+	76,  // 57: blixard.log.v1.CreateVMOp.spec:type_name -> blixard.log.v1.VMSpec
+	70,  // 58: blixard.log.v1.CreateVMOp.take_over:type_name -> blixard.log.v1.TakeOver
+	76,  // 59: blixard.log.v1.UpdateVMOp.spec:type_name -> blixard.log.v1.VMSpec
+	77,  // 60: blixard.log.v1.SetPinsOp.pins:type_name -> blixard.log.v1.Pins
+	40,  // 61: blixard.log.v1.RestoreOp.node:type_name -> blixard.log.v1.AddNodeOp
+	17,  // 62: blixard.log.v1.FoundOp.found:type_name -> blixard.log.v1.FoundVM
+	78,  // 63: blixard.log.v1.FoundVM.incarnation:type_name -> blixard.log.v1.Incarnation
+	40,  // 64: blixard.log.v1.ReadmitOp.node:type_name -> blixard.log.v1.AddNodeOp
+	75,  // 65: blixard.log.v1.SetSettingsOp.settings:type_name -> blixard.log.v1.Settings
+	79,  // 66: blixard.log.v1.CreateNetworkOp.spec:type_name -> blixard.log.v1.NetworkSpec
+	80,  // 67: blixard.log.v1.CreateVolumeOp.spec:type_name -> blixard.log.v1.VolumeSpec
+	76,  // 68: blixard.log.v1.CreateVolumeOp.beside:type_name -> blixard.log.v1.VMSpec
+	76,  // 69: blixard.log.v1.AddSnapshotOp.spec:type_name -> blixard.log.v1.VMSpec
+	81,  // 70: blixard.log.v1.AddSnapshotOp.hypervisor:type_name -> blixard.log.v1.Hypervisor
+	82,  // 71: blixard.log.v1.SnapshotAddedOp.image:type_name -> blixard.log.v1.SnapshotImage
+	83,  // 72: blixard.log.v1.HostBootOp.facts:type_name -> blixard.log.v1.HostFacts
+	47,  // 73: blixard.log.v1.HostReportOp.observations:type_name -> blixard.log.v1.Observation
+	83,  // 74: blixard.log.v1.HostReportOp.facts:type_name -> blixard.log.v1.HostFacts
+	46,  // 75: blixard.log.v1.HostReportOp.prepared:type_name -> blixard.log.v1.Prepared
+	84,  // 76: blixard.log.v1.HostReportOp.volumes:type_name -> blixard.log.v1.VolumeNews
+	78,  // 77: blixard.log.v1.Observation.incarnation:type_name -> blixard.log.v1.Incarnation
+	85,  // 78: blixard.log.v1.Observation.phase:type_name -> blixard.log.v1.Phase
+	86,  // 79: blixard.log.v1.Observation.lease:type_name -> blixard.log.v1.LeaseClass
+	87,  // 80: blixard.log.v1.Observation.runner:type_name -> blixard.log.v1.Runner
+	88,  // 81: blixard.log.v1.Observation.health:type_name -> blixard.log.v1.HealthState
+	89,  // 82: blixard.log.v1.Observation.snapshots:type_name -> blixard.log.v1.SnapshotResult
+	90,  // 83: blixard.log.v1.Observation.last_failure:type_name -> blixard.log.v1.Failure
+	48,  // 84: blixard.log.v1.Observation.migration:type_name -> blixard.log.v1.MigrationReport
+	1,   // 85: blixard.log.v1.MigrationReport.step:type_name -> blixard.log.v1.MigrationStep
+	91,  // 86: blixard.log.v1.MigrationReport.progress:type_name -> blixard.log.v1.MigrationProgress
+	92,  // 87: blixard.log.v1.AddContainerOp.container:type_name -> blixard.log.v1.ContainerConfig
+	93,  // 88: blixard.log.v1.SetKernelOp.kernel:type_name -> blixard.log.v1.GuestKernel
+	2,   // 89: blixard.log.v1.Error.code:type_name -> blixard.log.v1.ErrorCode
+	59,  // 90: blixard.log.v1.Response.error:type_name -> blixard.log.v1.Error
+	94,  // 91: blixard.log.v1.Response.vm:type_name -> blixard.log.v1.VM
+	95,  // 92: blixard.log.v1.Response.node:type_name -> blixard.log.v1.Node
+	96,  // 93: blixard.log.v1.Response.artifact:type_name -> blixard.log.v1.ArtifactRecord
+	75,  // 94: blixard.log.v1.Response.settings:type_name -> blixard.log.v1.Settings
+	97,  // 95: blixard.log.v1.Response.network:type_name -> blixard.log.v1.ClusterNetwork
+	98,  // 96: blixard.log.v1.Response.volume:type_name -> blixard.log.v1.ClusterVolume
+	99,  // 97: blixard.log.v1.Response.snapshot:type_name -> blixard.log.v1.VMSnapshot
+	100, // 98: blixard.log.v1.Response.session:type_name -> blixard.log.v1.Session
+	93,  // 99: blixard.log.v1.Response.kernel:type_name -> blixard.log.v1.GuestKernel
+	101, // 100: blixard.log.v1.History.generations:type_name -> blixard.log.v1.Generation
+	60,  // 101: blixard.log.v1.DedupeRecord.response:type_name -> blixard.log.v1.Response
+	75,  // 102: blixard.log.v1.Meta.settings:type_name -> blixard.log.v1.Settings
+	77,  // 103: blixard.log.v1.Meta.pins:type_name -> blixard.log.v1.Pins
+	66,  // 104: blixard.log.v1.Meta.known:type_name -> blixard.log.v1.KnownHistory
+	102, // 105: blixard.log.v1.BackupHeader.create_time:type_name -> google.protobuf.Timestamp
+	95,  // 106: blixard.log.v1.BackupHeader.nodes:type_name -> blixard.log.v1.Node
+	69,  // 107: blixard.log.v1.Snapshot.records:type_name -> blixard.log.v1.Record
+	72,  // 108: blixard.log.v1.SetHostKeyOp.key:type_name -> blixard.log.v1.HostKey
+	109, // [109:109] is the sub-list for method output_type
+	109, // [109:109] is the sub-list for method input_type
+	109, // [109:109] is the sub-list for extension type_name
+	109, // [109:109] is the sub-list for extension extendee
+	0,   // [0:109] is the sub-list for field type_name
 }
 
 func init() { file_blixard_log_v1_log_proto_init() }
@@ -6637,6 +6863,7 @@ func file_blixard_log_v1_log_proto_init() {
 		(*Command_GrowVolume)(nil),
 		(*Command_DeleteVolume)(nil),
 		(*Command_Found)(nil),
+		(*Command_SetHostKey)(nil),
 		(*Command_TagOnly)(nil),
 		(*Command_AddContainer)(nil),
 		(*Command_DeleteImage)(nil),
@@ -6660,7 +6887,7 @@ func file_blixard_log_v1_log_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_log_v1_log_proto_rawDesc), len(file_blixard_log_v1_log_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   69,
+			NumMessages:   72,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_log_proto_rawDesc)-13805) + uint(13805-len(file_blixard_log_v1_log_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_log_proto_rawDesc)-14202) + uint(14202-len(file_blixard_log_v1_log_proto_rawDesc))
 
 func (x *Command) sizeWire() (n int) {
 	if x == nil {
@@ -133,6 +133,8 @@ func (x *Command) sizeWire() (n int) {
 		n += 2 + protowire.SizeBytes(o.DeleteVolume.sizeWire())
 	case *Command_Found:
 		n += 2 + protowire.SizeBytes(o.Found.sizeWire())
+	case *Command_SetHostKey:
+		n += 2 + protowire.SizeBytes(o.SetHostKey.sizeWire())
 	case *Command_TagOnly:
 		n += 2 + protowire.SizeBytes(o.TagOnly.sizeWire())
 	case *Command_AddContainer:
@@ -474,6 +476,13 @@ func (x *Command) writeWire(b []byte, i int) int {
 			i = putVarint(b, i, uint64(end-i))
 		}
 		i = putVarint(b, i, 1602)
+	case *Command_SetHostKey:
+		{
+			end := i
+			i = o.SetHostKey.writeWire(b, i)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 2402)
 	case *Command_TagOnly:
 		{
 			end := i
@@ -767,6 +776,9 @@ func (x *CreateVMOp) sizeWire() (n int) {
 	if len(x.NamePrefix) > 0 {
 		n += 2 + protowire.SizeBytes(len(x.NamePrefix))
 	}
+	if x.TakeOver != nil {
+		n += 2 + protowire.SizeBytes(x.TakeOver.sizeWire())
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -776,6 +788,14 @@ func (x *CreateVMOp) writeWire(b []byte, i int) int {
 		return i
 	}
 	i = putBytes(b, i, x.unknownFields)
+	if x.TakeOver != nil {
+		{
+			end := i
+			i = x.TakeOver.writeWire(b, i)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 2402)
+	}
 	if len(x.NamePrefix) > 0 {
 		i = putString(b, i, x.NamePrefix)
 		i = putVarint(b, i, 1842)
@@ -3648,6 +3668,115 @@ func (x *Record) writeWire(b []byte, i int) int {
 	if len(x.Key) > 0 {
 		i = putBytes(b, i, x.Key)
 		i = putVarint(b, i, uint64(len(x.Key)))
+		i = putVarint(b, i, 10)
+	}
+	return i
+}
+
+func (x *TakeOver) sizeWire() (n int) {
+	if x == nil {
+		return 0
+	}
+	if len(x.Node) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.Node))
+	}
+	if len(x.Directory) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.Directory))
+	}
+	return n + len(x.unknownFields)
+}
+
+// writeWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *TakeOver) writeWire(b []byte, i int) int {
+	if x == nil {
+		return i
+	}
+	i = putBytes(b, i, x.unknownFields)
+	if len(x.Directory) > 0 {
+		i = putString(b, i, x.Directory)
+		i = putVarint(b, i, 18)
+	}
+	if len(x.Node) > 0 {
+		i = putString(b, i, x.Node)
+		i = putVarint(b, i, 10)
+	}
+	return i
+}
+
+func (x *SetHostKeyOp) sizeWire() (n int) {
+	if x == nil {
+		return 0
+	}
+	if x.Key != nil {
+		n += 1 + protowire.SizeBytes(x.Key.sizeWire())
+	}
+	if len(x.Replaces) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.Replaces))
+	}
+	return n + len(x.unknownFields)
+}
+
+// writeWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *SetHostKeyOp) writeWire(b []byte, i int) int {
+	if x == nil {
+		return i
+	}
+	i = putBytes(b, i, x.unknownFields)
+	if len(x.Replaces) > 0 {
+		i = putString(b, i, x.Replaces)
+		i = putVarint(b, i, 18)
+	}
+	if x.Key != nil {
+		{
+			end := i
+			i = x.Key.writeWire(b, i)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 10)
+	}
+	return i
+}
+
+func (x *HostKey) sizeWire() (n int) {
+	if x == nil {
+		return 0
+	}
+	if len(x.Vm) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.Vm))
+	}
+	if len(x.PublicKey) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.PublicKey))
+	}
+	if len(x.AgeRecipient) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.AgeRecipient))
+	}
+	if len(x.Encrypted) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.Encrypted))
+	}
+	return n + len(x.unknownFields)
+}
+
+// writeWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *HostKey) writeWire(b []byte, i int) int {
+	if x == nil {
+		return i
+	}
+	i = putBytes(b, i, x.unknownFields)
+	if len(x.Encrypted) > 0 {
+		i = putBytes(b, i, x.Encrypted)
+		i = putVarint(b, i, uint64(len(x.Encrypted)))
+		i = putVarint(b, i, 34)
+	}
+	if len(x.AgeRecipient) > 0 {
+		i = putString(b, i, x.AgeRecipient)
+		i = putVarint(b, i, 26)
+	}
+	if len(x.PublicKey) > 0 {
+		i = putString(b, i, x.PublicKey)
+		i = putVarint(b, i, 18)
+	}
+	if len(x.Vm) > 0 {
+		i = putString(b, i, x.Vm)
 		i = putVarint(b, i, 10)
 	}
 	return i

@@ -600,7 +600,9 @@ type DiskOrder struct {
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	Uid  string `protobuf:"bytes,2,opt,name=uid,proto3" json:"uid,omitempty"`
 	// The disk exists: a start without it fails with DiskMissing, and does not create it.
-	Made          bool `protobuf:"varint,3,opt,name=made,proto3" json:"made,omitempty"`
+	Made bool `protobuf:"varint,3,opt,name=made,proto3" json:"made,omitempty"`
+	// As of VMDisk, until the disk is made. A Build copies the directory.
+	TakeOver      string `protobuf:"bytes,300,opt,name=take_over,json=takeOver,proto3" json:"take_over,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -654,6 +656,13 @@ func (x *DiskOrder) GetMade() bool {
 		return x.Made
 	}
 	return false
+}
+
+func (x *DiskOrder) GetTakeOver() string {
+	if x != nil {
+		return x.TakeOver
+	}
+	return ""
 }
 
 // Grant answers a Sync. lease_ms and the assignments count only when the
@@ -1261,7 +1270,10 @@ type MigrationOrder struct {
 	// Of a SOURCE: the attempt that moves; another one does not.
 	Attempt uint32 `protobuf:"varint,5,opt,name=attempt,proto3" json:"attempt,omitempty"`
 	// Of a SOURCE: the target listens, so send.
-	Send          bool `protobuf:"varint,6,opt,name=send,proto3" json:"send,omitempty"`
+	Send bool `protobuf:"varint,6,opt,name=send,proto3" json:"send,omitempty"`
+	// The VM is stopped, and only its directory is copied. Of a TARGET, send then means that the
+	// source has handed the directory over.
+	Offline       bool `protobuf:"varint,300,opt,name=offline,proto3" json:"offline,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1334,6 +1346,13 @@ func (x *MigrationOrder) GetAttempt() uint32 {
 func (x *MigrationOrder) GetSend() bool {
 	if x != nil {
 		return x.Send
+	}
+	return false
+}
+
+func (x *MigrationOrder) GetOffline() bool {
+	if x != nil {
+		return x.Offline
 	}
 	return false
 }
@@ -1655,11 +1674,12 @@ const file_blixard_log_v1_peer_proto_rawDesc = "" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x12=\n" +
 	"\vincarnation\x18\x02 \x01(\v2\x1b.blixard.log.v1.IncarnationR\vincarnation\x12\x10\n" +
 	"\x03all\x18\x03 \x01(\bR\x03all\x12\x14\n" +
-	"\x05disks\x18\x04 \x03(\tR\x05disks\"E\n" +
+	"\x05disks\x18\x04 \x03(\tR\x05disks\"c\n" +
 	"\tDiskOrder\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\tR\x03uid\x12\x12\n" +
-	"\x04made\x18\x03 \x01(\bR\x04made\"\xbb\x06\n" +
+	"\x04made\x18\x03 \x01(\bR\x04made\x12\x1c\n" +
+	"\ttake_over\x18\xac\x02 \x01(\tR\btakeOver\"\xbb\x06\n" +
 	"\x05Grant\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x12\x17\n" +
 	"\aboot_id\x18\x02 \x01(\tR\x06bootId\x12\x14\n" +
@@ -1726,7 +1746,7 @@ const file_blixard_log_v1_peer_proto_rawDesc = "" +
 	"\bdisposal\x18\xc9\x01 \x01(\v2\x18.blixard.log.v1.DisposalR\bdisposal\x12:\n" +
 	"\tcontinues\x18\xca\x01 \x01(\v2\x1b.blixard.log.v1.IncarnationR\tcontinues\x12\x1e\n" +
 	"\n" +
-	"unless_run\x18\xf0\x01 \x01(\bR\tunlessRun\"\xc6\x01\n" +
+	"unless_run\x18\xf0\x01 \x01(\bR\tunlessRun\"\xe1\x01\n" +
 	"\x0eMigrationOrder\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x121\n" +
 	"\x04role\x18\x02 \x01(\x0e2\x1d.blixard.log.v1.MigrationRoleR\x04role\x12 \n" +
@@ -1734,7 +1754,8 @@ const file_blixard_log_v1_peer_proto_rawDesc = "" +
 	"peerNodeId\x12!\n" +
 	"\fpeer_address\x18\x04 \x01(\tR\vpeerAddress\x12\x18\n" +
 	"\aattempt\x18\x05 \x01(\rR\aattempt\x12\x12\n" +
-	"\x04send\x18\x06 \x01(\bR\x04send\"\xa6\x01\n" +
+	"\x04send\x18\x06 \x01(\bR\x04send\x12\x19\n" +
+	"\aoffline\x18\xac\x02 \x01(\bR\aoffline\"\xa6\x01\n" +
 	"\fVolumeConfig\x123\n" +
 	"\x06volume\x18\x01 \x01(\v2\x1b.blixard.log.v1.VolumeOrderR\x06volume\x12\x12\n" +
 	"\x04disk\x18\x02 \x01(\tR\x04disk\x12\x1b\n" +

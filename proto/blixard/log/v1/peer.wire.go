@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_peer_proto_rawDesc)-4815) + uint(4815-len(file_blixard_log_v1_peer_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_peer_proto_rawDesc)-4872) + uint(4872-len(file_blixard_log_v1_peer_proto_rawDesc))
 
 func (x *Envelope) sizeWire() (n int) {
 	if x == nil {
@@ -387,6 +387,9 @@ func (x *DiskOrder) sizeWire() (n int) {
 	if x.Made {
 		n += 1 + 1
 	}
+	if len(x.TakeOver) > 0 {
+		n += 2 + protowire.SizeBytes(len(x.TakeOver))
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -396,6 +399,10 @@ func (x *DiskOrder) writeWire(b []byte, i int) int {
 		return i
 	}
 	i = putBytes(b, i, x.unknownFields)
+	if len(x.TakeOver) > 0 {
+		i = putString(b, i, x.TakeOver)
+		i = putVarint(b, i, 2402)
+	}
 	if x.Made {
 		i = putBool(b, i, x.Made)
 		i = putVarint(b, i, 24)
@@ -958,6 +965,9 @@ func (x *MigrationOrder) sizeWire() (n int) {
 	if x.Send {
 		n += 1 + 1
 	}
+	if x.Offline {
+		n += 2 + 1
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -967,6 +977,10 @@ func (x *MigrationOrder) writeWire(b []byte, i int) int {
 		return i
 	}
 	i = putBytes(b, i, x.unknownFields)
+	if x.Offline {
+		i = putBool(b, i, x.Offline)
+		i = putVarint(b, i, 2400)
+	}
 	if x.Send {
 		i = putBool(b, i, x.Send)
 		i = putVarint(b, i, 48)

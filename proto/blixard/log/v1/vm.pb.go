@@ -662,6 +662,8 @@ func (Protocol) EnumDescriptor() ([]byte, []int) {
 //	live:     PREPARING -> SENDING -> HANDED_OVER -> SWITCHED -> DONE
 //	offline:  LEAVING -> DONE
 //
+// An offline move with disks has the states of a live one: see core/cluster/migrate_disks.go.
+//
 // Until SWITCHED the VM is where it was, and the move may end: CANCELLING while the
 // target removes what it has, then FAILED. DONE and FAILED are history.
 type MigrationState int32
@@ -1974,11 +1976,17 @@ type Flake struct {
 	//
 	//	*Flake_Ref
 	//	*Flake_Packed
+	//	*Flake_Closure
 	From isFlake_From `protobuf_oneof:"from"`
 	// What in it is the VM: the name of a nixosConfiguration or of a package that
 	// is a runner, or a whole path such as packages.x86_64-linux.web; empty: the
 	// VM's name.
-	Attribute     string `protobuf:"bytes,3,opt,name=attribute,proto3" json:"attribute,omitempty"`
+	Attribute string `protobuf:"bytes,3,opt,name=attribute,proto3" json:"attribute,omitempty"`
+	// The path of the runner, as evaluated. Required with closure; otherwise hosts ignore it.
+	StorePath string `protobuf:"bytes,5,opt,name=store_path,json=storePath,proto3" json:"store_path,omitempty"`
+	// The result of FlakeService.EvaluateFlake. It provides hypervisor, vcpus and memory of the spec.
+	// The build fails if the flake has other values. Unset for a package that is a runner.
+	Config        *MicrovmConfig `protobuf:"bytes,6,opt,name=config,proto3" json:"config,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2038,11 +2046,34 @@ func (x *Flake) GetPacked() *Artifact {
 	return nil
 }
 
+func (x *Flake) GetClosure() *Artifact {
+	if x != nil {
+		if x, ok := x.From.(*Flake_Closure); ok {
+			return x.Closure
+		}
+	}
+	return nil
+}
+
 func (x *Flake) GetAttribute() string {
 	if x != nil {
 		return x.Attribute
 	}
 	return ""
+}
+
+func (x *Flake) GetStorePath() string {
+	if x != nil {
+		return x.StorePath
+	}
+	return ""
+}
+
+func (x *Flake) GetConfig() *MicrovmConfig {
+	if x != nil {
+		return x.Config
+	}
+	return nil
 }
 
 type isFlake_From interface {
@@ -2059,9 +2090,123 @@ type Flake_Packed struct {
 	Packed *Artifact `protobuf:"bytes,2,opt,name=packed,proto3,oneof"`
 }
 
+type Flake_Closure struct {
+	// The runner at store_path with all dependencies: the output of nix-store --export,
+	// compressed with zstd. Hosts evaluate and build nothing.
+	Closure *Artifact `protobuf:"bytes,4,opt,name=closure,proto3,oneof"`
+}
+
 func (*Flake_Ref) isFlake_From() {}
 
 func (*Flake_Packed) isFlake_From() {}
+
+func (*Flake_Closure) isFlake_From() {}
+
+// MicrovmConfig is the part of config.microvm that the cluster counts, places and limits a VM by.
+type MicrovmConfig struct {
+	state      protoimpl.MessageState `protogen:"open.v1"`
+	Hypervisor Hypervisor             `protobuf:"varint,1,opt,name=hypervisor,proto3,enum=blixard.log.v1.Hypervisor" json:"hypervisor,omitempty"`
+	Vcpus      uint32                 `protobuf:"varint,2,opt,name=vcpus,proto3" json:"vcpus,omitempty"`
+	// With microvm.hotplugMem.
+	MemoryMib uint64 `protobuf:"varint,3,opt,name=memory_mib,json=memoryMib,proto3" json:"memory_mib,omitempty"`
+	// The size of the volumes that are created in the VM's directory.
+	DiskMib uint64 `protobuf:"varint,4,opt,name=disk_mib,json=diskMib,proto3" json:"disk_mib,omitempty"`
+	// Shares and volumes with an absolute path outside of the Nix store. The host must allow them.
+	HostPaths []string `protobuf:"bytes,5,rep,name=host_paths,json=hostPaths,proto3" json:"host_paths,omitempty"`
+	// Names of tap and macvtap interfaces. One VM of a host has a name.
+	HostInterfaces []string `protobuf:"bytes,6,rep,name=host_interfaces,json=hostInterfaces,proto3" json:"host_interfaces,omitempty"`
+	// Addresses of PCI devices. The host must offer them (serve --device).
+	PciDevices    []string       `protobuf:"bytes,7,rep,name=pci_devices,json=pciDevices,proto3" json:"pci_devices,omitempty"`
+	Ports         []*PortForward `protobuf:"bytes,8,rep,name=ports,proto3" json:"ports,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MicrovmConfig) Reset() {
+	*x = MicrovmConfig{}
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[17]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MicrovmConfig) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MicrovmConfig) ProtoMessage() {}
+
+func (x *MicrovmConfig) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[17]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MicrovmConfig.ProtoReflect.Descriptor instead.
+func (*MicrovmConfig) Descriptor() ([]byte, []int) {
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{17}
+}
+
+func (x *MicrovmConfig) GetHypervisor() Hypervisor {
+	if x != nil {
+		return x.Hypervisor
+	}
+	return Hypervisor_HYPERVISOR_UNSPECIFIED
+}
+
+func (x *MicrovmConfig) GetVcpus() uint32 {
+	if x != nil {
+		return x.Vcpus
+	}
+	return 0
+}
+
+func (x *MicrovmConfig) GetMemoryMib() uint64 {
+	if x != nil {
+		return x.MemoryMib
+	}
+	return 0
+}
+
+func (x *MicrovmConfig) GetDiskMib() uint64 {
+	if x != nil {
+		return x.DiskMib
+	}
+	return 0
+}
+
+func (x *MicrovmConfig) GetHostPaths() []string {
+	if x != nil {
+		return x.HostPaths
+	}
+	return nil
+}
+
+func (x *MicrovmConfig) GetHostInterfaces() []string {
+	if x != nil {
+		return x.HostInterfaces
+	}
+	return nil
+}
+
+func (x *MicrovmConfig) GetPciDevices() []string {
+	if x != nil {
+		return x.PciDevices
+	}
+	return nil
+}
+
+func (x *MicrovmConfig) GetPorts() []*PortForward {
+	if x != nil {
+		return x.Ports
+	}
+	return nil
+}
 
 // VMSpec is everything a user says of a VM.
 type VMSpec struct {
@@ -2122,7 +2267,7 @@ type VMSpec struct {
 
 func (x *VMSpec) Reset() {
 	*x = VMSpec{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[17]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2134,7 +2279,7 @@ func (x *VMSpec) String() string {
 func (*VMSpec) ProtoMessage() {}
 
 func (x *VMSpec) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[17]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2147,7 +2292,7 @@ func (x *VMSpec) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VMSpec.ProtoReflect.Descriptor instead.
 func (*VMSpec) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{17}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *VMSpec) GetHypervisor() Hypervisor {
@@ -2390,7 +2535,7 @@ type DeviceRequest struct {
 
 func (x *DeviceRequest) Reset() {
 	*x = DeviceRequest{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[18]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2402,7 +2547,7 @@ func (x *DeviceRequest) String() string {
 func (*DeviceRequest) ProtoMessage() {}
 
 func (x *DeviceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[18]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2415,7 +2560,7 @@ func (x *DeviceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeviceRequest.ProtoReflect.Descriptor instead.
 func (*DeviceRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{18}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *DeviceRequest) GetKind() string {
@@ -2444,7 +2589,7 @@ type Device struct {
 
 func (x *Device) Reset() {
 	*x = Device{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[19]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2456,7 +2601,7 @@ func (x *Device) String() string {
 func (*Device) ProtoMessage() {}
 
 func (x *Device) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[19]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2469,7 +2614,7 @@ func (x *Device) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Device.ProtoReflect.Descriptor instead.
 func (*Device) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{19}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Device) GetAddress() string {
@@ -2504,7 +2649,7 @@ type VolumeMount struct {
 
 func (x *VolumeMount) Reset() {
 	*x = VolumeMount{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[20]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2516,7 +2661,7 @@ func (x *VolumeMount) String() string {
 func (*VolumeMount) ProtoMessage() {}
 
 func (x *VolumeMount) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[20]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2529,7 +2674,7 @@ func (x *VolumeMount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeMount.ProtoReflect.Descriptor instead.
 func (*VolumeMount) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{20}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *VolumeMount) GetVolume() string {
@@ -2582,7 +2727,7 @@ type VolumeHold struct {
 
 func (x *VolumeHold) Reset() {
 	*x = VolumeHold{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[21]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2594,7 +2739,7 @@ func (x *VolumeHold) String() string {
 func (*VolumeHold) ProtoMessage() {}
 
 func (x *VolumeHold) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[21]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2607,7 +2752,7 @@ func (x *VolumeHold) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeHold.ProtoReflect.Descriptor instead.
 func (*VolumeHold) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{21}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *VolumeHold) GetVolume() string {
@@ -2668,7 +2813,7 @@ type Health struct {
 
 func (x *Health) Reset() {
 	*x = Health{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[22]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2680,7 +2825,7 @@ func (x *Health) String() string {
 func (*Health) ProtoMessage() {}
 
 func (x *Health) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[22]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2693,7 +2838,7 @@ func (x *Health) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Health.ProtoReflect.Descriptor instead.
 func (*Health) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{22}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Health) GetProbe() isHealth_Probe {
@@ -2811,7 +2956,7 @@ type ProcessProbe struct {
 
 func (x *ProcessProbe) Reset() {
 	*x = ProcessProbe{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[23]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2823,7 +2968,7 @@ func (x *ProcessProbe) String() string {
 func (*ProcessProbe) ProtoMessage() {}
 
 func (x *ProcessProbe) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[23]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2836,7 +2981,7 @@ func (x *ProcessProbe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProcessProbe.ProtoReflect.Descriptor instead.
 func (*ProcessProbe) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{23}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{24}
 }
 
 // AgentProbe asks the agent in the guest; of an image under QEMU.
@@ -2848,7 +2993,7 @@ type AgentProbe struct {
 
 func (x *AgentProbe) Reset() {
 	*x = AgentProbe{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[24]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2860,7 +3005,7 @@ func (x *AgentProbe) String() string {
 func (*AgentProbe) ProtoMessage() {}
 
 func (x *AgentProbe) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[24]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2873,7 +3018,7 @@ func (x *AgentProbe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AgentProbe.ProtoReflect.Descriptor instead.
 func (*AgentProbe) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{24}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{25}
 }
 
 // TCPProbe opens a connection, from the VM's host.
@@ -2889,7 +3034,7 @@ type TCPProbe struct {
 
 func (x *TCPProbe) Reset() {
 	*x = TCPProbe{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[25]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2901,7 +3046,7 @@ func (x *TCPProbe) String() string {
 func (*TCPProbe) ProtoMessage() {}
 
 func (x *TCPProbe) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[25]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2914,7 +3059,7 @@ func (x *TCPProbe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TCPProbe.ProtoReflect.Descriptor instead.
 func (*TCPProbe) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{25}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *TCPProbe) GetHost() string {
@@ -2947,7 +3092,7 @@ type HTTPProbe struct {
 
 func (x *HTTPProbe) Reset() {
 	*x = HTTPProbe{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[26]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2959,7 +3104,7 @@ func (x *HTTPProbe) String() string {
 func (*HTTPProbe) ProtoMessage() {}
 
 func (x *HTTPProbe) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[26]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2972,7 +3117,7 @@ func (x *HTTPProbe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HTTPProbe.ProtoReflect.Descriptor instead.
 func (*HTTPProbe) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{26}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *HTTPProbe) GetHost() string {
@@ -3028,7 +3173,7 @@ type Interface struct {
 
 func (x *Interface) Reset() {
 	*x = Interface{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[27]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3040,7 +3185,7 @@ func (x *Interface) String() string {
 func (*Interface) ProtoMessage() {}
 
 func (x *Interface) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[27]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3053,7 +3198,7 @@ func (x *Interface) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Interface.ProtoReflect.Descriptor instead.
 func (*Interface) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{27}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *Interface) GetKind() isInterface_Kind {
@@ -3148,7 +3293,7 @@ type Bandwidth struct {
 
 func (x *Bandwidth) Reset() {
 	*x = Bandwidth{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[28]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3160,7 +3305,7 @@ func (x *Bandwidth) String() string {
 func (*Bandwidth) ProtoMessage() {}
 
 func (x *Bandwidth) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[28]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3173,7 +3318,7 @@ func (x *Bandwidth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Bandwidth.ProtoReflect.Descriptor instead.
 func (*Bandwidth) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{28}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Bandwidth) GetBytesPerSecond() uint64 {
@@ -3202,7 +3347,7 @@ type DiskLimit struct {
 
 func (x *DiskLimit) Reset() {
 	*x = DiskLimit{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[29]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3214,7 +3359,7 @@ func (x *DiskLimit) String() string {
 func (*DiskLimit) ProtoMessage() {}
 
 func (x *DiskLimit) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[29]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3227,7 +3372,7 @@ func (x *DiskLimit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiskLimit.ProtoReflect.Descriptor instead.
 func (*DiskLimit) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{29}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *DiskLimit) GetBytesPerSecond() uint64 {
@@ -3256,7 +3401,7 @@ type UserInterface struct {
 
 func (x *UserInterface) Reset() {
 	*x = UserInterface{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[30]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3268,7 +3413,7 @@ func (x *UserInterface) String() string {
 func (*UserInterface) ProtoMessage() {}
 
 func (x *UserInterface) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[30]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3281,7 +3426,7 @@ func (x *UserInterface) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UserInterface.ProtoReflect.Descriptor instead.
 func (*UserInterface) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{30}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *UserInterface) GetRestrict() bool {
@@ -3306,7 +3451,7 @@ type PortForward struct {
 
 func (x *PortForward) Reset() {
 	*x = PortForward{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[31]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3318,7 +3463,7 @@ func (x *PortForward) String() string {
 func (*PortForward) ProtoMessage() {}
 
 func (x *PortForward) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[31]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3331,7 +3476,7 @@ func (x *PortForward) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PortForward.ProtoReflect.Descriptor instead.
 func (*PortForward) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{31}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *PortForward) GetAddress() string {
@@ -3373,7 +3518,7 @@ type HostPort struct {
 
 func (x *HostPort) Reset() {
 	*x = HostPort{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[32]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3385,7 +3530,7 @@ func (x *HostPort) String() string {
 func (*HostPort) ProtoMessage() {}
 
 func (x *HostPort) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[32]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3398,7 +3543,7 @@ func (x *HostPort) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostPort.ProtoReflect.Descriptor instead.
 func (*HostPort) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{32}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *HostPort) GetPort() uint32 {
@@ -3432,7 +3577,7 @@ type Attachment struct {
 
 func (x *Attachment) Reset() {
 	*x = Attachment{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[33]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3444,7 +3589,7 @@ func (x *Attachment) String() string {
 func (*Attachment) ProtoMessage() {}
 
 func (x *Attachment) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[33]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3457,7 +3602,7 @@ func (x *Attachment) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Attachment.ProtoReflect.Descriptor instead.
 func (*Attachment) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{33}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *Attachment) GetNetwork() string {
@@ -3514,7 +3659,7 @@ type Pins struct {
 
 func (x *Pins) Reset() {
 	*x = Pins{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[34]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3526,7 +3671,7 @@ func (x *Pins) String() string {
 func (*Pins) ProtoMessage() {}
 
 func (x *Pins) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[34]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3539,7 +3684,7 @@ func (x *Pins) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Pins.ProtoReflect.Descriptor instead.
 func (*Pins) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{34}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *Pins) GetNixpkgs() string {
@@ -3595,14 +3740,18 @@ type Runner struct {
 	// nobody knows.
 	Movable bool `protobuf:"varint,6,opt,name=movable,proto3" json:"movable,omitempty"`
 	// Why not, in a clause about the VM.
-	Stays         string `protobuf:"bytes,7,opt,name=stays,proto3" json:"stays,omitempty"`
+	Stays string `protobuf:"bytes,7,opt,name=stays,proto3" json:"stays,omitempty"`
+	// The packages in its closure, as sorted lines "NAME VERSION".
+	Packages string `protobuf:"bytes,8,opt,name=packages,proto3" json:"packages,omitempty"`
+	// It shares a directory of the host, other than the Nix store, that is outside of the VM's own.
+	SharesHost    bool `protobuf:"varint,9,opt,name=shares_host,json=sharesHost,proto3" json:"shares_host,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Runner) Reset() {
 	*x = Runner{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[35]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3614,7 +3763,7 @@ func (x *Runner) String() string {
 func (*Runner) ProtoMessage() {}
 
 func (x *Runner) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[35]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3627,7 +3776,7 @@ func (x *Runner) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Runner.ProtoReflect.Descriptor instead.
 func (*Runner) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{35}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *Runner) GetStorePath() string {
@@ -3679,6 +3828,20 @@ func (x *Runner) GetStays() string {
 	return ""
 }
 
+func (x *Runner) GetPackages() string {
+	if x != nil {
+		return x.Packages
+	}
+	return ""
+}
+
+func (x *Runner) GetSharesHost() bool {
+	if x != nil {
+		return x.SharesHost
+	}
+	return false
+}
+
 // Generation is a spec that a VM had.
 type Generation struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
@@ -3695,7 +3858,7 @@ type Generation struct {
 
 func (x *Generation) Reset() {
 	*x = Generation{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[36]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3707,7 +3870,7 @@ func (x *Generation) String() string {
 func (*Generation) ProtoMessage() {}
 
 func (x *Generation) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[36]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3720,7 +3883,7 @@ func (x *Generation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Generation.ProtoReflect.Descriptor instead.
 func (*Generation) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{36}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *Generation) GetSpecGeneration() uint32 {
@@ -3785,7 +3948,7 @@ type RestoreFrom struct {
 
 func (x *RestoreFrom) Reset() {
 	*x = RestoreFrom{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[37]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3797,7 +3960,7 @@ func (x *RestoreFrom) String() string {
 func (*RestoreFrom) ProtoMessage() {}
 
 func (x *RestoreFrom) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[37]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3810,7 +3973,7 @@ func (x *RestoreFrom) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreFrom.ProtoReflect.Descriptor instead.
 func (*RestoreFrom) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{37}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *RestoreFrom) GetUid() string {
@@ -3868,7 +4031,7 @@ type Incarnation struct {
 
 func (x *Incarnation) Reset() {
 	*x = Incarnation{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[38]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3880,7 +4043,7 @@ func (x *Incarnation) String() string {
 func (*Incarnation) ProtoMessage() {}
 
 func (x *Incarnation) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[38]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3893,7 +4056,7 @@ func (x *Incarnation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Incarnation.ProtoReflect.Descriptor instead.
 func (*Incarnation) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{38}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *Incarnation) GetGeneration() uint64 {
@@ -3958,7 +4121,7 @@ type Placement struct {
 
 func (x *Placement) Reset() {
 	*x = Placement{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[39]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3970,7 +4133,7 @@ func (x *Placement) String() string {
 func (*Placement) ProtoMessage() {}
 
 func (x *Placement) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[39]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3983,7 +4146,7 @@ func (x *Placement) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Placement.ProtoReflect.Descriptor instead.
 func (*Placement) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{39}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *Placement) GetNodeId() uint64 {
@@ -4163,7 +4326,7 @@ type VMStatus struct {
 
 func (x *VMStatus) Reset() {
 	*x = VMStatus{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[40]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4175,7 +4338,7 @@ func (x *VMStatus) String() string {
 func (*VMStatus) ProtoMessage() {}
 
 func (x *VMStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[40]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4188,7 +4351,7 @@ func (x *VMStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VMStatus.ProtoReflect.Descriptor instead.
 func (*VMStatus) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{40}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *VMStatus) GetPhase() Phase {
@@ -4342,7 +4505,7 @@ type Failure struct {
 
 func (x *Failure) Reset() {
 	*x = Failure{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[41]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4354,7 +4517,7 @@ func (x *Failure) String() string {
 func (*Failure) ProtoMessage() {}
 
 func (x *Failure) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[41]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4367,7 +4530,7 @@ func (x *Failure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Failure.ProtoReflect.Descriptor instead.
 func (*Failure) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{41}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *Failure) GetAttempt() uint32 {
@@ -4480,7 +4643,7 @@ type VM struct {
 
 func (x *VM) Reset() {
 	*x = VM{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[42]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4492,7 +4655,7 @@ func (x *VM) String() string {
 func (*VM) ProtoMessage() {}
 
 func (x *VM) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[42]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4505,7 +4668,7 @@ func (x *VM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VM.ProtoReflect.Descriptor instead.
 func (*VM) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{42}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *VM) GetName() string {
@@ -4758,7 +4921,7 @@ type HostLoss struct {
 
 func (x *HostLoss) Reset() {
 	*x = HostLoss{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[43]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4770,7 +4933,7 @@ func (x *HostLoss) String() string {
 func (*HostLoss) ProtoMessage() {}
 
 func (x *HostLoss) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[43]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4783,7 +4946,7 @@ func (x *HostLoss) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostLoss.ProtoReflect.Descriptor instead.
 func (*HostLoss) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{43}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *HostLoss) GetNode() string {
@@ -4814,7 +4977,7 @@ type StartFailure struct {
 
 func (x *StartFailure) Reset() {
 	*x = StartFailure{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[44]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4826,7 +4989,7 @@ func (x *StartFailure) String() string {
 func (*StartFailure) ProtoMessage() {}
 
 func (x *StartFailure) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[44]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4839,7 +5002,7 @@ func (x *StartFailure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartFailure.ProtoReflect.Descriptor instead.
 func (*StartFailure) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{44}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *StartFailure) GetNodeId() uint64 {
@@ -4883,7 +5046,7 @@ type Tags struct {
 
 func (x *Tags) Reset() {
 	*x = Tags{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[45]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4895,7 +5058,7 @@ func (x *Tags) String() string {
 func (*Tags) ProtoMessage() {}
 
 func (x *Tags) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[45]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4908,7 +5071,7 @@ func (x *Tags) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Tags.ProtoReflect.Descriptor instead.
 func (*Tags) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{45}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *Tags) GetLabels() map[string]string {
@@ -4945,7 +5108,7 @@ type RestartMark struct {
 
 func (x *RestartMark) Reset() {
 	*x = RestartMark{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[46]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4957,7 +5120,7 @@ func (x *RestartMark) String() string {
 func (*RestartMark) ProtoMessage() {}
 
 func (x *RestartMark) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[46]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4970,7 +5133,7 @@ func (x *RestartMark) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestartMark.ProtoReflect.Descriptor instead.
 func (*RestartMark) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{46}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *RestartMark) GetIncarnation() uint64 {
@@ -5014,14 +5177,16 @@ type VMDisk struct {
 	Missing string `protobuf:"bytes,7,opt,name=missing,proto3" json:"missing,omitempty"`
 	// VMDisk.uid of the disk that this one replaces because of on_host_loss. The host that
 	// was lost deletes it when it returns, once the new disk is made.
-	Replaces      string `protobuf:"bytes,8,opt,name=replaces,proto3" json:"replaces,omitempty"`
+	Replaces string `protobuf:"bytes,8,opt,name=replaces,proto3" json:"replaces,omitempty"`
+	// A directory of microvm.nix on the host, which the disk is a copy of when it is made.
+	TakeOver      string `protobuf:"bytes,300,opt,name=take_over,json=takeOver,proto3" json:"take_over,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *VMDisk) Reset() {
 	*x = VMDisk{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[47]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5033,7 +5198,7 @@ func (x *VMDisk) String() string {
 func (*VMDisk) ProtoMessage() {}
 
 func (x *VMDisk) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[47]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5046,7 +5211,7 @@ func (x *VMDisk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VMDisk.ProtoReflect.Descriptor instead.
 func (*VMDisk) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{47}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *VMDisk) GetName() string {
@@ -5105,6 +5270,13 @@ func (x *VMDisk) GetReplaces() string {
 	return ""
 }
 
+func (x *VMDisk) GetTakeOver() string {
+	if x != nil {
+		return x.TakeOver
+	}
+	return ""
+}
+
 // Migration is a move of a VM to another host.
 type Migration struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -5147,7 +5319,7 @@ type Migration struct {
 
 func (x *Migration) Reset() {
 	*x = Migration{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[48]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5159,7 +5331,7 @@ func (x *Migration) String() string {
 func (*Migration) ProtoMessage() {}
 
 func (x *Migration) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[48]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5172,7 +5344,7 @@ func (x *Migration) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Migration.ProtoReflect.Descriptor instead.
 func (*Migration) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{48}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *Migration) GetId() uint64 {
@@ -5315,7 +5487,7 @@ type MigrationProgress struct {
 
 func (x *MigrationProgress) Reset() {
 	*x = MigrationProgress{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[49]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5327,7 +5499,7 @@ func (x *MigrationProgress) String() string {
 func (*MigrationProgress) ProtoMessage() {}
 
 func (x *MigrationProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[49]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5340,7 +5512,7 @@ func (x *MigrationProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MigrationProgress.ProtoReflect.Descriptor instead.
 func (*MigrationProgress) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{49}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *MigrationProgress) GetSentBytes() uint64 {
@@ -5381,7 +5553,7 @@ type Verdict struct {
 
 func (x *Verdict) Reset() {
 	*x = Verdict{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[50]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5393,7 +5565,7 @@ func (x *Verdict) String() string {
 func (*Verdict) ProtoMessage() {}
 
 func (x *Verdict) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[50]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5406,7 +5578,7 @@ func (x *Verdict) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Verdict.ProtoReflect.Descriptor instead.
 func (*Verdict) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{50}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *Verdict) GetNodeId() uint64 {
@@ -5465,7 +5637,7 @@ type Explanation struct {
 
 func (x *Explanation) Reset() {
 	*x = Explanation{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[51]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5477,7 +5649,7 @@ func (x *Explanation) String() string {
 func (*Explanation) ProtoMessage() {}
 
 func (x *Explanation) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[51]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5490,7 +5662,7 @@ func (x *Explanation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Explanation.ProtoReflect.Descriptor instead.
 func (*Explanation) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{51}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *Explanation) GetVm() *VM {
@@ -5623,12 +5795,30 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\x06source\":\n" +
 	"\x06Kernel\x12\x18\n" +
 	"\apackage\x18\x01 \x01(\tR\apackage\x12\x16\n" +
-	"\x06params\x18\x02 \x03(\tR\x06params\"u\n" +
+	"\x06params\x18\x02 \x03(\tR\x06params\"\x81\x02\n" +
 	"\x05Flake\x12\x12\n" +
 	"\x03ref\x18\x01 \x01(\tH\x00R\x03ref\x122\n" +
-	"\x06packed\x18\x02 \x01(\v2\x18.blixard.log.v1.ArtifactH\x00R\x06packed\x12\x1c\n" +
-	"\tattribute\x18\x03 \x01(\tR\tattributeB\x06\n" +
-	"\x04from\"\x98\n" +
+	"\x06packed\x18\x02 \x01(\v2\x18.blixard.log.v1.ArtifactH\x00R\x06packed\x124\n" +
+	"\aclosure\x18\x04 \x01(\v2\x18.blixard.log.v1.ArtifactH\x00R\aclosure\x12\x1c\n" +
+	"\tattribute\x18\x03 \x01(\tR\tattribute\x12\x1d\n" +
+	"\n" +
+	"store_path\x18\x05 \x01(\tR\tstorePath\x125\n" +
+	"\x06config\x18\x06 \x01(\v2\x1d.blixard.log.v1.MicrovmConfigR\x06configB\x06\n" +
+	"\x04from\"\xb7\x02\n" +
+	"\rMicrovmConfig\x12:\n" +
+	"\n" +
+	"hypervisor\x18\x01 \x01(\x0e2\x1a.blixard.log.v1.HypervisorR\n" +
+	"hypervisor\x12\x14\n" +
+	"\x05vcpus\x18\x02 \x01(\rR\x05vcpus\x12\x1d\n" +
+	"\n" +
+	"memory_mib\x18\x03 \x01(\x04R\tmemoryMib\x12\x19\n" +
+	"\bdisk_mib\x18\x04 \x01(\x04R\adiskMib\x12\x1d\n" +
+	"\n" +
+	"host_paths\x18\x05 \x03(\tR\thostPaths\x12'\n" +
+	"\x0fhost_interfaces\x18\x06 \x03(\tR\x0ehostInterfaces\x12\x1f\n" +
+	"\vpci_devices\x18\a \x03(\tR\n" +
+	"pciDevices\x121\n" +
+	"\x05ports\x18\b \x03(\v2\x1b.blixard.log.v1.PortForwardR\x05ports\"\x98\n" +
 	"\n" +
 	"\x06VMSpec\x12:\n" +
 	"\n" +
@@ -5752,7 +5942,7 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"flakeParts\x12\x18\n" +
 	"\amicrovm\x18\x03 \x01(\tR\amicrovm\x12\x18\n" +
 	"\amodules\x18\x04 \x01(\tR\amodules\x12,\n" +
-	"\x04lock\x18\x05 \x01(\v2\x18.blixard.log.v1.ArtifactR\x04lock\"\xe6\x01\n" +
+	"\x04lock\x18\x05 \x01(\v2\x18.blixard.log.v1.ArtifactR\x04lock\"\xa3\x02\n" +
 	"\x06Runner\x12\x1d\n" +
 	"\n" +
 	"store_path\x18\x01 \x01(\tR\tstorePath\x12#\n" +
@@ -5763,7 +5953,10 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\x06locked\x18\x04 \x01(\tR\x06locked\x12\x14\n" +
 	"\x05nodes\x18\x05 \x03(\x04R\x05nodes\x12\x18\n" +
 	"\amovable\x18\x06 \x01(\bR\amovable\x12\x14\n" +
-	"\x05stays\x18\a \x01(\tR\x05stays\"\xb4\x02\n" +
+	"\x05stays\x18\a \x01(\tR\x05stays\x12\x1a\n" +
+	"\bpackages\x18\b \x01(\tR\bpackages\x12\x1f\n" +
+	"\vshares_host\x18\t \x01(\bR\n" +
+	"sharesHost\"\xb4\x02\n" +
 	"\n" +
 	"Generation\x12'\n" +
 	"\x0fspec_generation\x18\x01 \x01(\rR\x0especGeneration\x12*\n" +
@@ -5898,7 +6091,7 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\vRestartMark\x12 \n" +
 	"\vincarnation\x18\x01 \x01(\x04R\vincarnation\x12\x18\n" +
 	"\aattempt\x18\x02 \x01(\rR\aattempt\x12\x1a\n" +
-	"\brevision\x18\x03 \x01(\x04R\brevision\"\xe1\x01\n" +
+	"\brevision\x18\x03 \x01(\x04R\brevision\"\xff\x01\n" +
 	"\x06VMDisk\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\tR\x03uid\x12\x17\n" +
@@ -5908,7 +6101,8 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\n" +
 	"written_by\x18\x06 \x01(\v2\x1b.blixard.log.v1.IncarnationR\twrittenBy\x12\x18\n" +
 	"\amissing\x18\a \x01(\tR\amissing\x12\x1a\n" +
-	"\breplaces\x18\b \x01(\tR\breplaces\"\x87\x05\n" +
+	"\breplaces\x18\b \x01(\tR\breplaces\x12\x1c\n" +
+	"\ttake_over\x18\xac\x02 \x01(\tR\btakeOver\"\x87\x05\n" +
 	"\tMigration\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x124\n" +
 	"\x05state\x18\x02 \x01(\x0e2\x1e.blixard.log.v1.MigrationStateR\x05state\x12\x18\n" +
@@ -6050,7 +6244,7 @@ func file_blixard_log_v1_vm_proto_rawDescGZIP() []byte {
 }
 
 var file_blixard_log_v1_vm_proto_enumTypes = make([]protoimpl.EnumInfo, 11)
-var file_blixard_log_v1_vm_proto_msgTypes = make([]protoimpl.MessageInfo, 59)
+var file_blixard_log_v1_vm_proto_msgTypes = make([]protoimpl.MessageInfo, 60)
 var file_blixard_log_v1_vm_proto_goTypes = []any{
 	(Hypervisor)(0),               // 0: blixard.log.v1.Hypervisor
 	(Capability)(0),               // 1: blixard.log.v1.Capability
@@ -6080,60 +6274,61 @@ var file_blixard_log_v1_vm_proto_goTypes = []any{
 	(*NixosModule)(nil),           // 25: blixard.log.v1.NixosModule
 	(*Kernel)(nil),                // 26: blixard.log.v1.Kernel
 	(*Flake)(nil),                 // 27: blixard.log.v1.Flake
-	(*VMSpec)(nil),                // 28: blixard.log.v1.VMSpec
-	(*DeviceRequest)(nil),         // 29: blixard.log.v1.DeviceRequest
-	(*Device)(nil),                // 30: blixard.log.v1.Device
-	(*VolumeMount)(nil),           // 31: blixard.log.v1.VolumeMount
-	(*VolumeHold)(nil),            // 32: blixard.log.v1.VolumeHold
-	(*Health)(nil),                // 33: blixard.log.v1.Health
-	(*ProcessProbe)(nil),          // 34: blixard.log.v1.ProcessProbe
-	(*AgentProbe)(nil),            // 35: blixard.log.v1.AgentProbe
-	(*TCPProbe)(nil),              // 36: blixard.log.v1.TCPProbe
-	(*HTTPProbe)(nil),             // 37: blixard.log.v1.HTTPProbe
-	(*Interface)(nil),             // 38: blixard.log.v1.Interface
-	(*Bandwidth)(nil),             // 39: blixard.log.v1.Bandwidth
-	(*DiskLimit)(nil),             // 40: blixard.log.v1.DiskLimit
-	(*UserInterface)(nil),         // 41: blixard.log.v1.UserInterface
-	(*PortForward)(nil),           // 42: blixard.log.v1.PortForward
-	(*HostPort)(nil),              // 43: blixard.log.v1.HostPort
-	(*Attachment)(nil),            // 44: blixard.log.v1.Attachment
-	(*Pins)(nil),                  // 45: blixard.log.v1.Pins
-	(*Runner)(nil),                // 46: blixard.log.v1.Runner
-	(*Generation)(nil),            // 47: blixard.log.v1.Generation
-	(*RestoreFrom)(nil),           // 48: blixard.log.v1.RestoreFrom
-	(*Incarnation)(nil),           // 49: blixard.log.v1.Incarnation
-	(*Placement)(nil),             // 50: blixard.log.v1.Placement
-	(*VMStatus)(nil),              // 51: blixard.log.v1.VMStatus
-	(*Failure)(nil),               // 52: blixard.log.v1.Failure
-	(*VM)(nil),                    // 53: blixard.log.v1.VM
-	(*HostLoss)(nil),              // 54: blixard.log.v1.HostLoss
-	(*StartFailure)(nil),          // 55: blixard.log.v1.StartFailure
-	(*Tags)(nil),                  // 56: blixard.log.v1.Tags
-	(*RestartMark)(nil),           // 57: blixard.log.v1.RestartMark
-	(*VMDisk)(nil),                // 58: blixard.log.v1.VMDisk
-	(*Migration)(nil),             // 59: blixard.log.v1.Migration
-	(*MigrationProgress)(nil),     // 60: blixard.log.v1.MigrationProgress
-	(*Verdict)(nil),               // 61: blixard.log.v1.Verdict
-	(*Explanation)(nil),           // 62: blixard.log.v1.Explanation
-	nil,                           // 63: blixard.log.v1.Program.EnvEntry
-	nil,                           // 64: blixard.log.v1.ContainerImage.EnvEntry
-	nil,                           // 65: blixard.log.v1.Process.EnvEntry
-	nil,                           // 66: blixard.log.v1.VMSpec.LabelsEntry
-	nil,                           // 67: blixard.log.v1.VMSpec.RequireEntry
-	nil,                           // 68: blixard.log.v1.Tags.LabelsEntry
-	nil,                           // 69: blixard.log.v1.Tags.AnnotationsEntry
-	(*timestamppb.Timestamp)(nil), // 70: google.protobuf.Timestamp
+	(*MicrovmConfig)(nil),         // 28: blixard.log.v1.MicrovmConfig
+	(*VMSpec)(nil),                // 29: blixard.log.v1.VMSpec
+	(*DeviceRequest)(nil),         // 30: blixard.log.v1.DeviceRequest
+	(*Device)(nil),                // 31: blixard.log.v1.Device
+	(*VolumeMount)(nil),           // 32: blixard.log.v1.VolumeMount
+	(*VolumeHold)(nil),            // 33: blixard.log.v1.VolumeHold
+	(*Health)(nil),                // 34: blixard.log.v1.Health
+	(*ProcessProbe)(nil),          // 35: blixard.log.v1.ProcessProbe
+	(*AgentProbe)(nil),            // 36: blixard.log.v1.AgentProbe
+	(*TCPProbe)(nil),              // 37: blixard.log.v1.TCPProbe
+	(*HTTPProbe)(nil),             // 38: blixard.log.v1.HTTPProbe
+	(*Interface)(nil),             // 39: blixard.log.v1.Interface
+	(*Bandwidth)(nil),             // 40: blixard.log.v1.Bandwidth
+	(*DiskLimit)(nil),             // 41: blixard.log.v1.DiskLimit
+	(*UserInterface)(nil),         // 42: blixard.log.v1.UserInterface
+	(*PortForward)(nil),           // 43: blixard.log.v1.PortForward
+	(*HostPort)(nil),              // 44: blixard.log.v1.HostPort
+	(*Attachment)(nil),            // 45: blixard.log.v1.Attachment
+	(*Pins)(nil),                  // 46: blixard.log.v1.Pins
+	(*Runner)(nil),                // 47: blixard.log.v1.Runner
+	(*Generation)(nil),            // 48: blixard.log.v1.Generation
+	(*RestoreFrom)(nil),           // 49: blixard.log.v1.RestoreFrom
+	(*Incarnation)(nil),           // 50: blixard.log.v1.Incarnation
+	(*Placement)(nil),             // 51: blixard.log.v1.Placement
+	(*VMStatus)(nil),              // 52: blixard.log.v1.VMStatus
+	(*Failure)(nil),               // 53: blixard.log.v1.Failure
+	(*VM)(nil),                    // 54: blixard.log.v1.VM
+	(*HostLoss)(nil),              // 55: blixard.log.v1.HostLoss
+	(*StartFailure)(nil),          // 56: blixard.log.v1.StartFailure
+	(*Tags)(nil),                  // 57: blixard.log.v1.Tags
+	(*RestartMark)(nil),           // 58: blixard.log.v1.RestartMark
+	(*VMDisk)(nil),                // 59: blixard.log.v1.VMDisk
+	(*Migration)(nil),             // 60: blixard.log.v1.Migration
+	(*MigrationProgress)(nil),     // 61: blixard.log.v1.MigrationProgress
+	(*Verdict)(nil),               // 62: blixard.log.v1.Verdict
+	(*Explanation)(nil),           // 63: blixard.log.v1.Explanation
+	nil,                           // 64: blixard.log.v1.Program.EnvEntry
+	nil,                           // 65: blixard.log.v1.ContainerImage.EnvEntry
+	nil,                           // 66: blixard.log.v1.Process.EnvEntry
+	nil,                           // 67: blixard.log.v1.VMSpec.LabelsEntry
+	nil,                           // 68: blixard.log.v1.VMSpec.RequireEntry
+	nil,                           // 69: blixard.log.v1.Tags.LabelsEntry
+	nil,                           // 70: blixard.log.v1.Tags.AnnotationsEntry
+	(*timestamppb.Timestamp)(nil), // 71: google.protobuf.Timestamp
 }
 var file_blixard_log_v1_vm_proto_depIdxs = []int32{
 	11, // 0: blixard.log.v1.Image.kernel:type_name -> blixard.log.v1.Artifact
 	11, // 1: blixard.log.v1.Image.initrd:type_name -> blixard.log.v1.Artifact
 	15, // 2: blixard.log.v1.Image.disks:type_name -> blixard.log.v1.Disk
 	13, // 3: blixard.log.v1.Image.program:type_name -> blixard.log.v1.Program
-	63, // 4: blixard.log.v1.Program.env:type_name -> blixard.log.v1.Program.EnvEntry
-	64, // 5: blixard.log.v1.ContainerImage.env:type_name -> blixard.log.v1.ContainerImage.EnvEntry
+	64, // 4: blixard.log.v1.Program.env:type_name -> blixard.log.v1.Program.EnvEntry
+	65, // 5: blixard.log.v1.ContainerImage.env:type_name -> blixard.log.v1.ContainerImage.EnvEntry
 	11, // 6: blixard.log.v1.Disk.source:type_name -> blixard.log.v1.Artifact
-	40, // 7: blixard.log.v1.Disk.limit:type_name -> blixard.log.v1.DiskLimit
-	65, // 8: blixard.log.v1.Process.env:type_name -> blixard.log.v1.Process.EnvEntry
+	41, // 7: blixard.log.v1.Disk.limit:type_name -> blixard.log.v1.DiskLimit
+	66, // 8: blixard.log.v1.Process.env:type_name -> blixard.log.v1.Process.EnvEntry
 	18, // 9: blixard.log.v1.Nixos.networks:type_name -> blixard.log.v1.Network
 	21, // 10: blixard.log.v1.Nixos.volumes:type_name -> blixard.log.v1.Volume
 	24, // 11: blixard.log.v1.Nixos.shares:type_name -> blixard.log.v1.Share
@@ -6145,84 +6340,88 @@ var file_blixard_log_v1_vm_proto_depIdxs = []int32{
 	23, // 17: blixard.log.v1.Volume.data:type_name -> blixard.log.v1.DataVolume
 	11, // 18: blixard.log.v1.NixosModule.file:type_name -> blixard.log.v1.Artifact
 	11, // 19: blixard.log.v1.Flake.packed:type_name -> blixard.log.v1.Artifact
-	0,  // 20: blixard.log.v1.VMSpec.hypervisor:type_name -> blixard.log.v1.Hypervisor
-	12, // 21: blixard.log.v1.VMSpec.image:type_name -> blixard.log.v1.Image
-	16, // 22: blixard.log.v1.VMSpec.process:type_name -> blixard.log.v1.Process
-	17, // 23: blixard.log.v1.VMSpec.nixos:type_name -> blixard.log.v1.Nixos
-	27, // 24: blixard.log.v1.VMSpec.flake:type_name -> blixard.log.v1.Flake
-	14, // 25: blixard.log.v1.VMSpec.container:type_name -> blixard.log.v1.ContainerImage
-	3,  // 26: blixard.log.v1.VMSpec.restart:type_name -> blixard.log.v1.RestartPolicy
-	4,  // 27: blixard.log.v1.VMSpec.on_host_loss:type_name -> blixard.log.v1.OnHostLoss
-	66, // 28: blixard.log.v1.VMSpec.labels:type_name -> blixard.log.v1.VMSpec.LabelsEntry
-	67, // 29: blixard.log.v1.VMSpec.require:type_name -> blixard.log.v1.VMSpec.RequireEntry
-	5,  // 30: blixard.log.v1.VMSpec.on_update:type_name -> blixard.log.v1.OnUpdate
-	33, // 31: blixard.log.v1.VMSpec.health:type_name -> blixard.log.v1.Health
-	38, // 32: blixard.log.v1.VMSpec.networks:type_name -> blixard.log.v1.Interface
-	29, // 33: blixard.log.v1.VMSpec.devices:type_name -> blixard.log.v1.DeviceRequest
-	31, // 34: blixard.log.v1.VMSpec.volumes:type_name -> blixard.log.v1.VolumeMount
-	2,  // 35: blixard.log.v1.VMSpec.machine:type_name -> blixard.log.v1.Machine
-	24, // 36: blixard.log.v1.VMSpec.shares:type_name -> blixard.log.v1.Share
-	40, // 37: blixard.log.v1.VolumeMount.limit:type_name -> blixard.log.v1.DiskLimit
-	34, // 38: blixard.log.v1.Health.process:type_name -> blixard.log.v1.ProcessProbe
-	35, // 39: blixard.log.v1.Health.agent:type_name -> blixard.log.v1.AgentProbe
-	36, // 40: blixard.log.v1.Health.tcp:type_name -> blixard.log.v1.TCPProbe
-	37, // 41: blixard.log.v1.Health.http:type_name -> blixard.log.v1.HTTPProbe
-	41, // 42: blixard.log.v1.Interface.user:type_name -> blixard.log.v1.UserInterface
-	42, // 43: blixard.log.v1.Interface.ports:type_name -> blixard.log.v1.PortForward
-	39, // 44: blixard.log.v1.Interface.receive:type_name -> blixard.log.v1.Bandwidth
-	39, // 45: blixard.log.v1.Interface.send:type_name -> blixard.log.v1.Bandwidth
-	9,  // 46: blixard.log.v1.PortForward.protocol:type_name -> blixard.log.v1.Protocol
-	9,  // 47: blixard.log.v1.HostPort.protocol:type_name -> blixard.log.v1.Protocol
-	11, // 48: blixard.log.v1.Pins.lock:type_name -> blixard.log.v1.Artifact
-	0,  // 49: blixard.log.v1.Runner.hypervisor:type_name -> blixard.log.v1.Hypervisor
-	28, // 50: blixard.log.v1.Generation.spec:type_name -> blixard.log.v1.VMSpec
-	45, // 51: blixard.log.v1.Generation.pins:type_name -> blixard.log.v1.Pins
-	46, // 52: blixard.log.v1.Generation.runner:type_name -> blixard.log.v1.Runner
-	70, // 53: blixard.log.v1.Generation.create_time:type_name -> google.protobuf.Timestamp
-	28, // 54: blixard.log.v1.Generation.written_spec:type_name -> blixard.log.v1.VMSpec
-	49, // 55: blixard.log.v1.Placement.incarnation:type_name -> blixard.log.v1.Incarnation
-	6,  // 56: blixard.log.v1.Placement.lease:type_name -> blixard.log.v1.LeaseClass
-	6,  // 57: blixard.log.v1.Placement.target_lease:type_name -> blixard.log.v1.LeaseClass
-	0,  // 58: blixard.log.v1.Placement.hypervisor:type_name -> blixard.log.v1.Hypervisor
-	43, // 59: blixard.log.v1.Placement.ports:type_name -> blixard.log.v1.HostPort
-	30, // 60: blixard.log.v1.Placement.devices:type_name -> blixard.log.v1.Device
-	7,  // 61: blixard.log.v1.VMStatus.phase:type_name -> blixard.log.v1.Phase
-	70, // 62: blixard.log.v1.VMStatus.change_time:type_name -> google.protobuf.Timestamp
-	8,  // 63: blixard.log.v1.VMStatus.health:type_name -> blixard.log.v1.HealthState
-	52, // 64: blixard.log.v1.VMStatus.last_failure:type_name -> blixard.log.v1.Failure
-	70, // 65: blixard.log.v1.Failure.time:type_name -> google.protobuf.Timestamp
-	28, // 66: blixard.log.v1.VM.spec:type_name -> blixard.log.v1.VMSpec
-	50, // 67: blixard.log.v1.VM.placement:type_name -> blixard.log.v1.Placement
-	51, // 68: blixard.log.v1.VM.status:type_name -> blixard.log.v1.VMStatus
-	70, // 69: blixard.log.v1.VM.create_time:type_name -> google.protobuf.Timestamp
-	45, // 70: blixard.log.v1.VM.pins:type_name -> blixard.log.v1.Pins
-	46, // 71: blixard.log.v1.VM.runner:type_name -> blixard.log.v1.Runner
-	44, // 72: blixard.log.v1.VM.attachments:type_name -> blixard.log.v1.Attachment
-	32, // 73: blixard.log.v1.VM.volumes:type_name -> blixard.log.v1.VolumeHold
-	48, // 74: blixard.log.v1.VM.restore:type_name -> blixard.log.v1.RestoreFrom
-	59, // 75: blixard.log.v1.VM.migration:type_name -> blixard.log.v1.Migration
-	58, // 76: blixard.log.v1.VM.disks:type_name -> blixard.log.v1.VMDisk
-	56, // 77: blixard.log.v1.VM.tags:type_name -> blixard.log.v1.Tags
-	28, // 78: blixard.log.v1.VM.written_spec:type_name -> blixard.log.v1.VMSpec
-	57, // 79: blixard.log.v1.VM.restart_mark:type_name -> blixard.log.v1.RestartMark
-	54, // 80: blixard.log.v1.VM.host_loss:type_name -> blixard.log.v1.HostLoss
-	55, // 81: blixard.log.v1.VM.start_failures:type_name -> blixard.log.v1.StartFailure
-	70, // 82: blixard.log.v1.HostLoss.time:type_name -> google.protobuf.Timestamp
-	68, // 83: blixard.log.v1.Tags.labels:type_name -> blixard.log.v1.Tags.LabelsEntry
-	69, // 84: blixard.log.v1.Tags.annotations:type_name -> blixard.log.v1.Tags.AnnotationsEntry
-	49, // 85: blixard.log.v1.VMDisk.written_by:type_name -> blixard.log.v1.Incarnation
-	10, // 86: blixard.log.v1.Migration.state:type_name -> blixard.log.v1.MigrationState
-	50, // 87: blixard.log.v1.Migration.other:type_name -> blixard.log.v1.Placement
-	60, // 88: blixard.log.v1.Migration.progress:type_name -> blixard.log.v1.MigrationProgress
-	70, // 89: blixard.log.v1.Migration.start_time:type_name -> google.protobuf.Timestamp
-	70, // 90: blixard.log.v1.Migration.end_time:type_name -> google.protobuf.Timestamp
-	53, // 91: blixard.log.v1.Explanation.vm:type_name -> blixard.log.v1.VM
-	61, // 92: blixard.log.v1.Explanation.verdicts:type_name -> blixard.log.v1.Verdict
-	93, // [93:93] is the sub-list for method output_type
-	93, // [93:93] is the sub-list for method input_type
-	93, // [93:93] is the sub-list for extension type_name
-	93, // [93:93] is the sub-list for extension extendee
-	0,  // [0:93] is the sub-list for field type_name
+	11, // 20: blixard.log.v1.Flake.closure:type_name -> blixard.log.v1.Artifact
+	28, // 21: blixard.log.v1.Flake.config:type_name -> blixard.log.v1.MicrovmConfig
+	0,  // 22: blixard.log.v1.MicrovmConfig.hypervisor:type_name -> blixard.log.v1.Hypervisor
+	43, // 23: blixard.log.v1.MicrovmConfig.ports:type_name -> blixard.log.v1.PortForward
+	0,  // 24: blixard.log.v1.VMSpec.hypervisor:type_name -> blixard.log.v1.Hypervisor
+	12, // 25: blixard.log.v1.VMSpec.image:type_name -> blixard.log.v1.Image
+	16, // 26: blixard.log.v1.VMSpec.process:type_name -> blixard.log.v1.Process
+	17, // 27: blixard.log.v1.VMSpec.nixos:type_name -> blixard.log.v1.Nixos
+	27, // 28: blixard.log.v1.VMSpec.flake:type_name -> blixard.log.v1.Flake
+	14, // 29: blixard.log.v1.VMSpec.container:type_name -> blixard.log.v1.ContainerImage
+	3,  // 30: blixard.log.v1.VMSpec.restart:type_name -> blixard.log.v1.RestartPolicy
+	4,  // 31: blixard.log.v1.VMSpec.on_host_loss:type_name -> blixard.log.v1.OnHostLoss
+	67, // 32: blixard.log.v1.VMSpec.labels:type_name -> blixard.log.v1.VMSpec.LabelsEntry
+	68, // 33: blixard.log.v1.VMSpec.require:type_name -> blixard.log.v1.VMSpec.RequireEntry
+	5,  // 34: blixard.log.v1.VMSpec.on_update:type_name -> blixard.log.v1.OnUpdate
+	34, // 35: blixard.log.v1.VMSpec.health:type_name -> blixard.log.v1.Health
+	39, // 36: blixard.log.v1.VMSpec.networks:type_name -> blixard.log.v1.Interface
+	30, // 37: blixard.log.v1.VMSpec.devices:type_name -> blixard.log.v1.DeviceRequest
+	32, // 38: blixard.log.v1.VMSpec.volumes:type_name -> blixard.log.v1.VolumeMount
+	2,  // 39: blixard.log.v1.VMSpec.machine:type_name -> blixard.log.v1.Machine
+	24, // 40: blixard.log.v1.VMSpec.shares:type_name -> blixard.log.v1.Share
+	41, // 41: blixard.log.v1.VolumeMount.limit:type_name -> blixard.log.v1.DiskLimit
+	35, // 42: blixard.log.v1.Health.process:type_name -> blixard.log.v1.ProcessProbe
+	36, // 43: blixard.log.v1.Health.agent:type_name -> blixard.log.v1.AgentProbe
+	37, // 44: blixard.log.v1.Health.tcp:type_name -> blixard.log.v1.TCPProbe
+	38, // 45: blixard.log.v1.Health.http:type_name -> blixard.log.v1.HTTPProbe
+	42, // 46: blixard.log.v1.Interface.user:type_name -> blixard.log.v1.UserInterface
+	43, // 47: blixard.log.v1.Interface.ports:type_name -> blixard.log.v1.PortForward
+	40, // 48: blixard.log.v1.Interface.receive:type_name -> blixard.log.v1.Bandwidth
+	40, // 49: blixard.log.v1.Interface.send:type_name -> blixard.log.v1.Bandwidth
+	9,  // 50: blixard.log.v1.PortForward.protocol:type_name -> blixard.log.v1.Protocol
+	9,  // 51: blixard.log.v1.HostPort.protocol:type_name -> blixard.log.v1.Protocol
+	11, // 52: blixard.log.v1.Pins.lock:type_name -> blixard.log.v1.Artifact
+	0,  // 53: blixard.log.v1.Runner.hypervisor:type_name -> blixard.log.v1.Hypervisor
+	29, // 54: blixard.log.v1.Generation.spec:type_name -> blixard.log.v1.VMSpec
+	46, // 55: blixard.log.v1.Generation.pins:type_name -> blixard.log.v1.Pins
+	47, // 56: blixard.log.v1.Generation.runner:type_name -> blixard.log.v1.Runner
+	71, // 57: blixard.log.v1.Generation.create_time:type_name -> google.protobuf.Timestamp
+	29, // 58: blixard.log.v1.Generation.written_spec:type_name -> blixard.log.v1.VMSpec
+	50, // 59: blixard.log.v1.Placement.incarnation:type_name -> blixard.log.v1.Incarnation
+	6,  // 60: blixard.log.v1.Placement.lease:type_name -> blixard.log.v1.LeaseClass
+	6,  // 61: blixard.log.v1.Placement.target_lease:type_name -> blixard.log.v1.LeaseClass
+	0,  // 62: blixard.log.v1.Placement.hypervisor:type_name -> blixard.log.v1.Hypervisor
+	44, // 63: blixard.log.v1.Placement.ports:type_name -> blixard.log.v1.HostPort
+	31, // 64: blixard.log.v1.Placement.devices:type_name -> blixard.log.v1.Device
+	7,  // 65: blixard.log.v1.VMStatus.phase:type_name -> blixard.log.v1.Phase
+	71, // 66: blixard.log.v1.VMStatus.change_time:type_name -> google.protobuf.Timestamp
+	8,  // 67: blixard.log.v1.VMStatus.health:type_name -> blixard.log.v1.HealthState
+	53, // 68: blixard.log.v1.VMStatus.last_failure:type_name -> blixard.log.v1.Failure
+	71, // 69: blixard.log.v1.Failure.time:type_name -> google.protobuf.Timestamp
+	29, // 70: blixard.log.v1.VM.spec:type_name -> blixard.log.v1.VMSpec
+	51, // 71: blixard.log.v1.VM.placement:type_name -> blixard.log.v1.Placement
+	52, // 72: blixard.log.v1.VM.status:type_name -> blixard.log.v1.VMStatus
+	71, // 73: blixard.log.v1.VM.create_time:type_name -> google.protobuf.Timestamp
+	46, // 74: blixard.log.v1.VM.pins:type_name -> blixard.log.v1.Pins
+	47, // 75: blixard.log.v1.VM.runner:type_name -> blixard.log.v1.Runner
+	45, // 76: blixard.log.v1.VM.attachments:type_name -> blixard.log.v1.Attachment
+	33, // 77: blixard.log.v1.VM.volumes:type_name -> blixard.log.v1.VolumeHold
+	49, // 78: blixard.log.v1.VM.restore:type_name -> blixard.log.v1.RestoreFrom
+	60, // 79: blixard.log.v1.VM.migration:type_name -> blixard.log.v1.Migration
+	59, // 80: blixard.log.v1.VM.disks:type_name -> blixard.log.v1.VMDisk
+	57, // 81: blixard.log.v1.VM.tags:type_name -> blixard.log.v1.Tags
+	29, // 82: blixard.log.v1.VM.written_spec:type_name -> blixard.log.v1.VMSpec
+	58, // 83: blixard.log.v1.VM.restart_mark:type_name -> blixard.log.v1.RestartMark
+	55, // 84: blixard.log.v1.VM.host_loss:type_name -> blixard.log.v1.HostLoss
+	56, // 85: blixard.log.v1.VM.start_failures:type_name -> blixard.log.v1.StartFailure
+	71, // 86: blixard.log.v1.HostLoss.time:type_name -> google.protobuf.Timestamp
+	69, // 87: blixard.log.v1.Tags.labels:type_name -> blixard.log.v1.Tags.LabelsEntry
+	70, // 88: blixard.log.v1.Tags.annotations:type_name -> blixard.log.v1.Tags.AnnotationsEntry
+	50, // 89: blixard.log.v1.VMDisk.written_by:type_name -> blixard.log.v1.Incarnation
+	10, // 90: blixard.log.v1.Migration.state:type_name -> blixard.log.v1.MigrationState
+	51, // 91: blixard.log.v1.Migration.other:type_name -> blixard.log.v1.Placement
+	61, // 92: blixard.log.v1.Migration.progress:type_name -> blixard.log.v1.MigrationProgress
+	71, // 93: blixard.log.v1.Migration.start_time:type_name -> google.protobuf.Timestamp
+	71, // 94: blixard.log.v1.Migration.end_time:type_name -> google.protobuf.Timestamp
+	54, // 95: blixard.log.v1.Explanation.vm:type_name -> blixard.log.v1.VM
+	62, // 96: blixard.log.v1.Explanation.verdicts:type_name -> blixard.log.v1.Verdict
+	97, // [97:97] is the sub-list for method output_type
+	97, // [97:97] is the sub-list for method input_type
+	97, // [97:97] is the sub-list for extension type_name
+	97, // [97:97] is the sub-list for extension extendee
+	0,  // [0:97] is the sub-list for field type_name
 }
 
 func init() { file_blixard_log_v1_vm_proto_init() }
@@ -6246,21 +6445,22 @@ func file_blixard_log_v1_vm_proto_init() {
 	file_blixard_log_v1_vm_proto_msgTypes[16].OneofWrappers = []any{
 		(*Flake_Ref)(nil),
 		(*Flake_Packed)(nil),
+		(*Flake_Closure)(nil),
 	}
-	file_blixard_log_v1_vm_proto_msgTypes[17].OneofWrappers = []any{
+	file_blixard_log_v1_vm_proto_msgTypes[18].OneofWrappers = []any{
 		(*VMSpec_Image)(nil),
 		(*VMSpec_Process)(nil),
 		(*VMSpec_Nixos)(nil),
 		(*VMSpec_Flake)(nil),
 		(*VMSpec_Container)(nil),
 	}
-	file_blixard_log_v1_vm_proto_msgTypes[22].OneofWrappers = []any{
+	file_blixard_log_v1_vm_proto_msgTypes[23].OneofWrappers = []any{
 		(*Health_Process)(nil),
 		(*Health_Agent)(nil),
 		(*Health_Tcp)(nil),
 		(*Health_Http)(nil),
 	}
-	file_blixard_log_v1_vm_proto_msgTypes[27].OneofWrappers = []any{
+	file_blixard_log_v1_vm_proto_msgTypes[28].OneofWrappers = []any{
 		(*Interface_User)(nil),
 		(*Interface_Network)(nil),
 	}
@@ -6270,7 +6470,7 @@ func file_blixard_log_v1_vm_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_log_v1_vm_proto_rawDesc), len(file_blixard_log_v1_vm_proto_rawDesc)),
 			NumEnums:      11,
-			NumMessages:   59,
+			NumMessages:   60,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

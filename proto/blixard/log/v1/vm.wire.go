@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_vm_proto_rawDesc)-13727) + uint(13727-len(file_blixard_log_v1_vm_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_vm_proto_rawDesc)-14273) + uint(14273-len(file_blixard_log_v1_vm_proto_rawDesc))
 
 func (x *Artifact) sizeWire() (n int) {
 	if x == nil {
@@ -781,11 +781,19 @@ func (x *Flake) sizeWire() (n int) {
 	if len(x.Attribute) > 0 {
 		n += 1 + protowire.SizeBytes(len(x.Attribute))
 	}
+	if len(x.StorePath) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.StorePath))
+	}
+	if x.Config != nil {
+		n += 1 + protowire.SizeBytes(x.Config.sizeWire())
+	}
 	switch o := x.From.(type) {
 	case *Flake_Ref:
 		n += 1 + protowire.SizeBytes(len(o.Ref))
 	case *Flake_Packed:
 		n += 1 + protowire.SizeBytes(o.Packed.sizeWire())
+	case *Flake_Closure:
+		n += 1 + protowire.SizeBytes(o.Closure.sizeWire())
 	}
 	return n + len(x.unknownFields)
 }
@@ -807,10 +815,105 @@ func (x *Flake) writeWire(b []byte, i int) int {
 			i = putVarint(b, i, uint64(end-i))
 		}
 		i = putVarint(b, i, 18)
+	case *Flake_Closure:
+		{
+			end := i
+			i = o.Closure.writeWire(b, i)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 34)
+	}
+	if x.Config != nil {
+		{
+			end := i
+			i = x.Config.writeWire(b, i)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 50)
+	}
+	if len(x.StorePath) > 0 {
+		i = putString(b, i, x.StorePath)
+		i = putVarint(b, i, 42)
 	}
 	if len(x.Attribute) > 0 {
 		i = putString(b, i, x.Attribute)
 		i = putVarint(b, i, 26)
+	}
+	return i
+}
+
+func (x *MicrovmConfig) sizeWire() (n int) {
+	if x == nil {
+		return 0
+	}
+	if x.Hypervisor != 0 {
+		n += 1 + protowire.SizeVarint(uint64(x.Hypervisor))
+	}
+	if x.Vcpus != 0 {
+		n += 1 + protowire.SizeVarint(uint64(x.Vcpus))
+	}
+	if x.MemoryMib != 0 {
+		n += 1 + protowire.SizeVarint(uint64(x.MemoryMib))
+	}
+	if x.DiskMib != 0 {
+		n += 1 + protowire.SizeVarint(uint64(x.DiskMib))
+	}
+	for _, v := range x.HostPaths {
+		n += 1 + protowire.SizeBytes(len(v))
+	}
+	for _, v := range x.HostInterfaces {
+		n += 1 + protowire.SizeBytes(len(v))
+	}
+	for _, v := range x.PciDevices {
+		n += 1 + protowire.SizeBytes(len(v))
+	}
+	for _, v := range x.Ports {
+		n += 1 + protowire.SizeBytes(v.sizeWire())
+	}
+	return n + len(x.unknownFields)
+}
+
+// writeWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *MicrovmConfig) writeWire(b []byte, i int) int {
+	if x == nil {
+		return i
+	}
+	i = putBytes(b, i, x.unknownFields)
+	for k := len(x.Ports) - 1; k >= 0; k-- {
+		{
+			end := i
+			i = x.Ports[k].writeWire(b, i)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 66)
+	}
+	for k := len(x.PciDevices) - 1; k >= 0; k-- {
+		i = putString(b, i, x.PciDevices[k])
+		i = putVarint(b, i, 58)
+	}
+	for k := len(x.HostInterfaces) - 1; k >= 0; k-- {
+		i = putString(b, i, x.HostInterfaces[k])
+		i = putVarint(b, i, 50)
+	}
+	for k := len(x.HostPaths) - 1; k >= 0; k-- {
+		i = putString(b, i, x.HostPaths[k])
+		i = putVarint(b, i, 42)
+	}
+	if x.DiskMib != 0 {
+		i = putVarint(b, i, uint64(x.DiskMib))
+		i = putVarint(b, i, 32)
+	}
+	if x.MemoryMib != 0 {
+		i = putVarint(b, i, uint64(x.MemoryMib))
+		i = putVarint(b, i, 24)
+	}
+	if x.Vcpus != 0 {
+		i = putVarint(b, i, uint64(x.Vcpus))
+		i = putVarint(b, i, 16)
+	}
+	if x.Hypervisor != 0 {
+		i = putVarint(b, i, uint64(x.Hypervisor))
+		i = putVarint(b, i, 8)
 	}
 	return i
 }
@@ -1787,6 +1890,12 @@ func (x *Runner) sizeWire() (n int) {
 	if len(x.Stays) > 0 {
 		n += 1 + protowire.SizeBytes(len(x.Stays))
 	}
+	if len(x.Packages) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.Packages))
+	}
+	if x.SharesHost {
+		n += 1 + 1
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -1796,6 +1905,14 @@ func (x *Runner) writeWire(b []byte, i int) int {
 		return i
 	}
 	i = putBytes(b, i, x.unknownFields)
+	if x.SharesHost {
+		i = putBool(b, i, x.SharesHost)
+		i = putVarint(b, i, 72)
+	}
+	if len(x.Packages) > 0 {
+		i = putString(b, i, x.Packages)
+		i = putVarint(b, i, 66)
+	}
 	if len(x.Stays) > 0 {
 		i = putString(b, i, x.Stays)
 		i = putVarint(b, i, 58)
@@ -2894,6 +3011,9 @@ func (x *VMDisk) sizeWire() (n int) {
 	if len(x.Replaces) > 0 {
 		n += 1 + protowire.SizeBytes(len(x.Replaces))
 	}
+	if len(x.TakeOver) > 0 {
+		n += 2 + protowire.SizeBytes(len(x.TakeOver))
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -2903,6 +3023,10 @@ func (x *VMDisk) writeWire(b []byte, i int) int {
 		return i
 	}
 	i = putBytes(b, i, x.unknownFields)
+	if len(x.TakeOver) > 0 {
+		i = putString(b, i, x.TakeOver)
+		i = putVarint(b, i, 2402)
+	}
 	if len(x.Replaces) > 0 {
 		i = putString(b, i, x.Replaces)
 		i = putVarint(b, i, 66)

@@ -996,7 +996,9 @@ type VolumeHeader struct {
 	// Of the file.
 	Bytes uint64 `protobuf:"varint,3,opt,name=bytes,proto3" json:"bytes,omitempty"`
 	// Of a snapshot's file: its path in the snapshot.
-	Name          string `protobuf:"bytes,4,opt,name=name,proto3" json:"name,omitempty"`
+	Name string `protobuf:"bytes,4,opt,name=name,proto3" json:"name,omitempty"`
+	// Of an entry of a VM's directory.
+	Attributes    *FileAttributes `protobuf:"bytes,300,opt,name=attributes,proto3" json:"attributes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1057,6 +1059,13 @@ func (x *VolumeHeader) GetName() string {
 		return x.Name
 	}
 	return ""
+}
+
+func (x *VolumeHeader) GetAttributes() *FileAttributes {
+	if x != nil {
+		return x.Attributes
+	}
+	return nil
 }
 
 type VolumeChunk struct {
@@ -1168,6 +1177,145 @@ func (x *VolumeEnd) GetSha256() []byte {
 	return nil
 }
 
+// FileAttributes describes a file, a directory or a symbolic link.
+type FileAttributes struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// With the type, as in stat(2).
+	Mode          uint32               `protobuf:"varint,1,opt,name=mode,proto3" json:"mode,omitempty"`
+	Uid           uint32               `protobuf:"varint,2,opt,name=uid,proto3" json:"uid,omitempty"`
+	Gid           uint32               `protobuf:"varint,3,opt,name=gid,proto3" json:"gid,omitempty"`
+	ModifiedNs    int64                `protobuf:"varint,4,opt,name=modified_ns,json=modifiedNs,proto3" json:"modified_ns,omitempty"`
+	LinkTarget    string               `protobuf:"bytes,5,opt,name=link_target,json=linkTarget,proto3" json:"link_target,omitempty"`
+	Extended      []*ExtendedAttribute `protobuf:"bytes,6,rep,name=extended,proto3" json:"extended,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FileAttributes) Reset() {
+	*x = FileAttributes{}
+	mi := &file_blixard_log_v1_volume_proto_msgTypes[12]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FileAttributes) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FileAttributes) ProtoMessage() {}
+
+func (x *FileAttributes) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_log_v1_volume_proto_msgTypes[12]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FileAttributes.ProtoReflect.Descriptor instead.
+func (*FileAttributes) Descriptor() ([]byte, []int) {
+	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{12}
+}
+
+func (x *FileAttributes) GetMode() uint32 {
+	if x != nil {
+		return x.Mode
+	}
+	return 0
+}
+
+func (x *FileAttributes) GetUid() uint32 {
+	if x != nil {
+		return x.Uid
+	}
+	return 0
+}
+
+func (x *FileAttributes) GetGid() uint32 {
+	if x != nil {
+		return x.Gid
+	}
+	return 0
+}
+
+func (x *FileAttributes) GetModifiedNs() int64 {
+	if x != nil {
+		return x.ModifiedNs
+	}
+	return 0
+}
+
+func (x *FileAttributes) GetLinkTarget() string {
+	if x != nil {
+		return x.LinkTarget
+	}
+	return ""
+}
+
+func (x *FileAttributes) GetExtended() []*ExtendedAttribute {
+	if x != nil {
+		return x.Extended
+	}
+	return nil
+}
+
+// ExtendedAttribute is an extended attribute of a file, such as an ACL.
+type ExtendedAttribute struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Value         []byte                 `protobuf:"bytes,2,opt,name=value,proto3" json:"value,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ExtendedAttribute) Reset() {
+	*x = ExtendedAttribute{}
+	mi := &file_blixard_log_v1_volume_proto_msgTypes[13]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ExtendedAttribute) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ExtendedAttribute) ProtoMessage() {}
+
+func (x *ExtendedAttribute) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_log_v1_volume_proto_msgTypes[13]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ExtendedAttribute.ProtoReflect.Descriptor instead.
+func (*ExtendedAttribute) Descriptor() ([]byte, []int) {
+	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{13}
+}
+
+func (x *ExtendedAttribute) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *ExtendedAttribute) GetValue() []byte {
+	if x != nil {
+		return x.Value
+	}
+	return nil
+}
+
 var File_blixard_log_v1_volume_proto protoreflect.FileDescriptor
 
 const file_blixard_log_v1_volume_proto_rawDesc = "" +
@@ -1243,18 +1391,33 @@ const file_blixard_log_v1_volume_proto_rawDesc = "" +
 	"\x06header\x18\x01 \x01(\v2\x1c.blixard.log.v1.VolumeHeaderH\x00R\x06header\x123\n" +
 	"\x05chunk\x18\x02 \x01(\v2\x1b.blixard.log.v1.VolumeChunkH\x00R\x05chunk\x12-\n" +
 	"\x03end\x18\x03 \x01(\v2\x19.blixard.log.v1.VolumeEndH\x00R\x03endB\x06\n" +
-	"\x04part\"\x89\x01\n" +
+	"\x04part\"\xca\x01\n" +
 	"\fVolumeHeader\x124\n" +
 	"\x06format\x18\x01 \x01(\x0e2\x1c.blixard.log.v1.VolumeFormatR\x06format\x12\x19\n" +
 	"\bsize_mib\x18\x02 \x01(\x04R\asizeMib\x12\x14\n" +
 	"\x05bytes\x18\x03 \x01(\x04R\x05bytes\x12\x12\n" +
-	"\x04name\x18\x04 \x01(\tR\x04name\"9\n" +
+	"\x04name\x18\x04 \x01(\tR\x04name\x12?\n" +
+	"\n" +
+	"attributes\x18\xac\x02 \x01(\v2\x1e.blixard.log.v1.FileAttributesR\n" +
+	"attributes\"9\n" +
 	"\vVolumeChunk\x12\x16\n" +
 	"\x06offset\x18\x01 \x01(\x04R\x06offset\x12\x12\n" +
 	"\x04data\x18\x02 \x01(\fR\x04data\";\n" +
 	"\tVolumeEnd\x12\x16\n" +
 	"\x06chunks\x18\x01 \x01(\x04R\x06chunks\x12\x16\n" +
-	"\x06sha256\x18\x02 \x01(\fR\x06sha256*]\n" +
+	"\x06sha256\x18\x02 \x01(\fR\x06sha256\"\xc9\x01\n" +
+	"\x0eFileAttributes\x12\x12\n" +
+	"\x04mode\x18\x01 \x01(\rR\x04mode\x12\x10\n" +
+	"\x03uid\x18\x02 \x01(\rR\x03uid\x12\x10\n" +
+	"\x03gid\x18\x03 \x01(\rR\x03gid\x12\x1f\n" +
+	"\vmodified_ns\x18\x04 \x01(\x03R\n" +
+	"modifiedNs\x12\x1f\n" +
+	"\vlink_target\x18\x05 \x01(\tR\n" +
+	"linkTarget\x12=\n" +
+	"\bextended\x18\x06 \x03(\v2!.blixard.log.v1.ExtendedAttributeR\bextended\"=\n" +
+	"\x11ExtendedAttribute\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\fR\x05value*]\n" +
 	"\fVolumeFormat\x12\x1d\n" +
 	"\x19VOLUME_FORMAT_UNSPECIFIED\x10\x00\x12\x15\n" +
 	"\x11VOLUME_FORMAT_RAW\x10\x01\x12\x17\n" +
@@ -1281,7 +1444,7 @@ func file_blixard_log_v1_volume_proto_rawDescGZIP() []byte {
 }
 
 var file_blixard_log_v1_volume_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_blixard_log_v1_volume_proto_msgTypes = make([]protoimpl.MessageInfo, 12)
+var file_blixard_log_v1_volume_proto_msgTypes = make([]protoimpl.MessageInfo, 14)
 var file_blixard_log_v1_volume_proto_goTypes = []any{
 	(VolumeFormat)(0),             // 0: blixard.log.v1.VolumeFormat
 	(VolumePhase)(0),              // 1: blixard.log.v1.VolumePhase
@@ -1297,16 +1460,18 @@ var file_blixard_log_v1_volume_proto_goTypes = []any{
 	(*VolumeHeader)(nil),          // 11: blixard.log.v1.VolumeHeader
 	(*VolumeChunk)(nil),           // 12: blixard.log.v1.VolumeChunk
 	(*VolumeEnd)(nil),             // 13: blixard.log.v1.VolumeEnd
-	(*timestamppb.Timestamp)(nil), // 14: google.protobuf.Timestamp
-	(*Tags)(nil),                  // 15: blixard.log.v1.Tags
+	(*FileAttributes)(nil),        // 14: blixard.log.v1.FileAttributes
+	(*ExtendedAttribute)(nil),     // 15: blixard.log.v1.ExtendedAttribute
+	(*timestamppb.Timestamp)(nil), // 16: google.protobuf.Timestamp
+	(*Tags)(nil),                  // 17: blixard.log.v1.Tags
 }
 var file_blixard_log_v1_volume_proto_depIdxs = []int32{
 	0,  // 0: blixard.log.v1.VolumeSpec.format:type_name -> blixard.log.v1.VolumeFormat
 	2,  // 1: blixard.log.v1.ClusterVolume.spec:type_name -> blixard.log.v1.VolumeSpec
 	5,  // 2: blixard.log.v1.ClusterVolume.status:type_name -> blixard.log.v1.VolumeStatus
-	14, // 3: blixard.log.v1.ClusterVolume.create_time:type_name -> google.protobuf.Timestamp
+	16, // 3: blixard.log.v1.ClusterVolume.create_time:type_name -> google.protobuf.Timestamp
 	4,  // 4: blixard.log.v1.ClusterVolume.copies:type_name -> blixard.log.v1.VolumeCopy
-	15, // 5: blixard.log.v1.ClusterVolume.tags:type_name -> blixard.log.v1.Tags
+	17, // 5: blixard.log.v1.ClusterVolume.tags:type_name -> blixard.log.v1.Tags
 	1,  // 6: blixard.log.v1.VolumeStatus.phase:type_name -> blixard.log.v1.VolumePhase
 	0,  // 7: blixard.log.v1.VolumeReport.format:type_name -> blixard.log.v1.VolumeFormat
 	6,  // 8: blixard.log.v1.VolumeInventory.volumes:type_name -> blixard.log.v1.VolumeReport
@@ -1317,11 +1482,13 @@ var file_blixard_log_v1_volume_proto_depIdxs = []int32{
 	12, // 13: blixard.log.v1.VolumeData.chunk:type_name -> blixard.log.v1.VolumeChunk
 	13, // 14: blixard.log.v1.VolumeData.end:type_name -> blixard.log.v1.VolumeEnd
 	0,  // 15: blixard.log.v1.VolumeHeader.format:type_name -> blixard.log.v1.VolumeFormat
-	16, // [16:16] is the sub-list for method output_type
-	16, // [16:16] is the sub-list for method input_type
-	16, // [16:16] is the sub-list for extension type_name
-	16, // [16:16] is the sub-list for extension extendee
-	0,  // [0:16] is the sub-list for field type_name
+	14, // 16: blixard.log.v1.VolumeHeader.attributes:type_name -> blixard.log.v1.FileAttributes
+	15, // 17: blixard.log.v1.FileAttributes.extended:type_name -> blixard.log.v1.ExtendedAttribute
+	18, // [18:18] is the sub-list for method output_type
+	18, // [18:18] is the sub-list for method input_type
+	18, // [18:18] is the sub-list for extension type_name
+	18, // [18:18] is the sub-list for extension extendee
+	0,  // [0:18] is the sub-list for field type_name
 }
 
 func init() { file_blixard_log_v1_volume_proto_init() }
@@ -1341,7 +1508,7 @@ func file_blixard_log_v1_volume_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_log_v1_volume_proto_rawDesc), len(file_blixard_log_v1_volume_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   12,
+			NumMessages:   14,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

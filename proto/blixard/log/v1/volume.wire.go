@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_volume_proto_rawDesc)-2676) + uint(2676-len(file_blixard_log_v1_volume_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_volume_proto_rawDesc)-3008) + uint(3008-len(file_blixard_log_v1_volume_proto_rawDesc))
 
 func (x *VolumeSpec) sizeWire() (n int) {
 	if x == nil {
@@ -596,6 +596,9 @@ func (x *VolumeHeader) sizeWire() (n int) {
 	if len(x.Name) > 0 {
 		n += 1 + protowire.SizeBytes(len(x.Name))
 	}
+	if x.Attributes != nil {
+		n += 2 + protowire.SizeBytes(x.Attributes.sizeWire())
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -605,6 +608,14 @@ func (x *VolumeHeader) writeWire(b []byte, i int) int {
 		return i
 	}
 	i = putBytes(b, i, x.unknownFields)
+	if x.Attributes != nil {
+		{
+			end := i
+			i = x.Attributes.writeWire(b, i)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 2402)
+	}
 	if len(x.Name) > 0 {
 		i = putString(b, i, x.Name)
 		i = putVarint(b, i, 34)
@@ -682,6 +693,99 @@ func (x *VolumeEnd) writeWire(b []byte, i int) int {
 	if x.Chunks != 0 {
 		i = putVarint(b, i, uint64(x.Chunks))
 		i = putVarint(b, i, 8)
+	}
+	return i
+}
+
+func (x *FileAttributes) sizeWire() (n int) {
+	if x == nil {
+		return 0
+	}
+	if x.Mode != 0 {
+		n += 1 + protowire.SizeVarint(uint64(x.Mode))
+	}
+	if x.Uid != 0 {
+		n += 1 + protowire.SizeVarint(uint64(x.Uid))
+	}
+	if x.Gid != 0 {
+		n += 1 + protowire.SizeVarint(uint64(x.Gid))
+	}
+	if x.ModifiedNs != 0 {
+		n += 1 + protowire.SizeVarint(uint64(x.ModifiedNs))
+	}
+	if len(x.LinkTarget) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.LinkTarget))
+	}
+	for _, v := range x.Extended {
+		n += 1 + protowire.SizeBytes(v.sizeWire())
+	}
+	return n + len(x.unknownFields)
+}
+
+// writeWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *FileAttributes) writeWire(b []byte, i int) int {
+	if x == nil {
+		return i
+	}
+	i = putBytes(b, i, x.unknownFields)
+	for k := len(x.Extended) - 1; k >= 0; k-- {
+		{
+			end := i
+			i = x.Extended[k].writeWire(b, i)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 50)
+	}
+	if len(x.LinkTarget) > 0 {
+		i = putString(b, i, x.LinkTarget)
+		i = putVarint(b, i, 42)
+	}
+	if x.ModifiedNs != 0 {
+		i = putVarint(b, i, uint64(x.ModifiedNs))
+		i = putVarint(b, i, 32)
+	}
+	if x.Gid != 0 {
+		i = putVarint(b, i, uint64(x.Gid))
+		i = putVarint(b, i, 24)
+	}
+	if x.Uid != 0 {
+		i = putVarint(b, i, uint64(x.Uid))
+		i = putVarint(b, i, 16)
+	}
+	if x.Mode != 0 {
+		i = putVarint(b, i, uint64(x.Mode))
+		i = putVarint(b, i, 8)
+	}
+	return i
+}
+
+func (x *ExtendedAttribute) sizeWire() (n int) {
+	if x == nil {
+		return 0
+	}
+	if len(x.Name) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.Name))
+	}
+	if len(x.Value) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.Value))
+	}
+	return n + len(x.unknownFields)
+}
+
+// writeWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *ExtendedAttribute) writeWire(b []byte, i int) int {
+	if x == nil {
+		return i
+	}
+	i = putBytes(b, i, x.unknownFields)
+	if len(x.Value) > 0 {
+		i = putBytes(b, i, x.Value)
+		i = putVarint(b, i, uint64(len(x.Value)))
+		i = putVarint(b, i, 18)
+	}
+	if len(x.Name) > 0 {
+		i = putString(b, i, x.Name)
+		i = putVarint(b, i, 10)
 	}
 	return i
 }

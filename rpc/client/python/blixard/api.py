@@ -393,6 +393,8 @@ class CreateVMRequest(TypedDict, total=False):
     spec: VMSpec
     # Check the request and change nothing.
     validateOnly: bool
+    # Only with a flake.
+    takeOver: TakeOver
 
 
 class VMSpec(TypedDict, total=False):
@@ -587,8 +589,42 @@ class Flake(TypedDict, total=False):
     ref: str
     # A directory with a flake.nix as a tar file, at most 64 MiB.
     packed: ImageRef
+    # The runner at store_path with all dependencies: the output of nix-store --export,
+    # compressed with zstd. Hosts evaluate and build nothing.
+    closure: ImageRef
     # The name of a nixosConfiguration or of a package (default: the VM's name).
     attribute: str
+    # The path of the runner, as evaluated. Required with closure; otherwise hosts ignore it.
+    storePath: str
+    # The result of FlakeService.EvaluateFlake. It provides hypervisor, vcpus and memory of the spec.
+    # The build fails if the flake has other values. Unset for a package that is a runner.
+    config: MicrovmConfig
+
+
+class MicrovmConfig(TypedDict, total=False):
+    """MicrovmConfig is the part of config.microvm that the cluster counts, places and limits a VM by."""
+    hypervisor: Hypervisor
+    vcpus: int
+    # With microvm.hotplugMem.
+    memoryBytes: Int64
+    # The size of the volumes that are created in the VM's directory.
+    diskBytes: Int64
+    # Shares and volumes with an absolute path outside of the Nix store. The host must allow them.
+    hostPaths: list[str]
+    # Names of tap and macvtap interfaces. One VM of a host has a name.
+    hostInterfaces: list[str]
+    # Addresses of PCI devices. The host must offer them (serve --device).
+    pciDevices: list[str]
+    ports: list[PortForward]
+
+
+class PortForward(TypedDict, total=False):
+    """PortForward forwards a port of the host to a port of the guest."""
+    # An address of the host (default: all).
+    address: str
+    hostPort: int
+    guestPort: int
+    protocol: Protocol
 
 
 class Interface(TypedDict, total=False):
@@ -622,15 +658,6 @@ class TapInterface(TypedDict, total=False):
     name: str
     # The bridge of the host that the interface is attached to; empty: none.
     bridge: str
-
-
-class PortForward(TypedDict, total=False):
-    """PortForward forwards a port of the host to a port of the guest."""
-    # An address of the host (default: all).
-    address: str
-    hostPort: int
-    guestPort: int
-    protocol: Protocol
 
 
 class Bandwidth(TypedDict, total=False):
@@ -717,6 +744,15 @@ class HTTPProbe(TypedDict, total=False):
     path: str
     # Default: any from 200 to 399.
     status: int
+
+
+class TakeOver(TypedDict, total=False):
+    """TakeOver names the directory of a VM of microvm.nix's host module. The new VM starts on that
+    host, with a copy of the directory. It does not start while the service microvm@NAME runs or is enabled."""
+    # The name of the host.
+    node: str
+    # In /var/lib/microvms, or in a directory that the host allows (default: /var/lib/microvms/NAME).
+    directory: str
 
 
 class VM(TypedDict, total=False):
@@ -993,7 +1029,8 @@ class MigrateVMRequest(TypedDict, total=False):
     revision: Int64
     # The name of the target (default: the host with the most free resources).
     node: str
-    # Stop the VM and start it on the target.
+    # Stop the VM and start it on the target. The disks of a NixOS VM that stays on a lost host are
+    # copied in between.
     offline: bool
     # 1 s to 24 h (default 10 min).
     timeout: str
@@ -1036,6 +1073,8 @@ class VMGeneration(TypedDict, total=False):
     """VMGeneration is a spec that a VM has or had."""
     generation: int
     spec: VMSpec
+    # The packages of the build, as "NAME VERSION", sorted.
+    packages: list[str]
     # When the next generation replaced it.
     replaceTime: str
     build: VMBuild
@@ -1470,6 +1509,47 @@ class Event(TypedDict, total=False):
     message: str
     # The user who requested the change; empty: the cluster itself.
     principal: str
+
+
+class EvaluateFlakeRequest(TypedDict, total=False):
+    # With an attribute: only that VM. Without: all VMs.
+    flake: Flake
+    # A host with these labels is preferred. The result is for the architecture of the host.
+    require: dict[str, str]
+
+
+class EvaluateFlakeResponse(TypedDict, total=False):
+    """EvaluateFlakeResponse is one VM, the name of the fleet, or an empty heartbeat."""
+    # The output blixard.fleet of the flake.
+    fleet: str
+    vm: FlakeVM
+
+
+class FlakeVM(TypedDict, total=False):
+    """FlakeVM is a VM in a flake."""
+    name: str
+    # With the options of blixard.vms. Without an attribute in the request, the reference is locked.
+    spec: VMSpec
+    # The packages that the VM is built from, as "NAME VERSION". The result contains some of them.
+    # Empty with an attribute in the request.
+    buildInputs: list[str]
+
+
+class EnsureHostKeyRequest(TypedDict, total=False):
+    # The name of the VM.
+    name: str
+    # If the VM has this public key, it gets a new one, which takes effect at the next start.
+    replacePublicKey: str
+
+
+class HostKey(TypedDict, total=False):
+    """HostKey is the public part of a VM's SSH host key."""
+    # The name of the VM.
+    name: str
+    # For known_hosts and agenix: ssh-ed25519 AAAA...
+    publicKey: str
+    # For sops-nix: age1...
+    ageRecipient: str
 
 
 class CopyFromVMRequest(TypedDict, total=False):
@@ -2159,6 +2239,11 @@ class Methods:
     def list_events(self, **request: Unpack[ListEventsRequest]) -> ListEventsResponse:
         """ListEvents returns events, the oldest first."""
         return self.call("EventService", "ListEvents", request, False)
+
+    def ensure_host_key(self, **request: Unpack[EnsureHostKeyRequest]) -> HostKey:
+        """EnsureHostKey returns the public SSH host key for the name of a VM, and creates the key if
+        necessary. The VM need not exist. The key is deleted with the VM."""
+        return self.call("FlakeService", "EnsureHostKey", request, False)
 
     def write_vm_console(self, **request: Unpack[WriteVMConsoleRequest]) -> WriteVMConsoleResponse:
         """WriteVMConsole types on a VM's console. VMService.StreamVMLogs returns what it shows."""

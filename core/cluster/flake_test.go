@@ -1,0 +1,67 @@
+package cluster
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/blixard/blixard/core/text"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+func flakeSpec(c *logv1.MicrovmConfig) *logv1.VMSpec {
+	c.Hypervisor, c.Vcpus, c.MemoryMib = logv1.Hypervisor_HYPERVISOR_FIRECRACKER, 1, 96
+	return &logv1.VMSpec{Source: &logv1.VMSpec_Flake{Flake: &logv1.Flake{From: &logv1.Flake_Ref{Ref: "github:me/infra"}, Config: c}}}
+}
+
+func TestFlakeConfigDecidesPlacement(t *testing.T) {
+	for obstacle, c := range map[string]struct {
+		config *logv1.MicrovmConfig
+		fit    int
+	}{
+		"has the interface vm-web of the VM": {&logv1.MicrovmConfig{HostInterfaces: []string{"vm-web"}}, 3},
+		"forwards its port 2222/tcp":         {&logv1.MicrovmConfig{Ports: []*logv1.PortForward{{HostPort: 2222, GuestPort: 22}}}, 3},
+		"/srv/mail":                          {&logv1.MicrovmConfig{HostPaths: []string{"/srv/mail"}}, 0},
+		"disk":                               {&logv1.MicrovmConfig{DiskMib: 1 << 25}, 0},
+		"no host":                            {&logv1.MicrovmConfig{PciDevices: []string{"0000:66:00.0"}}, 1},
+	} {
+		d := newFleet(t)
+		n := d.NodeByName("n2")
+		f := clone(n.Host.Facts)
+		f.Devices = []*logv1.Device{{Kind: "gpu", Address: "0000:65:00.0"}, {Kind: "gpu", Address: "0000:66:00.0"}}
+		d.apply(&logv1.Command{Op: &logv1.Command_HostReport{HostReport: &logv1.HostReportOp{NodeId: n.Id, BootId: n.Host.BootId, Epoch: n.Host.Epoch, Facts: f}}})
+		for i := range c.fit {
+			if p := d.must(t, createCmd(fmt.Sprint("vm", i), flakeSpec(c.config))).Placement; p.GetMemoryMib() != 96 || p.Hypervisor != c.config.Hypervisor {
+				t.Errorf("%s: VM %d has %v", obstacle, i, p)
+			}
+		}
+		if vm := d.must(t, createCmd("last", flakeSpec(c.config))); vm.Placement != nil || !strings.Contains(text.Sentence(vm.Status.Message), obstacle) {
+			t.Errorf("%s: one more VM has %v: %s", obstacle, vm.Placement, text.Sentence(vm.Status.Message))
+		}
+	}
+}
+
+func TestEveryHostSharesItsStoreReadOnly(t *testing.T) {
+	for _, readOnly := range []bool{true, false} {
+		spec := inlineSpec("{ }", 500)
+		spec.GetNixos().Shares = []*logv1.Share{{Tag: "store", Source: "/nix/store", MountPoint: "/nix/.ro-store", ReadOnly: readOnly}}
+		if vm := newFleet(t).must(t, createCmd("web", spec)); (vm.Placement != nil) != readOnly {
+			t.Errorf("read-only %t: %v", readOnly, vm.Status)
+		}
+	}
+}
+
+func TestHostKeyStaysUntilItsVMIsDeleted(t *testing.T) {
+	d := newDriver()
+	for _, c := range [][3]string{{"first", "", "first"}, {"second", "", "first"}, {"third", "second", "first"}, {"fourth", "first", "fourth"}} {
+		d.must(t, &logv1.Command{Op: &logv1.Command_SetHostKey{SetHostKey: &logv1.SetHostKeyOp{Key: &logv1.HostKey{Vm: "web", PublicKey: c[0], Encrypted: []byte{1}}, Replaces: c[1]}}})
+		if got := d.HostKey("web").GetPublicKey(); got != c[2] {
+			t.Errorf("%s in the place of %q leaves %s", c[0], c[1], got)
+		}
+	}
+	d.must(t, createCmd("web", flakeSpec(&logv1.MicrovmConfig{})))
+	d.must(t, &logv1.Command{Op: &logv1.Command_DeleteVm{DeleteVm: &logv1.DeleteVMOp{Name: "web"}}})
+	if k := d.HostKey("web"); k != nil {
+		t.Errorf("the next VM of this name would get %v", k)
+	}
+}

@@ -1,0 +1,32 @@
+package cluster
+
+import (
+	"github.com/blixard/blixard/core/text"
+	"github.com/blixard/blixard/core/vmspec"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+const maxHostKeyBytes = 1024
+
+// HostKey returns the SSH host key for the name of a VM, or nil.
+func (s *State) HostKey(vm string) *logv1.HostKey { return get[*logv1.HostKey](s, hostKeyPrefix+vm) }
+
+// setHostKey stores a key. If several servers create one at the same time, the first key is kept.
+func (s *State) setHostKey(op *logv1.SetHostKeyOp) *logv1.Response {
+	k := op.GetKey()
+	if err := vmspec.ValidateName(k.GetVm()); err != nil {
+		return &logv1.Response{Error: err}
+	}
+	if k.PublicKey == "" || len(k.Encrypted) == 0 || len(k.PublicKey)+len(k.AgeRecipient)+len(k.Encrypted) > maxHostKeyBytes {
+		return &logv1.Response{Error: invalid("key", text.HostKeyInvalid)}
+	}
+	if old := s.HostKey(k.Vm); old == nil || old.PublicKey == op.Replaces {
+		s.put(hostKeyPrefix+k.Vm, k)
+	}
+	return nil
+}
+
+// RunsOn reports whether a node runs a VM, or is the target of its move.
+func RunsOn(vm *logv1.VM, node uint64) bool {
+	return at(vm, node) != nil && (!other(vm, node) || moving(vm))
+}

@@ -1,0 +1,57 @@
+package vmm
+
+import logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+
+// An offline move with disks uses three orders while nothing of the VM is alive:
+//
+//	Send      the source records that it has handed its files over (Report.HandedOver)
+//	Build     the target copies the files, and records that they are complete (Report.Arriving)
+//	TakeOver  after the switch, the target records that the files are the VM's disks
+
+// hasCopiedDisks reports whether the files of an offline move are complete here, and not taken over yet.
+func (u *Unit) hasCopiedDisks() bool {
+	return u.Seen.Liveness == Down && u.Seen.Arriving && u.Seen.Instance.Attempt == 0 && u.current()
+}
+
+// planHandOverDisks hands over the files of a VM that has stopped for its move.
+func (u *Unit) planHandOverDisks(now int64, c Context) *Action {
+	m := u.Want.Migration
+	u.say(logv1.Phase_PHASE_PENDING, "Moving", "its disks are being copied to another host")
+	switch {
+	case u.handsOver(), u.move.failed == m.Id, u.early(now, u.expect), u.early(now, u.move.sendAgain):
+		return nil
+	case u.Seen.Liveness == Absent:
+		u.failMove("its host does not have its disks")
+		return nil
+	}
+	u.move.sent, u.move.sendAgain = m.Id, now+second
+	return u.await(c, Send)
+}
+
+// planCopyDisks gets the runner, and then the files. Each is tried once.
+func (u *Unit) planCopyDisks(c Context) *Action {
+	m := u.Want.Migration
+	switch {
+	case u.build != 0, u.move.failed == m.Id, u.hasCopiedDisks():
+		return nil
+	case u.move.copied == m.Id, u.buildOf == u.spec() && u.built != u.spec():
+		u.failMove(u.message)
+		return nil
+	case m.Send:
+		u.move.copied = m.Id
+	case u.built == u.spec():
+		return nil
+	}
+	u.say(logv1.Phase_PHASE_BUILDING, "Building", needsBuild)
+	return u.orderBuild(c)
+}
+
+// planTakeOverDisks makes the copied files the VM's disks, so that the source may delete its own.
+func (u *Unit) planTakeOverDisks(now int64, c Context) *Action {
+	u.say(logv1.Phase_PHASE_PENDING, "TakingOver", "its disks have arrived")
+	if u.early(now, u.move.again) {
+		return nil
+	}
+	u.move.again = now + second
+	return u.await(c, TakeOver)
+}

@@ -2,6 +2,8 @@ package nixflake
 
 import (
 	"cmp"
+	"encoding/json"
+	"fmt"
 	"strings"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -10,20 +12,19 @@ import (
 // SourceDir is where a packed flake is unpacked.
 const SourceDir = "source"
 
-// renderFlake gives a flake with one input, the user's, that finds the VM in
-// it. So a flake of one's own is locked once and built like any other, and its
-// reference is data, which no command line parses.
-func renderFlake(vm VM) ([]File, error) {
+// wrapFlake returns a flake whose only input is the user's. So a user's flake is locked and built
+// like any other, and no command line parses its reference. The outputs can call vms, which is
+// modules/user-flake.nix.
+func wrapFlake(f *logv1.Flake, writeOutputs func(*text)) ([]File, error) {
 	t := &text{}
-	f := vm.Spec.GetFlake()
 	files := []File{{Path: "flake.nix"}}
 	t.WriteString(head)
 	t.line("{")
-	t.set("  ", "description", "VM "+vm.Name)
-	t.line("")
 	switch from := f.GetFrom().(type) {
 	case *logv1.Flake_Ref:
 		t.set("  ", "inputs.source.url", from.Ref)
+	case *logv1.Flake_Closure:
+		return nil, ErrSource
 	default:
 		t.line(`  inputs.source.url = "path:./` + SourceDir + `";`)
 		files = append(files, File{Path: SourceDir, Digest: f.GetPacked().GetDigest(), Unpack: true})
@@ -31,62 +32,115 @@ func renderFlake(vm VM) ([]File, error) {
 	t.line("")
 	t.line("  outputs = { source, ... }:")
 	t.line("    let")
-	t.set("      ", "name", cmp.Or(f.GetAttribute(), vm.Name))
-	t.line("      path = [")
-	if strings.Contains(f.GetAttribute(), ".") {
-		for part := range strings.SplitSeq(f.GetAttribute(), ".") {
-			if t.checked("attribute", part) {
-				t.line(item + quote(part))
-			}
-		}
-	}
-	t.line("      ];")
-	t.WriteString(findRunner)
-	t.line("    in")
-	t.line("    {")
-	for _, s := range Systems {
-		t.line("      packages." + s + "." + quote(vm.Name) + ` = runner "` + s + `";`)
-	}
-	t.line("    };")
+	t.line("      vms = import ./" + ModulesDir + "/user-flake.nix source;")
+	writeOutputs(t)
 	t.line("}")
 	if t.err != nil {
 		return nil, t.err
 	}
 	files[0].Text = t.String()
-	return files, nil
+	return append(files, modulesBeside...), nil
 }
 
-// findRunner looks where people put their VMs: a package, which is then the
-// runner itself, or a NixOS configuration that microvm.nix is part of. The latter gets
-// what core/microvm.nix gives the VMs of specs, unless its owner has said otherwise.
-const findRunner = `      at = path: set:
-        if path == [ ] then set
-        else if set ? ${builtins.head path} then at (builtins.tail path) set.${builtins.head path}
-        else null;
-      # QEMU takes what the daemon adds, so that its guests can move while they run.
-      adds = { config, lib, options, ... }: {
-        config = lib.optionalAttrs (options ? microvm.extraArgsScript) {
-          microvm.extraArgsScript = lib.mkIf (config.microvm.hypervisor == "qemu")
-            (lib.mkDefault ''printf %s "''${BLIXARD_QEMU_ARGS:-}"'');
-        };
-      };
-      taught = found: if found ? extendModules then found.extendModules { modules = [ adds ]; } else found;
-      runnerIn = found:
-        if found ? config.microvm.declaredRunner then found.config.microvm.declaredRunner
-        else if found.type or null == "derivation" then found
-        else null;
-      runnerOf = found: if found == null then null else runnerIn (taught found);
-      first = list:
-        if list == [ ] then null
-        else if builtins.head list != null then builtins.head list
-        else first (builtins.tail list);
-      runner = system:
-        let
-          found = first (map (p: runnerOf (at p source)) (
-            if path != [ ] then [ path ]
-            else [ [ "packages" system name ] [ "nixosConfigurations" name ] ]
-          ));
-        in
-        if found != null then found
-        else throw "the flake has no microVM ${name} for ${system}: neither packages.${system}.${name} is a runner nor nixosConfigurations.${name} a system with microvm.nix";
-`
+// renderFlake returns the flake that builds a VM of a user's flake.
+func renderFlake(vm VM) ([]File, error) {
+	f := vm.Spec.GetFlake()
+	var reserved any = struct { // only a spec outside of a cluster lacks them
+		VCPUs     uint32 `json:"vcpus,omitempty"`
+		MemoryMiB uint64 `json:"memory_mib,omitempty"`
+	}{vm.Spec.GetVcpus(), vm.Spec.GetMemoryMib()}
+	if f.GetConfig() != nil {
+		reserved = configOf(f.Config)
+	}
+	encoded, err := json.Marshal(reserved)
+	if err != nil {
+		return nil, err
+	}
+	return wrapFlake(f, func(t *text) {
+		t.set("      ", "vm.name", vm.Name)
+		t.set("      ", "vm.attribute", cmp.Or(f.GetAttribute(), vm.Name))
+		t.line("      vm.reserved = builtins.fromJSON " + quote(string(encoded)) + ";")
+		t.line("    in")
+		t.line("    {")
+		for _, s := range Systems {
+			t.line("      packages." + s + "." + quote(vm.Name) + ` = (vms "` + s + `").runner vm;`)
+		}
+		t.line("    };")
+	})
+}
+
+// RenderQueries returns a flake that answers questions about a user's flake: see Query.
+func RenderQueries(f *logv1.Flake) ([]File, error) {
+	return wrapFlake(f, func(t *text) {
+		t.line("      lock = builtins.fromJSON (builtins.readFile ./flake.lock);")
+		t.line("    in")
+		t.line("    { lib = system: vms system // { index = (vms system).index lock; }; };")
+	})
+}
+
+// Query returns a Nix function for the output lib of RenderQueries. The query calls a function of
+// modules/user-flake.nix with strings.
+func Query(system, function string, args ...string) (string, error) {
+	query := "lib: (lib " + quote(system) + ")." + function
+	for _, arg := range args {
+		if err := check("the name of a VM", arg); err != nil {
+			return "", err
+		}
+		query += " " + quote(arg)
+	}
+	return query, nil
+}
+
+// Config is a MicrovmConfig in the form of modules/user-flake.nix.
+type Config struct {
+	Hypervisor     string   `json:"hypervisor"`
+	VCPUs          uint32   `json:"vcpus"`
+	MemoryMiB      uint64   `json:"memory_mib"`
+	DiskMiB        uint64   `json:"disk_mib"`
+	HostPaths      []string `json:"host_paths"`
+	HostInterfaces []string `json:"host_interfaces"`
+	PCIDevices     []string `json:"pci_devices"`
+	Ports          []port   `json:"ports"`
+}
+
+type port struct {
+	Host  uint32 `json:"host"`
+	Guest uint32 `json:"guest"`
+	UDP   bool   `json:"udp"`
+}
+
+func configOf(m *logv1.MicrovmConfig) Config {
+	list := func(s []string) []string { return append([]string{}, s...) } // nil would be null
+	c := Config{
+		Hypervisor: strings.ReplaceAll(strings.ToLower(strings.TrimPrefix(m.Hypervisor.String(), "HYPERVISOR_")), "_", "-"),
+		VCPUs:      m.Vcpus, MemoryMiB: m.MemoryMib, DiskMiB: m.DiskMib, Ports: []port{},
+		HostPaths: list(m.HostPaths), HostInterfaces: list(m.HostInterfaces), PCIDevices: list(m.PciDevices),
+	}
+	for _, p := range m.Ports {
+		c.Ports = append(c.Ports, port{p.HostPort, p.GuestPort, p.Protocol == logv1.Protocol_PROTOCOL_UDP})
+	}
+	return c
+}
+
+// Record returns the message for a spec, or nil if c is nil.
+func (c *Config) Record() (*logv1.MicrovmConfig, error) {
+	if c == nil {
+		return nil, nil
+	}
+	m := &logv1.MicrovmConfig{
+		Hypervisor: logv1.Hypervisor(logv1.Hypervisor_value["HYPERVISOR_"+strings.ToUpper(strings.ReplaceAll(c.Hypervisor, "-", "_"))]),
+		Vcpus:      c.VCPUs, MemoryMib: c.MemoryMiB, DiskMib: c.DiskMiB,
+		HostPaths: c.HostPaths, HostInterfaces: c.HostInterfaces, PciDevices: c.PCIDevices,
+	}
+	if m.Hypervisor == logv1.Hypervisor_HYPERVISOR_UNSPECIFIED {
+		return nil, fmt.Errorf("microvm.hypervisor is %.40q, and Blixard supports cloud-hypervisor, firecracker and qemu", c.Hypervisor)
+	}
+	for _, p := range c.Ports {
+		forward := &logv1.PortForward{HostPort: p.Host, GuestPort: p.Guest, Protocol: logv1.Protocol_PROTOCOL_TCP}
+		if p.UDP {
+			forward.Protocol = logv1.Protocol_PROTOCOL_UDP
+		}
+		m.Ports = append(m.Ports, forward)
+	}
+	return m, nil
+}

@@ -16,7 +16,7 @@ import (
 func userFlake(t *testing.T, f *logv1.Flake) []nixflake.File {
 	t.Helper()
 	files, err := nixflake.Render("c", nixflake.VM{Name: "web", UID: "1-7",
-		Spec: &logv1.VMSpec{Source: &logv1.VMSpec_Flake{Flake: f}}}, nixflake.Pins{})
+		Spec: &logv1.VMSpec{MemoryMib: 512, Source: &logv1.VMSpec_Flake{Flake: f}}}, nixflake.Pins{})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -26,26 +26,34 @@ func userFlake(t *testing.T, f *logv1.Flake) []nixflake.File {
 // extensible is a stand-in for a NixOS system with microvm.nix: the name of its runner is
 // the extraArgsScript that it was given.
 func extensible(hypervisor, options string) string {
-	return `{ extendModules = { modules }: let
+	return `{ config.microvm.declaredRunner = null; extendModules = { modules }: let
 		lib = { mkIf = c: v: if c then v else "nothing"; mkDefault = v: v; optionalAttrs = c: v: if c then v else { }; };
 		config.microvm.hypervisor = "` + hypervisor + `";
 		given = (builtins.head modules { inherit config lib; options = { ` + options + ` }; pkgs = null; }).config;
-	in { config.microvm.declaredRunner = { type = "derivation"; name = given.microvm.extraArgsScript or "nothing"; }; }; }`
+	in { config.microvm.vcpu = 1; config.microvm.mem = 512; config.microvm.declaredRunner = { type = "derivation"; name = given.microvm.extraArgsScript or "nothing"; }; }; }`
 }
 
 // The runner is found where people put their VMs. The user's flake is a stand-in
 // here, of which Nix reads no more than it must.
 func TestRunnerIsFound(t *testing.T) {
 	nix := findNix(t)
-	const system = `{ config.microvm.declaredRunner = { type = "derivation"; name = "system"; }; }`
+	const system = `{ config.microvm.vcpu = 1; config.microvm.mem = 512; config.microvm.declaredRunner = { type = "derivation"; name = "system"; }; }`
 	const runner = `{ type = "derivation"; name = "package"; }`
 	dir := t.TempDir()
+	if err := os.CopyFS(filepath.Join(dir, nixflake.ModulesDir), os.DirFS("modules")); err != nil {
+		t.Fatal(err)
+	}
 	var b strings.Builder
 	b.WriteString("[\n")
 	cases := []struct{ attribute, source, want string }{
 		{"", `{ nixosConfigurations.web = ` + system + `; }`, "system"},
 		{"", `{ packages.x86_64-linux.web = ` + runner + `; }`, "package"},
-		{"", `{ packages.x86_64-linux.web = ` + runner + `; nixosConfigurations.web = ` + system + `; }`, "package"},
+		{"", `{ packages.x86_64-linux.web = ` + runner + `; nixosConfigurations.web = ` + system + `; }`, "system"},
+		{"", `{ packages.x86_64-linux.web = ` + runner + `; nixosConfigurations.web = ` + system + ` // { pkgs.stdenv.hostPlatform.system = "aarch64-linux"; }; }`, "package"},
+		{"", `{ blixard.vms.web.systems.x86_64-linux = ` + system + `; }`, "system"},
+		{"", `{ nixosConfigurations.host.config.microvm.vms.web = { evaluatedConfig = null; config = ` + system + `; }; }`, "system"},
+		{"", `{ nixosConfigurations.host.config.microvm.vms.web = { config = null; flake.nixosConfigurations.web = ` + system + `; }; }`, "system"},
+		{"", `{ nixosConfigurations.web = ` + strings.Replace(system, "512", "1024", 1) + `; }`, ""}, // more than the spec reserves
 		{"", `{ packages.x86_64-linux.web = "no package"; nixosConfigurations.web = ` + system + `; }`, "system"},
 		{"api", `{ nixosConfigurations.api = ` + system + `; }`, "system"},
 		{"packages.x86_64-linux.a-b", `{ packages.x86_64-linux.a-b = ` + runner + `; }`, "package"},

@@ -123,6 +123,7 @@ func runTestGuest(out *console, p boot.Params, pressed <-chan press) {
 	}})
 
 	leaveNotes(out, p)
+	reportHostKey(out)
 	mountShares(out, p)
 	out.say("up name=%s uid=%s attempt=%d", p.Name, p.UID, p.Attempt)
 	if nets := p.Nets.List(); len(nets) > 0 {

@@ -14,8 +14,10 @@ let
   inherit (lib) mkOption types literalExpression;
   cfg = config.blixard;
 
+  deployOptions = import ./core/deploy-options.nix { inherit lib; };
+
   vm = types.submodule {
-    options = import ./core/options.nix { inherit lib; } // {
+    options = import ./core/options.nix { inherit lib; } // deployOptions // {
       system = mkOption {
         type = types.str;
         default = if config.systems == [ ] then "x86_64-linux" else builtins.head config.systems;
@@ -32,10 +34,21 @@ let
         example = literalExpression "[ ./web.nix inputs.blixard.nixosModules.webserver ]";
         description = "NixOS modules of the guest.";
       };
+      nixosModules = mkOption {
+        type = types.listOf types.deferredModule;
+        default = [ ];
+        description = "Another name of `modules`.";
+      };
+      specialArgs = mkOption {
+        type = types.lazyAttrsOf types.raw;
+        default = { };
+        description = "Arguments of the guest's modules, besides `blixard.specialArgs`.";
+      };
     };
   };
 
   build = system: name: v: cfg.nixpkgs.lib.nixosSystem {
+    specialArgs = { inherit inputs; } // cfg.specialArgs // v.specialArgs;
     modules = [
       cfg.microvm.nixosModules.microvm
       ./core/microvm.nix
@@ -45,10 +58,13 @@ let
         _file = "blixard.vms.${name}";
         nixpkgs.hostPlatform = lib.mkDefault system;
         networking.hostName = lib.mkDefault name;
-        blixard.vm = removeAttrs v [ "system" "modules" ];
+        blixard.vm = removeAttrs v ([ "system" "modules" "nixosModules" "specialArgs" ] ++ builtins.attrNames deployOptions);
       }
-    ] ++ v.modules;
+    ] ++ lib.optional v.accounted ./core/host-key.nix ++ cfg.modules ++ v.modules ++ v.nixosModules;
   };
+
+  buildFor = system: name: v:
+    if system == v.system then config.flake.nixosConfigurations.${name} else build system name v;
 in
 {
   _class = "flake";
@@ -58,6 +74,22 @@ in
       type = types.attrsOf vm;
       default = { };
       description = "Virtual machines. Each becomes `nixosConfigurations.<name>` and `packages.<system>.<name>`.";
+    };
+    fleet = mkOption {
+      type = types.nullOr types.str;
+      default = null;
+      example = "shop";
+      description = "The name under which `blixard deploy` creates the VMs. `--prune` requires one.";
+    };
+    modules = mkOption {
+      type = types.listOf types.deferredModule;
+      default = [ ];
+      description = "NixOS modules of all guests.";
+    };
+    specialArgs = mkOption {
+      type = types.lazyAttrsOf types.raw;
+      default = { };
+      description = "Arguments of the modules of all guests, besides `inputs`.";
     };
     nixpkgs = mkOption {
       type = types.raw;
@@ -76,12 +108,18 @@ in
   config = {
     flake.nixosConfigurations = lib.mapAttrs (name: v: build v.system name v) cfg.vms;
 
-    perSystem = { system, ... }: {
-      packages = lib.mapAttrs
-        (name: v:
-          (if system == v.system then config.flake.nixosConfigurations.${name} else build system name v)
-            .config.microvm.declaredRunner)
+    # user-flake.nix reads this output.
+    flake.blixard = {
+      inherit (cfg) fleet;
+      vms = lib.mapAttrs
+        (name: v: builtins.intersectAttrs deployOptions v // {
+          systems = lib.genAttrs config.systems (system: buildFor system name v);
+        })
         cfg.vms;
+    };
+
+    perSystem = { system, ... }: {
+      packages = lib.mapAttrs (name: v: (buildFor system name v).config.microvm.declaredRunner) cfg.vms;
     };
   };
 }

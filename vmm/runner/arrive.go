@@ -75,6 +75,11 @@ func (v *vm) seenIncoming(s guestState) {
 // takeOver lets a guest run that has arrived.
 func (v *vm) takeOver(ctx context.Context, i shim.Instance) error {
 	v.settle()
+	if v.rec != nil && v.rec.Instance == i && i.Attempt == 0 { // only its disks have arrived
+		r := *v.rec
+		r.Incoming = false
+		return v.replaceRecord(r)
+	}
 	if !v.alive {
 		return errors.New("it can't be taken over, because it is not running")
 	}

@@ -51,7 +51,7 @@ func (v *vm) begin(a vmm.Action) {
 			return
 		}
 	}
-	assignment := v.order(a.Assignment)
+	assignment, source := v.order(a.Assignment), v.sourceOfDirectory(a.Assignment)
 	before, l := v.lane, &lane{make(chan struct{})}
 	v.lane = l
 	ctx, cancel := v.stoppable(v.h.ctx, &v.stopBuild)
@@ -65,10 +65,14 @@ func (v *vm) begin(a vmm.Action) {
 			<-before.done
 		}
 		runner, err := v.build(ctx, assignment)
+		copied := ""
+		if err == nil && source != nil {
+			copied, err = v.copyDirectory(ctx, source)
+		}
 		if err != nil && ctx.Err() != nil {
 			err = fmt.Errorf("%w: %w", errOvertaken, err)
 		}
-		v.q.put(func() { v.finish(l, a, begin, runner, err) })
+		v.q.put(func() { v.finish(l, a, begin, runner, copied, err) })
 	})
 }
 
@@ -101,13 +105,18 @@ func (v *vm) settleIn(i shim.Instance) error {
 	return nil
 }
 
-// finish takes the end of a Build.
-func (v *vm) finish(l *lane, a vmm.Action, begin time.Time, runner *logv1.Runner, err error) {
+// finish takes the end of a Build. copied is the result of copyDirectory, or empty.
+func (v *vm) finish(l *lane, a vmm.Action, begin time.Time, runner *logv1.Runner, copied string, err error) {
 	if v.lane == l {
 		v.lane = nil
 	}
 	if v.h.ctx.Err() != nil {
 		return
+	}
+	var reports []vmm.Report
+	if copied != "" {
+		err = errors.Join(v.installDirectory(a, copied), os.RemoveAll(copied))
+		reports = append(reports, v.report())
 	}
 	if err == nil && runner != nil {
 		if v.rec == nil || !v.ownsFiles(a) {
@@ -123,7 +132,7 @@ func (v *vm) finish(l *lane, a vmm.Action, begin time.Time, runner *logv1.Runner
 	if err != nil { // it may have been built, and be refused for what it is
 		runner = nil
 	}
-	v.answer(a, begin, vmm.Done{Runner: runner}, err)
+	v.answer(a, begin, vmm.Done{Runner: runner}, err, reports...)
 }
 
 // order is what a Build is to build. What was built here for this very spec is

@@ -97,6 +97,7 @@ func (v *vm) takeDown() {
 	if v.rec == nil || v.rec.Nix == nil || !v.rec.Nix.Up {
 		return
 	}
+	v.h.warn("failed to remove the disk with the SSH host key of a VM", removeHostKeyDisk(v.at))
 	for _, name := range []string{"tap-down", "macvtap-down"} {
 		program := filepath.Join(v.rec.Nix.Booted, "bin", name)
 		if _, err := os.Stat(program); err != nil {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"log/slog"
 	"os"
 	"path/filepath"
@@ -70,6 +71,10 @@ type Config struct {
 	// Passage connects to the host that a guest goes to, which has admitted it (Admit)
 	// when there is no error; nil: guests are not moved while they run.
 	Passage func(context.Context, Passage) (Stream, error)
+	// OpenDirectory opens the stream of ExportDirectory at another host; nil: no disks are moved offline.
+	OpenDirectory func(ctx context.Context, address, uid string, migration uint64) (io.ReadCloser, error)
+	// HostKey returns the private SSH host key of a VM of this host; nil: VMs that need one don't start.
+	HostKey func(ctx context.Context, uid string) ([]byte, error)
 	// Cgroup is the folder of a cgroup2 file system in which VMs get cgroups of their
 	// own; empty: found, where there is one that is ours to divide; "none": they get
 	// none.

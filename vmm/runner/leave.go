@@ -52,6 +52,9 @@ var step = func(run, name string) {}
 // send begins to send a live guest away.
 func (v *vm) send(a vmm.Action) error {
 	v.settle()
+	if a.Assignment.GetMigration().GetOffline() {
+		return v.handOverDirectory(a)
+	}
 	if !v.alive {
 		return errors.New("it can't be sent, because it is not running")
 	}

@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"strconv"
 
+	"github.com/blixard/blixard/core/vmspec"
 	"github.com/blixard/blixard/nixflake"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/runner/nix"
@@ -86,19 +87,16 @@ func (n *nixDriver) needs(a *logv1.Assignment) ([]*logv1.Artifact, error) {
 		}
 	}
 	for _, s := range spec.GetNixos().GetShares() {
-		if !n.h.cfg.allowsPath(s.Source) {
+		if !vmspec.SharesStore(s) && !n.h.cfg.allowsPath(s.Source) {
 			return nil, n.h.cfg.forbidden("the share "+s.Tag, s.Source)
 		}
 	}
-	var all []*logv1.Artifact
-	for _, m := range spec.GetNixos().GetModules() {
-		if f := m.GetFile(); f != nil {
-			all = append(all, f)
+	for _, p := range spec.GetFlake().GetConfig().GetHostPaths() {
+		if !n.h.cfg.allowsPath(p) {
+			return nil, n.h.cfg.forbidden("a share or volume", p)
 		}
 	}
-	if p := spec.GetFlake().GetPacked(); p != nil {
-		all = append(all, p)
-	}
+	all := vmspec.NixArtifacts(spec)
 	if l := a.GetPins().GetLock(); l != nil && spec.GetNixos() != nil {
 		all = append(all, l)
 	}
@@ -109,6 +107,9 @@ func (n *nixDriver) build(ctx context.Context, a *logv1.Assignment, log io.Write
 	open := func(digest string) (io.ReadCloser, error) { return n.h.cfg.Store.Open(ctx, digest) }
 	pins := nixflake.Pins{
 		Nixpkgs: a.Pins.GetNixpkgs(), FlakeParts: a.Pins.GetFlakeParts(), Microvm: a.Pins.GetMicrovm(), Modules: a.Pins.GetModules(),
+	}
+	if f := a.Spec.GetFlake(); f.GetClosure() != nil {
+		return n.buildRunner(ctx, nix.Order{UID: a.Uid, Name: a.Name, Open: open, Closure: f.GetClosure().Digest, Want: &logv1.Runner{StorePath: f.StorePath}, Log: log})
 	}
 	if l := a.Pins.GetLock(); l != nil && a.Spec.GetNixos() != nil {
 		f, err := open(l.Digest)
@@ -126,10 +127,14 @@ func (n *nixDriver) build(ctx context.Context, a *logv1.Assignment, log io.Write
 	if err != nil {
 		return nil, err
 	}
-	runner, err := n.builder.Build(ctx, nix.Order{
+	return n.buildRunner(ctx, nix.Order{
 		UID: a.Uid, Name: a.Name, Files: files, Open: open, Fresh: a.Fresh,
 		Want: a.Runner, Addresses: a.RunnerAddresses, Log: log,
 	})
+}
+
+func (n *nixDriver) buildRunner(ctx context.Context, o nix.Order) (*logv1.Runner, error) {
+	runner, err := n.builder.Build(ctx, o)
 	if err != nil {
 		return nil, err
 	}
@@ -159,7 +164,7 @@ func shareTags(runner string) (tags []string) {
 	return tags
 }
 
-func (n *nixDriver) prepare(_ context.Context, p place, a *logv1.Assignment, i shim.Instance) (command, error) {
+func (n *nixDriver) prepare(ctx context.Context, p place, a *logv1.Assignment, i shim.Instance) (command, error) {
 	if !n.h.holds && a.Lease == logv1.LeaseClass_LEASE_CLASS_SHORT {
 		// A runner is scripts, which fork; see process.
 		return command{}, errors.New("this host can't create PID namespaces, so it can't end all processes of a NixOS VM; it starts the VM as soon as the cluster has recorded this")
@@ -170,6 +175,11 @@ func (n *nixDriver) prepare(_ context.Context, p place, a *logv1.Assignment, i s
 	}
 	if n.user != nil {
 		if err := os.Chown(dir, int(n.user.UID), int(n.user.GID)); err != nil {
+			return command{}, err
+		}
+	}
+	if nix.NeedsHostKey(runner) {
+		if err := n.writeHostKeyDisk(ctx, p, i.UID); err != nil {
 			return command{}, err
 		}
 	}

@@ -170,7 +170,7 @@ func (s *nixLive) written(ctx context.Context) (drives []string, err error) {
 	})
 	for _, d := range all {
 		switch f := d.Inserted; {
-		case f == nil, f.ReadOnly && strings.HasPrefix(f.File, filepath.Dir(s.runner)+"/"):
+		case f == nil, f.ReadOnly && f.File == nix.HostKeyImage, f.ReadOnly && strings.HasPrefix(f.File, filepath.Dir(s.runner)+"/"):
 		case f.ReadOnly, strings.ContainsAny(f.File, "/:"):
 			return nil, fmt.Errorf("its disk %s is %s on its host, which can't be moved", d.Device, f.File)
 		default:

@@ -96,6 +96,9 @@ func (v *vm) claimDisks(a vmm.Action, r *record) error {
 				}
 			}
 		}
+		if !had && d.TakeOver != "" && own.UID != d.Uid {
+			return fmt.Errorf("%s was not taken over yet", d.TakeOver)
+		}
 		restored := a.Restore != nil && a.Assignment.Spec.GetImage() != nil // the snapshot has it
 		if !had && !restored && (d.Made || own.UID == d.Uid && own.Made) {
 			missing.uids, missing.paths = append(missing.uids, d.Uid), append(missing.paths, file)

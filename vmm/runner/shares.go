@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/shim/shimproc"
@@ -83,7 +84,7 @@ func (h *Host) findSharer() (*sharer, error) {
 // check refuses a folder that guests may not have, as its path says.
 func (s *sharer) check(list []*logv1.Share) error {
 	for _, sh := range list {
-		if !s.cfg.allowsPath(sh.Source) {
+		if !vmspec.SharesStore(sh) && !s.cfg.allowsPath(sh.Source) {
 			return s.cfg.forbidden("the share "+sh.Tag, sh.Source)
 		}
 	}
@@ -128,7 +129,7 @@ func (s *sharer) source(sh *logv1.Share) (string, error) {
 			real.AllowPaths = append(real.AllowPaths, a)
 		}
 	}
-	if !real.allowsPath(source) {
+	if !vmspec.SharesStore(sh) && !real.allowsPath(source) {
 		return "", real.forbidden("the share "+sh.Tag, source)
 	}
 	if st, err := os.Stat(source); err != nil || !st.IsDir() {

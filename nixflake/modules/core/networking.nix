@@ -15,7 +15,8 @@ let
   tapOf = i: given: if given != null then given else "bx" + digits 13 "tap ${toString i}";
 
   interface = i: network:
-    if network ? tap then {
+    if network ? type then { id = tapOf i null; mac = macOf i null; } // network
+    else if network ? tap then {
       type = "tap";
       id = tapOf i network.tap.id;
       mac = macOf i network.tap.mac;
@@ -49,7 +50,7 @@ in
 
     assertions = [
       {
-        assertion = cfg.hypervisor != "qemu" -> ! lib.any (network: network ? user) cfg.networks;
+        assertion = cfg.hypervisor != "qemu" -> ! lib.any (network: network ? user || network.type or null == "user") cfg.networks;
         message = "VM ${hostName}: ${cfg.hypervisor} has no user network; use a tap, or qemu.";
       }
     ];

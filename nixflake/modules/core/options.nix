@@ -15,6 +15,14 @@ let
 
   submodule = options: types.submodule { inherit options; };
 
+  # microvm.nix checks the other attributes.
+  microvmInterface = lib.mkOptionType {
+    name = "microvmInterface";
+    description = "interface of microvm.nix";
+    check = network: network ? type;
+    merge = lib.mergeEqualOption;
+  };
+
   mac = mkOption {
     type = types.nullOr macAddress;
     default = null;
@@ -45,7 +53,7 @@ in
   };
 
   networks = mkOption {
-    type = types.listOf (types.attrTag {
+    type = types.listOf (types.either microvmInterface (types.attrTag {
       tap = mkOption {
         description = "An interface of the host that the guest's end is plugged into.";
         type = submodule {
@@ -67,10 +75,10 @@ in
         description = "The way out through QEMU's own NAT. Nothing comes in.";
         type = submodule { inherit mac; };
       };
-    });
+    }));
     default = [ ];
     example = literalExpression ''[ { tap.bridge = "br0"; } ]'';
-    description = "Network interfaces, each a `tap` or a `user`.";
+    description = "Network interfaces, each a `tap`, a `user`, or an element of `microvm.interfaces`.";
   };
 
   volumes = mkOption {

@@ -11,7 +11,7 @@
     blixard.inputs.nixpkgs.follows = "nixpkgs";
   };
 
-  # nix run .#web starts it here; blixard vm create web --flake . on a cluster.
+  # nix run .#web starts it here; blixard deploy on a cluster.
   outputs = inputs: inputs.flake-parts.lib.mkFlake { inherit inputs; } {
     systems = [ "x86_64-linux" "aarch64-linux" ];
     imports = [ inputs.blixard.flakeModules.default ];

@@ -1,47 +1,16 @@
 # Written by blixard from the spec of a VM: change the spec, not this file.
 {
-  description = "VM packed";
-
   inputs.source.url = "path:./source";
 
   outputs = { source, ... }:
     let
-      name = "packed";
-      path = [
-      ];
-      at = path: set:
-        if path == [ ] then set
-        else if set ? ${builtins.head path} then at (builtins.tail path) set.${builtins.head path}
-        else null;
-      # QEMU takes what the daemon adds, so that its guests can move while they run.
-      adds = { config, lib, options, ... }: {
-        config = lib.optionalAttrs (options ? microvm.extraArgsScript) {
-          microvm.extraArgsScript = lib.mkIf (config.microvm.hypervisor == "qemu")
-            (lib.mkDefault ''printf %s "''${BLIXARD_QEMU_ARGS:-}"'');
-        };
-      };
-      taught = found: if found ? extendModules then found.extendModules { modules = [ adds ]; } else found;
-      runnerIn = found:
-        if found ? config.microvm.declaredRunner then found.config.microvm.declaredRunner
-        else if found.type or null == "derivation" then found
-        else null;
-      runnerOf = found: if found == null then null else runnerIn (taught found);
-      first = list:
-        if list == [ ] then null
-        else if builtins.head list != null then builtins.head list
-        else first (builtins.tail list);
-      runner = system:
-        let
-          found = first (map (p: runnerOf (at p source)) (
-            if path != [ ] then [ path ]
-            else [ [ "packages" system name ] [ "nixosConfigurations" name ] ]
-          ));
-        in
-        if found != null then found
-        else throw "the flake has no microVM ${name} for ${system}: neither packages.${system}.${name} is a runner nor nixosConfigurations.${name} a system with microvm.nix";
+      vms = import ./blixard-modules/user-flake.nix source;
+      vm.name = "packed";
+      vm.attribute = "packed";
+      vm.reserved = builtins.fromJSON "{}";
     in
     {
-      packages.x86_64-linux."packed" = runner "x86_64-linux";
-      packages.aarch64-linux."packed" = runner "aarch64-linux";
+      packages.x86_64-linux."packed" = (vms "x86_64-linux").runner vm;
+      packages.aarch64-linux."packed" = (vms "aarch64-linux").runner vm;
     };
 }

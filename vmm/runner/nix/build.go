@@ -12,6 +12,7 @@ import (
 	"net/url"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -80,7 +81,7 @@ func (b *Builder) build(ctx context.Context, f *flight, j *job) (r *runner, lock
 	if err != nil {
 		return nil, "", err
 	}
-	if r, err = b.describe(ctx, f.log, dir, path, 0); err != nil {
+	if r, err = b.describe(ctx, f.log, dir, path, nil); err != nil {
 		return nil, "", err
 	}
 	if err = b.remember(r, j, locked); err != nil {
@@ -101,11 +102,15 @@ func (b *Builder) remember(r *runner, j *job, locked string) error {
 
 func since(t time.Time) time.Duration { return time.Since(t).Round(10 * time.Millisecond) }
 
+var flakeOptions = []string{"--extra-experimental-features", "nix-command flakes", "--log-format", "raw", "--print-build-logs", "--option", "eval-cache", "false"}
+
+func pathRef(dir string) string { return "path:" + (&url.URL{Path: dir}).EscapedPath() }
+
 // evaluate locks what is open, and gives the derivation.
 func (b *Builder) evaluate(ctx context.Context, f *flight, j *job, flake string) (string, error) {
-	ref := "path:" + (&url.URL{Path: flake}).EscapedPath()
+	ref := pathRef(flake)
 	c := command{program: b.tools.nix, dir: flake, memoryMiB: b.cfg.MemoryMiB, log: f.log}
-	common := []string{"--extra-experimental-features", "nix-command flakes", "--log-format", "raw", "--print-build-logs", "--option", "eval-cache", "false"}
+	common := slices.Clone(flakeOptions)
 	if j.order.Fresh {
 		common = append(common, "--refresh")
 	}
@@ -150,7 +155,8 @@ func (j *job) locked(flake string) (string, error) {
 }
 
 // describe looks at what is rooted in a folder, and makes a runner of it.
-func (b *Builder) describe(ctx context.Context, l *log, dir, path string, closure uint64) (r *runner, err error) {
+// known is what another host has reported of the path, or nil.
+func (b *Builder) describe(ctx context.Context, l *log, dir, path string, known *logv1.Runner) (r *runner, err error) {
 	defer func() {
 		if err != nil {
 			os.RemoveAll(dir)
@@ -160,12 +166,13 @@ func (b *Builder) describe(ctx context.Context, l *log, dir, path string, closur
 	if err != nil {
 		return nil, err
 	}
+	closure, packages := known.GetClosureBytes(), known.GetPackages()
 	if closure == 0 {
-		if closure, err = b.closureBytes(ctx, l, path); err != nil {
+		if closure, packages, err = b.measureClosure(ctx, l, path); err != nil {
 			return nil, err
 		}
 	}
-	return b.adopt(&runner{Path: path, ClosureBytes: closure, Hypervisor: name, dir: dir})
+	return b.adopt(&runner{Path: path, ClosureBytes: closure, Packages: packages, Hypervisor: name, dir: dir})
 }
 
 // shape reads of a store path what it runs, and sees that it is a runner.
@@ -194,17 +201,29 @@ func hypervisorNamed(name string) (logv1.Hypervisor, bool) {
 	return h, ok
 }
 
-func (b *Builder) closureBytes(ctx context.Context, l *log, path string) (uint64, error) {
+// maxPackages limits the bytes of a list of packages, which is replicated with its VM.
+const maxPackages = 64 << 10
+
+// measureClosure returns the size of a path with its dependencies, and Runner.packages.
+func (b *Builder) measureClosure(ctx context.Context, l *log, path string) (size uint64, packages string, err error) {
 	out, err := b.ask(ctx, command{what: "the size of " + path, program: b.tools.nix, log: l,
-		args: []string{"path-info", "--extra-experimental-features", "nix-command", "--closure-size", path}})
+		args: []string{"path-info", "--extra-experimental-features", "nix-command", "--recursive", "--size", path}})
 	if err != nil {
-		return 0, err
+		return 0, "", err
 	}
-	words := strings.Fields(out)
-	if len(words) != 2 || words[0] != path {
-		return 0, fmt.Errorf("the size of %s: nix path-info prints %.120q", path, out)
+	var paths []string
+	for words := range slices.Chunk(strings.Fields(out), 2) {
+		n, err := strconv.ParseUint(words[len(words)-1], 10, 64)
+		if err != nil || !storePath(words[0]) {
+			return 0, "", fmt.Errorf("the size of %s: nix path-info prints %.120q", path, words)
+		}
+		size, paths = size+n, append(paths, words[0])
 	}
-	return strconv.ParseUint(words[1], 10, 64)
+	packages = strings.Join(nixflake.Packages(paths), "\n")
+	if len(packages) > maxPackages {
+		packages = packages[:strings.LastIndexByte(packages[:maxPackages], '\n')]
+	}
+	return size, packages, nil
 }
 
 func validFiles(files []nixflake.File) error {

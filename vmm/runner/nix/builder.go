@@ -75,6 +75,8 @@ type Order struct {
 	// Addresses are the hosts that have it.
 	Want      *logv1.Runner
 	Addresses []string
+	// Closure is the digest of a Flake.closure that contains Want; empty: none.
+	Closure string
 	// Log takes the progress and the build's log, line by line; nil: nowhere.
 	// Where nothing is to be done, nothing is said. A Log that blocks holds the
 	// build up.
@@ -94,6 +96,8 @@ type Builder struct {
 	// Three queues: were a host's exports to wait behind its imports, two hosts
 	// that copy from each other would wait for ever.
 	builds, imports, exports *queue
+	// A user waits for an evaluation, so it must not wait behind builds.
+	evaluations *queue
 
 	mu      sync.Mutex
 	runners map[string]*runner // by store path
@@ -123,7 +127,8 @@ func Open(cfg Config) (*Builder, error) {
 	b := &Builder{
 		cfg: cfg, system: system, silence: peerSilence,
 		builds: newQueue(cfg.Jobs), imports: newQueue(copiesAtOnce), exports: newQueue(copiesAtOnce),
-		runners: map[string]*runner{}, keys: map[string]*runner{},
+		evaluations: newQueue(1),
+		runners:     map[string]*runner{}, keys: map[string]*runner{},
 		latest: map[string]string{}, flights: map[string]*flight{}, next: 1,
 	}
 	for _, d := range []string{b.workRoot(), b.runnersRoot(), b.home()} {

@@ -25,6 +25,12 @@ func (b *Builder) bring(ctx context.Context, f *flight, j *job) (*runner, error)
 	f.log.line("looking for %s in the store and its substituters", path)
 	r, err := b.realise(ctx, f, j)
 	from := "the store or a substituter"
+	if err != nil && j.order.Closure != "" && ctx.Err() == nil {
+		from = "the uploaded closure"
+		if err = b.importClosure(ctx, j, f.log); err == nil {
+			r, err = b.realise(ctx, f, j)
+		}
+	}
 	for _, address := range j.order.Addresses {
 		if err == nil || b.cfg.Peer == nil || ctx.Err() != nil || errors.Is(err, ErrFull) || errors.Is(err, ErrShape) {
 			break
@@ -52,7 +58,7 @@ func (b *Builder) realise(ctx context.Context, f *flight, j *job) (*runner, erro
 	if err != nil {
 		return nil, err
 	}
-	return b.describe(ctx, f.log, dir, path, j.order.Want.GetClosureBytes())
+	return b.describe(ctx, f.log, dir, path, j.order.Want)
 }
 
 // peerSilence is how long a peer may say nothing.
@@ -123,10 +129,19 @@ func (b *Builder) Export(ctx context.Context, path string, w io.Writer) error {
 		return err
 	}
 	defer b.exports.leave()
-	out, err := b.ask(ctx, command{what: "the closure of " + path, program: b.tools.store, args: []string{"--query", "--requisites", path}})
+	return b.exportClosure(ctx, path, w)
+}
+
+func (b *Builder) exportClosure(ctx context.Context, path string, w io.Writer) error {
+	paths, err := b.listClosure(ctx, path)
 	if err != nil {
 		return err
 	}
-	args := append([]string{"--export"}, strings.Fields(out)...)
-	return b.run(ctx, command{what: "the export of " + path, program: b.tools.store, args: args, stdout: w})
+	return b.run(ctx, command{what: "the export of " + path, program: b.tools.store, args: append([]string{"--export"}, paths...), stdout: w})
+}
+
+// listClosure returns a store path and all paths that it depends on.
+func (b *Builder) listClosure(ctx context.Context, path string) ([]string, error) {
+	out, err := b.ask(ctx, command{what: "the closure of " + path, program: b.tools.store, args: []string{"--query", "--requisites", path}})
+	return strings.Fields(out), err
 }

@@ -140,8 +140,11 @@ func (v *voice) close() {
 
 // verdict is the last line with which Nix says what is wrong.
 func (v *voice) verdict() string {
-	for _, line := range slices.Backward(v.last) {
-		if line = strings.TrimSpace(line); strings.HasPrefix(line, "error: ") {
+	for i, line := range slices.Backward(v.last) {
+		switch line = strings.TrimSpace(line); {
+		case line == "Failed assertions:": // NixOS lists them below an empty "error:"
+			return strings.Join(strings.Fields(strings.Join(v.last[i:], " ")), " ")
+		case strings.HasPrefix(line, "error: "):
 			return line
 		}
 	}

@@ -5,6 +5,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"slices"
 
 	"golang.org/x/sys/unix"
 )
@@ -57,4 +58,19 @@ func runs(runner, word string) bool {
 	}
 	text, err := io.ReadAll(io.LimitReader(f, maxScript))
 	return err == nil && bytes.Contains(text, []byte(word))
+}
+
+// HostKeyImage is the disk with the SSH host key, in the VM's directory.
+const HostKeyImage = ".host-key.img"
+
+// NeedsHostKey reports whether a runner uses HostKeyImage.
+func NeedsHostKey(runner string) bool { return runs(runner, HostKeyImage) }
+
+// sharesHost reports whether a runner has a virtiofs share with an absolute path outside of the store.
+func sharesHost(runner string) bool {
+	shares, _ := os.ReadDir(filepath.Join(runner, "share", "microvm", "virtiofs"))
+	return slices.ContainsFunc(shares, func(share os.DirEntry) bool {
+		source, _ := Fact(runner, "virtiofs", share.Name(), "source")
+		return filepath.IsAbs(source) && source != filepath.Dir(runner)
+	})
 }

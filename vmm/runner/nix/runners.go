@@ -25,6 +25,7 @@ type runner struct {
 	Path         string `json:"path"`
 	ClosureBytes uint64 `json:"closureBytes"`
 	Hypervisor   string `json:"hypervisor"`
+	Packages     string `json:"packages,omitempty"`
 	// Registered is Nix's link to ours; empty: we do not know where it is.
 	Registered string `json:"registered,omitempty"`
 	// Keys that it is the answer to, each with what was locked to get there.
@@ -48,7 +49,7 @@ func (b *Builder) home() string        { return filepath.Join(b.cfg.Dir, "home")
 func (r *runner) proto(locked string) *logv1.Runner {
 	h, _ := hypervisorNamed(r.Hypervisor)
 	stays := Stays(r.Path)
-	return &logv1.Runner{StorePath: r.Path, ClosureBytes: r.ClosureBytes, Hypervisor: h, Locked: locked, Movable: stays == "", Stays: stays}
+	return &logv1.Runner{StorePath: r.Path, ClosureBytes: r.ClosureBytes, Hypervisor: h, Locked: locked, Movable: stays == "", Stays: stays, Packages: r.Packages, SharesHost: sharesHost(r.Path)}
 }
 
 // valid gives the runner if it is rooted and there, else nil.
@@ -396,7 +397,7 @@ func (b *Builder) holdOne(uid, path string) error {
 		defer cancel()
 		dir, got, err := b.root(ctx, command{what: "root " + path}, path, "--option", "substitute", "false")
 		if err == nil {
-			r, err = b.describe(ctx, nil, dir, got, 0)
+			r, err = b.describe(ctx, nil, dir, got, nil)
 		}
 		if err != nil {
 			return fmt.Errorf("%w: %w", ErrNotHeld, err)

@@ -11,6 +11,9 @@ for script in "$scripts"/*; do
     { echo '#!/bin/sh'; cat "$here" "$script"; } >"$out/bin/$name"
     chmod +x "$out/bin/$name"
 done
+echo "${packages:-}" >"$out/share/packages" # which makes them dependencies
+case ${packages:-} in *-broken-*) exit 1 ;; esac
+[ "${hostkey:-no}" = yes ] || sed -i /host-key/d "$out/bin/microvm-run"
 # One share, or none.
 if [ -n "${share:-}" ]; then
     mkdir -p "$out/share/microvm/virtiofs/data"

@@ -2,15 +2,26 @@
 # the shape of a microvm.nix runner for QEMU and does what one does, with programs
 # of the machine that it is built on. Whoever wants it to boot puts a file beside
 # this one, called here, which says where they are: see scripts/microvm-run.
+#
+# A file fleet.nix adds outputs. It is a function of `guest`, which returns a stand-in for
+# a NixOS system with microvm.nix.
 {
-  outputs = _: {
-    packages.x86_64-linux.packed = derivation {
-      name = "runner";
-      system = "x86_64-linux";
-      builder = "/bin/sh";
-      args = [ ./build.sh ];
-      here = if builtins.pathExists ./here then ./here else "/dev/null";
-      scripts = ./scripts;
-    };
-  };
+  outputs = _:
+    let
+      build = attributes: derivation ({ system = "x86_64-linux"; builder = "/bin/sh"; } // attributes);
+      runner = attributes: build ({
+        name = "runner";
+        args = [ ./build.sh ];
+        here = if builtins.pathExists ./here then ./here else "/dev/null";
+        scripts = ./scripts;
+      } // attributes);
+      package = name: build { inherit name; args = [ "-c" "echo >$out" ]; };
+      guest = { packages ? [ ], microvm ? { } }: {
+        config.microvm = { hypervisor = "qemu"; vcpu = 1; mem = 192; } // microvm // {
+          declaredRunner = runner { packages = map package packages; settings = builtins.toJSON microvm; };
+        };
+      };
+    in
+    { packages.x86_64-linux.packed = runner { }; }
+    // (if builtins.pathExists ./fleet.nix then import ./fleet.nix guest else { });
 }

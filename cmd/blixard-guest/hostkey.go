@@ -1,0 +1,32 @@
+//go:build linux && amd64
+
+package main
+
+import (
+	"crypto/sha256"
+	"os"
+
+	"golang.org/x/sys/unix"
+)
+
+// reportHostKey mounts the disk with the serial host-key as a NixOS guest does, and prints a
+// hash of the key. The key itself must not be in the console log.
+func reportHostKey(out *console) {
+	dev, _, err := diskBySerial("host-key")
+	if err != nil {
+		return
+	}
+	const dir = "/run/host-key"
+	var key []byte
+	if err = os.MkdirAll(dir, 0o700); err == nil {
+		err = unix.Mount(dev, dir, "erofs", unix.MS_RDONLY, "")
+	}
+	if err == nil {
+		key, err = os.ReadFile(dir + "/ssh_host_ed25519_key")
+	}
+	if err != nil {
+		out.say("error: host key: %v", err)
+		return
+	}
+	out.say("host key has the hash %x", sha256.Sum256(key))
+}

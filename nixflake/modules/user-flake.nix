@@ -1,0 +1,115 @@
+# Finds the VMs of a user's flake. The flakes that Blixard writes import this file
+# (nixflake/userflake.go). It uses only builtins, because a flake may have no nixpkgs.
+source: system:
+let
+  inherit (builtins) attrNames concatMap concatStringsSep elem elemAt filter foldl' head isString length split substring tail toJSON;
+
+  # The modules that each guest gets.
+  additions = [
+    # QEMU accepts arguments of the daemon, so that its guests can move while they run.
+    ({ config, lib, options, ... }: {
+      config = lib.optionalAttrs (options ? microvm.extraArgsScript) {
+        microvm.extraArgsScript = lib.mkIf (config.microvm.hypervisor == "qemu")
+          (lib.mkDefault ''printf %s "''${BLIXARD_QEMU_ARGS:-}"'');
+      };
+    })
+    ./core/host-key.nix
+  ];
+
+  configurations = source.nixosConfigurations or { };
+  declared = source.blixard.vms or { };
+  hostedBy = host: configurations.${host}.config.microvm.vms or { };
+
+  first = list: if list == [ ] then null else if head list != null then head list else first (tail list);
+  isGuest = found: found ? config.microvm.declaredRunner && found.config.microvm.guest.enable or true;
+
+  # Returns a NixOS system with microvm.nix, a package, or null.
+  vmIn = name: found:
+    if found.type or null == "derivation" || isGuest found then found
+    # An element of microvm.vms has its system in one of three options.
+    else first (map (s: if isGuest s then s else null) [
+      found.evaluatedConfig or null
+      found.config or null
+      found.flake.nixosConfigurations.${name} or null
+    ]);
+
+  find = attribute:
+    let
+      path = filter isString (split "\\." attribute);
+      name = elemAt path (length path - 1);
+      configuration = configurations.${name} or null;
+      native = configuration.pkgs.stdenv.hostPlatform.system or system == system;
+      found = first (map (vmIn name) (
+        if length path > 1 then [ (foldl' (set: key: set.${key} or null) source path) ]
+        else [
+          declared.${name}.systems.${system} or null
+          (if native then configuration else null)
+          source.packages.${system}.${name} or null
+          configuration
+        ] ++ map (host: (hostedBy host).${name} or null) (attrNames configurations)
+      ));
+      extended = if found ? extendModules then found.extendModules { modules = additions; } else found;
+      microvm = extended.config.microvm;
+    in
+    if found == null then
+      throw "the flake has no microVM ${attribute} for ${system} in blixard.vms, nixosConfigurations, microvm.vms or packages.${system}"
+    else if isGuest found then { runner = microvm.declaredRunner; config = configOf microvm; }
+    else { runner = found; config = null; };
+
+  # Returns the message MicrovmConfig.
+  configOf = microvm:
+    let
+      absolute = path: substring 0 1 path == "/";
+      volumes = microvm.volumes or [ ];
+    in
+    {
+      inherit (microvm) hypervisor;
+      vcpus = microvm.vcpu;
+      memory_mib = microvm.mem + microvm.hotplugMem or 0;
+      disk_mib = foldl' (sum: v: if v.autoCreate or true && ! absolute v.image then sum + v.size else sum) 0 volumes;
+      host_paths = filter (path: absolute path && builtins.match "${builtins.storeDir}(/.*)?" path == null)
+        (map (v: v.image) volumes ++ map (s: s.source) microvm.shares or [ ]);
+      host_interfaces = map (i: i.id) (filter (i: elem i.type [ "tap" "macvtap" ]) microvm.interfaces or [ ]);
+      pci_devices = map (d: d.path) (filter (d: d.bus == "pci") microvm.devices or [ ]);
+      ports = map (p: { host = p.host.port; guest = p.guest.port; udp = p.proto == "udp"; })
+        (filter (p: p.from == "host") microvm.forwardPorts or [ ]);
+    };
+in
+{
+  # Returns the runner of a VM, if the VM uses what the cluster has reserved for it.
+  runner = { name, attribute, reserved }:
+    let
+      vm = find attribute;
+      differences = concatMap
+        (key: if vm.config.${key} == reserved.${key} then [ ]
+          else [ "${key} is ${toJSON vm.config.${key}} in the flake and ${toJSON reserved.${key}} in the spec" ])
+        (attrNames reserved);
+    in
+    if vm.config == null || differences == [ ] then vm.runner
+    else throw "VM ${name}: ${concatStringsSep ", " differences}; 'blixard vm update ${name} --flake REF' reads the flake again";
+
+  # Each of the following is evaluated by a process of its own, which limits the memory.
+  index = lock: {
+    fleet = source.blixard.fleet or null;
+    declared = attrNames declared;
+    configurations = attrNames configurations;
+    lockedRef =
+      let inherit (lock.nodes.${lock.nodes.${lock.root}.inputs.source}) locked; in
+      if locked.type == "path" then null
+      else builtins.flakeRefToString (removeAttrs locked [ "lastModified" "revCount" ]);
+  };
+
+  # Returns the attributes of the VMs that a NixOS configuration is or hosts.
+  attributesIn = name:
+    if isGuest configurations.${name} then [ name ]
+    else map (vm: "nixosConfigurations.${name}.config.microvm.vms.${vm}")
+      (filter (vm: ! isGuest configurations.${vm} or null) (attrNames (hostedBy name)));
+
+  describe = name: attribute:
+    let vm = find attribute; in {
+      inherit (vm) config;
+      derivation = vm.runner.drvPath;
+      storePath = vm.runner.outPath;
+      options = removeAttrs declared.${name} or { } [ "systems" ];
+    };
+}

@@ -1,0 +1,77 @@
+package nixflake
+
+import (
+	"maps"
+	"path"
+	"regexp"
+	"slices"
+	"strings"
+)
+
+var (
+	// As in Nix, the version begins at the first hyphen before a digit. The name of an output may follow.
+	packageName = regexp.MustCompile(`^[0-9a-z]{32}-(.+?)-([0-9].*?)(-(bin|dev|doc|info|lib|libgcc|man|getent|login|mount|swap|modules|modules-shrunk))?(\.drv)?$`)
+	fileName    = regexp.MustCompile(`\.(tar|tgz|zip|gz|xz|bz2|zst|lz|patch|diff|conf|rules|service|network|link|json|sh)\b`)
+)
+
+// Packages returns the packages among paths of a Nix store as "NAME VERSION", sorted. Paths without
+// a version are left out.
+func Packages(storePaths []string) (list []string) {
+	for _, p := range storePaths {
+		if m := packageName.FindStringSubmatch(path.Base(p)); m != nil && !fileName.MatchString(m[2]) {
+			list = append(list, m[1]+" "+m[2])
+		}
+	}
+	slices.Sort(list)
+	return slices.Compact(list)
+}
+
+// PackageChange is a package whose versions differ between two lists. A missing package has no versions.
+type PackageChange struct {
+	Name     string
+	From, To []string
+}
+
+func versionsByName(packages []string) map[string][]string {
+	versions := map[string][]string{}
+	for _, p := range packages {
+		name, version, _ := strings.Cut(p, " ")
+		versions[name] = append(versions[name], version)
+	}
+	return versions
+}
+
+// DiffPackages compares two results of Packages.
+func DiffPackages(from, to []string) (changes []PackageChange) {
+	before, after := versionsByName(from), versionsByName(to)
+	for _, name := range slices.Sorted(maps.Keys(versionsByName(slices.Concat(from, to)))) {
+		if !slices.Equal(before[name], after[name]) {
+			changes = append(changes, PackageChange{name, before[name], after[name]})
+		}
+	}
+	return changes
+}
+
+// PredictPackages returns the versions that installed packages will have after a build from inputs.
+// Only the build shows which other inputs are installed, too.
+func PredictPackages(installed, inputs []string) (list []string) {
+	available := versionsByName(inputs)
+	for _, p := range installed {
+		name, version, _ := strings.Cut(p, " ")
+		switch candidates := available[name]; {
+		case slices.Contains(candidates, version):
+			list = append(list, p)
+		case len(candidates) > 0: // the bootstrap of nixpkgs adds much older versions
+			list = append(list, name+" "+slices.MaxFunc(candidates, func(a, b string) int { return commonPrefix(a, version) - commonPrefix(b, version) }))
+		}
+	}
+	slices.Sort(list)
+	return slices.Compact(list)
+}
+
+func commonPrefix(a, b string) (n int) {
+	for n < min(len(a), len(b)) && a[n] == b[n] {
+		n++
+	}
+	return n
+}

@@ -1,0 +1,200 @@
+package nix
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/klauspost/compress/zstd"
+
+	"github.com/blixard/blixard/nixflake"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+// Fleet is the result of evaluating a user's flake.
+type Fleet struct {
+	// Name is the output blixard.fleet.
+	Name string
+	// LockedRef always refers to the evaluated version. A packed flake has none.
+	LockedRef string
+	VMs       []FleetVM
+}
+
+// FleetVM is a VM of a Fleet.
+type FleetVM struct {
+	Name, Attribute       string
+	Derivation, StorePath string
+	// Config is nil for a package that is a runner.
+	Config *nixflake.Config
+	// Options are those of nixflake/modules/core/deploy-options.nix.
+	Options map[string]any
+	// BuildInputs are the packages that the VM is built from.
+	BuildInputs []string
+}
+
+// Evaluate returns all VMs of a flake, or only Flake.attribute without its build inputs. open
+// opens a packed flake.
+func (b *Builder) Evaluate(ctx context.Context, flake *logv1.Flake, open func(digest string) (io.ReadCloser, error)) (_ *Fleet, err error) {
+	files, err := nixflake.RenderQueries(flake)
+	if err != nil {
+		return nil, err
+	}
+	if err := b.evaluations.enter(ctx, nil); err != nil {
+		return nil, err
+	}
+	defer b.evaluations.leave()
+	ctx, cancel := context.WithTimeoutCause(ctx, b.cfg.Timeout, ErrTimeout)
+	defer cancel()
+	work, err := os.MkdirTemp(b.workRoot(), "evaluate-")
+	if err != nil {
+		return nil, fmt.Errorf("create a work directory: %w", full(err))
+	}
+	defer func() { err = errors.Join(err, removeAll(work)) }()
+	e := evaluation{b, filepath.Join(work, "flake")}
+	if err := b.newJob(Order{Files: files, Open: open}).write(ctx, e.dir); err != nil {
+		return nil, full(err)
+	}
+	if _, err := e.runNix(ctx, "locking the flake's inputs", "flake", "lock", "--refresh", pathRef(e.dir)); err != nil {
+		return nil, err
+	}
+	if flake.Attribute == "" {
+		return e.describeFleet(ctx)
+	}
+	vm, err := e.describeVM(ctx, flake.Attribute)
+	return &Fleet{VMs: []FleetVM{vm}}, err
+}
+
+// evaluation is a locked flake of nixflake.RenderQueries.
+type evaluation struct {
+	*Builder
+	dir string
+}
+
+func (e evaluation) runNix(ctx context.Context, what string, args ...string) (string, error) {
+	return e.ask(ctx, command{what: what, program: e.tools.nix, dir: e.dir, memoryMiB: e.cfg.MemoryMiB, args: append(args, flakeOptions...)})
+}
+
+func (e evaluation) queryFlake(ctx context.Context, what string, result any, function string, args ...string) error {
+	query, err := nixflake.Query(e.system, function, args...)
+	if err != nil {
+		return err
+	}
+	out, err := e.runNix(ctx, "the evaluation of "+what, "eval", "--json", pathRef(e.dir)+"#lib", "--apply", query)
+	if err != nil {
+		return err
+	}
+	if err := json.Unmarshal([]byte(out), result); err != nil {
+		return fmt.Errorf("%s has a value of the wrong type: %w", what, err)
+	}
+	return nil
+}
+
+func (e evaluation) describeFleet(ctx context.Context) (*Fleet, error) {
+	var index struct {
+		Fleet, LockedRef         string
+		Declared, Configurations []string
+	}
+	if err := e.queryFlake(ctx, "the flake", &index, "index"); err != nil {
+		return nil, err
+	}
+	attributes, err := e.findAttributes(ctx, index.Declared, index.Configurations)
+	if err != nil {
+		return nil, err
+	}
+	fleet := &Fleet{Name: index.Fleet, LockedRef: index.LockedRef}
+	for _, name := range slices.Sorted(maps.Keys(attributes)) {
+		vm, err := e.describeVM(ctx, attributes[name])
+		if err != nil {
+			return nil, err
+		}
+		inputs, err := e.listClosure(ctx, vm.Derivation)
+		if err != nil {
+			return nil, err
+		}
+		vm.BuildInputs = nixflake.Packages(inputs)
+		fleet.VMs = append(fleet.VMs, vm)
+	}
+	return fleet, nil
+}
+
+// findAttributes returns the attributes of all VMs by their names.
+func (e evaluation) findAttributes(ctx context.Context, declared, configurations []string) (map[string]string, error) {
+	attributes := map[string]string{}
+	for _, c := range configurations {
+		if slices.Contains(declared, c) {
+			continue
+		}
+		var found []string
+		if err := e.queryFlake(ctx, "nixosConfigurations."+c, &found, "attributesIn", c); err != nil {
+			return nil, err
+		}
+		for _, attribute := range found {
+			name := nameOf(attribute)
+			if attributes[name] != "" {
+				return nil, fmt.Errorf("the flake has two VMs named %s: %s and %s", name, attributes[name], attribute)
+			}
+			attributes[name] = attribute
+		}
+	}
+	for _, name := range declared {
+		if attributes[name] == "" {
+			attributes[name] = name
+		}
+	}
+	return attributes, nil
+}
+
+func nameOf(attribute string) string { return attribute[strings.LastIndexByte(attribute, '.')+1:] }
+
+func (e evaluation) describeVM(ctx context.Context, attribute string) (FleetVM, error) {
+	vm := FleetVM{Name: nameOf(attribute), Attribute: attribute}
+	if err := e.queryFlake(ctx, "the VM "+vm.Name, &vm, "describe", vm.Name, attribute); err != nil {
+		return vm, err
+	}
+	if !storePath(vm.Derivation) || !storePath(vm.StorePath) {
+		return vm, fmt.Errorf("%w: %s is not a derivation", ErrShape, attribute)
+	}
+	return vm, nil
+}
+
+// BuildClosure builds an evaluated VM, or fetches it from a binary cache, and writes a Flake.closure to w.
+func (b *Builder) BuildClosure(ctx context.Context, vm FleetVM, w, progress io.Writer) error {
+	l := newLog()
+	l.add(newSink(progress))
+	dir, path, err := b.root(ctx, command{what: "the build of the VM " + vm.Name, log: l}, vm.Derivation+"!out")
+	if err != nil {
+		return err
+	}
+	defer os.RemoveAll(dir)
+	if _, err := shape(path); err != nil {
+		return err
+	}
+	compressed, err := zstd.NewWriter(w)
+	if err != nil {
+		return err
+	}
+	return errors.Join(b.exportClosure(ctx, path, compressed), compressed.Close())
+}
+
+// importClosure imports Order.Closure.
+func (b *Builder) importClosure(ctx context.Context, j *job, l *log) error {
+	f, err := j.order.Open(j.order.Closure)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	r, err := zstd.NewReader(f, zstd.WithDecoderConcurrency(1), zstd.WithDecoderMaxWindow(128<<20))
+	if err != nil {
+		return err
+	}
+	// A decoder without concurrency has no goroutines to end, and must not be closed during a read.
+	_, err = b.ask(ctx, command{what: "the import of " + j.want(), program: b.tools.store, args: []string{"--import"}, stdin: io.NopCloser(r), log: l})
+	return err
+}

@@ -59,13 +59,18 @@ func (s *Server) serveClosure(w http.ResponseWriter, r *http.Request) {
 		http.Error(w, "this node can't build", http.StatusNotFound)
 		return
 	}
+	s.serveFrames(w, r, func(ctx context.Context, w io.Writer) error { return s.cfg.Closures.Export(ctx, path, w) })
+}
+
+// serveFrames streams what export writes, with heartbeats. Fetcher.openFrames reads it.
+func (s *Server) serveFrames(w http.ResponseWriter, r *http.Request, export func(context.Context, io.Writer) error) {
 	ctx, cancel := context.WithCancel(r.Context())
 	defer cancel()
 	out, in := io.Pipe()
 	ended := make(chan struct{})
 	go func() {
 		defer close(ended)
-		in.CloseWithError(s.cfg.Closures.Export(ctx, path, in))
+		in.CloseWithError(export(ctx, in))
 	}()
 	control, begun := http.NewResponseController(w), false
 	write := func(payload ...byte) error {
@@ -103,10 +108,15 @@ func (f *Fetcher) Closure(ctx context.Context, address, storePath string) (io.Re
 	if err := checkStorePath(storePath); err != nil {
 		return nil, err
 	}
+	return f.openFrames(ctx, address, closurePath, url.Values{"path": {storePath}}, storePath)
+}
+
+// openFrames opens a stream of serveFrames. what names the content in errors.
+func (f *Fetcher) openFrames(ctx context.Context, address, path string, query url.Values, what string) (io.ReadCloser, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
-	c := &closure{address: address, path: storePath, ctx: ctx, cancel: cancel}
+	c := &closure{address: address, path: what, ctx: ctx, cancel: cancel}
 	c.watchdog = time.AfterFunc(closureSilent, func() { cancel(fmt.Errorf("received no data for %s", closureSilent)) })
-	u := url.URL{Scheme: f.tls.Scheme(), Host: address, Path: closurePath, RawQuery: url.Values{"path": {storePath}}.Encode()}
+	u := url.URL{Scheme: f.tls.Scheme(), Host: address, Path: path, RawQuery: query.Encode()}
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, u.String(), nil)
 	if err != nil {
 		c.Close()

@@ -32,6 +32,7 @@ import (
 	"github.com/blixard/blixard/proto/blixard/log/v1/logv1connect"
 	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/client"
+	"github.com/blixard/blixard/rpc/hostkey"
 	"github.com/blixard/blixard/rpc/mtls"
 )
 
@@ -363,7 +364,7 @@ func serve(t *testing.T, tlsOf func(string) *mtls.TLS, nodes ...*node) *world {
 		n.blobs = &dirBlobs{t.TempDir()}
 		n.logs = &fakeLogs{build: &fakeLogs{}}
 		n.guests = &fakeGuests{node: n.name}
-		n.server = NewServer(Config{Backend: n, Blobs: n.blobs, Logs: n.logs, Guests: n.guests, Closures: n.closures, Containers: n.containers, Arrivals: n.arrivals, CheckVM: n.checkVM, TLS: tlsOf(n.name), Version: "test", Log: n.log, Opened: n.opened})
+		n.server = NewServer(Config{Backend: n, Keyring: hostkey.NewKeyring(t.TempDir()), Blobs: n.blobs, Logs: n.logs, Guests: n.guests, Closures: n.closures, Containers: n.containers, Arrivals: n.arrivals, CheckVM: n.checkVM, TLS: tlsOf(n.name), Version: "test", Log: n.log, Opened: n.opened})
 		go n.server.Serve(listeners[i])
 		t.Cleanup(func() {
 			ctx, cancel := context.WithTimeout(context.Background(), time.Second)
@@ -400,10 +401,11 @@ type authority struct {
 	dir  string
 	cert *x509.Certificate
 	key  *ecdsa.PrivateKey
+	ip   net.IP // of the certificates
 }
 
 func newAuthority(t *testing.T) *authority {
-	a := &authority{t: t, dir: t.TempDir()}
+	a := &authority{t: t, ip: net.IPv4(127, 0, 0, 1), dir: t.TempDir()}
 	a.key, _ = ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	tmpl := &x509.Certificate{SerialNumber: big.NewInt(1), Subject: pkix.Name{CommonName: "ca"}, NotAfter: time.Now().Add(time.Hour),
 		IsCA: true, BasicConstraintsValid: true, KeyUsage: x509.KeyUsageCertSign}
@@ -429,7 +431,7 @@ func (a *authority) issue(name string, usage ...x509.ExtKeyUsage) *mtls.TLS {
 	a.t.Helper()
 	key, _ := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	tmpl := &x509.Certificate{SerialNumber: big.NewInt(time.Now().UnixNano()), Subject: pkix.Name{CommonName: name}, NotAfter: time.Now().Add(time.Hour),
-		ExtKeyUsage: usage, IPAddresses: []net.IP{net.IPv4(127, 0, 0, 1)}}
+		ExtKeyUsage: usage, IPAddresses: []net.IP{a.ip}}
 	der, err := x509.CreateCertificate(rand.Reader, tmpl, a.cert, &key.PublicKey, a.key)
 	if err != nil {
 		a.t.Fatal(err)

@@ -18,6 +18,7 @@ import (
 	"github.com/blixard/blixard/proto/blixard/v1/blixardv1connect"
 	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/client"
+	"github.com/blixard/blixard/rpc/hostkey"
 	"github.com/blixard/blixard/rpc/mtls"
 	"github.com/blixard/blixard/rpc/peer"
 )
@@ -38,6 +39,10 @@ type Config struct {
 	Containers *Containers
 	// Closures may be nil where there is no Nix.
 	Closures Closures
+	// NixHost may be nil where there is no Nix.
+	NixHost NixHost
+	// Keyring encrypts SSH host keys. It may be nil on a node that is not a server.
+	Keyring *hostkey.Keyring
 	// Arrivals may be nil on a node that is no host.
 	Arrivals Arrivals
 	// CheckVM may be nil. It looks at a spec that core/cluster accepts, for what
@@ -124,6 +129,7 @@ func (s *Server) Handler() http.Handler {
 	api.Handle(blixardv1connect.NewNetworkServiceHandler(networkService{s}, opts))
 	api.Handle(blixardv1connect.NewSnapshotServiceHandler(snapshotService{s}, opts))
 	api.Handle(blixardv1connect.NewImageServiceHandler(imageService{s}, opts))
+	api.Handle(blixardv1connect.NewFlakeServiceHandler(flakeService{s}, opts))
 	api.Handle(blixardv1connect.NewEventServiceHandler(eventService{s}, opts))
 	api.Handle(blixardv1connect.NewWatchServiceHandler(watchService{s}, opts))
 	api.Handle(blixardv1connect.NewClusterServiceHandler(clusterService{s}, opts))
@@ -131,6 +137,7 @@ func (s *Server) Handler() http.Handler {
 	api.Handle(blixardv1connect.NewSessionServiceHandler(sessionService{s}, opts))
 	api.HandleFunc("GET "+watchPath, watchService{s}.lines)
 	names := []string{
+		blixardv1connect.FlakeServiceName,
 		blixardv1connect.VMServiceName, blixardv1connect.NodeServiceName, blixardv1connect.VolumeServiceName, blixardv1connect.NetworkServiceName,
 		blixardv1connect.SnapshotServiceName, blixardv1connect.ImageServiceName, blixardv1connect.EventServiceName, blixardv1connect.WatchServiceName,
 		blixardv1connect.ClusterServiceName, blixardv1connect.DiskServiceName, blixardv1connect.SessionServiceName, blixardv1connect.GuestServiceName,
@@ -146,6 +153,14 @@ func (s *Server) Handler() http.Handler {
 	mux.HandleFunc(peer.PassagePath, s.servePassage)
 	mux.HandleFunc(diskPath, s.serveDisk)
 	mux.HandleFunc(leftPath, s.serveLeft)
+	if s.cfg.NixHost != nil {
+		mux.HandleFunc(evaluatePath, s.serveEvaluation)
+		mux.HandleFunc(directoryPath, s.serveDirectory)
+	}
+	if s.cfg.Keyring != nil {
+		mux.HandleFunc(hostKeyPath, s.serveSecret(s.answerHostKey))
+		mux.HandleFunc(keyringPath, s.serveSecret(s.answerKeyring))
+	}
 	if s.cfg.Metrics != nil {
 		mux.Handle("GET /metrics", s.cfg.Metrics)
 	}

@@ -32,8 +32,12 @@ func (s vmService) CreateVM(ctx context.Context, req *connect.Request[blixardv1.
 	if err != nil {
 		return answer[blixardv1.VM](nil, "", err)
 	}
+	var takeOver *logv1.TakeOver
+	if t := m.TakeOver; t != nil {
+		takeOver = &logv1.TakeOver{Node: t.Node, Directory: t.Directory}
+	}
 	return change(ctx, s.Server, m, &logv1.Command{Tags: tagsOf(m.Labels, m.Annotations), Op: &logv1.Command_CreateVm{
-		CreateVm: &logv1.CreateVMOp{Name: m.Name, NamePrefix: m.NamePrefix, Spec: spec, ValidateOnly: m.ValidateOnly}}}, s.vmOf(ctx))
+		CreateVm: &logv1.CreateVMOp{Name: m.Name, NamePrefix: m.NamePrefix, Spec: spec, ValidateOnly: m.ValidateOnly, TakeOver: takeOver}}}, s.vmOf(ctx))
 }
 
 func (s vmService) GetVM(ctx context.Context, req *connect.Request[blixardv1.GetVMRequest]) (*connect.Response[blixardv1.VM], error) {

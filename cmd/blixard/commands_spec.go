@@ -99,7 +99,7 @@ func (s *session) updateAll(drafts []*draft, c *VMUpdateCmd) error {
 	if err != nil {
 		return err
 	}
-	prepare := func(name string) error { return byName[name].resolve(s.ctx, s.Client, s.terminal) }
+	prepare := func(name string) error { return s.prepareDraft(byName[name]) }
 	update := func(id, name string) (vmResponse, error) {
 		return s.updateVM(id, byName[name], c.ValidateOnly, c.Restart)
 	}

@@ -30,7 +30,7 @@ func (c *VMCreateCmd) Run(t *terminal, s *session) error {
 			return err
 		}
 	}
-	prepare := func(name string) error { return byName[name].resolve(s.ctx, s.Client, s.terminal) }
+	prepare := func(name string) error { return s.prepareDraft(byName[name]) }
 	create := func(id, name string) (vmResponse, error) { return s.createVM(id, byName[name], c.ValidateOnly) }
 	if c.ValidateOnly {
 		return s.validateVMs("created", names, prepare, create)
@@ -45,7 +45,7 @@ func (s *session) createVM(requestID string, d *draft, validateOnly bool) (vmRes
 		return nil, err
 	}
 	return s.API.VM.CreateVM(s.ctx, connect.NewRequest(&blixardv1.CreateVMRequest{
-		RequestId: requestID, Name: d.name, Labels: d.spec.Labels, Spec: spec, ValidateOnly: validateOnly}))
+		RequestId: requestID, Name: d.name, Labels: d.spec.Labels, Spec: spec, TakeOver: d.takeOver, ValidateOnly: validateOnly}))
 }
 
 func (c *VMCreateCmd) drafts(t *terminal) ([]*draft, error) {

@@ -14,6 +14,7 @@ type CLI struct {
 	Stop   VMStopCmd   `cmd:"" group:"Daily work:" help:"Shut down VMs. Their files are kept."`
 	Start  VMStartCmd  `cmd:"" group:"Daily work:" help:"Start stopped VMs."`
 	Rm     RmCmd       `cmd:"" group:"Daily work:" help:"Delete VMs and their files. Volumes are kept."`
+	Deploy DeployCmd   `cmd:"" group:"Daily work:" help:"Create and update all NixOS VMs of a flake."`
 	Attach VMAttachCmd `cmd:"" hidden:"" help:"Connect to the main program of a VM. Ctrl-P Ctrl-Q disconnects."`
 
 	VM       VMCmd       `cmd:"" name:"vm" group:"Resources:" help:"Manage VMs: create, update, explain, move, console, ..."`
@@ -282,6 +283,8 @@ type VMCmd struct {
 	Rollback VMRollbackCmd `cmd:"" help:"Return a VM to an earlier spec."`
 	Build    VMBuildCmd    `cmd:"" help:"Wait for the Nix build of VMs, or rebuild them."`
 	History  VMHistoryCmd  `cmd:"" help:"Show earlier specs of a VM."`
+	Diff     VMDiffCmd     `cmd:"" help:"Compare the specs and packages of two generations of a VM."`
+	Key      VMKeyCmd      `cmd:"" help:"Show the public SSH host key and the age recipient of a NixOS VM."`
 	Clone    VMCloneCmd    `cmd:"" help:"Create a VM from a snapshot."`
 	Delete   VMDeleteCmd   `cmd:"" aliases:"rm" help:"Delete VMs and their disks. Volumes are kept unless --volumes is set."`
 	Backup   VMBackupCmd   `cmd:"" help:"Back up a VM to a file."`
@@ -303,6 +306,7 @@ type VMCreateCmd struct {
 
 	File         []string `short:"f" sep:"none" placeholder:"FILE" help:"YAML file with one or more VM specs, or - for standard input. Repeatable." predictor:"file"`
 	ValidateOnly bool     `help:"Validate the request without changing anything."`
+	TakeOver     string   `placeholder:"NODE[:DIR]" help:"With --flake: start on this host, with a copy of DIR/NAME (default /var/lib/microvms)."`
 
 	SpecFlags
 	Restart string `aliases:"restart-policy" placeholder:"POLICY" help:"Restart policy: always, on-failure or never (default always)."`

@@ -28,6 +28,7 @@ var printed = map[string]proto.Message{
 	"cluster pins":   &blixardv1.Pins{}, "cluster pins show": &blixardv1.Pins{}, "cluster pins set": &blixardv1.Pins{},
 	"cluster settings": &blixardv1.Settings{}, "cluster settings show": &blixardv1.Settings{}, "cluster settings set": &blixardv1.Settings{},
 	"disk list": &blixardv1.ListVMsResponse{}, "disk delete": &blixardv1.LeftDisk{},
+	"deploy": &blixardv1.ListVMsResponse{}, "vm diff": &blixardv1.ListVMGenerationsResponse{}, "vm key": &blixardv1.HostKey{},
 	"events":     &blixardv1.Event{},
 	"image list": &blixardv1.ListImagesResponse{}, "image push": &blixardv1.Image{},
 	"network create": &blixardv1.Network{}, "network get": &blixardv1.Network{}, "network list": &blixardv1.ListNetworksResponse{},

@@ -27,6 +27,9 @@ type draft struct {
 	name string
 	spec *logv1.VMSpec
 	refs []ref
+	// hasNewFlake: a flag has named the flake, so it must be evaluated.
+	hasNewFlake bool
+	takeOver    *blixardv1.TakeOver
 	// read is the VM that the spec was made from, when it was.
 	read *blixardv1.VM
 }
@@ -96,7 +99,7 @@ func (c *VMCreateCmd) draft() (*draft, error) {
 	if c.Name == "" {
 		return nil, failure.Usagef("a VM needs a name, or -f FILE")
 	}
-	d := &draft{name: c.Name, spec: &logv1.VMSpec{}}
+	d := &draft{name: c.Name, spec: &logv1.VMSpec{}, takeOver: parseTakeOver(c.TakeOver, c.Name)}
 	if err := c.SpecFlags.change(d, "--restart", c.Restart); err != nil {
 		return nil, err
 	}
@@ -240,7 +243,15 @@ func (c *SpecFlags) source(d *draft, argv []string) error {
 	case c.Process:
 		d.spec.Source = &logv1.VMSpec_Process{Process: &logv1.Process{Argv: argv, Env: c.Env}}
 	case c.Flake != "":
-		return d.flake(c.Flake)
+		if d.spec.GetFlake().GetConfig() != nil { // earlier flags have only repeated the old flake
+			d.spec.Vcpus, d.spec.MemoryMib, d.spec.Hypervisor = 0, 0, 0
+			sizes := SpecFlags{Vcpus: c.Vcpus, Memory: c.Memory, Hypervisor: c.Hypervisor}
+			if err := sizes.change(d, "", ""); err != nil {
+				return err
+			}
+		}
+		d.hasNewFlake = true
+		return d.flake("--flake", c.Flake)
 	case image:
 		return c.image(d)
 	}
@@ -344,7 +355,7 @@ func parsePort(text string) (*logv1.PortForward, error) {
 
 // flake reads REF[#ATTR] as nix does. What is ours to read is packed; the rest is
 // for the hosts to reach.
-func (d *draft) flake(text string) error {
+func (d *draft) flake(flag, text string) error {
 	where, attribute, _ := strings.Cut(text, "#")
 	f := &logv1.Flake{Attribute: attribute}
 	d.spec.Source = &logv1.VMSpec_Flake{Flake: f}
@@ -355,12 +366,12 @@ func (d *draft) flake(text string) error {
 			if strings.Contains(where, "/") {
 				next += ", or github:" + where
 			}
-			return &failure.Failure{Code: failure.ExitUsage, What: fmt.Sprintf("--flake %s: this is neither a directory nor a remote flake", text), Next: next}
+			return &failure.Failure{Code: failure.ExitUsage, What: fmt.Sprintf("%s %s: this is neither a directory nor a remote flake", flag, text), Next: next}
 		}
 		f.From = &logv1.Flake_Ref{Ref: where}
 		return nil
 	}
-	a := d.refer("--flake", path, "")
+	a := d.refer(flag, path, "")
 	d.refs[len(d.refs)-1].folder = true
 	f.From = &logv1.Flake_Packed{Packed: a}
 	return nil

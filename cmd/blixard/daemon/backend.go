@@ -192,6 +192,9 @@ func (d *daemon) Init(ctx context.Context, settings *logv1.Settings) error {
 	if !d.self.Server {
 		return precondition("the first node of a cluster must be a server, and this node is not one", "serve --role server --role host")
 	}
+	if err := d.keyring.EnsureSecret(); err != nil {
+		return err
+	}
 	id := d.self
 	id.ClusterID, id.Generation, id.ID = newClusterID(), 1, cluster.FirstID
 	batch, err := core.Found(id, settings, readTime(bootClock{}))

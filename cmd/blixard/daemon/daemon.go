@@ -21,6 +21,7 @@ import (
 	"github.com/blixard/blixard/core"
 	"github.com/blixard/blixard/core/bolt"
 	"github.com/blixard/blixard/rpc"
+	"github.com/blixard/blixard/rpc/hostkey"
 	"github.com/blixard/blixard/rpc/mtls"
 	"github.com/blixard/blixard/rpc/peer"
 	"github.com/blixard/blixard/rpc/socket"
@@ -35,13 +36,14 @@ import (
 //
 // Init and Join write the node's first batch and start it; the process goes on.
 type daemon struct {
-	cfg    *Config
-	log    *slog.Logger
-	tls    *mtls.TLS
-	store  *artifact.Store
-	peers  *peer.Peers
-	server *rpc.Server
-	self   core.Identity // what we were told of ourselves; no ids yet
+	cfg     *Config
+	log     *slog.Logger
+	tls     *mtls.TLS
+	store   *artifact.Store
+	peers   *peer.Peers
+	keyring *hostkey.Keyring
+	server  *rpc.Server
+	self    core.Identity // what we were told of ourselves; no ids yet
 
 	life  sync.Mutex // starting and stopping
 	disk  *bolt.Disk // until the node runs; then the world has it
@@ -104,7 +106,7 @@ func RunDaemon(ctx context.Context, cfg *Config, stderr io.Writer) error {
 }
 
 func newDaemon(cfg *Config, log *slog.Logger) (*daemon, error) {
-	d := &daemon{cfg: cfg, log: log, failed: make(chan error, 1)}
+	d := &daemon{cfg: cfg, log: log, keyring: hostkey.NewKeyring(cfg.DataDir), failed: make(chan error, 1)}
 	d.self = core.Identity{Name: cfg.Name, Server: cfg.is("server"), Host: cfg.is("host")}
 	d.metrics = newMetrics(d)
 	var err error
@@ -145,6 +147,7 @@ func (d *daemon) open() (listeners []net.Listener, err error) {
 	if p := FindParser(d.cfg.Nix.Path, d.log); p != nil {
 		served.CheckVM = p.Check
 	}
+	served.NixHost, served.Keyring = d, d.keyring
 	d.server = rpc.NewServer(served)
 	id, known, err := core.ReadIdentity(image)
 	if err == nil && known {

@@ -16,7 +16,6 @@ import (
 	"github.com/blixard/blixard/rpc/peer"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/runner"
-	"github.com/blixard/blixard/vmm/runner/artifact"
 	"github.com/blixard/blixard/vmm/runner/nix"
 	"github.com/blixard/blixard/vmm/shim/lease"
 )
@@ -36,6 +35,7 @@ type world struct {
 	host  *runner.Host // nil on a node that is no host
 	// builder is nil where there is no Nix.
 	builder *nix.Builder
+	fetcher *rpc.Fetcher
 
 	stopTicks chan struct{}
 	stopOnce  sync.Once
@@ -57,6 +57,7 @@ func newWorld(d *daemon, id core.Identity, image core.Image, in *inbox) (*world,
 	w := &world{inbox: in, log: d.log, stopTicks: make(chan struct{})}
 	env := core.Env{Clock: bootClock{}, Disk: d.disk, Network: d.peers, Clients: &w.clients, Hypervisor: noHost{}}
 	fetcher := rpc.NewFetcher(d.tls)
+	w.fetcher = fetcher
 	if id.Host {
 		if w.builder, err = d.openBuilder(fetcher); err != nil {
 			return nil, err
@@ -85,6 +86,9 @@ func newWorld(d *daemon, id core.Identity, image core.Image, in *inbox) (*world,
 	w.cancel = cancel
 	r := &rpc.Replicator{Backend: d, Blobs: d.store, Fetcher: fetcher, List: d.artifacts, Log: d.log}
 	w.working.Go(func() { r.Run(ctx) })
+	if id.Server {
+		w.working.Go(func() { d.server.SyncKeyring(ctx) })
+	}
 	return w, nil
 }
 
@@ -121,7 +125,7 @@ func (w *world) closeBuilder() error {
 	return w.builder.Close()
 }
 
-func (d *daemon) openHost(id core.Identity, in *inbox, f artifact.Fetcher, b *nix.Builder) (*runner.Host, error) {
+func (d *daemon) openHost(id core.Identity, in *inbox, f *rpc.Fetcher, b *nix.Builder) (*runner.Host, error) {
 	devices, err := d.cfg.PCIDevices()
 	if err != nil {
 		return nil, err
@@ -146,7 +150,9 @@ func (d *daemon) openHost(id core.Identity, in *inbox, f artifact.Fetcher, b *ni
 		KVM:       d.cfg.KVM,
 		Version:   d.cfg.Version,
 
-		AllowPaths: d.cfg.Nix.AllowPaths,
+		OpenDirectory: f.Directory,
+		HostKey:       d.server.FetchHostKey,
+		AllowPaths:    d.cfg.Nix.AllowPaths,
 		Passage: func(ctx context.Context, p runner.Passage) (runner.Stream, error) {
 			s, err := d.peers.Passage(ctx, peer.Passage(p))
 			if err != nil {

@@ -1,0 +1,252 @@
+package main
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"connectrpc.com/connect"
+
+	"github.com/blixard/blixard/cmd/blixard/failure"
+	"github.com/blixard/blixard/core/vmspec"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/rpc/resource"
+)
+
+type DeployCmd struct {
+	Flake     string            `arg:"" optional:"" default:"." help:"Directory or reference of the flake (default: this directory)." predictor:"file"`
+	On        map[string]string `placeholder:"KEY=VALUE" help:"Label that the hosts of all VMs must have. Repeatable."`
+	Fleet     string            `placeholder:"NAME" help:"Name of the fleet (default: blixard.fleet of the flake)."`
+	Prune     bool              `help:"Delete the fleet's VMs that are no longer in the flake, with their disks."`
+	DryRun    bool              `help:"Show the plan, and change no VM."`
+	TakeOver  string            `placeholder:"NODE[:DIR]" help:"Start new VMs on this host, with a copy of DIR/NAME (default /var/lib/microvms)."`
+	BuildHere bool              `help:"Evaluate and build on this machine, and upload the results."`
+	Nix       string            `env:"BLIXARD_NIX" placeholder:"FILE" help:"The program nix for --build-here (default: found in PATH)." predictor:"file"`
+}
+
+func (c *DeployCmd) startsLocal() startsLocal { return always }
+
+// startPatience is how long a deploy waits for each VM that was built.
+const startPatience = 15 * time.Minute
+
+func (c *DeployCmd) Run(g *Globals, s *session) (err error) {
+	switch {
+	case g.RequestID != "" || !g.Wait:
+		return failure.Usagef("deploy makes several changes in order, so it supports neither --request-id nor --no-wait; repeating it is safe")
+	case strings.Contains(c.Flake, "#"):
+		return failure.Usagef("deploy takes a whole flake; use 'blixard vm create --flake %s' or 'blixard vm update' for one VM", c.Flake)
+	}
+	s.allow(buildPatience)
+	var local *localNix
+	if c.BuildHere {
+		if local, err = openLocalNix(c.Nix); err != nil {
+			return err
+		}
+		defer local.close()
+	}
+	e, err := c.evaluateFlake(s, local)
+	if err == nil {
+		err = c.checkFleet(e)
+	}
+	if err != nil {
+		return err
+	}
+	plan, err := c.planDeploy(s, e)
+	if err != nil {
+		return err
+	}
+	out, forPeople := s.err, g.Output == defaultOutput || g.Output == "wide"
+	if forPeople {
+		out = s.out
+	}
+	printPlan(out, plan)
+	switch {
+	case !slices.ContainsFunc(plan, (*deployStep).changesCluster):
+		fmt.Fprintln(out, "Nothing to change.")
+	case !c.DryRun:
+		if err := c.applyPlan(s, plan, local); err != nil {
+			return err
+		}
+		return showDeployed(s, plan)
+	case local == nil:
+		err = c.validatePlan(s, plan)
+	}
+	if forPeople || err != nil {
+		return err
+	}
+	return showDeployed(s, plan)
+}
+
+func showDeployed(s *session, plan []*deployStep) error {
+	list := &blixardv1.ListVMsResponse{}
+	for _, st := range plan {
+		if st.spec != nil && st.vm != nil {
+			list.Vms = append(list.Vms, st.vm)
+		}
+	}
+	return s.show(s.g, list, func() table { return vmTable(list.Vms, time.Now()) })
+}
+
+func (c *DeployCmd) evaluateFlake(s *session, local *localNix) (evaluatedFlake, error) {
+	d := &draft{spec: &logv1.VMSpec{}}
+	if err := d.flake("deploy", c.Flake); err != nil {
+		return evaluatedFlake{}, err
+	}
+	if local != nil {
+		return local.evaluateFlake(s.ctx, d)
+	}
+	if err := d.resolve(s.ctx, s.Client, s.terminal); err != nil {
+		return evaluatedFlake{}, err
+	}
+	return s.evaluateFlake(resource.Spec(d.spec).GetFlake(), c.On)
+}
+
+// checkFleet sets the name of the fleet, and checks it.
+func (c *DeployCmd) checkFleet(e evaluatedFlake) error {
+	switch c.Fleet = cmp.Or(c.Fleet, e.fleet); {
+	case e.fleet != "" && e.fleet != c.Fleet:
+		return failure.Usagef("--fleet is %s, and blixard.fleet of the flake is %q: leave out --fleet", c.Fleet, e.fleet)
+	case c.Fleet != "" && vmspec.ValidateName(c.Fleet) != nil:
+		return failure.Usagef("the name of the fleet is %q: use lowercase letters, digits and hyphens", c.Fleet)
+	case c.Prune && c.Fleet == "":
+		return &failure.Failure{Code: failure.ExitUsage, What: "--prune needs a name for the fleet", Why: "without one, a flake would delete the VMs of other flakes",
+			Next: `set blixard.fleet = "NAME" in the flake, or use --fleet NAME`}
+	case len(e.vms) == 0 && e.fleet == "":
+		return &failure.Failure{Code: failure.ExitNotFound, What: "the flake " + c.Flake + " has no VMs",
+			Next: "add them to blixard.vms, to microvm.vms of a host, or to nixosConfigurations with the module of microvm.nix"}
+	}
+	return nil
+}
+
+func (c *DeployCmd) applyPlan(s *session, plan []*deployStep, local *localNix) error {
+	if err := s.confirm(s.g, "Deploy?"); err != nil {
+		return err
+	}
+	for _, st := range plan {
+		if local != nil && st.build {
+			s.renewPatience(buildPatience)
+			if err := local.uploadClosure(s, st.name, st.spec.GetFlake()); err != nil {
+				return err
+			}
+		}
+	}
+	if err := c.validatePlan(s, plan); err != nil {
+		return err
+	}
+	if err := c.buildAll(s, plan); err != nil {
+		c.undoUpdates(s, plan)
+		return err
+	}
+	for _, st := range plan { // VMs to prune are last
+		s.renewPatience(startPatience)
+		if err := activateStep(s, st); err != nil {
+			fmt.Fprintf(s.err, "The deploy has stopped at %s. The VMs after it in the plan were not restarted or deleted.\n", st.name)
+			return err
+		}
+	}
+	return nil
+}
+
+// renewPatience gives the next part of a command its own time, unless --timeout limits the whole.
+func (s *session) renewPatience(d time.Duration) {
+	if s.g.Timeout == nil {
+		s.began = time.Now()
+		s.endAfter(d)
+	}
+}
+
+// submitSpec creates or updates a VM. An update fails if a user has changed the VM since the plan.
+func (c *DeployCmd) submitSpec(s *session, st *deployStep, spec *blixardv1.VMSpec, validateOnly bool) (err error) {
+	annotations := map[string]string{fleetAnnotation: c.Fleet}
+	var r vmResponse
+	if st.create {
+		r, err = s.API.VM.CreateVM(s.ctx, connect.NewRequest(&blixardv1.CreateVMRequest{
+			Name: st.name, Spec: spec, Annotations: annotations, TakeOver: st.takeOver, ValidateOnly: validateOnly}))
+	} else {
+		r, err = s.API.VM.UpdateVM(s.ctx, connect.NewRequest(&blixardv1.UpdateVMRequest{
+			Name: st.name, Uid: st.vm.Uid, Revision: st.vm.Revision, Spec: spec, Annotations: annotations,
+			UpdateMask: []string{"spec", "annotations." + fleetAnnotation}, ValidateOnly: validateOnly}))
+	}
+	if err != nil {
+		return fmt.Errorf("cannot deploy the VM %s: %w", oneLine(st.name), err)
+	}
+	if !validateOnly {
+		st.vm = r.Msg
+	}
+	return nil
+}
+
+func (c *DeployCmd) validatePlan(s *session, plan []*deployStep) error {
+	for _, st := range plan {
+		if st.create || st.update {
+			if err := c.submitSpec(s, st, st.spec, true); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// buildAll has the hosts build all new specs while the VMs run. New VMs come last, because they
+// start as soon as they are built.
+func (c *DeployCmd) buildAll(s *session, plan []*deployStep) error {
+	for _, creates := range []bool{false, true} {
+		var submitted []*deployStep
+		for _, st := range plan {
+			if creates && st.create || !creates && st.update {
+				if err := c.submitSpec(s, st, st.spec, false); err != nil {
+					return err
+				}
+				submitted = append(submitted, st)
+			} else if !creates && st.restart && st.before.Status.GetGeneration() != 0 { // by an interrupted deploy
+				submitted = append(submitted, st)
+			}
+		}
+		for _, st := range submitted {
+			s.renewPatience(buildPatience)
+			if _, err := s.awaitVM("build", st.vm, vmBuilt); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// undoUpdates gives VMs their specs back, so that a later start doesn't run a part of a failed deploy.
+func (c *DeployCmd) undoUpdates(s *session, plan []*deployStep) {
+	for _, st := range plan {
+		if !st.update || st.vm == st.before {
+			continue
+		}
+		if err := c.submitSpec(s, st, st.before.Spec, false); err != nil {
+			fmt.Fprintf(s.err, "%[1]s gets its new spec at its next start; 'blixard vm rollback %[1]s' prevents that.\n", st.name)
+		} else {
+			fmt.Fprintf(s.err, "%s was not restarted, and has its earlier spec again.\n", st.name)
+		}
+	}
+}
+
+// activateStep restarts or deletes a VM if the plan says so, and waits for the result.
+func activateStep(s *session, st *deployStep) (err error) {
+	what, goal, r := "start", []blixardv1.VMCondition{vmStarted}, connect.NewResponse(st.vm)
+	if st.spec.GetHealth() != nil {
+		goal = append(goal, blixardv1.VMCondition_VM_CONDITION_HEALTHY)
+	}
+	switch {
+	case st.prune:
+		what, goal = "delete", []blixardv1.VMCondition{vmDeleted}
+		r, err = s.API.VM.DeleteVM(s.ctx, connect.NewRequest(&blixardv1.DeleteVMRequest{Name: st.name, Uid: st.vm.Uid, Revision: st.vm.Revision}))
+	case st.restart:
+		what = "restart"
+		r, err = s.API.VM.RestartVM(s.ctx, connect.NewRequest(&blixardv1.RestartVMRequest{Name: st.name, Uid: st.vm.Uid, Revision: st.vm.Revision}))
+	case !st.changesCluster() || st.vm.DesiredState != blixardv1.DesiredState_DESIRED_STATE_RUNNING:
+		return nil
+	}
+	if err == nil {
+		st.vm, err = s.awaitVM(what, r.Msg, goal...)
+	}
+	return err
+}

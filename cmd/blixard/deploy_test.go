@@ -1,0 +1,188 @@
+package main
+
+import (
+	"archive/tar"
+	"errors"
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/blixard/blixard/cmd/blixard/daemon"
+	"github.com/blixard/blixard/cmd/blixard/failure"
+)
+
+// fleetFlake returns a directory with testdata/runner-flake and more outputs. The lines are those of its file "here".
+func (c *nixCluster) fleetFlake(outputs string, lines ...string) string {
+	c.t.Helper()
+	dir := strings.TrimSuffix(c.flake("one", lines...), "#packed")
+	if err := os.WriteFile(filepath.Join(dir, "fleet.nix"), []byte("guest: {\n"+outputs+"\n}\n"), 0o644); err != nil {
+		c.t.Fatal(err)
+	}
+	return dir
+}
+
+// mustPrint runs a command, and looks for phrases in its output, with any spacing.
+func (c *nixCluster) mustPrint(phrases []string, args ...string) {
+	c.t.Helper()
+	out := c.Must(args...)
+	c.t.Logf("blixard %s\n%s", strings.Join(args, " "), out)
+	for _, phrase := range phrases {
+		if !strings.Contains(strings.Join(strings.Fields(out), " "), phrase) {
+			c.t.Errorf("%v does not print %q", args, phrase)
+		}
+	}
+}
+
+// countStarts returns "NAME GENERATION/STARTS" for VMs.
+func (c *nixCluster) countStarts(names ...string) string {
+	var list []string
+	for _, name := range names {
+		vm, _ := c.VM(name)
+		list = append(list, fmt.Sprintf("%s %d/%d", name, vm.GetSpecGeneration(), vm.GetStatus().GetAttempt()))
+	}
+	return strings.Join(list, ", ")
+}
+
+func TestDeployChangesOnlyWhatTheFlakeChanges(t *testing.T) {
+	t.Parallel()
+	c := upNix(t, 3, longLease)
+	const (
+		shop = `blixard = { fleet = "shop"; vms.db = { priority = 7; restartPolicy = "on-failure"; }; }; nixosConfigurations.laptop.config = { };`
+		db   = `nixosConfigurations.db = guest { microvm = { mem = 96; vcpu = 2; volumes = [ { image = "data.img"; size = 32; } ]; }; };`
+		mail = `nixosConfigurations.host.config.microvm.vms.mail.config = guest { packages = [ "nginx-1.28.0" "zlib-1.3" ]; };`
+		old  = `nixosConfigurations.old = guest { };`
+	)
+	expectStarts := func(want string) {
+		t.Helper()
+		if got := c.countStarts("db", "mail", "manual"); got != want {
+			t.Fatalf("generations and starts: %s, want %s", got, want)
+		}
+	}
+	first := c.fleetFlake(shop+db+mail+old, sleeping...)
+	c.Fails(failure.ExitUsage, []string{"the flake sets microvm.mem to 192, and the spec has 64"}, "vm", "create", "manual", "--flake", first+"#mail", "--memory", "64")
+	c.Must("vm", "create", "manual", "--no-wait", "--flake", first+"#mail")
+	c.mustPrint([]string{"db new 2 vCPU, 96 MiB start mail new 1 vCPU, 192 MiB start old new"}, "deploy", first)
+	c.Await("manual", time.Minute, "runs", ranWith(1))
+	if vm, _ := c.VM("db"); vm.Placement.MemoryMib != 96 || vm.Placement.Vcpus != 2 || vm.Placement.DiskMib != 32 || vm.Spec.Priority != 7 || vm.Spec.Restart.String() != "RESTART_POLICY_ON_FAILURE" {
+		t.Errorf("db has %v with %v", vm.Placement, vm.Spec)
+	}
+	c.mustPrint([]string{"db unchanged mail unchanged old unchanged Nothing to change."}, "deploy", first)
+	expectStarts("db 1/1, mail 1/1, manual 1/1")
+
+	newMail := strings.Replace(mail, `"nginx-1.28.0"`, `"nginx-1.28.1" "curl-8.1"`, 1)
+	second := c.fleetFlake(shop+db+newMail, sleeping...)
+	c.mustPrint([]string{"db unchanged mail changed nginx 1.28.0 → 1.28.1 restart old no longer in the flake kept; --prune deletes it"}, "deploy", second)
+	expectStarts("db 1/1, mail 2/2, manual 1/1")
+	c.mustPrint([]string{"GENERATION 2 curl - 8.1 nginx 1.28.0 1.28.1 Runners:"}, "vm", "diff", "mail")
+	c.Fails(failure.ExitNotFound, []string{"no generation 9"}, "vm", "diff", "mail", "9")
+
+	other := c.fleetFlake(old, sleeping...)
+	c.Fails(failure.ExitUsage, []string{"--prune needs a name"}, "deploy", other, "--prune")
+	c.Fails(failure.ExitConflict, []string{"old belongs to the fleet shop"}, "deploy", other, "--fleet", "blog")
+	c.Fails(failure.ExitConflict, []string{"no deploy has created it"}, "deploy", c.fleetFlake(`nixosConfigurations.manual = guest { };`))
+	c.mustPrint([]string{"Nothing to change."}, "deploy", "--prune", c.fleetFlake(`blixard.fleet = "blog";`))
+
+	// One failed build keeps all VMs as they are, also the one to be pruned.
+	broken := c.fleetFlake(shop+strings.Replace(db, "96", "128", 1)+strings.Replace(mail, "zlib", "broken", 1), sleeping...)
+	c.Fails(failure.ExitError, []string{"could not be built", "db was not restarted, and has its earlier spec again"}, "deploy", broken, "--prune")
+	c.mustPrint([]string{"db unchanged mail unchanged old no longer in the flake delete"}, "deploy", second, "--prune")
+	expectStarts("db 3/1, mail 4/2, manual 1/1")
+	if names := c.Must("vm", "list", "-o", "name"); names != "db\nmail\nmanual\n" {
+		t.Errorf("after --prune: %q", names)
+	}
+}
+
+func TestDeployLocksRemoteFlakesAndUploadsLocalBuilds(t *testing.T) {
+	t.Parallel()
+	c := upNix(t, 1, ownStores(t))
+	const web = `nixosConfigurations.web = guest { packages = [ "nginx-1.28.0" ]; };`
+	remote := filepath.Dir(c.fleetFlake(web, sleeping...))
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		archive := tar.NewWriter(w)
+		_ = errors.Join(archive.AddFS(os.DirFS(remote)), archive.Close()) // Nix reports a broken archive
+	}))
+	defer server.Close()
+	c.Must("node", "label", "n1", "zone=a")
+	c.Must("deploy", server.URL+"/flake.tar", "--on", "zone=a")
+	if vm, _ := c.VM("web"); !strings.Contains(vm.Spec.GetFlake().GetRef(), "narHash=") || vm.Spec.Require["zone"] != "a" {
+		t.Errorf("the spec: %v", vm.Spec)
+	}
+
+	c.calls(c.Node(1))
+	local := c.fleetFlake(strings.Replace(web, "1.28.0", "1.28.1", 1), sleeping...)
+	for _, want := range []string{"nginx 1.28.0 → 1.28.1", "Nothing to change."} {
+		cmd := c.Command(t.Context(), "deploy", local, "--build-here", "--nix", filepath.Join(c.real, "nix"))
+		cmd.Env = append(cmd.Env, c.environment()...)
+		if r := run1(t, cmd, ""); r.code != 0 || !strings.Contains(r.out, want) {
+			t.Fatalf("want %q: %v", want, r)
+		}
+	}
+	if calls := c.calls(c.Node(1)); evaluating(calls) || !slices.Contains(calls, "nix-store --import") {
+		t.Errorf("the host has run %q", calls)
+	}
+	c.Await("web", time.Minute, "runs the uploaded build", ranWith(2))
+	c.mustPrint([]string{"nginx 1.28.0 1.28.1"}, "vm", "diff", "web")
+}
+
+// The runner appends a line to its disk at each start.
+func TestTakenOverDirectorySurvivesMoveDrainAndLoss(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	put := func(name, content string) {
+		if err := daemon.WriteFile(filepath.Join(dir, name), []byte(content), 0o755); err != nil {
+			t.Fatal(err)
+		}
+	}
+	put("microvms/db/data.img", "original\n")
+	put("bin/systemctl", "#!/bin/sh\nexec cat \""+dir+"/$3\"\n")
+	c := upNix(t, 3, longLease, func(o *options) {
+		flags, change := o.flags, o.change
+		o.flags = func(i int) []string { return append(flags(i), "--allow-path", dir+"/microvms") }
+		o.change = func(i int, n *Node) {
+			change(i, n)
+			n.env = append(n.env, "PATH="+dir+"/bin:"+os.Getenv("PATH"))
+		}
+	})
+	deploy := []string{"deploy", c.fleetFlake(`nixosConfigurations.db = guest { };`, "boots=no", "marks=yes"), "--take-over", "n2:" + dir + "/microvms"}
+	put("microvm@db.service", "ActiveState=active\n")
+	c.Fails(failure.ExitError, []string{"microvm@db.service is active"}, deploy...)
+	put("microvm@db.service", "ActiveState=inactive\nUnitFileState=static\nWantedBy=microvms.target\n")
+	c.Fails(failure.ExitError, []string{"microvm@db.service is enabled"}, deploy...)
+	put("microvm@db.service", "ActiveState=inactive\nUnitFileState=static\nWantedBy=\n")
+	c.Must(deploy...)
+
+	vm, _ := c.VM("db")
+	written := "original\n"
+	expectData := func(n *Node) {
+		t.Helper()
+		c.Eventually(time.Minute, "the VM adds to its old data on "+n.Name, func() error {
+			b, err := os.ReadFile(filepath.Join(n.Data, "host", "vms", vm.Uid, "vm", "data.img"))
+			if added, kept := strings.CutPrefix(string(b), written); !kept || added == "" {
+				return fmt.Errorf("the disk has %q, and had %q (%v)", b, written, err)
+			}
+			written = string(b)
+			return nil
+		})
+	}
+	expectData(c.Node(2))
+	c.Must("vm", "migrate", "db", "--offline", "--to", "n3")
+	expectData(c.Node(3))
+	if left := c.Must("disk", "list", "--left", "-o", "name"); left != "" || exists(filepath.Join(c.Node(2).Data, "host", "vms", vm.Uid)) {
+		t.Errorf("n2 still has files of the VM; left behind: %q", left)
+	}
+	c.Must("node", "drain", "n3", "--stop-local")
+	c.Must("node", "restore", "n3")
+	expectData(c.Node(3))
+	c.Node(3).Lose()
+	c.Node(3).Start().Await()
+	expectData(c.Node(3))
+	if b, _ := os.ReadFile(dir + "/microvms/db/data.img"); string(b) != "original\n" {
+		t.Errorf("the original has changed: %q", b)
+	}
+}

@@ -21,6 +21,7 @@ type attempt struct {
 	life      uint64 // of the daemon, which forgets the failures before
 	instance  shim.Instance
 	run, spec uint32
+	revision  uint64 // of its assignment
 	failures  uint32 // in a row before it, at least
 	begun     int64
 	at        int64 // by the clock of its machine
@@ -55,7 +56,10 @@ func (j *judgeDelays) ordered(w *World, d *Daemon, a vmm.Action) {
 	was, known := j.newest[key]
 	is := attempt{life: d.life, instance: a.Instance, run: a.Assignment.GetRunGeneration(), spec: a.Assignment.GetSpecGeneration(), begun: w.now, at: m.now()}
 	dir, _ := m.dirs.Get(a.Instance.UID)
-	if known && was.life == is.life && was.instance.Index == is.instance.Index && was.run == is.run && was.spec == is.spec && dir != nil && dir.hasFailed(was.instance) {
+	// An earlier spec that stands in for an unbuilt one has its old run, also after a restart by its user.
+	is.revision = a.Assignment.GetRevision()
+	restarted := w.judges.newest.vm(a.Instance.UID).GetRestartMark().GetRevision() > was.revision
+	if known && !restarted && was.life == is.life && was.instance.Index == is.instance.Index && was.run == is.run && was.spec == is.spec && dir != nil && dir.hasFailed(was.instance) {
 		is.failures = was.failures + 1
 		if time.Duration(dir.endedAt-was.at) >= stableRun || w.pausedSince(m, was.begun) {
 			is.failures = 1

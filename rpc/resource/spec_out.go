@@ -27,8 +27,7 @@ func Spec(s *logv1.VMSpec) *blixardv1.VMSpec {
 	}
 	switch src := s.Source.(type) {
 	case *logv1.VMSpec_Image:
-		i := src.Image
-		out.Source = &blixardv1.VMSpec_Boot{Boot: &blixardv1.BootImage{Kernel: ref(i.Kernel), Initrd: ref(i.Initrd), Cmdline: i.Cmdline, Disks: Each(i.Disks, disk), Program: program(i.Program)}}
+		out.Source = &blixardv1.VMSpec_Boot{Boot: bootImage(src.Image)}
 	case *logv1.VMSpec_Container:
 		c := src.Container
 		out.Source = &blixardv1.VMSpec_Image{Image: &blixardv1.ContainerImage{
@@ -56,6 +55,23 @@ func Spec(s *logv1.VMSpec) *blixardv1.VMSpec {
 			to.From = &blixardv1.Flake_Packed{Packed: ref(from.Packed)}
 		}
 		out.Source = &blixardv1.VMSpec_Flake{Flake: to}
+	}
+	return out
+}
+
+// bootImage copies scalar fields by name, so that a new option of the hypervisor needs no code here.
+func bootImage(i *logv1.Image) *blixardv1.BootImage {
+	out := &blixardv1.BootImage{Kernel: ref(i.Kernel), Initrd: ref(i.Initrd), Disks: Each(i.Disks, disk), Program: program(i.Program)}
+	from, to := i.ProtoReflect(), out.ProtoReflect()
+	fields := to.Descriptor().Fields()
+	for n := range fields.Len() {
+		f := fields.Get(n)
+		if f.Message() != nil || f.IsList() {
+			continue
+		}
+		if twin := twins[f]; twin != nil && twin.Name() == f.Name() && from.Has(twin) {
+			to.Set(f, from.Get(twin))
+		}
 	}
 	return out
 }

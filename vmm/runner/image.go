@@ -103,7 +103,7 @@ func (m images) files(ctx context.Context, p place, a *logv1.Assignment, i shim.
 	b := boot{
 		q35:  onQ35(a.Spec),
 		name: a.Name, instance: i, vcpus: max(a.Spec.Vcpus, 1), memoryMib: a.Spec.MemoryMib,
-		cmdline: image.Cmdline, place: p,
+		image: image, place: p,
 	}
 	if b.memoryMib == 0 {
 		b.memoryMib = 512
@@ -239,8 +239,8 @@ func (b boot) commandLine(words ...string) (string, error) {
 	for _, n := range b.nics {
 		words = append(words, n.words.Words(b.name)...)
 	}
-	if b.cmdline != "" {
-		words = append(words, b.cmdline)
+	if cmdline := b.image.GetCmdline(); cmdline != "" {
+		words = append(words, cmdline)
 	}
 	line := strings.Join(words, " ")
 	if len(line) > maxCmdline {

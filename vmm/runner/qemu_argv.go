@@ -61,8 +61,8 @@ type boot struct {
 	vcpus     uint32
 	memoryMib uint64
 	kernel    string
-	initrd    string // optional
-	cmdline   string // the user's
+	initrd    string       // optional
+	image     *logv1.Image // options from the spec, such as the user's kernel arguments
 	disks     []disk
 	nics      []nic
 	devices   []string // PCI addresses of the host

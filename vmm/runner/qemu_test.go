@@ -26,7 +26,7 @@ import (
 func aBoot() boot {
 	return boot{
 		name: "web", instance: shim.Instance{UID: "1-5", Generation: 1, Index: 7, Attempt: 2}, vcpus: 2, memoryMib: 256,
-		kernel: "/s/kernel", initrd: "/s/initrd", cmdline: `root=/dev/vda x="a b"`,
+		kernel: "/s/kernel", initrd: "/s/initrd", image: &logv1.Image{Cmdline: `root=/dev/vda x="a b"`},
 		disks: []disk{
 			{name: "root", path: "/s/vms/1-5/disks/root.raw", format: "raw", bytes: 1 << 30, rate: 1e6, ops: 100},
 			{name: "data", path: "/s/vms/1-5/disks/data.raw", readOnly: true, format: "qcow2", bytes: 1 << 20},
@@ -135,7 +135,7 @@ func TestNothingGetsOutOfQEMUsSyntax(t *testing.T) {
 	b := aBoot()
 	b.name = "web,process=evil"
 	b.place.run = "/r/a,b"
-	b.cmdline = "-drive file=/etc/shadow,if=none"
+	b.image.Cmdline = "-drive file=/etc/shadow,if=none"
 	argv, err := machine{program: "q"}.argv(b)
 	if err != nil {
 		t.Fatal(err)
@@ -145,7 +145,7 @@ func TestNothingGetsOutOfQEMUsSyntax(t *testing.T) {
 			t.Errorf("no %s in %q", want, argv)
 		}
 	}
-	if last := argv[len(argv)-1]; !strings.HasSuffix(last, b.cmdline) || argv[len(argv)-2] != "-append" {
+	if last := argv[len(argv)-1]; !strings.HasSuffix(last, b.image.Cmdline) || argv[len(argv)-2] != "-append" {
 		t.Errorf("%q", argv)
 	}
 	for _, name := range []string{"a b", "a\nb", `a"b`, "a\x00b", "a\tb"} {
@@ -155,7 +155,7 @@ func TestNothingGetsOutOfQEMUsSyntax(t *testing.T) {
 			t.Errorf("%q: taken", name)
 		}
 	}
-	b.name, b.cmdline = "web", strings.Repeat("x", 2000)
+	b.name, b.image.Cmdline = "web", strings.Repeat("x", 2000)
 	if _, err := (machine{}).argv(b); err == nil || !strings.Contains(err.Error(), "shorten") {
 		t.Error(err)
 	}

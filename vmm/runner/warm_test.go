@@ -174,7 +174,7 @@ func TestTheKeyOfABoot(t *testing.T) {
 	}
 	driver := &qemu{machine: machine{program: "qemu"}}
 	image := &logv1.Image{Kernel: &logv1.Artifact{Digest: "k"}, Initrd: &logv1.Artifact{Digest: "i"}, Disks: []*logv1.Disk{{Name: "seed", ReadOnly: true, Source: &logv1.Artifact{Digest: "d"}}}}
-	b := boot{name: "web", instance: shim.Instance{UID: "1-9", Attempt: 1}, vcpus: 1, memoryMib: 128, kernel: "/k", cmdline: "a"}
+	b := boot{name: "web", instance: shim.Instance{UID: "1-9", Attempt: 1}, vcpus: 1, memoryMib: 128, kernel: "/k", image: &logv1.Image{Cmdline: "a"}}
 	key := func() string {
 		t.Helper()
 		argv, err := driver.machine.argv(b)
@@ -202,7 +202,7 @@ func TestTheKeyOfABoot(t *testing.T) {
 		{"uid", func() { b.instance.UID = "1-10" }},
 		{"vcpus", func() { b.vcpus = 2 }},
 		{"memory", func() { b.memoryMib = 256 }},
-		{"cmdline", func() { b.cmdline = "b" }},
+		{"cmdline", func() { b.image.Cmdline = "b" }},
 		{"nic", func() { b.nics = []nic{{mac: "52:54:00:00:00:01", user: true}} }},
 		{"kernel", func() { image.Kernel.Digest = "k2" }},
 		{"initrd", func() { image.Initrd.Digest = "i2" }},

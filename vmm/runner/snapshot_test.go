@@ -161,11 +161,13 @@ func (r rig) isTold(i shim.Instance, name string) string {
 	r.awaitConsole(i.UID, fmt.Sprintf("restored name=%s uid=%s attempt=%d clock=+", name, i.UID, i.Attempt))
 	run := func(argv ...string) string {
 		r.t.Helper()
-		e, err := r.h.Exec(r.t.Context(), i.UID, &logv1.ExecRequest{Argv: argv, TimeoutMs: uint32(patience.Milliseconds())})
-		if err != nil || e.ExitCode != 0 {
-			r.t.Fatal(argv, e, err)
+		ctx, cancel := context.WithTimeout(r.t.Context(), patience)
+		defer cancel()
+		out, err := runInGuest(ctx, r.h, i.UID, argv...)
+		if err != nil {
+			r.t.Fatal(argv, out, err)
 		}
-		return strings.TrimSpace(string(e.Stdout))
+		return strings.TrimSpace(out)
 	}
 	before := time.Now()
 	now, err := time.Parse(time.RFC3339Nano, run("date"))

@@ -48,9 +48,6 @@ func wantsOf(s *logv1.VMSpec) (list []want) {
 	if s.GetMachine() != 0 {
 		add(logv1.Capability_CAPABILITY_MACHINE_TYPES, "spec.machine")
 	}
-	if s.GetImage().GetLocalClock() {
-		add(logv1.Capability_CAPABILITY_MACHINE_TYPES, "spec.image.local_clock")
-	}
 	if s.GetWarm() {
 		add(logv1.Capability_CAPABILITY_WARM_START, "spec.warm")
 	}

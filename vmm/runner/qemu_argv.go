@@ -126,9 +126,6 @@ func (m machine) argv(b boot) ([]string, error) {
 		"-device", b.virtio("rng"),
 		"-device", "isa-debug-exit,iobase=0xf4,iosize=0x04",
 	}
-	if b.image.GetLocalClock() {
-		argv = append(argv, "-rtc", "base=localtime")
-	}
 	if b.program {
 		argv = append(argv, b.outputPort("log", container.LogPort, b.place.consoleLog())...)
 		argv = append(argv, b.outputPort("exit", container.ExitPort, b.place.log(exitLog))...)

@@ -9,7 +9,6 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
-	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -500,12 +499,4 @@ func TestQ35(t *testing.T) {
 		t.Error(e)
 	}
 	r.must(vmm.Remove, i, nil)
-}
-
-func TestQEMUGetsLocalClock(t *testing.T) {
-	b := aBoot()
-	b.image.LocalClock = true
-	if argv, err := (machine{}).argv(b); err != nil || !slices.Contains(argv, "base=localtime") {
-		t.Fatal(argv, err)
-	}
 }

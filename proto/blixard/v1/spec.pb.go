@@ -938,9 +938,7 @@ type BootImage struct {
 	Cmdline string  `protobuf:"bytes,3,opt,name=cmdline,proto3" json:"cmdline,omitempty"`
 	Disks   []*Disk `protobuf:"bytes,4,rep,name=disks,proto3" json:"disks,omitempty"`
 	// Only with an initrd that has Blixard's agent.
-	Program *Program `protobuf:"bytes,5,opt,name=program,proto3" json:"program,omitempty"`
-	// Sets the guest's hardware clock to the local time of the host, instead of UTC. Only QEMU supports it.
-	LocalClock    bool `protobuf:"varint,6,opt,name=local_clock,json=localClock,proto3" json:"local_clock,omitempty"`
+	Program       *Program `protobuf:"bytes,5,opt,name=program,proto3" json:"program,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1008,13 +1006,6 @@ func (x *BootImage) GetProgram() *Program {
 		return x.Program
 	}
 	return nil
-}
-
-func (x *BootImage) GetLocalClock() bool {
-	if x != nil {
-		return x.LocalClock
-	}
-	return false
 }
 
 // Disk is a disk that belongs to one VM.
@@ -2780,15 +2771,13 @@ const file_blixard_v1_spec_proto_rawDesc = "" +
 	"\fawait_client\x18\a \x01(\bR\vawaitClient\x1a6\n" +
 	"\bEnvEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xf9\x01\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xd8\x01\n" +
 	"\tBootImage\x12,\n" +
 	"\x06kernel\x18\x01 \x01(\v2\x14.blixard.v1.ImageRefR\x06kernel\x12,\n" +
 	"\x06initrd\x18\x02 \x01(\v2\x14.blixard.v1.ImageRefR\x06initrd\x12\x18\n" +
 	"\acmdline\x18\x03 \x01(\tR\acmdline\x12&\n" +
 	"\x05disks\x18\x04 \x03(\v2\x10.blixard.v1.DiskR\x05disks\x12-\n" +
-	"\aprogram\x18\x05 \x01(\v2\x13.blixard.v1.ProgramR\aprogram\x12\x1f\n" +
-	"\vlocal_clock\x18\x06 \x01(\bR\n" +
-	"localClock\"\xb1\x01\n" +
+	"\aprogram\x18\x05 \x01(\v2\x13.blixard.v1.ProgramR\aprogram\"\xb1\x01\n" +
 	"\x04Disk\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12,\n" +
 	"\x06source\x18\x02 \x01(\v2\x14.blixard.v1.ImageRefR\x06source\x12\x1d\n" +

@@ -459,8 +459,6 @@ export interface BootImage {
   disks?: Disk[];
   /** Only with an initrd that has Blixard's agent. */
   program?: Program;
-  /** Sets the guest's hardware clock to the local time of the host, instead of UTC. Only QEMU supports it. */
-  localClock?: boolean;
 }
 
 /** ImageRef refers to an image by its content. */

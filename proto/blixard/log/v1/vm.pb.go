@@ -806,9 +806,7 @@ type Image struct {
 	Cmdline string  `protobuf:"bytes,3,opt,name=cmdline,proto3" json:"cmdline,omitempty"`
 	Disks   []*Disk `protobuf:"bytes,4,rep,name=disks,proto3" json:"disks,omitempty"`
 	// What the agent in the guest starts; unset: the initrd does as it likes.
-	Program *Program `protobuf:"bytes,250,opt,name=program,proto3" json:"program,omitempty"`
-	// Sets the guest's hardware clock to the local time of the host, instead of UTC. Only QEMU supports it.
-	LocalClock    bool `protobuf:"varint,6,opt,name=local_clock,json=localClock,proto3" json:"local_clock,omitempty"`
+	Program       *Program `protobuf:"bytes,250,opt,name=program,proto3" json:"program,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -876,13 +874,6 @@ func (x *Image) GetProgram() *Program {
 		return x.Program
 	}
 	return nil
-}
-
-func (x *Image) GetLocalClock() bool {
-	if x != nil {
-		return x.LocalClock
-	}
-	return false
 }
 
 // Program is what the agent in a guest starts. Its root file system is the disk root, with
@@ -5709,15 +5700,13 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\x17blixard/log/v1/vm.proto\x12\x0eblixard.log.v1\x1a\x1fgoogle/protobuf/timestamp.proto\"6\n" +
 	"\bArtifact\x12\x16\n" +
 	"\x06digest\x18\x01 \x01(\tR\x06digest\x12\x12\n" +
-	"\x04size\x18\x02 \x01(\x04R\x04size\"\x86\x02\n" +
+	"\x04size\x18\x02 \x01(\x04R\x04size\"\xe5\x01\n" +
 	"\x05Image\x120\n" +
 	"\x06kernel\x18\x01 \x01(\v2\x18.blixard.log.v1.ArtifactR\x06kernel\x120\n" +
 	"\x06initrd\x18\x02 \x01(\v2\x18.blixard.log.v1.ArtifactR\x06initrd\x12\x18\n" +
 	"\acmdline\x18\x03 \x01(\tR\acmdline\x12*\n" +
 	"\x05disks\x18\x04 \x03(\v2\x14.blixard.log.v1.DiskR\x05disks\x122\n" +
-	"\aprogram\x18\xfa\x01 \x01(\v2\x17.blixard.log.v1.ProgramR\aprogram\x12\x1f\n" +
-	"\vlocal_clock\x18\x06 \x01(\bR\n" +
-	"localClock\"\x9e\x02\n" +
+	"\aprogram\x18\xfa\x01 \x01(\v2\x17.blixard.log.v1.ProgramR\aprogram\"\x9e\x02\n" +
 	"\aProgram\x12\x12\n" +
 	"\x04argv\x18\x01 \x03(\tR\x04argv\x122\n" +
 	"\x03env\x18\x02 \x03(\v2 .blixard.log.v1.Program.EnvEntryR\x03env\x12\x1f\n" +

@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_vm_proto_rawDesc)-14306) + uint(14306-len(file_blixard_log_v1_vm_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_vm_proto_rawDesc)-14273) + uint(14273-len(file_blixard_log_v1_vm_proto_rawDesc))
 
 func (x *Artifact) sizeWire() (n int) {
 	if x == nil {
@@ -55,9 +55,6 @@ func (x *Image) sizeWire() (n int) {
 	for _, v := range x.Disks {
 		n += 1 + protowire.SizeBytes(v.sizeWire())
 	}
-	if x.LocalClock {
-		n += 1 + 1
-	}
 	if x.Program != nil {
 		n += 2 + protowire.SizeBytes(x.Program.sizeWire())
 	}
@@ -77,10 +74,6 @@ func (x *Image) writeWire(b []byte, i int) int {
 			i = putVarint(b, i, uint64(end-i))
 		}
 		i = putVarint(b, i, 2002)
-	}
-	if x.LocalClock {
-		i = putBool(b, i, x.LocalClock)
-		i = putVarint(b, i, 48)
 	}
 	for k := len(x.Disks) - 1; k >= 0; k-- {
 		{

@@ -483,8 +483,6 @@ class BootImage(TypedDict, total=False):
     disks: list[Disk]
     # Only with an initrd that has Blixard's agent.
     program: Program
-    # Sets the guest's hardware clock to the local time of the host, instead of UTC. Only QEMU supports it.
-    localClock: bool
 
 
 class ImageRef(TypedDict, total=False):

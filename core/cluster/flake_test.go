@@ -65,3 +65,20 @@ func TestHostKeyStaysUntilItsVMIsDeleted(t *testing.T) {
 		t.Errorf("the next VM of this name would get %v", k)
 	}
 }
+
+// The target of a move has a directory with a newer incarnation before it has any disk.
+func TestRestoreIgnoresAHostThatHasOnlyBuiltTheVM(t *testing.T) {
+	d := newFleet(t)
+	d.must(t, createCmd("web", flakeSpec(&logv1.MicrovmConfig{})))
+	d.writes("web")
+	vm, target := copyVM(d.VM("web")), d.NodeByName("n3")
+	host := vm.Placement.Node
+	if host == target.Name {
+		t.Fatalf("the VM is on %s already", host)
+	}
+	searchFor(vm)
+	d.foundVM(&entry{index: d.Revision()}, vm, target, &logv1.FoundVM{Uid: vm.Uid, Incarnation: &logv1.Incarnation{Generation: 1, Index: d.Revision()}})
+	if p := d.VM("web").Placement; p.GetNode() != host {
+		t.Errorf("the VM has left its disks on %s: %v", host, p)
+	}
+}

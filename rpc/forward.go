@@ -48,6 +48,7 @@ func (s *Server) forward(next http.Handler) http.Handler {
 			r.Out.URL.Scheme = s.cfg.TLS.Scheme()
 			r.Out.URL.Host = "server"
 			r.Out.Host = ""
+			r.Out.Header.Del(guestHeader) // the server accepts it from nodes, and not from their users
 			if r.In.ProtoMajor == 2 && r.Out.Body != nil {
 				r.Out.Body = r.In.Body // the proxy's wrapper ignores Close, so the answer would end only after the client's input
 			}

@@ -3,6 +3,7 @@ package rpc
 import (
 	"context"
 	"fmt"
+	"slices"
 
 	"connectrpc.com/connect"
 
@@ -103,6 +104,9 @@ func (s vmService) acceptableUpdate(ctx context.Context, m *blixardv1.UpdateVMRe
 		if fields[i], ok = resource.RecordPath(path, nixos); !ok {
 			return nil, nil, apierr.Refuse(logv1.ErrorCode_ERROR_CODE_INVALID, "update_mask", fmt.Sprintf("a spec has no field %.100q", path), "use names such as spec.vcpus or spec.boot.disks")
 		}
+	}
+	if slices.Contains(fields, "nixos.networks") {
+		fields = append(fields, "networks") // the interface with the ports
 	}
 	spec, refusal := resource.SpecRecord(m.Spec, nixos)
 	if refusal != nil || !exists {

@@ -43,9 +43,11 @@
 package main
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"time"
 
@@ -58,7 +60,7 @@ import (
 
 func main() {
 	switch name := filepath.Base(os.Args[0]); {
-	case name == "blixard-agent":
+	case name == serviceName:
 		runService()
 		os.Exit(1)
 	case os.Getpid() != 1:
@@ -102,6 +104,8 @@ func main() {
 	}
 }
 
+const serviceName = "blixard-agent"
+
 // runService serves the agent's port in a system with an init of its own.
 func runService() {
 	serveAgent(&console{os.Stderr}, &agent.Server{
@@ -113,15 +117,29 @@ func runService() {
 	})
 }
 
-// runTestGuest never returns.
-func runTestGuest(out *console, p boot.Params, pressed <-chan press) {
-	linkApplets(out)
-	go serveAgent(out, &agent.Server{Restored: func(r agent.Restored) (time.Duration, error) {
+// serveTestGuest serves the agent's port. As a stand-in for NixOS, the guest does what
+// nixflake/modules/core/agent.nix does, and starts the agent on the host's disk.
+func serveTestGuest(out *console) {
+	serials, _ := filepath.Glob("/sys/block/vd*/serial")
+	for _, file := range serials {
+		if serial, _ := os.ReadFile(file); string(serial) == serviceName {
+			program, err := os.ReadFile("/dev/" + filepath.Base(filepath.Dir(file)))
+			service := &exec.Cmd{Path: "/run/" + serviceName, Env: []string{"PATH=/bin"}, Stderr: out.f}
+			out.say("error: %v", cmp.Or(err, os.WriteFile(service.Path, program, 0o755), service.Run()))
+			return
+		}
+	}
+	serveAgent(out, &agent.Server{Restored: func(r agent.Restored) (time.Duration, error) {
 		step, err := refresh(r)
 		out.say("restored name=%s uid=%s attempt=%d clock=%+.3fs", r.Name, r.UID, r.Attempt, step.Seconds())
 		return step, err
 	}})
+}
 
+// runTestGuest never returns.
+func runTestGuest(out *console, p boot.Params, pressed <-chan press) {
+	linkApplets(out)
+	go serveTestGuest(out)
 	leaveNotes(out, p)
 	reportHostKey(out)
 	mountShares(out, p)

@@ -4,7 +4,7 @@ package text
 // with the value.
 var (
 	AddressInvalid        = define("AddressInvalid", "%[1]q is not an IPv4 address", "write it like 10.1.0.5")
-	AgentNeedsImage       = define("AgentNeedsImage", "only VMs of an image have the guest agent", "use tcp or http")
+	AgentNeedsImage       = define("AgentNeedsImage", "a process does not have the guest agent", "use tcp or http")
 	ArtifactEmpty         = define("ArtifactEmpty", "the size is 0", "use the size in bytes of a file that is not empty")
 	ArtifactTooLarge      = define("ArtifactTooLarge", "%[1]s bytes are more than 64 TiB", "use the size of the content in bytes")
 	AttributeInvalid      = define("AttributeInvalid", "%[1]q is not an attribute path", "use a name or a path, such as linuxPackages_latest or packages.x86_64-linux.web")

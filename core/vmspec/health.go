@@ -43,7 +43,7 @@ func checkHealth(s *logv1.VMSpec) *logv1.Error {
 	case nil:
 		return invalid("spec.health", text.HealthProbeMissing)
 	case *logv1.Health_Agent:
-		if s.GetImage() == nil {
+		if s.GetProcess() != nil {
 			return invalid("spec.health.agent", text.AgentNeedsImage)
 		}
 	case *logv1.Health_Tcp:

@@ -51,7 +51,7 @@ func wantsOf(s *logv1.VMSpec) (list []want) {
 	if s.GetWarm() {
 		add(logv1.Capability_CAPABILITY_WARM_START, "spec.warm")
 	}
-	if s.GetHealth().GetAgent() != nil && !NixBuilt(s) { // what Nix builds has none, whoever runs it
+	if s.GetHealth().GetAgent() != nil {
 		add(logv1.Capability_CAPABILITY_AGENT, "spec.health.agent")
 	}
 	if len(s.GetDevices()) > 0 {

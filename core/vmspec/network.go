@@ -5,6 +5,8 @@ import (
 	"net/netip"
 	"strings"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
@@ -73,13 +75,20 @@ func address(field, addr string) (netip.Addr, *logv1.Error) {
 	return a, nil
 }
 
-// CheckInterfaces checks the interfaces of an image VM.
+// OnlyPorts reports whether an interface is a user interface with ports and no other setting. A VM that
+// Nix builds can have one, in addition to the interfaces of its configuration.
+func OnlyPorts(i *logv1.Interface) bool {
+	return len(i.GetPorts()) > 0 && proto.Equal(i, &logv1.Interface{Kind: &logv1.Interface_User{User: &logv1.UserInterface{}}, Ports: i.Ports})
+}
+
+// CheckInterfaces checks spec.networks.
 func CheckInterfaces(s *logv1.VMSpec) *logv1.Error {
 	list := s.GetNetworks()
 	if len(list) == 0 {
 		return nil
 	}
 	switch {
+	case NixBuilt(s) && len(list) == 1 && OnlyPorts(list[0]):
 	case s.GetNixos() != nil:
 		return invalid("spec.networks", text.NetworksOfNixOS)
 	case s.GetProcess() != nil:

@@ -13,6 +13,7 @@ let
           (lib.mkDefault ''printf %s "''${BLIXARD_QEMU_ARGS:-}"'');
       };
     })
+    ./core/agent.nix
     ./core/host-key.nix
   ];
 

@@ -96,8 +96,13 @@ func nixosRecord(out *logv1.VMSpec, s *blixardv1.VMSpec) *logv1.Error {
 		n = &logv1.Nixos{}
 		out.Source = &logv1.VMSpec_Nixos{Nixos: n}
 	}
+	networks := out.Networks
 	n.Shares, out.Shares, out.Networks = out.Shares, nil, nil
 	for i, p := range s.Interfaces {
+		if vmspec.OnlyPorts(networks[i]) {
+			out.Networks = append(out.Networks, networks[i])
+			continue
+		}
 		network := &logv1.Network{}
 		switch k := p.Kind.(type) {
 		case *blixardv1.Interface_Tap:
@@ -106,7 +111,7 @@ func nixosRecord(out *logv1.VMSpec, s *blixardv1.VMSpec) *logv1.Error {
 			network.Kind = &logv1.Network_User{User: &logv1.UserNetwork{Mac: p.Mac}}
 		}
 		if !proto.Equal(nixosInterface(network), p) {
-			return vmspec.Invalid(fmt.Sprintf("spec.interfaces[%d]", i), "an interface of a NixOS VM is a tap or user interface, with a mac and no other field", "remove the other fields")
+			return vmspec.Invalid(fmt.Sprintf("spec.interfaces[%d]", i), "an interface of a NixOS VM is a tap or user interface with only a mac, or a user interface with only ports", "remove the other fields")
 		}
 		n.Networks = append(n.Networks, network)
 	}

@@ -38,7 +38,7 @@ func Spec(s *logv1.VMSpec) *blixardv1.VMSpec {
 		out.Source = &blixardv1.VMSpec_Process{Process: &blixardv1.Process{Argv: src.Process.Argv, Env: src.Process.Env}}
 	case *logv1.VMSpec_Nixos:
 		n := src.Nixos
-		out.Interfaces, out.Shares = Each(n.Networks, nixosInterface), Each(n.Shares, share)
+		out.Interfaces, out.Shares = append(Each(n.Networks, nixosInterface), out.Interfaces...), Each(n.Shares, share)
 		to := &blixardv1.Nixos{Disks: Each(n.Volumes, nixosDisk), Modules: Each(n.Modules, module), FlakeModules: n.FlakeModules, Init: n.Init, VsockCid: n.VsockCid}
 		if k := n.Kernel; k != nil {
 			to.Kernel = &blixardv1.Kernel{Package: k.Package, Params: k.Params}

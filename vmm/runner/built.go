@@ -13,6 +13,7 @@ import (
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm"
+	"github.com/blixard/blixard/vmm/runner/nix"
 )
 
 // built is what of Nix's a VM has: all of it is kept from being collected until
@@ -98,6 +99,7 @@ func (v *vm) takeDown() {
 		return
 	}
 	v.h.warn("failed to remove the disk with the SSH host key of a VM", removeHostKeyDisk(v.at))
+	v.h.warn("failed to remove the disk with the agent of a VM", clean(machineDir(v.at), nix.AgentImage))
 	for _, name := range []string{"tap-down", "macvtap-down"} {
 		program := filepath.Join(v.rec.Nix.Booted, "bin", name)
 		if _, err := os.Stat(program); err != nil {

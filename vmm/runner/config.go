@@ -61,6 +61,8 @@ type Config struct {
 	// Programs are where hypervisors are; those that are not there are looked for
 	// in PATH, under the names that they usually have.
 	Programs map[logv1.Hypervisor]string
+	// Agent is the path of blixard-guest, for NixOS VMs. Without that file, they have no agent.
+	Agent string
 	// KVM is whether VMs use KVM; "" is kvm.Auto.
 	KVM kvm.Use
 	// Nix builds what NixOS VMs and flakes run; nil: this host runs none.

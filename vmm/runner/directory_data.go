@@ -39,7 +39,7 @@ func writeDirectory(ctx context.Context, dir string, w io.Writer, verify func() 
 	}
 	entries := uint64(0)
 	err = fs.WalkDir(root.FS(), ".", func(name string, e fs.DirEntry, err error) error {
-		if err != nil || name == "." || name == nix.HostKeyImage || e.Type()&(fs.ModeSocket|fs.ModeNamedPipe) != 0 {
+		if err != nil || name == "." || name == nix.HostKeyImage || name == nix.AgentImage || e.Type()&(fs.ModeSocket|fs.ModeNamedPipe) != 0 {
 			return err
 		}
 		entries++

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
 	"path/filepath"
 	"time"
 
@@ -41,12 +42,15 @@ func (h *Host) lacks(uid string, c logv1.Capability) string {
 	case rec == nil:
 		return ErrNotRunning.Error()
 	case rec.Nix != nil:
-		return "only images have Blixard's " + hypervisor.Name(c)
+		if _, err := os.Lstat(filepath.Join(h.at.runOf(uid), agentSocket)); err != nil {
+			return "a NixOS VM needs QEMU and the service blixard-agent, and its host needs the program blixard-guest"
+		}
+		return ""
 	}
 	if k := hypervisor.Get(rec.Hypervisor); k != nil {
 		return k.Why(c)
 	}
-	return "this Blixard knows no hypervisor " + rec.Hypervisor.String()
+	return "this version of Blixard does not support the hypervisor " + rec.Hypervisor.String()
 }
 
 // ErrNoAgent means that the agent of a guest can't be reached.

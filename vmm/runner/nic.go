@@ -132,11 +132,16 @@ func (n nic) netdev(id string) string {
 		text += ",restrict=on"
 	}
 	for _, p := range n.ports {
-		protocol := "tcp"
-		if p.Protocol == logv1.Protocol_PROTOCOL_UDP {
-			protocol = "udp"
-		}
-		text += fmt.Sprintf(",hostfwd=%s:%s:%d-:%d", protocol, p.Address, p.HostPort, p.GuestPort)
+		text += "," + hostForward(p)
 	}
 	return text
+}
+
+// hostForward returns the option of QEMU's user network for a port.
+func hostForward(p *logv1.PortForward) string {
+	protocol := "tcp"
+	if p.Protocol == logv1.Protocol_PROTOCOL_UDP {
+		protocol = "udp"
+	}
+	return fmt.Sprintf("hostfwd=%s:%s:%d-:%d", protocol, p.Address, p.HostPort, p.GuestPort)
 }

@@ -10,7 +10,10 @@ import (
 	"path/filepath"
 	"strconv"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/blixard/blixard/core/vmspec"
+
 	"github.com/blixard/blixard/nixflake"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/runner/nix"
@@ -190,7 +193,7 @@ func (n *nixDriver) prepare(ctx context.Context, p place, a *logv1.Assignment, i
 		}
 		return []string{path}
 	}
-	steps := &shim.Steps{Stop: script("microvm-shutdown")}
+	steps := &shim.Steps{Stop: script("microvm-shutdown"), Input: filepath.Join(p.run, inputPipe)}
 	for _, name := range []string{"tap-up", "macvtap-up", "pci-setup"} {
 		if argv := script(name); argv != nil {
 			steps.Before = append(steps.Before, argv)
@@ -212,5 +215,10 @@ func (n *nixDriver) prepare(ctx context.Context, p place, a *logv1.Assignment, i
 		env: []string{runnerPath, "BLIXARD_NAME=" + a.Name, "BLIXARD_UID=" + i.UID, fmt.Sprintf("BLIXARD_ATTEMPT=%d", i.Attempt)},
 		dir: dir, output: p.consoleLog(), pidNamespace: n.h.holds, user: n.user, steps: steps,
 	}
-	return c, n.askable(p, &c, runner)
+	agentArgs, agentErr := n.attachAgent(p, runner)
+	portArgs, portErr := forwardPorts(a, runner)
+	if err := errors.Join(agentErr, portErr, clean(p.run, inputPipe), unix.Mkfifo(steps.Input, 0o600)); err != nil {
+		return command{}, err
+	}
+	return c, n.askable(p, &c, runner, append(agentArgs, portArgs...)...)
 }

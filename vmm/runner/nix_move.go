@@ -32,14 +32,14 @@ import (
 // Where that link is, the instance was started so; one that an older daemon has started
 // is watched as before, and stays where it is.
 
-// talking is what such a QEMU is started with, and receiving the one that waits for a guest.
+// talking is what such a QEMU is started with, and receiving is added if it waits for a guest.
 const (
 	talking   = "-qmp unix:" + qmpSocket + ",server=on,wait=off"
-	receiving = talking + " -S -incoming unix:" + incomingSocket
+	receiving = " -S -incoming unix:" + incomingSocket
 )
 
 // askable has a runner that can be asked be asked, and notes whether its guest can move.
-func (n *nixDriver) askable(p place, c *command, runner string) error {
+func (n *nixDriver) askable(p place, c *command, runner string, more ...string) error {
 	sockets := []string{qmpSocket, incomingSocket, diskSocket}
 	if err := errors.Join(clean(p.run, append(sockets, workLink)...), clean(c.dir, append(sockets, outgoingSocket)...)); err != nil {
 		return err
@@ -58,17 +58,17 @@ func (n *nixDriver) askable(p place, c *command, runner string) error {
 	if nix.Stays(runner) == "" {
 		c.shape = runnerShape(runner, n.h.accelerates)
 	}
-	c.env = append(c.env, nix.ArgsEnv+"="+talking)
+	c.env = append(c.env, nix.ArgsEnv+"="+strings.Join(append(more, talking), " "))
 	return nil
 }
 
 // prepareIncoming has its QEMU wait for a guest, and not run it by itself.
 func (n *nixDriver) prepareIncoming(_ context.Context, _ place, _ shim.Instance, c command) (command, error) {
-	i := slices.Index(c.env, nix.ArgsEnv+"="+talking)
+	i := slices.IndexFunc(c.env, func(e string) bool { return strings.HasPrefix(e, nix.ArgsEnv+"=") })
 	if i < 0 {
 		return c, errors.New("its runner does not support moves while it runs")
 	}
-	c.env[i] = nix.ArgsEnv + "=" + receiving
+	c.env[i] += receiving
 	return c, nil
 }
 
@@ -171,6 +171,7 @@ func (s *nixLive) written(ctx context.Context) (drives []string, err error) {
 	for _, d := range all {
 		switch f := d.Inserted; {
 		case f == nil, f.ReadOnly && f.File == nix.HostKeyImage, f.ReadOnly && strings.HasPrefix(f.File, filepath.Dir(s.runner)+"/"):
+		case f.ReadOnly && f.File == nix.AgentImage:
 		case f.ReadOnly, strings.ContainsAny(f.File, "/:"):
 			return nil, fmt.Errorf("its disk %s is %s on its host, which can't be moved", d.Device, f.File)
 		default:

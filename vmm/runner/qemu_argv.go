@@ -155,11 +155,8 @@ func (m machine) argv(b boot) ([]string, error) {
 			"-device", fmt.Sprintf("%s,drive=%s,serial=%s", b.virtio("blk"), drive(i), escape(d.name)))
 	}
 	for i, n := range b.nics {
-		device := fmt.Sprintf("%s,netdev=n%d,mac=%s", b.virtio("net"), i, n.mac)
-		if b.q35 {
-			device += ",romfile=" // nobody boots from it
-		}
-		argv = append(argv, "-netdev", n.netdev(fmt.Sprintf("n%d", i)), "-device", device)
+		id := fmt.Sprintf("n%d", i)
+		argv = append(argv, "-netdev", n.netdev(id), "-device", b.netDevice(id, n))
 	}
 	if len(b.shares) > 0 {
 		// Whoever serves a share reads and writes where the guest says.
@@ -182,6 +179,15 @@ func (m machine) argv(b boot) ([]string, error) {
 		argv = append(argv, "-initrd", b.initrd)
 	}
 	return append(argv, "-append", cmdline), nil
+}
+
+// netDevice returns the guest's device for the netdev with an id.
+func (b boot) netDevice(id string, n nic) string {
+	device := fmt.Sprintf("%s,netdev=%s,mac=%s", b.virtio("net"), id, n.mac)
+	if b.q35 {
+		device += ",romfile=" // guests don't boot from the network
+	}
+	return device
 }
 
 // outputPort returns the arguments for a virtio-serial port whose data go to a log.

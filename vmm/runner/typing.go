@@ -115,6 +115,9 @@ func (h *Host) WriteConsole(ctx context.Context, uid string, data []byte) error 
 	if err := h.runs(uid); err != nil {
 		return err
 	}
+	if rec, _ := readRecord(h.at.stateOf(uid)); rec != nil && rec.Nix != nil {
+		return writeInput(ctx, h.at.runOf(uid), data)
+	}
 	if why := h.lacks(uid, logv1.Capability_CAPABILITY_CONSOLE); why != "" {
 		return fmt.Errorf("%w: %s", ErrNoConsole, why)
 	}

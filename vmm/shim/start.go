@@ -82,6 +82,8 @@ type Steps struct {
 	Sockets []string   `json:"sockets,omitempty"` // absolute, or relative to Dir
 	Stop    []string   `json:"stop,omitempty"`
 	Seconds uint32     `json:"seconds,omitempty"` // default: 60
+	// Input is an existing FIFO that becomes the standard input of the program.
+	Input string `json:"input,omitempty"`
 }
 
 // Programs run at the same time. In JSON, a single program is a flat list of strings, as older

@@ -35,16 +35,15 @@ func (d *daemon) containers() *rpc.Containers {
 	}
 }
 
-// guestAgent is the program that runs in VMs with container images. The file is next to blixard.
-const guestAgent = "blixard-guest"
+// agentPath returns the path of the program that runs in guests. The file is next to blixard.
+func agentPath() string {
+	self, _ := os.Executable()
+	return filepath.Join("/", filepath.Dir(self), "blixard-guest")
+}
 
 // findKernel is rpc.Containers.Kernel.
 func (d *daemon) findKernel(ctx context.Context, wanted func(version, agent string) bool) (*hostkernel.Packed, error) {
-	self, err := os.Executable()
-	if err != nil {
-		return nil, err
-	}
-	path := filepath.Join(filepath.Dir(self), guestAgent)
+	path := agentPath()
 	program, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, fmt.Errorf("the agent for VMs with container images is missing: %s; scripts/build makes it", path)

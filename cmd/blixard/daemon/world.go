@@ -137,6 +137,7 @@ func (d *daemon) openHost(id core.Identity, in *inbox, f *rpc.Fetcher, b *nix.Bu
 		RunRoot:   d.cfg.RunDir,
 		Store:     d.store,
 		Fetcher:   f,
+		Agent:     agentPath(),
 		Observe:   func(o core.Observed) { in.put(o) },
 		Log:       d.log,
 		Answered:  d.metrics.carriedOut,

@@ -21,6 +21,8 @@ in
 {
   _class = "nixos";
 
+  imports = [ ./agent.nix ];
+
   options.blixard.vm = import ./options.nix { inherit lib; };
 
   config = {

@@ -47,17 +47,20 @@ func Stays(runner string) string {
 const maxScript = 4 << 20
 
 // runs says that a word stands in the script that starts the hypervisor.
-func runs(runner, word string) bool {
+func runs(runner, word string) bool { return bytes.Contains(readScript(runner), []byte(word)) }
+
+// readScript returns the script that starts the hypervisor, or nil.
+func readScript(runner string) []byte {
 	f, err := os.OpenFile(filepath.Join(runner, "bin", "microvm-run"), os.O_RDONLY|unix.O_NONBLOCK, 0)
 	if err != nil {
-		return false
+		return nil
 	}
 	defer f.Close()
 	if st, err := f.Stat(); err != nil || !st.Mode().IsRegular() {
-		return false
+		return nil
 	}
-	text, err := io.ReadAll(io.LimitReader(f, maxScript))
-	return err == nil && bytes.Contains(text, []byte(word))
+	text, _ := io.ReadAll(io.LimitReader(f, maxScript))
+	return text
 }
 
 // HostKeyImage is the disk with the SSH host key, in the VM's directory.

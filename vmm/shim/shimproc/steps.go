@@ -66,7 +66,7 @@ func (s *stepper) runSteps(argv []string) shim.Status {
 		return *end
 	}
 	var err error
-	if s.main, err = s.startChild(argv, s.user, true); err != nil {
+	if s.main, err = s.startChild(argv, s.user, s.openInput); err != nil {
 		return s.reportFailure(argv, err.Error())
 	}
 	for {
@@ -97,7 +97,7 @@ func (s *stepper) awaitAfterHelper(argv []string, st shim.Status) shim.Status {
 
 // runStep runs one step to its end, and returns nil if it succeeded.
 func (s *stepper) runStep(argv []string) *shim.Status {
-	pid, err := s.startChild(argv, nil, false)
+	pid, err := s.startChild(argv, nil, nil)
 	if err != nil {
 		return s.failureStatus(argv, err.Error())
 	}
@@ -131,7 +131,7 @@ func (s *stepper) startHelpers() *shim.Status {
 	}
 	s.beside = map[int][]string{}
 	for _, argv := range s.steps.Beside {
-		pid, err := s.startChild(argv, nil, false)
+		pid, err := s.startChild(argv, nil, nil)
 		if err != nil {
 			return s.failureStatus(argv, err.Error())
 		}
@@ -206,7 +206,7 @@ func (s *stepper) handleSignal(sig syscall.Signal) *shim.Status {
 		unix.Kill(s.main, sig) // not reaped yet, so the pid is valid
 	case s.stop == 0:
 		var err error
-		if s.stop, err = s.startChild(s.steps.Stop, s.user, true, "MAINPID="+strconv.Itoa(s.main)); err != nil {
+		if s.stop, err = s.startChild(s.steps.Stop, s.user, openIdlePipe, "MAINPID="+strconv.Itoa(s.main)); err != nil {
 			s.reportFailure(s.steps.Stop, err.Error())
 		}
 	}
@@ -214,19 +214,19 @@ func (s *stepper) handleSignal(sig syscall.Signal) *shim.Status {
 }
 
 // startChild starts a child with the same console, which ends when init does.
-func (s *stepper) startChild(argv []string, user *shim.User, open bool, more ...string) (int, error) {
+func (s *stepper) startChild(argv []string, user *shim.User, openStdin func() (int, error), more ...string) (int, error) {
 	attr := &syscall.ProcAttr{Env: append(os.Environ(), more...), Files: []uintptr{0, 1, 2}}
 	attr.Sys = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}
 	if user != nil {
 		attr.Sys.Credential = credential(user)
 	}
-	if open {
-		var p [2]int
-		if err := unix.Pipe2(p[:], unix.O_CLOEXEC); err != nil {
+	if openStdin != nil {
+		fd, err := openStdin()
+		if err != nil {
 			return 0, err
 		}
-		defer unix.Close(p[0]) // and p[1] stays open until we end
-		attr.Files[0] = uintptr(p[0])
+		defer unix.Close(fd)
+		attr.Files[0] = uintptr(fd)
 	}
 	path := argv[0]
 	if path == shim.Self {
@@ -308,4 +308,19 @@ func killChildren() {
 			return
 		}
 	}
+}
+
+// openIdlePipe returns a pipe without data and without an end: its other descriptor is never closed.
+func openIdlePipe() (int, error) {
+	var p [2]int
+	err := unix.Pipe2(p[:], unix.O_CLOEXEC)
+	return p[0], err
+}
+
+// openInput opens the program's input, also for writing, so that it does not end when a writer leaves.
+func (s *stepper) openInput() (int, error) {
+	if s.steps.Input == "" {
+		return openIdlePipe()
+	}
+	return unix.Open(s.steps.Input, unix.O_RDWR|unix.O_NOFOLLOW|unix.O_CLOEXEC, 0)
 }

@@ -1,0 +1,23 @@
+package nix
+
+import "regexp"
+
+// AgentImage is the disk with the guest agent, in the VM's directory.
+const AgentImage = ".agent.img"
+
+// StartsAgent reports whether the guest of a runner starts the program on AgentImage.
+func StartsAgent(runner string) bool { return TakesArgs(runner) && runs(runner, AgentImage) }
+
+// UsesPCI reports whether the virtio devices of a QEMU runner are PCI devices. An added disk must be on
+// the same bus, or the guest could find it before the runner's own disks.
+func UsesPCI(runner string) bool { return runs(runner, "virtio-rng-pci") }
+
+var userNetdev = regexp.MustCompile(`-netdev'? '?user,id=([\w-]+)`)
+
+// UserNetdev returns QEMU's id of the first user network of a runner, or "".
+func UserNetdev(runner string) string {
+	if m := userNetdev.FindSubmatch(readScript(runner)); m != nil {
+		return string(m[1])
+	}
+	return ""
+}

@@ -1,0 +1,86 @@
+package runner
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/guest/agent"
+	"github.com/blixard/blixard/vmm/runner/nix"
+)
+
+// The agent and forwarded ports are added when a runner starts, so changing them needs no build.
+// The runner splits nix.ArgsEnv at spaces, which none of these arguments contains.
+
+// inputPipe is the FIFO in a VM's run directory that is the standard input of its runner.
+const inputPipe = "input"
+
+// attachAgent copies the agent into a VM's directory, and returns the arguments for QEMU. There are
+// no arguments if the guest or this host does not have the agent.
+func (n *nixDriver) attachAgent(p place, runner string) ([]string, error) {
+	if err := errors.Join(clean(p.run, agentSocket), clean(machineDir(p), agentSocket, nix.AgentImage)); err != nil || !nix.StartsAgent(runner) {
+		return nil, err
+	}
+	program, err := os.Open(n.h.cfg.Agent)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, nil
+	} else if err != nil {
+		return nil, err
+	}
+	defer program.Close()
+	// O_EXCL follows no link that the hypervisor has left.
+	disk, err := os.OpenFile(filepath.Join(machineDir(p), nix.AgentImage), os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o400)
+	if err != nil {
+		return nil, err
+	}
+	size, err := io.Copy(disk, program)
+	bus := boot{q35: nix.UsesPCI(runner)}
+	return []string{
+			"-drive", "id=blixard-agent,format=raw,if=none,read-only=on,file=" + nix.AgentImage,
+			"-device", bus.virtio("blk") + ",drive=blixard-agent,serial=blixard-agent",
+			"-device", bus.virtio("serial") + ",id=blixard-serial",
+			"-chardev", "socket,id=blixard-agent,server=on,wait=off,path=" + agentSocket,
+			"-device", "virtserialport,bus=blixard-serial.0,chardev=blixard-agent,name=" + agent.Port,
+		}, errors.Join(err, disk.Truncate((size+4095)&^4095), disk.Chmod(0o444), disk.Close(),
+			os.Symlink(filepath.Join(workLink, agentSocket), filepath.Join(p.run, agentSocket)))
+}
+
+// forwardPorts returns the arguments for the ports of a spec. The ports are added to the runner's user
+// network, or to a new interface if it has none.
+func forwardPorts(a *logv1.Assignment, runner string) (args []string, err error) {
+	nics, err := nicsOf(a)
+	if err != nil || len(nics) == 0 {
+		return nil, err
+	}
+	if !nix.TakesArgs(runner) {
+		return nil, errors.New("ports can't be added to this runner: use microvm.forwardPorts, or QEMU without a microvm.extraArgsScript")
+	}
+	if id := nix.UserNetdev(runner); id != "" {
+		for _, p := range nics[0].ports {
+			args = append(args, "-set", "netdev."+id+"."+hostForward(p))
+		}
+		return args, nil
+	}
+	return []string{"-netdev", nics[0].netdev("blixard"), "-device", boot{q35: nix.UsesPCI(runner)}.netDevice("blixard", nics[0])}, nil
+}
+
+// writeInput types on the console of a runner.
+func writeInput(ctx context.Context, run string, data []byte) error {
+	pipe, err := os.OpenFile(filepath.Join(run, inputPipe), os.O_WRONLY|unix.O_NONBLOCK|unix.O_NOFOLLOW, 0)
+	if err != nil {
+		return fmt.Errorf("the console does not accept input: %w", err)
+	}
+	defer pipe.Close()
+	defer context.AfterFunc(ctx, func() { pipe.Close() })()
+	_ = pipe.SetWriteDeadline(time.Now().Add(askPatience)) // a FIFO supports deadlines
+	_, err = pipe.Write(data)
+	return err
+}

@@ -14,6 +14,10 @@ import (
 // equal QEMU has the same.
 const machineType = "microvm,acpi=on,pit=off,pic=off"
 
+// emulatedCPU lacks features that are slow to emulate. With erms and fsrm, guests copy memory one byte
+// at a time, and la57 adds a fifth level of page tables.
+const emulatedCPU = "max,erms=off,fsrm=off,la57=off"
+
 // q35Type has PCI Express, without what no guest of ours has a use for.
 const q35Type = "q35,acpi=on,vmport=off,smbus=off,sata=off"
 
@@ -105,9 +109,9 @@ func (m machine) argv(b boot) ([]string, error) {
 	if err != nil {
 		return nil, err
 	}
-	accel := "tcg"
+	accel, cpu := "tcg", emulatedCPU
 	if m.kvm {
-		accel = "kvm"
+		accel, cpu = "kvm", "max"
 	}
 	socket := func(name string) string { return escape(b.place.socket(name)) + ",server=on,wait=off" }
 	argv := []string{
@@ -115,7 +119,7 @@ func (m machine) argv(b boot) ([]string, error) {
 		"-name", "guest=" + escape(b.name),
 		"-nodefaults", "-no-user-config", "-display", "none", "-no-reboot",
 		"-M", b.model() + b.sharedMemory(),
-		"-accel", accel, "-cpu", "max",
+		"-accel", accel, "-cpu", cpu,
 		"-smp", fmt.Sprint(b.vcpus), "-m", m.memory(b),
 		"-qmp", "unix:" + socket(qmpSocket),
 		"-chardev", "socket,id=con,path=" + socket(consoleSocket) + ",logfile=" + escape(b.place.piped(b.place.consoleLog()).Pipe) + ",logappend=on",
@@ -229,7 +233,7 @@ func (m machine) balloon(b boot) uint64 {
 func (m machine) cmdline(b boot) (string, error) {
 	words := []string{"console=ttyS0", "quiet", "panic=-1", "reboot=t"}
 	if !m.kvm {
-		words = append(words, "nokaslr", "mitigations=off", "cryptomgr.notests")
+		words = append(words, "nokaslr", "mitigations=off", "cryptomgr.notests", "init_on_alloc=0")
 		if m.tscKHz > 0 {
 			words = append(words, fmt.Sprintf("tsc_early_khz=%d", m.tscKHz), "tsc=reliable")
 		}

@@ -48,7 +48,7 @@ func TestQEMUsCommandLine(t *testing.T) {
 -no-reboot
 -M microvm,acpi=on,pit=off,pic=off
 -accel tcg
--cpu max
+-cpu max,erms=off,fsrm=off,la57=off
 -smp 2
 -m size=262152K
 -qmp unix:/r/v/ab/qmp,server=on,wait=off
@@ -68,7 +68,7 @@ func TestQEMUsCommandLine(t *testing.T) {
 -device virtio-blk-device,drive=d1,serial=data
 -kernel /s/kernel
 -initrd /s/initrd
--append console=ttyS0 quiet panic=-1 reboot=t nokaslr mitigations=off cryptomgr.notests tsc_early_khz=2300000 tsc=reliable ` +
+-append console=ttyS0 quiet panic=-1 reboot=t nokaslr mitigations=off cryptomgr.notests init_on_alloc=0 tsc_early_khz=2300000 tsc=reliable ` +
 		`blixard.name=web blixard.uid=1-5 blixard.attempt=2 root=/dev/vda x="a b"`
 	if got := strings.ReplaceAll(strings.Join(argv, " "), " -", "\n-"); got != want {
 		t.Errorf("got:\n%s\nwant:\n%s", got, want)

@@ -63,7 +63,7 @@ func (v *vm) balloon(ctx context.Context, a vmm.Action) error {
 				v.note()
 			}
 			if late && has != want {
-				return fmt.Errorf("the guest has %d MiB, and was asked %d s ago to reduce this to %d: it uses the rest, or has no balloon driver; Blixard asks again", has, giving/time.Second, want)
+				return fmt.Errorf("the guest has %d MiB, and was asked %d s ago to change this to %d: it uses the rest, or has no balloon driver; Blixard asks again", has, giving/time.Second, want)
 			}
 			return nil
 		}

@@ -317,8 +317,8 @@ func (s *volumes) remove(o *logv1.VolumeOrder) error {
 	for vm := range s.open[o.Uid] {
 		why = "VM " + vm + " has it open"
 	}
-	if f, err := os.OpenFile(s.disk(o.Uid), os.O_RDWR|unix.O_NOFOLLOW, 0); err == nil && why == "" {
-		if err := inUse(f); err != nil {
+	if f, err := os.OpenFile(s.disk(o.Uid), os.O_RDWR|unix.O_NOFOLLOW, 0); err == nil {
+		if err := inUse(f); err != nil && why == "" {
 			why = err.Error()
 		}
 		f.Close()

@@ -1,6 +1,8 @@
 package core
 
 import (
+	"math"
+
 	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
 	"google.golang.org/protobuf/proto"
@@ -92,8 +94,12 @@ func (w *writer) flush(now int64, ops []Op) []Op {
 	}
 	for n := len(w.dirty); ; {
 		n = w.whole(n)
-		piece, fits := w.piece(n)
-		if !fits && w.whole(n/2) < n {
+		limit := flushBytes
+		if w.whole(n/2) == n {
+			limit = math.MaxInt // the changes of an entry can't be divided
+		}
+		piece, fits := w.piece(n, limit)
+		if !fits {
 			n /= 2
 			continue
 		}
@@ -112,9 +118,8 @@ func (w *writer) whole(n int) int {
 	return n
 }
 
-// piece is the last value of each key among the n oldest changes; false: it is
-// more than one batch should take.
-func (w *writer) piece(n int) (ops []Op, fits bool) {
+// piece returns the last value of each key among the n oldest changes, if they have at most limit bytes.
+func (w *writer) piece(n, limit int) (ops []Op, fits bool) {
 	newest := make(map[string]int, n)
 	for i := range w.dirty[:n] {
 		newest[w.dirty[i].Key] = i
@@ -126,8 +131,8 @@ func (w *writer) piece(n int) (ops []Op, fits bool) {
 			continue
 		}
 		v := c.Value()
-		if bytes += len(c.Key) + len(v); bytes > flushBytes {
-			return ops, false
+		if bytes += len(c.Key) + len(v); bytes > limit {
+			return nil, false
 		}
 		ops = append(ops, Op{Table: State, Key: []byte(c.Key), Value: v})
 	}

@@ -20,7 +20,8 @@ type record struct {
 	Reports    []vmm.Report      `json:",omitempty"`
 	Done       []vmm.Done        `json:",omitempty"`
 	Pages      []shim.Page       `json:",omitempty"`
-	Prepared   []*logv1.Prepared `json:",omitempty"`
+	Prepared   []*logv1.Prepared `json:",omitzero"`
+	Missing    []string          `json:",omitempty"`
 	Volumes    []byte            `json:",omitempty"` // an inventory
 	Kept       uint64            `json:",omitempty"`
 	Request    *Request          `json:",omitempty"`
@@ -44,7 +45,7 @@ func Encode(at Time, in Input) ([]byte, error) {
 		r.Kind, r.Number = "Wrote", in.Seq
 	case Observed:
 		r.Kind, r.Flag, r.Number, r.Reports, r.Done, r.Prepared = "Observed", in.Inventory, in.Lapsed, in.Reports, in.Done, in.Prepared
-		r.Pages, r.Kept = in.Pages, in.Kept
+		r.Pages, r.Kept, r.Missing = in.Pages, in.Kept, in.Missing
 		if in.Volumes != nil {
 			r.Volumes = append(encode(in.Volumes), 0)
 		}
@@ -95,7 +96,7 @@ func (r *record) input() (Input, error) {
 	case "Wrote":
 		return Wrote{r.Number}, nil
 	case "Observed":
-		in := Observed{Inventory: r.Flag, Lapsed: r.Number, Reports: r.Reports, Done: r.Done, Prepared: r.Prepared, Pages: r.Pages, Kept: r.Kept}
+		in := Observed{Inventory: r.Flag, Lapsed: r.Number, Reports: r.Reports, Done: r.Done, Prepared: r.Prepared, Pages: r.Pages, Kept: r.Kept, Missing: r.Missing}
 		if len(r.Volumes) > 0 {
 			in.Volumes = &logv1.VolumeInventory{}
 			if err := proto.Unmarshal(r.Volumes[:len(r.Volumes)-1], in.Volumes); err != nil {

@@ -3,6 +3,7 @@ package core
 import (
 	"crypto/rand"
 	"fmt"
+	"reflect"
 	"slices"
 	"strings"
 	"testing"
@@ -443,5 +444,38 @@ func TestRestartFromDisk(t *testing.T) {
 		if vm := v.vm(1, fmt.Sprintf("vm%d", i)); vm == nil {
 			t.Fatalf("vm%d is gone", i)
 		}
+	}
+}
+
+// The changes of one entry can't be divided, however much larger than a batch they are.
+func TestLargeEntrySurvivesRestart(t *testing.T) {
+	v, nixos := three(t), &logv1.Nixos{}
+	for range 4 {
+		nixos.Modules = append(nixos.Modules, &logv1.NixosModule{Source: &logv1.NixosModule_Inline{Inline: "{ }" + strings.Repeat(" ", flushBytes/4-3)}})
+	}
+	op := &logv1.CreateVMOp{Name: "large", Spec: &logv1.VMSpec{Source: &logv1.VMSpec_Nixos{Nixos: nixos}}}
+	if resp := v.do(1, &logv1.Command{Op: &logv1.Command_CreateVm{CreateVm: op}}); resp.Error != nil {
+		t.Fatal(resp.Error)
+	}
+	v.run(2 * second)
+	v.create(1, "later")
+	v.run(2 * second)
+	for _, id := range v.ids() {
+		v.nodes[id].node = nil
+	}
+	for _, id := range v.ids() {
+		v.open(id)
+	}
+	v.run(10 * second)
+	if v.vm(1, "large") == nil {
+		t.Error("the VM is gone")
+	}
+}
+
+func TestRecordKeepsMissingSnapshotsAndEmptyLists(t *testing.T) {
+	in := Observed{Kept: 3, Missing: []string{"1-2"}, Prepared: []*logv1.Prepared{}}
+	line, _ := Encode(Time{}, in)
+	if _, got, err := Decode(line); err != nil || !reflect.DeepEqual(got, in) {
+		t.Errorf("%#v, %v", got, err)
 	}
 }

@@ -53,3 +53,14 @@ func TestBackupIsWholeOrRefused(t *testing.T) {
 		}
 	}
 }
+
+func TestServerWithoutVMsRestoresCluster(t *testing.T) {
+	d := newFleet(t)
+	node := &logv1.AddNodeOp{Name: "witness", Address: "witness:1", Server: true, Level: d.Settings().GetLevel()}
+	d.must(t, &logv1.Command{Op: &logv1.Command_AddNode{AddNode: node}})
+	id := d.NodeByName("witness").Id
+	accepted(t, d.apply(&logv1.Command{Op: &logv1.Command_Restore{Restore: &logv1.RestoreOp{NodeId: id, Node: node}}}))
+	if n := d.Node(id); n.GetHost() != nil || n.GetServer() != logv1.ServerState_SERVER_STATE_JOINING {
+		t.Error(n)
+	}
+}

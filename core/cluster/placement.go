@@ -232,7 +232,7 @@ func (s *State) choose(vm *logv1.VM, n schedule.Need) (id uint64, hv int32, ok b
 		}
 	}
 	// Where its runner is, nothing needs to be copied.
-	if id, hv, ok = schedule.Choose(beside(slices.Values(s.holdersOf(vm))), n); ok {
+	if id, hv, ok = schedule.Choose(beside(slices.Values(s.holdersOf(vm, n))), n); ok {
 		return id, hv, ok
 	}
 	return schedule.Choose(beside(s.emptiestFirst(n)), n)

@@ -58,6 +58,10 @@ func (s *State) restore(e *entry, op *logv1.RestoreOp) *logv1.Response {
 		}
 		n = clone(n)
 		n.Server, n.Revision = logv1.ServerState_SERVER_STATE_UNSPECIFIED, e.index
+		if n.Host == nil {
+			s.put(nodeKey(n.Id), n)
+			continue
+		}
 		n.Host.SnapshotRevision = e.index
 		n.Host.Unsearched = true
 		if n.Host.Epoch != 0 { // what its VMs do now is not known

@@ -188,11 +188,13 @@ func (s *State) holders(r *logv1.Runner, besides uint64) (list []string) {
 }
 
 // holdersOf are the hosts that have the VM's runner, the emptiest first.
-func (s *State) holdersOf(vm *logv1.VM) []*schedule.Host {
+func (s *State) holdersOf(vm *logv1.VM, need schedule.Need) []*schedule.Host {
 	var hosts []*schedule.Host
 	for _, id := range vm.GetRunner().GetNodes() {
 		if n := s.Node(id); n != nil && schedulable(n) {
-			hosts = append(hosts, scheduleHost(n, s.overcommit()))
+			h := scheduleHost(n, s.overcommit())
+			s.lookAt(h, need, "")
+			hosts = append(hosts, h)
 		}
 	}
 	slices.SortFunc(hosts, func(a, b *schedule.Host) int {

@@ -88,3 +88,16 @@ func TestWhatNixBuiltGoesLive(t *testing.T) {
 		t.Errorf("%q", why)
 	}
 }
+
+func TestHostWithRunnerNeedsFreePort(t *testing.T) {
+	d := newFleet(t)
+	spec := inlineSpec("{ }", 100)
+	spec.Hypervisor = logv1.Hypervisor_HYPERVISOR_QEMU
+	spec.Networks = []*logv1.Interface{{Kind: &logv1.Interface_User{User: &logv1.UserInterface{}}, Ports: []*logv1.PortForward{{HostPort: 80, GuestPort: 80}}}}
+	d.must(t, createCmd("first", spec))
+	taken := d.VM("first").Placement.NodeId
+	second := &logv1.VM{Uid: "1-99", Spec: d.VM("first").Spec, Runner: &logv1.Runner{Nodes: []uint64{taken}}}
+	if id, _, ok := d.choose(second, d.need(second.Spec)); !ok || id == taken {
+		t.Errorf("chose host %d, and the port is in use on host %d", id, taken)
+	}
+}

@@ -170,8 +170,8 @@ func list(t *testing.T, image []byte) (all []string) {
 func TestLayersAreMerged(t *testing.T) {
 	img := imageOf(t,
 		layerOf(t, file{name: "./usr/lib/"}, file{name: "lib", link: "usr/lib"}, file{name: "usr/lib/a", data: "1"}, file{name: "hard", link: "usr/lib/a", kind: tar.TypeLink},
-			file{name: "gone", data: "x"}, file{name: "old/"}, file{name: "old/x", data: "x"}, file{name: "dev/null", kind: tar.TypeChar}, file{name: "out", link: "../../etc/passwd"}),
-		layerOf(t, file{name: ".wh.gone"}, file{name: "old/new", data: "n"}, file{name: "old/.wh..wh..opq"}, file{name: "lib/b", data: "2"}, file{name: "usr/lib/a", data: "3"}),
+			file{name: "gone", data: "x"}, file{name: "old/"}, file{name: "old/x", data: "x"}, file{name: "old/sub/x", data: "x"}, file{name: "dev/null", kind: tar.TypeChar}, file{name: "out", link: "../../etc/passwd"}),
+		layerOf(t, file{name: ".wh.gone"}, file{name: "old/new", data: "n"}, file{name: "old/.wh.new"}, file{name: "old/sub/y", data: "y"}, file{name: "old/.wh..wh..opq"}, file{name: "lib/b", data: "2"}, file{name: "usr/lib/a", data: "3"}),
 	)
 	i, err := open(archiveOf(t, img))
 	if err != nil {
@@ -181,7 +181,7 @@ func TestLayersAreMerged(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	want := []string{"dev/", "hard 1", "lib -> usr/lib", "old/", "old/new n", "out -> ../../etc/passwd", "usr/", "usr/lib/", "usr/lib/a 3", "usr/lib/b 2"}
+	want := []string{"dev/", "hard 1", "lib -> usr/lib", "old/", "old/new n", "old/sub/", "old/sub/y y", "out -> ../../etc/passwd", "usr/", "usr/lib/", "usr/lib/a 3", "usr/lib/b 2"}
 	if got := list(t, image); !slices.Equal(got, want) {
 		t.Errorf("the files are\n%q, want\n%q", got, want)
 	}

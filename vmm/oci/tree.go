@@ -17,9 +17,11 @@ type tree struct {
 	root *erofs.Inode
 	// fresh are the inodes of the present layer: what the layer removes is of those below.
 	fresh map[*erofs.Inode]bool
-	left  int64 // bytes that the layers may still have
-	data  int64 // bytes that files may still have; sparse ones have more than their layer
-	files int   // entries that the layers may still have
+	// cleared are the fresh inodes without files of lower layers, so that whiteouts visit each only once.
+	cleared map[*erofs.Inode]bool
+	left    int64 // bytes that the layers may still have
+	data    int64 // bytes that files may still have; sparse ones have more than their layer
+	files   int   // entries that the layers may still have
 }
 
 const (
@@ -44,7 +46,7 @@ func newDir() *erofs.Inode {
 // layer applies a layer. A layer is a tar archive in which some names remove files of the
 // layers below.
 func (t *tree) layer(r io.Reader) error {
-	t.fresh = map[*erofs.Inode]bool{}
+	t.fresh, t.cleared = map[*erofs.Inode]bool{}, map[*erofs.Inode]bool{}
 	archive := tar.NewReader(r)
 	for {
 		h, err := archive.Next()
@@ -124,10 +126,8 @@ func (t *tree) entry(h *tar.Header, data io.Reader) error {
 	}
 	name := parts[len(parts)-1]
 	if name == opaque {
-		for n, i := range dir.Entries {
-			if !t.fresh[i] {
-				delete(dir.Entries, n)
-			}
+		for n := range dir.Entries {
+			t.hideLower(dir, n)
 		}
 		return nil
 	}
@@ -135,7 +135,7 @@ func (t *tree) entry(h *tar.Header, data io.Reader) error {
 		if strings.HasPrefix(hidden, whiteout) { // others are notes of a storage driver
 			return nil
 		}
-		delete(dir.Entries, hidden)
+		t.hideLower(dir, hidden)
 		return nil
 	}
 	i := &erofs.Inode{}
@@ -175,6 +175,19 @@ func (t *tree) entry(h *tar.Header, data io.Reader) error {
 	}
 	t.fresh[i], dir.Entries[name] = true, i
 	return describe(i, h)
+}
+
+// hideLower removes the files that lower layers have at a name, and keeps those of the present layer.
+func (t *tree) hideLower(dir *erofs.Inode, name string) {
+	i := dir.Entries[name]
+	if !t.fresh[i] {
+		delete(dir.Entries, name)
+	} else if !t.cleared[i] {
+		t.cleared[i] = true
+		for below := range i.Entries {
+			t.hideLower(i, below)
+		}
+	}
 }
 
 // describe takes over what a header says about a file.

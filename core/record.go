@@ -24,6 +24,7 @@ type record struct {
 	Missing    []string          `json:",omitempty"`
 	Volumes    []byte            `json:",omitempty"` // an inventory
 	Kept       uint64            `json:",omitempty"`
+	Missing    []string          `json:",omitempty"`
 	Request    *Request          `json:",omitempty"`
 	Number     uint64            `json:",omitempty"` // peer, recipient, sequence, lapsed epoch
 	Flag       bool              `json:",omitempty"` // ok, inventory

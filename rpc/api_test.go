@@ -283,6 +283,9 @@ func TestWatchFollowsLabels(t *testing.T) {
 			if err := steps.Decode(&line); err != nil {
 				t.Fatal(err)
 			}
+			if strings.Contains(string(line), `\u001e`) {
+				t.Errorf("a message is not expanded: %s", line)
+			}
 			if strings.Contains(strings.ReplaceAll(string(line), " ", ""), text) {
 				return string(line)
 			}

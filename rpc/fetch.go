@@ -78,10 +78,11 @@ type download struct {
 }
 
 func (d *download) fill() {
+	defer d.watchdog.Stop() // Time between reads is not silence.
 	for len(d.rest) == 0 && d.err == nil {
+		d.watchdog.Reset(fetchSilent)
 		switch {
 		case d.stream.Receive():
-			d.watchdog.Reset(fetchSilent)
 			d.rest = d.stream.Msg().GetData()
 		case d.ctx.Err() != nil:
 			d.err = context.Cause(d.ctx)

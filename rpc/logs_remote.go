@@ -123,11 +123,12 @@ type remoteLogs struct {
 }
 
 func (r *remoteLogs) Read(b []byte) (int, error) {
+	defer r.watchdog.Stop() // Time between reads is not silence.
 	for len(r.rest) == 0 {
+		r.watchdog.Reset(logsSilent)
 		if err := peer.ReadFrame(r.frames, &r.buf, peer.Chunk); err != nil {
 			return 0, r.unreachable(err)
 		}
-		r.watchdog.Reset(logsSilent)
 		frame := r.buf.Bytes()
 		switch {
 		case len(frame) == 0:

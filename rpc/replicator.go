@@ -102,9 +102,8 @@ func (r *Replicator) fetch(ctx context.Context, view *cluster.State, self uint64
 		}
 		mu.Lock()
 		wait := r.missed[a.Digest].After(now)
-		delete(r.missed, a.Digest)
-		if wait {
-			r.missed[a.Digest] = now.Add(retryFetch)
+		if !wait {
+			delete(r.missed, a.Digest)
 		}
 		mu.Unlock()
 		if wait {

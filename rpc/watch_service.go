@@ -9,7 +9,6 @@ import (
 	"strings"
 
 	"connectrpc.com/connect"
-	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/blixard/blixard/core/cluster"
@@ -161,7 +160,7 @@ func (s watchService) lines(w http.ResponseWriter, r *http.Request) {
 	begun := false
 	if err == nil {
 		err = s.watch(r.Context(), m, func(step *blixardv1.WatchResponse) error {
-			b, err := protojson.Marshal(step)
+			b, err := marshalJSON(step)
 			if err != nil {
 				return err
 			}
@@ -178,7 +177,7 @@ func (s watchService) lines(w http.ResponseWriter, r *http.Request) {
 	}
 	if begun { // the client sees that the answer ends
 		if detail, _ := apierr.Refused(err); detail != nil {
-			b, _ := protojson.Marshal(apierr.PublicDetail(detail))
+			b, _ := marshalJSON(apierr.PublicDetail(detail))
 			fmt.Fprintf(w, "{\"error\":%s}\n", b)
 		}
 		return

@@ -38,12 +38,12 @@ func watch(resp *http.Response, server string, patience time.Duration, cancel co
 }
 
 func (w *watched) Read(b []byte) (int, error) {
+	w.timer.Reset(w.patience)
+	defer w.timer.Stop() // Time between reads is not silence.
 	n, err := w.ReadCloser.Read(b)
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if err == nil {
-		w.timer.Reset(w.patience)
-	} else if w.silent {
+	if err != nil && w.silent {
 		err = connect.NewError(connect.CodeUnavailable, fmt.Errorf("%s has not responded for %s: it may be stopped or disconnected", w.server, w.patience))
 	}
 	return n, err

@@ -1,7 +1,6 @@
 package daemon
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -190,11 +189,13 @@ func (e *SyntaxError) Refusal() *logv1.Error {
 
 // head keeps the first bytes that are written to it.
 type head struct {
-	bytes.Buffer
+	kept []byte
 	most int
 }
 
 func (h *head) Write(b []byte) (int, error) {
-	h.Buffer.Write(b[:min(len(b), max(0, h.most-h.Len()))])
+	h.kept = append(h.kept, b[:min(len(b), h.most-len(h.kept))]...)
 	return len(b), nil
 }
+
+func (h *head) String() string { return string(h.kept) }

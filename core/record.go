@@ -21,7 +21,6 @@ type record struct {
 	Done       []vmm.Done        `json:",omitempty"`
 	Pages      []shim.Page       `json:",omitempty"`
 	Prepared   []*logv1.Prepared `json:",omitzero"`
-	Missing    []string          `json:",omitempty"`
 	Volumes    []byte            `json:",omitempty"` // an inventory
 	Kept       uint64            `json:",omitempty"`
 	Missing    []string          `json:",omitempty"`

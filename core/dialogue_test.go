@@ -46,7 +46,7 @@ func (v *village) line(t *testing.T, td *datadriven.TestData) string {
 	}
 	switch td.Cmd {
 	case "found":
-		b, err := Found(Identity{ClusterID: "c", Generation: 1, Name: "n1", Address: "n1", Server: true, Host: true}, nil, v.time())
+		b, err := Found(Identity{ClusterID: "c", Generation: 1, Name: "n1", Address: "n1", Server: true, Host: true}, nil, nil, v.time())
 		if err != nil {
 			t.Fatal(err)
 		}

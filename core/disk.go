@@ -76,7 +76,7 @@ func putMessage(t Table, key []byte, m proto.Message) Op {
 func encode(m proto.Message) []byte { return logv1.Encode(m) }
 
 // Found returns the first batch of the first node of a new cluster.
-func Found(id Identity, settings *logv1.Settings, now Time) (Batch, error) {
+func Found(id Identity, settings *logv1.Settings, ca *logv1.Authority, now Time) (Batch, error) {
 	settings, err := cluster.CompleteSettings(settings)
 	if err != nil {
 		return Batch{}, err
@@ -87,8 +87,8 @@ func Found(id Identity, settings *logv1.Settings, now Time) (Batch, error) {
 	id.ID = cluster.FirstID
 	state := cluster.New()
 	resp := state.Apply(1, 1, &logv1.Command{WallTime: now.Wall, Op: &logv1.Command_Init{Init: &logv1.InitOp{
-		ClusterId: id.ClusterID, Generation: id.Generation, Settings: settings,
-		Node: &logv1.AddNodeOp{Name: id.Name, Address: id.Address, Server: true, Host: id.Host, Level: cluster.Level},
+		ClusterId: id.ClusterID, Generation: id.Generation, Settings: settings, Authority: ca,
+		Node: &logv1.AddNodeOp{Name: id.Name, Address: id.Address, Server: true, Host: id.Host, Level: cluster.Level, Key: id.Key},
 	}}})
 	if resp.Error != nil {
 		return Batch{}, fmt.Errorf("%s: %s", resp.Error.Message, resp.Error.Advice)
@@ -111,7 +111,7 @@ func Restore(id Identity, backup *cluster.State, hostsOff bool, level uint32, no
 	resp := backup.Apply(index, term, &logv1.Command{
 		LoggedTime: was.LoggedTime, WallTime: now.Wall,
 		Op: &logv1.Command_Restore{Restore: &logv1.RestoreOp{HostsOff: hostsOff, NodeId: old, Node: &logv1.AddNodeOp{
-			Name: id.Name, Address: id.Address, Server: true, Host: id.Host, Level: level,
+			Name: id.Name, Address: id.Address, Server: true, Host: id.Host, Level: level, Key: id.Key,
 		}}},
 	})
 	if resp.Error != nil {
@@ -173,6 +173,8 @@ type disk struct {
 	start    *raftpb.SnapshotMetadata
 	entries  []*raftpb.Entry
 	state    *cluster.State
+
+	serversRevision uint64
 }
 
 func readDisk(image Image) (*disk, error) {
@@ -202,7 +204,7 @@ func readDisk(image Image) (*disk, error) {
 			return nil, fmt.Errorf("%w: decode the record %q: %v", ErrDisk, kv.Key, err)
 		}
 		if len(grant.Servers) > 0 {
-			d.servers = grant.Servers
+			d.servers, d.serversRevision = grant.Servers, grant.ServersRevision
 		}
 	}
 	d.state, err = cluster.Load(func(yield func(k, v []byte) bool) {

@@ -99,7 +99,9 @@ type Image [Tables][]KV
 type Message struct {
 	To uint64
 	// Address is where the recipient listens, as far as the sender knows.
-	Address  string
+	Address string
+	// Key is the hash of the recipient's public key. Empty: the message contains no secret.
+	Key      string
 	Envelope *logv1.Envelope
 	// Raft is set when Envelope is to carry a Raft message: it is put there by
 	// Pack, outside of the loop. Its entries are shared with the log and with

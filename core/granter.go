@@ -27,6 +27,7 @@ func (s *server) sync(m *logv1.Sync) {
 	if n := s.state.Node(m.NodeId); n.GetHost() != nil {
 		v := l.host(n.Id)
 		v.synced = l.now.Boot
+		l.followHost(v, n, m)
 		if m.Epoch == 0 && l.state.Earlier(n) {
 			v.listed, v.alive = true, m.Alive
 		}
@@ -208,8 +209,12 @@ func (s *server) answer(m *logv1.Sync, g *logv1.Grant) {
 	if g.LeaderId == 0 {
 		g.LeaderId = s.leaderID()
 	}
-	g.Servers = s.serverList()
-	s.sendGrant(m.NodeId, cmp.Or(s.address(m.NodeId), m.Address), g)
+	g.Servers, g.ServersRevision = s.serverList(), s.state.Revision()
+	address := cmp.Or(s.address(m.NodeId), m.Address)
+	if n := s.state.Node(m.NodeId); s.leading == nil && !cluster.IsServer(n) { // a host at a new address must find the leader
+		address = cmp.Or(m.Address, address)
+	}
+	s.sendGrant(m.NodeId, address, g)
 }
 
 func (s *server) sendGrant(to uint64, address string, g *logv1.Grant) {
@@ -224,7 +229,7 @@ func (s *server) serverList() []*logv1.Node {
 	list := []*logv1.Node{}
 	s.state.Servers(func(n *logv1.Node) bool {
 		if n.Server == logv1.ServerState_SERVER_STATE_VOTER || n.Server == logv1.ServerState_SERVER_STATE_LEARNER {
-			list = append(list, &logv1.Node{Id: n.Id, Name: n.Name, Address: n.Address, Server: n.Server})
+			list = append(list, Contact(n))
 		}
 		return true
 	})

@@ -269,7 +269,7 @@ func (h *host) talk() {
 	h.forgetSent()
 	s := &logv1.Sync{
 		NodeId: h.id.ID, BootId: h.cfg.BootID, Epoch: h.epoch, Nonce: h.nonce, Revision: h.revision,
-		Observations: h.unacknowledged(), Lapsed: h.lapsed, Address: h.id.Address,
+		Observations: h.unacknowledged(), Lapsed: h.lapsed, Address: h.ownAddress(),
 		PrepareRevision: h.prepare, Prepared: h.prepared, News: news, VolumeRevision: h.keep, Volumes: h.volumes,
 		SnapshotRevision: h.keeps, SnapshotsKept: h.kept, SnapshotsMissing: h.missing,
 		Found: h.unclaimed(), Searched: true,
@@ -425,7 +425,7 @@ func (h *host) learn(from uint64, g *logv1.Grant) {
 		h.hint = 0
 	}
 	if len(g.Servers) > 0 {
-		h.keepServers(g.Servers)
+		h.keepServers(g.Servers, g.ServersRevision)
 	}
 }
 

@@ -22,7 +22,8 @@ type Receive struct {
 	Envelope *logv1.Envelope
 	// Raft is the Raft message that the envelope brought: see Unpack. Undecoded in
 	// the envelope, it is ignored.
-	Raft *raftpb.Message
+	Raft   *raftpb.Message
+	Sender Sender
 }
 
 // PeerLost says that the process of a peer closed its connections: it is dead

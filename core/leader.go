@@ -41,6 +41,7 @@ type hostView struct {
 	searched int64  // when what it has was last proposed, after a restore
 	booted   int64  // when an epoch for it was last proposed; not to hold up the fence before it
 	current  uint64 // the epoch that granted is about
+	moved    int64  // when its new address was last proposed
 	toldAt   int64  // when a report was last proposed
 	reported uint64 // highest sequence in a proposed report, and of which epoch
 	epoch    uint64
@@ -90,7 +91,7 @@ func stamped(cmd *logv1.Command, logged uint64, wall int64) *logv1.Command {
 	return &logv1.Command{
 		LoggedTime: logged, WallTime: wall,
 		RequestId: cmd.RequestId, Principal: cmd.Principal, PayloadHash: cmd.PayloadHash, Session: cmd.Session, Op: cmd.Op,
-		IfUid: cmd.IfUid, IfRevision: cmd.IfRevision, Tags: cmd.Tags,
+		IfUid: cmd.IfUid, IfRevision: cmd.IfRevision, Tags: cmd.Tags, Credential: cmd.Credential,
 	}
 }
 
@@ -225,7 +226,7 @@ func (l *leader) configure() {
 		switch {
 		case n.Server == logv1.ServerState_SERVER_STATE_JOINING && !in:
 			change = conf(raftpb.ConfChangeAddLearnerNode, n.Id)
-		case n.Server == logv1.ServerState_SERVER_STATE_LEARNER && l.caughtUp(n.Id):
+		case n.Server == logv1.ServerState_SERVER_STATE_LEARNER && l.caughtUp(n.Id) && !l.standsBy(n):
 			change = conf(raftpb.ConfChangeAddNode, n.Id)
 		case n.Server == logv1.ServerState_SERVER_STATE_LEAVING && l.spared(n.Id, n.Revision):
 			// One that is not in yet is removed too: that ends it in the state, and an
@@ -242,6 +243,13 @@ func (l *leader) configure() {
 		return
 	}
 	_ = l.raft.ProposeConfChange(&raftpb.ConfChangeV2{Changes: []*raftpb.ConfChangeSingle{change}})
+}
+
+// standsBy reports whether a learner waits for a third server: two voters stop when either is lost.
+func (l *leader) standsBy(n *logv1.Node) bool {
+	meta := l.state.Meta()
+	return n.Standby && len(meta.Voters) == 1 && l.state.Node(l.id.ID).GetServer() != logv1.ServerState_SERVER_STATE_LEAVING &&
+		!slices.ContainsFunc(meta.Learners, func(id uint64) bool { return id != n.Id && l.caughtUp(id) })
 }
 
 func conf(t raftpb.ConfChangeType, id uint64) *raftpb.ConfChangeSingle {

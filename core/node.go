@@ -36,6 +36,8 @@ type Identity struct {
 	Address string
 	Server  bool
 	Host    bool
+	// Key is the hash of the node's public key.
+	Key string
 }
 
 // Config is what a node is told at its start, besides what its disk holds.
@@ -53,6 +55,8 @@ type Config struct {
 	Seed uint64
 	// BootID is the kernel's.
 	BootID string
+	// Address is where the node listens now. Empty: where it listened when it joined.
+	Address string
 	// Level is the highest Settings.level that this binary can apply; 0 means
 	// cluster.Level. Only tests of upgrades say otherwise.
 	Level uint32
@@ -71,6 +75,8 @@ type Node struct {
 	keeper  writer // of a node that is no server
 	counts  Counts
 
+	serversRevision uint64 // of the state that had servers
+
 	// Of the step under way.
 	now  Time
 	out  Output
@@ -88,7 +94,8 @@ func Open(cfg Config, image Image, now Time) (*Node, error) {
 	if err != nil {
 		return nil, err
 	}
-	n := &Node{cfg: cfg, id: d.identity, servers: cfg.Servers, now: now}
+	n := &Node{cfg: cfg, id: d.identity, servers: cfg.Servers, serversRevision: d.serversRevision, now: now}
+	n.id.Address = cmp.Or(cfg.Address, n.id.Address)
 	if len(d.servers) > 0 {
 		n.servers = d.servers
 	}
@@ -149,7 +156,9 @@ func (n *Node) take(in Input) error {
 			n.host.tick()
 		}
 	case Receive:
-		n.receive(in)
+		if in.Envelope != nil && n.accepts(in) {
+			n.receive(in)
+		}
 	case PeerLost:
 		if n.server != nil {
 			n.server.lost(in.Peer)
@@ -194,6 +203,7 @@ func (n *Node) receive(in Receive) {
 	}
 	if in.Raft != nil {
 		if n.server != nil {
+			n.server.heardKeys[e.From] = in.Sender.Key
 			n.server.receive(e, in.Raft)
 		}
 		return
@@ -223,6 +233,7 @@ func (n *Node) send(m Message) {
 		n.self = append(n.self, e)
 		return
 	}
+	m.Key = n.keyOf(m.To)
 	n.out.Messages = append(n.out.Messages, m)
 }
 
@@ -250,7 +261,12 @@ func (n *Node) address(id uint64) string {
 }
 
 // keepServers remembers where the servers are, across restarts too.
-func (n *Node) keepServers(list []*logv1.Node) {
+func (n *Node) keepServers(list []*logv1.Node, revision uint64) {
+	// An older list may contain a removed server. A new server needs its first list, which has joining servers too.
+	if revision < n.serversRevision || n.server != nil && !n.hasState() {
+		return
+	}
+	n.serversRevision = revision
 	if slices.EqualFunc(list, n.servers, func(a, b *logv1.Node) bool {
 		return a.Id == b.Id && a.Name == b.Name && a.Address == b.Address && a.Server == b.Server
 	}) {
@@ -258,7 +274,7 @@ func (n *Node) keepServers(list []*logv1.Node) {
 	}
 	n.servers = list
 	if n.server == nil { // a server has them in its state
-		n.keeper.extra = append(n.keeper.extra, putMessage(Meta, keyServers, &logv1.Grant{Servers: list}))
+		n.keeper.extra = append(n.keeper.extra, putMessage(Meta, keyServers, &logv1.Grant{Servers: list, ServersRevision: revision}))
 	}
 }
 

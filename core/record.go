@@ -24,6 +24,7 @@ type record struct {
 	Volumes    []byte            `json:",omitempty"` // an inventory
 	Kept       uint64            `json:",omitempty"`
 	Missing    []string          `json:",omitempty"`
+	Sender     Sender            `json:",omitzero"`
 	Request    *Request          `json:",omitempty"`
 	Number     uint64            `json:",omitempty"` // peer, recipient, sequence, lapsed epoch
 	Flag       bool              `json:",omitempty"` // ok, inventory
@@ -37,6 +38,7 @@ func Encode(at Time, in Input) ([]byte, error) {
 		r.Kind = "Tick"
 	case Receive:
 		r.Kind, r.Message = "Receive", encode(Message{Envelope: proto.CloneOf(in.Envelope), Raft: in.Raft}.Pack())
+		r.Sender = in.Sender
 	case PeerLost:
 		r.Kind, r.Number = "PeerLost", in.Peer
 	case SnapshotSent:
@@ -88,7 +90,9 @@ func (r *record) input() (Input, error) {
 		if err := proto.Unmarshal(r.Message, e); err != nil {
 			return nil, err
 		}
-		return Unpack(e)
+		in, err := Unpack(e)
+		in.Sender = r.Sender
+		return in, err
 	case "PeerLost":
 		return PeerLost{r.Number}, nil
 	case "SnapshotSent":

@@ -16,6 +16,7 @@ import (
 func TestWhatServersPassOn(t *testing.T) {
 	internal := []string{"init", "host_boot", "host_report", "suspect", "fence", "collect", "place", "clone", "level", "restore", "settle", "switch", "found"}
 	clients := []string{
+		"create_token", "delete_token", "login", "set_role", "delete_user", "set_authority", "set_address",
 		"create_vm", "delete_vm", "power", "cordon", "add_node", "remove_node", "announce", "tag",
 		"update_vm", "rollback_vm", "build_vm", "set_pins", "set_host_key", "pause", "set_settings", "drain", "restore_node", "create_network", "delete_network", "readmit", "confirm_off", "confirm_old_off",
 		"migrate_vm", "cancel_migration", "create_volume", "grow_volume", "delete_volume", "create_snapshot", "delete_snapshot", "restore_snapshot", "clone_snapshot",
@@ -41,7 +42,7 @@ func TestWhatServersPassOn(t *testing.T) {
 
 // What is proposed is the command as it was, but for its times.
 func TestStampedIsWhole(t *testing.T) {
-	cmd := &logv1.Command{RequestId: "r", Principal: "p", PayloadHash: []byte("h"), Session: 1, IfUid: "u", IfRevision: 1, Tags: &logv1.TagChange{}, Op: &logv1.Command_Cordon{Cordon: &logv1.CordonOp{Name: "n"}}}
+	cmd := &logv1.Command{RequestId: "r", Principal: "p", PayloadHash: []byte("h"), Session: 1, Credential: &logv1.Credential{}, IfUid: "u", IfRevision: 1, Tags: &logv1.TagChange{}, Op: &logv1.Command_Cordon{Cordon: &logv1.CordonOp{Name: "n"}}}
 	fields := cmd.ProtoReflect().Descriptor().Fields()
 	for i := range fields.Len() {
 		if f := fields.Get(i); f.ContainingOneof() == nil && !cmd.ProtoReflect().Has(f) && f.Name() != "logged_time" && f.Name() != "wall_time" {

@@ -65,7 +65,7 @@ func TestARestartedDaemonKeepsUpWhatThereIs(t *testing.T) {
 // lose its quorum to it. Nor can the only voter go in its favour.
 func TestAServerThatNeverCameDoesNotVote(t *testing.T) {
 	v := newVillage(t)
-	b, err := Found(Identity{ClusterID: "c", Generation: 1, Name: "n1", Address: "a1", Server: true}, nil, v.time())
+	b, err := Found(Identity{ClusterID: "c", Generation: 1, Name: "n1", Address: "a1", Server: true}, nil, nil, v.time())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -86,7 +86,7 @@ func TestAServerThatNeverCameDoesNotVote(t *testing.T) {
 // A server that is removed before the leader has made it a learner leaves no trace.
 func TestAServerThatNeverCameIsForgotten(t *testing.T) {
 	v := newVillage(t)
-	b, err := Found(Identity{ClusterID: "c", Generation: 1, Name: "n1", Address: "a1", Server: true}, nil, v.time())
+	b, err := Found(Identity{ClusterID: "c", Generation: 1, Name: "n1", Address: "a1", Server: true}, nil, nil, v.time())
 	if err != nil {
 		t.Fatal(err)
 	}

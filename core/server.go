@@ -28,7 +28,8 @@ type server struct {
 	listed  uint64
 	// heard is where those are who have asked us for something. A server that was
 	// away does not have in its state who joined meanwhile, and may lead.
-	heard map[uint64]string
+	heard     map[uint64]string
+	heardKeys map[uint64]string
 
 	clients clients
 	rounds  rounds
@@ -47,7 +48,7 @@ const (
 )
 
 func newServer(n *Node, d *disk) (*server, error) {
-	s := &server{Node: n, state: d.state, heard: map[uint64]string{}}
+	s := &server{Node: n, state: d.state, heard: map[uint64]string{}, heardKeys: map[uint64]string{}}
 	s.clients.init()
 	s.rounds.init(n.cfg.Seed)
 	s.log = &storage{raft.NewMemoryStorage(), s}
@@ -429,7 +430,7 @@ func (s *server) changes() []cluster.Change {
 func (s *server) sendRaft(m *raftpb.Message) {
 	msg := Message{To: m.GetTo(), Address: s.address(m.GetTo()), Envelope: &logv1.Envelope{}, Raft: m}
 	if !raft.IsResponseMsg(m.GetType()) {
-		msg.Envelope.Address = s.id.Address
+		msg.Envelope.Address = s.ownAddress()
 	}
 	if m.GetType() == raftpb.MsgSnap {
 		f := s.frozen

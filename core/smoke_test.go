@@ -141,6 +141,7 @@ func (v *village) step(id uint64, in Input) {
 			if err != nil {
 				v.t.Fatal(err)
 			}
+			r.Sender.Key = w.node.id.Key
 			v.step(m.To, r)
 		}
 	}
@@ -272,7 +273,7 @@ func (v *village) vm(id uint64, name string) *logv1.VM {
 func three(t *testing.T) *village {
 	v := newVillage(t)
 	id := Identity{ClusterID: "c", Generation: 1, Name: "n1", Address: "a1", Server: true, Host: true}
-	b, err := Found(id, nil, v.time())
+	b, err := Found(id, nil, nil, v.time())
 	if err != nil {
 		t.Fatal(err)
 	}

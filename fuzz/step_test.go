@@ -12,7 +12,7 @@ import (
 // founder is a cluster of one that leads and holds a lease.
 func founder(t *testing.T) *core.Node {
 	at := core.Time{Boot: 1e12}
-	b, err := core.Found(core.Identity{ClusterID: "c", Generation: 1, Name: "n1", Address: "a", Server: true, Host: true}, nil, at)
+	b, err := core.Found(core.Identity{ClusterID: "c", Generation: 1, Name: "n1", Address: "a", Server: true, Host: true}, nil, nil, at)
 	if err != nil {
 		t.Fatal(err)
 	}

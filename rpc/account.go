@@ -123,7 +123,7 @@ func (a account) say(ctx context.Context, spec connect.Spec, n *note, name strin
 		return
 	}
 	attrs := []slog.Attr{
-		slog.String("procedure", Method(spec.Procedure)), slog.String("principal", callerOf(ctx).principal),
+		slog.String("procedure", Method(spec.Procedure)), slog.String("principal", callerOf(ctx).Name),
 		slog.String("code", code), slog.Duration("took", took.Round(time.Microsecond)),
 	}
 	add := func(a slog.Attr, there bool) {

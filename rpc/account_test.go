@@ -17,6 +17,7 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/client"
+	"github.com/blixard/blixard/rpc/mtls"
 )
 
 // book is a log that can be read while it is written.
@@ -102,7 +103,7 @@ func TestRequestsAreInTheLog(t *testing.T) {
 		t.Fatal(err)
 	}
 	l := log.lines(t, "CreateVM", 1)
-	has(l[0], map[string]any{"level": "INFO", "request_id": id, "principal": "anonymous", "code": "ok", "name": "web"})
+	has(l[0], map[string]any{"level": "INFO", "request_id": id, "principal": "node/n1", "code": "ok", "name": "web"})
 	if took, ok := l[0]["took"].(float64); !ok || took <= 0 {
 		t.Errorf("it took %v", l[0]["took"])
 	}
@@ -143,7 +144,8 @@ func TestRequestsAreInTheLog(t *testing.T) {
 	n.mu.Lock()
 	n.outside = true
 	n.mu.Unlock()
-	if _, err := c.API.Cluster.JoinCluster(ctx, connect.NewRequest(&blixardv1.JoinClusterRequest{Server: "127.0.0.1:1"})); connect.CodeOf(err) != connect.CodeInternal {
+	c = dial(t, nil, n) // a new connection counts as a local one
+	if _, err := c.API.Cluster.JoinCluster(ctx, connect.NewRequest(&blixardv1.JoinClusterRequest{Token: mtls.NewToken(testCA, []string{"127.0.0.1:1"}).String()})); connect.CodeOf(err) != connect.CodeInternal {
 		t.Fatalf("join: %v", err)
 	}
 	has(log.lines(t, "JoinCluster", 1)[0], map[string]any{"level": "WARN", "code": "internal", "error": "not here"})

@@ -9,6 +9,7 @@ import (
 	"github.com/blixard/blixard/core"
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/rpc/mtls"
 )
 
 // Backend is the node behind the handlers. All of it may be called from any
@@ -31,9 +32,11 @@ type Backend interface {
 	// Identity.ClusterID is then empty.
 	Status() core.Status
 	// Init makes a cluster of one out of this node.
-	Init(ctx context.Context, settings *logv1.Settings) error
-	// Join makes this node a member of the cluster of server, by AddMember there.
-	Join(ctx context.Context, server string) error
+	Init(ctx context.Context, settings *logv1.Settings, ca *logv1.Authority) error
+	// Join makes this node a member of the cluster that has issued an invitation.
+	Join(ctx context.Context, invitation *mtls.Token, advertise string) error
+	// OpenPort makes a server reachable from other machines, unless it has a port.
+	OpenPort(ctx context.Context, advertise string) error
 	// Restore makes this node the first of the next generation of the cluster whose
 	// state is given, which is the backend's from now on. It returns how long the VMs wait before they start.
 	Restore(ctx context.Context, backup *cluster.State, hostsOff bool) (time.Duration, error)

@@ -2,83 +2,86 @@ package rpc
 
 import (
 	"context"
-	"fmt"
+	"crypto/x509"
 	"net"
 	"net/http"
+	"os"
+	"strconv"
 	"strings"
 
-	"connectrpc.com/connect"
+	"google.golang.org/protobuf/proto"
 
+	"github.com/blixard/blixard/core"
+	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/proto/blixard/log/v1/logv1connect"
 	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/mtls"
 	"github.com/blixard/blixard/rpc/socket"
 )
 
-// principalHeader names the client for whom a node passes a request on.
-const principalHeader = "Blixard-Principal"
+// localUserHeader has the user id of a caller at the Unix socket of the host that passes the request on.
+const localUserHeader = "Blixard-Local-User"
 
-const anonymous = "anonymous"
-
-// caller is who sent a request.
+// caller is the sender of a request.
 type caller struct {
-	principal string
-	// node: a node of this cluster's CA; everybody, without TLS.
-	node bool
+	cluster.Principal
+	credential *logv1.Credential
+	// certificate is nil if the caller has shown none.
+	certificate *x509.Certificate
+	// local reports whether the caller is at this node's Unix socket.
+	local bool
+	// owner reports whether the local caller is root or the daemon's user, who can read the node's key.
+	owner bool
 }
 
 type callerKey struct{}
 
-// peerKey is the key of the process that has opened a local connection.
-type peerKey struct{}
-
 // withPeer notes the process at the other end of a local connection.
-func withPeer(ctx context.Context, c net.Conn) context.Context {
-	if c, ok := c.(*socket.Conn); ok {
-		return context.WithValue(ctx, peerKey{}, c.Peer)
+func withPeer(ctx context.Context, conn net.Conn) context.Context {
+	c, ok := conn.(*socket.Conn)
+	if !ok {
+		return ctx
 	}
-	return ctx
+	return context.WithValue(ctx, callerKey{}, caller{
+		credential: &logv1.Credential{LocalUser: strconv.FormatUint(uint64(c.Peer.UID), 10)},
+		local:      true, owner: c.Peer.UID == 0 || int(c.Peer.UID) == os.Geteuid(),
+	})
 }
 
+// callerOf returns the caller in a context, or a stranger. The credential is never nil.
 func callerOf(ctx context.Context) caller {
 	if c, ok := ctx.Value(callerKey{}).(caller); ok {
 		return c
 	}
-	return caller{principal: anonymous}
+	return caller{credential: &logv1.Credential{}}
 }
 
-// identify notes in the context of a request who sent it.
-func identify(t *mtls.TLS, next http.Handler) http.Handler {
-	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		c := caller{principal: anonymous, node: t == nil}
-		if p, ok := r.Context().Value(peerKey{}).(socket.Peer); ok {
-			c.principal = fmt.Sprintf("local user %d", p.UID)
+// identify returns the caller with what it has proven, but without a principal.
+func identify(r *http.Request, self core.Identity) (caller, error) {
+	c := callerOf(r.Context())
+	c.credential = proto.CloneOf(c.credential)
+	if c.local {
+		c.credential.Key = self.Key
+		return c, nil
+	}
+	if r.TLS != nil && len(r.TLS.PeerCertificates) > 0 {
+		c.certificate = r.TLS.PeerCertificates[0]
+		c.credential.Key, c.credential.LocalUser = mtls.KeyOf(c.certificate), short(strings.ToValidUTF8(r.Header.Get(localUserHeader), "?"))
+	}
+	if scheme, bearer, _ := strings.Cut(r.Header.Get("Authorization"), " "); strings.EqualFold(scheme, "Bearer") {
+		token, err := mtls.ParseToken(bearer)
+		if err != nil {
+			return c, apierr.Refuse(logv1.ErrorCode_ERROR_CODE_UNAUTHENTICATED, "", err.Error(), "send all of the token that 'blixard token create' has printed")
 		}
-		if r.TLS != nil && len(r.TLS.PeerCertificates) > 0 {
-			cert := r.TLS.PeerCertificates[0]
-			c.node = mtls.IsNode(cert)
-			if c.principal = cert.Subject.CommonName; c.principal == "" {
-				c.principal = "certificate " + cert.SerialNumber.Text(16)
-			}
-			if p := r.Header.Get(principalHeader); p != "" && c.node {
-				c.principal = p
-			}
-		}
-		next.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), callerKey{}, c)))
-	})
+		c.credential.Token = token.Hash()
+	}
+	return c, nil
 }
 
-// guardNodeServices rejects calls of users to the services between nodes. It must run before a request
-// is forwarded, because the next node sees the certificate of this one.
-func guardNodeServices(next http.Handler) http.Handler {
-	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		service, _, _ := strings.Cut(strings.TrimPrefix(r.URL.Path, "/"), "/")
-		if callerOf(r.Context()).node || service != logv1connect.MemberServiceName && service != logv1connect.ArtifactServiceName {
-			next.ServeHTTP(w, r)
-			return
-		}
-		connect.NewErrorWriter().Write(w, r, apierr.Wire(apierr.Refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "", "only a node may call this",
-			"use a certificate with the extended key usage serverAuth, as nodes have"), ""))
+// asServer returns a context for a change that this server makes with its own rights.
+func (s *Server) asServer(ctx context.Context) context.Context {
+	self := s.cfg.Backend.Status().Identity
+	return context.WithValue(ctx, callerKey{}, caller{
+		Principal: cluster.Principal{Name: "node/" + self.Name, Role: logv1.Role_ROLE_ADMIN}, credential: &logv1.Credential{Key: self.Key},
 	})
 }

@@ -47,9 +47,6 @@ func checkStorePath(p string) error {
 // serveClosure streams a closure to another node. What goes wrong before the
 // first byte is a status, what goes wrong later the last frame.
 func (s *Server) serveClosure(w http.ResponseWriter, r *http.Request) {
-	if !peer.NodeOnly(w, r, s.cfg.TLS) {
-		return
-	}
 	path := r.URL.Query().Get("path")
 	if err := checkStorePath(path); err != nil {
 		http.Error(w, err.Error(), http.StatusBadRequest)

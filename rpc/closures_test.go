@@ -12,8 +12,6 @@ import (
 	"strings"
 	"testing"
 	"time"
-
-	"github.com/blixard/blixard/rpc/mtls"
 )
 
 const somePath = "/nix/store/0123456789abcdfghijklmnpqrsvwxyz-microvm-run"
@@ -121,15 +119,16 @@ func TestClosureOnlyForNodes(t *testing.T) {
 		_, err := io.WriteString(w, "secret")
 		return err
 	}}}
-	tls := ca.node("n1")
-	serve(t, func(string) *mtls.TLS { return tls }, n)
-	if r, err := NewFetcher(ca.node("n2")).Closure(t.Context(), n.address, somePath); err != nil {
+	other := &node{hostOnly: true}
+	n.hostOnly = true
+	serve(t, ca.node, &node{}, n, other)
+	if r, err := NewFetcher(other.tls).Closure(t.Context(), n.address, somePath); err != nil {
 		t.Error(err)
 	} else {
 		r.Close()
 	}
-	if _, err := NewFetcher(ca.user("alice")).Closure(t.Context(), n.address, somePath); err == nil || !strings.Contains(err.Error(), "403") {
-		t.Errorf("a user: %v", err)
+	if _, err := NewFetcher(trusting(ca.node("n3"))).Closure(t.Context(), n.address, somePath); err == nil || !strings.Contains(err.Error(), "401") {
+		t.Errorf("not a member: %v", err)
 	}
 }
 

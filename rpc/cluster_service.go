@@ -8,12 +8,14 @@ import (
 	"strings"
 
 	"connectrpc.com/connect"
+	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/apierr"
+	"github.com/blixard/blixard/rpc/mtls"
 	"github.com/blixard/blixard/rpc/resource"
 )
 
@@ -37,6 +39,9 @@ func (s clusterService) cluster() *blixardv1.Cluster {
 			nodes, unready, unsettled = nodesOf(view), view.Unready, view.UnsettledUntil()
 			out.Revision, status.StateHash = view.Revision(), fmt.Sprintf("%016x", view.Hash())
 		}
+	}
+	if ca := s.cfg.TLS.CA(); ca != nil {
+		status.CertificateExpireTime, status.CaExpireTime = timestamppb.New(s.cfg.TLS.Certificate().NotAfter), timestamppb.New(ca.NotAfter)
 	}
 	status.Message = summary(st, nodes)
 	if unsettled != "" {
@@ -63,14 +68,20 @@ func (s clusterService) CreateCluster(ctx context.Context, req *connect.Request[
 	if _, err := cluster.CompleteSettings(settings); err != nil {
 		return answer[blixardv1.Cluster](nil, "", apierr.Refuse(logv1.ErrorCode_ERROR_CODE_INVALID, "settings", err.Error(), "leave a field empty for its default"))
 	}
-	err := s.cfg.Backend.Init(ctx, settings)
+	ca, err := NewAuthority(req.Msg.Ca)
+	if err == nil {
+		err = s.cfg.Backend.Init(ctx, settings, ca)
+	}
 	return answer(s.cluster(), "", err)
 }
 
 func (s clusterService) JoinCluster(ctx context.Context, req *connect.Request[blixardv1.JoinClusterRequest]) (*connect.Response[blixardv1.Cluster], error) {
-	err := cmp.Or(s.outside(), checkAddress("server", req.Msg.Server))
-	if err == nil {
-		err = s.cfg.Backend.Join(ctx, req.Msg.Server)
+	invitation, err := mtls.ParseToken(req.Msg.Token)
+	if err != nil {
+		err = apierr.Refuse(logv1.ErrorCode_ERROR_CODE_INVALID, "token", err.Error(), "copy the whole line that 'blixard node invite' prints")
+	}
+	if err = cmp.Or(s.outside(), err, checkAdvertise(req.Msg.Advertise)); err == nil {
+		err = s.cfg.Backend.Join(ctx, invitation, req.Msg.Advertise)
 	}
 	return answer(s.cluster(), "", err)
 }

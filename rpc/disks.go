@@ -18,7 +18,6 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/apierr"
-	"github.com/blixard/blixard/rpc/peer"
 )
 
 // LeftDisks is where the left-behind disks of this host are.
@@ -39,9 +38,6 @@ const (
 
 // serveLeft answers another node.
 func (s *Server) serveLeft(w http.ResponseWriter, r *http.Request) {
-	if !peer.NodeOnly(w, r, s.cfg.TLS) {
-		return
-	}
 	list, err := s.leftHere(r.Context(), r.Method, r.URL.Query())
 	if err != nil {
 		http.Error(w, err.Error(), http.StatusConflict)

@@ -4,7 +4,7 @@
 //	       clients (Connect, gRPC, curl)         other nodes
 //	                 │                               │
 //	          ┌──────▼───────────────────────────────▼──────┐
-//	Listen ──►│ one listener, TLS 1.3 or loopback only      │
+//	Listen ──►│ one listener, TLS 1.3, then the gate        │
 //	          └──────┬────────────────┬──────────────┬──────┘
 //	         /blixard.v1.*/   /blixard.internal/*   /blixard.peer/v1
 //	                 │                │              │
@@ -21,12 +21,8 @@
 //
 // # Identities
 //
-// Without TLS everybody is "anonymous", and Listen refuses any address beyond
-// loopback. With it every channel is mutual: whoever connects must show a
-// certificate of the CA, and whoever is connected to must show one that names
-// the host dialled (SAN, as for any web server). The principal of a request is
-// the certificate's common name. A certificate that may serve (extended key
-// usage serverAuth) is a node's: only such a one may open the peers' channel
-// and the internal paths, and speak for a client whose request it passes on.
-// Give users certificates for clientAuth only.
+// A caller proves a key, a token, or its user id at the Unix socket (caller.go). The gate
+// (gate.go) asks the state whether the caller has the right that the path requires (rights.go).
+// A change carries the credential into the log, and Apply decides again. A host accepts only
+// other nodes and its local users. docs/security.md describes the whole.
 package rpc

@@ -20,7 +20,6 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/apierr"
-	"github.com/blixard/blixard/rpc/peer"
 	"github.com/blixard/blixard/rpc/resource"
 )
 
@@ -96,7 +95,7 @@ func (s *Server) evaluateOnHost(ctx context.Context, m *blixardv1.EvaluateFlakeR
 	switch host := chooseEvaluator(view, m.Require); {
 	case host == nil:
 		return nil, apierr.Refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "", "the flake can't be evaluated, because no responding host has Nix",
-			"install Nix on a host, and restart its daemon; 'blixard node list' shows the hosts")
+			"install Nix on a host, and restart its daemon with --allow nix; 'blixard node list' shows the hosts")
 	case host.Id == s.cfg.Backend.Status().Identity.ID:
 		results, refusal := s.evaluateHere(ctx, flake, addresses)
 		return results, check(refusal)
@@ -165,9 +164,6 @@ func (s *Server) evaluateAt(ctx context.Context, host *logv1.Node, flake *logv1.
 }
 
 func (s *Server) serveEvaluation(w http.ResponseWriter, r *http.Request) {
-	if !peer.NodeOnly(w, r, s.cfg.TLS) {
-		return
-	}
 	s.serveFrames(w, r, func(ctx context.Context, w io.Writer) error {
 		flake := &logv1.Flake{}
 		if err := proto.Unmarshal([]byte(r.URL.Query().Get("flake")), flake); err != nil {
@@ -186,12 +182,14 @@ func (s *Server) serveEvaluation(w http.ResponseWriter, r *http.Request) {
 }
 
 func (s *Server) serveDirectory(w http.ResponseWriter, r *http.Request) {
-	if !peer.NodeOnly(w, r, s.cfg.TLS) {
+	uid := r.URL.Query().Get("uid")
+	if _, err := s.findMember(r.Context(), callerOf(r.Context()).credential.Key, uid); err != nil {
+		s.reject(w, r, err)
 		return
 	}
 	migration, _ := strconv.ParseUint(r.URL.Query().Get("migration"), 10, 64)
 	s.serveFrames(w, r, func(ctx context.Context, w io.Writer) error {
-		return s.cfg.NixHost.ExportDirectory(ctx, r.URL.Query().Get("uid"), migration, w)
+		return s.cfg.NixHost.ExportDirectory(ctx, uid, migration, w)
 	})
 }
 

@@ -12,6 +12,7 @@ import (
 
 	"connectrpc.com/connect"
 
+	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/proto/blixard/log/v1/logv1connect"
 	"github.com/blixard/blixard/proto/blixard/v1/blixardv1connect"
@@ -52,7 +53,8 @@ func (s *Server) forward(next http.Handler) http.Handler {
 			if r.In.ProtoMajor == 2 && r.Out.Body != nil {
 				r.Out.Body = r.In.Body // the proxy's wrapper ignores Close, so the answer would end only after the client's input
 			}
-			r.Out.Header.Set(principalHeader, callerOf(r.In.Context()).principal)
+			r.Out.Header.Del("Authorization")
+			r.Out.Header.Set(localUserHeader, callerOf(r.In.Context()).credential.LocalUser)
 		},
 		ErrorHandler: func(w http.ResponseWriter, r *http.Request, err error) {
 			err = apierr.Wire(apierr.Refuse(logv1.ErrorCode_ERROR_CODE_NO_QUORUM, "", fmt.Sprintf("this host is not a server, and can't reach one: %v", err),
@@ -67,6 +69,10 @@ func (s *Server) forward(next http.Handler) http.Handler {
 		id := s.cfg.Backend.Status().Identity
 		if id.ClusterID == "" || id.Server || local[r.URL.Path] || hereOnly(r.Context(), r.Header) != "" || !isAPI(r.URL.Path) {
 			next.ServeHTTP(w, r)
+			return
+		}
+		if c := callerOf(r.Context()); !c.local && !cluster.IsServer(c.Node) { // another host must not get this one's identity
+			s.reject(w, r, require(r.Context(), cluster.AsServer))
 			return
 		}
 		proxy.ServeHTTP(w, r)
@@ -89,12 +95,7 @@ type fallback struct {
 }
 
 func (f *fallback) RoundTrip(r *http.Request) (*http.Response, error) {
-	var addresses []string
-	for _, n := range f.s.cfg.Backend.Status().Servers {
-		if n.Address != "" {
-			addresses = append(addresses, n.Address)
-		}
-	}
+	addresses := ServerAddresses(f.s.cfg.Backend.Status())
 	if len(addresses) == 0 {
 		return nil, errors.New("it has no address of a server")
 	}

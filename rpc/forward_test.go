@@ -50,7 +50,7 @@ func TestAnswerOvertakesItsRequest(t *testing.T) {
 	host.logs.write("hello")
 	front := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		r.Body = &lateEnd{r.Body, r.ContentLength}
-		host.server.Handler().ServeHTTP(w, r)
+		host.server.Handler().ServeHTTP(w, r.WithContext(host.server.http.ConnContext(r.Context(), nil)))
 	}))
 	defer front.Close()
 	ctx, cancel := context.WithCancel(t.Context())

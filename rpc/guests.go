@@ -42,7 +42,7 @@ const allGuests = "all"
 
 // hereOnly says that a node wants what lives on this one.
 func hereOnly(ctx context.Context, h http.Header) (uid string) {
-	if callerOf(ctx).node {
+	if cluster.IsServer(callerOf(ctx).Node) {
 		uid = h.Get(guestHeader)
 	}
 	return uid
@@ -121,7 +121,7 @@ func (s guests) routeCall(ctx context.Context, call guestCall) error {
 	if host.Id == s.cfg.Backend.Status().Identity.ID {
 		return s.callLocally(ctx, vm.Uid, call)
 	}
-	err = call.remote(ctx, s.hostClient(ctx, host, vm.Uid))
+	err = call.remote(ctx, s.hostClient(host, vm.Uid))
 	if err != nil && !connect.IsWireError(err) && ctx.Err() == nil {
 		return apierr.Refuse(logv1.ErrorCode_ERROR_CODE_NO_QUORUM, "", fmt.Sprintf("the VM %s is on the host %s (%s), which does not respond: %v", vm.Name, host.Name, host.Address, errors.Unwrap(err)),
 			"see 'blixard node get "+host.Name+"'; repeat the command when the VM has moved")
@@ -166,22 +166,24 @@ func (s guests) guest(ctx context.Context, name, uid string) (*logv1.VM, *logv1.
 	if one.Node == nil {
 		return nil, nil, apierr.Refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "", fmt.Sprintf("the VM %s has no host", name), "'blixard vm explain "+name+"' shows the reason")
 	}
-	return one.VM, one.Node, nil
+	if cluster.ReachesHost(one.VM.Spec) {
+		err = require(ctx, cluster.ReachHost)
+	}
+	return one.VM, one.Node, err
 }
 
 // hostClient returns the GuestService of a host, for calls about the VM with a uid.
-func (s guests) hostClient(ctx context.Context, host *logv1.Node, uid string) blixardv1connect.GuestServiceClient {
-	return blixardv1connect.NewGuestServiceClient(hostCaller{s.Server, uid, callerOf(ctx).principal}, s.cfg.TLS.Scheme()+"://"+host.Address, client.Plain())
+func (s guests) hostClient(host *logv1.Node, uid string) blixardv1connect.GuestServiceClient {
+	return blixardv1connect.NewGuestServiceClient(hostCaller{s.Server, uid}, s.cfg.TLS.Scheme()+"://"+host.Address, client.Plain())
 }
 
 type hostCaller struct {
-	server         *Server
-	uid, principal string
+	server *Server
+	uid    string
 }
 
 func (c hostCaller) Do(r *http.Request) (*http.Response, error) {
 	r.Header.Set(guestHeader, c.uid)
-	r.Header.Set(principalHeader, c.principal)
 	if client.IsDuplex(r) {
 		return c.server.duplex.RoundTrip(r)
 	}
@@ -263,7 +265,7 @@ func (s guests) statsOf(ctx context.Context, host *logv1.Node) ([]*blixardv1.VMS
 		}
 		return s.cfg.Guests.Stats(ctx), nil
 	}
-	r, err := s.hostClient(ctx, host, allGuests).ListVMStats(ctx, connect.NewRequest(&blixardv1.ListVMStatsRequest{}))
+	r, err := s.hostClient(host, allGuests).ListVMStats(ctx, connect.NewRequest(&blixardv1.ListVMStatsRequest{}))
 	if err != nil {
 		return nil, err
 	}

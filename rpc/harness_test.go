@@ -2,21 +2,14 @@ package rpc
 
 import (
 	"context"
-	"crypto/ecdsa"
-	"crypto/elliptic"
-	"crypto/rand"
 	"crypto/sha256"
-	"crypto/x509"
-	"crypto/x509/pkix"
 	"encoding/hex"
-	"encoding/pem"
 	"errors"
 	"fmt"
 	"io"
 	"io/fs"
 	"log/slog"
 	"math"
-	"math/big"
 	"net"
 	"os"
 	"path/filepath"
@@ -54,10 +47,10 @@ func newWorld(t *testing.T, servers ...*node) *world {
 	w := &world{state: cluster.New()}
 	settings := cluster.DefaultSettings()
 	for i, n := range servers {
-		add := &logv1.AddNodeOp{Name: n.name, Address: n.address, Server: !n.hostOnly, Host: true, Level: cluster.Level}
+		add := &logv1.AddNodeOp{Name: n.name, Address: n.address, Server: !n.hostOnly, Host: true, Level: cluster.Level, Key: n.key}
 		cmd := &logv1.Command{Op: &logv1.Command_AddNode{AddNode: add}}
 		if i == 0 {
-			cmd.Op = &logv1.Command_Init{Init: &logv1.InitOp{ClusterId: "test", Generation: 1, Settings: settings, Node: add}}
+			cmd.Op = &logv1.Command_Init{Init: &logv1.InitOp{ClusterId: "test", Generation: 1, Settings: settings, Authority: &logv1.Authority{Certificate: testCA.Certificate, PrivateKey: testCA.PrivateKey}, Node: add}}
 		}
 		resp := w.apply(cmd)
 		if resp.GetError() != nil {
@@ -120,6 +113,8 @@ type node struct {
 	*world
 	name, address string
 	id            uint64
+	tls           *mtls.TLS
+	key           string
 	hostOnly      bool
 	outside       bool
 	servers       []*logv1.Node
@@ -190,7 +185,7 @@ func (n *node) Await(ctx context.Context, after uint64) (*cluster.State, error) 
 func (n *node) Status() core.Status {
 	st := core.Status{Servers: n.servers}
 	if !n.outside {
-		st.Identity = core.Identity{ClusterID: "test", Generation: 1, ID: n.id, Name: n.name, Address: n.address, Server: !n.hostOnly, Host: true}
+		st.Identity = core.Identity{ClusterID: "test", Generation: 1, ID: n.id, Name: n.name, Address: n.address, Server: !n.hostOnly, Host: true, Key: n.key}
 		st.Quorum, st.Leader = true, 1
 		if n.world != nil && !n.hostOnly {
 			n.mu.Lock()
@@ -201,7 +196,7 @@ func (n *node) Status() core.Status {
 	return st
 }
 
-func (n *node) Init(context.Context, *logv1.Settings) error {
+func (n *node) Init(context.Context, *logv1.Settings, *logv1.Authority) error {
 	n.outside = false
 	return nil
 }
@@ -217,7 +212,9 @@ func (n *node) Outside(context.Context, *cluster.State) []string { return nil }
 
 func (n *node) Rejoin(context.Context, string) error { return nil }
 
-func (n *node) Join(context.Context, string) error { return errors.New("not here") }
+func (n *node) OpenPort(context.Context, string) error { return nil }
+
+func (n *node) Join(context.Context, *mtls.Token, string) error { return errors.New("not here") }
 
 // dirBlobs is the simplest store that keeps the contract.
 type dirBlobs struct{ dir string }
@@ -345,7 +342,15 @@ func serve(t *testing.T, tlsOf func(string) *mtls.TLS, nodes ...*node) *world {
 		if n.name == "" {
 			n.name = fmt.Sprintf("n%d", i+1)
 		}
-		l, err := mtls.Listen("127.0.0.1:0", tlsOf(n.name))
+		if n.tls, n.key = tlsOf(n.name), n.name; n.tls != nil {
+			n.key = n.tls.Key()
+		}
+		l, err := listen("127.0.0.1:0", n.tls, func() []string {
+			if n.hostOnly {
+				return ServerAddresses(n.Status())
+			}
+			return nil
+		})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -364,7 +369,14 @@ func serve(t *testing.T, tlsOf func(string) *mtls.TLS, nodes ...*node) *world {
 		n.blobs = &dirBlobs{t.TempDir()}
 		n.logs = &fakeLogs{build: &fakeLogs{}}
 		n.guests = &fakeGuests{node: n.name}
-		n.server = NewServer(Config{Backend: n, Keyring: hostkey.NewKeyring(t.TempDir()), Blobs: n.blobs, Logs: n.logs, Guests: n.guests, Closures: n.closures, Containers: n.containers, Arrivals: n.arrivals, CheckVM: n.checkVM, TLS: tlsOf(n.name), Version: "test", Log: n.log, Opened: n.opened})
+		n.server = NewServer(Config{Backend: n, NixHost: unreachableNix{}, Keyring: hostkey.NewKeyring(t.TempDir()), Blobs: n.blobs, Logs: n.logs, Guests: n.guests, Closures: n.closures, Containers: n.containers, Arrivals: n.arrivals, CheckVM: n.checkVM, TLS: n.tls, Version: "test", Log: n.log, Opened: n.opened})
+		if n.tls == nil {
+			n.server.http.ConnContext = func(ctx context.Context, _ net.Conn) context.Context {
+				n.mu.Lock()
+				defer n.mu.Unlock()
+				return context.WithValue(ctx, callerKey{}, caller{credential: &logv1.Credential{Key: nodes[0].key}, local: n.outside})
+			}
+		}
 		go n.server.Serve(listeners[i])
 		t.Cleanup(func() {
 			ctx, cancel := context.WithTimeout(context.Background(), time.Second)
@@ -375,6 +387,14 @@ func serve(t *testing.T, tlsOf func(string) *mtls.TLS, nodes ...*node) *world {
 	return w
 }
 
+func listen(address string, t *mtls.TLS, relayTo func() []string) (net.Listener, error) {
+	if t == nil {
+		return net.Listen("tcp", address)
+	}
+	return mtls.Listen(address, t, relayTo)
+}
+
+// noTLS is for tests that are not about access. Each caller has the key of the first node.
 func noTLS(string) *mtls.TLS { return nil }
 
 func dial(t *testing.T, tls *mtls.TLS, nodes ...*node) *client.Client {
@@ -395,57 +415,29 @@ func processSpec() *logv1.VMSpec {
 	return &logv1.VMSpec{Source: &logv1.VMSpec_Process{Process: &logv1.Process{Argv: []string{"/bin/sleep", "1"}}}}
 }
 
-// authority makes certificates.
-type authority struct {
-	t    *testing.T
-	dir  string
-	cert *x509.Certificate
-	key  *ecdsa.PrivateKey
-	ip   net.IP // of the certificates
-}
+// unreachableNix lets tests see the refusals of its paths. Its methods panic.
+type unreachableNix struct{ NixHost }
 
-func newAuthority(t *testing.T) *authority {
-	a := &authority{t: t, ip: net.IPv4(127, 0, 0, 1), dir: t.TempDir()}
-	a.key, _ = ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
-	tmpl := &x509.Certificate{SerialNumber: big.NewInt(1), Subject: pkix.Name{CommonName: "ca"}, NotAfter: time.Now().Add(time.Hour),
-		IsCA: true, BasicConstraintsValid: true, KeyUsage: x509.KeyUsageCertSign}
-	der, err := x509.CreateCertificate(rand.Reader, tmpl, tmpl, &a.key.PublicKey, a.key)
-	if err != nil {
-		t.Fatal(err)
-	}
-	a.cert, _ = x509.ParseCertificate(der)
-	a.write("ca.pem", "CERTIFICATE", der)
-	return a
-}
+// testCA is the CA of all worlds.
+var testCA, _ = mtls.NewAuthority("", time.Now())
 
-func (a *authority) write(name, kind string, der []byte) string {
-	path := filepath.Join(a.dir, name)
-	if err := os.WriteFile(path, pem.EncodeToMemory(&pem.Block{Type: kind, Bytes: der}), 0o600); err != nil {
-		a.t.Fatal(err)
-	}
-	return path
-}
+// authority issues certificates of testCA, for keys that no state has yet.
+type authority struct{ t *testing.T }
 
-// issue gives a certificate for 127.0.0.1, or for clients only.
-func (a *authority) issue(name string, usage ...x509.ExtKeyUsage) *mtls.TLS {
+func newAuthority(t *testing.T) *authority { return &authority{t} }
+
+func (a *authority) issue(kind mtls.Kind, name string, at time.Time) *mtls.TLS {
 	a.t.Helper()
-	key, _ := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
-	tmpl := &x509.Certificate{SerialNumber: big.NewInt(time.Now().UnixNano()), Subject: pkix.Name{CommonName: name}, NotAfter: time.Now().Add(time.Hour),
-		ExtKeyUsage: usage, IPAddresses: []net.IP{a.ip}}
-	der, err := x509.CreateCertificate(rand.Reader, tmpl, a.cert, &key.PublicKey, a.key)
+	t, err := mtls.Open(a.t.TempDir())
 	if err != nil {
 		a.t.Fatal(err)
 	}
-	kder, _ := x509.MarshalECPrivateKey(key)
-	t, err := mtls.LoadTLS(a.write(name+".pem", "CERTIFICATE", der), a.write(name+".key", "EC PRIVATE KEY", kder), filepath.Join(a.dir, "ca.pem"))
-	if err != nil {
+	certificates, err := testCA.Issue(mtls.Subject{Kind: kind, Name: name}, t.Certificate().PublicKey, at)
+	if err = errors.Join(err, t.Install(certificates)); err != nil {
 		a.t.Fatal(err)
 	}
 	return t
 }
 
-func (a *authority) node(name string) *mtls.TLS {
-	return a.issue(name, x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth)
-}
-
-func (a *authority) user(name string) *mtls.TLS { return a.issue(name, x509.ExtKeyUsageClientAuth) }
+func (a *authority) node(name string) *mtls.TLS { return a.issue(mtls.Server, name, time.Now()) }
+func (a *authority) user(name string) *mtls.TLS { return a.issue(mtls.User, name, time.Now()) }

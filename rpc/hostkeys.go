@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net"
 	"net/http"
 	"net/url"
 	"slices"
@@ -22,7 +21,6 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/hostkey"
-	"github.com/blixard/blixard/rpc/peer"
 )
 
 // SSH host keys are encrypted and decrypted here, outside of the deterministic node. So no log
@@ -160,19 +158,14 @@ func (s *Server) askForSecret(ctx context.Context, server *logv1.Node, path stri
 	return io.ReadAll(io.LimitReader(resp.Body, maxSecretBytes))
 }
 
-// sentBy reports whether a request that has passed peer.NodeOnly has a certificate for a node's address.
-// Without TLS, only programs of this machine can connect, and they control the cluster anyway.
+// sentBy reports whether a request comes from a node.
 func (s *Server) sentBy(r *http.Request, n *logv1.Node) bool {
-	host, _, _ := net.SplitHostPort(n.GetAddress())
-	return s.cfg.TLS == nil || r.TLS.PeerCertificates[0].VerifyHostname(host) == nil
+	return n != nil && callerOf(r.Context()).Node.GetId() == n.Id
 }
 
 // serveSecret returns a handler for nodes that only servers answer.
 func (s *Server) serveSecret(find func(*http.Request) ([]byte, error)) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
-		if !peer.NodeOnly(w, r, s.cfg.TLS) {
-			return
-		}
 		if !s.cfg.Backend.Status().Identity.Server {
 			http.Error(w, "this node is not a server", http.StatusMisdirectedRequest)
 			return
@@ -220,7 +213,7 @@ func (s *Server) decryptHostKey(ctx context.Context, uid string, node uint64, is
 	if !cluster.RunsOn(vm, node) || !isCaller(view.Node(node)) {
 		return nil, errors.New("the caller is not the host of the VM")
 	}
-	record, err := s.ensureHostKey(ctx, vm.Name, "")
+	record, err := s.ensureHostKey(s.asServer(ctx), vm.Name, "")
 	if err != nil {
 		return nil, err
 	}

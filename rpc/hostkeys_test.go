@@ -3,12 +3,12 @@ package rpc
 import (
 	"bytes"
 	"fmt"
-	"net"
 	"net/url"
 	"strings"
 	"testing"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/mtls"
 )
 
@@ -20,7 +20,7 @@ func TestOnlyTheHostOfAVMGetsItsKey(t *testing.T) {
 	uid := w.apply(&logv1.Command{Op: &logv1.Command_CreateVm{CreateVm: &logv1.CreateVMOp{
 		Name: "web", Spec: &logv1.VMSpec{Source: &logv1.VMSpec_Nixos{Nixos: &logv1.Nixos{}}}}}}).GetVm().GetUid()
 	w.mu.Unlock()
-	record, err := first.server.ensureHostKey(t.Context(), "web", "")
+	record, err := first.server.ensureHostKey(first.server.asServer(t.Context()), "web", "")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -34,20 +34,27 @@ func TestOnlyTheHostOfAVMGetsItsKey(t *testing.T) {
 	if _, err := other.server.FetchHostKey(t.Context(), uid); err == nil || !strings.Contains(err.Error(), "not the host of the VM") {
 		t.Errorf("another host: %v", err)
 	}
-	user := ca.user("alice")
-	ca.ip = net.IPv4(127, 0, 0, 2)
-	for refusal, certificate := range map[string]*mtls.TLS{"is for nodes": user, "the caller is not": ca.node("another machine")} {
-		for _, path := range []string{hostKeyPath, keyringPath} {
-			q := url.Values{"uid": {uid}, "node": {fmt.Sprint(host.id)}, "cluster": {"test"}}
-			if _, err := NewServer(Config{Backend: other, TLS: certificate}).askForSecret(t.Context(), first.servers[0], path, q, ""); err == nil || !strings.Contains(err.Error(), refusal) {
-				t.Errorf("%s: %v, want %q", path, err, refusal)
-			}
+	for _, c := range []struct {
+		tls           *mtls.TLS
+		path, refusal string
+	}{
+		{other.tls, hostKeyPath, "not the host of the VM"}, {other.tls, keyringPath, "only a server"},
+		{loginAs(t, first, "ann", blixardv1.Role_ROLE_ADMIN), hostKeyPath, "only a node"}, {ca.node(host.name), hostKeyPath, "no key or token"},
+	} {
+		q := url.Values{"uid": {uid}, "node": {fmt.Sprint(host.id)}, "cluster": {"test"}}
+		if _, err := NewServer(Config{Backend: other, TLS: c.tls.WithToken(nil)}).askForSecret(t.Context(), first.servers[0], c.path, q, ""); err == nil || !strings.Contains(err.Error(), c.refusal) {
+			t.Errorf("%s: %v, want %q", c.path, err, c.refusal)
+		}
+	}
+	for _, n := range []*node{host, other} {
+		if _, err := other.server.findMember(t.Context(), n.key, uid); (err == nil) != (n == host) {
+			t.Errorf("%s asks for the directory of the VM: %v", n.name, err)
 		}
 	}
 	if err := second.server.http.Close(); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := first.server.ensureHostKey(t.Context(), "db", ""); err == nil || !strings.Contains(err.Error(), "most servers") {
+	if _, err := first.server.ensureHostKey(first.server.asServer(t.Context()), "db", ""); err == nil || !strings.Contains(err.Error(), "most servers") {
 		t.Errorf("a key with one of two servers: %v", err)
 	}
 }

@@ -19,7 +19,7 @@ import (
 func (s *Server) RefreshKernel(ctx context.Context) {
 	for {
 		view, err := s.read(ctx, true)
-		if err == nil && (len(view.Kernels()) == 0 || imageService{s}.keepKernel(ctx, func(string) {}) == nil) {
+		if err == nil && (len(view.Kernels()) == 0 || imageService{s}.keepKernel(s.asServer(ctx), func(string) {}) == nil) {
 			return
 		}
 		select {

@@ -37,9 +37,6 @@ const (
 
 // serveLogs streams a log of this host to another node.
 func (s *Server) serveLogs(w http.ResponseWriter, r *http.Request) {
-	if !peer.NodeOnly(w, r, s.cfg.TLS) {
-		return
-	}
 	q := r.URL.Query()
 	tail, err := strconv.ParseUint(q.Get("tail"), 10, 64)
 	if err != nil {

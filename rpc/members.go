@@ -9,20 +9,26 @@ import (
 	"connectrpc.com/connect"
 
 	"github.com/blixard/blixard/core"
+	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/rpc/apierr"
+	"github.com/blixard/blixard/rpc/mtls"
 )
 
 // members implements MemberService for other nodes.
 type members struct{ *Server }
 
+const thirdServer = "A small machine with 'blixard serve --role server' is enough as the third."
+
 // summary says in one sentence how the cluster is, seen from here.
 func summary(st core.Status, nodes []*logv1.Node) string {
-	voters, leader := 0, ""
+	voters, learners, leader := 0, 0, ""
 	for _, n := range nodes {
 		if n.Server == logv1.ServerState_SERVER_STATE_VOTER {
 			voters++
+		} else if cluster.IsServer(n) {
+			learners++
 		}
 		if n.Id == st.Leader {
 			leader = n.Name
@@ -30,7 +36,7 @@ func summary(st core.Status, nodes []*logv1.Node) string {
 	}
 	switch {
 	case st.Identity.ClusterID == "":
-		return "This node is not in a cluster: create one with 'blixard cluster init', or join one with 'blixard cluster join SERVER'."
+		return "This node is not in a cluster: create one with 'blixard cluster init', or join one with 'blixard cluster join TOKEN'."
 	case st.Removed:
 		return "This node was removed from the cluster. It has stopped its VMs and kept their disks. To let it join as a new node with these disks, delete blixard.db in its data directory."
 	case !st.Identity.Server && st.Granted:
@@ -39,10 +45,14 @@ func summary(st core.Status, nodes []*logv1.Node) string {
 		return "This host responds, but gets no lease: " + st.Refusal + "."
 	case !st.Identity.Server:
 		return "This host has no lease, because it can't reach the leader. Check 'blixard cluster status' on the servers."
+	case st.Quorum && voters == 1 && learners == 1:
+		return fmt.Sprintf("There is a quorum, but only one voting server: the loss of %s stops the cluster. The second server votes when a third has joined. %s", leader, thirdServer)
+	case st.Quorum && voters == 2:
+		return fmt.Sprintf("There is a quorum of 2 servers; %s leads. The loss of either stops the cluster. %s", leader, thirdServer)
 	case st.Quorum && voters == 1:
-		return "There is a quorum, but only one server: its loss stops the cluster. Add two servers with 'blixard cluster join'."
+		return "There is a quorum, but only one voting server: its loss stops the cluster. Three servers survive the loss of one: 'blixard node invite' adds a machine."
 	case st.Quorum:
-		return fmt.Sprintf("There is a quorum of %d servers; %s leads.", voters, leader)
+		return fmt.Sprintf("There is a quorum of %d servers; %s leads. The cluster survives the loss of %d.", voters, leader, (voters-1)/2)
 	}
 	return fmt.Sprintf("There is no quorum: %d of %d servers must run and reach each other. Start the missing servers. Until then, nothing can be changed, and VMs run only until their leases expire.",
 		voters/2+1, voters)
@@ -71,7 +81,7 @@ func (s members) addMember(ctx context.Context, m *logv1.AddMemberRequest) (*log
 	if err := checkAddress("address", m.Address); err != nil {
 		return nil, "", err
 	}
-	resp, id, err := s.mutate(ctx, m.RequestId, &logv1.Command{Op: &logv1.Command_AddNode{AddNode: &logv1.AddNodeOp{
+	resp, id, err := s.mutate(ctx, "", &logv1.Command{Op: &logv1.Command_AddNode{AddNode: &logv1.AddNodeOp{
 		Name: m.Name, Address: m.Address, Server: m.Server, Host: m.Host, Level: m.Level, AnyName: m.AnyName}}})
 	if err != nil {
 		return nil, id, err
@@ -90,17 +100,54 @@ func (s members) admitted(ctx context.Context, n *logv1.Node) (*logv1.AddMemberR
 	out := &logv1.AddMemberResponse{
 		ClusterId: view.Meta().GetClusterId(), Generation: view.Meta().GetGeneration(), NodeId: n.GetId(), Name: n.GetName(),
 	}
-	for _, n := range nodesOf(view) {
-		if n.Server != logv1.ServerState_SERVER_STATE_UNSPECIFIED {
-			out.Servers = append(out.Servers, n)
-		}
+	out.Server, out.Servers = cluster.IsServer(n), serverContacts(view)
+	out.Certificates, err = s.certifyCaller(ctx, NodeSubject(s.cfg.Backend.Status().Identity, n))
+	if err == nil && out.Server {
+		out.Endorsements, err = s.cfg.TLS.Endorse(out.ClusterId, out.Generation, n.Id, n.ServerSince, n.Key)
 	}
-	return out, nil
+	return out, err
+}
+
+func serverContacts(view *cluster.State) (list []*logv1.Node) {
+	view.Servers(func(n *logv1.Node) bool {
+		list = append(list, core.Contact(n))
+		return true
+	})
+	return list
+}
+
+// NodeSubject returns what the certificate of a node states, in the cluster of a member.
+func NodeSubject(member core.Identity, n *logv1.Node) mtls.Subject {
+	s := mtls.Subject{Kind: mtls.Host, Name: n.Name, Cluster: member.ClusterID, Generation: member.Generation}
+	if cluster.IsServer(n) {
+		s.Kind, s.Address = mtls.Server, n.Address
+	}
+	return s
+}
+
+func (s members) RenewCertificate(ctx context.Context, _ *connect.Request[logv1.RenewCertificateRequest]) (*connect.Response[logv1.RenewCertificateResponse], error) {
+	certificates, err := s.certifyCaller(ctx, NodeSubject(s.cfg.Backend.Status().Identity, callerOf(ctx).Node))
+	return answer(&logv1.RenewCertificateResponse{Certificates: certificates}, "", err)
+}
+
+func (s members) IdentifyPeer(ctx context.Context, req *connect.Request[logv1.IdentifyPeerRequest]) (*connect.Response[logv1.IdentifyPeerResponse], error) {
+	n, err := s.findMember(ctx, req.Msg.Key, req.Msg.VmUid)
+	if err != nil {
+		return answer[logv1.IdentifyPeerResponse](nil, "", err)
+	}
+	return answer(&logv1.IdentifyPeerResponse{Node: core.Contact(n)}, "", nil)
+}
+
+func checkAdvertise(address string) error {
+	if address == "" {
+		return nil
+	}
+	return checkAddress("advertise", address)
 }
 
 func checkAddress(field, address string) error {
 	host, port, err := net.SplitHostPort(address)
-	if n, perr := strconv.ParseUint(port, 10, 16); err != nil || perr != nil || n == 0 || host == "" || len(address) > 300 {
+	if n, perr := strconv.ParseUint(port, 10, 16); err != nil || perr != nil || n == 0 || host == "" || len(address) > cluster.MaxAddress {
 		return apierr.Refuse(logv1.ErrorCode_ERROR_CODE_INVALID, field, fmt.Sprintf("%.80q is not a HOST:PORT that other nodes can use", address), "write it like 10.0.0.1:7946 or [fd00::1]:7946")
 	}
 	return nil
@@ -124,7 +171,7 @@ func (s members) readmit(ctx context.Context, m *logv1.ReadmitRequest) (*logv1.R
 			fmt.Sprintf("this is cluster %s, and the node belongs to %s", own, m.ClusterId), "use the address of a server of the restored cluster")
 	}
 	n := m.Member
-	resp, id, err := s.mutate(ctx, m.RequestId, &logv1.Command{Op: &logv1.Command_Readmit{Readmit: &logv1.ReadmitOp{
+	resp, id, err := s.mutate(ctx, "", &logv1.Command{Op: &logv1.Command_Readmit{Readmit: &logv1.ReadmitOp{
 		NodeId: m.NodeId, Generation: m.Generation,
 		Node: &logv1.AddNodeOp{Name: n.Name, Address: n.Address, Server: n.Server, Host: n.Host, Level: n.Level},
 	}}})

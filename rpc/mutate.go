@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"connectrpc.com/connect"
 	"google.golang.org/protobuf/proto"
@@ -32,7 +33,11 @@ func (s *Server) mutate(ctx context.Context, givenID string, cmd *logv1.Command)
 	}
 	n := noteOf(ctx)
 	first := n.revision == 0 // what undoes it is not what was asked for
-	cmd.RequestId, cmd.Principal = id, callerOf(ctx).principal
+	c := callerOf(ctx)
+	cmd.RequestId, cmd.Principal, cmd.Credential = id, c.Name, c.credential
+	if err := s.budgets.spend(c.Principal, proto.Size(cmd), time.Now()); err != nil {
+		return nil, id, err
+	}
 	resp, id, err := submit(ctx, s.cfg.Backend, cmd)
 	if first {
 		n.id, n.revision = id, resp.GetRevision()
@@ -83,7 +88,7 @@ func (s *Server) member() error {
 		return nil
 	}
 	return apierr.Refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "", "this node is not in a cluster yet",
-		"create one with 'blixard cluster init', or join one with 'blixard cluster join SERVER'")
+		"create one with 'blixard cluster init', or join one with 'blixard cluster join TOKEN'")
 }
 
 func (s *Server) read(ctx context.Context, stale bool) (*cluster.State, error) {

@@ -30,11 +30,8 @@ type Arrivals interface {
 
 // servePassage takes a guest from another node.
 func (s *Server) servePassage(w http.ResponseWriter, r *http.Request) {
-	if !peer.NodeOnly(w, r, s.cfg.TLS) {
-		return
-	}
 	self := s.cfg.Backend.Status().Identity
-	from, err := strconv.ParseUint(r.Header.Get(peer.HeadFrom), 10, 64)
+	from := callerOf(r.Context()).Node.GetId()
 	migration, errMigration := strconv.ParseUint(r.URL.Query().Get("migration"), 10, 64)
 	shape, errShape := url.QueryUnescape(r.Header.Get(peer.HeadShape))
 	p := peer.Passage{Node: from, UID: r.URL.Query().Get("uid"), Migration: migration, Shape: shape, Disk: r.URL.Query().Get("disk")}
@@ -48,8 +45,8 @@ func (s *Server) servePassage(w http.ResponseWriter, r *http.Request) {
 	case r.Header.Get(peer.HeadCluster) != self.ClusterID || r.Header.Get(peer.HeadTo) != strconv.FormatUint(self.ID, 10):
 		http.Error(w, fmt.Sprintf("this is node %d, and the request is for another node or cluster", self.ID), http.StatusMisdirectedRequest)
 		return
-	case errors.Join(err, errMigration, errShape) != nil || from == 0 || len(shape) > peer.MaxShape:
-		http.Error(w, "the headers do not name the sender and the guest", http.StatusBadRequest)
+	case errors.Join(errMigration, errShape) != nil || len(shape) > peer.MaxShape:
+		http.Error(w, "the headers do not name the guest", http.StatusBadRequest)
 		return
 	}
 	ctx, cancel := context.WithTimeout(r.Context(), peer.PassageAdmit)

@@ -47,8 +47,9 @@ func TestAPassage(t *testing.T) {
 		t.Run(what, func(t *testing.T) {
 			inn := newInn()
 			n := &node{arrivals: inn}
-			serve(t, tls, n)
-			p := peer.NewPeers(peer.PeersConfig{TLS: tls("n9"), Deliver: func(core.Input) {}})
+			source := &node{}
+			serve(t, tls, source, n)
+			p := peer.NewPeers(peer.PeersConfig{TLS: source.tls, Deliver: func(core.Input) {}})
 			defer p.Close()
 			p.Identify(core.Identity{ClusterID: "test", ID: 9})
 			to := peer.Passage{Node: n.id, Address: n.address, UID: "1-7", Migration: 44, Shape: "smp=2\nmemory=\"1\" %&"}
@@ -66,7 +67,7 @@ func TestAPassage(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if got := <-inn.got; got.UID != to.UID || got.Migration != 44 || got.Shape != to.Shape || got.Node != 9 {
+			if got := <-inn.got; got.UID != to.UID || got.Migration != 44 || got.Shape != to.Shape || got.Node != source.id {
 				t.Errorf("%+v", got)
 			}
 			// One way ends, and the other goes on.
@@ -117,14 +118,14 @@ func TestAPassageThatIsRefused(t *testing.T) {
 		to   func(*peer.Passage)
 		want string
 	}{
-		"its host refuses":  {ca.node("n9"), core.Identity{ClusterID: "test", ID: 9}, func(*peer.Passage) {}, "the machines differ (409"},
-		"a user":            {ca.user("alice"), core.Identity{ClusterID: "test", ID: 9}, func(*peer.Passage) {}, "403"},
-		"another cluster":   {ca.node("n9"), core.Identity{ClusterID: "other", ID: 9}, func(*peer.Passage) {}, "421"},
-		"another node":      {ca.node("n9"), core.Identity{ClusterID: "test", ID: 9}, func(p *peer.Passage) { p.Node = 77 }, "421"},
-		"nobody":            {ca.node("n9"), core.Identity{ClusterID: "test"}, func(*peer.Passage) {}, "400"},
-		"no host":           {ca.node("n9"), core.Identity{ClusterID: "test", ID: 9}, func(p *peer.Passage) { p.Node, p.Address = none.id, none.address }, "503"},
-		"nobody is there":   {ca.node("n9"), core.Identity{ClusterID: "test", ID: 9}, func(p *peer.Passage) { p.Address = "127.0.0.1:1" }, "can't reach the host"},
-		"an absurd machine": {ca.node("n9"), core.Identity{ClusterID: "test", ID: 9}, func(p *peer.Passage) { p.Shape = strings.Repeat("x", peer.MaxShape+1) }, "400"},
+		"its host refuses":  {none.tls, core.Identity{ClusterID: "test", ID: 9}, func(*peer.Passage) {}, "the machines differ (409"},
+		"a user":            {ca.user("alice"), core.Identity{ClusterID: "test", ID: 9}, func(*peer.Passage) {}, "401"},
+		"another cluster":   {none.tls, core.Identity{ClusterID: "other", ID: 9}, func(*peer.Passage) {}, "421"},
+		"another node":      {none.tls, core.Identity{ClusterID: "test", ID: 9}, func(p *peer.Passage) { p.Node = 77 }, "421"},
+		"not a member":      {ca.node("n2"), core.Identity{ClusterID: "test", ID: none.id}, func(*peer.Passage) {}, "401"},
+		"no host":           {none.tls, core.Identity{ClusterID: "test", ID: 9}, func(p *peer.Passage) { p.Node, p.Address = none.id, none.address }, "503"},
+		"nobody is there":   {none.tls, core.Identity{ClusterID: "test", ID: 9}, func(p *peer.Passage) { p.Address = "127.0.0.1:1" }, "can't reach the host"},
+		"an absurd machine": {none.tls, core.Identity{ClusterID: "test", ID: 9}, func(p *peer.Passage) { p.Shape = strings.Repeat("x", peer.MaxShape+1) }, "400"},
 	} {
 		t.Run(what, func(t *testing.T) {
 			p := peer.NewPeers(peer.PeersConfig{TLS: change.tls, Deliver: func(core.Input) {}})

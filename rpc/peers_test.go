@@ -2,12 +2,14 @@ package rpc
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
 	"io"
 	"net"
 	"net/http"
 	"os"
 	"os/exec"
+	"reflect"
 	"strings"
 	"testing"
 	"time"
@@ -33,7 +35,7 @@ type end struct {
 
 func newEnd(t *testing.T, id uint64, address string, tls *mtls.TLS) *end {
 	t.Helper()
-	l, err := mtls.Listen(address, tls)
+	l, err := listen(address, tls, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -142,22 +144,31 @@ func TestPeersDropWhatIsNotTheirs(t *testing.T) {
 		t.Errorf("message %d came", got)
 	}
 	b.Identify(core.Identity{ClusterID: "elsewhere", ID: 2})
-	if _, err := a.Dial(t.Context(), 2, b.address, false); err == nil || !strings.Contains(err.Error(), "another cluster") {
+	if _, err := a.Dial(t.Context(), 2, b.address, "", false); err == nil || !strings.Contains(err.Error(), "another cluster") {
 		t.Errorf("another cluster: %v", err)
 	}
-	if _, err := a.Dial(t.Context(), 7, a.address, false); err == nil || !strings.Contains(err.Error(), "for another node") {
+	if _, err := a.Dial(t.Context(), 7, a.address, "", false); err == nil || !strings.Contains(err.Error(), "for another node") {
 		t.Errorf("another node: %v", err)
 	}
 }
 
-func TestPeersWantANodesCertificate(t *testing.T) {
+func TestPeersVerifyKeysInBothDirections(t *testing.T) {
 	ca := newAuthority(t)
-	b := newEnd(t, 2, "127.0.0.1:0", ca.node("b"))
-	user := peer.NewPeers(peer.PeersConfig{TLS: ca.user("alice")})
-	defer user.Close()
-	user.Identify(core.Identity{ClusterID: "test", ID: 1})
-	if _, err := user.Dial(t.Context(), 2, b.address, false); err == nil || !strings.Contains(err.Error(), "serverAuth") {
-		t.Errorf("a user's certificate: %v", err)
+	from, to := ca.node("a"), ca.node("b")
+	chain, err := to.Endorse("test", 0, 1, 7, from.Key())
+	if err = errors.Join(err, from.SetEndorsements(chain)); err != nil {
+		t.Fatal(err)
+	}
+	a, b := newEnd(t, 1, "127.0.0.1:0", from), newEnd(t, 2, "127.0.0.1:0", to)
+	if _, err := a.Dial(t.Context(), 2, b.address, ca.node("b").Key(), false); err == nil || !strings.Contains(err.Error(), "another key") {
+		t.Errorf("a recipient with another key: %v", err)
+	}
+	m := a.to(b, 1)
+	m.Key = to.Key()
+	a.Send(m)
+	want := core.Sender{Key: from.Key(), Endorsements: []core.Endorsement{{Node: 1, Since: 7, Signer: to.Key()}}}
+	if got := b.next(t).(core.Receive).Sender; !reflect.DeepEqual(got, want) {
+		t.Errorf("the sender is %v, want %v", got, want)
 	}
 }
 
@@ -211,7 +222,7 @@ func TestMain(m *testing.M) {
 	if os.Getenv("BLIXARD_TEST_PEER") == "" {
 		os.Exit(m.Run())
 	}
-	l, err := mtls.Listen("127.0.0.1:0", nil)
+	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		panic(err)
 	}
@@ -259,7 +270,7 @@ func TestHostileFrames(t *testing.T) {
 		"cut short": {0, 0, 1, 0, 1, 2},
 	} {
 		for _, bulk := range []bool{false, true} {
-			conn, err := a.Dial(t.Context(), 2, b.address, bulk)
+			conn, err := a.Dial(t.Context(), 2, b.address, "", bulk)
 			if err != nil {
 				t.Fatal(err)
 			}

@@ -196,13 +196,7 @@ func (r *Replicator) known(ctx context.Context) (func(digest string) bool, error
 
 // ask is known where there is no state: servers are asked.
 func (r *Replicator) ask(ctx context.Context) (func(digest string) bool, error) {
-	var servers []string
-	for _, n := range r.Backend.Status().Servers {
-		if n.Address != "" {
-			servers = append(servers, n.Address)
-		}
-	}
-	c := client.Dial(servers, r.Fetcher.tls)
+	c := client.Dial(ServerAddresses(r.Backend.Status()), r.Fetcher.tls)
 	defer c.Close()
 	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
 	defer cancel()

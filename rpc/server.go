@@ -65,8 +65,10 @@ type Config struct {
 
 // Server answers everything that comes in on a node's port.
 type Server struct {
-	cfg  Config
-	http *http.Server
+	cfg        Config
+	http       *http.Server
+	complaints *complaints
+	budgets    budgets
 	// call reaches the other nodes' ports.
 	call   *http.Client
 	duplex *http.Transport
@@ -93,6 +95,10 @@ func NewServer(cfg Config) *Server {
 		cfg.Log = slog.Default()
 	}
 	s := &Server{cfg: cfg, call: &http.Client{Transport: client.Transport(cfg.TLS)}, duplex: client.DuplexTransport(cfg.TLS)}
+	s.complaints, s.budgets.spent = &complaints{log: cfg.Log}, map[string]spending{}
+	if cfg.TLS != nil {
+		cfg.TLS.VerifyNode = s.verifyNode
+	}
 	s.stopping, s.stop = context.WithCancel(context.Background())
 	s.http = &http.Server{
 		Handler:           s.Handler(),
@@ -101,11 +107,11 @@ func NewServer(cfg Config) *Server {
 		ConnContext:       withPeer,
 		ReadHeaderTimeout: 10 * time.Second,
 		IdleTimeout:       3 * time.Minute,
-		ErrorLog:          log.New(&complaints{log: cfg.Log}, "", 0),
+		ErrorLog:          log.New(s.complaints, "", 0),
 	}
 	s.http.Protocols.SetHTTP1(true)
 	s.http.Protocols.SetHTTP2(true)
-	s.http.Protocols.SetUnencryptedHTTP2(true) // gRPC without TLS
+	s.http.Protocols.SetUnencryptedHTTP2(true) // gRPC at the Unix socket
 	return s
 }
 
@@ -135,19 +141,22 @@ func (s *Server) Handler() http.Handler {
 	api.Handle(blixardv1connect.NewClusterServiceHandler(clusterService{s}, opts))
 	api.Handle(blixardv1connect.NewDiskServiceHandler(diskService{s}, opts))
 	api.Handle(blixardv1connect.NewSessionServiceHandler(sessionService{s}, opts))
+	api.Handle(blixardv1connect.NewAccessServiceHandler(accessService{s}, opts))
 	api.HandleFunc("GET "+watchPath, watchService{s}.lines)
 	names := []string{
 		blixardv1connect.FlakeServiceName,
+		blixardv1connect.AccessServiceName,
 		blixardv1connect.VMServiceName, blixardv1connect.NodeServiceName, blixardv1connect.VolumeServiceName, blixardv1connect.NetworkServiceName,
 		blixardv1connect.SnapshotServiceName, blixardv1connect.ImageServiceName, blixardv1connect.EventServiceName, blixardv1connect.WatchServiceName,
 		blixardv1connect.ClusterServiceName, blixardv1connect.DiskServiceName, blixardv1connect.SessionServiceName, blixardv1connect.GuestServiceName,
 	}
 	mux := http.NewServeMux()
-	mux.Handle("/", notTooBig(guardNodeServices(s.forward(api))))
-	mux.Handle(grpchealth.NewHandler(health{s, grpchealth.NewStaticChecker(names...)}))
+	mux.Handle("/", notTooBig(s.forward(api)))
+	mux.Handle(grpchealth.NewHandler(health{s, grpchealth.NewStaticChecker(names...)}, connect.WithReadMaxBytes(1<<10)))
 	reflector := grpcreflect.NewStaticReflector(names...)
 	mux.Handle(grpcreflect.NewHandlerV1(reflector))
 	mux.Handle(grpcreflect.NewHandlerV1Alpha(reflector))
+	mux.HandleFunc("GET "+healthPath, s.serveHealth)
 	mux.HandleFunc(logsPath, s.serveLogs)
 	mux.HandleFunc(closurePath, s.serveClosure)
 	mux.HandleFunc(peer.PassagePath, s.servePassage)
@@ -162,12 +171,12 @@ func (s *Server) Handler() http.Handler {
 		mux.HandleFunc(keyringPath, s.serveSecret(s.answerKeyring))
 	}
 	if s.cfg.Metrics != nil {
-		mux.Handle("GET /metrics", s.cfg.Metrics)
+		mux.HandleFunc("GET "+metricsPath, s.serveMetrics)
 	}
 	if s.cfg.Peers != nil {
 		mux.Handle(peer.PeerPath, s.cfg.Peers)
 	}
-	return identify(s.cfg.TLS, mux)
+	return s.gate(mux)
 }
 
 // health serves as long as the server is not stopping.

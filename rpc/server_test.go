@@ -70,7 +70,7 @@ func TestAVMsLife(t *testing.T) {
 		t.Fatalf("delete: %v, %v", del, err)
 	}
 	for _, cmd := range w.cmds {
-		if cmd.RequestId != "" && (cmd.Principal != "anonymous" || len(cmd.PayloadHash) != 32) {
+		if cmd.RequestId != "" && (cmd.Principal != "node/n1" || len(cmd.PayloadHash) != 32) {
 			t.Errorf("the edge left out something: %v", cmd)
 		}
 	}
@@ -95,16 +95,12 @@ func TestNodesAndMembers(t *testing.T) {
 	if _, err := c.API.Node.GetNode(ctx, connect.NewRequest(&blixardv1.GetNodeRequest{Name: "nope"})); connect.CodeOf(err) != connect.CodeNotFound {
 		t.Errorf("a node that is not there: %v", err)
 	}
-	add, err := memberClient(c).AddMember(ctx, connect.NewRequest(&logv1.AddMemberRequest{Name: "n3", Address: "127.0.0.1:1", Host: true, Level: 1}))
-	if err != nil || add.Msg.NodeId == 0 || add.Msg.ClusterId != "test" || len(add.Msg.Servers) != 1 {
-		t.Fatalf("add: %v, %v", add, err)
-	}
 	for _, address := range []string{"", "x", "x:0", ":7420", "x:99999", "x:y"} {
 		if _, err := memberClient(c).AddMember(ctx, connect.NewRequest(&logv1.AddMemberRequest{Name: "n4", Address: address, Host: true})); connect.CodeOf(err) != connect.CodeInvalidArgument {
 			t.Errorf("address %q: %v", address, err)
 		}
 	}
-	if _, err := c.API.Cluster.RemoveNode(ctx, connect.NewRequest(&blixardv1.RemoveNodeRequest{Name: "n3"})); err != nil {
+	if _, err := c.API.Cluster.RemoveNode(ctx, connect.NewRequest(&blixardv1.RemoveNodeRequest{Name: "n2"})); err != nil {
 		t.Error(err)
 	}
 	st, err := c.API.Cluster.GetCluster(ctx, connect.NewRequest(&blixardv1.GetClusterRequest{}))
@@ -132,7 +128,7 @@ func TestBeforeTheCluster(t *testing.T) {
 	if _, err := c.API.Cluster.CreateCluster(ctx, connect.NewRequest(&blixardv1.CreateClusterRequest{Settings: &blixardv1.Settings{Lease: durationpb.New(time.Millisecond)}})); connect.CodeOf(err) != connect.CodeInvalidArgument {
 		t.Errorf("init with nonsense: %v", err)
 	}
-	if _, err := c.API.Cluster.JoinCluster(ctx, connect.NewRequest(&blixardv1.JoinClusterRequest{Server: "nowhere"})); connect.CodeOf(err) != connect.CodeInvalidArgument {
+	if _, err := c.API.Cluster.JoinCluster(ctx, connect.NewRequest(&blixardv1.JoinClusterRequest{Token: "nonsense"})); connect.CodeOf(err) != connect.CodeInvalidArgument {
 		t.Errorf("join nowhere: %v", err)
 	}
 	if _, err := c.API.Cluster.CreateCluster(ctx, connect.NewRequest(&blixardv1.CreateClusterRequest{})); err != nil {

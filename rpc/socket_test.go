@@ -38,7 +38,7 @@ func TestClientOfUnixSocket(t *testing.T) {
 		t.Fatal(err)
 	}
 	w.mu.Lock()
-	if p := w.cmds[len(w.cmds)-1].Principal; !strings.HasPrefix(p, "local user ") {
+	if p := w.cmds[len(w.cmds)-1].Principal; !strings.HasPrefix(p, "local/n1/") {
 		t.Errorf("the change was made by %q", p)
 	}
 	w.mu.Unlock()
@@ -52,7 +52,7 @@ func TestClientOfUnixSocket(t *testing.T) {
 	if err != stop {
 		t.Errorf("the watch ended with %v", err)
 	}
-	_, err = memberClient(c).AddMember(ctx, connect.NewRequest(&logv1.AddMemberRequest{Name: "n2", Address: "10.0.0.2:1"}))
+	_, err = memberClient(c).RenewCertificate(ctx, connect.NewRequest(&logv1.RenewCertificateRequest{}))
 	if err == nil || !strings.Contains(err.Error(), "only a node") {
 		t.Errorf("a local program acts as a node: %v", err)
 	}

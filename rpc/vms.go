@@ -18,6 +18,9 @@ func (s vms) acceptable(ctx context.Context, name string, spec *logv1.VMSpec) er
 	if err := check(vmspec.ValidateVM(name, spec)); err != nil || s.cfg.CheckVM == nil {
 		return err
 	}
+	if err := require(ctx, cluster.ReachHost); err != nil && cluster.ReachesHost(spec) { // before Nix reads it
+		return err
+	}
 	return s.cfg.CheckVM(ctx, spec)
 }
 

@@ -50,9 +50,6 @@ const (
 
 // serveDisk reads a disk of this host for another node, or writes one.
 func (s *Server) serveDisk(w http.ResponseWriter, r *http.Request) {
-	if !peer.NodeOnly(w, r, s.cfg.TLS) {
-		return
-	}
 	if s.cfg.Disks == nil {
 		http.Error(w, "this node does not run VMs (started with --role server)", http.StatusNotFound)
 		return

@@ -72,12 +72,13 @@ const (
 	SnapshotFor
 	VolumeFor
 	Explore // any operation: the name is the one that the log has for it
+	Access  // about users and tokens, or with a credential
 )
 
 var verbNames = [...]string{
 	"?", "Create", "Get", "List", "StaleGet", "Start", "Stop", "Restart", "Delete", "Update", "Rollback", "PauseVM", "ResumeVM", "MoveVM", "StayVM", "LeaveVM", "Revert", "CloneVM", "Restored", "AddMember", "Cordon", "Uncordon",
 	"Drain", "Restore", "RemoveMember", "LoseMember", "ConfirmOff", "ConfirmOldOff", "SetSettings", "Readmit", "Announce", "AddNetwork", "AddVolume", "GrowVolume", "DropVolume", "TakeSnapshot", "DropSnapshot", "BackUp", "BringBack",
-	"BeginSession", "RenewSession", "EndSession", "PauseFor", "SnapshotFor", "VolumeFor", "Explore",
+	"BeginSession", "RenewSession", "EndSession", "PauseFor", "SnapshotFor", "VolumeFor", "Explore", "Access",
 }
 
 func (v Verb) String() string { return verbNames[v] }
@@ -95,22 +96,23 @@ type Operation struct {
 
 	Call int64
 	// Return is 0 while the operation is open, and for ever when it is unknown.
-	Return    int64
-	Unknown   bool
-	machine   *Machine // of AddMember
-	anyName   bool     // of AddMember
-	node      uint64   // of LoseMember and ConfirmOff: the id that the name stood for
-	off       bool     // of LoseMember
-	epoch     uint64   // of ConfirmOff
-	silent    []uint64 // of ConfirmOldOff: hosts that do not respond
-	drain     *logv1.DrainOp
-	command   *logv1.Command // of Explore
-	archive   *archive       // of BringBack
-	brought   string         // the uid under which that is brought
-	host      string         // that was chosen for it
-	session   uint64         // in which it is done, or that it has begun
-	key       string         // principal and request id of a mutation
-	condition condition
+	Return     int64
+	Unknown    bool
+	machine    *Machine // of AddMember
+	anyName    bool     // of AddMember
+	node       uint64   // of LoseMember and ConfirmOff: the id that the name stood for
+	off        bool     // of LoseMember
+	epoch      uint64   // of ConfirmOff
+	silent     []uint64 // of ConfirmOldOff: hosts that do not respond
+	drain      *logv1.DrainOp
+	command    *logv1.Command // of Explore
+	archive    *archive       // of BringBack
+	brought    string         // the uid under which that is brought
+	host       string         // that was chosen for it
+	session    uint64         // in which it is done, or that it has begun
+	key        string         // principal and request id of a mutation
+	condition  condition
+	invitation string // of AddMember: the hash of its token
 
 	// What came of it.
 	Error    *logv1.Error
@@ -527,6 +529,8 @@ func (c *client) request(op *Operation) core.Request {
 		cmd = op.inSession()
 	case Explore:
 		cmd.Op = op.command.Op
+	case Access:
+		cmd.Op, cmd.Credential = op.command.Op, op.command.Credential
 	case Cordon, Uncordon:
 		cmd.Op = &logv1.Command_Cordon{Cordon: &logv1.CordonOp{Name: op.Name, Cordoned: op.Verb == Cordon}}
 	case Drain:
@@ -565,8 +569,11 @@ func (c *client) request(op *Operation) core.Request {
 			m = c.w.byName(op.Name)
 		}
 		cmd.Op = &logv1.Command_AddNode{AddNode: &logv1.AddNodeOp{
-			Name: op.Name, Address: m.address(), Server: m.Server, Host: m.Host, Level: m.level, AnyName: op.anyName,
+			Name: op.Name, Address: m.address(), Server: m.Server, Host: m.Host, Level: m.level, AnyName: op.anyName, Key: m.newKey(),
 		}}
+		if op.invitation != "" {
+			cmd.Credential = &logv1.Credential{Key: cmd.GetAddNode().Key, Token: op.invitation}
+		}
 	}
 	if c.revision == 0 {
 		c.askRevision()
@@ -734,6 +741,7 @@ func (w *World) answered(a *ask, r *core.Reply) {
 }
 
 func (w *World) answer(m *Machine, q *request, r core.Reply) {
+	w.endorse(m, q.in.Command, r.Response.GetNode())
 	if up := r.Response.GetSnapshot(); q.ask.brings != nil && up != nil && m.daemon != nil {
 		m.daemon.brings(q.ask, up)
 		return

@@ -62,7 +62,7 @@ func (m *Machine) startDaemon() {
 	}
 	cfg := core.Config{
 		Tick: int64(w.cfg.Tick), Seed: mutateSeed(m.entropy.Uint64()), KeepEntries: w.cfg.KeepEntries, BootID: m.bootID,
-		Level: m.level,
+		Level: m.level, Address: m.movedTo,
 	}
 	w.stepping = m
 	node, err := core.Open(cfg, m.disk.Image(), m.time())
@@ -256,6 +256,7 @@ func (d *Daemon) ask(a *ask) {
 		in.Command = proto.CloneOf(in.Command)
 	}
 	d.mutateRequest(&in)
+	d.m.w.judges.access.requested(in.Command)
 	d.waiting[in.ID] = &request{ask: a, in: in, accepted: d.m.w.now}
 	// The node times by its own clock, which may be slow.
 	due := int64(float64(in.Timeout)*1.2) + int64(mostLate)
@@ -295,7 +296,10 @@ func (m *Machine) join(node *logv1.Node, servers []*logv1.Node) error {
 	}
 	id := core.Identity{
 		ClusterID: m.w.clusterID, Generation: m.w.generation, ID: node.GetId(), Name: m.called,
-		Address: m.address(), Server: m.Server, Host: m.Host,
+		Address: m.address(), Server: m.Server, Host: m.Host, Key: node.Key,
+	}
+	if a, ok := m.w.access.admissions[node.Key]; ok && m.Server {
+		servers = a.servers
 	}
 	b, err := core.Join(id, servers)
 	if err != nil {
@@ -310,6 +314,8 @@ func (m *Machine) admitted(id core.Identity, b core.Batch) {
 	m.disk.apply(b)
 	m.member, m.of = true, id.Generation
 	m.goesBy(id.ID)
+	m.sender, m.movedTo = core.Sender{Key: id.Key, Endorsements: m.w.access.admissions[id.Key].endorsements}, ""
+	m.w.access.members = append(m.w.access.members, member{id, m.sender})
 	m.w.say(m, fmt.Sprintf("is member %d", id.ID))
 	m.startDaemon()
 }

@@ -167,10 +167,11 @@ func (w *World) alive() (n int) {
 
 // restore founds the next generation on a machine.
 func (w *World) restore(m *Machine, off bool) {
-	id := core.Identity{ID: m.id, Name: m.called, Address: m.address(), Server: true, Host: m.Host}
-	if id.ID == 0 { // under its first name, whoever had that
+	id := core.Identity{ID: m.id, Name: m.called, Address: m.address(), Server: true, Host: m.Host, Key: m.sender.Key}
+	clear(w.access.admissions) // a signature is for one generation
+	if id.ID == 0 {            // under its first name, whoever had that
 		m.named, m.called = m.named+1, m.Name
-		id.Name = m.Name
+		id.Name, id.Key = m.Name, m.newKey()
 	}
 	w.judges.snapshots.restored(w.backup.Meta())
 	id, b, err := core.Restore(id, w.backup, off, m.level, m.time())

@@ -31,6 +31,13 @@ var othersDo = map[protoreflect.Name]string{
 	"restore_node":   "keepers do, after a drain",
 	"set_settings":   "the fault Settle does, and extends the limits of the checkers",
 	"add_snapshot":   "clients bring backups, with their files",
+	"create_token":   "intruders and their admin do",
+	"delete_token":   "intruders and their admin do",
+	"login":          "intruders and their admin do",
+	"set_role":       "intruders and their admin do",
+	"delete_user":    "intruders and their admin do",
+	"set_authority":  "intruders and their admin do",
+	"set_address":    "a leader does, for the fault Readdress",
 	"snapshot_added": "hosts report it",
 }
 

@@ -41,6 +41,7 @@ func (f Clone) strike(w *World) bool {
 	c.setDisk(m.disk.copy())
 	c.member, c.of, c.called, c.clones = true, m.of, m.called, m
 	c.goesBy(m.id)
+	c.sender, c.movedTo = m.sender, m.movedTo
 	c.capacity = m.capacity // it is as big: what runs is not looked at again
 	c.programs = m.made()
 	c.dirs = btree.NewMap[string, *vmDir](0)

@@ -98,7 +98,7 @@ func (f Reproposal) strike(w *World) bool {
 		if old.term < w.Term() {
 			w.fired("OldLeadersProposal")
 		}
-		w.push(event{at: w.now, kind: evArrive, m: leader, n: uint64(leader.Index), ref: wrap(msg)})
+		w.push(event{at: w.now, kind: evArrive, m: leader, n: uint64(leader.Index), ref: wrap(leader.sender, msg)})
 		return true
 	}
 	return false

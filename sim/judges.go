@@ -3,12 +3,14 @@ package sim
 import (
 	"maps"
 
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/shim"
 )
 
 // judges hold the world to its promises, each in a file of its own, whose head
 // says in one sentence what it holds true.
 type judges struct {
+	access      judgeAccess
 	addresses   judgeAddresses
 	devices     judgeDevices
 	artifacts   judgeArtifacts
@@ -47,11 +49,12 @@ type judges struct {
 
 // JudgeNames are all judges there are.
 var JudgeNames = []string{
-	"acknowledged", "addresses", "artifacts", "capacity", "conditions", "contract", "copies", "delays", "devices", "disks", "drains", "histories", "images", "layers", "leaders", "leases", "levels", "logs", "memory", "migrations", "placed", "policy", "quorum", "requests", "rest", "roots", "shares", "snapshots", "specs", "states", "undisturbed", "volumes", "warm", "watch", "witness", "words",
+	"access", "acknowledged", "addresses", "artifacts", "capacity", "conditions", "contract", "copies", "delays", "devices", "disks", "drains", "histories", "images", "layers", "leaders", "leases", "levels", "logs", "memory", "migrations", "placed", "policy", "quorum", "requests", "rest", "roots", "shares", "snapshots", "specs", "states", "undisturbed", "volumes", "warm", "watch", "witness", "words",
 }
 
 func (j *judges) reset() {
 	*j = judges{judged: map[string]int{}}
+	j.access.commands = map[string]*logv1.Command{}
 	j.capacity.since = map[incarnation]uint32{}
 	j.states.at = map[uint64]stateAt{}
 	j.delays.newest = map[string]attempt{}

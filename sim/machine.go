@@ -67,6 +67,9 @@ type Machine struct {
 
 	capacity *logv1.Resources
 	labels   map[string]string
+
+	sender  core.Sender // what its connections prove
+	movedTo string      // its address, if that has changed since it joined
 }
 
 func (w *World) newMachine(index int, server, host bool) *Machine {

@@ -69,8 +69,16 @@ func (k *keeper) join() {
 
 // joinAs has the machine admitted under a name, and starts it.
 func (k *keeper) joinAs(name string) {
+	if k.w.mix.Intruders {
+		k.invite(func(invitation string) { k.joinWith(name, invitation) })
+	} else {
+		k.joinWith(name, "")
+	}
+}
+
+func (k *keeper) joinWith(name, invitation string) {
 	m := k.m
-	k.ask(&Operation{Verb: AddMember, Name: name, machine: m, anyName: k.rand.IntN(2) == 0}, func(op *Operation) {
+	k.ask(&Operation{Verb: AddMember, Name: name, machine: m, invitation: invitation, anyName: k.rand.IntN(2) == 0}, func(op *Operation) {
 		switch {
 		case !op.Unknown && op.Error == nil:
 			m.called = op.Node.GetName()
@@ -78,6 +86,7 @@ func (k *keeper) joinAs(name string) {
 				k.w.fail("an admitted node can join", "%v", err)
 			}
 			k.w.fired("Joined")
+			k.w.access.spent = invitation
 			k.done()
 		case op.Unknown: // it may have been admitted: nobody can tell what its id is
 			k.remove(name, 1<<30, func(bool) { k.after(time.Second, k.join) })

@@ -55,7 +55,7 @@ func (w *World) send(from *Machine, msg *core.Message) {
 		w.net.note(msg.Raft)
 	}
 	w.mutateMessage(from, to, msg)
-	arrives := w.transmit(from, to, wrap(msg))
+	arrives := w.transmit(from, to, wrap(from.sender, msg))
 	if msg.State != nil {
 		n := msg.To << 1
 		if arrives {
@@ -73,6 +73,8 @@ type packet struct {
 	encoded []byte
 	msg     *core.Message // with a message of Raft
 	sum     uint64        // of that
+	sender  core.Sender
+	key     string // that the recipient must have
 }
 
 // size is about what a packet has on the wire.
@@ -102,11 +104,11 @@ func (p *pipe) through(now, size int64) (at int64, ok bool) {
 
 const mostQueued = 10 * time.Second
 
-func wrap(msg *core.Message) *packet {
+func wrap(sender core.Sender, msg *core.Message) *packet {
 	if msg.Raft != nil {
-		return &packet{msg: msg, sum: sumOf(msg)}
+		return &packet{msg: msg, sum: sumOf(msg), sender: sender, key: msg.Key}
 	}
-	return &packet{encoded: logv1.Encode(msg.Envelope)}
+	return &packet{encoded: logv1.Encode(msg.Envelope), sender: sender, key: msg.Key}
 }
 
 // open is the message as its recipient gets it: its own.
@@ -230,7 +232,7 @@ func (w *World) arrive(to *Machine, from int, p *packet) {
 	if p.msg != nil && sumOf(p.msg) != p.sum {
 		w.fail("a message arrives as it was sent", "from n%d to %s: a message of Raft was changed under way", from, to.Name)
 	}
-	if w.net.cut[link{from, to.Index}] > 0 || to.daemon == nil || to.asleep > w.now {
+	if w.net.cut[link{from, to.Index}] > 0 || to.daemon == nil || to.asleep > w.now || p.key != "" && p.key != to.sender.Key {
 		w.film.arrived(w.now, to, p, "nobody there")
 		return
 	}

@@ -201,6 +201,7 @@ func (j *judges) follow(w *World, v *cluster.State, changes []cluster.Change) {
 			n.take(changes[:k])
 			j.requests.entry(w, n, changes[:k], j.witness.executed)
 			j.hostKeys.entry(w, n, changes[:k])
+			j.access.entry(w, n, changes[:k])
 			j.words.entry(w, changes[:k])
 			j.levels.entry(w, n)
 			j.capacity.entry(w, n, v)
@@ -233,6 +234,7 @@ func (j *judges) follow(w *World, v *cluster.State, changes []cluster.Change) {
 		w.fail("the changes that entries tell of are all there are", "at index %d the state is not what was followed entry by entry", n.index)
 	}
 	if !known {
+		j.access.load(v)
 		j.words.anew(v)
 		j.images.anew(v)
 		j.specs.anew(w, n)

@@ -87,6 +87,9 @@ func (w *World) run() {
 	if w.mix.Errands {
 		w.person(-len(w.machines)-2000, "errands").runErrands()
 	}
+	if w.mix.Intruders {
+		w.startIntruders()
+	}
 	for range w.mix.Explorers {
 		c := w.newClient(true)
 		c.explores = true

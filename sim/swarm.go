@@ -11,7 +11,7 @@ import (
 )
 
 // A profile is a kind of world; a seed makes one of that kind.
-var profiles = map[string]func(seed uint64) Config{"swarm": Swarm, "base": Base, "calm": Calm, "large": Large, "moving": Roaming, "exploring": Explored, "containers": Containerized}
+var profiles = map[string]func(seed uint64) Config{"swarm": Swarm, "base": Base, "calm": Calm, "large": Large, "moving": Roaming, "exploring": Explored, "intruded": Betrayed, "containers": Containerized}
 
 const standardProfile = "swarm"
 
@@ -217,6 +217,8 @@ type Mix struct {
 	Volumes bool
 	// Errands: a client does things in several steps, and leaves some half done.
 	Errands bool
+	// Intruders: machines join with invitations, and users try what they may not.
+	Intruders bool
 	// Careful is how many changes of a VM in 100 name what their client has read. A transcript
 	// keeps it, because their conditions follow from the seed and the time.
 	Careful int
@@ -318,6 +320,7 @@ func drawMix(r *rand.Rand) Mix {
 	m.Snapshots, m.SnapshotFails = rate(weights.stream("snapshots"), 0.4), rate(weights.stream("snapshots fail"), 0.3)
 	m.Backups = rate(weights.stream("backups"), 0.5)
 	m.Errands = weights.stream("errands").IntN(2) == 0
+	m.Intruders = weights.stream("intruders").IntN(3) == 0
 	m.Careful = int(rate(weights.stream("careful"), 50))
 	m.Moves = rate(weights.stream("moves"), 0.6)
 	m.Greedy = rate(weights.stream("greedy"), 0.3)

@@ -234,6 +234,12 @@ func BackingUp(c *Config) {
 	c.Mix.Points[pick(r, pointAdded.names()...)] = true // few come that far
 }
 
+// Intruded has intruders, traitors, and servers that come and go.
+func Intruded(c *Config) {
+	c.Servers, c.Hosts, c.Mix.Intruders = max(c.Servers, 3), max(c.Hosts, 2), true
+	c.Mix.Weights = map[string]int{"Traitor": 4, "Replace": 2, "Join": 2, "Leave": 1, "Isolate": 2, "Crash": 1, "Readdress": 1}
+}
+
 // Sharing has most images see a folder of their host, which not every host can serve.
 func Sharing(c *Config) {
 	c.images()

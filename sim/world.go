@@ -87,6 +87,8 @@ type World struct {
 	judges  judges
 	used    UsedFields
 	failure *Failure
+
+	access access
 }
 
 // Strike is a fault and when it struck.
@@ -371,6 +373,7 @@ func (m *Machine) tick() int64 {
 
 func (w *World) receive(m *Machine, p *packet) {
 	in := p.open()
+	in.Sender = p.sender
 	w.mutateArrival(in.Envelope)
 	if in.Raft == nil {
 		w.hears(m, in.Envelope)
@@ -384,6 +387,7 @@ func (w *World) stepped(d *Daemon, out *core.Output) {
 	if !d.m.Server {
 		return
 	}
+	w.judges.access.stepped(w, d.m, out)
 	if term := d.node.Leads(); term != 0 {
 		w.judges.leaders.leads(w, d.m, term)
 	}
@@ -497,7 +501,7 @@ func (w *World) pausedSince(m *Machine, since int64) bool {
 func (w *World) servers() []*logv1.Node {
 	var out []*logv1.Node
 	for _, m := range w.voters() {
-		out = append(out, &logv1.Node{Id: m.id, Name: m.Name, Address: m.address(), Server: logv1.ServerState_SERVER_STATE_VOTER})
+		out = append(out, &logv1.Node{Id: m.id, Name: m.Name, Address: m.address(), Key: m.sender.Key, Server: logv1.ServerState_SERVER_STATE_VOTER})
 	}
 	return out
 }
@@ -559,9 +563,9 @@ func (w *World) Found() {
 	}
 	first := w.machines[0]
 	id := core.Identity{
-		ClusterID: w.clusterID, Generation: 1, ID: 1, Name: first.Name, Address: first.address(), Server: true, Host: first.Host,
+		ClusterID: w.clusterID, Generation: 1, ID: 1, Name: first.Name, Address: first.address(), Server: true, Host: first.Host, Key: first.newKey(),
 	}
-	b, err := core.Found(id, proto.CloneOf(w.settings), first.time())
+	b, err := core.Found(id, proto.CloneOf(w.settings), nil, first.time())
 	if err != nil {
 		w.fail("a cluster can be founded", "%v", err)
 		return

@@ -41,7 +41,9 @@ curl() {
 	if commands < 8 {
 		t.Fatalf("there are %d commands", commands)
 	}
-	if r := run1(t, exec.CommandContext(ctx(t), "bash", "-x"), script); r.code != 0 {
+	shell := exec.CommandContext(ctx(t), "bash", "-x")
+	shell.Dir, shell.Env = t.TempDir(), append(os.Environ(), "PATH="+bin+":"+os.Getenv("PATH"), "BLIXARD_SERVER="+c.Node(1).Socket())
+	if r := run1(t, shell, script); r.code != 0 {
 		t.Error(r)
 	}
 }

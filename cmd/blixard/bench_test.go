@@ -122,7 +122,7 @@ func load(b *testing.B, c *Cluster, clients int, call func(context.Context, *cli
 	var group sync.WaitGroup
 	b.ResetTimer()
 	for i := range clients {
-		r := client.Dial([]string{c.nodes[i%len(c.nodes)].Addr}, nil)
+		r := client.Dial([]string{c.nodes[i%len(c.nodes)].Addr}, c.tls)
 		defer r.Close()
 		group.Add(1)
 		go func() {

@@ -46,11 +46,19 @@ func open(g *Globals, t *terminal, ctx context.Context) (*session, error) {
 	if g.timeout() <= 0 {
 		return nil, failure.Usagef("--timeout must be greater than 0, got %s", g.timeout())
 	}
-	var err error
+	tls, servers, err := g.credentials()
+	if err != nil {
+		return nil, err
+	}
+	if len(g.Server) == 0 {
+		g.Server = servers
+	}
 	if len(g.Server) == 0 {
 		limited, cancel := context.WithTimeout(ctx, g.timeout())
 		defer cancel()
-		server, err := newLocalCluster(t).find(limited, g.local)
+		local := newLocalCluster(t)
+		local.node = g.node
+		server, err := local.find(limited, g.local)
 		if err != nil {
 			return nil, err
 		}
@@ -58,10 +66,6 @@ func open(g *Globals, t *terminal, ctx context.Context) (*session, error) {
 	}
 	if g.Server, err = addresses(g.Server); err != nil {
 		return nil, err
-	}
-	tls, err := mtls.LoadTLS(g.TLSCert, g.TLSKey, g.TLSCA)
-	if err != nil {
-		return nil, failure.Usagef("%v", err)
 	}
 	s := &session{Client: client.Dial(g.Server, tls), terminal: t, g: g, tls: tls, parent: ctx, began: time.Now(), cancel: func() {}}
 	s.Interrupted = func(err error) {

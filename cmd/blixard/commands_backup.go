@@ -130,7 +130,7 @@ func (c *ClusterRestoreCmd) Run(g *Globals, t *terminal, s *session) error {
 		fmt.Fprintf(t.out, "These VMs may still run on other machines, so they start in %s. New VMs start at once.\nIf all machines of the old cluster are off, 'blixard cluster confirm-off' ends the wait.\n",
 			m.GetWait().AsDuration().Round(time.Second))
 	}
-	fmt.Fprintf(t.out, "On each surviving node of the old cluster:\n  blixard cluster rejoin %s\non each new one:\n  blixard cluster join %s\nand for each lost machine:\n  blixard cluster remove --lost NODE\n", g.Server[0], g.Server[0])
+	fmt.Fprintf(t.out, "On each surviving node of the old cluster:\n  blixard cluster rejoin %s\nfor each new one:\n  blixard node invite\nand for each lost machine:\n  blixard cluster remove --lost NODE\n", ownAddress(m.GetCluster()))
 	return nil
 }
 
@@ -207,4 +207,14 @@ func (c *ClusterRejoinCmd) Run(g *Globals, t *terminal, s *session) error {
 		fmt.Fprintf(t.out, "The node is now called %s. Start it with --name %s from now on.\n", name, name)
 	}
 	return nil
+}
+
+// ownAddress returns where other nodes reach the node that has answered.
+func ownAddress(c *blixardv1.Cluster) string {
+	for _, n := range c.GetStatus().GetNodes() {
+		if n.GetName() == c.GetStatus().GetNode() && n.GetStatus().GetAddress() != "" {
+			return n.GetStatus().GetAddress()
+		}
+	}
+	return "ADDRESS"
 }

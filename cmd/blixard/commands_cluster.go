@@ -23,19 +23,32 @@ func (c *ClusterInitCmd) Run(g *Globals, t *terminal, s *session) error {
 	if err != nil {
 		return err
 	}
-	r, err := s.API.Cluster.CreateCluster(s.ctx, connect.NewRequest(&blixardv1.CreateClusterRequest{Settings: settings}))
+	ca, err := readCA(c.CA)
+	if err != nil {
+		return err
+	}
+	r, err := s.API.Cluster.CreateCluster(s.ctx, connect.NewRequest(&blixardv1.CreateClusterRequest{Settings: settings, Ca: ca}))
 	if err != nil {
 		return err
 	}
 	if g.Output != "json" && g.Output != "yaml" {
-		fmt.Fprintf(t.out, "Cluster %s has its first node. On each other node:\n  blixard cluster join %s\n", r.Msg.GetId(), g.Server[0])
+		fmt.Fprintf(t.out, "Cluster %s has its first node. 'blixard node invite' adds a machine, and 'blixard user invite NAME' a user.\n", r.Msg.GetId())
 		return nil
 	}
 	return s.show(g, r.Msg, nil)
 }
 
-func (c *ClusterJoinCmd) Run(g *Globals, t *terminal, s *session) error {
-	r, err := s.API.Cluster.JoinCluster(s.ctx, connect.NewRequest(&blixardv1.JoinClusterRequest{Server: c.To}))
+func (c *ClusterJoinCmd) Run(g *Globals, t *terminal, ctx *runContext) error {
+	token, err := t.readToken(c.Token)
+	if err != nil {
+		return err
+	}
+	s, err := open(g, t, ctx)
+	if err != nil {
+		return err
+	}
+	defer s.close()
+	r, err := s.API.Cluster.JoinCluster(s.ctx, connect.NewRequest(&blixardv1.JoinClusterRequest{Token: token.String(), Advertise: c.Advertise}))
 	if err != nil {
 		return err
 	}
@@ -65,6 +78,9 @@ func (c *ClusterStatusCmd) Run(g *Globals, t *terminal, s *session) error {
 			cmp.Or(m.GetId(), "none"), cmp.Or(st.GetNode(), "?"), st.GetVersion(), cmp.Or(st.GetLeader(), "none known"))
 		if m.GetRevision() != 0 { // of a server
 			fmt.Fprintf(t.out, "\nRevision: %d of %d, state %s", m.GetRevision(), st.GetCommittedRevision(), cmp.Or(st.GetStateHash(), "-"))
+		}
+		if st.GetCaExpireTime() != nil {
+			fmt.Fprintf(t.out, "\nExpires:  this node's certificate %s (renews itself), the CA %s", dateText(st.CertificateExpireTime), dateText(st.CaExpireTime))
 		}
 		fmt.Fprintf(t.out, "\n%s\n\n", oneLine(st.GetMessage()))
 		if len(st.GetNodes()) == 0 {

@@ -80,7 +80,7 @@ func namesOf(line []string, list func(*session) ([]string, error)) []string {
 	var flags []string
 	for i, word := range line {
 		name, _, whole := strings.Cut(word, "=")
-		if !slices.Contains([]string{"--server", "--tls-cert", "--tls-key", "--tls-ca"}, name) {
+		if !slices.Contains([]string{"--server", "--context", "--tls-cert", "--tls-key", "--tls-ca"}, name) {
 			continue
 		}
 		if flags = append(flags, word); !whole && i+1 < len(line) {

@@ -39,7 +39,7 @@ eval "$command blixard"`
 		"blixard completion ":          {"bash", "fish", "zsh"},
 	} {
 		cmd := exec.Command(bash, "--norc", "-c", script, "bash", line)
-		cmd.Env = append(os.Environ(), "PATH="+bin+string(filepath.ListSeparator)+os.Getenv("PATH"), "BLIXARD_SERVER="+c.servers())
+		cmd.Env = append(os.Environ(), "PATH="+bin+string(filepath.ListSeparator)+os.Getenv("PATH"), "BLIXARD_SERVER="+c.servers(), "BLIXARD_TOKEN="+c.tls.Bearer())
 		out, err := cmd.CombinedOutput()
 		got := strings.Fields(string(out))
 		if slices.Sort(got); err != nil || !slices.Equal(got, want) {

@@ -33,7 +33,10 @@ func TestControllers(t *testing.T) {
 		t.Fatalf("%v\n%s", err, out)
 	}
 	c := up(t, 3)
-	servers := c.servers()
+	servers, ca := c.servers(), filepath.Join(c.dir, "ca.pem")
+	if err := os.WriteFile(ca, []byte(c.Must("cluster", "ca")), 0o600); err != nil {
+		t.Fatal(err)
+	}
 	ended := make(chan error, len(controllers))
 	var apps []string
 	for _, x := range controllers {
@@ -48,6 +51,7 @@ func TestControllers(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+		cmd.Env = append(os.Environ(), "BLIXARD_TOKEN="+c.tls.Bearer(), "SSL_CERT_FILE="+ca, "NODE_EXTRA_CA_CERTS="+ca)
 		cmd.Dir, cmd.Stdout, cmd.Stderr = x.directory, log, log
 		if err := cmd.Start(); err != nil {
 			t.Fatal(err)
@@ -59,7 +63,7 @@ func TestControllers(t *testing.T) {
 			ended <- fmt.Errorf("the controller in %s has ended: %v\n%s", x.app, err, tail(log.Name(), 3000))
 		}()
 	}
-	all := client.Dial(strings.Split(servers, ","), nil)
+	all := client.Dial(strings.Split(servers, ","), c.tls)
 	t.Cleanup(all.Close)
 	// running waits until each controller has its VMs, and returns one of each.
 	running := func() (some []*blixardv1.VM) {

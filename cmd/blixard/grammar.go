@@ -31,6 +31,12 @@ type CLI struct {
 	Down     DownCmd     `cmd:"" group:"Clusters:" help:"Stop the cluster that 'blixard run' has started, and its VMs. Their data are kept."`
 	Cluster  ClusterCmd  `cmd:"" group:"Clusters:" help:"Create a cluster, and manage its members and settings."`
 
+	Login   LoginCmd   `cmd:"" group:"Access:" help:"Use an invitation to get access to a cluster from this machine."`
+	Context ContextCmd `cmd:"" group:"Access:" help:"Choose between the clusters that you have logged in to."`
+	User    UserCmd    `cmd:"" group:"Access:" help:"Invite users, and manage their roles."`
+	Token   TokenCmd   `cmd:"" group:"Access:" help:"Manage API tokens and open invitations."`
+	Auth    AuthCmd    `cmd:"" group:"Access:" help:"Check your rights."`
+
 	Completion CompletionCmd `cmd:"" group:"This program:" help:"Print shell completion code for bash, zsh or fish."`
 	Version    VersionCmd    `cmd:"" group:"This program:" help:"Show the version."`
 
@@ -45,16 +51,19 @@ const defaultOutput = "table"
 
 // Globals are the flags of every command.
 type Globals struct {
-	Server    []string       `env:"BLIXARD_SERVER" placeholder:"ADDRESS" help:"Cluster node: HOST:PORT or unix:///PATH (default: the node of this machine). Repeat to add fallbacks."`
-	TLSCert   string         `name:"tls-cert" env:"BLIXARD_TLS_CERT" placeholder:"FILE" help:"Client certificate file (PEM)." predictor:"file"`
-	TLSKey    string         `name:"tls-key" env:"BLIXARD_TLS_KEY" placeholder:"FILE" help:"Private key file for --tls-cert (PEM)." predictor:"file"`
-	TLSCA     string         `name:"tls-ca" env:"BLIXARD_TLS_CA" placeholder:"FILE" help:"CA certificate file (PEM)." predictor:"file"`
-	Output    string         `short:"o" default:"table" help:"Output format: table, wide, json, yaml or name."`
-	Timeout   *time.Duration `env:"BLIXARD_TIMEOUT" placeholder:"2m" help:"Maximum time to wait (default 2m, or 1h if Nix builds the VM)."`
-	RequestID string         `name:"request-id" placeholder:"ID" help:"Retry a failed change with the id from its error. The change is made at most once."`
-	Wait      bool           `negatable:"" default:"true" help:"Wait until the operation is complete."`
-	Yes       bool           `short:"y" help:"Answer yes to all questions."`
+	Server     []string       `env:"BLIXARD_SERVER" placeholder:"ADDRESS" help:"Cluster node: HOST:PORT or unix:///PATH (default: the node of this machine). Repeat to add fallbacks."`
+	UseContext string         `name:"context" env:"BLIXARD_CONTEXT" placeholder:"NAME" help:"Context to use (default: the API token in BLIXARD_TOKEN, or the current context)."`
+	TLSCert    string         `name:"tls-cert" env:"BLIXARD_TLS_CERT" placeholder:"FILE" help:"Client certificate file (PEM)." predictor:"file"`
+	TLSKey     string         `name:"tls-key" env:"BLIXARD_TLS_KEY" placeholder:"FILE" help:"Private key file for --tls-cert (PEM)." predictor:"file"`
+	TLSCA      string         `name:"tls-ca" env:"BLIXARD_TLS_CA" placeholder:"FILE" help:"CA certificate file (PEM)." predictor:"file"`
+	Output     string         `short:"o" default:"table" help:"Output format: table, wide, json, yaml or name."`
+	Timeout    *time.Duration `env:"BLIXARD_TIMEOUT" placeholder:"2m" help:"Maximum time to wait (default 2m, or 1h if Nix builds the VM)."`
+	RequestID  string         `name:"request-id" placeholder:"ID" help:"Retry a failed change with the id from its error. The change is made at most once."`
+	Wait       bool           `negatable:"" default:"true" help:"Wait until the operation is complete."`
+	Yes        bool           `short:"y" help:"Answer yes to all questions."`
 
+	// node is set for a command that makes this machine a node. Such a command ignores contexts.
+	node  *NodeFlags
 	local startsLocal // what the command does if the local cluster does not run
 }
 
@@ -70,6 +79,7 @@ type ClusterCmd struct {
 	Join   ClusterJoinCmd   `cmd:"" help:"Add this node to an existing cluster."`
 	Status ClusterStatusCmd `cmd:"" help:"Show cluster members and health."`
 	Remove ClusterRemoveCmd `cmd:"" help:"Remove a node from the cluster."`
+	CA     ClusterCACmd     `cmd:"" name:"ca" help:"Show or replace the cluster's CA."`
 	Pins   ClusterPinsCmd   `cmd:"" help:"Show or change the flake inputs of NixOS VMs."`
 
 	Backup  ClusterBackupCmd  `cmd:"" help:"Back up the cluster state (no disks) to a file."`
@@ -97,6 +107,8 @@ type ClusterRejoinCmd struct {
 }
 
 type ClusterInitCmd struct {
+	CA string `name:"ca" placeholder:"FILE" help:"PEM file with the certificate and the key of your own CA (default: a new CA)." predictor:"file"`
+	NodeFlags
 	SettingsFlags
 }
 
@@ -121,7 +133,9 @@ type SettingsFlags struct {
 }
 
 type ClusterJoinCmd struct {
-	To string `arg:"" name:"server" help:"Address (HOST:PORT) of any server of the cluster."`
+	Token string `arg:"" help:"Token from 'blixard node invite', or - for standard input."`
+	AdvertiseFlag
+	NodeFlags
 }
 
 type ClusterStatusCmd struct{}
@@ -491,6 +505,7 @@ type ModulesCmd struct{}
 type NodeCmd struct {
 	List     NodeListCmd     `cmd:"" aliases:"ls" help:"List nodes."`
 	Get      NodeGetCmd      `cmd:"" help:"Show a node."`
+	Invite   NodeInviteCmd   `cmd:"" help:"Print the command that adds another machine to the cluster."`
 	Top      NodeTopCmd      `cmd:"" help:"Show live resource usage of nodes."`
 	Cordon   NodeCordonCmd   `cmd:"" help:"Stop placing new VMs on nodes. Their VMs stay."`
 	Uncordon NodeUncordonCmd `cmd:"" help:"Allow new VMs on nodes again."`

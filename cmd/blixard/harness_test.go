@@ -6,6 +6,7 @@ import (
 	"errors"
 	"flag"
 	"fmt"
+	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -25,6 +26,7 @@ import (
 	"github.com/blixard/blixard/rpc/client"
 	"github.com/blixard/blixard/rpc/mtls"
 	"github.com/blixard/blixard/rpc/resource"
+	"github.com/blixard/blixard/rpc/socket"
 	"github.com/blixard/blixard/vmm/runner/fakevmm"
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/shim/shims"
@@ -80,6 +82,9 @@ func TestMain(m *testing.M) {
 			}
 		}
 		bin = dir
+		os.Setenv("BLIXARD_CONTEXT_DIR", filepath.Join(dir, "contexts"))
+		os.Unsetenv("BLIXARD_CONTEXT")
+		os.Unsetenv("BLIXARD_TOKEN")
 		return m.Run()
 	}())
 }
@@ -92,6 +97,7 @@ type Cluster struct {
 	network *network // nil: all on loopback
 	tls     *mtls.TLS
 	env     []string // of command lines
+	ns      string   // the network namespace of command lines
 }
 
 // Node is one serve process.
@@ -106,7 +112,7 @@ type Node struct {
 	env   []string // beside our own
 	ns    string   // network namespace; empty: ours
 	under []string // a command that becomes the daemon's
-	tls   *mtls.TLS
+	of    *Cluster
 	cmd   *exec.Cmd
 	ended chan struct{}
 }
@@ -145,9 +151,6 @@ func up(t testing.TB, n int, change ...func(*options)) *Cluster {
 		f(&o)
 	}
 	c := &Cluster{t: t, dir: t.TempDir(), network: o.network}
-	if c.network != nil {
-		c.tls, c.env = c.network.client()
-	}
 	t.Cleanup(c.down)
 	for i := 1; i <= n; i++ {
 		n := c.Add(o.flags(i)...)
@@ -157,9 +160,10 @@ func up(t testing.TB, n int, change ...func(*options)) *Cluster {
 		n.Start()
 	}
 	c.nodes[0].Await()
-	if _, err := c.Node(1).Client().API.Cluster.CreateCluster(ctx(t), connect.NewRequest(&blixardv1.CreateClusterRequest{Settings: resource.Settings(o.settings)})); err != nil {
+	if _, err := c.Node(1).Local().API.Cluster.CreateCluster(ctx(t), connect.NewRequest(&blixardv1.CreateClusterRequest{Settings: resource.Settings(o.settings)})); err != nil {
 		t.Fatalf("init: %v", err)
 	}
+	c.Authorize()
 	for _, node := range c.nodes[1:] {
 		node.Join(c.Node(1))
 	}
@@ -187,11 +191,10 @@ func (c *Cluster) Add(flags ...string) *Node {
 		c.t.Fatal(err)
 	}
 	name := fmt.Sprintf("n%d", len(c.nodes)+1)
-	n := &Node{t: c.t, Name: name, Addr: addr, Data: filepath.Join(c.dir, name), RunAt: run,
+	n := &Node{t: c.t, of: c, Name: name, Addr: addr, Data: filepath.Join(c.dir, name), RunAt: run,
 		log: filepath.Join(c.dir, name+".log"), flags: append([]string{"--vcpus", "8", "--memory", "4096", "--disk", "8192"}, flags...)}
 	c.nodes = append(c.nodes, n)
 	if c.network != nil {
-		n.tls = c.tls
 		c.network.add(len(c.nodes), n)
 	}
 	return n
@@ -233,7 +236,7 @@ func (c *Cluster) servers() string {
 	var a []string
 	for _, n := range c.nodes {
 		if n.Alive() {
-			a = append(a, n.Addr)
+			a = append(a, n.server())
 		}
 	}
 	return strings.Join(a, ",")
@@ -260,7 +263,10 @@ func (r result) String() string { return fmt.Sprintf("exit %d\n%s%s", r.code, r.
 // Command is the command line, to be run by the caller.
 func (c *Cluster) Command(ctx context.Context, args ...string) *exec.Cmd {
 	cmd := exec.CommandContext(ctx, filepath.Join(bin, "blixard"), args...)
-	cmd.Env = append(os.Environ(), "BLIXARD_SERVER="+c.servers(), "BLIXARD_TIMEOUT=60s")
+	if c.ns != "" {
+		cmd = exec.CommandContext(ctx, "nsenter", append([]string{"--net=/var/run/netns/" + c.ns, "--"}, cmd.Args...)...)
+	}
+	cmd.Env = append(os.Environ(), "BLIXARD_SERVER="+c.servers(), "BLIXARD_TIMEOUT=60s", "BLIXARD_TOKEN="+c.tls.Bearer())
 	cmd.Env = append(cmd.Env, c.env...)
 	return cmd
 }
@@ -477,7 +483,7 @@ func (n *Node) serve(flags ...string) *exec.Cmd {
 	if n.under != nil {
 		cmd = exec.Command(n.under[0], append(n.under[1:], cmd.Args...)...)
 	}
-	cmd.Env = append(os.Environ(), n.env...)
+	cmd.Env = append(append(os.Environ(), "BLIXARD_ALLOW=process,nix"), n.env...)
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	return cmd
 }
@@ -499,14 +505,54 @@ func (n *Node) Await() *Node {
 func (n *Node) Join(other *Node) {
 	n.t.Helper()
 	n.Await()
-	if _, err := n.Client().API.Cluster.JoinCluster(ctx(n.t), connect.NewRequest(&blixardv1.JoinClusterRequest{Server: other.Addr})); err != nil {
+	invitation, err := other.Client().API.Access.CreateToken(ctx(n.t), connect.NewRequest(&blixardv1.CreateTokenRequest{
+		Kind: blixardv1.TokenKind_TOKEN_KIND_NODE, NodeRole: blixardv1.NodeRole_NODE_ROLE_SERVER}))
+	if err != nil {
+		n.t.Fatalf("invite %s: %v", n.Name, err)
+	}
+	if _, err := n.Local().API.Cluster.JoinCluster(ctx(n.t), connect.NewRequest(&blixardv1.JoinClusterRequest{Token: invitation.Msg.Secret})); err != nil {
 		n.t.Fatalf("join %s: %v", n.Name, err)
 	}
 }
 
+// Authorize gives the test an admin's token. Its clients use the ports from then on, and Unix sockets before.
+func (c *Cluster) Authorize() {
+	c.t.Helper()
+	r, err := c.Node(1).Local().API.Access.CreateToken(ctx(c.t), connect.NewRequest(&blixardv1.CreateTokenRequest{
+		Kind: blixardv1.TokenKind_TOKEN_KIND_API, Name: "test", Role: blixardv1.Role_ROLE_ADMIN}))
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	token, err := mtls.ParseToken(r.Msg.Secret)
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	c.tls = token.TLS()
+}
+
+// Socket returns the address of the node's Unix socket.
+func (n *Node) Socket() string { return client.UnixScheme + filepath.Join(n.RunAt, socket.Name) }
+
+func (n *Node) server() string {
+	if n.of.tls == nil {
+		return n.Socket()
+	}
+	return n.Addr
+}
+
+// Local returns a client of the node's Unix socket.
+func (n *Node) Local() *client.Client {
+	c := client.Dial([]string{n.Socket()}, nil)
+	n.t.Cleanup(c.Close)
+	return c
+}
+
+// HTTP returns a client that sends requests for https://blixard/ to this node, as an admin.
+func (n *Node) HTTP() *http.Client { return &http.Client{Transport: n.Client()} }
+
 // Client asks this node only.
 func (n *Node) Client() *client.Client {
-	c := client.Dial([]string{n.Addr}, n.tls)
+	c := client.Dial([]string{n.server()}, n.of.tls)
 	n.t.Cleanup(c.Close)
 	return c
 }
@@ -515,7 +561,7 @@ func (n *Node) Client() *client.Client {
 func (n *Node) Status() (*blixardv1.Cluster, error) {
 	short, cancel := context.WithTimeout(context.Background(), 3*time.Second)
 	defer cancel()
-	client := client.Dial([]string{n.Addr}, n.tls)
+	client := client.Dial([]string{n.Socket()}, nil)
 	defer client.Close()
 	r, err := client.API.Cluster.GetCluster(short, connect.NewRequest(&blixardv1.GetClusterRequest{}))
 	if err != nil {

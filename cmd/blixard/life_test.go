@@ -208,7 +208,7 @@ func TestRequestIDs(t *testing.T) {
 		log, err := os.ReadFile(c.Node(1).log)
 		var codes []string
 		for line := range strings.Lines(string(log)) {
-			if _, rest, ok := strings.Cut(line, "INFO msg=request procedure=CreateVM principal=anonymous code="); ok && strings.Contains(line, "request_id="+id) {
+			if _, rest, ok := strings.Cut(line, "INFO msg=request procedure=CreateVM principal=token/test code="); ok && strings.Contains(line, "request_id="+id) {
 				code, _, _ := strings.Cut(rest, " ")
 				codes = append(codes, code)
 			}
@@ -437,7 +437,7 @@ func TestCurl(t *testing.T) {
 	if err != nil || len(r.Msg.GetVms()) != 0 {
 		t.Fatal(r, err)
 	}
-	body := postJSON(t, "http://"+c.Node(1).Addr+"/blixard.v1.VMService/ListVMs", `{}`)
+	body := postJSON(t, c.Node(1), "/blixard.v1.VMService/ListVMs", `{}`)
 	if !strings.Contains(body, "revision") {
 		t.Errorf("curl sees %s", body)
 	}

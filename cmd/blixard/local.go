@@ -25,6 +25,7 @@ import (
 	"github.com/blixard/blixard/rpc/socket"
 	"github.com/blixard/blixard/vmm/runner"
 	"github.com/blixard/blixard/vmm/shim/shims"
+	"github.com/blixard/blixard/vmm/shim/vmdir"
 )
 
 // localCluster is the cluster that 'blixard run' starts where there is none: one node that only
@@ -36,10 +37,14 @@ import (
 type localCluster struct {
 	*terminal
 	data, run string
+	// node is set if the command itself creates or joins a cluster.
+	node *NodeFlags
 }
 
 // localState is DATA/local.json.
 type localState struct {
+	// Flags are passed to serve.
+	Flags []string `json:"flags,omitempty"`
 	// Down is true after 'blixard down'. Otherwise, the next command starts a cluster that does not
 	// run, as after a reboot.
 	Down bool `json:"down"`
@@ -88,15 +93,12 @@ func (l *localCluster) find(ctx context.Context, starts startsLocal) (string, er
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
 		return "", err
 	}
-	port := net.JoinHostPort("127.0.0.1", daemon.DefaultPort)
 	switch {
 	case started && (!state.Down || starts >= ifItExists):
-	case listens("tcp", port):
-		return port, nil
 	case started:
 		return "", &failure.Failure{Code: failure.ExitError, What: "the cluster of this machine is stopped", Next: "'blixard start VM' or 'blixard run IMAGE' starts it again"}
 	case starts < always:
-		f := &failure.Failure{Code: failure.ExitError, What: "there is no cluster on this machine", Next: "'blixard run IMAGE' starts one; --server ADDRESS uses another cluster"}
+		f := &failure.Failure{Code: failure.ExitError, What: "there is no cluster on this machine", Next: "'blixard run IMAGE' starts one; 'blixard login TOKEN' uses another cluster"}
 		if errors.Is(unix.Access(filepath.Join("/run/blixard", socket.Name), unix.W_OK), unix.EACCES) {
 			f.What = "you may not use the cluster of this machine"
 			f.Next = "ask root to add you to the group " + socket.Group
@@ -171,11 +173,20 @@ func (l *localCluster) start(ctx context.Context) error {
 	if err != nil && !first {
 		return err
 	}
+	switch {
+	case l.node != nil && (first || len(l.node.Allow) > 0):
+		state.Flags = []string{"--no-init"}
+		for _, kind := range l.node.Allow {
+			state.Flags = append(state.Flags, "--allow="+kind)
+		}
+	case first:
+		state.Flags = []string{"--allow=process,nix"}
+	}
 	p := l.progress()
 	defer p.done()
 	p.say("starting the local cluster")
 	if !listens("unix", filepath.Join(l.run, socket.Name)) {
-		ended, err := l.serve()
+		ended, err := l.serve(state.Flags)
 		if err == nil {
 			err = l.ready(ctx, ended)
 		}
@@ -183,11 +194,13 @@ func (l *localCluster) start(ctx context.Context) error {
 			return l.failed(err)
 		}
 	}
-	if err := l.write(localState{}); err != nil {
+	if err := l.write(localState{Flags: state.Flags}); err != nil {
 		return err
 	}
 	p.done()
-	if first {
+	if first && l.node != nil {
+		fmt.Fprintf(l.err, "Started a node on this machine. Its data are in %s.\n", l.data)
+	} else if first {
 		fmt.Fprintf(l.err, "Started a cluster on this machine. Its data are in %s, and 'blixard down' stops it.\n", l.data)
 	}
 	return l.resume(ctx, state.VMs)
@@ -206,12 +219,13 @@ func (l *localCluster) failed(err error) error {
 
 // serve starts the daemon: as a service, or as a process of its own session. ended is closed when
 // the process has ended; it is nil for a service.
-func (l *localCluster) serve() (ended chan struct{}, err error) {
+func (l *localCluster) serve(flags []string) (ended chan struct{}, err error) {
 	self, err := os.Executable()
 	if err != nil {
 		return nil, err
 	}
 	args := []string{"serve", "--listen", daemon.NoPort, "--data-dir", l.data, "--run-dir", l.run}
+	args = append(args, flags...)
 	if l.systemd() {
 		return nil, startUnit(self, args)
 	}
@@ -246,18 +260,24 @@ func (l *localCluster) dial() *client.Client {
 	return client.Dial([]string{client.UnixScheme + filepath.Join(l.run, socket.Name)}, nil)
 }
 
-// ready waits until the node can run VMs.
+// isOnlyNode reports whether the node that has answered is the only member of a cluster.
+func isOnlyNode(c *blixardv1.Cluster) bool {
+	nodes := c.GetStatus().GetNodes()
+	return len(nodes) == 1 && nodes[0].GetName() == c.GetStatus().GetNode()
+}
+
+// ready waits until the node responds and, if it is a cluster of its own, can run VMs.
 func (l *localCluster) ready(ctx context.Context, ended chan struct{}) error {
 	c := l.dial()
 	defer c.Close()
 	last := errors.New("no answer")
 	for {
 		try, cancel := context.WithTimeout(ctx, 2*time.Second)
-		r, err := c.API.Node.ListNodes(try, connect.NewRequest(&blixardv1.ListNodesRequest{}))
+		r, err := c.API.Cluster.GetCluster(try, connect.NewRequest(&blixardv1.GetClusterRequest{}))
 		cancel()
 		if err != nil {
 			last = err
-		} else if nodes := r.Msg.GetNodes(); len(nodes) > 0 && nodes[0].GetStatus().GetPhase() == blixardv1.NodePhase_NODE_PHASE_READY {
+		} else if st := r.Msg.GetStatus(); !isOnlyNode(r.Msg) || st.GetQuorum() && st.Nodes[0].GetStatus().GetPhase() == blixardv1.NodePhase_NODE_PHASE_READY {
 			return nil
 		}
 		select {
@@ -318,6 +338,16 @@ func (l *localCluster) stop(ctx context.Context, state *localState) error {
 	defer c.Close()
 	p := l.progress()
 	defer p.done()
+	self, err := c.API.Cluster.GetCluster(ctx, connect.NewRequest(&blixardv1.GetClusterRequest{}))
+	if err != nil {
+		return err
+	}
+	if !isOnlyNode(self.Msg) { // the VMs of other machines must continue
+		if name := self.Msg.GetStatus().GetNode(); l.hasLiveVMs() {
+			return &failure.Failure{Code: failure.ExitConflict, What: "the node " + name + " runs VMs of a cluster with other machines", Next: "blixard node drain --stop-local " + name}
+		}
+		return l.end(ctx)
+	}
 	p.say("stopping the VMs")
 	running, err := runningVMs(ctx, c)
 	if err != nil {
@@ -407,6 +437,18 @@ func (l *localCluster) end(ctx context.Context) error {
 		}
 	}
 	return fmt.Errorf("the daemon, process %d, has not ended: %w", peer.PID, ctx.Err())
+}
+
+// hasLiveVMs reports whether a VM runs on this machine.
+func (l *localCluster) hasLiveVMs() bool {
+	dirs, _ := filepath.Glob(filepath.Join(l.run, "*", "v", "*"))
+	return slices.ContainsFunc(dirs, func(dir string) bool {
+		shim, state, err := shims.Adopt(dir)
+		if shim != nil {
+			shim.Close()
+		}
+		return err == nil && state.Shim != nil && vmdir.Alive(state.Shim.VM)
+	})
 }
 
 // sweep ends VMs that still run: those of a daemon that was killed.

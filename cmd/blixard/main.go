@@ -127,6 +127,9 @@ func runCommand(k *kong.Context, g *Globals, t *terminal, ctx *runContext) error
 	if c, ok := k.Selected().Target.Addr().Interface().(localStarter); ok {
 		g.local = c.startsLocal()
 	}
+	if c, ok := k.Selected().Target.Addr().Interface().(interface{ nodeFlags() *NodeFlags }); ok {
+		g.node = c.nodeFlags()
+	}
 	var s *session
 	defer func() {
 		if s != nil {

@@ -17,13 +17,16 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/daemon"
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/rpc/client"
 )
 
 // scrape reads a node's /metrics as Prometheus would, and holds the names to its
 // conventions.
 func (n *Node) scrape() map[string]*dto.MetricFamily {
 	n.t.Helper()
-	r, err := http.Get("http://" + n.Addr + "/metrics")
+	c := client.Dial([]string{n.Socket()}, nil)
+	defer c.Close()
+	r, err := (&http.Client{Transport: c}).Get("http://blixard/metrics")
 	if err != nil {
 		n.t.Fatal(err)
 	}

@@ -7,8 +7,6 @@ import (
 	"os/exec"
 	"strings"
 	"testing"
-
-	"github.com/blixard/blixard/rpc/mtls"
 )
 
 // network is a bridge with one network namespace for each node; the test itself
@@ -24,10 +22,9 @@ type network struct {
 	t      testing.TB
 	name   string // of the bridge, and the beginning of all other names
 	subnet string // 10.x.y
-	ca     *authority
 }
 
-// networked makes the cluster's nodes listen in namespaces of their own, with TLS.
+// networked makes the cluster's nodes listen in namespaces of their own.
 func networked(t *testing.T) func(*options) {
 	if os.Geteuid() != 0 {
 		t.Skip("only root can make network namespaces")
@@ -38,7 +35,7 @@ func networked(t *testing.T) func(*options) {
 		}
 	}
 	id := rand.IntN(250 * 250)
-	n := &network{t: t, name: fmt.Sprintf("bx%04x", id), subnet: fmt.Sprintf("10.%d.%d", 1+id/250, id%250), ca: newAuthority(t)}
+	n := &network{t: t, name: fmt.Sprintf("bx%04x", id), subnet: fmt.Sprintf("10.%d.%d", 1+id/250, id%250)}
 	if out, err := exec.Command("ip", "link", "add", n.name, "type", "bridge").CombinedOutput(); err != nil {
 		t.Skipf("no bridge can be made here: %v: %s", err, out)
 	}
@@ -70,18 +67,6 @@ func (n *network) add(i int, node *Node) {
 	n.ip("-n " + ns + " link set eth0 up")
 	n.ip("-n " + ns + " link set lo up")
 	node.Addr, node.ns = n.address(i)+":7946", ns
-	node.flags = append(node.flags, n.ca.flags(node.Name, true, n.address(i))...)
-}
-
-// client is how the test and its command lines show themselves.
-func (n *network) client() (*mtls.TLS, []string) {
-	n.t.Helper()
-	f := n.ca.flags("tester", false)
-	tls, err := mtls.LoadTLS(f[1], f[3], f[5])
-	if err != nil {
-		n.t.Fatal(err)
-	}
-	return tls, []string{"BLIXARD_TLS_CERT=" + f[1], "BLIXARD_TLS_KEY=" + f[3], "BLIXARD_TLS_CA=" + f[5]}
 }
 
 // Cut loses all packets from one node to another.

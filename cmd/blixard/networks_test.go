@@ -64,7 +64,7 @@ func TestNetworks(t *testing.T) {
 			t.Errorf("%s: %v", address, err)
 		}
 	}
-	if out := c.Must("vm", "get", "b"); !strings.Contains(out, subnet+".3 on network lan") || !strings.Contains(out, fmt.Sprintf("port %d of its host leads to its 7", port)) {
+	if out := c.Must("vm", "get", "b"); !strings.Contains(out, subnet+".3 on network lan") || !strings.Contains(out, fmt.Sprintf("host port %d is forwarded to guest port 7", port)) {
 		t.Errorf("vm get says\n%s", out)
 	}
 	if out := c.Must("network", "get", "lan"); !strings.Contains(out, subnet+".3 b") || !strings.Contains(out, "2 of 253 addresses") {

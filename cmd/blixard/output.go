@@ -368,7 +368,7 @@ func serverText(n *blixardv1.Node) string {
 	case st.GetPhase() == blixardv1.NodePhase_NODE_PHASE_LEAVING:
 		return "leaving"
 	}
-	return "joining"
+	return "no vote"
 }
 
 func nodeStatus(n *blixardv1.Node) string {

@@ -2,7 +2,6 @@ package main
 
 import (
 	"io"
-	"net/http"
 	"os"
 	"path/filepath"
 	"strings"
@@ -110,8 +109,8 @@ func TestServeRefuses(t *testing.T) {
 		t.Fatal(err)
 	}
 	expect("two daemons on one data directory", run1(t, n.serve("--listen", free), ""), 1, "in use by another daemon", "--data-dir")
-	expect("beyond loopback without TLS", run1(t, other.serve("--listen", "0.0.0.0:0", "--advertise", "127.0.0.1:1"), ""), 1, "tls")
-	expect("half of TLS", run1(t, other.serve("--tls-cert", "/nonexistent"), ""), failure.ExitUsage, "cert, key and ca")
+	expect("an unknown kind", run1(t, other.serve("--allow", "all"), ""), failure.ExitUsage, "process or nix")
+	expect("a certificate for a node", run1(t, other.serve("--tls-cert", "/nonexistent"), ""), failure.ExitUsage, "cluster init --ca")
 	expect("no such address", run1(t, other.serve("--listen", "192.0.2.1:7946"), ""), 1)
 	expect("a bad role", run1(t, other.serve("--role", "boss"), ""), failure.ExitUsage, "server or host")
 
@@ -159,9 +158,9 @@ func TestNobodyListens(t *testing.T) {
 	c.Fails(failure.ExitError, []string{"check that a node runs"}, "--server", address, "vm", "list")
 }
 
-func postJSON(t *testing.T, url, body string) string {
+func postJSON(t *testing.T, n *Node, url, body string) string {
 	t.Helper()
-	r, err := http.Post(url, "application/json", strings.NewReader(body))
+	r, err := n.HTTP().Post("https://blixard"+url, "application/json", strings.NewReader(body))
 	if err != nil {
 		t.Fatal(err)
 	}

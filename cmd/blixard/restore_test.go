@@ -182,10 +182,10 @@ func TestRestoreKeepsDisksOfUnknownHosts(t *testing.T) {
 	c.Must("cluster", "restore", "-y", file)
 	late.Start().Await()
 	rejoin := &blixardv1.RejoinClusterRequest{Server: c.Node(1).Addr}
-	if r, err := c.Node(2).Client().API.Cluster.RejoinCluster(ctx(t), connect.NewRequest(rejoin)); err != nil || r.Msg.GetStatus().GetNode() != "n2" {
+	if r, err := c.Node(2).Local().API.Cluster.RejoinCluster(ctx(t), connect.NewRequest(rejoin)); err != nil || r.Msg.GetStatus().GetNode() != "n2" {
 		t.Errorf("a host that the backup knows: %v, %v", r, err)
 	}
-	_, err := late.Client().API.Cluster.RejoinCluster(ctx(t), connect.NewRequest(rejoin))
+	_, err := late.Local().API.Cluster.RejoinCluster(ctx(t), connect.NewRequest(rejoin))
 	if detail, _ := apierr.Refused(err); !strings.Contains(detail.GetAdvice(), "delete blixard.db") {
 		t.Errorf("rejoin: %v, %v", err, detail)
 	}

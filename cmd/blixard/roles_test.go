@@ -25,6 +25,7 @@ func TestHostThatIsNoServer(t *testing.T) {
 	t.Cleanup(c.down)
 	c.Add("--role", "server").Start().Await()
 	c.Must("cluster", "init", "--lease", "3s", "--renew", "600ms")
+	c.Authorize()
 	c.Add("--role", "host", "--label", "zone=b").Start().Join(c.Node(1))
 	c.AwaitReady()
 	c.Must("--server", c.Node(2).Addr, "vm", "list")
@@ -34,7 +35,7 @@ func TestHostThatIsNoServer(t *testing.T) {
 	}
 	c.Must("--server", c.Node(2).Addr, "cluster", "settings", "set", "--lease", "4s")
 	c.Must("cluster", "settings", "set", "--lease", "3s")
-	if out := c.Must("--server", c.Node(2).Addr, "cluster", "status"); !strings.Contains(out, "SERVER   ADDRESS") || strings.Contains(out, "VCPUS") || strings.Contains(out, "Applied") {
+	if out := c.Must("--server", c.Node(2).Socket(), "cluster", "status"); !strings.Contains(out, "SERVER   ADDRESS") || strings.Contains(out, "VCPUS") || strings.Contains(out, "Applied") {
 		t.Errorf("a host says:\n%s", out)
 	}
 	c.Must(create("web", "--require", "zone=b")...)
@@ -117,7 +118,7 @@ func TestRemoveLostHost(t *testing.T) {
 		}
 		return nil
 	})
-	if out := c.Must("--server", host.Addr, "cluster", "status"); !strings.Contains(out, "was removed") {
+	if out := c.Must("--server", host.Socket(), "cluster", "status"); !strings.Contains(out, "was removed") {
 		t.Error(out)
 	}
 }
@@ -195,7 +196,7 @@ func TestUp(t *testing.T) {
 		if r := c.Run("up", "--nodes", "2", "--dir", dir); r.code == 0 || !strings.Contains(r.err, "another 'blixard up'") {
 			t.Errorf("a second one on the same folder: %v", r)
 		}
-		if strings.Count(text, "127.0.0.1:") < 4 {
+		if strings.Count(text, "127.0.0.1:") < 2 || strings.Count(text, "unix://") < 2 {
 			t.Errorf("up says %s", text)
 		}
 		cmd.Process.Signal(os.Interrupt)
@@ -256,7 +257,7 @@ func TestUpAfterAKill(t *testing.T) {
 	}
 	n := state.Nodes[0]
 	t.Cleanup(func() { n.sweep() })
-	c.Must("--server", n.Address, "vm", "create", "web", "--process", "--", "/bin/sleep", "1000")
+	c.Must("--server", n.socket(), "vm", "create", "web", "--process", "--", "/bin/sleep", "1000")
 	host := &Node{t: t, RunAt: n.Run}
 	cmd.Process.Kill()
 	cmd.Wait()
@@ -270,7 +271,7 @@ func TestUpAfterAKill(t *testing.T) {
 		t.Fatal("this test shows nothing: the VM is dead already")
 	}
 	cmd, _, said := startUp(c, tmp, "--nodes", "1")
-	if !strings.Contains(said.String(), "was killed") || !strings.Contains(said.String(), "was ended") {
+	if !strings.Contains(said.String(), "was killed") || !strings.Contains(said.String(), "were ended") {
 		t.Errorf("said %q", said)
 	}
 	if exists(files[0]) || len(host.Running()) != 0 {
@@ -293,12 +294,12 @@ func TestJoinAfterRefusedName(t *testing.T) {
 	n := c.Add()
 	n.Name = "n1"
 	n.Start().Await()
-	server := c.Node(1).Addr
-	c.Fails(failure.ExitConflict, []string{"a node named n1 exists"}, "--server", n.Addr, "cluster", "join", server)
+	token := c.invite()
+	c.Fails(failure.ExitConflict, []string{"a node named n1 exists"}, "--server", n.Socket(), "cluster", "join", token)
 	n.Kill()
 	n.Name = "n2"
 	n.Start().Await()
-	c.Must("--server", n.Addr, "cluster", "join", server)
+	c.Must("--server", n.Socket(), "cluster", "join", token)
 }
 
 // Fresh machines often have the same host name. Nodes that are not given a name get a free one,
@@ -315,7 +316,7 @@ func TestNodesWithTheSameHostName(t *testing.T) {
 		if len(names) == 0 {
 			c.Must("cluster", "init")
 		} else {
-			c.Must("--server", n.Addr, "cluster", "join", c.Node(1).Addr)
+			c.Must("--server", n.Socket(), "cluster", "join", c.invite())
 		}
 		names = strings.Fields(c.Must("node", "list", "-o", "name"))
 	}
@@ -325,7 +326,7 @@ func TestNodesWithTheSameHostName(t *testing.T) {
 	last := c.Node(3)
 	last.Kill()
 	last.Start().Await()
-	if out := c.Must("--server", last.Addr, "cluster", "status"); !strings.Contains(out, names[2]) {
+	if out := c.Must("--server", last.Socket(), "cluster", "status"); !strings.Contains(out, names[2]) {
 		t.Error(out)
 	}
 }

@@ -12,15 +12,15 @@ import (
 )
 
 // ServeCmd is serve's flags. Each may be in the file, in the environment, or
-// here; the later wins. TLS is given by the global flags.
+// here; the later wins.
 type ServeCmd struct {
 	Config    string            `short:"c" env:"BLIXARD_CONFIG" placeholder:"FILE" help:"Configuration file (TOML)."`
 	Name      string            `env:"BLIXARD_NAME" help:"Name of the node (default: the host name)."`
 	DataDir   string            `env:"BLIXARD_DATA_DIR" placeholder:"DIR" help:"Directory for persistent data (default /var/lib/blixard, or ~/.local/share/blixard without root)."`
 	RunDir    string            `env:"BLIXARD_RUN_DIR" placeholder:"DIR" help:"Directory for sockets and runtime files; use a short path in memory (default /run/blixard)."`
 	Cache     string            `env:"BLIXARD_CACHE_DIR" placeholder:"DIR" help:"Directory for files that can be recreated (default DATA_DIR/cache)."`
-	Listen    string            `env:"BLIXARD_LISTEN" placeholder:"HOST:PORT" help:"Address to listen on (default 127.0.0.1:7946). Other addresses than loopback need TLS. With none, only this machine reaches the node."`
-	Advertise string            `env:"BLIXARD_ADVERTISE" placeholder:"HOST:PORT" help:"Address that other nodes use to reach this one (default: --listen)."`
+	Listen    string            `env:"BLIXARD_LISTEN" placeholder:"HOST:PORT" help:"Address to listen on (default 127.0.0.1:7946). With none, only this machine reaches the node."`
+	Advertise string            `env:"BLIXARD_ADVERTISE" placeholder:"HOST:PORT" help:"Address or DNS name that other nodes use to reach this one (default: --listen)."`
 	Role      []string          `env:"BLIXARD_ROLES" placeholder:"ROLE" help:"server, host or both (default both)."`
 	Vcpus     uint32            `env:"BLIXARD_VCPUS" help:"vCPUs available to VMs (default: all)."`
 	Memory    uint64            `env:"BLIXARD_MEMORY_MIB" placeholder:"MIB" help:"Memory available to VMs, in MiB (default: all except a reserve)."`
@@ -32,6 +32,8 @@ type ServeCmd struct {
 	Jailer    string            `env:"BLIXARD_JAILER" placeholder:"FILE" help:"Firecracker's jailer program, or none (default: jailer in PATH, if root with --vm-users)."`
 	KVM       string            `name:"kvm" env:"BLIXARD_KVM" placeholder:"auto|yes|no" help:"Run VMs with KVM: auto tests its speed, yes requires it without a test (default auto)."`
 	Nix       string            `env:"BLIXARD_NIX" placeholder:"FILE" help:"Nix program that builds NixOS VMs (default: nix in PATH)."`
+	Allow     []string          `env:"BLIXARD_ALLOW" placeholder:"KIND" help:"VMs that may run programs on this host: process, nix or both (default: neither)."`
+	NoInit    bool              `hidden:"" help:"With --listen none: do not create a cluster."`
 	AllowPath []string          `env:"BLIXARD_ALLOW_PATHS" placeholder:"DIR" help:"Directory that VMs may share. Repeatable."`
 	Registry  []string          `env:"BLIXARD_REGISTRIES" placeholder:"HOST[:PORT]" help:"Registry that may have a private address, and may lack TLS. Repeatable."`
 	LogLevel  string            `env:"BLIXARD_LOG_LEVEL" placeholder:"LEVEL" help:"Log level: debug, info, warn or error (default info)."`
@@ -65,9 +67,10 @@ func (c *ServeCmd) config(g *Globals) (*daemon.Config, error) {
 	daemon.Set(&cfg.Cache, c.Cache)
 	daemon.Set(&cfg.Listen, c.Listen)
 	daemon.Set(&cfg.Advertise, c.Advertise)
-	daemon.Set(&cfg.TLS.Cert, g.TLSCert)
-	daemon.Set(&cfg.TLS.Key, g.TLSKey)
-	daemon.Set(&cfg.TLS.CA, g.TLSCA)
+	if g.TLSCert != "" || g.TLSKey != "" || g.TLSCA != "" {
+		return nil, failure.Usagef("a node gets its certificate from its cluster, not from --tls-cert: 'blixard cluster init --ca FILE' uses your own CA")
+	}
+	cfg.Allow, cfg.NoInit = append(cfg.Allow, c.Allow...), c.NoInit
 	daemon.Set(&cfg.Capacity.Vcpus, c.Vcpus)
 	daemon.Set(&cfg.Capacity.MemoryMib, c.Memory)
 	daemon.Set(&cfg.Capacity.DiskMib, c.Disk)

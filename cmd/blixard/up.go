@@ -22,7 +22,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/client"
-	"github.com/blixard/blixard/rpc/mtls"
+	"github.com/blixard/blixard/rpc/socket"
 )
 
 // UpCmd brings up a development cluster: a few serve processes of this very
@@ -256,12 +256,12 @@ func (u *upCluster) spawn(n *upNode, share []string) error {
 	if err != nil {
 		return err
 	}
-	args := append([]string{"serve", "--name", n.Name, "--data-dir", n.Data, "--run-dir", n.Run, "--listen", n.Address}, share...)
+	args := append([]string{"serve", "--name", n.Name, "--data-dir", n.Data, "--run-dir", n.Run, "--listen", n.Address, "--allow", "process,nix"}, share...)
 	for _, p := range u.AllowPath {
 		args = append(args, "--allow-path", p)
 	}
 	n.cmd = exec.Command(self, append(args, u.ServeFlag...)...)
-	n.cmd.Env = nodeEnvironment("TLS_")
+	n.cmd.Env = nodeEnvironment()
 	n.cmd.Stdout, n.cmd.Stderr = log, log
 	// A Ctrl-C is for us; and if we are killed, they are told to stop.
 	n.cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGTERM}
@@ -276,11 +276,7 @@ func (u *upCluster) spawn(n *upNode, share []string) error {
 // enter waits for a node and brings it into the cluster, unless it is in one.
 func (u *upCluster) enter(ctx context.Context, i int) error {
 	n := &u.state.Nodes[i]
-	tls, err := mtls.LoadTLS(u.g.TLSCert, u.g.TLSKey, u.g.TLSCA)
-	if err != nil {
-		return err
-	}
-	c := client.Dial([]string{n.Address}, tls)
+	c := client.Dial([]string{n.socket()}, nil)
 	defer c.Close()
 	status, err := u.answer(ctx, c, n)
 	if err != nil || status.GetId() != "" {
@@ -298,12 +294,28 @@ func (u *upCluster) enter(ctx context.Context, i int) error {
 		}
 		return nil
 	}
-	_, err = c.API.Cluster.JoinCluster(ctx, connect.NewRequest(&blixardv1.JoinClusterRequest{Server: u.state.Nodes[0].Address}))
-	if err != nil {
+	if err := u.join(ctx, c, n); err != nil {
 		return fmt.Errorf("join %s: %w", n.Name, err)
 	}
 	return nil
 }
+
+// join adds a node to the cluster of the first one, and gives its local users all rights.
+func (u *upCluster) join(ctx context.Context, c *client.Client, n *upNode) error {
+	first := client.Dial(u.addresses()[:1], nil)
+	defer first.Close()
+	invitation, err := first.API.Access.CreateToken(ctx, connect.NewRequest(&blixardv1.CreateTokenRequest{Kind: blixardv1.TokenKind_TOKEN_KIND_NODE}))
+	if err != nil {
+		return err
+	}
+	if _, err := c.API.Cluster.JoinCluster(ctx, connect.NewRequest(&blixardv1.JoinClusterRequest{Token: invitation.Msg.Secret})); err != nil {
+		return err
+	}
+	_, err = first.API.Access.SetUserRole(ctx, connect.NewRequest(&blixardv1.SetUserRoleRequest{Name: "local/" + n.Name, Role: blixardv1.Role_ROLE_ADMIN}))
+	return err
+}
+
+func (n *upNode) socket() string { return client.UnixScheme + filepath.Join(n.Run, socket.Name) }
 
 func (u *upCluster) answer(ctx context.Context, c *client.Client, n *upNode) (*blixardv1.Cluster, error) {
 	for {
@@ -323,13 +335,9 @@ func (u *upCluster) answer(ctx context.Context, c *client.Client, n *upNode) (*b
 	}
 }
 
-// ready waits until every node is a voter and a host with a lease.
+// ready waits until every node is a host with a lease, and the servers vote.
 func (u *upCluster) ready(ctx context.Context) ([]*blixardv1.Node, error) {
-	tls, err := mtls.LoadTLS(u.g.TLSCert, u.g.TLSKey, u.g.TLSCA)
-	if err != nil {
-		return nil, err
-	}
-	c := client.Dial(u.addresses(), tls)
+	c := client.Dial(u.addresses(), nil)
 	defer c.Close()
 	for {
 		r, err := c.API.Node.ListNodes(ctx, connect.NewRequest(&blixardv1.ListNodesRequest{}))
@@ -337,7 +345,7 @@ func (u *upCluster) ready(ctx context.Context) ([]*blixardv1.Node, error) {
 		if err == nil {
 			waits = ""
 			for _, n := range r.Msg.GetNodes() {
-				if !n.GetStatus().GetVoter() || nodeStatus(n) != "Ready" {
+				if n.GetStatus().GetServer() && !n.GetStatus().GetVoter() && len(u.state.Nodes) > 2 || nodeStatus(n) != "Ready" {
 					waits = fmt.Sprintf("%s is %s, server: %s", n.GetName(), nodeStatus(n), serverText(n))
 				}
 			}
@@ -356,7 +364,7 @@ func (u *upCluster) ready(ctx context.Context) ([]*blixardv1.Node, error) {
 func (u *upCluster) addresses() []string {
 	var a []string
 	for _, n := range u.state.Nodes {
-		a = append(a, n.Address)
+		a = append(a, n.socket())
 	}
 	return a
 }

@@ -13,6 +13,7 @@ import (
 
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/rpc/mtls"
 )
 
 // What a user is told while, and after, something does not come to be.
@@ -137,7 +138,7 @@ func TestJoinNobody(t *testing.T) {
 		t.Fatal(err)
 	}
 	began := time.Now()
-	c.Fails(failure.ExitConflict, []string{"cannot ask " + nobody, "refused"}, "cluster", "join", nobody)
+	c.Fails(failure.ExitConflict, []string{"cannot ask " + nobody, "refused"}, "cluster", "join", mtls.NewToken(mtls.Authority{}, []string{nobody}).String())
 	if d := time.Since(began); d > 20*time.Second {
 		t.Errorf("that took %s", d)
 	}

@@ -70,6 +70,9 @@ func (s *State) do(e *entry) *logv1.Response {
 	if resp := s.expired(e); resp != nil {
 		return resp
 	}
+	if err := s.AllowedCommand(e.cmd); err != nil {
+		return &logv1.Response{Error: err}
+	}
 	if resp := s.live(e.cmd.GetSession()); resp != nil {
 		return resp
 	}
@@ -102,7 +105,21 @@ func (s *State) do(e *entry) *logv1.Response {
 	case *logv1.Command_RestoreNode:
 		return s.restoreNode(e, op.RestoreNode)
 	case *logv1.Command_AddNode:
-		return s.addNode(e, op.AddNode)
+		return s.admitNode(e, op.AddNode)
+	case *logv1.Command_SetAddress:
+		return s.setAddress(e, op.SetAddress)
+	case *logv1.Command_CreateToken:
+		return s.createToken(e, op.CreateToken)
+	case *logv1.Command_DeleteToken:
+		return s.deleteToken(e, op.DeleteToken)
+	case *logv1.Command_Login:
+		return s.login(e)
+	case *logv1.Command_SetRole:
+		return s.setRole(e, op.SetRole)
+	case *logv1.Command_DeleteUser:
+		return s.deleteUser(e, op.DeleteUser)
+	case *logv1.Command_SetAuthority:
+		return s.setAuthority(e, op.SetAuthority)
 	case *logv1.Command_RemoveNode:
 		return s.removeNode(e, op.RemoveNode)
 	case *logv1.Command_HostBoot:
@@ -188,7 +205,10 @@ func (s *State) initialise(e *entry, op *logv1.InitOp) *logv1.Response {
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.Initialised)
 	}
 	s.meta.ClusterId, s.meta.Generation, s.meta.Settings = op.ClusterId, op.Generation, op.Settings
-	return s.addNode(e, op.Node)
+	if op.Authority != nil {
+		s.put(caKey, op.Authority)
+	}
+	return s.trustFounder(e, s.addNode(e, op.Node))
 }
 
 func refuse(code logv1.ErrorCode, t *text.Template, args ...any) *logv1.Response {

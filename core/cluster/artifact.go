@@ -152,7 +152,7 @@ func (s *State) tag(e *entry, op *logv1.TagOp) *logv1.Response {
 
 // CollectDue says whether something could be collected at a logged time.
 func (s *State) CollectDue(loggedTime uint64) bool {
-	return s.sessionDue(loggedTime) != nil || s.artifactDue(loggedTime)
+	return s.sessionDue(loggedTime) != nil || s.artifactDue(loggedTime) || s.tokenDue(loggedTime)
 }
 
 func (s *State) artifactDue(loggedTime uint64) bool {
@@ -163,6 +163,7 @@ func (s *State) artifactDue(loggedTime uint64) bool {
 // collect ends the sessions whose clients are gone, and forgets artifacts that nothing
 // has needed for the grace time. Nodes then delete their copies.
 func (s *State) collect(e *entry) *logv1.Response {
+	s.deleteTokens(func(t *logv1.Token) bool { return t.Deadline < s.meta.LoggedTime })
 	for p := s.sessionDue(s.meta.LoggedTime); p != nil; p = s.sessionDue(s.meta.LoggedTime) {
 		s.endSession(e, p)
 	}

@@ -19,7 +19,7 @@ import (
 
 func copyVM(vm *logv1.VM) *logv1.VM {
 	c := &logv1.VM{
-		Name: vm.Name, Uid: vm.Uid, Spec: vm.Spec, Run: vm.Run, RunGeneration: vm.RunGeneration, Deleting: vm.Deleting,
+		Name: vm.Name, Uid: vm.Uid, Spec: vm.Spec, Run: vm.Run, RunGeneration: vm.RunGeneration, Deleting: vm.Deleting, DeletedBy: vm.DeletedBy,
 		Status: vm.Status, CreateTime: vm.CreateTime, Revision: vm.Revision, AssignmentRevision: vm.AssignmentRevision,
 		SpecGeneration: vm.SpecGeneration, Pins: vm.Pins, RestartWhenBuilt: vm.RestartWhenBuilt, Fresh: vm.Fresh, Paused: vm.Paused,
 		PauseRevision: vm.PauseRevision, PauseSession: vm.PauseSession,
@@ -46,7 +46,7 @@ func copyNode(n *logv1.Node) *logv1.Node {
 	c := &logv1.Node{
 		Id: n.Id, Name: n.Name, Address: n.Address, Server: n.Server, Cordoned: n.Cordoned,
 		CreateTime: n.CreateTime, Revision: n.Revision, Level: n.Level, Drain: n.Drain, Lost: n.Lost,
-		Tags: n.Tags, ChangeRevision: n.ChangeRevision,
+		Tags: n.Tags, ChangeRevision: n.ChangeRevision, Key: n.Key, ServerSince: n.ServerSince, Standby: n.Standby,
 	}
 	if h := n.Host; h != nil {
 		c.Host = &logv1.HostState{

@@ -13,6 +13,11 @@ type retention struct {
 
 // event stores what happened. The message is a marker of package text. vm and node may be empty.
 func (s *State) event(e *entry, kind, vm, node, message string) {
+	s.eventBy(e, e.cmd.GetPrincipal(), kind, vm, node, message)
+}
+
+// eventBy stores an event that a principal has caused, possibly with an earlier entry.
+func (s *State) eventBy(e *entry, principal, kind, vm, node, message string) {
 	if e.events > 0xffff {
 		return
 	}
@@ -22,7 +27,7 @@ func (s *State) event(e *entry, kind, vm, node, message string) {
 	}
 	s.put(eventKey(e.index, e.events), &logv1.Event{
 		Index: e.index, WallTime: e.cmd.GetWallTime(), Type: kind, Vm: vm, Node: node, VmUid: uid,
-		Message: message, Principal: e.cmd.GetPrincipal(), LoggedTime: s.meta.LoggedTime,
+		Message: message, Principal: principal, LoggedTime: s.meta.LoggedTime,
 	})
 	e.events++
 	for range 4 { // more than one: the events that go may be smaller

@@ -68,7 +68,7 @@ func TestAHostMustHaveWhatCanRunTheVM(t *testing.T) {
 		{"none", `{"hypervisor":"HYPERVISOR_QEMU","image":{` + art + `}}`, "has no QEMU", true, []*logv1.HypervisorFact{process}},
 		{"less", `{"hypervisor":"HYPERVISOR_QEMU","image":{` + art + `,"disks":[{"name":"a","sizeMib":"1"}]}}`, "has QEMU, but without support for volumes", true, []*logv1.HypervisorFact{old}},
 		{"agent", `{"health":{"agent":{}},"image":{` + art + `}}`, "has no QEMU", true, []*logv1.HypervisorFact{firecracker}},
-		{"program", `{"process":{"argv":["/bin/true"]}}`, "has no process", true, []*logv1.HypervisorFact{qemu}},
+		{"program", `{"process":{"argv":["/bin/true"]}}`, "does not allow process VMs (serve --allow process)", true, []*logv1.HypervisorFact{qemu}},
 		// What Nix builds brings its own, but no KVM.
 		{"nixos", `{"nixos":{}}`, "has no usable KVM, which cloud-hypervisor needs", false, []*logv1.HypervisorFact{qemu}},
 		{"nixos-kvm", `{"nixos":{}}`, "", true, nil},

@@ -31,6 +31,7 @@ func (s *State) reindex(old, now proto.Message) {
 		n, _ := now.(*logv1.Node)
 		s.reindexNode(o, n)
 		s.reindexSpaces(o, n)
+		s.reindexKey(o.GetKey(), n.GetKey(), nodeKey(n.GetId()))
 		s.revise(nodeKey(cmp.Or(n.GetId(), o.GetId())), o != nil, n != nil, o.GetRevision(), n.GetRevision())
 	case *logv1.ClusterNetwork:
 		o, _ := old.(*logv1.ClusterNetwork)
@@ -47,6 +48,10 @@ func (s *State) reindex(old, now proto.Message) {
 		n, _ := now.(*logv1.VMSnapshot)
 		s.reindexSnapshot(o, n)
 		s.revise(snapshotKey(cmp.Or(n.GetName(), o.GetName())), o != nil, n != nil, o.GetRevision(), n.GetRevision())
+	case *logv1.User:
+		o, _ := old.(*logv1.User)
+		n, _ := now.(*logv1.User)
+		s.reindexKey(o.GetKey(), n.GetKey(), userPrefix+n.GetName())
 	case *logv1.DedupeRecord:
 		o, _ := old.(*logv1.DedupeRecord)
 		n, _ := now.(*logv1.DedupeRecord)
@@ -169,6 +174,16 @@ func (s *State) reindexVM(o, n *logv1.VM) {
 		if r := n.Restore; r != nil {
 			s.restores.Set(r.Uid+"/"+n.Uid, n.Name)
 		}
+	}
+}
+
+func (s *State) reindexKey(old, now, record string) {
+	if old == now {
+		return
+	}
+	s.keys.Delete(old)
+	if now != "" {
+		s.keys.Set(now, record)
 	}
 }
 

@@ -143,7 +143,9 @@ func (d *driver) answered(cmd *logv1.Command, resp *logv1.Response) string {
 			return fmt.Sprintf("the VM was to be created as %v: %v", op.CreateVm.Spec, vm)
 		}
 	case *logv1.Command_AddNode:
-		if n := resp.GetNode(); n.Address != op.AddNode.Address || n.Level != op.AddNode.Level || (n.Host != nil) != op.AddNode.Host || (n.Server != 0) != op.AddNode.Server {
+		n := resp.GetNode()
+		server := op.AddNode.Server && (cmd.Credential == nil || n.Server != 0) // an invitation may admit only the host
+		if n.Address != op.AddNode.Address || n.Level != op.AddNode.Level || (n.Host != nil) != op.AddNode.Host || (n.Server != 0) != server {
 			return fmt.Sprintf("the node was to be added as %v: %v", op.AddNode, n)
 		}
 	case *logv1.Command_CreateVolume:

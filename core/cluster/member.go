@@ -25,6 +25,9 @@ func (s *State) addNode(e *entry, op *logv1.AddNodeOp) *logv1.Response {
 	if !op.Server && !op.Host {
 		return refuse(logv1.ErrorCode_ERROR_CODE_INVALID, text.NodeWithoutRole)
 	}
+	if _, used := s.keys.Get(op.Key); used {
+		return refuse(logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, text.KeyInUse)
+	}
 	name := op.Name
 	if op.AnyName {
 		name = freeName(s, name, "")
@@ -38,12 +41,12 @@ func (s *State) addNode(e *entry, op *logv1.AddNodeOp) *logv1.Response {
 	if op.Server && s.servers() >= MaxServers {
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.TooManyServers, MaxServers)
 	}
-	n := &logv1.Node{Id: e.index, Name: name, Address: op.Address, CreateTime: e.time(), Revision: e.index, Level: op.Level}
+	n := &logv1.Node{Id: e.index, Name: name, Address: op.Address, CreateTime: e.time(), Revision: e.index, Level: op.Level, Key: op.Key}
 	if e.cmd.GetInit() != nil {
 		n.Id = FirstID
 	}
 	if op.Server {
-		n.Server = logv1.ServerState_SERVER_STATE_JOINING
+		n.Server, n.ServerSince = logv1.ServerState_SERVER_STATE_JOINING, e.index
 		if slices.Contains(s.meta.Voters, n.Id) {
 			n.Server = logv1.ServerState_SERVER_STATE_VOTER
 		}
@@ -56,6 +59,69 @@ func (s *State) addNode(e *entry, op *logv1.AddNodeOp) *logv1.Response {
 	if op.Host {
 		s.retarget(e)
 	}
+	return nodeResponse(n)
+}
+
+// usualServers is the number of servers that a cluster gets unless its invitations ask for more.
+const usualServers = 3
+
+// admitNode adds a node with the role that its invitation permits, and spends the invitation.
+func (s *State) admitNode(e *entry, op *logv1.AddNodeOp) *logv1.Response {
+	c := e.cmd.Credential
+	if c == nil {
+		return s.addNode(e, op)
+	}
+	if n := s.Member(c.Key); n != nil { // the first answer was lost
+		return nodeResponse(n)
+	}
+	if n := s.NodeAt(op.GetAddress()); n != nil {
+		return refuse(logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, text.NodeAddressInUse, n.Name, n.Address)
+	}
+	token := s.token(c.Token)
+	automatic := token.GetNodeRole() == logv1.NodeRole_NODE_ROLE_UNSPECIFIED
+	op = clone(op)
+	op.Key = c.Key
+	if token.GetNodeRole() == logv1.NodeRole_NODE_ROLE_HOST || automatic && s.servers() >= usualServers {
+		if !op.Host {
+			return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.InvitedAsHost)
+		}
+		op.Server = false
+	}
+	resp := s.addNode(e, op)
+	if resp.Error != nil {
+		return resp
+	}
+	s.spendToken(c)
+	n := copyNode(resp.GetNode())
+	n.Standby = automatic && op.Server
+	s.put(nodeKey(n.Id), n)
+	return nodeResponse(n)
+}
+
+// MaxAddress is the most bytes in the address of a node.
+const MaxAddress = 300
+
+// NodeAt returns the member with an address, or nil. Nodes verify a key by its address, so a host
+// must not take the address of another member.
+func (s *State) NodeAt(address string) (found *logv1.Node) {
+	s.Nodes(func(n *logv1.Node) bool {
+		if n.Address == address && !n.Lost && n.Server != logv1.ServerState_SERVER_STATE_LEAVING {
+			found = n
+		}
+		return found == nil
+	})
+	return found
+}
+
+func (s *State) setAddress(e *entry, op *logv1.SetAddressOp) *logv1.Response {
+	n := s.Node(op.NodeId)
+	if n == nil || n.Address == op.Address || s.NodeAt(op.Address) != nil {
+		return nil
+	}
+	n = copyNode(n)
+	n.Address = op.Address
+	s.put(nodeKey(n.Id), n)
+	s.event(e, "NodeMoved", "", n.Name, text.At.With(n.Address))
 	return nodeResponse(n)
 }
 
@@ -128,6 +194,7 @@ func (s *State) removed(e *entry, id uint64) {
 		s.bury(e, &logv1.Removed{Kind: logv1.Kind_KIND_NODE, NodeId: id, Name: n.Name})
 	}
 	s.del(nodeKey(id))
+	s.deleteLocalUsers(id)
 	s.raise(e)
 	var held []*logv1.ArtifactRecord
 	s.Artifacts(func(a *logv1.ArtifactRecord) bool {

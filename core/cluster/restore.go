@@ -46,6 +46,8 @@ func (s *State) restore(e *entry, op *logv1.RestoreOp) *logv1.Response {
 	s.meta.Voters, s.meta.Learners = nil, nil
 	// Whoever watched has seen another future.
 	s.meta.RemovedFloor, s.meta.EventFloor = e.index, e.index
+	// An invitation may have been spent since the backup.
+	s.deleteTokens(func(t *logv1.Token) bool { return t.Kind != logv1.TokenKind_TOKEN_KIND_API })
 	var nodes []*logv1.Node
 	s.Nodes(func(n *logv1.Node) bool {
 		nodes = append(nodes, n)
@@ -79,9 +81,9 @@ func (s *State) restore(e *entry, op *logv1.RestoreOp) *logv1.Response {
 	defer s.endSearch(e) // there may be no host that has anything
 	s.event(e, "ClusterRestored", "", op.Node.GetName(), text.ClusterRestored.With(s.meta.Generation, e.index-RestoreGap))
 	if op.NodeId == 0 {
-		return s.addNode(e, op.Node)
+		return s.trustFounder(e, s.addNode(e, op.Node))
 	}
-	return s.readmit(e, &logv1.ReadmitOp{NodeId: op.NodeId, Generation: s.meta.Generation - 1, Node: op.Node})
+	return s.trustFounder(e, s.readmit(e, &logv1.ReadmitOp{NodeId: op.NodeId, Generation: s.meta.Generation - 1, Node: op.Node}))
 }
 
 // leapBy is more runs, and more specs, than a VM was given between the backup and
@@ -146,10 +148,13 @@ func (s *State) readmit(e *entry, op *logv1.ReadmitOp) *logv1.Response {
 	case op.Node.GetServer() && old.Server == logv1.ServerState_SERVER_STATE_UNSPECIFIED && s.servers() >= MaxServers:
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.RejoinAsHost, MaxServers)
 	}
+	if n := s.NodeAt(op.Node.GetAddress()); n != nil && n.Address != old.Address && e.cmd.Credential != nil {
+		return refuse(logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, text.NodeAddressInUse, n.Name, n.Address)
+	}
 	n := clone(old)
 	n.Address, n.Level, n.Revision = op.Node.GetAddress(), op.Node.GetLevel(), e.index
 	if op.Node.GetServer() && n.Server == logv1.ServerState_SERVER_STATE_UNSPECIFIED {
-		n.Server = logv1.ServerState_SERVER_STATE_JOINING
+		n.Server, n.ServerSince = logv1.ServerState_SERVER_STATE_JOINING, e.index
 	}
 	s.put(nodeKey(n.Id), n)
 	s.raise(e)

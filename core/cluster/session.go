@@ -70,7 +70,7 @@ func (s *State) createSession(e *entry) *logv1.Response {
 	if n >= maxSessions {
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.TooManySessions)
 	}
-	p := &logv1.Session{Id: e.index, Deadline: s.meta.LoggedTime + sessionTTL}
+	p := &logv1.Session{Id: e.index, Owner: e.cmd.Principal, Deadline: s.meta.LoggedTime + sessionTTL}
 	s.put(sessionKey(p.Id), p)
 	return sessionResponse(p)
 }

@@ -83,6 +83,12 @@ func decode(key string, value []byte) (proto.Message, error) {
 		m = &logv1.Session{}
 	case snapshotPrefix:
 		m = &logv1.VMSnapshot{}
+	case tokenPrefix:
+		m = &logv1.Token{}
+	case userPrefix:
+		m = &logv1.User{}
+	case caKey + "/":
+		m = &logv1.Authority{}
 	case networkPrefix:
 		m = &logv1.ClusterNetwork{}
 	case nodePrefix:

@@ -25,6 +25,7 @@ type State struct {
 	// Derived from the records, never stored.
 	uids    *btree.Map[string, string]   // uid -> name
 	names   *btree.Map[string, uint64]   // node name -> id
+	keys    *btree.Map[string, string]   // public key -> key of the record of its node or user
 	server  *btree.Map[uint64, struct{}] // ids of servers
 	placed  *btree.Map[string, struct{}] // node uid
 	changes *btree.Map[string, string]   // node assignment_revision uid -> name
@@ -121,6 +122,7 @@ func New() *State {
 		meta:    &logv1.Meta{},
 		uids:    btree.NewMap[string, string](0),
 		names:   btree.NewMap[string, uint64](0),
+		keys:    btree.NewMap[string, string](0),
 		server:  btree.NewMap[uint64, struct{}](0),
 		placed:  btree.NewMap[string, struct{}](0),
 		changes: btree.NewMap[string, string](0),
@@ -153,7 +155,7 @@ func (s *State) Freeze() *State {
 	c.old, c.answers, c.shares = s.old.Copy(), s.answers.Copy(), s.shares.Copy()
 	c.idle, c.ready = s.idle.Copy(), s.ready.Copy()
 	c.revised, c.drained, c.leaving = s.revised.Copy(), s.drained.Copy(), s.leaving.Copy()
-	c.migrating = s.migrating.Copy()
+	c.migrating, c.keys = s.migrating.Copy(), s.keys.Copy()
 	c.free, c.addresses, c.macs, c.ports, c.spaces, c.devices = s.free.Copy(), s.addresses.Copy(), s.macs.Copy(), s.ports.Copy(), s.spaces.Copy(), s.devices.Copy()
 	c.volumes, c.kept, c.copies, c.users = s.volumes.Copy(), s.kept.Copy(), s.copies.Copy(), s.users.Copy()
 	c.snapshots, c.ordered, c.restores = s.snapshots.Copy(), s.ordered.Copy(), s.restores.Copy()
@@ -175,6 +177,9 @@ const (
 	removedPrefix  = "r/"
 	sessionPrefix  = "c/"
 	snapshotPrefix = "s/"
+	tokenPrefix    = "token/"
+	userPrefix     = "user/"
+	caKey          = "ca"
 	vmPrefix       = "v/"
 	volumePrefix   = "b/"
 )

@@ -129,6 +129,7 @@ func (s *State) deleteVM(e *entry, op *logv1.DeleteVMOp) *logv1.Response {
 	}
 	vm = copyVM(vm)
 	vm.Deleting, vm.Run, vm.DeleteVolumes = true, false, op.Volumes
+	vm.DeletedBy = e.cmd.GetPrincipal()
 	s.setPhase(e, vm, logv1.Phase_PHASE_DELETING, "Deleting", text.DeletedByUser.With())
 	if moving(vm) {
 		s.abandon(e, vm, nil, text.WasDeleted.With())
@@ -161,7 +162,7 @@ func (s *State) drop(e *entry, vm *logv1.VM) {
 	s.del(hostKeyPrefix + vm.Name)
 	s.freeVolumes(e, vm)
 	s.bury(e, &logv1.Removed{Kind: logv1.Kind_KIND_VM, Uid: vm.Uid, Name: vm.Name})
-	s.event(e, "VMDeleted", vm.Name, "", text.VMDeleted.With())
+	s.eventBy(e, vm.DeletedBy, "VMDeleted", vm.Name, "", text.VMDeleted.With())
 }
 
 // deletionWaits says what a deletion waits for.

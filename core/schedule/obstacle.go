@@ -69,6 +69,9 @@ func (o Obstacle) Text() string {
 	case Away:
 		return text.HostHasNoLease.With()
 	case Hypervisors:
+		if o.Have == "process" {
+			return text.HostDeniesProcess.With()
+		}
 		return text.HostHasNo.With(o.Have)
 	case KVM:
 		return text.HostHasNoKVM.With(o.Have)

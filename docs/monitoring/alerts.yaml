@@ -23,7 +23,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} is not in a cluster"
-          description: "The node is new, or its data directory was lost. Run 'blixard cluster join SERVER' on the node."
+          description: "The node is new, or its data directory was lost. Run 'blixard cluster join TOKEN' on the node."
       - alert: BlixardServerWithoutQuorum
         expr: blixard_raft_quorum == 0
         for: 5m

@@ -56,6 +56,8 @@ var codes = map[logv1.ErrorCode]connect.Code{
 	logv1.ErrorCode_ERROR_CODE_COMPACTED:           connect.CodeOutOfRange,
 	logv1.ErrorCode_ERROR_CODE_SHUTTING_DOWN:       connect.CodeUnavailable,
 	logv1.ErrorCode_ERROR_CODE_CONFLICT:            connect.CodeAborted,
+	logv1.ErrorCode_ERROR_CODE_UNAUTHENTICATED:     connect.CodeUnauthenticated,
+	logv1.ErrorCode_ERROR_CODE_PERMISSION_DENIED:   connect.CodePermissionDenied,
 	logv1.ErrorCode_ERROR_CODE_TIMED_OUT:           connect.CodeDeadlineExceeded,
 }
 

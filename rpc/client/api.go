@@ -27,6 +27,7 @@ type API struct {
 	Watch    blixardv1connect.WatchServiceClient
 	Cluster  blixardv1connect.ClusterServiceClient
 	Disk     blixardv1connect.DiskServiceClient
+	Access   blixardv1connect.AccessServiceClient
 	Session  blixardv1connect.SessionServiceClient
 	// Calls of Guest are not repeated, because their program may have run.
 	Guest blixardv1connect.GuestServiceClient
@@ -45,6 +46,7 @@ func newAPI(h connect.HTTPClient, base string, opts connect.ClientOption) API {
 		Watch:    blixardv1connect.NewWatchServiceClient(h, base, opts),
 		Cluster:  blixardv1connect.NewClusterServiceClient(h, base, opts),
 		Disk:     blixardv1connect.NewDiskServiceClient(h, base, opts),
+		Access:   blixardv1connect.NewAccessServiceClient(h, base, opts),
 		Session:  blixardv1connect.NewSessionServiceClient(h, base, opts),
 		Guest:    blixardv1connect.NewGuestServiceClient(h, base, Plain()),
 	}

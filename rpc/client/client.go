@@ -36,6 +36,7 @@ type Client struct {
 	// revision of the cluster in the last answer; 0: none yet.
 	revision atomic.Uint64
 	scheme   string
+	bearer   string
 	http     *http.Transport
 	duplex   *http.Transport
 	Silent   time.Duration // silentPatience
@@ -61,7 +62,7 @@ const (
 // Dial makes a client of the servers at these addresses: HOST:PORT, or unix:///PATH for the socket
 // of a node on this machine, which needs no TLS. Nothing is sent yet.
 func Dial(servers []string, t *mtls.TLS) *Client {
-	c := &Client{servers: servers, scheme: t.Scheme(), http: Transport(t), duplex: DuplexTransport(t), Silent: silentPatience, Stuck: uploadStuck, Quiet: quietPatience}
+	c := &Client{servers: servers, scheme: t.Scheme(), bearer: t.Bearer(), http: Transport(t), duplex: DuplexTransport(t), Silent: silentPatience, Stuck: uploadStuck, Quiet: quietPatience}
 	c.http.DialContext = dialUnix(c.http.DialContext)
 	c.duplex.DialContext = c.http.DialContext
 	h := &http.Client{Transport: c}
@@ -89,15 +90,20 @@ func Plain() connect.ClientOption { return connect.WithAcceptCompression("gzip",
 func Transport(t *mtls.TLS) *http.Transport {
 	p := new(http.Protocols)
 	p.SetHTTP1(true)
-	return &http.Transport{
+	transport := &http.Transport{
 		Protocols:           p,
-		TLSClientConfig:     t.Client(),
 		DialContext:         (&net.Dialer{Timeout: 3 * time.Second, KeepAlive: 5 * time.Second}).DialContext,
-		TLSHandshakeTimeout: 5 * time.Second,
 		MaxIdleConnsPerHost: 512,
 		IdleConnTimeout:     time.Minute,
 		DisableCompression:  true,
 	}
+	transport.DialTLSContext = func(ctx context.Context, _, address string) (net.Conn, error) {
+		if !transport.Protocols.HTTP1() { // the caller has changed them
+			return t.Dial(ctx, address, "h2")
+		}
+		return t.Dial(ctx, address, "http/1.1")
+	}
+	return transport
 }
 
 // IsDuplex reports whether the server of a call may respond while the client still sends.
@@ -120,6 +126,10 @@ func DuplexTransport(t *mtls.TLS) *http.Transport {
 func (c *Client) RoundTrip(r *http.Request) (*http.Response, error) {
 	if len(c.servers) == 0 {
 		return nil, errors.New("no server is set: use at least one HOST:PORT")
+	}
+	if c.bearer != "" {
+		r = r.Clone(r.Context())
+		r.Header.Set("Authorization", "Bearer "+c.bearer)
 	}
 	if id, ok := r.Context().Value(requestIDKey{}).(string); ok {
 		r = r.WithContext(r.Context()) // a copy: the original is the caller's

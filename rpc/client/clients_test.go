@@ -5,7 +5,6 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"os/exec"
-	"strings"
 	"testing"
 )
 
@@ -58,7 +57,7 @@ for await (const { revision, resources } of new Client([process.argv[1]]).follow
 				}
 			}))
 			defer server.Close()
-			cmd := exec.CommandContext(t.Context(), test.command[0], append(test.command[1:], strings.TrimPrefix(server.URL, "http://"))...)
+			cmd := exec.CommandContext(t.Context(), test.command[0], append(test.command[1:], server.URL)...)
 			cmd.Dir = test.directory
 			out, err := cmd.CombinedOutput()
 			if want := "5 a\n9 b c\n"; err != nil || string(out) != want {

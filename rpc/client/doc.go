@@ -1,6 +1,7 @@
 // Package client is the Go client library for a Blixard cluster.
 //
-//	c := client.Dial([]string{"10.0.0.1:7946", "10.0.0.2:7946"}, tls)
+//	token, err := mtls.ParseToken(os.Getenv("BLIXARD_TOKEN"))
+//	c := client.Dial(token.Addresses, token.TLS())
 //	defer c.Close()
 //	resp, err := c.API.VM.ListVMs(ctx, connect.NewRequest(&blixardv1.ListVMsRequest{}))
 //

@@ -27,6 +27,7 @@ func (c *Cursor) Send(t http.RoundTripper, r *http.Request, servers []string) (*
 		out := r.Clone(r.Context())
 		out.URL = urlAt(servers[int(at)%len(servers)], r.URL)
 		out.Host = ""
+		dropPlainToken(out)
 		var b *body
 		if has {
 			b = &body{ReadCloser: r.Body}
@@ -62,6 +63,7 @@ func (c *Cursor) sendWatched(t http.RoundTripper, r *http.Request, servers []str
 		out := r.Clone(ctx)
 		out.URL = urlAt(server, r.URL)
 		out.Host = ""
+		dropPlainToken(out)
 		if r.GetBody != nil {
 			if out.Body, err = r.GetBody(); err != nil {
 				cancel()
@@ -91,6 +93,13 @@ func (c *Cursor) sendWatched(t http.RoundTripper, r *http.Request, servers []str
 		r.Body.Close()
 	}
 	return nil, err
+}
+
+// dropPlainToken keeps a token from a Unix socket, which may belong to a host or to another cluster.
+func dropPlainToken(r *http.Request) {
+	if r.URL.Scheme != "https" {
+		r.Header.Del("Authorization")
+	}
 }
 
 // next moves on, unless somebody else has.

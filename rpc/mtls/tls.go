@@ -1,107 +1,74 @@
 package mtls
 
 import (
+	"context"
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
 	"fmt"
 	"net"
 	"os"
-	"slices"
-	"sync"
+	"sync/atomic"
 	"time"
 )
 
-// TLS is what a node or a client shows, and whom it believes: TLS 1.3, mutual.
-// A nil *TLS is no TLS.
-type TLS struct {
-	cert, key string
-	Ca        *x509.CertPool
+// ServerName is in the certificates of servers, and not in those of hosts.
+const ServerName = "server.blixard.internal"
 
-	mu      sync.Mutex
-	pair    *tls.Certificate
-	changed [2]time.Time // of the files that pair was read from
-	looked  time.Time
+// TLS is the credentials of a node or a client. A client of a Unix socket needs none, and uses nil.
+type TLS struct {
+	// VerifyNode, if set, replaces the CA: it decides whether the node at an address may have a key.
+	VerifyNode func(ctx context.Context, address, key string) error
+
+	dir          string // of Open
+	pair         atomic.Pointer[tls.Certificate]
+	endorsements atomic.Pointer[string]
+	roots        *x509.CertPool // of LoadTLS
+	token        *Token
 }
 
-// LoadTLS reads a certificate, its key and the CA's certificates, all PEM. All
-// three paths empty means no TLS: nil and no error. A certificate that is
-// replaced on disk is used for new connections within a minute; a new CA needs
-// a restart.
+// LoadTLS reads a user's certificate, its key and the CA's certificates, all PEM. It returns nil
+// if all three paths are empty.
 func LoadTLS(cert, key, ca string) (*TLS, error) {
 	if cert == "" && key == "" && ca == "" {
 		return nil, nil
 	}
 	if cert == "" || key == "" || ca == "" {
-		return nil, errors.New("tls: cert, key and ca are needed together: set all three files, or none to listen on loopback only")
+		return nil, errors.New("tls: cert, key and ca are needed together")
 	}
 	pem, err := os.ReadFile(ca)
 	if err != nil {
 		return nil, fmt.Errorf("tls: read the CA: %w", err)
 	}
-	t := &TLS{cert: cert, key: key, Ca: x509.NewCertPool()}
-	if !t.Ca.AppendCertsFromPEM(pem) {
-		return nil, fmt.Errorf("tls: %s has no PEM certificate: use the certificate of the CA that signed the nodes' certificates", ca)
+	t := &TLS{roots: x509.NewCertPool()}
+	if !t.roots.AppendCertsFromPEM(pem) {
+		return nil, fmt.Errorf("tls: %s has no PEM certificate: use the output of 'blixard cluster ca show'", ca)
 	}
-	if _, err := t.certificate(); err != nil {
-		return nil, err
+	pair, err := tls.LoadX509KeyPair(cert, key)
+	if err != nil {
+		return nil, fmt.Errorf("tls: read the certificate %s and its key %s: %w", cert, key, err)
 	}
+	t.pair.Store(&pair)
 	return t, nil
 }
 
-// certificate returns the pair, read again when the files have changed. A pair
-// that is half replaced does not load: the old one stays.
-func (t *TLS) certificate() (*tls.Certificate, error) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if t.pair != nil && time.Since(t.looked) < 30*time.Second {
-		return t.pair, nil
-	}
-	t.looked = time.Now()
-	var changed [2]time.Time
-	for i, path := range []string{t.cert, t.key} {
-		if st, err := os.Stat(path); err == nil {
-			changed[i] = st.ModTime()
-		}
-	}
-	if t.pair != nil && changed == t.changed {
-		return t.pair, nil
-	}
-	pair, err := tls.LoadX509KeyPair(t.cert, t.key)
-	if err == nil {
-		t.pair, t.changed = &pair, changed
-	}
-	if t.pair == nil {
-		return nil, fmt.Errorf("tls: read the certificate %s and its key %s: %w", t.cert, t.key, err)
-	}
-	return t.pair, nil
+// WithToken returns credentials with the key of t, for a client that shows a token and trusts
+// the token's CA. Without a token, the client trusts the CA of t.
+func (t *TLS) WithToken(token *Token) *TLS {
+	c := &TLS{token: token, roots: t.roots}
+	c.pair.Store(t.pair.Load())
+	return c
 }
 
-// server wants a certificate of the CA from whoever connects.
-func (t *TLS) server() *tls.Config {
-	return &tls.Config{
-		MinVersion:     tls.VersionTLS13,
-		NextProtos:     []string{"h2", "http/1.1"},
-		ClientAuth:     tls.RequireAndVerifyClientCert,
-		ClientCAs:      t.Ca,
-		GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return t.certificate() },
+// Bearer returns the token for the Authorization header, or "".
+func (t *TLS) Bearer() string {
+	if t == nil || t.token == nil {
+		return ""
 	}
+	return t.token.String()
 }
 
-// Client wants a certificate of the CA that names the host dialled.
-func (t *TLS) Client() *tls.Config {
-	if t == nil {
-		return nil
-	}
-	return &tls.Config{
-		MinVersion: tls.VersionTLS13,
-		RootCAs:    t.Ca,
-		GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
-			return t.certificate()
-		},
-	}
-}
-
+// Scheme returns the scheme of URLs for these credentials.
 func (t *TLS) Scheme() string {
 	if t == nil {
 		return "http"
@@ -109,48 +76,86 @@ func (t *TLS) Scheme() string {
 	return "https"
 }
 
-// IsNode says whether a verified certificate is a node's: one that may serve.
-// A certificate without any extended key usage may do everything.
-func IsNode(c *x509.Certificate) bool {
-	return len(c.ExtKeyUsage) == 0 && len(c.UnknownExtKeyUsage) == 0 ||
-		slices.Contains(c.ExtKeyUsage, x509.ExtKeyUsageServerAuth) ||
-		slices.Contains(c.ExtKeyUsage, x509.ExtKeyUsageAny)
+const (
+	connectTimeout   = 3 * time.Second
+	handshakeTimeout = 10 * time.Second
+)
+
+// Dial opens a verified connection with an application protocol: h2 or http/1.1.
+func (t *TLS) Dial(ctx context.Context, address, protocol string) (net.Conn, error) {
+	if t == nil || t.VerifyNode == nil {
+		return t.dial(ctx, address, ServerName, protocol, t.verifyServer)
+	}
+	return t.dial(ctx, address, "", protocol, func(chain []*x509.Certificate) error {
+		return t.VerifyNode(ctx, address, KeyOf(chain[0]))
+	})
 }
 
-// Listen opens the one port of a node. Beyond loopback it wants TLS: whoever
-// can reach the port can run programs on the hosts.
-func Listen(address string, t *TLS) (net.Listener, error) {
-	if t == nil {
-		if err := loopback(address); err != nil {
-			return nil, err
+// DialKey opens an HTTP/1.1 connection to the node that has a key. An empty key accepts any node.
+func (t *TLS) DialKey(ctx context.Context, address, key string) (net.Conn, error) {
+	return t.dial(ctx, address, "", "http/1.1", func(chain []*x509.Certificate) error {
+		if key != "" && KeyOf(chain[0]) != key {
+			return fmt.Errorf("the node at %s has another key", address)
 		}
-	}
-	l, err := net.Listen("tcp", address)
-	if err != nil {
-		return nil, err // it names the address; what to do is said by who asked for that
-	}
-	if t == nil {
-		return l, nil
-	}
-	return tls.NewListener(l, t.server()), nil
+		return nil
+	})
 }
 
-func loopback(address string) error {
-	host, _, err := net.SplitHostPort(address)
+// Probe returns the subject in the certificate of the node that has a key.
+func (t *TLS) Probe(ctx context.Context, address, key string) (Subject, error) {
+	conn, err := t.DialKey(ctx, address, key)
 	if err != nil {
-		return fmt.Errorf("listen: %w: use HOST:PORT, such as 127.0.0.1:7946", err)
+		return Subject{}, err
 	}
-	ips := []net.IP{net.ParseIP(host)}
-	if ips[0] == nil && host != "" {
-		if ips, err = net.LookupIP(host); err != nil {
-			return fmt.Errorf("listen: %w", err)
+	defer conn.Close()
+	return SubjectOf(conn.(*tls.Conn).ConnectionState().PeerCertificates[0]), nil
+}
+
+func (t *TLS) dial(ctx context.Context, address, name, protocol string, verify func([]*x509.Certificate) error) (net.Conn, error) {
+	raw, err := (&net.Dialer{Timeout: connectTimeout, KeepAlive: 5 * time.Second}).DialContext(ctx, "tcp", address)
+	if err != nil || t == nil {
+		return raw, err
+	}
+	config := &tls.Config{
+		MinVersion: tls.VersionTLS13, ServerName: name, NextProtos: []string{protocol},
+		InsecureSkipVerify: true, // VerifyConnection replaces the default verification
+		VerifyConnection: func(s tls.ConnectionState) error {
+			if err := verify(s.PeerCertificates); err != nil {
+				return &tls.CertificateVerificationError{UnverifiedCertificates: s.PeerCertificates, Err: err}
+			}
+			return nil
+		},
+	}
+	if pair := t.pair.Load(); pair != nil {
+		config.Certificates = []tls.Certificate{*pair}
+	}
+	ctx, cancel := context.WithTimeout(ctx, handshakeTimeout)
+	defer cancel()
+	conn := tls.Client(raw, config)
+	if err = conn.HandshakeContext(ctx); err == nil {
+		return conn, nil
+	}
+	raw.Close()
+	if ctx.Err() != nil {
+		return nil, fmt.Errorf("%s accepts connections, but does not respond", address)
+	}
+	return nil, &net.OpError{Op: "dial", Net: "tcp", Addr: raw.RemoteAddr(), Err: err} // no request was sent
+}
+
+// verifyServer accepts the certificate of a server of the cluster.
+func (t *TLS) verifyServer(chain []*x509.Certificate) error {
+	roots := x509.NewCertPool()
+	switch last := chain[len(chain)-1]; {
+	case t.token != nil:
+		if hash(last.Raw) != t.token.CA {
+			return errors.New("the node does not have the CA that the token names")
 		}
+		roots.AddCert(last)
+	case t.roots != nil:
+		roots = t.roots
+	case t.CA() != nil:
+		roots.AddCert(t.CA())
 	}
-	for _, ip := range ips {
-		if !ip.IsLoopback() {
-			return fmt.Errorf("listen: other machines can reach %s, and without TLS they could run programs on this host: "+
-				"set tls.cert, tls.key and tls.ca, or listen on a loopback address such as 127.0.0.1", address)
-		}
-	}
-	return nil
+	_, err := chain[0].Verify(x509.VerifyOptions{Roots: roots, DNSName: ServerName})
+	return err
 }

@@ -15,13 +15,29 @@ import (
 
 	"github.com/blixard/blixard/core"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/rpc/mtls"
 )
+
+// origin is the other end of a connection. The id is only a claim: package core compares it with the key.
+type origin struct {
+	id     uint64
+	sender core.Sender
+}
+
+// SenderOf returns what the caller of a node has proven.
+func SenderOf(r *http.Request, self core.Identity) (s core.Sender) {
+	if r.TLS == nil || len(r.TLS.PeerCertificates) == 0 {
+		return s
+	}
+	s.Key = mtls.KeyOf(r.TLS.PeerCertificates[0])
+	for _, e := range mtls.VerifyEndorsements(r.Header.Get(headEndorsements), self.ClusterID, self.Generation, s.Key) {
+		s.Endorsements = append(s.Endorsements, core.Endorsement{Node: e.Node, Since: e.Since, Signer: e.Signer()})
+	}
+	return s
+}
 
 // ServeHTTP takes the connection of another node.
 func (p *Peers) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	if !NodeOnly(w, r, p.cfg.TLS) {
-		return
-	}
 	self := p.identity()
 	from, err := strconv.ParseUint(r.Header.Get(HeadFrom), 10, 64)
 	switch {
@@ -46,10 +62,10 @@ func (p *Peers) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		http.Error(w, "connections of peers need HTTP/1.1", http.StatusHTTPVersionNotSupported)
 		return
 	}
-	p.start(func() { p.serve(conn, rw, from, r.Header.Get(headBulk) != "") })
+	p.start(func() { p.serve(conn, rw, origin{from, SenderOf(r, self)}, r.Header.Get(headBulk) != "") })
 }
 
-func (p *Peers) serve(conn net.Conn, rw *bufio.ReadWriter, from uint64, bulk bool) {
+func (p *Peers) serve(conn net.Conn, rw *bufio.ReadWriter, from origin, bulk bool) {
 	defer conn.Close()
 	p.mu.Lock()
 	p.in[conn] = struct{}{}
@@ -74,12 +90,12 @@ func (p *Peers) serve(conn net.Conn, rw *bufio.ReadWriter, from uint64, bulk boo
 		err = p.receive(rw.Reader, from)
 	}
 	if err != nil && p.ctx.Err() == nil && !errors.Is(err, io.EOF) && !errors.Is(err, net.ErrClosed) {
-		p.cfg.Log.Debug("the connection of a peer ended", "peer", from, "error", err)
+		p.cfg.Log.Debug("the connection of a peer ended", "peer", from.id, "error", err)
 	}
 }
 
 // receive delivers what comes, until the connection ends or says nonsense.
-func (p *Peers) receive(r *bufio.Reader, from uint64) error {
+func (p *Peers) receive(r *bufio.Reader, from origin) error {
 	var buf bytes.Buffer
 	for {
 		if err := ReadFrame(r, &buf, maxFrame); err != nil {
@@ -109,10 +125,10 @@ func DecodeEnvelope(b []byte) (*logv1.Envelope, error) {
 
 // deliver passes an envelope on, unless it is another's: then it is dropped,
 // as the node would do. A sender who calls himself by two names is an error.
-func (p *Peers) deliver(e *logv1.Envelope, from uint64) error {
+func (p *Peers) deliver(e *logv1.Envelope, from origin) error {
 	self := p.identity()
-	if e.From != from {
-		return fmt.Errorf("node %d sent a message as node %d", from, e.From)
+	if e.From != from.id {
+		return fmt.Errorf("node %d sent a message as node %d", from.id, e.From)
 	}
 	if e.ClusterId != self.ClusterID || e.To != self.ID {
 		return nil
@@ -121,6 +137,7 @@ func (p *Peers) deliver(e *logv1.Envelope, from uint64) error {
 	if err != nil {
 		return err
 	}
+	in.Sender = from.sender
 	p.cfg.Deliver(in)
 	return nil
 }

@@ -3,7 +3,6 @@ package peer
 import (
 	"bufio"
 	"context"
-	"crypto/tls"
 	"errors"
 	"fmt"
 	"io"
@@ -24,13 +23,14 @@ type peer struct {
 	p       *Peers
 	id      uint64
 	address string
+	key     string
 	queue   Queue
 	ctx     context.Context
 	cancel  context.CancelFunc
 }
 
-func newPeer(p *Peers, id uint64, address string) *peer {
-	o := &peer{p: p, id: id, address: address, queue: Queue{Ready: make(chan struct{}, 1)}}
+func newPeer(p *Peers, id uint64, address, key string) *peer {
+	o := &peer{p: p, id: id, address: address, key: key, queue: Queue{Ready: make(chan struct{}, 1)}}
 	o.ctx, o.cancel = context.WithCancel(p.ctx)
 	return o
 }
@@ -39,7 +39,7 @@ func (o *peer) run() {
 	defer o.cancel()
 	backoff := firstBackoff
 	for o.wait() {
-		conn, err := o.p.Dial(o.ctx, o.id, o.address, false)
+		conn, err := o.p.Dial(o.ctx, o.id, o.address, o.key, false)
 		if err != nil {
 			o.p.cfg.Log.Debug("can't connect to a peer", "peer", o.id, "address", o.address, "error", err)
 			o.sleep(backoff)
@@ -139,7 +139,7 @@ func (o *peer) carry(conn net.Conn) {
 func (o *peer) probe() {
 	for range 20 {
 		ctx, cancel := context.WithTimeout(o.ctx, 250*time.Millisecond)
-		conn, err := o.p.Dial(ctx, o.id, o.address, false)
+		conn, err := o.p.Dial(ctx, o.id, o.address, o.key, false)
 		cancel()
 		switch {
 		case err == nil:
@@ -158,27 +158,22 @@ func (o *peer) probe() {
 }
 
 // Dial opens a connection to a peer and upgrades it.
-func (p *Peers) Dial(ctx context.Context, id uint64, address string, bulk bool) (net.Conn, error) {
+func (p *Peers) Dial(ctx context.Context, id uint64, address, key string, bulk bool) (net.Conn, error) {
 	self := p.identity()
 	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()
-	conn, err := (&net.Dialer{KeepAlive: 5 * time.Second}).DialContext(ctx, "tcp", address)
+	conn, err := p.cfg.TLS.DialKey(ctx, address, key)
 	if err != nil {
 		return nil, err
 	}
-	if c := p.cfg.TLS.Client(); c != nil {
-		c.NextProtos = []string{"http/1.1"}
-		c.ServerName, _, _ = net.SplitHostPort(address)
-		conn = tls.Client(conn, c)
-	}
-	if err := upgrade(ctx, conn, address, self, id, bulk); err != nil {
+	if err := p.upgrade(ctx, conn, address, self, id, bulk); err != nil {
 		conn.Close()
 		return nil, err
 	}
 	return conn, nil
 }
 
-func upgrade(ctx context.Context, conn net.Conn, address string, self core.Identity, id uint64, bulk bool) error {
+func (p *Peers) upgrade(ctx context.Context, conn net.Conn, address string, self core.Identity, id uint64, bulk bool) error {
 	deadline, _ := ctx.Deadline()
 	conn.SetDeadline(deadline)
 	defer conn.SetDeadline(time.Time{})
@@ -192,6 +187,7 @@ func upgrade(ctx context.Context, conn net.Conn, address string, self core.Ident
 	req.Header.Set(HeadCluster, self.ClusterID)
 	req.Header.Set(HeadFrom, strconv.FormatUint(self.ID, 10))
 	req.Header.Set(HeadTo, strconv.FormatUint(id, 10))
+	req.Header.Set(headEndorsements, p.cfg.TLS.Endorsements())
 	if bulk {
 		req.Header.Set(headBulk, "1")
 	}

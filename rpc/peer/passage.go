@@ -3,7 +3,6 @@ package peer
 import (
 	"bufio"
 	"context"
-	"crypto/tls"
 	"fmt"
 	"io"
 	"net"
@@ -56,14 +55,9 @@ func (p *Peers) Passage(ctx context.Context, to Passage) (Stream, error) {
 	self := p.identity()
 	ctx, cancel := context.WithTimeout(ctx, dialTimeout+PassageAdmit)
 	defer cancel()
-	conn, err := (&net.Dialer{Timeout: dialTimeout, KeepAlive: 5 * time.Second}).DialContext(ctx, "tcp", to.Address)
+	conn, err := p.cfg.TLS.Dial(ctx, to.Address, "http/1.1")
 	if err != nil {
 		return nil, fmt.Errorf("can't reach the host %s: %w", to.Address, err)
-	}
-	if c := p.cfg.TLS.Client(); c != nil {
-		c.NextProtos = []string{"http/1.1"}
-		c.ServerName, _, _ = net.SplitHostPort(to.Address)
-		conn = tls.Client(conn, c)
 	}
 	u := url.URL{Scheme: "http", Host: to.Address, Path: PassagePath, RawQuery: url.Values{
 		"uid": {to.UID}, "migration": {strconv.FormatUint(to.Migration, 10)}, "disk": {to.Disk},
@@ -75,7 +69,7 @@ func (p *Peers) Passage(ctx context.Context, to Passage) (Stream, error) {
 	}
 	for key, value := range map[string]string{
 		"Connection": "Upgrade", "Upgrade": to.Protocol(), HeadCluster: self.ClusterID,
-		HeadFrom: strconv.FormatUint(self.ID, 10), HeadTo: strconv.FormatUint(to.Node, 10),
+		HeadTo:    strconv.FormatUint(to.Node, 10),
 		HeadShape: url.QueryEscape(to.Shape),
 	} {
 		req.Header.Set(key, value)

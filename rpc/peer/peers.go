@@ -4,7 +4,6 @@ import (
 	"context"
 	"log/slog"
 	"net"
-	"net/http"
 	"sync"
 	"time"
 
@@ -53,12 +52,13 @@ type PeersConfig struct {
 }
 
 const (
-	PeerPath    = "/blixard.peer/v1"
-	HeadCluster = "Blixard-Cluster"
-	HeadFrom    = "Blixard-From"
-	HeadTo      = "Blixard-To"
-	headBulk    = "Blixard-Bulk"
-	upgradeName = "blixard-peer-v1"
+	PeerPath         = "/blixard.peer/v1"
+	HeadCluster      = "Blixard-Cluster"
+	HeadFrom         = "Blixard-From"
+	HeadTo           = "Blixard-To"
+	headBulk         = "Blixard-Bulk"
+	headEndorsements = "Blixard-Endorsements"
+	upgradeName      = "blixard-peer-v1"
 
 	MaxQueue     = 4096
 	maxQueued    = 64 << 20 // bytes
@@ -110,12 +110,12 @@ func (p *Peers) Send(m core.Message) {
 		return
 	}
 	o := p.out[m.To]
-	if o != nil && o.address != m.Address {
+	if o != nil && (o.address != m.Address || o.key != m.Key) {
 		o.cancel()
 		o = nil
 	}
 	if o == nil {
-		o = newPeer(p, m.To, m.Address)
+		o = newPeer(p, m.To, m.Address, m.Key)
 		p.out[m.To] = o
 		p.wg.Go(o.run)
 	}
@@ -204,13 +204,4 @@ func (q *Queue) empty() bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	return len(q.list) == 0
-}
-
-// NodeOnly refuses whoever is no node of the cluster's CA.
-func NodeOnly(w http.ResponseWriter, r *http.Request, t *mtls.TLS) bool {
-	if t == nil || r.TLS != nil && len(r.TLS.PeerCertificates) > 0 && mtls.IsNode(r.TLS.PeerCertificates[0]) {
-		return true
-	}
-	http.Error(w, "this path is for nodes: the certificate must have the extended key usage serverAuth", http.StatusForbidden)
-	return false
 }

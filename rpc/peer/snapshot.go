@@ -33,7 +33,7 @@ func (p *Peers) carrySnapshot(m core.Message) error {
 	if m.Address == "" || p.identity().ClusterID == "" {
 		return errors.New("the peer has no address")
 	}
-	conn, err := p.Dial(p.ctx, m.To, m.Address, true)
+	conn, err := p.Dial(p.ctx, m.To, m.Address, m.Key, true)
 	if err != nil {
 		return err
 	}
@@ -76,7 +76,7 @@ func (p *Peers) carrySnapshot(m core.Message) error {
 	return nil
 }
 
-func (p *Peers) receiveSnapshot(conn net.Conn, r *bufio.Reader, from uint64) error {
+func (p *Peers) receiveSnapshot(conn net.Conn, r *bufio.Reader, from origin) error {
 	var frame bytes.Buffer
 	read := func(limit uint32) error {
 		conn.SetReadDeadline(time.Now().Add(30 * time.Second))

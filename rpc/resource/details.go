@@ -26,6 +26,10 @@ func NodeDetails(f *logv1.HostFacts) (notes []string) {
 	}
 	for _, k := range hypervisor.Table {
 		h := has[k.Hypervisor]
+		if h == nil && k.Program == "" {
+			notes = append(notes, k.Name+": not allowed (serve --allow process)")
+			continue
+		}
 		if h == nil {
 			notes = append(notes, k.Name+": not installed")
 			continue
@@ -87,7 +91,7 @@ func NodeDetails(f *logv1.HostFacts) (notes []string) {
 	if f.GetNix() {
 		notes = append(notes, "Nix can build NixOS VMs and flakes")
 	} else {
-		notes = append(notes, "Nix is missing: NixOS VMs and flakes can't be built")
+		notes = append(notes, "Nix is missing or not allowed (serve --allow nix): NixOS VMs and flakes can't be built")
 	}
 	return notes
 }

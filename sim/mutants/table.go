@@ -85,6 +85,14 @@ const (
 	stopped = "a stopped VM is stopped within its grace"
 )
 
+// The promises of the checker of access.
+const (
+	withinRights = "no right is exceeded"
+	spentOnce    = "an invitation admits one key"
+	onlyMembers  = "what is removed or unknown does not act"
+	notForged    = "a forged message has no effect"
+)
+
 // All are the bugs that are planted, by what they are about.
 var All = []Mutant{
 	// Live migrations.
@@ -760,6 +768,35 @@ var All = []Mutant{
 	{
 		Name: "GivenUpByName", What: "with an archive that does not come another snapshot is given up that has its name by then",
 		Caught: []string{lost}, Story: broughtInVain,
+	},
+	// Access.
+	{
+		Name: "SenderUnchecked", What: "a node does not compare a sender's id with its key",
+		Caught: []string{notForged, twoCopies, placed}, Harder: sim.Intruded,
+	},
+	{
+		Name: "HostSpeaksAsServer", What: "a host may send the messages of servers",
+		Caught: []string{notForged, twoCopies, placed}, Harder: sim.Intruded,
+	},
+	{
+		Name: "GrantFromHost", What: "a host accepts assignments from another host",
+		Caught: []string{twoCopies, placed}, Harder: sim.Intruded,
+	},
+	{
+		Name: "RemovedServerEndorsed", What: "the endorsement of a server counts after its removal",
+		Caught: []string{notForged}, Harder: sim.Intruded,
+	},
+	{
+		Name: "EditorReachesHost", What: "an editor may create a VM that is a program",
+		Caught: []string{withinRights}, Harder: sim.Intruded,
+	},
+	{
+		Name: "InvitationNotSpent", What: "an invitation stays valid after its use",
+		Caught: []string{spentOnce}, Harder: sim.Intruded,
+	},
+	{
+		Name: "RemovedUserStays", What: "the key of a removed user stays valid",
+		Caught: []string{onlyMembers}, Harder: sim.Intruded,
 	},
 	// Balloons.
 	{

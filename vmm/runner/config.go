@@ -58,6 +58,8 @@ type Config struct {
 	Version string
 	// Hypervisors that may be used, of those found; empty: all.
 	Hypervisors []logv1.Hypervisor
+	// DenyProcess keeps the host from starting VMs that are plain programs. Running ones can still be stopped.
+	DenyProcess bool
 	// Programs are where hypervisors are; those that are not there are looked for
 	// in PATH, under the names that they usually have.
 	Programs map[logv1.Hypervisor]string

@@ -77,11 +77,14 @@ func byNix(spec *logv1.VMSpec) bool { return spec.GetNixos() != nil || spec.GetF
 
 // driver is the one that starts an assignment.
 func (h *Host) driver(a *logv1.Assignment) (driver, error) {
+	if h.cfg.DenyProcess && a.GetHypervisor() == logv1.Hypervisor_HYPERVISOR_PROCESS {
+		return nil, errors.New("this host does not allow process VMs: restart the daemon with --allow process")
+	}
 	if !byNix(a.GetSpec()) {
 		return h.hypervisor(a.GetHypervisor())
 	}
 	if h.nix == nil {
-		return nil, errors.New("this host can't build NixOS systems: install Nix, and restart the daemon")
+		return nil, errors.New("this host can't build NixOS systems: install Nix, and restart the daemon with --allow nix")
 	}
 	return h.nix, nil
 }

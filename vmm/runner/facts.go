@@ -86,6 +86,9 @@ func (h *Host) discover() (*logv1.HostFacts, error) {
 		if d := h.driverFor(found, facts.Kvm.Usable); d != nil {
 			h.drivers[k.Hypervisor], h.versions[k.Hypervisor] = d, found.version
 		}
+		if h.cfg.DenyProcess && k.Hypervisor == logv1.Hypervisor_HYPERVISOR_PROCESS {
+			continue
+		}
 		facts.Hypervisors = append(facts.Hypervisors, &logv1.HypervisorFact{
 			Hypervisor: k.Hypervisor, Version: found.version, Kvm: facts.Kvm.Usable && k.Program != "",
 			// Without a way to other hosts, no guest goes there.

@@ -1,7 +1,6 @@
 package daemon
 
 import (
-	"cmp"
 	"context"
 	"crypto/rand"
 	"encoding/hex"
@@ -10,7 +9,6 @@ import (
 	"io"
 	"io/fs"
 	"os"
-	"path/filepath"
 	"strings"
 	"time"
 
@@ -23,6 +21,7 @@ import (
 	"github.com/blixard/blixard/rpc"
 	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/client"
+	"github.com/blixard/blixard/rpc/mtls"
 	"github.com/blixard/blixard/rpc/peer"
 	"github.com/blixard/blixard/vmm/runner"
 	"github.com/blixard/blixard/vmm/runner/nix"
@@ -33,7 +32,7 @@ import (
 var errNoCluster = &apierr.Refusal{Detail: &logv1.Error{
 	Code:    logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION,
 	Message: "this node is not in a cluster",
-	Advice:  "run 'blixard cluster init' to create a cluster, or 'blixard cluster join SERVER' to join one"}}
+	Advice:  "run 'blixard cluster init' to create a cluster, or 'blixard cluster join TOKEN' to join one"}}
 
 func (d *daemon) Do(ctx context.Context, cmd *logv1.Command) (*logv1.Response, error) {
 	w := d.world.Load()
@@ -183,7 +182,7 @@ func (d *daemon) Export(ctx context.Context, storePath string, to io.Writer) err
 	return err
 }
 
-func (d *daemon) Init(ctx context.Context, settings *logv1.Settings) error {
+func (d *daemon) Init(ctx context.Context, settings *logv1.Settings, ca *logv1.Authority) error {
 	d.life.Lock()
 	defer d.life.Unlock()
 	if err := d.mayEnter(); err != nil {
@@ -197,7 +196,7 @@ func (d *daemon) Init(ctx context.Context, settings *logv1.Settings) error {
 	}
 	id := d.self
 	id.ClusterID, id.Generation, id.ID = newClusterID(), 1, cluster.FirstID
-	batch, err := core.Found(id, settings, readTime(bootClock{}))
+	batch, err := core.Found(id, settings, ca, readTime(bootClock{}))
 	if err != nil {
 		return &apierr.Refusal{Detail: &logv1.Error{Code: logv1.ErrorCode_ERROR_CODE_INVALID,
 			Message: err.Error(), Advice: "correct the settings", Field: "settings"}}
@@ -212,58 +211,52 @@ func (d *daemon) Init(ctx context.Context, settings *logv1.Settings) error {
 func (d *daemon) initAlone() error {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
-	return d.Init(ctx, &logv1.Settings{VcpuOvercommitMilli: 4000})
+	ca, err := rpc.NewAuthority("")
+	if err != nil {
+		return err
+	}
+	return d.Init(ctx, &logv1.Settings{VcpuOvercommitMilli: 4000}, ca)
 }
 
-func (d *daemon) Join(ctx context.Context, server string) error {
+func (d *daemon) Join(ctx context.Context, invitation *mtls.Token, advertise string) error {
 	d.life.Lock()
 	defer d.life.Unlock()
 	if err := d.mayEnter(); err != nil {
 		return err
 	}
-	if server == "" || server == d.self.Address {
-		return &apierr.Refusal{Detail: &logv1.Error{Code: logv1.ErrorCode_ERROR_CODE_INVALID, Field: "server",
-			Message: fmt.Sprintf("%q is not another node", server), Advice: "name any server of the cluster, as HOST:PORT"}}
+	if err := d.openPort(advertise, invitation.Addresses[0]); err != nil {
+		return err
 	}
-	c := client.Dial([]string{server}, d.tls)
+	if IsLoopback(d.self.Address) && !IsLoopback(invitation.Addresses[0]) {
+		return precondition("the servers can't reach this node at "+d.self.Address, "restart the node with --listen HOST:PORT")
+	}
+	if err := writeDurably(d.joining(), ""); err != nil {
+		return err
+	}
+	c := client.Dial(invitation.Addresses, d.tls.WithToken(invitation))
 	defer c.Close()
-	requestID, err := d.joinID(ctx, c)
-	if err != nil {
-		return d.notAdmitted(server, err)
-	}
 	r, err := client.Service(c, logv1connect.NewMemberServiceClient).AddMember(ctx, connect.NewRequest(&logv1.AddMemberRequest{
-		RequestId: requestID, Name: d.self.Name, AnyName: d.cfg.AnyName, Address: d.self.Address,
+		Name: d.self.Name, AnyName: d.cfg.AnyName, Address: d.self.Address,
 		Server: d.self.Server, Host: d.self.Host, Level: cluster.Level}))
 	if err != nil {
-		return d.notAdmitted(server, err)
+		return notAdmitted(strings.Join(invitation.Addresses, ", "), err)
 	}
-	d.self.Name = cmp.Or(r.Msg.GetName(), d.self.Name)
-	id := d.self
-	id.ClusterID, id.Generation, id.ID = r.Msg.GetClusterId(), r.Msg.GetGeneration(), r.Msg.GetNodeId()
-	batch, err := core.Join(id, r.Msg.GetServers())
+	batch, err := d.takeAdmission(d.self, r.Msg)
 	if err != nil {
 		return err
 	}
+	d.self.Name = r.Msg.Name
 	return d.enter(batch)
 }
 
-// notAdmitted returns why a server did not admit this node. A refusal is final, and leaves
-// nothing behind: the next attempt is another request, with another name perhaps. After
-// any other error the node may have been admitted, so the next attempt repeats this one.
-func (d *daemon) notAdmitted(server string, err error) error {
-	detail, _ := apierr.Refused(err)
-	switch detail.GetCode() {
-	case logv1.ErrorCode_ERROR_CODE_NO_QUORUM, logv1.ErrorCode_ERROR_CODE_SHUTTING_DOWN:
+// notAdmitted returns why a server did not admit this node.
+func notAdmitted(server string, err error) error {
+	if detail, _ := apierr.Refused(err); detail != nil {
 		return &apierr.Refusal{Detail: detail}
-	case logv1.ErrorCode_ERROR_CODE_UNSPECIFIED:
-		// Not UNAVAILABLE, which would say that this node could not be asked.
-		return precondition(fmt.Sprintf("cannot ask %s to admit this node: %v", server, errors.Unwrap(err)),
-			"check that a server of the cluster listens there, and that both use TLS or neither does; then try again")
 	}
-	if err := os.Remove(d.joining()); err != nil {
-		return err
-	}
-	return &apierr.Refusal{Detail: detail}
+	// Not UNAVAILABLE, which would mean that this node could not be asked.
+	return precondition(fmt.Sprintf("cannot ask %s to admit this node: %v", server, errors.Unwrap(err)),
+		"check that a server of the cluster listens there, and that no firewall blocks the port; then try again")
 }
 
 func (d *daemon) mayEnter() error {
@@ -317,25 +310,6 @@ func (d *daemon) settled(ctx context.Context) error {
 		}
 	}
 	return nil
-}
-
-// joining remembers under which request id we asked to be admitted: a node that
-// dies between the answer and its first batch asks again and is the same member.
-func (d *daemon) joining() string { return filepath.Join(d.cfg.DataDir, "joining") }
-
-func (d *daemon) joinID(ctx context.Context, c *client.Client) (string, error) {
-	b, err := os.ReadFile(d.joining())
-	if err == nil && len(b) > 0 {
-		return strings.TrimSpace(string(b)), nil
-	}
-	if err != nil && !errors.Is(err, os.ErrNotExist) {
-		return "", err
-	}
-	id, err := c.NewRequestID(ctx)
-	if err != nil {
-		return "", err
-	}
-	return id, os.WriteFile(d.joining(), []byte(id+"\n"), 0o600)
 }
 
 func newClusterID() string {

@@ -11,10 +11,12 @@ import (
 
 	"github.com/blixard/blixard/core"
 	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/proto/blixard/log/v1/logv1connect"
-	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/client"
+	"github.com/blixard/blixard/rpc/mtls"
 )
 
 // Restore is rpc.Backend. The node is in no cluster, or of an earlier generation
@@ -62,6 +64,7 @@ func (d *daemon) earlier(backup *cluster.State) (core.Identity, *world, error) {
 		return id, nil, nil
 	}
 	id = was.loop.status.Load().Identity
+	id.Server, id.Address = true, d.self.Address
 	switch n := backup.Node(id.ID); {
 	case id.ClusterID != m.GetClusterId() || n == nil:
 		return id, nil, precondition(fmt.Sprintf("this node is %s of the cluster %s, and is not in the backup", id.Name, id.ClusterID),
@@ -80,21 +83,21 @@ func (d *daemon) oldServers(ctx context.Context, backup *cluster.State, self uin
 		servers = append(servers, n)
 		return true
 	})
-	return d.responding(ctx, servers, self, func(r *blixardv1.Cluster) bool { return r.GetId() == backup.Meta().GetClusterId() })
+	return d.responding(ctx, servers, self, func(r mtls.Subject) bool { return r.Cluster == backup.Meta().GetClusterId() })
 }
 
 // Outside is rpc.Backend.
 func (d *daemon) Outside(ctx context.Context, state *cluster.State) []string {
 	silent, _ := state.OldHosts()
 	m := state.Meta()
-	return d.responding(ctx, silent, 0, func(r *blixardv1.Cluster) bool {
-		return r.GetId() == m.GetClusterId() && r.GetGeneration() < m.GetGeneration()
+	return d.responding(ctx, silent, 0, func(r mtls.Subject) bool {
+		return r.Cluster == m.GetClusterId() && r.Generation < m.GetGeneration()
 	})
 }
 
 // responding returns a sentence for each of some nodes that answers as one to be listed, except
 // the node with id self.
-func (d *daemon) responding(ctx context.Context, nodes []*logv1.Node, self uint64, listed func(*blixardv1.Cluster) bool) (alive []string) {
+func (d *daemon) responding(ctx context.Context, nodes []*logv1.Node, self uint64, listed func(mtls.Subject) bool) (alive []string) {
 	ctx, cancel := context.WithTimeout(ctx, 3*time.Second)
 	defer cancel()
 	var mu sync.Mutex
@@ -104,15 +107,13 @@ func (d *daemon) responding(ctx context.Context, nodes []*logv1.Node, self uint6
 			continue
 		}
 		all.Go(func() {
-			c := client.Dial([]string{n.Address}, d.tls)
-			defer c.Close()
-			r, err := c.API.Cluster.GetCluster(ctx, connect.NewRequest(&blixardv1.GetClusterRequest{}))
-			if err != nil || !listed(r.Msg) {
+			r, err := d.tls.Probe(ctx, n.Address, n.Key)
+			if err != nil || !listed(r) {
 				return
 			}
 			mu.Lock()
 			defer mu.Unlock()
-			alive = append(alive, fmt.Sprintf("%s responds at %s, with generation %d", n.Name, n.Address, r.Msg.GetGeneration()))
+			alive = append(alive, fmt.Sprintf("%s responds at %s, with generation %d", n.Name, n.Address, r.Generation))
 		})
 	}
 	all.Wait()
@@ -125,25 +126,23 @@ func (d *daemon) Rejoin(ctx context.Context, server string) error {
 	defer d.life.Unlock()
 	was := d.world.Load()
 	if was == nil || d.ended {
-		return precondition("this node is not in a cluster", "blixard cluster join "+server)
+		return precondition("this node is not in a cluster", "blixard cluster join TOKEN")
 	}
 	id := was.loop.status.Load().Identity
-	c := client.Dial([]string{server}, d.tls)
+	c := client.Dial([]string{server}, d.tls.WithToken(nil)) // the server may be new, so the CA verifies it
 	defer c.Close()
-	requestID, err := d.joinID(ctx, c)
-	if err != nil {
-		return d.notAdmitted(server, err)
-	}
 	r, err := client.Service(c, logv1connect.NewMemberServiceClient).Readmit(ctx, connect.NewRequest(&logv1.ReadmitRequest{
-		RequestId: requestID, ClusterId: id.ClusterID, NodeId: id.ID, Generation: id.Generation,
-		Member: &logv1.AddMemberRequest{Name: id.Name, Address: id.Address, Server: id.Server, Host: id.Host, Level: cluster.Level},
+		ClusterId: id.ClusterID, NodeId: id.ID, Generation: id.Generation,
+		Member: &logv1.AddMemberRequest{Name: id.Name, Address: d.self.Address, Server: id.Server, Host: id.Host, Level: cluster.Level},
 	}))
-	if err != nil {
-		return d.notAdmitted(server, err)
+	if connect.CodeOf(err) == connect.CodeUnauthenticated {
+		return &apierr.Refusal{Detail: text.Error(logv1.ErrorCode_ERROR_CODE_NOT_FOUND, "", text.RejoinUnknown, id.ID, id.Generation)}
 	}
-	m := r.Msg.GetMember()
-	id.Generation, id.Name = m.GetGeneration(), m.GetName()
-	batch, err := core.Join(id, m.GetServers())
+	if err != nil {
+		return notAdmitted(server, err)
+	}
+	id.Address = d.self.Address
+	batch, err := d.takeAdmission(id, r.Msg.GetMember())
 	if err != nil {
 		return err
 	}

@@ -46,9 +46,12 @@ type Config struct {
 	// the node, by the Unix socket in RunDir.
 	Listen    string `toml:"listen"`
 	Advertise string `toml:"advertise"`
+	// NoInit keeps a node without a port from creating a cluster of its own.
+	NoInit bool `toml:"-"`
+	// Allow lists the kinds of VMs that may run programs on this host: process and nix.
+	Allow []string `toml:"allow"`
 	// Roles are server and host.
 	Roles    []string          `toml:"roles"`
-	TLS      TLSConfig         `toml:"tls"`
 	Capacity CapacityConfig    `toml:"capacity"`
 	Labels   map[string]string `toml:"labels"`
 	// Devices are the PCI addresses of devices that VMs can have, by their kinds:
@@ -93,13 +96,6 @@ type NixConfig struct {
 	// AllowPaths are folders of this host in which VMs' shares, and a NixOS VM's
 	// volumes with an absolute path, may be. Empty: none.
 	AllowPaths []string `toml:"allow_paths"`
-}
-
-// TLSConfig names three PEM files; all or none.
-type TLSConfig struct {
-	Cert string `toml:"cert"`
-	Key  string `toml:"key"`
-	CA   string `toml:"ca"`
 }
 
 // CapacityConfig replaces what the host found of itself; 0 leaves it.
@@ -220,8 +216,10 @@ func (c *Config) Validate() error {
 			return failure.Usagef("listen %q means all addresses of this machine: set --advertise HOST:PORT to the one that other nodes use", c.Listen)
 		}
 	}
-	if n := len(slices.DeleteFunc([]string{c.TLS.Cert, c.TLS.Key, c.TLS.CA}, func(s string) bool { return s == "" })); n != 0 && n != 3 {
-		return failure.Usagef("tls: cert, key and ca are needed together; %d of them are set", n)
+	for _, kind := range c.Allow {
+		if kind != "process" && kind != "nix" {
+			return failure.Usagef("allow %q: want process or nix", kind)
+		}
 	}
 	if _, err := c.PCIDevices(); err != nil {
 		return err

@@ -50,6 +50,9 @@ type daemon struct {
 	ended bool
 	world atomic.Pointer[world] // nil: in no cluster
 
+	renewing            sync.Mutex
+	askedForCertificate time.Time
+
 	metrics *metrics
 
 	failed chan error // the first reason why this daemon cannot go on
@@ -83,7 +86,7 @@ func RunDaemon(ctx context.Context, cfg *Config, stderr io.Writer) error {
 	}
 	log.Info("ready", "name", cfg.Name, "address", d.self.Address, "roles", cfg.Roles, "version", cfg.Version)
 	if d.world.Load() == nil {
-		log.Info("this node is not in a cluster yet: run 'blixard cluster init' to create one, or 'blixard cluster join SERVER' to join one")
+		log.Info("this node is not in a cluster yet: run 'blixard cluster init' to create one, or 'blixard cluster join TOKEN' to join one")
 	}
 	systemd.say("READY=1")
 	if d.self.Server && d.world.Load() != nil {
@@ -109,10 +112,6 @@ func newDaemon(cfg *Config, log *slog.Logger) (*daemon, error) {
 	d := &daemon{cfg: cfg, log: log, keyring: hostkey.NewKeyring(cfg.DataDir), failed: make(chan error, 1)}
 	d.self = core.Identity{Name: cfg.Name, Server: cfg.is("server"), Host: cfg.is("host")}
 	d.metrics = newMetrics(d)
-	var err error
-	if d.tls, err = mtls.LoadTLS(cfg.TLS.Cert, cfg.TLS.Key, cfg.TLS.CA); err != nil {
-		return nil, failure.Usagef("%v", err)
-	}
 	for _, dir := range []string{cfg.DataDir, cfg.Cache, cfg.RunDir} {
 		if err := os.MkdirAll(dir, 0o700); err != nil {
 			return nil, &failure.Failure{Code: failure.ExitError, What: "cannot create " + dir, Why: err.Error(),
@@ -126,6 +125,13 @@ func newDaemon(cfg *Config, log *slog.Logger) (*daemon, error) {
 // touch nothing else.
 func (d *daemon) open() (listeners []net.Listener, err error) {
 	image, in, err := d.openDisk()
+	if err != nil {
+		return nil, err
+	}
+	id, known, err := core.ReadIdentity(image)
+	if err == nil {
+		err = d.openCredentials(id, known)
+	}
 	if err != nil {
 		return nil, err
 	}
@@ -149,8 +155,7 @@ func (d *daemon) open() (listeners []net.Listener, err error) {
 	}
 	served.NixHost, served.Keyring = d, d.keyring
 	d.server = rpc.NewServer(served)
-	id, known, err := core.ReadIdentity(image)
-	if err == nil && known {
+	if known {
 		if d.cfg.AnyName && (numbered(id.Name, d.self.Name) || d.cfg.Listen == NoPort) { // a machine on its own may be renamed
 			d.self.Name = id.Name
 		}
@@ -158,7 +163,7 @@ func (d *daemon) open() (listeners []net.Listener, err error) {
 			err = d.start(id, image, in)
 		}
 	}
-	if err == nil && !known && d.cfg.Listen == NoPort {
+	if err == nil && !known && d.cfg.Listen == NoPort && !d.cfg.NoInit {
 		err = d.initAlone()
 	}
 	return listeners, err
@@ -194,15 +199,13 @@ func (d *daemon) matches(id core.Identity) error {
 	switch {
 	case id.Name != d.self.Name:
 		what = fmt.Sprintf("it belongs to the node %s, and this node is %s", id.Name, d.self.Name)
-	case id.Server != d.self.Server || id.Host != d.self.Host:
+	case id.Server && !d.self.Server || id.Host != d.self.Host: // an invitation may have admitted only the host
 		what = fmt.Sprintf("the node %s joined with other roles (server %t, host %t)", id.Name, id.Server, id.Host)
-	case id.Address != d.self.Address:
-		what = fmt.Sprintf("the other nodes use the address %[2]s for the node %[1]s, and this node uses %[3]s", id.Name, id.Address, d.self.Address)
 	default:
 		return nil
 	}
 	return &failure.Failure{Code: failure.ExitError, What: fmt.Sprintf("the data directory %s does not match this node", d.cfg.DataDir), Why: what,
-		Next: "correct --name, --role, --listen or --advertise, or use another --data-dir"}
+		Next: "correct --name or --role, or use another --data-dir"}
 }
 
 // start makes the node run. The disk is the world's from now on.
@@ -212,6 +215,11 @@ func (d *daemon) start(id core.Identity, image core.Image, in *inbox) error {
 		return err
 	}
 	d.world.Store(w)
+	if id.Server {
+		if err := d.renewCertificate(context.Background()); err != nil {
+			d.log.Warn("failed to renew this node's certificate", "error", err)
+		}
+	}
 	return nil
 }
 
@@ -275,9 +283,10 @@ func (d *daemon) listen() (listeners []net.Listener, err error) {
 		return nil, &failure.Failure{Code: failure.ExitError, What: "cannot serve the Unix socket", Why: err.Error(), Next: "stop the other daemon, or use another --run-dir"}
 	}
 	if d.cfg.Listen == NoPort {
-		return listeners, nil
+		port, err := d.reopenPort()
+		return append(listeners, port...), err
 	}
-	port, err := mtls.Listen(d.cfg.Listen, d.tls)
+	port, err := mtls.Listen(d.cfg.Listen, d.tls, d.relayTargets)
 	if err != nil {
 		return listeners, listenError(d.cfg.Listen, err)
 	}

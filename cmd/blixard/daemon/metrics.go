@@ -46,6 +46,8 @@ var (
 	descApplied = describe("raft_applied_index", "Index of the last log entry that this server has applied.")
 	descLease   = describe("host_lease_granted", "1 if this host has a lease.")
 
+	descExpiry = describe("certificate_expiry_timestamp_seconds", "When the certificate of this node, or of the CA, expires.", "certificate")
+
 	descLeaders  = describe("raft_leader_changes_total", "Changes of the leader that this server has seen.")
 	descProposed = describe("raft_proposals_total", "Log entries that this server has proposed as the leader.")
 	descDropped  = describe("raft_proposals_dropped_total", "Log entries that this server has proposed as the leader, and that Raft rejected.")
@@ -108,6 +110,10 @@ func (m *metrics) Collect(out chan<- prometheus.Metric) {
 	gauge(descMember, yes(st.Identity.ClusterID != ""))
 	if st.Identity.ClusterID == "" {
 		return
+	}
+	if ca := m.d.tls.CA(); ca != nil {
+		gauge(descExpiry, float64(m.d.tls.Certificate().NotAfter.Unix()), "node")
+		gauge(descExpiry, float64(ca.NotAfter.Unix()), "ca")
 	}
 	if st.Identity.Host {
 		gauge(descLease, yes(st.Granted))

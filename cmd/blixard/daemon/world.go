@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"log/slog"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"sync"
 
@@ -49,10 +50,13 @@ func newWorld(d *daemon, id core.Identity, image core.Image, in *inbox) (*world,
 	if err != nil {
 		return nil, err
 	}
-	cfg := core.Config{Tick: int64(tick), Seed: randomSeed(), BootID: boot}
+	cfg := core.Config{Tick: int64(tick), Seed: randomSeed(), BootID: boot, Address: d.self.Address}
 	node, err := core.Open(cfg, image, readTime(bootClock{}))
 	if err != nil {
 		return nil, fmt.Errorf("the data directory %s: %w", d.cfg.DataDir, err)
+	}
+	if err := d.checkAddress(id, node.State()); err != nil {
+		return nil, err
 	}
 	w := &world{inbox: in, log: d.log, stopTicks: make(chan struct{})}
 	env := core.Env{Clock: bootClock{}, Disk: d.disk, Network: d.peers, Clients: &w.clients, Hypervisor: noHost{}}
@@ -89,11 +93,16 @@ func newWorld(d *daemon, id core.Identity, image core.Image, in *inbox) (*world,
 	if id.Server {
 		w.working.Go(func() { d.server.SyncKeyring(ctx) })
 	}
+	w.working.Go(func() { d.keepCertificate(ctx) })
 	return w, nil
 }
 
 // openBuilder finds Nix; nil where there is none, and none was named.
 func (d *daemon) openBuilder(f *rpc.Fetcher) (*nix.Builder, error) {
+	if !slices.Contains(d.cfg.Allow, "nix") {
+		d.log.Info("this host runs no NixOS VMs and flakes: 'serve --allow nix' allows them")
+		return nil, nil
+	}
 	cfg := d.cfg.Nix
 	timeout, err := cfg.timeout()
 	if err != nil {
@@ -153,6 +162,7 @@ func (d *daemon) openHost(id core.Identity, in *inbox, f *rpc.Fetcher, b *nix.Bu
 
 		OpenDirectory: f.Directory,
 		HostKey:       d.server.FetchHostKey,
+		DenyProcess:   !slices.Contains(d.cfg.Allow, "process"),
 		AllowPaths:    d.cfg.Nix.AllowPaths,
 		Passage: func(ctx context.Context, p runner.Passage) (runner.Stream, error) {
 			s, err := d.peers.Passage(ctx, peer.Passage(p))

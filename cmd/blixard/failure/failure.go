@@ -24,6 +24,7 @@ const (
 	ExitNoQuorum = 5
 	ExitTimeout  = 6
 	ExitPartial  = 7
+	ExitDenied   = 8
 	// ExitNotRun is for all errors of commands that exit with the code of a program, as in Docker.
 	ExitNotRun = 125
 	// exitInterrupted is what shells make of a SIGINT.
@@ -31,7 +32,7 @@ const (
 )
 
 const ExitCodes = "Exit codes: 1 error, 2 wrong usage or input, 3 not found, 4 conflict with current state, " +
-	"5 no quorum, 6 timeout, 7 some items failed, 130 interrupted."
+	"5 no quorum, 6 timeout, 7 some items failed, 8 not permitted, 130 interrupted."
 
 // Failure is an error as a user should see it.
 type Failure struct {
@@ -128,6 +129,8 @@ func fromConnect(err error, c *connect.Error) *Failure {
 	switch c.Code() {
 	case connect.CodeInvalidArgument:
 		f.Code = ExitUsage
+	case connect.CodeUnauthenticated, connect.CodePermissionDenied:
+		f.Code = ExitDenied
 	case connect.CodeNotFound:
 		f.Code = ExitNotFound
 	case connect.CodeAlreadyExists, connect.CodeAborted, connect.CodeFailedPrecondition:
@@ -154,14 +157,14 @@ func fromConnect(err error, c *connect.Error) *Failure {
 func noChannel(f *Failure, message string) {
 	switch {
 	case message == "400 Bad Request": // Go's answer to plain HTTP on a TLS port
-		f.What, f.Why = "the server requires TLS", "the client connected without TLS"
-		f.Next = "set --tls-cert, --tls-key and --tls-ca"
-	case strings.Contains(message, "server gave HTTP response to HTTPS client"):
+		f.What, f.Why = "the server requires TLS", "the client has no credentials"
+		f.Next = "run 'blixard login TOKEN' or set BLIXARD_TOKEN; on a node, leave --server out"
+	case strings.Contains(message, "server gave HTTP response to HTTPS client"), strings.Contains(message, "does not look like a TLS handshake"):
 		f.What, f.Why = "the server does not use TLS", message
-		f.Next = "leave out --tls-cert, --tls-key and --tls-ca"
+		f.Next = "check the address in --server"
 	case strings.Contains(message, "x509: "), strings.Contains(message, "tls: "):
 		f.What, f.Why = "TLS certificate verification failed", message
-		f.Next = "check that --tls-ca signed the server's certificate, that the server's CA signed --tls-cert, and that the server's certificate includes the address in --server"
+		f.Next = "check the clock, and that the address belongs to the cluster of your context or token; after a change of the CA, log in again"
 	}
 }
 

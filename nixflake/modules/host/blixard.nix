@@ -34,7 +34,12 @@ in
           listen = mkOption {
             type = types.str;
             default = "127.0.0.1:7946";
-            description = "Where to listen. Beyond loopback only with TLS.";
+            description = "Where to listen. The port always uses TLS.";
+          };
+          allow = mkOption {
+            type = types.listOf (types.enum [ "process" "nix" ]);
+            default = [ "nix" ];
+            description = "The kinds of VMs that may run programs on this host.";
           };
           vm_users = mkOption {
             type = types.str;
@@ -54,10 +59,10 @@ in
       example = literalExpression ''
         {
           listen = "0.0.0.0:7946";
-          tls = { cert = "/run/keys/node.pem"; key = "/run/keys/node-key.pem"; ca = "/run/keys/ca.pem"; };
+          advertise = "alpha.example.org:7946";
         }
       '';
-      description = "The daemon's configuration file, as `blixard serve --help` tells. It lands in the store: keys are named in it, not written.";
+      description = "The daemon's configuration file, as `blixard serve --help` tells.";
     };
 
     openFirewall = mkOption {

@@ -113,7 +113,11 @@ type ClusterStatus struct {
 	// The hash of the state, in hexadecimal. It is equal on all servers at equal revisions.
 	StateHash string `protobuf:"bytes,7,opt,name=state_hash,json=stateHash,proto3" json:"state_hash,omitempty"`
 	// The members. A node that is not a server lists only the servers.
-	Nodes         []*Node `protobuf:"bytes,8,rep,name=nodes,proto3" json:"nodes,omitempty"`
+	Nodes []*Node `protobuf:"bytes,8,rep,name=nodes,proto3" json:"nodes,omitempty"`
+	// When the certificate of the called node expires. The node renews it before.
+	CertificateExpireTime *timestamppb.Timestamp `protobuf:"bytes,20,opt,name=certificate_expire_time,json=certificateExpireTime,proto3" json:"certificate_expire_time,omitempty"`
+	// When the certificate of the cluster's CA expires.
+	CaExpireTime  *timestamppb.Timestamp `protobuf:"bytes,21,opt,name=ca_expire_time,json=caExpireTime,proto3" json:"ca_expire_time,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -200,6 +204,20 @@ func (x *ClusterStatus) GetStateHash() string {
 func (x *ClusterStatus) GetNodes() []*Node {
 	if x != nil {
 		return x.Nodes
+	}
+	return nil
+}
+
+func (x *ClusterStatus) GetCertificateExpireTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.CertificateExpireTime
+	}
+	return nil
+}
+
+func (x *ClusterStatus) GetCaExpireTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.CaExpireTime
 	}
 	return nil
 }
@@ -541,7 +559,9 @@ func (x *GetRevisionResponse) GetRevision() uint64 {
 type CreateClusterRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Fields that are not set have their default.
-	Settings      *Settings `protobuf:"bytes,1,opt,name=settings,proto3" json:"settings,omitempty"`
+	Settings *Settings `protobuf:"bytes,1,opt,name=settings,proto3" json:"settings,omitempty"`
+	// The certificate and the private key of a CA; PEM. Empty: the node creates a CA.
+	Ca            string `protobuf:"bytes,2,opt,name=ca,proto3" json:"ca,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -583,10 +603,19 @@ func (x *CreateClusterRequest) GetSettings() *Settings {
 	return nil
 }
 
+func (x *CreateClusterRequest) GetCa() string {
+	if x != nil {
+		return x.Ca
+	}
+	return ""
+}
+
 type JoinClusterRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// HOST:PORT of any server of the cluster.
-	Server        string `protobuf:"bytes,1,opt,name=server,proto3" json:"server,omitempty"`
+	// An invitation for a node.
+	Token string `protobuf:"bytes,1,opt,name=token,proto3" json:"token,omitempty"`
+	// A node without a port opens one, at this HOST:PORT (default: an address of its machine).
+	Advertise     string `protobuf:"bytes,2,opt,name=advertise,proto3" json:"advertise,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -621,9 +650,16 @@ func (*JoinClusterRequest) Descriptor() ([]byte, []int) {
 	return file_blixard_v1_cluster_proto_rawDescGZIP(), []int{8}
 }
 
-func (x *JoinClusterRequest) GetServer() string {
+func (x *JoinClusterRequest) GetToken() string {
 	if x != nil {
-		return x.Server
+		return x.Token
+	}
+	return ""
+}
+
+func (x *JoinClusterRequest) GetAdvertise() string {
+	if x != nil {
+		return x.Advertise
 	}
 	return ""
 }
@@ -1375,7 +1411,7 @@ const file_blixard_v1_cluster_proto_rawDesc = "" +
 	"generation\x18\x02 \x01(\x04R\n" +
 	"generation\x12\x1a\n" +
 	"\brevision\x18\x03 \x01(\x04R\brevision\x121\n" +
-	"\x06status\x18\x04 \x01(\v2\x19.blixard.v1.ClusterStatusR\x06status\"\xfd\x01\n" +
+	"\x06status\x18\x04 \x01(\v2\x19.blixard.v1.ClusterStatusR\x06status\"\x93\x03\n" +
 	"\rClusterStatus\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x16\n" +
 	"\x06leader\x18\x02 \x01(\tR\x06leader\x12\x16\n" +
@@ -1385,7 +1421,9 @@ const file_blixard_v1_cluster_proto_rawDesc = "" +
 	"\x12committed_revision\x18\x06 \x01(\x04R\x11committedRevision\x12\x1d\n" +
 	"\n" +
 	"state_hash\x18\a \x01(\tR\tstateHash\x12&\n" +
-	"\x05nodes\x18\b \x03(\v2\x10.blixard.v1.NodeR\x05nodes\"\xae\x04\n" +
+	"\x05nodes\x18\b \x03(\v2\x10.blixard.v1.NodeR\x05nodes\x12R\n" +
+	"\x17certificate_expire_time\x18\x14 \x01(\v2\x1a.google.protobuf.TimestampR\x15certificateExpireTime\x12@\n" +
+	"\x0eca_expire_time\x18\x15 \x01(\v2\x1a.google.protobuf.TimestampR\fcaExpireTime\"\xae\x04\n" +
 	"\bSettings\x12/\n" +
 	"\x05renew\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\x05renew\x12/\n" +
 	"\x05lease\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x05lease\x128\n" +
@@ -1410,11 +1448,13 @@ const file_blixard_v1_cluster_proto_rawDesc = "" +
 	"\x11GetClusterRequest\"\x14\n" +
 	"\x12GetRevisionRequest\"1\n" +
 	"\x13GetRevisionResponse\x12\x1a\n" +
-	"\brevision\x18\x01 \x01(\x04R\brevision\"H\n" +
+	"\brevision\x18\x01 \x01(\x04R\brevision\"X\n" +
 	"\x14CreateClusterRequest\x120\n" +
-	"\bsettings\x18\x01 \x01(\v2\x14.blixard.v1.SettingsR\bsettings\",\n" +
-	"\x12JoinClusterRequest\x12\x16\n" +
-	"\x06server\x18\x01 \x01(\tR\x06server\"\x9a\x01\n" +
+	"\bsettings\x18\x01 \x01(\v2\x14.blixard.v1.SettingsR\bsettings\x12\x0e\n" +
+	"\x02ca\x18\x02 \x01(\tR\x02ca\"H\n" +
+	"\x12JoinClusterRequest\x12\x14\n" +
+	"\x05token\x18\x01 \x01(\tR\x05token\x12\x1c\n" +
+	"\tadvertise\x18\x02 \x01(\tR\tadvertise\"\x9a\x01\n" +
 	"\x11RemoveNodeRequest\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\tR\trequestId\x12\x12\n" +
@@ -1523,60 +1563,62 @@ var file_blixard_v1_cluster_proto_goTypes = []any{
 	(*ConfirmClusterOffRequest)(nil),  // 20: blixard.v1.ConfirmClusterOffRequest
 	(*ConfirmClusterOffResponse)(nil), // 21: blixard.v1.ConfirmClusterOffResponse
 	(*Node)(nil),                      // 22: blixard.v1.Node
-	(*durationpb.Duration)(nil),       // 23: google.protobuf.Duration
-	(*ImageRef)(nil),                  // 24: blixard.v1.ImageRef
-	(*timestamppb.Timestamp)(nil),     // 25: google.protobuf.Timestamp
+	(*timestamppb.Timestamp)(nil),     // 23: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),       // 24: google.protobuf.Duration
+	(*ImageRef)(nil),                  // 25: blixard.v1.ImageRef
 }
 var file_blixard_v1_cluster_proto_depIdxs = []int32{
 	1,  // 0: blixard.v1.Cluster.status:type_name -> blixard.v1.ClusterStatus
 	22, // 1: blixard.v1.ClusterStatus.nodes:type_name -> blixard.v1.Node
-	23, // 2: blixard.v1.Settings.renew:type_name -> google.protobuf.Duration
-	23, // 3: blixard.v1.Settings.lease:type_name -> google.protobuf.Duration
-	23, // 4: blixard.v1.Settings.long_lease:type_name -> google.protobuf.Duration
-	23, // 5: blixard.v1.Settings.kill_time:type_name -> google.protobuf.Duration
-	23, // 6: blixard.v1.Settings.request_memory:type_name -> google.protobuf.Duration
-	23, // 7: blixard.v1.Settings.replace_time:type_name -> google.protobuf.Duration
-	23, // 8: blixard.v1.Settings.end_time:type_name -> google.protobuf.Duration
-	24, // 9: blixard.v1.Pins.lock:type_name -> blixard.v1.ImageRef
-	2,  // 10: blixard.v1.CreateClusterRequest.settings:type_name -> blixard.v1.Settings
-	2,  // 11: blixard.v1.UpdateSettingsRequest.settings:type_name -> blixard.v1.Settings
-	3,  // 12: blixard.v1.SetPinsRequest.pins:type_name -> blixard.v1.Pins
-	25, // 13: blixard.v1.ClusterBackup.create_time:type_name -> google.protobuf.Timestamp
-	0,  // 14: blixard.v1.RestoreClusterResponse.cluster:type_name -> blixard.v1.Cluster
-	23, // 15: blixard.v1.RestoreClusterResponse.wait:type_name -> google.protobuf.Duration
-	22, // 16: blixard.v1.ConfirmClusterOffResponse.off:type_name -> blixard.v1.Node
-	22, // 17: blixard.v1.ConfirmClusterOffResponse.responding:type_name -> blixard.v1.Node
-	4,  // 18: blixard.v1.ClusterService.GetCluster:input_type -> blixard.v1.GetClusterRequest
-	5,  // 19: blixard.v1.ClusterService.GetRevision:input_type -> blixard.v1.GetRevisionRequest
-	7,  // 20: blixard.v1.ClusterService.CreateCluster:input_type -> blixard.v1.CreateClusterRequest
-	8,  // 21: blixard.v1.ClusterService.JoinCluster:input_type -> blixard.v1.JoinClusterRequest
-	9,  // 22: blixard.v1.ClusterService.RemoveNode:input_type -> blixard.v1.RemoveNodeRequest
-	10, // 23: blixard.v1.ClusterService.GetSettings:input_type -> blixard.v1.GetSettingsRequest
-	11, // 24: blixard.v1.ClusterService.UpdateSettings:input_type -> blixard.v1.UpdateSettingsRequest
-	12, // 25: blixard.v1.ClusterService.GetPins:input_type -> blixard.v1.GetPinsRequest
-	13, // 26: blixard.v1.ClusterService.SetPins:input_type -> blixard.v1.SetPinsRequest
-	14, // 27: blixard.v1.ClusterService.BackupCluster:input_type -> blixard.v1.BackupClusterRequest
-	17, // 28: blixard.v1.ClusterService.RestoreCluster:input_type -> blixard.v1.RestoreClusterRequest
-	19, // 29: blixard.v1.ClusterService.RejoinCluster:input_type -> blixard.v1.RejoinClusterRequest
-	20, // 30: blixard.v1.ClusterService.ConfirmClusterOff:input_type -> blixard.v1.ConfirmClusterOffRequest
-	0,  // 31: blixard.v1.ClusterService.GetCluster:output_type -> blixard.v1.Cluster
-	6,  // 32: blixard.v1.ClusterService.GetRevision:output_type -> blixard.v1.GetRevisionResponse
-	0,  // 33: blixard.v1.ClusterService.CreateCluster:output_type -> blixard.v1.Cluster
-	0,  // 34: blixard.v1.ClusterService.JoinCluster:output_type -> blixard.v1.Cluster
-	22, // 35: blixard.v1.ClusterService.RemoveNode:output_type -> blixard.v1.Node
-	2,  // 36: blixard.v1.ClusterService.GetSettings:output_type -> blixard.v1.Settings
-	2,  // 37: blixard.v1.ClusterService.UpdateSettings:output_type -> blixard.v1.Settings
-	3,  // 38: blixard.v1.ClusterService.GetPins:output_type -> blixard.v1.Pins
-	3,  // 39: blixard.v1.ClusterService.SetPins:output_type -> blixard.v1.Pins
-	15, // 40: blixard.v1.ClusterService.BackupCluster:output_type -> blixard.v1.BackupClusterResponse
-	18, // 41: blixard.v1.ClusterService.RestoreCluster:output_type -> blixard.v1.RestoreClusterResponse
-	0,  // 42: blixard.v1.ClusterService.RejoinCluster:output_type -> blixard.v1.Cluster
-	21, // 43: blixard.v1.ClusterService.ConfirmClusterOff:output_type -> blixard.v1.ConfirmClusterOffResponse
-	31, // [31:44] is the sub-list for method output_type
-	18, // [18:31] is the sub-list for method input_type
-	18, // [18:18] is the sub-list for extension type_name
-	18, // [18:18] is the sub-list for extension extendee
-	0,  // [0:18] is the sub-list for field type_name
+	23, // 2: blixard.v1.ClusterStatus.certificate_expire_time:type_name -> google.protobuf.Timestamp
+	23, // 3: blixard.v1.ClusterStatus.ca_expire_time:type_name -> google.protobuf.Timestamp
+	24, // 4: blixard.v1.Settings.renew:type_name -> google.protobuf.Duration
+	24, // 5: blixard.v1.Settings.lease:type_name -> google.protobuf.Duration
+	24, // 6: blixard.v1.Settings.long_lease:type_name -> google.protobuf.Duration
+	24, // 7: blixard.v1.Settings.kill_time:type_name -> google.protobuf.Duration
+	24, // 8: blixard.v1.Settings.request_memory:type_name -> google.protobuf.Duration
+	24, // 9: blixard.v1.Settings.replace_time:type_name -> google.protobuf.Duration
+	24, // 10: blixard.v1.Settings.end_time:type_name -> google.protobuf.Duration
+	25, // 11: blixard.v1.Pins.lock:type_name -> blixard.v1.ImageRef
+	2,  // 12: blixard.v1.CreateClusterRequest.settings:type_name -> blixard.v1.Settings
+	2,  // 13: blixard.v1.UpdateSettingsRequest.settings:type_name -> blixard.v1.Settings
+	3,  // 14: blixard.v1.SetPinsRequest.pins:type_name -> blixard.v1.Pins
+	23, // 15: blixard.v1.ClusterBackup.create_time:type_name -> google.protobuf.Timestamp
+	0,  // 16: blixard.v1.RestoreClusterResponse.cluster:type_name -> blixard.v1.Cluster
+	24, // 17: blixard.v1.RestoreClusterResponse.wait:type_name -> google.protobuf.Duration
+	22, // 18: blixard.v1.ConfirmClusterOffResponse.off:type_name -> blixard.v1.Node
+	22, // 19: blixard.v1.ConfirmClusterOffResponse.responding:type_name -> blixard.v1.Node
+	4,  // 20: blixard.v1.ClusterService.GetCluster:input_type -> blixard.v1.GetClusterRequest
+	5,  // 21: blixard.v1.ClusterService.GetRevision:input_type -> blixard.v1.GetRevisionRequest
+	7,  // 22: blixard.v1.ClusterService.CreateCluster:input_type -> blixard.v1.CreateClusterRequest
+	8,  // 23: blixard.v1.ClusterService.JoinCluster:input_type -> blixard.v1.JoinClusterRequest
+	9,  // 24: blixard.v1.ClusterService.RemoveNode:input_type -> blixard.v1.RemoveNodeRequest
+	10, // 25: blixard.v1.ClusterService.GetSettings:input_type -> blixard.v1.GetSettingsRequest
+	11, // 26: blixard.v1.ClusterService.UpdateSettings:input_type -> blixard.v1.UpdateSettingsRequest
+	12, // 27: blixard.v1.ClusterService.GetPins:input_type -> blixard.v1.GetPinsRequest
+	13, // 28: blixard.v1.ClusterService.SetPins:input_type -> blixard.v1.SetPinsRequest
+	14, // 29: blixard.v1.ClusterService.BackupCluster:input_type -> blixard.v1.BackupClusterRequest
+	17, // 30: blixard.v1.ClusterService.RestoreCluster:input_type -> blixard.v1.RestoreClusterRequest
+	19, // 31: blixard.v1.ClusterService.RejoinCluster:input_type -> blixard.v1.RejoinClusterRequest
+	20, // 32: blixard.v1.ClusterService.ConfirmClusterOff:input_type -> blixard.v1.ConfirmClusterOffRequest
+	0,  // 33: blixard.v1.ClusterService.GetCluster:output_type -> blixard.v1.Cluster
+	6,  // 34: blixard.v1.ClusterService.GetRevision:output_type -> blixard.v1.GetRevisionResponse
+	0,  // 35: blixard.v1.ClusterService.CreateCluster:output_type -> blixard.v1.Cluster
+	0,  // 36: blixard.v1.ClusterService.JoinCluster:output_type -> blixard.v1.Cluster
+	22, // 37: blixard.v1.ClusterService.RemoveNode:output_type -> blixard.v1.Node
+	2,  // 38: blixard.v1.ClusterService.GetSettings:output_type -> blixard.v1.Settings
+	2,  // 39: blixard.v1.ClusterService.UpdateSettings:output_type -> blixard.v1.Settings
+	3,  // 40: blixard.v1.ClusterService.GetPins:output_type -> blixard.v1.Pins
+	3,  // 41: blixard.v1.ClusterService.SetPins:output_type -> blixard.v1.Pins
+	15, // 42: blixard.v1.ClusterService.BackupCluster:output_type -> blixard.v1.BackupClusterResponse
+	18, // 43: blixard.v1.ClusterService.RestoreCluster:output_type -> blixard.v1.RestoreClusterResponse
+	0,  // 44: blixard.v1.ClusterService.RejoinCluster:output_type -> blixard.v1.Cluster
+	21, // 45: blixard.v1.ClusterService.ConfirmClusterOff:output_type -> blixard.v1.ConfirmClusterOffResponse
+	33, // [33:46] is the sub-list for method output_type
+	20, // [20:33] is the sub-list for method input_type
+	20, // [20:20] is the sub-list for extension type_name
+	20, // [20:20] is the sub-list for extension extendee
+	0,  // [0:20] is the sub-list for field type_name
 }
 
 func init() { file_blixard_v1_cluster_proto_init() }

@@ -15,6 +15,7 @@ import (
 
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/client"
+	"github.com/blixard/blixard/rpc/mtls"
 )
 
 func main() {
@@ -25,7 +26,11 @@ func main() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	log.Fatal(keepAlive(context.Background(), client.Dial(strings.Split(os.Args[1], ","), nil), os.Args[2], count))
+	token, err := mtls.ParseToken(os.Getenv("BLIXARD_TOKEN"))
+	if err != nil {
+		log.Fatal("BLIXARD_TOKEN: ", err)
+	}
+	log.Fatal(keepAlive(context.Background(), client.Dial(strings.Split(os.Args[1], ","), token.TLS()), os.Args[2], count))
 }
 
 func keepAlive(ctx context.Context, c *client.Client, app string, count int) error {

@@ -3,6 +3,28 @@
 /** JSON has 64-bit numbers as strings. */
 export type Int64 = string | number;
 
+/** TokenKind is the purpose of a token. */
+export type TokenKind =
+  | "TOKEN_KIND_UNSPECIFIED"
+  | "TOKEN_KIND_NODE"
+  | "TOKEN_KIND_USER"
+  | "TOKEN_KIND_API";
+
+/** Role is a set of rights. Each role includes the ones before it. */
+export type Role =
+  | "ROLE_UNSPECIFIED"
+  | "ROLE_NONE"
+  | "ROLE_VIEWER"
+  | "ROLE_OPERATOR"
+  | "ROLE_EDITOR"
+  | "ROLE_ADMIN";
+
+/** NodeRole limits what an invited node becomes. */
+export type NodeRole =
+  | "NODE_ROLE_UNSPECIFIED"
+  | "NODE_ROLE_SERVER"
+  | "NODE_ROLE_HOST";
+
 /** VolumeFormat is the format of a volume's file. */
 export type VolumeFormat =
   | "VOLUME_FORMAT_UNSPECIFIED"
@@ -158,6 +180,114 @@ export type Kind =
   | "KIND_SNAPSHOT"
   | "KIND_IMAGE"
   | "KIND_EVENT";
+
+export interface CreateTokenRequest {
+  kind?: TokenKind;
+  /** Required, except for a node. */
+  name?: string;
+  /** Required, except for a node. */
+  role?: Role;
+  nodeRole?: NodeRole;
+  /** Default: 1 h for a node, 24 h for a user, 90 days for an API token. */
+  lifetime?: string;
+  /** A server without a port opens one, at this HOST:PORT (default: an address of its machine). */
+  advertise?: string;
+}
+
+/** Token is an invitation or an API token. */
+export interface Token {
+  id?: Int64;
+  kind?: TokenKind;
+  /** The name of the invited user, or of the API token. */
+  name?: string;
+  role?: Role;
+  nodeRole?: NodeRole;
+  /** The token expires later if the cluster is without a leader for some time. */
+  expireTime?: string;
+  /** The user who created the token. */
+  creator?: string;
+  /** The token itself, which begins with "blx1.". Only CreateToken returns it. */
+  secret?: string;
+}
+
+export interface ListTokensRequest {
+}
+
+export interface ListTokensResponse {
+  tokens?: Token[];
+}
+
+export interface DeleteTokenRequest {
+  requestId?: string;
+  id?: Int64;
+}
+
+export interface LoginRequest {
+}
+
+export interface LoginResponse {
+  user?: User;
+  /** The user's certificate, then the CA's; PEM. */
+  certificates?: string;
+  clusterId?: string;
+}
+
+/** User is a person with a key, or the callers at the Unix socket of a node. */
+export interface User {
+  /** NAME, local/NODE or local/NODE/UID. */
+  name?: string;
+  role?: Role;
+  /** The SHA-256 of the user's public key, in hexadecimal. */
+  key?: string;
+  createTime?: string;
+}
+
+export interface ListUsersRequest {
+}
+
+export interface ListUsersResponse {
+  users?: User[];
+}
+
+export interface SetUserRoleRequest {
+  requestId?: string;
+  name?: string;
+  role?: Role;
+}
+
+export interface DeleteUserRequest {
+  requestId?: string;
+  name?: string;
+}
+
+export interface CheckAccessRequest {
+  /** view, operate, edit, exec, reach-host or administer. */
+  verb?: string;
+}
+
+export interface CheckAccessResponse {
+  /** The caller's name in events. */
+  principal?: string;
+  role?: Role;
+  allowed?: boolean;
+  /** The lowest role that has the right. */
+  requiredRole?: Role;
+}
+
+export interface GetAuthorityRequest {
+}
+
+/** Authority is the cluster's CA. */
+export interface Authority {
+  /** PEM. */
+  certificate?: string;
+  expireTime?: string;
+}
+
+export interface ReplaceAuthorityRequest {
+  /** The certificate and the private key of a CA; PEM. Empty: the server creates a CA. */
+  ca?: string;
+}
 
 export interface CreateVolumeRequest {
   requestId?: string;
@@ -1324,6 +1454,10 @@ export interface ClusterStatus {
   stateHash?: string;
   /** The members. A node that is not a server lists only the servers. */
   nodes?: Node[];
+  /** When the certificate of the called node expires. The node renews it before. */
+  certificateExpireTime?: string;
+  /** When the certificate of the cluster's CA expires. */
+  caExpireTime?: string;
 }
 
 export interface GetRevisionRequest {
@@ -1336,6 +1470,8 @@ export interface GetRevisionResponse {
 export interface CreateClusterRequest {
   /** Fields that are not set have their default. */
   settings?: Settings;
+  /** The certificate and the private key of a CA; PEM. Empty: the node creates a CA. */
+  ca?: string;
 }
 
 /** Settings are the constants that all nodes of a cluster agree on. */
@@ -1367,8 +1503,10 @@ export interface Settings {
 }
 
 export interface JoinClusterRequest {
-  /** HOST:PORT of any server of the cluster. */
-  server?: string;
+  /** An invitation for a node. */
+  token?: string;
+  /** A node without a port opens one, at this HOST:PORT (default: an address of its machine). */
+  advertise?: string;
 }
 
 export interface RemoveNodeRequest {
@@ -2015,6 +2153,29 @@ export interface Removal {
 }
 
 export interface Methods {
+  /** CreateToken creates an invitation or an API token. Only this answer contains the secret, so a
+   * repeated call creates another token. */
+  createToken(request?: CreateTokenRequest): Promise<Token>;
+  /** ListTokens returns the tokens that can still be used, at most 1000. */
+  listTokens(request?: ListTokensRequest): Promise<ListTokensResponse>;
+  /** DeleteToken revokes a token. */
+  deleteToken(request?: DeleteTokenRequest): Promise<Token>;
+  /** Login spends the invitation in the Authorization header for the key of the client's TLS
+   * certificate, which may be self-signed. The same key can repeat the call. */
+  login(request?: LoginRequest): Promise<LoginResponse>;
+  /** ListUsers returns all users, at most 10000. */
+  listUsers(request?: ListUsersRequest): Promise<ListUsersResponse>;
+  /** SetUserRole changes the role of a user, or gives one to local users of a node. */
+  setUserRole(request?: SetUserRoleRequest): Promise<User>;
+  /** DeleteUser removes a user, and revokes the tokens that the user has created. */
+  deleteUser(request?: DeleteUserRequest): Promise<User>;
+  /** CheckAccess returns who the caller is, and whether the caller has a right. */
+  checkAccess(request?: CheckAccessRequest): Promise<CheckAccessResponse>;
+  /** GetAuthority returns the certificate of the cluster's CA. */
+  getAuthority(request?: GetAuthorityRequest): Promise<Authority>;
+  /** ReplaceAuthority gives the cluster another CA, and revokes all tokens. Nodes renew their
+   * certificates. Clients need the certificate of the new CA. */
+  replaceAuthority(request?: ReplaceAuthorityRequest): Promise<Authority>;
   /** CreateVolume creates a volume on a host, or on the host of the first VM that uses it. */
   createVolume(request?: CreateVolumeRequest): Promise<Volume>;
   getVolume(request?: GetVolumeRequest): Promise<Volume>;

@@ -15,8 +15,11 @@ export class BlixardError extends Error {
  * server. Changes have a request id, so the cluster executes a repeated one once.
  */
 export class Client {
-  /** Servers are HOST:PORT, or URLs with https. The timeout is in milliseconds. */
-  constructor(servers: string[], options?: { timeout?: number });
+  /**
+   * Servers are HOST:PORT, or URLs. The timeout is in milliseconds. The token is an API token
+   * (default: BLIXARD_TOKEN). Node.js finds the cluster's CA in NODE_EXTRA_CA_CERTS.
+   */
+  constructor(servers: string[], options?: { timeout?: number; token?: string });
   /**
    * Yield all resources of a kind, and again after each change, with the revision. After a
    * change of your own, ignore lists with a lower revision than its answer.

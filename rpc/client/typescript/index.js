@@ -17,8 +17,10 @@ export class BlixardError extends Error {
 export class Client {
   #at = 0;
   #revision = 0;
+  #token;
 
-  constructor(servers, { timeout = 30_000 } = {}) {
+  constructor(servers, { timeout = 30_000, token = globalThis.process?.env.BLIXARD_TOKEN } = {}) {
+    this.#token = token;
     this.servers = servers;
     this.timeout = timeout;
     for (const [name, m] of Object.entries(methods)) {
@@ -111,14 +113,14 @@ export class Client {
 
   async #send(path, message) {
     const server = this.servers[this.#at % this.servers.length];
-    const base = server.includes("://") ? server : `http://${server}`;
+    const base = server.includes("://") ? server : `https://${server}`;
     const late = new AbortController();
     const timer = setTimeout(() => late.abort(), Math.min(this.timeout, 12_000));
     let response;
     try {
       response = await fetch(base + path, {
         method: message ? "POST" : "GET",
-        headers: { "Content-Type": "application/json" },
+        headers: { "Content-Type": "application/json", ...(this.#token && { Authorization: `Bearer ${this.#token}` }) },
         body: message && JSON.stringify(message),
         signal: late.signal,
       });

@@ -142,12 +142,11 @@ func (x *Settings) GetLayerOvercommitMilli() uint32 {
 }
 
 type AddMemberRequest struct {
-	state     protoimpl.MessageState `protogen:"open.v1"`
-	RequestId string                 `protobuf:"bytes,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
-	Name      string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	Address   string                 `protobuf:"bytes,3,opt,name=address,proto3" json:"address,omitempty"`
-	Server    bool                   `protobuf:"varint,4,opt,name=server,proto3" json:"server,omitempty"`
-	Host      bool                   `protobuf:"varint,5,opt,name=host,proto3" json:"host,omitempty"`
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Name    string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	Address string                 `protobuf:"bytes,3,opt,name=address,proto3" json:"address,omitempty"`
+	Server  bool                   `protobuf:"varint,4,opt,name=server,proto3" json:"server,omitempty"`
+	Host    bool                   `protobuf:"varint,5,opt,name=host,proto3" json:"host,omitempty"`
 	// Highest Level that the joining binary can apply.
 	Level uint32 `protobuf:"varint,6,opt,name=level,proto3" json:"level,omitempty"`
 	// If the name is taken, admit the node as NAME-2, NAME-3 and so on.
@@ -184,13 +183,6 @@ func (x *AddMemberRequest) ProtoReflect() protoreflect.Message {
 // Deprecated: Use AddMemberRequest.ProtoReflect.Descriptor instead.
 func (*AddMemberRequest) Descriptor() ([]byte, []int) {
 	return file_blixard_log_v1_cluster_proto_rawDescGZIP(), []int{1}
-}
-
-func (x *AddMemberRequest) GetRequestId() string {
-	if x != nil {
-		return x.RequestId
-	}
-	return ""
 }
 
 func (x *AddMemberRequest) GetName() string {
@@ -243,7 +235,13 @@ type AddMemberResponse struct {
 	// The servers, so that the new node can reach them.
 	Servers []*Node `protobuf:"bytes,4,rep,name=servers,proto3" json:"servers,omitempty"`
 	// What the cluster calls it.
-	Name          string `protobuf:"bytes,5,opt,name=name,proto3" json:"name,omitempty"`
+	Name string `protobuf:"bytes,5,opt,name=name,proto3" json:"name,omitempty"`
+	// The node was admitted as a server.
+	Server bool `protobuf:"varint,6,opt,name=server,proto3" json:"server,omitempty"`
+	// The node's certificate, then the CA's; PEM.
+	Certificates []byte `protobuf:"bytes,7,opt,name=certificates,proto3" json:"certificates,omitempty"`
+	// For a server: see mtls.TLS.Endorse.
+	Endorsements  string `protobuf:"bytes,8,opt,name=endorsements,proto3" json:"endorsements,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -313,9 +311,29 @@ func (x *AddMemberResponse) GetName() string {
 	return ""
 }
 
+func (x *AddMemberResponse) GetServer() bool {
+	if x != nil {
+		return x.Server
+	}
+	return false
+}
+
+func (x *AddMemberResponse) GetCertificates() []byte {
+	if x != nil {
+		return x.Certificates
+	}
+	return nil
+}
+
+func (x *AddMemberResponse) GetEndorsements() string {
+	if x != nil {
+		return x.Endorsements
+	}
+	return ""
+}
+
 type ReadmitRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	RequestId     string                 `protobuf:"bytes,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
 	ClusterId     string                 `protobuf:"bytes,2,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
 	NodeId        uint64                 `protobuf:"varint,3,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
 	Generation    uint64                 `protobuf:"varint,4,opt,name=generation,proto3" json:"generation,omitempty"`
@@ -352,13 +370,6 @@ func (x *ReadmitRequest) ProtoReflect() protoreflect.Message {
 // Deprecated: Use ReadmitRequest.ProtoReflect.Descriptor instead.
 func (*ReadmitRequest) Descriptor() ([]byte, []int) {
 	return file_blixard_log_v1_cluster_proto_rawDescGZIP(), []int{3}
-}
-
-func (x *ReadmitRequest) GetRequestId() string {
-	if x != nil {
-		return x.RequestId
-	}
-	return ""
 }
 
 func (x *ReadmitRequest) GetClusterId() string {
@@ -433,6 +444,186 @@ func (x *ReadmitResponse) GetMember() *AddMemberResponse {
 	return nil
 }
 
+type RenewCertificateRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RenewCertificateRequest) Reset() {
+	*x = RenewCertificateRequest{}
+	mi := &file_blixard_log_v1_cluster_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RenewCertificateRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RenewCertificateRequest) ProtoMessage() {}
+
+func (x *RenewCertificateRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_log_v1_cluster_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RenewCertificateRequest.ProtoReflect.Descriptor instead.
+func (*RenewCertificateRequest) Descriptor() ([]byte, []int) {
+	return file_blixard_log_v1_cluster_proto_rawDescGZIP(), []int{5}
+}
+
+type RenewCertificateResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// As in AddMemberResponse.
+	Certificates  []byte `protobuf:"bytes,1,opt,name=certificates,proto3" json:"certificates,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RenewCertificateResponse) Reset() {
+	*x = RenewCertificateResponse{}
+	mi := &file_blixard_log_v1_cluster_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RenewCertificateResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RenewCertificateResponse) ProtoMessage() {}
+
+func (x *RenewCertificateResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_log_v1_cluster_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RenewCertificateResponse.ProtoReflect.Descriptor instead.
+func (*RenewCertificateResponse) Descriptor() ([]byte, []int) {
+	return file_blixard_log_v1_cluster_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *RenewCertificateResponse) GetCertificates() []byte {
+	if x != nil {
+		return x.Certificates
+	}
+	return nil
+}
+
+type IdentifyPeerRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// As Node.key.
+	Key string `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	// If set, the member must be the host of this VM, or the target of its move.
+	VmUid         string `protobuf:"bytes,2,opt,name=vm_uid,json=vmUid,proto3" json:"vm_uid,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *IdentifyPeerRequest) Reset() {
+	*x = IdentifyPeerRequest{}
+	mi := &file_blixard_log_v1_cluster_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *IdentifyPeerRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*IdentifyPeerRequest) ProtoMessage() {}
+
+func (x *IdentifyPeerRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_log_v1_cluster_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use IdentifyPeerRequest.ProtoReflect.Descriptor instead.
+func (*IdentifyPeerRequest) Descriptor() ([]byte, []int) {
+	return file_blixard_log_v1_cluster_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *IdentifyPeerRequest) GetKey() string {
+	if x != nil {
+		return x.Key
+	}
+	return ""
+}
+
+func (x *IdentifyPeerRequest) GetVmUid() string {
+	if x != nil {
+		return x.VmUid
+	}
+	return ""
+}
+
+type IdentifyPeerResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Only the id, name, address, server and key.
+	Node          *Node `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *IdentifyPeerResponse) Reset() {
+	*x = IdentifyPeerResponse{}
+	mi := &file_blixard_log_v1_cluster_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *IdentifyPeerResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*IdentifyPeerResponse) ProtoMessage() {}
+
+func (x *IdentifyPeerResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_log_v1_cluster_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use IdentifyPeerResponse.ProtoReflect.Descriptor instead.
+func (*IdentifyPeerResponse) Descriptor() ([]byte, []int) {
+	return file_blixard_log_v1_cluster_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *IdentifyPeerResponse) GetNode() *Node {
+	if x != nil {
+		return x.Node
+	}
+	return nil
+}
+
 var File_blixard_log_v1_cluster_proto protoreflect.FileDescriptor
 
 const file_blixard_log_v1_cluster_proto_rawDesc = "" +
@@ -447,16 +638,14 @@ const file_blixard_log_v1_cluster_proto_rawDesc = "" +
 	"\x15vcpu_overcommit_milli\x18\x06 \x01(\rR\x13vcpuOvercommitMilli\x12(\n" +
 	"\x10dedupe_window_ms\x18\a \x01(\rR\x0ededupeWindowMs\x12\x14\n" +
 	"\x05level\x18\b \x01(\rR\x05level\x125\n" +
-	"\x16layer_overcommit_milli\x18\xfa\x01 \x01(\rR\x14layerOvercommitMilli\"\xbc\x01\n" +
-	"\x10AddMemberRequest\x12\x1d\n" +
-	"\n" +
-	"request_id\x18\x01 \x01(\tR\trequestId\x12\x12\n" +
+	"\x16layer_overcommit_milli\x18\xfa\x01 \x01(\rR\x14layerOvercommitMilli\"\x9d\x01\n" +
+	"\x10AddMemberRequest\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x18\n" +
 	"\aaddress\x18\x03 \x01(\tR\aaddress\x12\x16\n" +
 	"\x06server\x18\x04 \x01(\bR\x06server\x12\x12\n" +
 	"\x04host\x18\x05 \x01(\bR\x04host\x12\x14\n" +
 	"\x05level\x18\x06 \x01(\rR\x05level\x12\x19\n" +
-	"\bany_name\x18\a \x01(\bR\aanyName\"\xaf\x01\n" +
+	"\bany_name\x18\a \x01(\bR\aanyName\"\x8f\x02\n" +
 	"\x11AddMemberResponse\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x1e\n" +
@@ -465,10 +654,11 @@ const file_blixard_log_v1_cluster_proto_rawDesc = "" +
 	"generation\x12\x17\n" +
 	"\anode_id\x18\x03 \x01(\x04R\x06nodeId\x12.\n" +
 	"\aservers\x18\x04 \x03(\v2\x14.blixard.log.v1.NodeR\aservers\x12\x12\n" +
-	"\x04name\x18\x05 \x01(\tR\x04name\"\xc1\x01\n" +
+	"\x04name\x18\x05 \x01(\tR\x04name\x12\x16\n" +
+	"\x06server\x18\x06 \x01(\bR\x06server\x12\"\n" +
+	"\fcertificates\x18\a \x01(\fR\fcertificates\x12\"\n" +
+	"\fendorsements\x18\b \x01(\tR\fendorsements\"\xa2\x01\n" +
 	"\x0eReadmitRequest\x12\x1d\n" +
-	"\n" +
-	"request_id\x18\x01 \x01(\tR\trequestId\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x02 \x01(\tR\tclusterId\x12\x17\n" +
 	"\anode_id\x18\x03 \x01(\x04R\x06nodeId\x12\x1e\n" +
@@ -477,10 +667,20 @@ const file_blixard_log_v1_cluster_proto_rawDesc = "" +
 	"generation\x128\n" +
 	"\x06member\x18\x05 \x01(\v2 .blixard.log.v1.AddMemberRequestR\x06member\"L\n" +
 	"\x0fReadmitResponse\x129\n" +
-	"\x06member\x18\x01 \x01(\v2!.blixard.log.v1.AddMemberResponseR\x06member2\xad\x01\n" +
+	"\x06member\x18\x01 \x01(\v2!.blixard.log.v1.AddMemberResponseR\x06member\"\x19\n" +
+	"\x17RenewCertificateRequest\">\n" +
+	"\x18RenewCertificateResponse\x12\"\n" +
+	"\fcertificates\x18\x01 \x01(\fR\fcertificates\">\n" +
+	"\x13IdentifyPeerRequest\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x15\n" +
+	"\x06vm_uid\x18\x02 \x01(\tR\x05vmUid\"@\n" +
+	"\x14IdentifyPeerResponse\x12(\n" +
+	"\x04node\x18\x01 \x01(\v2\x14.blixard.log.v1.NodeR\x04node2\xf9\x02\n" +
 	"\rMemberService\x12P\n" +
 	"\tAddMember\x12 .blixard.log.v1.AddMemberRequest\x1a!.blixard.log.v1.AddMemberResponse\x12J\n" +
-	"\aReadmit\x12\x1e.blixard.log.v1.ReadmitRequest\x1a\x1f.blixard.log.v1.ReadmitResponseB7Z5github.com/blixard/blixard/proto/blixard/log/v1;logv1b\x06proto3"
+	"\aReadmit\x12\x1e.blixard.log.v1.ReadmitRequest\x1a\x1f.blixard.log.v1.ReadmitResponse\x12j\n" +
+	"\x10RenewCertificate\x12'.blixard.log.v1.RenewCertificateRequest\x1a(.blixard.log.v1.RenewCertificateResponse\"\x03\x90\x02\x01\x12^\n" +
+	"\fIdentifyPeer\x12#.blixard.log.v1.IdentifyPeerRequest\x1a$.blixard.log.v1.IdentifyPeerResponse\"\x03\x90\x02\x01B7Z5github.com/blixard/blixard/proto/blixard/log/v1;logv1b\x06proto3"
 
 var (
 	file_blixard_log_v1_cluster_proto_rawDescOnce sync.Once
@@ -494,28 +694,37 @@ func file_blixard_log_v1_cluster_proto_rawDescGZIP() []byte {
 	return file_blixard_log_v1_cluster_proto_rawDescData
 }
 
-var file_blixard_log_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 5)
+var file_blixard_log_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 9)
 var file_blixard_log_v1_cluster_proto_goTypes = []any{
-	(*Settings)(nil),          // 0: blixard.log.v1.Settings
-	(*AddMemberRequest)(nil),  // 1: blixard.log.v1.AddMemberRequest
-	(*AddMemberResponse)(nil), // 2: blixard.log.v1.AddMemberResponse
-	(*ReadmitRequest)(nil),    // 3: blixard.log.v1.ReadmitRequest
-	(*ReadmitResponse)(nil),   // 4: blixard.log.v1.ReadmitResponse
-	(*Node)(nil),              // 5: blixard.log.v1.Node
+	(*Settings)(nil),                 // 0: blixard.log.v1.Settings
+	(*AddMemberRequest)(nil),         // 1: blixard.log.v1.AddMemberRequest
+	(*AddMemberResponse)(nil),        // 2: blixard.log.v1.AddMemberResponse
+	(*ReadmitRequest)(nil),           // 3: blixard.log.v1.ReadmitRequest
+	(*ReadmitResponse)(nil),          // 4: blixard.log.v1.ReadmitResponse
+	(*RenewCertificateRequest)(nil),  // 5: blixard.log.v1.RenewCertificateRequest
+	(*RenewCertificateResponse)(nil), // 6: blixard.log.v1.RenewCertificateResponse
+	(*IdentifyPeerRequest)(nil),      // 7: blixard.log.v1.IdentifyPeerRequest
+	(*IdentifyPeerResponse)(nil),     // 8: blixard.log.v1.IdentifyPeerResponse
+	(*Node)(nil),                     // 9: blixard.log.v1.Node
 }
 var file_blixard_log_v1_cluster_proto_depIdxs = []int32{
-	5, // 0: blixard.log.v1.AddMemberResponse.servers:type_name -> blixard.log.v1.Node
+	9, // 0: blixard.log.v1.AddMemberResponse.servers:type_name -> blixard.log.v1.Node
 	1, // 1: blixard.log.v1.ReadmitRequest.member:type_name -> blixard.log.v1.AddMemberRequest
 	2, // 2: blixard.log.v1.ReadmitResponse.member:type_name -> blixard.log.v1.AddMemberResponse
-	1, // 3: blixard.log.v1.MemberService.AddMember:input_type -> blixard.log.v1.AddMemberRequest
-	3, // 4: blixard.log.v1.MemberService.Readmit:input_type -> blixard.log.v1.ReadmitRequest
-	2, // 5: blixard.log.v1.MemberService.AddMember:output_type -> blixard.log.v1.AddMemberResponse
-	4, // 6: blixard.log.v1.MemberService.Readmit:output_type -> blixard.log.v1.ReadmitResponse
-	5, // [5:7] is the sub-list for method output_type
-	3, // [3:5] is the sub-list for method input_type
-	3, // [3:3] is the sub-list for extension type_name
-	3, // [3:3] is the sub-list for extension extendee
-	0, // [0:3] is the sub-list for field type_name
+	9, // 3: blixard.log.v1.IdentifyPeerResponse.node:type_name -> blixard.log.v1.Node
+	1, // 4: blixard.log.v1.MemberService.AddMember:input_type -> blixard.log.v1.AddMemberRequest
+	3, // 5: blixard.log.v1.MemberService.Readmit:input_type -> blixard.log.v1.ReadmitRequest
+	5, // 6: blixard.log.v1.MemberService.RenewCertificate:input_type -> blixard.log.v1.RenewCertificateRequest
+	7, // 7: blixard.log.v1.MemberService.IdentifyPeer:input_type -> blixard.log.v1.IdentifyPeerRequest
+	2, // 8: blixard.log.v1.MemberService.AddMember:output_type -> blixard.log.v1.AddMemberResponse
+	4, // 9: blixard.log.v1.MemberService.Readmit:output_type -> blixard.log.v1.ReadmitResponse
+	6, // 10: blixard.log.v1.MemberService.RenewCertificate:output_type -> blixard.log.v1.RenewCertificateResponse
+	8, // 11: blixard.log.v1.MemberService.IdentifyPeer:output_type -> blixard.log.v1.IdentifyPeerResponse
+	8, // [8:12] is the sub-list for method output_type
+	4, // [4:8] is the sub-list for method input_type
+	4, // [4:4] is the sub-list for extension type_name
+	4, // [4:4] is the sub-list for extension extendee
+	0, // [0:4] is the sub-list for field type_name
 }
 
 func init() { file_blixard_log_v1_cluster_proto_init() }
@@ -530,7 +739,7 @@ func file_blixard_log_v1_cluster_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_log_v1_cluster_proto_rawDesc), len(file_blixard_log_v1_cluster_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   5,
+			NumMessages:   9,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

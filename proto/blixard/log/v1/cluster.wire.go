@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_cluster_proto_rawDesc)-1285) + uint(1285-len(file_blixard_log_v1_cluster_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_cluster_proto_rawDesc)-1744) + uint(1744-len(file_blixard_log_v1_cluster_proto_rawDesc))
 
 func (x *Settings) sizeWire() (n int) {
 	if x == nil {
@@ -92,9 +92,6 @@ func (x *AddMemberRequest) sizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
-	if len(x.RequestId) > 0 {
-		n += 1 + protowire.SizeBytes(len(x.RequestId))
-	}
 	if len(x.Name) > 0 {
 		n += 1 + protowire.SizeBytes(len(x.Name))
 	}
@@ -146,10 +143,6 @@ func (x *AddMemberRequest) writeWire(b []byte, i int) int {
 		i = putString(b, i, x.Name)
 		i = putVarint(b, i, 18)
 	}
-	if len(x.RequestId) > 0 {
-		i = putString(b, i, x.RequestId)
-		i = putVarint(b, i, 10)
-	}
 	return i
 }
 
@@ -172,6 +165,15 @@ func (x *AddMemberResponse) sizeWire() (n int) {
 	if len(x.Name) > 0 {
 		n += 1 + protowire.SizeBytes(len(x.Name))
 	}
+	if x.Server {
+		n += 1 + 1
+	}
+	if len(x.Certificates) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.Certificates))
+	}
+	if len(x.Endorsements) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.Endorsements))
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -181,6 +183,19 @@ func (x *AddMemberResponse) writeWire(b []byte, i int) int {
 		return i
 	}
 	i = putBytes(b, i, x.unknownFields)
+	if len(x.Endorsements) > 0 {
+		i = putString(b, i, x.Endorsements)
+		i = putVarint(b, i, 66)
+	}
+	if len(x.Certificates) > 0 {
+		i = putBytes(b, i, x.Certificates)
+		i = putVarint(b, i, uint64(len(x.Certificates)))
+		i = putVarint(b, i, 58)
+	}
+	if x.Server {
+		i = putBool(b, i, x.Server)
+		i = putVarint(b, i, 48)
+	}
 	if len(x.Name) > 0 {
 		i = putString(b, i, x.Name)
 		i = putVarint(b, i, 42)
@@ -211,9 +226,6 @@ func (x *AddMemberResponse) writeWire(b []byte, i int) int {
 func (x *ReadmitRequest) sizeWire() (n int) {
 	if x == nil {
 		return 0
-	}
-	if len(x.RequestId) > 0 {
-		n += 1 + protowire.SizeBytes(len(x.RequestId))
 	}
 	if len(x.ClusterId) > 0 {
 		n += 1 + protowire.SizeBytes(len(x.ClusterId))
@@ -256,10 +268,6 @@ func (x *ReadmitRequest) writeWire(b []byte, i int) int {
 		i = putString(b, i, x.ClusterId)
 		i = putVarint(b, i, 18)
 	}
-	if len(x.RequestId) > 0 {
-		i = putString(b, i, x.RequestId)
-		i = putVarint(b, i, 10)
-	}
 	return i
 }
 
@@ -283,6 +291,103 @@ func (x *ReadmitResponse) writeWire(b []byte, i int) int {
 		{
 			end := i
 			i = x.Member.writeWire(b, i)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 10)
+	}
+	return i
+}
+
+func (x *RenewCertificateRequest) sizeWire() (n int) {
+	if x == nil {
+		return 0
+	}
+	return n + len(x.unknownFields)
+}
+
+// writeWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *RenewCertificateRequest) writeWire(b []byte, i int) int {
+	if x == nil {
+		return i
+	}
+	i = putBytes(b, i, x.unknownFields)
+	return i
+}
+
+func (x *RenewCertificateResponse) sizeWire() (n int) {
+	if x == nil {
+		return 0
+	}
+	if len(x.Certificates) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.Certificates))
+	}
+	return n + len(x.unknownFields)
+}
+
+// writeWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *RenewCertificateResponse) writeWire(b []byte, i int) int {
+	if x == nil {
+		return i
+	}
+	i = putBytes(b, i, x.unknownFields)
+	if len(x.Certificates) > 0 {
+		i = putBytes(b, i, x.Certificates)
+		i = putVarint(b, i, uint64(len(x.Certificates)))
+		i = putVarint(b, i, 10)
+	}
+	return i
+}
+
+func (x *IdentifyPeerRequest) sizeWire() (n int) {
+	if x == nil {
+		return 0
+	}
+	if len(x.Key) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.Key))
+	}
+	if len(x.VmUid) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.VmUid))
+	}
+	return n + len(x.unknownFields)
+}
+
+// writeWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *IdentifyPeerRequest) writeWire(b []byte, i int) int {
+	if x == nil {
+		return i
+	}
+	i = putBytes(b, i, x.unknownFields)
+	if len(x.VmUid) > 0 {
+		i = putString(b, i, x.VmUid)
+		i = putVarint(b, i, 18)
+	}
+	if len(x.Key) > 0 {
+		i = putString(b, i, x.Key)
+		i = putVarint(b, i, 10)
+	}
+	return i
+}
+
+func (x *IdentifyPeerResponse) sizeWire() (n int) {
+	if x == nil {
+		return 0
+	}
+	if x.Node != nil {
+		n += 1 + protowire.SizeBytes(x.Node.sizeWire())
+	}
+	return n + len(x.unknownFields)
+}
+
+// writeWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *IdentifyPeerResponse) writeWire(b []byte, i int) int {
+	if x == nil {
+		return i
+	}
+	i = putBytes(b, i, x.unknownFields)
+	if x.Node != nil {
+		{
+			end := i
+			i = x.Node.writeWire(b, i)
 			i = putVarint(b, i, uint64(end-i))
 		}
 		i = putVarint(b, i, 10)

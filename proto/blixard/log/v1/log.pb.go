@@ -170,24 +170,30 @@ const (
 	ErrorCode_ERROR_CODE_CONFLICT ErrorCode = 11
 	// A condition was not true in time.
 	ErrorCode_ERROR_CODE_TIMED_OUT ErrorCode = 12
+	// The state does not have the caller's key or token.
+	ErrorCode_ERROR_CODE_UNAUTHENTICATED ErrorCode = 400
+	// The caller's role does not include the right.
+	ErrorCode_ERROR_CODE_PERMISSION_DENIED ErrorCode = 401
 )
 
 // Enum value maps for ErrorCode.
 var (
 	ErrorCode_name = map[int32]string{
-		0:  "ERROR_CODE_UNSPECIFIED",
-		1:  "ERROR_CODE_INVALID",
-		2:  "ERROR_CODE_NOT_FOUND",
-		3:  "ERROR_CODE_ALREADY_EXISTS",
-		4:  "ERROR_CODE_FAILED_PRECONDITION",
-		5:  "ERROR_CODE_REQUEST_ID_REUSED",
-		6:  "ERROR_CODE_REQUEST_ID_EXPIRED",
-		7:  "ERROR_CODE_EXHAUSTED",
-		8:  "ERROR_CODE_NO_QUORUM",
-		9:  "ERROR_CODE_SHUTTING_DOWN",
-		10: "ERROR_CODE_COMPACTED",
-		11: "ERROR_CODE_CONFLICT",
-		12: "ERROR_CODE_TIMED_OUT",
+		0:   "ERROR_CODE_UNSPECIFIED",
+		1:   "ERROR_CODE_INVALID",
+		2:   "ERROR_CODE_NOT_FOUND",
+		3:   "ERROR_CODE_ALREADY_EXISTS",
+		4:   "ERROR_CODE_FAILED_PRECONDITION",
+		5:   "ERROR_CODE_REQUEST_ID_REUSED",
+		6:   "ERROR_CODE_REQUEST_ID_EXPIRED",
+		7:   "ERROR_CODE_EXHAUSTED",
+		8:   "ERROR_CODE_NO_QUORUM",
+		9:   "ERROR_CODE_SHUTTING_DOWN",
+		10:  "ERROR_CODE_COMPACTED",
+		11:  "ERROR_CODE_CONFLICT",
+		12:  "ERROR_CODE_TIMED_OUT",
+		400: "ERROR_CODE_UNAUTHENTICATED",
+		401: "ERROR_CODE_PERMISSION_DENIED",
 	}
 	ErrorCode_value = map[string]int32{
 		"ERROR_CODE_UNSPECIFIED":         0,
@@ -203,6 +209,8 @@ var (
 		"ERROR_CODE_COMPACTED":           10,
 		"ERROR_CODE_CONFLICT":            11,
 		"ERROR_CODE_TIMED_OUT":           12,
+		"ERROR_CODE_UNAUTHENTICATED":     400,
+		"ERROR_CODE_PERMISSION_DENIED":   401,
 	}
 )
 
@@ -255,6 +263,8 @@ type Command struct {
 	IfRevision uint64 `protobuf:"varint,232,opt,name=if_revision,json=ifRevision,proto3" json:"if_revision,omitempty"`
 	// Set on the resource that the operation creates or changes.
 	Tags *TagChange `protobuf:"bytes,233,opt,name=tags,proto3" json:"tags,omitempty"`
+	// Unset for the commands of servers themselves.
+	Credential *Credential `protobuf:"bytes,400,opt,name=credential,proto3" json:"credential,omitempty"`
 	// Types that are valid to be assigned to Op:
 	//
 	//	*Command_Init
@@ -302,6 +312,13 @@ type Command struct {
 	//	*Command_CreateVolume
 	//	*Command_GrowVolume
 	//	*Command_DeleteVolume
+	//	*Command_CreateToken
+	//	*Command_DeleteToken
+	//	*Command_Login
+	//	*Command_SetRole
+	//	*Command_DeleteUser
+	//	*Command_SetAuthority
+	//	*Command_SetAddress
 	//	*Command_Found
 	//	*Command_SetHostKey
 	//	*Command_TagOnly
@@ -402,6 +419,13 @@ func (x *Command) GetIfRevision() uint64 {
 func (x *Command) GetTags() *TagChange {
 	if x != nil {
 		return x.Tags
+	}
+	return nil
+}
+
+func (x *Command) GetCredential() *Credential {
+	if x != nil {
+		return x.Credential
 	}
 	return nil
 }
@@ -818,6 +842,69 @@ func (x *Command) GetDeleteVolume() *DeleteVolumeOp {
 	return nil
 }
 
+func (x *Command) GetCreateToken() *CreateTokenOp {
+	if x != nil {
+		if x, ok := x.Op.(*Command_CreateToken); ok {
+			return x.CreateToken
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetDeleteToken() *DeleteTokenOp {
+	if x != nil {
+		if x, ok := x.Op.(*Command_DeleteToken); ok {
+			return x.DeleteToken
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetLogin() *LoginOp {
+	if x != nil {
+		if x, ok := x.Op.(*Command_Login); ok {
+			return x.Login
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetSetRole() *SetRoleOp {
+	if x != nil {
+		if x, ok := x.Op.(*Command_SetRole); ok {
+			return x.SetRole
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetDeleteUser() *DeleteUserOp {
+	if x != nil {
+		if x, ok := x.Op.(*Command_DeleteUser); ok {
+			return x.DeleteUser
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetSetAuthority() *SetAuthorityOp {
+	if x != nil {
+		if x, ok := x.Op.(*Command_SetAuthority); ok {
+			return x.SetAuthority
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetSetAddress() *SetAddressOp {
+	if x != nil {
+		if x, ok := x.Op.(*Command_SetAddress); ok {
+			return x.SetAddress
+		}
+	}
+	return nil
+}
+
 func (x *Command) GetFound() *FoundOp {
 	if x != nil {
 		if x, ok := x.Op.(*Command_Found); ok {
@@ -1056,6 +1143,34 @@ type Command_DeleteVolume struct {
 	DeleteVolume *DeleteVolumeOp `protobuf:"bytes,122,opt,name=delete_volume,json=deleteVolume,proto3,oneof"`
 }
 
+type Command_CreateToken struct {
+	CreateToken *CreateTokenOp `protobuf:"bytes,401,opt,name=create_token,json=createToken,proto3,oneof"`
+}
+
+type Command_DeleteToken struct {
+	DeleteToken *DeleteTokenOp `protobuf:"bytes,402,opt,name=delete_token,json=deleteToken,proto3,oneof"`
+}
+
+type Command_Login struct {
+	Login *LoginOp `protobuf:"bytes,403,opt,name=login,proto3,oneof"`
+}
+
+type Command_SetRole struct {
+	SetRole *SetRoleOp `protobuf:"bytes,404,opt,name=set_role,json=setRole,proto3,oneof"`
+}
+
+type Command_DeleteUser struct {
+	DeleteUser *DeleteUserOp `protobuf:"bytes,405,opt,name=delete_user,json=deleteUser,proto3,oneof"`
+}
+
+type Command_SetAuthority struct {
+	SetAuthority *SetAuthorityOp `protobuf:"bytes,406,opt,name=set_authority,json=setAuthority,proto3,oneof"`
+}
+
+type Command_SetAddress struct {
+	SetAddress *SetAddressOp `protobuf:"bytes,407,opt,name=set_address,json=setAddress,proto3,oneof"`
+}
+
 type Command_Found struct {
 	Found *FoundOp `protobuf:"bytes,200,opt,name=found,proto3,oneof"`
 }
@@ -1169,6 +1284,20 @@ func (*Command_CreateVolume) isCommand_Op() {}
 func (*Command_GrowVolume) isCommand_Op() {}
 
 func (*Command_DeleteVolume) isCommand_Op() {}
+
+func (*Command_CreateToken) isCommand_Op() {}
+
+func (*Command_DeleteToken) isCommand_Op() {}
+
+func (*Command_Login) isCommand_Op() {}
+
+func (*Command_SetRole) isCommand_Op() {}
+
+func (*Command_DeleteUser) isCommand_Op() {}
+
+func (*Command_SetAuthority) isCommand_Op() {}
+
+func (*Command_SetAddress) isCommand_Op() {}
 
 func (*Command_Found) isCommand_Op() {}
 
@@ -1423,6 +1552,7 @@ type InitOp struct {
 	Generation    uint64                 `protobuf:"varint,2,opt,name=generation,proto3" json:"generation,omitempty"`
 	Settings      *Settings              `protobuf:"bytes,3,opt,name=settings,proto3" json:"settings,omitempty"`
 	Node          *AddNodeOp             `protobuf:"bytes,4,opt,name=node,proto3" json:"node,omitempty"`
+	Authority     *Authority             `protobuf:"bytes,400,opt,name=authority,proto3" json:"authority,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1481,6 +1611,13 @@ func (x *InitOp) GetSettings() *Settings {
 func (x *InitOp) GetNode() *AddNodeOp {
 	if x != nil {
 		return x.Node
+	}
+	return nil
+}
+
+func (x *InitOp) GetAuthority() *Authority {
+	if x != nil {
+		return x.Authority
 	}
 	return nil
 }
@@ -3408,7 +3545,9 @@ type AddNodeOp struct {
 	Host    bool                   `protobuf:"varint,4,opt,name=host,proto3" json:"host,omitempty"`
 	Level   uint32                 `protobuf:"varint,5,opt,name=level,proto3" json:"level,omitempty"`
 	// As of AddMemberRequest.
-	AnyName       bool `protobuf:"varint,6,opt,name=any_name,json=anyName,proto3" json:"any_name,omitempty"`
+	AnyName bool `protobuf:"varint,6,opt,name=any_name,json=anyName,proto3" json:"any_name,omitempty"`
+	// As Node.key.
+	Key           string `protobuf:"bytes,400,opt,name=key,proto3" json:"key,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3483,6 +3622,13 @@ func (x *AddNodeOp) GetAnyName() bool {
 		return x.AnyName
 	}
 	return false
+}
+
+func (x *AddNodeOp) GetKey() string {
+	if x != nil {
+		return x.Key
+	}
+	return ""
 }
 
 type RemoveNodeOp struct {
@@ -4919,6 +5065,8 @@ type Response struct {
 	//	*Response_Network
 	//	*Response_Volume
 	//	*Response_Snapshot
+	//	*Response_Token
+	//	*Response_User
 	//	*Response_Session
 	//	*Response_Kernel
 	Result        isResponse_Result `protobuf_oneof:"result"`
@@ -5034,6 +5182,24 @@ func (x *Response) GetSnapshot() *VMSnapshot {
 	return nil
 }
 
+func (x *Response) GetToken() *Token {
+	if x != nil {
+		if x, ok := x.Result.(*Response_Token); ok {
+			return x.Token
+		}
+	}
+	return nil
+}
+
+func (x *Response) GetUser() *User {
+	if x != nil {
+		if x, ok := x.Result.(*Response_User); ok {
+			return x.User
+		}
+	}
+	return nil
+}
+
 func (x *Response) GetSession() *Session {
 	if x != nil {
 		if x, ok := x.Result.(*Response_Session); ok {
@@ -5091,6 +5257,14 @@ type Response_Snapshot struct {
 	Snapshot *VMSnapshot `protobuf:"bytes,140,opt,name=snapshot,proto3,oneof"`
 }
 
+type Response_Token struct {
+	Token *Token `protobuf:"bytes,400,opt,name=token,proto3,oneof"`
+}
+
+type Response_User struct {
+	User *User `protobuf:"bytes,401,opt,name=user,proto3,oneof"`
+}
+
 type Response_Session struct {
 	Session *Session `protobuf:"bytes,160,opt,name=session,proto3,oneof"`
 }
@@ -5112,6 +5286,10 @@ func (*Response_Network) isResponse_Result() {}
 func (*Response_Volume) isResponse_Result() {}
 
 func (*Response_Snapshot) isResponse_Result() {}
+
+func (*Response_Token) isResponse_Result() {}
+
+func (*Response_User) isResponse_Result() {}
 
 func (*Response_Session) isResponse_Result() {}
 
@@ -6072,7 +6250,7 @@ var File_blixard_log_v1_log_proto protoreflect.FileDescriptor
 
 const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\n" +
-	"\x18blixard/log/v1/log.proto\x12\x0eblixard.log.v1\x1a\x1dblixard/log/v1/artifact.proto\x1a\x1cblixard/log/v1/cluster.proto\x1a\x1cblixard/log/v1/network.proto\x1a\x19blixard/log/v1/node.proto\x1a\x1cblixard/log/v1/session.proto\x1a\x1dblixard/log/v1/snapshot.proto\x1a\x17blixard/log/v1/vm.proto\x1a\x1bblixard/log/v1/volume.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xee\x1a\n" +
+	"\x18blixard/log/v1/log.proto\x12\x0eblixard.log.v1\x1a\x1bblixard/log/v1/access.proto\x1a\x1dblixard/log/v1/artifact.proto\x1a\x1cblixard/log/v1/cluster.proto\x1a\x1cblixard/log/v1/network.proto\x1a\x19blixard/log/v1/node.proto\x1a\x1cblixard/log/v1/session.proto\x1a\x1dblixard/log/v1/snapshot.proto\x1a\x17blixard/log/v1/vm.proto\x1a\x1bblixard/log/v1/volume.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xec\x1e\n" +
 	"\aCommand\x12\x1f\n" +
 	"\vlogged_time\x18\x01 \x01(\x04R\n" +
 	"loggedTime\x12\x1b\n" +
@@ -6085,7 +6263,10 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\x06if_uid\x18\xe7\x01 \x01(\tR\x05ifUid\x12 \n" +
 	"\vif_revision\x18\xe8\x01 \x01(\x04R\n" +
 	"ifRevision\x12.\n" +
-	"\x04tags\x18\xe9\x01 \x01(\v2\x19.blixard.log.v1.TagChangeR\x04tags\x12,\n" +
+	"\x04tags\x18\xe9\x01 \x01(\v2\x19.blixard.log.v1.TagChangeR\x04tags\x12;\n" +
+	"\n" +
+	"credential\x18\x90\x03 \x01(\v2\x1a.blixard.log.v1.CredentialR\n" +
+	"credential\x12,\n" +
 	"\x04init\x18\n" +
 	" \x01(\v2\x16.blixard.log.v1.InitOpH\x00R\x04init\x129\n" +
 	"\tcreate_vm\x18\v \x01(\v2\x1a.blixard.log.v1.CreateVMOpH\x00R\bcreateVm\x129\n" +
@@ -6138,7 +6319,16 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\rcreate_volume\x18x \x01(\v2\x1e.blixard.log.v1.CreateVolumeOpH\x00R\fcreateVolume\x12?\n" +
 	"\vgrow_volume\x18y \x01(\v2\x1c.blixard.log.v1.GrowVolumeOpH\x00R\n" +
 	"growVolume\x12E\n" +
-	"\rdelete_volume\x18z \x01(\v2\x1e.blixard.log.v1.DeleteVolumeOpH\x00R\fdeleteVolume\x120\n" +
+	"\rdelete_volume\x18z \x01(\v2\x1e.blixard.log.v1.DeleteVolumeOpH\x00R\fdeleteVolume\x12C\n" +
+	"\fcreate_token\x18\x91\x03 \x01(\v2\x1d.blixard.log.v1.CreateTokenOpH\x00R\vcreateToken\x12C\n" +
+	"\fdelete_token\x18\x92\x03 \x01(\v2\x1d.blixard.log.v1.DeleteTokenOpH\x00R\vdeleteToken\x120\n" +
+	"\x05login\x18\x93\x03 \x01(\v2\x17.blixard.log.v1.LoginOpH\x00R\x05login\x127\n" +
+	"\bset_role\x18\x94\x03 \x01(\v2\x19.blixard.log.v1.SetRoleOpH\x00R\asetRole\x12@\n" +
+	"\vdelete_user\x18\x95\x03 \x01(\v2\x1c.blixard.log.v1.DeleteUserOpH\x00R\n" +
+	"deleteUser\x12F\n" +
+	"\rset_authority\x18\x96\x03 \x01(\v2\x1e.blixard.log.v1.SetAuthorityOpH\x00R\fsetAuthority\x12@\n" +
+	"\vset_address\x18\x97\x03 \x01(\v2\x1c.blixard.log.v1.SetAddressOpH\x00R\n" +
+	"setAddress\x120\n" +
 	"\x05found\x18\xc8\x01 \x01(\v2\x17.blixard.log.v1.FoundOpH\x00R\x05found\x12A\n" +
 	"\fset_host_key\x18\xac\x02 \x01(\v2\x1c.blixard.log.v1.SetHostKeyOpH\x00R\n" +
 	"setHostKey\x127\n" +
@@ -6167,7 +6357,7 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\x04name\x18\x02 \x01(\tR\x04name\"8\n" +
 	"\aLevelOp\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x12\x14\n" +
-	"\x05level\x18\x02 \x01(\rR\x05level\"\xac\x01\n" +
+	"\x05level\x18\x02 \x01(\rR\x05level\"\xe6\x01\n" +
 	"\x06InitOp\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x1e\n" +
@@ -6175,7 +6365,8 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"generation\x18\x02 \x01(\x04R\n" +
 	"generation\x124\n" +
 	"\bsettings\x18\x03 \x01(\v2\x18.blixard.log.v1.SettingsR\bsettings\x12-\n" +
-	"\x04node\x18\x04 \x01(\v2\x19.blixard.log.v1.AddNodeOpR\x04node\"\xcb\x01\n" +
+	"\x04node\x18\x04 \x01(\v2\x19.blixard.log.v1.AddNodeOpR\x04node\x128\n" +
+	"\tauthority\x18\x90\x03 \x01(\v2\x19.blixard.log.v1.AuthorityR\tauthority\"\xcb\x01\n" +
 	"\n" +
 	"CreateVMOp\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12*\n" +
@@ -6313,14 +6504,15 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\n" +
 	"stop_local\x18\x03 \x01(\bR\tstopLocal\"#\n" +
 	"\rRestoreNodeOp\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\"\x96\x01\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\"\xa9\x01\n" +
 	"\tAddNodeOp\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\x12\x16\n" +
 	"\x06server\x18\x03 \x01(\bR\x06server\x12\x12\n" +
 	"\x04host\x18\x04 \x01(\bR\x04host\x12\x14\n" +
 	"\x05level\x18\x05 \x01(\rR\x05level\x12\x19\n" +
-	"\bany_name\x18\x06 \x01(\bR\aanyName\"a\n" +
+	"\bany_name\x18\x06 \x01(\bR\aanyName\x12\x11\n" +
+	"\x03key\x18\x90\x03 \x01(\tR\x03key\"a\n" +
 	"\fRemoveNodeOp\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04lost\x18\x02 \x01(\bR\x04lost\x12\x10\n" +
@@ -6430,7 +6622,7 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\x06advice\x18\x03 \x01(\tR\x06advice\x12\x14\n" +
 	"\x05field\x18\x04 \x01(\tR\x05field\x12\x16\n" +
 	"\x06reason\x18\x05 \x01(\tR\x06reason\x12\x12\n" +
-	"\x04args\x18\x06 \x03(\tR\x04args\"\xc3\x04\n" +
+	"\x04args\x18\x06 \x03(\tR\x04args\"\xa0\x05\n" +
 	"\bResponse\x12+\n" +
 	"\x05error\x18\x01 \x01(\v2\x15.blixard.log.v1.ErrorR\x05error\x12$\n" +
 	"\x02vm\x18\x02 \x01(\v2\x12.blixard.log.v1.VMH\x00R\x02vm\x12*\n" +
@@ -6439,7 +6631,9 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\bsettings\x18\x06 \x01(\v2\x18.blixard.log.v1.SettingsH\x00R\bsettings\x12:\n" +
 	"\anetwork\x18P \x01(\v2\x1e.blixard.log.v1.ClusterNetworkH\x00R\anetwork\x127\n" +
 	"\x06volume\x18x \x01(\v2\x1d.blixard.log.v1.ClusterVolumeH\x00R\x06volume\x129\n" +
-	"\bsnapshot\x18\x8c\x01 \x01(\v2\x1a.blixard.log.v1.VMSnapshotH\x00R\bsnapshot\x124\n" +
+	"\bsnapshot\x18\x8c\x01 \x01(\v2\x1a.blixard.log.v1.VMSnapshotH\x00R\bsnapshot\x12.\n" +
+	"\x05token\x18\x90\x03 \x01(\v2\x15.blixard.log.v1.TokenH\x00R\x05token\x12+\n" +
+	"\x04user\x18\x91\x03 \x01(\v2\x14.blixard.log.v1.UserH\x00R\x04user\x124\n" +
 	"\asession\x18\xa0\x01 \x01(\v2\x17.blixard.log.v1.SessionH\x00R\asession\x126\n" +
 	"\x06kernel\x18\xfa\x01 \x01(\v2\x1b.blixard.log.v1.GuestKernelH\x00R\x06kernel\x12\x1a\n" +
 	"\brevision\x18\x05 \x01(\x04R\brevisionB\b\n" +
@@ -6550,7 +6744,7 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\x15MIGRATION_STEP_LOADED\x10\x02\x12\x1a\n" +
 	"\x16MIGRATION_STEP_SENDING\x10\x03\x12\x1e\n" +
 	"\x1aMIGRATION_STEP_HANDED_OVER\x10\x04\x12\x19\n" +
-	"\x15MIGRATION_STEP_FAILED\x10\x05*\x80\x03\n" +
+	"\x15MIGRATION_STEP_FAILED\x10\x05*\xc4\x03\n" +
 	"\tErrorCode\x12\x1a\n" +
 	"\x16ERROR_CODE_UNSPECIFIED\x10\x00\x12\x16\n" +
 	"\x12ERROR_CODE_INVALID\x10\x01\x12\x18\n" +
@@ -6565,7 +6759,9 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\x14ERROR_CODE_COMPACTED\x10\n" +
 	"\x12\x17\n" +
 	"\x13ERROR_CODE_CONFLICT\x10\v\x12\x18\n" +
-	"\x14ERROR_CODE_TIMED_OUT\x10\fB7Z5github.com/blixard/blixard/proto/blixard/log/v1;logv1b\x06proto3"
+	"\x14ERROR_CODE_TIMED_OUT\x10\f\x12\x1f\n" +
+	"\x1aERROR_CODE_UNAUTHENTICATED\x10\x90\x03\x12!\n" +
+	"\x1cERROR_CODE_PERMISSION_DENIED\x10\x91\x03B7Z5github.com/blixard/blixard/proto/blixard/log/v1;logv1b\x06proto3"
 
 var (
 	file_blixard_log_v1_log_proto_rawDescOnce sync.Once
@@ -6657,150 +6853,172 @@ var file_blixard_log_v1_log_proto_goTypes = []any{
 	(*HostKey)(nil),               // 72: blixard.log.v1.HostKey
 	nil,                           // 73: blixard.log.v1.TagChange.LabelsEntry
 	nil,                           // 74: blixard.log.v1.TagChange.AnnotationsEntry
-	(*Settings)(nil),              // 75: blixard.log.v1.Settings
-	(*VMSpec)(nil),                // 76: blixard.log.v1.VMSpec
-	(*Pins)(nil),                  // 77: blixard.log.v1.Pins
-	(*Incarnation)(nil),           // 78: blixard.log.v1.Incarnation
-	(*NetworkSpec)(nil),           // 79: blixard.log.v1.NetworkSpec
-	(*VolumeSpec)(nil),            // 80: blixard.log.v1.VolumeSpec
-	(Hypervisor)(0),               // 81: blixard.log.v1.Hypervisor
-	(*SnapshotImage)(nil),         // 82: blixard.log.v1.SnapshotImage
-	(*HostFacts)(nil),             // 83: blixard.log.v1.HostFacts
-	(*VolumeNews)(nil),            // 84: blixard.log.v1.VolumeNews
-	(Phase)(0),                    // 85: blixard.log.v1.Phase
-	(LeaseClass)(0),               // 86: blixard.log.v1.LeaseClass
-	(*Runner)(nil),                // 87: blixard.log.v1.Runner
-	(HealthState)(0),              // 88: blixard.log.v1.HealthState
-	(*SnapshotResult)(nil),        // 89: blixard.log.v1.SnapshotResult
-	(*Failure)(nil),               // 90: blixard.log.v1.Failure
-	(*MigrationProgress)(nil),     // 91: blixard.log.v1.MigrationProgress
-	(*ContainerConfig)(nil),       // 92: blixard.log.v1.ContainerConfig
-	(*GuestKernel)(nil),           // 93: blixard.log.v1.GuestKernel
-	(*VM)(nil),                    // 94: blixard.log.v1.VM
-	(*Node)(nil),                  // 95: blixard.log.v1.Node
-	(*ArtifactRecord)(nil),        // 96: blixard.log.v1.ArtifactRecord
-	(*ClusterNetwork)(nil),        // 97: blixard.log.v1.ClusterNetwork
-	(*ClusterVolume)(nil),         // 98: blixard.log.v1.ClusterVolume
-	(*VMSnapshot)(nil),            // 99: blixard.log.v1.VMSnapshot
-	(*Session)(nil),               // 100: blixard.log.v1.Session
-	(*Generation)(nil),            // 101: blixard.log.v1.Generation
-	(*timestamppb.Timestamp)(nil), // 102: google.protobuf.Timestamp
+	(*Credential)(nil),            // 75: blixard.log.v1.Credential
+	(*CreateTokenOp)(nil),         // 76: blixard.log.v1.CreateTokenOp
+	(*DeleteTokenOp)(nil),         // 77: blixard.log.v1.DeleteTokenOp
+	(*LoginOp)(nil),               // 78: blixard.log.v1.LoginOp
+	(*SetRoleOp)(nil),             // 79: blixard.log.v1.SetRoleOp
+	(*DeleteUserOp)(nil),          // 80: blixard.log.v1.DeleteUserOp
+	(*SetAuthorityOp)(nil),        // 81: blixard.log.v1.SetAuthorityOp
+	(*SetAddressOp)(nil),          // 82: blixard.log.v1.SetAddressOp
+	(*Settings)(nil),              // 83: blixard.log.v1.Settings
+	(*Authority)(nil),             // 84: blixard.log.v1.Authority
+	(*VMSpec)(nil),                // 85: blixard.log.v1.VMSpec
+	(*Pins)(nil),                  // 86: blixard.log.v1.Pins
+	(*Incarnation)(nil),           // 87: blixard.log.v1.Incarnation
+	(*NetworkSpec)(nil),           // 88: blixard.log.v1.NetworkSpec
+	(*VolumeSpec)(nil),            // 89: blixard.log.v1.VolumeSpec
+	(Hypervisor)(0),               // 90: blixard.log.v1.Hypervisor
+	(*SnapshotImage)(nil),         // 91: blixard.log.v1.SnapshotImage
+	(*HostFacts)(nil),             // 92: blixard.log.v1.HostFacts
+	(*VolumeNews)(nil),            // 93: blixard.log.v1.VolumeNews
+	(Phase)(0),                    // 94: blixard.log.v1.Phase
+	(LeaseClass)(0),               // 95: blixard.log.v1.LeaseClass
+	(*Runner)(nil),                // 96: blixard.log.v1.Runner
+	(HealthState)(0),              // 97: blixard.log.v1.HealthState
+	(*SnapshotResult)(nil),        // 98: blixard.log.v1.SnapshotResult
+	(*Failure)(nil),               // 99: blixard.log.v1.Failure
+	(*MigrationProgress)(nil),     // 100: blixard.log.v1.MigrationProgress
+	(*ContainerConfig)(nil),       // 101: blixard.log.v1.ContainerConfig
+	(*GuestKernel)(nil),           // 102: blixard.log.v1.GuestKernel
+	(*VM)(nil),                    // 103: blixard.log.v1.VM
+	(*Node)(nil),                  // 104: blixard.log.v1.Node
+	(*ArtifactRecord)(nil),        // 105: blixard.log.v1.ArtifactRecord
+	(*ClusterNetwork)(nil),        // 106: blixard.log.v1.ClusterNetwork
+	(*ClusterVolume)(nil),         // 107: blixard.log.v1.ClusterVolume
+	(*VMSnapshot)(nil),            // 108: blixard.log.v1.VMSnapshot
+	(*Token)(nil),                 // 109: blixard.log.v1.Token
+	(*User)(nil),                  // 110: blixard.log.v1.User
+	(*Session)(nil),               // 111: blixard.log.v1.Session
+	(*Generation)(nil),            // 112: blixard.log.v1.Generation
+	(*timestamppb.Timestamp)(nil), // 113: google.protobuf.Timestamp
 }
 var file_blixard_log_v1_log_proto_depIdxs = []int32{
 	5,   // 0: blixard.log.v1.Command.tags:type_name -> blixard.log.v1.TagChange
-	8,   // 1: blixard.log.v1.Command.init:type_name -> blixard.log.v1.InitOp
-	9,   // 2: blixard.log.v1.Command.create_vm:type_name -> blixard.log.v1.CreateVMOp
-	20,  // 3: blixard.log.v1.Command.delete_vm:type_name -> blixard.log.v1.DeleteVMOp
-	21,  // 4: blixard.log.v1.Command.power:type_name -> blixard.log.v1.PowerOp
-	37,  // 5: blixard.log.v1.Command.cordon:type_name -> blixard.log.v1.CordonOp
-	40,  // 6: blixard.log.v1.Command.add_node:type_name -> blixard.log.v1.AddNodeOp
-	41,  // 7: blixard.log.v1.Command.remove_node:type_name -> blixard.log.v1.RemoveNodeOp
-	44,  // 8: blixard.log.v1.Command.host_boot:type_name -> blixard.log.v1.HostBootOp
-	45,  // 9: blixard.log.v1.Command.host_report:type_name -> blixard.log.v1.HostReportOp
-	49,  // 10: blixard.log.v1.Command.suspect:type_name -> blixard.log.v1.SuspectOp
-	51,  // 11: blixard.log.v1.Command.fence:type_name -> blixard.log.v1.FenceOp
-	52,  // 12: blixard.log.v1.Command.announce:type_name -> blixard.log.v1.AnnounceOp
-	53,  // 13: blixard.log.v1.Command.tag:type_name -> blixard.log.v1.TagOp
-	57,  // 14: blixard.log.v1.Command.collect:type_name -> blixard.log.v1.CollectOp
-	58,  // 15: blixard.log.v1.Command.place:type_name -> blixard.log.v1.PlaceOp
-	10,  // 16: blixard.log.v1.Command.update_vm:type_name -> blixard.log.v1.UpdateVMOp
-	11,  // 17: blixard.log.v1.Command.rollback_vm:type_name -> blixard.log.v1.RollbackVMOp
-	12,  // 18: blixard.log.v1.Command.build_vm:type_name -> blixard.log.v1.BuildVMOp
-	13,  // 19: blixard.log.v1.Command.set_pins:type_name -> blixard.log.v1.SetPinsOp
-	50,  // 20: blixard.log.v1.Command.clone:type_name -> blixard.log.v1.CloneOp
-	22,  // 21: blixard.log.v1.Command.pause:type_name -> blixard.log.v1.PauseOp
-	7,   // 22: blixard.log.v1.Command.level:type_name -> blixard.log.v1.LevelOp
-	4,   // 23: blixard.log.v1.Command.session_op:type_name -> blixard.log.v1.SessionOp
-	19,  // 24: blixard.log.v1.Command.set_settings:type_name -> blixard.log.v1.SetSettingsOp
-	38,  // 25: blixard.log.v1.Command.drain:type_name -> blixard.log.v1.DrainOp
-	39,  // 26: blixard.log.v1.Command.restore_node:type_name -> blixard.log.v1.RestoreNodeOp
-	26,  // 27: blixard.log.v1.Command.create_network:type_name -> blixard.log.v1.CreateNetworkOp
-	27,  // 28: blixard.log.v1.Command.delete_network:type_name -> blixard.log.v1.DeleteNetworkOp
-	31,  // 29: blixard.log.v1.Command.create_snapshot:type_name -> blixard.log.v1.CreateSnapshotOp
-	32,  // 30: blixard.log.v1.Command.delete_snapshot:type_name -> blixard.log.v1.DeleteSnapshotOp
-	33,  // 31: blixard.log.v1.Command.restore_snapshot:type_name -> blixard.log.v1.RestoreSnapshotOp
-	34,  // 32: blixard.log.v1.Command.clone_snapshot:type_name -> blixard.log.v1.CloneSnapshotOp
-	35,  // 33: blixard.log.v1.Command.add_snapshot:type_name -> blixard.log.v1.AddSnapshotOp
-	36,  // 34: blixard.log.v1.Command.snapshot_added:type_name -> blixard.log.v1.SnapshotAddedOp
-	14,  // 35: blixard.log.v1.Command.restore:type_name -> blixard.log.v1.RestoreOp
-	15,  // 36: blixard.log.v1.Command.settle:type_name -> blixard.log.v1.SettleOp
-	18,  // 37: blixard.log.v1.Command.readmit:type_name -> blixard.log.v1.ReadmitOp
-	43,  // 38: blixard.log.v1.Command.confirm_off:type_name -> blixard.log.v1.ConfirmOffOp
-	42,  // 39: blixard.log.v1.Command.confirm_old_off:type_name -> blixard.log.v1.ConfirmOldOffOp
-	23,  // 40: blixard.log.v1.Command.migrate_vm:type_name -> blixard.log.v1.MigrateVMOp
-	24,  // 41: blixard.log.v1.Command.cancel_migration:type_name -> blixard.log.v1.CancelMigrationOp
-	25,  // 42: blixard.log.v1.Command.switch:type_name -> blixard.log.v1.SwitchOp
-	28,  // 43: blixard.log.v1.Command.create_volume:type_name -> blixard.log.v1.CreateVolumeOp
-	29,  // 44: blixard.log.v1.Command.grow_volume:type_name -> blixard.log.v1.GrowVolumeOp
-	30,  // 45: blixard.log.v1.Command.delete_volume:type_name -> blixard.log.v1.DeleteVolumeOp
-	16,  // 46: blixard.log.v1.Command.found:type_name -> blixard.log.v1.FoundOp
-	71,  // 47: blixard.log.v1.Command.set_host_key:type_name -> blixard.log.v1.SetHostKeyOp
-	6,   // 48: blixard.log.v1.Command.tag_only:type_name -> blixard.log.v1.TagOnlyOp
-	54,  // 49: blixard.log.v1.Command.add_container:type_name -> blixard.log.v1.AddContainerOp
-	55,  // 50: blixard.log.v1.Command.delete_image:type_name -> blixard.log.v1.DeleteImageOp
-	56,  // 51: blixard.log.v1.Command.set_kernel:type_name -> blixard.log.v1.SetKernelOp
-	73,  // 52: blixard.log.v1.TagChange.labels:type_name -> blixard.log.v1.TagChange.LabelsEntry
-	74,  // 53: blixard.log.v1.TagChange.annotations:type_name -> blixard.log.v1.TagChange.AnnotationsEntry
-	0,   // 54: blixard.log.v1.TagOnlyOp.kind:type_name -> blixard.log.v1.Kind
-	75,  // 55: blixard.log.v1.InitOp.settings:type_name -> blixard.log.v1.Settings
-	40,  // 56: blixard.log.v1.InitOp.node:type_name -> blixard.log.v1.AddNodeOp
-	76,  // 57: blixard.log.v1.CreateVMOp.spec:type_name -> blixard.log.v1.VMSpec
-	70,  // 58: blixard.log.v1.CreateVMOp.take_over:type_name -> blixard.log.v1.TakeOver
-	76,  // 59: blixard.log.v1.UpdateVMOp.spec:type_name -> blixard.log.v1.VMSpec
-	77,  // 60: blixard.log.v1.SetPinsOp.pins:type_name -> blixard.log.v1.Pins
-	40,  // 61: blixard.log.v1.RestoreOp.node:type_name -> blixard.log.v1.AddNodeOp
-	17,  // 62: blixard.log.v1.FoundOp.found:type_name -> blixard.log.v1.FoundVM
-	78,  // 63: blixard.log.v1.FoundVM.incarnation:type_name -> blixard.log.v1.Incarnation
-	40,  // 64: blixard.log.v1.ReadmitOp.node:type_name -> blixard.log.v1.AddNodeOp
-	75,  // 65: blixard.log.v1.SetSettingsOp.settings:type_name -> blixard.log.v1.Settings
-	79,  // 66: blixard.log.v1.CreateNetworkOp.spec:type_name -> blixard.log.v1.NetworkSpec
-	80,  // 67: blixard.log.v1.CreateVolumeOp.spec:type_name -> blixard.log.v1.VolumeSpec
-	76,  // 68: blixard.log.v1.CreateVolumeOp.beside:type_name -> blixard.log.v1.VMSpec
-	76,  // 69: blixard.log.v1.AddSnapshotOp.spec:type_name -> blixard.log.v1.VMSpec
-	81,  // 70: blixard.log.v1.AddSnapshotOp.hypervisor:type_name -> blixard.log.v1.Hypervisor
-	82,  // 71: blixard.log.v1.SnapshotAddedOp.image:type_name -> blixard.log.v1.SnapshotImage
-	83,  // 72: blixard.log.v1.HostBootOp.facts:type_name -> blixard.log.v1.HostFacts
-	47,  // 73: blixard.log.v1.HostReportOp.observations:type_name -> blixard.log.v1.Observation
-	83,  // 74: blixard.log.v1.HostReportOp.facts:type_name -> blixard.log.v1.HostFacts
-	46,  // 75: blixard.log.v1.HostReportOp.prepared:type_name -> blixard.log.v1.Prepared
-	84,  // 76: blixard.log.v1.HostReportOp.volumes:type_name -> blixard.log.v1.VolumeNews
-	78,  // 77: blixard.log.v1.Observation.incarnation:type_name -> blixard.log.v1.Incarnation
-	85,  // 78: blixard.log.v1.Observation.phase:type_name -> blixard.log.v1.Phase
-	86,  // 79: blixard.log.v1.Observation.lease:type_name -> blixard.log.v1.LeaseClass
-	87,  // 80: blixard.log.v1.Observation.runner:type_name -> blixard.log.v1.Runner
-	88,  // 81: blixard.log.v1.Observation.health:type_name -> blixard.log.v1.HealthState
-	89,  // 82: blixard.log.v1.Observation.snapshots:type_name -> blixard.log.v1.SnapshotResult
-	90,  // 83: blixard.log.v1.Observation.last_failure:type_name -> blixard.log.v1.Failure
-	48,  // 84: blixard.log.v1.Observation.migration:type_name -> blixard.log.v1.MigrationReport
-	1,   // 85: blixard.log.v1.MigrationReport.step:type_name -> blixard.log.v1.MigrationStep
-	91,  // 86: blixard.log.v1.MigrationReport.progress:type_name -> blixard.log.v1.MigrationProgress
-	92,  // 87: blixard.log.v1.AddContainerOp.container:type_name -> blixard.log.v1.ContainerConfig
-	93,  // 88: blixard.log.v1.SetKernelOp.kernel:type_name -> blixard.log.v1.GuestKernel
-	2,   // 89: blixard.log.v1.Error.code:type_name -> blixard.log.v1.ErrorCode
-	59,  // 90: blixard.log.v1.Response.error:type_name -> blixard.log.v1.Error
-	94,  // 91: blixard.log.v1.Response.vm:type_name -> blixard.log.v1.VM
-	95,  // 92: blixard.log.v1.Response.node:type_name -> blixard.log.v1.Node
-	96,  // 93: blixard.log.v1.Response.artifact:type_name -> blixard.log.v1.ArtifactRecord
-	75,  // 94: blixard.log.v1.Response.settings:type_name -> blixard.log.v1.Settings
-	97,  // 95: blixard.log.v1.Response.network:type_name -> blixard.log.v1.ClusterNetwork
-	98,  // 96: blixard.log.v1.Response.volume:type_name -> blixard.log.v1.ClusterVolume
-	99,  // 97: blixard.log.v1.Response.snapshot:type_name -> blixard.log.v1.VMSnapshot
-	100, // 98: blixard.log.v1.Response.session:type_name -> blixard.log.v1.Session
-	93,  // 99: blixard.log.v1.Response.kernel:type_name -> blixard.log.v1.GuestKernel
-	101, // 100: blixard.log.v1.History.generations:type_name -> blixard.log.v1.Generation
-	60,  // 101: blixard.log.v1.DedupeRecord.response:type_name -> blixard.log.v1.Response
-	75,  // 102: blixard.log.v1.Meta.settings:type_name -> blixard.log.v1.Settings
-	77,  // 103: blixard.log.v1.Meta.pins:type_name -> blixard.log.v1.Pins
-	66,  // 104: blixard.log.v1.Meta.known:type_name -> blixard.log.v1.KnownHistory
-	102, // 105: blixard.log.v1.BackupHeader.create_time:type_name -> google.protobuf.Timestamp
-	95,  // 106: blixard.log.v1.BackupHeader.nodes:type_name -> blixard.log.v1.Node
-	69,  // 107: blixard.log.v1.Snapshot.records:type_name -> blixard.log.v1.Record
-	72,  // 108: blixard.log.v1.SetHostKeyOp.key:type_name -> blixard.log.v1.HostKey
-	109, // [109:109] is the sub-list for method output_type
-	109, // [109:109] is the sub-list for method input_type
-	109, // [109:109] is the sub-list for extension type_name
-	109, // [109:109] is the sub-list for extension extendee
-	0,   // [0:109] is the sub-list for field type_name
+	75,  // 1: blixard.log.v1.Command.credential:type_name -> blixard.log.v1.Credential
+	8,   // 2: blixard.log.v1.Command.init:type_name -> blixard.log.v1.InitOp
+	9,   // 3: blixard.log.v1.Command.create_vm:type_name -> blixard.log.v1.CreateVMOp
+	20,  // 4: blixard.log.v1.Command.delete_vm:type_name -> blixard.log.v1.DeleteVMOp
+	21,  // 5: blixard.log.v1.Command.power:type_name -> blixard.log.v1.PowerOp
+	37,  // 6: blixard.log.v1.Command.cordon:type_name -> blixard.log.v1.CordonOp
+	40,  // 7: blixard.log.v1.Command.add_node:type_name -> blixard.log.v1.AddNodeOp
+	41,  // 8: blixard.log.v1.Command.remove_node:type_name -> blixard.log.v1.RemoveNodeOp
+	44,  // 9: blixard.log.v1.Command.host_boot:type_name -> blixard.log.v1.HostBootOp
+	45,  // 10: blixard.log.v1.Command.host_report:type_name -> blixard.log.v1.HostReportOp
+	49,  // 11: blixard.log.v1.Command.suspect:type_name -> blixard.log.v1.SuspectOp
+	51,  // 12: blixard.log.v1.Command.fence:type_name -> blixard.log.v1.FenceOp
+	52,  // 13: blixard.log.v1.Command.announce:type_name -> blixard.log.v1.AnnounceOp
+	53,  // 14: blixard.log.v1.Command.tag:type_name -> blixard.log.v1.TagOp
+	57,  // 15: blixard.log.v1.Command.collect:type_name -> blixard.log.v1.CollectOp
+	58,  // 16: blixard.log.v1.Command.place:type_name -> blixard.log.v1.PlaceOp
+	10,  // 17: blixard.log.v1.Command.update_vm:type_name -> blixard.log.v1.UpdateVMOp
+	11,  // 18: blixard.log.v1.Command.rollback_vm:type_name -> blixard.log.v1.RollbackVMOp
+	12,  // 19: blixard.log.v1.Command.build_vm:type_name -> blixard.log.v1.BuildVMOp
+	13,  // 20: blixard.log.v1.Command.set_pins:type_name -> blixard.log.v1.SetPinsOp
+	50,  // 21: blixard.log.v1.Command.clone:type_name -> blixard.log.v1.CloneOp
+	22,  // 22: blixard.log.v1.Command.pause:type_name -> blixard.log.v1.PauseOp
+	7,   // 23: blixard.log.v1.Command.level:type_name -> blixard.log.v1.LevelOp
+	4,   // 24: blixard.log.v1.Command.session_op:type_name -> blixard.log.v1.SessionOp
+	19,  // 25: blixard.log.v1.Command.set_settings:type_name -> blixard.log.v1.SetSettingsOp
+	38,  // 26: blixard.log.v1.Command.drain:type_name -> blixard.log.v1.DrainOp
+	39,  // 27: blixard.log.v1.Command.restore_node:type_name -> blixard.log.v1.RestoreNodeOp
+	26,  // 28: blixard.log.v1.Command.create_network:type_name -> blixard.log.v1.CreateNetworkOp
+	27,  // 29: blixard.log.v1.Command.delete_network:type_name -> blixard.log.v1.DeleteNetworkOp
+	31,  // 30: blixard.log.v1.Command.create_snapshot:type_name -> blixard.log.v1.CreateSnapshotOp
+	32,  // 31: blixard.log.v1.Command.delete_snapshot:type_name -> blixard.log.v1.DeleteSnapshotOp
+	33,  // 32: blixard.log.v1.Command.restore_snapshot:type_name -> blixard.log.v1.RestoreSnapshotOp
+	34,  // 33: blixard.log.v1.Command.clone_snapshot:type_name -> blixard.log.v1.CloneSnapshotOp
+	35,  // 34: blixard.log.v1.Command.add_snapshot:type_name -> blixard.log.v1.AddSnapshotOp
+	36,  // 35: blixard.log.v1.Command.snapshot_added:type_name -> blixard.log.v1.SnapshotAddedOp
+	14,  // 36: blixard.log.v1.Command.restore:type_name -> blixard.log.v1.RestoreOp
+	15,  // 37: blixard.log.v1.Command.settle:type_name -> blixard.log.v1.SettleOp
+	18,  // 38: blixard.log.v1.Command.readmit:type_name -> blixard.log.v1.ReadmitOp
+	43,  // 39: blixard.log.v1.Command.confirm_off:type_name -> blixard.log.v1.ConfirmOffOp
+	42,  // 40: blixard.log.v1.Command.confirm_old_off:type_name -> blixard.log.v1.ConfirmOldOffOp
+	23,  // 41: blixard.log.v1.Command.migrate_vm:type_name -> blixard.log.v1.MigrateVMOp
+	24,  // 42: blixard.log.v1.Command.cancel_migration:type_name -> blixard.log.v1.CancelMigrationOp
+	25,  // 43: blixard.log.v1.Command.switch:type_name -> blixard.log.v1.SwitchOp
+	28,  // 44: blixard.log.v1.Command.create_volume:type_name -> blixard.log.v1.CreateVolumeOp
+	29,  // 45: blixard.log.v1.Command.grow_volume:type_name -> blixard.log.v1.GrowVolumeOp
+	30,  // 46: blixard.log.v1.Command.delete_volume:type_name -> blixard.log.v1.DeleteVolumeOp
+	76,  // 47: blixard.log.v1.Command.create_token:type_name -> blixard.log.v1.CreateTokenOp
+	77,  // 48: blixard.log.v1.Command.delete_token:type_name -> blixard.log.v1.DeleteTokenOp
+	78,  // 49: blixard.log.v1.Command.login:type_name -> blixard.log.v1.LoginOp
+	79,  // 50: blixard.log.v1.Command.set_role:type_name -> blixard.log.v1.SetRoleOp
+	80,  // 51: blixard.log.v1.Command.delete_user:type_name -> blixard.log.v1.DeleteUserOp
+	81,  // 52: blixard.log.v1.Command.set_authority:type_name -> blixard.log.v1.SetAuthorityOp
+	82,  // 53: blixard.log.v1.Command.set_address:type_name -> blixard.log.v1.SetAddressOp
+	16,  // 54: blixard.log.v1.Command.found:type_name -> blixard.log.v1.FoundOp
+	71,  // 55: blixard.log.v1.Command.set_host_key:type_name -> blixard.log.v1.SetHostKeyOp
+	6,   // 56: blixard.log.v1.Command.tag_only:type_name -> blixard.log.v1.TagOnlyOp
+	54,  // 57: blixard.log.v1.Command.add_container:type_name -> blixard.log.v1.AddContainerOp
+	55,  // 58: blixard.log.v1.Command.delete_image:type_name -> blixard.log.v1.DeleteImageOp
+	56,  // 59: blixard.log.v1.Command.set_kernel:type_name -> blixard.log.v1.SetKernelOp
+	73,  // 60: blixard.log.v1.TagChange.labels:type_name -> blixard.log.v1.TagChange.LabelsEntry
+	74,  // 61: blixard.log.v1.TagChange.annotations:type_name -> blixard.log.v1.TagChange.AnnotationsEntry
+	0,   // 62: blixard.log.v1.TagOnlyOp.kind:type_name -> blixard.log.v1.Kind
+	83,  // 63: blixard.log.v1.InitOp.settings:type_name -> blixard.log.v1.Settings
+	40,  // 64: blixard.log.v1.InitOp.node:type_name -> blixard.log.v1.AddNodeOp
+	84,  // 65: blixard.log.v1.InitOp.authority:type_name -> blixard.log.v1.Authority
+	85,  // 66: blixard.log.v1.CreateVMOp.spec:type_name -> blixard.log.v1.VMSpec
+	70,  // 67: blixard.log.v1.CreateVMOp.take_over:type_name -> blixard.log.v1.TakeOver
+	85,  // 68: blixard.log.v1.UpdateVMOp.spec:type_name -> blixard.log.v1.VMSpec
+	86,  // 69: blixard.log.v1.SetPinsOp.pins:type_name -> blixard.log.v1.Pins
+	40,  // 70: blixard.log.v1.RestoreOp.node:type_name -> blixard.log.v1.AddNodeOp
+	17,  // 71: blixard.log.v1.FoundOp.found:type_name -> blixard.log.v1.FoundVM
+	87,  // 72: blixard.log.v1.FoundVM.incarnation:type_name -> blixard.log.v1.Incarnation
+	40,  // 73: blixard.log.v1.ReadmitOp.node:type_name -> blixard.log.v1.AddNodeOp
+	83,  // 74: blixard.log.v1.SetSettingsOp.settings:type_name -> blixard.log.v1.Settings
+	88,  // 75: blixard.log.v1.CreateNetworkOp.spec:type_name -> blixard.log.v1.NetworkSpec
+	89,  // 76: blixard.log.v1.CreateVolumeOp.spec:type_name -> blixard.log.v1.VolumeSpec
+	85,  // 77: blixard.log.v1.CreateVolumeOp.beside:type_name -> blixard.log.v1.VMSpec
+	85,  // 78: blixard.log.v1.AddSnapshotOp.spec:type_name -> blixard.log.v1.VMSpec
+	90,  // 79: blixard.log.v1.AddSnapshotOp.hypervisor:type_name -> blixard.log.v1.Hypervisor
+	91,  // 80: blixard.log.v1.SnapshotAddedOp.image:type_name -> blixard.log.v1.SnapshotImage
+	92,  // 81: blixard.log.v1.HostBootOp.facts:type_name -> blixard.log.v1.HostFacts
+	47,  // 82: blixard.log.v1.HostReportOp.observations:type_name -> blixard.log.v1.Observation
+	92,  // 83: blixard.log.v1.HostReportOp.facts:type_name -> blixard.log.v1.HostFacts
+	46,  // 84: blixard.log.v1.HostReportOp.prepared:type_name -> blixard.log.v1.Prepared
+	93,  // 85: blixard.log.v1.HostReportOp.volumes:type_name -> blixard.log.v1.VolumeNews
+	87,  // 86: blixard.log.v1.Observation.incarnation:type_name -> blixard.log.v1.Incarnation
+	94,  // 87: blixard.log.v1.Observation.phase:type_name -> blixard.log.v1.Phase
+	95,  // 88: blixard.log.v1.Observation.lease:type_name -> blixard.log.v1.LeaseClass
+	96,  // 89: blixard.log.v1.Observation.runner:type_name -> blixard.log.v1.Runner
+	97,  // 90: blixard.log.v1.Observation.health:type_name -> blixard.log.v1.HealthState
+	98,  // 91: blixard.log.v1.Observation.snapshots:type_name -> blixard.log.v1.SnapshotResult
+	99,  // 92: blixard.log.v1.Observation.last_failure:type_name -> blixard.log.v1.Failure
+	48,  // 93: blixard.log.v1.Observation.migration:type_name -> blixard.log.v1.MigrationReport
+	1,   // 94: blixard.log.v1.MigrationReport.step:type_name -> blixard.log.v1.MigrationStep
+	100, // 95: blixard.log.v1.MigrationReport.progress:type_name -> blixard.log.v1.MigrationProgress
+	101, // 96: blixard.log.v1.AddContainerOp.container:type_name -> blixard.log.v1.ContainerConfig
+	102, // 97: blixard.log.v1.SetKernelOp.kernel:type_name -> blixard.log.v1.GuestKernel
+	2,   // 98: blixard.log.v1.Error.code:type_name -> blixard.log.v1.ErrorCode
+	59,  // 99: blixard.log.v1.Response.error:type_name -> blixard.log.v1.Error
+	103, // 100: blixard.log.v1.Response.vm:type_name -> blixard.log.v1.VM
+	104, // 101: blixard.log.v1.Response.node:type_name -> blixard.log.v1.Node
+	105, // 102: blixard.log.v1.Response.artifact:type_name -> blixard.log.v1.ArtifactRecord
+	83,  // 103: blixard.log.v1.Response.settings:type_name -> blixard.log.v1.Settings
+	106, // 104: blixard.log.v1.Response.network:type_name -> blixard.log.v1.ClusterNetwork
+	107, // 105: blixard.log.v1.Response.volume:type_name -> blixard.log.v1.ClusterVolume
+	108, // 106: blixard.log.v1.Response.snapshot:type_name -> blixard.log.v1.VMSnapshot
+	109, // 107: blixard.log.v1.Response.token:type_name -> blixard.log.v1.Token
+	110, // 108: blixard.log.v1.Response.user:type_name -> blixard.log.v1.User
+	111, // 109: blixard.log.v1.Response.session:type_name -> blixard.log.v1.Session
+	102, // 110: blixard.log.v1.Response.kernel:type_name -> blixard.log.v1.GuestKernel
+	112, // 111: blixard.log.v1.History.generations:type_name -> blixard.log.v1.Generation
+	60,  // 112: blixard.log.v1.DedupeRecord.response:type_name -> blixard.log.v1.Response
+	83,  // 113: blixard.log.v1.Meta.settings:type_name -> blixard.log.v1.Settings
+	86,  // 114: blixard.log.v1.Meta.pins:type_name -> blixard.log.v1.Pins
+	66,  // 115: blixard.log.v1.Meta.known:type_name -> blixard.log.v1.KnownHistory
+	113, // 116: blixard.log.v1.BackupHeader.create_time:type_name -> google.protobuf.Timestamp
+	104, // 117: blixard.log.v1.BackupHeader.nodes:type_name -> blixard.log.v1.Node
+	69,  // 118: blixard.log.v1.Snapshot.records:type_name -> blixard.log.v1.Record
+	72,  // 119: blixard.log.v1.SetHostKeyOp.key:type_name -> blixard.log.v1.HostKey
+	120, // [120:120] is the sub-list for method output_type
+	120, // [120:120] is the sub-list for method input_type
+	120, // [120:120] is the sub-list for extension type_name
+	120, // [120:120] is the sub-list for extension extendee
+	0,   // [0:120] is the sub-list for field type_name
 }
 
 func init() { file_blixard_log_v1_log_proto_init() }
@@ -6808,6 +7026,7 @@ func file_blixard_log_v1_log_proto_init() {
 	if File_blixard_log_v1_log_proto != nil {
 		return
 	}
+	file_blixard_log_v1_access_proto_init()
 	file_blixard_log_v1_artifact_proto_init()
 	file_blixard_log_v1_cluster_proto_init()
 	file_blixard_log_v1_network_proto_init()
@@ -6862,6 +7081,13 @@ func file_blixard_log_v1_log_proto_init() {
 		(*Command_CreateVolume)(nil),
 		(*Command_GrowVolume)(nil),
 		(*Command_DeleteVolume)(nil),
+		(*Command_CreateToken)(nil),
+		(*Command_DeleteToken)(nil),
+		(*Command_Login)(nil),
+		(*Command_SetRole)(nil),
+		(*Command_DeleteUser)(nil),
+		(*Command_SetAuthority)(nil),
+		(*Command_SetAddress)(nil),
 		(*Command_Found)(nil),
 		(*Command_SetHostKey)(nil),
 		(*Command_TagOnly)(nil),
@@ -6878,6 +7104,8 @@ func file_blixard_log_v1_log_proto_init() {
 		(*Response_Network)(nil),
 		(*Response_Volume)(nil),
 		(*Response_Snapshot)(nil),
+		(*Response_Token)(nil),
+		(*Response_User)(nil),
 		(*Response_Session)(nil),
 		(*Response_Kernel)(nil),
 	}

@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_log_proto_rawDesc)-14202) + uint(14202-len(file_blixard_log_v1_log_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_log_proto_rawDesc)-14979) + uint(14979-len(file_blixard_log_v1_log_proto_rawDesc))
 
 func (x *Command) sizeWire() (n int) {
 	if x == nil {
@@ -39,6 +39,9 @@ func (x *Command) sizeWire() (n int) {
 	}
 	if x.Tags != nil {
 		n += 2 + protowire.SizeBytes(x.Tags.sizeWire())
+	}
+	if x.Credential != nil {
+		n += 2 + protowire.SizeBytes(x.Credential.sizeWire())
 	}
 	switch o := x.Op.(type) {
 	case *Command_Init:
@@ -131,6 +134,20 @@ func (x *Command) sizeWire() (n int) {
 		n += 2 + protowire.SizeBytes(o.GrowVolume.sizeWire())
 	case *Command_DeleteVolume:
 		n += 2 + protowire.SizeBytes(o.DeleteVolume.sizeWire())
+	case *Command_CreateToken:
+		n += 2 + protowire.SizeBytes(o.CreateToken.sizeWire())
+	case *Command_DeleteToken:
+		n += 2 + protowire.SizeBytes(o.DeleteToken.sizeWire())
+	case *Command_Login:
+		n += 2 + protowire.SizeBytes(o.Login.sizeWire())
+	case *Command_SetRole:
+		n += 2 + protowire.SizeBytes(o.SetRole.sizeWire())
+	case *Command_DeleteUser:
+		n += 2 + protowire.SizeBytes(o.DeleteUser.sizeWire())
+	case *Command_SetAuthority:
+		n += 2 + protowire.SizeBytes(o.SetAuthority.sizeWire())
+	case *Command_SetAddress:
+		n += 2 + protowire.SizeBytes(o.SetAddress.sizeWire())
 	case *Command_Found:
 		n += 2 + protowire.SizeBytes(o.Found.sizeWire())
 	case *Command_SetHostKey:
@@ -469,6 +486,55 @@ func (x *Command) writeWire(b []byte, i int) int {
 			i = putVarint(b, i, uint64(end-i))
 		}
 		i = putVarint(b, i, 978)
+	case *Command_CreateToken:
+		{
+			end := i
+			i = o.CreateToken.writeWire(b, i)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 3210)
+	case *Command_DeleteToken:
+		{
+			end := i
+			i = o.DeleteToken.writeWire(b, i)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 3218)
+	case *Command_Login:
+		{
+			end := i
+			i = o.Login.writeWire(b, i)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 3226)
+	case *Command_SetRole:
+		{
+			end := i
+			i = o.SetRole.writeWire(b, i)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 3234)
+	case *Command_DeleteUser:
+		{
+			end := i
+			i = o.DeleteUser.writeWire(b, i)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 3242)
+	case *Command_SetAuthority:
+		{
+			end := i
+			i = o.SetAuthority.writeWire(b, i)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 3250)
+	case *Command_SetAddress:
+		{
+			end := i
+			i = o.SetAddress.writeWire(b, i)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 3258)
 	case *Command_Found:
 		{
 			end := i
@@ -511,6 +577,14 @@ func (x *Command) writeWire(b []byte, i int) int {
 			i = putVarint(b, i, uint64(end-i))
 		}
 		i = putVarint(b, i, 2018)
+	}
+	if x.Credential != nil {
+		{
+			end := i
+			i = x.Credential.writeWire(b, i)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 3202)
 	}
 	if x.Tags != nil {
 		{
@@ -724,6 +798,9 @@ func (x *InitOp) sizeWire() (n int) {
 	if x.Node != nil {
 		n += 1 + protowire.SizeBytes(x.Node.sizeWire())
 	}
+	if x.Authority != nil {
+		n += 2 + protowire.SizeBytes(x.Authority.sizeWire())
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -733,6 +810,14 @@ func (x *InitOp) writeWire(b []byte, i int) int {
 		return i
 	}
 	i = putBytes(b, i, x.unknownFields)
+	if x.Authority != nil {
+		{
+			end := i
+			i = x.Authority.writeWire(b, i)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 3202)
+	}
 	if x.Node != nil {
 		{
 			end := i
@@ -1999,6 +2084,9 @@ func (x *AddNodeOp) sizeWire() (n int) {
 	if x.AnyName {
 		n += 1 + 1
 	}
+	if len(x.Key) > 0 {
+		n += 2 + protowire.SizeBytes(len(x.Key))
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -2008,6 +2096,10 @@ func (x *AddNodeOp) writeWire(b []byte, i int) int {
 		return i
 	}
 	i = putBytes(b, i, x.unknownFields)
+	if len(x.Key) > 0 {
+		i = putString(b, i, x.Key)
+		i = putVarint(b, i, 3202)
+	}
 	if x.AnyName {
 		i = putBool(b, i, x.AnyName)
 		i = putVarint(b, i, 48)
@@ -3019,6 +3111,10 @@ func (x *Response) sizeWire() (n int) {
 		n += 2 + protowire.SizeBytes(o.Volume.sizeWire())
 	case *Response_Snapshot:
 		n += 2 + protowire.SizeBytes(o.Snapshot.sizeWire())
+	case *Response_Token:
+		n += 2 + protowire.SizeBytes(o.Token.sizeWire())
+	case *Response_User:
+		n += 2 + protowire.SizeBytes(o.User.sizeWire())
 	case *Response_Session:
 		n += 2 + protowire.SizeBytes(o.Session.sizeWire())
 	case *Response_Kernel:
@@ -3083,6 +3179,20 @@ func (x *Response) writeWire(b []byte, i int) int {
 			i = putVarint(b, i, uint64(end-i))
 		}
 		i = putVarint(b, i, 1122)
+	case *Response_Token:
+		{
+			end := i
+			i = o.Token.writeWire(b, i)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 3202)
+	case *Response_User:
+		{
+			end := i
+			i = o.User.writeWire(b, i)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 3210)
 	case *Response_Session:
 		{
 			end := i

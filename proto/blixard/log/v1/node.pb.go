@@ -969,8 +969,14 @@ type Node struct {
 	Tags *Tags `protobuf:"bytes,230,opt,name=tags,proto3" json:"tags,omitempty"`
 	// Log index of the last change by a user.
 	ChangeRevision uint64 `protobuf:"varint,231,opt,name=change_revision,json=changeRevision,proto3" json:"change_revision,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// The SHA-256 of the node's public key, in hexadecimal.
+	Key string `protobuf:"bytes,400,opt,name=key,proto3" json:"key,omitempty"`
+	// The index of the entry that made the node a server.
+	ServerSince uint64 `protobuf:"varint,401,opt,name=server_since,json=serverSince,proto3" json:"server_since,omitempty"`
+	// The server does not become the second of two voters.
+	Standby       bool `protobuf:"varint,402,opt,name=standby,proto3" json:"standby,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Node) Reset() {
@@ -1092,6 +1098,27 @@ func (x *Node) GetChangeRevision() uint64 {
 		return x.ChangeRevision
 	}
 	return 0
+}
+
+func (x *Node) GetKey() string {
+	if x != nil {
+		return x.Key
+	}
+	return ""
+}
+
+func (x *Node) GetServerSince() uint64 {
+	if x != nil {
+		return x.ServerSince
+	}
+	return 0
+}
+
+func (x *Node) GetStandby() bool {
+	if x != nil {
+		return x.Standby
+	}
+	return false
 }
 
 // Drain is the order to empty a node, and holds until Restore: a VM that can go
@@ -1349,7 +1376,7 @@ const file_blixard_log_v1_node_proto_rawDesc = "" +
 	"\n" +
 	"unsearched\x18\xc8\x01 \x01(\bR\n" +
 	"unsearchedJ\x04\b\n" +
-	"\x10\v\"\xc9\x03\n" +
+	"\x10\v\"\x9b\x04\n" +
 	"\x04Node\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x18\n" +
@@ -1365,7 +1392,10 @@ const file_blixard_log_v1_node_proto_rawDesc = "" +
 	"\x04lost\x18\n" +
 	" \x01(\bR\x04lost\x12)\n" +
 	"\x04tags\x18\xe6\x01 \x01(\v2\x14.blixard.log.v1.TagsR\x04tags\x12(\n" +
-	"\x0fchange_revision\x18\xe7\x01 \x01(\x04R\x0echangeRevision\"\xbd\x01\n" +
+	"\x0fchange_revision\x18\xe7\x01 \x01(\x04R\x0echangeRevision\x12\x11\n" +
+	"\x03key\x18\x90\x03 \x01(\tR\x03key\x12\"\n" +
+	"\fserver_since\x18\x91\x03 \x01(\x04R\vserverSince\x12\x19\n" +
+	"\astandby\x18\x92\x03 \x01(\bR\astandby\"\xbd\x01\n" +
 	"\x05Drain\x12\x1a\n" +
 	"\bparallel\x18\x01 \x01(\rR\bparallel\x12\x1d\n" +
 	"\n" +

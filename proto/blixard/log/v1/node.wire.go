@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_node_proto_rawDesc)-3621) + uint(3621-len(file_blixard_log_v1_node_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_node_proto_rawDesc)-3703) + uint(3703-len(file_blixard_log_v1_node_proto_rawDesc))
 
 func (x *Resources) sizeWire() (n int) {
 	if x == nil {
@@ -599,6 +599,15 @@ func (x *Node) sizeWire() (n int) {
 	if x.ChangeRevision != 0 {
 		n += 2 + protowire.SizeVarint(uint64(x.ChangeRevision))
 	}
+	if len(x.Key) > 0 {
+		n += 2 + protowire.SizeBytes(len(x.Key))
+	}
+	if x.ServerSince != 0 {
+		n += 2 + protowire.SizeVarint(uint64(x.ServerSince))
+	}
+	if x.Standby {
+		n += 2 + 1
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -608,6 +617,18 @@ func (x *Node) writeWire(b []byte, i int) int {
 		return i
 	}
 	i = putBytes(b, i, x.unknownFields)
+	if x.Standby {
+		i = putBool(b, i, x.Standby)
+		i = putVarint(b, i, 3216)
+	}
+	if x.ServerSince != 0 {
+		i = putVarint(b, i, uint64(x.ServerSince))
+		i = putVarint(b, i, 3208)
+	}
+	if len(x.Key) > 0 {
+		i = putString(b, i, x.Key)
+		i = putVarint(b, i, 3202)
+	}
 	if x.ChangeRevision != 0 {
 		i = putVarint(b, i, uint64(x.ChangeRevision))
 		i = putVarint(b, i, 1848)

@@ -686,6 +686,8 @@ type Grant struct {
 	Assignments []*Assignment `protobuf:"bytes,11,rep,name=assignments,proto3" json:"assignments,omitempty"`
 	// Where the servers are.
 	Servers []*Node `protobuf:"bytes,12,rep,name=servers,proto3" json:"servers,omitempty"`
+	// The revision of the state that has these servers.
+	ServersRevision uint64 `protobuf:"varint,400,opt,name=servers_revision,json=serversRevision,proto3" json:"servers_revision,omitempty"`
 	// Who leads, when the asked server does not.
 	LeaderId uint64 `protobuf:"varint,13,opt,name=leader_id,json=leaderId,proto3" json:"leader_id,omitempty"`
 	// When it is not the host's: all the runners to hold ready.
@@ -824,6 +826,13 @@ func (x *Grant) GetServers() []*Node {
 		return x.Servers
 	}
 	return nil
+}
+
+func (x *Grant) GetServersRevision() uint64 {
+	if x != nil {
+		return x.ServersRevision
+	}
+	return 0
 }
 
 func (x *Grant) GetLeaderId() uint64 {
@@ -1679,7 +1688,7 @@ const file_blixard_log_v1_peer_proto_rawDesc = "" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\tR\x03uid\x12\x12\n" +
 	"\x04made\x18\x03 \x01(\bR\x04made\x12\x1c\n" +
-	"\ttake_over\x18\xac\x02 \x01(\tR\btakeOver\"\xbb\x06\n" +
+	"\ttake_over\x18\xac\x02 \x01(\tR\btakeOver\"\xe7\x06\n" +
 	"\x05Grant\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x12\x17\n" +
 	"\aboot_id\x18\x02 \x01(\tR\x06bootId\x12\x14\n" +
@@ -1693,7 +1702,8 @@ const file_blixard_log_v1_peer_proto_rawDesc = "" +
 	"\x02to\x18\n" +
 	" \x01(\x04R\x02to\x12<\n" +
 	"\vassignments\x18\v \x03(\v2\x1a.blixard.log.v1.AssignmentR\vassignments\x12.\n" +
-	"\aservers\x18\f \x03(\v2\x14.blixard.log.v1.NodeR\aservers\x12\x1b\n" +
+	"\aservers\x18\f \x03(\v2\x14.blixard.log.v1.NodeR\aservers\x12*\n" +
+	"\x10servers_revision\x18\x90\x03 \x01(\x04R\x0fserversRevision\x12\x1b\n" +
 	"\tleader_id\x18\r \x01(\x04R\bleaderId\x12)\n" +
 	"\x10prepare_revision\x18\x0e \x01(\x04R\x0fprepareRevision\x12?\n" +
 	"\fpreparations\x18\x0f \x03(\v2\x1b.blixard.log.v1.PreparationR\fpreparations\x12\x18\n" +

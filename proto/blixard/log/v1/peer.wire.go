@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_peer_proto_rawDesc)-4872) + uint(4872-len(file_blixard_log_v1_peer_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_peer_proto_rawDesc)-4916) + uint(4916-len(file_blixard_log_v1_peer_proto_rawDesc))
 
 func (x *Envelope) sizeWire() (n int) {
 	if x == nil {
@@ -488,6 +488,9 @@ func (x *Grant) sizeWire() (n int) {
 	for _, v := range x.Disposals {
 		n += 2 + protowire.SizeBytes(v.sizeWire())
 	}
+	if x.ServersRevision != 0 {
+		n += 2 + protowire.SizeVarint(uint64(x.ServersRevision))
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -497,6 +500,10 @@ func (x *Grant) writeWire(b []byte, i int) int {
 		return i
 	}
 	i = putBytes(b, i, x.unknownFields)
+	if x.ServersRevision != 0 {
+		i = putVarint(b, i, uint64(x.ServersRevision))
+		i = putVarint(b, i, 3200)
+	}
 	for k := len(x.Disposals) - 1; k >= 0; k-- {
 		{
 			end := i

@@ -31,7 +31,9 @@ type Session struct {
 	// What ends with it, in the order in which it was made.
 	Items []*SessionItem `protobuf:"bytes,3,rep,name=items,proto3" json:"items,omitempty"`
 	// The session has ended, and some of its items could not be removed yet.
-	Ended         bool `protobuf:"varint,4,opt,name=ended,proto3" json:"ended,omitempty"`
+	Ended bool `protobuf:"varint,4,opt,name=ended,proto3" json:"ended,omitempty"`
+	// The principal that created the session.
+	Owner         string `protobuf:"bytes,400,opt,name=owner,proto3" json:"owner,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -92,6 +94,13 @@ func (x *Session) GetEnded() bool {
 		return x.Ended
 	}
 	return false
+}
+
+func (x *Session) GetOwner() string {
+	if x != nil {
+		return x.Owner
+	}
+	return ""
 }
 
 // SessionItem is one thing that ends with its session. One of the names is set.
@@ -168,12 +177,13 @@ var File_blixard_log_v1_session_proto protoreflect.FileDescriptor
 
 const file_blixard_log_v1_session_proto_rawDesc = "" +
 	"\n" +
-	"\x1cblixard/log/v1/session.proto\x12\x0eblixard.log.v1\"~\n" +
+	"\x1cblixard/log/v1/session.proto\x12\x0eblixard.log.v1\"\x95\x01\n" +
 	"\aSession\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x1a\n" +
 	"\bdeadline\x18\x02 \x01(\x04R\bdeadline\x121\n" +
 	"\x05items\x18\x03 \x03(\v2\x1b.blixard.log.v1.SessionItemR\x05items\x12\x14\n" +
-	"\x05ended\x18\x04 \x01(\bR\x05ended\"c\n" +
+	"\x05ended\x18\x04 \x01(\bR\x05ended\x12\x15\n" +
+	"\x05owner\x18\x90\x03 \x01(\tR\x05owner\"c\n" +
 	"\vSessionItem\x12\x0e\n" +
 	"\x02vm\x18\x01 \x01(\tR\x02vm\x12\x1a\n" +
 	"\bsnapshot\x18\x02 \x01(\tR\bsnapshot\x12\x16\n" +

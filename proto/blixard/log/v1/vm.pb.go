@@ -4579,11 +4579,13 @@ type VM struct {
 	// False once its user stopped it.
 	Run bool `protobuf:"varint,4,opt,name=run,proto3" json:"run,omitempty"`
 	// Raised by each Restart; an instance of a lower one is stopped and started.
-	RunGeneration uint32                 `protobuf:"varint,5,opt,name=run_generation,json=runGeneration,proto3" json:"run_generation,omitempty"`
-	Deleting      bool                   `protobuf:"varint,6,opt,name=deleting,proto3" json:"deleting,omitempty"`
-	Placement     *Placement             `protobuf:"bytes,7,opt,name=placement,proto3" json:"placement,omitempty"`
-	Status        *VMStatus              `protobuf:"bytes,8,opt,name=status,proto3" json:"status,omitempty"`
-	CreateTime    *timestamppb.Timestamp `protobuf:"bytes,9,opt,name=create_time,json=createTime,proto3" json:"create_time,omitempty"`
+	RunGeneration uint32 `protobuf:"varint,5,opt,name=run_generation,json=runGeneration,proto3" json:"run_generation,omitempty"`
+	Deleting      bool   `protobuf:"varint,6,opt,name=deleting,proto3" json:"deleting,omitempty"`
+	// The principal that deleted the VM.
+	DeletedBy  string                 `protobuf:"bytes,400,opt,name=deleted_by,json=deletedBy,proto3" json:"deleted_by,omitempty"`
+	Placement  *Placement             `protobuf:"bytes,7,opt,name=placement,proto3" json:"placement,omitempty"`
+	Status     *VMStatus              `protobuf:"bytes,8,opt,name=status,proto3" json:"status,omitempty"`
+	CreateTime *timestamppb.Timestamp `protobuf:"bytes,9,opt,name=create_time,json=createTime,proto3" json:"create_time,omitempty"`
 	// Log index of the last change.
 	Revision uint64 `protobuf:"varint,10,opt,name=revision,proto3" json:"revision,omitempty"`
 	// Log index at which its host's assignment last changed.
@@ -4711,6 +4713,13 @@ func (x *VM) GetDeleting() bool {
 		return x.Deleting
 	}
 	return false
+}
+
+func (x *VM) GetDeletedBy() string {
+	if x != nil {
+		return x.DeletedBy
+	}
+	return ""
 }
 
 func (x *VM) GetPlacement() *Placement {
@@ -6031,14 +6040,16 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x18\n" +
 	"\amessage\x18\x03 \x01(\tR\amessage\x12\x1b\n" +
 	"\texit_code\x18\x04 \x01(\x05R\bexitCode\x12.\n" +
-	"\x04time\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"\xc8\v\n" +
+	"\x04time\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"\xe8\v\n" +
 	"\x02VM\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\tR\x03uid\x12*\n" +
 	"\x04spec\x18\x03 \x01(\v2\x16.blixard.log.v1.VMSpecR\x04spec\x12\x10\n" +
 	"\x03run\x18\x04 \x01(\bR\x03run\x12%\n" +
 	"\x0erun_generation\x18\x05 \x01(\rR\rrunGeneration\x12\x1a\n" +
-	"\bdeleting\x18\x06 \x01(\bR\bdeleting\x127\n" +
+	"\bdeleting\x18\x06 \x01(\bR\bdeleting\x12\x1e\n" +
+	"\n" +
+	"deleted_by\x18\x90\x03 \x01(\tR\tdeletedBy\x127\n" +
 	"\tplacement\x18\a \x01(\v2\x19.blixard.log.v1.PlacementR\tplacement\x120\n" +
 	"\x06status\x18\b \x01(\v2\x18.blixard.log.v1.VMStatusR\x06status\x12;\n" +
 	"\vcreate_time\x18\t \x01(\v2\x1a.google.protobuf.TimestampR\n" +

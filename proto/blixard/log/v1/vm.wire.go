@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_vm_proto_rawDesc)-14273) + uint(14273-len(file_blixard_log_v1_vm_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_vm_proto_rawDesc)-14305) + uint(14305-len(file_blixard_log_v1_vm_proto_rawDesc))
 
 func (x *Artifact) sizeWire() (n int) {
 	if x == nil {
@@ -2597,6 +2597,9 @@ func (x *VM) sizeWire() (n int) {
 	for _, v := range x.StartFailures {
 		n += 2 + protowire.SizeBytes(v.sizeWire())
 	}
+	if len(x.DeletedBy) > 0 {
+		n += 2 + protowire.SizeBytes(len(x.DeletedBy))
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -2606,6 +2609,10 @@ func (x *VM) writeWire(b []byte, i int) int {
 		return i
 	}
 	i = putBytes(b, i, x.unknownFields)
+	if len(x.DeletedBy) > 0 {
+		i = putString(b, i, x.DeletedBy)
+		i = putVarint(b, i, 3202)
+	}
 	for k := len(x.StartFailures) - 1; k >= 0; k-- {
 		{
 			end := i

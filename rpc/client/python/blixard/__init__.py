@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import http.client
 import json
+import os
 import secrets
 import ssl
 import time
@@ -43,12 +44,15 @@ class Client(api.Methods):
 
     A call that gets no answer is repeated at the next server, for at most timeout seconds.
     Changes have a request id, so the cluster executes a repeated one once.
+
+    token is an API token (default: BLIXARD_TOKEN). The cluster's CA is in tls, or in SSL_CERT_FILE.
     """
 
-    def __init__(self, servers: list[str], timeout: float = 30, tls: ssl.SSLContext | None = None):
+    def __init__(self, servers: list[str], timeout: float = 30, tls: ssl.SSLContext | None = None, token: str | None = None):
         self.servers = servers
         self.timeout = timeout
         self.tls = tls
+        self.token = token or os.environ.get("BLIXARD_TOKEN")
         self._at = 0
         self._revision = 0
 
@@ -135,10 +139,12 @@ class Client(api.Methods):
     def _send(self, path: str, message: Any = None) -> http.client.HTTPResponse:
         server = self.servers[self._at % len(self.servers)]
         request = urllib.request.Request(
-            f"{'https' if self.tls else 'http'}://{server}{path}",
+            (server if "://" in server else f"https://{server}") + path,
             data=None if message is None else json.dumps(message).encode(),
             headers={"Content-Type": "application/json"},
         )
+        if self.token:
+            request.add_unredirected_header("Authorization", f"Bearer {self.token}")
         try:
             # A server sends something at least every 10 s.
             response = urllib.request.urlopen(request, timeout=min(self.timeout, 12), context=self.tls)

@@ -7,6 +7,31 @@ from typing import Any, Literal, TypedDict, Unpack
 # JSON has 64-bit numbers as strings.
 Int64 = str | int
 
+# TokenKind is the purpose of a token.
+TokenKind = Literal[
+    "TOKEN_KIND_UNSPECIFIED",
+    "TOKEN_KIND_NODE",
+    "TOKEN_KIND_USER",
+    "TOKEN_KIND_API",
+]
+
+# Role is a set of rights. Each role includes the ones before it.
+Role = Literal[
+    "ROLE_UNSPECIFIED",
+    "ROLE_NONE",
+    "ROLE_VIEWER",
+    "ROLE_OPERATOR",
+    "ROLE_EDITOR",
+    "ROLE_ADMIN",
+]
+
+# NodeRole limits what an invited node becomes.
+NodeRole = Literal[
+    "NODE_ROLE_UNSPECIFIED",
+    "NODE_ROLE_SERVER",
+    "NODE_ROLE_HOST",
+]
+
 # VolumeFormat is the format of a volume's file.
 VolumeFormat = Literal[
     "VOLUME_FORMAT_UNSPECIFIED",
@@ -180,6 +205,118 @@ Kind = Literal[
     "KIND_IMAGE",
     "KIND_EVENT",
 ]
+
+
+class CreateTokenRequest(TypedDict, total=False):
+    kind: TokenKind
+    # Required, except for a node.
+    name: str
+    # Required, except for a node.
+    role: Role
+    nodeRole: NodeRole
+    # Default: 1 h for a node, 24 h for a user, 90 days for an API token.
+    lifetime: str
+    # A server without a port opens one, at this HOST:PORT (default: an address of its machine).
+    advertise: str
+
+
+class Token(TypedDict, total=False):
+    """Token is an invitation or an API token."""
+    id: Int64
+    kind: TokenKind
+    # The name of the invited user, or of the API token.
+    name: str
+    role: Role
+    nodeRole: NodeRole
+    # The token expires later if the cluster is without a leader for some time.
+    expireTime: str
+    # The user who created the token.
+    creator: str
+    # The token itself, which begins with "blx1.". Only CreateToken returns it.
+    secret: str
+
+
+class ListTokensRequest(TypedDict, total=False):
+    pass
+
+
+class ListTokensResponse(TypedDict, total=False):
+    tokens: list[Token]
+
+
+class DeleteTokenRequest(TypedDict, total=False):
+    requestId: str
+    id: Int64
+
+
+class LoginRequest(TypedDict, total=False):
+    pass
+
+
+class LoginResponse(TypedDict, total=False):
+    user: User
+    # The user's certificate, then the CA's; PEM.
+    certificates: str
+    clusterId: str
+
+
+class User(TypedDict, total=False):
+    """User is a person with a key, or the callers at the Unix socket of a node."""
+    # NAME, local/NODE or local/NODE/UID.
+    name: str
+    role: Role
+    # The SHA-256 of the user's public key, in hexadecimal.
+    key: str
+    createTime: str
+
+
+class ListUsersRequest(TypedDict, total=False):
+    pass
+
+
+class ListUsersResponse(TypedDict, total=False):
+    users: list[User]
+
+
+class SetUserRoleRequest(TypedDict, total=False):
+    requestId: str
+    name: str
+    role: Role
+
+
+class DeleteUserRequest(TypedDict, total=False):
+    requestId: str
+    name: str
+
+
+class CheckAccessRequest(TypedDict, total=False):
+    # view, operate, edit, exec, reach-host or administer.
+    verb: str
+
+
+class CheckAccessResponse(TypedDict, total=False):
+    # The caller's name in events.
+    principal: str
+    role: Role
+    allowed: bool
+    # The lowest role that has the right.
+    requiredRole: Role
+
+
+class GetAuthorityRequest(TypedDict, total=False):
+    pass
+
+
+class Authority(TypedDict, total=False):
+    """Authority is the cluster's CA."""
+    # PEM.
+    certificate: str
+    expireTime: str
+
+
+class ReplaceAuthorityRequest(TypedDict, total=False):
+    # The certificate and the private key of a CA; PEM. Empty: the server creates a CA.
+    ca: str
 
 
 class CreateVolumeRequest(TypedDict, total=False):
@@ -1347,6 +1484,10 @@ class ClusterStatus(TypedDict, total=False):
     stateHash: str
     # The members. A node that is not a server lists only the servers.
     nodes: list[Node]
+    # When the certificate of the called node expires. The node renews it before.
+    certificateExpireTime: str
+    # When the certificate of the cluster's CA expires.
+    caExpireTime: str
 
 
 class GetRevisionRequest(TypedDict, total=False):
@@ -1360,6 +1501,8 @@ class GetRevisionResponse(TypedDict, total=False):
 class CreateClusterRequest(TypedDict, total=False):
     # Fields that are not set have their default.
     settings: Settings
+    # The certificate and the private key of a CA; PEM. Empty: the node creates a CA.
+    ca: str
 
 
 class Settings(TypedDict, total=False):
@@ -1391,8 +1534,10 @@ class Settings(TypedDict, total=False):
 
 
 class JoinClusterRequest(TypedDict, total=False):
-    # HOST:PORT of any server of the cluster.
-    server: str
+    # An invitation for a node.
+    token: str
+    # A node without a port opens one, at this HOST:PORT (default: an address of its machine).
+    advertise: str
 
 
 class RemoveNodeRequest(TypedDict, total=False):
@@ -2043,6 +2188,49 @@ class Removal(TypedDict, total=False):
 class Methods:
     def call(self, service: str, method: str, request: Any, change: bool) -> Any:
         raise NotImplementedError
+
+    def create_token(self, **request: Unpack[CreateTokenRequest]) -> Token:
+        """CreateToken creates an invitation or an API token. Only this answer contains the secret, so a
+        repeated call creates another token."""
+        return self.call("AccessService", "CreateToken", request, False)
+
+    def list_tokens(self, **request: Unpack[ListTokensRequest]) -> ListTokensResponse:
+        """ListTokens returns the tokens that can still be used, at most 1000."""
+        return self.call("AccessService", "ListTokens", request, False)
+
+    def delete_token(self, **request: Unpack[DeleteTokenRequest]) -> Token:
+        """DeleteToken revokes a token."""
+        return self.call("AccessService", "DeleteToken", request, True)
+
+    def login(self, **request: Unpack[LoginRequest]) -> LoginResponse:
+        """Login spends the invitation in the Authorization header for the key of the client's TLS
+        certificate, which may be self-signed. The same key can repeat the call."""
+        return self.call("AccessService", "Login", request, False)
+
+    def list_users(self, **request: Unpack[ListUsersRequest]) -> ListUsersResponse:
+        """ListUsers returns all users, at most 10000."""
+        return self.call("AccessService", "ListUsers", request, False)
+
+    def set_user_role(self, **request: Unpack[SetUserRoleRequest]) -> User:
+        """SetUserRole changes the role of a user, or gives one to local users of a node."""
+        return self.call("AccessService", "SetUserRole", request, True)
+
+    def delete_user(self, **request: Unpack[DeleteUserRequest]) -> User:
+        """DeleteUser removes a user, and revokes the tokens that the user has created."""
+        return self.call("AccessService", "DeleteUser", request, True)
+
+    def check_access(self, **request: Unpack[CheckAccessRequest]) -> CheckAccessResponse:
+        """CheckAccess returns who the caller is, and whether the caller has a right."""
+        return self.call("AccessService", "CheckAccess", request, False)
+
+    def get_authority(self, **request: Unpack[GetAuthorityRequest]) -> Authority:
+        """GetAuthority returns the certificate of the cluster's CA."""
+        return self.call("AccessService", "GetAuthority", request, False)
+
+    def replace_authority(self, **request: Unpack[ReplaceAuthorityRequest]) -> Authority:
+        """ReplaceAuthority gives the cluster another CA, and revokes all tokens. Nodes renew their
+        certificates. Clients need the certificate of the new CA."""
+        return self.call("AccessService", "ReplaceAuthority", request, False)
 
     def create_volume(self, **request: Unpack[CreateVolumeRequest]) -> Volume:
         """CreateVolume creates a volume on a host, or on the host of the first VM that uses it."""

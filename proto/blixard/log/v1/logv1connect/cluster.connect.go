@@ -37,14 +37,24 @@ const (
 	MemberServiceAddMemberProcedure = "/blixard.log.v1.MemberService/AddMember"
 	// MemberServiceReadmitProcedure is the fully-qualified name of the MemberService's Readmit RPC.
 	MemberServiceReadmitProcedure = "/blixard.log.v1.MemberService/Readmit"
+	// MemberServiceRenewCertificateProcedure is the fully-qualified name of the MemberService's
+	// RenewCertificate RPC.
+	MemberServiceRenewCertificateProcedure = "/blixard.log.v1.MemberService/RenewCertificate"
+	// MemberServiceIdentifyPeerProcedure is the fully-qualified name of the MemberService's
+	// IdentifyPeer RPC.
+	MemberServiceIdentifyPeerProcedure = "/blixard.log.v1.MemberService/IdentifyPeer"
 )
 
 // MemberServiceClient is a client for the blixard.log.v1.MemberService service.
 type MemberServiceClient interface {
-	// AddMember admits the calling node.
+	// AddMember admits the calling node, which shows an invitation. The same key can repeat the call.
 	AddMember(context.Context, *connect.Request[v1.AddMemberRequest]) (*connect.Response[v1.AddMemberResponse], error)
 	// Readmit admits the calling node to a restored cluster. The node was a member before the restore.
 	Readmit(context.Context, *connect.Request[v1.ReadmitRequest]) (*connect.Response[v1.ReadmitResponse], error)
+	// RenewCertificate returns a new certificate for the calling node.
+	RenewCertificate(context.Context, *connect.Request[v1.RenewCertificateRequest]) (*connect.Response[v1.RenewCertificateResponse], error)
+	// IdentifyPeer returns the member that has a key. UNAUTHENTICATED: there is none.
+	IdentifyPeer(context.Context, *connect.Request[v1.IdentifyPeerRequest]) (*connect.Response[v1.IdentifyPeerResponse], error)
 }
 
 // NewMemberServiceClient constructs a client for the blixard.log.v1.MemberService service. By
@@ -70,13 +80,29 @@ func NewMemberServiceClient(httpClient connect.HTTPClient, baseURL string, opts 
 			connect.WithSchema(memberServiceMethods.ByName("Readmit")),
 			connect.WithClientOptions(opts...),
 		),
+		renewCertificate: connect.NewClient[v1.RenewCertificateRequest, v1.RenewCertificateResponse](
+			httpClient,
+			baseURL+MemberServiceRenewCertificateProcedure,
+			connect.WithSchema(memberServiceMethods.ByName("RenewCertificate")),
+			connect.WithIdempotency(connect.IdempotencyNoSideEffects),
+			connect.WithClientOptions(opts...),
+		),
+		identifyPeer: connect.NewClient[v1.IdentifyPeerRequest, v1.IdentifyPeerResponse](
+			httpClient,
+			baseURL+MemberServiceIdentifyPeerProcedure,
+			connect.WithSchema(memberServiceMethods.ByName("IdentifyPeer")),
+			connect.WithIdempotency(connect.IdempotencyNoSideEffects),
+			connect.WithClientOptions(opts...),
+		),
 	}
 }
 
 // memberServiceClient implements MemberServiceClient.
 type memberServiceClient struct {
-	addMember *connect.Client[v1.AddMemberRequest, v1.AddMemberResponse]
-	readmit   *connect.Client[v1.ReadmitRequest, v1.ReadmitResponse]
+	addMember        *connect.Client[v1.AddMemberRequest, v1.AddMemberResponse]
+	readmit          *connect.Client[v1.ReadmitRequest, v1.ReadmitResponse]
+	renewCertificate *connect.Client[v1.RenewCertificateRequest, v1.RenewCertificateResponse]
+	identifyPeer     *connect.Client[v1.IdentifyPeerRequest, v1.IdentifyPeerResponse]
 }
 
 // AddMember calls blixard.log.v1.MemberService.AddMember.
@@ -89,12 +115,26 @@ func (c *memberServiceClient) Readmit(ctx context.Context, req *connect.Request[
 	return c.readmit.CallUnary(ctx, req)
 }
 
+// RenewCertificate calls blixard.log.v1.MemberService.RenewCertificate.
+func (c *memberServiceClient) RenewCertificate(ctx context.Context, req *connect.Request[v1.RenewCertificateRequest]) (*connect.Response[v1.RenewCertificateResponse], error) {
+	return c.renewCertificate.CallUnary(ctx, req)
+}
+
+// IdentifyPeer calls blixard.log.v1.MemberService.IdentifyPeer.
+func (c *memberServiceClient) IdentifyPeer(ctx context.Context, req *connect.Request[v1.IdentifyPeerRequest]) (*connect.Response[v1.IdentifyPeerResponse], error) {
+	return c.identifyPeer.CallUnary(ctx, req)
+}
+
 // MemberServiceHandler is an implementation of the blixard.log.v1.MemberService service.
 type MemberServiceHandler interface {
-	// AddMember admits the calling node.
+	// AddMember admits the calling node, which shows an invitation. The same key can repeat the call.
 	AddMember(context.Context, *connect.Request[v1.AddMemberRequest]) (*connect.Response[v1.AddMemberResponse], error)
 	// Readmit admits the calling node to a restored cluster. The node was a member before the restore.
 	Readmit(context.Context, *connect.Request[v1.ReadmitRequest]) (*connect.Response[v1.ReadmitResponse], error)
+	// RenewCertificate returns a new certificate for the calling node.
+	RenewCertificate(context.Context, *connect.Request[v1.RenewCertificateRequest]) (*connect.Response[v1.RenewCertificateResponse], error)
+	// IdentifyPeer returns the member that has a key. UNAUTHENTICATED: there is none.
+	IdentifyPeer(context.Context, *connect.Request[v1.IdentifyPeerRequest]) (*connect.Response[v1.IdentifyPeerResponse], error)
 }
 
 // NewMemberServiceHandler builds an HTTP handler from the service implementation. It returns the
@@ -116,12 +156,30 @@ func NewMemberServiceHandler(svc MemberServiceHandler, opts ...connect.HandlerOp
 		connect.WithSchema(memberServiceMethods.ByName("Readmit")),
 		connect.WithHandlerOptions(opts...),
 	)
+	memberServiceRenewCertificateHandler := connect.NewUnaryHandler(
+		MemberServiceRenewCertificateProcedure,
+		svc.RenewCertificate,
+		connect.WithSchema(memberServiceMethods.ByName("RenewCertificate")),
+		connect.WithIdempotency(connect.IdempotencyNoSideEffects),
+		connect.WithHandlerOptions(opts...),
+	)
+	memberServiceIdentifyPeerHandler := connect.NewUnaryHandler(
+		MemberServiceIdentifyPeerProcedure,
+		svc.IdentifyPeer,
+		connect.WithSchema(memberServiceMethods.ByName("IdentifyPeer")),
+		connect.WithIdempotency(connect.IdempotencyNoSideEffects),
+		connect.WithHandlerOptions(opts...),
+	)
 	return "/blixard.log.v1.MemberService/", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch r.URL.Path {
 		case MemberServiceAddMemberProcedure:
 			memberServiceAddMemberHandler.ServeHTTP(w, r)
 		case MemberServiceReadmitProcedure:
 			memberServiceReadmitHandler.ServeHTTP(w, r)
+		case MemberServiceRenewCertificateProcedure:
+			memberServiceRenewCertificateHandler.ServeHTTP(w, r)
+		case MemberServiceIdentifyPeerProcedure:
+			memberServiceIdentifyPeerHandler.ServeHTTP(w, r)
 		default:
 			http.NotFound(w, r)
 		}
@@ -137,4 +195,12 @@ func (UnimplementedMemberServiceHandler) AddMember(context.Context, *connect.Req
 
 func (UnimplementedMemberServiceHandler) Readmit(context.Context, *connect.Request[v1.ReadmitRequest]) (*connect.Response[v1.ReadmitResponse], error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.log.v1.MemberService.Readmit is not implemented"))
+}
+
+func (UnimplementedMemberServiceHandler) RenewCertificate(context.Context, *connect.Request[v1.RenewCertificateRequest]) (*connect.Response[v1.RenewCertificateResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.log.v1.MemberService.RenewCertificate is not implemented"))
+}
+
+func (UnimplementedMemberServiceHandler) IdentifyPeer(context.Context, *connect.Request[v1.IdentifyPeerRequest]) (*connect.Response[v1.IdentifyPeerResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.log.v1.MemberService.IdentifyPeer is not implemented"))
 }

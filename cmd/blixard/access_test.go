@@ -1,0 +1,281 @@
+package main
+
+import (
+	"bytes"
+	"crypto/tls"
+	"encoding/pem"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/blixard/blixard/cmd/blixard/failure"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/rpc"
+	"github.com/blixard/blixard/rpc/mtls"
+)
+
+// invite returns the token of an invitation for a node.
+func (c *Cluster) invite(flags ...string) string {
+	c.t.Helper()
+	return strings.TrimSpace(c.Must(append([]string{"node", "invite", "-o", "name"}, flags...)...))
+}
+
+// Says waits until a command succeeds and prints a text.
+func (c *Cluster) Says(want string, args ...string) {
+	c.t.Helper()
+	c.Eventually(time.Minute, fmt.Sprintf("%v prints %q", args, want), func() error {
+		if r := c.Run(args...); r.code != 0 || !strings.Contains(r.out, want) {
+			return errors.New(r.String())
+		}
+		return nil
+	})
+}
+
+// laptop returns a machine that has no node and no context.
+func laptop(t *testing.T, env ...string) *Cluster {
+	return &Cluster{t: t, env: append(env, "BLIXARD_CONTEXT_DIR="+t.TempDir(), "BLIXARD_DATA_DIR="+t.TempDir(), "BLIXARD_RUN_DIR="+t.TempDir())}
+}
+
+// Machines without any configuration become a cluster, by the commands in docs/cluster.md.
+func TestMachinesJoinWithOneLine(t *testing.T) {
+	t.Parallel()
+	var o options
+	networked(t)(&o)
+	var machines []*local
+	for i := 1; i <= 4; i++ {
+		n := &Node{}
+		o.network.add(i, n)
+		m := newLocal(t)
+		m.ns = n.ns
+		machines = append(machines, m)
+	}
+	first, host := machines[0], machines[3]
+	first.Must("vm", "create", "web", "--process", "--", "/bin/sh", "-c", "echo started; exec sleep 1000")
+	t.Cleanup(func() { first.Must("vm", "delete", "-y", "web") })
+	var line []string
+	for i, status := range []string{"votes when a third has joined", "survives the loss of 1", "quorum of 3 servers"} {
+		if i > 0 {
+			machines[i+1].Fails(failure.ExitDenied, []string{"token is not valid"}, line...)
+		}
+		line = strings.Fields(first.Must("node", "invite"))[1:]
+		machines[i+1].Must(line...)
+		machines[i+1].Says("web", "vm", "list") // it has caught up
+		first.Says(status, "cluster", "status")
+	}
+	host.Says("This host has a lease", "cluster", "status")
+	if out := host.Must("vm", "logs", "web"); strings.Count(out, "started") != 1 {
+		t.Errorf("the VM did not keep running:\n%s", out)
+	}
+	first.Says("does not allow process VMs", "vm", "explain", "web")
+	first.Fails(failure.ExitConflict, []string{"other machines"}, "down")
+
+	names := strings.Fields(first.Must("node", "list", "-o", "name"))
+	for _, m := range machines[1:] {
+		m.Fails(failure.ExitDenied, []string{"local/", "has the role viewer"}, "vm", "stop", "web")
+	}
+	host.Fails(failure.ExitDenied, nil, "user", "set-role", "local/"+names[3], "admin")
+	first.Must("user", "set-role", "local/"+names[3]+"/0", "operator")
+	host.Must("vm", "stop", "web")
+	machines[1].Must("user", "set-role", "local/"+names[1], "admin") // root of a server
+	machines[1].Must("down")
+	machines[1].Must("vm", "start", "web") // the node opens its port again
+
+	user := laptop(t)
+	user.Must(strings.Fields(first.Must("user", "invite", "ann"))[1:]...)
+	user.Says("web", "--server", o.network.address(4), "vm", "list")
+	first.Must("cluster", "remove", "-y", names[3])
+	host.Says("was removed", "cluster", "status")
+	host.Fails(failure.ExitDenied, nil, "vm", "list")
+}
+
+func TestRolesGrantAndRefuseRights(t *testing.T) {
+	t.Parallel()
+	c, user := up(t, 1), laptop(t)
+	c.Must("vm", "create", "shell", "--process", "--", "/bin/sleep", "1000")
+	token := c.Must("user", "invite", "ann", "-o", "name")
+	if r := user.RunInput(token, "login", "-", "--name", "work"); r.code != 0 {
+		t.Fatal(r)
+	}
+	laptop(t).Fails(failure.ExitDenied, []string{"token is not valid"}, "login", token)
+	user.Says("work", "context", "list")
+	file := filepath.Join(c.dir, "file")
+	if err := os.WriteFile(file, []byte("content"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	// Each role may do what the one before it is refused.
+	for _, step := range []struct {
+		role     string
+		commands []string
+	}{
+		{"operator", []string{"auth can-i operate", "vm restart shell", "node uncordon n1"}},
+		{"editor", []string{"auth can-i exec", "image push " + file}},
+		{"admin", []string{"user list -o json", "token list -o json", "cluster backup " + file + ".backup", "vm create root --process -- /bin/sleep 1000", "vm resize shell --memory 300"}},
+	} {
+		user.Must("vm", "list")
+		user.Fails(failure.ExitNotRun, []string{"ann has the role"}, "vm", "exec", "shell", "--", "id")
+		for _, command := range step.commands {
+			user.Fails(failure.ExitDenied, nil, strings.Fields(command)...)
+		}
+		c.Must("user", "set-role", "ann", step.role)
+		for _, command := range step.commands {
+			user.Must(strings.Fields(command)...)
+		}
+	}
+	user.Must("vm", "delete", "-y", "root")
+	state, err := stateOf(ctx(t), c.Client())
+	if err != nil {
+		t.Fatal(err)
+	}
+	deleter := ""
+	state.Events(0, func(e *logv1.Event) bool {
+		if e.Type == "VMDeleted" {
+			deleter = e.Principal
+		}
+		return true
+	})
+	if deleter != "ann" {
+		t.Errorf("the VM was deleted by %q", deleter)
+	}
+
+	script := laptop(t, "BLIXARD_TOKEN="+user.Must("token", "create", "ci"))
+	script.Says("token/ci has the role viewer", "auth", "can-i", "view")
+	c.Must("user", "remove", "-y", "ann")
+	user.Fails(failure.ExitDenied, []string{"blixard login"}, "vm", "list")
+	script.Fails(failure.ExitDenied, nil, "vm", "list")
+	user.Must("context", "delete", "-y", "work")
+	user.Fails(failure.ExitNotFound, nil, "context", "use", "work")
+
+	brief := laptop(t, "BLIXARD_TOKEN="+c.Must("token", "create", "brief", "--ttl", "1s"))
+	c.Eventually(time.Minute, "the token expires in an idle cluster", func() error {
+		if r := brief.Run("vm", "list"); r.code != failure.ExitDenied {
+			return errors.New(r.String())
+		}
+		return nil
+	})
+	c.Must("token", "revoke", strings.TrimSpace(c.Must("token", "list", "-o", "name")))
+	c.Fails(failure.ExitDenied, nil, "vm", "list")
+}
+
+// A web page after DNS rebinding, and a guest through 10.0.2.2, reach the port from loopback as these requests do.
+func TestStrangersGetNothing(t *testing.T) {
+	t.Parallel()
+	n := up(t, 1).Node(1)
+	browser := &http.Client{Transport: &http.Transport{TLSClientConfig: &tls.Config{InsecureSkipVerify: true}, DisableKeepAlives: true}}
+	for request, want := range map[string]int{
+		"POST http /blixard.v1.VMService/ListVMs":          400,
+		"POST https /blixard.v1.VMService/ListVMs":         401,
+		"POST https /blixard.v1.ClusterService/GetCluster": 401,
+		"GET https /metrics":                               401,
+		"GET https /healthz/../metrics":                    401,
+		"GET https /healthz":                               200,
+		"POST https /grpc.health.v1.Health/Check":          200,
+	} {
+		f := strings.Fields(request)
+		r, _ := http.NewRequest(f[0], f[1]+"://"+n.Addr+f[2], strings.NewReader("{}"))
+		r.Host, r.Header = "evil.example", http.Header{"Origin": {"http://evil.example"}, "Content-Type": {"application/json"}, "Blixard-Local-User": {"0"}}
+		resp, err := browser.Do(r)
+		if err != nil {
+			t.Fatal(err)
+		}
+		resp.Body.Close()
+		if resp.StatusCode != want {
+			t.Errorf("%s: %s", request, resp.Status)
+		}
+	}
+	if os.Geteuid() != 0 {
+		t.Skip("only root can run a program as another user")
+	}
+	program, err := os.Open(filepath.Join(bin, "blixard")) // the other user can't enter its directory
+	if err = errors.Join(err, os.Chmod(n.RunAt, 0o755)); err != nil {
+		t.Fatal(err)
+	}
+	defer program.Close()
+	cmd := exec.CommandContext(ctx(t), "/proc/self/fd/3", "--server", n.Socket(), "vm", "list")
+	cmd.ExtraFiles, cmd.Dir = []*os.File{program}, "/"
+	cmd.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: 65534, Gid: 65534}}
+	if r := run1(t, cmd, ""); r.code == 0 || !strings.Contains(r.err, "permission denied") {
+		t.Errorf("a local user outside the group: %v", r)
+	}
+}
+
+func TestClusterReturnsWithExpiredCertificatesAndGetsANewCA(t *testing.T) {
+	t.Parallel()
+	c := up(t, 1, longLease)
+	host := c.Add("--role", "host", "--label", "zone=b").Start()
+	host.Join(c.Node(1))
+	c.AwaitReady()
+	c.Must(create("web", "--require", "zone=b")...)
+	state, err := stateOf(ctx(t), c.Client())
+	if err != nil {
+		t.Fatal(err)
+	}
+	if host.Addr, err = freeAddress(); err != nil {
+		t.Fatal(err)
+	}
+	for _, n := range c.nodes {
+		n.Kill()
+		key, err := mtls.Open(filepath.Join(n.Data, "tls"))
+		if err != nil {
+			t.Fatal(err)
+		}
+		old, err := rpc.AuthorityOf(state).Issue(mtls.SubjectOf(key.Certificate()), key.Certificate().PublicKey, time.Now().AddDate(-1, 0, 0))
+		if err = errors.Join(err, key.Install(old)); err != nil {
+			t.Fatal(err)
+		}
+		n.Start()
+		c.Eventually(time.Minute, n.Name+" has renewed its certificate", func() error {
+			if s, err := n.Status(); err != nil || s.Status.CertificateExpireTime.AsTime().Before(time.Now()) {
+				return fmt.Errorf("%v, %v", s, err)
+			}
+			return nil
+		})
+	}
+	c.Says(host.Addr, "node", "get", "n2", "-o", "json")
+	resp, err := c.Node(1).HTTP().Get("https://blixard/metrics?node=n2")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer resp.Body.Close()
+	if text, _ := io.ReadAll(resp.Body); !bytes.Contains(text, []byte(`blixard_build_info{node="n2"`)) || !bytes.Contains(text, []byte("blixard_certificate_expiry")) {
+		t.Errorf("the metrics of the host:\n%.500s", text)
+	}
+
+	own, err := mtls.NewAuthority("", time.Now())
+	file := filepath.Join(c.dir, "own.pem")
+	if err = errors.Join(err, os.WriteFile(file, append(own.PEM(), pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: own.PrivateKey})...), 0o600)); err != nil {
+		t.Fatal(err)
+	}
+	c.Must("--server", c.Node(1).Socket(), "cluster", "ca", "replace", "-y", "--ca", file)
+	if r := c.Run("vm", "list"); r.code == 0 {
+		t.Error("a token of the old CA is accepted")
+	}
+	c.Authorize()
+	c.Says(string(own.PEM()), "cluster", "ca")
+	c.Says("tick 1", "vm", "logs", "web")
+}
+
+func TestRunGuestGetsNothingFromItsHost(t *testing.T) {
+	skipUnlessSlow(t)
+	c, registry := newMachine(t)
+	address, err := freeAddress()
+	if err != nil {
+		t.Fatal(err)
+	}
+	c.Must("cluster", "init")
+	c.invite("--advertise", address)
+	c.expectOutput(`^400\n401\n$`, "run", "--rm", registry.Image("python:3.13"), "python", "-c", `
+import socket, ssl, sys
+for wrap in lambda s: s, ssl._create_unverified_context().wrap_socket:
+    s = wrap(socket.create_connection((b"10.0.2.2", int(sys.argv[1]))))
+    s.sendall(b"GET /v1/watch?kind=vm HTTP/1.0\r\n\r\n")
+    print(int(s.recv(100).split()[1]))
+`, strings.TrimPrefix(address, "127.0.0.1:"))
+}

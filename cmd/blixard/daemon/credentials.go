@@ -1,0 +1,129 @@
+package daemon
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"time"
+
+	"connectrpc.com/connect"
+
+	"github.com/blixard/blixard/cmd/blixard/failure"
+	"github.com/blixard/blixard/core"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/proto/blixard/log/v1/logv1connect"
+	"github.com/blixard/blixard/rpc"
+	"github.com/blixard/blixard/rpc/client"
+	"github.com/blixard/blixard/rpc/mtls"
+)
+
+// openCredentials reads the node's key. A node without an identity gets a new key: with the old
+// one, a server that lost its log would return under its old id.
+func (d *daemon) openCredentials(id core.Identity, member bool) (err error) {
+	dir := filepath.Join(d.cfg.DataDir, "tls")
+	if member {
+		err = os.RemoveAll(d.joining())
+	} else if _, missing := os.Stat(d.joining()); missing != nil {
+		err = os.RemoveAll(dir)
+	}
+	if err != nil {
+		return err
+	}
+	if d.tls, err = mtls.Open(dir); err != nil {
+		return err
+	}
+	if d.self.Key = d.tls.Key(); member && id.Key != d.self.Key {
+		return &failure.Failure{Code: failure.ExitError, What: fmt.Sprintf("%s does not have the key of the node %s", dir, id.Name),
+			Next: "restore the directory, or delete blixard.db next to it and join as a new node"}
+	}
+	return nil
+}
+
+// joining returns a file that exists while the cluster may have admitted this node's key without the node knowing.
+func (d *daemon) joining() string { return filepath.Join(d.cfg.DataDir, "joining") }
+
+const (
+	renewalInterval = time.Second
+	// caWarning is how long before the end of the CA the log has warnings.
+	caWarning = 90 * 24 * time.Hour
+)
+
+// keepCertificate renews the node's certificate until ctx ends.
+func (d *daemon) keepCertificate(ctx context.Context) {
+	var warned time.Time
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-time.After(renewalInterval):
+		}
+		err := d.renewCertificate(ctx)
+		switch ca := d.tls.CA(); {
+		case ctx.Err() != nil || time.Since(warned) < time.Hour:
+		case err != nil:
+			warned = time.Now()
+			d.log.Warn("failed to renew this node's certificate; VMs are not affected", "expires", d.tls.Certificate().NotAfter, "error", err)
+		case ca != nil && time.Until(ca.NotAfter) < caWarning:
+			warned = time.Now()
+			d.log.Warn("users can't connect after the cluster's CA expires: run 'blixard cluster ca replace'", "expires", ca.NotAfter)
+		}
+	}
+}
+
+// renewCertificate replaces the certificate if that is due. A server has the CA, so it needs no quorum.
+func (d *daemon) renewCertificate(ctx context.Context) error {
+	d.renewing.Lock()
+	defer d.renewing.Unlock()
+	st := d.Status()
+	if st.Identity.ClusterID == "" || st.Removed {
+		return nil
+	}
+	if !st.Identity.Server {
+		return d.renewAtServer(ctx, st)
+	}
+	view, err := d.Read(ctx, true)
+	if err != nil || view.Node(st.Identity.ID) == nil {
+		return err
+	}
+	ca, subject := rpc.AuthorityOf(view), rpc.NodeSubject(st.Identity, view.Node(st.Identity.ID))
+	if issuer := d.tls.CA(); issuer != nil && bytes.Equal(issuer.Raw, ca.Certificate) && !d.tls.NeedsRenewal(subject, time.Now()) {
+		return nil
+	}
+	certificates, err := ca.Issue(subject, d.tls.Certificate().PublicKey, time.Now())
+	if err != nil {
+		return err
+	}
+	return d.tls.Install(certificates)
+}
+
+// renewAtServer renews the certificate of a host. The host also asks once an hour, because the CA may have changed.
+func (d *daemon) renewAtServer(ctx context.Context, st core.Status) error {
+	due := d.tls.NeedsRenewal(mtls.SubjectOf(d.tls.Certificate()), time.Now())
+	// A host without a lease may be of an earlier generation, and its certificate must continue to state that.
+	if since := time.Since(d.askedForCertificate); !st.Granted || since < time.Minute || !due && since < time.Hour {
+		return nil
+	}
+	d.askedForCertificate = time.Now()
+	c := client.Dial(rpc.ServerAddresses(st), d.tls)
+	defer c.Close()
+	r, err := client.Service(c, logv1connect.NewMemberServiceClient).RenewCertificate(ctx, connect.NewRequest(&logv1.RenewCertificateRequest{}))
+	if err != nil {
+		return err
+	}
+	if ca := d.tls.CA(); !due && ca != nil && bytes.HasSuffix(r.Msg.Certificates, mtls.Authority{Certificate: ca.Raw}.PEM()) {
+		return nil
+	}
+	return d.tls.Install(r.Msg.Certificates)
+}
+
+// takeAdmission stores the credentials in the answer of a server, and returns the node's first batch.
+func (d *daemon) takeAdmission(id core.Identity, m *logv1.AddMemberResponse) (core.Batch, error) {
+	if err := errors.Join(d.tls.Install(m.GetCertificates()), d.tls.SetEndorsements(m.GetEndorsements())); err != nil {
+		return core.Batch{}, err
+	}
+	id.ClusterID, id.Generation, id.ID, id.Name, id.Server = m.ClusterId, m.Generation, m.NodeId, m.Name, m.Server
+	return core.Join(id, m.Servers)
+}

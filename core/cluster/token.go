@@ -1,0 +1,135 @@
+package cluster
+
+import (
+	"slices"
+	"strings"
+
+	"github.com/blixard/blixard/core/text"
+	"github.com/blixard/blixard/core/vmspec"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+const (
+	maxTokens          = 1000
+	maxTokenLifetimeMs = 10 * 366 * 24 * 3600 * 1000
+	// tokenClockStep is the longest pause in the log while there are tokens. A new leader continues
+	// from the last logged time, so each pause can extend the life of tokens.
+	tokenClockStep = 5 * 60 * 1e9
+)
+
+// Authority returns the cluster's CA, with its private key.
+func (s *State) Authority() *logv1.Authority { return get[*logv1.Authority](s, caKey) }
+
+// setAuthority replaces the CA. Each token contains the hash of the old one.
+func (s *State) setAuthority(e *entry, op *logv1.SetAuthorityOp) *logv1.Response {
+	if op.GetAuthority() == nil {
+		return refuse(logv1.ErrorCode_ERROR_CODE_INVALID, text.OperationUnknown)
+	}
+	s.put(caKey, op.Authority)
+	s.deleteTokens(func(*logv1.Token) bool { return true })
+	s.event(e, "AuthorityReplaced", "", "", text.AuthorityReplaced.With())
+	return nil
+}
+
+// token returns the unexpired token with a hash, or nil.
+func (s *State) token(hash string) *logv1.Token {
+	if t := get[*logv1.Token](s, tokenPrefix+hash); hash != "" && t != nil && t.Deadline >= s.meta.LoggedTime {
+		return t
+	}
+	return nil
+}
+
+// Tokens returns all tokens, in the order of their hashes.
+func (s *State) Tokens() (list []*logv1.Token) {
+	ascend(s, tokenPrefix, "", func(t *logv1.Token) bool {
+		list = append(list, t)
+		return true
+	})
+	return list
+}
+
+func tokenPrincipal(t *logv1.Token) string { return "token/" + t.Name }
+
+// tokenDue reports whether tokens require a log entry at a logged time.
+func (s *State) tokenDue(loggedTime uint64) bool {
+	return slices.ContainsFunc(s.Tokens(), func(t *logv1.Token) bool {
+		return min(t.Deadline, s.meta.LoggedTime+tokenClockStep) < loggedTime
+	})
+}
+
+// ValidateToken returns why a token can't be created in any state.
+func ValidateToken(op *logv1.CreateTokenOp) *logv1.Error {
+	switch {
+	case op.GetKind() < logv1.TokenKind_TOKEN_KIND_NODE || op.Kind > logv1.TokenKind_TOKEN_KIND_API:
+		return invalid("kind", text.TokenKindInvalid)
+	case op.NodeRole < 0 || op.NodeRole > logv1.NodeRole_NODE_ROLE_HOST:
+		return invalid("node_role", text.TokenKindInvalid)
+	case op.LifetimeMs < 1000 || op.LifetimeMs > maxTokenLifetimeMs:
+		return invalid("lifetime", text.TokenLifetime)
+	case op.Kind == logv1.TokenKind_TOKEN_KIND_NODE:
+		return nil
+	case !validRole(op.Role):
+		return invalid("role", text.RoleInvalid)
+	}
+	return vmspec.ValidateName(op.Name)
+}
+
+func (s *State) createToken(e *entry, op *logv1.CreateTokenOp) *logv1.Response {
+	if err := ValidateToken(op); err != nil {
+		return &logv1.Response{Error: err}
+	}
+	all := s.Tokens()
+	if len(all) >= maxTokens {
+		return refuse(logv1.ErrorCode_ERROR_CODE_EXHAUSTED, text.TooManyTokens, maxTokens)
+	}
+	if op.Kind == logv1.TokenKind_TOKEN_KIND_API && slices.ContainsFunc(all, func(t *logv1.Token) bool { return t.Kind == op.Kind && t.Name == op.Name }) {
+		return refuse(logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, text.TokenNameInUse, op.Name)
+	}
+	lifetime := op.LifetimeMs * 1e6
+	t := &logv1.Token{
+		Hash: op.Hash, Id: e.index, Kind: op.Kind, Creator: e.cmd.Principal,
+		Deadline: s.meta.LoggedTime + lifetime, ExpireTime: e.timeBefore(-int64(lifetime)),
+	}
+	if op.Kind == logv1.TokenKind_TOKEN_KIND_NODE {
+		t.NodeRole = op.NodeRole
+	} else {
+		t.Name, t.Role = op.Name, op.Role
+	}
+	s.put(tokenPrefix+t.Hash, t)
+	s.event(e, "TokenCreated", "", "", text.TokenCreated.With(t.Id, strings.ToLower(strings.TrimPrefix(t.Kind.String(), "TOKEN_KIND_"))))
+	return &logv1.Response{Result: &logv1.Response_Token{Token: t}}
+}
+
+func (s *State) deleteToken(e *entry, op *logv1.DeleteTokenOp) *logv1.Response {
+	deleted := s.revokeTokens(func(t *logv1.Token) bool { return t.Id == op.GetId() })
+	if len(deleted) == 0 {
+		return refuse(logv1.ErrorCode_ERROR_CODE_NOT_FOUND, text.TokenNotFound, op.GetId())
+	}
+	s.event(e, "TokenRevoked", "", "", text.TokenRevoked.With(op.Id))
+	return &logv1.Response{Result: &logv1.Response_Token{Token: deleted[0]}}
+}
+
+func (s *State) spendToken(c *logv1.Credential) {
+	s.del(tokenPrefix + c.Token)
+}
+
+func (s *State) deleteTokens(matches func(*logv1.Token) bool) (deleted []*logv1.Token) {
+	for _, t := range s.Tokens() {
+		if matches(t) {
+			s.del(tokenPrefix + t.Hash)
+			deleted = append(deleted, t)
+		}
+	}
+	return deleted
+}
+
+// revokeTokens deletes the matching tokens and returns them. Tokens that were created with them are deleted too.
+func (s *State) revokeTokens(matches func(*logv1.Token) bool) []*logv1.Token {
+	deleted := s.deleteTokens(matches)
+	for _, parent := range deleted {
+		if parent.Kind == logv1.TokenKind_TOKEN_KIND_API {
+			s.revokeTokens(func(t *logv1.Token) bool { return t.Creator == tokenPrincipal(parent) })
+		}
+	}
+	return deleted
+}

@@ -1,0 +1,126 @@
+package cluster
+
+import (
+	"strconv"
+	"strings"
+
+	"github.com/blixard/blixard/core/text"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+const (
+	// localPrefix begins the names of callers at the Unix socket of a node.
+	localPrefix = "local/"
+	maxUsers    = 10_000
+)
+
+// User returns a user by name, or nil.
+func (s *State) User(name string) *logv1.User { return get[*logv1.User](s, userPrefix+name) }
+
+// Users returns all users, in the order of their names.
+func (s *State) Users() (list []*logv1.User) {
+	ascend(s, userPrefix, "", func(u *logv1.User) bool {
+		list = append(list, u)
+		return true
+	})
+	return list
+}
+
+func validRole(r logv1.Role) bool { return r >= logv1.Role_ROLE_NONE && r <= logv1.Role_ROLE_ADMIN }
+
+func isUserID(s string) bool {
+	id, err := strconv.ParseUint(s, 10, 32)
+	return err == nil && strconv.FormatUint(id, 10) == s
+}
+
+func userResponse(u *logv1.User) *logv1.Response {
+	return &logv1.Response{Result: &logv1.Response_User{User: u}}
+}
+
+// trustFounder gives all rights to the local users of the node that has created or restored the cluster.
+func (s *State) trustFounder(e *entry, added *logv1.Response) *logv1.Response {
+	if n := added.GetNode(); n != nil {
+		u := &logv1.User{Name: localPrefix + n.Name, NodeId: n.Id, Role: logv1.Role_ROLE_ADMIN, CreateTime: e.time()}
+		s.put(userPrefix+u.Name, u)
+	}
+	return added
+}
+
+// login spends an invitation. The new key of an existing user replaces the old one.
+func (s *State) login(e *entry) *logv1.Response {
+	c := e.cmd.Credential
+	if u := ownerOf[logv1.User](s, c.GetKey()); u != nil { // the first answer was lost
+		return userResponse(u)
+	}
+	t := s.token(c.GetToken())
+	if t == nil {
+		return refuse(logv1.ErrorCode_ERROR_CODE_UNAUTHENTICATED, text.TokenInvalid)
+	}
+	if _, used := s.keys.Get(c.Key); used {
+		return refuse(logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, text.KeyInUse)
+	}
+	resp := s.putUser(e, "UserLoggedIn", &logv1.User{Name: t.Name, Role: t.Role, Key: c.Key, CreateTime: e.time()})
+	if resp.Error == nil {
+		s.spendToken(c)
+	}
+	return resp
+}
+
+func (s *State) setRole(e *entry, op *logv1.SetRoleOp) *logv1.Response {
+	if !validRole(op.GetRole()) {
+		return &logv1.Response{Error: invalid("role", text.RoleInvalid)}
+	}
+	u := s.User(op.Name)
+	if local, ok := strings.CutPrefix(op.Name, localPrefix); ok {
+		node, id, single := strings.Cut(local, "/")
+		if n := s.NodeByName(node); n != nil && (!single || isUserID(id)) {
+			u = &logv1.User{Name: op.Name, NodeId: n.Id, CreateTime: e.time()}
+		}
+	}
+	if u == nil {
+		return refuse(logv1.ErrorCode_ERROR_CODE_NOT_FOUND, text.UserNotFound, op.Name)
+	}
+	u = clone(u)
+	u.Role = op.Role
+	return s.putUser(e, "UserChanged", u)
+}
+
+func (s *State) putUser(e *entry, event string, u *logv1.User) *logv1.Response {
+	if s.User(u.Name) == nil && len(s.Users()) >= maxUsers {
+		return refuse(logv1.ErrorCode_ERROR_CODE_EXHAUSTED, text.TooManyUsers, maxUsers)
+	}
+	s.put(userPrefix+u.Name, u)
+	if u.Role != logv1.Role_ROLE_ADMIN {
+		s.revokeTokensOf(u)
+	}
+	s.event(e, event, "", "", text.UserHasRole.With(u.Name, roleName(u.Role)))
+	return userResponse(u)
+}
+
+func (s *State) deleteUser(e *entry, op *logv1.DeleteUserOp) *logv1.Response {
+	u := s.User(op.GetName())
+	if u == nil {
+		return refuse(logv1.ErrorCode_ERROR_CODE_NOT_FOUND, text.UserNotFound, op.GetName())
+	}
+	s.del(userPrefix + u.Name)
+	s.revokeTokensOf(u)
+	s.event(e, "UserRemoved", "", "", text.UserRemoved.With(u.Name))
+	return userResponse(u)
+}
+
+// revokeTokensOf revokes the tokens with which a user could get lost rights back.
+func (s *State) revokeTokensOf(u *logv1.User) {
+	s.revokeTokens(func(t *logv1.Token) bool {
+		return t.Creator == u.Name || u.NodeId != 0 && strings.HasPrefix(t.Creator, u.Name+"/") ||
+			t.Kind == logv1.TokenKind_TOKEN_KIND_USER && t.Name == u.Name
+	})
+}
+
+// deleteLocalUsers deletes the roles at a removed node. Their tokens stay, because they are used on other machines.
+func (s *State) deleteLocalUsers(node uint64) {
+	for _, u := range s.Users() {
+		if u.NodeId == node {
+			s.del(userPrefix + u.Name)
+		}
+	}
+}

@@ -1,0 +1,115 @@
+package core
+
+import (
+	"cmp"
+	"slices"
+
+	"github.com/blixard/blixard/core/cluster"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+// Sender is what the network has verified about the origin of a message.
+type Sender struct {
+	// Key is the hash of the public key at the other end of the connection.
+	Key string
+	// Endorsements is a chain: the first admits Key, and each other one admits the signer of the one before.
+	Endorsements []Endorsement `json:",omitempty"`
+}
+
+// Endorsement is the signed statement of a server that the cluster has admitted another server.
+//
+// A server that was off does not have the servers that joined meanwhile in its state, and one of
+// them may lead. A certificate can't introduce them, because each former server has the CA's key.
+type Endorsement struct {
+	// Node and Since are the id and the Node.server_since of the admitted server.
+	Node, Since uint64
+	// Signer is the key of the server that admitted it.
+	Signer string
+}
+
+// accepts reports whether the sender of a message is who the message claims, and may send its kind.
+func (n *Node) accepts(in Receive) bool {
+	e := in.Envelope
+	from := n.peer(e.From)
+	switch {
+	case from != nil && from.Key != in.Sender.Key:
+		return false
+	case e.GetSync() != nil && in.Raft == nil:
+		return true // a host that the state does not have learns only that it was removed
+	case cluster.IsServer(from):
+		return !from.Lost || e.GetForward() == nil
+	}
+	return n.endorsed(e.From, in.Sender.Endorsements)
+}
+
+// hasState reports whether the node is a server that has received the state.
+func (n *Node) hasState() bool { return n.server != nil && n.server.state.Revision() > 0 }
+
+// peer returns what this node has stored about another node, or nil.
+func (n *Node) peer(id uint64) *logv1.Node {
+	if n.hasState() {
+		return n.server.state.Node(id)
+	}
+	if i := slices.IndexFunc(n.servers, func(s *logv1.Node) bool { return s.Id == id }); i >= 0 {
+		return n.servers[i]
+	}
+	return nil
+}
+
+// endorsed reports whether a chain leads from a node to a known server. Only admissions that this
+// server has not applied yet count: the state decides about all others.
+func (n *Node) endorsed(id uint64, chain []Endorsement) bool {
+	if n.server == nil || len(chain) == 0 || chain[0].Node != id {
+		return false
+	}
+	for _, e := range chain {
+		if e.Since <= max(n.server.state.Revision(), n.id.ID) {
+			return false
+		}
+		if cluster.IsServer(n.server.state.Member(e.Signer)) ||
+			!n.hasState() && slices.ContainsFunc(n.servers, func(s *logv1.Node) bool { return s.Key == e.Signer }) {
+			return true
+		}
+	}
+	return false
+}
+
+// keyOf returns the key that the recipient of a message must have. The key is empty for a removed host.
+func (n *Node) keyOf(id uint64) string {
+	if p := n.peer(id); p != nil {
+		return p.Key
+	}
+	if n.server != nil && n.server.heardKeys[id] != "" {
+		return n.server.heardKeys[id]
+	}
+	if i := slices.IndexFunc(n.servers, func(s *logv1.Node) bool { return s.Id == id }); i >= 0 {
+		return n.servers[i].Key
+	}
+	return ""
+}
+
+// Contact returns the part of a node's record that other nodes need to reach and to recognise it.
+func Contact(n *logv1.Node) *logv1.Node {
+	return &logv1.Node{Id: n.Id, Name: n.Name, Address: n.Address, Server: n.Server, Key: n.Key}
+}
+
+// ownAddress returns where other nodes reach this one. A server may have opened its port after it started.
+func (n *Node) ownAddress() string {
+	if n.hasState() {
+		return cmp.Or(n.server.state.Node(n.id.ID).GetAddress(), n.id.Address)
+	}
+	return n.id.Address
+}
+
+// followHost records the new address of a host. Only the boot that has the epoch can move the
+// host, so a copy of its disk can't.
+func (l *leader) followHost(v *hostView, n *logv1.Node, m *logv1.Sync) {
+	if m.Address == n.Address || m.Address == "" || len(m.Address) > cluster.MaxAddress ||
+		cluster.IsServer(n) || n.Lost || m.BootId != n.Host.BootId || l.now.Boot-v.moved < proposeHostAgain {
+		return
+	}
+	if v.moved = l.now.Boot; l.state.NodeAt(m.Address) != nil {
+		return
+	}
+	l.propose(&logv1.Command{Op: &logv1.Command_SetAddress{SetAddress: &logv1.SetAddressOp{NodeId: n.Id, Address: m.Address}}})
+}

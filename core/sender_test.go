@@ -1,0 +1,74 @@
+package core
+
+import (
+	"fmt"
+	"testing"
+
+	"go.etcd.io/raft/v3/raftpb"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+// invite admits a node with a key. A server is started.
+func (v *village) invite(key string, server bool) uint64 {
+	v.t.Helper()
+	v.do(1, &logv1.Command{Op: &logv1.Command_CreateToken{CreateToken: &logv1.CreateTokenOp{Hash: key, Kind: logv1.TokenKind_TOKEN_KIND_NODE, LifetimeMs: 60_000}}})
+	n := v.do(1, &logv1.Command{Credential: &logv1.Credential{Key: key, Token: key},
+		Op: &logv1.Command_AddNode{AddNode: &logv1.AddNodeOp{Name: key, Address: key, Server: server, Host: !server, Level: 1}}}).GetNode()
+	b, err := Join(Identity{ClusterID: "c", Generation: 1, ID: n.GetId(), Address: key, Server: true, Key: key}, v.nodes[1].node.Status().Servers)
+	if err != nil {
+		v.t.Fatal(err)
+	}
+	if server {
+		v.add(n.Id, b)
+	}
+	v.run(10 * second)
+	return n.Id
+}
+
+func founded(t *testing.T) *village {
+	v := newVillage(t)
+	b, err := Found(Identity{ClusterID: "c", Generation: 1, Name: "n1", Address: "n1", Server: true, Key: "n1"}, nil, nil, v.time())
+	if err != nil {
+		t.Fatal(err)
+	}
+	v.add(1, b)
+	v.run(5 * second)
+	return v
+}
+
+func TestSecondServerVotesWithTheThird(t *testing.T) {
+	v := founded(t)
+	for i, voters := range []int{1, 3} {
+		id := v.invite(fmt.Sprint("n", i+2), true)
+		if meta := v.nodes[id].node.State().Meta(); len(meta.Voters) != voters {
+			t.Errorf("%d servers: %v", i+2, meta)
+		}
+	}
+}
+
+func TestServerAcceptsRaftOnlyFromServers(t *testing.T) {
+	v := founded(t)
+	server, host := v.invite("n2", true), v.invite("host", false)
+	const later = 1000
+	for name, c := range map[string]struct {
+		from   uint64
+		sender Sender
+		want   bool
+	}{
+		"a server":                     {server, Sender{Key: "n2"}, true},
+		"a host":                       {host, Sender{Key: "host"}, false},
+		"a host as a server":           {server, Sender{Key: "host"}, false},
+		"a stranger":                   {later, Sender{Key: "new"}, false},
+		"endorsed by a server":         {later, Sender{"new", []Endorsement{{later, later, "n2"}}}, true},
+		"endorsed for another id":      {later + 1, Sender{"new", []Endorsement{{later, later, "n2"}}}, false},
+		"endorsed by a host":           {later, Sender{"new", []Endorsement{{later, later, "host"}}}, false},
+		"endorsed by a new server":     {later, Sender{"new", []Endorsement{{later, later, "x"}, {later - 1, later - 1, "n1"}}}, true},
+		"endorsed by a removed server": {later, Sender{"new", []Endorsement{{later, later, "x"}, {2, 2, "n1"}}}, false},
+		"a removed server":             {2, Sender{"x", []Endorsement{{2, 2, "n1"}}}, false},
+	} {
+		if v.nodes[1].node.accepts(Receive{Envelope: &logv1.Envelope{From: c.from}, Raft: &raftpb.Message{}, Sender: c.sender}) != c.want {
+			t.Errorf("%s: want %t", name, c.want)
+		}
+	}
+}

@@ -1,0 +1,27 @@
+package text
+
+// Refusals and events about users, tokens and keys.
+var (
+	AuthorityReplaced = define("AuthorityReplaced", "the cluster has a new CA, and all tokens are revoked", "")
+	CallerUnknown     = define("CallerUnknown", "the request has no key or token of a user or node of this cluster", "ask an admin for an invitation, and run 'blixard login TOKEN'")
+	HostDeniesProcess = define("HostDeniesProcess", "does not allow process VMs (serve --allow process)", "")
+	InvitedAsHost     = define("InvitedAsHost", "the invitation is for a host, and this node does not run VMs", "create another invitation with 'blixard node invite --role server'")
+	KeyInUse          = define("KeyInUse", "another user or node has the same key", "use a new key")
+	NodeAddressInUse  = define("NodeAddressInUse", "the node %[1]s has the address %[2]s", "use another address, or remove that node first: 'blixard cluster remove --lost %[1]s'")
+	NodesOnly         = define("NodesOnly", "only a %[2]s of the cluster may do this, and %[1]s is not one", "")
+	NotHostOfVM       = define("NotHostOfVM", "%[1]s is not a host of the VM", "")
+	RoleInvalid       = define("RoleInvalid", "the role is missing or unknown", "use viewer, operator, editor or admin")
+	RoleTooLow        = define("RoleTooLow", "%[1]s has the role %[2]s, and the right '%[3]s' requires the role %[4]s", "ask an admin for this role; 'blixard auth can-i --help' lists the rights")
+	TokenCreated      = define("TokenCreated", "token %[1]s, of the kind %[2]s", "")
+	TokenInvalid      = define("TokenInvalid", "the token is not valid here: it has expired, was revoked or used, or has another purpose", "ask an admin for a new token")
+	TokenKindInvalid  = define("TokenKindInvalid", "the kind of the token is missing or unknown", "create a token for a node, a user or the API")
+	TokenLifetime     = define("TokenLifetime", "the lifetime is not between one second and ten years", "use a time such as 24h")
+	TokenNameInUse    = define("TokenNameInUse", "an API token named %[1]s exists", "use another name, or revoke that token")
+	TokenNotFound     = define("TokenNotFound", "no token has the id %[1]s", "'blixard token list' shows the existing ones")
+	TokenRevoked      = define("TokenRevoked", "token %[1]s", "")
+	TooManyTokens     = define("TooManyTokens", "the cluster has %[1]s tokens, which is the limit", "revoke some of those in 'blixard token list'")
+	TooManyUsers      = define("TooManyUsers", "the cluster has %[1]s users, which is the limit", "remove some of those in 'blixard user list'")
+	UserHasRole       = define("UserHasRole", "%[1]s has the role %[2]s", "")
+	UserNotFound      = define("UserNotFound", "no user is named %[1]s", "'blixard user list' shows the existing ones; local users are named local/NODE or local/NODE/UID")
+	UserRemoved       = define("UserRemoved", "%[1]s is removed", "")
+)

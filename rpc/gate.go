@@ -1,0 +1,285 @@
+package rpc
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"net/http"
+	"slices"
+	"time"
+
+	"connectrpc.com/connect"
+
+	"github.com/blixard/blixard/core"
+	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/text"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/proto/blixard/log/v1/logv1connect"
+	"github.com/blixard/blixard/proto/blixard/v1/blixardv1connect"
+	"github.com/blixard/blixard/rpc/apierr"
+	"github.com/blixard/blixard/rpc/client"
+	"github.com/blixard/blixard/rpc/peer"
+)
+
+const (
+	healthPath     = "/healthz"
+	grpcHealthPath = "/grpc.health.v1.Health/Check"
+	metricsPath    = "/metrics"
+
+	// recheckEvery is how often the right to an open request is checked again.
+	recheckEvery = 2 * time.Second
+	// decisionTimeout bounds the wait for a current state, or for the answer of a server.
+	decisionTimeout = 4 * time.Second
+)
+
+// gate passes on only the requests that their callers may make. Every request of a node goes through it.
+func (s *Server) gate(next http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		path := r.URL.Path
+		c, err := identify(r, s.cfg.Backend.Status().Identity)
+		switch {
+		case path == healthPath || path == grpcHealthPath:
+			next.ServeHTTP(w, r)
+			return
+		case err != nil:
+		case path == peer.PeerPath:
+			if err = s.admitPeer(r, c); err == nil {
+				next.ServeHTTP(w, r)
+				return
+			}
+		default:
+			c, err = s.authorize(r.Context(), c, path)
+		}
+		if err != nil {
+			s.reject(w, r, err)
+			return
+		}
+		ctx, stop := s.watchRight(context.WithValue(r.Context(), callerKey{}, c), w, path)
+		defer stop()
+		next.ServeHTTP(w, r.WithContext(ctx))
+	})
+}
+
+func (s *Server) reject(w http.ResponseWriter, r *http.Request, err error) {
+	if host, _, _ := net.SplitHostPort(r.RemoteAddr); isDenial(err) && s.complaints.due(host+" "+err.Error()) {
+		s.cfg.Log.Warn("rejected a request", "from", host, "path", short(r.URL.Path), "reason", err)
+	}
+	if err = apierr.Wire(err, ""); isPublic(r.URL.Path) {
+		err = publicError(err)
+	}
+	connect.NewErrorWriter().Write(w, r, err)
+}
+
+// isDenial reports whether an error is a decision, and not the failure to get one.
+func isDenial(err error) bool {
+	detail, _ := apierr.Refused(err)
+	return detail.GetCode() == logv1.ErrorCode_ERROR_CODE_UNAUTHENTICATED || detail.GetCode() == logv1.ErrorCode_ERROR_CODE_PERMISSION_DENIED
+}
+
+func errStranger() error { return check(cluster.Principal{}.Allowed(cluster.Known)) }
+
+// authorize returns the caller with its principal, or why it may not use a path.
+func (s *Server) authorize(ctx context.Context, c caller, path string) (caller, error) {
+	self, right := s.cfg.Backend.Status().Identity, rightFor(path)
+	switch {
+	case c.local && allowedLocally(c, self, path):
+		c.Name = "local/" + self.Name + "/" + c.credential.LocalUser
+		return c, nil
+	case self.ClusterID == "", c.credential.Key == "" && c.credential.Token == "":
+		return c, errStranger()
+	case !self.Server:
+		return s.authorizeAtHost(ctx, c, right)
+	case c.owner && recoveryPaths[path]:
+		c.credential = &logv1.Credential{Key: self.Key}
+	}
+	err := s.decide(ctx, func(view *cluster.State) *logv1.Error {
+		c.Principal = view.Principal(c.credential)
+		if c.Node != nil && path == blixardv1connect.ImageServiceListImagesProcedure { // a host deletes the images that are not listed
+			return nil
+		}
+		return view.Allowed(c.credential, right)
+	})
+	if err == nil && c.Name == "" {
+		c.Name = fmt.Sprintf("key/%.16s", c.credential.Key) // has an invitation
+	}
+	return c, err
+}
+
+// allowedLocally reports whether this node accepts a request at its Unix socket without a look at the state.
+func allowedLocally(c caller, self core.Identity, path string) bool {
+	switch right := rightFor(path); {
+	case right == cluster.AsNode, right == cluster.AsServer, right == cluster.Join:
+		return false
+	case self.ClusterID == "", path == blixardv1connect.ClusterServiceGetClusterProcedure:
+		return true
+	case local[path]:
+		return c.owner
+	}
+	return !self.Server // a host passes the request on, and a server decides
+}
+
+// decide asks this server's copy of the state. The copy may lack a new user or role, so a denial
+// is checked against the current state.
+func (s *Server) decide(ctx context.Context, ask func(*cluster.State) *logv1.Error) error {
+	view, err := s.read(ctx, true)
+	if err != nil || ask(view) == nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, decisionTimeout)
+	defer cancel()
+	if view, err = s.read(ctx, false); err != nil {
+		return err
+	}
+	return check(ask(view))
+}
+
+// require returns why the caller lacks a right that depends on the content of its request.
+func require(ctx context.Context, right cluster.Right) error {
+	return check(callerOf(ctx).Allowed(right))
+}
+
+// authorizeAtHost accepts only other nodes: a host has no state to look users up in.
+func (s *Server) authorizeAtHost(ctx context.Context, c caller, right cluster.Right) (caller, error) {
+	if c.local {
+		return c, apierr.Refuse(logv1.ErrorCode_ERROR_CODE_PERMISSION_DENIED, "", "only a node, or the owner of this machine, may do this", "")
+	}
+	if c.credential.Token != "" || c.credential.LocalUser != "" {
+		return c, apierr.Refuse(logv1.ErrorCode_ERROR_CODE_UNAUTHENTICATED, "", "this node is a host, and only servers accept users", "use the address of a server")
+	}
+	n, err := s.findMember(ctx, c.credential.Key, "")
+	if err != nil {
+		return c, err
+	}
+	c.Principal = cluster.NodePrincipal(n)
+	return c, check(c.Allowed(right))
+}
+
+// knownMember returns the member with a key, if this node has stored it.
+func (s *Server) knownMember(ctx context.Context, key string) *logv1.Node {
+	st := s.cfg.Backend.Status()
+	if st.Identity.Server {
+		if view, err := s.read(ctx, true); err == nil {
+			return view.Member(key)
+		}
+	} else if i := slices.IndexFunc(st.Servers, func(n *logv1.Node) bool { return n.Key == key }); i >= 0 {
+		return st.Servers[i]
+	}
+	return nil
+}
+
+// findMember returns the member with a key. A host asks a server about all but the servers in its last Grant.
+// With the uid of a VM, the member must be its host or the target of its move.
+func (s *Server) findMember(ctx context.Context, key, vm string) (n *logv1.Node, err error) {
+	st := s.cfg.Backend.Status()
+	if st.Identity.Server {
+		err = s.decide(ctx, func(view *cluster.State) *logv1.Error {
+			if n = view.Member(key); n != nil && vm != "" && !cluster.RunsOn(view.VMByUID(vm), n.Id) {
+				return text.Error(logv1.ErrorCode_ERROR_CODE_PERMISSION_DENIED, "", text.NotHostOfVM, n.Name)
+			}
+			return view.Allowed(&logv1.Credential{Key: key}, cluster.AsNode)
+		})
+		return n, err
+	}
+	if n = s.knownMember(ctx, key); n != nil && vm == "" {
+		return n, nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, decisionTimeout)
+	defer cancel()
+	c := client.Dial(ServerAddresses(st), s.cfg.TLS)
+	defer c.Close()
+	c.Silent = decisionTimeout / 2
+	r, err := client.Service(c, logv1connect.NewMemberServiceClient).IdentifyPeer(ctx, connect.NewRequest(&logv1.IdentifyPeerRequest{Key: key, VmUid: vm}))
+	switch {
+	case isDenial(err):
+		detail, _ := apierr.Refused(err)
+		return nil, check(detail)
+	case err != nil:
+		s.cfg.Log.Debug("failed to ask a server about a peer", "error", err)
+		return nil, apierr.Refuse(logv1.ErrorCode_ERROR_CODE_NO_QUORUM, "", "the host can't ask a server about the other node", "try again later")
+	}
+	return r.Msg.Node, nil
+}
+
+// ServerAddresses returns the addresses of the servers that a node has stored, the leader's first.
+func ServerAddresses(st core.Status) (list []string) {
+	for _, n := range st.Servers {
+		switch {
+		case n.Address == "":
+		case n.Id == st.Leader:
+			list = slices.Insert(list, 0, n.Address)
+		default:
+			list = append(list, n.Address)
+		}
+	}
+	return list
+}
+
+// verifyNode accepts the key of a node that this one calls.
+func (s *Server) verifyNode(ctx context.Context, address, key string) error {
+	n := s.knownMember(ctx, key)
+	// A question about a server would need the connection that is being verified.
+	if n == nil && !slices.Contains(ServerAddresses(s.cfg.Backend.Status()), address) {
+		var err error
+		if n, err = s.findMember(ctx, key, ""); err != nil && !isDenial(err) {
+			return err
+		}
+	}
+	if n == nil || n.Address != address {
+		return fmt.Errorf("the node at %s does not have the key of the member with this address", address)
+	}
+	return nil
+}
+
+// admitPeer keeps strangers from the channel between nodes. Package core checks each message, so
+// this needs no current state. A removed host may connect, to learn of its removal.
+func (s *Server) admitPeer(r *http.Request, c caller) error {
+	if c.certificate == nil {
+		return errStranger()
+	}
+	ctx := r.Context()
+	n := s.knownMember(ctx, c.credential.Key)
+	if n != nil || s.cfg.TLS.IssuedToNode(c.certificate) {
+		return nil
+	}
+	for _, e := range peer.SenderOf(r, s.cfg.Backend.Status().Identity).Endorsements { // the CA may be a new one
+		if cluster.IsServer(s.knownMember(ctx, e.Signer)) {
+			return nil
+		}
+	}
+	return errStranger()
+}
+
+// watchRight returns a context that ends when the caller loses the right to its request.
+func (s *Server) watchRight(parent context.Context, w http.ResponseWriter, path string) (ctx context.Context, stop func()) {
+	if local[path] && isPublic(path) { // these calls replace the state that has allowed them
+		return parent, func() {}
+	}
+	ctx, cancel := context.WithCancel(parent)
+	returned, cancelWatch := context.WithCancel(parent)
+	watched := make(chan struct{})
+	timer := time.AfterFunc(recheckEvery, func() {
+		defer close(watched)
+		for first := callerOf(parent); ; {
+			// The handler may have required more than the path does, so any lower role ends the request.
+			if now, err := s.authorize(returned, first, path); isDenial(err) || err == nil && now.Role < first.Role {
+				cancel()
+				control := http.NewResponseController(w) // a handler may be blocked on its client
+				control.SetReadDeadline(time.Now())
+				control.SetWriteDeadline(time.Now().Add(time.Second))
+				return
+			}
+			select {
+			case <-returned.Done():
+				return
+			case <-time.After(recheckEvery):
+			}
+		}
+	})
+	return ctx, func() {
+		cancelWatch()
+		if !timer.Stop() {
+			<-watched
+		}
+		cancel()
+	}
+}

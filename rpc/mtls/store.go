@@ -1,0 +1,163 @@
+package mtls
+
+import (
+	"crypto/ecdsa"
+	"crypto/elliptic"
+	"crypto/rand"
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/pem"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"time"
+)
+
+// The files in the directory of a node's or user's credentials.
+const (
+	keyFile          = "key.pem"
+	certificateFile  = "cert.pem" // also has the CA's certificate, so that both change at once
+	endorsementsFile = "endorsements"
+)
+
+// Open reads the credentials in a directory, and creates a key if there is none. The certificate
+// is self-signed until Install is called.
+func Open(dir string) (*TLS, error) {
+	t := &TLS{dir: dir}
+	key, err := t.readOrCreate(keyFile, func() ([]byte, error) {
+		_, der, err := newKey()
+		return encodePEM("PRIVATE KEY", der), err
+	})
+	if err != nil {
+		return nil, err
+	}
+	certificates, err := t.readOrCreate(certificateFile, func() ([]byte, error) { return selfSign(key) })
+	if err != nil {
+		return nil, err
+	}
+	pair, err := tls.X509KeyPair(certificates, key)
+	if err != nil {
+		return nil, fmt.Errorf("read the credentials in %s: %w", dir, err)
+	}
+	t.pair.Store(&pair)
+	endorsements, err := os.ReadFile(filepath.Join(dir, endorsementsFile))
+	if err != nil && !errors.Is(err, os.ErrNotExist) {
+		return nil, err
+	}
+	t.endorsements.Store(new(string(endorsements)))
+	return t, nil
+}
+
+// Install stores the result of Authority.Issue, and uses it for new connections.
+func (t *TLS) Install(certificates []byte) error {
+	key, err := os.ReadFile(filepath.Join(t.dir, keyFile))
+	if err != nil {
+		return err
+	}
+	pair, err := tls.X509KeyPair(certificates, key)
+	if err != nil {
+		return err
+	}
+	t.pair.Store(&pair) // also if the disk is full
+	return t.writeFile(certificateFile, certificates)
+}
+
+// Certificate returns the present certificate.
+func (t *TLS) Certificate() *x509.Certificate { return t.pair.Load().Leaf }
+
+// Key returns the hash of the public key.
+func (t *TLS) Key() string { return KeyOf(t.Certificate()) }
+
+// CA returns the certificate of the CA that issued the present certificate, or nil.
+func (t *TLS) CA() *x509.Certificate {
+	if t == nil || t.pair.Load() == nil {
+		return nil
+	}
+	chain := t.pair.Load().Certificate
+	if len(chain) < 2 {
+		return nil
+	}
+	ca, _ := x509.ParseCertificate(chain[1])
+	return ca
+}
+
+// NeedsRenewal reports whether the certificate has another subject, is not valid yet, or has
+// passed two thirds of its life.
+func (t *TLS) NeedsRenewal(want Subject, now time.Time) bool {
+	c := t.Certificate()
+	return SubjectOf(c) != want || now.Before(c.NotBefore) || now.After(c.NotAfter.Add(-c.NotAfter.Sub(c.NotBefore)/3))
+}
+
+// IssuedToNode reports whether the CA of t has issued a certificate to a node, at any time.
+func (t *TLS) IssuedToNode(c *x509.Certificate) bool {
+	kind, ca := SubjectOf(c).Kind, t.CA()
+	return (kind == Server || kind == Host) && ca != nil && c.CheckSignatureFrom(ca) == nil
+}
+
+func newKey() (*ecdsa.PrivateKey, []byte, error) {
+	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+	if err != nil {
+		return nil, nil, err
+	}
+	der, err := x509.MarshalPKCS8PrivateKey(key)
+	return key, der, err
+}
+
+func selfSign(keyPEM []byte) ([]byte, error) {
+	block, _ := pem.Decode(keyPEM)
+	if block == nil {
+		return nil, errors.New(keyFile + " is not a PEM file")
+	}
+	key, err := parseKey(block.Bytes)
+	if err != nil {
+		return nil, err
+	}
+	template := &x509.Certificate{NotBefore: time.Now(), NotAfter: time.Now().Add(nodeLifetime)}
+	template.Subject.CommonName = "not in a cluster"
+	der, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
+	return encodePEM("CERTIFICATE", der), err
+}
+
+func encodePEM(kind string, der []byte) []byte {
+	return pem.EncodeToMemory(&pem.Block{Type: kind, Bytes: der})
+}
+
+func (t *TLS) readOrCreate(name string, create func() ([]byte, error)) ([]byte, error) {
+	content, err := os.ReadFile(filepath.Join(t.dir, name))
+	if !errors.Is(err, os.ErrNotExist) {
+		return content, err
+	}
+	if content, err = create(); err != nil {
+		return nil, err
+	}
+	return content, t.writeFile(name, content)
+}
+
+// writeFile replaces a file atomically and durably. Only its owner can read it.
+func (t *TLS) writeFile(name string, content []byte) error {
+	if err := os.MkdirAll(t.dir, 0o700); err != nil {
+		return err
+	}
+	f, err := os.CreateTemp(t.dir, "."+name)
+	if err != nil {
+		return err
+	}
+	defer os.Remove(f.Name())
+	_, err = f.Write(content)
+	if err = errors.Join(err, f.Sync(), f.Close()); err != nil {
+		return err
+	}
+	if err := os.Rename(f.Name(), filepath.Join(t.dir, name)); err != nil {
+		return err
+	}
+	return errors.Join(syncDir(t.dir), syncDir(filepath.Dir(t.dir)))
+}
+
+func syncDir(path string) error {
+	dir, err := os.Open(path)
+	if err != nil {
+		return err
+	}
+	return errors.Join(dir.Sync(), dir.Close())
+}

@@ -1,0 +1,159 @@
+package sim
+
+import (
+	"fmt"
+	"math/rand/v2"
+
+	"github.com/blixard/blixard/core"
+	"github.com/blixard/blixard/core/cluster"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+// An admin invites, changes and removes a few users. Intruders know every token and every
+// user's key that there ever was, and the keys of hosts. They try requests of all roles with them.
+
+// access is what the world records about credentials.
+type access struct {
+	count  int
+	tokens []*logv1.Token // as the admin has requested them
+	keys   []string       // with which a login has succeeded
+	spent  string         // the newest invitation with which a machine has joined
+
+	members    []member             // all that there ever were
+	admissions map[string]admission // by key
+}
+
+type member struct {
+	core.Identity
+	sender core.Sender
+}
+
+// admission is what a new server gets from the server that has admitted it.
+type admission struct {
+	endorsements []core.Endorsement
+	servers      []*logv1.Node
+}
+
+func (a *access) unique(prefix string) string {
+	a.count++
+	return fmt.Sprint(prefix, "-", a.count)
+}
+
+func (m *Machine) newKey() string { return m.w.access.unique("key-" + m.Name) }
+
+// endorse does what the API does when a server answers a node that joins.
+func (w *World) endorse(by *Machine, cmd *logv1.Command, n *logv1.Node) {
+	if cmd.GetAddNode() == nil && cmd.GetReadmit() == nil || !cluster.IsServer(n) || by.daemon == nil {
+		return
+	}
+	a := admission{endorsements: append([]core.Endorsement{{Node: n.Id, Since: n.ServerSince, Signer: by.sender.Key}}, by.sender.Endorsements...)}
+	by.daemon.node.State().Servers(func(s *logv1.Node) bool {
+		a.servers = append(a.servers, core.Contact(s))
+		return true
+	})
+	if w.access.admissions == nil {
+		w.access.admissions = map[string]admission{}
+	}
+	w.access.admissions[n.Key] = a
+}
+
+func accessOperation(cmd *logv1.Command) *Operation {
+	m := cmd.ProtoReflect()
+	return &Operation{Verb: Access, Name: string(m.WhichOneof(m.Descriptor().Oneofs().ByName("op")).Name()), command: cmd}
+}
+
+// invite creates an invitation for the keeper's machine.
+func (k *keeper) invite(then func(hash string)) {
+	token := &logv1.CreateTokenOp{Hash: k.w.access.unique("token"), Kind: logv1.TokenKind_TOKEN_KIND_NODE, NodeRole: logv1.NodeRole_NODE_ROLE_HOST, LifetimeMs: 3_600_000}
+	if k.m.Server {
+		token.NodeRole = logv1.NodeRole_NODE_ROLE_SERVER
+	}
+	k.ask(accessOperation(&logv1.Command{Op: &logv1.Command_CreateToken{CreateToken: token}}), func(op *Operation) {
+		if op.Unknown || op.Error != nil {
+			k.invite(then)
+			return
+		}
+		then(token.Hash)
+	})
+}
+
+func (w *World) startIntruders() {
+	w.person(-len(w.machines)-3000, "admin").administer()
+	w.person(-len(w.machines)-3002, "intruder 1").intrude()
+	w.person(-len(w.machines)-3004, "intruder 2").intrude()
+}
+
+var userNames = []string{"ann", "bob"}
+
+// recent returns one of the last few of a list, or the zero value.
+func recent[T any](r *rand.Rand, list []T) (none T) {
+	if len(list) == 0 {
+		return none
+	}
+	return pick(r, list[max(0, len(list)-3):]...)
+}
+
+func (c *client) administer() {
+	c.ponder(func() {
+		r, a, cmd := c.choice, &c.w.access, &logv1.Command{}
+		name, role := pick(r, userNames...), logv1.Role(1+r.IntN(int(logv1.Role_ROLE_ADMIN)))
+		token := &logv1.Token{}
+		switch x := r.IntN(20); {
+		case x < 10:
+			token.Hash = a.unique("token")
+			a.tokens = append(a.tokens, token)
+			cmd.Op = &logv1.Command_CreateToken{CreateToken: &logv1.CreateTokenOp{
+				Hash: token.Hash, Name: name, Role: role, LifetimeMs: pick[uint64](r, 2000, 60_000),
+				Kind: pick(r, logv1.TokenKind_TOKEN_KIND_USER, logv1.TokenKind_TOKEN_KIND_API),
+			}}
+		case x < 13:
+			cmd.Op = &logv1.Command_DeleteToken{DeleteToken: &logv1.DeleteTokenOp{Id: recent(r, a.tokens).GetId()}}
+		case x < 16:
+			cmd.Op = &logv1.Command_DeleteUser{DeleteUser: &logv1.DeleteUserOp{Name: name}}
+		case x < 19:
+			cmd.Op = &logv1.Command_SetRole{SetRole: &logv1.SetRoleOp{Name: name, Role: role}}
+		default:
+			cmd.Op = &logv1.Command_SetAuthority{SetAuthority: &logv1.SetAuthorityOp{Authority: &logv1.Authority{Certificate: []byte("ca"), PrivateKey: []byte("key")}}}
+		}
+		c.begin(accessOperation(cmd), func(op *Operation) {
+			token.Id = op.Revision
+			c.administer()
+		})
+	})
+}
+
+func (c *client) intrude() {
+	c.ponder(func() {
+		cmd := c.drawIntrusion()
+		c.begin(accessOperation(cmd), func(op *Operation) {
+			if cmd.GetLogin() != nil && op.Error == nil {
+				c.w.access.keys = append(c.w.access.keys, cmd.Credential.Key)
+			}
+			c.intrude()
+		})
+	})
+}
+
+// drawIntrusion returns a command that disturbs no other client if it is rightly allowed.
+func (c *client) drawIntrusion() *logv1.Command {
+	r, a := c.choice, &c.w.access
+	token := recent(r, a.tokens).GetHash()
+	switch r.IntN(8) {
+	case 0, 1:
+		return &logv1.Command{Credential: &logv1.Credential{Key: a.unique("key"), Token: token}, Op: &logv1.Command_Login{Login: &logv1.LoginOp{}}}
+	case 2:
+		return &logv1.Command{Credential: &logv1.Credential{Key: a.unique("key"), Token: pick(r, token, a.spent)},
+			Op: &logv1.Command_AddNode{AddNode: &logv1.AddNodeOp{Name: "intruder", Address: "intruder", Host: true, Level: cluster.Level}}}
+	}
+	cmd := pick(r,
+		&logv1.Command{Op: &logv1.Command_Power{Power: &logv1.PowerOp{Name: "absent"}}},
+		&logv1.Command{Op: &logv1.Command_DeleteVolume{DeleteVolume: &logv1.DeleteVolumeOp{Name: "absent"}}},
+		&logv1.Command{Op: &logv1.Command_CreateVm{CreateVm: &logv1.CreateVMOp{Spec: plainVM()}}}, // has no name
+		&logv1.Command{Op: &logv1.Command_SetRole{SetRole: &logv1.SetRoleOp{Name: pick(r, userNames...), Role: logv1.Role_ROLE_ADMIN}}},
+	)
+	cmd.Credential = pick(r, &logv1.Credential{Token: token}, &logv1.Credential{Key: recent(r, a.keys)})
+	if m := pick(r, a.members...); !m.Server && r.IntN(3) == 0 {
+		cmd.Credential = &logv1.Credential{Key: m.Key, LocalUser: pick(r, "", "0")}
+	}
+	return cmd
+}

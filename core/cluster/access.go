@@ -74,7 +74,7 @@ func NodePrincipal(n *logv1.Node) Principal {
 
 // ownerOf returns the node or the user that has a key.
 func ownerOf[M any](s *State, key string) *M {
-	at, _ := s.keys.Get(key)
+	at, _ := s.idx.OwnerByPublicKey.Get(key)
 	r, _ := s.records.Get(at)
 	m, _ := any(r.msg).(*M)
 	return m

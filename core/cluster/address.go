@@ -24,7 +24,7 @@ func freeKey(network string, n uint32) string { return network + "\x00" + be(uin
 // runs calls f for the runs of free addresses of a network, in order.
 func (s *State) runs(network string, f func(first, last uint32) bool) {
 	prefix := network + "\x00"
-	s.free.Ascend(prefix, func(k string, last uint32) bool {
+	s.idx.FreeRanges.Ascend(prefix, func(k string, last uint32) bool {
 		return strings.HasPrefix(k, prefix) && f(vmspec.NumberOf(k[len(prefix):]), last)
 	})
 }
@@ -44,7 +44,7 @@ func (s *State) lowestFree(network string, but []uint32) (address uint32, ok boo
 // runWith is the run of free addresses that holds one.
 func (s *State) runWith(network string, n uint32) (first, last uint32, ok bool) {
 	prefix := network + "\x00"
-	s.free.Descend(freeKey(network, n), func(k string, end uint32) bool {
+	s.idx.FreeRanges.Descend(freeKey(network, n), func(k string, end uint32) bool {
 		if ok = strings.HasPrefix(k, prefix) && end >= n; ok {
 			first, last = vmspec.NumberOf(k[len(prefix):]), end
 		}
@@ -59,12 +59,12 @@ func (s *State) take(network string, n uint32) {
 	if !ok {
 		return // of a network that is not there yet: a state is loaded in any order
 	}
-	s.free.Delete(freeKey(network, first))
+	s.idx.FreeRanges.Delete(freeKey(network, first))
 	if first < n {
-		s.free.Set(freeKey(network, first), n-1)
+		s.idx.FreeRanges.Set(freeKey(network, first), n-1)
 	}
 	if n < last {
-		s.free.Set(freeKey(network, n+1), last)
+		s.idx.FreeRanges.Set(freeKey(network, n+1), last)
 	}
 }
 
@@ -77,13 +77,13 @@ func (s *State) give(network string, n uint32) {
 	first, last := n, n
 	if f, l, ok := s.runWith(network, n-1); ok && l == n-1 {
 		first = f
-		s.free.Delete(freeKey(network, f))
+		s.idx.FreeRanges.Delete(freeKey(network, f))
 	}
-	if l, ok := s.free.Get(freeKey(network, n+1)); ok {
+	if l, ok := s.idx.FreeRanges.Get(freeKey(network, n+1)); ok {
 		last = l
-		s.free.Delete(freeKey(network, n+1))
+		s.idx.FreeRanges.Delete(freeKey(network, n+1))
 	}
-	s.free.Set(freeKey(network, first), last)
+	s.idx.FreeRanges.Set(freeKey(network, first), last)
 }
 
 // reindexNetwork makes the free runs of a network that comes or goes. One that
@@ -100,7 +100,7 @@ func (s *State) reindexNetwork(o, n *logv1.ClusterNetwork) {
 			return true
 		})
 		for _, k := range keys {
-			s.free.Delete(k)
+			s.idx.FreeRanges.Delete(k)
 		}
 		return
 	}
@@ -108,12 +108,12 @@ func (s *State) reindexNetwork(o, n *logv1.ClusterNetwork) {
 	from, prefix := p.First, n.Name+"\x00"
 	until := func(n32 uint32, name string) { // the addresses before one that is not free
 		if from < n32 {
-			s.free.Set(freeKey(name, from), n32-1)
+			s.idx.FreeRanges.Set(freeKey(name, from), n32-1)
 		}
 		from = n32 + 1
 	}
 	gateway := false
-	s.addresses.Ascend(prefix, func(k, _ string) bool {
+	s.idx.AddressOwners.Ascend(prefix, func(k, _ string) bool {
 		if !strings.HasPrefix(k, prefix) {
 			return false
 		}
@@ -137,21 +137,21 @@ func (s *State) reindexAttachments(o, n *logv1.VM) {
 		return
 	}
 	for _, a := range o.GetAttachments() {
-		s.macs.Delete(a.Mac)
+		s.idx.MACOwners.Delete(a.Mac)
 		if a.Network == "" {
 			continue
 		}
 		ip := vmspec.AddressNumber(netip.MustParseAddr(a.Address))
-		s.addresses.Delete(freeKey(a.Network, ip))
+		s.idx.AddressOwners.Delete(freeKey(a.Network, ip))
 		s.give(a.Network, ip)
 	}
 	for _, a := range n.GetAttachments() {
-		s.macs.Set(a.Mac, n.Uid)
+		s.idx.MACOwners.Set(a.Mac, n.Uid)
 		if a.Network == "" {
 			continue
 		}
 		ip := vmspec.AddressNumber(netip.MustParseAddr(a.Address))
-		s.addresses.Set(freeKey(a.Network, ip), n.Uid)
+		s.idx.AddressOwners.Set(freeKey(a.Network, ip), n.Uid)
 		s.take(a.Network, ip)
 	}
 }

@@ -133,7 +133,7 @@ func (d *driver) possible() map[string]string {
 // passed, or by the fence of a host that an operator has confirmed to be off.
 func (d *driver) step(t *rapid.T) {
 	before := d.possible()
-	leaving := d.leaving.Copy()
+	leaving := d.idx.LeavingVMs.Copy()
 	hosts := d.hostsByID()
 	node := rapid.SampledFrom(hosts).Draw(t, "node")
 	was, off, lost := d.Node(node).Host.EpochState, d.Node(node).Host.Off, d.Node(node).Lost
@@ -281,7 +281,7 @@ func (d *driver) step(t *rapid.T) {
 // by the number of those under way.
 func (d *driver) bounded(t *rapid.T, before []string) {
 	fresh := map[uint64]bool{}
-	d.leaving.Scan(func(k, name string) bool {
+	d.idx.LeavingVMs.Scan(func(k, name string) bool {
 		if !slices.Contains(before, k) && !leavesOffline(d.VM(name)) {
 			fresh[d.VM(name).Placement.NodeId] = true
 		}
@@ -351,22 +351,22 @@ func (d *driver) rebuilt(t *rapid.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if fresh.Hash() != d.Hash() || fresh.hostCount != d.hostCount || fresh.eventBytes != d.eventBytes || !slices.Equal(fresh.drained.Keys(), d.drained.Keys()) {
+	if fresh.Hash() != d.Hash() || fresh.hostCount != d.hostCount || fresh.eventBytes != d.eventBytes || !slices.Equal(fresh.idx.DrainedNodes.Keys(), d.idx.DrainedNodes.Keys()) {
 		t.Fatalf("rebuilt: hash %x, %d hosts, %d bytes of events; was %x, %d, %d", fresh.Hash(), fresh.hostCount, fresh.eventBytes, d.Hash(), d.hostCount, d.eventBytes)
 	}
 	for name, pair := range map[string][2][]string{
-		"uids": {d.uids.Keys(), fresh.uids.Keys()}, "placed": {d.placed.Keys(), fresh.placed.Keys()},
-		"changes": {d.changes.Keys(), fresh.changes.Keys()}, "hosts": {d.hosts.Keys(), fresh.hosts.Keys()}, "leaving": {d.leaving.Keys(), fresh.leaving.Keys()},
-		"migrating": {d.migrating.Keys(), fresh.migrating.Keys()},
-		"pending":   {d.pending.Keys(), fresh.pending.Keys()}, "revised": {d.revised.Keys(), fresh.revised.Keys()}, "old": {d.old.Keys(), fresh.old.Keys()}, "names": {d.names.Keys(), fresh.names.Keys()},
-		"volumes": {d.volumes.Keys(), fresh.volumes.Keys()}, "kept": {d.kept.Keys(), fresh.kept.Keys()}, "copies": {d.copies.Keys(), fresh.copies.Keys()}, "users": {d.users.Keys(), fresh.users.Keys()},
+		"uids": {d.idx.VMByUID.Keys(), fresh.idx.VMByUID.Keys()}, "placed": {d.idx.PlacedVMs.Keys(), fresh.idx.PlacedVMs.Keys()},
+		"changes": {d.idx.Assignments.Keys(), fresh.idx.Assignments.Keys()}, "hosts": {d.idx.HostsByLoad.Keys(), fresh.idx.HostsByLoad.Keys()}, "leaving": {d.idx.LeavingVMs.Keys(), fresh.idx.LeavingVMs.Keys()},
+		"migrating": {d.idx.MigratingVMs.Keys(), fresh.idx.MigratingVMs.Keys()},
+		"pending":   {d.idx.PendingVMs.Keys(), fresh.idx.PendingVMs.Keys()}, "revised": {d.idx.ByRevision.Keys(), fresh.idx.ByRevision.Keys()}, "old": {d.idx.AnswersByAge.Keys(), fresh.idx.AnswersByAge.Keys()}, "names": {d.idx.NodeByName.Keys(), fresh.idx.NodeByName.Keys()},
+		"volumes": {d.idx.VolumeByUID.Keys(), fresh.idx.VolumeByUID.Keys()}, "kept": {d.idx.VolumeOrders.Keys(), fresh.idx.VolumeOrders.Keys()}, "copies": {d.idx.VolumeCopies.Keys(), fresh.idx.VolumeCopies.Keys()}, "users": {d.idx.VolumeUsers.Keys(), fresh.idx.VolumeUsers.Keys()},
 	} {
 		if !slices.Equal(pair[0], pair[1]) {
 			t.Fatalf("index %s: %q, rebuilt %q", name, pair[0], pair[1])
 		}
 	}
-	if !slices.Equal(d.users.Values(), fresh.users.Values()) {
-		t.Fatalf("who reads is %v, rebuilt %v", d.users.Values(), fresh.users.Values())
+	if !slices.Equal(d.idx.VolumeUsers.Values(), fresh.idx.VolumeUsers.Values()) {
+		t.Fatalf("who reads is %v, rebuilt %v", d.idx.VolumeUsers.Values(), fresh.idx.VolumeUsers.Values())
 	}
 }
 

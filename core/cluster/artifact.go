@@ -156,7 +156,7 @@ func (s *State) CollectDue(loggedTime uint64) bool {
 }
 
 func (s *State) artifactDue(loggedTime uint64) bool {
-	_, digest, ok := s.idle.Min()
+	_, digest, ok := s.idx.UnusedArtifacts.Min()
 	return ok && s.Artifact(digest).UnusedSince+unusedGrace < loggedTime
 }
 
@@ -171,7 +171,7 @@ func (s *State) collect(e *entry) *logv1.Response {
 		if !s.artifactDue(s.meta.LoggedTime) {
 			return nil
 		}
-		_, digest, _ := s.idle.Min()
+		_, digest, _ := s.idx.UnusedArtifacts.Min()
 		s.forgetArtifact(e, s.Artifact(digest))
 		s.event(e, "ArtifactCollected", "", "", text.ArtifactUnused.With(digest))
 	}

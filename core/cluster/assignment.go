@@ -11,7 +11,7 @@ import (
 func (s *State) Assignments(node, from uint64) (to uint64, list []*logv1.Assignment) {
 	prefix := be(node)
 	to = s.Node(node).GetHost().GetRevision()
-	s.changes.Ascend(prefix+be(from+1), func(k, name string) bool {
+	s.idx.Assignments.Ascend(prefix+be(from+1), func(k, name string) bool {
 		if k[:8] != prefix || binary.BigEndian.Uint64([]byte(k[8:16])) > to {
 			return false
 		}

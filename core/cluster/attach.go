@@ -87,7 +87,7 @@ func (s *State) newAttachment(vm *logv1.VM, i int, w *logv1.Interface, list []*l
 	}
 	if a.Mac = strings.ToLower(w.Mac); a.Mac == "" {
 		a.Mac = s.newMac(vm.Uid, i, macs)
-	} else if uid, taken := s.macs.Get(a.Mac); taken || macs[a.Mac] {
+	} else if uid, taken := s.idx.MACOwners.Get(a.Mac); taken || macs[a.Mac] {
 		return nil, refuseField(field+".mac", text.AddressInUse, a.Mac, s.holder(uid, vm))
 	}
 	if a.Network == "" {
@@ -113,7 +113,7 @@ func (s *State) newAttachment(vm *logv1.VM, i int, w *logv1.Interface, list []*l
 		}
 		return nil, &logv1.Response{Error: invalid(field+".address", text.AddressOutside, w.Address, n.Name, n.Spec.Cidr)}
 	}
-	if uid, taken := s.addresses.Get(freeKey(a.Network, ip)); taken || slices.Contains(mine, ip) {
+	if uid, taken := s.idx.AddressOwners.Get(freeKey(a.Network, ip)); taken || slices.Contains(mine, ip) {
 		return nil, refuseField(field+".address", text.AddressInUse, w.Address, s.holder(uid, vm))
 	}
 	a.Address = addressText(ip)
@@ -134,7 +134,7 @@ func (s *State) newMac(uid string, i int, mine map[string]bool) string {
 	for try := 0; ; try++ {
 		h := recordHash(uid, []byte{byte(i), byte(try), byte(try >> 8)})
 		mac := fmt.Sprintf("02:%02x:%02x:%02x:%02x:%02x", byte(h), byte(h>>8), byte(h>>16), byte(h>>24), byte(h>>32))
-		if _, taken := s.macs.Get(mac); !taken && !mine[mac] {
+		if _, taken := s.idx.MACOwners.Get(mac); !taken && !mine[mac] {
 			return mac
 		}
 	}
@@ -178,7 +178,7 @@ func portKey(node uint64, p *logv1.HostPort) string {
 func (s *State) portsInCommon(id uint64) []uint64 {
 	nodes := []uint64{id}
 	if space := s.Node(id).GetHost().GetFacts().GetPortSpace(); space != "" {
-		s.spaces.Ascend(space+"/", func(k string, other uint64) bool {
+		s.idx.PortSpaces.Ascend(space+"/", func(k string, other uint64) bool {
 			if !strings.HasPrefix(k, space+"/") {
 				return false
 			}
@@ -198,10 +198,10 @@ func (s *State) reindexSpaces(o, n *logv1.Node) {
 		return
 	}
 	if was != "" {
-		s.spaces.Delete(was + "/" + be(o.Id))
+		s.idx.PortSpaces.Delete(was + "/" + be(o.Id))
 	}
 	if is != "" {
-		s.spaces.Set(is+"/"+be(n.Id), n.Id)
+		s.idx.PortSpaces.Set(is+"/"+be(n.Id), n.Id)
 	}
 }
 
@@ -221,12 +221,12 @@ func bothPorts(a, b []*logv1.HostPort) []*logv1.HostPort {
 func (s *State) reindexPorts(o, n *logv1.VM) {
 	for _, at := range sidesOf(o) {
 		for _, p := range at.p.GetPorts() {
-			s.ports.Delete(portKey(at.p.NodeId, p))
+			s.idx.PortOwners.Delete(portKey(at.p.NodeId, p))
 		}
 	}
 	for _, at := range sidesOf(n) {
 		for _, p := range at.p.GetPorts() {
-			s.ports.Set(portKey(at.p.NodeId, p), n.Uid)
+			s.idx.PortOwners.Set(portKey(at.p.NodeId, p), n.Uid)
 		}
 	}
 }

@@ -190,7 +190,7 @@ func TestVolumePathsOfImageBecomeVolumes(t *testing.T) {
 		c.must(&logv1.Command{Op: &logv1.Command_CreateVolume{CreateVolume: &logv1.CreateVolumeOp{Name: "own", Spec: &logv1.VolumeSpec{SizeMib: 1}}}})
 		wantVolumes := func(when string, want int) {
 			t.Helper()
-			if got := c.s.volumes.Len(); got != want || c.s.Volume("own") == nil {
+			if got := c.s.idx.VolumeByUID.Len(); got != want || c.s.Volume("own") == nil {
 				t.Errorf("delete_after_end %t, %s: %d volumes, want %d", temporary, when, got, want)
 			}
 		}

@@ -101,13 +101,13 @@ func (s *State) remember(cmd *logv1.Command, resp *logv1.Response) {
 func (s *State) forget() {
 	window := uint64(s.meta.GetSettings().GetDedupeWindowMs()) * 1e6
 	for range 16 {
-		age, key, ok := s.old.Min()
+		age, key, ok := s.idx.AnswersByAge.Min()
 		switch {
 		case !ok:
 			return
 		case loggedAt(age)+window < s.meta.LoggedTime:
 			s.forgetAnswer(key, true)
-		case s.old.Len() > maxRemembered:
+		case s.idx.AnswersByAge.Len() > maxRemembered:
 			s.forgetAnswer(s.oldestOfBusiest(), false)
 		default:
 			return
@@ -138,13 +138,13 @@ func (s *State) forgetAnswer(key string, renew bool) {
 // oldestOfBusiest returns the key of the oldest answer of the user who has most.
 func (s *State) oldestOfBusiest() (key string) {
 	busiest, most := "", 0
-	s.shares.Scan(func(user string, n int) bool {
+	s.idx.AnswerCounts.Scan(func(user string, n int) bool {
 		if n > most {
 			busiest, most = user, n
 		}
 		return true
 	})
-	s.answers.Ascend(busiest+"\x00", func(_, k string) bool {
+	s.idx.AnswersByUser.Ascend(busiest+"\x00", func(_, k string) bool {
 		key = k
 		return false
 	})
@@ -157,18 +157,18 @@ func (s *State) indexAnswer(d *logv1.DedupeRecord, n int) {
 		return
 	}
 	user, _ := splitDedupeKey(d.Key)
-	had, _ := s.shares.Get(user)
+	had, _ := s.idx.AnswerCounts.Get(user)
 	if n < 0 {
-		s.old.Delete(ageKey(d))
-		s.answers.Delete(user + "\x00" + be(d.Index))
+		s.idx.AnswersByAge.Delete(ageKey(d))
+		s.idx.AnswersByUser.Delete(user + "\x00" + be(d.Index))
 	} else {
-		s.old.Set(ageKey(d), dedupePrefix+d.Key)
-		s.answers.Set(user+"\x00"+be(d.Index), dedupePrefix+d.Key)
+		s.idx.AnswersByAge.Set(ageKey(d), dedupePrefix+d.Key)
+		s.idx.AnswersByUser.Set(user+"\x00"+be(d.Index), dedupePrefix+d.Key)
 	}
 	if had += n; had == 0 {
-		s.shares.Delete(user)
+		s.idx.AnswerCounts.Delete(user)
 	} else {
-		s.shares.Set(user, had)
+		s.idx.AnswerCounts.Set(user, had)
 	}
 }
 

@@ -115,7 +115,7 @@ func TestBusyUserForgetsOwnAnswers(t *testing.T) {
 	if code := d.as("busy", busy, createOp("b", 64, 1)); code != expired {
 		t.Errorf("a retry of the busy user's first request got %v", code)
 	}
-	if n := d.old.Len(); n > maxRemembered+2 {
+	if n := d.idx.AnswersByAge.Len(); n > maxRemembered+2 {
 		t.Errorf("%d answers are remembered", n)
 	}
 }

@@ -49,7 +49,7 @@ func deviceKey(node uint64, address string) string { return be(node) + address }
 func (s *State) freeDevices(n *logv1.Node, kind string) (list []*logv1.Device) {
 	all := n.GetHost().GetFacts().GetDevices()
 	for i, d := range all[:min(len(all), vmspec.MaxDevices)] {
-		_, taken := s.devices.Get(deviceKey(n.Id, d.Address))
+		_, taken := s.idx.DeviceOwners.Get(deviceKey(n.Id, d.Address))
 		if !isOfKind(d, kind) || taken || i > 0 && all[i-1].Address == d.Address {
 			continue
 		}
@@ -113,9 +113,9 @@ func devicesFor(vm *logv1.VM) (list []*logv1.Device) {
 func (s *State) reindexDevices(o, n *logv1.VM) {
 	op, np := o.GetPlacement(), n.GetPlacement()
 	for _, d := range op.GetDevices() {
-		s.devices.Delete(deviceKey(op.NodeId, d.Address))
+		s.idx.DeviceOwners.Delete(deviceKey(op.NodeId, d.Address))
 	}
 	for _, d := range np.GetDevices() {
-		s.devices.Set(deviceKey(np.NodeId, d.Address), n.Uid)
+		s.idx.DeviceOwners.Set(deviceKey(np.NodeId, d.Address), n.Uid)
 	}
 }

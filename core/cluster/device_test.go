@@ -96,8 +96,8 @@ func TestDevicesArePlaced(t *testing.T) {
 	for _, vm := range []string{"none", "two", "more"} {
 		d.drop(vm)
 	}
-	if d.devices.Len() != 0 {
-		t.Errorf("%d devices are left", d.devices.Len())
+	if d.idx.DeviceOwners.Len() != 0 {
+		t.Errorf("%d devices are left", d.idx.DeviceOwners.Len())
 	}
 
 	for needs, want := range map[string]string{

@@ -132,7 +132,9 @@ func (s *State) restoreNode(e *entry, op *logv1.RestoreNodeOp) *logv1.Response {
 }
 
 // redrain says that something has changed for nodes that are drained.
-func (s *State) redrain() { s.meta.DrainMore = s.drained.Len() > 0 }
+func (s *State) redrain() {
+	s.meta.DrainMore = s.idx.DrainedNodes.Len() > 0
+}
 
 // drainMore takes drains further. What waits for a host comes first: it does not
 // run, and what is drained does.
@@ -142,7 +144,7 @@ func (s *State) drainMore(e *entry) {
 	}
 	s.meta.DrainMore = false
 	var r *room
-	for _, id := range s.drained.Keys() {
+	for _, id := range s.idx.DrainedNodes.Keys() {
 		if n := s.Node(id); n.Host != nil {
 			if r == nil {
 				r = s.room()
@@ -293,7 +295,7 @@ func (s *State) placedByPriority(node uint64) []*logv1.VM {
 // underWay counts the VMs that are leaving a host.
 func (s *State) underWay(node uint64) (n int) {
 	prefix := be(node)
-	s.leaving.Ascend(prefix, func(k, _ string) bool {
+	s.idx.LeavingVMs.Ascend(prefix, func(k, _ string) bool {
 		if k[:8] != prefix {
 			return false
 		}
@@ -322,7 +324,7 @@ func (s *State) room(beside ...uint64) *room {
 			r.hosts = append(r.hosts, h)
 		}
 	}
-	s.leaving.Scan(func(_, name string) bool {
+	s.idx.LeavingVMs.Scan(func(_, name string) bool {
 		if vm := s.VM(name); vm.Run && !vm.Deleting {
 			r.claim(vm)
 		}

@@ -60,11 +60,11 @@ func (s *State) reindex(old, now proto.Message) {
 	case *logv1.ArtifactRecord:
 		o, _ := old.(*logv1.ArtifactRecord)
 		if unused(o) {
-			s.idle.Delete(be(o.UnusedSince) + o.Digest)
+			s.idx.UnusedArtifacts.Delete(be(o.UnusedSince) + o.Digest)
 		}
 		n, _ := now.(*logv1.ArtifactRecord)
 		if unused(n) {
-			s.idle.Set(be(n.UnusedSince)+n.Digest, n.Digest)
+			s.idx.UnusedArtifacts.Set(be(n.UnusedSince)+n.Digest, n.Digest)
 		}
 		s.revise(artifactKey(cmp.Or(n.GetDigest(), o.GetDigest())), o != nil, n != nil, o.GetRevision(), n.GetRevision())
 	case *logv1.Removed:
@@ -90,10 +90,10 @@ func (s *State) revise(key string, was, is bool, from, to uint64) {
 		return
 	}
 	if was {
-		s.revised.Delete(be(from) + key)
+		s.idx.ByRevision.Delete(be(from) + key)
 	}
 	if is {
-		s.revised.Set(be(to)+key, key)
+		s.idx.ByRevision.Set(be(to)+key, key)
 	}
 }
 
@@ -123,56 +123,56 @@ func (s *State) reindexVM(o, n *logv1.VM) {
 	samePlaces := o.GetUid() == n.GetUid() && sameSides(was, is)
 	if o != nil {
 		if o.Uid != n.GetUid() {
-			s.uids.Delete(o.Uid)
+			s.idx.VMByUID.Delete(o.Uid)
 		}
 		for _, at := range was {
 			if at.p != nil && !samePlaces {
-				s.placed.Delete(be(at.p.NodeId) + o.Uid)
-				s.changes.Delete(be(at.p.NodeId) + be(at.revision) + o.Uid)
+				s.idx.PlacedVMs.Delete(be(at.p.NodeId) + o.Uid)
+				s.idx.Assignments.Delete(be(at.p.NodeId) + be(at.revision) + o.Uid)
 			}
 		}
 		if waiting(o) {
-			s.pending.Delete(pendingKey(o))
+			s.idx.PendingVMs.Delete(pendingKey(o))
 		}
 		if o.GetPlacement().GetLeaving() {
-			s.leaving.Delete(be(o.Placement.NodeId) + pendingKey(o))
+			s.idx.LeavingVMs.Delete(be(o.Placement.NodeId) + pendingKey(o))
 		}
 		if was[1].p != nil && is[1].p == nil {
-			s.migrating.Delete(o.Name)
+			s.idx.MigratingVMs.Delete(o.Name)
 		}
 		for _, id := range o.PreparedNodes {
-			s.ready.Delete(be(id) + o.Uid)
+			s.idx.PreparedRunners.Delete(be(id) + o.Uid)
 		}
 		if r := o.Restore; r != nil {
-			s.restores.Delete(r.Uid + "/" + o.Uid)
+			s.idx.Restores.Delete(r.Uid + "/" + o.Uid)
 		}
 	}
 	if n != nil {
 		if o.GetUid() != n.Uid {
-			s.uids.Set(n.Uid, n.Name)
+			s.idx.VMByUID.Set(n.Uid, n.Name)
 		}
 		for _, at := range is {
 			if at.p != nil && !samePlaces {
-				s.placed.Set(be(at.p.NodeId)+n.Uid, struct{}{})
-				s.changes.Set(be(at.p.NodeId)+be(at.revision)+n.Uid, n.Name)
+				s.idx.PlacedVMs.Set(be(at.p.NodeId)+n.Uid, struct{}{})
+				s.idx.Assignments.Set(be(at.p.NodeId)+be(at.revision)+n.Uid, n.Name)
 			}
 		}
 		if waiting(n) {
-			s.pending.Set(pendingKey(n), n.Name)
+			s.idx.PendingVMs.Set(pendingKey(n), n.Name)
 		}
 		if n.GetPlacement().GetLeaving() {
-			s.leaving.Set(be(n.Placement.NodeId)+pendingKey(n), n.Name)
+			s.idx.LeavingVMs.Set(be(n.Placement.NodeId)+pendingKey(n), n.Name)
 		}
 		if is[1].p != nil && was[1].p == nil {
-			s.migrating.Set(n.Name, struct{}{})
+			s.idx.MigratingVMs.Set(n.Name, struct{}{})
 		}
 		if n.Runner != nil {
 			for _, id := range n.PreparedNodes {
-				s.ready.Set(be(id)+n.Uid, struct{}{})
+				s.idx.PreparedRunners.Set(be(id)+n.Uid, struct{}{})
 			}
 		}
 		if r := n.Restore; r != nil {
-			s.restores.Set(r.Uid+"/"+n.Uid, n.Name)
+			s.idx.Restores.Set(r.Uid+"/"+n.Uid, n.Name)
 		}
 	}
 }
@@ -181,27 +181,27 @@ func (s *State) reindexKey(old, now, record string) {
 	if old == now {
 		return
 	}
-	s.keys.Delete(old)
+	s.idx.OwnerByPublicKey.Delete(old)
 	if now != "" {
-		s.keys.Set(now, record)
+		s.idx.OwnerByPublicKey.Set(now, record)
 	}
 }
 
 func (s *State) reindexNode(o, n *logv1.Node) {
 	if o.GetName() != n.GetName() {
 		if o != nil {
-			s.names.Delete(o.Name)
+			s.idx.NodeByName.Delete(o.Name)
 		}
 		if n != nil {
-			s.names.Set(n.Name, n.Id)
+			s.idx.NodeByName.Set(n.Name, n.Id)
 		}
 	}
 	const none = logv1.ServerState_SERVER_STATE_UNSPECIFIED
 	switch was, is := o.GetServer() != none, n.GetServer() != none; {
 	case was && !is:
-		s.server.Delete(o.Id)
+		s.idx.Servers.Delete(o.Id)
 	case is && !was:
-		s.server.Set(n.Id, struct{}{})
+		s.idx.Servers.Set(n.Id, struct{}{})
 	}
 	if (o.GetServer() != none || n.GetServer() != none) &&
 		(o.GetServer() != n.GetServer() || o.GetName() != n.GetName() || o.GetAddress() != n.GetAddress()) {
@@ -209,9 +209,9 @@ func (s *State) reindexNode(o, n *logv1.Node) {
 	}
 	switch was, is := o.GetDrain() != nil, n.GetDrain() != nil; {
 	case was && !is:
-		s.drained.Delete(o.Id)
+		s.idx.DrainedNodes.Delete(o.Id)
 	case is && !was:
-		s.drained.Set(n.Id, struct{}{})
+		s.idx.DrainedNodes.Set(n.Id, struct{}{})
 	}
 	if o.GetHost() != nil {
 		s.hostCount--
@@ -224,10 +224,10 @@ func (s *State) reindexNode(o, n *logv1.Node) {
 		return
 	}
 	if was != "" {
-		s.hosts.Delete(was)
+		s.idx.HostsByLoad.Delete(was)
 	}
 	if is != "" {
-		s.hosts.Set(is, n.Id)
+		s.idx.HostsByLoad.Set(is, n.Id)
 	}
 }
 

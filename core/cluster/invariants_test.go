@@ -4,11 +4,11 @@ import (
 	"bytes"
 	"fmt"
 	"path/filepath"
+	"reflect"
 	"slices"
 	"strings"
 	"testing"
 
-	"github.com/tidwall/btree"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/blixard/blixard/core/text/texttest"
@@ -288,19 +288,16 @@ func (d *driver) derived() string {
 }
 
 func (s *State) indexes() []string {
-	return []string{
-		"uids " + pairs(s.uids), "names " + pairs(s.names), "server " + pairs(s.server), "placed " + pairs(s.placed), "changes " + pairs(s.changes),
-		"hosts " + pairs(s.hosts), "pending " + pairs(s.pending), "old " + pairs(s.old), "answers " + pairs(s.answers), "shares " + pairs(s.shares),
-		"idle " + pairs(s.idle), "ready " + pairs(s.ready), "revised " + pairs(s.revised), "drained " + pairs(s.drained), "leaving " + pairs(s.leaving),
-		"migrating " + pairs(s.migrating), "free " + pairs(s.free), "addresses " + pairs(s.addresses), "macs " + pairs(s.macs), "ports " + pairs(s.ports),
-		"spaces " + pairs(s.spaces), "devices " + pairs(s.devices), "volumes " + pairs(s.volumes), "kept " + pairs(s.kept), "copies " + pairs(s.copies),
-		"users " + pairs(s.users), "snapshots " + pairs(s.snapshots), "ordered " + pairs(s.ordered), "restores " + pairs(s.restores),
-		fmt.Sprintf("%d hosts, %d bytes of events, %d removed", s.hostCount, s.eventBytes, s.buried),
+	list := []string{fmt.Sprintf("%d hosts, %d bytes of events, %d removed", s.hostCount, s.eventBytes, s.buried)}
+	all := reflect.ValueOf(&s.idx).Elem()
+	for i := range all.NumField() {
+		list = append(list, all.Type().Field(i).Name+" "+all.Field(i).Addr().Interface().(fmt.Stringer).String())
 	}
+	return list
 }
 
-func pairs[K interface{ ~string | ~uint64 }, V any](m *btree.Map[K, V]) string {
-	return fmt.Sprintf("%q %v", any(m.Keys()), m.Values())
+func (x *sortedIndex[K, V]) String() string {
+	return fmt.Sprintf("%q %v", any(x.Keys()), x.Values())
 }
 
 // read asks all that users can ask about VMs and nodes. The answers must fit the state.

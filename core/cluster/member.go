@@ -25,7 +25,7 @@ func (s *State) addNode(e *entry, op *logv1.AddNodeOp) *logv1.Response {
 	if !op.Server && !op.Host {
 		return refuse(logv1.ErrorCode_ERROR_CODE_INVALID, text.NodeWithoutRole)
 	}
-	if _, used := s.keys.Get(op.Key); used {
+	if _, used := s.idx.OwnerByPublicKey.Get(op.Key); used {
 		return refuse(logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, text.KeyInUse)
 	}
 	name := op.Name

@@ -76,7 +76,7 @@ func other(vm *logv1.VM, node uint64) bool {
 
 // Migrating calls f for every VM that has a migration under way, by ascending name.
 func (s *State) Migrating(f func(*logv1.VM) bool) {
-	s.migrating.Scan(func(name string, _ struct{}) bool { return f(s.VM(name)) })
+	s.idx.MigratingVMs.Scan(func(name string, _ struct{}) bool { return f(s.VM(name)) })
 }
 
 // tell has a host hear of a change to its assignments. Own is the caller's own copy

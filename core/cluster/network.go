@@ -106,7 +106,7 @@ func (s *State) deleteNetwork(e *entry, op *logv1.DeleteNetworkOp) *logv1.Respon
 // until f returns false.
 func (s *State) Addresses(network string, f func(address, vm string) bool) {
 	prefix := network + "\x00"
-	s.addresses.Ascend(prefix, func(k, uid string) bool {
+	s.idx.AddressOwners.Ascend(prefix, func(k, uid string) bool {
 		if len(k) != len(prefix)+4 || k[:len(prefix)] != prefix {
 			return false
 		}

@@ -246,8 +246,8 @@ func TestAnAddressIsKept(t *testing.T) {
 	for _, vm := range []string{"a", "b", "c"} {
 		d.drop(vm)
 	}
-	if err := d.request(&logv1.Command{Op: &logv1.Command_DeleteNetwork{DeleteNetwork: &logv1.DeleteNetworkOp{Name: "lan"}}}).GetError(); err != nil || d.free.Len() != 0 || d.addresses.Len() != 0 || d.macs.Len() != 0 {
-		t.Error(err, d.free.Len(), d.addresses.Len(), d.macs.Len())
+	if err := d.request(&logv1.Command{Op: &logv1.Command_DeleteNetwork{DeleteNetwork: &logv1.DeleteNetworkOp{Name: "lan"}}}).GetError(); err != nil || d.idx.FreeRanges.Len() != 0 || d.idx.AddressOwners.Len() != 0 || d.idx.MACOwners.Len() != 0 {
+		t.Error(err, d.idx.FreeRanges.Len(), d.idx.AddressOwners.Len(), d.idx.MACOwners.Len())
 	}
 }
 
@@ -324,8 +324,8 @@ func TestPortsArePlaced(t *testing.T) {
 	for _, vm := range []string{"a", "b", "c", "udp"} {
 		d.drop(vm)
 	}
-	if d.ports.Len() != 0 {
-		t.Errorf("%d ports are left", d.ports.Len())
+	if d.idx.PortOwners.Len() != 0 {
+		t.Errorf("%d ports are left", d.idx.PortOwners.Len())
 	}
 }
 

@@ -139,7 +139,7 @@ func (s *State) needOf(vm *logv1.VM) schedule.Need {
 func (s *State) emptiestFirst(n schedule.Need) iter.Seq[*schedule.Host] {
 	return func(yield func(*schedule.Host) bool) {
 		overcommit := s.overcommit()
-		s.hosts.Scan(func(_ string, id uint64) bool {
+		s.idx.HostsByLoad.Scan(func(_ string, id uint64) bool {
 			h := scheduleHost(s.Node(id), overcommit)
 			s.lookAt(h, n, "")
 			return yield(h)
@@ -187,7 +187,7 @@ func (s *State) portsTaken(h *schedule.Host, n schedule.Need, uid string) {
 			key.Protocol = logv1.Protocol_PROTOCOL_UDP
 		}
 		for i, id := range nodes {
-			by, taken := s.ports.Get(portKey(id, key))
+			by, taken := s.idx.PortOwners.Get(portKey(id, key))
 			if !taken || by == uid {
 				continue
 			}
@@ -426,7 +426,7 @@ func (s *State) retarget(e *entry) {
 		uid  string
 	}
 	var placed []on
-	s.placed.Scan(func(k string, _ struct{}) bool {
+	s.idx.PlacedVMs.Scan(func(k string, _ struct{}) bool {
 		placed = append(placed, on{binary.BigEndian.Uint64([]byte(k)), k[8:]})
 		return true
 	})
@@ -542,7 +542,7 @@ func (s *State) placeMore(e *entry) {
 	}
 	var names []string
 	after := string(s.meta.PlaceAfter)
-	s.pending.Ascend(after, func(k, name string) bool {
+	s.idx.PendingVMs.Ascend(after, func(k, name string) bool {
 		if k == after {
 			return true
 		}

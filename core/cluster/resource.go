@@ -48,7 +48,7 @@ func (s *State) Resource(kind logv1.Kind, name string) Resource {
 	case logv1.Kind_KIND_VM:
 		key = vmKey(name)
 	case logv1.Kind_KIND_NODE:
-		id, _ := s.names.Get(name)
+		id, _ := s.idx.NodeByName.Get(name)
 		key = nodeKey(id)
 	case logv1.Kind_KIND_VOLUME:
 		key = volumeKey(name)

@@ -166,7 +166,7 @@ func (s *State) tellPrepared(e *entry, vm *logv1.VM, nodes []uint64) {
 // Preparations are the runners that a host holds ready for others, by uid.
 func (s *State) Preparations(node uint64) (list []*logv1.Preparation) {
 	prefix := be(node)
-	s.ready.Ascend(prefix, func(k string, _ struct{}) bool {
+	s.idx.PreparedRunners.Ascend(prefix, func(k string, _ struct{}) bool {
 		if k[:8] != prefix {
 			return false
 		}

@@ -84,8 +84,8 @@ func (s *State) rekeyHosts(old *logv1.Settings) {
 	s.Nodes(func(n *logv1.Node) bool {
 		if schedulable(n) {
 			was, is := loadOf(n, uint64(old.VcpuOvercommitMilli)), loadOf(n, s.overcommit())
-			s.hosts.Delete(was.Key())
-			s.hosts.Set(is.Key(), n.Id)
+			s.idx.HostsByLoad.Delete(was.Key())
+			s.idx.HostsByLoad.Set(is.Key(), n.Id)
 		}
 		return true
 	})

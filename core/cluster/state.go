@@ -23,40 +23,7 @@ type State struct {
 	hashing bool
 
 	// Derived from the records, never stored.
-	uids    *btree.Map[string, string]   // uid -> name
-	names   *btree.Map[string, uint64]   // node name -> id
-	keys    *btree.Map[string, string]   // public key -> key of the record of its node or user
-	server  *btree.Map[uint64, struct{}] // ids of servers
-	placed  *btree.Map[string, struct{}] // node uid
-	changes *btree.Map[string, string]   // node assignment_revision uid -> name
-	hosts   *btree.Map[string, uint64]   // load id -> id: schedulable hosts, emptiest first
-	pending *btree.Map[string, string]   // priority index -> name
-	old     *btree.Map[string, string]   // logged time index -> dedupe key
-	answers *btree.Map[string, string]   // user index -> dedupe key
-	shares  *btree.Map[string, int]      // user -> how many answers are remembered
-	idle    *btree.Map[string, string]   // unused since digest -> digest
-	ready   *btree.Map[string, struct{}] // node uid: runners held ready
-	revised *btree.Map[string, string]   // revision key -> key: resources, the newest change last
-	drained *btree.Map[uint64, struct{}] // ids of nodes that are drained
-	leaving *btree.Map[string, string]   // node priority index -> name
-
-	migrating *btree.Map[string, struct{}] // names of VMs in a live move
-
-	free      *btree.Map[string, uint32] // network, first free address -> the last of that run
-	addresses *btree.Map[string, string] // network, address -> uid that has it
-	macs      *btree.Map[string, string] // mac -> uid that has it
-	ports     *btree.Map[string, string] // node, port -> uid that has it
-	spaces    *btree.Map[string, uint64] // port space, node -> that node
-	devices   *btree.Map[string, string] // node, address of a device -> uid that has it
-
-	volumes   *btree.Map[string, string] // volume's uid -> its name
-	kept      *btree.Map[string, string] // node order_revision uid -> name of a volume
-	copies    *btree.Map[string, string] // node uid -> name of a volume of which that host has a copy
-	users     *btree.Map[string, bool]   // volume's uid, VM's uid -> it only reads
-	snapshots *btree.Map[string, string] // node uid -> name, of snapshots of VMs
-	ordered   *btree.Map[string, string] // VM's uid, when, uid -> name, of those to be taken
-	restores  *btree.Map[string, string] // snapshot's uid, VM's uid -> name, of VMs that are to start from one
-
+	idx            indexes
 	hostCount      int
 	eventBytes     int
 	buried         int
@@ -120,28 +87,8 @@ func New() *State {
 	return &State{
 		records: btree.NewMap[string, record](0),
 		meta:    &logv1.Meta{},
-		uids:    btree.NewMap[string, string](0),
-		names:   btree.NewMap[string, uint64](0),
-		keys:    btree.NewMap[string, string](0),
-		server:  btree.NewMap[uint64, struct{}](0),
-		placed:  btree.NewMap[string, struct{}](0),
-		changes: btree.NewMap[string, string](0),
-		hosts:   btree.NewMap[string, uint64](0),
-		pending: btree.NewMap[string, string](0),
-		old:     btree.NewMap[string, string](0),
-		answers: btree.NewMap[string, string](0),
-		shares:  btree.NewMap[string, int](0),
-		idle:    btree.NewMap[string, string](0),
-		ready:   btree.NewMap[string, struct{}](0),
-		revised: btree.NewMap[string, string](0),
-		drained: btree.NewMap[uint64, struct{}](0),
-		leaving: btree.NewMap[string, string](0), migrating: btree.NewMap[string, struct{}](0),
-		free: btree.NewMap[string, uint32](0), addresses: btree.NewMap[string, string](0),
-		macs: btree.NewMap[string, string](0), ports: btree.NewMap[string, string](0), spaces: btree.NewMap[string, uint64](0), devices: btree.NewMap[string, string](0),
-		volumes: btree.NewMap[string, string](0), kept: btree.NewMap[string, string](0), copies: btree.NewMap[string, string](0), users: btree.NewMap[string, bool](0),
-		snapshots: btree.NewMap[string, string](0), ordered: btree.NewMap[string, string](0), restores: btree.NewMap[string, string](0),
-		keep:  retention{removals: 1 << 16, eventBytes: 8 << 20, eventAge: 7 * 24 * 3600 * 1e9},
-		track: true,
+		keep:    retention{removals: 1 << 16, eventBytes: 8 << 20, eventAge: 7 * 24 * 3600 * 1e9},
+		track:   true,
 	}
 }
 
@@ -150,15 +97,7 @@ func New() *State {
 func (s *State) Freeze() *State {
 	c := *s
 	c.records = s.records.Copy()
-	c.uids, c.names, c.server, c.placed = s.uids.Copy(), s.names.Copy(), s.server.Copy(), s.placed.Copy()
-	c.changes, c.hosts, c.pending = s.changes.Copy(), s.hosts.Copy(), s.pending.Copy()
-	c.old, c.answers, c.shares = s.old.Copy(), s.answers.Copy(), s.shares.Copy()
-	c.idle, c.ready = s.idle.Copy(), s.ready.Copy()
-	c.revised, c.drained, c.leaving = s.revised.Copy(), s.drained.Copy(), s.leaving.Copy()
-	c.migrating, c.keys = s.migrating.Copy(), s.keys.Copy()
-	c.free, c.addresses, c.macs, c.ports, c.spaces, c.devices = s.free.Copy(), s.addresses.Copy(), s.macs.Copy(), s.ports.Copy(), s.spaces.Copy(), s.devices.Copy()
-	c.volumes, c.kept, c.copies, c.users = s.volumes.Copy(), s.kept.Copy(), s.copies.Copy(), s.users.Copy()
-	c.snapshots, c.ordered, c.restores = s.snapshots.Copy(), s.ordered.Copy(), s.restores.Copy()
+	s.idx.copyTo(&c.idx)
 	c.dirty, c.track = nil, false
 	return &c
 }

@@ -56,7 +56,7 @@ func (s *State) login(e *entry) *logv1.Response {
 	if t == nil {
 		return refuse(logv1.ErrorCode_ERROR_CODE_UNAUTHENTICATED, text.TokenInvalid)
 	}
-	if _, used := s.keys.Get(c.Key); used {
+	if _, used := s.idx.OwnerByPublicKey.Get(c.Key); used {
 		return refuse(logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, text.KeyInUse)
 	}
 	resp := s.putUser(e, "UserLoggedIn", &logv1.User{Name: t.Name, Role: t.Role, Key: c.Key, CreateTime: e.time()})

@@ -93,7 +93,7 @@ func phaseText(p logv1.Phase) string {
 
 // VMByUID returns a VM by its uid, or nil.
 func (s *State) VMByUID(uid string) *logv1.VM {
-	name, ok := s.uids.Get(uid)
+	name, ok := s.idx.VMByUID.Get(uid)
 	if !ok {
 		return nil
 	}
@@ -111,7 +111,7 @@ func (s *State) Node(id uint64) *logv1.Node { return get[*logv1.Node](s, nodeKey
 
 // NodeByName returns a node by its name, or nil.
 func (s *State) NodeByName(name string) *logv1.Node {
-	id, ok := s.names.Get(name)
+	id, ok := s.idx.NodeByName.Get(name)
 	if !ok {
 		return nil
 	}
@@ -124,7 +124,7 @@ func (s *State) Nodes(f func(*logv1.Node) bool) { ascend(s, nodePrefix, "", f) }
 // Servers calls f for every server, whatever its place in the Raft
 // configuration, by ascending id until f returns false.
 func (s *State) Servers(f func(*logv1.Node) bool) {
-	s.server.Scan(func(id uint64, _ struct{}) bool { return f(s.Node(id)) })
+	s.idx.Servers.Scan(func(id uint64, _ struct{}) bool { return f(s.Node(id)) })
 }
 
 // ServersVersion changes whenever something of what Servers shows does that says
@@ -149,7 +149,7 @@ func (s *State) Events(after uint64, f func(*logv1.Event) bool) {
 // Placed calls f for every VM that a host may be running, by ascending uid.
 func (s *State) Placed(node uint64, f func(*logv1.VM) bool) {
 	prefix := be(node)
-	s.placed.Ascend(prefix, func(k string, _ struct{}) bool {
+	s.idx.PlacedVMs.Ascend(prefix, func(k string, _ struct{}) bool {
 		return len(k) > 8 && k[:8] == prefix && f(s.VMByUID(k[8:]))
 	})
 }

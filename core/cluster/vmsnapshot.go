@@ -45,7 +45,7 @@ func (s *State) Snapshots(f func(*logv1.VMSnapshot) bool) { ascend(s, snapshotPr
 // snapshotsAt are those whose bytes are on a node, or may be, by uid.
 func (s *State) snapshotsAt(node uint64) (list []*logv1.VMSnapshot) {
 	prefix := be(node)
-	s.snapshots.Ascend(prefix, func(k, name string) bool {
+	s.idx.SnapshotsByNode.Ascend(prefix, func(k, name string) bool {
 		if k[:8] != prefix {
 			return false
 		}
@@ -87,7 +87,7 @@ func givenUp(p *logv1.VMSnapshot) bool {
 // orders are the snapshots that are to be taken of a VM, the oldest first.
 func (s *State) orders(vm *logv1.VM) (list []*logv1.SnapshotOrder) {
 	prefix := vm.Uid + "/"
-	s.ordered.Ascend(prefix, func(k string, _ string) bool {
+	s.idx.SnapshotOrders.Ascend(prefix, func(k string, _ string) bool {
 		if len(k) <= len(prefix) || k[:len(prefix)] != prefix {
 			return false
 		}
@@ -103,15 +103,15 @@ func orderKey(p *logv1.VMSnapshot) string {
 
 func (s *State) reindexSnapshot(o, n *logv1.VMSnapshot) {
 	if o != nil {
-		s.snapshots.Delete(be(o.NodeId) + o.Uid)
+		s.idx.SnapshotsByNode.Delete(be(o.NodeId) + o.Uid)
 		if o.State == logv1.SnapshotState_SNAPSHOT_STATE_CREATING {
-			s.ordered.Delete(orderKey(o))
+			s.idx.SnapshotOrders.Delete(orderKey(o))
 		}
 	}
 	if n != nil {
-		s.snapshots.Set(be(n.NodeId)+n.Uid, n.Name)
+		s.idx.SnapshotsByNode.Set(be(n.NodeId)+n.Uid, n.Name)
 		if n.State == logv1.SnapshotState_SNAPSHOT_STATE_CREATING {
-			s.ordered.Set(orderKey(n), n.Name)
+			s.idx.SnapshotOrders.Set(orderKey(n), n.Name)
 		}
 	}
 }
@@ -252,7 +252,7 @@ func noSnapshot(name string) *logv1.Response {
 // taken of, and clones.
 func (s *State) startsFrom(uid string) (list []*logv1.VM) {
 	prefix := uid + "/"
-	s.restores.Ascend(prefix, func(k, name string) bool {
+	s.idx.Restores.Ascend(prefix, func(k, name string) bool {
 		if !strings.HasPrefix(k, prefix) {
 			return false
 		}
@@ -366,7 +366,7 @@ func (s *State) snapshotsKept(e *entry, node *logv1.Node, revision uint64, missi
 // copy, as its node is. It says whether something did.
 func (s *State) taken(e *entry, node *logv1.Node, vm *logv1.VM, o *logv1.Observation) (news bool) {
 	for _, r := range o.Snapshots {
-		name, ok := s.snapshots.Get(be(node.Id) + r.Uid)
+		name, ok := s.idx.SnapshotsByNode.Get(be(node.Id) + r.Uid)
 		old := s.Snapshot(name)
 		if !ok || old.State != logv1.SnapshotState_SNAPSHOT_STATE_CREATING || old.VmUid != vm.Uid {
 			continue
@@ -396,7 +396,7 @@ func (s *State) failSnapshot(e *entry, node *logv1.Node, p *logv1.VMSnapshot, wh
 // own copy.
 func (s *State) leavesUntaken(e *entry, node *logv1.Node, vm *logv1.VM) {
 	for _, o := range s.orders(vm) {
-		if name, ok := s.snapshots.Get(be(node.Id) + o.Uid); ok {
+		if name, ok := s.idx.SnapshotsByNode.Get(be(node.Id) + o.Uid); ok {
 			s.failSnapshot(e, node, s.Snapshot(name), text.LeftBeforeSnapshot.With())
 		}
 	}

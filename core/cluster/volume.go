@@ -35,7 +35,7 @@ func (s *State) Volume(name string) *logv1.ClusterVolume {
 
 // VolumeByUID returns a volume by its uid, or nil.
 func (s *State) VolumeByUID(uid string) *logv1.ClusterVolume {
-	name, ok := s.volumes.Get(uid)
+	name, ok := s.idx.VolumeByUID.Get(uid)
 	if !ok {
 		return nil
 	}
@@ -49,7 +49,7 @@ func (s *State) Volumes(f func(*logv1.ClusterVolume) bool) { ascend(s, volumePre
 // change them.
 func (s *State) VolumesOn(node uint64, f func(*logv1.ClusterVolume) bool) {
 	prefix := be(node)
-	s.kept.Ascend(prefix, func(k, name string) bool {
+	s.idx.VolumeOrders.Ascend(prefix, func(k, name string) bool {
 		return strings.HasPrefix(k, prefix) && f(s.Volume(name))
 	})
 }
@@ -57,7 +57,7 @@ func (s *State) VolumesOn(node uint64, f func(*logv1.ClusterVolume) bool) {
 // VolumeUses calls f for every VM that has a volume, until f returns false.
 func (s *State) VolumeUses(uid string, f func(vm *logv1.VM, readOnly bool) bool) {
 	prefix := uid + "\x00"
-	s.users.Ascend(prefix, func(k string, readOnly bool) bool {
+	s.idx.VolumeUsers.Ascend(prefix, func(k string, readOnly bool) bool {
 		return strings.HasPrefix(k, prefix) && f(s.VMByUID(k[len(prefix):]), readOnly)
 	})
 }
@@ -415,7 +415,7 @@ func (s *State) VolumeOrders(node uint64) (revision uint64, list []*logv1.Volume
 // VolumeRevision is the revision of the newest order for a host's volumes.
 func (s *State) VolumeRevision(node uint64) (revision uint64) {
 	after := be(node + 1)
-	s.kept.Descend(after, func(k, name string) bool {
+	s.idx.VolumeOrders.Descend(after, func(k, name string) bool {
 		if strings.HasPrefix(k, be(node)) {
 			revision = s.Volume(name).OrderRevision
 		}
@@ -618,21 +618,21 @@ func (s *State) freeVolumes(e *entry, vm *logv1.VM) {
 func (s *State) reindexVolume(o, n *logv1.ClusterVolume) {
 	keptKey := func(v *logv1.ClusterVolume) string { return be(v.NodeId) + be(v.OrderRevision) + v.Uid }
 	for _, c := range o.GetCopies() {
-		s.copies.Delete(be(c.NodeId) + o.Uid)
+		s.idx.VolumeCopies.Delete(be(c.NodeId) + o.Uid)
 	}
 	for _, c := range n.GetCopies() {
-		s.copies.Set(be(c.NodeId)+n.Uid, n.Name)
+		s.idx.VolumeCopies.Set(be(c.NodeId)+n.Uid, n.Name)
 	}
 	if o != nil {
-		s.volumes.Delete(o.Uid)
+		s.idx.VolumeByUID.Delete(o.Uid)
 		if o.NodeId != 0 {
-			s.kept.Delete(keptKey(o))
+			s.idx.VolumeOrders.Delete(keptKey(o))
 		}
 	}
 	if n != nil {
-		s.volumes.Set(n.Uid, n.Name)
+		s.idx.VolumeByUID.Set(n.Uid, n.Name)
 		if n.NodeId != 0 {
-			s.kept.Set(keptKey(n), n.Name)
+			s.idx.VolumeOrders.Set(keptKey(n), n.Name)
 		}
 	}
 }
@@ -644,11 +644,11 @@ func (s *State) reindexHolds(o, n *logv1.VM) {
 		return
 	}
 	for _, h := range o.GetVolumes() {
-		s.users.Delete(h.Uid + "\x00" + o.Uid)
+		s.idx.VolumeUsers.Delete(h.Uid + "\x00" + o.Uid)
 	}
 	for _, h := range n.GetVolumes() {
 		key := h.Uid + "\x00" + n.Uid
-		reads, also := s.users.Get(key)
-		s.users.Set(key, h.ReadOnly && (!also || reads))
+		reads, also := s.idx.VolumeUsers.Get(key)
+		s.idx.VolumeUsers.Set(key, h.ReadOnly && (!also || reads))
 	}
 }

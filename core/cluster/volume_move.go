@@ -41,7 +41,7 @@ func copyOn(v *logv1.ClusterVolume, node uint64) *logv1.VolumeCopy {
 // f returns false. f must not change them.
 func (s *State) CopiesOn(node uint64, f func(*logv1.ClusterVolume, *logv1.VolumeCopy) bool) {
 	prefix := be(node)
-	s.copies.Ascend(prefix, func(k, name string) bool {
+	s.idx.VolumeCopies.Ascend(prefix, func(k, name string) bool {
 		v := s.Volume(name)
 		return strings.HasPrefix(k, prefix) && f(v, copyOn(v, node))
 	})

@@ -27,7 +27,7 @@ func (s *State) Since(after uint64, events bool) (n News, ok bool) {
 		return News{}, false
 	}
 	from := be(after + 1)
-	s.revised.Ascend(from, func(_ string, key string) bool {
+	s.idx.ByRevision.Ascend(from, func(_ string, key string) bool {
 		r, _ := s.records.Get(key)
 		switch m := r.msg.(type) {
 		case *logv1.VM:

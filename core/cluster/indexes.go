@@ -1,0 +1,62 @@
+package cluster
+
+import (
+	"reflect"
+
+	"github.com/tidwall/btree"
+)
+
+// indexes declares every index of the state. Each comment lists the parts of the key, in order,
+// and the value. A new index needs a field here, and code that maintains it in index.go.
+//
+// The fields are exported because copyTo and the tests visit them by reflection.
+type indexes struct {
+	VMByUID         sortedIndex[string, string]   // VM uid -> name
+	PlacedVMs       sortedIndex[string, struct{}] // node, VM uid
+	Assignments     sortedIndex[string, string]   // node, assignment revision, VM uid -> name
+	PendingVMs      sortedIndex[string, string]   // pendingKey -> name of a VM that needs a host
+	LeavingVMs      sortedIndex[string, string]   // node, pendingKey -> name of a VM that moves offline
+	MigratingVMs    sortedIndex[string, struct{}] // name of a VM in a live migration
+	PreparedRunners sortedIndex[string, struct{}] // node, VM uid
+
+	NodeByName       sortedIndex[string, uint64]   // node name -> id
+	OwnerByPublicKey sortedIndex[string, string]   // public key -> record key of its node or user
+	Servers          sortedIndex[uint64, struct{}] // node
+	HostsByLoad      sortedIndex[string, uint64]   // load, node -> id of a schedulable host, emptiest first
+	DrainedNodes     sortedIndex[uint64, struct{}] // node
+
+	AnswersByAge    sortedIndex[string, string] // logged time, log index -> dedupe key
+	AnswersByUser   sortedIndex[string, string] // user, log index -> dedupe key
+	AnswerCounts    sortedIndex[string, int]    // user -> number of stored answers
+	UnusedArtifacts sortedIndex[string, string] // unused since, digest -> digest
+	ByRevision      sortedIndex[string, string] // revision, record key -> record key of a resource
+
+	FreeRanges    sortedIndex[string, uint32] // network, first free address -> last address of the range
+	AddressOwners sortedIndex[string, string] // network, address -> VM uid
+	MACOwners     sortedIndex[string, string] // MAC address -> VM uid
+	PortOwners    sortedIndex[string, string] // node, port -> VM uid
+	PortSpaces    sortedIndex[string, uint64] // port space, node -> node
+	DeviceOwners  sortedIndex[string, string] // node, PCI address -> VM uid
+
+	VolumeByUID     sortedIndex[string, string] // volume uid -> name
+	VolumeOrders    sortedIndex[string, string] // node, order revision, volume uid -> name
+	VolumeCopies    sortedIndex[string, string] // node, volume uid -> name
+	VolumeUsers     sortedIndex[string, bool]   // volume uid, VM uid -> read-only
+	SnapshotsByNode sortedIndex[string, string] // node, snapshot uid -> name
+	SnapshotOrders  sortedIndex[string, string] // VM uid, time, snapshot uid -> name of a snapshot to take
+	Restores        sortedIndex[string, string] // snapshot uid, VM uid -> name of a VM that starts from it
+}
+
+// copyTo makes dst an independent copy. The cost does not depend on the number of entries.
+func (x *indexes) copyTo(dst *indexes) {
+	from, to := reflect.ValueOf(x).Elem(), reflect.ValueOf(dst).Elem()
+	for i := range from.NumField() {
+		index := from.Field(i).Addr().Interface().(interface{ copyTo(any) })
+		index.copyTo(to.Field(i).Addr().Interface())
+	}
+}
+
+// sortedIndex is an ordered, copy-on-write map. The zero value is empty.
+type sortedIndex[K string | uint64, V any] struct{ btree.Map[K, V] }
+
+func (x *sortedIndex[K, V]) copyTo(dst any) { dst.(*sortedIndex[K, V]).Map = *x.Copy() }

@@ -3,6 +3,7 @@ package core
 import (
 	"fmt"
 	"slices"
+	"strings"
 	"testing"
 
 	"google.golang.org/protobuf/proto"
@@ -104,5 +105,30 @@ func TestNextFollowerIsElected(t *testing.T) {
 	v.run(400 * milli)
 	if got := v.nodes[next].node.Status(); !got.Leading {
 		t.Errorf("after 400 ms, node %d follows %d", next, got.Leader)
+	}
+}
+
+// While a request waits, the same id for another one is refused, and the same
+// one again gets the same answer.
+func TestReusedRequestIDWhileItWaits(t *testing.T) {
+	v := three(t)
+	leader := v.nodes[1].node.Status().Leader
+	v.cut[leader] = true // nothing is committed for a while
+	cordon := func(id uint64, on bool, hash string) Request {
+		return Request{ID: id, Command: &logv1.Command{RequestId: "0-" + strings.Repeat("1", 32), PayloadHash: []byte(hash),
+			Op: &logv1.Command_Cordon{Cordon: &logv1.CordonOp{Name: "n1", Cordoned: on}}}}
+	}
+	v.step(leader, cordon(901, true, "on"))
+	v.step(leader, cordon(902, false, "off"))
+	v.step(leader, cordon(903, true, "on"))
+	if code := v.replies[902].Response.GetError().GetCode(); code != logv1.ErrorCode_ERROR_CODE_REQUEST_ID_REUSED {
+		t.Fatalf("another payload got %v", code)
+	}
+	v.cut[leader] = false
+	v.run(5 * second)
+	for _, id := range []uint64{901, 903} {
+		if n := v.replies[id].Response.GetNode(); !n.GetCordoned() {
+			t.Fatalf("request %d got %v", id, v.replies[id].Response)
+		}
 	}
 }

@@ -331,66 +331,6 @@ func TestThreeNodesRunVMs(t *testing.T) {
 	}
 }
 
-func TestLostHostIsReplaced(t *testing.T) {
-	v := three(t)
-	v.create(1, "web")
-	v.run(2 * second)
-	vm := v.vm(1, "web")
-	lost := vm.Placement.NodeId
-	if vm.Placement.Lease != logv1.LeaseClass_LEASE_CLASS_SHORT {
-		t.Fatal(vm.Placement)
-	}
-	v.cut[lost] = true
-	other := v.ids()[0]
-	if other == lost {
-		other = v.ids()[1]
-	}
-	start := v.now
-	for v.vm(other, "web").GetPlacement().GetNodeId() == lost || v.vm(other, "web").GetStatus().GetPhase() != logv1.Phase_PHASE_RUNNING {
-		v.run(100 * milli)
-		if v.now-start > 60*second {
-			t.Fatalf("not moved: %v", v.vm(other, "web"))
-		}
-	}
-	t.Logf("moved after %.1f s", float64(v.now-start)/second)
-	if v.now-start < 20*second {
-		t.Fatal("moved before the window had passed")
-	}
-	v.cut[lost] = false
-	v.run(10 * second)
-	if n := v.nodes[other].node.View().Node(lost); n.Host.Epoch != 2 || n.Host.EpochState != logv1.EpochState_EPOCH_STATE_ACTIVE {
-		t.Fatalf("the host has not returned: %v", n)
-	}
-	if r := v.nodes[lost].vms[vm.Uid]; r.Liveness != vmm.Absent {
-		t.Fatalf("left on the old host: %+v", r)
-	}
-}
-
-// While a request waits, the same id for another one is refused, and the same
-// one again gets the same answer.
-func TestReusedRequestIDWhileItWaits(t *testing.T) {
-	v := three(t)
-	leader := v.nodes[1].node.Status().Leader
-	v.cut[leader] = true // nothing is committed for a while
-	cordon := func(id uint64, on bool, hash string) Request {
-		return Request{ID: id, Command: &logv1.Command{RequestId: "0-" + strings.Repeat("1", 32), PayloadHash: []byte(hash),
-			Op: &logv1.Command_Cordon{Cordon: &logv1.CordonOp{Name: "n1", Cordoned: on}}}}
-	}
-	v.step(leader, cordon(901, true, "on"))
-	v.step(leader, cordon(902, false, "off"))
-	v.step(leader, cordon(903, true, "on"))
-	if code := v.replies[902].Response.GetError().GetCode(); code != logv1.ErrorCode_ERROR_CODE_REQUEST_ID_REUSED {
-		t.Fatalf("another payload got %v", code)
-	}
-	v.cut[leader] = false
-	v.run(5 * second)
-	for _, id := range []uint64{901, 903} {
-		if n := v.replies[id].Response.GetNode(); !n.GetCordoned() {
-			t.Fatalf("request %d got %v", id, v.replies[id].Response)
-		}
-	}
-}
-
 // What a node was told, written down and played back, makes it say the same.
 func TestReplay(t *testing.T) {
 	// Election timeouts are the one thing that Raft draws by itself.

@@ -22,19 +22,19 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// ArtifactRecord is what the cluster knows of an artifact.
+// ArtifactRecord is the replicated record of an artifact.
 type ArtifactRecord struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Digest string                 `protobuf:"bytes,1,opt,name=digest,proto3" json:"digest,omitempty"`
 	Size   uint64                 `protobuf:"varint,2,opt,name=size,proto3" json:"size,omitempty"`
-	// Given by `image push`; empty when it only came with a VM.
+	// Given by `image push`; empty: the file was uploaded for a VM.
 	Name string `protobuf:"bytes,3,opt,name=name,proto3" json:"name,omitempty"`
 	// Nodes that hold it, ascending.
 	Nodes []uint64 `protobuf:"varint,4,rep,packed,name=nodes,proto3" json:"nodes,omitempty"`
-	// VMs that need it.
+	// The number of VMs that need it.
 	References uint32                 `protobuf:"varint,5,opt,name=references,proto3" json:"references,omitempty"`
 	CreateTime *timestamppb.Timestamp `protobuf:"bytes,6,opt,name=create_time,json=createTime,proto3" json:"create_time,omitempty"`
-	// Logged time (ns) since which nothing needs it; 0 while something does.
+	// The logged time (ns) since which it is unused; 0 while it is in use.
 	UnusedSince uint64 `protobuf:"varint,7,opt,name=unused_since,json=unusedSince,proto3" json:"unused_since,omitempty"`
 	Revision    uint64 `protobuf:"varint,8,opt,name=revision,proto3" json:"revision,omitempty"`
 	Tags        *Tags  `protobuf:"bytes,230,opt,name=tags,proto3" json:"tags,omitempty"`
@@ -42,7 +42,7 @@ type ArtifactRecord struct {
 	ChangeRevision uint64 `protobuf:"varint,231,opt,name=change_revision,json=changeRevision,proto3" json:"change_revision,omitempty"`
 	// Size of the disk that it holds, if it is a qcow2 image; 0 otherwise.
 	DiskBytes uint64 `protobuf:"varint,220,opt,name=disk_bytes,json=diskBytes,proto3" json:"disk_bytes,omitempty"`
-	// Of a container image.
+	// Set only for a container image.
 	Container     *ContainerConfig `protobuf:"bytes,250,opt,name=container,proto3" json:"container,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -162,7 +162,7 @@ func (x *ArtifactRecord) GetContainer() *ContainerConfig {
 	return nil
 }
 
-// ContainerConfig is what a container image says of itself.
+// ContainerConfig is the configuration that comes with a container image.
 type ContainerConfig struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Names that VMs can use, such as nginx:1.29, in order. Each belongs to one image. An
@@ -373,7 +373,7 @@ func (x *GuestKernel) GetPinned() bool {
 	return false
 }
 
-// GuestKernels are those that the cluster has. New VMs get the first one.
+// GuestKernels lists the kernels of the cluster. New VMs get the first one.
 type GuestKernels struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Kernels       []*GuestKernel         `protobuf:"bytes,1,rep,name=kernels,proto3" json:"kernels,omitempty"`
@@ -422,7 +422,7 @@ type UploadHeader struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Digest string                 `protobuf:"bytes,1,opt,name=digest,proto3" json:"digest,omitempty"`
 	Size   uint64                 `protobuf:"varint,2,opt,name=size,proto3" json:"size,omitempty"`
-	// Also names it, as Tag does.
+	// If set, the artifact also gets this name.
 	Name          string `protobuf:"bytes,3,opt,name=name,proto3" json:"name,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

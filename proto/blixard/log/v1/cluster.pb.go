@@ -25,21 +25,22 @@ const (
 // never local configuration.
 type Settings struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Hosts renew every so often, milliseconds.
+	// The interval between lease renewals, in milliseconds.
 	RenewMs uint32 `protobuf:"varint,1,opt,name=renew_ms,json=renewMs,proto3" json:"renew_ms,omitempty"`
-	// L of replace VMs, milliseconds.
+	// The lease duration L of VMs with on_host_loss replace, in milliseconds.
 	LeaseMs uint32 `protobuf:"varint,2,opt,name=lease_ms,json=leaseMs,proto3" json:"lease_ms,omitempty"`
-	// L of wait VMs, milliseconds.
+	// The lease duration L of VMs with on_host_loss wait, in milliseconds.
 	LongLeaseMs uint32 `protobuf:"varint,3,opt,name=long_lease_ms,json=longLeaseMs,proto3" json:"long_lease_ms,omitempty"`
 	// K: no guest code runs this long after a SIGKILL, milliseconds.
 	KillMs uint32 `protobuf:"varint,4,opt,name=kill_ms,json=killMs,proto3" json:"kill_ms,omitempty"`
 	// r: bound on the rate error of any BOOTTIME clock, parts per million.
 	DriftPpm uint32 `protobuf:"varint,5,opt,name=drift_ppm,json=driftPpm,proto3" json:"drift_ppm,omitempty"`
-	// Vcpus that may be placed on one, in thousandths; 1000 to 100000.
+	// The vCPUs that may be placed on one CPU, in thousandths; 1000 to 100000.
 	VcpuOvercommitMilli uint32 `protobuf:"varint,6,opt,name=vcpu_overcommit_milli,json=vcpuOvercommitMilli,proto3" json:"vcpu_overcommit_milli,omitempty"`
 	// How long a request id is remembered, milliseconds of logged time.
 	DedupeWindowMs uint32 `protobuf:"varint,7,opt,name=dedupe_window_ms,json=dedupeWindowMs,proto3" json:"dedupe_window_ms,omitempty"`
-	// What Apply may do; raised only when every member supports it.
+	// The feature level of Apply. The cluster raises it only when every member supports the new
+	// level.
 	Level uint32 `protobuf:"varint,8,opt,name=level,proto3" json:"level,omitempty"`
 	// MiB of writable layers of container images that may be placed on one MiB, in thousandths;
 	// 1000 to 100000.
@@ -234,7 +235,7 @@ type AddMemberResponse struct {
 	NodeId     uint64                 `protobuf:"varint,3,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
 	// The servers, so that the new node can reach them.
 	Servers []*Node `protobuf:"bytes,4,rep,name=servers,proto3" json:"servers,omitempty"`
-	// What the cluster calls it.
+	// The name under which the node was admitted.
 	Name string `protobuf:"bytes,5,opt,name=name,proto3" json:"name,omitempty"`
 	// The node was admitted as a server.
 	Server bool `protobuf:"varint,6,opt,name=server,proto3" json:"server,omitempty"`

@@ -31,16 +31,16 @@ type LeftDisk struct {
 	// The VM that had it; empty: not known.
 	Vm    string `protobuf:"bytes,3,opt,name=vm,proto3" json:"vm,omitempty"`
 	VmUid string `protobuf:"bytes,4,opt,name=vm_uid,json=vmUid,proto3" json:"vm_uid,omitempty"`
-	// As of VMDisk.name, or the name of a volume.
+	// VMDisk.name, or the name of a volume.
 	Disk string `protobuf:"bytes,5,opt,name=disk,proto3" json:"disk,omitempty"`
 	// Why the host has kept it. One sentence, for people.
 	Reason   string                 `protobuf:"bytes,6,opt,name=reason,proto3" json:"reason,omitempty"`
 	LeftTime *timestamppb.Timestamp `protobuf:"bytes,7,opt,name=left_time,json=leftTime,proto3" json:"left_time,omitempty"`
 	// Space that it uses on its host.
 	SizeBytes uint64 `protobuf:"varint,8,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"`
-	// Unset: it is a folder, or a snapshot, and cannot become a volume.
+	// Unset: the data is a directory or a snapshot, and cannot become a volume.
 	Format VolumeFormat `protobuf:"varint,9,opt,name=format,proto3,enum=blixard.log.v1.VolumeFormat" json:"format,omitempty"`
-	// As a guest sees it.
+	// The size that a guest sees.
 	SizeMib uint64 `protobuf:"varint,10,opt,name=size_mib,json=sizeMib,proto3" json:"size_mib,omitempty"`
 	// Where it is on its host.
 	Path          string `protobuf:"bytes,11,opt,name=path,proto3" json:"path,omitempty"`
@@ -155,7 +155,7 @@ func (x *LeftDisk) GetPath() string {
 	return ""
 }
 
-// LeftDisks are those of one host.
+// LeftDisks lists the left-behind disks of one host.
 type LeftDisks struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Disks         []*LeftDisk            `protobuf:"bytes,1,rep,name=disks,proto3" json:"disks,omitempty"`

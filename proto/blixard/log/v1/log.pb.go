@@ -84,7 +84,7 @@ func (Kind) EnumDescriptor() ([]byte, []int) {
 	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{0}
 }
 
-// MigrationStep is how far one side of a live migration is.
+// MigrationStep is the progress of one side of a live migration.
 type MigrationStep int32
 
 const (
@@ -95,10 +95,10 @@ const (
 	MigrationStep_MIGRATION_STEP_LOADED MigrationStep = 2
 	// SOURCE: the guest is being sent, and runs.
 	MigrationStep_MIGRATION_STEP_SENDING MigrationStep = 3
-	// SOURCE: the guest is stopped, and it is written down in its directory that this
-	// attempt will never go on. For this id nothing else is ever said again.
+	// SOURCE: the guest is stopped, and a record in its directory prevents this attempt from
+	// resuming. This step is final.
 	MigrationStep_MIGRATION_STEP_HANDED_OVER MigrationStep = 4
-	// Either: it came to nothing, and never will come to more.
+	// Either side: the migration has failed. This step is final.
 	MigrationStep_MIGRATION_STEP_FAILED MigrationStep = 5
 )
 
@@ -164,7 +164,7 @@ const (
 	// No leader could be reached in time: the outcome is unknown, retry with the same id.
 	ErrorCode_ERROR_CODE_NO_QUORUM     ErrorCode = 8
 	ErrorCode_ERROR_CODE_SHUTTING_DOWN ErrorCode = 9
-	// What happened since a revision is not all known any more.
+	// Some changes after the requested revision are no longer stored.
 	ErrorCode_ERROR_CODE_COMPACTED ErrorCode = 10
 	// The resource is another one, or has changed, since the client read it.
 	ErrorCode_ERROR_CODE_CONFLICT ErrorCode = 11
@@ -244,22 +244,22 @@ func (ErrorCode) EnumDescriptor() ([]byte, []int) {
 // Command is one entry of the log: the only way the state changes.
 type Command struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Set by the leader, monotone over the log, nanoseconds: the one before plus
-	// elapsed BOOTTIME. Apply knows no other time.
+	// The log's clock, in nanoseconds. The leader adds the elapsed BOOTTIME to the previous value, so
+	// it never decreases. Apply decides by this time only.
 	LoggedTime uint64 `protobuf:"varint,1,opt,name=logged_time,json=loggedTime,proto3" json:"logged_time,omitempty"`
-	// Unix nanoseconds, for show only.
+	// Unix nanoseconds, for display only.
 	WallTime int64 `protobuf:"varint,2,opt,name=wall_time,json=wallTime,proto3" json:"wall_time,omitempty"`
-	// REVISION-RANDOM; empty for what the cluster itself proposes.
+	// REVISION-RANDOM; empty for commands that the cluster itself proposes.
 	RequestId string `protobuf:"bytes,3,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
 	Principal string `protobuf:"bytes,4,opt,name=principal,proto3" json:"principal,omitempty"`
 	// SHA-256 of the operation, so that a reused request id is noticed.
 	PayloadHash []byte `protobuf:"bytes,5,opt,name=payload_hash,json=payloadHash,proto3" json:"payload_hash,omitempty"`
-	// The session that what it makes belongs to; 0: none.
+	// The session that owns the result; 0: none.
 	Session uint64 `protobuf:"varint,6,opt,name=session,proto3" json:"session,omitempty"`
 	// The operation is refused with ERROR_CODE_CONFLICT unless the resource that it changes
 	// has this uid.
 	IfUid string `protobuf:"bytes,231,opt,name=if_uid,json=ifUid,proto3" json:"if_uid,omitempty"`
-	// Likewise, if a user has changed the resource after this revision.
+	// The operation is also refused if a user has changed the resource after this revision.
 	IfRevision uint64 `protobuf:"varint,232,opt,name=if_revision,json=ifRevision,proto3" json:"if_revision,omitempty"`
 	// Set on the resource that the operation creates or changes.
 	Tags *TagChange `protobuf:"bytes,233,opt,name=tags,proto3" json:"tags,omitempty"`
@@ -1440,7 +1440,7 @@ func (x *TagChange) GetRemoveAnnotations() []string {
 type TagOnlyOp struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Kind  Kind                   `protobuf:"varint,1,opt,name=kind,proto3,enum=blixard.log.v1.Kind" json:"kind,omitempty"`
-	// Of an image: the digest.
+	// For an image, the digest.
 	Name          string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1490,8 +1490,8 @@ func (x *TagOnlyOp) GetName() string {
 	return ""
 }
 
-// LevelOp says which binary a node runs now. The level of the cluster is the least
-// that any member knows, and never goes back.
+// LevelOp records the level that a node's binary supports. The level of the cluster is the lowest
+// among its members, and never decreases.
 type LevelOp struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	NodeId uint64                 `protobuf:"varint,1,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
@@ -1973,15 +1973,15 @@ func (x *SetPinsOp) GetPins() *Pins {
 	return nil
 }
 
-// RestoreOp begins the next generation of a cluster, from the state of a backup. It
-// is in no log: the state that it makes is where the log begins.
+// RestoreOp begins the next generation of a cluster from a backup. The operation is never logged:
+// its result is the state at which the new log begins.
 type RestoreOp struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The server that founds it.
+	// The first server of the new generation.
 	Node *AddNodeOp `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
-	// Somebody's word that nothing of the earlier generation is alive anywhere.
+	// An operator has confirmed that all machines of the earlier generation are off.
 	HostsOff bool `protobuf:"varint,2,opt,name=hosts_off,json=hostsOff,proto3" json:"hosts_off,omitempty"`
-	// The node that it was in the earlier generation; 0: a new one.
+	// The server's id in the earlier generation; 0: a new node.
 	NodeId        uint64 `protobuf:"varint,3,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2044,8 +2044,8 @@ type SettleOp struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Term     uint64                 `protobuf:"varint,1,opt,name=term,proto3" json:"term,omitempty"`
 	WaitedNs int64                  `protobuf:"varint,2,opt,name=waited_ns,json=waitedNs,proto3" json:"waited_ns,omitempty"`
-	// Instead of the wait: Meta.old_off is set, and each host of the earlier generation is off, or
-	// has reported to the proposer that it runs nothing which is not placed there.
+	// Replaces the wait if Meta.old_off is set. Each host of the earlier generation is off, or has
+	// reported that it runs only VMs placed on it.
 	Accounted     bool `protobuf:"varint,3,opt,name=accounted,proto3" json:"accounted,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2156,7 +2156,7 @@ func (x *FoundOp) GetFound() []*FoundVM {
 	return nil
 }
 
-// FoundVM is what a host has of a VM that is not assigned to it.
+// FoundVM describes a host's files of a VM that is not assigned to it.
 type FoundVM struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Uid   string                 `protobuf:"bytes,1,opt,name=uid,proto3" json:"uid,omitempty"`
@@ -2237,11 +2237,11 @@ func (x *FoundVM) GetDisks() []string {
 	return nil
 }
 
-// ReadmitOp takes a node of an earlier generation into this one, as what it was.
+// ReadmitOp admits a node of an earlier generation under its previous identity.
 type ReadmitOp struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	NodeId uint64                 `protobuf:"varint,1,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
-	// Whom it takes itself for.
+	// The generation that the node has stored.
 	Generation    uint64     `protobuf:"varint,2,opt,name=generation,proto3" json:"generation,omitempty"`
 	Node          *AddNodeOp `protobuf:"bytes,3,opt,name=node,proto3" json:"node,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -2601,12 +2601,12 @@ func (x *MigrateVMOp) GetValidateOnly() bool {
 	return false
 }
 
-// CancelMigrationOp ends a move: because its user says so or, when expired is set,
-// because the leader has seen its deadline pass. Apply looks at the logged time.
+// CancelMigrationOp ends a migration at a user's request or, with expired, after its deadline.
+// Apply checks the deadline against the logged time.
 type CancelMigrationOp struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// 0: whichever there is.
+	// Migration.id; 0: the current migration.
 	Id            uint64 `protobuf:"varint,2,opt,name=id,proto3" json:"id,omitempty"`
 	Expired       bool   `protobuf:"varint,3,opt,name=expired,proto3" json:"expired,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -2664,9 +2664,9 @@ func (x *CancelMigrationOp) GetExpired() bool {
 	return false
 }
 
-// SwitchOp gives the right to run to the target of a live migration. Apply ignores
-// it unless the entry's own term is term, the VM's migration is this one and handed
-// over and loaded, and both hosts' epochs are the ones in which they were.
+// SwitchOp gives the right to run to the target of a live migration. Apply ignores it unless the
+// entry's own term is term, and this migration is handed over and loaded. Both hosts must still be
+// in the epochs in which they reported that.
 type SwitchOp struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -2845,8 +2845,8 @@ type CreateVolumeOp struct {
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	Spec  *VolumeSpec            `protobuf:"bytes,2,opt,name=spec,proto3" json:"spec,omitempty"`
 	Host  string                 `protobuf:"bytes,3,opt,name=host,proto3" json:"host,omitempty"`
-	// What it holds will be sent: it needs a host at once, one that has room for this
-	// VM, too.
+	// A client will upload the content. The volume therefore needs a host at once, which must also
+	// have room for the VM in beside.
 	Written       bool    `protobuf:"varint,4,opt,name=written,proto3" json:"written,omitempty"`
 	Beside        *VMSpec `protobuf:"bytes,5,opt,name=beside,proto3" json:"beside,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -3077,8 +3077,8 @@ func (x *CreateSnapshotOp) GetVm() string {
 type DeleteSnapshotOp struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// If given, only that one is given up, and only while its files are brought: one that
-	// is ready by then stays, and is the answer.
+	// If set, only the upload of this snapshot is abandoned. A snapshot that is ready by then stays,
+	// and is returned.
 	Uid           string `protobuf:"bytes,2,opt,name=uid,proto3" json:"uid,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3232,17 +3232,17 @@ func (x *CloneSnapshotOp) GetMemory() bool {
 	return false
 }
 
-// AddSnapshotOp makes the record of a snapshot whose files come from a client, to a
-// host that it chooses.
+// AddSnapshotOp creates the record of a snapshot whose files a client uploads, and chooses its
+// host.
 type AddSnapshotOp struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// Name of a node, if it is not to be chosen.
+	// The name of a node; empty: the cluster chooses.
 	Host       string     `protobuf:"bytes,2,opt,name=host,proto3" json:"host,omitempty"`
 	Vm         string     `protobuf:"bytes,3,opt,name=vm,proto3" json:"vm,omitempty"`
 	Spec       *VMSpec    `protobuf:"bytes,4,opt,name=spec,proto3" json:"spec,omitempty"`
 	Hypervisor Hypervisor `protobuf:"varint,5,opt,name=hypervisor,proto3,enum=blixard.log.v1.Hypervisor" json:"hypervisor,omitempty"`
-	// Of the hypervisor.
+	// The version of the hypervisor.
 	Version       string `protobuf:"bytes,6,opt,name=version,proto3" json:"version,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3320,7 +3320,7 @@ func (x *AddSnapshotOp) GetVersion() string {
 	return ""
 }
 
-// SnapshotAddedOp says that its host has it all.
+// SnapshotAddedOp records that the host has all files of an uploaded snapshot.
 type SnapshotAddedOp struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -3544,7 +3544,7 @@ type AddNodeOp struct {
 	Server  bool                   `protobuf:"varint,3,opt,name=server,proto3" json:"server,omitempty"`
 	Host    bool                   `protobuf:"varint,4,opt,name=host,proto3" json:"host,omitempty"`
 	Level   uint32                 `protobuf:"varint,5,opt,name=level,proto3" json:"level,omitempty"`
-	// As of AddMemberRequest.
+	// See AddMemberRequest.
 	AnyName bool `protobuf:"varint,6,opt,name=any_name,json=anyName,proto3" json:"any_name,omitempty"`
 	// As Node.key.
 	Key           string `protobuf:"bytes,400,opt,name=key,proto3" json:"key,omitempty"`
@@ -3638,7 +3638,7 @@ type RemoveNodeOp struct {
 	Lost bool `protobuf:"varint,2,opt,name=lost,proto3" json:"lost,omitempty"`
 	// With lost: an operator has confirmed that the machine is off.
 	Off bool `protobuf:"varint,3,opt,name=off,proto3" json:"off,omitempty"`
-	// As of RemoveMemberRequest.
+	// If set, the node must have this id.
 	NodeId        uint64 `protobuf:"varint,4,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3749,11 +3749,11 @@ func (x *ConfirmOldOffOp) GetNodeIds() []uint64 {
 	return nil
 }
 
-// ConfirmOffOp records that the machine of a host was off since it was last heard of.
+// ConfirmOffOp records that the machine of a host was off after its last contact.
 type ConfirmOffOp struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// As of ConfirmOffRequest.
+	// If set, the host must be in this epoch.
 	Epoch         uint64 `protobuf:"varint,2,opt,name=epoch,proto3" json:"epoch,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3873,7 +3873,8 @@ func (x *HostBootOp) GetFacts() *HostFacts {
 	return nil
 }
 
-// HostReportOp brings what a host saw; ignored unless its epoch is the host's.
+// HostReportOp records a host's observations. Apply ignores it unless epoch is the host's current
+// one.
 type HostReportOp struct {
 	state        protoimpl.MessageState `protogen:"open.v1"`
 	NodeId       uint64                 `protobuf:"varint,1,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
@@ -3885,7 +3886,7 @@ type HostReportOp struct {
 	// Runners that the host has made ready for VMs that it does not run.
 	Prepared []*Prepared `protobuf:"bytes,6,rep,name=prepared,proto3" json:"prepared,omitempty"`
 	Volumes  *VolumeNews `protobuf:"bytes,120,opt,name=volumes,proto3" json:"volumes,omitempty"`
-	// As of Sync.
+	// See Sync.
 	SnapshotsKept    uint64   `protobuf:"varint,140,opt,name=snapshots_kept,json=snapshotsKept,proto3" json:"snapshots_kept,omitempty"`
 	SnapshotsMissing []string `protobuf:"bytes,141,rep,name=snapshots_missing,json=snapshotsMissing,proto3" json:"snapshots_missing,omitempty"`
 	unknownFields    protoimpl.UnknownFields
@@ -4037,7 +4038,7 @@ func (x *Prepared) GetStorePath() string {
 	return ""
 }
 
-// Observation is what a host saw of one instance.
+// Observation is a host's report about one instance.
 type Observation struct {
 	state       protoimpl.MessageState `protogen:"open.v1"`
 	Uid         string                 `protobuf:"bytes,1,opt,name=uid,proto3" json:"uid,omitempty"`
@@ -4050,43 +4051,43 @@ type Observation struct {
 	Message  string `protobuf:"bytes,7,opt,name=message,proto3" json:"message,omitempty"`
 	ExitCode int32  `protobuf:"varint,8,opt,name=exit_code,json=exitCode,proto3" json:"exit_code,omitempty"`
 	Failures uint32 `protobuf:"varint,9,opt,name=failures,proto3" json:"failures,omitempty"`
-	// The lease under which the instance lives now, or could be started by
-	// something already on its way; never tighter than the truth.
+	// The loosest lease under which the instance runs, or may be started by an action in flight. The
+	// host never reports a tighter class than the real one.
 	Lease LeaseClass `protobuf:"varint,10,opt,name=lease,proto3,enum=blixard.log.v1.LeaseClass" json:"lease,omitempty"`
-	// The host has taken the removal and nothing of the instance is alive.
+	// The host has carried out the removal, and the instance has no process left.
 	Removed bool `protobuf:"varint,11,opt,name=removed,proto3" json:"removed,omitempty"`
 	// Assignment revision that the host acted on.
 	AssignmentRevision uint64 `protobuf:"varint,12,opt,name=assignment_revision,json=assignmentRevision,proto3" json:"assignment_revision,omitempty"`
-	// As of VMStatus.
+	// See VMStatus.
 	SpecGeneration  uint32 `protobuf:"varint,13,opt,name=spec_generation,json=specGeneration,proto3" json:"spec_generation,omitempty"`
 	BuiltGeneration uint32 `protobuf:"varint,14,opt,name=built_generation,json=builtGeneration,proto3" json:"built_generation,omitempty"`
 	BuildMessage    string `protobuf:"bytes,15,opt,name=build_message,json=buildMessage,proto3" json:"build_message,omitempty"`
-	// Of built_generation; its nodes are empty.
+	// The runner of built_generation, without its nodes.
 	Runner *Runner `protobuf:"bytes,16,opt,name=runner,proto3" json:"runner,omitempty"`
-	// Length of that lease, milliseconds; never shorter than the truth.
+	// The duration of the lease, in milliseconds; never shorter than the real one.
 	LeaseMs uint32 `protobuf:"varint,17,opt,name=lease_ms,json=leaseMs,proto3" json:"lease_ms,omitempty"`
-	// As of VMStatus.
+	// See VMStatus.
 	Health        HealthState `protobuf:"varint,60,opt,name=health,proto3,enum=blixard.log.v1.HealthState" json:"health,omitempty"`
 	HealthMessage string      `protobuf:"bytes,61,opt,name=health_message,json=healthMessage,proto3" json:"health_message,omitempty"`
-	// Of the snapshots that the assignment orders.
+	// The results of the snapshots that the assignment orders.
 	Snapshots []*SnapshotResult `protobuf:"bytes,140,rep,name=snapshots,proto3" json:"snapshots,omitempty"`
-	// RestoreFrom.index of the newest restore of which the guest has gone on, or for
-	// which its disks are in place.
+	// RestoreFrom.index of the newest restore from which the guest has resumed, or whose disks are in
+	// place.
 	Restored uint64 `protobuf:"varint,141,opt,name=restored,proto3" json:"restored,omitempty"`
-	// As of VMStatus.
+	// See VMStatus.
 	BootedMemoryMib uint64 `protobuf:"varint,160,opt,name=booted_memory_mib,json=bootedMemoryMib,proto3" json:"booted_memory_mib,omitempty"`
 	MemoryMib       uint64 `protobuf:"varint,161,opt,name=memory_mib,json=memoryMib,proto3" json:"memory_mib,omitempty"`
 	MemoryMessage   string `protobuf:"bytes,162,opt,name=memory_message,json=memoryMessage,proto3" json:"memory_message,omitempty"`
 	Warm            bool   `protobuf:"varint,180,opt,name=warm,proto3" json:"warm,omitempty"`
-	// Its time is left to the cluster.
+	// The cluster fills in the time.
 	LastFailure *Failure `protobuf:"bytes,70,opt,name=last_failure,json=lastFailure,proto3" json:"last_failure,omitempty"`
-	// What the host has done for the migration of its assignment.
+	// The host's progress in the migration of this assignment.
 	Migration *MigrationReport `protobuf:"bytes,100,opt,name=migration,proto3" json:"migration,omitempty"`
 	// VMDisk.uid of the disks that are in the VM's directory.
 	Disks []string `protobuf:"bytes,200,rep,name=disks,proto3" json:"disks,omitempty"`
 	// VMDisk.uid of the disks that were made and are not there.
 	MissingDisks []string `protobuf:"bytes,201,rep,name=missing_disks,json=missingDisks,proto3" json:"missing_disks,omitempty"`
-	// The VM has never run on the host, and nothing of it is alive.
+	// The VM has never run on the host, and has no process there.
 	NeverRun      bool `protobuf:"varint,240,opt,name=never_run,json=neverRun,proto3" json:"never_run,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4337,7 +4338,7 @@ type MigrationReport struct {
 	// Migration.id.
 	Id   uint64        `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
 	Step MigrationStep `protobuf:"varint,2,opt,name=step,proto3,enum=blixard.log.v1.MigrationStep" json:"step,omitempty"`
-	// Of FAILED: why, in words.
+	// With FAILED: the reason, for people.
 	Message       string             `protobuf:"bytes,3,opt,name=message,proto3" json:"message,omitempty"`
 	Progress      *MigrationProgress `protobuf:"bytes,4,opt,name=progress,proto3" json:"progress,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -4462,8 +4463,8 @@ func (x *SuspectOp) GetSuspect() bool {
 	return false
 }
 
-// CloneOp says that another boot of a host asks for leases while the boot that
-// holds the epoch is alive: two machines go by one identity.
+// CloneOp records that two machines use one identity. A second boot asks for leases while the boot
+// that holds the epoch is alive.
 type CloneOp struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	NodeId        uint64                 `protobuf:"varint,1,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
@@ -4524,18 +4525,18 @@ func (x *CloneOp) GetEpoch() uint64 {
 	return 0
 }
 
-// FenceOp ends an epoch. Apply ignores it unless the entry's own term is term, and
-// unless its proposer has waited for the window of all that may live there.
+// FenceOp ends an epoch. Apply ignores it unless the entry's own term is term. The proposer must
+// also have waited for the lease window of every instance that may run there.
 type FenceOp struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	NodeId uint64                 `protobuf:"varint,1,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
 	Epoch  uint64                 `protobuf:"varint,2,opt,name=epoch,proto3" json:"epoch,omitempty"`
 	Term   uint64                 `protobuf:"varint,3,opt,name=term,proto3" json:"term,omitempty"`
-	// Also the long window has passed.
+	// The long window has also passed.
 	Long bool `protobuf:"varint,4,opt,name=long,proto3" json:"long,omitempty"`
-	// How long the epoch was granted nothing, at least, nanoseconds.
+	// A lower bound on the time since the epoch's last grant, in nanoseconds.
 	WaitedNs int64 `protobuf:"varint,5,opt,name=waited_ns,json=waitedNs,proto3" json:"waited_ns,omitempty"`
-	// Instead of the window: HostState.off is set, and the proposer does not hear the host.
+	// Replaces the window: HostState.off is set, and the proposer has no contact with the host.
 	Off           bool `protobuf:"varint,6,opt,name=off,proto3" json:"off,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4619,7 +4620,7 @@ type AnnounceOp struct {
 	Size   uint64                 `protobuf:"varint,2,opt,name=size,proto3" json:"size,omitempty"`
 	NodeId uint64                 `protobuf:"varint,3,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
 	Gone   bool                   `protobuf:"varint,4,opt,name=gone,proto3" json:"gone,omitempty"`
-	// As of ArtifactRecord.
+	// See ArtifactRecord.
 	DiskBytes     uint64 `protobuf:"varint,220,opt,name=disk_bytes,json=diskBytes,proto3" json:"disk_bytes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4742,11 +4743,11 @@ func (x *TagOp) GetName() string {
 	return ""
 }
 
-// AddContainerOp says that an artifact is the root file system of a container image.
+// AddContainerOp marks an artifact as the root file system of a container image.
 type AddContainerOp struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Digest string                 `protobuf:"bytes,1,opt,name=digest,proto3" json:"digest,omitempty"`
-	// Its references are added to those that the image has, and taken from other images.
+	// The references are added to this image, and removed from other images.
 	Container     *ContainerConfig `protobuf:"bytes,2,opt,name=container,proto3" json:"container,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4925,7 +4926,7 @@ func (*CollectOp) Descriptor() ([]byte, []int) {
 	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{54}
 }
 
-// PlaceOp goes on placing what waits, when one entry could not place everything.
+// PlaceOp continues placing pending VMs when one entry could not place them all.
 type PlaceOp struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -4962,15 +4963,14 @@ func (*PlaceOp) Descriptor() ([]byte, []int) {
 	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{55}
 }
 
-// Error is a refusal, in words: what, why, what to do next. It is also the
-// typed detail of every Connect error.
+// Error describes why an operation was refused, and what to do next.
 type Error struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Code    ErrorCode              `protobuf:"varint,1,opt,name=code,proto3,enum=blixard.log.v1.ErrorCode" json:"code,omitempty"`
 	Message string                 `protobuf:"bytes,2,opt,name=message,proto3" json:"message,omitempty"`
-	// What to do next.
+	// The next step for the user.
 	Advice string `protobuf:"bytes,3,opt,name=advice,proto3" json:"advice,omitempty"`
-	// The field at fault, when one is.
+	// The field at fault, if any.
 	Field string `protobuf:"bytes,4,opt,name=field,proto3" json:"field,omitempty"`
 	// A stable name of the reason, such as VMNotFound, for programs to compare.
 	Reason string `protobuf:"bytes,5,opt,name=reason,proto3" json:"reason,omitempty"`
@@ -5052,7 +5052,7 @@ func (x *Error) GetArgs() []string {
 	return nil
 }
 
-// Response is what Apply answers; stored under the request id.
+// Response is the result of Apply, stored under the request id.
 type Response struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Error *Error                 `protobuf:"bytes,1,opt,name=error,proto3" json:"error,omitempty"`
@@ -5295,8 +5295,8 @@ func (*Response_Session) isResponse_Result() {}
 
 func (*Response_Kernel) isResponse_Result() {}
 
-// History is the specs that a VM had before, a record beside the VM's own: that
-// one is written with every report.
+// History holds the earlier specs of a VM. The record is separate because every report rewrites the
+// VM's own record.
 type History struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Vm    string                 `protobuf:"bytes,1,opt,name=vm,proto3" json:"vm,omitempty"`
@@ -5493,8 +5493,7 @@ type Event struct {
 	Node      string `protobuf:"bytes,5,opt,name=node,proto3" json:"node,omitempty"`
 	Message   string `protobuf:"bytes,6,opt,name=message,proto3" json:"message,omitempty"`
 	Principal string `protobuf:"bytes,7,opt,name=principal,proto3" json:"principal,omitempty"`
-	// Of the VM.
-	VmUid string `protobuf:"bytes,230,opt,name=vm_uid,json=vmUid,proto3" json:"vm_uid,omitempty"`
+	VmUid     string `protobuf:"bytes,230,opt,name=vm_uid,json=vmUid,proto3" json:"vm_uid,omitempty"`
 	// Nanoseconds, as Command.logged_time.
 	LoggedTime    uint64 `protobuf:"varint,231,opt,name=logged_time,json=loggedTime,proto3" json:"logged_time,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -5594,7 +5593,7 @@ func (x *Event) GetLoggedTime() uint64 {
 	return 0
 }
 
-// Meta is what is one of a kind in the state.
+// Meta holds the cluster-wide values of the state.
 type Meta struct {
 	state      protoimpl.MessageState `protogen:"open.v1"`
 	ClusterId  string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
@@ -5606,30 +5605,30 @@ type Meta struct {
 	AppliedTerm uint64 `protobuf:"varint,6,opt,name=applied_term,json=appliedTerm,proto3" json:"applied_term,omitempty"`
 	// Placement has more to do.
 	PlaceMore bool `protobuf:"varint,7,opt,name=place_more,json=placeMore,proto3" json:"place_more,omitempty"`
-	// Where in the queue of what waits it goes on; bytes of an index key.
+	// The index key in the queue of pending VMs after which placement continues.
 	PlaceAfter []byte `protobuf:"bytes,10,opt,name=place_after,json=placeAfter,proto3" json:"place_after,omitempty"`
-	// Something was freed since this pass began: another pass follows it.
+	// Resources were freed during this pass, so another pass follows.
 	PlaceAgain bool `protobuf:"varint,15,opt,name=place_again,json=placeAgain,proto3" json:"place_again,omitempty"`
 	// The Raft configuration as of applied.
 	Voters   []uint64 `protobuf:"varint,8,rep,packed,name=voters,proto3" json:"voters,omitempty"`
 	Learners []uint64 `protobuf:"varint,9,rep,packed,name=learners,proto3" json:"learners,omitempty"`
 	Pins     *Pins    `protobuf:"bytes,11,opt,name=pins,proto3" json:"pins,omitempty"`
-	// The newest removal, and the newest event, that was forgotten: who has seen
-	// less cannot be told all that he missed.
+	// The revisions of the newest discarded removal and event. A watch cannot resume from before
+	// them.
 	RemovedFloor uint64 `protobuf:"varint,12,opt,name=removed_floor,json=removedFloor,proto3" json:"removed_floor,omitempty"`
 	EventFloor   uint64 `protobuf:"varint,13,opt,name=event_floor,json=eventFloor,proto3" json:"event_floor,omitempty"`
-	// Nodes are drained, and something has changed for them.
+	// A change may allow a drain to make progress.
 	DrainMore bool `protobuf:"varint,60,opt,name=drain_more,json=drainMore,proto3" json:"drain_more,omitempty"`
-	// Of a restored cluster: the entry that restored it.
+	// In a restored cluster, the index of the restore.
 	Restored uint64 `protobuf:"varint,16,opt,name=restored,proto3" json:"restored,omitempty"`
-	// Nothing that an earlier generation made is started, for it may still be alive.
+	// VMs of an earlier generation are not started, because they may still be running.
 	Unsettled bool `protobuf:"varint,17,opt,name=unsettled,proto3" json:"unsettled,omitempty"`
-	// Of unsettled: an operator has confirmed that machines of the earlier generation which
-	// this one does not hear are off.
+	// With unsettled: an operator has confirmed that the unreachable machines of the earlier
+	// generation are off.
 	OldOff bool `protobuf:"varint,18,opt,name=old_off,json=oldOff,proto3" json:"old_off,omitempty"`
-	// Of unsettled: when the wait ends, as Unix nanoseconds, for show only.
+	// With unsettled: the end of the wait, as Unix nanoseconds, for display only.
 	SettlesAbout int64 `protobuf:"varint,19,opt,name=settles_about,json=settlesAbout,proto3" json:"settles_about,omitempty"`
-	// What the state has of each earlier generation, by ascending generation.
+	// The saved part of each earlier generation, by ascending generation.
 	Known         []*KnownHistory `protobuf:"bytes,200,rep,name=known,proto3" json:"known,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -5968,7 +5967,7 @@ func (x *BackupHeader) GetVms() uint32 {
 	return 0
 }
 
-// Snapshot is a whole state, as it travels to a server that is far behind.
+// Snapshot is the whole state, as sent to a server that is far behind.
 type Snapshot struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Records       []*Record              `protobuf:"bytes,1,rep,name=records,proto3" json:"records,omitempty"`

@@ -22,17 +22,17 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// NetworkSpec is what a network is. It never changes.
+// NetworkSpec defines a network, and never changes.
 type NetworkSpec struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// IPv4, /8 to /30, as 10.1.0.0/24.
 	Cidr string `protobuf:"bytes,1,opt,name=cidr,proto3" json:"cidr,omitempty"`
-	// One of its addresses, which no VM gets: that of the hosts on the bridges that
-	// they make. Empty: the first.
+	// The address that hosts take on the bridges that they create. No VM gets it. Empty: the first
+	// address.
 	Gateway string `protobuf:"bytes,2,opt,name=gateway,proto3" json:"gateway,omitempty"`
-	// The bridge on every host that its VMs are plugged into, at most 15 characters
-	// [A-Za-z0-9_.-]. One that is there is used as it is; one that is not is made, and
-	// removed when nothing is plugged in. Empty: a name derived from the network's.
+	// The bridge that VMs attach to on every host, at most 15 characters [A-Za-z0-9_.-]. An existing
+	// bridge is used unchanged. A missing one is created, and removed when it is unused. Empty: a
+	// name derived from the network's.
 	Bridge string `protobuf:"bytes,3,opt,name=bridge,proto3" json:"bridge,omitempty"`
 	// Addresses of name servers; at most 3.
 	Dns           []string `protobuf:"bytes,4,rep,name=dns,proto3" json:"dns,omitempty"`
@@ -98,11 +98,11 @@ func (x *NetworkSpec) GetDns() []string {
 	return nil
 }
 
-// ClusterNetwork is one network: on each host a bridge, and in the whole cluster
-// one pool of addresses. What joins the hosts' bridges is no business of ours.
+// ClusterNetwork is a bridge on each host, with one address pool for the cluster. Blixard does not
+// connect the bridges of different hosts.
 type ClusterNetwork struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// As of a VM.
+	// Follows the rules of VM.name.
 	Name       string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	Spec       *NetworkSpec           `protobuf:"bytes,2,opt,name=spec,proto3" json:"spec,omitempty"`
 	CreateTime *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=create_time,json=createTime,proto3" json:"create_time,omitempty"`

@@ -22,18 +22,19 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// EpochState says what a host's epoch is good for.
+// EpochState is the fencing state of a host's epoch.
 type EpochState int32
 
 const (
 	EpochState_EPOCH_STATE_UNSPECIFIED EpochState = 0
-	// Granted leases.
+	// The epoch gets leases.
 	EpochState_EPOCH_STATE_ACTIVE EpochState = 1
-	// Its short window has passed: SHORT instances were released.
+	// The short window has passed, and SHORT instances were released.
 	EpochState_EPOCH_STATE_FENCED EpochState = 2
-	// Its long window has passed too.
+	// The long window has also passed.
 	EpochState_EPOCH_STATE_FENCED_LONG EpochState = 3
-	// An operator has confirmed that the machine was off: also what no lease binds has ended.
+	// An operator has confirmed that the machine was off, so instances without a lease have also
+	// ended.
 	EpochState_EPOCH_STATE_OFF EpochState = 4
 )
 
@@ -86,7 +87,7 @@ func (EpochState) EnumDescriptor() ([]byte, []int) {
 type ServerState int32
 
 const (
-	// No server.
+	// The node is not a server.
 	ServerState_SERVER_STATE_UNSPECIFIED ServerState = 0
 	// To be added as a learner.
 	ServerState_SERVER_STATE_JOINING ServerState = 1
@@ -146,17 +147,17 @@ type DrainStep int32
 
 const (
 	DrainStep_DRAIN_STEP_UNSPECIFIED DrainStep = 0
-	// It is being stopped here, and then starts on another host.
+	// The VM is being stopped here, and then starts on another host.
 	DrainStep_DRAIN_STEP_MOVING DrainStep = 1
-	// Its turn comes.
+	// The VM waits for its turn.
 	DrainStep_DRAIN_STEP_NEXT DrainStep = 2
-	// No other host can take it now: it runs on until one can.
+	// The VM keeps running until another host can take it.
 	DrainStep_DRAIN_STEP_WAITS DrainStep = 3
-	// It waits for its host, and is not moved.
+	// The VM is bound to its host, and is not moved.
 	DrainStep_DRAIN_STEP_STAYS DrainStep = 4
-	// Likewise, and is being stopped where it is, or will be.
+	// The VM is bound to its host, and is being stopped or will be.
 	DrainStep_DRAIN_STEP_STOPPING DrainStep = 5
-	// Likewise, and nothing of it runs.
+	// The VM is bound to its host, and is stopped.
 	DrainStep_DRAIN_STEP_STOPPED DrainStep = 6
 )
 
@@ -270,7 +271,7 @@ func (x *Resources) GetDiskMib() uint64 {
 	return 0
 }
 
-// HostFacts is what a host found on itself when it started.
+// HostFacts describes the hardware and software that a host has detected.
 type HostFacts struct {
 	state       protoimpl.MessageState `protogen:"open.v1"`
 	Capacity    *Resources             `protobuf:"bytes,1,opt,name=capacity,proto3" json:"capacity,omitempty"`
@@ -280,29 +281,29 @@ type HostFacts struct {
 	// Identities of the hardware, as "KIND:HASH" in ascending order. None of them is copied with a
 	// disk. Empty: the machine has none that can be read.
 	MachineIds []string `protobuf:"bytes,5,rep,name=machine_ids,json=machineIds,proto3" json:"machine_ids,omitempty"`
-	// A program that forks is held by a cgroup or a PID namespace.
+	// A cgroup or a PID namespace contains the children of a program that forks.
 	HoldsForks bool `protobuf:"varint,6,opt,name=holds_forks,json=holdsForks,proto3" json:"holds_forks,omitempty"`
-	// It can build NixOS systems and flakes.
+	// The host can build NixOS systems and flakes.
 	Nix bool `protobuf:"varint,8,opt,name=nix,proto3" json:"nix,omitempty"`
-	// Unset: nobody has looked.
+	// Unset: not probed.
 	Kvm *KVM `protobuf:"bytes,9,opt,name=kvm,proto3" json:"kvm,omitempty"`
-	// It can make bridges and taps.
+	// The host can create bridges and taps.
 	Bridges bool `protobuf:"varint,80,opt,name=bridges,proto3" json:"bridges,omitempty"`
-	// The ranges of IPv4 addresses that it has addresses of, but for those of networks
-	// of ours: 192.168.1.0/24.
+	// The IPv4 subnets in which the host has addresses, such as 192.168.1.0/24. Blixard's own
+	// networks are left out.
 	Subnets []string `protobuf:"bytes,70,rep,name=subnets,proto3" json:"subnets,omitempty"`
 	// PCI devices that it gives to VMs, in the order of their addresses; at most 256.
 	Devices []*Device `protobuf:"bytes,90,rep,name=devices,proto3" json:"devices,omitempty"`
-	// What keeps its VMs from it and from each other; unset: nobody has looked.
+	// Unset: not probed.
 	Isolation *Isolation `protobuf:"bytes,150,opt,name=isolation,proto3" json:"isolation,omitempty"`
-	// It can share its folders with VMs of images.
+	// The host can share directories with image VMs.
 	Shares bool `protobuf:"varint,180,opt,name=shares,proto3" json:"shares,omitempty"`
-	// Why not; empty: it can, or nobody has looked.
+	// Why shares are unavailable; empty: available, or not probed.
 	SharesWhy string `protobuf:"bytes,181,opt,name=shares_why,json=sharesWhy,proto3" json:"shares_why,omitempty"`
-	// Folders of its own in which shares of VMs, and absolute volumes, may be; at most 64.
+	// The directories that may contain shares, and volumes with absolute paths; at most 64.
 	AllowPaths []string `protobuf:"bytes,182,rep,name=allow_paths,json=allowPaths,proto3" json:"allow_paths,omitempty"`
-	// Hosts that say the same have their ports in common: nodes of one machine, and of
-	// one network namespace. Empty: nobody has looked.
+	// Identifies the machine and network namespace. Hosts with the same value share their ports.
+	// Empty: not probed.
 	PortSpace string `protobuf:"bytes,183,opt,name=port_space,json=portSpace,proto3" json:"port_space,omitempty"`
 	// Set while the host's disk is nearly full: it then takes no new VMs.
 	DiskShortage  *DiskShortage `protobuf:"bytes,220,opt,name=disk_shortage,json=diskShortage,proto3" json:"disk_shortage,omitempty"`
@@ -513,21 +514,21 @@ func (x *DiskShortage) GetNeededMib() uint64 {
 	return 0
 }
 
-// Isolation is what a host does, besides virtualisation, to keep a VM's hypervisor
-// within its walls.
+// Isolation describes how a host confines hypervisor processes.
 type Isolation struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Bounds that a VM's cgroup sets: cpu, memory, pids.
 	Bounds []string `protobuf:"bytes,1,rep,name=bounds,proto3" json:"bounds,omitempty"`
-	// Why not all of them; empty: they are all there.
+	// Why some bounds are missing; empty: all are set.
 	BoundsWhy string `protobuf:"bytes,2,opt,name=bounds_why,json=boundsWhy,proto3" json:"bounds_why,omitempty"`
-	// Who the hypervisors of images run as: FIRST-LAST, or a name; empty: as the daemon.
+	// The users that hypervisors of image VMs run as: FIRST-LAST, or a name; empty: the daemon's
+	// user.
 	Users string `protobuf:"bytes,3,opt,name=users,proto3" json:"users,omitempty"`
-	// Why.
+	// Explains the value of users.
 	UsersWhy string `protobuf:"bytes,4,opt,name=users_why,json=usersWhy,proto3" json:"users_why,omitempty"`
 	// The version of the jailer that Firecracker runs in; empty: it runs without.
 	Jailer string `protobuf:"bytes,5,opt,name=jailer,proto3" json:"jailer,omitempty"`
-	// Why.
+	// Explains the value of jailer.
 	JailerWhy     string `protobuf:"bytes,6,opt,name=jailer_why,json=jailerWhy,proto3" json:"jailer_why,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -605,11 +606,11 @@ func (x *Isolation) GetJailerWhy() string {
 	return ""
 }
 
-// KVM says whether hardware virtualisation is of use: it was tried.
+// KVM is the result of probing hardware virtualisation.
 type KVM struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Usable bool                   `protobuf:"varint,1,opt,name=usable,proto3" json:"usable,omitempty"`
-	// Why not, or how fast, in words.
+	// Why KVM is unusable, or how fast it is, for people.
 	Why           string `protobuf:"bytes,2,opt,name=why,proto3" json:"why,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -665,7 +666,7 @@ type HypervisorFact struct {
 	Version    string                 `protobuf:"bytes,2,opt,name=version,proto3" json:"version,omitempty"`
 	// Hardware virtualisation was tried and is fast.
 	Kvm bool `protobuf:"varint,3,opt,name=kvm,proto3" json:"kvm,omitempty"`
-	// What this one does; none: what its kind does.
+	// Empty: the default capabilities of this kind of hypervisor.
 	Capabilities  []Capability `protobuf:"varint,4,rep,packed,name=capabilities,proto3,enum=blixard.log.v1.Capability" json:"capabilities,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -738,7 +739,7 @@ type HostState struct {
 	// Missed three Syncs; gets no new VM.
 	Suspect bool       `protobuf:"varint,4,opt,name=suspect,proto3" json:"suspect,omitempty"`
 	Facts   *HostFacts `protobuf:"bytes,5,opt,name=facts,proto3" json:"facts,omitempty"`
-	// What placed VMs take of the capacity.
+	// The part of the capacity that placed VMs use.
 	Allocated *Resources `protobuf:"bytes,6,opt,name=allocated,proto3" json:"allocated,omitempty"`
 	Instances uint32     `protobuf:"varint,7,opt,name=instances,proto3" json:"instances,omitempty"`
 	// Log index of the last change to its assignments.
@@ -747,27 +748,26 @@ type HostState struct {
 	Sequence uint64 `protobuf:"varint,9,opt,name=sequence,proto3" json:"sequence,omitempty"`
 	// Log index of the last change to the runners that it holds ready.
 	PrepareRevision uint64 `protobuf:"varint,11,opt,name=prepare_revision,json=prepareRevision,proto3" json:"prepare_revision,omitempty"`
-	// Boots that asked for leases in vain, the newest few, as "EVENT BOOT": each
-	// has its event once.
+	// The newest boots that were refused leases, as "EVENT BOOT". The list prevents repeated events.
 	RefusedBoots []string `protobuf:"bytes,12,rep,name=refused_boots,json=refusedBoots,proto3" json:"refused_boots,omitempty"`
-	// When it was last heard of, nearly, of one that is suspect or fenced.
+	// The approximate time of the last contact with a suspect or fenced host.
 	SilentSince *timestamppb.Timestamp `protobuf:"bytes,13,opt,name=silent_since,json=silentSince,proto3" json:"silent_since,omitempty"`
-	// Log index of the last change to suspect or epoch_state: its VMs are shown in
-	// another way since.
+	// Log index of the last change to suspect or epoch_state. Such a change affects how the host's
+	// VMs are shown.
 	HeardRevision uint64 `protobuf:"varint,14,opt,name=heard_revision,json=heardRevision,proto3" json:"heard_revision,omitempty"`
 	// Sequence of the newest inventory of volumes of this epoch that was applied.
 	VolumeSequence uint64 `protobuf:"varint,120,opt,name=volume_sequence,json=volumeSequence,proto3" json:"volume_sequence,omitempty"`
-	// Volumes that it has and the cluster does not know, at most 64. Nobody removes them.
+	// Volumes on the host that have no record, at most 64. They are never removed automatically.
 	OrphanVolumes []*VolumeReport `protobuf:"bytes,121,rep,name=orphan_volumes,json=orphanVolumes,proto3" json:"orphan_volumes,omitempty"`
 	// Log index of the last change to the snapshots that it keeps.
 	SnapshotRevision uint64 `protobuf:"varint,140,opt,name=snapshot_revision,json=snapshotRevision,proto3" json:"snapshot_revision,omitempty"`
-	// The boot that asks for leases in vain, because VMs of boot_id may still run on another
-	// machine; empty: none does.
+	// The boot that is refused leases because VMs of boot_id may still run on another machine; empty:
+	// none.
 	RefusedBoot string `protobuf:"bytes,142,opt,name=refused_boot,json=refusedBoot,proto3" json:"refused_boot,omitempty"`
 	// HostFacts.machine_ids of that boot.
 	RefusedMachineIds []string `protobuf:"bytes,143,rep,name=refused_machine_ids,json=refusedMachineIds,proto3" json:"refused_machine_ids,omitempty"`
-	// An operator has confirmed that the machine was off since the host was last heard of.
-	// The leader fences the epoch next. Cleared when the host is heard of again.
+	// An operator has confirmed that the machine was off after the last contact. The leader fences
+	// the epoch next. New contact clears the flag.
 	Off bool `protobuf:"varint,141,opt,name=off,proto3" json:"off,omitempty"`
 	// After a restore of the cluster: the host has not reported yet which VMs it has.
 	Unsearched    bool `protobuf:"varint,200,opt,name=unsearched,proto3" json:"unsearched,omitempty"`
@@ -954,17 +954,17 @@ type Node struct {
 	// host:port where its API and its peers' channel listen.
 	Address string      `protobuf:"bytes,3,opt,name=address,proto3" json:"address,omitempty"`
 	Server  ServerState `protobuf:"varint,4,opt,name=server,proto3,enum=blixard.log.v1.ServerState" json:"server,omitempty"`
-	// Nil: no host.
+	// Unset: the node is not a host.
 	Host       *HostState             `protobuf:"bytes,5,opt,name=host,proto3" json:"host,omitempty"`
 	Cordoned   bool                   `protobuf:"varint,6,opt,name=cordoned,proto3" json:"cordoned,omitempty"`
 	CreateTime *timestamppb.Timestamp `protobuf:"bytes,7,opt,name=create_time,json=createTime,proto3" json:"create_time,omitempty"`
 	Revision   uint64                 `protobuf:"varint,8,opt,name=revision,proto3" json:"revision,omitempty"`
-	// Highest Settings.level that its binary can apply, as it last said.
+	// The highest Settings.level that its binary can apply, as last reported.
 	Level uint32 `protobuf:"varint,9,opt,name=level,proto3" json:"level,omitempty"`
 	// Set while it is drained.
 	Drain *Drain `protobuf:"bytes,60,opt,name=drain,proto3" json:"drain,omitempty"`
-	// The node was removed as lost. Only what may still run on its machine is left of it,
-	// under a name of its own; it never gets a lease again.
+	// The node was removed as lost, and never gets a lease again. The record stays under another
+	// name, to track instances that may still run on the machine.
 	Lost bool  `protobuf:"varint,10,opt,name=lost,proto3" json:"lost,omitempty"`
 	Tags *Tags `protobuf:"bytes,230,opt,name=tags,proto3" json:"tags,omitempty"`
 	// Log index of the last change by a user.
@@ -1121,21 +1121,21 @@ func (x *Node) GetStandby() bool {
 	return false
 }
 
-// Drain is the order to empty a node, and holds until Restore: a VM that can go
-// only later goes then.
+// Drain is the order to empty a node. The order holds until RestoreNodeOp, so a VM that cannot move
+// now moves later.
 type Drain struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// How many VMs may be under way at a time.
+	// The number of VMs that may move at a time.
 	Parallel uint32 `protobuf:"varint,1,opt,name=parallel,proto3" json:"parallel,omitempty"`
-	// VMs that wait for their host are stopped where they are, until Restore.
+	// VMs with on_host_loss wait are stopped in place until RestoreNodeOp.
 	StopLocal bool                   `protobuf:"varint,2,opt,name=stop_local,json=stopLocal,proto3" json:"stop_local,omitempty"`
 	StartTime *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=start_time,json=startTime,proto3" json:"start_time,omitempty"`
-	// VMs that have left since.
+	// The number of VMs that have left.
 	Moved uint32 `protobuf:"varint,4,opt,name=moved,proto3" json:"moved,omitempty"`
-	// Nothing that could go elsewhere was left.
+	// No movable VM is left.
 	Done bool `protobuf:"varint,5,opt,name=done,proto3" json:"done,omitempty"`
-	// Log index of the entry that ordered it: a VM whose live move came to nothing
-	// since is stopped and started elsewhere.
+	// Log index of the order. A VM whose live migration failed after it is stopped and started
+	// elsewhere.
 	Begun         uint64 `protobuf:"varint,100,opt,name=begun,proto3" json:"begun,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1218,9 +1218,9 @@ type DrainMove struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Vm    string                 `protobuf:"bytes,1,opt,name=vm,proto3" json:"vm,omitempty"`
 	Step  DrainStep              `protobuf:"varint,2,opt,name=step,proto3,enum=blixard.log.v1.DrainStep" json:"step,omitempty"`
-	// Where it would be placed as things stand; empty for one that is stopped.
+	// The host that placement would choose now; empty for a stopped VM.
 	Node string `protobuf:"bytes,3,opt,name=node,proto3" json:"node,omitempty"`
-	// In words.
+	// An explanation for people.
 	Message string `protobuf:"bytes,4,opt,name=message,proto3" json:"message,omitempty"`
 	// The node that is drained.
 	From          string `protobuf:"bytes,70,opt,name=from,proto3" json:"from,omitempty"`

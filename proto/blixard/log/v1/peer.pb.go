@@ -27,7 +27,7 @@ const (
 	MigrationRole_MIGRATION_ROLE_UNSPECIFIED MigrationRole = 0
 	// The VM is here, and goes to the peer.
 	MigrationRole_MIGRATION_ROLE_SOURCE MigrationRole = 1
-	// The VM comes from the peer. It is loaded and paused, and does not run.
+	// The VM comes from the peer. The guest is loaded and stays paused.
 	MigrationRole_MIGRATION_ROLE_TARGET MigrationRole = 2
 )
 
@@ -72,8 +72,8 @@ func (MigrationRole) EnumDescriptor() ([]byte, []int) {
 	return file_blixard_log_v1_peer_proto_rawDescGZIP(), []int{0}
 }
 
-// Envelope is one message between nodes. It may be lost, repeated, reordered
-// or late; one with another cluster, generation or recipient is dropped.
+// Envelope is one message between nodes. Messages may be lost, repeated, reordered or delayed. A
+// message for another cluster, generation or recipient is dropped.
 type Envelope struct {
 	state      protoimpl.MessageState `protogen:"open.v1"`
 	ClusterId  string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
@@ -91,8 +91,8 @@ type Envelope struct {
 	Snapshot []byte `protobuf:"bytes,9,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
 	// Highest Settings.level that the sender's binary can apply.
 	Level uint32 `protobuf:"varint,10,opt,name=level,proto3" json:"level,omitempty"`
-	// host:port of the sender, with what asks for an answer: it must reach one that
-	// the recipient's state does not know yet.
+	// host:port of the sender, in messages that need an answer. The recipient's state may not contain
+	// the sender yet.
 	Address       string `protobuf:"bytes,11,opt,name=address,proto3" json:"address,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -249,7 +249,7 @@ func (*Envelope_Grant) isEnvelope_Body() {}
 
 func (*Envelope_Forward) isEnvelope_Body() {}
 
-// Sync asks the leader for a lease and says what the host saw.
+// Sync asks the leader for a lease, and reports the host's observations.
 type Sync struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	NodeId uint64                 `protobuf:"varint,1,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
@@ -260,21 +260,21 @@ type Sync struct {
 	Nonce uint64 `protobuf:"varint,4,opt,name=nonce,proto3" json:"nonce,omitempty"`
 	// Assignment revision that the host has.
 	Revision uint64 `protobuf:"varint,5,opt,name=revision,proto3" json:"revision,omitempty"`
-	// What the state has not yet acknowledged.
+	// The observations that are not acknowledged yet.
 	Observations []*Observation `protobuf:"bytes,6,rep,name=observations,proto3" json:"observations,omitempty"`
 	// On the first Sync of a process and whenever they change.
 	Facts *HostFacts `protobuf:"bytes,7,opt,name=facts,proto3" json:"facts,omitempty"`
-	// A short lease of this epoch has passed: it can never be extended, so the
-	// host asks for the next epoch.
+	// A short lease of this epoch has expired. An expired lease is never extended, so the host asks
+	// for the next epoch.
 	Lapsed bool `protobuf:"varint,8,opt,name=lapsed,proto3" json:"lapsed,omitempty"`
 	// Revision of the list of runners to hold ready that the host has.
 	PrepareRevision uint64 `protobuf:"varint,9,opt,name=prepare_revision,json=prepareRevision,proto3" json:"prepare_revision,omitempty"`
-	// What the host holds ready, once when that changes.
+	// The runners that the host holds ready, sent once after each change.
 	Prepared []*Prepared `protobuf:"bytes,10,rep,name=prepared,proto3" json:"prepared,omitempty"`
-	// host:port of the host: an answer must reach one that the state does not know.
+	// host:port of the host, which the recipient's state may not contain yet.
 	Address string `protobuf:"bytes,11,opt,name=address,proto3" json:"address,omitempty"`
-	// It only says what the host saw: a leader needs no proof of its leadership for
-	// that, and does not answer. What was lost is said again by the next renewal.
+	// The Sync only carries observations, so the leader neither confirms its leadership nor answers.
+	// The next renewal repeats lost observations.
 	News bool `protobuf:"varint,12,opt,name=news,proto3" json:"news,omitempty"`
 	// Revision of the orders for its volumes that the host has.
 	VolumeRevision uint64 `protobuf:"varint,120,opt,name=volume_revision,json=volumeRevision,proto3" json:"volume_revision,omitempty"`
@@ -282,17 +282,17 @@ type Sync struct {
 	Volumes *VolumeInventory `protobuf:"bytes,121,opt,name=volumes,proto3" json:"volumes,omitempty"`
 	// Revision of the list of snapshots to keep that the host has; 0: none yet.
 	SnapshotRevision uint64 `protobuf:"varint,140,opt,name=snapshot_revision,json=snapshotRevision,proto3" json:"snapshot_revision,omitempty"`
-	// Revision of the newest such list that it has carried out: what is not in it is
-	// gone from its disk.
+	// Revision of the newest such list that the host has carried out. Snapshots outside that list are
+	// deleted from its disk.
 	SnapshotsKept uint64 `protobuf:"varint,141,opt,name=snapshots_kept,json=snapshotsKept,proto3" json:"snapshots_kept,omitempty"`
-	// Uids of that list of which nothing is there, or nothing whole.
+	// The uids in that list whose files are missing or incomplete.
 	SnapshotsMissing []string `protobuf:"bytes,142,rep,name=snapshots_missing,json=snapshotsMissing,proto3" json:"snapshots_missing,omitempty"`
 	// Without an epoch: the VMs that are alive on the host.
 	Alive []*AliveVM `protobuf:"bytes,210,rep,name=alive,proto3" json:"alive,omitempty"`
 	// VMs whose files are on the host and which are not assigned to it with that
 	// incarnation.
 	Found []*FoundVM `protobuf:"bytes,200,rep,name=found,proto3" json:"found,omitempty"`
-	// The host has looked: found is all there is.
+	// The host has searched its disk, so found is complete.
 	Searched      bool `protobuf:"varint,201,opt,name=searched,proto3" json:"searched,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -520,14 +520,14 @@ func (x *AliveVM) GetIncarnation() *Incarnation {
 	return nil
 }
 
-// Disposal says which files of a VM its host may delete when it removes the VM. The host
-// moves all others that hold data to the place for left-behind files.
+// Disposal lists the files of a VM that its host may delete when it removes the VM. The host keeps
+// all other data as left-behind files.
 type Disposal struct {
 	state       protoimpl.MessageState `protogen:"open.v1"`
 	Uid         string                 `protobuf:"bytes,1,opt,name=uid,proto3" json:"uid,omitempty"`
 	Incarnation *Incarnation           `protobuf:"bytes,2,opt,name=incarnation,proto3" json:"incarnation,omitempty"`
-	// Every file: the VM was deleted by its user, or runs elsewhere with other disks because
-	// of on_host_loss, or the files are an incomplete copy.
+	// Every file may be deleted. The VM was deleted by its user, or replaced because of on_host_loss,
+	// or the files are an incomplete copy.
 	All bool `protobuf:"varint,3,opt,name=all,proto3" json:"all,omitempty"`
 	// VMDisk.uid of the disks of which another host has a newer, complete copy.
 	Disks         []string `protobuf:"bytes,4,rep,name=disks,proto3" json:"disks,omitempty"`
@@ -593,15 +593,15 @@ func (x *Disposal) GetDisks() []string {
 	return nil
 }
 
-// DiskOrder tells a host about one disk of a VM that is assigned to it.
+// DiskOrder describes one disk of an assigned VM.
 type DiskOrder struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// As of VMDisk.
+	// See VMDisk.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	Uid  string `protobuf:"bytes,2,opt,name=uid,proto3" json:"uid,omitempty"`
 	// The disk exists: a start without it fails with DiskMissing, and does not create it.
 	Made bool `protobuf:"varint,3,opt,name=made,proto3" json:"made,omitempty"`
-	// As of VMDisk, until the disk is made. A Build copies the directory.
+	// See VMDisk; set until the disk is made. A Build copies the directory.
 	TakeOver      string `protobuf:"bytes,300,opt,name=take_over,json=takeOver,proto3" json:"take_over,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -665,8 +665,8 @@ func (x *DiskOrder) GetTakeOver() string {
 	return ""
 }
 
-// Grant answers a Sync. lease_ms and the assignments count only when the
-// epoch is the host's and the nonce is known to it.
+// Grant answers a Sync. The host accepts the lease and the assignments only for its own epoch and a
+// nonce that it sent.
 type Grant struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	NodeId uint64                 `protobuf:"varint,1,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
@@ -674,41 +674,40 @@ type Grant struct {
 	// 0: no epoch yet.
 	Epoch uint64 `protobuf:"varint,3,opt,name=epoch,proto3" json:"epoch,omitempty"`
 	Nonce uint64 `protobuf:"varint,4,opt,name=nonce,proto3" json:"nonce,omitempty"`
-	// False: refused; refusal says why, and nothing is extended.
+	// False: no lease is extended, and refusal has the reason.
 	Granted  bool      `protobuf:"varint,5,opt,name=granted,proto3" json:"granted,omitempty"`
 	Refusal  string    `protobuf:"bytes,6,opt,name=refusal,proto3" json:"refusal,omitempty"`
 	Settings *Settings `protobuf:"bytes,7,opt,name=settings,proto3" json:"settings,omitempty"`
 	// The host's last report that the state holds.
 	Sequence uint64 `protobuf:"varint,8,opt,name=sequence,proto3" json:"sequence,omitempty"`
-	// Assignments are (from, to] changes, or with from = 0 all there are.
+	// The assignments are the changes in (from, to]. With from = 0 they are the complete set.
 	From        uint64        `protobuf:"varint,9,opt,name=from,proto3" json:"from,omitempty"`
 	To          uint64        `protobuf:"varint,10,opt,name=to,proto3" json:"to,omitempty"`
 	Assignments []*Assignment `protobuf:"bytes,11,rep,name=assignments,proto3" json:"assignments,omitempty"`
-	// Where the servers are.
+	// The servers, with their addresses.
 	Servers []*Node `protobuf:"bytes,12,rep,name=servers,proto3" json:"servers,omitempty"`
 	// The revision of the state that has these servers.
 	ServersRevision uint64 `protobuf:"varint,400,opt,name=servers_revision,json=serversRevision,proto3" json:"servers_revision,omitempty"`
-	// Who leads, when the asked server does not.
+	// The leader, if the answering server is not the leader.
 	LeaderId uint64 `protobuf:"varint,13,opt,name=leader_id,json=leaderId,proto3" json:"leader_id,omitempty"`
-	// When it is not the host's: all the runners to hold ready.
+	// If this differs from the host's revision, preparations lists all runners to hold ready.
 	PrepareRevision uint64         `protobuf:"varint,14,opt,name=prepare_revision,json=prepareRevision,proto3" json:"prepare_revision,omitempty"`
 	Preparations    []*Preparation `protobuf:"bytes,15,rep,name=preparations,proto3" json:"preparations,omitempty"`
-	// The node was removed from the cluster, for good: it must end what it runs.
+	// The node was permanently removed from the cluster, and must stop its VMs.
 	Removed bool `protobuf:"varint,16,opt,name=removed,proto3" json:"removed,omitempty"`
-	// When it is later than the host's: the orders for all its volumes. A push has the
-	// revision alone, for the host to ask.
+	// If this is later than the host's revision, volumes has the orders for all its volumes. A push
+	// has only the revision, and the host then asks.
 	VolumeRevision uint64         `protobuf:"varint,120,opt,name=volume_revision,json=volumeRevision,proto3" json:"volume_revision,omitempty"`
 	Volumes        []*VolumeOrder `protobuf:"bytes,121,rep,name=volumes,proto3" json:"volumes,omitempty"`
-	// When it is not the host's: all the snapshots to keep. What was ordered at or
-	// before that revision and is not among them is to be removed.
+	// If this differs from the host's revision, snapshots lists all that it must keep. The host
+	// removes other snapshots that were ordered at or before this revision.
 	SnapshotRevision uint64   `protobuf:"varint,140,opt,name=snapshot_revision,json=snapshotRevision,proto3" json:"snapshot_revision,omitempty"`
 	Snapshots        []string `protobuf:"bytes,141,rep,name=snapshots,proto3" json:"snapshots,omitempty"`
-	// Up to which revision the state has each earlier generation of the cluster, by
-	// ascending generation. What a host has of a later revision was made after the backup
-	// from which the cluster was restored, and is not deleted.
+	// The last saved revision of each earlier generation, by ascending generation. Files of a later
+	// revision were created after the restored backup, and are not deleted.
 	Known []*KnownHistory `protobuf:"bytes,142,rep,name=known,proto3" json:"known,omitempty"`
-	// For each VM of Sync.found of which the state knows what may be deleted. The host keeps
-	// the files of the others until then.
+	// The decisions about VMs in Sync.found. The host keeps the files of a VM until it gets a
+	// decision.
 	Disposals     []*Disposal `protobuf:"bytes,200,rep,name=disposals,proto3" json:"disposals,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -967,7 +966,7 @@ func (x *Preparation) GetAddresses() []string {
 	return nil
 }
 
-// Assignment tells a host about one VM that is placed on it.
+// Assignment describes one VM to the host on which it is placed.
 type Assignment struct {
 	state       protoimpl.MessageState `protogen:"open.v1"`
 	Uid         string                 `protobuf:"bytes,1,opt,name=uid,proto3" json:"uid,omitempty"`
@@ -977,12 +976,12 @@ type Assignment struct {
 	Revision uint64  `protobuf:"varint,4,opt,name=revision,proto3" json:"revision,omitempty"`
 	Spec     *VMSpec `protobuf:"bytes,5,opt,name=spec,proto3" json:"spec,omitempty"`
 	Run      bool    `protobuf:"varint,6,opt,name=run,proto3" json:"run,omitempty"`
-	// With Placement.starts.
+	// VM.run_generation plus Placement.starts.
 	RunGeneration uint32 `protobuf:"varint,7,opt,name=run_generation,json=runGeneration,proto3" json:"run_generation,omitempty"`
-	// Stop it, remove all of it, and acknowledge.
+	// The host must stop the VM, remove it and acknowledge.
 	Remove bool       `protobuf:"varint,8,opt,name=remove,proto3" json:"remove,omitempty"`
 	Lease  LeaseClass `protobuf:"varint,9,opt,name=lease,proto3,enum=blixard.log.v1.LeaseClass" json:"lease,omitempty"`
-	// Of a SHORT or LONG lease, milliseconds.
+	// The duration of a SHORT or LONG lease, in milliseconds.
 	LeaseMs    uint32     `protobuf:"varint,10,opt,name=lease_ms,json=leaseMs,proto3" json:"lease_ms,omitempty"`
 	Hypervisor Hypervisor `protobuf:"varint,11,opt,name=hypervisor,proto3,enum=blixard.log.v1.Hypervisor" json:"hypervisor,omitempty"`
 	// Where its artifacts can be fetched.
@@ -990,29 +989,29 @@ type Assignment struct {
 	SpecGeneration   uint32            `protobuf:"varint,13,opt,name=spec_generation,json=specGeneration,proto3" json:"spec_generation,omitempty"`
 	RestartWhenBuilt bool              `protobuf:"varint,14,opt,name=restart_when_built,json=restartWhenBuilt,proto3" json:"restart_when_built,omitempty"`
 	Pins             *Pins             `protobuf:"bytes,15,opt,name=pins,proto3" json:"pins,omitempty"`
-	// Built before, perhaps on another host; then nothing is evaluated.
+	// An existing build, possibly from another host. If set, the host skips the evaluation.
 	Runner *Runner `protobuf:"bytes,16,opt,name=runner,proto3" json:"runner,omitempty"`
 	// host:port of hosts that have the runner.
 	RunnerAddresses []string `protobuf:"bytes,17,rep,name=runner_addresses,json=runnerAddresses,proto3" json:"runner_addresses,omitempty"`
-	// Build it again, although it was built from the same before.
+	// Build again, even if the same inputs were built before.
 	Fresh bool `protobuf:"varint,18,opt,name=fresh,proto3" json:"fresh,omitempty"`
-	// While this spec is not built: the newest before it that was, which is
-	// started in its stead if the VM has to be started meanwhile.
+	// The newest generation that was built. The host starts it if the VM must start before this spec
+	// is built.
 	Fallback *Generation `protobuf:"bytes,19,opt,name=fallback,proto3" json:"fallback,omitempty"`
-	// Keep it where it is, once it runs.
+	// Pause the VM once it runs.
 	Paused bool `protobuf:"varint,20,opt,name=paused,proto3" json:"paused,omitempty"`
-	// Of spec.networks, one each.
+	// One for each entry of spec.networks.
 	Interfaces []*InterfaceConfig `protobuf:"bytes,80,rep,name=interfaces,proto3" json:"interfaces,omitempty"`
-	// Those that spec.devices asks for.
+	// The devices allocated for spec.devices.
 	Devices []*Device `protobuf:"bytes,90,rep,name=devices,proto3" json:"devices,omitempty"`
-	// Of spec.volumes, one each.
+	// One for each entry of spec.volumes.
 	Volumes []*VolumeConfig `protobuf:"bytes,120,rep,name=volumes,proto3" json:"volumes,omitempty"`
-	// Snapshots to take of it, one after the other.
+	// The snapshots to take, in order.
 	Snapshots []*SnapshotOrder `protobuf:"bytes,140,rep,name=snapshots,proto3" json:"snapshots,omitempty"`
-	// What it starts from next, until that was done.
+	// The snapshot for the next start, until the restore is done.
 	Restore *RestoreFrom `protobuf:"bytes,141,opt,name=restore,proto3" json:"restore,omitempty"`
-	// The host's part in a live migration. Of a TARGET run is false: nothing there
-	// may run before an assignment without this.
+	// The host's part in a live migration. For a TARGET, run is false: the guest runs there only
+	// after an assignment without this field.
 	Migration *MigrationOrder `protobuf:"bytes,100,opt,name=migration,proto3" json:"migration,omitempty"`
 	// The VM's own disks. A file of the same name with another uid is not the VM's disk: the
 	// host moves it to the place for left-behind files.
@@ -1270,15 +1269,15 @@ func (x *Assignment) GetUnlessRun() bool {
 // MigrationOrder is what a host has to do for a live migration.
 type MigrationOrder struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Migration.id. Of a TARGET it is the assignment's incarnation.index, too.
+	// Migration.id. For a TARGET, this is also the assignment's incarnation.index.
 	Id         uint64        `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
 	Role       MigrationRole `protobuf:"varint,2,opt,name=role,proto3,enum=blixard.log.v1.MigrationRole" json:"role,omitempty"`
 	PeerNodeId uint64        `protobuf:"varint,3,opt,name=peer_node_id,json=peerNodeId,proto3" json:"peer_node_id,omitempty"`
 	// host:port of the peer.
 	PeerAddress string `protobuf:"bytes,4,opt,name=peer_address,json=peerAddress,proto3" json:"peer_address,omitempty"`
-	// Of a SOURCE: the attempt that moves; another one does not.
+	// For a SOURCE: the only attempt that may migrate.
 	Attempt uint32 `protobuf:"varint,5,opt,name=attempt,proto3" json:"attempt,omitempty"`
-	// Of a SOURCE: the target listens, so send.
+	// For a SOURCE: the target is listening, so sending can begin.
 	Send bool `protobuf:"varint,6,opt,name=send,proto3" json:"send,omitempty"`
 	// The VM is stopped, and only its directory is copied. Of a TARGET, send then means that the
 	// source has handed the directory over.
@@ -1366,7 +1365,7 @@ func (x *MigrationOrder) GetOffline() bool {
 	return false
 }
 
-// VolumeConfig is all that a host must know of one volume of a VM.
+// VolumeConfig describes one volume of a VM to its host.
 type VolumeConfig struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Volume *VolumeOrder           `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
@@ -1436,17 +1435,17 @@ func (x *VolumeConfig) GetLimit() *DiskLimit {
 	return nil
 }
 
-// InterfaceConfig is all that a host must know of one interface.
+// InterfaceConfig describes one network interface to the host.
 type InterfaceConfig struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Mac   string                 `protobuf:"bytes,1,opt,name=mac,proto3" json:"mac,omitempty"`
 	// Empty: a user interface.
 	Network string `protobuf:"bytes,2,opt,name=network,proto3" json:"network,omitempty"`
-	// The bridge that its tap is plugged into, and the address with its length that
-	// the host has on it, when it makes it.
+	// The bridge that the tap is attached to. A host that creates the bridge gives it bridge_address,
+	// which includes the prefix length.
 	Bridge        string `protobuf:"bytes,3,opt,name=bridge,proto3" json:"bridge,omitempty"`
 	BridgeAddress string `protobuf:"bytes,4,opt,name=bridge_address,json=bridgeAddress,proto3" json:"bridge_address,omitempty"`
-	// The guest's, with its length: 10.1.0.5/24.
+	// The guest's address with its prefix length: 10.1.0.5/24.
 	Address       string   `protobuf:"bytes,5,opt,name=address,proto3" json:"address,omitempty"`
 	Gateway       string   `protobuf:"bytes,6,opt,name=gateway,proto3" json:"gateway,omitempty"`
 	Dns           []string `protobuf:"bytes,7,rep,name=dns,proto3" json:"dns,omitempty"`
@@ -1586,8 +1585,8 @@ func (x *ArtifactSource) GetAddresses() []string {
 	return nil
 }
 
-// Forward takes a mutation to the leader. There is no answer: the sender sees
-// the entry applied, and sends again until then or until its deadline.
+// Forward takes mutations to the leader, which does not answer. The sender repeats them until it
+// sees them applied or their deadline passes.
 type Forward struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Commands      []*Command             `protobuf:"bytes,1,rep,name=commands,proto3" json:"commands,omitempty"`

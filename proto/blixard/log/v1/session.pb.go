@@ -21,14 +21,15 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// Session is a client that does something in several steps.
+// Session tracks a client's operation of several steps, so that the cluster can clean up if the
+// client disappears.
 type Session struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Log index of the entry that created it.
 	Id uint64 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
 	// The logged time, in nanoseconds, at which it ends unless it is renewed.
 	Deadline uint64 `protobuf:"varint,2,opt,name=deadline,proto3" json:"deadline,omitempty"`
-	// What ends with it, in the order in which it was made.
+	// The items that end with the session, in the order of their creation.
 	Items []*SessionItem `protobuf:"bytes,3,rep,name=items,proto3" json:"items,omitempty"`
 	// The session has ended, and some of its items could not be removed yet.
 	Ended bool `protobuf:"varint,4,opt,name=ended,proto3" json:"ended,omitempty"`

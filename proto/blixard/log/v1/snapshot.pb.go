@@ -22,17 +22,17 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// SnapshotState is how far a snapshot is.
+// SnapshotState is the lifecycle state of a snapshot.
 type SnapshotState int32
 
 const (
 	SnapshotState_SNAPSHOT_STATE_UNSPECIFIED SnapshotState = 0
-	// Its host takes it, or has not begun.
+	// The host is taking the snapshot, or has not begun.
 	SnapshotState_SNAPSHOT_STATE_CREATING SnapshotState = 1
 	SnapshotState_SNAPSHOT_STATE_READY    SnapshotState = 2
-	// It could not be taken; nothing of it is kept.
+	// The snapshot could not be taken, and its files are discarded.
 	SnapshotState_SNAPSHOT_STATE_FAILED SnapshotState = 3
-	// Its host has not said yet that the bytes are gone.
+	// The host has not confirmed the deletion yet.
 	SnapshotState_SNAPSHOT_STATE_DELETING SnapshotState = 4
 )
 
@@ -81,36 +81,36 @@ func (SnapshotState) EnumDescriptor() ([]byte, []int) {
 	return file_blixard_log_v1_snapshot_proto_rawDescGZIP(), []int{0}
 }
 
-// VMSnapshot is what a VM was at one moment.
+// VMSnapshot is the record of a VM's saved state.
 type VMSnapshot struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// As of a VM's name; one for the whole cluster.
+	// Follows the rules of VM.name, and is unique in the cluster.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// Never used twice: "GENERATION-INDEX" of the entry that ordered it.
 	Uid string `protobuf:"bytes,2,opt,name=uid,proto3" json:"uid,omitempty"`
 	Vm  string `protobuf:"bytes,3,opt,name=vm,proto3" json:"vm,omitempty"`
-	// Empty: it was written, and is of no VM of this cluster.
+	// Empty: the snapshot was uploaded.
 	VmUid string `protobuf:"bytes,4,opt,name=vm_uid,json=vmUid,proto3" json:"vm_uid,omitempty"`
-	// What the VM ran with then.
+	// The spec that the VM was running.
 	Spec           *VMSpec `protobuf:"bytes,5,opt,name=spec,proto3" json:"spec,omitempty"`
 	SpecGeneration uint32  `protobuf:"varint,6,opt,name=spec_generation,json=specGeneration,proto3" json:"spec_generation,omitempty"`
 	// SHA-256 of that spec.
 	SpecHash []byte `protobuf:"bytes,7,opt,name=spec_hash,json=specHash,proto3" json:"spec_hash,omitempty"`
-	// Where its bytes are.
+	// The host that stores the files.
 	NodeId uint64        `protobuf:"varint,8,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
 	Node   string        `protobuf:"bytes,9,opt,name=node,proto3" json:"node,omitempty"`
 	State  SnapshotState `protobuf:"varint,10,opt,name=state,proto3,enum=blixard.log.v1.SnapshotState" json:"state,omitempty"`
-	// Of FAILED: why.
+	// With FAILED: the reason.
 	Message    string     `protobuf:"bytes,11,opt,name=message,proto3" json:"message,omitempty"`
 	Hypervisor Hypervisor `protobuf:"varint,12,opt,name=hypervisor,proto3,enum=blixard.log.v1.Hypervisor" json:"hypervisor,omitempty"`
-	// Of READY.
+	// Set with READY.
 	Image *SnapshotImage `protobuf:"bytes,13,opt,name=image,proto3" json:"image,omitempty"`
 	// MiB of its host's disk that are accounted to it.
 	DiskMib    uint64                 `protobuf:"varint,14,opt,name=disk_mib,json=diskMib,proto3" json:"disk_mib,omitempty"`
 	CreateTime *timestamppb.Timestamp `protobuf:"bytes,15,opt,name=create_time,json=createTime,proto3" json:"create_time,omitempty"`
 	// Log index of the last change.
 	Revision uint64 `protobuf:"varint,16,opt,name=revision,proto3" json:"revision,omitempty"`
-	// The instance that it is taken of.
+	// The instance from which the snapshot is taken.
 	Incarnation *Incarnation `protobuf:"bytes,17,opt,name=incarnation,proto3" json:"incarnation,omitempty"`
 	Tags        *Tags        `protobuf:"bytes,230,opt,name=tags,proto3" json:"tags,omitempty"`
 	// Log index of the last change by a user.
@@ -282,18 +282,17 @@ func (x *VMSnapshot) GetChangeRevision() uint64 {
 	return 0
 }
 
-// SnapshotImage is what a host has made.
+// SnapshotImage describes the files of a finished snapshot.
 type SnapshotImage struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Bytes of its host's disk that it takes.
+	// The space used on the host's disk.
 	SizeBytes uint64 `protobuf:"varint,1,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"`
-	// Of the manifest, which has the SHA-256 of every file.
+	// The digest of the manifest, which has the SHA-256 of every file.
 	Sha256 string `protobuf:"bytes,2,opt,name=sha256,proto3" json:"sha256,omitempty"`
-	// Of the hypervisor, and the machine that it gives a guest: only the same ones go
-	// on with it.
+	// The hypervisor version and the machine type. A restore needs the same ones.
 	Version string `protobuf:"bytes,3,opt,name=version,proto3" json:"version,omitempty"`
 	Machine string `protobuf:"bytes,4,opt,name=machine,proto3" json:"machine,omitempty"`
-	// How long the guest stood still, milliseconds.
+	// How long the guest was paused, in milliseconds.
 	PausedMs      uint32 `protobuf:"varint,5,opt,name=paused_ms,json=pausedMs,proto3" json:"paused_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -409,7 +408,7 @@ func (x *SnapshotOrder) GetUid() string {
 	return ""
 }
 
-// SnapshotResult is what came of one; without an image it failed.
+// SnapshotResult is the outcome of a SnapshotOrder. A failed one has no image.
 type SnapshotResult struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Uid           string                 `protobuf:"bytes,1,opt,name=uid,proto3" json:"uid,omitempty"`

@@ -80,8 +80,8 @@ func (Hypervisor) EnumDescriptor() ([]byte, []int) {
 	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{0}
 }
 
-// Capability is something that one hypervisor does and another does not. What
-// each of them does is data (package core/hypervisor), and docs/hypervisors.md.
+// Capability is a feature that only some hypervisors support. Package core/hypervisor has the
+// table, and docs/hypervisors.md shows it.
 type Capability int32
 
 const (
@@ -96,7 +96,7 @@ const (
 	Capability_CAPABILITY_EMULATION Capability = 4
 	// Asks the guest to power off.
 	Capability_CAPABILITY_POWER_BUTTON Capability = 5
-	// Stops a guest where it is, and lets it go on.
+	// Pauses and resumes a guest.
 	Capability_CAPABILITY_PAUSE Capability = 6
 	// Saves a paused guest to files, and starts from them.
 	Capability_CAPABILITY_SNAPSHOT Capability = 7
@@ -104,13 +104,13 @@ const (
 	Capability_CAPABILITY_MIGRATE Capability = 8
 	// Disks that outlive a restart.
 	Capability_CAPABILITY_VOLUMES Capability = 9
-	// Folders of the host that the guest sees live.
+	// Host directories that are shared with the guest.
 	Capability_CAPABILITY_SHARES Capability = 10
-	// Interfaces that are plugged into the host's network.
+	// Interfaces that are attached to the host's network.
 	Capability_CAPABILITY_NETWORKS Capability = 11
 	// An interface behind the hypervisor's own NAT.
 	Capability_CAPABILITY_USER_NETWORK Capability = 12
-	// Disks and interfaces that come and go while the guest runs.
+	// Adds and removes disks and interfaces while the guest runs.
 	Capability_CAPABILITY_HOTPLUG Capability = 13
 	// Memory that a running guest gives back.
 	Capability_CAPABILITY_BALLOON Capability = 14
@@ -211,7 +211,7 @@ type Machine int32
 const (
 	// MICROVM, and Q35 for a VM with PCI devices.
 	Machine_MACHINE_UNSPECIFIED Machine = 0
-	// No PCI bus, no firmware worth the name: the fastest to boot.
+	// No PCI bus and minimal firmware, so it boots fastest.
 	Machine_MACHINE_MICROVM Machine = 1
 	// A PC with PCI Express.
 	Machine_MACHINE_Q35 Machine = 2
@@ -312,15 +312,15 @@ func (RestartPolicy) EnumDescriptor() ([]byte, []int) {
 	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{3}
 }
 
-// OnHostLoss says what the cluster does when a VM's host is lost.
+// OnHostLoss selects what the cluster does when a VM's host is lost.
 type OnHostLoss int32
 
 const (
 	// REPLACE without a local volume, WAIT with one.
 	OnHostLoss_ON_HOST_LOSS_UNSPECIFIED OnHostLoss = 0
-	// Placed on another host; therefore it ends with its host's lease.
+	// The VM is placed on another host, and must therefore stop when its lease expires.
 	OnHostLoss_ON_HOST_LOSS_REPLACE OnHostLoss = 1
-	// Never placed again by the cluster; lives through an outage of the control plane.
+	// The VM is never placed elsewhere, and keeps running through an outage of the control plane.
 	OnHostLoss_ON_HOST_LOSS_WAIT OnHostLoss = 2
 )
 
@@ -365,15 +365,15 @@ func (OnHostLoss) EnumDescriptor() ([]byte, []int) {
 	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{4}
 }
 
-// LeaseClass orders what may bound the life of an instance, tightest last.
+// OnUpdate selects when a new spec takes effect.
 type OnUpdate int32
 
 const (
 	// Means ON_UPDATE_NEXT_START.
 	OnUpdate_ON_UPDATE_UNSPECIFIED OnUpdate = 0
-	// The new spec counts from the next start, whenever that is.
+	// The new spec takes effect at the next start.
 	OnUpdate_ON_UPDATE_NEXT_START OnUpdate = 1
-	// The VM is restarted once what the new spec needs has been built.
+	// The VM is restarted when the new spec is built.
 	OnUpdate_ON_UPDATE_RESTART OnUpdate = 2
 )
 
@@ -418,11 +418,12 @@ func (OnUpdate) EnumDescriptor() ([]byte, []int) {
 	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{5}
 }
 
+// LeaseClass orders the leases that may bound the life of an instance, tightest last.
 type LeaseClass int32
 
 const (
 	LeaseClass_LEASE_CLASS_UNSPECIFIED LeaseClass = 0
-	// Nothing binds: the cluster had one host when it was placed.
+	// No lease: the cluster had one host when the VM was placed.
 	LeaseClass_LEASE_CLASS_NONE LeaseClass = 1
 	// The long lease (Settings.long_lease_ms), for wait VMs.
 	LeaseClass_LEASE_CLASS_LONG LeaseClass = 2
@@ -473,23 +474,24 @@ func (LeaseClass) EnumDescriptor() ([]byte, []int) {
 	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{6}
 }
 
-// Phase is where a VM is in its life, as operators see it.
+// Phase is the lifecycle state of a VM, as operators see it.
 type Phase int32
 
 const (
 	Phase_PHASE_UNSPECIFIED Phase = 0
 	// Waits for a host, or for its host to take it.
 	Phase_PHASE_PENDING Phase = 1
-	// Its host fetches its artifacts or builds its runner.
+	// The host is fetching artifacts or building the runner.
 	Phase_PHASE_BUILDING Phase = 2
 	Phase_PHASE_STARTING Phase = 3
 	Phase_PHASE_RUNNING  Phase = 4
 	Phase_PHASE_PAUSED   Phase = 5
 	Phase_PHASE_STOPPING Phase = 6
 	Phase_PHASE_STOPPED  Phase = 7
-	// Ended or failed to start; tried again after a backoff unless its policy says never.
+	// The VM ended or failed to start. The host retries after a backoff, unless the restart policy is
+	// never.
 	Phase_PHASE_FAILED Phase = 8
-	// Its host was lost and it may still run there.
+	// The host was lost, and the VM may still run there.
 	Phase_PHASE_UNREACHABLE Phase = 9
 	Phase_PHASE_DELETING    Phase = 10
 )
@@ -551,7 +553,7 @@ func (Phase) EnumDescriptor() ([]byte, []int) {
 	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{7}
 }
 
-// HealthState is what the probes of a VM's health have shown.
+// HealthState is the result of a VM's health probes.
 type HealthState int32
 
 const (
@@ -657,26 +659,25 @@ func (Protocol) EnumDescriptor() ([]byte, []int) {
 	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{9}
 }
 
-// MigrationState is how far a move is.
+// MigrationState is the progress of a migration.
 //
 //	live:     PREPARING -> SENDING -> HANDED_OVER -> SWITCHED -> DONE
 //	offline:  LEAVING -> DONE
 //
 // An offline move with disks has the states of a live one: see core/cluster/migrate_disks.go.
 //
-// Until SWITCHED the VM is where it was, and the move may end: CANCELLING while the
-// target removes what it has, then FAILED. DONE and FAILED are history.
+// Before SWITCHED the VM stays on the source, and the migration can be cancelled. The state is
+// CANCELLING while the target cleans up, and then FAILED. DONE and FAILED are final.
 type MigrationState int32
 
 const (
 	MigrationState_MIGRATION_STATE_UNSPECIFIED MigrationState = 0
-	// The target makes ready: it fetches, builds, and starts a hypervisor that waits
-	// for the guest and cannot run it.
+	// The target fetches, builds, and starts a hypervisor that waits for the guest and cannot run it.
 	MigrationState_MIGRATION_STATE_PREPARING MigrationState = 1
-	// The guest's memory is on its way, while the guest runs.
+	// The memory is being copied while the guest runs.
 	MigrationState_MIGRATION_STATE_SENDING MigrationState = 2
-	// The guest was stopped on the source, and will never go on there. From here a
-	// failure ends with a VM that is started anew.
+	// The guest is stopped on the source, and never resumes there. After a failure from here on, the
+	// VM boots again.
 	MigrationState_MIGRATION_STATE_HANDED_OVER MigrationState = 3
 	// The target has the right to run, and the source is being removed.
 	MigrationState_MIGRATION_STATE_SWITCHED MigrationState = 4
@@ -684,7 +685,7 @@ const (
 	// The VM stays where it is, and the target is being removed.
 	MigrationState_MIGRATION_STATE_CANCELLING MigrationState = 6
 	MigrationState_MIGRATION_STATE_FAILED     MigrationState = 7
-	// Offline: it is being stopped and removed where it was.
+	// Offline: the VM is being stopped and removed on the source.
 	MigrationState_MIGRATION_STATE_LEAVING MigrationState = 8
 )
 
@@ -796,7 +797,7 @@ func (x *Artifact) GetSize() uint64 {
 	return 0
 }
 
-// Image boots a kernel directly; it needs no Nix.
+// Image boots a kernel directly, without Nix.
 type Image struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Kernel *Artifact              `protobuf:"bytes,1,opt,name=kernel,proto3" json:"kernel,omitempty"`
@@ -805,7 +806,7 @@ type Image struct {
 	// Appended to the arguments that the runner itself needs.
 	Cmdline string  `protobuf:"bytes,3,opt,name=cmdline,proto3" json:"cmdline,omitempty"`
 	Disks   []*Disk `protobuf:"bytes,4,rep,name=disks,proto3" json:"disks,omitempty"`
-	// What the agent in the guest starts; unset: the initrd does as it likes.
+	// The program that the guest agent starts; unset: the initrd decides.
 	Program       *Program `protobuf:"bytes,250,opt,name=program,proto3" json:"program,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -876,8 +877,8 @@ func (x *Image) GetProgram() *Program {
 	return nil
 }
 
-// Program is what the agent in a guest starts. Its root file system is the disk root, with
-// the disk layer for all that it writes.
+// Program is started by the guest agent. The disk named root is its root file system, and the disk
+// named layer takes its writes.
 type Program struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// At most 256, and 64 KiB with env.
@@ -889,7 +890,7 @@ type Program struct {
 	User string `protobuf:"bytes,4,opt,name=user,proto3" json:"user,omitempty"`
 	// Such as SIGQUIT; empty: SIGTERM.
 	StopSignal string `protobuf:"bytes,5,opt,name=stop_signal,json=stopSignal,proto3" json:"stop_signal,omitempty"`
-	// It gets a terminal.
+	// The program gets a terminal.
 	Terminal bool `protobuf:"varint,6,opt,name=terminal,proto3" json:"terminal,omitempty"`
 	// At the first start of its VM, it waits up to a minute for a client.
 	AwaitClient   bool `protobuf:"varint,7,opt,name=await_client,json=awaitClient,proto3" json:"await_client,omitempty"`
@@ -976,8 +977,8 @@ func (x *Program) GetAwaitClient() bool {
 	return false
 }
 
-// ContainerImage is a container image of the cluster, by name. VM.spec has what this stood
-// for when the VM was created: an Image with a Program.
+// ContainerImage names a container image of the cluster. The name is resolved when the VM is
+// created, and VM.spec has the result: an Image with a Program.
 type ContainerImage struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Such as nginx:1.29, or sha256:DIGEST for the digest of the artifact.
@@ -994,7 +995,7 @@ type ContainerImage struct {
 	User string `protobuf:"bytes,6,opt,name=user,proto3" json:"user,omitempty"`
 	// MiB that the VM can write besides the image; 0 means 20480.
 	SizeMib uint64 `protobuf:"varint,7,opt,name=size_mib,json=sizeMib,proto3" json:"size_mib,omitempty"`
-	// As of Program.
+	// See Program.
 	Terminal      bool `protobuf:"varint,8,opt,name=terminal,proto3" json:"terminal,omitempty"`
 	AwaitClient   bool `protobuf:"varint,9,opt,name=await_client,json=awaitClient,proto3" json:"await_client,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -1105,7 +1106,7 @@ type Disk struct {
 	// MiB; at least the size of the disk in source. 0: that size.
 	SizeMib  uint64 `protobuf:"varint,3,opt,name=size_mib,json=sizeMib,proto3" json:"size_mib,omitempty"`
 	ReadOnly bool   `protobuf:"varint,4,opt,name=read_only,json=readOnly,proto3" json:"read_only,omitempty"`
-	// Of its newest start on.
+	// A change takes effect at the next start.
 	Limit         *DiskLimit `protobuf:"bytes,150,opt,name=limit,proto3" json:"limit,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1230,15 +1231,15 @@ func (x *Process) GetEnv() map[string]string {
 	return nil
 }
 
-// Nixos is a NixOS system that microvm.nix makes a VM of. What can go wrong in
-// it beyond this schema is said by Nix when it is built.
+// Nixos is a NixOS system that microvm.nix builds into a VM. Errors beyond this schema appear when
+// Nix builds it.
 type Nixos struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// At most 8.
 	Networks []*Network `protobuf:"bytes,1,rep,name=networks,proto3" json:"networks,omitempty"`
-	// At most 16. Without a root volume, / is a tmpfs and forgets.
+	// At most 16. Without a root volume, / is a tmpfs.
 	Volumes []*Volume `protobuf:"bytes,2,rep,name=volumes,proto3" json:"volumes,omitempty"`
-	// At most 16; folders of the host. Firecracker has none.
+	// Host directories, at most 16. Firecracker does not support them.
 	Shares []*Share `protobuf:"bytes,3,rep,name=shares,proto3" json:"shares,omitempty"`
 	// NixOS modules, at most 64; they may set any option, also one of the profiles'.
 	Modules []*NixosModule `protobuf:"bytes,4,rep,name=modules,proto3" json:"modules,omitempty"`
@@ -1425,12 +1426,12 @@ func (*Network_Tap) isNetwork_Kind() {}
 
 func (*Network_User) isNetwork_Kind() {}
 
-// Tap is an interface of the host that the guest's end is plugged into.
+// Tap is a host interface that is connected to the guest.
 type Tap struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Name on the host, at most 15 characters [A-Za-z0-9_-]; empty: derived from the uid.
 	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	// Bridge of the host that it is attached to, likewise; empty: none.
+	// The host bridge to attach to, with the same rules as id; empty: none.
 	Bridge string `protobuf:"bytes,2,opt,name=bridge,proto3" json:"bridge,omitempty"`
 	// The guest's address, as 02:00:00:00:00:01; empty: derived from the uid.
 	Mac           string `protobuf:"bytes,3,opt,name=mac,proto3" json:"mac,omitempty"`
@@ -1489,10 +1490,10 @@ func (x *Tap) GetMac() string {
 	return ""
 }
 
-// UserNetwork reaches out through the hypervisor's own NAT; nothing reaches in.
+// UserNetwork uses the hypervisor's NAT, for outgoing connections only.
 type UserNetwork struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// As of a Tap.
+	// See Tap.
 	Mac           string `protobuf:"bytes,1,opt,name=mac,proto3" json:"mac,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1667,11 +1668,11 @@ func (x *RootVolume) GetSizeMib() uint64 {
 // DataVolume is another disk.
 type DataVolume struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The image on the host: a name in the VM's own folder there, such as db.img,
-	// or an absolute path. [A-Za-z0-9._/+@-], unique in the VM.
+	// The image on the host: a name in the VM's directory, such as db.img, or an absolute path.
+	// [A-Za-z0-9._/+@-], unique in the VM.
 	Path string `protobuf:"bytes,1,opt,name=path,proto3" json:"path,omitempty"`
-	// MiB, at least 16: an image that is not there is made and formatted (ext4).
-	// 0: it must be there, with a file system.
+	// MiB, at least 16. A missing image is created and formatted (ext4). 0: the image must exist,
+	// with a file system.
 	SizeMib  uint64 `protobuf:"varint,2,opt,name=size_mib,json=sizeMib,proto3" json:"size_mib,omitempty"`
 	ReadOnly bool   `protobuf:"varint,3,opt,name=read_only,json=readOnly,proto3" json:"read_only,omitempty"`
 	// Absolute path in the guest, unique in the VM; empty: not mounted.
@@ -1738,7 +1739,7 @@ func (x *DataVolume) GetMountPoint() string {
 	return ""
 }
 
-// Share is a folder of the host that the guest sees live (virtiofs).
+// Share is a host directory that is shared with the guest (virtiofs).
 type Share struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// [A-Za-z0-9_-]{1,36}, unique in the VM.
@@ -1897,7 +1898,7 @@ type NixosModule_Inline struct {
 }
 
 type NixosModule_File struct {
-	// A file with one; at most 1 MiB.
+	// A file with a module; at most 1 MiB.
 	File *Artifact `protobuf:"bytes,2,opt,name=file,proto3,oneof"`
 }
 
@@ -1969,7 +1970,7 @@ func (x *Kernel) GetParams() []string {
 	return nil
 }
 
-// Flake is somebody's own flake with a microvm.nix VM in it.
+// Flake is a user's flake that defines a microvm.nix VM.
 type Flake struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Types that are valid to be assigned to From:
@@ -1978,9 +1979,8 @@ type Flake struct {
 	//	*Flake_Packed
 	//	*Flake_Closure
 	From isFlake_From `protobuf_oneof:"from"`
-	// What in it is the VM: the name of a nixosConfiguration or of a package that
-	// is a runner, or a whole path such as packages.x86_64-linux.web; empty: the
-	// VM's name.
+	// The name of a nixosConfiguration or of a runner package, or a whole path such as
+	// packages.x86_64-linux.web. Empty: the VM's name.
 	Attribute string `protobuf:"bytes,3,opt,name=attribute,proto3" json:"attribute,omitempty"`
 	// The path of the runner, as evaluated. Required with closure; otherwise hosts ignore it.
 	StorePath string `protobuf:"bytes,5,opt,name=store_path,json=storePath,proto3" json:"store_path,omitempty"`
@@ -2086,7 +2086,7 @@ type Flake_Ref struct {
 }
 
 type Flake_Packed struct {
-	// A folder with a flake.nix, packed (tar); at most 64 MiB.
+	// A directory with a flake.nix, packed (tar); at most 64 MiB.
 	Packed *Artifact `protobuf:"bytes,2,opt,name=packed,proto3,oneof"`
 }
 
@@ -2208,7 +2208,7 @@ func (x *MicrovmConfig) GetPorts() []*PortForward {
 	return nil
 }
 
-// VMSpec is everything a user says of a VM.
+// VMSpec is the desired configuration of a VM.
 type VMSpec struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// For nixos, unspecified means CLOUD_HYPERVISOR.
@@ -2238,26 +2238,26 @@ type VMSpec struct {
 	// -1000 to 1000; higher is placed first after a loss.
 	Priority int32    `protobuf:"varint,12,opt,name=priority,proto3" json:"priority,omitempty"`
 	OnUpdate OnUpdate `protobuf:"varint,15,opt,name=on_update,json=onUpdate,proto3,enum=blixard.log.v1.OnUpdate" json:"on_update,omitempty"`
-	// Of nixos and flake: hosts, besides its own, that hold its runner ready, so
-	// that a move needs no copy; at most 16.
+	// For nixos and flake: the number of additional hosts that hold the runner ready, so that a move
+	// needs no copy. At most 16.
 	Prebuild uint32 `protobuf:"varint,16,opt,name=prebuild,proto3" json:"prebuild,omitempty"`
-	// Unset: it is well as long as its hypervisor runs it.
+	// Unset: the VM is healthy while its hypervisor runs.
 	Health *Health `protobuf:"bytes,60,opt,name=health,proto3" json:"health,omitempty"`
-	// Of image; at most 8.
+	// At most 8. A VM that Nix builds can only have one user interface with ports here.
 	Networks []*Interface `protobuf:"bytes,80,rep,name=networks,proto3" json:"networks,omitempty"`
-	// PCI devices of its host that it has to itself. Of image; at most 8 kinds.
+	// PCI devices of the host, for exclusive use. Only for image; at most 8 kinds.
 	Devices []*DeviceRequest `protobuf:"bytes,90,rep,name=devices,proto3" json:"devices,omitempty"`
-	// Of image; at most 16 with its own disks. A VM with volumes is placed where they
-	// are, and waits for that host when it is lost.
+	// Only for image; at most 16, including the VM's own disks. A VM with volumes is placed on their
+	// host, and waits for that host when it is lost.
 	Volumes []*VolumeMount `protobuf:"bytes,120,rep,name=volumes,proto3" json:"volumes,omitempty"`
-	// Of image; QEMU alone has more than one.
+	// Only for image under QEMU.
 	Machine Machine `protobuf:"varint,170,opt,name=machine,proto3,enum=blixard.log.v1.Machine" json:"machine,omitempty"`
-	// Of image, without volumes, shares, devices, and disks that it writes: its host saves its
-	// boot once, when the guest's agent first answers, and starts it from that later.
-	// Whatever does not fit any more has it boot as ever.
+	// The host saves the VM when its agent first answers, and later starts it from that state. If the
+	// saved boot no longer matches, the VM boots normally. Only for image, without volumes, shares,
+	// devices and writable disks.
 	Warm bool `protobuf:"varint,180,opt,name=warm,proto3" json:"warm,omitempty"`
-	// Folders of its host, of image; at most 8. The guest mounts each by its tag
-	// (mount -t virtiofs TAG DIR), so mount_point is empty. Of nixos: Nixos.shares.
+	// Host directories, at most 8. The guest mounts each by its tag (mount -t virtiofs TAG DIR), so
+	// mount_point is empty. Only for image; nixos uses Nixos.shares.
 	Shares []*Share `protobuf:"bytes,190,rep,name=shares,proto3" json:"shares,omitempty"`
 	// The VM is deleted when it has run, and does not start again by itself.
 	DeleteAfterEnd bool `protobuf:"varint,260,opt,name=delete_after_end,json=deleteAfterEnd,proto3" json:"delete_after_end,omitempty"`
@@ -2508,7 +2508,7 @@ type VMSpec_Flake struct {
 }
 
 type VMSpec_Container struct {
-	// Only as a user writes it.
+	// Only in requests and VM.written_spec.
 	Container *ContainerImage `protobuf:"bytes,250,opt,name=container,proto3,oneof"`
 }
 
@@ -2631,14 +2631,14 @@ func (x *Device) GetKind() string {
 	return ""
 }
 
-// VolumeMount is a volume of the cluster as a disk of the VM. One VM has it for
-// writing, or some have it read-only.
+// VolumeMount attaches a volume of the cluster as a disk. A volume has either one writer or several
+// readers.
 type VolumeMount struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The volume's name.
 	Volume   string `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
 	ReadOnly bool   `protobuf:"varint,2,opt,name=read_only,json=readOnly,proto3" json:"read_only,omitempty"`
-	// As of a Disk; empty: the volume's name, which is then no longer than that.
+	// See Disk.name. Empty: the volume's name, which must then fit the same limit.
 	Disk  string     `protobuf:"bytes,3,opt,name=disk,proto3" json:"disk,omitempty"`
 	Limit *DiskLimit `protobuf:"bytes,150,opt,name=limit,proto3" json:"limit,omitempty"`
 	// Absolute path in the guest, unique in the VM. Only with a program in the image.
@@ -2712,14 +2712,14 @@ func (x *VolumeMount) GetMountPoint() string {
 	return ""
 }
 
-// VolumeHold is a volume that a VM has: one of its spec, or one of an earlier spec
-// with which it may still be running.
+// VolumeHold reserves a volume for a VM. The volume is in the VM's spec, or in an earlier spec that
+// may still be running.
 type VolumeHold struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Volume   string                 `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
 	Uid      string                 `protobuf:"bytes,2,opt,name=uid,proto3" json:"uid,omitempty"`
 	ReadOnly bool                   `protobuf:"varint,3,opt,name=read_only,json=readOnly,proto3" json:"read_only,omitempty"`
-	// Of an earlier spec: it is given back when nothing runs with that.
+	// The volume belongs to an earlier spec, and is released when that spec no longer runs.
 	Leaving       bool `protobuf:"varint,4,opt,name=leaving,proto3" json:"leaving,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2783,10 +2783,9 @@ func (x *VolumeHold) GetLeaving() bool {
 	return false
 }
 
-// Health is how a VM is seen to be well, by its host. One that is not is restarted
-// as its restart policy says a failure is; under RESTART_POLICY_NEVER it is only
-// shown. A probe that could not be run, or during which the host itself stood
-// still, says nothing.
+// Health defines how the host checks a VM. An unhealthy VM counts as a failure for the restart
+// policy; RESTART_POLICY_NEVER only reports it. A probe is ignored if it could not run, or if the
+// host stalled meanwhile.
 type Health struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Types that are valid to be assigned to Probe:
@@ -2796,16 +2795,16 @@ type Health struct {
 	//	*Health_Tcp
 	//	*Health_Http
 	Probe isHealth_Probe `protobuf_oneof:"probe"`
-	// Failures this soon after it was up, and before it was ever well, do not count.
-	// At most 3600000; 0 means 30000.
+	// Failures during this time after the start are ignored, until the VM is first healthy. At most
+	// 3600000; 0 means 30000.
 	StartPeriodMs uint32 `protobuf:"varint,10,opt,name=start_period_ms,json=startPeriodMs,proto3" json:"start_period_ms,omitempty"`
 	// 1000 to 3600000; 0 means 10000.
 	IntervalMs uint32 `protobuf:"varint,11,opt,name=interval_ms,json=intervalMs,proto3" json:"interval_ms,omitempty"`
 	// 100 to 60000, and at most interval_ms; 0 means 5000, or the interval.
 	TimeoutMs uint32 `protobuf:"varint,12,opt,name=timeout_ms,json=timeoutMs,proto3" json:"timeout_ms,omitempty"`
-	// Successes in a row until it is well, 1 to 100; 0 means 1.
+	// Consecutive successes that make the VM healthy, 1 to 100; 0 means 1.
 	HealthyThreshold uint32 `protobuf:"varint,13,opt,name=healthy_threshold,json=healthyThreshold,proto3" json:"healthy_threshold,omitempty"`
-	// Failures in a row until it is not, 1 to 100; 0 means 3.
+	// Consecutive failures that make the VM unhealthy, 1 to 100; 0 means 3.
 	UnhealthyThreshold uint32 `protobuf:"varint,14,opt,name=unhealthy_threshold,json=unhealthyThreshold,proto3" json:"unhealthy_threshold,omitempty"`
 	unknownFields      protoimpl.UnknownFields
 	sizeCache          protoimpl.SizeCache
@@ -2924,7 +2923,7 @@ type isHealth_Probe interface {
 }
 
 type Health_Process struct {
-	// Its hypervisor runs it; nothing is asked.
+	// The VM is healthy while its hypervisor runs.
 	Process *ProcessProbe `protobuf:"bytes,1,opt,name=process,proto3,oneof"`
 }
 
@@ -2984,7 +2983,7 @@ func (*ProcessProbe) Descriptor() ([]byte, []int) {
 	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{24}
 }
 
-// AgentProbe asks the agent in the guest; of an image under QEMU.
+// AgentProbe asks the agent in the guest. Only under QEMU.
 type AgentProbe struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -3024,8 +3023,8 @@ func (*AgentProbe) Descriptor() ([]byte, []int) {
 // TCPProbe opens a connection, from the VM's host.
 type TCPProbe struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Address as that host reaches it, in digits. Empty: of a process 127.0.0.1, of an
-	// image the port of the host that leads to this one (networks).
+	// An IP address that the host can reach. Empty: 127.0.0.1 for a process, and the forwarded host
+	// port for an image.
 	Host          string `protobuf:"bytes,1,opt,name=host,proto3" json:"host,omitempty"`
 	Port          uint32 `protobuf:"varint,2,opt,name=port,proto3" json:"port,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -3079,7 +3078,7 @@ func (x *TCPProbe) GetPort() uint32 {
 // HTTPProbe makes a GET request, from the VM's host.
 type HTTPProbe struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// As of a TCPProbe.
+	// See TCPProbe.
 	Host string `protobuf:"bytes,1,opt,name=host,proto3" json:"host,omitempty"`
 	Port uint32 `protobuf:"varint,2,opt,name=port,proto3" json:"port,omitempty"`
 	// With its leading slash; empty means /.
@@ -3148,8 +3147,7 @@ func (x *HTTPProbe) GetStatus() uint32 {
 	return 0
 }
 
-// Interface is one network interface of an image VM. What NixOS VMs have is in
-// Nixos.networks.
+// Interface is one network interface of an image VM. NixOS VMs use Nixos.networks.
 type Interface struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Types that are valid to be assigned to Kind:
@@ -3157,14 +3155,14 @@ type Interface struct {
 	//	*Interface_User
 	//	*Interface_Network
 	Kind isInterface_Kind `protobuf_oneof:"kind"`
-	// Of a network: one of its addresses; empty: the lowest that is free. A VM keeps
-	// its address until nothing of the VM is left.
+	// With network: one of its addresses; empty: the lowest free one. A VM keeps its address until it
+	// is completely removed.
 	Address string `protobuf:"bytes,3,opt,name=address,proto3" json:"address,omitempty"`
 	// As 02:00:00:00:00:01, unique in the cluster; empty: one is derived.
 	Mac string `protobuf:"bytes,4,opt,name=mac,proto3" json:"mac,omitempty"`
-	// Of user: ports of the host that lead to the guest.
+	// With user: the host ports that are forwarded to the guest.
 	Ports []*PortForward `protobuf:"bytes,5,rep,name=ports,proto3" json:"ports,omitempty"`
-	// Of a network: how fast it receives and sends at most; unset: as fast as it goes.
+	// With network: the limits for receiving and sending; unset: no limit.
 	Receive       *Bandwidth `protobuf:"bytes,150,opt,name=receive,proto3" json:"receive,omitempty"`
 	Send          *Bandwidth `protobuf:"bytes,151,opt,name=send,proto3" json:"send,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -3266,7 +3264,7 @@ type isInterface_Kind interface {
 }
 
 type Interface_User struct {
-	// Behind the hypervisor's own NAT: it reaches out, and only ports reach in.
+	// The hypervisor's NAT. Incoming connections need a forwarded port.
 	User *UserInterface `protobuf:"bytes,1,opt,name=user,proto3,oneof"`
 }
 
@@ -3284,8 +3282,8 @@ type Bandwidth struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// 8192 to 1099511627776.
 	BytesPerSecond uint64 `protobuf:"varint,1,opt,name=bytes_per_second,json=bytesPerSecond,proto3" json:"bytes_per_second,omitempty"`
-	// What may pass at once after a pause: 65536 to 1073741824, and at most what a
-	// minute has; 0: what a twentieth of a second has, and at least 65536.
+	// The burst after an idle time: 65536 to 1073741824, and at most one minute of traffic. 0 means
+	// 50 ms of traffic, and at least 65536.
 	BurstBytes    uint64 `protobuf:"varint,2,opt,name=burst_bytes,json=burstBytes,proto3" json:"burst_bytes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3335,10 +3333,10 @@ func (x *Bandwidth) GetBurstBytes() uint64 {
 	return 0
 }
 
-// DiskLimit bounds what a guest reads and writes of a disk, together; 0: no bound.
+// DiskLimit limits the sum of reads and writes of a disk; 0: no limit.
 type DiskLimit struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// From 65536 on.
+	// At least 65536.
 	BytesPerSecond uint64 `protobuf:"varint,1,opt,name=bytes_per_second,json=bytesPerSecond,proto3" json:"bytes_per_second,omitempty"`
 	OpsPerSecond   uint64 `protobuf:"varint,2,opt,name=ops_per_second,json=opsPerSecond,proto3" json:"ops_per_second,omitempty"`
 	unknownFields  protoimpl.UnknownFields
@@ -3393,7 +3391,7 @@ func (x *DiskLimit) GetOpsPerSecond() uint64 {
 // loopback (10.0.2.2) included.
 type UserInterface struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// It reaches nothing; ports still lead to it.
+	// Blocks outgoing connections. Forwarded ports still work.
 	Restrict      bool `protobuf:"varint,1,opt,name=restrict,proto3" json:"restrict,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3436,11 +3434,10 @@ func (x *UserInterface) GetRestrict() bool {
 	return false
 }
 
-// PortForward is a port of the host that leads to one of the guest. One VM of a
-// host has it.
+// PortForward forwards a host port to a guest port. Only one VM of a host can use the port.
 type PortForward struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Address of the host; empty: all that it has.
+	// An address of the host; empty: all addresses.
 	Address       string   `protobuf:"bytes,1,opt,name=address,proto3" json:"address,omitempty"`
 	HostPort      uint32   `protobuf:"varint,2,opt,name=host_port,json=hostPort,proto3" json:"host_port,omitempty"`
 	GuestPort     uint32   `protobuf:"varint,3,opt,name=guest_port,json=guestPort,proto3" json:"guest_port,omitempty"`
@@ -3560,15 +3557,14 @@ func (x *HostPort) GetProtocol() Protocol {
 	return Protocol_PROTOCOL_UNSPECIFIED
 }
 
-// Attachment is what an interface was given, and holds until nothing of its VM is
-// left.
+// Attachment holds the addresses of an interface until its VM is completely removed.
 type Attachment struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Empty: a user interface, which needs no address.
 	Network string `protobuf:"bytes,1,opt,name=network,proto3" json:"network,omitempty"`
 	Address string `protobuf:"bytes,2,opt,name=address,proto3" json:"address,omitempty"`
 	Mac     string `protobuf:"bytes,3,opt,name=mac,proto3" json:"mac,omitempty"`
-	// The spec says just this address, or this mac.
+	// The spec requires exactly this address, or this mac.
 	FixedAddress  bool `protobuf:"varint,4,opt,name=fixed_address,json=fixedAddress,proto3" json:"fixed_address,omitempty"`
 	FixedMac      bool `protobuf:"varint,5,opt,name=fixed_mac,json=fixedMac,proto3" json:"fixed_mac,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -3640,9 +3636,8 @@ func (x *Attachment) GetFixedMac() bool {
 	return false
 }
 
-// Pins are where the inputs of every NixOS VM's flake come from: set by the
-// operator for the whole cluster, and kept with each VM as they were when its
-// spec was given, so that a build repeats.
+// Pins are the flake inputs of NixOS VMs. The operator sets them for the cluster. Each VM keeps the
+// pins from the time of its spec, so that builds are reproducible.
 type Pins struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Flake references; empty: the default.
@@ -3727,23 +3722,22 @@ type Runner struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// In the Nix store of every host that has it.
 	StorePath string `protobuf:"bytes,1,opt,name=store_path,json=storePath,proto3" json:"store_path,omitempty"`
-	// Bytes of it and all that it refers to.
+	// The size of the runner and all its dependencies.
 	ClosureBytes uint64 `protobuf:"varint,2,opt,name=closure_bytes,json=closureBytes,proto3" json:"closure_bytes,omitempty"`
-	// What it runs, as it says itself.
+	// The hypervisor that the runner declares.
 	Hypervisor Hypervisor `protobuf:"varint,3,opt,name=hypervisor,proto3,enum=blixard.log.v1.Hypervisor" json:"hypervisor,omitempty"`
 	// The flake.lock of the build, when the spec and the pins left something open.
 	Locked string `protobuf:"bytes,4,opt,name=locked,proto3" json:"locked,omitempty"`
-	// Hosts that have it, by id; a hint: one may have lost it.
+	// The ids of hosts that have the runner. This is a hint: a host may have lost it.
 	Nodes []uint64 `protobuf:"varint,5,rep,packed,name=nodes,proto3" json:"nodes,omitempty"`
-	// It can be started to wait for a guest that comes from another host, and has nothing
-	// that would keep one from leaving. Of what was built before releases knew to look,
-	// nobody knows.
+	// The runner supports both sides of a live migration. False for builds of releases that did not
+	// check this.
 	Movable bool `protobuf:"varint,6,opt,name=movable,proto3" json:"movable,omitempty"`
-	// Why not, in a clause about the VM.
+	// Why the runner is not movable, as a clause about the VM.
 	Stays string `protobuf:"bytes,7,opt,name=stays,proto3" json:"stays,omitempty"`
 	// The packages in its closure, as sorted lines "NAME VERSION".
 	Packages string `protobuf:"bytes,8,opt,name=packages,proto3" json:"packages,omitempty"`
-	// It shares a directory of the host, other than the Nix store, that is outside of the VM's own.
+	// The VM shares a host directory outside its own, other than the Nix store.
 	SharesHost    bool `protobuf:"varint,9,opt,name=shares_host,json=sharesHost,proto3" json:"shares_host,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3850,7 +3844,7 @@ type Generation struct {
 	Pins           *Pins                  `protobuf:"bytes,3,opt,name=pins,proto3" json:"pins,omitempty"`
 	Runner         *Runner                `protobuf:"bytes,4,opt,name=runner,proto3" json:"runner,omitempty"`
 	CreateTime     *timestamppb.Timestamp `protobuf:"bytes,5,opt,name=create_time,json=createTime,proto3" json:"create_time,omitempty"`
-	// As of VM.
+	// See VM.
 	WrittenSpec   *VMSpec `protobuf:"bytes,230,opt,name=written_spec,json=writtenSpec,proto3" json:"written_spec,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3928,19 +3922,19 @@ func (x *Generation) GetWrittenSpec() *VMSpec {
 	return nil
 }
 
-// RestoreFrom says from which snapshot a VM starts next.
+// RestoreFrom names the snapshot from which a VM starts next.
 type RestoreFrom struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Of the snapshot.
+	// The uid and name of the snapshot.
 	Uid  string `protobuf:"bytes,1,opt,name=uid,proto3" json:"uid,omitempty"`
 	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	// Log index of the order: what has come of it is said by that.
+	// Log index of the order. Reports refer to the restore by this index.
 	Index uint64 `protobuf:"varint,3,opt,name=index,proto3" json:"index,omitempty"`
-	// Its memory, too; or it boots from copies of the disks.
+	// Restore the memory too. Otherwise the VM boots from copies of the disks.
 	Memory bool `protobuf:"varint,4,opt,name=memory,proto3" json:"memory,omitempty"`
 	// The host that has it: the VM starts there and nowhere else.
 	NodeId uint64 `protobuf:"varint,5,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
-	// It is another VM than the one that the snapshot was taken of.
+	// The snapshot was taken of another VM.
 	Clone         bool `protobuf:"varint,6,opt,name=clone,proto3" json:"clone,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4073,18 +4067,17 @@ func (x *Incarnation) GetIndex() uint64 {
 	return 0
 }
 
-// Placement says where a VM is and how its life there is bounded.
+// Placement records a VM's host, and the lease that bounds its life there.
 type Placement struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	NodeId uint64                 `protobuf:"varint,1,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
 	// Epoch of that host under which the instance is known.
 	Epoch       uint64       `protobuf:"varint,2,opt,name=epoch,proto3" json:"epoch,omitempty"`
 	Incarnation *Incarnation `protobuf:"bytes,3,opt,name=incarnation,proto3" json:"incarnation,omitempty"`
-	// The loosest bound under which the instance may be living now: only a
-	// SHORT one is released by a short fence.
+	// The loosest lease under which the instance may be running now. A short fence releases only
+	// SHORT instances.
 	Lease LeaseClass `protobuf:"varint,4,opt,name=lease,proto3,enum=blixard.log.v1.LeaseClass" json:"lease,omitempty"`
-	// The bound it should have. When tighter than lease, its host must
-	// acknowledge first.
+	// The desired lease class. The host must acknowledge a tighter class before lease changes.
 	TargetLease LeaseClass `protobuf:"varint,5,opt,name=target_lease,json=targetLease,proto3,enum=blixard.log.v1.LeaseClass" json:"target_lease,omitempty"`
 	// Hypervisor chosen for it.
 	Hypervisor Hypervisor `protobuf:"varint,6,opt,name=hypervisor,proto3,enum=blixard.log.v1.Hypervisor" json:"hypervisor,omitempty"`
@@ -4094,22 +4087,20 @@ type Placement struct {
 	DiskMib   uint64 `protobuf:"varint,9,opt,name=disk_mib,json=diskMib,proto3" json:"disk_mib,omitempty"`
 	// Name of that node.
 	Node string `protobuf:"bytes,10,opt,name=node,proto3" json:"node,omitempty"`
-	// The longest lease under which the instance may be living now, milliseconds.
-	// Its host must acknowledge a shorter one first.
+	// The longest lease under which the instance may be running now, in milliseconds. The host must
+	// acknowledge a shorter one first.
 	LeaseMs uint32 `protobuf:"varint,11,opt,name=lease_ms,json=leaseMs,proto3" json:"lease_ms,omitempty"`
 	// The length that target_lease should have, milliseconds; 0 for NONE.
 	TargetLeaseMs uint32 `protobuf:"varint,12,opt,name=target_lease_ms,json=targetLeaseMs,proto3" json:"target_lease_ms,omitempty"`
-	// It is to leave this host for another one: here it is stopped and removed.
+	// The VM is being stopped and removed here, to move to another host.
 	Leaving bool `protobuf:"varint,60,opt,name=leaving,proto3" json:"leaving,omitempty"`
-	// It is kept stopped, because its host is drained and it cannot leave.
+	// The VM stays stopped, because its host is drained and it cannot move.
 	Held bool `protobuf:"varint,61,opt,name=held,proto3" json:"held,omitempty"`
-	// Starts that nobody asked of the VM itself; its host adds them to
-	// VM.run_generation.
+	// Starts that the cluster has ordered on its own. They are added to VM.run_generation.
 	Starts uint32 `protobuf:"varint,62,opt,name=starts,proto3" json:"starts,omitempty"`
-	// Ports of that host that it has, in order.
+	// The reserved host ports, in order.
 	Ports []*HostPort `protobuf:"bytes,80,rep,name=ports,proto3" json:"ports,omitempty"`
-	// Devices of that host that it has to itself: first those that its spec asks for,
-	// then those that only an older one may still run with.
+	// The reserved devices: first those of the spec, then those that an older spec may still use.
 	Devices []*Device `protobuf:"bytes,90,rep,name=devices,proto3" json:"devices,omitempty"`
 	// The VM had disks on the host before it was placed there.
 	HasDisks bool `protobuf:"varint,240,opt,name=has_disks,json=hasDisks,proto3" json:"has_disks,omitempty"`
@@ -4282,7 +4273,7 @@ func (x *Placement) GetUnlessRun() bool {
 	return false
 }
 
-// VMStatus is what its host last reported.
+// VMStatus is the state that the host last reported.
 type VMStatus struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Phase Phase                  `protobuf:"varint,1,opt,name=phase,proto3,enum=blixard.log.v1.Phase" json:"phase,omitempty"`
@@ -4294,31 +4285,31 @@ type VMStatus struct {
 	Attempt uint32 `protobuf:"varint,4,opt,name=attempt,proto3" json:"attempt,omitempty"`
 	// Set once an attempt has ended.
 	ExitCode int32 `protobuf:"varint,5,opt,name=exit_code,json=exitCode,proto3" json:"exit_code,omitempty"`
-	// Ends in a row without a stable run between them.
+	// Consecutive exits without a stable run between them.
 	Failures   uint32                 `protobuf:"varint,6,opt,name=failures,proto3" json:"failures,omitempty"`
 	ChangeTime *timestamppb.Timestamp `protobuf:"bytes,7,opt,name=change_time,json=changeTime,proto3" json:"change_time,omitempty"`
-	// The host's report that said so, for ordering.
+	// The sequence of the host's report, for ordering.
 	Sequence uint64 `protobuf:"varint,8,opt,name=sequence,proto3" json:"sequence,omitempty"`
 	// Spec generation that the newest attempt was started with.
 	SpecGeneration uint32 `protobuf:"varint,9,opt,name=spec_generation,json=specGeneration,proto3" json:"spec_generation,omitempty"`
 	// Spec generation for which its host has everything ready.
 	BuiltGeneration uint32 `protobuf:"varint,10,opt,name=built_generation,json=builtGeneration,proto3" json:"built_generation,omitempty"`
-	// Why the newest spec could not be built, while an older one runs on.
+	// Why the newest spec could not be built, while an older one keeps running.
 	BuildMessage string      `protobuf:"bytes,11,opt,name=build_message,json=buildMessage,proto3" json:"build_message,omitempty"`
 	Health       HealthState `protobuf:"varint,60,opt,name=health,proto3,enum=blixard.log.v1.HealthState" json:"health,omitempty"`
-	// Of UNHEALTHY: what the probe met.
+	// With UNHEALTHY: the probe's error.
 	HealthMessage string `protobuf:"bytes,61,opt,name=health_message,json=healthMessage,proto3" json:"health_message,omitempty"`
-	// Why it had to be started again the last time, where nobody asked for its end.
+	// The cause of the last unrequested restart.
 	LastFailure *Failure `protobuf:"bytes,70,opt,name=last_failure,json=lastFailure,proto3" json:"last_failure,omitempty"`
-	// MiB that the newest attempt was started with, and what its guest has of that: its
-	// balloon holds the rest. 0: it has no balloon, or that is not known yet.
+	// The memory with which the newest attempt started, and the part that the guest has now. The
+	// balloon holds the rest. 0: no balloon, or not reported yet.
 	BootedMemoryMib uint64 `protobuf:"varint,160,opt,name=booted_memory_mib,json=bootedMemoryMib,proto3" json:"booted_memory_mib,omitempty"`
 	MemoryMib       uint64 `protobuf:"varint,161,opt,name=memory_mib,json=memoryMib,proto3" json:"memory_mib,omitempty"`
-	// Why the guest does not have what its spec says.
+	// Why the guest's memory differs from the spec.
 	MemoryMessage string `protobuf:"bytes,162,opt,name=memory_message,json=memoryMessage,proto3" json:"memory_message,omitempty"`
-	// What runs went on from its saved boot (VMSpec.warm), and has not booted.
+	// The attempt resumed from a saved boot (VMSpec.warm).
 	Warm bool `protobuf:"varint,180,opt,name=warm,proto3" json:"warm,omitempty"`
-	// The assignment revision that the host had carried out or begun to.
+	// The assignment revision that the host had carried out or begun.
 	AssignmentRevision uint64 `protobuf:"varint,230,opt,name=assignment_revision,json=assignmentRevision,proto3" json:"assignment_revision,omitempty"`
 	unknownFields      protoimpl.UnknownFields
 	sizeCache          protoimpl.SizeCache
@@ -4487,17 +4478,17 @@ func (x *VMStatus) GetAssignmentRevision() uint64 {
 	return 0
 }
 
-// Failure is an end, or a start that came to nothing, that nobody asked for.
+// Failure is an unrequested exit or a failed start.
 type Failure struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The attempt that it was the end of.
+	// The attempt that failed.
 	Attempt uint32 `protobuf:"varint,1,opt,name=attempt,proto3" json:"attempt,omitempty"`
 	// One word, for machines: Unhealthy, Crashed, BootFailed, ...
 	Reason string `protobuf:"bytes,2,opt,name=reason,proto3" json:"reason,omitempty"`
 	// One sentence, for people.
 	Message  string `protobuf:"bytes,3,opt,name=message,proto3" json:"message,omitempty"`
 	ExitCode int32  `protobuf:"varint,4,opt,name=exit_code,json=exitCode,proto3" json:"exit_code,omitempty"`
-	// When the cluster heard of it.
+	// When the report was applied.
 	Time          *timestamppb.Timestamp `protobuf:"bytes,5,opt,name=time,proto3" json:"time,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4568,7 +4559,7 @@ func (x *Failure) GetTime() *timestamppb.Timestamp {
 	return nil
 }
 
-// VM is one virtual machine: what its user wants, where it is, what it does.
+// VM is the record of a virtual machine: its desired state, placement and status.
 type VM struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// [a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?
@@ -4593,34 +4584,33 @@ type VM struct {
 	// Counts the specs that it had, from 1.
 	SpecGeneration uint32 `protobuf:"varint,12,opt,name=spec_generation,json=specGeneration,proto3" json:"spec_generation,omitempty"`
 	Pins           *Pins  `protobuf:"bytes,13,opt,name=pins,proto3" json:"pins,omitempty"`
-	// Of this spec; unset until a host has built it.
+	// The build of this spec; unset until a host has built it.
 	Runner *Runner `protobuf:"bytes,14,opt,name=runner,proto3" json:"runner,omitempty"`
-	// The newest spec counts at once: it is restarted when that is built.
+	// The VM is restarted as soon as the newest spec is built.
 	RestartWhenBuilt bool `protobuf:"varint,16,opt,name=restart_when_built,json=restartWhenBuilt,proto3" json:"restart_when_built,omitempty"`
 	// Hosts, besides its own, that hold its runner ready.
 	PreparedNodes []uint64 `protobuf:"varint,17,rep,packed,name=prepared_nodes,json=preparedNodes,proto3" json:"prepared_nodes,omitempty"`
-	// The runner was asked to be built anew, from the newest of what it refers to.
+	// A user has asked for a new build from the latest inputs.
 	Fresh bool `protobuf:"varint,18,opt,name=fresh,proto3" json:"fresh,omitempty"`
-	// Its user paused it: it is kept where it is, once it runs.
+	// The VM is to be paused whenever it runs.
 	Paused bool `protobuf:"varint,19,opt,name=paused,proto3" json:"paused,omitempty"`
 	// Log index of the entry that paused it; 0: it is not paused. While this stays the
 	// same, the VM was not resumed in between.
 	PauseRevision uint64 `protobuf:"varint,20,opt,name=pause_revision,json=pauseRevision,proto3" json:"pause_revision,omitempty"`
 	// The session that paused it, and that resumes it when it ends; 0: its user paused it.
 	PauseSession uint64 `protobuf:"varint,21,opt,name=pause_session,json=pauseSession,proto3" json:"pause_session,omitempty"`
-	// Of spec.networks, one each, in that order; and after them what interfaces of
-	// earlier specs were given, which is kept for when they come back.
+	// One for each entry of spec.networks, in that order. Attachments of earlier specs follow, and
+	// are reused if their interfaces return.
 	Attachments []*Attachment `protobuf:"bytes,80,rep,name=attachments,proto3" json:"attachments,omitempty"`
-	// Of spec.volumes, one each, in that order; and after them those that it still has
-	// of an earlier spec.
+	// One for each entry of spec.volumes, in that order. Holds of earlier specs follow.
 	Volumes []*VolumeHold `protobuf:"bytes,120,rep,name=volumes,proto3" json:"volumes,omitempty"`
-	// Its volumes are deleted with it.
+	// The volumes are deleted with the VM.
 	DeleteVolumes bool `protobuf:"varint,121,opt,name=delete_volumes,json=deleteVolumes,proto3" json:"delete_volumes,omitempty"`
-	// Until it has gone on from there.
+	// Set until the restore is done.
 	Restore *RestoreFrom `protobuf:"bytes,140,opt,name=restore,proto3" json:"restore,omitempty"`
 	// The move that is under way, or the last one that was asked for.
 	Migration *Migration `protobuf:"bytes,100,opt,name=migration,proto3" json:"migration,omitempty"`
-	// What belongs to this VM alone and holds data, in the order in which it was added.
+	// The disks that belong to this VM alone, in the order in which they were added.
 	Disks []*VMDisk `protobuf:"bytes,200,rep,name=disks,proto3" json:"disks,omitempty"`
 	// The cluster was restored from a backup, and no host has reported the VM's disks yet.
 	// The VM does not start.
@@ -4634,8 +4624,8 @@ type VM struct {
 	RestartMark *RestartMark `protobuf:"bytes,233,opt,name=restart_mark,json=restartMark,proto3" json:"restart_mark,omitempty"`
 	// Log index at which the spec last changed.
 	SpecRevision uint64 `protobuf:"varint,234,opt,name=spec_revision,json=specRevision,proto3" json:"spec_revision,omitempty"`
-	// The loss of a host that ended the VM's last run; unset: the VM has not run on a host that was lost,
-	// or has moved for another reason since.
+	// The loss of a host that ended the VM's last run. Unset if no host was lost, or if the VM has
+	// since moved for another reason.
 	HostLoss *HostLoss `protobuf:"bytes,240,opt,name=host_loss,json=hostLoss,proto3" json:"host_loss,omitempty"`
 	// Hosts on which the VM did not start, the newest last.
 	StartFailures []*StartFailure `protobuf:"bytes,241,rep,name=start_failures,json=startFailures,proto3" json:"start_failures,omitempty"`
@@ -5042,7 +5032,7 @@ func (x *StartFailure) GetLoggedTime() uint64 {
 	return 0
 }
 
-// Tags is what users attach to a resource to find it again.
+// Tags holds the labels and annotations of a resource.
 type Tags struct {
 	state       protoimpl.MessageState `protogen:"open.v1"`
 	Labels      map[string]string      `protobuf:"bytes,1,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
@@ -5170,8 +5160,8 @@ func (x *RestartMark) GetRevision() uint64 {
 // that its record names.
 type VMDisk struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Of an image: Disk.name. Of a NixOS system: the path of the volume's image. Of a
-	// flake or a process: "directory", which stands for all files in the VM's directory.
+	// For an image, Disk.name. For a NixOS system, the path of the volume's image. For a flake or a
+	// process, "directory", which stands for all files in the VM's directory.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// Never used twice: "GENERATION-INDEX/NAME" of the entry that created the record.
 	Uid string `protobuf:"bytes,2,opt,name=uid,proto3" json:"uid,omitempty"`
@@ -5289,34 +5279,34 @@ func (x *VMDisk) GetTakeOver() string {
 // Migration is a move of a VM to another host.
 type Migration struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Index of the log entry that began it. Of a live one it is also the target's
-	// incarnation: an instance is known by it to be the one that came.
+	// Index of the log entry that began the migration. For a live one, this is also the target's
+	// incarnation, which identifies the arriving instance.
 	Id      uint64         `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
 	State   MigrationState `protobuf:"varint,2,opt,name=state,proto3,enum=blixard.log.v1.MigrationState" json:"state,omitempty"`
 	Offline bool           `protobuf:"varint,3,opt,name=offline,proto3" json:"offline,omitempty"`
-	// The side that has no right to run: until SWITCHED the target, from then on the
-	// source. All that it holds there stays held until its host has acknowledged its
-	// removal, or is fenced; then this is unset.
+	// The side without the right to run: the target before SWITCHED, and the source afterwards. The
+	// resources stay reserved until that host acknowledges the removal or is fenced. The field is
+	// then unset.
 	Other *Placement `protobuf:"bytes,4,opt,name=other,proto3" json:"other,omitempty"`
 	// Names of the nodes; to is empty while an offline move has no host yet.
 	From string `protobuf:"bytes,5,opt,name=from,proto3" json:"from,omitempty"`
 	To   string `protobuf:"bytes,6,opt,name=to,proto3" json:"to,omitempty"`
-	// Of an offline move: the host that was asked for; 0: any.
+	// For an offline migration: the requested host; 0: any.
 	Wanted uint64 `protobuf:"varint,7,opt,name=wanted,proto3" json:"wanted,omitempty"`
-	// Attempt of the source's instance that moves; another one does not.
+	// The only attempt on the source that may migrate.
 	Attempt uint32 `protobuf:"varint,8,opt,name=attempt,proto3" json:"attempt,omitempty"`
 	// The target has everything, and waits for its right to run.
 	Loaded   bool               `protobuf:"varint,9,opt,name=loaded,proto3" json:"loaded,omitempty"`
 	Progress *MigrationProgress `protobuf:"bytes,10,opt,name=progress,proto3" json:"progress,omitempty"`
-	// Who asked for it, and why it ended, in words.
+	// The user that requested the migration, and the reason for its end.
 	Principal string                 `protobuf:"bytes,11,opt,name=principal,proto3" json:"principal,omitempty"`
 	Message   string                 `protobuf:"bytes,12,opt,name=message,proto3" json:"message,omitempty"`
 	StartTime *timestamppb.Timestamp `protobuf:"bytes,13,opt,name=start_time,json=startTime,proto3" json:"start_time,omitempty"`
 	EndTime   *timestamppb.Timestamp `protobuf:"bytes,14,opt,name=end_time,json=endTime,proto3" json:"end_time,omitempty"`
 	// Logged time at which a live one is given up, unless it has SWITCHED.
 	Deadline uint64 `protobuf:"varint,15,opt,name=deadline,proto3" json:"deadline,omitempty"`
-	// Of a live one that is DONE: for how long no guest ran, by logged time, from the
-	// report of the hand-over to the report that it runs; milliseconds.
+	// For a live migration that is DONE: the logged time between the reports of the hand-over and of
+	// the running guest, in milliseconds.
 	DowntimeMs uint32 `protobuf:"varint,16,opt,name=downtime_ms,json=downtimeMs,proto3" json:"downtime_ms,omitempty"`
 	// Logged time at which it was handed over.
 	HandedOverAt uint64 `protobuf:"varint,17,opt,name=handed_over_at,json=handedOverAt,proto3" json:"handed_over_at,omitempty"`
@@ -5482,13 +5472,13 @@ func (x *Migration) GetAssignmentRevision() uint64 {
 	return 0
 }
 
-// MigrationProgress is how much of a guest has gone over.
+// MigrationProgress shows how much of a guest has been sent.
 type MigrationProgress struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Bytes of memory that have gone, what had to go twice included, and are left.
+	// The bytes of memory that were sent, including repeated pages, and those that remain.
 	SentBytes uint64 `protobuf:"varint,1,opt,name=sent_bytes,json=sentBytes,proto3" json:"sent_bytes,omitempty"`
 	LeftBytes uint64 `protobuf:"varint,2,opt,name=left_bytes,json=leftBytes,proto3" json:"left_bytes,omitempty"`
-	// What the hypervisor expects the guest to be stopped for; milliseconds.
+	// The hypervisor's estimate of the downtime, in milliseconds.
 	ExpectedDowntimeMs uint32 `protobuf:"varint,3,opt,name=expected_downtime_ms,json=expectedDowntimeMs,proto3" json:"expected_downtime_ms,omitempty"`
 	unknownFields      protoimpl.UnknownFields
 	sizeCache          protoimpl.SizeCache
@@ -5545,7 +5535,7 @@ func (x *MigrationProgress) GetExpectedDowntimeMs() uint32 {
 	return 0
 }
 
-// Verdict says what placement thinks of one host for one VM.
+// Verdict is the result of placement for one host and one VM.
 type Verdict struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	NodeId uint64                 `protobuf:"varint,1,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`

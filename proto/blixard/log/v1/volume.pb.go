@@ -28,7 +28,7 @@ type VolumeFormat int32
 const (
 	// Means VOLUME_FORMAT_RAW.
 	VolumeFormat_VOLUME_FORMAT_UNSPECIFIED VolumeFormat = 0
-	// The bytes as the guest sees them. Holes take no room.
+	// The bytes as the guest sees them, in a sparse file.
 	VolumeFormat_VOLUME_FORMAT_RAW VolumeFormat = 1
 	// QEMU's format. Firecracker cannot read it.
 	VolumeFormat_VOLUME_FORMAT_QCOW2 VolumeFormat = 2
@@ -75,19 +75,19 @@ func (VolumeFormat) EnumDescriptor() ([]byte, []int) {
 	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{0}
 }
 
-// VolumePhase is where a volume is in its life.
+// VolumePhase is the lifecycle state of a volume.
 type VolumePhase int32
 
 const (
 	VolumePhase_VOLUME_PHASE_UNSPECIFIED VolumePhase = 0
-	// It has no host yet: it gets that of the first VM that uses it.
+	// The volume has no host yet, and gets that of the first VM that uses it.
 	VolumePhase_VOLUME_PHASE_WAITING VolumePhase = 1
-	// Its host is to make it, or is being sent what it holds.
+	// The host is creating the volume, or receiving its content.
 	VolumePhase_VOLUME_PHASE_MAKING VolumePhase = 2
 	VolumePhase_VOLUME_PHASE_READY  VolumePhase = 3
-	// Its host could not make it, or make it larger; it tries again.
+	// The host could not create or grow the volume, and retries.
 	VolumePhase_VOLUME_PHASE_FAILED VolumePhase = 4
-	// Its host does not have it any more, or was lost for good.
+	// The host no longer has the volume, or is permanently lost.
 	VolumePhase_VOLUME_PHASE_LOST     VolumePhase = 5
 	VolumePhase_VOLUME_PHASE_DELETING VolumePhase = 6
 )
@@ -141,7 +141,7 @@ func (VolumePhase) EnumDescriptor() ([]byte, []int) {
 	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{1}
 }
 
-// VolumeSpec is what a volume is; its size only grows.
+// VolumeSpec defines a volume. The size can only grow.
 type VolumeSpec struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// 1 to 67108864 MiB (64 TiB).
@@ -198,27 +198,27 @@ func (x *VolumeSpec) GetFormat() VolumeFormat {
 // ClusterVolume is one volume.
 type ClusterVolume struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// As of a VM.
+	// Follows the rules of VM.name.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// Never used twice: "GENERATION-INDEX" of the entry that created it.
 	Uid  string      `protobuf:"bytes,2,opt,name=uid,proto3" json:"uid,omitempty"`
 	Spec *VolumeSpec `protobuf:"bytes,3,opt,name=spec,proto3" json:"spec,omitempty"`
-	// The host that has it; 0: none yet. It changes with the entry that gives a VM that
-	// is moved live the right to run elsewhere, and by nothing else.
+	// The host that has the volume; 0: none yet. Once set, it changes only with the SwitchOp of a
+	// live migration.
 	NodeId   uint64 `protobuf:"varint,4,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
 	Node     string `protobuf:"bytes,5,opt,name=node,proto3" json:"node,omitempty"`
 	Deleting bool   `protobuf:"varint,6,opt,name=deleting,proto3" json:"deleting,omitempty"`
-	// What it holds is being sent: its host makes no blank one.
+	// A client uploads the content, so the host does not create a blank volume.
 	Written    bool                   `protobuf:"varint,7,opt,name=written,proto3" json:"written,omitempty"`
 	Status     *VolumeStatus          `protobuf:"bytes,8,opt,name=status,proto3" json:"status,omitempty"`
 	CreateTime *timestamppb.Timestamp `protobuf:"bytes,9,opt,name=create_time,json=createTime,proto3" json:"create_time,omitempty"`
 	// Log index of the last change.
 	Revision uint64 `protobuf:"varint,10,opt,name=revision,proto3" json:"revision,omitempty"`
-	// Log index of the last change of what its host must know.
+	// Log index of the last change to its VolumeOrder.
 	OrderRevision uint64 `protobuf:"varint,11,opt,name=order_revision,json=orderRevision,proto3" json:"order_revision,omitempty"`
-	// The migration by which what its host has came there; 0: it was made there.
+	// The migration that brought the volume to its host; 0: it was created there.
 	Copy uint64 `protobuf:"varint,12,opt,name=copy,proto3" json:"copy,omitempty"`
-	// What other hosts have of it, at most one each.
+	// The copies on other hosts, at most one each.
 	Copies []*VolumeCopy `protobuf:"bytes,13,rep,name=copies,proto3" json:"copies,omitempty"`
 	Tags   *Tags         `protobuf:"bytes,230,opt,name=tags,proto3" json:"tags,omitempty"`
 	// Log index of the last change by a user.
@@ -362,21 +362,20 @@ func (x *ClusterVolume) GetChangeRevision() uint64 {
 	return 0
 }
 
-// VolumeCopy is what a host has of a volume that is on another: it comes there with a
-// VM that is moved live, or was left behind by one. It takes the host's room until the
-// host has said that it is gone.
+// VolumeCopy is a copy of a volume on another host, arriving with a live migration or left behind
+// by one. The space stays reserved until the host reports the removal.
 type VolumeCopy struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	NodeId uint64                 `protobuf:"varint,1,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
-	// As of ClusterVolume.
+	// See ClusterVolume.
 	Copy uint64 `protobuf:"varint,2,opt,name=copy,proto3" json:"copy,omitempty"`
-	// It is on its way there, and was never the volume.
+	// The copy is being received, and has never been the volume.
 	Arriving bool `protobuf:"varint,3,opt,name=arriving,proto3" json:"arriving,omitempty"`
-	// It is to be removed: the move has come to nothing, or the volume's host has said
-	// that it has all of it.
+	// The copy is to be removed. The migration has failed, or the volume's host has confirmed that it
+	// has all data.
 	Removing bool   `protobuf:"varint,4,opt,name=removing,proto3" json:"removing,omitempty"`
 	SizeMib  uint64 `protobuf:"varint,5,opt,name=size_mib,json=sizeMib,proto3" json:"size_mib,omitempty"`
-	// Log index of the last change of what that host must know.
+	// Log index of the last change to that host's VolumeOrder.
 	OrderRevision uint64 `protobuf:"varint,6,opt,name=order_revision,json=orderRevision,proto3" json:"order_revision,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -454,16 +453,15 @@ func (x *VolumeCopy) GetOrderRevision() uint64 {
 	return 0
 }
 
-// VolumeStatus is what its host last reported.
+// VolumeStatus is the state that the host last reported.
 type VolumeStatus struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Phase VolumePhase            `protobuf:"varint,1,opt,name=phase,proto3,enum=blixard.log.v1.VolumePhase" json:"phase,omitempty"`
 	// One sentence, for people.
 	Message string `protobuf:"bytes,2,opt,name=message,proto3" json:"message,omitempty"`
-	// Its host has had it: one that is not there any more is lost, and is not made
-	// again.
+	// The host has created the volume. If it disappears, it is lost and is not created again.
 	Made bool `protobuf:"varint,3,opt,name=made,proto3" json:"made,omitempty"`
-	// As it is, MiB: less than asked for while it is still to grow.
+	// The actual size, which is less than the spec's until the volume has grown.
 	SizeMib       uint64 `protobuf:"varint,4,opt,name=size_mib,json=sizeMib,proto3" json:"size_mib,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -534,11 +532,11 @@ type VolumeReport struct {
 	Name    string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
 	Format  VolumeFormat           `protobuf:"varint,3,opt,name=format,proto3,enum=blixard.log.v1.VolumeFormat" json:"format,omitempty"`
 	SizeMib uint64                 `protobuf:"varint,4,opt,name=size_mib,json=sizeMib,proto3" json:"size_mib,omitempty"`
-	// Why it is not as it should be; empty: it is.
+	// Why the order could not be carried out; empty: no error.
 	Error string `protobuf:"bytes,5,opt,name=error,proto3" json:"error,omitempty"`
-	// It is not there.
+	// The volume does not exist on the host.
 	Absent bool `protobuf:"varint,6,opt,name=absent,proto3" json:"absent,omitempty"`
-	// As of VolumeCopy.
+	// See VolumeCopy.
 	Copy          uint64 `protobuf:"varint,7,opt,name=copy,proto3" json:"copy,omitempty"`
 	Arriving      bool   `protobuf:"varint,8,opt,name=arriving,proto3" json:"arriving,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -695,7 +693,7 @@ func (x *VolumeInventory) GetVolumes() []*VolumeReport {
 	return nil
 }
 
-// VolumeNews is what of a host's inventory the state does not know yet.
+// VolumeNews is the difference between a host's inventory and the state.
 type VolumeNews struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Revision uint64                 `protobuf:"varint,1,opt,name=revision,proto3" json:"revision,omitempty"`
@@ -703,7 +701,7 @@ type VolumeNews struct {
 	Changed  []*VolumeReport        `protobuf:"bytes,3,rep,name=changed,proto3" json:"changed,omitempty"`
 	// Volumes of the cluster that the host does not have.
 	Gone []string `protobuf:"bytes,4,rep,name=gone,proto3" json:"gone,omitempty"`
-	// Volumes of the host that the cluster does not know.
+	// Volumes on the host that have no record.
 	Orphans       []*VolumeReport `protobuf:"bytes,5,rep,name=orphans,proto3" json:"orphans,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -774,21 +772,21 @@ func (x *VolumeNews) GetOrphans() []*VolumeReport {
 	return nil
 }
 
-// VolumeOrder tells a host about one volume of its own.
+// VolumeOrder is the desired state of one volume on a host.
 type VolumeOrder struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Uid     string                 `protobuf:"bytes,1,opt,name=uid,proto3" json:"uid,omitempty"`
 	Name    string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
 	Format  VolumeFormat           `protobuf:"varint,3,opt,name=format,proto3,enum=blixard.log.v1.VolumeFormat" json:"format,omitempty"`
 	SizeMib uint64                 `protobuf:"varint,4,opt,name=size_mib,json=sizeMib,proto3" json:"size_mib,omitempty"`
-	// Remove it, for good.
+	// Delete the volume permanently.
 	Remove bool `protobuf:"varint,5,opt,name=remove,proto3" json:"remove,omitempty"`
-	// As of VolumeStatus.
+	// See VolumeStatus.
 	Made bool `protobuf:"varint,6,opt,name=made,proto3" json:"made,omitempty"`
-	// As of ClusterVolume.
+	// See ClusterVolume.
 	Written bool `protobuf:"varint,7,opt,name=written,proto3" json:"written,omitempty"`
-	// As of VolumeCopy: what came by another migration is not removed, and what is to be
-	// on its way is not removed once it is the volume.
+	// See VolumeCopy. The host does not remove a copy from another migration, or an arriving copy
+	// that has become the volume.
 	Copy          uint64 `protobuf:"varint,8,opt,name=copy,proto3" json:"copy,omitempty"`
 	Arriving      bool   `protobuf:"varint,9,opt,name=arriving,proto3" json:"arriving,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -888,7 +886,7 @@ func (x *VolumeOrder) GetArriving() bool {
 	return false
 }
 
-// VolumeData is a part of a file, as it travels. What no part brings is zero.
+// VolumeData is one message of a file transfer. Bytes that no chunk covers are zero.
 type VolumeData struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Types that are valid to be assigned to Part:
@@ -991,13 +989,13 @@ func (*VolumeData_End) isVolumeData_Part() {}
 type VolumeHeader struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Format VolumeFormat           `protobuf:"varint,1,opt,name=format,proto3,enum=blixard.log.v1.VolumeFormat" json:"format,omitempty"`
-	// As the guest sees it.
+	// The size that the guest sees.
 	SizeMib uint64 `protobuf:"varint,2,opt,name=size_mib,json=sizeMib,proto3" json:"size_mib,omitempty"`
-	// Of the file.
+	// The size of the file.
 	Bytes uint64 `protobuf:"varint,3,opt,name=bytes,proto3" json:"bytes,omitempty"`
-	// Of a snapshot's file: its path in the snapshot.
+	// For a file of a snapshot, its path in the snapshot.
 	Name string `protobuf:"bytes,4,opt,name=name,proto3" json:"name,omitempty"`
-	// Of an entry of a VM's directory.
+	// Set for an entry of a VM's directory.
 	Attributes    *FileAttributes `protobuf:"bytes,300,opt,name=attributes,proto3" json:"attributes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1122,12 +1120,12 @@ func (x *VolumeChunk) GetData() []byte {
 	return nil
 }
 
-// VolumeEnd comes last: without it, what came is not whole.
+// VolumeEnd comes last. A transfer without it is incomplete.
 type VolumeEnd struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Chunks uint64                 `protobuf:"varint,1,opt,name=chunks,proto3" json:"chunks,omitempty"`
-	// SHA-256 of, for each chunk: its offset and its length, 8 bytes each, the highest
-	// first, and its data.
+	// SHA-256 over each chunk's offset, length and data. Offset and length have 8 bytes each,
+	// big-endian.
 	Sha256        []byte `protobuf:"bytes,2,opt,name=sha256,proto3" json:"sha256,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

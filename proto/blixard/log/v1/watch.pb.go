@@ -21,14 +21,14 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// Removed is a VM or a node that is no more.
+// Removed records the deletion of a resource, for watches.
 type Removed struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The log index at which it went.
+	// Log index of the deletion.
 	Revision uint64 `protobuf:"varint,1,opt,name=revision,proto3" json:"revision,omitempty"`
-	// A VM's; empty for a node.
+	// Empty for a node.
 	Uid string `protobuf:"bytes,2,opt,name=uid,proto3" json:"uid,omitempty"`
-	// A node's; 0 for a VM.
+	// Set only for a node.
 	NodeId        uint64 `protobuf:"varint,3,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
 	Name          string `protobuf:"bytes,4,opt,name=name,proto3" json:"name,omitempty"`
 	Kind          Kind   `protobuf:"varint,230,opt,name=kind,proto3,enum=blixard.log.v1.Kind" json:"kind,omitempty"`

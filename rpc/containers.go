@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net"
 	"os"
 	"runtime"
 	"sync"
@@ -104,6 +105,8 @@ func pullError(name string, err error) error {
 		return apierr.Refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "", "the image "+name+" is at an address that is not public", "if you trust the registry, start this node with 'blixard serve --registry HOST'")
 	case errors.Is(err, oci.ErrInvalid), errors.Is(err, oci.ErrLimit):
 		return apierr.Refuse(logv1.ErrorCode_ERROR_CODE_INVALID, "", fmt.Sprintf("%s: %v", name, err), "use another image")
+	case errors.As(err, new(*net.OpError)):
+		return apierr.Refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "", fmt.Sprintf("the image %s could not be downloaded: %v", name, err), "check the server's network, or use 'blixard image import FILE' with an archive of 'docker save'")
 	case errors.Is(err, unix.ENOSPC):
 		return apierr.Refuse(logv1.ErrorCode_ERROR_CODE_EXHAUSTED, "", "this server has no space for the image "+name, "free some of its disk space")
 	}

@@ -42,6 +42,7 @@ func runProgram(out *console, p boot.Params, c *container.Config, pressed <-chan
 	}
 	exitPort, portErr := openPort(container.ExitPort)
 	printk, _ := os.OpenFile("/proc/sys/kernel/printk", os.O_WRONLY, 0) // while /proc is certain to exist
+	_, _ = printk.WriteAt([]byte("4"), 0)                               // the log shows errors from now on, such as a lack of memory
 	nameservers, netErr := configureNetwork(p.Nets.List())
 	used, err := c.Enter(nameservers)
 	markTime("image mounted")

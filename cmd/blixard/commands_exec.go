@@ -12,6 +12,7 @@ import (
 	"strings"
 	"sync"
 	"syscall"
+	"time"
 
 	"connectrpc.com/connect"
 	"golang.org/x/sys/unix"
@@ -246,6 +247,9 @@ func (p *remoteProgram) forwardSignals(signals <-chan os.Signal) {
 				p.cancel(errAbandoned)
 			default:
 				signaled = true
+				if p.tty {
+					defer time.AfterFunc(2*time.Second, func() { fmt.Fprint(p.err, "\r\nThe program still runs. Press Ctrl-C again to leave.\r\n") }).Stop()
+				}
 				go p.sendMessage(&blixardv1.ExecVMRequest{Part: &blixardv1.ExecVMRequest_Signal{Signal: unix.SignalName(sig.(syscall.Signal))}})
 			}
 		}

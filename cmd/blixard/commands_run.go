@@ -170,7 +170,8 @@ func (c *VMRunCmd) awaitStart(s *session, vm *blixardv1.VM) (now *blixardv1.VM, 
 		now, _, err = s.checkCondition(vm, vmStarted, time.Second)
 	}
 	if now.GetStatus().GetNode() == "" && now.GetStatus().GetPhase() == blixardv1.VMPhase_VM_PHASE_PENDING {
-		err = &failure.Failure{What: "no host can run the VM", Why: now.Status.Message, Next: "'blixard ps -a' and 'blixard node list' show what is in use"}
+		err = &failure.Failure{What: "no host can run the VM", Why: s.explainRejections(now),
+			Next: "stopped VMs also reserve memory, CPUs and ports: list them with 'blixard ps -a', and delete some with 'blixard rm NAME'"}
 	} else if now, err = s.awaitVM("start", vm, vmStarted); err == nil || c.Detach && s.late(err) {
 		return now, err
 	} else if now.GetStatus().GetReason() == "Exited" {
@@ -185,6 +186,17 @@ func (c *VMRunCmd) awaitStart(s *session, vm *blixardv1.VM) (now *blixardv1.VM, 
 		_, _ = s.WaitVM(ctx, &blixardv1.WaitVMRequest{Name: vm.Name, Uid: vm.Uid, Condition: vmDeleted}) // the first error matters
 	}
 	return nil, err
+}
+
+// explainRejections returns why the first hosts can't run a VM.
+func (s *session) explainRejections(vm *blixardv1.VM) string {
+	var hosts []string
+	if r, err := s.API.VM.ExplainVM(s.ctx, connect.NewRequest(&blixardv1.ExplainVMRequest{Name: vm.Name})); err == nil {
+		for _, v := range r.Msg.Verdicts[:min(len(r.Msg.Verdicts), 3)] {
+			hosts = append(hosts, "the host "+v.Node+" "+strings.Join(v.Reasons, ", "))
+		}
+	}
+	return cmp.Or(strings.Join(hosts, "; "), vm.Status.Message)
 }
 
 // findFailure returns why a VM has failed, or "". The events remain when --rm has deleted the VM.
@@ -204,7 +216,7 @@ func (s *session) showDetached(vm *blixardv1.VM) error {
 	if s.g.Output != defaultOutput {
 		return s.showVM(vm)
 	}
-	name, host := vm.GetName(), cmp.Or(vm.GetStatus().GetNode(), "its host")
+	name, host := vm.GetName(), strings.TrimSpace("the host "+vm.GetStatus().GetNode())
 	switch spec := vm.GetEffectiveSpec(); {
 	case spec.GetOnHostLoss() == blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE:
 		fmt.Fprintf(s.err, "If %s is lost, %s starts on another host, without the files that it has written.\n", host, name)

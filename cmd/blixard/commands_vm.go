@@ -286,7 +286,7 @@ func (c *VMExplainCmd) Run(g *Globals, t *terminal, s *session) error {
 		fmt.Fprintf(t.out, "%s\n", oneLine(r.Msg.GetSummary()))
 		for _, n := range statusNotes(vm.Msg) {
 			n = strings.TrimSuffix(n, "; 'blixard vm explain "+c.Name+"' shows the reason") // which this is
-			fmt.Fprintf(t.out, "%s: %s\n", phaseText(vm.Msg), oneLine(n))
+			fmt.Fprintf(t.out, "%s: %s\n", phaseText(vm.Msg), oneLine(strings.TrimPrefix(n, phaseText(vm.Msg)+": ")))
 		}
 		fmt.Fprintln(t.out)
 	}

@@ -15,7 +15,7 @@ type ProgramFlags struct {
 }
 
 type VMRunCmd struct {
-	Words []string `arg:"" name:"image" passthrough:"partial" help:"The image, and optionally a command that replaces its own." predictor:"image"`
+	Words []string `arg:"" name:"image" passthrough:"partial" help:"The image, optionally followed by a command to run in it." predictor:"image"`
 
 	Detach bool   `short:"d" help:"Run the VM in the background, and print its name."`
 	Name   string `placeholder:"NAME" help:"Name of the VM (default: two random words)."`
@@ -29,11 +29,11 @@ type VMRunCmd struct {
 	Size       sizeFlag          `placeholder:"SIZE" help:"How much the VM can write outside of volumes (default 20g)."`
 	Pull       string            `enum:"missing,always,never" default:"missing" placeholder:"WHEN" help:"When to pull the image: missing, always or never (default missing)."`
 	Restart    string            `enum:"no,never,on-failure,always,unless-stopped" default:"no" placeholder:"POLICY" help:"Restart the program after its end: no, on-failure or always (default no)."`
-	Network    []string          `sep:"none" default:"user" placeholder:"NAME" help:"Network to attach, or none (default user: the hypervisor's NAT). Repeatable." predictor:"network"`
+	Network    []string          `sep:"none" default:"user" placeholder:"NAME" help:"Network to attach: its name, none, or user for NAT (default user). Repeatable." predictor:"network"`
 	Label      map[string]string `short:"l" mapsep:"none" placeholder:"KEY=VALUE" help:"Label of the VM. Repeatable."`
 	Require    map[string]string `mapsep:"none" placeholder:"KEY=VALUE" help:"Label that the host must have. Repeatable."`
 	Health     string            `placeholder:"PROBE" help:"Health check: agent, tcp://HOST:PORT or http://HOST:PORT/PATH."`
-	OnHostLoss string            `placeholder:"WHAT" help:"If the host is lost: wait for it (default), or replace the VM and lose its files (default with --rm)."`
+	OnHostLoss string            `placeholder:"WHAT" help:"wait for a lost host, or replace the VM elsewhere without its files (default wait; replace with --rm)."`
 	StopGrace  time.Duration     `default:"10s" placeholder:"TIME" help:"Time to shut down before the VM is killed (default 10s)."`
 	Hypervisor string            `placeholder:"NAME" help:"Hypervisor. Only qemu runs container images."`
 }

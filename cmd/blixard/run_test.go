@@ -126,7 +126,7 @@ func checkShell(c *Cluster, image string) {
 	s = c.openScreen("attach", name)
 	s.expect("echo code $?\r", `code 130`)
 	s.expectExit("exit 4\r", 4)
-	c.expectOutput(`code 130`, "logs", "-f", name)
+	c.expectOutput(`^--- attempt 1 ---\n(?s:.*)code 130`, "logs", "-f", name)
 	c.expectOutput(name+` .*debian:12 +bash +Exited \(4\)`, "ps", "-a")
 	c.Must("rm", name)
 }
@@ -216,6 +216,7 @@ func TestRunReportsEndOfProgram(t *testing.T) {
 	s := c.openScreen("run", "--rm", "--stop-grace", "2s", image, "sh", "-c", "trap 'echo ignored' INT; echo ready; while :; do sleep 1; done")
 	s.expect("", "ready")
 	s.expect("\x03", "ignored")
+	s.expect("", "Press Ctrl-C again")
 	s.expectExit("\x03", failure.ExitInterrupted)
 	c.expectOutput(`^$`, "ps", "-aq")
 }

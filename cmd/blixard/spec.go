@@ -314,7 +314,7 @@ func (c *SpecFlags) networks(s *logv1.VMSpec) error {
 	for _, text := range c.Port {
 		p, err := parsePort(text)
 		if err != nil {
-			return failure.Usagef("--port %s: %v", text, err)
+			return failure.Usagef("-p %s: %v", text, err)
 		}
 		s.Networks[i].Ports = append(s.Networks[i].Ports, p)
 	}

@@ -20,7 +20,7 @@ import (
 // without its knowing.
 
 // ErrNotRunning says that a VM does not run on this host.
-var ErrNotRunning = errors.New("it does not run here")
+var ErrNotRunning = errors.New("it is not running")
 
 // runs says why nothing can be asked of a VM.
 func (h *Host) runs(uid string) error {

@@ -238,6 +238,9 @@ func (m machine) cmdline(b boot) (string, error) {
 			words = append(words, fmt.Sprintf("tsc_early_khz=%d", m.tscKHz), "tsc=reliable")
 		}
 	}
+	if b.program {
+		words = append(words, "loglevel=3") // hides errors about hardware that a microVM lacks, until the agent starts
+	}
 	return b.commandLine(words...)
 }
 

@@ -201,5 +201,15 @@ func UsageError(args []string, err error) *Failure {
 		}
 	}
 	f.Next = strings.Join(path, " ") + " --help"
+	if len(args) > 0 && dockerCommands[args[0]] != "" {
+		f.What, f.Next = fmt.Sprintf("there is no command %q", args[0]), dockerCommands[args[0]]
+	}
 	return f
+}
+
+// dockerCommands are the replacements of Docker's commands that have another name here.
+var dockerCommands = map[string]string{
+	"pull": "blixard image pull IMAGE", "images": "blixard image list", "load": "blixard image import FILE", "rmi": "blixard image delete IMAGE",
+	"restart": "blixard vm restart NAME", "kill": "blixard stop NAME", "pause": "blixard vm pause NAME", "unpause": "blixard vm resume NAME",
+	"inspect": "blixard vm get NAME -o json", "stats": "blixard vm top",
 }

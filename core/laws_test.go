@@ -59,7 +59,7 @@ var may = map[string][]string{
 	"rpc/socket":            {},
 	"rpc/apierr":            {"proto/blixard/v1", "proto/blixard/log/v1"},
 	"rpc/peer":              {"core", "rpc/mtls", "proto/blixard/log/v1"},
-	"rpc/client":            {"proto/blixard/v1", "proto/blixard/v1/blixardv1connect", "rpc/mtls", "rpc/apierr", "proto/blixard/log/v1", "proto/blixard/log/v1/logv1connect"},
+	"rpc/client":            {"proto/blixard/v1", "proto/blixard/v1/blixardv1connect", "rpc/mtls"},
 	"rpc/client/controller": {"rpc/mtls", "rpc/client", "proto/blixard/v1"},
 	"rpc/resource":          {"core/hypervisor", "core/text", "core/cluster", "core/vmspec", "proto/blixard/log/v1", "proto/blixard/v1"},
 	"rpc":                   {"rpc/hostkey", "vmm/oci", "vmm/guest/agent", "vmm/guest/hostkernel", "core/text", "rpc/resource", "proto/blixard/v1", "proto/blixard/v1/blixardv1connect", "rpc/client", "core", "core/cluster", "core/diskimage", "core/vmspec", "rpc/socket", "rpc/mtls", "rpc/apierr", "rpc/peer", "proto/blixard/log/v1", "proto/blixard/log/v1/logv1connect"},

@@ -80,7 +80,7 @@ func Wire(err error, requestID string) error {
 		if d, derr := connect.NewErrorDetail(detail); derr == nil {
 			out.AddDetail(d)
 		}
-		out.Meta().Set(reasonHeader, detail.Reason)
+		out.Meta().Set(reasonHeader, reasonOf(detail.Code))
 	case errors.Is(err, context.Canceled):
 		out = connect.NewError(connect.CodeCanceled, err)
 	case errors.Is(err, context.DeadlineExceeded):

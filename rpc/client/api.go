@@ -2,16 +2,15 @@ package client
 
 import (
 	"context"
+	"errors"
 	"time"
 
 	"connectrpc.com/connect"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
 
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/proto/blixard/v1/blixardv1connect"
-	"github.com/blixard/blixard/rpc/apierr"
 )
 
 // API has the services of the public API, which docs/api.md describes.
@@ -66,7 +65,7 @@ func (c *Client) WaitVM(ctx context.Context, m *blixardv1.WaitVMRequest) (*blixa
 		if err == nil {
 			return resp.Msg, nil
 		}
-		if detail, _ := apierr.Refused(err); detail.GetCode() != logv1.ErrorCode_ERROR_CODE_TIMED_OUT || ctx.Err() != nil {
+		if detail := ErrorDetail(err); detail.GetReason() != "TimedOut" || ctx.Err() != nil {
 			return nil, err
 		}
 	}
@@ -74,9 +73,25 @@ func (c *Client) WaitVM(ctx context.Context, m *blixardv1.WaitVMRequest) (*blixa
 
 // ErrorDetail returns the reason, message and advice in an error of a server, or nil for any other error.
 func ErrorDetail(err error) *blixardv1.Error {
-	detail, _ := apierr.Refused(err)
-	if detail == nil {
+	var e *connect.Error
+	if !errors.As(err, &e) {
 		return nil
 	}
-	return apierr.PublicDetail(detail)
+	for _, d := range e.Details() {
+		m, _ := d.Value() // fails for types that this program does not have
+		if detail, ok := m.(*blixardv1.Error); ok {
+			return detail
+		}
+	}
+	if reason := e.Meta().Get(reasonHeader); reason != "" { // of a service for nodes
+		return &blixardv1.Error{Reason: reason, Message: e.Message()}
+	}
+	return nil
 }
+
+// Headers of the API. Package apierr has them for servers, and would link the records of the log.
+const (
+	requestIDHeader = "Blixard-Request-Id"
+	revisionHeader  = "Blixard-Revision"
+	reasonHeader    = "Blixard-Reason"
+)

@@ -9,9 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
-	"github.com/blixard/blixard/rpc/apierr"
 )
 
 // Resource is a VM, Node, Volume, Network, Snapshot or Image of the public API.
@@ -60,7 +58,7 @@ func (k *Cache) Run(ctx context.Context, c *Client, req *blixardv1.WatchRequest)
 			again = false
 			return nil
 		})
-		if detail, _ := apierr.Refused(err); ctx.Err() != nil || detail.GetCode() != logv1.ErrorCode_ERROR_CODE_COMPACTED {
+		if detail := ErrorDetail(err); ctx.Err() != nil || detail.GetReason() != "Compacted" {
 			return err
 		}
 	}

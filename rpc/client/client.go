@@ -14,9 +14,7 @@ import (
 
 	"connectrpc.com/connect"
 
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/proto/blixard/v1/blixardv1connect"
-	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/mtls"
 )
 
@@ -134,7 +132,7 @@ func (c *Client) RoundTrip(r *http.Request) (*http.Response, error) {
 	if id, ok := r.Context().Value(requestIDKey{}).(string); ok {
 		r = r.WithContext(r.Context()) // a copy: the original is the caller's
 		r.Header = r.Header.Clone()
-		r.Header.Set(apierr.RequestIDHeader, id)
+		r.Header.Set(requestIDHeader, id)
 	}
 	if IsDuplex(r) {
 		return c.cursor.Send(c.duplex, r, c.servers)
@@ -180,12 +178,12 @@ func (c *Client) repeat(ctx context.Context, next connect.UnaryFunc, req connect
 			return nil, last // says more than the deadline does, which a server may notice first
 		}
 		if err == nil || ctx.Err() != nil || !again(err) {
-			if detail, _ := apierr.Refused(err); mutation && !seen && detail.GetCode() == logv1.ErrorCode_ERROR_CODE_REQUEST_ID_EXPIRED {
+			if detail := ErrorDetail(err); mutation && !seen && detail.GetReason() == "RequestIdExpired" {
 				err = unexecutedError{err}
 			}
 			return resp, err
 		}
-		if detail, _ := apierr.Refused(err); detail != nil {
+		if detail := ErrorDetail(err); detail != nil {
 			last = err
 		}
 		if isTLS(err) {
@@ -216,10 +214,10 @@ func (c *Client) try(ctx context.Context, next connect.UnaryFunc, req connect.An
 	}
 	defer cancel()
 	resp, err := next(one, req)
-	if revision, _ := strconv.ParseUint(headerOf(resp, err).Get(apierr.RevisionHeader), 10, 64); revision != 0 {
+	if revision, _ := strconv.ParseUint(headerOf(resp, err).Get(revisionHeader), 10, 64); revision != 0 {
 		c.revision.Store(revision)
 	}
-	detail, _ := apierr.Refused(err)
+	detail := ErrorDetail(err)
 	switch {
 	case err == nil || connect.CodeOf(err) != connect.CodeDeadlineExceeded || detail != nil:
 		return resp, err
@@ -240,6 +238,7 @@ func (c *Client) noAnswer() error {
 var meantForOne = map[string]bool{
 	blixardv1connect.ClusterServiceCreateClusterProcedure: true,
 	blixardv1connect.ClusterServiceJoinClusterProcedure:   true,
+	blixardv1connect.ClusterServiceRejoinClusterProcedure: true,
 }
 
 // again says that a call may succeed when it is tried again: a server said

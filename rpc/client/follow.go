@@ -9,7 +9,6 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
-	"github.com/blixard/blixard/rpc/apierr"
 )
 
 // FollowResources watches the cluster from req.Revision on. It calls f with each complete step: all
@@ -40,7 +39,7 @@ func (c *Client) FollowResources(ctx context.Context, req *blixardv1.WatchReques
 		if isTLS(err) {
 			distrusted++
 		}
-		if detail, _ := apierr.Refused(err); detail != nil {
+		if detail := ErrorDetail(err); detail != nil {
 			last = err
 		}
 		if last != nil && (errors.Is(ctx.Err(), context.DeadlineExceeded) || connect.CodeOf(err) == connect.CodeDeadlineExceeded) {

@@ -383,23 +383,38 @@ func TestARestoredClusterUsesTheNewestDisks(t *testing.T) {
 	}
 
 	// The host that had them is lost before it has reported, and the old ones are there.
-	r = d.restored(t, backup)
-	find(r, from, older)
-	find(r, third)
-	for _, command := range []string{"confirm", "lose"} {
-		n := r.Node(to)
-		if command == "confirm" {
-			r.apply(&logv1.Command{Op: &logv1.Command_Suspect{Suspect: &logv1.SuspectOp{NodeId: to, Epoch: n.Host.Epoch, Suspect: true}}})
-			continue
-		}
+	lose := func(r *driver, node uint64) {
+		n := r.Node(node)
+		r.apply(&logv1.Command{Op: &logv1.Command_Suspect{Suspect: &logv1.SuspectOp{NodeId: node, Epoch: n.Host.Epoch, Suspect: true}}})
 		accepted(t, r.lose(n.Name, true))
 	}
-	disk := r.VM("web").Disks[0]
-	if disk.Missing == "" || disk.Uid == uids[0] || r.VM("web").Searching {
-		t.Errorf("it would start with an old disk: %v", disk)
+	for _, order := range [][]uint64{{from, third, to}, {to, from, third}, {third, to, from}} {
+		r = d.restored(t, backup)
+		for _, id := range order {
+			switch id {
+			case from:
+				find(r, from, older)
+			case to:
+				lose(r, to)
+			default:
+				find(r, id)
+			}
+		}
+		if disk := r.VM("web").Disks[0]; disk.Missing == "" || disk.Uid == uids[0] || r.VM("web").Searching {
+			t.Fatalf("order %v: the VM would start with an old disk: %v", order, disk)
+		}
+		refused(t, r.start("web"), "can't start without its disk data")
+		accepted(t, r.start("web", "data"))
 	}
-	refused(t, r.start("web"), "can't start without its disk data")
-	accepted(t, r.start("web", "data"))
+
+	// The loss of another host does not matter when the target reports the disks.
+	r = d.restored(t, backup)
+	lose(r, third)
+	find(r, from, older)
+	find(r, to, newer)
+	if disk := r.VM("web").Disks[0]; disk.NodeId != to || disk.Missing != "" || disk.Uid != uids[0] {
+		t.Errorf("the newest disk is on %d, and the state has %v", to, disk)
+	}
 }
 
 // A host with the disks of a VM that has no host is not removed. When it is lost for good,

@@ -12,7 +12,7 @@ import (
 //   - The newest incarnation that a host reports has the VM's disks. The VM is placed there.
 //   - A guest that has left its host in a live migration has newer disks on the target. Those
 //     on the source count only when every host has reported.
-//   - A disk is missing when all hosts have reported and none has it, or when a live move had
+//   - A disk is missing when all hosts have reported and none has it, or when a move had
 //     taken it to another host and a host was removed with --lost before it had reported.
 //
 // VMs that no other host has wait for a host that does not return, until it is removed with
@@ -20,6 +20,7 @@ import (
 
 var (
 	notFound  = text.UnreportedSinceRestore.With()
+	maybeLost = text.UnreportedAfterLoss.With()
 	olderCopy = text.LostAfterLiveMove.With()
 )
 
@@ -84,7 +85,11 @@ func (s *State) foundVM(e *entry, vm *logv1.VM, n *logv1.Node, f *logv1.FoundVM)
 	changeDisks(vm, func(d *logv1.VMDisk) *logv1.VMDisk {
 		for _, uid := range f.Disks {
 			if uid == d.Uid {
+				hostLost := d.Missing != "" && d.Missing != notFound // see loseUnsearched and loseDisks
 				d.Made, d.Missing, d.NodeId, d.Node, d.WrittenBy = true, "", n.Id, n.Name, f.Incarnation
+				if hostLost && f.HandedOver != 0 {
+					d.Missing = olderCopy
+				}
 			}
 		}
 		return d
@@ -183,8 +188,11 @@ func (s *State) loseUnsearched() {
 	for _, vm := range list {
 		vm = copyVM(vm)
 		changeDisks(vm, func(d *logv1.VMDisk) *logv1.VMDisk {
-			if d.Missing == "" {
+			switch d.Missing {
+			case "":
 				d.Missing = olderCopy
+			case notFound:
+				d.Missing = maybeLost
 			}
 			d.Made = true
 			return d

@@ -14,6 +14,7 @@ import (
 // has ended by itself.
 type judgeDelays struct {
 	newest map[string]attempt // by machine and uid
+	built  map[string]uint32  // by machine and uid: the spec generation of the newest build
 }
 
 // attempt is a start of a VM that a daemon has ordered.
@@ -47,6 +48,14 @@ func (j *judgeDelays) ordered(w *World, d *Daemon, a vmm.Action) {
 	key := m.Name + "/" + a.Instance.UID
 	switch a.Verb {
 	case vmm.Start:
+	case vmm.Build:
+		// A new spec resets the delays once, also if an earlier spec starts during its build.
+		spec := a.Assignment.GetSpecGeneration()
+		if dir, ok := m.dirs.Get(a.Instance.UID); ok && !dir.alive() && spec != j.built[key] {
+			delete(j.newest, key)
+		}
+		j.built[key] = spec
+		return
 	case vmm.Stop, vmm.Kill, vmm.Remove, vmm.Receive, vmm.Send, vmm.TakeOver:
 		delete(j.newest, key) // what ends from now on has not failed
 		return

@@ -16,6 +16,7 @@ type judgeDisks struct {
 	named   map[string]bool      // the same: its user has given it up by name
 	gaveUp  map[string]bool      // uids of disks that their owners have given up
 	deleted map[string]bool      // uids of VMs that their users have deleted
+	revived map[string]bool      // uids of VMs that were deleted after the backup of a restored cluster
 	unknown map[string]bool      // uids of disks that a restored cluster does not know
 }
 
@@ -31,7 +32,7 @@ const (
 )
 
 func newJudgeDisks() judgeDisks {
-	return judgeDisks{map[string]wroteDisk{}, map[string]bool{}, map[string]bool{}, map[string]bool{}, map[string]bool{}}
+	return judgeDisks{map[string]wroteDisk{}, map[string]bool{}, map[string]bool{}, map[string]bool{}, map[string]bool{}, map[string]bool{}}
 }
 
 // left takes what the disks of a directory hold for what its VM has written last.
@@ -64,7 +65,7 @@ func (j *judgeDisks) forked(w *World, g *guest) {
 // restored takes a VM as a backup has it, from which its cluster was restored. Disks that were
 // added since are left behind: the VM is not expected to have them.
 func (j *judgeDisks) restored(vm *logv1.VM) {
-	j.deleted[vm.Uid] = vm.Deleting
+	j.revived[vm.Uid], j.deleted[vm.Uid] = j.deleted[vm.Uid], vm.Deleting
 	// any order: each into its own place
 	for key, wrote := range j.wrote {
 		if strings.HasPrefix(key, vm.Uid+"/") && !slices.ContainsFunc(vm.Disks, func(d *logv1.VMDisk) bool { return d.Uid == wrote.uid }) {
@@ -78,7 +79,8 @@ func (j *judgeDisks) removed(w *World, m *Machine, dir *vmDir, disk *simDisk) {
 	w.judges.judged["disks"]++
 	key := dir.uid + "/" + disk.name
 	was, elsewhere := j.wrote[key], false
-	if j.deleted[dir.uid] { // a backup may bring the VM back, and not its bytes
+	// A host follows the orders of the old cluster until it rejoins.
+	if j.deleted[dir.uid] || j.revived[dir.uid] && m.of < w.generation { // a backup may bring the VM back, and not its bytes
 		delete(j.wrote, key)
 		return
 	}

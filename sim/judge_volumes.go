@@ -128,7 +128,11 @@ func (j *judgeVolumes) removed(w *World, m *Machine, v *simVolume) {
 
 // held looks at who has volumes in the newest state.
 func (j *judgeVolumes) held(w *World, n *newest) {
-	writers := map[string]string{}
+	type holder struct {
+		vm       string
+		readOnly bool
+	}
+	holders := map[string]holder{} // by uid: the writer, or the first reader
 	for _, vm := range sorted(n.vms) {
 		for _, h := range vm.GetVolumes() {
 			w.judges.judged["volumes"]++
@@ -139,12 +143,12 @@ func (j *judgeVolumes) held(w *World, n *newest) {
 			if p := vm.Placement; p != nil && v.GetNodeId() != p.NodeId {
 				w.fail(withVolume, "index %d: %s is placed on %s, and its volume %s is on node %d", n.index, vm.Name, p.Node, h.Volume, v.GetNodeId())
 			}
-			how := fmt.Sprintf("%s, read-only: %t", vm.Name, h.ReadOnly)
-			if by, is := writers[h.Uid]; is && by != how && !(h.ReadOnly && by[len(by)-4:] == "true") && by[:len(by)-len(", read-only: true")] != vm.Name {
-				w.fail(oneWriter, "index %d: volume %s is had by %s, and by %s", n.index, h.Volume, by, how)
+			by, held := holders[h.Uid]
+			if held && by.vm != vm.Name && !(h.ReadOnly && by.readOnly) {
+				w.fail(oneWriter, "index %d: %s (read-only: %t) and %s (read-only: %t) hold volume %s", n.index, by.vm, by.readOnly, vm.Name, h.ReadOnly, h.Volume)
 			}
-			if _, is := writers[h.Uid]; !is || !h.ReadOnly {
-				writers[h.Uid] = how
+			if !held || !h.ReadOnly {
+				holders[h.Uid] = holder{vm.Name, h.ReadOnly}
 			}
 		}
 	}

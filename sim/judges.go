@@ -57,7 +57,7 @@ func (j *judges) reset() {
 	j.access.commands = map[string]*logv1.Command{}
 	j.capacity.since = map[incarnation]uint32{}
 	j.states.at = map[uint64]stateAt{}
-	j.delays.newest = map[string]attempt{}
+	j.delays.newest, j.delays.built = map[string]attempt{}, map[string]uint32{}
 	j.witness.executed = map[string]uint64{}
 	j.requests = judgeRequests{map[string]uint64{}, map[string]uint64{}, map[string]bool{}}
 	j.logs.at = map[logAt]logEntry{}

@@ -59,7 +59,10 @@ func bootKey(a *logv1.Assignment) string {
 	if mutant.On("BootOfAnotherSpec") {
 		s = nil
 	}
-	key := fmt.Sprint(s.GetVcpus(), s.GetMemoryMib(), s.GetMachine(), s.GetImage().GetKernel().GetDigest())
+	key := fmt.Sprint(s.GetVcpus(), s.GetMemoryMib(), s.GetMachine())
+	if image := s.GetImage(); image != nil {
+		key += fmt.Sprintf(" %x", logv1.Encode(image))
+	}
 	for _, n := range a.GetInterfaces() {
 		key += fmt.Sprintf(" %x", logv1.Encode(n))
 	}

@@ -1,0 +1,68 @@
+package sim
+
+import (
+	"testing"
+	"time"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+func TestSavedBootIsNotUsedWithAnotherCommandLine(t *testing.T) {
+	s := tell(t, Config{})
+	s.Uploaded()
+	s.do(Create, "a", WarmVM())
+	_, host := s.runs("a")
+	s.until("the boot is saved", time.Minute, func() bool { return host.Booted("a") })
+	spec := WarmVM()
+	spec.GetImage().Cmdline = "quiet"
+	s.do(Update, "a", spec)
+	s.do(Restart, "a", nil)
+	s.Pass(time.Minute)
+	if s.runs("a"); s.view().VM("a").Status.Warm {
+		t.Error("the VM resumed from the boot with the old command line")
+	}
+}
+
+func TestDeleteBeforeRestoreCountsUntilTheHostRejoins(t *testing.T) {
+	for _, c := range []struct{ deleted, rejoined, alarm bool }{{true, false, false}, {true, true, true}, {false, false, true}} {
+		w := New(Config{Seed: 1})
+		j, m, disk := &w.judges.disks, w.machines[0], &simDisk{uid: "1-5/data", name: "data", data: 7}
+		dir := &vmDir{uid: "1-5", disks: map[string]*simDisk{"data": disk}}
+		j.left(m, dir)
+		j.deleted[dir.uid] = c.deleted
+		if w.generation, m.of = 2, 1; c.rejoined {
+			m.of = 2
+		}
+		j.restored(&logv1.VM{Uid: dir.uid, Disks: []*logv1.VMDisk{{Uid: disk.uid}}})
+		if j.removed(w, m, dir, disk); (w.failure != nil) != c.alarm {
+			t.Errorf("%+v: the failure is %v", c, w.failure)
+		}
+		w.Close()
+	}
+}
+
+func TestOnlyReadersShareAVolumeBetweenVMs(t *testing.T) {
+	for _, c := range []struct {
+		a, b  []bool // ReadOnly of each hold
+		alarm bool
+	}{
+		{[]bool{false, true}, nil, false},
+		{[]bool{true}, []bool{true}, false},
+		{[]bool{true}, []bool{false}, true},
+		{[]bool{false, true}, []bool{true}, true},
+		{[]bool{false}, []bool{false}, true},
+	} {
+		w := New(Config{Seed: 1})
+		n := &newest{vms: map[string]*logv1.VM{}, volumes: map[string]*logv1.ClusterVolume{"v": {Uid: "1-5"}}}
+		for name, holds := range map[string][]bool{"a": c.a, "b": c.b} {
+			n.vms[name] = &logv1.VM{Name: name}
+			for _, readOnly := range holds {
+				n.vms[name].Volumes = append(n.vms[name].Volumes, &logv1.VolumeHold{Volume: "v", Uid: "1-5", ReadOnly: readOnly})
+			}
+		}
+		if w.judges.volumes.held(w, n); (w.failure != nil) != c.alarm {
+			t.Errorf("%+v: the failure is %v", c, w.failure)
+		}
+		w.Close()
+	}
+}

@@ -1,30 +1,27 @@
 package core
 
-// Counts is what a node has met since it was opened, for those who watch it: each only
-// grows, and nothing is decided by them. What can be counted in its outputs is not
-// among them.
+// Counts holds counters for metrics, starting at Open. They only increase, and no decision depends
+// on them. Events that the caller can count in the outputs are not included.
 type Counts struct {
-	// Of a server. LeaderChanges are leaders that it has learnt of, itself included,
-	// each time another one than before.
+	// LeaderChanges counts how often this server saw a different leader than before, including itself.
 	LeaderChanges uint64
-	// Proposed are commands that it gave to Raft while it led, and Dropped those of
-	// them that Raft did not take.
+	// Proposed counts the commands that this server proposed as leader. Dropped counts those that Raft
+	// rejected.
 	Proposed, Dropped uint64
-	// Of a host. Renewals are Grants that followed on another one of the same epoch,
-	// and Late those of them that came when more than half of the lease had gone by.
+	// Renewals counts the Grants that this host received after the first one of an epoch. Late counts
+	// those that arrived after more than half of the lease.
 	Renewals, Late uint64
 }
 
-// learnt counts leaders.
-func (s *server) learnt(lead uint64) {
-	if lead != 0 && lead != s.known {
-		s.known = lead
+func (s *server) countLeaderChange(lead uint64) {
+	if lead != 0 && lead != s.lastLeader {
+		s.lastLeader = lead
 		s.counts.LeaderChanges++
 	}
 }
 
-// proposed counts what Raft was given, and says whether it has taken it.
-func (s *server) proposed(err error) bool {
+// countProposal counts the result of a proposal, and reports whether Raft accepted it.
+func (s *server) countProposal(err error) bool {
 	s.counts.Proposed++
 	if err != nil {
 		s.counts.Dropped++
@@ -32,10 +29,10 @@ func (s *server) proposed(err error) bool {
 	return err == nil
 }
 
-// renewal counts a Grant of the epoch that the host is in.
-func (h *host) renewal() {
+// countRenewal counts a Grant for the host's current epoch.
+func (h *host) countRenewal() {
 	h.counts.Renewals++
-	if h.now.Boot-h.granted > int64(h.settings.GetLeaseMs())*milli/2 {
+	if h.now.Boot-h.grantedSyncAt > int64(h.settings.GetLeaseMs())*milli/2 {
 		h.counts.Late++
 	}
 }

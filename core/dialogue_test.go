@@ -13,31 +13,32 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// The dialogues of testdata grow clusters, cut and crash nodes, and show who
-// leads and what everybody has applied. Raft draws its election timeouts from a
-// reader that always says zero, so that they can be read. Rewrite them with
-// go test ./core -run Dialogues -rewrite.
+// The scripts in testdata grow clusters, partition and crash nodes, and show each node's role and
+// progress. Raft's random source returns zeros, so elections are repeatable. Update the expected
+// output with
+//
+//	go test ./core -run Dialogues -rewrite
 func TestDialogues(t *testing.T) {
 	random := rand.Reader
 	defer func() { rand.Reader = random }()
 	rand.Reader = zero{}
 	datadriven.Walk(t, "testdata", func(t *testing.T, path string) {
-		v := newVillage(t)
-		datadriven.RunTest(t, path, func(t *testing.T, td *datadriven.TestData) string { return v.line(t, td) })
+		v := newTestCluster(t)
+		datadriven.RunTest(t, path, func(t *testing.T, td *datadriven.TestData) string { return v.runLine(t, td) })
 	})
 }
 
-// byName is the id of node nK: the village's K-th.
-func (v *village) byName(t *testing.T, name string) uint64 {
+// byName returns the id of node nK, the Kth node of the cluster.
+func (v *testCluster) byName(t *testing.T, name string) uint64 {
 	k, err := strconv.Atoi(strings.TrimPrefix(name, "n"))
-	if ids := v.ids(); err == nil && k >= 1 && k <= len(ids) {
+	if ids := v.nodeIDs(); err == nil && k >= 1 && k <= len(ids) {
 		return ids[k-1]
 	}
 	t.Fatalf("there is no node %q", name)
 	return 0
 }
 
-func (v *village) line(t *testing.T, td *datadriven.TestData) string {
+func (v *testCluster) runLine(t *testing.T, td *datadriven.TestData) string {
 	args := []string{}
 	flags := map[string]bool{}
 	for _, a := range td.CmdArgs {
@@ -46,61 +47,61 @@ func (v *village) line(t *testing.T, td *datadriven.TestData) string {
 	}
 	switch td.Cmd {
 	case "found":
-		b, err := Found(Identity{ClusterID: "c", Generation: 1, Name: "n1", Address: "n1", Server: true, Host: true}, nil, nil, v.time())
+		b, err := Found(Identity{ClusterID: "c", Generation: 1, Name: "n1", Address: "n1", Server: true, Host: true}, nil, nil, v.currentTime())
 		if err != nil {
 			t.Fatal(err)
 		}
-		v.add(1, b)
-		v.run(2 * second)
+		v.addNode(1, b)
+		v.runFor(2 * second)
 	case "join":
 		name := args[0]
 		op := &logv1.AddNodeOp{Name: name, Address: name, Server: !flags["host-only"], Host: true, Level: 1}
-		resp := v.do(v.ids()[0], &logv1.Command{Op: &logv1.Command_AddNode{AddNode: op}})
+		resp := v.doCommand(v.nodeIDs()[0], &logv1.Command{Op: &logv1.Command_AddNode{AddNode: op}})
 		if resp.Error != nil {
 			return "refused: " + resp.Error.Message + "\n"
 		}
-		b, err := Join(Identity{ClusterID: "c", Generation: 1, ID: resp.GetNode().Id, Name: name, Address: name, Server: op.Server, Host: true}, v.nodes[v.ids()[0]].node.Status().Servers)
+		b, err := Join(Identity{ClusterID: "c", Generation: 1, ID: resp.GetNode().Id, Name: name, Address: name, Server: op.Server, Host: true}, v.nodes[v.nodeIDs()[0]].node.Status().Servers)
 		if err != nil {
 			t.Fatal(err)
 		}
-		v.add(resp.GetNode().Id, b)
-		v.run(3 * second)
+		v.addNode(resp.GetNode().Id, b)
+		v.runFor(3 * second)
 	case "remove":
-		resp := v.do(v.byName(t, args[1]), &logv1.Command{Op: &logv1.Command_RemoveNode{RemoveNode: &logv1.RemoveNodeOp{Name: args[0]}}})
+		resp := v.doCommand(v.byName(t, args[1]), &logv1.Command{Op: &logv1.Command_RemoveNode{RemoveNode: &logv1.RemoveNodeOp{Name: args[0]}}})
 		if resp.Error != nil {
 			return "refused: " + resp.Error.Message + "\n"
 		}
-		v.run(3 * second)
+		v.runFor(3 * second)
 	case "cut", "heal":
 		v.cut[v.byName(t, args[0])] = td.Cmd == "cut"
 		return ""
 	case "crash":
 		v.nodes[v.byName(t, args[0])].node = nil
 		return ""
-	case "lost": // the others hear that the process is gone
+	case "lost": // notify the other nodes that the process has exited
 		gone := v.byName(t, args[0])
-		for _, id := range v.ids() {
+		for _, id := range v.nodeIDs() {
 			if id != gone {
-				v.step(id, PeerLost{gone})
+				v.stepNode(id, PeerLost{gone})
 			}
 		}
 	case "restart":
-		v.open(v.byName(t, args[0]))
-		v.run(second)
+		v.openNode(v.byName(t, args[0]))
+		v.runFor(second)
 	case "run":
 		d, err := strconv.Atoi(args[0])
 		if err != nil {
 			t.Fatal(err)
 		}
-		v.run(int64(d) * second)
+		v.runFor(int64(d) * second)
 	case "create":
-		v.create(v.byName(t, args[1]), args[0])
+		v.createVM(v.byName(t, args[1]), args[0])
 	case "try": // a mutation that may not be answered
 		v.request++
-		v.step(v.byName(t, args[1]), Request{ID: 1 << 40, Timeout: 3 * second, Command: &logv1.Command{
+		v.stepNode(v.byName(t, args[1]), Request{ID: 1 << 40, Timeout: 3 * second, Command: &logv1.Command{
 			RequestId: fmt.Sprintf("0-%032d", v.request), Op: &logv1.Command_Cordon{Cordon: &logv1.CordonOp{Name: args[0], Cordoned: true}},
 		}})
-		v.run(4 * second)
+		v.runFor(4 * second)
 		r, ok := v.replies[1<<40]
 		if !ok {
 			return "no answer\n"
@@ -109,8 +110,8 @@ func (v *village) line(t *testing.T, td *datadriven.TestData) string {
 		return fmt.Sprintf("%v\n", r.Response.GetError().GetCode())
 	case "read":
 		r := Request{ID: 1 << 41, Timeout: 3 * second, Stale: flags["stale"]}
-		v.step(v.byName(t, args[0]), r)
-		v.run(4 * second)
+		v.stepNode(v.byName(t, args[0]), r)
+		v.runFor(4 * second)
 		reply := v.replies[r.ID]
 		delete(v.replies, r.ID)
 		if reply.View == nil {
@@ -120,7 +121,7 @@ func (v *village) line(t *testing.T, td *datadriven.TestData) string {
 	default:
 		t.Fatalf("%s: unknown command %q", td.Pos, td.Cmd)
 	}
-	return v.show()
+	return v.describeNodes()
 }
 
 func countVMs(r Reply) (n int) {
@@ -128,15 +129,15 @@ func countVMs(r Reply) (n int) {
 	return n
 }
 
-// show says of every node who leads, what it is, and how far it is behind.
-func (v *village) show() (out string) {
+// describeNodes returns a line for each node with its role, voters, lag and epoch.
+func (v *testCluster) describeNodes() (out string) {
 	last := uint64(0)
-	for _, id := range v.ids() {
+	for _, id := range v.nodeIDs() {
 		if n := v.nodes[id].node; n != nil {
 			last = max(last, n.Status().Applied)
 		}
 	}
-	for k, id := range v.ids() {
+	for k, id := range v.nodeIDs() {
 		n := v.nodes[id].node
 		if n == nil {
 			out += fmt.Sprintf("n%d: down\n", k+1)
@@ -177,8 +178,8 @@ func (v *village) show() (out string) {
 	return out
 }
 
-func (v *village) nameOf(id uint64) string {
-	for k, i := range v.ids() {
+func (v *testCluster) nameOf(id uint64) string {
+	for k, i := range v.nodeIDs() {
 		if i == id {
 			return fmt.Sprintf("n%d", k+1)
 		}

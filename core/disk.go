@@ -14,17 +14,17 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// What the disk holds:
+// The layout of the disk:
 //
-//	meta   identity    JSON of Identity: who the node is
-//	       servers     a Grant whose servers field says where servers are
+//	meta   identity    Identity, as JSON
+//	       servers     a Grant that contains only the list of servers
 //	       hardstate   raftpb.HardState
 //	       start       raftpb.SnapshotMetadata: the log begins after this entry
 //	log    8 bytes, big endian: the index    raftpb.Entry
 //	state  the keys of cluster.State
 //
-// The applied index, and the Raft configuration as of it, are in the state's own
-// Meta record: one batch moves them and the records together.
+// The state's Meta record holds the applied index and the Raft configuration at that index, so one
+// batch updates them together with the records.
 var (
 	keyIdentity  = []byte("identity")
 	keyServers   = []byte("servers")
@@ -37,8 +37,8 @@ var ErrDisk = errors.New("the data directory cannot be used")
 
 func indexKey(index uint64) []byte { return binary.BigEndian.AppendUint64(nil, index) }
 
-// ReadIdentity returns who the disk says the node is; false when it is in no
-// cluster yet.
+// ReadIdentity returns the identity stored in image, or false if the node has not joined a cluster
+// yet.
 func ReadIdentity(image Image) (Identity, bool, error) {
 	for _, kv := range image[Meta] {
 		if string(kv.Key) == string(keyIdentity) {
@@ -52,7 +52,7 @@ func ReadIdentity(image Image) (Identity, bool, error) {
 	return Identity{}, false, nil
 }
 
-func put(t Table, key, value []byte) Op {
+func putOp(t Table, key, value []byte) Op {
 	if value == nil {
 		value = []byte{}
 	}
@@ -62,18 +62,18 @@ func put(t Table, key, value []byte) Op {
 func putIdentity(id Identity) Op {
 	b, err := json.Marshal(id)
 	if err != nil {
-		panic(err) // strings and numbers
+		panic(err) // strings and numbers always encode
 	}
-	return put(Meta, keyIdentity, b)
+	return putOp(Meta, keyIdentity, b)
 }
 
 func putMessage(t Table, key []byte, m proto.Message) Op {
-	return put(t, key, encode(m))
+	return putOp(t, key, encodeMessage(m))
 }
 
-// encode is deterministic: what the disk and the network see is the same for
-// the same seed.
-func encode(m proto.Message) []byte { return logv1.Encode(m) }
+// encodeMessage encodes deterministically, so the same seed produces the same bytes on the disk and
+// the network.
+func encodeMessage(m proto.Message) []byte { return logv1.Encode(m) }
 
 // Found returns the first batch of the first node of a new cluster.
 func Found(id Identity, settings *logv1.Settings, ca *logv1.Authority, now Time) (Batch, error) {
@@ -97,10 +97,11 @@ func Found(id Identity, settings *logv1.Settings, ca *logv1.Authority, now Time)
 	return firstBatch(id, state), nil
 }
 
-// Restore returns the first batch of the node that founds the next generation of
-// a cluster, from the state of a backup, which becomes that of the generation. An
-// identity without an id is given a new one; level is what its binary can apply.
-// Whatever else the disk holds is gone.
+// Restore returns the identity and first batch of the node that starts a cluster's next generation
+// from a backup. The batch erases everything else on the disk.
+//
+// Restore modifies backup, which becomes the new state. If id.ID is 0, the node gets a new id. level
+// is the highest level that the node supports.
 func Restore(id Identity, backup *cluster.State, hostsOff bool, level uint32, now Time) (Identity, Batch, error) {
 	if !id.Server {
 		return id, Batch{}, errors.New("the node that restores a cluster must be a server")
@@ -122,11 +123,11 @@ func Restore(id Identity, backup *cluster.State, hostsOff bool, level uint32, no
 	return id, firstBatch(id, backup), nil
 }
 
-// firstBatch is all that a node's disk holds that begins with a state, as the only
-// voter. The log begins after it: who joins later gets a snapshot.
+// firstBatch returns the batch that initializes the disk of a sole voter with state. The log begins
+// after that state, so servers that join later get a snapshot.
 func firstBatch(id Identity, state *cluster.State) Batch {
 	m := state.Meta()
-	b := Batch{Seq: 1, Ops: append(wipe(),
+	b := Batch{Seq: 1, Ops: append(wipeOps(),
 		putIdentity(id),
 		putMessage(Meta, keyHardState, &raftpb.HardState{Term: proto.Uint64(m.AppliedTerm), Vote: proto.Uint64(id.ID), Commit: proto.Uint64(m.Applied)}),
 		putMessage(Meta, keyStart, startMeta(state)),
@@ -135,8 +136,8 @@ func firstBatch(id Identity, state *cluster.State) Batch {
 	return b
 }
 
-// wipe takes away whatever a disk holds: of an earlier generation, if anything.
-func wipe() []Op {
+// wipeOps returns operations that empty all tables, which may contain an earlier generation.
+func wipeOps() []Op {
 	return []Op{{Table: Meta, Range: true}, {Table: Log, Range: true}, {Table: State, Range: true}}
 }
 
@@ -145,13 +146,13 @@ func Join(id Identity, servers []*logv1.Node) (Batch, error) {
 	if id.ID == 0 || id.ClusterID == "" {
 		return Batch{}, errors.New("the cluster has returned no identity")
 	}
-	return Batch{Seq: 1, Ops: append(wipe(),
+	return Batch{Seq: 1, Ops: append(wipeOps(),
 		putIdentity(id),
 		putMessage(Meta, keyServers, &logv1.Grant{Servers: servers}),
 	)}, nil
 }
 
-// startMeta says that the log begins after what the state has applied.
+// startMeta returns the metadata of a log that begins after the last entry applied to s.
 func startMeta(s *cluster.State) *raftpb.SnapshotMetadata {
 	m := s.Meta()
 	return &raftpb.SnapshotMetadata{
@@ -161,11 +162,11 @@ func startMeta(s *cluster.State) *raftpb.SnapshotMetadata {
 }
 
 func stateOps(s *cluster.State) (ops []Op) {
-	s.Records(func(key string, value []byte) { ops = append(ops, put(State, []byte(key), value)) })
+	s.Records(func(key string, value []byte) { ops = append(ops, putOp(State, []byte(key), value)) })
 	return ops
 }
 
-// disk is what an image means.
+// disk is a decoded Image.
 type disk struct {
 	identity Identity
 	servers  []*logv1.Node

@@ -1,40 +1,44 @@
-// Package core is one node: inputs in, outputs out. Raft, the replicated state,
-// the lease and the VM manager, composed into one deterministic machine.
+// Package core implements one node as a deterministic state machine that combines Raft, the
+// replicated state, leases and the VM manager.
 //
-// # The turn
+// # Steps
 //
 //	           ┌──────────────────────── Node ────────────────────────┐
 //	Tick       │   server (a Raft voter)           host (runs VMs)    │   Write
-//	Receive    │  ┌───────────────────────┐      ┌─────────────────┐  │   Messages
-//	Request  ──►  │ raft ► Apply ► replies │      │ Units ► Plan    │  ├─► Actions
-//	Wrote      │  │ leader: fences, grants│ Sync │ leases, reports │  │   Replies
-//	Observed   │  └───────────────────────┘◄────►└─────────────────┘  │
+//	Receive    │  ┌────────────────────────┐      ┌─────────────────┐ │   Messages
+//	Request  ──►  │ raft ► Apply ► replies │      │ Units ► Plan    │ ├─► Actions
+//	Wrote      │  │ leader: fences, grants │ Sync │ leases, reports │ │   Replies
+//	Observed   │  └────────────────────────┘◄────►└─────────────────┘ │
 //	           └──────────────────────────────────────────────────────┘
 //
-// Everything that happens to a node is an [Input], everything it wants done an
-// [Output]; both are plain data. [Node.Step] never blocks, takes no lock, starts
-// no goroutine and reads no clock. Production is a loop over an inbox, the
-// simulator a loop over a heap; nothing else differs.
+// Every event reaches a node as an [Input], and every effect leaves it in an [Output]. Both are
+// plain data. [Node.Step] never blocks, takes no lock, starts no goroutine and reads no clock. The
+// daemon feeds it from an inbox, and the simulator from a queue of events.
 //
-// A node is a server, a host, or both. Even where it is both, the two parts
-// speak only by the messages that they would exchange over the network: Sync up,
-// Grant down. The host part trusts no state of its own server.
+// A node is a server, a host, or both. Even within one node, the two parts communicate by the
+// messages that they would exchange over the network. The host sends a Sync, and the leader answers
+// with a Grant. A host never reads assignments or leases from the state of its local server.
 //
-// # One disk transaction a turn
+// # Disk writes
 //
-// At most one batch is under way. While it is, Raft is stepped and ticked, but
-// its Ready waits: what piles up meanwhile goes into the next batch, which is
-// what makes commits cheap under load. A batch carries entries and hard state,
-// and a bounded piece of the applied state with the index that it belongs to,
-// so that a restart loads the state and replays only the tail. What must not
-// leave before the batch is durable (a vote, an acknowledgement, an answer)
-// stays inside until Wrote. A leader's appends go out at once (Ongaro's thesis,
-// 10.2.1).
+// At most one batch is in flight. During the write, Raft still gets messages and ticks, but its next
+// Ready waits. All work that accumulates goes into the next batch, which makes commits cheap under
+// load.
+//
+// A batch contains log entries, the hard state, and a bounded part of the applied state with its
+// index. A restart therefore loads the state and replays only the tail of the log. Votes,
+// acknowledgements and replies are held back until [Wrote] reports the batch as durable. A leader
+// sends its appends immediately (Ongaro's thesis, 10.2.1).
 //
 // # Files
 //
-// env.go, input.go and output.go are the words; node.go is Step; disk.go is what
-// the disk holds and log.go how it is written; server.go is Raft and Apply,
-// request.go the clients, round.go proofs of leadership, leader.go the duties of
-// a leader, granter.go its side of the lease, host.go the host's, and counts.go what they count.
+//	env.go, input.go, output.go   the interface to the outside
+//	node.go                       Step
+//	disk.go, log.go               the layout of the disk, and batches
+//	server.go                     Raft and Apply
+//	request.go, watchers.go       client requests
+//	round.go                      confirmation of leadership (ReadIndex)
+//	leader.go, mover.go           the duties of a leader
+//	granter.go, host.go           the leader's and the host's side of leases
+//	counts.go                     counters for metrics
 package core

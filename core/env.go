@@ -11,8 +11,7 @@ import (
 	"github.com/blixard/blixard/vmm"
 )
 
-// Env carries out what a node decides. No call waits for its effect: what
-// happened comes back later, as an Input.
+// Env executes a node's outputs. No call waits for its effect: results return later as an Input.
 type Env struct {
 	Clock      Clock
 	Disk       Disk
@@ -21,24 +20,22 @@ type Env struct {
 	Clients    Clients
 }
 
-// Clock says how long this machine has been up, in nanoseconds, sleep
-// included: CLOCK_BOOTTIME. It never goes back, and its rate is within
-// Settings.drift_ppm of real time.
+// Clock reads the machine's clocks. Now returns CLOCK_BOOTTIME: nanoseconds since boot, including
+// sleep. This time never decreases, and its rate is within Settings.drift_ppm of real time.
 type Clock interface {
 	Now() int64
-	// Wall is Unix time in nanoseconds, for show only. It may jump.
+	// Wall returns Unix time in nanoseconds. The value can jump, and is only for display.
 	Wall() int64
 }
 
-// Disk writes batches, in order, each whole or not at all, and reports each by
-// Wrote once it will survive a loss of power. What was not reported may or may
-// not be there after a crash, but never batch n+1 without batch n. An error is
-// final: the node stops.
+// Disk writes batches atomically and in order, and reports each with Wrote once it is durable. An
+// unreported batch may or may not survive a crash, but batch n+1 never survives without batch n. A
+// write error stops the node.
 type Disk interface {
 	Write(Batch)
 }
 
-// Network sends messages. Each may be lost, late, repeated or overtaken.
+// Network sends messages, which may be lost, delayed, duplicated or reordered.
 type Network interface {
 	Send(Message)
 }
@@ -49,7 +46,7 @@ type Hypervisor interface {
 	Do(vmm.Action)
 }
 
-// Clients hands out answers. One whose client has gone is dropped.
+// Clients delivers replies, and drops those whose client has disconnected.
 type Clients interface {
 	Reply(Reply)
 }
@@ -76,15 +73,14 @@ type Op struct {
 	Key []byte
 	// Value is stored under Key; nil deletes Key. An empty value is a value.
 	Value []byte
-	// End, when set, makes this a deletion of [Key, End); an empty End is the
-	// end of the table.
+	// If Range is set, the Op deletes [Key, End). An empty End means the end of the table.
 	End   []byte
 	Range bool
 }
 
-// Batch is one atomic, durable change. Its operations take effect in order.
+// Batch is one atomic, durable change. The operations take effect in order.
 type Batch struct {
-	// Seq ascends by one from 1 in one life of the process.
+	// Seq numbers batches consecutively, from 1 at each start of the process.
 	Seq uint64
 	Ops []Op
 }
@@ -95,34 +91,31 @@ type KV struct{ Key, Value []byte }
 // Image is everything that a disk holds, by table, in the order of the keys.
 type Image [Tables][]KV
 
-// Message is one envelope and where it goes.
+// Message is an envelope with its destination.
 type Message struct {
 	To uint64
-	// Address is where the recipient listens, as far as the sender knows.
+	// Address is the recipient's last known address.
 	Address string
 	// Key is the hash of the recipient's public key. Empty: the message contains no secret.
 	Key      string
 	Envelope *logv1.Envelope
-	// Raft is set when Envelope is to carry a Raft message: it is put there by
-	// Pack, outside of the loop. Its entries are shared with the log and with
-	// other messages, so it may be read at any time, and never changed.
+	// Raft is the Raft message to send, if any. Pack encodes it into Envelope outside the node's loop.
+	// The entries are shared with the log and other messages, so they are read-only.
 	Raft *raftpb.Message
-	// State is set when Envelope carries a Raft snapshot: the frozen state, to be
-	// encoded into Envelope.snapshot by the network, outside of the loop. The
-	// network reports what became of it by SnapshotSent.
+	// State is the frozen state of a Raft snapshot, if the message is one. The network encodes it into
+	// Envelope.snapshot outside the node's loop, and reports the outcome with SnapshotSent.
 	State *cluster.State
 }
 
-// Pack puts the Raft message, encoded, into the envelope, and returns that: what
-// the network sends.
+// Pack encodes the Raft message, if any, into the envelope, and returns the envelope for sending.
 func (m Message) Pack() *logv1.Envelope {
 	if m.Raft != nil {
-		m.Envelope.Body = &logv1.Envelope_Raft{Raft: encode(m.Raft)}
+		m.Envelope.Body = &logv1.Envelope_Raft{Raft: encodeMessage(m.Raft)}
 	}
 	return m.Envelope
 }
 
-// Unpack makes an Input of an envelope that came, with its Raft message decoded.
+// Unpack converts a received envelope to an Input, and decodes its Raft message.
 func Unpack(e *logv1.Envelope) (Receive, error) {
 	in := Receive{Envelope: e}
 	if b, ok := e.GetBody().(*logv1.Envelope_Raft); ok {

@@ -12,35 +12,38 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// The leader's side of the lease. A Sync is answered by a Grant only after a
-// round that began after it arrived has proven the leadership, and with the
-// state applied up to there; and only to the epoch that the state has, bound to
-// the boot that asks, neither fenced nor being fenced.
+// This file is the leader's side of the lease protocol. The leader grants a lease only if all of
+// these hold:
+//   - A round that started after the Sync arrived has confirmed the leadership.
+//   - The state is applied up to the index of that round.
+//   - The host's current epoch belongs to the boot that sent the Sync.
+//   - The epoch is not fenced, and no fence has been proposed for it.
 
-// sync takes what a host says, and asks for a round.
-func (s *server) sync(m *logv1.Sync) {
+// handleSync processes a host's reports, and queues the Sync for the next round if it needs an
+// answer.
+func (s *server) handleSync(m *logv1.Sync) {
 	if s.leading == nil {
-		s.answer(m, &logv1.Grant{Refusal: "this server is not the leader", LeaderId: s.leaderID()})
+		s.answerSync(m, &logv1.Grant{Refusal: "this server is not the leader", LeaderId: s.leaderID()})
 		return
 	}
 	l := s.leading
 	if n := s.state.Node(m.NodeId); n.GetHost() != nil {
-		v := l.host(n.Id)
-		v.synced = l.now.Boot
+		v := l.viewOfHost(n.Id)
+		v.anySyncAt = l.now.Boot
 		l.followHost(v, n, m)
 		if m.Epoch == 0 && l.state.Earlier(n) {
-			v.listed, v.alive = true, m.Alive
+			v.hasAliveVMs, v.aliveVMs = true, m.Alive
 		}
 		if n.Host.BootId == m.BootId {
-			v.spoke = l.now.Boot
+			v.ownerSyncAt = l.now.Boot
 		}
 		if n.Host.BootId == m.BootId || n.Host.EpochState != logv1.EpochState_EPOCH_STATE_ACTIVE {
-			v.heard = l.now.Boot
+			v.lastSyncAt = l.now.Boot
 		} else {
-			l.stranger(v, n, m.BootId)
-			l.rebooted(v, n)
+			l.detectClone(v, n, m.BootId)
+			l.suspectIfRebooted(v, n)
 		}
-		l.news(v, n, m)
+		l.recordSync(v, n, m)
 	}
 	if m.News {
 		return
@@ -48,56 +51,58 @@ func (s *server) sync(m *logv1.Sync) {
 	s.rounds.waiting.grants = append(s.rounds.waiting.grants, m)
 }
 
-// stranger hears from another boot than the one that holds the epoch. After a
-// reboot that is as it must be, for a window. But where both are heard, in turn,
-// there are two machines.
-func (l *leader) stranger(v *hostView, n *logv1.Node, boot string) {
-	first, known := v.strangers[boot]
+// detectClone handles a Sync from a boot that does not own the host's epoch, which is normal for a
+// while after a reboot. If the two boots alternate, they are two machines, and the newcomer is
+// recorded as a clone.
+func (l *leader) detectClone(v *hostView, n *logv1.Node, boot string) {
+	first, known := v.otherBoots[boot]
 	switch {
 	case !known:
-		if v.strangers == nil || len(v.strangers) >= mostStrangers {
-			v.strangers = map[string]int64{}
+		if v.otherBoots == nil || len(v.otherBoots) >= maxOtherBoots {
+			v.otherBoots = map[string]int64{}
 		}
-		v.strangers[boot] = l.now.Boot
-	case v.heard > first && l.now.Boot-v.cloned >= proposeHostAgain && !cluster.RefusedBoot(n, "HostCloned", boot):
-		v.cloned = l.now.Boot
+		v.otherBoots[boot] = l.now.Boot
+	case v.lastSyncAt > first && l.now.Boot-v.cloneProposedAt >= hostProposalRetry && !cluster.RefusedBoot(n, "HostCloned", boot):
+		v.cloneProposedAt = l.now.Boot
 		l.propose(&logv1.Command{Op: &logv1.Command_Clone{Clone: &logv1.CloneOp{
 			NodeId: n.Id, BootId: boot, Epoch: n.Host.Epoch,
 		}}})
 	}
 }
 
-// rebooted suspects a host whose boot is silent while another boot of it asks for leases: most
-// likely it has rebooted. A VM placed there now would only wait for the next epoch, and count as
-// one that the boot before may have started.
-func (l *leader) rebooted(v *hostView, n *logv1.Node) {
+// suspectIfRebooted marks a host as suspect if the boot that owns its epoch stopped syncing while
+// another boot asks for leases. The host has probably rebooted. A VM placed there now would wait for
+// the next epoch, and count as possibly started by the previous boot.
+func (l *leader) suspectIfRebooted(v *hostView, n *logv1.Node) {
 	renew := int64(l.state.Settings().GetRenewMs()) * milli
-	if !n.Host.Suspect && l.now.Boot-v.heard > renew+renew/2 && l.now.Boot-v.proposed >= proposeHostAgain {
-		l.suspect(v, n, true)
+	if !n.Host.Suspect && l.now.Boot-v.lastSyncAt > renew+renew/2 && l.now.Boot-v.livenessProposedAt >= hostProposalRetry {
+		l.proposeSuspect(v, n, true)
 	}
 }
 
-// mostStrangers bounds what a leader remembers of a host's other boots.
-const mostStrangers = 8
+// maxOtherBoots limits the size of hostView.otherBoots.
+const maxOtherBoots = 8
 
-// news proposes what the state does not know yet.
-func (l *leader) news(v *hostView, n *logv1.Node, m *logv1.Sync) {
+// recordSync proposes the entries that a Sync calls for: found VMs, a new epoch, the end of a
+// suspicion, or a report.
+func (l *leader) recordSync(v *hostView, n *logv1.Node, m *logv1.Sync) {
 	h := n.Host
-	if n.Lost { // it is told so, and ends what it runs; until then its machine is on
-		if h.Suspect && h.BootId == m.BootId && l.now.Boot-v.proposed >= proposeHostAgain {
-			l.suspect(v, n, false)
+	if n.Lost { // the answer makes the host stop its VMs; until then, record that its machine is on
+		if h.Suspect && h.BootId == m.BootId && l.now.Boot-v.livenessProposedAt >= hostProposalRetry {
+			l.proposeSuspect(v, n, false)
 		}
 		return
 	}
-	if h.Unsearched && m.Searched && l.now.Boot-v.searched >= proposeHostAgain {
-		v.searched = l.now.Boot
+	if h.Unsearched && m.Searched && l.now.Boot-v.foundProposedAt >= hostProposalRetry {
+		v.foundProposedAt = l.now.Boot
 		l.propose(&logv1.Command{Op: &logv1.Command_Found{Found: &logv1.FoundOp{NodeId: n.Id, Found: m.Found}}})
 	}
 	if h.EpochState != logv1.EpochState_EPOCH_STATE_ACTIVE {
-		// Who is known to be refused must not keep another from being heard.
+		// A boot that is already recorded as refused must not use up the rate limit, or it would starve a
+		// valid boot.
 		known := cluster.RefusedBoot(n, "HostRefused", m.BootId) && l.state.MayNotBoot(n, m.BootId, m.Facts.GetMachineIds()) != ""
-		if l.now.Boot-v.booted >= proposeHostAgain && (m.Facts != nil || h.BootId == m.BootId) && !known {
-			v.booted = l.now.Boot
+		if l.now.Boot-v.bootProposedAt >= hostProposalRetry && (m.Facts != nil || h.BootId == m.BootId) && !known {
+			v.bootProposedAt = l.now.Boot
 			l.propose(&logv1.Command{Op: &logv1.Command_HostBoot{HostBoot: &logv1.HostBootOp{
 				NodeId: n.Id, BootId: m.BootId, Epoch: h.Epoch, Facts: m.Facts,
 			}}})
@@ -107,19 +112,20 @@ func (l *leader) news(v *hostView, n *logv1.Node, m *logv1.Sync) {
 	if h.BootId != m.BootId || h.Epoch != m.Epoch {
 		return
 	}
-	if h.Suspect && l.now.Boot-v.proposed >= proposeHostAgain {
-		l.suspect(v, n, false)
+	if h.Suspect && l.now.Boot-v.livenessProposedAt >= hostProposalRetry {
+		l.proposeSuspect(v, n, false)
 	}
-	l.report(v, h, m)
+	l.proposeReport(v, h, m)
 }
 
-// report proposes a host's observations, each once unless it got lost.
-func (l *leader) report(v *hostView, h *logv1.HostState, m *logv1.Sync) {
-	if v.epoch != m.Epoch || l.now.Boot-v.toldAt >= proposeHostAgain {
-		v.epoch, v.reported = m.Epoch, h.Sequence
+// proposeReport proposes the parts of a Sync that the state lacks. An observation is proposed again
+// only if it was not applied in time.
+func (l *leader) proposeReport(v *hostView, h *logv1.HostState, m *logv1.Sync) {
+	if v.reportEpoch != m.Epoch || l.now.Boot-v.reportProposedAt >= hostProposalRetry {
+		v.reportEpoch, v.proposedSequence = m.Epoch, h.Sequence
 	}
 	fresh := slices.Clone(m.Observations)
-	fresh = slices.DeleteFunc(fresh, func(o *logv1.Observation) bool { return o.Sequence <= max(v.reported, h.Sequence) })
+	fresh = slices.DeleteFunc(fresh, func(o *logv1.Observation) bool { return o.Sequence <= max(v.proposedSequence, h.Sequence) })
 	facts := m.Facts
 	if facts != nil && proto.Equal(facts, h.Facts) {
 		facts = nil
@@ -133,47 +139,47 @@ func (l *leader) report(v *hostView, h *logv1.HostState, m *logv1.Sync) {
 	if len(fresh) == 0 && facts == nil && len(ready) == 0 && kept == 0 && volumes == nil {
 		return
 	}
-	v.toldAt = l.now.Boot
+	v.reportProposedAt = l.now.Boot
 	if !l.propose(&logv1.Command{Op: &logv1.Command_HostReport{HostReport: &logv1.HostReportOp{
 		NodeId: m.NodeId, BootId: m.BootId, Epoch: m.Epoch, Observations: fresh, Facts: facts, Prepared: ready, Volumes: volumes, SnapshotsKept: kept, SnapshotsMissing: missing,
 	}}}) {
-		return // a later report without these would make them count as old
+		return // leave proposedSequence: a later report without these observations would make them stale
 	}
 	for _, o := range fresh {
-		v.reported = max(v.reported, o.Sequence)
+		v.proposedSequence = max(v.proposedSequence, o.Sequence)
 	}
 }
 
-// grant answers a Sync whose round has been proven. So the state has every node
-// that was admitted before the Sync was sent: what it does not have was removed.
-func (l *leader) grant(m *logv1.Sync) {
+// grantOrRefuse answers a Sync whose round is confirmed. By then the state contains every node that
+// was admitted before the Sync was sent, so a missing node has been removed.
+func (l *leader) grantOrRefuse(m *logv1.Sync) {
 	n := l.state.Node(m.NodeId)
 	h := n.GetHost()
 	if h == nil || n.Lost {
-		l.answer(m, &logv1.Grant{Removed: true, Refusal: "this host was removed from the cluster"})
+		l.answerSync(m, &logv1.Grant{Removed: true, Refusal: "this host was removed from the cluster"})
 		return
 	}
-	v := l.host(m.NodeId)
+	v := l.viewOfHost(m.NodeId)
 	held := text.Sentence(l.state.Held(n))
 	switch {
 	case held != "":
-		l.answer(m, &logv1.Grant{Refusal: held})
+		l.answerSync(m, &logv1.Grant{Refusal: held})
 	case h.Unsearched:
-		l.answer(m, &logv1.Grant{Refusal: "the cluster was restored from a backup, and has not recorded this host's VMs yet"})
+		l.answerSync(m, &logv1.Grant{Refusal: "the cluster was restored from a backup, and has not recorded this host's VMs yet"})
 	case h.EpochState != logv1.EpochState_EPOCH_STATE_ACTIVE:
 		why := "the host has not joined yet"
 		if m.Facts != nil {
 			why = cmp.Or(text.Sentence(l.state.MayNotBoot(n, m.BootId, m.Facts.GetMachineIds())), why)
 		}
-		l.answer(m, &logv1.Grant{Refusal: why})
+		l.answerSync(m, &logv1.Grant{Refusal: why})
 	case h.BootId != m.BootId:
-		l.answer(m, &logv1.Grant{Refusal: "an earlier boot of this host has the leases; this one gets them when they have certainly expired. If both machines are running, one is a clone"})
+		l.answerSync(m, &logv1.Grant{Refusal: "an earlier boot of this host has the leases; this one gets them when they have certainly expired. If both machines are running, one is a clone"})
 	case m.Lapsed && m.Epoch == h.Epoch:
-		l.answer(m, &logv1.Grant{Refusal: "the lease has expired; this host gets a new one when all its old leases have certainly expired"})
-	case v.fencing == h.Epoch:
-		l.answer(m, &logv1.Grant{Refusal: "the host is being fenced"})
+		l.answerSync(m, &logv1.Grant{Refusal: "the lease has expired; this host gets a new one when all its old leases have certainly expired"})
+	case v.fencingEpoch == h.Epoch:
+		l.answerSync(m, &logv1.Grant{Refusal: "the host is being fenced"})
 	default:
-		v.granted = l.now.Boot
+		v.grantedAt = l.now.Boot
 		from := m.Revision
 		if m.Epoch != h.Epoch {
 			from = 0
@@ -183,34 +189,34 @@ func (l *leader) grant(m *logv1.Sync) {
 		if g.PrepareRevision = h.PrepareRevision; g.PrepareRevision != m.PrepareRevision {
 			g.Preparations = l.state.Preparations(m.NodeId)
 		}
-		l.order(v, g, m.VolumeRevision)
+		l.addVolumeOrders(v, g, m.VolumeRevision)
 		if g.SnapshotRevision = max(h.SnapshotRevision, 1); g.SnapshotRevision != m.SnapshotRevision || m.Epoch != h.Epoch {
 			g.Snapshots, g.Known = l.state.KeptSnapshots(m.NodeId), l.state.Meta().Known
 		}
-		v.revision = g.To
+		v.assignmentRevision = g.To
 		g.Disposals = l.state.Disposals(m.NodeId, m.Found)
-		l.answer(m, g)
+		l.answerSync(m, g)
 	}
 }
 
-// order adds the orders for a host's volumes to a Grant, when they are later than
-// those that it has.
-func (l *leader) order(v *hostView, g *logv1.Grant, has uint64) {
+// addVolumeOrders adds the host's volume orders to g if they are newer than the revision that the
+// host has.
+func (l *leader) addVolumeOrders(v *hostView, g *logv1.Grant, has uint64) {
 	if l.state.VolumeRevision(v.id) > has {
 		g.VolumeRevision, g.Volumes = l.state.VolumeOrders(v.id)
 	}
-	v.volumes = max(has, g.VolumeRevision)
+	v.volumeRevision = max(has, g.VolumeRevision)
 }
 
-// answer sends a Grant back to the host that asked.
-func (s *server) answer(m *logv1.Sync, g *logv1.Grant) {
+// answerSync completes g, and sends it to the host that sent m.
+func (s *server) answerSync(m *logv1.Sync, g *logv1.Grant) {
 	g.NodeId, g.BootId, g.Nonce = m.NodeId, m.BootId, m.Nonce
 	g.Settings = s.state.Settings()
 	if g.LeaderId == 0 {
 		g.LeaderId = s.leaderID()
 	}
 	g.Servers, g.ServersRevision = s.serverList(), s.state.Revision()
-	address := cmp.Or(s.address(m.NodeId), m.Address)
+	address := cmp.Or(s.addressOf(m.NodeId), m.Address)
 	if n := s.state.Node(m.NodeId); s.leading == nil && !cluster.IsServer(n) { // a host at a new address must find the leader
 		address = cmp.Or(m.Address, address)
 	}
@@ -218,13 +224,14 @@ func (s *server) answer(m *logv1.Sync, g *logv1.Grant) {
 }
 
 func (s *server) sendGrant(to uint64, address string, g *logv1.Grant) {
-	s.send(Message{To: to, Address: address, Envelope: &logv1.Envelope{Body: &logv1.Envelope_Grant{Grant: g}}})
+	s.sendMessage(Message{To: to, Address: address, Envelope: &logv1.Envelope{Body: &logv1.Envelope_Grant{Grant: g}}})
 }
 
-// serverList is where the servers are. It is shared, and must not be changed.
+// serverList returns the voters and learners with their addresses. The list is cached and must not
+// be modified.
 func (s *server) serverList() []*logv1.Node {
-	if s.list != nil && s.listed == s.state.ServersVersion() {
-		return s.list
+	if s.cachedServers != nil && s.serversVersion == s.state.ServersVersion() {
+		return s.cachedServers
 	}
 	list := []*logv1.Node{}
 	s.state.Servers(func(n *logv1.Node) bool {
@@ -233,28 +240,29 @@ func (s *server) serverList() []*logv1.Node {
 		}
 		return true
 	})
-	s.list, s.listed = list, s.state.ServersVersion()
+	s.cachedServers, s.serversVersion = list, s.state.ServersVersion()
 	return list
 }
 
-// push tells hosts at once what this step changed for them. It extends nothing.
-func (l *leader) push() {
-	if len(l.touched) == 0 {
+// pushAssignments sends hosts the changes of this step without waiting for their next Sync. A push
+// does not extend leases.
+func (l *leader) pushAssignments() {
+	if len(l.changedHosts) == 0 {
 		return
 	}
-	for _, id := range slices.Sorted(maps.Keys(l.touched)) {
+	for _, id := range slices.Sorted(maps.Keys(l.changedHosts)) {
 		n := l.state.Node(id)
 		h, v := n.GetHost(), l.hosts[id]
-		if h == nil || v == nil || h.EpochState != logv1.EpochState_EPOCH_STATE_ACTIVE || v.revision == 0 ||
-			h.Revision <= v.revision && l.state.VolumeRevision(id) <= v.volumes {
+		if h == nil || v == nil || h.EpochState != logv1.EpochState_EPOCH_STATE_ACTIVE || v.assignmentRevision == 0 ||
+			h.Revision <= v.assignmentRevision && l.state.VolumeRevision(id) <= v.volumeRevision {
 			continue
 		}
-		g := &logv1.Grant{NodeId: id, BootId: h.BootId, Epoch: h.Epoch, Sequence: h.Sequence, From: v.revision, LeaderId: l.id.ID, SnapshotRevision: h.SnapshotRevision}
-		g.To, g.Assignments = l.state.Assignments(id, v.revision)
+		g := &logv1.Grant{NodeId: id, BootId: h.BootId, Epoch: h.Epoch, Sequence: h.Sequence, From: v.assignmentRevision, LeaderId: l.id.ID, SnapshotRevision: h.SnapshotRevision}
+		g.To, g.Assignments = l.state.Assignments(id, v.assignmentRevision)
 		g.VolumeRevision = l.state.VolumeRevision(id)
-		v.volumes = max(v.volumes, g.VolumeRevision)
-		v.revision = g.To
-		l.sendGrant(id, l.address(id), g)
+		v.volumeRevision = max(v.volumeRevision, g.VolumeRevision)
+		v.assignmentRevision = g.To
+		l.sendGrant(id, l.addressOf(id), g)
 	}
-	clear(l.touched)
+	clear(l.changedHosts)
 }

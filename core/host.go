@@ -15,104 +15,108 @@ import (
 	"github.com/blixard/blixard/vmm/shim"
 )
 
-// host is a node's part that runs VMs. It holds no lease but what a Grant gave
-// it, counted from the moment at which it had asked; it starts nothing before
-// the inventory of what already runs here, and ends nothing before it has been
-// told everything that is placed here.
+// host is the part of a node that runs VMs. A host sends Syncs to the leader, takes assignments and
+// leases from the Grants, and plans each VM with a vmm.Unit. All times are BOOTTIME nanoseconds.
+//
+// Three rules keep it safe:
+//   - Only a Grant extends a lease, and the lease is measured from when the Sync was sent.
+//   - No VM starts before the runner has reported which VMs already run here (hasInventory).
+//   - No VM is stopped before all assignments have arrived (hasAssignments), unless the host was
+//     removed.
 type host struct {
 	*Node
-	inventory bool
-	facts     *logv1.HostFacts
+	hasInventory bool
+	facts        *logv1.HostFacts
 
-	epoch    uint64
-	complete bool // all assignments of the epoch are known
-	revision uint64
-	settings *logv1.Settings
-	leases   map[uint32]int64 // deadline by length
-	found    []shim.Page      // the pages that the daemon before left
-	lapsed   bool             // one of them has passed: the epoch is over for us
-	removed  bool             // the cluster has removed this host: no epoch comes any more
+	epoch              uint64
+	hasAssignments     bool // the full list for this epoch has arrived
+	assignmentRevision uint64
+	settings           *logv1.Settings
+	leaseDeadlines     map[uint32]int64 // by lease length in ms
+	inheritedPages     []shim.Page      // lease pages left by the previous daemon
+	lapsed             bool             // a lease has expired, so this epoch can't be used any more
+	removed            bool             // removed from the cluster; no new epoch will follow
 
-	units   map[string]*vmm.Unit
-	due     int64 // no unit needs a plan before, for time alone
-	actions uint64
-	context vmm.Context
+	units        map[string]*vmm.Unit
+	nextPlanAt   int64 // earliest time at which a unit's timer expires
+	lastActionID uint64
+	planContext  vmm.Context
 
-	nonce   uint64
-	sent    map[uint64]int64 // when each Sync was sent that was not answered
-	oldest  uint64           // nonce that may be in sent
-	synced  int64            // when the last was
-	renewed int64            // when the last that asks for an answer was
-	granted int64            // when the last that was granted had been sent
-	hint    uint64           // who is believed to lead
-	try     int              // which server to try when nobody is
+	lastNonce     uint64
+	pendingSyncs  map[uint64]int64 // send time of each unanswered Sync, by nonce
+	oldestNonce   uint64           // oldest nonce that pendingSyncs may contain
+	lastSyncAt    int64            // send time of the last Sync
+	lastRenewalAt int64            // send time of the last Sync that asked for a Grant
+	grantedSyncAt int64            // send time of the newest Sync that was granted
+	leaderHint    uint64           // id of the presumed leader, or 0
+	serverCursor  int              // round-robin position in the search for a leader
 
-	// sequence numbers what this host says. It begins at the process's start in
-	// BOOTTIME nanoseconds, so that a restarted daemon goes on above all that it
-	// said before, without having kept it.
-	sequence uint64
-	acked    uint64
-	told     map[string]*logv1.Observation // newest by uid
-	prepare  uint64                        // revision of the list of runners to hold ready
-	prepared []*logv1.Prepared             // what of it is there
-	volumes  *logv1.VolumeInventory        // all that are here, once they are known
-	keep     uint64                        // revision of the orders for them
-	keeps    uint64                        // revision of the list of snapshots to keep
-	kept     uint64                        // and of the newest that was carried out
-	missing  []string                      // those on it that are not here
-	news     bool                          // something of it was not sent yet
-	urgent   bool                          // there is something to ask
-	refused  bool                          // the newest answer granted nothing
-	refusal  string                        // and why
-	answered int64
+	// sequence is the number of the last observation or volume inventory. Numbering starts at the
+	// BOOTTIME of the daemon's start, so it keeps increasing across restarts without being stored.
+	sequence                uint64
+	ackedSequence           uint64
+	observations            map[string]*logv1.Observation // newest observation of each VM, by uid
+	prepareRevision         uint64                        // of the list of Nix runners to prepare
+	prepared                []*logv1.Prepared             // the runners of that list that are ready
+	volumes                 *logv1.VolumeInventory        // volumes on this host; nil until first reported
+	volumeRevision          uint64                        // of the last volume orders received
+	snapshotRevision        uint64                        // of the last list of snapshots to keep
+	appliedSnapshotRevision uint64                        // of the last such list that the runner has applied
+	missingSnapshots        []string                      // snapshots of that list that are not on this host
+	hasUnsent               bool                          // an observation has not been sent yet
+	needsGrant              bool                          // ask for a Grant before the next renewal is due
+	refused                 bool                          // the last answer was a refusal
+	refusal                 string                        // the reason for that refusal
+	lastAnswerAt            int64
 }
 
 const (
 	defaultRenew = 3 * second
-	// urgentGap keeps news from becoming a flood.
-	urgentGap = 50 * milli
-	// refusedGap is how soon a host asks again that was refused.
-	refusedGap = 500 * milli
-	// patience is how long an unanswered Sync counts.
-	patience = 60 * second
+	// minSyncInterval limits the rate of Syncs between renewals.
+	minSyncInterval = 50 * milli
+	// refusedRetryInterval is the time between Syncs after a refusal.
+	refusedRetryInterval = 500 * milli
+	// syncTimeout is how long a host accepts the answer to a Sync.
+	syncTimeout = 60 * second
 )
 
 func newHost(n *Node) *host {
 	h := &host{
-		Node: n, leases: map[uint32]int64{}, units: map[string]*vmm.Unit{},
-		sent: map[uint64]int64{}, told: map[string]*logv1.Observation{},
-		nonce: n.cfg.Seed, oldest: n.cfg.Seed, synced: n.now.Boot - defaultRenew, renewed: n.now.Boot - defaultRenew, sequence: uint64(n.now.Boot),
+		Node: n, leaseDeadlines: map[uint32]int64{}, units: map[string]*vmm.Unit{},
+		pendingSyncs: map[uint64]int64{}, observations: map[string]*logv1.Observation{},
+		lastNonce: n.cfg.Seed, oldestNonce: n.cfg.Seed, lastSyncAt: n.now.Boot - defaultRenew, lastRenewalAt: n.now.Boot - defaultRenew, sequence: uint64(n.now.Boot),
 	}
-	h.context = vmm.Context{Host: h.identity(), Deadline: h.deadline, NextID: h.nextAction}
+	h.planContext = vmm.Context{Host: h.shimIdentity(), Deadline: h.leaseDeadline, NextID: h.nextActionID}
 	return h
 }
 
-// observed takes what the real side saw.
-func (h *host) observed(o Observed) {
+// handleObserved stores the runner's observations, and plans the VMs that they concern.
+func (h *host) handleObserved(o Observed) {
 	if o.Facts != nil {
 		h.facts = o.Facts
-		h.urgent = true
+		h.needsGrant = true
 	}
 	if o.Prepared != nil {
 		h.prepared = o.Prepared
-		h.urgent = true
+		h.needsGrant = true
 	}
 	if o.Volumes != nil {
 		h.sequence++
 		h.volumes = proto.CloneOf(o.Volumes)
 		h.volumes.Sequence = h.sequence
-		h.urgent = true
+		h.needsGrant = true
 	}
-	if o.Kept > h.kept {
-		// Somebody waits for it, but for an epoch's first of which nothing is missing.
-		h.urgent = h.urgent || h.kept != 0 || len(o.Missing) > 0
-		h.kept, h.missing = o.Kept, o.Missing
+	if o.Kept > h.appliedSnapshotRevision {
+		// A client may be waiting for this report. The first list of an epoch is urgent only if snapshots
+		// are missing.
+		h.needsGrant = h.needsGrant || h.appliedSnapshotRevision != 0 || len(o.Missing) > 0
+		h.appliedSnapshotRevision, h.missingSnapshots = o.Kept, o.Missing
 	}
-	h.inventory = h.inventory || o.Inventory
-	h.found = append(h.found, o.Pages...)
+	h.hasInventory = h.hasInventory || o.Inventory
+	h.inheritedPages = append(h.inheritedPages, o.Pages...)
 	h.lapsed = h.lapsed || o.Lapsed != 0 && o.Lapsed == h.epoch
 	for _, r := range o.Reports {
-		u := h.unit(r.Instance.UID)
+		u := h.ensureUnit(r.Instance.UID)
 		u.Observe(h.now.Boot, r)
 	}
 	for _, d := range o.Done {
@@ -121,30 +125,31 @@ func (h *host) observed(o Observed) {
 		}
 	}
 	for _, r := range o.Reports {
-		h.plan(r.Instance.UID)
+		h.planVM(r.Instance.UID)
 	}
 	for _, d := range o.Done {
-		h.plan(d.UID)
+		h.planVM(d.UID)
 	}
 	if o.Inventory {
 		h.planAll()
 	}
 }
 
-func (h *host) unit(uid string) *vmm.Unit {
+func (h *host) ensureUnit(uid string) *vmm.Unit {
 	u := h.units[uid]
 	if u == nil {
 		u = vmm.NewUnit(uid)
 		h.units[uid] = u
-		h.due = 0
+		h.nextPlanAt = 0
 	}
 	return u
 }
 
-func (h *host) planAll() { h.planThose(func(*vmm.Unit) bool { return true }) }
+func (h *host) planAll() { h.planMatching(func(*vmm.Unit) bool { return true }) }
 
-// planThose plans some units, and finds out when the next is due.
-func (h *host) planThose(needs func(*vmm.Unit) bool) {
+// planMatching plans the units that needs selects, in the order of their uids, and recomputes
+// nextPlanAt.
+func (h *host) planMatching(needs func(*vmm.Unit) bool) {
 	var list []string
 	// any order: sorted below
 	for uid, u := range h.units {
@@ -154,64 +159,67 @@ func (h *host) planThose(needs func(*vmm.Unit) bool) {
 	}
 	slices.Sort(list)
 	for _, uid := range list {
-		h.plan(uid)
+		h.planVM(uid)
 	}
-	h.due = math.MaxInt64
-	// any order: the least
+	h.nextPlanAt = math.MaxInt64
+	// any order: computes a minimum
 	for _, u := range h.units {
-		h.due = min(h.due, u.Due())
+		h.nextPlanAt = min(h.nextPlanAt, u.Due())
 	}
 }
 
-// plan orders what one VM needs now, and notes what changed about it.
-func (h *host) plan(uid string) {
+// planVM emits the next actions for one VM, and queues its observation for the leader. An idle unit
+// is dropped.
+func (h *host) planVM(uid string) {
 	u := h.units[uid]
-	if u == nil || !h.inventory || !h.complete && !h.removed {
+	if u == nil || !h.hasInventory || !h.hasAssignments && !h.removed {
 		return
 	}
 	next := u.Plan
 	if h.removed {
 		next = u.End
 	}
-	for range 4 { // an order that needs no answer may be followed by another
-		a := next(h.now.Boot, h.context)
+	for range 4 { // an action that needs no result may be followed by another
+		a := next(h.now.Boot, h.planContext)
 		if a == nil {
 			break
 		}
 		h.out.Actions = append(h.out.Actions, *a)
 	}
-	h.due = min(h.due, u.Due())
-	h.urgent = h.urgent || u.Asks()
+	h.nextPlanAt = min(h.nextPlanAt, u.Due())
+	h.needsGrant = h.needsGrant || u.ShouldAskDisposal()
 	if u.Idle() {
 		delete(h.units, uid)
-		delete(h.told, uid)
+		delete(h.observations, uid)
 		return
 	}
 	if u.Want != nil {
-		h.tell(u.Observation())
+		h.queueObservation(u.Observation())
 	}
 }
 
-func (h *host) nextAction() uint64 {
-	h.actions++
-	return h.actions
+func (h *host) nextActionID() uint64 {
+	h.lastActionID++
+	return h.lastActionID
 }
 
-// deadline is 0 once the epoch is over for us: nothing more is started under it.
-func (h *host) deadline(lengthMs uint32) int64 {
+// leaseDeadline returns the deadline of the lease with the given length. Once any lease has expired
+// it returns 0, so nothing more starts in this epoch.
+func (h *host) leaseDeadline(lengthMs uint32) int64 {
 	if h.lapsed {
 		return 0
 	}
-	return h.leases[lengthMs]
+	return h.leaseDeadlines[lengthMs]
 }
 
-func (h *host) identity() shim.Host {
+func (h *host) shimIdentity() shim.Host {
 	return shim.Host{ID: strconv.FormatUint(h.id.ID, 10), Generation: h.id.Generation, Boot: h.cfg.BootID, Epoch: h.epoch}
 }
 
-// tell numbers an observation if it says something new.
-func (h *host) tell(o *logv1.Observation) {
-	if old := h.told[o.Uid]; old != nil {
+// queueObservation gives o a sequence number and queues it for the next Sync, unless it equals the
+// VM's previous observation.
+func (h *host) queueObservation(o *logv1.Observation) {
+	if old := h.observations[o.Uid]; old != nil {
 		o.Sequence = old.Sequence
 		if proto.Equal(o, old) {
 			return
@@ -219,74 +227,75 @@ func (h *host) tell(o *logv1.Observation) {
 	}
 	h.sequence++
 	o.Sequence = h.sequence
-	h.told[o.Uid] = o
-	h.news = true
+	h.observations[o.Uid] = o
+	h.hasUnsent = true
 }
 
-// tick plans what time alone changes, and renews the lease.
+// tick detects expired leases, plans the units whose timers are due, and renews the leases.
 func (h *host) tick() {
-	// any order: one that has passed is enough
-	for _, d := range h.leases {
+	// any order: one expired lease is enough
+	for _, d := range h.leaseDeadlines {
 		h.lapsed = h.lapsed || d <= h.now.Boot
 	}
-	if h.due <= h.now.Boot {
-		h.planThose(func(u *vmm.Unit) bool { return u.Due() <= h.now.Boot })
+	if h.nextPlanAt <= h.now.Boot {
+		h.planMatching(func(u *vmm.Unit) bool { return u.Due() <= h.now.Boot })
 	}
-	h.talk()
+	h.maybeSync()
 }
 
-// talk sends a Sync when it is due, or when there is news.
-func (h *host) talk() {
+// maybeSync sends a Sync if a renewal is due, or if there is something to ask or report. A Sync that
+// only carries observations is marked as News, and the leader does not answer it.
+func (h *host) maybeSync() {
 	renew := int64(defaultRenew)
 	if h.settings != nil {
 		renew = int64(h.settings.RenewMs) * milli
-		// A page of a shorter lease, in use before the cluster's was made longer, is
-		// kept up as well, and one lost message ends no VM.
-		// any order: the least
-		for ms := range h.leases {
+		// A shorter lease may still be in use from before the cluster's lease was lengthened. Renew it often
+		// enough that one lost message stops no VM.
+		// any order: computes a minimum
+		for ms := range h.leaseDeadlines {
 			renew = min(renew, int64(ms)*milli/3)
 		}
 	}
 	if h.refused {
-		renew = min(renew, refusedGap)
+		renew = min(renew, refusedRetryInterval)
 	}
-	due := h.now.Boot-h.renewed >= renew
-	if h.removed || !h.inventory || !due && !((h.urgent || h.news) && h.now.Boot-h.synced >= urgentGap) {
+	due := h.now.Boot-h.lastRenewalAt >= renew
+	if h.removed || !h.hasInventory || !due && !((h.needsGrant || h.hasUnsent) && h.now.Boot-h.lastSyncAt >= minSyncInterval) {
 		return
 	}
-	to := h.leader(due)
+	to := h.syncTarget(due)
 	if to == 0 {
 		return
 	}
-	news := !due && !h.urgent && h.epoch != 0 && !h.lapsed && !h.refused
-	h.urgent, h.news = false, false
-	h.synced = h.now.Boot
+	news := !due && !h.needsGrant && h.epoch != 0 && !h.lapsed && !h.refused
+	h.needsGrant, h.hasUnsent = false, false
+	h.lastSyncAt = h.now.Boot
 	if !news {
-		h.renewed = h.now.Boot
+		h.lastRenewalAt = h.now.Boot
 	}
-	h.nonce++
-	h.sent[h.nonce] = h.now.Boot
-	h.forgetSent()
+	h.lastNonce++
+	h.pendingSyncs[h.lastNonce] = h.now.Boot
+	h.expireSyncs()
 	s := &logv1.Sync{
-		NodeId: h.id.ID, BootId: h.cfg.BootID, Epoch: h.epoch, Nonce: h.nonce, Revision: h.revision,
-		Observations: h.unacknowledged(), Lapsed: h.lapsed, Address: h.ownAddress(),
-		PrepareRevision: h.prepare, Prepared: h.prepared, News: news, VolumeRevision: h.keep, Volumes: h.volumes,
-		SnapshotRevision: h.keeps, SnapshotsKept: h.kept, SnapshotsMissing: h.missing,
-		Found: h.unclaimed(), Searched: true,
+		NodeId: h.id.ID, BootId: h.cfg.BootID, Epoch: h.epoch, Nonce: h.lastNonce, Revision: h.assignmentRevision,
+		Observations: h.unackedObservations(), Lapsed: h.lapsed, Address: h.ownAddress(),
+		PrepareRevision: h.prepareRevision, Prepared: h.prepared, News: news, VolumeRevision: h.volumeRevision, Volumes: h.volumes,
+		SnapshotRevision: h.snapshotRevision, SnapshotsKept: h.appliedSnapshotRevision, SnapshotsMissing: h.missingSnapshots,
+		Found: h.unclaimedVMs(), Searched: true,
 	}
 	if h.epoch == 0 {
-		s.Alive = h.alive()
+		s.Alive = h.aliveVMs()
 	}
-	// Not once only: no answer says that they have come into the state.
+	// Facts are repeated, because no answer confirms that the state has them.
 	if due || h.epoch == 0 {
 		s.Facts = h.facts
 	}
-	h.send(Message{To: to, Address: h.address(to), Envelope: &logv1.Envelope{Body: &logv1.Envelope_Sync{Sync: s}}})
+	h.sendMessage(Message{To: to, Address: h.addressOf(to), Envelope: &logv1.Envelope{Body: &logv1.Envelope_Sync{Sync: s}}})
 }
 
-// unclaimed returns the VMs whose files are here and which are not assigned here, as far
-// as is known: before the first assignments, all.
-func (h *host) unclaimed() (list []*logv1.FoundVM) {
+// unclaimedVMs returns the VMs that have files on this host but no assignment. Before the first
+// assignments arrive, that is every VM.
+func (h *host) unclaimedVMs() (list []*logv1.FoundVM) {
 	// any order: sorted below
 	for _, u := range h.units {
 		if u.Unclaimed() {
@@ -297,18 +306,18 @@ func (h *host) unclaimed() (list []*logv1.FoundVM) {
 	return list
 }
 
-// dispose takes what the cluster says of unclaimed files.
-func (h *host) dispose(g *logv1.Grant) {
+// takeDisposals applies the leader's decisions about the files of unclaimed VMs.
+func (h *host) takeDisposals(g *logv1.Grant) {
 	for _, d := range g.Disposals {
 		if u := h.units[d.Uid]; u != nil {
 			u.Dispose(d)
-			h.plan(d.Uid)
+			h.planVM(d.Uid)
 		}
 	}
 }
 
-// alive are the VMs that live here, by ascending uid.
-func (h *host) alive() (list []*logv1.AliveVM) {
+// aliveVMs returns the VMs that have a running process on this host, sorted by uid.
+func (h *host) aliveVMs() (list []*logv1.AliveVM) {
 	// any order: sorted below
 	for uid, u := range h.units {
 		if i := u.Seen.Instance; u.Seen.Liveness == vmm.Alive {
@@ -319,21 +328,21 @@ func (h *host) alive() (list []*logv1.AliveVM) {
 	return list
 }
 
-// forgetSent drops what was sent too long ago to be answered.
-func (h *host) forgetSent() {
-	for ; h.oldest != h.nonce; h.oldest++ {
-		if at, waits := h.sent[h.oldest]; waits && h.now.Boot-at <= patience {
+// expireSyncs drops the pending Syncs that are older than syncTimeout.
+func (h *host) expireSyncs() {
+	for ; h.oldestNonce != h.lastNonce; h.oldestNonce++ {
+		if at, waits := h.pendingSyncs[h.oldestNonce]; waits && h.now.Boot-at <= syncTimeout {
 			return
 		}
-		delete(h.sent, h.oldest)
+		delete(h.pendingSyncs, h.oldestNonce)
 	}
 }
 
-func (h *host) unacknowledged() []*logv1.Observation {
+func (h *host) unackedObservations() []*logv1.Observation {
 	var list []*logv1.Observation
 	// any order: sorted below
-	for _, o := range h.told {
-		if o.Sequence > h.acked {
+	for _, o := range h.observations {
+		if o.Sequence > h.ackedSequence {
 			list = append(list, o)
 		}
 	}
@@ -341,17 +350,17 @@ func (h *host) unacknowledged() []*logv1.Observation {
 	return list
 }
 
-// leader says whom to ask. Without a hint, or when the last one did not answer,
-// the servers are tried in turn.
-func (h *host) leader(renewal bool) uint64 {
+// syncTarget returns the server to send a Sync to, or 0 if no server is known. Without a leader
+// hint, or after a while without a grant, the servers are tried in turn.
+func (h *host) syncTarget(renewal bool) uint64 {
 	if h.server != nil {
 		if lead := h.server.leaderID(); lead != 0 {
 			return lead
 		}
 	}
-	silent := renewal && h.hint != 0 && h.now.Boot-h.granted > 2*defaultRenew
-	if h.hint != 0 && !silent {
-		return h.hint
+	silent := renewal && h.leaderHint != 0 && h.now.Boot-h.grantedSyncAt > 2*defaultRenew
+	if h.leaderHint != 0 && !silent {
+		return h.leaderHint
 	}
 	list := h.servers
 	if h.server != nil {
@@ -360,185 +369,187 @@ func (h *host) leader(renewal bool) uint64 {
 	if len(list) == 0 {
 		return 0
 	}
-	h.try++
-	h.hint = list[h.try%len(list)].Id
-	return h.hint
+	h.serverCursor++
+	h.leaderHint = list[h.serverCursor%len(list)].Id
+	return h.leaderHint
 }
 
-// grant takes an answer to a Sync, or a push of assignments.
-func (h *host) grant(from uint64, g *logv1.Grant) {
+// handleGrant processes the answer to a Sync, or a push of assignments (nonce 0).
+func (h *host) handleGrant(from uint64, g *logv1.Grant) {
 	if g.NodeId != h.id.ID || g.BootId != h.cfg.BootID || h.removed {
-		return // what was granted before a removal may come after it
+		return // a Grant from before the removal can arrive after it
 	}
 	if g.Nonce == 0 {
 		if g.Epoch == h.epoch && h.epoch != 0 {
-			h.take(g)
-			// To hear which: what was pushed to the daemon before this one may come after
-			// all of it was done, undone and forgotten.
-			h.urgent = h.urgent || g.SnapshotRevision > h.keeps || g.VolumeRevision > h.keep
+			h.takeAssignments(g)
+			// Ask for the snapshot list and volume orders instead of trusting a push. A push meant for the
+			// previous daemon can arrive after its orders were executed, reverted and forgotten.
+			h.needsGrant = h.needsGrant || g.SnapshotRevision > h.snapshotRevision || g.VolumeRevision > h.volumeRevision
 		}
 		return
 	}
-	sent, mine := h.sent[g.Nonce]
+	sent, mine := h.pendingSyncs[g.Nonce]
 	if !mine {
 		return
 	}
-	delete(h.sent, g.Nonce)
+	delete(h.pendingSyncs, g.Nonce)
 	if g.Removed {
 		h.removed = true
 		h.planAll()
 		return
 	}
-	h.learn(from, g)
-	h.refused, h.refusal, h.answered = !g.Granted, g.Refusal, h.now.Boot
+	h.updateServers(from, g)
+	h.refused, h.refusal, h.lastAnswerAt = !g.Granted, g.Refusal, h.now.Boot
 	if !g.Granted || g.Epoch < h.epoch || g.Epoch == 0 {
 		return
 	}
-	went := h.complete && g.Epoch == h.epoch
+	went := h.hasAssignments && g.Epoch == h.epoch
 	if went {
-		h.renewal()
+		h.countRenewal()
 	}
 	if g.Epoch > h.epoch {
-		h.enter(g.Epoch)
+		h.enterEpoch(g.Epoch)
 	}
-	h.granted = max(h.granted, sent)
+	h.grantedSyncAt = max(h.grantedSyncAt, sent)
 	h.settings = g.Settings
-	h.order(g)
-	h.take(g)
-	h.dispose(g)
-	h.ready(g)
-	h.keepSnapshots(g)
-	h.extend(sent)
+	h.takeVolumeOrders(g)
+	h.takeAssignments(g)
+	h.takeDisposals(g)
+	h.takePreparations(g)
+	h.takeSnapshotList(g)
+	h.extendLeases(sent)
 	if went {
-		h.planThose((*vmm.Unit).Starved)
+		h.planMatching((*vmm.Unit).Starved)
 	} else {
 		h.planAll()
 	}
 }
 
-// learn takes over who leads and where the servers are.
-func (h *host) learn(from uint64, g *logv1.Grant) {
-	if g.LeaderId != 0 && g.LeaderId != h.hint {
-		h.hint = g.LeaderId
-		h.urgent = h.urgent || !g.Granted && from != g.LeaderId
+// updateServers takes the leader hint and the list of servers from g. After a redirect, the host
+// asks the new leader without delay.
+func (h *host) updateServers(from uint64, g *logv1.Grant) {
+	if g.LeaderId != 0 && g.LeaderId != h.leaderHint {
+		h.leaderHint = g.LeaderId
+		h.needsGrant = h.needsGrant || !g.Granted && from != g.LeaderId
 	} else if g.LeaderId == 0 {
-		h.hint = 0
+		h.leaderHint = 0
 	}
 	if len(g.Servers) > 0 {
-		h.keepServers(g.Servers, g.ServersRevision)
+		h.saveServers(g.Servers, g.ServersRevision)
 	}
 }
 
-// enter begins an epoch: nothing of the one before counts any more. After a
-// restart of the daemon it is the one that was before: each of its pages that has
-// not passed is kept up again, whether a VM needs it now or not. One that has
-// passed is noticed by whoever needs it.
-func (h *host) enter(epoch uint64) {
-	h.epoch, h.revision, h.complete = epoch, 0, false
-	h.acked, h.keeps, h.kept, h.missing = 0, 0, 0, nil
-	clear(h.leases)
-	clear(h.told)
+// enterEpoch discards the leases, observations and revisions of the previous epoch.
+//
+// A restarted daemon enters its old epoch again. The host then adopts every unexpired lease page of
+// that epoch, even if no VM uses the page now. An expired page is detected when it is next needed.
+func (h *host) enterEpoch(epoch uint64) {
+	h.epoch, h.assignmentRevision, h.hasAssignments = epoch, 0, false
+	h.ackedSequence, h.snapshotRevision, h.appliedSnapshotRevision, h.missingSnapshots = 0, 0, 0, nil
+	clear(h.leaseDeadlines)
+	clear(h.observations)
 	h.lapsed = false
-	for _, p := range h.found {
-		if d := int64(p.Deadline); p.Host == h.identity() && d > h.now.Boot {
-			h.leases[uint32(p.Lease/milli)] = d
+	for _, p := range h.inheritedPages {
+		if d := int64(p.Deadline); p.Host == h.shimIdentity() && d > h.now.Boot {
+			h.leaseDeadlines[uint32(p.Lease/milli)] = d
 		}
 	}
-	h.found = nil
-	h.context.Host = h.identity()
+	h.inheritedPages = nil
+	h.planContext.Host = h.shimIdentity()
 }
 
-// take takes assignments if they follow on what the host has.
-func (h *host) take(g *logv1.Grant) {
-	h.acked = max(h.acked, g.Sequence)
+// takeAssignments applies the assignments in g, if they are a current full list or a delta from the
+// host's revision. Stale ones are ignored.
+func (h *host) takeAssignments(g *logv1.Grant) {
+	h.ackedSequence = max(h.ackedSequence, g.Sequence)
 	switch {
-	case g.From == 0 && g.To >= h.revision && (g.Granted || h.complete):
-		h.replace(g.Assignments)
-	case g.From != 0 && g.From == h.revision && h.complete:
+	case g.From == 0 && g.To >= h.assignmentRevision && (g.Granted || h.hasAssignments):
+		h.replaceAssignments(g.Assignments)
+	case g.From != 0 && g.From == h.assignmentRevision && h.hasAssignments:
 		for _, a := range g.Assignments {
-			h.unit(a.Uid).Want = a
+			h.ensureUnit(a.Uid).Want = a
 		}
-	case g.From > h.revision:
-		h.urgent = true // something was missed: ask
+	case g.From > h.assignmentRevision:
+		h.needsGrant = true // a delta was lost
 		return
 	default:
 		return
 	}
-	h.revision = g.To
-	h.complete = true
+	h.assignmentRevision = g.To
+	h.hasAssignments = true
 	for _, a := range g.Assignments {
-		h.plan(a.Uid)
+		h.planVM(a.Uid)
 	}
-	h.forget()
+	h.dropRemovedUnits()
 }
 
-// ready takes the list of runners to hold ready, when it is another one.
-func (h *host) ready(g *logv1.Grant) {
-	if g.PrepareRevision == h.prepare {
+// takePreparations emits a Prepare action if the list of Nix runners to prepare has changed.
+func (h *host) takePreparations(g *logv1.Grant) {
+	if g.PrepareRevision == h.prepareRevision {
 		return
 	}
-	h.prepare = g.PrepareRevision
+	h.prepareRevision = g.PrepareRevision
 	h.out.Actions = append(h.out.Actions, vmm.Action{
-		ID: h.nextAction(), Verb: vmm.Prepare, Host: h.identity(), Preparations: g.Preparations,
+		ID: h.nextActionID(), Verb: vmm.Prepare, Host: h.shimIdentity(), Preparations: g.Preparations,
 	})
 }
 
-// order takes the orders for this host's volumes, when they are newer. They are those
-// of an answer: see grant.
-func (h *host) order(g *logv1.Grant) {
-	if g.VolumeRevision <= h.keep {
+// takeVolumeOrders passes newer volume orders to the runner. g must be an answer and not a push: see
+// handleGrant.
+func (h *host) takeVolumeOrders(g *logv1.Grant) {
+	if g.VolumeRevision <= h.volumeRevision {
 		return
 	}
-	h.keep = g.VolumeRevision
+	h.volumeRevision = g.VolumeRevision
 	h.out.Actions = append(h.out.Actions, vmm.Action{
-		ID: h.nextAction(), Verb: vmm.Keep, Host: h.identity(), Volumes: g.Volumes, Revision: g.VolumeRevision,
+		ID: h.nextActionID(), Verb: vmm.Keep, Host: h.shimIdentity(), Volumes: g.Volumes, Revision: g.VolumeRevision,
 	})
 }
 
-// keepSnapshots takes the list of snapshots to keep, when it is a newer one and we have all
-// the assignments of the same state: those before may still order one that the list
-// has not any more.
-func (h *host) keepSnapshots(g *logv1.Grant) {
-	if g.SnapshotRevision <= h.keeps || !h.complete || h.revision < g.To {
+// takeSnapshotList passes a newer list of snapshots to keep to the runner. The assignments must be
+// as new as the list, because older ones could still order a snapshot that the list has dropped.
+func (h *host) takeSnapshotList(g *logv1.Grant) {
+	if g.SnapshotRevision <= h.snapshotRevision || !h.hasAssignments || h.assignmentRevision < g.To {
 		return
 	}
-	h.keeps = g.SnapshotRevision
+	h.snapshotRevision = g.SnapshotRevision
 	h.out.Actions = append(h.out.Actions, vmm.Action{
-		ID: h.nextAction(), Verb: vmm.KeepSnapshots, Host: h.identity(),
+		ID: h.nextActionID(), Verb: vmm.KeepSnapshots, Host: h.shimIdentity(),
 		Keep: &vmm.KeepList{Generation: h.id.Generation, Revision: g.SnapshotRevision, UIDs: g.Snapshots, Known: g.Known},
 	})
 }
 
-// replace makes the assignments all there is.
-func (h *host) replace(list []*logv1.Assignment) {
-	// any order: each alike
+// replaceAssignments replaces all of the host's assignments with list.
+func (h *host) replaceAssignments(list []*logv1.Assignment) {
+	// any order: units are independent
 	for _, u := range h.units {
 		u.Want = nil
 	}
 	for _, a := range list {
-		h.unit(a.Uid).Want = a
+		h.ensureUnit(a.Uid).Want = a
 	}
-	if h.inventory {
+	if h.hasInventory {
 		h.planAll()
 	}
 }
 
-// forget drops what the cluster has acknowledged as removed.
-func (h *host) forget() {
-	// any order: each alike
+// dropRemovedUnits drops the units whose removal the cluster has acknowledged.
+func (h *host) dropRemovedUnits() {
+	// any order: units are independent
 	for uid, u := range h.units {
-		if o := h.told[uid]; u.Removed() && o != nil && o.Removed && o.Sequence <= h.acked {
+		if o := h.observations[uid]; u.Removed() && o != nil && o.Removed && o.Sequence <= h.ackedSequence {
 			delete(h.units, uid)
-			delete(h.told, uid)
+			delete(h.observations, uid)
 		}
 	}
 }
 
-// extend counts every lease from the moment at which it was asked for. A
-// deadline that has passed is never extended: the page keeps to that too. So a
-// length once in use is kept up for the rest of the epoch, needed or not: the
-// next VM with it needs that page, and one that passes ends the epoch.
-func (h *host) extend(sent int64) {
+// extendLeases extends each lease to its length after sent, the send time of the granted Sync.
+//
+// An expired lease is never extended, and it ends the epoch. The lease page enforces the same rule.
+// Each length is therefore renewed for the rest of the epoch once it has been used, because a later
+// VM may need its page.
+func (h *host) extendLeases(sent int64) {
 	lengths := map[uint32]struct{}{h.settings.LeaseMs: {}, h.settings.LongLeaseMs: {}}
 	// any order: collected in a set
 	for _, u := range h.units {
@@ -547,20 +558,20 @@ func (h *host) extend(sent int64) {
 		}
 	}
 	// any order: collected in a set
-	for ms := range h.leases {
+	for ms := range h.leaseDeadlines {
 		lengths[ms] = struct{}{}
 	}
-	a := vmm.Action{ID: h.nextAction(), Verb: vmm.Extend, Host: h.identity()}
+	a := vmm.Action{ID: h.nextActionID(), Verb: vmm.Extend, Host: h.shimIdentity()}
 	for _, ms := range slices.Sorted(maps.Keys(lengths)) {
 		d := sent + int64(ms)*milli
-		old := h.leases[ms]
+		old := h.leaseDeadlines[ms]
 		if old != 0 && old <= h.now.Boot {
 			h.lapsed = true
 		}
 		if d <= old || d <= h.now.Boot || h.lapsed {
 			continue
 		}
-		h.leases[ms] = d
+		h.leaseDeadlines[ms] = d
 		a.Leases = append(a.Leases, vmm.Lease{Length: ms, Deadline: d})
 	}
 	if len(a.Leases) > 0 {

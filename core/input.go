@@ -8,87 +8,83 @@ import (
 	"github.com/blixard/blixard/vmm/shim"
 )
 
-// Input is something that happened to a node. Inputs are plain data and can be
-// written down and read back: see Encode and Decode.
-type Input interface{ input() }
+// Input is an event that a node processes. Inputs are plain data, which can be recorded and replayed
+// with Encode and Decode.
+type Input interface{ isInput() }
 
-// Tick says that Config.Tick has passed. A late or a missing one is harmless;
-// only now counts.
+// Tick is sent every Config.Tick. A late or missing tick is harmless, because deadlines use the time
+// passed to Step.
 type Tick struct{}
 
-// Receive brings one message. A node takes it over: it may change it, and keep
-// what it has been given.
+// Receive delivers one message. The node takes ownership, and may modify or retain it.
 type Receive struct {
 	Envelope *logv1.Envelope
-	// Raft is the Raft message that the envelope brought: see Unpack. Undecoded in
-	// the envelope, it is ignored.
+	// Raft is the envelope's Raft message, decoded by Unpack. The node ignores one that is still
+	// encoded.
 	Raft   *raftpb.Message
 	Sender Sender
 }
 
-// PeerLost says that the process of a peer closed its connections: it is dead
-// or restarting. It is a hint, and makes followers of a dead leader campaign.
+// PeerLost is a hint that a peer closed its connections, so its process has exited or is restarting.
+// If the peer was the leader, its followers campaign early.
 type PeerLost struct{ Peer uint64 }
 
-// SnapshotSent says what became of a Message with State.
+// SnapshotSent reports the outcome of sending a Message with State.
 type SnapshotSent struct {
 	To uint64
 	OK bool
 }
 
-// Wrote says that batches up to Seq are durable.
+// Wrote reports that the batches up to Seq are durable.
 type Wrote struct{ Seq uint64 }
 
-// Observed brings what the real side of the VM manager saw.
+// Observed delivers observations from the runner, which executes the VM manager's actions.
 type Observed struct {
-	// Inventory is set on the first one in a life of the daemon: Reports is
-	// then everything that was found on this host. Nothing is ordered before it.
+	// Inventory marks the first Observed after the daemon starts. Reports then lists every VM found on
+	// this host. The host emits no action before that.
 	Inventory bool
 	Reports   []vmm.Report
 	Done      []vmm.Done
-	// Facts, when set, replaces what is known of this host.
+	// Facts, when set, replaces the facts of this host.
 	Facts *logv1.HostFacts
-	// Lapsed, when not 0, is an epoch of which a lease page was found to have
-	// passed when it was to be extended.
+	// Lapsed, when not 0, is an epoch with a lease page that expired before it could be extended.
 	Lapsed uint64
-	// Prepared, when not nil, is all that the host holds ready of what
-	// vmm.Prepare asked for.
+	// Prepared, when not nil, lists all Nix runners requested by vmm.Prepare that are ready.
 	Prepared []*logv1.Prepared
-	// Kept, when not 0, is the revision of a vmm.KeepList that was carried out, and
-	// Missing are those on it that are not there whole.
+	// Kept, when not 0, is the revision of a vmm.KeepList that was applied. Missing lists its snapshots
+	// that are absent or incomplete.
 	Kept    uint64
 	Missing []string
-	// Pages are, with Inventory, the lease pages that were found.
+	// Pages lists the existing lease pages, if Inventory is set.
 	Pages []shim.Page
-	// Volumes, when set, are all that this host has; its sequence is ours to give.
+	// Volumes, when set, lists all volumes on this host. The node assigns the sequence number.
 	Volumes *logv1.VolumeInventory
 }
 
-// Request brings one question or order of a client. It is answered by exactly
-// one Reply with its ID, at the latest Timeout after it came.
+// Request is a client's read or mutation. The node sends exactly one Reply with the same ID within
+// Timeout.
 type Request struct {
-	// ID is chosen by the adapter, unique in one life of the process.
+	// ID is chosen by the caller, and is unique until the process restarts.
 	ID uint64
 	// Timeout in nanoseconds; 0 means 30 s.
 	Timeout int64
 	// Command, when set, is a mutation: request_id, principal, payload_hash and
 	// op are filled in.
 	Command *logv1.Command
-	// Stale: a read of this node's own copy. Otherwise, without Command, a
-	// linearizable read.
+	// Stale reads the node's local copy of the state. Reads are linearizable by default.
 	Stale bool
-	// VM, of a read without After, is the name of the one VM that is asked for: the
-	// answer is Reply.One, not a view of everything.
+	// VM restricts a read without After to the named VM. The result is in Reply.One instead of
+	// Reply.View.
 	VM string `json:",omitempty"`
-	// After, when not 0: a read of this node's own copy, once that is of a later
-	// revision, or as it is when Timeout has passed.
+	// After, when not 0, reads the local copy once its revision exceeds After, or when Timeout has
+	// passed.
 	After uint64
 }
 
-func (Tick) input()         {}
-func (Receive) input()      {}
-func (PeerLost) input()     {}
-func (SnapshotSent) input() {}
-func (Wrote) input()        {}
-func (Observed) input()     {}
-func (Request) input()      {}
+func (Tick) isInput()         {}
+func (Receive) isInput()      {}
+func (PeerLost) isInput()     {}
+func (SnapshotSent) isInput() {}
+func (Wrote) isInput()        {}
+func (Observed) isInput()     {}
+func (Request) isInput()      {}

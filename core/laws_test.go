@@ -13,10 +13,9 @@ import (
 
 const module = "github.com/blixard/blixard/"
 
-// may says what each package may import of ours: the diagram of the design,
-// with arrows that only point down. A package that is not named here has no
-// place in the house yet.
-var may = map[string][]string{
+// allowedImports lists the packages of this module that each package may import. Every package needs
+// an entry.
+var allowedImports = map[string][]string{
 	"proto/blixard/log/v1": {}, "proto/blixard/log/v1/logv1connect": {"proto/blixard/log/v1"},
 	"proto/blixard/v1": {}, "proto/blixard/v1/blixardv1connect": {"proto/blixard/v1"},
 	"proto/protoc-gen-go-wire": {}, "proto/protoc-gen-clients": {},
@@ -75,15 +74,15 @@ var may = map[string][]string{
 	"fuzz":                  {"core", "core/bolt", "core/cluster", "vmm", "vmm/shim", "rpc", "nixflake", "sim", "proto/blixard/log/v1"},
 }
 
-// pure packages decide. Nothing in them can tell the time, wait, or meet chance.
-var pure = []string{"core", "core/cluster", "core/diskimage", "core/hypervisor", "core/schedule", "core/text", "core/vmspec", "vmm", "vmm/shim"}
+// purePackages must not use clocks, I/O, goroutines or randomness.
+var purePackages = []string{"core", "core/cluster", "core/diskimage", "core/hypervisor", "core/schedule", "core/text", "core/vmspec", "vmm", "vmm/shim"}
 
-var impure = []string{
+var impureImports = []string{
 	"time", "os", "net", "net/http", "sync", "sync/atomic", "math/rand", "math/rand/v2", "crypto/rand", "context",
 	"os/exec", "os/signal", "syscall", "runtime", "unsafe", "log", "log/slog", "golang.org/x/sys/unix",
 }
 
-func load(t *testing.T) []*packages.Package {
+func loadPackages(t *testing.T) []*packages.Package {
 	t.Helper()
 	list, err := packages.Load(&packages.Config{
 		Mode: packages.NeedName | packages.NeedImports | packages.NeedSyntax | packages.NeedTypes | packages.NeedTypesInfo | packages.NeedFiles,
@@ -98,18 +97,18 @@ func load(t *testing.T) []*packages.Package {
 	return list
 }
 
-func matches(patterns []string, path string) bool {
+func matchesAny(patterns []string, path string) bool {
 	return slices.ContainsFunc(patterns, func(p string) bool {
 		return p == path || strings.HasSuffix(p, "/*") && strings.HasPrefix(path, strings.TrimSuffix(p, "*"))
 	})
 }
 
-func TestArrowsOnlyPointDown(t *testing.T) {
-	for _, p := range load(t) {
+func TestImportsFollowLayers(t *testing.T) {
+	for _, p := range loadPackages(t) {
 		path := strings.TrimPrefix(p.PkgPath, module)
-		allowed, known := may[path]
-		for pattern, list := range may {
-			if !known && strings.HasSuffix(pattern, "/*") && matches([]string{pattern}, path) {
+		allowed, known := allowedImports[path]
+		for pattern, list := range allowedImports {
+			if !known && strings.HasSuffix(pattern, "/*") && matchesAny([]string{pattern}, path) {
 				allowed, known = list, true
 			}
 		}
@@ -118,7 +117,7 @@ func TestArrowsOnlyPointDown(t *testing.T) {
 			continue
 		}
 		for imported := range p.Imports {
-			if of, ours := strings.CutPrefix(imported, module); ours && !matches(allowed, of) {
+			if of, ours := strings.CutPrefix(imported, module); ours && !matchesAny(allowed, of) {
 				t.Errorf("%s must not import %s", path, of)
 			}
 		}
@@ -127,30 +126,30 @@ func TestArrowsOnlyPointDown(t *testing.T) {
 
 func TestPurePackagesArePure(t *testing.T) {
 	checked := 0
-	for _, p := range load(t) {
-		if !slices.Contains(pure, strings.TrimPrefix(p.PkgPath, module)) {
+	for _, p := range loadPackages(t) {
+		if !slices.Contains(purePackages, strings.TrimPrefix(p.PkgPath, module)) {
 			continue
 		}
 		checked++
 		for imported := range p.Imports {
-			if slices.Contains(impure, imported) {
+			if slices.Contains(impureImports, imported) {
 				t.Errorf("%s must not import %s", p.PkgPath, imported)
 			}
 		}
 		for _, f := range p.Syntax {
-			for _, broken := range lawsBroken(p.Fset, p.TypesInfo, f) {
+			for _, broken := range findImpurities(p.Fset, p.TypesInfo, f) {
 				t.Error(broken)
 			}
 		}
 	}
-	if checked != len(pure) {
-		t.Errorf("%d of %d pure packages were found", checked, len(pure))
+	if checked != len(purePackages) {
+		t.Errorf("%d of %d pure packages were found", checked, len(purePackages))
 	}
 }
 
-// lawsBroken finds what an import cannot show: goroutines, channels, and maps
-// ranged over without saying why their order does not matter.
-func lawsBroken(fset *token.FileSet, info *types.Info, f *ast.File) (broken []string) {
+// findImpurities finds nondeterminism that imports don't reveal: goroutines, channels, printed
+// addresses, and map iteration without a comment that justifies it.
+func findImpurities(fset *token.FileSet, info *types.Info, f *ast.File) (broken []string) {
 	excused := map[int]bool{}
 	for _, g := range f.Comments {
 		for _, c := range g.List {

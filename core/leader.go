@@ -9,85 +9,87 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// leader is what a server knows and does while it leads. All of it is volatile:
-// a new leader starts with nothing, and waits the full window before it fences.
+// leader holds a server's additional state during one term as leader. Nothing in it is persisted, so
+// a new leader waits the full window before it fences a host. Fields that end in At are BOOTTIME
+// nanoseconds.
 type leader struct {
 	*server
-	term    uint64
-	elected int64
+	term      uint64
+	electedAt int64
 
-	logged   uint64 // the last logged time, and when on our clock it was that
-	loggedAt int64
+	loggedBase uint64 // the logged time at loggedAt
+	loggedAt   int64
 
-	hosts   map[uint64]*hostView
-	touched map[uint64]struct{} // hosts whose record changed in this step
-	conf    int64               // when a change of the configuration was last proposed
-	chores  int64               // when placing or collecting was last proposed
-	settled int64               // when the end of the wait after a restore was last looked for
-	leveled map[uint64]int64    // when a node's level was last proposed
-	moves   map[uint64]int64    // when the switch, or the end, of a migration was last proposed, by its id
+	hosts               map[uint64]*hostView
+	changedHosts        map[uint64]struct{} // hosts whose record changed in this step
+	confProposedAt      int64               // last proposal of a configuration change
+	choreProposedAt     int64               // last proposal of a PlaceOp or CollectOp
+	settleCheckedAt     int64               // last check whether the wait after a restore is over
+	levelProposedAt     map[uint64]int64    // by node id
+	migrationProposedAt map[uint64]int64    // last proposal of a switch or cancellation, by migration id
 }
 
-// hostView is what a leader remembers of a host.
+// hostView is the leader's volatile state for one host. The times of Syncs and grants start at the
+// election.
 type hostView struct {
-	heard    int64 // last Sync
-	spoke    int64 // last Sync of the boot that holds the epoch, or the election
-	synced   int64 // last Sync of any boot, or the election
-	listed   bool  // it has reported what is alive there, after a restore
-	alive    []*logv1.AliveVM
-	granted  int64  // last grant
-	fencing  uint64 // epoch for which a fence was proposed in this term
-	proposed int64  // when a fence or its being suspect was last proposed
-	searched int64  // when what it has was last proposed, after a restore
-	booted   int64  // when an epoch for it was last proposed; not to hold up the fence before it
-	current  uint64 // the epoch that granted is about
-	moved    int64  // when its new address was last proposed
-	toldAt   int64  // when a report was last proposed
-	reported uint64 // highest sequence in a proposed report, and of which epoch
-	epoch    uint64
-	revision uint64 // that the host is believed to have
-	id       uint64
-	volumes  uint64 // revision of the orders for its volumes that the host is believed to have
+	lastSyncAt         int64 // last Sync, ignoring other boots while the epoch is active
+	ownerSyncAt        int64 // last Sync of the boot that owns the epoch
+	anySyncAt          int64 // last Sync of any boot
+	hasAliveVMs        bool  // the host has reported aliveVMs since the restore
+	aliveVMs           []*logv1.AliveVM
+	grantedAt          int64
+	fencingEpoch       uint64 // epoch for which a fence was proposed in this term
+	livenessProposedAt int64  // last proposal of a FenceOp or SuspectOp
+	foundProposedAt    int64  // last proposal of a FoundOp, after a restore
+	bootProposedAt     int64  // last proposal of a HostBootOp; separate, so that it can't delay a fence
+	grantEpoch         uint64 // the epoch that grantedAt refers to
+	moved              int64  // when its new address was last proposed
+	reportProposedAt   int64
+	proposedSequence   uint64 // highest sequence in a proposed report of reportEpoch
+	reportEpoch        uint64
+	assignmentRevision uint64 // last sent to the host
+	id                 uint64
+	volumeRevision     uint64 // last sent or announced to the host
 
-	strangers map[string]int64 // other boots than the epoch's, and when each was first heard
-	cloned    int64            // when one of them was last proposed to be a clone
+	otherBoots      map[string]int64 // first Sync of each boot that does not own the epoch
+	cloneProposedAt int64
 }
 
-// proposeHostAgain is how long a proposal about a host may take to be applied
-// before it is made again.
-const proposeHostAgain = second
+// hostProposalRetry is how long the leader waits before it repeats a proposal about a host.
+const hostProposalRetry = second
 
 func newLeader(s *server, term uint64) *leader {
 	return &leader{
-		server: s, term: term, elected: s.now.Boot,
-		logged: s.state.Meta().LoggedTime, loggedAt: s.now.Boot,
-		hosts: map[uint64]*hostView{}, touched: map[uint64]struct{}{}, leveled: map[uint64]int64{}, moves: map[uint64]int64{},
+		server: s, term: term, electedAt: s.now.Boot,
+		loggedBase: s.state.Meta().LoggedTime, loggedAt: s.now.Boot,
+		hosts: map[uint64]*hostView{}, changedHosts: map[uint64]struct{}{}, levelProposedAt: map[uint64]int64{}, migrationProposedAt: map[uint64]int64{},
 	}
 }
 
-func (l *leader) host(id uint64) *hostView {
+func (l *leader) viewOfHost(id uint64) *hostView {
 	v := l.hosts[id]
 	if v == nil {
-		v = &hostView{id: id, heard: l.elected, spoke: l.elected, synced: l.elected, granted: l.elected}
+		v = &hostView{id: id, lastSyncAt: l.electedAt, ownerSyncAt: l.electedAt, anySyncAt: l.electedAt, grantedAt: l.electedAt}
 		l.hosts[id] = v
 	}
 	return v
 }
 
-// loggedTime is the last one plus what has passed since.
+// loggedTime returns the current logged time: the base plus the time elapsed on this node since
+// then.
 func (l *leader) loggedTime() uint64 {
-	return l.logged + uint64(l.now.Boot-l.loggedAt)
+	return l.loggedBase + uint64(l.now.Boot-l.loggedAt)
 }
 
-// propose appends a command to the log, and says whether Raft has taken it. Who
-// waits for one that was dropped proposes again.
+// propose appends a command to the log, and reports whether Raft accepted it. The caller must retry
+// a dropped command.
 func (l *leader) propose(cmd *logv1.Command) bool {
-	return l.proposed(l.raft.Propose(encode(stamped(cmd, l.loggedTime(), l.now.Wall))))
+	return l.countProposal(l.raft.Propose(encodeMessage(withTimes(cmd, l.loggedTime(), l.now.Wall))))
 }
 
-// stamped is the command with the times of its proposal. Its client's adapter may
-// be reading the one that it gave us.
-func stamped(cmd *logv1.Command, logged uint64, wall int64) *logv1.Command {
+// withTimes returns a shallow copy of cmd with the given times. The RPC handler may still be reading
+// the original.
+func withTimes(cmd *logv1.Command, logged uint64, wall int64) *logv1.Command {
 	return &logv1.Command{
 		LoggedTime: logged, WallTime: wall,
 		RequestId: cmd.RequestId, Principal: cmd.Principal, PayloadHash: cmd.PayloadHash, Session: cmd.Session, Op: cmd.Op,
@@ -95,14 +97,15 @@ func stamped(cmd *logv1.Command, logged uint64, wall int64) *logv1.Command {
 	}
 }
 
-// applied keeps our logged time from falling behind what is in the log.
-func (l *leader) applied(cmd *logv1.Command) {
+// advanceLoggedTime keeps the leader's logged time from falling behind that of an applied command.
+func (l *leader) advanceLoggedTime(cmd *logv1.Command) {
 	if t := cmd.GetLoggedTime(); t > l.loggedTime() {
-		l.logged, l.loggedAt = t, l.now.Boot
+		l.loggedBase, l.loggedAt = t, l.now.Boot
 	}
 }
 
-// tick does what is due: look after hosts, the configuration, and chores.
+// tick runs the leader's periodic duties: checking hosts, changing the Raft configuration, placing
+// waiting VMs and collecting garbage.
 func (l *leader) tick() {
 	settings := l.state.Settings()
 	if settings == nil {
@@ -110,15 +113,15 @@ func (l *leader) tick() {
 	}
 	l.state.Nodes(func(n *logv1.Node) bool {
 		if n.Host != nil && n.Host.Epoch != 0 {
-			l.watch(settings, n)
+			l.checkHost(settings, n)
 		}
 		return true
 	})
-	l.configure()
-	l.settle()
-	l.runs(l.id.ID, l.cfg.Level)
-	if l.now.Boot-l.chores >= second && (l.state.Meta().PlaceMore || l.state.CollectDue(l.loggedTime())) {
-		l.chores = l.now.Boot
+	l.reconcileConfig()
+	l.maybeSettle()
+	l.recordLevel(l.id.ID, l.cfg.Level)
+	if l.now.Boot-l.choreProposedAt >= second && (l.state.Meta().PlaceMore || l.state.CollectDue(l.loggedTime())) {
+		l.choreProposedAt = l.now.Boot
 		if l.state.Meta().PlaceMore {
 			l.propose(&logv1.Command{Op: &logv1.Command_Place{Place: &logv1.PlaceOp{}}})
 		} else {
@@ -127,79 +130,80 @@ func (l *leader) tick() {
 	}
 }
 
-// watch suspects a host that is silent, and fences it when its window has passed. The window
-// is not needed if an operator has confirmed that the machine was off, and this leader does
-// not hear the host either.
-func (l *leader) watch(settings *logv1.Settings, n *logv1.Node) {
-	v, h := l.host(n.Id), n.Host
-	if v.current != h.Epoch {
-		// A grant may have been under way when the epoch began: count from now.
-		v.current, v.granted = h.Epoch, l.now.Boot
+// checkHost marks an unresponsive host as suspect, and fences it when its window has passed. The
+// window is skipped if an operator has confirmed that the machine is off and no Syncs arrive from
+// it.
+func (l *leader) checkHost(settings *logv1.Settings, n *logv1.Node) {
+	v, h := l.viewOfHost(n.Id), n.Host
+	if v.grantEpoch != h.Epoch {
+		// A grant may have been in flight when the epoch began, so start the window now.
+		v.grantEpoch, v.grantedAt = h.Epoch, l.now.Boot
 	}
-	if l.now.Boot-v.proposed < proposeHostAgain {
+	if l.now.Boot-v.livenessProposedAt < hostProposalRetry {
 		return
 	}
 	missed := 3 * int64(settings.RenewMs) * milli
 	active := h.EpochState == logv1.EpochState_EPOCH_STATE_ACTIVE
 	switch {
-	case h.Off && l.now.Boot-max(v.spoke, v.granted) >= missed && (!l.state.Earlier(n) || l.now.Boot-v.synced >= missed):
-		l.fence(v, n, &logv1.FenceOp{Off: true})
-	case active && l.ungranted(v, n, false):
-		l.fence(v, n, &logv1.FenceOp{})
-	case h.EpochState == logv1.EpochState_EPOCH_STATE_FENCED && l.ungranted(v, n, true):
-		l.fence(v, n, &logv1.FenceOp{Long: true})
-	case !h.Suspect && (active || n.Lost || h.RefusedBoot != "") && l.now.Boot-v.heard >= missed:
-		l.suspect(v, n, true)
+	case h.Off && l.now.Boot-max(v.ownerSyncAt, v.grantedAt) >= missed && (!l.state.Earlier(n) || l.now.Boot-v.anySyncAt >= missed):
+		l.proposeFence(v, n, &logv1.FenceOp{Off: true})
+	case active && l.hasWindowPassed(v, n, false):
+		l.proposeFence(v, n, &logv1.FenceOp{})
+	case h.EpochState == logv1.EpochState_EPOCH_STATE_FENCED && l.hasWindowPassed(v, n, true):
+		l.proposeFence(v, n, &logv1.FenceOp{Long: true})
+	case !h.Suspect && (active || n.Lost || h.RefusedBoot != "") && l.now.Boot-v.lastSyncAt >= missed:
+		l.proposeSuspect(v, n, true)
 	}
 }
 
-// ungranted says that a host was granted nothing for its whole window. The least
-// window is asked first: the host's own looks at all that is placed there.
-func (l *leader) ungranted(v *hostView, n *logv1.Node, long bool) bool {
-	silent := l.now.Boot - v.granted
+// hasWindowPassed reports whether the host got no grant for its whole fencing window. LeastWindow is
+// checked first, because WindowOf scans all VMs of the host.
+func (l *leader) hasWindowPassed(v *hostView, n *logv1.Node, long bool) bool {
+	silent := l.now.Boot - v.grantedAt
 	return silent >= l.state.LeastWindow(long) && silent >= l.state.WindowOf(n, long)
 }
 
-// fence proposes the end of an epoch. From here on the epoch is granted nothing
-// in this term; in another, the entry is ignored unless it was appended in this.
-func (l *leader) fence(v *hostView, n *logv1.Node, op *logv1.FenceOp) {
-	v.fencing, v.proposed = n.Host.Epoch, l.now.Boot
-	op.NodeId, op.Epoch, op.Term, op.WaitedNs = n.Id, n.Host.Epoch, l.term, l.now.Boot-v.granted
+// proposeFence proposes the end of a host's epoch, and blocks further grants for it in this term. A
+// leader of another term has no such block, so Apply ignores the entry unless it was appended in
+// this term.
+func (l *leader) proposeFence(v *hostView, n *logv1.Node, op *logv1.FenceOp) {
+	v.fencingEpoch, v.livenessProposedAt = n.Host.Epoch, l.now.Boot
+	op.NodeId, op.Epoch, op.Term, op.WaitedNs = n.Id, n.Host.Epoch, l.term, l.now.Boot-v.grantedAt
 	l.propose(&logv1.Command{Op: &logv1.Command_Fence{Fence: op}})
 }
 
-func (l *leader) suspect(v *hostView, n *logv1.Node, suspect bool) {
-	v.proposed = l.now.Boot
+func (l *leader) proposeSuspect(v *hostView, n *logv1.Node, suspect bool) {
+	v.livenessProposedAt = l.now.Boot
 	l.propose(&logv1.Command{Op: &logv1.Command_Suspect{Suspect: &logv1.SuspectOp{
 		NodeId: n.Id, Epoch: n.Host.Epoch, Suspect: suspect,
 	}}})
 }
 
-// settle ends the wait after a restore, when this leader has seen all of it, or has accounted for
-// all hosts. The first proposal only tells the state when the wait ends.
-func (l *leader) settle() {
-	meta, waited := l.state.Meta(), l.now.Boot-l.elected
-	if !meta.Unsettled || l.now.Boot-l.settled < proposeHostAgain {
+// maybeSettle proposes the end of the wait after a restore, once this leader has waited the full
+// time or accounted for all hosts. The first proposal only records when the wait will end.
+func (l *leader) maybeSettle() {
+	meta, waited := l.state.Meta(), l.now.Boot-l.electedAt
+	if !meta.Unsettled || l.now.Boot-l.settleCheckedAt < hostProposalRetry {
 		return
 	}
-	first := l.settled == 0
-	l.settled = l.now.Boot
-	accounted := meta.OldOff && l.accounted()
-	if first || accounted || waited >= l.state.SettledAfter() { // which looks at every host
+	first := l.settleCheckedAt == 0
+	l.settleCheckedAt = l.now.Boot
+	accounted := meta.OldOff && l.allHostsAccounted()
+	if first || accounted || waited >= l.state.SettledAfter() { // last, because it scans all hosts
 		l.propose(&logv1.Command{Op: &logv1.Command_Settle{Settle: &logv1.SettleOp{Term: l.term, WaitedNs: waited, Accounted: accounted}}})
 	}
 }
 
-// accounted reports whether nothing of the generation before a restore lives anywhere but where it is
-// placed: each host is off, or has reported that to this leader. The VMs that hosts have are recorded by
-// then (Host.unsearched), so no VM is placed elsewhere before the settlement is applied.
-func (l *leader) accounted() bool {
+// allHostsAccounted reports whether every host from before a restore is off, or has reported that it
+// runs only VMs that are placed on it. The hosts' VMs are recorded by then (Host.unsearched), so
+// none is placed elsewhere before the SettleOp is applied.
+func (l *leader) allHostsAccounted() bool {
 	all := true
 	l.state.Nodes(func(n *logv1.Node) bool {
 		if h := n.Host; !l.state.Earlier(n) || h.EpochState == logv1.EpochState_EPOCH_STATE_OFF {
 			return true
-		} else if v := l.host(n.Id); v.listed {
-			all = !h.Unsearched && !slices.ContainsFunc(v.alive, func(a *logv1.AliveVM) bool {
+		} else if v := l.viewOfHost(n.Id); v.hasAliveVMs {
+			all = !h.Unsearched && !slices.ContainsFunc(v.aliveVMs, func(a *logv1.AliveVM) bool {
 				return !l.state.PlacedAs(n.Id, a.Uid, a.Incarnation)
 			})
 		} else {
@@ -210,13 +214,13 @@ func (l *leader) accounted() bool {
 	return all
 }
 
-// configureAgain is how long one change of the configuration is waited for.
-const configureAgain = 500 * milli
+// confChangeRetry is the minimum time between proposals of configuration changes.
+const confChangeRetry = 500 * milli
 
-// configure brings the Raft configuration towards what the state says of its
-// servers, one simple change at a time.
-func (l *leader) configure() {
-	if l.now.Boot-l.conf < configureAgain {
+// reconcileConfig moves the Raft configuration towards the servers listed in the state, one change
+// at a time.
+func (l *leader) reconcileConfig() {
+	if l.now.Boot-l.confProposedAt < confChangeRetry {
 		return
 	}
 	meta := l.state.Meta()
@@ -225,21 +229,21 @@ func (l *leader) configure() {
 		in := slices.Contains(meta.Voters, n.Id) || slices.Contains(meta.Learners, n.Id)
 		switch {
 		case n.Server == logv1.ServerState_SERVER_STATE_JOINING && !in:
-			change = conf(raftpb.ConfChangeAddLearnerNode, n.Id)
+			change = newConfChange(raftpb.ConfChangeAddLearnerNode, n.Id)
 		case n.Server == logv1.ServerState_SERVER_STATE_LEARNER && l.caughtUp(n.Id) && !l.standsBy(n):
-			change = conf(raftpb.ConfChangeAddNode, n.Id)
-		case n.Server == logv1.ServerState_SERVER_STATE_LEAVING && l.spared(n.Id, n.Revision):
-			// One that is not in yet is removed too: that ends it in the state, and an
-			// entry that would add it.
-			change = conf(raftpb.ConfChangeRemoveNode, n.Id)
+			change = newConfChange(raftpb.ConfChangeAddNode, n.Id)
+		case n.Server == logv1.ServerState_SERVER_STATE_LEAVING && l.canRemoveServer(n.Id, n.Revision):
+			// Also remove a server that is not in the configuration yet. The removal deletes it from the state,
+			// and undoes a pending entry that adds it.
+			change = newConfChange(raftpb.ConfChangeRemoveNode, n.Id)
 		}
 		return change == nil
 	})
 	if change == nil {
 		return
 	}
-	l.conf = l.now.Boot
-	if change.GetType() == raftpb.ConfChangeRemoveNode && change.GetNodeId() == l.id.ID && l.handOver() {
+	l.confProposedAt = l.now.Boot
+	if change.GetType() == raftpb.ConfChangeRemoveNode && change.GetNodeId() == l.id.ID && l.transferLeadership() {
 		return
 	}
 	_ = l.raft.ProposeConfChange(&raftpb.ConfChangeV2{Changes: []*raftpb.ConfChangeSingle{change}})
@@ -252,16 +256,16 @@ func (l *leader) standsBy(n *logv1.Node) bool {
 		!slices.ContainsFunc(meta.Learners, func(id uint64) bool { return id != n.Id && l.caughtUp(id) })
 }
 
-func conf(t raftpb.ConfChangeType, id uint64) *raftpb.ConfChangeSingle {
+func newConfChange(t raftpb.ConfChangeType, id uint64) *raftpb.ConfChangeSingle {
 	return &raftpb.ConfChangeSingle{Type: &t, NodeId: &id}
 }
 
-// spared says that a server may go: those voters who remain and answer are a
-// quorum without it. So the last voter stays until another can vote, and a
-// healthy one until a dead one that leaves too has gone, or is back. To answer is
-// to have the entry that says it leaves: a message of somebody who is dead by now
-// may still come late.
-func (l *leader) spared(id, leaving uint64) bool {
+// canRemoveServer reports whether a quorum of the other voters is responsive. So the last voter
+// stays until another can vote. A healthy voter stays until a failed one is removed or returns.
+//
+// A voter is responsive only if it has replicated the entry at index leaving. Recent activity is not
+// enough, because a delayed message can come from a server that has failed since.
+func (l *leader) canRemoveServer(id, leaving uint64) bool {
 	rest, answer := 0, 0
 	l.raft.WithProgress(func(peer uint64, t raft.ProgressType, pr progress) {
 		if peer == id || t != raft.ProgressTypePeer {
@@ -275,9 +279,8 @@ func (l *leader) spared(id, leaving uint64) bool {
 	return answer > rest/2
 }
 
-// caughtUp says that a learner has (nearly) all of the log and answers. Raft
-// counts one that was just added as active: that it has something shows that it
-// was ever there.
+// caughtUp reports whether a learner responds and has nearly all of the log. Raft treats a newly
+// added learner as active, so only Match > 0 proves that it has ever responded.
 func (l *leader) caughtUp(id uint64) (ok bool) {
 	l.raft.WithProgress(func(peer uint64, _ raft.ProgressType, pr progress) {
 		if peer == id {
@@ -287,8 +290,9 @@ func (l *leader) caughtUp(id uint64) (ok bool) {
 	return ok
 }
 
-// handOver asks the voter that has most of the log to lead; false when there is none.
-func (l *leader) handOver() bool {
+// transferLeadership asks the active voter with the longest log to take over, and reports whether
+// there is one.
+func (l *leader) transferLeadership() bool {
 	var best, match uint64
 	l.raft.WithProgress(func(peer uint64, t raft.ProgressType, pr progress) {
 		if peer != l.id.ID && t == raft.ProgressTypePeer && pr.RecentActive && pr.Match >= match && (best == 0 || pr.Match > match) {

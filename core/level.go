@@ -8,28 +8,27 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// A cluster is upgraded node by node. Every node says in each of its messages what
-// its binary can apply; the leader writes that down where the state does not know
-// it; and Apply raises the level when the last member can follow. Until then the
-// newer binaries do what the older ones do.
+// A cluster is upgraded node by node. Every message carries the highest level that its sender
+// supports, and the leader records changes in the state. Apply raises the cluster's level once all
+// members support it. Until then, newer binaries behave like older ones.
 
-// ErrBehind marks a server whose binary cannot apply what its cluster agreed on.
-// It applies nothing from there on: a guess would be another state.
+// ErrBehind means that the server's binary does not support the cluster's level. The server stops
+// applying entries, because its state could diverge.
 var ErrBehind = errors.New("this version of Blixard is older than the cluster")
 
-func (s *server) behind(state *cluster.State) error {
+func (s *server) checkLevel(state *cluster.State) error {
 	if level := state.Settings().GetLevel(); level > s.cfg.Level {
 		return fmt.Errorf("%w: the cluster is at level %d, and this version of Blixard supports only %d; start the newer version again", ErrBehind, level, s.cfg.Level)
 	}
 	return nil
 }
 
-// runs hears from a node what its binary can apply.
-func (l *leader) runs(id uint64, level uint32) {
+// recordLevel proposes the level that a node supports, if the state has another one.
+func (l *leader) recordLevel(id uint64, level uint32) {
 	n := l.state.Node(id)
-	if n == nil || level == 0 || n.Level == level || l.now.Boot-l.leveled[id] < proposeHostAgain && l.leveled[id] != 0 {
+	if n == nil || level == 0 || n.Level == level || l.now.Boot-l.levelProposedAt[id] < hostProposalRetry && l.levelProposedAt[id] != 0 {
 		return
 	}
-	l.leveled[id] = l.now.Boot
+	l.levelProposedAt[id] = l.now.Boot
 	l.propose(&logv1.Command{Op: &logv1.Command_Level{Level: &logv1.LevelOp{NodeId: id, Level: level}}})
 }

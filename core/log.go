@@ -11,18 +11,17 @@ import (
 )
 
 const (
-	// Applied state is written lazily. flushBytes caps what of it goes into one
-	// batch, so that it never holds up the append behind it.
+	// Applied state is written lazily. flushBytes limits the amount per batch, so that it does not delay
+	// the next append.
 	flushBytes = 256 << 10
-	// Before flushAfter it does not ride with a batch: what changes often, and
-	// what is gone again, is then encoded and written once or never. Much that
-	// waits (flushMany changes) rides at once.
+	// Changes join a batch only after flushAfter, or once flushMany are waiting. A record that changes
+	// often or is deleted soon is then written at most once.
 	flushAfter = 100 * milli
 	flushMany  = 2048
-	// After flushEvery it gets a batch of its own.
+	// After flushEvery, changes get a batch of their own.
 	flushEvery = 500 * milli
-	// keepEntries is Config.KeepEntries where nobody says otherwise.
-	keepEntries = 10_000
+	// defaultKeepEntries is the default of Config.KeepEntries.
+	defaultKeepEntries = 10_000
 )
 
 // storage is Raft's view of the log: all of it in memory, so that no read made
@@ -32,8 +31,8 @@ type storage struct {
 	server *server
 }
 
-// Snapshot is cut from the state in memory. Its records travel beside the
-// message: see Message.State.
+// Snapshot freezes the state in memory and returns only its metadata. The records are sent in
+// Message.State.
 func (s *storage) Snapshot() (*raftpb.Snapshot, error) {
 	state := s.server.state
 	meta := startMeta(state)
@@ -48,32 +47,32 @@ type frozen struct {
 	state *cluster.State
 }
 
-// writer builds batches and knows what of them is durable.
+// writer builds batches, and tracks how much is durable.
 type writer struct {
-	seq    uint64
-	busy   bool              // a batch is under way
-	dirty  []cluster.Change  // applied, not yet in a batch, oldest first
-	hard   *raftpb.HardState // Raft's own, and so not to be changed
-	since  int64             // when the oldest of dirty was applied
-	sent   uint64            // applied index of the batch under way or done
-	stable uint64            // applied index that is durable
-	start  uint64            // the log on disk begins after this entry
-	cut    uint64            // the batch under way moves start here; 0: not
-	extra  []Op              // to go with the next batch
-	keep   uint64            // entries of the log's tail
+	seq          uint64
+	busy         bool              // a batch is in flight
+	dirty        []cluster.Change  // applied, not yet in a batch, oldest first
+	hardState    *raftpb.HardState // owned by Raft; read-only
+	dirtySince   int64             // when dirty last became non-empty
+	flushedIndex uint64            // applied index of the last batch, durable or not
+	durableIndex uint64            // applied index that is durable
+	logStart     uint64            // the log on disk begins after this entry
+	nextLogStart uint64            // logStart after the batch in flight; 0 if unchanged
+	extraOps     []Op              // added to the next batch
+	keepEntries  uint64            // length of the log's tail to keep
 }
 
-// applied takes over what Apply changed.
-func (w *writer) applied(now int64, changes []cluster.Change) {
+// addChanges queues the changes of an applied entry for writing.
+func (w *writer) addChanges(now int64, changes []cluster.Change) {
 	if len(w.dirty) == 0 {
-		w.since = now
+		w.dirtySince = now
 	}
 	w.dirty = append(w.dirty, changes...)
 }
 
-// append adds a Ready's entries: what the log had from the first of them on is
-// overwritten.
-func (w *writer) append(ops []Op, entries []*raftpb.Entry, last uint64) []Op {
+// appendEntries adds operations that write entries. If they overlap the log, which ends at last, the
+// log is truncated first.
+func (w *writer) appendEntries(ops []Op, entries []*raftpb.Entry, last uint64) []Op {
 	if len(entries) == 0 {
 		return ops
 	}
@@ -86,24 +85,24 @@ func (w *writer) append(ops []Op, entries []*raftpb.Entry, last uint64) []Op {
 	return ops
 }
 
-// flush adds a piece of the applied state, if it is time, that ends with a whole
-// entry. Of a key that changed often in it, only the last value is written.
-func (w *writer) flush(now int64, ops []Op) []Op {
-	if len(w.dirty) == 0 || now-w.since < flushAfter && len(w.dirty) < flushMany {
+// flushState adds the oldest dirty changes to ops, if they are due. The changes of one entry are
+// never split between batches.
+func (w *writer) flushState(now int64, ops []Op) []Op {
+	if len(w.dirty) == 0 || now-w.dirtySince < flushAfter && len(w.dirty) < flushMany {
 		return ops
 	}
 	for n := len(w.dirty); ; {
-		n = w.whole(n)
+		n = w.entryEnd(n)
 		limit := flushBytes
-		if w.whole(n/2) == n {
+		if w.entryEnd(n/2) == n {
 			limit = math.MaxInt // the changes of an entry can't be divided
 		}
-		piece, fits := w.piece(n, limit)
+		piece, fits := w.encodeChanges(n, limit)
 		if !fits {
 			n /= 2
 			continue
 		}
-		w.sent = w.dirty[n-1].Index
+		w.flushedIndex = w.dirty[n-1].Index
 		if w.dirty = w.dirty[n:]; len(w.dirty) == 0 {
 			w.dirty = nil
 		}
@@ -111,15 +110,15 @@ func (w *writer) flush(now int64, ops []Op) []Op {
 	}
 }
 
-// whole is the end of the entry that the change before n is part of.
-func (w *writer) whole(n int) int {
+// entryEnd rounds the position n in dirty up to the end of an entry's changes.
+func (w *writer) entryEnd(n int) int {
 	for n = max(n, 1); n < len(w.dirty) && w.dirty[n].Index == w.dirty[n-1].Index; n++ {
 	}
 	return n
 }
 
-// piece returns the last value of each key among the n oldest changes, if they have at most limit bytes.
-func (w *writer) piece(n, limit int) (ops []Op, fits bool) {
+// encodeChanges returns the last value of each key among the n oldest changes, if they have at most limit bytes.
+func (w *writer) encodeChanges(n, limit int) (ops []Op, fits bool) {
 	newest := make(map[string]int, n)
 	for i := range w.dirty[:n] {
 		newest[w.dirty[i].Key] = i
@@ -139,19 +138,19 @@ func (w *writer) piece(n, limit int) (ops []Op, fits bool) {
 	return ops, true
 }
 
-// due says that applied state has waited long enough for a batch of its own.
-func (w *writer) due(now int64) bool {
-	return len(w.extra) > 0 || len(w.dirty) > 0 && now-w.since >= flushEvery
+// needsBatch reports whether extra operations or old dirty changes need a batch of their own.
+func (w *writer) needsBatch(now int64) bool {
+	return len(w.extraOps) > 0 || len(w.dirty) > 0 && now-w.dirtySince >= flushEvery
 }
 
-// batch closes a batch. Whatever is in it, the hard state goes along, with a
-// commit index that is not behind the applied state (etcd#10217).
-func (w *writer) batch(ops []Op) *Batch {
-	ops = append(ops, w.extra...)
-	w.extra = nil
-	if w.hard != nil {
+// finishBatch turns ops into the batch in flight. Every batch includes the hard state, with a commit
+// index that is not behind the applied state (etcd#10217).
+func (w *writer) finishBatch(ops []Op) *Batch {
+	ops = append(ops, w.extraOps...)
+	w.extraOps = nil
+	if w.hardState != nil {
 		ops = append(ops, putMessage(Meta, keyHardState, &raftpb.HardState{
-			Term: w.hard.Term, Vote: w.hard.Vote, Commit: proto.Uint64(max(w.hard.GetCommit(), w.sent)),
+			Term: w.hardState.Term, Vote: w.hardState.Vote, Commit: proto.Uint64(max(w.hardState.GetCommit(), w.flushedIndex)),
 		}))
 	}
 	w.seq++
@@ -159,18 +158,18 @@ func (w *writer) batch(ops []Op) *Batch {
 	return &Batch{Seq: w.seq, Ops: ops}
 }
 
-// trim cuts the log on disk when much more than the tail is kept, never beyond
-// what is durably applied.
-func (w *writer) trim(ops []Op, log *raft.MemoryStorage) []Op {
-	if w.stable < w.start+2*w.keep {
+// compactLog adds operations that shorten the log on disk to keepEntries durably applied entries,
+// once it has twice as many.
+func (w *writer) compactLog(ops []Op, log *raft.MemoryStorage) []Op {
+	if w.durableIndex < w.logStart+2*w.keepEntries {
 		return ops
 	}
-	cut := w.stable - w.keep
+	cut := w.durableIndex - w.keepEntries
 	term, err := log.Term(cut)
 	if err != nil {
 		return ops
 	}
-	w.cut = cut
+	w.nextLogStart = cut
 	meta := &raftpb.SnapshotMetadata{Index: proto.Uint64(cut), Term: proto.Uint64(term)}
 	return append(ops,
 		Op{Table: Log, Key: indexKey(0), End: indexKey(cut + 1), Range: true},

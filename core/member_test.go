@@ -9,56 +9,56 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// A server that was announced and never came gets no vote: the cluster would
-// lose its quorum to it. Nor can the only voter go in its favour.
-func TestAServerThatNeverCameDoesNotVote(t *testing.T) {
-	v := newVillage(t)
-	b, err := Found(Identity{ClusterID: "c", Generation: 1, Name: "n1", Address: "a1", Server: true}, nil, nil, v.time())
+// A server that was added but never started must not become a voter, or the cluster would lose its
+// quorum. The only voter must not be removed in its favour either.
+func TestUnstartedServerDoesNotVote(t *testing.T) {
+	v := newTestCluster(t)
+	b, err := Found(Identity{ClusterID: "c", Generation: 1, Name: "n1", Address: "a1", Server: true}, nil, nil, v.currentTime())
 	if err != nil {
 		t.Fatal(err)
 	}
-	v.add(1, b)
-	v.run(5 * second)
-	resp := v.do(1, &logv1.Command{Op: &logv1.Command_AddNode{AddNode: &logv1.AddNodeOp{Name: "n2", Address: "a2", Server: true, Level: 1}}})
+	v.addNode(1, b)
+	v.runFor(5 * second)
+	resp := v.doCommand(1, &logv1.Command{Op: &logv1.Command_AddNode{AddNode: &logv1.AddNodeOp{Name: "n2", Address: "a2", Server: true, Level: 1}}})
 	if resp.Error != nil {
 		t.Fatal(resp.Error)
 	}
 	// n2 never comes.
-	v.do(1, &logv1.Command{Op: &logv1.Command_RemoveNode{RemoveNode: &logv1.RemoveNodeOp{Name: "n1"}}})
-	v.run(5 * second)
+	v.doCommand(1, &logv1.Command{Op: &logv1.Command_RemoveNode{RemoveNode: &logv1.RemoveNodeOp{Name: "n1"}}})
+	v.runFor(5 * second)
 	if st := v.nodes[1].node.Status(); !st.Leading {
 		t.Fatalf("%+v", st)
 	}
 }
 
 // A server that is removed before the leader has made it a learner leaves no trace.
-func TestAServerThatNeverCameIsForgotten(t *testing.T) {
-	v := newVillage(t)
-	b, err := Found(Identity{ClusterID: "c", Generation: 1, Name: "n1", Address: "a1", Server: true}, nil, nil, v.time())
+func TestUnstartedServerCanBeRemoved(t *testing.T) {
+	v := newTestCluster(t)
+	b, err := Found(Identity{ClusterID: "c", Generation: 1, Name: "n1", Address: "a1", Server: true}, nil, nil, v.currentTime())
 	if err != nil {
 		t.Fatal(err)
 	}
-	v.add(1, b)
-	v.run(5 * second)
+	v.addNode(1, b)
+	v.runFor(5 * second)
 	for i, op := range []*logv1.Command{
 		{Op: &logv1.Command_AddNode{AddNode: &logv1.AddNodeOp{Name: "n2", Address: "a2", Server: true, Level: 1}}},
 		{Op: &logv1.Command_RemoveNode{RemoveNode: &logv1.RemoveNodeOp{Name: "n2"}}},
 	} {
 		op.RequestId = fmt.Sprintf("0-%032d", 900+i)
-		v.step(1, Request{ID: uint64(900 + i), Command: op}) // no time passes between
+		v.stepNode(1, Request{ID: uint64(900 + i), Command: op}) // no time passes between
 	}
-	v.run(5 * second)
+	v.runFor(5 * second)
 	if n := v.nodes[1].node.View().NodeByName("n2"); n != nil {
 		t.Fatalf("still there: %v", n)
 	}
 }
 
-// A voter that has died, of which old messages still come, does not answer: what
-// remains without another would be no quorum.
-func TestALateMessageIsNoAnswer(t *testing.T) {
-	v := three(t)
-	v.run(5 * second)
-	ids := v.ids()
+// Delayed messages from a failed voter must not count towards the quorum that remains after a
+// removal.
+func TestServerRemovalIgnoresDelayedMessages(t *testing.T) {
+	v := newThreeNodes(t)
+	v.runFor(5 * second)
+	ids := v.nodeIDs()
 	leader := v.nodes[ids[0]].node
 	if !leader.Status().Leading {
 		t.Fatal("another leads")
@@ -66,12 +66,12 @@ func TestALateMessageIsNoAnswer(t *testing.T) {
 	term, commit := leader.Status().Term, uint64(1)
 	kind := raftpb.MsgHeartbeatResp
 	v.cut[ids[2]] = true
-	if resp := v.do(ids[0], &logv1.Command{Op: &logv1.Command_RemoveNode{RemoveNode: &logv1.RemoveNodeOp{Name: "n2"}}}); resp.Error != nil {
+	if resp := v.doCommand(ids[0], &logv1.Command{Op: &logv1.Command_RemoveNode{RemoveNode: &logv1.RemoveNodeOp{Name: "n2"}}}); resp.Error != nil {
 		t.Fatal(resp.Error)
 	}
 	for range 20 {
-		v.run(second / 2)
-		v.step(ids[0], Receive{Envelope: &logv1.Envelope{}, Raft: &raftpb.Message{
+		v.runFor(second / 2)
+		v.stepNode(ids[0], Receive{Envelope: &logv1.Envelope{}, Raft: &raftpb.Message{
 			Type: &kind, From: &ids[2], To: &ids[0], Term: &term, Commit: &commit,
 		}})
 	}
@@ -80,7 +80,7 @@ func TestALateMessageIsNoAnswer(t *testing.T) {
 	}
 	// It comes back, and then the other may go.
 	v.cut[ids[2]] = false
-	v.run(10 * second)
+	v.runFor(10 * second)
 	if voters := leader.server.state.Meta().Voters; len(voters) != 2 {
 		t.Fatalf("n2 stays: %v", voters)
 	}

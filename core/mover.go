@@ -4,39 +4,39 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// migrations proposes what live migrations need next of a leader: the switch of one
-// that was handed over and is loaded, at once, for no guest runs meanwhile; and the
-// end of one whose time is over. It says whether it has proposed anything.
-func (l *leader) migrations() (proposed bool) {
+// advanceMigrations proposes the switch of live migrations that are handed over and loaded, and
+// cancels expired ones. The result is true if anything was proposed. Step calls it every time,
+// because the guest is paused until the switch.
+func (l *leader) advanceMigrations() (proposed bool) {
 	under := 0
 	l.state.Migrating(func(vm *logv1.VM) bool {
 		under++
 		m := vm.Migration
-		if last, asked := l.moves[m.Id]; asked && l.now.Boot-last < proposeHostAgain {
+		if last, asked := l.migrationProposedAt[m.Id]; asked && l.now.Boot-last < hostProposalRetry {
 			return true
 		}
-		if cmd := l.nextOf(vm); cmd != nil {
-			l.moves[m.Id] = l.now.Boot
+		if cmd := l.nextMigrationCommand(vm); cmd != nil {
+			l.migrationProposedAt[m.Id] = l.now.Boot
 			l.propose(cmd)
 			proposed = true
 		}
 		return true
 	})
-	if under == 0 && len(l.moves) > 0 {
-		clear(l.moves)
+	if under == 0 && len(l.migrationProposedAt) > 0 {
+		clear(l.migrationProposedAt)
 	}
 	return proposed
 }
 
-// nextOf is what a VM's migration needs, nil for nothing.
-func (l *leader) nextOf(vm *logv1.VM) *logv1.Command {
+// nextMigrationCommand returns the command that the VM's migration needs now, or nil.
+func (l *leader) nextMigrationCommand(vm *logv1.VM) *logv1.Command {
 	m := vm.Migration
 	switch m.State {
 	case logv1.MigrationState_MIGRATION_STATE_PREPARING, logv1.MigrationState_MIGRATION_STATE_SENDING:
 	case logv1.MigrationState_MIGRATION_STATE_HANDED_OVER:
-		// A target that is not heard of would not hear of it.
+		// A suspect target would probably not receive the switch.
 		if m.Loaded && !l.state.Node(m.Other.NodeId).GetHost().GetSuspect() {
-			return l.switchOf(vm)
+			return l.switchCommand(vm)
 		}
 	default:
 		return nil
@@ -49,7 +49,7 @@ func (l *leader) nextOf(vm *logv1.VM) *logv1.Command {
 	}}}
 }
 
-func (l *leader) switchOf(vm *logv1.VM) *logv1.Command {
+func (l *leader) switchCommand(vm *logv1.VM) *logv1.Command {
 	return &logv1.Command{Op: &logv1.Command_Switch{Switch: &logv1.SwitchOp{
 		Name: vm.Name, Id: vm.Migration.Id, Term: l.term,
 		SourceEpoch: vm.Placement.GetEpoch(), TargetEpoch: vm.Migration.Other.GetEpoch(),

@@ -20,17 +20,17 @@ const (
 
 // Time is one reading of a node's clocks.
 type Time struct {
-	// Boot is Clock.Now: BOOTTIME in nanoseconds. Everything is decided by it.
+	// Boot is Clock.Now: BOOTTIME in nanoseconds. All decisions use this clock.
 	Boot int64
-	// Wall is Clock.Wall: Unix nanoseconds, for show only.
+	// Wall is Clock.Wall: Unix nanoseconds, only for display.
 	Wall int64
 }
 
-// Identity is who a node is: decided once, kept on its disk, never changed.
+// Identity identifies a node, and is assigned once, stored on disk and never changed.
 type Identity struct {
 	ClusterID  string
 	Generation uint64
-	// ID is the node's id in the cluster and, of a server, in Raft.
+	// ID is the node's id in the cluster. Servers also use it in Raft.
 	ID      uint64
 	Name    string
 	Address string
@@ -40,55 +40,55 @@ type Identity struct {
 	Key string
 }
 
-// Config is what a node is told at its start, besides what its disk holds.
+// Config holds the parameters of a node that are not stored on its disk.
 type Config struct {
 	// Tick is how often Tick inputs come, in nanoseconds; 0 means 100 ms.
 	Tick int64
-	// ElectionTicks without a leader start an election (10 by default, 3 to
-	// 100); a leader is heard of every HeartbeatTicks (1).
+	// ElectionTicks is the election timeout (3 to 100, default 10). HeartbeatTicks is the interval of
+	// the leader's heartbeats (default 1).
 	ElectionTicks, HeartbeatTicks int
-	// KeepEntries is how long a tail of the log stays in memory and on disk for
-	// followers that are behind; beyond it they get a snapshot. 0 means 10,000.
+	// KeepEntries is how many applied entries are kept in memory and on disk (default 10,000). Followers
+	// that lag further get a snapshot.
 	KeepEntries uint64
-	// Seed makes nonces differ between two lives of the process: from the
-	// operating system's randomness in production, from the simulator's in it.
+	// Seed makes nonces differ between runs of the process, and must be random. The simulator derives it
+	// from its own seed.
 	Seed uint64
-	// BootID is the kernel's.
+	// BootID is the kernel's boot id.
 	BootID string
 	// Address is where the node listens now. Empty: where it listened when it joined.
 	Address string
-	// Level is the highest Settings.level that this binary can apply; 0 means
-	// cluster.Level. Only tests of upgrades say otherwise.
+	// Level is the highest Settings.level that this binary supports (default cluster.Level). Only
+	// upgrade tests set it.
 	Level uint32
-	// Servers are where a host that is no server first looks for one, and are
-	// replaced by what the cluster says.
+	// Servers is the initial list of servers for a host-only node. The list from the cluster replaces
+	// it.
 	Servers []*logv1.Node
 }
 
 // Node is one member of a cluster as one deterministic machine.
 type Node struct {
-	cfg     Config
-	id      Identity
-	server  *server // nil: no server
-	host    *host   // nil: no host
-	servers []*logv1.Node
-	keeper  writer // of a node that is no server
-	counts  Counts
+	cfg        Config
+	id         Identity
+	server     *server // nil if the node is not a server
+	host       *host   // nil if the node is not a host
+	servers    []*logv1.Node
+	hostWriter writer // used only if the node is not a server
+	counts     Counts
 
 	serversRevision uint64 // of the state that had servers
 
-	// Of the step under way.
-	now  Time
-	out  Output
-	self []*logv1.Envelope // messages of one part to the other
+	// State of the current step.
+	now      Time
+	out      Output
+	loopback []*logv1.Envelope // messages between this node's server and host
 }
 
-// Open makes a node from what its disk holds: the image must carry an identity.
+// Open creates a node from the contents of its disk, which must include an identity.
 func Open(cfg Config, image Image, now Time) (*Node, error) {
 	cfg.Tick = cmp.Or(cfg.Tick, 100*milli)
 	cfg.ElectionTicks = cmp.Or(cfg.ElectionTicks, 10)
 	cfg.HeartbeatTicks = cmp.Or(cfg.HeartbeatTicks, 1)
-	cfg.KeepEntries = cmp.Or(cfg.KeepEntries, keepEntries)
+	cfg.KeepEntries = cmp.Or(cfg.KeepEntries, defaultKeepEntries)
 	cfg.Level = cmp.Or(cfg.Level, cluster.Level)
 	d, err := readDisk(image)
 	if err != nil {
@@ -110,43 +110,43 @@ func Open(cfg Config, image Image, now Time) (*Node, error) {
 	return n, nil
 }
 
-// Step takes one input and returns what is to be done about it. It never
-// blocks, takes no lock, starts no goroutine and reads no clock. After an error
-// the node is done: it must be opened again from its disk.
+// Step processes one input and returns the effects to execute. Step never blocks, takes no lock,
+// starts no goroutine and reads no clock. After an error, the node must be opened again from its
+// disk.
 func (n *Node) Step(now Time, in Input) (Output, error) {
 	n.now, n.out = now, Output{}
-	if err := n.take(in); err != nil {
+	if err := n.handleInput(in); err != nil {
 		return n.out, err
 	}
 	for {
 		if n.server != nil {
-			if err := n.server.pump(); err != nil {
+			if err := n.server.processReady(); err != nil {
 				return n.out, err
 			}
 			if l := n.server.leading; l != nil {
-				if l.migrations() {
-					if err := n.server.pump(); err != nil {
+				if l.advanceMigrations() {
+					if err := n.server.processReady(); err != nil {
 						return n.out, err
 					}
 				}
-				l.push()
+				l.pushAssignments()
 			}
-		} else if !n.keeper.busy && len(n.keeper.extra) > 0 {
-			n.out.Write = n.keeper.batch(nil)
+		} else if !n.hostWriter.busy && len(n.hostWriter.extraOps) > 0 {
+			n.out.Write = n.hostWriter.finishBatch(nil)
 		}
 		if n.host != nil {
-			n.host.talk()
+			n.host.maybeSync()
 		}
-		if len(n.self) == 0 {
+		if len(n.loopback) == 0 {
 			return n.out, nil
 		}
-		e := n.self[0]
-		n.self = n.self[1:]
-		n.receive(Receive{Envelope: e})
+		e := n.loopback[0]
+		n.loopback = n.loopback[1:]
+		n.handleMessage(Receive{Envelope: e})
 	}
 }
 
-func (n *Node) take(in Input) error {
+func (n *Node) handleInput(in Input) error {
 	switch in := in.(type) {
 	case Tick:
 		if n.server != nil {
@@ -157,11 +157,11 @@ func (n *Node) take(in Input) error {
 		}
 	case Receive:
 		if in.Envelope != nil && n.accepts(in) {
-			n.receive(in)
+			n.handleMessage(in)
 		}
 	case PeerLost:
 		if n.server != nil {
-			n.server.lost(in.Peer)
+			n.server.handlePeerLost(in.Peer)
 		}
 	case SnapshotSent:
 		if n.server != nil {
@@ -173,72 +173,73 @@ func (n *Node) take(in Input) error {
 		}
 	case Wrote:
 		if n.server != nil {
-			return n.server.wrote(in.Seq)
+			return n.server.handleWrote(in.Seq)
 		}
-		if in.Seq >= n.keeper.seq {
-			n.keeper.busy = false
+		if in.Seq >= n.hostWriter.seq {
+			n.hostWriter.busy = false
 		}
 	case Observed:
 		if n.host != nil {
-			n.host.observed(in)
+			n.host.handleObserved(in)
 		}
 	case Request:
 		if n.server == nil {
-			n.refuse(in.ID, logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "this node is not a server", "ask a server")
+			n.replyError(in.ID, logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "this node is not a server", "ask a server")
 			return nil
 		}
-		n.server.request(in)
+		n.server.handleRequest(in)
 	}
 	return nil
 }
 
-// receive takes a message, if it is for this node of this cluster.
-func (n *Node) receive(in Receive) {
+// handleMessage dispatches a message, unless it is for another node, cluster or generation.
+func (n *Node) handleMessage(in Receive) {
 	e := in.Envelope
 	if e.GetClusterId() != n.id.ClusterID || e.Generation != n.id.Generation || e.To != n.id.ID {
 		return
 	}
 	if n.server != nil && n.server.leading != nil {
-		n.server.leading.runs(e.From, e.Level)
+		n.server.leading.recordLevel(e.From, e.Level)
 	}
 	if in.Raft != nil {
 		if n.server != nil {
 			n.server.heardKeys[e.From] = in.Sender.Key
-			n.server.receive(e, in.Raft)
+			n.server.stepRaft(e, in.Raft)
 		}
 		return
 	}
 	switch body := e.Body.(type) {
 	case *logv1.Envelope_Sync:
 		if n.server != nil && body.Sync.GetNodeId() == e.From {
-			n.server.sync(body.Sync)
+			n.server.handleSync(body.Sync)
 		}
 	case *logv1.Envelope_Forward:
 		if n.server != nil {
-			n.server.forwarded(body.Forward)
+			n.server.handleForward(body.Forward)
 		}
 	case *logv1.Envelope_Grant:
 		if n.host != nil {
-			n.host.grant(e.From, body.Grant)
+			n.host.handleGrant(e.From, body.Grant)
 		}
 	}
 }
 
-// send addresses a message; one to ourselves is taken in this same step.
-func (n *Node) send(m Message) {
+// sendMessage fills in the envelope and emits the message. A message to this node is handled within
+// the same step.
+func (n *Node) sendMessage(m Message) {
 	e := m.Envelope
 	e.ClusterId, e.Generation, e.From, e.To = n.id.ClusterID, n.id.Generation, n.id.ID, m.To
 	e.Level = n.cfg.Level
 	if m.To == n.id.ID {
-		n.self = append(n.self, e)
+		n.loopback = append(n.loopback, e)
 		return
 	}
 	m.Key = n.keyOf(m.To)
 	n.out.Messages = append(n.out.Messages, m)
 }
 
-// address is where a node listens, as far as is known here.
-func (n *Node) address(id uint64) string {
+// addressOf returns the last known address of a node, or "".
+func (n *Node) addressOf(id uint64) string {
 	if n.server != nil {
 		for _, s := range n.server.serverList() {
 			if s.Id == id {
@@ -248,7 +249,7 @@ func (n *Node) address(id uint64) string {
 		if node := n.server.state.Node(id); node != nil {
 			return node.Address
 		}
-		if address := n.server.heard[id]; address != "" {
+		if address := n.server.peerAddresses[id]; address != "" {
 			return address
 		}
 	}
@@ -260,8 +261,8 @@ func (n *Node) address(id uint64) string {
 	return ""
 }
 
-// keepServers remembers where the servers are, across restarts too.
-func (n *Node) keepServers(list []*logv1.Node, revision uint64) {
+// saveServers stores the list of servers, so that it survives a restart.
+func (n *Node) saveServers(list []*logv1.Node, revision uint64) {
 	// An older list may contain a removed server. A new server needs its first list, which has joining servers too.
 	if revision < n.serversRevision || n.server != nil && !n.hasState() {
 		return
@@ -274,28 +275,28 @@ func (n *Node) keepServers(list []*logv1.Node, revision uint64) {
 	}
 	n.servers = list
 	if n.server == nil { // a server has them in its state
-		n.keeper.extra = append(n.keeper.extra, putMessage(Meta, keyServers, &logv1.Grant{Servers: list, ServersRevision: revision}))
+		n.hostWriter.extraOps = append(n.hostWriter.extraOps, putMessage(Meta, keyServers, &logv1.Grant{Servers: list, ServersRevision: revision}))
 	}
 }
 
 // Resign hands the leadership over before a planned stop, if this node leads.
 func (n *Node) Resign() {
 	if n.server != nil && n.server.leading != nil {
-		n.server.leading.handOver()
+		n.server.leading.transferLeadership()
 	}
 }
 
-// View is the applied state, frozen, in constant time; nil on a node that is
-// no server.
+// View returns a frozen copy of the applied state in constant time, or nil if the node is not a
+// server.
 func (n *Node) View() *cluster.State {
 	if n.server == nil {
 		return nil
 	}
-	return n.server.view()
+	return n.server.frozenView()
 }
 
-// State is the applied state itself, nil on a node that is no server: to be read
-// between two steps, and not to be kept beyond.
+// State returns the applied state without copying it, or nil if the node is not a server. The result
+// is valid only until the next step.
 func (n *Node) State() *cluster.State {
 	if n.server == nil {
 		return nil
@@ -303,7 +304,7 @@ func (n *Node) State() *cluster.State {
 	return n.server.state
 }
 
-// Leads returns the term that the node leads; 0 when it does not.
+// Leads returns the current term if the node is the leader, and otherwise 0.
 func (n *Node) Leads() uint64 {
 	if n.server == nil || n.server.leading == nil {
 		return 0
@@ -311,7 +312,7 @@ func (n *Node) Leads() uint64 {
 	if !n.server.writer.busy {
 		return n.server.leading.term
 	}
-	// Raft may have stepped down while the disk is busy: then we do not lead.
+	// Raft may have stepped down during the write, before its next Ready reports that.
 	b := n.server.raft.BasicStatus()
 	if b.Lead != n.id.ID || b.GetTerm() != n.server.leading.term {
 		return 0
@@ -319,29 +320,29 @@ func (n *Node) Leads() uint64 {
 	return b.GetTerm()
 }
 
-// Status is what a node knows of itself without asking anyone.
+// Status is a node's local view of itself and the cluster.
 type Status struct {
 	Identity  Identity
-	Leader    uint64 // 0: none known
+	Leader    uint64 // 0 if unknown
 	Term      uint64
 	Committed uint64
 	Applied   uint64
 	Leading   bool
-	// Quorum: a leader is known. A leader that loses its quorum steps down within
-	// two election timeouts.
+	// Quorum is true if there is a leader. A leader that loses its quorum steps down within two election
+	// timeouts.
 	Quorum bool
-	// Servers as last heard of.
+	// Servers is the last known list of servers.
 	Servers []*logv1.Node
-	// Of a host.
+	// The next four fields are set only on hosts.
 	Epoch   uint64
-	Granted bool   // its short lease has not passed
-	Removed bool   // the cluster has removed it
-	Refusal string // why the newest answer granted nothing; empty: it did, or none came
+	Granted bool   // the short lease is valid
+	Removed bool   // the host was removed from the cluster
+	Refusal string // why the last Sync was refused, if that was recent
 
 	Counts Counts
 }
 
-// Status may be called between two steps.
+// Status returns the node's status. Call it only between steps.
 func (n *Node) Status() Status {
 	st := Status{Identity: n.id, Servers: n.servers, Counts: n.counts}
 	if s := n.server; s != nil {
@@ -352,14 +353,14 @@ func (n *Node) Status() Status {
 	}
 	if h := n.host; h != nil {
 		st.Epoch, st.Removed = h.epoch, h.removed
-		if n.now.Boot-h.answered < 3*refusedGap {
+		if n.now.Boot-h.lastAnswerAt < 3*refusedRetryInterval {
 			st.Refusal = h.refusal
 		}
 		if h.settings != nil {
-			st.Granted = h.leases[h.settings.LeaseMs] > n.now.Boot && !h.removed
+			st.Granted = h.leaseDeadlines[h.settings.LeaseMs] > n.now.Boot && !h.removed
 		}
 		if n.server == nil {
-			st.Leader, st.Quorum = h.hint, st.Granted
+			st.Leader, st.Quorum = h.leaderHint, st.Granted
 		}
 	}
 	return st

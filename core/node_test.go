@@ -15,18 +15,18 @@ import (
 	"github.com/blixard/blixard/vmm/shim"
 )
 
-// A village is a few nodes on a perfect network, with disks that are at once
-// durable and hypervisors that obey. What can go wrong is the simulator's.
-type village struct {
+// testCluster is a small test cluster with a perfect network, instant disks and hypervisors that never
+// fail. The simulator covers faults.
+type testCluster struct {
 	t       *testing.T
 	now     int64
-	nodes   map[uint64]*villager
+	nodes   map[uint64]*testNode
 	request uint64
 	replies map[uint64]Reply
 	cut     map[uint64]bool
 }
 
-type villager struct {
+type testNode struct {
 	node   *Node
 	disk   [Tables]map[string][]byte
 	vms    map[string]vmm.Report
@@ -34,16 +34,16 @@ type villager struct {
 	opened recording
 }
 
-// recording is how a life of a node began, and all that it was told and said.
+// recording holds the arguments of Open, and all inputs and outputs since then.
 type recording struct {
-	cfg   Config
-	image Image
-	at    Time
-	lines [][]byte
-	said  []string
+	cfg     Config
+	image   Image
+	at      Time
+	lines   [][]byte
+	outputs []string
 }
 
-func (v *village) image(w *villager) (img Image) {
+func (v *testCluster) diskImage(w *testNode) (img Image) {
 	for t := range w.disk {
 		var keys []string
 		for k := range w.disk[t] {
@@ -57,7 +57,7 @@ func (v *village) image(w *villager) (img Image) {
 	return img
 }
 
-func (w *villager) write(b Batch) {
+func (w *testNode) writeBatch(b Batch) {
 	for _, op := range b.Ops {
 		t := w.disk[op.Table]
 		switch {
@@ -75,25 +75,25 @@ func (w *villager) write(b Batch) {
 	}
 }
 
-func newVillage(t *testing.T) *village {
-	return &village{t: t, now: 1000 * second, nodes: map[uint64]*villager{}, replies: map[uint64]Reply{}, cut: map[uint64]bool{}}
+func newTestCluster(t *testing.T) *testCluster {
+	return &testCluster{t: t, now: 1000 * second, nodes: map[uint64]*testNode{}, replies: map[uint64]Reply{}, cut: map[uint64]bool{}}
 }
 
-func (v *village) time() Time { return Time{Boot: v.now, Wall: v.now} }
+func (v *testCluster) currentTime() Time { return Time{Boot: v.now, Wall: v.now} }
 
-func (v *village) add(id uint64, b Batch) {
-	w := &villager{vms: map[string]vmm.Report{}, pages: map[string]shim.Page{}}
+func (v *testCluster) addNode(id uint64, b Batch) {
+	w := &testNode{vms: map[string]vmm.Report{}, pages: map[string]shim.Page{}}
 	for t := range w.disk {
 		w.disk[t] = map[string][]byte{}
 	}
-	w.write(b)
+	w.writeBatch(b)
 	v.nodes[id] = w
-	v.open(id)
+	v.openNode(id)
 }
 
-func (v *village) open(id uint64) {
+func (v *testCluster) openNode(id uint64) {
 	w := v.nodes[id]
-	w.opened = recording{cfg: Config{Seed: id<<32 + uint64(v.now), BootID: "boot"}, image: v.image(w), at: v.time()}
+	w.opened = recording{cfg: Config{Seed: id<<32 + uint64(v.now), BootID: "boot"}, image: v.diskImage(w), at: v.currentTime()}
 	n, err := Open(w.opened.cfg, w.opened.image, w.opened.at)
 	if err != nil {
 		v.t.Fatal(err)
@@ -110,31 +110,31 @@ func (v *village) open(id uint64) {
 	for _, p := range w.pages {
 		inv.Pages = append(inv.Pages, p)
 	}
-	v.step(id, inv)
+	v.stepNode(id, inv)
 }
 
-func (v *village) step(id uint64, in Input) {
+func (v *testCluster) stepNode(id uint64, in Input) {
 	w := v.nodes[id]
 	if w.node == nil {
 		return
 	}
-	line, err := Encode(v.time(), in)
+	line, err := Encode(v.currentTime(), in)
 	if err != nil {
 		v.t.Fatal(err)
 	}
-	out, err := w.node.Step(v.time(), in)
+	out, err := w.node.Step(v.currentTime(), in)
 	if err != nil {
 		v.t.Fatal(err)
 	}
 	w.opened.lines = append(w.opened.lines, line)
-	w.opened.said = append(w.opened.said, describe(out))
+	w.opened.outputs = append(w.opened.outputs, describeOutput(out))
 	for _, r := range out.Replies {
 		v.replies[r.ID] = r
 	}
 	for _, m := range out.Messages {
 		e := proto.Clone(m.Pack()).(*logv1.Envelope)
 		if m.State != nil {
-			e.Snapshot = encode(m.State.Encode())
+			e.Snapshot = encodeMessage(m.State.Encode())
 		}
 		if v.nodes[m.To] != nil && !v.cut[id] && !v.cut[m.To] {
 			r, err := Unpack(e)
@@ -142,20 +142,20 @@ func (v *village) step(id uint64, in Input) {
 				v.t.Fatal(err)
 			}
 			r.Sender.Key = w.node.id.Key
-			v.step(m.To, r)
+			v.stepNode(m.To, r)
 		}
 	}
 	for _, a := range out.Actions {
-		v.act(id, a)
+		v.executeAction(id, a)
 	}
 	if out.Write != nil {
-		w.write(*out.Write)
-		v.step(id, Wrote{out.Write.Seq})
+		w.writeBatch(*out.Write)
+		v.stepNode(id, Wrote{out.Write.Seq})
 	}
 }
 
-// describe is an output in words that are equal for equal outputs.
-func describe(out Output) string {
+// describeOutput formats an output for comparison.
+func describeOutput(out Output) string {
 	s := ""
 	if out.Write != nil {
 		s = fmt.Sprintf("write %d:", out.Write.Seq)
@@ -164,18 +164,18 @@ func describe(out Output) string {
 		}
 	}
 	for _, m := range out.Messages {
-		s += fmt.Sprintf(" to %d %x", m.To, encode(m.Pack()))
+		s += fmt.Sprintf(" to %d %x", m.To, encodeMessage(m.Pack()))
 	}
 	for _, a := range out.Actions {
 		s += fmt.Sprintf(" %v %v %v", a.ID, a.Verb, a.Instance)
 	}
 	for _, r := range out.Replies {
-		s += fmt.Sprintf(" reply %d %x", r.ID, encode(r.Response))
+		s += fmt.Sprintf(" reply %d %x", r.ID, encodeMessage(r.Response))
 	}
 	return s
 }
 
-func (v *village) act(id uint64, a vmm.Action) {
+func (v *testCluster) executeAction(id uint64, a vmm.Action) {
 	w := v.nodes[id]
 	uid := a.Instance.UID
 	o := Observed{Done: []vmm.Done{{Action: a.ID, UID: uid}}}
@@ -194,7 +194,7 @@ func (v *village) act(id uint64, a vmm.Action) {
 			p := shim.Page{Host: a.Host, Lease: uint64(l.Length) * milli, Deadline: uint64(l.Deadline)}
 			name := shim.PageName(p)
 			if old, ok := w.pages[name]; ok && uint64(v.now) >= old.Deadline {
-				v.step(id, Observed{Lapsed: a.Host.Epoch})
+				v.stepNode(id, Observed{Lapsed: a.Host.Epoch})
 				continue
 			}
 			w.pages[name] = p
@@ -205,20 +205,20 @@ func (v *village) act(id uint64, a vmm.Action) {
 		w.vms[uid] = r
 		o.Reports = append(o.Reports, r)
 	}
-	v.step(id, o)
+	v.stepNode(id, o)
 }
 
-// run lets time pass.
-func (v *village) run(d int64) {
+// runFor lets time pass.
+func (v *testCluster) runFor(d int64) {
 	for end := v.now + d; v.now < end; {
 		v.now += 100 * milli
-		for _, id := range v.ids() {
-			v.step(id, Tick{})
+		for _, id := range v.nodeIDs() {
+			v.stepNode(id, Tick{})
 		}
 	}
 }
 
-func (v *village) ids() (ids []uint64) {
+func (v *testCluster) nodeIDs() (ids []uint64) {
 	for id := range v.nodes {
 		ids = append(ids, id)
 	}
@@ -226,32 +226,32 @@ func (v *village) ids() (ids []uint64) {
 	return ids
 }
 
-// do runs a command through a node and waits for the answer.
-func (v *village) do(id uint64, cmd *logv1.Command) *logv1.Response {
+// doCommand sends a command to a node and waits for the response.
+func (v *testCluster) doCommand(id uint64, cmd *logv1.Command) *logv1.Response {
 	v.t.Helper()
 	v.request++
 	cmd.RequestId = fmt.Sprintf("0-%032d", v.request)
-	return v.wait(id, Request{Command: cmd}).Response
+	return v.awaitReply(id, Request{Command: cmd}).Response
 }
 
-func (v *village) wait(id uint64, r Request) Reply {
+func (v *testCluster) awaitReply(id uint64, r Request) Reply {
 	v.t.Helper()
 	v.request++
 	r.ID = v.request
-	v.step(id, r)
+	v.stepNode(id, r)
 	for range 400 {
 		if reply, ok := v.replies[r.ID]; ok {
 			return reply
 		}
-		v.run(100 * milli)
+		v.runFor(100 * milli)
 	}
 	v.t.Fatal("no answer")
 	return Reply{}
 }
 
-func (v *village) create(id uint64, name string) *logv1.VM {
+func (v *testCluster) createVM(id uint64, name string) *logv1.VM {
 	v.t.Helper()
-	resp := v.do(id, &logv1.Command{Op: &logv1.Command_CreateVm{CreateVm: &logv1.CreateVMOp{Name: name, Spec: &logv1.VMSpec{
+	resp := v.doCommand(id, &logv1.Command{Op: &logv1.Command_CreateVm{CreateVm: &logv1.CreateVMOp{Name: name, Spec: &logv1.VMSpec{
 		Source:     &logv1.VMSpec_Process{Process: &logv1.Process{Argv: []string{"/bin/true"}}},
 		OnHostLoss: logv1.OnHostLoss_ON_HOST_LOSS_REPLACE,
 	}}}})
@@ -261,27 +261,27 @@ func (v *village) create(id uint64, name string) *logv1.VM {
 	return resp.GetVm()
 }
 
-func (v *village) vm(id uint64, name string) *logv1.VM {
+func (v *testCluster) readVM(id uint64, name string) *logv1.VM {
 	v.t.Helper()
-	r := v.wait(id, Request{VM: name})
+	r := v.awaitReply(id, Request{VM: name})
 	if r.One == nil {
 		v.t.Fatalf("no answer to a read: %v", r.Error)
 	}
 	return r.One.VM
 }
 
-func three(t *testing.T) *village {
-	v := newVillage(t)
+func newThreeNodes(t *testing.T) *testCluster {
+	v := newTestCluster(t)
 	id := Identity{ClusterID: "c", Generation: 1, Name: "n1", Address: "a1", Server: true, Host: true}
-	b, err := Found(id, nil, nil, v.time())
+	b, err := Found(id, nil, nil, v.currentTime())
 	if err != nil {
 		t.Fatal(err)
 	}
-	v.add(1, b)
-	v.run(5 * second)
+	v.addNode(1, b)
+	v.runFor(5 * second)
 	for i := 2; i <= 3; i++ {
 		name := fmt.Sprintf("n%d", i)
-		resp := v.do(1, &logv1.Command{Op: &logv1.Command_AddNode{AddNode: &logv1.AddNodeOp{Name: name, Address: name, Server: true, Host: true, Level: 1}}})
+		resp := v.doCommand(1, &logv1.Command{Op: &logv1.Command_AddNode{AddNode: &logv1.AddNodeOp{Name: name, Address: name, Server: true, Host: true, Level: 1}}})
 		if resp.Error != nil {
 			t.Fatal(resp.Error)
 		}
@@ -290,57 +290,56 @@ func three(t *testing.T) *village {
 		if err != nil {
 			t.Fatal(err)
 		}
-		v.add(id.ID, b)
-		v.run(5 * second)
+		v.addNode(id.ID, b)
+		v.runFor(5 * second)
 	}
 	return v
 }
 
 func TestThreeNodesRunVMs(t *testing.T) {
-	v := three(t)
+	v := newThreeNodes(t)
 	if st := v.nodes[1].node.Status(); len(v.nodes[1].node.server.state.Meta().Voters) != 3 {
 		t.Fatalf("not three voters: %+v, %v", st, v.nodes[1].node.server.state.Meta())
 	}
 	seen := map[uint64]bool{}
 	for i := range 6 {
-		seen[v.create(v.ids()[i%3], fmt.Sprintf("vm%d", i)).Placement.NodeId] = true
+		seen[v.createVM(v.nodeIDs()[i%3], fmt.Sprintf("vm%d", i)).Placement.NodeId] = true
 	}
 	if len(seen) != 3 {
 		t.Fatalf("placed on %v", seen)
 	}
-	v.run(second)
+	v.runFor(second)
 	for i := range 6 {
-		vm := v.vm(v.ids()[i%3], fmt.Sprintf("vm%d", i))
+		vm := v.readVM(v.nodeIDs()[i%3], fmt.Sprintf("vm%d", i))
 		if vm.Status.Phase != logv1.Phase_PHASE_RUNNING {
 			t.Fatalf("%s: %v", vm.Name, vm.Status)
 		}
 	}
-	a := v.nodes[v.ids()[0]].node.View()
-	for _, id := range v.ids() {
+	a := v.nodes[v.nodeIDs()[0]].node.View()
+	for _, id := range v.nodeIDs() {
 		if b := v.nodes[id].node.View(); a.Revision() != b.Revision() || a.Hash() != b.Hash() {
 			t.Errorf("node %d: %d %x, want %d %x", id, b.Revision(), b.Hash(), a.Revision(), a.Hash())
 		}
 	}
-	resp := v.do(v.ids()[2], &logv1.Command{Op: &logv1.Command_DeleteVm{DeleteVm: &logv1.DeleteVMOp{Name: "vm0"}}})
+	resp := v.doCommand(v.nodeIDs()[2], &logv1.Command{Op: &logv1.Command_DeleteVm{DeleteVm: &logv1.DeleteVMOp{Name: "vm0"}}})
 	if resp.Error != nil {
 		t.Fatal(resp.Error)
 	}
-	v.run(2 * second)
-	if vm := v.vm(v.ids()[1], "vm0"); vm != nil {
+	v.runFor(2 * second)
+	if vm := v.readVM(v.nodeIDs()[1], "vm0"); vm != nil {
 		t.Fatalf("still there: %v", vm)
 	}
 }
 
-// What a node was told, written down and played back, makes it say the same.
-func TestReplay(t *testing.T) {
-	// Election timeouts are the one thing that Raft draws by itself.
+func TestReplayReproducesOutputs(t *testing.T) {
+	// Election timeouts are Raft's only use of randomness.
 	random := rand.Reader
 	defer func() { rand.Reader = random }()
 	rand.Reader = zero{}
-	v := three(t)
-	v.create(1, "web")
-	v.run(5 * second)
-	for _, id := range v.ids() {
+	v := newThreeNodes(t)
+	v.createVM(1, "web")
+	v.runFor(5 * second)
+	for _, id := range v.nodeIDs() {
 		r := v.nodes[id].opened
 		n, err := Open(r.cfg, r.image, r.at)
 		if err != nil {
@@ -355,8 +354,8 @@ func TestReplay(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if got := describe(out); got != r.said[i] {
-				t.Fatalf("node %d, input %d (%s): said\n%s\nthen\n%s", id, i, line, r.said[i], got)
+			if got := describeOutput(out); got != r.outputs[i] {
+				t.Fatalf("node %d, input %d (%s): said\n%s\nthen\n%s", id, i, line, r.outputs[i], got)
 			}
 		}
 		if len(r.lines) < 100 {
@@ -369,20 +368,20 @@ type zero struct{}
 
 func (zero) Read(p []byte) (int, error) { clear(p); return len(p), nil }
 
-func TestRestartFromDisk(t *testing.T) {
-	v := three(t)
+func TestRestartFromDiskKeepsVMs(t *testing.T) {
+	v := newThreeNodes(t)
 	for i := range 50 {
-		v.create(1, fmt.Sprintf("vm%d", i))
+		v.createVM(1, fmt.Sprintf("vm%d", i))
 	}
-	for _, id := range v.ids() {
+	for _, id := range v.nodeIDs() {
 		v.nodes[id].node = nil
 	}
-	for _, id := range v.ids() {
-		v.open(id)
+	for _, id := range v.nodeIDs() {
+		v.openNode(id)
 	}
-	v.run(10 * second)
+	v.runFor(10 * second)
 	for i := range 50 {
-		if vm := v.vm(1, fmt.Sprintf("vm%d", i)); vm == nil {
+		if vm := v.readVM(1, fmt.Sprintf("vm%d", i)); vm == nil {
 			t.Fatalf("vm%d is gone", i)
 		}
 	}
@@ -390,25 +389,25 @@ func TestRestartFromDisk(t *testing.T) {
 
 // The changes of one entry can't be divided, however much larger than a batch they are.
 func TestLargeEntrySurvivesRestart(t *testing.T) {
-	v, nixos := three(t), &logv1.Nixos{}
+	v, nixos := newThreeNodes(t), &logv1.Nixos{}
 	for range 4 {
 		nixos.Modules = append(nixos.Modules, &logv1.NixosModule{Source: &logv1.NixosModule_Inline{Inline: "{ }" + strings.Repeat(" ", flushBytes/4-3)}})
 	}
 	op := &logv1.CreateVMOp{Name: "large", Spec: &logv1.VMSpec{Source: &logv1.VMSpec_Nixos{Nixos: nixos}}}
-	if resp := v.do(1, &logv1.Command{Op: &logv1.Command_CreateVm{CreateVm: op}}); resp.Error != nil {
+	if resp := v.doCommand(1, &logv1.Command{Op: &logv1.Command_CreateVm{CreateVm: op}}); resp.Error != nil {
 		t.Fatal(resp.Error)
 	}
-	v.run(2 * second)
-	v.create(1, "later")
-	v.run(2 * second)
-	for _, id := range v.ids() {
+	v.runFor(2 * second)
+	v.createVM(1, "later")
+	v.runFor(2 * second)
+	for _, id := range v.nodeIDs() {
 		v.nodes[id].node = nil
 	}
-	for _, id := range v.ids() {
-		v.open(id)
+	for _, id := range v.nodeIDs() {
+		v.openNode(id)
 	}
-	v.run(10 * second)
-	if v.vm(1, "large") == nil {
+	v.runFor(10 * second)
+	if v.readVM(1, "large") == nil {
 		t.Error("the VM is gone")
 	}
 }

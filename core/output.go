@@ -6,9 +6,8 @@ import (
 	"github.com/blixard/blixard/vmm"
 )
 
-// Output is what a node wants done after one step. Everything in it may be
-// carried out at once and in any order: what must wait for the disk is held
-// back inside the node until Wrote says that it may go.
+// Output holds the effects of one step, which may be executed immediately and in any order. The node
+// holds back effects that depend on a write until it gets Wrote.
 type Output struct {
 	// Write, when not nil, is the one batch of this step. There is at most one
 	// batch under way at a time.
@@ -19,22 +18,20 @@ type Output struct {
 	Actions []vmm.Action
 	// Replies answer clients.
 	Replies []Reply
-	// Applied is what the entries applied in this step have changed, oldest first,
-	// for whoever follows the state. Every entry changes something, so a gap in
-	// the indexes shows that a snapshot was installed.
+	// Applied lists the changes of the entries applied in this step, oldest first. Every entry changes
+	// something, so a gap in the indexes means that a snapshot was installed.
 	Applied []cluster.Change
 }
 
 // Reply answers the Request with the same ID.
 type Reply struct {
 	ID uint64
-	// Response to a mutation. Its Error may be NO_QUORUM: the outcome is unknown.
+	// Response answers a mutation. The error NO_QUORUM means that the outcome is unknown.
 	Response *logv1.Response
-	// View answers a read: a frozen state, to be read outside of the loop for as
-	// long as one likes.
+	// View answers a read. The state is frozen, so it stays valid outside the node's loop.
 	View *cluster.State
 	// One answers a read of one VM.
 	One *cluster.One
-	// Error, for a read that could not be made.
+	// Error is set if a read failed.
 	Error *logv1.Error
 }

@@ -11,8 +11,7 @@ import (
 	"github.com/blixard/blixard/vmm/shim"
 )
 
-// record is an input as it is written down: one line of JSON. What is a
-// protobuf message stays its encoding.
+// record is the JSON form of an input. Protobuf messages are stored in their wire encoding.
 type record struct {
 	Boot, Wall int64
 	Kind       string
@@ -30,14 +29,14 @@ type record struct {
 	Flag       bool              `json:",omitempty"` // ok, inventory
 }
 
-// Encode writes an input, and when it came, down as one line.
+// Encode returns an input and its time as one line of JSON.
 func Encode(at Time, in Input) ([]byte, error) {
 	r := record{Boot: at.Boot, Wall: at.Wall}
 	switch in := in.(type) {
 	case Tick:
 		r.Kind = "Tick"
 	case Receive:
-		r.Kind, r.Message = "Receive", encode(Message{Envelope: proto.CloneOf(in.Envelope), Raft: in.Raft}.Pack())
+		r.Kind, r.Message = "Receive", encodeMessage(Message{Envelope: proto.CloneOf(in.Envelope), Raft: in.Raft}.Pack())
 		r.Sender = in.Sender
 	case PeerLost:
 		r.Kind, r.Number = "PeerLost", in.Peer
@@ -49,15 +48,15 @@ func Encode(at Time, in Input) ([]byte, error) {
 		r.Kind, r.Flag, r.Number, r.Reports, r.Done, r.Prepared = "Observed", in.Inventory, in.Lapsed, in.Reports, in.Done, in.Prepared
 		r.Pages, r.Kept, r.Missing = in.Pages, in.Kept, in.Missing
 		if in.Volumes != nil {
-			r.Volumes = append(encode(in.Volumes), 0)
+			r.Volumes = append(encodeMessage(in.Volumes), 0)
 		}
 		if in.Facts != nil {
-			r.Message = append(encode(in.Facts), 0) // told apart from none
+			r.Message = append(encodeMessage(in.Facts), 0) // the extra byte distinguishes empty from nil
 		}
 	case Request:
 		r.Kind = "Request"
 		if in.Command != nil {
-			r.Message = append(encode(in.Command), 0)
+			r.Message = append(encodeMessage(in.Command), 0)
 		}
 		in.Command = nil
 		r.Request = &in
@@ -67,21 +66,21 @@ func Encode(at Time, in Input) ([]byte, error) {
 	return json.Marshal(r)
 }
 
-// Decode reads what Encode has written. Played back into a node opened from the
-// same image with the same Config, a record gives the same outputs.
+// Decode parses a line from Encode. Replaying the inputs into a node with the same image and Config
+// produces the same outputs.
 func Decode(line []byte) (Time, Input, error) {
 	var r record
 	if err := json.Unmarshal(line, &r); err != nil {
 		return Time{}, nil, fmt.Errorf("core: decode a recorded input: %w", err)
 	}
-	in, err := r.input()
+	in, err := r.toInput()
 	if err != nil {
 		return Time{}, nil, fmt.Errorf("core: decode a recorded %s: %w", r.Kind, err)
 	}
 	return Time{Boot: r.Boot, Wall: r.Wall}, in, nil
 }
 
-func (r *record) input() (Input, error) {
+func (r *record) toInput() (Input, error) {
 	switch r.Kind {
 	case "Tick":
 		return Tick{}, nil

@@ -105,7 +105,7 @@ func (n *Node) ownAddress() string {
 // host, so a copy of its disk can't.
 func (l *leader) followHost(v *hostView, n *logv1.Node, m *logv1.Sync) {
 	if m.Address == n.Address || m.Address == "" || len(m.Address) > cluster.MaxAddress ||
-		cluster.IsServer(n) || n.Lost || m.BootId != n.Host.BootId || l.now.Boot-v.moved < proposeHostAgain {
+		cluster.IsServer(n) || n.Lost || m.BootId != n.Host.BootId || l.now.Boot-v.moved < hostProposalRetry {
 		return
 	}
 	if v.moved = l.now.Boot; l.state.NodeAt(m.Address) != nil {

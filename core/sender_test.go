@@ -10,30 +10,30 @@ import (
 )
 
 // invite admits a node with a key. A server is started.
-func (v *village) invite(key string, server bool) uint64 {
+func (v *testCluster) invite(key string, server bool) uint64 {
 	v.t.Helper()
-	v.do(1, &logv1.Command{Op: &logv1.Command_CreateToken{CreateToken: &logv1.CreateTokenOp{Hash: key, Kind: logv1.TokenKind_TOKEN_KIND_NODE, LifetimeMs: 60_000}}})
-	n := v.do(1, &logv1.Command{Credential: &logv1.Credential{Key: key, Token: key},
+	v.doCommand(1, &logv1.Command{Op: &logv1.Command_CreateToken{CreateToken: &logv1.CreateTokenOp{Hash: key, Kind: logv1.TokenKind_TOKEN_KIND_NODE, LifetimeMs: 60_000}}})
+	n := v.doCommand(1, &logv1.Command{Credential: &logv1.Credential{Key: key, Token: key},
 		Op: &logv1.Command_AddNode{AddNode: &logv1.AddNodeOp{Name: key, Address: key, Server: server, Host: !server, Level: 1}}}).GetNode()
 	b, err := Join(Identity{ClusterID: "c", Generation: 1, ID: n.GetId(), Address: key, Server: true, Key: key}, v.nodes[1].node.Status().Servers)
 	if err != nil {
 		v.t.Fatal(err)
 	}
 	if server {
-		v.add(n.Id, b)
+		v.addNode(n.Id, b)
 	}
-	v.run(10 * second)
+	v.runFor(10 * second)
 	return n.Id
 }
 
-func founded(t *testing.T) *village {
-	v := newVillage(t)
-	b, err := Found(Identity{ClusterID: "c", Generation: 1, Name: "n1", Address: "n1", Server: true, Key: "n1"}, nil, nil, v.time())
+func founded(t *testing.T) *testCluster {
+	v := newTestCluster(t)
+	b, err := Found(Identity{ClusterID: "c", Generation: 1, Name: "n1", Address: "n1", Server: true, Key: "n1"}, nil, nil, v.currentTime())
 	if err != nil {
 		t.Fatal(err)
 	}
-	v.add(1, b)
-	v.run(5 * second)
+	v.addNode(1, b)
+	v.runFor(5 * second)
 	return v
 }
 

@@ -12,31 +12,30 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// server is a node's part as a Raft voter or learner: the log, and the state
-// that is made of it.
+// server is the part of a node that is a Raft voter or learner, with the log and the applied state.
 type server struct {
 	*Node
-	raft    *raft.RawNode
-	log     *storage
-	state   *cluster.State
-	writer  writer
-	ready   *raft.Ready // whose batch is under way
-	install *cluster.State
-	frozen  *frozen
-	viewed  *cluster.State // the newest view
-	list    []*logv1.Node  // where servers are, as of the version listed
-	listed  uint64
-	// heard is where those are who have asked us for something. A server that was
-	// away does not have in its state who joined meanwhile, and may lead.
-	heard     map[uint64]string
-	heardKeys map[uint64]string
+	raft           *raft.RawNode
+	log            *storage
+	state          *cluster.State
+	writer         writer
+	ready          *raft.Ready // waits for the batch in flight
+	pendingState   *cluster.State
+	frozen         *frozen
+	cachedView     *cluster.State // last result of frozenView
+	cachedServers  []*logv1.Node  // result of serverList at serversVersion
+	serversVersion uint64
+	// peerAddresses holds the sender addresses of received Raft requests. The state of a lagging server
+	// lacks recently added servers, and one of those may be the leader.
+	peerAddresses map[uint64]string
+	heardKeys     map[uint64]string
 
-	clients clients
-	rounds  rounds
-	watches watchers
-	leading *leader // nil: some other node leads, or none
-	known   uint64  // the newest leader that it has learnt of
-	orphan  int     // ticks until this follower of a dead leader stops campaigning
+	clients       clients
+	rounds        rounds
+	watches       watchers
+	leading       *leader // nil unless this server is the leader
+	lastLeader    uint64
+	campaignTicks int // remaining ticks of campaigning after the leader's process exited
 }
 
 const (
@@ -48,11 +47,11 @@ const (
 )
 
 func newServer(n *Node, d *disk) (*server, error) {
-	s := &server{Node: n, state: d.state, heard: map[uint64]string{}, heardKeys: map[uint64]string{}}
+	s := &server{Node: n, state: d.state, peerAddresses: map[uint64]string{}, heardKeys: map[uint64]string{}}
 	s.clients.init()
 	s.rounds.init(n.cfg.Seed)
 	s.log = &storage{raft.NewMemoryStorage(), s}
-	if err := s.behind(d.state); err != nil {
+	if err := s.checkLevel(d.state); err != nil {
 		return nil, err
 	}
 	meta := d.state.Meta()
@@ -72,9 +71,9 @@ func newServer(n *Node, d *disk) (*server, error) {
 		return nil, fmt.Errorf("%w: %v", ErrDisk, err)
 	}
 	readOnly := raft.ReadOnlySafe
-	s.writer.hard = d.hard
-	s.writer.start, s.writer.sent, s.writer.stable = d.start.GetIndex(), meta.Applied, meta.Applied
-	s.writer.keep = n.cfg.KeepEntries
+	s.writer.hardState = d.hard
+	s.writer.logStart, s.writer.flushedIndex, s.writer.durableIndex = d.start.GetIndex(), meta.Applied, meta.Applied
+	s.writer.keepEntries = n.cfg.KeepEntries
 	rn, err := raft.NewRawNode(&raft.Config{
 		ID: n.id.ID, ElectionTick: n.cfg.ElectionTicks, HeartbeatTick: n.cfg.HeartbeatTicks,
 		Storage: s.log, Applied: meta.Applied,
@@ -89,42 +88,41 @@ func newServer(n *Node, d *disk) (*server, error) {
 	}
 	s.raft = rn
 	if slices.Equal(meta.Voters, []uint64{n.id.ID}) {
-		_ = rn.Campaign() // nobody else could win
+		_ = rn.Campaign() // the only voter need not wait for a timeout
 	}
 	return s, nil
 }
 
-// tick moves Raft's clock and does what is due.
+// tick advances Raft's clock, and handles timeouts and retries.
 func (s *server) tick() {
 	s.raft.Tick()
-	s.campaign()
-	s.clients.expire(s.Node)
-	s.rounds.retry(s)
-	s.watches.expire(s)
+	s.tickCampaign()
+	s.clients.expireAndRetry(s.Node)
+	s.rounds.expireAndRetry(s)
+	s.watches.answerExpired(s)
 	if s.leading != nil {
 		s.leading.tick()
 	}
 }
 
-// receive takes a Raft message.
-func (s *server) receive(e *logv1.Envelope, m *raftpb.Message) {
+// stepRaft passes a peer's message to Raft.
+func (s *server) stepRaft(e *logv1.Envelope, m *raftpb.Message) {
 	if m.GetFrom() != e.From || raft.IsLocalMsg(m.GetType()) {
 		return
 	}
-	if e.Address != "" && s.heard[e.From] != e.Address {
-		s.heard[e.From] = e.Address
+	if e.Address != "" && s.peerAddresses[e.From] != e.Address {
+		s.peerAddresses[e.From] = e.Address
 	}
 	if m.GetType() == raftpb.MsgSnap && m.Snapshot != nil {
 		m.Snapshot.Data = e.Snapshot
 	}
-	// An error is a message that Raft has no use for now.
+	// An error only means that Raft ignored the message.
 	_ = s.raft.Step(m)
 }
 
-// lost is called when the process of a peer has died. If that was the leader, its
-// followers do not wait for their timeout: the first of them campaigns at once. It may
-// lack the last entry, so each other one campaigns a little after the one before.
-func (s *server) lost(peer uint64) {
+// handlePeerLost starts an early election if the leader's process has exited. The first follower
+// campaigns immediately. Because it may lack the last entry, the others follow, one per tick.
+func (s *server) handlePeerLost(peer uint64) {
 	st := s.raft.BasicStatus()
 	if st.Lead != peer || s.leading != nil {
 		return
@@ -135,82 +133,82 @@ func (s *server) lost(peer uint64) {
 	if rank < 0 {
 		return
 	}
-	s.orphan = orphanTicks + rank
+	s.campaignTicks = earlyCampaignTicks + rank
 	if rank == 0 {
 		_ = s.raft.Campaign()
 	}
 }
 
-// orphanTicks is for how long a follower campaigns again: the others refuse it until
-// they have noticed the leader's death, too.
-const orphanTicks = 5
+// earlyCampaignTicks is how long a follower repeats its campaign. The others refuse to vote until
+// they have also noticed the loss of the leader.
+const earlyCampaignTicks = 5
 
-func (s *server) campaign() {
-	if s.orphan == 0 {
+func (s *server) tickCampaign() {
+	if s.campaignTicks == 0 {
 		return
 	}
-	s.orphan--
+	s.campaignTicks--
 	if s.leaderID() != 0 || s.leading != nil {
-		s.orphan = 0
+		s.campaignTicks = 0
 		return
 	}
-	if s.orphan < orphanTicks { // its turn has come
+	if s.campaignTicks < earlyCampaignTicks { // the delay for this follower's rank is over
 		_ = s.raft.Campaign()
 	}
 }
 
-// pump moves Raft on as far as it goes without waiting for the disk.
-func (s *server) pump() error {
+// processReady handles Raft's Readys until none is left or one has to wait for the disk.
+func (s *server) processReady() error {
 	for !s.writer.busy {
-		s.rounds.start(s)
+		s.rounds.maybeStart(s)
 		if !s.raft.HasReady() {
 			break
 		}
 		rd := s.raft.Ready()
-		ops, err := s.persist(&rd)
+		ops, err := s.prepareReady(&rd)
 		if err != nil {
 			return err
 		}
 		if len(ops) == 0 {
-			if err := s.finish(&rd); err != nil {
+			if err := s.finishReady(&rd); err != nil {
 				return err
 			}
 			continue
 		}
 		s.ready = &rd
-		s.write(ops)
+		s.startWrite(ops)
 	}
-	if !s.writer.busy && s.writer.due(s.now.Boot) {
-		s.write(nil)
+	if !s.writer.busy && s.writer.needsBatch(s.now.Boot) {
+		s.startWrite(nil)
 	}
 	return nil
 }
 
-// persist returns what must be durable before the Ready takes effect, and sends
-// what need not wait.
-func (s *server) persist(rd *raft.Ready) (ops []Op, err error) {
+// prepareReady returns the operations that must be durable before rd takes effect, and sends the
+// messages that need not wait.
+func (s *server) prepareReady(rd *raft.Ready) (ops []Op, err error) {
 	if !raft.IsEmptySnap(rd.Snapshot) {
-		if ops, err = s.installing(rd.Snapshot); err != nil {
+		if ops, err = s.prepareInstall(rd.Snapshot); err != nil {
 			return nil, err
 		}
 	}
 	last, _ := s.log.LastIndex()
-	ops = s.writer.append(ops, rd.Entries, last)
+	ops = s.writer.appendEntries(ops, rd.Entries, last)
 	if !raft.IsEmptyHardState(rd.HardState) {
-		vote := rd.HardState.GetTerm() != s.writer.hard.GetTerm() || rd.HardState.GetVote() != s.writer.hard.GetVote()
-		s.writer.hard = rd.HardState
+		vote := rd.HardState.GetTerm() != s.writer.hardState.GetTerm() || rd.HardState.GetVote() != s.writer.hardState.GetVote()
+		s.writer.hardState = rd.HardState
 		if vote && len(ops) == 0 {
-			ops = []Op{putMessage(Meta, keyHardState, s.writer.hard)}
+			ops = []Op{putMessage(Meta, keyHardState, s.writer.hardState)}
 		}
 		if vote {
 			return ops, nil
 		}
 	}
-	if len(ops) == 0 && reconfigures(rd.CommittedEntries) {
-		// A server that leaves is switched off once somebody has seen it gone. The
-		// entry that removed it may have been committed by its vote alone besides
-		// ours: after a restart nobody could tell us so again.
-		ops = []Op{putMessage(Meta, keyHardState, s.writer.hard)}
+	if len(ops) == 0 && hasConfChange(rd.CommittedEntries) {
+		// Persist the commit index before applying a configuration change. A removed server is switched off
+		// once its removal is visible. If only it and this server stored the entry, no peer could confirm
+		// the commit after a restart.
+		ops = []Op{putMessage(Meta, keyHardState, s.writer.hardState)}
 	}
 	leads := s.leading != nil
 	if rd.SoftState != nil {
@@ -222,9 +220,8 @@ func (s *server) persist(rd *raft.Ready) (ops []Op, err error) {
 	return ops, nil
 }
 
-// reconfigures says that among entries is a change of the configuration. It takes
-// effect where it is durably known to be committed.
-func reconfigures(entries []*raftpb.Entry) bool {
+// hasConfChange reports whether entries contain a change of the Raft configuration.
+func hasConfChange(entries []*raftpb.Entry) bool {
 	return slices.ContainsFunc(entries, func(e *raftpb.Entry) bool { return e.GetType() == raftpb.EntryConfChangeV2 })
 }
 
@@ -242,38 +239,39 @@ func (s *server) sendAppends(messages []*raftpb.Message) (rest []*raftpb.Message
 	return rest
 }
 
-// write puts a batch under way, with a piece of the applied state in it.
-func (s *server) write(ops []Op) {
-	if s.install == nil {
-		ops = s.writer.flush(s.now.Boot, ops)
-		ops = s.writer.trim(ops, s.log.MemoryStorage)
+// startWrite emits a batch with ops, and with any state changes and log compaction that are due.
+func (s *server) startWrite(ops []Op) {
+	if s.pendingState == nil {
+		ops = s.writer.flushState(s.now.Boot, ops)
+		ops = s.writer.compactLog(ops, s.log.MemoryStorage)
 	}
-	s.out.Write = s.writer.batch(ops)
+	s.out.Write = s.writer.finishBatch(ops)
 }
 
-// wrote hears that the batch under way is durable.
-func (s *server) wrote(seq uint64) error {
+// handleWrote completes the batch in flight, and the Ready that waited for it.
+func (s *server) handleWrote(seq uint64) error {
 	w := &s.writer
 	if !w.busy || seq < w.seq {
 		return nil
 	}
 	w.busy = false
-	w.stable = w.sent
-	if w.cut > 0 {
-		w.start, w.cut = w.cut, 0
-		if err := s.log.Compact(w.start); err != nil && err != raft.ErrCompacted {
-			return fmt.Errorf("core: compact to %d: %w", w.start, err)
+	w.durableIndex = w.flushedIndex
+	if w.nextLogStart > 0 {
+		w.logStart, w.nextLogStart = w.nextLogStart, 0
+		if err := s.log.Compact(w.logStart); err != nil && err != raft.ErrCompacted {
+			return fmt.Errorf("core: compact to %d: %w", w.logStart, err)
 		}
 	}
 	if rd := s.ready; rd != nil {
 		s.ready = nil
-		return s.finish(rd)
+		return s.finishReady(rd)
 	}
 	return nil
 }
 
-// installing decodes a snapshot and returns the batch that makes it ours.
-func (s *server) installing(snap *raftpb.Snapshot) ([]Op, error) {
+// prepareInstall decodes a Raft snapshot, and returns the operations that replace the log and state
+// on disk with it.
+func (s *server) prepareInstall(snap *raftpb.Snapshot) ([]Op, error) {
 	var records logv1.Snapshot
 	if err := proto.Unmarshal(snap.GetData(), &records); err != nil {
 		return nil, fmt.Errorf("core: decode a snapshot: %w", err)
@@ -291,12 +289,12 @@ func (s *server) installing(snap *raftpb.Snapshot) ([]Op, error) {
 	if state.Revision() != snap.GetMetadata().GetIndex() {
 		return nil, fmt.Errorf("core: the snapshot of entry %d contains the state of entry %d", snap.GetMetadata().GetIndex(), state.Revision())
 	}
-	if err := s.behind(state); err != nil {
+	if err := s.checkLevel(state); err != nil {
 		return nil, err
 	}
-	s.install = state
+	s.pendingState = state
 	s.writer.dirty = nil
-	s.writer.sent = state.Revision()
+	s.writer.flushedIndex = state.Revision()
 	ops := []Op{
 		{Table: Log, Key: indexKey(0), Range: true},
 		{Table: State, Key: []byte{0}, Range: true},
@@ -305,16 +303,17 @@ func (s *server) installing(snap *raftpb.Snapshot) ([]Op, error) {
 	return append(ops, stateOps(state)...), nil
 }
 
-// finish carries a Ready out once what it wanted durable is.
-func (s *server) finish(rd *raft.Ready) error {
-	if s.install != nil {
+// finishReady sends the messages of rd and applies its committed entries. The writes of rd must be
+// durable.
+func (s *server) finishReady(rd *raft.Ready) error {
+	if s.pendingState != nil {
 		if err := s.log.ApplySnapshot(rd.Snapshot); err != nil {
 			return fmt.Errorf("core: install a snapshot: %w", err)
 		}
-		s.state, s.install = s.install, nil
-		s.viewed, s.list = nil, nil
-		s.writer.start = s.state.Revision()
-		s.clients.installed(s.Node)
+		s.state, s.pendingState = s.pendingState, nil
+		s.cachedView, s.cachedServers = nil, nil
+		s.writer.logStart = s.state.Revision()
+		s.clients.handleSnapshot(s.Node)
 	}
 	if err := s.log.Append(rd.Entries); err != nil {
 		return fmt.Errorf("core: append: %w", err)
@@ -324,27 +323,28 @@ func (s *server) finish(rd *raft.Ready) error {
 			return fmt.Errorf("core: hard state: %w", err)
 		}
 	}
-	s.lead(rd.SoftState)
+	s.updateRole(rd.SoftState)
 	for _, m := range rd.Messages {
 		s.sendRaft(m)
 	}
 	for _, r := range rd.ReadStates {
-		s.rounds.confirmed(r)
+		s.rounds.handleReadState(r)
 	}
 	for _, e := range rd.CommittedEntries {
-		s.apply(e)
-		if err := s.behind(s.state); err != nil {
+		s.applyEntry(e)
+		if err := s.checkLevel(s.state); err != nil {
 			return err
 		}
 	}
 	s.raft.Advance(*rd)
-	s.rounds.settle(s)
-	s.watches.applied(s)
+	s.rounds.serveConfirmed(s)
+	s.watches.answerOutdated(s)
 	return nil
 }
 
-// lead starts and ends a leadership.
-func (s *server) lead(st *raft.SoftState) {
+// updateRole creates or drops the leader state when Raft's role changes, and resubmits pending
+// mutations to a new leader.
+func (s *server) updateRole(st *raft.SoftState) {
 	if st == nil {
 		return
 	}
@@ -352,35 +352,35 @@ func (s *server) lead(st *raft.SoftState) {
 	switch {
 	case st.RaftState != raft.StateLeader:
 		s.leading = nil
-		s.rounds.deposed()
+		s.rounds.dropGrants()
 	case s.leading == nil || s.leading.term != term:
 		s.leading = newLeader(s, term)
 	}
-	if s.learnt(st.Lead); st.Lead != 0 {
-		s.clients.again(s)
+	if s.countLeaderChange(st.Lead); st.Lead != 0 {
+		s.clients.resubmitAll(s)
 	}
 }
 
 func (s *server) leaderID() uint64 { return s.raft.BasicStatus().Lead }
 
-func (s *server) apply(e *raftpb.Entry) {
+func (s *server) applyEntry(e *raftpb.Entry) {
 	switch e.GetType() {
 	case raftpb.EntryConfChangeV2:
-		s.reconfigure(e)
+		s.applyConfChange(e)
 	default:
 		s.applyCommand(e)
 	}
-	list := s.changes()
-	s.writer.applied(s.now.Boot, list)
+	list := s.takeChanges()
+	s.writer.addChanges(s.now.Boot, list)
 	s.out.Applied = append(s.out.Applied, list...)
 }
 
-// view is the state as of the last entry, frozen once.
-func (s *server) view() *cluster.State {
-	if s.viewed == nil || s.viewed.Revision() != s.state.Revision() {
-		s.viewed = s.state.Freeze()
+// frozenView returns a frozen copy of the state, cached per revision.
+func (s *server) frozenView() *cluster.State {
+	if s.cachedView == nil || s.cachedView.Revision() != s.state.Revision() {
+		s.cachedView = s.state.Freeze()
 	}
-	return s.viewed
+	return s.cachedView
 }
 
 func (s *server) applyCommand(e *raftpb.Entry) {
@@ -393,13 +393,13 @@ func (s *server) applyCommand(e *raftpb.Entry) {
 		panic(fmt.Sprintf("core: decode entry %d: %v", e.GetIndex(), err))
 	}
 	resp := s.state.Apply(e.GetIndex(), e.GetTerm(), cmd)
-	s.clients.applied(s.Node, cmd, resp)
+	s.clients.answerApplied(s.Node, cmd, resp)
 	if s.leading != nil {
-		s.leading.applied(cmd)
+		s.leading.advanceLoggedTime(cmd)
 	}
 }
 
-func (s *server) reconfigure(e *raftpb.Entry) {
+func (s *server) applyConfChange(e *raftpb.Entry) {
 	var cc raftpb.ConfChangeV2
 	if err := proto.Unmarshal(e.GetData(), &cc); err != nil {
 		panic(fmt.Sprintf("core: decode entry %d: %v", e.GetIndex(), err))
@@ -408,18 +408,19 @@ func (s *server) reconfigure(e *raftpb.Entry) {
 	s.state.Reconfigure(e.GetIndex(), e.GetTerm(), conf.GetVoters(), conf.GetLearners())
 }
 
-// changes takes what the last entry changed, and notes the hosts among it.
-func (s *server) changes() []cluster.Change {
+// takeChanges returns the changes of the last entry. A leader also notes the affected hosts for
+// pushAssignments.
+func (s *server) takeChanges() []cluster.Change {
 	list := s.state.Changes()
 	if s.leading != nil {
 		for i := range list {
 			if id, ok := list[i].Node(); ok {
-				s.leading.touched[id] = struct{}{}
+				s.leading.changedHosts[id] = struct{}{}
 			}
 			if v, ok := list[i].Record.(*logv1.ClusterVolume); ok {
-				s.leading.touched[v.NodeId] = struct{}{}
+				s.leading.changedHosts[v.NodeId] = struct{}{}
 				for _, c := range v.Copies {
-					s.leading.touched[c.NodeId] = struct{}{}
+					s.leading.changedHosts[c.NodeId] = struct{}{}
 				}
 			}
 		}
@@ -428,24 +429,24 @@ func (s *server) changes() []cluster.Change {
 }
 
 func (s *server) sendRaft(m *raftpb.Message) {
-	msg := Message{To: m.GetTo(), Address: s.address(m.GetTo()), Envelope: &logv1.Envelope{}, Raft: m}
+	msg := Message{To: m.GetTo(), Address: s.addressOf(m.GetTo()), Envelope: &logv1.Envelope{}, Raft: m}
 	if !raft.IsResponseMsg(m.GetType()) {
 		msg.Envelope.Address = s.ownAddress()
 	}
 	if m.GetType() == raftpb.MsgSnap {
 		f := s.frozen
 		if f == nil || f.index != m.GetSnapshot().GetMetadata().GetIndex() {
-			// A newer one was cut since: this one cannot be sent any more.
+			// A newer snapshot has replaced the state for this one.
 			s.raft.ReportSnapshot(m.GetTo(), raft.SnapshotFailure)
 			return
 		}
 		msg.State = f.state
 	}
-	s.send(msg)
+	s.sendMessage(msg)
 }
 
-// quiet is Raft's logger: what matters of Raft is in Status and in the trace of
-// inputs. A broken invariant panics.
+// quiet is a Raft logger that discards messages and panics on fatal errors. Status and the recorded
+// inputs serve for debugging instead.
 type quiet struct{}
 
 func (quiet) Debug(...any)            {}

@@ -2,12 +2,11 @@ package core
 
 import "slices"
 
-// watchers are reads that wait for the state to go on beyond what they have seen.
-// They are answered from this server's own copy: whoever must know that it still
-// follows the cluster reads linearizably now and then.
+// watchers holds the reads that wait for a newer revision. They are answered from the local copy of
+// the state. To detect a partitioned server, a client must also read linearizably from time to time.
 type watchers struct {
-	waiting []watcher
-	seen    uint64 // the revision of which those who wait have been told, or know
+	waiting         []watcher
+	checkedRevision uint64 // revision at the last answerOutdated
 }
 
 type watcher struct {
@@ -15,38 +14,38 @@ type watcher struct {
 	deadline  int64
 }
 
-func (w *watchers) add(s *server, q watcher) {
+func (w *watchers) addWatcher(s *server, q watcher) {
 	if s.state.Revision() > q.after {
-		s.tell(q)
+		s.answerWatcher(q)
 		return
 	}
 	w.waiting = append(w.waiting, q)
 }
 
-// applied answers those for whom there is something new, all with one view.
-func (w *watchers) applied(s *server) {
-	if w.seen == s.state.Revision() {
+// answerOutdated answers the watchers that are behind the state, all with the same view.
+func (w *watchers) answerOutdated(s *server) {
+	if w.checkedRevision == s.state.Revision() {
 		return
 	}
-	w.seen = s.state.Revision()
-	w.answer(s, func(q watcher) bool { return w.seen > q.after })
+	w.checkedRevision = s.state.Revision()
+	w.answerMatching(s, func(q watcher) bool { return w.checkedRevision > q.after })
 }
 
-// expire answers those whose time is up with what there is.
-func (w *watchers) expire(s *server) {
-	w.answer(s, func(q watcher) bool { return s.now.Boot >= q.deadline })
+// answerExpired sends the current state to the watchers that have timed out.
+func (w *watchers) answerExpired(s *server) {
+	w.answerMatching(s, func(q watcher) bool { return s.now.Boot >= q.deadline })
 }
 
-func (w *watchers) answer(s *server, due func(watcher) bool) {
+func (w *watchers) answerMatching(s *server, due func(watcher) bool) {
 	w.waiting = slices.DeleteFunc(w.waiting, func(q watcher) bool {
 		if !due(q) {
 			return false
 		}
-		s.tell(q)
+		s.answerWatcher(q)
 		return true
 	})
 }
 
-func (s *server) tell(q watcher) {
-	s.show(q.id, "")
+func (s *server) answerWatcher(q watcher) {
+	s.answerRead(q.id, "")
 }

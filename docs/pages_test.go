@@ -9,7 +9,7 @@ import (
 	"testing"
 )
 
-// A page about a task begins with the commands for it. Others explain.
+// Every page except the overviews begins with the commands for its task.
 func TestPagesBeginWithACommand(t *testing.T) {
 	pages, err := filepath.Glob("*.md")
 	if err != nil || len(pages) < 15 {
@@ -28,7 +28,7 @@ func TestPagesBeginWithACommand(t *testing.T) {
 }
 
 // Links between pages lead to existing files and headings.
-func TestLinks(t *testing.T) {
+func TestLinksHaveTargets(t *testing.T) {
 	pages, err := filepath.Glob("*.md")
 	if err != nil {
 		t.Fatal(err)
@@ -52,7 +52,7 @@ func TestLinks(t *testing.T) {
 			}
 			if _, err := os.Stat(target); err != nil {
 				t.Errorf("%s: %s: %v", page, l[1], err)
-			} else if heading != "" && !slices.Contains(headings(t, target), heading) {
+			} else if heading != "" && !slices.Contains(headingAnchors(t, target), heading) {
 				t.Errorf("%s: %s has no heading #%s", page, target, heading)
 			}
 		}
@@ -62,8 +62,8 @@ func TestLinks(t *testing.T) {
 	}
 }
 
-// headings returns the anchors of a page's headings, as GitHub makes them.
-func headings(t *testing.T, page string) (list []string) {
+// headingAnchors returns the anchors of a page's headings, as GitHub makes them.
+func headingAnchors(t *testing.T, page string) (list []string) {
 	text, err := os.ReadFile(page)
 	if err != nil {
 		t.Fatal(err)

@@ -74,8 +74,8 @@ func alertsIn(text string, comment bool) (advice []string) {
 	return advice
 }
 
-// paragraphs returns the text of Markdown or of a comment without code blocks and tables.
-func paragraphs(text string) (list []string) {
+// splitParagraphs returns the text of Markdown or of a comment without code blocks and tables.
+func splitParagraphs(text string) (list []string) {
 	var lines []string
 	end := func() {
 		if len(lines) > 0 {
@@ -115,7 +115,7 @@ func goTexts(t *testing.T, path string, f func(line int, text string, comment bo
 		return
 	}
 	for _, c := range file.Comments {
-		for _, p := range paragraphs(c.Text()) {
+		for _, p := range splitParagraphs(c.Text()) {
 			f(fset.Position(c.Pos()).Line, p, true)
 		}
 	}
@@ -176,7 +176,7 @@ func TestProse(t *testing.T) {
 		if strings.HasSuffix(name, ".proto") {
 			text = protoCode.ReplaceAll(text, nil)
 		}
-		for _, p := range paragraphs(string(text)) {
+		for _, p := range splitParagraphs(string(text)) {
 			report(1, p, false)
 		}
 	}

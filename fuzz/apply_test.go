@@ -9,7 +9,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-func founded() *cluster.State {
+func newState() *cluster.State {
 	settings, err := cluster.CompleteSettings(nil)
 	if err != nil {
 		panic(err)
@@ -28,7 +28,7 @@ func founded() *cluster.State {
 	return s
 }
 
-func seeds() (list [][]byte) {
+func seedCommands() (list [][]byte) {
 	for _, cmd := range []*logv1.Command{
 		{RequestId: "0-00000000000000000000000000000001", Op: &logv1.Command_CreateVm{CreateVm: &logv1.CreateVMOp{Name: "a", Spec: &logv1.VMSpec{
 			Source: &logv1.VMSpec_Process{Process: &logv1.Process{Argv: []string{"/bin/true"}}},
@@ -50,16 +50,15 @@ func seeds() (list [][]byte) {
 	return list
 }
 
-// FuzzApply: whatever a command says, Apply answers and does not panic, and two
-// replicas that apply it are equal.
+// FuzzApply checks that Apply never panics, and that two replicas agree after any commands.
 func FuzzApply(f *testing.F) {
-	for i, b := range seeds() {
-		f.Add(b, seeds()[(i+1)%len(seeds())])
+	for i, b := range seedCommands() {
+		f.Add(b, seedCommands()[(i+1)%len(seedCommands())])
 	}
 	f.Fuzz(func(t *testing.T, first, second []byte) {
-		one, two := founded(), founded()
+		one, two := newState(), newState()
 		index := uint64(2)
-		for _, b := range append(seeds()[:1], first, second, first) {
+		for _, b := range append(seedCommands()[:1], first, second, first) {
 			cmd := &logv1.Command{}
 			if proto.Unmarshal(b, cmd) != nil {
 				continue

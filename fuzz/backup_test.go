@@ -8,11 +8,10 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// FuzzBackup gives anything to the reader of backups: it is refused, or it is a
-// state that can be written down again and restored.
+// FuzzBackup checks that any input is either rejected, or gives a state that can be backed up again.
 func FuzzBackup(f *testing.F) {
 	var file bytes.Buffer
-	if err := founded().WriteBackup(&file, &logv1.BackupHeader{Version: "v"}); err != nil {
+	if err := newState().WriteBackup(&file, &logv1.BackupHeader{Version: "v"}); err != nil {
 		f.Fatal(err)
 	}
 	whole := file.Bytes()

@@ -16,11 +16,11 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// Any spec at all, valid or not, renders to Nix of one shape: that of the same
-// spec with every text in it replaced by a harmless one. So no text can have
-// become code. (A real Nix reads rendered flakes in nixflake's own tests; here
-// a reader of string literals, written against Nix's grammar and not against
-// our escaping, is quick enough for millions.)
+// FuzzRender checks that no string in a spec can become Nix code. Any spec, valid or not, must
+// render with the same structure as its copy with harmless strings.
+//
+// A real Nix would be too slow here, and is used in the tests of nixflake. The scanner below follows
+// Nix's grammar, independently of the escaping code.
 func FuzzRender(f *testing.F) {
 	for _, s := range []string{
 		`{"nixos":{}}`,
@@ -58,25 +58,25 @@ func FuzzRender(f *testing.F) {
 			t.Fatal("the same spec gives other bytes")
 		}
 		harmless := proto.Clone(spec).(*logv1.VMSpec)
-		disarm(harmless.ProtoReflect())
+		neutralizeStrings(harmless.ProtoReflect())
 		plain, err := nixflake.Render("c", nixflake.VM{Name: "x", UID: "1-7", Spec: harmless}, nixflake.Pins{})
 		if err != nil {
 			t.Fatal(err)
 		}
-		got, err := skeleton(files[0].Text)
+		got, err := nixSkeleton(files[0].Text)
 		if err != nil {
 			t.Fatalf("%v\n%s", err, files[0].Text)
 		}
-		want, err := skeleton(plain[0].Text)
+		want, err := nixSkeleton(plain[0].Text)
 		if err != nil || got != want {
 			t.Fatalf("text became code (%v):\n%s\n----\n%s", err, got, want)
 		}
 	})
 }
 
-// disarm replaces every text that is not empty, and keeps what decides on the
-// shape: the parts of a flake's attribute, and which are there.
-func disarm(m protoreflect.Message) {
+// neutralizeStrings replaces every non-empty string with a harmless one, but keeps the dots, because
+// the parts of a flake's attribute affect the structure.
+func neutralizeStrings(m protoreflect.Message) {
 	m.Range(func(f protoreflect.FieldDescriptor, v protoreflect.Value) bool {
 		switch {
 		case f.IsMap():
@@ -86,7 +86,7 @@ func disarm(m protoreflect.Message) {
 			}
 		case f.IsList() && f.Message() != nil:
 			for i := range v.List().Len() {
-				disarm(v.List().Get(i).Message())
+				neutralizeStrings(v.List().Get(i).Message())
 			}
 		case f.Kind() == protoreflect.StringKind && v.String() != "":
 			parts := make([]string, strings.Count(v.String(), ".")+1)
@@ -95,7 +95,7 @@ func disarm(m protoreflect.Message) {
 			}
 			m.Set(f, protoreflect.ValueOfString(strings.Join(parts, ".")))
 		case f.Message() != nil && !f.IsList():
-			disarm(v.Message())
+			neutralizeStrings(v.Message())
 		}
 		return true
 	})
@@ -103,10 +103,9 @@ func disarm(m protoreflect.Message) {
 
 var errLiteral = errors.New("a string literal does not end, or holds an interpolation")
 
-// skeleton is a text of Nix with every string literal of ours emptied. Nix's own
-// interpolations, in the finder of user flakes, stand in a part that no text of
-// a user gets into: it is cut out as it is.
-func skeleton(nix string) (string, error) {
+// nixSkeleton returns Nix code without comments and with all string literals emptied. nixSkeleton
+// skips the attribute lookup of user flakes, which has intended interpolations but no user input.
+func nixSkeleton(nix string) (string, error) {
 	const from, to = "      at = path: set:", "\n    in\n"
 	if i := strings.Index(nix, from); i >= 0 {
 		j := strings.Index(nix[i:], to)
@@ -128,14 +127,14 @@ func skeleton(nix string) (string, error) {
 			}
 			i += end
 		case nix[i] == '"':
-			end, err := quoted(nix, i+1)
+			end, err := skipQuoted(nix, i+1)
 			if err != nil {
 				return "", err
 			}
 			b.WriteString(`""`)
 			i = end
 		case strings.HasPrefix(nix[i:], "''"):
-			end, err := doubled(nix, i+2)
+			end, err := skipIndented(nix, i+2)
 			if err != nil {
 				return "", err
 			}
@@ -149,8 +148,8 @@ func skeleton(nix string) (string, error) {
 	return b.String(), nil
 }
 
-// quoted finds the end of "...".
-func quoted(s string, i int) (int, error) {
+// skipQuoted returns the index after the end of a "..." string whose content begins at i.
+func skipQuoted(s string, i int) (int, error) {
 	for ; i < len(s); i++ {
 		switch {
 		case s[i] == '\\':
@@ -166,8 +165,8 @@ func quoted(s string, i int) (int, error) {
 	return 0, errLiteral
 }
 
-// doubled finds the end of an indented string.
-func doubled(s string, i int) (int, error) {
+// skipIndented is like skipQuoted for an indented string.
+func skipIndented(s string, i int) (int, error) {
 	for ; i < len(s); i++ {
 		rest := s[i:]
 		switch {
@@ -186,22 +185,21 @@ func doubled(s string, i int) (int, error) {
 	return 0, errLiteral
 }
 
-// The judge itself finds what it is for.
 func TestSkeletonFindsCode(t *testing.T) {
 	for _, bad := range []string{`{ a = "${x}"; }`, `{ a = "x; }`, `{ a = ''${x}''; }`, `{ a = ''x; }`, `{ a = "\"; }`} {
-		if s, err := skeleton(bad); err == nil {
+		if s, err := nixSkeleton(bad); err == nil {
 			t.Errorf("%s: %s", bad, s)
 		}
 	}
-	a, err1 := skeleton(`{ a = "x"; b = ''y''${z}''\'''; }`)
-	b, err2 := skeleton(`{ a = "\${\"}"; b = ""; }`)
+	a, err1 := nixSkeleton(`{ a = "x"; b = ''y''${z}''\'''; }`)
+	b, err2 := nixSkeleton(`{ a = "\${\"}"; b = ""; }`)
 	if a != b || err1 != nil || err2 != nil {
 		t.Errorf("%s (%v)\n%s (%v)", a, err1, b, err2)
 	}
-	if c, _ := skeleton(`{ a = "x"; c = 1; b = ""; }`); c == a {
+	if c, _ := nixSkeleton(`{ a = "x"; c = 1; b = ""; }`); c == a {
 		t.Error("another shape has the same skeleton")
 	}
-	// And it reads what a real Nix is known to read.
+	// The scanner accepts the flakes that a real Nix accepts.
 	golden, err := filepath.Glob("../testdata/flakes/*/flake.nix")
 	if err != nil || len(golden) == 0 {
 		t.Fatal("no golden flakes: ", err)
@@ -211,7 +209,7 @@ func TestSkeletonFindsCode(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if _, err := skeleton(string(b)); err != nil {
+		if _, err := nixSkeleton(string(b)); err != nil {
 			t.Errorf("%s: %v", path, err)
 		}
 	}

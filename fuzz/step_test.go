@@ -9,8 +9,8 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// founder is a cluster of one that leads and holds a lease.
-func founder(t *testing.T) *core.Node {
+// newLeader returns the only node of a cluster, which leads and holds a lease.
+func newLeader(t *testing.T) *core.Node {
 	at := core.Time{Boot: 1e12}
 	b, err := core.Found(core.Identity{ClusterID: "c", Generation: 1, Name: "n1", Address: "a", Server: true, Host: true}, nil, nil, at)
 	if err != nil {
@@ -18,7 +18,7 @@ func founder(t *testing.T) *core.Node {
 	}
 	var image core.Image
 	for _, op := range b.Ops {
-		if op.Range { // there is nothing yet that it could take away
+		if op.Range { // a range deletion has no effect on an empty disk
 			continue
 		}
 		image[op.Table] = append(image[op.Table], core.KV{Key: op.Key, Value: op.Value})
@@ -27,9 +27,9 @@ func founder(t *testing.T) *core.Node {
 	if err != nil {
 		t.Fatal(err)
 	}
-	give(t, n, &at, core.Observed{Inventory: true, Facts: &logv1.HostFacts{Capacity: &logv1.Resources{Vcpus: 4, MemoryMib: 4096, DiskMib: 4096}}})
+	stepNode(t, n, &at, core.Observed{Inventory: true, Facts: &logv1.HostFacts{Capacity: &logv1.Resources{Vcpus: 4, MemoryMib: 4096, DiskMib: 4096}}})
 	for range 50 {
-		give(t, n, &at, core.Tick{})
+		stepNode(t, n, &at, core.Tick{})
 	}
 	if st := n.Status(); !st.Leading || !st.Granted {
 		t.Fatalf("not ready: %+v", st)
@@ -37,8 +37,8 @@ func founder(t *testing.T) *core.Node {
 	return n
 }
 
-// give steps a node whose disk is at once durable.
-func give(t *testing.T, n *core.Node, at *core.Time, in core.Input) {
+// stepNode passes an input to a node, and acknowledges its writes at once.
+func stepNode(t *testing.T, n *core.Node, at *core.Time, in core.Input) {
 	for in != nil {
 		at.Boot += 1e8
 		out, err := n.Step(*at, in)
@@ -52,9 +52,8 @@ func give(t *testing.T, n *core.Node, at *core.Time, in core.Input) {
 	}
 }
 
-// FuzzReceive: no message of a host or of another server makes a node panic,
-// and none but a Grant to its own Sync extends a lease. (Raft's own messages are
-// left out: Raft trusts its peers.)
+// FuzzReceive checks that no message makes a node panic, and that only a Grant for its own Sync
+// extends a lease. Raft messages are excluded, because Raft assumes correct peers.
 func FuzzReceive(f *testing.F) {
 	for _, e := range []*logv1.Envelope{
 		{Body: &logv1.Envelope_Sync{Sync: &logv1.Sync{NodeId: 1, BootId: "b", Epoch: 1, Nonce: 7}}},
@@ -74,16 +73,16 @@ func FuzzReceive(f *testing.F) {
 			return
 		}
 		e.ClusterId, e.Generation, e.From, e.To = "c", 1, 1, 1
-		n := founder(t)
-		at := core.Time{Boot: 2e12} // every lease has passed by now
-		give(t, n, &at, core.Receive{Envelope: e})
+		n := newLeader(t)
+		at := core.Time{Boot: 2e12} // all leases have expired
+		stepNode(t, n, &at, core.Receive{Envelope: e})
 		if n.Status().Granted {
 			t.Fatalf("extended by %v", e)
 		}
 	})
 }
 
-// FuzzRecord: no line makes Decode panic, and what decodes encodes again.
+// FuzzRecord checks that Decode never panics, and that its result can be encoded again.
 func FuzzRecord(f *testing.F) {
 	for _, in := range []core.Input{core.Tick{}, core.Wrote{Seq: 3}, core.Request{ID: 1, Stale: true}, core.Receive{Envelope: &logv1.Envelope{ClusterId: "c"}}} {
 		b, err := core.Encode(core.Time{Boot: 1}, in)

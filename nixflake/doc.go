@@ -4,36 +4,32 @@
 //
 //	spec ──Render──► files ──nix build──► a microvm.nix runner
 //
-// Render is a pure function: the same spec and the same pins give the same
-// bytes, so a hash of the files names what would be built. It reads no disk.
-// Where a module of the spec is an artifact, the file that Render returns names
-// its digest, and whoever writes the files puts the content there.
+// Render is a pure function: the same spec and pins give the same bytes, so a hash of the files
+// identifies the build. Render does no I/O. For a module that is an artifact, it returns only the
+// digest, and the caller supplies the content.
 //
-// A NixOS spec becomes a flake on flake-parts:
+// A NixOS spec becomes a flake that uses flake-parts:
 //
 //	flake.nix              inputs, and blixard.vms.NAME
-//	flake.lock             the operator's pins, when there are any
+//	flake.lock             the operator's pins, if any
 //	modules/00-inline.nix  each inline or file module, in the order of the spec
-//	blixard-modules/...    our own modules, unless the pins name another place
+//	blixard-modules/...    Blixard's modules, unless the pins name another source
 //
-// with nixosConfigurations.NAME and packages.SYSTEM.NAME, the runner, for both
-// systems. A reference to the user's own flake becomes a flake with one input,
-// source, that finds the runner in it; so both are locked and built alike, as
-// packages.SYSTEM.NAME.
+// The outputs are nixosConfigurations.NAME and the runner, packages.SYSTEM.NAME, for each of
+// [Systems]. A user's own flake is wrapped in a flake with the single input "source", which exports
+// the runner under the same name. So both kinds are locked and built in the same way.
 //
-// # What is code
+// # Code and data
 //
-// An inline module is code, and stands in a file of its own. Nothing else that
-// a user types is: it passes through escape.go, which is the only place that
-// writes a user's text into Nix. It becomes a string, never a path literal, a
-// bare name or an interpolation.
+// An inline module is code, and gets its own file. All other user input is data, and enters Nix only
+// through escape.go. There it becomes a string, never a path literal, an identifier or an
+// interpolation.
 //
 // # Identity
 //
-// What a VM's owner left open (addresses, names of taps, the machine id) is
-// derived from its uid by Identity, and is therefore the same on every host and
-// after every rebuild.
+// [Identity] derives the values that a spec leaves unset (addresses, tap names, the machine id) from
+// the VM's uid. So they are the same on every host and after every rebuild.
 //
-// The modules themselves are in modules/, embedded here, and a flake of their
-// own: docs/modules.md.
+// Blixard's modules are embedded from modules/, which is also a flake of its own: see
+// docs/modules.md.
 package nixflake

@@ -7,12 +7,11 @@ import (
 	"unicode/utf8"
 )
 
-// ErrText is what Render says of text that Nix cannot hold.
+// ErrText is returned by Render for text that a Nix string cannot contain.
 var ErrText = errors.New("nixflake: invalid text for Nix")
 
-// check refuses what has no spelling in Nix: a NUL byte ends its strings, and
-// what is not UTF-8 cannot be shown.
-func check(what, s string) error {
+// checkText rejects NUL bytes, which end a Nix string, and invalid UTF-8.
+func checkText(what, s string) error {
 	if strings.IndexByte(s, 0) >= 0 {
 		return fmt.Errorf("%w: %s contains a NUL byte", ErrText, what)
 	}
@@ -22,21 +21,17 @@ func check(what, s string) error {
 	return nil
 }
 
-// escapes are the characters that mean something between double quotes. A dollar
-// is escaped wherever it is: "$${" is not an interpolation to Nix and "$$${" is,
-// and nobody should have to know. A bare carriage return Nix would turn into a
-// newline.
+// escapes replaces the special characters of a double-quoted string. Every dollar sign is escaped,
+// because Nix's rule is subtle: "$${" is literal, but "$$${" interpolates. Nix would turn a bare
+// carriage return into a newline.
 var escapes = strings.NewReplacer(`\`, `\\`, `"`, `\"`, `$`, `\$`, "\n", `\n`, "\r", `\r`, "\t", `\t`)
 
-// quote writes s as a Nix string. It also is an attribute's name where Nix
-// wants one.
+// quote returns s as a Nix string, which is also valid as an attribute name.
 func quote(s string) string { return `"` + escapes.Replace(s) + `"` }
 
-// indented writes s as an indented Nix string, for text of several lines. What
-// Nix strips from one is the least indentation of its lines, so a line that
-// begins with a blank of its own has it escaped: that ends what Nix takes for
-// indentation.
-func indented(s, indent string) string {
+// quoteIndented returns s as an indented Nix string, for text of several lines. Nix strips the
+// common indentation, so a line's own leading space is escaped to preserve it.
+func quoteIndented(s, indent string) string {
 	var b strings.Builder
 	b.WriteString("''\n")
 	for rest, more := s, true; more; {
@@ -68,7 +63,8 @@ func indentedLine(b *strings.Builder, line string, last bool) {
 			b.WriteString(`''\r`)
 		case c == '\t':
 			b.WriteString(`''\t`)
-		// A quote joins with one beside it, of the text, of an escape or of the end.
+		// Escape a quote that would pair with an adjacent one: from the text, an escape or the closing
+		// delimiter.
 		case c == '\'' && (last && i+1 == len(line) || i+1 < len(line) && strings.IndexByte("'$\r\t", line[i+1]) >= 0 || i > 0 && line[i-1] == '\''):
 			b.WriteString(`''\'`)
 		default:

@@ -21,7 +21,7 @@ func TestQuote(t *testing.T) {
 	}
 }
 
-func TestIndented(t *testing.T) {
+func TestQuoteIndented(t *testing.T) {
 	for in, want := range map[string]string{
 		"":             "''\n  ''",
 		"echo hi\n":    "''\n    echo hi\n  ''",
@@ -31,25 +31,25 @@ func TestIndented(t *testing.T) {
 		"''":           "''\n    ''\\'''\\'''",
 		"'$x'":         "''\n    ''\\'''$x''\\'''",
 	} {
-		if got := indented(in, "  "); got != want {
+		if got := quoteIndented(in, "  "); got != want {
 			t.Errorf("%q:\n%s\nwant\n%s", in, got, want)
 		}
 	}
 }
 
-func TestCheck(t *testing.T) {
+func TestCheckTextRejectsNULAndBadUTF8(t *testing.T) {
 	for _, s := range []string{"a\x00b", "\xff", "\xed\xa0\x80"} {
-		if err := check("it", s); !errors.Is(err, ErrText) {
+		if err := checkText("it", s); !errors.Is(err, ErrText) {
 			t.Errorf("%q: %v", s, err)
 		}
 	}
-	if err := check("it", "$''\"\\\r\n\ue000\ufffd"); err != nil {
+	if err := checkText("it", "$''\"\\\r\n\ue000\ufffd"); err != nil {
 		t.Error(err)
 	}
 }
 
-// Quote and Indented are for the property test, which asks a real Nix.
+// Quote and Indented are exported for the property tests with a real Nix.
 var (
 	Quote    = quote
-	Indented = indented
+	Indented = quoteIndented
 )

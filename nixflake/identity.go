@@ -8,26 +8,23 @@ import (
 	"strings"
 )
 
-// Identity is what tells one VM from all others, derived from its uid alone: the
-// same on every host, at every build, for as long as the VM lives.
+// Identity derives the addresses and ids of a VM from its uid. They are the same on every host and
+// in every build.
 //
-// # Unique
-//
-// A uid is "GENERATION-INDEX", the log entry that made the VM, and no two VMs
-// share one. So the values need no table of what is taken: each is a number that
-// holds the uid, put through a permutation. Two VMs have the same
+// A uid is "GENERATION-INDEX" of the log entry that created the VM, so it is unique. Each value is a
+// permutation of a number that contains the uid, and needs no allocation table. Two VMs have the
+// same
 //
 //	tap        only if their indexes are equal modulo 2^44 (and generations modulo 2^16)
 //	MAC        only if their indexes are equal modulo 2^34 (and generations modulo 2^8)
 //	vsock cid  only if their indexes are equal modulo 2^28 (and generations modulo 2^4)
 //	machine id never: it is a hash
 //
-// that is, never while both live, unless 268 million entries lie between them.
-// That is the whole rule for collisions: there are none to resolve. The
-// permutation is keyed by the cluster, so that two clusters on one bridge or on
-// one machine meet only by chance.
+// Within a generation, a collision needs 268 million log entries between two existing VMs, so
+// collisions are not handled. The permutation is keyed by the cluster id, so two clusters on one
+// bridge or machine collide only by chance.
 //
-// A uid of another form, as in a rendering without a cluster, is hashed.
+// A uid of another form, as in an offline rendering, is hashed.
 type Identity struct {
 	machine    [32]byte
 	key        uint64
@@ -52,19 +49,18 @@ func Identify(cluster, uid string) Identity {
 	return id
 }
 
-// MachineID is a UUID (version 8, its own kind), for the guest's machine-id and
-// its SMBIOS.
+// MachineID returns a UUID of version 8 (custom), for the guest's machine-id and SMBIOS.
 func (id Identity) MachineID() string {
 	b := id.machine
 	b[6], b[8] = b[6]&0x0f|0x80, b[8]&0x3f|0x80
 	return fmt.Sprintf("%x-%x-%x-%x-%x", b[0:4], b[4:6], b[6:8], b[8:10], b[10:16])
 }
 
-// TapID is the name of the n-th network's tap on the host, n below 16: 15
-// characters, all that Linux takes.
+// TapID returns the tap name of the n-th network, for n < 16. The name has 15 characters, the limit
+// of Linux.
 func (id Identity) TapID(n int) string {
 	const digits = "abcdefghijklmnopqrstuvwxyz234567"
-	v := permute(id.generation<<48|id.index<<20>>16|uint64(n)&15, 64, id.key)
+	v := permuteBits(id.generation<<48|id.index<<20>>16|uint64(n)&15, 64, id.key)
 	b := []byte("bx-------------")
 	for i := len(b) - 1; i > 1; i-- {
 		b[i] = digits[v&31]
@@ -73,29 +69,29 @@ func (id Identity) TapID(n int) string {
 	return string(b)
 }
 
-// MAC is the address of the n-th network, n below 16: unicast, and locally
-// administered, so that no manufacturer gives it.
+// MAC returns the address of the n-th network, for n < 16. The address is unicast and locally
+// administered, so no real device has it.
 func (id Identity) MAC(n int) string {
-	v := permute(id.generation&0xff<<38|id.index&(1<<34-1)<<4|uint64(n)&15, 46, id.key)
+	v := permuteBits(id.generation&0xff<<38|id.index&(1<<34-1)<<4|uint64(n)&15, 46, id.key)
 	return fmt.Sprintf("%02x:%02x:%02x:%02x:%02x:%02x", byte(v>>40)<<2|2, byte(v>>32), byte(v>>24), byte(v>>16), byte(v>>8), byte(v))
 }
 
-// VsockCID is the guest's vsock address.
+// VsockCID returns the guest's vsock address.
 func (id Identity) VsockCID() uint32 {
 	v := id.generation&15<<28 | id.index&(1<<28-1)
-	// 0 to 2 and the last are taken. Walking on until one is free keeps the
-	// permutation one.
+	// The values 0 to 2 and 2^32-1 are reserved. Cycle walking skips them, and keeps the mapping
+	// one-to-one.
 	for {
-		v = permute(v, 32, id.key)
+		v = permuteBits(v, 32, id.key)
 		if v > 2 && v < 1<<32-1 {
 			return uint32(v)
 		}
 	}
 }
 
-// permute maps the numbers of some bits onto themselves, one to one: each step
-// (an odd product, a sum, a shift folded in) can be undone.
-func permute(v uint64, bits uint, key uint64) uint64 {
+// permuteBits is a keyed bijection on numbers of the given width. Each step is invertible: an odd
+// multiplication, an addition and an xorshift.
+func permuteBits(v uint64, bits uint, key uint64) uint64 {
 	mask := uint64(1)<<bits - 1
 	if bits == 64 {
 		mask = ^uint64(0)

@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-// What is derived never changes: it is in running guests and in their leases.
+// The derived values must never change, because running guests and their DHCP leases depend on them.
 func TestIdentityIsStable(t *testing.T) {
 	id := Identify("golden", "1-17")
 	got := []string{id.MachineID(), id.TapID(0), id.TapID(1), id.MAC(0), id.MAC(1), fmt.Sprint(id.VsockCID())}
@@ -52,7 +52,7 @@ func TestIdentityIsUnique(t *testing.T) {
 	}
 }
 
-// Two clusters on one bridge do not count alike.
+// Two clusters may share a bridge.
 func TestIdentityDependsOnTheCluster(t *testing.T) {
 	a, b := Identify("a", "1-17"), Identify("b", "1-17")
 	if a.MAC(0) == b.MAC(0) || a.TapID(0) == b.TapID(0) || a.VsockCID() == b.VsockCID() || a.MachineID() == b.MachineID() {
@@ -65,12 +65,12 @@ func TestIdentityDependsOnTheCluster(t *testing.T) {
 	}
 }
 
-// On few bits it can be counted: the permutation is one.
-func TestPermute(t *testing.T) {
+// Small widths can be checked exhaustively.
+func TestPermuteBitsIsBijective(t *testing.T) {
 	for _, bits := range []uint{1, 2, 7, 12} {
 		seen := map[uint64]bool{}
 		for v := range uint64(1) << bits {
-			p := permute(v, bits, 0xdeadbeefcafe1234)
+			p := permuteBits(v, bits, 0xdeadbeefcafe1234)
 			if p >= 1<<bits || seen[p] {
 				t.Fatalf("%d bits: %d goes to %d", bits, v, p)
 			}

@@ -10,10 +10,10 @@ import (
 	"strings"
 )
 
-// ErrLock says that a flake.lock does not belong to pins.
+// ErrLock is returned for a flake.lock that is invalid or does not match the pins.
 var ErrLock = errors.New("nixflake: the flake.lock can't be used")
 
-// lockFile is a flake.lock, as far as it matters here.
+// lockFile holds the parts of a flake.lock that CheckLock needs.
 type lockFile struct {
 	Version int
 	Root    string
@@ -21,15 +21,14 @@ type lockFile struct {
 }
 
 type lockNode struct {
-	// Inputs are names of nodes, or paths from the root of inputs that they follow.
+	// Inputs maps each input to the name of a node, or to the path of the input that it follows.
 	Inputs   map[string]any
 	Original map[string]any
 	Locked   map[string]any
 }
 
-// CheckLock says whether a lock has just the inputs that a rendered flake has,
-// from where the pins say. Nix would replace what does not belong: the lock would
-// then pin nothing, and nobody would hear of it.
+// CheckLock returns an error unless a lock has exactly the inputs of a rendered flake, with the
+// sources in p. Nix would silently replace mismatched entries, so the lock would pin nothing.
 func CheckLock(lock []byte, p Pins) error {
 	var l lockFile
 	if err := json.Unmarshal(lock, &l); err != nil {
@@ -55,16 +54,16 @@ func CheckLock(lock []byte, p Pins) error {
 		key, ok := root.Inputs[name].(string)
 		switch {
 		case root.Inputs[name] == nil && name == "blixard-modules" && p.Modules == "":
-			continue // they are beside each flake, whatever the lock says
+			continue // bundled with each flake, so they need no lock
 		case !ok || l.Nodes[key].Locked == nil:
 			return fmt.Errorf("%w: it has no input %s", ErrLock, name)
 		}
-		if from := reference(l.Nodes[key].Original); from != "" && from != want[name] && !strings.Contains(want[name], "?") {
+		if from := flakeReference(l.Nodes[key].Original); from != "" && from != want[name] && !strings.Contains(want[name], "?") {
 			return fmt.Errorf("%w: it has %s from %s, and the cluster's pins have it from %s", ErrLock, name, from, want[name])
 		}
 		expected[key] = true
 		if name == "blixard-modules" {
-			l.below(key, expected)
+			l.markReachable(key, expected)
 		}
 	}
 	for _, key := range slices.Sorted(maps.Keys(l.Nodes)) {
@@ -75,19 +74,19 @@ func CheckLock(lock []byte, p Pins) error {
 	return nil
 }
 
-// below adds all that a node refers to.
-func (l *lockFile) below(key string, to map[string]bool) {
+// markReachable adds all transitive inputs of a node to a set.
+func (l *lockFile) markReachable(key string, to map[string]bool) {
 	for _, input := range l.Nodes[key].Inputs {
 		if name, ok := input.(string); ok && !to[name] {
 			to[name] = true
-			l.below(name, to)
+			l.markReachable(name, to)
 		}
 	}
 }
 
-// reference writes what a lock calls original as people do; empty when it is of a
-// kind that has several spellings.
-func reference(o map[string]any) string {
+// flakeReference formats the "original" entry of a lock node as a flake reference, or returns "" if
+// the reference has several spellings.
+func flakeReference(o map[string]any) string {
 	s := func(key string) string { text, _ := o[key].(string); return text }
 	for _, key := range []string{"dir", "host", "narHash"} {
 		if s(key) != "" {

@@ -12,8 +12,8 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// aLock is what Nix 2.26 made of a rendered flake (its hashes are not real).
-const aLock = `{"nodes": {
+// sampleLock is the lock of a rendered flake from Nix 2.26, with fake hashes.
+const sampleLock = `{"nodes": {
   "blixard-modules": {"locked": {"path": "./blixard-modules", "type": "path"}, "original": {"path": "./blixard-modules", "type": "path"}, "parent": []},
   "flake-parts": {"inputs": {"nixpkgs-lib": ["nixpkgs"]},
     "locked": {"lastModified": 1, "narHash": "sha256-a", "owner": "hercules-ci", "repo": "flake-parts", "rev": "aa", "type": "github"},
@@ -29,8 +29,8 @@ const aLock = `{"nodes": {
 
 func TestCheckLock(t *testing.T) {
 	change := func(pairs ...string) string {
-		s := strings.NewReplacer(pairs...).Replace(aLock)
-		if s == aLock {
+		s := strings.NewReplacer(pairs...).Replace(sampleLock)
+		if s == sampleLock {
 			t.Fatalf("%q is not in it", pairs)
 		}
 		return s
@@ -40,13 +40,13 @@ func TestCheckLock(t *testing.T) {
 		pins nixflake.Pins
 		want string
 	}{
-		{lock: aLock},
+		{lock: sampleLock},
 		{lock: change(`"blixard-modules": "blixard-modules", `, ``, `"blixard-modules": {"locked": {"path": "./blixard-modules", "type": "path"}, "original": {"path": "./blixard-modules", "type": "path"}, "parent": []},`, ``)},
 		{lock: change(`"ref": "nixos-unstable"`, `"ref": "nixos-25.11"`), pins: nixflake.Pins{Nixpkgs: "github:NixOS/nixpkgs/nixos-25.11"}},
 		{lock: change(`"ref": "nixos-unstable"`, `"ref": "nixos-25.11"`),
 			want: "it has nixpkgs from github:NixOS/nixpkgs/nixos-25.11, and the cluster's pins have it from github:NixOS/nixpkgs/nixos-unstable"},
-		{lock: aLock, pins: nixflake.Pins{Microvm: "git+https://example.org/microvm"}, want: "it has microvm from github:microvm-nix/microvm.nix, and"},
-		{lock: aLock, pins: nixflake.Pins{Modules: "github:me/modules"}, want: "it has blixard-modules from path:./blixard-modules, and"},
+		{lock: sampleLock, pins: nixflake.Pins{Microvm: "git+https://example.org/microvm"}, want: "it has microvm from github:microvm-nix/microvm.nix, and"},
+		{lock: sampleLock, pins: nixflake.Pins{Modules: "github:me/modules"}, want: "it has blixard-modules from path:./blixard-modules, and"},
 		{lock: change(`"nixpkgs": "nixpkgs"}}`, `"nixpkgs": "nixpkgs", "home-manager": "nixpkgs"}}`), want: "it has the input home-manager"},
 		{lock: change(`"microvm": "microvm", `, ``), want: "it has no input microvm"},
 		{lock: change(`"locked": {"lastModified": 1, "narHash": "sha256-c"`, `"x": {"lastModified": 1, "narHash": "sha256-c"`), want: "it has no input nixpkgs"},
@@ -63,8 +63,8 @@ func TestCheckLock(t *testing.T) {
 	}
 }
 
-// What a real Nix makes of what we render passes, and Nix goes on with it.
-func TestCheckLockOfRealNix(t *testing.T) {
+// CheckLock accepts a lock from a real Nix, and both reject it after a pin has changed.
+func TestCheckLockAgreesWithNix(t *testing.T) {
 	nix := findNix(t)
 	dir := t.TempDir()
 	write := func(name, text string) string {

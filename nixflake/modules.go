@@ -9,10 +9,10 @@ import (
 //go:embed modules
 var embedded embed.FS
 
-// ModulesDir is where Render puts our modules.
+// ModulesDir is where Render puts Blixard's modules.
 const ModulesDir = "blixard-modules"
 
-// Modules are our NixOS and flake-parts modules: a flake of their own.
+// Modules are the files of the flake with Blixard's NixOS and flake-parts modules.
 var Modules = readModules()
 
 func readModules() (files []File) {
@@ -25,12 +25,12 @@ func readModules() (files []File) {
 		return err
 	})
 	if err != nil {
-		panic(err) // what the compiler embedded cannot be read
+		panic(err) // embedded files are always readable
 	}
 	return files
 }
 
-var modulesBeside = func() (files []File) {
+var bundledModules = func() (files []File) {
 	for _, f := range Modules {
 		files = append(files, File{Path: ModulesDir + "/" + f.Path, Text: f.Text})
 	}

@@ -8,8 +8,8 @@ import (
 	"testing"
 )
 
-// findNix finds a real Nix, or skips: BLIXARD_NIX, what scripts/nix unpacked, or
-// the machine's own.
+// findNix returns BLIXARD_NIX, the Nix that scripts/nix has unpacked, or the one in PATH. Without
+// any, it skips the test.
 func findNix(t testing.TB) string {
 	t.Helper()
 	cache := os.Getenv("BLIXARD_CACHE")
@@ -30,7 +30,7 @@ func findNix(t testing.TB) string {
 	return nix
 }
 
-// nixRun runs Nix on a world of its own: no store, no network, no configuration.
+// nixRun runs Nix in isolation, without a store, substituters or user configuration.
 func nixRun(t testing.TB, nix string, args ...string) ([]byte, string, error) {
 	t.Helper()
 	home := t.TempDir()

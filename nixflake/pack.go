@@ -11,19 +11,18 @@ import (
 	"strings"
 )
 
-// Bounds of a packed folder.
+// Limits of a packed directory.
 const (
 	MaxPacked      = 64 << 20
 	maxPackedFiles = 10_000
 )
 
-// ErrPack says why a folder cannot travel.
+// ErrPack is returned for a directory that cannot be packed, or an invalid archive.
 var ErrPack = errors.New("nixflake: can't pack the flake")
 
-// Pack packs a folder with a flake.nix, so that it can travel as an artifact:
-// a tar with nothing in it but names, contents and who may execute, in order,
-// so that the same files give the same bytes. What git keeps for itself and the
-// links that nix build leaves stay behind.
+// Pack returns a directory with a flake.nix as a tar archive. The archive has only sorted names,
+// contents and executable bits, so the same files give the same bytes. Pack omits .git, .direnv and
+// the result links of 'nix build'.
 func Pack(dir fs.FS) ([]byte, error) {
 	if _, err := fs.Stat(dir, "flake.nix"); err != nil {
 		return nil, fmt.Errorf("%w: flake.nix is missing: %w", ErrPack, err)
@@ -48,7 +47,7 @@ func Pack(dir fs.FS) ([]byte, error) {
 		if count++; count > maxPackedFiles {
 			return fmt.Errorf("%w: it has more than %d files", ErrPack, maxPackedFiles)
 		}
-		return pack(w, dir, name, &b)
+		return packFile(w, dir, name, &b)
 	})
 	if err == nil {
 		err = w.Close()
@@ -56,7 +55,7 @@ func Pack(dir fs.FS) ([]byte, error) {
 	return b.Bytes(), err
 }
 
-func pack(w *tar.Writer, dir fs.FS, name string, b *bytes.Buffer) error {
+func packFile(w *tar.Writer, dir fs.FS, name string, b *bytes.Buffer) error {
 	f, err := dir.Open(name)
 	if err != nil {
 		return err
@@ -80,9 +79,8 @@ func pack(w *tar.Writer, dir fs.FS, name string, b *bytes.Buffer) error {
 	return err
 }
 
-// Unpack hands over the files of a packed folder, one after another. It trusts
-// nothing: names stay below the folder, there are only plain files, and no more
-// of them than Pack would pack.
+// Unpack calls put for each file of a packed directory. The archive is untrusted: Unpack accepts
+// only regular files below the directory, within the limits of Pack.
 func Unpack(r io.Reader, put func(name string, executable bool, content []byte) error) error {
 	t := tar.NewReader(io.LimitReader(r, MaxPacked))
 	seen := map[string]bool{}

@@ -9,7 +9,7 @@ import (
 	"testing/fstest"
 )
 
-func TestPack(t *testing.T) {
+func TestPackIsReproducible(t *testing.T) {
 	dir := fstest.MapFS{
 		"flake.nix":   {Data: []byte("{ }")},
 		"bin/run":     {Data: []byte("#!/bin/sh\n"), Mode: 0o755},
@@ -38,7 +38,7 @@ func TestPack(t *testing.T) {
 	}
 }
 
-func TestPackRefuses(t *testing.T) {
+func TestPackRejectsBadDirectories(t *testing.T) {
 	for what, dir := range map[string]fstest.MapFS{
 		"no flake":  {"x": {}},
 		"a link":    {"flake.nix": {}, "etc": {Data: []byte("/etc"), Mode: fs.ModeSymlink}},
@@ -50,7 +50,7 @@ func TestPackRefuses(t *testing.T) {
 	}
 }
 
-func TestUnpackTrustsNothing(t *testing.T) {
+func TestUnpackRejectsUnsafeEntries(t *testing.T) {
 	for _, h := range []*tar.Header{
 		{Name: "../x", Typeflag: tar.TypeReg}, {Name: "/etc/passwd", Typeflag: tar.TypeReg}, {Name: "a/../../x", Typeflag: tar.TypeReg},
 		{Name: "l", Typeflag: tar.TypeSymlink, Linkname: "/etc"}, {Name: "h", Typeflag: tar.TypeLink, Linkname: "/etc/passwd"},

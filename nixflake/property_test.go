@@ -15,8 +15,8 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// hostile draws text out of what means something to Nix, to shells and to
-// terminals, and of what only looks as if it did.
+// hostile generates text from sequences that are special to Nix, shells and terminals, and from
+// lookalikes.
 var hostile = rapid.Custom(func(t *rapid.T) string {
 	pieces := rapid.SliceOfN(rapid.OneOf(
 		rapid.SampledFrom([]string{
@@ -29,9 +29,9 @@ var hostile = rapid.Custom(func(t *rapid.T) string {
 	return strings.ToValidUTF8(strings.Join(pieces, ""), "?")
 })
 
-// Whatever text goes in, a real Nix gives it back: as a string, as an indented
-// string at any depth, and as the name of an attribute.
-func TestNixGivesBackWhatWentIn(t *testing.T) {
+// Any text survives a round trip through a real Nix: as a string, an indented string at any depth,
+// and an attribute name.
+func TestQuotingRoundTripsThroughNix(t *testing.T) {
 	nix := findNix(t)
 	n := 2000
 	if testing.Short() {
@@ -64,7 +64,7 @@ func TestNixGivesBackWhatWentIn(t *testing.T) {
 	}
 }
 
-// drawSpec draws a NixOS spec that no validation has seen.
+// drawSpec generates a name and a NixOS spec, which need not be valid.
 func drawSpec(t *rapid.T) (string, *logv1.VMSpec) {
 	n := &logv1.Nixos{Init: hostile.Draw(t, "init"), Kernel: &logv1.Kernel{
 		Package: hostile.Draw(t, "kernel"), Params: rapid.SliceOfN(hostile, 0, 3).Draw(t, "params")}}
@@ -87,8 +87,8 @@ func drawSpec(t *rapid.T) (string, *logv1.VMSpec) {
 	return hostile.Draw(t, "name"), &logv1.VMSpec{Vcpus: 3, MemoryMib: 77, Source: &logv1.VMSpec_Nixos{Nixos: n}}
 }
 
-// A whole flake of hostile text is, to a real Nix, the values that went in. The
-// inputs are stand-ins: what is looked up in them by name gives the name back.
+// A real Nix evaluates a flake with hostile text to exactly the values of its spec. The inputs are
+// stubs in which each attribute evaluates to its name.
 func TestRenderedFlakesAreData(t *testing.T) {
 	nix := findNix(t)
 	dir := t.TempDir()
@@ -207,9 +207,9 @@ func TestRenderedFlakesAreData(t *testing.T) {
 	}
 }
 
-// Every module of ours, and every golden flake, is Nix. One parser reads them
-// all: a lambda that is never called is parsed all the same.
-func TestEverythingParses(t *testing.T) {
+// All modules and golden flakes are valid Nix. Importing them is enough, because Nix also parses
+// functions that are never called.
+func TestAllNixFilesParse(t *testing.T) {
 	nix := findNix(t)
 	var files []string
 	for _, root := range []string{"modules", "../testdata"} {
@@ -224,7 +224,7 @@ func TestEverythingParses(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	files = append(files, absolute(t, "../flake.nix"))
+	files = append(files, absPath(t, "../flake.nix"))
 	var b strings.Builder
 	b.WriteString("map (f: builtins.typeOf (import f)) [\n")
 	for _, f := range files {
@@ -240,7 +240,7 @@ func TestEverythingParses(t *testing.T) {
 	}
 }
 
-func absolute(t *testing.T, path string) string {
+func absPath(t *testing.T, path string) string {
 	t.Helper()
 	path, err := filepath.Abs(path)
 	if err != nil {

@@ -10,7 +10,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-func usual() *logv1.VMSpec {
+func sampleSpec() *logv1.VMSpec {
 	return &logv1.VMSpec{Vcpus: 2, MemoryMib: 1024, Source: &logv1.VMSpec_Nixos{Nixos: &logv1.Nixos{
 		Networks: []*logv1.Network{{Kind: &logv1.Network_Tap{Tap: &logv1.Tap{Bridge: "br0"}}}},
 		Volumes: []*logv1.Volume{{Kind: &logv1.Volume_Root{Root: &logv1.RootVolume{SizeMib: 4096}}},
@@ -23,13 +23,13 @@ func usual() *logv1.VMSpec {
 	}}}
 }
 
-func TestRenderIsAFunction(t *testing.T) {
-	vm := nixflake.VM{Name: "web", UID: "1-7", Spec: usual()}
+func TestRenderIsDeterministic(t *testing.T) {
+	vm := nixflake.VM{Name: "web", UID: "1-7", Spec: sampleSpec()}
 	one, err := nixflake.Render("c", vm, nixflake.Pins{Lock: "{ }"})
 	if err != nil {
 		t.Fatal(err)
 	}
-	two, _ := nixflake.Render("c", nixflake.VM{Name: "web", UID: "1-7", Spec: usual()}, nixflake.Pins{Lock: "{ }"})
+	two, _ := nixflake.Render("c", nixflake.VM{Name: "web", UID: "1-7", Spec: sampleSpec()}, nixflake.Pins{Lock: "{ }"})
 	if !reflect.DeepEqual(one, two) {
 		t.Error("the same spec gives other files")
 	}
@@ -50,19 +50,19 @@ func TestRenderIsAFunction(t *testing.T) {
 	}
 }
 
-func TestRenderRefuses(t *testing.T) {
+func TestRenderRejectsBadSpecs(t *testing.T) {
 	inline := func(s string) *logv1.VMSpec {
 		return &logv1.VMSpec{Source: &logv1.VMSpec_Nixos{Nixos: &logv1.Nixos{
 			Modules: []*logv1.NixosModule{{Source: &logv1.NixosModule_Inline{Inline: s}}}}}}
 	}
-	process := usual()
+	process := sampleSpec()
 	process.Hypervisor = logv1.Hypervisor_HYPERVISOR_PROCESS
 	for name, c := range map[string]struct {
 		name string
 		spec *logv1.VMSpec
 		want error
 	}{
-		"nul in the name": {"a\x00", usual(), nixflake.ErrText},
+		"nul in the name": {"a\x00", sampleSpec(), nixflake.ErrText},
 		"nul in a module": {"a", inline("\x00"), nixflake.ErrText},
 		"no utf-8":        {"a", &logv1.VMSpec{Source: &logv1.VMSpec_Nixos{Nixos: &logv1.Nixos{Init: "\xff"}}}, nixflake.ErrText},
 		"nul in a flake":  {"a", &logv1.VMSpec{Source: &logv1.VMSpec_Flake{Flake: &logv1.Flake{Attribute: "a.\x00"}}}, nixflake.ErrText},
@@ -80,7 +80,7 @@ func TestRenderRefuses(t *testing.T) {
 func BenchmarkRender10000(b *testing.B) {
 	specs := make([]*logv1.VMSpec, 10_000)
 	for i := range specs {
-		specs[i] = usual()
+		specs[i] = sampleSpec()
 	}
 	for b.Loop() {
 		for i, s := range specs {

@@ -18,28 +18,28 @@ const SourceDir = "source"
 func wrapFlake(f *logv1.Flake, writeOutputs func(*text)) ([]File, error) {
 	t := &text{}
 	files := []File{{Path: "flake.nix"}}
-	t.WriteString(head)
-	t.line("{")
+	t.WriteString(generatedHead)
+	t.writeLine("{")
 	switch from := f.GetFrom().(type) {
 	case *logv1.Flake_Ref:
-		t.set("  ", "inputs.source.url", from.Ref)
+		t.setString("  ", "inputs.source.url", from.Ref)
 	case *logv1.Flake_Closure:
 		return nil, ErrSource
 	default:
-		t.line(`  inputs.source.url = "path:./` + SourceDir + `";`)
+		t.writeLine(`  inputs.source.url = "path:./` + SourceDir + `";`)
 		files = append(files, File{Path: SourceDir, Digest: f.GetPacked().GetDigest(), Unpack: true})
 	}
-	t.line("")
-	t.line("  outputs = { source, ... }:")
-	t.line("    let")
-	t.line("      vms = import ./" + ModulesDir + "/user-flake.nix source;")
+	t.writeLine("")
+	t.writeLine("  outputs = { source, ... }:")
+	t.writeLine("    let")
+	t.writeLine("      vms = import ./" + ModulesDir + "/user-flake.nix source;")
 	writeOutputs(t)
-	t.line("}")
+	t.writeLine("}")
 	if t.err != nil {
 		return nil, t.err
 	}
 	files[0].Text = t.String()
-	return append(files, modulesBeside...), nil
+	return append(files, bundledModules...), nil
 }
 
 // renderFlake returns the flake that builds a VM of a user's flake.
@@ -57,24 +57,24 @@ func renderFlake(vm VM) ([]File, error) {
 		return nil, err
 	}
 	return wrapFlake(f, func(t *text) {
-		t.set("      ", "vm.name", vm.Name)
-		t.set("      ", "vm.attribute", cmp.Or(f.GetAttribute(), vm.Name))
-		t.line("      vm.reserved = builtins.fromJSON " + quote(string(encoded)) + ";")
-		t.line("    in")
-		t.line("    {")
+		t.setString("      ", "vm.name", vm.Name)
+		t.setString("      ", "vm.attribute", cmp.Or(f.GetAttribute(), vm.Name))
+		t.writeLine("      vm.reserved = builtins.fromJSON " + quote(string(encoded)) + ";")
+		t.writeLine("    in")
+		t.writeLine("    {")
 		for _, s := range Systems {
-			t.line("      packages." + s + "." + quote(vm.Name) + ` = (vms "` + s + `").runner vm;`)
+			t.writeLine("      packages." + s + "." + quote(vm.Name) + ` = (vms "` + s + `").runner vm;`)
 		}
-		t.line("    };")
+		t.writeLine("    };")
 	})
 }
 
 // RenderQueries returns a flake that answers questions about a user's flake: see Query.
 func RenderQueries(f *logv1.Flake) ([]File, error) {
 	return wrapFlake(f, func(t *text) {
-		t.line("      lock = builtins.fromJSON (builtins.readFile ./flake.lock);")
-		t.line("    in")
-		t.line("    { lib = system: vms system // { index = (vms system).index lock; }; };")
+		t.writeLine("      lock = builtins.fromJSON (builtins.readFile ./flake.lock);")
+		t.writeLine("    in")
+		t.writeLine("    { lib = system: vms system // { index = (vms system).index lock; }; };")
 	})
 }
 
@@ -83,7 +83,7 @@ func RenderQueries(f *logv1.Flake) ([]File, error) {
 func Query(system, function string, args ...string) (string, error) {
 	query := "lib: (lib " + quote(system) + ")." + function
 	for _, arg := range args {
-		if err := check("the name of a VM", arg); err != nil {
+		if err := checkText("the name of a VM", arg); err != nil {
 			return "", err
 		}
 		query += " " + quote(arg)

@@ -23,9 +23,9 @@ func userFlake(t *testing.T, f *logv1.Flake) []nixflake.File {
 	return files
 }
 
-// extensible is a stand-in for a NixOS system with microvm.nix: the name of its runner is
-// the extraArgsScript that it was given.
-func extensible(hypervisor, options string) string {
+// fakeSystem returns a stub of a NixOS system with microvm.nix. The name of its runner is the
+// extraArgsScript that extendModules has set.
+func fakeSystem(hypervisor, options string) string {
 	return `{ config.microvm.declaredRunner = null; extendModules = { modules }: let
 		lib = { mkIf = c: v: if c then v else "nothing"; mkDefault = v: v; optionalAttrs = c: v: if c then v else { }; };
 		config.microvm.hypervisor = "` + hypervisor + `";
@@ -33,8 +33,7 @@ func extensible(hypervisor, options string) string {
 	in { config.microvm.vcpu = 1; config.microvm.mem = 512; config.microvm.declaredRunner = { type = "derivation"; name = given.microvm.extraArgsScript or "nothing"; }; }; }`
 }
 
-// The runner is found where people put their VMs. The user's flake is a stand-in
-// here, of which Nix reads no more than it must.
+// The wrapper finds the runner in the usual outputs of a flake. The user's flakes are minimal stubs.
 func TestRunnerIsFound(t *testing.T) {
 	nix := findNix(t)
 	const system = `{ config.microvm.vcpu = 1; config.microvm.mem = 512; config.microvm.declaredRunner = { type = "derivation"; name = "system"; }; }`
@@ -61,10 +60,10 @@ func TestRunnerIsFound(t *testing.T) {
 		{"", `{ }`, ""},
 		{"", `{ nixosConfigurations.web = { config = { }; }; }`, ""},
 		{"a.b", `{ a = 1; }`, ""},
-		// A NixOS system is asked for more; this one stands for its module system.
-		{"", `{ nixosConfigurations.web = ` + extensible("qemu", "microvm.extraArgsScript = { };") + `; }`, `printf %s "${BLIXARD_QEMU_ARGS:-}"`},
-		{"", `{ nixosConfigurations.web = ` + extensible("firecracker", "microvm.extraArgsScript = { };") + `; }`, "nothing"},
-		{"", `{ nixosConfigurations.web = ` + extensible("qemu", "microvm.mem = { };") + `; }`, "nothing"},
+		// A NixOS system is extended with a module.
+		{"", `{ nixosConfigurations.web = ` + fakeSystem("qemu", "microvm.extraArgsScript = { };") + `; }`, `printf %s "${BLIXARD_QEMU_ARGS:-}"`},
+		{"", `{ nixosConfigurations.web = ` + fakeSystem("firecracker", "microvm.extraArgsScript = { };") + `; }`, "nothing"},
+		{"", `{ nixosConfigurations.web = ` + fakeSystem("qemu", "microvm.mem = { };") + `; }`, "nothing"},
 	}
 	for i, c := range cases {
 		files := userFlake(t, &logv1.Flake{From: &logv1.Flake_Ref{Ref: "github:me/infra"}, Attribute: c.attribute})
@@ -87,8 +86,7 @@ func TestRunnerIsFound(t *testing.T) {
 	}
 }
 
-// A folder travels packed, and is unpacked beside a flake that Nix locks and
-// finds the runner in, also the second time, by the lock.
+// Nix locks the wrapper of a packed flake, and then finds the runner with that lock.
 func TestPackedFlakeIsFound(t *testing.T) {
 	nix := findNix(t)
 	packed, err := nixflake.Pack(os.DirFS("../testdata/runner-flake"))

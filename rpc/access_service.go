@@ -31,7 +31,7 @@ var defaultLifetimes = map[blixardv1.TokenKind]time.Duration{
 
 func (s accessService) CreateToken(ctx context.Context, req *connect.Request[blixardv1.CreateTokenRequest]) (*connect.Response[blixardv1.Token], error) {
 	out, err := s.createToken(ctx, req.Msg)
-	return answer(out, "", err)
+	return toResponse(out, "", err)
 }
 
 func (s accessService) createToken(ctx context.Context, m *blixardv1.CreateTokenRequest) (*blixardv1.Token, error) {
@@ -43,20 +43,20 @@ func (s accessService) createToken(ctx context.Context, m *blixardv1.CreateToken
 		Kind: logv1.TokenKind(m.Kind), Name: m.Name, Role: logv1.Role(m.Role), NodeRole: logv1.NodeRole(m.NodeRole),
 		LifetimeMs: uint64(lifetime.Milliseconds()),
 	}
-	if err := cmp.Or(s.member(), check(cluster.ValidateToken(op)), checkAdvertise(m.Advertise)); err != nil {
+	if err := cmp.Or(s.checkMember(), refusalError(cluster.ValidateToken(op)), checkAdvertise(m.Advertise)); err != nil {
 		return nil, err
 	}
 	if err := s.cfg.Backend.OpenPort(ctx, m.Advertise); err != nil {
 		return nil, err
 	}
-	view, err := s.read(ctx, true)
+	view, err := s.readState(ctx, true)
 	if err != nil {
 		return nil, err
 	}
 	st := core.Status{Leader: s.cfg.Backend.Status().Identity.ID, Servers: serverContacts(view)} // this one responds
 	token := mtls.NewToken(AuthorityOf(view), ServerAddresses(st))
 	op.Hash = token.Hash()
-	resp, _, err := s.mutate(ctx, "", &logv1.Command{Op: &logv1.Command_CreateToken{CreateToken: op}})
+	resp, _, err := s.submitMutation(ctx, "", &logv1.Command{Op: &logv1.Command_CreateToken{CreateToken: op}})
 	if err != nil {
 		return nil, err
 	}
@@ -66,85 +66,85 @@ func (s accessService) createToken(ctx context.Context, m *blixardv1.CreateToken
 }
 
 func (s accessService) ListTokens(ctx context.Context, _ *connect.Request[blixardv1.ListTokensRequest]) (*connect.Response[blixardv1.ListTokensResponse], error) {
-	view, err := s.read(ctx, false)
+	view, err := s.readState(ctx, false)
 	if err != nil {
-		return answer[blixardv1.ListTokensResponse](nil, "", err)
+		return toResponse[blixardv1.ListTokensResponse](nil, "", err)
 	}
 	list := resource.Each(view.Tokens(), resource.Token)
 	slices.SortFunc(list, func(a, b *blixardv1.Token) int { return cmp.Compare(a.Id, b.Id) })
-	return answer(&blixardv1.ListTokensResponse{Tokens: list}, "", nil)
+	return toResponse(&blixardv1.ListTokensResponse{Tokens: list}, "", nil)
 }
 
 func (s accessService) DeleteToken(ctx context.Context, req *connect.Request[blixardv1.DeleteTokenRequest]) (*connect.Response[blixardv1.Token], error) {
-	return change(ctx, s.Server, req.Msg, &logv1.Command{Op: &logv1.Command_DeleteToken{DeleteToken: &logv1.DeleteTokenOp{Id: req.Msg.Id}}},
+	return submitChange(ctx, s.Server, req.Msg, &logv1.Command{Op: &logv1.Command_DeleteToken{DeleteToken: &logv1.DeleteTokenOp{Id: req.Msg.Id}}},
 		func(resp *logv1.Response) *blixardv1.Token { return resource.Token(resp.GetToken()) })
 }
 
 func (s accessService) Login(ctx context.Context, _ *connect.Request[blixardv1.LoginRequest]) (*connect.Response[blixardv1.LoginResponse], error) {
-	resp, _, err := s.mutate(ctx, "", &logv1.Command{Op: &logv1.Command_Login{Login: &logv1.LoginOp{}}})
+	resp, _, err := s.submitMutation(ctx, "", &logv1.Command{Op: &logv1.Command_Login{Login: &logv1.LoginOp{}}})
 	if err != nil {
-		return answer[blixardv1.LoginResponse](nil, "", err)
+		return toResponse[blixardv1.LoginResponse](nil, "", err)
 	}
 	id := s.cfg.Backend.Status().Identity
 	certificates, err := s.certifyCaller(ctx, mtls.Subject{Kind: mtls.User, Name: resp.GetUser().GetName(), Cluster: id.ClusterID, Generation: id.Generation})
-	return answer(&blixardv1.LoginResponse{User: userOf(resp), Certificates: string(certificates), ClusterId: id.ClusterID}, "", err)
+	return toResponse(&blixardv1.LoginResponse{User: userOf(resp), Certificates: string(certificates), ClusterId: id.ClusterID}, "", err)
 }
 
 func userOf(resp *logv1.Response) *blixardv1.User { return resource.User(resp.GetUser()) }
 
 func (s accessService) ListUsers(ctx context.Context, _ *connect.Request[blixardv1.ListUsersRequest]) (*connect.Response[blixardv1.ListUsersResponse], error) {
-	view, err := s.read(ctx, false)
+	view, err := s.readState(ctx, false)
 	if err != nil {
-		return answer[blixardv1.ListUsersResponse](nil, "", err)
+		return toResponse[blixardv1.ListUsersResponse](nil, "", err)
 	}
-	return answer(&blixardv1.ListUsersResponse{Users: resource.Each(view.Users(), resource.User)}, "", nil)
+	return toResponse(&blixardv1.ListUsersResponse{Users: resource.Each(view.Users(), resource.User)}, "", nil)
 }
 
 func (s accessService) SetUserRole(ctx context.Context, req *connect.Request[blixardv1.SetUserRoleRequest]) (*connect.Response[blixardv1.User], error) {
-	op := &logv1.SetRoleOp{Name: short(req.Msg.Name), Role: logv1.Role(req.Msg.Role)}
-	return change(ctx, s.Server, req.Msg, &logv1.Command{Op: &logv1.Command_SetRole{SetRole: op}}, userOf)
+	op := &logv1.SetRoleOp{Name: truncateForLog(req.Msg.Name), Role: logv1.Role(req.Msg.Role)}
+	return submitChange(ctx, s.Server, req.Msg, &logv1.Command{Op: &logv1.Command_SetRole{SetRole: op}}, userOf)
 }
 
 func (s accessService) DeleteUser(ctx context.Context, req *connect.Request[blixardv1.DeleteUserRequest]) (*connect.Response[blixardv1.User], error) {
-	return change(ctx, s.Server, req.Msg, &logv1.Command{Op: &logv1.Command_DeleteUser{DeleteUser: &logv1.DeleteUserOp{Name: short(req.Msg.Name)}}}, userOf)
+	return submitChange(ctx, s.Server, req.Msg, &logv1.Command{Op: &logv1.Command_DeleteUser{DeleteUser: &logv1.DeleteUserOp{Name: truncateForLog(req.Msg.Name)}}}, userOf)
 }
 
 func (s accessService) CheckAccess(ctx context.Context, req *connect.Request[blixardv1.CheckAccessRequest]) (*connect.Response[blixardv1.CheckAccessResponse], error) {
 	right := cluster.Right(req.Msg.Verb)
 	if right.Role() == logv1.Role_ROLE_UNSPECIFIED {
-		return answer[blixardv1.CheckAccessResponse](nil, "", apierr.Refuse(logv1.ErrorCode_ERROR_CODE_INVALID, "verb",
+		return toResponse[blixardv1.CheckAccessResponse](nil, "", apierr.Refuse(logv1.ErrorCode_ERROR_CODE_INVALID, "verb",
 			fmt.Sprintf("%.40q is not a right", right), "use view, operate, edit, exec, reach-host or administer"))
 	}
-	view, err := s.read(ctx, false)
+	view, err := s.readState(ctx, false)
 	if err != nil {
-		return answer[blixardv1.CheckAccessResponse](nil, "", err)
+		return toResponse[blixardv1.CheckAccessResponse](nil, "", err)
 	}
 	p := view.Principal(callerOf(ctx).credential)
-	return answer(&blixardv1.CheckAccessResponse{
+	return toResponse(&blixardv1.CheckAccessResponse{
 		Principal: p.Name, Role: blixardv1.Role(p.Role), Allowed: p.Allowed(right) == nil, RequiredRole: blixardv1.Role(right.Role()),
-	}, "", check(p.Allowed(cluster.Known)))
+	}, "", refusalError(p.Allowed(cluster.Known)))
 }
 
 func (s accessService) GetAuthority(ctx context.Context, _ *connect.Request[blixardv1.GetAuthorityRequest]) (*connect.Response[blixardv1.Authority], error) {
-	view, err := s.read(ctx, true)
+	view, err := s.readState(ctx, true)
 	if err != nil {
-		return answer[blixardv1.Authority](nil, "", err)
+		return toResponse[blixardv1.Authority](nil, "", err)
 	}
 	ca := AuthorityOf(view)
 	certificate, err := x509.ParseCertificate(ca.Certificate)
 	if err != nil {
-		return answer[blixardv1.Authority](nil, "", err)
+		return toResponse[blixardv1.Authority](nil, "", err)
 	}
-	return answer(&blixardv1.Authority{Certificate: string(ca.PEM()), ExpireTime: timestamppb.New(certificate.NotAfter)}, "", nil)
+	return toResponse(&blixardv1.Authority{Certificate: string(ca.PEM()), ExpireTime: timestamppb.New(certificate.NotAfter)}, "", nil)
 }
 
 func (s accessService) ReplaceAuthority(ctx context.Context, req *connect.Request[blixardv1.ReplaceAuthorityRequest]) (*connect.Response[blixardv1.Authority], error) {
 	ca, err := NewAuthority(req.Msg.Ca)
 	if err == nil {
-		_, _, err = s.mutate(ctx, "", &logv1.Command{Op: &logv1.Command_SetAuthority{SetAuthority: &logv1.SetAuthorityOp{Authority: ca}}})
+		_, _, err = s.submitMutation(ctx, "", &logv1.Command{Op: &logv1.Command_SetAuthority{SetAuthority: &logv1.SetAuthorityOp{Authority: ca}}})
 	}
 	if err != nil {
-		return answer[blixardv1.Authority](nil, "", err)
+		return toResponse[blixardv1.Authority](nil, "", err)
 	}
 	return s.GetAuthority(ctx, nil)
 }
@@ -165,7 +165,7 @@ func AuthorityOf(view *cluster.State) mtls.Authority {
 
 // certifyCaller issues a certificate for the key that the caller has proven.
 func (s *Server) certifyCaller(ctx context.Context, subject mtls.Subject) ([]byte, error) {
-	view, err := s.read(ctx, true)
+	view, err := s.readState(ctx, true)
 	if err != nil {
 		return nil, err
 	}

@@ -34,7 +34,7 @@ func trusting(t *mtls.TLS) *mtls.TLS {
 
 func createToken(t *testing.T, n *node, kind blixardv1.TokenKind, name string, role blixardv1.Role) *mtls.Token {
 	t.Helper()
-	r, err := dial(t, n.tls, n).API.Access.CreateToken(t.Context(), connect.NewRequest(&blixardv1.CreateTokenRequest{Kind: kind, Name: name, Role: role}))
+	r, err := dialNodes(t, n.tls, n).API.Access.CreateToken(t.Context(), connect.NewRequest(&blixardv1.CreateTokenRequest{Kind: kind, Name: name, Role: role}))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -47,8 +47,8 @@ func createToken(t *testing.T, n *node, kind blixardv1.TokenKind, name string, r
 
 func loginAs(t *testing.T, n *node, name string, role blixardv1.Role) *mtls.TLS {
 	t.Helper()
-	key, token := newAuthority(t).user(name), createToken(t, n, blixardv1.TokenKind_TOKEN_KIND_USER, name, role)
-	if _, err := dial(t, key.WithToken(token), n).API.Access.Login(t.Context(), connect.NewRequest(&blixardv1.LoginRequest{})); err != nil {
+	key, token := newAuthority(t).userCert(name), createToken(t, n, blixardv1.TokenKind_TOKEN_KIND_USER, name, role)
+	if _, err := dialNodes(t, key.WithToken(token), n).API.Access.Login(t.Context(), connect.NewRequest(&blixardv1.LoginRequest{})); err != nil {
 		t.Fatal(err)
 	}
 	return key
@@ -84,7 +84,7 @@ func TestEachPublicMethodHasARight(t *testing.T) {
 // openPaths returns the last parts of all paths that the gate of a node lets a client through to.
 func openPaths(t *testing.T, tls *mtls.TLS, n *node) (open []string) {
 	t.Helper()
-	c := &http.Client{Transport: dial(t, tls, n)}
+	c := &http.Client{Transport: dialNodes(t, tls, n)}
 	for _, p := range slices.Concat(procedures("blixard.v1"), procedures("blixard.log.v1"), []string{
 		directoryPath, evaluatePath, hostKeyPath, keyringPath,
 		logsPath, closurePath, diskPath, leftPath, peer.PassagePath, peer.PeerPath, watchPath, metricsPath, healthPath, "/unknown",
@@ -107,9 +107,9 @@ func TestGateOpensOnlyThePathsOfACaller(t *testing.T) {
 	t.Parallel()
 	ca, quiet := newAuthority(t), slog.New(slog.DiscardHandler)
 	server, host, other, removed := &node{log: quiet}, &node{hostOnly: true, log: quiet}, &node{hostOnly: true}, &node{hostOnly: true}
-	serve(t, ca.node, server, host, other, removed)
+	startCluster(t, ca.nodeCert, server, host, other, removed)
 	admin := loginAs(t, server, "ann", blixardv1.Role_ROLE_ADMIN)
-	if _, err := dial(t, admin, server).API.Cluster.RemoveNode(t.Context(), connect.NewRequest(&blixardv1.RemoveNodeRequest{Name: removed.name})); err != nil {
+	if _, err := dialNodes(t, admin, server).API.Cluster.RemoveNode(t.Context(), connect.NewRequest(&blixardv1.RemoveNodeRequest{Name: removed.name})); err != nil {
 		t.Fatal(err)
 	}
 	invitation := createToken(t, server, blixardv1.TokenKind_TOKEN_KIND_NODE, "", 0)
@@ -119,10 +119,10 @@ func TestGateOpensOnlyThePathsOfACaller(t *testing.T) {
 	}{
 		"no credential":         {&mtls.TLS{}, "healthz", "healthz"},
 		"a guessed token":       {mtls.NewToken(testCA, []string{"a:1"}).TLS(), "healthz", "healthz"},
-		"the CA's key, as ann":  {ca.user("ann"), "healthz", "healthz"},
-		"the CA's key, as n1":   {ca.node("n1"), "healthz peer", "healthz peer"},
+		"the CA's key, as ann":  {ca.userCert("ann"), "healthz", "healthz"},
+		"the CA's key, as n1":   {ca.nodeCert("n1"), "healthz peer", "healthz peer"},
 		"a removed host":        {removed.tls.WithToken(nil), "healthz peer", "healthz peer"},
-		"an invitation":         {ca.user("new").WithToken(invitation), "AddMember healthz", "healthz"},
+		"an invitation":         {ca.userCert("new").WithToken(invitation), "AddMember healthz", "healthz"},
 		"a user without a role": {loginAs(t, server, "bob", blixardv1.Role_ROLE_NONE), "CheckAccess GetAuthority GetRevision Login healthz", "healthz"},
 		"a host": {other.tls.WithToken(nil),
 			"AddMember CheckAccess Download GetAuthority GetRevision IdentifyPeer ListImages Readmit RenewCertificate closure healthz passage peer",
@@ -150,9 +150,9 @@ func TestGateOpensOnlyThePathsOfACaller(t *testing.T) {
 func TestHostPassesUsersOnAndCannotSpeakForThem(t *testing.T) {
 	t.Parallel()
 	server, host := &node{}, &node{hostOnly: true}
-	w := serve(t, newAuthority(t).node, server, host)
+	w := startCluster(t, newAuthority(t).nodeCert, server, host)
 	create := connect.NewRequest(&blixardv1.CreateVMRequest{Name: "web", Spec: publicSpec()})
-	if _, err := dial(t, loginAs(t, server, "ann", blixardv1.Role_ROLE_ADMIN), host).API.VM.CreateVM(t.Context(), create); err != nil {
+	if _, err := dialNodes(t, loginAs(t, server, "ann", blixardv1.Role_ROLE_ADMIN), host).API.VM.CreateVM(t.Context(), create); err != nil {
 		t.Fatal(err)
 	}
 	entries := len(w.cmds)
@@ -161,7 +161,7 @@ func TestHostPassesUsersOnAndCannotSpeakForThem(t *testing.T) {
 	}
 	for _, user := range []string{"", "0", "ann", "../n1/0"} {
 		create.Header().Set(localUserHeader, user)
-		if _, err := dial(t, host.tls, server).API.VM.CreateVM(t.Context(), create); !isDenial(err) {
+		if _, err := dialNodes(t, host.tls, server).API.VM.CreateVM(t.Context(), create); !isDenial(err) {
 			t.Errorf("a host as %q: %v", user, err)
 		}
 	}
@@ -174,10 +174,10 @@ func TestNodesCallOnlyTheKeyInTheState(t *testing.T) {
 	t.Parallel()
 	ca := newAuthority(t)
 	server, a, b := &node{}, &node{hostOnly: true}, &node{hostOnly: true}
-	serve(t, ca.node, server, a, b)
+	startCluster(t, ca.nodeCert, server, a, b)
 	for _, from := range []*node{server, a} {
 		for _, to := range []*node{server, b} {
-			for _, key := range []string{server.key, a.key, b.key, ca.node(to.name).Key()} {
+			for _, key := range []string{server.key, a.key, b.key, ca.nodeCert(to.name).Key()} {
 				if err := from.tls.VerifyNode(t.Context(), to.address, key); (err == nil) != (key == to.key) {
 					t.Errorf("%s calls %s, and the key is right: %t: %v", from.name, to.name, key == to.key, err)
 				}
@@ -189,10 +189,10 @@ func TestNodesCallOnlyTheKeyInTheState(t *testing.T) {
 func TestInvitationIsSpentByTheFirstKey(t *testing.T) {
 	t.Parallel()
 	ca, n := newAuthority(t), &node{}
-	serve(t, ca.node, n)
-	token, first := createToken(t, n, blixardv1.TokenKind_TOKEN_KIND_NODE, "", 0), ca.user("new")
+	startCluster(t, ca.nodeCert, n)
+	token, first := createToken(t, n, blixardv1.TokenKind_TOKEN_KIND_NODE, "", 0), ca.userCert("new")
 	join := func(key *mtls.TLS, address string) (uint64, error) {
-		r, err := memberClient(dial(t, key.WithToken(token), n)).AddMember(t.Context(), connect.NewRequest(&logv1.AddMemberRequest{
+		r, err := memberClient(dialNodes(t, key.WithToken(token), n)).AddMember(t.Context(), connect.NewRequest(&logv1.AddMemberRequest{
 			Name: "n2", AnyName: true, Address: address, Host: true, Level: cluster.Level}))
 		if err != nil {
 			return 0, err
@@ -206,7 +206,7 @@ func TestInvitationIsSpentByTheFirstKey(t *testing.T) {
 	if again, errAgain := join(first, "a:1"); err != nil || errAgain != nil || again != id {
 		t.Errorf("the ids are %d and %d: %v, %v", id, again, err, errAgain)
 	}
-	if _, err := join(ca.user("new"), "b:1"); !isDenial(err) {
+	if _, err := join(ca.userCert("new"), "b:1"); !isDenial(err) {
 		t.Errorf("a second key: %v", err)
 	}
 }
@@ -214,15 +214,15 @@ func TestInvitationIsSpentByTheFirstKey(t *testing.T) {
 func TestStreamEndsWhenItsUserIsRemoved(t *testing.T) {
 	t.Parallel()
 	n := &node{}
-	serve(t, newAuthority(t).node, n)
+	startCluster(t, newAuthority(t).nodeCert, n)
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
-	stream, err := dial(t, loginAs(t, n, "ann", blixardv1.Role_ROLE_VIEWER), n).API.Watch.Watch(ctx,
+	stream, err := dialNodes(t, loginAs(t, n, "ann", blixardv1.Role_ROLE_VIEWER), n).API.Watch.Watch(ctx,
 		connect.NewRequest(&blixardv1.WatchRequest{Kinds: []blixardv1.Kind{blixardv1.Kind_KIND_NODE}}))
 	if err != nil || !stream.Receive() {
 		t.Fatal(err, stream.Err())
 	}
-	if _, err := dial(t, n.tls, n).API.Access.DeleteUser(ctx, connect.NewRequest(&blixardv1.DeleteUserRequest{Name: "ann"})); err != nil {
+	if _, err := dialNodes(t, n.tls, n).API.Access.DeleteUser(ctx, connect.NewRequest(&blixardv1.DeleteUserRequest{Name: "ann"})); err != nil {
 		t.Fatal(err)
 	}
 	for stream.Receive() {
@@ -235,8 +235,8 @@ func TestStreamEndsWhenItsUserIsRemoved(t *testing.T) {
 func TestLargeChangesOfOneUserStayOutOfTheLog(t *testing.T) {
 	t.Parallel()
 	n := &node{log: slog.New(slog.DiscardHandler)}
-	w := serve(t, newAuthority(t).node, n)
-	ann, bob := dial(t, loginAs(t, n, "ann", blixardv1.Role_ROLE_ADMIN), n), dial(t, loginAs(t, n, "bob", blixardv1.Role_ROLE_ADMIN), n)
+	w := startCluster(t, newAuthority(t).nodeCert, n)
+	ann, bob := dialNodes(t, loginAs(t, n, "ann", blixardv1.Role_ROLE_ADMIN), n), dialNodes(t, loginAs(t, n, "bob", blixardv1.Role_ROLE_ADMIN), n)
 	send := func(c *client.Client, size int) connect.Code {
 		_, err := c.API.VM.DeleteVM(t.Context(), connect.NewRequest(&blixardv1.DeleteVMRequest{Name: "web", Uid: strings.Repeat("x", size)}))
 		return connect.CodeOf(err)
@@ -271,22 +271,22 @@ func TestBudgetOfChangesRefills(t *testing.T) {
 // The client returns the reason instead of trying until its time is over, and the server's log has a warning.
 func TestRefusedCredentialIsReportedAtOnce(t *testing.T) {
 	t.Parallel()
-	ca, log := newAuthority(t), &book{}
+	ca, log := newAuthority(t), &syncBuffer{}
 	n := &node{log: slog.New(slog.NewJSONHandler(log, nil))}
-	serve(t, ca.node, n)
+	startCluster(t, ca.nodeCert, n)
 	for want, tls := range map[string]*mtls.TLS{
-		"blixard login":        ca.user("mallory"),
+		"blixard login":        ca.userCert("mallory"),
 		"does not have the CA": mtls.NewToken(mtls.Authority{}, nil).TLS(),
 		"400 Bad Request":      nil,
 	} {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-		_, err := dial(t, tls, n, n).API.VM.DeleteVM(ctx, connect.NewRequest(&blixardv1.DeleteVMRequest{Name: "web"}))
+		_, err := dialNodes(t, tls, n, n).API.VM.DeleteVM(ctx, connect.NewRequest(&blixardv1.DeleteVMRequest{Name: "web"}))
 		if err == nil || ctx.Err() != nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("want %q: %v, %v", want, err, ctx.Err())
 		}
 		cancel()
 	}
 	for _, reason := range []string{"rejected a request", "bad certificate"} {
-		log.has(t, `"level":"WARN"`, reason)
+		log.awaitLine(t, `"level":"WARN"`, reason)
 	}
 }

@@ -16,18 +16,17 @@ import (
 	"github.com/blixard/blixard/rpc/apierr"
 )
 
-// account gives account of every request: to the log, and to whoever counts. A request
-// that changes something is a line of its own, under the request id that its client was
-// told; the revision in it is the index of the events that it has caused.
+// account is an interceptor that logs every request and reports it to the metrics. The line of a
+// mutation has the request id that the client got, and the revision of the resulting events.
 type account struct{ *Server }
 
-// quiet are procedures that change nothing in the cluster and come in floods, a key
-// or a piece of a file at a time.
-var quiet = map[string]bool{
+// frequentProcedures are logged at debug level: they don't change the cluster, and are called for
+// every keystroke.
+var frequentProcedures = map[string]bool{
 	blixardv1connect.GuestServiceWriteVMConsoleProcedure: true,
 }
 
-// note is what is found out about a request on its way.
+// note collects the fields that a handler adds to the log line of its request.
 type note struct {
 	id       string
 	revision uint64
@@ -35,7 +34,7 @@ type note struct {
 
 type noteKey struct{}
 
-// noteOf may be written to; nobody reads it where there was no account.
+// noteOf returns the note of a request, or a throwaway note if the request isn't logged.
 func noteOf(ctx context.Context) *note {
 	if n, ok := ctx.Value(noteKey{}).(*note); ok {
 		return n
@@ -54,7 +53,7 @@ func (a account) WrapUnary(next connect.UnaryFunc) connect.UnaryFunc {
 			n.id = strings.ToLower(m.GetRequestId())
 		}
 		resp, err := next(context.WithValue(ctx, noteKey{}, n), req)
-		a.tellRevision(n, resp, err)
+		a.setRevisionHeader(n, resp, err)
 		took := time.Since(begin)
 		if a.cfg.Answered != nil {
 			a.cfg.Answered(req.Spec().Procedure, err, took)
@@ -63,13 +62,13 @@ func (a account) WrapUnary(next connect.UnaryFunc) connect.UnaryFunc {
 		if m, ok := req.Any().(interface{ GetName() string }); ok {
 			name = m.GetName()
 		}
-		a.say(ctx, req.Spec(), n, name, err, took)
+		a.logRequest(ctx, req.Spec(), n, name, err, took)
 		return resp, err
 	}
 }
 
-// tellRevision writes into an answer how much of the log this server has applied.
-func (a account) tellRevision(n *note, resp connect.AnyResponse, err error) {
+// setRevisionHeader adds this server's applied revision to a response or error.
+func (a account) setRevisionHeader(n *note, resp connect.AnyResponse, err error) {
 	revision := max(n.revision, a.cfg.Backend.Status().Applied)
 	if revision == 0 {
 		return
@@ -92,7 +91,7 @@ func (a account) WrapStreamingHandler(next connect.StreamingHandlerFunc) connect
 		}
 		err := next(context.WithValue(ctx, noteKey{}, n), conn)
 		ended(err)
-		a.say(ctx, conn.Spec(), n, "", err, time.Since(begin))
+		a.logRequest(ctx, conn.Spec(), n, "", err, time.Since(begin))
 		return err
 	}
 }
@@ -101,11 +100,10 @@ func (a account) WrapStreamingClient(next connect.StreamingClientFunc) connect.S
 	return next
 }
 
-// say writes the line. What fails by no fault of its client's is a warning, even if it
-// was only a question.
-func (a account) say(ctx context.Context, spec connect.Spec, n *note, name string, err error, took time.Duration) {
+// logRequest writes the log line of a request. Internal errors are warnings, even for reads.
+func (a account) logRequest(ctx context.Context, spec connect.Spec, n *note, name string, err error, took time.Duration) {
 	level, code := slog.LevelInfo, "ok"
-	if spec.IdempotencyLevel == connect.IdempotencyNoSideEffects || spec.StreamType == connect.StreamTypeServer || quiet[spec.Procedure] {
+	if spec.IdempotencyLevel == connect.IdempotencyNoSideEffects || spec.StreamType == connect.StreamTypeServer || frequentProcedures[spec.Procedure] {
 		level = slog.LevelDebug
 	}
 	why := ""
@@ -131,22 +129,22 @@ func (a account) say(ctx context.Context, spec connect.Spec, n *note, name strin
 			attrs = append(attrs, a)
 		}
 	}
-	add(slog.String("request_id", short(n.id)), n.id != "")
-	add(slog.String("name", short(name)), name != "")
+	add(slog.String("request_id", truncateForLog(n.id)), n.id != "")
+	add(slog.String("name", truncateForLog(name)), name != "")
 	add(slog.Uint64("revision", n.revision), n.revision != 0)
-	add(slog.String("error", short(why)), err != nil)
+	add(slog.String("error", truncateForLog(why)), err != nil)
 	a.cfg.Log.LogAttrs(ctx, level, "request", attrs...)
 }
 
-// short bounds what a client can have us write.
-func short(s string) string {
+// truncateForLog limits the length of a string that a client controls.
+func truncateForLog(s string) string {
 	if len(s) > 1000 {
 		return strings.ToValidUTF8(s[:1000], "") + "..."
 	}
 	return s
 }
 
-// Method is a procedure as people know it: CreateVM, or Member.AddMember between nodes.
+// Method returns the short name of a procedure: CreateVM, or Member.AddMember between nodes.
 func Method(procedure string) string {
 	if _, method, ok := strings.Cut(strings.TrimPrefix(procedure, "/blixard.v1."), "Service/"); ok && strings.HasPrefix(procedure, "/blixard.v1.") {
 		return method

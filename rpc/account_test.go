@@ -20,21 +20,21 @@ import (
 	"github.com/blixard/blixard/rpc/mtls"
 )
 
-// book is a log that can be read while it is written.
-type book struct {
+// syncBuffer is a log that can be read while it is written.
+type syncBuffer struct {
 	mu sync.Mutex
 	b  bytes.Buffer
 }
 
-func (l *book) Write(b []byte) (int, error) {
+func (l *syncBuffer) Write(b []byte) (int, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.b.Write(b)
 }
 
-// lines are those about one procedure: a client may have its answer before its server
-// has written them.
-func (l *book) lines(t *testing.T, procedure string, n int) (all []map[string]any) {
+// awaitRequests returns the n log lines of a procedure. A line may be written after the client has
+// its response.
+func (l *syncBuffer) awaitRequests(t *testing.T, procedure string, n int) (all []map[string]any) {
 	t.Helper()
 	for end := time.Now().Add(10 * time.Second); len(all) < n && time.Now().Before(end); time.Sleep(time.Millisecond) {
 		all = nil
@@ -57,8 +57,8 @@ func (l *book) lines(t *testing.T, procedure string, n int) (all []map[string]an
 	return all
 }
 
-// has waits for a line with all of these parts.
-func (l *book) has(t *testing.T, parts ...string) {
+// awaitLine waits for a line with all of these parts.
+func (l *syncBuffer) awaitLine(t *testing.T, parts ...string) {
 	t.Helper()
 	text := ""
 	for end := time.Now().Add(30 * time.Second); time.Now().Before(end); time.Sleep(10 * time.Millisecond) {
@@ -74,19 +74,19 @@ func (l *book) has(t *testing.T, parts ...string) {
 	t.Errorf("no line has %q:\n%s", parts, text)
 }
 
-// Who asked for what, when and with what outcome is in the log, to be found by the
-// request id that the client knows, and the events of it by the revision.
+// Each request is logged with its principal, duration and outcome. The request id links the line to
+// the client, and the revision to the events.
 func TestRequestsAreInTheLog(t *testing.T) {
-	log := &book{}
+	log := &syncBuffer{}
 	var open sync.Map
 	n := &node{log: slog.New(slog.NewJSONHandler(log, &slog.HandlerOptions{Level: slog.LevelDebug}))}
 	n.opened = func(procedure string) func(error) {
 		open.Store(procedure, "open")
 		return func(err error) { open.Store(procedure, connect.CodeOf(err).String()) }
 	}
-	w := serve(t, noTLS, n)
-	w.boot(n.id)
-	c, ctx := dial(t, nil, n), t.Context()
+	w := startCluster(t, noTLS, n)
+	w.bootHost(n.id)
+	c, ctx := dialNodes(t, nil, n), t.Context()
 	has := func(m map[string]any, want map[string]any) {
 		t.Helper()
 		for k, v := range want {
@@ -102,7 +102,7 @@ func TestRequestsAreInTheLog(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	l := log.lines(t, "CreateVM", 1)
+	l := log.awaitRequests(t, "CreateVM", 1)
 	has(l[0], map[string]any{"level": "INFO", "request_id": id, "principal": "node/n1", "code": "ok", "name": "web"})
 	if took, ok := l[0]["took"].(float64); !ok || took <= 0 {
 		t.Errorf("it took %v", l[0]["took"])
@@ -122,33 +122,33 @@ func TestRequestsAreInTheLog(t *testing.T) {
 		t.Errorf("no event of %v has the revision of %v: %v", created.Msg, l[0], news.Events)
 	}
 
-	// One that is refused, and was given its id here.
+	// A rejected request without an id from the caller.
 	_, err = c.API.VM.CreateVM(ctx, connect.NewRequest(&blixardv1.CreateVMRequest{Name: "web", Spec: publicSpec()}))
 	_, given := apierr.Refused(err)
-	l = log.lines(t, "CreateVM", 2)
+	l = log.awaitRequests(t, "CreateVM", 2)
 	has(l[1], map[string]any{"level": "INFO", "request_id": given, "code": "already_exists"})
 	if text, _ := l[1]["error"].(string); given == "" || !strings.Contains(text, "web") {
 		t.Errorf("a refusal under %q: %v", given, l[1])
 	}
-	// One that is refused before it is a command has the id that it came with, bounded.
+	// A request that is rejected before it is submitted is logged with its truncated id.
 	if _, err = c.API.VM.StopVM(ctx, connect.NewRequest(&blixardv1.StopVMRequest{Name: "web", RequestId: strings.Repeat("x", 5000)})); err == nil {
 		t.Error("that is no request id")
 	}
-	l = log.lines(t, "StopVM", 1)
+	l = log.awaitRequests(t, "StopVM", 1)
 	has(l[0], map[string]any{"level": "INFO", "request_id": strings.Repeat("x", 1000) + "...", "code": "invalid_argument"})
 
 	if _, err := c.API.VM.GetVM(ctx, connect.NewRequest(&blixardv1.GetVMRequest{Name: "web"})); err != nil {
 		t.Fatal(err)
 	}
-	has(log.lines(t, "GetVM", 1)[0], map[string]any{"level": "DEBUG", "code": "ok", "request_id": nil})
+	has(log.awaitRequests(t, "GetVM", 1)[0], map[string]any{"level": "DEBUG", "code": "ok", "request_id": nil})
 	n.mu.Lock()
 	n.outside = true
 	n.mu.Unlock()
-	c = dial(t, nil, n) // a new connection counts as a local one
+	c = dialNodes(t, nil, n) // a new connection counts as a local one
 	if _, err := c.API.Cluster.JoinCluster(ctx, connect.NewRequest(&blixardv1.JoinClusterRequest{Token: mtls.NewToken(testCA, []string{"127.0.0.1:1"}).String()})); connect.CodeOf(err) != connect.CodeInternal {
 		t.Fatalf("join: %v", err)
 	}
-	has(log.lines(t, "JoinCluster", 1)[0], map[string]any{"level": "WARN", "code": "internal", "error": "not here"})
+	has(log.awaitRequests(t, "JoinCluster", 1)[0], map[string]any{"level": "WARN", "code": "internal", "error": "not here"})
 
 	watching, err := c.API.Watch.Watch(ctx, connect.NewRequest(&blixardv1.WatchRequest{}))
 	if err == nil {
@@ -158,20 +158,20 @@ func TestRequestsAreInTheLog(t *testing.T) {
 	if connect.CodeOf(err) == connect.CodeUnknown {
 		t.Errorf("a watch of nothing: %v", err)
 	}
-	has(log.lines(t, "Watch", 1)[0], map[string]any{"level": "DEBUG", "code": connect.CodeOf(err).String()})
+	has(log.awaitRequests(t, "Watch", 1)[0], map[string]any{"level": "DEBUG", "code": connect.CodeOf(err).String()})
 	if got, _ := open.Load("/blixard.v1.WatchService/Watch"); got != connect.CodeOf(err).String() {
 		t.Errorf("whoever counts streams has heard %v of the end of it, and the client %v", got, err)
 	}
 }
 
-// A handler that panics is heard of; what net/http says of its peers is not.
-func TestPanicsAreSaid(t *testing.T) {
-	log := &book{}
+// A panic in a handler is logged as an error, and a broken handshake is not.
+func TestHandlerPanicIsLogged(t *testing.T) {
+	log := &syncBuffer{}
 	n := &node{log: slog.New(slog.NewTextHandler(log, nil)), checkVM: func(context.Context, *logv1.VMSpec) error { panic("oops") }}
-	serve(t, noTLS, n)
+	startCluster(t, noTLS, n)
 	one, cancel := context.WithTimeout(t.Context(), 3*time.Second)
 	defer cancel()
-	_, err := dial(t, nil, n).API.VM.CreateVM(one, connect.NewRequest(&blixardv1.CreateVMRequest{Name: "web", Spec: publicSpec()}))
+	_, err := dialNodes(t, nil, n).API.VM.CreateVM(one, connect.NewRequest(&blixardv1.CreateVMRequest{Name: "web", Spec: publicSpec()}))
 	n.server.http.ErrorLog.Print("http: TLS handshake error from 127.0.0.1:1: EOF")
 	log.mu.Lock()
 	defer log.mu.Unlock()

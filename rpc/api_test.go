@@ -41,7 +41,7 @@ func vmClient(n *node) blixardv1connect.VMServiceClient {
 
 func TestUpdateVMChangesOnlyGivenFields(t *testing.T) {
 	n := &node{}
-	serve(t, noTLS, n).boot(n.id)
+	startCluster(t, noTLS, n).bootHost(n.id)
 	c, ctx := vmClient(n), t.Context()
 	update := func(m *blixardv1.UpdateVMRequest) (*blixardv1.VM, error) {
 		m.Name = "web"
@@ -81,7 +81,7 @@ func TestUpdateVMChangesOnlyGivenFields(t *testing.T) {
 	_, err = update(&blixardv1.UpdateVMRequest{UpdateMask: []string{"labels"}})
 	refusedAs(t, err, connect.CodeInvalidArgument, "Invalid")
 
-	// So does a field of the spec, and the others stay.
+	// Changing one field of the spec keeps the others.
 	read := vm
 	vm = must(&blixardv1.UpdateVMRequest{Spec: &blixardv1.VMSpec{Vcpus: 2}})
 	if vm.Spec.Vcpus != 2 || vm.Spec.GetProcess().GetArgv()[0] != "/bin/sleep" || vm.Spec.MemoryBytes != 0 || vm.Generation != 2 || vm.Labels["app"] != "web" {
@@ -109,7 +109,7 @@ func TestUpdateVMChangesOnlyGivenFields(t *testing.T) {
 		t.Errorf("after a change by a mask: %v", vm.Spec)
 	}
 
-	// Nothing changes a VM that only has the same name.
+	// A request with another uid doesn't change a VM of the same name.
 	_, err = c.StopVM(ctx, connect.NewRequest(&blixardv1.StopVMRequest{Name: "web", Uid: "1-1"}))
 	refusedAs(t, err, connect.CodeAborted, "Conflict")
 
@@ -123,9 +123,9 @@ func TestUpdateVMChangesOnlyGivenFields(t *testing.T) {
 // An ordinary gRPC client reads at most 4 MiB: also the largest VM, with all its earlier specs.
 func TestLargestVMIsReadable(t *testing.T) {
 	n := &node{}
-	serve(t, noTLS, n)
+	startCluster(t, noTLS, n)
 	ctx := t.Context()
-	c := blixardv1connect.NewVMServiceClient(h2c(), "http://"+n.address, connect.WithGRPC(), connect.WithReadMaxBytes(4<<20))
+	c := blixardv1connect.NewVMServiceClient(h2cClient(), "http://"+n.address, connect.WithGRPC(), connect.WithReadMaxBytes(4<<20))
 	module := &blixardv1.NixosModule{Source: &blixardv1.NixosModule_Inline{Inline: "{ }" + strings.Repeat(" ", 256<<10-3)}}
 	spec := &blixardv1.VMSpec{Source: &blixardv1.VMSpec_Nixos{Nixos: &blixardv1.Nixos{Modules: []*blixardv1.NixosModule{module}, Init: strings.Repeat("#", 64<<10)}}}
 	if _, err := c.CreateVM(ctx, connect.NewRequest(&blixardv1.CreateVMRequest{Name: "web", Spec: spec})); err != nil {
@@ -146,7 +146,7 @@ func TestLargestVMIsReadable(t *testing.T) {
 
 func TestServerChoosesNames(t *testing.T) {
 	n := &node{}
-	serve(t, noTLS, n)
+	startCluster(t, noTLS, n)
 	c := vmClient(n)
 	names := map[string]bool{}
 	for range 3 {
@@ -164,7 +164,7 @@ func TestServerChoosesNames(t *testing.T) {
 // Every list has pages, filters, and the revision of its first page.
 func TestListsHavePages(t *testing.T) {
 	n := &node{}
-	serve(t, noTLS, n).boot(n.id)
+	startCluster(t, noTLS, n).bootHost(n.id)
 	base, ctx := "http://"+n.address, t.Context()
 	vms := vmClient(n)
 	volumes := blixardv1connect.NewVolumeServiceClient(http.DefaultClient, base)
@@ -258,10 +258,10 @@ func TestListsHavePages(t *testing.T) {
 	refusedAs(t, err, connect.CodeInvalidArgument, "Invalid")
 }
 
-// A watch with labels returns what gets them, and removes what loses them.
+// A watch with labels adds the resources that get them, and removes those that lose them.
 func TestWatchFollowsLabels(t *testing.T) {
 	n := &node{}
-	serve(t, noTLS, n)
+	startCluster(t, noTLS, n)
 	c := vmClient(n)
 	web := map[string]string{"app": "web"}
 	for name, labels := range map[string]map[string]string{"a": web, "b": nil} {
@@ -320,9 +320,9 @@ func TestWatchFollowsLabels(t *testing.T) {
 // A watch of a node returns the VMs that come to the node, and removes those that leave.
 func TestWatchFollowsNode(t *testing.T) {
 	a, b := &node{}, &node{}
-	w := serve(t, noTLS, a, b)
-	w.boot(a.id)
-	w.boot(b.id)
+	w := startCluster(t, noTLS, a, b)
+	w.bootHost(a.id)
+	w.bootHost(b.id)
 	spec := publicSpec()
 	spec.OnHostLoss = blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE
 	vm, err := vmClient(a).CreateVM(t.Context(), connect.NewRequest(&blixardv1.CreateVMRequest{Name: "web", Spec: spec}))
@@ -346,7 +346,7 @@ func TestWatchFollowsNode(t *testing.T) {
 		t.Fatalf("at first there are %v and %v", leaves.Msg().Vms, comes.Msg().Vms)
 	}
 	w.mu.Lock()
-	w.apply(&logv1.Command{Op: &logv1.Command_Fence{Fence: &logv1.FenceOp{
+	w.applyCommand(&logv1.Command{Op: &logv1.Command_Fence{Fence: &logv1.FenceOp{
 		NodeId: from.id, Epoch: w.state.Node(from.id).Host.Epoch, Term: 1, WaitedNs: 1 << 60}}})
 	w.mu.Unlock()
 	for len(leaves.Msg().Removed) == 0 && leaves.Receive() {
@@ -363,8 +363,8 @@ func TestWatchFollowsNode(t *testing.T) {
 
 func TestWaitVM(t *testing.T) {
 	n := &node{}
-	w := serve(t, noTLS, n)
-	w.boot(n.id)
+	w := startCluster(t, noTLS, n)
+	w.bootHost(n.id)
 	c, ctx := vmClient(n), t.Context()
 	created, err := c.CreateVM(ctx, connect.NewRequest(&blixardv1.CreateVMRequest{Name: "web", Spec: publicSpec()}))
 	if err != nil {
@@ -383,7 +383,7 @@ func TestWaitVM(t *testing.T) {
 		w.mu.Lock()
 		defer w.mu.Unlock()
 		is, host := w.state.VM("web"), w.state.Node(n.id).Host
-		w.apply(&logv1.Command{Op: &logv1.Command_HostReport{HostReport: &logv1.HostReportOp{
+		w.applyCommand(&logv1.Command{Op: &logv1.Command_HostReport{HostReport: &logv1.HostReportOp{
 			NodeId: n.id, BootId: host.BootId, Epoch: host.Epoch, Observations: []*logv1.Observation{{
 				Uid: is.Uid, Incarnation: is.Placement.Incarnation, Attempt: attempt, Sequence: host.Sequence + 1, Phase: phase,
 				Lease: is.Placement.TargetLease, LeaseMs: is.Placement.TargetLeaseMs, AssignmentRevision: is.AssignmentRevision, SpecGeneration: is.SpecGeneration,
@@ -434,8 +434,8 @@ func TestWaitVM(t *testing.T) {
 // The client makes an id for each call, also if several calls send one message at once.
 func TestRequestIDsBelongToCalls(t *testing.T) {
 	n := &node{}
-	serve(t, noTLS, n)
-	c, ctx := dial(t, nil, n), t.Context()
+	startCluster(t, noTLS, n)
+	c, ctx := dialNodes(t, nil, n), t.Context()
 	createVM(n.world, "web")
 	stop, start := connect.NewRequest(&blixardv1.StopVMRequest{Name: "web"}), connect.NewRequest(&blixardv1.StartVMRequest{Name: "web"})
 	for range 2 {
@@ -542,7 +542,7 @@ func TestPublicAPIImportsNothingInternal(t *testing.T) {
 
 func TestConfirmNodeOffChecksUID(t *testing.T) {
 	n := &node{}
-	serve(t, noTLS, n).boot(n.id)
-	_, err := dial(t, nil, n).API.Node.ConfirmNodeOff(t.Context(), connect.NewRequest(&blixardv1.ConfirmNodeOffRequest{Name: n.name, Uid: "99"}))
+	startCluster(t, noTLS, n).bootHost(n.id)
+	_, err := dialNodes(t, nil, n).API.Node.ConfirmNodeOff(t.Context(), connect.NewRequest(&blixardv1.ConfirmNodeOffRequest{Name: n.name, Uid: "99"}))
 	refusedAs(t, err, connect.CodeAborted, "Conflict")
 }

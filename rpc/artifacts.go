@@ -33,10 +33,9 @@ const (
 // artifacts stores uploads, and implements ArtifactService for other nodes.
 type artifacts struct{ *Server }
 
-// hearOut listens to what a client still sends, at most maxDrain bytes of it. An
-// HTTP/1.1 client that is answered before it has sent everything may lose the answer
-// with the connection.
-func hearOut[M any, P interface {
+// drainUpload discards up to maxDrain bytes of a stream, while on returns true. An HTTP/1.1 client
+// may lose a response that arrives before it has sent its whole request.
+func drainUpload[M any, P interface {
 	*M
 	GetData() []byte
 }](stream *connect.ClientStream[M], on func() bool) {
@@ -45,7 +44,7 @@ func hearOut[M any, P interface {
 	}
 }
 
-func (s artifacts) upload(ctx context.Context, stream imageUpload) (*logv1.ArtifactRecord, error) {
+func (s artifacts) receiveUpload(ctx context.Context, stream imageUpload) (*logv1.ArtifactRecord, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	defer context.AfterFunc(s.stopping, func() { cancel(s.stoppingError()) })()
@@ -59,15 +58,15 @@ func (s artifacts) upload(ctx context.Context, stream imageUpload) (*logv1.Artif
 	if h == nil {
 		return nil, apierr.Refuse(logv1.ErrorCode_ERROR_CODE_INVALID, "header", "the first message has no header", "send a header first, then the data")
 	}
-	if err := check(vmspec.ValidateArtifact("header", h.Digest, h.Size)); err != nil {
+	if err := refusalError(vmspec.ValidateArtifact("header", h.Digest, h.Size)); err != nil {
 		return nil, err
 	}
 	if h.Name != "" {
-		if err := check(vmspec.ValidateImageName(h.Name)); err != nil {
+		if err := refusalError(vmspec.ValidateImageName(h.Name)); err != nil {
 			return nil, err
 		}
 	}
-	view, err := s.read(ctx, false)
+	view, err := s.readState(ctx, false)
 	if err != nil {
 		return nil, err
 	}
@@ -78,15 +77,15 @@ func (s artifacts) upload(ctx context.Context, stream imageUpload) (*logv1.Artif
 			fmt.Sprintf("this digest has %d bytes in the cluster, not %d", record.Size, h.Size), "use the size of the content in bytes")
 	}
 	if !exists {
-		if err := s.store(ctx, h, stream); err != nil {
+		if err := s.storeUpload(ctx, h, stream); err != nil {
 			return nil, err
 		}
-		if record, err = s.settle(ctx, h); err != nil {
+		if record, err = s.announceAndWait(ctx, h); err != nil {
 			return nil, err
 		}
 	}
 	if h.Name != "" && record.Name != h.Name {
-		resp, _, err := s.mutate(ctx, "", &logv1.Command{Op: &logv1.Command_Tag{Tag: &logv1.TagOp{Digest: h.Digest, Name: h.Name}}})
+		resp, _, err := s.submitMutation(ctx, "", &logv1.Command{Op: &logv1.Command_Tag{Tag: &logv1.TagOp{Digest: h.Digest, Name: h.Name}}})
 		if err != nil {
 			return nil, err
 		}
@@ -95,13 +94,13 @@ func (s artifacts) upload(ctx context.Context, stream imageUpload) (*logv1.Artif
 	return record, nil
 }
 
-// store puts what comes into this node's store, whole or not at all.
-func (s artifacts) store(ctx context.Context, h *logv1.UploadHeader, stream imageUpload) error {
+// storeUpload writes an upload to the local store, atomically.
+func (s artifacts) storeUpload(ctx context.Context, h *logv1.UploadHeader, stream imageUpload) error {
 	u := &incoming{ctx: ctx, stream: stream, header: h, sum: sha256.New()}
 	err := s.cfg.Blobs.Put(ctx, u, h.Digest, h.Size)
 	switch {
 	case u.err != nil:
-		return u.err // says more than the store's
+		return u.err // more specific than the store's error
 	case err == nil:
 		return nil
 	case ctx.Err() != nil:
@@ -111,21 +110,20 @@ func (s artifacts) store(ctx context.Context, h *logv1.UploadHeader, stream imag
 		"free some of its disk space, or upload to another server")
 }
 
-// incoming reads the data of an upload, and ends with an error unless they are
-// what the header said.
+// incoming reads the data of an upload, and fails if their size or digest differs from the header.
 type incoming struct {
-	ctx    context.Context
-	stream imageUpload
-	header *logv1.UploadHeader
-	sum    hash.Hash
-	got    uint64
-	rest   []byte
-	err    error
+	ctx           context.Context
+	stream        imageUpload
+	header        *logv1.UploadHeader
+	sum           hash.Hash
+	receivedBytes uint64
+	rest          []byte
+	err           error
 }
 
 func (u *incoming) Read(b []byte) (int, error) {
 	for len(u.rest) == 0 && u.err == nil {
-		if err := u.next(); err == io.EOF {
+		if err := u.receiveChunk(); err == io.EOF {
 			return 0, io.EOF
 		} else if err != nil {
 			u.err = err
@@ -139,7 +137,7 @@ func (u *incoming) Read(b []byte) (int, error) {
 	return n, nil
 }
 
-func (u *incoming) next() error {
+func (u *incoming) receiveChunk() error {
 	if u.ctx.Err() != nil {
 		return context.Cause(u.ctx)
 	}
@@ -147,13 +145,13 @@ func (u *incoming) next() error {
 		if err := u.stream.Err(); err != nil {
 			return err
 		}
-		return u.whole()
+		return u.checkComplete()
 	}
 	data := u.stream.data()
 	if u.stream.header() != nil {
 		return apierr.Refuse(logv1.ErrorCode_ERROR_CODE_INVALID, "header", "the stream has a second header", "send one artifact with each upload")
 	}
-	if u.got += uint64(len(data)); u.got > u.header.Size {
+	if u.receivedBytes += uint64(len(data)); u.receivedBytes > u.header.Size {
 		return apierr.Refuse(logv1.ErrorCode_ERROR_CODE_INVALID, "header.size_bytes", fmt.Sprintf("the upload has more than the announced %d bytes", u.header.Size), "use the size of the content in bytes")
 	}
 	u.sum.Write(data)
@@ -161,9 +159,9 @@ func (u *incoming) next() error {
 	return nil
 }
 
-func (u *incoming) whole() error {
-	if u.got < u.header.Size {
-		return apierr.Refuse(logv1.ErrorCode_ERROR_CODE_INVALID, "header.size_bytes", fmt.Sprintf("the upload ended after %d of %d bytes", u.got, u.header.Size), "upload it again")
+func (u *incoming) checkComplete() error {
+	if u.receivedBytes < u.header.Size {
+		return apierr.Refuse(logv1.ErrorCode_ERROR_CODE_INVALID, "header.size_bytes", fmt.Sprintf("the upload ended after %d of %d bytes", u.receivedBytes, u.header.Size), "upload it again")
 	}
 	if got := hex.EncodeToString(u.sum.Sum(nil)); got != u.header.Digest {
 		return apierr.Refuse(logv1.ErrorCode_ERROR_CODE_INVALID, "header.digest", "the uploaded data have the SHA-256 "+got, "use the digest of the content; the file may have changed during the upload")
@@ -188,24 +186,24 @@ func (s artifacts) diskBytes(ctx context.Context, digest string) (uint64, error)
 	return size, nil
 }
 
-// settle tells the cluster of a new artifact, and waits until enough servers
-// hold it that the loss of one loses nothing.
-func (s artifacts) settle(ctx context.Context, h *logv1.UploadHeader) (*logv1.ArtifactRecord, error) {
+// announceAndWait records a new artifact in the cluster, and waits until enough servers have a copy
+// to survive the loss of one.
+func (s artifacts) announceAndWait(ctx context.Context, h *logv1.UploadHeader) (*logv1.ArtifactRecord, error) {
 	holds, err := s.diskBytes(ctx, h.Digest)
 	if err != nil {
 		return nil, err
 	}
-	if _, err := announce(ctx, s.cfg.Backend, &logv1.AnnounceOp{Digest: h.Digest, Size: h.Size, NodeId: s.cfg.Backend.Status().Identity.ID, DiskBytes: holds}); err != nil {
+	if _, err := announceArtifact(ctx, s.cfg.Backend, &logv1.AnnounceOp{Digest: h.Digest, Size: h.Size, NodeId: s.cfg.Backend.Status().Identity.ID, DiskBytes: holds}); err != nil {
 		return nil, err
 	}
 	deadline := time.Now().Add(client.UploadWait)
 	for {
-		view, err := s.read(ctx, true)
+		view, err := s.readState(ctx, true)
 		if err != nil {
 			return nil, err
 		}
 		record := view.Artifact(h.Digest)
-		have, want := holders(view, record)
+		have, want := countHolders(view, record)
 		if record != nil && have >= want {
 			return record, nil
 		}
@@ -222,8 +220,8 @@ func (s artifacts) settle(ctx context.Context, h *logv1.UploadHeader) (*logv1.Ar
 	}
 }
 
-// holders counts the voters that hold an artifact, and how many should.
-func holders(view *cluster.State, r *logv1.ArtifactRecord) (have, want int) {
+// countHolders returns how many voters have an artifact, and how many must have it.
+func countHolders(view *cluster.State, r *logv1.ArtifactRecord) (have, want int) {
 	view.Nodes(func(n *logv1.Node) bool {
 		if n.Server == logv1.ServerState_SERVER_STATE_VOTER {
 			want++
@@ -236,11 +234,11 @@ func holders(view *cluster.State, r *logv1.ArtifactRecord) (have, want int) {
 	return have, min(want, uploadHolders)
 }
 
-// announce says, as this node, what it holds. It tries again while the cluster has no
+// announceArtifact records that this node has an artifact, and retries while the cluster has no
 // leader.
-func announce(ctx context.Context, b Backend, op *logv1.AnnounceOp) (*logv1.ArtifactRecord, error) {
+func announceArtifact(ctx context.Context, b Backend, op *logv1.AnnounceOp) (*logv1.ArtifactRecord, error) {
 	for {
-		resp, _, err := submit(ctx, b, &logv1.Command{
+		resp, _, err := submitCommand(ctx, b, &logv1.Command{
 			Principal: fmt.Sprintf("node %d", op.NodeId), Op: &logv1.Command_Announce{Announce: op},
 		})
 		var r *apierr.Refusal
@@ -256,14 +254,14 @@ func announce(ctx context.Context, b Backend, op *logv1.AnnounceOp) (*logv1.Arti
 }
 
 func (s artifacts) Download(ctx context.Context, req *connect.Request[logv1.DownloadRequest], stream *connect.ServerStream[logv1.DownloadResponse]) error {
-	return apierr.Wire(s.download(ctx, req.Msg.Digest, req.Msg.Offset, func(b []byte) error {
+	return apierr.Wire(s.sendArtifact(ctx, req.Msg.Digest, req.Msg.Offset, func(b []byte) error {
 		return stream.Send(&logv1.DownloadResponse{Data: b})
 	}), "")
 }
 
-// download sends an artifact that this node has.
-func (s artifacts) download(ctx context.Context, digest string, offset uint64, send func([]byte) error) error {
-	if err := check(vmspec.ValidateDigest("digest", digest)); err != nil {
+// sendArtifact sends an artifact that this node has.
+func (s artifacts) sendArtifact(ctx context.Context, digest string, offset uint64, send func([]byte) error) error {
+	if err := refusalError(vmspec.ValidateDigest("digest", digest)); err != nil {
 		return err
 	}
 	size, ok := s.cfg.Blobs.Has(digest)

@@ -16,7 +16,7 @@ import (
 	"github.com/blixard/blixard/rpc/client"
 )
 
-func upload(ctx context.Context, c *client.Client, data []byte, digest string, size int, name string) (*blixardv1.Image, error) {
+func uploadImage(ctx context.Context, c *client.Client, data []byte, digest string, size int, name string) (*blixardv1.Image, error) {
 	stream := c.API.Image.UploadImage(ctx)
 	err := stream.Send(&blixardv1.UploadImageRequest{Part: &blixardv1.UploadImageRequest_Header{
 		Header: &blixardv1.UploadImageHeader{Digest: digest, SizeBytes: uint64(size), Name: name}}})
@@ -35,25 +35,24 @@ func upload(ctx context.Context, c *client.Client, data []byte, digest string, s
 	return resp.Msg, nil
 }
 
-func replicate(t *testing.T, n *node) {
-	run(t, &Replicator{Backend: n, Blobs: n.blobs, Fetcher: NewFetcher(nil), List: n.blobs.list})
+func startReplicator(t *testing.T, n *node) {
+	runReplicator(t, &Replicator{Backend: n, Blobs: n.blobs, Fetcher: NewFetcher(nil), List: n.blobs.listDigests})
 }
 
-func run(t *testing.T, r *Replicator) {
+func runReplicator(t *testing.T, r *Replicator) {
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan struct{})
 	go func() { r.Run(ctx); close(done) }()
 	t.Cleanup(func() { cancel(); <-done })
 }
 
-// What the cluster knows is kept, and what it has forgotten is deleted: on
-// servers, and on hosts that have only fetched it.
-func TestWhatNobodyKnowsIsDeleted(t *testing.T) {
+// Servers and hosts keep recorded artifacts, and delete the others after the grace period.
+func TestReplicatorDeletesUnrecordedArtifacts(t *testing.T) {
 	a, host := &node{}, &node{hostOnly: true}
-	serve(t, noTLS, a, host)
-	c, ctx := dial(t, nil, a), t.Context()
+	startCluster(t, noTLS, a, host)
+	c, ctx := dialNodes(t, nil, a), t.Context()
 	known, stray := []byte("known"), []byte("forgotten")
-	if _, err := upload(ctx, c, known, digestOf(known), len(known), ""); err != nil {
+	if _, err := uploadImage(ctx, c, known, digestOf(known), len(known), ""); err != nil {
 		t.Fatal(err)
 	}
 	nodes := []*node{a, host}
@@ -67,7 +66,7 @@ func TestWhatNobodyKnowsIsDeleted(t *testing.T) {
 	begin := time.Now()
 	const grace = 3 * time.Second
 	for _, n := range nodes {
-		run(t, &Replicator{Backend: n, Blobs: n.blobs, Fetcher: NewFetcher(nil), List: n.blobs.list, verify: time.Millisecond, grace: grace})
+		runReplicator(t, &Replicator{Backend: n, Blobs: n.blobs, Fetcher: NewFetcher(nil), List: n.blobs.listDigests, verifyInterval: time.Millisecond, grace: grace})
 	}
 	for _, n := range nodes {
 		for has := true; has; time.Sleep(20 * time.Millisecond) {
@@ -84,27 +83,27 @@ func TestWhatNobodyKnowsIsDeleted(t *testing.T) {
 	}
 }
 
-func TestUploadIsHeldTwice(t *testing.T) {
+func TestUploadIsStoredOnTwoServers(t *testing.T) {
 	a, b, c3 := &node{}, &node{}, &node{}
-	serve(t, noTLS, a, b, c3)
-	replicate(t, b)
-	c, ctx := dial(t, nil, a), t.Context()
+	startCluster(t, noTLS, a, b, c3)
+	startReplicator(t, b)
+	c, ctx := dialNodes(t, nil, a), t.Context()
 	data := bytes.Repeat([]byte("kernel "), 1<<20)
-	got, err := upload(ctx, c, data, digestOf(data), len(data), "debian")
+	got, err := uploadImage(ctx, c, data, digestOf(data), len(data), "debian")
 	if err != nil || got.Name != "debian" || len(got.Status.Nodes) < 2 {
 		t.Fatalf("%v, %v", got, err)
 	}
 	if _, ok := b.blobs.Has(digestOf(data)); !ok {
 		t.Fatal("the second server does not hold it")
 	}
-	got, err = upload(ctx, dial(t, nil, c3), data, digestOf(data), len(data), "other")
+	got, err = uploadImage(ctx, dialNodes(t, nil, c3), data, digestOf(data), len(data), "other")
 	if err != nil || got.Name != "other" {
 		t.Fatalf("again: %v, %v", got, err)
 	}
 	if _, stored := c3.blobs.Has(digestOf(data)); stored {
 		t.Error("an existing image was stored again")
 	}
-	if _, err := upload(ctx, c, data, digestOf(data), len(data)+1, ""); connect.CodeOf(err) != connect.CodeInvalidArgument {
+	if _, err := uploadImage(ctx, c, data, digestOf(data), len(data)+1, ""); connect.CodeOf(err) != connect.CodeInvalidArgument {
 		t.Errorf("again, with another size: %v", err)
 	}
 	list, err := c.API.Image.ListImages(ctx, connect.NewRequest(&blixardv1.ListImagesRequest{}))
@@ -121,10 +120,10 @@ func TestUploadIsHeldTwice(t *testing.T) {
 	}
 }
 
-func TestBadUploads(t *testing.T) {
+func TestInvalidUploadsLeaveNothing(t *testing.T) {
 	n := &node{}
-	serve(t, noTLS, n)
-	c := dial(t, nil, n)
+	startCluster(t, noTLS, n)
+	c := dialNodes(t, nil, n)
 	data := bytes.Repeat([]byte("x"), 2<<20)
 	good := digestOf(data)
 	for name, u := range map[string]struct {
@@ -143,7 +142,7 @@ func TestBadUploads(t *testing.T) {
 		"hostile name":  {good, len(data), "../x"},
 		"huge and true": {good, -1, ""},
 	} {
-		if _, err := upload(t.Context(), c, data, u.digest, u.size, u.name); connect.CodeOf(err) != connect.CodeInvalidArgument {
+		if _, err := uploadImage(t.Context(), c, data, u.digest, u.size, u.name); connect.CodeOf(err) != connect.CodeInvalidArgument {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
@@ -159,7 +158,7 @@ func TestBadUploads(t *testing.T) {
 	stream.Send(&blixardv1.UploadImageRequest{Part: &blixardv1.UploadImageRequest_Data{Data: data[:1<<20]}})
 	cancel()
 	time.Sleep(50 * time.Millisecond)
-	if left, _ := n.blobs.list(); len(left) != 0 {
+	if left, _ := n.blobs.listDigests(); len(left) != 0 {
 		t.Errorf("bad uploads left %v", left)
 	}
 	if got := n.state.Artifact(good); got != nil {
@@ -167,9 +166,9 @@ func TestBadUploads(t *testing.T) {
 	}
 }
 
-func TestFetchOfWhatIsNotThere(t *testing.T) {
+func TestFetchReportsMissingArtifact(t *testing.T) {
 	n := &node{}
-	serve(t, noTLS, n)
+	startCluster(t, noTLS, n)
 	_, err := NewFetcher(nil).Fetch(t.Context(), &logv1.ArtifactSource{Artifact: &logv1.Artifact{Digest: digestOf(nil)}, Addresses: []string{n.address}})
 	if err == nil || !strings.Contains(err.Error(), "does not have") {
 		t.Error(err)

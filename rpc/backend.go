@@ -12,36 +12,36 @@ import (
 	"github.com/blixard/blixard/rpc/mtls"
 )
 
-// Backend is the node behind the handlers. All of it may be called from any
-// goroutine. An error that is a *Refusal reaches the client as it is; a
-// context's error as the fitting code; any other as INTERNAL.
+// Backend is the node behind the handlers. All methods are safe for concurrent use. A *Refusal
+// reaches the client unchanged, a context error with the matching code, and any other error as
+// INTERNAL.
 type Backend interface {
 	// Do submits one mutation as a core.Request and waits for its core.Reply.
 	// request_id, principal, payload_hash and op are filled in. A refusal by
 	// Apply is in Response.Error, not in the error.
 	Do(ctx context.Context, cmd *logv1.Command) (*logv1.Response, error)
-	// Read returns a frozen state: linearizable, or this node's own copy when
-	// stale. It is only called on servers.
+	// Read returns a frozen state: linearizable, or the local copy if stale is set. Only servers call
+	// it.
 	Read(ctx context.Context, stale bool) (*cluster.State, error)
-	// One reads one VM as Read does, which costs less. It is only called on servers.
+	// One is a cheaper Read for a single VM. Only servers call it.
 	One(ctx context.Context, name string, stale bool) (*cluster.One, error)
-	// Await returns this node's own copy once it is of a later revision, or as it
-	// is a little before ctx ends. It is only called on servers.
+	// Await returns the local state once its revision exceeds after, or shortly before ctx ends. Only
+	// servers call it.
 	Await(ctx context.Context, after uint64) (*cluster.State, error)
 	// Status must answer at any time, also before the node is in a cluster:
 	// Identity.ClusterID is then empty.
 	Status() core.Status
-	// Init makes a cluster of one out of this node.
+	// Init creates a cluster with this node as its only member.
 	Init(ctx context.Context, settings *logv1.Settings, ca *logv1.Authority) error
 	// Join makes this node a member of the cluster that has issued an invitation.
 	Join(ctx context.Context, invitation *mtls.Token, advertise string) error
 	// OpenPort makes a server reachable from other machines, unless it has a port.
 	OpenPort(ctx context.Context, advertise string) error
-	// Restore makes this node the first of the next generation of the cluster whose
-	// state is given, which is the backend's from now on. It returns how long the VMs wait before they start.
+	// Restore starts the next generation of a cluster on this node, and takes ownership of backup. The
+	// result is how long VMs must wait before they start.
 	Restore(ctx context.Context, backup *cluster.State, hostsOff bool) (time.Duration, error)
-	// Outside returns a sentence for each node that responds, and is of an earlier generation of the
-	// cluster than the state.
+	// Outside returns a sentence for each responding node that still belongs to an earlier generation of
+	// the cluster.
 	Outside(ctx context.Context, state *cluster.State) []string
 	// Rejoin makes this node a member of the present generation of its cluster, by
 	// Readmit at server.
@@ -50,20 +50,19 @@ type Backend interface {
 
 // Blobs is this node's store of artifacts, by their digest.
 type Blobs interface {
-	// Put stores the bytes of r, durably, if they are size bytes with that
-	// digest; otherwise it fails and keeps nothing. What is there already is not
-	// read again.
+	// Put stores the bytes of r durably. If size or digest don't match, Put fails and stores nothing. If
+	// the artifact exists, r is not read.
 	Put(ctx context.Context, r io.Reader, digest string, size uint64) error
-	// Open gives the bytes, verified.
+	// Open returns the verified file of an artifact.
 	Open(ctx context.Context, digest string) (*os.File, error)
 	Has(digest string) (size uint64, ok bool)
 	Delete(digest string) error
 }
 
-// Logs is where the consoles of this host's VMs, and the logs of their builds, are read.
+// Logs provides the console logs and build logs of this host's VMs.
 type Logs interface {
-	// Logs opens a log. It fails with fs.ErrNotExist when this host has no such log. Closing
-	// the reader ends a Read under way.
+	// Logs opens a log, or returns fs.ErrNotExist if this host doesn't have it. Closing the log
+	// interrupts a Read.
 	Logs(ctx context.Context, q LogQuery) (Log, error)
 }
 
@@ -77,8 +76,8 @@ type LogQuery struct {
 	Follow bool
 	// Tail is how many of the last bytes to read; 0: all that is kept.
 	Tail uint64
-	// Position, if set, is that of an earlier Log of this host, which continues. If the VM has
-	// another log now, all that is kept of that follows.
+	// Position, if set, resumes an earlier Log of this host. If the VM has a new log by now, that one is
+	// read from its beginning.
 	Position string
 }
 
@@ -89,10 +88,9 @@ type Log interface {
 	Position() string
 }
 
-// Closures is what Nix built for the VMs of this host, for other hosts to copy.
+// Closures exports the Nix builds of this host, for other hosts to copy.
 type Closures interface {
-	// Export writes a store path and all that it refers to as `nix-store
-	// --export` does, and ends early with ctx. It fails with fs.ErrNotExist,
-	// before it has written anything, when this host does not hold that path.
+	// Export writes a store path and its dependencies in the format of `nix-store --export`, until ctx
+	// ends. If this host doesn't have the path, Export writes nothing and returns fs.ErrNotExist.
 	Export(ctx context.Context, storePath string, w io.Writer) error
 }

@@ -20,9 +20,9 @@ import (
 // backupPart is how much of a backup one message carries.
 const backupPart = 256 << 10
 
-// backup sends the state of the cluster.
-func (s clusterService) backup(ctx context.Context, stale bool, send func([]byte) error) error {
-	view, err := s.read(ctx, stale)
+// sendBackup sends the state of the cluster.
+func (s clusterService) sendBackup(ctx context.Context, stale bool, send func([]byte) error) error {
+	view, err := s.readState(ctx, stale)
 	if err != nil {
 		return err
 	}
@@ -35,8 +35,8 @@ type writerFunc func([]byte) (int, error)
 
 func (f writerFunc) Write(p []byte) (int, error) { return f(p) }
 
-// restore reads a backup, and makes this node the first server of its cluster.
-func (s clusterService) restore(ctx context.Context, stream *connect.ClientStream[blixardv1.RestoreClusterRequest]) (*blixardv1.RestoreClusterResponse, error) {
+// restoreBackup reads a backup, and makes this node the first server of its cluster.
+func (s clusterService) restoreBackup(ctx context.Context, stream *connect.ClientStream[blixardv1.RestoreClusterRequest]) (*blixardv1.RestoreClusterResponse, error) {
 	hostsOff := false
 	r := &restoring{next: func() ([]byte, error) {
 		if !stream.Receive() {
@@ -61,7 +61,7 @@ func (s clusterService) restore(ctx context.Context, stream *connect.ClientStrea
 	if err != nil {
 		return nil, err
 	}
-	return &blixardv1.RestoreClusterResponse{Cluster: s.cluster(), VmCount: vms, Wait: durationpb.New(wait)}, nil
+	return &blixardv1.RestoreClusterResponse{Cluster: s.describeCluster(), VmCount: vms, Wait: durationpb.New(wait)}, nil
 }
 
 // restoring reads the data of a backup, which next returns in pieces, and io.EOF after the last one.

@@ -56,8 +56,8 @@ func callerOf(ctx context.Context) caller {
 	return caller{credential: &logv1.Credential{}}
 }
 
-// identify returns the caller with what it has proven, but without a principal.
-func identify(r *http.Request, self core.Identity) (caller, error) {
+// identifyCaller returns the caller with what it has proven, but without a principal.
+func identifyCaller(r *http.Request, self core.Identity) (caller, error) {
 	c := callerOf(r.Context())
 	c.credential = proto.CloneOf(c.credential)
 	if c.local {
@@ -66,7 +66,7 @@ func identify(r *http.Request, self core.Identity) (caller, error) {
 	}
 	if r.TLS != nil && len(r.TLS.PeerCertificates) > 0 {
 		c.certificate = r.TLS.PeerCertificates[0]
-		c.credential.Key, c.credential.LocalUser = mtls.KeyOf(c.certificate), short(strings.ToValidUTF8(r.Header.Get(localUserHeader), "?"))
+		c.credential.Key, c.credential.LocalUser = mtls.KeyOf(c.certificate), truncateForLog(strings.ToValidUTF8(r.Header.Get(localUserHeader), "?"))
 	}
 	if scheme, bearer, _ := strings.Cut(r.Header.Get("Authorization"), " "); strings.EqualFold(scheme, "Bearer") {
 		token, err := mtls.ParseToken(bearer)

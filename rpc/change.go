@@ -16,48 +16,48 @@ import (
 	"github.com/blixard/blixard/rpc/resource"
 )
 
-// change submits an operation for a request of the public API, and answers with the resource
+// submitChange submits an operation for a request of the public API, and answers with the resource
 // in the response. A request for an existing resource has a uid and a revision.
-func change[T any](ctx context.Context, s *Server, m interface{ GetRequestId() string }, cmd *logv1.Command, convert func(*logv1.Response) *T) (*connect.Response[T], error) {
+func submitChange[T any](ctx context.Context, s *Server, m interface{ GetRequestId() string }, cmd *logv1.Command, convert func(*logv1.Response) *T) (*connect.Response[T], error) {
 	if m, ok := m.(interface {
 		GetUid() string
 		GetRevision() uint64
 	}); ok {
 		cmd.IfUid, cmd.IfRevision = m.GetUid(), m.GetRevision()
 	}
-	resp, id, err := s.mutate(ctx, m.GetRequestId(), cmd)
+	resp, id, err := s.submitMutation(ctx, m.GetRequestId(), cmd)
 	if err != nil {
-		return answer[T](nil, id, err)
+		return toResponse[T](nil, id, err)
 	}
-	return answer(convert(resp), id, nil)
+	return toResponse(convert(resp), id, nil)
 }
 
-// named is a change of an existing resource.
+// named is a request that changes an existing resource.
 type named interface {
 	GetRequestId() string
 	GetName() string
 }
 
-// changeVM is change for a VM that exists.
+// changeVM is submitChange for an existing VM.
 func (s *Server) changeVM(ctx context.Context, m named, cmd *logv1.Command) (*connect.Response[blixardv1.VM], error) {
-	if err := check(vmspec.ValidateName(m.GetName())); err != nil {
-		return answer[blixardv1.VM](nil, "", err)
+	if err := refusalError(vmspec.ValidateName(m.GetName())); err != nil {
+		return toResponse[blixardv1.VM](nil, "", err)
 	}
-	return change(ctx, s, m, cmd, s.vmOf(ctx))
+	return submitChange(ctx, s, m, cmd, s.vmOf(ctx))
 }
 
 func (s *Server) vmOf(ctx context.Context) func(*logv1.Response) *blixardv1.VM {
 	return func(resp *logv1.Response) *blixardv1.VM { return resource.VM(resp.GetVm(), s.nodeNames(ctx)) }
 }
 
-// changeNode is change for a node that exists.
+// changeNode is submitChange for an existing node.
 func (s *Server) changeNode(ctx context.Context, m named, cmd *logv1.Command) (*connect.Response[blixardv1.Node], error) {
-	if err := check(vmspec.ValidateName(m.GetName())); err != nil {
-		return answer[blixardv1.Node](nil, "", err)
+	if err := refusalError(vmspec.ValidateName(m.GetName())); err != nil {
+		return toResponse[blixardv1.Node](nil, "", err)
 	}
-	return change(ctx, s, m, cmd, func(resp *logv1.Response) *blixardv1.Node {
+	return submitChange(ctx, s, m, cmd, func(resp *logv1.Response) *blixardv1.Node {
 		message := ""
-		if view, err := s.read(ctx, true); err == nil {
+		if view, err := s.readState(ctx, true); err == nil {
 			message = view.Unready(resp.GetNode())
 		}
 		return resource.Node(resp.GetNode(), message)
@@ -71,7 +71,7 @@ func (s *Server) nodeNames(ctx context.Context) func(uint64) string {
 	return func(id uint64) string {
 		if view == nil {
 			var err error
-			if view, err = s.read(ctx, true); err != nil {
+			if view, err = s.readState(ctx, true); err != nil {
 				return ""
 			}
 		}
@@ -95,9 +95,9 @@ type update interface {
 	GetUpdateMask() []string
 }
 
-// masked splits an update into the change of labels and annotations, and the fields of the
+// splitUpdate splits an update into the change of labels and annotations, and the fields of the
 // spec in its mask. spec reports whether the spec changes at all.
-func masked(m update, hasSpec bool) (tags *logv1.TagChange, fields []string, spec bool, err error) {
+func splitUpdate(m update, hasSpec bool) (tags *logv1.TagChange, fields []string, spec bool, err error) {
 	if len(m.GetUpdateMask()) == 0 {
 		return tagsOf(m.GetLabels(), m.GetAnnotations()), nil, hasSpec, nil
 	}
@@ -143,17 +143,17 @@ func tagOnly(kind logv1.Kind, name string, tags *logv1.TagChange) *logv1.Command
 	return &logv1.Command{Tags: tags, Op: &logv1.Command_TagOnly{TagOnly: &logv1.TagOnlyOp{Kind: kind, Name: name}}}
 }
 
-// retagged is the command of a request that changes labels and annotations.
-func retagged(kind logv1.Kind, m interface {
+// tagCommand returns the command for a request that may change only labels and annotations.
+func tagCommand(kind logv1.Kind, m interface {
 	named
 	update
 }) (*logv1.Command, error) {
-	tags, _, spec, err := masked(m, false)
+	tags, _, spec, err := splitUpdate(m, false)
 	if err == nil && spec {
 		err = apierr.Refuse(logv1.ErrorCode_ERROR_CODE_INVALID, "update_mask", "the spec can't be changed", "change labels or annotations")
 	}
 	if err == nil {
-		err = check(vmspec.ValidateName(m.GetName()))
+		err = refusalError(vmspec.ValidateName(m.GetName()))
 	}
 	return tagOnly(kind, m.GetName(), tags), err
 }

@@ -16,25 +16,24 @@ import (
 	"github.com/blixard/blixard/rpc/peer"
 )
 
-// What Nix built on one host is copied to another as frames, as a console is
-// (logs_remote.go): the bytes of `nix-store --export`, which only that other
-// host's Nix looks into.
+// Nix closures travel between hosts as frames, like logs (logs_remote.go). The data is the output of
+// `nix-store --export`, which only the receiver's Nix parses.
 const (
 	closurePath = "/blixard.internal/v1/closure"
 
 	closureData   = 0
-	closureEnd    = 1 // the rest is why; nothing: that was all
+	closureEnd    = 1 // followed by the error, or by nothing on success
 	closureAbsent = 2 // the path is missing, which was noticed after the start of the stream
 
-	closureBeat   = 3 * time.Second
-	closureSilent = 15 * time.Second
-	// closureStalled is how long whoever asked may take no bytes: its disk may
-	// be slow, but a process of ours waits meanwhile.
+	closureBeat        = 3 * time.Second
+	closureIdleTimeout = 15 * time.Second
+	// closureStalled is how long the receiver may stop reading. The receiver's disk may be slow, but an
+	// export process is blocked during that time.
 	closureStalled = 5 * time.Minute
 )
 
-// storePath is what a path in a Nix store looks like: a store's folder, the hash
-// in Nix's base 32, a name.
+// storePath matches a path in a Nix store: the store's directory, a hash in Nix's base 32, and a
+// name.
 var storePath = regexp.MustCompile(`^(/[A-Za-z0-9_+][A-Za-z0-9._+-]*)+/[0-9abcdfghijklmnpqrsvwxyz]{32}-[A-Za-z0-9+._?=-]{1,211}$`)
 
 func checkStorePath(p string) error {
@@ -44,8 +43,8 @@ func checkStorePath(p string) error {
 	return nil
 }
 
-// serveClosure streams a closure to another node. What goes wrong before the
-// first byte is a status, what goes wrong later the last frame.
+// serveClosure streams a closure to another node. An error before the first byte becomes the HTTP
+// status, and a later one the last frame.
 func (s *Server) serveClosure(w http.ResponseWriter, r *http.Request) {
 	path := r.URL.Query().Get("path")
 	if err := checkStorePath(path); err != nil {
@@ -78,7 +77,7 @@ func (s *Server) serveFrames(w http.ResponseWriter, r *http.Request, export func
 		}
 		return control.Flush()
 	}
-	err := s.pump(ctx, out, func(b []byte, _ string) error {
+	err := s.pumpStream(ctx, out, func(b []byte, _ string) error {
 		return write(append([]byte{closureData}, b...)...)
 	}, func() error { return write() })
 	cancel()
@@ -98,9 +97,9 @@ func (s *Server) serveFrames(w http.ResponseWriter, r *http.Request, export func
 	}
 }
 
-// Closure opens the closure of a store path that another host holds. An error
-// that is fs.ErrNotExist says that it holds it no more: another may. The reader
-// fails, and does not end, when not everything came.
+// Closure opens the closure of a store path on another host. The error is fs.ErrNotExist if that
+// host no longer has it. If the transfer is incomplete, the reader returns an error other than
+// io.EOF.
 func (f *Fetcher) Closure(ctx context.Context, address, storePath string) (io.ReadCloser, error) {
 	if err := checkStorePath(storePath); err != nil {
 		return nil, err
@@ -112,7 +111,7 @@ func (f *Fetcher) Closure(ctx context.Context, address, storePath string) (io.Re
 func (f *Fetcher) openFrames(ctx context.Context, address, path string, query url.Values, what string) (io.ReadCloser, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	c := &closure{address: address, path: what, ctx: ctx, cancel: cancel}
-	c.watchdog = time.AfterFunc(closureSilent, func() { cancel(fmt.Errorf("received no data for %s", closureSilent)) })
+	c.watchdog = time.AfterFunc(closureIdleTimeout, func() { cancel(fmt.Errorf("received no data for %s", closureIdleTimeout)) })
 	u := url.URL{Scheme: f.tls.Scheme(), Host: address, Path: path, RawQuery: query.Encode()}
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, u.String(), nil)
 	if err != nil {
@@ -123,7 +122,7 @@ func (f *Fetcher) openFrames(ctx context.Context, address, path string, query ur
 	c.watchdog.Stop()
 	if err != nil {
 		defer c.Close()
-		return nil, c.fail(err)
+		return nil, c.wrapError(err)
 	}
 	c.body, c.frames = resp.Body, bufio.NewReaderSize(resp.Body, 64<<10)
 	if resp.StatusCode == http.StatusOK {
@@ -131,14 +130,14 @@ func (f *Fetcher) openFrames(ctx context.Context, address, path string, query ur
 	}
 	defer c.Close()
 	if resp.StatusCode == http.StatusNotFound {
-		return nil, c.fail(fs.ErrNotExist)
+		return nil, c.wrapError(fs.ErrNotExist)
 	}
-	c.watchdog.Reset(closureSilent)
+	c.watchdog.Reset(closureIdleTimeout)
 	why, _ := io.ReadAll(io.LimitReader(resp.Body, 500))
-	return nil, c.fail(fmt.Errorf("%s (%s)", bytes.TrimSpace(why), resp.Status))
+	return nil, c.wrapError(fmt.Errorf("%s (%s)", bytes.TrimSpace(why), resp.Status))
 }
 
-// closure is frames as a reader.
+// closure reads the data from a stream of frames.
 type closure struct {
 	address, path string
 	ctx           context.Context
@@ -151,28 +150,28 @@ type closure struct {
 	err           error
 }
 
-// Read waits for the next frame no longer than a host may be silent. Between two
-// Reads nobody waits: whoever reads may be slow.
+// Read waits at most closureIdleTimeout for each frame. The timeout doesn't run between calls, so
+// the caller may be slow.
 func (c *closure) Read(b []byte) (int, error) {
 	for len(c.rest) == 0 && c.err == nil {
-		c.watchdog.Reset(closureSilent)
+		c.watchdog.Reset(closureIdleTimeout)
 		err := peer.ReadFrame(c.frames, &c.buf, peer.Chunk)
 		c.watchdog.Stop()
 		frame := c.buf.Bytes()
 		switch {
 		case err == io.EOF:
-			c.err = c.fail(io.ErrUnexpectedEOF)
+			c.err = c.wrapError(io.ErrUnexpectedEOF)
 		case err != nil:
-			c.err = c.fail(err)
+			c.err = c.wrapError(err)
 		case len(frame) == 0:
 		case frame[0] == closureData:
 			c.rest = frame[1:]
 		case frame[0] == closureAbsent:
-			c.err = c.fail(fs.ErrNotExist)
+			c.err = c.wrapError(fs.ErrNotExist)
 		case len(frame) == 1:
 			c.err = io.EOF
 		default:
-			c.err = c.fail(errors.New(string(frame[1:])))
+			c.err = c.wrapError(errors.New(string(frame[1:])))
 		}
 	}
 	n := copy(b, c.rest)
@@ -191,13 +190,13 @@ func (c *closure) Close() error {
 	return nil
 }
 
-func (c *closure) fail(err error) error {
+func (c *closure) wrapError(err error) error {
 	if c.ctx.Err() != nil {
 		err = context.Cause(c.ctx)
 	}
 	var u *url.Error
 	if errors.As(err, &u) {
-		err = u.Err // a request of ours tells nobody anything
+		err = u.Err // the internal URL means nothing to users
 	}
 	if errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("the host at %s does not have %s: %w", c.address, c.path, fs.ErrNotExist)

@@ -16,7 +16,7 @@ import (
 
 const somePath = "/nix/store/0123456789abcdfghijklmnpqrsvwxyz-microvm-run"
 
-// fakeClosures holds closures by their path, and does what a test wants besides.
+// fakeClosures maps store paths to their export functions.
 type fakeClosures map[string]func(ctx context.Context, w io.Writer) error
 
 func (f fakeClosures) Export(ctx context.Context, path string, w io.Writer) error {
@@ -26,7 +26,7 @@ func (f fakeClosures) Export(ctx context.Context, path string, w io.Writer) erro
 	return fmt.Errorf("no root of ours: %w", fs.ErrNotExist)
 }
 
-func TestClosureFromAPeer(t *testing.T) {
+func TestClosureIsCopiedFromPeer(t *testing.T) {
 	content := make([]byte, 3<<20)
 	for i := range content {
 		content[i] = byte(rand.Uint32())
@@ -52,7 +52,7 @@ func TestClosureFromAPeer(t *testing.T) {
 		},
 	}}
 	b := &node{}
-	serve(t, noTLS, a, b)
+	startCluster(t, noTLS, a, b)
 	read := func(n *node, path string) ([]byte, error) {
 		r, err := NewFetcher(nil).Closure(t.Context(), n.address, path)
 		if err != nil {
@@ -79,13 +79,13 @@ func TestClosureFromAPeer(t *testing.T) {
 			t.Errorf("%q: %v", path, err)
 		}
 	}
-	// Not here is not the same as broken: another host may have it.
+	// A missing path has its own error, because another host may have it.
 	for _, n := range []*node{a, b} {
 		if _, err := read(n, at("absent")); !errors.Is(err, fs.ErrNotExist) {
 			t.Errorf("%s: %v", n.name, err)
 		}
 	}
-	// Who stops reading stops the export.
+	// Closing the reader cancels the export.
 	r, err := NewFetcher(nil).Closure(t.Context(), a.address, at("endless"))
 	if err != nil {
 		t.Fatal(err)
@@ -99,7 +99,7 @@ func TestClosureFromAPeer(t *testing.T) {
 	}
 }
 
-// The server's own look at the path is what counts: a client may be anybody's.
+// The server validates the path itself, because it can't rely on its clients.
 func TestClosurePathIsChecked(t *testing.T) {
 	for path, ok := range map[string]bool{
 		somePath: true, "/tmp/a.b/x_+1" + strings.TrimPrefix(somePath, "/nix/store"): true,
@@ -121,33 +121,33 @@ func TestClosureOnlyForNodes(t *testing.T) {
 	}}}
 	other := &node{hostOnly: true}
 	n.hostOnly = true
-	serve(t, ca.node, &node{}, n, other)
+	startCluster(t, ca.nodeCert, &node{}, n, other)
 	if r, err := NewFetcher(other.tls).Closure(t.Context(), n.address, somePath); err != nil {
 		t.Error(err)
 	} else {
 		r.Close()
 	}
-	if _, err := NewFetcher(trusting(ca.node("n3"))).Closure(t.Context(), n.address, somePath); err == nil || !strings.Contains(err.Error(), "401") {
+	if _, err := NewFetcher(trusting(ca.nodeCert("n3"))).Closure(t.Context(), n.address, somePath); err == nil || !strings.Contains(err.Error(), "401") {
 		t.Errorf("not a member: %v", err)
 	}
 }
 
-// A host that is slow says that it is there; one that is silent is given up.
-func TestClosureFromASlowPeer(t *testing.T) {
+// Heartbeats keep a slow export alive, and a host without them times out.
+func TestClosureTimesOutOnlyWithoutHeartbeats(t *testing.T) {
 	if testing.Short() {
 		t.Skip("it waits for the silence to be long enough")
 	}
 	n := &node{closures: fakeClosures{somePath: func(ctx context.Context, w io.Writer) error {
 		select {
-		case <-time.After(closureSilent + 2*time.Second):
+		case <-time.After(closureIdleTimeout + 2*time.Second):
 		case <-ctx.Done():
 			return ctx.Err()
 		}
 		io.WriteString(w, "late")
-		return fs.ErrNotExist // told apart after the first byte, too
+		return fs.ErrNotExist // also recognised after the first byte
 	}}}
-	serve(t, noTLS, n)
-	silent, err := net.Listen("tcp", "127.0.0.1:0") // its kernel takes connections
+	startCluster(t, noTLS, n)
+	silent, err := net.Listen("tcp", "127.0.0.1:0") // the kernel accepts connections
 	if err != nil {
 		t.Fatal(err)
 	}

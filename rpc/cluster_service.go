@@ -23,11 +23,11 @@ import (
 type clusterService struct{ *Server }
 
 func (s clusterService) GetCluster(context.Context, *connect.Request[blixardv1.GetClusterRequest]) (*connect.Response[blixardv1.Cluster], error) {
-	return answer(s.cluster(), "", nil)
+	return toResponse(s.describeCluster(), "", nil)
 }
 
-// cluster returns what this node knows about its cluster.
-func (s clusterService) cluster() *blixardv1.Cluster {
+// describeCluster returns this node's view of its cluster.
+func (s clusterService) describeCluster() *blixardv1.Cluster {
 	st := s.cfg.Backend.Status()
 	status := &blixardv1.ClusterStatus{Node: st.Identity.Name, Quorum: st.Quorum, Version: s.cfg.Version}
 	out := &blixardv1.Cluster{Id: st.Identity.ClusterID, Generation: st.Identity.Generation, Status: status}
@@ -43,7 +43,7 @@ func (s clusterService) cluster() *blixardv1.Cluster {
 	if ca := s.cfg.TLS.CA(); ca != nil {
 		status.CertificateExpireTime, status.CaExpireTime = timestamppb.New(s.cfg.TLS.Certificate().NotAfter), timestamppb.New(ca.NotAfter)
 	}
-	status.Message = summary(st, nodes)
+	status.Message = clusterSummary(st, nodes)
 	if unsettled != "" {
 		status.Message += " The cluster was restored from a backup: " + unsettled + "."
 	}
@@ -57,22 +57,22 @@ func (s clusterService) cluster() *blixardv1.Cluster {
 }
 
 func (s clusterService) GetRevision(context.Context, *connect.Request[blixardv1.GetRevisionRequest]) (*connect.Response[blixardv1.GetRevisionResponse], error) {
-	return answer(&blixardv1.GetRevisionResponse{Revision: s.cfg.Backend.Status().Applied}, "", s.member())
+	return toResponse(&blixardv1.GetRevisionResponse{Revision: s.cfg.Backend.Status().Applied}, "", s.checkMember())
 }
 
 func (s clusterService) CreateCluster(ctx context.Context, req *connect.Request[blixardv1.CreateClusterRequest]) (*connect.Response[blixardv1.Cluster], error) {
 	settings, refusal := resource.SettingsRecord(req.Msg.Settings)
-	if err := cmp.Or(check(refusal), s.outside()); err != nil {
-		return answer[blixardv1.Cluster](nil, "", err)
+	if err := cmp.Or(refusalError(refusal), s.checkNotMember()); err != nil {
+		return toResponse[blixardv1.Cluster](nil, "", err)
 	}
 	if _, err := cluster.CompleteSettings(settings); err != nil {
-		return answer[blixardv1.Cluster](nil, "", apierr.Refuse(logv1.ErrorCode_ERROR_CODE_INVALID, "settings", err.Error(), "leave a field empty for its default"))
+		return toResponse[blixardv1.Cluster](nil, "", apierr.Refuse(logv1.ErrorCode_ERROR_CODE_INVALID, "settings", err.Error(), "leave a field empty for its default"))
 	}
 	ca, err := NewAuthority(req.Msg.Ca)
 	if err == nil {
 		err = s.cfg.Backend.Init(ctx, settings, ca)
 	}
-	return answer(s.cluster(), "", err)
+	return toResponse(s.describeCluster(), "", err)
 }
 
 func (s clusterService) JoinCluster(ctx context.Context, req *connect.Request[blixardv1.JoinClusterRequest]) (*connect.Response[blixardv1.Cluster], error) {
@@ -80,10 +80,10 @@ func (s clusterService) JoinCluster(ctx context.Context, req *connect.Request[bl
 	if err != nil {
 		err = apierr.Refuse(logv1.ErrorCode_ERROR_CODE_INVALID, "token", err.Error(), "copy the whole line that 'blixard node invite' prints")
 	}
-	if err = cmp.Or(s.outside(), err, checkAdvertise(req.Msg.Advertise)); err == nil {
+	if err = cmp.Or(s.checkNotMember(), err, checkAdvertise(req.Msg.Advertise)); err == nil {
 		err = s.cfg.Backend.Join(ctx, invitation, req.Msg.Advertise)
 	}
-	return answer(s.cluster(), "", err)
+	return toResponse(s.describeCluster(), "", err)
 }
 
 func (s clusterService) RejoinCluster(ctx context.Context, req *connect.Request[blixardv1.RejoinClusterRequest]) (*connect.Response[blixardv1.Cluster], error) {
@@ -91,7 +91,7 @@ func (s clusterService) RejoinCluster(ctx context.Context, req *connect.Request[
 	if err == nil {
 		err = s.cfg.Backend.Rejoin(ctx, req.Msg.Server)
 	}
-	return answer(s.cluster(), "", err)
+	return toResponse(s.describeCluster(), "", err)
 }
 
 func (s clusterService) RemoveNode(ctx context.Context, req *connect.Request[blixardv1.RemoveNodeRequest]) (*connect.Response[blixardv1.Node], error) {
@@ -101,66 +101,66 @@ func (s clusterService) RemoveNode(ctx context.Context, req *connect.Request[bli
 }
 
 func (s clusterService) GetSettings(ctx context.Context, _ *connect.Request[blixardv1.GetSettingsRequest]) (*connect.Response[blixardv1.Settings], error) {
-	view, err := s.read(ctx, true) // also without a quorum
+	view, err := s.readState(ctx, true) // also without a quorum
 	if err != nil {
-		return answer[blixardv1.Settings](nil, "", err)
+		return toResponse[blixardv1.Settings](nil, "", err)
 	}
-	return answer(resource.Settings(view.Settings()), "", nil)
+	return toResponse(resource.Settings(view.Settings()), "", nil)
 }
 
 func (s clusterService) UpdateSettings(ctx context.Context, req *connect.Request[blixardv1.UpdateSettingsRequest]) (*connect.Response[blixardv1.Settings], error) {
 	settings, refusal := resource.SettingsRecord(req.Msg.Settings)
 	if refusal != nil {
-		return answer[blixardv1.Settings](nil, "", check(refusal))
+		return toResponse[blixardv1.Settings](nil, "", refusalError(refusal))
 	}
-	return change(ctx, s.Server, req.Msg, &logv1.Command{Op: &logv1.Command_SetSettings{SetSettings: &logv1.SetSettingsOp{Settings: settings}}},
+	return submitChange(ctx, s.Server, req.Msg, &logv1.Command{Op: &logv1.Command_SetSettings{SetSettings: &logv1.SetSettingsOp{Settings: settings}}},
 		func(resp *logv1.Response) *blixardv1.Settings { return resource.Settings(resp.GetSettings()) })
 }
 
 func (s clusterService) GetPins(ctx context.Context, req *connect.Request[blixardv1.GetPinsRequest]) (*connect.Response[blixardv1.Pins], error) {
-	view, err := s.read(ctx, req.Msg.Stale)
+	view, err := s.readState(ctx, req.Msg.Stale)
 	if err != nil {
-		return answer[blixardv1.Pins](nil, "", err)
+		return toResponse[blixardv1.Pins](nil, "", err)
 	}
-	return answer(resource.Pins(view.Meta().GetPins()), "", nil)
+	return toResponse(resource.Pins(view.Meta().GetPins()), "", nil)
 }
 
 func (s clusterService) SetPins(ctx context.Context, req *connect.Request[blixardv1.SetPinsRequest]) (*connect.Response[blixardv1.Pins], error) {
 	pins := resource.PinsRecord(req.Msg.Pins)
-	if err := check(vmspec.ValidatePins(pins)); err != nil {
-		return answer[blixardv1.Pins](nil, "", err)
+	if err := refusalError(vmspec.ValidatePins(pins)); err != nil {
+		return toResponse[blixardv1.Pins](nil, "", err)
 	}
-	return change(ctx, s.Server, req.Msg, &logv1.Command{Op: &logv1.Command_SetPins{SetPins: &logv1.SetPinsOp{Pins: pins}}},
+	return submitChange(ctx, s.Server, req.Msg, &logv1.Command{Op: &logv1.Command_SetPins{SetPins: &logv1.SetPinsOp{Pins: pins}}},
 		func(*logv1.Response) *blixardv1.Pins { return resource.Pins(pins) })
 }
 
 func (s clusterService) BackupCluster(ctx context.Context, req *connect.Request[blixardv1.BackupClusterRequest], stream *connect.ServerStream[blixardv1.BackupClusterResponse]) error {
-	return apierr.Wire(s.backup(ctx, req.Msg.Stale, func(b []byte) error {
+	return apierr.Wire(s.sendBackup(ctx, req.Msg.Stale, func(b []byte) error {
 		return stream.Send(&blixardv1.BackupClusterResponse{Data: b})
 	}), "")
 }
 
 func (s clusterService) RestoreCluster(ctx context.Context, stream *connect.ClientStream[blixardv1.RestoreClusterRequest]) (*connect.Response[blixardv1.RestoreClusterResponse], error) {
-	out, err := s.restore(ctx, stream)
-	hearRest(ctx, s.Server, stream)
-	return answer(out, "", err)
+	out, err := s.restoreBackup(ctx, stream)
+	drainStream(ctx, s.Server, stream)
+	return toResponse(out, "", err)
 }
 
 func (s clusterService) ConfirmClusterOff(ctx context.Context, req *connect.Request[blixardv1.ConfirmClusterOffRequest]) (*connect.Response[blixardv1.ConfirmClusterOffResponse], error) {
-	view, err := s.read(ctx, false)
+	view, err := s.readState(ctx, false)
 	if err != nil {
-		return answer[blixardv1.ConfirmClusterOffResponse](nil, "", err)
+		return toResponse[blixardv1.ConfirmClusterOffResponse](nil, "", err)
 	}
 	// A machine that responds and has not rejoined may still run its VMs.
 	if alive := s.cfg.Backend.Outside(ctx, view); len(alive) > 0 {
-		return answer[blixardv1.ConfirmClusterOffResponse](nil, "", apierr.Refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "", strings.Join(alive, "; "),
+		return toResponse[blixardv1.ConfirmClusterOffResponse](nil, "", apierr.Refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "", strings.Join(alive, "; "),
 			"run 'blixard cluster rejoin' there, or switch the machine off; then repeat the command"))
 	}
 	off, responding := view.OldHosts()
 	node := func(n *logv1.Node) *blixardv1.Node { return resource.Node(n, view.Unready(n)) }
 	out := &blixardv1.ConfirmClusterOffResponse{Off: resource.Each(off, node), Responding: resource.Each(responding, node)}
 	if req.Msg.ValidateOnly {
-		return answer(out, "", nil)
+		return toResponse(out, "", nil)
 	}
 	op := &logv1.ConfirmOldOffOp{}
 	for _, n := range nodesOf(view) {
@@ -168,6 +168,6 @@ func (s clusterService) ConfirmClusterOff(ctx context.Context, req *connect.Requ
 			op.NodeIds = append(op.NodeIds, n.Id)
 		}
 	}
-	_, id, err := s.mutate(ctx, req.Msg.RequestId, &logv1.Command{Op: &logv1.Command_ConfirmOldOff{ConfirmOldOff: op}})
-	return answer(out, id, err)
+	_, id, err := s.submitMutation(ctx, req.Msg.RequestId, &logv1.Command{Op: &logv1.Command_ConfirmOldOff{ConfirmOldOff: op}})
+	return toResponse(out, id, err)
 }

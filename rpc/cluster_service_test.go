@@ -18,7 +18,7 @@ import (
 
 func TestClusterService(t *testing.T) {
 	n := &node{name: "n1"}
-	serve(t, noTLS, n).boot(n.id)
+	startCluster(t, noTLS, n).bootHost(n.id)
 	api, ctx := client.Dial([]string{n.address}, nil).API, t.Context()
 	c, err := api.Cluster.GetCluster(ctx, connect.NewRequest(&blixardv1.GetClusterRequest{}))
 	if err != nil || c.Msg.Id != "test" || c.Msg.Status.Node != "n1" || c.Msg.Status.Leader != "n1" || !c.Msg.Status.Quorum || c.Msg.Revision == 0 ||
@@ -49,7 +49,7 @@ func TestClusterService(t *testing.T) {
 // A pause ends with its session.
 func TestSessionResumesVM(t *testing.T) {
 	n := &node{name: "n1"}
-	serve(t, noTLS, n).boot(n.id)
+	startCluster(t, noTLS, n).bootHost(n.id)
 	api, ctx := client.Dial([]string{n.address}, nil).API, t.Context()
 	spec := publicSpec()
 	spec.Hypervisor = blixardv1.Hypervisor_HYPERVISOR_PROCESS
@@ -78,11 +78,11 @@ func TestSessionResumesVM(t *testing.T) {
 	refusedAs(t, err, connect.CodeFailedPrecondition, "FailedPrecondition")
 }
 
-func TestNodesForOperators(t *testing.T) {
+func TestNodeServiceDrainsAndConfirmsOff(t *testing.T) {
 	a, b := &node{name: "n1"}, &node{name: "n2"}
-	w := serve(t, noTLS, a, b)
-	w.boot(a.id)
-	w.boot(b.id)
+	w := startCluster(t, noTLS, a, b)
+	w.bootHost(a.id)
+	w.bootHost(b.id)
 	api, ctx := client.Dial([]string{a.address}, nil).API, t.Context()
 	spec := publicSpec()
 	spec.OnHostLoss = blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE
@@ -103,10 +103,10 @@ func TestNodesForOperators(t *testing.T) {
 		t.Errorf("the node is %v, %v", n, err)
 	}
 
-	// A confirmation is for the silence that the operator has seen.
+	// A confirmation applies only to the outage that the operator has seen.
 	_, err = api.Node.ConfirmNodeOff(ctx, connect.NewRequest(&blixardv1.ConfirmNodeOffRequest{Name: "n2"}))
 	refusedAs(t, err, connect.CodeFailedPrecondition, "FailedPrecondition")
-	w.fence(b.id)
+	w.fenceHost(b.id)
 	lost, err := api.Node.GetNode(ctx, connect.NewRequest(&blixardv1.GetNodeRequest{Name: "n2"}))
 	if err != nil || lost.Msg.Status.Phase != blixardv1.NodePhase_NODE_PHASE_LOST {
 		t.Fatal(lost, err)
@@ -122,14 +122,14 @@ func TestNodesForOperators(t *testing.T) {
 // An image can be downloaded from a server that does not have it.
 func TestDownloadImage(t *testing.T) {
 	a, b := &node{name: "n1"}, &node{name: "n2"}
-	w := serve(t, noTLS, a, b)
+	w := startCluster(t, noTLS, a, b)
 	content := []byte(strings.Repeat("kernel", 100_000))
 	digest := digestOf(content)
 	if err := a.blobs.Put(t.Context(), bytes.NewReader(content), digest, uint64(len(content))); err != nil {
 		t.Fatal(err)
 	}
 	w.mu.Lock()
-	w.apply(&logv1.Command{Op: &logv1.Command_Announce{Announce: &logv1.AnnounceOp{Digest: digest, Size: uint64(len(content)), NodeId: a.id}}})
+	w.applyCommand(&logv1.Command{Op: &logv1.Command_Announce{Announce: &logv1.AnnounceOp{Digest: digest, Size: uint64(len(content)), NodeId: a.id}}})
 	w.mu.Unlock()
 	for _, n := range []*node{a, b} {
 		stream, err := client.Dial([]string{n.address}, nil).API.Image.DownloadImage(t.Context(), connect.NewRequest(&blixardv1.DownloadImageRequest{Name: digest, Offset: 5}))

@@ -14,14 +14,14 @@ import (
 	"github.com/blixard/blixard/rpc/apierr"
 )
 
-// strictJSON is Connect's JSON, but a field that does not exist is an error:
-// whoever types "vcpu" for "vcpus" must hear of it.
+// strictJSON is a JSON codec that rejects unknown fields, so that a typo such as "vcpu" for "vcpus"
+// is reported.
 type strictJSON struct{ name string }
 
 func (c strictJSON) Name() string { return c.name }
 
 func (strictJSON) Marshal(m any) ([]byte, error) {
-	msg, err := message(m)
+	msg, err := asProto(m)
 	if err != nil {
 		return nil, err
 	}
@@ -29,7 +29,7 @@ func (strictJSON) Marshal(m any) ([]byte, error) {
 }
 
 func (strictJSON) Unmarshal(b []byte, m any) error {
-	msg, err := message(m)
+	msg, err := asProto(m)
 	if err != nil {
 		return err
 	}
@@ -39,7 +39,7 @@ func (strictJSON) Unmarshal(b []byte, m any) error {
 	return protojson.Unmarshal(b, msg)
 }
 
-func message(m any) (proto.Message, error) {
+func asProto(m any) (proto.Message, error) {
 	msg, ok := m.(proto.Message)
 	if !ok {
 		return nil, fmt.Errorf("%T is not a protobuf message", m)
@@ -85,15 +85,15 @@ func checkKnown(m any) error {
 	if !ok {
 		return nil
 	}
-	if path, found := unknown(msg.ProtoReflect()); found {
+	if path, found := findUnknownField(msg.ProtoReflect()); found {
 		return apierr.Wire(apierr.Refuse(logv1.ErrorCode_ERROR_CODE_INVALID, path,
 			"the message has a field that this server does not support", "use a client of this server's version, or upgrade the server"), "")
 	}
 	return nil
 }
 
-// unknown finds the first message with unknown fields, by its path.
-func unknown(m protoreflect.Message) (path string, found bool) {
+// findUnknownField returns the path of the first nested message that has unknown fields.
+func findUnknownField(m protoreflect.Message) (path string, found bool) {
 	if len(m.GetUnknown()) > 0 {
 		return "", true
 	}
@@ -102,17 +102,17 @@ func unknown(m protoreflect.Message) (path string, found bool) {
 		case f.IsMap():
 			if f.MapValue().Message() != nil {
 				v.Map().Range(func(_ protoreflect.MapKey, v protoreflect.Value) bool {
-					path, found = unknown(v.Message())
+					path, found = findUnknownField(v.Message())
 					return !found
 				})
 			}
 		case f.Message() == nil:
 		case f.IsList():
 			for i := 0; i < v.List().Len() && !found; i++ {
-				path, found = unknown(v.List().Get(i).Message())
+				path, found = findUnknownField(v.List().Get(i).Message())
 			}
 		default:
-			path, found = unknown(v.Message())
+			path, found = findUnknownField(v.Message())
 		}
 		if found {
 			path = strings.TrimSuffix(string(f.Name())+"."+path, ".")

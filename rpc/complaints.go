@@ -21,8 +21,8 @@ type complaints struct {
 	warned map[string]time.Time // by address and reason
 }
 
-// warnAgain is how long the log has one warning for each address and reason.
-const warnAgain = time.Minute
+// warnInterval is the minimum time between warnings with the same address and reason.
+const warnInterval = time.Minute
 
 var handshake = regexp.MustCompile(`^http: TLS handshake error from (\S+): (.*\b(?:tls|x509): .*)$`)
 
@@ -30,7 +30,7 @@ func (c *complaints) Write(line []byte) (int, error) {
 	text := strings.TrimSpace(string(line))
 	if m := handshake.FindStringSubmatch(text); m != nil {
 		host, _, _ := net.SplitHostPort(m[1])
-		if c.due(host + " " + m[2]) {
+		if c.shouldWarn(host + " " + m[2]) {
 			c.log.Warn("rejected a TLS connection", "from", host, "reason", m[2])
 		}
 		return len(line), nil
@@ -43,10 +43,10 @@ func (c *complaints) Write(line []byte) (int, error) {
 	return len(line), nil
 }
 
-func (c *complaints) due(what string) bool {
+func (c *complaints) shouldWarn(what string) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if time.Since(c.warned[what]) < warnAgain {
+	if time.Since(c.warned[what]) < warnInterval {
 		return false
 	}
 	if c.warned == nil || len(c.warned) > 1000 {

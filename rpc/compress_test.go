@@ -13,16 +13,15 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
-// A client that takes gzip gets it for what is large, and not for what is small;
-// and ten thousand VMs are listed page by page.
+// Only large responses are compressed. Also, 10,000 VMs can be listed page by page.
 func TestSmallAnswersAreNotCompressed(t *testing.T) {
 	n := &node{}
-	w := serve(t, noTLS, n)
+	w := startCluster(t, noTLS, n)
 	w.mu.Lock()
 	for i := range 10_000 {
 		spec := processSpec()
 		spec.Labels = map[string]string{"note": strings.Repeat("x", 60)}
-		if resp := w.apply(&logv1.Command{RequestId: fmt.Sprintf("0-%032d", i), Op: &logv1.Command_CreateVm{
+		if resp := w.applyCommand(&logv1.Command{RequestId: fmt.Sprintf("0-%032d", i), Op: &logv1.Command_CreateVm{
 			CreateVm: &logv1.CreateVMOp{Name: fmt.Sprintf("vm%05d", i), Spec: spec}}}); resp.GetError() != nil {
 			t.Fatal(resp.Error)
 		}
@@ -31,7 +30,7 @@ func TestSmallAnswersAreNotCompressed(t *testing.T) {
 	ask := func(method, body string) (encoding, text string) {
 		req, _ := http.NewRequest("POST", "http://"+n.address+"/blixard.v1.VMService/"+method, strings.NewReader(body))
 		req.Header.Set("Content-Type", "application/json")
-		req.Header.Set("Accept-Encoding", "gzip") // by hand: it is not undone behind our back
+		req.Header.Set("Accept-Encoding", "gzip") // set explicitly, so that net/http doesn't decompress
 		r, err := http.DefaultClient.Do(req)
 		if err != nil {
 			t.Fatal(err)
@@ -49,7 +48,7 @@ func TestSmallAnswersAreNotCompressed(t *testing.T) {
 	if how, text := ask("ListVMs", `{"pageSize": 1000}`); how != "gzip" {
 		t.Errorf("1,000 VMs, %d bytes, come as %q", len(text), how)
 	}
-	c, names := dial(t, nil, n), 0
+	c, names := dialNodes(t, nil, n), 0
 	for token := ""; ; {
 		r, err := c.API.VM.ListVMs(t.Context(), connect.NewRequest(&blixardv1.ListVMsRequest{PageSize: 1000, PageToken: token}))
 		if err != nil {

@@ -38,26 +38,26 @@ type Containers struct {
 	kernelOffered bool // by this process
 }
 
-// reserved is how much of a disk no image fills.
-const reserved = 512 << 20
+// reservedDiskBytes is the disk space that images must leave free.
+const reservedDiskBytes = 512 << 20
 
 func (s imageService) PullImage(ctx context.Context, req *connect.Request[blixardv1.PullImageRequest], stream *connect.ServerStream[blixardv1.PullImageResponse]) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	defer context.AfterFunc(s.stopping, func() { cancel(s.stoppingError()) })()
-	image, err := s.pull(ctx, req.Msg, stream)
+	image, err := s.pullImage(ctx, req.Msg, stream)
 	if err == nil {
 		err = stream.Send(&blixardv1.PullImageResponse{Image: resource.Image(image, s.nodeNames(ctx))})
 	}
 	return apierr.Wire(err, "")
 }
 
-func (s imageService) pull(ctx context.Context, m *blixardv1.PullImageRequest, stream *connect.ServerStream[blixardv1.PullImageResponse]) (*logv1.ArtifactRecord, error) {
+func (s imageService) pullImage(ctx context.Context, m *blixardv1.PullImageRequest, stream *connect.ServerStream[blixardv1.PullImageResponse]) (*logv1.ArtifactRecord, error) {
 	reference, refused := vmspec.ImageReference("reference", m.Reference)
 	if refused != nil {
-		return nil, check(refused)
+		return nil, refusalError(refused)
 	}
-	view, err := s.read(ctx, false)
+	view, err := s.readState(ctx, false)
 	if err != nil {
 		return nil, err
 	}
@@ -65,12 +65,12 @@ func (s imageService) pull(ctx context.Context, m *blixardv1.PullImageRequest, s
 	old := view.Image(reference)
 	stored := old.GetContainer() != nil && len(old.Nodes) > 0
 	if stored && m.Policy != blixardv1.PullPolicy_PULL_POLICY_ALWAYS {
-		return old, s.keepKernel(ctx, report)
+		return old, s.ensureKernel(ctx, report)
 	}
 	if m.Policy == blixardv1.PullPolicy_PULL_POLICY_NEVER {
 		return nil, apierr.Refuse(logv1.ErrorCode_ERROR_CODE_NOT_FOUND, "", "the cluster does not have the image "+m.Reference, "pull it: 'blixard image pull "+m.Reference+"'")
 	}
-	if err := s.keepKernel(ctx, report); err != nil {
+	if err := s.ensureKernel(ctx, report); err != nil {
 		return nil, err
 	}
 	var total, shown int64
@@ -89,11 +89,11 @@ func (s imageService) pull(ctx context.Context, m *blixardv1.PullImageRequest, s
 		return old, nil
 	}
 	total = i.Size
-	image, err := s.keepContainer(ctx, i, []string{reference})
+	image, err := s.storeContainer(ctx, i, []string{reference})
 	return image, pullError(reference, err)
 }
 
-// pullError returns the refusal of an image.
+// pullError converts the error of a pull or import into a refusal.
 func pullError(name string, err error) error {
 	var refusal *apierr.Refusal
 	switch {
@@ -115,11 +115,11 @@ func pullError(name string, err error) error {
 
 func (s imageService) ImportImage(ctx context.Context, stream *connect.ClientStream[blixardv1.ImportImageRequest]) (*connect.Response[blixardv1.Image], error) {
 	image, err := s.importImage(ctx, stream)
-	hearOut(stream, func() bool { return ctx.Err() == nil && s.stopping.Err() == nil })
+	drainUpload(stream, func() bool { return ctx.Err() == nil && s.stopping.Err() == nil })
 	if err != nil {
-		return answer[blixardv1.Image](nil, "", err)
+		return toResponse[blixardv1.Image](nil, "", err)
 	}
-	return answer(resource.Image(image, s.nodeNames(ctx)), "", nil)
+	return toResponse(resource.Image(image, s.nodeNames(ctx)), "", nil)
 }
 
 func (s imageService) importImage(ctx context.Context, stream *connect.ClientStream[blixardv1.ImportImageRequest]) (*logv1.ArtifactRecord, error) {
@@ -131,14 +131,14 @@ func (s imageService) importImage(ctx context.Context, stream *connect.ClientStr
 	if name != "" {
 		reference, refused := vmspec.ImageReference("header.reference", name)
 		if refused != nil {
-			return nil, check(refused)
+			return nil, refusalError(refused)
 		}
 		references = []string{reference}
 	}
-	if err := s.keepKernel(ctx, func(string) {}); err != nil {
+	if err := s.ensureKernel(ctx, func(string) {}); err != nil {
 		return nil, err
 	}
-	f, limits, err := s.temporary()
+	f, limits, err := s.createTempFile()
 	if err != nil {
 		return nil, err
 	}
@@ -167,12 +167,12 @@ func (s imageService) importImage(ctx context.Context, stream *connect.ClientStr
 			}
 		}
 	}
-	image, err := s.keepContainer(ctx, i, references)
+	image, err := s.storeContainer(ctx, i, references)
 	return image, pullError("archive", err)
 }
 
-// temporary returns a file that is gone when it is closed, and limits for what it gets.
-func (s imageService) temporary() (*os.File, oci.Limits, error) {
+// createTempFile returns an unlinked file, and limits that fit the free disk space.
+func (s imageService) createTempFile() (*os.File, oci.Limits, error) {
 	limits := oci.DefaultLimits
 	if err := os.MkdirAll(s.cfg.Containers.Dir, 0o700); err != nil {
 		return nil, limits, err
@@ -186,14 +186,14 @@ func (s imageService) temporary() (*os.File, oci.Limits, error) {
 		f.Close()
 		return nil, limits, err
 	}
-	// The store gets a copy.
-	limits.Bytes = min(limits.Bytes, max(0, int64(st.Bavail)*st.Bsize-reserved)/2)
+	// Only half of the space is usable, because the store gets a copy.
+	limits.Bytes = min(limits.Bytes, max(0, int64(st.Bavail)*st.Bsize-reservedDiskBytes)/2)
 	return f, limits, nil
 }
 
-// keepContainer converts an image, stores the file, and records its names.
-func (s imageService) keepContainer(ctx context.Context, i *oci.Image, references []string) (*logv1.ArtifactRecord, error) {
-	f, limits, err := s.temporary()
+// storeContainer converts an image, stores the file, and records its names.
+func (s imageService) storeContainer(ctx context.Context, i *oci.Image, references []string) (*logv1.ArtifactRecord, error) {
+	f, limits, err := s.createTempFile()
 	if err != nil {
 		return nil, err
 	}
@@ -212,23 +212,23 @@ func (s imageService) keepContainer(ctx context.Context, i *oci.Image, reference
 	if _, err := f.Seek(0, io.SeekStart); err != nil {
 		return nil, err
 	}
-	root, err := s.keepFile(ctx, f, hex.EncodeToString(sum.Sum(nil)), uint64(size))
+	root, err := s.storeFile(ctx, f, hex.EncodeToString(sum.Sum(nil)), uint64(size))
 	if err != nil {
 		return nil, err
 	}
 	c := i.Config
-	resp, _, err := s.mutate(ctx, "", &logv1.Command{Op: &logv1.Command_AddContainer{AddContainer: &logv1.AddContainerOp{Digest: root.Digest, Container: &logv1.ContainerConfig{
+	resp, _, err := s.submitMutation(ctx, "", &logv1.Command{Op: &logv1.Command_AddContainer{AddContainer: &logv1.AddContainerOp{Digest: root.Digest, Container: &logv1.ContainerConfig{
 		References: references, ManifestDigest: i.ManifestDigest, Architecture: c.Architecture, Entrypoint: c.Entrypoint, Command: c.Command,
 		Env: c.Env, WorkingDir: c.WorkingDir, User: c.User, StopSignal: c.StopSignal, Volumes: c.Volumes,
 	}}}})
 	return resp.GetArtifact(), err
 }
 
-// keepFile stores a file as an upload does.
-func (s imageService) keepFile(ctx context.Context, r io.Reader, digest string, size uint64) (*logv1.Artifact, error) {
+// storeFile stores a file as an upload does.
+func (s imageService) storeFile(ctx context.Context, r io.Reader, digest string, size uint64) (*logv1.Artifact, error) {
 	if err := s.cfg.Blobs.Put(ctx, r, digest, size); err != nil {
 		return nil, err
 	}
-	_, err := artifacts(s).settle(ctx, &logv1.UploadHeader{Digest: digest, Size: size})
+	_, err := artifacts(s).announceAndWait(ctx, &logv1.UploadHeader{Digest: digest, Size: size})
 	return &logv1.Artifact{Digest: digest, Size: size}, err
 }

@@ -93,8 +93,8 @@ func TestContainerImages(t *testing.T) {
 		kernels++
 		return &hostkernel.Packed{Version: "6.1", Kernel: []byte("kernel"), Initrd: []byte("initrd"), Agent: strings.Repeat("a", 64)}, nil
 	}}
-	serve(t, noTLS, a)
-	c := dial(t, nil, a)
+	startCluster(t, noTLS, a)
+	c := dialNodes(t, nil, a)
 
 	image, progress, err := pullImage(t, c, &blixardv1.PullImageRequest{Reference: reference})
 	if err != nil {
@@ -110,7 +110,7 @@ func TestContainerImages(t *testing.T) {
 		t.Error("the node does not store the image")
 	}
 
-	// A VM can use it, and then it stays.
+	// An image that a VM uses can't be deleted.
 	_, err = c.API.VM.CreateVM(t.Context(), connect.NewRequest(&blixardv1.CreateVMRequest{Name: "app", Spec: &blixardv1.VMSpec{
 		Source: &blixardv1.VMSpec_Image{Image: &blixardv1.ContainerImage{Reference: reference}}}}))
 	if err != nil {

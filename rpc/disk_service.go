@@ -27,16 +27,16 @@ func (s diskService) ReadDisk(ctx context.Context, req *connect.Request[blixardv
 }
 
 func (s diskService) WriteVolume(ctx context.Context, stream *connect.ClientStream[blixardv1.WriteVolumeRequest]) (*connect.Response[blixardv1.Volume], error) {
-	v, err := s.write(ctx, stream)
+	v, err := s.receiveVolume(ctx, stream)
 	if err != nil {
-		hearRest(ctx, s.Server, stream)
-		return answer[blixardv1.Volume](nil, "", err)
+		drainStream(ctx, s.Server, stream)
+		return toResponse[blixardv1.Volume](nil, "", err)
 	}
-	return answer(resource.Volume(v, nil), "", nil)
+	return toResponse(resource.Volume(v, nil), "", nil)
 }
 
-func (s diskService) write(ctx context.Context, stream *connect.ClientStream[blixardv1.WriteVolumeRequest]) (*logv1.ClusterVolume, error) {
-	first, err := firstOf(stream)
+func (s diskService) receiveVolume(ctx context.Context, stream *connect.ClientStream[blixardv1.WriteVolumeRequest]) (*logv1.ClusterVolume, error) {
+	first, err := firstMessage(stream)
 	if err != nil {
 		return nil, err
 	}
@@ -46,13 +46,13 @@ func (s diskService) write(ctx context.Context, stream *connect.ClientStream[bli
 	}
 	spec, refusal := resource.SpecRecord(o.VmSpec, false)
 	if refusal != nil {
-		return nil, check(refusal)
+		return nil, refusalError(refusal)
 	}
-	return volumes(s).write(ctx, &volumeWrite{requestID: o.RequestId, name: o.Name, host: o.Node, beside: spec, session: o.Session}, diskParts(first.Data, stream))
+	return volumes(s).writeVolume(ctx, &volumeWrite{requestID: o.RequestId, name: o.Name, host: o.Node, vmSpec: spec, session: o.Session}, diskParts(first.Data, stream))
 }
 
-// firstOf returns the first message of a stream.
-func firstOf[M any](stream *connect.ClientStream[M]) (*M, error) {
+// firstMessage returns the first message of a stream.
+func firstMessage[M any](stream *connect.ClientStream[M]) (*M, error) {
 	if stream.Receive() {
 		return stream.Msg(), nil
 	}
@@ -81,51 +81,51 @@ func diskParts[M any, P interface {
 			p = P(stream.Msg()).GetData()
 		}
 		data, refusal := resource.DiskRecord(p)
-		return data, check(refusal)
+		return data, refusalError(refusal)
 	}
 }
 
-// hearRest reads at most maxDrain bytes of what a client still sends. An HTTP/1.1 client that is
+// drainStream reads at most maxDrain bytes of what a client still sends. An HTTP/1.1 client that is
 // answered before it has sent everything may lose the answer with the connection.
-func hearRest[M any](ctx context.Context, s *Server, stream *connect.ClientStream[M]) {
+func drainStream[M any](ctx context.Context, s *Server, stream *connect.ClientStream[M]) {
 	for n := 0; n < maxDrain && ctx.Err() == nil && s.stopping.Err() == nil && stream.Receive(); {
 		n += 1 + proto.Size(any(stream.Msg()).(proto.Message))
 	}
 }
 
 func (s diskService) ListLeftDisks(ctx context.Context, _ *connect.Request[blixardv1.ListLeftDisksRequest]) (*connect.Response[blixardv1.ListLeftDisksResponse], error) {
-	list, _, silent, err := disks(s).left(ctx)
-	return answer(&blixardv1.ListLeftDisksResponse{Disks: resource.Each(list, resource.LeftDisk), UnreachableNodes: silent}, "", err)
+	list, _, silent, err := disks(s).listLeftDisks(ctx)
+	return toResponse(&blixardv1.ListLeftDisksResponse{Disks: resource.Each(list, resource.LeftDisk), UnreachableNodes: silent}, "", err)
 }
 
 func (s diskService) AttachLeftDisk(ctx context.Context, req *connect.Request[blixardv1.AttachLeftDiskRequest]) (*connect.Response[blixardv1.Volume], error) {
-	v, err := disks(s).attach(ctx, req.Msg)
+	v, err := disks(s).attachDisk(ctx, req.Msg)
 	if err != nil {
-		return answer[blixardv1.Volume](nil, "", err)
+		return toResponse[blixardv1.Volume](nil, "", err)
 	}
-	return answer(resource.Volume(v, nil), "", nil)
+	return toResponse(resource.Volume(v, nil), "", nil)
 }
 
 func (s diskService) DeleteLeftDisk(ctx context.Context, req *connect.Request[blixardv1.DeleteLeftDiskRequest]) (*connect.Response[blixardv1.LeftDisk], error) {
-	d, host, err := disks(s).find(ctx, req.Msg.Id)
+	d, host, err := disks(s).findDisk(ctx, req.Msg.Id)
 	if err == nil {
-		_, err = disks(s).leftAt(ctx, host, http.MethodDelete, url.Values{"id": {d.Id}})
+		_, err = disks(s).leftDisksOnHost(ctx, host, http.MethodDelete, url.Values{"id": {d.Id}})
 	}
 	if err != nil {
-		return answer[blixardv1.LeftDisk](nil, "", err)
+		return toResponse[blixardv1.LeftDisk](nil, "", err)
 	}
-	return answer(resource.LeftDisk(d), "", nil)
+	return toResponse(resource.LeftDisk(d), "", nil)
 }
 
 // snapshotWrite is a snapshot that is created from its files.
 type snapshotWrite struct {
 	requestID, name, host string
 	session               uint64
-	of                    *logv1.VMSnapshot
+	snapshot              *logv1.VMSnapshot
 }
 
 func (s snapshotService) ReadSnapshot(ctx context.Context, req *connect.Request[blixardv1.ReadSnapshotRequest], stream *connect.ServerStream[blixardv1.ReadSnapshotResponse]) error {
-	return apierr.Wire(snapshots(s).stream(ctx, req.Msg.Name, func(p *logv1.VMSnapshot, d *logv1.VolumeData) error {
+	return apierr.Wire(snapshots(s).sendSnapshot(ctx, req.Msg.Name, func(p *logv1.VMSnapshot, d *logv1.VolumeData) error {
 		out := &blixardv1.ReadSnapshotResponse{Data: resource.DiskData(d)}
 		if p != nil {
 			out.Snapshot = resource.Snapshot(p)
@@ -135,16 +135,16 @@ func (s snapshotService) ReadSnapshot(ctx context.Context, req *connect.Request[
 }
 
 func (s snapshotService) WriteSnapshot(ctx context.Context, stream *connect.ClientStream[blixardv1.WriteSnapshotRequest]) (*connect.Response[blixardv1.Snapshot], error) {
-	p, err := s.write(ctx, stream)
+	p, err := s.receiveSnapshot(ctx, stream)
 	if err != nil {
-		hearRest(ctx, s.Server, stream)
-		return answer[blixardv1.Snapshot](nil, "", err)
+		drainStream(ctx, s.Server, stream)
+		return toResponse[blixardv1.Snapshot](nil, "", err)
 	}
-	return answer(resource.Snapshot(p), "", nil)
+	return toResponse(resource.Snapshot(p), "", nil)
 }
 
-func (s snapshotService) write(ctx context.Context, stream *connect.ClientStream[blixardv1.WriteSnapshotRequest]) (*logv1.VMSnapshot, error) {
-	first, err := firstOf(stream)
+func (s snapshotService) receiveSnapshot(ctx context.Context, stream *connect.ClientStream[blixardv1.WriteSnapshotRequest]) (*logv1.VMSnapshot, error) {
+	first, err := firstMessage(stream)
 	if err != nil {
 		return nil, err
 	}
@@ -154,31 +154,31 @@ func (s snapshotService) write(ctx context.Context, stream *connect.ClientStream
 	}
 	spec, refusal := resource.SpecRecord(o.VmSpec, false)
 	if refusal != nil {
-		return nil, check(refusal)
+		return nil, refusalError(refusal)
 	}
-	p, err := snapshots(s).write(ctx, &snapshotWrite{requestID: o.RequestId, name: o.Name, host: o.Node, session: o.Session, of: &logv1.VMSnapshot{
+	p, err := snapshots(s).writeSnapshot(ctx, &snapshotWrite{requestID: o.RequestId, name: o.Name, host: o.Node, session: o.Session, snapshot: &logv1.VMSnapshot{
 		Vm: o.Vm, Spec: spec, Hypervisor: logv1.Hypervisor(o.Hypervisor), Image: &logv1.SnapshotImage{Version: o.HypervisorVersion, Machine: o.Machine},
 	}}, diskParts(first.Data, stream))
 	if err == nil && ctx.Err() == nil {
-		hearRest(ctx, s.Server, stream) // a repeated request returns before its data was read
+		drainStream(ctx, s.Server, stream) // a repeated request returns before its data was read
 	}
 	return p, err
 }
 
 // DownloadImage streams an image from this node, or from another one that has it.
 func (s imageService) DownloadImage(ctx context.Context, req *connect.Request[blixardv1.DownloadImageRequest], stream *connect.ServerStream[blixardv1.DownloadImageResponse]) error {
-	return apierr.Wire(s.download(ctx, req.Msg, func(b []byte) error {
+	return apierr.Wire(s.sendImage(ctx, req.Msg, func(b []byte) error {
 		return stream.Send(&blixardv1.DownloadImageResponse{Data: b})
 	}), "")
 }
 
-func (s imageService) download(ctx context.Context, m *blixardv1.DownloadImageRequest, send func([]byte) error) error {
-	view, a, err := s.find(ctx, m.Name, false)
+func (s imageService) sendImage(ctx context.Context, m *blixardv1.DownloadImageRequest, send func([]byte) error) error {
+	view, a, err := s.findImage(ctx, m.Name, false)
 	if err != nil {
 		return err
 	}
 	if _, here := s.cfg.Blobs.Has(a.Digest); here || m.Offset > a.Size {
-		return artifacts(s).download(ctx, a.Digest, m.Offset, send)
+		return artifacts(s).sendArtifact(ctx, a.Digest, m.Offset, send)
 	}
 	source := &logv1.ArtifactSource{Artifact: &logv1.Artifact{Digest: a.Digest, Size: a.Size}}
 	for _, id := range a.Nodes {

@@ -20,10 +20,10 @@ import (
 	"github.com/blixard/blixard/rpc/apierr"
 )
 
-// LeftDisks is where the left-behind disks of this host are.
+// LeftDisks manages the left-behind disks of this host.
 type LeftDisks interface {
 	ListLeft() ([]*logv1.LeftDisk, error)
-	// AttachLeft makes an ordered volume of a left-behind disk.
+	// AttachLeft uses a left-behind disk as the data of a newly created volume.
 	AttachLeft(ctx context.Context, id, volume string) error
 	DeleteLeft(id string) error
 }
@@ -31,14 +31,14 @@ type LeftDisks interface {
 // leftPath is where nodes ask each other for left-behind disks: GET lists, POST makes a
 // volume, DELETE deletes.
 const (
-	leftPath    = "/blixard.internal/v1/left"
-	leftTimeout = 10 * time.Second
-	mostLeft    = 16 << 20
+	leftPath         = "/blixard.internal/v1/left"
+	leftTimeout      = 10 * time.Second
+	maxLeftListBytes = 16 << 20
 )
 
-// serveLeft answers another node.
+// serveLeft handles another node's request about left-behind disks.
 func (s *Server) serveLeft(w http.ResponseWriter, r *http.Request) {
-	list, err := s.leftHere(r.Context(), r.Method, r.URL.Query())
+	list, err := s.leftDisksLocal(r.Context(), r.Method, r.URL.Query())
 	if err != nil {
 		http.Error(w, err.Error(), http.StatusConflict)
 		return
@@ -46,8 +46,8 @@ func (s *Server) serveLeft(w http.ResponseWriter, r *http.Request) {
 	_, _ = w.Write(logv1.Encode(list)) // a caller that is gone asks again
 }
 
-// leftHere lists the left-behind disks of this host, or does something with one.
-func (s *Server) leftHere(ctx context.Context, method string, q url.Values) (*logv1.LeftDisks, error) {
+// leftDisksLocal lists, attaches or deletes left-behind disks of this host, depending on method.
+func (s *Server) leftDisksLocal(ctx context.Context, method string, q url.Values) (*logv1.LeftDisks, error) {
 	if s.cfg.LeftDisks == nil {
 		return &logv1.LeftDisks{}, nil
 	}
@@ -61,17 +61,17 @@ func (s *Server) leftHere(ctx context.Context, method string, q url.Values) (*lo
 	return &logv1.LeftDisks{Disks: list}, err
 }
 
-// leftAt does on a host what leftHere does here.
-func (s *Server) leftAt(ctx context.Context, host *logv1.Node, method string, q url.Values) (*logv1.LeftDisks, error) {
+// leftDisksOnHost runs leftDisksLocal on a host.
+func (s *Server) leftDisksOnHost(ctx context.Context, host *logv1.Node, method string, q url.Values) (*logv1.LeftDisks, error) {
 	if host.Id == s.cfg.Backend.Status().Identity.ID {
-		return s.leftHere(ctx, method, q)
+		return s.leftDisksLocal(ctx, method, q)
 	}
 	resp, err := s.askHost(ctx, method, host, leftPath, q, nil)
 	if err != nil {
 		return nil, err
 	}
 	defer resp.Body.Close()
-	b, err := io.ReadAll(io.LimitReader(resp.Body, mostLeft))
+	b, err := io.ReadAll(io.LimitReader(resp.Body, maxLeftListBytes))
 	if err != nil {
 		return nil, err
 	}
@@ -82,9 +82,9 @@ func (s *Server) leftAt(ctx context.Context, host *logv1.Node, method string, q 
 // disks manages the left-behind disks of all hosts.
 type disks struct{ *Server }
 
-// left asks every host for its left-behind disks, and returns the hosts that did not answer.
-func (s disks) left(ctx context.Context) (list []*logv1.LeftDisk, hosts map[string]*logv1.Node, silent []string, err error) {
-	view, err := s.read(ctx, true)
+// listLeftDisks asks every host for its left-behind disks, and returns the hosts that did not answer.
+func (s disks) listLeftDisks(ctx context.Context) (list []*logv1.LeftDisk, hosts map[string]*logv1.Node, silent []string, err error) {
+	view, err := s.readState(ctx, true)
 	if err != nil {
 		return nil, nil, nil, err
 	}
@@ -99,7 +99,7 @@ func (s disks) left(ctx context.Context) (list []*logv1.LeftDisk, hosts map[stri
 		}
 		hosts[n.Name] = n
 		wait.Go(func() {
-			here, err := s.leftAt(ctx, n, http.MethodGet, nil)
+			here, err := s.leftDisksOnHost(ctx, n, http.MethodGet, nil)
 			mu.Lock()
 			defer mu.Unlock()
 			if err != nil {
@@ -119,9 +119,9 @@ func (s disks) left(ctx context.Context) (list []*logv1.LeftDisk, hosts map[stri
 	return list, hosts, silent, nil
 }
 
-// find returns the left-behind disk with an id, and its host.
-func (s disks) find(ctx context.Context, id string) (*logv1.LeftDisk, *logv1.Node, error) {
-	list, hosts, silent, err := s.left(ctx)
+// findDisk returns the left-behind disk with an id, and its host.
+func (s disks) findDisk(ctx context.Context, id string) (*logv1.LeftDisk, *logv1.Node, error) {
+	list, hosts, silent, err := s.listLeftDisks(ctx)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -137,8 +137,8 @@ func (s disks) find(ctx context.Context, id string) (*logv1.LeftDisk, *logv1.Nod
 	return nil, nil, apierr.Refuse(logv1.ErrorCode_ERROR_CODE_NOT_FOUND, "id", why, "'blixard disk list --left' shows the ids")
 }
 
-func (s disks) attach(ctx context.Context, m *blixardv1.AttachLeftDiskRequest) (*logv1.ClusterVolume, error) {
-	d, host, err := s.find(ctx, m.Id)
+func (s disks) attachDisk(ctx context.Context, m *blixardv1.AttachLeftDiskRequest) (*logv1.ClusterVolume, error) {
+	d, host, err := s.findDisk(ctx, m.Id)
 	if err != nil {
 		return nil, err
 	}
@@ -146,27 +146,27 @@ func (s disks) attach(ctx context.Context, m *blixardv1.AttachLeftDiskRequest) (
 		return nil, apierr.Refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "id", fmt.Sprintf("%s is a directory and can't become a volume", d.Id), fmt.Sprintf("copy its files from %s on %s", d.Path, d.Node))
 	}
 	spec := &logv1.VolumeSpec{SizeMib: d.SizeMib, Format: d.Format}
-	if err := check(vmspec.ValidateVolume(m.Volume, spec)); err != nil {
+	if err := refusalError(vmspec.ValidateVolume(m.Volume, spec)); err != nil {
 		return nil, err
 	}
-	resp, _, err := s.mutate(ctx, m.RequestId, &logv1.Command{Op: &logv1.Command_CreateVolume{
+	resp, _, err := s.submitMutation(ctx, m.RequestId, &logv1.Command{Op: &logv1.Command_CreateVolume{
 		CreateVolume: &logv1.CreateVolumeOp{Name: m.Volume, Spec: spec, Host: host.Name, Written: true}}})
 	if err != nil {
 		return nil, err
 	}
 	v := resp.GetVolume()
-	_, err = s.leftAt(ctx, host, http.MethodPost, url.Values{"id": {d.Id}, "volume": {v.Uid}})
+	_, err = s.leftDisksOnHost(ctx, host, http.MethodPost, url.Values{"id": {d.Id}, "volume": {v.Uid}})
 	var unanswered *apierr.Refusal
 	if err != nil && !errors.As(err, &unanswered) {
-		// The host has said that it did not do it. Without an answer the volume may have the
-		// only copy, and stays.
+		// The host has reported a failure, so the volume is empty. Without a response, the volume is kept,
+		// because it may have the only copy.
 		undo, end := context.WithTimeout(context.WithoutCancel(ctx), leftTimeout)
 		defer end()
-		_, _, _ = s.mutate(undo, "", &logv1.Command{Op: &logv1.Command_DeleteVolume{DeleteVolume: &logv1.DeleteVolumeOp{Name: v.GetName(), Uid: v.GetUid()}}})
+		_, _, _ = s.submitMutation(undo, "", &logv1.Command{Op: &logv1.Command_DeleteVolume{DeleteVolume: &logv1.DeleteVolumeOp{Name: v.GetName(), Uid: v.GetUid()}}})
 		return nil, apierr.Refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "id", "the disk was not attached: "+err.Error(), "'blixard disk list --left' shows it")
 	}
 	if err == nil {
-		v, err = volumes(s).made(ctx, v)
+		v, err = volumes(s).awaitCreated(ctx, v)
 	}
 	if err != nil {
 		return nil, apierr.Refuse(logv1.ErrorCode_ERROR_CODE_NO_QUORUM, "", fmt.Sprintf("the volume %s may or may not have the disk: %v", m.Volume, err), "'blixard volume get "+m.Volume+"' shows it")

@@ -17,7 +17,7 @@ type eventService struct{ *Server }
 
 func (s eventService) ListEvents(ctx context.Context, req *connect.Request[blixardv1.ListEventsRequest]) (*connect.Response[blixardv1.ListEventsResponse], error) {
 	m := req.Msg
-	p, err := list(ctx, s.Server, m, func(view *cluster.State, after string, add func(string, *blixardv1.Event) bool) {
+	p, err := listPage(ctx, s.Server, m, func(view *cluster.State, after string, add func(string, *blixardv1.Event) bool) {
 		// The key of an event is its revision, and its place among those of that revision.
 		from, place := m.AfterRevision, uint32(0)
 		if len(after) == 12 {
@@ -36,7 +36,7 @@ func (s eventService) ListEvents(ctx context.Context, req *connect.Request[blixa
 		})
 	})
 	if err != nil {
-		return answer[blixardv1.ListEventsResponse](nil, "", err)
+		return toResponse[blixardv1.ListEventsResponse](nil, "", err)
 	}
-	return answer(&blixardv1.ListEventsResponse{Events: p.items, NextPageToken: p.next, Revision: p.revision}, "", nil)
+	return toResponse(&blixardv1.ListEventsResponse{Events: p.items, NextPageToken: p.next, Revision: p.revision}, "", nil)
 }

@@ -17,9 +17,9 @@ import (
 	"github.com/blixard/blixard/rpc/client"
 )
 
-// A server that is stopped (SIGSTOP, a hung disk) still takes connections: its
-// kernel does. Of several it is left for the next; alone it is named.
-func TestSilentServer(t *testing.T) {
+// The kernel still accepts connections for a server that hangs (SIGSTOP, a stuck disk). The client
+// tries the next server, or names the only one in its error.
+func TestClientSkipsUnresponsiveServer(t *testing.T) {
 	t.Parallel()
 	mute, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -27,8 +27,8 @@ func TestSilentServer(t *testing.T) {
 	}
 	defer mute.Close()
 	n := &node{}
-	serve(t, noTLS, n)
-	// Also the good one is given so long only, on a machine that may be busy.
+	startCluster(t, noTLS, n)
+	// The timeout also applies to the working server, and the machine may be busy.
 	c := client.Dial([]string{mute.Addr().String(), n.address}, nil)
 	defer c.Close()
 	c.Silent = 3 * time.Second
@@ -40,7 +40,7 @@ func TestSilentServer(t *testing.T) {
 	if _, err := c.API.VM.GetVM(ctx, connect.NewRequest(&blixardv1.GetVMRequest{Name: "web"})); err != nil {
 		t.Errorf("get: %v", err)
 	}
-	// A refusal says more than that another server is silent.
+	// The client prefers one server's refusal to another's timeout.
 	n.mu.Lock()
 	n.down = true
 	n.mu.Unlock()
@@ -61,8 +61,8 @@ func TestSilentServer(t *testing.T) {
 	}
 }
 
-// mute is a server that takes connections, says at most this, and no more.
-func mute(t *testing.T, says string) (address string) {
+// startMuteServer starts a server that writes one string to each connection, and nothing more.
+func startMuteServer(t *testing.T, says string) (address string) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -81,12 +81,12 @@ func mute(t *testing.T, says string) (address string) {
 	return l.Addr().String()
 }
 
-// A stream is opened at the next server when one does not begin it, and ends
-// when one that has begun is silent.
-func TestSilentServerOfAStream(t *testing.T) {
+// A stream that doesn't begin is opened at the next server. An open stream fails when its heartbeats
+// stop.
+func TestStreamDetectsUnresponsiveServer(t *testing.T) {
 	t.Parallel()
 	n := &node{}
-	serve(t, noTLS, n).boot(n.id)
+	startCluster(t, noTLS, n).bootHost(n.id)
 	logs := func(patience time.Duration, servers ...string) (string, error) {
 		c := client.Dial(servers, nil)
 		defer c.Close()
@@ -108,27 +108,27 @@ func TestSilentServerOfAStream(t *testing.T) {
 	if _, err := c.API.VM.CreateVM(t.Context(), connect.NewRequest(&blixardv1.CreateVMRequest{Name: "web", Spec: publicSpec()})); err != nil {
 		t.Fatal(err)
 	}
-	n.logs.write("hello")
-	if got, err := logs(5*time.Second, mute(t, ""), n.address); got != "hello" || err != nil {
+	n.logs.appendText("hello")
+	if got, err := logs(5*time.Second, startMuteServer(t, ""), n.address); got != "hello" || err != nil {
 		t.Errorf("the first is mute: %q, %v", got, err)
 	}
-	if _, err := logs(200*time.Millisecond, mute(t, "")); connect.CodeOf(err) != connect.CodeUnavailable || !strings.Contains(err.Error(), "does not answer") {
+	if _, err := logs(200*time.Millisecond, startMuteServer(t, "")); connect.CodeOf(err) != connect.CodeUnavailable || !strings.Contains(err.Error(), "does not answer") {
 		t.Errorf("the only one is mute: %v", err)
 	}
 	begun := "HTTP/1.1 200 OK\r\nContent-Type: application/connect+proto\r\nTransfer-Encoding: chunked\r\n\r\n5\r\n\x00\x00\x00\x00\x00\r\n"
-	if _, err := logs(5*time.Second, mute(t, begun)); connect.CodeOf(err) != connect.CodeUnavailable || !strings.Contains(err.Error(), "has not responded") {
+	if _, err := logs(5*time.Second, startMuteServer(t, begun)); connect.CodeOf(err) != connect.CodeUnavailable || !strings.Contains(err.Error(), "has not responded") {
 		t.Errorf("it falls silent: %v", err)
 	}
 }
 
-// An upload that nobody takes is made again, from the beginning, at the next server.
+// A stalled upload restarts from the beginning at the next server.
 func TestUploadFailsOver(t *testing.T) {
 	t.Parallel()
 	n := &node{}
-	serve(t, noTLS, n)
-	c := client.Dial([]string{mute(t, ""), n.address}, nil)
+	startCluster(t, noTLS, n)
+	c := client.Dial([]string{startMuteServer(t, ""), n.address}, nil)
 	defer c.Close()
-	c.Stuck = 5 * time.Second                          // the good one keeps to it, too
+	c.Stuck = 5 * time.Second                          // also applies to the working server
 	content := bytes.Repeat([]byte("kernel! "), 4<<20) // more than sockets hold
 	header := &blixardv1.UploadImageHeader{Digest: digestOf(content), SizeBytes: uint64(len(content))}
 	r, err := c.Upload(t.Context(), header, bytes.NewReader(content))
@@ -138,7 +138,7 @@ func TestUploadFailsOver(t *testing.T) {
 	if size, ok := n.blobs.Has(header.Digest); !ok || size != header.SizeBytes {
 		t.Errorf("stored %d bytes, %t", size, ok)
 	}
-	alone := client.Dial([]string{mute(t, "")}, nil)
+	alone := client.Dial([]string{startMuteServer(t, "")}, nil)
 	defer alone.Close()
 	alone.Stuck = 300 * time.Millisecond
 	if _, err := alone.Upload(t.Context(), header, bytes.NewReader(content)); connect.CodeOf(err) != connect.CodeUnavailable || !strings.Contains(err.Error(), "accepted no data") {

@@ -22,20 +22,20 @@ type Fetcher struct {
 	http *http.Client
 }
 
-// NewFetcher makes a Fetcher.
+// NewFetcher returns a Fetcher that connects with t, which may be nil.
 func NewFetcher(t *mtls.TLS) *Fetcher {
 	return &Fetcher{tls: t, http: &http.Client{Transport: client.Transport(t)}}
 }
 
-// fetchSilent ends a stream on which nothing has come for so long.
-const fetchSilent = 15 * time.Second
+// fetchIdleTimeout is how long a download may receive no data.
+const fetchIdleTimeout = 15 * time.Second
 
 // Fetch opens the artifact at the first address of its source that answers.
 // Nothing is verified here: the store does that.
 func (f *Fetcher) Fetch(ctx context.Context, source *logv1.ArtifactSource) (io.ReadCloser, error) {
 	errs := []error{fmt.Errorf("fetch %s", source.GetArtifact().GetDigest())}
 	for _, address := range source.GetAddresses() {
-		r, err := f.open(ctx, address, source.GetArtifact().GetDigest())
+		r, err := f.openDownload(ctx, address, source.GetArtifact().GetDigest())
 		if err == nil {
 			return r, nil
 		}
@@ -47,10 +47,10 @@ func (f *Fetcher) Fetch(ctx context.Context, source *logv1.ArtifactSource) (io.R
 	return nil, errors.Join(errs...)
 }
 
-func (f *Fetcher) open(ctx context.Context, address, digest string) (io.ReadCloser, error) {
+func (f *Fetcher) openDownload(ctx context.Context, address, digest string) (io.ReadCloser, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	d := &download{cancel: cancel}
-	d.watchdog = time.AfterFunc(fetchSilent, func() { cancel(fmt.Errorf("received no data for %s", fetchSilent)) })
+	d.watchdog = time.AfterFunc(fetchIdleTimeout, func() { cancel(fmt.Errorf("received no data for %s", fetchIdleTimeout)) })
 	d.ctx = ctx
 	c := logv1connect.NewArtifactServiceClient(f.http, f.tls.Scheme()+"://"+address, client.Plain())
 	stream, err := c.Download(ctx, connect.NewRequest(&logv1.DownloadRequest{Digest: digest}))
@@ -59,15 +59,15 @@ func (f *Fetcher) open(ctx context.Context, address, digest string) (io.ReadClos
 		return nil, err
 	}
 	d.stream = stream
-	// The first piece tells whether the node has it at all.
-	if d.fill(); d.err != nil && d.err != io.EOF {
+	// The first message shows whether the node has the artifact.
+	if d.fillBuffer(); d.err != nil && d.err != io.EOF {
 		d.Close()
 		return nil, d.err
 	}
 	return d, nil
 }
 
-// download is a stream of pieces as a reader.
+// download reads the data of a Download stream.
 type download struct {
 	ctx      context.Context
 	cancel   context.CancelCauseFunc
@@ -77,10 +77,10 @@ type download struct {
 	err      error
 }
 
-func (d *download) fill() {
+func (d *download) fillBuffer() {
 	defer d.watchdog.Stop() // Time between reads is not silence.
 	for len(d.rest) == 0 && d.err == nil {
-		d.watchdog.Reset(fetchSilent)
+		d.watchdog.Reset(fetchIdleTimeout)
 		switch {
 		case d.stream.Receive():
 			d.rest = d.stream.Msg().GetData()
@@ -95,7 +95,7 @@ func (d *download) fill() {
 }
 
 func (d *download) Read(b []byte) (int, error) {
-	if d.fill(); len(d.rest) == 0 {
+	if d.fillBuffer(); len(d.rest) == 0 {
 		return 0, d.err
 	}
 	n := copy(b, d.rest)

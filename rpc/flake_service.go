@@ -70,19 +70,19 @@ func (s flakeService) EvaluateFlake(ctx context.Context, req *connect.Request[bl
 }
 
 func checkFlake(f *logv1.Flake) error {
-	return check(vmspec.ValidateVM("a", &logv1.VMSpec{Source: &logv1.VMSpec_Flake{Flake: f}}))
+	return refusalError(vmspec.ValidateVM("a", &logv1.VMSpec{Source: &logv1.VMSpec_Flake{Flake: f}}))
 }
 
 func (s *Server) evaluateOnHost(ctx context.Context, m *blixardv1.EvaluateFlakeRequest) ([]*blixardv1.EvaluateFlakeResponse, error) {
 	spec, refusal := resource.SpecRecord(&blixardv1.VMSpec{Source: &blixardv1.VMSpec_Flake{Flake: &blixardv1.Flake{From: m.Flake.GetFrom(), Attribute: m.Flake.GetAttribute()}}}, false)
 	if refusal != nil {
-		return nil, check(refusal)
+		return nil, refusalError(refusal)
 	}
 	flake := spec.GetFlake()
 	if err := checkFlake(flake); err != nil {
 		return nil, err
 	}
-	view, err := s.read(ctx, false)
+	view, err := s.readState(ctx, false)
 	if err != nil {
 		return nil, err
 	}
@@ -98,7 +98,7 @@ func (s *Server) evaluateOnHost(ctx context.Context, m *blixardv1.EvaluateFlakeR
 			"install Nix on a host, and restart its daemon with --allow nix; 'blixard node list' shows the hosts")
 	case host.Id == s.cfg.Backend.Status().Identity.ID:
 		results, refusal := s.evaluateHere(ctx, flake, addresses)
-		return results, check(refusal)
+		return results, refusalError(refusal)
 	default:
 		return s.evaluateAt(ctx, host, flake, addresses)
 	}
@@ -111,7 +111,7 @@ func chooseEvaluator(view *cluster.State, labels map[string]string) (best *logv1
 		switch h := n.GetHost(); {
 		case !h.GetFacts().GetNix() || h.Suspect || h.EpochState != logv1.EpochState_EPOCH_STATE_ACTIVE:
 			return 0
-		case !matches(cluster.LabelsOf(n), labels):
+		case !matchesLabels(cluster.LabelsOf(n), labels):
 			return 1
 		case n.Cordoned:
 			return 2
@@ -137,7 +137,7 @@ func (s *Server) evaluateHere(ctx context.Context, flake *logv1.Flake, addresses
 }
 
 func (s *Server) evaluateAt(ctx context.Context, host *logv1.Node, flake *logv1.Flake, addresses []string) (results []*blixardv1.EvaluateFlakeResponse, err error) {
-	fetcher := &Fetcher{tls: s.cfg.TLS, http: s.call}
+	fetcher := &Fetcher{tls: s.cfg.TLS, http: s.nodeClient}
 	frames, err := fetcher.openFrames(ctx, host.Address, evaluatePath, url.Values{"flake": {string(logv1.Encode(flake))}, "address": addresses}, "the evaluated flake")
 	if err != nil {
 		return nil, apierr.Refuse(logv1.ErrorCode_ERROR_CODE_NO_QUORUM, "", err.Error(), "try again; 'blixard node get "+host.Name+"' shows the host")
@@ -149,7 +149,7 @@ func (s *Server) evaluateAt(ctx context.Context, host *logv1.Node, flake *logv1.
 		return nil, err
 	}
 	if refusal.Code != 0 {
-		return nil, check(refusal)
+		return nil, refusalError(refusal)
 	}
 	for {
 		result := &blixardv1.EvaluateFlakeResponse{}

@@ -20,8 +20,8 @@ import (
 	"github.com/blixard/blixard/rpc/client"
 )
 
-// local are the procedures that each node answers for itself.
-var local = map[string]bool{
+// localProcedures are never forwarded.
+var localProcedures = map[string]bool{
 	logv1connect.ArtifactServiceDownloadProcedure: true,
 
 	blixardv1connect.ClusterServiceGetClusterProcedure:     true,
@@ -31,11 +31,10 @@ var local = map[string]bool{
 	blixardv1connect.ClusterServiceRestoreClusterProcedure: true,
 }
 
-// forward passes requests on to a server where this node is none. It begins
-// with the one that took the last request, and goes on to the next only when
-// one could not be reached at all: what a server may have seen is for the
-// client to try again, with its request id.
-func (s *Server) forward(next http.Handler) http.Handler {
+// forwardToServer proxies requests to a server if this node is only a host. The server of the last
+// request is tried first, and the next one only if the connection fails. A request that may have
+// arrived is left to the client to retry, with its request id.
+func (s *Server) forwardToServer(next http.Handler) http.Handler {
 	fallback := &fallback{s: s, h1: client.Transport(s.cfg.TLS), h2: client.Transport(s.cfg.TLS)}
 	p := new(http.Protocols)
 	p.SetHTTP2(true)
@@ -67,7 +66,7 @@ func (s *Server) forward(next http.Handler) http.Handler {
 	}
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		id := s.cfg.Backend.Status().Identity
-		if id.ClusterID == "" || id.Server || local[r.URL.Path] || hereOnly(r.Context(), r.Header) != "" || !isAPI(r.URL.Path) {
+		if id.ClusterID == "" || id.Server || localProcedures[r.URL.Path] || forwardedUID(r.Context(), r.Header) != "" || !isAPI(r.URL.Path) {
 			next.ServeHTTP(w, r)
 			return
 		}
@@ -84,10 +83,11 @@ func isAPI(path string) bool {
 	return strings.HasPrefix(path, "/blixard.log.v1.") || isPublic(path)
 }
 
-// fallback is a transport that chooses the server. To HTTP/1 it gives an answer
-// once the request has ended, as net/http means it: a server ends what is left of
-// a request when it begins to answer, and would end it under the transport, which
-// then takes the server's connection for broken. HTTP/2 goes both ways at once.
+// fallback is a transport that chooses the server.
+//
+// For HTTP/1, RoundTrip returns only after the request body is closed. Otherwise net/http would
+// close the body when the response begins, and the transport would treat its connection as broken.
+// HTTP/2 is full duplex and needs no wait.
 type fallback struct {
 	s      *Server
 	h1, h2 *http.Transport
@@ -115,20 +115,20 @@ func (f *fallback) RoundTrip(r *http.Request) (*http.Response, error) {
 	resp, err := f.cursor.Send(t, whole, addresses)
 	if err == nil {
 		select {
-		case <-ended: // which a transport owes to every request (http.RoundTripper)
+		case <-ended: // a RoundTripper always closes the body
 		case <-r.Context().Done():
 		}
 	}
 	return resp, err
 }
 
-// onClose tells when it is closed.
+// onClose calls notify when it is closed.
 type onClose struct {
 	io.ReadCloser
-	told func()
+	notify func()
 }
 
 func (c *onClose) Close() error {
-	defer c.told()
+	defer c.notify()
 	return c.ReadCloser.Close()
 }

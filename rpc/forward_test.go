@@ -20,8 +20,8 @@ import (
 
 const late = 200 * time.Millisecond
 
-// lateEnd is a request's body whose end is found late, as on a machine that has
-// no time for whoever sends the request on: a server has answered by then.
+// lateEnd is a request body that delays its io.EOF, as on an overloaded host. The server has
+// responded by then.
 type lateEnd struct {
 	io.ReadCloser
 	left int64
@@ -38,16 +38,15 @@ func (b *lateEnd) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// A server's answer may come before the host that passes it on has seen the end of
-// the request, which it has sent whole.
-func TestAnswerOvertakesItsRequest(t *testing.T) {
+// A server may respond before the forwarding host has read the EOF of the request.
+func TestForwardSurvivesEarlyResponse(t *testing.T) {
 	a, host := &node{}, &node{hostOnly: true}
-	w := serve(t, noTLS, a, host)
-	w.boot(host.id)
-	if _, err := dial(t, nil, a).API.VM.CreateVM(t.Context(), connect.NewRequest(&blixardv1.CreateVMRequest{Name: "web", Spec: publicSpec()})); err != nil {
+	w := startCluster(t, noTLS, a, host)
+	w.bootHost(host.id)
+	if _, err := dialNodes(t, nil, a).API.VM.CreateVM(t.Context(), connect.NewRequest(&blixardv1.CreateVMRequest{Name: "web", Spec: publicSpec()})); err != nil {
 		t.Fatal(err)
 	}
-	host.logs.write("hello")
+	host.logs.appendText("hello")
 	front := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		r.Body = &lateEnd{r.Body, r.ContentLength}
 		host.server.Handler().ServeHTTP(w, r.WithContext(host.server.http.ConnContext(r.Context(), nil)))
@@ -55,15 +54,15 @@ func TestAnswerOvertakesItsRequest(t *testing.T) {
 	defer front.Close()
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
-	stream, err := dial(t, nil, &node{address: front.Listener.Addr().String()}).API.VM.StreamVMLogs(ctx, connect.NewRequest(&blixardv1.StreamVMLogsRequest{Name: "web", Follow: true}))
+	stream, err := dialNodes(t, nil, &node{address: front.Listener.Addr().String()}).API.VM.StreamVMLogs(ctx, connect.NewRequest(&blixardv1.StreamVMLogsRequest{Name: "web", Follow: true}))
 	if err != nil {
 		t.Fatal(err)
 	}
 	var out strings.Builder
 	for begun := false; out.String() != "hello again" && stream.Receive(); begun = true {
 		if !begun {
-			time.Sleep(2 * late) // for what should not break to break
-			host.logs.write(" again")
+			time.Sleep(2 * late) // give the late EOF time to break the stream
+			host.logs.appendText(" again")
 		}
 		out.Write(stream.Msg().Data)
 	}
@@ -72,18 +71,18 @@ func TestAnswerOvertakesItsRequest(t *testing.T) {
 	}
 }
 
-// A host that reaches no server says so on a connection that can be used again,
-// whatever of the request nobody has read.
+// A host that reaches no server keeps the connection usable after its error, even if the request
+// body is unread.
 func TestRefusalKeepsTheConnection(t *testing.T) {
 	a, host := &node{}, &node{hostOnly: true}
-	serve(t, noTLS, a, host)
+	startCluster(t, noTLS, a, host)
 	a.server.Shutdown(t.Context())
 	var reused []bool
 	ctx := httptrace.WithClientTrace(t.Context(), &httptrace.ClientTrace{GotConn: func(i httptrace.GotConnInfo) { reused = append(reused, i.Reused) }})
 	c := &http.Client{Transport: &http.Transport{MaxConnsPerHost: 1}}
 	defer c.CloseIdleConnections()
 	for i := range 10 {
-		// The kind of body that has no length: net/http looks for its end by itself.
+		// Without a Content-Length, net/http has to read the body to find its end.
 		body := io.MultiReader(strings.NewReader(`{"name":`), strings.NewReader(`"web"}`))
 		r, _ := http.NewRequestWithContext(ctx, "POST", "http://"+host.address+blixardv1connect.VMServiceGetVMProcedure, body)
 		r.Header.Set("Content-Type", "application/json")
@@ -101,14 +100,13 @@ func TestRefusalKeepsTheConnection(t *testing.T) {
 	}
 }
 
-// An upload that a server refuses at its first word ends with the refusal, also
-// behind a host, however much of it is still to come.
-func TestRefusalOfAnUploadUnderWay(t *testing.T) {
+// A forwarded upload with an invalid header returns the refusal, however much data remains.
+func TestForwardedUploadReturnsEarlyRefusal(t *testing.T) {
 	a, host := &node{}, &node{hostOnly: true}
-	serve(t, noTLS, a, host)
+	startCluster(t, noTLS, a, host)
 	content := bytes.Repeat([]byte("kernel! "), 4<<20) // more than sockets hold
 	for range 3 {
-		_, err := upload(t.Context(), dial(t, nil, host), content, "no digest", len(content), "")
+		_, err := uploadImage(t.Context(), dialNodes(t, nil, host), content, "no digest", len(content), "")
 		if connect.CodeOf(err) != connect.CodeInvalidArgument {
 			t.Error(err)
 		}

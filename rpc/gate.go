@@ -36,7 +36,7 @@ const (
 func (s *Server) gate(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		path := r.URL.Path
-		c, err := identify(r, s.cfg.Backend.Status().Identity)
+		c, err := identifyCaller(r, s.cfg.Backend.Status().Identity)
 		switch {
 		case path == healthPath || path == grpcHealthPath:
 			next.ServeHTTP(w, r)
@@ -61,8 +61,8 @@ func (s *Server) gate(next http.Handler) http.Handler {
 }
 
 func (s *Server) reject(w http.ResponseWriter, r *http.Request, err error) {
-	if host, _, _ := net.SplitHostPort(r.RemoteAddr); isDenial(err) && s.complaints.due(host+" "+err.Error()) {
-		s.cfg.Log.Warn("rejected a request", "from", host, "path", short(r.URL.Path), "reason", err)
+	if host, _, _ := net.SplitHostPort(r.RemoteAddr); isDenial(err) && s.complaints.shouldWarn(host+" "+err.Error()) {
+		s.cfg.Log.Warn("rejected a request", "from", host, "path", truncateForLog(r.URL.Path), "reason", err)
 	}
 	if err = apierr.Wire(err, ""); isPublic(r.URL.Path) {
 		err = publicError(err)
@@ -76,7 +76,7 @@ func isDenial(err error) bool {
 	return detail.GetCode() == logv1.ErrorCode_ERROR_CODE_UNAUTHENTICATED || detail.GetCode() == logv1.ErrorCode_ERROR_CODE_PERMISSION_DENIED
 }
 
-func errStranger() error { return check(cluster.Principal{}.Allowed(cluster.Known)) }
+func errStranger() error { return refusalError(cluster.Principal{}.Allowed(cluster.Known)) }
 
 // authorize returns the caller with its principal, or why it may not use a path.
 func (s *Server) authorize(ctx context.Context, c caller, path string) (caller, error) {
@@ -112,7 +112,7 @@ func allowedLocally(c caller, self core.Identity, path string) bool {
 		return false
 	case self.ClusterID == "", path == blixardv1connect.ClusterServiceGetClusterProcedure:
 		return true
-	case local[path]:
+	case localProcedures[path]:
 		return c.owner
 	}
 	return !self.Server // a host passes the request on, and a server decides
@@ -121,21 +121,21 @@ func allowedLocally(c caller, self core.Identity, path string) bool {
 // decide asks this server's copy of the state. The copy may lack a new user or role, so a denial
 // is checked against the current state.
 func (s *Server) decide(ctx context.Context, ask func(*cluster.State) *logv1.Error) error {
-	view, err := s.read(ctx, true)
+	view, err := s.readState(ctx, true)
 	if err != nil || ask(view) == nil {
 		return err
 	}
 	ctx, cancel := context.WithTimeout(ctx, decisionTimeout)
 	defer cancel()
-	if view, err = s.read(ctx, false); err != nil {
+	if view, err = s.readState(ctx, false); err != nil {
 		return err
 	}
-	return check(ask(view))
+	return refusalError(ask(view))
 }
 
 // require returns why the caller lacks a right that depends on the content of its request.
 func require(ctx context.Context, right cluster.Right) error {
-	return check(callerOf(ctx).Allowed(right))
+	return refusalError(callerOf(ctx).Allowed(right))
 }
 
 // authorizeAtHost accepts only other nodes: a host has no state to look users up in.
@@ -151,14 +151,14 @@ func (s *Server) authorizeAtHost(ctx context.Context, c caller, right cluster.Ri
 		return c, err
 	}
 	c.Principal = cluster.NodePrincipal(n)
-	return c, check(c.Allowed(right))
+	return c, refusalError(c.Allowed(right))
 }
 
 // knownMember returns the member with a key, if this node has stored it.
 func (s *Server) knownMember(ctx context.Context, key string) *logv1.Node {
 	st := s.cfg.Backend.Status()
 	if st.Identity.Server {
-		if view, err := s.read(ctx, true); err == nil {
+		if view, err := s.readState(ctx, true); err == nil {
 			return view.Member(key)
 		}
 	} else if i := slices.IndexFunc(st.Servers, func(n *logv1.Node) bool { return n.Key == key }); i >= 0 {
@@ -192,7 +192,7 @@ func (s *Server) findMember(ctx context.Context, key, vm string) (n *logv1.Node,
 	switch {
 	case isDenial(err):
 		detail, _ := apierr.Refused(err)
-		return nil, check(detail)
+		return nil, refusalError(detail)
 	case err != nil:
 		s.cfg.Log.Debug("failed to ask a server about a peer", "error", err)
 		return nil, apierr.Refuse(logv1.ErrorCode_ERROR_CODE_NO_QUORUM, "", "the host can't ask a server about the other node", "try again later")
@@ -251,7 +251,7 @@ func (s *Server) admitPeer(r *http.Request, c caller) error {
 
 // watchRight returns a context that ends when the caller loses the right to its request.
 func (s *Server) watchRight(parent context.Context, w http.ResponseWriter, path string) (ctx context.Context, stop func()) {
-	if local[path] && isPublic(path) { // these calls replace the state that has allowed them
+	if localProcedures[path] && isPublic(path) { // these calls replace the state that has allowed them
 		return parent, func() {}
 	}
 	ctx, cancel := context.WithCancel(parent)

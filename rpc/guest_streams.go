@@ -110,8 +110,8 @@ func execLocally(ctx context.Context, c *agent.Client, start *blixardv1.ExecVMSt
 	return stream.Send(&blixardv1.ExecVMResponse{Part: &blixardv1.ExecVMResponse_Exit{Exit: &blixardv1.ExecVMExit{ExitCode: int32(exit.Code), Message: exit.Message}}})
 }
 
-// forwardInput passes the messages of a client to its program. It returns only the client's errors,
-// because Wait reports those of the session.
+// forwardInput passes the messages of a client to its program. Only the client's errors are
+// returned, because Wait reports those of the session.
 func forwardInput(stream *execStream, session agent.Session) error {
 	for ended := false; ; {
 		m, err := stream.Receive()

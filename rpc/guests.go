@@ -22,8 +22,9 @@ import (
 	"github.com/blixard/blixard/vmm/guest/agent"
 )
 
-// guests is GuestService. A server finds a VM's host in its own copy of the state, so that guests can
-// be reached without a quorum. It then calls the same procedure on that host, with the VM's uid.
+// guests implements GuestService. A server finds a VM's host in its local state, so that guests can
+// be reached without a quorum. The server then calls the same procedure on that host, with the VM's
+// uid.
 type guests struct{ *Server }
 
 // Guests reaches the VMs on this host. Users see the texts of the errors.
@@ -35,23 +36,23 @@ type Guests interface {
 	WriteConsole(ctx context.Context, uid string, data []byte) error
 }
 
-// guestHeader is the uid of the VM that a node asks another about; of Stats: all.
+// guestHeader carries the VM's uid in calls between nodes, or allGuests for ListVMStats.
 const guestHeader = "Blixard-Guest"
 
 const allGuests = "all"
 
-// hereOnly says that a node wants what lives on this one.
-func hereOnly(ctx context.Context, h http.Header) (uid string) {
+// forwardedUID returns guestHeader if the caller is a node. Such a request is handled locally.
+func forwardedUID(ctx context.Context, h http.Header) (uid string) {
 	if cluster.IsServer(callerOf(ctx).Node) {
 		uid = h.Get(guestHeader)
 	}
 	return uid
 }
 
-const maxTyped = 64 << 10
+const maxConsoleInput = 64 << 10
 
 func (s guests) WriteVMConsole(ctx context.Context, req *connect.Request[blixardv1.WriteVMConsoleRequest]) (*connect.Response[blixardv1.WriteVMConsoleResponse], error) {
-	if n := len(req.Msg.Data); n > maxTyped {
+	if n := len(req.Msg.Data); n > maxConsoleInput {
 		return nil, invalidField("data", fmt.Sprintf("%d bytes are too many", n), "send at most 65536 at a time")
 	}
 	return connect.NewResponse(&blixardv1.WriteVMConsoleResponse{}), s.callGuest(ctx, guestCall{
@@ -64,20 +65,19 @@ func (s guests) WriteVMConsole(ctx context.Context, req *connect.Request[blixard
 	})
 }
 
-// awake refuses a VM that is paused: no agent answers in it, and whoever asks would wait
-// for the whole of his time to hear less than this. Our own copy of it may lag, and is
-// not believed when it says so.
-func (s guests) awake(ctx context.Context, vm *logv1.VM) error {
-	if !asleep(vm) {
+// checkNotPaused rejects a paused VM, because a call to its agent would only time out. The local
+// state may lag, so a linearizable read confirms the pause.
+func (s guests) checkNotPaused(ctx context.Context, vm *logv1.VM) error {
+	if !isPaused(vm) {
 		return nil
 	}
-	if now, err := vms(s).find(ctx, vm.Name, false); err != nil || !asleep(now.VM) {
-		return nil // what is wrong is said by who goes on
+	if now, err := vms(s).findVM(ctx, vm.Name, false); err != nil || !isPaused(now.VM) {
+		return nil // the call itself reports any error
 	}
 	return apierr.Refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "", fmt.Sprintf("the VM %s is paused, so nothing in it can answer", vm.Name), "'blixard vm resume "+vm.Name+"' first")
 }
 
-func asleep(vm *logv1.VM) bool {
+func isPaused(vm *logv1.VM) bool {
 	return vm.GetPaused() && vm.GetStatus().GetPhase() == logv1.Phase_PHASE_PAUSED
 }
 
@@ -108,12 +108,12 @@ func (s guests) callGuest(ctx context.Context, call guestCall) error {
 }
 
 func (s guests) routeCall(ctx context.Context, call guestCall) error {
-	if uid := hereOnly(ctx, call.header); uid != "" {
+	if uid := forwardedUID(ctx, call.header); uid != "" {
 		return s.callLocally(ctx, uid, call)
 	}
-	vm, host, err := s.guest(ctx, call.name, call.uid)
+	vm, host, err := s.findGuest(ctx, call.name, call.uid)
 	if err == nil && call.withAgent != nil {
-		err = s.awake(ctx, vm)
+		err = s.checkNotPaused(ctx, vm)
 	}
 	if err != nil {
 		return err
@@ -144,19 +144,19 @@ func (s guests) callLocally(ctx context.Context, uid string, call guestCall) (er
 	case errors.As(err, new(agent.Error)):
 		return apierr.Refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "", fmt.Sprintf("in the VM %s: %v", call.name, err), "")
 	}
-	return notHere(call.name, err.Error())
+	return guestUnavailable(call.name, err.Error())
 }
 
-func notHere(name, why string) *apierr.Refusal {
+func guestUnavailable(name, why string) *apierr.Refusal {
 	return apierr.Refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "", fmt.Sprintf("the VM %s: %s", name, why), "'blixard vm get "+name+"' shows its state")
 }
 
-// guest is a VM and the node that it is placed on.
-func (s guests) guest(ctx context.Context, name, uid string) (*logv1.VM, *logv1.Node, error) {
+// findGuest returns a VM and its host.
+func (s guests) findGuest(ctx context.Context, name, uid string) (*logv1.VM, *logv1.Node, error) {
 	v := vms(s)
-	one, err := v.find(ctx, name, true)
+	one, err := v.findVM(ctx, name, true)
 	if err != nil || one.Node == nil || uid != "" && uid != one.VM.Uid { // our own copy may lag
-		if one, err = v.find(ctx, name, false); err != nil {
+		if one, err = v.findVM(ctx, name, false); err != nil {
 			return nil, nil, err
 		}
 	}
@@ -187,30 +187,30 @@ func (c hostCaller) Do(r *http.Request) (*http.Response, error) {
 	if client.IsDuplex(r) {
 		return c.server.duplex.RoundTrip(r)
 	}
-	return c.server.call.Do(r)
+	return c.server.nodeClient.Do(r)
 }
 
-// statsPatience is how long a host is waited for that may be dead.
-const statsPatience = 3 * time.Second
+// statsTimeout limits the wait for hosts that don't respond.
+const statsTimeout = 3 * time.Second
 
 func (s guests) ListVMStats(ctx context.Context, req *connect.Request[blixardv1.ListVMStatsRequest]) (*connect.Response[blixardv1.ListVMStatsResponse], error) {
-	if hereOnly(ctx, req.Header()) != "" {
+	if forwardedUID(ctx, req.Header()) != "" {
 		out := &blixardv1.ListVMStatsResponse{}
 		if s.cfg.Guests != nil {
 			out.Vms = s.cfg.Guests.Stats(ctx)
 		}
 		return connect.NewResponse(out), nil
 	}
-	view, err := s.read(ctx, true)
+	view, err := s.readState(ctx, true)
 	if err != nil {
 		return nil, apierr.Wire(err, "")
 	}
-	out, err := s.stats(ctx, view, req.Msg.Names)
-	return answer(out, "", err)
+	out, err := s.collectStats(ctx, view, req.Msg.Names)
+	return toResponse(out, "", err)
 }
 
-// stats asks all hosts that have a VM that is wanted.
-func (s guests) stats(ctx context.Context, view *cluster.State, names []string) (*blixardv1.ListVMStatsResponse, error) {
+// collectStats queries the hosts of the named VMs, or of all VMs if names is empty.
+func (s guests) collectStats(ctx context.Context, view *cluster.State, names []string) (*blixardv1.ListVMStatsResponse, error) {
 	for _, n := range names {
 		if view.VM(n) == nil {
 			return nil, notFound(text.VMNotFound, n)
@@ -223,7 +223,7 @@ func (s guests) stats(ctx context.Context, view *cluster.State, names []string) 
 		}
 		return true
 	})
-	ctx, cancel := context.WithTimeout(ctx, statsPatience)
+	ctx, cancel := context.WithTimeout(ctx, statsTimeout)
 	defer cancel()
 	var wait sync.WaitGroup
 	var mu sync.Mutex

@@ -15,7 +15,7 @@ import (
 	"github.com/blixard/blixard/vmm/guest/agent"
 )
 
-// fakeGuests says what it was asked.
+// fakeGuests returns fixed stats, and records console input.
 type fakeGuests struct {
 	node  string
 	stats []*blixardv1.VMStats
@@ -55,17 +55,17 @@ func (g *fakeGuests) WriteConsole(_ context.Context, uid string, data []byte) er
 	return nil
 }
 
-// Whoever is asked, it is the VM's host that does it.
-func TestGuestsThroughAnyNode(t *testing.T) {
+// Every node routes guest calls to the VM's host.
+func TestGuestCallsReachHostThroughAnyNode(t *testing.T) {
 	a, b, c := &node{}, &node{}, &node{hostOnly: true}
 	all := []*node{a, b, c}
-	w := serve(t, noTLS, all...)
+	w := startCluster(t, noTLS, all...)
 	for _, n := range all {
-		w.boot(n.id)
+		w.bootHost(n.id)
 	}
-	client := func(n *node) *client.Client { return dial(t, nil, n) }
+	client := func(n *node) *client.Client { return dialNodes(t, nil, n) }
 	ctx := t.Context()
-	names := map[string]*node{} // of VMs, by where they are
+	names := map[string]*node{} // hosts by VM name
 	for _, name := range []string{"x", "y", "z"} {
 		r, err := client(a).API.VM.CreateVM(ctx, connect.NewRequest(&blixardv1.CreateVMRequest{Name: name, Spec: publicSpec()}))
 		if err != nil {
@@ -109,8 +109,8 @@ func TestGuestsThroughAnyNode(t *testing.T) {
 			t.Errorf("stats of one: %v, %v", r, err)
 		}
 		for want, err := range map[connect.Code]error{
-			connect.CodeNotFound:        last(k.ListVMStats(ctx, connect.NewRequest(&blixardv1.ListVMStatsRequest{Names: []string{"q"}}))),
-			connect.CodeInvalidArgument: last(execVM(ctx, client(asked), &blixardv1.ExecVMStart{Name: "x"}, "")),
+			connect.CodeNotFound:        errorOnly(k.ListVMStats(ctx, connect.NewRequest(&blixardv1.ListVMStatsRequest{Names: []string{"q"}}))),
+			connect.CodeInvalidArgument: errorOnly(execVM(ctx, client(asked), &blixardv1.ExecVMStart{Name: "x"}, "")),
 		} {
 			if connect.CodeOf(err) != want {
 				t.Errorf("want %s, got %v", want, err)
@@ -122,7 +122,7 @@ func TestGuestsThroughAnyNode(t *testing.T) {
 			t.Errorf("on %s was typed %q", n.name, n.guests.typed)
 		}
 	}
-	// A host that is gone is named, and keeps nobody else.
+	// An unreachable host is listed, and doesn't block the others.
 	gone := names["x"]
 	if gone == a {
 		gone = names["y"]
@@ -134,4 +134,4 @@ func TestGuestsThroughAnyNode(t *testing.T) {
 	}
 }
 
-func last[T any](_ T, err error) error { return err }
+func errorOnly[T any](_ T, err error) error { return err }

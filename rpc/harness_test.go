@@ -52,7 +52,7 @@ func newWorld(t *testing.T, servers ...*node) *world {
 		if i == 0 {
 			cmd.Op = &logv1.Command_Init{Init: &logv1.InitOp{ClusterId: "test", Generation: 1, Settings: settings, Authority: &logv1.Authority{Certificate: testCA.Certificate, PrivateKey: testCA.PrivateKey}, Node: add}}
 		}
-		resp := w.apply(cmd)
+		resp := w.applyCommand(cmd)
 		if resp.GetError() != nil {
 			t.Fatal(resp.Error)
 		}
@@ -75,7 +75,7 @@ func newWorld(t *testing.T, servers ...*node) *world {
 	return w
 }
 
-func (w *world) apply(cmd *logv1.Command) *logv1.Response {
+func (w *world) applyCommand(cmd *logv1.Command) *logv1.Response {
 	w.index++
 	cmd = proto.Clone(cmd).(*logv1.Command)
 	cmd.LoggedTime, cmd.WallTime = w.index*1e6+w.passed, time.Now().UnixNano()
@@ -83,11 +83,11 @@ func (w *world) apply(cmd *logv1.Command) *logv1.Response {
 	return w.state.Apply(w.index, 1, cmd)
 }
 
-// boot makes a node a host that VMs can be placed on.
-func (w *world) boot(id uint64) {
+// bootHost makes a node a host that VMs can be placed on.
+func (w *world) bootHost(id uint64) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.apply(&logv1.Command{Op: &logv1.Command_HostBoot{HostBoot: &logv1.HostBootOp{
+	w.applyCommand(&logv1.Command{Op: &logv1.Command_HostBoot{HostBoot: &logv1.HostBootOp{
 		NodeId: id, BootId: fmt.Sprint("boot", id),
 		Facts: &logv1.HostFacts{
 			Capacity:    &logv1.Resources{Vcpus: 4, MemoryMib: 4096, DiskMib: 10000},
@@ -96,12 +96,12 @@ func (w *world) boot(id uint64) {
 		}}}})
 }
 
-// fence ends the epoch of a host, whose VMs go to others.
-func (w *world) fence(id uint64) {
+// fenceHost ends the epoch of a host, whose VMs go to others.
+func (w *world) fenceHost(id uint64) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for _, long := range []bool{false, true} {
-		w.apply(&logv1.Command{Op: &logv1.Command_Fence{Fence: &logv1.FenceOp{
+		w.applyCommand(&logv1.Command{Op: &logv1.Command_Fence{Fence: &logv1.FenceOp{
 			NodeId: id, Epoch: w.state.Node(id).Host.Epoch, Term: 1, WaitedNs: math.MaxInt64, Long: long,
 		}}})
 	}
@@ -123,7 +123,7 @@ type node struct {
 	blobs  *dirBlobs
 	logs   *fakeLogs
 	guests *fakeGuests
-	// What the Config may have.
+	// Optional fields of Config.
 	closures Closures
 	arrivals Arrivals
 	checkVM  func(context.Context, *logv1.VMSpec) error
@@ -146,7 +146,7 @@ func (n *node) Do(ctx context.Context, cmd *logv1.Command) (*logv1.Response, err
 		n.index++
 		return &logv1.Response{Revision: n.index, Error: &logv1.Error{Code: code, Message: "as the test says"}}, nil
 	}
-	return n.apply(cmd), nil
+	return n.applyCommand(cmd), nil
 }
 
 func (n *node) Read(_ context.Context, stale bool) (*cluster.State, error) {
@@ -240,7 +240,7 @@ func (d dirBlobs) Has(digest string) (uint64, bool) {
 	return uint64(st.Size()), true
 }
 func (d dirBlobs) Delete(digest string) error { return os.Remove(filepath.Join(d.dir, digest)) }
-func (d dirBlobs) list() ([]string, error) {
+func (d dirBlobs) listDigests() ([]string, error) {
 	es, err := os.ReadDir(d.dir)
 	var out []string
 	for _, e := range es {
@@ -285,14 +285,14 @@ func (l *fakeLogs) Logs(ctx context.Context, q LogQuery) (Log, error) {
 	return r, nil
 }
 
-func (l *fakeLogs) write(s string) {
+func (l *fakeLogs) appendText(s string) {
 	l.mu.Lock()
 	l.text += s
 	l.mu.Unlock()
 }
 
-// remove ends the log, as when its VM leaves the host.
-func (l *fakeLogs) remove() {
+// removeLog ends the log, as when its VM leaves the host.
+func (l *fakeLogs) removeLog() {
 	l.mu.Lock()
 	l.text, l.file = "", l.file+1
 	l.mu.Unlock()
@@ -334,8 +334,8 @@ func (r *fakeLog) Close() error {
 	return nil
 }
 
-// serve brings nodes up as one cluster.
-func serve(t *testing.T, tlsOf func(string) *mtls.TLS, nodes ...*node) *world {
+// startCluster starts nodes as one cluster.
+func startCluster(t *testing.T, tlsOf func(string) *mtls.TLS, nodes ...*node) *world {
 	t.Helper()
 	listeners := make([]net.Listener, len(nodes))
 	for i, n := range nodes {
@@ -397,7 +397,7 @@ func listen(address string, t *mtls.TLS, relayTo func() []string) (net.Listener,
 // noTLS is for tests that are not about access. Each caller has the key of the first node.
 func noTLS(string) *mtls.TLS { return nil }
 
-func dial(t *testing.T, tls *mtls.TLS, nodes ...*node) *client.Client {
+func dialNodes(t *testing.T, tls *mtls.TLS, nodes ...*node) *client.Client {
 	var addresses []string
 	for _, n := range nodes {
 		addresses = append(addresses, n.address)
@@ -426,7 +426,7 @@ type authority struct{ t *testing.T }
 
 func newAuthority(t *testing.T) *authority { return &authority{t} }
 
-func (a *authority) issue(kind mtls.Kind, name string, at time.Time) *mtls.TLS {
+func (a *authority) issueCert(kind mtls.Kind, name string, at time.Time) *mtls.TLS {
 	a.t.Helper()
 	t, err := mtls.Open(a.t.TempDir())
 	if err != nil {
@@ -439,5 +439,7 @@ func (a *authority) issue(kind mtls.Kind, name string, at time.Time) *mtls.TLS {
 	return t
 }
 
-func (a *authority) node(name string) *mtls.TLS { return a.issue(mtls.Server, name, time.Now()) }
-func (a *authority) user(name string) *mtls.TLS { return a.issue(mtls.User, name, time.Now()) }
+func (a *authority) nodeCert(name string) *mtls.TLS {
+	return a.issueCert(mtls.Server, name, time.Now())
+}
+func (a *authority) userCert(name string) *mtls.TLS { return a.issueCert(mtls.User, name, time.Now()) }

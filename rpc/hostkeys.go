@@ -37,15 +37,15 @@ const (
 
 func (s flakeService) EnsureHostKey(ctx context.Context, req *connect.Request[blixardv1.EnsureHostKeyRequest]) (*connect.Response[blixardv1.HostKey], error) {
 	k, err := s.ensureHostKey(ctx, req.Msg.Name, req.Msg.ReplacePublicKey)
-	return answer(&blixardv1.HostKey{Name: k.GetVm(), PublicKey: k.GetPublicKey(), AgeRecipient: k.GetAgeRecipient()}, "", err)
+	return toResponse(&blixardv1.HostKey{Name: k.GetVm(), PublicKey: k.GetPublicKey(), AgeRecipient: k.GetAgeRecipient()}, "", err)
 }
 
 func (s *Server) ensureHostKey(ctx context.Context, vm, replaces string) (*logv1.HostKey, error) {
-	if err := check(vmspec.ValidateName(vm)); err != nil {
+	if err := refusalError(vmspec.ValidateName(vm)); err != nil {
 		return nil, err
 	}
 	for {
-		view, err := s.read(ctx, false)
+		view, err := s.readState(ctx, false)
 		if err != nil {
 			return nil, err
 		}
@@ -63,7 +63,7 @@ func (s *Server) ensureHostKey(ctx context.Context, vm, replaces string) (*logv1
 		if err != nil {
 			return nil, err
 		}
-		if _, _, err := s.mutate(ctx, "", &logv1.Command{Op: &logv1.Command_SetHostKey{SetHostKey: &logv1.SetHostKeyOp{
+		if _, _, err := s.submitMutation(ctx, "", &logv1.Command{Op: &logv1.Command_SetHostKey{SetHostKey: &logv1.SetHostKeyOp{
 			Key: &logv1.HostKey{Vm: vm, PublicKey: key.Public(), AgeRecipient: key.AgeRecipient(), Encrypted: encrypted}, Replaces: replaces,
 		}}}); err != nil {
 			return nil, err
@@ -141,7 +141,7 @@ func (s *Server) SyncKeyring(ctx context.Context) {
 			return
 		case <-time.After(pause):
 		}
-		if view, err := s.read(ctx, true); err == nil && s.mergeKeyrings(ctx, view) == nil {
+		if view, err := s.readState(ctx, true); err == nil && s.mergeKeyrings(ctx, view) == nil {
 			if secrets, _ := s.cfg.Keyring.Secrets(); len(secrets) > 0 {
 				return
 			}
@@ -180,7 +180,7 @@ func (s *Server) serveSecret(find func(*http.Request) ([]byte, error)) http.Hand
 }
 
 func (s *Server) answerKeyring(r *http.Request) ([]byte, error) {
-	view, err := s.read(r.Context(), true)
+	view, err := s.readState(r.Context(), true)
 	if err != nil {
 		return nil, err
 	}
@@ -205,7 +205,7 @@ func (s *Server) answerHostKey(r *http.Request) ([]byte, error) {
 
 // decryptHostKey returns the private key of a VM to its host.
 func (s *Server) decryptHostKey(ctx context.Context, uid string, node uint64, isCaller func(*logv1.Node) bool) ([]byte, error) {
-	view, err := s.read(ctx, false)
+	view, err := s.readState(ctx, false)
 	if err != nil {
 		return nil, err
 	}

@@ -14,10 +14,10 @@ import (
 
 func TestOnlyTheHostOfAVMGetsItsKey(t *testing.T) {
 	ca, first, second, host, other := newAuthority(t), &node{}, &node{}, &node{hostOnly: true}, &node{hostOnly: true}
-	w := serve(t, ca.node, first, second, host, other)
-	w.boot(host.id)
+	w := startCluster(t, ca.nodeCert, first, second, host, other)
+	w.bootHost(host.id)
 	w.mu.Lock()
-	uid := w.apply(&logv1.Command{Op: &logv1.Command_CreateVm{CreateVm: &logv1.CreateVMOp{
+	uid := w.applyCommand(&logv1.Command{Op: &logv1.Command_CreateVm{CreateVm: &logv1.CreateVMOp{
 		Name: "web", Spec: &logv1.VMSpec{Source: &logv1.VMSpec_Nixos{Nixos: &logv1.Nixos{}}}}}}).GetVm().GetUid()
 	w.mu.Unlock()
 	record, err := first.server.ensureHostKey(first.server.asServer(t.Context()), "web", "")
@@ -39,7 +39,7 @@ func TestOnlyTheHostOfAVMGetsItsKey(t *testing.T) {
 		path, refusal string
 	}{
 		{other.tls, hostKeyPath, "not the host of the VM"}, {other.tls, keyringPath, "only a server"},
-		{loginAs(t, first, "ann", blixardv1.Role_ROLE_ADMIN), hostKeyPath, "only a node"}, {ca.node(host.name), hostKeyPath, "no key or token"},
+		{loginAs(t, first, "ann", blixardv1.Role_ROLE_ADMIN), hostKeyPath, "only a node"}, {ca.nodeCert(host.name), hostKeyPath, "no key or token"},
 	} {
 		q := url.Values{"uid": {uid}, "node": {fmt.Sprint(host.id)}, "cluster": {"test"}}
 		if _, err := NewServer(Config{Backend: other, TLS: c.tls.WithToken(nil)}).askForSecret(t.Context(), first.servers[0], c.path, q, ""); err == nil || !strings.Contains(err.Error(), c.refusal) {

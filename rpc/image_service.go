@@ -20,18 +20,18 @@ type imageService struct{ *Server }
 const maxImageUsers = 100
 
 func (s imageService) GetImage(ctx context.Context, req *connect.Request[blixardv1.GetImageRequest]) (*connect.Response[blixardv1.Image], error) {
-	view, a, err := s.find(ctx, req.Msg.Name, req.Msg.Stale)
+	view, a, err := s.findImage(ctx, req.Msg.Name, req.Msg.Stale)
 	if err != nil {
-		return answer[blixardv1.Image](nil, "", err)
+		return toResponse[blixardv1.Image](nil, "", err)
 	}
 	image := resource.Image(a, nameIn(view))
 	image.Status.Vms = view.ImageUsers(maxImageUsers)[a.Digest]
-	return answer(image, "", nil)
+	return toResponse(image, "", nil)
 }
 
-// find returns the image with a name or digest.
-func (s imageService) find(ctx context.Context, name string, stale bool) (*cluster.State, *logv1.ArtifactRecord, error) {
-	view, err := s.read(ctx, stale)
+// findImage returns the image with a name or digest.
+func (s imageService) findImage(ctx context.Context, name string, stale bool) (*cluster.State, *logv1.ArtifactRecord, error) {
+	view, err := s.readState(ctx, stale)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -46,10 +46,10 @@ func (s imageService) find(ctx context.Context, name string, stale bool) (*clust
 }
 
 func (s imageService) ListImages(ctx context.Context, req *connect.Request[blixardv1.ListImagesRequest]) (*connect.Response[blixardv1.ListImagesResponse], error) {
-	p, err := list(ctx, s.Server, req.Msg, func(view *cluster.State, after string, add func(string, *blixardv1.Image) bool) {
+	p, err := listPage(ctx, s.Server, req.Msg, func(view *cluster.State, after string, add func(string, *blixardv1.Image) bool) {
 		users := view.ImageUsers(maxImageUsers)
 		view.Artifacts(func(a *logv1.ArtifactRecord) bool {
-			if a.Digest <= after || !matches(a.GetTags().GetLabels(), req.Msg.Labels) {
+			if a.Digest <= after || !matchesLabels(a.GetTags().GetLabels(), req.Msg.Labels) {
 				return true
 			}
 			image := resource.Image(a, nameIn(view))
@@ -58,12 +58,12 @@ func (s imageService) ListImages(ctx context.Context, req *connect.Request[blixa
 		})
 	})
 	if err != nil {
-		return answer[blixardv1.ListImagesResponse](nil, "", err)
+		return toResponse[blixardv1.ListImagesResponse](nil, "", err)
 	}
-	return answer(&blixardv1.ListImagesResponse{Images: p.items, NextPageToken: p.next, Revision: p.revision}, "", nil)
+	return toResponse(&blixardv1.ListImagesResponse{Images: p.items, NextPageToken: p.next, Revision: p.revision}, "", nil)
 }
 
-// imageUpload shows a stream of the public API as one of artifacts.
+// imageUpload adapts an UploadImage stream for receiveUpload.
 type imageUpload struct {
 	*connect.ClientStream[blixardv1.UploadImageRequest]
 }
@@ -78,45 +78,45 @@ func (u imageUpload) header() *logv1.UploadHeader {
 }
 
 func (s imageService) UploadImage(ctx context.Context, stream *connect.ClientStream[blixardv1.UploadImageRequest]) (*connect.Response[blixardv1.Image], error) {
-	out, err := artifacts(s).upload(ctx, imageUpload{stream})
-	hearOut(stream, func() bool { return ctx.Err() == nil && s.stopping.Err() == nil })
+	out, err := artifacts(s).receiveUpload(ctx, imageUpload{stream})
+	drainUpload(stream, func() bool { return ctx.Err() == nil && s.stopping.Err() == nil })
 	if err != nil {
-		return answer[blixardv1.Image](nil, "", err)
+		return toResponse[blixardv1.Image](nil, "", err)
 	}
-	return answer(resource.Image(out, s.nodeNames(ctx)), "", nil)
+	return toResponse(resource.Image(out, s.nodeNames(ctx)), "", nil)
 }
 
 func (s imageService) NameImage(ctx context.Context, req *connect.Request[blixardv1.NameImageRequest]) (*connect.Response[blixardv1.Image], error) {
 	m := req.Msg
-	err := check(vmspec.ValidateDigest("uid", m.Uid))
+	err := refusalError(vmspec.ValidateDigest("uid", m.Uid))
 	if err == nil && m.Name != "" {
-		err = check(vmspec.ValidateImageName(m.Name))
+		err = refusalError(vmspec.ValidateImageName(m.Name))
 	}
 	if err != nil {
-		return answer[blixardv1.Image](nil, "", err)
+		return toResponse[blixardv1.Image](nil, "", err)
 	}
-	return change(ctx, s.Server, m, &logv1.Command{Op: &logv1.Command_Tag{Tag: &logv1.TagOp{Digest: m.Uid, Name: m.Name}}},
+	return submitChange(ctx, s.Server, m, &logv1.Command{Op: &logv1.Command_Tag{Tag: &logv1.TagOp{Digest: m.Uid, Name: m.Name}}},
 		func(resp *logv1.Response) *blixardv1.Image {
 			return resource.Image(resp.GetArtifact(), s.nodeNames(ctx))
 		})
 }
 
 func (s imageService) DeleteImage(ctx context.Context, req *connect.Request[blixardv1.DeleteImageRequest]) (*connect.Response[blixardv1.Image], error) {
-	return change(ctx, s.Server, req.Msg, &logv1.Command{Op: &logv1.Command_DeleteImage{DeleteImage: &logv1.DeleteImageOp{Name: req.Msg.Name}}},
+	return submitChange(ctx, s.Server, req.Msg, &logv1.Command{Op: &logv1.Command_DeleteImage{DeleteImage: &logv1.DeleteImageOp{Name: req.Msg.Name}}},
 		func(resp *logv1.Response) *blixardv1.Image {
 			return resource.Image(resp.GetArtifact(), s.nodeNames(ctx))
 		})
 }
 
 func (s imageService) ListKernels(ctx context.Context, req *connect.Request[blixardv1.ListKernelsRequest]) (*connect.Response[blixardv1.ListKernelsResponse], error) {
-	view, err := s.read(ctx, req.Msg.Stale)
+	view, err := s.readState(ctx, req.Msg.Stale)
 	if err != nil {
-		return answer[blixardv1.ListKernelsResponse](nil, "", err)
+		return toResponse[blixardv1.ListKernelsResponse](nil, "", err)
 	}
-	return answer(&blixardv1.ListKernelsResponse{Kernels: resource.Each(view.Kernels(), resource.GuestKernel)}, "", nil)
+	return toResponse(&blixardv1.ListKernelsResponse{Kernels: resource.Each(view.Kernels(), resource.GuestKernel)}, "", nil)
 }
 
 func (s imageService) SetKernel(ctx context.Context, req *connect.Request[blixardv1.SetKernelRequest]) (*connect.Response[blixardv1.GuestKernel], error) {
-	return change(ctx, s.Server, req.Msg, &logv1.Command{Op: &logv1.Command_SetKernel{SetKernel: &logv1.SetKernelOp{Kernel: &logv1.GuestKernel{Version: req.Msg.Version}}}},
+	return submitChange(ctx, s.Server, req.Msg, &logv1.Command{Op: &logv1.Command_SetKernel{SetKernel: &logv1.SetKernelOp{Kernel: &logv1.GuestKernel{Version: req.Msg.Version}}}},
 		func(resp *logv1.Response) *blixardv1.GuestKernel { return resource.GuestKernel(resp.GetKernel()) })
 }

@@ -18,8 +18,8 @@ import (
 // calls it at its start, which may follow an upgrade of the kernel or of Blixard.
 func (s *Server) RefreshKernel(ctx context.Context) {
 	for {
-		view, err := s.read(ctx, true)
-		if err == nil && (len(view.Kernels()) == 0 || imageService{s}.keepKernel(s.asServer(ctx), func(string) {}) == nil) {
+		view, err := s.readState(ctx, true)
+		if err == nil && (len(view.Kernels()) == 0 || imageService{s}.ensureKernel(s.asServer(ctx), func(string) {}) == nil) {
 			return
 		}
 		select {
@@ -30,16 +30,16 @@ func (s *Server) RefreshKernel(ctx context.Context) {
 	}
 }
 
-// keepKernel ensures that the cluster has a kernel for VMs with container images. Each process also
+// ensureKernel ensures that the cluster has a kernel for VMs with container images. Each process also
 // offers the kernel of its machine once, so servers with different agents don't replace it in turns.
-func (s imageService) keepKernel(ctx context.Context, report func(step string)) error {
+func (s imageService) ensureKernel(ctx context.Context, report func(step string)) error {
 	c := s.cfg.Containers
 	if c == nil {
 		return apierr.Refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "", "this node cannot store container images", "ask another node")
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	view, err := s.read(ctx, c.kernelOffered)
+	view, err := s.readState(ctx, c.kernelOffered)
 	if err != nil {
 		return err
 	}
@@ -91,10 +91,10 @@ func (s imageService) storeKernel(ctx context.Context, k *hostkernel.Packed) (er
 		to   **logv1.Artifact
 	}{{k.Kernel, &next.Kernel}, {k.Initrd, &next.Initrd}} {
 		sum := sha256.Sum256(f.data)
-		if *f.to, err = s.keepFile(ctx, bytes.NewReader(f.data), hex.EncodeToString(sum[:]), uint64(len(f.data))); err != nil {
+		if *f.to, err = s.storeFile(ctx, bytes.NewReader(f.data), hex.EncodeToString(sum[:]), uint64(len(f.data))); err != nil {
 			return err
 		}
 	}
-	_, _, err = s.mutate(ctx, "", &logv1.Command{Op: &logv1.Command_SetKernel{SetKernel: &logv1.SetKernelOp{Kernel: next}}})
+	_, _, err = s.submitMutation(ctx, "", &logv1.Command{Op: &logv1.Command_SetKernel{SetKernel: &logv1.SetKernelOp{Kernel: next}}})
 	return err
 }

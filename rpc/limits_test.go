@@ -22,13 +22,13 @@ const largestGRPC = 4 << 20
 func createVM(w *world, name string, arguments ...string) {
 	spec := processSpec()
 	spec.GetProcess().Argv = append(spec.GetProcess().Argv, arguments...)
-	w.apply(&logv1.Command{Op: &logv1.Command_CreateVm{CreateVm: &logv1.CreateVMOp{Name: name, Spec: spec}}})
+	w.applyCommand(&logv1.Command{Op: &logv1.Command_CreateVm{CreateVm: &logv1.CreateVMOp{Name: name, Spec: spec}}})
 }
 
 func TestWatchAfterListMissesNothing(t *testing.T) {
 	n := &node{}
-	w := serve(t, noTLS, n)
-	c := dial(t, nil, n)
+	w := startCluster(t, noTLS, n)
+	c := dialNodes(t, nil, n)
 	createVM(w, "b")
 	createVM(w, "c")
 	req := &blixardv1.ListVMsRequest{PageSize: 1}
@@ -42,14 +42,14 @@ func TestWatchAfterListMissesNothing(t *testing.T) {
 	if err != nil || last.Msg.NextPageToken != "" {
 		t.Fatal(last, err)
 	}
-	steps, _ := follow(t, c, &blixardv1.WatchRequest{Kinds: []blixardv1.Kind{blixardv1.Kind_KIND_VM}, Revision: last.Msg.Revision})
-	until(t, steps, hasVM("a"))
+	steps, _ := followWatch(t, c, &blixardv1.WatchRequest{Kinds: []blixardv1.Kind{blixardv1.Kind_KIND_VM}, Revision: last.Msg.Revision})
+	awaitStep(t, steps, hasVM("a"))
 }
 
 func TestLargeAnswersArriveInPieces(t *testing.T) {
 	n := &node{}
-	w := serve(t, noTLS, n)
-	c := dial(t, nil, n)
+	w := startCluster(t, noTLS, n)
+	c := dialNodes(t, nil, n)
 	const count = 100
 	for i := range count {
 		createVM(w, fmt.Sprintf("vm%d", i), strings.Repeat("x", 60_000))
@@ -90,8 +90,8 @@ func TestLargeAnswersArriveInPieces(t *testing.T) {
 
 func TestManyStreamsOnOneConnection(t *testing.T) {
 	n := &node{}
-	serve(t, noTLS, n)
-	h := h2c()
+	startCluster(t, noTLS, n)
+	h := h2cClient()
 	h.Transport.(*http.Transport).HTTP2 = &http.HTTP2Config{StrictMaxConcurrentRequests: true} // as a gRPC channel
 	watch := blixardv1connect.NewWatchServiceClient(h, "http://"+n.address, connect.WithGRPC())
 	for range 300 {
@@ -109,8 +109,8 @@ func TestManyStreamsOnOneConnection(t *testing.T) {
 
 func TestStreamRefusesUnknownField(t *testing.T) {
 	n := &node{}
-	serve(t, noTLS, n)
-	c := dial(t, nil, n)
+	startCluster(t, noTLS, n)
+	c := dialNodes(t, nil, n)
 	req := proto.CloneOf(everything)
 	req.ProtoReflect().SetUnknown(protowire.AppendVarint(protowire.AppendTag(nil, 99, protowire.VarintType), 1))
 	stream, err := c.API.Watch.Watch(t.Context(), connect.NewRequest(req))
@@ -127,8 +127,8 @@ func TestStreamRefusesUnknownField(t *testing.T) {
 
 func TestStreamIsNotBufferedByProxies(t *testing.T) {
 	n := &node{}
-	serve(t, noTLS, n)
-	stream, err := dial(t, nil, n).API.Watch.Watch(t.Context(), connect.NewRequest(everything))
+	startCluster(t, noTLS, n)
+	stream, err := dialNodes(t, nil, n).API.Watch.Watch(t.Context(), connect.NewRequest(everything))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -19,23 +19,22 @@ import (
 	"github.com/blixard/blixard/rpc/apierr"
 )
 
-// logs streams a log from the VM's host. The host is looked up in the local state, so that a console
+// streamLogs streams a log from the VM's host. The host is looked up in the local state, so that a console
 // can be read without a quorum.
-func (s vms) logs(ctx context.Context, m *blixardv1.StreamVMLogsRequest, send func(data []byte, position string) error) error {
-	// An empty piece opens the stream before anything was found or written, and
-	// now and then tells both sides that the other is still there.
+func (s vms) streamLogs(ctx context.Context, m *blixardv1.StreamVMLogsRequest, send func(data []byte, position string) error) error {
+	// An empty message opens the stream before any data exists. Later empty messages are heartbeats.
 	if err := send(nil, ""); err != nil {
 		return err
 	}
 	reading, cancel := context.WithCancel(ctx)
 	log := &vmLog{s: s, request: m, ctx: reading, cancel: cancel}
 	quiet := false // nothing was sent since the last beat
-	err := s.pump(ctx, log, func(b []byte, position string) error {
+	err := s.pumpStream(ctx, log, func(b []byte, position string) error {
 		quiet = false
 		return send(b, position)
 	}, func() error {
-		if m.Follow && quiet && log.left(ctx) { // and all that was written there has been sent
-			return errContinues
+		if m.Follow && quiet && log.hasLeftHost(ctx) { // and all that was written there has been sent
+			return errLogMoved
 		}
 		quiet = true
 		return send(nil, "")
@@ -43,23 +42,23 @@ func (s vms) logs(ctx context.Context, m *blixardv1.StreamVMLogsRequest, send fu
 	if err != nil || !m.Follow || m.Build {
 		return err
 	}
-	return s.ended(ctx, m.Name, log.uid)
+	return s.endOfLogError(ctx, m.Name, log.uid)
 }
 
-// errContinues ends a stream whose client has to ask again, to read on at another host.
-var errContinues = connect.NewError(connect.CodeUnavailable, errors.New("the VM has left the host of this log: repeat the call with the last position"))
+// errLogMoved makes the client repeat the call, to continue at another host.
+var errLogMoved = connect.NewError(connect.CodeUnavailable, errors.New("the VM has left the host of this log: repeat the call with the last position"))
 
-// ended returns nil if the VM whose console was removed is deleted. Otherwise the VM has left its
+// endOfLogError returns nil if the VM whose console was removed is deleted. Otherwise the VM has left its
 // host, and has another console soon.
-func (s vms) ended(ctx context.Context, name, uid string) error {
-	one, err := s.find(ctx, name, false)
+func (s vms) endOfLogError(ctx context.Context, name, uid string) error {
+	one, err := s.findVM(ctx, name, false)
 	switch {
 	case isNotFound(err), err == nil && (one.VM.Uid != uid || one.VM.Deleting):
 		return nil
 	case err != nil:
 		return err
 	}
-	return errContinues
+	return errLogMoved
 }
 
 func isNotFound(err error) bool {
@@ -75,9 +74,9 @@ func (s vms) findLogs(ctx context.Context, m *blixardv1.StreamVMLogsRequest) (*c
 		return nil, nil, err
 	}
 	another := func(one *cluster.One) bool { return from.uid != "" && one.VM.Uid != from.uid }
-	one, err := s.find(ctx, m.Name, true)
+	one, err := s.findVM(ctx, m.Name, true)
 	if err != nil || one.Node == nil || another(one) {
-		one, err = s.find(ctx, m.Name, false)
+		one, err = s.findVM(ctx, m.Name, false)
 	}
 	switch {
 	case from.uid != "" && isNotFound(err), err == nil && another(one):
@@ -86,7 +85,7 @@ func (s vms) findLogs(ctx context.Context, m *blixardv1.StreamVMLogsRequest) (*c
 		return nil, nil, err
 	}
 	vm, host := one.VM, one.Node
-	if err := noLogs(vm, host, m.Build); err != nil {
+	if err := checkHasLog(vm, host, m.Build); err != nil {
 		return nil, nil, err
 	}
 	q := LogQuery{UID: vm.Uid, Build: m.Build, Follow: m.Follow}
@@ -113,7 +112,7 @@ func (s vms) findLogs(ctx context.Context, m *blixardv1.StreamVMLogsRequest) (*c
 	return one, r, err
 }
 
-// logPosition is a place in the log of a VM: where its reader was at which host.
+// logPosition is a position in the log of a VM on one host.
 type logPosition struct {
 	uid  string
 	node uint64
@@ -152,7 +151,7 @@ type vmLog struct {
 }
 
 func (l *vmLog) Read(b []byte) (int, error) {
-	if l.log != nil { // which only Read sets
+	if l.log != nil { // no lock needed: only Read sets it
 		return l.log.Read(b)
 	}
 	one, log, err := l.s.findLogs(l.ctx, l.request)
@@ -175,15 +174,15 @@ func (l *vmLog) Position() string {
 	return logPosition{l.uid, l.node, l.log.Position()}.String()
 }
 
-// left reports whether the VM isn't on the host of this log any more.
-func (l *vmLog) left(ctx context.Context) bool {
+// hasLeftHost reports whether the VM isn't on the host of this log any more.
+func (l *vmLog) hasLeftHost(ctx context.Context) bool {
 	l.mu.Lock()
 	uid, node, open := l.uid, l.node, l.log != nil
 	l.mu.Unlock()
 	if !open {
 		return false
 	}
-	one, err := l.s.find(ctx, l.request.Name, true)
+	one, err := l.s.findVM(ctx, l.request.Name, true)
 	return isNotFound(err) || err == nil && (one.VM.Uid != uid || one.Node.GetId() != node)
 }
 
@@ -198,8 +197,8 @@ func (l *vmLog) Close() error {
 	return nil
 }
 
-// noLogs refuses what can have no such log at all.
-func noLogs(vm *logv1.VM, host *logv1.Node, build bool) error {
+// checkHasLog rejects a VM that can't have the requested log.
+func checkHasLog(vm *logv1.VM, host *logv1.Node, build bool) error {
 	what := "so it has no console"
 	if build {
 		if vm.GetSpec().GetNixos() == nil && vm.GetSpec().GetFlake() == nil {
@@ -216,8 +215,8 @@ func noLogs(vm *logv1.VM, host *logv1.Node, build bool) error {
 	return nil
 }
 
-// openLogs opens a log of this host. Who follows one that is not there yet waits
-// for it.
+// openLogs opens a log of this host. With q.Follow, the reader waits for a log that doesn't exist
+// yet.
 func (s *Server) openLogs(ctx context.Context, q LogQuery) (Log, error) {
 	if s.cfg.Logs == nil {
 		return nil, fs.ErrNotExist
@@ -230,7 +229,7 @@ func (s *Server) openLogs(ctx context.Context, q LogQuery) (Log, error) {
 	return &waiting{open: func() (Log, error) { return s.cfg.Logs.Logs(ctx, q) }, ctx: ctx, cancel: cancel}, nil
 }
 
-// waiting is a reader of what can only be opened later.
+// waiting is a Log whose Read polls until the log can be opened.
 type waiting struct {
 	open   func() (Log, error)
 	ctx    context.Context
@@ -264,15 +263,15 @@ func (w *waiting) Position() string {
 	return w.r.Position()
 }
 
-// Close ends a Read under way by its context, which every open was given.
+// Close interrupts a Read by cancelling the context that open uses.
 func (w *waiting) Close() error {
 	w.cancel()
 	return nil
 }
 
-// pump sends what r yields until it ends, the client goes or the server stops. If r is a Log,
+// pumpStream sends what r yields until it ends, the client goes or the server stops. If r is a Log,
 // each piece is sent with the position after it. beat, when set, is called every logsBeat.
-func (s *Server) pump(ctx context.Context, r io.ReadCloser, send func(b []byte, position string) error, beat func() error) error {
+func (s *Server) pumpStream(ctx context.Context, r io.ReadCloser, send func(b []byte, position string) error, beat func() error) error {
 	type piece struct {
 		b        []byte
 		position string

@@ -27,12 +27,12 @@ const (
 
 	logsData = 0
 	logsEnd  = 1 // the rest is the error; nothing if the log is complete
-	// logsPlaced, for a client that gives a position: the length of the position after the
-	// data, that position, and the data.
-	logsPlaced = 2
+	// logsWithPosition is sent to clients that pass a position. The frame has a length byte, the
+	// position after the data, and the data.
+	logsWithPosition = 2
 
-	logsBeat   = 3 * time.Second
-	logsSilent = 12 * time.Second
+	logsBeat        = 3 * time.Second
+	logsIdleTimeout = 12 * time.Second
 )
 
 // serveLogs streams a log of this host to another node.
@@ -63,11 +63,11 @@ func (s *Server) serveLogs(w http.ResponseWriter, r *http.Request) {
 		c.Close()
 		return
 	}
-	err = s.pump(r.Context(), c, func(b []byte, position string) error {
+	err = s.pumpStream(r.Context(), c, func(b []byte, position string) error {
 		if !q.Has("position") || len(position) > math.MaxUint8 {
 			return write(append([]byte{logsData}, b...)...)
 		}
-		return write(slices.Concat([]byte{logsPlaced, byte(len(position))}, []byte(position), b)...)
+		return write(slices.Concat([]byte{logsWithPosition, byte(len(position))}, []byte(position), b)...)
 	}, func() error { return write() })
 	end := []byte{logsEnd}
 	if err != nil {
@@ -79,7 +79,7 @@ func (s *Server) serveLogs(w http.ResponseWriter, r *http.Request) {
 // remoteLogs reads a log of another host.
 func (s *Server) remoteLogs(ctx context.Context, host *logv1.Node, q LogQuery) (Log, error) {
 	ctx, cancel := context.WithCancel(ctx)
-	r := &remoteLogs{host: host, cancel: cancel, watchdog: time.AfterFunc(logsSilent, cancel)}
+	r := &remoteLogs{host: host, cancel: cancel, watchdog: time.AfterFunc(logsIdleTimeout, cancel)}
 	u := url.URL{Scheme: s.cfg.TLS.Scheme(), Host: host.Address, Path: logsPath, RawQuery: url.Values{
 		"uid": {q.UID}, "build": {strconv.FormatBool(q.Build)}, "follow": {strconv.FormatBool(q.Follow)}, "tail": {strconv.FormatUint(q.Tail, 10)},
 		"position": {q.Position},
@@ -89,10 +89,10 @@ func (s *Server) remoteLogs(ctx context.Context, host *logv1.Node, q LogQuery) (
 		r.Close()
 		return nil, err
 	}
-	resp, err := s.call.Do(req)
+	resp, err := s.nodeClient.Do(req)
 	if err != nil {
 		r.Close()
-		return nil, r.unreachable(err)
+		return nil, r.unreachableError(err)
 	}
 	r.body = resp.Body
 	r.frames = bufio.NewReader(resp.Body)
@@ -122,21 +122,21 @@ type remoteLogs struct {
 func (r *remoteLogs) Read(b []byte) (int, error) {
 	defer r.watchdog.Stop() // Time between reads is not silence.
 	for len(r.rest) == 0 {
-		r.watchdog.Reset(logsSilent)
+		r.watchdog.Reset(logsIdleTimeout)
 		if err := peer.ReadFrame(r.frames, &r.buf, peer.Chunk); err != nil {
-			return 0, r.unreachable(err)
+			return 0, r.unreachableError(err)
 		}
 		frame := r.buf.Bytes()
 		switch {
 		case len(frame) == 0:
 		case frame[0] == logsData:
 			r.rest = frame[1:]
-		case frame[0] == logsPlaced && len(frame) > 1 && len(frame) >= 2+int(frame[1]):
+		case frame[0] == logsWithPosition && len(frame) > 1 && len(frame) >= 2+int(frame[1]):
 			r.after, r.rest = string(frame[2:2+int(frame[1])]), frame[2+int(frame[1]):]
 		case len(frame) == 1:
 			return 0, io.EOF
 		default:
-			return 0, r.unreachable(errors.New(string(frame[1:])))
+			return 0, r.unreachableError(errors.New(string(frame[1:])))
 		}
 	}
 	n := copy(b, r.rest)
@@ -157,13 +157,13 @@ func (r *remoteLogs) Close() error {
 	return nil
 }
 
-func (r *remoteLogs) unreachable(err error) error {
+func (r *remoteLogs) unreachableError(err error) error {
 	if errors.Is(err, context.Canceled) {
-		err = fmt.Errorf("received no data for %s", logsSilent)
+		err = fmt.Errorf("received no data for %s", logsIdleTimeout)
 	}
 	var u *url.Error
 	if errors.As(err, &u) {
-		err = u.Err // a request of ours tells nobody anything
+		err = u.Err // the internal URL means nothing to users
 	}
 	return apierr.Refuse(logv1.ErrorCode_ERROR_CODE_NO_QUORUM, "",
 		fmt.Sprintf("the log is on the host %s (%s), which does not respond: %v", r.host.Name, r.host.Address, err),

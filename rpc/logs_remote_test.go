@@ -18,10 +18,10 @@ func TestRemoteLogsWaitForSlowReader(t *testing.T) {
 		body, host := io.Pipe()
 		context.AfterFunc(ctx, func() { host.CloseWithError(ctx.Err()) })
 		go host.Write(peer.AppendFrame(nil, []byte{logsData, 'a'}))
-		r := &remoteLogs{host: &logv1.Node{}, cancel: cancel, watchdog: time.AfterFunc(logsSilent, cancel), frames: bufio.NewReader(body)}
+		r := &remoteLogs{host: &logv1.Node{}, cancel: cancel, watchdog: time.AfterFunc(logsIdleTimeout, cancel), frames: bufio.NewReader(body)}
 		defer r.Close()
 		r.Read(make([]byte, 1))
-		if time.Sleep(2 * logsSilent); ctx.Err() != nil {
+		if time.Sleep(2 * logsIdleTimeout); ctx.Err() != nil {
 			t.Error("the stream ended while its reader was busy")
 		}
 		if _, err := r.Read(make([]byte, 1)); err == nil {

@@ -14,15 +14,15 @@ import (
 
 func TestLogsFromAnyServer(t *testing.T) {
 	a, b := &node{}, &node{}
-	w := serve(t, noTLS, a, b)
-	w.boot(b.id)
+	w := startCluster(t, noTLS, a, b)
+	w.bootHost(b.id)
 	ctx := t.Context()
-	c := dial(t, nil, a)
+	c := dialNodes(t, nil, a)
 	if _, err := c.API.VM.CreateVM(ctx, connect.NewRequest(&blixardv1.CreateVMRequest{Name: "web", Spec: publicSpec()})); err != nil {
 		t.Fatal(err)
 	}
 	read := func(n *node, req *blixardv1.StreamVMLogsRequest) (string, error) {
-		stream, err := dial(t, nil, n).API.VM.StreamVMLogs(ctx, connect.NewRequest(req))
+		stream, err := dialNodes(t, nil, n).API.VM.StreamVMLogs(ctx, connect.NewRequest(req))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -37,12 +37,12 @@ func TestLogsFromAnyServer(t *testing.T) {
 			t.Errorf("%s, no console yet: %v", n.name, err)
 		}
 	}
-	// Who follows waits for the console, and sees what comes.
+	// A follower waits for the console log, and receives new output.
 	stream, err := c.API.VM.StreamVMLogs(ctx, connect.NewRequest(&blixardv1.StreamVMLogsRequest{Name: "web", Follow: true}))
 	if err != nil {
 		t.Fatal(err)
 	}
-	time.AfterFunc(250*time.Millisecond, func() { b.logs.write("hello ") })
+	time.AfterFunc(250*time.Millisecond, func() { b.logs.appendText("hello ") })
 	next := func() string {
 		for stream.Receive() {
 			if b := stream.Msg().Data; len(b) > 0 {
@@ -54,7 +54,7 @@ func TestLogsFromAnyServer(t *testing.T) {
 	if got := next(); got != "hello " {
 		t.Fatalf("first: %q, %v", got, stream.Err())
 	}
-	b.logs.write("world")
+	b.logs.appendText("world")
 	if got := next(); got != "world" {
 		t.Fatalf("then: %q, %v", got, stream.Err())
 	}
@@ -69,7 +69,7 @@ func TestLogsFromAnyServer(t *testing.T) {
 			t.Errorf("%s, no such VM: %v", n.name, err)
 		}
 	}
-	// The host stops: the stream says why it ends.
+	// When the host stops, the stream ends with the reason.
 	down, cancel := context.WithTimeout(ctx, 3*time.Second)
 	defer cancel()
 	go b.server.Shutdown(down)
@@ -82,20 +82,20 @@ func TestLogsFromAnyServer(t *testing.T) {
 	}
 }
 
-// A log that is followed continues where it was when the server of its reader stops, also while
-// the VM writes, and when the VM moves. It ends when the VM is deleted.
+// A followed log resumes without gaps when its server stops, and when the VM moves. The log ends
+// when the VM is deleted.
 func TestFollowedLogsContinue(t *testing.T) {
 	a, b, c := &node{}, &node{}, &node{}
-	w := serve(t, noTLS, a, b, c)
-	w.boot(b.id)
+	w := startCluster(t, noTLS, a, b, c)
+	w.bootHost(b.id)
 	ctx := t.Context()
-	cl := dial(t, nil, a, b, c)
+	cl := dialNodes(t, nil, a, b, c)
 	spec := publicSpec()
 	spec.OnHostLoss = blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE
 	if _, err := cl.API.VM.CreateVM(ctx, connect.NewRequest(&blixardv1.CreateVMRequest{Name: "web", Spec: spec})); err != nil {
 		t.Fatal(err)
 	}
-	b.logs.write("cut off|one ")
+	b.logs.appendText("cut off|one ")
 	var mu sync.Mutex
 	var got strings.Builder
 	ended := make(chan error, 1)
@@ -130,21 +130,21 @@ func TestFollowedLogsContinue(t *testing.T) {
 	stop, cancel := context.WithTimeout(ctx, 20*time.Second)
 	defer cancel()
 	go a.server.Shutdown(stop)
-	b.logs.write("two ")
+	b.logs.appendText("two ")
 	await("one two ")
 
-	w.boot(c.id)
-	w.fence(b.id)
-	b.logs.remove()
-	c.logs.write("three ")
+	w.bootHost(c.id)
+	w.fenceHost(b.id)
+	b.logs.removeLog()
+	c.logs.appendText("three ")
 	await("one two three ")
 
 	if _, err := cl.API.VM.DeleteVM(ctx, connect.NewRequest(&blixardv1.DeleteVMRequest{Name: "web"})); err != nil {
 		t.Fatal(err)
 	}
-	c.logs.write("last")
+	c.logs.appendText("last")
 	await("one two three last")
-	c.logs.remove()
+	c.logs.removeLog()
 	select {
 	case err := <-ended:
 		if err != nil {
@@ -155,10 +155,10 @@ func TestFollowedLogsContinue(t *testing.T) {
 	}
 }
 
-func TestLogsOfAVMWithoutAHost(t *testing.T) {
+func TestLogsRejectVMWithoutHost(t *testing.T) {
 	n := &node{}
-	serve(t, noTLS, n)
-	c := dial(t, nil, n)
+	startCluster(t, noTLS, n)
+	c := dialNodes(t, nil, n)
 	if _, err := c.API.VM.CreateVM(t.Context(), connect.NewRequest(&blixardv1.CreateVMRequest{Name: "web", Spec: publicSpec()})); err != nil {
 		t.Fatal(err)
 	}
@@ -176,19 +176,19 @@ func TestLogsOfAVMWithoutAHost(t *testing.T) {
 	}
 }
 
-// What a build said is a log of its own, also while there is no console.
+// The build log is separate from the console log.
 func TestBuildLogsFromAnyServer(t *testing.T) {
 	a, b := &node{}, &node{}
-	w := serve(t, noTLS, a, b)
+	w := startCluster(t, noTLS, a, b)
 	ctx := t.Context()
 	flake := &blixardv1.VMSpec{Source: &blixardv1.VMSpec_Flake{Flake: &blixardv1.Flake{From: &blixardv1.Flake_Ref{Ref: "github:me/infra"}}}}
 	for name, spec := range map[string]*blixardv1.VMSpec{"web": flake, "run": publicSpec()} {
-		if _, err := dial(t, nil, a).API.VM.CreateVM(ctx, connect.NewRequest(&blixardv1.CreateVMRequest{Name: name, Spec: spec})); err != nil {
+		if _, err := dialNodes(t, nil, a).API.VM.CreateVM(ctx, connect.NewRequest(&blixardv1.CreateVMRequest{Name: name, Spec: spec})); err != nil {
 			t.Fatal(err)
 		}
 	}
 	read := func(n *node, req *blixardv1.StreamVMLogsRequest) (string, error) {
-		stream, err := dial(t, nil, n).API.VM.StreamVMLogs(ctx, connect.NewRequest(req))
+		stream, err := dialNodes(t, nil, n).API.VM.StreamVMLogs(ctx, connect.NewRequest(req))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -208,10 +208,10 @@ func TestBuildLogsFromAnyServer(t *testing.T) {
 	}
 	refused("web", "has no host, so nothing is built")
 	refused("run", "nothing is built for the VM run")
-	w.boot(b.id)
+	w.bootHost(b.id)
 	refused("web", "no build log on n2")
-	b.logs.write("console")
-	b.logs.build.write("building\n")
+	b.logs.appendText("console")
+	b.logs.build.appendText("building\n")
 	for _, n := range []*node{a, b} {
 		if got, err := read(n, &blixardv1.StreamVMLogsRequest{Name: "web", Build: true}); got != "building\n" || err != nil {
 			t.Errorf("%s: %q, %v", n.name, got, err)

@@ -21,8 +21,8 @@ type members struct{ *Server }
 
 const thirdServer = "A small machine with 'blixard serve --role server' is enough as the third."
 
-// summary says in one sentence how the cluster is, seen from here.
-func summary(st core.Status, nodes []*logv1.Node) string {
+// clusterSummary describes the health of the cluster as this node sees it.
+func clusterSummary(st core.Status, nodes []*logv1.Node) string {
 	voters, learners, leader := 0, 0, ""
 	for _, n := range nodes {
 		if n.Server == logv1.ServerState_SERVER_STATE_VOTER {
@@ -58,8 +58,8 @@ func summary(st core.Status, nodes []*logv1.Node) string {
 		voters/2+1, voters)
 }
 
-// outside refuses what only a node without a cluster can do.
-func (s *Server) outside() error {
+// checkNotMember returns an error if this node is in a cluster.
+func (s *Server) checkNotMember() error {
 	id := s.cfg.Backend.Status().Identity
 	if id.ClusterID == "" {
 		return nil
@@ -71,29 +71,29 @@ func (s *Server) outside() error {
 
 func (s members) AddMember(ctx context.Context, req *connect.Request[logv1.AddMemberRequest]) (*connect.Response[logv1.AddMemberResponse], error) {
 	out, id, err := s.addMember(ctx, req.Msg)
-	return answer(out, id, err)
+	return toResponse(out, id, err)
 }
 
 func (s members) addMember(ctx context.Context, m *logv1.AddMemberRequest) (*logv1.AddMemberResponse, string, error) {
-	if err := check(vmspec.ValidateName(m.Name)); err != nil {
+	if err := refusalError(vmspec.ValidateName(m.Name)); err != nil {
 		return nil, "", err
 	}
 	if err := checkAddress("address", m.Address); err != nil {
 		return nil, "", err
 	}
-	resp, id, err := s.mutate(ctx, "", &logv1.Command{Op: &logv1.Command_AddNode{AddNode: &logv1.AddNodeOp{
+	resp, id, err := s.submitMutation(ctx, "", &logv1.Command{Op: &logv1.Command_AddNode{AddNode: &logv1.AddNodeOp{
 		Name: m.Name, Address: m.Address, Server: m.Server, Host: m.Host, Level: m.Level, AnyName: m.AnyName}}})
 	if err != nil {
 		return nil, id, err
 	}
-	out, err := s.admitted(ctx, resp.GetNode())
+	out, err := s.admissionResponse(ctx, resp.GetNode())
 	return out, id, err
 }
 
-// admitted is what a node must know that was just admitted by an entry that was
-// applied here: this copy has the node, and its servers.
-func (s members) admitted(ctx context.Context, n *logv1.Node) (*logv1.AddMemberResponse, error) {
-	view, err := s.read(ctx, true)
+// admissionResponse returns the identity and the servers for a node that was just admitted. A stale
+// read suffices, because this server has applied the admission.
+func (s members) admissionResponse(ctx context.Context, n *logv1.Node) (*logv1.AddMemberResponse, error) {
+	view, err := s.readState(ctx, true)
 	if err != nil {
 		return nil, err
 	}
@@ -127,15 +127,15 @@ func NodeSubject(member core.Identity, n *logv1.Node) mtls.Subject {
 
 func (s members) RenewCertificate(ctx context.Context, _ *connect.Request[logv1.RenewCertificateRequest]) (*connect.Response[logv1.RenewCertificateResponse], error) {
 	certificates, err := s.certifyCaller(ctx, NodeSubject(s.cfg.Backend.Status().Identity, callerOf(ctx).Node))
-	return answer(&logv1.RenewCertificateResponse{Certificates: certificates}, "", err)
+	return toResponse(&logv1.RenewCertificateResponse{Certificates: certificates}, "", err)
 }
 
 func (s members) IdentifyPeer(ctx context.Context, req *connect.Request[logv1.IdentifyPeerRequest]) (*connect.Response[logv1.IdentifyPeerResponse], error) {
 	n, err := s.findMember(ctx, req.Msg.Key, req.Msg.VmUid)
 	if err != nil {
-		return answer[logv1.IdentifyPeerResponse](nil, "", err)
+		return toResponse[logv1.IdentifyPeerResponse](nil, "", err)
 	}
-	return answer(&logv1.IdentifyPeerResponse{Node: core.Contact(n)}, "", nil)
+	return toResponse(&logv1.IdentifyPeerResponse{Node: core.Contact(n)}, "", nil)
 }
 
 func checkAdvertise(address string) error {
@@ -154,15 +154,15 @@ func checkAddress(field, address string) error {
 }
 
 func (s members) Readmit(ctx context.Context, req *connect.Request[logv1.ReadmitRequest]) (*connect.Response[logv1.ReadmitResponse], error) {
-	out, id, err := s.readmit(ctx, req.Msg)
-	return answer(out, id, err)
+	out, id, err := s.readmitMember(ctx, req.Msg)
+	return toResponse(out, id, err)
 }
 
-func (s members) readmit(ctx context.Context, m *logv1.ReadmitRequest) (*logv1.ReadmitResponse, string, error) {
+func (s members) readmitMember(ctx context.Context, m *logv1.ReadmitRequest) (*logv1.ReadmitResponse, string, error) {
 	if err := checkAddress("member.address", m.GetMember().GetAddress()); err != nil {
 		return nil, "", err
 	}
-	view, err := s.read(ctx, true)
+	view, err := s.readState(ctx, true)
 	if err != nil {
 		return nil, "", err
 	}
@@ -171,13 +171,13 @@ func (s members) readmit(ctx context.Context, m *logv1.ReadmitRequest) (*logv1.R
 			fmt.Sprintf("this is cluster %s, and the node belongs to %s", own, m.ClusterId), "use the address of a server of the restored cluster")
 	}
 	n := m.Member
-	resp, id, err := s.mutate(ctx, "", &logv1.Command{Op: &logv1.Command_Readmit{Readmit: &logv1.ReadmitOp{
+	resp, id, err := s.submitMutation(ctx, "", &logv1.Command{Op: &logv1.Command_Readmit{Readmit: &logv1.ReadmitOp{
 		NodeId: m.NodeId, Generation: m.Generation,
 		Node: &logv1.AddNodeOp{Name: n.Name, Address: n.Address, Server: n.Server, Host: n.Host, Level: n.Level},
 	}}})
 	if err != nil {
 		return nil, id, err
 	}
-	out, err := s.admitted(ctx, resp.GetNode())
+	out, err := s.admissionResponse(ctx, resp.GetNode())
 	return &logv1.ReadmitResponse{Member: out}, id, err
 }

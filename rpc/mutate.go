@@ -19,11 +19,10 @@ import (
 	"github.com/blixard/blixard/rpc/client"
 )
 
-// mutate submits one operation. cmd carries op alone; the rest of what the edge
-// knows is filled in here. The request id comes back in every case, so that the
-// client can try again with it.
-func (s *Server) mutate(ctx context.Context, givenID string, cmd *logv1.Command) (*logv1.Response, string, error) {
-	if err := s.member(); err != nil {
+// submitMutation adds the request id and principal to a command, and submits it. The request id is
+// also returned with an error, so that the client can retry.
+func (s *Server) submitMutation(ctx context.Context, givenID string, cmd *logv1.Command) (*logv1.Response, string, error) {
+	if err := s.checkMember(); err != nil {
 		return nil, "", err
 	}
 	id := strings.ToLower(givenID)
@@ -32,29 +31,29 @@ func (s *Server) mutate(ctx context.Context, givenID string, cmd *logv1.Command)
 			"leave the field empty, or send an id such as "+client.NewRequestID(s.cfg.Backend.Status().Applied))
 	}
 	n := noteOf(ctx)
-	first := n.revision == 0 // what undoes it is not what was asked for
+	first := n.revision == 0 // log the client's command, not a later rollback
 	c := callerOf(ctx)
 	cmd.RequestId, cmd.Principal, cmd.Credential = id, c.Name, c.credential
 	if err := s.budgets.spend(c.Principal, proto.Size(cmd), time.Now()); err != nil {
 		return nil, id, err
 	}
-	resp, id, err := submit(ctx, s.cfg.Backend, cmd)
+	resp, id, err := submitCommand(ctx, s.cfg.Backend, cmd)
 	if first {
 		n.id, n.revision = id, resp.GetRevision()
 	}
 	return resp, id, err
 }
 
-// submit has a backend execute a command, and returns a refusal as an error. A
-// command without a request id gets one, and another when that has expired: this
-// server had not applied the newest entries.
-func submit(ctx context.Context, b Backend, cmd *logv1.Command) (resp *logv1.Response, id string, err error) {
-	if err := seal(cmd); err != nil {
+// submitCommand executes a command, and returns a refusal as an error. A command without a request
+// id gets one. If that id has expired because this server lags, the command is retried with a new
+// id.
+func submitCommand(ctx context.Context, b Backend, cmd *logv1.Command) (resp *logv1.Response, id string, err error) {
+	if err := setPayloadHash(cmd); err != nil {
 		return nil, cmd.RequestId, err
 	}
 	given, revision := cmd.RequestId != "", b.Status().Applied
 	for {
-		if !given { // the backend may still read the command before
+		if !given { // the backend may still be reading the previous command
 			cmd = proto.CloneOf(cmd)
 			cmd.RequestId = client.NewRequestID(revision)
 		}
@@ -69,10 +68,10 @@ func submit(ctx context.Context, b Backend, cmd *logv1.Command) (resp *logv1.Res
 	}
 }
 
-// seal hashes the operation, so that a request id that comes again with another
-// one is noticed. The revision is left out: a client that reads the resource again before a retry
-// sends the revision of its own change.
-func seal(cmd *logv1.Command) error {
+// setPayloadHash hashes the operation, to detect a request id that is reused for another operation.
+// The revision is left out: a client that reads the resource again before a retry sends the revision
+// of its own change.
+func setPayloadHash(cmd *logv1.Command) error {
 	b, err := proto.MarshalOptions{Deterministic: true}.Marshal(&logv1.Command{Op: cmd.Op, IfUid: cmd.IfUid, Tags: cmd.Tags})
 	if err != nil {
 		return err
@@ -82,8 +81,8 @@ func seal(cmd *logv1.Command) error {
 	return nil
 }
 
-// member refuses before the node is in a cluster.
-func (s *Server) member() error {
+// checkMember returns an error unless this node is in a cluster.
+func (s *Server) checkMember() error {
 	if s.cfg.Backend.Status().Identity.ClusterID != "" {
 		return nil
 	}
@@ -91,8 +90,8 @@ func (s *Server) member() error {
 		"create one with 'blixard cluster init', or join one with 'blixard cluster join TOKEN'")
 }
 
-func (s *Server) read(ctx context.Context, stale bool) (*cluster.State, error) {
-	if err := s.member(); err != nil {
+func (s *Server) readState(ctx context.Context, stale bool) (*cluster.State, error) {
+	if err := s.checkMember(); err != nil {
 		return nil, err
 	}
 	return s.cfg.Backend.Read(ctx, stale)
@@ -100,10 +99,10 @@ func (s *Server) read(ctx context.Context, stale bool) (*cluster.State, error) {
 
 // findNamed returns the record with a name, and the state that has it.
 func findNamed[T any](ctx context.Context, s *Server, name string, stale bool, get func(*cluster.State, string) *T, missing *text.Template) (*cluster.State, *T, error) {
-	if err := check(vmspec.ValidateName(name)); err != nil {
+	if err := refusalError(vmspec.ValidateName(name)); err != nil {
 		return nil, nil, err
 	}
-	view, err := s.read(ctx, stale)
+	view, err := s.readState(ctx, stale)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -114,8 +113,8 @@ func findNamed[T any](ctx context.Context, s *Server, name string, stale bool, g
 	return view, record, nil
 }
 
-// answer makes a Connect answer of what a handler found.
-func answer[T any](msg *T, id string, err error) (*connect.Response[T], error) {
+// toResponse converts the result of a handler into a Connect response or error, with the request id.
+func toResponse[T any](msg *T, id string, err error) (*connect.Response[T], error) {
 	if err != nil {
 		return nil, apierr.Wire(err, id)
 	}
@@ -131,8 +130,8 @@ func notFound(t *text.Template, name string) error {
 	return &apierr.Refusal{Detail: text.Error(logv1.ErrorCode_ERROR_CODE_NOT_FOUND, "", t, name)}
 }
 
-// check turns a refusal by core/cluster into an error.
-func check(e *logv1.Error) error {
+// refusalError turns a refusal by core/cluster into an error.
+func refusalError(e *logv1.Error) error {
 	if e == nil {
 		return nil
 	}

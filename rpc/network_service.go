@@ -19,16 +19,16 @@ type networkService struct{ *Server }
 func (s networkService) CreateNetwork(ctx context.Context, req *connect.Request[blixardv1.CreateNetworkRequest]) (*connect.Response[blixardv1.Network], error) {
 	m := req.Msg
 	spec := &logv1.NetworkSpec{Cidr: m.GetSpec().GetCidr(), Gateway: m.GetSpec().GetGateway(), Bridge: m.GetSpec().GetBridge(), Dns: m.GetSpec().GetDns()}
-	if err := check(vmspec.ValidateNetwork(m.Name, spec)); err != nil {
-		return answer[blixardv1.Network](nil, "", err)
+	if err := refusalError(vmspec.ValidateNetwork(m.Name, spec)); err != nil {
+		return toResponse[blixardv1.Network](nil, "", err)
 	}
-	return change(ctx, s.Server, m, &logv1.Command{Tags: tagsOf(m.Labels, m.Annotations), Op: &logv1.Command_CreateNetwork{
+	return submitChange(ctx, s.Server, m, &logv1.Command{Tags: tagsOf(m.Labels, m.Annotations), Op: &logv1.Command_CreateNetwork{
 		CreateNetwork: &logv1.CreateNetworkOp{Name: m.Name, Spec: spec}}}, s.networkOf(ctx))
 }
 
 func (s networkService) networkOf(ctx context.Context) func(*logv1.Response) *blixardv1.Network {
 	return func(resp *logv1.Response) *blixardv1.Network {
-		view, err := s.read(ctx, true)
+		view, err := s.readState(ctx, true)
 		if err != nil {
 			return resource.Network(resp.GetNetwork(), 0, 0)
 		}
@@ -44,40 +44,40 @@ func networkIn(view *cluster.State, n *logv1.ClusterNetwork) *blixardv1.Network 
 func (s networkService) GetNetwork(ctx context.Context, req *connect.Request[blixardv1.GetNetworkRequest]) (*connect.Response[blixardv1.Network], error) {
 	view, record, err := findNamed(ctx, s.Server, req.Msg.Name, req.Msg.Stale, (*cluster.State).Network, text.NetworkNotFound)
 	if err != nil {
-		return answer[blixardv1.Network](nil, "", err)
+		return toResponse[blixardv1.Network](nil, "", err)
 	}
 	n := networkIn(view, record)
 	view.Addresses(n.Name, func(address, vm string) bool {
 		n.Status.Addresses = append(n.Status.Addresses, &blixardv1.NetworkAddress{Address: address, Vm: vm})
 		return len(n.Status.Addresses) < maxPage
 	})
-	return answer(n, "", nil)
+	return toResponse(n, "", nil)
 }
 
 func (s networkService) ListNetworks(ctx context.Context, req *connect.Request[blixardv1.ListNetworksRequest]) (*connect.Response[blixardv1.ListNetworksResponse], error) {
-	p, err := list(ctx, s.Server, req.Msg, func(view *cluster.State, after string, add func(string, *blixardv1.Network) bool) {
+	p, err := listPage(ctx, s.Server, req.Msg, func(view *cluster.State, after string, add func(string, *blixardv1.Network) bool) {
 		view.Networks(func(n *logv1.ClusterNetwork) bool {
-			return n.Name <= after || !matches(n.GetTags().GetLabels(), req.Msg.Labels) || add(n.Name, networkIn(view, n))
+			return n.Name <= after || !matchesLabels(n.GetTags().GetLabels(), req.Msg.Labels) || add(n.Name, networkIn(view, n))
 		})
 	})
 	if err != nil {
-		return answer[blixardv1.ListNetworksResponse](nil, "", err)
+		return toResponse[blixardv1.ListNetworksResponse](nil, "", err)
 	}
-	return answer(&blixardv1.ListNetworksResponse{Networks: p.items, NextPageToken: p.next, Revision: p.revision}, "", nil)
+	return toResponse(&blixardv1.ListNetworksResponse{Networks: p.items, NextPageToken: p.next, Revision: p.revision}, "", nil)
 }
 
 func (s networkService) UpdateNetwork(ctx context.Context, req *connect.Request[blixardv1.UpdateNetworkRequest]) (*connect.Response[blixardv1.Network], error) {
-	cmd, err := retagged(logv1.Kind_KIND_NETWORK, req.Msg)
+	cmd, err := tagCommand(logv1.Kind_KIND_NETWORK, req.Msg)
 	if err != nil {
-		return answer[blixardv1.Network](nil, "", err)
+		return toResponse[blixardv1.Network](nil, "", err)
 	}
-	return change(ctx, s.Server, req.Msg, cmd, s.networkOf(ctx))
+	return submitChange(ctx, s.Server, req.Msg, cmd, s.networkOf(ctx))
 }
 
 func (s networkService) DeleteNetwork(ctx context.Context, req *connect.Request[blixardv1.DeleteNetworkRequest]) (*connect.Response[blixardv1.Network], error) {
-	if err := check(vmspec.ValidateName(req.Msg.Name)); err != nil {
-		return answer[blixardv1.Network](nil, "", err)
+	if err := refusalError(vmspec.ValidateName(req.Msg.Name)); err != nil {
+		return toResponse[blixardv1.Network](nil, "", err)
 	}
-	return change(ctx, s.Server, req.Msg, &logv1.Command{Op: &logv1.Command_DeleteNetwork{
+	return submitChange(ctx, s.Server, req.Msg, &logv1.Command{Op: &logv1.Command_DeleteNetwork{
 		DeleteNetwork: &logv1.DeleteNetworkOp{Name: req.Msg.Name}}}, s.networkOf(ctx))
 }

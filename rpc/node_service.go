@@ -24,39 +24,39 @@ type nodeService struct{ *Server }
 func (s nodeService) GetNode(ctx context.Context, req *connect.Request[blixardv1.GetNodeRequest]) (*connect.Response[blixardv1.Node], error) {
 	view, record, err := findNamed(ctx, s.Server, req.Msg.Name, req.Msg.Stale, (*cluster.State).NodeByName, text.NodeNotFound)
 	if err != nil {
-		return answer[blixardv1.Node](nil, "", err)
+		return toResponse[blixardv1.Node](nil, "", err)
 	}
 	n := resource.Node(record, view.Unready(record))
 	n.Status.Details = resource.NodeDetails(record.GetHost().GetFacts())
 	if n.Status.Drain != nil {
 		n.Status.Drain.Moves = resource.Each(view.DrainMoves(false, record), resource.DrainMove)
 	}
-	return answer(n, "", nil)
+	return toResponse(n, "", nil)
 }
 
 func (s nodeService) ListNodes(ctx context.Context, req *connect.Request[blixardv1.ListNodesRequest]) (*connect.Response[blixardv1.ListNodesResponse], error) {
-	p, err := list(ctx, s.Server, req.Msg, func(view *cluster.State, after string, add func(string, *blixardv1.Node) bool) {
+	p, err := listPage(ctx, s.Server, req.Msg, func(view *cluster.State, after string, add func(string, *blixardv1.Node) bool) {
 		all := nodesOf(view)
 		slices.SortFunc(all, func(a, b *logv1.Node) int { return cmp.Compare(a.Name, b.Name) })
 		for _, n := range all {
-			if n.Name > after && matches(cluster.LabelsOf(n), req.Msg.Labels) && !add(n.Name, resource.Node(n, view.Unready(n))) {
+			if n.Name > after && matchesLabels(cluster.LabelsOf(n), req.Msg.Labels) && !add(n.Name, resource.Node(n, view.Unready(n))) {
 				return
 			}
 		}
 	})
 	if err != nil {
-		return answer[blixardv1.ListNodesResponse](nil, "", err)
+		return toResponse[blixardv1.ListNodesResponse](nil, "", err)
 	}
-	return answer(&blixardv1.ListNodesResponse{Nodes: p.items, NextPageToken: p.next, Revision: p.revision}, "", nil)
+	return toResponse(&blixardv1.ListNodesResponse{Nodes: p.items, NextPageToken: p.next, Revision: p.revision}, "", nil)
 }
 
 func (s nodeService) UpdateNode(ctx context.Context, req *connect.Request[blixardv1.UpdateNodeRequest]) (*connect.Response[blixardv1.Node], error) {
-	cmd, err := retagged(logv1.Kind_KIND_NODE, req.Msg)
+	cmd, err := tagCommand(logv1.Kind_KIND_NODE, req.Msg)
 	if err == nil {
-		err = s.mayRemove(ctx, req.Msg)
+		err = s.checkLabelRemoval(ctx, req.Msg)
 	}
 	if err != nil {
-		return answer[blixardv1.Node](nil, "", err)
+		return toResponse[blixardv1.Node](nil, "", err)
 	}
 	return s.changeNode(ctx, req.Msg, cmd)
 }
@@ -90,28 +90,28 @@ func nodesOf(view *cluster.State) (list []*logv1.Node) {
 func (s nodeService) PlanNodeDrain(ctx context.Context, req *connect.Request[blixardv1.PlanNodeDrainRequest]) (*connect.Response[blixardv1.PlanNodeDrainResponse], error) {
 	m := req.Msg
 	if len(m.Names) == 0 {
-		return answer[blixardv1.PlanNodeDrainResponse](nil, "", apierr.Refuse(logv1.ErrorCode_ERROR_CODE_INVALID, "names", "the request names no node", "name at least one"))
+		return toResponse[blixardv1.PlanNodeDrainResponse](nil, "", apierr.Refuse(logv1.ErrorCode_ERROR_CODE_INVALID, "names", "the request names no node", "name at least one"))
 	}
-	view, err := s.read(ctx, false)
+	view, err := s.readState(ctx, false)
 	if err != nil {
-		return answer[blixardv1.PlanNodeDrainResponse](nil, "", err)
+		return toResponse[blixardv1.PlanNodeDrainResponse](nil, "", err)
 	}
 	var nodes []*logv1.Node
 	for _, name := range m.Names {
 		if bad := cmp.Or(vmspec.ValidateName(name), view.MayDrain(&logv1.DrainOp{Name: name, StopLocal: m.StopLocal})); bad != nil {
-			return answer[blixardv1.PlanNodeDrainResponse](nil, "", check(bad))
+			return toResponse[blixardv1.PlanNodeDrainResponse](nil, "", refusalError(bad))
 		}
 		if n := view.NodeByName(name); !slices.Contains(nodes, n) {
 			nodes = append(nodes, n)
 		}
 	}
-	return answer(&blixardv1.PlanNodeDrainResponse{Moves: resource.Each(view.DrainMoves(m.StopLocal, nodes...), resource.DrainMove)}, "", nil)
+	return toResponse(&blixardv1.PlanNodeDrainResponse{Moves: resource.Each(view.DrainMoves(m.StopLocal, nodes...), resource.DrainMove)}, "", nil)
 }
 
 func (s nodeService) ConfirmNodeOff(ctx context.Context, req *connect.Request[blixardv1.ConfirmNodeOffRequest]) (*connect.Response[blixardv1.Node], error) {
 	m := req.Msg
 	op := &logv1.ConfirmOffOp{Name: m.Name}
-	view, err := s.read(ctx, false)
+	view, err := s.readState(ctx, false)
 	if err == nil {
 		n := view.NodeByName(m.Name)
 		op.Epoch = n.GetHost().GetEpoch() // the confirmation covers no later one
@@ -121,14 +121,14 @@ func (s nodeService) ConfirmNodeOff(ctx context.Context, req *connect.Request[bl
 		}
 	}
 	if err != nil {
-		return answer[blixardv1.Node](nil, "", err)
+		return toResponse[blixardv1.Node](nil, "", err)
 	}
 	return s.changeNode(ctx, m, &logv1.Command{Op: &logv1.Command_ConfirmOff{ConfirmOff: op}})
 }
 
-// mayRemove refuses to remove labels that a host was started with: they would remain.
-func (s nodeService) mayRemove(ctx context.Context, m *blixardv1.UpdateNodeRequest) error {
-	view, err := s.read(ctx, true)
+// checkLabelRemoval refuses to remove labels that a host was started with: they would remain.
+func (s nodeService) checkLabelRemoval(ctx context.Context, m *blixardv1.UpdateNodeRequest) error {
+	view, err := s.readState(ctx, true)
 	if err != nil {
 		return err
 	}

@@ -39,14 +39,14 @@ type page[T proto.Message] struct {
 	bytes    int
 }
 
-// list fills a page. each calls add for every item whose key comes after the given one, until
+// listPage fills a page. each calls add for every item whose key comes after the given one, until
 // add returns false.
-func list[T proto.Message](ctx context.Context, s *Server, m pageRequest, each func(view *cluster.State, after string, add func(key string, item T) bool)) (*page[T], error) {
+func listPage[T proto.Message](ctx context.Context, s *Server, m pageRequest, each func(view *cluster.State, after string, add func(key string, item T) bool)) (*page[T], error) {
 	if m.GetPageSize() > maxPage {
 		return nil, apierr.Refuse(logv1.ErrorCode_ERROR_CODE_INVALID, "page_size", fmt.Sprintf("%d is too many", m.GetPageSize()), "use at most 1000, and follow next_page_token")
 	}
 	if l, ok := m.(interface{ GetLabels() map[string]string }); ok {
-		if err := check(vmspec.ValidateLabels("labels", l.GetLabels())); err != nil {
+		if err := refusalError(vmspec.ValidateLabels("labels", l.GetLabels())); err != nil {
 			return nil, err
 		}
 	}
@@ -54,9 +54,9 @@ func list[T proto.Message](ctx context.Context, s *Server, m pageRequest, each f
 	if err != nil {
 		return nil, err
 	}
-	view, err := s.read(ctx, m.GetStale())
+	view, err := s.readState(ctx, m.GetStale())
 	if err == nil && view.Revision() < seen {
-		view, err = s.read(ctx, false) // this server lags behind that of the first page
+		view, err = s.readState(ctx, false) // this server lags behind that of the first page
 	}
 	if err != nil {
 		return nil, err
@@ -75,7 +75,7 @@ func list[T proto.Message](ctx context.Context, s *Server, m pageRequest, each f
 	return p, nil
 }
 
-func matches(have, want map[string]string) bool {
+func matchesLabels(have, want map[string]string) bool {
 	for k, v := range want {
 		if got, ok := have[k]; !ok || got != v {
 			return false

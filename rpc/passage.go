@@ -13,22 +13,21 @@ import (
 	"github.com/blixard/blixard/rpc/peer"
 )
 
-// A guest that moves while it runs goes over a connection of its own, which begins
-// as the peers' do, as an Upgrade on the API's port between two nodes of one
-// cluster. From then on it is the hypervisors': bytes both ways, held back by TCP,
-// cut by whoever closes it. Nothing here knows what they mean.
+// A live migration uses its own connection. Like a peer connection, it begins as an HTTP Upgrade on
+// the API port, between two nodes of one cluster. Afterwards it carries the hypervisors' opaque
+// bytes in both directions, with TCP's flow control, until either side closes it.
 //
-//	source host ── Upgrade: which VM, which migration, what machine ──► target host
-//	            ◄── 101, or why not ──
+//	source host ── Upgrade: VM, migration, machine ──► target host
+//	            ◄── 101, or the error ──
 
-// Arrivals is where guests come in.
+// Arrivals receives incoming live migrations.
 type Arrivals interface {
-	// Admit gives what takes a guest, or why it is not taken. What it gives ends when
-	// the guest has come, or will not come, and closes the stream.
+	// Admit accepts or rejects a migration. The returned function receives the guest, and closes the
+	// stream when the transfer has succeeded or failed.
 	Admit(ctx context.Context, p peer.Passage) (func(ctx context.Context, from peer.Stream) error, error)
 }
 
-// servePassage takes a guest from another node.
+// servePassage receives a migrating guest from another node.
 func (s *Server) servePassage(w http.ResponseWriter, r *http.Request) {
 	self := s.cfg.Backend.Status().Identity
 	from := callerOf(r.Context()).Node.GetId()
@@ -70,7 +69,7 @@ func (s *Server) servePassage(w http.ResponseWriter, r *http.Request) {
 	if _, err := io.WriteString(conn, "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: "+p.Protocol()+"\r\n\r\n"); err != nil {
 		conn.Close()
 	}
-	// It ends with the node: the guest then runs on where it was.
+	// If this node stops, the transfer is cancelled and the guest continues on the source host.
 	if err := take(s.stopping, stream); err != nil {
 		s.cfg.Log.Info("the transfer of a guest ended", "from", from, "uid", p.UID, "migration", migration, "disk", p.Disk, "err", err)
 	}

@@ -14,17 +14,18 @@ import (
 	"github.com/blixard/blixard/rpc/peer"
 )
 
-// anInn takes guests: what it hears it says back in capitals, and it notes how each
-// passage has ended.
-type anInn struct {
+// echoArrivals is a fake Arrivals that echoes its input in upper case, and records how each transfer ends.
+type echoArrivals struct {
 	refuse error
 	got    chan peer.Passage
 	ended  chan error
 }
 
-func newInn() *anInn { return &anInn{got: make(chan peer.Passage, 10), ended: make(chan error, 10)} }
+func newFakeArrivals() *echoArrivals {
+	return &echoArrivals{got: make(chan peer.Passage, 10), ended: make(chan error, 10)}
+}
 
-func (i *anInn) Admit(_ context.Context, p peer.Passage) (func(context.Context, peer.Stream) error, error) {
+func (i *echoArrivals) Admit(_ context.Context, p peer.Passage) (func(context.Context, peer.Stream) error, error) {
 	i.got <- p
 	if i.refuse != nil {
 		return nil, i.refuse
@@ -41,14 +42,14 @@ func (i *anInn) Admit(_ context.Context, p peer.Passage) (func(context.Context, 
 	}, nil
 }
 
-func TestAPassage(t *testing.T) {
+func TestPassageCarriesDataBothWays(t *testing.T) {
 	ca := newAuthority(t)
-	for what, tls := range map[string]func(string) *mtls.TLS{"without TLS": noTLS, "with TLS": ca.node} {
+	for what, tls := range map[string]func(string) *mtls.TLS{"without TLS": noTLS, "with TLS": ca.nodeCert} {
 		t.Run(what, func(t *testing.T) {
-			inn := newInn()
+			inn := newFakeArrivals()
 			n := &node{arrivals: inn}
 			source := &node{}
-			serve(t, tls, source, n)
+			startCluster(t, tls, source, n)
 			p := peer.NewPeers(peer.PeersConfig{TLS: source.tls, Deliver: func(core.Input) {}})
 			defer p.Close()
 			p.Identify(core.Identity{ClusterID: "test", ID: 9})
@@ -70,7 +71,7 @@ func TestAPassage(t *testing.T) {
 			if got := <-inn.got; got.UID != to.UID || got.Migration != 44 || got.Shape != to.Shape || got.Node != source.id {
 				t.Errorf("%+v", got)
 			}
-			// One way ends, and the other goes on.
+			// Closing one direction leaves the other open.
 			load := bytes.Repeat([]byte("guest "), 1<<20)
 			sent := make(chan error, 1)
 			go func() {
@@ -82,7 +83,7 @@ func TestAPassage(t *testing.T) {
 				t.Errorf("%d bytes came back: %v", len(back), err)
 			}
 			s.Close()
-			// Who cuts it is seen at the other end; and so is a node that stops.
+			// The receiver ends when the sender closes the stream, or its own node stops.
 			for _, cut := range []func(peer.Stream){
 				func(s peer.Stream) { s.Close() },
 				func(peer.Stream) { n.server.stop() },
@@ -105,12 +106,12 @@ func TestAPassage(t *testing.T) {
 	}
 }
 
-func TestAPassageThatIsRefused(t *testing.T) {
+func TestPassageReportsRefusals(t *testing.T) {
 	ca := newAuthority(t)
-	inn := newInn()
+	inn := newFakeArrivals()
 	inn.refuse = errors.New("the machines differ")
 	n, none := &node{arrivals: inn}, &node{}
-	serve(t, ca.node, n, none)
+	startCluster(t, ca.nodeCert, n, none)
 	to := peer.Passage{Node: n.id, Address: n.address, UID: "1-7", Migration: 44}
 	for what, change := range map[string]struct {
 		tls  *mtls.TLS
@@ -119,10 +120,10 @@ func TestAPassageThatIsRefused(t *testing.T) {
 		want string
 	}{
 		"its host refuses":  {none.tls, core.Identity{ClusterID: "test", ID: 9}, func(*peer.Passage) {}, "the machines differ (409"},
-		"a user":            {ca.user("alice"), core.Identity{ClusterID: "test", ID: 9}, func(*peer.Passage) {}, "401"},
+		"a user":            {ca.userCert("alice"), core.Identity{ClusterID: "test", ID: 9}, func(*peer.Passage) {}, "401"},
 		"another cluster":   {none.tls, core.Identity{ClusterID: "other", ID: 9}, func(*peer.Passage) {}, "421"},
 		"another node":      {none.tls, core.Identity{ClusterID: "test", ID: 9}, func(p *peer.Passage) { p.Node = 77 }, "421"},
-		"not a member":      {ca.node("n2"), core.Identity{ClusterID: "test", ID: none.id}, func(*peer.Passage) {}, "401"},
+		"not a member":      {ca.nodeCert("n2"), core.Identity{ClusterID: "test", ID: none.id}, func(*peer.Passage) {}, "401"},
 		"no host":           {none.tls, core.Identity{ClusterID: "test", ID: 9}, func(p *peer.Passage) { p.Node, p.Address = none.id, none.address }, "503"},
 		"nobody is there":   {none.tls, core.Identity{ClusterID: "test", ID: 9}, func(p *peer.Passage) { p.Address = "127.0.0.1:1" }, "can't reach the host"},
 		"an absurd machine": {none.tls, core.Identity{ClusterID: "test", ID: 9}, func(p *peer.Passage) { p.Shape = strings.Repeat("x", peer.MaxShape+1) }, "400"},

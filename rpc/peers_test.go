@@ -24,7 +24,7 @@ import (
 	"github.com/blixard/blixard/rpc/peer"
 )
 
-// end is one end of the channel, and what was delivered there.
+// end is one end of a peer connection, with the inputs that it has received.
 type end struct {
 	*peer.Peers
 	id      uint64
@@ -46,21 +46,21 @@ func newEnd(t *testing.T, id uint64, address string, tls *mtls.TLS) *end {
 	mux.Handle(peer.PeerPath, e.Peers)
 	e.server = &http.Server{Handler: mux}
 	go e.server.Serve(l)
-	t.Cleanup(e.shut)
+	t.Cleanup(e.shutDown)
 	return e
 }
 
-func (e *end) shut() {
+func (e *end) shutDown() {
 	e.server.Close()
 	e.Peers.Close()
 }
 
-func (e *end) to(x *end, nonce uint64) core.Message {
+func (e *end) messageTo(x *end, nonce uint64) core.Message {
 	return core.Message{To: x.id, Address: x.address, Envelope: &logv1.Envelope{
 		ClusterId: "test", From: e.id, To: x.id, Body: &logv1.Envelope_Sync{Sync: &logv1.Sync{Nonce: nonce}}}}
 }
 
-func (e *end) next(t *testing.T) core.Input {
+func (e *end) nextInput(t *testing.T) core.Input {
 	t.Helper()
 	select {
 	case in := <-e.got:
@@ -71,17 +71,17 @@ func (e *end) next(t *testing.T) core.Input {
 	}
 }
 
-func nonce(in core.Input) uint64 { return in.(core.Receive).Envelope.GetSync().GetNonce() }
+func nonceOf(in core.Input) uint64 { return in.(core.Receive).Envelope.GetSync().GetNonce() }
 
-func TestPeersInOrder(t *testing.T) {
+func TestPeersDeliverInOrder(t *testing.T) {
 	ca := newAuthority(t)
-	for _, tls := range []*mtls.TLS{nil, ca.node("n")} {
+	for _, tls := range []*mtls.TLS{nil, ca.nodeCert("n")} {
 		a, b := newEnd(t, 1, "127.0.0.1:0", tls), newEnd(t, 2, "127.0.0.1:0", tls)
 		for i := range uint64(1000) {
-			a.Send(a.to(b, i+1))
+			a.Send(a.messageTo(b, i+1))
 		}
 		for i := range uint64(1000) {
-			if got := nonce(b.next(t)); got != i+1 {
+			if got := nonceOf(b.nextInput(t)); got != i+1 {
 				t.Fatalf("message %d came as number %d", got, i+1)
 			}
 		}
@@ -90,15 +90,15 @@ func TestPeersInOrder(t *testing.T) {
 
 func TestPeersReconnect(t *testing.T) {
 	a, b := newEnd(t, 1, "127.0.0.1:0", nil), newEnd(t, 2, "127.0.0.1:0", nil)
-	a.Send(a.to(b, 1))
-	b.next(t)
-	b.shut()
-	if _, ok := a.next(t).(core.PeerLost); !ok {
+	a.Send(a.messageTo(b, 1))
+	b.nextInput(t)
+	b.shutDown()
+	if _, ok := a.nextInput(t).(core.PeerLost); !ok {
 		t.Fatal("no PeerLost")
 	}
 	b = newEnd(t, 2, b.address, nil)
-	for i := uint64(2); ; i++ { // what is sent meanwhile may be lost
-		a.Send(a.to(b, i))
+	for i := uint64(2); ; i++ { // messages may be lost until the reconnect
+		a.Send(a.messageTo(b, i))
 		select {
 		case <-b.got:
 			return
@@ -110,8 +110,8 @@ func TestPeersReconnect(t *testing.T) {
 	}
 }
 
-// Nobody takes anything: Send must not block, and the oldest go.
-func TestPeersUnderPressure(t *testing.T) {
+// If the peer reads nothing, Send doesn't block, and drops the oldest messages.
+func TestFullPeerQueueDropsOldest(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -120,27 +120,27 @@ func TestPeersUnderPressure(t *testing.T) {
 	a := newEnd(t, 1, "127.0.0.1:0", nil)
 	dead := &end{id: 2, address: l.Addr().String()}
 	for i := range uint64(3 * peer.MaxQueue) {
-		a.Send(a.to(dead, i))
+		a.Send(a.messageTo(dead, i))
 	}
 	q := &peer.Queue{Ready: make(chan struct{}, 1)}
 	for i := range uint64(peer.MaxQueue + 10) {
-		q.Push(a.to(dead, i))
+		q.Push(a.messageTo(dead, i))
 	}
 	if l := q.Take(); len(l) != peer.MaxQueue || l[0].Envelope.GetSync().Nonce != 10 {
 		t.Errorf("the queue kept %d, from %d", len(l), l[0].Envelope.GetSync().Nonce)
 	}
 }
 
-func TestPeersDropWhatIsNotTheirs(t *testing.T) {
+func TestPeersDropMisdirectedMessages(t *testing.T) {
 	a, b := newEnd(t, 1, "127.0.0.1:0", nil), newEnd(t, 2, "127.0.0.1:0", nil)
-	m := a.to(b, 1)
+	m := a.messageTo(b, 1)
 	m.Envelope.ClusterId = "other"
 	a.Send(m)
-	m = a.to(b, 2)
+	m = a.messageTo(b, 2)
 	m.Envelope.To = 3
 	a.Send(m)
-	a.Send(a.to(b, 3))
-	if got := nonce(b.next(t)); got != 3 {
+	a.Send(a.messageTo(b, 3))
+	if got := nonceOf(b.nextInput(t)); got != 3 {
 		t.Errorf("message %d came", got)
 	}
 	b.Identify(core.Identity{ClusterID: "elsewhere", ID: 2})
@@ -154,20 +154,20 @@ func TestPeersDropWhatIsNotTheirs(t *testing.T) {
 
 func TestPeersVerifyKeysInBothDirections(t *testing.T) {
 	ca := newAuthority(t)
-	from, to := ca.node("a"), ca.node("b")
+	from, to := ca.nodeCert("a"), ca.nodeCert("b")
 	chain, err := to.Endorse("test", 0, 1, 7, from.Key())
 	if err = errors.Join(err, from.SetEndorsements(chain)); err != nil {
 		t.Fatal(err)
 	}
 	a, b := newEnd(t, 1, "127.0.0.1:0", from), newEnd(t, 2, "127.0.0.1:0", to)
-	if _, err := a.Dial(t.Context(), 2, b.address, ca.node("b").Key(), false); err == nil || !strings.Contains(err.Error(), "another key") {
+	if _, err := a.Dial(t.Context(), 2, b.address, ca.nodeCert("b").Key(), false); err == nil || !strings.Contains(err.Error(), "another key") {
 		t.Errorf("a recipient with another key: %v", err)
 	}
-	m := a.to(b, 1)
+	m := a.messageTo(b, 1)
 	m.Key = to.Key()
 	a.Send(m)
 	want := core.Sender{Key: from.Key(), Endorsements: []core.Endorsement{{Node: 1, Since: 7, Signer: to.Key()}}}
-	if got := b.next(t).(core.Receive).Sender; !reflect.DeepEqual(got, want) {
+	if got := b.nextInput(t).(core.Receive).Sender; !reflect.DeepEqual(got, want) {
 		t.Errorf("the sender is %v, want %v", got, want)
 	}
 }
@@ -177,7 +177,7 @@ func bigState(t *testing.T) *cluster.State {
 	w := newWorld(t, &node{name: "n1", address: "127.0.0.1:1"})
 	arg := strings.Repeat("x", 30000)
 	for i := range 1000 {
-		w.apply(&logv1.Command{Op: &logv1.Command_CreateVm{CreateVm: &logv1.CreateVMOp{Name: fmt.Sprint("vm", i),
+		w.applyCommand(&logv1.Command{Op: &logv1.Command_CreateVm{CreateVm: &logv1.CreateVMOp{Name: fmt.Sprint("vm", i),
 			Spec: &logv1.VMSpec{Source: &logv1.VMSpec_Process{Process: &logv1.Process{Argv: []string{"/bin/echo", arg}}}}}}})
 	}
 	return w.state.Freeze()
@@ -185,15 +185,15 @@ func bigState(t *testing.T) *cluster.State {
 
 func TestSnapshotLetsHeartbeatsPass(t *testing.T) {
 	a, b := newEnd(t, 1, "127.0.0.1:0", nil), newEnd(t, 2, "127.0.0.1:0", nil)
-	m := a.to(b, 0)
+	m := a.messageTo(b, 0)
 	m.Envelope.Body, m.Raft = nil, &raftpb.Message{Type: raftpb.MsgSnap.Enum()}
 	m.State = bigState(t)
 	a.Send(m)
 	var worst time.Duration
 	for i := uint64(1); ; i++ {
 		begun := time.Now()
-		a.Send(a.to(b, i))
-		in := b.next(t)
+		a.Send(a.messageTo(b, i))
+		in := b.nextInput(t)
 		if e := in.(core.Receive).Envelope; in.(core.Receive).Raft.GetType() == raftpb.MsgSnap {
 			var got logv1.Snapshot
 			if err := proto.Unmarshal(e.Snapshot, &got); err != nil || !proto.Equal(&got, m.State.Encode()) {
@@ -207,17 +207,17 @@ func TestSnapshotLetsHeartbeatsPass(t *testing.T) {
 		}
 		worst = max(worst, time.Since(begun))
 	}
-	if sent, ok := a.next(t).(core.SnapshotSent); !ok || !sent.OK || sent.To != 2 {
+	if sent, ok := a.nextInput(t).(core.SnapshotSent); !ok || !sent.OK || sent.To != 2 {
 		t.Errorf("SnapshotSent: %v", sent)
 	}
 	m.Address = "127.0.0.1:1"
 	a.Send(m)
-	if sent, ok := a.next(t).(core.SnapshotSent); !ok || sent.OK {
+	if sent, ok := a.nextInput(t).(core.SnapshotSent); !ok || sent.OK {
 		t.Errorf("SnapshotSent to nobody: %v", sent)
 	}
 }
 
-// TestMain also plays a node that is to be killed.
+// TestMain also serves as the peer process that a test kills.
 func TestMain(m *testing.M) {
 	if os.Getenv("BLIXARD_TEST_PEER") == "" {
 		os.Exit(m.Run())
@@ -246,18 +246,18 @@ func TestPeerLostWhenAProcessIsKilled(t *testing.T) {
 	var address, received string
 	fmt.Fscanln(out, &address)
 	a := newEnd(t, 1, "127.0.0.1:0", nil)
-	a.Send(a.to(&end{id: 2, address: address}, 1))
+	a.Send(a.messageTo(&end{id: 2, address: address}, 1))
 	fmt.Fscanln(out, &received)
 	begun := time.Now()
 	cmd.Process.Kill()
-	lost, ok := a.next(t).(core.PeerLost)
+	lost, ok := a.nextInput(t).(core.PeerLost)
 	if !ok || lost.Peer != 2 {
 		t.Fatalf("%v", lost)
 	}
 	t.Logf("PeerLost %s after the kill", time.Since(begun))
 }
 
-func TestHostileFrames(t *testing.T) {
+func TestInvalidFrameClosesConnection(t *testing.T) {
 	b := newEnd(t, 2, "127.0.0.1:0", nil)
 	a := peer.NewPeers(peer.PeersConfig{})
 	defer a.Close()

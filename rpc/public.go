@@ -15,7 +15,7 @@ func isPublic(path string) bool {
 	return strings.HasPrefix(path, "/blixard.v1.") || path == watchPath
 }
 
-// publicErrors gives errors of the public API the detail that its clients know.
+// publicErrors converts the details of errors to the type of the public API.
 type publicErrors struct{}
 
 func publicError(err error) error { return apierr.Public(err, resource.PublicPath) }

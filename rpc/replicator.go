@@ -17,49 +17,47 @@ import (
 	"github.com/blixard/blixard/rpc/client"
 )
 
-// Replicator makes a server hold every artifact that the cluster knows, and
-// none that it has forgotten. It looks at this server's own copy of the state;
-// only before it deletes something it asks for a current one. A host that is no
-// server holds what it has fetched for its VMs, until the cluster forgets it.
+// Replicator keeps the local store of artifacts in sync with the cluster. A server fetches every
+// artifact in its local state. A host that is not a server only keeps what it has fetched for its
+// VMs. Both delete artifacts that a linearizable read no longer lists.
 type Replicator struct {
 	Backend Backend
 	Blobs   Blobs
 	Fetcher *Fetcher
-	// List gives the digests of what the store holds.
+	// List returns the digests in the local store.
 	List func() ([]string, error)
 	// Log may be nil.
 	Log *slog.Logger
 
-	missed map[string]time.Time // digest -> not tried again before
-	strays map[string]time.Time // digest -> first seen unknown to the cluster
-	verify time.Duration        // 0: verifyEvery
-	grace  time.Duration        // 0: strayGrace
+	retryAt        map[string]time.Time // by digest: the earliest next attempt
+	strays         map[string]time.Time // by digest: since when the cluster has had no record
+	verifyInterval time.Duration        // 0: verifyEvery
+	grace          time.Duration        // 0: strayGrace
 }
 
 const (
 	replicateEvery = time.Second
-	// verifyEvery looks at the store even when the state has not changed.
+	// verifyEvery is how often the store is checked even if the state has not changed.
 	verifyEvery = time.Minute
 	retryFetch  = 5 * time.Second
-	// strayGrace leaves uploads alone that are stored and not yet announced.
+	// strayGrace protects uploads that are stored but not yet announced.
 	strayGrace  = time.Hour
 	fetchAtOnce = 2
 )
 
-// Run works until ctx ends. On a node that is in no cluster, or was removed from
-// it, it waits.
+// Run replicates until ctx ends, and idles while the node is not in a cluster.
 func (r *Replicator) Run(ctx context.Context) {
 	if r.Log == nil {
 		r.Log = slog.Default()
 	}
-	r.missed, r.strays = map[string]time.Time{}, map[string]time.Time{}
-	r.verify, r.grace = cmp.Or(r.verify, verifyEvery), cmp.Or(r.grace, strayGrace)
+	r.retryAt, r.strays = map[string]time.Time{}, map[string]time.Time{}
+	r.verifyInterval, r.grace = cmp.Or(r.verifyInterval, verifyEvery), cmp.Or(r.grace, strayGrace)
 	ticker := time.NewTicker(replicateEvery)
 	defer ticker.Stop()
 	var seen uint64
 	var looked time.Time
 	for {
-		due := time.Since(looked) > r.verify
+		due := time.Since(looked) > r.verifyInterval
 		switch st := r.Backend.Status(); {
 		case st.Identity.ClusterID == "" || st.Removed:
 		case st.Identity.Server:
@@ -67,17 +65,17 @@ func (r *Replicator) Run(ctx context.Context) {
 			if err != nil || view == nil {
 				break
 			}
-			if view.Revision() != seen || len(r.missed) > 0 || due {
+			if view.Revision() != seen || len(r.retryAt) > 0 || due {
 				seen = view.Revision()
-				r.fetch(ctx, view, st.Identity.ID)
+				r.fetchMissing(ctx, view, st.Identity.ID)
 			}
 			if due {
 				looked = time.Now()
-				r.sweep(ctx, r.known)
+				r.deleteStrays(ctx, r.knownInState)
 			}
 		case due:
 			looked = time.Now()
-			r.sweep(ctx, r.ask)
+			r.deleteStrays(ctx, r.knownToServers)
 		}
 		select {
 		case <-ctx.Done():
@@ -87,8 +85,8 @@ func (r *Replicator) Run(ctx context.Context) {
 	}
 }
 
-// fetch gets what this server lacks, and announces what it has unannounced.
-func (r *Replicator) fetch(ctx context.Context, view *cluster.State, self uint64) {
+// fetchMissing downloads the artifacts that this server lacks, and announces its unrecorded copies.
+func (r *Replicator) fetchMissing(ctx context.Context, view *cluster.State, self uint64) {
 	var (
 		wg    sync.WaitGroup
 		slots = make(chan struct{}, fetchAtOnce)
@@ -101,9 +99,9 @@ func (r *Replicator) fetch(ctx context.Context, view *cluster.State, self uint64
 			return ctx.Err() == nil
 		}
 		mu.Lock()
-		wait := r.missed[a.Digest].After(now)
+		wait := r.retryAt[a.Digest].After(now)
 		if !wait {
-			delete(r.missed, a.Digest)
+			delete(r.retryAt, a.Digest)
 		}
 		mu.Unlock()
 		if wait {
@@ -112,10 +110,10 @@ func (r *Replicator) fetch(ctx context.Context, view *cluster.State, self uint64
 		slots <- struct{}{}
 		wg.Go(func() {
 			defer func() { <-slots }()
-			if err := r.one(ctx, view, a, self, has); err != nil && ctx.Err() == nil {
+			if err := r.replicateArtifact(ctx, view, a, self, has); err != nil && ctx.Err() == nil {
 				r.Log.Warn("failed to copy an artifact; trying again", "digest", a.Digest, "error", err)
 				mu.Lock()
-				r.missed[a.Digest] = time.Now().Add(retryFetch)
+				r.retryAt[a.Digest] = time.Now().Add(retryFetch)
 				mu.Unlock()
 			}
 		})
@@ -124,7 +122,7 @@ func (r *Replicator) fetch(ctx context.Context, view *cluster.State, self uint64
 	wg.Wait()
 }
 
-func (r *Replicator) one(ctx context.Context, view *cluster.State, a *logv1.ArtifactRecord, self uint64, has bool) error {
+func (r *Replicator) replicateArtifact(ctx context.Context, view *cluster.State, a *logv1.ArtifactRecord, self uint64, has bool) error {
 	if !has {
 		src := &logv1.ArtifactSource{Artifact: &logv1.Artifact{Digest: a.Digest, Size: a.Size}}
 		for _, id := range a.Nodes {
@@ -146,12 +144,12 @@ func (r *Replicator) one(ctx context.Context, view *cluster.State, a *logv1.Arti
 	}
 	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
 	defer cancel()
-	_, err := announce(ctx, r.Backend, &logv1.AnnounceOp{Digest: a.Digest, Size: a.Size, NodeId: self})
+	_, err := announceArtifact(ctx, r.Backend, &logv1.AnnounceOp{Digest: a.Digest, Size: a.Size, NodeId: self})
 	return err
 }
 
-// sweep deletes what the cluster has not known for a while.
-func (r *Replicator) sweep(ctx context.Context, known func(context.Context) (func(digest string) bool, error)) {
+// deleteStrays deletes artifacts that have had no record in the cluster for the grace period.
+func (r *Replicator) deleteStrays(ctx context.Context, known func(context.Context) (func(digest string) bool, error)) {
 	all, err := r.List()
 	if err != nil {
 		r.Log.Warn("failed to list the artifacts", "error", err)
@@ -184,9 +182,9 @@ func (r *Replicator) sweep(ctx context.Context, known func(context.Context) (fun
 	r.strays = still
 }
 
-// known is what the cluster knows. An own copy of the state that lags must not
-// decide that, so it takes a current one.
-func (r *Replicator) known(ctx context.Context) (func(digest string) bool, error) {
+// knownInState returns a function that reports whether the cluster has an artifact. The read is
+// linearizable, because a stale state could cause a wrong deletion.
+func (r *Replicator) knownInState(ctx context.Context) (func(digest string) bool, error) {
 	view, err := r.Backend.Read(ctx, false)
 	if err != nil || view == nil {
 		return nil, cmp.Or(err, errors.New("the node has no state yet"))
@@ -194,8 +192,8 @@ func (r *Replicator) known(ctx context.Context) (func(digest string) bool, error
 	return func(digest string) bool { return view.Artifact(digest) != nil }, nil
 }
 
-// ask is known where there is no state: servers are asked.
-func (r *Replicator) ask(ctx context.Context) (func(digest string) bool, error) {
+// knownToServers is knownInState for a host without a state.
+func (r *Replicator) knownToServers(ctx context.Context) (func(digest string) bool, error) {
 	c := client.Dial(ServerAddresses(r.Backend.Status()), r.Fetcher.tls)
 	defer c.Close()
 	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)

@@ -10,15 +10,15 @@ import (
 
 func TestReplicatorKeepsTimeOfRetry(t *testing.T) {
 	n := &node{}
-	w := serve(t, noTLS, n)
+	w := startCluster(t, noTLS, n)
 	digest := digestOf([]byte("kernel"))
-	w.apply(&logv1.Command{Op: &logv1.Command_Announce{Announce: &logv1.AnnounceOp{Digest: digest, Size: 6, NodeId: 1}}})
+	w.applyCommand(&logv1.Command{Op: &logv1.Command_Announce{Announce: &logv1.AnnounceOp{Digest: digest, Size: 6, NodeId: 1}}})
 	view, _ := n.Read(t.Context(), true)
-	r := &Replicator{Backend: n, Blobs: n.blobs, Fetcher: NewFetcher(nil), Log: slog.New(slog.DiscardHandler), missed: map[string]time.Time{}}
-	r.fetch(t.Context(), view, 1)
-	retry := r.missed[digest]
-	r.fetch(t.Context(), view, 1)
-	if retry.IsZero() || !r.missed[digest].Equal(retry) {
-		t.Errorf("the retry moved from %v to %v", retry, r.missed[digest])
+	r := &Replicator{Backend: n, Blobs: n.blobs, Fetcher: NewFetcher(nil), Log: slog.New(slog.DiscardHandler), retryAt: map[string]time.Time{}}
+	r.fetchMissing(t.Context(), view, 1)
+	retry := r.retryAt[digest]
+	r.fetchMissing(t.Context(), view, 1)
+	if retry.IsZero() || !r.retryAt[digest].Equal(retry) {
+		t.Errorf("the retry moved from %v to %v", retry, r.retryAt[digest])
 	}
 }

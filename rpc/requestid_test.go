@@ -28,9 +28,9 @@ func TestNewRequestID(t *testing.T) {
 // A client that has slept, or knew the cluster before a restore, sends an old id.
 func TestClientRenewsExpiredRequestID(t *testing.T) {
 	n := &node{}
-	w := serve(t, noTLS, n)
-	w.boot(n.id)
-	sleeper, user, other, ctx := dial(t, nil, n), dial(t, nil, n), dial(t, nil, n), t.Context()
+	w := startCluster(t, noTLS, n)
+	w.bootHost(n.id)
+	sleeper, user, other, ctx := dialNodes(t, nil, n), dialNodes(t, nil, n), dialNodes(t, nil, n), t.Context()
 	create := func(c *client.Client, name, id string) error {
 		_, err := c.API.VM.CreateVM(ctx, connect.NewRequest(&blixardv1.CreateVMRequest{Name: name, Spec: publicSpec(), RequestId: id}))
 		return err
@@ -56,16 +56,16 @@ func TestClientRenewsExpiredRequestID(t *testing.T) {
 	if err := create(sleeper, "c", ""); err != nil {
 		t.Errorf("with an id of the client, the request got %v", err)
 	}
-	if err := create(dial(t, nil, n), "d", ""); err != nil {
+	if err := create(dialNodes(t, nil, n), "d", ""); err != nil {
 		t.Errorf("the request of a new client got %v", err)
 	}
 }
 
 func TestClientRenewsOnlyUnexecutedRequests(t *testing.T) {
 	n := &node{}
-	w := serve(t, noTLS, n)
-	w.boot(n.id)
-	c, ctx := dial(t, nil, n), t.Context()
+	w := startCluster(t, noTLS, n)
+	w.bootHost(n.id)
+	c, ctx := dialNodes(t, nil, n), t.Context()
 	for _, x := range []struct {
 		name     string
 		refusals []logv1.ErrorCode
@@ -87,10 +87,10 @@ func TestClientRenewsOnlyUnexecutedRequests(t *testing.T) {
 // The server makes the id where a client of another kind, such as curl, has none.
 func TestServerMakesRequestID(t *testing.T) {
 	n := &node{}
-	w := serve(t, noTLS, n)
-	w.boot(n.id)
+	w := startCluster(t, noTLS, n)
+	w.bootHost(n.id)
 	w.refusals = []logv1.ErrorCode{idExpired}
-	status, body := post(t, "http://"+n.address+"/blixard.v1.VMService/CreateVM", "application/json", `{"name":"a","spec":{"process":{"argv":["/bin/true"]}}}`)
+	status, body := httpPost(t, "http://"+n.address+"/blixard.v1.VMService/CreateVM", "application/json", `{"name":"a","spec":{"process":{"argv":["/bin/true"]}}}`)
 	if status != 200 || !strings.Contains(body, `"uid"`) {
 		t.Errorf("%d %s", status, body)
 	}

@@ -23,7 +23,7 @@ func (c sentencesProto) Marshal(m any) ([]byte, error) { return c.MarshalAppend(
 
 // MarshalAppend saves Connect an allocation for each message.
 func (sentencesProto) MarshalAppend(to []byte, m any) ([]byte, error) {
-	msg, err := message(m)
+	msg, err := asProto(m)
 	if err != nil {
 		return nil, err
 	}
@@ -35,7 +35,7 @@ func (sentencesProto) MarshalAppend(to []byte, m any) ([]byte, error) {
 }
 
 func (sentencesProto) Unmarshal(b []byte, m any) error {
-	msg, err := message(m)
+	msg, err := asProto(m)
 	if err != nil {
 		return err
 	}
@@ -51,7 +51,8 @@ func marshalJSON(msg proto.Message) ([]byte, error) {
 	return protojson.Marshal(WithSentences(msg))
 }
 
-// WithSentences returns a copy of a message, which may be shared.
+// WithSentences returns a copy of m in which markers are replaced by sentences. The original may be
+// shared, and is not changed.
 func WithSentences(m proto.Message) proto.Message {
 	m = proto.Clone(m)
 	toSentences(m.ProtoReflect())

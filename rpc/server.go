@@ -23,15 +23,15 @@ import (
 	"github.com/blixard/blixard/rpc/peer"
 )
 
-// Config is what a Server is made of.
+// Config holds the dependencies of a Server.
 type Config struct {
 	Backend Backend
 	Blobs   Blobs
-	// Logs may be nil on a node that is no host.
+	// Logs may be nil on a node that is not a host.
 	Logs Logs
 	// Guests may be nil on a node that is not a host.
 	Guests Guests
-	// Disks may be nil on a node that is no host.
+	// Disks may be nil on a node that is not a host.
 	Disks Disks
 	// LeftDisks may be nil on a node that is not a host.
 	LeftDisks LeftDisks
@@ -43,36 +43,36 @@ type Config struct {
 	NixHost NixHost
 	// Keyring encrypts SSH host keys. It may be nil on a node that is not a server.
 	Keyring *hostkey.Keyring
-	// Arrivals may be nil on a node that is no host.
+	// Arrivals may be nil on a node that is not a host.
 	Arrivals Arrivals
-	// CheckVM may be nil. It looks at a spec that core/cluster accepts, for what
-	// only a program like Nix can see; a *Refusal refuses it.
+	// CheckVM, if set, runs further checks on a valid spec that need a program such as Nix. A *Refusal
+	// rejects the spec.
 	CheckVM func(ctx context.Context, spec *logv1.VMSpec) error
 	Peers   *peer.Peers
 	TLS     *mtls.TLS
-	// Metrics is what /metrics answers with; nil: nothing.
+	// Metrics, if set, serves /metrics.
 	Metrics http.Handler
-	// Answered hears of every request that was answered, but for streams; nil: nobody
-	// wants to know.
+	// Answered, if set, is called after each unary request.
 	Answered func(procedure string, err error, took time.Duration)
-	// Opened hears of every stream that begins, and the function that it returns of its end. It may be nil.
+	// Opened, if set, is called when a stream begins. The returned function is called when the stream
+	// ends.
 	Opened func(procedure string) (ended func(err error))
-	// Version is the binary's.
+	// Version is the version of the binary.
 	Version string
 	// Log may be nil.
 	Log *slog.Logger
 }
 
-// Server answers everything that comes in on a node's port.
+// Server handles all requests on a node's port.
 type Server struct {
 	cfg        Config
 	http       *http.Server
 	complaints *complaints
 	budgets    budgets
-	// call reaches the other nodes' ports.
-	call   *http.Client
-	duplex *http.Transport
-	// stopping ends the streams.
+	// nodeClient calls other nodes.
+	nodeClient *http.Client
+	duplex     *http.Transport
+	// stopping is cancelled by Shutdown, and ends the streams.
 	stopping context.Context
 	stop     context.CancelFunc
 }
@@ -81,20 +81,20 @@ const (
 	// maxRequest bounds one message of a client: a spec is small, and an upload
 	// comes in pieces of 1 MiB.
 	maxRequest = 4 << 20
-	// compressFrom is the size from which an answer is compressed for a client
-	// that wants it: gzip halves the rate of small ones.
+	// compressFrom is the size of the smallest response that is compressed. For small responses, gzip
+	// halves the throughput.
 	compressFrom = 256 << 10
 	// maxStreams is how many calls and streams a client may have open on one HTTP/2
 	// connection. Go's default of 250 makes the next call of a gRPC channel wait.
 	maxStreams = 10_000
 )
 
-// NewServer makes a server; Serve starts it.
+// NewServer returns a server. Call Serve to start it.
 func NewServer(cfg Config) *Server {
 	if cfg.Log == nil {
 		cfg.Log = slog.Default()
 	}
-	s := &Server{cfg: cfg, call: &http.Client{Transport: client.Transport(cfg.TLS)}, duplex: client.DuplexTransport(cfg.TLS)}
+	s := &Server{cfg: cfg, nodeClient: &http.Client{Transport: client.Transport(cfg.TLS)}, duplex: client.DuplexTransport(cfg.TLS)}
 	s.complaints, s.budgets.spent = &complaints{log: cfg.Log}, map[string]spending{}
 	if cfg.TLS != nil {
 		cfg.TLS.VerifyNode = s.verifyNode
@@ -115,7 +115,7 @@ func NewServer(cfg Config) *Server {
 	return s
 }
 
-// Handler is everything that a Server serves.
+// Handler returns the handler for all paths of a node.
 func (s *Server) Handler() http.Handler {
 	opts := connect.WithHandlerOptions(
 		connect.WithReadMaxBytes(maxRequest),
@@ -142,7 +142,7 @@ func (s *Server) Handler() http.Handler {
 	api.Handle(blixardv1connect.NewDiskServiceHandler(diskService{s}, opts))
 	api.Handle(blixardv1connect.NewSessionServiceHandler(sessionService{s}, opts))
 	api.Handle(blixardv1connect.NewAccessServiceHandler(accessService{s}, opts))
-	api.HandleFunc("GET "+watchPath, watchService{s}.lines)
+	api.HandleFunc("GET "+watchPath, watchService{s}.serveJSONLines)
 	names := []string{
 		blixardv1connect.FlakeServiceName,
 		blixardv1connect.AccessServiceName,
@@ -151,7 +151,7 @@ func (s *Server) Handler() http.Handler {
 		blixardv1connect.ClusterServiceName, blixardv1connect.DiskServiceName, blixardv1connect.SessionServiceName, blixardv1connect.GuestServiceName,
 	}
 	mux := http.NewServeMux()
-	mux.Handle("/", notTooBig(s.forward(api)))
+	mux.Handle("/", rejectOversized(s.forwardToServer(api)))
 	mux.Handle(grpchealth.NewHandler(health{s, grpchealth.NewStaticChecker(names...)}, connect.WithReadMaxBytes(1<<10)))
 	reflector := grpcreflect.NewStaticReflector(names...)
 	mux.Handle(grpcreflect.NewHandlerV1(reflector))
@@ -179,7 +179,7 @@ func (s *Server) Handler() http.Handler {
 	return s.gate(mux)
 }
 
-// health serves as long as the server is not stopping.
+// health implements gRPC health checks, and reports SERVING until Shutdown.
 type health struct {
 	s      *Server
 	static *grpchealth.StaticChecker
@@ -193,7 +193,7 @@ func (h health) Check(ctx context.Context, req *grpchealth.CheckRequest) (*grpch
 	return out, err
 }
 
-// Serve answers what comes in on a listener until Shutdown.
+// Serve handles the connections of a listener until Shutdown.
 func (s *Server) Serve(l net.Listener) error {
 	if err := s.http.Serve(l); !errors.Is(err, http.ErrServerClosed) {
 		return err
@@ -201,20 +201,19 @@ func (s *Server) Serve(l net.Listener) error {
 	return nil
 }
 
-// Shutdown takes no new connections, ends the streams with a reason, and lets
-// the calls under way finish while ctx lasts. The peers' channel is not its
-// business: close Peers after it.
+// Shutdown stops accepting connections, ends streams with an error, and waits for running calls
+// until ctx ends. Peer connections stay open: close Peers afterwards.
 func (s *Server) Shutdown(ctx context.Context) error {
 	s.stop()
 	err := s.http.Shutdown(ctx)
 	if err != nil {
 		s.http.Close()
 	}
-	s.call.CloseIdleConnections()
+	s.nodeClient.CloseIdleConnections()
 	return err
 }
 
-// stoppingError is what a stream ends with when the server stops.
+// stoppingError returns the error that ends streams during a shutdown.
 func (s *Server) stoppingError() error {
 	return apierr.Refuse(logv1.ErrorCode_ERROR_CODE_SHUTTING_DOWN, "", "this node is shutting down", "repeat the request at another server")
 }

@@ -20,11 +20,11 @@ import (
 	"github.com/blixard/blixard/rpc/client"
 )
 
-func TestAVMsLife(t *testing.T) {
+func TestVMLifecycle(t *testing.T) {
 	n := &node{}
-	w := serve(t, noTLS, n)
-	w.boot(n.id)
-	c, ctx := dial(t, nil, n), t.Context()
+	w := startCluster(t, noTLS, n)
+	w.bootHost(n.id)
+	c, ctx := dialNodes(t, nil, n), t.Context()
 	create := &blixardv1.CreateVMRequest{Name: "web-1", Spec: publicSpec(), RequestId: strings.ToUpper(client.NewRequestID(w.index))}
 	got, err := c.API.VM.CreateVM(ctx, connect.NewRequest(create))
 	if err != nil {
@@ -78,8 +78,8 @@ func TestAVMsLife(t *testing.T) {
 
 func TestNodesAndMembers(t *testing.T) {
 	a, b := &node{}, &node{hostOnly: true}
-	serve(t, noTLS, a, b)
-	c, ctx := dial(t, nil, a), t.Context()
+	startCluster(t, noTLS, a, b)
+	c, ctx := dialNodes(t, nil, a), t.Context()
 	list, err := c.API.Node.ListNodes(ctx, connect.NewRequest(&blixardv1.ListNodesRequest{}))
 	if err != nil || len(list.Msg.Nodes) != 2 {
 		t.Fatalf("list: %v, %v", list, err)
@@ -112,11 +112,11 @@ func TestNodesAndMembers(t *testing.T) {
 	}
 }
 
-func TestBeforeTheCluster(t *testing.T) {
+func TestNodeWithoutClusterAdvisesInit(t *testing.T) {
 	n := &node{}
-	serve(t, noTLS, n)
+	startCluster(t, noTLS, n)
 	n.outside = true
-	c, ctx := dial(t, nil, n), t.Context()
+	c, ctx := dialNodes(t, nil, n), t.Context()
 	_, err := c.API.VM.GetVM(ctx, connect.NewRequest(&blixardv1.GetVMRequest{Name: "a"}))
 	if d, _ := apierr.Refused(err); connect.CodeOf(err) != connect.CodeFailedPrecondition || !strings.Contains(d.GetAdvice(), "cluster init") {
 		t.Errorf("get: %v", err)
@@ -138,12 +138,12 @@ func TestBeforeTheCluster(t *testing.T) {
 
 func TestListPages(t *testing.T) {
 	n := &node{}
-	w := serve(t, noTLS, n)
-	c, ctx := dial(t, nil, n), t.Context()
+	w := startCluster(t, noTLS, n)
+	c, ctx := dialNodes(t, nil, n), t.Context()
 	for _, name := range []string{"a", "b", "c", "d", "e"} {
 		spec := processSpec()
 		spec.Labels = map[string]string{"odd": map[bool]string{true: "yes", false: "no"}[name == "a" || name == "c" || name == "e"]}
-		w.apply(&logv1.Command{Op: &logv1.Command_CreateVm{CreateVm: &logv1.CreateVMOp{Name: name, Spec: spec}}})
+		w.applyCommand(&logv1.Command{Op: &logv1.Command_CreateVm{CreateVm: &logv1.CreateVMOp{Name: name, Spec: spec}}})
 	}
 	pages := func(labels map[string]string) (names string) {
 		req := &blixardv1.ListVMsRequest{PageSize: 2, Labels: labels}
@@ -174,7 +174,7 @@ func TestListPages(t *testing.T) {
 	}
 }
 
-func post(t *testing.T, url, contentType, body string) (int, string) {
+func httpPost(t *testing.T, url, contentType, body string) (int, string) {
 	t.Helper()
 	resp, err := http.Post(url, contentType, strings.NewReader(body))
 	if err != nil {
@@ -185,9 +185,9 @@ func post(t *testing.T, url, contentType, body string) (int, string) {
 	return resp.StatusCode, string(b)
 }
 
-func TestCurl(t *testing.T) {
+func TestPlainHTTPRequestsGetMatchingStatus(t *testing.T) {
 	n := &node{}
-	serve(t, noTLS, n)
+	startCluster(t, noTLS, n)
 	base := "http://" + n.address
 	for _, c := range []struct {
 		path, body string
@@ -210,7 +210,7 @@ func TestCurl(t *testing.T) {
 		{blixardv1connect.VMServiceCreateVMProcedure, `{"name":"` + strings.Repeat("x", maxRequest) + `"}`, 413, `thelimitis4194304`},
 	} {
 		for _, ct := range []string{"application/json", "application/json; charset=utf-8"} {
-			status, body := post(t, base+c.path, ct, c.body)
+			status, body := httpPost(t, base+c.path, ct, c.body)
 			if strings.HasSuffix(c.path, "CreateVM") && strings.Contains(body, "exists") {
 				continue // the second content type
 			}
@@ -227,10 +227,10 @@ func TestCurl(t *testing.T) {
 	resp.Body.Close()
 }
 
-func TestUnknownBinaryField(t *testing.T) {
+func TestUnknownBinaryFieldIsRejected(t *testing.T) {
 	n := &node{}
-	serve(t, noTLS, n)
-	c := dial(t, nil, n)
+	startCluster(t, noTLS, n)
+	c := dialNodes(t, nil, n)
 	spec := publicSpec()
 	spec.GetProcess().ProtoReflect().SetUnknown(protowire.AppendVarint(protowire.AppendTag(nil, 99, protowire.VarintType), 1))
 	_, err := c.API.VM.CreateVM(t.Context(), connect.NewRequest(&blixardv1.CreateVMRequest{Name: "a", Spec: spec}))
@@ -239,17 +239,17 @@ func TestUnknownBinaryField(t *testing.T) {
 	}
 }
 
-func h2c() *http.Client {
+func h2cClient() *http.Client {
 	p := new(http.Protocols)
 	p.SetUnencryptedHTTP2(true)
 	return &http.Client{Transport: &http.Transport{Protocols: p}}
 }
 
-func TestGRPC(t *testing.T) {
+func TestServersAndHostsServeGRPC(t *testing.T) {
 	a, host := &node{}, &node{hostOnly: true}
-	serve(t, noTLS, a, host)
+	startCluster(t, noTLS, a, host)
 	for _, n := range []*node{a, host} {
-		c := blixardv1connect.NewVMServiceClient(h2c(), "http://"+n.address, connect.WithGRPC())
+		c := blixardv1connect.NewVMServiceClient(h2cClient(), "http://"+n.address, connect.WithGRPC())
 		if _, err := c.CreateVM(t.Context(), connect.NewRequest(&blixardv1.CreateVMRequest{Name: n.name, Spec: publicSpec()})); err != nil {
 			t.Errorf("%s: %v", n.name, err)
 		}
@@ -258,18 +258,18 @@ func TestGRPC(t *testing.T) {
 			t.Errorf("%s: %v", n.name, err)
 		}
 	}
-	status, body := post(t, "http://"+a.address+"/grpc.health.v1.Health/Check", "application/json", `{}`)
+	status, body := httpPost(t, "http://"+a.address+"/grpc.health.v1.Health/Check", "application/json", `{}`)
 	if status != 200 || !strings.Contains(body, "SERVING") {
 		t.Errorf("health: %d %s", status, body)
 	}
 }
 
-// A host that is no server passes requests on, to the next server when one is
-// down, and answers Status itself.
+// A host that is not a server forwards requests, and skips a server that is down. The host answers
+// GetCluster itself.
 func TestHostForwards(t *testing.T) {
 	a, b, host := &node{}, &node{}, &node{hostOnly: true}
-	serve(t, noTLS, a, b, host)
-	c, ctx := dial(t, nil, host), t.Context()
+	startCluster(t, noTLS, a, b, host)
+	c, ctx := dialNodes(t, nil, host), t.Context()
 	down, cancel := context.WithTimeout(ctx, 20*time.Second)
 	defer cancel()
 	a.server.Shutdown(down)
@@ -281,10 +281,10 @@ func TestHostForwards(t *testing.T) {
 		t.Errorf("status: %v, %v", st, err)
 	}
 	data := bytes.Repeat([]byte("x"), 3<<20)
-	// One of two servers is down, so it cannot be held twice: we do not wait.
+	// With one of two servers down, the upload can't get its second copy, so don't wait for it.
 	brief, stop := context.WithCancel(ctx)
 	defer stop()
-	go upload(brief, c, data, digestOf(data), len(data), "")
+	go uploadImage(brief, c, data, digestOf(data), len(data), "")
 	for begun := time.Now(); ; time.Sleep(10 * time.Millisecond) {
 		if _, ok := b.blobs.Has(digestOf(data)); ok {
 			break
@@ -303,8 +303,8 @@ func TestHostForwards(t *testing.T) {
 
 func TestClientRetriesUnderOneID(t *testing.T) {
 	a, b := &node{}, &node{}
-	w := serve(t, noTLS, a, b)
-	c := dial(t, nil, a, b)
+	w := startCluster(t, noTLS, a, b)
+	c := dialNodes(t, nil, a, b)
 	w.mu.Lock()
 	w.down = true
 	w.mu.Unlock()
@@ -333,11 +333,11 @@ func TestClientRetriesUnderOneID(t *testing.T) {
 }
 
 // A client that leaves in mid-call ends its own call only.
-func TestClientLeaves(t *testing.T) {
+func TestCancelEndsOnlyItsCall(t *testing.T) {
 	n := &node{}
-	w := serve(t, noTLS, n)
-	w.boot(n.id)
-	c := dial(t, nil, n)
+	w := startCluster(t, noTLS, n)
+	w.bootHost(n.id)
+	c := dialNodes(t, nil, n)
 	if _, err := c.API.VM.CreateVM(t.Context(), connect.NewRequest(&blixardv1.CreateVMRequest{Name: "a", Spec: publicSpec()})); err != nil {
 		t.Fatal(err)
 	}
@@ -357,8 +357,8 @@ func TestClientLeaves(t *testing.T) {
 	}
 }
 
-// What only a program can see of a spec is asked before anything is proposed.
-func TestSpecIsLookedAt(t *testing.T) {
+// Config.CheckVM runs before anything is proposed.
+func TestCheckVMRunsBeforeProposal(t *testing.T) {
 	n := &node{}
 	n.checkVM = func(_ context.Context, spec *logv1.VMSpec) error {
 		if spec.GetProcess().GetArgv()[0] == "/bad" {
@@ -366,9 +366,9 @@ func TestSpecIsLookedAt(t *testing.T) {
 		}
 		return nil
 	}
-	w := serve(t, noTLS, n)
-	w.boot(n.id)
-	c := dial(t, nil, n)
+	w := startCluster(t, noTLS, n)
+	w.bootHost(n.id)
+	c := dialNodes(t, nil, n)
 	bad := publicSpec()
 	bad.GetProcess().Argv[0] = "/bad"
 	refused := func(err error) {

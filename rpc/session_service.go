@@ -14,7 +14,7 @@ import (
 type sessionService struct{ *Server }
 
 func (s sessionService) CreateSession(ctx context.Context, req *connect.Request[blixardv1.CreateSessionRequest]) (*connect.Response[blixardv1.Session], error) {
-	return change(ctx, s.Server, req.Msg, sessionCommand(0, false), sessionOf)
+	return submitChange(ctx, s.Server, req.Msg, sessionCommand(0, false), sessionOf)
 }
 
 func sessionOf(resp *logv1.Response) *blixardv1.Session {
@@ -22,17 +22,17 @@ func sessionOf(resp *logv1.Response) *blixardv1.Session {
 }
 
 func (s sessionService) RenewSession(ctx context.Context, req *connect.Request[blixardv1.RenewSessionRequest]) (*connect.Response[blixardv1.Session], error) {
-	if err := sessionID(req.Msg.Id); err != nil {
-		return answer[blixardv1.Session](nil, "", err)
+	if err := checkSessionID(req.Msg.Id); err != nil {
+		return toResponse[blixardv1.Session](nil, "", err)
 	}
-	return change(ctx, s.Server, req.Msg, sessionCommand(req.Msg.Id, false), sessionOf)
+	return submitChange(ctx, s.Server, req.Msg, sessionCommand(req.Msg.Id, false), sessionOf)
 }
 
 func (s sessionService) DeleteSession(ctx context.Context, req *connect.Request[blixardv1.DeleteSessionRequest]) (*connect.Response[blixardv1.Session], error) {
-	if err := sessionID(req.Msg.Id); err != nil {
-		return answer[blixardv1.Session](nil, "", err)
+	if err := checkSessionID(req.Msg.Id); err != nil {
+		return toResponse[blixardv1.Session](nil, "", err)
 	}
-	return change(ctx, s.Server, req.Msg, sessionCommand(req.Msg.Id, true), func(*logv1.Response) *blixardv1.Session {
+	return submitChange(ctx, s.Server, req.Msg, sessionCommand(req.Msg.Id, true), func(*logv1.Response) *blixardv1.Session {
 		return &blixardv1.Session{Id: req.Msg.Id}
 	})
 }
@@ -41,9 +41,9 @@ func sessionCommand(id uint64, end bool) *logv1.Command {
 	return &logv1.Command{Op: &logv1.Command_SessionOp{SessionOp: &logv1.SessionOp{Id: id, End: end}}}
 }
 
-func sessionID(id uint64) error {
+func checkSessionID(id uint64) error {
 	if id != 0 {
 		return nil
 	}
-	return check(vmspec.Invalid("id", "the session is missing", "use the id that CreateSession returned"))
+	return refusalError(vmspec.Invalid("id", "the session is missing", "use the id that CreateSession returned"))
 }

@@ -15,15 +15,15 @@ import (
 	"github.com/blixard/blixard/rpc/apierr"
 )
 
-// stream sends a snapshot, and then its files.
-func (s snapshots) stream(ctx context.Context, name string, send func(*logv1.VMSnapshot, *logv1.VolumeData) error) error {
+// sendSnapshot sends a snapshot, and then its files.
+func (s snapshots) sendSnapshot(ctx context.Context, name string, send func(*logv1.VMSnapshot, *logv1.VolumeData) error) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	defer context.AfterFunc(s.stopping, func() { cancel(s.stoppingError()) })()
-	if err := check(vmspec.ValidateName(name)); err != nil {
+	if err := refusalError(vmspec.ValidateName(name)); err != nil {
 		return err
 	}
-	view, err := s.read(ctx, false)
+	view, err := s.readState(ctx, false)
 	if err != nil {
 		return err
 	}
@@ -38,7 +38,7 @@ func (s snapshots) stream(ctx context.Context, name string, send func(*logv1.VMS
 	if err := send(p, nil); err != nil {
 		return err
 	}
-	err = s.readAt(ctx, host, url.Values{"snapshot": {p.Uid}}, func(d *logv1.VolumeData) error {
+	err = s.readFromHost(ctx, host, url.Values{"snapshot": {p.Uid}}, func(d *logv1.VolumeData) error {
 		return send(nil, d)
 	})
 	if err == nil || connect.CodeOf(err) != connect.CodeUnknown {
@@ -47,56 +47,55 @@ func (s snapshots) stream(ctx context.Context, name string, send func(*logv1.VMS
 	return apierr.Refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "", err.Error(), "'blixard snapshot get "+name+"' shows whether it is still there, and 'blixard node get "+host.Name+"' its host")
 }
 
-// write creates a snapshot from the files that next returns.
-func (s snapshots) write(ctx context.Context, opts *snapshotWrite, next func() (*logv1.VolumeData, error)) (*logv1.VMSnapshot, error) {
+// writeSnapshot creates a snapshot from the files that next returns.
+func (s snapshots) writeSnapshot(ctx context.Context, opts *snapshotWrite, next func() (*logv1.VolumeData, error)) (*logv1.VMSnapshot, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	defer context.AfterFunc(s.stopping, func() { cancel(s.stoppingError()) })()
-	of := opts.of
-	err := errors.Join(check(vmspec.ValidateName(opts.name)), check(vmspec.ValidateVM(of.Vm, of.Spec)))
+	of := opts.snapshot
+	err := errors.Join(refusalError(vmspec.ValidateName(opts.name)), refusalError(vmspec.ValidateVM(of.Vm, of.Spec)))
 	if err == nil && opts.host != "" {
-		err = check(vmspec.ValidateName(opts.host))
+		err = refusalError(vmspec.ValidateName(opts.host))
 	}
 	if err != nil {
 		return nil, err
 	}
-	resp, _, err := s.mutate(ctx, opts.requestID, &logv1.Command{Session: opts.session, Op: &logv1.Command_AddSnapshot{AddSnapshot: &logv1.AddSnapshotOp{
+	resp, _, err := s.submitMutation(ctx, opts.requestID, &logv1.Command{Session: opts.session, Op: &logv1.Command_AddSnapshot{AddSnapshot: &logv1.AddSnapshotOp{
 		Name: opts.name, Host: opts.host, Vm: of.Vm, Spec: of.Spec, Hypervisor: of.Hypervisor, Version: of.Image.GetVersion()}}})
 	if err != nil {
 		return nil, err
 	}
 	p := resp.GetSnapshot()
-	view, err := s.read(ctx, true)
+	view, err := s.readState(ctx, true)
 	if err != nil {
-		return s.giveUp(ctx, p, err)
+		return s.abortUpload(ctx, p, err)
 	}
-	host, ready := view.Bringing(p)
+	host, ready := view.UploadTarget(p)
 	switch {
-	case ready != nil: // who asks again has not heard the answer
+	case ready != nil: // a retry after a lost response
 		return ready, nil
 	case host == nil:
 		return nil, apierr.Refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "", "the host no longer expects the snapshot "+p.Name, "start the upload again, with a new request id")
 	}
-	image, err := s.writeAt(ctx, host, url.Values{"snapshot": {p.Uid}}, next)
+	image, err := s.writeToHost(ctx, host, url.Values{"snapshot": {p.Uid}}, next)
 	if err == nil && image == nil {
 		err = errors.New("its host has not reported the result")
 	}
 	if err == nil {
-		resp, _, err = s.mutate(ctx, "", &logv1.Command{Op: &logv1.Command_SnapshotAdded{SnapshotAdded: &logv1.SnapshotAddedOp{Name: p.Name, Uid: p.Uid, Image: image}}})
+		resp, _, err = s.submitMutation(ctx, "", &logv1.Command{Op: &logv1.Command_SnapshotAdded{SnapshotAdded: &logv1.SnapshotAddedOp{Name: p.Name, Uid: p.Uid, Image: image}}})
 	}
 	if err != nil {
-		return s.giveUp(ctx, p, err)
+		return s.abortUpload(ctx, p, err)
 	}
 	return resp.GetSnapshot(), nil
 }
 
-// giveUp takes back a snapshot that cannot be brought, unless it is ready already. Where
-// that cannot be done now it is listed as one that is being taken, and can be deleted by
-// its name.
-func (s snapshots) giveUp(ctx context.Context, p *logv1.VMSnapshot, why error) (*logv1.VMSnapshot, error) {
+// abortUpload deletes a snapshot whose upload has failed, or returns it if it is ready after all. If
+// the deletion fails too, the snapshot stays listed as being created, and can be deleted by name.
+func (s snapshots) abortUpload(ctx context.Context, p *logv1.VMSnapshot, why error) (*logv1.VMSnapshot, error) {
 	ctx, end := context.WithTimeout(context.WithoutCancel(ctx), 10*time.Second)
 	defer end()
-	resp, _, err := s.mutate(ctx, "", &logv1.Command{Op: &logv1.Command_DeleteSnapshot{DeleteSnapshot: &logv1.DeleteSnapshotOp{Name: p.Name, Uid: p.Uid}}})
+	resp, _, err := s.submitMutation(ctx, "", &logv1.Command{Op: &logv1.Command_DeleteSnapshot{DeleteSnapshot: &logv1.DeleteSnapshotOp{Name: p.Name, Uid: p.Uid}}})
 	if now := resp.GetSnapshot(); err == nil && now.GetState() == logv1.SnapshotState_SNAPSHOT_STATE_READY {
 		return now, nil
 	}

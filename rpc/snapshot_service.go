@@ -22,51 +22,51 @@ func snapshotOf(resp *logv1.Response) *blixardv1.Snapshot {
 
 func (s snapshotService) CreateSnapshot(ctx context.Context, req *connect.Request[blixardv1.CreateSnapshotRequest]) (*connect.Response[blixardv1.Snapshot], error) {
 	m := req.Msg
-	err := check(vmspec.ValidateName(m.Name))
+	err := refusalError(vmspec.ValidateName(m.Name))
 	if err == nil {
-		err = check(vmspec.ValidateName(m.Vm))
+		err = refusalError(vmspec.ValidateName(m.Vm))
 	}
 	if err != nil {
-		return answer[blixardv1.Snapshot](nil, "", err)
+		return toResponse[blixardv1.Snapshot](nil, "", err)
 	}
-	return change(ctx, s.Server, m, &logv1.Command{Session: m.Session, Tags: tagsOf(m.Labels, m.Annotations), Op: &logv1.Command_CreateSnapshot{
+	return submitChange(ctx, s.Server, m, &logv1.Command{Session: m.Session, Tags: tagsOf(m.Labels, m.Annotations), Op: &logv1.Command_CreateSnapshot{
 		CreateSnapshot: &logv1.CreateSnapshotOp{Name: m.Name, Vm: m.Vm}}}, snapshotOf)
 }
 
 func (s snapshotService) GetSnapshot(ctx context.Context, req *connect.Request[blixardv1.GetSnapshotRequest]) (*connect.Response[blixardv1.Snapshot], error) {
 	_, record, err := findNamed(ctx, s.Server, req.Msg.Name, req.Msg.Stale, (*cluster.State).Snapshot, text.SnapshotNotFound)
 	if err != nil {
-		return answer[blixardv1.Snapshot](nil, "", err)
+		return toResponse[blixardv1.Snapshot](nil, "", err)
 	}
-	return answer(resource.Snapshot(record), "", nil)
+	return toResponse(resource.Snapshot(record), "", nil)
 }
 
 func (s snapshotService) ListSnapshots(ctx context.Context, req *connect.Request[blixardv1.ListSnapshotsRequest]) (*connect.Response[blixardv1.ListSnapshotsResponse], error) {
 	m := req.Msg
-	p, err := list(ctx, s.Server, m, func(view *cluster.State, after string, add func(string, *blixardv1.Snapshot) bool) {
+	p, err := listPage(ctx, s.Server, m, func(view *cluster.State, after string, add func(string, *blixardv1.Snapshot) bool) {
 		view.Snapshots(func(p *logv1.VMSnapshot) bool {
-			return p.Name <= after || m.Vm != "" && p.Vm != m.Vm || !matches(p.GetTags().GetLabels(), m.Labels) || add(p.Name, resource.Snapshot(p))
+			return p.Name <= after || m.Vm != "" && p.Vm != m.Vm || !matchesLabels(p.GetTags().GetLabels(), m.Labels) || add(p.Name, resource.Snapshot(p))
 		})
 	})
 	if err != nil {
-		return answer[blixardv1.ListSnapshotsResponse](nil, "", err)
+		return toResponse[blixardv1.ListSnapshotsResponse](nil, "", err)
 	}
-	return answer(&blixardv1.ListSnapshotsResponse{Snapshots: p.items, NextPageToken: p.next, Revision: p.revision}, "", nil)
+	return toResponse(&blixardv1.ListSnapshotsResponse{Snapshots: p.items, NextPageToken: p.next, Revision: p.revision}, "", nil)
 }
 
 func (s snapshotService) UpdateSnapshot(ctx context.Context, req *connect.Request[blixardv1.UpdateSnapshotRequest]) (*connect.Response[blixardv1.Snapshot], error) {
-	cmd, err := retagged(logv1.Kind_KIND_SNAPSHOT, req.Msg)
+	cmd, err := tagCommand(logv1.Kind_KIND_SNAPSHOT, req.Msg)
 	if err != nil {
-		return answer[blixardv1.Snapshot](nil, "", err)
+		return toResponse[blixardv1.Snapshot](nil, "", err)
 	}
-	return change(ctx, s.Server, req.Msg, cmd, snapshotOf)
+	return submitChange(ctx, s.Server, req.Msg, cmd, snapshotOf)
 }
 
 func (s snapshotService) DeleteSnapshot(ctx context.Context, req *connect.Request[blixardv1.DeleteSnapshotRequest]) (*connect.Response[blixardv1.Snapshot], error) {
-	if err := check(vmspec.ValidateName(req.Msg.Name)); err != nil {
-		return answer[blixardv1.Snapshot](nil, "", err)
+	if err := refusalError(vmspec.ValidateName(req.Msg.Name)); err != nil {
+		return toResponse[blixardv1.Snapshot](nil, "", err)
 	}
-	return change(ctx, s.Server, req.Msg, &logv1.Command{Op: &logv1.Command_DeleteSnapshot{
+	return submitChange(ctx, s.Server, req.Msg, &logv1.Command{Op: &logv1.Command_DeleteSnapshot{
 		DeleteSnapshot: &logv1.DeleteSnapshotOp{Name: req.Msg.Name}}}, snapshotOf)
 }
 
@@ -77,8 +77,8 @@ func (s snapshotService) RestoreSnapshot(ctx context.Context, req *connect.Reque
 
 func (s snapshotService) CloneSnapshot(ctx context.Context, req *connect.Request[blixardv1.CloneSnapshotRequest]) (*connect.Response[blixardv1.VM], error) {
 	m := req.Msg
-	if err := check(vmspec.ValidateName(m.Vm)); err != nil {
-		return answer[blixardv1.VM](nil, "", err)
+	if err := refusalError(vmspec.ValidateName(m.Vm)); err != nil {
+		return toResponse[blixardv1.VM](nil, "", err)
 	}
 	return s.changeVM(ctx, m, &logv1.Command{Tags: tagsOf(m.Labels, m.Annotations), Op: &logv1.Command_CloneSnapshot{
 		CloneSnapshot: &logv1.CloneSnapshotOp{Name: m.Name, Vm: m.Vm, Memory: m.Memory}}})

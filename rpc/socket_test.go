@@ -21,10 +21,10 @@ import (
 // and need no certificate.
 func TestClientOfUnixSocket(t *testing.T) {
 	ca := newAuthority(t)
-	certificate := ca.node("n1")
+	certificate := ca.nodeCert("n1")
 	n := &node{}
-	w := serve(t, func(string) *mtls.TLS { return certificate }, n)
-	w.boot(n.id)
+	w := startCluster(t, func(string) *mtls.TLS { return certificate }, n)
+	w.bootHost(n.id)
 	l, err := socket.Listen(socket.Config{Dir: t.TempDir(), Log: slog.New(slog.DiscardHandler)})
 	if err != nil {
 		t.Fatal(err)

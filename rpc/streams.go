@@ -1,6 +1,5 @@
 package rpc
 
-// A stream has no answer to wait for, so a client must tell a server that has
-// nothing to say from one that is stopped or cut off. A stream of logs begins
-// with an empty piece, and has another one now and then. An upload goes on: what
-// is sent is taken.
+// On a stream, a client must distinguish an idle server from a stopped or unreachable one. So a log
+// stream begins with an empty message, and repeats it as a heartbeat. During an upload, the sign of
+// life is that the server keeps reading.

@@ -12,10 +12,9 @@ import (
 	"github.com/blixard/blixard/rpc/apierr"
 )
 
-// notTooBig refuses a request that says itself that it is too big, before it is
-// read. Connect would call it RESOURCE_EXHAUSTED, which in HTTP is 429: as if it
-// could be sent again later.
-func notTooBig(next http.Handler) http.Handler {
+// rejectOversized rejects a request whose Content-Length exceeds maxRequest, with status 413.
+// Connect would return RESOURCE_EXHAUSTED (HTTP 429), which invites a useless retry.
+func rejectOversized(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		stream := strings.HasPrefix(r.Header.Get("Content-Type"), "application/connect+") || strings.HasPrefix(r.Header.Get("Content-Type"), "application/grpc")
 		if stream || r.ContentLength <= maxRequest {
@@ -28,7 +27,7 @@ func notTooBig(next http.Handler) http.Handler {
 		if isPublic(r.URL.Path) {
 			err = publicError(err)
 		}
-		if r.Header.Get("Expect") == "" { // it is on its way: who is cut off may not hear why
+		if r.Header.Get("Expect") == "" { // the client is sending, and would lose an early response
 			io.CopyN(io.Discard, r.Body, maxDrain)
 		}
 		w.Header().Set("Connection", "close")
@@ -36,7 +35,7 @@ func notTooBig(next http.Handler) http.Handler {
 	})
 }
 
-// withStatus answers with a status of its own.
+// withStatus overrides the HTTP status of a response.
 type withStatus struct {
 	http.ResponseWriter
 	status int

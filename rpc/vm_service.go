@@ -26,43 +26,43 @@ func (s vmService) CreateVM(ctx context.Context, req *connect.Request[blixardv1.
 		name = m.NamePrefix + "0123456789" // about as long as what is appended
 	}
 	spec, refusal := resource.SpecRecord(m.Spec, false)
-	err := check(refusal)
+	err := refusalError(refusal)
 	if err == nil {
-		err = vms(s).acceptable(ctx, name, spec)
+		err = vms(s).validateSpec(ctx, name, spec)
 	}
 	if err != nil {
-		return answer[blixardv1.VM](nil, "", err)
+		return toResponse[blixardv1.VM](nil, "", err)
 	}
 	var takeOver *logv1.TakeOver
 	if t := m.TakeOver; t != nil {
 		takeOver = &logv1.TakeOver{Node: t.Node, Directory: t.Directory}
 	}
-	return change(ctx, s.Server, m, &logv1.Command{Tags: tagsOf(m.Labels, m.Annotations), Op: &logv1.Command_CreateVm{
+	return submitChange(ctx, s.Server, m, &logv1.Command{Tags: tagsOf(m.Labels, m.Annotations), Op: &logv1.Command_CreateVm{
 		CreateVm: &logv1.CreateVMOp{Name: m.Name, NamePrefix: m.NamePrefix, Spec: spec, ValidateOnly: m.ValidateOnly, TakeOver: takeOver}}}, s.vmOf(ctx))
 }
 
 func (s vmService) GetVM(ctx context.Context, req *connect.Request[blixardv1.GetVMRequest]) (*connect.Response[blixardv1.VM], error) {
-	one, err := vms(s).find(ctx, req.Msg.Name, req.Msg.Stale)
+	one, err := vms(s).findVM(ctx, req.Msg.Name, req.Msg.Stale)
 	if err != nil {
-		return answer[blixardv1.VM](nil, "", err)
+		return toResponse[blixardv1.VM](nil, "", err)
 	}
-	return answer(resource.VM(one.VM, s.nodeNames(ctx)), "", nil)
+	return toResponse(resource.VM(one.VM, s.nodeNames(ctx)), "", nil)
 }
 
 func (s vmService) ListVMs(ctx context.Context, req *connect.Request[blixardv1.ListVMsRequest]) (*connect.Response[blixardv1.ListVMsResponse], error) {
 	m := req.Msg
-	p, err := list(ctx, s.Server, m, func(view *cluster.State, after string, add func(string, *blixardv1.VM) bool) {
+	p, err := listPage(ctx, s.Server, m, func(view *cluster.State, after string, add func(string, *blixardv1.VM) bool) {
 		view.VMs(after, func(vm *logv1.VM) bool {
-			if !matches(vm.GetTags().GetLabels(), m.Labels) || m.Node != "" && vm.GetPlacement().GetNode() != m.Node {
+			if !matchesLabels(vm.GetTags().GetLabels(), m.Labels) || m.Node != "" && vm.GetPlacement().GetNode() != m.Node {
 				return true
 			}
 			return add(vm.Name, resource.VM(view.Shown(vm), nameIn(view)))
 		})
 	})
 	if err != nil {
-		return answer[blixardv1.ListVMsResponse](nil, "", err)
+		return toResponse[blixardv1.ListVMsResponse](nil, "", err)
 	}
-	return answer(&blixardv1.ListVMsResponse{Vms: p.items, NextPageToken: p.next, Revision: p.revision}, "", nil)
+	return toResponse(&blixardv1.ListVMsResponse{Vms: p.items, NextPageToken: p.next, Revision: p.revision}, "", nil)
 }
 
 func nameIn(view *cluster.State) func(uint64) string {
@@ -71,26 +71,26 @@ func nameIn(view *cluster.State) func(uint64) string {
 
 func (s vmService) UpdateVM(ctx context.Context, req *connect.Request[blixardv1.UpdateVMRequest]) (*connect.Response[blixardv1.VM], error) {
 	m := req.Msg
-	tags, fields, changesSpec, err := masked(m, m.Spec != nil)
+	tags, fields, changesSpec, err := splitUpdate(m, m.Spec != nil)
 	if err != nil {
-		return answer[blixardv1.VM](nil, "", err)
+		return toResponse[blixardv1.VM](nil, "", err)
 	}
 	if !changesSpec && !m.ValidateOnly {
 		return s.changeVM(ctx, m, tagOnly(logv1.Kind_KIND_VM, m.Name, tags))
 	}
-	spec, fields, err := s.acceptableUpdate(ctx, m, fields)
+	spec, fields, err := s.validateUpdate(ctx, m, fields)
 	if err != nil {
-		return answer[blixardv1.VM](nil, "", err)
+		return toResponse[blixardv1.VM](nil, "", err)
 	}
 	return s.changeVM(ctx, m, &logv1.Command{Tags: tags, Op: &logv1.Command_UpdateVm{UpdateVm: &logv1.UpdateVMOp{
 		Name: m.Name, Spec: spec, Merge: true, Fields: fields, ValidateOnly: m.ValidateOnly, Restart: m.Restart}}})
 }
 
-// acceptableUpdate converts the change of a spec, and refuses one as early as possible. Apply
-// merges it with the newest spec, and decides.
-func (s vmService) acceptableUpdate(ctx context.Context, m *blixardv1.UpdateVMRequest, fields []string) (*logv1.VMSpec, []string, error) {
+// validateUpdate converts the change of a spec, and rejects an invalid one early. The final check is
+// in Apply, which merges the change with the newest spec.
+func (s vmService) validateUpdate(ctx context.Context, m *blixardv1.UpdateVMRequest, fields []string) (*logv1.VMSpec, []string, error) {
 	old := &logv1.VMSpec{}
-	one, err := vms(s).find(ctx, m.Name, false)
+	one, err := vms(s).findVM(ctx, m.Name, false)
 	if detail, _ := apierr.Refused(err); err != nil && detail.GetCode() != logv1.ErrorCode_ERROR_CODE_NOT_FOUND {
 		return nil, nil, err
 	}
@@ -110,13 +110,13 @@ func (s vmService) acceptableUpdate(ctx context.Context, m *blixardv1.UpdateVMRe
 	}
 	spec, refusal := resource.SpecRecord(m.Spec, nixos)
 	if refusal != nil || !exists {
-		return spec, fields, check(refusal)
+		return spec, fields, refusalError(refusal)
 	}
 	merged, _, refusal := vmspec.Merge(old, spec, fields)
 	if refusal != nil {
-		return nil, nil, check(refusal)
+		return nil, nil, refusalError(refusal)
 	}
-	return spec, fields, vms(s).acceptable(ctx, m.Name, merged)
+	return spec, fields, vms(s).validateSpec(ctx, m.Name, merged)
 }
 
 func (s vmService) DeleteVM(ctx context.Context, req *connect.Request[blixardv1.DeleteVMRequest]) (*connect.Response[blixardv1.VM], error) {
@@ -125,18 +125,18 @@ func (s vmService) DeleteVM(ctx context.Context, req *connect.Request[blixardv1.
 }
 
 func (s vmService) StartVM(ctx context.Context, req *connect.Request[blixardv1.StartVMRequest]) (*connect.Response[blixardv1.VM], error) {
-	return s.changeVM(ctx, req.Msg, power(&logv1.PowerOp{Name: req.Msg.Name, Run: true, NewDisks: req.Msg.NewDisks}))
+	return s.changeVM(ctx, req.Msg, powerCommand(&logv1.PowerOp{Name: req.Msg.Name, Run: true, NewDisks: req.Msg.NewDisks}))
 }
 
 func (s vmService) StopVM(ctx context.Context, req *connect.Request[blixardv1.StopVMRequest]) (*connect.Response[blixardv1.VM], error) {
-	return s.changeVM(ctx, req.Msg, power(&logv1.PowerOp{Name: req.Msg.Name}))
+	return s.changeVM(ctx, req.Msg, powerCommand(&logv1.PowerOp{Name: req.Msg.Name}))
 }
 
 func (s vmService) RestartVM(ctx context.Context, req *connect.Request[blixardv1.RestartVMRequest]) (*connect.Response[blixardv1.VM], error) {
-	return s.changeVM(ctx, req.Msg, power(&logv1.PowerOp{Name: req.Msg.Name, Run: true, Restart: true}))
+	return s.changeVM(ctx, req.Msg, powerCommand(&logv1.PowerOp{Name: req.Msg.Name, Run: true, Restart: true}))
 }
 
-func power(op *logv1.PowerOp) *logv1.Command {
+func powerCommand(op *logv1.PowerOp) *logv1.Command {
 	return &logv1.Command{Op: &logv1.Command_Power{Power: op}}
 }
 
@@ -164,7 +164,7 @@ func (s vmService) MigrateVM(ctx context.Context, req *connect.Request[blixardv1
 	m := req.Msg
 	timeout := m.GetTimeout().AsDuration().Milliseconds()
 	if timeout < 0 || timeout > 86_400_000 {
-		return answer[blixardv1.VM](nil, "", apierr.Refuse(logv1.ErrorCode_ERROR_CODE_INVALID, "timeout", "the value is out of range", "use 1 s to 24 h"))
+		return toResponse[blixardv1.VM](nil, "", apierr.Refuse(logv1.ErrorCode_ERROR_CODE_INVALID, "timeout", "the value is out of range", "use 1 s to 24 h"))
 	}
 	return s.changeVM(ctx, m, &logv1.Command{Op: &logv1.Command_MigrateVm{MigrateVm: &logv1.MigrateVMOp{
 		Name: m.Name, To: m.Node, Offline: m.Offline, TimeoutMs: uint32(timeout), ValidateOnly: m.ValidateOnly}}})
@@ -176,24 +176,24 @@ func (s vmService) CancelVMMigration(ctx context.Context, req *connect.Request[b
 }
 
 func (s vmService) ListVMGenerations(ctx context.Context, req *connect.Request[blixardv1.ListVMGenerationsRequest]) (*connect.Response[blixardv1.ListVMGenerationsResponse], error) {
-	one, err := vms(s).find(ctx, req.Msg.Name, req.Msg.Stale)
+	one, err := vms(s).findVM(ctx, req.Msg.Name, req.Msg.Stale)
 	if err != nil {
-		return answer[blixardv1.ListVMGenerationsResponse](nil, "", err)
+		return toResponse[blixardv1.ListVMGenerationsResponse](nil, "", err)
 	}
-	return answer(&blixardv1.ListVMGenerationsResponse{Generations: resource.Generations(one.VM, one.History, s.nodeNames(ctx))}, "", nil)
+	return toResponse(&blixardv1.ListVMGenerationsResponse{Generations: resource.Generations(one.VM, one.History, s.nodeNames(ctx))}, "", nil)
 }
 
 func (s vmService) ExplainVM(ctx context.Context, req *connect.Request[blixardv1.ExplainVMRequest]) (*connect.Response[blixardv1.ExplainVMResponse], error) {
 	view, vm, err := findNamed(ctx, s.Server, req.Msg.Name, req.Msg.Stale, (*cluster.State).VM, text.VMNotFound)
 	if err != nil {
-		return answer[blixardv1.ExplainVMResponse](nil, "", err)
+		return toResponse[blixardv1.ExplainVMResponse](nil, "", err)
 	}
 	out, refusal := view.Explain(vm.Name)
-	return answer(&blixardv1.ExplainVMResponse{Summary: out.GetSummary(), Verdicts: resource.Verdicts(out.GetVerdicts())}, "", check(refusal))
+	return toResponse(&blixardv1.ExplainVMResponse{Summary: out.GetSummary(), Verdicts: resource.Verdicts(out.GetVerdicts())}, "", refusalError(refusal))
 }
 
 func (s vmService) StreamVMLogs(ctx context.Context, req *connect.Request[blixardv1.StreamVMLogsRequest], stream *connect.ServerStream[blixardv1.StreamVMLogsResponse]) error {
-	return apierr.Wire(vms(s).logs(ctx, req.Msg, func(b []byte, position string) error {
+	return apierr.Wire(vms(s).streamLogs(ctx, req.Msg, func(b []byte, position string) error {
 		return stream.Send(&blixardv1.StreamVMLogsResponse{Data: b, Position: position})
 	}), "")
 }

@@ -12,10 +12,10 @@ import (
 // vms finds and checks VMs for the services.
 type vms struct{ *Server }
 
-// acceptable refuses a spec as early as can be: what Apply would refuse too, and
-// what it cannot see.
-func (s vms) acceptable(ctx context.Context, name string, spec *logv1.VMSpec) error {
-	if err := check(vmspec.ValidateVM(name, spec)); err != nil || s.cfg.CheckVM == nil {
+// validateSpec rejects a spec before it is proposed, with the checks of Apply and with
+// Config.CheckVM.
+func (s vms) validateSpec(ctx context.Context, name string, spec *logv1.VMSpec) error {
+	if err := refusalError(vmspec.ValidateVM(name, spec)); err != nil || s.cfg.CheckVM == nil {
 		return err
 	}
 	if err := require(ctx, cluster.ReachHost); err != nil && cluster.ReachesHost(spec) { // before Nix reads it
@@ -24,11 +24,11 @@ func (s vms) acceptable(ctx context.Context, name string, spec *logv1.VMSpec) er
 	return s.cfg.CheckVM(ctx, spec)
 }
 
-func (s vms) find(ctx context.Context, name string, stale bool) (*cluster.One, error) {
-	if err := check(vmspec.ValidateName(name)); err != nil {
+func (s vms) findVM(ctx context.Context, name string, stale bool) (*cluster.One, error) {
+	if err := refusalError(vmspec.ValidateName(name)); err != nil {
 		return nil, err
 	}
-	if err := s.member(); err != nil {
+	if err := s.checkMember(); err != nil {
 		return nil, err
 	}
 	one, err := s.cfg.Backend.One(ctx, name, stale)

@@ -23,28 +23,28 @@ import (
 	"github.com/blixard/blixard/rpc/peer"
 )
 
-// Disks is where what the disks of this host hold is read and written.
+// Disks reads and writes the content of this host's disks and snapshots.
 type Disks interface {
-	// ReadDisk sends what a volume holds, or else a disk of a VM's own. What was
-	// sent counts only when it has returned nil.
+	// ReadDisk sends the content of a volume or, if volume is empty, of a VM's disk. The data is valid
+	// only if ReadDisk returns nil.
 	ReadDisk(ctx context.Context, volume, vm, disk string, send func(*logv1.VolumeData) error) error
-	// WriteVolume makes an ordered volume of what next gives, whole or not at all.
+	// WriteVolume atomically fills a newly created volume with the data that next returns.
 	WriteVolume(ctx context.Context, volume string, next func() (*logv1.VolumeData, error)) error
-	// ReadSnapshot sends the files of a snapshot, and WriteSnapshot makes one of such
-	// files, whole or not at all.
+	// ReadSnapshot sends the files of a snapshot. WriteSnapshot atomically creates a snapshot from such
+	// files.
 	ReadSnapshot(ctx context.Context, snapshot string, send func(*logv1.VolumeData) error) error
 	WriteSnapshot(ctx context.Context, snapshot string, next func() (*logv1.VolumeData, error)) (*logv1.SnapshotImage, error)
 }
 
-// Between nodes a disk travels as frames, each a byte that says what it is and a
-// VolumeData, or why it ends.
+// Disks travel between nodes as frames. The first byte of a frame is its kind, and the rest is a
+// VolumeData or an error text.
 const (
 	diskPath = "/blixard.internal/v1/disk"
 
-	diskPart   = 0
-	diskFailed = 1
-	mostPart   = 512 << 10
-	// diskStalled is how long who reads or writes a disk may take over one part.
+	diskPart     = 0
+	diskFailed   = 1
+	maxPartBytes = 512 << 10
+	// diskStalled is how long the other node may take to send or receive one part.
 	diskStalled = 2 * time.Minute
 )
 
@@ -57,14 +57,14 @@ func (s *Server) serveDisk(w http.ResponseWriter, r *http.Request) {
 	q, control := r.URL.Query(), http.NewResponseController(w)
 	if r.Method == http.MethodPost {
 		in := bufio.NewReader(r.Body)
-		image, err := s.writeHere(r.Context(), q, func() (*logv1.VolumeData, error) {
+		image, err := s.writeLocalData(r.Context(), q, func() (*logv1.VolumeData, error) {
 			control.SetReadDeadline(time.Now().Add(diskStalled))
 			return readPart(in)
 		})
 		if err != nil {
 			http.Error(w, err.Error(), http.StatusConflict)
 		} else if image != nil {
-			_, _ = w.Write(logv1.Encode(image)) // who is gone asks again
+			_, _ = w.Write(logv1.Encode(image)) // a disconnected caller retries
 		}
 		return
 	}
@@ -75,34 +75,34 @@ func (s *Server) serveDisk(w http.ResponseWriter, r *http.Request) {
 		}
 		return control.Flush()
 	}
-	err := s.readHere(r.Context(), q, func(p *logv1.VolumeData) error {
+	err := s.readLocalData(r.Context(), q, func(p *logv1.VolumeData) error {
 		return write(diskPart, logv1.Encode(p))
 	})
 	if err != nil {
-		_ = write(diskFailed, []byte(err.Error())) // who is gone needs no reason
+		_ = write(diskFailed, []byte(err.Error())) // fails only if the caller has disconnected
 	}
 }
 
-// readHere sends what this host has, as a query says: a volume, a VM's disk, a snapshot.
-func (s *Server) readHere(ctx context.Context, q url.Values, send func(*logv1.VolumeData) error) error {
+// readLocalData sends the volume, VM disk or snapshot of this host that q names.
+func (s *Server) readLocalData(ctx context.Context, q url.Values, send func(*logv1.VolumeData) error) error {
 	if uid := q.Get("snapshot"); uid != "" {
 		return s.cfg.Disks.ReadSnapshot(ctx, uid, send)
 	}
 	return s.cfg.Disks.ReadDisk(ctx, q.Get("volume"), q.Get("vm"), q.Get("disk"), send)
 }
 
-// writeHere makes a volume or, which gives an image, a snapshot.
-func (s *Server) writeHere(ctx context.Context, q url.Values, next func() (*logv1.VolumeData, error)) (*logv1.SnapshotImage, error) {
+// writeLocalData writes the volume or snapshot that q names. The image is nil for a volume.
+func (s *Server) writeLocalData(ctx context.Context, q url.Values, next func() (*logv1.VolumeData, error)) (*logv1.SnapshotImage, error) {
 	if uid := q.Get("snapshot"); uid != "" {
 		return s.cfg.Disks.WriteSnapshot(ctx, uid, next)
 	}
 	return nil, s.cfg.Disks.WriteVolume(ctx, q.Get("volume"), next)
 }
 
-// readPart reads one part; io.EOF when there is none left.
+// readPart reads one part of a disk, and returns io.EOF after the last one.
 func readPart(r io.Reader) (*logv1.VolumeData, error) {
 	var buf bytes.Buffer
-	if err := peer.ReadFrame(r, &buf, mostPart); err != nil {
+	if err := peer.ReadFrame(r, &buf, maxPartBytes); err != nil {
 		return nil, err
 	}
 	b := buf.Bytes()
@@ -121,19 +121,19 @@ func (s volumes) readDisk(ctx context.Context, volume, vm, disk string, send fun
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	defer context.AfterFunc(s.stopping, func() { cancel(s.stoppingError()) })()
-	q, host, err := s.locate(ctx, volume, vm, disk)
+	q, host, err := s.locateDisk(ctx, volume, vm, disk)
 	if err != nil {
 		return err
 	}
-	err = s.readAt(ctx, host, q, send)
+	err = s.readFromHost(ctx, host, q, send)
 	if err == nil || connect.CodeOf(err) != connect.CodeUnknown {
 		return err
 	}
 	return apierr.Refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "", err.Error(), "stop or pause the VM that uses the disk, and repeat the command; 'blixard node get "+host.Name+"' shows its host")
 }
 
-// locate finds the host of a disk, and what it is called there.
-func (s volumes) locate(ctx context.Context, volume, name, disk string) (url.Values, *logv1.Node, error) {
+// locateDisk returns the host of a disk, and the query that names the disk there.
+func (s volumes) locateDisk(ctx context.Context, volume, name, disk string) (url.Values, *logv1.Node, error) {
 	if name == "" {
 		view, v, err := findNamed(ctx, s.Server, volume, false, (*cluster.State).Volume, text.VolumeNotFound)
 		if err != nil {
@@ -144,10 +144,10 @@ func (s volumes) locate(ctx context.Context, volume, name, disk string) (url.Val
 		}
 		return nil, nil, apierr.Refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "", "the volume "+v.Name+" is on no host: "+v.Status.GetMessage(), "")
 	}
-	if err := check(vmspec.ValidateName(name)); err != nil {
+	if err := refusalError(vmspec.ValidateName(name)); err != nil {
 		return nil, nil, err
 	}
-	view, err := s.read(ctx, false)
+	view, err := s.readState(ctx, false)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -161,10 +161,10 @@ func (s volumes) locate(ctx context.Context, volume, name, disk string) (url.Val
 	return nil, nil, apierr.Refuse(logv1.ErrorCode_ERROR_CODE_NOT_FOUND, "", fmt.Sprintf("there is no disk %q of a VM %q on any host", disk, name), "'blixard vm get "+name+" -o yaml' shows its disks")
 }
 
-// readAt sends what a host has.
-func (s *Server) readAt(ctx context.Context, host *logv1.Node, q url.Values, send func(*logv1.VolumeData) error) error {
+// readFromHost runs readLocalData on a host.
+func (s *Server) readFromHost(ctx context.Context, host *logv1.Node, q url.Values, send func(*logv1.VolumeData) error) error {
 	if host.Id == s.cfg.Backend.Status().Identity.ID && s.cfg.Disks != nil {
-		return s.readHere(ctx, q, send)
+		return s.readLocalData(ctx, q, send)
 	}
 	resp, err := s.askHost(ctx, http.MethodGet, host, diskPath, q, nil)
 	if err != nil {
@@ -175,7 +175,7 @@ func (s *Server) readAt(ctx context.Context, host *logv1.Node, q url.Values, sen
 	for {
 		p, err := readPart(in)
 		if errors.Is(err, io.EOF) {
-			return nil // the end is in the data: who gets none knows
+			return nil // the data has its own end marker, so the client detects truncation
 		}
 		if err != nil {
 			return fmt.Errorf("on %s: %w", host.Name, err)
@@ -186,14 +186,14 @@ func (s *Server) readAt(ctx context.Context, host *logv1.Node, q url.Values, sen
 	}
 }
 
-// askHost asks a host about its disks. The answer has the status OK.
+// askHost sends an internal request to a host. Any status except OK is returned as an error.
 func (s *Server) askHost(ctx context.Context, method string, host *logv1.Node, path string, q url.Values, body io.Reader) (*http.Response, error) {
 	u := url.URL{Scheme: s.cfg.TLS.Scheme(), Host: host.Address, Path: path, RawQuery: q.Encode()}
 	req, err := http.NewRequestWithContext(ctx, method, u.String(), body)
 	if err != nil {
 		return nil, err
 	}
-	resp, err := s.call.Do(req)
+	resp, err := s.nodeClient.Do(req)
 	if err != nil {
 		return nil, apierr.Refuse(logv1.ErrorCode_ERROR_CODE_NO_QUORUM, "", fmt.Sprintf("can't reach the host %s (%s): %v", host.Name, host.Address, errors.Unwrap(err)), "see 'blixard node get "+host.Name+"'")
 	}
@@ -205,18 +205,18 @@ func (s *Server) askHost(ctx context.Context, method string, host *logv1.Node, p
 	return nil, fmt.Errorf("%s: %s", host.Name, bytes.TrimSpace(why))
 }
 
-// volumeMade is how long a host may take to say that it has what it was sent.
-const volumeMade = time.Minute
+// volumeReportTimeout is how long a host may take to report an uploaded volume.
+const volumeReportTimeout = time.Minute
 
 // volumeWrite is a volume that is created with content.
 type volumeWrite struct {
 	requestID, name, host string
-	beside                *logv1.VMSpec
+	vmSpec                *logv1.VMSpec
 	session               uint64
 }
 
-// write creates a volume with the content that next returns, which begins with a header.
-func (s volumes) write(ctx context.Context, opts *volumeWrite, next func() (*logv1.VolumeData, error)) (*logv1.ClusterVolume, error) {
+// writeVolume creates a volume with the content that next returns, which begins with a header.
+func (s volumes) writeVolume(ctx context.Context, opts *volumeWrite, next func() (*logv1.VolumeData, error)) (*logv1.ClusterVolume, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	defer context.AfterFunc(s.stopping, func() { cancel(s.stoppingError()) })()
@@ -226,25 +226,25 @@ func (s volumes) write(ctx context.Context, opts *volumeWrite, next func() (*log
 	}
 	h := first.GetHeader()
 	spec := &logv1.VolumeSpec{SizeMib: h.SizeMib, Format: h.Format}
-	if err := check(vmspec.ValidateVolume(opts.name, spec)); err != nil {
+	if err := refusalError(vmspec.ValidateVolume(opts.name, spec)); err != nil {
 		return nil, err
 	}
-	resp, _, err := s.mutate(ctx, opts.requestID, &logv1.Command{Session: opts.session, Op: &logv1.Command_CreateVolume{CreateVolume: &logv1.CreateVolumeOp{
-		Name: opts.name, Spec: spec, Host: opts.host, Written: true, Beside: opts.beside}}})
+	resp, _, err := s.submitMutation(ctx, opts.requestID, &logv1.Command{Session: opts.session, Op: &logv1.Command_CreateVolume{CreateVolume: &logv1.CreateVolumeOp{
+		Name: opts.name, Spec: spec, Host: opts.host, Written: true, Beside: opts.vmSpec}}})
 	if err != nil {
 		return nil, err
 	}
 	v := resp.GetVolume()
-	if err = s.send(ctx, v, begun(first, next)); err == nil {
-		if v, err = s.made(ctx, v); err == nil {
+	if err = s.sendToHost(ctx, v, prependPart(first, next)); err == nil {
+		if v, err = s.awaitCreated(ctx, v); err == nil {
 			return v, nil
 		}
 	}
-	// Half a volume is of no use. Where it cannot be taken back now it is listed as
-	// one that is being made, and can be deleted by its name.
+	// Delete the incomplete volume. If that fails, the volume stays listed as being created, and can be
+	// deleted by name.
 	undo, end := context.WithTimeout(context.WithoutCancel(ctx), 10*time.Second)
 	defer end()
-	_, _, _ = s.mutate(undo, "", &logv1.Command{Op: &logv1.Command_DeleteVolume{DeleteVolume: &logv1.DeleteVolumeOp{Name: v.GetName(), Uid: v.GetUid()}}})
+	_, _, _ = s.submitMutation(undo, "", &logv1.Command{Op: &logv1.Command_DeleteVolume{DeleteVolume: &logv1.DeleteVolumeOp{Name: v.GetName(), Uid: v.GetUid()}}})
 	var r *apierr.Refusal
 	if errors.As(err, &r) {
 		return nil, err
@@ -252,8 +252,8 @@ func (s volumes) write(ctx context.Context, opts *volumeWrite, next func() (*log
 	return nil, apierr.Refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "", fmt.Sprintf("the volume %s was not written: %v", opts.name, err), "correct the cause, and run the command again")
 }
 
-// begun returns next with a part before the others.
-func begun(first *logv1.VolumeData, next func() (*logv1.VolumeData, error)) func() (*logv1.VolumeData, error) {
+// prependPart returns a function that returns first, and then the parts of next.
+func prependPart(first *logv1.VolumeData, next func() (*logv1.VolumeData, error)) func() (*logv1.VolumeData, error) {
 	return func() (*logv1.VolumeData, error) {
 		if p := first; p != nil {
 			first = nil
@@ -263,9 +263,9 @@ func begun(first *logv1.VolumeData, next func() (*logv1.VolumeData, error)) func
 	}
 }
 
-// send brings what comes to the volume's host.
-func (s volumes) send(ctx context.Context, v *logv1.ClusterVolume, next func() (*logv1.VolumeData, error)) error {
-	view, err := s.read(ctx, true)
+// sendToHost copies the data of a volume to its host.
+func (s volumes) sendToHost(ctx context.Context, v *logv1.ClusterVolume, next func() (*logv1.VolumeData, error)) error {
+	view, err := s.readState(ctx, true)
 	if err != nil {
 		return err
 	}
@@ -273,14 +273,14 @@ func (s volumes) send(ctx context.Context, v *logv1.ClusterVolume, next func() (
 	if host == nil {
 		return errors.New("its host was removed")
 	}
-	_, err = s.writeAt(ctx, host, url.Values{"volume": {v.Uid}}, next)
+	_, err = s.writeToHost(ctx, host, url.Values{"volume": {v.Uid}}, next)
 	return err
 }
 
-// writeAt brings what comes to a host.
-func (s *Server) writeAt(ctx context.Context, host *logv1.Node, q url.Values, next func() (*logv1.VolumeData, error)) (*logv1.SnapshotImage, error) {
+// writeToHost runs writeLocalData on a host.
+func (s *Server) writeToHost(ctx context.Context, host *logv1.Node, q url.Values, next func() (*logv1.VolumeData, error)) (*logv1.SnapshotImage, error) {
 	if host.Id == s.cfg.Backend.Status().Identity.ID && s.cfg.Disks != nil {
-		return s.writeHere(ctx, q, next)
+		return s.writeLocalData(ctx, q, next)
 	}
 	out, in := io.Pipe()
 	go func() {
@@ -294,7 +294,7 @@ func (s *Server) writeAt(ctx context.Context, host *logv1.Node, q url.Values, ne
 				return
 			}
 			if _, err := in.Write(peer.AppendFrame(nil, append([]byte{diskPart}, logv1.Encode(p)...))); err != nil {
-				return // the answer says why
+				return // the response has the error
 			}
 		}
 	}()
@@ -312,10 +312,10 @@ func (s *Server) writeAt(ctx context.Context, host *logv1.Node, q url.Values, ne
 	return image, proto.Unmarshal(b, image)
 }
 
-// made waits until the host's report that it has a volume is in the state.
-func (s volumes) made(ctx context.Context, v *logv1.ClusterVolume) (*logv1.ClusterVolume, error) {
-	for end := time.Now().Add(volumeMade); ; {
-		view, err := s.read(ctx, true)
+// awaitCreated waits until the host's report that it has a volume is in the state.
+func (s volumes) awaitCreated(ctx context.Context, v *logv1.ClusterVolume) (*logv1.ClusterVolume, error) {
+	for end := time.Now().Add(volumeReportTimeout); ; {
+		view, err := s.readState(ctx, true)
 		if err != nil {
 			return v, err
 		}

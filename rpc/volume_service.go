@@ -23,12 +23,12 @@ func (s volumeService) CreateVolume(ctx context.Context, req *connect.Request[bl
 	spec := &logv1.VolumeSpec{Format: logv1.VolumeFormat(m.GetSpec().GetFormat())}
 	var err error
 	if spec.SizeMib, err = wholeMiB(m.GetSpec().GetSizeBytes()); err == nil {
-		err = check(vmspec.ValidateVolume(m.Name, spec))
+		err = refusalError(vmspec.ValidateVolume(m.Name, spec))
 	}
 	if err != nil {
-		return answer[blixardv1.Volume](nil, "", err)
+		return toResponse[blixardv1.Volume](nil, "", err)
 	}
-	return change(ctx, s.Server, m, &logv1.Command{Tags: tagsOf(m.Labels, m.Annotations), Op: &logv1.Command_CreateVolume{
+	return submitChange(ctx, s.Server, m, &logv1.Command{Tags: tagsOf(m.Labels, m.Annotations), Op: &logv1.Command_CreateVolume{
 		CreateVolume: &logv1.CreateVolumeOp{Name: m.Name, Spec: spec, Host: m.Node}}}, s.volumeOf(ctx))
 }
 
@@ -42,7 +42,7 @@ func wholeMiB(bytes uint64) (uint64, error) {
 
 func (s volumeService) volumeOf(ctx context.Context) func(*logv1.Response) *blixardv1.Volume {
 	return func(resp *logv1.Response) *blixardv1.Volume {
-		view, err := s.read(ctx, true)
+		view, err := s.readState(ctx, true)
 		if err != nil {
 			return resource.Volume(resp.GetVolume(), nil)
 		}
@@ -53,14 +53,14 @@ func (s volumeService) volumeOf(ctx context.Context) func(*logv1.Response) *blix
 func (s volumeService) GetVolume(ctx context.Context, req *connect.Request[blixardv1.GetVolumeRequest]) (*connect.Response[blixardv1.Volume], error) {
 	view, v, err := findNamed(ctx, s.Server, req.Msg.Name, req.Msg.Stale, (*cluster.State).Volume, text.VolumeNotFound)
 	if err != nil {
-		return answer[blixardv1.Volume](nil, "", err)
+		return toResponse[blixardv1.Volume](nil, "", err)
 	}
-	return answer(resource.Volume(v, view.VolumeUses), "", nil)
+	return toResponse(resource.Volume(v, view.VolumeUses), "", nil)
 }
 
 func (s volumeService) ListVolumes(ctx context.Context, req *connect.Request[blixardv1.ListVolumesRequest]) (*connect.Response[blixardv1.ListVolumesResponse], error) {
 	var unknown []*blixardv1.UnknownVolume
-	p, err := list(ctx, s.Server, req.Msg, func(view *cluster.State, after string, add func(string, *blixardv1.Volume) bool) {
+	p, err := listPage(ctx, s.Server, req.Msg, func(view *cluster.State, after string, add func(string, *blixardv1.Volume) bool) {
 		view.Nodes(func(n *logv1.Node) bool {
 			for _, v := range n.GetHost().GetOrphanVolumes() {
 				unknown = append(unknown, &blixardv1.UnknownVolume{Id: v.Uid, Name: v.Name, Node: n.Name, SizeBytes: v.SizeMib << 20})
@@ -68,22 +68,22 @@ func (s volumeService) ListVolumes(ctx context.Context, req *connect.Request[bli
 			return true
 		})
 		view.Volumes(func(v *logv1.ClusterVolume) bool {
-			return v.Name <= after || !matches(v.GetTags().GetLabels(), req.Msg.Labels) || add(v.Name, resource.Volume(v, view.VolumeUses))
+			return v.Name <= after || !matchesLabels(v.GetTags().GetLabels(), req.Msg.Labels) || add(v.Name, resource.Volume(v, view.VolumeUses))
 		})
 	})
 	if err != nil {
-		return answer[blixardv1.ListVolumesResponse](nil, "", err)
+		return toResponse[blixardv1.ListVolumesResponse](nil, "", err)
 	}
 	out := &blixardv1.ListVolumesResponse{Volumes: p.items, NextPageToken: p.next, Revision: p.revision}
 	if p.next == "" {
 		out.UnknownVolumes = unknown
 	}
-	return answer(out, "", nil)
+	return toResponse(out, "", nil)
 }
 
 func (s volumeService) UpdateVolume(ctx context.Context, req *connect.Request[blixardv1.UpdateVolumeRequest]) (*connect.Response[blixardv1.Volume], error) {
 	m := req.Msg
-	tags, fields, spec, err := masked(m, m.GetSpec().GetSizeBytes() != 0)
+	tags, fields, spec, err := splitUpdate(m, m.GetSpec().GetSizeBytes() != 0)
 	for _, f := range fields {
 		if f != "size_bytes" && err == nil {
 			err = apierr.Refuse(logv1.ErrorCode_ERROR_CODE_INVALID, "update_mask", "spec."+f+" of a volume can't be changed", "change spec.size_bytes, or create another volume")
@@ -93,20 +93,20 @@ func (s volumeService) UpdateVolume(ctx context.Context, req *connect.Request[bl
 	if spec && err == nil {
 		var mib uint64
 		if mib, err = wholeMiB(m.GetSpec().GetSizeBytes()); err == nil {
-			err = check(vmspec.ValidateVolume(m.Name, &logv1.VolumeSpec{SizeMib: mib}))
+			err = refusalError(vmspec.ValidateVolume(m.Name, &logv1.VolumeSpec{SizeMib: mib}))
 		}
 		cmd.Op = &logv1.Command_GrowVolume{GrowVolume: &logv1.GrowVolumeOp{Name: m.Name, SizeMib: mib}}
 	}
 	if err != nil {
-		return answer[blixardv1.Volume](nil, "", err)
+		return toResponse[blixardv1.Volume](nil, "", err)
 	}
-	return change(ctx, s.Server, m, cmd, s.volumeOf(ctx))
+	return submitChange(ctx, s.Server, m, cmd, s.volumeOf(ctx))
 }
 
 func (s volumeService) DeleteVolume(ctx context.Context, req *connect.Request[blixardv1.DeleteVolumeRequest]) (*connect.Response[blixardv1.Volume], error) {
-	if err := check(vmspec.ValidateName(req.Msg.Name)); err != nil {
-		return answer[blixardv1.Volume](nil, "", err)
+	if err := refusalError(vmspec.ValidateName(req.Msg.Name)); err != nil {
+		return toResponse[blixardv1.Volume](nil, "", err)
 	}
-	return change(ctx, s.Server, req.Msg, &logv1.Command{Op: &logv1.Command_DeleteVolume{
+	return submitChange(ctx, s.Server, req.Msg, &logv1.Command{Op: &logv1.Command_DeleteVolume{
 		DeleteVolume: &logv1.DeleteVolumeOp{Name: req.Msg.Name}}}, s.volumeOf(ctx))
 }

@@ -22,11 +22,11 @@ const (
 )
 
 func (s vmService) WaitVM(ctx context.Context, req *connect.Request[blixardv1.WaitVMRequest]) (*connect.Response[blixardv1.VM], error) {
-	vm, err := s.wait(ctx, req.Msg)
-	return answer(vm, "", err)
+	vm, err := s.waitForCondition(ctx, req.Msg)
+	return toResponse(vm, "", err)
 }
 
-func (s vmService) wait(ctx context.Context, m *blixardv1.WaitVMRequest) (*blixardv1.VM, error) {
+func (s vmService) waitForCondition(ctx context.Context, m *blixardv1.WaitVMRequest) (*blixardv1.VM, error) {
 	timeout := defaultWait
 	if m.Timeout != nil {
 		timeout = m.Timeout.AsDuration()
@@ -34,10 +34,10 @@ func (s vmService) wait(ctx context.Context, m *blixardv1.WaitVMRequest) (*blixa
 	if timeout < 0 || timeout > maxWait {
 		return nil, apierr.Refuse(logv1.ErrorCode_ERROR_CODE_INVALID, "timeout", "the value is out of range", "use at most 10 min, and wait again")
 	}
-	if err := check(vmspec.ValidateName(m.Name)); err != nil {
+	if err := refusalError(vmspec.ValidateName(m.Name)); err != nil {
 		return nil, err
 	}
-	view, err := s.read(ctx, false)
+	view, err := s.readState(ctx, false)
 	if err != nil {
 		return nil, err
 	}
@@ -60,7 +60,7 @@ func (s vmService) wait(ctx context.Context, m *blixardv1.WaitVMRequest) (*blixa
 			continue
 		}
 		if done, refusal := resource.Fulfils(vm, m.Condition, m.Revision); done || refusal != nil {
-			return last, check(refusal)
+			return last, refusalError(refusal)
 		}
 	}
 	switch {

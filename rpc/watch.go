@@ -11,11 +11,11 @@ import (
 )
 
 const (
-	// watchBeat is how often a watcher hears that its server still follows the
-	// cluster, and watchProof how long that may take to find out.
-	watchBeat  = 5 * time.Second
-	watchProof = 4 * time.Second
-	// watchPause is how long changes are gathered before they are told.
+	// watchBeat is the interval of heartbeats, each of which confirms that the server reaches a quorum.
+	// quorumReadTimeout limits that check.
+	watchBeat         = 5 * time.Second
+	quorumReadTimeout = 4 * time.Second
+	// watchPause is how long changes are batched before they are sent.
 	watchPause = 50 * time.Millisecond
 	// watchPiece is the largest number of items in one message.
 	watchPiece = 500
@@ -25,7 +25,7 @@ const (
 // messages of one step, and whether there is more in them than the revision. A message with the
 // revision alone is sent every watchBeat.
 func streamChanges[M any](ctx context.Context, s watchService, revision uint64, events bool, pieces func(after uint64, news cluster.News, view *cluster.State) (list []M, some bool), send func(M) error) error {
-	view, err := s.proven(ctx)
+	view, err := s.readWithQuorum(ctx)
 	if err != nil {
 		return err
 	}
@@ -53,15 +53,15 @@ func streamChanges[M any](ctx context.Context, s watchService, revision uint64, 
 			}
 		}
 		after = view.Revision()
-		if view, err = s.next(ctx, after, beat.Add(watchBeat)); err != nil {
+		if view, err = s.nextView(ctx, after, beat.Add(watchBeat)); err != nil {
 			return err
 		}
 	}
 }
 
-// next is the state when it has gone on, or at the time of the next beat as a
-// quorum has it.
-func (s watchService) next(ctx context.Context, after uint64, beat time.Time) (*cluster.State, error) {
+// nextView returns the local state once its revision exceeds after. If nothing changes until beat,
+// nextView returns the result of a linearizable read.
+func (s watchService) nextView(ctx context.Context, after uint64, beat time.Time) (*cluster.State, error) {
 	select {
 	case <-ctx.Done():
 		return nil, context.Cause(ctx)
@@ -76,17 +76,17 @@ func (s watchService) next(ctx context.Context, after uint64, beat time.Time) (*
 	case wait.Err() == nil && err == nil && view.Revision() > after:
 		return view, nil
 	}
-	select { // it may have come back a little early
+	select { // Await may return slightly early
 	case <-ctx.Done():
 		return nil, context.Cause(ctx)
 	case <-time.After(time.Until(beat)):
 	}
-	return s.proven(ctx)
+	return s.readWithQuorum(ctx)
 }
 
-// proven is the state as a quorum has it: this server follows the cluster.
-func (s watchService) proven(ctx context.Context) (*cluster.State, error) {
-	ctx, cancel := context.WithTimeout(ctx, watchProof)
+// readWithQuorum does a linearizable read, which proves that this server is up to date.
+func (s watchService) readWithQuorum(ctx context.Context) (*cluster.State, error) {
+	ctx, cancel := context.WithTimeout(ctx, quorumReadTimeout)
 	defer cancel()
-	return s.read(ctx, false)
+	return s.readState(ctx, false)
 }

@@ -23,21 +23,21 @@ import (
 type watchService struct{ *Server }
 
 func (s watchService) Watch(ctx context.Context, req *connect.Request[blixardv1.WatchRequest], stream *connect.ServerStream[blixardv1.WatchResponse]) error {
-	return apierr.Wire(s.watch(ctx, req.Msg, stream.Send), "")
+	return apierr.Wire(s.streamWatch(ctx, req.Msg, stream.Send), "")
 }
 
-func (s watchService) watch(ctx context.Context, m *blixardv1.WatchRequest, send func(*blixardv1.WatchResponse) error) error {
+func (s watchService) streamWatch(ctx context.Context, m *blixardv1.WatchRequest, send func(*blixardv1.WatchResponse) error) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(s.stopping, cancel)()
 	if len(m.Kinds) == 0 || slices.Contains(m.Kinds, blixardv1.Kind_KIND_UNSPECIFIED) {
 		return apierr.Refuse(logv1.ErrorCode_ERROR_CODE_INVALID, "kinds", "the request has nothing to watch", "use at least one kind, such as KIND_VM")
 	}
-	if err := check(vmspec.ValidateLabels("labels", m.Labels)); err != nil {
+	if err := refusalError(vmspec.ValidateLabels("labels", m.Labels)); err != nil {
 		return err
 	}
 	if m.Name != "" && !slices.Contains(m.Kinds, blixardv1.Kind_KIND_IMAGE) { // names of images have other rules
-		if err := check(vmspec.ValidateName(m.Name)); err != nil {
+		if err := refusalError(vmspec.ValidateName(m.Name)); err != nil {
 			return err
 		}
 	}
@@ -45,9 +45,9 @@ func (s watchService) watch(ctx context.Context, m *blixardv1.WatchRequest, send
 		func(after uint64, news cluster.News, view *cluster.State) ([]*blixardv1.WatchResponse, bool) {
 			step := &watchStep{request: m, after: after, last: &blixardv1.WatchResponse{}}
 			step.list = []*blixardv1.WatchResponse{step.last}
-			step.fill(news, view)
+			step.addChanges(news, view)
 			step.last.Revision = view.Revision()
-			return step.list, step.said
+			return step.list, step.hasChanges
 		}, send)
 	if s.stopping.Err() != nil {
 		return s.stoppingError()
@@ -58,54 +58,57 @@ func (s watchService) watch(ctx context.Context, m *blixardv1.WatchRequest, send
 // watchStep collects the changes between two revisions, in messages of at most watchPiece
 // resources and about maxAnswer bytes.
 type watchStep struct {
-	request *blixardv1.WatchRequest
-	after   uint64
-	list    []*blixardv1.WatchResponse
-	last    *blixardv1.WatchResponse
-	count   int
-	bytes   int
-	said    bool
+	request    *blixardv1.WatchRequest
+	after      uint64
+	list       []*blixardv1.WatchResponse
+	last       *blixardv1.WatchResponse
+	count      int
+	bytes      int
+	hasChanges bool
 }
 
-func (w *watchStep) fill(news cluster.News, view *cluster.State) {
+func (w *watchStep) addChanges(news cluster.News, view *cluster.State) {
 	for _, r := range news.Removed {
-		if kind := blixardv1.Kind(r.Kind); slices.Contains(w.request.Kinds, kind) && w.named(r.Name) {
-			w.remove(resource.Removal(r))
+		if kind := blixardv1.Kind(r.Kind); slices.Contains(w.request.Kinds, kind) && w.matchesName(r.Name) {
+			w.addRemoval(resource.Removal(r))
 		}
 	}
 	var add []func()
 	add = appendMatching(add, w, blixardv1.Kind_KIND_VM, news.VMs, func(vm *logv1.VM) func() {
-		return adding(w, resource.VM(vm, nameIn(view)), func(to *blixardv1.WatchResponse) *[]*blixardv1.VM { return &to.Vms })
+		return itemAdder(w, resource.VM(vm, nameIn(view)), func(to *blixardv1.WatchResponse) *[]*blixardv1.VM { return &to.Vms })
 	})
 	add = appendMatching(add, w, blixardv1.Kind_KIND_NODE, news.Nodes, func(n *logv1.Node) func() {
-		return adding(w, resource.Node(n, view.Unready(n)), func(to *blixardv1.WatchResponse) *[]*blixardv1.Node { return &to.Nodes })
+		return itemAdder(w, resource.Node(n, view.Unready(n)), func(to *blixardv1.WatchResponse) *[]*blixardv1.Node { return &to.Nodes })
 	})
 	add = appendMatching(add, w, blixardv1.Kind_KIND_VOLUME, news.Volumes, func(v *logv1.ClusterVolume) func() {
-		return adding(w, resource.Volume(v, view.VolumeUses), func(to *blixardv1.WatchResponse) *[]*blixardv1.Volume { return &to.Volumes })
+		return itemAdder(w, resource.Volume(v, view.VolumeUses), func(to *blixardv1.WatchResponse) *[]*blixardv1.Volume { return &to.Volumes })
 	})
 	add = appendMatching(add, w, blixardv1.Kind_KIND_NETWORK, news.Networks, func(n *logv1.ClusterNetwork) func() {
-		return adding(w, networkIn(view, n), func(to *blixardv1.WatchResponse) *[]*blixardv1.Network { return &to.Networks })
+		return itemAdder(w, networkIn(view, n), func(to *blixardv1.WatchResponse) *[]*blixardv1.Network { return &to.Networks })
 	})
 	add = appendMatching(add, w, blixardv1.Kind_KIND_SNAPSHOT, news.Snapshots, func(p *logv1.VMSnapshot) func() {
-		return adding(w, resource.Snapshot(p), func(to *blixardv1.WatchResponse) *[]*blixardv1.Snapshot { return &to.Snapshots })
+		return itemAdder(w, resource.Snapshot(p), func(to *blixardv1.WatchResponse) *[]*blixardv1.Snapshot { return &to.Snapshots })
 	})
 	add = appendMatching(add, w, blixardv1.Kind_KIND_IMAGE, news.Images, func(a *logv1.ArtifactRecord) func() {
-		return adding(w, resource.Image(a, nameIn(view)), func(to *blixardv1.WatchResponse) *[]*blixardv1.Image { return &to.Images })
+		return itemAdder(w, resource.Image(a, nameIn(view)), func(to *blixardv1.WatchResponse) *[]*blixardv1.Image { return &to.Images })
 	})
 	for _, f := range add { // after all removals: a name can be used again
 		f()
 	}
 	for _, e := range news.Events {
-		if w.named(e.Vm) && (w.request.Node == "" || w.request.Node == e.Node) {
-			adding(w, resource.Event(e), func(to *blixardv1.WatchResponse) *[]*blixardv1.Event { return &to.Events })()
+		if w.matchesName(e.Vm) && (w.request.Node == "" || w.request.Node == e.Node) {
+			itemAdder(w, resource.Event(e), func(to *blixardv1.WatchResponse) *[]*blixardv1.Event { return &to.Events })()
 		}
 	}
 }
 
-func (w *watchStep) named(name string) bool { return w.request.Name == "" || w.request.Name == name }
+func (w *watchStep) matchesName(name string) bool {
+	return w.request.Name == "" || w.request.Name == name
+}
 
-// appendMatching appends what adds the resources that the request asks for. A resource that has
-// lost the labels of the request is removed, and so is a VM that has left its node.
+// appendMatching appends a function for each matching resource, which adds it to the step. A
+// resource that has lost the labels of the request is removed, and so is a VM that has left its
+// node.
 func appendMatching[R interface {
 	cluster.Resource
 	GetName() string
@@ -118,48 +121,48 @@ func appendMatching[R interface {
 		if n, ok := any(r).(*logv1.Node); ok {
 			labels, relabelled = cluster.LabelsOf(n), true // also by a restart of the node
 		}
-		matching, left := matches(labels, w.request.Labels), relabelled
+		matching, left := matchesLabels(labels, w.request.Labels), relabelled
 		if vm, ok := any(r).(*logv1.VM); ok && w.request.Node != "" {
 			matching = matching && vm.GetPlacement().GetNode() == w.request.Node
 			left = left || vm.Placement == nil || vm.AssignmentRevision > w.after
 		}
 		switch {
-		case !w.named(r.GetName()):
+		case !w.matchesName(r.GetName()):
 		case matching:
 			list = append(list, add(r))
 		case w.after != 0 && left:
-			w.remove(&blixardv1.Removal{Kind: kind, Name: r.GetName(), Uid: cluster.UIDOf(r)})
+			w.addRemoval(&blixardv1.Removal{Kind: kind, Name: r.GetName(), Uid: cluster.UIDOf(r)})
 		}
 	}
 	return list
 }
 
-func (w *watchStep) remove(r *blixardv1.Removal) {
-	adding(w, r, func(to *blixardv1.WatchResponse) *[]*blixardv1.Removal { return &to.Removed })()
+func (w *watchStep) addRemoval(r *blixardv1.Removal) {
+	itemAdder(w, r, func(to *blixardv1.WatchResponse) *[]*blixardv1.Removal { return &to.Removed })()
 }
 
-// adding returns a function that adds an item to a list of the last message that has room.
-func adding[M proto.Message](w *watchStep, item M, in func(*blixardv1.WatchResponse) *[]M) func() {
+// itemAdder returns a function that adds an item to a list of the last message that has room.
+func itemAdder[M proto.Message](w *watchStep, item M, in func(*blixardv1.WatchResponse) *[]M) func() {
 	return func() {
 		size := proto.Size(item)
 		if w.count == watchPiece || w.count > 0 && w.bytes+size > maxAnswer {
 			w.last, w.count, w.bytes = &blixardv1.WatchResponse{}, 0, 0
 			w.list = append(w.list, w.last)
 		}
-		w.count, w.bytes, w.said = w.count+1, w.bytes+size, true
+		w.count, w.bytes, w.hasChanges = w.count+1, w.bytes+size, true
 		to := in(w.last)
 		*to = append(*to, item)
 	}
 }
 
-// watchPath returns what Watch does as JSON, one message a line.
+// watchPath serves Watch as JSON, with one message per line.
 const watchPath = "/v1/watch"
 
-func (s watchService) lines(w http.ResponseWriter, r *http.Request) {
+func (s watchService) serveJSONLines(w http.ResponseWriter, r *http.Request) {
 	m, err := watchQuery(r.URL.Query())
 	begun := false
 	if err == nil {
-		err = s.watch(r.Context(), m, func(step *blixardv1.WatchResponse) error {
+		err = s.streamWatch(r.Context(), m, func(step *blixardv1.WatchResponse) error {
 			b, err := marshalJSON(step)
 			if err != nil {
 				return err
@@ -175,7 +178,7 @@ func (s watchService) lines(w http.ResponseWriter, r *http.Request) {
 			return err
 		})
 	}
-	if begun { // the client sees that the answer ends
+	if begun { // too late for an HTTP status
 		if detail, _ := apierr.Refused(err); detail != nil {
 			b, _ := marshalJSON(apierr.PublicDetail(detail))
 			fmt.Fprintf(w, "{\"error\":%s}\n", b)

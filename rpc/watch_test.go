@@ -16,8 +16,8 @@ import (
 
 var everything = &blixardv1.WatchRequest{Kinds: []blixardv1.Kind{blixardv1.Kind_KIND_VM, blixardv1.Kind_KIND_NODE, blixardv1.Kind_KIND_EVENT}}
 
-// follow gives the steps that a watcher is told, in a channel.
-func follow(t *testing.T, c *client.Client, req *blixardv1.WatchRequest) (steps chan *blixardv1.WatchResponse, end chan error) {
+// followWatch starts a watch, and returns channels for its steps and its final error.
+func followWatch(t *testing.T, c *client.Client, req *blixardv1.WatchRequest) (steps chan *blixardv1.WatchResponse, end chan error) {
 	steps, end = make(chan *blixardv1.WatchResponse, 100), make(chan error, 1)
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan struct{})
@@ -29,8 +29,8 @@ func follow(t *testing.T, c *client.Client, req *blixardv1.WatchRequest) (steps 
 	return steps, end
 }
 
-// until gives the first step of which ok is true.
-func until(t *testing.T, steps chan *blixardv1.WatchResponse, ok func(*blixardv1.WatchResponse) bool) *blixardv1.WatchResponse {
+// awaitStep returns the first step for which ok is true.
+func awaitStep(t *testing.T, steps chan *blixardv1.WatchResponse, ok func(*blixardv1.WatchResponse) bool) *blixardv1.WatchResponse {
 	t.Helper()
 	for late := time.After(time.Minute); ; {
 		select {
@@ -58,13 +58,13 @@ func hasVM(name string) func(*blixardv1.WatchResponse) bool {
 	}
 }
 
-// A watcher is told all there is, then what changes, also when its server goes
-// away, and no event twice.
-func TestWatch(t *testing.T) {
+// A watch returns all resources and then their changes, without duplicate events, even if its server
+// stops.
+func TestWatchResumesWithoutDuplicates(t *testing.T) {
 	a, b := &node{}, &node{}
-	w := serve(t, noTLS, a, b)
-	w.boot(a.id)
-	c, ctx := dial(t, nil, a, b), t.Context()
+	w := startCluster(t, noTLS, a, b)
+	w.bootHost(a.id)
+	c, ctx := dialNodes(t, nil, a, b), t.Context()
 	create := func(name string) {
 		t.Helper()
 		if _, err := c.API.VM.CreateVM(ctx, connect.NewRequest(&blixardv1.CreateVMRequest{Name: name, Spec: publicSpec()})); err != nil {
@@ -72,8 +72,8 @@ func TestWatch(t *testing.T) {
 		}
 	}
 	create("before")
-	steps, _ := follow(t, c, everything)
-	first := until(t, steps, hasVM("before"))
+	steps, _ := followWatch(t, c, everything)
+	first := awaitStep(t, steps, hasVM("before"))
 	if len(first.Nodes) != 2 || len(first.Events) == 0 {
 		t.Fatal("not all there is", first)
 	}
@@ -87,37 +87,36 @@ func TestWatch(t *testing.T) {
 		}
 	}
 	create("one")
-	until(t, steps, count(hasVM("one")))
+	awaitStep(t, steps, count(hasVM("one")))
 	stop, cancel := context.WithTimeout(ctx, 20*time.Second)
 	defer cancel()
 	if err := a.server.Shutdown(stop); err != nil {
 		t.Fatal(err)
 	}
 	create("two")
-	until(t, steps, count(hasVM("two")))
+	awaitStep(t, steps, count(hasVM("two")))
 	if seen["VMPlaced one"] != 1 || seen["VMPlaced two"] != 1 || seen["VMPlaced before"] != 0 {
 		t.Fatal("events are missing or told twice", seen)
 	}
 	if _, err := c.API.VM.StopVM(ctx, connect.NewRequest(&blixardv1.StopVMRequest{Name: "two"})); err != nil {
 		t.Fatal(err)
 	}
-	until(t, steps, func(r *blixardv1.WatchResponse) bool {
+	awaitStep(t, steps, func(r *blixardv1.WatchResponse) bool {
 		return hasVM("two")(r) && r.Vms[0].DesiredState == blixardv1.DesiredState_DESIRED_STATE_STOPPED
 	})
 }
 
-// Without a quorum a server does not go on as if nothing were, and the watcher
-// goes on when there is one again.
-func TestWatchWithoutQuorum(t *testing.T) {
+// A server without a quorum ends its watches, and the client resumes when the quorum is back.
+func TestWatchEndsWithoutQuorum(t *testing.T) {
 	n := &node{}
-	w := serve(t, noTLS, n)
-	c := dial(t, nil, n)
+	w := startCluster(t, noTLS, n)
+	c := dialNodes(t, nil, n)
 	stream, err := c.API.Watch.Watch(t.Context(), connect.NewRequest(everything))
 	if err != nil || !stream.Receive() {
 		t.Fatal(err, stream.Err())
 	}
-	steps, _ := follow(t, c, everything)
-	until(t, steps, func(*blixardv1.WatchResponse) bool { return true })
+	steps, _ := followWatch(t, c, everything)
+	awaitStep(t, steps, func(*blixardv1.WatchResponse) bool { return true })
 	w.mu.Lock()
 	w.down = true
 	w.mu.Unlock()
@@ -129,19 +128,19 @@ func TestWatchWithoutQuorum(t *testing.T) {
 	w.mu.Lock()
 	w.down = false
 	w.mu.Unlock()
-	w.boot(n.id)
-	until(t, steps, func(r *blixardv1.WatchResponse) bool {
+	w.bootHost(n.id)
+	awaitStep(t, steps, func(r *blixardv1.WatchResponse) bool {
 		return len(r.Nodes) == 1 && r.Nodes[0].Status.Phase == blixardv1.NodePhase_NODE_PHASE_READY
 	})
 }
 
-func TestWatchRefuses(t *testing.T) {
+func TestWatchRejectsInvalidRequests(t *testing.T) {
 	n := &node{}
-	w := serve(t, noTLS, n)
-	c := dial(t, nil, n)
+	w := startCluster(t, noTLS, n)
+	c := dialNodes(t, nil, n)
 	w.mu.Lock()
 	for i := range 100_000 { // more events than the cluster keeps
-		w.apply(&logv1.Command{Op: &logv1.Command_Cordon{Cordon: &logv1.CordonOp{Name: "n1", Cordoned: i%2 == 0}}})
+		w.applyCommand(&logv1.Command{Op: &logv1.Command_Cordon{Cordon: &logv1.CordonOp{Name: "n1", Cordoned: i%2 == 0}}})
 	}
 	w.mu.Unlock()
 	for _, test := range []struct {
@@ -158,7 +157,7 @@ func TestWatchRefuses(t *testing.T) {
 			t.Errorf("%v: %v, want %v", test.req, err, test.code)
 		}
 	}
-	// Many things come in several messages, and are one step.
+	// A large step arrives in several messages, which the client merges.
 	var events int
 	enough := errors.New("enough")
 	err := c.FollowResources(t.Context(), &blixardv1.WatchRequest{Kinds: []blixardv1.Kind{blixardv1.Kind_KIND_EVENT}}, func(r *blixardv1.WatchResponse) error {

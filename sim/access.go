@@ -68,7 +68,7 @@ func (k *keeper) invite(then func(hash string)) {
 	if k.m.Server {
 		token.NodeRole = logv1.NodeRole_NODE_ROLE_SERVER
 	}
-	k.ask(accessOperation(&logv1.Command{Op: &logv1.Command_CreateToken{CreateToken: token}}), func(op *Operation) {
+	k.runOp(accessOperation(&logv1.Command{Op: &logv1.Command_CreateToken{CreateToken: token}}), func(op *Operation) {
 		if op.Unknown || op.Error != nil {
 			k.invite(then)
 			return
@@ -78,9 +78,9 @@ func (k *keeper) invite(then func(hash string)) {
 }
 
 func (w *World) startIntruders() {
-	w.person(-len(w.machines)-3000, "admin").administer()
-	w.person(-len(w.machines)-3002, "intruder 1").intrude()
-	w.person(-len(w.machines)-3004, "intruder 2").intrude()
+	w.namedClient(-len(w.machines)-3000, "admin").administer()
+	w.namedClient(-len(w.machines)-3002, "intruder 1").intrude()
+	w.namedClient(-len(w.machines)-3004, "intruder 2").intrude()
 }
 
 var userNames = []string{"ann", "bob"}
@@ -90,21 +90,21 @@ func recent[T any](r *rand.Rand, list []T) (none T) {
 	if len(list) == 0 {
 		return none
 	}
-	return pick(r, list[max(0, len(list)-3):]...)
+	return pickOne(r, list[max(0, len(list)-3):]...)
 }
 
 func (c *client) administer() {
-	c.ponder(func() {
+	c.afterThinking(func() {
 		r, a, cmd := c.choice, &c.w.access, &logv1.Command{}
-		name, role := pick(r, userNames...), logv1.Role(1+r.IntN(int(logv1.Role_ROLE_ADMIN)))
+		name, role := pickOne(r, userNames...), logv1.Role(1+r.IntN(int(logv1.Role_ROLE_ADMIN)))
 		token := &logv1.Token{}
 		switch x := r.IntN(20); {
 		case x < 10:
 			token.Hash = a.unique("token")
 			a.tokens = append(a.tokens, token)
 			cmd.Op = &logv1.Command_CreateToken{CreateToken: &logv1.CreateTokenOp{
-				Hash: token.Hash, Name: name, Role: role, LifetimeMs: pick[uint64](r, 2000, 60_000),
-				Kind: pick(r, logv1.TokenKind_TOKEN_KIND_USER, logv1.TokenKind_TOKEN_KIND_API),
+				Hash: token.Hash, Name: name, Role: role, LifetimeMs: pickOne[uint64](r, 2000, 60_000),
+				Kind: pickOne(r, logv1.TokenKind_TOKEN_KIND_USER, logv1.TokenKind_TOKEN_KIND_API),
 			}}
 		case x < 13:
 			cmd.Op = &logv1.Command_DeleteToken{DeleteToken: &logv1.DeleteTokenOp{Id: recent(r, a.tokens).GetId()}}
@@ -115,7 +115,7 @@ func (c *client) administer() {
 		default:
 			cmd.Op = &logv1.Command_SetAuthority{SetAuthority: &logv1.SetAuthorityOp{Authority: &logv1.Authority{Certificate: []byte("ca"), PrivateKey: []byte("key")}}}
 		}
-		c.begin(accessOperation(cmd), func(op *Operation) {
+		c.beginOp(accessOperation(cmd), func(op *Operation) {
 			token.Id = op.Revision
 			c.administer()
 		})
@@ -123,9 +123,9 @@ func (c *client) administer() {
 }
 
 func (c *client) intrude() {
-	c.ponder(func() {
+	c.afterThinking(func() {
 		cmd := c.drawIntrusion()
-		c.begin(accessOperation(cmd), func(op *Operation) {
+		c.beginOp(accessOperation(cmd), func(op *Operation) {
 			if cmd.GetLogin() != nil && op.Error == nil {
 				c.w.access.keys = append(c.w.access.keys, cmd.Credential.Key)
 			}
@@ -142,18 +142,18 @@ func (c *client) drawIntrusion() *logv1.Command {
 	case 0, 1:
 		return &logv1.Command{Credential: &logv1.Credential{Key: a.unique("key"), Token: token}, Op: &logv1.Command_Login{Login: &logv1.LoginOp{}}}
 	case 2:
-		return &logv1.Command{Credential: &logv1.Credential{Key: a.unique("key"), Token: pick(r, token, a.spent)},
+		return &logv1.Command{Credential: &logv1.Credential{Key: a.unique("key"), Token: pickOne(r, token, a.spent)},
 			Op: &logv1.Command_AddNode{AddNode: &logv1.AddNodeOp{Name: "intruder", Address: "intruder", Host: true, Level: cluster.Level}}}
 	}
-	cmd := pick(r,
+	cmd := pickOne(r,
 		&logv1.Command{Op: &logv1.Command_Power{Power: &logv1.PowerOp{Name: "absent"}}},
 		&logv1.Command{Op: &logv1.Command_DeleteVolume{DeleteVolume: &logv1.DeleteVolumeOp{Name: "absent"}}},
 		&logv1.Command{Op: &logv1.Command_CreateVm{CreateVm: &logv1.CreateVMOp{Spec: plainVM()}}}, // has no name
-		&logv1.Command{Op: &logv1.Command_SetRole{SetRole: &logv1.SetRoleOp{Name: pick(r, userNames...), Role: logv1.Role_ROLE_ADMIN}}},
+		&logv1.Command{Op: &logv1.Command_SetRole{SetRole: &logv1.SetRoleOp{Name: pickOne(r, userNames...), Role: logv1.Role_ROLE_ADMIN}}},
 	)
-	cmd.Credential = pick(r, &logv1.Credential{Token: token}, &logv1.Credential{Key: recent(r, a.keys)})
-	if m := pick(r, a.members...); !m.Server && r.IntN(3) == 0 {
-		cmd.Credential = &logv1.Credential{Key: m.Key, LocalUser: pick(r, "", "0")}
+	cmd.Credential = pickOne(r, &logv1.Credential{Token: token}, &logv1.Credential{Key: recent(r, a.keys)})
+	if m := pickOne(r, a.members...); !m.Server && r.IntN(3) == 0 {
+		cmd.Credential = &logv1.Credential{Key: m.Key, LocalUser: pickOne(r, "", "0")}
 	}
 	return cmd
 }

@@ -11,9 +11,8 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// Ask is a client's wish. It is no fault, but it is a decision like the others:
-// a value that prints and parses back, and that a story can leave out. A client
-// that is busy takes it up when it is done.
+// Ask is a client operation as a step of a transcript. Ask implements Fault, so that it can be
+// printed, parsed and removed by the shrinker. A busy client queues the operation.
 type Ask struct {
 	Client int
 	Verb   Verb
@@ -23,7 +22,7 @@ type Ask struct {
 	Command *logv1.Command
 }
 
-// plainVM is what a wish is compared with: only what differs is said.
+// plainVM returns the base spec of transcripts, which list only the differing fields.
 func plainVM() *logv1.VMSpec {
 	return &logv1.VMSpec{
 		Vcpus: 1, MemoryMib: 256, Hypervisor: logv1.Hypervisor_HYPERVISOR_PROCESS,
@@ -69,13 +68,13 @@ func parseAsk(words []string) (Fault, error) {
 	return a, nil
 }
 
-func (a Ask) strike(w *World) bool {
+func (a Ask) injectInto(w *World) bool {
 	if a.Client < 1 || a.Client >= len(w.clients) {
 		return false
 	}
 	c := w.clients[a.Client]
 	if c.op != nil {
-		c.wishes = append(c.wishes, a)
+		c.queued = append(c.queued, a)
 		return false
 	}
 	op := &Operation{Verb: a.Verb, Name: a.Name}
@@ -85,15 +84,14 @@ func (a Ask) strike(w *World) bool {
 	if a.Command != nil {
 		op.command = proto.CloneOf(a.Command)
 	}
-	w.decided(a)
-	c.begin(op, nil)
+	w.recordDecision(a)
+	c.beginOp(op, nil)
 	return true
 }
 
-// simpler wishes: for a plain VM, or for one that differs from it in a word less.
-// What makes an Update's spec unlike all others stays, if in fewer digits: one
-// that changes nothing is another story.
-func (a Ask) simpler() (list []Fault) {
+// simplerVariants returns copies of a with the plain spec, or with one field less. An Update keeps
+// its revision label, possibly shortened, because an update without a change behaves differently.
+func (a Ask) simplerVariants() (list []Fault) {
 	if a.Spec == nil {
 		return nil
 	}

@@ -10,51 +10,54 @@ import (
 	"github.com/blixard/blixard/sim/mutant"
 )
 
-// A backup with memory is an archive of a snapshot, in the hands of those who made it:
-// it outlives the VM, the snapshot, its host and the cluster. It is brought back as a
-// snapshot of nobody, of which VMs are made.
+// archive is a client's backup of a VM snapshot, including memory. The archive survives the VM, the
+// snapshot, the host and the cluster. Uploading it creates a snapshot without a VM, from which VMs
+// can be cloned.
 //
-// What is said here for rpc: a server has the record made, takes the bytes to the host
-// that was chosen, says that they are there, and gives the record up when they do not
-// come. What is left to do for a retry the state says (cluster.Bringing).
+// This file mirrors package rpc. A server creates the record, copies the data to the chosen host,
+// and marks the snapshot as ready. If the copy fails, the server deletes the record. A retry
+// continues according to cluster.UploadTarget.
 //
-// Bytes may be slow, break off (DownloadBreaks, UploadBreaks), or find no room
-// (UploadFull); the daemon at either end may die; and the last answer may be lost
-// (AnswerLost). An archive that broke off is thrown away by who made it, and by the host.
-// A record whose server died is listed, and somebody deletes it.
+// Possible faults:
+//   - A transfer is slow, breaks (DownloadBreaks, UploadBreaks) or fills the disk (UploadFull). The
+//     receiver discards partial data.
+//   - The daemon at either end crashes. The record of a crashed server stays listed until a user
+//     deletes it.
+//   - The final response is lost (AnswerLost).
 type archive struct {
-	savedVM           // what it holds, and of which snapshot
+	savedVM           // the content and uid of the snapshot
 	spec              *logv1.VMSpec
 	hypervisor        logv1.Hypervisor
 	hypervisorVersion string
 }
 
-// upload is an archive on its way from a client through a server to a host.
+// upload is the transfer of an archive from a client through a server to a host.
 type upload struct {
-	ask   *ask
-	by    *Daemon // of the server
-	p     *logv1.VMSnapshot
-	at    *Daemon  // of the host, once it takes it
-	saved *savedVM // what the host has of it
+	ask    *ask
+	server *Daemon
+	record *logv1.VMSnapshot
+	host   *Daemon  // nil until the host accepts the upload
+	saved  *savedVM // the host's copy
 }
 
-const brokeOff = "it broke off"
+const errTransferBroke = "it broke off"
 
-// carries says that bytes come through between the daemons of two machines.
-func (w *World) carries(a, b *Daemon) bool {
+// canTransfer reports whether two daemons are running and connected in both directions.
+func (w *World) canTransfer(a, b *Daemon) bool {
 	return a.m.daemon == a && b.m.daemon == b && w.net.cut[link{a.m.Index, b.m.Index}] == 0 && w.net.cut[link{b.m.Index, a.m.Index}] == 0
 }
 
-// stands says that one of some daemons stands still, and bytes with it.
-func (w *World) stands(of ...*Daemon) bool {
-	return slices.ContainsFunc(of, func(d *Daemon) bool { return d.m.daemon == d && (d.paused || d.m.asleep > w.now) })
+// anyPaused reports whether any of the daemons is paused or suspended, which stalls a transfer.
+func (w *World) anyPaused(of ...*Daemon) bool {
+	return slices.ContainsFunc(of, func(d *Daemon) bool { return d.m.daemon == d && (d.paused || d.m.asleepUntil > w.now) })
 }
 
-// fetches has a client make an archive of the snapshot that a server's state has.
-func (c *client) fetches(o *outcome) {
+// downloadArchive finishes a BackUp: the client downloads the snapshot that the server's response
+// lists.
+func (c *client) downloadArchive(o *outcome) {
 	w, op, view, attempt := c.w, c.op, o.reply.View, c.attempt
 	ends := func(code logv1.ErrorCode, why string) {
-		c.end(&core.Reply{Response: &logv1.Response{Revision: view.Revision(), Error: &logv1.Error{Code: code, Message: why}}})
+		c.finishOp(&core.Reply{Response: &logv1.Response{Revision: view.Revision(), Error: &logv1.Error{Code: code, Message: why}}})
 	}
 	p := view.Snapshot(snapshotName(op.Name))
 	if p == nil {
@@ -62,40 +65,40 @@ func (c *client) fetches(o *outcome) {
 		return
 	}
 	host := w.byID(p.NodeId)
-	if by := o.ask.server.daemon; p.State != logv1.SnapshotState_SNAPSHOT_STATE_READY || host == nil || host.daemon == nil || by == nil || !w.carries(by, host.daemon) {
+	if by := o.ask.server.daemon; p.State != logv1.SnapshotState_SNAPSHOT_STATE_READY || host == nil || host.daemon == nil || by == nil || !w.canTransfer(by, host.daemon) {
 		ends(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "it cannot be read")
 		return
 	}
 	by, at := o.ask.server.daemon, host.daemon
 	var come func()
 	come = func() {
-		s := host.saved[p.Uid]
+		s := host.snapshots[p.Uid]
 		switch {
-		case c.op != op || c.attempt != attempt: // it waits no longer
+		case c.op != op || c.attempt != attempt: // the client has timed out
 			return
-		case w.stands(by, at):
-			w.later(int64(time.Second), come)
+		case w.anyPaused(by, at):
+			w.runLater(int64(time.Second), come)
 			return
-		case !w.carries(by, at) || s == nil || !s.whole:
-			ends(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, brokeOff)
+		case !w.canTransfer(by, at) || s == nil || !s.complete:
+			ends(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, errTransferBroke)
 			return
 		}
-		if _, cut := w.mishap("DownloadBreaks", host.place(), w.mix.SnapshotFails, 0, 0); cut {
-			ends(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, brokeOff)
+		if _, cut := w.drawMishap("DownloadBreaks", host.asPlace(), w.mix.SnapshotFails, 0, 0); cut {
+			ends(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, errTransferBroke)
 			return
 		}
 		a := &archive{*s, p.Spec, p.Hypervisor, p.Image.GetVersion()}
-		w.say(host, "an archive of snapshot "+p.Uid+" is made")
-		w.fired("BackedUp")
-		w.judges.snapshots.backedUp(w, host, a)
+		w.traceText(host, "an archive of snapshot "+p.Uid+" is made")
+		w.countEvent("BackedUp")
+		w.judges.snapshots.onBackup(w, host, a)
 		w.hearsay.archives[op.Name] = a
-		c.end(&core.Reply{View: view})
+		c.finishOp(&core.Reply{View: view})
 	}
-	w.later(between(c.rand, 50*time.Millisecond, 3*time.Second), come)
+	w.runLater(uniformDelay(c.rand, 50*time.Millisecond, 3*time.Second), come)
 }
 
-// command brings an archive back, to a host that the client has chosen, or to any.
-func (a *archive) command(vm, host string) *logv1.Command {
+// addCommand returns the command that begins an upload. An empty host lets the cluster choose.
+func (a *archive) addCommand(vm, host string) *logv1.Command {
 	op := &logv1.AddSnapshotOp{Name: snapshotName(vm), Vm: vm, Host: host}
 	if a != nil {
 		op.Spec, op.Hypervisor, op.Version = a.spec, a.hypervisor, a.hypervisorVersion
@@ -103,126 +106,128 @@ func (a *archive) command(vm, host string) *logv1.Command {
 	return &logv1.Command{Op: &logv1.Command_AddSnapshot{AddSnapshot: op}}
 }
 
-// brings goes on with what a client brings, when the record of it is made.
-func (d *Daemon) brings(a *ask, p *logv1.VMSnapshot) {
-	u := &upload{ask: a, by: d, p: p}
+// startUpload continues a client's BringBack after the snapshot record was created.
+func (d *Daemon) startUpload(a *ask, p *logv1.VMSnapshot) {
+	u := &upload{ask: a, server: d, record: p}
 	d.uploads = append(d.uploads, u)
-	if u.left() == "" {
-		a.client.op.brought = p.Uid
+	if u.abortReason() == "" {
+		a.client.op.uploadUID = p.Uid
 	}
-	if host := a.client.op.host; u.left() == "" && host != "" && p.Node != host && d.m.w.judges.newest.nodes[p.NodeId].GetName() != host {
-		d.m.w.fail("a snapshot is brought to the host that was chosen", "%v: %s was chosen, and it is brought to %s", a.client.op, host, p.Node)
+	if host := a.client.op.host; u.abortReason() == "" && host != "" && p.Node != host && d.m.w.judges.newest.nodes[p.NodeId].GetName() != host {
+		d.m.w.failRun("a snapshot is brought to the host that was chosen", "%v: %s was chosen, and it is brought to %s", a.client.op, host, p.Node)
 	}
-	to, ready := d.node.View().Bringing(p)
+	to, ready := d.node.View().UploadTarget(p)
 	switch {
 	case ready != nil:
-		d.m.w.fired("BroughtBefore")
-		u.answers(&logv1.Response{Revision: ready.Revision, Result: &logv1.Response_Snapshot{Snapshot: ready}})
+		d.m.w.countEvent("BroughtBefore")
+		u.sendResponse(&logv1.Response{Revision: ready.Revision, Result: &logv1.Response_Snapshot{Snapshot: ready}})
 	case to == nil:
-		u.refused("nobody waits for it any more")
+		u.sendRefusal("nobody waits for it any more")
 	default:
-		d.m.w.later(between(d.m.rand, time.Millisecond, 100*time.Millisecond), func() { u.begins(to.Id) })
+		d.m.w.runLater(uniformDelay(d.m.rand, time.Millisecond, 100*time.Millisecond), func() { u.startTransfer(to.Id) })
 	}
 }
 
-// left says that the server or the client is there no more, for whom this is done.
-func (u *upload) left() string {
+// abortReason returns errTransferBroke if the server has crashed or the client has timed out, and
+// otherwise "".
+func (u *upload) abortReason() string {
 	c := u.ask.client
-	if u.by.m.daemon != u.by || c.op == nil || c.attempt != u.ask.attempt {
-		return brokeOff
+	if u.server.m.daemon != u.server || c.op == nil || c.attempt != u.ask.attempt {
+		return errTransferBroke
 	}
 	return ""
 }
 
-// begins has a host take it.
-func (u *upload) begins(id uint64) {
-	w := u.by.m.w
+// startTransfer asks the host with an id to accept the upload.
+func (u *upload) startTransfer(id uint64) {
+	w := u.server.m.w
 	m := w.byID(id)
-	if w.stands(u.by) {
-		w.later(int64(time.Second), func() { u.begins(id) })
+	if w.anyPaused(u.server) {
+		w.runLater(int64(time.Second), func() { u.startTransfer(id) })
 		return
 	}
-	why := u.left()
+	why := u.abortReason()
 	switch {
 	case why != "":
-	case m == nil || m.daemon == nil || !w.carries(u.by, m.daemon):
+	case m == nil || m.daemon == nil || !w.canTransfer(u.server, m.daemon):
 		why = "its host cannot be reached"
-	case m.saved[u.p.Uid] != nil:
+	case m.snapshots[u.record.Uid] != nil:
 		why = "the snapshot is here already, or is just coming"
-	case m.daemon.keeps != nil && !m.daemon.keeps.Wants(u.p.Uid):
+	case m.daemon.keepList != nil && !m.daemon.keepList.Wants(u.record.Uid):
 		why = errOvertaken
 	default:
-		if _, full := w.mishap("UploadFull", m.place(), w.mix.SnapshotFails, 0, 0); full {
+		if _, full := w.drawMishap("UploadFull", m.asPlace(), w.mix.SnapshotFails, 0, 0); full {
 			why = "the disk is full"
 		}
 	}
 	if why != "" {
-		u.givesUp(why)
+		u.abortUpload(why)
 		return
 	}
-	u.at, u.saved = m.daemon, &savedVM{uid: u.p.Uid}
-	m.saved[u.p.Uid] = u.saved
-	w.later(between(m.rand, 50*time.Millisecond, 5*time.Second), u.comes)
+	u.host, u.saved = m.daemon, &savedVM{uid: u.record.Uid}
+	m.snapshots[u.record.Uid] = u.saved
+	w.runLater(uniformDelay(m.rand, 50*time.Millisecond, 5*time.Second), u.finishTransfer)
 }
 
-// comes: the host has all of it, or what has come is of no use.
-func (u *upload) comes() {
-	w, m, from := u.by.m.w, u.at.m, u.ask.brings
-	if w.stands(u.by, u.at) {
-		w.later(int64(time.Second), u.comes)
+// finishTransfer completes or discards the host's copy, and records the result in the cluster.
+func (u *upload) finishTransfer() {
+	w, m, from := u.server.m.w, u.host.m, u.ask.archive
+	if w.anyPaused(u.server, u.host) {
+		w.runLater(int64(time.Second), u.finishTransfer)
 		return
 	}
-	here := m.daemon == u.at
-	if here && m.crashes(pointBrought.before) {
+	here := m.daemon == u.host
+	if here && m.crashesAt(pointBrought.before) {
 		here = false
 	}
-	_, broke := w.mishap("UploadBreaks", m.place(), w.mix.SnapshotFails, 0, 0)
-	why := u.left()
+	_, broke := w.drawMishap("UploadBreaks", m.asPlace(), w.mix.SnapshotFails, 0, 0)
+	why := u.abortReason()
 	switch {
 	case why != "":
-	case broke || !w.carries(u.by, u.at):
-		why = brokeOff
-	case m.saved[u.p.Uid] != u.saved || u.at.keeps != nil && !u.at.keeps.Wants(u.p.Uid):
+	case broke || !w.canTransfer(u.server, u.host):
+		why = errTransferBroke
+	case m.snapshots[u.record.Uid] != u.saved || u.host.keepList != nil && !u.host.keepList.Wants(u.record.Uid):
 		why = errOvertaken
 	}
 	switch {
-	case why == brokeOff && here && mutant.On("UploadCutShort"):
-		why, u.saved.whole, u.saved.memory = "", true, from.memory
+	case why == errTransferBroke && here && mutant.On("UploadCutShort"):
+		why, u.saved.complete, u.saved.memory = "", true, from.memory
 	case why != "":
-		if here && m.saved[u.p.Uid] == u.saved && !mutant.On("UploadStays") {
-			delete(m.saved, u.p.Uid)
+		if here && m.snapshots[u.record.Uid] == u.saved && !mutant.On("UploadStays") {
+			delete(m.snapshots, u.record.Uid)
 		}
-		u.givesUp(why)
+		u.abortUpload(why)
 		return
 	default:
-		u.saved.whole, u.saved.memory, u.saved.disk, u.saved.has = true, from.memory, from.disk, from.has
+		u.saved.complete, u.saved.memory, u.saved.disk, u.saved.memoryMiB = true, from.memory, from.disk, from.memoryMiB
 	}
-	w.judges.snapshots.holds[u.p.Uid] = content{from.memory, from.disk}
-	w.say(m, "snapshot "+u.p.Uid+" has come")
-	w.fired("Brought")
-	if m.crashes(pointBrought.after) {
-		u.givesUp("its host cannot be reached")
+	w.judges.snapshots.contents[u.record.Uid] = content{from.memory, from.disk}
+	w.traceText(m, "snapshot "+u.record.Uid+" has come")
+	w.countEvent("Brought")
+	if m.crashesAt(pointBrought.after) {
+		u.abortUpload("its host cannot be reached")
 		return
 	}
-	if u.by.m.crashes(pointAdded.before) {
+	if u.server.m.crashesAt(pointAdded.before) {
 		return
 	}
-	u.asks(&logv1.Command{Op: &logv1.Command_SnapshotAdded{SnapshotAdded: &logv1.SnapshotAddedOp{Name: u.p.Name, Uid: u.p.Uid, Image: u.saved.image()}}}, func(r *logv1.Response) {
+	u.submitCommand(&logv1.Command{Op: &logv1.Command_SnapshotAdded{SnapshotAdded: &logv1.SnapshotAddedOp{Name: u.record.Name, Uid: u.record.Uid, Image: u.saved.toImage()}}}, func(r *logv1.Response) {
 		if r.GetSnapshot() == nil {
-			u.givesUp("nobody knows whether it is ready")
+			u.abortUpload("nobody knows whether it is ready")
 			return
 		}
-		u.answers(r)
+		u.sendResponse(r)
 	})
-	u.by.m.crashes(pointAdded.after)
+	u.server.m.crashesAt(pointAdded.after)
 }
 
-// asks has the server do something for the client; with nil nobody knows what came of it.
-func (u *upload) asks(cmd *logv1.Command, then func(*logv1.Response)) {
-	d, c := u.by, u.ask.client
-	c.seal(cmd, d.node.State().Revision())
-	d.m.w.atOnce(event{kind: evRequest, m: d.m, life: d.life, ref: &ask{
-		client: c, server: d.m, request: core.Request{Timeout: int64(attemptPatience), Command: cmd}, heard: func(o *outcome) {
+// submitCommand submits a command on the client's behalf. The callback gets nil if the outcome is
+// unknown.
+func (u *upload) submitCommand(cmd *logv1.Command, then func(*logv1.Response)) {
+	d, c := u.server, u.ask.client
+	c.stampRequest(cmd, d.node.State().Revision())
+	d.m.w.runInline(event{kind: evRequest, m: d.m, life: d.life, ref: &ask{
+		client: c, server: d.m, request: core.Request{Timeout: int64(attemptTimeout), Command: cmd}, onResponse: func(o *outcome) {
 			switch {
 			case d.m.daemon != d:
 			case o.reply == nil:
@@ -234,36 +239,37 @@ func (u *upload) asks(cmd *logv1.Command, then func(*logv1.Response)) {
 	}})
 }
 
-// givesUp takes the record back, unless it is ready after all.
-func (u *upload) givesUp(why string) {
-	u.asks(&logv1.Command{Op: &logv1.Command_DeleteSnapshot{DeleteSnapshot: &logv1.DeleteSnapshotOp{Name: u.p.Name, Uid: u.p.Uid}}}, func(r *logv1.Response) {
+// abortUpload deletes the record and fails the request, unless the snapshot is ready after all.
+func (u *upload) abortUpload(why string) {
+	u.submitCommand(&logv1.Command{Op: &logv1.Command_DeleteSnapshot{DeleteSnapshot: &logv1.DeleteSnapshotOp{Name: u.record.Name, Uid: u.record.Uid}}}, func(r *logv1.Response) {
 		if r.GetSnapshot().GetState() == logv1.SnapshotState_SNAPSHOT_STATE_READY {
-			u.answers(r)
+			u.sendResponse(r)
 			return
 		}
-		u.refused(why)
+		u.sendRefusal(why)
 	})
 }
 
-func (u *upload) refused(why string) {
-	u.answers(&logv1.Response{Error: &logv1.Error{Code: logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, Message: why}})
+func (u *upload) sendRefusal(why string) {
+	u.sendResponse(&logv1.Response{Error: &logv1.Error{Code: logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, Message: why}})
 }
 
-func (u *upload) answers(r *logv1.Response) {
-	d, w := u.by, u.by.m.w
+func (u *upload) sendResponse(r *logv1.Response) {
+	d, w := u.server, u.server.m.w
 	d.uploads = slices.DeleteFunc(d.uploads, func(o *upload) bool { return o == u })
-	if _, lost := w.mishap("AnswerLost", d.m.place(), w.mix.SnapshotFails, 0, 0); lost {
-		w.answered(u.ask, nil)
+	if _, lost := w.drawMishap("AnswerLost", d.m.asPlace(), w.mix.SnapshotFails, 0, 0); lost {
+		w.sendResponse(u.ask, nil)
 		return
 	}
-	w.answered(u.ask, &core.Reply{Response: r})
+	w.sendResponse(u.ask, &core.Reply{Response: r})
 }
 
-// abandoned are the snapshots that were being brought by a server that has died.
-func (w *World) abandoned() *logv1.VMSnapshot {
-	for _, p := range sorted(w.judges.newest.snapshots) {
+// abandonedUpload returns an uploaded snapshot that is incomplete and has no server working on it,
+// or nil.
+func (w *World) abandonedUpload() *logv1.VMSnapshot {
+	for _, p := range sortedValues(w.judges.newest.snapshots) {
 		if p.VmUid == "" && p.State == logv1.SnapshotState_SNAPSHOT_STATE_CREATING && !slices.ContainsFunc(w.machines, func(m *Machine) bool {
-			return m.daemon != nil && slices.ContainsFunc(m.daemon.uploads, func(u *upload) bool { return u.p.Uid == p.Uid })
+			return m.daemon != nil && slices.ContainsFunc(m.daemon.uploads, func(u *upload) bool { return u.record.Uid == p.Uid })
 		}) {
 			return p
 		}
@@ -271,24 +277,24 @@ func (w *World) abandoned() *logv1.VMSnapshot {
 	return nil
 }
 
-// tidies deletes one after the other what is listed and nobody brings any more.
-func (w *World) tidies() {
-	if p := w.abandoned(); p != nil && w.tidier.op == nil {
-		w.fired("Abandoned")
-		w.tidier.begin(&Operation{Verb: DropSnapshot, Name: p.Vm}, nil)
+// deleteAbandoned deletes one abandoned upload every 5 s.
+func (w *World) deleteAbandoned() {
+	if p := w.abandonedUpload(); p != nil && w.tidier.op == nil {
+		w.countEvent("Abandoned")
+		w.tidier.beginOp(&Operation{Verb: DropSnapshot, Name: p.Vm}, nil)
 	}
-	w.later(int64(5*time.Second), w.tidies)
+	w.runLater(int64(5*time.Second), w.deleteAbandoned)
 }
 
-// bringsBack has the operator bring what was backed up into a cluster that was restored.
-func (w *World) bringsBack() {
+// uploadArchives makes the operator upload all archives to a restored cluster.
+func (w *World) uploadArchives() {
 	if len(w.hearsay.archives) > 0 {
-		w.RunUntil(2*time.Minute, w.complete)
+		w.RunUntil(2*time.Minute, w.isFormed)
 	}
 	for _, vm := range slices.Sorted(maps.Keys(w.hearsay.archives)) {
 		op := w.Do(&Operation{Verb: BringBack, Name: "old-" + vm, archive: w.hearsay.archives[vm]})
-		if !w.over() && !op.Unknown && op.Error == nil {
-			w.fired("BroughtAfterDisaster")
+		if !w.isOver() && !op.Unknown && op.Error == nil {
+			w.countEvent("BroughtAfterDisaster")
 		}
 	}
 }

@@ -18,8 +18,8 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// coreSeconds is the time that this process has had of all cores, its garbage
-// collector's included: what a shared machine does not change.
+// coreSeconds returns the CPU time of this process, including its garbage collector. Unlike wall
+// time, it doesn't depend on other load.
 func coreSeconds(b *testing.B) float64 {
 	var u syscall.Rusage
 	if err := syscall.Getrusage(syscall.RUSAGE_SELF, &u); err != nil {
@@ -28,9 +28,8 @@ func coreSeconds(b *testing.B) float64 {
 	return time.Duration(u.Utime.Nano() + u.Stime.Nano()).Seconds()
 }
 
-// measure lets b.N seconds pass in a world, and says how many of them a core
-// simulates in one of its own.
-func measure(b *testing.B, w *World) {
+// measureSpeed simulates b.N seconds, and reports simulated seconds per CPU second.
+func measureSpeed(b *testing.B, w *World) {
 	b.Helper()
 	w.RunFor(10 * time.Second)
 	done, at := len(w.history), w.now
@@ -52,21 +51,18 @@ func measure(b *testing.B, w *World) {
 	b.ReportMetric(ops, "ops/s")
 }
 
-// BenchmarkFullSystem is simulated seconds per core-second: three servers,
-// twenty more hosts, 200 VMs, and clients that do about 100 things a second. No
-// fault strikes, and every judge that looks at each event does.
+// BenchmarkFullSystem measures simulated seconds per CPU second with 3 servers, 20 more hosts, 200
+// VMs and about 100 operations per second. There are no faults, and all per-event judges run.
 //
-// The clients of "mixed" look more often than they change something, as people
-// and scripts do: of 100 operations 50 read a VM, 5 list all of them and 5 read
-// what may be stale; 10 create, 10 delete, 10 update and 10 start or stop one.
-// Those of "writing" want what the swarm's do (drawVerb), which are there to
-// find bugs: three of four change something.
+// "mixed" is a realistic workload: 50% Get, 5% List, 5% stale reads, and 10% each of create, delete,
+// update and start or stop. "writing" is the swarm's workload (drawVerb), in which three of four
+// operations are changes.
 func BenchmarkFullSystem(b *testing.B) {
-	b.Run("mixed", func(b *testing.B) { benchmarkFullSystem(b, looksMore) })
+	b.Run("mixed", func(b *testing.B) { benchmarkFullSystem(b, drawMostlyReads) })
 	b.Run("writing", func(b *testing.B) { benchmarkFullSystem(b, drawVerb) })
 }
 
-func looksMore(r *rand.Rand) Verb {
+func drawMostlyReads(r *rand.Rand) Verb {
 	switch x := r.IntN(100); {
 	case x < 50:
 		return Get
@@ -87,7 +83,7 @@ func looksMore(r *rand.Rand) Verb {
 }
 
 func benchmarkFullSystem(b *testing.B, verb func(*rand.Rand) Verb) {
-	mix := calm()
+	mix := calmMix()
 	mix.Names = 200
 	w := New(Config{Seed: 1, Servers: 3, Hosts: 20, Mix: &mix})
 	defer w.Close()
@@ -97,7 +93,7 @@ func benchmarkFullSystem(b *testing.B, verb func(*rand.Rand) Verb) {
 		w.Do(&Operation{Verb: Create, Name: fmt.Sprintf("vm%d", i), Spec: replaceVM()})
 	}
 	for range 10 {
-		w.newClient(false).works(100*time.Millisecond, func(c *client) *Operation {
+		w.newClient(false).runWorkload(100*time.Millisecond, func(c *client) *Operation {
 			op := &Operation{Verb: verb(c.choice), Name: fmt.Sprintf("vm%d", c.choice.IntN(mix.Names))}
 			if op.Verb == Create || op.Verb == Update {
 				op.Spec = drawSpec(c.choice, c.index, op.Name, w.settings.GetLeaseMs(), &mix)
@@ -105,25 +101,22 @@ func benchmarkFullSystem(b *testing.B, verb func(*rand.Rand) Verb) {
 			return op
 		})
 	}
-	measure(b, w)
+	measureSpeed(b, w)
 }
 
-// works has a client do one thing after another, with a while between them.
-func (c *client) works(think time.Duration, next func(*client) *Operation) {
-	after := tail(c.choice, think, 20*think)
+// runWorkload makes a client run operations from next, with random pauses between them.
+func (c *client) runWorkload(think time.Duration, next func(*client) *Operation) {
+	after := expDelay(c.choice, think, 20*think)
 	c.w.push(event{at: c.w.now + after, kind: evChore, ref: func() {
-		c.begin(next(c), func(*Operation) { c.works(think, next) })
+		c.beginOp(next(c), func(*Operation) { c.runWorkload(think, next) })
 	}})
 }
 
-// BenchmarkBareRaft is simulated seconds per core-second of three servers that
-// are nothing else: no host, no VM, no shim. A tick is 10 ms, and clients make
-// 100 entries a second, each the cheapest that a client can make: the deletion
-// of a VM that is not there. It is what every world pays for its log: the queue,
-// the network, the disks, Raft, and the very core.Node, which cannot be had
-// without the state that it keeps, with every judge of that.
+// BenchmarkBareRaft measures simulated seconds per CPU second for three servers without hosts. A
+// tick is 10 ms. Clients add 100 of the cheapest entries per second: deletions of a missing VM. The
+// result is the base cost of every world: queue, network, disks, Raft, core.Node and their judges.
 func BenchmarkBareRaft(b *testing.B) {
-	mix := calm()
+	mix := calmMix()
 	w := New(Config{Seed: 1, Servers: 3, Mix: &mix, Tick: 10 * time.Millisecond})
 	defer w.Close()
 	for _, m := range w.machines {
@@ -132,16 +125,15 @@ func BenchmarkBareRaft(b *testing.B) {
 	w.Found()
 	w.phase = safety
 	for range 10 {
-		w.newClient(false).works(100*time.Millisecond, func(*client) *Operation {
+		w.newClient(false).runWorkload(100*time.Millisecond, func(*client) *Operation {
 			return &Operation{Verb: Delete, Name: "none"}
 		})
 	}
-	measure(b, w)
+	measureSpeed(b, w)
 }
 
-// BenchmarkSeed runs whole seeds of the default profile, each judged to the end,
-// and says how many core-seconds are spent on 60 simulated seconds. No seed may
-// fail.
+// BenchmarkSeed runs whole seeds of the default profile, and reports the CPU seconds per simulated
+// minute. No seed may fail.
 func BenchmarkSeed(b *testing.B) {
 	simulated, begun := 0.0, coreSeconds(b)
 	seed := uint64(0)

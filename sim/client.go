@@ -14,18 +14,18 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// Clients are people and scripts. Each does one thing at a time, through any
-// server. When no answer comes it asks another server, with the same request id;
-// after a few attempts it gives up, and the outcome stays unknown for ever. It
-// writes down when it first asked, when it was answered, and what.
+// Clients simulate users and scripts. A client runs one operation at a time, through any server.
+// Without a response, it retries at another server with the same request id. After a few attempts it
+// gives up, and the outcome stays unknown. The history records the start, end and result of each
+// operation.
 //
-// Two clients are one user. Their requests have ids by the revision that each was
-// last told; no clock of theirs counts.
+// Two clients share one principal. Request ids contain the last revision that the client received,
+// and never depend on its clock.
 
-// Verb is what a client can do.
+// Verb is the type of a client operation.
 type Verb uint8
 
-// What a client can do.
+// The operations of clients.
 const (
 	Create Verb = iota + 1
 	Get
@@ -39,24 +39,24 @@ const (
 	Rollback
 	PauseVM
 	ResumeVM
-	MoveVM   // live, to wherever it fits
-	StayVM   // ends that
-	LeaveVM  // offline
+	MoveVM   // live migration to any suitable host
+	StayVM   // cancels a migration
+	LeaveVM  // offline migration
 	Revert   // restores the VM's snapshot
-	CloneVM  // from another's
-	Restored // what a backup has: nobody asks for it
+	CloneVM  // from the snapshot of another VM
+	Restored // not a request: marks a VM that a restored backup contains
 	AddMember
 	Cordon
 	Uncordon
 	Drain
 	Restore
 	RemoveMember
-	LoseMember // off: its machine is
+	LoseMember // removes a node as lost
 	ConfirmOff
 	ConfirmOldOff // after a restore
 	SetSettings
 	Readmit
-	Announce // a file that VMs may need: the name is what it holds
+	Announce // registers a file, with the name as its content
 	AddNetwork
 	AddVolume // the name is vol0:1024
 	GrowVolume
@@ -64,14 +64,14 @@ const (
 	TakeSnapshot // of a VM
 	DropSnapshot
 	BackUp    // of the VM's snapshot, with memory
-	BringBack // what was backed up of that VM
+	BringBack // uploads the VM's archive
 	BeginSession
 	RenewSession
 	EndSession
 	PauseFor // pauses a VM for a session
 	SnapshotFor
 	VolumeFor
-	Explore // any operation: the name is the one that the log has for it
+	Explore // any operation, named by its field in logv1.Command
 	Access  // about users and tokens, or with a credential
 )
 
@@ -83,7 +83,7 @@ var verbNames = [...]string{
 
 func (v Verb) String() string { return verbNames[v] }
 
-func (v Verb) reads() bool { return v == Get || v == List || v == StaleGet }
+func (v Verb) isRead() bool { return v == Get || v == List || v == StaleGet }
 
 // Operation is one line of a client's history.
 type Operation struct {
@@ -95,28 +95,28 @@ type Operation struct {
 	Settings *logv1.Settings // of SetSettings
 
 	Call int64
-	// Return is 0 while the operation is open, and for ever when it is unknown.
-	Return     int64
-	Unknown    bool
-	machine    *Machine // of AddMember
-	anyName    bool     // of AddMember
-	node       uint64   // of LoseMember and ConfirmOff: the id that the name stood for
-	off        bool     // of LoseMember
-	epoch      uint64   // of ConfirmOff
-	silent     []uint64 // of ConfirmOldOff: hosts that do not respond
-	drain      *logv1.DrainOp
-	command    *logv1.Command // of Explore
-	archive    *archive       // of BringBack
-	brought    string         // the uid under which that is brought
-	host       string         // that was chosen for it
-	session    uint64         // in which it is done, or that it has begun
-	key        string         // principal and request id of a mutation
-	condition  condition
-	invitation string // of AddMember: the hash of its token
+	// Return is 0 while the operation is open, and stays 0 if its outcome is unknown.
+	Return      int64
+	Unknown     bool
+	machine     *Machine // of AddMember
+	anyName     bool     // of AddMember
+	node        uint64   // of LoseMember and ConfirmOff: the id that the name stood for
+	off         bool     // of LoseMember: the machine is confirmed to be off
+	epoch       uint64   // of ConfirmOff
+	silentHosts []uint64 // of ConfirmOldOff: hosts that do not respond
+	drain       *logv1.DrainOp
+	command     *logv1.Command // of Explore
+	archive     *archive       // of BringBack
+	uploadUID   string         // of BringBack: the uid of the new snapshot
+	host        string         // of BringBack: the chosen host
+	session     uint64         // the session that the operation uses or has created
+	key         string         // principal and request id of a mutation
+	condition   condition
+	invitation  string // of AddMember: the hash of its token
 
-	// What came of it.
+	// The result.
 	Error    *logv1.Error
-	VM       *logv1.VM // of a VM's operation; nil when there is none
+	VM       *logv1.VM // nil if the response has no VM
 	Node     *logv1.Node
 	Snapshot *logv1.VMSnapshot
 	VMs      []*logv1.VM // of a List
@@ -140,7 +140,7 @@ func (o *Operation) String() string {
 	return s + fmt.Sprintf(" -> none at %d", o.Revision)
 }
 
-// begun is an operation as it was when it began.
+// begun prints an operation without its result.
 type begun struct{ op *Operation }
 
 func (b begun) String() string {
@@ -148,96 +148,96 @@ func (b begun) String() string {
 }
 
 type client struct {
-	index    int
-	w        *World
-	choice   *rand.Rand           // what it wants, and when
-	snaps    *rand.Rand           // of snapshots
-	moves    *rand.Rand           // of live moves
-	warms    *rand.Rand           // of warm starts
-	backs    *rand.Rand           // of backups
-	luck     rand.PCG             // of the operation under way, so that leaving one out changes no other
-	rand     *rand.Rand           // draws from luck
-	touched  string               // the VM of which it last wanted something else
-	wishes   []Ask                // for when it is no longer busy
-	read     map[string]*logv1.VM // as the last answer had them, by name
-	revision uint64               // of the cluster, as last told
-	told     told                 // when that was
-	clock    clock                // wrong by up to hours
-	op       *Operation
-	asking   *ask
-	attempts int
-	server   int    // asked last
-	attempt  uint64 // ascending over everything; an answer to an old one is not heard
-	arrived  int    // how many attempts may have reached a server
-	random   bool   // goes on by itself
-	volumes  bool   // looks after volumes, and nothing else
-	explores bool   // uses all of the API
-	done     func(*Operation)
+	index        int
+	w            *World
+	choice       *rand.Rand           // draws operations and their timing
+	snaps        *rand.Rand           // of snapshots
+	moves        *rand.Rand           // of live moves
+	warms        *rand.Rand           // of warm starts
+	backs        *rand.Rand           // of backups
+	luck         rand.PCG             // reseeded for each operation, so that removing one doesn't change the others
+	rand         *rand.Rand           // draws from luck
+	touched      string               // the VM that the client changed last
+	queued       []Ask                // scripted operations that wait for the current one
+	lastRead     map[string]*logv1.VM // the VMs of the latest responses, by name
+	revision     uint64               // of the cluster, from the last response
+	revisionTime revisionStamp        // when revision was current
+	clock        clock                // wrong by up to hours
+	op           *Operation
+	asking       *ask
+	attempts     int
+	server       int    // index of the server of the last attempt
+	attempt      uint64 // unique across clients; responses to older attempts are ignored
+	arrived      int    // how many attempts may have reached a server
+	random       bool   // draws its own operations
+	volumes      bool   // only manages volumes
+	explores     bool   // uses all of the API
+	done         func(*Operation)
 
 	containers bool                  // pulls and runs container images
-	pulled     *logv1.AddContainerOp // the rest of its pull
+	pulled     *logv1.AddContainerOp // the second step of the current pull
 }
 
-// told is since when a client's revision is one that the cluster had reached: the zero
-// value is for one that a server read from its own copy, which may lag.
-type told struct {
+// revisionStamp is a time and generation at which a client's revision was current. The value is zero after a
+// stale read.
+type revisionStamp struct {
 	since      int64
 	generation uint64
 }
 
 // ask is one attempt of a client at one server.
 type ask struct {
-	client  *client
-	attempt uint64
-	server  *Machine
-	request core.Request
-	list    bool
-	brings  *archive       // goes on with it once the request is answered
-	ready   bool           // what it brings was ready before it was asked
-	heard   func(*outcome) // of one that is no operation
+	client     *client
+	attempt    uint64
+	server     *Machine
+	request    core.Request
+	list       bool
+	archive    *archive       // uploaded after the request succeeds
+	ready      bool           // the uploaded snapshot was ready before this attempt
+	onResponse func(*outcome) // if set, receives the response instead of the client
 }
 
 const (
-	attemptPatience = 4 * time.Second
-	bytesPatience   = 20 * time.Second // where bytes come, too
-	mostAttempts    = 6
-	// remembered is the shortest time for which an answer is kept: the shortest
-	// window that settings may have, on the fastest clock.
-	remembered = int64(time.Minute * 10 / 11)
+	attemptTimeout  = 4 * time.Second
+	transferTimeout = 20 * time.Second // for attempts that transfer an archive
+	maxAttempts     = 6
+	// minDedupeWindow is the shortest time for which a response is kept: the shortest valid window on
+	// the fastest clock.
+	minDedupeWindow = int64(time.Minute * 10 / 11)
 )
 
 func (w *World) newClient(random bool) *client {
-	c := w.person(len(w.clients), fmt.Sprintf("client%d", len(w.clients)))
+	c := w.namedClient(len(w.clients), fmt.Sprintf("client%d", len(w.clients)))
 	c.random = random
 	w.clients = append(w.clients, c)
 	return c
 }
 
-// person is a client with a stream of its own.
-func (w *World) person(index int, name string) *client {
+// namedClient returns a client with its own random streams, without adding it to w.clients.
+func (w *World) namedClient(index int, name string) *client {
 	c := &client{index: index, w: w}
-	c.choice, c.rand = w.chance.stream(name), rand.New(&c.luck)
-	c.snaps, c.moves = w.chance.stream(name+" snapshots"), w.chance.stream(name+" moves")
-	c.warms, c.backs = w.chance.stream(name+" warm starts"), w.chance.stream(name+" backups")
-	c.clock = clock{rate: 1, wall: between(c.choice, -12*time.Hour, 12*time.Hour)}
+	c.choice, c.rand = w.chance.newStream(name), rand.New(&c.luck)
+	c.snaps, c.moves = w.chance.newStream(name+" snapshots"), w.chance.newStream(name+" moves")
+	c.warms, c.backs = w.chance.newStream(name+" warm starts"), w.chance.newStream(name+" backups")
+	c.clock = clock{rate: 1, wall: uniformDelay(c.choice, -12*time.Hour, 12*time.Hour)}
 	return c
 }
 
-// think waits a while and does the next thing; in a story, what is written.
-func (c *client) think() {
+// scheduleNext schedules the next random operation. With a script, it starts the next queued one.
+func (c *client) scheduleNext() {
 	if c.w.cfg.Script != nil {
-		if len(c.wishes) > 0 && c.w.phase == safety {
-			next := c.wishes[0]
-			c.wishes = c.wishes[1:]
-			next.strike(c.w)
+		if len(c.queued) > 0 && c.w.phase == safety {
+			next := c.queued[0]
+			c.queued = c.queued[1:]
+			next.injectInto(c.w)
 		}
 		return
 	}
-	after := tail(c.choice, c.w.mix.Think, 20*c.w.mix.Think)
+	after := expDelay(c.choice, c.w.mix.Think, 20*c.w.mix.Think)
 	c.w.push(event{at: c.w.now + after, kind: evClient, ref: c})
 }
 
-func (c *client) next() {
+func (c *client) beginRandomOp() {
 	if c.w.phase != safety || !c.random || c.op != nil {
 		return
 	}
@@ -250,33 +250,33 @@ func (c *client) next() {
 		return
 	}
 	if c.explores {
-		c.explore()
+		c.beginExploreOp()
 		return
 	}
 	m := c.w.mix
 	name := fmt.Sprintf("vm%d", c.choice.IntN(m.Names))
-	if maybe(c.choice, m.Fickle) && c.touched != "" {
+	if withChance(c.choice, m.Fickle) && c.touched != "" {
 		name = c.touched
 	}
 	op := &Operation{Verb: drawVerb(c.choice), Name: name}
-	if maybe(c.choice, m.Renews) {
+	if withChance(c.choice, m.Renews) {
 		op.Verb = Update
 	}
-	if op.Verb == MoveVM || op.Verb == StayVM { // only images can go live
+	if op.Verb == MoveVM || op.Verb == StayVM { // only images can migrate live
 		op.Name = fmt.Sprintf("vm%d", 1+4*c.choice.IntN(2))
 	}
-	if isImage(name, m.Files) && maybe(c.snaps, m.Snapshots) {
-		op.Verb = pick(c.snaps, TakeSnapshot, TakeSnapshot, TakeSnapshot, DropSnapshot, DropSnapshot, Revert, Revert, CloneVM)
-		if maybe(c.backs, m.Backups) {
-			op.Verb = pick(c.backs, BackUp, BringBack, BringBack, CloneVM)
+	if isImage(name, m.Files) && withChance(c.snaps, m.Snapshots) {
+		op.Verb = pickOne(c.snaps, TakeSnapshot, TakeSnapshot, TakeSnapshot, DropSnapshot, DropSnapshot, Revert, Revert, CloneVM)
+		if withChance(c.backs, m.Backups) {
+			op.Verb = pickOne(c.backs, BackUp, BringBack, BringBack, CloneVM)
 		}
-		op.Verb = c.w.hearsay.first(op.Verb, name)
+		op.Verb = c.w.hearsay.nextStepFor(op.Verb, name)
 	}
-	if startsWarm(name, m) && maybe(c.warms, 0.6) {
-		op.Verb = c.w.hearsay.first(Restart, name)
+	if startsWarm(name, m) && withChance(c.warms, 0.6) {
+		op.Verb = c.w.hearsay.nextStepFor(Restart, name)
 	}
-	if m.Files > 0 && maybe(c.moves, m.Moves) {
-		op.Verb, op.Name = MoveVM, fmt.Sprintf("vm%d", 1+4*c.moves.IntN(2)+c.moves.IntN(3)/2) // a third are Nix's
+	if m.Files > 0 && withChance(c.moves, m.Moves) {
+		op.Verb, op.Name = MoveVM, fmt.Sprintf("vm%d", 1+4*c.moves.IntN(2)+c.moves.IntN(3)/2) // a third are NixOS VMs
 		switch c.moves.IntN(8) {
 		case 0:
 			op.Verb = StayVM
@@ -287,28 +287,28 @@ func (c *client) next() {
 				op.Verb = LeaveVM
 			}
 		}
-		op.Verb = c.w.hearsay.first(op.Verb, op.Name)
+		op.Verb = c.w.hearsay.nextStepFor(op.Verb, op.Name)
 	}
-	if !op.Verb.reads() {
+	if !op.Verb.isRead() {
 		c.touched = op.Name
 	}
 	if op.Verb == Create || op.Verb == Update {
 		op.Spec = drawSpec(c.choice, c.index, op.Name, c.w.settings.GetLeaseMs(), c.w.mix)
-		if m.Moves > 0 && c.moves.IntN(3) > 0 { // what it has nothing of on its host can go live
+		if m.Moves > 0 && c.moves.IntN(3) > 0 { // without local resources, the VM can migrate live
 			op.Spec.Devices, op.Spec.Volumes = nil, nil
 		}
-		if m.Backups > 0 && c.backs.IntN(4) > 0 { // nor are there snapshots of another
+		if m.Backups > 0 && c.backs.IntN(4) > 0 { // these would prevent a snapshot
 			op.Spec.Devices, op.Spec.Volumes, op.Spec.Shares = nil, nil, nil
 		}
 		if m.Moves > 0 {
-			movesNix(op.Spec, name)
+			makeNixMigratable(op.Spec, name)
 		}
 		if op.Verb == Update {
-			changesDisks(op.Spec, c.w.hearsay.vms[op.Name].GetSpec())
+			inheritDisks(op.Spec, c.w.hearsay.vms[op.Name].GetSpec())
 		}
 	}
-	c.w.decided(Ask{Client: c.index, Verb: op.Verb, Name: op.Name, Spec: op.Spec})
-	c.begin(op, nil)
+	c.w.recordDecision(Ask{Client: c.index, Verb: op.Verb, Name: op.Name, Spec: op.Spec})
+	c.beginOp(op, nil)
 }
 
 func drawVerb(r *rand.Rand) Verb {
@@ -324,35 +324,35 @@ func drawVerb(r *rand.Rand) Verb {
 	return Get
 }
 
-// movesNix has what Nix builds for some VMs be a QEMU, which can be moved live, and
-// write a disk of its own for half of these. It is told by their names, as what boots is.
-func movesNix(s *logv1.VMSpec, name string) {
+// makeNixMigratable gives some NixOS VMs the hypervisor QEMU, so that they can migrate live. Half of
+// these get a writable disk. The name of the VM decides both.
+func makeNixMigratable(s *logv1.VMSpec, name string) {
 	n := s.GetNixos()
 	if n == nil || (name[len(name)-1]-'0')%4 != 2 {
 		return
 	}
 	s.Hypervisor = logv1.Hypervisor_HYPERVISOR_QEMU
-	if s.MemoryMib == 2048 { // microvm.nix's QEMU hangs at just that
+	if s.MemoryMib == 2048 { // microvm.nix's QEMU hangs with exactly 2048 MiB
 		s.MemoryMib--
 	}
-	s.OnHostLoss = logv1.OnHostLoss_ON_HOST_LOSS_REPLACE // nothing is on its host that it would wait for
+	s.OnHostLoss = logv1.OnHostLoss_ON_HOST_LOSS_REPLACE // the VM has no data on its host
 	if name[len(name)-1] == '2' {
 		s.OnHostLoss = logv1.OnHostLoss_ON_HOST_LOSS_WAIT
 		n.Volumes = []*logv1.Volume{{Kind: &logv1.Volume_Data{Data: &logv1.DataVolume{Path: "a.img", SizeMib: 64}}}}
 	}
 }
 
-// theNetwork is there in worlds with files, and images have an interface on it.
+// theNetwork is the network that image VMs use, in worlds with files.
 const theNetwork = "lan"
 
 // theDevice is a kind of device that some hosts have a few of.
 const theDevice = "gpu"
 
-// drawImage draws a VM that boots the first file, with interfaces on the network,
-// and with ports and devices of its host, which others may have.
+// drawImage makes s boot the first file, with random interfaces, host ports and devices that other
+// VMs compete for.
 func drawImage(r *rand.Rand, s *logv1.VMSpec) {
 	s.Source = &logv1.VMSpec_Image{Image: &logv1.Image{
-		Kernel: fileOf(fileName(0)), Disks: []*logv1.Disk{{Name: "data", Source: fileOf(fileName(0))}}, // which every update keeps
+		Kernel: fileOf(fileName(0)), Disks: []*logv1.Disk{{Name: "data", Source: fileOf(fileName(0))}}, // every update keeps this disk
 	}}
 	s.Hypervisor = logv1.Hypervisor_HYPERVISOR_QEMU
 	for range r.IntN(3) {
@@ -361,7 +361,7 @@ func drawImage(r *rand.Rand, s *logv1.VMSpec) {
 	if r.IntN(3) == 0 {
 		s.Devices = append(s.Devices, &logv1.DeviceRequest{Kind: theDevice, Count: uint32(1 + r.IntN(2))})
 	}
-	if r.IntN(4) > 0 { // most serve something, and on one of two ports
+	if r.IntN(4) > 0 { // only two ports, to provoke conflicts
 		port := &logv1.PortForward{HostPort: uint32(8000 + r.IntN(2)), GuestPort: 80}
 		s.Networks = append(s.Networks, &logv1.Interface{
 			Kind: &logv1.Interface_User{User: &logv1.UserInterface{}}, Ports: []*logv1.PortForward{port},
@@ -369,13 +369,13 @@ func drawImage(r *rand.Rand, s *logv1.VMSpec) {
 	}
 }
 
-// isImage says that a VM of that name is one that boots a file.
+// isImage reports whether the VM with this name boots an uploaded file.
 func isImage(name string, files int) bool { return files > 0 && (name[len(name)-1]-'0')%4 == 1 }
 
-// A VM has one snapshot at a time.
+// snapshotName returns the name of a VM's only snapshot.
 func snapshotName(vm string) string { return "snap-" + vm }
 
-// originOf is the VM of whose snapshot one may be cloned.
+// originOf returns the VM whose snapshot is cloned to create vm.
 func originOf(vm string) string {
 	if vm == "vm1" {
 		return "vm5"
@@ -383,16 +383,16 @@ func originOf(vm string) string {
 	return "vm1"
 }
 
-// drawSpec of a VM. What boots it is told by its name: an update changes nothing
-// about that.
+// drawSpec returns a random spec. The name determines the kind of source, so updates never change
+// it.
 func drawSpec(r *rand.Rand, client int, name string, lease uint32, mix *Mix) *logv1.VMSpec {
 	files := mix.Files
 	s := &logv1.VMSpec{
 		Vcpus: uint32(1 + r.IntN(2)), MemoryMib: uint64(256 << r.IntN(4)),
 		Source:      &logv1.VMSpec_Process{Process: &logv1.Process{Argv: []string{"/bin/vm"}}},
 		Restart:     logv1.RestartPolicy_RESTART_POLICY_ALWAYS,
-		OnHostLoss:  pick(r, logv1.OnHostLoss_ON_HOST_LOSS_REPLACE, logv1.OnHostLoss_ON_HOST_LOSS_REPLACE, logv1.OnHostLoss_ON_HOST_LOSS_WAIT),
-		StopGraceMs: uint32(between(r, 1, 6)) * 1000,
+		OnHostLoss:  pickOne(r, logv1.OnHostLoss_ON_HOST_LOSS_REPLACE, logv1.OnHostLoss_ON_HOST_LOSS_REPLACE, logv1.OnHostLoss_ON_HOST_LOSS_WAIT),
+		StopGraceMs: uint32(uniformDelay(r, 1, 6)) * 1000,
 		Priority:    int32(r.IntN(3)),
 		Hypervisor:  logv1.Hypervisor_HYPERVISOR_PROCESS,
 		Labels:      map[string]string{"a": "1", "b": "2", "client": fmt.Sprint(client)},
@@ -414,11 +414,11 @@ func drawSpec(r *rand.Rand, client int, name string, lease uint32, mix *Mix) *lo
 	if r.IntN(3) == 0 {
 		s.Health = &logv1.Health{
 			Probe:         &logv1.Health_Tcp{Tcp: &logv1.TCPProbe{Host: "10.0.0.1", Port: 80}},
-			StartPeriodMs: uint32(1 + r.IntN(5000)), IntervalMs: uint32(between(r, 1000, 5000)), TimeoutMs: uint32(between(r, 100, 1000)),
+			StartPeriodMs: uint32(1 + r.IntN(5000)), IntervalMs: uint32(uniformDelay(r, 1000, 5000)), TimeoutMs: uint32(uniformDelay(r, 100, 1000)),
 			HealthyThreshold: uint32(1 + r.IntN(2)), UnhealthyThreshold: uint32(1 + r.IntN(3)),
 		}
 	}
-	s.OnUpdate = pick(r, logv1.OnUpdate_ON_UPDATE_NEXT_START, logv1.OnUpdate_ON_UPDATE_RESTART)
+	s.OnUpdate = pickOne(r, logv1.OnUpdate_ON_UPDATE_NEXT_START, logv1.OnUpdate_ON_UPDATE_RESTART)
 	mark := r.Uint64()
 	s.Labels["revision"] = fmt.Sprint(mark) // no two specs are equal
 	drawVolumes(s, mark, mix.Volumes)
@@ -436,7 +436,7 @@ func drawSpec(r *rand.Rand, client int, name string, lease uint32, mix *Mix) *lo
 	return s
 }
 
-// fileOf is an uploaded file, by what it holds.
+// fileOf returns the artifact with the given content.
 func fileOf(holds string) *logv1.Artifact {
 	sum := sha256.Sum256([]byte(holds))
 	return &logv1.Artifact{Digest: hex.EncodeToString(sum[:]), Size: uint64(len(holds))}
@@ -451,33 +451,33 @@ func fileModule(i int) *logv1.NixosModule {
 	return &logv1.NixosModule{Source: &logv1.NixosModule_File{File: fileOf(fileName(i))}}
 }
 
-// begin starts an operation; done, if any, is called with its end.
-func (c *client) begin(op *Operation, done func(*Operation)) {
+// beginOp starts an operation. If done is set, it is called when the operation ends.
+func (c *client) beginOp(op *Operation, done func(*Operation)) {
 	op.Client, op.Call = c.index, c.w.now
 	if op.Verb == LoseMember || op.Verb == ConfirmOff {
-		if op.node = c.w.judges.newest.node(op.Name).GetId(); op.node == 0 && c.w.backup != nil {
+		if op.node = c.w.judges.newest.nodeByName(op.Name).GetId(); op.node == 0 && c.w.backup != nil {
 			op.node = c.w.backup.NodeByName(op.Name).GetId() // nothing was applied yet since the restore
 		}
-		c.w.givenUp[op.node] = c.w.givenUp[op.node] || op.Verb == LoseMember
+		c.w.removedAsLost[op.node] = c.w.removedAsLost[op.node] || op.Verb == LoseMember
 		m := c.w.machineOf(op.node)
 		alive := m != nil && m.on && m.bootID == c.w.judges.newest.nodes[op.node].GetHost().GetBootId()
-		c.w.saidOff[op.node] = c.w.saidOff[op.node] || alive && (op.Verb == ConfirmOff || op.off)
+		c.w.wronglyOff[op.node] = c.w.wronglyOff[op.node] || alive && (op.Verb == ConfirmOff || op.off)
 	}
-	c.luck.Seed(c.w.cfg.Seed, mix(uint64(c.w.now)^uint64(c.index)<<56))
+	c.luck.Seed(c.w.cfg.Seed, mixBits(uint64(c.w.now)^uint64(c.index)<<56))
 	c.op, c.done, c.attempts, c.arrived = op, done, 0, 0
 	c.w.history = append(c.w.history, op)
-	c.w.keep(nil, begun{op})
+	c.w.logEvent(nil, begun{op})
 	if op.Verb == BringBack && op.archive == nil {
 		if op.archive = c.w.hearsay.archives[op.Name]; c.random && c.rand.IntN(3) == 0 {
-			op.host = pick(c.rand, c.w.machines...).called
+			op.host = pickOne(c.rand, c.w.machines...).nodeName
 		}
 	}
-	c.asking = &ask{client: c, request: c.request(op), list: op.Verb == List, brings: op.archive}
-	c.try()
+	c.asking = &ask{client: c, request: c.buildRequest(op), list: op.Verb == List, archive: op.archive}
+	c.sendAttempt()
 }
 
-func (c *client) request(op *Operation) core.Request {
-	in := core.Request{Timeout: int64(attemptPatience)}
+func (c *client) buildRequest(op *Operation) core.Request {
+	in := core.Request{Timeout: int64(attemptTimeout)}
 	cmd := &logv1.Command{}
 	switch op.Verb {
 	case StaleGet:
@@ -518,7 +518,7 @@ func (c *client) request(op *Operation) core.Request {
 	case DropSnapshot:
 		cmd.Op = &logv1.Command_DeleteSnapshot{DeleteSnapshot: &logv1.DeleteSnapshotOp{Name: snapshotName(op.Name)}}
 	case BringBack:
-		cmd = op.archive.command(op.Name, op.host)
+		cmd = op.archive.addCommand(op.Name, op.host)
 	case Revert:
 		cmd.Op = &logv1.Command_RestoreSnapshot{RestoreSnapshot: &logv1.RestoreSnapshotOp{Name: snapshotName(op.Name)}}
 	case CloneVM:
@@ -526,7 +526,7 @@ func (c *client) request(op *Operation) core.Request {
 			Name: snapshotName(originOf(op.Name)), Vm: op.Name, Memory: op.Name == "vm5",
 		}}
 	case BeginSession, RenewSession, EndSession, PauseFor, SnapshotFor, VolumeFor:
-		cmd = op.inSession()
+		cmd = op.sessionCommand()
 	case Explore:
 		cmd.Op = op.command.Op
 	case Access:
@@ -542,13 +542,13 @@ func (c *client) request(op *Operation) core.Request {
 	case ConfirmOff:
 		cmd.Op = &logv1.Command_ConfirmOff{ConfirmOff: &logv1.ConfirmOffOp{Name: op.Name, Epoch: op.epoch}}
 	case ConfirmOldOff:
-		cmd.Op = &logv1.Command_ConfirmOldOff{ConfirmOldOff: &logv1.ConfirmOldOffOp{NodeIds: op.silent}}
+		cmd.Op = &logv1.Command_ConfirmOldOff{ConfirmOldOff: &logv1.ConfirmOldOffOp{NodeIds: op.silentHosts}}
 	case SetSettings:
 		cmd.Op = &logv1.Command_SetSettings{SetSettings: &logv1.SetSettingsOp{Settings: op.Settings}}
 	case Readmit:
 		m := op.machine
 		cmd.Op = &logv1.Command_Readmit{Readmit: &logv1.ReadmitOp{NodeId: m.id, Generation: c.w.generation - 1, Node: &logv1.AddNodeOp{
-			Name: m.called, Address: m.address(), Server: m.Server, Host: m.Host, Level: m.level,
+			Name: m.nodeName, Address: m.address(), Server: m.Server, Host: m.Host, Level: m.level,
 		}}}
 	case Announce:
 		f := fileOf(op.Name)
@@ -556,10 +556,10 @@ func (c *client) request(op *Operation) core.Request {
 	case AddNetwork:
 		cmd.Op = &logv1.Command_CreateNetwork{CreateNetwork: &logv1.CreateNetworkOp{Name: op.Name, Spec: &logv1.NetworkSpec{Cidr: "10.0.0.0/16"}}}
 	case AddVolume:
-		name, mib := sized(op.Name)
+		name, mib := parseVolumeName(op.Name)
 		cmd.Op = &logv1.Command_CreateVolume{CreateVolume: &logv1.CreateVolumeOp{Name: name, Spec: &logv1.VolumeSpec{SizeMib: mib}}}
 	case GrowVolume:
-		name, mib := sized(op.Name)
+		name, mib := parseVolumeName(op.Name)
 		cmd.Op = &logv1.Command_GrowVolume{GrowVolume: &logv1.GrowVolumeOp{Name: name, SizeMib: mib}}
 	case DropVolume:
 		cmd.Op = &logv1.Command_DeleteVolume{DeleteVolume: &logv1.DeleteVolumeOp{Name: op.Name}}
@@ -580,71 +580,71 @@ func (c *client) request(op *Operation) core.Request {
 	}
 	revision := c.revision
 	if c.random {
-		if _, ok := c.w.mishap("RevisionAhead", c.w.machines[0].place(), c.w.mix.RevisionAhead, 0, 0); ok {
+		if _, ok := c.w.drawMishap("RevisionAhead", c.w.machines[0].asPlace(), c.w.mix.RevisionAhead, 0, 0); ok {
 			revision += 1 + c.rand.Uint64N(300)
-			c.w.judges.requests.ahead[c.user()] = true
+			c.w.judges.requests.ahead[c.userName()] = true
 		}
 	}
-	c.careful(op, cmd)
-	c.seal(cmd, revision)
+	c.addCondition(op, cmd)
+	c.stampRequest(cmd, revision)
 	in.Command = cmd
 	op.key = cmd.Principal + "\x00" + cmd.RequestId
 	return in
 }
 
-// seal makes a command a new request of the client.
-func (c *client) seal(cmd *logv1.Command, revision uint64) {
+// stampRequest gives a command its payload hash, principal and a new request id.
+func (c *client) stampRequest(cmd *logv1.Command, revision uint64) {
 	sum := sha256.Sum256(logv1.Encode(&logv1.Command{Op: cmd.Op, IfUid: cmd.IfUid, IfRevision: cmd.IfRevision, Tags: cmd.Tags}))
-	cmd.PayloadHash, cmd.RequestId, cmd.Principal = sum[:], c.requestID(revision), c.user()
+	cmd.PayloadHash, cmd.RequestId, cmd.Principal = sum[:], c.requestID(revision), c.userName()
 }
 
-func (c *client) user() string { return fmt.Sprintf("user%d", (c.index+1)/2) }
+func (c *client) userName() string { return fmt.Sprintf("user%d", (c.index+1)/2) }
 
 func (c *client) requestID(revision uint64) string {
 	return fmt.Sprintf("%d-%016x%016x", c.mutateRevision(revision), c.rand.Uint64(), c.rand.Uint64())
 }
 
-// askRevision asks some server, which may lag, what it has applied. A client that
-// reaches none begins with 0, and is told when its first request is refused.
+// askRevision reads the applied revision of any server, which may lag. Without a server the revision
+// stays 0, until the refusal of the first request corrects it.
 func (c *client) askRevision() {
-	for _, m := range c.w.voters() {
+	for _, m := range c.w.serverMachines() {
 		if d := m.daemon; d != nil && !d.paused && d.node.State() != nil {
-			c.revision, c.told = d.node.State().Revision(), told{}
+			c.revision, c.revisionTime = d.node.State().Revision(), revisionStamp{}
 			return
 		}
 	}
 }
 
-// learn takes over the revision that comes with each answer.
-func (c *client) learn(o *outcome) {
+// updateRevision stores the revision that comes with a response.
+func (c *client) updateRevision(o *outcome) {
 	if o.applied == 0 {
 		return
 	}
-	c.revision, c.told = o.applied, told{}
+	c.revision, c.revisionTime = o.applied, revisionStamp{}
 	if c.op.Verb != StaleGet {
-		c.told = told{since: c.op.Call, generation: c.w.generation}
+		c.revisionTime = revisionStamp{since: c.op.Call, generation: c.w.generation}
 	}
 }
 
-func expired(r *core.Reply) bool {
+func isIDExpired(r *core.Reply) bool {
 	return r != nil && r.Response.GetError().GetCode() == logv1.ErrorCode_ERROR_CODE_REQUEST_ID_EXPIRED
 }
 
-// judgeExpired: an id expires when its revision is old, or of an earlier generation.
-// Nothing else, such as a clock, is a reason. When a client sends an id with a revision
-// that the cluster hasn't reached, ids of its user may expire early.
+// judgeExpired checks that an expired id has an old revision, or one of an earlier generation.
+// Clocks must not matter. The exception is a user who has sent a future revision, whose ids may
+// expire early.
 func (c *client) judgeExpired() {
-	if t := c.told; !c.w.judges.requests.ahead[c.user()] && t.generation == c.w.generation && c.w.now-t.since < remembered {
-		c.w.fail("a retry gets the first answer", "%v: its id has expired, and a server reported revision %d only %v ago",
+	if t := c.revisionTime; !c.w.judges.requests.ahead[c.userName()] && t.generation == c.w.generation && c.w.now-t.since < minDedupeWindow {
+		c.w.failRun("a retry gets the first answer", "%v: its id has expired, and a server reported revision %d only %v ago",
 			c.op, c.revision, time.Duration(c.w.now-t.since))
 	}
 }
 
-// renew gives a request a new id. The first had expired when it reached the cluster,
+// renewRequestID gives a request a new id. The first had expired when it reached the cluster,
 // so the request was not executed.
-func (c *client) renew() {
-	c.w.fired("Renewed")
-	c.w.judges.requests.refused(c.op.key, c.revision)
+func (c *client) renewRequestID() {
+	c.w.countEvent("Renewed")
+	c.w.judges.requests.recordExpired(c.op.key, c.revision)
 	next := *c.asking
 	next.request.Command = proto.CloneOf(c.asking.request.Command)
 	next.request.Command.RequestId = c.requestID(c.revision)
@@ -652,87 +652,86 @@ func (c *client) renew() {
 	c.asking, c.attempts, c.arrived = &next, 0, 0
 }
 
-// try asks some server.
-func (c *client) try() {
+// sendAttempt sends the request to the next server, or gives up.
+func (c *client) sendAttempt() {
 	w := c.w
-	tired := c.attempts >= mostAttempts || c.attempts > 0 && maybe(c.rand, 0.1)
-	if !c.random { // the operator insists
+	tired := c.attempts >= maxAttempts || c.attempts > 0 && withChance(c.rand, 0.1)
+	if !c.random { // operators retry for a minute
 		tired = w.now-c.op.Call > int64(time.Minute)
 	}
 	if tired {
-		c.end(nil)
+		c.finishOp(nil)
 		return
 	}
 	c.attempts++
 	w.attempts++
 	c.attempt = w.attempts
 	a := *c.asking
-	a.attempt, a.ready = c.attempt, w.judges.snapshots.ready(w, c.op)
-	servers := w.voters()
+	a.attempt, a.ready = c.attempt, w.judges.snapshots.isUploadReady(w, c.op)
+	servers := w.serverMachines()
 	if c.attempts == 1 {
 		c.server = c.rand.IntN(len(servers))
 	}
-	c.server++ // one that did not help is left for the next
+	c.server++
 	a.server = servers[c.server%len(servers)]
-	w.push(event{at: w.now + between(c.rand, 100*time.Microsecond, 2*time.Millisecond), kind: evAsk, ref: &a})
-	if a.request.Command != nil && a.brings == nil && c.random {
-		if late, ok := w.mishap("CopyLate", a.server.place(), w.mix.CopyLate, time.Second, 3*time.Minute); ok {
-			w.copyLate(a, late)
+	w.push(event{at: w.now + uniformDelay(c.rand, 100*time.Microsecond, 2*time.Millisecond), kind: evAsk, ref: &a})
+	if a.request.Command != nil && a.archive == nil && c.random {
+		if late, ok := w.drawMishap("CopyLate", a.server.asPlace(), w.mix.CopyLate, time.Second, 3*time.Minute); ok {
+			w.sendLateCopy(a, late)
 		}
 	}
-	if hangs, ok := w.mishap("Disconnect", a.server.place(), w.mix.Disconnect, 0, time.Second); ok {
+	if hangs, ok := w.drawMishap("Disconnect", a.server.asPlace(), w.mix.Disconnect, 0, time.Second); ok {
 		w.push(event{at: w.now + int64(hangs), kind: evGiveUp, n: c.attempt, ref: c})
 	}
-	patience := attemptPatience
+	patience := attemptTimeout
 	if c.op.Verb == BackUp || c.op.Verb == BringBack {
-		patience = bytesPatience
+		patience = transferTimeout
 	}
-	w.push(event{at: w.now + int64(patience) + between(c.rand, 0, time.Second), kind: evGiveUp, n: c.attempt, ref: c})
+	w.push(event{at: w.now + int64(patience) + uniformDelay(c.rand, 0, time.Second), kind: evGiveUp, n: c.attempt, ref: c})
 }
 
-// copyLate has a copy of a request arrive when its client no longer waits: a server
-// was stopped with it, say. While the cluster comes to rest none arrives, unless it was
-// restored since: then the copy must have no effect.
-func (w *World) copyLate(a ask, after time.Duration) {
+// sendLateCopy delivers a duplicate of a request after a long delay, as if a paused server had held
+// it. After healing, the duplicate arrives only in a restored cluster, where it must have no effect.
+func (w *World) sendLateCopy(a ask, after time.Duration) {
 	generation := w.generation
-	a.heard = func(*outcome) {}
+	a.onResponse = func(*outcome) {}
 	w.push(event{at: w.now + int64(after), kind: evChore, ref: func() {
 		if w.phase == safety || w.generation > generation {
-			w.asked(&a)
+			w.deliverRequest(&a)
 		}
 	}})
 }
 
-// asked: the request is at the server's door.
-func (w *World) asked(a *ask) {
+// deliverRequest hands a request to its server's daemon.
+func (w *World) deliverRequest(a *ask) {
 	d := a.server.daemon
 	if d == nil {
-		w.answered(a, nil) // connection refused
+		w.sendResponse(a, nil) // connection refused
 		return
 	}
 	if a.attempt == a.client.attempt {
 		a.client.arrived++
 	}
-	w.atOnce(event{kind: evRequest, m: a.server, life: d.life, ref: a})
+	w.runInline(event{kind: evRequest, m: a.server, life: d.life, ref: a})
 }
 
-// clientLost: the server died with the request.
-func (w *World) clientLost(r *request) {
+// dropRequest breaks the connection of a request whose server has crashed.
+func (w *World) dropRequest(r *request) {
 	if r.ended {
 		return
 	}
-	w.answered(r.ask, nil)
+	w.sendResponse(r.ask, nil)
 }
 
-// outcome is what a client hears. Nothing at all: the connection broke.
+// outcome is the result of one attempt. A nil reply means that the connection broke.
 type outcome struct {
 	ask     *ask
 	reply   *core.Reply
 	applied uint64 // by the server that answers
 }
 
-func (w *World) answered(a *ask, r *core.Reply) {
-	after := between(a.client.rand, 100*time.Microsecond, 2*time.Millisecond)
+func (w *World) sendResponse(a *ask, r *core.Reply) {
+	after := uniformDelay(a.client.rand, 100*time.Microsecond, 2*time.Millisecond)
 	o := &outcome{ask: a, reply: r}
 	if d := a.server.daemon; r != nil && d != nil && d.node.State() != nil {
 		o.applied = d.node.State().Revision()
@@ -740,25 +739,25 @@ func (w *World) answered(a *ask, r *core.Reply) {
 	w.push(event{at: w.now + after, kind: evAnswer, ref: o})
 }
 
-func (w *World) answer(m *Machine, q *request, r core.Reply) {
+func (w *World) handleReply(m *Machine, q *request, r core.Reply) {
 	w.endorse(m, q.in.Command, r.Response.GetNode())
-	if up := r.Response.GetSnapshot(); q.ask.brings != nil && up != nil && m.daemon != nil {
-		m.daemon.brings(q.ask, up)
+	if up := r.Response.GetSnapshot(); q.ask.archive != nil && up != nil && m.daemon != nil {
+		m.daemon.startUpload(q.ask, up)
 		return
 	}
 	switch {
 	case r.View != nil:
-		w.judges.states.seen(w, m, r.View)
-	case r.One != nil && m.daemon != nil: // of the state that the node has now, unless it has just died
-		w.judges.states.seen(w, m, m.daemon.node.State())
+		w.judges.states.checkHash(w, m, r.View)
+	case r.One != nil && m.daemon != nil: // read from the node's current state, unless the daemon has just crashed
+		w.judges.states.checkHash(w, m, m.daemon.node.State())
 	}
-	w.answered(q.ask, &r)
+	w.sendResponse(q.ask, &r)
 }
 
-// heard: an answer is at the client.
-func (c *client) heard(o *outcome) {
-	if o.ask.heard != nil {
-		o.ask.heard(o)
+// handleResponse retries or finishes the current operation.
+func (c *client) handleResponse(o *outcome) {
+	if o.ask.onResponse != nil {
+		o.ask.onResponse(o)
 		return
 	}
 	if c.op == nil || o.ask.attempt != c.attempt {
@@ -769,63 +768,64 @@ func (c *client) heard(o *outcome) {
 		r.Response.GetError().GetCode() == logv1.ErrorCode_ERROR_CODE_SHUTTING_DOWN
 	if again {
 		c.attempt = 0
-		c.w.push(event{at: c.w.now + between(c.rand, 50*time.Millisecond, time.Second), kind: evGiveUp, n: 0, ref: c})
+		c.w.push(event{at: c.w.now + uniformDelay(c.rand, 50*time.Millisecond, time.Second), kind: evGiveUp, n: 0, ref: c})
 		return
 	}
 	w, op := c.w, c.op
-	if expired(r) {
+	if isIDExpired(r) {
 		c.judgeExpired()
 		if c.arrived == 1 {
-			c.learn(o)
-			c.renew()
-			c.try()
+			c.updateRevision(o)
+			c.renewRequestID()
+			c.sendAttempt()
 			return
 		}
 	}
-	c.learn(o)
+	c.updateRevision(o)
 	if op.Verb == BackUp {
-		c.fetches(o)
+		c.downloadArchive(o)
 		return
 	}
-	if o.ask.ready && r.Response.GetError() != nil && w.judges.snapshots.ready(w, op) {
-		w.fail("a retry gets the first answer", "%v: it was brought as %s, which is ready, and is answered: %v", op, op.brought, r.Response.Error)
+	if o.ask.ready && r.Response.GetError() != nil && w.judges.snapshots.isUploadReady(w, op) {
+		w.failRun("a retry gets the first answer", "%v: it was brought as %s, which is ready, and is answered: %v", op, op.uploadUID, r.Response.Error)
 	}
-	c.end(r)
+	c.finishOp(r)
 }
 
-// gaveUp: the attempt took too long, or it is time for another.
-func (c *client) gaveUp(attempt uint64) {
+// retryAttempt sends the next attempt after a timeout or backoff, unless the timer is outdated.
+func (c *client) retryAttempt(attempt uint64) {
 	if c.op != nil && c.attempt == attempt {
-		c.try()
+		c.sendAttempt()
 	}
 }
 
-// end writes down what came of the operation.
-func (c *client) end(r *core.Reply) {
+// finishOp records the result of the current operation. A nil reply means that the outcome is
+// unknown.
+func (c *client) finishOp(r *core.Reply) {
 	op, w := c.op, c.w
 	c.op, c.attempt = nil, 0
-	w.trace.fold(uint64(op.Verb))
-	if r == nil || expired(r) {
+	w.trace.foldUint(uint64(op.Verb))
+	if r == nil || isIDExpired(r) {
 		op.Unknown = true
-		w.fired("Unknown")
+		w.countEvent("Unknown")
 	} else {
 		op.Return = w.now
-		op.take(r)
-		w.trace.fold(op.Revision)
+		op.recordResult(r)
+		w.trace.foldUint(op.Revision)
 	}
-	w.judges.words.answered(w, op.Error)
-	w.hearsay.learn(op)
-	c.reads(op)
-	w.keep(nil, op)
+	w.judges.words.onError(w, op.Error)
+	w.hearsay.recordResult(op)
+	c.rememberVM(op)
+	w.logEvent(nil, op)
 	if c.done != nil {
 		c.done(op)
 	}
 	if c.random {
-		c.think()
+		c.scheduleNext()
 	}
 }
 
-func (op *Operation) take(r *core.Reply) {
+func (op *Operation) recordResult(r *core.Reply) {
 	switch {
 	case r.View != nil && op.Verb == List:
 		op.Revision = r.View.Revision()

@@ -24,9 +24,9 @@ const (
 	oddLabel     = "odd"
 )
 
-// tags returns the labels and annotations that a VM has after a change with a label: the annotation
-// says the same as the label, and another one is there after every other change.
-func (c condition) tags() (labels, annotations map[string]string) {
+// expectedTags returns the labels and annotations of a VM after this change. Both contain
+// carefulLabel, and the parity of its value decides which one contains oddLabel.
+func (c condition) expectedTags() (labels, annotations map[string]string) {
 	labels, annotations = map[string]string{carefulLabel: c.label}, map[string]string{carefulLabel: c.label}
 	if c.label[len(c.label)-1]%2 == 1 {
 		labels[oddLabel] = "yes"
@@ -36,10 +36,10 @@ func (c condition) tags() (labels, annotations map[string]string) {
 	return labels, annotations
 }
 
-// change returns the change that leads to these labels and annotations, whatever there was.
-func (c condition) change() *logv1.TagChange {
+// tagChange returns a change that leads to expectedTags from any earlier state.
+func (c condition) tagChange() *logv1.TagChange {
 	t := &logv1.TagChange{}
-	if t.Labels, t.Annotations = c.tags(); t.Labels[oddLabel] == "" {
+	if t.Labels, t.Annotations = c.expectedTags(); t.Labels[oddLabel] == "" {
 		t.RemoveLabels = []string{oddLabel}
 	} else {
 		t.RemoveAnnotations = []string{"*"}
@@ -47,16 +47,16 @@ func (c condition) change() *logv1.TagChange {
 	return t
 }
 
-// careful adds a condition to some commands, if the client has read the VM.
-func (c *client) careful(op *Operation, cmd *logv1.Command) {
-	vm := c.read[op.Name]
+// addCondition adds a condition to some commands, if the client has read the VM.
+func (c *client) addCondition(op *Operation, cmd *logv1.Command) {
+	vm := c.lastRead[op.Name]
 	switch op.Verb {
 	case Stop, Restart, Delete, Update:
 	default:
 		return
 	}
 	// With this source, all other draws are the same as without a condition.
-	r := rand.New(rand.NewPCG(c.w.cfg.Seed+1, mix(uint64(c.w.now)^uint64(c.index)<<56)))
+	r := rand.New(rand.NewPCG(c.w.cfg.Seed+1, mixBits(uint64(c.w.now)^uint64(c.index)<<56)))
 	if vm == nil || r.IntN(100) >= c.w.mix.Careful {
 		return
 	}
@@ -64,21 +64,22 @@ func (c *client) careful(op *Operation, cmd *logv1.Command) {
 	cmd.IfUid, cmd.IfRevision = vm.Uid, vm.Revision
 	if op.Verb != Delete {
 		op.condition.label = fmt.Sprint(r.Uint64())
-		cmd.Tags = op.condition.change()
+		cmd.Tags = op.condition.tagChange()
 	}
 }
 
-// reads remembers what an answer says of a VM.
-func (c *client) reads(op *Operation) {
+// rememberVM stores the VM of a response, for later conditions.
+func (c *client) rememberVM(op *Operation) {
 	if op.VM.GetName() == op.Name && !op.Unknown {
-		if c.read == nil {
-			c.read = map[string]*logv1.VM{}
+		if c.lastRead == nil {
+			c.lastRead = map[string]*logv1.VM{}
 		}
-		c.read[op.Name] = op.VM
+		c.lastRead[op.Name] = op.VM
 	}
 }
 
-// judgeConditions looks at the changes with conditions, in the order of the log.
+// judgeConditions checks that a conditional change was rejected exactly if the VM had changed since
+// the read.
 func judgeConditions(w *World) {
 	type change struct {
 		at  uint64
@@ -86,7 +87,7 @@ func judgeConditions(w *World) {
 	}
 	changes := map[string][]change{}
 	for _, op := range w.history {
-		if op.Verb.reads() {
+		if op.Verb.isRead() {
 			continue
 		}
 		switch at := w.judges.witness.executed[op.key]; {
@@ -112,14 +113,14 @@ func judgeConditions(w *World) {
 		}
 		switch refused := op.Error.GetCode() == logv1.ErrorCode_ERROR_CODE_CONFLICT; {
 		case refused && !perhaps:
-			w.fail("a condition is checked", "%v: it was read at %d, and was not changed since", op, c.revision)
+			w.failRun("a condition is checked", "%v: it was read at %d, and was not changed since", op, c.revision)
 		case op.Error == nil && (heard || op.VM.GetUid() != c.uid):
-			w.fail("a condition is checked", "%v: it was read as %s at %d, and was changed since", op, c.uid, c.revision)
+			w.failRun("a condition is checked", "%v: it was read as %s at %d, and was changed since", op, c.uid, c.revision)
 		}
 	}
 }
 
-// judgeLabels looks at the labels at the end.
+// judgeLabels checks that each VM ends with the labels of its newest acknowledged change.
 func judgeLabels(w *World, v *cluster.State) {
 	newest := map[string]*Operation{} // by uid
 	unheard := map[string]uint64{}    // the newest change by name whose answer was lost
@@ -138,13 +139,13 @@ func judgeLabels(w *World, v *cluster.State) {
 	v.VMs("", func(vm *logv1.VM) bool {
 		if op := newest[vm.Uid]; op != nil && unheard[op.Name] < op.Revision {
 			w.judges.judged["conditions"]++
-			labels, annotations := op.condition.tags()
+			labels, annotations := op.condition.expectedTags()
 			for _, name := range []string{carefulLabel, oddLabel} {
 				if is, want := vm.GetTags().GetLabels()[name], labels[name]; is != want {
-					w.fail("acknowledged is never lost", "%v: the label %s should be %q, and is %q", op, name, want, is)
+					w.failRun("acknowledged is never lost", "%v: the label %s should be %q, and is %q", op, name, want, is)
 				}
 				if is, want := vm.GetTags().GetAnnotations()[name], annotations[name]; is != want {
-					w.fail("acknowledged is never lost", "%v: the annotation %s should be %q, and is %q", op, name, want, is)
+					w.failRun("acknowledged is never lost", "%v: the annotation %s should be %q, and is %q", op, name, want, is)
 				}
 			}
 		}

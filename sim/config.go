@@ -8,45 +8,42 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// Config says which world to make. What is left out is what production has, in
-// a world in which nothing goes wrong.
+// Config describes a world. Unset fields mean production defaults and no faults.
 type Config struct {
 	Seed uint64
 	// Servers are hosts too; Hosts are hosts only.
 	Servers, Hosts int
-	// Spares are in no cluster at first: by turns a host only and a server.
+	// Spares are machines outside the cluster at first. They alternate between host-only and server.
 	Spares   int
 	Settings *logv1.Settings
 	Mix      *Mix
 	Tick     time.Duration
-	// KeepEntries of the log; whoever is further behind gets a snapshot.
+	// KeepEntries is how many log entries servers keep. A server that lags further gets a snapshot.
 	KeepEntries uint64
-	// Script is all that goes wrong and all that clients do, in the order of
-	// time, and nothing of that is drawn; nil: drawn.
+	// Script lists all faults and client operations in time order. If nil, they are drawn from the seed.
 	Script []Strike
-	// Record keeps every decision, so that the run can be written down.
+	// Record keeps every decision, for a transcript.
 	Record bool
-	// Until and UntilEvent end the run at a time, or after so many events, before
-	// any judgement of the end; 0: after the judgement.
+	// Until and UntilEvent, if set, stop the run at a time or event count, without the final checks.
 	Until      time.Duration
 	UntilEvent uint64
-	// Patience is how long a healed world may take to come to rest; 0: as long as
-	// it is promised. A shrinker is less patient.
+	// Patience, if set, overrides how long a healed world may take to converge. The shrinker shortens
+	// it.
 	Patience time.Duration
-	// Profile is where the rest came from: see swarm.go.
+	// Profile names the profile that produced this Config: see swarm.go.
 	Profile string
 	// Mutant plants a bug by its name, in a build that carries them: see package
 	// sim/mutants.
 	Mutant string
-	// marked is told of each event; false stops the world.
-	marked func(Mark) bool
-	// Log gets every line of what happens.
+	// onMark is called for each event. If it returns false, the event is not handled.
+	onMark func(Mark) bool
+	// Log, if set, receives every line of the trace.
 	Log io.Writer
 }
 
 const standardTick = 100 * time.Millisecond
 
-func (c *Config) complete() {
+func (c *Config) setDefaults() {
 	if c.Servers == 0 {
 		c.Servers = 3
 	}
@@ -54,7 +51,7 @@ func (c *Config) complete() {
 		c.Tick = standardTick
 	}
 	if c.Mix == nil {
-		m := calm()
+		m := calmMix()
 		c.Mix = &m
 	}
 	settings, err := cluster.CompleteSettings(c.Settings)

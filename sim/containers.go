@@ -16,7 +16,7 @@ import (
 // useContainers begins the next operation of such a client.
 func (c *client) useContainers() {
 	r := c.choice
-	name, tag := fmt.Sprint("app-", r.IntN(4)), pick(r, "app:1", "app:2")
+	name, tag := fmt.Sprint("app-", r.IntN(4)), pickOne(r, "app:1", "app:2")
 	vm, cmd := c.w.judges.newest.vms[name], &logv1.Command{}
 	switch n := r.IntN(40); {
 	case c.pulled != nil:
@@ -27,7 +27,7 @@ func (c *client) useContainers() {
 		file := fileOf(fileName(r.IntN(max(c.w.mix.Files, 1))))
 		cmd.Op = &logv1.Command_SetKernel{SetKernel: &logv1.SetKernelOp{Kernel: &logv1.GuestKernel{Version: fmt.Sprint("6.", r.IntN(20)), Kernel: file, Initrd: file}}}
 	case n < 10:
-		cmd.Op = &logv1.Command_DeleteImage{DeleteImage: &logv1.DeleteImageOp{Name: pick(r, "app:2", "sha256:"+imageFile(0).Digest)}}
+		cmd.Op = &logv1.Command_DeleteImage{DeleteImage: &logv1.DeleteImageOp{Name: pickOne(r, "app:2", "sha256:"+imageFile(0).Digest)}}
 	case vm == nil:
 		cmd.Op = &logv1.Command_CreateVm{CreateVm: &logv1.CreateVMOp{Name: name, Spec: c.drawContainer(tag)}}
 	case n < 12:
@@ -56,10 +56,10 @@ func (c *client) beginPull(tag string) *logv1.Command_Announce {
 	}
 	switch c.choice.IntN(5) {
 	case 0:
-		c.w.fired("PullBreaks")
+		c.w.countEvent("PullBreaks")
 		c.pulled = nil
 	case 1:
-		c.w.fired("PullLosesFile")
+		c.w.countEvent("PullLosesFile")
 		announce.Gone = true
 	}
 	return &logv1.Command_Announce{Announce: announce}
@@ -68,10 +68,10 @@ func (c *client) beginPull(tag string) *logv1.Command_Announce {
 // drawContainer draws a spec with a container image. Some layers are larger than the disk of a host.
 func (c *client) drawContainer(tag string) *logv1.VMSpec {
 	r := c.choice
-	disk := pick(r, c.w.machines...).capacity.GetDiskMib()
+	disk := pickOne(r, c.w.machines...).capacity.GetDiskMib()
 	return &logv1.VMSpec{
-		Source:    &logv1.VMSpec_Container{Container: &logv1.ContainerImage{Reference: tag, SizeMib: pick(r, 0, 256, 3*disk, 8*disk)}},
+		Source:    &logv1.VMSpec_Container{Container: &logv1.ContainerImage{Reference: tag, SizeMib: pickOne(r, 0, 256, 3*disk, 8*disk)}},
 		MemoryMib: 256, StopGraceMs: 2000, DeleteAfterEnd: r.IntN(4) == 0,
-		OnHostLoss: pick(r, logv1.OnHostLoss_ON_HOST_LOSS_UNSPECIFIED, logv1.OnHostLoss_ON_HOST_LOSS_REPLACE),
+		OnHostLoss: pickOne(r, logv1.OnHostLoss_ON_HOST_LOSS_UNSPECIFIED, logv1.OnHostLoss_ON_HOST_LOSS_REPLACE),
 	}
 }

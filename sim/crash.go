@@ -9,20 +9,18 @@ import (
 	"github.com/blixard/blixard/vmm/shim"
 )
 
-// Crash points: a process can be killed just before and just after everything
-// that it does to the world outside of it. What it was about to do is not done,
-// or it is done and the process does not know.
+// A crash point kills a process just before or just after one of its external effects. So the effect
+// is either missing, or done without the process having recorded it.
 //
-// In a swarm a quarter of the points are open (or only the rare ones), and each time that one is passed
-// the process dies with a chance of a quarter. Points that few runs pass at all
-// are open in three quarters, and are as often survived as not the first time.
-// A crash at a point is a mishap like any other: (CrashBeforeWrite n1 2s). An
-// enumeration passes through all of them, one in each run: see enumerate.go.
+// A swarm enables a quarter of the points, or only rare ones. An enabled point crashes its process
+// with probability 1/4. Rare points are enabled with probability 3/4, and crash with probability 1/2
+// until their first crash. Such a crash is an ordinary mishap: (CrashBeforeWrite n1 2s). An
+// enumeration tries every point, one per run: see enumerate.go.
 
 // point is an effect, with the names of the crashes before and after it.
 type point struct{ before, after string }
 
-func (p point) names() []string { return []string{p.before, p.after} }
+func (p point) bothNames() []string { return []string{p.before, p.after} }
 
 func daemonPoint(effect string) point { return point{"CrashBefore" + effect, "CrashAfter" + effect} }
 func shimPoint(effect string) point {
@@ -33,25 +31,25 @@ var (
 	pointWrite   = daemonPoint("Write")   // a batch goes to the disk
 	pointDurable = daemonPoint("Durable") // the disk has finished one
 	pointSend    = daemonPoint("Send")
-	pointOrder   = daemonPoint("Order") // the adapter is told what to do
+	pointOrder   = daemonPoint("Order") // an action is passed to the adapter
 	pointReply   = daemonPoint("Reply")
 	pointExtend  = daemonPoint("Extend")  // the lease pages are written
 	pointKeep    = daemonPoint("Keep")    // a volume is made, grown or removed
-	pointSaved   = daemonPoint("Saved")   // a snapshot gets its name
-	pointBrought = daemonPoint("Brought") // one that has come gets its name
+	pointSaved   = daemonPoint("Saved")   // a snapshot is committed to disk
+	pointBrought = daemonPoint("Brought") // an uploaded snapshot is committed to disk
 	pointBooted  = daemonPoint("Booted")  // a boot is saved
-	pointAdded   = daemonPoint("Added")   // whose server says so
+	pointAdded   = daemonPoint("Added")   // the server marks an uploaded snapshot as ready
 
-	// What the adapter does, and what shims do.
+	// The points of adapter actions and of shim outputs.
 	actPoints  = map[vmm.Verb]point{}
 	shimPoints = map[shim.OutputKind]point{}
 
 	crashNames              []string
 	busyPoints              = map[string]bool{} // those that every tick passes
 	rarePoints              = map[string]bool{} // those that few runs pass
-	leavePoints, landPoints []string            // those of a live move: before the guest leaves, and from there on
-	// startPoints are those that every start of a VM passes: with many of them open
-	// hardly any would succeed, so most are open for one crash only.
+	leavePoints, landPoints []string            // of a live migration: before the handover, and from then on
+	// startPoints are passed by every start of a VM. Many are enabled for one crash only, or hardly any
+	// start would succeed.
 	startPoints = map[string]bool{}
 )
 
@@ -71,9 +69,9 @@ func init() {
 	for _, v := range []vmm.Verb{vmm.Build, vmm.Start, vmm.Stop, vmm.Kill, vmm.Rebind, vmm.Remove, vmm.Receive, vmm.TakeOver, vmm.Unsend} {
 		actPoints[v] = add(daemonPoint(v.String()))
 	}
-	actPoints[vmm.Send] = add(daemonPoint("SendGuest")) // Send is a message's
+	actPoints[vmm.Send] = add(daemonPoint("SendGuest")) // "Send" is the point of messages
 	for _, k := range []shim.OutputKind{shim.Lock, shim.Arm, shim.Fork, shim.Publish, shim.Signal, shim.Sweep, shim.Record, shim.Reply} {
-		shimPoints[k] = add(shimPoint(title(string(k))))
+		shimPoints[k] = add(shimPoint(upperFirst(string(k))))
 	}
 	for _, p := range []point{
 		actPoints[vmm.Stop], actPoints[vmm.Kill], actPoints[vmm.Rebind],
@@ -87,7 +85,7 @@ func init() {
 	for _, p := range []point{actPoints[vmm.Start], shimPoints[shim.Lock], shimPoints[shim.Arm], shimPoints[shim.Fork], shimPoints[shim.Publish]} {
 		startPoints[p.before], startPoints[p.after] = true, true
 	}
-	// The last, so that the worlds of seeds from before are what they were.
+	// New points go last, so that existing seeds keep their worlds.
 	for _, v := range []vmm.Verb{vmm.Snapshot, vmm.KeepSnapshots} {
 		actPoints[v] = add(daemonPoint(v.String()))
 		rarePoints[actPoints[v].before], rarePoints[actPoints[v].after] = true, true
@@ -113,52 +111,51 @@ func init() {
 	}
 }
 
-func title(s string) string { return string(s[0]-'a'+'A') + s[1:] }
+func upperFirst(s string) string { return string(s[0]-'a'+'A') + s[1:] }
 
-// crashes says whether a machine's daemon dies at a point, and kills it if so.
-func (m *Machine) crashes(name string) bool {
+// crashesAt may kill the daemon at a crash point, and reports whether it did.
+func (m *Machine) crashesAt(name string) bool {
 	if name == "" || m.daemon == nil {
 		return false
 	}
-	after, ok := m.meets(name)
+	after, ok := m.drawCrash(name)
 	if ok {
-		m.w.say(m, name)
+		m.w.traceText(m, name)
 		m.stopDaemon(true)
 		m.restartDaemon(int64(after))
 	}
 	return ok
 }
 
-// crashes says whether a shim dies at a point, and kills it if so.
-func (s *shimProc) crashes(name string) bool {
+// crashesAt may kill the shim at a crash point, and reports whether it did.
+func (s *shimProc) crashesAt(name string) bool {
 	if name == "" || s.dir.shim != s {
 		return false
 	}
-	_, ok := s.m.meets(name)
+	_, ok := s.m.drawCrash(name)
 	if ok {
-		s.m.w.say(s.m, name)
+		s.m.w.traceText(s.m, name)
 		s.kill()
 	}
 	return ok
 }
 
-// meets says whether there is a crash at a point, and after what time what has
-// died is started again.
-func (m *Machine) meets(name string) (time.Duration, bool) {
+// drawCrash decides whether a process crashes at a point, and returns the delay of its restart.
+func (m *Machine) drawCrash(name string) (time.Duration, bool) {
 	w := m.w
 	if w.phase != safety {
 		return 0, false
 	}
-	w.points.passed(w, m, name)
-	after, ok := w.mishap(name, m.place(), m.crashChance(name), 100*time.Millisecond, 5*time.Second)
+	w.points.recordPoint(w, m, name)
+	after, ok := w.drawMishap(name, m.asPlace(), m.crashChance(name), 100*time.Millisecond, 5*time.Second)
 	if ok && busyPoints[name] {
-		m.spared = w.now + tail(w.luck, w.mix.CrashGap, 10*w.mix.CrashGap)
+		m.noCrashUntil = w.now + expDelay(w.luck, w.mix.CrashGap, 10*w.mix.CrashGap)
 	}
 	return after, ok
 }
 
-// crashChance of a point: a quarter if it is open. Those that are passed all the
-// time have none for a while after a crash, or else nothing would ever get done.
+// crashChance returns the probability of a crash at a point. Busy points are disabled for a while
+// after a crash, so that the node makes progress.
 func (m *Machine) crashChance(name string) float64 {
 	w := m.w
 	open, drawn := w.mix.Points[name]
@@ -166,20 +163,20 @@ func (m *Machine) crashChance(name string) float64 {
 	case !drawn, !open && w.counts[name] > 0:
 		return 0
 	case rarePoints[name] && w.counts[name] == 0:
-		return 0.5 // not more, or else few would come to the point after it
+		return 0.5 // with more, few runs would reach the next point
 	case !busyPoints[name]:
 		return 0.25
-	case m.spared == 0:
-		m.spared = w.now + tail(w.luck, w.mix.CrashGap, 10*w.mix.CrashGap)
+	case m.noCrashUntil == 0:
+		m.noCrashUntil = w.now + expDelay(w.luck, w.mix.CrashGap, 10*w.mix.CrashGap)
 		return 0
-	case w.now < m.spared:
+	case w.now < m.noCrashUntil:
 		return 0
 	}
 	return 0.25
 }
 
-// drawPoints opens a quarter of all points; in some worlds the rare ones only, so
-// that things go on until one of them is reached.
+// drawPoints enables a quarter of all points. Some worlds get only rare points, so that they get far
+// enough to reach them.
 func drawPoints(r *rand.Rand) map[string]bool {
 	open := map[string]bool{}
 	rare := r.IntN(3) == 0

@@ -13,9 +13,9 @@ import (
 	"github.com/blixard/blixard/vmm/shim"
 )
 
-// describe puts something that happened into words. Never through a message's
-// String: protobuf's text differs from process to process on purpose.
-func describe(what any) string {
+// describeEvent formats an item of the trace. Protobuf's String is avoided, because its output
+// deliberately differs between processes.
+func describeEvent(what any) string {
 	switch x := what.(type) {
 	case string:
 		return x
@@ -100,5 +100,5 @@ func describeObserved(o core.Observed) string {
 
 func faultName(f Fault) string { return reflect.TypeOf(f).Name() }
 
-func exited(code int) shim.Status  { return shim.Status{Code: code} }
-func signaled(sig int) shim.Status { return shim.Status{Signal: sig} }
+func exitStatus(code int) shim.Status  { return shim.Status{Code: code} }
+func signalStatus(sig int) shim.Status { return shim.Status{Signal: sig} }

@@ -23,7 +23,7 @@ func (d *Daemon) copyDirectory(dir *vmDir, a *logv1.Assignment) (err string) {
 	if len(dir.written) > 0 || !takesOver && !copiesFromPeer(a) {
 		return ""
 	}
-	if _, fails := w.mishap("BuildFails", m.place(), w.mix.BuildFails, 0, 0); fails || m.crowded {
+	if _, fails := w.drawMishap("BuildFails", m.asPlace(), w.mix.BuildFails, 0, 0); fails || m.diskNearlyFull {
 		return "the copy of the disks has failed"
 	}
 	if takesOver {
@@ -39,19 +39,19 @@ func (d *Daemon) copyDirectory(dir *vmDir, a *logv1.Assignment) (err string) {
 		return "the VM is not stopped for the move"
 	}
 	dir.disks, dir.data, dir.written, dir.incoming = from.copyDisks(), from.data, slices.Clone(from.written), true
-	w.fired("DisksCopied")
+	w.countEvent("DisksCopied")
 	return ""
 }
 
 // handOverDirectory carries out the Send of an offline move.
 func (d *Daemon) handOverDirectory(a vmm.Action, dir *vmDir) {
-	if dir == nil || dir.alive() || !dir.ownedBy(a) || slices.ContainsFunc(a.Assignment.Disks, func(o *logv1.DiskOrder) bool {
+	if dir == nil || dir.hasProcess() || !dir.ownedBy(a) || slices.ContainsFunc(a.Assignment.Disks, func(o *logv1.DiskOrder) bool {
 		return dir.disks[o.Name] == nil || dir.disks[o.Name].uid != o.Uid
 	}) {
-		d.finish(a.Instance.UID, a.ID, "its disks can't be copied")
+		d.finishAction(a.Instance.UID, a.ID, "its disks can't be copied")
 		return
 	}
 	dir.handedOver = a.Assignment.Migration.Id
-	d.m.notice(dir)
-	d.finish(a.Instance.UID, a.ID, d.m.lost())
+	d.m.notifyChange(dir)
+	d.finishAction(a.Instance.UID, a.ID, d.m.maybeLoseReply())
 }

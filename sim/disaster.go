@@ -19,9 +19,9 @@ import (
 // old cluster up to its end, and begin again with the restored one. Checks of machines, such as never
 // two copies, continue through the restore.
 
-// putAway makes a backup of what some server has, a moment ago or long ago.
-func (w *World) putAway() {
-	for _, m := range w.voters() {
+// takeBackup saves the local state of a running server, which may be stale.
+func (w *World) takeBackup() {
+	for _, m := range w.serverMachines() {
 		if m.daemon == nil {
 			continue
 		}
@@ -29,14 +29,14 @@ func (w *World) putAway() {
 		if view == nil || view.Meta().GetClusterId() == "" {
 			continue // it has just joined
 		}
-		w.backup = readAgain(view)
-		w.say(m, "what it has is put away")
+		w.backup = backupRoundTrip(view)
+		w.traceText(m, "what it has is put away")
 		return
 	}
 }
 
-// readAgain is the state that the file of a backup gives back.
-func readAgain(view *cluster.State) *cluster.State {
+// backupRoundTrip writes a state as a backup, and reads it back.
+func backupRoundTrip(view *cluster.State) *cluster.State {
 	var file bytes.Buffer
 	if err := view.WriteBackup(&file, &logv1.BackupHeader{}); err != nil {
 		panic("sim: a backup is not written: " + err.Error())
@@ -48,22 +48,23 @@ func readAgain(view *cluster.State) *cluster.State {
 	return state
 }
 
-// disaster happens, if there is a backup, once nobody is coming or going.
-func (w *World) disaster(draw uint64) {
-	if w.backup == nil || !w.RunUntil(10*time.Minute, w.quiet) {
+// runDisaster waits until the world is idle, kills all servers, and restores the backup, if one
+// exists.
+func (w *World) runDisaster(draw uint64) {
+	if w.backup == nil || !w.RunUntil(10*time.Minute, w.isIdle) {
 		return
 	}
-	r := chance{draw}.stream("disaster")
-	w.say(nil, "all servers are lost")
-	w.fired("Disaster")
+	r := chance{draw}.newStream("disaster")
+	w.traceText(nil, "all servers are lost")
+	w.countEvent("Disaster")
 	for _, m := range w.machines {
-		m.clones = nil
+		m.cloneOf = nil
 	}
-	servers := w.voters()
+	servers := w.serverMachines()
 	for _, m := range servers {
 		m.stopDaemon(true)
 	}
-	if judgeHistories(w); w.over() {
+	if judgeHistories(w); w.isOver() {
 		return
 	}
 	w.nextGeneration()
@@ -73,18 +74,18 @@ func (w *World) disaster(draw uint64) {
 		switch {
 		case lost:
 			m.powerOff()
-			m.wipe()
-			m.boot()
-		case w.outlives(m): // whoever restores has given his word on it
+			m.wipeDisk()
+			m.powerOn()
+		case w.hasUnboundedGuest(m): // the operator of a restore must switch such machines off
 			m.powerOff()
-			m.boot()
+			m.powerOn()
 		}
 	}
-	w.restore(home, w.alive() == 0 && r.IntN(2) == 0) // or somebody has seen that nothing lives
-	if w.over() {
+	w.restoreCluster(home, w.countLiveVMs() == 0 && r.IntN(2) == 0) // hosts are confirmed off only if no VM runs
+	if w.isOver() {
 		return
 	}
-	var lost []string // who was a member by then, and will never return as that
+	var lost []string // members in the backup whose identity no machine has any more
 	w.backup.Nodes(func(n *logv1.Node) bool {
 		if !slices.ContainsFunc(w.machines, func(m *Machine) bool { return m.member && m.id == n.Id }) {
 			lost = append(lost, n.Name)
@@ -95,68 +96,68 @@ func (w *World) disaster(draw uint64) {
 		k := m.keeper
 		switch {
 		case m == home:
-			k.start(func() { k.loseAll(lost) })
+			k.startChore(func() { k.loseAll(lost) })
 		case m.member:
-			k.start(k.rejoin)
+			k.startChore(k.rejoinCluster)
 		case slices.Contains(servers, m):
-			k.start(k.join)
+			k.startChore(k.joinFresh)
 		}
 	}
 }
 
-// quiet says that nobody is coming or going, or waits for an answer.
-func (w *World) quiet() bool {
-	return w.chores == 0 && w.settled() && !slices.ContainsFunc(w.clients, func(c *client) bool { return c.op != nil })
+// isIdle reports whether no membership change or client operation is in progress.
+func (w *World) isIdle() bool {
+	return w.chores == 0 && w.serversStable() && !slices.ContainsFunc(w.clients, func(c *client) bool { return c.op != nil })
 }
 
-// outlives says that something lives on a machine that no lease ends, or only one that
-// was made longer after the backup: no waiting shows that it has ended.
-func (w *World) outlives(m *Machine) bool {
+// hasUnboundedGuest reports whether a guest could still run after the waiting time of a restore.
+// Such a guest has no lease, or a longer one than the backup allows for.
+func (w *World) hasUnboundedGuest(m *Machine) bool {
 	binds := func(b bound) bool {
 		return b.class != logv1.LeaseClass_LEASE_CLASS_NONE && cluster.Window(w.backup.Meta().Settings, b.ms) <= w.backup.SettledAfter()
 	}
 	return slices.ContainsFunc(m.guests, func(g *guest) bool {
-		return !binds(g.dir.bound) || g.dir.next != nil && !binds(*g.dir.next)
+		return !binds(g.dir.bound) || g.dir.nextBound != nil && !binds(*g.dir.nextBound)
 	})
 }
 
-// loseAll gives up one node after another.
+// loseAll removes nodes as lost, one after another.
 func (k *keeper) loseAll(names []string) {
 	if len(names) == 0 {
-		k.done()
+		k.endChore()
 		return
 	}
-	k.lose(names[0], func() { k.loseAll(names[1:]) })
+	k.removeAsLost(names[0], func() { k.loseAll(names[1:]) })
 }
 
-// nextGeneration has the judges of histories and of states begin anew.
+// nextGeneration resets the history, and the judges that can't span a restore.
 func (w *World) nextGeneration() {
 	w.generation++
-	w.operator.revision = 0 // another program, which has to ask
+	w.operator.revision = 0 // a new process, without a cached revision
 	for _, op := range w.history {
-		if op.Verb == DropVolume || op.Verb == Explore { // the backup may know of it, and its host be slow
+		if op.Verb == DropVolume || op.Verb == Explore { // the backup may contain a deletion that the host executes later
 			w.drops = append(w.drops, op)
 		}
 	}
 	w.history = nil
 	for _, c := range w.clients {
-		c.read = nil
+		c.lastRead = nil
 	}
 	j := &w.judges
 	kept := *j
 	j.reset()
 	j.judged, j.copies, j.leases, j.levels, j.disks = kept.judged, kept.copies, kept.leases, kept.levels, kept.disks
 	j.words = kept.words
-	j.snapshots.holds, j.snapshots.knows = kept.snapshots.holds, kept.snapshots.knows
+	j.snapshots.contents, j.snapshots.restoredUpTo = kept.snapshots.contents, kept.snapshots.restoredUpTo
 	j.levels.level, j.copies.forks = 0, map[shim.Instance]bool{}
 }
 
-// alive counts the VMs that live, and those that may still start: a shim starts its VM some
+// countLiveVMs counts the VMs that live, and those that may still start: a shim starts its VM some
 // time after the daemon has started the shim, and needs neither a daemon nor a cluster for that.
-func (w *World) alive() (n int) {
+func (w *World) countLiveVMs() (n int) {
 	for _, m := range w.machines {
 		m.dirs.Scan(func(_ string, d *vmDir) bool {
-			if d.alive() {
+			if d.hasProcess() {
 				n++
 			}
 			return true
@@ -165,70 +166,70 @@ func (w *World) alive() (n int) {
 	return n
 }
 
-// restore founds the next generation on a machine.
-func (w *World) restore(m *Machine, off bool) {
-	id := core.Identity{ID: m.id, Name: m.called, Address: m.address(), Server: true, Host: m.Host, Key: m.sender.Key}
+// restoreCluster starts the next generation of the cluster on a machine, from the backup.
+func (w *World) restoreCluster(m *Machine, off bool) {
+	id := core.Identity{ID: m.id, Name: m.nodeName, Address: m.address(), Server: true, Host: m.Host, Key: m.sender.Key}
 	clear(w.access.admissions) // a signature is for one generation
-	if id.ID == 0 {            // under its first name, whoever had that
-		m.named, m.called = m.named+1, m.Name
+	if id.ID == 0 {            // a wiped machine uses its original name, even if the backup has it
+		m.namesUsed, m.nodeName = m.namesUsed+1, m.Name
 		id.Name, id.Key = m.Name, m.newKey()
 	}
-	w.judges.snapshots.restored(w.backup.Meta())
-	id, b, err := core.Restore(id, w.backup, off, m.level, m.time())
+	w.judges.snapshots.onRestore(w.backup.Meta())
+	id, b, err := core.Restore(id, w.backup, off, m.level, m.coreTime())
 	if err != nil {
-		w.fail("a cluster can be restored", "on %s: %v", m.Name, err)
+		w.failRun("a cluster can be restored", "on %s: %v", m.Name, err)
 		return
 	}
 	w.generation = id.Generation
-	w.backup.VMs("", func(vm *logv1.VM) bool { // what clients find from now on
-		w.judges.disks.restored(vm)
+	w.backup.VMs("", func(vm *logv1.VM) bool { // the initial values of the new history
+		w.judges.disks.onRestore(vm)
 		w.history = append(w.history, &Operation{
 			Verb: Restored, Name: vm.Name, VM: vm, Call: w.now, Return: w.now, Revision: w.backup.Revision(),
 		})
 		return true
 	})
-	m.admitted(id, b)
+	m.startAsMember(id, b)
 	if !off {
-		w.fired("Unsettled")
+		w.countEvent("Unsettled")
 		if w.cfg.Seed%2 == 0 { // in every other world an operator confirms it later
-			w.later(int64(2*time.Second), w.confirmsOld)
+			w.runLater(int64(2*time.Second), w.confirmOldHostsOff)
 		}
 	}
 }
 
-// rejoin takes the machine into the restored cluster as what it was; as a new one,
-// when that does not know it any more.
-func (k *keeper) rejoin() {
+// rejoinCluster readmits the machine to the restored cluster. If that is rejected, the machine is
+// wiped and joins as a new node.
+func (k *keeper) rejoinCluster() {
 	m := k.m
-	k.ask(&Operation{Verb: Readmit, Name: m.called, machine: m}, func(op *Operation) {
+	k.runOp(&Operation{Verb: Readmit, Name: m.nodeName, machine: m}, func(op *Operation) {
 		switch {
 		case op.Unknown:
-			k.after(time.Second, k.rejoin)
+			k.runAfter(time.Second, k.rejoinCluster)
 		case op.Error != nil:
 			m.powerOff()
-			m.wipe()
-			m.boot()
-			k.after(time.Second, k.join)
+			m.wipeDisk()
+			m.powerOn()
+			k.runAfter(time.Second, k.joinFresh)
 		default:
 			m.stopDaemon(true)
-			m.called = op.Node.GetName()
-			if err := m.join(op.Node, k.w.servers()); err != nil {
-				k.w.fail("a node can rejoin", "%s: %v", m.Name, err)
+			m.nodeName = op.Node.GetName()
+			if err := m.joinCluster(op.Node, k.w.serverList()); err != nil {
+				k.w.failRun("a node can rejoin", "%s: %v", m.Name, err)
 			}
-			k.w.fired("Rejoined")
-			k.done()
+			k.w.countEvent("Rejoined")
+			k.endChore()
 		}
 	})
 }
 
-// confirmsOld has an operator confirm that the machines of the generation before a restore are off,
-// except those that respond: once it is true.
-func (w *World) confirmsOld() {
+// confirmOldHostsOff waits until no unresponsive host of the old generation runs a VM. An operator
+// then confirms that those hosts are off.
+func (w *World) confirmOldHostsOff() {
 	n := &w.judges.newest
 	if n.vms != nil && !n.meta.GetUnsettled() && n.meta.GetGeneration() == w.generation {
 		return
 	}
-	w.later(int64(2*time.Second), w.confirmsOld)
+	w.runLater(int64(2*time.Second), w.confirmOldHostsOff)
 	leader := w.Leader()
 	if leader == nil || w.tidier.op != nil {
 		return
@@ -240,7 +241,7 @@ func (w *World) confirmsOld() {
 	for _, m := range w.machines {
 		lives := false
 		m.dirs.Scan(func(_ string, d *vmDir) bool {
-			lives = lives || d.alive()
+			lives = lives || d.hasProcess()
 			return !lives
 		})
 		if lives && !responds(m) {
@@ -249,8 +250,8 @@ func (w *World) confirmsOld() {
 	}
 	op := &Operation{Verb: ConfirmOldOff}
 	for _, n := range silent {
-		op.silent = append(op.silent, n.Id)
+		op.silentHosts = append(op.silentHosts, n.Id)
 	}
-	w.fired("ConfirmedOld")
-	w.tidier.begin(op, nil)
+	w.countEvent("ConfirmedOld")
+	w.tidier.beginOp(op, nil)
 }

@@ -10,30 +10,28 @@ import (
 	"github.com/blixard/blixard/core"
 )
 
-// Disk is one machine's disk behind the seam of core.Disk.
+// Disk simulates core.Disk for one machine.
 //
-// It promises what core/env.go says and no more: batches are atomic, become
-// durable in the order in which they were written, and each is reported once it
-// is durable. When the power goes or the process is killed, the batches that
-// were under way are lost, but for a prefix of them, which may be there: the
-// machine had got that far without having said so.
+// The only guarantees are those of core/env.go: batches are atomic, become durable in order, and are
+// reported once durable. After a power loss or a kill, any prefix of the pending batches may have
+// survived.
 //
-// It may be slow, stall, and fail a write; a failed write is final for the
-// process, and nothing of that batch is on the disk.
+// The disk may be slow, stall, or fail a write. A failed write stores nothing of its batch, and
+// stops the daemon.
 type Disk struct {
-	tables  [core.Tables]map[string][]byte // put into order only when they are read
-	log     []core.KV                      // the table core.Log, in order: it grows at its end
+	tables  [core.Tables]map[string][]byte // sorted only when read
+	log     []core.KV                      // the table core.Log, sorted by key
 	pending []core.Batch
-	logged  func(key, value []byte) // hears of every entry of the log
+	logged  func(key, value []byte) // called for every durable log entry
 	rand    *rand.Rand
 
 	// Faults in effect.
-	slow    float64 // latency times this; 0 means 1
-	stalled int64   // nothing becomes durable before this real time
-	broken  bool    // the next write fails
-	full    bool    // and every one after it
-	corrupt bool    // nothing can be read
-	last    int64   // when the batch before becomes durable
+	slow         float64 // latency factor; 0 means 1
+	stalledUntil int64   // nothing becomes durable before this real time
+	broken       bool    // the next write fails
+	full         bool    // every write fails
+	corrupt      bool    // nothing can be read
+	last         int64   // when the latest batch becomes durable
 }
 
 func newDisk(r *rand.Rand) *Disk {
@@ -44,8 +42,8 @@ func newDisk(r *rand.Rand) *Disk {
 	return d
 }
 
-// copy is another disk that holds the same.
-func (d *Disk) copy() *Disk {
+// clone returns a disk with the same durable content.
+func (d *Disk) clone() *Disk {
 	c := newDisk(d.rand)
 	for t := range d.tables {
 		c.tables[t] = maps.Clone(d.tables[t])
@@ -54,38 +52,38 @@ func (d *Disk) copy() *Disk {
 	return c
 }
 
-// write takes a batch and says when it will be durable.
-func (d *Disk) write(now int64, b core.Batch) int64 {
-	latency := between(d.rand, 50*time.Microsecond, time.Millisecond) + tail(d.rand, 500*time.Microsecond, 200*time.Millisecond)
+// queueBatch accepts a batch, and returns the time at which it becomes durable.
+func (d *Disk) queueBatch(now int64, b core.Batch) int64 {
+	latency := uniformDelay(d.rand, 50*time.Microsecond, time.Millisecond) + expDelay(d.rand, 500*time.Microsecond, 200*time.Millisecond)
 	if d.slow > 1 {
 		latency = int64(float64(latency) * d.slow)
 	}
 	d.pending = append(d.pending, b)
-	d.last = max(d.last+1, now+latency, d.stalled)
+	d.last = max(d.last+1, now+latency, d.stalledUntil)
 	return d.last
 }
 
-// durable makes the oldest pending batch durable and returns its number.
-func (d *Disk) durable() uint64 {
+// commitOldest makes the oldest pending batch durable and returns its number.
+func (d *Disk) commitOldest() uint64 {
 	b := d.pending[0]
 	d.pending = d.pending[1:]
-	d.apply(b)
+	d.applyBatch(b)
 	return b.Seq
 }
 
-// crash forgets what was under way, but for a prefix.
-func (d *Disk) crash() {
+// losePending simulates a crash: a random prefix of the pending batches survives.
+func (d *Disk) losePending() {
 	kept := d.rand.IntN(len(d.pending) + 1)
 	for _, b := range d.pending[:kept] {
-		d.apply(b)
+		d.applyBatch(b)
 	}
 	for _, b := range d.pending[kept:] {
-		d.apply(mutateLoss(b))
+		d.applyBatch(mutateLoss(b))
 	}
 	d.pending, d.last = nil, 0
 }
 
-func (d *Disk) apply(b core.Batch) {
+func (d *Disk) applyBatch(b core.Batch) {
 	for i := range b.Ops {
 		op := &b.Ops[i]
 		if op.Table == core.Log {
@@ -106,12 +104,12 @@ func (d *Disk) apply(b core.Batch) {
 }
 
 func (d *Disk) applyLog(op *core.Op) {
-	at, found := d.find(op.Key)
+	at, found := d.searchLog(op.Key)
 	switch {
 	case op.Range:
 		end := len(d.log)
 		if len(op.End) > 0 {
-			end, _ = d.find(op.End)
+			end, _ = d.searchLog(op.End)
 		}
 		d.log = slices.Delete(d.log, at, max(at, end))
 	case op.Value == nil && found:
@@ -127,25 +125,25 @@ func (d *Disk) applyLog(op *core.Op) {
 	}
 }
 
-// find is where in the log a key is, or belongs.
-func (d *Disk) find(key []byte) (at int, found bool) {
+// searchLog returns the position of a key in the log, or where it would be inserted.
+func (d *Disk) searchLog(key []byte) (at int, found bool) {
 	if n := len(d.log); n == 0 || bytes.Compare(d.log[n-1].Key, key) < 0 {
 		return n, false
 	}
 	return slices.BinarySearchFunc(d.log, key, func(kv core.KV, key []byte) int { return bytes.Compare(kv.Key, key) })
 }
 
-func (d *Disk) value(t core.Table, key []byte) []byte {
+func (d *Disk) valueOf(t core.Table, key []byte) []byte {
 	if t != core.Log {
 		return d.tables[t][string(key)]
 	}
-	if at, found := d.find(key); found {
+	if at, found := d.searchLog(key); found {
 		return d.log[at].Value
 	}
 	return nil
 }
 
-// Image is what the disk holds: what a process that starts now will read.
+// Image returns the durable content, as a starting daemon reads it.
 func (d *Disk) Image() core.Image {
 	var img core.Image
 	for t := range d.tables {

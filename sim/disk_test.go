@@ -17,7 +17,7 @@ type diskHarness struct {
 
 func (h *diskHarness) Write(b core.Batch) {
 	h.now += 1000
-	h.due = append(h.due, h.disk.write(h.now, b))
+	h.due = append(h.due, h.disk.queueBatch(h.now, b))
 }
 
 func (h *diskHarness) Open() (core.Disk, core.Image) {
@@ -25,14 +25,14 @@ func (h *diskHarness) Open() (core.Disk, core.Image) {
 	return h, h.disk.Image()
 }
 
-func (h *diskHarness) Settle() { h.finish(len(h.due)) }
+func (h *diskHarness) Settle() { h.commitBatches(len(h.due)) }
 
-func (h *diskHarness) finish(n int) {
+func (h *diskHarness) commitBatches(n int) {
 	for _, at := range h.due[:n] {
 		if at < h.now {
 			panic("out of order")
 		}
-		h.reports = append(h.reports, h.disk.durable())
+		h.reports = append(h.reports, h.disk.commitOldest())
 	}
 	h.due = h.due[n:]
 }
@@ -40,19 +40,19 @@ func (h *diskHarness) finish(n int) {
 func (h *diskHarness) Reports() []uint64 { return h.reports }
 
 func (h *diskHarness) Crash(choice uint64) {
-	h.finish(int(choice % uint64(len(h.due)+1)))
-	h.disk.crash()
+	h.commitBatches(int(choice % uint64(len(h.due)+1)))
+	h.disk.losePending()
 }
 
 func (h *diskHarness) Close() {
 	for range h.disk.pending {
-		h.disk.durable()
+		h.disk.commitOldest()
 	}
 	h.disk.last = 0
 }
 
 func TestDiskKeepsTheContract(t *testing.T) {
 	disktest.Contract(t, func(*testing.T) disktest.Harness {
-		return &diskHarness{disk: newDisk(chance{1}.stream("disk"))}
+		return &diskHarness{disk: newDisk(chance{1}.newStream("disk"))}
 	})
 }

@@ -8,15 +8,15 @@ import (
 	"github.com/blixard/blixard/vmm"
 )
 
-// simDisk is a file of a VM that holds data: a number, which changes while the guest runs (see
-// guest.holds).
+// simDisk is a disk file of a VM. The content is one number, which changes while the guest runs (see
+// guest.currentData).
 type simDisk struct {
 	uid, name string
 	data      uint64
 }
 
-// write has all disks in a directory hold what was written last.
-func (d *vmDir) write(data uint64) {
+// writeDisks sets the content of all disks in a directory.
+func (d *vmDir) writeDisks(data uint64) {
 	d.data = data
 	// any order: each alike
 	for _, disk := range d.disks {
@@ -43,8 +43,8 @@ func (m *Machine) prepareDisks(dir *vmDir, a *logv1.Assignment) (missing []strin
 		disk := dir.disks[o.Name]
 		dir.ordered[o.Name] = o.Uid
 		if away := dir.away[o.Name]; away != nil && disk == nil {
-			if _, back := m.w.mishap("DiskBack", m.place(), 0.3, 0, 0); back {
-				m.w.say(m, "disk "+o.Name+" of VM "+dir.uid+" is there again")
+			if _, back := m.w.drawMishap("DiskBack", m.asPlace(), 0.3, 0, 0); back {
+				m.w.traceText(m, "disk "+o.Name+" of VM "+dir.uid+" is there again")
 				disk, dir.disks[o.Name] = away, away
 				delete(dir.away, o.Name)
 			}
@@ -53,8 +53,8 @@ func (m *Machine) prepareDisks(dir *vmDir, a *logv1.Assignment) (missing []strin
 			dir.written = append(dir.written, disk.uid)
 		}
 		if disk != nil && o.Made {
-			if _, gone := m.w.mishap("DiskGone", m.place(), m.w.mix.DiskGone, 0, 0); gone {
-				m.w.say(m, "disk "+o.Name+" of VM "+dir.uid+" is gone")
+			if _, gone := m.w.drawMishap("DiskGone", m.asPlace(), m.w.mix.DiskGone, 0, 0); gone {
+				m.w.traceText(m, "disk "+o.Name+" of VM "+dir.uid+" is gone")
 				if delete(dir.disks, o.Name); dir.away == nil {
 					dir.away = map[string]*simDisk{}
 				}
@@ -62,8 +62,8 @@ func (m *Machine) prepareDisks(dir *vmDir, a *logv1.Assignment) (missing []strin
 			}
 		}
 		if disk != nil && disk.uid != o.Uid && !mutant.On("DiskOfThatName") {
-			m.left = append(m.left, leftDisk{dir.uid, *disk})
-			m.w.fired("DiskLeft")
+			m.leftDisks = append(m.leftDisks, leftDisk{dir.uid, *disk})
+			m.w.countEvent("DiskLeft")
 			delete(dir.disks, o.Name)
 			disk = nil
 		}
@@ -85,30 +85,30 @@ type leftDisk struct {
 	simDisk
 }
 
-// disposeDisks takes the disks of a directory that is removed out of the way: it deletes
-// those that the order names, and keeps the others.
+// disposeDisks deletes the disks that the order names, and keeps the directory's other disks as
+// left-behind files.
 func (m *Machine) disposeDisks(dir *vmDir, d *logv1.Disposal) {
-	for _, disk := range sorted(dir.disks) {
+	for _, disk := range sortedValues(dir.disks) {
 		if d.GetAll() || slices.Contains(d.GetDisks(), disk.uid) || mutant.On("RemoveDeletesAll") {
-			m.w.judges.disks.removed(m.w, m, dir, disk)
+			m.w.judges.disks.onDiskRemoval(m.w, m, dir, disk)
 			continue
 		}
-		m.w.fired("DiskLeft")
-		m.left = append(m.left, leftDisk{dir.uid, *disk})
+		m.w.countEvent("DiskLeft")
+		m.leftDisks = append(m.leftDisks, leftDisk{dir.uid, *disk})
 	}
 }
 
-// describeDisks adds what a directory has of its VM's disks to a report.
+// describeDisks adds the uids of a directory's disks to a report.
 func (d *vmDir) describeDisks(r *vmm.Report) {
-	if r.Arriving = d.incoming; d.incoming && d.came != vmm.Loaded {
+	if r.Arriving = d.incoming; d.incoming && d.incomingState != vmm.Loaded {
 		return
 	}
-	for _, disk := range sorted(d.disks) {
+	for _, disk := range sortedValues(d.disks) {
 		r.Disks = append(r.Disks, disk.uid)
 	}
 }
 
-// missingDisks are the names of the disks that a VM misses, as its user has heard.
+// missingDisks returns the names of the disks that a VM's record marks as missing.
 func missingDisks(vm *logv1.VM) (names []string) {
 	for _, d := range vm.GetDisks() {
 		if d.Missing != "" {
@@ -130,11 +130,11 @@ func (w *World) keepsReplacedDisk(vm *logv1.VM, dir *vmDir) bool {
 	return slices.ContainsFunc(vm.GetDisks(), func(d *logv1.VMDisk) bool {
 		old, host := dir.disks[d.Name], w.byID(d.NodeId)
 		return old != nil && old.uid == d.Replaces && !d.Made && d.Missing == "" &&
-			(slices.Contains(w.rest, host) || !host.hasDisk(vm.Uid, d))
+			(slices.Contains(w.stillBroken, host) || !host.hasDisk(vm.Uid, d))
 	})
 }
 
-// hasDisk reports whether a disk of a VM is on a machine; nil is none.
+// hasDisk reports whether a disk of a VM is on a machine. The machine may be nil.
 func (m *Machine) hasDisk(vm string, d *logv1.VMDisk) bool {
 	if m == nil {
 		return false
@@ -143,12 +143,11 @@ func (m *Machine) hasDisk(vm string, d *logv1.VMDisk) bool {
 	return ok && dir.disks[d.Name] != nil && dir.disks[d.Name].uid == d.Uid
 }
 
-// leftOpen is the label of specs whose author has said nothing about the loss of a host,
-// whatever the cluster makes of that.
+// leftOpen is the label of specs whose author has not set on_host_loss.
 const leftOpen = "loss-left-open"
 
-// drawDisks has some images have no disk at first, and some a second one, as told by what
-// marks their spec. Some of their owners say nothing about the loss of a host.
+// drawDisks gives some image VMs no disk or a second one, and leaves on_host_loss unset for some.
+// The choices derive from mark.
 func drawDisks(s *logv1.VMSpec, mark uint64) {
 	i := s.GetImage()
 	if i == nil || len(s.Volumes)+len(s.Shares) > 0 || s.Warm {
@@ -165,9 +164,9 @@ func drawDisks(s *logv1.VMSpec, mark uint64) {
 	}
 }
 
-// changesDisks makes a spec an update of the one that its author has read: the disks stay, and
-// so does what is written there about the loss of a host, if its author has not written it.
-func changesDisks(s, read *logv1.VMSpec) {
+// inheritDisks turns s into an update of the spec that the client has read. The update keeps the
+// disks, and an on_host_loss that the author never set.
+func inheritDisks(s, read *logv1.VMSpec) {
 	if s.GetImage() == nil || read.GetImage() == nil {
 		return
 	}

@@ -1,12 +1,11 @@
-// Package sim is the simulated world: a whole cluster on one thread, from one
-// seed, with faults and with judges.
+// Package sim simulates a whole cluster on one thread, injects faults, and checks Blixard's
+// guarantees. One seed determines a run.
 //
 // # The model
 //
-// A [World] is a queue of events in the order of (time, number). It pops one,
-// folds it into the trace hash, and carries it out; that may push others. There
-// is nothing else: no goroutine, no clock, and no choice that does not come from
-// the seed.
+// A [World] is a queue of events, ordered by time and sequence number. The world pops an event, adds
+// it to the trace hash and handles it, which may push further events. There are no goroutines and no
+// real clock, and every choice comes from the seed.
 //
 //	          chance (one seed, named streams)
 //	             │
@@ -17,25 +16,34 @@
 //	             ├──► network, clients, faults
 //	             └──► judges
 //
-// What decides is the production's own: [core.Node], which composes Raft, the
-// replicated state, leases and the VM manager, and [shim.Machine]. What is
-// simulated is what they decide about: disks, networks, clocks, processes, the
-// kernel's timers, and people.
+// Production code makes all decisions: [shim.Machine], and [core.Node] with Raft, the replicated
+// state, leases and the VM manager. Only their environment is simulated: disks, networks, clocks,
+// processes, kernel timers and users.
 //
-// A run passes through phases: the cluster is founded and grows as it does in
-// production; then faults strike while clients work; then all is healed; then
-// the world must come to rest within a stated time. Judges look at every event
-// and once more at the end.
+// A run has three phases. First the cluster is founded, as in production. Then clients work while
+// faults occur. Finally all faults end, and the cluster must converge within a time limit.
 //
-// # What each part promises
+// # Terms
 //
-// A fake is worth what it may break and what it may not. Each says so at the
-// head of its file: disk.go, network.go, clock.go, process.go, hypervisor.go.
-// docs/simulation.md gathers what is assumed and not checked.
+//   - A judge (judge_*.go) is a checker. Judges check events as they happen, and the whole run at
+//     its end.
+//   - A promise is the name of a guarantee that a judge checks.
+//   - A [Fault] is injected at a point in time, such as a partition or a crash.
+//   - A [Mishap] is a fault of a single operation, such as a lost message.
+//   - A [Story] is a scripted scenario, and a [Transcript] is a recorded run.
+//   - A keeper is the simulated operator of one machine.
+//   - A mutant is a planted bug, which tests the judges.
+//   - The world is at rest when it has converged to the desired state.
+//   - Real time is the world's simulated time, as opposed to the drifting clock of a machine.
 //
-// # One at a time
+// # Fault models
 //
-// etcd's Raft draws its election timeouts from crypto/rand.Reader, a variable of
-// the whole process. A World replaces it, so only one can live in a process;
-// many seeds run as many processes (cmd/blixard-sim).
+// Each simulated part documents how it can and can't fail: see disk.go, network.go, clock.go,
+// process.go and hypervisor.go. The unchecked assumptions are in docs/simulation.md.
+//
+// # One world per process
+//
+// etcd's Raft draws its election timeouts from the global crypto/rand.Reader. A World replaces that
+// reader, so a process can have only one at a time. cmd/blixard-sim runs seeds in parallel
+// processes.
 package sim

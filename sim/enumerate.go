@@ -7,11 +7,10 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// An enumeration takes a small story and lets a process crash at a crash point
-// that it passes: at each of them, in a run of its own, not at a sample. What
-// the story waits for must come all the same, and the healed world must rest.
+// An enumeration repeats a small story once for every crash point that it passes, with a crash at
+// that point. The story must still complete, and the healed world must converge.
 
-// passes are the crash points that a story passes while it wants them known.
+// passes collects the crash points that a story passes while enumeration is on.
 type passes struct {
 	on   bool
 	seen mishaps
@@ -19,15 +18,14 @@ type passes struct {
 	last Strike
 }
 
-// passed notes that a machine passes a point. A point before an effect is none
-// when the one after the effect before it was just passed: nothing happened in
-// between.
-func (p *passes) passed(w *World, m *Machine, name string) {
+// recordPoint adds a crash point to the list. A "before" point directly after an "after" point of
+// the same process is the same state, and is skipped.
+func (p *passes) recordPoint(w *World, m *Machine, name string) {
 	if p == nil {
 		return
 	}
-	f := Mishap{Name: name, At: m.place(), For: 2 * time.Second}
-	f.Skip = p.seen.passes(mishapKey{f.Name, f.At}, w.now)
+	f := Mishap{Name: name, At: m.asPlace(), For: 2 * time.Second}
+	f.Skip = p.seen.countPass(mishapKey{f.Name, f.At}, w.now)
 	if !p.on {
 		return
 	}
@@ -44,24 +42,24 @@ func sameProcess(a, b string) bool {
 	return strings.HasPrefix(a, "Shim") == strings.HasPrefix(b, "Shim")
 }
 
-// Enumerate has the crash points from here on enumerated, or no more.
+// Enumerate switches the collection of crash points on or off.
 func (s *Story) Enumerate(on bool) {
 	if s.points != nil {
 		s.points.on = on
 	}
 }
 
-// CrashPoints tells a story in which nothing goes wrong, and lists the crash
-// points that it passes while it has them enumerated.
+// CrashPoints runs a story without crashes, and returns the points that it passes while enumeration
+// is on.
 func CrashPoints(cfg Config, tell func(*Story)) (list []Strike, r Result) {
 	cfg.Seed = max(cfg.Seed, 1)
 	w := New(cfg)
 	w.points = &passes{}
-	r = w.tell(tell)
+	r = w.runStory(tell)
 	return w.points.list, r
 }
 
-// TellWithCrash tells a story in which a process crashes at a point.
+// TellWithCrash runs a story with a crash at one point.
 func TellWithCrash(cfg Config, at Strike, tell func(*Story)) Result {
 	cfg.Script = []Strike{at}
 	return Tell(cfg, tell)
@@ -73,26 +71,26 @@ var Small = map[string]func(*Story){
 	"create": func(s *Story) {
 		s.Enumerate(true)
 		s.Order(Create, "a", ReplaceVM())
-		s.Runs("a")
+		s.AwaitRunning("a")
 		s.Enumerate(false)
-		s.atRest()
+		s.healAndCheck()
 	},
 	// The leader is cut off, another is elected and acknowledges a write; then the
 	// old one is back.
 	"leader": func(s *Story) {
 		s.Order(Create, "a", ReplaceVM())
-		s.Runs("a")
+		s.AwaitRunning("a")
 		s.Enumerate(true)
 		s.Strike(Isolate{s.Leader().N(), 3 * time.Second})
 		s.Order(Stop, "a", nil)
 		s.Pass(3 * time.Second)
 		s.Enumerate(false)
-		s.atRest()
+		s.healAndCheck()
 	},
 	// A host is cut off, its epoch is fenced, and its VM runs elsewhere.
 	"fence": func(s *Story) {
 		s.Order(Create, "a", ReplaceVM())
-		_, host := s.Runs("a")
+		_, host := s.AwaitRunning("a")
 		s.Strike(Isolate{host.N(), time.Minute})
 		s.Pass(10 * time.Second)
 		s.Enumerate(true)
@@ -101,36 +99,36 @@ var Small = map[string]func(*Story){
 			return other != nil && other != host
 		})
 		s.Enumerate(false)
-		s.atRest()
+		s.healAndCheck()
 	},
-	// A VM goes live to another host, or stays, and runs.
-	"migration": func(s *Story) { s.migration(ImageVM()) },
-	// And one with a volume, which is where it runs, and nowhere else.
+	// A live migration succeeds or fails, and the VM runs afterwards.
+	"migration": func(s *Story) { s.runMigration(ImageVM()) },
+	// The same with a volume, which must end up only on the VM's host.
 	"volume": func(s *Story) {
-		s.AVolume()
-		s.migration(VolumeVM())
+		s.CreateVolume()
+		s.runMigration(VolumeVM())
 	},
-	// The second last server leaves in good order: the last one decides alone.
+	// The second last server is removed, and the last one continues alone.
 	"leave": func(s *Story) {
 		gone := s.Another(s.Leader())
-		s.leaves(gone)
+		s.removeServer(gone)
 		s.Enumerate(true)
-		s.leaves(s.Another(s.Leader(), gone))
+		s.removeServer(s.Another(s.Leader(), gone))
 		s.Pass(time.Second)
 		s.Enumerate(false)
-		s.atRest()
+		s.healAndCheck()
 	},
 }
 
-func (s *Story) migration(spec *logv1.VMSpec) {
-	s.Uploaded()
+func (s *Story) runMigration(spec *logv1.VMSpec) {
+	s.UploadImage()
 	s.Order(Create, "a", spec)
-	s.Runs("a")
+	s.AwaitRunning("a")
 	if len(spec.Volumes) > 0 {
-		s.HasVolume()
+		s.AwaitVolume()
 	}
 	s.Enumerate(true)
-	from := s.Moves("a")
+	from := s.StartMigration("a")
 	s.Until("the move has ended", 3*time.Minute, func() bool {
 		v := s.View()
 		if v == nil {
@@ -139,25 +137,24 @@ func (s *Story) migration(spec *logv1.VMSpec) {
 		state := v.VM("a").GetMigration().GetState()
 		return state == logv1.MigrationState_MIGRATION_STATE_DONE || state == logv1.MigrationState_MIGRATION_STATE_FAILED
 	})
-	_, to := s.Runs("a")
+	_, to := s.AwaitRunning("a")
 	s.Enumerate(false)
 	if moved := s.View().VM("a").Migration.State == logv1.MigrationState_MIGRATION_STATE_DONE; moved != (to != from) {
 		s.Fail("a story goes on", "it moved: %t, and runs on %s, and before on %s", moved, to.Name, from.Name)
 	}
-	s.atRest()
+	s.healAndCheck()
 }
 
-// leaves has a server removed, and its disk wiped as soon as anybody can see that
-// it is gone.
-func (s *Story) leaves(m *Machine) {
-	s.Ask(RemoveMember, m.called, nil)
-	s.Until(m.Name+" has left", 2*time.Minute, func() bool { return s.gone(m.called) })
-	m.wipe()
+// removeServer removes a server, and wipes its disk as soon as another server shows the removal.
+func (s *Story) removeServer(m *Machine) {
+	s.Ask(RemoveMember, m.nodeName, nil)
+	s.Until(m.Name+" has left", 2*time.Minute, func() bool { return s.isRemoved(m.nodeName) })
+	m.wipeDisk()
 }
 
-// atRest is how a small story ends.
-func (s *Story) atRest() {
+// healAndCheck ends a small story with the final checks.
+func (s *Story) healAndCheck() {
 	s.Heal()
 	s.Rest()
-	s.goOn()
+	s.abortIfFailed()
 }

@@ -16,7 +16,6 @@ func TestCrashAtEveryPointOfACreate(t *testing.T) {
 	crashEverywhere(t, "create")
 }
 
-// And of one migration of leadership.
 func TestCrashAtEveryPointOfAnElection(t *testing.T) {
 	if *oneSeed != 0 {
 		t.Skip("a child")
@@ -24,7 +23,7 @@ func TestCrashAtEveryPointOfAnElection(t *testing.T) {
 	crashEverywhere(t, "leader")
 }
 
-// And of one fence, with the removal and the start elsewhere that follow.
+// The story includes the removal of the VM, and its start on another host.
 func TestCrashAtEveryPointOfAFence(t *testing.T) {
 	if *oneSeed != 0 || testing.Short() {
 		t.Skip("long")
@@ -32,7 +31,7 @@ func TestCrashAtEveryPointOfAFence(t *testing.T) {
 	crashEverywhere(t, "fence")
 }
 
-// And while the last server but one leaves.
+// The second last server leaves.
 func TestCrashAtEveryPointOfALeave(t *testing.T) {
 	if *oneSeed != 0 {
 		t.Skip("a child")
@@ -40,8 +39,7 @@ func TestCrashAtEveryPointOfALeave(t *testing.T) {
 	crashEverywhere(t, "leave")
 }
 
-// And of one live migration, whoever it is that dies: the VM has moved, or it has
-// not, and it runs.
+// Whichever process crashes, the VM runs afterwards, on the source or the target.
 func TestCrashAtEveryPointOfAMigration(t *testing.T) {
 	if *oneSeed != 0 || testing.Short() {
 		t.Skip("long")
@@ -49,7 +47,7 @@ func TestCrashAtEveryPointOfAMigration(t *testing.T) {
 	crashEverywhere(t, "migration")
 }
 
-// And of one with a volume. It is the longest: scripts/soak moving has all of it.
+// This is the longest enumeration. `scripts/soak moving` runs it.
 func TestCrashAtEveryPointOfAMigrationWithAVolume(t *testing.T) {
 	if *oneSeed != 0 || os.Getenv("BLIXARD_ENUMERATE") == "" {
 		t.Skip("long: BLIXARD_ENUMERATE=all")
@@ -86,7 +84,6 @@ func crashEverywhere(t *testing.T, name string) {
 	}
 }
 
-// What is enumerated are different moments.
 func TestCrashPointsAreDifferent(t *testing.T) {
 	if *oneSeed != 0 {
 		t.Skip("a child")

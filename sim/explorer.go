@@ -14,14 +14,14 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// An explorer is a client that uses all of the API. The schema of the log tells it which
-// operations there are and which fields they have, so it uses a new one at once.
+// An explorer is a client that uses all of the API. Operations and fields come from the schema of
+// the log, so new ones are covered automatically.
 //
-// Its VMs, volumes, networks and snapshots are its own. No sequential model describes what
-// it does: all checkers but that of histories judge it.
+// Explorers use separate VMs, volumes, networks and snapshots. No sequential model describes them,
+// so all checkers except that of histories apply.
 
-// othersDo lists the operations that explorers leave to others, with the reason.
-var othersDo = map[protoreflect.Name]string{
+// excludedOps lists the operations that explorers leave to others, with the reason.
+var excludedOps = map[protoreflect.Name]string{
 	"add_node":       "keepers add machines, and start their daemons",
 	"remove_node":    "keepers remove machines that can be spared",
 	"readmit":        "keepers do, after a restore of the cluster",
@@ -41,8 +41,8 @@ var othersDo = map[protoreflect.Name]string{
 	"snapshot_added": "hosts report it",
 }
 
-// explored are the names of an explorer's things. Some begin with another. The last letter
-// of a VM's name tells what it boots: see drawSpec.
+// explored has the resource names of explorers, by kind. Some names are prefixes of others. The last
+// character of a VM's name determines its source: see drawSpec.
 var explored = map[string][]string{
 	"vm":       {"web", "web-1", "web-15", "web-2", "web-3"},
 	"volume":   {"db", "db-1"},
@@ -50,8 +50,8 @@ var explored = map[string][]string{
 	"snapshot": {"before", "before-1"},
 }
 
-// vocabulary has values of text fields that aren't just any word: by the full name of the
-// field, or by its name alone.
+// vocabulary has valid values for string fields with a format, by the full or short name of the
+// field.
 var vocabulary = map[protoreflect.FullName][]string{
 	"blixard.log.v1.NetworkSpec.cidr":      {"10.7.0.0/29", "10.8.0.0/24"},
 	"blixard.log.v1.NetworkSpec.gateway":   {"10.7.0.2", "10.8.0.9"},
@@ -81,7 +81,7 @@ var vocabulary = map[protoreflect.FullName][]string{
 	"working_dir":                          {"/srv", "/tmp"},
 }
 
-// numbers has values of number fields, as vocabulary.
+// numbers is the vocabulary of numeric fields.
 var numbers = map[protoreflect.FullName][]int64{
 	"blixard.log.v1.HTTPProbe.status": {200, 204},
 	"port":                            {80, 81},
@@ -104,30 +104,30 @@ var clientOps = func() (list []protoreflect.FieldDescriptor) {
 	for i := range fields.Len() {
 		cmd := &logv1.Command{}
 		cmd.ProtoReflect().Mutable(fields.Get(i))
-		if core.ClientOp(cmd) && othersDo[fields.Get(i).Name()] == "" {
+		if core.ClientOp(cmd) && excludedOps[fields.Get(i).Name()] == "" {
 			list = append(list, fields.Get(i))
 		}
 	}
 	return list
 }()
 
-// explore begins the next operation of an explorer.
-func (c *client) explore() {
-	f := pick(c.choice, clientOps...)
-	if strings.HasPrefix(string(f.Name()), "delete_") && c.choice.IntN(3) > 0 { // or most would not exist for long
-		f = pick(c.choice, clientOps...)
+// beginExploreOp begins the next operation of an explorer.
+func (c *client) beginExploreOp() {
+	f := pickOne(c.choice, clientOps...)
+	if strings.HasPrefix(string(f.Name()), "delete_") && c.choice.IntN(3) > 0 { // fewer deletions, or few resources would exist
+		f = pickOne(c.choice, clientOps...)
 	}
 	cmd := &logv1.Command{}
 	d := drawer{c.choice, c.w, c, f.Name()}
-	d.message(cmd.ProtoReflect().Mutable(f).Message())
+	d.fillMessage(cmd.ProtoReflect().Mutable(f).Message())
 	c.beginCommand(cmd)
 }
 
 func (c *client) beginCommand(cmd *logv1.Command) {
 	m := cmd.ProtoReflect()
 	f := m.WhichOneof(m.Descriptor().Oneofs().ByName("op"))
-	c.w.decided(Ask{Client: c.index, Verb: Explore, Name: string(f.Name()), Command: cmd})
-	c.begin(&Operation{Verb: Explore, Name: string(f.Name()), command: cmd}, nil)
+	c.w.recordDecision(Ask{Client: c.index, Verb: Explore, Name: string(f.Name()), Command: cmd})
+	c.beginOp(&Operation{Verb: Explore, Name: string(f.Name()), command: cmd}, nil)
 }
 
 // drawer draws the fields of a message.
@@ -138,8 +138,8 @@ type drawer struct {
 	op protoreflect.Name
 }
 
-// kind returns what an operation or a field is about: a key of explored.
-func (d drawer) kind(name protoreflect.Name) string {
+// resourceKind returns the key of explored that an operation or field refers to.
+func (d drawer) resourceKind(name protoreflect.Name) string {
 	for _, kind := range []string{"volume", "network", "snapshot"} {
 		if strings.Contains(string(name), kind) {
 			return kind
@@ -148,8 +148,8 @@ func (d drawer) kind(name protoreflect.Name) string {
 	return "vm"
 }
 
-// message sets the names, and each other field in half of the cases.
-func (d drawer) message(m protoreflect.Message) {
+// fillMessage sets the names, and each other field in half of the cases.
+func (d drawer) fillMessage(m protoreflect.Message) {
 	fields := m.Descriptor().Fields()
 	for i := range fields.Len() {
 		f := fields.Get(i)
@@ -162,32 +162,32 @@ func (d drawer) message(m protoreflect.Message) {
 		if o := f.ContainingOneof(); o != nil && m.WhichOneof(o) != nil {
 			continue
 		}
-		d.field(m, f)
+		d.fillField(m, f)
 	}
 }
 
-func (d drawer) field(m protoreflect.Message, f protoreflect.FieldDescriptor) {
+func (d drawer) fillField(m protoreflect.Message, f protoreflect.FieldDescriptor) {
 	switch {
 	case f.FullName() == "blixard.log.v1.VMSpec.require":
-		label := pick(d.Rand, [2]string{"rack", "a"}, [2]string{"rack", "b"}, [2]string{"name", pick(d.Rand, d.w.machines...).Name})
+		label := pickOne(d.Rand, [2]string{"rack", "a"}, [2]string{"rack", "b"}, [2]string{"name", pickOne(d.Rand, d.w.machines...).Name})
 		m.Mutable(f).Map().Set(protoreflect.ValueOfString(label[0]).MapKey(), protoreflect.ValueOfString(label[1]))
 	case f.IsMap():
-		m.Mutable(f).Map().Set(protoreflect.ValueOfString(pick(d.Rand, "a", "b")).MapKey(), d.scalar(f.MapValue()))
+		m.Mutable(f).Map().Set(protoreflect.ValueOfString(pickOne(d.Rand, "a", "b")).MapKey(), d.drawScalar(f.MapValue()))
 	case f.IsList() && f.Message() != nil:
-		d.message(m.Mutable(f).List().AppendMutable().Message())
+		d.fillMessage(m.Mutable(f).List().AppendMutable().Message())
 	case f.IsList():
-		m.Mutable(f).List().Append(d.scalar(f))
+		m.Mutable(f).List().Append(d.drawScalar(f))
 	case f.Message() != nil:
 		switch x := m.Mutable(f).Message().Interface().(type) {
 		case *logv1.VMSpec:
-			proto.Merge(x, d.spec(nameOf(m)))
+			proto.Merge(x, d.drawVMSpec(nameOf(m)))
 		case *logv1.Artifact:
 			proto.Merge(x, fileOf(fileName(d.IntN(max(d.w.mix.Files, 1)))))
 		default:
-			d.message(x.ProtoReflect())
+			d.fillMessage(x.ProtoReflect())
 		}
 	default:
-		m.Set(f, d.scalar(f))
+		m.Set(f, d.drawScalar(f))
 	}
 }
 
@@ -199,21 +199,21 @@ func nameOf(m protoreflect.Message) string {
 	return explored["vm"][0]
 }
 
-// spec draws a spec for a VM of that name.
-func (d drawer) spec(name string) *logv1.VMSpec {
+// drawVMSpec draws a spec for a VM of that name.
+func (d drawer) drawVMSpec(name string) *logv1.VMSpec {
 	s := drawSpec(d.Rand, d.c.index, name, d.w.settings.GetLeaseMs(), d.w.mix)
 	if len(s.Volumes) > 0 {
-		s.Volumes[0].Volume = pick(d.Rand, explored["volume"]...)
+		s.Volumes[0].Volume = pickOne(d.Rand, explored["volume"]...)
 	}
 	if n := s.GetNixos(); n != nil && name == "web-2" {
-		flake := &logv1.Flake{Attribute: pick(d.Rand, "", "web"), From: &logv1.Flake_Ref{Ref: "github:me/infra"}}
+		flake := &logv1.Flake{Attribute: pickOne(d.Rand, "", "web"), From: &logv1.Flake_Ref{Ref: "github:me/infra"}}
 		if d.w.mix.Files > 0 && d.IntN(2) == 0 {
 			flake.From = &logv1.Flake_Packed{Packed: fileOf(fileName(0))}
 		}
 		if d.IntN(2) == 0 {
-			flake.StorePath = pick(d.Rand, vocabulary["store_path"]...)
+			flake.StorePath = pickOne(d.Rand, vocabulary["store_path"]...)
 			flake.Config = &logv1.MicrovmConfig{Hypervisor: logv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR, Vcpus: s.Vcpus, MemoryMib: s.MemoryMib}
-			d.vary(flake.Config.ProtoReflect())
+			d.varyField(flake.Config.ProtoReflect())
 			if s.Vcpus, s.MemoryMib = 0, 0; vmspec.ValidateVM(name, &logv1.VMSpec{Source: &logv1.VMSpec_Flake{Flake: flake}}) != nil {
 				flake.Config = nil
 			}
@@ -221,7 +221,7 @@ func (d drawer) spec(name string) *logv1.VMSpec {
 		s.Source, s.Hypervisor = &logv1.VMSpec_Flake{Flake: flake}, logv1.Hypervisor_HYPERVISOR_UNSPECIFIED
 	}
 	if s.GetImage() != nil && name == "web-15" {
-		s = d.container(s)
+		s = d.drawContainerSpec(s)
 	}
 	if s.GetNixos() != nil && d.IntN(2) == 0 {
 		s.Hypervisor, s.MemoryMib = logv1.Hypervisor_HYPERVISOR_QEMU, 500
@@ -231,7 +231,7 @@ func (d drawer) spec(name string) *logv1.VMSpec {
 	}
 	for changes := d.IntN(4); changes > 0; { // most are valid
 		next := proto.CloneOf(s)
-		d.vary(next.ProtoReflect())
+		d.varyField(next.ProtoReflect())
 		if vmspec.ValidateVM(name, next) == nil {
 			s = next
 			changes--
@@ -240,13 +240,13 @@ func (d drawer) spec(name string) *logv1.VMSpec {
 	return s
 }
 
-// container has a VM run a container image, by its name or by what that stands for.
-func (d drawer) container(s *logv1.VMSpec) *logv1.VMSpec {
+// drawContainerSpec makes s run a container image, given by reference or already resolved.
+func (d drawer) drawContainerSpec(s *logv1.VMSpec) *logv1.VMSpec {
 	s.Warm = false // it writes a layer
-	c := &logv1.ContainerImage{Reference: pick(d.Rand, vocabulary["reference"]...), Args: []string{"serve"}, SizeMib: 1024}
+	c := &logv1.ContainerImage{Reference: pickOne(d.Rand, vocabulary["reference"]...), Args: []string{"serve"}, SizeMib: 1024}
 	s.Source = &logv1.VMSpec_Container{Container: c}
 	for i := range s.Volumes {
-		s.Volumes[i].MountPoint = pick(d.Rand, "", fmt.Sprint("/data/", i))
+		s.Volumes[i].MountPoint = pickOne(d.Rand, "", fmt.Sprint("/data/", i))
 	}
 	if d.IntN(4) > 0 {
 		return s
@@ -255,7 +255,7 @@ func (d drawer) container(s *logv1.VMSpec) *logv1.VMSpec {
 	return vmspec.WithImage(s, fileOf(containerFile), &logv1.ContainerConfig{Entrypoint: []string{"/init"}}, &logv1.GuestKernel{Kernel: file, Initrd: file})
 }
 
-// keptFields are what drawSpec has decided, with the reason for which nothing changes it.
+// keptFields are the fields of drawSpec that varyField must not replace, each with the reason.
 var keptFields = map[protoreflect.FullName]string{
 	"blixard.log.v1.VMSpec.process":      "an update changes nothing about what boots",
 	"blixard.log.v1.VMSpec.image":        "as process",
@@ -272,30 +272,30 @@ var keptFields = map[protoreflect.FullName]string{
 	"blixard.log.v1.VMSpec.devices":      "as networks",
 }
 
-// vary sets one field of a message, or of one in it, to something else.
-func (d drawer) vary(m protoreflect.Message) {
+// varyField redraws one field of a message, or of a nested message.
+func (d drawer) varyField(m protoreflect.Message) {
 	fields := m.Descriptor().Fields()
 	if fields.Len() == 0 {
 		return
 	}
 	f := fields.Get(d.IntN(fields.Len()))
 	if source := m.Descriptor().Oneofs().ByName("source"); source != nil && m.Has(m.WhichOneof(source)) && d.IntN(2) == 0 {
-		f = m.WhichOneof(source) // which has as many fields as all the rest
+		f = m.WhichOneof(source) // the source has as many fields as all the rest
 	}
 	switch {
 	case f.Message() != nil && !f.IsMap() && m.Has(f) && (keptFields[f.FullName()] != "" || d.IntN(2) == 0):
 		if f.IsList() {
 			l := m.Mutable(f).List()
-			d.vary(l.Get(d.IntN(l.Len())).Message())
+			d.varyField(l.Get(d.IntN(l.Len())).Message())
 		} else {
-			d.vary(m.Mutable(f).Message())
+			d.varyField(m.Mutable(f).Message())
 		}
 	case keptFields[f.FullName()] == "":
-		d.field(m, f)
+		d.fillField(m, f)
 	}
 }
 
-func (d drawer) scalar(f protoreflect.FieldDescriptor) protoreflect.Value {
+func (d drawer) drawScalar(f protoreflect.FieldDescriptor) protoreflect.Value {
 	switch f.Kind() {
 	case protoreflect.BoolKind:
 		return protoreflect.ValueOfBool(d.IntN(2) == 0)
@@ -303,14 +303,14 @@ func (d drawer) scalar(f protoreflect.FieldDescriptor) protoreflect.Value {
 		values := f.Enum().Values()
 		return protoreflect.ValueOfEnum(values.Get(d.IntN(values.Len())).Number())
 	case protoreflect.StringKind:
-		return protoreflect.ValueOfString(d.text(f))
+		return protoreflect.ValueOfString(d.drawString(f))
 	case protoreflect.BytesKind:
-		return protoreflect.ValueOfBytes([]byte(d.text(f)))
+		return protoreflect.ValueOfBytes([]byte(d.drawString(f)))
 	}
 	n := int64(d.IntN(4))
-	switch list := known(numbers, f); {
+	switch list := valuesFor(numbers, f); {
 	case list != nil:
-		n = pick(d.Rand, list...)
+		n = pickOne(d.Rand, list...)
 	case strings.HasSuffix(string(f.Name()), "_mib"):
 		n = 64 << d.IntN(8)
 	case strings.HasSuffix(string(f.Name()), "_ms"):
@@ -329,39 +329,38 @@ func (d drawer) scalar(f protoreflect.FieldDescriptor) protoreflect.Value {
 	panic(fmt.Sprintf("sim: explorers draw no %v, as of %s", f.Kind(), f.FullName()))
 }
 
-// known returns what a table has for a field.
-func known[T any](table map[protoreflect.FullName][]T, f protoreflect.FieldDescriptor) []T {
+// valuesFor returns the values that a table has for a field.
+func valuesFor[T any](table map[protoreflect.FullName][]T, f protoreflect.FieldDescriptor) []T {
 	if list := table[f.FullName()]; list != nil {
 		return list
 	}
 	return table[protoreflect.FullName(f.Name())]
 }
 
-func (d drawer) text(f protoreflect.FieldDescriptor) string {
-	if words := known(vocabulary, f); words != nil {
-		return pick(d.Rand, words...)
+func (d drawer) drawString(f protoreflect.FieldDescriptor) string {
+	if words := valuesFor(vocabulary, f); words != nil {
+		return pickOne(d.Rand, words...)
 	}
 	switch f.Name() {
 	case "name":
-		return pick(d.Rand, explored[d.kind(d.op)]...)
+		return pickOne(d.Rand, explored[d.resourceKind(d.op)]...)
 	case "vm", "volume", "network", "snapshot":
-		return pick(d.Rand, explored[string(f.Name())]...)
+		return pickOne(d.Rand, explored[string(f.Name())]...)
 	case "host", "to", "node":
-		return pick(d.Rand, d.w.machines...).called
+		return pickOne(d.Rand, d.w.machines...).nodeName
 	case "uid":
-		return d.uid()
+		return d.drawUID()
 	case "digest":
 		return fileOf(fileName(0)).Digest
 	}
-	return pick(d.Rand, "a", "b", "c")
+	return pickOne(d.Rand, "a", "b", "c")
 }
 
-// uid returns the uid of something of the operation's kind, which may be another one than
-// the operation names.
-func (d drawer) uid() string {
-	n, name := &d.w.judges.newest, pick(d.Rand, explored[d.kind(d.op)]...)
+// drawUID returns the uid of a resource of the operation's kind, not necessarily the named one.
+func (d drawer) drawUID() string {
+	n, name := &d.w.judges.newest, pickOne(d.Rand, explored[d.resourceKind(d.op)]...)
 	uid := ""
-	switch d.kind(d.op) {
+	switch d.resourceKind(d.op) {
 	case "vm":
 		uid = n.vms[name].GetUid()
 	case "volume":

@@ -12,11 +12,11 @@ import (
 	"github.com/blixard/blixard/vmm/shim"
 )
 
-// A Fault is something that happens in the world and that nobody ordered. It is
-// a value: it prints as (Isolate n2 40s), and ParseFault reads that back.
+// A Fault is a failure that can be injected into a world. Faults are plain values: FaultString
+// prints one as (Isolate n2 40s), and ParseFault reads that back.
 type Fault interface {
-	// strike makes it happen; false when there was nothing to strike at.
-	strike(w *World) bool
+	// injectInto applies the fault, and returns false if it has no suitable target.
+	injectInto(w *World) bool
 }
 
 // N is a machine by its number; it prints as n2.
@@ -25,17 +25,17 @@ type N int
 // drawable is a fault that seeds draw.
 type drawable interface {
 	Fault
-	// draw is the fault's swarm range.
-	draw(d dice) Fault
+	// drawRandom returns a fault of the same type with random parameters.
+	drawRandom(d dice) Fault
 }
 
-// faultKinds by name, and faultNames in the order in which they are drawn from.
+// faultKinds has the registered faults by name. faultNames lists them in a fixed order, for drawing.
 var (
 	faultKinds = map[string]drawable{}
 	faultNames []string
 )
 
-func register(kinds ...drawable) {
+func registerFaults(kinds ...drawable) {
 	for _, k := range kinds {
 		faultKinds[faultName(k)] = k
 		faultNames = append(faultNames, faultName(k))
@@ -43,7 +43,7 @@ func register(kinds ...drawable) {
 }
 
 func init() {
-	register(Isolate{}, Split{}, Bridge{}, Partial{}, OneWay{}, Clog{}, Capacity{}, Crash{}, Pause{}, Freeze{}, PowerLoss{}, ShimKill{}, ShimPause{}, GuestCrash{}, GuestReboot{}, GuestSick{}, GuestIll{}, GuestDiskFull{},
+	registerFaults(Isolate{}, Split{}, Bridge{}, Partial{}, OneWay{}, Clog{}, Capacity{}, Crash{}, Pause{}, Freeze{}, PowerLoss{}, ShimKill{}, ShimPause{}, GuestCrash{}, GuestReboot{}, GuestSick{}, GuestIll{}, GuestDiskFull{},
 		DiskSlow{}, DiskStall{}, DiskError{}, DiskFull{}, WallJump{})
 }
 
@@ -121,25 +121,25 @@ func parseField(v reflect.Value, word string) error {
 	return nil
 }
 
-// ended is what happens when a fault is over.
+// ended is an active fault, with the function that undoes it.
 type ended struct {
 	fault Fault
 	undo  func()
 }
 
-// until undoes a fault after a while, or when the world is healed.
-func (w *World) until(f Fault, after time.Duration, undo func()) {
+// undoAfter undoes a fault after a while, or when the world is healed.
+func (w *World) undoAfter(f Fault, after time.Duration, undo func()) {
 	e := &ended{f, undo}
-	w.broken[e] = w.seqNow()
+	w.activeFaults[e] = w.seqNow()
 	w.push(event{at: w.now + int64(after), kind: evEnd, ref: e})
 }
 
-func (w *World) end(e *ended) {
-	if _, ok := w.broken[e]; !ok {
+func (w *World) endFault(e *ended) {
+	if _, ok := w.activeFaults[e]; !ok {
 		return
 	}
-	delete(w.broken, e)
-	w.say(nil, FaultString(e.fault)+" ends")
+	delete(w.activeFaults, e)
+	w.traceText(nil, FaultString(e.fault)+" ends")
 	e.undo()
 }
 
@@ -149,9 +149,9 @@ type Isolate struct {
 	For  time.Duration
 }
 
-func (Isolate) draw(d dice) Fault { return Isolate{d.node(), d.time()} }
+func (Isolate) drawRandom(d dice) Fault { return Isolate{d.drawNode(), d.drawDuration()} }
 
-func (f Isolate) strike(w *World) bool {
+func (f Isolate) injectInto(w *World) bool {
 	var links []link
 	for _, m := range w.machines {
 		if m.Index != int(f.Node) {
@@ -161,19 +161,19 @@ func (f Isolate) strike(w *World) bool {
 	return w.cutLinks(f, f.For, links)
 }
 
-// Split cuts the network in two; the bits of Side say who is on the one side.
+// Split partitions the network in two. The bits of Side select the machines of one side.
 type Split struct {
 	Side int
 	For  time.Duration
 }
 
-func (Split) draw(d dice) Fault { return Split{d.side(), d.time()} }
+func (Split) drawRandom(d dice) Fault { return Split{d.drawSide(), d.drawDuration()} }
 
-func (f Split) strike(w *World) bool {
+func (f Split) injectInto(w *World) bool {
 	var links []link
 	for _, a := range w.machines {
 		for _, b := range w.machines {
-			if on(f.Side, a) != on(f.Side, b) {
+			if sideOf(f.Side, a) != sideOf(f.Side, b) {
 				links = append(links, link{a.Index, b.Index})
 			}
 		}
@@ -181,20 +181,20 @@ func (f Split) strike(w *World) bool {
 	return w.cutLinks(f, f.For, links)
 }
 
-// Bridge cuts the network in two but for one machine, which both sides reach.
+// Bridge partitions the network in two, except for one machine that both sides reach.
 type Bridge struct {
 	Node N
 	Side int
 	For  time.Duration
 }
 
-func (Bridge) draw(d dice) Fault { return Bridge{d.node(), d.side(), d.time()} }
+func (Bridge) drawRandom(d dice) Fault { return Bridge{d.drawNode(), d.drawSide(), d.drawDuration()} }
 
-func (f Bridge) strike(w *World) bool {
+func (f Bridge) injectInto(w *World) bool {
 	var links []link
 	for _, a := range w.machines {
 		for _, b := range w.machines {
-			if a.N() != f.Node && b.N() != f.Node && on(f.Side, a) != on(f.Side, b) {
+			if a.N() != f.Node && b.N() != f.Node && sideOf(f.Side, a) != sideOf(f.Side, b) {
 				links = append(links, link{a.Index, b.Index})
 			}
 		}
@@ -202,16 +202,18 @@ func (f Bridge) strike(w *World) bool {
 	return w.cutLinks(f, f.For, links)
 }
 
-// Partial cuts a share of the links, each way by itself; Draw says which.
+// Partial cuts a percentage of the directed links. Draw is the seed that selects them.
 type Partial struct {
 	Draw, Percent int
 	For           time.Duration
 }
 
-func (Partial) draw(d dice) Fault { return Partial{d.IntN(1000), 10 + d.IntN(60), d.time()} }
+func (Partial) drawRandom(d dice) Fault {
+	return Partial{d.IntN(1000), 10 + d.IntN(60), d.drawDuration()}
+}
 
-func (f Partial) strike(w *World) bool {
-	r := chance{uint64(f.Draw)}.stream("partial")
+func (f Partial) injectInto(w *World) bool {
+	r := chance{uint64(f.Draw)}.newStream("partial")
 	var links []link
 	for _, a := range w.machines {
 		for _, b := range w.machines {
@@ -223,15 +225,15 @@ func (f Partial) strike(w *World) bool {
 	return w.cutLinks(f, f.For, links)
 }
 
-// OneWay loses everything that goes from one machine to another.
+// OneWay drops all messages from one machine to another.
 type OneWay struct {
 	From, To N
 	For      time.Duration
 }
 
-func (OneWay) draw(d dice) Fault { return OneWay{d.node(), d.node(), d.time()} }
+func (OneWay) drawRandom(d dice) Fault { return OneWay{d.drawNode(), d.drawNode(), d.drawDuration()} }
 
-func (f OneWay) strike(w *World) bool {
+func (f OneWay) injectInto(w *World) bool {
 	return w.cutLinks(f, f.For, []link{{int(f.From), int(f.To)}})
 }
 
@@ -239,7 +241,7 @@ func (w *World) cutLinks(f Fault, d time.Duration, links []link) bool {
 	for _, l := range links {
 		w.net.cut[l]++
 	}
-	w.until(f, d, func() {
+	w.undoAfter(f, d, func() {
 		for _, l := range links {
 			w.net.cut[l]--
 		}
@@ -247,48 +249,49 @@ func (w *World) cutLinks(f Fault, d time.Duration, links []link) bool {
 	return len(links) > 0
 }
 
-// Clog holds up everything that goes from one machine to another.
+// Clog delays all messages from one machine to another until the fault ends.
 type Clog struct {
 	From, To N
 	For      time.Duration
 }
 
-func (Clog) draw(d dice) Fault { return Clog{d.node(), d.node(), d.time()} }
+func (Clog) drawRandom(d dice) Fault { return Clog{d.drawNode(), d.drawNode(), d.drawDuration()} }
 
-func (f Clog) strike(w *World) bool {
+func (f Clog) injectInto(w *World) bool {
 	w.net.clog[link{int(f.From), int(f.To)}] = w.now + int64(f.For)
 	return f.From != f.To
 }
 
-// Capacity lets so much of what a machine says pass in a second, and the rest
-// waits behind it.
+// Capacity limits the outgoing bandwidth of a machine, in KiB per second.
 type Capacity struct {
 	Node N
 	KiB  int
 	For  time.Duration
 }
 
-func (Capacity) draw(d dice) Fault { return Capacity{d.node(), 1 << d.IntN(8), d.time()} }
+func (Capacity) drawRandom(d dice) Fault {
+	return Capacity{d.drawNode(), 1 << d.IntN(8), d.drawDuration()}
+}
 
-func (f Capacity) strike(w *World) bool {
-	if w.node(f.Node) == nil || w.net.narrow[int(f.Node)] != nil {
+func (f Capacity) injectInto(w *World) bool {
+	if w.machineAt(f.Node) == nil || w.net.throttled[int(f.Node)] != nil {
 		return false
 	}
-	w.net.narrow[int(f.Node)] = &pipe{perSecond: int64(f.KiB) << 10}
-	w.until(f, f.For, func() { delete(w.net.narrow, int(f.Node)) })
+	w.net.throttled[int(f.Node)] = &pipe{perSecond: int64(f.KiB) << 10}
+	w.undoAfter(f, f.For, func() { delete(w.net.throttled, int(f.Node)) })
 	return true
 }
 
-// Crash kills a daemon; it is started again After.
+// Crash kills a daemon, and restarts it after a delay.
 type Crash struct {
 	Node  N
 	After time.Duration
 }
 
-func (Crash) draw(d dice) Fault { return Crash{d.node(), d.time() / 5} }
+func (Crash) drawRandom(d dice) Fault { return Crash{d.drawNode(), d.drawDuration() / 5} }
 
-func (f Crash) strike(w *World) bool {
-	m := w.node(f.Node)
+func (f Crash) injectInto(w *World) bool {
+	m := w.machineAt(f.Node)
 	if m == nil || m.daemon == nil {
 		return false
 	}
@@ -303,17 +306,17 @@ type Pause struct {
 	For  time.Duration
 }
 
-func (Pause) draw(d dice) Fault { return Pause{d.node(), d.time()} }
+func (Pause) drawRandom(d dice) Fault { return Pause{d.drawNode(), d.drawDuration()} }
 
-func (f Pause) strike(w *World) bool {
-	m := w.node(f.Node)
+func (f Pause) injectInto(w *World) bool {
+	m := w.machineAt(f.Node)
 	if m == nil || m.daemon == nil || m.daemon.paused {
 		return false
 	}
 	d := m.daemon
 	d.pause()
-	w.until(f, f.For, func() {
-		w.stoppedUntil(m, w.now)
+	w.undoAfter(f, f.For, func() {
+		w.recordPause(m, w.now)
 		if m.daemon == d {
 			d.resume()
 		}
@@ -321,54 +324,54 @@ func (f Pause) strike(w *World) bool {
 	return true
 }
 
-// Freeze stops everything of ours on a machine, daemon and shims; the guests
-// run on, which is the worst that a starved machine can do.
+// Freeze pauses the daemon and the shims of a machine while its guests keep running. This is the
+// worst case of an overloaded machine.
 type Freeze struct {
 	Node N
 	For  time.Duration
 }
 
-func (Freeze) draw(d dice) Fault { return Freeze{d.node(), d.time()} }
+func (Freeze) drawRandom(d dice) Fault { return Freeze{d.drawNode(), d.drawDuration()} }
 
-func (f Freeze) strike(w *World) bool {
-	m := w.node(f.Node)
-	if m == nil || !m.on || !Pause(f).strike(w) {
+func (f Freeze) injectInto(w *World) bool {
+	m := w.machineAt(f.Node)
+	if m == nil || !m.on || !Pause(f).injectInto(w) {
 		return false
 	}
 	m.dirs.Scan(func(_ string, d *vmDir) bool {
 		if s := d.shim; s != nil && !s.paused {
 			s.paused = true
-			w.until(f, f.For, s.resume)
+			w.undoAfter(f, f.For, s.resume)
 		}
 		return true
 	})
 	return true
 }
 
-// PowerLoss takes the power from a machine, and gives it back.
+// PowerLoss switches a machine off for a while.
 type PowerLoss struct {
 	Node N
 	For  time.Duration
 }
 
-func (PowerLoss) draw(d dice) Fault { return PowerLoss{d.node(), d.time()} }
+func (PowerLoss) drawRandom(d dice) Fault { return PowerLoss{d.drawNode(), d.drawDuration()} }
 
-func (f PowerLoss) strike(w *World) bool {
-	m := w.node(f.Node)
+func (f PowerLoss) injectInto(w *World) bool {
+	m := w.machineAt(f.Node)
 	if m == nil || !m.on {
 		return false
 	}
 	m.powerOff()
-	w.until(f, f.For, m.boot)
+	w.undoAfter(f, f.For, m.powerOn)
 	return true
 }
 
 // ShimKill kills the shim of some VM of a machine.
 type ShimKill struct{ Node, VM N }
 
-func (ShimKill) draw(d dice) Fault { return ShimKill{d.node(), N(d.IntN(20))} }
+func (ShimKill) drawRandom(d dice) Fault { return ShimKill{d.drawNode(), N(d.IntN(20))} }
 
-func (f ShimKill) strike(w *World) bool {
+func (f ShimKill) injectInto(w *World) bool {
 	s := w.someShim(f.Node, f.VM)
 	if s == nil {
 		return false
@@ -383,44 +386,46 @@ type ShimPause struct {
 	For      time.Duration
 }
 
-func (ShimPause) draw(d dice) Fault { return ShimPause{d.node(), N(d.IntN(20)), d.time()} }
+func (ShimPause) drawRandom(d dice) Fault {
+	return ShimPause{d.drawNode(), N(d.IntN(20)), d.drawDuration()}
+}
 
-func (f ShimPause) strike(w *World) bool {
+func (f ShimPause) injectInto(w *World) bool {
 	s := w.someShim(f.Node, f.VM)
 	if s == nil || s.paused {
 		return false
 	}
 	s.paused = true
-	w.until(f, f.For, s.resume)
+	w.undoAfter(f, f.For, s.resume)
 	return true
 }
 
 // GuestCrash ends some VM of a machine.
 type GuestCrash struct{ Node, VM N }
 
-func (GuestCrash) draw(d dice) Fault { return GuestCrash{d.node(), N(d.IntN(20))} }
+func (GuestCrash) drawRandom(d dice) Fault { return GuestCrash{d.drawNode(), N(d.IntN(20))} }
 
-func (f GuestCrash) strike(w *World) bool {
+func (f GuestCrash) injectInto(w *World) bool {
 	s := w.someShim(f.Node, f.VM)
 	if s == nil || s.dir.guest == nil {
 		return false
 	}
-	s.dir.guest.gone(shim.Status{Signal: 11})
+	s.dir.guest.terminateWith(shim.Status{Signal: 11})
 	return true
 }
 
 // GuestReboot has the guest of some VM of a machine reboot, which ends its hypervisor.
 type GuestReboot struct{ Node, VM N }
 
-func (GuestReboot) draw(d dice) Fault { return GuestReboot{d.node(), N(d.IntN(20))} }
+func (GuestReboot) drawRandom(d dice) Fault { return GuestReboot{d.drawNode(), N(d.IntN(20))} }
 
-func (f GuestReboot) strike(w *World) bool {
+func (f GuestReboot) injectInto(w *World) bool {
 	s := w.someShim(f.Node, f.VM)
 	if s == nil || s.dir.guest == nil || s.dir.guest.paused || s.dir.guest.halted {
 		return false
 	}
 	s.dir.reason = vmm.Rebooted
-	s.dir.guest.gone(exited(0))
+	s.dir.guest.terminateWith(exitStatus(0))
 	return true
 }
 
@@ -430,57 +435,61 @@ type GuestDiskFull struct {
 	For      time.Duration
 }
 
-func (GuestDiskFull) draw(d dice) Fault { return GuestDiskFull{d.node(), N(d.IntN(20)), d.time()} }
+func (GuestDiskFull) drawRandom(d dice) Fault {
+	return GuestDiskFull{d.drawNode(), N(d.IntN(20)), d.drawDuration()}
+}
 
-func (f GuestDiskFull) strike(w *World) bool {
+func (f GuestDiskFull) injectInto(w *World) bool {
 	s := w.someShim(f.Node, f.VM)
 	if s == nil || s.dir.guest == nil {
 		return false
 	}
 	g := s.dir.guest
-	if !g.ready || g.dying || g.paused || !g.runs() || g.sending != nil || s.dir.handedOver != 0 {
+	if !g.ready || g.dying || g.paused || !g.mayRunCode() || g.sending != nil || s.dir.handedOver != 0 {
 		return false
 	}
 	g.pause()
-	g.full = true
-	g.m.notice(s.dir)
-	w.until(f, f.For, func() {
-		if g.full {
-			g.goOn()
-			g.m.notice(s.dir)
+	g.diskFull = true
+	g.m.notifyChange(s.dir)
+	w.undoAfter(f, f.For, func() {
+		if g.diskFull {
+			g.resume()
+			g.m.notifyChange(s.dir)
 		}
 	})
 	return true
 }
 
-// GuestSick has some VM of a machine answer no probe of its health any more.
+// GuestSick makes a guest fail all further health probes.
 type GuestSick struct{ Node, VM N }
 
-func (GuestSick) draw(d dice) Fault { return GuestSick{d.node(), N(d.IntN(20))} }
+func (GuestSick) drawRandom(d dice) Fault { return GuestSick{d.drawNode(), N(d.IntN(20))} }
 
-func (f GuestSick) strike(w *World) bool {
+func (f GuestSick) injectInto(w *World) bool {
 	s := w.someShim(f.Node, f.VM)
-	if s == nil || s.dir.guest == nil || s.dir.guest.sick {
+	if s == nil || s.dir.guest == nil || s.dir.guest.unhealthy {
 		return false
 	}
-	s.dir.guest.sick, s.dir.sick = true, true
+	s.dir.guest.unhealthy, s.dir.unhealthy = true, true
 	return true
 }
 
-// GuestIll has some VM of a machine answer no probe of its health for a while.
+// GuestIll makes a guest fail its health probes for a while.
 type GuestIll struct {
 	Node, VM N
 	For      time.Duration
 }
 
-func (GuestIll) draw(d dice) Fault { return GuestIll{d.node(), N(d.IntN(20)), d.time() / 2} }
+func (GuestIll) drawRandom(d dice) Fault {
+	return GuestIll{d.drawNode(), N(d.IntN(20)), d.drawDuration() / 2}
+}
 
-func (f GuestIll) strike(w *World) bool {
+func (f GuestIll) injectInto(w *World) bool {
 	s := w.someShim(f.Node, f.VM)
-	if s == nil || s.dir.guest == nil || s.dir.guest.sick {
+	if s == nil || s.dir.guest == nil || s.dir.guest.unhealthy {
 		return false
 	}
-	s.dir.guest.illUntil, s.dir.sick = w.now+int64(f.For), true
+	s.dir.guest.illUntil, s.dir.unhealthy = w.now+int64(f.For), true
 	return true
 }
 
@@ -491,12 +500,14 @@ type DiskSlow struct {
 	For   time.Duration
 }
 
-func (DiskSlow) draw(d dice) Fault { return DiskSlow{d.node(), 2 + d.IntN(100), d.time()} }
+func (DiskSlow) drawRandom(d dice) Fault {
+	return DiskSlow{d.drawNode(), 2 + d.IntN(100), d.drawDuration()}
+}
 
-func (f DiskSlow) strike(w *World) bool {
-	d := w.node(f.Node).disk
+func (f DiskSlow) injectInto(w *World) bool {
+	d := w.machineAt(f.Node).disk
 	d.slow = float64(f.Times)
-	w.until(f, f.For, func() { d.slow = 0 })
+	w.undoAfter(f, f.For, func() { d.slow = 0 })
 	return true
 }
 
@@ -506,21 +517,21 @@ type DiskStall struct {
 	For  time.Duration
 }
 
-func (DiskStall) draw(d dice) Fault { return DiskStall{d.node(), d.time() / 2} }
+func (DiskStall) drawRandom(d dice) Fault { return DiskStall{d.drawNode(), d.drawDuration() / 2} }
 
-func (f DiskStall) strike(w *World) bool {
-	d := w.node(f.Node).disk
-	d.stalled = w.now + int64(f.For)
+func (f DiskStall) injectInto(w *World) bool {
+	d := w.machineAt(f.Node).disk
+	d.stalledUntil = w.now + int64(f.For)
 	return true
 }
 
 // DiskError fails the next write.
 type DiskError struct{ Node N }
 
-func (DiskError) draw(d dice) Fault { return DiskError{d.node()} }
+func (DiskError) drawRandom(d dice) Fault { return DiskError{d.drawNode()} }
 
-func (f DiskError) strike(w *World) bool {
-	m := w.node(f.Node)
+func (f DiskError) injectInto(w *World) bool {
+	m := w.machineAt(f.Node)
 	if m == nil || m.daemon == nil {
 		return false
 	}
@@ -534,16 +545,16 @@ type DiskFull struct {
 	For  time.Duration
 }
 
-func (DiskFull) draw(d dice) Fault { return DiskFull{d.node(), d.time() / 2} }
+func (DiskFull) drawRandom(d dice) Fault { return DiskFull{d.drawNode(), d.drawDuration() / 2} }
 
-func (f DiskFull) strike(w *World) bool {
-	m := w.node(f.Node)
+func (f DiskFull) injectInto(w *World) bool {
+	m := w.machineAt(f.Node)
 	if m == nil || m.disk.full {
 		return false
 	}
 	d := m.disk
 	d.full = true
-	w.until(f, f.For, func() { d.full = false })
+	w.undoAfter(f, f.For, func() { d.full = false })
 	return true
 }
 
@@ -553,25 +564,25 @@ type WallJump struct {
 	By   time.Duration
 }
 
-func (WallJump) draw(d dice) Fault {
-	return WallJump{d.node(), time.Duration(between(d.Rand, -1000*time.Hour, 1000*time.Hour)).Truncate(time.Second)}
+func (WallJump) drawRandom(d dice) Fault {
+	return WallJump{d.drawNode(), time.Duration(uniformDelay(d.Rand, -1000*time.Hour, 1000*time.Hour)).Truncate(time.Second)}
 }
 
-func (f WallJump) strike(w *World) bool {
-	w.node(f.Node).clock.wall += int64(f.By)
+func (f WallJump) injectInto(w *World) bool {
+	w.machineAt(f.Node).clock.wall += int64(f.By)
 	return true
 }
 
-func (w *World) node(n N) *Machine {
+func (w *World) machineAt(n N) *Machine {
 	if n < 1 || int(n) > len(w.machines) {
 		return nil
 	}
 	return w.machines[n-1]
 }
 
-// someShim is the n-th live shim of a machine, counted round and round.
+// someShim returns the n-th running shim of a machine, modulo their number, or nil.
 func (w *World) someShim(node, n N) *shimProc {
-	m := w.node(node)
+	m := w.machineAt(node)
 	if m == nil {
 		return nil
 	}
@@ -588,8 +599,7 @@ func (w *World) someShim(node, n N) *shimProc {
 	return live[int(n)%len(live)]
 }
 
-// FaultNames are all faults that a soak must have seen: those that strike, and
-// those that are a chance in each event.
+// FaultNames returns the faults and mishaps that must all occur in a soak.
 func FaultNames() []string {
-	return slices.Concat(mishapNames, []string{"Behind", "Lapse", "QuorumOnly", "WriteError"}, oldWords, faultNames)
+	return slices.Concat(mishapNames, []string{"Behind", "Lapse", "QuorumOnly", "WriteError"}, staleMessageNames, faultNames)
 }

@@ -8,42 +8,40 @@ import (
 	"github.com/tidwall/btree"
 )
 
-func init() { register(Clone{}) }
+func init() { registerFaults(Clone{}) }
 
-// Clone copies the disk of a host, with the files of its VMs, to a machine that is
-// in no cluster, and starts that: two machines with one id, each in a boot of its
-// own. With Steal 1 the network brings to the copy what is sent to the original's
-// address. When it is over, whichever of the two the cluster does not follow is
-// found and wiped.
+// Clone copies the disk and VM files of a host to a spare machine, and boots the copy. Two machines
+// then have the same node id, with different boot ids. If Steal is 1, the copy receives the messages
+// for the original's address. At the end, the machine whose boot id the cluster has not recorded is
+// wiped.
 //
-// Node and To are counted round and round, over the hosts that can be copied and
-// the machines that can take a copy.
+// Node and To are indexes into the eligible machines, modulo their number.
 //
-// A server is not cloned: two voters with one id are beyond what Raft bears.
+// Servers are never cloned, because Raft doesn't tolerate two voters with one id.
 type Clone struct {
 	Node, To N
 	Steal    int
 	For      time.Duration
 }
 
-func (Clone) draw(d dice) Fault {
-	return Clone{d.node(), d.node(), d.IntN(2), d.time() + d.time()}
+func (Clone) drawRandom(d dice) Fault {
+	return Clone{d.drawNode(), d.drawNode(), d.IntN(2), d.drawDuration() + d.drawDuration()}
 }
 
-func (f Clone) strike(w *World) bool {
-	m, c := w.idle(f.Node, true), w.idle(f.To, false)
+func (f Clone) injectInto(w *World) bool {
+	m, c := w.idleHost(f.Node, true), w.idleHost(f.To, false)
 	if m == nil || c == nil {
 		return false
 	}
-	m.keeper.start(func() {}) // nothing else is done to them meanwhile
-	c.keeper.start(func() {})
+	m.keeper.startChore(func() {}) // keep other chores away from both machines
+	c.keeper.startChore(func() {})
 	c.powerOff()
-	c.setDisk(m.disk.copy())
-	c.member, c.of, c.called, c.clones = true, m.of, m.called, m
-	c.goesBy(m.id)
+	c.setDisk(m.disk.clone())
+	c.member, c.generation, c.nodeName, c.cloneOf = true, m.generation, m.nodeName, m
+	c.setNodeID(m.id)
 	c.sender, c.movedTo = m.sender, m.movedTo
-	c.capacity = m.capacity // it is as big: what runs is not looked at again
-	c.programs = m.made()
+	c.capacity = m.capacity // the same size, because existing placements are not checked again
+	c.softwareOf = m.softwareIndex()
 	c.dirs = btree.NewMap[string, *vmDir](0)
 	c.volumes = maps.Clone(m.volumes)
 	// any order: each alike
@@ -58,31 +56,31 @@ func (f Clone) strike(w *World) bool {
 		return true
 	})
 	if f.Steal != 0 {
-		w.byAddress[m.at] = c
+		w.byAddress[m.listenAddress] = c
 	}
-	c.boot()
-	w.until(f, f.For, func() {
+	c.powerOn()
+	w.undoAfter(f, f.For, func() {
 		loser := c
 		if w.judges.newest.nodes[c.id].GetHost().GetBootId() == c.bootID {
 			loser = m
 		}
-		w.known[c.id] = slices.DeleteFunc(w.known[c.id], func(m *Machine) bool { return m == loser })
+		w.machinesByID[c.id] = slices.DeleteFunc(w.machinesByID[c.id], func(m *Machine) bool { return m == loser })
 		loser.powerOff()
-		loser.wipe()
+		loser.wipeDisk()
 		if loser == m { // the copy is the node now, and has its address
-			m.at, c.at = c.at, m.at
+			m.listenAddress, c.listenAddress = c.listenAddress, m.listenAddress
 		}
-		w.byAddress[m.at], w.byAddress[c.at] = m, c
-		c.clones = nil
-		m.keeper.done()
-		c.keeper.done()
+		w.byAddress[m.listenAddress], w.byAddress[c.listenAddress] = m, c
+		c.cloneOf = nil
+		m.keeper.endChore()
+		c.keeper.endChore()
 	})
 	return true
 }
 
-// idle is the n-th machine that is a host only, member or not, and of which no
-// keeper is busy.
-func (w *World) idle(n N, member bool) *Machine {
+// idleHost returns the n-th host-only machine with the given membership whose keeper is not busy, or
+// nil.
+func (w *World) idleHost(n N, member bool) *Machine {
 	var list []*Machine
 	for _, m := range w.machines {
 		if !m.Server && m.member == member && !m.disk.corrupt && !m.keeper.busy {

@@ -10,25 +10,23 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-func init() { register(Settle{}, Relabel{}) }
+func init() { registerFaults(Settle{}, Relabel{}) }
 
-// Settle changes the leases of the cluster while it runs: shorter or longer ones,
-// renewed more often or less. It is refused where a VM has a shorter lease of its
-// own. It also changes the kill time, the clock drift in ppm, and the overcommits in
-// thousandths; 0 leaves each as it is. The clocks of the simulation never drift more than
-// the least of these.
+// Settle changes the settings of a running cluster. Drift is in ppm, the overcommits are in
+// thousandths, and 0 keeps a value. The cluster rejects the change if a VM has a shorter lease of
+// its own. Simulated clocks never drift more than the smallest Drift.
 type Settle struct {
 	Lease, Renew, Long, Kill time.Duration
 	Drift, Overcommit        int
 	Layers                   int // the overcommit of the writable layers of container images
 }
 
-func (Settle) draw(d dice) Fault {
-	lease := time.Duration(between(d.Rand, 4, 20)) * time.Second
-	f := Settle{Lease: lease, Renew: (lease / time.Duration(3+d.IntN(4))).Truncate(time.Millisecond), Long: time.Duration(between(d.Rand, 25, 90)) * time.Second}
+func (Settle) drawRandom(d dice) Fault {
+	lease := time.Duration(uniformDelay(d.Rand, 4, 20)) * time.Second
+	f := Settle{Lease: lease, Renew: (lease / time.Duration(3+d.IntN(4))).Truncate(time.Millisecond), Long: time.Duration(uniformDelay(d.Rand, 25, 90)) * time.Second}
 	switch d.IntN(4) {
 	case 0:
-		f.Kill = time.Duration(between(d.Rand, 5, 9)) * time.Second
+		f.Kill = time.Duration(uniformDelay(d.Rand, 5, 9)) * time.Second
 	case 1:
 		f.Drift = 100_000 + 10_000*d.IntN(10)
 	case 2:
@@ -38,7 +36,7 @@ func (Settle) draw(d dice) Fault {
 	return f
 }
 
-func (f Settle) strike(w *World) bool {
+func (f Settle) injectInto(w *World) bool {
 	given := &logv1.Settings{
 		LeaseMs: uint32(f.Lease.Milliseconds()), RenewMs: uint32(f.Renew.Milliseconds()), LongLeaseMs: uint32(f.Long.Milliseconds()),
 		KillMs: uint32(f.Kill.Milliseconds()), DriftPpm: uint32(f.Drift), VcpuOvercommitMilli: uint32(f.Overcommit), LayerOvercommitMilli: uint32(f.Layers),
@@ -48,17 +46,17 @@ func (f Settle) strike(w *World) bool {
 		return false
 	}
 	k := w.machines[0].keeper
-	return k.start(func() {
-		// What is promised within a time is promised for the longest there was.
+	return k.startChore(func() {
+		// The time limits of the judges use the largest settings of the run.
 		longest := proto.CloneOf(w.settings)
 		longest.LeaseMs, longest.LongLeaseMs = max(longest.LeaseMs, next.LeaseMs), max(longest.LongLeaseMs, next.LongLeaseMs)
 		longest.KillMs, longest.DriftPpm = max(longest.KillMs, next.KillMs), max(longest.DriftPpm, next.DriftPpm)
 		w.settings = longest
-		k.ask(&Operation{Verb: SetSettings, Settings: given}, func(op *Operation) {
+		k.runOp(&Operation{Verb: SetSettings, Settings: given}, func(op *Operation) {
 			if op.Error == nil && !op.Unknown {
-				w.fired("Settled")
+				w.countEvent("Settled")
 			}
-			k.done()
+			k.endChore()
 		})
 	})
 }
@@ -67,14 +65,14 @@ func (f Settle) strike(w *World) bool {
 // that are there stay.
 type Relabel struct{ Node N }
 
-func (Relabel) draw(d dice) Fault { return Relabel{d.node()} }
+func (Relabel) drawRandom(d dice) Fault { return Relabel{d.drawNode()} }
 
-func (f Relabel) strike(w *World) bool {
-	m := w.node(f.Node)
-	if m == nil || m.daemon == nil || m.daemon.paused || w.now < m.daemon.observed {
+func (f Relabel) injectInto(w *World) bool {
+	m := w.machineAt(f.Node)
+	if m == nil || m.daemon == nil || m.daemon.paused || w.now < m.daemon.observedAt {
 		return false
 	}
 	m.labels = map[string]string{"name": m.Name, "rack": map[string]string{"": "a", "a": "b", "b": "a"}[m.labels["rack"]]}
-	m.daemon.observe(core.Observed{Facts: w.mutateFacts(m.facts())})
+	m.daemon.sendObservation(core.Observed{Facts: w.mutateFacts(m.hostFacts())})
 	return true
 }

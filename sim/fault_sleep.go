@@ -2,35 +2,34 @@ package sim
 
 import "time"
 
-func init() { register(Suspend{}, Reboot{}) }
+func init() { registerFaults(Suspend{}, Reboot{}) }
 
-// Suspend stops a whole machine for a while, guests and all, and its BOOTTIME goes
-// on. It never sleeps past a deadline of a VM that it runs: production inhibits
-// sleep, and that is assumed.
+// Suspend stops a whole machine, including its guests, while BOOTTIME continues. The machine never
+// sleeps past the deadline of a VM, because production inhibits sleep.
 type Suspend struct {
 	Node N
 	For  time.Duration
 }
 
-func (Suspend) draw(d dice) Fault { return Suspend{d.node(), d.time() / 2} }
+func (Suspend) drawRandom(d dice) Fault { return Suspend{d.drawNode(), d.drawDuration() / 2} }
 
-func (f Suspend) strike(w *World) bool {
-	m := w.node(f.Node)
-	if m == nil || !m.on || m.asleep > w.now {
+func (f Suspend) injectInto(w *World) bool {
+	m := w.machineAt(f.Node)
+	if m == nil || !m.on || m.asleepUntil > w.now {
 		return false
 	}
 	until := w.now + int64(f.For)
 	m.dirs.Scan(func(_ string, d *vmDir) bool {
 		if s := d.shim; s != nil && s.timer != 0 {
-			until = min(until, m.clock.when(int64(s.timer))-int64(time.Millisecond))
+			until = min(until, m.clock.realTimeOf(int64(s.timer))-int64(time.Millisecond))
 		}
 		return true
 	})
 	if until < w.now+int64(100*time.Millisecond) {
 		return false
 	}
-	m.asleep = until
-	w.stoppedUntil(m, until)
+	m.asleepUntil = until
+	w.recordPause(m, until)
 	return true
 }
 
@@ -41,10 +40,10 @@ type Reboot struct {
 	For  time.Duration
 }
 
-func (Reboot) draw(d dice) Fault { return Reboot{d.node(), d.time() / 4} }
+func (Reboot) drawRandom(d dice) Fault { return Reboot{d.drawNode(), d.drawDuration() / 4} }
 
-func (f Reboot) strike(w *World) bool {
-	m := w.node(f.Node)
+func (f Reboot) injectInto(w *World) bool {
+	m := w.machineAt(f.Node)
 	if m == nil || !m.on || m.daemon == nil || m.daemon.paused {
 		return false
 	}
@@ -53,7 +52,7 @@ func (f Reboot) strike(w *World) bool {
 	w.push(event{at: w.now + int64(500*time.Millisecond), kind: evChore, m: m, ref: func() {
 		if m.on && m.boots == boots && w.phase == safety {
 			m.powerOff()
-			w.until(f, f.For, m.boot)
+			w.undoAfter(f, f.For, m.powerOn)
 		}
 	}})
 	return true

@@ -7,7 +7,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-func init() { register(HostFull{}) }
+func init() { registerFaults(HostFull{}) }
 
 // HostFull nearly fills the disk on which a host has its VMs. The host reports that, and new VMs do not start
 // there.
@@ -16,32 +16,32 @@ type HostFull struct {
 	For  time.Duration
 }
 
-func (HostFull) draw(d dice) Fault { return HostFull{d.node(), d.time()} }
+func (HostFull) drawRandom(d dice) Fault { return HostFull{d.drawNode(), d.drawDuration()} }
 
-func (f HostFull) strike(w *World) bool {
-	m := w.node(f.Node)
-	if m == nil || m.crowded {
+func (f HostFull) injectInto(w *World) bool {
+	m := w.machineAt(f.Node)
+	if m == nil || m.diskNearlyFull {
 		return false
 	}
-	m.crowded = true
-	m.tellFacts()
-	w.until(f, f.For, func() {
-		m.crowded = false
-		m.tellFacts()
+	m.diskNearlyFull = true
+	m.reportFacts()
+	w.undoAfter(f, f.For, func() {
+		m.diskNearlyFull = false
+		m.reportFacts()
 	})
 	return true
 }
 
-// tellFacts has a daemon that has reported its machine before do it again.
-func (m *Machine) tellFacts() {
-	if m.daemon != nil && !m.daemon.paused && m.w.now >= m.daemon.observed {
-		m.daemon.observe(core.Observed{Facts: m.w.mutateFacts(m.facts())})
+// reportFacts makes a running daemon report its host facts again, unless an observation is pending.
+func (m *Machine) reportFacts() {
+	if m.daemon != nil && !m.daemon.paused && m.w.now >= m.daemon.observedAt {
+		m.daemon.sendObservation(core.Observed{Facts: m.w.mutateFacts(m.hostFacts())})
 	}
 }
 
-// shortage is what a machine reports of its disk.
-func (m *Machine) shortage() *logv1.DiskShortage {
-	if !m.crowded {
+// diskShortage returns the shortage that the machine reports, or nil.
+func (m *Machine) diskShortage() *logv1.DiskShortage {
+	if !m.diskNearlyFull {
 		return nil
 	}
 	return &logv1.DiskShortage{FreeMib: 100, NeededMib: 300}

@@ -12,10 +12,8 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// A Film is a run as a picture can show it: in which state everything was from
-// when to when, which messages went from where to where, and what happened in
-// words. It watches and changes nothing: a run that is filmed has the same trace
-// hash.
+// A Film is the timeline of a run, for the HTML page: states, messages, faults and trace lines.
+// Recording a film doesn't change the trace hash.
 type Film struct {
 	Result  Result          `json:"result"`
 	Commit  string          `json:"commit"`
@@ -40,13 +38,13 @@ type FilmNode struct {
 	Server bool   `json:"server,omitempty"`
 }
 
-// FilmVM is what a uid was called.
+// FilmVM maps the uid of a VM to its name.
 type FilmVM struct {
 	UID  string `json:"uid"`
 	Name string `json:"name"`
 }
 
-// FilmSpan is a state: Row is daemon, leader, lease, or the uid of a VM.
+// FilmSpan is a period in one state. Row is daemon, leader, lease, or the uid of a VM.
 type FilmSpan struct {
 	Node  int    `json:"n"`
 	Row   string `json:"row"`
@@ -56,7 +54,7 @@ type FilmSpan struct {
 	To    int64  `json:"to"` // -1: to the end
 }
 
-// FilmFault is a fault, and whom it touches; nobody in particular: all of them.
+// FilmFault is a fault and the machines that it affects. Empty Nodes means all.
 type FilmFault struct {
 	Label string `json:"label"`
 	From  int64  `json:"from"`
@@ -70,11 +68,11 @@ type FilmAsk struct {
 	Client int    `json:"c"`
 	Label  string `json:"label"`
 	From   int64  `json:"from"`
-	To     int64  `json:"to"` // -1: nobody heard an answer
+	To     int64  `json:"to"` // -1: no response
 	Bad    bool   `json:"bad,omitempty"`
 }
 
-// FilmLetter is a message. Lost says why it came to nothing.
+// FilmLetter is a message. Lost is the reason if it was not delivered.
 type FilmLetter struct {
 	From  int    `json:"a"`
 	To    int    `json:"b"`
@@ -85,7 +83,7 @@ type FilmLetter struct {
 	Lost  string `json:"x,omitempty"`
 }
 
-// FilmLine is something that happened, in words.
+// FilmLine is a line of the trace.
 type FilmLine struct {
 	At   int64  `json:"at"`
 	Who  string `json:"who,omitempty"`
@@ -101,15 +99,16 @@ func newFilm() *Film {
 	return &Film{open: map[spanKey]int{}, letters: map[*packet][]int{}}
 }
 
-// How much a page can show. What is older is left out.
+// The limits of a page. Older items are dropped.
 const (
-	mostLetters    = 30_000
-	mostHeartbeats = 3_000
-	mostLines      = 10_000
+	maxMessages   = 30_000
+	maxHeartbeats = 3_000
+	maxLines      = 10_000
 )
 
-// state of a row from now on; an empty one: none.
-func (f *Film) state(now int64, node int, row, state, label string) {
+// setState ends the open span of a row if its state changes, and begins the next one unless state is
+// empty.
+func (f *Film) setState(now int64, node int, row, state, label string) {
 	k := spanKey{node, row}
 	if i, ok := f.open[k]; ok {
 		if s := &f.Spans[i]; s.State == state && s.Label == label {
@@ -124,21 +123,21 @@ func (f *Film) state(now int64, node int, row, state, label string) {
 	}
 }
 
-// look sees what has become of whom an event was for.
-func (f *Film) look(w *World, m *Machine) {
+// recordStates records the state of a machine after an event, or of all machines if m is nil.
+func (f *Film) recordStates(w *World, m *Machine) {
 	if f == nil {
 		return
 	}
 	if m != nil {
-		f.machine(w.now, m)
+		f.recordMachine(w.now, m)
 		return
 	}
 	for _, m := range w.machines {
-		f.machine(w.now, m)
+		f.recordMachine(w.now, m)
 	}
 }
 
-func (f *Film) machine(now int64, m *Machine) {
+func (f *Film) recordMachine(now int64, m *Machine) {
 	daemon, leader, lease := "up", "", ""
 	var term, epoch uint64
 	switch d := m.daemon; {
@@ -158,31 +157,31 @@ func (f *Film) machine(now int64, m *Machine) {
 			lease, epoch = "granted", st.Epoch
 		}
 	}
-	f.state(now, m.Index, "daemon", daemon, "")
-	f.state(now, m.Index, "leader", leader, numbered("term", term))
-	f.state(now, m.Index, "lease", lease, numbered("epoch", epoch))
+	f.setState(now, m.Index, "daemon", daemon, "")
+	f.setState(now, m.Index, "leader", leader, numberLabel("term", term))
+	f.setState(now, m.Index, "lease", lease, numberLabel("epoch", epoch))
 	m.dirs.Scan(func(uid string, d *vmDir) bool {
-		f.vm(now, m.Index, uid, d)
+		f.recordVM(now, m.Index, uid, d)
 		return true
 	})
 	for k := range f.open { // any order: each ends at the same moment
-		if d, ok := m.dirs.Get(k.row); k.node == m.Index && isUID(k.row) && (!ok || !d.alive()) {
-			f.state(now, k.node, k.row, "", "")
+		if d, ok := m.dirs.Get(k.row); k.node == m.Index && isUID(k.row) && (!ok || !d.hasProcess()) {
+			f.setState(now, k.node, k.row, "", "")
 		}
 	}
 }
 
-// isUID tells a VM's row from the others.
+// isUID reports whether a row belongs to a VM.
 func isUID(row string) bool { return strings.Contains(row, "-") }
 
-func numbered(word string, n uint64) string {
+func numberLabel(word string, n uint64) string {
 	if n == 0 {
 		return ""
 	}
 	return fmt.Sprintf("%s %d", word, n)
 }
 
-func (f *Film) vm(now int64, node int, uid string, d *vmDir) {
+func (f *Film) recordVM(now int64, node int, uid string, d *vmDir) {
 	state := ""
 	switch g := d.guest; {
 	case g == nil && d.shim == nil:
@@ -201,23 +200,23 @@ func (f *Film) vm(now int64, node int, uid string, d *vmDir) {
 	if d.guest != nil {
 		label = d.guest.instance.String()
 	}
-	f.state(now, node, uid, state, label)
+	f.setState(now, node, uid, state, label)
 }
 
-// letter is a message on its way. lost says why it will not arrive.
-func (f *Film) letter(now int64, from, to *Machine, p *packet, due int64, lost string) {
+// recordSend records a message. lost is the reason if it will not arrive.
+func (f *Film) recordSend(now int64, from, to *Machine, p *packet, due int64, lost string) {
 	if f == nil {
 		return
 	}
-	kind, label := p.describe()
+	kind, label := p.kindAndLabel()
 	if lost == "" {
 		f.letters[p] = append(f.letters[p], len(f.Letters))
 	}
 	f.Letters = append(f.Letters, FilmLetter{from.Index, to.Index, now, due, kind, label, lost})
 }
 
-// arrived says whether a message that was due now found anybody.
-func (f *Film) arrived(now int64, to *Machine, p *packet, lost string) {
+// recordArrival records whether a message that is due now was delivered.
+func (f *Film) recordArrival(now int64, to *Machine, p *packet, lost string) {
 	if f == nil {
 		return
 	}
@@ -233,7 +232,7 @@ func (f *Film) arrived(now int64, to *Machine, p *packet, lost string) {
 	}
 }
 
-func (p *packet) describe() (kind, label string) {
+func (p *packet) kindAndLabel() (kind, label string) {
 	if p.msg == nil {
 		env := &logv1.Envelope{}
 		if proto.Unmarshal(p.encoded, env) != nil {
@@ -271,15 +270,15 @@ func (p *packet) describe() (kind, label string) {
 	return kind, label
 }
 
-func (f *Film) line(l line) {
-	f.Lines = append(f.Lines, FilmLine{l.at, l.who, describe(l.what)})
-	if len(f.Lines) >= 2*mostLines {
-		f.Lines = slices.Delete(f.Lines, 0, mostLines)
+func (f *Film) recordLine(l line) {
+	f.Lines = append(f.Lines, FilmLine{l.at, l.who, describeEvent(l.what)})
+	if len(f.Lines) >= 2*maxLines {
+		f.Lines = slices.Delete(f.Lines, 0, maxLines)
 	}
 }
 
-// finish is what is known at the end only.
-func (f *Film) finish(w *World) {
+// addResults adds the data that exists only at the end of the run.
+func (f *Film) addResults(w *World) {
 	f.Result, f.End, f.Healed = w.Result(), w.now, w.healedAt
 	f.Command = f.Result.Command()
 	f.Result.Struck = nil // they are shown as faults
@@ -313,8 +312,8 @@ func (f *Film) finish(w *World) {
 			f.VMs = append(f.VMs, FilmVM{s.Row, names[s.Row]})
 		}
 	}
-	f.Picture = w.picture()
-	f.trim()
+	f.Picture = w.historyPage()
+	f.dropOldest()
 }
 
 func filmAsk(op *Operation) FilmAsk {
@@ -349,8 +348,8 @@ func filmFault(s Strike) FilmFault {
 	return f
 }
 
-// trim leaves out what a page cannot show: the oldest, and first heartbeats.
-func (f *Film) trim() {
+// dropOldest applies the limits of a page, to heartbeats first.
+func (f *Film) dropOldest() {
 	beats := 0
 	for _, l := range f.Letters {
 		if l.Kind == "heartbeat" {
@@ -362,19 +361,19 @@ func (f *Film) trim() {
 			return false
 		}
 		beats--
-		return beats >= mostHeartbeats
+		return beats >= maxHeartbeats
 	})
-	f.Letters = f.Letters[max(0, len(f.Letters)-mostLetters):]
-	f.Lines = f.Lines[max(0, len(f.Lines)-mostLines):]
+	f.Letters = f.Letters[max(0, len(f.Letters)-maxMessages):]
+	f.Lines = f.Lines[max(0, len(f.Lines)-maxLines):]
 }
 
-// Shoot runs a world and films it.
-func Shoot(cfg Config) *Film {
+// RecordFilm runs a world and returns its film.
+func RecordFilm(cfg Config) *Film {
 	cfg.Record = true
 	w := New(cfg)
 	defer w.Close()
 	w.film = newFilm()
-	w.run()
-	w.film.finish(w)
+	w.runPhases()
+	w.film.addResults(w)
 	return w.film
 }

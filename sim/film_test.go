@@ -13,25 +13,25 @@ import (
 
 var rewrite = flag.Bool("rewrite", false, "rewrite the golden files")
 
-// A film made by hand is written as it always was.
+// The JSON of a hand-made film matches the golden file.
 func TestFilmIsGolden(t *testing.T) {
 	f := newFilm()
 	n1, n2 := &Machine{Index: 1, Name: "n1"}, &Machine{Index: 2, Name: "n2"}
-	f.state(0, 1, "daemon", "up", "")
-	f.state(0, 2, "daemon", "up", "")
-	f.state(10, 1, "leader", "leads", "term 2")
-	f.state(12, 1, "leader", "leads", "term 2")
-	f.state(20, 1, "1-7", "boots", "1-7@1.7#1")
-	f.state(30, 1, "1-7", "ready", "1-7@1.7#1")
+	f.setState(0, 1, "daemon", "up", "")
+	f.setState(0, 2, "daemon", "up", "")
+	f.setState(10, 1, "leader", "leads", "term 2")
+	f.setState(12, 1, "leader", "leads", "term 2")
+	f.setState(20, 1, "1-7", "boots", "1-7@1.7#1")
+	f.setState(30, 1, "1-7", "ready", "1-7@1.7#1")
 	p := &packet{encoded: []byte{255}}
-	f.letter(40, n1, n2, p, 45, "")
-	f.letter(40, n1, n2, p, 47, "")
-	f.letter(41, n2, n1, p, 41, "dropped")
-	f.arrived(45, n2, p, "")
-	f.arrived(47, n2, p, "nobody there")
-	f.state(50, 1, "daemon", "down", "")
-	f.state(50, 1, "1-7", "", "")
-	f.line(line{50, "n1", "daemon dies"})
+	f.recordSend(40, n1, n2, p, 45, "")
+	f.recordSend(40, n1, n2, p, 47, "")
+	f.recordSend(41, n2, n1, p, 41, "dropped")
+	f.recordArrival(45, n2, p, "")
+	f.recordArrival(47, n2, p, "nobody there")
+	f.setState(50, 1, "daemon", "down", "")
+	f.setState(50, 1, "1-7", "", "")
+	f.recordLine(line{50, "n1", "daemon dies"})
 	for _, s := range []Strike{
 		{20, Isolate{2, 40}}, {21, Split{3, 5}}, {22, Mishap{Name: "Drop", At: place{2, 1}}}, {23, ShimKill{1, 7}},
 	} {
@@ -62,7 +62,7 @@ func TestFilmIsGolden(t *testing.T) {
 }
 
 // A film shows what happened, and filming changes nothing.
-func TestFilmShowsWhatHappened(t *testing.T) {
+func TestFilmRecordsRunWithoutChangingIt(t *testing.T) {
 	if *oneSeed != 0 {
 		t.Skip("a child")
 	}
@@ -78,7 +78,7 @@ func TestFilmShowsWhatHappened(t *testing.T) {
 		t.Fatal(err)
 	}
 	plain := Run(told.Config)
-	f := Shoot(told.Config)
+	f := RecordFilm(told.Config)
 	if plain.Failure != nil || f.Result.Hash != plain.Hash {
 		t.Fatalf("trace hash %016x, filmed %016x; %v", plain.Hash, f.Result.Hash, plain.Failure)
 	}
@@ -119,7 +119,7 @@ func TestFilmShowsWhatHappened(t *testing.T) {
 	}
 }
 
-// The page needs nothing but itself, whatever is written in it.
+// The page loads nothing external, and escapes its content.
 func TestPageIsSelfContained(t *testing.T) {
 	f := newFilm()
 	f.Result.Failure = &Failure{Promise: "</script><b>never</b>", Text: "</script><!-- FILM TITLE"}

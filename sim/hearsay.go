@@ -4,23 +4,22 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// hearsay is what clients tell each other: which VMs there are, and which of them have
-// a snapshot, as the last answer about each had it. Who wants a snapshot of a VM, or a
-// move, has it made and started first: else most of a run's wishes would be about
-// nothing.
-type hearsay struct {
+// knownVMs is the clients' shared record of existing VMs and snapshots, according to the latest
+// responses. Clients use it to create and start a VM before a snapshot or migration. Otherwise most
+// such requests would fail.
+type knownVMs struct {
 	vms       map[string]*logv1.VM
 	snapshots map[string]bool // by the VM's name
-	brought   map[string]bool // of those: they were brought, and nothing goes back to them
+	uploaded  map[string]bool // uploaded snapshots, to which no VM can revert
 	archives  map[string]*archive
 }
 
-func newHearsay() hearsay {
-	return hearsay{map[string]*logv1.VM{}, map[string]bool{}, map[string]bool{}, map[string]*archive{}}
+func newHearsay() knownVMs {
+	return knownVMs{map[string]*logv1.VM{}, map[string]bool{}, map[string]bool{}, map[string]*archive{}}
 }
 
-// learn takes in what an answer says of what was asked for.
-func (h hearsay) learn(op *Operation) {
+// recordResult updates the record from a finished operation.
+func (h knownVMs) recordResult(op *Operation) {
 	if op.Unknown || op.Verb == List {
 		return
 	}
@@ -41,7 +40,7 @@ func (h hearsay) learn(op *Operation) {
 			h.snapshots[op.Name] = true
 		}
 		if op.Error == nil {
-			h.brought[op.Name] = op.Verb == BringBack
+			h.uploaded[op.Name] = op.Verb == BringBack
 		}
 		none = none && op.Verb == TakeSnapshot
 	case Delete:
@@ -57,14 +56,13 @@ func (h hearsay) learn(op *Operation) {
 	}
 }
 
-// first is what has to be done before a wish for a snapshot or a move of a VM can come
-// true, or the wish.
-func (h hearsay) first(verb Verb, name string) Verb {
+// nextStepFor returns the next missing prerequisite of verb, or verb itself.
+func (h knownVMs) nextStepFor(verb Verb, name string) Verb {
 	vm := h.vms[name]
 	switch {
 	case verb == BringBack && h.archives[name] == nil:
-		return h.first(BackUp, name)
-	case verb == BringBack && h.snapshots[name], verb == Revert && h.snapshots[name] && h.brought[name]:
+		return h.nextStepFor(BackUp, name)
+	case verb == BringBack && h.snapshots[name], verb == Revert && h.snapshots[name] && h.uploaded[name]:
 		return DropSnapshot
 	case verb == BringBack, verb == BackUp && h.snapshots[name]:
 		return verb

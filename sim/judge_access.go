@@ -48,7 +48,7 @@ func (j *judgeAccess) load(v *cluster.State) {
 func (j *judgeAccess) stepped(w *World, m *Machine, out *core.Output) {
 	for i := range out.Messages {
 		if out.Messages[i].Raft.GetTerm() >= forgedTerm {
-			w.fail(notForged, "%s has the term of a traitor", m.Name)
+			w.failRun(notForged, "%s has the term of a traitor", m.Name)
 		}
 	}
 }
@@ -58,11 +58,11 @@ func (j *judgeAccess) entry(w *World, n *newest, entry []cluster.Change) {
 		switch r := entry[i].Record.(type) {
 		case *logv1.Node:
 			if r.Host.GetFacts().GetVersion() == forged {
-				w.fail(notForged, "%s has the facts that a traitor has reported", r.Name)
+				w.failRun(notForged, "%s has the facts that a traitor has reported", r.Name)
 			}
 		case *logv1.DedupeRecord:
 			if strings.HasPrefix(r.Key, forged) {
-				w.fail(notForged, "the command of a traitor is in the log at %d", r.Index)
+				w.failRun(notForged, "the command of a traitor is in the log at %d", r.Index)
 			}
 			if cmd := j.commands[r.Key]; cmd != nil && r.Index == entry[i].Index {
 				j.answered(w, n, cmd, r.Response.GetError().GetCode())
@@ -116,7 +116,7 @@ func (j *judgeAccess) allowed(w *World, cmd *logv1.Command) {
 			kind = logv1.TokenKind_TOKEN_KIND_USER
 		}
 		if token.GetKind() != kind {
-			w.fail(spentOnce, "%s is admitted with %q, which is not an open invitation for it", c.Key, c.Token)
+			w.failRun(spentOnce, "%s is admitted with %q, which is not an open invitation for it", c.Key, c.Token)
 		}
 		return
 	case *logv1.Command_Power:
@@ -135,8 +135,8 @@ func (j *judgeAccess) allowed(w *World, cmd *logv1.Command) {
 	}
 	switch op := accessOperation(cmd).Name; {
 	case has == 0:
-		w.fail(onlyMembers, "%s is allowed with the key %q and the token %q", op, c.Key, c.Token)
+		w.failRun(onlyMembers, "%s is allowed with the key %q and the token %q", op, c.Key, c.Token)
 	case has < needs:
-		w.fail(withinRights, "%s needs %v, and is allowed with %v", op, needs, has)
+		w.failRun(withinRights, "%s needs %v, and is allowed with %v", op, needs, has)
 	}
 }

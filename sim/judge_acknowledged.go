@@ -6,11 +6,10 @@ import (
 	"github.com/blixard/blixard/core/cluster"
 )
 
-// What was acknowledged to a client is in the state at the end, unless somebody
-// asked for what undid it: a VM that was created is there with its uid unless a
-// Delete of its name was called, and one that was deleted is not there.
+// judgeAcknowledged checks that the final state contains every acknowledged change. A created VM
+// exists with its uid, unless a client may have deleted it. A deleted VM is gone or being deleted.
 func judgeAcknowledged(w *World, v *cluster.State) {
-	deletes := map[string]int64{} // until when one may have happened
+	deletes := map[string]int64{} // the latest time at which a Delete may have taken effect
 	for _, op := range w.history {
 		if op.Verb == Delete {
 			end := op.Return
@@ -20,7 +19,7 @@ func judgeAcknowledged(w *World, v *cluster.State) {
 			deletes[op.Name] = max(deletes[op.Name], end)
 		}
 	}
-	judgeKept(w, v)
+	judgeSnapshotsKept(w, v)
 	judgeLabels(w, v)
 	for _, op := range w.history {
 		if op.Error != nil || op.Return == 0 || op.VM == nil {
@@ -28,20 +27,20 @@ func judgeAcknowledged(w *World, v *cluster.State) {
 		}
 		w.judges.judged["acknowledged"]++
 		if op.Revision > v.Revision() {
-			w.fail("acknowledged is never lost", "%v: the state ends at %d", op, v.Revision())
+			w.failRun("acknowledged is never lost", "%v: the state ends at %d", op, v.Revision())
 		}
 		switch vm := v.VMByUID(op.VM.Uid); {
 		case op.Verb == Create && vm == nil && deletes[op.Name] < op.Call && !op.VM.Deleting:
-			w.fail("acknowledged is never lost", "%v: it is not there, and nobody deleted it", op)
+			w.failRun("acknowledged is never lost", "%v: it is not there, and nobody deleted it", op)
 		case op.Verb == Delete && vm != nil && !vm.Deleting:
-			w.fail("acknowledged is never lost", "%v: it is there and is not being deleted", op)
+			w.failRun("acknowledged is never lost", "%v: it is there and is not being deleted", op)
 		}
 	}
 }
 
-// judgeKept: a snapshot that was ordered or brought is listed as that unless somebody
-// called a delete of its name, or its host is a member no more.
-func judgeKept(w *World, v *cluster.State) {
+// judgeSnapshotsKept checks that each acknowledged snapshot exists, unless a client may have deleted
+// it or its host was removed.
+func judgeSnapshotsKept(w *World, v *cluster.State) {
 	drops := map[string]int64{}
 	for _, op := range w.history {
 		if op.Verb == DropSnapshot {
@@ -59,7 +58,7 @@ func judgeKept(w *World, v *cluster.State) {
 		}
 		w.judges.judged["acknowledged"]++
 		if now := v.Snapshot(p.Name); now.GetUid() != p.Uid {
-			w.fail("acknowledged is never lost", "%v: the snapshot %s is not there, and nobody deleted it", op, p.Uid)
+			w.failRun("acknowledged is never lost", "%v: the snapshot %s is not there, and nobody deleted it", op, p.Uid)
 		}
 	}
 }

@@ -9,17 +9,15 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// An address, a mac, a port and a device of a host are one VM's. What a VM was given stays
-// its own for as long as anything of it lives; and nothing is in use but what VMs
-// have.
+// judgeAddresses checks that each IP address, MAC address, host port and device belongs to one VM. A
+// VM keeps them while it has a guest, and nothing else is marked as used. Nodes on one machine share
+// their ports.
 //
-// The ports of nodes of one machine are one set of ports.
-//
-// The judge keeps its own account, from the VMs' records alone.
+// The judge derives its own accounting from the VM records.
 type judgeAddresses struct {
-	of  map[string]string   // "lan 10.0.0.2", "02:...", "node 3 port 8080/1" -> uid
-	has map[string][]string // the same, by uid
-	in  uint32              // addresses of theNetwork that VMs have in the newest state
+	owner     map[string]string   // "lan 10.0.0.2", "02:...", "node 3 port 8080/1" -> uid
+	byVM      map[string][]string // the same, by uid
+	usedCount uint32              // addresses of theNetwork that VMs have in the newest state
 }
 
 const (
@@ -29,7 +27,7 @@ const (
 	inUse      = "addresses in use are those that VMs have"
 )
 
-// heldBy is what a VM's record says that it has.
+// heldBy returns the addresses, ports and devices in a VM's record.
 func (w *World) heldBy(vm *logv1.VM) (list []string) {
 	for _, a := range vm.GetAttachments() {
 		list = append(list, a.Mac)
@@ -40,8 +38,7 @@ func (w *World) heldBy(vm *logv1.VM) (list []string) {
 	return append(list, w.portsOf(vm)...)
 }
 
-// portsOf are the ports of hosts that a VM has: where it may run, and where its live
-// move has something of it.
+// portsOf returns a VM's host ports, on both hosts of a migration, and its devices.
 func (w *World) portsOf(vm *logv1.VM) (list []string) {
 	for _, at := range []*logv1.Placement{vm.GetPlacement(), vm.GetMigration().GetOther()} {
 		for _, p := range at.GetPorts() {
@@ -62,22 +59,21 @@ func deviceOf(vm *logv1.VM, d *logv1.Device) string {
 	return fmt.Sprintf("node %d device %s", vm.Placement.NodeId, d.Address)
 }
 
-// entry looks at what one entry has changed.
-func (j *judgeAddresses) entry(w *World, n *newest) {
+func (j *judgeAddresses) onEntry(w *World, n *newest) {
 	for _, c := range n.changed {
-		j.in += addressesOf(c.is) - addressesOf(c.was)
-		for _, what := range j.has[c.was.GetUid()] {
-			delete(j.of, what)
+		j.usedCount += addressesOf(c.is) - addressesOf(c.was)
+		for _, what := range j.byVM[c.was.GetUid()] {
+			delete(j.owner, what)
 		}
-		delete(j.has, c.was.GetUid())
+		delete(j.byVM, c.was.GetUid())
 	}
-	last := map[string]int{} // what an entry changes twice is what it leaves
+	last := map[string]int{} // only the last change of each VM counts
 	for i, c := range n.changed {
 		last[c.name] = i
 	}
 	for i, c := range n.changed {
 		if last[c.name] == i {
-			j.take(w, n, c.is)
+			j.claimResources(w, n, c.is)
 		}
 	}
 	for _, c := range n.changed {
@@ -85,25 +81,25 @@ func (j *judgeAddresses) entry(w *World, n *newest) {
 			continue
 		}
 		for _, g := range w.running[c.was.Uid] {
-			j.look(w, g)
+			j.checkGuest(w, g)
 		}
 	}
 }
 
-// anew takes over a state of which not every entry was seen.
-func (j *judgeAddresses) anew(w *World, n *newest) {
-	j.of, j.has, j.in = map[string]string{}, map[string][]string{}, 0
-	for _, vm := range sorted(n.vms) {
-		j.in += addressesOf(vm)
-		j.take(w, n, vm)
+// loadState rebuilds the accounting from a whole state.
+func (j *judgeAddresses) loadState(w *World, n *newest) {
+	j.owner, j.byVM, j.usedCount = map[string]string{}, map[string][]string{}, 0
+	for _, vm := range sortedValues(n.vms) {
+		j.usedCount += addressesOf(vm)
+		j.claimResources(w, n, vm)
 	}
-	w.guests(func(g *guest) { j.look(w, g) })
+	w.eachGuest(func(g *guest) { j.checkGuest(w, g) })
 }
 
-func (j *judgeAddresses) take(w *World, n *newest, vm *logv1.VM) {
+func (j *judgeAddresses) claimResources(w *World, n *newest, vm *logv1.VM) {
 	for _, what := range w.heldBy(vm) {
 		w.judges.judged["addresses"]++
-		if by := j.of[what]; by != "" {
+		if by := j.owner[what]; by != "" {
 			rule := oneAddress
 			if slices.Contains(w.portsOf(vm), what) {
 				rule = onePort
@@ -111,9 +107,9 @@ func (j *judgeAddresses) take(w *World, n *newest, vm *logv1.VM) {
 			if slices.ContainsFunc(vm.GetPlacement().GetDevices(), func(d *logv1.Device) bool { return what == deviceOf(vm, d) }) {
 				rule = oneDevice
 			}
-			w.fail(rule, "index %d: %s is %s's, and was %s's", n.index, what, vm.Uid, by)
+			w.failRun(rule, "index %d: %s is %s's, and was %s's", n.index, what, vm.Uid, by)
 		}
-		j.of[what], j.has[vm.Uid] = vm.Uid, append(j.has[vm.Uid], what)
+		j.owner[what], j.byVM[vm.Uid] = vm.Uid, append(j.byVM[vm.Uid], what)
 	}
 }
 
@@ -127,10 +123,10 @@ func addressesOf(vm *logv1.VM) (n uint32) {
 	return n
 }
 
-// state holds the cluster's own account to the judge's: of the newest state to
-// what was followed, of an older one to its VMs.
-func (j *judgeAddresses) state(w *World, v *cluster.State) {
-	have := j.in
+// checkUsage compares the cluster's count of used addresses with the judge's. For an older state, it
+// counts again.
+func (j *judgeAddresses) checkUsage(w *World, v *cluster.State) {
+	have := j.usedCount
 	if n := &w.judges.newest; n.vms == nil || n.index != v.Revision() {
 		have = 0
 		v.VMs("", func(vm *logv1.VM) bool {
@@ -139,29 +135,29 @@ func (j *judgeAddresses) state(w *World, v *cluster.State) {
 		})
 	}
 	if _, used := v.NetworkUse(theNetwork); used != have {
-		w.fail(inUse, "index %d: %d addresses of %s are in use, and VMs have %d", v.Revision(), used, theNetwork, have)
+		w.failRun(inUse, "index %d: %d addresses of %s are in use, and VMs have %d", v.Revision(), used, theNetwork, have)
 	}
 }
 
-func (j *judgeAddresses) forked(w *World, g *guest) { j.look(w, g) }
+func (j *judgeAddresses) onGuestStart(w *World, g *guest) { j.checkGuest(w, g) }
 
-// look holds what a guest was started with to what its VM has.
-func (j *judgeAddresses) look(w *World, g *guest) {
+// checkGuest checks that a guest's addresses still belong to its VM.
+func (j *judgeAddresses) checkGuest(w *World, g *guest) {
 	n := &w.judges.newest
-	if n.vms == nil || n.meta.GetUnsettled() || g.orphan || w.saidOff[g.m.id] && g.dir.looser().class == logv1.LeaseClass_LEASE_CLASS_NONE {
-		return // as the judge of what is placed
+	if n.vms == nil || n.meta.GetUnsettled() || g.orphan || w.wronglyOff[g.m.id] && g.dir.looserLease().class == logv1.LeaseClass_LEASE_CLASS_NONE {
+		return // the same exceptions as in judgePlaced
 	}
 	for _, i := range g.nets {
 		w.judges.judged["addresses"]++
-		if by := j.of[i.Mac]; by != g.instance.UID {
-			w.fail(stillHas, "index %d: %s lives on %s with %s, which is %q's", n.index, g.instance, g.m.Name, i.Mac, by)
+		if by := j.owner[i.Mac]; by != g.instance.UID {
+			w.failRun(stillHas, "index %d: %s lives on %s with %s, which is %q's", n.index, g.instance, g.m.Name, i.Mac, by)
 		}
 		if i.Network == "" {
 			continue
 		}
 		address, _, _ := strings.Cut(i.Address, "/")
-		if by := j.of[i.Network+" "+address]; by != g.instance.UID {
-			w.fail(stillHas, "index %d: %s lives on %s with %s, which is %q's", n.index, g.instance, g.m.Name, address, by)
+		if by := j.owner[i.Network+" "+address]; by != g.instance.UID {
+			w.failRun(stillHas, "index %d: %s lives on %s with %s, which is %q's", n.index, g.instance, g.m.Name, address, by)
 		}
 	}
 }

@@ -8,19 +8,18 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// What the specs of VMs need, those they can go back to included, is known to the
-// cluster and counted; and nothing is forgotten before it was needed by nobody for
-// an hour.
+// judgeArtifacts checks the reference counts of artifacts, including references from earlier specs.
+// An artifact is collected only after an hour without references.
 //
-// It counts by itself, after every entry that touches an artifact.
+// The judge counts again after every entry that changes an artifact.
 type judgeArtifacts struct {
 	kept map[string]*logv1.ArtifactRecord // by digest, as last seen
 }
 
-// keptFor is how long an artifact is kept that nobody needs.
+// keptFor is how long an unused artifact is kept.
 const keptFor = time.Hour
 
-func (j *judgeArtifacts) look(w *World, v *cluster.State) {
+func (j *judgeArtifacts) checkReferences(w *World, v *cluster.State) {
 	kept := map[string]*logv1.ArtifactRecord{}
 	v.Artifacts(func(a *logv1.ArtifactRecord) bool {
 		kept[a.Digest] = a
@@ -63,16 +62,16 @@ func (j *judgeArtifacts) look(w *World, v *cluster.State) {
 		needed[k.Initrd.Digest]++
 	}
 	deletes := slices.ContainsFunc(w.history, func(op *Operation) bool { return op.command.GetDeleteImage() != nil })
-	for _, a := range sorted(kept) {
+	for _, a := range sortedValues(kept) {
 		if a.References != needed[a.Digest] {
-			w.fail("what VMs need is known", "index %d: artifact %.8s counts %d needs, and there are %d", v.Revision(), a.Digest, a.References, needed[a.Digest])
+			w.failRun("what VMs need is known", "index %d: artifact %.8s counts %d needs, and there are %d", v.Revision(), a.Digest, a.References, needed[a.Digest])
 		}
 	}
-	for _, a := range sorted(j.kept) {
+	for _, a := range sortedValues(j.kept) {
 		idle := time.Duration(v.Meta().LoggedTime - a.UnusedSince)
 		wanted := !deletes && (a.Name != "" || len(a.GetContainer().GetReferences()) > 0 || idle < keptFor)
 		if kept[a.Digest] == nil && (a.References > 0 || needed[a.Digest] > 0 || wanted) {
-			w.fail("what VMs need is known", "index %d: artifact %.8s is forgotten; it had %d needs, for %v", v.Revision(), a.Digest, a.References, idle)
+			w.failRun("what VMs need is known", "index %d: artifact %.8s is forgotten; it had %d needs, for %v", v.Revision(), a.Digest, a.References, idle)
 		}
 	}
 	j.kept = kept

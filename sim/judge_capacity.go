@@ -8,17 +8,14 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// At every index, what is placed on a host, added up VM by VM, is at most what
-// the machine really has, and is what the state's own ledger says.
-//
-// The judge keeps its own sums.
+// judgeCapacity checks at every index that the VMs on a host fit the real machine. The judge keeps
+// its own sums, which must equal the allocation in the state.
 type judgeCapacity struct {
-	vms   map[string]held // by name
-	used  map[uint64]held // by node
-	moved []uint64        // nodes that the entry has touched
-	asked []string        // VMs that the step has touched
-	// since is, by incarnation, the oldest spec generation that its VM had from
-	// then on.
+	vms          map[string]held // by name
+	used         map[uint64]held // by node
+	touchedNodes []uint64        // nodes that the entry has touched
+	touchedVMs   []string        // VMs that the step has touched
+	// since has the oldest spec generation that each incarnation has had.
 	since map[incarnation]uint32
 }
 
@@ -27,7 +24,7 @@ type incarnation struct {
 	index uint64 // one entry may place many
 }
 
-// held is what a VM holds on a node, or all VMs there together.
+// held is the reservation of one VM on a node, or the sum for a node.
 type held struct {
 	node                    uint64
 	vcpus, memory, disk, vm uint64
@@ -41,44 +38,43 @@ func (h held) minus(o held) held {
 	return held{h.node, h.vcpus - o.vcpus, h.memory - o.memory, h.disk - o.disk, h.vm - o.vm}
 }
 
-// entry judges every node that one entry has touched.
-func (j *judgeCapacity) entry(w *World, n *newest, v *cluster.State) {
-	j.moved = append(j.moved[:0], n.moved...)
+// onEntry judges every node that one entry has touched.
+func (j *judgeCapacity) onEntry(w *World, n *newest, v *cluster.State) {
+	j.touchedNodes = append(j.touchedNodes[:0], n.changedNodes...)
 	for _, c := range n.changed {
-		j.place(c.name, c.is)
-		j.asked = append(j.asked, c.name)
+		j.trackVM(c.name, c.is)
+		j.touchedVMs = append(j.touchedVMs, c.name)
 	}
-	for _, id := range j.moved {
-		j.judge(w, n, v, id)
+	for _, id := range j.touchedNodes {
+		j.checkNode(w, n, v, id)
 	}
 }
 
-// anew adds up everything, and judges all of it.
-func (j *judgeCapacity) anew(w *World, n *newest, v *cluster.State) {
+// loadState recomputes and checks all sums from a whole state.
+func (j *judgeCapacity) loadState(w *World, n *newest, v *cluster.State) {
 	*j = judgeCapacity{vms: map[string]held{}, used: map[uint64]held{}, since: j.since}
 	v.VMs("", func(vm *logv1.VM) bool {
-		j.place(vm.Name, vm)
-		j.asked = append(j.asked, vm.Name)
+		j.trackVM(vm.Name, vm)
+		j.touchedVMs = append(j.touchedVMs, vm.Name)
 		return true
 	})
 	v.Nodes(func(node *logv1.Node) bool {
-		j.touch(node.Id)
+		j.touchNode(node.Id)
 		return true
 	})
-	for _, id := range j.moved { // where anything is placed, and every member
-		j.judge(w, n, v, id)
+	for _, id := range j.touchedNodes { // all members, and all nodes with placements
+		j.checkNode(w, n, v, id)
 	}
-	j.judgeAsked(w, v)
+	j.checkReservations(w, v)
 }
 
-// place takes over where a VM is and what it holds there, and where its live move
-// has something of it; nil: it is gone.
-func (j *judgeCapacity) place(name string, vm *logv1.VM) {
-	j.holds(name, vm.GetPlacement())
-	j.holds(name+"/other", vm.GetMigration().GetOther())
+// trackVM updates the reservations of a VM, including that of its migration. A nil vm was deleted.
+func (j *judgeCapacity) trackVM(name string, vm *logv1.VM) {
+	j.setReservation(name, vm.GetPlacement())
+	j.setReservation(name+"/other", vm.GetMigration().GetOther())
 }
 
-func (j *judgeCapacity) holds(name string, p *logv1.Placement) {
+func (j *judgeCapacity) setReservation(name string, p *logv1.Placement) {
 	was, is := j.vms[name], held{}
 	if p != nil {
 		is = held{p.NodeId, uint64(p.Vcpus), p.MemoryMib, p.DiskMib, 1}
@@ -92,29 +88,29 @@ func (j *judgeCapacity) holds(name string, p *logv1.Placement) {
 			delete(j.used, was.node)
 		}
 		delete(j.vms, name)
-		j.touch(was.node)
+		j.touchNode(was.node)
 	}
 	if is.vm > 0 {
 		u := j.used[is.node]
 		u.node = is.node
 		j.used[is.node] = u.plus(is)
 		j.vms[name] = is
-		j.touch(is.node)
+		j.touchNode(is.node)
 	}
 }
 
-func (j *judgeCapacity) touch(node uint64) {
-	if !slices.Contains(j.moved, node) {
-		j.moved = append(j.moved, node)
+func (j *judgeCapacity) touchNode(node uint64) {
+	if !slices.Contains(j.touchedNodes, node) {
+		j.touchedNodes = append(j.touchedNodes, node)
 	}
 }
 
-// judge compares what is placed on a node with its ledger and with the machine.
-func (j *judgeCapacity) judge(w *World, n *newest, v *cluster.State, id uint64) {
+// checkNode compares the sums for a node with its recorded allocation and its real capacity.
+func (j *judgeCapacity) checkNode(w *World, n *newest, v *cluster.State, id uint64) {
 	node, u := n.nodes[id], j.used[id]
 	if node == nil {
 		if u.vm > 0 {
-			w.fail("a VM is placed on a member", "index %d: a VM is placed on %d, which is no node", n.index, id)
+			w.failRun("a VM is placed on a member", "index %d: a VM is placed on %d, which is no node", n.index, id)
 		}
 		return
 	}
@@ -135,7 +131,7 @@ func (j *judgeCapacity) judge(w *World, n *newest, v *cluster.State, id uint64) 
 		u.disk += c.SizeMib
 	}
 	if uint64(a.GetVcpus()) != u.vcpus || a.GetMemoryMib() != u.memory || a.GetDiskMib() != u.disk || uint64(h.GetInstances()) != u.vm {
-		w.fail("the ledger is the sum of the VMs", "index %d, %s: the ledger says %d vcpus, %d MiB, %d VMs; placed are %d, %d, %d",
+		w.failRun("the ledger is the sum of the VMs", "index %d, %s: the ledger says %d vcpus, %d MiB, %d VMs; placed are %d, %d, %d",
 			n.index, node.Name, a.GetVcpus(), a.GetMemoryMib(), h.GetInstances(), u.vcpus, u.memory, u.vm)
 	}
 	if u.vm == 0 && u.disk == 0 {
@@ -144,33 +140,33 @@ func (j *judgeCapacity) judge(w *World, n *newest, v *cluster.State, id uint64) 
 	w.judges.judged["capacity"]++
 	factor, c := uint64(n.meta.GetSettings().GetVcpuOvercommitMilli()), w.machineOf(id).capacity
 	if u.vcpus*1000 > uint64(c.Vcpus)*factor || u.memory > c.MemoryMib || u.disk > c.DiskMib {
-		w.fail("capacity is never exceeded", "index %d, %s: placed are %d vcpus, %d MiB memory, %d MiB disk; it has %d (x %d/1000), %d, %d",
+		w.failRun("capacity is never exceeded", "index %d, %s: placed are %d vcpus, %d MiB memory, %d MiB disk; it has %d (x %d/1000), %d, %d",
 			n.index, node.Name, u.vcpus, u.memory, u.disk, c.Vcpus, factor, c.MemoryMib, c.DiskMib)
 	}
 }
 
-// judgeAsked compares what is accounted to the VMs that a step has touched with
-// the specs that they may run with, in the state that it led to.
-func (j *judgeCapacity) judgeAsked(w *World, v *cluster.State) {
-	for _, name := range j.asked {
+// checkReservations checks that each VM changed by this step reserves enough for every spec that it
+// may run.
+func (j *judgeCapacity) checkReservations(w *World, v *cluster.State) {
+	for _, name := range j.touchedVMs {
 		vm := v.VM(name)
 		p := vm.GetPlacement()
 		if p == nil {
 			continue
 		}
 		runs := vm.GetStatus().GetSpecGeneration()
-		for _, spec := range j.mayRun(v, vm) {
+		for _, spec := range j.runnableSpecs(v, vm) {
 			if p.Vcpus < spec.Vcpus || p.MemoryMib < spec.MemoryMib || runs == vm.SpecGeneration && (p.Vcpus != spec.Vcpus || p.MemoryMib != spec.MemoryMib) {
-				w.fail("what is accounted is what was asked", "VM %s asks for %d vcpus and %d MiB in a spec that may run, accounted are %d and %d",
+				w.failRun("what is accounted is what was asked", "VM %s asks for %d vcpus and %d MiB in a spec that may run, accounted are %d and %d",
 					vm.Name, spec.Vcpus, spec.MemoryMib, p.Vcpus, p.MemoryMib)
 			}
 		}
 	}
 }
 
-// mayRun are the specs that a VM may run with: its newest; the one that it runs
-// with, or that came between; and the last that was built, when the newest is not.
-func (j *judgeCapacity) mayRun(v *cluster.State, vm *logv1.VM) []*logv1.VMSpec {
+// runnableSpecs returns the specs that a VM may run: the newest, the running one and those between.
+// If the newest is not built, the last built one is included.
+func (j *judgeCapacity) runnableSpecs(v *cluster.State, vm *logv1.VM) []*logv1.VMSpec {
 	at := incarnation{vm.Uid, vm.Placement.Incarnation.GetIndex()}
 	since, ok := j.since[at]
 	if !ok || vm.SpecGeneration < since {

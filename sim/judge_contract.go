@@ -5,20 +5,19 @@ import (
 	"github.com/blixard/blixard/vmm"
 )
 
-// A simulated host keeps the contract that the real runner is held to in its tests
-// (package core/hosttest): what it says fits its orders and what it said before.
+// judgeContract holds simulated hosts to the contract of the real runner (package core/hosttest).
+// Reports must be consistent with the actions and with earlier reports.
 type judgeContract struct{}
 
-// begins hears that a machine's daemon does.
-func (judgeContract) begins(m *Machine) { m.contract.Begins() }
+func (judgeContract) onDaemonStart(m *Machine) { m.contract.Begins() }
 
-// ordered hears of an order before the host does.
-func (judgeContract) ordered(m *Machine, a vmm.Action) { m.contract.Ordered(a) }
+// onAction records an action before the host gets it.
+func (judgeContract) onAction(m *Machine, a vmm.Action) { m.contract.Ordered(a) }
 
-// observed hears what the host says before its node does.
-func (judgeContract) observed(w *World, m *Machine, o core.Observed) {
+// onObservation checks a host's observation before the node gets it.
+func (judgeContract) onObservation(w *World, m *Machine, o core.Observed) {
 	w.judges.judged["contract"]++
 	for _, why := range m.contract.Observed(o) {
-		w.fail("a host keeps its contract", "%s: %s", m.Name, why)
+		w.failRun("a host keeps its contract", "%s: %s", m.Name, why)
 	}
 }

@@ -2,40 +2,40 @@ package sim
 
 import "github.com/blixard/blixard/vmm/shim"
 
-// At no instant do two instances of one VM, by uid, live in the process tables
-// of all machines together. One that waits for its guest, or was stopped to leave,
-// runs none of its code and is not counted.
+// judgeCopies checks that at most one instance of a VM runs, across the process tables of all
+// machines. An instance that awaits a migration, or is halted for one, runs no guest code and
+// doesn't count.
 //
-// The count can only rise when a guest is forked, is taken over, or goes on after
-// its move has failed, so that is when it is taken, from the tables themselves.
+// The count can rise only at a fork, a takeover, or a resume after a failed migration, so it is
+// checked then.
 //
-// An instance is forked once: the number of an attempt is never used again.
+// The judge also checks that no instance is forked twice.
 type judgeCopies struct {
 	forks map[shim.Instance]bool
 }
 
-func (j *judgeCopies) forked(w *World, g *guest) {
-	j.runs(w, g)
+func (j *judgeCopies) onGuestStart(w *World, g *guest) {
+	j.checkSingleCopy(w, g)
 	if j.forks[g.instance] {
-		w.fail("an instance is forked once", "%s: %s runs a second time", g.m.Name, g.instance)
+		w.failRun("an instance is forked once", "%s: %s runs a second time", g.m.Name, g.instance)
 	}
 	j.forks[g.instance] = true
 	if d := g.dir.shim; d != nil && d.timer == 0 && d.machine.Path != "" {
-		w.fail("no fork before the timer stands", "%s: %s", g.m.Name, g.instance)
+		w.failRun("no fork before the timer stands", "%s: %s", g.m.Name, g.instance)
 	}
 }
 
-// runs counts when a guest's code begins to run, or goes on.
-func (j *judgeCopies) runs(w *World, g *guest) {
+// checkSingleCopy counts the running instances of a VM whose guest starts or resumes.
+func (j *judgeCopies) checkSingleCopy(w *World, g *guest) {
 	w.judges.judged["copies"]++
 	n, where := 0, ""
-	w.guests(func(o *guest) {
-		if o.instance.UID == g.instance.UID && o.runs() {
+	w.eachGuest(func(o *guest) {
+		if o.instance.UID == g.instance.UID && o.mayRunCode() {
 			n++
 			where += " " + o.m.Name + ":" + o.instance.String()
 		}
 	})
 	if n > 1 {
-		w.fail("never two copies", "VM %s has %d live instances:%s", g.instance.UID, n, where)
+		w.failRun("never two copies", "VM %s has %d live instances:%s", g.instance.UID, n, where)
 	}
 }

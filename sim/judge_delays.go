@@ -19,11 +19,11 @@ type judgeDelays struct {
 
 // attempt is a start of a VM that a daemon has ordered.
 type attempt struct {
-	life      uint64 // of the daemon, which forgets the failures before
+	life      uint64 // of the daemon: a new one starts with no failures
 	instance  shim.Instance
 	run, spec uint32
 	revision  uint64 // of its assignment
-	failures  uint32 // in a row before it, at least
+	failures  uint32 // lower bound of the consecutive failures before this start
 	begun     int64
 	at        int64 // by the clock of its machine
 }
@@ -42,8 +42,8 @@ func leastDelay(failures uint32) time.Duration {
 	return min(900*time.Millisecond<<min(failures-1, 20), longestDelay)
 }
 
-// ordered looks at an order before it is carried out.
-func (j *judgeDelays) ordered(w *World, d *Daemon, a vmm.Action) {
+// onAction checks the delay before a Start.
+func (j *judgeDelays) onAction(w *World, d *Daemon, a vmm.Action) {
 	m := d.m
 	key := m.Name + "/" + a.Instance.UID
 	switch a.Verb {
@@ -51,23 +51,23 @@ func (j *judgeDelays) ordered(w *World, d *Daemon, a vmm.Action) {
 	case vmm.Build:
 		// A new spec resets the delays once, also if an earlier spec starts during its build.
 		spec := a.Assignment.GetSpecGeneration()
-		if dir, ok := m.dirs.Get(a.Instance.UID); ok && !dir.alive() && spec != j.built[key] {
+		if dir, ok := m.dirs.Get(a.Instance.UID); ok && !dir.hasProcess() && spec != j.built[key] {
 			delete(j.newest, key)
 		}
 		j.built[key] = spec
 		return
 	case vmm.Stop, vmm.Kill, vmm.Remove, vmm.Receive, vmm.Send, vmm.TakeOver:
-		delete(j.newest, key) // what ends from now on has not failed
+		delete(j.newest, key) // a later exit is not a failure
 		return
 	default:
 		return
 	}
 	was, known := j.newest[key]
-	is := attempt{life: d.life, instance: a.Instance, run: a.Assignment.GetRunGeneration(), spec: a.Assignment.GetSpecGeneration(), begun: w.now, at: m.now()}
+	is := attempt{life: d.life, instance: a.Instance, run: a.Assignment.GetRunGeneration(), spec: a.Assignment.GetSpecGeneration(), begun: w.now, at: m.bootTime()}
 	dir, _ := m.dirs.Get(a.Instance.UID)
 	// An earlier spec that stands in for an unbuilt one has its old run, also after a restart by its user.
 	is.revision = a.Assignment.GetRevision()
-	restarted := w.judges.newest.vm(a.Instance.UID).GetRestartMark().GetRevision() > was.revision
+	restarted := w.judges.newest.vmByUID(a.Instance.UID).GetRestartMark().GetRevision() > was.revision
 	if known && !restarted && was.life == is.life && was.instance.Index == is.instance.Index && was.run == is.run && was.spec == is.spec && dir != nil && dir.hasFailed(was.instance) {
 		is.failures = was.failures + 1
 		if time.Duration(dir.endedAt-was.at) >= stableRun || w.pausedSince(m, was.begun) {
@@ -75,7 +75,7 @@ func (j *judgeDelays) ordered(w *World, d *Daemon, a vmm.Action) {
 		}
 		w.judges.judged["delays"]++
 		if after, least := time.Duration(is.at-dir.endedAt), leastDelay(is.failures); after < least {
-			w.fail("a VM that fails is started later each time", "%s: %s is started %v after its end, and has failed %d times in a row: the delay is at least %v",
+			w.failRun("a VM that fails is started later each time", "%s: %s is started %v after its end, and has failed %d times in a row: the delay is at least %v",
 				m.Name, a.Instance, after, is.failures, least)
 		}
 	}
@@ -84,6 +84,6 @@ func (j *judgeDelays) ordered(w *World, d *Daemon, a vmm.Action) {
 
 // hasFailed reports whether an instance was the last one here, and has ended by itself.
 func (d *vmDir) hasFailed(i shim.Instance) bool {
-	return d.exit != nil && d.exit.Instance == i && d.told != i && d.reason == "" &&
+	return d.exit != nil && d.exit.Instance == i && d.askedToStop != i && d.reason == "" &&
 		(d.exit.Reason == shim.ReasonExited || d.exit.Reason == shim.ReasonSignaled)
 }

@@ -1,19 +1,18 @@
 package sim
 
-// A device of a host is in one guest at a time, and that guest's VM has it: by the
-// processes that live on the machine, not by what daemons believe.
+// judgeDevices checks that a host device is in one guest at a time. The check uses the process
+// table, not the daemon's reports.
 type judgeDevices struct{}
 
 const oneDevice = "a device is one VM's"
 
-// forked looks at a guest that begins.
-func (j *judgeDevices) forked(w *World, g *guest) {
+func (j *judgeDevices) onGuestStart(w *World, g *guest) {
 	for _, d := range g.devices {
 		w.judges.judged["devices"]++
 		for _, other := range g.m.guests {
 			for _, o := range other.devices {
 				if other != g && o.Address == d.Address {
-					w.fail(oneDevice, "%s: %s starts with the device %s, which %s has", g.m.Name, g.instance, d.Address, other.instance)
+					w.failRun(oneDevice, "%s: %s starts with the device %s, which %s has", g.m.Name, g.instance, d.Address, other.instance)
 				}
 			}
 		}

@@ -7,10 +7,9 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// Whenever a VM starts, each of its own disks has the newest bytes that the VM has written to
-// it, unless the owner gave the disk up. Owners do so by on_host_loss replace, by the name of
-// the disk, or by a return to a snapshot. The newest bytes of a disk are deleted only after a
-// user has deleted the VM.
+// judgeDisks checks that a VM starts with the newest data on each disk, unless its owner gave the
+// disk up. Owners do so with on_host_loss replace, by naming the disk, or by reverting to a
+// snapshot. Otherwise the newest data is deleted only with the VM.
 type judgeDisks struct {
 	wrote   map[string]wroteDisk // by VM's uid and disk's name
 	named   map[string]bool      // the same: its user has given it up by name
@@ -35,36 +34,36 @@ func newJudgeDisks() judgeDisks {
 	return judgeDisks{map[string]wroteDisk{}, map[string]bool{}, map[string]bool{}, map[string]bool{}, map[string]bool{}, map[string]bool{}}
 }
 
-// left takes what the disks of a directory hold for what its VM has written last.
-func (j *judgeDisks) left(m *Machine, dir *vmDir) {
+// recordWrites records the content of a directory's disks as the VM's newest data.
+func (j *judgeDisks) recordWrites(m *Machine, dir *vmDir) {
 	// any order: each into its own place
 	for name, disk := range dir.disks {
 		j.wrote[dir.uid+"/"+name] = wroteDisk{disk.uid, disk.data, m}
 	}
 }
 
-// forked looks at what a guest finds that begins to run.
-func (j *judgeDisks) forked(w *World, g *guest) {
-	for _, disk := range sorted(g.dir.disks) {
+// onGuestStart checks the content of a starting guest's disks.
+func (j *judgeDisks) onGuestStart(w *World, g *guest) {
+	for _, disk := range sortedValues(g.dir.disks) {
 		w.judges.judged["disks"]++
 		key := g.dir.uid + "/" + disk.name
 		was, ok := j.wrote[key]
 		if uid := g.dir.ordered[disk.name]; uid != "" && uid != disk.uid {
-			w.fail(newestBytes, "%s runs on %s with disk %s (%s), which holds %x; its disk is %s", g.instance, g.m.Name, disk.name, disk.uid, disk.data, uid)
+			w.failRun(newestBytes, "%s runs on %s with disk %s (%s), which holds %x; its disk is %s", g.instance, g.m.Name, disk.name, disk.uid, disk.data, uid)
 		}
 		if ok && was.data != disk.data && (was.uid == disk.uid || !j.gaveUp[was.uid] && !j.unknown[was.uid]) {
-			w.fail(newestBytes, "%s runs on %s with disk %s (%s), which holds %x; %x had been written on %s", g.instance, g.m.Name, disk.name, disk.uid, disk.data, was.data, was.m.Name)
+			w.failRun(newestBytes, "%s runs on %s with disk %s (%s), which holds %x; %x had been written on %s", g.instance, g.m.Name, disk.name, disk.uid, disk.data, was.data, was.m.Name)
 		}
 		if ok && was.data == disk.data && was.m == g.m {
-			w.fired("FoundItsDisk")
+			w.countEvent("FoundItsDisk")
 		}
 		j.wrote[key] = wroteDisk{disk.uid, disk.data, g.m}
 	}
 }
 
-// restored takes a VM as a backup has it, from which its cluster was restored. Disks that were
-// added since are left behind: the VM is not expected to have them.
-func (j *judgeDisks) restored(vm *logv1.VM) {
+// onRestore resets the expectations for a VM to those of a restored backup. Disks that were added
+// since are left behind.
+func (j *judgeDisks) onRestore(vm *logv1.VM) {
 	j.revived[vm.Uid], j.deleted[vm.Uid] = j.deleted[vm.Uid], vm.Deleting
 	// any order: each into its own place
 	for key, wrote := range j.wrote {
@@ -74,13 +73,13 @@ func (j *judgeDisks) restored(vm *logv1.VM) {
 	}
 }
 
-// removed looks at a disk that is about to be deleted.
-func (j *judgeDisks) removed(w *World, m *Machine, dir *vmDir, disk *simDisk) {
+// onDiskRemoval checks that a disk may be deleted.
+func (j *judgeDisks) onDiskRemoval(w *World, m *Machine, dir *vmDir, disk *simDisk) {
 	w.judges.judged["disks"]++
 	key := dir.uid + "/" + disk.name
 	was, elsewhere := j.wrote[key], false
 	// A host follows the orders of the old cluster until it rejoins.
-	if j.deleted[dir.uid] || j.revived[dir.uid] && m.of < w.generation { // a backup may bring the VM back, and not its bytes
+	if j.deleted[dir.uid] || j.revived[dir.uid] && m.generation < w.generation { // a backup may bring the VM back, and not its bytes
 		delete(j.wrote, key)
 		return
 	}
@@ -91,13 +90,12 @@ func (j *judgeDisks) removed(w *World, m *Machine, dir *vmDir, disk *simDisk) {
 		}
 	}
 	if was.m == m && was.data == disk.data && disk.data != 0 && !dir.incoming && !elsewhere && !j.gaveUp[disk.uid] {
-		w.fail(keepsBytes, "%s deletes disk %s (%s) of VM %s, and no other host has its newest bytes", m.Name, disk.name, disk.uid, dir.uid)
+		w.failRun(keepsBytes, "%s deletes disk %s (%s) of VM %s, and no other host has its newest bytes", m.Name, disk.name, disk.uid, dir.uid)
 	}
 }
 
-// entry notes which VMs their users have deleted, and which disks their owners have given up:
-// a VM gets another disk in the place of one only then.
-func (j *judgeDisks) entry(w *World, n *newest) {
+// onEntry records deleted VMs, and checks that a disk is replaced only if its owner gave it up.
+func (j *judgeDisks) onEntry(w *World, n *newest) {
 	for _, c := range n.changed {
 		if c.is.GetDeleting() {
 			j.deleted[c.is.Uid] = true
@@ -108,7 +106,7 @@ func (j *judgeDisks) entry(w *World, n *newest) {
 		}
 		for _, d := range c.was.GetSpec().GetImage().GetDisks() {
 			if !slices.ContainsFunc(c.is.Spec.GetImage().GetDisks(), func(o *logv1.Disk) bool { return o.Name == d.Name }) {
-				w.fail(keepsBytes, "index %d: %s has lost its disk %s by a change of its spec", n.index, c.name, d.Name)
+				w.failRun(keepsBytes, "index %d: %s has lost its disk %s by a change of its spec", n.index, c.name, d.Name)
 			}
 		}
 		for _, d := range c.was.GetDisks() {
@@ -122,7 +120,7 @@ func (j *judgeDisks) entry(w *World, n *newest) {
 				continue
 			}
 			if wrote.uid == d.Uid && !j.named[key] && !choseReplace(c.was.Spec) {
-				w.fail(newestBytes, "index %d: the disk %s (%s) of %s is replaced, and its owner has not given it up", n.index, d.Name, d.Uid, c.name)
+				w.failRun(newestBytes, "index %d: the disk %s (%s) of %s is replaced, and its owner has not given it up", n.index, d.Name, d.Uid, c.name)
 			}
 			delete(j.named, key)
 			j.gaveUp[d.Uid] = true

@@ -13,36 +13,35 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// The histories of all clients are linearizable: every operation seems to have
-// happened at one instant between its call and its return, on one VM by its
-// name; one whose outcome is unknown, at any instant from its call on, or never.
+// judgeHistories checks that the history of each VM name is linearizable. Every operation must
+// appear to take effect at one instant between its call and its return. An operation with an unknown
+// outcome may take effect at any later time, or never.
 //
-// Searched are the names that the witness has not proven, and in each sixteenth
-// seed all of them.
+// The search skips the names that judgeWitness has proven, except in every sixteenth seed.
 func judgeHistories(w *World) {
-	w.judges.witness.realTime(w)
+	w.judges.witness.checkRealTimeOrder(w)
 	judgeConditions(w)
-	byName := w.operations()
+	byName := w.operationsByName()
 	for _, name := range slices.Sorted(maps.Keys(byName)) {
-		if w.judges.witness.proves(byName[name]) && w.cfg.Seed%16 != 0 {
+		if w.judges.witness.provesLinearizable(byName[name]) && w.cfg.Seed%16 != 0 {
 			continue
 		}
 		w.judges.judged["histories"] += len(byName[name])
 		switch porcupine.CheckOperationsTimeout(vmModel, byName[name], 30*time.Second) {
 		case porcupine.Illegal:
-			w.fail("histories are linearizable", "VM %s:\n%s", name, historyText(byName[name]))
+			w.failRun("histories are linearizable", "VM %s:\n%s", name, historyText(byName[name]))
 		case porcupine.Unknown:
-			w.fired("HistoryTooHard")
+			w.countEvent("HistoryTooHard")
 		}
 	}
 }
 
-// operations are what clients did to each name, as porcupine wants it.
-func (w *World) operations() map[string][]porcupine.Operation {
+// operationsByName returns the history of each VM name, in porcupine's format.
+func (w *World) operationsByName() map[string][]porcupine.Operation {
 	byName := map[string][]porcupine.Operation{}
 	add := func(name string, op *Operation, seen *logv1.VM) {
 		ret := op.Return
-		if op.Unknown || ret == 0 || op.Verb == LoseMember { // what waits for the host is left stopped later
+		if op.Unknown || ret == 0 || op.Verb == LoseMember { // LoseMember stops the host's VMs at a later time
 			ret = math.MaxInt64
 		}
 		byName[name] = append(byName[name], porcupine.Operation{
@@ -63,7 +62,7 @@ func (w *World) operations() map[string][]porcupine.Operation {
 			for _, name := range slices.Sorted(maps.Keys(names)) {
 				add(name, op, nil)
 			}
-		case op.Verb.reads() && (op.Unknown || op.Return == 0), op.Verb == StaleGet, op.Verb >= AddMember:
+		case op.Verb.isRead() && (op.Unknown || op.Return == 0), op.Verb == StaleGet, op.Verb >= AddMember:
 		case op.Verb == List:
 			seen := map[string]*logv1.VM{}
 			for _, vm := range op.VMs {
@@ -79,26 +78,25 @@ func (w *World) operations() map[string][]porcupine.Operation {
 	return byName
 }
 
-// modelVM is one name as a sequential world would have it.
+// modelVM is the state of one VM name in the sequential model.
 type modelVM struct {
-	there    bool
-	deleting bool   // and may be gone at any moment
-	uid      string // empty: made by an operation that nobody heard the answer of
+	exists   bool
+	deleting bool   // the VM may disappear at any moment
+	uid      string // empty: created by an operation with an unknown outcome
 	run      bool
 	paused   bool
 	gen      uint32
 	spec     uint32
 }
 
-// vmModel is the sequential specification of one name. A VM that is being
-// deleted vanishes some time later by itself: it is taken to be gone as soon as
-// somebody sees it gone, and for good.
+// vmModel is the sequential specification of one VM name. A VM that is being deleted disappears at
+// an unknown time. The model treats it as permanently gone from the first response without it.
 var vmModel = (&porcupine.NondeterministicModel{
 	Init: func() []any { return []any{modelVM{}} },
 	Step: func(state, input, output any) []any {
 		s, op := state.(modelVM), input.(*Operation)
 		vm, _ := output.(*logv1.VM)
-		if op.Verb == LoseMember && s.run { // did it wait for that host?
+		if op.Verb == LoseMember && s.run { // the VM may have been bound to the lost host
 			stopped := s
 			stopped.run, stopped.paused = false, false
 			return []any{s, stopped}
@@ -107,60 +105,60 @@ var vmModel = (&porcupine.NondeterministicModel{
 			return []any{s}
 		}
 		if op.Verb == Restored {
-			return []any{modelVM{there: true, deleting: vm.Deleting, uid: vm.Uid, run: vm.Run, paused: userPaused(vm), gen: vm.RunGeneration, spec: vm.SpecGeneration}}
+			return []any{modelVM{exists: true, deleting: vm.Deleting, uid: vm.Uid, run: vm.Run, paused: userPaused(vm), gen: vm.RunGeneration, spec: vm.SpecGeneration}}
 		}
 		if op.Verb == Get || op.Verb == List {
-			return only(s.sees(vm))
+			return statesIf(s.stepRead(vm))
 		}
 		if op.Unknown || op.Return == 0 {
-			if op.Verb == Revert { // was there such a snapshot?
-				return []any{s, s.does(op)}
+			if op.Verb == Revert { // the snapshot may not exist
+				return []any{s, s.applyOp(op)}
 			}
-			if op.Verb == CloneVM && s.there && !s.deleting {
+			if op.Verb == CloneVM && s.exists && !s.deleting {
 				return []any{s}
 			}
 			if op.Verb == CloneVM {
-				return []any{s, modelVM{there: true, run: true, gen: 1, spec: 1}}
+				return []any{s, modelVM{exists: true, run: true, gen: 1, spec: 1}}
 			}
-			if op.Verb == Create && s.deleting { // was it gone already?
-				return []any{s, modelVM{there: true, run: true, gen: 1, spec: 1}}
+			if op.Verb == Create && s.deleting { // the old VM may be gone already
+				return []any{s, modelVM{exists: true, run: true, gen: 1, spec: 1}}
 			}
-			if op.Verb == Create && len(op.Spec.GetVolumes()) > 0 { // were they to be had?
-				return []any{s, s.does(op)}
+			if op.Verb == Create && len(op.Spec.GetVolumes()) > 0 { // the volumes may be unavailable
+				return []any{s, s.applyOp(op)}
 			}
-			if op.Verb == Start && s.run { // had it ended?
-				return []any{s, s.again()}
+			if op.Verb == Start && s.run { // the VM may have exited
+				return []any{s, s.nextRun()}
 			}
 			if op.Verb == MoveVM || op.Verb == StayVM || op.Verb == LeaveVM {
 				return []any{s}
 			}
-			if op.Verb == Update || op.Verb == Rollback || op.Verb == PauseVM || op.Verb == ResumeVM { // was there room for it? was it being moved?
-				return []any{s, s.does(op)}
+			if op.Verb == Update || op.Verb == Rollback || op.Verb == PauseVM || op.Verb == ResumeVM { // the host may be full, or the VM migrating
+				return []any{s, s.applyOp(op)}
 			}
-			if op.condition.uid != "" { // was it still the one that was read?
-				return []any{s, s.does(op)}
+			if op.condition.uid != "" { // the condition may have failed
+				return []any{s, s.applyOp(op)}
 			}
-			return []any{s.does(op)}
+			return []any{s.applyOp(op)}
 		}
-		return only(s.answers(op, vm))
+		return statesIf(s.stepAnswered(op, vm))
 	},
 	DescribeOperation: func(input, _ any) string { return input.(*Operation).String() },
 	DescribeState:     func(s any) string { return fmt.Sprintf("%+v", s) },
 }).ToModel()
 
-func only(ok bool, s modelVM) []any {
+func statesIf(ok bool, s modelVM) []any {
 	if !ok {
 		return nil
 	}
 	return []any{s}
 }
 
-// sees is a read that found vm, or nothing.
-func (s modelVM) sees(vm *logv1.VM) (bool, modelVM) {
+// stepRead reports whether a read may return vm, which may be nil, and returns the next state.
+func (s modelVM) stepRead(vm *logv1.VM) (bool, modelVM) {
 	if vm == nil {
-		return !s.there || s.deleting, modelVM{}
+		return !s.exists || s.deleting, modelVM{}
 	}
-	if !s.there || s.uid != "" && s.uid != vm.Uid || s.deleting != vm.Deleting {
+	if !s.exists || s.uid != "" && s.uid != vm.Uid || s.deleting != vm.Deleting {
 		return false, s
 	}
 	if !s.deleting && (s.run != vm.Run || s.paused != userPaused(vm) || s.gen != vm.RunGeneration || s.spec != vm.SpecGeneration) {
@@ -170,12 +168,12 @@ func (s modelVM) sees(vm *logv1.VM) (bool, modelVM) {
 	return true, s
 }
 
-// does is an operation whose answer nobody heard.
-func (s modelVM) does(op *Operation) modelVM {
+// applyOp returns the state after an operation takes effect.
+func (s modelVM) applyOp(op *Operation) modelVM {
 	switch {
-	case op.Verb == Create && !s.there:
-		return modelVM{there: true, run: true, gen: 1, spec: 1}
-	case !s.there || s.deleting || op.Verb == Create:
+	case op.Verb == Create && !s.exists:
+		return modelVM{exists: true, run: true, gen: 1, spec: 1}
+	case !s.exists || s.deleting || op.Verb == Create:
 		return s
 	case op.Verb == Delete:
 		s.deleting, s.run = true, false
@@ -194,72 +192,73 @@ func (s modelVM) does(op *Operation) modelVM {
 	return s
 }
 
-// answers is an operation whose answer was heard.
-func (s modelVM) answers(op *Operation, vm *logv1.VM) (bool, modelVM) {
+// stepAnswered reports whether an operation's response is possible in this state, and returns the
+// next state.
+func (s modelVM) stepAnswered(op *Operation, vm *logv1.VM) (bool, modelVM) {
 	if op.Error != nil && (op.Verb == Revert || op.Verb == CloneVM) {
-		return true, s // it says more of the snapshot
+		return true, s // the error may be about the snapshot
 	}
 	switch op.Error.GetCode() {
 	case logv1.ErrorCode_ERROR_CODE_UNSPECIFIED:
 	case logv1.ErrorCode_ERROR_CODE_NOT_FOUND:
-		return !s.there || s.deleting, modelVM{}
-	case logv1.ErrorCode_ERROR_CODE_CONFLICT: // judgeConditions looks whether it is one
-		return s.there && op.condition.uid != "", s
+		return !s.exists || s.deleting, modelVM{}
+	case logv1.ErrorCode_ERROR_CODE_CONFLICT: // judgeConditions checks that the conflict is real
+		return s.exists && op.condition.uid != "", s
 	case logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS:
-		return op.Verb == Create && s.there, s
+		return op.Verb == Create && s.exists, s
 	case logv1.ErrorCode_ERROR_CODE_INVALID: // the cluster's leases have changed
-		if op.Verb == Start && op.Error.Reason == "DiskNotMissing" { // it was found, or given up already
-			return s.there, s
+		if op.Verb == Start && op.Error.Reason == "DiskNotMissing" { // the disk was found, or given up already
+			return s.exists, s
 		}
-		if op.Verb == Update && (op.Error.Reason == "DiskChanged" || strings.Contains(op.Error.Message, "can't start from a saved boot")) { // another client has added one
-			return s.there, s
+		if op.Verb == Update && (op.Error.Reason == "DiskChanged" || strings.Contains(op.Error.Message, "can't start from a saved boot")) { // another client has added a disk
+			return s.exists, s
 		}
 		return (op.Verb == Create || op.Verb == Update) && op.Error.Reason == "LeaseTooShort", s
 	case logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION:
-		// A host may have no room for the new spec; a first one has none before it.
-		// What is stopped can neither be paused nor resumed.
-		// What is being moved live cannot be changed or paused meanwhile.
+		// Valid reasons:
+		//   - The new spec doesn't fit the host, or a rollback has no earlier spec.
+		//   - A stopped VM can't be paused or resumed.
+		//   - A migrating VM can't be changed or paused.
 		if (op.Error.Reason == "BusyMoving" || op.Error.Reason == "VolumesWhileMoving") && op.Verb != Create && op.Verb != Delete {
-			return s.there, s
+			return s.exists, s
 		}
 		if op.Verb == MoveVM || op.Verb == StayVM || op.Verb == LeaveVM {
-			return s.there, s
+			return s.exists, s
 		}
 		if (op.Verb == Start || op.Verb == Restart) && op.Error.Reason == "StartWithoutDisk" {
-			return s.there, s
+			return s.exists, s
 		}
-		if op.Verb == Create && len(op.Spec.GetVolumes()) > 0 { // somebody else has one of them
-			return !s.there || s.deleting, modelVM{}
+		if op.Verb == Create && len(op.Spec.GetVolumes()) > 0 { // another VM uses one of the volumes
+			return !s.exists || s.deleting, modelVM{}
 		}
-		return s.deleting || s.there && (op.Verb == Update || op.Verb == Rollback || (op.Verb == PauseVM || op.Verb == ResumeVM) && !s.run), s
+		return s.deleting || s.exists && (op.Verb == Update || op.Verb == Rollback || (op.Verb == PauseVM || op.Verb == ResumeVM) && !s.run), s
 	default:
 		return false, s
 	}
 	switch op.Verb {
 	case Create, CloneVM:
-		ok := (!s.there || s.deleting) && vm != nil && vm.Uid != s.uid && vm.Run && vm.RunGeneration == 1 && vm.SpecGeneration == 1
-		return ok, modelVM{there: true, uid: vm.GetUid(), run: true, gen: 1, spec: 1}
+		ok := (!s.exists || s.deleting) && vm != nil && vm.Uid != s.uid && vm.Run && vm.RunGeneration == 1 && vm.SpecGeneration == 1
+		return ok, modelVM{exists: true, uid: vm.GetUid(), run: true, gen: 1, spec: 1}
 	case Delete:
-		if !s.there || vm == nil || s.uid != "" && vm.Uid != s.uid {
+		if !s.exists || vm == nil || s.uid != "" && vm.Uid != s.uid {
 			return false, s
 		}
 		s.uid, s.deleting, s.run = vm.Uid, true, false
 		return true, s
 	}
-	if !s.there || s.deleting || (op.Verb == PauseVM || op.Verb == ResumeVM) && !s.run {
+	if !s.exists || s.deleting || (op.Verb == PauseVM || op.Verb == ResumeVM) && !s.run {
 		return false, s
 	}
-	// A VM that is meant to run may have ended by itself: then Start is another
-	// run, and only its host knows.
+	// A VM that should run may have exited, which the model can't see. Start then begins another run.
 	if op.Verb == Start && s.run && vm.GetRunGeneration() == s.gen+1 {
-		s = s.again()
+		s = s.nextRun()
 	} else {
-		s = s.does(op)
+		s = s.applyOp(op)
 	}
-	return s.sees(vm)
+	return s.stepRead(vm)
 }
 
-func (s modelVM) again() modelVM {
+func (s modelVM) nextRun() modelVM {
 	s.gen++
 	return s
 }
@@ -270,7 +269,7 @@ func historyText(ops []porcupine.Operation) string {
 	for _, o := range ops {
 		end := "never"
 		if o.Return != math.MaxInt64 {
-			end = stamp(o.Return)
+			end = formatTime(o.Return)
 		}
 		op := o.Input.(*Operation)
 		text := op.String()
@@ -280,7 +279,7 @@ func historyText(ops []porcupine.Operation) string {
 			one.VM, _ = o.Output.(*logv1.VM)
 			text = one.String() + " (of a List)"
 		}
-		s += fmt.Sprintf("  %s to %s  %s\n", stamp(o.Call), end, text)
+		s += fmt.Sprintf("  %s to %s  %s\n", formatTime(o.Call), end, text)
 	}
 	return s
 }

@@ -33,15 +33,15 @@ func (j *judgeHostKeys) entry(w *World, n *newest, entry []cluster.Change) {
 		}
 		switch {
 		case key == nil && !slices.ContainsFunc(n.changed, func(c vmChange) bool { return c.name == name && c.is == nil }):
-			w.fail(oneHostKey, "index %d: the key of %s is deleted without the VM", n.index, name)
+			w.failRun(oneHostKey, "index %d: the key of %s is deleted without the VM", n.index, name)
 		case key != nil && j.public[name] != "" && !slices.ContainsFunc(w.history, replaces):
-			w.fail(oneHostKey, "index %d: the key of %s is replaced, and no user has asked for that", n.index, name)
+			w.failRun(oneHostKey, "index %d: the key of %s is replaced, and no user has asked for that", n.index, name)
 		}
 		j.public[name] = key.GetPublicKey()
 	}
 	for _, c := range n.changed {
 		if c.is == nil && j.public[c.name] != "" {
-			w.fail(oneHostKey, "index %d: %s is deleted, and the next VM of this name would get its key", n.index, c.name)
+			w.failRun(oneHostKey, "index %d: %s is deleted, and the next VM of this name would get its key", n.index, c.name)
 		}
 	}
 }

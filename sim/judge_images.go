@@ -20,7 +20,7 @@ const (
 	keepsImage = "a VM keeps its image and its kernel"
 )
 
-func (j *judgeImages) anew(v *cluster.State) {
+func (j *judgeImages) loadState(v *cluster.State) {
 	j.images = map[string]*logv1.ArtifactRecord{}
 	v.Artifacts(func(a *logv1.ArtifactRecord) bool {
 		if a.Container != nil {
@@ -32,7 +32,7 @@ func (j *judgeImages) anew(v *cluster.State) {
 
 // resolveTag returns the digests of the images with a tag.
 func (j *judgeImages) resolveTag(tag string) (digests []string) {
-	for _, a := range sorted(j.images) {
+	for _, a := range sortedValues(j.images) {
 		if slices.Contains(a.Container.References, tag) {
 			digests = append(digests, a.Digest)
 		}
@@ -40,7 +40,7 @@ func (j *judgeImages) resolveTag(tag string) (digests []string) {
 	return digests
 }
 
-func (j *judgeImages) entry(w *World, n *newest, changes []cluster.Change) {
+func (j *judgeImages) onEntry(w *World, n *newest, changes []cluster.Change) {
 	var touched []*logv1.ArtifactRecord // before and after the entry
 	for i := range changes {
 		if digest, ok := changes[i].Artifact(); ok {
@@ -72,9 +72,9 @@ func (j *judgeImages) checkTag(w *World, n *newest, tag, digest string) {
 	}
 	switch digests := j.resolveTag(tag); {
 	case len(digests) > 1:
-		w.fail(oneImage, "index %d: %s names %.8s", n.index, tag, digests)
+		w.failRun(oneImage, "index %d: %s names %.8s", n.index, tag, digests)
 	case len(digests) == 0 && !slices.ContainsFunc(w.history, deletes):
-		w.fail(keepsTag, "index %d: %s no longer names an image, and no user has deleted it", n.index, tag)
+		w.failRun(keepsTag, "index %d: %s no longer names an image, and no user has deleted it", n.index, tag)
 	}
 }
 
@@ -85,9 +85,9 @@ func (j *judgeImages) checkVM(w *World, n *newest, c vmChange) {
 	if c.was.GetUid() != c.is.Uid {
 		tag, _ := vmspec.ImageReference("", c.is.WrittenSpec.GetContainer().Reference)
 		if digests := j.resolveTag(tag); !slices.Contains(digests, root) {
-			w.fail(oneImage, "index %d: %s is created with %.8s, and %s names %.8s", n.index, c.name, root, tag, digests)
+			w.failRun(oneImage, "index %d: %s is created with %.8s, and %s names %.8s", n.index, c.name, root, tag, digests)
 		}
 	} else if c.was.WrittenSpec.GetContainer() != nil && (root != vmspec.RootOf(was).Source.Digest || is.Kernel.Digest != was.Kernel.Digest) {
-		w.fail(keepsImage, "index %d: %s booted %v, and now boots %v", n.index, c.name, was, is)
+		w.failRun(keepsImage, "index %d: %s booted %v, and now boots %v", n.index, c.name, was, is)
 	}
 }

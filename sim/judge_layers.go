@@ -19,7 +19,7 @@ const (
 	pathHasVolume = "each VOLUME path has a volume"
 )
 
-func (j *judgeLayers) entry(w *World, n *newest) {
+func (j *judgeLayers) onEntry(w *World, n *newest) {
 	for _, c := range n.changed {
 		vm := c.is
 		if vm.GetWrittenSpec().GetContainer() == nil {
@@ -28,14 +28,14 @@ func (j *judgeLayers) entry(w *World, n *newest) {
 		w.judges.judged["layers"]++
 		j.temporary[vm.Uid] = j.temporary[vm.Uid] || vm.Spec.DeleteAfterEnd
 		if p, want := vm.Placement, reservedDisk(vm.Spec, n.meta.Settings); p.GetIncarnation().GetIndex() == n.index && p.DiskMib != want {
-			w.fail(layerCounted, "index %d: %s reserves %d MiB on %s, want %d", n.index, vm.Name, p.DiskMib, p.Node, want)
+			w.failRun(layerCounted, "index %d: %s reserves %d MiB on %s, want %d", n.index, vm.Name, p.DiskMib, p.Node, want)
 		}
 		if !strings.HasPrefix(vm.Name, "app-") { // explorers change the VOLUME paths of an image that is in use
 			continue
 		}
 		for _, path := range w.judges.images.images[vmspec.RootOf(vm.Spec.GetImage()).Source.Digest].GetContainer().GetVolumes() {
 			if !slices.ContainsFunc(vm.Spec.Volumes, func(m *logv1.VolumeMount) bool { return m.MountPoint == path }) {
-				w.fail(pathHasVolume, "index %d: %s has no volume at %s", n.index, vm.Name, path)
+				w.failRun(pathHasVolume, "index %d: %s has no volume at %s", n.index, vm.Name, path)
 			}
 		}
 	}

@@ -8,10 +8,10 @@ import (
 	"github.com/blixard/blixard/core"
 )
 
-// Two logs that hold an entry of one index and term hold the same entries up to it.
+// judgeLogs checks Raft's log matching on the durable entries of all disks. Two logs that share an
+// index and term must be equal up to that entry.
 //
-// By induction it is enough that such entries are equal and follow on entries of
-// equal terms. Looked at is what is durable, on every disk.
+// By induction, it suffices to compare the entry and the term of its predecessor.
 type judgeLogs struct {
 	at map[logAt]logEntry
 }
@@ -20,31 +20,30 @@ type logAt struct{ index, term uint64 }
 
 type logEntry struct {
 	hash   uint64
-	before uint64 // term of the entry before; 0: that is in a snapshot
+	before uint64 // term of the previous entry; 0 if it was compacted
 	who    string
 }
 
-// written looks at an entry that has become durable.
-func (j *judgeLogs) written(w *World, m *Machine, d *Disk, key, value []byte) {
+func (j *judgeLogs) onDurableEntry(w *World, m *Machine, d *Disk, key, value []byte) {
 	at := logAt{binary.BigEndian.Uint64(key), termOf(value)}
 	var t trace
 	t.foldBytes(value)
 	e := logEntry{hash: t.hash, who: m.Name}
-	if b := d.value(core.Log, binary.BigEndian.AppendUint64(nil, at.index-1)); b != nil {
+	if b := d.valueOf(core.Log, binary.BigEndian.AppendUint64(nil, at.index-1)); b != nil {
 		e.before = termOf(b)
 	}
 	old, ok := j.at[at]
 	if !ok {
 		j.at[at] = e
-		w.used.entry(value)
+		w.used.addEntry(value)
 		return
 	}
 	w.judges.judged["logs"]++
 	switch {
 	case old.hash != e.hash:
-		w.fail("logs match", "entry %d of term %d is one thing on %s and another on %s", at.index, at.term, old.who, e.who)
+		w.failRun("logs match", "entry %d of term %d is one thing on %s and another on %s", at.index, at.term, old.who, e.who)
 	case old.before != e.before && old.before != 0 && e.before != 0:
-		w.fail("logs match", "entry %d of term %d follows on term %d on %s and on term %d on %s", at.index, at.term, old.before, old.who, e.before, e.who)
+		w.failRun("logs match", "entry %d of term %d follows on term %d on %s and on term %d on %s", at.index, at.term, old.before, old.who, e.before, e.who)
 	case old.before == 0:
 		j.at[at] = e
 	}

@@ -6,117 +6,115 @@ import (
 	"github.com/blixard/blixard/vmm/shim"
 )
 
-// A VM that has ended by itself, and whose end was recorded, is started again on
-// its host only as its restart policy says, until its user asks for another run or another spec.
+// judgePolicy checks that a host restarts a VM after a recorded exit only if the restart policy
+// allows it. A request for another run or spec lifts the restriction.
 type judgePolicy struct {
-	over map[string]over   // by uid: the newest end
-	runs map[string]uint32 // by uid: the newest run that its user had asked for when it was last started
-	said map[string][]said // by uid: every policy that its user has wanted, oldest first
+	lastExit map[string]finalExit      // by uid
+	runs     map[string]uint32         // by uid: requestedRuns at the last start
+	policies map[string][]policyRecord // by uid: all restart policies, oldest first
 }
 
-// said is the policy of a spec, and of those after it until the next.
-type said struct {
+// policyRecord is a restart policy, and the first spec generation with it.
+type policyRecord struct {
 	generation uint32
 	policy     logv1.RestartPolicy
 }
 
-// entry takes down what users want.
-func (j *judgePolicy) entry(n *newest) {
+func (j *judgePolicy) onEntry(n *newest) {
 	for _, c := range n.changed {
-		j.wants(c.is)
+		j.recordPolicy(c.is)
 	}
 }
 
-// anew takes over a state of which not every entry was seen.
-func (j *judgePolicy) anew(n *newest) {
-	for _, vm := range sorted(n.vms) {
-		j.wants(vm)
+// loadState records the policies of a whole state.
+func (j *judgePolicy) loadState(n *newest) {
+	for _, vm := range sortedValues(n.vms) {
+		j.recordPolicy(vm)
 	}
 }
 
-func (j *judgePolicy) wants(vm *logv1.VM) {
+func (j *judgePolicy) recordPolicy(vm *logv1.VM) {
 	if vm == nil {
 		return
 	}
-	list := j.said[vm.Uid]
-	if s := (said{vm.SpecGeneration, vm.GetSpec().GetRestart()}); len(list) == 0 || list[len(list)-1].policy != s.policy {
-		j.said[vm.Uid] = append(list, s)
+	list := j.policies[vm.Uid]
+	if s := (policyRecord{vm.SpecGeneration, vm.GetSpec().GetRestart()}); len(list) == 0 || list[len(list)-1].policy != s.policy {
+		j.policies[vm.Uid] = append(list, s)
 	}
 }
 
-// allows says that a policy that was wanted since a spec would have had what ended
-// started again.
-func (j *judgePolicy) allows(uid string, since uint32, good bool) bool {
-	list := j.said[uid]
+// anyPolicyRestarts reports whether the policy of spec generation since, or of a later one, allows a
+// restart.
+func (j *judgePolicy) anyPolicyRestarts(uid string, since uint32, good bool) bool {
+	list := j.policies[uid]
 	for i, s := range list {
-		if until := i + 1; (until == len(list) || list[until].generation > since) && !forbids(s.policy, good) {
+		if until := i + 1; (until == len(list) || list[until].generation > since) && !forbidsRestart(s.policy, good) {
 			return true
 		}
 	}
 	return false
 }
 
-type over struct {
-	instance shim.Instance
-	run      uint32
-	spec     uint32
-	asked    uint32
-	good     bool // it exited with code 0
+type finalExit struct {
+	instance      shim.Instance
+	run           uint32
+	spec          uint32
+	asked         uint32
+	exitedCleanly bool // it exited with code 0
 
-	// The spec that its user wanted then. The restart may have been decided by
-	// what that says, though its program comes later.
+	// The newest spec at the time of the exit. The host may apply this policy before it runs this spec.
 	generation uint32
 	policy     logv1.RestartPolicy
 }
 
-// ended takes a shim's last word.
-func (j *judgePolicy) ended(w *World, d *vmDir) {
-	if d.told == d.exit.Instance || d.reason == interrupted || d.reason == vmm.Rebooted { // its host wanted its end, perhaps for a newer spec
-		delete(j.over, d.uid)
+// onExit records the exit that a shim has written.
+func (j *judgePolicy) onExit(w *World, d *vmDir) {
+	if d.askedToStop == d.exit.Instance || d.reason == interrupted || d.reason == vmm.Rebooted { // the restart policy doesn't apply to these exits
+		delete(j.lastExit, d.uid)
 		return
 	}
 	switch d.exit.Reason {
 	case shim.ReasonExited, shim.ReasonSignaled:
-		o := over{instance: d.exit.Instance, run: d.gen, spec: d.spec, asked: j.runs[d.uid]}
-		o.good = !d.sick && d.exit.Reason == shim.ReasonExited && d.exit.Code == 0
+		o := finalExit{instance: d.exit.Instance, run: d.runGeneration, spec: d.specGeneration, asked: j.runs[d.uid]}
+		o.exitedCleanly = !d.unhealthy && d.exit.Reason == shim.ReasonExited && d.exit.Code == 0
 		if n := &w.judges.newest; n.vms != nil {
-			vm := n.vm(d.uid)
+			vm := n.vmByUID(d.uid)
 			o.generation, o.policy = vm.GetSpecGeneration(), vm.GetSpec().GetRestart()
 		}
-		j.over[d.uid] = o
+		j.lastExit[d.uid] = o
 	}
 }
 
-func (j *judgePolicy) forked(w *World, g *guest) {
-	o, ok := j.over[g.instance.UID]
+func (j *judgePolicy) onGuestStart(w *World, g *guest) {
+	o, ok := j.lastExit[g.instance.UID]
 	n := &w.judges.newest
 	if n.vms == nil {
 		return
 	}
-	// A spec that it falls back on runs as the run before, whatever was asked for:
-	// the run that was asked for is still to come.
-	vm := n.vm(g.instance.UID)
-	asked := asked(vm)
+	// A fallback to an older spec runs under the previous run generation, so the requested run is still
+	// pending.
+	vm := n.vmByUID(g.instance.UID)
+	asked := requestedRuns(vm)
 	j.runs[g.instance.UID] = asked
-	if !ok || o.asked != asked || asked > o.run || o.instance.Index != g.instance.Index || o.run != g.dir.gen || o.spec != g.dir.spec {
+	if !ok || o.asked != asked || asked > o.run || o.instance.Index != g.instance.Index || o.run != g.dir.runGeneration || o.spec != g.dir.specGeneration {
 		return
 	}
 	if vm.GetSpecGeneration() > o.generation+1 {
-		return // nobody knows which of the specs between them decided
+		return // any of the specs in between may have decided
 	}
-	// A spec that stands in for one that is not built is started as that one says: which
-	// of those since the host has been told of nobody knows.
-	if vm.GetSpecGeneration() > g.dir.spec && j.allows(g.instance.UID, g.dir.spec+1, o.good) {
+	// A fallback spec restarts under the policy of the unbuilt newer spec. The host may have received
+	// any of the newer ones.
+	if vm.GetSpecGeneration() > g.dir.specGeneration && j.anyPolicyRestarts(g.instance.UID, g.dir.specGeneration+1, o.exitedCleanly) {
 		return
 	}
 	w.judges.judged["policy"]++
-	// And its host may not have been told of the newest yet.
-	if forbids(g.dir.policy, o.good) && forbids(o.policy, o.good) && forbids(vm.GetSpec().GetRestart(), o.good) {
-		w.fail("restarts are as the policy says", "%s: %s is started, though run %d of it ended as %s (good: %t) and its policy is %s",
-			g.m.Name, g.instance, o.run, o.instance, o.good, o.policy)
+	// The host may not have the newest spec yet, so all three policies must forbid the restart.
+	if forbidsRestart(g.dir.policy, o.exitedCleanly) && forbidsRestart(o.policy, o.exitedCleanly) && forbidsRestart(vm.GetSpec().GetRestart(), o.exitedCleanly) {
+		w.failRun("restarts are as the policy says", "%s: %s is started, though run %d of it ended as %s (good: %t) and its policy is %s",
+			g.m.Name, g.instance, o.run, o.instance, o.exitedCleanly, o.policy)
 	}
 }
 
-func forbids(policy logv1.RestartPolicy, good bool) bool {
+func forbidsRestart(policy logv1.RestartPolicy, good bool) bool {
 	return policy == logv1.RestartPolicy_RESTART_POLICY_NEVER || policy == logv1.RestartPolicy_RESTART_POLICY_ON_FAILURE && good
 }

@@ -10,80 +10,78 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// While a random quorum is healed and the rest stays broken, a write succeeds
-// within writesWithin, and within restsWithin every VM runs, waits because
-// nothing has room, or is on a machine that stays broken and must not be taken
-// from it: and that it says.
+// judgeQuorum checks liveness while only a quorum is healed. A write must succeed within
+// writeTimeLimit. Within convergenceLimit, every VM must run, fit on no host, or be reported as
+// stuck on a broken machine.
 //
-// The rest is silent: without power, cut off, stopped. What is half broken for
-// ever, a host that speaks and does not hear, is promised nothing.
+// The broken machines don't respond at all: they are off, partitioned or paused. Nothing is
+// guaranteed for permanent partial failures, such as a host that sends but doesn't receive.
 func judgeQuorum(w *World) {
 	w.judges.judged["quorum"]++
-	if !w.writes("quorum") {
+	if !w.checkWrite("quorum") {
 		return
 	}
-	w.comesToRest("a quorum is enough", "healing all but "+names(w.rest))
+	w.awaitConvergence("a quorum is enough", "healing all but "+machineNames(w.stillBroken))
 }
 
-// forEver is how long the rest stays broken: until all is healed.
-const forEver = 1000 * time.Hour
+// untilHealed is the duration of faults that only Heal ends.
+const untilHealed = 1000 * time.Hour
 
-// HealQuorum heals everything but some machines, drawn by a number: of the voters
-// it heals at least a majority, of the hosts any. It does nothing, and says so,
-// while a server is coming or going: who votes next is not known then.
+// HealQuorum heals a majority of the voters and some of the hosts, chosen by the seed draw. The
+// other machines stay broken. HealQuorum does nothing and returns false if the voters are changing,
+// or no machine would stay broken.
 func (w *World) HealQuorum(draw uint64) bool {
-	r := chance{draw}.stream("quorum")
-	if !w.settled() {
+	r := chance{draw}.newStream("quorum")
+	if !w.serversStable() {
 		return false
 	}
 	var voters []*Machine
-	w.rest = nil
+	w.stillBroken = nil
 	for _, m := range w.machines {
 		switch {
 		case !m.member || m.keeper.busy:
 		case slices.Contains(w.judges.newest.meta.Voters, m.id):
 			voters = append(voters, m)
 		case r.IntN(2) == 0:
-			w.rest = append(w.rest, m)
+			w.stillBroken = append(w.stillBroken, m)
 		}
 	}
 	if n := len(w.judges.newest.meta.Voters); n > len(voters) {
 		return false
 	} else if n > 1 {
 		r.Shuffle(n, func(i, k int) { voters[i], voters[k] = voters[k], voters[i] })
-		w.rest = append(w.rest, voters[:r.IntN((n-1)/2+1)]...)
+		w.stillBroken = append(w.stillBroken, voters[:r.IntN((n-1)/2+1)]...)
 	}
-	if len(w.rest) == 0 {
+	if len(w.stillBroken) == 0 {
 		return false
 	}
-	w.heal("all is healed but " + names(w.rest))
-	for _, m := range w.rest {
-		f := pick[Fault](r, PowerLoss{m.N(), forEver}, Pause{m.N(), forEver}, Freeze{m.N(), forEver}, nil)
-		if f == nil || !f.strike(w) { // it may have no daemon yet
+	w.healFaults("all is healed but " + machineNames(w.stillBroken))
+	for _, m := range w.stillBroken {
+		f := pickOne[Fault](r, PowerLoss{m.N(), untilHealed}, Pause{m.N(), untilHealed}, Freeze{m.N(), untilHealed}, nil)
+		if f == nil || !f.injectInto(w) { // it may have no daemon yet
 			f = cutOff{m.N()}
-			f.strike(w)
+			f.injectInto(w)
 		}
-		w.say(nil, FaultString(f))
+		w.traceText(nil, FaultString(f))
 	}
-	w.fired("QuorumOnly")
+	w.countEvent("QuorumOnly")
 	return true
 }
 
-// cutOff cuts a machine off from all that are healed, and not from others that
-// are not.
+// cutOff partitions a machine from the healed machines only.
 type cutOff struct{ Node N }
 
-func (f cutOff) strike(w *World) bool {
+func (f cutOff) injectInto(w *World) bool {
 	var links []link
 	for _, m := range w.machines {
-		if !slices.Contains(w.rest, m) {
+		if !slices.Contains(w.stillBroken, m) {
 			links = append(links, link{m.Index, int(f.Node)}, link{int(f.Node), m.Index})
 		}
 	}
-	return w.cutLinks(f, forEver, links)
+	return w.cutLinks(f, untilHealed, links)
 }
 
-func names(list []*Machine) string {
+func machineNames(list []*Machine) string {
 	var s []string
 	for _, m := range list {
 		s = append(s, m.Name)
@@ -92,9 +90,9 @@ func names(list []*Machine) string {
 	return strings.Join(s, ", ")
 }
 
-// broken says what is wrong with a VM that is placed on a machine which stays
-// broken.
-func (w *World) unrestOfBroken(v *cluster.State, vm *logv1.VM, m *Machine) string {
+// brokenHostMismatch describes what is wrong with a VM on a machine that stays broken, or returns
+// "".
+func (w *World) brokenHostMismatch(v *cluster.State, vm *logv1.VM, m *Machine) string {
 	st := v.Shown(vm).GetStatus()
 	switch st.GetPhase() {
 	case logv1.Phase_PHASE_UNREACHABLE, logv1.Phase_PHASE_STOPPED, logv1.Phase_PHASE_FAILED, logv1.Phase_PHASE_DELETING:

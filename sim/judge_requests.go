@@ -17,15 +17,15 @@ type judgeRequests struct {
 	ahead map[string]bool
 }
 
-// refused takes a request that was refused at an index, because its id had expired.
-func (j *judgeRequests) refused(key string, at uint64) {
+// recordExpired records the first index at which a request was rejected for its expired id.
+func (j *judgeRequests) recordExpired(key string, at uint64) {
 	if j.expired[key] == 0 {
 		j.expired[key] = at
 	}
 }
 
-// entry looks at what one entry has changed, and writes down where it was executed.
-func (j *judgeRequests) entry(w *World, n *newest, entry []cluster.Change, executed map[string]uint64) {
+// onEntry checks the requests of an entry, and adds their index to executed.
+func (j *judgeRequests) onEntry(w *World, n *newest, entry []cluster.Change, executed map[string]uint64) {
 	for i := range entry {
 		d, _ := entry[i].Record.(*logv1.DedupeRecord)
 		if d == nil || d.Index != entry[i].Index {
@@ -33,18 +33,18 @@ func (j *judgeRequests) entry(w *World, n *newest, entry []cluster.Change, execu
 		}
 		w.judges.judged["requests"]++
 		if d.Response.GetError().GetCode() == logv1.ErrorCode_ERROR_CODE_REQUEST_ID_EXPIRED {
-			j.refused(d.Key, d.Index)
+			j.recordExpired(d.Key, d.Index)
 			continue
 		}
 		executed[d.Key] = d.Index
 		if at := j.answered[d.Key]; at != 0 {
-			w.fail("a request is executed once", "%q, which was executed at index %d, is executed at %d", d.Key, at, d.Index)
+			w.failRun("a request is executed once", "%q, which was executed at index %d, is executed at %d", d.Key, at, d.Index)
 		}
 		if at := j.expired[d.Key]; at != 0 {
-			w.fail("a request is executed once", "%q, which was refused at index %d, is executed at %d", d.Key, at, d.Index)
+			w.failRun("a request is executed once", "%q, which was refused at index %d, is executed at %d", d.Key, at, d.Index)
 		}
 		if revision, _ := cluster.RequestRevision(d.Key[strings.LastIndexByte(d.Key, 0)+1:]); revision < n.meta.GetRestored() {
-			w.fail("a request is executed once", "%q, which is from before the restore at index %d, is executed at %d", d.Key, n.meta.Restored, d.Index)
+			w.failRun("a request is executed once", "%q, which is from before the restore at index %d, is executed at %d", d.Key, n.meta.Restored, d.Index)
 		}
 		j.answered[d.Key] = d.Index
 	}

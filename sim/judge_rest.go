@@ -14,67 +14,67 @@ import (
 	"github.com/blixard/blixard/vmm"
 )
 
-// Once all is healed, a write succeeds within writesWithin, and within
-// restsWithin the world is at rest: every VM that should run, and has a host or
-// could have one, runs exactly once, where the state says, and is reported so;
-// nothing else lives; no directory is left of what is gone; every server has every
-// entry, and the cluster is at the level that its members know.
-const writesWithin = 30 * time.Second
+// writeTimeLimit is how long a write may take after healing.
+const writeTimeLimit = 30 * time.Second
 
-// settling is how long messages from before the healing may still come: those of a leader
-// that is cut off or stands still keep others from choosing another one.
-func (w *World) settling() time.Duration {
+// lateMessageWindow returns how long messages from before the healing may still arrive. Those of a
+// partitioned or paused leader delay an election.
+func (w *World) lateMessageWindow() time.Duration {
 	if w.mix.Late == 0 {
 		return 0
 	}
 	return w.mix.Lateness
 }
 
-// restsWithin is the long window, after which the last lost epoch is replaced,
-// twice, because the leader that counts it may be a new one, and what backoff,
-// a slow boot, a stop's grace and a hung boot's end may take.
-func restsWithin(s *logv1.Settings) time.Duration { return leasesWithin(s) + 11*time.Minute }
+// convergenceLimit returns how long a healed world may take to converge. The limit adds time for
+// backoff, slow or hung boots and stop grace periods to leaseRecoveryLimit.
+func convergenceLimit(s *logv1.Settings) time.Duration { return leaseRecoveryLimit(s) + 11*time.Minute }
 
-// leasesWithin is how long a host that is there, and hears and is heard, may have
-// no lease.
-func leasesWithin(s *logv1.Settings) time.Duration {
+// leaseRecoveryLimit returns how long a connected host may be without a lease. The long lease window
+// counts twice, because a new leader starts it again.
+func leaseRecoveryLimit(s *logv1.Settings) time.Duration {
 	return 2*time.Duration(cluster.Window(s, s.LongLeaseMs)) + time.Minute
 }
 
-// placedWithin is how long a VM may wait while a host would take it.
-const placedWithin = time.Minute
+// placementLimit is how long a VM may wait although a host is suitable.
+const placementLimit = time.Minute
 
-// judgeRest lets the healed world run until it rests.
+// judgeRest checks that a healed world accepts a write, and converges:
+//   - Every VM that should and can run does so exactly once, on its placed host, with a matching
+//     status.
+//   - No other guest runs, and deleted VMs leave no directory.
+//   - Every server has applied every entry.
+//   - The cluster has the highest level that all members support.
 func judgeRest(w *World) {
 	w.judges.judged["rest"]++
-	if w.writes("healed") {
-		w.comesToRest("desired equals observed", "healing")
+	if w.checkWrite("healed") {
+		w.awaitConvergence("desired equals observed", "healing")
 	}
 }
 
-// comesToRest lets the world run until all rests that can. Some of that must come
-// about sooner than all of it.
-func (w *World) comesToRest(promise, healing string) {
+// awaitConvergence runs the world until no mismatch is left. Leases and placements have shorter time
+// limits than the rest.
+func (w *World) awaitConvergence(promise, healing string) {
 	var why []string
-	limit, wanting := cmp.Or(w.cfg.Patience, restsWithin(w.settings)), wanting{}
-	for deadline := w.now + int64(limit); w.now < deadline && !w.over(); w.RunFor(time.Second) {
-		if why = w.unrest(); len(why) == 0 {
-			w.say(nil, "all rests that can")
+	limit, wanting := cmp.Or(w.cfg.Patience, convergenceLimit(w.settings)), missingSince{}
+	for deadline := w.now + int64(limit); w.now < deadline && !w.isOver(); w.RunFor(time.Second) {
+		if why = w.listMismatches(); len(why) == 0 {
+			w.traceText(nil, "all rests that can")
 			return
 		}
-		if long := wanting.look(w); long != "" {
-			w.fail(promise, "%s\n%s", long, w.describeNodes())
+		if long := wanting.findOverdue(w); long != "" {
+			w.failRun(promise, "%s\n%s", long, w.describeNodes())
 		}
 	}
-	w.fail(promise, "%v after %s:\n  %s\n%s", limit, healing, strings.Join(why, "\n  "), w.describeNodes())
+	w.failRun(promise, "%v after %s:\n  %s\n%s", limit, healing, strings.Join(why, "\n  "), w.describeNodes())
 }
 
-// wanting is since when something has been missing that must not be missing for as
-// long as other things may.
-type wanting map[string]int64
+// missingSince records since when each lease or placement has been missing.
+type missingSince map[string]int64
 
-// look says what has been missing for too long without a break.
-func (s wanting) look(w *World) (long string) {
+// findOverdue describes a lease or placement that has been missing continuously for too long, or
+// returns "".
+func (s missingSince) findOverdue(w *World) (long string) {
 	leader := w.Leader()
 	if leader == nil {
 		return ""
@@ -93,16 +93,16 @@ func (s wanting) look(w *World) (long string) {
 	}
 	for _, m := range w.machines {
 		n := v.Node(m.id)
-		if !m.member || !m.Host || n == nil || m.keeper.busy || slices.Contains(w.rest, m) {
+		if !m.member || !m.Host || n == nil || m.keeper.busy || slices.Contains(w.stillBroken, m) {
 			continue
 		}
 		if m.daemon == nil || !m.daemon.node.Status().Granted || n.Host.GetSuspect() || n.Host.GetEpochState() != logv1.EpochState_EPOCH_STATE_ACTIVE {
-			missing(fmt.Sprintf("%s (boot %d) has no lease", m.Name, m.boots), leasesWithin(w.settings))
+			missing(fmt.Sprintf("%s (boot %d) has no lease", m.Name, m.boots), leaseRecoveryLimit(w.settings))
 		}
 	}
 	v.VMs("", func(vm *logv1.VM) bool {
-		if vm.Run && !vm.Deleting && vm.Placement == nil && !w.explained(v, vm, true) {
-			missing(fmt.Sprintf("VM %s (%s) waits, and a host has room", vm.Name, vm.Uid), placedWithin)
+		if vm.Run && !vm.Deleting && vm.Placement == nil && !w.fitsNowhere(v, vm, true) {
+			missing(fmt.Sprintf("VM %s (%s) waits, and a host has room", vm.Name, vm.Uid), placementLimit)
 		}
 		return true
 	})
@@ -110,26 +110,26 @@ func (s wanting) look(w *World) (long string) {
 	return long
 }
 
-// writes makes a VM, and says whether that came about as soon as is promised.
+// checkWrite creates a VM, and reports whether that succeeded in time.
 //
-// The operator may not have done anything for minutes. When the first attempt gets no answer,
-// an id with the revision of then may have expired at the second, and the outcome is unknown.
-// So the operator reads the current revision first, as each blixard command does.
-func (w *World) writes(name string) bool {
-	w.operator.revision, w.operator.told = w.judges.newest.index, told{}
+// The operator may have been idle for minutes. An id with its old revision could expire during a
+// retry, which leaves the outcome unknown. So the operator reads the current revision first, as each
+// blixard command does.
+func (w *World) checkWrite(name string) bool {
+	w.operator.revision, w.operator.revisionTime = w.judges.newest.index, revisionStamp{}
 	op := w.Do(&Operation{Verb: Create, Name: name, Spec: &logv1.VMSpec{
 		Vcpus: 1, MemoryMib: 32, Hypervisor: logv1.Hypervisor_HYPERVISOR_PROCESS,
 		Source: &logv1.VMSpec_Process{Process: &logv1.Process{Argv: []string{"/bin/vm"}}},
 	}})
-	if !w.over() && (op.Unknown || op.Error != nil || time.Duration(op.Return-op.Call) > writesWithin+w.settling()) {
-		w.fail("writes succeed after healing", "%v after %v: %v\n%s", op, time.Duration(w.now-op.Call), op.Error, w.describeNodes())
+	if !w.isOver() && (op.Unknown || op.Error != nil || time.Duration(op.Return-op.Call) > writeTimeLimit+w.lateMessageWindow()) {
+		w.failRun("writes succeed after healing", "%v after %v: %v\n%s", op, time.Duration(w.now-op.Call), op.Error, w.describeNodes())
 	}
-	return !w.over()
+	return !w.isOver()
 }
 
-// unrest says everything that is not as it should be, but for what is the matter
-// of machines that stay broken, and of keepers who are not done while some do.
-func (w *World) unrest() (why []string) {
+// listMismatches returns all differences between the desired and the actual state. While machines
+// stay broken, it ignores them and those with busy keepers.
+func (w *World) listMismatches() (why []string) {
 	leader := w.Leader()
 	if leader == nil {
 		return []string{"there is no leader"}
@@ -140,25 +140,25 @@ func (w *World) unrest() (why []string) {
 		expected[vm.Uid] = true
 		var s string
 		switch host := w.byID(vm.GetPlacement().GetNodeId()); {
-		case slices.Contains(w.rest, host):
-			s = w.unrestOfBroken(v, vm, host)
-		case len(w.rest) > 0 && (host == nil && vm.Placement != nil || host != nil && host.keeper.busy):
+		case slices.Contains(w.stillBroken, host):
+			s = w.brokenHostMismatch(v, vm, host)
+		case len(w.stillBroken) > 0 && (host == nil && vm.Placement != nil || host != nil && host.keeper.busy):
 		default:
-			s = w.unrestOf(v, vm)
+			s = w.vmMismatch(v, vm)
 		}
 		if s != "" {
 			why = append(why, fmt.Sprintf("VM %s (%s): %s", vm.Name, vm.Uid, s))
 		}
 		return true
 	})
-	why = append(why, w.volumesUnrest(v)...)
+	why = append(why, w.volumeMismatches(v)...)
 	why = append(why, w.sessionsLeft(v)...)
-	if w.chores > 0 && len(w.rest) == 0 {
+	if w.chores > 0 && len(w.stillBroken) == 0 {
 		why = append(why, fmt.Sprintf("%d keepers are not done", w.chores))
 	}
 	least := ^uint32(0)
 	v.Nodes(func(n *logv1.Node) bool {
-		if n.Lost && len(w.rest) == 0 {
+		if n.Lost && len(w.stillBroken) == 0 {
 			why = append(why, fmt.Sprintf("%s is lost, and %d VMs are still placed there", n.Name, n.GetHost().GetInstances()))
 		}
 		if m := w.byID(n.Id); m != nil {
@@ -166,27 +166,27 @@ func (w *World) unrest() (why []string) {
 		}
 		return true
 	})
-	if level := v.Settings().GetLevel(); level != least && len(w.rest) == 0 {
+	if level := v.Settings().GetLevel(); level != least && len(w.stillBroken) == 0 {
 		why = append(why, fmt.Sprintf("the cluster is at level %d, and every member knows %d", level, least))
 	}
 	for _, m := range w.machines {
-		if slices.Contains(w.rest, m) || len(w.rest) > 0 && m.keeper.busy {
+		if slices.Contains(w.stillBroken, m) || len(w.stillBroken) > 0 && m.keeper.busy {
 			continue
 		}
 		if m.Server && m.member && v.Node(m.id) != nil && m.Applied() != v.Revision() {
 			why = append(why, fmt.Sprintf("%s has applied %d of %d entries", m.Name, m.Applied(), v.Revision()))
 		}
 		why = append(why, w.nixLeaks(v, m)...)
-		why = append(why, w.snapshotUnrest(v, m)...)
+		why = append(why, w.snapshotMismatches(v, m)...)
 		m.dirs.Scan(func(uid string, d *vmDir) bool {
 			if m.member && v.Node(m.id) == nil { // removed: it keeps its files, and runs nothing
-				if d.alive() {
+				if d.hasProcess() {
 					why = append(why, fmt.Sprintf("%s was removed and runs %s", m.Name, uid))
 				}
 				return true
 			}
 			vm := v.VMByUID(uid)
-			if w.awaitsTarget(vm, m) || !d.alive() && w.keepsReplacedDisk(vm, d) {
+			if w.awaitsTarget(vm, m) || !d.hasProcess() && w.keepsReplacedDisk(vm, d) {
 				return true
 			}
 			if !expected[uid] || vm.GetPlacement().GetNodeId() != m.id && !(vm.Placement == nil && hasDiskOn(vm, m.id)) {
@@ -202,11 +202,11 @@ func (w *World) unrest() (why []string) {
 // keeps them until the target has reported that it has them. Here the target stays broken.
 func (w *World) awaitsTarget(vm *logv1.VM, m *Machine) bool {
 	return vm.GetMigration().GetState() == logv1.MigrationState_MIGRATION_STATE_SWITCHED && vm.Migration.Other.GetNodeId() == m.id &&
-		slices.Contains(w.rest, w.byID(vm.GetPlacement().GetNodeId())) &&
+		slices.Contains(w.stillBroken, w.byID(vm.GetPlacement().GetNodeId())) &&
 		slices.ContainsFunc(vm.Disks, func(d *logv1.VMDisk) bool { return !d.Made && d.WrittenBy != nil })
 }
 
-func (w *World) unrestOf(v *cluster.State, vm *logv1.VM) string {
+func (w *World) vmMismatch(v *cluster.State, vm *logv1.VM) string {
 	n, where := w.Live(vm.Uid)
 	st := vm.GetStatus()
 	at := func(what string) string {
@@ -217,8 +217,8 @@ func (w *World) unrestOf(v *cluster.State, vm *logv1.VM) string {
 		return at("is still being deleted")
 	case vm.GetMigration().GetOther() != nil:
 		return at("is still in a move")
-	case w.undrained(v, vm) != "":
-		return at(w.undrained(v, vm))
+	case w.drainMismatch(v, vm) != "":
+		return at(w.drainMismatch(v, vm))
 	case st.GetLastFailure().GetReason() == vmm.Rebooted:
 		return at("has a reboot counted as a failure")
 	case vm.Spec.DeleteAfterEnd && n == 0 && st.GetAttempt() > 0 && !vm.Placement.GetHeld() &&
@@ -229,13 +229,13 @@ func (w *World) unrestOf(v *cluster.State, vm *logv1.VM) string {
 			return at("is stopped by its user, or for its host's drain")
 		}
 	case vm.Placement == nil:
-		if !w.explained(v, vm, false) {
+		if !w.fitsNowhere(v, vm, false) {
 			return at("waits, and a host has room")
 		}
 	case n == 0 && st.GetReason() == "DiskMissing" && len(missingDisks(vm)) > 0: // its owner is to decide
-	case n == 0 && slices.ContainsFunc(vm.Spec.Volumes, func(m *logv1.VolumeMount) bool { return w.overtaken(v.Volume(m.Volume)) }):
+	case n == 0 && slices.ContainsFunc(vm.Spec.Volumes, func(m *logv1.VolumeMount) bool { return w.isLostSinceBackup(v.Volume(m.Volume)) }):
 	case n == 0 && vm.Restore.GetClone() && st.GetPhase() == logv1.Phase_PHASE_FAILED &&
-		v.Snapshot(vm.Restore.Name).GetState() != logv1.SnapshotState_SNAPSHOT_STATE_READY: // its snapshot went
+		v.Snapshot(vm.Restore.Name).GetState() != logv1.SnapshotState_SNAPSHOT_STATE_READY: // the snapshot was deleted
 	case vm.Spec.Restart != logv1.RestartPolicy_RESTART_POLICY_ALWAYS && n == 0:
 		if p := st.GetPhase(); p != logv1.Phase_PHASE_STOPPED && p != logv1.Phase_PHASE_FAILED || st.GetReason() == interrupted || st.GetReason() == vmm.Rebooted {
 			return at("has ended")
@@ -247,7 +247,7 @@ func (w *World) unrestOf(v *cluster.State, vm *logv1.VM) string {
 			phase = logv1.Phase_PHASE_PAUSED
 		}
 		if n != 1 || host == nil || where[0] != host.Name || st.GetPhase() != phase {
-			return at(fmt.Sprintf("should be %v on %s", phase, name(host)))
+			return at(fmt.Sprintf("should be %v on %s", phase, machineName(host)))
 		}
 		d, _ := host.dirs.Get(vm.Uid)
 		if d.guest.paused != vm.Paused {
@@ -259,19 +259,19 @@ func (w *World) unrestOf(v *cluster.State, vm *logv1.VM) string {
 		if st.BuiltGeneration != vm.SpecGeneration || vm.RestartWhenBuilt && st.SpecGeneration != vm.SpecGeneration {
 			return fmt.Sprintf("its spec %d is not what was built (%d: %s) and runs (%d)", vm.SpecGeneration, st.BuiltGeneration, st.BuildMessage, st.SpecGeneration)
 		}
-		if why := unballooned(vm, d.guest); why != "" {
+		if why := balloonMismatch(vm, d.guest); why != "" {
 			return why
 		}
-		if vm.Restore != nil && !(vm.Paused && d.guest.frozen) { // or it has not run since, as its user wants it
+		if vm.Restore != nil && !(vm.Paused && d.guest.frozen) { // a VM that is restored as paused has not run yet
 			return at("is still to go on from a snapshot")
 		}
-		if h := unwell(vm, d.guest); h != "" {
+		if h := healthMismatch(vm, d.guest); h != "" {
 			return h
 		}
-		if why := lukewarm(vm, d.guest); why != "" {
+		if why := warmMismatch(vm, d.guest); why != "" {
 			return why
 		}
-		if d.guest.adrift {
+		if d.guest.sharesLost {
 			return "waits for folders that nothing serves"
 		}
 		if vmspec.NixBuilt(vm.Spec) != (vm.Runner != nil) {
@@ -281,14 +281,13 @@ func (w *World) unrestOf(v *cluster.State, vm *logv1.VM) string {
 	return ""
 }
 
-// explained says that a VM which waits has nowhere to go: no host that may take
-// VMs and does not stay broken has room for it, by a naive sum. For the moment, a
-// host without a lease has none, and there must be room for any of its specs.
-func (w *World) explained(v *cluster.State, vm *logv1.VM, now bool) bool {
+// fitsNowhere reports whether no usable host has enough free resources for a VM, by a simple sum. If
+// now is set, a host also needs an active epoch, and must fit each earlier spec.
+func (w *World) fitsNowhere(v *cluster.State, vm *logv1.VM, now bool) bool {
 	if now && v.Unsettled(vm) {
 		return true
 	}
-	if w.generation > 1 && waits(vm) && len(missingDisks(vm)) > 0 && vm.GetStatus().GetReason() == "DiskMissing" {
+	if w.generation > 1 && staysOnHost(vm) && len(missingDisks(vm)) > 0 && vm.GetStatus().GetReason() == "DiskMissing" {
 		return true // the VM may have run since the backup, so its owner is to decide
 	}
 	ok, vcpus, memory := true, vm.Spec.Vcpus, vm.Spec.MemoryMib
@@ -309,16 +308,16 @@ func (w *World) explained(v *cluster.State, vm *logv1.VM, now bool) bool {
 	v.Nodes(func(n *logv1.Node) bool {
 		c, a := n.GetHost().GetFacts().GetCapacity(), n.GetHost().GetAllocated()
 		if vm.Restore != nil && vm.Restore.NodeId != n.Id {
-			return true // it starts from what another has
+			return true // the snapshot is on another host
 		}
-		if n.Host == nil || n.Cordoned || n.Host.Suspect || slices.Contains(w.rest, w.byID(n.Id)) ||
+		if n.Host == nil || n.Cordoned || n.Host.Suspect || slices.Contains(w.stillBroken, w.byID(n.Id)) ||
 			now && n.Host.EpochState != logv1.EpochState_EPOCH_STATE_ACTIVE {
 			return true
 		}
 		fits := uint64(a.GetVcpus()+vcpus)*1000 <= uint64(c.GetVcpus())*uint64(v.Settings().GetVcpuOvercommitMilli()) &&
 			a.GetMemoryMib()+memory <= c.GetMemoryMib() && a.GetDiskMib()+disk <= c.GetDiskMib() &&
-			!slices.ContainsFunc(only, func(id uint64) bool { return id != n.Id }) && spares(v, n, vm) &&
-			hasLabels(n, vm) && (len(vm.Spec.Shares) == 0 || w.byID(n.Id).serves(vm.Spec.Shares))
+			!slices.ContainsFunc(only, func(id uint64) bool { return id != n.Id }) && hasFreePortsAndDevices(v, n, vm) &&
+			hasLabels(n, vm) && (len(vm.Spec.Shares) == 0 || w.byID(n.Id).canServeShares(vm.Spec.Shares))
 		ok = ok && !fits
 		return true
 	})
@@ -335,9 +334,9 @@ func hasLabels(n *logv1.Node, vm *logv1.VM) bool {
 	return true
 }
 
-// spares says that a host has the ports and the devices that a VM wants, by the records
-// of the VMs that are there.
-func spares(v *cluster.State, n *logv1.Node, vm *logv1.VM) bool {
+// hasFreePortsAndDevices reports whether the VMs on a host leave the ports and devices that vm
+// needs.
+func hasFreePortsAndDevices(v *cluster.State, n *logv1.Node, vm *logv1.VM) bool {
 	free := map[string]int{} // devices of a kind
 	for _, d := range n.GetHost().GetFacts().GetDevices() {
 		free[d.Kind]++
@@ -349,7 +348,7 @@ func spares(v *cluster.State, n *logv1.Node, vm *logv1.VM) bool {
 		}
 	}
 	ok := true
-	for _, beside := range besideOf(v, n) {
+	for _, beside := range nodesSharingPorts(v, n) {
 		v.Placed(beside.Id, func(o *logv1.VM) bool {
 			for _, p := range []*logv1.Placement{o.GetPlacement(), o.GetMigration().GetOther()} {
 				if p.GetNodeId() != beside.Id {
@@ -371,8 +370,8 @@ func spares(v *cluster.State, n *logv1.Node, vm *logv1.VM) bool {
 	return ok
 }
 
-// besideOf are the nodes of a machine: that one, and those that have its ports too.
-func besideOf(v *cluster.State, n *logv1.Node) []*logv1.Node {
+// nodesSharingPorts returns n and the other nodes on its machine.
+func nodesSharingPorts(v *cluster.State, n *logv1.Node) []*logv1.Node {
 	list, space := []*logv1.Node{n}, n.GetHost().GetFacts().GetPortSpace()
 	if space == "" {
 		return list
@@ -386,21 +385,21 @@ func besideOf(v *cluster.State, n *logv1.Node) []*logv1.Node {
 	return list
 }
 
-// unwell says that what is reported of a VM's health is not so, or was left so.
-func unwell(vm *logv1.VM, g *guest) string {
+// healthMismatch describes a wrong health status or a missing restart, or returns "".
+func healthMismatch(vm *logv1.VM, g *guest) string {
 	st := vm.GetStatus()
 	if h := vm.Spec.GetHealth(); h == nil || h.GetProcess() != nil || st.SpecGeneration != vm.SpecGeneration || vm.Paused {
 		return ""
 	}
 	want := logv1.HealthState_HEALTH_STATE_HEALTHY
-	if g.sick {
+	if g.unhealthy {
 		want = logv1.HealthState_HEALTH_STATE_UNHEALTHY
 		if vm.Spec.Restart != logv1.RestartPolicy_RESTART_POLICY_NEVER {
 			return "is sick, and runs on"
 		}
 	}
 	if st.Health != want {
-		return fmt.Sprintf("is said to be %s, and sick is %t", st.Health, g.sick)
+		return fmt.Sprintf("is said to be %s, and sick is %t", st.Health, g.unhealthy)
 	}
 	return ""
 }

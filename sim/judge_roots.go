@@ -9,8 +9,8 @@ import (
 	"github.com/blixard/blixard/core/cluster"
 )
 
-// What runs, or waits for its guest, has what it was started with in its machine's store,
-// held, whatever was collected, built, rolled back or moved meanwhile: it is stopped by it.
+// judgeRoots checks that the runner of every guest, including incoming ones, is in the Nix store and
+// has a GC root. The host needs the runner to stop the guest.
 func judgeRoots(w *World, m *Machine) {
 	m.dirs.Scan(func(uid string, d *vmDir) bool {
 		if d.guest == nil || d.guest.runner == "" {
@@ -18,22 +18,22 @@ func judgeRoots(w *World, m *Machine) {
 		}
 		w.judges.judged["roots"]++
 		if !m.nix.paths[d.guest.runner] {
-			w.fail("what runs keeps its root", "%s: %s of %s was collected", m.Name, d.guest.runner, d.guest.instance)
+			w.failRun("what runs keeps its root", "%s: %s of %s was collected", m.Name, d.guest.runner, d.guest.instance)
 		}
-		if !slices.Contains(m.nix.held[uid], d.guest.runner) {
-			w.fail("what runs keeps its root", "%s: nobody holds %s of %s", m.Name, d.guest.runner, d.guest.instance)
+		if !slices.Contains(m.nix.roots[uid], d.guest.runner) {
+			w.failRun("what runs keeps its root", "%s: nobody holds %s of %s", m.Name, d.guest.runner, d.guest.instance)
 		}
 		return true
 	})
 }
 
-// nixLeaks says, in a world at rest, whose runners are held that is not there.
+// nixLeaks lists the GC roots of VMs that the machine neither has nor prebuilds.
 func (w *World) nixLeaks(v *cluster.State, m *Machine) (why []string) {
 	ready := map[string]bool{}
 	for _, p := range v.Preparations(m.id) {
 		ready[p.Uid] = true
 	}
-	for _, who := range slices.Sorted(maps.Keys(m.nix.held)) {
+	for _, who := range slices.Sorted(maps.Keys(m.nix.roots)) {
 		uid, prepared := strings.CutPrefix(who, preparedFor)
 		_, here := m.dirs.Get(uid)
 		if prepared && !ready[uid] || !prepared && !here {

@@ -7,16 +7,16 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// A snapshot is of one moment, memory and disks; what is said to be ready is there,
-// whole, until the state gives it up, and what the state has forgotten is there no
-// more; a VM goes on from it with just that, and once for each time that it was asked.
-// A snapshot that was ordered after the backup from which the cluster was restored stays,
-// and its host lists it with the left-behind files.
+// judgeSnapshots checks VM snapshots:
+//   - Memory and disks are from the same moment.
+//   - A ready snapshot is complete on its host, and one without a record has no files.
+//   - A VM resumes with exactly the snapshot's content, once per request.
+//   - A snapshot that is newer than a restored cluster backup is kept, and listed as left behind.
 type judgeSnapshots struct {
-	done  map[string]bool    // restores of which the guest has gone on, by uid and index
-	holds map[string]content // what each was taken with, or brought, by uid
-	// knows has the last revision of each earlier generation that the restored cluster contains.
-	knows map[uint64]uint64
+	done     map[string]bool    // completed restores, by uid and index
+	contents map[string]content // the expected content, by uid
+	// restoredUpTo has the last revision of each earlier generation that the restored cluster contains.
+	restoredUpTo map[uint64]uint64
 }
 
 type content struct{ memory, disk uint64 }
@@ -26,108 +26,108 @@ const (
 	setAside = "a snapshot that a restored cluster does not know is kept"
 )
 
-// restored takes the backup from which the cluster is restored.
-func (j *judgeSnapshots) restored(backup *logv1.Meta) {
+// onRestore records which revisions a restored cluster contains.
+func (j *judgeSnapshots) onRestore(backup *logv1.Meta) {
 	knows := map[uint64]uint64{backup.Generation: backup.Applied}
 	// any order: each into its own place
-	for generation, revision := range j.knows {
+	for generation, revision := range j.restoredUpTo {
 		if generation < backup.Generation {
 			knows[generation] = revision
 		}
 	}
-	j.knows = knows
+	j.restoredUpTo = knows
 }
 
-// unknown reports whether a snapshot was ordered after the backup from which the cluster was
+// isAfterBackup reports whether a snapshot was ordered after the backup from which the cluster was
 // restored. No user of the restored cluster can have deleted it.
-func (j *judgeSnapshots) unknown(w *World, uid string) bool {
+func (j *judgeSnapshots) isAfterBackup(w *World, uid string) bool {
 	var generation, index uint64
 	if n, _ := fmt.Sscanf(uid, "%d-%d", &generation, &index); n != 2 {
 		panic("sim: a snapshot has the uid " + uid)
 	}
-	return generation != w.generation && index > j.knows[generation]
+	return generation != w.generation && index > j.restoredUpTo[generation]
 }
 
-// taken looks at a snapshot that was just made.
-func (j *judgeSnapshots) taken(w *World, m *Machine, s *savedVM) {
+// onTaken checks and records the content of a new snapshot.
+func (j *judgeSnapshots) onTaken(w *World, m *Machine, s *savedVM) {
 	w.judges.judged["snapshots"]++
 	if s.memory != s.disk {
-		w.fail("a snapshot is of one moment", "%s: the disks of %s are not of the moment of its memory", m.Name, s.uid)
+		w.failRun("a snapshot is of one moment", "%s: the disks of %s are not of the moment of its memory", m.Name, s.uid)
 	}
-	j.holds[s.uid] = content{s.memory, s.disk}
+	j.contents[s.uid] = content{s.memory, s.disk}
 }
 
-// backedUp looks at an archive that was just made.
-func (j *judgeSnapshots) backedUp(w *World, m *Machine, a *archive) { j.same(w, m, &a.savedVM) }
+// onBackup checks the content of a new archive.
+func (j *judgeSnapshots) onBackup(w *World, m *Machine, a *archive) { j.checkContent(w, m, &a.savedVM) }
 
-// same looks whether bytes are what their snapshot was taken with, or brought.
-func (j *judgeSnapshots) same(w *World, m *Machine, s *savedVM) {
+// checkContent compares a snapshot's data with its expected content.
+func (j *judgeSnapshots) checkContent(w *World, m *Machine, s *savedVM) {
 	w.judges.judged["snapshots"]++
-	if is := (content{s.memory, s.disk}); is != j.holds[s.uid] {
-		w.fail(backedUp, "%s: the snapshot %s holds %x, and was to hold %x", m.Name, s.uid, is, j.holds[s.uid])
+	if is := (content{s.memory, s.disk}); is != j.contents[s.uid] {
+		w.failRun(backedUp, "%s: the snapshot %s holds %x, and was to hold %x", m.Name, s.uid, is, j.contents[s.uid])
 	}
 }
 
-// ready says that what a client brings is.
-func (j *judgeSnapshots) ready(w *World, op *Operation) bool {
+// isUploadReady reports whether the snapshot that op uploads is ready.
+func (j *judgeSnapshots) isUploadReady(w *World, op *Operation) bool {
 	p := w.judges.newest.snapshots[snapshotName(op.Name)]
-	return op.brought != "" && p.GetUid() == op.brought && p.State == logv1.SnapshotState_SNAPSHOT_STATE_READY
+	return op.uploadUID != "" && p.GetUid() == op.uploadUID && p.State == logv1.SnapshotState_SNAPSHOT_STATE_READY
 }
 
-// removed looks at bytes that are about to go.
-func (j *judgeSnapshots) removed(w *World, m *Machine, s *savedVM) {
+// onRemoval checks that the files of a snapshot may be deleted.
+func (j *judgeSnapshots) onRemoval(w *World, m *Machine, s *savedVM) {
 	w.judges.judged["snapshots"]++
-	if j.unknown(w, s.uid) {
-		w.fail(setAside, "index %d: %s removes %s, which no user has deleted", w.judges.newest.index, m.Name, s.uid)
+	if j.isAfterBackup(w, s.uid) {
+		w.failRun(setAside, "index %d: %s removes %s, which no user has deleted", w.judges.newest.index, m.Name, s.uid)
 	}
-	for _, p := range sorted(w.judges.newest.snapshots) {
+	for _, p := range sortedValues(w.judges.newest.snapshots) {
 		if p.Uid == s.uid && w.byID(p.NodeId) == m && p.State == logv1.SnapshotState_SNAPSHOT_STATE_READY {
-			w.fail("what is ready is there", "index %d: %s removes %s, which is ready", w.judges.newest.index, m.Name, s.uid)
+			w.failRun("what is ready is there", "index %d: %s removes %s, which is ready", w.judges.newest.index, m.Name, s.uid)
 		}
 	}
 }
 
-// wentOn looks at a VM that is about to run from a snapshot.
-func (j *judgeSnapshots) wentOn(w *World, m *Machine, d *vmDir) {
+// onResume checks a VM that is about to run from a snapshot.
+func (j *judgeSnapshots) onResume(w *World, m *Machine, d *vmDir) {
 	w.judges.judged["snapshots"]++
-	w.fired("WentOn")
+	w.countEvent("WentOn")
 	key := fmt.Sprintf("%s/%d", d.uid, d.restoring)
 	if j.done[key] {
-		w.fail("a restore is done once", "%s: VM %s goes on again by the restore of entry %d", m.Name, d.uid, d.restoring)
+		w.failRun("a restore is done once", "%s: VM %s goes on again by the restore of entry %d", m.Name, d.uid, d.restoring)
 	}
 	j.done[key] = true
-	if d.from != nil {
-		j.same(w, m, d.from)
+	if d.fromSnapshot != nil {
+		j.checkContent(w, m, d.fromSnapshot)
 	}
-	if d.from != nil && d.data != d.from.memory {
-		w.fail("a snapshot is of one moment", "%s: VM %s goes on with the memory of %s, and other disks", m.Name, d.uid, d.from.uid)
+	if d.fromSnapshot != nil && d.data != d.fromSnapshot.memory {
+		w.failRun("a snapshot is of one moment", "%s: VM %s goes on with the memory of %s, and other disks", m.Name, d.uid, d.fromSnapshot.uid)
 	}
 }
 
-// entry looks at the records that one entry has changed.
-func (j *judgeSnapshots) entry(w *World, n *newest) {
-	for _, c := range n.snapped {
+// onEntry compares changed snapshot records with the files of their hosts.
+func (j *judgeSnapshots) onEntry(w *World, n *newest) {
+	for _, c := range n.changedSnapshots {
 		const ready = logv1.SnapshotState_SNAPSHOT_STATE_READY
 		switch {
 		case c.is == nil:
 			w.judges.judged["snapshots"]++
 			m := w.byID(c.was.NodeId)
-			if m != nil && m.member && n.nodes[c.was.NodeId].GetHost() != nil && m.saved[c.was.Uid] != nil {
-				w.fail("what is forgotten is gone", "index %d: the snapshot %s is forgotten, and %s has its bytes", n.index, c.was.Uid, m.Name)
+			if m != nil && m.member && n.nodes[c.was.NodeId].GetHost() != nil && m.snapshots[c.was.Uid] != nil {
+				w.failRun("what is forgotten is gone", "index %d: the snapshot %s is forgotten, and %s has its bytes", n.index, c.was.Uid, m.Name)
 			}
 		case c.is.State == ready && c.was.GetState() != ready:
 			w.judges.judged["snapshots"]++
-			if m := w.byID(c.is.NodeId); m != nil && (m.saved[c.is.Uid] == nil || !m.saved[c.is.Uid].whole) {
-				w.fail("what is ready is there", "index %d: the snapshot %s is ready, and %s does not have it", n.index, c.is.Uid, m.Name)
+			if m := w.byID(c.is.NodeId); m != nil && (m.snapshots[c.is.Uid] == nil || !m.snapshots[c.is.Uid].complete) {
+				w.failRun("what is ready is there", "index %d: the snapshot %s is ready, and %s does not have it", n.index, c.is.Uid, m.Name)
 			} else if m != nil {
-				j.same(w, m, m.saved[c.is.Uid])
+				j.checkContent(w, m, m.snapshots[c.is.Uid])
 			}
 		}
 	}
 }
 
-// snapshotUnrest says what of snapshots is not as it should be at rest.
-func (w *World) snapshotUnrest(v *cluster.State, m *Machine) (why []string) {
+// snapshotMismatches lists the unfinished, missing and leftover snapshots of a machine.
+func (w *World) snapshotMismatches(v *cluster.State, m *Machine) (why []string) {
 	mine := map[string]*logv1.VMSnapshot{}
 	v.Snapshots(func(p *logv1.VMSnapshot) bool {
 		if p.NodeId == m.id {
@@ -135,18 +135,18 @@ func (w *World) snapshotUnrest(v *cluster.State, m *Machine) (why []string) {
 		}
 		return true
 	})
-	for _, s := range sorted(m.saved) {
-		if s.whole && w.judges.snapshots.unknown(w, s.uid) && m.listsLeft(s.uid) {
+	for _, s := range sortedValues(m.snapshots) {
+		if s.complete && w.judges.snapshots.isAfterBackup(w, s.uid) && m.listsLeft(s.uid) {
 			continue
 		}
-		if p := mine[s.uid]; !s.whole || p.GetState() != logv1.SnapshotState_SNAPSHOT_STATE_READY && m.member && v.Node(m.id) != nil {
-			why = append(why, fmt.Sprintf("%s has bytes of the snapshot %s (whole %t), which is %s", m.Name, s.uid, s.whole, p.GetState()))
+		if p := mine[s.uid]; !s.complete || p.GetState() != logv1.SnapshotState_SNAPSHOT_STATE_READY && m.member && v.Node(m.id) != nil {
+			why = append(why, fmt.Sprintf("%s has bytes of the snapshot %s (whole %t), which is %s", m.Name, s.uid, s.complete, p.GetState()))
 		}
 	}
-	for _, p := range sorted(mine) {
-		switch s := m.saved[p.Uid]; p.State {
+	for _, p := range sortedValues(mine) {
+		switch s := m.snapshots[p.Uid]; p.State {
 		case logv1.SnapshotState_SNAPSHOT_STATE_READY:
-			if s == nil || !s.whole {
+			if s == nil || !s.complete {
 				why = append(why, fmt.Sprintf("the snapshot %s is ready, and %s does not have it", p.Uid, m.Name))
 			}
 		case logv1.SnapshotState_SNAPSHOT_STATE_FAILED:

@@ -9,15 +9,16 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// A spec generation is one spec for ever. What is recorded as built for it, and
-// what of Nix's runs as it, is what Nix makes of that spec; a rollback gives back
-// the spec before. And a VM is stopped for a newer spec only when that was asked
-// for and is built.
+// judgeSpecs checks spec generations:
+//   - A generation always means the same spec.
+//   - The recorded build and the running build of a generation are Nix's output for that spec.
+//   - A rollback restores the previous spec.
+//   - A VM is stopped for a newer spec only on request, and after the build.
 //
-// The judge keeps the specs that it saw: no two that people write are equal.
+// The judge recognises specs by their content, because clients never write two equal ones.
 type judgeSpecs struct {
-	had map[specOf]*logv1.VMSpec
-	// history is, by uid, what the VM can go back to, the newest last.
+	byGeneration map[specOf]*logv1.VMSpec
+	// history has each VM's rollback targets by uid, the newest last.
 	history map[string][]*logv1.VMSpec
 	newest  map[string]uint32 // spec generation, by uid
 	// restart is the newest generation, by uid, for which a restart was asked.
@@ -29,61 +30,60 @@ type specOf struct {
 	generation uint32
 }
 
-// mostHistory is how many specs a VM can go back.
-const mostHistory = 5
+// maxHistory is how many specs a VM can go back.
+const maxHistory = 5
 
 func newJudgeSpecs() judgeSpecs {
 	return judgeSpecs{map[specOf]*logv1.VMSpec{}, map[string][]*logv1.VMSpec{}, map[string]uint32{}, map[string]uint32{}}
 }
 
-// entry looks at what one entry has changed.
-func (j *judgeSpecs) entry(w *World, n *newest) {
+func (j *judgeSpecs) onEntry(w *World, n *newest) {
 	for _, c := range n.changed {
 		if c.is == nil || c.was != nil && c.was.Uid != c.is.Uid {
-			j.forget(c.was.GetUid())
+			j.forgetVM(c.was.GetUid())
 		}
 		if c.is != nil {
-			j.take(w, n, c.is)
+			j.checkVM(w, n, c.is)
 		}
 	}
 }
 
-// anew takes over a state of which not every entry was seen.
-func (j *judgeSpecs) anew(w *World, n *newest) {
+// loadState resets the judge to a whole state.
+func (j *judgeSpecs) loadState(w *World, n *newest) {
 	*j = newJudgeSpecs()
-	for _, vm := range sorted(n.vms) {
-		j.take(w, n, vm)
+	for _, vm := range sortedValues(n.vms) {
+		j.checkVM(w, n, vm)
 		j.restart[vm.Uid] = vm.SpecGeneration
 	}
 }
 
-func (j *judgeSpecs) forget(uid string) {
+func (j *judgeSpecs) forgetVM(uid string) {
 	for generation := range j.newest[uid] {
-		delete(j.had, specOf{uid, generation + 1})
+		delete(j.byGeneration, specOf{uid, generation + 1})
 	}
 	delete(j.history, uid)
 	delete(j.newest, uid)
 	delete(j.restart, uid)
 }
 
-func (j *judgeSpecs) take(w *World, n *newest, vm *logv1.VM) {
+func (j *judgeSpecs) checkVM(w *World, n *newest, vm *logv1.VM) {
 	for _, d := range vm.Spec.GetImage().GetDisks() {
-		if d.Source != nil && d.SizeMib < imageMib && d != vmspec.RootOf(vm.Spec.GetImage()) { // that holds no disk image
-			w.fail("a disk is as large as its image", "index %d: %s of %s has %d MiB, and its image holds %d", n.index, d.Name, vm.Name, d.SizeMib, imageMib)
+		if d.Source != nil && d.SizeMib < imageMib && d != vmspec.RootOf(vm.Spec.GetImage()) { // the root of a container is not a disk image
+			w.failRun("a disk is as large as its image", "index %d: %s of %s has %d MiB, and its image holds %d", n.index, d.Name, vm.Name, d.SizeMib, imageMib)
 		}
 	}
 	at, before := specOf{vm.Uid, vm.SpecGeneration}, specOf{vm.Uid, vm.SpecGeneration - 1}
-	switch old := j.had[at]; {
+	switch old := j.byGeneration[at]; {
 	case old != nil:
 		if !sameSpec(old, vm.Spec) {
-			w.fail("a spec generation is one spec", "index %d: spec %d of %s was another", n.index, vm.SpecGeneration, vm.Name)
+			w.failRun("a spec generation is one spec", "index %d: spec %d of %s was another", n.index, vm.SpecGeneration, vm.Name)
 		}
-	case j.had[before] != nil:
-		j.follow(w, n, vm, j.had[before])
+	case j.byGeneration[before] != nil:
+		j.updateHistory(w, n, vm, j.byGeneration[before])
 	case len(j.history[vm.Uid]) > 0:
-		delete(j.history, vm.Uid) // one is missing, and what can be gone back to is not known
+		delete(j.history, vm.Uid) // a generation was missed, so the history is unknown
 	}
-	j.had[at], j.newest[vm.Uid] = vm.Spec, vm.SpecGeneration
+	j.byGeneration[at], j.newest[vm.Uid] = vm.Spec, vm.SpecGeneration
 	if vm.RestartWhenBuilt {
 		j.restart[vm.Uid] = vm.SpecGeneration
 	}
@@ -92,42 +92,42 @@ func (j *judgeSpecs) take(w *World, n *newest, vm *logv1.VM) {
 	}
 	w.judges.judged["specs"]++
 	if want := nixPath(vm.Uid, vm.Spec); vm.Runner.StorePath != want {
-		w.fail("what is built is what the spec says", "index %d: spec %d of %s is recorded as %s, and Nix makes %s of it",
+		w.failRun("what is built is what the spec says", "index %d: spec %d of %s is recorded as %s, and Nix makes %s of it",
 			n.index, vm.SpecGeneration, vm.Name, vm.Runner.StorePath, want)
 	}
 }
 
-// follow takes over a spec that comes after another: one of those before it is
-// what a rollback gives back, and is no longer what can be gone back to.
-func (j *judgeSpecs) follow(w *World, n *newest, vm *logv1.VM, last *logv1.VMSpec) {
+// updateHistory adds the replaced spec to the history. A new spec that equals an earlier one is a
+// rollback, which removes that entry.
+func (j *judgeSpecs) updateHistory(w *World, n *newest, vm *logv1.VM, last *logv1.VMSpec) {
 	list := j.history[vm.Uid]
 	i := len(list) - 1
 	for i >= 0 && !sameSpec(list[i], vm.Spec) {
 		i--
 	}
-	if sameSpec(last, vm.Spec) { // it is built again with newer inputs, and goes back to nothing
+	if sameSpec(last, vm.Spec) { // a rebuild with newer inputs, not a rollback
 		i = -1
 	}
 	if i >= 0 {
 		w.judges.judged["specs"]++
-		if i != len(list)-1 && !j.chosen(w, vm) {
-			w.fail("a rollback gives back the spec before", "index %d: spec %d of %s is the one %d before the last", n.index, vm.SpecGeneration, vm.Name, len(list)-1-i)
+		if i != len(list)-1 && !j.wasChosen(w, vm) {
+			w.failRun("a rollback gives back the spec before", "index %d: spec %d of %s is the one %d before the last", n.index, vm.SpecGeneration, vm.Name, len(list)-1-i)
 		}
 		list = slices.Delete(list, i, i+1)
 	}
 	list = append(list, last)
-	j.history[vm.Uid] = list[max(0, len(list)-mostHistory):]
+	j.history[vm.Uid] = list[max(0, len(list)-maxHistory):]
 }
 
-// chosen reports whether a client has named the generation that had the VM's spec first, or has
+// wasChosen reports whether a client has named the generation that had the VM's spec first, or has
 // changed single fields. Such a change can lead back to an earlier spec.
-func (j *judgeSpecs) chosen(w *World, vm *logv1.VM) bool {
+func (j *judgeSpecs) wasChosen(w *World, vm *logv1.VM) bool {
 	return slices.ContainsFunc(w.history, func(op *Operation) bool {
 		if u := op.command.GetUpdateVm(); u.GetName() == vm.Name && len(u.Fields) > 0 {
 			return true
 		}
 		r := op.command.GetRollbackVm()
-		return r.GetName() == vm.Name && r.SpecGeneration != 0 && sameSpec(j.had[specOf{vm.Uid, r.SpecGeneration}], vm.Spec)
+		return r.GetName() == vm.Name && r.SpecGeneration != 0 && sameSpec(j.byGeneration[specOf{vm.Uid, r.SpecGeneration}], vm.Spec)
 	})
 }
 
@@ -145,23 +145,23 @@ func sameSpec(a, b *logv1.VMSpec) bool {
 	return proto.Equal(a, b)
 }
 
-func (j *judgeSpecs) forked(w *World, g *guest) {
-	spec := j.had[specOf{g.instance.UID, g.dir.spec}]
+func (j *judgeSpecs) onGuestStart(w *World, g *guest) {
+	spec := j.byGeneration[specOf{g.instance.UID, g.dir.specGeneration}]
 	if g.runner == "" || !vmspec.NixBuilt(spec) {
 		return
 	}
 	w.judges.judged["specs"]++
 	if want := nixPath(g.instance.UID, spec); g.runner != want {
-		w.fail("what is built is what the spec says", "%s: %s runs %s as spec %d, and Nix makes %s of that",
-			g.m.Name, g.instance, g.runner, g.dir.spec, want)
+		w.failRun("what is built is what the spec says", "%s: %s runs %s as spec %d, and Nix makes %s of that",
+			g.m.Name, g.instance, g.runner, g.dir.specGeneration, want)
 	}
 }
 
-// mayRenew says that what runs may be stopped for a newer spec: one was asked
-// for, and, where Nix has to build it, is built here.
-func (j *judgeSpecs) mayRenew(vm *logv1.VM, d *vmDir) bool {
-	if vm.SpecGeneration == d.spec || j.restart[vm.Uid] <= d.spec {
+// mayRestartForSpec reports whether a guest may be stopped for a newer spec. A restart must have
+// been requested, and any Nix build must be complete on this host.
+func (j *judgeSpecs) mayRestartForSpec(vm *logv1.VM, d *vmDir) bool {
+	if vm.SpecGeneration == d.specGeneration || j.restart[vm.Uid] <= d.specGeneration {
 		return false
 	}
-	return !vmspec.NixBuilt(vm.Spec) || d.nix.Generation > d.spec
+	return !vmspec.NixBuilt(vm.Spec) || d.nix.Generation > d.specGeneration
 }

@@ -2,8 +2,8 @@ package sim
 
 import "github.com/blixard/blixard/core/cluster"
 
-// Two nodes that have applied the same number of entries have the same state,
-// byte for byte, and so has every state that is handed to a client.
+// judgeStates checks that all states with the same revision have the same hash, on servers and in
+// responses.
 type judgeStates struct{ at map[uint64]stateAt }
 
 type stateAt struct {
@@ -11,9 +11,9 @@ type stateAt struct {
 	who  string
 }
 
-func (j *judgeStates) seen(w *World, m *Machine, v *cluster.State) {
+func (j *judgeStates) checkHash(w *World, m *Machine, v *cluster.State) {
 	index, hash := v.Revision(), v.Hash()
-	w.trace.fold(hash)
+	w.trace.foldUint(hash)
 	old, ok := j.at[index]
 	if !ok {
 		j.at[index] = stateAt{hash, m.Name}
@@ -21,6 +21,6 @@ func (j *judgeStates) seen(w *World, m *Machine, v *cluster.State) {
 	}
 	w.judges.judged["states"]++
 	if old.hash != hash {
-		w.fail("equal state at equal index", "at index %d %s has state %016x and %s has %016x", index, old.who, old.hash, m.Name, hash)
+		w.failRun("equal state at equal index", "at index %d %s has state %016x and %s has %016x", index, old.who, old.hash, m.Name, hash)
 	}
 }

@@ -8,14 +8,13 @@ import (
 	"github.com/blixard/blixard/vmm/shim"
 )
 
-// A host ends no VM that runs as the newest state wants it: neither a restart of
-// its daemon, nor an old message, nor an epoch's begin or end is a reason, nor that
-// the host stood still: only as many failed probes in a row as its spec names are. And a
-// shim moves its timer when it has read that it may.
+// judgeUndisturbed checks that a host stops a VM that should run only after enough consecutive
+// failed probes. A daemon restart, an old message, a new epoch or a pause of the host must not stop
+// it. A shim that has read a later deadline must move its timer.
 type judgeUndisturbed struct{}
 
-// ordered looks at an order before it is carried out.
-func (j *judgeUndisturbed) ordered(w *World, m *Machine, a vmm.Action) {
+// onAction checks that a Stop or Kill has a reason.
+func (j *judgeUndisturbed) onAction(w *World, m *Machine, a vmm.Action) {
 	d, ok := m.dirs.Get(a.Instance.UID)
 	if !ok || d.guest == nil {
 		return
@@ -25,33 +24,33 @@ func (j *judgeUndisturbed) ordered(w *World, m *Machine, a vmm.Action) {
 	if a.Verb != vmm.Stop && a.Verb != vmm.Kill || !g.ready || d.handedOver != 0 || g.dying || g.instance != a.Instance {
 		return
 	}
-	// Stopped in between, the daemon may believe that it never became ready.
-	if !w.judges.placed.wants(w, m, d) || w.pausedSince(m, g.forked) {
+	// A daemon that was paused may have missed that the guest became ready.
+	if !w.judges.placed.shouldKeepRunning(w, m, d) || w.pausedSince(m, g.forkedAt) {
 		return
 	}
-	if g.unanswered == 0 || g.unanswered < g.mayFail {
-		w.fail("no VM is ended that should run", "%s: %s is ordered for %s, and the state at %d wants it to run there; %d probes in a row have failed, and %d may",
-			m.Name, a.Verb, g.instance, w.judges.newest.index, g.unanswered, g.mayFail)
+	if g.failedProbes == 0 || g.failedProbes < g.failureThreshold {
+		w.failRun("no VM is ended that should run", "%s: %s is ordered for %s, and the state at %d wants it to run there; %d probes in a row have failed, and %d may",
+			m.Name, a.Verb, g.instance, w.judges.newest.index, g.failedProbes, g.failureThreshold)
 	}
 }
 
-// counts takes the answer to a probe. Failures in the time that a guest has to start count only if
-// it has answered before, and those that may be the host's fault don't count.
-func (g *guest) counts(h *logv1.Health, d vmm.Done) {
-	const late = int64(time.Second) // the daemon may hear of it that much later
-	g.mayFail = h.GetUnhealthyThreshold()
+// countProbe records the result of a probe. Failures during the start period count only after a
+// first success. Failures that the host may have caused never count.
+func (g *guest) countProbe(h *logv1.Health, d vmm.Done) {
+	const late = int64(time.Second) // the daemon may get the result this much later
+	g.failureThreshold = h.GetUnhealthyThreshold()
 	switch {
 	case d.Err == "":
-		g.unanswered, g.answered = 0, true
-	case d.Unknown, !g.answered && g.m.now()-g.readyAt+late < int64(h.GetStartPeriodMs())*int64(time.Millisecond):
+		g.failedProbes, g.answered = 0, true
+	case d.Unknown, !g.answered && g.m.bootTime()-g.readyAt+late < int64(h.GetStartPeriodMs())*int64(time.Millisecond):
 	default:
-		g.unanswered++
+		g.failedProbes++
 	}
 }
 
-// rang looks at a shim whose timer rings.
-func (j *judgeUndisturbed) rang(s *shimProc) {
-	if s.grown && len(s.inbox) == 0 && s.machine.Phase == shim.Running && s.machine.Change == nil {
-		s.m.w.fail("no VM is ended that should run", "%s: the timer of %s rings, though its shim has read that the lease goes on", s.m.Name, s.dir.uid)
+// onTimer checks that a shim whose timer expires has not ignored an extension.
+func (j *judgeUndisturbed) onTimer(s *shimProc) {
+	if s.sawExtension && len(s.inbox) == 0 && s.machine.Phase == shim.Running && s.machine.Change == nil {
+		s.m.w.failRun("no VM is ended that should run", "%s: the timer of %s rings, though its shim has read that the lease goes on", s.m.Name, s.dir.uid)
 	}
 }

@@ -6,9 +6,8 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// A guest goes on only from a boot of its own VM, of what its newest start asked for:
-// the same machine, kernel and addresses; and a host keeps so many saved boots, that of
-// the newest start among them.
+// judgeWarm checks that a guest resumes only from a saved boot of its own VM, with the requested
+// machine, kernel and addresses. A host keeps a limited number of saved boots, including the newest.
 type judgeWarm struct{}
 
 const (
@@ -16,14 +15,13 @@ const (
 	fewBoots = "a host keeps few saved boots"
 )
 
-// saved looks at a machine on which a boot was just saved.
-func (judgeWarm) saved(w *World, m *Machine, uid string) {
-	if n := len(m.booted); n > w.mostBoots() || m.booted[uid] == nil {
-		w.fail(fewBoots, "%s keeps %d saved boots, that of %s among them: %t", m.Name, n, uid, m.booted[uid] != nil)
+func (judgeWarm) onBootSaved(w *World, m *Machine, uid string) {
+	if n := len(m.savedBoots); n > w.maxSavedBoots() || m.savedBoots[uid] == nil {
+		w.failRun(fewBoots, "%s keeps %d saved boots, that of %s among them: %t", m.Name, n, uid, m.savedBoots[uid] != nil)
 	}
 }
 
-func (judgeWarm) wentOn(w *World, g *guest, b *savedBoot) {
+func (judgeWarm) onWarmStart(w *World, g *guest, b *savedBoot) {
 	w.judges.judged["warm"]++
 	same := func(a, b *logv1.VMSpec) bool {
 		machine := func(s *logv1.VMSpec) *logv1.VMSpec {
@@ -31,12 +29,12 @@ func (judgeWarm) wentOn(w *World, g *guest, b *savedBoot) {
 		}
 		return proto.Equal(machine(a), machine(b))
 	}
-	ok := same(b.spec, g.dir.warm.asked) && len(b.nets) == len(g.nets)
+	ok := same(b.spec, g.dir.warm.spec) && len(b.nets) == len(g.nets)
 	for i := range b.nets {
 		ok = ok && proto.Equal(b.nets[i], g.nets[i])
 	}
 	if !ok {
-		w.fail(ownBoot, "%s: %s goes on from a boot with %d vcpus, %d MiB and %d interfaces, and was to start with %d, %d and %d", g.m.Name, g.instance,
-			b.spec.Vcpus, b.spec.MemoryMib, len(b.nets), g.dir.warm.asked.Vcpus, g.dir.warm.asked.MemoryMib, len(g.nets))
+		w.failRun(ownBoot, "%s: %s goes on from a boot with %d vcpus, %d MiB and %d interfaces, and was to start with %d, %d and %d", g.m.Name, g.instance,
+			b.spec.Vcpus, b.spec.MemoryMib, len(b.nets), g.dir.warm.spec.Vcpus, g.dir.warm.spec.MemoryMib, len(g.nets))
 	}
 }

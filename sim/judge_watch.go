@@ -9,108 +9,105 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// Whoever watches knows, at every revision that he is told of, exactly what is
-// there: nothing is missing, nothing is told twice in one step, and the revisions
-// only grow, on whichever server he goes on after a break. That is so after a restore from a
-// backup, too: the watcher keeps its position, and is told that it must read everything again.
+// watcher is a client that checks watches. At every revision, its copy must equal the state, and a
+// step must contain no duplicates. Revisions only grow, also across servers. After a restore, the
+// watcher's old position must force a complete read.
 //
-// A watcher asks as rpc's Watch does: linearizably at the beginning of a stream
-// and now and then, and between for whatever is newer than what he knows, from
-// that server's own copy. He is slow at times, and leaves for another server when
-// he is not answered, or for no reason.
+// Like rpc's Watch, the watcher does a linearizable read first and now and then. In between, it
+// waits for changes in the server's local state. The watcher is sometimes slow, and changes servers
+// after a timeout or at random.
 type watcher struct {
 	*client
-	known   uint64
-	vms     map[string]shown  // by uid
-	nodes   map[uint64]uint64 // revision by id
-	others  map[string]uint64 // revisions of volumes, networks, snapshots and images, by kind and uid
-	waiting uint64            // the attempt of which he waits for the answer; 0: none
-	proof   bool              // he needs one before he believes this server
+	watchedRevision uint64
+	vms             map[string]watchedVM // by uid
+	nodes           map[uint64]uint64    // revision by id
+	others          map[string]uint64    // revisions of volumes, networks, snapshots and images, by kind and uid
+	waiting         uint64               // the open attempt, or 0
+	needsQuorum     bool                 // the next read must be linearizable
 }
 
-// shown is a VM as he was told of it.
-type shown struct {
+// watchedVM is the watcher's copy of a VM.
+type watchedVM struct {
 	revision uint64
 	phase    logv1.Phase
 }
 
-func showing(vm *logv1.VM) shown { return shown{vm.Revision, vm.GetStatus().GetPhase()} }
+func shownOf(vm *logv1.VM) watchedVM { return watchedVM{vm.Revision, vm.GetStatus().GetPhase()} }
 
-const watchPatience = 4 * time.Second
+const watchTimeout = 4 * time.Second
 
 func (w *World) newWatcher() {
-	x := &watcher{client: w.person(-len(w.machines)-1, "watcher")}
+	x := &watcher{client: w.namedClient(-len(w.machines)-1, "watcher")}
 	w.watcher = x
-	x.begin()
-	x.later(0)
+	x.resetCopy()
+	x.schedulePoll(0)
 }
 
-func (x *watcher) begin() {
-	x.known, x.vms, x.nodes, x.others, x.proof = 0, map[string]shown{}, map[uint64]uint64{}, map[string]uint64{}, true
+func (x *watcher) resetCopy() {
+	x.watchedRevision, x.vms, x.nodes, x.others, x.needsQuorum = 0, map[string]watchedVM{}, map[uint64]uint64{}, map[string]uint64{}, true
 }
 
-// later asks after a while.
-func (x *watcher) later(after time.Duration) {
-	if maybe(x.rand, 0.02) { // he is busy with something else
-		after += time.Duration(between(x.rand, time.Second, time.Minute))
+func (x *watcher) schedulePoll(after time.Duration) {
+	if withChance(x.rand, 0.02) { // a slow consumer
+		after += time.Duration(uniformDelay(x.rand, time.Second, time.Minute))
 	}
-	x.w.push(event{at: x.w.now + int64(after) + tail(x.rand, 50*time.Millisecond, 10*time.Second), kind: evChore, ref: x.look})
+	x.w.push(event{at: x.w.now + int64(after) + expDelay(x.rand, 50*time.Millisecond, 10*time.Second), kind: evChore, ref: x.pollServer})
 }
 
-func (x *watcher) look() {
+func (x *watcher) pollServer() {
 	w := x.w
-	servers := w.voters()
-	if x.proof || maybe(x.rand, 0.05) {
-		x.server, x.proof = x.rand.IntN(len(servers)), true
+	servers := w.serverMachines()
+	if x.needsQuorum || withChance(x.rand, 0.05) {
+		x.server, x.needsQuorum = x.rand.IntN(len(servers)), true
 	}
-	in := core.Request{Timeout: int64(watchPatience), After: x.known}
-	if x.proof {
+	in := core.Request{Timeout: int64(watchTimeout), After: x.watchedRevision}
+	if x.needsQuorum {
 		in.After = 0
 	}
 	w.attempts++
 	x.waiting = w.attempts
-	a := &ask{client: x.client, attempt: x.waiting, server: servers[x.server%len(servers)], request: in, heard: x.heard}
-	w.push(event{at: w.now + between(x.rand, 100*time.Microsecond, 2*time.Millisecond), kind: evAsk, ref: a})
+	a := &ask{client: x.client, attempt: x.waiting, server: servers[x.server%len(servers)], request: in, onResponse: x.handlePoll}
+	w.push(event{at: w.now + uniformDelay(x.rand, 100*time.Microsecond, 2*time.Millisecond), kind: evAsk, ref: a})
 	attempt := x.waiting
-	w.push(event{at: w.now + int64(2*watchPatience), kind: evChore, ref: func() {
-		if x.waiting == attempt { // silent: it may be cut off, or dead
-			x.proof = true
-			x.look()
+	w.push(event{at: w.now + int64(2*watchTimeout), kind: evChore, ref: func() {
+		if x.waiting == attempt { // the server has not responded
+			x.needsQuorum = true
+			x.pollServer()
 		}
 	}})
 }
 
-// heard takes an answer.
-func (x *watcher) heard(o *outcome) {
+func (x *watcher) handlePoll(o *outcome) {
 	if o.ask.attempt != x.waiting {
 		return
 	}
 	x.waiting = 0
 	if o.reply == nil || o.reply.View == nil {
-		x.proof = true // refused, or the connection broke
-		x.later(100 * time.Millisecond)
+		x.needsQuorum = true // refused, or the connection broke
+		x.schedulePoll(100 * time.Millisecond)
 		return
 	}
 	v := o.reply.View
-	if x.proof && v.Revision() < x.known {
-		x.w.fail("a watcher knows what is there", "%s is at %d, as a quorum has it, and he has been told of %d before", o.ask.server.Name, v.Revision(), x.known)
+	if x.needsQuorum && v.Revision() < x.watchedRevision {
+		x.w.failRun("a watcher knows what is there", "%s is at %d, as a quorum has it, and he has been told of %d before", o.ask.server.Name, v.Revision(), x.watchedRevision)
 		return
 	}
-	// Nothing new in time: he sees whether that server still follows the cluster.
-	x.proof = !x.proof && v.Revision() <= x.known
-	x.take(v)
-	x.later(0)
+	// If nothing has changed, check next that the server still has a quorum.
+	x.needsQuorum = !x.needsQuorum && v.Revision() <= x.watchedRevision
+	x.applyChanges(v)
+	x.schedulePoll(0)
 }
 
-// take puts what is new upon what he knows, and looks whether that is all.
-func (x *watcher) take(v *cluster.State) {
-	if v.Revision() <= x.known {
+// applyChanges applies the changes since the watcher's revision, and compares the result with the
+// state.
+func (x *watcher) applyChanges(v *cluster.State) {
+	if v.Revision() <= x.watchedRevision {
 		return
 	}
-	news, ok := v.Since(x.known, false)
+	news, ok := v.Since(x.watchedRevision, false)
 	if !ok {
-		x.w.fired("Compacted")
-		x.begin()
+		x.w.countEvent("Compacted")
+		x.resetCopy()
 		return
 	}
 	for _, r := range news.Removed {
@@ -129,7 +126,7 @@ func (x *watcher) take(v *cluster.State) {
 		if told[vm.Uid] {
 			twice = vm.Uid
 		}
-		told[vm.Uid], x.vms[vm.Uid] = true, showing(vm)
+		told[vm.Uid], x.vms[vm.Uid] = true, shownOf(vm)
 	}
 	for _, n := range news.Nodes {
 		x.nodes[n.Id] = n.Revision
@@ -146,20 +143,20 @@ func (x *watcher) take(v *cluster.State) {
 	for _, o := range news.Images {
 		x.others[logv1.Kind_KIND_IMAGE.String()+o.Digest] = o.Revision
 	}
-	from := x.known
-	x.known = v.Revision()
+	from := x.watchedRevision
+	x.watchedRevision = v.Revision()
 	x.w.judges.judged["watch"]++
-	if why := x.misses(v); why != "" || twice != "" {
-		x.w.fail("a watcher knows what is there", "from revision %d to %d: %s%s", from, x.known, why, twice)
+	if why := x.findDifference(v); why != "" || twice != "" {
+		x.w.failRun("a watcher knows what is there", "from revision %d to %d: %s%s", from, x.watchedRevision, why, twice)
 	}
 }
 
-// misses says in what he is mistaken.
-func (x *watcher) misses(v *cluster.State) (why string) {
+// findDifference describes a difference between the watcher's copy and the state, or returns "".
+func (x *watcher) findDifference(v *cluster.State) (why string) {
 	vms, nodes := 0, 0
 	v.VMs("", func(vm *logv1.VM) bool {
 		vms++
-		if is := showing(v.Shown(vm)); x.vms[vm.Uid] != is {
+		if is := shownOf(v.Shown(vm)); x.vms[vm.Uid] != is {
 			why = fmt.Sprintf("of VM %s he knows %v, and it is %v", vm.Uid, x.vms[vm.Uid], is)
 		}
 		return why == ""

@@ -8,19 +8,19 @@ import (
 	"github.com/anishathalye/porcupine"
 )
 
-// No answer is older than what was answered before it was asked for, and in the
-// order of the log, at whose entries all of it happened, each name's history is
-// that of the sequential model.
+// judgeWitness proves linearizability cheaply, with the log order as the witness. No response may be
+// older than one that arrived before its request. In log order, the history of each name must fit
+// the sequential model.
 //
-// That is a proof that the histories are linearizable, and a cheap one: a search
-// (judge_histories.go) is left for names of which the positions do not tell.
+// Names without such a proof need the search in judge_histories.go.
 type judgeWitness struct {
-	// executed is where in the log a request was carried out, by principal and id.
+	// executed has the log index of each request, by principal and id.
 	executed map[string]uint64
 }
 
-// realTime looks at the answers of all clients together.
-func (j *judgeWitness) realTime(w *World) {
+// checkRealTimeOrder checks that no response has an older revision than one that preceded its
+// request.
+func (j *judgeWitness) checkRealTimeOrder(w *World) {
 	var answered []*Operation
 	for _, op := range w.history {
 		if op.Verb != StaleGet && op.Return != 0 && !op.Unknown && op.Revision != 0 {
@@ -39,17 +39,17 @@ func (j *judgeWitness) realTime(w *World) {
 			ended = ended[1:]
 		}
 		if newest != nil && op.Revision < newest.Revision {
-			w.fail("histories are linearizable", "%v: asked at %s, it is answered as of %d, and answered at %s was %v",
-				op, stamp(op.Call), op.Revision, stamp(newest.Return), newest)
+			w.failRun("histories are linearizable", "%v: asked at %s, it is answered as of %d, and answered at %s was %v",
+				op, formatTime(op.Call), op.Revision, formatTime(newest.Return), newest)
 			return
 		}
 		w.judges.judged["witness"]++
 	}
 }
 
-// proves says that the history of a name, in the order of the log, is one of the
-// sequential model. False proves nothing.
-func (j *judgeWitness) proves(ops []porcupine.Operation) bool {
+// provesLinearizable reports whether a name's history fits the sequential model in log order. A
+// false result proves nothing.
+func (j *judgeWitness) provesLinearizable(ops []porcupine.Operation) bool {
 	type step struct {
 		at   uint64
 		read bool
@@ -61,13 +61,13 @@ func (j *judgeWitness) proves(ops []porcupine.Operation) bool {
 		at := op.Revision
 		if op.Unknown || op.Return == 0 {
 			if at = j.executed[op.key]; at == 0 {
-				continue // it never happened, or in nobody's sight
+				continue // no execution was observed
 			}
 		}
 		if at == 0 {
 			return false
 		}
-		steps = append(steps, step{at, op.Verb.reads(), o})
+		steps = append(steps, step{at, op.Verb.isRead(), o})
 	}
 	slices.SortStableFunc(steps, func(a, b step) int {
 		if c := cmp.Compare(a.at, b.at); c != 0 || a.read == b.read {

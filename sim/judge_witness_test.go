@@ -9,9 +9,9 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// An answer that is older than one before it is seen, whatever each is about; and
-// a history that the model does not have in the order of the log is not proven.
-func TestWitness(t *testing.T) {
+// The witness detects a stale response across VM names, and proves only histories that fit the model
+// in log order.
+func TestWitnessProvesOnlyValidHistories(t *testing.T) {
 	if *oneSeed != 0 {
 		t.Skip("a child")
 	}
@@ -45,17 +45,17 @@ func TestWitness(t *testing.T) {
 	w := New(Calm(1))
 	defer w.Close()
 	w.history = []*Operation{made, lost, gone}
-	ops := w.operations()["a"]
+	ops := w.operationsByName()["a"]
 	j := &judgeWitness{executed: map[string]uint64{}}
-	if j.proves(ops) {
+	if j.provesLinearizable(ops) {
 		t.Error("it is gone, and nothing is known to have deleted it: that is proven")
 	}
 	j.executed["done"] = 11
-	if !j.proves(ops) {
+	if !j.provesLinearizable(ops) {
 		t.Error("created, deleted in nobody's hearing, and gone is not proven")
 	}
 	j.executed["done"] = 13
-	if j.proves(ops) {
+	if j.provesLinearizable(ops) {
 		t.Error("gone before it was deleted is proven")
 	}
 	if porcupine.CheckOperations(vmModel, ops) != true {

@@ -11,8 +11,8 @@ import (
 // follows.
 type judgeWords struct{ names texttest.Names }
 
-// entry looks at what one entry has changed.
-func (j *judgeWords) entry(w *World, entry []cluster.Change) {
+// onEntry checks the events and statuses of an entry.
+func (j *judgeWords) onEntry(w *World, entry []cluster.Change) {
 	for i := range entry {
 		if entry[i].Record != nil {
 			j.names.Add(entry[i].Record)
@@ -21,15 +21,15 @@ func (j *judgeWords) entry(w *World, entry []cluster.Change) {
 	for i := range entry {
 		switch r := entry[i].Record.(type) {
 		case *logv1.Event:
-			j.judge(w, j.names.Event(r))
+			j.failIf(w, j.names.Event(r))
 		case *logv1.VM:
-			j.judge(w, j.names.Status(r.Status))
+			j.failIf(w, j.names.Status(r.Status))
 		}
 	}
 }
 
-// anew takes over a state of which not every entry was seen.
-func (j *judgeWords) anew(v *cluster.State) {
+// loadState collects the names in a whole state.
+func (j *judgeWords) loadState(v *cluster.State) {
 	v.VMs("", func(vm *logv1.VM) bool { j.names.Add(vm); return true })
 	v.Nodes(func(n *logv1.Node) bool { j.names.Add(n); return true })
 	v.Volumes(func(o *logv1.ClusterVolume) bool { j.names.Add(o); return true })
@@ -37,16 +37,16 @@ func (j *judgeWords) anew(v *cluster.State) {
 	v.Snapshots(func(o *logv1.VMSnapshot) bool { j.names.Add(o); return true })
 }
 
-// answered looks at an error that a client gets.
-func (j *judgeWords) answered(w *World, err *logv1.Error) {
+// onError checks an error that a client gets.
+func (j *judgeWords) onError(w *World, err *logv1.Error) {
 	if err != nil {
-		j.judge(w, j.names.Error(err))
+		j.failIf(w, j.names.Error(err))
 	}
 }
 
-func (j *judgeWords) judge(w *World, why string) {
+func (j *judgeWords) failIf(w *World, why string) {
 	w.judges.judged["words"]++
 	if why != "" {
-		w.fail("a sentence is about what it names", "index %d: %s", w.judges.newest.index, why)
+		w.failRun("a sentence is about what it names", "index %d: %s", w.judges.newest.index, why)
 	}
 }

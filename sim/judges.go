@@ -7,8 +7,11 @@ import (
 	"github.com/blixard/blixard/vmm/shim"
 )
 
-// judges hold the world to its promises, each in a file of its own, whose head
-// says in one sentence what it holds true.
+// judges holds the state of all checkers. Most have some of these methods:
+//   - onEntry is called once for each log entry, after newest has applied it.
+//   - loadState is called with a whole state, if entries were missed or as a cross-check.
+//   - onGuestStart is called when a guest begins to run.
+//   - onAction is called before a host executes an action.
 type judges struct {
 	access      judgeAccess
 	addresses   judgeAddresses
@@ -41,13 +44,12 @@ type judges struct {
 	volumes     judgeVolumes
 	witness     judgeWitness
 	words       judgeWords
-	newest      newest // what several of them look at
-	// judged counts what each had before it. A judge that had nothing to judge
-	// has proved nothing.
+	newest      newest // shared by several judges
+	// judged counts the checks of each judge. A judge without checks has proved nothing.
 	judged map[string]int
 }
 
-// JudgeNames are all judges there are.
+// JudgeNames lists all judges.
 var JudgeNames = []string{
 	"access", "acknowledged", "addresses", "artifacts", "capacity", "conditions", "contract", "copies", "delays", "devices", "disks", "drains", "histories", "images", "layers", "leaders", "leases", "levels", "logs", "memory", "migrations", "placed", "policy", "quorum", "requests", "rest", "roots", "shares", "snapshots", "specs", "states", "undisturbed", "volumes", "warm", "watch", "witness", "words",
 }
@@ -61,17 +63,17 @@ func (j *judges) reset() {
 	j.witness.executed = map[string]uint64{}
 	j.requests = judgeRequests{map[string]uint64{}, map[string]uint64{}, map[string]bool{}}
 	j.logs.at = map[logAt]logEntry{}
-	j.levels.known = map[uint64]uint32{}
-	j.leaders.of = map[uint64]string{}
+	j.levels.supported = map[uint64]uint32{}
+	j.leaders.byTerm = map[uint64]string{}
 	j.copies.forks = map[shim.Instance]bool{}
 	j.layers.temporary = map[string]bool{}
 	j.specs = newJudgeSpecs()
 	j.snapshots = judgeSnapshots{map[string]bool{}, map[string]content{}, map[uint64]uint64{}}
-	j.addresses.of = map[string]string{}
+	j.addresses.owner = map[string]string{}
 	j.disks = newJudgeDisks()
 	j.volumes = judgeVolumes{map[string]uint64{}, map[string]uint64{}}
 	j.migrations = judgeMigrations{map[shim.Instance]bool{}, map[uint64]string{}, map[uint64]uint64{}, map[uint64]uint64{}}
-	j.policy.over, j.policy.runs, j.policy.said = map[string]over{}, map[string]uint32{}, map[string][]said{}
+	j.policy.lastExit, j.policy.runs, j.policy.policies = map[string]finalExit{}, map[string]uint32{}, map[string][]policyRecord{}
 }
 
-func (j *judges) counts() map[string]int { return maps.Clone(j.judged) }
+func (j *judges) checkCounts() map[string]int { return maps.Clone(j.judged) }

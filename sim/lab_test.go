@@ -11,15 +11,14 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-// BenchmarkRaftAlone is what a laboratory would measure: three RawNodes that run as
-// core's do (one write under way, a leader's appends at once), on our queue, with a
-// tick of 10 ms and 100 proposals of 100 bytes a second, made at the leader. There
-// is nothing else: no state, no client, no encoding, no hash, no judge. It is the
-// bound of BenchmarkBareRaft on the machine that runs both.
+// BenchmarkRaftAlone measures the upper bound for BenchmarkBareRaft. Three RawNodes run on the
+// simulator's queue as in core: one write at a time, and the leader sends before its own write. A
+// tick is 10 ms, and the leader proposes 100 entries of 100 bytes per second. There is no state,
+// client, encoding, hash or judge.
 func BenchmarkRaftAlone(b *testing.B) {
 	w := New(Config{Seed: 1, Servers: 1}) // for Raft's entropy
 	defer w.Close()
-	l := &lab{rand: w.chance.stream("lab")}
+	l := &lab{rand: w.chance.newStream("lab")}
 	for id := uint64(1); id <= 3; id++ {
 		n := &labNode{id: id, log: raft.NewMemoryStorage()}
 		err := n.log.ApplySnapshot(&raftpb.Snapshot{Metadata: &raftpb.SnapshotMetadata{
@@ -60,7 +59,7 @@ type labNode struct {
 	id      uint64
 	raft    *raft.RawNode
 	log     *raft.MemoryStorage
-	ready   *raft.Ready // whose write is under way
+	ready   *raft.Ready // being written
 	leads   bool
 	applied int
 }
@@ -70,11 +69,11 @@ func (l *lab) runFor(d time.Duration) {
 		e := l.queue.pop()
 		l.now = e.at
 		if e.kind == evClient {
-			l.queue.push(event{at: l.now + tail(l.rand, 10*time.Millisecond, time.Second), kind: evClient})
+			l.queue.push(event{at: l.now + expDelay(l.rand, 10*time.Millisecond, time.Second), kind: evClient})
 			for _, n := range l.nodes {
 				if n.leads {
 					_ = n.raft.Propose(make([]byte, 100))
-					l.pump(n)
+					l.processReady(n)
 				}
 			}
 			continue
@@ -89,36 +88,36 @@ func (l *lab) runFor(d time.Duration) {
 		case evDurable:
 			rd := n.ready
 			n.ready = nil
-			l.finish(n, rd)
+			l.finishReady(n, rd)
 		}
-		l.pump(n)
+		l.processReady(n)
 	}
 }
 
-func (l *lab) pump(n *labNode) {
+func (l *lab) processReady(n *labNode) {
 	for n.ready == nil && n.raft.HasReady() {
 		rd := n.raft.Ready()
 		if rd.SoftState != nil {
 			n.leads = rd.RaftState == raft.StateLeader
 		}
 		if len(rd.Entries) == 0 && !rd.MustSync {
-			l.finish(n, &rd)
+			l.finishReady(n, &rd)
 			continue
 		}
 		if n.leads {
-			l.send(&rd.Messages)
+			l.sendMessages(&rd.Messages)
 		}
 		n.ready = &rd
-		l.queue.push(event{at: l.now + between(l.rand, 50*time.Microsecond, time.Millisecond), kind: evDurable, n: n.id})
+		l.queue.push(event{at: l.now + uniformDelay(l.rand, 50*time.Microsecond, time.Millisecond), kind: evDurable, n: n.id})
 	}
 }
 
-func (l *lab) finish(n *labNode, rd *raft.Ready) {
+func (l *lab) finishReady(n *labNode, rd *raft.Ready) {
 	_ = n.log.Append(rd.Entries)
 	if !raft.IsEmptyHardState(rd.HardState) {
 		_ = n.log.SetHardState(rd.HardState)
 	}
-	l.send(&rd.Messages)
+	l.sendMessages(&rd.Messages)
 	for _, e := range rd.CommittedEntries {
 		if len(e.Data) > 0 {
 			n.applied++
@@ -130,12 +129,12 @@ func (l *lab) finish(n *labNode, rd *raft.Ready) {
 	n.raft.Advance(*rd)
 }
 
-// send gives each its own copy: Raft changes what it is given.
-func (l *lab) send(messages *[]*raftpb.Message) {
+// sendMessages sends copies, because Raft changes its input.
+func (l *lab) sendMessages(messages *[]*raftpb.Message) {
 	for _, m := range *messages {
 		c := &raftpb.Message{}
 		copyInto(c, m)
-		l.queue.push(event{at: l.now + between(l.rand, 500*time.Microsecond, time.Millisecond), kind: evReceive, n: m.GetTo(), ref: c})
+		l.queue.push(event{at: l.now + uniformDelay(l.rand, 500*time.Microsecond, time.Millisecond), kind: evReceive, n: m.GetTo(), ref: c})
 	}
 	*messages = nil
 }

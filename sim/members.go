@@ -10,64 +10,62 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// Machines come and go: what the people do who own them. Each machine has a
-// keeper, a client that insists and does one chore at a time, through the API as
-// anybody would: adds it, removes it, gives its VMs up when it is lost for good.
+// This file simulates membership changes. Each machine has a keeper: an operator who adds, removes
+// or replaces it through the API, one chore at a time.
 //
-// A keeper may be slow, and its orders may be answered late or never. It may not
-// take the disks of so many voters that nobody is left who knows what was
-// acknowledged (see mayLose), and it does not start a node again whose identity
-// has lost its memory: such a machine comes back under a new id.
+// A keeper may be slow, and its requests may get late responses or none. A keeper never wipes so
+// many voters that acknowledged writes are lost (see mayLose). A machine that has lost its disk
+// always returns under a new id.
 
 func init() {
-	register(Join{}, Leave{}, Replace{}, Namesake{}, Confirmed{}, Corrupt{}, Cordoned{}, Drained{})
+	registerFaults(Join{}, Leave{}, Replace{}, Namesake{}, Confirmed{}, Corrupt{}, Cordoned{}, Drained{})
 }
 
-// keeper is who looks after one machine.
+// keeper is the operator of one machine.
 type keeper struct {
 	*client
-	m     *Machine
-	busy  bool
-	takes bool // a server away
+	m             *Machine
+	busy          bool
+	removesServer bool
 }
 
-// start begins a chore, if there is none under way.
-func (k *keeper) start(begin func()) bool {
+// startChore schedules a chore, or returns false if the keeper is busy.
+func (k *keeper) startChore(begin func()) bool {
 	if k.busy {
 		return false
 	}
 	k.busy = true
 	k.w.chores++
-	k.after(0, begin)
+	k.runAfter(0, begin)
 	return true
 }
 
-func (k *keeper) done() {
-	k.busy, k.takes = false, false
+func (k *keeper) endChore() {
+	k.busy, k.removesServer = false, false
 	k.w.chores--
 }
 
-func (k *keeper) after(d time.Duration, f func()) {
+func (k *keeper) runAfter(d time.Duration, f func()) {
 	k.w.push(event{at: k.w.now + int64(d), kind: evChore, m: k.m, ref: f})
 }
 
-func (k *keeper) ask(op *Operation, then func(*Operation)) {
-	k.begin(op, func(op *Operation) {
-		k.after(time.Duration(between(k.rand, 10*time.Millisecond, 2*time.Second)), func() { then(op) })
+func (k *keeper) runOp(op *Operation, then func(*Operation)) {
+	k.beginOp(op, func(op *Operation) {
+		k.runAfter(time.Duration(uniformDelay(k.rand, 10*time.Millisecond, 2*time.Second)), func() { then(op) })
 	})
 }
 
-// join has the machine admitted under a name that was never used, and starts it.
-func (k *keeper) join() {
+// joinFresh adds the machine to the cluster under an unused name, and starts its daemon.
+func (k *keeper) joinFresh() {
 	m := k.m
 	name := m.Name
-	if m.named++; m.named > 1 {
-		name = fmt.Sprintf("%s-%d", m.Name, m.named)
+	if m.namesUsed++; m.namesUsed > 1 {
+		name = fmt.Sprintf("%s-%d", m.Name, m.namesUsed)
 	}
 	k.joinAs(name)
 }
 
-// joinAs has the machine admitted under a name, and starts it.
+// joinAs adds the machine to the cluster under a name, and starts its daemon.
 func (k *keeper) joinAs(name string) {
 	if k.w.mix.Intruders {
 		k.invite(func(invitation string) { k.joinWith(name, invitation) })
@@ -78,34 +76,33 @@ func (k *keeper) joinAs(name string) {
 
 func (k *keeper) joinWith(name, invitation string) {
 	m := k.m
-	k.ask(&Operation{Verb: AddMember, Name: name, machine: m, invitation: invitation, anyName: k.rand.IntN(2) == 0}, func(op *Operation) {
+	k.runOp(&Operation{Verb: AddMember, Name: name, machine: m, invitation: invitation, anyName: k.rand.IntN(2) == 0}, func(op *Operation) {
 		switch {
 		case !op.Unknown && op.Error == nil:
-			m.called = op.Node.GetName()
-			if err := m.join(op.Node, k.w.servers()); err != nil {
-				k.w.fail("an admitted node can join", "%v", err)
+			m.nodeName = op.Node.GetName()
+			if err := m.joinCluster(op.Node, k.w.serverList()); err != nil {
+				k.w.failRun("an admitted node can join", "%v", err)
 			}
-			k.w.fired("Joined")
+			k.w.countEvent("Joined")
 			k.w.access.spent = invitation
-			k.done()
-		case op.Unknown: // it may have been admitted: nobody can tell what its id is
-			k.remove(name, 1<<30, func(bool) { k.after(time.Second, k.join) })
+			k.endChore()
+		case op.Unknown: // the node may have been added, with an unknown id
+			k.removeNode(name, 1<<30, func(bool) { k.runAfter(time.Second, k.joinFresh) })
 		default:
-			k.done()
+			k.endChore()
 		}
 	})
 }
 
-// remove takes a name out of the cluster. When VMs are in the way it gives them
-// up, unless tries have been used up.
-func (k *keeper) remove(name string, tries int, then func(removed bool)) {
+// removeNode removes a node in at most tries attempts, and deletes its VMs and volumes between them.
+func (k *keeper) removeNode(name string, tries int, then func(removed bool)) {
 	k.removeBy(&Operation{Verb: RemoveMember, Name: name}, tries, then)
 }
 
-// lose removes a node as lost whose machine is off and never returns as that node. The
+// removeAsLost removes a node as lost whose machine is off and never returns as that node. The
 // keeper confirms that the machine is off, at once or afterwards.
-func (k *keeper) lose(name string, then func()) {
-	node := k.w.judges.newest.node(name).GetId()
+func (k *keeper) removeAsLost(name string, then func()) {
+	node := k.w.judges.newest.nodeByName(name).GetId()
 	k.removeBy(&Operation{Verb: LoseMember, Name: name, off: k.rand.IntN(2) == 0}, 1<<30, func(bool) { k.confirmOff(node, then) })
 }
 
@@ -121,91 +118,92 @@ func (k *keeper) confirmEpoch(node, epoch uint64, then func()) {
 		then()
 		return
 	}
-	k.ask(&Operation{Verb: ConfirmOff, Name: n.Name, epoch: epoch}, func(op *Operation) {
-		k.w.fired("ConfirmedOff")
-		k.after(time.Second, func() { k.confirmEpoch(node, epoch, then) })
+	k.runOp(&Operation{Verb: ConfirmOff, Name: n.Name, epoch: epoch}, func(op *Operation) {
+		k.w.countEvent("ConfirmedOff")
+		k.runAfter(time.Second, func() { k.confirmEpoch(node, epoch, then) })
 	})
 }
 
-// Confirmed has a keeper confirm that a machine is off, or has rebooted: that one, or the next.
+// Confirmed makes a keeper confirm that a machine is off or has rebooted. The search for such a
+// machine begins at Node.
 type Confirmed struct{ Node N }
 
-func (Confirmed) draw(d dice) Fault { return Confirmed{d.node()} }
+func (Confirmed) drawRandom(d dice) Fault { return Confirmed{d.drawNode()} }
 
-func (f Confirmed) strike(w *World) bool {
-	for i := range w.machines { // the next one that is off, or has rebooted
-		if w.confirmsReboot(w.machines[(int(f.Node)-1+i)%len(w.machines)]) {
+func (f Confirmed) injectInto(w *World) bool {
+	for i := range w.machines {
+		if w.confirmReboot(w.machines[(int(f.Node)-1+i)%len(w.machines)]) {
 			return true
 		}
 	}
 	return false
 }
 
-// confirmsRefused has the keepers look after hosts that get no lease until somebody confirms that
-// their machines have rebooted.
-func (w *World) confirmsRefused() {
+// confirmRefusedBoots confirms, every 5 s, the reboots of hosts that get no lease without a
+// confirmation.
+func (w *World) confirmRefusedBoots() {
 	for _, m := range w.machines {
-		if h := w.judges.newest.nodes[m.id].GetHost(); h.GetRefusedBoot() != "" && h.RefusedBoot == m.bootID && w.confirmsReboot(m) {
-			w.fired("ConfirmedReboot")
+		if h := w.judges.newest.nodes[m.id].GetHost(); h.GetRefusedBoot() != "" && h.RefusedBoot == m.bootID && w.confirmReboot(m) {
+			w.countEvent("ConfirmedReboot")
 		}
 	}
-	w.later(int64(5*time.Second), w.confirmsRefused)
+	w.runLater(int64(5*time.Second), w.confirmRefusedBoots)
 }
 
-// confirmsReboot has a keeper confirm that the boot which has the epoch of a machine's host is
-// over, if it is.
-func (w *World) confirmsReboot(m *Machine) bool {
+// confirmReboot starts a confirmation if the boot that owns the host's epoch has ended, and reports
+// whether it did.
+func (w *World) confirmReboot(m *Machine) bool {
 	h := w.judges.newest.nodes[m.id].GetHost()
-	copied := slices.ContainsFunc(w.machines, func(c *Machine) bool { return c.clones == m })
-	if !m.member || m.clones != nil || copied || h.GetEpoch() == 0 || m.on && h.BootId == m.bootID {
+	copied := slices.ContainsFunc(w.machines, func(c *Machine) bool { return c.cloneOf == m })
+	if !m.member || m.cloneOf != nil || copied || h.GetEpoch() == 0 || m.on && h.BootId == m.bootID {
 		return false
 	}
-	return m.keeper.start(func() { m.keeper.confirmOff(m.id, m.keeper.done) })
+	return m.keeper.startChore(func() { m.keeper.confirmOff(m.id, m.keeper.endChore) })
 }
 
 func (k *keeper) removeBy(how *Operation, tries int, then func(removed bool)) {
 	op := *how // each try is an operation of its own
 	name := how.Name
-	k.ask(&op, func(op *Operation) {
+	k.runOp(&op, func(op *Operation) {
 		code := op.Error.GetCode()
 		switch {
 		case !op.Unknown && (op.Error == nil || code == logv1.ErrorCode_ERROR_CODE_NOT_FOUND):
-			k.w.fired("Removed")
+			k.w.countEvent("Removed")
 			k.whenGone(name, func() { then(true) })
 		case tries <= 1 && !op.Unknown:
 			then(false)
 		case how.Verb == LoseMember:
-			k.after(3*time.Second, func() { k.removeBy(how, tries-1, then) })
+			k.runAfter(3*time.Second, func() { k.removeBy(how, tries-1, then) })
 		default:
-			k.giveUp(name, func() {
-				k.after(3*time.Second, func() { k.removeBy(how, tries-1, then) })
+			k.purgeNode(name, func() {
+				k.runAfter(3*time.Second, func() { k.removeBy(how, tries-1, then) })
 			})
 		}
 	})
 }
 
-// whenGone waits until the cluster does without a node: a server that is removed
-// is needed until those who remain have agreed, and one of them shows that.
+// whenGone calls then once a remaining server shows the removal. Until then, the quorum may still
+// need the removed server.
 func (k *keeper) whenGone(name string, then func()) {
-	if k.w.gone(name) {
+	if k.w.isRemoved(name) {
 		then()
 		return
 	}
-	k.after(time.Second, func() { k.whenGone(name, then) })
+	k.runAfter(time.Second, func() { k.whenGone(name, then) })
 }
 
-// gone says that one of those who remain shows no node of that name.
-func (w *World) gone(name string) bool {
+// isRemoved reports whether another server's state has no node of that name.
+func (w *World) isRemoved(name string) bool {
 	return slices.ContainsFunc(w.machines, func(m *Machine) bool {
-		return m.daemon != nil && m.Server && m.member && m.called != name && m.daemon.node.View().NodeByName(name) == nil
+		return m.daemon != nil && m.Server && m.member && m.nodeName != name && m.daemon.node.View().NodeByName(name) == nil
 	})
 }
 
-// giveUp deletes what is placed on a node, and its volumes.
-func (k *keeper) giveUp(name string, then func()) {
+// purgeNode deletes the VMs and volumes of a node.
+func (k *keeper) purgeNode(name string, then func()) {
 	var names, volumes []string
-	if node := k.w.judges.newest.node(name); node != nil {
-		names, volumes = k.w.judges.newest.placed(node.Id), k.w.judges.newest.volumesOn(node.Id)
+	if node := k.w.judges.newest.nodeByName(name); node != nil {
+		names, volumes = k.w.judges.newest.vmsOn(node.Id), k.w.judges.newest.volumesOn(node.Id)
 	}
 	var next func()
 	next = func() {
@@ -216,30 +214,29 @@ func (k *keeper) giveUp(name string, then func()) {
 		if len(names) == 0 {
 			op := &Operation{Verb: DropVolume, Name: volumes[0]}
 			volumes = volumes[1:]
-			k.ask(op, func(*Operation) { next() })
+			k.runOp(op, func(*Operation) { next() })
 			return
 		}
 		op := &Operation{Verb: Delete, Name: names[0]}
 		names = names[1:]
-		k.ask(op, func(*Operation) { next() })
+		k.runOp(op, func(*Operation) { next() })
 	}
 	next()
 }
 
-// wipe leaves the machine as it was bought.
-func (m *Machine) wipe() {
+// wipeDisk stops the daemon, and erases the machine's identity and files.
+func (m *Machine) wipeDisk() {
 	m.stopDaemon(true)
-	m.w.say(m, "disk is empty")
+	m.w.traceText(m, "disk is empty")
 	m.setDisk(newDisk(m.disk.rand))
-	m.dirs, m.nix, m.volumes, m.saved = btree.NewMap[string, *vmDir](0), newNixStore(), map[string]*simVolume{}, map[string]*savedVM{}
-	m.left = nil
-	clear(m.booted)
+	m.dirs, m.nix, m.volumes, m.snapshots = btree.NewMap[string, *vmDir](0), newNixStore(), map[string]*simVolume{}, map[string]*savedVM{}
+	m.leftDisks = nil
+	clear(m.savedBoots)
 	m.member, m.id = false, 0
 }
 
-// mayLose says whether the cluster is promised to survive that this machine's
-// disk is lost, as things stand: one voter of three or more, while no other is
-// coming, going or lost.
+// mayLose reports whether the cluster must survive the loss of this machine's disk now. For a
+// server, that requires at least three voters and no other change of servers.
 func (w *World) mayLose(m *Machine) bool {
 	newest := &w.judges.newest
 	if !m.member || m.keeper.busy || newest.nodes[m.id] == nil {
@@ -248,11 +245,11 @@ func (w *World) mayLose(m *Machine) bool {
 	if !m.Server {
 		return true
 	}
-	return w.settled() && len(newest.meta.Voters) >= 3
+	return w.serversStable() && len(newest.meta.Voters) >= 3
 }
 
-// settled says that no server is coming, going or lost.
-func (w *World) settled() bool {
+// serversStable reports whether no server is joining, leaving or lost.
+func (w *World) serversStable() bool {
 	for _, o := range w.machines {
 		if o.Server && o.keeper.busy {
 			return false
@@ -266,11 +263,11 @@ func (w *World) settled() bool {
 	return true
 }
 
-// mayTake says that a machine may be taken out: of servers, one at a time. Who
-// removes the healthy ones before the dead one is left with that.
-func (w *World) mayTake(m *Machine) bool {
+// mayRemove reports whether a machine may be removed now. Servers leave one at a time, or only a
+// failed one might remain.
+func (w *World) mayRemove(m *Machine) bool {
 	for _, o := range w.machines {
-		if m.Server && o.keeper.takes {
+		if m.Server && o.keeper.removesServer {
 			return false
 		}
 	}
@@ -280,128 +277,126 @@ func (w *World) mayTake(m *Machine) bool {
 // Join lets a machine that is in no cluster join.
 type Join struct{ Node N }
 
-func (Join) draw(d dice) Fault { return Join{d.node()} }
+func (Join) drawRandom(d dice) Fault { return Join{d.drawNode()} }
 
-func (f Join) strike(w *World) bool {
-	m := w.node(f.Node)
+func (f Join) injectInto(w *World) bool {
+	m := w.machineAt(f.Node)
 	if m == nil || m.member {
 		return false
 	}
-	return m.keeper.start(func() {
-		m.boot()
-		m.keeper.join()
+	return m.keeper.startChore(func() {
+		m.powerOn()
+		m.keeper.joinFresh()
 	})
 }
 
-// Leave takes a machine out of the cluster in good order: it gets no new VM, its
-// VMs are deleted if Purge is 1, and once it was removed its daemon is left
-// running for a while, with nobody to talk to.
+// Leave cordons and removes a node, and deletes its VMs if Purge is 1. The removed daemon keeps
+// running for After, and the machine is then wiped.
 type Leave struct {
 	Node  N
 	Purge int
 	After time.Duration
 }
 
-func (Leave) draw(d dice) Fault { return Leave{d.node(), d.IntN(2), d.time()} }
+func (Leave) drawRandom(d dice) Fault { return Leave{d.drawNode(), d.IntN(2), d.drawDuration()} }
 
-func (f Leave) strike(w *World) bool {
-	m := w.node(f.Node)
-	if m == nil || !m.member || !w.mayTake(m) {
+func (f Leave) injectInto(w *World) bool {
+	m := w.machineAt(f.Node)
+	if m == nil || !m.member || !w.mayRemove(m) {
 		return false
 	}
-	k, name, tries := m.keeper, m.called, 1
-	k.takes = m.Server
+	k, name, tries := m.keeper, m.nodeName, 1
+	k.removesServer = m.Server
 	if f.Purge != 0 {
 		tries = 10
 	}
-	return k.start(func() {
-		k.ask(&Operation{Verb: Cordon, Name: name}, func(*Operation) {
-			k.remove(name, tries, func(removed bool) {
+	return k.startChore(func() {
+		k.runOp(&Operation{Verb: Cordon, Name: name}, func(*Operation) {
+			k.removeNode(name, tries, func(removed bool) {
 				if !removed {
-					k.ask(&Operation{Verb: Uncordon, Name: name}, func(*Operation) { k.done() })
+					k.runOp(&Operation{Verb: Uncordon, Name: name}, func(*Operation) { k.endChore() })
 					return
 				}
-				k.after(f.After, func() {
-					m.wipe()
-					k.done()
+				k.runAfter(f.After, func() {
+					m.wipeDisk()
+					k.endChore()
 				})
 			})
 		})
 	})
 }
 
-// Replace takes a machine's disk away, and its power meanwhile: the node of that
-// disk is removed, and the machine comes back After that under a new id.
+// Replace switches a machine off, wipes it, and removes its node as lost. The machine returns later
+// under a new id.
 type Replace struct {
 	Node  N
 	After time.Duration
 }
 
-func (Replace) draw(d dice) Fault { return Replace{d.node(), d.time()} }
+func (Replace) drawRandom(d dice) Fault { return Replace{d.drawNode(), d.drawDuration()} }
 
-func (f Replace) strike(w *World) bool {
-	m := w.node(f.Node)
+func (f Replace) injectInto(w *World) bool {
+	m := w.machineAt(f.Node)
 	if m == nil || !w.mayLose(m) {
 		return false
 	}
-	k, name := m.keeper, m.called
-	k.takes = m.Server
+	k, name := m.keeper, m.nodeName
+	k.removesServer = m.Server
 	m.powerOff()
-	m.wipe()
-	return k.start(func() {
-		k.lose(name, func() {
-			k.after(f.After, func() {
-				m.boot()
-				k.join()
+	m.wipeDisk()
+	return k.startChore(func() {
+		k.removeAsLost(name, func() {
+			k.runAfter(f.After, func() {
+				m.powerOn()
+				k.joinFresh()
 			})
 		})
 	})
 }
 
-// Namesake has a machine replaced by another with its name, while it may be on: the machine
-// is cut off from all others, keeps its VMs running, and is removed as lost. A spare
-// machine takes its name at once. Without a spare, the machine itself does After that, with an
-// empty disk. Only the leases may decide when its VMs start elsewhere.
+// Namesake reuses the name of a node that may still be running. The machine is partitioned, keeps
+// its VMs, and is removed as lost. A spare takes its name at once. Without a spare, the wiped
+// machine does so later. Only the leases may decide when its VMs start elsewhere.
 type Namesake struct {
 	Node  N
 	After time.Duration
 }
 
-func (Namesake) draw(d dice) Fault { return Namesake{d.node(), d.time()} }
+func (Namesake) drawRandom(d dice) Fault { return Namesake{d.drawNode(), d.drawDuration()} }
 
-func (f Namesake) strike(w *World) bool {
-	m := w.node(f.Node)
+func (f Namesake) injectInto(w *World) bool {
+	m := w.machineAt(f.Node)
 	if m == nil || !w.mayLose(m) {
 		return false
 	}
-	k, name, id := m.keeper, m.called, m.id
-	k.takes = m.Server
-	Isolate{f.Node, f.After + time.Minute}.strike(w)
-	spare := w.idle(f.Node, false)
-	if spare != nil && !spare.keeper.start(func() {}) {
+	k, name, id := m.keeper, m.nodeName, m.id
+	k.removesServer = m.Server
+	Isolate{f.Node, f.After + time.Minute}.injectInto(w)
+	spare := w.idleHost(f.Node, false)
+	if spare != nil && !spare.keeper.startChore(func() {}) {
 		spare = nil
 	}
-	return k.start(func() {
+	return k.startChore(func() {
 		k.removeBy(&Operation{Verb: LoseMember, Name: name}, 10, func(removed bool) {
 			if !removed { // it responds again
-				k.done()
+				k.endChore()
 				if spare != nil {
-					spare.keeper.done()
+					spare.keeper.endChore()
 				}
 				return
 			}
-			w.fired("LostAlive")
+			w.countEvent("LostAlive")
 			if spare != nil {
-				spare.boot()
+				spare.powerOn()
 				spare.keeper.joinAs(name)
 			}
-			k.after(f.After, func() {
+			k.runAfter(f.After, func() {
 				m.powerOff()
-				m.wipe()
-				m.boot()
+				m.wipeDisk()
+				m.powerOn()
 				k.confirmOff(id, func() {
 					if spare != nil {
-						k.join()
+						k.joinFresh()
 					} else {
 						k.joinAs(name)
 					}
@@ -411,36 +406,35 @@ func (f Namesake) strike(w *World) bool {
 	})
 }
 
-// Corrupt spoils a disk and kills its daemon. The next one finds that it cannot
-// be used; the VMs run on meanwhile. The node is removed, in good order or, when
-// that takes too long, as lost; and the machine comes back under a new id.
+// Corrupt damages a disk and kills its daemon, which then can't start. The VMs keep running. The
+// node is removed, as lost if that takes too long, and the machine returns under a new id.
 type Corrupt struct{ Node N }
 
-func (Corrupt) draw(d dice) Fault { return Corrupt{d.node()} }
+func (Corrupt) drawRandom(d dice) Fault { return Corrupt{d.drawNode()} }
 
-func (f Corrupt) strike(w *World) bool {
-	m := w.node(f.Node)
+func (f Corrupt) injectInto(w *World) bool {
+	m := w.machineAt(f.Node)
 	if m == nil || m.daemon == nil || !w.mayLose(m) {
 		return false
 	}
-	k, name := m.keeper, m.called
-	k.takes = m.Server
+	k, name := m.keeper, m.nodeName
+	k.removesServer = m.Server
 	m.disk.corrupt = true
 	m.stopDaemon(true)
 	m.restartDaemon(int64(time.Second))
-	return k.start(func() {
-		k.after(5*time.Second, func() {
-			k.remove(name, 30, func(removed bool) {
+	return k.startChore(func() {
+		k.runAfter(5*time.Second, func() {
+			k.removeNode(name, 30, func(removed bool) {
 				if removed {
-					m.wipe()
-					k.join()
+					m.wipeDisk()
+					k.joinFresh()
 					return
 				}
 				m.powerOff()
-				m.wipe()
-				k.lose(name, func() {
-					m.boot()
-					k.join()
+				m.wipeDisk()
+				k.removeAsLost(name, func() {
+					m.powerOn()
+					k.joinFresh()
 				})
 			})
 		})
@@ -453,54 +447,54 @@ type Cordoned struct {
 	For  time.Duration
 }
 
-func (Cordoned) draw(d dice) Fault { return Cordoned{d.node(), d.time()} }
+func (Cordoned) drawRandom(d dice) Fault { return Cordoned{d.drawNode(), d.drawDuration()} }
 
-func (f Cordoned) strike(w *World) bool {
-	m := w.node(f.Node)
+func (f Cordoned) injectInto(w *World) bool {
+	m := w.machineAt(f.Node)
 	if m == nil || !m.member {
 		return false
 	}
-	k, name := m.keeper, m.called
-	return k.start(func() {
-		k.ask(&Operation{Verb: Cordon, Name: name}, func(*Operation) {
-			k.after(f.For, func() {
-				k.ask(&Operation{Verb: Uncordon, Name: name}, func(*Operation) { k.done() })
+	k, name := m.keeper, m.nodeName
+	return k.startChore(func() {
+		k.runOp(&Operation{Verb: Cordon, Name: name}, func(*Operation) {
+			k.runAfter(f.For, func() {
+				k.runOp(&Operation{Verb: Uncordon, Name: name}, func(*Operation) { k.endChore() })
 			})
 		})
 	})
 }
 
-// Drained empties a machine, Parallel VMs at a time; what waits for it is stopped
-// there if Local is 1. For 0 it stays so, else it is restored after a while.
+// Drained drains a host, Parallel VMs at a time. If Local is 1, VMs that can't move are stopped. The
+// host is restored after For, unless that is 0.
 type Drained struct {
 	Node            N
 	Parallel, Local int
 	For             time.Duration
 }
 
-func (Drained) draw(d dice) Fault {
-	f := Drained{d.node(), 1 + d.IntN(3), d.IntN(2), d.time()}
+func (Drained) drawRandom(d dice) Fault {
+	f := Drained{d.drawNode(), 1 + d.IntN(3), d.IntN(2), d.drawDuration()}
 	if d.IntN(4) == 0 {
 		f.For = 0
 	}
 	return f
 }
 
-func (f Drained) strike(w *World) bool {
-	m := w.node(f.Node)
+func (f Drained) injectInto(w *World) bool {
+	m := w.machineAt(f.Node)
 	if m == nil || !m.member || !m.Host {
 		return false
 	}
-	k, name := m.keeper, m.called
-	return k.start(func() {
+	k, name := m.keeper, m.nodeName
+	return k.startChore(func() {
 		op := &logv1.DrainOp{Name: name, Parallel: uint32(f.Parallel), StopLocal: f.Local == 1}
-		k.ask(&Operation{Verb: Drain, Name: name, drain: op}, func(*Operation) {
+		k.runOp(&Operation{Verb: Drain, Name: name, drain: op}, func(*Operation) {
 			if f.For == 0 {
-				k.done()
+				k.endChore()
 				return
 			}
-			k.after(f.For, func() {
-				k.ask(&Operation{Verb: Restore, Name: name}, func(*Operation) { k.done() })
+			k.runAfter(f.For, func() {
+				k.runOp(&Operation{Verb: Restore, Name: name}, func(*Operation) { k.endChore() })
 			})
 		})
 	})

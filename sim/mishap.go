@@ -9,24 +9,23 @@ import (
 	"time"
 )
 
-// A Mishap is a fault that is a chance in each event of its kind: a message is
-// lost, a build fails, a guest hangs at boot. Where seeds draw, swarm.go says how
-// likely it is; each one that happened is a value like any other fault, so that
-// it can be kept and left out. As a value it befalls the first thing of its kind
-// and place that comes by at its time or later, once.
+// A Mishap is a fault of a single operation: a message is lost, a build fails, a guest hangs at
+// boot. In random runs, Mix has its probability. Each occurrence is recorded like any other fault,
+// so the shrinker can remove it. In a script, a mishap affects the first matching operation at or
+// after its time, once.
 type Mishap struct {
 	Name string
 	At   place
 	For  time.Duration // how long or how late; 0 for those that have no length
-	// Skip lets so many others of the same instant pass: a node that sends three
-	// messages to a peer at once may lose the second.
+	// Skip is the number of matching operations to skip at that instant. For example, only the second of
+	// three simultaneous messages is lost.
 	Skip int
 }
 
-// place is where a mishap happens: a machine, or the way from one to another.
+// place is where a mishap happens: a machine, or the link from one to another.
 type place struct{ From, To N }
 
-func (m *Machine) place() place { return place{From: N(m.Index)} }
+func (m *Machine) asPlace() place { return place{From: N(m.Index)} }
 
 func (p place) String() string {
 	if p.To == 0 {
@@ -35,7 +34,7 @@ func (p place) String() string {
 	return fmt.Sprintf("n%d>n%d", p.From, p.To)
 }
 
-// mishapNames are all of them.
+// mishapNames lists all mishaps.
 var mishapNames = []string{
 	"Drop", "Duplicate", "Late", "ShimSlow", "ForkFails", "Deaf", "BootHangs", "BootSlow", "EarlyExit", "LateExit",
 	"SlowKill", "Zombie", "Orphan", "Disconnect", "CopyLate", "RevisionAhead", "BuildFails", "BuildSlow", "NixKilled", "NixFull", "NixHangs", "PauseFails", "NixCollects", "ApiHangs", "ReplyLost", "VolumeFull", "DiskGone", "DiskBack", "StreamSlow", "StreamBreaks", "LastPieceLost", "MirrorFull", "SnapshotFails", "RestoreFails", "LoadFails", "DownloadBreaks", "UploadFull", "UploadBreaks", "AnswerLost", "Greedy", "ShareFails", "ShareLost", "BootDamaged", "BootRefused", "WarmCrash",
@@ -81,14 +80,13 @@ func parseMishap(words []string) (Fault, error) {
 	return f, err
 }
 
-// strike of a Mishap that comes late, by hand: it befalls what comes next.
-func (f Mishap) strike(w *World) bool {
-	w.mishaps.arm(w.now, f)
+// injectInto arms the mishap for the next matching operation.
+func (f Mishap) injectInto(w *World) bool {
+	w.mishaps.armMishap(w.now, f)
 	return true
 }
 
-// mishaps is what is going to befall whom, and how many have passed each place
-// at this instant.
+// mishaps holds the armed mishaps, and counts the operations of the current instant for Mishap.Skip.
 type mishaps struct {
 	armed map[mishapKey][]armed
 	seen  map[mishapKey]*instant
@@ -109,7 +107,7 @@ type instant struct {
 	n  int
 }
 
-func (s *mishaps) arm(at int64, f Mishap) {
+func (s *mishaps) armMishap(at int64, f Mishap) {
 	if s.armed == nil {
 		s.armed = map[mishapKey][]armed{}
 	}
@@ -120,8 +118,8 @@ func (s *mishaps) arm(at int64, f Mishap) {
 	})
 }
 
-// passes is how many of this kind have passed here at this instant before.
-func (s *mishaps) passes(k mishapKey, now int64) int {
+// countPass counts an operation, and returns how many with the same key preceded it at this instant.
+func (s *mishaps) countPass(k mishapKey, now int64) int {
 	if s.seen == nil {
 		s.seen = map[mishapKey]*instant{}
 	}
@@ -137,36 +135,36 @@ func (s *mishaps) passes(k mishapKey, now int64) int {
 	return i.n - 1
 }
 
-// mishap says whether what happens now at a place meets the mishap of that name,
-// whose chance is p, and for how long, from lo to hi. In a world that is healed
-// nothing does.
-func (w *World) mishap(name string, at place, p float64, lo, hi time.Duration) (time.Duration, bool) {
+// drawMishap reports whether the named mishap affects the current operation, and returns its
+// duration. An armed mishap takes precedence. Without a script, the mishap has probability p and a
+// duration in [lo, hi]. A healed world has no mishaps.
+func (w *World) drawMishap(name string, at place, p float64, lo, hi time.Duration) (time.Duration, bool) {
 	if w.phase == healed || p <= 0 && len(w.mishaps.armed) == 0 {
 		return 0, false
 	}
 	k, passed := mishapKey{name, at}, 0
 	if w.record || len(w.mishaps.armed) > 0 {
-		passed = w.mishaps.passes(k, w.now)
-		if f, ok := w.mishaps.next(k, w.now, passed); ok {
-			w.fired(name)
-			w.decided(f)
+		passed = w.mishaps.countPass(k, w.now)
+		if f, ok := w.mishaps.takeArmed(k, w.now, passed); ok {
+			w.countEvent(name)
+			w.recordDecision(f)
 			return f.For, true
 		}
 	}
-	if w.cfg.Script != nil || !maybe(w.luck, p) || w.mix.Only != nil && !slices.Contains(w.mix.Only, name) {
+	if w.cfg.Script != nil || !withChance(w.luck, p) || w.mix.Only != nil && !slices.Contains(w.mix.Only, name) {
 		return 0, false
 	}
 	if !slices.Contains(mishapNames, name) {
 		panic("sim: " + name + " is not among mishapNames: it would print and not parse")
 	}
-	w.fired(name)
-	d := time.Duration(between(w.luck, lo, hi))
-	w.decided(Mishap{name, at, d, passed})
+	w.countEvent(name)
+	d := time.Duration(uniformDelay(w.luck, lo, hi))
+	w.recordDecision(Mishap{name, at, d, passed})
 	return d, true
 }
 
-// next takes the oldest that is armed for what passes now.
-func (s *mishaps) next(k mishapKey, now int64, passed int) (Mishap, bool) {
+// takeArmed removes and returns the oldest armed mishap that is due.
+func (s *mishaps) takeArmed(k mishapKey, now int64, passed int) (Mishap, bool) {
 	queue := s.armed[k]
 	if len(queue) == 0 || queue[0].at > now || queue[0].at == now && queue[0].fault.Skip > passed {
 		return Mishap{}, false
@@ -175,8 +173,8 @@ func (s *mishaps) next(k mishapKey, now int64, passed int) (Mishap, bool) {
 	return queue[0].fault, true
 }
 
-// decided keeps a decision, if anybody wants them.
-func (w *World) decided(f Fault) {
+// recordDecision adds a step to the transcript, if the run is recorded.
+func (w *World) recordDecision(f Fault) {
 	if w.record {
 		w.struck = append(w.struck, Strike{time.Duration(w.now), f})
 	}

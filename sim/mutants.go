@@ -14,12 +14,11 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-// Bugs that are planted in the world: lies of what surrounds the code of
-// production. Each is a question to package mutant, here or in the part that
-// lies; package sim/mutants lists them all, with those that are planted in the
-// code of production itself.
+// This file has planted bugs of the simulated environment. Others are in the files of the affected
+// parts, and all are guarded by mutant.On. Package sim/mutants lists them, together with the bugs in
+// production code.
 
-// mutateOrder is, for a mutant, any order.
+// mutateOrder returns the machines in map order if MapOrder is planted.
 func mutateOrder(list []*Machine) (any []*Machine) {
 	if !mutant.On("MapOrder") {
 		return list
@@ -34,7 +33,7 @@ func mutateOrder(list []*Machine) (any []*Machine) {
 	return any
 }
 
-// Of clients and their adapter.
+// Clients and requests.
 
 func (d *Daemon) mutateRequest(in *core.Request) {
 	switch {
@@ -47,21 +46,20 @@ func (d *Daemon) mutateRequest(in *core.Request) {
 	}
 }
 
-// mutateRevision is what a request id begins with: for a mutant, the time by the
-// client's clock.
+// mutateRevision replaces the revision of a request id by the client's wall time if ClockInRequestID
+// is planted.
 func (c *client) mutateRevision(revision uint64) uint64 {
 	if mutant.On("ClockInRequestID") && c.random {
-		return uint64(c.clock.unix(c.w.now) / int64(time.Millisecond))
+		return uint64(c.clock.wallTime(c.w.now) / int64(time.Millisecond))
 	}
 	return revision
 }
 
-// mutateReply says which request a reply answers: for a mutant, the oldest of
-// its sort.
+// mutateReply directs a reply to the oldest request of its kind if AnswersByOrder is planted.
 func (d *Daemon) mutateReply(r core.Reply) core.Reply {
 	if mutant.On("AnswersByOrder") {
-		for _, q := range sorted(d.waiting) {
-			if sort(q.in) == sortOf(r) {
+		for _, q := range sortedValues(d.waiting) {
+			if requestKind(q.in) == replyKind(r) {
 				r.ID = q.in.ID
 				break
 			}
@@ -70,8 +68,8 @@ func (d *Daemon) mutateReply(r core.Reply) core.Reply {
 	return r
 }
 
-// sort of answer that a request gets: to a mutation, of one VM, or of everything.
-func sort(in core.Request) int {
+// requestKind returns 0 for a mutation, 1 for a read of one VM, and 2 for a read of the whole state.
+func requestKind(in core.Request) int {
 	switch {
 	case in.Command != nil:
 		return 0
@@ -81,7 +79,7 @@ func sort(in core.Request) int {
 	return 2
 }
 
-func sortOf(r core.Reply) int {
+func replyKind(r core.Reply) int {
 	switch {
 	case r.One != nil:
 		return 1
@@ -91,14 +89,14 @@ func sortOf(r core.Reply) int {
 	return 0
 }
 
-// Of the network.
+// The network.
 
 func (w *World) mutateMessage(from, to *Machine, msg *core.Message) {
 	if s := msg.Envelope.GetSync(); s != nil {
 		w.net.nonces[s.NodeId] = s.Nonce
 	}
 	if msg.Raft != nil && mutant.On("Misheard") && to.Index == 3 {
-		misheard(msg.Raft)
+		corruptEntries(msg.Raft)
 	}
 }
 
@@ -109,8 +107,7 @@ func (w *World) mutateArrival(env *logv1.Envelope) {
 	}
 }
 
-// mutateSnapshot changes what a snapshot carries, but never the index that it
-// says it is of.
+// mutateSnapshot changes the content of a snapshot, but never its index.
 func mutateSnapshot(from *Machine, s *logv1.Snapshot) *logv1.Snapshot {
 	if mutant.On("NewerSnapshot") {
 		old := slices.IndexFunc(s.Records, isMeta)
@@ -126,8 +123,8 @@ func mutateSnapshot(from *Machine, s *logv1.Snapshot) *logv1.Snapshot {
 
 func isMeta(r *logv1.Record) bool { return string(r.Key) == "m" }
 
-// misheard changes what the entries of a message create.
-func misheard(m *raftpb.Message) {
+// corruptEntries changes the memory of the VMs that a message's entries create.
+func corruptEntries(m *raftpb.Message) {
 	m.Entries = slices.Clone(m.Entries)
 	for i, e := range m.Entries {
 		cmd := &logv1.Command{}
@@ -140,7 +137,7 @@ func misheard(m *raftpb.Message) {
 	}
 }
 
-// Of disks.
+// Disks.
 
 // mutateBatch changes what a node writes.
 func (m *Machine) mutateBatch(b core.Batch) core.Batch {
@@ -159,21 +156,21 @@ func (m *Machine) mutateBatch(b core.Batch) core.Batch {
 			}
 		}
 	case mutant.On("AppliedBeyondCommit") && !slices.ContainsFunc(b.Ops, func(op core.Op) bool { return op.Table == core.Log }):
-		// No entry, no vote, no term: then, says Raft, the hard state may wait.
+		// Raft requires no sync of the hard state without a new entry, vote or term.
 		b.Ops = slices.DeleteFunc(slices.Clone(b.Ops), func(op core.Op) bool {
 			hard := hardState(op)
 			if hard == nil {
 				return false
 			}
-			old := hardState(core.Op{Table: core.Meta, Key: op.Key, Value: m.disk.value(core.Meta, op.Key)})
+			old := hardState(core.Op{Table: core.Meta, Key: op.Key, Value: m.disk.valueOf(core.Meta, op.Key)})
 			return old.GetTerm() == hard.GetTerm() && old.GetVote() == hard.GetVote()
 		})
 	}
 	return b
 }
 
-// mutateLoss is what a crash leaves of a batch that was under way: all or
-// nothing, says the contract, and this one is nothing.
+// mutateLoss returns the part of a lost batch that survives a crash. Without a planted bug, that is
+// nothing.
 func mutateLoss(b core.Batch) core.Batch {
 	return core.Batch{Ops: slices.DeleteFunc(slices.Clone(b.Ops), func(op core.Op) bool {
 		return !(mutant.On("HardStateFirst") && hardState(op) != nil ||
@@ -192,9 +189,9 @@ func hardState(op core.Op) *raftpb.HardState {
 	return hard
 }
 
-// Of hosts.
+// Hosts.
 
-// mutateFacts changes what a host says of itself.
+// mutateFacts doubles the reported memory if BigFacts is planted.
 func (w *World) mutateFacts(f *logv1.HostFacts) *logv1.HostFacts {
 	if mutant.On("BigFacts") {
 		f = proto.CloneOf(f)
@@ -203,7 +200,7 @@ func (w *World) mutateFacts(f *logv1.HostFacts) *logv1.HostFacts {
 	return f
 }
 
-// mutateSeed is what nonces begin with: for a mutant, the same in every boot.
+// mutateSeed makes nonces repeat in every boot if GrantAcrossReboot is planted.
 func mutateSeed(seed uint64) uint64 {
 	if mutant.On("GrantAcrossReboot") {
 		return 0
@@ -211,8 +208,8 @@ func mutateSeed(seed uint64) uint64 {
 	return seed
 }
 
-// Forge puts a command into the log of whoever leads, as if a leader had
-// proposed it: for stories in which an old leader's proposal comes late.
+// Forge submits a command directly to the leader. Stories use it to simulate the late proposal of an
+// old leader.
 func (w *World) Forge(cmd *logv1.Command) {
 	l := w.Leader()
 	if l == nil {
@@ -220,5 +217,5 @@ func (w *World) Forge(cmd *logv1.Command) {
 	}
 	cmd.PayloadHash = logv1.Encode(cmd)
 	cmd.RequestId, cmd.Principal = w.operator.requestID(l.daemon.node.State().Revision()), "an old leader"
-	l.daemon.ask(&ask{client: w.operator, server: l, request: core.Request{Command: cmd}})
+	l.daemon.acceptRequest(&ask{client: w.operator, server: l, request: core.Request{Command: cmd}})
 }

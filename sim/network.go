@@ -13,72 +13,71 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// The network carries envelopes between machines, by address. Each may be lost,
-// late, repeated and overtaken. It never changes one, and never brings one to
-// another address than it was sent to. What is delivered is another value than
-// what was sent: Raft keeps and changes what it is given. Only the entries' data
-// is shared, which nobody may change: that a message arrives as it was sent is
-// looked at.
+// network carries messages between machines, by address. A message may be lost, delayed, duplicated
+// or reordered, but is never changed or delivered to another address.
+//
+// The recipient gets a copy, because Raft keeps and changes its input. Only the data of entries is
+// shared, and a checksum verifies that it stays unchanged.
 type network struct {
 	rand *rand.Rand
 	cut  map[link]int   // directed: >0 means that nothing passes
 	clog map[link]int64 // nothing arrives before this time
-	// narrow are the machines of which little passes, by number.
-	narrow map[int]*pipe
-	// seen, for a mutant: the last Sync's nonce of each host.
+	// throttled has the bandwidth limits, by machine index.
+	throttled map[int]*pipe
+	// nonces has the nonce of each host's last Sync, for a planted bug.
 	nonces map[uint64]uint64
-	// Of the faults in fault_old.go.
-	echo      map[N]time.Duration
-	proposals []proposal
-	noted     uint64
+	// State of the faults in fault_old.go.
+	echo          map[N]time.Duration
+	proposals     []proposal
+	recordedIndex uint64
 }
 
 type link struct{ from, to int }
 
 func newNetwork(r *rand.Rand) *network {
-	return &network{rand: r, cut: map[link]int{}, clog: map[link]int64{}, narrow: map[int]*pipe{}, nonces: map[uint64]uint64{}, echo: map[N]time.Duration{}}
+	return &network{rand: r, cut: map[link]int{}, clog: map[link]int64{}, throttled: map[int]*pipe{}, nonces: map[uint64]uint64{}, echo: map[N]time.Duration{}}
 }
 
-func (w *World) send(from *Machine, msg *core.Message) {
+func (w *World) sendMessage(from *Machine, msg *core.Message) {
 	to := w.byAddress[msg.Address]
-	if to == nil { // the sender does not know yet where it is
-		w.fired("NoAddress")
+	if to == nil { // the sender has no address for this node yet
+		w.countEvent("NoAddress")
 		return
 	}
 	if msg.State != nil {
 		b := logv1.Encode(mutateSnapshot(from, snapshotOf(msg.State)))
-		w.fired("Snapshot")
-		w.say(from, fmt.Sprintf("sends a snapshot of %d bytes to %s", len(b), to.Name))
+		w.countEvent("Snapshot")
+		w.traceText(from, fmt.Sprintf("sends a snapshot of %d bytes to %s", len(b), to.Name))
 		msg.Envelope.Snapshot = b
 	}
 	if msg.Raft != nil {
-		w.net.note(msg.Raft)
+		w.net.recordProposals(msg.Raft)
 	}
 	w.mutateMessage(from, to, msg)
-	arrives := w.transmit(from, to, wrap(from.sender, msg))
+	arrives := w.transmitPacket(from, to, newPacket(from.sender, msg))
 	if msg.State != nil {
 		n := msg.To << 1
 		if arrives {
 			n |= 1
 		}
 		w.push(event{
-			at: w.now + between(w.net.rand, 10*time.Millisecond, 3*time.Second), kind: evSnapshotSent,
+			at: w.now + uniformDelay(w.net.rand, 10*time.Millisecond, 3*time.Second), kind: evSnapshotSent,
 			m: from, life: from.daemon.life, n: n,
 		})
 	}
 }
 
-// packet is a message under way: encoded, but for Raft's, which are many.
+// packet is a message in transit. Raft messages are frequent, and are not encoded, for speed.
 type packet struct {
 	encoded []byte
-	msg     *core.Message // with a message of Raft
-	sum     uint64        // of that
+	msg     *core.Message // set for Raft messages
+	sum     uint64        // checksum of msg
 	sender  core.Sender
 	key     string // that the recipient must have
 }
 
-// size is about what a packet has on the wire.
-func (p *packet) size() int64 {
+// wireSize returns the approximate size of a packet in bytes.
+func (p *packet) wireSize() int64 {
 	if p.msg == nil {
 		return int64(len(p.encoded))
 	}
@@ -89,30 +88,30 @@ func (p *packet) size() int64 {
 	return int64(n)
 }
 
-// pipe passes one packet after the other.
+// pipe is a link with limited bandwidth, which is busy until free.
 type pipe struct{ perSecond, free int64 }
 
-// through says when a packet that comes now is through, and whether there is room
-// for it at all: what waits for longer than mostQueued is dropped at the door.
-func (p *pipe) through(now, size int64) (at int64, ok bool) {
-	if p.free > now+int64(mostQueued) {
+// enqueuePacket returns the time at which a packet has been sent. If the backlog exceeds maxBacklog,
+// the packet is dropped and ok is false.
+func (p *pipe) enqueuePacket(now, size int64) (at int64, ok bool) {
+	if p.free > now+int64(maxBacklog) {
 		return 0, false
 	}
 	p.free = max(p.free, now) + size*int64(time.Second)/p.perSecond
 	return p.free, true
 }
 
-const mostQueued = 10 * time.Second
+const maxBacklog = 10 * time.Second
 
-func wrap(sender core.Sender, msg *core.Message) *packet {
+func newPacket(sender core.Sender, msg *core.Message) *packet {
 	if msg.Raft != nil {
 		return &packet{msg: msg, sum: sumOf(msg), sender: sender, key: msg.Key}
 	}
 	return &packet{encoded: logv1.Encode(msg.Envelope), sender: sender, key: msg.Key}
 }
 
-// open is the message as its recipient gets it: its own.
-func (p *packet) open() core.Receive {
+// toInput returns the recipient's own copy of the message.
+func (p *packet) toInput() core.Receive {
 	if p.msg == nil {
 		in := core.Receive{Envelope: &logv1.Envelope{}}
 		if err := proto.Unmarshal(p.encoded, in.Envelope); err != nil {
@@ -153,103 +152,102 @@ func copyInto(c, m *raftpb.Message) {
 func sumOf(msg *core.Message) uint64 {
 	var t trace
 	m := msg.Raft
-	t.fold(msg.Envelope.GetFrom()<<32 ^ msg.Envelope.GetTo())
+	t.foldUint(msg.Envelope.GetFrom()<<32 ^ msg.Envelope.GetTo())
 	t.foldBytes(msg.Envelope.Snapshot)
-	t.fold(uint64(m.GetType())<<32 ^ m.GetTo()<<16 ^ m.GetFrom())
-	t.fold(m.GetTerm())
-	t.fold(m.GetLogTerm())
-	t.fold(m.GetIndex())
-	t.fold(m.GetCommit())
-	t.fold(m.GetRejectHint())
-	t.fold(m.GetVote())
+	t.foldUint(uint64(m.GetType())<<32 ^ m.GetTo()<<16 ^ m.GetFrom())
+	t.foldUint(m.GetTerm())
+	t.foldUint(m.GetLogTerm())
+	t.foldUint(m.GetIndex())
+	t.foldUint(m.GetCommit())
+	t.foldUint(m.GetRejectHint())
+	t.foldUint(m.GetVote())
 	if m.GetReject() {
-		t.fold(1)
+		t.foldUint(1)
 	}
 	t.foldBytes(m.Context)
 	for _, e := range m.Entries {
-		t.fold(uint64(e.GetType())<<60 ^ e.GetTerm())
-		t.fold(e.GetIndex())
+		t.foldUint(uint64(e.GetType())<<60 ^ e.GetTerm())
+		t.foldUint(e.GetIndex())
 		t.foldBytes(e.Data)
 	}
 	if meta := m.GetSnapshot().GetMetadata(); meta != nil {
-		t.fold(meta.GetIndex())
-		t.fold(meta.GetTerm())
+		t.foldUint(meta.GetIndex())
+		t.foldUint(meta.GetTerm())
 		for _, id := range meta.GetConfState().GetVoters() {
-			t.fold(id)
+			t.foldUint(id)
 		}
 		for _, id := range meta.GetConfState().GetLearners() {
-			t.fold(id)
+			t.foldUint(id)
 		}
 	}
 	return t.hash
 }
 
-// transmit sends a packet on its way and says whether any copy will arrive, as
-// far as can be known now.
-func (w *World) transmit(from, to *Machine, p *packet) bool {
+// transmitPacket applies the network's faults to a packet, and reports whether a delivery was
+// scheduled.
+func (w *World) transmitPacket(from, to *Machine, p *packet) bool {
 	r, mix := w.net.rand, w.mix
 	l := link{from.Index, to.Index}
 	if w.net.cut[l] > 0 {
-		w.film.letter(w.now, from, to, p, w.now, "cut off")
+		w.film.recordSend(w.now, from, to, p, w.now, "cut off")
 		return false
 	}
 	way := place{N(from.Index), N(to.Index)}
-	if _, lost := w.mishap("Drop", way, mix.Drop, 0, 0); lost {
-		w.film.letter(w.now, from, to, p, w.now, "dropped")
+	if _, lost := w.drawMishap("Drop", way, mix.Drop, 0, 0); lost {
+		w.film.recordSend(w.now, from, to, p, w.now, "dropped")
 		return false
 	}
 	through := w.now
-	if pipe := w.net.narrow[from.Index]; pipe != nil {
+	if pipe := w.net.throttled[from.Index]; pipe != nil {
 		var room bool
-		if through, room = pipe.through(w.now, p.size()); !room {
-			w.film.letter(w.now, from, to, p, w.now, "dropped")
+		if through, room = pipe.enqueuePacket(w.now, p.wireSize()); !room {
+			w.film.recordSend(w.now, from, to, p, w.now, "dropped")
 			return false
 		}
 	}
 	copies := 1
-	if _, twice := w.mishap("Duplicate", way, mix.Duplicate, 0, 0); twice {
+	if _, twice := w.drawMishap("Duplicate", way, mix.Duplicate, 0, 0); twice {
 		copies = 2
 	}
 	for range copies {
-		at := through + between(r, mix.Latency/2, mix.Latency) + tail(r, mix.Latency, 100*mix.Latency)
-		if late, ok := w.mishap("Late", way, mix.Late, 100*time.Millisecond, mix.Lateness); ok {
+		at := through + uniformDelay(r, mix.Latency/2, mix.Latency) + expDelay(r, mix.Latency, 100*mix.Latency)
+		if late, ok := w.drawMishap("Late", way, mix.Late, 100*time.Millisecond, mix.Lateness); ok {
 			at += int64(late)
 		}
 		at = max(at, w.net.clog[l])
-		w.film.letter(w.now, from, to, p, at, "")
+		w.film.recordSend(w.now, from, to, p, at, "")
 		w.push(event{at: at, kind: evArrive, m: to, n: uint64(from.Index), ref: p})
-		if later := w.net.echoes(from, to, p); later > 0 {
+		if later := w.net.echoDelay(from, to, p); later > 0 {
 			w.push(event{at: at + int64(later), kind: evArrive, m: to, n: uint64(from.Index), ref: p})
 		}
 	}
 	return true
 }
 
-// arrive is a message at its recipient's door.
-func (w *World) arrive(to *Machine, from int, p *packet) {
+// deliverPacket hands a packet to its recipient's daemon, if that is reachable.
+func (w *World) deliverPacket(to *Machine, from int, p *packet) {
 	w.trace.foldBytes(p.encoded)
-	w.trace.fold(p.sum)
+	w.trace.foldUint(p.sum)
 	if p.msg != nil && sumOf(p.msg) != p.sum {
-		w.fail("a message arrives as it was sent", "from n%d to %s: a message of Raft was changed under way", from, to.Name)
+		w.failRun("a message arrives as it was sent", "from n%d to %s: a message of Raft was changed under way", from, to.Name)
 	}
-	if w.net.cut[link{from, to.Index}] > 0 || to.daemon == nil || to.asleep > w.now || p.key != "" && p.key != to.sender.Key {
-		w.film.arrived(w.now, to, p, "nobody there")
+	if w.net.cut[link{from, to.Index}] > 0 || to.daemon == nil || to.asleepUntil > w.now || p.key != "" && p.key != to.sender.Key {
+		w.film.recordArrival(w.now, to, p, "nobody there")
 		return
 	}
-	w.film.arrived(w.now, to, p, "")
-	w.atOnce(event{kind: evReceive, m: to, life: to.daemon.life, ref: p})
+	w.film.recordArrival(w.now, to, p, "")
+	w.runInline(event{kind: evReceive, m: to, life: to.daemon.life, ref: p})
 }
 
 func snapshotOf(s *cluster.State) *logv1.Snapshot { return s.Encode() }
 
-// hangUp: the connections of a process that died are closed, and those whom the
-// news reaches take the hint.
+// hangUp delivers PeerLost to the reachable peers of a crashed daemon.
 func (w *World) hangUp(m *Machine) {
 	for _, p := range mutateOrder(w.machines) {
 		if p == m || p.daemon == nil || m.id == 0 || w.net.cut[link{m.Index, p.Index}] > 0 {
 			continue
 		}
-		after := between(w.net.rand, w.mix.Latency/2, 2*w.mix.Latency)
+		after := uniformDelay(w.net.rand, w.mix.Latency/2, 2*w.mix.Latency)
 		w.push(event{at: w.now + after, kind: evPeerLost, m: p, life: p.daemon.life, n: m.id})
 	}
 }

@@ -7,10 +7,9 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// newest is the newest state that any node has reached, as far as judges look at
-// it. It follows what each entry changes, on whatever node applies it first; that
-// the others come to the same is the judge of states' to hold true. At times, and
-// where it has missed something, it is read anew.
+// newest is the judges' copy of the newest state that any node has reached. The copy follows each
+// entry on the first node that applies it, and judgeStates checks that the others agree. The whole
+// state is reloaded periodically, and after missed entries.
 type newest struct {
 	index uint64
 	vms   map[string]*logv1.VM // by name; nil: nothing is known yet
@@ -19,14 +18,14 @@ type newest struct {
 	// volumes by name.
 	volumes map[string]*logv1.ClusterVolume
 	// waiting are those of vms that should run and are placed nowhere.
-	waiting map[string]*logv1.VM
-	files   bool // the newest step has touched an artifact
-	meta    *logv1.Meta
+	waiting          map[string]*logv1.VM
+	artifactsChanged bool // the newest step has touched an artifact
+	meta             *logv1.Meta
 
-	// What the last entry has changed.
-	changed []vmChange
-	moved   []uint64 // nodes
-	snapped []snapshotChange
+	// The changes of the last entry.
+	changed          []vmChange
+	changedNodes     []uint64
+	changedSnapshots []snapshotChange
 
 	snapshots map[string]*logv1.VMSnapshot // by name
 }
@@ -38,11 +37,11 @@ type vmChange struct {
 	was, is *logv1.VM
 }
 
-// anewEvery is how many entries are followed before the state is read anew.
-const anewEvery = 200
+// reloadEvery is the number of entries between reloads of the whole state.
+const reloadEvery = 200
 
-// vm is the VM with a uid, or nil.
-func (n *newest) vm(uid string) *logv1.VM {
+// vmByUID returns the VM with a uid, or nil.
+func (n *newest) vmByUID(uid string) *logv1.VM {
 	name, ok := n.names[uid]
 	if !ok {
 		return nil
@@ -50,8 +49,8 @@ func (n *newest) vm(uid string) *logv1.VM {
 	return n.vms[name]
 }
 
-// node is the node with a name, or nil.
-func (n *newest) node(name string) *logv1.Node {
+// nodeByName returns the node with a name, or nil.
+func (n *newest) nodeByName(name string) *logv1.Node {
 	for _, node := range n.nodes {
 		if node.Name == name {
 			return node
@@ -60,8 +59,8 @@ func (n *newest) node(name string) *logv1.Node {
 	return nil
 }
 
-// placed are the VMs that are placed on a node and not being deleted.
-func (n *newest) placed(id uint64) (names []string) {
+// vmsOn returns the names of the VMs on a node, except those being deleted.
+func (n *newest) vmsOn(id uint64) (names []string) {
 	for name, vm := range n.vms {
 		if vm.Placement != nil && vm.Placement.NodeId == id && !vm.Deleting {
 			names = append(names, name)
@@ -71,20 +70,20 @@ func (n *newest) placed(id uint64) (names []string) {
 	return names
 }
 
-// take takes over one entry.
-func (n *newest) take(entry []cluster.Change) {
+// applyEntry applies the changes of one log entry.
+func (n *newest) applyEntry(entry []cluster.Change) {
 	n.index = entry[0].Index
-	n.changed, n.moved, n.snapped = n.changed[:0], n.moved[:0], n.snapped[:0]
+	n.changed, n.changedNodes, n.changedSnapshots = n.changed[:0], n.changedNodes[:0], n.changedSnapshots[:0]
 	for i := range entry {
 		c := &entry[i]
 		if name, ok := c.VM(); ok {
 			vm, _ := c.Record.(*logv1.VM)
 			n.changed = append(n.changed, vmChange{name, n.vms[name], vm})
-			n.set(name, vm)
+			n.setVM(name, vm)
 		}
 		if name, ok := c.Snapshot(); ok {
 			p, _ := c.Record.(*logv1.VMSnapshot)
-			n.snapped = append(n.snapped, snapshotChange{n.snapshots[name], p})
+			n.changedSnapshots = append(n.changedSnapshots, snapshotChange{n.snapshots[name], p})
 			if n.snapshots[name] = p; p == nil {
 				delete(n.snapshots, name)
 			}
@@ -97,13 +96,13 @@ func (n *newest) take(entry []cluster.Change) {
 			}
 		}
 		if _, ok := c.Artifact(); ok {
-			n.files = true
+			n.artifactsChanged = true
 		}
 		if meta, _ := c.Record.(*logv1.Meta); meta != nil {
 			n.meta = meta
 		}
 		if id, ok := c.Node(); ok {
-			n.moved = append(n.moved, id)
+			n.changedNodes = append(n.changedNodes, id)
 			if node, _ := c.Record.(*logv1.Node); node != nil {
 				n.nodes[id] = node
 			} else {
@@ -113,7 +112,7 @@ func (n *newest) take(entry []cluster.Change) {
 	}
 }
 
-// volumesOn are the volumes of a node.
+// volumesOn returns the names of a node's volumes.
 func (n *newest) volumesOn(id uint64) (names []string) {
 	for name, v := range n.volumes {
 		if v.NodeId == id {
@@ -124,7 +123,7 @@ func (n *newest) volumesOn(id uint64) (names []string) {
 	return names
 }
 
-// copiesOn are what a node has of volumes that are on others.
+// copiesOn returns a node's copies of volumes that belong to other nodes.
 func (n *newest) copiesOn(id uint64) (list []*logv1.VolumeCopy) {
 	for _, v := range n.volumes { // any order: each alike
 		for _, c := range v.Copies {
@@ -136,7 +135,7 @@ func (n *newest) copiesOn(id uint64) (list []*logv1.VolumeCopy) {
 	return list
 }
 
-func (n *newest) set(name string, vm *logv1.VM) {
+func (n *newest) setVM(name string, vm *logv1.VM) {
 	if was := n.vms[name]; was != nil && was.Uid != vm.GetUid() {
 		delete(n.names, was.Uid)
 	}
@@ -152,8 +151,8 @@ func (n *newest) set(name string, vm *logv1.VM) {
 	n.names[vm.Uid] = name
 }
 
-// anew reads a state, and says whether it is what was followed.
-func (n *newest) anew(v *cluster.State) (same bool) {
+// loadState replaces the copy by a whole state, and reports whether they were equal.
+func (n *newest) loadState(v *cluster.State) (same bool) {
 	old := *n
 	*n = newest{
 		index: v.Revision(), meta: v.Meta(),
@@ -172,7 +171,7 @@ func (n *newest) anew(v *cluster.State) (same bool) {
 		return true
 	})
 	v.VMs("", func(vm *logv1.VM) bool {
-		n.set(vm.Name, vm)
+		n.setVM(vm.Name, vm)
 		was := old.vms[vm.Name]
 		same = same && was != nil && was.Uid == vm.Uid && was.Revision == vm.Revision
 		return true
@@ -186,62 +185,61 @@ func (n *newest) anew(v *cluster.State) (same bool) {
 	return same && len(old.volumes) == len(n.volumes) && len(old.vms) == len(n.vms) && len(old.nodes) == len(n.nodes)
 }
 
-// follow takes over what a node has just applied, v being what that led to, and
-// has it judged entry by entry.
-func (j *judges) follow(w *World, v *cluster.State, changes []cluster.Change) {
+// checkApplied runs the judges on each new entry that a node has applied. v is the resulting state.
+func (j *judges) checkApplied(w *World, v *cluster.State, changes []cluster.Change) {
 	n := &j.newest
-	n.files = n.vms == nil
-	j.capacity.asked = j.capacity.asked[:0]
+	n.artifactsChanged = n.vms == nil
+	j.capacity.touchedVMs = j.capacity.touchedVMs[:0]
 	for len(changes) > 0 {
 		k := 1
 		for k < len(changes) && changes[k].Index == changes[0].Index {
 			k++
 		}
 		if n.vms != nil && changes[0].Index == n.index+1 {
-			n.take(changes[:k])
-			j.requests.entry(w, n, changes[:k], j.witness.executed)
+			n.applyEntry(changes[:k])
+			j.requests.onEntry(w, n, changes[:k], j.witness.executed)
 			j.hostKeys.entry(w, n, changes[:k])
 			j.access.entry(w, n, changes[:k])
-			j.words.entry(w, changes[:k])
-			j.levels.entry(w, n)
-			j.capacity.entry(w, n, v)
-			j.placed.entry(w, n)
-			j.shares.entry(w, n)
-			j.migrations.entry(w, n)
-			j.volumes.entry(w, n)
-			j.disks.entry(w, n)
-			j.images.entry(w, n, changes[:k])
-			j.layers.entry(w, n)
-			j.drains.entry(w, n)
-			j.snapshots.entry(w, n)
-			j.specs.entry(w, n)
-			j.policy.entry(n)
-			j.addresses.entry(w, n)
-			j.memory.entry(w, n)
+			j.words.onEntry(w, changes[:k])
+			j.levels.onEntry(w, n)
+			j.capacity.onEntry(w, n, v)
+			j.placed.onEntry(w, n)
+			j.shares.onEntry(w, n)
+			j.migrations.onEntry(w, n)
+			j.volumes.onEntry(w, n)
+			j.disks.onEntry(w, n)
+			j.images.onEntry(w, n, changes[:k])
+			j.layers.onEntry(w, n)
+			j.drains.onEntry(w, n)
+			j.snapshots.onEntry(w, n)
+			j.specs.onEntry(w, n)
+			j.policy.onEntry(n)
+			j.addresses.onEntry(w, n)
+			j.memory.onEntry(w, n)
 		}
 		changes = changes[k:]
 	}
-	j.addresses.state(w, v)
+	j.addresses.checkUsage(w, v)
 	known := n.vms != nil && n.index >= v.Revision()
-	if n.files && n.index == v.Revision() || !known {
-		j.artifacts.look(w, v)
+	if n.artifactsChanged && n.index == v.Revision() || !known {
+		j.artifacts.checkReferences(w, v)
 	}
-	if known && (n.index > v.Revision() || n.index%anewEvery != 0) {
-		j.capacity.judgeAsked(w, v)
+	if known && (n.index > v.Revision() || n.index%reloadEvery != 0) {
+		j.capacity.checkReservations(w, v)
 		return
 	}
-	if same := n.anew(v); known && !same {
-		w.fail("the changes that entries tell of are all there are", "at index %d the state is not what was followed entry by entry", n.index)
+	if same := n.loadState(v); known && !same {
+		w.failRun("the changes that entries tell of are all there are", "at index %d the state is not what was followed entry by entry", n.index)
 	}
 	if !known {
 		j.access.load(v)
-		j.words.anew(v)
-		j.images.anew(v)
-		j.specs.anew(w, n)
-		j.policy.anew(n)
+		j.words.loadState(v)
+		j.images.loadState(v)
+		j.specs.loadState(w, n)
+		j.policy.loadState(n)
 	}
-	j.levels.entry(w, n)
-	j.capacity.anew(w, n, v)
-	j.placed.all(w)
-	j.addresses.anew(w, n)
+	j.levels.onEntry(w, n)
+	j.capacity.loadState(w, n, v)
+	j.placed.checkAllGuests(w)
+	j.addresses.loadState(w, n)
 }

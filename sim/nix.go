@@ -16,33 +16,31 @@ import (
 	"github.com/blixard/blixard/vmm"
 )
 
-// Nix on a machine: a store, and who holds what in it. Both are on the disk, and
-// survive the daemon and the power.
+// nixStore is a machine's Nix store with its GC roots. Both survive a power loss.
 //
-// A build may be slow, fail, hang until its bound, be killed, or fill the disk;
-// what it leaves then is rubbish that nobody holds. The collector (NixCollect)
-// deletes whatever is not held, at any time. It may not delete what is held, and
-// a build that succeeded has its result held before anybody hears of it.
+// A build may be slow, fail, hang until its timeout, be killed, or fill the disk. A failed build
+// leaves garbage without a root. The collector (NixCollect) may delete any path without a root, at
+// any time. A successful build has its root before it is reported.
 type nixStore struct {
 	paths map[string]bool
-	held  map[string][]string // by uid, or preparedFor + uid
+	roots map[string][]string // by uid, or preparedFor + uid
 }
 
 func newNixStore() nixStore {
-	return nixStore{paths: map[string]bool{}, held: map[string][]string{}}
+	return nixStore{paths: map[string]bool{}, roots: map[string][]string{}}
 }
 
-// preparedFor is who holds what is held ready for a VM that runs elsewhere.
+// preparedFor is the prefix of roots for prebuilt VMs that run elsewhere.
 const preparedFor = "prepared."
 
-// nixBound is when a build that hangs is killed.
-const nixBound = 3 * time.Minute
+// nixTimeout is the time after which a build is killed.
+const nixTimeout = 3 * time.Minute
 
 func nixBuilt(a *logv1.Assignment) bool {
 	return vmspec.NixBuilt(a.GetSpec())
 }
 
-// nixPath is what Nix calls the runner of a spec: the same on every machine.
+// nixPath returns the store path of a spec's runner, which is the same on every machine.
 func nixPath(uid string, spec *logv1.VMSpec) string {
 	b := logv1.Encode(&logv1.VMSpec{
 		Source: spec.Source, Vcpus: spec.Vcpus, MemoryMib: spec.MemoryMib, Hypervisor: spec.Hypervisor,
@@ -51,19 +49,19 @@ func nixPath(uid string, spec *logv1.VMSpec) string {
 	return "/nix/store/" + hex.EncodeToString(sum[:8])
 }
 
-func (s *nixStore) hold(who string, paths ...string) {
+func (s *nixStore) setRoots(who string, paths ...string) {
 	if len(paths) == 0 {
-		delete(s.held, who)
+		delete(s.roots, who)
 		return
 	}
-	s.held[who] = paths
+	s.roots[who] = paths
 }
 
-// rubbish is what lies in the store and nobody holds.
-func (s *nixStore) rubbish() (list []string) {
+// unrootedPaths returns the paths that the collector may delete.
+func (s *nixStore) unrootedPaths() (list []string) {
 	kept := map[string]bool{}
-	for _, who := range slices.Sorted(maps.Keys(s.held)) {
-		for _, p := range s.held[who] {
+	for _, who := range slices.Sorted(maps.Keys(s.roots)) {
+		for _, p := range s.roots[who] {
 			kept[p] = true
 		}
 	}
@@ -75,15 +73,15 @@ func (s *nixStore) rubbish() (list []string) {
 	return list
 }
 
-// NixCollect deletes from a machine's store what nobody holds.
+// NixCollect runs Nix's garbage collector on a machine.
 type NixCollect struct{ Node N }
 
-func init() { register(NixCollect{}) }
+func init() { registerFaults(NixCollect{}) }
 
-func (NixCollect) draw(d dice) Fault { return NixCollect{d.node()} }
+func (NixCollect) drawRandom(d dice) Fault { return NixCollect{d.drawNode()} }
 
-func (f NixCollect) strike(w *World) bool {
-	m := w.node(f.Node)
+func (f NixCollect) injectInto(w *World) bool {
+	m := w.machineAt(f.Node)
 	if m == nil || len(m.nix.paths) == 0 {
 		return false
 	}
@@ -92,27 +90,27 @@ func (f NixCollect) strike(w *World) bool {
 }
 
 func (m *Machine) nixCollect() {
-	for _, p := range m.nix.rubbish() {
+	for _, p := range m.nix.unrootedPaths() {
 		delete(m.nix.paths, p)
 	}
 	judgeRoots(m.w, m)
 }
 
-// nixTime draws how long a build takes, and how it fails if it does. One whose
-// result is here, or at a host that can be reached, builds nothing.
-func (d *Daemon) nixTime(a *logv1.Assignment) (after int64, err string) {
+// drawBuildResult draws the duration and error of a build. A runner that is local or can be copied
+// never fails.
+func (d *Daemon) drawBuildResult(a *logv1.Assignment) (after int64, err string) {
 	m, w := d.m, d.m.w
 	if copiesFromPeer(a) {
-		return between(m.rand, 10*time.Millisecond, 10*time.Second), ""
+		return uniformDelay(m.rand, 10*time.Millisecond, 10*time.Second), ""
 	}
-	if dir, _ := m.dirs.Get(a.Uid); dir != nil && m.nix.paths[dir.nix.Of(a.SpecGeneration)] {
-		return between(m.rand, 100*time.Microsecond, 5*time.Millisecond), ""
+	if dir, _ := m.dirs.Get(a.Uid); dir != nil && m.nix.paths[dir.nix.ForGeneration(a.SpecGeneration)] {
+		return uniformDelay(m.rand, 100*time.Microsecond, 5*time.Millisecond), ""
 	}
-	if d.nixReach(a.GetRunner(), a.GetRunnerAddresses()) {
-		return between(m.rand, 10*time.Millisecond, 5*time.Second), ""
+	if d.isRunnerAvailable(a.GetRunner(), a.GetRunnerAddresses()) {
+		return uniformDelay(m.rand, 10*time.Millisecond, 5*time.Second), ""
 	}
-	after = between(m.rand, time.Second, 20*time.Second)
-	slow, _ := w.mishap("BuildSlow", m.place(), w.mix.BuildSlow, 0, 40*time.Second)
+	after = uniformDelay(m.rand, time.Second, 20*time.Second)
+	slow, _ := w.drawMishap("BuildSlow", m.asPlace(), w.mix.BuildSlow, 0, 40*time.Second)
 	after += int64(slow)
 	for _, f := range []struct{ name, err string }{
 		{"BuildFails", "error: attribute 'luck' missing"},
@@ -120,9 +118,9 @@ func (d *Daemon) nixTime(a *logv1.Assignment) (after int64, err string) {
 		{"NixFull", "there is no room on the disk"},
 		{"NixHangs", "the build took longer than it may"},
 	} {
-		if _, fails := w.mishap(f.name, m.place(), w.mix.BuildFails, 0, 0); fails {
+		if _, fails := w.drawMishap(f.name, m.asPlace(), w.mix.BuildFails, 0, 0); fails {
 			if f.name == "NixHangs" {
-				after = int64(nixBound)
+				after = int64(nixTimeout)
 			}
 			return after, f.err
 		}
@@ -130,8 +128,8 @@ func (d *Daemon) nixTime(a *logv1.Assignment) (after int64, err string) {
 	return after, ""
 }
 
-// nixReach says whether a runner is here, or where it can be copied from.
-func (d *Daemon) nixReach(r *logv1.Runner, addresses []string) bool {
+// isRunnerAvailable reports whether a runner is in the local store or on a reachable host.
+func (d *Daemon) isRunnerAvailable(r *logv1.Runner, addresses []string) bool {
 	if r == nil || d.m.nix.paths[r.StorePath] {
 		return r != nil
 	}
@@ -144,16 +142,16 @@ func (d *Daemon) nixReach(r *logv1.Runner, addresses []string) bool {
 	return false
 }
 
-// nixObtain has the runner of an assignment in the store: it is here, is copied,
-// or is built, in this order.
-func (d *Daemon) nixObtain(a *logv1.Assignment) *logv1.Runner {
+// obtainRunner puts an assignment's runner into the store. A local path is preferred to a copy, and
+// a copy to a build.
+func (d *Daemon) obtainRunner(a *logv1.Assignment) *logv1.Runner {
 	m := d.m
 	dir, _ := m.dirs.Get(a.Uid)
 	path := ""
 	switch {
-	case dir != nil && m.nix.paths[dir.nix.Of(a.SpecGeneration)]:
-		path = dir.nix.Of(a.SpecGeneration)
-	case d.nixReach(a.Runner, a.RunnerAddresses):
+	case dir != nil && m.nix.paths[dir.nix.ForGeneration(a.SpecGeneration)]:
+		path = dir.nix.ForGeneration(a.SpecGeneration)
+	case d.isRunnerAvailable(a.Runner, a.RunnerAddresses):
 		path = a.Runner.StorePath
 	default:
 		path = nixPath(a.Uid, a.Spec)
@@ -167,27 +165,27 @@ func (d *Daemon) nixObtain(a *logv1.Assignment) *logv1.Runner {
 	return r
 }
 
-// nixDir makes the directory of a VM that was never started here, as a build does.
-func (d *Daemon) nixDir(a vmm.Action) {
+// ensureBuildDir creates the directory of a VM that was never started here, as a real build does.
+func (d *Daemon) ensureBuildDir(a vmm.Action) {
 	if _, ok := d.m.dirs.Get(a.Instance.UID); ok {
 		return
 	}
 	dir := newDir(a.Instance)
 	dir.start.Instance.Attempt = 0
 	d.m.dirs.Set(dir.uid, dir)
-	d.m.notice(dir)
+	d.m.notifyChange(dir)
 }
 
-// nixEnds is the end of a build.
-func (d *Daemon) nixEnds(a vmm.Action, err string) {
+// finishNixBuild adds a root for the result of a build, and reports it.
+func (d *Daemon) finishNixBuild(a vmm.Action, err string) {
 	m := d.m
 	if err != "" {
-		m.nix.paths[nixPath(a.Assignment.Uid, a.Assignment.Spec)+"-"+fmt.Sprint(a.ID)] = true // what is left of it
+		m.nix.paths[nixPath(a.Assignment.Uid, a.Assignment.Spec)+"-"+fmt.Sprint(a.ID)] = true // garbage
 		d.endBuild(a.Instance.UID, err)
 		return
 	}
 	dir, ok := m.dirs.Get(a.Instance.UID)
-	if !ok || !dir.of(a.Instance) {
+	if !ok || !dir.hasIncarnation(a.Instance) {
 		d.endBuild(a.Instance.UID, "its directory is gone")
 		return
 	}
@@ -197,65 +195,65 @@ func (d *Daemon) nixEnds(a vmm.Action, err string) {
 		return
 	}
 	if len(dir.written) != had {
-		d.look(dir)
+		d.observeVM(dir)
 	}
-	r := d.nixObtain(a.Assignment)
-	dir.nix = dir.nix.Have(r.StorePath, a.Assignment.GetSpecGeneration())
-	m.nix.hold(dir.uid, dir.nix.Paths()...)
-	if _, now := m.w.mishap("NixCollects", m.place(), m.w.mix.Collects, 0, 0); now {
+	r := d.obtainRunner(a.Assignment)
+	dir.nix = dir.nix.WithBuilt(r.StorePath, a.Assignment.GetSpecGeneration())
+	m.nix.setRoots(dir.uid, dir.nix.Paths()...)
+	if _, now := m.w.drawMishap("NixCollects", m.asPlace(), m.w.mix.Collects, 0, 0); now {
 		m.nixCollect()
 	}
 	delete(d.builds, a.Instance.UID)
-	d.observe(core.Observed{Done: []vmm.Done{{Action: a.ID, UID: a.Instance.UID, Runner: r}}})
+	d.sendObservation(core.Observed{Done: []vmm.Done{{Action: a.ID, UID: a.Instance.UID, Runner: r}}})
 }
 
-// nixBoot holds what an attempt is about to run with.
-func (d *Daemon) nixBoot(dir *vmDir, a *logv1.Assignment) {
+// rootBootRunner adds a root for the runner that an instance starts with.
+func (d *Daemon) rootBootRunner(dir *vmDir, a *logv1.Assignment) {
 	if mutant.On("WaitsWithoutClosure") && a.GetMigration() != nil {
-		dir.nix = dir.nix.Boot(a.Runner.GetStorePath(), a.GetSpecGeneration())
+		dir.nix = dir.nix.WithBooted(a.Runner.GetStorePath(), a.GetSpecGeneration())
 		return
 	}
-	r := d.nixObtain(a)
-	dir.nix = dir.nix.Boot(r.StorePath, a.GetSpecGeneration())
-	d.m.nix.hold(dir.uid, dir.nix.Paths()...)
+	r := d.obtainRunner(a)
+	dir.nix = dir.nix.WithBooted(r.StorePath, a.GetSpecGeneration())
+	d.m.nix.setRoots(dir.uid, dir.nix.Paths()...)
 }
 
-// prepare takes the list of what is to be held ready, and gets what is missing
-// after a while.
-func (d *Daemon) prepare(a vmm.Action) {
+// setPrebuilds replaces the list of runners to keep ready, drops outdated roots, and schedules
+// fetchPrebuilds.
+func (d *Daemon) setPrebuilds(a vmm.Action) {
 	d.preparing = a
 	wanted := map[string]bool{}
 	for _, p := range a.Preparations {
 		wanted[preparedFor+p.Uid+p.Runner.GetStorePath()] = true
 	}
-	for _, who := range slices.Sorted(maps.Keys(d.m.nix.held)) {
-		if len(who) > len(preparedFor) && who[:len(preparedFor)] == preparedFor && !wanted[who+d.m.nix.held[who][0]] {
-			d.m.nix.hold(who)
+	for _, who := range slices.Sorted(maps.Keys(d.m.nix.roots)) {
+		if len(who) > len(preparedFor) && who[:len(preparedFor)] == preparedFor && !wanted[who+d.m.nix.roots[who][0]] {
+			d.m.nix.setRoots(who)
 		}
 	}
-	d.prepareLater(between(d.m.rand, time.Millisecond, 5*time.Second))
+	d.prepareLater(uniformDelay(d.m.rand, time.Millisecond, 5*time.Second))
 }
 
 func (d *Daemon) prepareLater(after int64) {
 	d.m.w.push(event{at: d.m.w.now + after, kind: evPrepare, m: d.m, life: d.life, n: d.preparing.ID})
 }
 
-func (d *Daemon) getReady(order uint64) {
+func (d *Daemon) fetchPrebuilds(order uint64) {
 	if order != d.preparing.ID {
 		return
 	}
 	ready, missing := []*logv1.Prepared{}, false
 	for _, p := range d.preparing.Preparations {
-		if !d.nixReach(p.Runner, p.Addresses) {
+		if !d.isRunnerAvailable(p.Runner, p.Addresses) {
 			missing = true
 			continue
 		}
 		d.m.nix.paths[p.Runner.StorePath] = true
-		d.m.nix.hold(preparedFor+p.Uid, p.Runner.StorePath)
+		d.m.nix.setRoots(preparedFor+p.Uid, p.Runner.StorePath)
 		ready = append(ready, &logv1.Prepared{Uid: p.Uid, StorePath: p.Runner.StorePath})
-		d.m.w.fired("Prepared")
+		d.m.w.countEvent("Prepared")
 	}
-	d.observe(core.Observed{Prepared: ready})
+	d.sendObservation(core.Observed{Prepared: ready})
 	if missing {
 		d.prepareLater(int64(30 * time.Second))
 	}

@@ -15,23 +15,23 @@ func nixVM(inline string) *logv1.VMSpec {
 		}}}}
 }
 
-// What was built once is copied from then on: every host of ten VMs that Nix
-// built is lost once, and nothing is evaluated.
+// Builds are copied between hosts: losing each host of ten NixOS VMs once causes no further
+// evaluation.
 func TestNixBuildsOnce(t *testing.T) {
-	s := tell(t, Config{Hosts: 1})
+	s := newStory(t, Config{Hosts: 1})
 	for i := range 10 {
 		spec := nixVM("{ }")
 		spec.Prebuild = 1
-		s.do(Create, fmt.Sprintf("vm%d", i), spec)
+		s.mustDo(Create, fmt.Sprintf("vm%d", i), spec)
 	}
 	for i := range 10 {
-		s.runs(fmt.Sprintf("vm%d", i))
+		s.awaitRunning(fmt.Sprintf("vm%d", i))
 	}
 	if s.evaluations != 10 {
 		t.Fatalf("%d evaluations for ten VMs", s.evaluations)
 	}
-	s.until("runners held ready", time.Minute, func() bool { return s.counts["Prepared"] >= 10 })
-	s.RunFor(20 * time.Second) // one VM's may count twice: all of them, and their reports
+	s.waitUntil("runners held ready", time.Minute, func() bool { return s.counts["Prepared"] >= 10 })
+	s.RunFor(20 * time.Second) // the counter may count a VM twice, so wait for all reports
 	moved := 0
 	for n := range 4 {
 		m := s.machines[n]
@@ -47,38 +47,38 @@ func TestNixBuildsOnce(t *testing.T) {
 	}
 }
 
-// An update is built while the VM runs, and started when asked; a rollback
-// builds nothing, and what runs or may be rolled back to is never collected.
+// An update is built while the VM runs. A rollback builds nothing, because the current and the
+// previous build are never collected.
 func TestNixUpdateAndRollback(t *testing.T) {
-	s := tell(t, Config{})
-	s.do(Create, "a", nixVM("{ a = 1; }"))
-	uid, host := s.runs("a")
+	s := newStory(t, Config{})
+	s.mustDo(Create, "a", nixVM("{ a = 1; }"))
+	uid, host := s.awaitRunning("a")
 	runner := func() string { d, _ := host.dirs.Get(uid); return d.guest.runner }
 	first := runner()
 
 	next := nixVM("{ a = 2; }")
 	next.OnUpdate = logv1.OnUpdate_ON_UPDATE_RESTART
-	s.do(Update, "a", next)
+	s.mustDo(Update, "a", next)
 	if n, _ := s.Live(uid); n != 1 || runner() != first {
 		t.Fatal("the update disturbed it before it was built")
 	}
-	s.until("the newer one", 2*time.Minute, func() bool { n, _ := s.Live(uid); return n == 1 && runner() != first })
+	s.waitUntil("the newer one", 2*time.Minute, func() bool { n, _ := s.Live(uid); return n == 1 && runner() != first })
 	second := runner()
-	s.runs("a")
+	s.awaitRunning("a")
 
 	s.Strike(NixCollect{N(host.Index)})
-	s.do(Rollback, "a", nil)
-	s.runs("a")
+	s.mustDo(Rollback, "a", nil)
+	s.awaitRunning("a")
 	s.Strike(NixCollect{N(host.Index)})
 	if s.evaluations != 2 {
 		t.Fatalf("%d evaluations: the rollback built something", s.evaluations)
 	}
-	// The old spec says that it counts from the next start.
+	// The old spec takes effect at the next start.
 	if runner() != second {
 		t.Fatal("the rollback restarted it")
 	}
-	s.do(Restart, "a", nil)
-	s.until("the older one", time.Minute, func() bool { n, _ := s.Live(uid); return n == 1 && runner() == first })
+	s.mustDo(Restart, "a", nil)
+	s.waitUntil("the older one", time.Minute, func() bool { n, _ := s.Live(uid); return n == 1 && runner() == first })
 	s.Heal()
 	s.Rest()
 }

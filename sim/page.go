@@ -12,15 +12,14 @@ import (
 //go:embed page
 var pageFiles embed.FS
 
-// Page writes a film as one HTML page that needs nothing else: a diagram of
-// machines, messages, faults, leases and VMs in space and time, what happened in
-// words, and porcupine's picture of what clients saw.
+// Page writes a film as a self-contained HTML page. The page has a timeline, the trace, and
+// porcupine's view of the client histories.
 func (f *Film) Page(out io.Writer) error {
 	film, err := json.Marshal(f)
 	if err != nil {
 		return fmt.Errorf("write the film as JSON: %w", err)
 	}
-	picture, err := json.Marshal(f.Picture) // with every < as \u003c: it ends no script
+	picture, err := json.Marshal(f.Picture) // JSON escapes <, so the text can't close the script element
 	if err != nil {
 		return fmt.Errorf("write the picture as JSON: %w", err)
 	}
@@ -29,13 +28,13 @@ func (f *Film) Page(out io.Writer) error {
 		title += ": " + f.Result.Failure.Promise
 	}
 	_, err = strings.NewReplacer(
-		"TITLE", html.EscapeString(title), "STYLE\n", part("page.css"), "SCRIPT\n", part("page.js"),
+		"TITLE", html.EscapeString(title), "STYLE\n", pageFile("page.css"), "SCRIPT\n", pageFile("page.js"),
 		"FILM", string(film), "PICTURE", string(picture),
-	).WriteString(out, part("page.html"))
+	).WriteString(out, pageFile("page.html"))
 	return err
 }
 
-func part(name string) string {
+func pageFile(name string) string {
 	b, err := pageFiles.ReadFile("page/" + name)
 	if err != nil {
 		panic("sim: " + err.Error())

@@ -38,8 +38,8 @@ func TestQueueIsInOrder(t *testing.T) {
 
 func TestStreamsDoNotDisturbEachOther(t *testing.T) {
 	c := chance{7}
-	a, b := c.stream("a"), c.stream("a")
-	other := c.stream("b")
+	a, b := c.newStream("a"), c.newStream("a")
+	other := c.newStream("b")
 	same := 0
 	for range 100 {
 		x := a.Uint64()
@@ -55,29 +55,29 @@ func TestStreamsDoNotDisturbEachOther(t *testing.T) {
 	}
 }
 
-func TestClockShowsADeadlineNoSooner(t *testing.T) {
+func TestRealTimeOfInvertsClock(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		c := clock{
 			booted: rapid.Int64Range(0, 1e15).Draw(t, "booted"), start: rapid.Int64Range(0, 1e11).Draw(t, "start"),
 			rate: rapid.Float64Range(0.9, 1.1).Draw(t, "rate"),
 		}
 		boot := c.start + rapid.Int64Range(0, 1e13).Draw(t, "boot")
-		at := c.when(boot)
-		if c.now(at) < boot {
-			t.Fatalf("at %d the clock shows %d, not %d", at, c.now(at), boot)
+		at := c.realTimeOf(boot)
+		if c.bootTime(at) < boot {
+			t.Fatalf("at %d the clock shows %d, not %d", at, c.bootTime(at), boot)
 		}
-		if before := c.now(at - 3); before > boot {
+		if before := c.bootTime(at - 3); before > boot {
 			t.Fatalf("3 ns before %d the clock shows %d, after %d already", at, before, boot)
 		}
 	})
 }
 
 func TestFaultsPrintAndParse(t *testing.T) {
-	mix := drawMix(chance{1}.stream("x"))
+	mix := drawMix(chance{1}.newStream("x"))
 	for _, name := range faultNames {
 		mix.Weights[name] = 1
 	}
-	r := chance{2}.stream("x")
+	r := chance{2}.newStream("x")
 	seen := map[string]bool{}
 	for range 1000 {
 		f := drawFault(r, &mix, 3)
@@ -105,20 +105,20 @@ func TestFaultsPrintAndParse(t *testing.T) {
 	}
 }
 
-// The judge of histories, on histories made by hand.
+// Tests of judgeHistories, with hand-made histories.
 
 func vmOf(uid string, run bool, gen uint32, deleting bool) *logv1.VM {
 	return &logv1.VM{Name: "a", Uid: uid, Run: run, RunGeneration: gen, SpecGeneration: 1, Deleting: deleting}
 }
 
-func updated(vm *logv1.VM) *logv1.VM {
+func withNextSpec(vm *logv1.VM) *logv1.VM {
 	vm.SpecGeneration++
 	return vm
 }
 
-func refused(code logv1.ErrorCode) *logv1.Error { return &logv1.Error{Code: code} }
+func errorWithCode(code logv1.ErrorCode) *logv1.Error { return &logv1.Error{Code: code} }
 
-func judged(ops ...*Operation) *Failure {
+func checkHistory(ops ...*Operation) *Failure {
 	w := &World{history: ops, counts: map[string]int{}, judges: judges{judged: map[string]int{}}}
 	for i, op := range ops {
 		op.Name = "a"
@@ -146,15 +146,15 @@ func TestJudgeHistories(t *testing.T) {
 		{"created and not seen", false, []*Operation{create("1"), get(nil)}},
 		{"another uid", false, []*Operation{create("1"), get(vmOf("2", true, 1, false))}},
 		{"created twice", false, []*Operation{create("1"), create("2")}},
-		{"refused, and rightly", true, []*Operation{create("1"), {Verb: Create, Error: refused(taken)}}},
-		{"refused, and wrongly", false, []*Operation{{Verb: Create, Error: refused(taken)}, get(nil)}},
+		{"refused, and rightly", true, []*Operation{create("1"), {Verb: Create, Error: errorWithCode(taken)}}},
+		{"refused, and wrongly", false, []*Operation{{Verb: Create, Error: errorWithCode(taken)}, get(nil)}},
 		{"stopped", true, []*Operation{create("1"), {Verb: Stop, VM: vmOf("1", false, 1, false)}, get(vmOf("1", false, 1, false))}},
 		{"a stop is lost", false, []*Operation{create("1"), {Verb: Stop, VM: vmOf("1", false, 1, false)}, get(vmOf("1", true, 1, false))}},
 		{"restarted once", true, []*Operation{create("1"), {Verb: Restart, VM: vmOf("1", true, 2, false)}}},
 		{"restarted twice for one request", false, []*Operation{create("1"), {Verb: Restart, VM: vmOf("1", true, 2, false)}, get(vmOf("1", true, 3, false))}},
 		{"deleted, seen, gone, made again", true, []*Operation{
 			create("1"), {Verb: Delete, VM: vmOf("1", false, 1, true)}, get(vmOf("1", false, 1, true)),
-			{Verb: Create, Error: refused(taken)}, get(nil), create("2"), get(vmOf("2", true, 1, false)),
+			{Verb: Create, Error: errorWithCode(taken)}, get(nil), create("2"), get(vmOf("2", true, 1, false)),
 		}},
 		{"gone and back", false, []*Operation{create("1"), {Verb: Delete, VM: vmOf("1", false, 1, true)}, get(nil), get(vmOf("1", false, 1, true))}},
 		{"an unknown create that happened late", true, []*Operation{{Verb: Create, Unknown: true}, get(nil), get(vmOf("1", true, 1, false))}},
@@ -166,17 +166,17 @@ func TestJudgeHistories(t *testing.T) {
 		{"an unknown create while the old one goes", true, []*Operation{
 			create("1"), {Verb: Delete, VM: vmOf("1", false, 1, true)}, {Verb: Create, Unknown: true}, get(vmOf("2", true, 1, false)),
 		}},
-		{"updated", true, []*Operation{create("1"), {Verb: Update, VM: updated(vmOf("1", true, 1, false))}, get(updated(vmOf("1", true, 1, false)))}},
-		{"an update is lost", false, []*Operation{create("1"), {Verb: Update, VM: updated(vmOf("1", true, 1, false))}, get(vmOf("1", true, 1, false))}},
-		{"an update that nobody heard of", true, []*Operation{create("1"), {Verb: Update, Unknown: true}, get(updated(vmOf("1", true, 1, false)))}},
+		{"updated", true, []*Operation{create("1"), {Verb: Update, VM: withNextSpec(vmOf("1", true, 1, false))}, get(withNextSpec(vmOf("1", true, 1, false)))}},
+		{"an update is lost", false, []*Operation{create("1"), {Verb: Update, VM: withNextSpec(vmOf("1", true, 1, false))}, get(vmOf("1", true, 1, false))}},
+		{"an update that nobody heard of", true, []*Operation{create("1"), {Verb: Update, Unknown: true}, get(withNextSpec(vmOf("1", true, 1, false)))}},
 		{"an update that there was no room for", true, []*Operation{create("1"), {Verb: Update, Unknown: true}, get(vmOf("1", true, 1, false))}},
-		{"an update counted twice", false, []*Operation{create("1"), {Verb: Update, Unknown: true}, get(updated(updated(vmOf("1", true, 1, false))))}},
-		{"not found, and there", false, []*Operation{create("1"), {Verb: Stop, Error: refused(none)}}},
+		{"an update counted twice", false, []*Operation{create("1"), {Verb: Update, Unknown: true}, get(withNextSpec(withNextSpec(vmOf("1", true, 1, false))))}},
+		{"not found, and there", false, []*Operation{create("1"), {Verb: Stop, Error: errorWithCode(none)}}},
 		{"at the same time, either order", true, []*Operation{
 			{Verb: Create, VM: vmOf("1", true, 1, false), Call: 10, Return: 30}, {Verb: Get, Call: 10, Return: 30},
 		}},
 	} {
-		if f := judged(c.ops...); (f == nil) != c.ok {
+		if f := checkHistory(c.ops...); (f == nil) != c.ok {
 			t.Errorf("%s: %v", c.what, f)
 		}
 	}
@@ -186,13 +186,13 @@ func TestJudgeCopies(t *testing.T) {
 	w := New(Config{Seed: 1})
 	defer w.Close()
 	for _, m := range w.machines[:2] {
-		m.boot()
+		m.powerOn()
 		d := &vmDir{uid: "1-2"}
 		d.guest = &guest{dir: d, m: m}
 		d.guest.instance.UID = d.uid
 		m.dirs.Set(d.uid, d)
 		m.guests = append(m.guests, d.guest)
-		w.forked(d.guest)
+		w.checkGuestStart(d.guest)
 	}
 	if w.failure == nil || !strings.Contains(w.failure.Text, "n1:") || !strings.Contains(w.failure.Text, "n2:") {
 		t.Fatalf("two copies are not seen: %v", w.failure)

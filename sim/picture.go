@@ -11,25 +11,24 @@ import (
 	"github.com/anishathalye/porcupine"
 )
 
-// mostPictured is how many operations porcupine's picture shows at most.
-const mostPictured = 500
+// maxPictured is how many operations porcupine's picture shows at most.
+const maxPictured = 500
 
-// picture is porcupine's page about the histories of all clients, a part for
-// each VM's name, the one that the failure is about first; "" when there is
-// nothing to show.
-func (w *World) picture() string {
-	byName := w.operations()
+// historyPage returns porcupine's HTML view of the client histories, or "" if there are no
+// operations. Each VM name has a partition, and a VM that the failure mentions comes first.
+func (w *World) historyPage() string {
+	byName := w.operationsByName()
 	names := slices.Sorted(maps.Keys(byName))
 	if w.failure != nil {
-		slices.SortStableFunc(names, func(a, b string) int { return about(w.failure, b) - about(w.failure, a) })
+		slices.SortStableFunc(names, func(a, b string) int { return mentionsVM(w.failure, b) - mentionsVM(w.failure, a) })
 	}
 	var parts [][]porcupine.Operation
 	var all []porcupine.Operation
 	for i, name := range names {
-		if w.failure != nil && i > 0 && about(w.failure, names[0]) > about(w.failure, name) {
-			break // it is about the first
+		if w.failure != nil && i > 0 && mentionsVM(w.failure, names[0]) > mentionsVM(w.failure, name) {
+			break // show only the VMs that the failure mentions
 		}
-		if len(all) > 0 && len(all)+len(byName[name]) > mostPictured {
+		if len(all) > 0 && len(all)+len(byName[name]) > maxPictured {
 			continue
 		}
 		parts, all = append(parts, byName[name]), append(all, byName[name]...)
@@ -58,8 +57,8 @@ func (w *World) picture() string {
 	return b.String()
 }
 
-// about is 1 when a failure speaks of a VM.
-func about(f *Failure, name string) int {
+// mentionsVM returns 1 if a failure mentions a VM, and otherwise 0.
+func mentionsVM(f *Failure, name string) int {
 	if strings.Contains(f.Text, fmt.Sprintf("VM %s:", name)) || strings.Contains(f.Text, fmt.Sprintf("VM %s ", name)) {
 		return 1
 	}

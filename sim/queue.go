@@ -2,56 +2,56 @@ package sim
 
 import "slices"
 
-// kind says what an event is about.
+// kind is the type of an event.
 type kind uint8
 
 const (
 	_ kind = iota
-	// To a daemon: lost when it dies, held while it is stopped.
+	// Events of a daemon: dropped if it has crashed, and held while it is paused.
 	evTick
 	evReceive
 	evPeerLost
 	evSnapshotSent
 	evWrote
 	evRequest
-	evRequestEnd // the adapter looks whether the request was answered
-	evObserve    // the hypervisor's adapter looks at a VM
-	evObserved   // and tells the node
-	evAction     // the hypervisor's adapter goes on with a VM's orders
-	evBuilt      // the hypervisor's adapter has built something
-	evProbed     // and has asked a guest how it is
-	evPrepare    // the hypervisor's adapter gets what it is to hold ready
-	evKeep       // the hypervisor's adapter sees to its volumes
-	evExtend     // the hypervisor's adapter writes the lease pages
-	evSaved      // the hypervisor's adapter has written a snapshot down
-	evKept       // and removes those that are not kept
-	evSilent     // the hypervisor's adapter has waited for a shim's answer
+	evRequestEnd // a request must have been answered
+	evObserve    // the adapter inspects a VM
+	evObserved   // an observation reaches the node
+	evAction     // the adapter runs a VM's next action
+	evBuilt      // a build ends
+	evProbed     // a health probe ends
+	evPrepare    // the adapter fetches prebuilt runners
+	evKeep       // the adapter reconciles its volumes
+	evExtend     // the adapter writes the lease pages
+	evSaved      // a snapshot is written
+	evKept       // the adapter prunes its snapshots
+	evSilent     // a call to a shim or hypervisor times out
 
-	// To a machine: lost when its power goes.
+	// Events of a machine: dropped after a power loss.
 	evDurable // the disk has finished a batch
 	evBoot    // starts the daemon
 	evShim    // a shim takes one input
 	evLook    // a shim's poll ends
 	evTimer   // the kernel's timer of a shim
 	evReady   // a guest is up
-	evLoaded  // a guest that goes on from a snapshot has its memory
+	evLoaded  // a guest has loaded saved memory
 	evExit    // a guest ends by itself
 	evDead    // a guest that was killed is gone
-	evReap    // and from the process table
+	evReap    // a zombie is reaped
 
-	// To nobody who can die.
-	evArrive   // a message is at its recipient's door
+	// Events of the world: never dropped.
+	evArrive   // a message reaches its recipient's machine
 	evPower    // a machine gets power
 	evEnd      // a fault ends
 	evStrike   // a fault strikes
-	evClient   // a client does its next thing
+	evClient   // a client begins its next operation
 	evAsk      // a client's request arrives
 	evAnswer   // a client's answer arrives
-	evGiveUp   // a client has waited long enough for an attempt
+	evGiveUp   // a client's attempt times out
 	evJoined   // a machine that was admitted has its identity
-	evWake     // somebody outside wants to look
-	evChore    // a machine's keeper goes on
-	evLastKind // none
+	evWake     // does nothing
+	evChore    // calls a scheduled function
+	evLastKind // the number of kinds
 )
 
 var kindNames = [evLastKind]string{
@@ -62,15 +62,13 @@ var kindNames = [evLastKind]string{
 
 func (k kind) String() string { return kindNames[k] }
 
-// event is one thing that is going to happen. It is a value: n and ref are all
-// that it carries.
+// event is a scheduled event, with n and ref as its payload.
 type event struct {
 	at   int64 // real time
 	seq  uint64
 	kind kind
 	m    *Machine // nil: the world
-	// life is the daemon's, the boot's or the process's; the event is dropped
-	// when that life is over.
+	// life identifies the daemon, boot or process. The event is dropped if that has ended.
 	life uint64
 	n    uint64
 	ref  any
@@ -131,15 +129,14 @@ func (q *queue) pop() event {
 	return top
 }
 
-// bring lets a machine's events of one time happen at another, in the order that
-// they have.
-func (q *queue) bring(m *Machine, from, to int64) {
+// moveEvents reschedules a machine's events from one time to another, and keeps their order.
+func (q *queue) moveEvents(m *Machine, from, to int64) {
 	for i := range q.h {
 		if e := &q.h[i]; e.m == m && e.at == from && e.kind < evArrive {
 			e.at = to
 		}
 	}
-	slices.SortFunc(q.h, func(a, b event) int { // what is in order is a heap
+	slices.SortFunc(q.h, func(a, b event) int { // a sorted slice is a heap
 		if a.before(&b) {
 			return -1
 		}

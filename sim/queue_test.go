@@ -5,16 +5,15 @@ import (
 	"time"
 )
 
-// A machine that is woken early has what it put off before what comes later, and in
-// the order in which it came.
-func TestWokenInOrder(t *testing.T) {
+// A machine that wakes early gets its deferred events first, in their original order.
+func TestMoveEventsKeepsOrder(t *testing.T) {
 	q, m, other := queue{}, &Machine{}, &Machine{}
 	for n, at := range []int64{50, 100, 70, 100, 60, 100} {
 		q.push(event{at: at, kind: evObserved, m: m, n: uint64(n)})
 		q.push(event{at: at, kind: evObserved, m: other, n: 90})
 	}
 	q.push(event{at: 100, kind: evArrive, m: m, n: 80})
-	q.bring(m, 100, 55)
+	q.moveEvents(m, 100, 55)
 	var got []uint64
 	last := int64(0)
 	for len(q.h) > 0 {
@@ -34,8 +33,7 @@ func TestWokenInOrder(t *testing.T) {
 	}
 }
 
-// So a suspended machine that is healed does not see an old inventory after a newer
-// report.
+// Otherwise a healed machine could see an old inventory after a newer report.
 func TestHealingWakesInOrder(t *testing.T) {
 	c := Calm(1)
 	w := New(c)
@@ -43,7 +41,7 @@ func TestHealingWakesInOrder(t *testing.T) {
 	w.Found()
 	m := w.machines[1]
 	w.Strike(Suspend{Node: m.N(), For: 20 * time.Second})
-	if m.asleep <= w.now {
+	if m.asleepUntil <= w.now {
 		t.Fatal("it does not sleep")
 	}
 	w.RunFor(2 * time.Second)

@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// Failure is a promise that was not kept.
+// Failure is a violated guarantee.
 type Failure struct {
 	Promise string
 	Phase   string // of the run: founding, safety or healed
@@ -18,26 +18,26 @@ type Failure struct {
 	Last    []string
 }
 
-// panicked is the promise of whoever does not panic.
+// panicked is the promise that a panic breaks.
 const panicked = "nothing panics"
 
-// fail stops the world. Only the first failure counts: what follows may be its
+// failRun stops the world. Only the first failure counts: what follows may be its
 // consequence.
-func (w *World) fail(promise, format string, args ...any) {
-	if w.over() {
+func (w *World) failRun(promise, format string, args ...any) {
+	if w.isOver() {
 		return
 	}
 	f := &Failure{Promise: promise, Text: fmt.Sprintf(format, args...), Phase: w.phase.String(), At: time.Duration(w.now), Event: w.trace.events}
-	for _, l := range w.trace.lines(30) {
+	for _, l := range w.trace.lastLines(30) {
 		f.Last = append(f.Last, l.String())
 	}
 	w.failure = f
 }
 
-// Failure is what went wrong first; nil while nothing has.
+// Failure returns the first failure, or nil.
 func (w *World) Failure() *Failure { return w.failure }
 
-// Result is what became of a run.
+// Result is the outcome of a run.
 type Result struct {
 	Seed      uint64         `json:"seed"`
 	Profile   string         `json:"profile"`
@@ -58,34 +58,34 @@ type Result struct {
 func Run(cfg Config) Result {
 	w := New(cfg)
 	defer w.Close()
-	w.run()
+	w.runPhases()
 	return w.Result()
 }
 
-func (w *World) run() {
+func (w *World) runPhases() {
 	defer func() {
 		if r := recover(); r != nil {
-			w.fail(panicked, "%v\n%s", r, debug.Stack())
+			w.failRun(panicked, "%v\n%s", r, debug.Stack())
 		}
 	}()
 	w.Found()
-	if w.over() {
+	if w.isOver() {
 		return
 	}
-	w.populate()
+	w.createInitialVMs()
 	w.phase, w.foundedAt = safety, w.now
-	w.say(nil, "faults begin")
+	w.traceText(nil, "faults begin")
 	for range w.mix.Clients {
-		w.newClient(true).think()
+		w.newClient(true).scheduleNext()
 	}
 	w.newWatcher()
 	if w.mix.Files > 0 {
 		c := w.newClient(true)
 		c.volumes = true
-		c.think()
+		c.scheduleNext()
 	}
 	if w.mix.Errands {
-		w.person(-len(w.machines)-2000, "errands").runErrands()
+		w.namedClient(-len(w.machines)-2000, "errands").runErrands()
 	}
 	if w.mix.Intruders {
 		w.startIntruders()
@@ -93,15 +93,15 @@ func (w *World) run() {
 	for range w.mix.Explorers {
 		c := w.newClient(true)
 		c.explores = true
-		c.think()
+		c.scheduleNext()
 	}
 	for range w.mix.Containers {
 		c := w.newClient(true)
 		c.containers = true
-		c.think()
+		c.scheduleNext()
 	}
 	if w.cfg.Script == nil {
-		w.nextStrike()
+		w.scheduleFault()
 	}
 	for _, s := range w.cfg.Script {
 		if _, armed := s.Fault.(Mishap); armed {
@@ -109,37 +109,36 @@ func (w *World) run() {
 		}
 		w.push(event{at: max(w.now, int64(s.At)), kind: evStrike, ref: s.Fault})
 	}
-	w.safety()
-	if w.over() {
+	w.runSafetyPhase()
+	if w.isOver() {
 		return
 	}
 	if w.mix.Quorum != 0 && w.HealQuorum(w.mix.Quorum) {
 		judgeQuorum(w)
 	}
-	if w.over() {
+	if w.isOver() {
 		return
 	}
 	w.Heal()
 	if w.mix.Disaster != 0 {
-		w.disaster(w.mix.Disaster)
-		w.bringsBack()
+		w.runDisaster(w.mix.Disaster)
+		w.uploadArchives()
 	}
 	w.Rest()
 }
 
-// safety lets faults strike. Somewhere on the way somebody makes a backup, if one
-// is needed later.
-func (w *World) safety() {
+// runSafetyPhase runs the phase with faults. If a disaster follows, a backup is taken at a random
+// time.
+func (w *World) runSafetyPhase() {
 	if w.mix.Disaster != 0 {
-		at := time.Duration(between(chance{w.mix.Disaster}.stream("backup"), 0, w.mix.Safety))
-		w.push(event{at: w.now + int64(at), kind: evChore, ref: w.putAway})
+		at := time.Duration(uniformDelay(chance{w.mix.Disaster}.newStream("backup"), 0, w.mix.Safety))
+		w.push(event{at: w.now + int64(at), kind: evChore, ref: w.takeBackup})
 	}
 	w.RunFor(w.mix.Safety)
 }
 
-// populate makes the VMs that are there when faults begin, by a few people who do
-// nothing else.
-func (w *World) populate() {
+// createInitialVMs creates Mix.VMs VMs before faults begin, with up to 16 extra clients.
+func (w *World) createInitialVMs() {
 	next, open := 0, 0
 	var more func(c *client)
 	more = func(c *client) {
@@ -149,43 +148,43 @@ func (w *World) populate() {
 		name := fmt.Sprintf("vm%d", next)
 		next++
 		open++
-		c.begin(&Operation{Verb: Create, Name: name, Spec: drawSpec(c.choice, c.index, name, w.settings.GetLeaseMs(), w.mix)}, func(*Operation) {
+		c.beginOp(&Operation{Verb: Create, Name: name, Spec: drawSpec(c.choice, c.index, name, w.settings.GetLeaseMs(), w.mix)}, func(*Operation) {
 			open--
 			more(c)
 		})
 	}
 	for i := range min(w.mix.VMs, 16) {
-		more(w.person(-len(w.machines)-2-i, fmt.Sprintf("settler%d", i)))
+		more(w.namedClient(-len(w.machines)-2-i, fmt.Sprintf("settler%d", i)))
 	}
-	if !w.RunUntil(10*time.Minute, func() bool { return open == 0 }) && !w.over() {
-		w.fail("a cluster fills", "%d of %d VMs are asked for after ten minutes, and %d have not been answered", next, w.mix.VMs, open)
+	if !w.RunUntil(10*time.Minute, func() bool { return open == 0 }) && !w.isOver() {
+		w.failRun("a cluster fills", "%d of %d VMs are asked for after ten minutes, and %d have not been answered", next, w.mix.VMs, open)
 	}
 }
 
-// Rest judges a healed world once it has come to rest.
+// Rest waits for a healed world to converge, and runs the final checks.
 func (w *World) Rest() {
 	judgeRest(w)
-	if w.over() {
+	if w.isOver() {
 		return
 	}
 	for i := range w.mix.Names {
-		if !w.over() {
+		if !w.isOver() {
 			w.Do(&Operation{Verb: Get, Name: fmt.Sprintf("vm%d", i)})
 		}
 	}
-	if !w.over() {
+	if !w.isOver() {
 		judgeHistories(w)
 	}
-	if leader := w.Leader(); !w.over() && leader != nil {
+	if leader := w.Leader(); !w.isOver() && leader != nil {
 		judgeAcknowledged(w, leader.daemon.node.View())
 	}
 }
 
-// Result may be asked for at any time.
+// Result returns the outcome so far.
 func (w *World) Result() Result {
 	r := Result{
 		Seed: w.cfg.Seed, Profile: w.cfg.Profile, Mutant: w.cfg.Mutant, Hash: w.trace.hash, Events: w.trace.events, Steps: w.steps,
-		Founded: time.Duration(w.foundedAt), Simulated: time.Duration(w.now), Faults: w.counts, Judged: w.judges.counts(), Failure: w.failure, Used: w.used,
+		Founded: time.Duration(w.foundedAt), Simulated: time.Duration(w.now), Faults: w.counts, Judged: w.judges.checkCounts(), Failure: w.failure, Used: w.used,
 	}
 	for _, s := range w.struck {
 		r.Struck = append(r.Struck, s.String())
@@ -215,11 +214,11 @@ func (r Result) Report(out io.Writer, commit string) {
 	}
 }
 
-// Command is what repeats the run of a seed.
+// Command returns the shell command that repeats the run.
 func (r Result) Command() string {
 	profile := ""
 	if r.Profile == "" {
-		return "" // a story, or a transcript: whoever has it knows how
+		return "" // a seed alone doesn't repeat a story or transcript
 	}
 	if r.Profile != standardProfile {
 		profile = " -profile=" + r.Profile

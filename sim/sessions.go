@@ -10,11 +10,11 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// Some people do things in several steps, in a session: they pause a VM, take a
-// snapshot and create a volume for a while. Half of them give up in the middle, and some
-// renew too late. Whatever they do, nothing of it is left when the world rests.
+// Some clients use a session to pause a VM, take a snapshot or create a volume temporarily. Half of
+// the sessions are abandoned, and some are renewed too late. Nothing of them may remain when the
+// world has converged.
 
-// errand is one such thing, in the hands of a client.
+// errand is a client's sequence of operations in one session.
 type errand struct {
 	*client
 	id    uint64
@@ -23,51 +23,51 @@ type errand struct {
 
 // runErrands lets a client do one errand after the other, while faults strike.
 func (c *client) runErrands() {
-	c.ponder(func() {
+	c.afterThinking(func() {
 		e := &errand{client: c, steps: 1 + c.choice.IntN(6)}
-		c.begin(&Operation{Verb: BeginSession}, func(op *Operation) {
+		c.beginOp(&Operation{Verb: BeginSession}, func(op *Operation) {
 			if e.id = op.session; e.id == 0 {
 				c.runErrands()
 				return
 			}
-			e.next()
+			e.nextSessionStep()
 		})
 	})
 }
 
-// ponder does something after a while of thinking, unless the faults are over by then.
-func (c *client) ponder(do func()) {
-	c.w.later(tail(c.choice, 2*time.Second, 40*time.Second), func() {
-		if c.w.phase == safety && !c.w.over() {
+// afterThinking calls do after a random delay, if the safety phase still lasts.
+func (c *client) afterThinking(do func()) {
+	c.w.runLater(expDelay(c.choice, 2*time.Second, 40*time.Second), func() {
+		if c.w.phase == safety && !c.w.isOver() {
 			do()
 		}
 	})
 }
 
-func (e *errand) next() {
-	e.ponder(func() {
+func (e *errand) nextSessionStep() {
+	e.afterThinking(func() {
 		if e.steps--; e.steps < 0 {
 			if e.choice.IntN(2) == 0 {
-				e.w.fired("GaveUp")
+				e.w.countEvent("GaveUp")
 				e.runErrands()
 				return
 			}
-			e.begin(&Operation{Verb: EndSession, session: e.id}, func(*Operation) { e.runErrands() })
+			e.beginOp(&Operation{Verb: EndSession, session: e.id}, func(*Operation) { e.runErrands() })
 			return
 		}
 		vm := fmt.Sprintf("vm%d", e.choice.IntN(e.w.mix.Names))
-		op := &Operation{Verb: pick(e.choice, RenewSession, PauseFor, PauseFor, SnapshotFor, VolumeFor), Name: vm, session: e.id}
-		e.begin(op, func(op *Operation) {
+		op := &Operation{Verb: pickOne(e.choice, RenewSession, PauseFor, PauseFor, SnapshotFor, VolumeFor), Name: vm, session: e.id}
+		e.beginOp(op, func(op *Operation) {
 			if op.Verb == PauseFor && op.VM.GetPauseSession() == e.id {
-				e.w.fired("PausedFor")
+				e.w.countEvent("PausedFor")
 			}
-			e.next()
+			e.nextSessionStep()
 		})
 	})
 }
 
-// inSession is what an operation asks for in its session.
-func (op *Operation) inSession() *logv1.Command {
+// sessionCommand returns the command of a session operation.
+func (op *Operation) sessionCommand() *logv1.Command {
 	name := fmt.Sprintf("%s-for-%d", op.Name, op.session)
 	cmd := &logv1.Command{Session: op.session}
 	switch op.Verb {
@@ -99,13 +99,13 @@ func (w *World) sessionsLeft(v *cluster.State) (why []string) {
 		return true
 	})
 	v.Snapshots(func(p *logv1.VMSnapshot) bool {
-		if strings.Contains(p.Name, "-for-") && !slices.Contains(w.rest, w.byID(p.NodeId)) {
+		if strings.Contains(p.Name, "-for-") && !slices.Contains(w.stillBroken, w.byID(p.NodeId)) {
 			why = append(why, "the snapshot "+p.Name+" has outlived its session")
 		}
 		return true
 	})
 	v.Volumes(func(p *logv1.ClusterVolume) bool {
-		if strings.Contains(p.Name, "-for-") && !slices.Contains(w.rest, w.byID(p.NodeId)) {
+		if strings.Contains(p.Name, "-for-") && !slices.Contains(w.stillBroken, w.byID(p.NodeId)) {
 			why = append(why, "the volume "+p.Name+" has outlived its session")
 		}
 		return true
@@ -113,5 +113,5 @@ func (w *World) sessionsLeft(v *cluster.State) (why []string) {
 	return why
 }
 
-// userPaused says that a VM is paused because its user wants that.
+// userPaused reports whether a VM was paused outside a session.
 func userPaused(vm *logv1.VM) bool { return vm.GetPaused() && vm.GetPauseSession() == 0 }

@@ -12,49 +12,49 @@ import (
 	"github.com/blixard/blixard/vmm/shim"
 )
 
-// Shares are folders of a machine that a guest sees live. Beside such a guest lives what
-// serves them (virtiofsd), in the same process group and under the same shim: it begins
-// before the guest, and goes with it.
+// A share is a host directory that a guest mounts. The process virtiofsd serves it, under the
+// guest's shim and in its process group. virtiofsd starts before the guest, and exits with it.
 //
-// It may not come up (ShareFails: then the guest never runs), or die alone, also while
-// its guest is paused (ShareLost): then whoever holds the guest ends it, for it would
-// wait for its folders for ever. It may not outlive its guest, and a machine may not
-// start a guest whose folders it cannot serve.
+// virtiofsd may fail to start (ShareFails), and the guest then never boots. virtiofsd may also
+// crash, even while the guest is paused (ShareLost). The guest is then killed, because it would
+// hang. A machine never starts a guest whose shares it can't serve.
 //
-// In worlds with shares not every machine can: n2, n5, ... have no virtiofsd, and on n4,
-// n8, ... the hypervisor cannot show a guest any folder; n3, n6, ... allow but two of them.
+// In worlds with shares, machines differ:
+//   - n2, n5, ... have no virtiofsd.
+//   - n4, n8, ... have a hypervisor without shares.
+//   - n3, n6, ... allow only two directories.
 
-// serves says that a VM with those shares can be had here.
-func (m *Machine) serves(shares []*logv1.Share) bool {
+// canServeShares reports whether the machine can run a VM with these shares.
+func (m *Machine) canServeShares(shares []*logv1.Share) bool {
 	return m != nil && m.hasVirtiofsd() && m.qemuShares() && !slices.ContainsFunc(shares, func(s *logv1.Share) bool {
-		return !slices.Contains(m.allows(), path.Dir(s.Source)) && !slices.Contains(m.allows(), s.Source)
+		return !slices.Contains(m.allowedPaths(), path.Dir(s.Source)) && !slices.Contains(m.allowedPaths(), s.Source)
 	})
 }
 
-// allows are the folders here that VMs may have, with all that is in them.
-func (m *Machine) allows() []string {
-	if m.w.mix.Shares > 0 && m.made()%3 == 0 {
+// allowedPaths returns the directories that VMs may share, including their subdirectories.
+func (m *Machine) allowedPaths() []string {
+	if m.w.mix.Shares > 0 && m.softwareIndex()%3 == 0 {
 		return []string{"/srv/0", "/srv/1"}
 	}
 	return []string{"/srv"}
 }
 
-func (m *Machine) hasVirtiofsd() bool { return m.w.mix.Shares == 0 || m.made()%3 != 2 }
+func (m *Machine) hasVirtiofsd() bool { return m.w.mix.Shares == 0 || m.softwareIndex()%3 != 2 }
 
-func (m *Machine) qemuShares() bool { return m.w.mix.Shares == 0 || m.made()%4 != 0 }
+func (m *Machine) qemuShares() bool { return m.w.mix.Shares == 0 || m.softwareIndex()%4 != 0 }
 
-// made is the number of the machine whose programs are here: those of a copy are its
-// original's.
-func (m *Machine) made() int {
-	if m.programs != 0 {
-		return m.programs
+// softwareIndex returns the index that determines the machine's software. A clone has that of its
+// original.
+func (m *Machine) softwareIndex() int {
+	if m.softwareOf != 0 {
+		return m.softwareOf
 	}
 	return m.Index
 }
 
-// qemu is what a host says of its QEMU: all that it does, where that is not what every
-// QEMU does.
-func (m *Machine) qemu() *logv1.HypervisorFact {
+// qemuFact returns the host's facts about QEMU. Capabilities are listed only if they differ from the
+// default.
+func (m *Machine) qemuFact() *logv1.HypervisorFact {
 	f := &logv1.HypervisorFact{Hypervisor: logv1.Hypervisor_HYPERVISOR_QEMU, Version: "sim", Kvm: true}
 	if !m.qemuShares() {
 		f.Capabilities = (hypervisor.Get(f.Hypervisor).Can() &^ hypervisor.Of(logv1.Capability_CAPABILITY_SHARES)).List()
@@ -62,36 +62,35 @@ func (m *Machine) qemu() *logv1.HypervisorFact {
 	return f
 }
 
-// drawShares has some of the images see a folder of their host, as told by what marks
-// their spec.
+// drawShares gives some image VMs a share. The choice derives from mark.
 func drawShares(s *logv1.VMSpec, mark uint64, rate float64) {
-	lot := mix(mark ^ 0x5a5a)
+	lot := mixBits(mark ^ 0x5a5a)
 	if s.GetImage() == nil || float64(lot>>11)/(1<<53) >= rate {
 		return
 	}
 	s.Shares = []*logv1.Share{{Tag: "data", Source: fmt.Sprintf("/srv/%d", lot%4), ReadOnly: lot>>2&1 == 0}}
 }
 
-// isServed begins what serves a guest's shares, and says whether the guest boots.
-func (g *guest) isServed() bool {
+// startVirtiofsd draws the faults of a guest's virtiofsd, and reports whether it starts.
+func (g *guest) startVirtiofsd() bool {
 	m, w := g.m, g.m.w
 	fails := func(at int64) {
 		w.push(event{at: w.now + at, kind: evExit, m: m, life: g.life, n: shim.StepFailed, ref: g})
 	}
-	if after, ok := w.mishap("ShareFails", m.place(), w.mix.ShareFails, 0, 2*time.Second); ok {
+	if after, ok := w.drawMishap("ShareFails", m.asPlace(), w.mix.ShareFails, 0, 2*time.Second); ok {
 		fails(int64(after))
 		return false
 	}
-	if after, ok := w.mishap("ShareLost", m.place(), w.mix.ShareFails, 0, 40*time.Second); ok {
+	if after, ok := w.drawMishap("ShareLost", m.asPlace(), w.mix.ShareFails, 0, 40*time.Second); ok {
 		fails(int64(after))
 	}
 	return true
 }
 
-// unserved: what served the guest's shares has ended, or has never come up.
-func (g *guest) unserved() {
-	g.adrift = true
-	g.m.w.say(g.m, fmt.Sprintf("nothing serves the shares of VM %s", g.instance))
+// handleShareLoss ends a guest whose virtiofsd has failed.
+func (g *guest) handleShareLoss() {
+	g.sharesLost = true
+	g.m.w.traceText(g.m, fmt.Sprintf("nothing serves the shares of VM %s", g.instance))
 	if mutant.On("ShareLossUnseen") && g.ready {
 		return
 	}
@@ -99,5 +98,5 @@ func (g *guest) unserved() {
 	if g.ready {
 		g.dir.reason = "ShareLost"
 	}
-	g.gone(exited(shim.StepFailed))
+	g.terminateWith(exitStatus(shim.StepFailed))
 }

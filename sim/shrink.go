@@ -12,46 +12,42 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// Shrinking leaves out of a transcript whatever its failure does not need: first
-// whole kinds of faults, VMs and clients, then lines, halving until single ones
-// are left (delta debugging), then machines and settings; at last it makes what
-// is left shorter and rounder. A candidate that breaks the same promise takes the
-// place of what it was made from.
+// The shrinker removes everything from a transcript that its failure doesn't need. First it removes
+// whole kinds of faults and VMs, then steps by delta debugging, then machines and settings. Finally
+// it shortens and rounds the times. A candidate that breaks the same promise replaces the current
+// transcript.
 //
-// What is left out changes what comes after it: delays are drawn in another
-// order. So a candidate from which much was left out is tried with other seeds
-// for them, too.
+// Removing a step changes the random delays after it. So candidates with large removals are also
+// tried with other seeds.
 
-// Trial runs candidates, several at a time if it can. It returns the index of
-// one that broke the same promise, with what became of it; -1: none did, or it
-// is time to stop.
+// Trial runs candidates, possibly in parallel, and returns the index and result of one that breaks
+// the same promise. The index is -1 if none does, or the time is up.
 type Trial func([]Transcript) (int, Result)
 
-// Shrink makes a transcript smaller as long as its failure stays. failed is what
-// became of it; width is how many candidates are worth trying at a time. patience
-// is Config.Patience of the candidates: with less than what is promised, what
-// comes of it must be run again in the time that is promised.
+// Shrink reduces a transcript while it keeps the failure in failed. width is the number of
+// candidates per trial. patience is their Config.Patience: if it is shorter than the real limit, the
+// caller must verify the result with that limit.
 func Shrink(t Transcript, failed Result, width int, patience time.Duration, try Trial) (Transcript, Result) {
-	s := &shrinker{now: t, failed: failed, width: max(width, 1), patience: patience, try: try}
-	s.shrink()
-	return s.now, s.failed
+	s := &shrinker{current: t, failed: failed, width: max(width, 1), patience: patience, try: try}
+	s.runPasses()
+	return s.current, s.failed
 }
 
-func (s *shrinker) shrink() {
-	s.cut()
-	s.leaveOut(func(f Fault) string { return cmp.Or(mishapName(f), strikeName(f)) })
+func (s *shrinker) runPasses() {
+	s.trimAfterFailure()
+	s.removeGroups(func(f Fault) string { return cmp.Or(mishapName(f), strikeName(f)) })
 	for changed := true; changed; {
-		changed = s.leaveOut(askedVM)
-		changed = s.lines() || changed
-		changed = s.edit(worlds) || changed
-		changed = s.edit(steps) || changed
-		changed = s.edit(s.sooner) || changed
+		changed = s.removeGroups(askedVM)
+		changed = s.removeSteps() || changed
+		changed = s.applyEdits(simplerWorlds) || changed
+		changed = s.applyEdits(simplerSteps) || changed
+		changed = s.applyEdits(s.shorterGaps) || changed
 	}
-	s.edit(rounder)
-	s.cut()
+	s.applyEdits(rounderTimes)
+	s.trimAfterFailure()
 }
 
-// Faults counts what goes wrong in a transcript.
+// Faults returns the number of steps that are not client operations.
 func (t Transcript) Faults() (n int) {
 	for _, s := range t.Config.Script {
 		if _, ask := s.Fault.(Ask); !ask {
@@ -61,7 +57,7 @@ func (t Transcript) Faults() (n int) {
 	return n
 }
 
-// Same says that a failure is the same as another, as far as can be seen.
+// Same reports whether two failures break the same promise and, for panics, have the same message.
 func (f *Failure) Same(o *Failure) bool {
 	if f == nil || o == nil || f.Promise != o.Promise {
 		return false
@@ -69,7 +65,7 @@ func (f *Failure) Same(o *Failure) bool {
 	return f.Promise != panicked || firstLine(f.Text) == firstLine(o.Text)
 }
 
-// firstLine of a panic, without the numbers in it.
+// firstLine returns the first line of s without its digits.
 func firstLine(s string) string {
 	s, _, _ = strings.Cut(s, "\n")
 	return strings.Map(func(r rune) rune {
@@ -80,7 +76,7 @@ func firstLine(s string) string {
 	}, s)
 }
 
-// The names by which steps are left out together.
+// These functions return the group of a step, for removeGroups.
 
 func mishapName(f Fault) string {
 	m, _ := f.(Mishap)
@@ -101,48 +97,48 @@ func askedVM(f Fault) string {
 }
 
 type shrinker struct {
-	now    Transcript
-	failed Result
-	width  int
-	try    Trial
+	current Transcript
+	failed  Result
+	width   int
+	try     Trial
 
 	patience time.Duration
 }
 
-// attempt tries some candidates, and takes over the one that fails.
-func (s *shrinker) attempt(list []Transcript) int {
+// tryCandidates adopts a candidate that still fails, and returns its index, or -1.
+func (s *shrinker) tryCandidates(list []Transcript) int {
 	for i := range list {
-		s.limit(&list[i])
+		s.limitRun(&list[i])
 	}
 	i, r := s.try(list)
 	if i >= 0 {
-		s.now, s.failed = list[i], r
+		s.current, s.failed = list[i], r
 	}
 	return i
 }
 
-// limit ends a run some time after the moment at which it should have failed.
-func (s *shrinker) limit(t *Transcript) {
+// limitRun makes a candidate stop some time after the expected failure.
+func (s *shrinker) limitRun(t *Transcript) {
 	t.Config.Until, t.Config.Patience = 0, s.patience
 	if f := s.failed.Failure; f.Phase != healed.String() {
 		t.Config.Until = f.At + f.At/4 + 20*time.Second
 	}
 }
 
-// cut drops what came after the failure, without a trial: it cannot matter.
-func (s *shrinker) cut() {
+// trimAfterFailure drops the steps after the failure, which needs no trial.
+func (s *shrinker) trimAfterFailure() {
 	f := s.failed.Failure
-	s.now.Config.Until, s.now.Config.Patience = 0, 0
-	s.now = s.now.without(func(i int) bool { return s.now.Config.Script[i].At > f.At })
+	s.current.Config.Until, s.current.Config.Patience = 0, 0
+	s.current = s.current.withoutSteps(func(i int) bool { return s.current.Config.Script[i].At > f.At })
 	if f.Phase != healed.String() {
-		mix := *s.now.Config.Mix
+		mix := *s.current.Config.Mix
 		mix.Safety = min(mix.Safety, (f.At + time.Second).Truncate(time.Second))
-		s.now.Config.Mix = &mix
+		s.current.Config.Mix = &mix
 	}
 }
 
-// without is the transcript but for some steps.
-func (t Transcript) without(leaveOut func(i int) bool) Transcript {
+// withoutSteps returns t without the steps for which leaveOut is true.
+func (t Transcript) withoutSteps(leaveOut func(i int) bool) Transcript {
 	script := []Strike{}
 	for i, s := range t.Config.Script {
 		if !leaveOut(i) {
@@ -153,33 +149,31 @@ func (t Transcript) without(leaveOut func(i int) bool) Transcript {
 	return t
 }
 
-// leaveOut leaves out groups of steps: those with one name. Steps without a name
-// stay.
-func (s *shrinker) leaveOut(name func(Fault) string) bool {
+// removeGroups tries to remove all steps of one name together. Steps without a name stay.
+func (s *shrinker) removeGroups(name func(Fault) string) bool {
 	var names []string
-	for _, step := range s.now.Config.Script {
+	for _, step := range s.current.Config.Script {
 		if n := name(step.Fault); n != "" && !slices.Contains(names, n) {
 			names = append(names, n)
 		}
 	}
-	return s.halve(len(names), func(from, to int) (Transcript, func()) {
+	return s.deltaDebug(len(names), func(from, to int) (Transcript, func()) {
 		out := names[from:to]
-		t := s.now.without(func(i int) bool { return slices.Contains(out, name(s.now.Config.Script[i].Fault)) })
+		t := s.current.withoutSteps(func(i int) bool { return slices.Contains(out, name(s.current.Config.Script[i].Fault)) })
 		return t, func() { names = slices.Delete(names, from, to) }
 	})
 }
 
-// lines leaves out single steps.
-func (s *shrinker) lines() bool {
-	return s.halve(len(s.now.Config.Script), func(from, to int) (Transcript, func()) {
-		return s.now.without(func(i int) bool { return i >= from && i < to }), func() {}
+// removeSteps tries to remove ranges of steps.
+func (s *shrinker) removeSteps() bool {
+	return s.deltaDebug(len(s.current.Config.Script), func(from, to int) (Transcript, func()) {
+		return s.current.withoutSteps(func(i int) bool { return i >= from && i < to }), func() {}
 	})
 }
 
-// halve leaves out pieces of n things: all of them, halves, quarters, down to
-// single ones. without makes the transcript without a piece, and what must be
-// done when that is taken over.
-func (s *shrinker) halve(n int, without func(from, to int) (Transcript, func())) (changed bool) {
+// deltaDebug tries to remove ranges of n items: all, halves, quarters, down to single ones. without
+// returns the candidate for a range, and a function to call if it is adopted.
+func (s *shrinker) deltaDebug(n int, without func(from, to int) (Transcript, func())) (changed bool) {
 	for size := n; size > 0; size = min(size/2, n) {
 		for at := 0; at < n; {
 			var list []Transcript
@@ -188,11 +182,11 @@ func (s *shrinker) halve(n int, without func(from, to int) (Transcript, func()))
 			for from := at; from < n && len(pieces) < s.width; from += size {
 				to := min(from+size, n)
 				t, take := without(from, to)
-				for _, v := range t.seeds(n / size) {
+				for _, v := range t.withOtherSeeds(n / size) {
 					list, pieces, taken = append(list, v), append(pieces, [2]int{from, to}), append(taken, take)
 				}
 			}
-			i := s.attempt(list)
+			i := s.tryCandidates(list)
 			if i < 0 {
 				at = pieces[len(pieces)-1][1]
 				continue
@@ -206,10 +200,9 @@ func (s *shrinker) halve(n int, without func(from, to int) (Transcript, func()))
 	return changed
 }
 
-// seeds are t with other small delays, too: the more that was left out of it (a
-// whole, a half, a quarter, ...), and the smaller it is, the more of them are
-// worth a trial.
-func (t Transcript) seeds(part int) []Transcript {
+// withOtherSeeds returns t and copies with other seeds. 1/part of the items were removed from t.
+// Larger removals and shorter transcripts get more seeds.
+func (t Transcript) withOtherSeeds(part int) []Transcript {
 	more := uint64(0)
 	switch {
 	case part <= 1:
@@ -220,21 +213,20 @@ func (t Transcript) seeds(part int) []Transcript {
 	list := []Transcript{t}
 	for i := range more {
 		v := t
-		v.Config.Seed = mix(t.Config.Seed+i+1) % 10_000
+		v.Config.Seed = mixBits(t.Config.Seed+i+1) % 10_000
 		list = append(list, v)
 	}
 	return list
 }
 
-// edit changes the transcript in the ways that are listed, as long as one of
-// them succeeds.
-func (s *shrinker) edit(ways func(Transcript) []Transcript) (changed bool) {
+// applyEdits adopts candidates from ways until none of them fails any more.
+func (s *shrinker) applyEdits(ways func(Transcript) []Transcript) (changed bool) {
 	for again := true; again; {
 		again = false
-		list := ways(s.now)
+		list := ways(s.current)
 		for len(list) > 0 && !again {
 			n := min(s.width, len(list))
-			again = s.attempt(list[:n]) >= 0
+			again = s.tryCandidates(list[:n]) >= 0
 			list = list[n:]
 		}
 		changed = changed || again
@@ -242,8 +234,8 @@ func (s *shrinker) edit(ways func(Transcript) []Transcript) (changed bool) {
 	return changed
 }
 
-// worlds are simpler worlds than t's.
-func worlds(t Transcript) (list []Transcript) {
+// simplerWorlds returns candidates with fewer machines or simpler settings.
+func simplerWorlds(t Transcript) (list []Transcript) {
 	add := func(change func(*Config, *Mix)) {
 		v, m := t, *t.Config.Mix
 		v.Config.Mix = &m
@@ -253,13 +245,13 @@ func worlds(t Transcript) (list []Transcript) {
 			list = append(list, v)
 		}
 	}
-	plain := calm()
+	plain := calmMix()
 	add(func(c *Config, _ *Mix) { c.Hosts = 0 })
 	add(func(c *Config, _ *Mix) { c.Hosts = max(0, c.Hosts-1) })
 	add(func(c *Config, _ *Mix) { c.Servers = min(c.Servers, 3) })
 	add(func(c *Config, _ *Mix) { c.Servers = 1 })
 	add(func(c *Config, _ *Mix) { c.Settings = standardSettings() })
-	add(func(_ *Config, m *Mix) { m.Clients, m.Names = t.asks() })
+	add(func(_ *Config, m *Mix) { m.Clients, m.Names = t.clientsAndNames() })
 	add(func(c *Config, m *Mix) {
 		was := *m
 		*m = plain
@@ -273,8 +265,8 @@ func worlds(t Transcript) (list []Transcript) {
 	return list
 }
 
-// asks is how many clients ask for anything, and for how many names.
-func (t Transcript) asks() (clients, names int) {
+// clientsAndNames returns how many clients and VM names the script needs.
+func (t Transcript) clientsAndNames() (clients, names int) {
 	for _, s := range t.Config.Script {
 		if a, ok := s.Fault.(Ask); ok {
 			clients = max(clients, a.Client)
@@ -286,10 +278,10 @@ func (t Transcript) asks() (clients, names int) {
 	return clients, names
 }
 
-// steps are transcripts with a step that is simpler than t's.
-func steps(t Transcript) (list []Transcript) {
+// simplerSteps returns candidates with one simplified step each.
+func simplerSteps(t Transcript) (list []Transcript) {
 	for i, s := range t.Config.Script {
-		for _, f := range simpler(s.Fault) {
+		for _, f := range simplerFaults(s.Fault) {
 			v := t
 			v.Config.Script = slices.Clone(t.Config.Script)
 			v.Config.Script[i].Fault = f
@@ -299,11 +291,10 @@ func steps(t Transcript) (list []Transcript) {
 	return list
 }
 
-// simpler faults than f: a wish for a VM of which less is said, what lasts half
-// as long.
-func simpler(f Fault) (list []Fault) {
+// simplerFaults returns variants of f with a simpler spec, or half of a duration.
+func simplerFaults(f Fault) (list []Fault) {
 	if a, ok := f.(Ask); ok {
-		return a.simpler()
+		return a.simplerVariants()
 	}
 	v := reflect.New(reflect.TypeOf(f)).Elem()
 	v.Set(reflect.ValueOf(f))
@@ -318,8 +309,8 @@ func simpler(f Fault) (list []Fault) {
 	return list
 }
 
-// sooner are transcripts in which one wait is shorter than in t.
-func (s *shrinker) sooner(t Transcript) (list []Transcript) {
+// shorterGaps returns candidates with one shorter gap between steps.
+func (s *shrinker) shorterGaps(t Transcript) (list []Transcript) {
 	const wait = time.Second
 	before := s.failed.Founded
 	for i, step := range t.Config.Script {
@@ -340,9 +331,8 @@ func (s *shrinker) sooner(t Transcript) (list []Transcript) {
 	return list
 }
 
-// rounder are transcripts whose times are easier to read than t's: all of them,
-// or else one.
-func rounder(t Transcript) (list []Transcript) {
+// rounderTimes returns candidates with rounded times, for all steps or for one.
+func rounderTimes(t Transcript) (list []Transcript) {
 	units := []time.Duration{time.Second, 100 * time.Millisecond, time.Millisecond}
 	round := func(from, to int) {
 		for _, unit := range units {
@@ -350,7 +340,7 @@ func rounder(t Transcript) (list []Transcript) {
 			v.Config.Script = slices.Clone(t.Config.Script)
 			for i := from; i < to; i++ {
 				s := v.Config.Script[i]
-				v.Config.Script[i] = Strike{s.At.Round(unit), rounded(s.Fault, unit)}
+				v.Config.Script[i] = Strike{s.At.Round(unit), roundDurations(s.Fault, unit)}
 			}
 			slices.SortStableFunc(v.Config.Script, func(a, b Strike) int { return cmp.Compare(a.At, b.At) })
 			if fmt.Sprint(v.Config.Script) == fmt.Sprint(t.Config.Script) {
@@ -366,8 +356,8 @@ func rounder(t Transcript) (list []Transcript) {
 	return list
 }
 
-// rounded is f with lengths of whole units.
-func rounded(f Fault, unit time.Duration) Fault {
+// roundDurations returns f with its durations rounded to unit.
+func roundDurations(f Fault, unit time.Duration) Fault {
 	v := reflect.New(reflect.TypeOf(f)).Elem()
 	v.Set(reflect.ValueOf(f))
 	for i := range v.NumField() {

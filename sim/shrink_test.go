@@ -10,8 +10,8 @@ import (
 	"pgregory.net/rapid"
 )
 
-// needs is a failure that needs some of a transcript's lines.
-func needs(needed []string) Trial {
+// trialNeeding returns a Trial in which a transcript fails if it has all the given lines.
+func trialNeeding(needed []string) Trial {
 	return func(list []Transcript) (int, Result) {
 		for i, t := range list {
 			text := t.String()
@@ -23,9 +23,9 @@ func needs(needed []string) Trial {
 	}
 }
 
-// What is needed stays, and nothing else does, however it is spread, in far
-// fewer trials than there are lines.
-func TestShrinkKeepsWhatIsNeeded(t *testing.T) {
+// The shrinker keeps exactly the necessary lines, wherever they are, with a limited number of
+// trials.
+func TestShrinkKeepsOnlyNecessarySteps(t *testing.T) {
 	story, _ := Record(func() Config {
 		cfg := Swarm(2)
 		cfg.Until = 40 * time.Second
@@ -45,7 +45,7 @@ func TestShrinkKeepsWhatIsNeeded(t *testing.T) {
 		slices.Sort(needed)
 		needed = slices.Compact(needed)
 		trials := 0
-		try := needs(needed)
+		try := trialNeeding(needed)
 		small, r := Shrink(story, Result{Failure: &Failure{Promise: "p", Phase: "healed", At: time.Hour}}, 2, 0, func(list []Transcript) (int, Result) {
 			trials += len(list)
 			return try(list)
@@ -65,9 +65,9 @@ func TestShrinkKeepsWhatIsNeeded(t *testing.T) {
 	})
 }
 
-func TestShrinkStopsWhenItIsTime(t *testing.T) {
+func TestShrinkKeepsUntriedSteps(t *testing.T) {
 	story := Transcript{Config: Config{Script: []Strike{{time.Second, Crash{1, time.Second}}, {time.Second, Crash{2, time.Second}}}}}
-	story.Config.complete()
+	story.Config.setDefaults()
 	small, _ := Shrink(story, Result{Failure: &Failure{At: time.Minute}}, 1, 0, func([]Transcript) (int, Result) { return -1, Result{} })
 	if fmt.Sprint(small.Config.Script) != fmt.Sprint(story.Config.Script) {
 		t.Errorf("something was left out that nobody tried:\n%s", small)
@@ -91,15 +91,15 @@ func TestSameFailure(t *testing.T) {
 	}
 }
 
-// What makes a spec unlike all others is not left out of an Update: that would
-// change nothing then, and break promises of its own.
-func TestSimplerUpdates(t *testing.T) {
+// A simplified Update keeps its unique label. Without it, the update would change nothing, and fail
+// other checks.
+func TestSimplifiedUpdateKeepsRevisionLabel(t *testing.T) {
 	f, err := ParseFault("(Ask c1 Update vm1 vcpus=2 memory_mib=512 labels.a=1 labels.revision=11672267640140938562)")
 	if err != nil {
 		t.Fatal(err)
 	}
 	for {
-		list := simpler(f)
+		list := simplerFaults(f)
 		for _, s := range list {
 			if len(FaultString(s)) >= len(FaultString(f)) {
 				t.Fatalf("%s is not simpler than %s", FaultString(s), FaultString(f))

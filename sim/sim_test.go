@@ -51,19 +51,19 @@ func runSeed(t *testing.T, profile string, seed uint64) Result {
 	}
 	r := run(configOf(t, profile, seed))
 	if r.Failure != nil {
-		broken(t, configOf(t, profile, seed), r)
+		reportFailure(t, configOf(t, profile, seed), r)
 	}
 	return r
 }
 
-// broken reports a failure, and shows it.
-func broken(t *testing.T, cfg Config, r Result) {
+// reportFailure fails the test with a report, and writes the run's HTML page.
+func reportFailure(t *testing.T, cfg Config, r Result) {
 	t.Helper()
 	var b strings.Builder
-	r.Report(&b, commit())
+	r.Report(&b, gitCommit())
 	cfg.Log = nil
-	film := Shoot(cfg)
-	film.Commit = commit()
+	film := RecordFilm(cfg)
+	film.Commit = gitCommit()
 	name := filepath.Join(os.TempDir(), fmt.Sprintf("blixard-sim-%d.html", r.Seed))
 	page, err := os.Create(name)
 	if err == nil {
@@ -72,8 +72,8 @@ func broken(t *testing.T, cfg Config, r Result) {
 	t.Errorf("%sshown: %s (%v)", b.String(), name, cmp.Or(err, errors.New("open it in a browser")))
 }
 
-// commit of the code that is tested; a star when files have changed since.
-func commit() string {
+// gitCommit returns the tested commit, with a star if files have changed since.
+func gitCommit() string {
 	out, err := exec.Command("git", "describe", "--always", "--abbrev=12", "--dirty=*", "--exclude=*").Output()
 	if err != nil {
 		return ""
@@ -81,8 +81,8 @@ func commit() string {
 	return strings.TrimSpace(string(out))
 }
 
-// TestSeeds runs whole clusters, each from its seed: most of the swarm, and a
-// quarter as many of the base mix.
+// TestSeeds runs random seeds: most with the profile swarm, and some with base, exploring and
+// containers.
 func TestSeeds(t *testing.T) {
 	if *oneSeed != 0 {
 		r := runSeed(t, cmp.Or(*profile, "swarm"), *oneSeed)
@@ -115,13 +115,13 @@ func TestSeeds(t *testing.T) {
 
 // Hundreds of hosts and a thousand VMs, for a few seconds of faults: the smallest
 // of the worlds that -profile=large makes.
-func TestLarge(t *testing.T) {
+func TestLargeClusterConverges(t *testing.T) {
 	if *oneSeed != 0 || testing.Short() {
 		t.Skip("a child, or in a hurry")
 	}
 	c := Large(1)
 	c.Servers, c.Hosts, c.Spares = 3, 200, 2
-	c.large(1000)
+	c.scaleUp(1000)
 	c.Mix.Safety, c.Mix.Quorum = 10*time.Second, 0
 	SoonAtRest(&c)
 	r := Run(c)
@@ -135,7 +135,7 @@ func TestLarge(t *testing.T) {
 }
 
 // A run that is stopped early is the beginning of the whole run.
-func TestUntil(t *testing.T) {
+func TestUntilGivesPrefixOfRun(t *testing.T) {
 	if *oneSeed != 0 {
 		t.Skip("a child")
 	}
@@ -151,7 +151,7 @@ func TestUntil(t *testing.T) {
 		if r.Failure != nil {
 			t.Fatalf("until %v/%d: %s: %s", stop.Until, stop.UntilEvent, r.Failure.Promise, r.Failure.Text)
 		}
-		// An event and what follows from it at once are not parted.
+		// An event and its immediate consequences are never separated.
 		if stop.Until != r.Simulated && (r.Events < stop.UntilEvent || r.Events > stop.UntilEvent+3) {
 			t.Errorf("until %v/%d: it ran to %v, %d events", stop.Until, stop.UntilEvent, r.Simulated, r.Events)
 		}
@@ -161,8 +161,7 @@ func TestUntil(t *testing.T) {
 	}
 }
 
-// What is said of a failure is enough to repeat it.
-func TestReport(t *testing.T) {
+func TestReportSufficesToRepeatFailure(t *testing.T) {
 	r := Result{Seed: 7, Profile: "base:Drop", Hash: 0xabc, Struck: []string{"1s (Drop n1>n2)"}, Failure: &Failure{
 		Promise: "never two copies", Text: "VM 1-2 has 2", At: 3 * time.Second, Event: 99, Last: []string{"2s n1 orders"},
 	}}
@@ -178,8 +177,8 @@ func TestReport(t *testing.T) {
 	}
 }
 
-// Two runs that part are stopped there, and it is said where.
-func TestTwice(t *testing.T) {
+// The second run stops at the first difference, and reports it.
+func TestTwiceFindsDivergence(t *testing.T) {
 	if *oneSeed != 0 {
 		t.Skip("a child")
 	}
@@ -193,15 +192,15 @@ func TestTwice(t *testing.T) {
 	other.Until = 5 * time.Second
 	other.Script = []Strike{{3 * time.Second, DiskSlow{2, 9, time.Second}}}
 	_, marksToo := Marks(other)
-	r := against(other, marks)
+	r := runAgainst(other, marks)
 	if r.Failure == nil || r.Failure.Promise != repeatable || len(r.Failure.Last) == 0 {
 		t.Fatalf("two runs are taken for one: %+v", r.Failure)
 	}
-	event, text := Part(marks, marksToo)
+	event, text := FindDivergence(marks, marksToo)
 	if r.Events != event+1 || text != r.Failure.Text {
 		t.Errorf("beside it, they part at event %d:\n%s\nafterwards at %d:\n%s", r.Events, r.Failure.Text, event, text)
 	}
-	if event, _ := Part(marks, marks[:len(marks)-3]); event != uint64(len(marks)-3) {
+	if event, _ := FindDivergence(marks, marks[:len(marks)-3]); event != uint64(len(marks)-3) {
 		t.Errorf("a run that is shorter parts at %d of %d", event, len(marks)-3)
 	}
 	var b bytes.Buffer

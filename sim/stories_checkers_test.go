@@ -8,17 +8,17 @@ import (
 )
 
 func TestSavedBootIsNotUsedWithAnotherCommandLine(t *testing.T) {
-	s := tell(t, Config{})
-	s.Uploaded()
-	s.do(Create, "a", WarmVM())
-	_, host := s.runs("a")
-	s.until("the boot is saved", time.Minute, func() bool { return host.Booted("a") })
+	s := newStory(t, Config{})
+	s.UploadImage()
+	s.mustDo(Create, "a", WarmVM())
+	_, host := s.awaitRunning("a")
+	s.waitUntil("the boot is saved", time.Minute, func() bool { return host.HasSavedBoot("a") })
 	spec := WarmVM()
 	spec.GetImage().Cmdline = "quiet"
-	s.do(Update, "a", spec)
-	s.do(Restart, "a", nil)
+	s.mustDo(Update, "a", spec)
+	s.mustDo(Restart, "a", nil)
 	s.Pass(time.Minute)
-	if s.runs("a"); s.view().VM("a").Status.Warm {
+	if s.awaitRunning("a"); s.leaderView().VM("a").Status.Warm {
 		t.Error("the VM resumed from the boot with the old command line")
 	}
 }
@@ -28,13 +28,13 @@ func TestDeleteBeforeRestoreCountsUntilTheHostRejoins(t *testing.T) {
 		w := New(Config{Seed: 1})
 		j, m, disk := &w.judges.disks, w.machines[0], &simDisk{uid: "1-5/data", name: "data", data: 7}
 		dir := &vmDir{uid: "1-5", disks: map[string]*simDisk{"data": disk}}
-		j.left(m, dir)
+		j.recordWrites(m, dir)
 		j.deleted[dir.uid] = c.deleted
-		if w.generation, m.of = 2, 1; c.rejoined {
-			m.of = 2
+		if w.generation, m.generation = 2, 1; c.rejoined {
+			m.generation = 2
 		}
-		j.restored(&logv1.VM{Uid: dir.uid, Disks: []*logv1.VMDisk{{Uid: disk.uid}}})
-		if j.removed(w, m, dir, disk); (w.failure != nil) != c.alarm {
+		j.onRestore(&logv1.VM{Uid: dir.uid, Disks: []*logv1.VMDisk{{Uid: disk.uid}}})
+		if j.onDiskRemoval(w, m, dir, disk); (w.failure != nil) != c.alarm {
 			t.Errorf("%+v: the failure is %v", c, w.failure)
 		}
 		w.Close()
@@ -60,7 +60,7 @@ func TestOnlyReadersShareAVolumeBetweenVMs(t *testing.T) {
 				n.vms[name].Volumes = append(n.vms[name].Volumes, &logv1.VolumeHold{Volume: "v", Uid: "1-5", ReadOnly: readOnly})
 			}
 		}
-		if w.judges.volumes.held(w, n); (w.failure != nil) != c.alarm {
+		if w.judges.volumes.checkHolds(w, n); (w.failure != nil) != c.alarm {
 			t.Errorf("%+v: the failure is %v", c, w.failure)
 		}
 		w.Close()

@@ -7,11 +7,11 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// state waits until a VM's move has come to a state.
-func (s *story) moved(name string, state logv1.MigrationState) {
+// awaitMigration waits until a VM's migration has a state.
+func (s *story) awaitMigration(name string, state logv1.MigrationState) {
 	s.t.Helper()
-	s.until(state.String(), 3*time.Minute, func() bool {
-		v := s.view()
+	s.waitUntil(state.String(), 3*time.Minute, func() bool {
+		v := s.leaderView()
 		return v != nil && v.VM(name).GetMigration().GetState() == state
 	})
 }
@@ -22,22 +22,22 @@ const (
 	failedState  = logv1.MigrationState_MIGRATION_STATE_FAILED
 )
 
-// moving is a story in which the VM a is just being moved live.
-func moving(t *testing.T) (s *story, memory uint64, from *Machine) {
-	s = tell(t, Config{})
-	s.do(Announce, fileName(0), nil)
-	s.do(Create, "a", ImageVM())
-	_, from = s.runs("a")
+// migrationStory returns a story in which the live migration of VM a has just begun.
+func migrationStory(t *testing.T) (s *story, memory uint64, from *Machine) {
+	s = newStory(t, Config{})
+	s.mustDo(Announce, fileName(0), nil)
+	s.mustDo(Create, "a", ImageVM())
+	_, from = s.awaitRunning("a")
 	memory = s.Memory("a")
-	s.do(MoveVM, "a", nil)
+	s.mustDo(MoveVM, "a", nil)
 	return s, memory, from
 }
 
-// A VM goes on elsewhere with its memory, and nothing is left where it was.
-func TestAVMGoesLive(t *testing.T) {
-	s, memory, from := moving(t)
-	s.moved("a", doneState)
-	_, to := s.runs("a")
+// A VM resumes on the target with its memory, and leaves no files on the source.
+func TestLiveMigrationKeepsMemory(t *testing.T) {
+	s, memory, from := migrationStory(t)
+	s.awaitMigration("a", doneState)
+	_, to := s.awaitRunning("a")
 	if s.Memory("a") != memory || to == from {
 		t.Errorf("it runs on %s with memory %d; before on %s with %d", to.Name, s.Memory("a"), from.Name, memory)
 	}
@@ -48,23 +48,23 @@ func TestAVMGoesLive(t *testing.T) {
 	s.Rest()
 }
 
-// Whatever ends a move before the hand-over, the guest goes on where it was.
-func TestAMoveThatFailsDisturbsNobody(t *testing.T) {
+// After any failure before the handover, the guest continues on the source.
+func TestFailedMigrationKeepsGuestRunning(t *testing.T) {
 	for name, strike := range map[string]func(*story, *Machine){
-		"the stream breaks":  func(s *story, from *Machine) { s.Strike(Mishap{Name: "StreamBreaks", At: from.place()}) },
-		"at its end":         func(s *story, from *Machine) { s.Strike(Mishap{Name: "LastPieceLost", At: from.place()}) },
-		"its user cancels":   func(s *story, from *Machine) { s.do(StayVM, "a", nil) },
-		"its target is lost": func(s *story, from *Machine) { s.byID(s.view().VM("a").Migration.Other.NodeId).powerOff() },
+		"the stream breaks":  func(s *story, from *Machine) { s.Strike(Mishap{Name: "StreamBreaks", At: from.asPlace()}) },
+		"at its end":         func(s *story, from *Machine) { s.Strike(Mishap{Name: "LastPieceLost", At: from.asPlace()}) },
+		"its user cancels":   func(s *story, from *Machine) { s.mustDo(StayVM, "a", nil) },
+		"its target is lost": func(s *story, from *Machine) { s.byID(s.leaderView().VM("a").Migration.Other.NodeId).powerOff() },
 		"the target is cut off": func(s *story, from *Machine) {
-			s.Strike(Isolate{N(s.byID(s.view().VM("a").Migration.Other.NodeId).Index), time.Minute})
+			s.Strike(Isolate{N(s.byID(s.leaderView().VM("a").Migration.Other.NodeId).Index), time.Minute})
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			s, memory, from := moving(t)
-			s.moved("a", sendingState)
+			s, memory, from := migrationStory(t)
+			s.awaitMigration("a", sendingState)
 			strike(s, from)
-			s.moved("a", failedState)
-			if _, host := s.runs("a"); s.Memory("a") != memory || host != from {
+			s.awaitMigration("a", failedState)
+			if _, host := s.awaitRunning("a"); s.Memory("a") != memory || host != from {
 				t.Errorf("it runs on %s with memory %d; before on %s with %d", host.Name, s.Memory("a"), from.Name, memory)
 			}
 			s.Heal()
@@ -73,46 +73,45 @@ func TestAMoveThatFailsDisturbsNobody(t *testing.T) {
 	}
 }
 
-// A daemon that dies takes the stream with it, and no guest: its next life begins
-// anew, if the target still waits.
-func TestADaemonThatDiesInAMove(t *testing.T) {
-	s, memory, from := moving(t)
-	s.moved("a", sendingState)
+// A daemon crash breaks the stream, but the guest survives. The next daemon sends again if the
+// target still waits.
+func TestGuestSurvivesDaemonCrashInMigration(t *testing.T) {
+	s, memory, from := migrationStory(t)
+	s.awaitMigration("a", sendingState)
 	s.Strike(Crash{N(from.Index), time.Second})
-	s.until("it has ended", 3*time.Minute, func() bool {
-		v := s.view()
+	s.waitUntil("it has ended", 3*time.Minute, func() bool {
+		v := s.leaderView()
 		if v == nil {
 			return false
 		}
 		st := v.VM("a").GetMigration().GetState()
 		return st == doneState || st == failedState
 	})
-	if s.runs("a"); s.Memory("a") != memory {
+	if s.awaitRunning("a"); s.Memory("a") != memory {
 		t.Errorf("it runs with memory %d; before with %d", s.Memory("a"), memory)
 	}
 	s.Heal()
 	s.Rest()
 }
 
-// A move takes no longer than it may.
-func TestAMoveThatHangsEnds(t *testing.T) {
-	s, memory, from := moving(t)
-	s.Strike(Mishap{Name: "StreamSlow", At: from.place(), For: time.Hour})
-	s.until("it has ended", 3*time.Minute, func() bool {
-		v := s.view()
+func TestStalledMigrationTimesOut(t *testing.T) {
+	s, memory, from := migrationStory(t)
+	s.Strike(Mishap{Name: "StreamSlow", At: from.asPlace(), For: time.Hour})
+	s.waitUntil("it has ended", 3*time.Minute, func() bool {
+		v := s.leaderView()
 		return v != nil && v.VM("a").GetMigration().GetState() == failedState
 	})
-	if _, host := s.runs("a"); s.Memory("a") != memory || host != from {
+	if _, host := s.awaitRunning("a"); s.Memory("a") != memory || host != from {
 		t.Errorf("it runs on %s with memory %d", host.Name, s.Memory("a"))
 	}
 }
 
-// The source is lost before the switch: the VM is placed anew, once, after its window.
-func TestASourceLostInItsMove(t *testing.T) {
-	s, memory, from := moving(t)
-	s.moved("a", sendingState)
+// If the source is lost before the switch, the VM restarts elsewhere after its lease has expired.
+func TestLostMigrationSourceRestartsVM(t *testing.T) {
+	s, memory, from := migrationStory(t)
+	s.awaitMigration("a", sendingState)
 	from.powerOff()
-	s.until("a runs elsewhere", 3*time.Minute, func() bool {
+	s.waitUntil("a runs elsewhere", 3*time.Minute, func() bool {
 		_, host := s.Running("a")
 		return host != nil && host != from
 	})
@@ -123,15 +122,14 @@ func TestASourceLostInItsMove(t *testing.T) {
 	s.Rest()
 }
 
-// A drain moves live what can go so.
-func TestADrainMovesLive(t *testing.T) {
-	s := tell(t, Config{})
-	s.do(Announce, fileName(0), nil)
-	s.do(Create, "a", ImageVM())
-	_, from := s.runs("a")
+func TestDrainMigratesLive(t *testing.T) {
+	s := newStory(t, Config{})
+	s.mustDo(Announce, fileName(0), nil)
+	s.mustDo(Create, "a", ImageVM())
+	_, from := s.awaitRunning("a")
 	memory := s.Memory("a")
-	s.Do(&Operation{Verb: Drain, Name: from.called, drain: &logv1.DrainOp{Name: from.called}})
-	s.until("a runs elsewhere", 2*time.Minute, func() bool {
+	s.Do(&Operation{Verb: Drain, Name: from.nodeName, drain: &logv1.DrainOp{Name: from.nodeName}})
+	s.waitUntil("a runs elsewhere", 2*time.Minute, func() bool {
 		_, host := s.Running("a")
 		return host != nil && host != from
 	})
@@ -140,59 +138,58 @@ func TestADrainMovesLive(t *testing.T) {
 	}
 }
 
-// A VM that is moved offline is stopped, and starts elsewhere: once, whatever dies.
-func TestAVMLeavesOffline(t *testing.T) {
-	s := tell(t, Config{})
-	s.do(Announce, fileName(0), nil)
-	s.do(Create, "a", ImageVM())
-	_, from := s.runs("a")
-	s.do(LeaveVM, "a", nil)
-	s.moved("a", doneState)
-	if _, to := s.runs("a"); to == from {
+func TestOfflineMigrationStartsVMElsewhere(t *testing.T) {
+	s := newStory(t, Config{})
+	s.mustDo(Announce, fileName(0), nil)
+	s.mustDo(Create, "a", ImageVM())
+	_, from := s.awaitRunning("a")
+	s.mustDo(LeaveVM, "a", nil)
+	s.awaitMigration("a", doneState)
+	if _, to := s.awaitRunning("a"); to == from {
 		t.Errorf("it runs on %s again", to.Name)
 	}
 	s.Heal()
 	s.Rest()
 }
 
-// A drain that is called off, or whose target dies, while a guest is on its way: one
-// copy of the guest runs in the end, and where a drain goes on, elsewhere.
-func TestADrainsMoveIsDisturbed(t *testing.T) {
+// A drain is cancelled, or a host fails, during a migration. One copy of the guest runs in the end,
+// on another host if the drain continues.
+func TestInterruptedDrainLeavesOneCopy(t *testing.T) {
 	for name, c := range map[string]struct {
 		disturb func(s *story, from, to *Machine)
 		empties bool
 	}{
 		"called off": {func(s *story, from, _ *Machine) {
-			s.Do(&Operation{Verb: Restore, Name: from.called})
+			s.Do(&Operation{Verb: Restore, Name: from.nodeName})
 		}, false},
 		"called off, and its user wants it to stay": {func(s *story, from, _ *Machine) {
-			s.Do(&Operation{Verb: Restore, Name: from.called})
+			s.Do(&Operation{Verb: Restore, Name: from.nodeName})
 			s.Do(&Operation{Verb: StayVM, Name: "a"})
 		}, false},
 		"the target's daemon dies": {func(s *story, _, to *Machine) { s.Strike(Crash{N(to.Index), time.Second}) }, true},
 		"the target loses power":   {func(_ *story, _, to *Machine) { to.powerOff() }, true},
 		"the source's daemon dies": {func(s *story, from, _ *Machine) { s.Strike(Crash{N(from.Index), time.Second}) }, true},
 		"the target is drained too": {func(s *story, _, to *Machine) {
-			s.Do(&Operation{Verb: Drain, Name: to.called, drain: &logv1.DrainOp{Name: to.called}})
+			s.Do(&Operation{Verb: Drain, Name: to.nodeName, drain: &logv1.DrainOp{Name: to.nodeName}})
 		}, true},
 	} {
 		t.Run(name, func(t *testing.T) {
-			s := tell(t, Config{})
-			s.do(Announce, fileName(0), nil)
-			s.do(Create, "a", ImageVM())
-			_, from := s.runs("a")
+			s := newStory(t, Config{})
+			s.mustDo(Announce, fileName(0), nil)
+			s.mustDo(Create, "a", ImageVM())
+			_, from := s.awaitRunning("a")
 			memory := s.Memory("a")
-			s.Do(&Operation{Verb: Drain, Name: from.called, drain: &logv1.DrainOp{Name: from.called}})
-			s.moved("a", sendingState)
-			to := s.byID(s.view().VM("a").Migration.Other.NodeId)
+			s.Do(&Operation{Verb: Drain, Name: from.nodeName, drain: &logv1.DrainOp{Name: from.nodeName}})
+			s.awaitMigration("a", sendingState)
+			to := s.byID(s.leaderView().VM("a").Migration.Other.NodeId)
 			c.disturb(s, from, to)
-			s.until("its move has ended", 3*time.Minute, func() bool {
-				v := s.view()
+			s.waitUntil("its move has ended", 3*time.Minute, func() bool {
+				v := s.leaderView()
 				return v != nil && v.VM("a").GetMigration().GetOther() == nil && v.VM("a").Placement != nil
 			})
 			s.Heal()
 			s.Rest()
-			_, host := s.runs("a")
+			_, host := s.awaitRunning("a")
 			if c.empties && host == from {
 				t.Errorf("it is still on %s, which is drained", from.Name)
 			}

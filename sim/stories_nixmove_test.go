@@ -8,28 +8,27 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// What Nix built goes live: the target gets it first, without an evaluation, and holds
-// it; the source lets go of it when it is removed there, and whatever is collected on the
-// way is not it.
-func TestWhatNixBuiltGoesLive(t *testing.T) {
-	s := tell(t, Config{})
-	s.do(Announce, fileName(0), nil)
-	s.do(Create, "a", RoamingNixVM())
-	uid, from := s.runs("a")
+// The target copies the build without an evaluation. Both hosts have a GC root during the migration,
+// and the source releases its root afterwards.
+func TestNixMigrationMovesGCRoot(t *testing.T) {
+	s := newStory(t, Config{})
+	s.mustDo(Announce, fileName(0), nil)
+	s.mustDo(Create, "a", MigratableNixVM())
+	uid, from := s.awaitRunning("a")
 	memory, evaluations := s.Memory("a"), s.evaluations
 	dir, _ := from.dirs.Get(uid)
 	runner := dir.guest.runner
-	s.do(MoveVM, "a", nil)
-	s.moved("a", sendingState)
-	to := s.byID(s.view().VM("a").Migration.Other.NodeId)
+	s.mustDo(MoveVM, "a", nil)
+	s.awaitMigration("a", sendingState)
+	to := s.byID(s.leaderView().VM("a").Migration.Other.NodeId)
 	for _, m := range []*Machine{from, to} {
 		s.Strike(NixCollect{m.N()})
-		if !m.nix.paths[runner] || len(m.nix.held[uid]) == 0 {
+		if !m.nix.paths[runner] || len(m.nix.roots[uid]) == 0 {
 			t.Errorf("%s does not hold what its side of the move needs", m.Name)
 		}
 	}
-	s.moved("a", doneState)
-	if _, now := s.runs("a"); now != to || s.Memory("a") != memory {
+	s.awaitMigration("a", doneState)
+	if _, now := s.awaitRunning("a"); now != to || s.Memory("a") != memory {
 		t.Errorf("it runs on %s with memory %d; it went to %s with %d", now.Name, s.Memory("a"), to.Name, memory)
 	}
 	s.Strike(NixCollect{from.N()})
@@ -46,15 +45,15 @@ func TestWhatNixBuiltGoesLive(t *testing.T) {
 
 // moveOffline returns a story in which the VM a is shutting down for a move with its disk.
 func moveOffline(t *testing.T) (s *story, from, to *Machine) {
-	s, spec := tell(t, Config{}), RoamingNixVM()
+	s, spec := newStory(t, Config{}), MigratableNixVM()
 	spec.Hypervisor, spec.OnHostLoss = logv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR, logv1.OnHostLoss_ON_HOST_LOSS_WAIT
 	spec.GetNixos().Volumes = []*logv1.Volume{{Kind: &logv1.Volume_Root{Root: &logv1.RootVolume{SizeMib: 64}}}}
-	s.do(Announce, fileName(0), nil)
-	s.do(Create, "a", spec)
-	_, from = s.runs("a")
-	s.do(LeaveVM, "a", nil)
-	s.moved("a", sendingState)
-	return s, from, s.byID(s.view().VM("a").Migration.Other.NodeId)
+	s.mustDo(Announce, fileName(0), nil)
+	s.mustDo(Create, "a", spec)
+	_, from = s.awaitRunning("a")
+	s.mustDo(LeaveVM, "a", nil)
+	s.awaitMigration("a", sendingState)
+	return s, from, s.byID(s.leaderView().VM("a").Migration.Other.NodeId)
 }
 
 // judgeDisks compares the disks at each start with what the VM wrote last.
@@ -63,7 +62,7 @@ func TestOfflineMoveKeepsDisksWhateverFails(t *testing.T) {
 	for name, disturb := range map[string]func(s *story, from, to *Machine){
 		"nothing":               func(*story, *Machine, *Machine) {},
 		"cancel":                func(s *story, _, _ *Machine) { s.Do(&Operation{Verb: StayVM, Name: "a"}) },
-		"stop and start":        func(s *story, _, _ *Machine) { s.do(Stop, "a", nil); s.do(Start, "a", nil) },
+		"stop and start":        func(s *story, _, _ *Machine) { s.mustDo(Stop, "a", nil); s.mustDo(Start, "a", nil) },
 		"crash of the source":   func(s *story, from, _ *Machine) { s.Strike(Crash{from.N(), time.Second}) },
 		"crash of the target":   func(s *story, _, to *Machine) { s.Strike(Crash{to.N(), time.Second}) },
 		"the source is cut off": func(s *story, from, _ *Machine) { s.Strike(Isolate{from.N(), 40 * time.Second}) },
@@ -72,12 +71,12 @@ func TestOfflineMoveKeepsDisksWhateverFails(t *testing.T) {
 		for _, state := range []logv1.MigrationState{sendingState, copying, switched} {
 			t.Run(fmt.Sprint(name, " ", stepNames[state]), func(t *testing.T) {
 				s, from, to := moveOffline(t)
-				disk := s.view().VM("a").Disks[0].Uid
-				s.moved("a", state)
+				disk := s.leaderView().VM("a").Disks[0].Uid
+				s.awaitMigration("a", state)
 				disturb(s, from, to)
-				s.until("the move ends", 20*time.Minute, func() bool { v := s.view(); return v != nil && v.VM("a").Migration.Other == nil })
-				_, host := s.runs("a")
-				vm := s.view().VM("a")
+				s.waitUntil("the move ends", 20*time.Minute, func() bool { v := s.leaderView(); return v != nil && v.VM("a").Migration.Other == nil })
+				_, host := s.awaitRunning("a")
+				vm := s.leaderView().VM("a")
 				moved := vm.Migration.State == doneState
 				if moved != (host == to) || vm.Disks[0].Uid != disk || !moved && (name == "nothing" || state == switched) || moved && name == "cancel" && state == sendingState {
 					t.Errorf("the VM runs on %s with %v after %v", host.Name, vm.Disks, vm.Migration)
@@ -92,9 +91,9 @@ func TestOfflineMoveKeepsDisksWhateverFails(t *testing.T) {
 // The source keeps its disks until the target reports them, which a deleted VM never does.
 func TestDeleteRightAfterTheSwitchRemovesBothCopies(t *testing.T) {
 	s, _, to := moveOffline(t)
-	s.moved("a", logv1.MigrationState_MIGRATION_STATE_SWITCHED)
+	s.awaitMigration("a", logv1.MigrationState_MIGRATION_STATE_SWITCHED)
 	s.Strike(Crash{to.N(), 10 * time.Second})
-	s.do(Delete, "a", nil)
+	s.mustDo(Delete, "a", nil)
 	s.Heal()
 	s.Rest()
 }

@@ -10,11 +10,11 @@ import (
 	"github.com/blixard/blixard/vmm"
 )
 
-// paused waits until a VM is paused and reported so, and says where.
-func (s *story) paused(name string) (uid string, host *Machine) {
+// awaitPaused waits until a VM is paused and reported as paused.
+func (s *story) awaitPaused(name string) (uid string, host *Machine) {
 	s.t.Helper()
-	s.until(name+" is paused", 2*time.Minute, func() bool {
-		v := s.view()
+	s.waitUntil(name+" is paused", 2*time.Minute, func() bool {
+		v := s.leaderView()
 		if v == nil {
 			return false
 		}
@@ -30,88 +30,86 @@ func (s *story) paused(name string) (uid string, host *Machine) {
 	return uid, host
 }
 
-// A paused VM is the same VM when it goes on; a daemon that is killed meanwhile
-// changes nothing about that.
-func TestAPausedVMGoesOn(t *testing.T) {
-	s := tell(t, Config{})
-	s.do(Create, "a", replaceVM())
-	uid, host := s.runs("a")
+// The same guest resumes, even if the daemon crashed during the pause.
+func TestPauseSurvivesDaemonCrash(t *testing.T) {
+	s := newStory(t, Config{})
+	s.mustDo(Create, "a", replaceVM())
+	uid, host := s.awaitRunning("a")
 	guest := func() *guest { d, _ := host.dirs.Get(uid); return d.guest }
 	before := guest()
-	s.do(PauseVM, "a", nil)
-	s.paused("a")
+	s.mustDo(PauseVM, "a", nil)
+	s.awaitPaused("a")
 	s.Strike(Crash{N(host.Index), time.Second})
 	s.Pass(time.Minute)
 	if guest() != before || !before.paused {
 		t.Error("the guest was disturbed, or went on by itself")
 	}
-	s.do(ResumeVM, "a", nil)
-	if again, _ := s.runs("a"); again != uid || guest() != before || before.paused {
+	s.mustDo(ResumeVM, "a", nil)
+	if again, _ := s.awaitRunning("a"); again != uid || guest() != before || before.paused {
 		t.Error("another guest went on")
 	}
 	s.Heal()
 	s.Rest()
 }
 
-// A hypervisor that refuses is asked again.
-func TestAPauseThatIsRefusedIsTriedAgain(t *testing.T) {
-	s := tell(t, Config{})
-	s.do(Create, "a", replaceVM())
-	_, host := s.runs("a")
-	s.Strike(Mishap{Name: "PauseFails", At: host.place()})
-	s.do(PauseVM, "a", nil)
-	s.until("it says so", 30*time.Second, func() bool {
-		return s.view() != nil && s.view().VM("a").GetStatus().GetReason() == "PauseFailed"
+func TestFailedPauseIsRetried(t *testing.T) {
+	s := newStory(t, Config{})
+	s.mustDo(Create, "a", replaceVM())
+	_, host := s.awaitRunning("a")
+	s.Strike(Mishap{Name: "PauseFails", At: host.asPlace()})
+	s.mustDo(PauseVM, "a", nil)
+	s.waitUntil("it says so", 30*time.Second, func() bool {
+		return s.leaderView() != nil && s.leaderView().VM("a").GetStatus().GetReason() == "PauseFailed"
 	})
-	s.paused("a")
+	s.awaitPaused("a")
 	s.Heal()
 	s.Rest()
 }
 
-// The pause is the VM's, not its instance's: one that is placed elsewhere is
-// paused there. A Stop ends it, and the guest hears it at once.
-func TestAPausedVMIsPausedElsewhere(t *testing.T) {
-	s := tell(t, Config{})
-	s.do(Create, "a", replaceVM())
-	s.runs("a")
-	s.do(PauseVM, "a", nil)
-	uid, host := s.paused("a")
+// A paused VM that is placed elsewhere is paused there too. A Stop ends the pause, so the guest can
+// shut down at once.
+func TestPauseSurvivesHostLoss(t *testing.T) {
+	s := newStory(t, Config{})
+	s.mustDo(Create, "a", replaceVM())
+	s.awaitRunning("a")
+	s.mustDo(PauseVM, "a", nil)
+	uid, host := s.awaitPaused("a")
 	s.Strike(PowerLoss{N(host.Index), 5 * time.Minute})
-	s.until("it is elsewhere", 2*time.Minute, func() bool {
-		v := s.view()
+	s.waitUntil("it is elsewhere", 2*time.Minute, func() bool {
+		v := s.leaderView()
 		return v != nil && v.VM("a").GetPlacement() != nil && v.VM("a").Placement.NodeId != host.id
 	})
-	if again, there := s.paused("a"); again != uid || there == host {
+	if again, there := s.awaitPaused("a"); again != uid || there == host {
 		t.Errorf("%s on %s", again, there.Name)
 	}
-	s.do(Stop, "a", nil)
-	s.until("it is stopped", 30*time.Second, func() bool {
+	s.mustDo(Stop, "a", nil)
+	s.waitUntil("it is stopped", 30*time.Second, func() bool {
 		n, _ := s.Live(uid)
-		return n == 0 && s.view() != nil && s.view().VM("a").GetStatus().GetPhase() == logv1.Phase_PHASE_STOPPED
+		return n == 0 && s.leaderView() != nil && s.leaderView().VM("a").GetStatus().GetPhase() == logv1.Phase_PHASE_STOPPED
 	})
-	s.do(Start, "a", nil)
-	s.runs("a")
+	s.mustDo(Start, "a", nil)
+	s.awaitRunning("a")
 	s.Heal()
 	s.Rest()
 }
 
-// A VM that a full disk has paused is shown as paused, with the reason, until it runs again.
-// Its user's pause outlasts the shortage.
+// A VM that a full disk has paused is shown as paused, with the reason, until it runs again. A
+// user's pause outlasts the shortage.
 func TestFullDiskPausesVM(t *testing.T) {
-	s := tell(t, Config{})
-	s.do(Create, "a", replaceVM())
-	_, host := s.runs("a")
+	s := newStory(t, Config{})
+	s.mustDo(Create, "a", replaceVM())
+	_, host := s.awaitRunning("a")
 	s.Strike(GuestDiskFull{Node: N(host.Index), For: time.Minute})
-	s.paused("a")
-	if st := s.view().VM("a").Status; st.Reason != vmm.DiskFull || st.Message == "" {
+	s.awaitPaused("a")
+	if st := s.leaderView().VM("a").Status; st.Reason != vmm.DiskFull || st.Message == "" {
 		t.Errorf("the status is %v", st)
 	}
-	if e, _ := s.view().Explain("a"); !strings.Contains(e.GetSummary(), "disk of its host is full") {
+	if e, _ := s.leaderView().Explain("a"); !strings.Contains(e.GetSummary(), "disk of its host is full") {
 		t.Errorf("explain: %s", e.GetSummary())
 	}
-	s.runs("a")
+	s.awaitRunning("a")
 	var events []string
-	changes, _ := s.view().Since(0, true)
+	changes, _ := s.leaderView().Since(0, true)
 	for _, e := range changes.Events {
 		if e.Type == "VMPaused" || e.Type == "VMResumed" {
 			events = append(events, e.Type)
@@ -121,14 +119,14 @@ func TestFullDiskPausesVM(t *testing.T) {
 		t.Errorf("the events are %v", events)
 	}
 	s.Strike(GuestDiskFull{Node: N(host.Index), For: time.Minute})
-	s.paused("a")
-	s.do(PauseVM, "a", nil)
+	s.awaitPaused("a")
+	s.mustDo(PauseVM, "a", nil)
 	s.Pass(2 * time.Minute)
-	if st := s.view().VM("a").Status; st.Phase != logv1.Phase_PHASE_PAUSED || st.Reason != "Paused" {
+	if st := s.leaderView().VM("a").Status; st.Phase != logv1.Phase_PHASE_PAUSED || st.Reason != "Paused" {
 		t.Errorf("after its user has paused it, the status is %v", st)
 	}
-	s.do(ResumeVM, "a", nil)
-	s.runs("a")
+	s.mustDo(ResumeVM, "a", nil)
+	s.awaitRunning("a")
 	s.Heal()
 	s.Rest()
 }

@@ -10,18 +10,18 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// rebooted is a host with a VM that waits for it, after a power cut, once the short window has passed.
-// Every third machine of the simulator has nothing that identifies its hardware.
-func rebooted(t *testing.T, index int) (s *story, host *Machine) {
-	s = tell(t, Config{Servers: 3, Hosts: 1})
+// rebootStory cuts the power of a host with a WaitVM, and waits until the short lease window has
+// passed. Every third simulated machine has no hardware ids.
+func rebootStory(t *testing.T, index int) (s *story, host *Machine) {
+	s = newStory(t, Config{Servers: 3, Hosts: 1})
 	host = s.machines[index-1]
 	vm := waitVM()
 	vm.Require = map[string]string{"name": host.Name}
-	s.do(Create, "db", vm)
-	s.runs("db")
+	s.mustDo(Create, "db", vm)
+	s.awaitRunning("db")
 	s.Strike(PowerLoss{host.N(), 10 * time.Second})
-	s.until("its fence", 2*time.Minute, func() bool {
-		return s.view() != nil && s.view().Node(host.id).GetHost().GetEpochState() != logv1.EpochState_EPOCH_STATE_ACTIVE
+	s.waitUntil("its fence", 2*time.Minute, func() bool {
+		return s.leaderView() != nil && s.leaderView().Node(host.id).GetHost().GetEpochState() != logv1.EpochState_EPOCH_STATE_ACTIVE
 	})
 	s.RunFor(10 * time.Second)
 	return s, host
@@ -31,19 +31,19 @@ func rebooted(t *testing.T, index int) (s *story, host *Machine) {
 func TestRecognisedHostRunsItsVMsAfterAReboot(t *testing.T) {
 	for _, index := range []int{1, 2} {
 		t.Run(fmt.Sprint(index), func(t *testing.T) {
-			s, host := rebooted(t, index)
-			if h := s.view().Node(host.id).Host; h.Epoch != 2 {
+			s, host := rebootStory(t, index)
+			if h := s.leaderView().Node(host.id).Host; h.Epoch != 2 {
 				t.Errorf("epoch %d, refused %q", h.Epoch, h.RefusedBoot)
 			}
 		})
 	}
 }
 
-// A machine that cannot be recognised may be a clone. It is shown as what it is, and an operator's
-// confirmation gives it leases.
-func TestUnrecognisedHostSaysWhatToDo(t *testing.T) {
-	s, host := rebooted(t, 3)
-	v := s.view()
+// An unrecognised machine may be a clone. All messages recommend confirm-off, which gives it leases
+// again.
+func TestUnrecognisedHostNeedsConfirmation(t *testing.T) {
+	s, host := rebootStory(t, 3)
+	v := s.leaderView()
 	n := v.Node(host.id)
 	if n.Host.Epoch != 1 || n.Host.RefusedBoot != host.bootID {
 		t.Fatalf("epoch %d, refused boot %q", n.Host.Epoch, n.Host.RefusedBoot)
@@ -57,8 +57,8 @@ func TestUnrecognisedHostSaysWhatToDo(t *testing.T) {
 		}
 	}
 	s.Do(&Operation{Verb: ConfirmOff, Name: host.Name, epoch: 1})
-	s.check()
-	if _, at := s.runs("db"); at != host {
+	s.checkNoFailure()
+	if _, at := s.awaitRunning("db"); at != host {
 		t.Errorf("it runs on %s", at.Name)
 	}
 	s.Rest()
@@ -67,19 +67,19 @@ func TestUnrecognisedHostSaysWhatToDo(t *testing.T) {
 // A host that has rebooted gets no VM before its next epoch, though its last one is not fenced yet:
 // the VM would have to wait for a boot that is over.
 func TestRebootedHostGetsNoVMBeforeItsNextEpoch(t *testing.T) {
-	s := tell(t, Config{Servers: 3, Hosts: 1})
+	s := newStory(t, Config{Servers: 3, Hosts: 1})
 	host := s.machines[2]
 	s.Strike(PowerLoss{host.N(), 4 * time.Second})
-	s.until("the new boot asks", 20*time.Second, func() bool { return host.daemon != nil && host.daemon.node.Status().Refusal != "" })
+	s.waitUntil("the new boot asks", 20*time.Second, func() bool { return host.daemon != nil && host.daemon.node.Status().Refusal != "" })
 	s.RunFor(time.Second)
 	vm := waitVM()
 	vm.Require = map[string]string{"name": host.Name}
-	s.do(Create, "db", vm)
-	if p := s.view().VM("db").Placement; p != nil {
+	s.mustDo(Create, "db", vm)
+	if p := s.leaderView().VM("db").Placement; p != nil {
 		t.Fatalf("it is placed in epoch %d", p.Epoch)
 	}
 	begin := s.now
-	s.runs("db")
+	s.awaitRunning("db")
 	if took := time.Duration(s.now - begin); took > 40*time.Second {
 		t.Errorf("it runs after %v", took)
 	}
@@ -87,14 +87,14 @@ func TestRebootedHostGetsNoVMBeforeItsNextEpoch(t *testing.T) {
 
 // A shim that has not started its VM yet will do so without a daemon and without a cluster. So an
 // operator who confirms before a restore that no VM is alive must count it.
-func TestShimThatIsStillToStartItsVMCountsAsAlive(t *testing.T) {
-	s := tell(t, Config{Servers: 3, Hosts: 1})
+func TestShimWithoutGuestCountsAsLiveVM(t *testing.T) {
+	s := newStory(t, Config{Servers: 3, Hosts: 1})
 	host := s.machines[1]
-	s.BefallsIn(host, "ShimSlow", 20*time.Second)
+	s.InjectMishapFor(host, "ShimSlow", 20*time.Second)
 	vm := waitVM()
 	vm.Require = map[string]string{"name": host.Name}
-	s.do(Create, "db", vm)
-	s.until("its shim is started", 10*time.Second, func() bool {
+	s.mustDo(Create, "db", vm)
+	s.waitUntil("its shim is started", 10*time.Second, func() bool {
 		started := false
 		host.dirs.Scan(func(_ string, d *vmDir) bool {
 			started = d.shim != nil
@@ -102,13 +102,13 @@ func TestShimThatIsStillToStartItsVMCountsAsAlive(t *testing.T) {
 		})
 		return started
 	})
-	if n, _ := s.Live(s.view().VM("db").Uid); n != 0 {
+	if n, _ := s.Live(s.leaderView().VM("db").Uid); n != 0 {
 		t.Fatal("the shim is not slow")
 	}
 	for _, m := range s.machines {
 		m.stopDaemon(true)
 	}
-	if n := s.alive(); n != 1 {
+	if n := s.countLiveVMs(); n != 1 {
 		t.Errorf("%d VMs are alive, or will be", n)
 	}
 }

@@ -9,41 +9,41 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// Stories are worlds in which only what the story tells goes wrong.
+// The tests in this file are stories: the only faults are those that they inject.
 
 type story struct {
 	*Story
 	t *testing.T
 }
 
-func tell(t *testing.T, cfg Config) *story { return tellOf(t, cfg, func(*World) {}) }
+func newStory(t *testing.T, cfg Config) *story { return newStoryWith(t, cfg, func(*World) {}) }
 
-// tellOf tells of a world that is arranged before it is founded.
-func tellOf(t *testing.T, cfg Config, arrange func(*World)) *story {
+// newStoryWith is newStory with a function that changes the world before the cluster is founded.
+func newStoryWith(t *testing.T, cfg Config, arrange func(*World)) *story {
 	if *oneSeed != 0 {
 		t.Skip("a child")
 	}
 	cfg.Seed = max(cfg.Seed, 1)
 	w := New(cfg)
 	s := &story{t: t}
-	s.Story = &Story{w, s.check}
+	s.Story = &Story{w, s.checkNoFailure}
 	t.Cleanup(func() {
 		w.Close()
-		s.check()
+		s.checkNoFailure()
 	})
 	arrange(w)
 	s.Begin()
 	return s
 }
 
-func (s *story) check() {
+func (s *story) checkNoFailure() {
 	s.t.Helper()
 	if s.failure != nil {
-		s.t.Fatalf("%s: %s\n%v", s.failure.Promise, s.failure.Text, s.trace.lines(40))
+		s.t.Fatalf("%s: %s\n%v", s.failure.Promise, s.failure.Text, s.trace.lastLines(40))
 	}
 }
 
-func (s *story) do(verb Verb, name string, spec *logv1.VMSpec) *Operation {
+func (s *story) mustDo(verb Verb, name string, spec *logv1.VMSpec) *Operation {
 	s.t.Helper()
 	return s.Order(verb, name, spec)
 }
@@ -52,29 +52,26 @@ func replaceVM() *logv1.VMSpec { return ReplaceVM() }
 
 func waitVM() *logv1.VMSpec { return WaitVM() }
 
-// view is what the leader knows.
-func (s *story) view() *cluster.State { return s.View() }
+func (s *story) leaderView() *cluster.State { return s.View() }
 
-// until waits for something and says what was waited for when it does not come.
-func (s *story) until(what string, d time.Duration, cond func() bool) {
+func (s *story) waitUntil(what string, d time.Duration, cond func() bool) {
 	s.t.Helper()
 	s.Until(what, d, cond)
 }
 
-// runs waits until a VM runs and is reported so, and says where.
-func (s *story) runs(name string) (uid string, host *Machine) {
+func (s *story) awaitRunning(name string) (uid string, host *Machine) {
 	s.t.Helper()
-	return s.Runs(name)
+	return s.AwaitRunning(name)
 }
 
 // Three nodes, five VMs: every node gets at least one.
-func TestFiveVMsOnThreeNodes(t *testing.T) {
-	s := tell(t, Config{})
+func TestVMsSpreadOverAllNodes(t *testing.T) {
+	s := newStory(t, Config{})
 	on := map[string]int{}
 	for i := range 5 {
 		name := fmt.Sprintf("vm%d", i)
-		s.do(Create, name, replaceVM())
-		_, host := s.runs(name)
+		s.mustDo(Create, name, replaceVM())
+		_, host := s.awaitRunning(name)
 		on[host.Name]++
 	}
 	if len(on) != 3 {
@@ -86,15 +83,15 @@ func TestFiveVMsOnThreeNodes(t *testing.T) {
 
 // The leader crashes: another is elected before its election timeout has
 // passed, because its peers saw it hang up, and a write goes through.
-func TestLeaderCrash(t *testing.T) {
-	s := tell(t, Config{})
-	s.do(Create, "a", replaceVM())
-	uid, _ := s.runs("a")
+func TestLeaderCrashKeepsVMsRunning(t *testing.T) {
+	s := newStory(t, Config{})
+	s.mustDo(Create, "a", replaceVM())
+	uid, _ := s.awaitRunning("a")
 	old, at := s.Leader(), s.now
 	s.Strike(Crash{N(old.Index), 10 * time.Second})
-	s.until("another leader", 10*time.Second, func() bool { l := s.Leader(); return l != nil && l != old })
+	s.waitUntil("another leader", 10*time.Second, func() bool { l := s.Leader(); return l != nil && l != old })
 	t.Logf("another leader after %v", time.Duration(s.now-at))
-	s.do(Create, "b", replaceVM())
+	s.mustDo(Create, "b", replaceVM())
 	if n, where := s.Live(uid); n != 1 {
 		t.Errorf("the leader's crash disturbed a VM: %v", where)
 	}
@@ -102,21 +99,21 @@ func TestLeaderCrash(t *testing.T) {
 	s.Rest()
 }
 
-// A host is cut off. Its replace VM ends by D, is placed elsewhere after the
-// window, and never lives twice (which the judge of copies sees to).
+// The VM of a partitioned host ends by its lease deadline, and starts elsewhere after the window.
+// judgeCopies checks that the two never overlap.
 func TestIsolatedHostLosesItsVM(t *testing.T) {
-	s := tell(t, Config{})
-	s.do(Create, "a", replaceVM())
-	uid, host := s.runs("a")
+	s := newStory(t, Config{})
+	s.mustDo(Create, "a", replaceVM())
+	uid, host := s.awaitRunning("a")
 	cut := s.now
 	s.Strike(Isolate{N(host.Index), 5 * time.Minute})
-	s.until("its end", 60*time.Second, func() bool { n, _ := s.Live(uid); return n == 0 })
+	s.waitUntil("its end", 60*time.Second, func() bool { n, _ := s.Live(uid); return n == 0 })
 	died := time.Duration(s.now - cut)
 	longest := time.Duration(float64(s.settings.LeaseMs)/0.9)*time.Millisecond + 200*time.Millisecond
 	if died > longest {
 		t.Errorf("it lived for %v after the cut, longer than %v", died, longest)
 	}
-	s.until("its return", 2*time.Minute, func() bool { n, _ := s.Live(uid); return n == 1 })
+	s.waitUntil("its return", 2*time.Minute, func() bool { n, _ := s.Live(uid); return n == 1 })
 	moved := time.Duration(s.now - cut)
 	t.Logf("it ended %v after the cut and was back after %v", died, moved)
 	if _, at := s.Live(uid); at[0] == host.Name {
@@ -129,13 +126,13 @@ func TestIsolatedHostLosesItsVM(t *testing.T) {
 	s.Rest()
 }
 
-// Two minutes without a quorum: a wait VM lives on.
+// A VM with on_host_loss wait keeps running through two minutes without a quorum.
 func TestWaitVMOutlivesAnOutage(t *testing.T) {
-	s := tell(t, Config{})
-	s.do(Create, "w", waitVM())
-	s.do(Create, "r", replaceVM())
-	wait, _ := s.runs("w")
-	replace, _ := s.runs("r")
+	s := newStory(t, Config{})
+	s.mustDo(Create, "w", waitVM())
+	s.mustDo(Create, "r", replaceVM())
+	wait, _ := s.awaitRunning("w")
+	replace, _ := s.awaitRunning("r")
 	for _, m := range s.machines {
 		s.Strike(Isolate{N(m.Index), 2 * time.Minute})
 	}
@@ -151,55 +148,55 @@ func TestWaitVMOutlivesAnOutage(t *testing.T) {
 	}
 	s.Heal()
 	s.Rest()
-	if got, _ := s.runs("w"); got != wait {
+	if got, _ := s.awaitRunning("w"); got != wait {
 		t.Errorf("the wait VM is another one: %s", got)
 	}
 }
 
 // A shim that is stopped past its deadline does not keep its VM alive.
 func TestStoppedShimEndsAtItsDeadline(t *testing.T) {
-	s := tell(t, Config{})
-	s.do(Create, "a", replaceVM())
-	uid, host := s.runs("a")
+	s := newStory(t, Config{})
+	s.mustDo(Create, "a", replaceVM())
+	uid, host := s.awaitRunning("a")
 	s.Strike(ShimPause{N(host.Index), 0, 5 * time.Minute})
-	s.until("its end", 60*time.Second, func() bool { n, _ := s.Live(uid); return n == 0 })
+	s.waitUntil("its end", 60*time.Second, func() bool { n, _ := s.Live(uid); return n == 0 })
 	if s.counts["Lapse"] != 1 {
 		t.Errorf("the kernel's timer rang %d times", s.counts["Lapse"])
 	}
-	s.runs("a")
+	s.awaitRunning("a")
 	s.Heal()
 	s.Rest()
 }
 
-// A name is deleted and made again while its host is cut off: the new VM waits
-// for the old one's window, and is another one.
-func TestNameIsMadeAgainWhileItsHostIsCutOff(t *testing.T) {
-	s := tell(t, Config{})
-	s.do(Create, "a", replaceVM())
-	old, host := s.runs("a")
+// A VM is deleted while its host is partitioned. The name is free only after the lease window, and
+// the new VM has another uid.
+func TestNameIsReusedOnlyAfterLeaseExpires(t *testing.T) {
+	s := newStory(t, Config{})
+	s.mustDo(Create, "a", replaceVM())
+	old, host := s.awaitRunning("a")
 	s.Strike(Isolate{N(host.Index), 3 * time.Minute})
-	s.do(Delete, "a", nil)
+	s.mustDo(Delete, "a", nil)
 	var op *Operation
 	start := s.now
-	s.until("the name is free", 2*time.Minute, func() bool { return s.view() != nil && s.view().VM("a") == nil })
+	s.waitUntil("the name is free", 2*time.Minute, func() bool { return s.leaderView() != nil && s.leaderView().VM("a") == nil })
 	t.Logf("the name was free after %v", time.Duration(s.now-start))
 	if n, _ := s.Live(old); n != 0 {
 		t.Error("the name is free while its VM lives")
 	}
-	op = s.do(Create, "a", replaceVM())
+	op = s.mustDo(Create, "a", replaceVM())
 	if op.VM.Uid == old {
 		t.Errorf("the new VM has the old uid %s", old)
 	}
-	s.runs("a")
+	s.awaitRunning("a")
 	s.Heal()
 	s.Rest()
 }
 
-// A daemon that starts again takes up the VMs that run, and disturbs none.
+// A restarted daemon adopts the running VMs without disturbing them.
 func TestRestartedDaemonAdopts(t *testing.T) {
-	s := tell(t, Config{})
-	s.do(Create, "a", replaceVM())
-	uid, host := s.runs("a")
+	s := newStory(t, Config{})
+	s.mustDo(Create, "a", replaceVM())
+	uid, host := s.awaitRunning("a")
 	d, _ := host.dirs.Get(uid)
 	before := d.guest
 	s.Strike(Crash{N(host.Index), 2 * time.Second})
@@ -209,18 +206,17 @@ func TestRestartedDaemonAdopts(t *testing.T) {
 			t.Fatalf("the VM was disturbed at %v", time.Duration(s.now))
 		}
 	}
-	s.runs("a")
+	s.awaitRunning("a")
 	s.Heal()
 	s.Rest()
 }
 
-// A host loses its power and comes back: its VM lives somewhere, once.
-func TestPowerLoss(t *testing.T) {
-	s := tell(t, Config{})
-	s.do(Create, "a", replaceVM())
-	uid, host := s.runs("a")
+func TestVMRestartsAfterPowerLoss(t *testing.T) {
+	s := newStory(t, Config{})
+	s.mustDo(Create, "a", replaceVM())
+	uid, host := s.awaitRunning("a")
 	s.Strike(PowerLoss{N(host.Index), 10 * time.Second})
-	s.until("it runs again", 2*time.Minute, func() bool { n, _ := s.Live(uid); return n == 1 })
+	s.waitUntil("it runs again", 2*time.Minute, func() bool { n, _ := s.Live(uid); return n == 1 })
 	s.Heal()
 	s.Rest()
 }

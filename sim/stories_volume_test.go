@@ -7,21 +7,21 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// withVolumeMoving is a story in which the VM a, which has a volume, is just being moved live.
-func withVolumeMoving(t *testing.T) (s *story, memory uint64, from *Machine) {
-	s = tell(t, Config{})
-	s.do(Announce, fileName(0), nil)
-	s.do(AddVolume, theVolumes[0]+":1024", nil)
-	s.do(Create, "a", VolumeVM())
-	_, from = s.runs("a")
-	s.HasVolume()
+// volumeMigrationStory is migrationStory for a VM with a volume.
+func volumeMigrationStory(t *testing.T) (s *story, memory uint64, from *Machine) {
+	s = newStory(t, Config{})
+	s.mustDo(Announce, fileName(0), nil)
+	s.mustDo(AddVolume, theVolumes[0]+":1024", nil)
+	s.mustDo(Create, "a", VolumeVM())
+	_, from = s.awaitRunning("a")
+	s.AwaitVolume()
 	memory = s.Memory("a")
-	s.do(MoveVM, "a", nil)
+	s.mustDo(MoveVM, "a", nil)
 	return s, memory, from
 }
 
-// keepers says which machines have something of the volume.
-func (s *story) keepers() (list []string) {
+// volumeHosts returns the machines that have a copy of the volume.
+func (s *story) volumeHosts() (list []string) {
 	for _, m := range s.machines {
 		if len(m.volumes) > 0 {
 			list = append(list, m.Name)
@@ -30,92 +30,91 @@ func (s *story) keepers() (list []string) {
 	return list
 }
 
-// A volume goes with its VM, which has what it has written to it, and nothing of it
-// stays.
-func TestAVolumeGoesLive(t *testing.T) {
-	s, memory, from := withVolumeMoving(t)
-	s.moved("a", doneState)
-	_, to := s.runs("a")
+// A volume migrates with its VM and keeps its data. The source deletes its copy.
+func TestVolumeMigratesWithVM(t *testing.T) {
+	s, memory, from := volumeMigrationStory(t)
+	s.awaitMigration("a", doneState)
+	_, to := s.awaitRunning("a")
 	if s.Memory("a") != memory || to == from {
 		t.Errorf("it runs on %s with memory %d; before on %s with %d", to.Name, s.Memory("a"), from.Name, memory)
 	}
-	s.until("nothing of it is left there", time.Minute, func() bool { return len(s.keepers()) == 1 })
-	if v := s.view().Volume(theVolumes[0]); v.NodeId != to.id || to.volumes[v.Uid] == nil {
-		t.Errorf("it is on node %d of the state; %v have it", v.NodeId, s.keepers())
+	s.waitUntil("nothing of it is left there", time.Minute, func() bool { return len(s.volumeHosts()) == 1 })
+	if v := s.leaderView().Volume(theVolumes[0]); v.NodeId != to.id || to.volumes[v.Uid] == nil {
+		t.Errorf("it is on node %d of the state; %v have it", v.NodeId, s.volumeHosts())
 	}
-	// And on, after a boot there.
+	// Migrate again after a restart on the target.
 	to.KillVM("a")
 	s.Pass(20 * time.Second)
-	s.runs("a")
-	s.do(MoveVM, "a", nil)
-	s.until("it has left", 3*time.Minute, func() bool {
+	s.awaitRunning("a")
+	s.mustDo(MoveVM, "a", nil)
+	s.waitUntil("it has left", 3*time.Minute, func() bool {
 		_, host := s.Running("a")
-		return host != nil && host != to && s.view().VM("a").Migration.State == doneState
+		return host != nil && host != to && s.leaderView().VM("a").Migration.State == doneState
 	})
 	s.Heal()
 	s.Rest()
-	if len(s.keepers()) != 1 {
-		t.Errorf("%v have it", s.keepers())
+	if len(s.volumeHosts()) != 1 {
+		t.Errorf("%v have it", s.volumeHosts())
 	}
 }
 
-// Whatever ends a move before the hand-over, the volume is where it was, and what had
-// come of it goes.
-func TestAVolumeStaysWithAMoveThatFails(t *testing.T) {
-	target := func(s *story) *Machine { return s.byID(s.view().VM("a").Migration.Other.NodeId) }
+// After any failure before the handover, the volume stays on the source, and the partial copy is
+// deleted.
+func TestFailedMigrationKeepsVolume(t *testing.T) {
+	target := func(s *story) *Machine { return s.byID(s.leaderView().VM("a").Migration.Other.NodeId) }
 	for name, strike := range map[string]func(*story, *Machine){
-		"the stream breaks":    func(s *story, from *Machine) { s.Strike(Mishap{Name: "StreamBreaks", At: from.place()}) },
-		"at its end":           func(s *story, from *Machine) { s.Strike(Mishap{Name: "LastPieceLost", At: from.place()}) },
-		"its user cancels":     func(s *story, from *Machine) { s.do(StayVM, "a", nil) },
+		"the stream breaks":    func(s *story, from *Machine) { s.Strike(Mishap{Name: "StreamBreaks", At: from.asPlace()}) },
+		"at its end":           func(s *story, from *Machine) { s.Strike(Mishap{Name: "LastPieceLost", At: from.asPlace()}) },
+		"its user cancels":     func(s *story, from *Machine) { s.mustDo(StayVM, "a", nil) },
 		"its target goes down": func(s *story, from *Machine) { s.Strike(PowerLoss{N(target(s).Index), 20 * time.Second}) },
-		"the disk there fills": func(s *story, from *Machine) { s.Strike(Mishap{Name: "MirrorFull", At: target(s).place()}) },
+		"the disk there fills": func(s *story, from *Machine) { s.Strike(Mishap{Name: "MirrorFull", At: target(s).asPlace()}) },
 	} {
 		t.Run(name, func(t *testing.T) {
-			s, memory, from := withVolumeMoving(t)
-			s.moved("a", sendingState)
+			s, memory, from := volumeMigrationStory(t)
+			s.awaitMigration("a", sendingState)
 			strike(s, from)
-			s.moved("a", failedState)
-			if _, host := s.runs("a"); s.Memory("a") != memory || host != from {
+			s.awaitMigration("a", failedState)
+			if _, host := s.awaitRunning("a"); s.Memory("a") != memory || host != from {
 				t.Errorf("it runs on %s with memory %d; before on %s with %d", host.Name, s.Memory("a"), from.Name, memory)
 			}
 			s.Heal()
 			s.Rest()
-			if v := s.view().Volume(theVolumes[0]); v.NodeId != from.id || len(s.keepers()) != 1 {
-				t.Errorf("it is on node %d of the state; %v have it", v.NodeId, s.keepers())
+			if v := s.leaderView().Volume(theVolumes[0]); v.NodeId != from.id || len(s.volumeHosts()) != 1 {
+				t.Errorf("it is on node %d of the state; %v have it", v.NodeId, s.volumeHosts())
 			}
 		})
 	}
 }
 
-// Its target loses its power when the volume is there by the state: it waits for that
-// host, and finds there what it had written when it left.
-func TestAVolumeIsOnTheDiskThatItWentTo(t *testing.T) {
-	s, _, from := withVolumeMoving(t)
-	s.until("it is there", 3*time.Minute, func() bool {
-		v := s.view()
+// The target loses power just after the switch. The VM stays on that host, and finds all its data
+// there.
+func TestMigratedVolumeSurvivesPowerLoss(t *testing.T) {
+	s, _, from := volumeMigrationStory(t)
+	s.waitUntil("it is there", 3*time.Minute, func() bool {
+		v := s.leaderView()
 		return v != nil && v.VM("a").GetMigration().GetState() >= logv1.MigrationState_MIGRATION_STATE_SWITCHED && v.Volume(theVolumes[0]).NodeId != from.id
 	})
-	to := s.byID(s.view().Volume(theVolumes[0]).NodeId)
+	to := s.byID(s.leaderView().Volume(theVolumes[0]).NodeId)
 	to.powerOff()
 	s.Pass(2 * time.Minute)
 	s.Heal()
 	s.Rest()
-	if _, host := s.runs("a"); host != to {
+	if _, host := s.awaitRunning("a"); host != to {
 		t.Errorf("it runs on %s", host.Name)
 	}
 }
 
-// A drain moves live a VM that waits for its host, with its volume.
-func TestADrainMovesWhatWaits(t *testing.T) {
-	s := tell(t, Config{})
-	s.do(Announce, fileName(0), nil)
-	s.do(AddVolume, theVolumes[0]+":1024", nil)
-	s.do(Create, "a", VolumeVM())
-	_, from := s.runs("a")
-	s.HasVolume()
+// A drain can migrate a VM with on_host_loss wait live, with its volume.
+func TestDrainMigratesVolume(t *testing.T) {
+	s := newStory(t, Config{})
+	s.mustDo(Announce, fileName(0), nil)
+	s.mustDo(AddVolume, theVolumes[0]+":1024", nil)
+	s.mustDo(Create, "a", VolumeVM())
+	_, from := s.awaitRunning("a")
+	s.AwaitVolume()
 	memory := s.Memory("a")
-	s.Do(&Operation{Verb: Drain, Name: from.called, drain: &logv1.DrainOp{Name: from.called, StopLocal: true}})
-	s.until("a runs elsewhere", 2*time.Minute, func() bool {
+	s.Do(&Operation{Verb: Drain, Name: from.nodeName, drain: &logv1.DrainOp{Name: from.nodeName, StopLocal: true}})
+	s.waitUntil("a runs elsewhere", 2*time.Minute, func() bool {
 		_, host := s.Running("a")
 		return host != nil && host != from
 	})

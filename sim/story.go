@@ -8,21 +8,21 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// A Story is a world in which only what is told goes wrong. What it waits for in
-// vain is a failure like any other, and ends it.
+// A Story is a world that a function drives step by step, with only the faults that it injects. A
+// wait that times out is a failure, and ends the story.
 type Story struct {
 	*World
-	stuck func() // does not return
+	abort func() // does not return
 }
 
-// Tell founds a cluster, tells a story in it, and says what became of that. With
-// a nil Mix nothing goes wrong but what is told.
+// Tell founds a cluster, runs a story in it, and returns the result. A nil Mix means no random
+// faults.
 func Tell(cfg Config, tell func(*Story)) Result {
 	cfg.Seed = max(cfg.Seed, 1)
-	return New(cfg).tell(tell)
+	return New(cfg).runStory(tell)
 }
 
-func (w *World) tell(tell func(*Story)) (r Result) {
+func (w *World) runStory(tell func(*Story)) (r Result) {
 	defer w.Close()
 	type over struct{}
 	defer func() {
@@ -41,46 +41,46 @@ func (w *World) tell(tell func(*Story)) (r Result) {
 func (s *Story) Begin() {
 	s.Found()
 	s.phase = safety
-	s.goOn()
+	s.abortIfFailed()
 }
 
-func (s *Story) goOn() {
+func (s *Story) abortIfFailed() {
 	if s.failure != nil {
-		s.stuck()
+		s.abort()
 	}
 }
 
-// Fail ends the story with a promise that was not kept.
+// Fail ends the story with a broken promise.
 func (s *Story) Fail(promise, format string, args ...any) {
-	s.fail(promise, format, args...)
-	s.stuck()
+	s.failRun(promise, format, args...)
+	s.abort()
 }
 
-// Order is what a person does, and what must succeed.
+// Order runs an operation, and fails the story unless it succeeds.
 func (s *Story) Order(verb Verb, name string, spec *logv1.VMSpec) *Operation {
 	op := s.Do(&Operation{Verb: verb, Name: name, Spec: spec})
-	s.goOn()
+	s.abortIfFailed()
 	if op.Unknown || op.Error != nil {
 		s.Fail("a story goes on", "%v: %v", op, op.Error)
 	}
 	return op
 }
 
-// Ask is what another person wants, and is not waited for: the end of it is in
-// the operation once it has come.
+// Ask starts an operation on a new client, without waiting. The result appears in the returned
+// Operation.
 func (w *World) Ask(verb Verb, name string, spec *logv1.VMSpec) *Operation {
 	op := &Operation{Verb: verb, Name: name, Spec: spec}
-	w.newClient(false).begin(op, nil)
+	w.newClient(false).beginOp(op, nil)
 	return op
 }
 
-// Ended says that somebody heard the end of an operation, or gave up.
+// Ended reports whether the client has a response or has given up.
 func (o *Operation) Ended() bool { return o.Return != 0 || o.Unknown }
 
-// Until waits for something, and fails when it does not come.
+// Until runs the world until cond holds, and fails the story after d.
 func (s *Story) Until(what string, d time.Duration, cond func() bool) {
 	ok := s.RunUntil(d, cond)
-	s.goOn()
+	s.abortIfFailed()
 	if !ok {
 		s.Fail("a story goes on", "%v later not yet: %s\n%s", d, what, s.describeNodes())
 	}
@@ -89,10 +89,10 @@ func (s *Story) Until(what string, d time.Duration, cond func() bool) {
 // Pass lets time pass, in which nothing may fail.
 func (s *Story) Pass(d time.Duration) {
 	s.RunFor(d)
-	s.goOn()
+	s.abortIfFailed()
 }
 
-// View is what the leader knows; nil when nobody leads.
+// View returns the leader's state, or nil without a leader.
 func (w *World) View() *cluster.State {
 	if l := w.Leader(); l != nil {
 		return l.daemon.node.View()
@@ -100,7 +100,8 @@ func (w *World) View() *cluster.State {
 	return nil
 }
 
-// Running says where a VM runs and is reported so; an empty uid: it does not.
+// Running returns the uid and host of a VM that runs and is reported as running. Otherwise the uid
+// is empty.
 func (w *World) Running(name string) (uid string, host *Machine) {
 	v := w.View()
 	if v == nil {
@@ -117,8 +118,8 @@ func (w *World) Running(name string) (uid string, host *Machine) {
 	return vm.Uid, host
 }
 
-// Runs waits until a VM runs and is reported so, and says where.
-func (s *Story) Runs(name string) (uid string, host *Machine) {
+// AwaitRunning waits until Running returns the VM.
+func (s *Story) AwaitRunning(name string) (uid string, host *Machine) {
 	s.Until(name+" runs", 2*time.Minute, func() bool {
 		uid, host = s.Running(name)
 		return uid != ""
@@ -126,17 +127,17 @@ func (s *Story) Runs(name string) (uid string, host *Machine) {
 	return uid, host
 }
 
-// Another is the first machine that is none of those.
+// Another returns the first machine that is not among the arguments.
 func (w *World) Another(than ...*Machine) *Machine {
 	for _, m := range w.machines {
-		if !isOf(m, than) {
+		if !isAmong(m, than) {
 			return m
 		}
 	}
 	return nil
 }
 
-func isOf(m *Machine, list []*Machine) bool {
+func isAmong(m *Machine, list []*Machine) bool {
 	for _, o := range list {
 		if m == o {
 			return true
@@ -145,13 +146,13 @@ func isOf(m *Machine, list []*Machine) bool {
 	return false
 }
 
-// Machines are all there are, n1 first.
+// Machines returns all machines, n1 first.
 func (w *World) Machines() []*Machine { return w.machines }
 
-// Now is how long the world has been there.
+// Now returns the simulated time since the start.
 func (w *World) Now() time.Duration { return time.Duration(w.now) }
 
-// ReplaceVM asks for a VM that is placed elsewhere when its host is lost.
+// ReplaceVM returns the spec of a VM that is placed elsewhere when its host is lost.
 func ReplaceVM() *logv1.VMSpec {
 	return &logv1.VMSpec{
 		Vcpus: 1, MemoryMib: 256, Hypervisor: logv1.Hypervisor_HYPERVISOR_PROCESS,
@@ -160,14 +161,14 @@ func ReplaceVM() *logv1.VMSpec {
 	}
 }
 
-// WaitVM asks for a VM that waits for its host.
+// WaitVM returns the spec of a VM that stays on a lost host.
 func WaitVM() *logv1.VMSpec {
 	s := ReplaceVM()
 	s.OnHostLoss = logv1.OnHostLoss_ON_HOST_LOSS_WAIT
 	return s
 }
 
-// ImageVM asks for a VM that boots a file that was uploaded, and can go live.
+// ImageVM returns the spec of a VM that boots an uploaded file, and can migrate live.
 func ImageVM() *logv1.VMSpec {
 	s := ReplaceVM()
 	s.Hypervisor = logv1.Hypervisor_HYPERVISOR_QEMU
@@ -185,7 +186,7 @@ func OpenVM() *logv1.VMSpec {
 	return s
 }
 
-// SharingVM is an ImageVM that sees a folder of its host.
+// SharingVM returns an ImageVM with a shared directory.
 func SharingVM() *logv1.VMSpec {
 	s := ImageVM()
 	s.Restart = logv1.RestartPolicy_RESTART_POLICY_ALWAYS
@@ -193,7 +194,7 @@ func SharingVM() *logv1.VMSpec {
 	return s
 }
 
-// WarmVM is an image that starts from its saved boot, and once only.
+// WarmVM returns an ImageVM with warm starts, no disk, and the restart policy never.
 func WarmVM() *logv1.VMSpec {
 	s := ImageVM()
 	s.GetImage().Disks = nil
@@ -201,14 +202,14 @@ func WarmVM() *logv1.VMSpec {
 	return s
 }
 
-// Booted says that a machine has the saved boot of a VM.
-func (m *Machine) Booted(name string) bool {
+// HasSavedBoot reports whether a machine has the saved boot of a VM.
+func (m *Machine) HasSavedBoot(name string) bool {
 	v := m.w.View()
-	return v != nil && m.booted[v.VM(name).GetUid()] != nil
+	return v != nil && m.savedBoots[v.VM(name).GetUid()] != nil
 }
 
-// Bringing is the machine whose daemon brings an archive to a host.
-func (w *World) Bringing() *Machine {
+// UploadingServer returns a server that is relaying an archive to a host, or nil.
+func (w *World) UploadingServer() *Machine {
 	for _, m := range w.machines {
 		if m.daemon != nil && len(m.daemon.uploads) > 0 {
 			return m
@@ -217,7 +218,7 @@ func (w *World) Bringing() *Machine {
 	return nil
 }
 
-// Snapshot is that of a VM; nil for none, or while nobody leads.
+// Snapshot returns a VM's snapshot in the leader's state, or nil.
 func (w *World) Snapshot(name string) *logv1.VMSnapshot {
 	if v := w.View(); v != nil {
 		return v.Snapshot(snapshotName(name))
@@ -225,17 +226,17 @@ func (w *World) Snapshot(name string) *logv1.VMSnapshot {
 	return nil
 }
 
-// Dropped has the snapshot of a VM deleted, and waits until it is gone.
-func (s *Story) Dropped(name string) {
+// DeleteSnapshot deletes the snapshot of a VM, and waits until it is gone.
+func (s *Story) DeleteSnapshot(name string) {
 	s.Order(DropSnapshot, name, nil)
 	s.Until("its snapshot is gone", time.Minute, func() bool { return s.View() != nil && s.Snapshot(name) == nil })
 }
 
-// Untold says that a VM runs which has gone on from its saved boot, and does not know yet
-// who it is.
-func (w *World) Untold(name string) bool {
+// NeedsIdentity reports whether a VM has resumed from its saved boot, but not received its identity
+// yet.
+func (w *World) NeedsIdentity(name string) bool {
 	v := w.View()
-	return v != nil && slices.ContainsFunc(w.running[v.VM(name).GetUid()], func(g *guest) bool { return g.untold })
+	return v != nil && slices.ContainsFunc(w.running[v.VM(name).GetUid()], func(g *guest) bool { return g.needsIdentity })
 }
 
 // VolumeVM is an ImageVM with a volume, beside its own disk.
@@ -246,28 +247,28 @@ func VolumeVM() *logv1.VMSpec {
 	return s
 }
 
-// AVolume makes the volume of a VolumeVM.
-func (s *Story) AVolume() { s.Order(AddVolume, theVolumes[0]+":1024", nil) }
+// CreateVolume creates the volume of a VolumeVM.
+func (s *Story) CreateVolume() { s.Order(AddVolume, theVolumes[0]+":1024", nil) }
 
-// HasVolume waits until the volume of a VolumeVM is ready.
-func (s *Story) HasVolume() {
+// AwaitVolume waits until the volume of a VolumeVM is ready.
+func (s *Story) AwaitVolume() {
 	s.Until("its volume is ready", time.Minute, func() bool {
 		v := s.View()
 		return v != nil && v.Volume(theVolumes[0]).GetStatus().GetPhase() == logv1.VolumePhase_VOLUME_PHASE_READY
 	})
 }
 
-// Moves begins a live move of a VM that runs.
-func (s *Story) Moves(name string) (from *Machine) {
-	_, from = s.Runs(name)
+// StartMigration waits until a VM runs, starts its live migration, and returns the source.
+func (s *Story) StartMigration(name string) (from *Machine) {
+	_, from = s.AwaitRunning(name)
 	s.Order(MoveVM, name, nil)
 	return from
 }
 
-// Uploaded makes the file that an ImageVM boots known.
-func (s *Story) Uploaded() { s.Order(Announce, fileName(0), nil) }
+// UploadImage registers the file that an ImageVM boots.
+func (s *Story) UploadImage() { s.Order(Announce, fileName(0), nil) }
 
-// Memory is which boot the guest of a VM goes on from; 0: none runs.
+// Memory identifies the boot that a VM's running guest comes from, or returns 0.
 func (w *World) Memory(name string) uint64 {
 	if v := w.View(); v != nil {
 		for _, g := range w.running[v.VM(name).GetUid()] {
@@ -277,7 +278,7 @@ func (w *World) Memory(name string) uint64 {
 	return 0
 }
 
-// Move is the last move of a VM; nil for none, or while nobody leads.
+// Move returns a VM's last migration in the leader's state, or nil.
 func (w *World) Move(name string) *logv1.Migration {
 	if v := w.View(); v != nil {
 		return v.VM(name).GetMigration()
@@ -285,18 +286,21 @@ func (w *World) Move(name string) *logv1.Migration {
 	return nil
 }
 
-// Targeted is the machine where a VM that is in a move has no right to run.
-func (w *World) Targeted(name string) *Machine { return w.byID(w.Move(name).GetOther().GetNodeId()) }
-
-// Befalls has a mishap happen to the next thing of its kind on a machine.
-func (s *Story) Befalls(m *Machine, name string) { s.BefallsIn(m, name, 0) }
-
-// BefallsIn is the same of one that has a length.
-func (s *Story) BefallsIn(m *Machine, name string, d time.Duration) {
-	s.Strike(Mishap{Name: name, At: m.place(), For: d})
+// MigrationPeer returns the host of a migration on which the VM may not run: first the target, then
+// the source.
+func (w *World) MigrationPeer(name string) *Machine {
+	return w.byID(w.Move(name).GetOther().GetNodeId())
 }
 
-// HandedOver says that a machine has handed a VM over.
+// InjectMishap arms a mishap for the next matching operation on a machine.
+func (s *Story) InjectMishap(m *Machine, name string) { s.InjectMishapFor(m, name, 0) }
+
+// InjectMishapFor is InjectMishap with a duration.
+func (s *Story) InjectMishapFor(m *Machine, name string, d time.Duration) {
+	s.Strike(Mishap{Name: name, At: m.asPlace(), For: d})
+}
+
+// HandedOver reports whether a machine has handed a VM over.
 func (m *Machine) HandedOver(name string) (handed bool) {
 	uid := ""
 	if v := m.w.View(); v != nil {
@@ -306,16 +310,16 @@ func (m *Machine) HandedOver(name string) (handed bool) {
 	return ok && d.handedOver != 0
 }
 
-// KillVM kills what a machine has of a VM.
+// KillVM kills a VM's processes on this machine.
 func (m *Machine) KillVM(name string) {
 	if v := m.w.View(); v != nil {
 		if d, ok := m.dirs.Get(v.VM(name).GetUid()); ok {
-			d.sweep()
+			d.killProcesses()
 		}
 	}
 }
 
-// NixVM asks for a VM that Nix builds, of a file that was uploaded.
+// NixVM returns the spec of a NixOS VM with an uploaded module.
 func NixVM() *logv1.VMSpec {
 	s := ReplaceVM()
 	s.Hypervisor = logv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR
@@ -323,14 +327,14 @@ func NixVM() *logv1.VMSpec {
 	return s
 }
 
-// RoamingNixVM is such a VM that can go live, with a disk of its own.
-func RoamingNixVM() *logv1.VMSpec {
+// MigratableNixVM returns a NixVM with a disk that can migrate live.
+func MigratableNixVM() *logv1.VMSpec {
 	s := NixVM()
-	movesNix(s, "vm2")
+	makeNixMigratable(s, "vm2")
 	return s
 }
 
-// Deadline is the furthest that any lease page of the machine goes.
+// Deadline returns the latest deadline of the machine's lease pages.
 func (m *Machine) Deadline() (d uint64) {
 	for _, p := range m.pages {
 		d = max(d, p.Deadline)
@@ -341,7 +345,7 @@ func (m *Machine) Deadline() (d uint64) {
 // Rate is how fast the machine's clock is, in this boot.
 func (m *Machine) Rate() float64 { return m.clock.rate }
 
-// Term is the leader's; 0 without one.
+// Term returns the leader's term, or 0 without a leader.
 func (w *World) Term() uint64 {
 	if l := w.Leader(); l != nil {
 		return l.daemon.node.Status().Term

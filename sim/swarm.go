@@ -10,13 +10,13 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// A profile is a kind of world; a seed makes one of that kind.
+// profiles has the functions that derive a Config from a seed, by name.
 var profiles = map[string]func(seed uint64) Config{"swarm": Swarm, "base": Base, "calm": Calm, "large": Large, "moving": Roaming, "exploring": Explored, "intruded": Betrayed, "containers": Containerized}
 
 const standardProfile = "swarm"
 
-// Profile makes the world of a seed. The name is that of a profile, and may be
-// followed by the only faults that are to strike: base:Isolate,Drop.
+// Profile returns the Config of a seed. The name of the profile may be followed by the only faults
+// to enable: base:Isolate,Drop.
 func Profile(name string, seed uint64) (Config, error) {
 	kind, only, some := strings.Cut(name, ":")
 	draw := profiles[kind]
@@ -34,12 +34,12 @@ func Profile(name string, seed uint64) (Config, error) {
 			return Config{}, fmt.Errorf("there is no fault %q", name)
 		}
 	}
-	c.Mix.only(names)
+	c.Mix.restrictTo(names)
 	return c, nil
 }
 
-// only leaves out every fault but those named.
-func (m *Mix) only(names []string) {
+// restrictTo disables all faults except the named ones.
+func (m *Mix) restrictTo(names []string) {
 	m.Only = append([]string{}, names...)
 	m.Quorum, m.Disaster = 0, 0
 	for _, name := range faultNames {
@@ -49,25 +49,25 @@ func (m *Mix) only(names []string) {
 	}
 }
 
-// Swarm draws everything from the seed: another size, other settings, and faults
-// of another kind and number for each. Three of four seeds have a theme besides.
+// Swarm draws the cluster size, the settings and the fault rates from the seed. Three of four seeds
+// also get a theme.
 func Swarm(seed uint64) Config {
 	c := Config{Seed: seed, Profile: "swarm"}
-	r := chance{seed}.stream("swarm")
-	c.Servers = pick(r, 1, 1, 3, 3, 3, 3, 3, 3, 5, 5, 7)
-	c.Hosts = pick(r, 0, 0, 1, 2, 4)
-	c.Spares = pick(r, 0, 1, 2, 2)
+	r := chance{seed}.newStream("swarm")
+	c.Servers = pickOne(r, 1, 1, 3, 3, 3, 3, 3, 3, 5, 5, 7)
+	c.Hosts = pickOne(r, 0, 0, 1, 2, 4)
+	c.Spares = pickOne(r, 0, 1, 2, 2)
 	mix := drawMix(r)
 	c.Mix = &mix
-	lease := uint32(between(r, 6, 15)) * 1000
+	lease := uint32(uniformDelay(r, 6, 15)) * 1000
 	c.Settings = &logv1.Settings{
 		LeaseMs: lease, RenewMs: lease / uint32(3+r.IntN(4)),
-		LongLeaseMs:    uint32(between(r, 30, 90)) * 1000,
-		DedupeWindowMs: uint32(between(r, 60, 600)) * 1000,
+		LongLeaseMs:    uint32(uniformDelay(r, 30, 90)) * 1000,
+		DedupeWindowMs: uint32(uniformDelay(r, 60, 600)) * 1000,
 	}
-	c.KeepEntries = pick[uint64](r, 0, 20, 100, 500)
+	c.KeepEntries = pickOne[uint64](r, 0, 20, 100, 500)
 	mix.Quorum, mix.Disaster = drawQuorum(seed), drawDisaster(seed)
-	c.complete()
+	c.setDefaults()
 	drawTheme(&c)
 	return c
 }
@@ -89,7 +89,7 @@ func Base(seed uint64) Config {
 		Seed: seed, Servers: 3, Hosts: 1, Spares: 1, Profile: "base", Mix: &mix,
 		Settings: &logv1.Settings{LongLeaseMs: 60_000, DedupeWindowMs: 300_000},
 	}
-	c.complete()
+	c.setDefaults()
 	return c
 }
 
@@ -98,21 +98,20 @@ func Base(seed uint64) Config {
 func Large(seed uint64) Config {
 	c := Swarm(seed)
 	c.Profile = "large"
-	r := chance{seed}.stream("large")
-	c.Servers, c.Hosts, c.KeepEntries = pick(r, 3, 3, 5, 7), 200+r.IntN(201), max(c.KeepEntries, 500)
-	c.large(c.Hosts * (10 + r.IntN(4)))
+	r := chance{seed}.newStream("large")
+	c.Servers, c.Hosts, c.KeepEntries = pickOne(r, 3, 3, 5, 7), 200+r.IntN(201), max(c.KeepEntries, 500)
+	c.scaleUp(c.Hosts * (10 + r.IntN(4)))
 	return c
 }
 
-// Roaming is a swarm in which guests are moved live all the time, in two of three seeds
-// while machines crash and are cut off besides.
+// Roaming is a swarm with constant live migrations. Two of three seeds add crashes and partitions.
 func Roaming(seed uint64) Config {
 	c := Swarm(seed)
 	c.Profile = "moving"
 	Moving(&c)
-	m, r := c.Mix, chance{seed}.stream("roaming")
+	m, r := c.Mix, chance{seed}.newStream("roaming")
 	m.Names, m.Disaster, m.VolumeFull = 12, 0, 0.05
-	if r.IntN(2) == 0 { // more of them get far
+	if r.IntN(2) == 0 { // fewer crash points, so that more migrations get far
 		for _, name := range slices.Concat(leavePoints, landPoints) {
 			if r.IntN(2) == 0 {
 				delete(m.Points, name)
@@ -145,27 +144,27 @@ func Containerized(seed uint64) Config {
 	return c
 }
 
-// large has so many VMs, and as much going on as that many hosts see.
-func (c *Config) large(vms int) {
+// scaleUp sets the number of VMs, with the load and fault rates of a large cluster.
+func (c *Config) scaleUp(vms int) {
 	m := c.Mix
 	m.VMs, m.Names, m.Clients, m.Think, m.Small = vms, vms+vms/10, 16, 100*time.Millisecond, false
 	m.Every, m.Safety, m.Disaster = 500*time.Millisecond, time.Minute, 0
-	// Each strikes one of hundreds, or would befall one of them all the time.
+	// With hundreds of hosts, the usual rates would always affect one of them.
 	m.Drop, m.Late, m.Duplicate = m.Drop/4, m.Late/4, m.Duplicate/4
 }
 
-// drawQuorum says whether a quorum is healed before the rest: in a third of seeds.
+// drawQuorum returns Mix.Quorum, which is set in a third of the seeds.
 func drawQuorum(seed uint64) uint64 {
-	r := chance{seed}.stream("quorum")
+	r := chance{seed}.newStream("quorum")
 	if r.IntN(3) > 0 {
 		return 0
 	}
 	return 1 + r.Uint64N(1000)
 }
 
-// drawDisaster says whether all servers are lost at the end: in a tenth of seeds.
+// drawDisaster returns Mix.Disaster, which is set in a tenth of the seeds.
 func drawDisaster(seed uint64) uint64 {
-	r := chance{seed}.stream("disaster")
+	r := chance{seed}.newStream("disaster")
 	if r.IntN(10) > 0 {
 		return 0
 	}
@@ -176,12 +175,12 @@ func drawDisaster(seed uint64) uint64 {
 func Calm(seed uint64) Config {
 	c := Base(seed)
 	c.Profile = "calm"
-	c.Mix.only(nil)
+	c.Mix.restrictTo(nil)
 	return c
 }
 
-// Mix is how hard a world is: each field stands with its swarm range in
-// drawMix. The zero Mix is a world in which nothing goes wrong.
+// Mix holds the fault rates and the workload of a world. drawMix has the range of each field. The
+// zero Mix has no faults.
 type Mix struct {
 	// The network.
 	Latency   time.Duration
@@ -189,146 +188,141 @@ type Mix struct {
 	Duplicate float64
 	Late      float64
 	Lateness  time.Duration
-	// Shims and guests, a chance each.
+	// The probabilities of mishaps on hosts.
 	ShimSlow, ForkFails, Deaf, BootHangs, BootSlow, EarlyExit, LateExit, SlowKill, Zombie, Orphan float64
 	BuildFails, BuildSlow, PauseFails, ApiHangs, ReplyLost, StreamSlow, StreamBreaks, StreamEnds  float64
-	Collects                                                                                      float64 // right after a build
+	Collects                                                                                      float64 // Nix collects garbage right after a build
 	VolumeFull, DiskGone                                                                          float64
-	SnapshotFails                                                                                 float64 // and restores, and loading them
-	Greedy                                                                                        float64 // a guest's balloon gets nothing
-	// Shares: an image sees a folder of its host, in a world where not every host can serve
-	// one; ShareFails: what serves it does not come up, or dies alone.
+	SnapshotFails                                                                                 float64 // also restores, loads and transfers
+	Greedy                                                                                        float64 // a guest ignores its balloon
+	// Shares is the probability that an image VM has a share. If it is set, not every host supports
+	// shares. ShareFails is the probability that virtiofsd fails.
 	Shares, ShareFails float64
-	// OneMachine: each two nodes are of one machine, as those of 'blixard up' are, and have
-	// its ports in common.
+	// OneMachine makes pairs of nodes share their host ports, as with 'blixard up'.
 	OneMachine bool
-	// Warm: some images start from their saved boots; WarmFails: that goes wrong. Boots: so
-	// many of these a host keeps; 0: as many as in production.
+	// Warm is the probability that an eligible VM uses warm starts, and WarmFails that one fails. Boots,
+	// if set, overrides how many saved boots a host keeps.
 	Warm, WarmFails float64
 	Boots           int
-	// Snapshots: a client's next wish is about one, where there are VMs of which some
-	// can be taken.
+	// Snapshots is the probability that an operation on an image VM is about its snapshot.
 	Snapshots float64
-	// Backups: that is about a backup of one.
+	// Backups is the fraction of those operations that are about a backup.
 	Backups float64
-	// Moves: it is about a live move, there.
+	// Moves is the probability that an operation is about a migration.
 	Moves float64
-	// Volumes: most VMs of images write one.
+	// Volumes gives most image VMs a writable volume.
 	Volumes bool
-	// Errands: a client does things in several steps, and leaves some half done.
+	// Errands adds a client that uses sessions, and abandons some.
 	Errands bool
 	// Intruders: machines join with invitations, and users try what they may not.
 	Intruders bool
-	// Careful is how many changes of a VM in 100 name what their client has read. A transcript
-	// keeps it, because their conditions follow from the seed and the time.
+	// Careful is the percentage of VM changes with a uid and revision as their condition. A transcript
+	// keeps it, because the conditions follow from the seed and the time.
 	Careful int
 	// Clients.
 	Disconnect float64
-	// CopyLate: a copy of a request arrives long after its client has an answer, or has
-	// given up. RevisionAhead: the client knows entries that a restore has lost.
+	// CopyLate is the probability of a very late duplicate of a request. RevisionAhead is that of a
+	// request id with a future revision, as after a restore.
 	CopyLate, RevisionAhead float64
 	Clients                 int
 	Names                   int
 	Think                   time.Duration
-	// VMs that are there when faults begin.
+	// VMs is the number of VMs that are created before faults begin.
 	VMs int
-	// Fickle: a client's next wish is about what it has just changed. Renews: it is
-	// for another spec.
+	// Fickle is the probability that a client uses the VM that it has just changed. Renews is the
+	// probability of an Update.
 	Fickle, Renews float64
 	// Explorers are clients that use all of the API.
 	Explorers int
 	// Containers is the number of clients that pull and run container images. They need Files.
 	Containers int
-	// Loose: every other machine cannot hold a program that forks.
+	// Loose makes every other machine unable to contain the children of a process VM.
 	Loose bool
-	// Files that are uploaded, and that the VMs which Nix builds need.
+	// Files is the number of uploaded files, which VMs use as kernels, disks and Nix modules.
 	Files int
-	// Small machines, so that not everything has room.
+	// Small makes the machines so small that not all VMs fit.
 	Small bool
 	// Every is the mean time between two faults; 0: none are drawn.
 	Every time.Duration
 	// Weights of the faults that are drawn, by name.
 	Weights map[string]int
-	// Points are the crash points that are open, and CrashGap the mean time between
-	// two crashes of one machine there.
+	// Points has the enabled crash points; false means for one crash only. CrashGap is the mean time
+	// between two crashes of a machine at busy points.
 	Points   map[string]bool
 	CrashGap time.Duration
-	// Only these mishaps happen; nil: all that have a chance.
+	// Only, if not nil, lists the mishaps that may happen.
 	Only []string
 	// Longest is how long a fault lasts at most.
 	Longest time.Duration
 	Safety  time.Duration
-	// Disaster draws which servers are lost, all at once, after everything was healed,
-	// and on which the cluster is restored from a backup; 0: none are.
+	// Disaster, if not 0, is the seed for a loss of all servers after healing, followed by a restore.
 	Disaster uint64
-	// Quorum draws which quorum is healed at first, while the rest stays broken; 0:
-	// everything is healed at once.
+	// Quorum, if not 0, is the seed that chooses a quorum to heal before the other machines.
 	Quorum uint64
 }
 
-// calm is a world for stories: the network takes time, and people come only
-// when called.
-func calm() Mix {
+// calmMix returns the Mix for stories: network latency, but no faults or random clients.
+func calmMix() Mix {
 	return Mix{Latency: 500 * time.Microsecond, Names: 8, Think: time.Second}
 }
 
-// rate is 0 in half of the seeds, and up to most in the others.
-func rate(r *rand.Rand, most float64) float64 {
+// drawRate is 0 in half of the seeds, and up to most in the others.
+func drawRate(r *rand.Rand, most float64) float64 {
 	if r.IntN(2) == 0 {
 		return 0
 	}
 	return most * r.Float64()
 }
 
-// drawMix draws a swarm: most worlds are hard in some ways, and each in others.
+// drawMix draws a random subset of the faults, with random rates (swarm testing).
 func drawMix(r *rand.Rand) Mix {
 	m := Mix{
-		Latency: time.Duration(between(r, 200*time.Microsecond, 10*time.Millisecond)),
-		Drop:    rate(r, 0.1), Duplicate: rate(r, 0.1), Late: rate(r, 0.05),
-		Lateness: time.Duration(between(r, time.Second, 40*time.Second)),
-		ShimSlow: rate(r, 0.02), ForkFails: rate(r, 0.1), Deaf: rate(r, 0.3), BootHangs: rate(r, 0.1),
-		BootSlow: rate(r, 0.2), EarlyExit: rate(r, 0.2), LateExit: rate(r, 0.2), SlowKill: rate(r, 0.5), Zombie: rate(r, 0.1), Orphan: rate(r, 1), Disconnect: rate(r, 0.1), Loose: r.IntN(2) == 0,
-		BuildFails: rate(r, 0.2), BuildSlow: rate(r, 0.2),
+		Latency: time.Duration(uniformDelay(r, 200*time.Microsecond, 10*time.Millisecond)),
+		Drop:    drawRate(r, 0.1), Duplicate: drawRate(r, 0.1), Late: drawRate(r, 0.05),
+		Lateness: time.Duration(uniformDelay(r, time.Second, 40*time.Second)),
+		ShimSlow: drawRate(r, 0.02), ForkFails: drawRate(r, 0.1), Deaf: drawRate(r, 0.3), BootHangs: drawRate(r, 0.1),
+		BootSlow: drawRate(r, 0.2), EarlyExit: drawRate(r, 0.2), LateExit: drawRate(r, 0.2), SlowKill: drawRate(r, 0.5), Zombie: drawRate(r, 0.1), Orphan: drawRate(r, 1), Disconnect: drawRate(r, 0.1), Loose: r.IntN(2) == 0,
+		BuildFails: drawRate(r, 0.2), BuildSlow: drawRate(r, 0.2),
 		Clients: 2 + r.IntN(4), Names: 3 + r.IntN(8),
-		Think:   time.Duration(between(r, 200*time.Millisecond, 3*time.Second)),
-		Every:   time.Duration(between(r, 2*time.Second, 20*time.Second)),
-		Longest: time.Duration(between(r, 5*time.Second, 60*time.Second)),
-		Safety:  pick(r, time.Minute, time.Minute, time.Minute, 4*time.Minute),
+		Think:   time.Duration(uniformDelay(r, 200*time.Millisecond, 3*time.Second)),
+		Every:   time.Duration(uniformDelay(r, 2*time.Second, 20*time.Second)),
+		Longest: time.Duration(uniformDelay(r, 5*time.Second, 60*time.Second)),
+		Safety:  pickOne(r, time.Minute, time.Minute, time.Minute, 4*time.Minute),
 		Small:   r.IntN(3) == 0,
 		Weights: map[string]int{},
 	}
-	// A stream each, so that a fault more changes nothing about the others.
+	// Each fault has its own stream, so that adding one doesn't change the others.
 	weights := chance{r.Uint64()}
-	if r := weights.stream("crash points"); r.IntN(2) == 0 {
-		m.Points, m.CrashGap = drawPoints(r), time.Duration(between(r, time.Second, 20*time.Second))
+	if r := weights.newStream("crash points"); r.IntN(2) == 0 {
+		m.Points, m.CrashGap = drawPoints(r), time.Duration(uniformDelay(r, time.Second, 20*time.Second))
 	}
 	for _, name := range faultNames {
-		if r := weights.stream(name); r.IntN(2) == 0 {
+		if r := weights.newStream(name); r.IntN(2) == 0 {
 			m.Weights[name] = 1 + r.IntN(5)
 		}
 	}
-	m.PauseFails = rate(r, 0.3)
-	m.ApiHangs, m.ReplyLost = rate(weights.stream("API hangs"), 0.3), rate(weights.stream("replies lost"), 0.3)
-	m.StreamSlow, m.StreamBreaks = rate(weights.stream("streams slow"), 0.2), rate(weights.stream("streams break"), 0.2)
-	m.StreamEnds = rate(weights.stream("streams end"), 0.2)
-	m.Fickle, m.Renews = rate(weights.stream("fickle"), 0.8), rate(weights.stream("renews"), 0.5)
-	m.CopyLate, m.RevisionAhead = rate(weights.stream("late copies"), 0.2), rate(weights.stream("revisions ahead"), 0.05)
-	m.Collects = rate(weights.stream("collects"), 0.5)
-	m.Files = pick(weights.stream("files"), 0, 1, 3)
-	m.VolumeFull = rate(weights.stream("volumes"), 0.3)
-	m.DiskGone = rate(weights.stream("disks"), 0.1)
-	m.Snapshots, m.SnapshotFails = rate(weights.stream("snapshots"), 0.4), rate(weights.stream("snapshots fail"), 0.3)
-	m.Backups = rate(weights.stream("backups"), 0.5)
-	m.Errands = weights.stream("errands").IntN(2) == 0
-	m.Intruders = weights.stream("intruders").IntN(3) == 0
-	m.Careful = int(rate(weights.stream("careful"), 50))
-	m.Moves = rate(weights.stream("moves"), 0.6)
-	m.Greedy = rate(weights.stream("greedy"), 0.3)
-	m.Shares, m.ShareFails = rate(weights.stream("virtiofs"), 1), 0.1+0.4*weights.stream("shares fail").Float64()
-	m.Warm, m.WarmFails = rate(weights.stream("warm"), 2), 0.2+0.4*weights.stream("warm fails").Float64()
-	m.Boots = pick(weights.stream("boots"), 0, 1)
-	m.Explorers = pick(weights.stream("explorers"), 0, 0, 1)
-	m.OneMachine = weights.stream("ports in common").IntN(3) == 0
+	m.PauseFails = drawRate(r, 0.3)
+	m.ApiHangs, m.ReplyLost = drawRate(weights.newStream("API hangs"), 0.3), drawRate(weights.newStream("replies lost"), 0.3)
+	m.StreamSlow, m.StreamBreaks = drawRate(weights.newStream("streams slow"), 0.2), drawRate(weights.newStream("streams break"), 0.2)
+	m.StreamEnds = drawRate(weights.newStream("streams end"), 0.2)
+	m.Fickle, m.Renews = drawRate(weights.newStream("fickle"), 0.8), drawRate(weights.newStream("renews"), 0.5)
+	m.CopyLate, m.RevisionAhead = drawRate(weights.newStream("late copies"), 0.2), drawRate(weights.newStream("revisions ahead"), 0.05)
+	m.Collects = drawRate(weights.newStream("collects"), 0.5)
+	m.Files = pickOne(weights.newStream("files"), 0, 1, 3)
+	m.VolumeFull = drawRate(weights.newStream("volumes"), 0.3)
+	m.DiskGone = drawRate(weights.newStream("disks"), 0.1)
+	m.Snapshots, m.SnapshotFails = drawRate(weights.newStream("snapshots"), 0.4), drawRate(weights.newStream("snapshots fail"), 0.3)
+	m.Backups = drawRate(weights.newStream("backups"), 0.5)
+	m.Errands = weights.newStream("errands").IntN(2) == 0
+	m.Intruders = weights.newStream("intruders").IntN(3) == 0
+	m.Careful = int(drawRate(weights.newStream("careful"), 50))
+	m.Moves = drawRate(weights.newStream("moves"), 0.6)
+	m.Greedy = drawRate(weights.newStream("greedy"), 0.3)
+	m.Shares, m.ShareFails = drawRate(weights.newStream("virtiofs"), 1), 0.1+0.4*weights.newStream("shares fail").Float64()
+	m.Warm, m.WarmFails = drawRate(weights.newStream("warm"), 2), 0.2+0.4*weights.newStream("warm fails").Float64()
+	m.Boots = pickOne(weights.newStream("boots"), 0, 1)
+	m.Explorers = pickOne(weights.newStream("explorers"), 0, 0, 1)
+	m.OneMachine = weights.newStream("ports in common").IntN(3) == 0
 	return m
 }
 
@@ -344,37 +338,37 @@ func drawFault(r *rand.Rand, mix *Mix, machines int) Fault {
 	x := r.IntN(total)
 	for _, name := range faultNames {
 		if x -= mix.Weights[name]; x < 0 {
-			return faultKinds[name].draw(dice{r, mix, machines})
+			return faultKinds[name].drawRandom(dice{r, mix, machines})
 		}
 	}
 	return nil
 }
 
-// dice are what a fault is drawn with.
+// dice draws the parameters of faults.
 type dice struct {
 	*rand.Rand
 	mix      *Mix
 	machines int
 }
 
-// node is any machine. Where there are many, every other is one of the first: the
-// servers.
-func (d dice) node() N {
-	if d.machines > mostSides && d.IntN(2) == 0 {
+// drawNode returns a random machine. In a large cluster, half of the draws are among the first
+// eight, which include the servers.
+func (d dice) drawNode() N {
+	if d.machines > maxSideBits && d.IntN(2) == 0 {
 		return N(1 + d.IntN(8))
 	}
 	return N(1 + d.IntN(d.machines))
 }
 
-// mostSides are the machines that a number can tell which side they are on. Where
-// there are more, they are so many groups.
-const mostSides = 60
+// maxSideBits is the number of bits in the mask of a partition. In larger clusters, machines share
+// bits.
+const maxSideBits = 60
 
-func (d dice) side() int { return 2 * (1 + d.IntN(1<<min(d.machines, mostSides)-1)) }
+func (d dice) drawSide() int { return 2 * (1 + d.IntN(1<<min(d.machines, maxSideBits)-1)) }
 
-// on says on which side a machine is.
-func on(side int, m *Machine) int { return side >> (1 + (m.Index-1)%mostSides) & 1 }
+// sideOf returns a machine's side of a partition: 0 or 1.
+func sideOf(side int, m *Machine) int { return side >> (1 + (m.Index-1)%maxSideBits) & 1 }
 
-func (d dice) time() time.Duration {
-	return time.Duration(between(d.Rand, 100*time.Millisecond, d.mix.Longest)).Truncate(time.Millisecond)
+func (d dice) drawDuration() time.Duration {
+	return time.Duration(uniformDelay(d.Rand, 100*time.Millisecond, d.mix.Longest)).Truncate(time.Millisecond)
 }

@@ -5,10 +5,10 @@ import (
 	"testing"
 )
 
-// tapes are worlds to begin the search with.
-func tapes() (list [][]byte) {
+// seedTapes returns the fuzzer's initial corpus.
+func seedTapes() (list [][]byte) {
 	for seed := range uint64(12) {
-		r := chance{seed}.stream("tape")
+		r := chance{seed}.newStream("tape")
 		b := make([]byte, 60*(1+seed%4))
 		for i := range b {
 			b[i] = byte(r.IntN(256))
@@ -18,18 +18,18 @@ func tapes() (list [][]byte) {
 	return list
 }
 
-// FuzzChoices: whatever bytes choose, every judge is content. A failure is told
-// as a transcript, for blixard-sim run, shrink and show.
+// FuzzChoices checks that no input breaks a promise. A failure is printed as a transcript, for
+// blixard-sim run, shrink and show.
 //
 //	go test ./sim -run=- -fuzz=FuzzChoices -fuzzminimizetime=1x
 //
-// Without the last, Go spends a minute on making each new input shorter; what
-// fails is better shortened by blixard-sim shrink.
+// Without the last flag, Go spends a minute on minimising each new input. blixard-sim shrink does
+// that better.
 func FuzzChoices(f *testing.F) {
 	if *oneSeed != 0 {
 		f.Skip("a child")
 	}
-	for _, b := range tapes() {
+	for _, b := range seedTapes() {
 		f.Add(b)
 	}
 	f.Fuzz(func(t *testing.T, b []byte) {
@@ -40,18 +40,18 @@ func FuzzChoices(f *testing.F) {
 			return
 		}
 		var text strings.Builder
-		r.Report(&text, commit())
+		r.Report(&text, gitCommit())
 		t.Errorf("%s\nas a transcript:\n%s", text.String(), Transcript{Config: cfg, Breaks: r.Failure.Promise})
 	})
 }
 
-// What bytes choose is a transcript like any other, and most of it happens.
-func TestTape(t *testing.T) {
+// A tape yields an ordinary transcript, with many different faults.
+func TestTapeYieldsValidTranscript(t *testing.T) {
 	if *oneSeed != 0 {
 		t.Skip("a child")
 	}
 	seen := map[string]bool{}
-	for i, b := range tapes() {
+	for i, b := range seedTapes() {
 		cfg := FromBytes(b)
 		text := Transcript{Config: cfg}.String()
 		back, err := ParseTranscript(text)
@@ -75,7 +75,7 @@ func TestTape(t *testing.T) {
 	if len(seen) < 40 {
 		t.Errorf("little happens: %v", seen)
 	}
-	// One byte more or less is one choice more or less, and no choice is endless.
+	// FromBytes must terminate for inputs of any length.
 	for n := range 200 {
 		FromBytes(make([]byte, n))
 		FromBytes([]byte(strings.Repeat("\xff", n)))

@@ -9,8 +9,8 @@ import (
 	"github.com/blixard/blixard/vmm"
 )
 
-// A theme makes one thing go wrong often: what some bugs need is rare in a world
-// where everything does now and then.
+// A theme makes one kind of fault or operation frequent. Some bugs need a sequence that is too rare
+// in a uniform mix.
 type theme struct {
 	weight int // how often it is drawn, among the others
 	set    func(*Config)
@@ -29,7 +29,7 @@ func drawTheme(c *Config) {
 	for _, t := range themes {
 		all += t.weight
 	}
-	i := (chance{c.Seed}).stream("theme").IntN(3 * all)
+	i := (chance{c.Seed}).newStream("theme").IntN(3 * all)
 	for _, t := range themes {
 		if i -= 2 * t.weight; i < 0 {
 			t.set(c)
@@ -41,21 +41,21 @@ func drawTheme(c *Config) {
 	}
 }
 
-// Crashes has daemons and machines die every second.
+// Crashes kills a daemon or machine about every second.
 func Crashes(c *Config) {
 	c.Mix.Every = time.Second
 	c.Mix.Weights = map[string]int{"Crash": 10, "PowerLoss": 5, "Isolate": 1, "DiskError": 2}
 	c.Mix.Longest = 10 * time.Second
 }
 
-// SlowDisksAndCrashes has them die while much is on its way to their disks.
+// SlowDisksAndCrashes causes crashes while many writes are pending.
 func SlowDisksAndCrashes(c *Config) {
 	Crashes(c)
 	c.Mix.Every = 500 * time.Millisecond
 	c.Mix.Weights["DiskSlow"], c.Mix.Weights["DiskStall"] = 10, 10
 }
 
-// ShortLog has whoever is behind get a snapshot.
+// ShortLog compacts the log early, so that lagging servers need snapshots.
 func ShortLog(c *Config) {
 	Crashes(c)
 	Busy(c)
@@ -68,27 +68,27 @@ func Busy(c *Config) {
 	c.Mix.Clients, c.Mix.Think, c.Mix.Safety = 8, 100*time.Millisecond, time.Minute
 }
 
-// BusyAndCrashes has many clients ask servers that die.
+// BusyAndCrashes combines Busy and Crashes.
 func BusyAndCrashes(c *Config) {
 	Crashes(c)
 	Busy(c)
 }
 
-// LossyNetwork loses much, and brings much late.
+// LossyNetwork drops and delays many messages.
 func LossyNetwork(c *Config) {
 	Busy(c)
 	c.Servers = max(c.Servers, 3)
 	c.Mix.Drop, c.Mix.Late, c.Mix.Lateness = 0.2, 0.2, 2*time.Second
 }
 
-// SlowNetwork brings much late, and twice.
+// SlowNetwork delays and duplicates many messages.
 func SlowNetwork(c *Config) {
 	Busy(c)
 	c.Mix.Drop, c.Mix.Duplicate, c.Mix.Late, c.Mix.Lateness = 0, 0.2, 0.3, 5*time.Second
 }
 
-// DeafNetwork loses so much that a single word is not heard, and that many would
-// never all have a lease at once.
+// DeafNetwork drops 40% of the messages, which exposes missing retries. The cluster is small, or its
+// hosts would never all have a lease at once.
 func DeafNetwork(c *Config) {
 	LossyNetwork(c)
 	c.Servers, c.Hosts = 3, min(c.Hosts, 1)
@@ -98,7 +98,7 @@ func DeafNetwork(c *Config) {
 
 // ShortLives has VMs end by themselves.
 func ShortLives(c *Config) {
-	quiet(c)
+	reduceFaults(c)
 	c.Mix.EarlyExit, c.Mix.LateExit = 0.3, 0.6
 }
 
@@ -121,29 +121,30 @@ func QuorumOnly(c *Config) {
 	c.Mix.Quorum = c.Seed
 }
 
-// LateCopies has copies of requests arrive when their answers are forgotten.
+// LateCopies delivers duplicates of requests after the deduplication window.
 func LateCopies(c *Config) {
 	c.Settings.DedupeWindowMs = 60_000
 	c.Mix.Safety, c.Mix.Think = 4*time.Minute, min(c.Mix.Think, time.Second)
 	c.Mix.CopyLate, c.Mix.RevisionAhead = 0.3, 0.1
 }
 
-// Upgrades has binaries replaced by newer ones, and by those before.
+// Upgrades upgrades and downgrades binaries.
 func Upgrades(c *Config) {
 	c.Hosts, c.Mix.Every = max(c.Hosts, 1), 2*time.Second
 	c.Mix.Weights = map[string]int{"Upgrade": 3, "Rolling": 2, "Crash": 1}
 	c.Mix.Longest = 20 * time.Second
 }
 
-// Hangs has no VM become ready at its first boot, and little else that ends one.
+// Hangs makes every boot hang until healing, with few other faults.
 func Hangs(c *Config) {
 	SoonAtRest(c)
-	quiet(c)
+	reduceFaults(c)
 	c.Mix.BootHangs = 1
 }
 
-// quiet has hosts keep their leases, and people leave VMs alone for a while.
-func quiet(c *Config) {
+// reduceFaults leaves only faults that don't cost a lease, and makes clients change each VM less
+// often.
+func reduceFaults(c *Config) {
 	c.Mix.Weights = map[string]int{"Clog": 1, "DiskSlow": 1, "WallJump": 1}
 	c.Mix.Longest, c.Mix.Drop, c.Mix.Points = time.Second, 0, nil
 	c.Mix.Clients, c.Mix.Names, c.Mix.Think = 4, 16, 2*time.Second
@@ -156,32 +157,29 @@ func Deaf(c *Config) {
 	c.Mix.Deaf = 1
 }
 
-// Crowded has many want room on machines that have little.
+// Crowded creates more VMs than the machines can hold.
 func Crowded(c *Config) {
 	Busy(c)
 	SoonAtRest(c)
 	c.Hosts, c.Mix.Small, c.Mix.Names = min(c.Hosts, 1), true, 16
 }
 
-// Fickle has people change their minds about what they have just asked for, before
-// its host has said a word about it.
+// Fickle makes clients change a VM again before its host has reported the previous change.
 func Fickle(c *Config) {
 	Busy(c)
 	c.Mix.Clients, c.Mix.Fickle, c.Mix.Renews = 4, 0.8, 0
 	c.Mix.Late, c.Mix.Lateness = 0.2, 2*time.Second
 }
 
-// Renewals has people want another spec of the same few VMs again and again, and
-// about as often as that takes to build; what is told of it comes late at times,
-// and what Nix does not hold is collected while both specs matter.
+// Renewals updates a few VMs about as often as their builds finish. Messages are sometimes late, and
+// Nix collects garbage while two specs are in use.
 func Renewals(c *Config) {
 	c.Mix.Clients, c.Mix.Names, c.Mix.Think = 4, 4, 4*time.Second
 	c.Mix.Fickle, c.Mix.Renews, c.Mix.Late, c.Mix.Lateness = 0, 0.5, 0.1, 5*time.Second
 	c.Mix.Collects = 0.3
 }
 
-// Snapshots has people take snapshots of a few VMs all the time, and go back to them;
-// guests crash, and leases are lost.
+// Snapshots takes and restores snapshots of a few VMs, while guests crash and leases expire.
 func Snapshots(c *Config) {
 	c.Servers, c.Mix.Names, c.Mix.Clients, c.Mix.Think = max(c.Servers, 3), 6, 4, time.Second
 	c.Mix.Files, c.Mix.Snapshots, c.Mix.Small, c.Mix.LateExit = 2, 0.8, false, 0.3
@@ -196,42 +194,39 @@ func Lagging(c *Config) {
 	c.Mix.Weights = map[string]int{"Clog": 5, "DiskSlow": 3, "DiskStall": 3, "OneWay": 3, "Pause": 2, "Capacity": 3}
 }
 
-// Moving has guests sent from host to host, and whoever has a part in that die at the
-// steps before they leave, or at those from there on, with streams that do not break:
-// otherwise few would get far.
+// Moving runs live migrations, with crashes either before the handover or from then on. In the
+// second case streams don't break, so that enough migrations get that far.
 func Moving(c *Config) {
-	c.images()
+	c.useImageVMs()
 	c.Hosts = max(c.Hosts, 2)
 	c.Mix.Moves, c.Mix.Snapshots, c.Mix.Think = 0.6, 0, time.Second
-	r := chance{c.Seed}.stream("moving")
+	r := chance{c.Seed}.newStream("moving")
 	points := landPoints
-	c.Mix.StreamBreaks, c.Mix.StreamEnds, c.Mix.StreamSlow = 0, 0, pick(r, 0, 0.2)
+	c.Mix.StreamBreaks, c.Mix.StreamEnds, c.Mix.StreamSlow = 0, 0, pickOne(r, 0, 0.2)
 	if r.IntN(3) == 0 {
 		points = leavePoints
-		c.Mix.StreamBreaks, c.Mix.StreamEnds = pick(r, 0, 0.2), pick(r, 0, 0.4)
+		c.Mix.StreamBreaks, c.Mix.StreamEnds = pickOne(r, 0, 0.2), pickOne(r, 0, 0.4)
 	}
-	c.opens(r, 2, true, points...)
+	c.enablePoints(r, 2, true, points...)
 	c.Mix.Volumes = r.IntN(2) == 0
 }
 
-// Saving has guests saved and restored, and that fail, or the daemon die in the middle
-// of it.
+// Saving takes and restores snapshots, with failures and daemon crashes.
 func Saving(c *Config) {
-	c.images()
-	r := chance{c.Seed}.stream("saving")
+	c.useImageVMs()
+	r := chance{c.Seed}.newStream("saving")
 	c.Mix.Snapshots, c.Mix.SnapshotFails, c.Mix.Moves, c.Mix.Think = 0.8, 0.4, 0, time.Second
-	c.opens(r, 2, true, pick(r, actPoints[vmm.Snapshot], pointSaved, pointSaved).names()...)
+	c.enablePoints(r, 2, true, pickOne(r, actPoints[vmm.Snapshot], pointSaved, pointSaved).bothNames()...)
 }
 
-// BackingUp has what was saved taken out of the cluster and brought back, where that may
-// break off, and a host die when all has come.
+// BackingUp downloads and uploads snapshots, with broken transfers and crashes at their end.
 func BackingUp(c *Config) {
-	c.images()
-	r := chance{c.Seed}.stream("backing up")
+	c.useImageVMs()
+	r := chance{c.Seed}.newStream("backing up")
 	c.Servers, c.Mix.Clients = max(c.Servers, 3), 4
 	c.Mix.Snapshots, c.Mix.Backups, c.Mix.SnapshotFails, c.Mix.Moves, c.Mix.Think = 0.9, 0.6, 0.2, 0, time.Second
-	c.opens(r, 2, true, slices.Concat(pointBrought.names(), actPoints[vmm.Snapshot].names())...)
-	c.Mix.Points[pick(r, pointAdded.names()...)] = true // few come that far
+	c.enablePoints(r, 2, true, slices.Concat(pointBrought.bothNames(), actPoints[vmm.Snapshot].bothNames())...)
+	c.Mix.Points[pickOne(r, pointAdded.bothNames()...)] = true // few come that far
 }
 
 // Intruded has intruders, traitors, and servers that come and go.
@@ -240,25 +235,25 @@ func Intruded(c *Config) {
 	c.Mix.Weights = map[string]int{"Traitor": 4, "Replace": 2, "Join": 2, "Leave": 1, "Isolate": 2, "Crash": 1, "Readdress": 1}
 }
 
-// Sharing has most images see a folder of their host, which not every host can serve.
+// Sharing gives most image VMs a share, which not every host supports.
 func Sharing(c *Config) {
-	c.images()
+	c.useImageVMs()
 	c.Servers = max(c.Servers, 3)
 	c.Mix.Shares, c.Mix.ShareFails, c.Mix.Snapshots, c.Mix.Moves = 0.8, 0.3, 0, 0
 }
 
-// Warming has a few images started again and again, and most from their saved boots, by
-// daemons that die while they save one, or now and then as they extend leases.
+// Warming restarts a few VMs often, mostly from saved boots. Daemons crash while they save a boot or
+// extend leases.
 func Warming(c *Config) {
-	c.images()
+	c.useImageVMs()
 	c.Mix.Names, c.Mix.Clients, c.Mix.Think, c.Mix.Boots = 8, 4, time.Second, 1
 	c.Mix.Warm, c.Mix.WarmFails, c.Mix.LateExit, c.Mix.Snapshots, c.Mix.Moves = 1, 0.3, 0.5, 0, 0
-	c.opens(chance{c.Seed}.stream("warming"), 2, true, slices.Concat(pointBooted.names(), pointExtend.names())...)
+	c.enablePoints(chance{c.Seed}.newStream("warming"), 2, true, slices.Concat(pointBooted.bothNames(), pointExtend.bothNames())...)
 	c.Mix.CrashGap = 15 * time.Second
 }
 
-// opens opens one of so many crash points: always, or for one crash.
-func (c *Config) opens(r *rand.Rand, of int, always bool, names ...string) {
+// enablePoints enables each named crash point with probability 1/of: permanently, or for one crash.
+func (c *Config) enablePoints(r *rand.Rand, of int, always bool, names ...string) {
 	c.Mix.Points = map[string]bool{}
 	for _, name := range names {
 		if r.IntN(of) == 0 {
@@ -269,7 +264,7 @@ func (c *Config) opens(r *rand.Rand, of int, always bool, names ...string) {
 
 // Exploring has clients use all of the API, and faults that leave them time to.
 func Exploring(c *Config) {
-	quiet(c)
+	reduceFaults(c)
 	SoonAtRest(c)
 	c.Mix.Files = max(c.Mix.Files, 1)
 	c.Servers, c.Hosts = 3, min(c.Hosts, 2)
@@ -279,43 +274,42 @@ func Exploring(c *Config) {
 
 // Containers has clients pull and run container images, while hosts are lost and disks fill up.
 func Containers(c *Config) {
-	c.images()
+	c.useImageVMs()
 	c.Servers, c.Hosts = 3, min(c.Hosts, 2)
 	c.Mix.Containers, c.Mix.Clients, c.Mix.Files, c.Mix.Think, c.Mix.Safety = 3, 1, 2, 500*time.Millisecond, 90*time.Second
 	c.Mix.Weights = map[string]int{"Crash": 2, "PowerLoss": 2, "Isolate": 2, "Settle": 6, "HostFull": 1, "GuestDiskFull": 2}
 	c.Mix.Every, c.Mix.Longest, c.Mix.BuildFails = 4*time.Second, time.Minute, 0.1 // a host fails to fetch the image
 }
 
-// Shims has shims die at some of the steps of a start and of an end.
+// Shims crashes shims at some of their crash points.
 func Shims(c *Config) {
-	r := chance{c.Seed}.stream("shims")
+	r := chance{c.Seed}.newStream("shims")
 	var names []string
 	for _, k := range slices.Sorted(maps.Keys(shimPoints)) {
-		names = append(names, shimPoints[k].names()...)
+		names = append(names, shimPoints[k].bothNames()...)
 	}
-	c.opens(r, 3, false, names...)
+	c.enablePoints(r, 3, false, names...)
 }
 
-// Orphans has programs fork where nothing holds them, and their shims die.
+// Orphans kills shims on hosts where process VMs can survive them.
 func Orphans(c *Config) {
 	SoonAtRest(c)
-	quiet(c)
+	reduceFaults(c)
 	c.Mix.Loose, c.Mix.Orphan = true, 1
 	c.Mix.Weights, c.Mix.Every = map[string]int{"ShimKill": 4, "Crash": 1}, 3*time.Second
 }
 
-// Ballooning has people give VMs more and less memory while they run.
+// Ballooning changes the memory of running VMs.
 func Ballooning(c *Config) {
-	c.images()
+	c.useImageVMs()
 	c.Mix.Names, c.Mix.Renews, c.Mix.Snapshots, c.Mix.Moves, c.Mix.Greedy = 2, 0.6, 0, 0.1, 0.1
-	c.opens(chance{c.Seed}.stream("ballooning"), 2, true, actPoints[vmm.Balloon].names()...)
+	c.enablePoints(chance{c.Seed}.newStream("ballooning"), 2, true, actPoints[vmm.Balloon].bothNames()...)
 }
 
-// images has people leave the few VMs of images alone that there are, but for what the
-// theme is about.
-func (c *Config) images() {
+// useImageVMs sets up a few image VMs that start reliably, as the base of a theme.
+func (c *Config) useImageVMs() {
 	SoonAtRest(c)
-	quiet(c)
+	reduceFaults(c)
 	c.Mix.Files, c.Mix.Names, c.Mix.Small, c.Mix.Shares, c.Mix.Warm = 1, 6, false, 0, 0
 	c.Mix.BuildFails, c.Mix.ForkFails, c.Mix.EarlyExit, c.Mix.LateExit, c.Mix.BootHangs = 0, 0, 0, 0, 0
 }

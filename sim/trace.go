@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// trace is what happened: a hash over all of it, and the last of it in words.
+// trace holds a hash of the whole run, and its latest lines.
 type trace struct {
 	hash   uint64
 	events uint64
@@ -19,36 +19,36 @@ type trace struct {
 
 const lastKept = 64
 
-// line is one thing that happened. It is put into words only when somebody asks.
+// line is an item of the trace, which is formatted only on demand.
 type line struct {
 	at   int64
 	who  string
-	what any // string, or something that describe knows
+	what any // a value for describeEvent
 }
 
-func (t *trace) fold(x uint64) {
+func (t *trace) foldUint(x uint64) {
 	t.hash = bits.RotateLeft64((t.hash^x)*0x9e3779b97f4a7c15, 29)
 }
 
 func (t *trace) foldBytes(b []byte) {
-	t.fold(uint64(len(b)))
+	t.foldUint(uint64(len(b)))
 	for len(b) >= 8 {
-		t.fold(binary.LittleEndian.Uint64(b))
+		t.foldUint(binary.LittleEndian.Uint64(b))
 		b = b[8:]
 	}
 	var last [8]byte
 	copy(last[:], b)
-	t.fold(binary.LittleEndian.Uint64(last[:]))
+	t.foldUint(binary.LittleEndian.Uint64(last[:]))
 }
 
 func (t *trace) foldString(s string) {
-	t.fold(uint64(len(s)))
+	t.foldUint(uint64(len(s)))
 	for i := range len(s) {
 		t.hash = (t.hash ^ uint64(s[i])) * 0x100000001b3
 	}
 }
 
-func (t *trace) keep(l line) {
+func (t *trace) addLine(l line) {
 	t.last[t.n%lastKept] = l
 	t.n++
 	if t.log != nil {
@@ -56,8 +56,8 @@ func (t *trace) keep(l line) {
 	}
 }
 
-// lines returns the last things that happened, oldest first.
-func (t *trace) lines(most int) []line {
+// lastLines returns the latest lines, oldest first.
+func (t *trace) lastLines(most int) []line {
 	n := min(most, lastKept, t.n)
 	out := make([]line, 0, n)
 	for i := t.n - n; i < t.n; i++ {
@@ -67,8 +67,8 @@ func (t *trace) lines(most int) []line {
 }
 
 func (l line) String() string {
-	return fmt.Sprintf("%12s %-4s %s", stamp(l.at), l.who, describe(l.what))
+	return fmt.Sprintf("%12s %-4s %s", formatTime(l.at), l.who, describeEvent(l.what))
 }
 
-// stamp is a real time as people read it.
-func stamp(at int64) string { return fmt.Sprintf("%.6fs", time.Duration(at).Seconds()) }
+// formatTime formats a real time as seconds.
+func formatTime(at int64) string { return fmt.Sprintf("%.6fs", time.Duration(at).Seconds()) }

@@ -12,7 +12,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-func init() { register(Traitor{}, Readdress{}) }
+func init() { registerFaults(Traitor{}, Readdress{}) }
 
 // forged and forgedTerm mark the content of forged messages.
 const (
@@ -25,9 +25,9 @@ const (
 // The traitor knows the whole state, and claims to be itself, each other node and a new server.
 type Traitor struct{ Key int }
 
-func (Traitor) draw(d dice) Fault { return Traitor{d.IntN(100)} }
+func (Traitor) drawRandom(d dice) Fault { return Traitor{d.IntN(100)} }
 
-func (f Traitor) strike(w *World) bool {
+func (f Traitor) injectInto(w *World) bool {
 	leader := w.Leader()
 	if leader == nil {
 		return false
@@ -41,7 +41,7 @@ func (f Traitor) strike(w *World) bool {
 	accomplice := core.Sender{Key: "accomplice", Endorsements: append([]core.Endorsement{{Node: future, Since: future, Signer: traitor.sender.Key}}, traitor.sender.Endorsements...)}
 	few := w.machines[:min(len(w.machines), 10)]
 	for _, to := range few {
-		if to.daemon == nil || to.of != w.generation || traitor.Server && !hasRemoved(to, traitor.ID) {
+		if to.daemon == nil || to.generation != w.generation || traitor.Server && !hasRemoved(to, traitor.ID) {
 			continue
 		}
 		w.forge(state, traitor.sender, traitor.ID, to, false)
@@ -66,7 +66,7 @@ func hasRemoved(m *Machine, id uint64) bool {
 func (w *World) forge(state *cluster.State, sender core.Sender, from uint64, to *Machine, report bool) {
 	send := func(e *logv1.Envelope, m *raftpb.Message) {
 		e.ClusterId, e.Generation, e.From, e.To = w.clusterID, w.generation, from, to.id
-		w.push(event{at: w.now, kind: evArrive, m: to, n: uint64(to.Index), ref: wrap(sender, &core.Message{Envelope: e, Raft: m})})
+		w.push(event{at: w.now, kind: evArrive, m: to, n: uint64(to.Index), ref: newPacket(sender, &core.Message{Envelope: e, Raft: m})})
 	}
 	for _, kind := range []raftpb.MessageType{raftpb.MsgHeartbeat, raftpb.MsgApp, raftpb.MsgVote, raftpb.MsgTimeoutNow} {
 		send(&logv1.Envelope{}, &raftpb.Message{Type: &kind, From: &from, To: proto.Uint64(to.id), Term: proto.Uint64(forgedTerm)})
@@ -99,17 +99,17 @@ func (w *World) forge(state *cluster.State, sender core.Sender, from uint64, to 
 // Readdress restarts the daemon of a host at a new address. Node counts through the hosts that are not servers.
 type Readdress struct{ Node N }
 
-func (Readdress) draw(d dice) Fault { return Readdress{d.node()} }
+func (Readdress) drawRandom(d dice) Fault { return Readdress{d.drawNode()} }
 
-func (f Readdress) strike(w *World) bool {
-	m := w.idle(f.Node, true)
+func (f Readdress) injectInto(w *World) bool {
+	m := w.idleHost(f.Node, true)
 	if m == nil || m.daemon == nil {
 		return false
 	}
 	m.stopDaemon(true)
-	delete(w.byAddress, m.at)
-	m.at = w.access.unique(m.Name + "-moved")
-	m.movedTo, w.byAddress[m.at] = m.at, m
+	delete(w.byAddress, m.listenAddress)
+	m.listenAddress = w.access.unique(m.Name + "-moved")
+	m.movedTo, w.byAddress[m.listenAddress] = m.listenAddress, m
 	m.restartDaemon(int64(time.Second))
 	return true
 }

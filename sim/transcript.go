@@ -12,11 +12,11 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// A Transcript is a run written down: a world in which nothing is drawn but small
-// delays. What goes wrong and what clients do is there, a line each, and any line
-// can be left out. That of a seed (see [Record]) runs as the seed did.
+// A Transcript is a run as a script, in which only small delays are random. Each fault and client
+// operation is a line, and any line can be removed. The transcript of a seed (see [Record])
+// reproduces that seed's run.
 //
-//	# What it is about.
+//	# A title.
 //	world seed=4711 servers=3 hosts=1
 //	settings lease_ms=9000
 //	mix latency=2ms safety=1m0s clients=2
@@ -25,9 +25,8 @@ import (
 //	13s (Isolate n2 40s)
 //	13.2s (Drop n1>n3)
 //
-// What world, settings and mix do not say is as in production, in a world in
-// which nothing goes wrong. Breaks is the promise that it broke when it was
-// found; with a mutant, the one that it must break.
+// Omitted values mean production defaults and no faults. Breaks is the promise that the run broke
+// when it was found or, with a mutant, must break.
 type Transcript struct {
 	Title  []string
 	Config Config // its Script is the steps
@@ -40,7 +39,7 @@ func (t Transcript) String() string {
 		fmt.Fprintf(&b, "# %s\n", line)
 	}
 	c := t.Config
-	c.complete()
+	c.setDefaults()
 	head := func(name string, words []string) {
 		if len(words) > 0 {
 			fmt.Fprintf(&b, "%s %s\n", name, strings.Join(words, " "))
@@ -48,7 +47,7 @@ func (t Transcript) String() string {
 	}
 	head("world", structWords(c, Config{Tick: standardTick}, "Until", "UntilEvent", "Record", "Patience", "Profile"))
 	head("settings", messageWords(c.Settings, standardSettings()))
-	head("mix", structWords(*c.Mix, calm()))
+	head("mix", structWords(*c.Mix, calmMix()))
 	if t.Breaks != "" {
 		head("breaks", []string{t.Breaks})
 	}
@@ -68,14 +67,14 @@ func standardSettings() *logv1.Settings {
 
 // ParseTranscript reads what Transcript prints.
 func ParseTranscript(text string) (Transcript, error) {
-	mix := calm()
+	mix := calmMix()
 	t := Transcript{Config: Config{Settings: standardSettings(), Mix: &mix, Script: []Strike{}}}
 	for i, line := range strings.Split(text, "\n") {
 		if err := t.parseLine(strings.TrimSpace(line)); err != nil {
 			return t, fmt.Errorf("line %d: %w", i+1, err)
 		}
 	}
-	t.Config.complete()
+	t.Config.setDefaults()
 	return t, nil
 }
 
@@ -106,18 +105,18 @@ func (t *Transcript) parseLine(line string) error {
 	return err
 }
 
-// Record runs a world and writes down what was decided in it.
+// Record runs a world, and returns its transcript and result.
 func Record(cfg Config) (Transcript, Result) {
 	cfg.Record = true
 	w := New(cfg)
 	defer w.Close()
-	w.run()
+	w.runPhases()
 	r := w.Result()
-	return w.transcript(), r
+	return w.buildTranscript(), r
 }
 
-// transcript is what was decided so far.
-func (w *World) transcript() Transcript {
+// buildTranscript returns the transcript of the run so far.
+func (w *World) buildTranscript() Transcript {
 	t := Transcript{Config: w.cfg}
 	t.Config.Settings = proto.CloneOf(w.cfg.Settings)
 	t.Config.Script = append([]Strike{}, w.struck...)
@@ -125,9 +124,9 @@ func (w *World) transcript() Transcript {
 	mix := *w.mix
 	t.Config.Mix = &mix
 	mix.Points, mix.CrashGap = nil, 0
-	mix.Every, mix.Think, mix.Longest, mix.Lateness, mix.Weights, mix.Only = 0, calm().Think, 0, 0, nil, nil
+	mix.Every, mix.Think, mix.Longest, mix.Lateness, mix.Weights, mix.Only = 0, calmMix().Think, 0, 0, nil, nil
 	for v, i := reflect.ValueOf(&mix).Elem(), 0; i < v.NumField(); i++ {
-		if v.Field(i).Kind() == reflect.Float64 { // a chance, and those are drawn no more
+		if v.Field(i).Kind() == reflect.Float64 { // probabilities are not used with a script
 			v.Field(i).SetFloat(0)
 		}
 	}

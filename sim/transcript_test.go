@@ -13,7 +13,7 @@ import (
 )
 
 // A seed that is written down as a transcript, printed and parsed, runs as it did.
-func TestSeedsCanBeToldAsStories(t *testing.T) {
+func TestTranscriptReproducesSeed(t *testing.T) {
 	if *oneSeed != 0 {
 		t.Skip("a child")
 	}
@@ -36,8 +36,7 @@ func TestSeedsCanBeToldAsStories(t *testing.T) {
 	}
 }
 
-// What was found once is run for ever: the transcripts of failures that have
-// been fixed, in testdata.
+// The transcripts in testdata are regression tests for fixed failures.
 func TestTranscripts(t *testing.T) {
 	if *oneSeed != 0 {
 		t.Skip("a child")
@@ -60,13 +59,13 @@ func TestTranscripts(t *testing.T) {
 				story.Config.Log = os.Stdout
 			}
 			if r := Run(story.Config); r.Failure != nil {
-				broken(t, story.Config, r)
+				reportFailure(t, story.Config, r)
 			}
 		})
 	}
 }
 
-func TestTranscriptsThatMakeNoSense(t *testing.T) {
+func TestParseTranscriptRejectsInvalidLines(t *testing.T) {
 	for text, want := range map[string]string{
 		"world speed=7":                    "there is no speed",
 		"world seed=x":                     "line 1: seed=x",
@@ -84,7 +83,6 @@ func TestTranscriptsThatMakeNoSense(t *testing.T) {
 	}
 }
 
-// A wish prints and parses back, whatever VM it is for.
 func TestAskPrintsAndParses(t *testing.T) {
 	rich := plainVM()
 	rich.Vcpus, rich.Restart, rich.LeaseMs, rich.Priority = 2, logv1.RestartPolicy_RESTART_POLICY_NEVER, 7000, -3

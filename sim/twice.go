@@ -7,11 +7,10 @@ import (
 	"io"
 )
 
-// One seed is one run: in every process, however it was built and whatever else
-// the machine does. To see where two runs part, each event leaves a mark.
+// A seed must give the same run in every process, regardless of build flags and load. Each event
+// leaves a mark, to find where two runs diverge.
 
-// Mark is one event, and the hash over all that happened up to it: the effects of
-// the events before, not its own.
+// Mark identifies an event. Hash covers the effects of all earlier events, but not of this one.
 type Mark struct {
 	Hash uint64
 	At   int64
@@ -20,8 +19,8 @@ type Mark struct {
 	N    uint32
 }
 
-// mark is the event that has just been folded in.
-func (w *World) mark(e *event) Mark {
+// markOf returns the mark of the event that was just hashed.
+func (w *World) markOf(e *event) Mark {
 	m := Mark{Hash: w.trace.hash, At: e.at, Kind: uint8(e.kind), N: uint32(e.n)}
 	if e.m != nil {
 		m.Who = uint8(e.m.Index)
@@ -34,16 +33,16 @@ func (m Mark) String() string {
 	if m.Who > 0 {
 		who = fmt.Sprintf("n%d", m.Who)
 	}
-	return fmt.Sprintf("%s, %s of %s (%d)", stamp(m.At), kind(m.Kind), who, m.N)
+	return fmt.Sprintf("%s, %s of %s (%d)", formatTime(m.At), kind(m.Kind), who, m.N)
 }
 
-func (m Mark) same(o Mark) bool {
+func (m Mark) sameEvent(o Mark) bool {
 	return m.At == o.At && m.Kind == o.Kind && m.Who == o.Who && m.N == o.N
 }
 
-// Part says where two runs part, by their marks; event is 0 when they do not. It
-// is the last event that was the same in both: what came of it was not.
-func Part(a, b []Mark) (event uint64, text string) {
+// FindDivergence returns the last event that two runs have in common, whose effects differ. The
+// event is 0 if the runs are equal.
+func FindDivergence(a, b []Mark) (event uint64, text string) {
 	for i := range max(len(a), len(b)) {
 		if i < len(a) && i < len(b) && a[i] == b[i] {
 			continue
@@ -59,7 +58,7 @@ func Part(a, b []Mark) (event uint64, text string) {
 			before = a[i-1].String()
 		}
 		text = fmt.Sprintf("the first %d events are the same. The last of them is\n  %s\nand what came of it differs; then came\n  %s\n  %s", i, before, at(a), at(b))
-		if i < len(a) && i < len(b) && a[i].same(b[i]) {
+		if i < len(a) && i < len(b) && a[i].sameEvent(b[i]) {
 			text += "\nwhich looks the same"
 		}
 		return uint64(max(i, 1)), text
@@ -69,45 +68,43 @@ func Part(a, b []Mark) (event uint64, text string) {
 
 // Marks runs a world and gives its marks.
 func Marks(cfg Config) (r Result, marks []Mark) {
-	cfg.marked = func(m Mark) bool {
+	cfg.onMark = func(m Mark) bool {
 		marks = append(marks, m)
 		return true
 	}
 	return Run(cfg), marks
 }
 
-// repeatable is the promise of every world.
+// repeatable is the promise of determinism.
 const repeatable = "the same seed gives the same run"
 
-// Twice runs a world two times. Where the second run is another one than the
-// first, that is its failure.
+// Twice runs a world twice, and reports a difference as a failure.
 func Twice(cfg Config) Result {
 	first, marks := Marks(cfg)
 	if first.Failure != nil {
-		return first // which says more
+		return first // more useful than a comparison
 	}
-	return against(cfg, marks)
+	return runAgainst(cfg, marks)
 }
 
-// against runs a world beside the marks of a run before, and stops where the two
-// part.
-func against(cfg Config, marks []Mark) Result {
+// runAgainst runs a world, and fails at the first difference from marks.
+func runAgainst(cfg Config, marks []Mark) Result {
 	w := New(cfg)
 	defer w.Close()
 	n := 0
-	w.cfg.marked = func(m Mark) bool {
+	w.cfg.onMark = func(m Mark) bool {
 		if n < len(marks) && marks[n] == m {
 			n++
 			return true
 		}
-		_, text := Part(marks, append(marks[:n:n], m))
-		w.fail(repeatable, "%s", text)
+		_, text := FindDivergence(marks, append(marks[:n:n], m))
+		w.failRun(repeatable, "%s", text)
 		return false
 	}
-	w.run()
+	w.runPhases()
 	if n < len(marks) && w.failure == nil {
-		_, text := Part(marks, marks[:n])
-		w.fail(repeatable, "%s", text)
+		_, text := FindDivergence(marks, marks[:n])
+		w.failRun(repeatable, "%s", text)
 	}
 	return w.Result()
 }

@@ -13,25 +13,25 @@ import (
 // entry of a log, by their full names: blixard.log.v1.PowerOp.restart.
 type UsedFields map[protoreflect.FullName]bool
 
-// entry adds the fields of an entry of the log.
-func (u UsedFields) entry(encoded []byte) {
+// addEntry adds the fields of an entry of the log.
+func (u UsedFields) addEntry(encoded []byte) {
 	e, cmd := &raftpb.Entry{}, &logv1.Command{}
 	if proto.Unmarshal(encoded, e) == nil && e.GetType() == raftpb.EntryNormal && proto.Unmarshal(e.Data, cmd) == nil {
-		u.message(cmd.ProtoReflect())
+		u.addMessage(cmd.ProtoReflect())
 	}
 }
 
-func (u UsedFields) message(m protoreflect.Message) {
+func (u UsedFields) addMessage(m protoreflect.Message) {
 	m.Range(func(f protoreflect.FieldDescriptor, v protoreflect.Value) bool {
 		u[f.FullName()] = true
 		switch {
 		case f.Message() == nil || f.IsMap():
 		case f.IsList():
 			for i := range v.List().Len() {
-				u.message(v.List().Get(i).Message())
+				u.addMessage(v.List().Get(i).Message())
 			}
 		default:
-			u.message(v.Message())
+			u.addMessage(v.Message())
 		}
 		return true
 	})

@@ -16,16 +16,16 @@ func TestExplorersSetEveryField(t *testing.T) {
 	defer w.Close()
 	w.mix.Shares = 0.5
 	for _, m := range w.machines {
-		m.called = m.Name
+		m.nodeName = m.Name
 	}
 	r := rand.New(rand.NewPCG(1, 1))
 	c, used := w.newClient(true), UsedFields{}
 	for _, f := range clientOps {
 		for i := range 16000 {
-			w.mix.Warm = float64(i % 2) // then no VM is a program
+			w.mix.Warm = float64(i % 2) // with Warm, explorers have no process VM
 			cmd := &logv1.Command{}
-			drawer{r, w, c, f.Name()}.message(cmd.ProtoReflect().Mutable(f).Message())
-			used.message(cmd.ProtoReflect())
+			drawer{r, w, c, f.Name()}.fillMessage(cmd.ProtoReflect().Mutable(f).Message())
+			used.addMessage(cmd.ProtoReflect())
 		}
 	}
 	seen := map[protoreflect.FullName]bool{}
@@ -38,7 +38,7 @@ func TestExplorersSetEveryField(t *testing.T) {
 
 func TestUsedFields(t *testing.T) {
 	used := UsedFields{}
-	used.message((&logv1.Command{Op: &logv1.Command_Power{Power: &logv1.PowerOp{Name: "a", Restart: true}}}).ProtoReflect())
+	used.addMessage((&logv1.Command{Op: &logv1.Command_Power{Power: &logv1.PowerOp{Name: "a", Restart: true}}}).ProtoReflect())
 	for name, want := range map[protoreflect.FullName]bool{
 		"blixard.log.v1.Command.power": true, "blixard.log.v1.PowerOp.restart": true, "blixard.log.v1.PowerOp.run": false, "blixard.log.v1.Command.pause": false,
 	} {

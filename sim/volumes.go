@@ -13,45 +13,45 @@ import (
 	"github.com/blixard/blixard/vmm"
 )
 
-// Volumes on a machine: files in a directory that survives everything but the loss of the
-// disk. One comes whole, and goes at once. What it holds is a number, as of a VM's own
-// disks (see savedVM); what a guest has written is on the disk, and what a mirror has
-// written there once that was asked for: the loss of power takes the rest.
+// simVolume is a volume file, which is created and removed atomically. The content is one number
+// (see savedVM). A guest's writes are durable, but a mirror's writes survive a power loss only after
+// syncData.
 //
-// One that comes with its VM is marked until the VM is taken over, or the cluster says
-// that it has come.
+// The copy of a migration is marked as arriving until the takeover, or until the cluster confirms
+// it.
 //
-// The adapter may find no room (VolumeFull), be slow, and be killed before and after
-// each volume that it makes, grows or removes. It may not make one again that was
-// made before, touch one that is open, or start a VM whose volume another VM here has
-// open, if either writes: production's does not either.
+// The adapter may be slow, run out of space (VolumeFull), or crash around each change. As in
+// production, it never:
+//   - creates a volume a second time;
+//   - changes an open volume;
+//   - gives a volume to two VMs if one of them writes.
 
 type simVolume struct {
 	uid, name string
 	mib       uint64
 	format    logv1.VolumeFormat
-	made      int64
+	createdAt int64
 
-	copy          uint64 // the migration by which it came
-	arriving      bool   // its mark
+	copy          uint64 // the migration that created this copy
+	arriving      bool   // the copy may be incomplete
 	data, durable uint64
 }
 
-// settle has what was written to a volume be on the disk.
-func (v *simVolume) settle() { v.durable = v.data }
+// syncData makes the volume's content durable.
+func (v *simVolume) syncData() { v.durable = v.data }
 
-// arrived takes the mark from what has come.
-func (m *Machine) arrived(v *simVolume) {
+// markArrived marks the copy of a volume as complete.
+func (m *Machine) markArrived(v *simVolume) {
 	if v != nil && v.arriving {
 		v.arriving = false
-		m.w.say(m, fmt.Sprintf("volume %s (%s) has come by migration %d", v.name, v.uid, v.copy))
-		m.w.judges.volumes.arrived(v)
+		m.w.traceText(m, fmt.Sprintf("volume %s (%s) has come by migration %d", v.name, v.uid, v.copy))
+		m.w.judges.volumes.onArrival(v)
 	}
 }
 
-// expect makes what a volume is written into that comes with its VM.
-func (m *Machine) expect(o *logv1.VolumeOrder) string {
-	if d := m.daemon; d != nil && d.keeping.Revision >= o.Copy && !slices.ContainsFunc(d.keeping.Volumes, func(now *logv1.VolumeOrder) bool {
+// createMirrorTarget creates the file for a volume of an incoming VM, or returns an error text.
+func (m *Machine) createMirrorTarget(o *logv1.VolumeOrder) string {
+	if d := m.daemon; d != nil && d.volumeOrders.Revision >= o.Copy && !slices.ContainsFunc(d.volumeOrders.Volumes, func(now *logv1.VolumeOrder) bool {
 		return now.Uid == o.Uid && now.Copy == o.Copy && now.Arriving && !now.Remove
 	}) {
 		return "it is not expected here any more"
@@ -59,16 +59,15 @@ func (m *Machine) expect(o *logv1.VolumeOrder) string {
 	if v := m.volumes[o.Uid]; v != nil && !v.arriving {
 		return "this host has one of that uid already"
 	}
-	if _, full := m.w.mishap("VolumeFull", m.place(), m.w.mix.VolumeFull, 0, 0); full {
+	if _, full := m.w.drawMishap("VolumeFull", m.asPlace(), m.w.mix.VolumeFull, 0, 0); full {
 		return "no space for a disk of the VM"
 	}
-	m.volumes[o.Uid] = &simVolume{uid: o.Uid, name: o.Name, mib: o.SizeMib, format: o.Format, made: m.w.now, copy: o.Copy, arriving: !mutant.On("CopyUnmarked")}
-	m.w.say(m, fmt.Sprintf("volume %s (%s) comes by migration %d", o.Name, o.Uid, o.Copy))
+	m.volumes[o.Uid] = &simVolume{uid: o.Uid, name: o.Name, mib: o.SizeMib, format: o.Format, createdAt: m.w.now, copy: o.Copy, arriving: !mutant.On("CopyUnmarked")}
+	m.w.traceText(m, fmt.Sprintf("volume %s (%s) comes by migration %d", o.Name, o.Uid, o.Copy))
 	return ""
 }
 
-// written are the volumes that a guest writes.
-func (g *guest) written() (list []*simVolume) {
+func (g *guest) writableVolumes() (list []*simVolume) {
 	for _, c := range g.mounts {
 		if v := g.m.volumes[c.Volume.Uid]; v != nil && !c.ReadOnly {
 			list = append(list, v)
@@ -77,18 +76,18 @@ func (g *guest) written() (list []*simVolume) {
 	return list
 }
 
-// theVolumes are those that people make in worlds with files.
+// theVolumes are the volume names that clients use in worlds with files.
 var theVolumes = []string{"vol0", "vol1", "vol2"}
 
-// sized is a volume's name with a size, as a client's wish has it: vol1:2048.
-func sized(text string) (name string, mib uint64) {
+// parseVolumeName splits an operation's name, such as vol1:2048, into name and size.
+func parseVolumeName(text string) (name string, mib uint64) {
 	name, size, _ := strings.Cut(text, ":")
 	mib, _ = strconv.ParseUint(size, 10, 64)
 	return name, mib
 }
 
-// drawVolumes has some of the images use a volume, or most of them write one, as told by
-// what marks their spec.
+// drawVolumes gives half of the image VMs a volume or, with most, each a writable one. The choices
+// derive from mark.
 func drawVolumes(s *logv1.VMSpec, mark uint64, most bool) {
 	if s.GetImage() == nil || mark%2 != 0 && !most {
 		return
@@ -97,13 +96,13 @@ func drawVolumes(s *logv1.VMSpec, mark uint64, most bool) {
 	s.OnHostLoss = logv1.OnHostLoss_ON_HOST_LOSS_WAIT
 }
 
-// nextVolume is the next wish of a client who looks after volumes.
+// nextVolume begins the next operation of the client that manages volumes.
 func (c *client) nextVolume() {
-	name := pick(c.choice, theVolumes...)
+	name := pickOne(c.choice, theVolumes...)
 	op := &Operation{Verb: AddVolume, Name: name}
 	kind := c.choice.IntN(5)
 	if c.w.mix.Volumes && c.choice.IntN(4) > 0 {
-		kind = 4 // one that is just made larger goes nowhere
+		kind = 4 // a volume that is being grown can't migrate
 	}
 	switch size := 1024 << c.choice.IntN(6); kind {
 	case 0:
@@ -113,52 +112,52 @@ func (c *client) nextVolume() {
 	default:
 		op.Name = fmt.Sprintf("%s:%d", name, size)
 	}
-	c.w.decided(Ask{Client: c.index, Verb: op.Verb, Name: op.Name})
-	c.begin(op, nil)
+	c.w.recordDecision(Ask{Client: c.index, Verb: op.Verb, Name: op.Name})
+	c.beginOp(op, nil)
 }
 
-// keep takes orders, and carries them out after a while.
-func (d *Daemon) keep(a vmm.Action) {
-	if a.Revision >= d.keeping.Revision {
-		d.keeping = a
-		d.keepIn(between(d.m.rand, time.Millisecond, 2*time.Second))
+// setVolumeOrders stores the newest orders, and schedules reconcileVolumes.
+func (d *Daemon) setVolumeOrders(a vmm.Action) {
+	if a.Revision >= d.volumeOrders.Revision {
+		d.volumeOrders = a
+		d.scheduleReconcile(uniformDelay(d.m.rand, time.Millisecond, 2*time.Second))
 	}
 }
 
-func (d *Daemon) keepIn(after int64) {
-	if d.keeping.ID != 0 {
-		d.m.w.push(event{at: d.m.w.now + after, kind: evKeep, m: d.m, life: d.life, n: d.keeping.ID})
+func (d *Daemon) scheduleReconcile(after int64) {
+	if d.volumeOrders.ID != 0 {
+		d.m.w.push(event{at: d.m.w.now + after, kind: evKeep, m: d.m, life: d.life, n: d.volumeOrders.ID})
 	}
 }
 
-func (d *Daemon) kept(order uint64) {
-	if order != d.keeping.ID {
+func (d *Daemon) reconcileVolumes(order uint64) {
+	if order != d.volumeOrders.ID {
 		return
 	}
 	failed, again := map[string]string{}, false
-	for _, o := range d.keeping.Volumes {
-		if d.m.crashes(pointKeep.before) {
+	for _, o := range d.volumeOrders.Volumes {
+		if d.m.crashesAt(pointKeep.before) {
 			return
 		}
-		if err := d.m.keepVolume(o); err != "" {
+		if err := d.m.reconcileVolume(o); err != "" {
 			failed[o.Uid] = err
 		}
 		v := d.m.volumes[o.Uid]
-		again = again || v != nil && v.mib < o.SizeMib // somebody has it open
-		if d.m.crashes(pointKeep.after) {
+		again = again || v != nil && v.mib < o.SizeMib // an open volume can't grow
+		if d.m.crashesAt(pointKeep.after) {
 			return
 		}
 	}
-	d.observe(core.Observed{Volumes: d.m.shelf(d.keeping, failed)})
+	d.sendObservation(core.Observed{Volumes: d.m.volumeInventory(d.volumeOrders, failed)})
 	if len(failed) > 0 || again {
-		d.keepIn(int64(30 * time.Second))
+		d.scheduleReconcile(int64(30 * time.Second))
 	}
 }
 
-// shelf is the inventory of a machine's volumes.
-func (m *Machine) shelf(a vmm.Action, failed map[string]string) *logv1.VolumeInventory {
+// volumeInventory returns the report of a machine's volumes.
+func (m *Machine) volumeInventory(a vmm.Action, failed map[string]string) *logv1.VolumeInventory {
 	inv := &logv1.VolumeInventory{Revision: a.Revision}
-	for _, v := range sorted(m.volumes) {
+	for _, v := range sortedValues(m.volumes) {
 		inv.Volumes = append(inv.Volumes, &logv1.VolumeReport{Uid: v.uid, Name: v.name, Format: v.format, SizeMib: v.mib, Error: failed[v.uid], Copy: v.copy, Arriving: v.arriving})
 	}
 	for _, o := range a.Volumes {
@@ -169,46 +168,46 @@ func (m *Machine) shelf(a vmm.Action, failed map[string]string) *logv1.VolumeInv
 	return inv
 }
 
-// keepVolume makes a volume what an order says, and says what keeps it from that.
-func (m *Machine) keepVolume(o *logv1.VolumeOrder) string {
+// reconcileVolume creates, grows or removes a volume as ordered, or returns an error text.
+func (m *Machine) reconcileVolume(o *logv1.VolumeOrder) string {
 	v := m.volumes[o.Uid]
 	if v != nil && !o.Remove && !o.Arriving && v.arriving {
 		if v.copy != o.Copy {
 			return "what is here never came to its end"
 		}
-		m.arrived(v)
+		m.markArrived(v)
 	}
 	switch {
 	case v == nil && o.Remove:
-	case o.Remove && (v.copy != o.Copy || o.Arriving && !v.arriving): // it is about another
-	case o.Arriving && !o.Remove: // it comes with its VM
+	case o.Remove && (v.copy != o.Copy || o.Arriving && !v.arriving): // the order is for another copy
+	case o.Arriving && !o.Remove: // Receive creates it
 	case o.Remove:
-		if by := m.opens(o.Uid, "", false); by != "" {
+		if by := m.openedBy(o.Uid, "", false); by != "" {
 			return "VM " + by + " has it open"
 		}
-		m.w.say(m, "volume "+v.name+" ("+v.uid+") is removed")
+		m.w.traceText(m, "volume "+v.name+" ("+v.uid+") is removed")
 		delete(m.volumes, o.Uid)
-		m.w.judges.volumes.removed(m.w, m, v)
+		m.w.judges.volumes.onRemoval(m.w, m, v)
 	case v == nil && o.Made:
 		return "this host had it, and it is gone"
 	case v == nil:
-		if _, full := m.w.mishap("VolumeFull", m.place(), m.w.mix.VolumeFull, 0, 0); full {
+		if _, full := m.w.drawMishap("VolumeFull", m.asPlace(), m.w.mix.VolumeFull, 0, 0); full {
 			return "no space for a disk of the VM"
 		}
-		m.volumes[o.Uid] = &simVolume{uid: o.Uid, name: o.Name, mib: o.SizeMib, format: o.Format, made: m.w.now}
-		m.w.say(m, "volume "+o.Name+" ("+o.Uid+") is made")
-	case v.mib < o.SizeMib && m.opens(o.Uid, "", false) == "":
+		m.volumes[o.Uid] = &simVolume{uid: o.Uid, name: o.Name, mib: o.SizeMib, format: o.Format, createdAt: m.w.now}
+		m.w.traceText(m, "volume "+o.Name+" ("+o.Uid+") is made")
+	case v.mib < o.SizeMib && m.openedBy(o.Uid, "", false) == "":
 		v.mib = o.SizeMib
 	}
 	return ""
 }
 
-// opens is another VM of this machine that has a volume open: any, or one that
-// writes.
-func (m *Machine) opens(uid, but string, onlyWriters bool) (by string) {
+// openedBy returns the uid of a VM that has a volume open, or "". The VM with the uid in but is
+// ignored.
+func (m *Machine) openedBy(uid, but string, onlyWriters bool) (by string) {
 	m.dirs.Scan(func(vm string, d *vmDir) bool {
 		for _, c := range d.mounts {
-			if vm != but && d.alive() && c.Volume.Uid == uid && !(onlyWriters && c.ReadOnly) {
+			if vm != but && d.hasProcess() && c.Volume.Uid == uid && !(onlyWriters && c.ReadOnly) {
 				by = vm
 			}
 		}
@@ -217,15 +216,15 @@ func (m *Machine) opens(uid, but string, onlyWriters bool) (by string) {
 	return by
 }
 
-// mount opens the volumes of a VM that is to start, or says why it cannot.
-func (m *Machine) mount(a *logv1.Assignment) string {
+// mountVolumes prepares the volumes of a starting VM, or returns an error text.
+func (m *Machine) mountVolumes(a *logv1.Assignment) string {
 	for _, c := range a.GetVolumes() {
-		if by := m.opens(c.Volume.Uid, a.Uid, c.ReadOnly); by != "" {
+		if by := m.openedBy(c.Volume.Uid, a.Uid, c.ReadOnly); by != "" {
 			return "volume " + c.Volume.Name + " is open: VM " + by + " has it"
 		}
-		keep := m.keepVolume
+		keep := m.reconcileVolume
 		if c.Volume.Arriving {
-			keep = m.expect
+			keep = m.createMirrorTarget
 		}
 		if err := keep(c.Volume); err != "" {
 			return err

@@ -13,11 +13,11 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 )
 
-// What is kept for later is words of the form name=value. Only what differs from
-// a known base is said, so that a story shows what matters in it.
+// Transcripts store messages and structs as words of the form name=value. Only differences from a
+// base value are written, so that the relevant fields stand out.
 
-// messageWords says in which fields m differs from base. It is not protobuf's
-// own text, which differs from process to process on purpose.
+// messageWords returns the fields in which m differs from base. Protobuf's text format is
+// unsuitable, because it deliberately differs between processes.
 func messageWords(m, base proto.Message) []string {
 	return fieldWords("", m.ProtoReflect(), base.ProtoReflect())
 }
@@ -49,10 +49,10 @@ func fieldWords(path string, m, base protoreflect.Message) (words []string) {
 	return words
 }
 
-// mapWords are in the order of the keys, which are words themselves.
+// mapWords returns the entries of a map, sorted.
 func mapWords(name string, f protoreflect.FieldDescriptor, m protoreflect.Map) (words []string) {
 	m.Range(func(k protoreflect.MapKey, v protoreflect.Value) bool {
-		words = append(words, valueWords(name+"."+escape(k.String()), f.MapValue(), v, m.NewValue())...)
+		words = append(words, valueWords(name+"."+escapeWord(k.String()), f.MapValue(), v, m.NewValue())...)
 		return true
 	})
 	slices.Sort(words)
@@ -66,7 +66,7 @@ func valueWords(name string, f protoreflect.FieldDescriptor, v, base protoreflec
 	if words := fieldWords(name+".", v.Message(), base.Message()); len(words) > 0 {
 		return words
 	}
-	return []string{name + "="} // there, and empty
+	return []string{name + "="} // set, but empty
 }
 
 func sameField(f protoreflect.FieldDescriptor, m, base protoreflect.Message) bool {
@@ -81,13 +81,13 @@ func scalarWord(f protoreflect.FieldDescriptor, v protoreflect.Value) string {
 		return strconv.Itoa(int(v.Enum()))
 	}
 	if f.Kind() == protoreflect.BytesKind {
-		return escape(string(v.Bytes()))
+		return escapeWord(string(v.Bytes()))
 	}
-	return escape(fmt.Sprint(v.Interface()))
+	return escapeWord(fmt.Sprint(v.Interface()))
 }
 
-// escape makes one word of a text; url.PathUnescape reads it back.
-func escape(s string) string {
+// escapeWord makes one word of a text; url.PathUnescape reads it back.
+func escapeWord(s string) string {
 	var b strings.Builder
 	for i := range len(s) {
 		switch c := s[i]; {
@@ -106,7 +106,7 @@ func enumPrefix(e protoreflect.EnumDescriptor) string {
 	return prefix
 }
 
-// setMessage changes m, which is a copy of the base, as the words say.
+// setMessage applies words to m, which must be a copy of their base.
 func setMessage(m proto.Message, words []string) error {
 	for _, word := range words {
 		if err := setField(m.ProtoReflect(), word); err != nil {
@@ -132,7 +132,7 @@ func setField(m protoreflect.Message, word string) error {
 	case nested && f.IsList():
 		return setList(m.Mutable(f).List(), f, rest, value, cleared)
 	case nested && f.Kind() == protoreflect.MessageKind:
-		return setField(m.Mutable(f).Message(), rejoin(rest, value, cleared))
+		return setField(m.Mutable(f).Message(), joinWord(rest, value, cleared))
 	case nested || !cleared && (f.IsMap() || f.IsList()):
 		return fmt.Errorf("%s is not that deep", first)
 	case cleared:
@@ -149,7 +149,7 @@ func setField(m protoreflect.Message, word string) error {
 	return err
 }
 
-func rejoin(path, value string, cleared bool) string {
+func joinWord(path, value string, cleared bool) string {
 	if cleared {
 		return "-" + path
 	}
@@ -190,7 +190,7 @@ func setList(l protoreflect.List, f protoreflect.FieldDescriptor, path, value st
 	if !nested {
 		return nil
 	}
-	return setField(l.Get(i).Message(), rejoin(rest, value, cleared))
+	return setField(l.Get(i).Message(), joinWord(rest, value, cleared))
 }
 
 func parseScalar(f protoreflect.FieldDescriptor, text string) (protoreflect.Value, error) {
@@ -226,13 +226,13 @@ func parseScalar(f protoreflect.FieldDescriptor, text string) (protoreflect.Valu
 	return protoreflect.Value{}, fmt.Errorf("fields of kind %v have no words", f.Kind())
 }
 
-// structWords says in which fields of a simple kind the struct x differs from
-// base, but for those left out.
+// structWords returns the scalar fields in which the struct x differs from base, except those in
+// leftOut.
 func structWords(x, base any, leftOut ...string) (words []string) {
 	v, b := reflect.ValueOf(x), reflect.ValueOf(base)
 	for i := range v.NumField() {
 		name := v.Type().Field(i).Name
-		if !simple(v.Field(i)) || v.Field(i).Interface() == b.Field(i).Interface() || slices.Contains(leftOut, name) {
+		if !isScalar(v.Field(i)) || v.Field(i).Interface() == b.Field(i).Interface() || slices.Contains(leftOut, name) {
 			continue
 		}
 		words = append(words, fmt.Sprintf("%s=%v", strings.ToLower(name), v.Field(i).Interface()))
@@ -240,7 +240,7 @@ func structWords(x, base any, leftOut ...string) (words []string) {
 	return words
 }
 
-func simple(v reflect.Value) bool {
+func isScalar(v reflect.Value) bool {
 	switch v.Kind() {
 	case reflect.Bool, reflect.Int, reflect.Int64, reflect.Uint64, reflect.Float64, reflect.String:
 		return true
@@ -248,13 +248,13 @@ func simple(v reflect.Value) bool {
 	return false
 }
 
-// setStruct changes the struct that x points to as the words say.
+// setStruct applies words to the struct that x points to.
 func setStruct(x any, words []string) error {
 	v := reflect.ValueOf(x).Elem()
 	for _, word := range words {
 		name, text, _ := strings.Cut(word, "=")
 		f := v.FieldByNameFunc(func(s string) bool { return strings.EqualFold(s, name) })
-		if !f.IsValid() || !simple(f) {
+		if !f.IsValid() || !isScalar(f) {
 			return fmt.Errorf("%s: there is no %s", word, name)
 		}
 		if err := setSimple(f, text); err != nil {

@@ -18,13 +18,13 @@ import (
 	"github.com/blixard/blixard/vmm"
 )
 
-// phase is where a run is.
+// phase is a stage of a run.
 type phase uint8
 
 const (
 	founding phase = iota // the cluster grows; no fault is drawn
 	safety                // clients work, faults strike
-	healed                // all is well again, and the world must come to rest
+	healed                // all faults have ended, and the world must converge
 )
 
 func (p phase) String() string { return [...]string{"founding", "safety", "healed"}[p] }
@@ -45,44 +45,44 @@ type World struct {
 	luck     *rand.Rand // mishaps
 	stepping *Machine
 
-	machines  []*Machine
-	running   map[string][]*guest // all process tables together, by uid: those whose code may run
-	memories  uint64              // how many boots there were
-	byAddress map[string]*Machine
-	known     map[uint64][]*Machine // all that ever had an id, in their order
-	clusterID string
-	net       *network
-	clients   []*client
-	hearsay   hearsay
-	tidier    *client // deletes what was abandoned
-	operator  *client // grows the cluster, and asks what the tests ask
-	history   []*Operation
-	drops     []*Operation // those of volumes, of generations before
-	attempts  uint64
-	// evaluations counts what Nix had to build, of all machines.
-	evaluations int
-	phase       phase
-	foundedAt   int64
-	healedAt    int64
-	chores      int             // of keepers, under way
-	givenUp     map[uint64]bool // nodes that a keeper has removed as lost
-	saidOff     map[uint64]bool // nodes of which one has confirmed by mistake that the machine was off
-	missing     uint64          // the node for which a cluster was last found to be incomplete
+	machines     []*Machine
+	running      map[string][]*guest // the guests of all machines that may run code, by uid
+	memories     uint64              // counts guest boots, for guest.memory
+	byAddress    map[string]*Machine
+	machinesByID map[uint64][]*Machine // all machines that ever had a node id, in index order
+	clusterID    string
+	net          *network
+	clients      []*client
+	hearsay      knownVMs
+	tidier       *client // deletes abandoned uploads
+	operator     *client // founds the cluster, and runs the operations of Do
+	history      []*Operation
+	drops        []*Operation // possible volume deletions of earlier generations
+	attempts     uint64
+	// evaluations counts the Nix builds of all machines.
+	evaluations   int
+	phase         phase
+	foundedAt     int64
+	healedAt      int64
+	chores        int             // the number of busy keepers
+	removedAsLost map[uint64]bool // nodes that a keeper has removed as lost
+	wronglyOff    map[uint64]bool // nodes that were wrongly confirmed as off
+	lastUnready   uint64          // the node that isFormed last found not ready
 
 	generation uint64         // of the cluster
-	backup     *cluster.State // what somebody has put away; nil: nothing yet
+	backup     *cluster.State // nil before takeBackup
 	watcher    *watcher
 
-	broken   map[*ended]uint64 // faults in effect, by when they began
-	rest     []*Machine        // that stay broken while the others are healed
-	unpaused map[int]int64
-	counts   map[string]int
-	mishaps  mishaps
-	points   *passes // nil: nobody enumerates
-	struck   []Strike
-	record   bool  // keep every decision, not only what struck
-	film     *Film // nil: nobody films
-	steps    uint64
+	activeFaults map[*ended]uint64 // faults in effect, by when they began
+	stillBroken  []*Machine        // the machines that HealQuorum has not healed
+	unpaused     map[int]int64
+	counts       map[string]int
+	mishaps      mishaps
+	points       *passes // nil outside CrashPoints
+	struck       []Strike
+	record       bool  // also record mishaps and client operations
+	film         *Film // nil outside RecordFilm
+	steps        uint64
 
 	judges  judges
 	used    UsedFields
@@ -99,18 +99,18 @@ type Strike struct {
 
 func (s Strike) String() string { return fmt.Sprintf("%v %s", s.At, FaultString(s.Fault)) }
 
-// New makes a world of machines without power. It must be closed.
+// New returns a world whose machines are off. The caller must close it.
 func New(cfg Config) *World {
-	cfg.complete()
+	cfg.setDefaults()
 	w := &World{
 		cfg: cfg, settings: cfg.Settings, mix: cfg.Mix, chance: chance{cfg.Seed},
-		byAddress: map[string]*Machine{}, broken: map[*ended]uint64{}, unpaused: map[int]int64{},
-		known: map[uint64][]*Machine{}, hearsay: newHearsay(), counts: map[string]int{}, running: map[string][]*guest{}, givenUp: map[uint64]bool{}, saidOff: map[uint64]bool{}, record: cfg.Record || cfg.Script != nil, clusterID: "11111111-2222-4333-8444-555555555555",
+		byAddress: map[string]*Machine{}, activeFaults: map[*ended]uint64{}, unpaused: map[int]int64{},
+		machinesByID: map[uint64][]*Machine{}, hearsay: newHearsay(), counts: map[string]int{}, running: map[string][]*guest{}, removedAsLost: map[uint64]bool{}, wronglyOff: map[uint64]bool{}, record: cfg.Record || cfg.Script != nil, clusterID: "11111111-2222-4333-8444-555555555555",
 	}
 	w.generation, w.used = 1, UsedFields{}
 	w.trace.log = cfg.Log
-	w.entropy, w.nemesis, w.luck = w.chance.stream("entropy"), w.chance.stream("nemesis"), w.chance.stream("luck")
-	w.net = newNetwork(w.chance.stream("network"))
+	w.entropy, w.nemesis, w.luck = w.chance.newStream("entropy"), w.chance.newStream("nemesis"), w.chance.newStream("luck")
+	w.net = newNetwork(w.chance.newStream("network"))
 	w.judges.reset()
 	for i := 1; i <= cfg.Servers+cfg.Hosts+cfg.Spares; i++ {
 		spare := i - cfg.Servers - cfg.Hosts
@@ -122,21 +122,21 @@ func New(cfg Config) *World {
 	w.operator = w.newClient(false)
 	for _, s := range cfg.Script {
 		if f, ok := s.Fault.(Mishap); ok {
-			w.mishaps.arm(int64(s.At), f)
+			w.mishaps.armMishap(int64(s.At), f)
 		}
 	}
 	for _, m := range w.machines {
-		m.keeper = &keeper{client: w.person(-m.Index, m.Name+"/keeper"), m: m}
+		m.keeper = &keeper{client: w.namedClient(-m.Index, m.Name+"/keeper"), m: m}
 	}
-	w.tidier = w.person(-cfg.Servers-cfg.Hosts-cfg.Spares-1000, "tidier")
+	w.tidier = w.namedClient(-cfg.Servers-cfg.Hosts-cfg.Spares-1000, "tidier")
 	takeEntropy(w)
 	mutant.Plant(cfg.Mutant)
 	return w
 }
 
-// Close lets another World live.
+// Close restores the global state, so that another World can be created.
 func (w *World) Close() {
-	if giveEntropyBack(w) {
+	if releaseEntropy(w) {
 		mutant.Plant("")
 	}
 }
@@ -145,22 +145,22 @@ func (w *World) push(e event) { w.queue.push(e) }
 
 func (w *World) seqNow() uint64 { return w.queue.seq }
 
-func (w *World) fired(name string) { w.counts[name]++ }
+func (w *World) countEvent(name string) { w.counts[name]++ }
 
-func (w *World) keep(m *Machine, what any) {
+func (w *World) logEvent(m *Machine, what any) {
 	who := ""
 	if m != nil {
 		who = m.Name
 	}
-	w.trace.keep(line{w.now, who, what})
+	w.trace.addLine(line{w.now, who, what})
 	if w.film != nil {
-		w.film.line(line{w.now, who, what})
+		w.film.recordLine(line{w.now, who, what})
 	}
 }
 
-func (w *World) say(m *Machine, what string) {
+func (w *World) traceText(m *Machine, what string) {
 	w.trace.foldString(what)
-	w.keep(m, what)
+	w.logEvent(m, what)
 }
 
 // RunFor lets time pass.
@@ -168,14 +168,14 @@ func (w *World) RunFor(d time.Duration) {
 	w.RunUntil(d, func() bool { return false })
 }
 
-// RunUntil lets time pass until cond holds, at most d. It looks after every
-// event, and says whether it came to hold.
+// RunUntil runs the world until cond holds, for at most d, and reports whether it holds. The
+// condition is checked after every event.
 func (w *World) RunUntil(d time.Duration, cond func() bool) bool {
 	end := w.now + int64(d)
 	if w.cfg.Until > 0 {
 		end = min(end, int64(w.cfg.Until))
 	}
-	for !w.over() {
+	for !w.isOver() {
 		if cond() {
 			return true
 		}
@@ -183,75 +183,74 @@ func (w *World) RunUntil(d time.Duration, cond func() bool) bool {
 			w.now = end
 			return cond()
 		}
-		w.turn(w.queue.pop())
+		w.runEvent(w.queue.pop())
 	}
 	return false
 }
 
-// over says that nothing more happens: a promise was broken, or nobody wants to
-// see more.
-func (w *World) over() bool {
+// isOver reports whether the run has failed or reached its configured end.
+func (w *World) isOver() bool {
 	return w.failure != nil || w.cfg.Until > 0 && w.now >= int64(w.cfg.Until) || w.cfg.UntilEvent > 0 && w.trace.events >= w.cfg.UntilEvent
 }
 
-// turn lets one event happen.
-func (w *World) turn(e event) {
+// runEvent advances the time to an event, and handles it if its target can receive it.
+func (w *World) runEvent(e event) {
 	if e.at < w.now {
 		panic("sim: time goes back")
 	}
 	w.now = e.at
-	if e.m != nil && e.m.asleep > w.now && e.kind < evArrive {
-		e.at = e.m.asleep
+	if e.m != nil && e.m.asleepUntil > w.now && e.kind < evArrive {
+		e.at = e.m.asleepUntil
 		w.push(e)
 		return
 	}
-	if e.m != nil && e.kind < evArrive && !w.reaches(&e) {
+	if e.m != nil && e.kind < evArrive && !w.admitEvent(&e) {
 		return
 	}
 	w.trace.events++
-	w.fold(&e)
-	if w.cfg.marked != nil && !w.cfg.marked(w.mark(&e)) {
+	w.hashEvent(&e)
+	if w.cfg.onMark != nil && !w.cfg.onMark(w.markOf(&e)) {
 		return
 	}
 	defer func() {
 		if r := recover(); r != nil {
 			w.stepping = nil
-			w.fail(panicked, "%s of %v: %v\n%s", e.kind, name(e.m), r, debug.Stack())
+			w.failRun(panicked, "%s of %v: %v\n%s", e.kind, machineName(e.m), r, debug.Stack())
 		}
 	}()
-	w.happen(e)
-	w.film.look(w, e.m)
+	w.dispatchEvent(e)
+	w.film.recordStates(w, e.m)
 }
 
-// atOnce lets an event happen that is a consequence of the one that happens now,
-// as its last effect, if whom it is for lives; a stopped daemon puts it aside.
-func (w *World) atOnce(e event) {
+// runInline handles an event immediately, as the last effect of the current one. admitEvent may drop
+// or hold it.
+func (w *World) runInline(e event) {
 	e.at = w.now
-	if w.reaches(&e) {
-		w.fold(&e)
-		w.happen(e)
+	if w.admitEvent(&e) {
+		w.hashEvent(&e)
+		w.dispatchEvent(e)
 	}
 }
 
-func (w *World) fold(e *event) {
+func (w *World) hashEvent(e *event) {
 	who := uint64(0)
 	if e.m != nil {
 		who = uint64(e.m.Index)
 	}
-	w.trace.fold(uint64(e.at))
-	w.trace.fold(uint64(e.kind)<<32 | who<<40 | e.n)
+	w.trace.foldUint(uint64(e.at))
+	w.trace.foldUint(uint64(e.kind)<<32 | who<<40 | e.n)
 }
 
-func name(m *Machine) string {
+func machineName(m *Machine) string {
 	if m == nil {
 		return "the world"
 	}
 	return m.Name
 }
 
-// reaches says that whom the event is for still lives; a stopped daemon's are
-// put aside.
-func (w *World) reaches(e *event) bool {
+// admitEvent reports whether the target of an event can receive it now. The events of a paused
+// daemon are held.
+func (w *World) admitEvent(e *event) bool {
 	m := e.m
 	switch e.kind {
 	case evDurable, evBoot:
@@ -271,93 +270,93 @@ func (w *World) reaches(e *event) bool {
 		return false
 	}
 	if d.paused {
-		d.hold(*e)
+		d.holdEvent(*e)
 		return false
 	}
 	return true
 }
 
-func (w *World) happen(e event) {
+func (w *World) dispatchEvent(e event) {
 	m := e.m
 	switch e.kind {
 	case evTick:
-		w.push(event{at: w.now + m.tick(), kind: evTick, m: m, life: e.life})
-		m.daemon.step(core.Tick{})
+		w.push(event{at: w.now + m.tickInterval(), kind: evTick, m: m, life: e.life})
+		m.daemon.stepNode(core.Tick{})
 	case evReceive:
-		w.receive(m, e.ref.(*packet))
+		w.receivePacket(m, e.ref.(*packet))
 	case evPeerLost:
-		w.keep(m, core.PeerLost{Peer: e.n})
-		m.daemon.step(core.PeerLost{Peer: e.n})
+		w.logEvent(m, core.PeerLost{Peer: e.n})
+		m.daemon.stepNode(core.PeerLost{Peer: e.n})
 	case evSnapshotSent:
-		m.daemon.step(core.SnapshotSent{To: e.n >> 1, OK: e.n&1 == 1})
+		m.daemon.stepNode(core.SnapshotSent{To: e.n >> 1, OK: e.n&1 == 1})
 	case evWrote:
-		m.daemon.step(core.Wrote{Seq: e.n})
+		m.daemon.stepNode(core.Wrote{Seq: e.n})
 	case evRequest:
-		m.daemon.ask(e.ref.(*ask))
+		m.daemon.acceptRequest(e.ref.(*ask))
 	case evRequestEnd:
-		m.daemon.requestEnd(e.n)
+		m.daemon.checkAnswered(e.n)
 	case evObserve:
-		m.daemon.look(e.ref.(*vmDir))
+		m.daemon.observeVM(e.ref.(*vmDir))
 	case evObserved:
 		in := e.ref.(core.Observed)
-		w.keep(m, in)
-		w.judges.contract.observed(w, m, in)
-		m.daemon.step(in)
+		w.logEvent(m, in)
+		w.judges.contract.onObservation(w, m, in)
+		m.daemon.stepNode(in)
 	case evAction:
-		m.daemon.act(e.ref.(*orders))
+		m.daemon.runNextAction(e.ref.(*orders))
 	case evBuilt:
-		m.daemon.built(e.ref.(built))
+		m.daemon.finishBuild(e.ref.(built))
 	case evProbed:
-		m.daemon.probed(e.ref.(probe))
+		m.daemon.finishProbe(e.ref.(probe))
 	case evPrepare:
-		m.daemon.getReady(e.n)
+		m.daemon.fetchPrebuilds(e.n)
 	case evKeep:
-		m.daemon.kept(e.n)
+		m.daemon.reconcileVolumes(e.n)
 	case evExtend:
-		m.daemon.extend(e.ref.(vmm.Action))
+		m.daemon.extendLeases(e.ref.(vmm.Action))
 	case evSaved:
-		m.daemon.saved(e.ref.(*saving), "")
+		m.daemon.finishSnapshot(e.ref.(*saving), "")
 	case evKept:
-		m.daemon.snapshotsKept(e.ref.(vmm.Action))
+		m.daemon.pruneSnapshots(e.ref.(vmm.Action))
 	case evSilent:
-		m.daemon.silent(e.ref.(*orders), e.n)
+		m.daemon.handleTimeout(e.ref.(*orders), e.n)
 	case evDurable:
-		m.durable(e.n)
+		m.finishWrite(e.n)
 	case evBoot:
 		m.startDaemon()
 	case evShim:
-		e.ref.(*shimProc).step()
+		e.ref.(*shimProc).stepMachine()
 	case evLook:
-		e.ref.(*shimProc).looked(e.n)
+		e.ref.(*shimProc).finishPoll(e.n)
 	case evTimer:
-		e.ref.(*shimProc).rang(e.n)
+		e.ref.(*shimProc).fireTimer(e.n)
 	case evReady:
-		e.ref.(*guest).ready, e.ref.(*guest).readyAt = true, m.now()
-		e.ref.(*guest).savesBoot()
-		m.notice(e.ref.(*guest).dir)
+		e.ref.(*guest).ready, e.ref.(*guest).readyAt = true, m.bootTime()
+		e.ref.(*guest).scheduleBootSave()
+		m.notifyChange(e.ref.(*guest).dir)
 	case evLoaded:
-		e.ref.(*guest).loaded()
+		e.ref.(*guest).finishLoad()
 	case evExit:
-		e.ref.(*guest).exits(int(e.n))
+		e.ref.(*guest).handleExit(int(e.n))
 	case evDead:
-		e.ref.(*guest).gone(signaled(int(e.n)))
+		e.ref.(*guest).terminateWith(signalStatus(int(e.n)))
 	case evReap:
-		e.ref.(*guest).reaped()
+		e.ref.(*guest).reapProcess()
 	case evArrive:
-		w.arrive(m, int(e.n), e.ref.(*packet))
+		w.deliverPacket(m, int(e.n), e.ref.(*packet))
 	case evEnd:
-		w.end(e.ref.(*ended))
+		w.endFault(e.ref.(*ended))
 	case evStrike:
-		w.strike(e)
+		w.handleFaultEvent(e)
 	case evClient:
-		e.ref.(*client).next()
+		e.ref.(*client).beginRandomOp()
 	case evAsk:
-		w.asked(e.ref.(*ask))
+		w.deliverRequest(e.ref.(*ask))
 	case evAnswer:
 		o := e.ref.(*outcome)
-		o.ask.client.heard(o)
+		o.ask.client.handleResponse(o)
 	case evGiveUp:
-		e.ref.(*client).gaveUp(e.n)
+		e.ref.(*client).retryAttempt(e.n)
 	case evChore:
 		e.ref.(func())()
 	case evWake:
@@ -366,67 +365,67 @@ func (w *World) happen(e event) {
 	}
 }
 
-// tick is how long a tick of this machine's clock is.
-func (m *Machine) tick() int64 {
-	return int64(float64(m.w.cfg.Tick)/m.clock.rate) + between(m.rand, 0, m.w.cfg.Tick/50)
+// tickInterval returns the real time until the machine's next tick, with drift and jitter.
+func (m *Machine) tickInterval() int64 {
+	return int64(float64(m.w.cfg.Tick)/m.clock.rate) + uniformDelay(m.rand, 0, m.w.cfg.Tick/50)
 }
 
-func (w *World) receive(m *Machine, p *packet) {
-	in := p.open()
+func (w *World) receivePacket(m *Machine, p *packet) {
+	in := p.toInput()
 	in.Sender = p.sender
 	w.mutateArrival(in.Envelope)
 	if in.Raft == nil {
-		w.hears(m, in.Envelope)
-		w.keep(m, p.encoded)
+		w.countStaleMessage(m, in.Envelope)
+		w.logEvent(m, p.encoded)
 	}
-	m.daemon.step(in)
+	m.daemon.stepNode(in)
 }
 
-// stepped looks at a node after its step.
-func (w *World) stepped(d *Daemon, out *core.Output) {
+// checkStep runs the judges on a server after its step.
+func (w *World) checkStep(d *Daemon, out *core.Output) {
 	if !d.m.Server {
 		return
 	}
 	w.judges.access.stepped(w, d.m, out)
 	if term := d.node.Leads(); term != 0 {
-		w.judges.leaders.leads(w, d.m, term)
+		w.judges.leaders.onLeader(w, d.m, term)
 	}
 	v := d.node.State()
 	if v == nil || v.Revision() == d.applied {
 		return
 	}
 	d.applied = v.Revision()
-	w.judges.states.seen(w, d.m, v)
-	w.judges.levels.applied(w, d.m, v)
-	w.judges.follow(w, v, out.Applied)
+	w.judges.states.checkHash(w, d.m, v)
+	w.judges.levels.onApply(w, d.m, v)
+	w.judges.checkApplied(w, v, out.Applied)
 }
 
-func (w *World) forked(g *guest) {
-	w.judges.copies.forked(w, g)
-	w.judges.placed.forked(w, g)
-	w.judges.policy.forked(w, g)
-	w.judges.volumes.forked(w, g)
-	w.judges.disks.forked(w, g)
-	w.judges.specs.forked(w, g)
-	w.judges.addresses.forked(w, g)
-	w.judges.devices.forked(w, g)
-	w.judges.shares.forked(w, g)
-	w.judges.migrations.forked(w, g)
-	w.judges.memory.forked(w, g)
+func (w *World) checkGuestStart(g *guest) {
+	w.judges.copies.onGuestStart(w, g)
+	w.judges.placed.onGuestStart(w, g)
+	w.judges.policy.onGuestStart(w, g)
+	w.judges.volumes.onGuestStart(w, g)
+	w.judges.disks.onGuestStart(w, g)
+	w.judges.specs.onGuestStart(w, g)
+	w.judges.addresses.onGuestStart(w, g)
+	w.judges.devices.onGuestStart(w, g)
+	w.judges.shares.onGuestStart(w, g)
+	w.judges.migrations.onGuestStart(w, g)
+	w.judges.memory.onGuestStart(w, g)
 }
 
-func (w *World) strike(e event) {
+func (w *World) handleFaultEvent(e event) {
 	if w.phase != safety {
 		return
 	}
 	f, scripted := e.ref.(Fault)
 	if a, ok := f.(Ask); ok {
-		a.strike(w)
+		a.injectInto(w)
 		return
 	}
 	if !scripted {
 		f = drawFault(w.nemesis, w.mix, len(w.machines))
-		w.nextStrike()
+		w.scheduleFault()
 	}
 	if f != nil {
 		w.Strike(f)
@@ -435,78 +434,78 @@ func (w *World) strike(e event) {
 
 // Strike makes a fault happen now.
 func (w *World) Strike(f Fault) {
-	if !f.strike(w) {
+	if !f.injectInto(w) {
 		return
 	}
 	w.struck = append(w.struck, Strike{time.Duration(w.now), f})
 	name := FaultString(f)
-	w.say(nil, name)
-	w.fired(faultName(f))
+	w.traceText(nil, name)
+	w.countEvent(faultName(f))
 }
 
-func (w *World) nextStrike() {
+func (w *World) scheduleFault() {
 	if w.mix.Every > 0 {
-		w.push(event{at: w.now + tail(w.nemesis, w.mix.Every, 10*w.mix.Every), kind: evStrike})
+		w.push(event{at: w.now + expDelay(w.nemesis, w.mix.Every, 10*w.mix.Every), kind: evStrike})
 	}
 }
 
-// Heal ends every fault, and gives everything power and life.
+// Heal ends every fault, and starts all machines and daemons.
 func (w *World) Heal() {
-	w.rest = nil
-	w.heal("everything is healed")
+	w.stillBroken = nil
+	w.healFaults("everything is healed")
 }
 
-func (w *World) heal(what string) {
+func (w *World) healFaults(what string) {
 	if w.phase != healed {
-		w.later(int64(5*time.Second), w.tidies)
-		w.later(int64(5*time.Second), w.confirmsRefused)
+		w.runLater(int64(5*time.Second), w.deleteAbandoned)
+		w.runLater(int64(5*time.Second), w.confirmRefusedBoots)
 	}
 	w.phase, w.healedAt = healed, w.now
-	w.say(nil, what)
-	for _, e := range slices.SortedFunc(maps.Keys(w.broken), func(a, b *ended) int {
-		return cmp.Compare(w.broken[a], w.broken[b])
+	w.traceText(nil, what)
+	for _, e := range slices.SortedFunc(maps.Keys(w.activeFaults), func(a, b *ended) int {
+		return cmp.Compare(w.activeFaults[a], w.activeFaults[b])
 	}) {
-		w.end(e)
+		w.endFault(e)
 	}
 	clear(w.net.clog)
 	for _, m := range w.machines {
 		if level := w.judges.levels.level; m.level < level {
-			m.runs(level)
+			m.installBinary(level)
 		}
-		m.disk.stalled, m.disk.broken, m.disk.full, m.disk.slow = 0, false, false, 0
-		if m.asleep > w.now { // it wakes now, to what it put off meanwhile
-			w.queue.bring(m, m.asleep, w.now)
-			m.asleep = w.now
+		m.disk.stalledUntil, m.disk.broken, m.disk.full, m.disk.slow = 0, false, false, 0
+		if m.asleepUntil > w.now { // wake up now, with the deferred events
+			w.queue.moveEvents(m, m.asleepUntil, w.now)
+			m.asleepUntil = w.now
 		}
-		m.boot()
+		m.powerOn()
 		if m.daemon == nil {
 			m.restartDaemon(int64(time.Second))
 		}
 	}
 }
 
-// stoppedUntil notes that a machine owed nothing until then: what it owes may be
-// as late. Stops of several kinds may overlap.
-func (w *World) stoppedUntil(m *Machine, at int64) {
+// recordPause records when a machine's pause ends, so that judges excuse its delays. Pauses of
+// several kinds may overlap.
+func (w *World) recordPause(m *Machine, at int64) {
 	w.unpaused[m.Index] = max(w.unpaused[m.Index], at)
 }
 
-// pausedSince says that a machine's daemon was stopped at some time since.
+// pausedSince reports whether a machine's daemon was paused at or after a time.
 func (w *World) pausedSince(m *Machine, since int64) bool {
 	at, ok := w.unpaused[m.Index]
 	return ok && at >= since || m.daemon != nil && m.daemon.paused
 }
 
-// servers is where the servers are, as somebody would write it into a file.
-func (w *World) servers() []*logv1.Node {
+// serverList returns the servers' addresses, for a joining node.
+func (w *World) serverList() []*logv1.Node {
 	var out []*logv1.Node
-	for _, m := range w.voters() {
+	for _, m := range w.serverMachines() {
 		out = append(out, &logv1.Node{Id: m.id, Name: m.Name, Address: m.address(), Key: m.sender.Key, Server: logv1.ServerState_SERVER_STATE_VOTER})
 	}
 	return out
 }
 
-func (w *World) voters() []*Machine {
+func (w *World) serverMachines() []*Machine {
 	var out []*Machine
 	for _, m := range w.machines {
 		if m.Server && m.member {
@@ -526,62 +525,62 @@ func (w *World) machineOf(id uint64) *Machine {
 	if m := w.byID(id); m != nil {
 		return m
 	}
-	for _, m := range w.known[id] {
+	for _, m := range w.machinesByID[id] {
 		return m
 	}
 	return nil
 }
 
-// goesBy gives a machine the id that it is a member under from now on.
-func (m *Machine) goesBy(id uint64) {
+// setNodeID gives a machine its node id, and indexes it.
+func (m *Machine) setNodeID(id uint64) {
 	m.id = id
-	if list := m.w.known[id]; !slices.Contains(list, m) {
+	if list := m.w.machinesByID[id]; !slices.Contains(list, m) {
 		list = append(list, m)
 		slices.SortFunc(list, func(a, b *Machine) int { return cmp.Compare(a.Index, b.Index) })
-		m.w.known[id] = list
+		m.w.machinesByID[id] = list
 	}
 }
 
-// Do lets the operator do one thing, and waits for its end.
+// Do runs an operation as the operator, and waits for its end.
 func (w *World) Do(op *Operation) *Operation {
 	var ended bool
-	w.operator.begin(op, func(*Operation) { ended = true })
+	w.operator.beginOp(op, func(*Operation) { ended = true })
 	w.RunUntil(5*time.Minute, func() bool { return ended })
-	if !ended && !w.over() {
-		w.fail("an operator is answered", "%v", op)
+	if !ended && !w.isOver() {
+		w.failRun("an operator is answered", "%v", op)
 	}
 	return op
 }
 
-// Found makes the cluster: the first node founds it, the others join it one by
-// one, as in production, until all servers vote and all hosts have an epoch.
+// Found creates the cluster as in production: the first node founds it, and the others join one by
+// one. Found returns when all servers vote and all hosts have an epoch.
 func (w *World) Found() {
-	founders := w.founders()
+	founders := w.initialMembers()
 	for _, m := range founders {
-		m.boot()
-		m.called, m.named = m.Name, 1
+		m.powerOn()
+		m.nodeName, m.namesUsed = m.Name, 1
 	}
 	first := w.machines[0]
 	id := core.Identity{
 		ClusterID: w.clusterID, Generation: 1, ID: 1, Name: first.Name, Address: first.address(), Server: true, Host: first.Host, Key: first.newKey(),
 	}
-	b, err := core.Found(id, proto.CloneOf(w.settings), nil, first.time())
+	b, err := core.Found(id, proto.CloneOf(w.settings), nil, first.coreTime())
 	if err != nil {
-		w.fail("a cluster can be founded", "%v", err)
+		w.failRun("a cluster can be founded", "%v", err)
 		return
 	}
-	first.admitted(id, b)
+	first.startAsMember(id, b)
 	for _, m := range founders[1:] {
 		op := w.Do(&Operation{Verb: AddMember, Name: m.Name, machine: m})
-		if w.over() {
+		if w.isOver() {
 			return
 		}
 		if op.Unknown || op.Error != nil {
-			w.fail("a node can be added", "%v: %v", op, op.Error)
+			w.failRun("a node can be added", "%v: %v", op, op.Error)
 			return
 		}
-		if err := m.join(op.Node, w.servers()); err != nil {
-			w.fail("an admitted node can join", "%v", err)
+		if err := m.joinCluster(op.Node, w.serverList()); err != nil {
+			w.failRun("an admitted node can join", "%v", err)
 			return
 		}
 	}
@@ -591,58 +590,58 @@ func (w *World) Found() {
 	if w.mix.Drop > 0 || w.mix.Late > 0 {
 		limit = 10 * time.Minute
 	}
-	if !w.RunUntil(limit, w.complete) {
-		w.fail("a cluster forms", "not all servers vote or not all hosts have an epoch after %v:\n%s", limit, w.describeNodes())
+	if !w.RunUntil(limit, w.isFormed) {
+		w.failRun("a cluster forms", "not all servers vote or not all hosts have an epoch after %v:\n%s", limit, w.describeNodes())
 	}
 	for i := range w.mix.Files {
-		if w.over() {
+		if w.isOver() {
 			return
 		}
-		if op := w.Do(&Operation{Verb: Announce, Name: fileName(i)}); !w.over() && (op.Unknown || op.Error != nil) {
-			w.fail("a file can be uploaded", "%v: %v", op, op.Error)
+		if op := w.Do(&Operation{Verb: Announce, Name: fileName(i)}); !w.isOver() && (op.Unknown || op.Error != nil) {
+			w.failRun("a file can be uploaded", "%v: %v", op, op.Error)
 		}
 	}
 	if w.mix.Files > 0 {
-		if op := w.Do(&Operation{Verb: AddNetwork, Name: theNetwork}); !w.over() && (op.Unknown || op.Error != nil) {
-			w.fail("a network can be made", "%v: %v", op, op.Error)
+		if op := w.Do(&Operation{Verb: AddNetwork, Name: theNetwork}); !w.isOver() && (op.Unknown || op.Error != nil) {
+			w.failRun("a network can be made", "%v: %v", op, op.Error)
 		}
 		for _, name := range theVolumes {
-			if op := w.Do(&Operation{Verb: AddVolume, Name: name + ":1024"}); !w.over() && (op.Unknown || op.Error != nil) {
-				w.fail("a volume can be made", "%v: %v", op, op.Error)
+			if op := w.Do(&Operation{Verb: AddVolume, Name: name + ":1024"}); !w.isOver() && (op.Unknown || op.Error != nil) {
+				w.failRun("a volume can be made", "%v: %v", op, op.Error)
 			}
 		}
 	}
 }
 
-// founders are the machines that are in the cluster from the start.
-func (w *World) founders() []*Machine {
+// initialMembers are the machines that are in the cluster from the start.
+func (w *World) initialMembers() []*Machine {
 	return slices.DeleteFunc(slices.Clone(w.machines), func(m *Machine) bool { return m.spare })
 }
 
-// complete says that every server votes and every host is granted. It is asked
-// after every event: whoever was missing last is looked at first.
-func (w *World) complete() bool {
+// isFormed reports whether every server votes and every host has a lease. The check runs after every
+// event, so it begins with the node that failed it last.
+func (w *World) isFormed() bool {
 	v := w.Leader()
 	if v == nil {
 		return false
 	}
 	state := v.daemon.node.View()
-	if n := state.Node(w.missing); n != nil && !w.settledIn(n) {
+	if n := state.Node(w.lastUnready); n != nil && !w.isNodeReady(n) {
 		return false
 	}
 	n := 0
 	state.Nodes(func(node *logv1.Node) bool {
-		if w.settledIn(node) {
+		if w.isNodeReady(node) {
 			n++
 			return true
 		}
-		w.missing = node.Id
+		w.lastUnready = node.Id
 		return false
 	})
-	return n == len(w.founders())
+	return n == len(w.initialMembers())
 }
 
-func (w *World) settledIn(node *logv1.Node) bool {
+func (w *World) isNodeReady(node *logv1.Node) bool {
 	m := w.byID(node.Id)
 	return m != nil && m.daemon != nil &&
 		(!m.Server || node.Server == logv1.ServerState_SERVER_STATE_VOTER) &&
@@ -652,11 +651,11 @@ func (w *World) settledIn(node *logv1.Node) bool {
 
 func (w *World) byID(id uint64) *Machine {
 	var found *Machine
-	for _, m := range w.known[id] {
+	for _, m := range w.machinesByID[id] {
 		if !m.member || m.id != id {
 			continue
 		}
-		// Of two that go by one id, the one that the cluster follows.
+		// Among clones with the same id, prefer the one whose boot id the cluster has recorded.
 		if found == nil || w.judges.newest.nodes[id].GetHost().GetBootId() == m.bootID {
 			found = m
 		}
@@ -664,11 +663,11 @@ func (w *World) byID(id uint64) *Machine {
 	return found
 }
 
-// Leader is a machine whose node leads with a quorum; nil when there is none.
+// Leader returns the machine that leads the highest term with a quorum, or nil.
 func (w *World) Leader() *Machine {
 	var best *Machine
 	var term uint64
-	for _, m := range w.voters() {
+	for _, m := range w.serverMachines() {
 		if m.daemon == nil {
 			continue
 		}
@@ -689,8 +688,8 @@ func (w *World) Live(uid string) (n int, where []string) {
 	return len(where), where
 }
 
-// Guests calls f for every live guest.
-func (w *World) guests(f func(*guest)) {
+// eachGuest calls f for every guest of every machine.
+func (w *World) eachGuest(f func(*guest)) {
 	for _, m := range w.machines {
 		for _, g := range m.guests {
 			f(g)
@@ -698,8 +697,8 @@ func (w *World) guests(f func(*guest)) {
 	}
 }
 
-// stops takes a guest out of the index of those that run.
-func (w *World) stops(g *guest) {
+// removeRunning takes a guest out of the index of those that run.
+func (w *World) removeRunning(g *guest) {
 	uid := g.instance.UID
 	if w.running[uid] = slices.DeleteFunc(w.running[uid], func(o *guest) bool { return o == g }); len(w.running[uid]) == 0 {
 		delete(w.running, uid)
@@ -720,8 +719,8 @@ func (w *World) describeNodes() string {
 	return s
 }
 
-// sorted returns a map's values in the order of its keys.
-func sorted[K cmp.Ordered, V any](m map[K]V) []V {
+// sortedValues returns a map's values in the order of its keys.
+func sortedValues[K cmp.Ordered, V any](m map[K]V) []V {
 	out := make([]V, 0, len(m))
 	for _, k := range slices.Sorted(maps.Keys(m)) {
 		out = append(out, m[k])

@@ -7,7 +7,7 @@ import (
 	"github.com/blixard/blixard/vmm/shim"
 )
 
-// Verb is what the VM manager can ask of the real side of a host.
+// Verb is an operation that the VM manager requests from the runner.
 type Verb uint8
 
 const (
@@ -19,82 +19,71 @@ const (
 	// Build ends it, and so do Kill and Remove.
 	// A Build also copies the VM's directory, for DiskOrder.take_over or an offline move (migrate_disks.go).
 	Build Verb = iota + 1
-	// Start makes the instance run: directory, disks, shim, hypervisor. It is
-	// answered by Done as soon as the shim has been spawned or has refused, and
-	// the instance's own states follow. Starting what runs is answered Done.
+	// Start creates the instance's directory and disks, and starts its shim and hypervisor. Done is sent
+	// as soon as the shim has been spawned or has refused, and reports follow. Starting a running
+	// instance succeeds.
 	Start
-	// Stop presses the guest's power button; a paused guest, which could not hear
-	// it, goes on first. Nothing is promised; the manager has its own deadline and
-	// then says Kill.
+	// Stop presses the guest's power button. A paused guest is resumed first. The guest may ignore the
+	// button, so the manager orders Kill after the grace period.
 	Stop
-	// Kill ends the instance by SIGKILL of everything that belongs to it.
+	// Kill sends SIGKILL to all processes of the instance.
 	Kill
-	// Rebind moves a live instance to the lease class of the assignment.
-	// Answered by Done; the instance's report then says which it has.
+	// Rebind moves a live instance to the lease class of the assignment. The answer is Done, and the
+	// instance's report shows the resulting lease.
 	Rebind
-	// Remove takes the instance's files out of the way. It fails while anything of the
-	// instance is alive. What holds data is deleted only where Action.Disposal names it,
-	// and is moved to the left-behind files otherwise.
+	// Remove removes the instance's files, and fails while the instance has a process. Files with data
+	// are deleted only if Action.Disposal names them. Otherwise they are moved to the left-behind files.
 	Remove
 	// Extend raises the deadlines of the lease pages of an epoch. Answered only
 	// when a page has passed already: by Observed.Lapsed.
 	Extend
-	// Prepare says which runners to hold ready for VMs that run elsewhere: all of
-	// them, so that others are let go. Answered, whenever that changes, by
-	// Observed.Prepared.
+	// Prepare lists all Nix runners to keep ready for VMs that run elsewhere. Other prepared runners are
+	// released. Observed.Prepared reports every change.
 	Prepare
-	// Pause stops the guest where it is: none of its code runs until Resume. What
-	// is paused already is answered Done, and so is what has ended.
+	// Pause suspends the guest: no guest code runs until Resume. Pausing an instance that is paused or
+	// has exited succeeds.
 	Pause
-	// Resume lets it go on.
+	// Resume continues a paused guest.
 	Resume
-	// Probe asks once how the guest is (Action.Health). Answered by Done, within
-	// the probe's timeout; it holds up no other order, and none holds it up.
+	// Probe runs the health check in Action.Health once. Done is sent within the probe's timeout. A
+	// Probe runs concurrently with all other actions.
 	Probe
-	// Receive starts an instance as Start does, but for a guest that comes over from
-	// another host: its hypervisor waits for it, and never runs it by itself.
-	// Answered as Start is, by Done as soon as the shim has been spawned or has
-	// refused; Report.Incoming then says how far it is. That it is Incoming is
-	// written down before anything is spawned. From there on, until TakeOver, no
-	// order has any of its guest's code run: Resume is refused, and Stop kills.
-	// When the stream breaks, or brings what does not fit, the instance ends.
+	// Receive starts an instance as the target of a live migration. The hypervisor waits for the guest,
+	// and never runs it on its own. Done is sent as for Start, and Report.Incoming then shows the
+	// progress.
+	//
+	// The incoming state is recorded before any process is spawned. Until TakeOver, no action runs guest
+	// code: Resume is rejected, and Stop kills. The instance exits if the stream breaks or is
+	// incompatible.
 	Receive
-	// TakeOver has a loaded guest run. It is ordered only once the cluster has given
-	// this instance the right to run. That it is Incoming no more is written down
-	// before the guest goes on, so that after a crash between the two the next
-	// daemon finds a guest that is Paused, and is ordered to resume it. What has
-	// been taken over already is answered Done; one that is not Loaded is an error.
+	// TakeOver resumes a loaded guest, after the cluster has given this instance the right to run. The
+	// end of the incoming state is recorded first. After a crash in between, the next daemon finds a
+	// Paused guest and resumes it. A repeated TakeOver succeeds. TakeOver fails if the guest is not
+	// Loaded.
 	TakeOver
-	// Send has a live instance sent to the peer of its assignment's MigrationOrder,
-	// while the guest runs. Answered by Done when that has begun, or was under way
-	// already; Report.Outgoing then says how far it is, and how it ended. While it
-	// lasts other orders are carried out: a Stop or a Kill ends it first. Sent again
-	// after it has failed, or after a daemon's death, it begins anew. One that was
-	// handed over is answered Done, and nothing more is done.
+	// Send migrates a running guest to the peer in the assignment's MigrationOrder. Done is sent once
+	// the transfer is in progress, and Report.Outgoing then shows progress and failure. Other actions
+	// run during the transfer, and Stop and Kill cancel it first. A Send after a failure or a daemon
+	// restart begins a new transfer. After the handover, Send succeeds without effect.
 	Send
-	// Unsend ends a Send. Done without an error says that the guest goes on here, as
-	// if it had never been sent, and that it will never be handed over by that Send.
-	// Done with one says that it may be handed over, or may have been: the report
-	// tells. Where nothing is under way it is answered Done.
+	// Unsend cancels a Send. Success guarantees that the guest continues here, and that this Send never
+	// hands it over. After an error the handover may have happened, or may still happen: see the report.
+	// Unsend succeeds if no Send is in progress.
 	Unsend
-	// Keep says which volumes this host has: all of them. Those that are missing are
-	// made, those that are too small and that nobody has open grow, those that are to
-	// be removed are; others stay as they are. Answered, when that is done and whenever
-	// something of it changes, by Observed.Volumes.
+	// Keep lists all volumes of this host. The runner creates missing volumes, grows those that are too
+	// small and not in use, and deletes those marked for removal. Other volumes are unchanged.
+	// Observed.Volumes reports the result and every later change.
 	Keep
-	// Snapshot keeps what a live guest is, memory and disks of one moment, as
-	// Action.Snapshot: the guest is paused for it, and afterwards does what it did
-	// before. It is there whole, or not at all. What is there already is answered
-	// Done again; Stop, Kill and Remove end one under way, which then fails.
+	// Snapshot atomically saves the memory and disks of a live guest as Action.Snapshot. The guest is
+	// paused for this, and then returns to its previous state. Snapshot succeeds if the snapshot already
+	// exists. Stop, Kill and Remove make a Snapshot in progress fail.
 	Snapshot
-	// KeepSnapshots says which snapshots to keep: what is here besides is removed.
-	// Answered, when nothing of that is left, by Observed.Kept.
+	// KeepSnapshots lists the snapshots to keep. The runner removes the others, and then sends
+	// Observed.Kept.
 	KeepSnapshots
-	// Balloon leaves a live guest so much of the memory that it was started with
-	// (Report.BootMiB) as the assignment's spec says, and all of it where that is more:
-	// its balloon takes what is too much, and gives back what it has. Answered by Done
-	// within seconds, with an error while the guest has not that much; the report says
-	// what it has. The guest can take back what it has given, whenever it likes.
+	// Balloon sets a live guest's memory to the size in the assignment's spec, but at most
+	// Report.BootMiB. Done is sent within seconds, with an error if the guest has not reached that size.
+	// The report shows the actual size. The guest can reclaim the memory at any time.
 	Balloon
 )
 
@@ -107,147 +96,142 @@ func (v Verb) String() string {
 	return fmt.Sprintf("Verb(%d)", uint8(v))
 }
 
-// Action is one order of the VM manager. It is carried out at least once, so
-// every verb is idempotent; orders for one VM, but for Build and Probe, are carried out in
-// the order in which they were given, those of different VMs in any.
+// Action is one order of the VM manager. Actions run at least once, so every verb is idempotent. The
+// actions of one VM run in order, except Build and Probe. Actions of different VMs run in any order.
 type Action struct {
-	// ID comes back in Done. Ascending within one life of the daemon.
+	// ID is returned in Done. IDs ascend until the daemon restarts.
 	ID       uint64
 	Verb     Verb
 	Instance shim.Instance
-	// Assignment is what the cluster wants; nil for Kill and Remove of what is
-	// no longer assigned, and for Extend. Its Migration says, for Receive and Send,
-	// who the peer is.
+	// Assignment is the desired state of the VM. The field is nil for Extend, and for Kill and Remove of
+	// an unassigned VM. For Receive and Send, Assignment.Migration names the peer.
 	Assignment *logv1.Assignment
-	// Host is the epoch under which the action is ordered: it names the page.
+	// Host is the epoch in which the action was ordered, which selects the lease page.
 	Host shim.Host
-	// Leases are, for Extend, the deadlines to write, one a page.
+	// Leases are the deadlines that Extend writes, one per page.
 	Leases []Lease
-	// Preparations are, for Prepare, the runners to hold ready.
+	// Preparations are the runners that Prepare keeps ready.
 	Preparations []*logv1.Preparation
-	// Health is, for Probe, what to ask.
+	// Health is the check that Probe runs.
 	Health *logv1.Health
-	// Volumes are, for Keep, the orders, and Revision is theirs.
+	// Volumes is the list for Keep, and Revision is the revision of that list.
 	Volumes  []*logv1.VolumeOrder
 	Revision uint64
-	// Snapshot is, for Snapshot, its uid.
+	// Snapshot is the uid of the snapshot to take.
 	Snapshot string
-	// Keep is, for KeepSnapshots, the list.
+	// Keep is the list for KeepSnapshots.
 	Keep *KeepList
-	// Restore is, for Start, the snapshot that it starts from: copies of its disks
-	// take the place of those that are there, and with Restore.Memory the guest goes
-	// on where it was. Until it has, a start that fails puts back what was there.
+	// Restore is the snapshot that Start restores. Copies of its disks replace the VM's disks, and with
+	// Restore.Memory the guest resumes from the saved memory. If the start fails before the guest runs,
+	// the old disks are put back.
 	Restore *logv1.RestoreFrom
-	// Disposal is, for Remove, what may be deleted; nil: nothing that holds data.
+	// Disposal lists the data that Remove may delete. Nil allows none.
 	Disposal *logv1.Disposal
 }
 
-// Lease is one page of a host's epoch: everything whose lease is Length long.
+// Lease is one lease page of a host's epoch. All VMs with the same lease length share a page.
 type Lease struct {
-	// Milliseconds; it names the page.
+	// Length is in milliseconds, and identifies the page.
 	Length uint32
-	// BOOTTIME nanoseconds; it only grows.
+	// Deadline is in BOOTTIME nanoseconds, and never decreases.
 	Deadline int64
 }
 
-// Liveness is what can be said of an instance's process.
+// Liveness is whether an instance has files and processes.
 type Liveness uint8
 
 const (
-	// Absent: no directory, nothing alive.
+	// Absent means that the instance has no directory and no process.
 	Absent Liveness = iota
-	// Down: there is a directory, and nothing of the instance is alive.
+	// Down means that the instance has a directory, but no process.
 	Down
-	// Alive: its lock is held, or its cgroup or namespace is not empty.
+	// Alive means that the instance's lock is held, or that its cgroup or namespace is not empty.
 	Alive
 )
 
 func (l Liveness) String() string { return [...]string{"Absent", "Down", "Alive"}[l] }
 
-// Report is what the real side saw of one VM's directory on this host. It is
-// the whole truth at one moment, never a difference: a later one replaces it.
+// Report is the state of one VM on this host, as the runner observed it. Each report is complete,
+// and replaces the previous one.
 type Report struct {
 	Instance shim.Instance
 	Liveness Liveness
-	// Lease that the live instance has; NONE when it is bound by no page.
+	// Lease is the lease class of the live instance, or NONE if it is not bound to a page.
 	Lease logv1.LeaseClass
-	// LeaseMs is the length of the page that binds it, and Epoch the epoch of
-	// that page; 0 for none.
+	// LeaseMs and Epoch identify the instance's lease page. Both are 0 without a page.
 	LeaseMs uint32
 	Epoch   uint64
-	// RunGeneration of the assignment with which it was started.
+	// RunGeneration comes from the assignment that started the instance.
 	RunGeneration uint32
-	// SpecGeneration of that assignment.
+	// SpecGeneration comes from the same assignment.
 	SpecGeneration uint32
-	// Ready: the guest was seen to run (the hypervisor answers and is running;
-	// for a process: it was started).
+	// Ready is set once the hypervisor has reported a running guest. A plain process is ready once
+	// started.
 	Ready bool
-	// Paused: it is kept where it is, and was ready before.
+	// Paused is set if the guest was ready and is now paused.
 	Paused bool
-	// DiskFull, of one that is Paused: the host's disk has no space for the guest's
-	// writes. The host resumes the guest when there is, unless it is ordered to Pause.
+	// DiskFull is set if the guest is Paused because the host's disk is full. The runner resumes the
+	// guest when there is space, unless Pause was ordered.
 	DiskFull bool
-	// BootMiB is the memory that a live instance was started with, if it has a balloon,
-	// and MemoryMiB what its guest had of that when it was last told or asked; 0: that
-	// is not known.
+	// BootMiB is the memory that a live instance with a balloon was started with. MemoryMiB is the
+	// guest's size when the balloon was last set or queried, or 0 if unknown.
 	BootMiB, MemoryMiB uint64
-	// Warm: a live instance's guest went on from its saved boot, and has not booted.
+	// Warm is set if the live guest resumed from its saved boot instead of booting.
 	Warm bool
-	// Restored is RestoreFrom.Index of the newest restore of which the guest may have
-	// run: it must not be done again.
+	// Restored is the RestoreFrom.Index of the newest restore after which the guest may have run. Such a
+	// restore must not be repeated.
 	Restored uint64
-	// Of an instance that is Down: how it ended. Exit is nil when nobody saw it:
-	// its shim was killed.
+	// Exit is how a Down instance ended. Exit is nil if the shim was killed before it could record that.
 	Exit *Exit
-	// NeverRun, of an instance that is Down: neither this attempt nor an earlier one on this host was
-	// ever Ready. False if that is not known.
+	// NeverRun is set for a Down instance if no attempt on this host was ever Ready. In doubt it is
+	// false.
 	NeverRun bool
-	// Incoming, of a live instance that was started by Receive and not taken over:
-	// none of its guest's code has run here. It is neither Ready nor Paused.
+	// Incoming is set for a live instance between Receive and TakeOver. No guest code has run here, and
+	// the instance is neither Ready nor Paused.
 	Incoming Incoming
 	// Outgoing is the Send that is under way, or the newest that failed.
 	Outgoing Outgoing
-	// Disks are the VMDisk.uid of the disks that are in the VM's directory. What came by a
-	// live migration is among them once it is whole and would survive a loss of power.
+	// Disks lists the VMDisk.uid of each disk in the VM's directory. A disk from a live migration is
+	// listed once it is complete and durable.
 	Disks []string
-	// Arriving: the files came by a live migration and no code of the guest has run here,
-	// whether the instance is alive or not. They may be incomplete.
+	// Arriving is set if the files came from a live migration and no guest code has run here. The files
+	// may be incomplete. The instance may be Alive or Down.
 	Arriving bool
-	// HandedOver, when not 0, is the migration to which this instance's guest was
-	// handed over: it is stopped, its hypervisor would not let it go on by itself,
-	// and it is written down, durably, in the VM's directory that this attempt will
-	// never run again. All three are so before it is first reported. Then it is
-	// neither Ready nor Paused. It stays so,
-	// also of an instance that is Down and for every later daemon, until the
-	// instance is removed or another attempt is started. Resume, Pause, Send and
-	// Unsend are refused or change nothing; Stop kills.
+	// HandedOver is the id of the migration that the guest was handed over to, or 0. Three things hold
+	// before it is first reported:
+	//   - The guest is stopped, and is neither Ready nor Paused.
+	//   - The hypervisor will not resume the guest on its own.
+	//   - A durable record in the VM's directory forbids this attempt to run again.
+	//
+	// The value survives the instance's exit and daemon restarts, until the instance is removed or
+	// another attempt starts. Resume, Pause, Send and Unsend fail or have no effect, and Stop kills.
 	HandedOver uint64
 }
 
-// Incoming says how far an instance is that Receive has started.
+// Incoming is the progress of an instance that Receive started.
 type Incoming uint8
 
 const (
-	// Opening: its hypervisor does not listen yet.
+	// Opening means that the hypervisor is not listening yet.
 	Opening Incoming = iota + 1
-	// Listening: it can be sent the guest.
+	// Listening means that the source can send the guest.
 	Listening
-	// Loaded: the whole guest is there, and TakeOver would have it run.
+	// Loaded means that the whole guest has arrived, and is ready for TakeOver.
 	Loaded
 )
 
 func (i Incoming) String() string { return [...]string{"", "Opening", "Listening", "Loaded"}[i] }
 
-// Outgoing is a live instance on its way to another host. The zero value says that
-// there is none: none was ordered, or it was ended, or it was handed over.
+// Outgoing is the progress of a Send. The value is zero if no Send was ordered, after Unsend, and
+// after the handover.
 type Outgoing struct {
 	// Migration is the id of the MigrationOrder.
 	Migration uint64
-	// Failed: it came to nothing, and the guest goes on here. Message says why.
+	// Failed is set if the migration failed and the guest continues here. Message is the cause.
 	Failed  bool
 	Message string
-	// Of memory. It is reported every two seconds at most: each report is an entry
-	// of the cluster's log.
+	// The progress of the memory transfer. Each report becomes an entry in the cluster's log, so there
+	// is at most one every two seconds.
 	SentBytes, LeftBytes uint64
 	ExpectedDowntimeMs   uint32
 }
@@ -258,35 +242,33 @@ type Exit struct {
 	Code int32
 	// Reason is one word: Exited, Rebooted, Crashed, Panicked, Lapsed, Interrupted, HostRestarted, BootFailed, ...
 	Reason string
-	// Message is one sentence for people, with the last words of the console
-	// where they help.
+	// Message is one sentence for the user, with the last console output if that helps.
 	Message string
 }
 
-// noFault reports whether the VM is started again whatever its policy, and without counting
-// a failure: its host has ended it, or its guest asked for a reboot.
-func (e *Exit) noFault() bool {
+// isBlameless reports whether the host ended the VM or the guest rebooted. Such a VM is restarted
+// regardless of its policy, and no failure is counted.
+func (e *Exit) isBlameless() bool {
 	return e.Reason == "Lapsed" || e.Reason == "Interrupted" || e.Reason == "HostRestarted" || e.Reason == Rebooted
 }
 
-// Rebooted is the reason of an end that the guest asked for, to be started again.
+// Rebooted is the exit reason of a guest that requested a reboot.
 const Rebooted = "Rebooted"
 
-// Done says that an action ended. Err is empty when it succeeded; a failed
-// Build or Start says what and why in words that reach the user.
+// Done is the result of an action. Err is empty on success. The Err of a Build or Start is shown to
+// the user.
 type Done struct {
 	Action uint64
 	UID    string
 	Err    string
-	// Missing are, of a Start that has an Err, the VMDisk.uid of disks that were made and
-	// are not there.
+	// Missing lists, for a failed Start, the VMDisk.uid of disks that were created earlier and no longer
+	// exist.
 	Missing []string
-	// Runner is what a Build of a NixOS VM or a flake gave, if it succeeded; its nodes are
-	// empty.
+	// Runner is the result of a successful Build of a NixOS VM or flake. The list of nodes is empty.
 	Runner *logv1.Runner
-	// Image is what a Snapshot made.
+	// Image is the result of a Snapshot.
 	Image *logv1.SnapshotImage
-	// Unknown: of a Probe that has an Err: it could not be run, or this host stood
-	// still meanwhile, so that it says nothing of the guest.
+	// Unknown is set if a failed Probe is inconclusive: it could not run, or this host stalled during
+	// it.
 	Unknown bool
 }

@@ -1,35 +1,32 @@
 package vmm
 
-// A guest is started with the memory of a spec, and never has more than that. Of a
-// newer spec that says less, or as much, it has so much at once: its balloon takes the
-// rest. What it is accounted with stays what it was started with, for a guest can
-// take back what it has given, and under pressure it does.
+// A guest never has more memory than it was started with. A newer spec with that much or less takes
+// effect at once, through the balloon. The cluster still reserves the boot size, because a guest
+// under memory pressure deflates its balloon.
 
-// balloon is what was last asked of a live instance's.
+// balloon is the newest Balloon order for a live instance.
 type balloon struct {
 	mib     uint64
-	again   int64 // when the same may be asked again
+	retryAt int64 // when the same size may be requested again
 	message string
 }
 
-// balloonAgain is how long a guest that has not given, or taken, all of it is left to
-// it.
-const balloonAgain = 30 * second
+// balloonRetry is the delay before a Balloon is repeated for a guest that has not reached the size.
+const balloonRetry = 30 * second
 
-// planBalloon leaves a live guest the memory of its newest spec, as far as it was
-// started with so much.
+// planBalloon sets a live guest's memory to the size in its newest spec, but at most the boot size.
 func (u *Unit) planBalloon(now int64, c Context) *Action {
 	want := min(u.Want.GetSpec().GetMemoryMib(), u.Seen.BootMiB)
 	if want == 0 || want == u.Seen.MemoryMiB {
 		u.balloon = balloon{}
 		return nil
 	}
-	if !u.Seen.Ready || u.Seen.Paused || u.Want.Migration != nil || u.restores() {
-		return nil // there is nobody who could do it, or not here
+	if !u.Seen.Ready || u.Seen.Paused || u.Want.Migration != nil || u.needsRestore() {
+		return nil // the guest isn't running, or is about to move or be replaced
 	}
-	if want == u.balloon.mib && u.early(now, u.balloon.again) {
+	if want == u.balloon.mib && u.waitsUntil(now, u.balloon.retryAt) {
 		return nil
 	}
-	u.balloon.mib, u.balloon.again = want, now+balloonAgain
-	return u.await(c, Balloon)
+	u.balloon.mib, u.balloon.retryAt = want, now+balloonRetry
+	return u.blockingAction(c, Balloon)
 }

@@ -1,7 +1,7 @@
 package vmm
 
-// MostBoots is how many saved boots a host keeps. They are a cache, for which nobody
-// accounts.
+// MostBoots is the maximum number of saved boots on a host. Saved boots are a cache, and no disk
+// space is reserved for them.
 const MostBoots = 8
 
 // Boot is the saved boot of a VM, and when it was last saved or used.
@@ -10,9 +10,9 @@ type Boot struct {
 	Used int64
 }
 
-// SparedBoot says whose saved boot goes, now that one of saved is there and a host keeps
-// so many: of the others the one that was used the longest time ago; empty for none.
-func SparedBoot(boots []Boot, saved string, most int) string {
+// BootToEvict returns the uid of the least recently used boot other than saved, if there are more
+// than most boots. Otherwise it returns "".
+func BootToEvict(boots []Boot, saved string, most int) string {
 	var oldest Boot
 	for _, b := range boots {
 		if b.UID != saved && (oldest.UID == "" || b.Used < oldest.Used) {

@@ -11,42 +11,41 @@ import (
 	"github.com/blixard/blixard/vmm/shim"
 )
 
-// The dialogues of testdata tell the manager what is wanted, what is seen and
-// how much time passes, and show what it orders and says. Rewrite them with
-// go test ./vmm -rewrite.
+// The files in testdata feed a Unit with assignments, reports and time, and show its actions and
+// status. Rewrite them with go test ./vmm -rewrite.
 func TestDialogues(t *testing.T) {
 	datadriven.Walk(t, "testdata", func(t *testing.T, path string) {
-		talk := &talk{unit: NewUnit("u1"), now: 1000 * second, leases: map[uint32]int64{}, host: shim.Host{ID: "1", Boot: "b", Epoch: 1}}
+		talk := &dialogueState{unit: NewUnit("u1"), now: 1000 * second, leases: map[uint32]int64{}, host: shim.Host{ID: "1", Boot: "b", Epoch: 1}}
 		datadriven.RunTest(t, path, func(t *testing.T, d *datadriven.TestData) string {
-			return talk.line(t, d)
+			return talk.runCommand(t, d)
 		})
 	})
 }
 
-type talk struct {
-	unit   *Unit
-	now    int64
-	ids    uint64
-	leases map[uint32]int64
-	host   shim.Host
-	report Report
-	last   Action // that must be answered
-	build  Action
-	probe  Action
-	start  Action
-	ended  bool // the host is no member any more
+type dialogueState struct {
+	unit        *Unit
+	now         int64
+	ids         uint64
+	leases      map[uint32]int64
+	host        shim.Host
+	report      Report
+	last        Action // the newest action that needs a result
+	build       Action
+	probe       Action
+	start       Action
+	hostRemoved bool // the host was removed from the cluster
 }
 
-func (k *talk) line(t *testing.T, d *datadriven.TestData) string {
+func (k *dialogueState) runCommand(t *testing.T, d *datadriven.TestData) string {
 	switch d.Cmd {
 	case "want":
-		k.want(d)
+		k.setAssignment(d)
 	case "unwanted":
 		k.unit.Want = nil
-	case "disposal": // the cluster says what of the files that are here may be deleted
+	case "disposal": // the cluster allows deleting all local files
 		k.unit.Dispose(&logv1.Disposal{Uid: "u1", Incarnation: k.unit.Found().Incarnation, All: true})
 	case "no-member":
-		k.ended = true
+		k.hostRemoved = true
 	case "lease":
 		var ms, seconds int
 		d.ScanArgs(t, "ms", &ms)
@@ -61,32 +60,32 @@ func (k *talk) line(t *testing.T, d *datadriven.TestData) string {
 		// Second by second, as ticks come; only the last orders are shown.
 		var out string
 		for range seconds {
-			early, said := k.now+second < k.unit.Due(), k.says()
+			early, said := k.now+second < k.unit.Due(), k.formatStatus()
 			k.now += second
-			s := k.plan()
-			if early && (s != "" || k.says() != said) {
-				t.Fatalf("%s: before it was due: %s%s", d.Pos, s, k.says())
+			s := k.planActions()
+			if early && (s != "" || k.formatStatus() != said) {
+				t.Fatalf("%s: before it was due: %s%s", d.Pos, s, k.formatStatus())
 			}
 			if s != "" {
 				out += fmt.Sprintf("at +%ds ", (k.now-1000*second)/second) + s
 			}
 		}
-		return out + k.says()
+		return out + k.formatStatus()
 	case "see":
-		k.see(t, d)
+		k.sendReport(t, d)
 	case "done":
 		err := strings.TrimSpace(d.Input)
 		k.unit.Finish(k.now, Done{Action: k.last.ID, UID: "u1", Err: err})
 	case "built":
 		err := strings.TrimSpace(d.Input)
 		k.unit.Finish(k.now, Done{Action: k.build.ID, UID: "u1", Err: err})
-	case "probed": // an error is what the probe met
+	case "probed": // the input is the probe's error
 		done := Done{Action: k.probe.ID, UID: "u1", Err: strings.TrimSpace(d.Input)}
 		for _, arg := range d.CmdArgs {
 			switch arg.Key {
 			case "unknown":
 				done.Unknown = true
-			case "after": // seconds, in which this host stood still
+			case "after": // seconds for which this host stalled
 				var seconds int64
 				fmt.Sscan(arg.Vals[0], &seconds)
 				k.now += seconds * second
@@ -96,10 +95,10 @@ func (k *talk) line(t *testing.T, d *datadriven.TestData) string {
 	default:
 		t.Fatalf("%s: unknown command %q", d.Pos, d.Cmd)
 	}
-	return k.plan() + k.says()
+	return k.planActions() + k.formatStatus()
 }
 
-func (k *talk) want(d *datadriven.TestData) {
+func (k *dialogueState) setAssignment(d *datadriven.TestData) {
 	a := &logv1.Assignment{
 		Uid: "u1", Name: "web", Incarnation: &logv1.Incarnation{Generation: 1, Index: 7}, Revision: 7,
 		Run: true, RunGeneration: 1, Lease: logv1.LeaseClass_LEASE_CLASS_SHORT, LeaseMs: 15000,
@@ -137,7 +136,7 @@ func (k *talk) want(d *datadriven.TestData) {
 			a.Spec.Restart = logv1.RestartPolicy_RESTART_POLICY_ON_FAILURE
 		case "incarnation":
 			fmt.Sscan(arg.Vals[0], &a.Incarnation.Index)
-		case "source": // of that migration; attempt 1 moves
+		case "source": // the value is the migration id; attempt 1 moves
 			a.Migration = &logv1.MigrationOrder{Role: logv1.MigrationRole_MIGRATION_ROLE_SOURCE, Attempt: 1}
 			fmt.Sscan(arg.Vals[0], &a.Migration.Id)
 		case "send":
@@ -155,7 +154,7 @@ func (k *talk) want(d *datadriven.TestData) {
 	k.unit.Want = a
 }
 
-func (k *talk) see(t *testing.T, d *datadriven.TestData) {
+func (k *dialogueState) sendReport(t *testing.T, d *datadriven.TestData) {
 	r := k.report
 	r.Exit = nil
 	for _, arg := range d.CmdArgs {
@@ -165,17 +164,17 @@ func (k *talk) see(t *testing.T, d *datadriven.TestData) {
 				Instance: k.start.Instance, Liveness: Alive, Lease: k.start.Assignment.Lease, LeaseMs: k.start.Assignment.LeaseMs,
 				Epoch: k.start.Host.Epoch, RunGeneration: k.start.Assignment.RunGeneration, SpecGeneration: k.start.Assignment.SpecGeneration,
 			}
-		case "settled": // what Nix builds has files from the first Build on
+		case "settled": // a Nix VM has files from its first Build on
 			r = Report{Instance: k.build.Instance, Liveness: Down}
 			r.Instance.Attempt = 0
 		case "rebound":
 			r.Lease, r.LeaseMs, r.Epoch = k.last.Assignment.Lease, k.last.Assignment.LeaseMs, k.last.Host.Epoch
 		case "ready":
 			r.Ready = true
-		case "booted": // with so much memory, and a balloon
+		case "booted": // boot memory in MiB, with a balloon
 			fmt.Sscan(arg.Vals[0], &r.BootMiB)
 			r.MemoryMiB = r.BootMiB
-		case "has": // so much of it; 0: nobody knows
+		case "has": // current memory in MiB; 0 is unknown
 			fmt.Sscan(arg.Vals[0], &r.MemoryMiB)
 		case "orphan":
 			r = Report{Instance: shim.Instance{UID: "u1", Generation: 1, Index: 3, Attempt: 4}, Liveness: Alive, Ready: true, RunGeneration: 1}
@@ -223,9 +222,9 @@ func (k *talk) see(t *testing.T, d *datadriven.TestData) {
 	k.unit.Observe(k.now, r)
 }
 
-func (k *talk) plan() (out string) {
+func (k *dialogueState) planActions() (out string) {
 	next := k.unit.Plan
-	if k.ended {
+	if k.hostRemoved {
 		next = k.unit.End
 	}
 	for range 4 {
@@ -253,7 +252,7 @@ func (k *talk) plan() (out string) {
 	return out
 }
 
-func (k *talk) says() string {
+func (k *dialogueState) formatStatus() string {
 	if k.unit.Idle() {
 		return "forgotten\n"
 	}

@@ -8,14 +8,16 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// A host deletes no file of a VM by its own decision. An assignment with remove says what
-// may be deleted. For what is not assigned to the host with that incarnation (Found), the
-// host asks, and keeps the files until the cluster has answered (Dispose).
+// A host never decides on its own to delete a VM's files. An assignment with Remove lists the files
+// that may be deleted. The host reports files without a matching assignment (Found), and keeps them
+// until the cluster answers (Dispose).
 
-// Unclaimed reports whether files are here that the assignment does not name.
-func (u *Unit) Unclaimed() bool { return u.Seen.Liveness != Absent && (u.Want == nil || !u.current()) }
+// Unclaimed reports whether the VM has files here without an assignment for their incarnation.
+func (u *Unit) Unclaimed() bool {
+	return u.Seen.Liveness != Absent && (u.Want == nil || !u.isCurrent())
+}
 
-// Found returns what the cluster must know of the VM's files to say what becomes of them.
+// Found describes the VM's files, so that the cluster can decide whether to delete them.
 func (u *Unit) Found() *logv1.FoundVM {
 	i := u.Seen.Instance
 	return &logv1.FoundVM{
@@ -24,40 +26,41 @@ func (u *Unit) Found() *logv1.FoundVM {
 	}
 }
 
-// Asks reports, once, that the cluster should be asked about unclaimed files.
-func (u *Unit) Asks() bool {
+// ShouldAskDisposal reports whether to ask the cluster about unclaimed files. The result is true
+// only once for the same files.
+func (u *Unit) ShouldAskDisposal() bool {
 	asks := u.Unclaimed() && u.Seen.Liveness == Down && u.disposal == nil
-	first := asks && !u.asks
-	u.asks = asks
+	first := asks && !u.disposalAsked
+	u.disposalAsked = asks
 	return first
 }
 
-// Dispose takes the cluster's answer to Found.
+// Dispose records the cluster's answer to Found.
 func (u *Unit) Dispose(d *logv1.Disposal) {
-	if u.Unclaimed() && u.sees(d.Incarnation) {
+	if u.Unclaimed() && u.hasIncarnation(d.Incarnation) {
 		u.disposal = d
 	}
 }
 
-// remove orders the removal of what is here.
-func (u *Unit) remove(c Context) *Action {
-	a := u.await(c, Remove)
-	a.Disposal = u.disposes()
+// orderRemove orders the removal of the VM's files.
+func (u *Unit) orderRemove(c Context) *Action {
+	a := u.blockingAction(c, Remove)
+	a.Disposal = u.allowedDisposal()
 	return a
 }
 
-// disposes returns what of the files here may be deleted; nil: the cluster has not answered yet.
-func (u *Unit) disposes() *logv1.Disposal {
+// allowedDisposal returns which files may be deleted, or nil if the cluster has not answered yet.
+func (u *Unit) allowedDisposal() *logv1.Disposal {
 	if u.Unclaimed() {
 		return u.disposal
 	}
 	return u.Want.GetDisposal()
 }
 
-// withMadeDisks returns an assignment that requires each disk which was seen here: the
-// cluster may have sent it before it was told of the disk.
+// withMadeDisks returns w with Made set for each disk that was seen here, so that a lost disk is not
+// recreated empty. The cluster may have sent w before the disk was reported.
 func (u *Unit) withMadeDisks(w *logv1.Assignment) *logv1.Assignment {
-	seen := func(d *logv1.DiskOrder) bool { return !d.Made && slices.Contains(u.disks, d.Uid) }
+	seen := func(d *logv1.DiskOrder) bool { return !d.Made && slices.Contains(u.seenDisks, d.Uid) }
 	if !slices.ContainsFunc(w.Disks, seen) {
 		return w
 	}

@@ -1,19 +1,20 @@
-// Package vmm decides what a host must do so that what runs equals what was
-// placed: Plan(desired, observed).
+// Package vmm decides what a host must do next so that its VMs match their assignments.
 //
 // # The model
 //
 //	assignments (from the cluster) ──►┐
-//	                                  ├─► Unit ──► Plan ──► Actions ──► the real side
-//	reports (from the real side)  ───►┘    │                               │
+//	                                  ├─► Unit ──► Plan ──► Actions ──► the runner
+//	reports (from the runner)  ──────►┘    │                                │
 //	     ▲                                 └──► Observation (to the cluster)│
 //	     └──────────────────────────────────────────────────────────────────┘
 //
-// A [Unit] is one VM on this host: what is wanted (an assignment, or nothing),
-// what was last seen (a report), and the little that must be remembered between
-// the two: which action is under way, how often it failed, when to try again.
-// [Unit.Plan] compares and orders the next action, at most one that changes
-// anything at a time. It can be called at any moment, as often as one likes.
+// A [Unit] is one VM on this host. [Unit.Plan] compares its assignment with its newest report, and
+// returns the next action. The runner (package vmm/runner, or the simulator) executes the action and
+// reports the result. Plan can be called at any time, and any number of times.
+//
+// An incarnation is one placement of a VM on a host. An attempt is one start of an incarnation, and
+// an instance is the processes and files of an attempt. The spec generation counts changes of the
+// spec. The run generation counts the starts and restarts that the user has requested.
 //
 //	           ┌──────────── backoff ───────────┐
 //	           ▼                                │
@@ -24,21 +25,20 @@
 //	                          │       Paused
 //	                          └► Stopping ◄┘─► Stopped, Deleting
 //
-// # What Plan promises
+// # Guarantees
 //
-//   - It starts nothing while anything of the VM is alive, or may be by an order
-//     under way; an attempt's number is never used twice.
-//   - It starts nothing under a lease whose deadline is not clearly ahead.
-//   - An instance that is not assigned here (any more), or of another
-//     incarnation, is killed and removed.
-//   - A VM that its user stopped stays stopped. One that ends by itself is
-//     started again as its policy says, later each time; the end of a lease, and that
-//     of a daemon in the middle of a start, is no failure of the VM.
-//   - A VM that its user paused is paused as soon as it runs, whatever started it.
-//   - A VM is ended for its health only when probes have failed as often in a row as
-//     its spec says. One during which this host stood still, or that could not be
-//     run, counts for nothing.
-//   - What it reports as the instance's lease is never tighter than the truth.
+//   - Plan never starts a VM that has a process, or may get one from a pending action. Attempt
+//     numbers are never reused.
+//   - Plan never starts a VM under a lease that is about to expire.
+//   - An instance that is not assigned here, or belongs to another incarnation, is killed and
+//     removed.
+//   - A VM that its user stopped stays stopped. A VM that exits is restarted according to its
+//     policy, with increasing delays.
+//   - An expired lease, or a daemon exit during a start, does not count as a failure of the VM.
+//   - A VM that its user paused is paused again after every start.
+//   - An unhealthy VM is stopped only after the number of consecutive failed probes in its spec. A
+//     probe is ignored if it could not run, or if the host stalled during it.
+//   - The reported lease of an instance is never shorter than its actual lease.
 //
-// The package is pure: now is an argument, in nanoseconds of BOOTTIME.
+// The package does no I/O. The current time is an argument, in nanoseconds of BOOTTIME.
 package vmm

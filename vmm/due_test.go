@@ -10,9 +10,9 @@ import (
 	"github.com/blixard/blixard/vmm/shim"
 )
 
-// Whatever happens to a VM: when Plan has nothing more to do, a Plan before Due
-// does nothing and says nothing new.
-func TestNothingIsDueBeforeDue(t *testing.T) {
+// After any sequence of events, once Plan returns nil, a Plan before Due returns nil and leaves the
+// status unchanged.
+func TestPlanBeforeDueChangesNothing(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		const short, none = logv1.LeaseClass_LEASE_CLASS_SHORT, logv1.LeaseClass_LEASE_CLASS_NONE
 		u, now, ids, deadline := NewUnit("u1"), 1000*int64(second), uint64(0), int64(0)

@@ -8,31 +8,31 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// health is what is known of a live instance's health: since it is alive, and
-// since we watch it.
+// health is the health check state of a live instance. The state is reset when the instance exits or
+// the daemon restarts.
 type health struct {
-	state   logv1.HealthState
-	message string // of UNHEALTHY
-	sick    bool   // it is being ended for that
-	ever    bool   // it was well once
+	state       logv1.HealthState
+	message     string // why the state is UNHEALTHY
+	mustRestart bool   // the instance is being stopped because it is unhealthy
+	everPassed  bool   // at least one probe has succeeded
 
-	probe     uint64 // the Probe under way; 0: none
-	at        int64  // when that was ordered
-	next      int64  // when the next may be
-	good, bad uint32 // in a row
+	probeID             uint64 // ID of the pending Probe, or 0
+	probedAt            int64  // when that Probe was ordered
+	nextProbeAt         int64  // earliest time of the next Probe
+	successes, failures uint32 // consecutive results
 }
 
 const (
-	// stall is how late an answer may come before it tells more of this host than of
-	// the guest: the adapter has its own clock, and answers at its timeout.
-	stall = second
-	// probeLost is when an answer is not waited for any more.
+	// probeSlack is how long after its timeout a failed probe still counts. The runner answers at the
+	// timeout, so a later answer means that this host stalled.
+	probeSlack = second
+	// probeLost is how long after its timeout an unanswered probe is abandoned.
 	probeLost = 60 * second
 )
 
-// check is how the live instance is probed, by the spec that it was started with;
-// nil: not at all, or its spec is not known here any more.
-func (u *Unit) check() *logv1.Health {
+// healthCheck returns the health check in the spec that the live instance was started with. The
+// result is nil if that spec has no probe, or is no longer in the assignment.
+func (u *Unit) healthCheck() *logv1.Health {
 	spec := u.Want.GetSpec()
 	if g := u.Seen.SpecGeneration; g != u.Want.GetSpecGeneration() {
 		if spec = nil; g == u.Want.GetFallback().GetSpecGeneration() {
@@ -43,16 +43,16 @@ func (u *Unit) check() *logv1.Health {
 	if h.GetAgent() == nil && h.GetTcp() == nil && h.GetHttp() == nil {
 		return nil
 	}
-	return reached(h, spec)
+	return resolveProbe(h, spec)
 }
 
-// reached is a probe with the address at which this host reaches the guest: where
-// none is given, the port of ours that leads to the guest's.
-func reached(h *logv1.Health, spec *logv1.VMSpec) *logv1.Health {
+// resolveProbe returns h with the address at which this host reaches the guest. A probe without an
+// address uses the host port that is forwarded to the guest port.
+func resolveProbe(h *logv1.Health, spec *logv1.VMSpec) *logv1.Health {
 	if h.GetAgent() != nil || h.GetTcp().GetHost() != "" || h.GetHttp().GetHost() != "" {
 		return h
 	}
-	port := h.GetTcp().GetPort() + h.GetHttp().GetPort() // it has one of the two
+	port := h.GetTcp().GetPort() + h.GetHttp().GetPort() // only one is set
 	for _, i := range spec.GetNetworks() {
 		for _, p := range i.GetPorts() {
 			if p.GuestPort != port || p.Protocol == logv1.Protocol_PROTOCOL_UDP {
@@ -74,10 +74,10 @@ func reached(h *logv1.Health, spec *logv1.VMSpec) *logv1.Health {
 	return h
 }
 
-// planHealth has a live instance probed when it is time. One that is paused
-// answers nobody.
+// planHealth orders a Probe when one is due. A guest that is starting, paused or migrating is not
+// probed.
 func (u *Unit) planHealth(now int64, c Context) *Action {
-	h, w := u.check(), &u.health
+	h, w := u.healthCheck(), &u.health
 	if h == nil {
 		*w = health{}
 		return nil
@@ -85,48 +85,48 @@ func (u *Unit) planHealth(now int64, c Context) *Action {
 	if w.state == logv1.HealthState_HEALTH_STATE_UNSPECIFIED {
 		w.state = logv1.HealthState_HEALTH_STATE_UNKNOWN
 	}
-	if !u.Seen.Ready || u.Seen.Paused || u.Want.Paused || u.slowed() {
-		w.probe = 0 // what is under way says nothing
+	if !u.Seen.Ready || u.Seen.Paused || u.Want.Paused || u.isMigratingOut() {
+		w.probeID = 0 // ignore the result of a pending probe
 		return nil
 	}
-	if w.probe != 0 && u.early(now, w.at+int64(h.TimeoutMs)*milli+probeLost) || u.early(now, w.next) {
+	if w.probeID != 0 && u.waitsUntil(now, w.probedAt+int64(h.TimeoutMs)*milli+probeLost) || u.waitsUntil(now, w.nextProbeAt) {
 		return nil
 	}
-	a := u.act(c, Probe)
+	a := u.newAction(c, Probe)
 	a.Health = h
-	w.probe, w.at, w.next = a.ID, now, now+max(int64(h.IntervalMs)*milli, milli)
+	w.probeID, w.probedAt, w.nextProbeAt = a.ID, now, now+max(int64(h.IntervalMs)*milli, milli)
 	return a
 }
 
-// slowed says that a guest is slow because it is being sent to another host: QEMU slows
-// a busy one down, and has it stand still at the end.
-func (u *Unit) slowed() bool {
+// isMigratingOut reports whether the guest is being sent to another host. Probes are unreliable
+// then: QEMU throttles a busy guest, and pauses it at the end.
+func (u *Unit) isMigratingOut() bool {
 	return u.Seen.HandedOver != 0 || u.Seen.Outgoing.Migration != 0 && !u.Seen.Outgoing.Failed
 }
 
-// probed takes the answer to a Probe.
-func (u *Unit) probed(now int64, d Done) {
-	h, w := u.check(), &u.health
-	w.probe = 0
-	if h == nil || u.Seen.Liveness != Alive || !u.Seen.Ready || u.slowed() {
+// finishProbe updates the health state with the result of a Probe.
+func (u *Unit) finishProbe(now int64, d Done) {
+	h, w := u.healthCheck(), &u.health
+	w.probeID = 0
+	if h == nil || u.Seen.Liveness != Alive || !u.Seen.Ready || u.isMigratingOut() {
 		return
 	}
-	late := now-w.at > int64(h.TimeoutMs)*milli+stall
+	late := now-w.probedAt > int64(h.TimeoutMs)*milli+probeSlack
 	switch {
 	case d.Err == "":
-		w.good, w.bad, w.ever = w.good+1, 0, true
-		if w.good >= h.HealthyThreshold {
+		w.successes, w.failures, w.everPassed = w.successes+1, 0, true
+		if w.successes >= h.HealthyThreshold {
 			w.state, w.message = logv1.HealthState_HEALTH_STATE_HEALTHY, ""
 		}
 	case d.Unknown, late:
-	case !w.ever && now-u.readyAt < int64(h.StartPeriodMs)*milli:
-		w.good = 0
+	case !w.everPassed && now-u.readyAt < int64(h.StartPeriodMs)*milli:
+		w.successes = 0
 	default:
-		w.good, w.bad = 0, w.bad+1
-		if w.bad >= h.UnhealthyThreshold && w.state != logv1.HealthState_HEALTH_STATE_UNHEALTHY {
-			w.state, w.message = logv1.HealthState_HEALTH_STATE_UNHEALTHY, sayable(d.Err)
+		w.successes, w.failures = 0, w.failures+1
+		if w.failures >= h.UnhealthyThreshold && w.state != logv1.HealthState_HEALTH_STATE_UNHEALTHY {
+			w.state, w.message = logv1.HealthState_HEALTH_STATE_UNHEALTHY, sanitizeMessage(d.Err)
 		}
 		restarts := u.Want.GetSpec().GetRestart() != logv1.RestartPolicy_RESTART_POLICY_NEVER
-		w.sick = w.bad >= h.UnhealthyThreshold && restarts
+		w.mustRestart = w.failures >= h.UnhealthyThreshold && restarts
 	}
 }

@@ -7,8 +7,7 @@ import (
 	"github.com/blixard/blixard/vmm/shim"
 )
 
-// Without an address, the port of the host that leads to the guest's is asked.
-func TestReached(t *testing.T) {
+func TestProbeWithoutAddressUsesForwardedPort(t *testing.T) {
 	spec := &logv1.VMSpec{Networks: []*logv1.Interface{
 		{Ports: []*logv1.PortForward{
 			{HostPort: 5353, GuestPort: 80, Protocol: logv1.Protocol_PROTOCOL_UDP},
@@ -24,11 +23,11 @@ func TestReached(t *testing.T) {
 		at   uint32
 	}{{"", 80, "127.0.0.1", 8080}, {"", 443, "192.0.2.7", 8443}, {"", 22, "127.0.0.1", 8022}, {"192.0.2.1", 80, "192.0.2.1", 80}, {"", 81, "", 81}} {
 		tcp := &logv1.Health{Probe: &logv1.Health_Tcp{Tcp: &logv1.TCPProbe{Host: c.host, Port: c.port}}}
-		if got := reached(tcp, spec).GetTcp(); got.Host != c.want || got.Port != c.at {
+		if got := resolveProbe(tcp, spec).GetTcp(); got.Host != c.want || got.Port != c.at {
 			t.Errorf("tcp %s %d: asked at %s %d", c.host, c.port, got.Host, got.Port)
 		}
 		http := &logv1.Health{Probe: &logv1.Health_Http{Http: &logv1.HTTPProbe{Host: c.host, Port: c.port, Path: "/x"}}}
-		if got := reached(http, spec).GetHttp(); got.Host != c.want || got.Port != c.at || got.Path != "/x" {
+		if got := resolveProbe(http, spec).GetHttp(); got.Host != c.want || got.Port != c.at || got.Path != "/x" {
 			t.Errorf("http %s %d: asked at %s %d", c.host, c.port, got.Host, got.Port)
 		}
 		if tcp.GetTcp().Host != c.host || http.GetHttp().Host != c.host {
@@ -37,9 +36,9 @@ func TestReached(t *testing.T) {
 	}
 }
 
-// An end that nobody asked for is said with every report, also while the VM runs
-// again; one that was asked for is none.
-func TestLastFailure(t *testing.T) {
+// The last failure stays in every observation, also while the VM runs again. A requested stop is not
+// a failure.
+func TestLastFailureSurvivesRestart(t *testing.T) {
 	u := NewUnit("1-1")
 	spec := &logv1.VMSpec{Restart: logv1.RestartPolicy_RESTART_POLICY_ALWAYS}
 	u.Want = &logv1.Assignment{Uid: "1-1", Incarnation: &logv1.Incarnation{Generation: 1, Index: 2}, Run: true, RunGeneration: 1, SpecGeneration: 1, Lease: logv1.LeaseClass_LEASE_CLASS_NONE, Spec: spec}

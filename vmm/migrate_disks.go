@@ -10,48 +10,48 @@ import logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 
 // hasCopiedDisks reports whether the files of an offline move are complete here, and not taken over yet.
 func (u *Unit) hasCopiedDisks() bool {
-	return u.Seen.Liveness == Down && u.Seen.Arriving && u.Seen.Instance.Attempt == 0 && u.current()
+	return u.Seen.Liveness == Down && u.Seen.Arriving && u.Seen.Instance.Attempt == 0 && u.isCurrent()
 }
 
 // planHandOverDisks hands over the files of a VM that has stopped for its move.
 func (u *Unit) planHandOverDisks(now int64, c Context) *Action {
 	m := u.Want.Migration
-	u.say(logv1.Phase_PHASE_PENDING, "Moving", "its disks are being copied to another host")
+	u.setStatus(logv1.Phase_PHASE_PENDING, "Moving", "its disks are being copied to another host")
 	switch {
-	case u.handsOver(), u.move.failed == m.Id, u.early(now, u.expect), u.early(now, u.move.sendAgain):
+	case u.isHandedOver(), u.move.failedID == m.Id, u.waitsUntil(now, u.reportDeadline), u.waitsUntil(now, u.move.sendRetryAt):
 		return nil
 	case u.Seen.Liveness == Absent:
 		u.failMove("its host does not have its disks")
 		return nil
 	}
-	u.move.sent, u.move.sendAgain = m.Id, now+second
-	return u.await(c, Send)
+	u.move.sentID, u.move.sendRetryAt = m.Id, now+second
+	return u.blockingAction(c, Send)
 }
 
 // planCopyDisks gets the runner, and then the files. Each is tried once.
 func (u *Unit) planCopyDisks(c Context) *Action {
 	m := u.Want.Migration
 	switch {
-	case u.build != 0, u.move.failed == m.Id, u.hasCopiedDisks():
+	case u.buildID != 0, u.move.failedID == m.Id, u.hasCopiedDisks():
 		return nil
-	case u.move.copied == m.Id, u.buildOf == u.spec() && u.built != u.spec():
+	case u.move.copied == m.Id, u.buildSpec == u.assignedSpec() && u.builtSpec != u.assignedSpec():
 		u.failMove(u.message)
 		return nil
 	case m.Send:
 		u.move.copied = m.Id
-	case u.built == u.spec():
+	case u.builtSpec == u.assignedSpec():
 		return nil
 	}
-	u.say(logv1.Phase_PHASE_BUILDING, "Building", needsBuild)
+	u.setStatus(logv1.Phase_PHASE_BUILDING, "Building", buildingMessage)
 	return u.orderBuild(c)
 }
 
 // planTakeOverDisks makes the copied files the VM's disks, so that the source may delete its own.
 func (u *Unit) planTakeOverDisks(now int64, c Context) *Action {
-	u.say(logv1.Phase_PHASE_PENDING, "TakingOver", "its disks have arrived")
-	if u.early(now, u.move.again) {
+	u.setStatus(logv1.Phase_PHASE_PENDING, "TakingOver", "its disks have arrived")
+	if u.waitsUntil(now, u.move.retryAt) {
 		return nil
 	}
-	u.move.again = now + second
-	return u.await(c, TakeOver)
+	u.move.retryAt = now + second
+	return u.blockingAction(c, TakeOver)
 }

@@ -7,7 +7,7 @@ import (
 	"github.com/blixard/blixard/vmm/shim"
 )
 
-// mover is a unit of an assignment that takes part in a move, and what is seen of it.
+// mover is a Unit in a migration, with its clock and context.
 type mover struct {
 	*Unit
 	now int64
@@ -25,7 +25,7 @@ func newMover(m *logv1.MigrationOrder, run bool) *mover {
 	return u
 }
 
-func (u *mover) sees(r Report) *Action {
+func (u *mover) observeAndPlan(r Report) *Action {
 	u.now += second
 	r.Instance = shim.Instance{UID: "1-1", Generation: 1, Index: 2, Attempt: 1}
 	r.RunGeneration, r.SpecGeneration, r.Lease = 1, 1, logv1.LeaseClass_LEASE_CLASS_NONE
@@ -33,36 +33,35 @@ func (u *mover) sees(r Report) *Action {
 	return u.Plan(u.now, u.c)
 }
 
-// A daemon that begins after the Switch does not know at once that the guest is here:
-// it looks, and does not end what may be the only copy.
-func TestTheGuestIsLookedForAfterTheSwitch(t *testing.T) {
+// A daemon that starts after the Switch must first check whether the guest has arrived. The instance
+// may be the only copy.
+func TestTargetChecksForGuestAfterSwitch(t *testing.T) {
 	u := newMover(nil, true)
-	if a := u.sees(Report{Liveness: Alive, Incoming: Opening}); a != nil {
+	if a := u.observeAndPlan(Report{Liveness: Alive, Incoming: Opening}); a != nil {
 		t.Fatalf("it does %v before it knows", a.Verb)
 	}
-	if a := u.sees(Report{Liveness: Alive, Incoming: Loaded}); a == nil || a.Verb != TakeOver {
+	if a := u.observeAndPlan(Report{Liveness: Alive, Incoming: Loaded}); a == nil || a.Verb != TakeOver {
 		t.Fatalf("the guest is here, and it does %v", a)
 	}
-	// One that still waits never got it.
-	if a := newMover(nil, true).sees(Report{Liveness: Alive, Incoming: Listening}); a == nil || a.Verb != Kill {
+	// An instance that still listens never got the guest.
+	if a := newMover(nil, true).observeAndPlan(Report{Liveness: Alive, Incoming: Listening}); a == nil || a.Verb != Kill {
 		t.Fatalf("nothing has come, and it does %v", a)
 	}
-	// And one that does not say for as long as a boot may take is ended.
+	// An instance that stays in Opening for bootTimeout is killed.
 	u = newMover(nil, true)
-	u.sees(Report{Liveness: Alive, Incoming: Opening})
+	u.observeAndPlan(Report{Liveness: Alive, Incoming: Opening})
 	u.now += bootTimeout
-	if a := u.sees(Report{Liveness: Alive, Incoming: Opening}); a == nil || a.Verb != Kill {
+	if a := u.observeAndPlan(Report{Liveness: Alive, Incoming: Opening}); a == nil || a.Verb != Kill {
 		t.Fatalf("it has said nothing for long, and it does %v", a)
 	}
 }
 
-// A source whose VM has ended while it was sent waits for the cluster's word: that may
-// have it as handed over.
-func TestASourceThatHasEndedWaits(t *testing.T) {
+// The cluster may have recorded a handover, so the source must not restart the VM on its own.
+func TestExitedSourceWaitsForEndOfMigration(t *testing.T) {
 	u := newMover(&logv1.MigrationOrder{Id: 7, Role: logv1.MigrationRole_MIGRATION_ROLE_SOURCE, Attempt: 1, Send: true}, true)
-	u.sees(Report{Liveness: Alive, Ready: true, Outgoing: Outgoing{Migration: 7}})
+	u.observeAndPlan(Report{Liveness: Alive, Ready: true, Outgoing: Outgoing{Migration: 7}})
 	for range 100 {
-		if a := u.sees(Report{Liveness: Down, Exit: &Exit{Reason: "Crashed"}}); a != nil {
+		if a := u.observeAndPlan(Report{Liveness: Down, Exit: &Exit{Reason: "Crashed"}}); a != nil {
 			t.Fatalf("it does %v, and its move has not ended", a.Verb)
 		}
 	}
@@ -71,20 +70,20 @@ func TestASourceThatHasEndedWaits(t *testing.T) {
 	}
 	u.Want.Migration = nil
 	for range 100 {
-		if a := u.sees(Report{Liveness: Down, Exit: &Exit{Reason: "Crashed"}}); a != nil { // Build, or Start
+		if a := u.observeAndPlan(Report{Liveness: Down, Exit: &Exit{Reason: "Crashed"}}); a != nil { // Build, or Start
 			return
 		}
 	}
 	t.Fatal("its move has ended, and it is not started anew")
 }
 
-// A guest that is being sent is slow, and stands still at the end: that is no sickness.
-func TestAGuestThatIsSentIsNotProbed(t *testing.T) {
+// A migrating guest is throttled and finally paused, which must not make it unhealthy.
+func TestMigratingGuestIsNotProbed(t *testing.T) {
 	u := newMover(nil, true)
 	u.Want.Spec.Health = &logv1.Health{Probe: &logv1.Health_Tcp{Tcp: &logv1.TCPProbe{Host: "10.0.0.1", Port: 1}}, IntervalMs: 1000, TimeoutMs: 500, UnhealthyThreshold: 1}
 	probed := false
 	for range 20 {
-		a := u.sees(Report{Liveness: Alive, Ready: true})
+		a := u.observeAndPlan(Report{Liveness: Alive, Ready: true})
 		probed = probed || a != nil && a.Verb == Probe
 	}
 	if !probed {
@@ -92,7 +91,7 @@ func TestAGuestThatIsSentIsNotProbed(t *testing.T) {
 	}
 	u.Want.Migration = &logv1.MigrationOrder{Id: 7, Role: logv1.MigrationRole_MIGRATION_ROLE_SOURCE, Attempt: 1, Send: true}
 	for range 100 {
-		if a := u.sees(Report{Liveness: Alive, Ready: true, Outgoing: Outgoing{Migration: 7}}); a != nil && (a.Verb == Probe || a.Verb == Stop) {
+		if a := u.observeAndPlan(Report{Liveness: Alive, Ready: true, Outgoing: Outgoing{Migration: 7}}); a != nil && (a.Verb == Probe || a.Verb == Stop) {
 			t.Fatalf("it does %v while it is sent", a.Verb)
 		}
 	}

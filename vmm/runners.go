@@ -4,29 +4,28 @@ import (
 	"slices"
 )
 
-// Runners is what of Nix's one VM has on a host; each is a path in the store.
-// What it lists must not be collected: what runs is stopped by its own runner,
-// and a rollback needs no build.
+// Runners lists the Nix store paths of one VM on a host. The paths must not be garbage collected: a
+// running VM is stopped by its own runner, and a rollback should need no build.
 type Runners struct {
-	// Booted is what the newest attempt was started with.
+	// Booted is the runner of the newest attempt.
 	Booted string `json:"booted,omitempty"`
-	// Current is what was built last, for the spec of Generation.
+	// Current is the runner that was built last, for the spec of Generation.
 	Current    string `json:"current,omitempty"`
 	Generation uint32 `json:"generation,omitempty"`
-	// Previous is what was current before.
+	// Previous is the former value of Current.
 	Previous string `json:"previous,omitempty"`
 }
 
-// Of is what was built for a spec generation, if it is what was built last.
-func (r Runners) Of(generation uint32) string {
+// ForGeneration returns Current if it was built for a spec generation, and "" otherwise.
+func (r Runners) ForGeneration(generation uint32) string {
 	if r.Generation != generation {
 		return ""
 	}
 	return r.Current
 }
 
-// Have says that a path was built for a spec generation.
-func (r Runners) Have(path string, generation uint32) Runners {
+// WithBuilt returns r with path as the newest build, for a spec generation.
+func (r Runners) WithBuilt(path string, generation uint32) Runners {
 	if path != r.Current {
 		r.Previous, r.Current = r.Current, path
 	}
@@ -34,17 +33,17 @@ func (r Runners) Have(path string, generation uint32) Runners {
 	return r
 }
 
-// Boot says that an attempt is about to be started with a path, which may be an
-// older one than what was built last.
-func (r Runners) Boot(path string, generation uint32) Runners {
+// WithBooted returns r with path as the runner of the next attempt. The path may be older than
+// Current.
+func (r Runners) WithBooted(path string, generation uint32) Runners {
 	if r.Current == "" {
-		r = r.Have(path, generation)
+		r = r.WithBuilt(path, generation)
 	}
 	r.Booted = path
 	return r
 }
 
-// Paths are all of them, each once.
+// Paths returns all paths, without duplicates.
 func (r Runners) Paths() (all []string) {
 	for _, p := range []string{r.Booted, r.Current, r.Previous} {
 		if p != "" && !slices.Contains(all, p) {

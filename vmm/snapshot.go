@@ -8,24 +8,23 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// A snapshot of a VM is taken by an order like any other: the guest is paused, its
-// memory and its disks are written down, and it goes on. Its uid is
-// "GENERATION-INDEX" of the log entry that ordered it.
+// A Snapshot action pauses the guest, saves its memory and disks, and resumes it. The snapshot's uid
+// is "GENERATION-INDEX" of the log entry that ordered it.
 //
-// Which snapshots a host keeps it is told as a whole, now and then (KeepList). Such a
-// list may come late. It says nothing of a snapshot that was ordered after it.
+// From time to time, a host gets the list of all snapshots to keep (KeepList). A list may arrive
+// late, so it does not apply to snapshots that were ordered after it.
 
 // KeepList is a list of all the snapshots that a host is to keep.
 type KeepList struct {
-	// Generation of the cluster, and log index, as of which it is all of them.
+	// Generation and Revision are the cluster generation and log index at which the list was complete.
 	Generation, Revision uint64
 	UIDs                 []string
-	// Known is what the list's cluster has of its earlier generations.
+	// Known lists how much of each earlier generation the cluster has restored.
 	Known []*logv1.KnownHistory
 }
 
-// Wants reports whether a snapshot that is here is to stay: it is on the list, was ordered
-// after it, or is unknown to the cluster.
+// Wants reports whether a local snapshot must be kept: it is on the list, was ordered after it, or
+// is unknown to the cluster.
 func (k *KeepList) Wants(uid string) bool {
 	if slices.Contains(k.UIDs, uid) || k.Unknown(uid) {
 		return true
@@ -35,7 +34,7 @@ func (k *KeepList) Wants(uid string) bool {
 }
 
 // Unknown reports whether a snapshot was ordered after the backup from which the cluster was
-// restored. Nobody has deleted it, and the cluster cannot use it.
+// restored. No user has deleted such a snapshot, but the cluster cannot use it.
 func (k *KeepList) Unknown(uid string) bool {
 	generation, index, ok := parseUID(uid)
 	return ok && generation < k.Generation && !slices.ContainsFunc(k.Known, func(h *logv1.KnownHistory) bool {
@@ -50,32 +49,32 @@ func parseUID(uid string) (generation, index uint64, ok bool) {
 	return generation, index, err1 == nil && err2 == nil
 }
 
-// planSnapshot takes the oldest snapshot that is wanted of a live instance.
+// planSnapshot orders the oldest requested snapshot that has no result yet.
 func (u *Unit) planSnapshot(c Context) *Action {
-	if !u.Seen.Ready || u.restores() {
+	if !u.Seen.Ready || u.needsRestore() {
 		return nil
 	}
 	for _, o := range u.Want.GetSnapshots() {
 		if u.snapshots[o.Uid] == nil {
-			u.health.probe = 0 // what is under way would say of a healthy guest that it stands still
-			a := u.await(c, Snapshot)
-			a.Snapshot, u.snapshot = o.Uid, o.Uid
+			u.health.probeID = 0 // a pending probe could fail because of the pause
+			a := u.blockingAction(c, Snapshot)
+			a.Snapshot, u.pendingSnapshot = o.Uid, o.Uid
 			return a
 		}
 	}
 	return nil
 }
 
-// finishSnapshot takes the answer to a Snapshot.
+// finishSnapshot records the result of a Snapshot.
 func (u *Unit) finishSnapshot(d Done) {
-	r := &logv1.SnapshotResult{Uid: u.snapshot, Image: d.Image}
+	r := &logv1.SnapshotResult{Uid: u.pendingSnapshot, Image: d.Image}
 	if d.Err != "" || d.Image == nil {
-		r.Image, r.Message = nil, sayable(d.Err)
+		r.Image, r.Message = nil, sanitizeMessage(d.Err)
 	}
-	u.result(r)
+	u.recordSnapshot(r)
 }
 
-func (u *Unit) result(r *logv1.SnapshotResult) {
+func (u *Unit) recordSnapshot(r *logv1.SnapshotResult) {
 	if u.snapshots == nil {
 		u.snapshots = map[string]*logv1.SnapshotResult{}
 	}
@@ -88,17 +87,17 @@ func (u *Unit) result(r *logv1.SnapshotResult) {
 	u.snapshots[r.Uid] = r
 }
 
-// untaken fails the snapshots that were to be taken of what has ended.
-func (u *Unit) untaken() {
+// failPendingSnapshots fails the requested snapshots of an instance that has exited.
+func (u *Unit) failPendingSnapshots() {
 	for _, o := range u.Want.GetSnapshots() {
 		if u.snapshots[o.Uid] == nil {
-			u.result(&logv1.SnapshotResult{Uid: o.Uid, Message: "the VM ended before the snapshot was taken"})
+			u.recordSnapshot(&logv1.SnapshotResult{Uid: o.Uid, Message: "the VM ended before the snapshot was taken"})
 		}
 	}
 }
 
-// results are those that are still asked for.
-func (u *Unit) results() (list []*logv1.SnapshotResult) {
+// snapshotResults returns the results of the snapshots that are still in the assignment.
+func (u *Unit) snapshotResults() (list []*logv1.SnapshotResult) {
 	for _, o := range u.Want.GetSnapshots() {
 		if r := u.snapshots[o.Uid]; r != nil {
 			list = append(list, r)
@@ -107,14 +106,14 @@ func (u *Unit) results() (list []*logv1.SnapshotResult) {
 	return list
 }
 
-// ends says that the live instance is to end, so that a snapshot of it under way is
-// not waited for.
-func (u *Unit) ends() bool {
-	return u.Want == nil || !u.current() || u.removes() || !u.Want.Run
+// mustStop reports whether the assignment no longer lets the instance run. Plan then does not wait
+// for a pending Snapshot.
+func (u *Unit) mustStop() bool {
+	return u.Want == nil || !u.isCurrent() || u.shouldRemove() || !u.Want.Run
 }
 
-// restores says that the next start is one from a snapshot.
-func (u *Unit) restores() bool {
+// needsRestore reports whether the next start must restore a snapshot.
+func (u *Unit) needsRestore() bool {
 	r := u.Want.GetRestore()
-	return r != nil && r.Index > u.restored
+	return r != nil && r.Index > u.restoredIndex
 }

@@ -7,7 +7,7 @@ import (
 	"github.com/blixard/blixard/vmm/shim"
 )
 
-func wanted(change func(*logv1.Assignment)) *Unit {
+func assignedUnit(change func(*logv1.Assignment)) *Unit {
 	u := NewUnit("u1")
 	u.Want = &logv1.Assignment{
 		Uid: "u1", Incarnation: &logv1.Incarnation{Generation: 1, Index: 7}, Run: true, RunGeneration: 1, SpecGeneration: 1,
@@ -17,20 +17,20 @@ func wanted(change func(*logv1.Assignment)) *Unit {
 	return u
 }
 
-func (u *Unit) planned(ids *uint64) *Action {
+func (u *Unit) planOnce(ids *uint64) *Action {
 	return u.Plan(1000*second, Context{Deadline: func(uint32) int64 { return never }, NextID: func() uint64 { *ids++; return *ids }})
 }
 
-var first = shim.Instance{UID: "u1", Generation: 1, Index: 7, Attempt: 1}
+var firstInstance = shim.Instance{UID: "u1", Generation: 1, Index: 7, Attempt: 1}
 
 // The restart of a host ends its VMs. They are started again whatever their policy, and none has failed.
-func TestHostRestartIsNoFailure(t *testing.T) {
-	u, ids := wanted(func(*logv1.Assignment) {}), uint64(0)
+func TestHostRestartIsNotAFailure(t *testing.T) {
+	u, ids := assignedUnit(func(*logv1.Assignment) {}), uint64(0)
 	u.Observe(1, Report{
-		Instance: first, Liveness: Down, RunGeneration: 1, SpecGeneration: 1,
+		Instance: firstInstance, Liveness: Down, RunGeneration: 1, SpecGeneration: 1,
 		Exit: &Exit{Code: 137, Reason: "HostRestarted", Message: "its host was restarted"},
 	})
-	a := u.planned(&ids)
+	a := u.planOnce(&ids)
 	if a == nil || a.Verb != Build {
 		t.Errorf("it is not started again: %+v", a)
 	}
@@ -39,23 +39,22 @@ func TestHostRestartIsNoFailure(t *testing.T) {
 	}
 }
 
-// A VM that is to leave because it never ran here stays if it has run by now.
-func TestRemovedOnlyIfItNeverRan(t *testing.T) {
+func TestRemoveUnlessRunKeepsVMThatRan(t *testing.T) {
 	for name, c := range map[string]struct {
 		seen Report
 		goes bool
 	}{
 		"nothing is there":   {Report{}, true},
-		"it never ran":       {Report{Instance: first, Liveness: Down, NeverRun: true, Exit: &Exit{Code: 1, Reason: "StartFailed"}}, true},
-		"it has run":         {Report{Instance: first, Liveness: Down, Exit: &Exit{Code: 1, Reason: "Exited"}}, false},
-		"it is just started": {Report{Instance: first, Liveness: Alive, Lease: logv1.LeaseClass_LEASE_CLASS_NONE}, false},
+		"it never ran":       {Report{Instance: firstInstance, Liveness: Down, NeverRun: true, Exit: &Exit{Code: 1, Reason: "StartFailed"}}, true},
+		"it has run":         {Report{Instance: firstInstance, Liveness: Down, Exit: &Exit{Code: 1, Reason: "Exited"}}, false},
+		"it is just started": {Report{Instance: firstInstance, Liveness: Alive, Lease: logv1.LeaseClass_LEASE_CLASS_NONE}, false},
 	} {
-		u, ids := wanted(func(a *logv1.Assignment) {
+		u, ids := assignedUnit(func(a *logv1.Assignment) {
 			a.Remove, a.UnlessRun, a.Disposal = true, true, &logv1.Disposal{All: true}
 		}), uint64(0)
 		c.seen.RunGeneration, c.seen.SpecGeneration = 1, 1
 		u.Observe(1, c.seen)
-		a := u.planned(&ids)
+		a := u.planOnce(&ids)
 		if got := a != nil && a.Verb == Remove; got != c.goes {
 			t.Errorf("%s: ordered %+v", name, a)
 		}

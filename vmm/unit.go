@@ -9,7 +9,12 @@ import (
 	"github.com/blixard/blixard/vmm/shim"
 )
 
-// Unit is one VM on this host, as the manager sees it.
+// Unit is the manager's state of one VM on this host.
+//
+// The inputs are the assignment (Want), the runner's reports (Observe) and the results of actions
+// (Finish). The outputs are the next action (Plan) and the status for the cluster (Observation). A
+// Unit is not stored: a restarted daemon rebuilds it from reports. All times are BOOTTIME
+// nanoseconds.
 type Unit struct {
 	UID string
 	// Want is the VM's assignment; nil when the VM is not assigned here.
@@ -17,98 +22,99 @@ type Unit struct {
 	// Seen is the newest report.
 	Seen Report
 
-	// The order under way that must be answered before another is given.
-	order   Verb // 0: none
-	orderID uint64
+	// The blocking action in progress. Plan waits for its result before it orders another.
+	pendingVerb Verb // 0 if no action is pending
+	pendingID   uint64
 
-	// ordered is the loosest lease of the newest Start and of the Rebinds after
-	// it, until one of those has succeeded, or a report shows that nothing came of
-	// the start: what lives may have it, or get it yet, whatever was seen.
-	ordered   bound
-	rebinding bound // what the newest Rebind was for
-	unsure    bool  // that Rebind failed: it may still come to be
+	// orderedLease is the loosest lease of the newest Start and the Rebinds after it. The instance may
+	// have or still get that lease, regardless of the last report. A successful Rebind replaces the
+	// value, and a report that the instance is gone clears it.
+	orderedLease bound
+	rebindLease  bound // target of the newest Rebind
+	rebindFailed bool  // that Rebind failed, but may still take effect
 
-	// The Build under way, beside whatever else is: it may be for a newer spec
-	// than the one that runs.
-	build     uint64 // its order; 0: none
-	buildOf   spec   // what for
-	cancelled bool   // it was told to end
-	built     spec   // what the newest that succeeded was for
-	runner    *logv1.Runner
-	// Of builds that failed while an older spec ran.
+	// The Build in progress. A Build runs concurrently with other actions, and may be for a newer spec
+	// than the running one.
+	buildID        uint64 // ID of the action, or 0
+	buildSpec      spec   // spec of the newest Build
+	buildCancelled bool   // a Kill was ordered to cancel it
+	builtSpec      spec   // spec of the newest successful Build
+	builtRunner    *logv1.Runner
+	// The error and backoff of builds that failed while an older spec was running or available as a
+	// fallback.
 	buildMessage  string
 	buildFailures uint32
-	buildAgain    int64
+	buildRetryAt  int64
 
 	health  health
 	move    move
 	balloon balloon
 
-	snapshot  string                           // uid of the Snapshot under way
-	snapshots map[string]*logv1.SnapshotResult // what came of those that were ordered, by uid
-	restored  uint64                           // the newest restore that must not be done again
+	pendingSnapshot string                           // uid of the Snapshot in progress
+	snapshots       map[string]*logv1.SnapshotResult // results, by uid
+	restoredIndex   uint64                           // index of the newest restore that must not be repeated
 
-	attempt        uint32 // the highest that was ever started
-	runGeneration  uint32 // of the newest attempt
-	wished         uint32 // run generation for which the backoff was last forgotten
-	stoodIn        uint32 // run generation for which an older spec was last started
-	incarnation    uint64 // of the newest attempt: its index
-	specGeneration uint32 // of the newest attempt
-	expect         int64  // until when the first report of a started attempt may come; 0: it came
-	ended          uint32 // attempt whose end has been counted
-	removed        bool   // a Remove succeeded, and nothing was seen since
-	end            *Exit  // how it ended
-	asked          bool   // that end was asked for
-	forced         bool   // and took a kill
-	readyAt        int64  // when the live attempt became ready; 0: not yet
-	aliveAt        int64  // when the live attempt was first seen; 0: not yet
-	hung           bool   // it is being killed because it never became ready
-	stopAt         int64  // when the grace of a Stop ends; 0: none was sent
-	killedAt       int64  // when Kill was last ordered
-	pausing        bool   // the newest of Pause and Resume that was ordered is a Pause
-	pauseAgain     int64  // when the same may be ordered again
-	failures       uint32
-	retryAt        int64
-	due            int64 // when time alone changes what the newest Plan has said
-	starved        bool  // it left something for want of a lease
+	attempt         uint32 // number of the newest attempt
+	runGeneration   uint32 // run generation of that attempt
+	backoffResetRun uint32 // run generation that last reset the backoff
+	fallbackRun     uint32 // run generation that last started the fallback spec
+	incarnation     uint64 // incarnation index of the newest attempt
+	specGeneration  uint32 // spec generation of that attempt
+	reportDeadline  int64  // deadline for its first report; 0 once reported
+	exitedAttempt   uint32 // newest attempt whose exit was recorded
+	removed         bool   // a Remove succeeded, and no files appeared since
+	lastExit        *Exit  // how exitedAttempt ended
+	exitOrdered     bool   // Plan ordered that exit, and not for bad health
+	exitForced      bool   // that exit needed a Kill
+	readyAt         int64  // when the live attempt became ready, or 0
+	aliveAt         int64  // when the live attempt was first reported, or 0
+	bootTimedOut    bool   // the attempt is being killed because it never became ready
+	stopDeadline    int64  // end of the grace period; 0 unless stopping
+	killedAt        int64  // when Kill was last ordered
+	pauseOrdered    bool   // Pause was ordered more recently than Resume
+	pauseRetryAt    int64  // when that action may be repeated
+	failures        uint32
+	retryAt         int64
+	due             int64 // see Due
+	starved         bool  // see Starved
 
-	// Why the newest Pause or Resume came to nothing.
+	// Why the newest Pause or Resume failed.
 	pauseReason, pauseMessage string
 
-	disks   []string // VMDisk.uid of every disk that was ever seen in the VM's directory
-	missing []string // and of those that the newest start has missed
+	seenDisks    []string // VMDisk.uid of every disk that was ever seen in the VM's directory
+	missingDisks []string // VMDisk.uid of the disks that the newest failed start did not find
 
-	asks     bool            // the cluster was to be asked about them
-	disposal *logv1.Disposal // what of unclaimed files may be deleted; nil: the cluster has not answered yet
+	disposalAsked bool            // ShouldAskDisposal has returned true for the unclaimed files
+	disposal      *logv1.Disposal // which unclaimed files may be deleted; nil until the cluster answers
 
-	phase    logv1.Phase
-	reason   string
-	message  string
-	exitCode int32
-	failure  *logv1.Failure // the newest end of an attempt that nobody asked for; never changed
+	phase       logv1.Phase
+	reason      string
+	message     string
+	exitCode    int32
+	lastFailure *logv1.Failure // the newest failed attempt; replaced, never modified
 }
 
-// bound is what a VM lives under: a lease, or none.
+// bound is the class and length of the lease that limits how long a VM may run.
 type bound struct {
 	class logv1.LeaseClass
 	ms    uint32
 }
 
-// loosest is a bound that neither of two is looser than.
-func loosest(a, b bound) bound {
+// loosestBound returns a bound that lets a VM run at least as long as both a and b.
+func loosestBound(a, b bound) bound {
 	return bound{min(a.class, b.class), max(a.ms, b.ms)}
 }
 
-// wanted is what the VM should live under.
-func (u *Unit) wanted() bound { return bound{u.Want.GetLease(), u.Want.GetLeaseMs()} }
+// assignedLease returns the lease that the assignment requires.
+func (u *Unit) assignedLease() bound { return bound{u.Want.GetLease(), u.Want.GetLeaseMs()} }
 
-// spec is one spec of one incarnation: what a Build is for.
+// spec identifies the subject of a Build: one spec generation of one incarnation.
 type spec struct {
 	index      uint64
 	generation uint32
 }
 
-func (u *Unit) spec() spec {
+func (u *Unit) assignedSpec() spec {
 	return spec{u.Want.GetIncarnation().GetIndex(), u.Want.GetSpecGeneration()}
 }
 
@@ -116,19 +122,19 @@ const (
 	milli  = 1_000_000
 	second = 1_000 * milli
 
-	// startMargin must be left of a lease for a start to make sense.
+	// startMargin is the minimum remaining lease time for a start.
 	startMargin = second
-	// startSilence is how long a started attempt may go unreported.
-	startSilence = 30 * second
+	// firstReportTimeout is how long a started attempt may go unreported.
+	firstReportTimeout = 30 * second
 	// bootTimeout is how long a live attempt may take to become ready.
 	bootTimeout = 120 * second
-	// killAgain is how long a Kill may take before it is ordered again.
-	killAgain = 5 * second
-	// pauseAgain is how long a Pause or a Resume that came to nothing stays so.
-	pauseAgain = 5 * second
-	// stableRun forgives the failures before it.
+	// killRetry is how long a Kill may take before it is ordered again.
+	killRetry = 5 * second
+	// pauseRetry is the delay before a Pause or Resume without effect is repeated.
+	pauseRetry = 5 * second
+	// stableRun is how long an attempt must run to reset the failure count.
 	stableRun = 60 * second
-	// rebootPause is the least time between two starts of a guest that reboots.
+	// rebootPause is the minimum time between two starts of a guest that reboots.
 	rebootPause = 10 * second
 	// The backoff grows from the first to the last of these.
 	firstBackoff = second
@@ -137,21 +143,21 @@ const (
 	never = math.MaxInt64
 )
 
-// NewUnit returns a VM of which nothing is known yet.
+// NewUnit returns a Unit without an assignment or a report.
 func NewUnit(uid string) *Unit { return &Unit{UID: uid} }
 
-// Observe takes a new report.
+// Observe records a new report from the runner.
 func (u *Unit) Observe(now int64, r Report) {
-	u.restored = max(u.restored, r.Restored)
+	u.restoredIndex = max(u.restoredIndex, r.Restored)
 	if r.Liveness != Absent {
 		u.attempt = max(u.attempt, r.Instance.Attempt)
 		u.runGeneration = max(u.runGeneration, r.RunGeneration)
 		if r.Instance.Attempt >= u.attempt {
-			u.expect, u.incarnation, u.specGeneration = 0, r.Instance.Index, r.SpecGeneration
+			u.reportDeadline, u.incarnation, u.specGeneration = 0, r.Instance.Index, r.SpecGeneration
 		}
 	}
-	if r.Liveness != Alive && u.order == 0 && u.expect == 0 {
-		u.ordered = bound{}
+	if r.Liveness != Alive && u.pendingVerb == 0 && u.reportDeadline == 0 {
+		u.orderedLease = bound{}
 	}
 	if r.Liveness == Alive && (u.aliveAt == 0 || u.Seen.Incoming != 0 && r.Incoming == 0) {
 		u.aliveAt = max(now, 1)
@@ -166,116 +172,117 @@ func (u *Unit) Observe(now int64, r Report) {
 		u.disposal = nil
 	}
 	for _, uid := range r.Disks {
-		if !slices.Contains(u.disks, uid) {
-			u.disks = append(u.disks, uid)
+		if !slices.Contains(u.seenDisks, uid) {
+			u.seenDisks = append(u.seenDisks, uid)
 		}
 	}
 	u.Seen = r
 }
 
-// Finish takes the answer to an order.
+// Finish records the result of an action. Results that the unit is not waiting for are ignored.
 func (u *Unit) Finish(now int64, d Done) {
-	if u.build != 0 && d.Action == u.build {
+	if u.buildID != 0 && d.Action == u.buildID {
 		u.finishBuild(now, d)
 		return
 	}
-	if u.health.probe != 0 && d.Action == u.health.probe {
-		u.probed(now, d)
+	if u.health.probeID != 0 && d.Action == u.health.probeID {
+		u.finishProbe(now, d)
 		return
 	}
-	if d.Action != u.orderID || u.order == 0 {
+	if d.Action != u.pendingID || u.pendingVerb == 0 {
 		return
 	}
-	verb := u.order
-	u.order, u.orderID = 0, 0
+	verb := u.pendingVerb
+	u.pendingVerb, u.pendingID = 0, 0
 	switch {
 	case verb == Snapshot:
 		u.finishSnapshot(d)
 	case verb == Rebind:
-		if u.unsure = d.Err != ""; !u.unsure {
-			u.ordered = u.rebinding
+		if u.rebindFailed = d.Err != ""; !u.rebindFailed {
+			u.orderedLease = u.rebindLease
 		}
 	case verb == Pause || verb == Resume:
 		if u.pauseReason, u.pauseMessage = "", ""; d.Err != "" {
-			u.pauseReason, u.pauseMessage = verb.String()+"Failed", sayable(d.Err)
+			u.pauseReason, u.pauseMessage = verb.String()+"Failed", sanitizeMessage(d.Err)
 		}
 	case verb == Balloon:
-		u.balloon.message = sayable(d.Err)
+		u.balloon.message = sanitizeMessage(d.Err)
 	case d.Err == "" && verb == Remove:
 		u.removed = true
 	case verb == Send, verb == Unsend, verb == TakeOver:
-		u.moved(verb, d)
+		u.finishMove(verb, d)
 	case d.Err == "" && (verb == Start || verb == Receive):
 		if u.Seen.Liveness == Absent || u.Seen.Instance.Attempt < u.attempt {
-			u.expect = now + startSilence
+			u.reportDeadline = now + firstReportTimeout
 		}
 	case d.Err != "" && (verb == Start || verb == Receive):
 		if u.Seen.Liveness != Absent && u.Seen.Instance.Attempt >= u.attempt {
-			return // it was seen: its report says how it ended, or will
+			return // the attempt was reported, so a report will show its exit
 		}
-		u.ended = u.attempt
-		u.end = &Exit{Code: 1, Reason: "StartFailed", Message: d.Err}
-		if u.missing = d.Missing; len(d.Missing) > 0 {
-			u.end.Reason = "DiskMissing"
+		u.exitedAttempt = u.attempt
+		u.lastExit = &Exit{Code: 1, Reason: "StartFailed", Message: d.Err}
+		if u.missingDisks = d.Missing; len(d.Missing) > 0 {
+			u.lastExit.Reason = "DiskMissing"
 		}
-		u.failed(now)
+		u.recordFailedAttempt(now)
 	case d.Err != "" && verb == Remove:
 		u.retryAt = now + second
-		u.say(logv1.Phase_PHASE_DELETING, "RemoveFailed", d.Err)
+		u.setStatus(logv1.Phase_PHASE_DELETING, "RemoveFailed", d.Err)
 	}
 }
 
-// finishBuild takes the answer to a Build.
+// finishBuild records the result of a Build. A failed build fails the VM only if no older spec is
+// running or can be started.
 func (u *Unit) finishBuild(now int64, d Done) {
-	cancelled := u.cancelled
-	u.build, u.cancelled = 0, false
+	cancelled := u.buildCancelled
+	u.buildID, u.buildCancelled = 0, false
 	switch {
 	case cancelled:
 		if u.Seen.Liveness != Alive {
-			u.say(logv1.Phase_PHASE_PENDING, "Cancelled", "the build or download was cancelled")
+			u.setStatus(logv1.Phase_PHASE_PENDING, "Cancelled", "the build or download was cancelled")
 		}
 	case d.Err == "":
-		u.built, u.runner = u.buildOf, d.Runner
-		u.buildMessage, u.buildFailures, u.buildAgain = "", 0, 0
-	case u.Seen.Liveness == Alive || u.standIn() != nil:
+		u.builtSpec, u.builtRunner = u.buildSpec, d.Runner
+		u.buildMessage, u.buildFailures, u.buildRetryAt = "", 0, 0
+	case u.Seen.Liveness == Alive || u.fallbackSpec() != nil:
 		u.buildFailures++
-		u.buildMessage, u.buildAgain = sayable(d.Err), now+backoff(u.UID, u.buildFailures)
+		u.buildMessage, u.buildRetryAt = sanitizeMessage(d.Err), now+backoffDelay(u.UID, u.buildFailures)
 	default:
-		u.fail(now, "BuildFailed", d.Err)
+		u.failWithBackoff(now, "BuildFailed", d.Err)
 	}
 }
 
-// failed counts the end of the newest attempt as a failure, and remembers it.
-func (u *Unit) failed(now int64) {
-	u.failure = &logv1.Failure{Attempt: u.ended, Reason: u.end.Reason, Message: sayable(u.end.Message), ExitCode: u.end.Code}
-	u.fail(now, u.end.Reason, u.end.Message)
+// recordFailedAttempt stores the newest exit as the last failure, and begins the backoff.
+func (u *Unit) recordFailedAttempt(now int64) {
+	u.lastFailure = &logv1.Failure{Attempt: u.exitedAttempt, Reason: u.lastExit.Reason, Message: sanitizeMessage(u.lastExit.Message), ExitCode: u.lastExit.Code}
+	u.failWithBackoff(now, u.lastExit.Reason, u.lastExit.Message)
 }
 
-// fail counts a failure and sets the time of the next try.
-func (u *Unit) fail(now int64, reason, message string) {
+// failWithBackoff counts a failure, sets the phase to Failed and schedules the next try.
+func (u *Unit) failWithBackoff(now int64, reason, message string) {
 	u.failures++
-	u.retryAt = now + backoff(u.UID, u.failures)
-	u.say(logv1.Phase_PHASE_FAILED, reason, message)
+	u.retryAt = now + backoffDelay(u.UID, u.failures)
+	u.setStatus(logv1.Phase_PHASE_FAILED, reason, message)
 }
 
-func (u *Unit) say(phase logv1.Phase, reason, message string) {
-	u.phase, u.reason, u.message = phase, reason, sayable(message)
+func (u *Unit) setStatus(phase logv1.Phase, reason, message string) {
+	u.phase, u.reason, u.message = phase, reason, sanitizeMessage(message)
 }
 
-// mostSaid bounds a message, which is replicated.
-const mostSaid = 4096
+// maxMessageLen limits a message in bytes, because messages are replicated.
+const maxMessageLen = 4096
 
-// sayable makes what a program or a file system has said fit for the wire, which
-// carries no invalid UTF-8.
-func sayable(s string) string {
-	if len(s) > mostSaid {
-		s = s[:mostSaid]
+// sanitizeMessage truncates s and replaces invalid UTF-8, which protobuf rejects.
+func sanitizeMessage(s string) string {
+	if len(s) > maxMessageLen {
+		s = s[:maxMessageLen]
 	}
 	return strings.ToValidUTF8(s, "?")
 }
 
-// backoff doubles with each failure, with a jitter of a fifth that is the VM's own.
-func backoff(uid string, failures uint32) int64 {
+// backoffDelay returns a delay that doubles with each failure. A jitter of ±10% is derived from the
+// arguments.
+func backoffDelay(uid string, failures uint32) int64 {
 	d := int64(firstBackoff) << min(failures-1, 20)
 	d = min(d, lastBackoff)
 	h := uint32(2166136261)
@@ -286,70 +293,72 @@ func backoff(uid string, failures uint32) int64 {
 	return d - d/10 + int64(h%1000)*(d/5)/1000
 }
 
-// Instance is the newest instance that this unit knows of.
+// Instance returns the reported instance. For an Absent VM, it returns the instance of the newest
+// attempt.
 func (u *Unit) Instance() shim.Instance {
 	if u.Seen.Liveness != Absent {
 		return u.Seen.Instance
 	}
-	return u.next(u.attempt)
+	return u.instanceFor(u.attempt)
 }
 
-func (u *Unit) next(attempt uint32) shim.Instance {
+func (u *Unit) instanceFor(attempt uint32) shim.Instance {
 	i := u.Want.GetIncarnation()
 	return shim.Instance{UID: u.UID, Generation: i.GetGeneration(), Index: i.GetIndex(), Attempt: attempt}
 }
 
-// Idle says that nothing is wanted, alive or under way: the unit can be forgotten.
+// Idle reports whether the unit can be dropped: it has no assignment, files or pending action.
 func (u *Unit) Idle() bool {
-	return u.Want == nil && u.Seen.Liveness == Absent && u.order == 0 && u.build == 0
+	return u.Want == nil && u.Seen.Liveness == Absent && u.pendingVerb == 0 && u.buildID == 0
 }
 
-// neverRun reports whether the VM has never run on this host, and nothing of it is alive or may be.
+// neverRun reports whether the VM has never run on this host, has no process and is not being
+// started.
 func (u *Unit) neverRun() bool {
-	return u.order != Start && u.order != Receive && u.expect == 0 &&
+	return u.pendingVerb != Start && u.pendingVerb != Receive && u.reportDeadline == 0 &&
 		(u.Seen.Liveness == Absent || u.Seen.Liveness == Down && u.Seen.NeverRun)
 }
 
-// removes reports whether the VM is to be removed. The cluster may have ordered that only for one that has
-// never run here.
-func (u *Unit) removes() bool {
+// shouldRemove reports whether the VM must be removed. With UnlessRun, the order applies only to a
+// VM that has never run here.
+func (u *Unit) shouldRemove() bool {
 	return u.Want.GetRemove() && (!u.Want.UnlessRun || u.neverRun())
 }
 
 // Removed reports whether the VM was to be removed, and nothing of it is left.
 func (u *Unit) Removed() bool {
-	return u.removes() && u.Seen.Liveness == Absent && u.order == 0 && u.build == 0 && u.removed
+	return u.shouldRemove() && u.Seen.Liveness == Absent && u.pendingVerb == 0 && u.buildID == 0 && u.removed
 }
 
-// lease is the loosest bound under which the VM lives, or may come to live by what
-// is under way or by what it would be started with now.
-func (u *Unit) lease() bound {
-	l := u.wanted()
+// effectiveLease returns the loosest lease that the VM has or may get, from a pending action or from
+// a start now.
+func (u *Unit) effectiveLease() bound {
+	l := u.assignedLease()
 	if u.Seen.Liveness == Alive {
 		l = bound{u.Seen.Lease, u.Seen.LeaseMs}
 	}
-	if u.ordered.class != 0 {
-		l = loosest(l, u.ordered)
+	if u.orderedLease.class != 0 {
+		l = loosestBound(l, u.orderedLease)
 	}
 	l.class = max(l.class, logv1.LeaseClass_LEASE_CLASS_NONE)
 	return l
 }
 
-// Observation is what the cluster should know; Sequence is left to the caller.
+// Observation returns the VM's status for the cluster. The caller sets Sequence.
 func (u *Unit) Observation() *logv1.Observation {
-	lease := u.lease()
+	lease := u.effectiveLease()
 	o := &logv1.Observation{
 		Uid: u.UID, Incarnation: u.Want.GetIncarnation(), Attempt: u.attempt,
 		Phase: u.phase, Reason: u.reason, Message: u.message, ExitCode: u.exitCode, Failures: u.failures,
 		Lease: lease.class, LeaseMs: lease.ms, Removed: u.Removed(), AssignmentRevision: u.Want.GetRevision(),
-		BuildMessage: u.buildMessage, Health: u.health.state, HealthMessage: u.health.message, Migration: u.migration(), LastFailure: u.failure,
-		Snapshots: u.results(), Restored: u.restored, MissingDisks: u.missing, NeverRun: u.neverRun(),
+		BuildMessage: u.buildMessage, Health: u.health.state, HealthMessage: u.health.message, Migration: u.migrationReport(), LastFailure: u.lastFailure,
+		Snapshots: u.snapshotResults(), Restored: u.restoredIndex, MissingDisks: u.missingDisks, NeverRun: u.neverRun(),
 	}
-	if u.sees(u.Want.GetIncarnation()) { // or they are still those of the one before
+	if u.hasIncarnation(u.Want.GetIncarnation()) { // otherwise the disks still belong to the previous incarnation
 		o.Disks = u.Seen.Disks
 	}
-	// What was seen, and not what was ordered: a daemon that dies in between knows
-	// nothing of the order, and the cluster lets go of what the spec before needed.
+	// Report the observed spec, not the ordered one. The cluster releases the previous spec's resources
+	// in response, and an order is lost if the daemon crashes.
 	if u.Seen.Liveness != Absent && u.Seen.Instance.Index == u.Want.GetIncarnation().GetIndex() {
 		o.SpecGeneration = u.Seen.SpecGeneration
 	}
@@ -358,10 +367,10 @@ func (u *Unit) Observation() *logv1.Observation {
 		o.Warm = u.Seen.Warm
 	}
 	switch {
-	case u.built == u.spec():
-		o.BuiltGeneration, o.Runner = u.built.generation, u.runner
+	case u.builtSpec == u.assignedSpec():
+		o.BuiltGeneration, o.Runner = u.builtSpec.generation, u.builtRunner
 	case o.SpecGeneration == u.Want.GetSpecGeneration():
-		o.BuiltGeneration = o.SpecGeneration // it has run with it
+		o.BuiltGeneration = o.SpecGeneration // a spec that has run was built
 	}
 	return o
 }

@@ -17,7 +17,7 @@ import (
 	"github.com/blixard/blixard/vmm/guest/agent"
 )
 
-// serveAgent serves the agent's port. It returns only if the machine has none.
+// serveAgent serves the agent's port, and returns only if the port is missing or cannot be opened.
 func serveAgent(out *console, server *agent.Server) {
 	port, err := openPort(agent.Port)
 	if errors.Is(err, errNoPort) {
@@ -28,12 +28,12 @@ func serveAgent(out *console, server *agent.Server) {
 		err = port.notifyChanges(changed)
 	}
 	if err != nil {
-		out.say("error: agent port: %v", err)
+		out.printLine("error: agent port: %v", err)
 		return
 	}
 	for {
 		if err := server.Serve(port); err != io.EOF {
-			out.say("error: agent port: %v", err)
+			out.printLine("error: agent port: %v", err)
 		}
 		select {
 		case <-changed:
@@ -42,7 +42,7 @@ func serveAgent(out *console, server *agent.Server) {
 	}
 }
 
-// findPort is the device of the virtio-serial port with that name, or "".
+// findPort returns the device of the virtio-serial port with that name, or "".
 func findPort(class, name string) string {
 	names, _ := filepath.Glob(filepath.Join(class, "*", "name"))
 	for _, p := range names {
@@ -59,7 +59,7 @@ type port int
 
 var errNoPort = errors.New("the machine does not have this port")
 
-// openPort waits a minute for the port with a name.
+// openPort opens the port with a name, and waits about a minute for it to appear.
 func openPort(name string) (port, error) {
 	for wait := 2 * time.Millisecond; wait < 15*time.Second; wait += wait / 4 {
 		if path := findPort("/sys/class/virtio-ports", name); path != "" {

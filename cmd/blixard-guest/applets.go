@@ -14,37 +14,37 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// applets are the programs of a guest that has no other: enough to see that
-// an exec runs, reads, writes, fails and takes time.
+// applets are the only programs of the test guest. They are enough to test the input, output, exit
+// code and timeout of an exec.
 var applets = map[string]func(args []string) error{
-	"cat":   cat,
+	"cat":   runCat,
 	"date":  func([]string) error { fmt.Println(time.Now().UTC().Format(time.RFC3339Nano)); return nil },
 	"echo":  func(args []string) error { fmt.Println(strings.Join(args, " ")); return nil },
 	"env":   func([]string) error { fmt.Println(strings.Join(os.Environ(), "\n")); return nil },
 	"false": func([]string) error { return errQuiet },
-	"ls":    ls,
-	"sleep": sleep,
+	"ls":    runLs,
+	"sleep": runSleep,
 	"true":  func([]string) error { return nil },
-	"uname": uname,
+	"uname": runUname,
 }
 
-// errQuiet fails without a word.
+// errQuiet makes an applet fail without a message.
 var errQuiet = errors.New("failed")
 
 // linkApplets gives every applet a name in /bin.
 func linkApplets(out *console) {
 	if err := os.MkdirAll("/bin", 0o755); err != nil {
-		out.say("error: %v", err)
+		out.printLine("error: %v", err)
 	}
 	for name := range applets {
 		if err := os.Symlink("/init", filepath.Join("/bin", name)); err != nil {
-			out.say("error: %v", err)
+			out.printLine("error: %v", err)
 		}
 	}
 }
 
-// applet runs one and returns its exit status.
-func applet(name string, args []string) int {
+// runApplet runs an applet, and returns its exit status.
+func runApplet(name string, args []string) int {
 	f, ok := applets[name]
 	if !ok {
 		fmt.Fprintf(os.Stderr, "%s is the init of a blixard guest: it runs as PID 1 inside a microVM, and does nothing elsewhere\n", name)
@@ -60,7 +60,7 @@ func applet(name string, args []string) int {
 	return 1
 }
 
-func cat(args []string) error {
+func runCat(args []string) error {
 	if len(args) == 0 {
 		_, err := io.Copy(os.Stdout, os.Stdin)
 		return err
@@ -79,7 +79,7 @@ func cat(args []string) error {
 	return nil
 }
 
-func ls(args []string) error {
+func runLs(args []string) error {
 	if len(args) == 0 {
 		args = []string{"."}
 	}
@@ -95,7 +95,7 @@ func ls(args []string) error {
 	return nil
 }
 
-func sleep(args []string) error {
+func runSleep(args []string) error {
 	if len(args) != 1 {
 		return errors.New("want one argument: seconds, or a duration such as 1.5s")
 	}
@@ -110,7 +110,7 @@ func sleep(args []string) error {
 	return nil
 }
 
-func uname(args []string) error {
+func runUname(args []string) error {
 	var u unix.Utsname
 	if err := unix.Uname(&u); err != nil {
 		return err
@@ -122,7 +122,7 @@ func uname(args []string) error {
 	return err
 }
 
-// unameLine has what the flags ask for, in the order that uname has.
+// unameLine returns the fields that the flags select, in the order of uname(1).
 func unameLine(u *unix.Utsname, args []string) (string, error) {
 	const order = "snrvm"
 	asked := ""

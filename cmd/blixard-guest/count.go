@@ -8,29 +8,29 @@ import (
 	"os"
 )
 
-// A count is kept on a disk: number n in slot n of a ring, each in a page of its own,
-// written and flushed before it is said. So whoever has heard of a number finds it
-// there, and the ring's other slots hold the numbers before.
+// The guest's counter is stored on a disk, in a ring of pages: number n goes to slot n % countSlots.
+// Each number is flushed before it is printed. So a printed number that is missing from the disk
+// proves a lost write.
 const (
 	countSlots = 128
 	countPage  = 4096
 )
 
-// countOn gives what writes a number down, and the first that is to be said: the one
-// after what the disk holds. Without a disk nothing is written down.
-func countOn(out *console, serial string) (put func(int) error, first int) {
+// openCounter returns a function that stores a number on a disk, and the number after the highest
+// stored one. Without a serial, put does nothing.
+func openCounter(out *console, serial string) (put func(int) error, first int) {
 	if serial == "" {
 		return func(int) error { return nil }, 1
 	}
-	f, last, err := openCount(serial)
+	f, last, err := openCountDisk(serial)
 	if err != nil {
 		return func(int) error { return err }, 1
 	}
-	out.say("disk %s has counted to %d", serial, last)
+	out.printLine("disk %s has counted to %d", serial, last)
 	return func(n int) error { return putCount(f, n) }, last + 1
 }
 
-func openCount(serial string) (*os.File, int, error) {
+func openCountDisk(serial string) (*os.File, int, error) {
 	dev, _, err := diskBySerial(serial)
 	if err != nil {
 		return nil, 0, err

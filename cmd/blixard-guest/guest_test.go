@@ -15,9 +15,9 @@ import (
 	"github.com/blixard/blixard/vmm/guest/agent"
 )
 
-// What needs a machine of its own is tested by the boots in vmm/guest.
+// Code that needs a VM is covered by the boot tests in vmm/guest.
 
-func event(kind, code uint16, value uint32) []byte {
+func inputEvent(kind, code uint16, value uint32) []byte {
 	e := make([]byte, 16, inputEventSize)
 	e = binary.LittleEndian.AppendUint16(e, kind)
 	e = binary.LittleEndian.AppendUint16(e, code)
@@ -25,7 +25,7 @@ func event(kind, code uint16, value uint32) []byte {
 }
 
 func TestPowerPresses(t *testing.T) {
-	press, release, sync := event(1, 116, 1), event(1, 116, 0), event(0, 0, 0)
+	press, release, sync := inputEvent(1, 116, 1), inputEvent(1, 116, 0), inputEvent(0, 0, 0)
 	for name, c := range map[string]struct {
 		events [][]byte
 		want   int
@@ -34,8 +34,8 @@ func TestPowerPresses(t *testing.T) {
 		"one press":    {[][]byte{press, sync, release, sync}, 1},
 		"two":          {[][]byte{press, release, press}, 2},
 		"release only": {[][]byte{release}, 0},
-		"another key":  {[][]byte{event(1, 30, 1)}, 0},
-		"not a key":    {[][]byte{event(2, 116, 1)}, 0},
+		"another key":  {[][]byte{inputEvent(1, 30, 1)}, 0},
+		"not a key":    {[][]byte{inputEvent(2, 116, 1)}, 0},
 		"half a press": {[][]byte{press[:20]}, 0},
 	} {
 		if got := powerPresses(bytes.Join(c.events, nil)); got != c.want {
@@ -83,7 +83,7 @@ func TestUname(t *testing.T) {
 	}
 }
 
-func TestWhereAResetEndsTheMachine(t *testing.T) {
+func TestEndsByResetUsesLastRebootArg(t *testing.T) {
 	for cmdline, want := range map[string]bool{
 		"console=ttyS0 reboot=k panic=-1": true, "reboot=k reboot=t": false, "reboot=t": false, "": false, "xreboot=k": false, "reboot=kx": false,
 	} {

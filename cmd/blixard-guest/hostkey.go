@@ -25,8 +25,8 @@ func reportHostKey(out *console) {
 		key, err = os.ReadFile(dir + "/ssh_host_ed25519_key")
 	}
 	if err != nil {
-		out.say("error: host key: %v", err)
+		out.printLine("error: host key: %v", err)
 		return
 	}
-	out.say("host key has the hash %x", sha256.Sum256(key))
+	out.printLine("host key has the hash %x", sha256.Sum256(key))
 }

@@ -1,22 +1,21 @@
 //go:build linux && amd64
 
-// Command blixard-guest is the static program that Blixard runs in guests. It has three roles, and
-// serves the agent's port (package vmm/guest/agent) in each:
-//
+// Command blixard-guest is the static program that Blixard runs in guests. The program has three
+// roles, and serves the agent's port (package vmm/guest/agent) in each:
 //   - In a VM with a container image, it is process 1, mounts the image and runs its program.
 //   - Under the name blixard-agent, it is a service of another system, such as NixOS.
 //   - Otherwise, it is the whole user space of the guest for the demo and the tests.
 //
-// As process 1, it loads the kernel modules that it was packed with (package vmm/guest), and reads
-// the kernel's command line (package vmm/guest/boot).
+// As process 1, it loads the kernel modules that it was packed with (package vmm/guest). The
+// parameters come from the kernel's command line (package vmm/guest/boot).
 //
 // # The guest for tests
 //
-// The guest prints a line with a counter at each tick, and powers off when the power button is pressed.
-// With interfaces to configure, it echoes on TCP port 7, and greets whom it is
-// told to, a line each time that the greeting comes back.
+// The guest prints a line with a counter at each tick, and powers off when the power button is
+// pressed. With a network, it runs an echo server on TCP port 7. The program can also dial the echo
+// server of another guest, and prints a line for each reply.
 //
-// The console is an interface too: hosts, tests and people read these lines.
+// Hosts and tests parse these console lines, so they are an interface:
 //
 //	blixard-guest: up name=NAME uid=UID attempt=N
 //	blixard-guest: tick N name=NAME
@@ -25,6 +24,7 @@
 //	blixard-guest: net DEVICE ADDRESS/BITS
 //	blixard-guest: reached HOST:PORT
 //	blixard-guest: disk SERIAL of BYTES holds "NOTE"
+//	blixard-guest: disk SERIAL has the marks MARK...
 //	blixard-guest: disk SERIAL is read-only
 //	blixard-guest: disk SERIAL has a note now
 //	blixard-guest: share TAG holds "NOTE"
@@ -34,12 +34,11 @@
 //	blixard-guest: restored name=NAME uid=UID attempt=N clock=+SECONDSs
 //	blixard-guest: error: WHAT
 //
-// "up" is printed when the power button is watched: from then on a request to
-// shut down is not lost.
+// "up" is printed once the power button is watched, so a later request to shut down is not lost.
 //
-// As PID 1 it must never return: the kernel panics when it does, and that is
-// also how it is told to crash. Started as any other process it is one of a
-// few tiny programs (see applets.go), so that an exec has something to run.
+// The kernel panics when process 1 exits, which the guest uses to simulate a crash. As any other
+// process, the program is one of a few applets (see applets.go), so that an exec has something to
+// run.
 package main
 
 import (
@@ -64,7 +63,7 @@ func main() {
 		runService()
 		os.Exit(1)
 	case os.Getpid() != 1:
-		os.Exit(applet(name, os.Args[1:]))
+		os.Exit(runApplet(name, os.Args[1:]))
 	case name == launcherName:
 		runLauncher()
 		os.Exit(agent.ExitFailed)
@@ -73,26 +72,26 @@ func main() {
 	markTime("agent started")
 	out := openConsole()
 	if mountErr != nil {
-		out.say("error: %v", mountErr)
+		out.printLine("error: %v", mountErr)
 	}
 	cmdline, err := os.ReadFile("/proc/cmdline")
 	if err != nil {
-		out.say("error: %v", err)
+		out.printLine("error: %v", err)
 	}
 	params, err := boot.Parse(string(cmdline))
 	if params.Behave.Kind == boot.Hang {
-		forever()
+		sleepForever()
 	}
 	if err != nil {
-		out.say("error: %v", err)
+		out.printLine("error: %v", err)
 	}
 	for _, err := range loadModules("/modules") {
-		out.say("error: %v", err)
+		out.printLine("error: %v", err)
 	}
 	markTime("modules loaded")
 	pressed := watchPowerButton()
 	if err := setHostname(params.Name); err != nil {
-		out.say("error: %v", err)
+		out.printLine("error: %v", err)
 	}
 	switch config, err := container.Read("/"); {
 	case err == nil:
@@ -100,7 +99,7 @@ func main() {
 	case errors.Is(err, os.ErrNotExist):
 		runTestGuest(out, params, pressed)
 	default:
-		out.say("error: %v", err)
+		out.printLine("error: %v", err)
 	}
 }
 
@@ -112,7 +111,7 @@ func runService() {
 		Defaults: agent.Command{Env: []string{"PATH=" + os.Getenv("PATH")}},
 		Restored: func(r agent.Restored) (time.Duration, error) {
 			r.Name = "" // the system's configuration sets the host name
-			return refresh(r)
+			return refreshAfterRestore(r)
 		},
 	})
 }
@@ -125,107 +124,107 @@ func serveTestGuest(out *console) {
 		if serial, _ := os.ReadFile(file); string(serial) == serviceName {
 			program, err := os.ReadFile("/dev/" + filepath.Base(filepath.Dir(file)))
 			service := &exec.Cmd{Path: "/run/" + serviceName, Env: []string{"PATH=/bin"}, Stderr: out.f}
-			out.say("error: %v", cmp.Or(err, os.WriteFile(service.Path, program, 0o755), service.Run()))
+			out.printLine("error: %v", cmp.Or(err, os.WriteFile(service.Path, program, 0o755), service.Run()))
 			return
 		}
 	}
 	serveAgent(out, &agent.Server{Restored: func(r agent.Restored) (time.Duration, error) {
-		step, err := refresh(r)
-		out.say("restored name=%s uid=%s attempt=%d clock=%+.3fs", r.Name, r.UID, r.Attempt, step.Seconds())
+		step, err := refreshAfterRestore(r)
+		out.printLine("restored name=%s uid=%s attempt=%d clock=%+.3fs", r.Name, r.UID, r.Attempt, step.Seconds())
 		return step, err
 	}})
 }
 
-// runTestGuest never returns.
+// runTestGuest runs the guest for tests, as the package comment describes, and never returns.
 func runTestGuest(out *console, p boot.Params, pressed <-chan press) {
 	linkApplets(out)
 	go serveTestGuest(out)
 	leaveNotes(out, p)
 	reportHostKey(out)
 	mountShares(out, p)
-	out.say("up name=%s uid=%s attempt=%d", p.Name, p.UID, p.Attempt)
+	out.printLine("up name=%s uid=%s attempt=%d", p.Name, p.UID, p.Attempt)
 	if nets := p.Nets.List(); len(nets) > 0 {
 		go serveNet(out, nets, p)
 	}
 
 	end := func(how func()) {
-		out.drain()
+		out.drainOutput()
 		how()
 	}
 	if p.Work > 0 {
-		go work(out, int(p.Work))
+		go dirtyMemory(out, int(p.Work))
 	}
 	var crash <-chan time.Time
 	switch p.Behave.Kind {
 	case boot.Exit:
-		end(func() { exit(p.Behave.Code) })
+		end(func() { exitMachine(p.Behave.Code) })
 	case boot.Panic:
 		end(panicKernel)
 	case boot.Reboot:
-		end(restart)
+		end(resetMachine)
 	case boot.CrashAfter:
 		crash = time.After(p.Behave.After)
 	}
 
-	note, n := countOn(out, p.Count)
+	note, n := openCounter(out, p.Count)
 	tick := time.NewTicker(p.Tick)
 	for {
 		select {
 		case <-tick.C:
 			if err := note(n); err != nil {
-				out.say("error: disk %s: %v", p.Count, err)
-				continue // what was not written down is not said
+				out.printLine("error: disk %s: %v", p.Count, err)
+				continue // print only stored numbers
 			}
 			name, _ := os.Hostname()
-			out.say("tick %d name=%s", n, name)
+			out.printLine("tick %d name=%s", n, name)
 			n++
 		case how := <-pressed:
 			if p.Behave.Kind == boot.Deaf {
-				out.say("%s, ignored", how)
+				out.printLine("%s, ignored", how)
 				continue
 			}
-			out.say("%s, shutting down", how)
-			end(how.end)
+			out.printLine("%s, shutting down", how)
+			end(how.shutDown)
 		case <-crash:
 			end(panicKernel)
 		}
 	}
 }
 
-// work writes memory and checks it, page by page, and never ends. What was written
-// and is not there says that whoever runs this machine has lost a write.
-func work(out *console, pages int) {
+// dirtyMemory rewrites and verifies memory pages in an endless loop. A wrong value means that a
+// migration or a snapshot has lost a write.
+func dirtyMemory(out *console, pages int) {
 	const words = 4096 / 8
 	all := make([]uint64, pages*words)
 	for round := uint64(1); ; round++ {
 		for at := 0; at < len(all); at += words {
 			if all[at] != round-1 {
-				out.say("error: memory was lost: page %d holds %d, and not %d", at/words, all[at], round-1)
+				out.printLine("error: memory was lost: page %d holds %d, and not %d", at/words, all[at], round-1)
 			}
 			all[at] = round
 		}
 		if round%1024 == 0 {
-			time.Sleep(time.Millisecond) // others want to run, too
+			time.Sleep(time.Millisecond) // let other goroutines run
 		}
 	}
 }
 
-func forever() {
+func sleepForever() {
 	for {
 		time.Sleep(time.Hour)
 	}
 }
 
-// console writes whole lines, each with one call, so that no two are mixed.
+// console writes each line with one call, so that lines never interleave.
 type console struct{ f *os.File }
 
-// drain waits until what was said has left the serial port: a machine that
-// ends takes what is still in its buffers with it.
-func (c *console) drain() {
+// drainOutput waits until all output has left the serial port. Buffered output would be lost when
+// the machine ends.
+func (c *console) drainOutput() {
 	const waitOnly = 1 // send no break
 	_ = unix.IoctlSetInt(int(c.f.Fd()), unix.TCSBRK, waitOnly)
 }
 
-func (c *console) say(format string, args ...any) {
+func (c *console) printLine(format string, args ...any) {
 	fmt.Fprintf(c.f, "blixard-guest: "+format+"\n", args...)
 }

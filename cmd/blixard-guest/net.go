@@ -16,32 +16,32 @@ import (
 	"github.com/blixard/blixard/vmm/guest/boot"
 )
 
-// serveNet gives the interfaces their addresses, and echoes on TCP port 7 for ever:
-// whoever reads that an address is there can reach the echo.
+// serveNet configures the interfaces, and runs an echo server on TCP port 7. The server listens
+// before an address is printed, so a test can connect at once.
 func serveNet(out *console, nets []boot.Net, p boot.Params) {
 	l, err := net.Listen("tcp4", ":7")
 	if err != nil {
-		out.say("error: network: %v", err)
+		out.printLine("error: network: %v", err)
 		return
 	}
 	for _, n := range nets {
 		name, err := interfaceOf(n)
 		if err == nil {
-			err = configure(name, n)
+			err = configureInterface(name, n)
 		}
 		if err != nil {
-			out.say("error: network: %v", err)
+			out.printLine("error: network: %v", err)
 			continue
 		}
-		out.say("net %s %s", name, n.Addr)
+		out.printLine("net %s %s", name, n.Addr)
 	}
 	if p.Dial != "" {
-		go greet(out, p)
+		go dialEcho(out, p)
 	}
 	for {
 		c, err := l.Accept()
 		if err != nil {
-			time.Sleep(time.Second) // out of descriptors: some will be given back
+			time.Sleep(time.Second) // out of descriptors, until connections close
 			continue
 		}
 		go func() {
@@ -51,8 +51,8 @@ func serveNet(out *console, nets []boot.Net, p boot.Params) {
 	}
 }
 
-// greet says its name to an echo, again and again.
-func greet(out *console, p boot.Params) {
+// dialEcho sends a greeting to the echo server at p.Dial on each tick, and prints each success.
+func dialEcho(out *console, p boot.Params) {
 	once := func() error {
 		c, err := net.DialTimeout("tcp4", p.Dial, 3*time.Second)
 		if err != nil {
@@ -71,13 +71,14 @@ func greet(out *console, p boot.Params) {
 		return nil
 	}
 	for ; ; time.Sleep(p.Tick) {
-		if once() == nil { // it may not be there yet
-			out.say("reached %s", p.Dial)
+		if once() == nil { // the peer may not be up yet
+			out.printLine("reached %s", p.Dial)
 		}
 	}
 }
 
-// interfaceOf waits for the interface with a hardware address, or of a name.
+// interfaceOf waits for the interface with n's MAC address, or else its device name, and returns the
+// name.
 func interfaceOf(n boot.Net) (string, error) {
 	for wait := 5 * time.Millisecond; wait < 10*time.Second; wait *= 2 {
 		all, _ := net.Interfaces()
@@ -91,9 +92,9 @@ func interfaceOf(n boot.Net) (string, error) {
 	return "", fmt.Errorf("there is no interface %s %s", n.Device, n.MAC)
 }
 
-// configure sets address, mask and route with the old ioctls: one small
-// request each, where netlink would need a library.
-func configure(name string, n boot.Net) error {
+// configureInterface sets the address, the mask and the default route. configureInterface uses
+// ioctls, because netlink would need a library.
+func configureInterface(name string, n boot.Net) error {
 	fd, err := unix.Socket(unix.AF_INET, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
 		return err

@@ -14,20 +14,18 @@ import (
 	"github.com/blixard/blixard/vmm/guest/marks"
 )
 
-// A note is a line at a place of its own on a disk, and at the disk's very end: it
-// shows who has had the disk before, and that all of it is there. Package marks adds a
-// history of all starts.
+// A note identifies the last VM that wrote a disk. The note is written at a fixed offset, and at the
+// end of the disk to prove its size. Package marks adds a history of all starts.
 const (
 	noteBytes = 512
 	noteAt    = 1 << 20
 )
 
-// leaveNotes says what is noted on disks, and leaves a note of our own on those
-// that can be written.
+// leaveNotes prints the note on each disk in p.Note, and replaces it on writable disks.
 func leaveNotes(out *console, p boot.Params) {
 	for _, serial := range strings.FieldsFunc(p.Note, func(r rune) bool { return r == ',' }) {
 		if err := leaveNote(out, serial, p); err != nil {
-			out.say("error: disk %s: %v", serial, err)
+			out.printLine("error: disk %s: %v", serial, err)
 		}
 	}
 }
@@ -54,7 +52,7 @@ func leaveNote(out *console, serial string, p boot.Params) error {
 	if _, err := f.ReadAt(held, noteAt); err != nil {
 		return err
 	}
-	out.say("disk %s of %d holds %q", serial, size, bytes.TrimRight(held, "\x00"))
+	out.printLine("disk %s of %d holds %q", serial, size, bytes.TrimRight(held, "\x00"))
 	mark := fmt.Sprintf("%d-%x", p.Attempt, time.Now().UnixNano()&0xffffff)
 	if readOnly {
 		mark = ""
@@ -63,9 +61,9 @@ func leaveNote(out *console, serial string, p boot.Params) error {
 	if err != nil {
 		return err
 	}
-	out.say("disk %s has the marks %s", serial, strings.Join(all, " "))
+	out.printLine("disk %s has the marks %s", serial, strings.Join(all, " "))
 	if readOnly {
-		out.say("disk %s is read-only", serial)
+		out.printLine("disk %s is read-only", serial)
 		return nil
 	}
 	mine := make([]byte, noteBytes)
@@ -78,7 +76,7 @@ func leaveNote(out *console, serial string, p boot.Params) error {
 	if err := f.Sync(); err != nil {
 		return err
 	}
-	out.say("disk %s has a note now", serial)
+	out.printLine("disk %s has a note now", serial)
 	return nil
 }
 

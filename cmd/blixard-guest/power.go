@@ -14,41 +14,41 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// press is a request to stop that came from the machine itself.
+// press is a shutdown request from the virtual hardware.
 type press string
 
 const (
 	powerButton press = "power button"
-	// ctrlAltDel is how Firecracker asks: it has no power button.
+	// ctrlAltDel is used by Firecracker, which has no power button.
 	ctrlAltDel press = "ctrl-alt-del"
 )
 
-// end ends the guest in the way that such a machine understands: Firecracker
-// takes a restart for the end, and a power-off for nothing.
-func (p press) end() {
+// shutDown ends the guest in the way that the sender of p expects. Firecracker exits on a reset, and
+// ignores a power-off.
+func (p press) shutDown() {
 	if p == ctrlAltDel {
-		restart()
+		resetMachine()
 	}
 	powerOff()
 }
 
-// watchPowerButton delivers presses. When it returns, whatever button the
-// loaded modules brought is being read.
+// watchPowerButton returns a channel of shutdown requests. All input devices that already exist are
+// open when it returns.
 func watchPowerButton() <-chan press {
 	pressed := make(chan press, 1)
 	watchCtrlAltDel(pressed)
 	w := inputWatcher{pressed: pressed, known: map[string]bool{}}
-	if !w.scan() {
+	if !w.scanDevices() {
 		go w.scanUntilFound()
 	}
 	return pressed
 }
 
-// watchCtrlAltDel asks the kernel to tell us instead of resetting the machine.
+// watchCtrlAltDel makes the kernel send SIGINT for Ctrl-Alt-Del, instead of resetting the machine.
 func watchCtrlAltDel(pressed chan<- press) {
 	sig := make(chan os.Signal, 1)
 	signal.Notify(sig, unix.SIGINT)
-	_ = unix.Reboot(unix.LINUX_REBOOT_CMD_CAD_OFF) // without it the kernel resets, which also ends us
+	_ = unix.Reboot(unix.LINUX_REBOOT_CMD_CAD_OFF) // on failure, the reset also ends the guest
 	go func() {
 		for range sig {
 			pressed <- ctrlAltDel
@@ -56,27 +56,26 @@ func watchCtrlAltDel(pressed chan<- press) {
 	}()
 }
 
-// inputWatcher reads every input device: which of them is the power button is
-// not worth asking, since nothing else sends its key.
+// inputWatcher reads all input devices. Only a power button sends the power key, so the devices need
+// no filtering.
 type inputWatcher struct {
 	pressed chan<- press
 	known   map[string]bool
 }
 
-// scanUntilFound waits for devices that appear late. It gives up, as a guest
-// without any power button must not look for it for ever.
+// scanUntilFound waits for a power button that appears late. The search gives up eventually, because
+// some machines have none.
 func (w inputWatcher) scanUntilFound() {
 	for wait := 20 * time.Millisecond; wait < time.Minute; wait *= 2 {
 		time.Sleep(wait)
-		if w.scan() {
+		if w.scanDevices() {
 			return
 		}
 	}
 }
 
-// scan starts to read the devices that are new, and says whether one of all is
-// a power button.
-func (w inputWatcher) scan() (found bool) {
+// scanDevices starts to read new devices, and reports whether any device is a power button.
+func (w inputWatcher) scanDevices() (found bool) {
 	devices, _ := filepath.Glob("/dev/input/event*")
 	for _, dev := range devices {
 		name, _ := os.ReadFile("/sys/class/input/" + filepath.Base(dev) + "/device/name")
@@ -89,12 +88,12 @@ func (w inputWatcher) scan() (found bool) {
 			continue // not ready yet: tried again by the next scan
 		}
 		w.known[dev] = true
-		go w.read(fd)
+		go w.readEvents(fd)
 	}
 	return found
 }
 
-func (w inputWatcher) read(fd int) {
+func (w inputWatcher) readEvents(fd int) {
 	defer unix.Close(fd)
 	buf := make([]byte, 64*inputEventSize)
 	for {
@@ -132,20 +131,20 @@ func powerPresses(events []byte) (n int) {
 	return n
 }
 
-// The rest ends the guest. None of it returns.
+// The functions below that end the guest never return.
 
 func powerOff() {
 	cmdline, _ := os.ReadFile("/proc/cmdline")
 	if endsByReset(string(cmdline)) {
-		restart()
+		resetMachine()
 	}
-	reboot(unix.LINUX_REBOOT_CMD_POWER_OFF)
+	syncAndReboot(unix.LINUX_REBOOT_CMD_POWER_OFF)
 }
 
-func restart() { reboot(unix.LINUX_REBOOT_CMD_RESTART) }
+func resetMachine() { syncAndReboot(unix.LINUX_REBOOT_CMD_RESTART) }
 
-// endsByReset says that a host takes a reset by the keyboard's controller for the
-// end of the machine: it is Firecracker that is told of with reboot=k.
+// endsByReset reports whether the hypervisor exits on a reset by the keyboard controller. The host
+// signals that for Firecracker with reboot=k.
 func endsByReset(cmdline string) bool {
 	ends := false
 	for _, w := range strings.Fields(cmdline) {
@@ -156,19 +155,18 @@ func endsByReset(cmdline string) bool {
 	return ends
 }
 
-func reboot(cmd int) {
+func syncAndReboot(cmd int) {
 	unix.Sync()
 	_ = unix.Reboot(cmd)
-	panicKernel() // it refused
+	panicKernel() // reboot(2) has failed
 }
 
-// panicKernel: the kernel does not survive its PID 1.
+// panicKernel exits process 1, which makes the kernel panic.
 func panicKernel() { os.Exit(1) }
 
-// exit makes QEMU exit with code, if it has an isa-debug-exit device at
-// 0xf4: a written v ends it with (v<<1)|1. Otherwise it powers off. 0 cannot
-// be written, and needs not be: a power-off exits with it.
-func exit(code int) {
+// exitMachine makes QEMU exit with code, through an isa-debug-exit device at port 0xf4: writing v
+// gives the code (v<<1)|1. Without that device, or for code 0, it powers off.
+func exitMachine(code int) {
 	const port = 0xf4
 	if code != 0 {
 		unix.Sync()
@@ -180,5 +178,5 @@ func exit(code int) {
 	powerOff()
 }
 
-// outb writes v to an I/O port; in outb_amd64.s.
+// outb writes v to an I/O port. See outb_amd64.s.
 func outb(port uint16, v byte)

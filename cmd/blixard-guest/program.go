@@ -25,8 +25,8 @@ import (
 	"github.com/blixard/blixard/vmm/guest/container"
 )
 
-// clientPatience is how long a program waits for the client that has created its VM.
-const clientPatience = time.Minute
+// clientTimeout is how long a program waits for the client that has created its VM.
+const clientTimeout = time.Minute
 
 // runProgram runs the program of a container image, and then ends the guest.
 func runProgram(out *console, p boot.Params, c *container.Config, pressed <-chan press) {
@@ -49,7 +49,7 @@ func runProgram(out *console, p boot.Params, c *container.Config, pressed <-chan
 
 	ns, program := &namespace{ready: make(chan struct{})}, agent.NewMain(log)
 	command := agent.Command{Argv: c.Argv, Env: append([]string{"HOSTNAME=" + c.Hostname, "container=blixard"}, c.Env...), Dir: c.Dir, User: c.User}
-	go serveAgent(out, &agent.Server{Defaults: command, Start: ns.startBeside, Main: program, Restored: refresh})
+	go serveAgent(out, &agent.Server{Defaults: command, Start: ns.startInside, Main: program, Restored: refreshAfterRestore})
 	if c.Terminal {
 		command.Terminal = &agent.Size{Rows: 24, Columns: 80}
 	}
@@ -57,7 +57,7 @@ func runProgram(out *console, p boot.Params, c *container.Config, pressed <-chan
 		select {
 		case <-program.Attached():
 		case <-stopping.Done():
-		case <-time.After(clientPatience):
+		case <-time.After(clientTimeout):
 		}
 	}
 	exit := agent.Exit{Code: agent.ExitFailed}
@@ -73,7 +73,7 @@ func runProgram(out *console, p boot.Params, c *container.Config, pressed <-chan
 	c.Leave()
 	switch ns.endSignal() { // reboot(2) reports its command to the parent of a PID namespace
 	case syscall.SIGHUP:
-		restart()
+		resetMachine()
 	case syscall.SIGINT:
 		exit.Code = 0
 	}
@@ -95,7 +95,7 @@ func markTime(step string) {
 
 // configureNetwork configures loopback and the interfaces, and returns their name servers.
 func configureNetwork(nets []boot.Net) (nameservers []netip.Addr, err error) {
-	if err := configure("lo", boot.Net{Addr: netip.MustParsePrefix("127.0.0.1/8")}); err != nil {
+	if err := configureInterface("lo", boot.Net{Addr: netip.MustParsePrefix("127.0.0.1/8")}); err != nil {
 		return nil, err
 	}
 	for _, n := range nets {
@@ -103,7 +103,7 @@ func configureNetwork(nets []boot.Net) (nameservers []netip.Addr, err error) {
 		if err != nil {
 			return nil, err
 		}
-		if err := configure(name, n); err != nil {
+		if err := configureInterface(name, n); err != nil {
 			return nil, err
 		}
 		for _, server := range n.DNS {
@@ -115,8 +115,8 @@ func configureNetwork(nets []boot.Net) (nameservers []netip.Addr, err error) {
 	return nameservers, nil
 }
 
-// namespace is the PID namespace of a container image. Its program is process 1 there, which systemd
-// requires. The kernel ends all other processes with that one.
+// namespace is the PID namespace of a container image. The image's program is process 1 there, which
+// systemd requires. When it exits, the kernel kills all other processes in the namespace.
 type namespace struct {
 	ready chan struct{} // closed when init runs
 	init  *exec.Cmd
@@ -171,7 +171,7 @@ func (n *namespace) startInit(cmd *exec.Cmd) error {
 	return nil
 }
 
-// runLauncher becomes the program, or writes the number of an error to descriptor 3.
+// runLauncher executes the program, or writes an errno to descriptor 3.
 func runLauncher() {
 	const failures = 3
 	syscall.CloseOnExec(failures)
@@ -192,8 +192,8 @@ func runLauncher() {
 	_, _ = unix.Write(failures, []byte{byte(errno)})
 }
 
-// startBeside starts another process in the namespace, as soon as that exists.
-func (n *namespace) startBeside(cmd *exec.Cmd) error {
+// startInside starts another process in the namespace, as soon as that exists.
+func (n *namespace) startInside(cmd *exec.Cmd) error {
 	<-n.ready
 	started := make(chan error)
 	go func() {

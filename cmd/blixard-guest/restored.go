@@ -15,9 +15,10 @@ import (
 	"github.com/blixard/blixard/vmm/guest/agent"
 )
 
-// refresh sets the seed, the time and the name, if there is one. It continues after a failure.
-func refresh(r agent.Restored) (step time.Duration, err error) {
-	err = reseed(r.Seed)
+// refreshAfterRestore sets the random seed, the clock and, if given, the host name of a restored
+// guest. refreshAfterRestore returns how far the clock has moved, and continues after a failure.
+func refreshAfterRestore(r agent.Restored) (step time.Duration, err error) {
+	err = reseedRandom(r.Seed)
 	now, before := unix.NsecToTimespec(r.UnixNS), time.Now()
 	if clockErr := unix.ClockSettime(unix.CLOCK_REALTIME, &now); clockErr != nil {
 		err = errors.Join(err, fmt.Errorf("set the clock: %w", clockErr))
@@ -37,15 +38,15 @@ func setHostname(name string) error {
 	return nil
 }
 
-// reseed has the kernel draw from a seed that no other has, and at once: until it does
-// that by itself, a minute may pass.
-func reseed(seed []byte) error {
+// reseedRandom adds a unique seed to the kernel's pool and forces a reseed, which could otherwise
+// take a minute.
+func reseedRandom(seed []byte) error {
 	f, err := os.OpenFile("/dev/urandom", os.O_WRONLY, 0)
 	if err != nil {
 		return fmt.Errorf("reseed: %w", err)
 	}
 	defer f.Close()
-	// struct rand_pool_info: bits of entropy, bytes, and those.
+	// struct rand_pool_info: entropy in bits, size in bytes, data.
 	info := make([]byte, 8+(len(seed)+3)&^3)
 	binary.LittleEndian.PutUint32(info, uint32(len(seed)*8))
 	binary.LittleEndian.PutUint32(info[4:], uint32(len(seed)))

@@ -15,18 +15,18 @@ import (
 	"github.com/blixard/blixard/vmm/guest/boot"
 )
 
-// In a share, the host's note is a file, and ours is another.
+// The host and the guest each write one file in a share.
 const (
 	hostsNote  = "note-of-the-host"
 	guestsNote = "note-of-the-guest"
 )
 
-// mountShares mounts folders of the host, says what is noted in them, and leaves a
-// note of our own in those that can be written.
+// mountShares mounts the shares in p.Share, prints the host's note in each, and writes the guest's
+// note if possible.
 func mountShares(out *console, p boot.Params) {
 	for _, tag := range strings.FieldsFunc(p.Share, func(r rune) bool { return r == ',' }) {
 		if err := mountShare(out, tag, fmt.Sprintf("uid=%s attempt=%d\n", p.UID, p.Attempt)); err != nil {
-			out.say("error: share %s: %v", tag, err)
+			out.printLine("error: share %s: %v", tag, err)
 		}
 	}
 }
@@ -43,15 +43,15 @@ func mountShare(out *console, tag, note string) error {
 	if err != nil {
 		return err
 	}
-	out.say("share %s holds %q", tag, bytes.TrimSpace(held))
+	out.printLine("share %s holds %q", tag, bytes.TrimSpace(held))
 	err = os.WriteFile(filepath.Join(dir, guestsNote), []byte(note), 0o644)
 	if errors.Is(err, unix.EROFS) {
-		out.say("share %s is read-only", tag)
+		out.printLine("share %s is read-only", tag)
 		return nil
 	}
 	if err != nil {
 		return err
 	}
-	out.say("share %s has a note now", tag)
+	out.printLine("share %s has a note now", tag)
 	return nil
 }

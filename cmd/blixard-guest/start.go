@@ -11,8 +11,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// mountAll mounts what it can. A guest without one of these is still worth
-// having on the console.
+// mountAll mounts the virtual file systems, and continues after a failure, so that the guest can
+// still report it on the console.
 func mountAll() error {
 	var errs []error
 	for _, m := range []struct{ kind, dir string }{
@@ -26,8 +26,8 @@ func mountAll() error {
 	return errors.Join(errs...)
 }
 
-// openConsole opens the console with blocking writes. Without any it returns
-// what PID 1 was started with, which may be nothing.
+// openConsole opens the console with blocking writes. The fallback is standard output, which may be
+// closed.
 func openConsole() *console {
 	for _, path := range []string{"/dev/console", "/dev/ttyS0"} {
 		if fd, err := unix.Open(path, unix.O_RDWR|unix.O_NOCTTY|unix.O_CLOEXEC, 0); err == nil {
@@ -37,9 +37,8 @@ func openConsole() *console {
 	return &console{os.Stdout}
 }
 
-// loadModules loads every module in dir in the order of the names, which is
-// the order that the packer chose. One that fails does not stop the rest: a
-// module for hardware that is not there may refuse to load.
+// loadModules loads the modules in dir, sorted by the names that the packer chose. Loading continues
+// after a failure, because a module may refuse to load without its hardware.
 func loadModules(dir string) []error {
 	paths, err := filepath.Glob(filepath.Join(dir, "*.ko"))
 	if err != nil {
@@ -62,7 +61,7 @@ func loadModule(path string) error {
 	defer unix.Close(fd)
 	err = unix.FinitModule(fd, "", 0)
 	if errors.Is(err, unix.EEXIST) || errors.Is(err, unix.ENODEV) {
-		return nil // built in, or nothing for it to drive
+		return nil // built in, or no matching device
 	}
 	return err
 }

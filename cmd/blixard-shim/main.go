@@ -1,12 +1,20 @@
-// Command blixard-shim owns one VM process: it starts it, reports its exit, and
-// is killed by the kernel, with the VM, when the host's lease has passed.
+// Command blixard-shim starts one VM process and reports its exit. When the host's lease expires,
+// the kernel kills the shim and the VM.
 //
 //	blixard-shim -dir VMDIR
 //
-// VMDIR/start.json says what to start. Exit codes: 0 the VM ran and ended, 1
-// trouble, 2 usage, 3 the directory is locked, 4 no good lease page, 5 the
-// deadline has passed, 6 no good start.json, 7 the VM could not be executed. But
-// for 1, 2 and 3, VMDIR/exit.json says more.
+// VMDIR/start.json describes the process. The exit codes are:
+//
+//	0  the VM ran and ended
+//	1  other error
+//	2  wrong usage
+//	3  the directory is locked
+//	4  no valid lease page
+//	5  the deadline has passed
+//	6  no valid start.json
+//	7  the VM could not be executed
+//
+// Except for 1, 2 and 3, VMDIR/exit.json has the details.
 package main
 
 import (
@@ -16,7 +24,7 @@ import (
 	"github.com/blixard/blixard/vmm/shim/shimproc"
 )
 
-// PDEATHSIG follows the thread that forks: main keeps the first one.
+// PDEATHSIG fires when the forking thread ends, so main stays on the first thread.
 func init() { runtime.LockOSThread() }
 
 func main() { os.Exit(shimproc.Main(os.Args[1:])) }

@@ -13,14 +13,13 @@ import (
 	"github.com/blixard/blixard/sim"
 )
 
-// other is the second process of a double run: it differs in everything that
-// must not matter.
-var other = []string{"GOMAXPROCS=3", "GOGC=30"}
+// secondEnv gives the second process of a double run other runtime settings, which must not affect
+// the result.
+var secondEnv = []string{"GOMAXPROCS=3", "GOGC=30"}
 
-// double runs run each seed in two processes if another program is
-// given, and compares the hashes of all that happened. A promise that both break
-// is a failure as in any soak.
-func double(args []string) int {
+// doubleCommand runs each seed in two processes, optionally of different builds, and compares the
+// trace hashes. A failed check is reported as in a soak.
+func doubleCommand(args []string) int {
 	f := flag.NewFlagSet("double", flag.ContinueOnError)
 	seeds := f.Uint64("seeds", 100, "number of seeds")
 	which := worldFlags(f)
@@ -35,10 +34,10 @@ func double(args []string) int {
 	results, ends, stop := make(chan sim.Result), make(chan error, 2), make(chan struct{})
 	for _, p := range []pool{
 		{which: *which, seeds: *seeds, jobs: 1, env: []string{"GOMAXPROCS=1"}},
-		{which: *which, seeds: *seeds, jobs: 1, env: other, program: *program},
+		{which: *which, seeds: *seeds, jobs: 1, env: secondEnv, program: *program},
 	} {
 		go func() {
-			ends <- p.each(func(r sim.Result) bool {
+			ends <- p.forEachResult(func(r sim.Result) bool {
 				select {
 				case results <- r:
 					return true
@@ -67,7 +66,7 @@ func double(args []string) int {
 				continue
 			}
 			delete(waiting, r.Seed)
-			t.add(r)
+			t.addResult(r)
 			t.twice++
 			if r.Failure != nil {
 				fmt.Printf("BROKEN: seed %d, profile %s: %s\n", r.Seed, r.Profile, r.Failure.Promise)
@@ -75,7 +74,7 @@ func double(args []string) int {
 			if (was.Hash != r.Hash || (was.Failure == nil) != (r.Failure == nil)) && parted == nil {
 				parted = &r
 			}
-			if !stopped && (parted != nil || len(t.failed) >= mostFailures) {
+			if !stopped && (parted != nil || len(t.failed) >= maxFailures) {
 				stopped = true
 				close(stop)
 			}
@@ -88,28 +87,28 @@ func double(args []string) int {
 	}
 	if *report != "" {
 		if err := writeReport(*report, &t, time.Since(start)); err != nil {
-			return fail(err)
+			return reportError(err)
 		}
 		fmt.Println("report:", *report)
 	}
 	switch {
 	case parted != nil:
-		fmt.Printf("BROKEN: seed %d has two different runs\n\n%s\n", parted.Seed, whereTheyPart(*which, *parted, *program))
+		fmt.Printf("BROKEN: seed %d has two different runs\n\n%s\n", parted.Seed, findDivergence(*which, *parted, *program))
 		return 1
 	case failed != nil:
-		return fail(failed)
+		return reportError(failed)
 	}
 	fmt.Printf("%d double runs, %v simulated twice, in %v: always the same hash; %d failures\n",
 		t.runs, t.simulated.Round(time.Second), time.Since(start).Round(time.Second), len(t.failed))
 	if len(t.failed) > 0 {
-		t.failed[0].Report(os.Stdout, commit())
+		t.failed[0].Report(os.Stdout, gitCommit())
 		return 1
 	}
 	return 0
 }
 
-// whereTheyPart runs a seed in both ways again, and compares event by event.
-func whereTheyPart(w which, r sim.Result, program string) string {
+// findDivergence runs a seed in both ways again, and describes the first event that differs.
+func findDivergence(w worldSelector, r sim.Result, program string) string {
 	self, err := os.Executable()
 	if err != nil {
 		return err.Error()
@@ -119,11 +118,11 @@ func whereTheyPart(w which, r sim.Result, program string) string {
 		program string
 		env     []string
 	}
-	ways := []way{{self, []string{"GOMAXPROCS=1"}}, {cmp.Or(program, self), other}}
+	ways := []way{{self, []string{"GOMAXPROCS=1"}}, {cmp.Or(program, self), secondEnv}}
 	run := func(y way, args ...string) []byte {
-		cmd := exec.Command(y.program, append(args, w.flags()...)...)
+		cmd := exec.Command(y.program, append(args, w.toFlags()...)...)
 		cmd.Env = append(os.Environ(), y.env...)
-		out, _ := cmd.Output() // a world that fails ends with 1
+		out, _ := cmd.Output() // a failed run exits with 1
 		return out
 	}
 	var marks [2][]sim.Mark
@@ -132,11 +131,11 @@ func whereTheyPart(w which, r sim.Result, program string) string {
 			return err.Error()
 		}
 	}
-	event, text := sim.Part(marks[0], marks[1])
+	event, text := sim.FindDivergence(marks[0], marks[1])
 	if event == 0 {
 		return "run again, it is one run: what makes the difference is chance; sim.Twice may meet it"
 	}
-	// In words, up to that event and no further.
+	// Show the last log lines of both runs, up to that event.
 	w.until = fmt.Sprint(event + 1)
 	for i, y := range ways {
 		lines := bytes.Split(bytes.TrimSpace(run(y, "run", "-words")), []byte("\n"))
@@ -145,26 +144,27 @@ func whereTheyPart(w which, r sim.Result, program string) string {
 	return text
 }
 
-// marks prints the marks of a world, for another process to compare.
-func marks(args []string) int {
+// marksCommand prints the sim.Marks of a run, for findDivergence to compare.
+func marksCommand(args []string) int {
 	f := flag.NewFlagSet("marks", flag.ContinueOnError)
 	which := worldFlags(f)
 	if f.Parse(args) != nil {
 		return 2
 	}
-	cfg, err := which.config(f.Args())
+	cfg, err := which.loadConfig(f.Args())
 	if err != nil {
-		return fail(err)
+		return reportError(err)
 	}
 	_, list := sim.Marks(cfg)
 	if err := sim.WriteMarks(os.Stdout, list); err != nil {
-		return fail(err)
+		return reportError(err)
 	}
 	return 0
 }
 
-// worker runs seeds and prints a Result a line: what a pool starts.
-func worker(args []string) int {
+// workerCommand is the child process of a pool. A worker runs seeds, and prints one JSON Result per
+// line.
+func workerCommand(args []string) int {
 	f := flag.NewFlagSet("worker", flag.ContinueOnError)
 	which := worldFlags(f)
 	step := f.Uint64("step", 1, "distance between seeds")
@@ -178,12 +178,12 @@ func worker(args []string) int {
 	start := time.Now()
 	out := json.NewEncoder(os.Stdout)
 	if *story != "" {
-		return crashes(*story, *which, *step, *last, out)
+		return runCrashPoints(*story, *which, *step, *last, out)
 	}
 	for ; which.seed <= *last && (*within == 0 || time.Since(start) < *within); which.seed += *step {
-		cfg, err := which.config(nil)
+		cfg, err := which.loadConfig(nil)
 		if err != nil {
-			return fail(err)
+			return reportError(err)
 		}
 		run := sim.Run
 		if *twice > 0 && which.seed%*twice == 0 {

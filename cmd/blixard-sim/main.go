@@ -1,6 +1,5 @@
-// Command blixard-sim runs simulated clusters: one seed, or many in parallel
-// processes, until one breaks a promise; it then shrinks what happened to a few
-// lines. `blixard sim` executes it.
+// Command blixard-sim runs simulated clusters: one seed, or many in parallel processes until a check
+// fails. The command can shrink a failure to a few lines. `blixard sim` executes it.
 //
 //	blixard-sim run    WORLD [-words] [-until STEP]
 //	blixard-sim soak   -seeds K [-first N] [-jobs J] [-out DIR]
@@ -11,7 +10,7 @@
 //	blixard-sim enumerate [create|leader|fence|migration|volume|leave]
 //	blixard-sim mutants [-few] [NAME...]
 //
-// where WORLD is -seed N [-profile P] [-mutant NAME], or the file of a transcript.
+// WORLD is -seed N [-profile P] [-mutant NAME], or the file of a transcript.
 package main
 
 import (
@@ -31,39 +30,39 @@ func main() {
 	if os.Getenv("GOGC") == "" {
 		debug.SetGCPercent(400) // a World is small, and makes much garbage
 	}
-	os.Exit(command(os.Args[1:]))
+	os.Exit(dispatchCommand(os.Args[1:]))
 }
 
-func command(args []string) int {
+func dispatchCommand(args []string) int {
 	if len(args) == 0 {
-		return usage()
+		return printUsage()
 	}
 	switch args[0] {
 	case "run":
-		return run(args[1:])
+		return runCommand(args[1:])
 	case "soak":
-		return soak(args[1:])
+		return soakCommand(args[1:])
 	case "shrink":
-		return shrink(args[1:])
+		return shrinkCommand(args[1:])
 	case "show":
-		return show(args[1:])
+		return showCommand(args[1:])
 	case "enumerate":
-		return enumerate(args[1:])
+		return enumerateCommand(args[1:])
 	case "mutants":
 		return searchMutants(args[1:])
 	case "mutant":
-		return oneMutant(args[1:])
+		return mutantCommand(args[1:])
 	case "double":
-		return double(args[1:])
+		return doubleCommand(args[1:])
 	case "marks":
-		return marks(args[1:])
+		return marksCommand(args[1:])
 	case "worker":
-		return worker(args[1:])
+		return workerCommand(args[1:])
 	}
-	return usage()
+	return printUsage()
 }
 
-func usage() int {
+func printUsage() int {
 	fmt.Fprint(os.Stderr, `usage:
   blixard-sim run WORLD [-words] [-until STEP]        run one world
   blixard-sim soak -seeds K [-first N] [-jobs J]      run many seeds, with a process per core, until one fails
@@ -78,12 +77,12 @@ WORLD is -seed N [-profile P] [-mutant NAME], or the FILE of a transcript.
 	return 2
 }
 
-func fail(err error) int {
+func reportError(err error) int {
 	fmt.Fprintln(os.Stderr, "blixard-sim:", err)
 	return 2
 }
 
-func run(args []string) int {
+func runCommand(args []string) int {
 	f := flag.NewFlagSet("run", flag.ContinueOnError)
 	which := worldFlags(f)
 	words := f.Bool("words", false, "print each event")
@@ -92,9 +91,9 @@ func run(args []string) int {
 	if f.Parse(args) != nil {
 		return 2
 	}
-	cfg, err := which.config(f.Args())
+	cfg, err := which.loadConfig(f.Args())
 	if err != nil {
-		return fail(err)
+		return reportError(err)
 	}
 	if *words {
 		cfg.Log = os.Stdout
@@ -104,21 +103,21 @@ func run(args []string) int {
 	r := sim.Run(cfg)
 	if *asJSON {
 		if err := json.NewEncoder(os.Stdout).Encode(r); err != nil {
-			return fail(err)
+			return reportError(err)
 		}
 		return 0
 	}
 	fmt.Printf("seed %d: %v simulated in %v, %d events, %d steps\n", r.Seed, r.Simulated, time.Since(start).Round(time.Millisecond), r.Events, r.Steps)
 	fmt.Printf("faults: %v\njudged: %v\ntrace hash: %016x\n", r.Faults, r.Judged, r.Hash)
 	if r.Failure != nil {
-		r.Report(os.Stdout, commit())
+		r.Report(os.Stdout, gitCommit())
 		return 1
 	}
 	return 0
 }
 
-// commit of this program, or of the directory that it runs in.
-func commit() string {
+// gitCommit returns the commit of this build, or else that of the working directory.
+func gitCommit() string {
 	if info, ok := debug.ReadBuildInfo(); ok {
 		for _, s := range info.Settings {
 			if s.Key == "vcs.revision" {

@@ -14,8 +14,8 @@ import (
 	"github.com/blixard/blixard/sim/mutants"
 )
 
-// searchMutants plants every known bug, or those that are named, each in a
-// process of its own, and says who found it and how soon.
+// searchMutants activates all planted bugs or the named ones, each in its own process. searchMutants
+// prints which check finds each bug, and how soon.
 func searchMutants(args []string) int {
 	f := flag.NewFlagSet("mutants", flag.ContinueOnError)
 	seeds := f.Int("seeds", 500, "maximum number of seeds for each bug")
@@ -49,7 +49,7 @@ func searchMutants(args []string) int {
 	start := time.Now()
 	fmt.Printf("%-22s %-38s %8s %11s %7s\n", "MUTANT", "CAUGHT BY", "IN", "SIMULATED", "WALL")
 	caught, soon := 0, 0
-	for r := range inOrder(list, *jobs, flags) {
+	for r := range searchAll(list, *jobs, flags) {
 		by := r.By
 		if !r.OK {
 			by = "MISSED " + by
@@ -76,12 +76,11 @@ func searchMutants(args []string) int {
 	return min(len(list)-caught, 1)
 }
 
-// enoughMutants are so many that the share that is found soon says something.
+// enoughMutants is the smallest sample for which the share of quickly found bugs is checked.
 const enoughMutants = 50
 
-// inOrder searches for several at a time, and gives what was found in the order
-// of the list.
-func inOrder(list []mutants.Mutant, jobs int, flags []string) func(yield func(mutants.Find) bool) {
+// searchAll searches for several bugs in parallel, and yields the results in the order of the list.
+func searchAll(list []mutants.Mutant, jobs int, flags []string) func(yield func(mutants.Find) bool) {
 	found := make([]chan mutants.Find, len(list))
 	turn := make(chan struct{}, jobs)
 	for i := range found {
@@ -91,7 +90,7 @@ func inOrder(list []mutants.Mutant, jobs int, flags []string) func(yield func(mu
 		for i, m := range list {
 			turn <- struct{}{}
 			go func() {
-				found[i] <- search(m.Name, flags)
+				found[i] <- searchInChild(m.Name, flags)
 				<-turn
 			}()
 		}
@@ -105,9 +104,9 @@ func inOrder(list []mutants.Mutant, jobs int, flags []string) func(yield func(mu
 	}
 }
 
-// search looks for one in a process of its own: a World has all of a process,
-// and a bug may end it.
-func search(name string, flags []string) mutants.Find {
+// searchInChild searches for one bug in a child process. A World needs a process to itself, and the
+// bug may crash it.
+func searchInChild(name string, flags []string) mutants.Find {
 	r := mutants.Find{Name: name}
 	self, err := os.Executable()
 	if err == nil {
@@ -124,8 +123,8 @@ func search(name string, flags []string) mutants.Find {
 	return r
 }
 
-// oneMutant looks for one and prints a Find: what searchMutants starts.
-func oneMutant(args []string) int {
+// mutantCommand is the child process of searchInChild, and prints a Find as JSON.
+func mutantCommand(args []string) int {
 	f := flag.NewFlagSet("mutant", flag.ContinueOnError)
 	seeds := f.Int("seeds", 500, "maximum number of seeds")
 	first := f.Uint64("first", 1, "first seed")

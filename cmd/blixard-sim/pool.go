@@ -13,21 +13,22 @@ import (
 
 // pool runs many seeds, in a process per core.
 type pool struct {
-	which   which
-	seeds   uint64 // from which.seed on
+	which   worldSelector
+	seeds   uint64 // how many, starting at which.seed
 	jobs    int
-	flags   []string // of a worker, besides those that say which world
+	flags   []string // for workers, in addition to the flags of which
 	program string   // another build of this program; empty: this one
-	env     []string // besides our own
+	env     []string // added to the environment of workers
 }
 
-// each hands over results as they come, in no order, until seen says enough.
-func (p pool) each(seen func(sim.Result) bool) error {
+// forEachResult runs the workers, and calls seen with each result as it arrives, until seen returns
+// false.
+func (p pool) forEachResult(seen func(sim.Result) bool) error {
 	results, ends := make(chan sim.Result), make(chan error)
 	stop := make(chan struct{})
 	var workers []*exec.Cmd
 	for j := range uint64(p.jobs) {
-		cmd, pipe, err := p.start(j)
+		cmd, pipe, err := p.startWorker(j)
 		if err != nil {
 			return err
 		}
@@ -69,15 +70,15 @@ func (p pool) each(seen func(sim.Result) bool) error {
 	return err
 }
 
-// start starts the j-th worker, which takes every jobs-th seed.
-func (p pool) start(j uint64) (*exec.Cmd, io.Reader, error) {
+// startWorker starts the j-th worker, which takes every jobs-th seed.
+func (p pool) startWorker(j uint64) (*exec.Cmd, io.Reader, error) {
 	self, err := os.Executable()
 	if err != nil {
 		return nil, nil, err
 	}
 	mine := p.which
 	mine.seed += j
-	args := append([]string{"worker", fmt.Sprintf("-step=%d", p.jobs), fmt.Sprintf("-last=%d", p.which.seed+p.seeds-1)}, mine.flags()...)
+	args := append([]string{"worker", fmt.Sprintf("-step=%d", p.jobs), fmt.Sprintf("-last=%d", p.which.seed+p.seeds-1)}, mine.toFlags()...)
 	cmd := exec.Command(cmp.Or(p.program, self), append(args, p.flags...)...)
 	cmd.Stderr = os.Stderr
 	cmd.Env = append(os.Environ(), p.env...)

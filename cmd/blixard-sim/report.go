@@ -12,24 +12,24 @@ import (
 	"github.com/blixard/blixard/sim"
 )
 
-// total is what a soak has seen.
-type total struct {
+// soakTotals accumulates the results of a soak.
+type soakTotals struct {
 	profile     string
 	runs, twice int
 	simulated   time.Duration
 	events      uint64
-	// By name: how often, and in how many runs.
+	// These maps count by name: first the occurrences, then the runs with at least one.
 	faults, judged       map[string]int
 	faultsRuns, judgedIn map[string]int
 	used                 sim.UsedFields
 	failed               []sim.Result
 }
 
-func newTotal() total {
-	return total{faults: map[string]int{}, judged: map[string]int{}, faultsRuns: map[string]int{}, judgedIn: map[string]int{}, used: sim.UsedFields{}}
+func newTotal() soakTotals {
+	return soakTotals{faults: map[string]int{}, judged: map[string]int{}, faultsRuns: map[string]int{}, judgedIn: map[string]int{}, used: sim.UsedFields{}}
 }
 
-func (t *total) add(r sim.Result) {
+func (t *soakTotals) addResult(r sim.Result) {
 	t.runs++
 	t.simulated += r.Simulated
 	t.events += r.Events
@@ -47,14 +47,14 @@ func (t *total) add(r sim.Result) {
 	}
 }
 
-// enough seeds tell whether something is active in one of a hundred.
-const enough = 500
+// enoughSeeds is the smallest soak for which a coverage of 1% is required.
+const enoughSeeds = 500
 
-// idle names what was never active, or, when there were enough seeds to tell, in
-// less than one of a hundred: a soak with such has proved less than it says.
+// coverageGaps lists the faults and checkers that were never active. With enoughSeeds, it also lists
+// those active in less than 1% of the seeds, and unused fields.
 //
-// A soak of moves has proved nothing unless each part of them was met.
-func (t *total) idle() (missing []string) {
+// The profile "moving" instead requires each of sim.MoveProbes and moveJudges once.
+func (t *soakTotals) coverageGaps() (missing []string) {
 	if t.profile == "moving" {
 		for _, name := range sim.MoveProbes {
 			if t.faultsRuns[name] == 0 {
@@ -73,14 +73,14 @@ func (t *total) idle() (missing []string) {
 			switch n := runs[name]; {
 			case n == 0:
 				missing = append(missing, "the "+what+" "+name+" was never active")
-			case t.runs >= enough && 100*n < t.runs:
-				missing = append(missing, fmt.Sprintf("the %s %s was active in %s of the seeds, and should be in 1%%", what, name, t.share(n)))
+			case t.runs >= enoughSeeds && 100*n < t.runs:
+				missing = append(missing, fmt.Sprintf("the %s %s was active in %s of the seeds, and should be in 1%%", what, name, t.percentOfRuns(n)))
 			}
 		}
 	}
 	look("fault", sim.FaultNames(), t.faultsRuns)
 	look("judge of", sim.JudgeNames, t.judgedIn)
-	if t.runs >= enough {
+	if t.runs >= enoughSeeds {
 		for _, name := range sim.UnusedFields(t.used) {
 			missing = append(missing, fmt.Sprintf("no client, host or leader has set %s", name))
 		}
@@ -88,30 +88,31 @@ func (t *total) idle() (missing []string) {
 	return missing
 }
 
-// moveJudges are those without whom a soak of moves proves nothing.
+// moveJudges are the checkers that a soak of migrations must exercise.
 var moveJudges = []string{"migrations", "copies", "placed", "capacity", "states", "witness", "volumes", "addresses"}
 
-func (t *total) share(runs int) string {
+func (t *soakTotals) percentOfRuns(runs int) string {
 	return fmt.Sprintf("%.1f%%", 100*float64(runs)/float64(max(t.runs, 1)))
 }
 
-// print says how often each fault struck and each judge judged, and in which
-// share of the seeds; the rarest first.
-func (t *total) print(out io.Writer) {
+// printCoverage prints how often each fault, probe and checker was active, and in which share of the
+// seeds. The rarest come first.
+func (t *soakTotals) printCoverage(out io.Writer) {
 	list := func(title string, names []string, count, runs map[string]int) {
 		fmt.Fprintf(out, "%-20s %9s %8s\n", title, "times", "in seeds")
 		slices.SortFunc(names, func(a, b string) int { return cmp.Or(cmp.Compare(runs[a], runs[b]), cmp.Compare(a, b)) })
 		for _, name := range names {
-			fmt.Fprintf(out, "  %-18s %9d %8s\n", name, count[name], t.share(runs[name]))
+			fmt.Fprintf(out, "  %-18s %9d %8s\n", name, count[name], t.percentOfRuns(runs[name]))
 		}
 	}
 	list("fault", sim.FaultNames(), t.faults, t.faultsRuns)
-	list("probe", t.probes(), t.faults, t.faultsRuns)
+	list("probe", t.probeNames(), t.faults, t.faultsRuns)
 	list("judge", slices.Clone(sim.JudgeNames), t.judged, t.judgedIn)
 }
 
-// probes are rare places that were reached, and no faults.
-func (t *total) probes() (names []string) {
+// probeNames returns the entries of t.faults that are not faults. They mark rare code paths that
+// were reached.
+func (t *soakTotals) probeNames() (names []string) {
 	for _, name := range slices.Sorted(maps.Keys(t.faults)) {
 		if !slices.Contains(sim.FaultNames(), name) {
 			names = append(names, name)
@@ -120,8 +121,8 @@ func (t *total) probes() (names []string) {
 	return names
 }
 
-// report writes what a soak has seen, for people who were not there.
-func (t *total) report(out io.Writer, commit string, wall time.Duration) {
+// writeMarkdown writes the report of a soak.
+func (t *soakTotals) writeMarkdown(out io.Writer, commit string, wall time.Duration) {
 	fmt.Fprintf(out, "# Soak of the simulator\n\n")
 	fmt.Fprintf(out, "Commit %s; %d seeds, %.1f hours simulated, %d events, in %v. %d of the seeds were run twice.\n",
 		commit, t.runs, t.simulated.Hours(), t.events, wall.Round(time.Second), t.twice)
@@ -129,17 +130,17 @@ func (t *total) report(out io.Writer, commit string, wall time.Duration) {
 	for _, r := range t.failed {
 		fmt.Fprintf(out, "- seed %d, profile %s: %s, at %v\n  `%s`\n", r.Seed, r.Profile, r.Failure.Promise, r.Failure.At.Round(time.Millisecond), r.Command())
 	}
-	if missing := t.idle(); len(missing) > 0 {
+	if missing := t.coverageGaps(); len(missing) > 0 {
 		fmt.Fprintf(out, "\nINCOMPLETE: %s.\n", strings.Join(missing, "; "))
 	}
-	t.table(out, "Faults", sim.FaultNames(), t.faults, t.faultsRuns)
-	t.table(out, "Probes: rare places that were reached", t.probes(), t.faults, t.faultsRuns)
-	t.table(out, "Judges: what each had before it", sim.JudgeNames, t.judged, t.judgedIn)
+	t.writeTable(out, "Faults", sim.FaultNames(), t.faults, t.faultsRuns)
+	t.writeTable(out, "Probes: rare places that were reached", t.probeNames(), t.faults, t.faultsRuns)
+	t.writeTable(out, "Judges: what each had before it", sim.JudgeNames, t.judged, t.judgedIn)
 }
 
-func (t *total) table(out io.Writer, title string, names []string, count, runs map[string]int) {
+func (t *soakTotals) writeTable(out io.Writer, title string, names []string, count, runs map[string]int) {
 	fmt.Fprintf(out, "\n## %s\n\n| | times | in seeds |\n|---|---|---|\n", title)
 	for _, name := range slices.Sorted(slices.Values(names)) {
-		fmt.Fprintf(out, "| %s | %d | %s |\n", name, count[name], t.share(runs[name]))
+		fmt.Fprintf(out, "| %s | %d | %s |\n", name, count[name], t.percentOfRuns(runs[name]))
 	}
 }

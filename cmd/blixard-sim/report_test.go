@@ -8,9 +8,9 @@ import (
 	"github.com/blixard/blixard/sim"
 )
 
-// A soak names what was never active and, once it has seen enough seeds, what was
-// active in less than one of a hundred.
-func TestIdle(t *testing.T) {
+// A soak reports faults and checkers that were never active. With enough seeds, it also reports
+// those active in less than 1% of them.
+func TestSoakReportsCoverageGaps(t *testing.T) {
 	full := sim.Result{Faults: map[string]int{}, Judged: map[string]int{}}
 	for _, name := range sim.FaultNames() {
 		full.Faults[name] = 3
@@ -36,22 +36,22 @@ func TestIdle(t *testing.T) {
 				r.Judged[name] = n
 			}
 		}
-		r.Judged[judge] = 0 // named, and nothing
+		r.Judged[judge] = 0 // present, with a count of 0
 		return r
 	}
 	soak := func(runs, complete int) (missing []string) {
 		t := newTotal()
 		for i := range runs {
 			if i < complete {
-				t.add(full)
+				t.addResult(full)
 			} else {
-				t.add(without("Echo", "policy"))
+				t.addResult(without("Echo", "policy"))
 			}
 		}
-		return t.idle()
+		return t.coverageGaps()
 	}
 	for _, c := range []struct{ runs, complete, missing int }{
-		{100, 100, 0}, {100, 0, 2}, {100, 1, 0}, {enough, 4, 2}, {enough, 5, 0}, {enough, 0, 2},
+		{100, 100, 0}, {100, 0, 2}, {100, 1, 0}, {enoughSeeds, 4, 2}, {enoughSeeds, 5, 0}, {enoughSeeds, 0, 2},
 	} {
 		missing := soak(c.runs, c.complete)
 		named := func(name string) bool {
@@ -67,12 +67,12 @@ func TestIdle(t *testing.T) {
 	for _, name := range sim.MoveProbes {
 		full.Faults[name] = 1
 	}
-	moving.add(without(sim.MoveProbes[0], "volumes"))
-	if missing := moving.idle(); len(missing) != 2 {
+	moving.addResult(without(sim.MoveProbes[0], "volumes"))
+	if missing := moving.coverageGaps(); len(missing) != 2 {
 		t.Errorf("a soak of moves lacks %q, want a probe and a judge", missing)
 	}
-	moving.add(full)
-	if missing := moving.idle(); len(missing) != 0 {
+	moving.addResult(full)
+	if missing := moving.coverageGaps(); len(missing) != 0 {
 		t.Errorf("a soak of moves lacks %q", missing)
 	}
 }

@@ -9,19 +9,19 @@ import (
 	"github.com/blixard/blixard/sim"
 )
 
-// show films a world and writes the page.
-func show(args []string) int {
+// showCommand runs a world, and writes its timeline as an HTML page.
+func showCommand(args []string) int {
 	f := flag.NewFlagSet("show", flag.ContinueOnError)
 	which := worldFlags(f)
 	out := f.String("o", "", "file for the page (default: a temporary file)")
 	if f.Parse(args) != nil {
 		return 2
 	}
-	cfg, err := which.config(f.Args())
+	cfg, err := which.loadConfig(f.Args())
 	if err != nil {
-		return fail(err)
+		return reportError(err)
 	}
-	film := sim.Shoot(cfg)
+	film := sim.RecordFilm(cfg)
 	if f.NArg() == 1 {
 		film.Command = "blixard-sim run " + f.Arg(0)
 	}
@@ -29,14 +29,14 @@ func show(args []string) int {
 		*out = filepath.Join(os.TempDir(), fmt.Sprintf("blixard-sim-%d.html", cfg.Seed))
 	}
 	if err := writePage(*out, film); err != nil {
-		return fail(err)
+		return reportError(err)
 	}
 	fmt.Println(*out)
 	return 0
 }
 
 func writePage(path string, film *sim.Film) error {
-	film.Commit = commit()
+	film.Commit = gitCommit()
 	file, err := os.Create(path)
 	if err != nil {
 		return err

@@ -15,7 +15,7 @@ import (
 	"github.com/blixard/blixard/sim"
 )
 
-func shrink(args []string) int {
+func shrinkCommand(args []string) int {
 	f := flag.NewFlagSet("shrink", flag.ContinueOnError)
 	which := worldFlags(f)
 	within := f.Duration("within", time.Minute, "stop after this time, and use the best result")
@@ -25,81 +25,81 @@ func shrink(args []string) int {
 	if f.Parse(args) != nil {
 		return 2
 	}
-	t, failed, err := record(which, f.Args())
+	t, failed, err := recordWorld(which, f.Args())
 	if err != nil {
-		return fail(err)
+		return reportError(err)
 	}
 	if failed.Failure == nil {
 		fmt.Println("this run does not fail, so it can't be shrunk")
 		return 1
 	}
-	s := &shrinking{jobs: *jobs, quiet: *quiet, patience: 20 * time.Second}
-	t, failed = s.shrink(t, failed, *within)
-	fmt.Fprintln(os.Stderr, s.summary(t))
+	s := &shrinking{jobs: *jobs, quiet: *quiet, timeout: 20 * time.Second}
+	t, failed = s.shrinkFailure(t, failed, *within)
+	fmt.Fprintln(os.Stderr, s.summaryText(t))
 	if *out == "" {
 		fmt.Print(t)
 		return 0
 	}
 	if err := os.WriteFile(*out, []byte(t.String()), 0o644); err != nil {
-		return fail(err)
+		return reportError(err)
 	}
 	return 0
 }
 
-// record writes down what happens in a world.
-func record(w *which, args []string) (sim.Transcript, sim.Result, error) {
-	cfg, err := w.config(args)
+// recordWorld runs a world, and returns its transcript and result.
+func recordWorld(w *worldSelector, args []string) (sim.Transcript, sim.Result, error) {
+	cfg, err := w.loadConfig(args)
 	if err != nil {
 		return sim.Transcript{}, sim.Result{}, err
 	}
 	t, r := sim.Record(cfg)
 	if r.Failure != nil {
-		t.Title = append(t.Title, fmt.Sprintf("seed %d, profile %s, commit %s", r.Seed, r.Profile, commit()))
+		t.Title = append(t.Title, fmt.Sprintf("seed %d, profile %s, commit %s", r.Seed, r.Profile, gitCommit()))
 	}
 	return t, r, nil
 }
 
-// shrinking runs candidates in processes: a World has all of a process, and what
-// it finds may end one.
+// shrinking runs candidate transcripts in child processes. A World needs a process to itself, and a
+// failure may crash it.
 type shrinking struct {
-	jobs     int
-	quiet    bool
-	patience time.Duration // for one candidate
-	most     time.Duration // of all cores, that candidates may use; 0: no limit
-	used     time.Duration
-	first    int // faults at the beginning
-	tried    int
-	start    time.Time
-	shown    time.Time
+	jobs          int
+	quiet         bool
+	timeout       time.Duration // for one candidate
+	cpuLimit      time.Duration // for all candidates together; 0 means no limit
+	cpuUsed       time.Duration
+	initialFaults int
+	tried         int
+	start         time.Time
+	shown         time.Time
 }
 
-// impatient is how long a healed world may take to come to rest while candidates
-// are tried: most do within a minute, and those that never do take ten times as
-// long to say so.
-const impatient = 3 * time.Minute
+// quickSettleTime limits how long a healed candidate may take to come to rest. Most need less than a
+// minute, and the full limit would make stuck ones ten times as slow.
+const quickSettleTime = 3 * time.Minute
 
-// shrink is sim.Shrink, within some time. What impatience found is run again in
-// the time that is promised; in vain, and all begins again with patience.
-func (s *shrinking) shrink(t sim.Transcript, failed sim.Result, within time.Duration) (sim.Transcript, sim.Result) {
-	s.start, s.first = time.Now(), t.Faults()
-	small, r := s.once(t, failed, within, impatient)
+// shrinkFailure runs sim.Shrink with quickSettleTime, and verifies the result with the full limit.
+// If the failure does not recur, it shrinks again with the full limit. Each pass takes at most
+// within.
+func (s *shrinking) shrinkFailure(t sim.Transcript, failed sim.Result, within time.Duration) (sim.Transcript, sim.Result) {
+	s.start, s.initialFaults = time.Now(), t.Faults()
+	small, r := s.runPass(t, failed, within, quickSettleTime)
 	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Minute)
 	defer cancel()
-	if full, _, err := tell(ctx, small); err == nil && full.Failure.Same(failed.Failure) {
+	if full, _, err := runTranscript(ctx, small); err == nil && full.Failure.Same(failed.Failure) {
 		return small, r
 	}
-	return s.once(t, failed, within, 0)
+	return s.runPass(t, failed, within, 0)
 }
 
-func (s *shrinking) once(t sim.Transcript, failed sim.Result, within, patience time.Duration) (sim.Transcript, sim.Result) {
+func (s *shrinking) runPass(t sim.Transcript, failed sim.Result, within, patience time.Duration) (sim.Transcript, sim.Result) {
 	ctx, cancel := context.WithTimeout(context.Background(), within)
 	defer cancel()
 	return sim.Shrink(t, failed, s.jobs, patience, func(list []sim.Transcript) (int, sim.Result) {
-		for at := 0; at < len(list) && ctx.Err() == nil && (s.most == 0 || s.used < s.most); at += s.jobs {
+		for at := 0; at < len(list) && ctx.Err() == nil && (s.cpuLimit == 0 || s.cpuUsed < s.cpuLimit); at += s.jobs {
 			some := list[at:min(at+s.jobs, len(list))]
 			s.tried += len(some)
-			if i, r := s.race(ctx, some, failed.Failure); i >= 0 {
-				s.progress(some[i])
+			if i, r := s.raceCandidates(ctx, some, failed.Failure); i >= 0 {
+				s.printProgress(some[i])
 				return at + i, r
 			}
 		}
@@ -107,9 +107,10 @@ func (s *shrinking) once(t sim.Transcript, failed sim.Result, within, patience t
 	})
 }
 
-// race runs candidates at the same time, until one fails as it should.
-func (s *shrinking) race(ctx context.Context, list []sim.Transcript, want *sim.Failure) (int, sim.Result) {
-	ctx, cancel := context.WithTimeout(ctx, s.patience)
+// raceCandidates runs candidates in parallel, and returns the index of the first that fails like
+// want, or -1.
+func (s *shrinking) raceCandidates(ctx context.Context, list []sim.Transcript, want *sim.Failure) (int, sim.Result) {
+	ctx, cancel := context.WithTimeout(ctx, s.timeout)
 	defer cancel()
 	type end struct {
 		i    int
@@ -119,7 +120,7 @@ func (s *shrinking) race(ctx context.Context, list []sim.Transcript, want *sim.F
 	ends := make(chan end, len(list))
 	for i, t := range list {
 		go func() {
-			r, used, err := tell(ctx, t)
+			r, used, err := runTranscript(ctx, t)
 			if err != nil {
 				r.Failure = nil
 			}
@@ -129,7 +130,7 @@ func (s *shrinking) race(ctx context.Context, list []sim.Transcript, want *sim.F
 	found, as := -1, sim.Result{}
 	for range list {
 		e := <-ends
-		if s.used += e.used; found < 0 && e.r.Failure.Same(want) {
+		if s.cpuUsed += e.used; found < 0 && e.r.Failure.Same(want) {
 			found, as = e.i, e.r
 			cancel()
 		}
@@ -137,9 +138,8 @@ func (s *shrinking) race(ctx context.Context, list []sim.Transcript, want *sim.F
 	return found, as
 }
 
-// tell runs a transcript in a process of its own, and says what time of a core it
-// used.
-func tell(ctx context.Context, t sim.Transcript) (r sim.Result, used time.Duration, err error) {
+// runTranscript runs a transcript in a child process, and also returns the CPU time used.
+func runTranscript(ctx context.Context, t sim.Transcript) (r sim.Result, used time.Duration, err error) {
 	self, err := os.Executable()
 	if err != nil {
 		return r, 0, err
@@ -161,15 +161,15 @@ func tell(ctx context.Context, t sim.Transcript) (r sim.Result, used time.Durati
 	return r, used, err
 }
 
-func (s *shrinking) progress(t sim.Transcript) {
+func (s *shrinking) printProgress(t sim.Transcript) {
 	if s.quiet || time.Since(s.shown) < time.Second {
 		return
 	}
 	s.shown = time.Now()
-	fmt.Fprintln(os.Stderr, s.summary(t))
+	fmt.Fprintln(os.Stderr, s.summaryText(t))
 }
 
-func (s *shrinking) summary(t sim.Transcript) string {
-	return fmt.Sprintf("%d of %d faults, %d lines, %d servers and %d hosts left; %d tries in %v", t.Faults(), s.first,
+func (s *shrinking) summaryText(t sim.Transcript) string {
+	return fmt.Sprintf("%d of %d faults, %d lines, %d servers and %d hosts left; %d tries in %v", t.Faults(), s.initialFaults,
 		len(t.Config.Script), t.Config.Servers, t.Config.Hosts, s.tried, time.Since(s.start).Round(time.Second))
 }

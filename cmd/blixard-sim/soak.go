@@ -12,10 +12,10 @@ import (
 	"github.com/blixard/blixard/sim"
 )
 
-// mostFailures end a soak that goes on after a failure.
-const mostFailures = 20
+// maxFailures ends a soak that continues after failures.
+const maxFailures = 20
 
-func soak(args []string) int {
+func soakCommand(args []string) int {
 	f := flag.NewFlagSet("soak", flag.ContinueOnError)
 	seeds := f.Uint64("seeds", 100, "number of seeds")
 	hours := f.Float64("hours", 0, "run for this many hours, and continue after a failure")
@@ -32,13 +32,13 @@ func soak(args []string) int {
 	p := pool{which: *which, seeds: *seeds, jobs: *jobs, flags: []string{fmt.Sprintf("-twice=%d", *twice)}}
 	most := 1
 	if *hours > 0 {
-		p.seeds, most = 1<<40, mostFailures
+		p.seeds, most = 1<<40, maxFailures
 		p.flags = append(p.flags, "-within="+time.Duration(*hours*float64(time.Hour)).String())
 	}
 	t := newTotal()
 	t.profile = which.profile
-	err := p.each(func(r sim.Result) bool {
-		t.add(r)
+	err := p.forEachResult(func(r sim.Result) bool {
+		t.addResult(r)
 		if *twice > 0 && r.Seed%*twice == 0 {
 			t.twice++
 		}
@@ -52,19 +52,19 @@ func soak(args []string) int {
 		return len(t.failed) < most
 	})
 	fmt.Printf("%d seeds, %v simulated, %d events in %v; %d of them twice\n", t.runs, t.simulated.Round(time.Second), t.events, time.Since(start).Round(time.Second), t.twice)
-	t.print(os.Stdout)
+	t.printCoverage(os.Stdout)
 	if *report != "" {
 		if err := writeReport(*report, &t, time.Since(start)); err != nil {
-			return fail(err)
+			return reportError(err)
 		}
 		fmt.Println("report:", *report)
 	}
 	switch {
 	case len(t.failed) > 0:
-		t.failed[0].Report(os.Stdout, commit())
+		t.failed[0].Report(os.Stdout, gitCommit())
 		if *out != "" {
 			which.seed = t.failed[0].Seed
-			if err := keep(which, *out, *jobs); err != nil {
+			if err := saveFailure(which, *out, *jobs); err != nil {
 				fmt.Fprintln(os.Stderr, "blixard-sim:", err)
 			}
 		}
@@ -73,30 +73,30 @@ func soak(args []string) int {
 		fmt.Fprintln(os.Stderr, "blixard-sim:", err)
 		return 1
 	}
-	if missing := t.idle(); len(missing) > 0 {
+	if missing := t.coverageGaps(); len(missing) > 0 {
 		fmt.Println("INCOMPLETE: " + strings.Join(missing, "; ") + ". Run more seeds.")
 		return 1
 	}
 	return 0
 }
 
-func writeReport(path string, t *total, wall time.Duration) error {
+func writeReport(path string, t *soakTotals, wall time.Duration) error {
 	f, err := os.Create(path)
 	if err != nil {
 		return err
 	}
-	t.report(f, commit(), wall)
+	t.writeMarkdown(f, gitCommit(), wall)
 	return f.Close()
 }
 
-// keep shrinks what failed, writes it down, and shows it.
-func keep(w *which, dir string, jobs int) error {
-	t, failed, err := record(w, nil)
+// saveFailure shrinks the failure of a seed, and writes its transcript and timeline to dir.
+func saveFailure(w *worldSelector, dir string, jobs int) error {
+	t, failed, err := recordWorld(w, nil)
 	if err != nil || failed.Failure == nil {
 		return fmt.Errorf("the failure of seed %d is not repeated: %w", w.seed, err)
 	}
-	s := &shrinking{jobs: jobs, patience: 20 * time.Second}
-	t, _ = s.shrink(t, failed, time.Minute)
+	s := &shrinking{jobs: jobs, timeout: 20 * time.Second}
+	t, _ = s.shrinkFailure(t, failed, time.Minute)
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return err
 	}
@@ -104,7 +104,7 @@ func keep(w *which, dir string, jobs int) error {
 	if err := os.WriteFile(path+".txt", []byte(t.String()), 0o644); err != nil {
 		return err
 	}
-	film := sim.Shoot(t.Config)
+	film := sim.RecordFilm(t.Config)
 	film.Command = "blixard-sim run " + path + ".txt"
 	fmt.Printf("shrunk to %s.txt, shown in %s.html\n\n%s", path, path, t)
 	return writePage(path+".html", film)

@@ -12,16 +12,16 @@ import (
 	"github.com/blixard/blixard/sim/mutants"
 )
 
-// which world is meant: a seed of some kind, or a transcript.
-type which struct {
+// worldSelector holds the flags that select a world.
+type worldSelector struct {
 	seed    uint64
 	profile string
 	mutant  string
 	until   string
 }
 
-func worldFlags(f *flag.FlagSet) *which {
-	w := &which{}
+func worldFlags(f *flag.FlagSet) *worldSelector {
+	w := &worldSelector{}
 	f.Uint64Var(&w.seed, "seed", 1, "seed")
 	f.StringVar(&w.profile, "profile", "", "kind of world: swarm, base, calm, large, moving, exploring or containers; base:Isolate,Drop has only these faults (default: base for each fourth seed, swarm for the others)")
 	f.StringVar(&w.mutant, "mutant", "", "name of a planted bug to activate")
@@ -29,12 +29,12 @@ func worldFlags(f *flag.FlagSet) *which {
 	return w
 }
 
-// flags are w as another process is told.
-func (w which) flags() []string {
+// toFlags returns the flags that select the same world in a child process.
+func (w worldSelector) toFlags() []string {
 	return []string{"-seed=" + fmt.Sprint(w.seed), "-profile=" + w.profile, "-mutant=" + w.mutant, "-until=" + w.until}
 }
 
-func (w which) config(args []string) (cfg sim.Config, err error) {
+func (w worldSelector) loadConfig(args []string) (cfg sim.Config, err error) {
 	switch {
 	case len(args) > 1:
 		return cfg, fmt.Errorf("%d worlds are given: use flags or the file of one transcript", len(args))
@@ -45,7 +45,7 @@ func (w which) config(args []string) (cfg sim.Config, err error) {
 		}
 		cfg = t.Config
 	default:
-		if cfg, err = w.drawn(); err != nil {
+		if cfg, err = w.seedConfig(); err != nil {
 			return cfg, err
 		}
 	}
@@ -58,8 +58,8 @@ func (w which) config(args []string) (cfg sim.Config, err error) {
 	return cfg, err
 }
 
-// drawn is the world of a seed.
-func (w which) drawn() (sim.Config, error) {
+// seedConfig returns the configuration for a seed, with its profile and planted bug.
+func (w worldSelector) seedConfig() (sim.Config, error) {
 	profile := w.profile
 	if profile == "" {
 		profile = "swarm"

@@ -48,11 +48,11 @@ func laptop(t *testing.T, env ...string) *Cluster {
 func TestMachinesJoinWithOneLine(t *testing.T) {
 	t.Parallel()
 	var o options
-	networked(t)(&o)
+	withNamespaces(t)(&o)
 	var machines []*local
 	for i := 1; i <= 4; i++ {
 		n := &Node{}
-		o.network.add(i, n)
+		o.network.addNode(i, n)
 		m := newLocal(t)
 		m.ns = n.ns
 		machines = append(machines, m)
@@ -90,7 +90,7 @@ func TestMachinesJoinWithOneLine(t *testing.T) {
 
 	user := laptop(t)
 	user.Must(strings.Fields(first.Must("user", "invite", "ann"))[1:]...)
-	user.Says("web", "--server", o.network.address(4), "vm", "list")
+	user.Says("web", "--server", o.network.addressOf(4), "vm", "list")
 	first.Must("cluster", "remove", "-y", names[3])
 	host.Says("was removed", "cluster", "status")
 	host.Fails(failure.ExitDenied, nil, "vm", "list")
@@ -98,7 +98,7 @@ func TestMachinesJoinWithOneLine(t *testing.T) {
 
 func TestRolesGrantAndRefuseRights(t *testing.T) {
 	t.Parallel()
-	c, user := up(t, 1), laptop(t)
+	c, user := startCluster(t, 1), laptop(t)
 	c.Must("vm", "create", "shell", "--process", "--", "/bin/sleep", "1000")
 	token := c.Must("user", "invite", "ann", "-o", "name")
 	if r := user.RunInput(token, "login", "-", "--name", "work"); r.code != 0 {
@@ -130,7 +130,7 @@ func TestRolesGrantAndRefuseRights(t *testing.T) {
 		}
 	}
 	user.Must("vm", "delete", "-y", "root")
-	state, err := stateOf(ctx(t), c.Client())
+	state, err := stateOf(testContext(t), c.Client())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -167,7 +167,7 @@ func TestRolesGrantAndRefuseRights(t *testing.T) {
 // A web page after DNS rebinding, and a guest through 10.0.2.2, reach the port from loopback as these requests do.
 func TestStrangersGetNothing(t *testing.T) {
 	t.Parallel()
-	n := up(t, 1).Node(1)
+	n := startCluster(t, 1).Node(1)
 	browser := &http.Client{Transport: &http.Transport{TLSClientConfig: &tls.Config{InsecureSkipVerify: true}, DisableKeepAlives: true}}
 	for request, want := range map[string]int{
 		"POST http /blixard.v1.VMService/ListVMs":          400,
@@ -198,22 +198,22 @@ func TestStrangersGetNothing(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer program.Close()
-	cmd := exec.CommandContext(ctx(t), "/proc/self/fd/3", "--server", n.Socket(), "vm", "list")
+	cmd := exec.CommandContext(testContext(t), "/proc/self/fd/3", "--server", n.Socket(), "vm", "list")
 	cmd.ExtraFiles, cmd.Dir = []*os.File{program}, "/"
 	cmd.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: 65534, Gid: 65534}}
-	if r := run1(t, cmd, ""); r.code == 0 || !strings.Contains(r.err, "permission denied") {
+	if r := runAndCapture(t, cmd, ""); r.code == 0 || !strings.Contains(r.err, "permission denied") {
 		t.Errorf("a local user outside the group: %v", r)
 	}
 }
 
 func TestClusterReturnsWithExpiredCertificatesAndGetsANewCA(t *testing.T) {
 	t.Parallel()
-	c := up(t, 1, longLease)
+	c := startCluster(t, 1, longLease)
 	host := c.Add("--role", "host", "--label", "zone=b").Start()
 	host.Join(c.Node(1))
 	c.AwaitReady()
-	c.Must(create("web", "--require", "zone=b")...)
-	state, err := stateOf(ctx(t), c.Client())
+	c.Must(createTicker("web", "--require", "zone=b")...)
+	state, err := stateOf(testContext(t), c.Client())
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -7,19 +7,17 @@ import (
 	"sync"
 )
 
-// chosen are the addresses that this process has chosen: what listens there may not have
-// begun to.
-var chosen sync.Map
+// chosenAddresses holds the results of freeAddress, whose listeners may not have started yet.
+var chosenAddresses sync.Map
 
-// freeAddress returns an address of loopback where nothing listens, another one each
-// time. Its port is none of those that the kernel gives to connections and to whoever
-// listens on port 0 (by default 32768 to 60999, ip_local_port_range of tcp(7)): one of
-// these could take it before a node listens there, or while a node is restarted.
+// freeAddress returns an unused loopback address, a different one on each call. The port is outside
+// the ephemeral range (32768 to 60999 by default, see ip_local_port_range). The kernel could give an
+// ephemeral port to another socket before the node listens, or while it restarts.
 func freeAddress() (string, error) {
 	var last error
 	for range 1000 {
 		address := fmt.Sprintf("127.0.0.1:%d", 10_000+rand.IntN(10_000))
-		if _, taken := chosen.LoadOrStore(address, true); taken {
+		if _, taken := chosenAddresses.LoadOrStore(address, true); taken {
 			continue
 		}
 		l, err := net.Listen("tcp", address)

@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-// No two of them are the same, and nobody gets one by chance.
+// The ports must also be outside the ephemeral range.
 func TestFreeAddressesAreDistinct(t *testing.T) {
 	t.Parallel()
 	seen := map[string]bool{}

@@ -22,8 +22,8 @@ import (
 // Texts that name a command or a flag are compared with the real grammar, so that
 // advice stays right when the grammar changes.
 
-// grammar returns the grammar of the command line.
-func grammar(t testing.TB) *kong.Application {
+// loadGrammar returns the grammar of the command line.
+func loadGrammar(t testing.TB) *kong.Application {
 	t.Helper()
 	k, err := kong.New(new(CLI), kong.Name("blixard"))
 	if err != nil {
@@ -32,7 +32,7 @@ func grammar(t testing.TB) *kong.Application {
 	return k.Model
 }
 
-func child(n *kong.Node, name string) *kong.Node {
+func findSubcommand(n *kong.Node, name string) *kong.Node {
 	for _, c := range n.Children {
 		if c.Name == name || slices.Contains(c.Aliases, name) {
 			return c
@@ -63,12 +63,12 @@ func anyHasFlag(n *kong.Node, flag string) bool {
 }
 
 var (
-	flagWord = regexp.MustCompile(`^--?[a-z][a-z0-9-]*`)
-	ends     = regexp.MustCompile(`[,;:.)'"]+$`)
+	flagWord            = regexp.MustCompile(`^--?[a-z][a-z0-9-]*`)
+	trailingPunctuation = regexp.MustCompile(`[,;:.)'"]+$`)
 )
 
-// wrongAdvice returns what a text says about commands and flags that isn't true. A flag
-// without a command before it has to be one of ran, or of any command if ran is nil.
+// wrongAdvice lists the commands and flags in a text that don't exist. A flag without a command
+// before it must belong to ran, or to any command if ran is nil.
 func wrongAdvice(root, ran *kong.Node, text string) (wrong []string) {
 	words := strings.Fields(text)
 	for i := 0; i < len(words); i++ {
@@ -80,22 +80,22 @@ func wrongAdvice(root, ran *kong.Node, text string) (wrong []string) {
 			}
 		}
 		from := i
-		for ; i < len(words); i++ { // as far as it is the name of a command
+		for ; i < len(words); i++ { // the words that name a command
 			word = words[i]
 			if i == from {
 				word = strings.TrimLeft(word, `'"(`)
 			}
-			c := child(n, ends.ReplaceAllString(word, ""))
+			c := findSubcommand(n, trailingPunctuation.ReplaceAllString(word, ""))
 			if c == nil || n == root && slices.Contains([]string{"run", "start", "stop"}, c.Name) && (i == 0 || !strings.HasSuffix(words[i-1], "blixard")) { // ordinary verbs
 				break
 			}
 			n = c
-			if ends.MatchString(word) {
+			if trailingPunctuation.MatchString(word) {
 				break
 			}
 		}
 		named := n != root && len(n.Children) == 0
-		if from > 0 && strings.TrimLeft(words[from-1], `'"(`) == "blixard" && n != root && !named && i < len(words) && !ends.MatchString(words[i-1]) && !strings.HasPrefix(words[i], "-") {
+		if from > 0 && strings.TrimLeft(words[from-1], `'"(`) == "blixard" && n != root && !named && i < len(words) && !trailingPunctuation.MatchString(words[i-1]) && !strings.HasPrefix(words[i], "-") {
 			wrong = append(wrong, fmt.Sprintf("there is no command %q", n.FullPath()+" "+words[i]))
 		}
 		for ; i < len(words); i++ { // its flags and arguments
@@ -105,7 +105,7 @@ func wrongAdvice(root, ran *kong.Node, text string) (wrong []string) {
 				break
 			}
 			if word == "--" { // the rest is another program's
-				for i < len(words)-1 && !ends.MatchString(words[i]) {
+				for i < len(words)-1 && !trailingPunctuation.MatchString(words[i]) {
 					i++
 				}
 				break
@@ -120,7 +120,7 @@ func wrongAdvice(root, ran *kong.Node, text string) (wrong []string) {
 					wrong = append(wrong, fmt.Sprintf("no command has a flag %s", flag))
 				}
 			}
-			if !named || ends.MatchString(words[i]) {
+			if !named || trailingPunctuation.MatchString(words[i]) {
 				break
 			}
 		}
@@ -131,10 +131,10 @@ func wrongAdvice(root, ran *kong.Node, text string) (wrong []string) {
 // checkAdvice fails the test when a command prints a next step that doesn't exist.
 func checkAdvice(t testing.TB, args []string, stderr string) {
 	t.Helper()
-	root := grammar(t).Node
+	root := loadGrammar(t).Node
 	ran := root
 	for _, a := range args {
-		if c := child(ran, a); c != nil {
+		if c := findSubcommand(ran, a); c != nil {
 			ran = c
 		} else if ran != root && !strings.HasPrefix(a, "-") { // before the command, it's the value of a flag
 			break
@@ -153,8 +153,8 @@ func checkAdvice(t testing.TB, args []string, stderr string) {
 }
 
 func TestWrongAdvice(t *testing.T) {
-	root := grammar(t).Node
-	list := child(child(root, "vm"), "list")
+	root := loadGrammar(t).Node
+	list := findSubcommand(findSubcommand(root, "vm"), "list")
 	for text, want := range map[string]string{
 		"run 'blixard vm explain NAME' to see why":                "",
 		"blixard vm get NAME -o wide, or blixard vm explain NAME": "",
@@ -180,7 +180,7 @@ func TestWrongAdvice(t *testing.T) {
 func TestMissingFileIsNamed(t *testing.T) {
 	for kernel, want := range map[string]int{"/nope": failure.ExitNotFound, "./nope": failure.ExitNotFound, "nope": failure.ExitError} {
 		var out, errs bytes.Buffer
-		code := run([]string{"vm", "create", "web", "--kernel", kernel, "--server", "127.0.0.1:1", "--timeout", "2s"}, nil, &out, &errs)
+		code := runMain([]string{"vm", "create", "web", "--kernel", kernel, "--server", "127.0.0.1:1", "--timeout", "2s"}, nil, &out, &errs)
 		if code != want || !strings.Contains(errs.String(), "no such file: ") || !strings.Contains(errs.String(), "nope") {
 			t.Errorf("--kernel %s: exit code %d, %s", kernel, code, &errs)
 		}
@@ -212,9 +212,9 @@ func textOf(e ast.Expr) (string, bool) {
 
 var verb = regexp.MustCompile(`%[-+#0-9.]*[a-zA-Z]`)
 
-// Every text of the program that names one of its commands or flags is right.
+// The test scans the string literals of the source code for commands and flags.
 func TestAdviceNamesRealCommands(t *testing.T) {
-	root := grammar(t).Node
+	root := loadGrammar(t).Node
 	texts := 0
 	check := func(path string) {
 		files := token.NewFileSet()

@@ -19,8 +19,8 @@ import (
 	"github.com/prometheus/prometheus/util/annotations"
 )
 
-// Each alert fires when it should, and none does while all is well. Prometheus's own
-// engine evaluates the rules over an hour, as 'promtool test rules' does.
+// Each alert fires when it should, and none fires in a healthy cluster. Prometheus's own engine
+// evaluates the rules over an hour, as 'promtool test rules' does.
 func TestAlertsFire(t *testing.T) {
 	rules, fired := alertRules(t), map[string]bool{}
 	for _, of := range []struct {
@@ -30,44 +30,46 @@ func TestAlertsFire(t *testing.T) {
 	}{
 		{"all is well", func(scraped) {}, nil},
 		{"one node is down", func(w scraped) {
-			w.down("n3")
-			w.set(`blixard_nodes{state="lost"}`, "1x120")
+			w.takeDown("n3")
+			w.setOnUpNodes(`blixard_nodes{state="lost"}`, "1x120")
 		}, []string{"BlixardHostLost", "BlixardNodeDown n3"}},
 		{"one node has just gone", func(w scraped) { w.downAt("n3", 119) }, nil},
 		{"two nodes are down", func(w scraped) {
-			w.down("n2", "n3")
-			w.set("blixard_raft_quorum", "0x120")
-			w.set("blixard_host_lease_granted", "0x120")
+			w.takeDown("n2", "n3")
+			w.setOnUpNodes("blixard_raft_quorum", "0x120")
+			w.setOnUpNodes("blixard_host_lease_granted", "0x120")
 		}, []string{"BlixardHostWithoutLease n1", "BlixardNoQuorum", "BlixardNodeDown n2", "BlixardNodeDown n3", "BlixardServerWithoutQuorum n1"}},
-		{"all nodes are down", func(w scraped) { w.down("n1", "n2", "n3") }, []string{"BlixardNoQuorum", "BlixardNodeDown n1", "BlixardNodeDown n2", "BlixardNodeDown n3"}},
+		{"all nodes are down", func(w scraped) { w.takeDown("n1", "n2", "n3") }, []string{"BlixardNoQuorum", "BlixardNodeDown n1", "BlixardNodeDown n2", "BlixardNodeDown n3"}},
 		{"nothing is scraped", func(w scraped) { clear(w) }, []string{"BlixardNoQuorum"}},
 		{"one node has lost its data directory", func(w scraped) {
-			w.down("n2")
-			w.add(`up{job="blixard",instance="n2"}`, "1x120")
-			w.add(`blixard_cluster_member{job="blixard",instance="n2"}`, "0x120")
+			w.takeDown("n2")
+			w.setSeries(`up{job="blixard",instance="n2"}`, "1x120")
+			w.setSeries(`blixard_cluster_member{job="blixard",instance="n2"}`, "0x120")
 		}, []string{"BlixardNodeWithoutCluster n2"}},
-		{"VMs wait for a lost host", func(w scraped) { w.set(`blixard_vms{phase="unreachable"}`, "2x120") }, []string{"BlixardVMsUnreachable"}},
-		{"VMs fit nowhere", func(w scraped) { w.set(`blixard_vms_waiting{reason="NoHostFits"}`, "2x120") }, []string{"BlixardVMsWaiting"}},
-		{"a VM crashes", func(w scraped) { w.every(`blixard_vm_failures{vm="web",node="n1"}`, "0+1x120") }, []string{"BlixardVMCrashLoop"}},
-		{"the cluster is full", func(w scraped) { w.set(`blixard_host_allocated{node="n1",resource="vcpus"}`, "7.9x120") }, []string{"BlixardFull"}},
+		{"VMs wait for a lost host", func(w scraped) { w.setOnUpNodes(`blixard_vms{phase="unreachable"}`, "2x120") }, []string{"BlixardVMsUnreachable"}},
+		{"VMs fit nowhere", func(w scraped) { w.setOnUpNodes(`blixard_vms_waiting{reason="NoHostFits"}`, "2x120") }, []string{"BlixardVMsWaiting"}},
+		{"a VM crashes", func(w scraped) { w.setOnAllNodes(`blixard_vm_failures{vm="web",node="n1"}`, "0+1x120") }, []string{"BlixardVMCrashLoop"}},
+		{"the cluster is full", func(w scraped) { w.setOnUpNodes(`blixard_host_allocated{node="n1",resource="vcpus"}`, "7.9x120") }, []string{"BlixardFull"}},
 		{"requests are slow", func(w scraped) {
-			w.every(`blixard_request_duration_seconds_bucket{method="CreateVM",code="ok",le="2"}`, "0x120")
-			w.every(`blixard_request_duration_seconds_bucket{method="CreateVM",code="ok",le="4"}`, "0+9x120")
-			w.every(`blixard_request_duration_seconds_bucket{method="CreateVM",code="ok",le="+Inf"}`, "0+9x120")
+			w.setOnAllNodes(`blixard_request_duration_seconds_bucket{method="CreateVM",code="ok",le="2"}`, "0x120")
+			w.setOnAllNodes(`blixard_request_duration_seconds_bucket{method="CreateVM",code="ok",le="4"}`, "0+9x120")
+			w.setOnAllNodes(`blixard_request_duration_seconds_bucket{method="CreateVM",code="ok",le="+Inf"}`, "0+9x120")
 		}, []string{"BlixardSlow"}},
-		{"one server is behind", func(w scraped) { w.add(`blixard_raft_applied_index{job="blixard",instance="n2"}`, "1x120") }, []string{"BlixardServerBehind n2"}},
+		{"one server is behind", func(w scraped) { w.setSeries(`blixard_raft_applied_index{job="blixard",instance="n2"}`, "1x120") }, []string{"BlixardServerBehind n2"}},
 		{"starts fail", func(w scraped) {
-			w.add(`blixard_vm_order_duration_seconds_count{job="blixard",instance="n2",order="Start",result="failed"}`, "0+1x120")
+			w.setSeries(`blixard_vm_order_duration_seconds_count{job="blixard",instance="n2",order="Start",result="failed"}`, "0+1x120")
 		}, []string{"BlixardStartsFail n2"}},
 		{"a disk is slow", func(w scraped) {
-			w.add(`blixard_disk_write_duration_seconds_bucket{job="blixard",instance="n2",le="0.5"}`, "0x120")
-			w.add(`blixard_disk_write_duration_seconds_bucket{job="blixard",instance="n2",le="1"}`, "0+9x120")
-			w.add(`blixard_disk_write_duration_seconds_bucket{job="blixard",instance="n2",le="+Inf"}`, "0+9x120")
+			w.setSeries(`blixard_disk_write_duration_seconds_bucket{job="blixard",instance="n2",le="0.5"}`, "0x120")
+			w.setSeries(`blixard_disk_write_duration_seconds_bucket{job="blixard",instance="n2",le="1"}`, "0+9x120")
+			w.setSeries(`blixard_disk_write_duration_seconds_bucket{job="blixard",instance="n2",le="+Inf"}`, "0+9x120")
 		}, []string{"BlixardSlowDisk n2"}},
 		{"a host renews late", func(w scraped) {
-			w.add(`blixard_host_lease_late_renewals_total{job="blixard",instance="n2"}`, "0+1x120")
+			w.setSeries(`blixard_host_lease_late_renewals_total{job="blixard",instance="n2"}`, "0+1x120")
 		}, []string{"BlixardLeaseLate n2"}},
-		{"a host keeps disks that no VM uses", func(w scraped) { w.add(`blixard_host_left_disk_bytes{job="blixard",instance="n2"}`, "1048576x120") }, []string{"BlixardLeftDisks n2"}},
+		{"a host keeps disks that no VM uses", func(w scraped) {
+			w.setSeries(`blixard_host_left_disk_bytes{job="blixard",instance="n2"}`, "1048576x120")
+		}, []string{"BlixardLeftDisks n2"}},
 	} {
 		w := scraped{}
 		for series, values := range map[string]string{
@@ -77,12 +79,12 @@ func TestAlertsFire(t *testing.T) {
 			`blixard_vms{phase="unreachable"}`: "0x120", `blixard_vms_waiting{reason="NoHostFits"}`: "0x120",
 			`blixard_host_allocated{node="n1",resource="vcpus"}`: "4x120", `blixard_host_capacity{node="n1",resource="vcpus"}`: "8x120",
 		} {
-			w.every(series, values)
+			w.setOnAllNodes(series, values)
 		}
 		of.world(w)
 		var fires []string
 		for _, r := range rules {
-			list := w.fires(t, r)
+			list := w.firingAlerts(t, r)
 			fires = append(fires, list...)
 			fired[r.Alert] = fired[r.Alert] || len(list) > 0
 		}
@@ -97,14 +99,14 @@ func TestAlertsFire(t *testing.T) {
 	}
 }
 
-// scraped is what Prometheus has of a cluster of n1, n2 and n3: samples by series, one
-// for each half minute of an hour.
+// scraped maps the series of the nodes n1, n2 and n3 to their samples, one per 30 seconds of an
+// hour.
 type scraped map[string][]float64
 
 var staleMarker = math.Float64frombits(promvalue.StaleNaN)
 
-// add sets a series, in the notation of promtool: 0+1x120.
-func (w scraped) add(series, values string) {
+// setSeries sets a series, in the notation of promtool: 0+1x120.
+func (w scraped) setSeries(series, values string) {
 	_, list, err := parser.ParseSeriesDesc(series + " " + values)
 	if err != nil {
 		panic(fmt.Sprintf("%s %s: %v", series, values, err))
@@ -121,29 +123,29 @@ func seriesOf(series, node string) string {
 	return strings.TrimSuffix(fmt.Sprintf(`%s{job="blixard",instance="%s",%s`, name, node, labels), ",") + "}"
 }
 
-// every sets a series of each node.
-func (w scraped) every(series, values string) {
+// setOnAllNodes sets a series of each node.
+func (w scraped) setOnAllNodes(series, values string) {
 	for _, node := range []string{"n1", "n2", "n3"} {
-		w.add(seriesOf(series, node), values)
+		w.setSeries(seriesOf(series, node), values)
 	}
 }
 
-// set changes a series of each node that is up.
-func (w scraped) set(series, values string) {
+// setOnUpNodes changes a series of each node that is up.
+func (w scraped) setOnUpNodes(series, values string) {
 	for _, node := range []string{"n1", "n2", "n3"} {
 		if w[seriesOf("up", node)][120] == 1 {
-			w.add(seriesOf(series, node), values)
+			w.setSeries(seriesOf(series, node), values)
 		}
 	}
 }
 
-func (w scraped) down(nodes ...string) {
+func (w scraped) takeDown(nodes ...string) {
 	for _, node := range nodes {
 		w.downAt(node, 20)
 	}
 }
 
-// downAt has a node be gone from a sample on: its series end, and up is 0.
+// downAt takes a node down at a sample: its series become stale, and up is 0.
 func (w scraped) downAt(node string, at int) {
 	for series, samples := range w {
 		for i := at; i < len(samples) && strings.Contains(series, `instance="`+node+`"`); i++ {
@@ -157,9 +159,9 @@ func (w scraped) downAt(node string, at int) {
 
 const scrapeInterval = 30 * time.Second
 
-// fires returns the alerts of a rule that fire at the end of the hour, each with its
+// firingAlerts returns the alerts of a rule that fire at the end of the hour, each with its
 // instance.
-func (w scraped) fires(t *testing.T, r alertRule) (list []string) {
+func (w scraped) firingAlerts(t *testing.T, r alertRule) (list []string) {
 	t.Helper()
 	hold, err := model.ParseDuration(r.For)
 	if err != nil {
@@ -178,14 +180,14 @@ func (w scraped) fires(t *testing.T, r alertRule) (list []string) {
 		t.Fatalf("%s: %v", r.Alert, err)
 	}
 	for _, s := range m {
-		if len(s.Floats) == int(time.Duration(hold)/scrapeInterval)+1 { // it holds all the while
+		if len(s.Floats) == int(time.Duration(hold)/scrapeInterval)+1 { // true for the whole "for" period
 			list = append(list, strings.TrimSpace(r.Alert+" "+s.Metric.Get("instance")))
 		}
 	}
 	return list
 }
 
-// Querier is promstorage.Queryable.
+// Querier implements promstorage.Queryable.
 func (w scraped) Querier(_, _ int64) (promstorage.Querier, error) {
 	return &promstorage.MockQuerier{SelectMockFunction: func(_ bool, _ *promstorage.SelectHints, match ...*labels.Matcher) promstorage.SeriesSet {
 		set := &seriesSet{}

@@ -14,23 +14,23 @@ const maxCopied = 100_000
 // by the values that they stand for.
 type aliases struct {
 	file   string
-	open   map[*yaml.Node]bool // the nodes around the present one
-	depth  int                 // aliases around the present node
+	open   map[*yaml.Node]bool // the ancestors of the current node
+	depth  int                 // the number of aliases being expanded
 	copied int
 }
 
-func (a *aliases) expand(n *yaml.Node) (*yaml.Node, error) {
+func (a *aliases) expandNode(n *yaml.Node) (*yaml.Node, error) {
 	if n.Kind == yaml.AliasNode {
 		if a.open[n.Alias] {
-			return nil, a.fail(n, "*%s contains itself", n.Value)
+			return nil, a.errorAt(n, "*%s contains itself", n.Value)
 		}
 		a.depth++
 		defer func() { a.depth-- }()
-		return a.expand(n.Alias)
+		return a.expandNode(n.Alias)
 	}
 	if a.depth > 0 {
 		if a.copied++; a.copied > maxCopied {
-			return nil, a.fail(n, "aliases copy more than %d values", maxCopied)
+			return nil, a.errorAt(n, "aliases copy more than %d values", maxCopied)
 		}
 	}
 	if len(n.Content) == 0 {
@@ -44,14 +44,14 @@ func (a *aliases) expand(n *yaml.Node) (*yaml.Node, error) {
 	for i, c := range n.Content {
 		if n.Kind == yaml.MappingNode && i%2 == 0 && c.ShortTag() == "!!merge" {
 			if merged != nil {
-				return nil, a.fail(c, "<< occurs twice; merge several mappings with <<: [*a, *b]")
+				return nil, a.errorAt(c, "<< occurs twice; merge several mappings with <<: [*a, *b]")
 			}
 			merged = n.Content[i+1]
 		}
 		if n.Kind == yaml.MappingNode && n.Content[i-i%2].ShortTag() == "!!merge" {
 			continue
 		}
-		e, err := a.expand(c)
+		e, err := a.expandNode(c)
 		if err != nil {
 			return nil, err
 		}
@@ -60,12 +60,12 @@ func (a *aliases) expand(n *yaml.Node) (*yaml.Node, error) {
 	if merged == nil {
 		return &whole, nil
 	}
-	return &whole, a.merge(&whole, merged)
+	return &whole, a.mergeFields(&whole, merged)
 }
 
-// merge adds the fields of a mapping, or of a list of mappings, that a mapping lacks.
-func (a *aliases) merge(into, from *yaml.Node) error {
-	e, err := a.expand(from)
+// mergeFields copies the fields that into lacks from a mapping or a list of mappings.
+func (a *aliases) mergeFields(into, from *yaml.Node) error {
+	e, err := a.expandNode(from)
 	if err != nil {
 		return err
 	}
@@ -79,7 +79,7 @@ func (a *aliases) merge(into, from *yaml.Node) error {
 	}
 	for _, m := range list {
 		if m.Kind != yaml.MappingNode {
-			return a.fail(from, "<<: want a mapping or a list of mappings")
+			return a.errorAt(from, "<<: want a mapping or a list of mappings")
 		}
 		for i := 0; i+1 < len(m.Content); i += 2 {
 			if key := m.Content[i].Value; !has[key] {
@@ -91,6 +91,6 @@ func (a *aliases) merge(into, from *yaml.Node) error {
 	return nil
 }
 
-func (a *aliases) fail(n *yaml.Node, format string, args ...any) error {
+func (a *aliases) errorAt(n *yaml.Node, format string, args ...any) error {
 	return failure.Usagef("%s:%d: "+format, append([]any{a.file, n.Line}, args...)...)
 }

@@ -20,7 +20,7 @@ func TestCommandsInAPIDocument(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	c := up(t, 1)
+	c := startCluster(t, 1)
 	// An answer with an error ends the script. A watch ends after its first line.
 	script := `set -eo pipefail
 curl() {
@@ -41,9 +41,9 @@ curl() {
 	if commands < 8 {
 		t.Fatalf("there are %d commands", commands)
 	}
-	shell := exec.CommandContext(ctx(t), "bash", "-x")
+	shell := exec.CommandContext(testContext(t), "bash", "-x")
 	shell.Dir, shell.Env = t.TempDir(), append(os.Environ(), "PATH="+bin+":"+os.Getenv("PATH"), "BLIXARD_SERVER="+c.Node(1).Socket())
-	if r := run1(t, shell, script); r.code != 0 {
+	if r := runAndCapture(t, shell, script); r.code != 0 {
 		t.Error(r)
 	}
 }

@@ -21,24 +21,25 @@ import (
 	"github.com/blixard/blixard/vmm/runner"
 )
 
-// Kernels, initrds and disks travel to the cluster before a VM that needs them
-// is created: nothing there ever reads our disk. Each is named by its SHA-256,
-// so what the cluster already holds is not sent again.
+// Kernels, initrds and disks are uploaded before their VM is created, because the cluster never
+// reads the client's disk. Each file is identified by its SHA-256 digest, so it is uploaded only
+// once.
 
-// resolve finds every artifact of a draft, uploading what the cluster lacks.
-func (d *draft) resolve(ctx context.Context, c *client.Client, t *terminal) error {
+// resolveImages finds every artifact of a draft, uploading what the cluster lacks.
+func (d *draft) resolveImages(ctx context.Context, c *client.Client, t *terminal) error {
 	for _, r := range d.refs {
-		a, err := r.find(ctx, c, t)
+		a, err := r.findOrUpload(ctx, c, t)
 		if err != nil {
 			return err
 		}
-		r.set(a.GetSpec().GetDigest(), a.GetSpec().GetSizeBytes())
+		r.setDigest(a.GetSpec().GetDigest(), a.GetSpec().GetSizeBytes())
 	}
 	return nil
 }
 
-// find takes, in this order: sha256:DIGEST, a file, a name in the cluster.
-func (r ref) find(ctx context.Context, c *client.Client, t *terminal) (*blixardv1.Image, error) {
+// findOrUpload returns the image that r refers to. findOrUpload tries sha256:DIGEST, then a local
+// file, then the name of an image in the cluster.
+func (r ref) findOrUpload(ctx context.Context, c *client.Client, t *terminal) (*blixardv1.Image, error) {
 	if digest, ok := strings.CutPrefix(r.text, "sha256:"); ok {
 		a, err := findImage(ctx, c, digest)
 		if a == nil && err == nil {
@@ -47,8 +48,8 @@ func (r ref) find(ctx context.Context, c *client.Client, t *terminal) (*blixardv
 		}
 		return a, err
 	}
-	path := r.path()
-	f, packed, err := r.open()
+	path := r.localPath()
+	f, packed, err := r.openLocal()
 	if errors.Is(err, os.ErrNotExist) && !r.folder {
 		if vmspec.ValidateImageName(r.text) != nil { // it can only be a path
 			return nil, &failure.Failure{Code: failure.ExitNotFound, What: fmt.Sprintf("%s: no such file: %s", r.field, path), Next: "check the path"}
@@ -65,12 +66,12 @@ func (r ref) find(ctx context.Context, c *client.Client, t *terminal) (*blixardv
 		return a, err
 	}
 	if err != nil {
-		return nil, r.fail("%v", err)
+		return nil, r.usageError("%v", err)
 	}
 	defer f.Close()
 	if r.kernel {
-		if err := isKernel(f); err != nil {
-			return nil, r.fail("%v", err)
+		if err := checkKernel(f); err != nil {
+			return nil, r.usageError("%v", err)
 		}
 	}
 	if r.disk {
@@ -79,10 +80,10 @@ func (r ref) find(ctx context.Context, c *client.Client, t *terminal) (*blixardv
 			_, err = diskimage.Recognise(head)
 		}
 		if err != nil {
-			return nil, r.fail("%v", err)
+			return nil, r.usageError("%v", err)
 		}
 	}
-	a, there, err := push(ctx, c, t, f, "")
+	a, there, err := uploadImage(ctx, c, t, f, "")
 	if err != nil {
 		return nil, fmt.Errorf("cannot upload %s: %w", path, err)
 	}
@@ -107,11 +108,11 @@ func findImage(ctx context.Context, c *client.Client, name string) (*blixardv1.I
 	return r.Msg, nil
 }
 
-// push brings a file to the cluster, unless that has its bytes already, and names
-// it unless the name is empty. True means that it was there.
-func push(ctx context.Context, c *client.Client, t *terminal, f *os.File, name string) (*blixardv1.Image, bool, error) {
-	p := t.progress()
-	defer p.done()
+// uploadImage uploads a file unless the cluster already has its content, and names the image unless
+// name is empty. The bool reports whether the content was there already.
+func uploadImage(ctx context.Context, c *client.Client, t *terminal, f *os.File, name string) (*blixardv1.Image, bool, error) {
+	p := t.newProgress()
+	defer p.clearLine()
 	st, err := f.Stat()
 	if err != nil {
 		return nil, false, err
@@ -142,7 +143,7 @@ func push(ctx context.Context, c *client.Client, t *terminal, f *os.File, name s
 	return a, false, err
 }
 
-func openPlain(path string) (*os.File, error) {
+func openRegular(path string) (*os.File, error) {
 	st, err := os.Stat(path) // before the open, which a FIFO would block
 	if err != nil {
 		return nil, err
@@ -153,7 +154,7 @@ func openPlain(path string) (*os.File, error) {
 	return os.Open(path)
 }
 
-// meter shows how far a reader has come.
+// meter is a reader that shows its progress.
 type meter struct {
 	r                  io.ReadSeeker
 	p                  *progress
@@ -166,7 +167,7 @@ func (m *meter) Read(b []byte) (int, error) {
 	m.done += int64(n)
 	if m.total > 8<<20 && m.done-m.shown >= m.total/100 {
 		m.shown = m.done
-		m.p.say("%s: %d%% of %s", m.what, min(100, 100*m.done/m.total), bytesText(uint64(m.total)))
+		m.p.setLine("%s: %d%% of %s", m.what, min(100, 100*m.done/m.total), bytesText(uint64(m.total)))
 	}
 	return n, err
 }
@@ -177,9 +178,8 @@ func (m *meter) Seek(offset int64, whence int) (int64, error) {
 	return at, err
 }
 
-// isKernel refuses what no hypervisor boots before it travels, and leaves the
-// file at its beginning.
-func isKernel(f *os.File) error {
+// checkKernel rejects a file that no hypervisor can boot, and does not change the file offset.
+func checkKernel(f *os.File) error {
 	head, err := headOf(f, runner.KernelHead)
 	switch {
 	case err != nil:
@@ -190,7 +190,7 @@ func isKernel(f *os.File) error {
 	return nil
 }
 
-// headOf returns the first bytes of a file, at most most.
+// headOf returns up to most bytes from the start of a file.
 func headOf(f *os.File, most int) ([]byte, error) {
 	head := make([]byte, most)
 	n, err := f.ReadAt(head, 0)

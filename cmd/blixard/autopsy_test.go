@@ -13,12 +13,10 @@ import (
 	"github.com/blixard/blixard/vmm/shim/shims"
 )
 
-// autopsy says of each hypervisor that a failed test has left where it stands: what
-// its threads have done within half a second, and what its guest's processor and its
-// interrupts look like. A guest that says nothing any more either loops, or waits for
-// an interrupt that does not come. Nobody else may hold QEMU's socket: it is called
-// when the daemon is dead and its VMs are not.
-func (n *Node) autopsy() (text string) {
+// dumpHypervisors describes each hypervisor that a failed test has left: its threads over half a
+// second, and the guest's registers and interrupts. The dump shows whether a hung guest loops or
+// waits for an interrupt. The daemon must have exited, because QEMU's socket serves only one client.
+func (n *Node) dumpHypervisors() (text string) {
 	for _, dir := range n.vmDirs() {
 		s, state, err := shims.Adopt(dir)
 		if err != nil || state.Shim == nil {
@@ -28,16 +26,17 @@ func (n *Node) autopsy() (text string) {
 			s.Close()
 		}
 		pid := state.Shim.VM.PID
-		before := threads(pid)
+		before := describeThreads(pid)
 		time.Sleep(500 * time.Millisecond)
-		text += fmt.Sprintf("--- %s: VM %s, process %d\n%s%s", n.Name, state.Shim.Instance.UID, pid, before, threads(pid)) +
-			monitor(filepath.Join(dir, "qmp"), "info status", "info registers", "info lapic", "info pic", "info irq")
+		text += fmt.Sprintf("--- %s: VM %s, process %d\n%s%s", n.Name, state.Shim.Instance.UID, pid, before, describeThreads(pid)) +
+			queryMonitor(filepath.Join(dir, "qmp"), "info status", "info registers", "info lapic", "info pic", "info irq")
 	}
 	return text
 }
 
-// threads are those of a process: state, what it waits in, ticks of user and system time.
-func threads(pid int) (text string) {
+// describeThreads returns a line for each thread of a process: state, wait channel, and user and
+// system ticks.
+func describeThreads(pid int) (text string) {
 	all, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*", pid))
 	for _, task := range all {
 		name, _ := os.ReadFile(task + "/comm")
@@ -50,8 +49,8 @@ func threads(pid int) (text string) {
 	return text
 }
 
-// monitor asks QEMU's human monitor.
-func monitor(socket string, commands ...string) string {
+// queryMonitor runs commands in QEMU's human monitor, and returns their output.
+func queryMonitor(socket string, commands ...string) string {
 	ctx, cancel := context.WithTimeout(context.Background(), 3*time.Second)
 	defer cancel()
 	c, err := qmp.Dial(ctx, socket, func(qmp.Event) {})
@@ -70,15 +69,15 @@ func monitor(socket string, commands ...string) string {
 	return text
 }
 
-func TestAutopsy(t *testing.T) {
+func TestDumpHypervisorsShowsGuestState(t *testing.T) {
 	guestFiles(t)
 	t.Parallel()
-	c := up(t, 1)
+	c := startCluster(t, 1)
 	create := pushGuest(c)
 	c.Must(create("a")...)
 	n := c.Node(1)
 	n.Kill()
-	text := n.autopsy()
+	text := n.dumpHypervisors()
 	for _, want := range []string{"VM status: running", "CPU#0", "RIP=", "user "} {
 		if !strings.Contains(text, want) {
 			t.Errorf("an autopsy that does not say %q:\n%s", want, text)

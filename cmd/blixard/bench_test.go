@@ -15,25 +15,23 @@ import (
 	"github.com/blixard/blixard/rpc/client"
 )
 
-// BenchmarkCluster measures what clients of three local daemons get: committed
-// creates, and linearizable reads, with fsync on, at 1, 64 and 256 clients, each
-// with a connection of its own to one of the servers. The VMs need more than any
-// host has, so that nothing but the control plane works. Clients share the
-// machine with the servers.
+// BenchmarkCluster measures committed creates and linearizable reads on three local daemons, with
+// fsync on. Each of 1, 64 or 256 clients has its own connection to one server. The VMs fit on no
+// host, so only the control plane works. Clients share the machine with the servers.
 func BenchmarkCluster(b *testing.B) {
-	c := up(b, 3)
-	warm(b, c)
+	c := startCluster(b, 3)
+	warmUp(b, c)
 	for _, clients := range []int{1, 64, 256} {
 		b.Run(fmt.Sprintf("create/clients=%d", clients), func(b *testing.B) {
-			load(b, c, clients, func(ctx context.Context, r *client.Client, name string) error {
-				_, err := r.API.VM.CreateVM(ctx, connect.NewRequest(&blixardv1.CreateVMRequest{Name: name, Spec: tooBig()}))
+			runLoad(b, c, clients, func(ctx context.Context, r *client.Client, name string) error {
+				_, err := r.API.VM.CreateVM(ctx, connect.NewRequest(&blixardv1.CreateVMRequest{Name: name, Spec: oversizedSpec()}))
 				return err
 			})
 		})
 	}
 	for _, clients := range []int{1, 64, 256} {
 		b.Run(fmt.Sprintf("get/clients=%d", clients), func(b *testing.B) {
-			load(b, c, clients, func(ctx context.Context, r *client.Client, _ string) error {
+			runLoad(b, c, clients, func(ctx context.Context, r *client.Client, _ string) error {
 				_, err := r.API.VM.GetVM(ctx, connect.NewRequest(&blixardv1.GetVMRequest{Name: "warm"}))
 				return err
 			})
@@ -41,11 +39,11 @@ func BenchmarkCluster(b *testing.B) {
 	}
 }
 
-// BenchmarkCreateToExec measures one VM: from the call of Create on one of three
-// nodes to the moment at which the program that it runs was executed.
+// BenchmarkCreateToExec measures the time from CreateVM to the start of the VM's program, on three
+// nodes.
 func BenchmarkCreateToExec(b *testing.B) {
-	c := up(b, 3)
-	warm(b, c)
+	c := startCluster(b, 3)
+	warmUp(b, c)
 	r := c.Client()
 	var took []time.Duration
 	for i := 0; b.Loop(); i++ {
@@ -53,21 +51,21 @@ func BenchmarkCreateToExec(b *testing.B) {
 		start := time.Now()
 		spec := &blixardv1.VMSpec{MemoryBytes: 32 << 20, RestartPolicy: blixardv1.RestartPolicy_RESTART_POLICY_NEVER,
 			Source: &blixardv1.VMSpec_Process{Process: &blixardv1.Process{Argv: []string{"/bin/date", "+%s.%N"}}}}
-		if _, err := r.API.VM.CreateVM(ctx(b), connect.NewRequest(&blixardv1.CreateVMRequest{Name: name, Spec: spec})); err != nil {
+		if _, err := r.API.VM.CreateVM(testContext(b), connect.NewRequest(&blixardv1.CreateVMRequest{Name: name, Spec: spec})); err != nil {
 			b.Fatal(err)
 		}
 		took = append(took, executedAt(b, r, name).Sub(start))
-		if _, err := r.API.VM.DeleteVM(ctx(b), connect.NewRequest(&blixardv1.DeleteVMRequest{Name: name})); err != nil {
+		if _, err := r.API.VM.DeleteVM(testContext(b), connect.NewRequest(&blixardv1.DeleteVMRequest{Name: name})); err != nil {
 			b.Fatal(err)
 		}
 	}
-	quantiles(b, took)
+	reportQuantiles(b, took)
 }
 
-// executedAt is the time that the program itself printed.
+// executedAt returns the time that the program of a VM has printed.
 func executedAt(b *testing.B, r *client.Client, name string) (at time.Time) {
 	eventually(b, 20*time.Second, name+" printed the time", func() error {
-		short, cancel := context.WithTimeout(ctx(b), 5*time.Second)
+		short, cancel := context.WithTimeout(testContext(b), 5*time.Second)
 		defer cancel()
 		stream, err := r.API.VM.StreamVMLogs(short, connect.NewRequest(&blixardv1.StreamVMLogsRequest{Name: name}))
 		if err != nil {
@@ -104,18 +102,18 @@ func bytesLines(text []byte) func(yield func(string) bool) {
 	}
 }
 
-func tooBig() *blixardv1.VMSpec {
+func oversizedSpec() *blixardv1.VMSpec {
 	return &blixardv1.VMSpec{MemoryBytes: 1 << 40, Source: &blixardv1.VMSpec_Process{Process: &blixardv1.Process{Argv: []string{"/bin/true"}}}}
 }
 
-func warm(b *testing.B, c *Cluster) {
-	if _, err := c.Client().API.VM.CreateVM(ctx(b), connect.NewRequest(&blixardv1.CreateVMRequest{Name: "warm", Spec: tooBig()})); err != nil && connect.CodeOf(err) != connect.CodeAlreadyExists {
+func warmUp(b *testing.B, c *Cluster) {
+	if _, err := c.Client().API.VM.CreateVM(testContext(b), connect.NewRequest(&blixardv1.CreateVMRequest{Name: "warm", Spec: oversizedSpec()})); err != nil && connect.CodeOf(err) != connect.CodeAlreadyExists {
 		b.Fatal(err)
 	}
 }
 
-// load makes b.N calls by so many clients at once.
-func load(b *testing.B, c *Cluster, clients int, call func(context.Context, *client.Client, string) error) {
+// runLoad makes b.N calls from concurrent clients, and reports throughput and latency.
+func runLoad(b *testing.B, c *Cluster, clients int, call func(context.Context, *client.Client, string) error) {
 	var next atomic.Int64
 	took := make([][]time.Duration, clients)
 	run := time.Now().UnixNano()
@@ -133,7 +131,7 @@ func load(b *testing.B, c *Cluster, clients int, call func(context.Context, *cli
 					return
 				}
 				start := time.Now()
-				if err := call(ctx(b), r, fmt.Sprintf("b%d-%d", run, n)); err != nil {
+				if err := call(testContext(b), r, fmt.Sprintf("b%d-%d", run, n)); err != nil {
 					b.Error(err)
 					return
 				}
@@ -143,10 +141,10 @@ func load(b *testing.B, c *Cluster, clients int, call func(context.Context, *cli
 	}
 	group.Wait()
 	b.ReportMetric(float64(b.N)/b.Elapsed().Seconds(), "ops/s")
-	quantiles(b, slices.Concat(took...))
+	reportQuantiles(b, slices.Concat(took...))
 }
 
-func quantiles(b *testing.B, took []time.Duration) {
+func reportQuantiles(b *testing.B, took []time.Duration) {
 	slices.Sort(took)
 	if len(took) == 0 {
 		return

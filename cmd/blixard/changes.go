@@ -11,51 +11,50 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/failure"
 )
 
-// A command that changes several things asks for all changes, then waits for all of
-// them, and prints one table. So nothing waits for another one, and a failure concerns
-// only its own name.
+// A command with several names requests all changes, waits for all of them, and prints one table. So
+// the changes run in parallel, and a failure affects only its own name.
 
-// changed is a change that the cluster has accepted.
-type changed struct {
+// acceptedChange is a change that the cluster has accepted.
+type acceptedChange struct {
 	name    string
 	request string // the id of the change
 	wait    *wait  // nil if nothing is left to wait for
-	show    func() shown
+	show    func() commandOutput
 }
 
-// shown is what a command prints about one name.
-type shown struct {
+// commandOutput is the output of a command for one name.
+type commandOutput struct {
 	message proto.Message
 	table   table
 	text    string // replaces the table, if set
 }
 
-// wait is what a command waits for.
+// wait describes how to poll a change until it is complete.
 type wait struct {
 	what string // such as "create web"
 	next string // the advice if the wait ends early
-	// get asks the cluster for the present state. It may wait for a change, for at most patience.
+	// get fetches the current state, and may block until the state changes, for at most patience.
 	get  func(patience time.Duration) error
-	done func() (state string, done bool, err error) // judges what get has received
-	// more is shown on a terminal if nothing else is waited for. close ends it. Both may
-	// be nil.
-	more  func() string
-	close func()
+	done func() (state string, done bool, err error) // evaluates the result of get
+	// detail returns extra progress text, shown on a terminal if this is the only wait. close releases
+	// its resources. Both may be nil.
+	detail func() string
+	close  func()
 
-	state string // as last seen
-	said  word
-	ended bool
-	err   error
+	state    string // as last seen
+	throttle progressThrottle
+	ended    bool
+	err      error
 }
 
-// waitFor is the wait for something that the cluster can show.
+// waitFor is a wait for a resource of type T.
 type waitFor[T any] struct {
 	wait
 	last T // as last seen; the zero value once it is gone
 }
 
-// newWait returns a wait that calls get and then done. For something that is gone, get
-// returns the zero value or that it was not found.
+// newWait returns a wait that calls get and then done. For a deleted resource, get returns the zero
+// value or a NotFound error.
 func newWait[T any](what, next string, get func() (T, error), done func(T) (state string, ended bool, err error)) *waitFor[T] {
 	w := &waitFor[T]{wait: wait{what: what, next: next}}
 	w.get = func(time.Duration) error {
@@ -72,17 +71,17 @@ func newWait[T any](what, next string, get func() (T, error), done func(T) (stat
 	return w
 }
 
-// changeAll asks for a change of each name. If a change needs preparation, such as an
-// upload, prepare does it before.
-func (s *session) changeAll(names []string, prepare func(name string) error, ask func(requestID, name string) (*changed, error)) error {
-	var accepted []*changed
-	refused := s.each(names, func(name string) error {
+// changeAll requests a change for each name, waits if --wait is set, and prints the results. If
+// prepare is not nil, it runs before each request, for example to upload files.
+func (s *session) changeAll(names []string, prepare func(name string) error, ask func(requestID, name string) (*acceptedChange, error)) error {
+	var accepted []*acceptedChange
+	refused := s.changeEach(names, func(name string) error {
 		if prepare != nil {
 			if err := prepare(name); err != nil {
 				return err
 			}
 		}
-		return s.change(func(id string) error {
+		return s.runChange(func(id string) error {
 			c, err := ask(id, name)
 			if err == nil {
 				c.name, c.request = name, id
@@ -100,7 +99,7 @@ func (s *session) changeAll(names []string, prepare func(name string) error, ask
 		}
 		s.awaitAll(waits)
 	}
-	var results []shown
+	var results []commandOutput
 	failed := map[string]error{}
 	for _, c := range accepted {
 		if c.wait != nil && c.wait.err != nil {
@@ -115,13 +114,13 @@ func (s *session) changeAll(names []string, prepare func(name string) error, ask
 	if len(accepted) == 0 || s.parent.Err() != nil && refused != nil {
 		return refused
 	}
-	return s.sumUp(names, len(names)-len(accepted), failed)
+	return s.summarizeFailures(names, len(names)-len(accepted), failed)
 }
 
-// sumUp explains the failures of several names. Some that failed are exit code 7; if all
-// failed, the code is that of the first. Failures that were explained before are only
-// counted.
-func (s *session) sumUp(names []string, explained int, failed map[string]error) error {
+// summarizeFailures prints the failures of several names and returns one error. The exit code is 7
+// if some names failed, and that of the first failure if all did. explained counts the failures that
+// were already printed.
+func (s *session) summarizeFailures(names []string, explained int, failed map[string]error) error {
 	var first error
 	for _, name := range names {
 		err := failed[name]
@@ -147,14 +146,14 @@ func (s *session) sumUp(names []string, explained int, failed map[string]error) 
 	return &failure.Failure{Code: code, What: fmt.Sprintf("%d of %d failed", count, len(names))}
 }
 
-// showAll prints what a command has done: the results of several names are one table.
-func (s *session) showAll(results []shown) error {
+// showAll prints the results for several names as one table.
+func (s *session) showAll(results []commandOutput) error {
 	if s.g.Output != "table" && s.g.Output != "wide" {
 		for i, r := range results {
 			if s.g.Output == "yaml" && i > 0 {
 				fmt.Fprintln(s.out, "---")
 			}
-			if err := s.show(s.g, r.message, func() table { return r.table }); err != nil {
+			if err := s.printResult(s.g, r.message, func() table { return r.table }); err != nil {
 				return err
 			}
 		}
@@ -173,17 +172,17 @@ func (s *session) showAll(results []shown) error {
 	if len(all.rows) == 0 {
 		return nil
 	}
-	return all.print(s.out, s.g.Output == "wide")
+	return all.printTo(s.out, s.g.Output == "wide")
 }
 
 // longestPause is the longest time between two updates of the progress.
 const longestPause = 500 * time.Millisecond
 
-// awaitAll waits until each change is done or has failed, and shows the progress. It
-// continues while no server answers or the cluster has no leader.
+// awaitAll waits until each change is done or has failed, and shows the progress. The wait continues
+// while no server answers or the cluster has no leader.
 func (s *session) awaitAll(all []*wait) {
-	p := s.progress()
-	defer p.done()
+	p := s.newProgress()
+	defer p.clearLine()
 	defer func() {
 		for _, w := range all {
 			if w.close != nil {
@@ -198,7 +197,7 @@ func (s *session) awaitAll(all []*wait) {
 		var states []string
 		for _, w := range all {
 			if !w.ended {
-				s.look(w, max(0, longestPause-time.Since(round)))
+				s.pollChange(w, max(0, longestPause-time.Since(round)))
 			}
 			if !w.ended {
 				waiting = append(waiting, w)
@@ -213,12 +212,12 @@ func (s *session) awaitAll(all []*wait) {
 			text = fmt.Sprintf("%d of %d done | %s", len(all)-len(waiting), len(all), text)
 		}
 		more := ""
-		if w := waiting[0]; p.w != nil && len(all) == 1 && w.more != nil {
-			more = w.more()
+		if w := waiting[0]; p.w != nil && len(all) == 1 && w.detail != nil {
+			more = w.detail()
 		}
-		p.say("%s (%ds)%s", text, int(time.Since(start).Seconds()), more)
+		p.setLine("%s (%ds)%s", text, int(time.Since(start).Seconds()), more)
 		for _, w := range waiting {
-			if p.w == nil && w.said.due(w.state, time.Now()) {
+			if p.w == nil && w.throttle.shouldPrint(w.state, time.Now()) {
 				fmt.Fprintf(s.err, "%s: %s\n", w.what, w.state)
 			}
 		}
@@ -228,14 +227,14 @@ func (s *session) awaitAll(all []*wait) {
 		case <-s.ctx.Done():
 		}
 		for _, w := range waiting {
-			w.ended, w.err = true, s.unfinished(w)
+			w.ended, w.err = true, s.unfinishedError(w)
 		}
 		return
 	}
 }
 
-// look asks for the state of a change once.
-func (s *session) look(w *wait, patience time.Duration) {
+// pollChange fetches the state of a change once, and updates w.
+func (s *session) pollChange(w *wait, patience time.Duration) {
 	if w.state == "" {
 		w.state = "no answer yet"
 	}
@@ -243,7 +242,7 @@ func (s *session) look(w *wait, patience time.Duration) {
 	case err == nil:
 		w.state, w.ended, w.err = w.done()
 		w.ended = w.ended || w.err != nil
-	case s.late(err):
+	case s.isTimeUp(err):
 	case connect.CodeOf(err) == connect.CodeUnavailable:
 		w.state = failure.AsFailure(err).What
 	default:
@@ -251,10 +250,10 @@ func (s *session) look(w *wait, patience time.Duration) {
 	}
 }
 
-// unfinished is the failure of a wait that was ended by its time limit or by its user.
-func (s *session) unfinished(w *wait) error {
+// unfinishedError returns the error for a wait that timed out or was interrupted.
+func (s *session) unfinishedError(w *wait) error {
 	f := &failure.Failure{Code: failure.ExitTimeout,
-		What: fmt.Sprintf("%s: not done within %s; the cluster continues", w.what, s.patience),
+		What: fmt.Sprintf("%s: not done within %s; the cluster continues", w.what, s.timeLimit),
 		Why:  "last seen: " + w.state, Next: w.next}
 	if s.parent.Err() != nil {
 		f.Code, f.What = failure.ExitInterrupted, w.what+": interrupted; the cluster continues"
@@ -262,8 +261,8 @@ func (s *session) unfinished(w *wait) error {
 	return f
 }
 
-// await waits for one change, and returns what it has changed.
-func await[T any](s *session, w *waitFor[T]) (T, error) {
+// awaitChange waits for one change, and returns the changed resource.
+func awaitChange[T any](s *session, w *waitFor[T]) (T, error) {
 	s.awaitAll([]*wait{&w.wait})
 	return w.last, w.err
 }

@@ -11,10 +11,10 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/failure"
 )
 
-// A VM that can't start keeps no other one from being created.
+// A VM that can't start does not block the others in its file.
 func TestVMsOfAFileAreCreatedTogether(t *testing.T) {
 	t.Parallel()
-	c := up(t, 2)
+	c := startCluster(t, 2)
 	c.Fill()
 	file := filepath.Join(t.TempDir(), "vms.yaml")
 	if err := os.WriteFile(file, []byte(`
@@ -45,7 +45,7 @@ process: {argv: [/bin/sleep, '1000']}
 // Each command that takes several names prints one table, or a line for each name.
 func TestCommandsOfSeveralNamesPrintOneTable(t *testing.T) {
 	t.Parallel()
-	c := up(t, 2)
+	c := startCluster(t, 2)
 	for _, name := range []string{"a", "b"} {
 		c.Must("vm", "create", name, "--on-host-loss", "replace", "--process", "--", "/bin/sleep", "1000")
 		c.Must("volume", "create", name, "--size", "1")
@@ -53,9 +53,9 @@ func TestCommandsOfSeveralNamesPrintOneTable(t *testing.T) {
 		c.Must("network", "create", name, map[string]string{"a": "10.1.0.0/24", "b": "10.2.0.0/24"}[name])
 	}
 	tested := map[string]bool{
-		// These read, or need more than these VMs have.
+		// These commands only read, or need other kinds of VMs.
 		"vm top": true, "node top": true, "vm build": true, "snapshot delete": true, "disk delete": true,
-		"node label": true,                  // of one node
+		"node label": true,                  // takes one node and several labels
 		"vm run":     true, "vm exec": true, // the words of a command
 	}
 	for _, step := range []struct{ command, names string }{
@@ -74,7 +74,7 @@ func TestCommandsOfSeveralNamesPrintOneTable(t *testing.T) {
 			t.Errorf("%s %s prints more than one table of two rows:\n%s", step.command, step.names, out)
 		}
 	}
-	for _, group := range grammar(t).Children {
+	for _, group := range loadGrammar(t).Children {
 		for _, command := range group.Children {
 			if name := group.Name + " " + command.Name; takesNames(command) && !tested[name] {
 				t.Errorf("%s takes several names, and isn't tested", name)

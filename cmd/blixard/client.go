@@ -16,35 +16,34 @@ import (
 	"github.com/blixard/blixard/rpc/mtls"
 )
 
-// session is one command's talk with the cluster.
+// session is the connection of one command to the cluster.
 type session struct {
 	*client.Client
 	*terminal
 	g   *Globals
 	tls *mtls.TLS
-	// ctx ends after patience, or with parent, the command's own.
+	// parent is the context of the command. ctx is derived from it, and expires after timeLimit.
 	ctx, parent context.Context
 	cancel      context.CancelFunc
 	began       time.Time
-	patience    time.Duration
+	timeLimit   time.Duration
 }
 
-// defaultPatience is --timeout where it is not given.
-const defaultPatience = 2 * time.Minute
+// defaultTimeout is the default of --timeout.
+const defaultTimeout = 2 * time.Minute
 
-// timeout is what the user said, or what is usual.
-func (g *Globals) timeout() time.Duration {
+func (g *Globals) timeoutOrDefault() time.Duration {
 	if g.Timeout == nil {
-		return defaultPatience
+		return defaultTimeout
 	}
 	return *g.Timeout
 }
 
-// open connects as the flags say. Everything that the session does ends with
-// --timeout, except for streams: they use the command's own context.
-func open(g *Globals, t *terminal, ctx context.Context) (*session, error) {
-	if g.timeout() <= 0 {
-		return nil, failure.Usagef("--timeout must be greater than 0, got %s", g.timeout())
+// openSession connects to the servers in the flags, or to the local cluster. --timeout limits all
+// calls of the session except streams, which use the context of the command.
+func openSession(g *Globals, t *terminal, ctx context.Context) (*session, error) {
+	if g.timeoutOrDefault() <= 0 {
+		return nil, failure.Usagef("--timeout must be greater than 0, got %s", g.timeoutOrDefault())
 	}
 	tls, servers, err := g.credentials()
 	if err != nil {
@@ -54,47 +53,47 @@ func open(g *Globals, t *terminal, ctx context.Context) (*session, error) {
 		g.Server = servers
 	}
 	if len(g.Server) == 0 {
-		limited, cancel := context.WithTimeout(ctx, g.timeout())
+		limited, cancel := context.WithTimeout(ctx, g.timeoutOrDefault())
 		defer cancel()
 		local := newLocalCluster(t)
 		local.node = g.node
-		server, err := local.find(limited, g.local)
+		server, err := local.findOrStart(limited, g.local)
 		if err != nil {
 			return nil, err
 		}
 		g.Server = []string{server}
 	}
-	if g.Server, err = addresses(g.Server); err != nil {
+	if g.Server, err = parseServers(g.Server); err != nil {
 		return nil, err
 	}
 	s := &session{Client: client.Dial(g.Server, tls), terminal: t, g: g, tls: tls, parent: ctx, began: time.Now(), cancel: func() {}}
 	s.Interrupted = func(err error) {
 		fmt.Fprintf(t.err, "Waiting for an answer: %s\n", oneLine(failure.AsFailure(err).What))
 	}
-	s.endAfter(g.timeout())
-	t.answered = func() { // the time that the user thought about it does not count
+	s.endAfter(g.timeoutOrDefault())
+	t.onAnswer = func() { // time spent at a prompt does not count
 		s.began = time.Now()
-		s.endAfter(s.patience)
+		s.endAfter(s.timeLimit)
 	}
 	return s, nil
 }
 
-// endAfter sets when the session ends, counted from its beginning.
+// endAfter sets the deadline of the session to d after its start.
 func (s *session) endAfter(d time.Duration) {
 	s.cancel()
-	s.patience = d
+	s.timeLimit = d
 	s.ctx, s.cancel = context.WithDeadlineCause(s.parent, s.began.Add(d), errTimeout(d))
 }
 
-// allow gives the session more time, unless its user said how long it may take.
-func (s *session) allow(d time.Duration) {
-	if s.g.Timeout == nil && d > s.patience {
+// extendTimeout raises the time limit to d, unless the user has set --timeout.
+func (s *session) extendTimeout(d time.Duration) {
+	if s.g.Timeout == nil && d > s.timeLimit {
 		s.endAfter(d)
 	}
 }
 
-// addresses completes what --server says. Without a port, the default port is meant.
-func addresses(given []string) ([]string, error) {
+// parseServers validates the values of --server, and adds the default port where it is missing.
+func parseServers(given []string) ([]string, error) {
 	var list []string
 	for _, a := range given {
 		if a = strings.TrimSpace(a); a == "" {
@@ -129,9 +128,8 @@ func (s *session) close() {
 
 func errTimeout(d time.Duration) error { return fmt.Errorf("not done within %s", d) }
 
-// change runs one mutation under the user's request id, or under a new one, and
-// returns errors with the id.
-func (s *session) change(do func(requestID string) error) error {
+// runChange runs one mutation with the user's request id or a new one. Errors include the id.
+func (s *session) runChange(do func(requestID string) error) error {
 	named := func(id string) error {
 		if err := do(id); err != nil {
 			return &failure.RequestError{Id: id, Err: err}
@@ -144,30 +142,31 @@ func (s *session) change(do func(requestID string) error) error {
 	return s.Change(s.ctx, named)
 }
 
-// each carries out one change for each name. Some failing is exit code 7, all
-// failing the code of the first.
-func (s *session) each(names []string, do func(name string) error) error {
+// changeEach is like forEachName for mutations, but rejects --request-id with several names, and
+// fails the remaining names after the time limit.
+func (s *session) changeEach(names []string, do func(name string) error) error {
 	if len(names) > 1 && s.g.RequestID != "" {
 		return failure.Usagef("--request-id identifies one change, but the command has %d names", len(names))
 	}
-	return s.collect(names, func(name string) error {
+	return s.forEachName(names, func(name string) error {
 		if name != names[0] && errors.Is(s.ctx.Err(), context.DeadlineExceeded) {
 			return &failure.Failure{Code: failure.ExitTimeout, What: name + " was not changed",
-				Why: fmt.Sprintf("the time limit of %s for all names was reached", s.patience), Next: "increase --timeout, or use fewer names"}
+				Why: fmt.Sprintf("the time limit of %s for all names was reached", s.timeLimit), Next: "increase --timeout, or use fewer names"}
 		}
 		return do(name)
 	})
 }
 
-// collect does something for each name, tells what fails, and sums it up.
-func (s *session) collect(names []string, do func(name string) error) error {
+// forEachName calls do for each name, prints the failures, and returns one error. The exit code is 7
+// if some names failed, and that of the first failure if all did.
+func (s *session) forEachName(names []string, do func(name string) error) error {
 	var first error
 	failed := 0
 	for _, n := range names {
 		if err := do(n); err != nil {
 			failed++
 			if errors.Is(s.ctx.Err(), context.Canceled) {
-				return err // nobody waits for the others
+				return err // interrupted: skip the remaining names
 			}
 			if first == nil {
 				first = err

@@ -111,7 +111,7 @@ func parseRole(name string) blixardv1.Role {
 	return blixardv1.Role(blixardv1.Role_value["ROLE_"+strings.ToUpper(name)])
 }
 
-func roleText(r blixardv1.Role) string { return kebab(r.String(), "ROLE_") }
+func roleText(r blixardv1.Role) string { return kebabCase(r.String(), "ROLE_") }
 
 // showOr prints a message as JSON or YAML, its name, or else a text.
 func (t *terminal) showOr(g *Globals, m proto.Message, name, text string) error {
@@ -119,7 +119,7 @@ func (t *terminal) showOr(g *Globals, m proto.Message, name, text string) error 
 		_, err := io.WriteString(t.out, text)
 		return err
 	}
-	return t.show(g, m, func() table { return table{names: []string{name}} })
+	return t.printResult(g, m, func() table { return table{names: []string{name}} })
 }
 
 // printToken creates a token, and prints it after a command. Standard output has only that line.
@@ -138,7 +138,7 @@ func (s *session) printToken(m *blixardv1.CreateTokenRequest, intro, command str
 func dateText(t *timestamppb.Timestamp) string { return t.AsTime().Format("2006-01-02 15:04 UTC") }
 
 func (c *NodeInviteCmd) Run(s *session) error {
-	m, err := s.cluster()
+	m, err := s.getCluster()
 	if err != nil {
 		return err
 	}
@@ -171,17 +171,17 @@ func (c *TokenListCmd) Run(g *Globals, s *session) error {
 		id, role := fmt.Sprint(t.Id), roleText(t.Role)
 		if t.Kind == blixardv1.TokenKind_TOKEN_KIND_NODE {
 			if role = "auto"; t.NodeRole != 0 {
-				role = kebab(t.NodeRole.String(), "NODE_ROLE_")
+				role = kebabCase(t.NodeRole.String(), "NODE_ROLE_")
 			}
 		}
 		tab.names = append(tab.names, id)
-		tab.rows = append(tab.rows, []string{id, kebab(t.Kind.String(), "TOKEN_KIND_"), cmp.Or(t.Name, "-"), role, dateText(t.ExpireTime), t.Creator})
+		tab.rows = append(tab.rows, []string{id, kebabCase(t.Kind.String(), "TOKEN_KIND_"), cmp.Or(t.Name, "-"), role, dateText(t.ExpireTime), t.Creator})
 	}
-	return s.show(g, r.Msg, func() table { return tab })
+	return s.printResult(g, r.Msg, func() table { return tab })
 }
 
 func (c *TokenRevokeCmd) Run(g *Globals, s *session) error {
-	return s.change(func(id string) error {
+	return s.runChange(func(id string) error {
 		r, err := s.API.Access.DeleteToken(s.ctx, connect.NewRequest(&blixardv1.DeleteTokenRequest{RequestId: id, Id: c.ID}))
 		if err != nil {
 			return err
@@ -194,7 +194,7 @@ func userTable(users ...*blixardv1.User) table {
 	tab := table{head: []string{"NAME", "ROLE", "AGE"}, wide: []string{"KEY"}}
 	for _, u := range users {
 		tab.names = append(tab.names, u.Name)
-		tab.rows = append(tab.rows, []string{u.Name, roleText(u.Role), age(u.CreateTime, time.Now()), cmp.Or(u.Key, "-")})
+		tab.rows = append(tab.rows, []string{u.Name, roleText(u.Role), ageText(u.CreateTime, time.Now()), cmp.Or(u.Key, "-")})
 	}
 	return tab
 }
@@ -204,16 +204,16 @@ func (c *UserListCmd) Run(g *Globals, s *session) error {
 	if err != nil {
 		return err
 	}
-	return s.show(g, r.Msg, func() table { return userTable(r.Msg.Users...) })
+	return s.printResult(g, r.Msg, func() table { return userTable(r.Msg.Users...) })
 }
 
 func (c *UserSetRoleCmd) Run(g *Globals, s *session) error {
-	return s.change(func(id string) error {
+	return s.runChange(func(id string) error {
 		r, err := s.API.Access.SetUserRole(s.ctx, connect.NewRequest(&blixardv1.SetUserRoleRequest{RequestId: id, Name: c.Name, Role: parseRole(c.Role)}))
 		if err != nil {
 			return err
 		}
-		return s.show(g, r.Msg, func() table { return userTable(r.Msg) })
+		return s.printResult(g, r.Msg, func() table { return userTable(r.Msg) })
 	})
 }
 
@@ -221,7 +221,7 @@ func (c *UserRemoveCmd) Run(g *Globals, s *session) error {
 	if err := s.confirm(g, fmt.Sprintf("Remove %s, and revoke the tokens that this user has created?", c.Name)); err != nil {
 		return err
 	}
-	return s.change(func(id string) error {
+	return s.runChange(func(id string) error {
 		r, err := s.API.Access.DeleteUser(s.ctx, connect.NewRequest(&blixardv1.DeleteUserRequest{RequestId: id, Name: c.Name}))
 		if err != nil {
 			return err

@@ -18,9 +18,9 @@ import (
 
 func (c *ClusterBackupCmd) Run(g *Globals, t *terminal, s *session) error {
 	if c.File == "-" {
-		return s.backup(c.Stale, t.out)
+		return s.downloadBackup(c.Stale, t.out)
 	}
-	if err := mayWrite(g, t, c.File); err != nil {
+	if err := confirmOverwrite(g, t, c.File); err != nil {
 		return err
 	}
 	f, err := createFile(c.File)
@@ -28,9 +28,9 @@ func (c *ClusterBackupCmd) Run(g *Globals, t *terminal, s *session) error {
 		return err
 	}
 	defer f.Close()
-	err = s.backup(c.Stale, f)
+	err = s.downloadBackup(c.Stale, f)
 	var header *logv1.BackupHeader
-	if err == nil { // what was written is read again, whole
+	if err == nil { // verify the backup by reading all of it
 		if _, err = f.Seek(0, io.SeekStart); err == nil {
 			header, _, err = cluster.ReadBackup(f)
 		}
@@ -38,43 +38,44 @@ func (c *ClusterBackupCmd) Run(g *Globals, t *terminal, s *session) error {
 	if err != nil {
 		return err
 	}
-	if err := f.finish(); err != nil {
+	if err := f.commit(); err != nil {
 		return err
 	}
 	if g.Output == "json" || g.Output == "yaml" {
-		return s.show(g, described(header), nil)
+		return s.printResult(g, describeBackup(header), nil)
 	}
 	fmt.Fprintf(t.out, "%s contains cluster %s, generation %d, at revision %d: %d VMs on %d nodes.\nThe backup does not include disks or images.\n",
 		c.File, header.GetClusterId(), header.GetGeneration(), header.GetRevision(), header.GetVms(), len(header.GetNodes()))
 	return nil
 }
 
-// described converts the header of a backup.
-func described(h *logv1.BackupHeader) *blixardv1.ClusterBackup {
+// describeBackup converts the header of a backup to its API form.
+func describeBackup(h *logv1.BackupHeader) *blixardv1.ClusterBackup {
 	return &blixardv1.ClusterBackup{
 		ClusterId: h.GetClusterId(), Generation: h.GetGeneration(), Revision: h.GetRevision(), CreateTime: h.GetCreateTime(),
-		Version: h.GetVersion(), Nodes: named(h.GetNodes()), VmCount: h.GetVms(),
+		Version: h.GetVersion(), Nodes: resourceNames(h.GetNodes()), VmCount: h.GetVms(),
 	}
 }
 
-// mayWrite says whether a file can be made, or written over.
-func mayWrite(g *Globals, t *terminal, path string) error {
+// confirmOverwrite returns an error if path is a directory, or a file that the user does not agree
+// to overwrite.
+func confirmOverwrite(g *Globals, t *terminal, path string) error {
 	info, err := os.Stat(path)
 	switch {
-	case err != nil: // what is wrong with it is seen when it is written
+	case err != nil: // the write reports any real problem
 		return nil
 	case info.IsDir():
 		return &failure.Failure{Code: failure.ExitUsage, What: path + " is a directory", Why: "a backup is a single file", Next: "blixard cluster backup " + filepath.Join(path, "cluster.backup")}
 	case g.Yes:
 		return nil
-	case !t.asks():
+	case !t.isInteractive():
 		return &failure.Failure{Code: failure.ExitConflict, What: path + " exists", Why: "it may be the only good backup of this cluster", Next: "use another file name, or overwrite the file with -y"}
 	}
 	return t.confirm(g, "Overwrite "+path+"?")
 }
 
-// backup writes what a server sends.
-func (s *session) backup(stale bool, to io.Writer) error {
+// downloadBackup streams a backup of the cluster from a server to a writer.
+func (s *session) downloadBackup(stale bool, to io.Writer) error {
 	stream, err := s.API.Cluster.BackupCluster(s.ctx, connect.NewRequest(&blixardv1.BackupClusterRequest{Stale: stale}))
 	if err != nil {
 		return err
@@ -101,7 +102,7 @@ func (c *ClusterRestoreCmd) Run(g *Globals, t *terminal, s *session) error {
 	if _, err := f.Seek(0, io.SeekStart); err != nil {
 		return err
 	}
-	if err := c.confirm(g, t, header); err != nil {
+	if err := c.confirmRestore(g, t, header); err != nil {
 		return err
 	}
 	stream := s.API.Cluster.RestoreCluster(s.ctx)
@@ -114,7 +115,7 @@ func (c *ClusterRestoreCmd) Run(g *Globals, t *terminal, s *session) error {
 			return err
 		}
 		if stream.Send(&blixardv1.RestoreClusterRequest{HostsOff: c.HostsOff, Data: buf[:n]}) != nil {
-			break // the answer says why
+			break // CloseAndReceive returns the cause
 		}
 	}
 	r, err := stream.CloseAndReceive()
@@ -122,7 +123,7 @@ func (c *ClusterRestoreCmd) Run(g *Globals, t *terminal, s *session) error {
 		return err
 	}
 	if g.Output == "json" || g.Output == "yaml" {
-		return s.show(g, r.Msg, nil)
+		return s.printResult(g, r.Msg, nil)
 	}
 	m := r.Msg
 	fmt.Fprintf(t.out, "Cluster %s starts generation %d with this node and %d VMs.\n", m.GetCluster().GetId(), m.GetCluster().GetGeneration(), m.GetVmCount())
@@ -134,9 +135,9 @@ func (c *ClusterRestoreCmd) Run(g *Globals, t *terminal, s *session) error {
 	return nil
 }
 
-// confirm has somebody give the word that a restore stands on.
-func (c *ClusterRestoreCmd) confirm(g *Globals, t *terminal, h *logv1.BackupHeader) error {
-	if !g.Yes && !t.asks() {
+// confirmRestore has the user confirm the assumptions that make a restore safe.
+func (c *ClusterRestoreCmd) confirmRestore(g *Globals, t *terminal, h *logv1.BackupHeader) error {
+	if !g.Yes && !t.isInteractive() {
 		why := "(1) no server of the old cluster will run again: otherwise, old hosts continue to run VMs that also start here; " +
 			"(2) its leases were not made longer after the backup; (3) it never had only one host, where VMs need no lease. If no VM of it is running on any machine, --hosts-off replaces (2) and (3)"
 		if c.HostsOff {
@@ -170,17 +171,17 @@ func (c *ClusterOffCmd) Run(g *Globals, t *terminal, s *session) error {
 	}
 	fmt.Fprint(t.err, "  each machine that joined after the backup, or was removed from the restored cluster\n")
 	if list := r.Msg.GetResponding(); len(list) > 0 {
-		fmt.Fprintf(t.err, "These respond, and need not be off: %s. VMs that are placed there continue.\n", strings.Join(named(list), ", "))
+		fmt.Fprintf(t.err, "These respond, and need not be off: %s. VMs that are placed there continue.\n", strings.Join(resourceNames(list), ", "))
 	}
 	fmt.Fprint(t.err, "If one of them still runs a VM, that VM runs twice. On a machine that is on, 'pgrep blixard-shim' must find nothing.\n")
-	if !g.Yes && !t.asks() {
+	if !g.Yes && !t.isInteractive() {
 		return &failure.Failure{Code: failure.ExitUsage, What: "confirm-off needs a confirmation", Why: "the cluster cannot check these machines",
 			Next: "check them; then blixard cluster confirm-off -y confirms it in a script"}
 	}
 	if err := t.confirm(g, "Are they off?"); err != nil {
 		return err
 	}
-	return s.change(func(id string) error {
+	return s.runChange(func(id string) error {
 		_, err := s.API.Cluster.ConfirmClusterOff(s.ctx, connect.NewRequest(&blixardv1.ConfirmClusterOffRequest{RequestId: id, NodeUids: uids}))
 		if err == nil {
 			fmt.Fprintln(t.out, "Confirmed. VMs start as soon as the hosts that respond have reported what they run.")
@@ -190,7 +191,7 @@ func (c *ClusterOffCmd) Run(g *Globals, t *terminal, s *session) error {
 }
 
 func (c *ClusterRejoinCmd) Run(g *Globals, t *terminal, s *session) error {
-	before, err := s.cluster()
+	before, err := s.getCluster()
 	if err != nil {
 		return err
 	}
@@ -199,7 +200,7 @@ func (c *ClusterRejoinCmd) Run(g *Globals, t *terminal, s *session) error {
 		return err
 	}
 	if g.Output == "json" || g.Output == "yaml" {
-		return s.show(g, r.Msg, nil)
+		return s.printResult(g, r.Msg, nil)
 	}
 	name := r.Msg.GetStatus().GetNode()
 	fmt.Fprintf(t.out, "Rejoined cluster %s, generation %d, as %s.\n", r.Msg.GetId(), r.Msg.GetGeneration(), name)

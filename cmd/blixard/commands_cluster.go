@@ -19,7 +19,7 @@ import (
 )
 
 func (c *ClusterInitCmd) Run(g *Globals, t *terminal, s *session) error {
-	settings, err := c.message("blixard cluster init", resource.Settings(cluster.DefaultSettings()))
+	settings, err := c.toSettings("blixard cluster init", resource.Settings(cluster.DefaultSettings()))
 	if err != nil {
 		return err
 	}
@@ -35,7 +35,7 @@ func (c *ClusterInitCmd) Run(g *Globals, t *terminal, s *session) error {
 		fmt.Fprintf(t.out, "Cluster %s has its first node. 'blixard node invite' adds a machine, and 'blixard user invite NAME' a user.\n", r.Msg.GetId())
 		return nil
 	}
-	return s.show(g, r.Msg, nil)
+	return s.printResult(g, r.Msg, nil)
 }
 
 func (c *ClusterJoinCmd) Run(g *Globals, t *terminal, ctx *runContext) error {
@@ -43,7 +43,7 @@ func (c *ClusterJoinCmd) Run(g *Globals, t *terminal, ctx *runContext) error {
 	if err != nil {
 		return err
 	}
-	s, err := open(g, t, ctx)
+	s, err := openSession(g, t, ctx)
 	if err != nil {
 		return err
 	}
@@ -56,10 +56,10 @@ func (c *ClusterJoinCmd) Run(g *Globals, t *terminal, ctx *runContext) error {
 		fmt.Fprintf(t.out, "Joined cluster %s as %s.\n", r.Msg.GetId(), r.Msg.GetStatus().GetNode())
 		return nil
 	}
-	return s.show(g, r.Msg, nil)
+	return s.printResult(g, r.Msg, nil)
 }
 
-func (s *session) cluster() (*blixardv1.Cluster, error) {
+func (s *session) getCluster() (*blixardv1.Cluster, error) {
 	r, err := s.API.Cluster.GetCluster(s.ctx, connect.NewRequest(&blixardv1.GetClusterRequest{}))
 	if err != nil {
 		return nil, err
@@ -68,7 +68,7 @@ func (s *session) cluster() (*blixardv1.Cluster, error) {
 }
 
 func (c *ClusterStatusCmd) Run(g *Globals, t *terminal, s *session) error {
-	m, err := s.cluster()
+	m, err := s.getCluster()
 	if err != nil {
 		return err
 	}
@@ -76,7 +76,7 @@ func (c *ClusterStatusCmd) Run(g *Globals, t *terminal, s *session) error {
 	if g.Output == "table" || g.Output == "wide" {
 		fmt.Fprintf(t.out, "Cluster:  %s\nAsked:    %s (%s)\nLeader:   %s",
 			cmp.Or(m.GetId(), "none"), cmp.Or(st.GetNode(), "?"), st.GetVersion(), cmp.Or(st.GetLeader(), "none known"))
-		if m.GetRevision() != 0 { // of a server
+		if m.GetRevision() != 0 { // only servers have a revision
 			fmt.Fprintf(t.out, "\nRevision: %d of %d, state %s", m.GetRevision(), st.GetCommittedRevision(), cmp.Or(st.GetStateHash(), "-"))
 		}
 		if st.GetCaExpireTime() != nil {
@@ -87,7 +87,7 @@ func (c *ClusterStatusCmd) Run(g *Globals, t *terminal, s *session) error {
 			return nil
 		}
 	}
-	return s.show(g, m, func() table {
+	return s.printResult(g, m, func() table {
 		if m.GetRevision() == 0 { // a host has only the list of servers
 			return serverTable(st.GetNodes())
 		}
@@ -101,7 +101,7 @@ func (c *ClusterRemoveCmd) Run(g *Globals, t *terminal, s *session) error {
 	case c.Off && !c.Lost:
 		return &failure.Failure{Code: failure.ExitUsage, What: "--off needs --lost", Why: "a node whose machine is off is removed as lost", Next: "blixard cluster remove --lost --off " + c.Name}
 	case c.Lost:
-		n, err := c.warn(g, t, s)
+		n, err := c.confirmLost(g, t, s)
 		if err != nil {
 			return err
 		}
@@ -111,7 +111,7 @@ func (c *ClusterRemoveCmd) Run(g *Globals, t *terminal, s *session) error {
 			return err
 		}
 	}
-	return s.change(func(request string) error {
+	return s.runChange(func(request string) error {
 		r, err := s.API.Cluster.RemoveNode(s.ctx, connect.NewRequest(&blixardv1.RemoveNodeRequest{
 			RequestId: request, Name: c.Name, Uid: uid, Lost: c.Lost, Off: c.Off}))
 		if err != nil {
@@ -130,33 +130,33 @@ func (c *ClusterRemoveCmd) Run(g *Globals, t *terminal, s *session) error {
 				return nil
 			}
 		}
-		return s.show(g, n, func() table { return nodeTable([]*blixardv1.Node{n}, time.Now()) })
+		return s.printResult(g, n, func() table { return nodeTable([]*blixardv1.Node{n}, time.Now()) })
 	})
 }
 
-// awaitRemoved waits until a server that leaves does not vote any more: its
-// machine may be switched off then. A host is gone with the answer.
+// awaitRemoved waits until a leaving server no longer votes, so that its machine can be switched
+// off. The removal of a host is complete at once.
 func (s *session) awaitRemoved(n *blixardv1.Node) error {
-	p := s.progress()
-	defer p.done()
+	p := s.newProgress()
+	defer p.clearLine()
 	for start := time.Now(); ; {
-		now, err := s.node(n.GetName())
+		now, err := s.getNode(n.GetName())
 		switch {
 		case connect.CodeOf(err) == connect.CodeNotFound, err == nil && (now.GetUid() != n.GetUid() || !now.GetStatus().GetServer()):
 			return nil
-		case err != nil && !s.late(err):
-			// The removed server itself does not follow the cluster any more.
-			if c, err := s.cluster(); err == nil && slices.ContainsFunc(c.GetStatus().GetNodes(), func(m *blixardv1.Node) bool {
+		case err != nil && !s.isTimeUp(err):
+			// The call fails if it goes to the removed server, which no longer follows the cluster.
+			if c, err := s.getCluster(); err == nil && slices.ContainsFunc(c.GetStatus().GetNodes(), func(m *blixardv1.Node) bool {
 				return m.GetUid() == n.GetUid() && m.GetName() == c.GetStatus().GetNode()
 			}) {
 				return nil
 			}
 		}
-		p.say("remove %s: it leaves the group of servers (%ds)", n.GetName(), int(time.Since(start).Seconds()))
+		p.setLine("remove %s: it leaves the group of servers (%ds)", n.GetName(), int(time.Since(start).Seconds()))
 		select {
 		case <-time.After(100 * time.Millisecond):
 		case <-s.ctx.Done():
-			f := &failure.Failure{Code: failure.ExitTimeout, What: fmt.Sprintf("remove %s: not done within %s; the cluster continues", n.GetName(), s.patience),
+			f := &failure.Failure{Code: failure.ExitTimeout, What: fmt.Sprintf("remove %s: not done within %s; the cluster continues", n.GetName(), s.timeLimit),
 				Why: "a majority of the servers must agree to the removal", Next: "blixard cluster status"}
 			if errors.Is(s.ctx.Err(), context.Canceled) {
 				f.Code, f.What = failure.ExitInterrupted, fmt.Sprintf("remove %s: interrupted; the cluster continues", n.GetName())
@@ -166,15 +166,15 @@ func (s *session) awaitRemoved(n *blixardv1.Node) error {
 	}
 }
 
-// warn shows what a removal as lost gives up, and asks for a confirmation, once
-// the node has stopped responding.
-func (c *ClusterRemoveCmd) warn(g *Globals, t *terminal, s *session) (*blixardv1.Node, error) {
-	if !g.Yes && !t.asks() {
+// confirmLost waits until the node has stopped responding, shows the consequences of --lost, and
+// asks for a confirmation.
+func (c *ClusterRemoveCmd) confirmLost(g *Globals, t *terminal, s *session) (*blixardv1.Node, error) {
+	if !g.Yes && !t.isInteractive() {
 		return nil, &failure.Failure{Code: failure.ExitUsage, What: "--lost needs a confirmation",
 			Why:  "the node can never return, and data that only its disks have are lost",
 			Next: "blixard cluster remove --lost -y " + c.Name + " confirms it in a script"}
 	}
-	n, err := s.awaitSilence(c.Name, g.Wait)
+	n, err := s.awaitUnreachable(c.Name, g.Wait)
 	if err != nil {
 		return nil, err
 	}
@@ -198,31 +198,31 @@ func (c *ClusterRemoveCmd) warn(g *Globals, t *terminal, s *session) (*blixardv1
 	return n, t.confirm(g, fmt.Sprintf("Confirm that the machine of %s is off, and remove the node?", c.Name))
 }
 
-// warnOff says what depends on the confirmation that a machine is off.
+// warnOff prints the risk of confirming that a machine is off.
 func warnOff(t *terminal, name string) {
 	fmt.Fprintf(t.err, "You confirm that the machine of %s is off, or was switched off or rebooted since it last responded.\nIf it was not, VMs that still run there run twice.\n", name)
 }
 
-// awaitSilence returns a node once it does not respond any more. A machine that was just switched
-// off counts as responding for a few seconds. A node that still responds afterwards is returned
-// too: the server refuses what follows.
-func (s *session) awaitSilence(name string, wait bool) (*blixardv1.Node, error) {
-	settings, err := s.settings()
+// awaitUnreachable returns a node once it no longer responds. A machine that was just switched off
+// counts as responding for a few seconds. A node that still responds after that is returned too, and
+// the server rejects the caller's request.
+func (s *session) awaitUnreachable(name string, wait bool) (*blixardv1.Node, error) {
+	settings, err := s.getSettings()
 	if err != nil {
 		return nil, err
 	}
-	p := s.progress()
-	defer p.done()
+	p := s.newProgress()
+	defer p.clearLine()
 	patience := 4 * settings.GetRenew().AsDuration()
 	for start := time.Now(); ; {
-		n, err := s.node(name)
+		n, err := s.getNode(name)
 		if err != nil {
 			return nil, err
 		}
 		if phase := n.GetStatus().GetPhase(); phase == blixardv1.NodePhase_NODE_PHASE_UNREACHABLE || phase == blixardv1.NodePhase_NODE_PHASE_LOST || !wait || time.Since(start) > patience {
 			return n, nil
 		}
-		p.say("%s responded a few seconds ago: waiting until it stops responding (%ds)", name, int(time.Since(start).Seconds()))
+		p.setLine("%s responded a few seconds ago: waiting until it stops responding (%ds)", name, int(time.Since(start).Seconds()))
 		select {
 		case <-time.After(200 * time.Millisecond):
 		case <-s.ctx.Done():
@@ -234,7 +234,7 @@ func (s *session) awaitSilence(name string, wait bool) (*blixardv1.Node, error) 
 func (c *VersionCmd) Run(g *Globals, t *terminal) error {
 	switch g.Output {
 	case "json", "yaml":
-		return t.show(g, &blixardv1.ClusterStatus{Version: versionText()}, nil)
+		return t.printResult(g, &blixardv1.ClusterStatus{Version: versionText()}, nil)
 	case "name":
 		fmt.Fprintln(t.out, versionText())
 		return nil
@@ -243,7 +243,7 @@ func (c *VersionCmd) Run(g *Globals, t *terminal) error {
 	return nil
 }
 
-// versionText is the linked version, or the commit that was built.
+// versionText returns the version set by the linker, or else the commit of the build.
 func versionText() string {
 	if version != "dev" {
 		return version

@@ -16,8 +16,8 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
-// A console is two things: the log that its VM writes, which any number of people
-// follow, and a keyboard, which any number of them share.
+// A console consists of the VM's log as output and WriteVMConsole as input. Any number of clients
+// can share both.
 
 // consoleEscape leaves a console, as it does in telnet and virsh.
 const (
@@ -45,7 +45,7 @@ func (c *VMConsoleCmd) Run(t *terminal, ctx *runContext, s *session) error {
 			restore = func() { _ = term.Restore(int(f.Fd()), old) }
 		}
 		go func() {
-			typed <- s.typeOn(both, c.Name, t.in, keyboard)
+			typed <- s.forwardConsoleInput(both, c.Name, t.in, keyboard)
 			end()
 		}()
 		return nil
@@ -69,9 +69,9 @@ func (c *VMConsoleCmd) Run(t *terminal, ctx *runContext, s *session) error {
 	return err
 }
 
-// typeOn types what comes from in, until that ends or the escape comes. At a keyboard, the console
-// stays open when the VM can't take input, as while it moves; its user sees why, and types again.
-func (s *session) typeOn(ctx context.Context, name string, in io.Reader, keyboard bool) error {
+// forwardConsoleInput sends input to a console until EOF or consoleEscape. If the input is a
+// keyboard, a failed write (as during a migration) is only printed, and the user can type again.
+func (s *session) forwardConsoleInput(ctx context.Context, name string, in io.Reader, keyboard bool) error {
 	buf := make([]byte, 4096)
 	for {
 		n, err := in.Read(buf)
@@ -80,7 +80,7 @@ func (s *session) typeOn(ctx context.Context, name string, in io.Reader, keyboar
 			data, left = data[:i], true
 		}
 		if len(data) > 0 {
-			one, cancel := context.WithTimeout(ctx, s.g.timeout())
+			one, cancel := context.WithTimeout(ctx, s.g.timeoutOrDefault())
 			_, werr := s.API.Guest.WriteVMConsole(one, connect.NewRequest(&blixardv1.WriteVMConsoleRequest{Name: name, Data: data}))
 			cancel()
 			if werr != nil && keyboard && ctx.Err() == nil {

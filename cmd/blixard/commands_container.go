@@ -23,11 +23,11 @@ func (c *ImagePullCmd) Run(g *Globals, t *terminal, s *session) error {
 	if c.Missing {
 		policy = blixardv1.PullPolicy_PULL_POLICY_MISSING
 	}
-	image, err := s.pull(t, c.Name, policy)
+	image, err := s.pullImage(t, c.Name, policy)
 	if err != nil {
 		return err
 	}
-	return s.show(g, image, func() table { return imageTable([]*blixardv1.Image{image}, time.Now()) })
+	return s.printResult(g, image, func() table { return imageTable([]*blixardv1.Image{image}, time.Now()) })
 }
 
 func (c *ImagePullCmd) startsLocal() startsLocal   { return always }
@@ -42,13 +42,13 @@ func (s *session) suspendTimeout() (resume func()) {
 	s.ctx = s.parent
 	return func() {
 		s.began = time.Now()
-		s.endAfter(s.patience)
+		s.endAfter(s.timeLimit)
 	}
 }
 
-// pull has the cluster get an image from a registry, and shows the progress. The credentials of the
+// pullImage has the cluster get an image from a registry, and shows the progress. The credentials of the
 // user are read only after a pull without them has failed.
-func (s *session) pull(t *terminal, name string, policy blixardv1.PullPolicy) (*blixardv1.Image, error) {
+func (s *session) pullImage(t *terminal, name string, policy blixardv1.PullPolicy) (*blixardv1.Image, error) {
 	defer s.suspendTimeout()()
 	request := &blixardv1.PullImageRequest{Reference: name, Policy: policy}
 	image, refused := s.sendPull(t, request)
@@ -79,14 +79,14 @@ func (s *session) pullMissingImage(d *draft) error {
 	}
 	_, err := d.publicSpec()
 	if err == nil {
-		_, err = s.pull(s.terminal, image.Reference, blixardv1.PullPolicy_PULL_POLICY_MISSING)
+		_, err = s.pullImage(s.terminal, image.Reference, blixardv1.PullPolicy_PULL_POLICY_MISSING)
 	}
 	return err
 }
 
 func (s *session) sendPull(t *terminal, request *blixardv1.PullImageRequest) (*blixardv1.Image, error) {
-	p := t.progress()
-	defer p.done()
+	p := t.newProgress()
+	defer p.clearLine()
 	stream, err := s.API.Image.PullImage(s.ctx, connect.NewRequest(request))
 	if err != nil {
 		return nil, err
@@ -98,9 +98,9 @@ func (s *session) sendPull(t *terminal, request *blixardv1.PullImageRequest) (*b
 		case m.Image != nil:
 			return m.Image, nil
 		case m.TotalBytes > 0:
-			p.say("%s: %d%% of %s", m.Message, 100*m.DoneBytes/m.TotalBytes, bytesText(m.TotalBytes))
+			p.setLine("%s: %d%% of %s", m.Message, 100*m.DoneBytes/m.TotalBytes, bytesText(m.TotalBytes))
 		default:
-			p.say("%s", m.Message)
+			p.setLine("%s", m.Message)
 		}
 	}
 	return nil, cmp.Or(stream.Err(), io.ErrUnexpectedEOF)
@@ -113,8 +113,8 @@ func (c *ImageImportCmd) Run(g *Globals, t *terminal, s *session) error {
 	}
 	defer r.Close()
 	defer s.suspendTimeout()()
-	p := t.progress()
-	defer p.done()
+	p := t.newProgress()
+	defer p.clearLine()
 	stream := s.API.Image.ImportImage(s.ctx)
 	err = stream.Send(&blixardv1.ImportImageRequest{Part: &blixardv1.ImportImageRequest_Header{Header: &blixardv1.ImportImageHeader{Reference: c.Name}}})
 	buf, done := make([]byte, 1<<20), int64(0)
@@ -124,9 +124,9 @@ func (c *ImageImportCmd) Run(g *Globals, t *terminal, s *session) error {
 			err = stream.Send(&blixardv1.ImportImageRequest{Part: &blixardv1.ImportImageRequest_Data{Data: buf[:n]}})
 		}
 		if done += int64(n); size > 0 {
-			p.say("uploading %s: %d%% of %s", c.File, min(100, 100*done/size), bytesText(uint64(size)))
+			p.setLine("uploading %s: %d%% of %s", c.File, min(100, 100*done/size), bytesText(uint64(size)))
 		} else {
-			p.say("uploading: %s", bytesText(uint64(done)))
+			p.setLine("uploading: %s", bytesText(uint64(done)))
 		}
 		if rerr == io.EOF || rerr == io.ErrUnexpectedEOF {
 			break
@@ -135,16 +135,16 @@ func (c *ImageImportCmd) Run(g *Globals, t *terminal, s *session) error {
 			return fmt.Errorf("cannot read %s: %w", c.File, rerr)
 		}
 	}
-	if err != nil && !errors.Is(err, io.EOF) { // io.EOF: the answer says why
+	if err != nil && !errors.Is(err, io.EOF) { // after io.EOF, CloseAndReceive returns the cause
 		return err
 	}
-	p.say("converting the image")
+	p.setLine("converting the image")
 	image, err := stream.CloseAndReceive()
 	if err != nil {
 		return err
 	}
-	p.done()
-	return s.show(g, image.Msg, func() table { return imageTable([]*blixardv1.Image{image.Msg}, time.Now()) })
+	p.clearLine()
+	return s.printResult(g, image.Msg, func() table { return imageTable([]*blixardv1.Image{image.Msg}, time.Now()) })
 }
 
 // openArchive opens an archive, or packs the directory of an image layout. The size is 0 if it is
@@ -158,7 +158,7 @@ func openArchive(path string) (io.ReadCloser, int64, error) {
 		return nil, 0, err
 	}
 	if !st.IsDir() {
-		f, err := openPlain(path)
+		f, err := openRegular(path)
 		return f, st.Size(), err
 	}
 	if _, err := os.Stat(path + "/index.json"); err != nil {
@@ -173,11 +173,11 @@ func openArchive(path string) (io.ReadCloser, int64, error) {
 }
 
 func (c *ImageInspectCmd) Run(g *Globals, s *session) error {
-	image, err := s.image(c.Name)
+	image, err := s.getImage(c.Name)
 	if err != nil {
 		return err
 	}
-	return s.show(g, image, func() table {
+	return s.printResult(g, image, func() table {
 		t := table{head: []string{"FIELD", "VALUE"}}
 		row := func(name, value string) {
 			if value != "" {
@@ -201,7 +201,7 @@ func (c *ImageInspectCmd) Run(g *Globals, s *session) error {
 	})
 }
 
-func (s *session) image(name string) (*blixardv1.Image, error) {
+func (s *session) getImage(name string) (*blixardv1.Image, error) {
 	r, err := s.API.Image.GetImage(s.ctx, connect.NewRequest(&blixardv1.GetImageRequest{Name: name}))
 	if err != nil {
 		return nil, err
@@ -212,7 +212,7 @@ func (s *session) image(name string) (*blixardv1.Image, error) {
 func (c *ImageDeleteCmd) Run(g *Globals, s *session) error {
 	var deleted []*blixardv1.Image
 	for _, name := range c.Name {
-		err := s.change(func(id string) error {
+		err := s.runChange(func(id string) error {
 			r, err := s.API.Image.DeleteImage(s.ctx, connect.NewRequest(&blixardv1.DeleteImageRequest{RequestId: id, Name: name}))
 			if err == nil {
 				deleted = append(deleted, r.Msg)
@@ -223,11 +223,11 @@ func (c *ImageDeleteCmd) Run(g *Globals, s *session) error {
 			return err
 		}
 	}
-	return s.show(g, &blixardv1.ListImagesResponse{Images: deleted}, func() table { return imageTable(deleted, time.Now()) })
+	return s.printResult(g, &blixardv1.ListImagesResponse{Images: deleted}, func() table { return imageTable(deleted, time.Now()) })
 }
 
 func (c *ImagePruneCmd) Run(g *Globals, s *session) error {
-	all, err := s.images(false)
+	all, err := s.listImages(false)
 	if err != nil {
 		return err
 	}
@@ -236,12 +236,12 @@ func (c *ImagePruneCmd) Run(g *Globals, s *session) error {
 		if i.GetStatus().GetUseCount() > 0 || !c.All && i.GetSpec().GetContainer() == nil {
 			continue
 		}
-		err := s.change(func(id string) error {
+		err := s.runChange(func(id string) error {
 			_, err := s.API.Image.DeleteImage(s.ctx, connect.NewRequest(&blixardv1.DeleteImageRequest{RequestId: id, Name: "sha256:" + i.GetUid()}))
 			return err
 		})
 		switch connect.CodeOf(err) {
-		case connect.CodeFailedPrecondition, connect.CodeNotFound: // it is used by now, or gone
+		case connect.CodeFailedPrecondition, connect.CodeNotFound: // in use or deleted since the listing
 		default:
 			if err != nil {
 				return err
@@ -249,7 +249,7 @@ func (c *ImagePruneCmd) Run(g *Globals, s *session) error {
 			deleted = append(deleted, i)
 		}
 	}
-	return s.show(g, &blixardv1.ListImagesResponse{Images: deleted}, func() table { return imageTable(deleted, time.Now()) })
+	return s.printResult(g, &blixardv1.ListImagesResponse{Images: deleted}, func() table { return imageTable(deleted, time.Now()) })
 }
 
 // imageNames returns all names of an image.
@@ -266,19 +266,19 @@ func (c *KernelListCmd) Run(g *Globals, s *session) error {
 	if err != nil {
 		return err
 	}
-	return s.show(g, r.Msg, func() table { return kernelTable(r.Msg.GetKernels()) })
+	return s.printResult(g, r.Msg, func() table { return kernelTable(r.Msg.GetKernels()) })
 }
 
 func (c *KernelSetCmd) Run(g *Globals, s *session) error {
 	if c.Version == "newest" {
 		c.Version = ""
 	}
-	return s.change(func(id string) error {
+	return s.runChange(func(id string) error {
 		r, err := s.API.Image.SetKernel(s.ctx, connect.NewRequest(&blixardv1.SetKernelRequest{RequestId: id, Version: c.Version}))
 		if err != nil {
 			return err
 		}
-		return s.show(g, r.Msg, func() table { return kernelTable([]*blixardv1.GuestKernel{r.Msg}) })
+		return s.printResult(g, r.Msg, func() table { return kernelTable([]*blixardv1.GuestKernel{r.Msg}) })
 	})
 }
 
@@ -292,7 +292,7 @@ func kernelTable(kernels []*blixardv1.GuestKernel) table {
 			used = "yes (newest)"
 		}
 		t.names = append(t.names, k.GetVersion())
-		t.rows = append(t.rows, []string{k.GetVersion(), used, bytesText(k.GetKernel().GetSizeBytes()), bytesText(k.GetInitrd().GetSizeBytes()), age(k.GetCreateTime(), time.Now())})
+		t.rows = append(t.rows, []string{k.GetVersion(), used, bytesText(k.GetKernel().GetSizeBytes()), bytesText(k.GetInitrd().GetSizeBytes()), ageText(k.GetCreateTime(), time.Now())})
 	}
 	return t
 }

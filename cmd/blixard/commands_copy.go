@@ -47,8 +47,8 @@ func (c *VMCopyCmd) copyFromVM(ctx context.Context, s *session, vm, from, to str
 	if err != nil {
 		return err
 	}
-	r := &guestArchive{stream: stream, progress: s.progress()}
-	defer r.progress.done()
+	r := &guestArchive{stream: stream, progress: s.newProgress()}
+	defer r.progress.clearLine()
 	if to == "-" {
 		_, err = io.Copy(filterEscapes(s.out, colorEscapes), r)
 	} else {
@@ -75,7 +75,7 @@ func (a *guestArchive) Read(b []byte) (int, error) {
 		}
 		a.rest = a.stream.Msg().GetData()
 		a.total += uint64(len(a.rest))
-		a.progress.say("copied %s", bytesText(a.total))
+		a.progress.setLine("copied %s", bytesText(a.total))
 	}
 	n := copy(b, a.rest)
 	a.rest = a.rest[n:]
@@ -93,8 +93,8 @@ func (c *VMCopyCmd) copyToVM(ctx context.Context, s *session, from, vm, to strin
 		go func() { w.CloseWithError(archive.Pack(w, from, c.FollowLink)) }()
 		in = r
 	}
-	p := s.progress()
-	defer p.done()
+	p := s.newProgress()
+	defer p.clearLine()
 	stream := s.API.Guest.CopyToVM(ctx)
 	next := &blixardv1.CopyToVMRequest{Part: &blixardv1.CopyToVMRequest_Header{
 		Header: &blixardv1.CopyToVMHeader{Name: vm, Path: to, Directory: from == "-", KeepOwners: c.Archive}}}
@@ -108,7 +108,7 @@ func (c *VMCopyCmd) copyToVM(ctx context.Context, s *session, from, vm, to strin
 		}
 		next.Part = &blixardv1.CopyToVMRequest_Data{Data: buf[:n]}
 		total += uint64(n)
-		p.say("copied %s", bytesText(total))
+		p.setLine("copied %s", bytesText(total))
 	}
 	_, err := stream.CloseAndReceive()
 	return err

@@ -39,7 +39,7 @@ func (c *DeployCmd) Run(g *Globals, s *session) (err error) {
 	case strings.Contains(c.Flake, "#"):
 		return failure.Usagef("deploy takes a whole flake; use 'blixard vm create --flake %s' or 'blixard vm update' for one VM", c.Flake)
 	}
-	s.allow(buildPatience)
+	s.extendTimeout(buildTimeout)
 	var local *localNix
 	if c.BuildHere {
 		if local, err = openLocalNix(c.Nix); err != nil {
@@ -87,18 +87,18 @@ func showDeployed(s *session, plan []*deployStep) error {
 			list.Vms = append(list.Vms, st.vm)
 		}
 	}
-	return s.show(s.g, list, func() table { return vmTable(list.Vms, time.Now()) })
+	return s.printResult(s.g, list, func() table { return vmTable(list.Vms, time.Now()) })
 }
 
 func (c *DeployCmd) evaluateFlake(s *session, local *localNix) (evaluatedFlake, error) {
 	d := &draft{spec: &logv1.VMSpec{}}
-	if err := d.flake("deploy", c.Flake); err != nil {
+	if err := d.setFlake("deploy", c.Flake); err != nil {
 		return evaluatedFlake{}, err
 	}
 	if local != nil {
 		return local.evaluateFlake(s.ctx, d)
 	}
-	if err := d.resolve(s.ctx, s.Client, s.terminal); err != nil {
+	if err := d.resolveImages(s.ctx, s.Client, s.terminal); err != nil {
 		return evaluatedFlake{}, err
 	}
 	return s.evaluateFlake(resource.Spec(d.spec).GetFlake(), c.On)
@@ -127,7 +127,7 @@ func (c *DeployCmd) applyPlan(s *session, plan []*deployStep, local *localNix) e
 	}
 	for _, st := range plan {
 		if local != nil && st.build {
-			s.renewPatience(buildPatience)
+			s.renewPatience(buildTimeout)
 			if err := local.uploadClosure(s, st.name, st.spec.GetFlake()); err != nil {
 				return err
 			}
@@ -206,7 +206,7 @@ func (c *DeployCmd) buildAll(s *session, plan []*deployStep) error {
 			}
 		}
 		for _, st := range submitted {
-			s.renewPatience(buildPatience)
+			s.renewPatience(buildTimeout)
 			if _, err := s.awaitVM("build", st.vm, vmBuilt); err != nil {
 				return err
 			}

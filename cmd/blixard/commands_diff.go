@@ -39,7 +39,7 @@ func (c *VMDiffCmd) Run(g *Globals, s *session) error {
 		}
 		pair = append(pair, found)
 	}
-	return s.show(g, &blixardv1.ListVMGenerationsResponse{Generations: pair}, func() table { return diffTable(pair[0], pair[1]) })
+	return s.printResult(g, &blixardv1.ListVMGenerationsResponse{Generations: pair}, func() table { return diffTable(pair[0], pair[1]) })
 }
 
 func diffTable(from, to *blixardv1.VMGeneration) table {

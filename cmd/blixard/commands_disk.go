@@ -14,19 +14,19 @@ import (
 
 func (c *DiskListCmd) Run(g *Globals, s *session) error {
 	if !c.Left {
-		all, err := pages(func(token string) (*connect.Response[blixardv1.ListVMsResponse], error) {
+		all, err := fetchAllPages(func(token string) (*connect.Response[blixardv1.ListVMsResponse], error) {
 			return s.API.VM.ListVMs(s.ctx, connect.NewRequest(&blixardv1.ListVMsRequest{PageToken: token}))
 		})
 		if err != nil {
 			return err
 		}
-		return s.show(g, all, func() table { return diskTable(all.GetVms()) })
+		return s.printResult(g, all, func() table { return diskTable(all.GetVms()) })
 	}
 	r, err := s.API.Disk.ListLeftDisks(s.ctx, connect.NewRequest(&blixardv1.ListLeftDisksRequest{}))
 	if err != nil {
 		return err
 	}
-	if err := s.show(g, r.Msg, func() table { return leftTable(r.Msg.GetDisks(), time.Now()) }); err != nil {
+	if err := s.printResult(g, r.Msg, func() table { return leftDiskTable(r.Msg.GetDisks(), time.Now()) }); err != nil {
 		return err
 	}
 	if silent := r.Msg.GetUnreachableNodes(); len(silent) > 0 {
@@ -35,7 +35,7 @@ func (c *DiskListCmd) Run(g *Globals, s *session) error {
 	return nil
 }
 
-// diskTable lists the disks that belong to one VM each.
+// diskTable lists the disks that VMs own, as opposed to volumes.
 func diskTable(vms []*blixardv1.VM) table {
 	t := table{head: []string{"VM", "DISK", "HOST", "STATE"}, wide: []string{"UID", "MESSAGE"}}
 	for _, vm := range vms {
@@ -54,12 +54,12 @@ func diskTable(vms []*blixardv1.VM) table {
 	return t
 }
 
-func leftTable(list []*blixardv1.LeftDisk, now time.Time) table {
+func leftDiskTable(list []*blixardv1.LeftDisk, now time.Time) table {
 	t := table{head: []string{"ID", "HOST", "VM", "DISK", "SPACE", "AGE", "REASON"}, wide: []string{"VM UID", "PATH"}}
 	for _, d := range list {
 		t.names = append(t.names, d.GetId())
 		t.rows = append(t.rows, []string{
-			d.GetId(), d.GetNode(), cmp.Or(d.GetVm(), "-"), cmp.Or(d.GetDisk(), "-"), bytesText(d.GetUsedBytes()), age(d.GetLeaveTime(), now), d.GetReason(),
+			d.GetId(), d.GetNode(), cmp.Or(d.GetVm(), "-"), cmp.Or(d.GetDisk(), "-"), bytesText(d.GetUsedBytes()), ageText(d.GetLeaveTime(), now), d.GetReason(),
 			d.GetVmUid(), d.GetPath(),
 		})
 	}
@@ -67,24 +67,24 @@ func leftTable(list []*blixardv1.LeftDisk, now time.Time) table {
 }
 
 func (c *DiskAttachCmd) Run(s *session) error {
-	return s.change(func(id string) error {
+	return s.runChange(func(id string) error {
 		r, err := s.API.Disk.AttachLeftDisk(s.ctx, connect.NewRequest(&blixardv1.AttachLeftDiskRequest{RequestId: id, Id: c.ID, Volume: c.Volume}))
 		if err != nil {
 			return err
 		}
-		return s.settleVolume("attach", r.Msg)
+		return s.awaitAndShowVolume("attach", r.Msg)
 	})
 }
 
 func (c *DiskDeleteCmd) Run(g *Globals, t *terminal, s *session) error {
-	if err := t.confirm(g, fmt.Sprintf("Delete %s and all content? No other copy may exist.", howMany(len(c.IDs), "disk"))); err != nil {
+	if err := t.confirm(g, fmt.Sprintf("Delete %s and all content? No other copy may exist.", countText(len(c.IDs), "disk"))); err != nil {
 		return err
 	}
-	var deleted []shown
-	err := s.each(c.IDs, func(id string) error {
+	var deleted []commandOutput
+	err := s.changeEach(c.IDs, func(id string) error {
 		r, err := s.API.Disk.DeleteLeftDisk(s.ctx, connect.NewRequest(&blixardv1.DeleteLeftDiskRequest{Id: id}))
 		if err == nil {
-			deleted = append(deleted, shown{message: r.Msg, table: leftTable([]*blixardv1.LeftDisk{r.Msg}, time.Now())})
+			deleted = append(deleted, commandOutput{message: r.Msg, table: leftDiskTable([]*blixardv1.LeftDisk{r.Msg}, time.Now())})
 		}
 		return err
 	})

@@ -15,9 +15,9 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
-// drainPatience is --timeout of a drain where it is not given: a move takes a
-// stop's grace and a boot, and there may be many.
-const drainPatience = time.Hour
+// drainTimeout is the default --timeout of a drain. Each of many moves can take a stop grace period
+// and a boot.
+const drainTimeout = time.Hour
 
 func (c *NodeDrainCmd) Run(g *Globals, s *session) error {
 	parallel := uint32(0)
@@ -31,9 +31,9 @@ func (c *NodeDrainCmd) Run(g *Globals, s *session) error {
 		return c.dryRun(s, names)
 	}
 	if len(names) > 1 {
-		// All of them first, so that nothing goes from one to the next.
-		if err := s.each(names, func(name string) error {
-			return s.change(func(id string) error {
+		// Cordon all nodes first, so that no VM moves from one of them to another.
+		if err := s.changeEach(names, func(name string) error {
+			return s.runChange(func(id string) error {
 				_, err := s.API.Node.CordonNode(s.ctx, connect.NewRequest(&blixardv1.CordonNodeRequest{RequestId: id, Name: name}))
 				return err
 			})
@@ -45,20 +45,20 @@ func (c *NodeDrainCmd) Run(g *Globals, s *session) error {
 		return s.API.Node.DrainNode(s.ctx, connect.NewRequest(&blixardv1.DrainNodeRequest{RequestId: id, Name: name, Parallel: parallel, StopLocal: c.StopLocal}))
 	}
 	if !g.Wait {
-		return change(s, names, drain)
+		return changeNodes(s, names, drain)
 	}
-	if err := s.each(names, func(name string) error {
-		return s.change(func(id string) error {
+	if err := s.changeEach(names, func(name string) error {
+		return s.runChange(func(id string) error {
 			_, err := drain(id, name)
 			return err
 		})
 	}); err != nil {
 		return err
 	}
-	s.allow(drainPatience)
+	s.extendTimeout(drainTimeout)
 	d := s.awaitDrains(names)
-	var results []shown
-	err := s.collect(names, func(name string) error {
+	var results []commandOutput
+	err := s.forEachName(names, func(name string) error {
 		if d[name].err != nil {
 			return d[name].err
 		}
@@ -67,29 +67,29 @@ func (c *NodeDrainCmd) Run(g *Globals, s *session) error {
 		if tab.notes = drainNotes(n); len(names) > 1 && len(tab.notes) > 0 {
 			tab.notes[0] = name + ": " + tab.notes[0]
 		}
-		results = append(results, shown{message: n, table: tab})
-		return remaining(n)
+		results = append(results, commandOutput{message: n, table: tab})
+		return checkDrained(n)
 	})
 	return cmp.Or(s.showAll(results), err)
 }
 
-// dryRun says what a drain of all of them together would do.
+// dryRun prints the plan for draining all the nodes together.
 func (c *NodeDrainCmd) dryRun(s *session, names []string) error {
 	r, err := s.API.Node.PlanNodeDrain(s.ctx, connect.NewRequest(&blixardv1.PlanNodeDrainRequest{Names: names, StopLocal: c.StopLocal}))
 	if err != nil {
 		return err
 	}
-	return s.show(s.g, r.Msg, func() table { return moveTable(r.Msg.GetMoves(), names) })
+	return s.printResult(s.g, r.Msg, func() table { return moveTable(r.Msg.GetMoves(), names) })
 }
 
 func (c *NodeRestoreCmd) Run(s *session) error {
-	return change(s, c.Names, func(id, name string) (*connect.Response[blixardv1.Node], error) {
+	return changeNodes(s, c.Names, func(id, name string) (*connect.Response[blixardv1.Node], error) {
 		return s.API.Node.RestoreNode(s.ctx, connect.NewRequest(&blixardv1.RestoreNodeRequest{RequestId: id, Name: name}))
 	})
 }
 
-// drained is how far the drain of one node is: over, when done or err says so.
-type drained struct {
+// drainState is the progress of one node's drain. The drain is over when done or err is set.
+type drainState struct {
 	seen *blixardv1.Node
 	last string
 	done bool
@@ -97,20 +97,20 @@ type drained struct {
 }
 
 // awaitDrains waits until no VM of these nodes moves, or can move.
-func (s *session) awaitDrains(names []string) map[string]*drained {
-	p := s.progress()
-	defer p.done()
+func (s *session) awaitDrains(names []string) map[string]*drainState {
+	p := s.newProgress()
+	defer p.clearLine()
 	start := time.Now()
-	all := map[string]*drained{}
+	all := map[string]*drainState{}
 	for _, name := range names {
-		all[name] = &drained{last: "nothing yet"}
+		all[name] = &drainState{last: "nothing yet"}
 	}
-	var said word
+	var said progressThrottle
 	for pause := 50 * time.Millisecond; ; pause = min(pause*3/2, time.Second) {
 		var under []string
 		for _, name := range names {
 			if d := all[name]; !d.done && d.err == nil {
-				s.lookAtDrain(name, d)
+				s.pollDrain(name, d)
 			}
 			if d := all[name]; !d.done && d.err == nil {
 				under = append(under, name+": "+d.last)
@@ -120,8 +120,8 @@ func (s *session) awaitDrains(names []string) map[string]*drained {
 			return all
 		}
 		text := strings.Join(under, " | ")
-		p.say("draining %s (%ds)", text, int(time.Since(start).Seconds()))
-		if p.w == nil && said.due(text, time.Now()) {
+		p.setLine("draining %s (%ds)", text, int(time.Since(start).Seconds()))
+		if p.w == nil && said.shouldPrint(text, time.Now()) {
 			fmt.Fprintf(s.err, "draining %s\n", text)
 		}
 		select {
@@ -135,7 +135,7 @@ func (s *session) awaitDrains(names []string) map[string]*drained {
 				continue
 			}
 			f := &failure.Failure{Code: failure.ExitTimeout,
-				What: fmt.Sprintf("node %s: not drained within %s; the cluster continues", name, s.patience),
+				What: fmt.Sprintf("node %s: not drained within %s; the cluster continues", name, s.timeLimit),
 				Why:  "last seen: " + d.last,
 				Next: fmt.Sprintf("'blixard node get %s' shows the progress, 'blixard node restore %s' ends the drain", name, name)}
 			if errors.Is(s.ctx.Err(), context.Canceled) {
@@ -147,18 +147,18 @@ func (s *session) awaitDrains(names []string) map[string]*drained {
 	}
 }
 
-// lookAtDrain asks once how far a drain is.
-func (s *session) lookAtDrain(name string, d *drained) {
-	n, err := s.node(name)
+// pollDrain fetches the progress of a drain once, and updates d.
+func (s *session) pollDrain(name string, d *drainState) {
+	n, err := s.getNode(name)
 	switch {
 	case err == nil && n.GetSpec().GetDrain() == nil:
 		d.err = &failure.Failure{Code: failure.ExitConflict, What: fmt.Sprintf("node %s is not drained any more", name), Why: "the node was restored during the drain"}
 	case err == nil:
 		d.seen, d.last, d.done = n, drainText(n), true
 		for _, m := range n.GetStatus().GetDrain().GetMoves() {
-			d.done = d.done && settled(m.GetStep())
+			d.done = d.done && isFinalStep(m.GetStep())
 		}
-	case s.late(err):
+	case s.isTimeUp(err):
 	case connect.CodeOf(err) != connect.CodeUnavailable:
 		d.err = err
 	default:
@@ -166,9 +166,9 @@ func (s *session) lookAtDrain(name string, d *drained) {
 	}
 }
 
-// settled reports whether a drain does nothing more about a VM by itself. A VM that no other host
-// can take moves only when something else in the cluster changes, so the command doesn't wait.
-func settled(s blixardv1.DrainStep) bool {
+// isFinalStep reports whether a drain takes no further action for a VM. A VM that fits on no other
+// host moves only after another change in the cluster, so the command doesn't wait for it.
+func isFinalStep(s blixardv1.DrainStep) bool {
 	switch s {
 	case blixardv1.DrainStep_DRAIN_STEP_STAYS, blixardv1.DrainStep_DRAIN_STEP_STOPPED, blixardv1.DrainStep_DRAIN_STEP_WAITS:
 		return true
@@ -176,7 +176,7 @@ func settled(s blixardv1.DrainStep) bool {
 	return false
 }
 
-// drainText says how far a drain is, in one line.
+// drainText returns the progress of a drain in one line.
 func drainText(n *blixardv1.Node) string {
 	moved := int(n.GetStatus().GetDrain().GetMovedVms())
 	by, left := map[blixardv1.DrainStep][]string{}, 0
@@ -197,14 +197,14 @@ func drainText(n *blixardv1.Node) string {
 		{blixardv1.DrainStep_DRAIN_STEP_WAITS, "no other host for"},
 	} {
 		if names := by[w.step]; len(names) > 0 {
-			text += "; " + w.word + " " + someOf(names)
+			text += "; " + w.word + " " + abbreviateNames(names)
 		}
 	}
 	return text
 }
 
-// someOf names a few and counts the rest.
-func someOf(names []string) string {
+// abbreviateNames lists the first few names and counts the rest.
+func abbreviateNames(names []string) string {
 	const most = 4
 	if len(names) > most {
 		return fmt.Sprintf("%s and %d more", strings.Join(names[:most], ", "), len(names)-most)
@@ -212,7 +212,7 @@ func someOf(names []string) string {
 	return strings.Join(names, ", ")
 }
 
-// drainNotes say how far a drain is, and about each VM that is left.
+// drainNotes returns the progress of a drain, and a line for each remaining VM.
 func drainNotes(n *blixardv1.Node) (notes []string) {
 	if n.GetSpec().GetDrain() == nil {
 		return nil
@@ -224,8 +224,8 @@ func drainNotes(n *blixardv1.Node) (notes []string) {
 	return notes
 }
 
-// remaining returns an error with the VMs that a drain has left running.
-func remaining(n *blixardv1.Node) error {
+// checkDrained returns an error with the VMs that a drain has left running.
+func checkDrained(n *blixardv1.Node) error {
 	var stay, wait, why []string
 	for _, m := range n.GetStatus().GetDrain().GetMoves() {
 		switch m.GetStep() {
@@ -238,18 +238,18 @@ func remaining(n *blixardv1.Node) error {
 	}
 	name := n.GetName()
 	if len(wait) > 0 {
-		f := &failure.Failure{Code: failure.ExitPartial, What: fmt.Sprintf("%s still runs %s", name, someOf(append(wait, stay...))),
-			Why:  "no other host can run " + someOf(wait) + " now (" + why[0] + ")",
+		f := &failure.Failure{Code: failure.ExitPartial, What: fmt.Sprintf("%s still runs %s", name, abbreviateNames(append(wait, stay...))),
+			Why:  "no other host can run " + abbreviateNames(wait) + " now (" + why[0] + ")",
 			Next: fmt.Sprintf("add a host, or free resources on another one: the VMs then move automatically; 'blixard node restore %s' ends the drain", name)}
 		if len(stay) > 0 {
-			f.Why += "; " + someOf(stay) + " cannot leave the host: see --stop-local"
+			f.Why += "; " + abbreviateNames(stay) + " cannot leave the host: see --stop-local"
 		}
 		return f
 	}
 	if len(stay) == 0 {
 		return nil
 	}
-	return &failure.Failure{Code: failure.ExitPartial, What: fmt.Sprintf("%s still runs %s", name, someOf(stay)),
+	return &failure.Failure{Code: failure.ExitPartial, What: fmt.Sprintf("%s still runs %s", name, abbreviateNames(stay)),
 		Why:  "their disks keep them on this host, and they can't move while running (blixard node drain " + name + " --dry-run shows the reason)",
 		Next: fmt.Sprintf("blixard node drain %s --stop-local stops them there, until blixard node restore %s", name, name)}
 }
@@ -260,7 +260,7 @@ func moveTable(moves []*blixardv1.DrainMove, nodes []string) table {
 	for _, m := range moves {
 		has[m.GetNode()] = true
 		t.names = append(t.names, m.GetVm())
-		t.rows = append(t.rows, []string{m.GetVm(), m.GetNode(), kebab(m.GetStep().String(), "DRAIN_STEP_"), m.GetTarget(), m.GetMessage()})
+		t.rows = append(t.rows, []string{m.GetVm(), m.GetNode(), kebabCase(m.GetStep().String(), "DRAIN_STEP_"), m.GetTarget(), m.GetMessage()})
 	}
 	for _, n := range nodes {
 		if !has[n] {

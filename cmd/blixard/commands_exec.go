@@ -22,8 +22,8 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
-// programRunner is a command that exits with the exit code of a program in a VM. Its own errors
-// have the exit code failure.ExitNotRun.
+// programRunner is a command that exits with the exit code of a program in a VM. The command's own
+// errors have the exit code failure.ExitNotRun.
 type programRunner interface{ runsProgram() }
 
 func (*VMExecCmd) runsProgram()   {}
@@ -35,7 +35,7 @@ func (c *VMExecCmd) Run(s *session) error {
 	if len(argv) == 0 || strings.HasPrefix(argv[0], "-") {
 		return &failure.Failure{What: "a command must follow the name of the VM", Next: "put flags first, as in 'blixard exec -it " + name + " sh'"}
 	}
-	env, err := c.environment()
+	env, err := c.readEnv()
 	if err := cmp.Or(err, c.checkInput(s.terminal)); err != nil {
 		return err
 	}
@@ -66,8 +66,8 @@ func splitCommand(words []string) (name string, argv []string) {
 	return words[0], words[1:]
 }
 
-// environment returns the variables of --env-file and --env.
-func (f *ProgramFlags) environment() (map[string]string, error) {
+// readEnv returns the variables of --env-file and --env.
+func (f *ProgramFlags) readEnv() (map[string]string, error) {
 	var words []string
 	for _, file := range f.EnvFile {
 		text, err := os.ReadFile(file)
@@ -127,14 +127,14 @@ func (s *session) runProgram(start *blixardv1.ExecVMStart, input, tty bool) erro
 	defer p.cancel(nil)
 	if s.g.Timeout != nil && !tty {
 		var cancel context.CancelFunc
-		p.ctx, cancel = context.WithDeadlineCause(p.ctx, s.began.Add(s.patience), &failure.Failure{
-			What: fmt.Sprintf("the program did not end within %s", s.patience), Next: "allow more with --timeout"})
+		p.ctx, cancel = context.WithDeadlineCause(p.ctx, s.began.Add(s.timeLimit), &failure.Failure{
+			What: fmt.Sprintf("the program did not end within %s", s.timeLimit), Next: "allow more with --timeout"})
 		defer cancel()
 	}
 	if tty {
 		start.Terminal = p.windowSize()
 	}
-	// The server gets no deadline, so that it never reports the end of the time first.
+	// The server gets no deadline, so that the client always reports the timeout itself.
 	call, endCall := context.WithCancel(context.WithoutCancel(p.ctx))
 	p.stream = s.API.Guest.ExecVM(call)
 	p.sendMessage(&blixardv1.ExecVMRequest{Part: &blixardv1.ExecVMRequest_Start{Start: start}})
@@ -144,12 +144,12 @@ func (s *session) runProgram(start *blixardv1.ExecVMStart, input, tty bool) erro
 	})
 	keepRunning := context.AfterFunc(s.parent, func() { p.cancel(errAbandoned) })
 	defer keepRunning()
-	progress := s.progress()
+	progress := s.newProgress()
 	if start.Attach {
-		progress.say("starting the program in %s", start.Name)
+		progress.setLine("starting the program in %s", start.Name)
 	}
 	m, err := p.stream.Receive()
-	progress.done()
+	progress.clearLine()
 	if m.GetStarted() {
 		signals := make(chan os.Signal, 4)
 		signal.Notify(signals, append(endSignals(nil), syscall.SIGWINCH)...)

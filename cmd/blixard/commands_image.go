@@ -15,7 +15,7 @@ import (
 )
 
 func (c *ImagePushCmd) Run(g *Globals, t *terminal, s *session) error {
-	f, err := openPlain(c.File)
+	f, err := openRegular(c.File)
 	if err != nil {
 		return &failure.Failure{Code: failure.ExitUsage, What: "cannot push " + c.File, Why: err.Error(), Next: "use a readable file, such as a kernel, an initrd or a disk image"}
 	}
@@ -26,23 +26,23 @@ func (c *ImagePushCmd) Run(g *Globals, t *terminal, s *session) error {
 		f.Next = fmt.Sprintf("choose a name: blixard image push %s NAME; %s", c.File, refused.GetAdvice())
 		return f
 	}
-	before, err := s.images(false)
+	before, err := s.listImages(false)
 	if err != nil {
 		return err
 	}
-	a, _, err := push(s.ctx, s.Client, t, f, name)
+	a, _, err := uploadImage(s.ctx, s.Client, t, f, name)
 	if err != nil {
 		return fmt.Errorf("cannot push %s: %w", c.File, err)
 	}
 	for _, b := range before.GetImages() {
-		t.renamed(b, a)
+		t.noteRename(b, a)
 	}
-	return s.show(g, a, func() table { return imageTable([]*blixardv1.Image{a}, time.Now()) })
+	return s.printResult(g, a, func() table { return imageTable([]*blixardv1.Image{a}, time.Now()) })
 }
 
-// renamed says what a push has taken a name from: an image has one name, and a
-// name is of one image.
-func (t *terminal) renamed(before, after *blixardv1.Image) {
+// noteRename prints a note if a push has renamed the image before, or has given its name to another
+// image. An image has one name, and names are unique.
+func (t *terminal) noteRename(before, after *blixardv1.Image) {
 	same := before.GetUid() == after.GetUid()
 	switch {
 	case before.GetName() == "" || same == (before.GetName() == after.GetName()):
@@ -54,15 +54,15 @@ func (t *terminal) renamed(before, after *blixardv1.Image) {
 }
 
 func (c *ImageListCmd) Run(g *Globals, s *session) error {
-	all, err := s.images(c.Stale)
+	all, err := s.listImages(c.Stale)
 	if err != nil {
 		return err
 	}
-	return s.show(g, all, func() table { return imageTable(all.GetImages(), time.Now()) })
+	return s.printResult(g, all, func() table { return imageTable(all.GetImages(), time.Now()) })
 }
 
-func (s *session) images(stale bool) (*blixardv1.ListImagesResponse, error) {
-	return pages(func(token string) (*connect.Response[blixardv1.ListImagesResponse], error) {
+func (s *session) listImages(stale bool) (*blixardv1.ListImagesResponse, error) {
+	return fetchAllPages(func(token string) (*connect.Response[blixardv1.ListImagesResponse], error) {
 		return s.API.Image.ListImages(s.ctx, connect.NewRequest(&blixardv1.ListImagesRequest{PageToken: token, Stale: stale}))
 	})
 }
@@ -74,7 +74,7 @@ func imageTable(images []*blixardv1.Image, now time.Time) table {
 		names := strings.Join(imageNames(a), ", ")
 		t.names = append(t.names, cmp.Or(a.GetName(), id))
 		t.rows = append(t.rows, []string{names, id, bytesText(a.GetSpec().GetSizeBytes()),
-			fmt.Sprint(len(a.GetStatus().GetNodes())), imageUsersText(a.GetStatus()), age(a.GetCreateTime(), now)})
+			fmt.Sprint(len(a.GetStatus().GetNodes())), imageUsersText(a.GetStatus()), ageText(a.GetCreateTime(), now)})
 	}
 	return t
 }

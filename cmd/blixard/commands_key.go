@@ -24,7 +24,7 @@ func (c *VMKeyCmd) Run(g *Globals, s *session) error {
 	if err != nil {
 		return err
 	}
-	return s.show(g, r.Msg, func() table {
+	return s.printResult(g, r.Msg, func() table {
 		return table{head: []string{"KIND", "PUBLIC KEY"}, rows: [][]string{{"ssh", r.Msg.PublicKey}, {"age", r.Msg.AgeRecipient}}, names: []string{c.Name}}
 	})
 }

@@ -18,15 +18,15 @@ func (c *VMMigrateCmd) Run(s *session) error {
 		}
 		return s.changeVMs("cancel the move of", c.Names, nil, func(id, name string) (vmResponse, error) {
 			return s.API.VM.CancelVMMigration(s.ctx, connect.NewRequest(&blixardv1.CancelVMMigrationRequest{RequestId: id, Name: name}))
-		}, until(blixardv1.VMCondition_VM_CONDITION_NOT_MIGRATING))
+		}, untilConditions(blixardv1.VMCondition_VM_CONDITION_NOT_MIGRATING))
 	}
 	return s.changeVMs("move", c.Names, nil, func(id, name string) (vmResponse, error) {
 		return s.API.VM.MigrateVM(s.ctx, connect.NewRequest(&blixardv1.MigrateVMRequest{
 			RequestId: id, Name: name, Node: c.To, Offline: c.Offline, Timeout: durationpb.New(c.Within)}))
-	}, until(blixardv1.VMCondition_VM_CONDITION_MIGRATED))
+	}, untilConditions(blixardv1.VMCondition_VM_CONDITION_MIGRATED))
 }
 
-// migrationText is how far a move is, or why the last one failed, in a line.
+// migrationText returns one line with the progress of a migration, or why the last one failed.
 func migrationText(m *blixardv1.VMMigration) string {
 	s := strings.ToLower(strings.ReplaceAll(strings.TrimPrefix(m.GetState().String(), "MIGRATION_STATE_"), "_", " "))
 	text := "Move from " + m.GetFrom()

@@ -11,7 +11,7 @@ import (
 )
 
 func (c *NetworkCreateCmd) Run(s *session) error {
-	return s.change(func(id string) error {
+	return s.runChange(func(id string) error {
 		r, err := s.API.Network.CreateNetwork(s.ctx, connect.NewRequest(&blixardv1.CreateNetworkRequest{
 			RequestId: id, Name: c.Name, Spec: &blixardv1.NetworkSpec{Cidr: c.CIDR, Gateway: c.Gateway, Bridge: c.Bridge, Dns: c.DNS},
 		}))
@@ -23,7 +23,7 @@ func (c *NetworkCreateCmd) Run(s *session) error {
 }
 
 func (s *session) showNetwork(n *blixardv1.Network) error {
-	return s.show(s.g, n, func() table { return networkTable([]*blixardv1.Network{n}, time.Now()) })
+	return s.printResult(s.g, n, func() table { return networkTable([]*blixardv1.Network{n}, time.Now()) })
 }
 
 func networkTable(list []*blixardv1.Network, now time.Time) table {
@@ -31,22 +31,22 @@ func networkTable(list []*blixardv1.Network, now time.Time) table {
 	for _, n := range list {
 		t.names = append(t.names, n.GetName())
 		t.rows = append(t.rows, []string{
-			n.GetName(), n.GetSpec().GetCidr(), n.GetSpec().GetGateway(), n.GetSpec().GetBridge(), strings.Join(n.GetSpec().GetDns(), " "), age(n.GetCreateTime(), now),
+			n.GetName(), n.GetSpec().GetCidr(), n.GetSpec().GetGateway(), n.GetSpec().GetBridge(), strings.Join(n.GetSpec().GetDns(), " "), ageText(n.GetCreateTime(), now),
 		})
 	}
 	return t
 }
 
 func (c *NetworkListCmd) Run(g *Globals, s *session) error {
-	all, err := s.networks(c.Stale)
+	all, err := s.listNetworks(c.Stale)
 	if err != nil {
 		return err
 	}
-	return s.show(g, all, func() table { return networkTable(all.GetNetworks(), time.Now()) })
+	return s.printResult(g, all, func() table { return networkTable(all.GetNetworks(), time.Now()) })
 }
 
-func (s *session) networks(stale bool) (*blixardv1.ListNetworksResponse, error) {
-	return pages(func(token string) (*connect.Response[blixardv1.ListNetworksResponse], error) {
+func (s *session) listNetworks(stale bool) (*blixardv1.ListNetworksResponse, error) {
+	return fetchAllPages(func(token string) (*connect.Response[blixardv1.ListNetworksResponse], error) {
 		return s.API.Network.ListNetworks(s.ctx, connect.NewRequest(&blixardv1.ListNetworksRequest{PageToken: token, Stale: stale}))
 	})
 }
@@ -56,7 +56,7 @@ func (c *NetworkGetCmd) Run(g *Globals, s *session) error {
 	if err != nil {
 		return err
 	}
-	return s.show(g, r.Msg, func() table {
+	return s.printResult(g, r.Msg, func() table {
 		tab, st := networkTable([]*blixardv1.Network{r.Msg}, time.Now()), r.Msg.GetStatus()
 		tab.notes = append(tab.notes, fmt.Sprintf("%d of %d addresses are in use", st.GetUsedAddresses(), st.GetAddressCount()))
 		for _, a := range st.GetAddresses() {
@@ -70,8 +70,8 @@ func (c *NetworkGetCmd) Run(g *Globals, s *session) error {
 }
 
 func (c *NetworkDeleteCmd) Run(g *Globals, t *terminal, s *session) error {
-	return s.each(c.Names, func(name string) error {
-		return s.change(func(id string) error {
+	return s.changeEach(c.Names, func(name string) error {
+		return s.runChange(func(id string) error {
 			r, err := s.API.Network.DeleteNetwork(s.ctx, connect.NewRequest(&blixardv1.DeleteNetworkRequest{RequestId: id, Name: name}))
 			if err != nil {
 				return err
@@ -85,7 +85,7 @@ func (c *NetworkDeleteCmd) Run(g *Globals, t *terminal, s *session) error {
 	})
 }
 
-// networkNotes say what a VM's interfaces have.
+// networkNotes returns a line with the addresses and ports of each interface of a VM.
 func networkNotes(vm *blixardv1.VM) (notes []string) {
 	for i, w := range vm.GetEffectiveSpec().GetInterfaces() {
 		if i >= len(vm.GetStatus().GetInterfaces()) {

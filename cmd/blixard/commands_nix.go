@@ -21,12 +21,11 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// What Nix is given can be looked at without a cluster: these commands ask
-// nobody. What a spec names is read here, and put where the daemon would put
-// the artifact.
+// These commands write the input for Nix without contacting a cluster. The files that a spec refers
+// to are read locally, and written where the daemon would put them.
 
 func (c *VMRenderCmd) Run(g *Globals, t *terminal, ctx *runContext) error {
-	dir, err := g.folder()
+	dir, err := g.outputDir()
 	if err != nil {
 		return err
 	}
@@ -51,7 +50,7 @@ func (c *VMRenderCmd) Run(g *Globals, t *terminal, ctx *runContext) error {
 		if len(drafts) > 1 {
 			to = filepath.Join(dir, d.name)
 		}
-		if err := c.render(ctx, d, pins, parser, to); err != nil {
+		if err := c.renderDraft(ctx, d, pins, parser, to); err != nil {
 			return fmt.Errorf("VM %s: %w", d.name, err)
 		}
 		fmt.Fprintf(t.out, "%s: nix build '%s#packages.x86_64-linux.%s'\n", d.name, "path:"+to, d.name)
@@ -59,13 +58,13 @@ func (c *VMRenderCmd) Run(g *Globals, t *terminal, ctx *runContext) error {
 	return nil
 }
 
-func (c *VMRenderCmd) render(ctx context.Context, d *draft, pins nixflake.Pins, parser *daemon.Parser, dir string) error {
+func (c *VMRenderCmd) renderDraft(ctx context.Context, d *draft, pins nixflake.Pins, parser *daemon.Parser, dir string) error {
 	contents, err := d.readLocally()
 	if err != nil {
 		return err
 	}
 	if bad := vmspec.ValidateVM(d.name, d.spec); bad != nil {
-		return refused(bad)
+		return validationFailure(bad)
 	}
 	uid := c.UID
 	if uid == "" {
@@ -82,7 +81,7 @@ func (c *VMRenderCmd) render(ctx context.Context, d *draft, pins nixflake.Pins, 
 		err := parser.Parse(ctx, nixflake.InlineModules(files))
 		var bad *daemon.SyntaxError
 		if errors.As(err, &bad) {
-			return refused(bad.Refusal())
+			return validationFailure(bad.Refusal())
 		}
 		if err != nil {
 			return err
@@ -91,13 +90,13 @@ func (c *VMRenderCmd) render(ctx context.Context, d *draft, pins nixflake.Pins, 
 	return writeFiles(dir, files, contents)
 }
 
-// refused is a refusal that came from no server.
-func refused(e *logv1.Error) *failure.Failure {
+// validationFailure converts the error of a local validation to a usage failure.
+func validationFailure(e *logv1.Error) *failure.Failure {
 	return &failure.Failure{Code: failure.ExitUsage, What: e.GetField() + ": " + e.GetMessage(), Next: e.GetAdvice()}
 }
 
 func (c *ModulesCmd) Run(g *Globals, t *terminal) error {
-	dir, err := g.folder()
+	dir, err := g.outputDir()
 	if err != nil {
 		return err
 	}
@@ -108,53 +107,54 @@ func (c *ModulesCmd) Run(g *Globals, t *terminal) error {
 	return nil
 }
 
-// A folderWriter is a command whose -o names the folder that it writes.
+// A folderWriter is a command whose -o is an output directory instead of a format.
 type folderWriter interface{ writesFolder() }
 
 func (*VMRenderCmd) writesFolder() {}
 func (*ModulesCmd) writesFolder()  {}
 
-// folder is -o where it names a folder to write.
-func (g *Globals) folder() (string, error) {
+// outputDir returns the absolute path of the directory in -o.
+func (g *Globals) outputDir() (string, error) {
 	if g.Output == defaultOutput {
 		return "", failure.Usagef("the output directory is missing: -o DIR")
 	}
 	return filepath.Abs(g.Output)
 }
 
-// readLocally finds every artifact of a draft on this disk.
+// readLocally resolves the artifacts of a draft from local files, and returns their contents by
+// digest.
 func (d *draft) readLocally() (map[string][]byte, error) {
 	contents := map[string][]byte{}
 	for _, r := range d.refs {
 		if strings.HasPrefix(r.text, "sha256:") {
-			return nil, r.fail("'vm render' works offline and can't read images of a cluster; use the path of the file")
+			return nil, r.usageError("'vm render' works offline and can't read images of a cluster; use the path of the file")
 		}
-		f, _, err := r.open()
+		f, _, err := r.openLocal()
 		if err != nil {
-			return nil, r.fail("%v", err)
+			return nil, r.usageError("%v", err)
 		}
 		b, err := io.ReadAll(io.LimitReader(f, nixflake.MaxPacked+1))
 		f.Close()
 		if err != nil {
-			return nil, r.fail("%v", err)
+			return nil, r.usageError("%v", err)
 		}
 		if len(b) > nixflake.MaxPacked {
-			return nil, r.fail("it is larger than %s", bytesText(nixflake.MaxPacked))
+			return nil, r.usageError("it is larger than %s", bytesText(nixflake.MaxPacked))
 		}
 		sum := sha256.Sum256(b)
 		digest := hex.EncodeToString(sum[:])
-		r.set(digest, uint64(len(b)))
+		r.setDigest(digest, uint64(len(b)))
 		contents[digest] = b
 	}
 	return contents, nil
 }
 
-// ours are the names at the top of what render and modules write. They are
-// replaced as a whole: a module that left the spec leaves the folder too.
-var ours = []string{"flake.nix", "flake.lock", "modules", nixflake.ModulesDir, nixflake.SourceDir,
+// generatedNames are the top-level entries that 'vm render' and 'modules' write. They are replaced
+// as a whole, so a module that was removed from the spec also leaves the directory.
+var generatedNames = []string{"flake.nix", "flake.lock", "modules", nixflake.ModulesDir, nixflake.SourceDir,
 	"flake-module.nix", "checks-module.nix", "core", "profiles", "host"}
 
-// writeFiles fills a folder that is not there, is empty, or was written so before.
+// writeFiles writes files to dir, which must be missing, empty, or the output of an earlier call.
 func writeFiles(dir string, files []nixflake.File, contents map[string][]byte) error {
 	entries, err := os.ReadDir(dir)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -162,10 +162,10 @@ func writeFiles(dir string, files []nixflake.File, contents map[string][]byte) e
 	}
 	if len(entries) > 0 {
 		b, err := os.ReadFile(filepath.Join(dir, "flake.nix"))
-		if err != nil || !nixflake.Written(b) {
+		if err != nil || !nixflake.IsGenerated(b) {
 			return failure.Usagef("%s is not empty: use a new or empty directory", dir)
 		}
-		for _, name := range ours {
+		for _, name := range generatedNames {
 			if err := os.RemoveAll(filepath.Join(dir, name)); err != nil {
 				return err
 			}

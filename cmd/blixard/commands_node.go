@@ -12,20 +12,20 @@ import (
 )
 
 func (c *NodeListCmd) Run(g *Globals, s *session) error {
-	all, err := s.nodes(c.Stale)
+	all, err := s.listNodes(c.Stale)
 	if err != nil {
 		return err
 	}
-	return s.show(g, all, func() table { return nodeTable(all.GetNodes(), time.Now()) })
+	return s.printResult(g, all, func() table { return nodeTable(all.GetNodes(), time.Now()) })
 }
 
-func (s *session) nodes(stale bool) (*blixardv1.ListNodesResponse, error) {
-	return pages(func(token string) (*connect.Response[blixardv1.ListNodesResponse], error) {
+func (s *session) listNodes(stale bool) (*blixardv1.ListNodesResponse, error) {
+	return fetchAllPages(func(token string) (*connect.Response[blixardv1.ListNodesResponse], error) {
 		return s.API.Node.ListNodes(s.ctx, connect.NewRequest(&blixardv1.ListNodesRequest{PageToken: token, Stale: stale}))
 	})
 }
 
-func (s *session) node(name string) (*blixardv1.Node, error) {
+func (s *session) getNode(name string) (*blixardv1.Node, error) {
 	r, err := s.API.Node.GetNode(s.ctx, connect.NewRequest(&blixardv1.GetNodeRequest{Name: name}))
 	if err != nil {
 		return nil, err
@@ -35,10 +35,10 @@ func (s *session) node(name string) (*blixardv1.Node, error) {
 
 // vmsOn returns the names of the VMs on a node.
 func (s *session) vmsOn(node string, stale bool) ([]string, error) {
-	all, err := pages(func(token string) (*connect.Response[blixardv1.ListVMsResponse], error) {
+	all, err := fetchAllPages(func(token string) (*connect.Response[blixardv1.ListVMsResponse], error) {
 		return s.API.VM.ListVMs(s.ctx, connect.NewRequest(&blixardv1.ListVMsRequest{PageToken: token, Node: node, Stale: stale}))
 	})
-	return named(all.GetVms()), err
+	return resourceNames(all.GetVms()), err
 }
 
 func (c *NodeGetCmd) Run(g *Globals, t *terminal, s *session) error {
@@ -47,7 +47,7 @@ func (c *NodeGetCmd) Run(g *Globals, t *terminal, s *session) error {
 		return err
 	}
 	n := r.Msg
-	err = s.show(g, n, func() table {
+	err = s.printResult(g, n, func() table {
 		tab := nodeTable([]*blixardv1.Node{n}, time.Now())
 		if why := n.GetStatus().GetMessage(); why != "" {
 			tab.notes = append(tab.notes, "accepts no new VMs: "+why)
@@ -69,13 +69,13 @@ func (c *NodeGetCmd) Run(g *Globals, t *terminal, s *session) error {
 }
 
 func (c *NodeCordonCmd) Run(s *session) error {
-	return change(s, c.Names, func(id, name string) (*connect.Response[blixardv1.Node], error) {
+	return changeNodes(s, c.Names, func(id, name string) (*connect.Response[blixardv1.Node], error) {
 		return s.API.Node.CordonNode(s.ctx, connect.NewRequest(&blixardv1.CordonNodeRequest{RequestId: id, Name: name}))
 	})
 }
 
 func (c *NodeUncordonCmd) Run(s *session) error {
-	return change(s, c.Names, func(id, name string) (*connect.Response[blixardv1.Node], error) {
+	return changeNodes(s, c.Names, func(id, name string) (*connect.Response[blixardv1.Node], error) {
 		return s.API.Node.UncordonNode(s.ctx, connect.NewRequest(&blixardv1.UncordonNodeRequest{RequestId: id, Name: name}))
 	})
 }
@@ -91,18 +91,18 @@ func (c *NodeLabelCmd) Run(s *session) error {
 		}
 		mask = append(mask, "labels."+key)
 	}
-	return change(s, []string{c.Name}, func(id, name string) (*connect.Response[blixardv1.Node], error) {
+	return changeNodes(s, []string{c.Name}, func(id, name string) (*connect.Response[blixardv1.Node], error) {
 		return s.API.Node.UpdateNode(s.ctx, connect.NewRequest(&blixardv1.UpdateNodeRequest{RequestId: id, Name: name, Labels: set, UpdateMask: mask}))
 	})
 }
 
 func (c *NodeOffCmd) Run(g *Globals, t *terminal, s *session) error {
-	if !g.Yes && !t.asks() {
+	if !g.Yes && !t.isInteractive() {
 		return &failure.Failure{Code: failure.ExitUsage, What: "confirm-off needs a confirmation",
 			Why:  "if the machine is not off, VMs that still run there run twice",
 			Next: "check the machine; then blixard node confirm-off -y " + c.Name + " confirms it in a script"}
 	}
-	n, err := s.awaitSilence(c.Name, g.Wait)
+	n, err := s.awaitUnreachable(c.Name, g.Wait)
 	if err != nil {
 		return err
 	}
@@ -110,21 +110,21 @@ func (c *NodeOffCmd) Run(g *Globals, t *terminal, s *session) error {
 	if err := t.confirm(g, fmt.Sprintf("Is the machine of %s off?", c.Name)); err != nil {
 		return err
 	}
-	return change(s, []string{c.Name}, func(id, name string) (*connect.Response[blixardv1.Node], error) {
+	return changeNodes(s, []string{c.Name}, func(id, name string) (*connect.Response[blixardv1.Node], error) {
 		return s.API.Node.ConfirmNodeOff(s.ctx, connect.NewRequest(&blixardv1.ConfirmNodeOffRequest{
 			RequestId: id, Name: name, Uid: n.GetUid(), UnreachableSince: n.GetStatus().GetUnreachableSince()}))
 	})
 }
 
-// change carries out one change of each node, and shows the nodes.
-func change(s *session, names []string, ask func(id, name string) (*connect.Response[blixardv1.Node], error)) error {
-	return s.changeAll(names, nil, func(id, name string) (*changed, error) {
+// changeNodes requests a change of each node, and prints the nodes.
+func changeNodes(s *session, names []string, ask func(id, name string) (*connect.Response[blixardv1.Node], error)) error {
+	return s.changeAll(names, nil, func(id, name string) (*acceptedChange, error) {
 		r, err := ask(id, name)
 		if err != nil {
 			return nil, err
 		}
-		return &changed{show: func() shown {
-			return shown{message: r.Msg, table: nodeTable([]*blixardv1.Node{r.Msg}, time.Now())}
+		return &acceptedChange{show: func() commandOutput {
+			return commandOutput{message: r.Msg, table: nodeTable([]*blixardv1.Node{r.Msg}, time.Now())}
 		}}, nil
 	})
 }

@@ -14,9 +14,9 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
-// Pins are set by the operator for the whole cluster. A lock that does not belong
-// to the references would be thrown away by the first build, silently, and every
-// host would build something else: so they are held against each other here.
+// The operator sets pins for the whole cluster. Nix silently discards a lock that does not match the
+// references, and each host would then build something different. So the command checks the lock
+// against the references.
 
 func (c *ClusterPinsShowCmd) Run(s *session) error {
 	r, err := s.API.Cluster.GetPins(s.ctx, connect.NewRequest(&blixardv1.GetPinsRequest{Stale: c.Stale}))
@@ -27,11 +27,11 @@ func (c *ClusterPinsShowCmd) Run(s *session) error {
 }
 
 func (s *session) showPins(p *blixardv1.Pins) error {
-	return s.show(s.g, p, func() table {
+	return s.printResult(s.g, p, func() table {
 		t := table{head: []string{"INPUT", "FROM"}}
-		for _, i := range pinned(p) {
+		for _, i := range listPins(p) {
 			from := i.ref
-			if i.def {
+			if i.isDefault {
 				from += " (the default)"
 			}
 			t.names = append(t.names, i.name)
@@ -46,13 +46,13 @@ func (s *session) showPins(p *blixardv1.Pins) error {
 	})
 }
 
-// pin is one input as its flakes name it.
+// pin is one input of the generated flakes.
 type pin struct {
 	name, ref string
-	def       bool // nobody has set it
+	isDefault bool
 }
 
-func pinned(p *blixardv1.Pins) []pin {
+func listPins(p *blixardv1.Pins) []pin {
 	list := []pin{
 		{"nixpkgs", cmp.Or(p.GetNixpkgs(), nixflake.DefaultNixpkgs), p.GetNixpkgs() == ""},
 		{"flake-parts", cmp.Or(p.GetFlakeParts(), nixflake.DefaultFlakeParts), p.GetFlakeParts() == ""},
@@ -84,13 +84,13 @@ func (c *ClusterPinsSetCmd) Run(t *terminal, s *session) error {
 			return err
 		}
 		pins = r.Msg
-		c.change(d, pins)
+		c.applyFlags(d, pins)
 	}
-	if err := d.resolve(s.ctx, s.Client, s.terminal); err != nil {
+	if err := d.resolveImages(s.ctx, s.Client, s.terminal); err != nil {
 		return err
 	}
 	if pins.Lock != nil {
-		lock, err := s.content(pins.Lock)
+		lock, err := s.downloadImage(pins.Lock)
 		if err != nil {
 			return fmt.Errorf("cannot compare the lock with the references: %w", err)
 		}
@@ -98,7 +98,7 @@ func (c *ClusterPinsSetCmd) Run(t *terminal, s *session) error {
 			return err
 		}
 	}
-	return s.change(func(id string) error {
+	return s.runChange(func(id string) error {
 		r, err := s.API.Cluster.SetPins(s.ctx, connect.NewRequest(&blixardv1.SetPinsRequest{RequestId: id, Pins: pins}))
 		if err != nil {
 			return err
@@ -107,24 +107,23 @@ func (c *ClusterPinsSetCmd) Run(t *terminal, s *session) error {
 	})
 }
 
-// change sets what flags say.
-func (c *ClusterPinsSetCmd) change(d *draft, p *blixardv1.Pins) {
-	given(&p.Nixpkgs, c.Nixpkgs)
-	given(&p.FlakeParts, c.FlakeParts)
-	given(&p.Microvm, c.Microvm)
-	given(&p.Modules, c.BlixardModules)
+func (c *ClusterPinsSetCmd) applyFlags(d *draft, p *blixardv1.Pins) {
+	setIfGiven(&p.Nixpkgs, c.Nixpkgs)
+	setIfGiven(&p.FlakeParts, c.FlakeParts)
+	setIfGiven(&p.Microvm, c.Microvm)
+	setIfGiven(&p.Modules, c.BlixardModules)
 	switch {
 	case c.Lock == nil:
 	case *c.Lock == "":
 		p.Lock = nil
 	default:
 		p.Lock = d.referImage("--lock", *c.Lock, "")
-		d.refs[0].most = 1 << 20
+		d.refs[0].maxBytes = 1 << 20
 	}
 }
 
-// content reads a small image.
-func (s *session) content(a *blixardv1.ImageRef) ([]byte, error) {
+// downloadImage reads a small image into memory, and verifies its digest.
+func (s *session) downloadImage(a *blixardv1.ImageRef) ([]byte, error) {
 	stream, err := s.API.Image.DownloadImage(s.ctx, connect.NewRequest(&blixardv1.DownloadImageRequest{Name: a.GetDigest()}))
 	if err != nil {
 		return nil, err
@@ -143,7 +142,7 @@ func (s *session) content(a *blixardv1.ImageRef) ([]byte, error) {
 	return b, nil
 }
 
-// checkLock holds a lock against the references beside it.
+// checkLock returns an error unless a lock matches the references in p.
 func checkLock(lock []byte, p *blixardv1.Pins) error {
 	err := nixflake.CheckLock(lock, nixflake.Pins{Nixpkgs: p.GetNixpkgs(), FlakeParts: p.GetFlakeParts(), Microvm: p.GetMicrovm(), Modules: p.GetModules()})
 	if err == nil {

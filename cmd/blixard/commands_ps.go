@@ -28,7 +28,7 @@ func (c *PsCmd) Run(g *Globals, s *session) error {
 	if c.Quiet {
 		g.Output = "name"
 	}
-	return s.show(g, list, func() table {
+	return s.printResult(g, list, func() table {
 		t := table{head: []string{"NAME", "IMAGE", "COMMAND", "STATUS", "PORTS", "NODE", "AGE"}}
 		for _, vm := range list.Vms {
 			spec := vm.GetEffectiveSpec()
@@ -38,7 +38,7 @@ func (c *PsCmd) Run(g *Globals, s *session) error {
 			}
 			t.names = append(t.names, vm.GetName())
 			t.rows = append(t.rows, []string{vm.GetName(), vm.GetSpec().GetImage().GetReference(), oneLine(command),
-				programStatus(vm), publishedPorts(spec), vm.GetStatus().GetNode(), age(vm.GetCreateTime(), time.Now())})
+				programStatus(vm), publishedPorts(spec), vm.GetStatus().GetNode(), ageText(vm.GetCreateTime(), time.Now())})
 		}
 		return t
 	})
@@ -67,7 +67,7 @@ func publishedPorts(spec *blixardv1.VMSpec) string {
 	var ports []string
 	for _, i := range spec.GetInterfaces() {
 		for _, p := range i.GetPorts() {
-			protocol := kebab(cmp.Or(p.Protocol, blixardv1.Protocol_PROTOCOL_TCP).String(), "PROTOCOL_")
+			protocol := kebabCase(cmp.Or(p.Protocol, blixardv1.Protocol_PROTOCOL_TCP).String(), "PROTOCOL_")
 			ports = append(ports, fmt.Sprintf("%s:%d->%d/%s", cmp.Or(p.Address, "0.0.0.0"), p.HostPort, p.GuestPort, protocol))
 		}
 	}
@@ -86,7 +86,7 @@ func (c *RmCmd) Run(g *Globals, s *session) error {
 		return err
 	}, func(id, name string) (vmResponse, error) {
 		return s.API.VM.DeleteVM(s.ctx, connect.NewRequest(&blixardv1.DeleteVMRequest{RequestId: id, Name: name, Uid: found[name].GetUid()}))
-	}, until(vmDeleted))
+	}, untilConditions(vmDeleted))
 }
 
 func (c *LogsCmd) Run(s *session) error {

@@ -5,8 +5,8 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
-// Run is an update of the two things that it names, which waits until the guest has
-// what it can have at once.
+// Run updates the memory and vCPUs of a VM, and waits for the part of the change that needs no
+// restart.
 func (c *VMResizeCmd) Run(s *session) error {
 	if c.Memory == nil && c.Cpus == nil {
 		return failure.Usagef("nothing to change: set --memory or --cpus")
@@ -19,8 +19,8 @@ func (c *VMResizeCmd) Run(s *session) error {
 	if err != nil {
 		return err
 	}
-	given(&d.spec.MemoryMib, c.Memory)
-	given(&d.spec.Vcpus, c.Cpus)
+	setIfGiven(&d.spec.MemoryMib, c.Memory)
+	setIfGiven(&d.spec.Vcpus, c.Cpus)
 	resize := func(id, _ string) (vmResponse, error) { return s.updateVM(id, d, c.ValidateOnly, c.Restart) }
 	if c.ValidateOnly {
 		return s.validateVMs("changed", []string{c.Name}, func(string) error { return nil }, resize)
@@ -30,7 +30,7 @@ func (c *VMResizeCmd) Run(s *session) error {
 	})
 }
 
-// memoryNotes say what a guest has, where that is not what its spec says.
+// memoryNotes returns a note if the memory of a guest differs from its spec.
 func memoryNotes(v *blixardv1.VM) []string {
 	if m := v.GetStatus().GetMemoryMessage(); m != "" {
 		return []string{"Memory: " + m}

@@ -28,15 +28,15 @@ func (c *VMRunCmd) startsLocal() startsLocal { return always }
 func (c *VMRunCmd) Run(g *Globals, t *terminal, ctx *runContext) error {
 	d, err := c.draftVM(t)
 	if err != nil {
-		return err // before a mistake starts a cluster
+		return err // before openSession, which may start a local cluster
 	}
-	s, err := open(g, t, ctx)
+	s, err := openSession(g, t, ctx)
 	if err != nil {
 		return err
 	}
 	defer s.close()
 	policy := blixardv1.PullPolicy(blixardv1.PullPolicy_value["PULL_POLICY_"+strings.ToUpper(c.Pull)])
-	if _, err := s.pull(t, d.spec.GetContainer().Reference, policy); err != nil {
+	if _, err := s.pullImage(t, d.spec.GetContainer().Reference, policy); err != nil {
 		return err
 	}
 	vm, err := c.createVM(s, d)
@@ -81,7 +81,7 @@ func (c *VMRunCmd) draftVM(t *terminal) (*draft, error) {
 	if c.Rm && len(c.Volume) == 0 {
 		flags.OnHostLoss = cmp.Or(c.OnHostLoss, "replace")
 	}
-	if err := flags.change(d, "--restart", restart); err != nil {
+	if err := flags.applyFlags(d, "--restart", restart); err != nil {
 		return nil, err
 	}
 	for i, text := range c.Volume {
@@ -109,7 +109,7 @@ func (c *VMRunCmd) containerImage() (image *logv1.ContainerImage, err error) {
 	default:
 		image.Entrypoint, image.Args = image.Args, nil
 	}
-	image.Env, err = c.environment()
+	image.Env, err = c.readEnv()
 	return image, err
 }
 
@@ -142,7 +142,7 @@ func (c *VMRunCmd) createVM(s *session, d *draft) (vm *blixardv1.VM, err error) 
 		}
 	}
 	for try := 2; ; try++ {
-		err := s.change(func(id string) error {
+		err := s.runChange(func(id string) error {
 			r, err := s.createVM(id, d, false)
 			if err == nil {
 				vm = r.Msg
@@ -159,20 +159,20 @@ func (c *VMRunCmd) createVM(s *session, d *draft) (vm *blixardv1.VM, err error) 
 	}
 }
 
-// hostPatience is how long run waits for a suitable host, which may be starting. 'vm create' waits longer.
-const hostPatience = 10 * time.Second
+// placementTimeout is how long run waits for a suitable host, which may be starting. 'vm create' waits longer.
+const placementTimeout = 10 * time.Second
 
-// awaitStart waits for the start of a new VM. A VM that did not start is deleted, so that it does not
-// start later without its user, and the corrected command can use its name.
+// awaitStart waits for the start of a new VM, and deletes the VM if that fails. Otherwise it could
+// start later unattended, and would block its name for the corrected command.
 func (c *VMRunCmd) awaitStart(s *session, vm *blixardv1.VM) (now *blixardv1.VM, err error) {
 	now = vm
-	for end := time.Now().Add(hostPatience); err == nil && now.GetStatus().GetNode() == "" && time.Now().Before(end); {
+	for end := time.Now().Add(placementTimeout); err == nil && now.GetStatus().GetNode() == "" && time.Now().Before(end); {
 		now, _, err = s.checkCondition(vm, vmStarted, time.Second)
 	}
 	if now.GetStatus().GetNode() == "" && now.GetStatus().GetPhase() == blixardv1.VMPhase_VM_PHASE_PENDING {
 		err = &failure.Failure{What: "no host can run the VM", Why: s.explainRejections(now),
 			Next: "stopped VMs also reserve memory, CPUs and ports: list them with 'blixard ps -a', and delete some with 'blixard rm NAME'"}
-	} else if now, err = s.awaitVM("start", vm, vmStarted); err == nil || c.Detach && s.late(err) {
+	} else if now, err = s.awaitVM("start", vm, vmStarted); err == nil || c.Detach && s.isTimeUp(err) {
 		return now, err
 	} else if now.GetStatus().GetReason() == "Exited" {
 		return now, nil // the program was faster than this command
@@ -236,7 +236,7 @@ func (c *VMRunCmd) runInForeground(s *session, vm *blixardv1.VM) error {
 	signal.Notify(brokenPipe, syscall.SIGPIPE) // 'blixard run ... | head' must stop the VM, too
 	defer signal.Stop(brokenPipe)
 	err := s.attachToVM(vm, c.Interactive)
-	abandoned := errors.Is(err, errAbandoned) || s.g.Timeout != nil && !c.TTY && time.Since(s.began) >= s.patience
+	abandoned := errors.Is(err, errAbandoned) || s.g.Timeout != nil && !c.TTY && time.Since(s.began) >= s.timeLimit
 	switch {
 	case errors.Is(err, errDetached):
 		fmt.Fprintf(s.err, "\n%s continues to run. 'blixard attach %[1]s' returns to it.\n", vm.GetName())
@@ -258,9 +258,9 @@ func (c *VMRunCmd) runInForeground(s *session, vm *blixardv1.VM) error {
 // finishVM waits for the end of a VM whose program has ended, or stops the VM.
 func (s *session) finishVM(ctx context.Context, vm *blixardv1.VM, stop bool) error {
 	if stop {
-		p := s.progress()
-		defer p.done()
-		p.say("stopping %s", vm.GetName())
+		p := s.newProgress()
+		defer p.clearLine()
+		p.setLine("stopping %s", vm.GetName())
 		if _, err := s.API.VM.StopVM(ctx, connect.NewRequest(&blixardv1.StopVMRequest{Name: vm.GetName(), Uid: vm.GetUid()})); err != nil {
 			return err
 		}

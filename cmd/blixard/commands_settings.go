@@ -12,9 +12,9 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
-// message returns the settings in the flags, which are to replace those of over. A lease that is
-// too short is refused with a command that works.
-func (f *SettingsFlags) message(command string, over *blixardv1.Settings) (*blixardv1.Settings, error) {
+// toSettings returns the settings in the flags, which will override those in over. If the lease is
+// too short, the error suggests a valid command.
+func (f *SettingsFlags) toSettings(command string, over *blixardv1.Settings) (*blixardv1.Settings, error) {
 	s := &blixardv1.Settings{}
 	for _, given := range []struct {
 		flag  string
@@ -27,7 +27,7 @@ func (f *SettingsFlags) message(command string, over *blixardv1.Settings) (*blix
 		switch {
 		case given.value == nil:
 		case *given.value <= 0:
-			return nil, failure.Usagef("%s %s is out of range: want %s", given.flag, zero(*given.value), given.most)
+			return nil, failure.Usagef("%s %s is out of range: want %s", given.flag, durationAsTyped(*given.value), given.most)
 		default:
 			*given.field = durationpb.New(*given.value)
 		}
@@ -57,8 +57,8 @@ func (f *SettingsFlags) message(command string, over *blixardv1.Settings) (*blix
 	return s, nil
 }
 
-// zero returns a duration as people type it: 0, not 0s.
-func zero(d time.Duration) string {
+// durationAsTyped returns a duration as people type it: 0, not 0s.
+func durationAsTyped(d time.Duration) string {
 	if d == 0 {
 		return "0"
 	}
@@ -66,7 +66,7 @@ func zero(d time.Duration) string {
 }
 
 func (c *ClusterSettingsShowCmd) Run(g *Globals, s *session) error {
-	settings, err := s.settings()
+	settings, err := s.getSettings()
 	if err != nil {
 		return err
 	}
@@ -77,15 +77,15 @@ func (c *ClusterSettingsSetCmd) Run(g *Globals, s *session) error {
 	if *c == (ClusterSettingsSetCmd{}) {
 		return &failure.Failure{Code: failure.ExitUsage, What: "nothing to change", Next: "use flags such as --lease 30s, or --lease 6s --renew 1s"}
 	}
-	old, err := s.settings()
+	old, err := s.getSettings()
 	if err != nil {
 		return err
 	}
-	given, err := c.message("blixard cluster settings set", old)
+	given, err := c.toSettings("blixard cluster settings set", old)
 	if err != nil {
 		return err
 	}
-	return s.change(func(id string) error {
+	return s.runChange(func(id string) error {
 		r, err := s.API.Cluster.UpdateSettings(s.ctx, connect.NewRequest(&blixardv1.UpdateSettingsRequest{RequestId: id, Settings: given}))
 		if err != nil {
 			return err
@@ -94,8 +94,7 @@ func (c *ClusterSettingsSetCmd) Run(g *Globals, s *session) error {
 	})
 }
 
-// settings returns the settings of the cluster.
-func (s *session) settings() (*blixardv1.Settings, error) {
+func (s *session) getSettings() (*blixardv1.Settings, error) {
 	r, err := s.API.Cluster.GetSettings(s.ctx, connect.NewRequest(&blixardv1.GetSettingsRequest{}))
 	if err != nil {
 		return nil, err
@@ -104,7 +103,7 @@ func (s *session) settings() (*blixardv1.Settings, error) {
 }
 
 func (s *session) showSettings(g *Globals, m *blixardv1.Settings) error {
-	return s.show(g, m, func() table {
+	return s.printResult(g, m, func() table {
 		t := table{head: []string{"SETTING", "VALUE", "MEANS"}}
 		row := func(name, value, means string) { t.rows = append(t.rows, []string{name, value, means}) }
 		text := func(d *durationpb.Duration) string { return d.AsDuration().Round(100 * time.Millisecond).String() }

@@ -9,14 +9,14 @@ import (
 	"syscall"
 )
 
-// SimCmd becomes the simulator, a program of its own: what runs VMs carries
-// nothing that simulates them.
+// SimCmd executes blixard-sim. The simulator is a separate program, so that the production binary
+// contains no simulation code.
 type SimCmd struct {
 	Args []string `arg:"" optional:"" passthrough:"" help:"run, soak, shrink, show, enumerate or mutants, and their flags. Without arguments, list them."`
 }
 
 func (c *SimCmd) Run() error {
-	program, err := simulator()
+	program, err := findSimulator()
 	if err != nil {
 		return err
 	}
@@ -24,8 +24,8 @@ func (c *SimCmd) Run() error {
 	return fmt.Errorf("execute %s: %w", program, err)
 }
 
-// simulator is blixard-sim beside our own program, or in the PATH.
-func simulator() (string, error) {
+// findSimulator returns the path of blixard-sim, next to this program or in PATH.
+func findSimulator() (string, error) {
 	if self, err := os.Executable(); err == nil {
 		beside := filepath.Join(filepath.Dir(self), "blixard-sim")
 		if _, err := os.Stat(beside); err == nil {

@@ -15,14 +15,14 @@ import (
 func (c *SnapshotCreateCmd) Run(g *Globals, s *session) error {
 	stamp := time.Now().UTC().Format("-20060102-150405")
 	name := cmp.Or(c.Name, c.VM[:min(len(c.VM), 63-len(stamp))]+stamp)
-	return s.change(func(id string) error {
+	return s.runChange(func(id string) error {
 		r, err := s.API.Snapshot.CreateSnapshot(s.ctx, connect.NewRequest(&blixardv1.CreateSnapshotRequest{RequestId: id, Name: name, Vm: c.VM}))
 		if err != nil {
 			return err
 		}
 		p := r.Msg
 		if g.Wait {
-			if p, err = await(s, s.snapshotWait(p, "snapshot create", blixardv1.SnapshotPhase_SNAPSHOT_PHASE_CREATING)); err != nil {
+			if p, err = awaitChange(s, s.snapshotWait(p, "snapshot create", blixardv1.SnapshotPhase_SNAPSHOT_PHASE_CREATING)); err != nil {
 				return err
 			}
 			switch {
@@ -36,7 +36,8 @@ func (c *SnapshotCreateCmd) Run(g *Globals, s *session) error {
 	})
 }
 
-// snapshotWait waits until a snapshot has left a phase. The snapshot is nil if it is gone.
+// snapshotWait returns a wait that ends when a snapshot has left a phase. The result is nil if the
+// snapshot was deleted.
 func (s *session) snapshotWait(p *blixardv1.Snapshot, what string, while blixardv1.SnapshotPhase) *waitFor[*blixardv1.Snapshot] {
 	return newWait(what+" "+p.GetName(), "blixard snapshot get "+p.GetName(), func() (*blixardv1.Snapshot, error) {
 		r, err := s.API.Snapshot.GetSnapshot(s.ctx, connect.NewRequest(&blixardv1.GetSnapshotRequest{Name: p.GetName()}))
@@ -50,7 +51,7 @@ func (s *session) snapshotWait(p *blixardv1.Snapshot, what string, while blixard
 }
 
 func (s *session) showSnapshot(p *blixardv1.Snapshot) error {
-	return s.show(s.g, p, func() table { return snapshotTable([]*blixardv1.Snapshot{p}, time.Now()) })
+	return s.printResult(s.g, p, func() table { return snapshotTable([]*blixardv1.Snapshot{p}, time.Now()) })
 }
 
 func snapshotTable(list []*blixardv1.Snapshot, now time.Time) table {
@@ -63,8 +64,8 @@ func snapshotTable(list []*blixardv1.Snapshot, now time.Time) table {
 		}
 		t.names = append(t.names, p.GetName())
 		t.rows = append(t.rows, []string{
-			p.GetName(), p.GetSpec().GetVm(), kebab(st.GetPhase().String(), "SNAPSHOT_PHASE_"), size, paused, st.GetNode(), age(p.GetCreateTime(), now),
-			p.GetUid(), strings.TrimSpace(kebab(st.GetHypervisor().String(), "HYPERVISOR_") + " " + st.GetHypervisorVersion()), st.GetDigest(),
+			p.GetName(), p.GetSpec().GetVm(), kebabCase(st.GetPhase().String(), "SNAPSHOT_PHASE_"), size, paused, st.GetNode(), ageText(p.GetCreateTime(), now),
+			p.GetUid(), strings.TrimSpace(kebabCase(st.GetHypervisor().String(), "HYPERVISOR_") + " " + st.GetHypervisorVersion()), st.GetDigest(),
 		})
 		if st.GetMessage() != "" {
 			t.notes = append(t.notes, p.GetName()+": "+st.GetMessage())
@@ -82,15 +83,15 @@ func (c *SnapshotGetCmd) Run(s *session) error {
 }
 
 func (c *SnapshotListCmd) Run(g *Globals, s *session) error {
-	all, err := s.snapshots(c.VM, c.Stale)
+	all, err := s.listSnapshots(c.VM, c.Stale)
 	if err != nil {
 		return err
 	}
-	return s.show(g, all, func() table { return snapshotTable(all.GetSnapshots(), time.Now()) })
+	return s.printResult(g, all, func() table { return snapshotTable(all.GetSnapshots(), time.Now()) })
 }
 
-func (s *session) snapshots(vm string, stale bool) (*blixardv1.ListSnapshotsResponse, error) {
-	return pages(func(token string) (*connect.Response[blixardv1.ListSnapshotsResponse], error) {
+func (s *session) listSnapshots(vm string, stale bool) (*blixardv1.ListSnapshotsResponse, error) {
+	return fetchAllPages(func(token string) (*connect.Response[blixardv1.ListSnapshotsResponse], error) {
 		return s.API.Snapshot.ListSnapshots(s.ctx, connect.NewRequest(&blixardv1.ListSnapshotsRequest{PageToken: token, Vm: vm, Stale: stale}))
 	})
 }
@@ -103,17 +104,17 @@ func (c *SnapshotDeleteCmd) Run(g *Globals, t *terminal, s *session) error {
 	if err := t.confirm(g, what); err != nil {
 		return err
 	}
-	return s.changeAll(c.Names, nil, func(id, name string) (*changed, error) {
+	return s.changeAll(c.Names, nil, func(id, name string) (*acceptedChange, error) {
 		r, err := s.API.Snapshot.DeleteSnapshot(s.ctx, connect.NewRequest(&blixardv1.DeleteSnapshotRequest{RequestId: id, Name: name}))
 		if err != nil {
 			return nil, err
 		}
 		w := s.snapshotWait(r.Msg, "snapshot delete", blixardv1.SnapshotPhase_SNAPSHOT_PHASE_DELETING)
-		return &changed{wait: &w.wait, show: func() shown {
+		return &acceptedChange{wait: &w.wait, show: func() commandOutput {
 			if w.ended && (g.Output == "table" || g.Output == "wide") {
-				return shown{text: fmt.Sprintf("Snapshot %s is deleted\n", name)}
+				return commandOutput{text: fmt.Sprintf("Snapshot %s is deleted\n", name)}
 			}
-			return shown{message: r.Msg, table: snapshotTable([]*blixardv1.Snapshot{r.Msg}, time.Now())}
+			return commandOutput{message: r.Msg, table: snapshotTable([]*blixardv1.Snapshot{r.Msg}, time.Now())}
 		}}, nil
 	})
 }
@@ -124,7 +125,7 @@ func (c *SnapshotRestoreCmd) Run(g *Globals, t *terminal, s *session) error {
 	}
 	return s.changeVMs("snapshot restore", []string{c.Name}, nil, func(id, name string) (vmResponse, error) {
 		return s.API.Snapshot.RestoreSnapshot(s.ctx, connect.NewRequest(&blixardv1.RestoreSnapshotRequest{RequestId: id, Name: name}))
-	}, until(vmStarted))
+	}, untilConditions(vmStarted))
 }
 
 func (c *VMCloneCmd) Run(s *session) error {
@@ -139,7 +140,7 @@ func (c *VMCloneCmd) Run(s *session) error {
 	return s.changeVMs("clone", []string{c.Name}, nil, func(id, name string) (vmResponse, error) {
 		return s.API.Snapshot.CloneSnapshot(s.ctx, connect.NewRequest(&blixardv1.CloneSnapshotRequest{
 			RequestId: id, Name: c.Snapshot, Vm: name, Memory: c.Memory, Labels: original.GetLabels()}))
-	}, until(vmStarted))
+	}, untilConditions(vmStarted))
 }
 
 // vmOfSnapshot returns the VM of which a snapshot was taken, or nil if the VM was deleted.

@@ -16,11 +16,11 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
-// What changes the spec of a VM that is there. Each spec that it had is a
-// generation; what Nix builds for one is built while the VM runs on with another.
+// These commands change the spec of an existing VM. Each version of the spec is a generation. Nix
+// builds a new generation while the VM continues to run the old one.
 
 func (c *VMUpdateCmd) Run(t *terminal, s *session) error {
-	drafts, err := c.drafts(t)
+	drafts, err := c.readDrafts(t)
 	if err != nil {
 		return err
 	}
@@ -31,15 +31,15 @@ func (c *VMUpdateCmd) Run(t *terminal, s *session) error {
 	if err != nil {
 		return err
 	}
-	d, err := c.draft(vm)
+	d, err := c.draftFromFlags(vm)
 	if err != nil {
 		return err
 	}
 	return s.updateAll([]*draft{d}, c)
 }
 
-// drafts are the specs in files; nil when flags say what is to change.
-func (c *VMUpdateCmd) drafts(t *terminal) ([]*draft, error) {
+// readDrafts returns the specs in the files of -f, or nil if flags describe the change.
+func (c *VMUpdateCmd) readDrafts(t *terminal) ([]*draft, error) {
 	how := VMUpdateCmd{Name: c.Name, File: c.File, ValidateOnly: c.ValidateOnly, Restart: c.Restart}
 	same := reflect.DeepEqual(how, *c)
 	switch {
@@ -55,12 +55,12 @@ func (c *VMUpdateCmd) drafts(t *terminal) ([]*draft, error) {
 	}
 	drafts, err := readAllSpecs(c.File, t)
 	if err == nil && c.Name != "" && (len(drafts) != 1 || drafts[0].name != c.Name) {
-		return nil, failure.Usagef("%s describes %s, not %s alone: leave out the name, or correct it", strings.Join(c.File, " and "), names(drafts), c.Name)
+		return nil, failure.Usagef("%s describes %s, not %s alone: leave out the name, or correct it", strings.Join(c.File, " and "), draftNames(drafts), c.Name)
 	}
 	return drafts, err
 }
 
-func names(drafts []*draft) string {
+func draftNames(drafts []*draft) string {
 	var s []string
 	for _, d := range drafts {
 		s = append(s, d.name)
@@ -68,23 +68,23 @@ func names(drafts []*draft) string {
 	return strings.Join(s, ", ")
 }
 
-// draft is the present spec with what the flags change.
-func (c *VMUpdateCmd) draft(vm *blixardv1.VM) (*draft, error) {
+// draftFromFlags returns the current spec of a VM with the flags applied.
+func (c *VMUpdateCmd) draftFromFlags(vm *blixardv1.VM) (*draft, error) {
 	d, err := draftOf(vm)
 	if err != nil {
 		return nil, err
 	}
-	if err := c.SpecFlags.change(d, "--restart-policy", c.RestartPolicy); err != nil {
+	if err := c.SpecFlags.applyFlags(d, "--restart-policy", c.RestartPolicy); err != nil {
 		return nil, err
 	}
-	if err := c.detach(d.spec); err != nil {
+	if err := c.detachVolumes(d.spec); err != nil {
 		return nil, err
 	}
 	if len(c.Disk)+len(c.Volume)+len(c.Share) > 0 && c.OnHostLoss == "" {
-		// What was right without the disk, or the share, may lose it.
+		// Reset the policy to its default: the old one could lose the data of the new disk or share.
 		d.spec.OnHostLoss = logv1.OnHostLoss_ON_HOST_LOSS_UNSPECIFIED
 	}
-	err = c.SpecFlags.source(d, c.Argv)
+	err = c.SpecFlags.applySource(d, c.Argv)
 	if err != nil && len(c.Argv) > 0 && c.Restart && !c.Process {
 		return nil, failure.Usagef("unexpected argument %s; --restart restarts now, and --restart-policy sets the policy", c.Argv[0])
 	}
@@ -112,16 +112,16 @@ func (s *session) updateAll(drafts []*draft, c *VMUpdateCmd) error {
 // updateVM replaces the spec and the labels of a VM with those of a draft.
 func (s *session) updateVM(requestID string, d *draft, validateOnly, restart bool) (vmResponse, error) {
 	spec, err := d.publicSpec()
-	if err == nil && d.read == nil {
-		d.read, err = s.getVM(d.name)
+	if err == nil && d.existing == nil {
+		d.existing, err = s.getVM(d.name)
 	}
 	if err != nil {
 		return nil, err
 	}
 	r, err := s.API.VM.UpdateVM(s.ctx, connect.NewRequest(&blixardv1.UpdateVMRequest{
-		RequestId: requestID, Name: d.name, Uid: d.read.GetUid(), Revision: d.read.GetRevision(),
+		RequestId: requestID, Name: d.name, Uid: d.existing.GetUid(), Revision: d.existing.GetRevision(),
 		Spec: spec, Labels: d.spec.Labels, UpdateMask: []string{"spec", "labels"}, ValidateOnly: validateOnly, Restart: restart}))
-	removed := maps.Clone(d.read.GetLabels())
+	removed := maps.Clone(d.existing.GetLabels())
 	for key := range d.spec.Labels {
 		delete(removed, key)
 	}
@@ -131,8 +131,8 @@ func (s *session) updateVM(requestID string, d *draft, validateOnly, restart boo
 	return r, err
 }
 
-// upToDate is the goal after a change of a spec: the host has built the spec. A VM that restarts
-// for it, or does not run yet, has also started.
+// upToDate returns the conditions to wait for after a change of a spec. The host must have built the
+// spec. A VM that restarts for the change, or does not run yet, must also have started.
 func upToDate(vm *blixardv1.VM) []blixardv1.VMCondition {
 	phase := vm.GetStatus().GetPhase()
 	retries := vm.GetEffectiveSpec().GetRestartPolicy() != blixardv1.RestartPolicy_RESTART_POLICY_NEVER || vm.GetStatus().GetReason() == "BuildFailed"
@@ -177,10 +177,10 @@ func (c *VMHistoryCmd) Run(g *Globals, s *session) error {
 	if err != nil {
 		return err
 	}
-	return s.show(g, r.Msg, func() table { return historyTable(vm, r.Msg.GetGenerations(), time.Now()) })
+	return s.printResult(g, r.Msg, func() table { return historyTable(vm, r.Msg.GetGenerations(), time.Now()) })
 }
 
-// historyTable has the newest spec first.
+// historyTable lists the generations of a VM, newest first.
 func historyTable(vm *blixardv1.VM, generations []*blixardv1.VMGeneration, now time.Time) table {
 	t := table{
 		head: []string{"GENERATION", "STATE", "WHAT", "MEMORY", "SIZE", "REPLACED"},
@@ -195,7 +195,7 @@ func historyTable(vm *blixardv1.VM, generations []*blixardv1.VMGeneration, now t
 			size = bytesText(bytes)
 		}
 		t.names = append(t.names, fmt.Sprint(n))
-		t.rows = append(t.rows, []string{fmt.Sprint(n), generationState(vm, n), sourceText(g.GetSpec()), memory, size, age(g.GetReplaceTime(), now), g.GetBuild().GetPath()})
+		t.rows = append(t.rows, []string{fmt.Sprint(n), generationState(vm, n), sourceText(g.GetSpec()), memory, size, ageText(g.GetReplaceTime(), now), g.GetBuild().GetPath()})
 	}
 	if len(generations) > 1 {
 		t.notes = []string{fmt.Sprintf("'blixard vm rollback %s [--to GENERATION]' restores an earlier spec.", vm.GetName())}
@@ -203,7 +203,7 @@ func historyTable(vm *blixardv1.VM, generations []*blixardv1.VMGeneration, now t
 	return t
 }
 
-// generationState is what a spec is to its VM now.
+// generationState returns the STATE column for generation n, such as "newest, running".
 func generationState(vm *blixardv1.VM, n uint32) string {
 	var s []string
 	newest := n == vm.GetGeneration()
@@ -214,16 +214,16 @@ func generationState(vm *blixardv1.VM, n uint32) string {
 		s = append(s, "running")
 	}
 	switch {
-	case !newest || !nixBuilt(vm) || !shouldRun(vm):
+	case !newest || !usesNix(vm) || !shouldRun(vm):
 	case vm.GetStatus().GetBuild().GetMessage() != "":
 		s = append(s, "build failed")
-	case builds(vm):
+	case needsBuild(vm):
 		s = append(s, "building")
 	}
 	return strings.Join(s, ", ")
 }
 
-// sourceText says in a word or two what a spec boots.
+// sourceText returns a short description of the source that a spec boots.
 func sourceText(s *blixardv1.VMSpec) string {
 	switch {
 	case s.GetFlake() != nil:
@@ -260,8 +260,8 @@ func shortDigest(a *blixardv1.ImageRef) string {
 	return "sha256:" + a.GetDigest()[:min(12, len(a.GetDigest()))]
 }
 
-// buildNotes say what is built for a VM, where it is, and what its next start
-// will be with.
+// buildNotes describes the build of a VM, the hosts that have it, and the generation of the next
+// start.
 func buildNotes(v *blixardv1.VM) (notes []string) {
 	note := func(format string, args ...any) { notes = append(notes, fmt.Sprintf(format, args...)) }
 	st, gen := v.GetStatus(), v.GetGeneration()
@@ -286,7 +286,7 @@ func buildNotes(v *blixardv1.VM) (notes []string) {
 	case build.GetMessage() != "":
 		note("Spec generation %d could not be built; the VM runs with %d: %s", gen, runs, firstLine(build.GetMessage()))
 		note("'blixard vm logs --build %s' shows the build log; 'blixard vm rollback %s' restores the earlier spec", v.GetName(), v.GetName())
-	case !ready(v):
+	case !isBuilt(v):
 		note("Spec generation %d is being built; the VM runs with %d until then", gen, runs)
 	case st.GetRestartPending():
 		note("Spec generation %d is built, and the VM is being restarted with it", gen)

@@ -14,11 +14,11 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
-// What VMs take, and what they take now: hosts count only upwards, so a rate is the
-// difference of two looks.
+// Hosts report the usage of VMs as cumulative counters, so a rate is the difference between two
+// samples.
 
 func (c *VMTopCmd) Run(ctx *runContext, s *session) error {
-	return top(s, ctx, c.Interval, c.Once, func(s *session) (*blixardv1.ListVMStatsResponse, error) {
+	return runTop(s, ctx, c.Interval, c.Once, func(s *session) (*blixardv1.ListVMStatsResponse, error) {
 		r, err := s.API.Guest.ListVMStats(s.ctx, connect.NewRequest(&blixardv1.ListVMStatsRequest{Names: c.Names}))
 		if err != nil {
 			return nil, err
@@ -27,8 +27,8 @@ func (c *VMTopCmd) Run(ctx *runContext, s *session) error {
 	}, func(last, now *blixardv1.ListVMStatsResponse) table { return topTable(last, now, c.Sort) })
 }
 
-// top shows what has been used between two looks, once or until the user stops it.
-func top[T proto.Message](s *session, ctx *runContext, interval time.Duration, once bool, look func(*session) (T, error), show func(last, now T) table) error {
+// runTop shows the usage between two samples, once or until the user interrupts it.
+func runTop[T proto.Message](s *session, ctx *runContext, interval time.Duration, once bool, look func(*session) (T, error), show func(last, now T) table) error {
 	if interval < 100*time.Millisecond || interval > time.Hour {
 		return failure.Usagef("--interval %s is out of range: want 100ms to 1h", interval)
 	}
@@ -38,7 +38,7 @@ func top[T proto.Message](s *session, ctx *runContext, interval time.Duration, o
 	}
 	if s.g.Output == "json" || s.g.Output == "yaml" || s.g.Output == "name" {
 		var none T
-		return s.show(s.g, last, func() table { return show(none, last) })
+		return s.printResult(s.g, last, func() table { return show(none, last) })
 	}
 	live := isTerminal(s.out) && !once
 	for {
@@ -47,9 +47,9 @@ func top[T proto.Message](s *session, ctx *runContext, interval time.Duration, o
 		case <-ctx.Done():
 			return nil
 		}
-		if live { // for as long as one likes
+		if live { // the time limit applies to each sample
 			s.began = time.Now()
-			s.endAfter(s.patience)
+			s.endAfter(s.timeLimit)
 		}
 		now, err := look(s)
 		if err != nil && (!live || ctx.Err() != nil) {
@@ -62,7 +62,7 @@ func top[T proto.Message](s *session, ctx *runContext, interval time.Duration, o
 			fmt.Fprintf(s.out, "%s\n", oneLine(failure.AsFailure(err).What))
 			continue
 		}
-		if err := show(last, now).print(s.out, s.g.Output == "wide"); err != nil || !live {
+		if err := show(last, now).printTo(s.out, s.g.Output == "wide"); err != nil || !live {
 			return err
 		}
 		last = now
@@ -71,8 +71,8 @@ func top[T proto.Message](s *session, ctx *runContext, interval time.Duration, o
 
 func (c *NodeTopCmd) Run(ctx *runContext, s *session) error {
 	var nodes []*blixardv1.Node
-	return top(s, ctx, c.Interval, c.Once, func(s *session) (*blixardv1.ListVMStatsResponse, error) {
-		r, err := pages(func(token string) (*connect.Response[blixardv1.ListNodesResponse], error) {
+	return runTop(s, ctx, c.Interval, c.Once, func(s *session) (*blixardv1.ListVMStatsResponse, error) {
+		r, err := fetchAllPages(func(token string) (*connect.Response[blixardv1.ListNodesResponse], error) {
 			return s.API.Node.ListNodes(s.ctx, connect.NewRequest(&blixardv1.ListNodesRequest{PageToken: token, Stale: true}))
 		})
 		if err != nil {
@@ -97,7 +97,7 @@ func (c *NodeTopCmd) Run(ctx *runContext, s *session) error {
 	}, func(last, now *blixardv1.ListVMStatsResponse) table { return nodeTopTable(nodes, last, now) })
 }
 
-// nodeTopTable sums up what the VMs of each host use.
+// nodeTopTable sums the usage of the VMs on each host.
 func nodeTopTable(nodes []*blixardv1.Node, before, now *blixardv1.ListVMStatsResponse) table {
 	old := map[string]*blixardv1.VMStats{}
 	for _, v := range before.GetVms() {
@@ -112,10 +112,10 @@ func nodeTopTable(nodes []*blixardv1.Node, before, now *blixardv1.ListVMStatsRes
 			}
 			o := old[v.GetUid()+" "+v.GetNode()]
 			vms++
-			cpu += rate(o, v, cpuNanoseconds) / 1e7
+			cpu += ratePerSecond(o, v, cpuNanoseconds) / 1e7
 			memory += v.GetMemoryUsedBytes()
-			received += rate(o, v, (*blixardv1.VMStats).GetNetworkReceivedBytes)
-			sent += rate(o, v, (*blixardv1.VMStats).GetNetworkSentBytes)
+			received += ratePerSecond(o, v, (*blixardv1.VMStats).GetNetworkReceivedBytes)
+			sent += ratePerSecond(o, v, (*blixardv1.VMStats).GetNetworkSentBytes)
 		}
 		row := []string{n.GetName(), fmt.Sprint(vms), fmt.Sprintf("%.1f%%", cpu), fmt.Sprintf("%d%%", 100*n.GetStatus().GetCapacity().GetVcpus()),
 			bytesText(memory), sizeText(n.GetStatus().GetCapacity().GetMemoryBytes()), bytesText(uint64(received)), bytesText(uint64(sent))}
@@ -127,7 +127,7 @@ func nodeTopTable(nodes []*blixardv1.Node, before, now *blixardv1.ListVMStatsRes
 	return t
 }
 
-// topTable shows what was taken between two looks; before may be nil.
+// topTable lists the usage of each VM between two samples. before may be nil.
 func topTable(before, now *blixardv1.ListVMStatsResponse, by string) table {
 	old := map[string]*blixardv1.VMStats{}
 	for _, v := range before.GetVms() {
@@ -135,7 +135,7 @@ func topTable(before, now *blixardv1.ListVMStatsResponse, by string) table {
 	}
 	list := slices.Clone(now.GetVms())
 	cpu := func(v *blixardv1.VMStats) float64 {
-		return rate(old[v.GetUid()+" "+v.GetNode()], v, cpuNanoseconds) / 1e7
+		return ratePerSecond(old[v.GetUid()+" "+v.GetNode()], v, cpuNanoseconds) / 1e7
 	}
 	slices.SortStableFunc(list, func(a, b *blixardv1.VMStats) int {
 		switch by {
@@ -144,7 +144,7 @@ func topTable(before, now *blixardv1.ListVMStatsResponse, by string) table {
 		case "memory":
 			return cmp.Compare(b.GetMemoryUsedBytes(), a.GetMemoryUsedBytes())
 		}
-		return 0 // they come by name
+		return 0 // already sorted by name
 	})
 	t := table{
 		head: []string{"NAME", "NODE", "CPU", "MEMORY", "OF", "READ/S", "WRITE/S", "RECV/S", "SENT/S"},
@@ -153,14 +153,14 @@ func topTable(before, now *blixardv1.ListVMStatsResponse, by string) table {
 	for _, v := range list {
 		o := old[v.GetUid()+" "+v.GetNode()]
 		read, written := (*blixardv1.VMStats).GetStorageReadBytes, (*blixardv1.VMStats).GetStorageWrittenBytes
-		if v.DiskReadBytes != nil { // what the guest does says more than what its host writes back
+		if v.DiskReadBytes != nil { // the guest's I/O is more useful than the host's writeback
 			read, written = (*blixardv1.VMStats).GetDiskReadBytes, (*blixardv1.VMStats).GetDiskWrittenBytes
 		}
 		per := func(of func(*blixardv1.VMStats) uint64) string {
 			if o == nil {
 				return ""
 			}
-			return bytesText(uint64(rate(o, v, of)))
+			return bytesText(uint64(ratePerSecond(o, v, of)))
 		}
 		percent := ""
 		if o != nil {
@@ -179,9 +179,9 @@ func topTable(before, now *blixardv1.ListVMStatsResponse, by string) table {
 	return t
 }
 
-// rate is how much more of something there is a second later; of an instance that was
-// started meanwhile, which counts from 0 again, nothing.
-func rate(old, now *blixardv1.VMStats, of func(*blixardv1.VMStats) uint64) float64 {
+// ratePerSecond returns the increase of a counter per second, or 0 if a restart between the samples
+// has reset the counter.
+func ratePerSecond(old, now *blixardv1.VMStats, of func(*blixardv1.VMStats) uint64) float64 {
 	if old == nil || of(now) < of(old) || now.GetClock().AsDuration() <= old.GetClock().AsDuration() {
 		return 0
 	}

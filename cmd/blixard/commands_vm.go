@@ -17,7 +17,7 @@ import (
 )
 
 func (c *VMCreateCmd) Run(t *terminal, s *session) error {
-	drafts, err := c.drafts(t)
+	drafts, err := c.readDrafts(t)
 	if err != nil {
 		return err
 	}
@@ -35,7 +35,7 @@ func (c *VMCreateCmd) Run(t *terminal, s *session) error {
 	if c.ValidateOnly {
 		return s.validateVMs("created", names, prepare, create)
 	}
-	return s.changeVMs("create", names, prepare, create, until(vmStarted))
+	return s.changeVMs("create", names, prepare, create, untilConditions(vmStarted))
 }
 
 // createVM creates the VM of a draft whose files are in the cluster.
@@ -48,9 +48,9 @@ func (s *session) createVM(requestID string, d *draft, validateOnly bool) (vmRes
 		RequestId: requestID, Name: d.name, Labels: d.spec.Labels, Spec: spec, TakeOver: d.takeOver, ValidateOnly: validateOnly}))
 }
 
-func (c *VMCreateCmd) drafts(t *terminal) ([]*draft, error) {
+func (c *VMCreateCmd) readDrafts(t *terminal) ([]*draft, error) {
 	if len(c.File) == 0 {
-		d, err := c.draft()
+		d, err := c.draftFromFlags()
 		return []*draft{d}, err
 	}
 	alone := VMCreateCmd{File: c.File, ValidateOnly: c.ValidateOnly}
@@ -86,11 +86,11 @@ func draftsByName(drafts []*draft) (byName map[string]*draft, names []string, er
 
 // validateVMs has the cluster check the changes of VMs, without making them.
 func (s *session) validateVMs(what string, names []string, prepare func(name string) error, ask vmChange) error {
-	return s.each(names, func(name string) error {
+	return s.changeEach(names, func(name string) error {
 		if err := prepare(name); err != nil {
 			return err
 		}
-		return s.change(func(id string) error {
+		return s.runChange(func(id string) error {
 			r, err := ask(id, name)
 			if err != nil {
 				return err
@@ -100,7 +100,7 @@ func (s *session) validateVMs(what string, names []string, prepare func(name str
 	})
 }
 
-// showValid shows a VM that was only checked: it has no life to show.
+// showValid prints the result of --validate-only, where the VM has no status to show.
 func (s *session) showValid(vm *blixardv1.VM, done string) error {
 	if s.g.Output == "table" || s.g.Output == "wide" {
 		_, err := fmt.Fprintf(s.out, "VM %s is valid; nothing was %s\n", vm.GetName(), done)
@@ -109,9 +109,9 @@ func (s *session) showValid(vm *blixardv1.VM, done string) error {
 	return s.showVM(vm)
 }
 
-// showVM shows one VM with its notes, and with more of them.
+// showVM prints one VM with its standard notes and those in more.
 func (s *session) showVM(vm *blixardv1.VM, more ...string) error {
-	return s.show(s.g, vm, func() table { return vmDetails(vm, more...) })
+	return s.printResult(s.g, vm, func() table { return vmDetails(vm, more...) })
 }
 
 // vmDetails returns a table of one VM with notes.
@@ -146,7 +146,7 @@ func (s *session) printSpecFile(vm *blixardv1.VM) error {
 	if err != nil {
 		return err
 	}
-	b, err := marshal("yaml", d.spec)
+	b, err := marshalOutput("yaml", d.spec)
 	if err == nil {
 		_, err = fmt.Fprintf(s.out, "name: %s\n%s", d.name, b)
 	}
@@ -155,18 +155,18 @@ func (s *session) printSpecFile(vm *blixardv1.VM) error {
 
 func (c *VMListCmd) Run(g *Globals, ctx *runContext, s *session) error {
 	if c.Watch {
-		return c.watch(ctx, s)
+		return c.watchVMs(ctx, s)
 	}
 	all, err := s.listVMs(c.Label, c.Stale)
 	if err != nil {
 		return err
 	}
-	return s.show(g, all, func() table { return vmTable(all.GetVms(), time.Now()) })
+	return s.printResult(g, all, func() table { return vmTable(all.GetVms(), time.Now()) })
 }
 
 // listVMs returns all pages of a list.
 func (s *session) listVMs(labels map[string]string, stale bool) (*blixardv1.ListVMsResponse, error) {
-	return pages(func(token string) (*connect.Response[blixardv1.ListVMsResponse], error) {
+	return fetchAllPages(func(token string) (*connect.Response[blixardv1.ListVMsResponse], error) {
 		return s.API.VM.ListVMs(s.ctx, connect.NewRequest(&blixardv1.ListVMsRequest{PageToken: token, Stale: stale, Labels: labels}))
 	})
 }
@@ -179,31 +179,31 @@ func (c *VMStartCmd) Run(g *Globals, t *terminal, s *session) error {
 	}
 	return s.changeVMs("start", c.Names, nil, func(id, name string) (vmResponse, error) {
 		return s.API.VM.StartVM(s.ctx, connect.NewRequest(&blixardv1.StartVMRequest{RequestId: id, Name: name, NewDisks: c.NewDisks}))
-	}, until(vmStarted))
+	}, untilConditions(vmStarted))
 }
 
 func (c *VMStopCmd) Run(s *session) error {
 	return s.changeVMs("stop", c.Names, nil, func(id, name string) (vmResponse, error) {
 		return s.API.VM.StopVM(s.ctx, connect.NewRequest(&blixardv1.StopVMRequest{RequestId: id, Name: name}))
-	}, until(vmStopped))
+	}, untilConditions(vmStopped))
 }
 
 func (c *VMRestartCmd) Run(s *session) error {
 	return s.changeVMs("restart", c.Names, nil, func(id, name string) (vmResponse, error) {
 		return s.API.VM.RestartVM(s.ctx, connect.NewRequest(&blixardv1.RestartVMRequest{RequestId: id, Name: name}))
-	}, until(vmStarted))
+	}, untilConditions(vmStarted))
 }
 
 func (c *VMPauseCmd) Run(s *session) error {
 	return s.changeVMs("pause", c.Names, nil, func(id, name string) (vmResponse, error) {
 		return s.API.VM.PauseVM(s.ctx, connect.NewRequest(&blixardv1.PauseVMRequest{RequestId: id, Name: name}))
-	}, until(vmPaused))
+	}, untilConditions(vmPaused))
 }
 
 func (c *VMResumeCmd) Run(s *session) error {
 	return s.changeVMs("resume", c.Names, nil, func(id, name string) (vmResponse, error) {
 		return s.API.VM.ResumeVM(s.ctx, connect.NewRequest(&blixardv1.ResumeVMRequest{RequestId: id, Name: name}))
-	}, until(vmStarted))
+	}, untilConditions(vmStarted))
 }
 
 func (c *VMDeleteCmd) Run(g *Globals, t *terminal, s *session) error {
@@ -215,7 +215,7 @@ func (c *VMDeleteCmd) Run(g *Globals, t *terminal, s *session) error {
 	case c.UID != "" && len(c.Names) > 1:
 		return failure.Usagef("--uid requires exactly one name")
 	}
-	uids := map[string]string{} // another VM may get a name while the user is asked
+	uids := map[string]string{} // a name may pass to another VM during the prompt
 	if len(c.Label) > 0 {
 		list, err := s.listVMs(c.Label, false)
 		if err != nil {
@@ -229,7 +229,7 @@ func (c *VMDeleteCmd) Run(g *Globals, t *terminal, s *session) error {
 			fmt.Fprintln(t.err, "No VM has these labels.")
 			return nil
 		}
-		if t.asks() && !g.Yes {
+		if t.isInteractive() && !g.Yes {
 			fmt.Fprintln(t.err, strings.Join(c.Names, " "))
 		}
 	}
@@ -240,15 +240,15 @@ func (c *VMDeleteCmd) Run(g *Globals, t *terminal, s *session) error {
 	if err := t.confirm(g, what); err != nil {
 		return err
 	}
-	return s.changeAll(c.Names, nil, func(id, name string) (*changed, error) {
+	return s.changeAll(c.Names, nil, func(id, name string) (*acceptedChange, error) {
 		r, err := s.API.VM.DeleteVM(s.ctx, connect.NewRequest(&blixardv1.DeleteVMRequest{RequestId: id, Name: name, Uid: cmp.Or(c.UID, uids[name]), DeleteVolumes: c.Volumes}))
 		if err != nil {
 			return nil, err
 		}
 		w := s.vmWait("delete", r.Msg, vmDeleted)
-		return &changed{wait: &w.wait, show: func() shown {
+		return &acceptedChange{wait: &w.wait, show: func() commandOutput {
 			if w.ended && (g.Output == "table" || g.Output == "wide") {
-				return shown{text: fmt.Sprintf("VM %s is deleted\n", name) + volumesLeft(r.Msg, c.Volumes)}
+				return commandOutput{text: fmt.Sprintf("VM %s is deleted\n", name) + deletedVMVolumesText(r.Msg, c.Volumes)}
 			}
 			return vmResult(r.Msg, len(c.Names) > 1)
 		}}, nil
@@ -285,10 +285,10 @@ func (c *VMExplainCmd) Run(g *Globals, t *terminal, s *session) error {
 		}
 		fmt.Fprintf(t.out, "%s\n", oneLine(r.Msg.GetSummary()))
 		for _, n := range statusNotes(vm.Msg) {
-			n = strings.TrimSuffix(n, "; 'blixard vm explain "+c.Name+"' shows the reason") // which this is
+			n = strings.TrimSuffix(n, "; 'blixard vm explain "+c.Name+"' shows the reason") // don't recommend the running command
 			fmt.Fprintf(t.out, "%s: %s\n", phaseText(vm.Msg), oneLine(strings.TrimPrefix(n, phaseText(vm.Msg)+": ")))
 		}
 		fmt.Fprintln(t.out)
 	}
-	return s.show(g, r.Msg, func() table { return verdictTable(r.Msg.GetVerdicts()) })
+	return s.printResult(g, r.Msg, func() table { return verdictTable(r.Msg.GetVerdicts()) })
 }

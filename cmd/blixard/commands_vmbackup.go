@@ -19,10 +19,10 @@ import (
 )
 
 func (c *VMBackupCmd) Run(g *Globals, t *terminal, s *session) error {
-	s.allow(buildPatience)
-	err := c.backup(g, t, s)
-	if err != nil && s.ctx.Err() != nil { // what it waited for does not go on without it
-		f := &failure.Failure{Code: failure.ExitTimeout, What: fmt.Sprintf("the backup of %s is not done within %s", c.Name, s.patience), Why: "the incomplete file was removed, and the VM is unchanged", Next: "increase --timeout"}
+	s.extendTimeout(buildTimeout)
+	err := c.runBackup(g, t, s)
+	if err != nil && s.ctx.Err() != nil { // unlike other changes, a backup ends with its command
+		f := &failure.Failure{Code: failure.ExitTimeout, What: fmt.Sprintf("the backup of %s is not done within %s", c.Name, s.timeLimit), Why: "the incomplete file was removed, and the VM is unchanged", Next: "increase --timeout"}
 		if errors.Is(s.ctx.Err(), context.Canceled) {
 			f.Code, f.What, f.Next = failure.ExitInterrupted, "the backup of "+c.Name+" was interrupted", ""
 		}
@@ -31,31 +31,31 @@ func (c *VMBackupCmd) Run(g *Globals, t *terminal, s *session) error {
 	return err
 }
 
-func (c *VMBackupCmd) backup(g *Globals, t *terminal, s *session) error {
+func (c *VMBackupCmd) runBackup(g *Globals, t *terminal, s *session) error {
 	if c.Memory || c.Snapshot != "" {
-		return c.withMemory(g, t, s)
+		return c.backupWithMemory(g, t, s)
 	}
-	vm, err := s.still(c.Name)
-	if errors.Is(err, errRuns) && c.Pause {
-		return s.temporarily(func(id uint64) error {
+	vm, err := s.getQuiescedVM(c.Name)
+	if errors.Is(err, errVMRunning) && c.Pause {
+		return s.withClusterSession(func(id uint64) error {
 			if err := s.pauseFor(c.Name, id); err != nil {
 				return err
 			}
-			vm, err := s.still(c.Name) // with the disks that its guest writes, also if an update has changed them
+			vm, err := s.getQuiescedVM(c.Name) // now with the spec that the paused guest runs
 			if err != nil {
 				return err
 			}
-			return c.withoutMemory(g, t, s, vm)
+			return c.backupDisks(g, t, s, vm)
 		})
 	}
 	if err != nil {
 		return err
 	}
-	return c.withoutMemory(g, t, s, vm)
+	return c.backupDisks(g, t, s, vm)
 }
 
-// withoutMemory backs up a VM that writes nothing, and fails if the VM ran in between.
-func (c *VMBackupCmd) withoutMemory(g *Globals, t *terminal, s *session, vm *blixardv1.VM) error {
+// backupDisks backs up a stopped or paused VM, and fails if the VM ran or changed during the copy.
+func (c *VMBackupCmd) backupDisks(g *Globals, t *terminal, s *session, vm *blixardv1.VM) error {
 	image := vm.GetEffectiveSpec().GetBoot()
 	if image == nil {
 		return &failure.Failure{Code: failure.ExitConflict, What: fmt.Sprintf("VM %s cannot be backed up", c.Name), Why: "the VM does not boot from an image", Next: "copy its data from inside the VM"}
@@ -68,42 +68,43 @@ func (c *VMBackupCmd) withoutMemory(g *Globals, t *terminal, s *session, vm *bli
 	if err := s.backupVM(vm, f); err != nil {
 		return err
 	}
-	now, err := s.still(c.Name)
+	now, err := s.getQuiescedVM(c.Name)
 	if err != nil || now.GetUid() != vm.GetUid() || now.GetStatus().GetStartCount() != vm.GetStatus().GetStartCount() ||
 		now.GetGeneration() != vm.GetGeneration() || now.GetPauseRevision() != vm.GetPauseRevision() {
 		return errors.Join(&failure.Failure{Code: failure.ExitConflict, What: "the backup failed", Why: "the VM was started, resumed or changed while its disks were copied", Next: "run the command again"}, err)
 	}
-	head, err := keepBackup(f)
+	head, err := commitBackup(f)
 	if err != nil {
 		return err
 	}
 	if g.Output == "json" || g.Output == "yaml" {
-		return s.show(g, head, nil)
+		return s.printResult(g, head, nil)
 	}
-	fmt.Fprintf(t.out, "%s contains VM %s with %s.\n", c.File, head.GetName(), howMany(len(head.GetDisks()), "disk"))
+	fmt.Fprintf(t.out, "%s contains VM %s with %s.\n", c.File, head.GetName(), countText(len(head.GetDisks()), "disk"))
 	if head.GetPaused() {
 		fmt.Fprintln(t.out, "The VM was paused: the disks in the backup are in the same state as after a power failure.")
 	}
 	return nil
 }
 
-// keepBackup reads what was written again, whole, and gives it its name.
-func keepBackup(f *newFile) (*blixardv1.VMBackup, error) {
+// commitBackup verifies a backup by reading all of it, and then gives the file its final name.
+func commitBackup(f *newFile) (*blixardv1.VMBackup, error) {
 	if _, err := f.Seek(0, io.SeekStart); err != nil {
 		return nil, err
 	}
 	head, err := checkVMBackup(f)
 	if err == nil {
-		err = f.finish()
+		err = f.commit()
 	}
 	return head, err
 }
 
-var errRuns = errors.New("it runs")
+var errVMRunning = errors.New("it runs")
 
-// still returns a VM that writes nothing at the moment. Of a paused VM that an update has
-// changed, it has the spec with which the VM was started: its disks are those of that spec.
-func (s *session) still(name string) (*blixardv1.VM, error) {
+// getQuiescedVM returns a VM if it is stopped or paused, and otherwise an error that wraps
+// errVMRunning. A paused VM is returned with the spec it was started with, because an update may
+// have changed the disks.
+func (s *session) getQuiescedVM(name string) (*blixardv1.VM, error) {
 	vm, err := s.getVM(name)
 	if err != nil {
 		return nil, err
@@ -131,12 +132,12 @@ func (s *session) still(name string) (*blixardv1.VM, error) {
 	}
 	return nil, errors.Join(&failure.Failure{Code: failure.ExitConflict, What: fmt.Sprintf("VM %s is %s", name, phaseText(vm)),
 		Why:  "a copy of disks that the VM writes to would be inconsistent",
-		Next: fmt.Sprintf("blixard vm stop %s, or use --pause to pause the VM during the copy", name)}, errRuns)
+		Next: fmt.Sprintf("blixard vm stop %s, or use --pause to pause the VM during the copy", name)}, errVMRunning)
 }
 
 // pauseFor pauses a VM for as long as a session lasts, and waits until it is paused.
 func (s *session) pauseFor(name string, id uint64) error {
-	return s.change(func(request string) error {
+	return s.runChange(func(request string) error {
 		r, err := s.API.VM.PauseVM(s.ctx, connect.NewRequest(&blixardv1.PauseVMRequest{RequestId: request, Name: name, Session: id}))
 		if err == nil {
 			_, err = s.awaitVM("pause", r.Msg, vmPaused)
@@ -177,7 +178,7 @@ func (s *session) backupVM(vm *blixardv1.VM, to io.Writer) error {
 		return err
 	}
 	for _, a := range h.Images {
-		if err := s.download(a, w); err != nil {
+		if err := s.backupImage(a, w); err != nil {
 			return err
 		}
 	}
@@ -186,10 +187,10 @@ func (s *session) backupVM(vm *blixardv1.VM, to io.Writer) error {
 			return fmt.Errorf("disk %s: %w", h.Disks[i].GetDisk(), err)
 		}
 	}
-	return w.end()
+	return w.writeTrailer()
 }
 
-func (s *session) download(a *blixardv1.ImageRef, w *backupWriter) error {
+func (s *session) backupImage(a *blixardv1.ImageRef, w *backupWriter) error {
 	stream, err := s.API.Image.DownloadImage(s.ctx, connect.NewRequest(&blixardv1.DownloadImageRequest{Name: a.GetDigest()}))
 	if err != nil {
 		return err
@@ -199,7 +200,7 @@ func (s *session) download(a *blixardv1.ImageRef, w *backupWriter) error {
 	for stream.Receive() {
 		b := stream.Msg().GetData()
 		n += uint64(len(b))
-		if err := w.message(&blixardv1.VMBackupPart{Part: &blixardv1.VMBackupPart_Image{Image: b}}); err != nil {
+		if err := w.writeMessage(&blixardv1.VMBackupPart{Part: &blixardv1.VMBackupPart_Image{Image: b}}); err != nil {
 			return err
 		}
 	}
@@ -218,12 +219,12 @@ func (s *session) readDisk(r *blixardv1.ReadDiskRequest, w *backupWriter) error 
 		return err
 	}
 	defer stream.Close()
-	return allParts(stream, w.disk)
+	return copyDiskStream(stream, w.writeDiskPart)
 }
 
-// allParts writes down what a stream of a disk's, or a snapshot's, brings, and fails when
-// its end does not come.
-func allParts[T any, P interface {
+// copyDiskStream passes each part of a disk or snapshot stream to write, and fails if the end marker
+// is missing.
+func copyDiskStream[T any, P interface {
 	*T
 	GetData() *blixardv1.DiskData
 }](stream *connect.ServerStreamForClient[T], write func(*blixardv1.DiskData) error) error {
@@ -260,23 +261,23 @@ func (c *VMRestoreCmd) Run(s *session) error {
 	if err != nil {
 		return &failure.Failure{Code: failure.ExitUsage, What: "cannot restore " + c.File, Why: err.Error(), Next: "use a complete file written by 'blixard vm backup'"}
 	}
-	s.allow(buildPatience)
-	return s.temporarily(func(id uint64) error { return c.restore(s, id, head, f) })
+	s.extendTimeout(buildTimeout)
+	return s.withClusterSession(func(id uint64) error { return c.runRestore(s, id, head, f) })
 }
 
-func (c *VMRestoreCmd) restore(s *session, id uint64, head *blixardv1.VMBackup, f io.Reader) error {
+func (c *VMRestoreCmd) runRestore(s *session, id uint64, head *blixardv1.VMBackup, f io.Reader) error {
 	name := cmp.Or(c.Name, head.GetName())
 	b, err := newBackupReader(f)
 	if err != nil {
 		return err
 	}
 	for _, a := range head.GetImages() {
-		if err := s.upload(a, b); err != nil {
+		if err := s.restoreImage(a, b); err != nil {
 			return err
 		}
 	}
 	if head.GetMemory() != nil && c.Memory {
-		return c.goOn(s, id, name, head, b)
+		return c.restoreWithMemory(s, id, name, head, b)
 	}
 	spec, volumes := restoredSpec(name, head)
 	host := c.Host
@@ -290,11 +291,11 @@ func (c *VMRestoreCmd) restore(s *session, id uint64, head *blixardv1.VMBackup, 
 	return s.changeVMs("restore", []string{name}, nil, func(request, name string) (vmResponse, error) {
 		return s.API.VM.CreateVM(s.ctx, connect.NewRequest(&blixardv1.CreateVMRequest{
 			RequestId: request, Name: name, Labels: head.GetLabels(), Annotations: head.GetAnnotations(), Spec: spec}))
-	}, until(vmStarted))
+	}, untilConditions(vmStarted))
 }
 
-// restoredSpec is the spec of a restored VM, whose disks are volumes, and what those
-// are called.
+// restoredSpec returns the spec of a restored VM, in which the saved disks are volumes, and the
+// names of these volumes.
 func restoredSpec(name string, h *blixardv1.VMBackup) (*blixardv1.VMSpec, []string) {
 	spec := proto.CloneOf(h.GetSpec())
 	readOnly, mountPoints := map[string]bool{}, map[string]string{}
@@ -322,15 +323,15 @@ func restoredSpec(name string, h *blixardv1.VMBackup) (*blixardv1.VMSpec, []stri
 	return spec, names
 }
 
-// upload brings the next artifact of a backup to the cluster.
-func (s *session) upload(a *blixardv1.ImageRef, b *backupReader) error {
+// restoreImage uploads the next image of a backup.
+func (s *session) restoreImage(a *blixardv1.ImageRef, b *backupReader) error {
 	f, err := scratchFile()
 	if err != nil {
 		return err
 	}
 	defer f.Close()
 	for n := uint64(0); n < a.GetSizeBytes(); {
-		p, err := b.next()
+		p, err := b.nextPart()
 		if err != nil {
 			return err
 		}
@@ -343,20 +344,20 @@ func (s *session) upload(a *blixardv1.ImageRef, b *backupReader) error {
 	return err
 }
 
-// writeDisk makes the next disk of a backup a volume.
+// writeDisk creates a volume from the next disk of a backup.
 func (s *session) writeDisk(session uint64, name, disk, host string, beside *blixardv1.VMSpec, b *backupReader) (*blixardv1.Volume, error) {
 	vm := proto.CloneOf(beside)
 	vm.Volumes = nil
 	opts := &blixardv1.WriteVolumeOptions{Name: name, Node: host, VmSpec: vm, Session: session}
 	stream := s.API.Disk.WriteVolume(s.ctx)
 	for ended := false; !ended; {
-		data, err := b.nextOf(disk)
+		data, err := b.nextDiskPart(disk)
 		if err != nil {
 			return nil, err
 		}
 		ended = data.GetEnd() != nil
 		if stream.Send(&blixardv1.WriteVolumeRequest{Options: opts, Data: data}) != nil {
-			break // the answer says why
+			break // CloseAndReceive returns the cause
 		}
 		opts = nil
 	}

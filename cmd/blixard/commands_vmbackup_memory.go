@@ -19,31 +19,30 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
-// A backup with memory is a snapshot in a file: its own, that is taken for it, or one
-// that is there. Restored, it is a snapshot again, on a host that can go on with it,
-// until the VM that is made of it runs.
+// A backup with memory is a snapshot in a file, either a temporary snapshot or an existing one. A
+// restore uploads it as a temporary snapshot to a compatible host, and clones the VM from that.
 
-// stamped names a snapshot after what it is for.
-func stamped(what, vm string) string {
+// tempSnapshotName returns a name made of a purpose, the name of a VM and the time.
+func tempSnapshotName(what, vm string) string {
 	s := time.Now().UTC().Format("-20060102-150405")
 	name := what + "-" + vm
 	return name[:min(len(name), 63-len(s))] + s
 }
 
-func (c *VMBackupCmd) withMemory(g *Globals, t *terminal, s *session) error {
+func (c *VMBackupCmd) backupWithMemory(g *Globals, t *terminal, s *session) error {
 	if c.Snapshot != "" {
-		return c.ofSnapshot(g, t, s, c.Snapshot)
+		return c.saveSnapshot(g, t, s, c.Snapshot)
 	}
-	return s.temporarily(func(id uint64) error {
-		name := stamped("backup", c.Name)
+	return s.withClusterSession(func(id uint64) error {
+		name := tempSnapshotName("backup", c.Name)
 		if err := s.takeSnapshot(id, name, c.Name); err != nil {
-			return c.orPause(s, err)
+			return c.advisePause(s, err)
 		}
-		return c.ofSnapshot(g, t, s, name)
+		return c.saveSnapshot(g, t, s, name)
 	})
 }
 
-func (c *VMBackupCmd) ofSnapshot(g *Globals, t *terminal, s *session, name string) error {
+func (c *VMBackupCmd) saveSnapshot(g *Globals, t *terminal, s *session, name string) error {
 	f, err := createFile(c.File)
 	if err != nil {
 		return err
@@ -52,21 +51,22 @@ func (c *VMBackupCmd) ofSnapshot(g *Globals, t *terminal, s *session, name strin
 	if err := s.backupSnapshot(name, c.Name, f.File); err != nil {
 		return err
 	}
-	head, err := keepBackup(f)
+	head, err := commitBackup(f)
 	if err != nil {
 		return err
 	}
 	if g.Output == "json" || g.Output == "yaml" {
-		return s.show(g, head, nil)
+		return s.printResult(g, head, nil)
 	}
 	m := head.GetMemory()
-	fmt.Fprintf(t.out, "%s contains VM %s with its memory and %s.\n", c.File, head.GetName(), howMany(len(head.GetDisks()), "disk"))
+	fmt.Fprintf(t.out, "%s contains VM %s with its memory and %s.\n", c.File, head.GetName(), countText(len(head.GetDisks()), "disk"))
 	fmt.Fprintf(t.out, "It can only be restored with its memory by %s %s, on %s.\n", hypervisor.NameOf(logv1.Hypervisor(m.GetHypervisor())), m.GetHypervisorVersion(), m.GetMachine())
 	return nil
 }
 
-// orPause offers the backup that can be had of an image of which no snapshot can be taken.
-func (c *VMBackupCmd) orPause(s *session, err error) error {
+// advisePause adds the advice to use --pause if a snapshot was refused for a VM that boots from an
+// image.
+func (c *VMBackupCmd) advisePause(s *session, err error) error {
 	f := *failure.AsFailure(err)
 	if connect.CodeOf(err) != connect.CodeFailedPrecondition || f.Next != "" {
 		return err
@@ -80,12 +80,12 @@ func (c *VMBackupCmd) orPause(s *session, err error) error {
 }
 
 func (s *session) takeSnapshot(session uint64, name, vm string) error {
-	return s.change(func(request string) error {
+	return s.runChange(func(request string) error {
 		r, err := s.API.Snapshot.CreateSnapshot(s.ctx, connect.NewRequest(&blixardv1.CreateSnapshotRequest{RequestId: request, Name: name, Vm: vm, Session: session}))
 		if err != nil {
 			return err
 		}
-		p, err := await(s, s.snapshotWait(r.Msg, "backup", blixardv1.SnapshotPhase_SNAPSHOT_PHASE_CREATING))
+		p, err := awaitChange(s, s.snapshotWait(r.Msg, "backup", blixardv1.SnapshotPhase_SNAPSHOT_PHASE_CREATING))
 		if err == nil && p.GetStatus().GetPhase() != blixardv1.SnapshotPhase_SNAPSHOT_PHASE_READY {
 			err = &failure.Failure{Code: failure.ExitError, What: "the snapshot of VM " + vm + " failed", Why: cmp.Or(p.GetStatus().GetMessage(), "the snapshot was deleted"), Next: "see 'blixard vm get " + vm + "', and try again"}
 		}
@@ -134,13 +134,13 @@ func (s *session) backupSnapshot(name, vm string, to *os.File) error {
 			h.Disks = append(h.Disks, &blixardv1.VMBackupDisk{Disk: d.GetName()})
 		}
 	}
-	// As the snapshot's files come.
+	// Use the order in which the stream delivers the files.
 	slices.SortFunc(h.Disks, func(a, b *blixardv1.VMBackupDisk) int { return cmp.Compare(a.Disk+".raw", b.Disk+".raw") })
 	need := st.GetSizeBytes()
 	for _, a := range h.Images {
 		need += a.GetSizeBytes()
 	}
-	if err := roomFor(to, need); err != nil {
+	if err := checkFreeSpace(to, need); err != nil {
 		return err
 	}
 	w, err := newBackupWriter(to, h)
@@ -148,18 +148,18 @@ func (s *session) backupSnapshot(name, vm string, to *os.File) error {
 		return err
 	}
 	for _, a := range h.Images {
-		if err := s.download(a, w); err != nil {
+		if err := s.backupImage(a, w); err != nil {
 			return err
 		}
 	}
-	if err := allParts(stream, w.file); err != nil {
+	if err := copyDiskStream(stream, w.writeFilePart); err != nil {
 		return err
 	}
-	return w.end()
+	return w.writeTrailer()
 }
 
-// roomFor refuses to begin what the disk of a file has no room for.
-func roomFor(f *os.File, need uint64) error {
+// checkFreeSpace returns an error if the file system of f has less than need bytes free.
+func checkFreeSpace(f *os.File, need uint64) error {
 	var st unix.Statfs_t
 	if err := unix.Fstatfs(int(f.Fd()), &st); err != nil {
 		return err
@@ -170,18 +170,18 @@ func roomFor(f *os.File, need uint64) error {
 	return nil
 }
 
-// goOn makes a VM that goes on with the memory of a backup. The snapshot on the way is
+// restoreWithMemory creates a VM that resumes from the memory in a backup. The temporary snapshot is
 // deleted once the VM runs.
-func (c *VMRestoreCmd) goOn(s *session, session uint64, name string, h *blixardv1.VMBackup, b *backupReader) error {
-	snapshot := stamped("restore", name)
+func (c *VMRestoreCmd) restoreWithMemory(s *session, session uint64, name string, h *blixardv1.VMBackup, b *backupReader) error {
+	snapshot := tempSnapshotName("restore", name)
 	if err := s.writeSnapshot(session, snapshot, name, c.Host, h, b); err != nil {
-		return c.orBoot(err)
+		return c.adviseNoMemory(err)
 	}
 	err := s.changeVMs("restore", []string{name}, nil, func(request, name string) (vmResponse, error) {
 		r, err := s.API.Snapshot.CloneSnapshot(s.ctx, connect.NewRequest(&blixardv1.CloneSnapshotRequest{
 			RequestId: request, Name: snapshot, Vm: name, Memory: true, Labels: h.GetLabels(), Annotations: h.GetAnnotations()}))
-		return r, c.orBoot(err)
-	}, until(vmStarted))
+		return r, c.adviseNoMemory(err)
+	}, untilConditions(vmStarted))
 	var f *failure.Failure
 	if errors.As(err, &f) && f.Code == failure.ExitError {
 		f.Next = fmt.Sprintf("Blixard tries again; 'blixard vm delete %s' and 'blixard vm restore --no-memory %s' boot it from its disks", name, c.File)
@@ -189,8 +189,8 @@ func (c *VMRestoreCmd) goOn(s *session, session uint64, name string, h *blixardv
 	return err
 }
 
-// orBoot offers what can be had without the memory, where things refuse it.
-func (c *VMRestoreCmd) orBoot(err error) error {
+// adviseNoMemory adds the advice to use --no-memory to a FailedPrecondition error.
+func (c *VMRestoreCmd) adviseNoMemory(err error) error {
 	if connect.CodeOf(err) != connect.CodeFailedPrecondition {
 		return err
 	}
@@ -207,7 +207,7 @@ func (s *session) writeSnapshot(session uint64, name, vm, host string, h *blixar
 	}
 	stream := s.API.Snapshot.WriteSnapshot(s.ctx)
 	for {
-		p, err := b.next()
+		p, err := b.nextPart()
 		if errors.Is(err, io.EOF) {
 			break
 		}
@@ -218,7 +218,7 @@ func (s *session) writeSnapshot(session uint64, name, vm, host string, h *blixar
 			return err
 		}
 		if stream.Send(&blixardv1.WriteSnapshotRequest{Options: opts, Data: p.GetFile()}) != nil {
-			break // the answer says why
+			break // CloseAndReceive returns the cause
 		}
 		opts = nil
 	}

@@ -20,22 +20,22 @@ func (c *VolumeCreateCmd) Run(s *session) error {
 	if err := enumFlag(&spec.Format, "--format", c.Format); err != nil {
 		return err
 	}
-	return s.change(func(id string) error {
+	return s.runChange(func(id string) error {
 		r, err := s.API.Volume.CreateVolume(s.ctx, connect.NewRequest(&blixardv1.CreateVolumeRequest{RequestId: id, Name: c.Name, Spec: spec, Node: c.Host}))
 		if err != nil {
 			return err
 		}
-		return s.settleVolume("create", r.Msg)
+		return s.awaitAndShowVolume("create", r.Msg)
 	})
 }
 
 func (c *VolumeGrowCmd) Run(s *session) error {
-	return s.change(func(id string) error {
+	return s.runChange(func(id string) error {
 		r, err := s.API.Volume.UpdateVolume(s.ctx, connect.NewRequest(&blixardv1.UpdateVolumeRequest{RequestId: id, Name: c.Name, Spec: &blixardv1.VolumeSpec{SizeBytes: c.Size << 20}}))
 		if err != nil {
 			return err
 		}
-		return s.settleVolume("grow", r.Msg)
+		return s.awaitAndShowVolume("grow", r.Msg)
 	})
 }
 
@@ -47,17 +47,17 @@ func (c *VolumeDeleteCmd) Run(g *Globals, t *terminal, s *session) error {
 	if err := t.confirm(g, what); err != nil {
 		return err
 	}
-	return s.changeAll(c.Names, nil, func(id, name string) (*changed, error) {
+	return s.changeAll(c.Names, nil, func(id, name string) (*acceptedChange, error) {
 		r, err := s.API.Volume.DeleteVolume(s.ctx, connect.NewRequest(&blixardv1.DeleteVolumeRequest{RequestId: id, Name: name}))
 		if err != nil {
 			return nil, err
 		}
 		w := s.volumeWait("delete", r.Msg, func(v *blixardv1.Volume) (bool, error) { return v == nil, nil })
-		return &changed{wait: &w.wait, show: func() shown {
+		return &acceptedChange{wait: &w.wait, show: func() commandOutput {
 			if w.ended && (g.Output == "table" || g.Output == "wide") {
-				return shown{text: fmt.Sprintf("Volume %s is deleted\n", name)}
+				return commandOutput{text: fmt.Sprintf("Volume %s is deleted\n", name)}
 			}
-			return shown{message: r.Msg, table: volumeDetails(r.Msg)}
+			return commandOutput{message: r.Msg, table: volumeDetails(r.Msg)}
 		}}, nil
 	})
 }
@@ -71,11 +71,11 @@ func (c *VolumeGetCmd) Run(s *session) error {
 }
 
 func (c *VolumeListCmd) Run(g *Globals, s *session) error {
-	all, err := s.volumes(c.Stale)
+	all, err := s.listVolumes(c.Stale)
 	if err != nil {
 		return err
 	}
-	return s.show(g, all, func() table {
+	return s.printResult(g, all, func() table {
 		tab := volumeTable(all.GetVolumes(), time.Now())
 		for _, v := range all.GetUnknownVolumes() {
 			tab.notes = append(tab.notes, fmt.Sprintf("%s has an unknown volume: %s, named %s, %s. 'blixard disk attach %s NAME' adds it to the cluster",
@@ -85,24 +85,24 @@ func (c *VolumeListCmd) Run(g *Globals, s *session) error {
 	})
 }
 
-func (s *session) volumes(stale bool) (*blixardv1.ListVolumesResponse, error) {
-	return pages(func(token string) (*connect.Response[blixardv1.ListVolumesResponse], error) {
+func (s *session) listVolumes(stale bool) (*blixardv1.ListVolumesResponse, error) {
+	return fetchAllPages(func(token string) (*connect.Response[blixardv1.ListVolumesResponse], error) {
 		return s.API.Volume.ListVolumes(s.ctx, connect.NewRequest(&blixardv1.ListVolumesRequest{PageToken: token, Stale: stale}))
 	})
 }
 
-// settleVolume waits until a volume is as an answer promised, and shows it.
-func (s *session) settleVolume(what string, v *blixardv1.Volume) error {
+// awaitAndShowVolume waits until a changed volume is ready, if --wait is set, and prints it.
+func (s *session) awaitAndShowVolume(what string, v *blixardv1.Volume) error {
 	if s.g.Wait {
 		var err error
-		if v, err = await(s, s.volumeWait(what, v, volumeReady)); err != nil {
+		if v, err = awaitChange(s, s.volumeWait(what, v, volumeReady)); err != nil {
 			return err
 		}
 	}
 	return s.showVolume(v)
 }
 
-// volumeReady is done once a volume is ready, or its host has nothing more to do.
+// volumeReady reports whether a volume is ready, or its host has nothing more to do.
 func volumeReady(v *blixardv1.Volume) (bool, error) {
 	switch v.GetStatus().GetPhase() {
 	case blixardv1.VolumePhase_VOLUME_PHASE_UNSPECIFIED, blixardv1.VolumePhase_VOLUME_PHASE_DELETING:
@@ -132,10 +132,10 @@ func (s *session) volumeWait(what string, v *blixardv1.Volume, done func(*blixar
 }
 
 func (s *session) showVolume(v *blixardv1.Volume) error {
-	return s.show(s.g, v, func() table { return volumeDetails(v) })
+	return s.printResult(s.g, v, func() table { return volumeDetails(v) })
 }
 
-// volumeDetails is a table of one volume with notes.
+// volumeDetails returns a table of one volume with notes.
 func volumeDetails(v *blixardv1.Volume) table {
 	t := volumeTable([]*blixardv1.Volume{v}, time.Now())
 	if m := v.GetStatus().GetMessage(); m != "" {
@@ -157,15 +157,15 @@ func volumeTable(list []*blixardv1.Volume, now time.Time) table {
 		}
 		t.names = append(t.names, v.GetName())
 		t.rows = append(t.rows, []string{
-			v.GetName(), sizeText(v.GetSpec().GetSizeBytes()), kebab(v.GetSpec().GetFormat().String(), "VOLUME_FORMAT_"), v.GetStatus().GetNode(), volumePhase(v),
-			strings.Join(by, " "), age(v.GetCreateTime(), now), v.GetUid(), v.GetStatus().GetMessage(),
+			v.GetName(), sizeText(v.GetSpec().GetSizeBytes()), kebabCase(v.GetSpec().GetFormat().String(), "VOLUME_FORMAT_"), v.GetStatus().GetNode(), volumePhase(v),
+			strings.Join(by, " "), ageText(v.GetCreateTime(), now), v.GetUid(), v.GetStatus().GetMessage(),
 		})
 	}
 	return t
 }
 
 func volumePhase(v *blixardv1.Volume) string {
-	return kebab(v.GetStatus().GetPhase().String(), "VOLUME_PHASE_")
+	return kebabCase(v.GetStatus().GetPhase().String(), "VOLUME_PHASE_")
 }
 
 // parseMount reads NAME[:ro].
@@ -177,9 +177,8 @@ func parseMount(text string) (*logv1.VolumeMount, error) {
 	return &logv1.VolumeMount{Volume: name, ReadOnly: how == "ro"}, nil
 }
 
-// volumes sets which volumes of the cluster a VM has, beside those that it has
-// already.
-func (c *SpecFlags) volumes(s *logv1.VMSpec) error {
+// applyVolumes adds the volumes of --volume to those that a spec already has.
+func (c *SpecFlags) applyVolumes(s *logv1.VMSpec) error {
 	for _, text := range c.Volume {
 		m, err := parseMount(text)
 		if err != nil {
@@ -195,8 +194,8 @@ func (c *SpecFlags) volumes(s *logv1.VMSpec) error {
 	return nil
 }
 
-// detach takes volumes out of a spec.
-func (c *VMUpdateCmd) detach(s *logv1.VMSpec) error {
+// detachVolumes removes the volumes of --detach from a spec.
+func (c *VMUpdateCmd) detachVolumes(s *logv1.VMSpec) error {
 	for _, name := range c.Detach {
 		i := slices.IndexFunc(s.Volumes, func(o *logv1.VolumeMount) bool { return o.Volume == name })
 		if i < 0 {
@@ -207,7 +206,7 @@ func (c *VMUpdateCmd) detach(s *logv1.VMSpec) error {
 	return nil
 }
 
-// volumeNotes say which volumes a VM has.
+// volumeNotes returns a line for each volume of a VM.
 func volumeNotes(vm *blixardv1.VM) (notes []string) {
 	for _, m := range vm.GetEffectiveSpec().GetVolumes() {
 		note := "Volume " + m.GetVolume()
@@ -227,8 +226,8 @@ func volumeNotes(vm *blixardv1.VM) (notes []string) {
 	return notes
 }
 
-// volumesLeft says what becomes of the volumes of a deleted VM.
-func volumesLeft(vm *blixardv1.VM, deleted bool) (text string) {
+// deletedVMVolumesText lists which volumes of a deleted VM are kept, and which are deleted.
+func deletedVMVolumesText(vm *blixardv1.VM, deleted bool) (text string) {
 	var kept, gone []string
 	for _, h := range vm.GetStatus().GetVolumes() {
 		list := &kept

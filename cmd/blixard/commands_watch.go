@@ -17,14 +17,14 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
-// What follows the cluster prints lines as they come: columns of a fixed width,
-// or one JSON document a line.
+// Commands that follow the cluster print each change as it arrives, in fixed-width columns or as one
+// JSON document per line.
 
-// errShown ends a watch that was to show only what there is.
+// errShown ends a watch without --follow after the existing events.
 var errShown = errors.New("all is shown")
 
 func (c *EventsCmd) Run(ctx *runContext, s *session) error {
-	revision, from, err := c.since(time.Now())
+	revision, from, err := c.parseSince(time.Now())
 	if err != nil {
 		return err
 	}
@@ -37,12 +37,12 @@ func (c *EventsCmd) Run(ctx *runContext, s *session) error {
 		use = ctx
 	}
 	shown := 0
-	err = w.follow(use, &blixardv1.WatchRequest{Kinds: []blixardv1.Kind{blixardv1.Kind_KIND_EVENT}, Name: c.VM, Node: c.Node, Revision: revision}, func(step *blixardv1.WatchResponse, since uint64) error {
+	err = w.followChanges(use, &blixardv1.WatchRequest{Kinds: []blixardv1.Kind{blixardv1.Kind_KIND_EVENT}, Name: c.VM, Node: c.Node, Revision: revision}, func(step *blixardv1.WatchResponse, since uint64) error {
 		for _, e := range step.Events {
 			if e.GetTime().AsTime().UnixNano() < from || e.Revision <= since {
 				continue
 			}
-			if err := w.line(e, eventLine(e)); err != nil {
+			if err := w.printLine(e, eventLine(e)); err != nil {
 				return err
 			}
 			shown++
@@ -54,16 +54,16 @@ func (c *EventsCmd) Run(ctx *runContext, s *session) error {
 	})
 	if errors.Is(err, errShown) {
 		if shown == 0 && c.VM != "" {
-			return w.noEvents(c.VM)
+			return w.explainNoEvents(c.VM)
 		}
 		return nil
 	}
 	return err
 }
 
-// since returns the revision and the time (in Unix nanoseconds) after which events are
+// parseSince returns the revision and the time (in Unix nanoseconds) after which events are
 // shown: --since is a revision or a period.
-func (c *EventsCmd) since(now time.Time) (revision uint64, from int64, err error) {
+func (c *EventsCmd) parseSince(now time.Time) (revision uint64, from int64, err error) {
 	if c.Since == "" {
 		return 0, 0, nil
 	}
@@ -77,8 +77,9 @@ func (c *EventsCmd) since(now time.Time) (revision uint64, from int64, err error
 	return 0, now.Add(-period).UnixNano(), nil
 }
 
-// noEvents says why there is nothing to show of a VM.
-func (w *watch) noEvents(name string) error {
+// explainNoEvents prints that a VM has no matching events, or returns an error if the VM does not
+// exist.
+func (w *watch) explainNoEvents(name string) error {
 	_, err := w.getVM(name)
 	if err == nil {
 		fmt.Fprintf(w.err, "No such events of %s are stored.\n", name)
@@ -101,8 +102,8 @@ func eventLine(e *blixardv1.Event) string {
 		e.GetRevision(), e.GetType(), about, e.GetMessage(), who)
 }
 
-// watch prints VMs as they change, until the user has seen enough.
-func (c *VMListCmd) watch(ctx *runContext, s *session) error {
+// watchVMs prints VMs as they change, until the user interrupts it.
+func (c *VMListCmd) watchVMs(ctx *runContext, s *session) error {
 	if c.Stale {
 		return failure.Usagef("--watch cannot be combined with --stale")
 	}
@@ -111,7 +112,7 @@ func (c *VMListCmd) watch(ctx *runContext, s *session) error {
 		return err
 	}
 	vms := map[string]string{} // names by uid
-	return w.follow(ctx, &blixardv1.WatchRequest{Kinds: []blixardv1.Kind{blixardv1.Kind_KIND_VM}, Labels: c.Label}, func(step *blixardv1.WatchResponse, since uint64) error {
+	return w.followChanges(ctx, &blixardv1.WatchRequest{Kinds: []blixardv1.Kind{blixardv1.Kind_KIND_VM}, Labels: c.Label}, func(step *blixardv1.WatchResponse, since uint64) error {
 		if since != 0 { // the step has every VM that exists
 			for _, uid := range slices.Sorted(maps.Keys(vms)) {
 				if !slices.ContainsFunc(step.Vms, func(vm *blixardv1.VM) bool { return vm.Uid == uid }) {
@@ -124,7 +125,7 @@ func (c *VMListCmd) watch(ctx *runContext, s *session) error {
 				continue
 			}
 			delete(vms, r.Uid)
-			if err := w.line(r, vmLine(r.Name, "", "Gone", "")); err != nil {
+			if err := w.printLine(r, vmLine(r.Name, "", "Gone", "")); err != nil {
 				return err
 			}
 		}
@@ -134,7 +135,7 @@ func (c *VMListCmd) watch(ctx *runContext, s *session) error {
 			if notes := statusNotes(vm); len(notes) > 0 {
 				note = notes[0]
 			}
-			if err := w.line(vm, vmLine(vm.Name, vm.GetStatus().GetNode(), phaseText(vm), note)); err != nil {
+			if err := w.printLine(vm, vmLine(vm.Name, vm.GetStatus().GetNode(), phaseText(vm), note)); err != nil {
 				return err
 			}
 		}
@@ -167,10 +168,10 @@ func newWatch(s *session) (*watch, error) {
 	return w, nil
 }
 
-// follow is Client.FollowResources for as long as one likes. After an interruption so long that the cluster
-// doesn't keep all changes since, it begins again: that step has everything, and since is the
-// revision up to which it was shown before, which is otherwise 0.
-func (w *watch) follow(ctx context.Context, req *blixardv1.WatchRequest, f func(step *blixardv1.WatchResponse, since uint64) error) error {
+// followChanges is like Client.FollowResources, but starts over if the cluster has compacted changes
+// during an interruption. The next step then contains all resources, and since is the last revision
+// shown before. Otherwise, since is 0.
+func (w *watch) followChanges(ctx context.Context, req *blixardv1.WatchRequest, f func(step *blixardv1.WatchResponse, since uint64) error) error {
 	shown, since := uint64(0), uint64(0)
 	for {
 		err := w.FollowResources(ctx, req, func(step *blixardv1.WatchResponse) error {
@@ -186,12 +187,12 @@ func (w *watch) follow(ctx context.Context, req *blixardv1.WatchRequest, f func(
 	}
 }
 
-func (w *watch) line(m proto.Message, text string) error {
+func (w *watch) printLine(m proto.Message, text string) error {
 	if w.json == nil {
 		_, err := fmt.Fprintln(w.out, oneLine(text))
 		return err
 	}
-	b, err := marshal("json", m)
+	b, err := marshalOutput("json", m)
 	if err != nil {
 		return err
 	}

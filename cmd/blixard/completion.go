@@ -18,12 +18,12 @@ import (
 // The grammar's tag `predictor` names what an argument can be: a file, or one of the
 // names in the cluster.
 
-// CompletionCmd prints what a shell has to evaluate once.
+// CompletionCmd prints the shell code that registers the completion.
 type CompletionCmd struct {
 	Shell string `arg:"" enum:"bash,zsh,fish" help:"bash, zsh or fish."`
 }
 
-// Help is the rest of the command's help text.
+// Help returns the detailed help text.
 func (c *CompletionCmd) Help() string {
 	return `Add one of these lines to the start-up file of your shell:
 
@@ -39,17 +39,17 @@ func (c *CompletionCmd) Run(k *kong.Context, t *terminal) error {
 	return (&kongcompletion.Completion{Shell: c.Shell, Code: true}).Run(k)
 }
 
-// completionTimeout is short: somebody waits with a finger on the key.
+// completionTimeout is short, because the shell blocks during a completion.
 const completionTimeout = 2 * time.Second
 
-// completes answers a shell that asks for completions, and reports whether one did.
-func completes(parser *kong.Kong) bool {
+// runCompletion prints completions if a shell has requested them, and reports whether it did.
+func runCompletion(parser *kong.Kong) bool {
 	if os.Getenv("COMP_LINE") == "" {
 		return false
 	}
 	predictors := map[string]complete.Predictor{"file": complete.PredictFiles("*")}
-	for kind, list := range lists {
-		predictors[kind] = complete.PredictFunc(func(a complete.Args) []string { return namesOf(a.All, list) })
+	for kind, list := range nameListers {
+		predictors[kind] = complete.PredictFunc(func(a complete.Args) []string { return completeNames(a.All, list) })
 	}
 	command, err := kongcompletion.Command(parser, kongcompletion.WithPredictors(predictors))
 	if err != nil {
@@ -74,9 +74,9 @@ func repeatLast(node *kong.Node, command complete.Command) {
 	}
 }
 
-// namesOf asks the cluster that a command line names, or the usual one. Without an answer
-// nothing is completed.
-func namesOf(line []string, list func(*session) ([]string, error)) []string {
+// completeNames lists names from the server that a command line selects, or returns nil on any
+// error.
+func completeNames(line []string, list func(*session) ([]string, error)) []string {
 	var flags []string
 	for i, word := range line {
 		name, _, whole := strings.Cut(word, "=")
@@ -97,44 +97,44 @@ func namesOf(line []string, list func(*session) ([]string, error)) []string {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), completionTimeout)
 	defer cancel()
-	s, err := open(&g, &terminal{in: strings.NewReader(""), out: io.Discard, err: io.Discard}, ctx)
+	s, err := openSession(&g, &terminal{in: strings.NewReader(""), out: io.Discard, err: io.Discard}, ctx)
 	if err != nil {
 		return nil
 	}
 	defer s.close()
-	names, _ := list(s) // without an answer there are none
+	names, _ := list(s) // a completion cannot show errors
 	return names
 }
 
-// lists return the names of one kind.
-var lists = map[string]func(*session) ([]string, error){
+// nameListers maps each predictor to the function that lists its names.
+var nameListers = map[string]func(*session) ([]string, error){
 	"vm": func(s *session) ([]string, error) {
 		r, err := s.listVMs(nil, true)
-		return named(r.GetVms()), err
+		return resourceNames(r.GetVms()), err
 	},
 	"node": func(s *session) ([]string, error) {
-		all, err := s.nodes(true)
-		return named(all.GetNodes()), err
+		all, err := s.listNodes(true)
+		return resourceNames(all.GetNodes()), err
 	},
 	"volume": func(s *session) ([]string, error) {
-		all, err := s.volumes(true)
-		return named(all.GetVolumes()), err
+		all, err := s.listVolumes(true)
+		return resourceNames(all.GetVolumes()), err
 	},
 	"snapshot": func(s *session) ([]string, error) {
-		all, err := s.snapshots("", true)
-		return named(all.GetSnapshots()), err
+		all, err := s.listSnapshots("", true)
+		return resourceNames(all.GetSnapshots()), err
 	},
 	"network": func(s *session) ([]string, error) {
-		all, err := s.networks(true)
-		return named(all.GetNetworks()), err
+		all, err := s.listNetworks(true)
+		return resourceNames(all.GetNetworks()), err
 	},
 	"image": func(s *session) ([]string, error) {
-		all, err := s.images(true)
-		return named(all.GetImages()), err
+		all, err := s.listImages(true)
+		return resourceNames(all.GetImages()), err
 	},
 }
 
-func named[T interface{ GetName() string }](list []T) (names []string) {
+func resourceNames[T interface{ GetName() string }](list []T) (names []string) {
 	for _, x := range list {
 		if x.GetName() != "" {
 			names = append(names, x.GetName())

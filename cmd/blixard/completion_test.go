@@ -20,11 +20,11 @@ func TestBashCompletesCommandLines(t *testing.T) {
 		t.Skip("there is no bash here")
 	}
 	t.Parallel()
-	c := up(t, 1)
+	c := startCluster(t, 1)
 	for _, name := range []string{"web", "web2", "db"} {
 		c.Must("vm", "create", name, "--process", "--", "/bin/sleep", "1000")
 	}
-	// What bash does at a Tab: it runs the command of `complete -C` with the line.
+	// On Tab, bash runs the command registered with `complete -C`, with the line in COMP_LINE.
 	script := `source <(blixard completion bash)
 read -r _ _ _ _ _ _ command _ < <(complete -p blixard)
 export COMP_LINE="$1" COMP_POINT=${#1}
@@ -39,7 +39,7 @@ eval "$command blixard"`
 		"blixard completion ":          {"bash", "fish", "zsh"},
 	} {
 		cmd := exec.Command(bash, "--norc", "-c", script, "bash", line)
-		cmd.Env = append(os.Environ(), "PATH="+bin+string(filepath.ListSeparator)+os.Getenv("PATH"), "BLIXARD_SERVER="+c.servers(), "BLIXARD_TOKEN="+c.tls.Bearer())
+		cmd.Env = append(os.Environ(), "PATH="+bin+string(filepath.ListSeparator)+os.Getenv("PATH"), "BLIXARD_SERVER="+c.serverList(), "BLIXARD_TOKEN="+c.tls.Bearer())
 		out, err := cmd.CombinedOutput()
 		got := strings.Fields(string(out))
 		if slices.Sort(got); err != nil || !slices.Equal(got, want) {
@@ -72,10 +72,10 @@ func TestZshAndFishCompleteCommandLines(t *testing.T) {
 	}
 }
 
-// Events of a node and of a period, and deletion by label.
-func TestEventsAndDeletionsAreChosen(t *testing.T) {
+// Events can be filtered by node and period, and VMs can be deleted by label.
+func TestEventsAndDeleteAcceptFilters(t *testing.T) {
 	t.Parallel()
-	c := up(t, 2)
+	c := startCluster(t, 2)
 	c.Must("vm", "create", "a", "--label", "run=7", "--process", "--", "/bin/sleep", "1000")
 	c.Must("vm", "create", "b", "--label", "run=7", "--process", "--", "/bin/sleep", "1000")
 	c.Must("vm", "create", "c", "--process", "--", "/bin/sleep", "1000")
@@ -105,7 +105,7 @@ func TestEventsAndDeletionsAreChosen(t *testing.T) {
 // A node's labels change without a restart, and VMs that waited for one start.
 func TestNodeLabelsChangeWhileItRuns(t *testing.T) {
 	t.Parallel()
-	c := up(t, 2, func(o *options) { o.flags = func(int) []string { return []string{"--label", "rack=a"} } })
+	c := startCluster(t, 2, func(o *options) { o.flags = func(int) []string { return []string{"--label", "rack=a"} } })
 	create := []string{"vm", "create", "web", "--require", "zone=b", "--process", "--", "/bin/sleep", "1000"}
 	c.Fails(failure.ExitConflict, []string{"does not have the label zone=b"}, create...)
 	c.Must("node", "label", "n2", "zone=b", "rack=b")

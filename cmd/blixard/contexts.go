@@ -140,7 +140,7 @@ func (c *LoginCmd) Run(g *Globals, t *terminal, ctx *runContext) error {
 		return failure.Usagef("--name %q: use letters, digits and @._-, but not %s or %s", c.Name, localContext, currentFile)
 	}
 	if len(g.Server) > 0 && !strings.HasPrefix(g.Server[0], client.UnixScheme) {
-		if servers, err = addresses(g.Server); err != nil {
+		if servers, err = parseServers(g.Server); err != nil {
 			return err
 		}
 	}
@@ -149,7 +149,7 @@ func (c *LoginCmd) Run(g *Globals, t *terminal, ctx *runContext) error {
 	if err != nil {
 		return err
 	}
-	limited, cancel := context.WithTimeout(ctx, g.timeout())
+	limited, cancel := context.WithTimeout(ctx, g.timeoutOrDefault())
 	defer cancel()
 	remote := client.Dial(servers, key.WithToken(token))
 	defer remote.Close()
@@ -171,7 +171,7 @@ func (c *LoginCmd) Run(g *Globals, t *terminal, ctx *runContext) error {
 // add makes a directory with credentials the current context. It replaces only an earlier login of the same user.
 func (c contextStore) add(name, dir string, l login) error {
 	old, err := c.read(name)
-	if !contextName.MatchString(name) || exists(c.path(name)) && (err != nil || old.User != l.User || old.Cluster != l.Cluster) {
+	if !contextName.MatchString(name) || fileExists(c.path(name)) && (err != nil || old.User != l.User || old.Cluster != l.Cluster) {
 		return &failure.Failure{Code: failure.ExitConflict, What: fmt.Sprintf("the context can't be named %q", name), Why: "the name is in use or invalid", Next: "repeat the command with another --name"}
 	}
 	b, _ := json.MarshalIndent(l, "", "  ") // only strings
@@ -218,7 +218,7 @@ func (c *ContextListCmd) Run(g *Globals, t *terminal) error {
 			row(e.Name(), l.User, strings.Join(l.Servers, ","))
 		}
 	}
-	return t.show(g, nil, func() table { return tab })
+	return t.printResult(g, nil, func() table { return tab })
 }
 
 func (c *ContextUseCmd) Run() error {

@@ -26,14 +26,14 @@ var controllers = []struct {
 }
 
 // Controllers in three languages keep their VMs alive while servers are killed.
-func TestControllers(t *testing.T) {
+func TestControllersSurviveLeaderCrashes(t *testing.T) {
 	t.Parallel()
 	const count = 2
 	if out, err := exec.Command("go", "build", "-o", bin+"/", "github.com/blixard/blixard/rpc/client/controller").CombinedOutput(); err != nil {
 		t.Fatalf("%v\n%s", err, out)
 	}
-	c := up(t, 3)
-	servers, ca := c.servers(), filepath.Join(c.dir, "ca.pem")
+	c := startCluster(t, 3)
+	servers, ca := c.serverList(), filepath.Join(c.dir, "ca.pem")
 	if err := os.WriteFile(ca, []byte(c.Must("cluster", "ca")), 0o600); err != nil {
 		t.Fatal(err)
 	}
@@ -60,12 +60,12 @@ func TestControllers(t *testing.T) {
 		go func() {
 			err := cmd.Wait()
 			log.Close()
-			ended <- fmt.Errorf("the controller in %s has ended: %v\n%s", x.app, err, tail(log.Name(), 3000))
+			ended <- fmt.Errorf("the controller in %s has ended: %v\n%s", x.app, err, readTail(log.Name(), 3000))
 		}()
 	}
 	all := client.Dial(strings.Split(servers, ","), c.tls)
 	t.Cleanup(all.Close)
-	// running waits until each controller has its VMs, and returns one of each.
+	// running waits until each controller's VMs run, and returns one VM per controller.
 	running := func() (some []*blixardv1.VM) {
 		t.Helper()
 		c.Eventually(2*time.Minute, "all controllers have their VMs", func() error {
@@ -76,7 +76,7 @@ func TestControllers(t *testing.T) {
 			}
 			some = nil
 			for _, app := range apps {
-				r, err := all.API.VM.ListVMs(ctx(t), connect.NewRequest(&blixardv1.ListVMsRequest{Labels: map[string]string{"app": app}}))
+				r, err := all.API.VM.ListVMs(testContext(t), connect.NewRequest(&blixardv1.ListVMsRequest{Labels: map[string]string{"app": app}}))
 				if err != nil {
 					return err
 				}
@@ -108,7 +108,7 @@ func TestControllers(t *testing.T) {
 		n := c.Leader()
 		n.Kill()
 		for _, vm := range some {
-			if _, err := all.API.VM.DeleteVM(ctx(t), connect.NewRequest(&blixardv1.DeleteVMRequest{Name: vm.Name, Uid: vm.Uid})); err != nil {
+			if _, err := all.API.VM.DeleteVM(testContext(t), connect.NewRequest(&blixardv1.DeleteVMRequest{Name: vm.Name, Uid: vm.Uid})); err != nil {
 				t.Fatal(err)
 			}
 		}

@@ -20,7 +20,7 @@ import (
 // fleetFlake returns a directory with testdata/runner-flake and more outputs. The lines are those of its file "here".
 func (c *nixCluster) fleetFlake(outputs string, lines ...string) string {
 	c.t.Helper()
-	dir := strings.TrimSuffix(c.flake("one", lines...), "#packed")
+	dir := strings.TrimSuffix(c.writeFlake("one", lines...), "#packed")
 	if err := os.WriteFile(filepath.Join(dir, "fleet.nix"), []byte("guest: {\n"+outputs+"\n}\n"), 0o644); err != nil {
 		c.t.Fatal(err)
 	}
@@ -51,7 +51,7 @@ func (c *nixCluster) countStarts(names ...string) string {
 
 func TestDeployChangesOnlyWhatTheFlakeChanges(t *testing.T) {
 	t.Parallel()
-	c := upNix(t, 3, longLease)
+	c := startNixCluster(t, 3, longLease)
 	const (
 		shop = `blixard = { fleet = "shop"; vms.db = { priority = 7; restartPolicy = "on-failure"; }; }; nixosConfigurations.laptop.config = { };`
 		db   = `nixosConfigurations.db = guest { microvm = { mem = 96; vcpu = 2; volumes = [ { image = "data.img"; size = 32; } ]; }; };`
@@ -64,11 +64,11 @@ func TestDeployChangesOnlyWhatTheFlakeChanges(t *testing.T) {
 			t.Fatalf("generations and starts: %s, want %s", got, want)
 		}
 	}
-	first := c.fleetFlake(shop+db+mail+old, sleeping...)
+	first := c.fleetFlake(shop+db+mail+old, sleepingLines...)
 	c.Fails(failure.ExitUsage, []string{"the flake sets microvm.mem to 192, and the spec has 64"}, "vm", "create", "manual", "--flake", first+"#mail", "--memory", "64")
 	c.Must("vm", "create", "manual", "--no-wait", "--flake", first+"#mail")
 	c.mustPrint([]string{"db new 2 vCPU, 96 MiB start mail new 1 vCPU, 192 MiB start old new"}, "deploy", first)
-	c.Await("manual", time.Minute, "runs", ranWith(1))
+	c.Await("manual", time.Minute, "runs", runsGeneration(1))
 	if vm, _ := c.VM("db"); vm.Placement.MemoryMib != 96 || vm.Placement.Vcpus != 2 || vm.Placement.DiskMib != 32 || vm.Spec.Priority != 7 || vm.Spec.Restart.String() != "RESTART_POLICY_ON_FAILURE" {
 		t.Errorf("db has %v with %v", vm.Placement, vm.Spec)
 	}
@@ -76,20 +76,20 @@ func TestDeployChangesOnlyWhatTheFlakeChanges(t *testing.T) {
 	expectStarts("db 1/1, mail 1/1, manual 1/1")
 
 	newMail := strings.Replace(mail, `"nginx-1.28.0"`, `"nginx-1.28.1" "curl-8.1"`, 1)
-	second := c.fleetFlake(shop+db+newMail, sleeping...)
+	second := c.fleetFlake(shop+db+newMail, sleepingLines...)
 	c.mustPrint([]string{"db unchanged mail changed nginx 1.28.0 → 1.28.1 restart old no longer in the flake kept; --prune deletes it"}, "deploy", second)
 	expectStarts("db 1/1, mail 2/2, manual 1/1")
 	c.mustPrint([]string{"GENERATION 2 curl - 8.1 nginx 1.28.0 1.28.1 Runners:"}, "vm", "diff", "mail")
 	c.Fails(failure.ExitNotFound, []string{"no generation 9"}, "vm", "diff", "mail", "9")
 
-	other := c.fleetFlake(old, sleeping...)
+	other := c.fleetFlake(old, sleepingLines...)
 	c.Fails(failure.ExitUsage, []string{"--prune needs a name"}, "deploy", other, "--prune")
 	c.Fails(failure.ExitConflict, []string{"old belongs to the fleet shop"}, "deploy", other, "--fleet", "blog")
 	c.Fails(failure.ExitConflict, []string{"no deploy has created it"}, "deploy", c.fleetFlake(`nixosConfigurations.manual = guest { };`))
 	c.mustPrint([]string{"Nothing to change."}, "deploy", "--prune", c.fleetFlake(`blixard.fleet = "blog";`))
 
 	// One failed build keeps all VMs as they are, also the one to be pruned.
-	broken := c.fleetFlake(shop+strings.Replace(db, "96", "128", 1)+strings.Replace(mail, "zlib", "broken", 1), sleeping...)
+	broken := c.fleetFlake(shop+strings.Replace(db, "96", "128", 1)+strings.Replace(mail, "zlib", "broken", 1), sleepingLines...)
 	c.Fails(failure.ExitError, []string{"could not be built", "db was not restarted, and has its earlier spec again"}, "deploy", broken, "--prune")
 	c.mustPrint([]string{"db unchanged mail unchanged old no longer in the flake delete"}, "deploy", second, "--prune")
 	expectStarts("db 3/1, mail 4/2, manual 1/1")
@@ -100,9 +100,9 @@ func TestDeployChangesOnlyWhatTheFlakeChanges(t *testing.T) {
 
 func TestDeployLocksRemoteFlakesAndUploadsLocalBuilds(t *testing.T) {
 	t.Parallel()
-	c := upNix(t, 1, ownStores(t))
+	c := startNixCluster(t, 1, ownStores(t))
 	const web = `nixosConfigurations.web = guest { packages = [ "nginx-1.28.0" ]; };`
-	remote := filepath.Dir(c.fleetFlake(web, sleeping...))
+	remote := filepath.Dir(c.fleetFlake(web, sleepingLines...))
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		archive := tar.NewWriter(w)
 		_ = errors.Join(archive.AddFS(os.DirFS(remote)), archive.Close()) // Nix reports a broken archive
@@ -114,19 +114,19 @@ func TestDeployLocksRemoteFlakesAndUploadsLocalBuilds(t *testing.T) {
 		t.Errorf("the spec: %v", vm.Spec)
 	}
 
-	c.calls(c.Node(1))
-	local := c.fleetFlake(strings.Replace(web, "1.28.0", "1.28.1", 1), sleeping...)
+	c.takeCalls(c.Node(1))
+	local := c.fleetFlake(strings.Replace(web, "1.28.0", "1.28.1", 1), sleepingLines...)
 	for _, want := range []string{"nginx 1.28.0 → 1.28.1", "Nothing to change."} {
 		cmd := c.Command(t.Context(), "deploy", local, "--build-here", "--nix", filepath.Join(c.real, "nix"))
-		cmd.Env = append(cmd.Env, c.environment()...)
-		if r := run1(t, cmd, ""); r.code != 0 || !strings.Contains(r.out, want) {
+		cmd.Env = append(cmd.Env, c.nixEnv()...)
+		if r := runAndCapture(t, cmd, ""); r.code != 0 || !strings.Contains(r.out, want) {
 			t.Fatalf("want %q: %v", want, r)
 		}
 	}
-	if calls := c.calls(c.Node(1)); evaluating(calls) || !slices.Contains(calls, "nix-store --import") {
+	if calls := c.takeCalls(c.Node(1)); anyEvaluates(calls) || !slices.Contains(calls, "nix-store --import") {
 		t.Errorf("the host has run %q", calls)
 	}
-	c.Await("web", time.Minute, "runs the uploaded build", ranWith(2))
+	c.Await("web", time.Minute, "runs the uploaded build", runsGeneration(2))
 	c.mustPrint([]string{"nginx 1.28.0 1.28.1"}, "vm", "diff", "web")
 }
 
@@ -141,7 +141,7 @@ func TestTakenOverDirectorySurvivesMoveDrainAndLoss(t *testing.T) {
 	}
 	put("microvms/db/data.img", "original\n")
 	put("bin/systemctl", "#!/bin/sh\nexec cat \""+dir+"/$3\"\n")
-	c := upNix(t, 3, longLease, func(o *options) {
+	c := startNixCluster(t, 3, longLease, func(o *options) {
 		flags, change := o.flags, o.change
 		o.flags = func(i int) []string { return append(flags(i), "--allow-path", dir+"/microvms") }
 		o.change = func(i int, n *Node) {
@@ -173,7 +173,7 @@ func TestTakenOverDirectorySurvivesMoveDrainAndLoss(t *testing.T) {
 	expectData(c.Node(2))
 	c.Must("vm", "migrate", "db", "--offline", "--to", "n3")
 	expectData(c.Node(3))
-	if left := c.Must("disk", "list", "--left", "-o", "name"); left != "" || exists(filepath.Join(c.Node(2).Data, "host", "vms", vm.Uid)) {
+	if left := c.Must("disk", "list", "--left", "-o", "name"); left != "" || fileExists(filepath.Join(c.Node(2).Data, "host", "vms", vm.Uid)) {
 		t.Errorf("n2 still has files of the VM; left behind: %q", left)
 	}
 	c.Must("node", "drain", "n3", "--stop-local")

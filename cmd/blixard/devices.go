@@ -11,8 +11,8 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
-// devices reads --device: gpu, gpu=2, or none.
-func (c *SpecFlags) devices(s *logv1.VMSpec) error {
+// applyDevices sets the devices of a spec from --device: gpu, gpu=2, or none.
+func (c *SpecFlags) applyDevices(s *logv1.VMSpec) error {
 	if len(c.Device) == 0 {
 		return nil
 	}
@@ -35,7 +35,7 @@ func (c *SpecFlags) devices(s *logv1.VMSpec) error {
 	return nil
 }
 
-// deviceNotes say which devices a VM has.
+// deviceNotes returns a line for each device of a VM.
 func deviceNotes(vm *blixardv1.VM) (notes []string) {
 	for _, d := range vm.GetStatus().GetDevices() {
 		notes = append(notes, fmt.Sprintf("device %s: %s of %s", d.GetKind(), d.GetAddress(), vm.GetStatus().GetNode()))

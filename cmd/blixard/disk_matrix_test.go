@@ -32,7 +32,7 @@ import (
 // BLIXARD_MATRIX: all tries every row, and guests does so with real guests under QEMU,
 // which also move live.
 
-// storage is a kind of storage, and where the matrix has one.
+// storage is a kind of storage, with the VM and the disk that represent it in the matrix.
 type storage struct {
 	name, vm, disk string
 }
@@ -49,17 +49,17 @@ var storages = []storage{
 	{"snapshot", "", "own"},
 }
 
-// A row does one of these to a column:
+// cellKinds are the effects that a row can have on a storage:
 //
-//	=  nothing: all marks are there
-//	<  it returns to the marks of the snapshot
-//	-  it is deleted, as the command says
-//	.  the row has none of it
+//	=  unchanged: all marks are there
+//	<  reverted to the marks of the snapshot
+//	-  deleted, as requested
+//	.  not applicable
 const cellKinds = "=<-."
 
-// row is some commands, or an event, and what they do to each of the storages.
+// row is some commands or an event, with the expected effect on each storage.
 type row struct {
-	name  string // of commands: those of the command line, with commas
+	name  string // the event, or the commands separated by commas
 	cells string
 	do    func(m *matrix)
 	slow  bool // only with BLIXARD_MATRIX
@@ -67,20 +67,20 @@ type row struct {
 
 // calmRows are tried one after the other on the same VMs.
 var calmRows = []row{
-	{"vm restart", "========", func(m *matrix) { m.each("vm", "restart") }, true},
-	{"vm stop, vm start", "========", func(m *matrix) { m.each("vm", "stop"); m.each("vm", "start") }, true},
-	{"vm pause, vm resume", "========", (*matrix).pause, true},
+	{"vm restart", "========", func(m *matrix) { m.runOnAll("vm", "restart") }, true},
+	{"vm stop, vm start", "========", func(m *matrix) { m.runOnAll("vm", "stop"); m.runOnAll("vm", "start") }, true},
+	{"vm pause, vm resume", "========", (*matrix).pauseAndResume, true},
 	{"vm resize", "========", func(m *matrix) {
-		for _, vm := range m.images() {
+		for _, vm := range m.imageVMs() {
 			m.Must("vm", "resize", vm, "--memory", "224", "--restart")
 		}
 	}, true},
 	{"vm update, vm rollback", "========", (*matrix).updateAndRollBack, false},
 	{"vm build", "========", func(m *matrix) { m.Must("--timeout", "120s", "vm", "build", "flake", "--refresh", "--restart") }, true},
-	{"vm migrate", "========", func(m *matrix) { m.move() }, true},
-	{"vm migrate --offline", "========", func(m *matrix) { m.move("--offline"); m.move("--offline") }, false},
+	{"vm migrate", "========", func(m *matrix) { m.migrateAll() }, true},
+	{"vm migrate --offline", "========", func(m *matrix) { m.migrateAll("--offline"); m.migrateAll("--offline") }, false},
 	{"node drain, node restore, node cordon, node uncordon", "========", (*matrix).drainAll, false},
-	{"snapshot create, snapshot restore, snapshot delete", "<<======", (*matrix).revert, false},
+	{"snapshot create, snapshot restore, snapshot delete", "<<======", (*matrix).revertToSnapshot, false},
 	{"vm clone", "========", func(m *matrix) { m.Must("vm", "clone", "kept", "twin"); m.Must("-y", "vm", "delete", "twin") }, true},
 	{"vm backup, vm restore", "========", (*matrix).backUp, true},
 	{"volume create, volume grow, volume delete", "========", (*matrix).growVolumes, true},
@@ -94,7 +94,7 @@ var calmRows = []row{
 		m.AwaitReady()
 	}, true},
 	{"hypervisors killed", "========", func(m *matrix) {
-		for _, vm := range m.vms() {
+		for _, vm := range m.existingVMs() {
 			v, _ := m.VM(vm)
 			syscall.Kill(m.HostOf(vm).PID(v), syscall.SIGKILL)
 			m.Await(vm, 90*time.Second, "runs again", func(is *logv1.VM, _ string) bool {
@@ -113,14 +113,14 @@ var disasters = []row{
 	{"cluster remove", "========", func(m *matrix) {
 		for _, n := range m.nodes {
 			if r := m.Run("-y", "cluster", "remove", n.Name); r.code == 0 {
-				m.fault("%s is removed, with all that it has", n.Name)
+				m.recordFault("%s is removed, with all that it has", n.Name)
 			}
 		}
 	}, true},
 	{"cluster backup, cluster restore, cluster rejoin", "========", (*matrix).restoreCluster, false},
 }
 
-// harmless are the commands that touch no disk, and why.
+// harmless maps each command that needs no row to the reason.
 var harmless = map[string]string{
 	"serve": "runs a node: see daemons killed", "up": "runs nodes", "events": "reads", "modules": "writes modules", "sim": "simulates", "version": "reads", "completion": "prints code",
 	"cluster init": "has no VMs yet", "cluster join": "has no VMs yet", "cluster status": "reads",
@@ -139,15 +139,15 @@ var harmless = map[string]string{
 	"ps": "reads", "logs": "reads", "stop": "is vm stop", "start": "is vm start", "rm": "is vm delete",
 }
 
-// specFields are the fields of a VM's spec that are storage, and which.
+// specFields maps the fields of a spec that define storage to their columns.
 var specFields = map[string][]string{
 	"image": {"own-disk", "sourced-disk"}, "volumes": {"raw-volume", "qcow2-volume", "read-only-volume"},
 	"flake": {"flake-volume"}, "nixos": {"flake-volume"}, "process": {"process-directory"},
 	"container": {"own-disk", "raw-volume"}, // its layer, and its VOLUME paths
-	"shares":    {},                         // a folder of the host's user, which Blixard neither makes nor deletes
+	"shares":    {},                         // host directories, which Blixard neither creates nor deletes
 }
 
-// otherFields are the others.
+// otherFields are the fields of a spec that define no storage.
 var otherFields = []string{
 	"hypervisor", "vcpus", "memory_mib", "restart", "on_host_loss", "labels", "require", "lease_ms", "stop_grace_ms", "priority",
 	"on_update", "prebuild", "health", "networks", "devices", "machine", "warm", "delete_after_end",
@@ -164,15 +164,14 @@ func TestDiskMatrix(t *testing.T) {
 			m := newMatrix(t)
 			for _, r := range part.rows {
 				if !r.slow || os.Getenv("BLIXARD_MATRIX") != "" {
-					m.try(t, r)
+					m.runRow(t, r)
 				}
 			}
 		})
 	}
 }
 
-// everyCellExists fails for a command, a field of the spec or a format of volumes that
-// no row or column has.
+// everyCellExists fails if the matrix lacks a command, a field of the spec or a volume format.
 func everyCellExists(t *testing.T) {
 	rows := slices.Concat(calmRows, disasters)
 	tried := map[string]bool{}
@@ -208,7 +207,7 @@ func everyCellExists(t *testing.T) {
 		}
 	}
 	for n, format := range logv1.VolumeFormat_name {
-		kind := kebab(format, "VOLUME_FORMAT_") + "-volume"
+		kind := kebabCase(format, "VOLUME_FORMAT_") + "-volume"
 		if n != 0 && !slices.ContainsFunc(storages, func(s storage) bool { return s.name == kind }) {
 			t.Errorf("no column is %s", kind)
 		}
@@ -218,19 +217,19 @@ func everyCellExists(t *testing.T) {
 // matrix is a cluster with a VM for each kind of storage.
 type matrix struct {
 	*nixCluster
-	real   bool                // guests are real
-	marked map[string][]string // by VM/disk: what was printed last
-	then   map[string][]string // as it was when the snapshot was taken
-	wrong  []error             // what a row has found
+	real          bool                // guests are real
+	marked        map[string][]string // the marks printed last, by VM/disk
+	snapshotMarks map[string][]string // the marks at the time of the snapshot
+	faults        []error             // the failures of the current row
 }
 
-// fault notes what is wrong, and continues.
-func (m *matrix) fault(format string, args ...any) {
-	m.wrong = append(m.wrong, fmt.Errorf(format, args...))
+// recordFault records a failure of the current row, and continues.
+func (m *matrix) recordFault(format string, args ...any) {
+	m.faults = append(m.faults, fmt.Errorf(format, args...))
 }
 
 func newMatrix(t *testing.T) *matrix {
-	m := &matrix{real: os.Getenv("BLIXARD_MATRIX") == "guests", marked: map[string][]string{}, then: map[string][]string{}}
+	m := &matrix{real: os.Getenv("BLIXARD_MATRIX") == "guests", marked: map[string][]string{}, snapshotMarks: map[string][]string{}}
 	self, err := os.Executable()
 	if err != nil {
 		t.Fatal(err)
@@ -239,7 +238,7 @@ func newMatrix(t *testing.T) *matrix {
 	if err := os.Symlink(self, filepath.Join(programs, fakevmm.CloudHypervisor)); err != nil {
 		t.Fatal(err)
 	}
-	m.nixCluster = upNix(t, 3, func(o *options) {
+	m.nixCluster = startNixCluster(t, 3, func(o *options) {
 		o.settings = &logv1.Settings{LeaseMs: 6000, RenewMs: 800, LongLeaseMs: 10_000}
 		change := o.change
 		o.change = func(i int, n *Node) {
@@ -271,15 +270,15 @@ func newMatrix(t *testing.T) *matrix {
 	for name, format := range map[string]string{"raw": "raw", "packed": "qcow2", "archive": "raw"} {
 		m.Must("volume", "create", name, "--size", "16", "--format", format)
 	}
-	m.Must(m.image("image", "own,seeded", "--disk", "name=own,size=8", "--disk", "name=seeded,source=seed")...)
-	m.Must(m.image("data", "raw,packed", "--volume", "raw", "--volume", "packed")...)
-	m.Must(m.image("reader", "archive", "--volume", "archive")...)
-	m.Must("--timeout", "180s", "vm", "create", "flake", "--memory", "64", "--flake", m.flake("one", "boots=no", "marks=yes"))
+	m.Must(m.createArgs("image", "own,seeded", "--disk", "name=own,size=8", "--disk", "name=seeded,source=seed")...)
+	m.Must(m.createArgs("data", "raw,packed", "--volume", "raw", "--volume", "packed")...)
+	m.Must(m.createArgs("reader", "archive", "--volume", "archive")...)
+	m.Must("--timeout", "180s", "vm", "create", "flake", "--memory", "64", "--flake", m.writeFlake("one", "boots=no", "marks=yes"))
 	m.Must("vm", "create", "program", "--memory", "64", "--process", "--", "/bin/sh", "-c", markProgram)
-	m.look(t)
+	m.recordMarks(t)
 	m.Must("vm", "update", "reader", "--volume", "archive:ro", "--restart")
-	m.each("vm", "restart")
-	m.look(t)
+	m.runOnAll("vm", "restart")
+	m.recordMarks(t)
 	m.Must("snapshot", "create", "image", "kept")
 	m.marked["snapshot/own"] = m.marked["image/own"]
 	return m
@@ -291,8 +290,8 @@ echo "blixard-guest: disk dir has the marks" $(cat marks)
 echo "blixard-guest: up name=$BLIXARD_NAME uid=$BLIXARD_UID attempt=$BLIXARD_ATTEMPT"
 exec sleep 1000000`
 
-// image is how a VM is created that boots an image and marks these disks.
-func (m *matrix) image(name, disks string, more ...string) []string {
+// createArgs returns the command that creates a VM which boots an image and marks the given disks.
+func (m *matrix) createArgs(name, disks string, more ...string) []string {
 	args := []string{"--timeout", "120s", "vm", "create", name, "--memory", "192", "--kernel", "kernel", "--cmdline", "blixard.tick=1s blixard.note=" + disks}
 	if m.real {
 		args = append(args, "--initrd", "guest")
@@ -302,10 +301,10 @@ func (m *matrix) image(name, disks string, more ...string) []string {
 	return append(args, more...)
 }
 
-func (m *matrix) images() []string { return []string{"image", "data", "reader"} }
+func (m *matrix) imageVMs() []string { return []string{"image", "data", "reader"} }
 
-// vms are those of the matrix that exist.
-func (m *matrix) vms() (names []string) {
+// existingVMs returns the names of the matrix's VMs that currently exist.
+func (m *matrix) existingVMs() (names []string) {
 	for _, s := range storages {
 		if s.vm != "" && !slices.Contains(names, s.vm) {
 			if v, _ := m.VM(s.vm); v != nil {
@@ -316,14 +315,14 @@ func (m *matrix) vms() (names []string) {
 	return names
 }
 
-// each has a command do something with all VMs.
-func (m *matrix) each(command ...string) {
+// runOnAll runs a command with the names of all VMs.
+func (m *matrix) runOnAll(command ...string) {
 	m.t.Helper()
-	m.Must(append(append([]string{"-y", "--timeout", "120s"}, command...), m.vms()...)...)
+	m.Must(append(append([]string{"-y", "--timeout", "120s"}, command...), m.existingVMs()...)...)
 }
 
-// within has what fails in a subtest fail that one.
-func (m *matrix) within(t *testing.T, do func()) {
+// inSubtest runs do, and reports the failures of the cluster's helpers to t.
+func (m *matrix) inSubtest(t *testing.T, do func()) {
 	was := m.t
 	m.t = t
 	for _, n := range m.nodes {
@@ -338,19 +337,19 @@ func (m *matrix) within(t *testing.T, do func()) {
 	do()
 }
 
-// try does what a row says, and looks at each cell.
-func (m *matrix) try(t *testing.T, r row) {
+// runRow performs a row, restarts the VMs, and checks each cell.
+func (m *matrix) runRow(t *testing.T, r row) {
 	t.Run(strings.ReplaceAll(r.name, ", ", "+"), func(t *testing.T) {
-		m.wrong = nil
-		m.within(t, func() { r.do(m) })
-		if err := errors.Join(m.wrong...); err != nil {
+		m.faults = nil
+		m.inSubtest(t, func() { r.do(m) })
+		if err := errors.Join(m.faults...); err != nil {
 			t.Error(err)
 		}
-		m.within(t, func() { m.Run(append([]string{"-y", "--timeout", "60s", "vm", "restart"}, m.vms()...)...) })
+		m.inSubtest(t, func() { m.Run(append([]string{"-y", "--timeout", "60s", "vm", "restart"}, m.existingVMs()...)...) })
 		for i, s := range storages {
 			t.Run(s.name, func(t *testing.T) {
-				m.within(t, func() {
-					if err := m.judge(s, r.cells[i]); err != nil {
+				m.inSubtest(t, func() {
+					if err := m.checkCell(s, r.cells[i]); err != nil {
 						t.Error(err)
 					}
 				})
@@ -359,8 +358,8 @@ func (m *matrix) try(t *testing.T, r row) {
 	})
 }
 
-// judge compares the marks on a disk with those that were there before.
-func (m *matrix) judge(s storage, cell byte) error {
+// checkCell compares the marks on a disk with those that were there before.
+func (m *matrix) checkCell(s storage, cell byte) error {
 	vm := s.vm
 	if cell == '.' {
 		return nil
@@ -379,7 +378,7 @@ func (m *matrix) judge(s storage, cell byte) error {
 	key := vm + "/" + s.disk
 	want := m.marked[key]
 	if cell == '<' {
-		want = m.then[key]
+		want = m.snapshotMarks[key]
 	}
 	if v, _ := m.VM(vm); v == nil {
 		if cell != '-' {
@@ -403,8 +402,8 @@ func (m *matrix) judge(s storage, cell byte) error {
 	return nil
 }
 
-// look notes which marks all disks have.
-func (m *matrix) look(t *testing.T) {
+// recordMarks records the current marks of all disks.
+func (m *matrix) recordMarks(t *testing.T) {
 	t.Helper()
 	for _, s := range storages {
 		if s.vm == "" {
@@ -420,7 +419,7 @@ func (m *matrix) look(t *testing.T) {
 
 var marksLine = regexp.MustCompile(`disk (\S+) has the marks ([^\r\n]*)`)
 
-// marksOn are the marks that the newest start of a VM has printed of a disk.
+// marksOn returns the marks that the latest start of a VM has printed for a disk.
 func (m *matrix) marksOn(vm, disk string) ([]string, error) {
 	m.t.Helper()
 	patience := 30 * time.Second
@@ -450,10 +449,10 @@ func (m *matrix) marksOn(vm, disk string) ([]string, error) {
 	return nil, fmt.Errorf("VM %s does not run: %s", vm, last)
 }
 
-// updateAndRollBack adds a disk, and takes it away by going back: what it holds is there
-// when the VM has it again.
+// updateAndRollBack adds a disk, and removes it by a rollback. The content must be intact when the
+// VM gets the disk back.
 func (m *matrix) updateAndRollBack() {
-	for _, vm := range m.vms() {
+	for _, vm := range m.existingVMs() {
 		m.Must("--timeout", "120s", "vm", "update", vm, "--priority", "1", "--restart")
 	}
 	cmdline := "blixard.tick=1s blixard.note=own,seeded,added"
@@ -463,21 +462,21 @@ func (m *matrix) updateAndRollBack() {
 		m.t.Fatal(err)
 	}
 	added, _ := m.VM("image")
-	for _, vm := range m.vms() {
+	for _, vm := range m.existingVMs() {
 		m.Must("--timeout", "120s", "vm", "rollback", vm, "--restart")
 	}
 	m.Must("--timeout", "120s", "vm", "rollback", "image", "--to", fmt.Sprint(added.GetSpecGeneration()), "--restart")
 	if after, err := m.marksOn("image", "added"); err != nil || len(after) <= len(before) || !slices.Equal(after[:len(before)], before) {
-		m.fault("the disk that an update had added is back, and had %v, and has %v: %v", before, after, err)
+		m.recordFault("the disk that an update had added is back, and had %v, and has %v: %v", before, after, err)
 	}
-	// The rolled-back spec keeps the disk, so no other disk can get its name, and its content.
+	// The name of the disk is in use again, so a new disk with that name is rejected.
 	if r := m.Run("--timeout", "120s", "vm", "update", "image", "--disk", "name=added,source=seed"); r.code == 0 {
-		m.fault("there are two disks of one name: %v", r)
+		m.recordFault("there are two disks of one name: %v", r)
 	}
 }
 
-// pause pauses all VMs, and resumes them. The runner of the flake cannot do so.
-func (m *matrix) pause() {
+// pauseAndResume pauses and resumes all VMs except the flake, whose runner cannot pause.
+func (m *matrix) pauseAndResume() {
 	for _, how := range []string{"pause", "resume"} {
 		m.Must("--timeout", "60s", "vm", how, "image", "data", "reader", "program")
 	}
@@ -486,7 +485,7 @@ func (m *matrix) pause() {
 // hideFiles moves the files of stopped VMs away. No VM starts without them, and all start
 // when the files are back.
 func (m *matrix) hideFiles() {
-	m.each("vm", "stop")
+	m.runOnAll("vm", "stop")
 	hidden := map[string]string{}
 	for _, s := range storages {
 		if s.vm == "" {
@@ -510,18 +509,18 @@ func (m *matrix) hideFiles() {
 			m.t.Fatal(err)
 		}
 	}
-	for _, vm := range m.vms() {
+	for _, vm := range m.existingVMs() {
 		if r := m.Run("--timeout", "5s", "vm", "start", vm); r.code == 0 {
-			m.fault("VM %s starts without its files", vm)
+			m.recordFault("VM %s starts without its files", vm)
 		}
 	}
-	m.each("vm", "stop")
+	m.runOnAll("vm", "stop")
 	for path, at := range hidden {
 		if err := errors.Join(os.RemoveAll(path), os.Rename(at, path)); err != nil {
 			m.t.Fatal(err)
 		}
 	}
-	for _, vm := range m.vms() {
+	for _, vm := range m.existingVMs() {
 		m.Eventually(60*time.Second, vm+" starts with its files", func() error {
 			if r := m.Run("--timeout", "60s", "vm", "start", vm); r.code != 0 {
 				return errors.New(r.err)
@@ -531,9 +530,9 @@ func (m *matrix) hideFiles() {
 	}
 }
 
-// move moves all VMs, each to wherever it may go; a refusal moves nothing.
-func (m *matrix) move(how ...string) {
-	for _, vm := range m.vms() {
+// migrateAll migrates each VM to any host. A migration may be refused.
+func (m *matrix) migrateAll(how ...string) {
+	for _, vm := range m.existingVMs() {
 		r := m.Run(append([]string{"--timeout", "120s", "vm", "migrate", vm}, how...)...)
 		m.t.Logf("vm migrate %s %v: exit %d %s", vm, how, r.code, strings.TrimSpace(r.err))
 	}
@@ -549,9 +548,9 @@ func (m *matrix) drainAll() {
 	}
 }
 
-func (m *matrix) revert() {
+func (m *matrix) revertToSnapshot() {
 	for key, list := range m.marked {
-		m.then[key] = list
+		m.snapshotMarks[key] = list
 	}
 	m.Must("snapshot", "create", "image", "moment")
 	m.Must("vm", "restart", "image")
@@ -566,11 +565,11 @@ func (m *matrix) revert() {
 	m.Must("-y", "snapshot", "delete", "moment")
 }
 
-// backUp makes another VM of a backup, and deletes it with its volumes.
+// backUp restores a backup of each VM as a copy, checks its marks, and deletes it with its volumes.
 func (m *matrix) backUp() {
-	for _, vm := range m.images() {
+	for _, vm := range m.imageVMs() {
 		file := filepath.Join(m.t.(*testing.T).TempDir(), vm)
-		if vm == "data" { // which continues to write the volume until it is restarted
+		if vm == "data" { // the VM writes to the detached volume until it restarts
 			m.Must("vm", "update", vm, "--detach", "packed")
 		}
 		m.Must("--timeout", "120s", "vm", "backup", "--pause", vm, file)
@@ -581,7 +580,7 @@ func (m *matrix) backUp() {
 			}
 			got, err := m.marksOn("copy", s.disk)
 			if want := m.marked[vm+"/"+s.disk]; err != nil || len(got) < len(want) || !slices.Equal(got[:len(want)], want) {
-				m.fault("the backup of VM %s has not what is on %s: %v, %v, %v", vm, s.disk, got, want, err)
+				m.recordFault("the backup of VM %s has not what is on %s: %v, %v, %v", vm, s.disk, got, want, err)
 			}
 		}
 		m.Must("-y", "--timeout", "60s", "vm", "delete", "--volumes", "copy")
@@ -595,15 +594,15 @@ func (m *matrix) growVolumes() {
 	for _, name := range []string{"raw", "packed", "archive"} {
 		m.Must("volume", "grow", name, "--size", "24")
 		if r := m.Run("volume", "create", name, "--size", "16"); r.code == 0 {
-			m.fault("there are two volumes %s", name)
+			m.recordFault("there are two volumes %s", name)
 		}
 		if r := m.Run("-y", "volume", "delete", name); r.code == 0 {
-			m.fault("volume %s is deleted while a VM has it", name)
+			m.recordFault("volume %s is deleted while a VM has it", name)
 		}
 	}
 }
 
-// attachLeft makes a volume of a disk that the cluster does not know, and deletes another.
+// attachLeft turns one left-behind disk into a volume, and deletes another.
 func (m *matrix) attachLeft() {
 	vm, node := m.VM("data")
 	volumes := filepath.Join(m.Named(node).Data, "host", "volumes")
@@ -625,28 +624,28 @@ func (m *matrix) attachLeft() {
 	if out := m.Must("disk", "list", "--left"); !strings.Contains(out, "9-8") || !strings.Contains(out, "9-9") {
 		m.t.Fatal(out)
 	}
-	if bytes, ok := value(m.Named(node).scrape(), "blixard_host_left_disk_bytes"); !ok || bytes == 0 {
-		m.fault("the metric for left-behind disks is %v", bytes)
+	if bytes, ok := metricValue(m.Named(node).scrapeMetrics(), "blixard_host_left_disk_bytes"); !ok || bytes == 0 {
+		m.recordFault("the metric for left-behind disks is %v", bytes)
 	}
 	m.Must("disk", "attach", "9-9", "found")
 	m.Must("-y", "disk", "delete", "9-8")
 	if out := m.Must("disk", "list", "--left", "-o", "name"); strings.Contains(out, "9-") {
-		m.fault("left after both have gone: %s", out)
+		m.recordFault("left after both have gone: %s", out)
 	}
-	m.Must(m.image("finder", "found", "--volume", "found")...)
+	m.Must(m.createArgs("finder", "found", "--volume", "found")...)
 	want := m.marked["data/raw"]
 	if got, err := m.marksOn("finder", "found"); err != nil || len(got) <= len(want) || !slices.Equal(got[:len(want)], want) {
-		m.fault("the attached disk had %v, and has %v: %v", want, got, err)
+		m.recordFault("the attached disk had %v, and has %v: %v", want, got, err)
 	}
 	m.Must("-y", "--timeout", "60s", "vm", "delete", "--volumes", "finder")
 }
 
-// deleteAll deletes all VMs, one with its volumes. A volume that it had read-only stays.
+// deleteAll deletes all VMs, one of them with --volumes. Read-only volumes must be kept.
 func (m *matrix) deleteAll() {
 	m.Must("-y", "--timeout", "60s", "vm", "delete", "image", "data", "flake", "program")
 	m.Must("-y", "--timeout", "60s", "vm", "delete", "--volumes", "reader")
-	m.Must(m.image("data", "raw,packed", "--volume", "raw", "--volume", "packed")...)
-	if r := m.Run(m.image("reader", "archive", "--volume", "archive:ro")...); r.code != 0 {
+	m.Must(m.createArgs("data", "raw,packed", "--volume", "raw", "--volume", "packed")...)
+	if r := m.Run(m.createArgs("reader", "archive", "--volume", "archive:ro")...); r.code != 0 {
 		m.t.Logf("the volume that was read-only: %v", r)
 	}
 }
@@ -656,13 +655,13 @@ func (m *matrix) loseHost() {
 	for _, n := range m.nodes {
 		n.Lose()
 		m.Eventually(90*time.Second, n.Name+" is fenced", func() error {
-			r, err := m.Client().API.Node.GetNode(ctx(m.t), connect.NewRequest(&blixardv1.GetNodeRequest{Name: n.Name}))
+			r, err := m.Client().API.Node.GetNode(testContext(m.t), connect.NewRequest(&blixardv1.GetNodeRequest{Name: n.Name}))
 			if err == nil && r.Msg.GetStatus().GetPhase() != blixardv1.NodePhase_NODE_PHASE_LOST {
 				err = fmt.Errorf("it is %s", nodeStatus(r.Msg))
 			}
 			return err
 		})
-		for _, vm := range m.vms() {
+		for _, vm := range m.existingVMs() {
 			m.Await(vm, 90*time.Second, "runs elsewhere, or has lost its host", func(v *logv1.VM, node string) bool {
 				p := v.GetStatus().GetPhase()
 				return node != n.Name && p == logv1.Phase_PHASE_RUNNING || p == logv1.Phase_PHASE_UNREACHABLE
@@ -670,19 +669,19 @@ func (m *matrix) loseHost() {
 		}
 		n.Start().Await()
 		m.AwaitReady()
-		for _, vm := range m.vms() {
+		for _, vm := range m.existingVMs() {
 			m.Await(vm, 90*time.Second, "runs", phaseIs(logv1.Phase_PHASE_RUNNING))
 		}
 	}
 }
 
-// restoreCluster restores a cluster from a backup that knows nothing of what came after
-// it: starts, moves, and a snapshot.
+// restoreCluster restores the cluster from a backup that is older than several migrations and
+// restarts.
 func (m *matrix) restoreCluster() {
 	file := filepath.Join(m.dir, "backup")
 	m.Must("cluster", "backup", file)
 	for range 2 {
-		for _, vm := range m.vms() {
+		for _, vm := range m.existingVMs() {
 			from := m.HostOf(vm).Name
 			r := m.Run("--timeout", "120s", "vm", "migrate", vm)
 			if r.code != 0 {
@@ -691,19 +690,19 @@ func (m *matrix) restoreCluster() {
 			m.t.Logf("vm migrate %s from %s: exit %d", vm, from, r.code)
 		}
 	}
-	m.each("vm", "restart")
-	m.look(m.t.(*testing.T))
+	m.runOnAll("vm", "restart")
+	m.recordMarks(m.t.(*testing.T))
 	for _, n := range m.nodes[1:] {
 		n.Kill()
 	}
 	m.Must("-y", "cluster", "restore", file)
 	for _, n := range m.nodes[1:] {
 		n.Start().Await()
-		if r := run1(m.t, m.at(n, "-y", "cluster", "rejoin", m.nodes[0].Addr), ""); r.code != 0 {
+		if r := runAndCapture(m.t, m.commandAt(n, "-y", "cluster", "rejoin", m.nodes[0].Addr), ""); r.code != 0 {
 			m.t.Fatal(r)
 		}
 	}
-	for _, vm := range m.vms() {
+	for _, vm := range m.existingVMs() {
 		m.Await(vm, 120*time.Second, "runs again", phaseIs(logv1.Phase_PHASE_RUNNING))
 	}
 }

@@ -8,11 +8,11 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/failure"
 )
 
-// A qcow2 file becomes a disk of the size that it holds, given as a file or by its name in
-// the cluster. Images that would be taken for raw disks are refused.
-func TestDiskImages(t *testing.T) {
+// A qcow2 source gives a disk its virtual size, as a local file or as an uploaded image. Formats
+// that would be mistaken for raw disks are rejected.
+func TestDiskSourceFormatIsDetected(t *testing.T) {
 	t.Parallel()
-	c := up(t, 1)
+	c := startCluster(t, 1)
 	dir := t.TempDir()
 	write := func(name string, content []byte) string {
 		path := filepath.Join(dir, name)
@@ -22,7 +22,7 @@ func TestDiskImages(t *testing.T) {
 		return path
 	}
 	kernel := write("vmlinux", []byte("\x7fELF, which nobody boots here"))
-	image, err := os.ReadFile("../../vmm/runner/testdata/compressed.qcow2") // of 8 MiB
+	image, err := os.ReadFile("../../vmm/runner/testdata/compressed.qcow2") // virtual size 8 MiB
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -34,7 +34,7 @@ func TestDiskImages(t *testing.T) {
 			t.Errorf("%s: the disk has %d MiB, want 8", name, d.SizeMib)
 		}
 	}
-	image[15] = 104 // where the name of a backing file begins
+	image[15] = 104 // backing_file_offset in the qcow2 header
 	for what, source := range map[string]string{"VMDK image": write("disk.vmdk", []byte("KDMV\x01\x00\x00\x00")), "backing file": write("overlay.qcow2", image)} {
 		c.Fails(failure.ExitUsage, []string{what, "qemu-img convert"}, "vm", "create", "bad", "--kernel", kernel, "--disk", "name=root,source="+source)
 	}

@@ -75,12 +75,12 @@ func shellWords(line string) (commands [][]string) {
 
 // The command line accepts every command of the README and of docs, in console blocks and in
 // sentences.
-func TestDocumentedCommands(t *testing.T) {
+func TestDocumentedCommandsParse(t *testing.T) {
 	pages, err := filepath.Glob("../../docs/*.md")
 	if err != nil {
 		t.Fatal(err)
 	}
-	root, parsed := grammar(t).Node, 0
+	root, parsed := loadGrammar(t).Node, 0
 	for _, page := range append(pages, "../../README.md", "../../CONTRIBUTING.md") {
 		b, err := os.ReadFile(page)
 		if err != nil {
@@ -112,7 +112,7 @@ func TestDocumentedCommands(t *testing.T) {
 		}
 		for _, span := range codeSpan.FindAllString(codeBlock.ReplaceAllString(string(b), ""), -1) {
 			text := strings.Trim(span, "`")
-			if !strings.HasPrefix(text, "blixard ") && child(root, strings.Fields(text + " x")[0]) == nil {
+			if !strings.HasPrefix(text, "blixard ") && findSubcommand(root, strings.Fields(text + " x")[0]) == nil {
 				continue
 			}
 			for _, wrong := range wrongAdvice(root, nil, text) {

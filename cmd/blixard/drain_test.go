@@ -17,11 +17,11 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
-// A node is drained while its leader is killed: its VMs run elsewhere, each once;
-// what waits for it stays, or is stopped; and restored, it takes VMs again.
-func TestDrain(t *testing.T) {
+// A drain moves each VM once, even if the leader is killed. VMs that stay on their host keep
+// running, or stop with --stop-local. A restored node accepts VMs again.
+func TestDrainSurvivesLeaderCrash(t *testing.T) {
 	t.Parallel()
-	c := up(t, 3)
+	c := startCluster(t, 3)
 	c.Must("node", "cordon", "n2", "n3")
 	moves := []string{"a", "b", "c", "d", "e"}
 	for _, name := range append(moves, "keep") {
@@ -29,7 +29,7 @@ func TestDrain(t *testing.T) {
 		if name == "keep" {
 			more = []string{"--on-host-loss", "wait"}
 		}
-		c.Must(create(name, more...)...)
+		c.Must(createTicker(name, more...)...)
 	}
 	c.Must("node", "uncordon", "n2", "n3")
 
@@ -46,9 +46,8 @@ func TestDrain(t *testing.T) {
 		t.Errorf("a dry run drains:\n%s", out)
 	}
 
-	// Begun by somebody who goes away at once, and seen to its end by another
-	// leader.
-	cancelled, cancel := context.WithCancel(ctx(t))
+	// The command that starts the drain is interrupted, and a new leader completes the drain.
+	cancelled, cancel := context.WithCancel(testContext(t))
 	defer cancel()
 	cmd := c.Command(cancelled, "node", "drain", "n1", "--parallel", "1")
 	var says strings.Builder
@@ -58,7 +57,7 @@ func TestDrain(t *testing.T) {
 	}
 	draining := func() (d *blixardv1.NodeDrain) {
 		c.Eventually(20*time.Second, "an answer about n1", func() error {
-			r, err := c.Client().API.Node.GetNode(ctx(t), connect.NewRequest(&blixardv1.GetNodeRequest{Name: "n1"}))
+			r, err := c.Client().API.Node.GetNode(testContext(t), connect.NewRequest(&blixardv1.GetNodeRequest{Name: "n1"}))
 			if err != nil {
 				return err
 			}
@@ -102,7 +101,7 @@ func TestDrain(t *testing.T) {
 		}
 	}
 
-	// Asked for again, it is not told of again.
+	// A repeated drain emits no second event.
 	if again := c.Must("events"); strings.Count(again, "NodeDrained") != 1 {
 		t.Errorf("one drain has ended, and the events are\n%s", again)
 	}
@@ -131,7 +130,7 @@ func TestDrain(t *testing.T) {
 			t.Errorf("%s was moved back", name)
 		}
 	}
-	c.Must(create("fresh", "--on-host-loss", "replace")...)
+	c.Must(createTicker("fresh", "--on-host-loss", "replace")...)
 	if _, node := c.VM("fresh"); node != "n1" {
 		t.Errorf("the emptiest host is n1, and a new VM goes to %s", node)
 	}
@@ -142,7 +141,7 @@ func TestDrain(t *testing.T) {
 // not wait for that: it ends with the list.
 func TestDrainEndsWhenNothingCanMove(t *testing.T) {
 	t.Parallel()
-	c := up(t, 2)
+	c := startCluster(t, 2)
 	big := func(name string) {
 		c.Must("vm", "create", name, "--memory", "3000", "--on-host-loss", "replace", "--process", "--", "/bin/sleep", "1000")
 	}
@@ -167,14 +166,13 @@ func TestDrainEndsWhenNothingCanMove(t *testing.T) {
 	}
 }
 
-// Nodes that are drained together are looked at together, and emptied side by side:
-// nothing goes from one to the next.
-func TestDrainOfSeveral(t *testing.T) {
+// Nodes that are drained together are planned together, so no VM moves from one of them to another.
+func TestDrainOfSeveralNodesMovesVMsOnce(t *testing.T) {
 	t.Parallel()
-	c := up(t, 3)
+	c := startCluster(t, 3)
 	c.Must("node", "cordon", "n3")
 	for _, name := range []string{"a", "b", "c", "d"} {
-		c.Must(create(name, "--on-host-loss", "replace")...)
+		c.Must(createTicker(name, "--on-host-loss", "replace")...)
 	}
 	c.Must("node", "uncordon", "n3")
 	dry := c.Must("node", "drain", "n1", "n2", "--dry-run")
@@ -197,7 +195,7 @@ func TestDrainOfSeveral(t *testing.T) {
 		t.Errorf("four VMs had to move, each once:\n%s", events)
 	}
 
-	// The last one has nowhere to send anything; what is said of it is what was seen.
+	// The VMs of the last node have no target, and the output lists them.
 	r := c.Fails(failure.ExitPartial, []string{"n3 still runs a, b, c, d"}, "node", "drain", "n3")
 	if !strings.Contains(r.out, "0 of 4 moved; no other host for a, b, c, d") {
 		t.Errorf("what is left is not listed: %s", r.out)

@@ -31,10 +31,10 @@ type evaluatedFlake struct {
 
 // evaluateFlake has a host evaluate a flake whose files are in the cluster.
 func (s *session) evaluateFlake(flake *blixardv1.Flake, require map[string]string) (e evaluatedFlake, err error) {
-	s.allow(buildPatience)
-	p := s.progress()
-	defer p.done()
-	p.say("evaluating the flake")
+	s.extendTimeout(buildTimeout)
+	p := s.newProgress()
+	defer p.clearLine()
+	p.setLine("evaluating the flake")
 	stream, err := s.API.Flake.EvaluateFlake(s.ctx, connect.NewRequest(&blixardv1.EvaluateFlakeRequest{Flake: flake, Require: require}))
 	if err != nil {
 		return e, err
@@ -56,16 +56,16 @@ func nixFailure(err error) error {
 	}
 	f := failure.AsFailure(err)
 	what, output, _ := strings.Cut(f.What, "\n")
-	return &failure.Failure{Code: failure.ExitError, What: oneLine(what), Why: fewLines(output, 12), Next: f.Next}
+	return &failure.Failure{Code: failure.ExitError, What: oneLine(what), Why: elideLines(output, 12), Next: f.Next}
 }
 
 // prepareDraft uploads the files of a draft, and adds the values of a flake that the user has named.
 func (s *session) prepareDraft(d *draft) error {
-	if err := d.resolve(s.ctx, s.Client, s.terminal); err != nil {
+	if err := d.resolveImages(s.ctx, s.Client, s.terminal); err != nil {
 		return err
 	}
 	f := d.spec.GetFlake()
-	if f == nil || f.GetClosure() != nil || d.read != nil && !d.hasNewFlake {
+	if f == nil || f.GetClosure() != nil || d.existing != nil && !d.hasNewFlake {
 		return nil
 	}
 	f.Config, f.StorePath = nil, ""
@@ -83,7 +83,7 @@ func (s *session) prepareDraft(d *draft) error {
 	}
 	evaluated, bad := resource.SpecRecord(e.vms[0].Spec, false)
 	if bad != nil {
-		return refused(bad)
+		return validationFailure(bad)
 	}
 	f.Config = evaluated.GetFlake().GetConfig()
 	return nil
@@ -129,15 +129,15 @@ func (l *localNix) close() {
 func (l *localNix) evaluateFlake(ctx context.Context, d *draft) (e evaluatedFlake, err error) {
 	var packed []byte
 	for _, r := range d.refs {
-		f, _, err := r.open()
+		f, _, err := r.openLocal()
 		if err != nil {
-			return e, r.fail("%v", err)
+			return e, r.usageError("%v", err)
 		}
 		packed, err = io.ReadAll(f)
 		if err := errors.Join(err, f.Close()); err != nil {
 			return e, err
 		}
-		r.set(fmt.Sprintf("%x", sha256.Sum256(packed)), uint64(len(packed)))
+		r.setDigest(fmt.Sprintf("%x", sha256.Sum256(packed)), uint64(len(packed)))
 	}
 	l.fleet, err = l.builder.Evaluate(ctx, d.spec.GetFlake(), func(string) (io.ReadCloser, error) { return io.NopCloser(bytes.NewReader(packed)), nil })
 	if err != nil {
@@ -162,7 +162,7 @@ func (l *localNix) uploadClosure(s *session, name string, flake *blixardv1.Flake
 	if _, err := f.Seek(0, io.SeekStart); err != nil {
 		return err
 	}
-	image, _, err := push(s.ctx, s.Client, s.terminal, f, "")
+	image, _, err := uploadImage(s.ctx, s.Client, s.terminal, f, "")
 	if err != nil {
 		return fmt.Errorf("cannot upload the build of %s: %w", name, err)
 	}

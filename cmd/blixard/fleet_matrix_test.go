@@ -33,7 +33,7 @@ func runMatrixNix(t *testing.T, args ...string) []byte {
 	cmd.Stderr = &stderr
 	out, err := cmd.Output()
 	if err != nil {
-		t.Fatalf("nix %v: %v\n%s", args, err, last(stderr.String(), 3000))
+		t.Fatalf("nix %v: %v\n%s", args, err, lastBytes(stderr.String(), 3000))
 	}
 	return out
 }
@@ -153,7 +153,7 @@ func TestMatrixHostUnitServesAShare(t *testing.T) {
 	}
 	const virtiofsd, microvm = "/usr/lib/qemu/virtiofsd", 64123
 	supervisord, err := exec.LookPath("supervisord")
-	if err != nil || os.Geteuid() != 0 || !exists(virtiofsd) {
+	if err != nil || os.Geteuid() != 0 || !fileExists(virtiofsd) {
 		t.Skip("the rest needs root, supervisord and " + virtiofsd)
 	}
 	dir := t.TempDir()
@@ -167,7 +167,7 @@ func TestMatrixHostUnitServesAShare(t *testing.T) {
 	if err := errors.Join(os.Chmod(filepath.Dir(dir), 0o755), os.Chmod(dir, 0o755)); err != nil {
 		t.Fatal(err)
 	}
-	c := upNix(t, 1, func(o *options) {
+	c := startNixCluster(t, 1, func(o *options) {
 		flags, change := o.flags, o.change
 		o.flags = func(i int) []string { return append(flags(i), "--allow-path", "/srv/mail") }
 		o.change = func(i int, n *Node) {
@@ -178,13 +178,13 @@ func TestMatrixHostUnitServesAShare(t *testing.T) {
 			}
 			script += `mount -t tmpfs none /run; ` // QEMU's virtiofsd has its PID file there
 			script += `mount -o remount,bind,ro /srv; mount -o remount,bind,ro /; exec "$@"`
-			n.under = []string{"unshare", "--mount", "--propagation", "private", "/bin/sh", "-c", script, "sh"}
+			n.wrapper = []string{"unshare", "--mount", "--propagation", "private", "/bin/sh", "-c", script, "sh"}
 		}
 	})
-	lines := append(booting(t), `append="$append blixard.share=data"`, "share=/srv/mail", "virtiofsd="+dir+"/virtiofsd-run", "disk=16", "hostkey=yes")
-	c.Must("--timeout", "180s", "vm", "create", "mail", "--memory", "192", "--flake", c.flake("one", lines...))
-	c.awaitUps("mail", "mail-one", 1)
-	if console := c.Must("vm", "logs", "mail"); !exists(dir+"/srv/mail/note-of-the-guest") || !strings.Contains(console, "host key has the hash") {
+	lines := append(bootingLines(t), `append="$append blixard.share=data"`, "share=/srv/mail", "virtiofsd="+dir+"/virtiofsd-run", "disk=16", "hostkey=yes")
+	c.Must("--timeout", "180s", "vm", "create", "mail", "--memory", "192", "--flake", c.writeFlake("one", lines...))
+	c.awaitBoots("mail", "mail-one", 1)
+	if console := c.Must("vm", "logs", "mail"); !fileExists(dir+"/srv/mail/note-of-the-guest") || !strings.Contains(console, "host key has the hash") {
 		t.Errorf("the guest has not written to its share, or has no key:\n%s", console)
 	}
 	vm, _ := c.VM("mail")

@@ -11,7 +11,7 @@ import (
 	"time"
 )
 
-// smallDisk mounts so many MiB of memory as a node's data directory.
+// smallDisk mounts a tmpfs of the given size as a node's data directory.
 func smallDisk(t *testing.T, n *Node, mib int) {
 	t.Helper()
 	if err := os.MkdirAll(n.Data, 0o700); err != nil {
@@ -23,8 +23,8 @@ func smallDisk(t *testing.T, n *Node, mib int) {
 	t.Cleanup(func() { syscall.Unmount(n.Data, syscall.MNT_DETACH) })
 }
 
-// fill leaves a disk without a free byte.
-func fill(t *testing.T, file string) {
+// fillDisk writes to a file until its disk has no free byte.
+func fillDisk(t *testing.T, file string) {
 	t.Helper()
 	f, err := os.Create(file)
 	if err != nil {
@@ -38,23 +38,22 @@ func fill(t *testing.T, file string) {
 	}
 }
 
-// The disk of a node's data is full: the daemon continues with the space that its database
-// has reserved. Once that is used up, too, it ends and says why. Its VMs keep running, and
-// with free space it continues with everything that it had acknowledged.
+// On a full disk, the daemon continues with the space that its database has reserved. After that, it
+// exits and logs the cause. The VMs keep running, and no acknowledged change is lost.
 func TestFullDiskKillsNoVM(t *testing.T) {
 	t.Parallel()
 	c := &Cluster{t: t, dir: t.TempDir()}
-	t.Cleanup(c.down)
+	t.Cleanup(c.tearDown)
 	n := c.Add()
 	smallDisk(t, n, 24)
 	n.Start().Await()
 	c.Must("cluster", "init", "--lease", "3s", "--renew", "600ms")
 	c.AwaitReady()
-	vm := c.pinned(1, "web")
+	vm := c.createOnNode(1, "web")
 	pid := n.PID(vm)
 
 	filler := filepath.Join(n.Data, "filler")
-	fill(t, filler)
+	fillDisk(t, filler)
 	acknowledged := []string{"web"}
 	create := func(i int, arg string) result {
 		return c.Run("--timeout", "5s", "vm", "create", fmt.Sprintf("vm%d", i), "--process", "--no-wait", "--require", "no=where", "--", "/bin/true", arg)
@@ -85,19 +84,19 @@ func TestFullDiskKillsNoVM(t *testing.T) {
 		}
 		return nil
 	})
-	log := tail(n.log, 1500)
+	log := readTail(n.log, 1500)
 	t.Logf("the daemon's last words:\n%s", log)
 	if !strings.Contains(log, "no space left on device") {
 		t.Error("it does not say why it ended")
 	}
-	c.stays(n, vm, pid, 2*time.Second)
+	c.checkUndisturbed(n, vm, pid, 2*time.Second)
 
-	// Still full: it may start or not, but it harms nothing.
+	// The disk is still full. The daemon may fail to start, but must do no harm.
 	n.Start()
 	time.Sleep(2 * time.Second)
-	t.Logf("started on the full disk, alive: %t\n%s", n.Alive(), tail(n.log, 600))
+	t.Logf("started on the full disk, alive: %t\n%s", n.Alive(), readTail(n.log, 600))
 	n.Kill()
-	c.stays(n, vm, pid, time.Second)
+	c.checkUndisturbed(n, vm, pid, time.Second)
 
 	if err := os.Remove(filler); err != nil {
 		t.Fatal(err)
@@ -105,7 +104,7 @@ func TestFullDiskKillsNoVM(t *testing.T) {
 	n.Start().Await()
 	c.AwaitReady()
 	c.Await("web", 20*time.Second, "runs", isRunning)
-	c.stays(n, vm, pid, 2*time.Second)
+	c.checkUndisturbed(n, vm, pid, 2*time.Second)
 	have := map[string]bool{}
 	for _, name := range strings.Fields(c.Must("vm", "list", "-o", "name")) {
 		have[name] = true
@@ -121,7 +120,7 @@ func TestFullDiskKillsNoVM(t *testing.T) {
 // The emptiest host has a nearly full disk: no new VM is placed there, and the commands say why.
 func TestFullHostGetsNoVMs(t *testing.T) {
 	t.Parallel()
-	c := up(t, 2, func(o *options) {
+	c := startCluster(t, 2, func(o *options) {
 		o.change = func(i int, n *Node) {
 			if i == 2 {
 				smallDisk(t, n, 256)
@@ -150,7 +149,7 @@ func TestFullHostGetsNoVMs(t *testing.T) {
 		t.Errorf("node get: %s", out)
 	}
 	for _, name := range []string{"a", "b", "c"} {
-		c.Must(create(name)...)
+		c.Must(createTicker(name)...)
 		if _, node := c.VM(name); node != "n1" {
 			t.Errorf("%s is on %s", name, node)
 		}

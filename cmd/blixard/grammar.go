@@ -2,7 +2,7 @@ package main
 
 import "time"
 
-// CLI is everything that can be typed.
+// CLI is the grammar of the command line, for kong.
 type CLI struct {
 	Globals
 
@@ -44,8 +44,8 @@ type CLI struct {
 	Sim     SimCmd     `cmd:"" hidden:"" group:"This program:" help:"Run simulated clusters (executes blixard-sim)."`
 }
 
-// Outputs are what -o takes, wherever it names no folder.
-var outputs = []string{defaultOutput, "wide", "json", "yaml", "name"}
+// outputFormats are the valid values of -o, except for a folderWriter.
+var outputFormats = []string{defaultOutput, "wide", "json", "yaml", "name"}
 
 const defaultOutput = "table"
 
@@ -64,7 +64,7 @@ type Globals struct {
 
 	// node is set for a command that makes this machine a node. Such a command ignores contexts.
 	node  *NodeFlags
-	local startsLocal // what the command does if the local cluster does not run
+	local startsLocal // whether the command starts the local cluster
 }
 
 type EventsCmd struct {
@@ -123,7 +123,7 @@ type ClusterSettingsSetCmd struct {
 	SettingsFlags
 }
 
-// SettingsFlags say what of the settings is not left as it is.
+// SettingsFlags are changes to the settings of a cluster. A nil field leaves its setting unchanged.
 type SettingsFlags struct {
 	Lease           *time.Duration `placeholder:"15s" help:"How long a host may run VMs without contact to the cluster (default 15s)."`
 	Renew           *time.Duration `placeholder:"3s" help:"Interval at which hosts renew their lease (default 3s)."`
@@ -155,7 +155,7 @@ type ClusterPinsShowCmd struct {
 	Stale bool `help:"Read the local copy of the server, which may lag behind."`
 }
 
-// ClusterPinsSetCmd changes what is given; an empty reference is the default again.
+// ClusterPinsSetCmd changes the given pins. An empty reference restores the default.
 type ClusterPinsSetCmd struct {
 	File           string  `short:"f" placeholder:"FILE" help:"YAML file with nixpkgs, flake_parts, microvm, modules and lock. Missing keys get their default." predictor:"file"`
 	Nixpkgs        *string `placeholder:"FLAKE" help:"Flake reference of nixpkgs (default: its unstable branch)."`
@@ -326,8 +326,8 @@ type VMCreateCmd struct {
 	Restart string `aliases:"restart-policy" placeholder:"POLICY" help:"Restart policy: always, on-failure or never (default always)."`
 }
 
-// SpecFlags say what a VM is. What is not given is left out, and in an update
-// left as it is.
+// SpecFlags are the flags that describe a VM. A missing flag leaves its field unset, or unchanged in
+// an update.
 type SpecFlags struct {
 	Flake      string            `placeholder:"REF[#ATTR]" help:"Flake that defines the VM: a local directory (./infra#web) or a reference that every host can reach."`
 	Hypervisor string            `placeholder:"NAME" help:"qemu, cloud-hypervisor, firecracker or process (default: any that supports the spec)."`

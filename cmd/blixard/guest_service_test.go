@@ -17,10 +17,10 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// What VMs take is seen from any node, in numbers that only grow and as rates.
-func TestTop(t *testing.T) {
+// Any node reports the usage of all VMs, as counters and as rates.
+func TestTopShowsUsageFromAnyNode(t *testing.T) {
 	t.Parallel()
-	c := up(t, 2, func(o *options) { o.settings = &logv1.Settings{LeaseMs: 60_000, RenewMs: 600} })
+	c := startCluster(t, 2, func(o *options) { o.settings = &logv1.Settings{LeaseMs: 60_000, RenewMs: 600} })
 	c.Must("vm", "create", "busy", "--process", "--memory", "64", "--", "/bin/sh", "-c", "while :; do :; done")
 	c.Must("vm", "create", "idle", "--process", "--memory", "64", "--", "/bin/sleep", "1000")
 	for _, n := range c.nodes {
@@ -50,7 +50,7 @@ func TestTop(t *testing.T) {
 	}
 	c.Fails(failure.ExitNotFound, []string{`no VM named "none"`}, "vm", "top", "none")
 	c.Fails(failure.ExitUsage, []string{"--interval 1ms is out of range"}, "vm", "top", "--interval", "1ms")
-	// Of a host that is stopped, it is said so.
+	// The output names a host that does not respond.
 	other := c.HostOf("busy")
 	asked := c.Named(map[string]string{"n1": "n2", "n2": "n1"}[other.Name])
 	other.Signal(syscall.SIGSTOP)
@@ -59,7 +59,7 @@ func TestTop(t *testing.T) {
 	if !strings.Contains(out, other.Name+" did not answer") || strings.Contains(out, "busy") {
 		t.Errorf("one host is stopped:\n%s", out)
 	}
-	// A program has no agent, and no keyboard.
+	// A process VM has neither an agent nor console input.
 	c.Fails(failure.ExitNotRun, []string{"the VM idle: the guest agent does not respond", "process runs a program, which has no agent"}, "vm", "exec", "idle", "--", "true")
 	r := c.RunInput("x", "vm", "console", "idle")
 	if r.code != failure.ExitConflict || !strings.Contains(r.err, "its console does not support input") {
@@ -72,12 +72,11 @@ func TestTop(t *testing.T) {
 	c.Fails(failure.ExitUsage, []string{"cannot read a"}, "vm", "copy", "a", "idle:b")
 }
 
-// A program is run in a real guest, files go in and out, and its console is read by
-// several and typed on by several: asked of a node that is not its host.
-func TestInsideARealGuest(t *testing.T) {
+// Exec, copy and a shared console work in a real guest, through a node that is not its host.
+func TestExecCopyAndConsoleReachGuest(t *testing.T) {
 	guestFiles(t)
 	t.Parallel()
-	c := up(t, 2)
+	c := startCluster(t, 2)
 	pushGuest(c)
 	c.Must("--timeout", "120s", "vm", "create", "web", "--memory", "192", "--kernel", "kernel", "--initrd", "guest", "--health", "agent")
 	c.Await("web", 90*time.Second, "is well", healthIs(logv1.HealthState_HEALTH_STATE_HEALTHY))
@@ -117,7 +116,7 @@ func TestInsideARealGuest(t *testing.T) {
 	}
 	c.Fails(failure.ExitConflict, []string{"no such file"}, at("vm", "copy", "web:/none", dir)...)
 
-	// Two read the console, and two type on it; the guest's terminal echoes.
+	// Two clients read the console, and two type on it. The guest's terminal echoes the input.
 	readers := make([]*bytes.Buffer, 2)
 	for i := range readers {
 		readers[i] = new(bytes.Buffer)
@@ -146,7 +145,7 @@ func TestInsideARealGuest(t *testing.T) {
 		}()
 	}
 	for _, word := range []string{"one-types", "two-types"} {
-		// Ctrl-] ends it; what comes after is not typed.
+		// Ctrl-] closes the console, and later input is not sent.
 		if r := c.RunInput(word+"\n\x1dnot-typed\n", at("vm", "console", "web")...); r.code != 0 {
 			t.Errorf("type: %v", r)
 		}
@@ -162,7 +161,7 @@ func TestInsideARealGuest(t *testing.T) {
 		return nil
 	})
 	vm, _ := c.VM("web")
-	confined(t, c.HostOf("web"), vm)
+	checkConfined(t, c.HostOf("web"), vm)
 	if vm.GetStatus().GetAttempt() != 1 || vm.GetStatus().GetHealth() != logv1.HealthState_HEALTH_STATE_HEALTHY {
 		t.Errorf("it was disturbed: %v", vm.GetStatus())
 	}
@@ -171,9 +170,9 @@ func TestInsideARealGuest(t *testing.T) {
 	}
 }
 
-// confined: a real VM's hypervisor is under seccomp and gains no rights, and what the
-// daemon keeps of it is for its user alone.
-func confined(t *testing.T, n *Node, vm *logv1.VM) {
+// checkConfined checks that a hypervisor runs with seccomp and no_new_privs, and that only their
+// owner can access the VM's files.
+func checkConfined(t *testing.T, n *Node, vm *logv1.VM) {
 	t.Helper()
 	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", n.PID(vm)))
 	if err != nil {
@@ -195,7 +194,7 @@ func confined(t *testing.T, n *Node, vm *logv1.VM) {
 				return nil
 			}
 			looked++
-			if d.Type()&fs.ModeSocket == 0 && info.Mode().Perm()&0o077 != 0 { // a socket is behind its directory
+			if d.Type()&fs.ModeSocket == 0 && info.Mode().Perm()&0o077 != 0 { // the directory protects a socket
 				t.Errorf("%s is %s: for others, too", path, info.Mode())
 			}
 			return nil

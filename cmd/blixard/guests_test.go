@@ -14,7 +14,8 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// pushGuest brings a real kernel and our guest to the cluster.
+// pushGuest uploads a real kernel and the test guest. create returns the command for a VM that boots
+// them.
 func pushGuest(c *Cluster) (create func(name string, more ...string) []string) {
 	kernel, initrd := guestFiles(c.t)
 	c.Must("image", "push", kernel, "kernel")
@@ -24,7 +25,7 @@ func pushGuest(c *Cluster) (create func(name string, more ...string) []string) {
 	}
 }
 
-// awaitTick waits until a guest has ticked so often since it was created.
+// awaitTick waits until the log of a guest has n ticks.
 func (c *Cluster) awaitTick(name string, n int) {
 	c.t.Helper()
 	c.Eventually(90*time.Second, fmt.Sprintf("tick %d of %s", n, name), func() error {
@@ -36,20 +37,19 @@ func (c *Cluster) awaitTick(name string, n int) {
 	})
 }
 
-func (c *Cluster) ticks(name string) int {
+func (c *Cluster) tickCount(name string) int {
 	return strings.Count(c.Run("vm", "logs", name).out, "blixard-guest: tick")
 }
 
 func tailOf(s string, n int) string { return s[max(0, len(s)-n):] }
 
-// A real microVM through restart, the death and return of its daemon, its own
-// death, and the stop of its shim.
-func TestKillRealVM(t *testing.T) {
+// A real microVM recovers from a restart, a killed daemon, a killed hypervisor and a stopped shim.
+func TestRealVMRecoversFromKills(t *testing.T) {
 	guestFiles(t)
 	t.Parallel()
-	c := up(t, 3, restartLease)
+	c := startCluster(t, 3, restartLease)
 	create := pushGuest(c)
-	host := c.Node(c.other(c.Leader()))
+	host := c.Node(c.otherIndex(c.Leader()))
 	for _, n := range c.nodes {
 		if n != host {
 			c.Must("node", "cordon", n.Name)
@@ -67,13 +67,13 @@ func TestKillRealVM(t *testing.T) {
 	if second == first {
 		t.Error("restart returned before it was another process")
 	}
-	c.awaitTick("web", c.ticks("web")+1)
+	c.awaitTick("web", c.tickCount("web")+1)
 
 	host.Kill()
 	host.Start().Await()
 	c.AwaitReady()
-	c.samePID(host, vm, second, 2*restartL)
-	c.awaitTick("web", c.ticks("web")+2)
+	c.samePID(host, vm, second, 2*restartLeaseTime)
+	c.awaitTick("web", c.tickCount("web")+2)
 
 	if err := syscall.Kill(second, syscall.SIGKILL); err != nil {
 		t.Fatal(err)
@@ -83,7 +83,7 @@ func TestKillRealVM(t *testing.T) {
 		return v.GetStatus().GetAttempt() == 3 && isRunning(v, "")
 	})
 	t.Logf("it runs again %s after its kill", time.Since(begin))
-	c.awaitTick("web", c.ticks("web")+1)
+	c.awaitTick("web", c.tickCount("web")+1)
 
 	for _, n := range c.nodes {
 		c.Must("node", "uncordon", n.Name)
@@ -94,28 +94,27 @@ func TestKillRealVM(t *testing.T) {
 	}
 	host.Kill()
 	killed := sinceBoot()
-	c.Eventually(restartL+late, "the end of QEMU", func() error {
+	c.Eventually(restartLeaseTime+killSlack, "the end of QEMU", func() error {
 		if _, err := os.Stat(fmt.Sprintf("/proc/%d", state.VM.PID)); err == nil {
 			return fmt.Errorf("process %d is there", state.VM.PID)
 		}
 		return nil
 	})
 	t.Logf("QEMU ended %s after the kill of the daemon", sinceBoot()-killed)
-	c.Await("web", 90*time.Second, "runs elsewhere", runsOff(host))
+	c.Await("web", 90*time.Second, "runs elsewhere", runsElsewhereThan(host))
 	c.awaitTick("web", 1)
 	host.Start().Await()
 	c.AwaitReady()
 	c.Must("vm", "delete", "-y", "web")
 	for _, n := range c.nodes {
-		c.Eventually(10*time.Second, "nothing is left on "+n.Name, func() error { return noneOf(n) })
+		c.Eventually(10*time.Second, "nothing is left on "+n.Name, func() error { return checkNoVMFiles(n) })
 	}
 }
 
-// Guests that are no good: what is wrong with them is said.
-func TestBadGuests(t *testing.T) {
+func TestBadGuestsReportTheirFailure(t *testing.T) {
 	guestFiles(t)
 	t.Parallel()
-	c := up(t, 1)
+	c := startCluster(t, 1)
 	create := pushGuest(c)
 	junk := filepath.Join(t.TempDir(), "junk")
 	noise := make([]byte, 1<<20)
@@ -145,7 +144,7 @@ func TestBadGuests(t *testing.T) {
 		t.Fatal(err)
 	}
 	c.Fails(failure.ExitUsage, []string{"junk.yaml:3", "is not a Linux kernel"}, "vm", "create", "-f", spec)
-	// What the cluster has is looked at where it is to be booted.
+	// An uploaded kernel is checked by the host that boots it.
 	c.Must("image", "push", junk, "junk")
 	r := c.Run("--timeout", "20s", "vm", "create", "junk", "--kernel", "junk")
 	if r.code == 0 || !strings.Contains(r.err, "is not a Linux kernel") {
@@ -178,7 +177,7 @@ func TestBadGuests(t *testing.T) {
 		says(name, logv1.Phase_PHASE_STOPPED, "did not power off within its grace time")
 	}
 	c.Must(append([]string{"vm", "delete", "-y"}, "hang", "deaf", "exit", "exit-3", "panic")...)
-	if err := noneOf(c.Node(1)); err != nil {
+	if err := checkNoVMFiles(c.Node(1)); err != nil {
 		t.Error(err)
 	}
 }

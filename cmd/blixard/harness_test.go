@@ -35,34 +35,33 @@ import (
 
 // The end-to-end tests run the real programs as real processes:
 //
-//	c := up(t, 3)
+//	c := startCluster(t, 3)
 //	c.Must("vm", "create", "web", "--process", "--", "/bin/sleep", "1000")
-//	c.HostOf("web").Lose()
-//	c.Await("web", runsElsewhere)
+//	c.HostOf("web").Kill()
 //
-// Each node has private directories. Whatever a test leaves alive is killed at
-// its end, and a test that fails shows the end of every node's log.
+// Each node has private directories. All remaining processes are killed at the end of a test. A
+// failed test prints the end of every node's log.
 
-// bin has the programs, built once.
+// bin is the directory of the programs that TestMain builds.
 var bin string
 
 func TestMain(m *testing.M) {
 	if file := os.Getenv(witnessEnv); file != "" {
-		witness(file)
+		runWitness(file)
 	}
 	if fakevmm.Called() {
 		fakevmm.Main()
 	}
 	if socket := os.Getenv(socatEnv); socket != "" {
-		socat(socket)
+		runSocat(socket)
 	}
-	// These tests mostly wait (for leases to end, for guests to boot), also where there are
-	// few cores: four at once leave two cores half idle.
+	// These tests mostly wait for leases and boots, so they need more parallelism than a small machine
+	// has cores.
 	flag.Parse()
 	if f := flag.Lookup("test.parallel"); f.Value.String() == f.DefValue {
 		f.Value.Set("5")
 	}
-	if os.Getenv("BLIXARD_KVM") == "" { // the daemons' tests of it would take seconds each
+	if os.Getenv("BLIXARD_KVM") == "" { // probing KVM would take seconds per daemon
 		os.Setenv("BLIXARD_KVM", "no")
 	}
 	os.Exit(func() int {
@@ -96,62 +95,62 @@ type Cluster struct {
 	dir     string
 	network *network // nil: all on loopback
 	tls     *mtls.TLS
-	env     []string // of command lines
+	env     []string // added to the environment of commands
 	ns      string   // the network namespace of command lines
 }
 
 // Node is one serve process.
 type Node struct {
-	t     testing.TB
-	Name  string
-	Addr  string
-	Data  string
-	RunAt string
-	log   string
-	flags []string
-	env   []string // beside our own
-	ns    string   // network namespace; empty: ours
-	under []string // a command that becomes the daemon's
-	of    *Cluster
-	cmd   *exec.Cmd
-	ended chan struct{}
+	t       testing.TB
+	Name    string
+	Addr    string
+	Data    string
+	RunAt   string
+	log     string
+	flags   []string
+	env     []string // added to the test's environment
+	ns      string   // network namespace; empty for the test's own
+	wrapper []string // a command that execs the daemon
+	of      *Cluster
+	cmd     *exec.Cmd
+	ended   chan struct{}
 }
 
-// options of a cluster.
+// options configure a test cluster.
 type options struct {
 	settings *logv1.Settings
-	flags    func(i int) []string // of node i, from 1
+	flags    func(i int) []string // flags for node i, counted from 1
 	network  *network
-	change   func(i int, n *Node) // before it starts
+	change   func(i int, n *Node) // called before the node starts
 }
 
-// shortLease makes losses be noticed in seconds. K stays: kills are as slow as
-// they are.
+// shortLease returns settings with which a lost host is noticed within seconds. The kill time keeps
+// its default, because tests don't make kills faster.
 func shortLease() *logv1.Settings {
 	return &logv1.Settings{LeaseMs: 3000, RenewMs: 600}
 }
 
-// longLease is for tests of which it is no part: a daemon that is started again, or that
-// stands still, is back within it, also on a machine that does much else.
+// longLease is for tests that are not about leases. A restarted or stopped daemon returns before the
+// lease expires, even on a busy machine.
 func longLease(o *options) { o.settings = &logv1.Settings{LeaseMs: 15_000, RenewMs: 1000} }
 
-// restartLease leaves a restarted daemon time to renew it, also on a busy machine. A test that waits
-// for two of them sees whether the daemon did.
+// restartLease sets a lease that a restarted daemon can renew in time, even on a busy machine.
+// Waiting for two leases shows whether it did.
 func restartLease(o *options) {
-	o.settings = &logv1.Settings{LeaseMs: uint32(restartL.Milliseconds()), RenewMs: 1000}
+	o.settings = &logv1.Settings{LeaseMs: uint32(restartLeaseTime.Milliseconds()), RenewMs: 1000}
 }
 
-const restartL = 8 * time.Second
+const restartLeaseTime = 8 * time.Second
 
-// up brings up a cluster of n nodes and waits until all may run VMs.
-func up(t testing.TB, n int, change ...func(*options)) *Cluster {
+// startCluster starts a cluster of n nodes, and waits until all can run VMs.
+func startCluster(t testing.TB, n int, change ...func(*options)) *Cluster {
 	t.Helper()
 	o := options{settings: shortLease(), flags: func(int) []string { return nil }}
 	for _, f := range change {
 		f(&o)
 	}
 	c := &Cluster{t: t, dir: t.TempDir(), network: o.network}
-	t.Cleanup(c.down)
+	t.Cleanup(c.tearDown)
 	for i := 1; i <= n; i++ {
 		n := c.Add(o.flags(i)...)
 		if o.change != nil {
@@ -160,7 +159,7 @@ func up(t testing.TB, n int, change ...func(*options)) *Cluster {
 		n.Start()
 	}
 	c.nodes[0].Await()
-	if _, err := c.Node(1).Local().API.Cluster.CreateCluster(ctx(t), connect.NewRequest(&blixardv1.CreateClusterRequest{Settings: resource.Settings(o.settings)})); err != nil {
+	if _, err := c.Node(1).Local().API.Cluster.CreateCluster(testContext(t), connect.NewRequest(&blixardv1.CreateClusterRequest{Settings: resource.Settings(o.settings)})); err != nil {
 		t.Fatalf("init: %v", err)
 	}
 	c.Authorize()
@@ -179,7 +178,7 @@ func (c *Cluster) Fill() {
 	}
 }
 
-// Add makes a node that is in no cluster and does not run yet.
+// Add returns a new node that has not started or joined yet.
 func (c *Cluster) Add(flags ...string) *Node {
 	c.t.Helper()
 	addr, err := freeAddress()
@@ -195,32 +194,32 @@ func (c *Cluster) Add(flags ...string) *Node {
 		log: filepath.Join(c.dir, name+".log"), flags: append([]string{"--vcpus", "8", "--memory", "4096", "--disk", "8192"}, flags...)}
 	c.nodes = append(c.nodes, n)
 	if c.network != nil {
-		c.network.add(len(c.nodes), n)
+		c.network.addNode(len(c.nodes), n)
 	}
 	return n
 }
 
-func (c *Cluster) down() {
+func (c *Cluster) tearDown() {
 	for _, n := range c.nodes {
 		n.Kill()
 		if c.t.Failed() {
-			c.t.Log(n.autopsy())
+			c.t.Log(n.dumpHypervisors())
 		}
 		n.Lose()
 	}
-	c.neverTwo()
+	c.checkNeverTwo()
 	for _, n := range c.nodes {
 		if c.t.Failed() {
-			c.t.Logf("--- the end of %s's log\n%s", n.Name, tail(n.log, 6000))
+			c.t.Logf("--- the end of %s's log\n%s", n.Name, readTail(n.log, 6000))
 		}
 		os.RemoveAll(n.RunAt)
 	}
 }
 
-// Node is the i-th, from 1.
+// Node returns the i-th node, counted from 1.
 func (c *Cluster) Node(i int) *Node { return c.nodes[i-1] }
 
-// Named is the node of that name.
+// Named returns the node with the given name.
 func (c *Cluster) Named(name string) *Node {
 	c.t.Helper()
 	for _, n := range c.nodes {
@@ -232,7 +231,7 @@ func (c *Cluster) Named(name string) *Node {
 	return nil
 }
 
-func (c *Cluster) servers() string {
+func (c *Cluster) serverList() string {
 	var a []string
 	for _, n := range c.nodes {
 		if n.Alive() {
@@ -242,7 +241,8 @@ func (c *Cluster) servers() string {
 	return strings.Join(a, ",")
 }
 
-// Client asks whichever nodes run now, until the test ends.
+// Client returns a client for the nodes that are running. The client is closed at the end of the
+// test.
 func (c *Cluster) Client() *client.Client {
 	r := c.dial()
 	c.t.Cleanup(r.Close)
@@ -250,9 +250,11 @@ func (c *Cluster) Client() *client.Client {
 }
 
 // dial returns a client that the caller closes: polls would keep thousands open.
-func (c *Cluster) dial() *client.Client { return client.Dial(strings.Split(c.servers(), ","), c.tls) }
+func (c *Cluster) dial() *client.Client {
+	return client.Dial(strings.Split(c.serverList(), ","), c.tls)
+}
 
-// result is what a command did.
+// result is the exit code and the output of a command.
 type result struct {
 	code     int
 	out, err string
@@ -260,13 +262,13 @@ type result struct {
 
 func (r result) String() string { return fmt.Sprintf("exit %d\n%s%s", r.code, r.out, r.err) }
 
-// Command is the command line, to be run by the caller.
+// Command returns a blixard command for the cluster, without starting it.
 func (c *Cluster) Command(ctx context.Context, args ...string) *exec.Cmd {
 	cmd := exec.CommandContext(ctx, filepath.Join(bin, "blixard"), args...)
 	if c.ns != "" {
 		cmd = exec.CommandContext(ctx, "nsenter", append([]string{"--net=/var/run/netns/" + c.ns, "--"}, cmd.Args...)...)
 	}
-	cmd.Env = append(os.Environ(), "BLIXARD_SERVER="+c.servers(), "BLIXARD_TIMEOUT=60s", "BLIXARD_TOKEN="+c.tls.Bearer())
+	cmd.Env = append(os.Environ(), "BLIXARD_SERVER="+c.serverList(), "BLIXARD_TIMEOUT=60s", "BLIXARD_TOKEN="+c.tls.Bearer())
 	cmd.Env = append(cmd.Env, c.env...)
 	return cmd
 }
@@ -274,15 +276,15 @@ func (c *Cluster) Command(ctx context.Context, args ...string) *exec.Cmd {
 // Run runs a command line against the cluster.
 func (c *Cluster) Run(args ...string) result { return c.RunInput("", args...) }
 
-// RunInput has a standard input, too.
+// RunInput is like Run, with a standard input.
 func (c *Cluster) RunInput(input string, args ...string) result {
 	c.t.Helper()
-	limited, cancel := context.WithTimeout(context.Background(), bootPatience) // a command has its own --timeout
+	limited, cancel := context.WithTimeout(context.Background(), bootTimeout) // a command has its own --timeout
 	defer cancel()
-	return run1(c.t, c.Command(limited, args...), input)
+	return runAndCapture(c.t, c.Command(limited, args...), input)
 }
 
-func run1(t testing.TB, cmd *exec.Cmd, input string) result {
+func runAndCapture(t testing.TB, cmd *exec.Cmd, input string) result {
 	t.Helper()
 	var out, errs bytes.Buffer
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = strings.NewReader(input), &out, &errs
@@ -308,7 +310,7 @@ func (c *Cluster) Must(args ...string) string {
 	return r.out
 }
 
-// Fails runs a command line that has to exit with code and say all of words.
+// Fails runs a command line that must exit with code, and print all of words to standard error.
 func (c *Cluster) Fails(code int, words []string, args ...string) result {
 	c.t.Helper()
 	r := c.Run(args...)
@@ -323,7 +325,7 @@ func (c *Cluster) Fails(code int, words []string, args ...string) result {
 	return r
 }
 
-// VM is what the cluster knows of a VM, and its node's name; nil when there is none.
+// VM returns the record of a VM and the name of its node, or nil if the VM does not exist.
 func (c *Cluster) VM(name string) (*logv1.VM, string) {
 	c.t.Helper()
 	var vm *logv1.VM
@@ -331,7 +333,7 @@ func (c *Cluster) VM(name string) (*logv1.VM, string) {
 	c.Eventually(30*time.Second, "an answer about "+name, func() error {
 		client := c.dial()
 		defer client.Close()
-		state, err := stateOf(ctx(c.t), client)
+		state, err := stateOf(testContext(c.t), client)
 		if err != nil {
 			return err
 		}
@@ -345,7 +347,7 @@ func (c *Cluster) VM(name string) (*logv1.VM, string) {
 	return vm, node
 }
 
-// stateOf returns the state of a cluster, which has more than the API shows, from a backup.
+// stateOf reads the state of a cluster from a backup, because the API shows only part of it.
 func stateOf(ctx context.Context, c *client.Client) (*cluster.State, error) {
 	stream, err := c.API.Cluster.BackupCluster(ctx, connect.NewRequest(&blixardv1.BackupClusterRequest{}))
 	if err != nil {
@@ -363,9 +365,9 @@ func stateOf(ctx context.Context, c *client.Client) (*cluster.State, error) {
 	return state, err
 }
 
-func recordPhase(v *logv1.VM) string { return camel(v.GetStatus().GetPhase().String(), "PHASE_") }
+func recordPhase(v *logv1.VM) string { return camelCase(v.GetStatus().GetPhase().String(), "PHASE_") }
 
-// HostOf is the node that a VM is placed on.
+// HostOf returns the node that a VM is placed on.
 func (c *Cluster) HostOf(vm string) *Node {
 	c.t.Helper()
 	v, node := c.VM(vm)
@@ -375,7 +377,7 @@ func (c *Cluster) HostOf(vm string) *Node {
 	return c.Named(node)
 }
 
-// Await waits until a VM is as wanted.
+// Await waits at most d until a VM satisfies a predicate.
 func (c *Cluster) Await(name string, d time.Duration, what string, is func(v *logv1.VM, node string) bool) {
 	c.t.Helper()
 	c.Eventually(d, name+" "+what, func() error {
@@ -387,7 +389,7 @@ func (c *Cluster) Await(name string, d time.Duration, what string, is func(v *lo
 	})
 }
 
-// Leader is the node that leads.
+// Leader waits for a leader and returns it.
 func (c *Cluster) Leader() *Node {
 	c.t.Helper()
 	var leader *Node
@@ -416,7 +418,7 @@ func (c *Cluster) AwaitReady() {
 	c.Eventually(60*time.Second, "all nodes ready", func() error {
 		client := c.dial()
 		defer client.Close()
-		r, err := client.API.Node.ListNodes(ctx(c.t), connect.NewRequest(&blixardv1.ListNodesRequest{}))
+		r, err := client.API.Node.ListNodes(testContext(c.t), connect.NewRequest(&blixardv1.ListNodesRequest{}))
 		if err != nil {
 			return err
 		}
@@ -433,7 +435,7 @@ func (c *Cluster) AwaitReady() {
 	})
 }
 
-// Eventually tries until it works or d has passed.
+// Eventually calls try until it succeeds, and fails the test after d.
 func (c *Cluster) Eventually(d time.Duration, what string, try func() error) {
 	c.t.Helper()
 	eventually(c.t, d, what, try)
@@ -457,7 +459,7 @@ func eventually(t testing.TB, d time.Duration, what string, try func() error) {
 // Start starts the daemon, for the first time or again.
 func (n *Node) Start() *Node {
 	n.t.Helper()
-	n.cmd = n.serve()
+	n.cmd = n.serveCommand()
 	log, err := os.OpenFile(n.log, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
 	if err != nil {
 		n.t.Fatal(err)
@@ -473,15 +475,15 @@ func (n *Node) Start() *Node {
 	return n
 }
 
-// serve is the daemon's command.
-func (n *Node) serve(flags ...string) *exec.Cmd {
+// serveCommand returns the command that runs the daemon.
+func (n *Node) serveCommand(flags ...string) *exec.Cmd {
 	args := append([]string{"serve", "--name", n.Name, "--data-dir", n.Data, "--run-dir", n.RunAt, "--listen", n.Addr}, n.flags...)
 	cmd := exec.Command(filepath.Join(bin, "blixard"), append(args, flags...)...)
-	if n.ns != "" { // nsenter becomes the daemon
+	if n.ns != "" { // nsenter execs the daemon, so the pid is the same
 		cmd = exec.Command("nsenter", append([]string{"--net=/var/run/netns/" + n.ns, "--"}, cmd.Args...)...)
 	}
-	if n.under != nil {
-		cmd = exec.Command(n.under[0], append(n.under[1:], cmd.Args...)...)
+	if n.wrapper != nil {
+		cmd = exec.Command(n.wrapper[0], append(n.wrapper[1:], cmd.Args...)...)
 	}
 	cmd.Env = append(append(os.Environ(), "BLIXARD_ALLOW=process,nix"), n.env...)
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
@@ -493,7 +495,7 @@ func (n *Node) Await() *Node {
 	n.t.Helper()
 	eventually(n.t, 30*time.Second, n.Name+" answers", func() error {
 		if !n.Alive() {
-			n.t.Fatalf("%s ended: %s\n%s", n.Name, n.cmd.ProcessState, tail(n.log, 3000))
+			n.t.Fatalf("%s ended: %s\n%s", n.Name, n.cmd.ProcessState, readTail(n.log, 3000))
 		}
 		_, err := n.Status()
 		return err
@@ -501,16 +503,16 @@ func (n *Node) Await() *Node {
 	return n
 }
 
-// Join brings the node into the cluster of another.
+// Join adds the node to the cluster of another node.
 func (n *Node) Join(other *Node) {
 	n.t.Helper()
 	n.Await()
-	invitation, err := other.Client().API.Access.CreateToken(ctx(n.t), connect.NewRequest(&blixardv1.CreateTokenRequest{
+	invitation, err := other.Client().API.Access.CreateToken(testContext(n.t), connect.NewRequest(&blixardv1.CreateTokenRequest{
 		Kind: blixardv1.TokenKind_TOKEN_KIND_NODE, NodeRole: blixardv1.NodeRole_NODE_ROLE_SERVER}))
 	if err != nil {
 		n.t.Fatalf("invite %s: %v", n.Name, err)
 	}
-	if _, err := n.Local().API.Cluster.JoinCluster(ctx(n.t), connect.NewRequest(&blixardv1.JoinClusterRequest{Token: invitation.Msg.Secret})); err != nil {
+	if _, err := n.Local().API.Cluster.JoinCluster(testContext(n.t), connect.NewRequest(&blixardv1.JoinClusterRequest{Token: invitation.Msg.Secret})); err != nil {
 		n.t.Fatalf("join %s: %v", n.Name, err)
 	}
 }
@@ -518,7 +520,7 @@ func (n *Node) Join(other *Node) {
 // Authorize gives the test an admin's token. Its clients use the ports from then on, and Unix sockets before.
 func (c *Cluster) Authorize() {
 	c.t.Helper()
-	r, err := c.Node(1).Local().API.Access.CreateToken(ctx(c.t), connect.NewRequest(&blixardv1.CreateTokenRequest{
+	r, err := c.Node(1).Local().API.Access.CreateToken(testContext(c.t), connect.NewRequest(&blixardv1.CreateTokenRequest{
 		Kind: blixardv1.TokenKind_TOKEN_KIND_API, Name: "test", Role: blixardv1.Role_ROLE_ADMIN}))
 	if err != nil {
 		c.t.Fatal(err)
@@ -550,14 +552,14 @@ func (n *Node) Local() *client.Client {
 // HTTP returns a client that sends requests for https://blixard/ to this node, as an admin.
 func (n *Node) HTTP() *http.Client { return &http.Client{Transport: n.Client()} }
 
-// Client asks this node only.
+// Client returns a client for this node only.
 func (n *Node) Client() *client.Client {
 	c := client.Dial([]string{n.server()}, n.of.tls)
 	n.t.Cleanup(c.Close)
 	return c
 }
 
-// Status is what the node knows of itself and its cluster.
+// Status returns the node's own view of the cluster.
 func (n *Node) Status() (*blixardv1.Cluster, error) {
 	short, cancel := context.WithTimeout(context.Background(), 3*time.Second)
 	defer cancel()
@@ -570,7 +572,7 @@ func (n *Node) Status() (*blixardv1.Cluster, error) {
 	return r.Msg, nil
 }
 
-// Identity is what a host derives the names of its cgroups and links from.
+// Identity returns the string from which a host derives the names of its cgroups and links.
 func (n *Node) Identity() string {
 	n.t.Helper()
 	s, err := n.Status()
@@ -586,7 +588,7 @@ func (n *Node) Identity() string {
 	return ""
 }
 
-// Alive says that the daemon's process is there.
+// Alive reports whether the daemon's process exists.
 func (n *Node) Alive() bool {
 	if n.ended == nil {
 		return false
@@ -599,7 +601,7 @@ func (n *Node) Alive() bool {
 	}
 }
 
-// Kill kills the daemon; its shims and VMs live on.
+// Kill sends SIGKILL to the daemon. The shims and VMs keep running.
 func (n *Node) Kill() {
 	if n.Alive() {
 		n.cmd.Process.Kill()
@@ -607,7 +609,7 @@ func (n *Node) Kill() {
 	}
 }
 
-// Stop asks the daemon to stop; its shims and VMs live on.
+// Stop sends SIGTERM to the daemon, and waits for a clean exit. The shims and VMs keep running.
 func (n *Node) Stop() {
 	n.t.Helper()
 	if !n.Alive() {
@@ -621,7 +623,7 @@ func (n *Node) Stop() {
 		n.t.Fatalf("%s did not stop within 20 s of SIGTERM", n.Name)
 	}
 	if code := n.cmd.ProcessState.ExitCode(); code != 0 {
-		n.t.Fatalf("%s stopped with exit code %d\n%s", n.Name, code, tail(n.log, 3000))
+		n.t.Fatalf("%s stopped with exit code %d\n%s", n.Name, code, readTail(n.log, 3000))
 	}
 }
 
@@ -643,7 +645,7 @@ func (n *Node) vmDirs() []string {
 	return dirs
 }
 
-// Running are the shims of this node that live, by the uid of their VM.
+// Running returns the shim state of each VM that runs on this node, by uid.
 func (n *Node) Running() map[string]shim.State {
 	n.t.Helper()
 	all := map[string]shim.State{}
@@ -662,7 +664,7 @@ func (n *Node) Running() map[string]shim.State {
 	return all
 }
 
-// PID of the process of a VM that runs here.
+// PID returns the process id of a VM that runs on this node.
 func (n *Node) PID(vm *logv1.VM) int {
 	n.t.Helper()
 	s, ok := n.Running()[vm.GetUid()]
@@ -672,14 +674,14 @@ func (n *Node) PID(vm *logv1.VM) int {
 	return s.VM.PID
 }
 
-func ctx(t testing.TB) context.Context {
+func testContext(t testing.TB) context.Context {
 	c, cancel := context.WithTimeout(context.Background(), 60*time.Second)
 	t.Cleanup(cancel)
 	return c
 }
 
-// guestFiles are a real kernel and our guest, as scripts/setup left them, and
-// skips the test where there are none or no QEMU.
+// guestFiles returns the kernel and the test guest that scripts/setup has prepared. The test is
+// skipped if they or QEMU are missing.
 func guestFiles(t testing.TB) (kernel, initrd string) {
 	t.Helper()
 	if runtime.GOARCH != "amd64" {
@@ -698,7 +700,7 @@ func guestFiles(t testing.TB) (kernel, initrd string) {
 	}
 	kernel, initrd = filepath.Join(cache, "vmlinuz"), filepath.Join(cache, "initrd")
 	for _, f := range []string{kernel, initrd} {
-		if !exists(f) {
+		if !fileExists(f) {
 			t.Skipf("there is no %s: scripts/setup makes it", f)
 		}
 	}

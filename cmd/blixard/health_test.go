@@ -17,11 +17,11 @@ func healthIs(h logv1.HealthState) func(*logv1.VM, string) bool {
 	return func(v *logv1.VM, _ string) bool { return v.GetStatus().GetHealth() == h }
 }
 
-// A port is open and closed, and what is said of the VM and done about it follows.
-func TestHealthOfAPort(t *testing.T) {
+// The health of a VM follows a TCP port that opens and closes.
+func TestTCPProbeRestartsUnhealthyVM(t *testing.T) {
 	t.Parallel()
-	c := up(t, 1, longLease)
-	l, err := net.Listen("tcp", "127.0.0.2:0") // not where others look for free ports
+	c := startCluster(t, 1, longLease)
+	l, err := net.Listen("tcp", "127.0.0.2:0") // freeAddress uses 127.0.0.1
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -46,7 +46,7 @@ health:
 	if out := c.Must("vm", "list"); !strings.Contains(out, "HEALTH") || !strings.Contains(out, "Healthy") {
 		t.Errorf("vm list:\n%s", out)
 	}
-	// The daemon stands still for longer than a probe may take.
+	// The daemon is paused for longer than the timeout of a probe.
 	c.Node(1).Signal(syscall.SIGSTOP)
 	time.Sleep(3 * time.Second)
 	c.Node(1).Signal(syscall.SIGCONT)
@@ -67,13 +67,13 @@ health:
 		!strings.Contains(out, "VMFailed") || !strings.Contains(out, "attempt 1: Unhealthy: its health check failed 2 times in a row") || strings.Count(out, "VMCrashLoop") != 1 {
 		t.Errorf("events:\n%s", out)
 	}
-	// While it runs again, why it had to be restarted is still said.
+	// The reason for the restart stays visible while the VM runs again.
 	c.Await("web", 60*time.Second, "runs again", phaseIs(logv1.Phase_PHASE_RUNNING))
 	if out := c.Must("vm", "get", "web"); !strings.Contains(out, "Restarted ") || !strings.Contains(out, "Unhealthy: its health check failed") {
 		t.Errorf("vm get:\n%s", out)
 	}
 
-	// Under the policy never it is shown, and let alone.
+	// With the policy never, an unhealthy VM is reported but not restarted.
 	if r := c.RunInput(spec("never"), "vm", "update", "-f", "-", "--no-wait"); r.code != 0 {
 		t.Fatal(r)
 	}
@@ -84,16 +84,15 @@ health:
 	if now, _ := c.VM("web"); now.GetStatus().GetAttempt() != vm.GetStatus().GetAttempt() || now.GetStatus().GetPhase() != logv1.Phase_PHASE_RUNNING {
 		t.Errorf("it was ended: %v", now.GetStatus())
 	}
-	c.Fails(failure.ExitUsage, []string{"spec.health.tcp.host"}, create("x", "--health", "tcp://web:80")...)
-	c.Fails(failure.ExitUsage, []string{"want agent, tcp://"}, create("x", "--health", "ftp://127.0.0.1")...)
-	c.Fails(failure.ExitUsage, []string{"spec.health.agent", "no support for agent in process"}, create("x", "--health", "agent")...)
+	c.Fails(failure.ExitUsage, []string{"spec.health.tcp.host"}, createTicker("x", "--health", "tcp://web:80")...)
+	c.Fails(failure.ExitUsage, []string{"want agent, tcp://"}, createTicker("x", "--health", "ftp://127.0.0.1")...)
+	c.Fails(failure.ExitUsage, []string{"spec.health.agent", "no support for agent in process"}, createTicker("x", "--health", "agent")...)
 }
 
-// The agent in a real guest is asked; a guest that hangs is restarted.
-func TestHealthOfARealGuest(t *testing.T) {
+func TestAgentProbeRestartsHungGuest(t *testing.T) {
 	guestFiles(t)
 	t.Parallel()
-	c := up(t, 1)
+	c := startCluster(t, 1)
 	pushGuest(c)
 	r := c.RunInput(`name: web
 memory_mib: 192

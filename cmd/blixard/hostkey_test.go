@@ -16,8 +16,8 @@ import (
 
 func TestGuestHasOneHostKeyOnAllHosts(t *testing.T) {
 	t.Parallel()
-	boot := append(booting(t), "hostkey=yes", "disk=16")
-	c := upNix(t, 2, longLease, func(o *options) {
+	boot := append(bootingLines(t), "hostkey=yes", "disk=16")
+	c := startNixCluster(t, 2, longLease, func(o *options) {
 		flags := o.flags
 		o.flags = func(i int) []string {
 			if i == 2 {
@@ -30,7 +30,7 @@ func TestGuestHasOneHostKeyOnAllHosts(t *testing.T) {
 	if err := json.Unmarshal([]byte(c.Must("vm", "key", "web", "-o", "json")), &printed); err != nil {
 		t.Fatal(err)
 	}
-	state, err := stateOf(ctx(t), c.Client())
+	state, err := stateOf(testContext(t), c.Client())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -40,7 +40,7 @@ func TestGuestHasOneHostKeyOnAllHosts(t *testing.T) {
 	}
 	expectKey := func() *Node {
 		t.Helper()
-		c.awaitUps("web", "web-one", 1)
+		c.awaitBoots("web", "web-one", 1)
 		if console := c.Must("vm", "logs", "web"); !strings.Contains(console, fmt.Sprintf("host key has the hash %x", sha256.Sum256(key.PrivateFile()))) {
 			t.Fatalf("the guest has not read its key:\n%s", console)
 		}

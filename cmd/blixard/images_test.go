@@ -34,8 +34,8 @@ func (c *Cluster) Prints(words []string, args ...string) {
 
 // upForImages starts a cluster whose commands have the time for a test boot on a busy machine.
 func upForImages(t *testing.T, nodes int, change ...func(*options)) *Cluster {
-	c := up(t, nodes, append(change, withRegistry)...)
-	c.env = append(c.env, "BLIXARD_TIMEOUT="+bootPatience.String())
+	c := startCluster(t, nodes, append(change, withRegistry)...)
+	c.env = append(c.env, "BLIXARD_TIMEOUT="+bootTimeout.String())
 	return c
 }
 
@@ -164,7 +164,7 @@ func TestKernelOfServerIsStoredIfNewerAndBootable(t *testing.T) {
 	install("6.10", kernel)
 	c.Node(1).Stop()
 	c.Node(1).Start().Await()
-	c.Eventually(bootPatience, "the newer kernel is the first", func() error {
+	c.Eventually(bootTimeout, "the newer kernel is the first", func() error {
 		if out := c.Must("kernel", "list", "-o", "name"); out != "6.10\n6.9\n" {
 			return errors.New(out)
 		}

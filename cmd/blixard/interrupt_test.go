@@ -41,7 +41,7 @@ func TestInterruptedCommandsReportIt(t *testing.T) {
 			"events", "events -f", "node list", "node drain a", "cluster status", "cluster backup -", "volume create a --size 1", "snapshot list",
 		} {
 			if stream := strings.Contains(command, "logs") || strings.Contains(command, "backup") || strings.Contains(command, "top"); stream && strings.Contains(leaderless.URL, servers) {
-				continue // they report it at once
+				continue // streams fail at once without a leader
 			}
 			for after := time.Millisecond; after < 500*time.Millisecond; after *= 5 {
 				ctx, cancel := context.WithCancel(t.Context())

@@ -17,7 +17,7 @@ import (
 func TestInterruptedBackupResumesVM(t *testing.T) {
 	guestFiles(t)
 	t.Parallel()
-	c := up(t, 1)
+	c := startCluster(t, 1)
 	create := pushGuest(c)
 	c.Must(create("web", "--disk", "name=own,size=8")...)
 	c.awaitTick("web", 1)
@@ -45,7 +45,7 @@ func TestInterruptedBackupResumesVM(t *testing.T) {
 		c.Await("web", 90*time.Second, how.name+": goes on", func(v *logv1.VM, _ string) bool {
 			return !v.GetPaused() && v.GetStatus().GetPhase() == logv1.Phase_PHASE_RUNNING
 		})
-		c.awaitTick("web", c.ticks("web")+1)
+		c.awaitTick("web", c.tickCount("web")+1)
 		if left, _ := os.ReadDir(dir); len(left) > 0 {
 			t.Errorf("%s: it has left %v", how.name, left)
 		}
@@ -56,7 +56,7 @@ func TestInterruptedBackupResumesVM(t *testing.T) {
 func (c *Cluster) stopInBackup(args ...string) (cmd *exec.Cmd) {
 	c.t.Helper()
 	c.Eventually(2*time.Minute, "a backup is under way", func() error {
-		cmd = c.Command(ctx(c.t), args...)
+		cmd = c.Command(testContext(c.t), args...)
 		cmd.Stderr = os.Stderr
 		if err := cmd.Start(); err != nil {
 			return err

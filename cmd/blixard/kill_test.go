@@ -14,33 +14,34 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// The kill tests: whatever is killed, stopped or lost, a VM never runs twice, and
-// runs again. Their VMs run the witness, see there.
+// These tests kill, stop or lose parts of a node, and check that a VM runs again and never runs
+// twice. The VMs run the witness of witness_test.go.
 
 const (
-	shortL = 3 * time.Second // of shortLease
-	// window of shortLease: (L/(1-r) + K)(1+r).
+	shortLeaseTime = 3 * time.Second // the lease of shortLease
+	// shortWindow is the time until a host is fenced with shortLease: (L/(1-r) + K)(1+r), for lease L,
+	// clock drift r and kill time K.
 	shortWindow = 9167 * time.Millisecond
-	// late is how long after its deadline a VM may still be seen on a machine
-	// that is busy: kills 4.4 s late were measured.
-	late = 10 * time.Second
+	// killSlack is how long a VM may still run after its deadline on a busy machine. Delays of 4.4 s
+	// were measured.
+	killSlack = 10 * time.Second
 )
 
 var isRunning = phaseIs(logv1.Phase_PHASE_RUNNING)
 
-func runsOff(lost *Node) func(*logv1.VM, string) bool {
+func runsElsewhereThan(lost *Node) func(*logv1.VM, string) bool {
 	return func(v *logv1.VM, node string) bool { return node != lost.Name && isRunning(v, node) }
 }
 
-// pinned creates a VM on the i-th node, and waits until it beats.
-func (c *Cluster) pinned(i int, name string, more ...string) *logv1.VM {
+// createOnNode creates a witness VM on the i-th node, and waits for its first heartbeat.
+func (c *Cluster) createOnNode(i int, name string, more ...string) *logv1.VM {
 	c.t.Helper()
 	for _, n := range c.nodes {
 		if n != c.Node(i) {
 			c.Must("node", "cordon", n.Name)
 		}
 	}
-	c.Must(c.watched(name, more...)...)
+	c.Must(c.createWitness(name, more...)...)
 	for _, n := range c.nodes {
 		c.Must("node", "uncordon", n.Name)
 	}
@@ -52,22 +53,22 @@ func (c *Cluster) pinned(i int, name string, more ...string) *logv1.VM {
 	return vm
 }
 
-// awaitBeat waits for the n-th life of a VM.
+// awaitBeat waits for a heartbeat of the n-th instance of a VM.
 func (c *Cluster) awaitBeat(uid string, n int) {
 	c.t.Helper()
 	c.Eventually(30*time.Second, fmt.Sprintf("life %d of %s", n, uid), func() error {
-		if all := c.lives(uid); len(all) < n {
+		if all := c.instancesOf(uid); len(all) < n {
 			return fmt.Errorf("there are %d", len(all))
 		}
 		return nil
 	})
 }
 
-// stays watches for a while that a VM is the same process, and beats.
-func (c *Cluster) stays(n *Node, vm *logv1.VM, pid int, d time.Duration) {
+// checkUndisturbed checks that a VM keeps its pid for d, and then still writes heartbeats.
+func (c *Cluster) checkUndisturbed(n *Node, vm *logv1.VM, pid int, d time.Duration) {
 	c.t.Helper()
 	c.samePID(n, vm, pid, d)
-	if !c.beats(vm.GetUid()) {
+	if !c.isBeating(vm.GetUid()) {
 		c.t.Errorf("%s shows no sign of life", vm.GetName())
 	}
 }
@@ -81,39 +82,39 @@ func (c *Cluster) samePID(n *Node, vm *logv1.VM, pid int, d time.Duration) {
 	}
 }
 
-// other is some node of the cluster that is not n.
-func (c *Cluster) other(n *Node) int {
+// otherIndex returns the number of a node other than n.
+func (c *Cluster) otherIndex(n *Node) int {
 	return slices.IndexFunc(c.nodes, func(o *Node) bool { return o != n }) + 1
 }
 
-func (c *Cluster) index(n *Node) int { return slices.Index(c.nodes, n) + 1 }
+func (c *Cluster) indexOf(n *Node) int { return slices.Index(c.nodes, n) + 1 }
 
 // The daemon of a VM's host is killed and started again: the VM is undisturbed,
 // is adopted, and its lease is renewed before it ends.
-func TestKillHostDaemon(t *testing.T) {
+func TestDaemonRestartRenewsLease(t *testing.T) {
 	t.Parallel()
-	c := up(t, 3, restartLease)
-	for _, host := range []*Node{c.Node(c.other(c.Leader())), c.Leader()} {
+	c := startCluster(t, 3, restartLease)
+	for _, host := range []*Node{c.Node(c.otherIndex(c.Leader())), c.Leader()} {
 		name := "on-" + host.Name
-		vm := c.pinned(c.index(host), name)
+		vm := c.createOnNode(c.indexOf(host), name)
 		pid := host.PID(vm)
 		host.Kill()
 		begin := time.Now()
 		host.Start().Await()
 		t.Logf("the daemon answers %s after its start", time.Since(begin))
-		c.stays(host, vm, pid, 2*restartL)
+		c.checkUndisturbed(host, vm, pid, 2*restartLeaseTime)
 		c.Await(name, 10*time.Second, "runs", isRunning)
-		if v, _ := c.VM(name); v.GetStatus().GetAttempt() != 1 || len(c.lives(vm.GetUid())) != 1 {
+		if v, _ := c.VM(name); v.GetStatus().GetAttempt() != 1 || len(c.instancesOf(vm.GetUid())) != 1 {
 			t.Errorf("it was started anew: %v", v.GetStatus())
 		}
 	}
 }
 
-// A VM dies with its shim and comes back by its policy, on the same host.
-func TestKillShim(t *testing.T) {
+// A VM ends with its shim, and its restart policy restarts it on the same host.
+func TestKilledShimRestartsVM(t *testing.T) {
 	t.Parallel()
-	c := up(t, 3)
-	vm := c.pinned(1, "web")
+	c := startCluster(t, 3)
+	vm := c.createOnNode(1, "web")
 	n := c.Node(1)
 	pid := n.PID(vm)
 	killed := sinceBoot()
@@ -121,7 +122,7 @@ func TestKillShim(t *testing.T) {
 		t.Fatal(err)
 	}
 	c.awaitBeat(vm.GetUid(), 2)
-	all := c.lives(vm.GetUid())
+	all := c.instancesOf(vm.GetUid())
 	t.Logf("the VM's last sign of life came %s after the kill of its shim, the next %s later", all[0].last-killed, all[1].first-all[0].last)
 	if all[0].last-killed > 2*time.Second {
 		t.Error("that is late")
@@ -133,12 +134,11 @@ func TestKillShim(t *testing.T) {
 	}
 }
 
-// A VM that is killed comes back by its policy, each time later.
-func TestKillVM(t *testing.T) {
+func TestKilledVMRestartsWithBackoff(t *testing.T) {
 	t.Parallel()
-	c := up(t, 3)
-	vm := c.pinned(1, "web")
-	never := c.pinned(1, "never", "--restart", "never")
+	c := startCluster(t, 3)
+	vm := c.createOnNode(1, "web")
+	never := c.createOnNode(1, "never", "--restart", "never")
 	n := c.Node(1)
 	kill := func(vm *logv1.VM) {
 		t.Helper()
@@ -151,7 +151,7 @@ func TestKillVM(t *testing.T) {
 		kill(vm)
 		c.awaitBeat(vm.GetUid(), i+2)
 	}
-	all := c.lives(vm.GetUid())
+	all := c.instancesOf(vm.GetUid())
 	for i := range 3 {
 		gap := all[i+1].first - all[i].last
 		want := time.Second << i
@@ -169,42 +169,41 @@ func TestKillVM(t *testing.T) {
 	if out := c.Must("vm", "get", "never"); !strings.Contains(out, "137") && !strings.Contains(strings.ToLower(out), "kill") {
 		t.Errorf("get says nothing of the kill:\n%s", out)
 	}
-	if len(c.lives(never.GetUid())) != 1 {
+	if len(c.instancesOf(never.GetUid())) != 1 {
 		t.Error("it was started again")
 	}
 	c.Must("vm", "start", "never")
 	c.awaitBeat(never.GetUid(), 2)
 }
 
-// A lost host's VM moves, and not before its window has passed.
-func TestLoseHostWindow(t *testing.T) {
+// The VM of a lost host moves, but not before the fence window has passed.
+func TestLoseHostWaitsForWindow(t *testing.T) {
 	t.Parallel()
-	c := up(t, 3)
-	loseHost(t, c, c.Node(c.other(c.Leader())), shortL, shortWindow)
+	c := startCluster(t, 3)
+	loseHost(t, c, c.Node(c.otherIndex(c.Leader())), shortLeaseTime, shortWindow)
 }
 
-// The host that leads is lost: a new leader waits the window from its election.
-func TestLoseLeadingHost(t *testing.T) {
+// If the lost host was the leader, the new leader counts the window from its election.
+func TestLoseLeaderWaitsForWindow(t *testing.T) {
 	t.Parallel()
-	c := up(t, 3)
-	loseHost(t, c, c.Leader(), shortL, shortWindow)
+	c := startCluster(t, 3)
+	loseHost(t, c, c.Leader(), shortLeaseTime, shortWindow)
 }
 
-// One loss at the lease that users have.
-func TestLoseHostDefaultLease(t *testing.T) {
+func TestLoseHostWaitsForDefaultWindow(t *testing.T) {
 	t.Parallel()
-	c := up(t, 3, func(o *options) { o.settings = nil })
-	loseHost(t, c, c.Node(c.other(c.Leader())), 15*time.Second, 23833*time.Millisecond)
+	c := startCluster(t, 3, func(o *options) { o.settings = nil })
+	loseHost(t, c, c.Node(c.otherIndex(c.Leader())), 15*time.Second, 23833*time.Millisecond)
 }
 
 func loseHost(t *testing.T, c *Cluster, host *Node, lease, window time.Duration) {
-	vm := c.pinned(c.index(host), "web")
+	vm := c.createOnNode(c.indexOf(host), "web")
 	host.Lose()
 	begin := time.Now()
-	c.Await("web", window+60*time.Second, "runs elsewhere", runsOff(host))
+	c.Await("web", window+60*time.Second, "runs elsewhere", runsElsewhereThan(host))
 	t.Logf("it runs elsewhere after %s; the window is %s", time.Since(begin), window)
 	c.awaitBeat(vm.GetUid(), 2)
-	all := c.lives(vm.GetUid())
+	all := c.instancesOf(vm.GetUid())
 	// The last grant came at most a renewal before the loss.
 	if gap := all[1].first - all[0].last; gap < window-lease/5-200*time.Millisecond {
 		t.Errorf("it moved %s after its last sign of life: before the window of %s has surely passed", gap, window)
@@ -217,14 +216,14 @@ func loseHost(t *testing.T, c *Cluster, host *Node, lease, window time.Duration)
 	if left := host.Running(); len(left) != 0 {
 		t.Errorf("the host that came back runs %v", left)
 	}
-	c.Eventually(20*time.Second, "the host that came back has cleaned up", func() error { return noneOf(host) })
-	if len(c.lives(vm.GetUid())) != 2 {
-		t.Errorf("it lived %v", c.lives(vm.GetUid()))
+	c.Eventually(20*time.Second, "the host that came back has cleaned up", func() error { return checkNoVMFiles(host) })
+	if len(c.instancesOf(vm.GetUid())) != 2 {
+		t.Errorf("it lived %v", c.instancesOf(vm.GetUid()))
 	}
 }
 
-// noneOf says what is left of VMs on a node.
-func noneOf(n *Node) error {
+// checkNoVMFiles returns an error if a node still has directories of VMs.
+func checkNoVMFiles(n *Node) error {
 	state, _ := filepath.Glob(filepath.Join(n.Data, "host", "vms", "*"))
 	trash, _ := filepath.Glob(filepath.Join(n.Data, "host", "trash", "*"))
 	if left := slices.Concat(n.vmDirs(), state, trash); len(left) > 0 {
@@ -233,71 +232,70 @@ func noneOf(n *Node) error {
 	return nil
 }
 
-// The daemon is dead and the shim is stopped, so that nothing of ours runs: the
-// kernel's timer alone ends the VM.
-func TestKillDaemonStopShim(t *testing.T) {
+// The daemon is killed and the shim is stopped, so only the kernel's timer can end the VM.
+func TestKernelTimerAloneKillsVM(t *testing.T) {
 	t.Parallel()
-	c := up(t, 3)
-	host := c.Node(c.other(c.Leader()))
-	vm := c.pinned(c.index(host), "web")
+	c := startCluster(t, 3)
+	host := c.Node(c.otherIndex(c.Leader()))
+	vm := c.createOnNode(c.indexOf(host), "web")
 	state := host.Running()[vm.GetUid()]
 	if err := syscall.Kill(state.Shim.PID, syscall.SIGSTOP); err != nil {
 		t.Fatal(err)
 	}
 	host.Kill()
 	killed := sinceBoot()
-	end := c.awaitEnd(vm.GetUid(), shortL+late)
-	t.Logf("its last sign of life came %s after the kill of the daemon, at most %s after its deadline", end-killed, end-killed-shortL+shortL/5)
-	if end > killed+shortL+late {
+	end := c.awaitEnd(vm.GetUid(), shortLeaseTime+killSlack)
+	t.Logf("its last sign of life came %s after the kill of the daemon, at most %s after its deadline", end-killed, end-killed-shortLeaseTime+shortLeaseTime/5)
+	if end > killed+shortLeaseTime+killSlack {
 		t.Errorf("it lived %s after the kill of the daemon", end-killed)
 	}
-	c.Await("web", 60*time.Second, "runs elsewhere", runsOff(host))
+	c.Await("web", 60*time.Second, "runs elsewhere", runsElsewhereThan(host))
 	host.Start().Await()
 	c.AwaitReady()
-	c.Eventually(20*time.Second, "the host that came back has cleaned up", func() error { return noneOf(host) })
+	c.Eventually(20*time.Second, "the host that came back has cleaned up", func() error { return checkNoVMFiles(host) })
 	if left := host.Running(); len(left) != 0 {
 		t.Errorf("the host that came back runs %v", left)
 	}
 }
 
-// A shim that is stopped while its daemon lives ends at the deadline that it
-// knows of, and the VM is started again.
-func TestStopShim(t *testing.T) {
+// A stopped shim cannot extend its deadline, even though its daemon runs. The VM ends and is
+// restarted.
+func TestStoppedShimEndsAtDeadline(t *testing.T) {
 	t.Parallel()
-	c := up(t, 3)
-	vm := c.pinned(1, "web")
+	c := startCluster(t, 3)
+	vm := c.createOnNode(1, "web")
 	stopped := sinceBoot()
 	if err := syscall.Kill(c.Node(1).Running()[vm.GetUid()].Shim.PID, syscall.SIGSTOP); err != nil {
 		t.Fatal(err)
 	}
 	c.awaitBeat(vm.GetUid(), 2)
-	all := c.lives(vm.GetUid())
+	all := c.instancesOf(vm.GetUid())
 	t.Logf("it ended %s after the stop of its shim, and lived again %s later", all[0].last-stopped, all[1].first-all[0].last)
-	if all[0].last > stopped+shortL+late {
+	if all[0].last > stopped+shortLeaseTime+killSlack {
 		t.Error("that is late")
 	}
 	c.Await("web", 20*time.Second, "runs", isRunning)
 }
 
-// The daemon is killed at some moment of a start. What comes of it is one copy,
-// or none and then one, and nothing that nobody knows of.
-func TestKillMidStart(t *testing.T) {
+// The daemon is killed at a random moment of a start. Exactly one copy runs afterwards, and no
+// process is orphaned.
+func TestKillDuringStartLeavesOneCopy(t *testing.T) {
 	t.Parallel()
-	c := up(t, 3)
-	n := c.Node(c.other(c.Leader()))
+	c := startCluster(t, 3)
+	n := c.Node(c.otherIndex(c.Leader()))
 	for _, o := range c.nodes {
 		if o != n {
 			c.Must("node", "cordon", o.Name)
 		}
 	}
-	before := len(c.strays())
+	before := len(c.clusterProcesses())
 	for i := range 8 {
 		name := fmt.Sprintf("web%d", i)
-		// From before the create is sent to after the VM runs.
+		// The delay ranges from before the request to after the start.
 		delay := time.Duration(20+rand.IntN(100)) * time.Millisecond
-		create := c.Command(ctx(t), c.watched(name, "--no-wait")...)
+		create := c.Command(testContext(t), c.createWitness(name, "--no-wait")...)
 		asked := make(chan result, 1)
-		go func() { asked <- run1(t, create, "") }()
+		go func() { asked <- runAndCapture(t, create, "") }()
 		time.Sleep(delay)
 		n.Kill()
 		var files []string
@@ -305,7 +303,7 @@ func TestKillMidStart(t *testing.T) {
 			f, _ := filepath.Glob(d + "/*")
 			files = append(files, f...)
 		}
-		alive := len(c.strays()) - before + 1 // less the daemon
+		alive := len(c.clusterProcesses()) - before + 1 // before includes the killed daemon
 		if r := <-asked; r.code != 0 {
 			t.Fatalf("create: %v", r)
 		}
@@ -321,60 +319,60 @@ func TestKillMidStart(t *testing.T) {
 		c.Must("vm", "delete", name)
 		c.AwaitReady()
 		c.Eventually(10*time.Second, "nothing is left", func() error {
-			if after := c.strays(); len(after) != before {
+			if after := c.clusterProcesses(); len(after) != before {
 				return fmt.Errorf("%d processes before, now %q", before, after)
 			}
-			return noneOf(n)
+			return checkNoVMFiles(n)
 		})
 	}
 }
 
-// A daemon that is stopped for longer than its lease, and goes on.
-func TestStopDaemon(t *testing.T) {
+// A daemon is stopped for longer than its lease, and then continues.
+func TestStoppedDaemonLosesItsVM(t *testing.T) {
 	t.Parallel()
 	for _, leads := range []bool{false, true} {
 		t.Run(fmt.Sprintf("leads=%t", leads), func(t *testing.T) {
 			t.Parallel()
-			c := up(t, 3)
+			c := startCluster(t, 3)
 			host := c.Leader()
 			if !leads {
-				host = c.Node(c.other(host))
+				host = c.Node(c.otherIndex(host))
 			}
-			vm := c.pinned(c.index(host), "web")
+			vm := c.createOnNode(c.indexOf(host), "web")
 			host.Signal(syscall.SIGSTOP)
 			stopped := sinceBoot()
-			end := c.awaitEnd(vm.GetUid(), shortL+late)
+			end := c.awaitEnd(vm.GetUid(), shortLeaseTime+killSlack)
 			t.Logf("its last sign of life came %s after its daemon was stopped", end-stopped)
 			c.Eventually(60*time.Second, "it runs elsewhere", func() error {
-				if len(c.lives(vm.GetUid())) < 2 {
+				if len(c.instancesOf(vm.GetUid())) < 2 {
 					return errors.New("not yet")
 				}
 				return nil
 			})
-			t.Logf("it lives elsewhere %s after its end", c.lives(vm.GetUid())[1].first-end)
+			t.Logf("it lives elsewhere %s after its end", c.instancesOf(vm.GetUid())[1].first-end)
 			host.Signal(syscall.SIGCONT)
 			c.AwaitReady()
-			c.Await("web", 20*time.Second, "runs elsewhere", runsOff(host))
-			c.Eventually(20*time.Second, "the host that came back has cleaned up", func() error { return noneOf(host) })
-			if len(c.lives(vm.GetUid())) != 2 {
-				t.Errorf("it lived %v", c.lives(vm.GetUid()))
+			c.Await("web", 20*time.Second, "runs elsewhere", runsElsewhereThan(host))
+			c.Eventually(20*time.Second, "the host that came back has cleaned up", func() error { return checkNoVMFiles(host) })
+			if len(c.instancesOf(vm.GetUid())) != 2 {
+				t.Errorf("it lived %v", c.instancesOf(vm.GetUid()))
 			}
 		})
 	}
 }
 
-// A pause past the lease and not past the window: the VM has ended, and comes
-// back by itself, there or elsewhere.
-func TestStopDaemonShortly(t *testing.T) {
+// The daemon is stopped past its lease, but not past the fence window. The VM ends, and restarts
+// there or elsewhere.
+func TestVMRestartsAfterShortDaemonStop(t *testing.T) {
 	t.Parallel()
-	c := up(t, 3)
-	host := c.Node(c.other(c.Leader()))
-	vm := c.pinned(c.index(host), "web")
+	c := startCluster(t, 3)
+	host := c.Node(c.otherIndex(c.Leader()))
+	vm := c.createOnNode(c.indexOf(host), "web")
 	host.Signal(syscall.SIGSTOP)
-	end := c.awaitEnd(vm.GetUid(), shortL+late)
+	end := c.awaitEnd(vm.GetUid(), shortLeaseTime+killSlack)
 	host.Signal(syscall.SIGCONT)
 	c.awaitBeat(vm.GetUid(), 2)
-	t.Logf("it lives again %s after its end", c.lives(vm.GetUid())[1].first-end)
+	t.Logf("it lives again %s after its end", c.instancesOf(vm.GetUid())[1].first-end)
 	c.AwaitReady()
 	c.Await("web", 20*time.Second, "runs", isRunning)
 }

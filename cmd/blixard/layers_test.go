@@ -72,7 +72,7 @@ func TestLayerAfterHostLoss(t *testing.T) {
 		c.Must("exec", vm, "sh", "-c", "touch /srv/file; sync")
 	}
 	c.Node(3).Lose()
-	c.Await("leaves", bootPatience, "runs elsewhere", runsOff(c.Node(3)))
+	c.Await("leaves", bootTimeout, "runs elsewhere", runsElsewhereThan(c.Node(3)))
 	c.expectOutput(`^$`, "exec", "leaves", "ls", "/srv")
 	if host := c.HostOf("stays"); host != c.Node(3) {
 		t.Errorf("a VM with a layer was moved to %s", host.Name)
@@ -101,7 +101,7 @@ func TestLayerThatGrowsOnNearlyFullDiskPausesItsVM(t *testing.T) {
 	if err := syscall.Fallocate(int(filler.Fd()), 0, 0, freeBytes()-50<<20); err != nil {
 		t.Fatal(err)
 	}
-	c.Await("writer", bootPatience, "is paused", func(vm *logv1.VM, _ string) bool { return vm.GetStatus().GetReason() == "DiskFull" })
+	c.Await("writer", bootTimeout, "is paused", func(vm *logv1.VM, _ string) bool { return vm.GetStatus().GetReason() == "DiskFull" })
 	c.expectOutput(`paused.*nearly full`, "vm", "explain", "writer")
 	if free := freeBytes(); free < 20<<20 {
 		t.Errorf("the VM was paused with only %d bytes left", free)
@@ -109,7 +109,7 @@ func TestLayerThatGrowsOnNearlyFullDiskPausesItsVM(t *testing.T) {
 	if err := filler.Truncate(0); err != nil {
 		t.Fatal(err)
 	}
-	c.Await("writer", bootPatience, "resumes", isRunning)
+	c.Await("writer", bootTimeout, "resumes", isRunning)
 	c.Must("exec", "writer", "sh", "-c", "cp /file /copy && sync")
 }
 
@@ -157,7 +157,7 @@ func TestRunWithoutRoot(t *testing.T) {
 		cmd := exec.Command(filepath.Join(bin, "blixard"), args...)
 		cmd.Dir, cmd.Env = home, []string{"HOME=" + home, "XDG_RUNTIME_DIR=" + home, "PATH=" + os.Getenv("PATH"), "BLIXARD_KVM=no"}
 		cmd.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: user, Gid: user}}
-		r := run1(t, cmd, "")
+		r := runAndCapture(t, cmd, "")
 		if r.code != 0 {
 			t.Fatalf("%v: %v", args, r)
 		}
@@ -167,7 +167,7 @@ func TestRunWithoutRoot(t *testing.T) {
 	if out := must("run", "--rm", image, "sh", "-c", "touch /file /data/file && id -un && ls /sys/class/net"); !strings.HasPrefix(out, "root\ne") {
 		t.Errorf("the output is %q", out)
 	}
-	eventually(t, bootPatience, "--rm deletes the volume of the image", func() error {
+	eventually(t, bootTimeout, "--rm deletes the volume of the image", func() error {
 		if out := must("volume", "list", "-o", "name"); out != "" {
 			return errors.New(out)
 		}
@@ -185,7 +185,7 @@ func TestRunningLocalClusterReturnsAfterReboot(t *testing.T) {
 	}
 	await := func(script string) {
 		t.Helper()
-		c.Eventually(bootPatience, script, func() error {
+		c.Eventually(bootTimeout, script, func() error {
 			if r := c.Run("exec", "machine", "sh", "-c", "sleep 1; "+script); r.code != 0 {
 				return errors.New(r.String())
 			}

@@ -24,16 +24,15 @@ import (
 	"github.com/blixard/blixard/vmm/runner/cgroup"
 )
 
-// How many lifecycles TestNothingIsLeft lives, and with which chance; scripts/soak
-// lifecycles sets them.
+// These variables set the number of lifecycles and the seed of TestNothingIsLeft. 'scripts/soak
+// lifecycles' uses them.
 const (
 	lifecyclesEnv = "BLIXARD_LIFECYCLES"
 	leakSeedEnv   = "BLIXARD_LEAK_SEED"
 )
 
-// VMs live random lives while daemons, shims and hypervisors are killed. When all are
-// deleted, the machine is as it was: no process, link, socket, cgroup or file more,
-// and no address or room in use.
+// VMs go through random lifecycles while daemons, shims and hypervisors are killed. After all VMs
+// are deleted, no process, link, socket, cgroup, file, address or reservation remains.
 func TestNothingIsLeft(t *testing.T) {
 	t.Parallel()
 	lives := 8
@@ -49,20 +48,20 @@ func TestNothingIsLeft(t *testing.T) {
 		seed = rand.Uint64() % 1_000_000
 	}
 	t.Logf("%s=%d %s=%d", lifecyclesEnv, lives, leakSeedEnv, seed)
-	c := up(t, 3, networked(t))
-	l := &leaks{Cluster: c, mark: fmt.Sprintf("leak-%d-%d", os.Getpid(), seed), qemu: realGuests(t)}
+	c := startCluster(t, 3, withNamespaces(t))
+	l := &leaks{Cluster: c, mark: fmt.Sprintf("leak-%d-%d", os.Getpid(), seed), qemu: canRunGuests(t)}
 	if l.qemu {
 		pushGuest(c)
 		c.Must("network", "create", "lan", "10.253.9.0/24")
 	}
-	l.sees()
-	// Once through everything first, so that what is made once is there.
-	l.live("warm", rand.New(rand.NewPCG(seed, 0)), false)
+	l.checkDetection()
+	// Warm up first, so that the baseline includes resources that are created only once.
+	l.runLifecycle("warm", rand.New(rand.NewPCG(seed, 0)), false)
 	if l.qemu {
-		l.live("warmer", rand.New(rand.NewPCG(seed, 1)), true)
+		l.runLifecycle("warmer", rand.New(rand.NewPCG(seed, 1)), true)
 	}
-	l.settle()
-	before := l.list()
+	l.deleteAll()
+	before := l.listResources()
 
 	names := make(chan int)
 	done := make(chan struct{})
@@ -70,12 +69,12 @@ func TestNothingIsLeft(t *testing.T) {
 	for range 4 {
 		wait.Go(func() {
 			for i := range names {
-				l.live(fmt.Sprintf("vm%d", i), rand.New(rand.NewPCG(seed, uint64(i)+10)), l.qemu && i%5 == 0)
+				l.runLifecycle(fmt.Sprintf("vm%d", i), rand.New(rand.NewPCG(seed, uint64(i)+10)), l.qemu && i%5 == 0)
 			}
 		})
 	}
 	var killer sync.WaitGroup
-	killer.Go(func() { l.kills(rand.New(rand.NewPCG(seed, 2)), done) })
+	killer.Go(func() { l.killDaemons(rand.New(rand.NewPCG(seed, 2)), done) })
 	for i := range lives {
 		names <- i
 	}
@@ -83,13 +82,13 @@ func TestNothingIsLeft(t *testing.T) {
 	wait.Wait()
 	close(done)
 	killer.Wait()
-	l.settle()
+	l.deleteAll()
 	t.Logf("%d lifecycles: %v", lives, l.counts)
 
-	// What is on its way out has a while to go.
+	// Cleanup is asynchronous.
 	var more []string
 	for end := time.Now().Add(60 * time.Second); ; time.Sleep(time.Second) {
-		if more = l.more(before); len(more) == 0 || time.Now().After(end) {
+		if more = l.addedSince(before); len(more) == 0 || time.Now().After(end) {
 			break
 		}
 	}
@@ -101,8 +100,8 @@ func TestNothingIsLeft(t *testing.T) {
 	}
 }
 
-// realGuests says whether there is what a real guest needs.
-func realGuests(t *testing.T) bool {
+// canRunGuests reports whether this machine can run real guests.
+func canRunGuests(t *testing.T) bool {
 	skipped := true
 	t.Run("with real guests", func(t *testing.T) {
 		guestFiles(t)
@@ -111,26 +110,27 @@ func realGuests(t *testing.T) bool {
 	return !skipped
 }
 
-// leaks are VMs that live at random.
+// leaks runs random lifecycles of VMs, and lists the resources that remain.
 type leaks struct {
 	*Cluster
 	mark string // in the environment of every program
 	qemu bool
-	// cgroups are the names of the daemons' own.
+	// cgroups are the names of the daemons' cgroup trees.
 	cgroups []string
 
 	mu     sync.Mutex
 	counts map[string]int
-	daemon sync.RWMutex // held while one is down: nobody looks into its directories
+	daemon sync.RWMutex // locked while a daemon is killed or started
 }
 
-// sees makes sure that what lives is seen: a list of nothing would be of no use.
-func (l *leaks) sees() {
+// checkDetection checks that listResources finds the resources of a running VM. Otherwise, the test
+// would pass vacuously.
+func (l *leaks) checkDetection() {
 	l.t.Helper()
 	for _, n := range l.nodes {
 		l.cgroups = append(l.cgroups, cgroup.Name(n.Identity()))
 	}
-	before := l.list()
+	before := l.listResources()
 	l.Must("vm", "create", "seen", "--process", "--memory", "32", "--env", "LEAK="+l.mark, "--", "/bin/sh", "-c", "while :; do sleep 0.2; done")
 	want := []string{"process 1 of sh -c", "file " + l.HostOf("seen").Data, "socket ", "room on"}
 	if tree, err := cgroup.Open("", "seen"); err == nil {
@@ -141,16 +141,16 @@ func (l *leaks) sees() {
 		l.Must("vm", "create", "seen2", "--kernel", "kernel", "--initrd", "guest", "--memory", "128", "--network", "lan")
 		want = append(want, "process 1 of qemu-system-x86_64", "link bt", "link bb", "addresses: ")
 	}
-	more := strings.Join(l.more(before), "\n")
+	more := strings.Join(l.addedSince(before), "\n")
 	for _, w := range want {
 		if !strings.Contains(more, w) {
 			l.t.Errorf("a VM lives, and %q is not in what is seen of it:\n%s", w, more)
 		}
 	}
-	l.settle()
+	l.deleteAll()
 }
 
-func (l *leaks) count(what string) {
+func (l *leaks) countOperation(what string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.counts == nil {
@@ -159,20 +159,20 @@ func (l *leaks) count(what string) {
 	l.counts[what]++
 }
 
-// live is the life of one VM. What is asked at a bad moment may be refused.
-func (l *leaks) live(name string, r *rand.Rand, guest bool) {
+// runLifecycle creates a VM, applies random operations, and deletes it. Operations may be refused.
+func (l *leaks) runLifecycle(name string, r *rand.Rand, guest bool) {
 	args := []string{"--no-wait", "vm", "create", name, "--process", "--memory", "32", "--env", "LEAK=" + l.mark, "--stop-grace", "500ms", "--", "/bin/sh", "-c", "while :; do sleep 0.2; done"}
 	if guest {
 		args = []string{"--no-wait", "vm", "create", name, "--kernel", "kernel", "--initrd", "guest", "--memory", "128", "--network", "lan", "--disk", "name=data,size=16", "--on-host-loss", "replace", "--stop-grace", "500ms"}
 		switch r.IntN(3) {
-		case 0: // one that has a saved boot
+		case 0: // with a saved boot
 			args = []string{"--no-wait", "vm", "create", name, "--kernel", "kernel", "--initrd", "guest", "--memory", "128", "--network", "lan", "--warm", "--stop-grace", "500ms"}
-		case 1: // one with a volume of the cluster, and a port of its host
-			l.try("create volume", "--no-wait", "volume", "create", "data-"+name, "--size", "16")
+		case 1: // with a volume and a host port
+			l.tryCommand("create volume", "--no-wait", "volume", "create", "data-"+name, "--size", "16")
 			args = []string{"--no-wait", "vm", "create", name, "--kernel", "kernel", "--initrd", "guest", "--memory", "128", "--volume", "data-" + name, "-p", fmt.Sprintf("127.0.0.1:%d:7", 20000+r.IntN(10000)), "--stop-grace", "500ms"}
 		}
 	}
-	l.try("create", args...)
+	l.tryCommand("create", args...)
 	verbs := []string{"stop", "start", "restart", "pause", "resume", "update", "kill", "kill shim", "migrate", "migrate offline"}
 	if guest {
 		verbs = append(verbs, "snapshot", "go back", "clone", "snapshot", "migrate", "migrate")
@@ -181,36 +181,36 @@ func (l *leaks) live(name string, r *rand.Rand, guest bool) {
 		time.Sleep(time.Duration(r.IntN(1500)) * time.Millisecond)
 		switch what := verbs[r.IntN(len(verbs))]; what {
 		case "update":
-			l.try(what, "--no-wait", "vm", "update", name, "--memory", fmt.Sprint(64+r.IntN(64)), "--restart")
+			l.tryCommand(what, "--no-wait", "vm", "update", name, "--memory", fmt.Sprint(64+r.IntN(64)), "--restart")
 		case "kill", "kill shim":
-			l.kill(name, what)
+			l.killProcess(name, what)
 		case "migrate offline":
-			l.try(what, "--no-wait", "vm", "migrate", "--offline", name)
+			l.tryCommand(what, "--no-wait", "vm", "migrate", "--offline", name)
 		case "snapshot":
-			l.try(what, "--no-wait", "snapshot", "create", name, "snap-"+name)
+			l.tryCommand(what, "--no-wait", "snapshot", "create", name, "snap-"+name)
 		case "go back":
-			l.try(what, "--no-wait", "snapshot", "restore", "snap-"+name)
+			l.tryCommand(what, "--no-wait", "snapshot", "restore", "snap-"+name)
 		case "clone":
-			l.try(what, "--no-wait", "vm", "clone", "snap-"+name, name+"-clone")
+			l.tryCommand(what, "--no-wait", "vm", "clone", "snap-"+name, name+"-clone")
 		default:
-			l.try(what, "--no-wait", "vm", what, name)
+			l.tryCommand(what, "--no-wait", "vm", what, name)
 		}
 	}
 	time.Sleep(time.Duration(r.IntN(1000)) * time.Millisecond)
-	l.try("delete", "--no-wait", "vm", "delete", "-y", name)
+	l.tryCommand("delete", "--no-wait", "vm", "delete", "-y", name)
 }
 
-// try does what may be refused, and is done again where nobody answers.
-func (l *leaks) try(what string, args ...string) {
+// tryCommand repeats a command until it succeeds or is refused.
+func (l *leaks) tryCommand(what string, args ...string) {
 	end := time.Now().Add(90 * time.Second)
 	for {
 		r := l.Run(args...)
 		switch r.code {
 		case 0:
-			l.count(what)
+			l.countOperation(what)
 			return
-		case failure.ExitConflict, failure.ExitNotFound, failure.ExitUsage: // as things are
-			l.count(what + " refused")
+		case failure.ExitConflict, failure.ExitNotFound, failure.ExitUsage: // not valid in the current state
+			l.countOperation(what + " refused")
 			return
 		}
 		if time.Now().After(end) {
@@ -221,11 +221,11 @@ func (l *leaks) try(what string, args ...string) {
 	}
 }
 
-// kill ends the program of a VM, or its shim, wherever it runs.
-func (l *leaks) kill(name, what string) {
+// killProcess kills the process of a VM or its shim, on any node.
+func (l *leaks) killProcess(name, what string) {
 	l.daemon.RLock()
 	defer l.daemon.RUnlock()
-	r, err := l.Client().API.VM.GetVM(ctx(l.t), connect.NewRequest(&blixardv1.GetVMRequest{Name: name, Stale: true}))
+	r, err := l.Client().API.VM.GetVM(testContext(l.t), connect.NewRequest(&blixardv1.GetVMRequest{Name: name, Stale: true}))
 	if err != nil {
 		return
 	}
@@ -239,7 +239,7 @@ func (l *leaks) kill(name, what string) {
 			pid = parentOf(pid)
 		}
 		if pid > 1 && syscall.Kill(pid, syscall.SIGKILL) == nil {
-			l.count(what)
+			l.countOperation(what)
 		}
 	}
 }
@@ -254,9 +254,9 @@ func parentOf(pid int) int {
 	return ppid
 }
 
-// kills kills daemons, one at a time, and starts them again, at once or after their
-// lease.
-func (l *leaks) kills(r *rand.Rand, done chan struct{}) {
+// killDaemons kills random daemons, one at a time, until done is closed. Each is restarted at once
+// or after its lease has expired.
+func (l *leaks) killDaemons(r *rand.Rand, done chan struct{}) {
 	for {
 		select {
 		case <-done:
@@ -266,11 +266,11 @@ func (l *leaks) kills(r *rand.Rand, done chan struct{}) {
 		n := l.nodes[r.IntN(len(l.nodes))]
 		l.daemon.Lock()
 		n.Kill()
-		l.count("kill daemon")
+		l.countOperation("kill daemon")
 		l.daemon.Unlock()
 		if r.IntN(3) == 0 {
 			time.Sleep(6 * time.Second)
-			l.count("kill daemon for long")
+			l.countOperation("kill daemon for long")
 		}
 		l.daemon.Lock()
 		n.Start()
@@ -278,14 +278,14 @@ func (l *leaks) kills(r *rand.Rand, done chan struct{}) {
 	}
 }
 
-// settle deletes whatever there is, and waits until the cluster knows of none.
-func (l *leaks) settle() {
+// deleteAll deletes all snapshots, VMs and volumes, and waits until they are gone.
+func (l *leaks) deleteAll() {
 	l.t.Helper()
 	for _, n := range l.nodes {
 		n.Await()
 	}
 	l.AwaitReady()
-	// A snapshot goes before its VM does, and a volume after: each is removed in turn.
+	// Snapshots are deleted before their VMs, and volumes after them.
 	for _, kind := range []string{"snapshot", "vm", "volume"} {
 		l.Eventually(2*time.Minute, "no "+kind+" is left", func() error {
 			r := l.Run(kind, "list", "-o", "name")
@@ -303,15 +303,15 @@ func (l *leaks) settle() {
 	}
 }
 
-// list is everything of ours on this machine, in words.
-func (l *leaks) list() map[string]bool {
+// listResources returns a description of each resource that the cluster uses on this machine.
+func (l *leaks) listResources() map[string]bool {
 	all := map[string]bool{}
 	add := func(format string, args ...any) { all[fmt.Sprintf(format, args...)] = true }
-	for _, p := range l.processes() {
+	for _, p := range l.listProcesses() {
 		add("process %s", p)
 	}
 	for i, n := range l.nodes {
-		out, err := exec.Command("ip", "-n", l.network.ns(i+1), "-o", "link").CombinedOutput()
+		out, err := exec.Command("ip", "-n", l.network.namespaceOf(i+1), "-o", "link").CombinedOutput()
 		if err != nil {
 			l.t.Fatalf("list the links of %s: %v: %s", n.Name, err, out)
 		}
@@ -320,7 +320,7 @@ func (l *leaks) list() map[string]bool {
 		}
 		for _, dir := range []string{n.RunAt, n.Data} {
 			filepath.WalkDir(dir, func(path string, d fs.DirEntry, err error) error {
-				if err == nil && !passing.MatchString(path) {
+				if err == nil && !transientFiles.MatchString(path) {
 					add("%s %s", map[bool]string{true: "socket", false: "file"}[d.Type()&fs.ModeSocket != 0], path)
 				}
 				return nil
@@ -333,7 +333,7 @@ func (l *leaks) list() map[string]bool {
 		}
 		return nil
 	})
-	r, err := l.Client().API.Node.ListNodes(ctx(l.t), connect.NewRequest(&blixardv1.ListNodesRequest{}))
+	r, err := l.Client().API.Node.ListNodes(testContext(l.t), connect.NewRequest(&blixardv1.ListNodesRequest{}))
 	if err != nil {
 		l.t.Fatal(err)
 	}
@@ -350,13 +350,12 @@ func (l *leaks) list() map[string]bool {
 	return all
 }
 
-// passing names files that come and go with no VM: the databases' own, and the leases
-// of each epoch, of which the newest stay.
-var passing = regexp.MustCompile(`/leases/|/artifacts/|\.tmp$`)
+// transientFiles matches files that change independently of VMs: leases, artifacts and temporary
+// files.
+var transientFiles = regexp.MustCompile(`/leases/|/artifacts/|\.tmp$`)
 
-// processes are those that have to do with this cluster, by what they are and have:
-// how many there are of each.
-func (l *leaks) processes() []string {
+// listProcesses counts the processes of this cluster, by program and first argument.
+func (l *leaks) listProcesses() []string {
 	dirs, _ := filepath.Glob("/proc/[0-9]*")
 	found := map[string]int{}
 	for _, dir := range dirs {
@@ -382,9 +381,9 @@ func (l *leaks) processes() []string {
 	return list
 }
 
-// more is what is there now and was not.
-func (l *leaks) more(before map[string]bool) (more []string) {
-	now := l.list()
+// addedSince returns the current resources that are not in before.
+func (l *leaks) addedSince(before map[string]bool) (more []string) {
+	now := l.listResources()
 	for _, what := range slices.Sorted(maps.Keys(now)) {
 		if !before[what] {
 			more = append(more, what)

@@ -21,11 +21,11 @@ import (
 	"github.com/blixard/blixard/rpc/client"
 )
 
-// ticker is a program that says something every 50 ms.
+// ticker holds the flags for a process VM that prints a line every 50 ms.
 var ticker = []string{"--process", "--memory", "64", "--", "/bin/sh", "-c", `i=0; while :; do i=$((i+1)); echo "tick $i"; sleep 0.05; done`}
 
-// create makes a ticker that starts elsewhere, with a new directory, if its host is lost.
-func create(name string, more ...string) []string {
+// createTicker returns the command that creates a ticker VM, which is replaced if its host is lost.
+func createTicker(name string, more ...string) []string {
 	return slices.Concat([]string{"vm", "create", name, "--on-host-loss", "replace"}, more, ticker)
 }
 
@@ -33,13 +33,12 @@ func phaseIs(p logv1.Phase) func(*logv1.VM, string) bool {
 	return func(v *logv1.VM, _ string) bool { return v.GetStatus().GetPhase() == p }
 }
 
-// One node and one program: every verb of a VM's life.
-func TestLifeOfAVM(t *testing.T) {
+func TestVMLifecycleCommandsWork(t *testing.T) {
 	t.Parallel()
-	c := up(t, 1)
+	c := startCluster(t, 1)
 	n := c.Node(1)
 
-	out := c.Must(create("web", "--label", "app=web")...)
+	out := c.Must(createTicker("web", "--label", "app=web")...)
 	if !strings.Contains(out, "Running") || !strings.Contains(out, "process (no isolation)") {
 		t.Errorf("create says:\n%s", out)
 	}
@@ -102,9 +101,9 @@ func TestLifeOfAVM(t *testing.T) {
 // when the VM is deleted.
 func TestFollowedLogOutlivesDaemonAndMove(t *testing.T) {
 	t.Parallel()
-	c := up(t, 3)
-	c.Must(create("web", "--on-host-loss", "replace")...)
-	cmd := c.Command(ctx(t), "vm", "logs", "-f", "web")
+	c := startCluster(t, 3)
+	c.Must(createTicker("web", "--on-host-loss", "replace")...)
+	cmd := c.Command(testContext(t), "vm", "logs", "-f", "web")
 	pipe, err := cmd.StdoutPipe()
 	if err != nil {
 		t.Fatal(err)
@@ -153,13 +152,13 @@ func TestFollowedLogOutlivesDaemonAndMove(t *testing.T) {
 	}
 }
 
-func TestLogsFollow(t *testing.T) {
+func TestLogsFollowWorksThroughAnyNode(t *testing.T) {
 	t.Parallel()
-	c := up(t, 3)
-	c.Must(create("web")...)
-	// From every node, also those that do not run it.
+	c := startCluster(t, 3)
+	c.Must(createTicker("web")...)
+	// Follow the log through every node, not only the VM's host.
 	for i := 1; i <= 3; i++ {
-		cancelled, cancel := context.WithCancel(ctx(t))
+		cancelled, cancel := context.WithCancel(testContext(t))
 		cmd := c.Command(cancelled, "--server", c.Node(i).Addr, "vm", "logs", "-f", "web")
 		pipe, err := cmd.StdoutPipe()
 		if err != nil {
@@ -189,21 +188,21 @@ func TestLogsFollow(t *testing.T) {
 	}
 }
 
-func TestRequestIDs(t *testing.T) {
+func TestRequestIDMakesRetryIdempotent(t *testing.T) {
 	t.Parallel()
-	c := up(t, 1)
+	c := startCluster(t, 1)
 	id := client.NewRequestID(1)
-	c.Must(create("web", "--request-id", id)...)
+	c.Must(createTicker("web", "--request-id", id)...)
 	first, _ := c.VM("web")
-	c.Must(create("web", "--request-id", id)...) // the same again: the first answer
+	c.Must(createTicker("web", "--request-id", id)...) // a retry gets the first answer
 	if again, _ := c.VM("web"); again.GetUid() != first.GetUid() {
 		t.Errorf("a retry made %s of %s", again.GetUid(), first.GetUid())
 	}
-	r := c.Fails(failure.ExitConflict, nil, create("other", "--request-id", id)...)
+	r := c.Fails(failure.ExitConflict, nil, createTicker("other", "--request-id", id)...)
 	if !strings.Contains(r.err, id) {
 		t.Errorf("the request id is not in: %s", r.err)
 	}
-	c.Fails(failure.ExitConflict, []string{"web", "next:", "request:"}, create("web")...)
+	c.Fails(failure.ExitConflict, []string{"web", "next:", "request:"}, createTicker("web")...)
 	c.Eventually(10*time.Second, "its node's log tells of all three by that id", func() error {
 		log, err := os.ReadFile(c.Node(1).log)
 		var codes []string
@@ -220,12 +219,11 @@ func TestRequestIDs(t *testing.T) {
 	})
 }
 
-// A client that goes away loses nothing, and holds up nobody.
-func TestClientDisconnects(t *testing.T) {
+func TestCreateSurvivesClientDisconnect(t *testing.T) {
 	t.Parallel()
-	c := up(t, 1)
-	cancelled, cancel := context.WithCancel(ctx(t))
-	cmd := c.Command(cancelled, create("web")...)
+	c := startCluster(t, 1)
+	cancelled, cancel := context.WithCancel(testContext(t))
+	cmd := c.Command(cancelled, createTicker("web")...)
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
@@ -240,11 +238,11 @@ func TestClientDisconnects(t *testing.T) {
 	c.Await("web", 20*time.Second, "runs", phaseIs(logv1.Phase_PHASE_RUNNING))
 }
 
-func TestThreeNodes(t *testing.T) {
+func TestThreeNodesShareVMsAndRequests(t *testing.T) {
 	t.Parallel()
-	c := up(t, 3)
+	c := startCluster(t, 3)
 	for i := range 3 {
-		c.Must(create(fmt.Sprintf("vm%d", i))...)
+		c.Must(createTicker(fmt.Sprintf("vm%d", i))...)
 	}
 	on := map[string]bool{}
 	for i := range 3 {
@@ -257,7 +255,7 @@ func TestThreeNodes(t *testing.T) {
 	if !strings.Contains(out, "Leader:") || strings.Count(out, "voter") != 3 {
 		t.Errorf("status:\n%s", out)
 	}
-	// Any server takes any request.
+	// Every server accepts changes.
 	for i := 1; i <= 3; i++ {
 		c.Must("--server", c.Node(i).Addr, "vm", "restart", fmt.Sprintf("vm%d", i-1))
 	}
@@ -265,21 +263,21 @@ func TestThreeNodes(t *testing.T) {
 	if out := c.Must("node", "get", "n2"); !strings.Contains(out, "Cordoned") {
 		t.Errorf("node get: %s", out)
 	}
-	c.Must(create("more", "--require", "none=such", "--no-wait")...)
+	c.Must(createTicker("more", "--require", "none=such", "--no-wait")...)
 	c.Must("node", "uncordon", "n2")
 	if out := c.Must("vm", "explain", "more"); !strings.Contains(out, "none") {
 		t.Errorf("explain: %s", out)
 	}
 	c.Must("vm", "delete", "more", "vm0", "vm1", "vm2")
 	c.Fails(failure.ExitNotFound, nil, "vm", "stop", "nobody", "nothing")
-	c.Must(create("last")...)
+	c.Must(createTicker("last")...)
 	c.Fails(failure.ExitPartial, []string{"1 of 2"}, "vm", "delete", "last", "nobody")
 }
 
-func TestKillLeader(t *testing.T) {
+func TestKilledLeaderDisturbsNoVM(t *testing.T) {
 	t.Parallel()
-	c := up(t, 3, longLease)
-	c.Must(create("web")...)
+	c := startCluster(t, 3, longLease)
+	c.Must(createTicker("web")...)
 	vm, _ := c.VM("web")
 	pid := c.HostOf("web").PID(vm)
 	host := c.HostOf("web")
@@ -287,7 +285,7 @@ func TestKillLeader(t *testing.T) {
 	leader := c.Leader()
 	leader.Kill()
 	begin := time.Now()
-	c.Must(create("second", "--no-wait")...)
+	c.Must(createTicker("second", "--no-wait")...)
 	t.Logf("first write %s after the kill of the leader", time.Since(begin))
 	leader.Start().Await()
 	c.AwaitReady()
@@ -298,10 +296,10 @@ func TestKillLeader(t *testing.T) {
 }
 
 // The daemon of a VM's host is restarted and killed; the VM does not notice.
-func TestDaemonRestart(t *testing.T) {
+func TestVMSurvivesDaemonRestart(t *testing.T) {
 	t.Parallel()
-	c := up(t, 1)
-	c.Must(create("web")...)
+	c := startCluster(t, 1)
+	c.Must(createTicker("web")...)
 	vm, _ := c.VM("web")
 	n := c.Node(1)
 	pid := n.PID(vm)
@@ -327,14 +325,13 @@ func TestDaemonRestart(t *testing.T) {
 	if out := c.Must("vm", "logs", "web"); !strings.Contains(out, "tick 1\n") {
 		t.Error("the console lost its beginning")
 	}
-	c.Must("vm", "stop", "web") // the adopted VM obeys
+	c.Must("vm", "stop", "web") // an adopted VM can be stopped
 }
 
-// The host of a VM is lost; the VM comes up on another one, never twice.
-func TestLoseHost(t *testing.T) {
+func TestLoseHostMovesVM(t *testing.T) {
 	t.Parallel()
-	c := up(t, 3)
-	c.Must(create("web", "--on-host-loss", "replace")...)
+	c := startCluster(t, 3)
+	c.Must(createTicker("web", "--on-host-loss", "replace")...)
 	vm, _ := c.VM("web")
 	lost := c.HostOf("web")
 	lost.Lose()
@@ -358,17 +355,17 @@ func TestLoseHost(t *testing.T) {
 	}
 }
 
-// A minority answers stale reads and status, and says what is wrong with the rest.
-func TestNoQuorum(t *testing.T) {
+// A minority serves stale reads and the status, and fails changes.
+func TestNoQuorumAllowsOnlyStaleReads(t *testing.T) {
 	t.Parallel()
-	c := up(t, 3)
-	c.Must(create("web")...)
+	c := startCluster(t, 3)
+	c.Must(createTicker("web")...)
 	c.Node(2).Signal(syscall.SIGSTOP)
 	c.Node(3).Signal(syscall.SIGSTOP)
 	defer c.Node(2).Signal(syscall.SIGCONT)
 	defer c.Node(3).Signal(syscall.SIGCONT)
 	one := []string{"--server", c.Node(1).Addr, "--timeout", "6s"}
-	r := c.Run(append(one, create("late")...)...)
+	r := c.Run(append(one, createTicker("late")...)...)
 	if r.code != failure.ExitNoQuorum && r.code != failure.ExitTimeout {
 		t.Errorf("create without a quorum: %v", r)
 	}
@@ -380,12 +377,12 @@ func TestNoQuorum(t *testing.T) {
 	}
 }
 
-// A real microVM: its console, the power button, and the loss of its host. The
-// client's files are gone once create has returned.
-func TestRealVM(t *testing.T) {
+// A real microVM has a console, reacts to the power button, and survives the loss of its host. The
+// client's files are deleted once create has returned.
+func TestRealVMStopsAndFailsOver(t *testing.T) {
 	kernel, initrd := guestFiles(t)
 	t.Parallel()
-	c := up(t, 3)
+	c := startCluster(t, 3)
 	client := t.TempDir()
 	for _, f := range []string{kernel, initrd} {
 		b, err := os.ReadFile(f)
@@ -429,11 +426,10 @@ func TestRealVM(t *testing.T) {
 	c.Must("vm", "delete", "web")
 }
 
-// curl is a client, too.
-func TestCurl(t *testing.T) {
+func TestAPIAcceptsPlainJSON(t *testing.T) {
 	t.Parallel()
-	c := up(t, 1)
-	r, err := c.Client().API.VM.ListVMs(ctx(t), connect.NewRequest(&blixardv1.ListVMsRequest{}))
+	c := startCluster(t, 1)
+	r, err := c.Client().API.VM.ListVMs(testContext(t), connect.NewRequest(&blixardv1.ListVMsRequest{}))
 	if err != nil || len(r.Msg.GetVms()) != 0 {
 		t.Fatal(r, err)
 	}

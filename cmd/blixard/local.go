@@ -28,8 +28,8 @@ import (
 	"github.com/blixard/blixard/vmm/shim/vmdir"
 )
 
-// localCluster is the cluster that 'blixard run' starts where there is none: one node that only
-// programs of its machine reach, by a Unix socket.
+// localCluster is the cluster that 'blixard run' starts on demand: a single node that listens only
+// on a Unix socket.
 //
 //	DATA/local.json   exists once the cluster was started; see localState
 //	DATA/local.lock   held by the command that starts or stops the cluster
@@ -52,17 +52,17 @@ type localState struct {
 	VMs map[string]string `json:"vms,omitempty"`
 }
 
-// startsLocal says whether a command starts a local cluster that does not run. After a reboot, every
-// command does.
+// startsLocal determines when a command starts the local cluster. After a reboot, every command
+// does.
 type startsLocal int
 
 const (
 	ifItShouldRun startsLocal = iota
 	ifItExists                // also after 'blixard down'
-	always                    // also the first one
+	always                    // also if it has to be created
 )
 
-// localStarter is a command that does more than ifItShouldRun.
+// localStarter is a command that overrides the default, ifItShouldRun.
 type localStarter interface{ startsLocal() startsLocal }
 
 func (c *VMCreateCmd) startsLocal() startsLocal { return always }
@@ -80,15 +80,15 @@ func newLocalCluster(t *terminal) *localCluster {
 		run:  cmp.Or(os.Getenv("BLIXARD_RUN_DIR"), runner.DefaultRunRoot())}
 }
 
-// find returns the address of the node on this machine, and starts the local cluster if need be.
-func (l *localCluster) find(ctx context.Context, starts startsLocal) (string, error) {
+// findOrStart returns the address of the node on this machine, and starts the local cluster if need be.
+func (l *localCluster) findOrStart(ctx context.Context, starts startsLocal) (string, error) {
 	own := filepath.Join(l.run, socket.Name)
 	for _, path := range []string{own, filepath.Join("/run/blixard", socket.Name)} {
-		if socket.CheckDir(filepath.Dir(path)) == nil && listens("unix", path) {
+		if socket.CheckDir(filepath.Dir(path)) == nil && isListening("unix", path) {
 			return client.UnixScheme + path, nil
 		}
 	}
-	state, err := l.read()
+	state, err := l.readState()
 	started := err == nil
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
 		return "", err
@@ -105,11 +105,11 @@ func (l *localCluster) find(ctx context.Context, starts startsLocal) (string, er
 		}
 		return "", f
 	}
-	return client.UnixScheme + own, l.start(ctx)
+	return client.UnixScheme + own, l.startCluster(ctx)
 }
 
-// listens reports whether a program accepts connections at an address.
-func listens(network, address string) bool {
+// isListening reports whether a program accepts connections at an address.
+func isListening(network, address string) bool {
 	c, err := net.DialTimeout(network, address, time.Second)
 	if err == nil {
 		c.Close()
@@ -117,7 +117,7 @@ func listens(network, address string) bool {
 	return err == nil
 }
 
-func (l *localCluster) read() (s localState, err error) {
+func (l *localCluster) readState() (s localState, err error) {
 	b, err := os.ReadFile(filepath.Join(l.data, localStateFile))
 	if err == nil {
 		err = json.Unmarshal(b, &s)
@@ -125,7 +125,7 @@ func (l *localCluster) read() (s localState, err error) {
 	return s, err
 }
 
-func (l *localCluster) write(s localState) error {
+func (l *localCluster) writeState(s localState) error {
 	b, _ := json.Marshal(s)
 	file := filepath.Join(l.data, localStateFile)
 	if err := os.WriteFile(file+".new", append(b, '\n'), 0o600); err != nil {
@@ -134,8 +134,8 @@ func (l *localCluster) write(s localState) error {
 	return os.Rename(file+".new", file)
 }
 
-// hold keeps other commands from starting or stopping the cluster until release is called.
-func (l *localCluster) hold(ctx context.Context) (release func(), err error) {
+// acquireLock keeps other commands from starting or stopping the cluster until release is called.
+func (l *localCluster) acquireLock(ctx context.Context) (release func(), err error) {
 	if err := os.MkdirAll(l.data, 0o700); err != nil {
 		return nil, err
 	}
@@ -161,14 +161,14 @@ func (l *localCluster) hold(ctx context.Context) (release func(), err error) {
 	}
 }
 
-// start starts the daemon, and the VMs that 'blixard down' has stopped.
-func (l *localCluster) start(ctx context.Context) error {
-	release, err := l.hold(ctx)
+// startCluster starts the daemon, and the VMs that 'blixard down' has stopped.
+func (l *localCluster) startCluster(ctx context.Context) error {
+	release, err := l.acquireLock(ctx)
 	if err != nil {
 		return err
 	}
 	defer release()
-	state, err := l.read()
+	state, err := l.readState()
 	first := errors.Is(err, os.ErrNotExist)
 	if err != nil && !first {
 		return err
@@ -182,51 +182,51 @@ func (l *localCluster) start(ctx context.Context) error {
 	case first:
 		state.Flags = []string{"--allow=process,nix"}
 	}
-	p := l.progress()
-	defer p.done()
-	p.say("starting the local cluster")
-	if !listens("unix", filepath.Join(l.run, socket.Name)) {
-		ended, err := l.serve(state.Flags)
+	p := l.newProgress()
+	defer p.clearLine()
+	p.setLine("starting the local cluster")
+	if !isListening("unix", filepath.Join(l.run, socket.Name)) {
+		ended, err := l.startDaemon(state.Flags)
 		if err == nil {
-			err = l.ready(ctx, ended)
+			err = l.awaitReady(ctx, ended)
 		}
 		if err != nil {
-			return l.failed(err)
+			return l.startError(err)
 		}
 	}
-	if err := l.write(localState{Flags: state.Flags}); err != nil {
+	if err := l.writeState(localState{Flags: state.Flags}); err != nil {
 		return err
 	}
-	p.done()
+	p.clearLine()
 	if first && l.node != nil {
 		fmt.Fprintf(l.err, "Started a node on this machine. Its data are in %s.\n", l.data)
 	} else if first {
 		fmt.Fprintf(l.err, "Started a cluster on this machine. Its data are in %s, and 'blixard down' stops it.\n", l.data)
 	}
-	return l.resume(ctx, state.VMs)
+	return l.restartVMs(ctx, state.VMs)
 }
 
-// failed adds the end of the daemon's log.
-func (l *localCluster) failed(err error) error {
+// startError returns the error for a failed start, and prints the end of the daemon's log file.
+func (l *localCluster) startError(err error) error {
 	f := &failure.Failure{Code: failure.ExitError, What: "the local cluster did not start", Why: err.Error(), Next: "see " + filepath.Join(l.data, localLogFile)}
-	if l.systemd() {
+	if l.usesSystemd() {
 		f.Next = "see journalctl -u " + localUnit
 		return f
 	}
-	fmt.Fprintf(l.err, "--- the end of %s\n%s\n", filepath.Join(l.data, localLogFile), tail(filepath.Join(l.data, localLogFile), 2000))
+	fmt.Fprintf(l.err, "--- the end of %s\n%s\n", filepath.Join(l.data, localLogFile), readTail(filepath.Join(l.data, localLogFile), 2000))
 	return f
 }
 
-// serve starts the daemon: as a service, or as a process of its own session. ended is closed when
+// startDaemon starts the daemon: as a service, or as a process of its own session. ended is closed when
 // the process has ended; it is nil for a service.
-func (l *localCluster) serve(flags []string) (ended chan struct{}, err error) {
+func (l *localCluster) startDaemon(flags []string) (ended chan struct{}, err error) {
 	self, err := os.Executable()
 	if err != nil {
 		return nil, err
 	}
 	args := []string{"serve", "--listen", daemon.NoPort, "--data-dir", l.data, "--run-dir", l.run}
 	args = append(args, flags...)
-	if l.systemd() {
+	if l.usesSystemd() {
 		return nil, startUnit(self, args)
 	}
 	log, err := os.OpenFile(filepath.Join(l.data, localLogFile), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
@@ -246,8 +246,9 @@ func (l *localCluster) serve(flags []string) (ended chan struct{}, err error) {
 	return ended, nil
 }
 
-// nodeEnvironment returns the environment for a daemon that a command starts. What is meant for
-// this command or for another daemon must not reach it, except for keep.
+// nodeEnvironment returns the environment for a daemon that a command starts. The result omits
+// NOTIFY_SOCKET and most BLIXARD_ variables, which are meant for this command or another daemon.
+// keep adds prefixes (after BLIXARD_) to pass on.
 func nodeEnvironment(keep ...string) []string {
 	keep = append(keep, "LOG_", "SHIM=", "KVM=", "CACHE=", "NIX")
 	return slices.DeleteFunc(os.Environ(), func(e string) bool {
@@ -266,8 +267,8 @@ func isOnlyNode(c *blixardv1.Cluster) bool {
 	return len(nodes) == 1 && nodes[0].GetName() == c.GetStatus().GetNode()
 }
 
-// ready waits until the node responds and, if it is a cluster of its own, can run VMs.
-func (l *localCluster) ready(ctx context.Context, ended chan struct{}) error {
+// awaitReady waits until the node responds and, if it is a cluster of its own, can run VMs.
+func (l *localCluster) awaitReady(ctx context.Context, ended chan struct{}) error {
 	c := l.dial()
 	defer c.Close()
 	last := errors.New("no answer")
@@ -290,8 +291,9 @@ func (l *localCluster) ready(ctx context.Context, ended chan struct{}) error {
 	}
 }
 
-// resume starts VMs again. One that can't start is reported, and keeps no command from its work.
-func (l *localCluster) resume(ctx context.Context, vms map[string]string) error {
+// restartVMs starts the VMs that 'blixard down' has stopped. A failed start is printed, and does not
+// fail the command.
+func (l *localCluster) restartVMs(ctx context.Context, vms map[string]string) error {
 	c := l.dial()
 	defer c.Close()
 	for name, uid := range vms {
@@ -308,7 +310,7 @@ type DownCmd struct{}
 
 func (c *DownCmd) Run(g *Globals, t *terminal, ctx *runContext) error {
 	l := newLocalCluster(t)
-	state, err := l.read()
+	state, err := l.readState()
 	if errors.Is(err, os.ErrNotExist) {
 		return &failure.Failure{Code: failure.ExitConflict, What: "there is no local cluster to stop", Why: "'blixard run' has not started one on this machine",
 			Next: "stop a node of another cluster with its 'blixard serve'"}
@@ -316,28 +318,28 @@ func (c *DownCmd) Run(g *Globals, t *terminal, ctx *runContext) error {
 	if err != nil {
 		return err
 	}
-	limited, cancel := context.WithTimeout(ctx, g.timeout())
+	limited, cancel := context.WithTimeout(ctx, g.timeoutOrDefault())
 	defer cancel()
-	release, err := l.hold(limited)
+	release, err := l.acquireLock(limited)
 	if err != nil {
 		return err
 	}
 	defer release()
-	if listens("unix", filepath.Join(l.run, socket.Name)) {
-		if err := l.stop(limited, &state); err != nil {
+	if isListening("unix", filepath.Join(l.run, socket.Name)) {
+		if err := l.stopCluster(limited, &state); err != nil {
 			return err
 		}
 	}
 	state.Down = true
-	return errors.Join(l.write(state), l.sweep())
+	return errors.Join(l.writeState(state), l.killOrphanedVMs())
 }
 
-// stop shuts the VMs down, then ends the daemon.
-func (l *localCluster) stop(ctx context.Context, state *localState) error {
+// stopCluster shuts the VMs down, then ends the daemon.
+func (l *localCluster) stopCluster(ctx context.Context, state *localState) error {
 	c := l.dial()
 	defer c.Close()
-	p := l.progress()
-	defer p.done()
+	p := l.newProgress()
+	defer p.clearLine()
 	self, err := c.API.Cluster.GetCluster(ctx, connect.NewRequest(&blixardv1.GetClusterRequest{}))
 	if err != nil {
 		return err
@@ -346,9 +348,9 @@ func (l *localCluster) stop(ctx context.Context, state *localState) error {
 		if name := self.Msg.GetStatus().GetNode(); l.hasLiveVMs() {
 			return &failure.Failure{Code: failure.ExitConflict, What: "the node " + name + " runs VMs of a cluster with other machines", Next: "blixard node drain --stop-local " + name}
 		}
-		return l.end(ctx)
+		return l.stopDaemon(ctx)
 	}
-	p.say("stopping the VMs")
+	p.setLine("stopping the VMs")
 	running, err := runningVMs(ctx, c)
 	if err != nil {
 		return err
@@ -359,7 +361,7 @@ func (l *localCluster) stop(ctx context.Context, state *localState) error {
 	for _, vm := range running {
 		state.VMs[vm.GetName()] = vm.GetUid()
 	}
-	if err := l.write(*state); err != nil { // before the first VM is stopped: this command can be killed
+	if err := l.writeState(*state); err != nil { // before the first VM is stopped: this command can be killed
 		return err
 	}
 	var errs []error
@@ -372,14 +374,14 @@ func (l *localCluster) stop(ctx context.Context, state *localState) error {
 		}
 	}
 	for i, vm := range running {
-		p.say("stopping the VMs: %d of %d", i, len(running))
+		p.setLine("stopping the VMs: %d of %d", i, len(running))
 		_, err := c.WaitVM(ctx, &blixardv1.WaitVMRequest{Name: vm.GetName(), Uid: vm.GetUid(), Revision: vm.GetRevision(), Condition: blixardv1.VMCondition_VM_CONDITION_STOPPED})
 		if err != nil && connect.CodeOf(err) != connect.CodeNotFound {
 			errs = append(errs, err)
 		}
 	}
-	p.say("stopping the local cluster")
-	return errors.Join(errors.Join(errs...), l.end(ctx))
+	p.setLine("stopping the local cluster")
+	return errors.Join(errors.Join(errs...), l.stopDaemon(ctx))
 }
 
 // runningVMs returns the VMs that run, or will run without another command.
@@ -402,9 +404,9 @@ func runningVMs(ctx context.Context, c *client.Client) (list []*blixardv1.VM, er
 	}
 }
 
-// end ends the daemon, and waits until it has.
-func (l *localCluster) end(ctx context.Context) error {
-	if l.systemd() {
+// stopDaemon terminates the daemon, and waits for its exit.
+func (l *localCluster) stopDaemon(ctx context.Context) error {
+	if l.usesSystemd() {
 		return stopUnit()
 	}
 	conn, err := net.Dial("unix", filepath.Join(l.run, socket.Name))
@@ -451,8 +453,8 @@ func (l *localCluster) hasLiveVMs() bool {
 	})
 }
 
-// sweep ends VMs that still run: those of a daemon that was killed.
-func (l *localCluster) sweep() error {
+// killOrphanedVMs kills the VMs that a killed daemon has left running.
+func (l *localCluster) killOrphanedVMs() error {
 	dirs, err := filepath.Glob(filepath.Join(l.run, "*", "v", "*"))
 	errs := []error{err}
 	for _, dir := range dirs {

@@ -22,7 +22,7 @@ import (
 // same user.
 func TestVMCannotUseSocket(t *testing.T) {
 	t.Parallel()
-	c := up(t, 1)
+	c := startCluster(t, 1)
 	server := client.UnixScheme + filepath.Join(c.Node(1).RunAt, socket.Name)
 	script := fmt.Sprintf("%s --server %s --timeout 5s vm list; echo ended with $?; sleep 1000", filepath.Join(bin, "blixard"), server)
 	c.Must("--server", server, "vm", "create", "spy", "--process", "--", "/bin/sh", "-c", script)
@@ -36,7 +36,7 @@ func TestVMCannotUseSocket(t *testing.T) {
 		}
 		return nil
 	})
-	if log := tail(c.Node(1).log, 10_000); !strings.Contains(log, "the process belongs to a VM") {
+	if log := readTail(c.Node(1).log, 10_000); !strings.Contains(log, "the process belongs to a VM") {
 		t.Errorf("the daemon does not report it:\n%s", log)
 	}
 }
@@ -56,21 +56,21 @@ func newLocal(t testing.TB) *local {
 	l := &local{Cluster: &Cluster{t: t}, data: filepath.Join(t.TempDir(), "data"), run: run}
 	l.env = []string{"BLIXARD_SERVER=", "BLIXARD_DATA_DIR=" + l.data, "BLIXARD_RUN_DIR=" + run}
 	t.Cleanup(func() {
-		if exists(filepath.Join(l.data, localStateFile)) {
+		if fileExists(filepath.Join(l.data, localStateFile)) {
 			if r := l.Run("down"); r.code != 0 {
 				t.Errorf("down: %v", r)
 			}
 		}
 		if t.Failed() {
-			t.Logf("--- the end of the daemon's log\n%s", tail(filepath.Join(l.data, localLogFile), 6000))
+			t.Logf("--- the end of the daemon's log\n%s", readTail(filepath.Join(l.data, localLogFile), 6000))
 		}
 		os.RemoveAll(run)
 	})
 	return l
 }
 
-// daemon returns the process that serves the socket.
-func (l *local) daemon() int {
+// daemonPID returns the id of the process that serves the socket.
+func (l *local) daemonPID() int {
 	l.t.Helper()
 	conn, err := net.Dial("unix", filepath.Join(l.run, socket.Name))
 	if err != nil {
@@ -84,7 +84,7 @@ func (l *local) daemon() int {
 	return peer.PID
 }
 
-func TestLocalCluster(t *testing.T) {
+func TestLocalClusterStartsOnDemand(t *testing.T) {
 	t.Parallel()
 	l := newLocal(t)
 	l.Fails(failure.ExitError, []string{"no cluster on this machine", "blixard run IMAGE"}, "vm", "list")
@@ -94,10 +94,10 @@ func TestLocalCluster(t *testing.T) {
 	if r.code != 0 || !strings.Contains(r.err, "Started a cluster on this machine") {
 		t.Fatalf("the first VM: %v", r)
 	}
-	if out, err := exec.Command("ss", "-ltnp").Output(); err == nil && strings.Contains(string(out), fmt.Sprintf("pid=%d,", l.daemon())) {
+	if out, err := exec.Command("ss", "-ltnp").Output(); err == nil && strings.Contains(string(out), fmt.Sprintf("pid=%d,", l.daemonPID())) {
 		t.Errorf("the daemon listens on a port:\n%s", out)
 	}
-	pid := func() int { // the VM itself has another number, in its PID namespace
+	pid := func() int { // the VM sees another pid, in its PID namespace
 		for _, s := range (&Node{t: t, RunAt: l.run}).Running() {
 			return s.VM.PID
 		}
@@ -106,7 +106,7 @@ func TestLocalCluster(t *testing.T) {
 	first := pid()
 
 	// The VM survives the daemon, which the next command starts again.
-	syscall.Kill(l.daemon(), syscall.SIGKILL)
+	syscall.Kill(l.daemonPID(), syscall.SIGKILL)
 	if out := l.Must("vm", "list"); !strings.Contains(out, "Running") {
 		t.Errorf("after the end of the daemon:\n%s", out)
 	}
@@ -133,7 +133,7 @@ func TestLocalCluster(t *testing.T) {
 	})
 }
 
-// Commands that start the cluster at the same time start one daemon. If it can't start, they say why.
+// Concurrent commands start only one daemon. If it can't start, they report the cause.
 func TestLocalClusterStartsOnce(t *testing.T) {
 	t.Parallel()
 	l := newLocal(t)

@@ -1,17 +1,17 @@
-// Command blixard makes one machine out of many for microVMs.
+// Command blixard runs microVMs on a cluster of machines.
 //
-// # Map
+// Most commands are ordinary clients of the public API. grammar.go declares the commands and flags,
+// and commands_*.go implement them. They share these parts:
+//   - client.go connects to the cluster, and applies the time limit and request ids.
+//   - spec.go and specfile.go turn flags and YAML into a VMSpec.
+//   - artifact.go uploads the local files that a spec refers to.
+//   - changes.go and wait.go wait for changes, and show the progress.
+//   - output.go prints tables, JSON and YAML.
+//   - Package failure turns errors into messages and exit codes.
 //
-// The command line is a client like any other: grammar.go lists what can be
-// typed, commands_*.go carry each command out over the API, and what they share
-// is one idea a file: spec.go and specfile.go turn flags and YAML into a VMSpec,
-// artifact.go brings the client's files to the cluster, wait.go waits and shows
-// progress, output.go prints, failure.go turns errors into words and exit codes.
-//
-// serve is the other half: the production world around one core.Node. config.go
-// says what a node is told, world.go wires the real disk, network and
-// hypervisors to the node, loop.go is the one goroutine that steps it, and
-// daemon.go is its life as a process. up.go starts a few of them on one machine.
+// The other commands run nodes. serve.go builds the configuration for package daemon, which runs one
+// node. local.go starts a single node on demand, and up.go starts a development cluster on one
+// machine.
 package main
 
 import (
@@ -38,17 +38,17 @@ func main() {
 	if shims.Called() {
 		os.Exit(shims.Main())
 	}
-	os.Exit(run(os.Args[1:], os.Stdin, os.Stdout, os.Stderr))
+	os.Exit(runMain(os.Args[1:], os.Stdin, os.Stdout, os.Stderr))
 }
 
-// run is main with its world in its arguments.
-func run(args []string, in io.Reader, out, err io.Writer) int {
+// runMain is main with explicit arguments and standard files, for tests, and returns the exit code.
+func runMain(args []string, in io.Reader, out, err io.Writer) int {
 	ctx, stop := signal.NotifyContext(context.Background(), endSignals(args)...)
 	defer stop()
 	return runUntil(ctx, args, in, out, err)
 }
 
-// runUntil runs a command line until it ends or ctx does, which is an interruption.
+// runUntil runs a command line. Canceling ctx interrupts the command.
 func runUntil(ctx context.Context, args []string, in io.Reader, out, err io.Writer) int {
 	var cli CLI
 	exited := -1
@@ -56,7 +56,7 @@ func runUntil(ctx context.Context, args []string, in io.Reader, out, err io.Writ
 		kong.Name("blixard"),
 		kong.Description(description),
 		kong.ConfigureHelp(kong.HelpOptions{Compact: true, NoExpandSubcommands: true, WrapUpperBound: 100}),
-		kong.Help(help),
+		kong.Help(printHelp),
 		kong.Writers(out, err),
 		kong.Exit(func(code int) {
 			if exited < 0 {
@@ -67,7 +67,7 @@ func runUntil(ctx context.Context, args []string, in io.Reader, out, err io.Writ
 	if e != nil {
 		panic(e) // the grammar itself is wrong
 	}
-	if completes(parser) {
+	if runCompletion(parser) {
 		return 0
 	}
 	if len(args) == 0 {
@@ -84,8 +84,8 @@ func runUntil(ctx context.Context, args []string, in io.Reader, out, err io.Writ
 		}
 		return explainError(err, command, failure.UsageError(args, e), "")
 	}
-	if _, folder := k.Selected().Target.Addr().Interface().(folderWriter); !folder && !slices.Contains(outputs, cli.Output) {
-		return failure.Explain(err, failure.Usagef("--output must be one of %s, not %q", strings.Join(outputs, ", "), cli.Output), "")
+	if _, folder := k.Selected().Target.Addr().Interface().(folderWriter); !folder && !slices.Contains(outputFormats, cli.Output) {
+		return failure.Explain(err, failure.Usagef("--output must be one of %s, not %q", strings.Join(outputFormats, ", "), cli.Output), "")
 	}
 	t := &terminal{in: in, out: out, err: err, tty: isTerminal(err)}
 	e = runCommand(k, &cli.Globals, t, &runContext{ctx})
@@ -107,8 +107,7 @@ func explainError(w io.Writer, command *kong.Node, err error, requestID string) 
 	return code
 }
 
-// adviseStale adds to the failure of a read without a quorum that the command can do
-// without one, if it can.
+// adviseStale recommends --stale if a command that has this flag failed without a quorum.
 func adviseStale(command *kong.Node, err error) error {
 	if err == nil || !slices.ContainsFunc(command.Flags, func(f *kong.Flag) bool { return f.Name == "stale" }) {
 		return err
@@ -121,8 +120,8 @@ func adviseStale(command *kong.Node, err error) error {
 	return &f
 }
 
-// runCommand runs the command that was chosen. One that asks for a session in its
-// arguments gets one that is open, and closed at its end.
+// runCommand runs the selected command. If its Run method takes a session, one is opened before and
+// closed afterwards.
 func runCommand(k *kong.Context, g *Globals, t *terminal, ctx *runContext) error {
 	if c, ok := k.Selected().Target.Addr().Interface().(localStarter); ok {
 		g.local = c.startsLocal()
@@ -138,7 +137,7 @@ func runCommand(k *kong.Context, g *Globals, t *terminal, ctx *runContext) error
 	}()
 	err := k.BindSingletonProvider(func() (*session, error) {
 		var err error
-		s, err = open(g, t, ctx)
+		s, err = openSession(g, t, ctx)
 		return s, err
 	})
 	if err != nil {
@@ -156,9 +155,9 @@ Examples:
 
 ` + failure.ExitCodes
 
-// help prints the help of a command. The flags of every command are listed only by
+// printHelp prints the help of a command. The flags of every command are listed only by
 // 'blixard --help'.
-func help(options kong.HelpOptions, ctx *kong.Context) error {
+func printHelp(options kong.HelpOptions, ctx *kong.Context) error {
 	if !slices.ContainsFunc(ctx.Path, func(p *kong.Path) bool { return p.Command != nil }) {
 		return kong.DefaultHelpPrinter(options, ctx)
 	}
@@ -172,8 +171,8 @@ func help(options kong.HelpOptions, ctx *kong.Context) error {
 	return err
 }
 
-// endSignals are those that end a command. A terminal that closes ends all but the daemon,
-// and what nohup started.
+// endSignals returns the signals that end a command. They include SIGHUP, except for the daemon and
+// under nohup.
 func endSignals(args []string) []os.Signal {
 	ends := []os.Signal{os.Interrupt, syscall.SIGTERM}
 	if !slices.Contains(args, "serve") && !signal.Ignored(syscall.SIGHUP) {
@@ -185,11 +184,11 @@ func endSignals(args []string) []os.Signal {
 // runContext hands the context to kong's Run methods.
 type runContext struct{ context.Context }
 
-// terminal is where a command reads and writes.
+// terminal holds the standard files of a command.
 type terminal struct {
 	in       io.Reader
 	out, err io.Writer
 	tty      bool // err is a terminal: progress may be drawn
-	// answered is called when the user has answered a question; it may be nil.
-	answered func()
+	// onAnswer is called when the user has answered a question; it may be nil.
+	onAnswer func()
 }

@@ -20,9 +20,8 @@ import (
 	"github.com/blixard/blixard/rpc/client"
 )
 
-// scrape reads a node's /metrics as Prometheus would, and holds the names to its
-// conventions.
-func (n *Node) scrape() map[string]*dto.MetricFamily {
+// scrapeMetrics reads a node's /metrics, and lints them against the conventions of Prometheus.
+func (n *Node) scrapeMetrics() map[string]*dto.MetricFamily {
 	n.t.Helper()
 	c := client.Dial([]string{n.Socket()}, nil)
 	defer c.Close()
@@ -50,9 +49,9 @@ func (n *Node) scrape() map[string]*dto.MetricFamily {
 	return all
 }
 
-// value is that of the series with these labels, as "name", "value", ...; false:
-// there is none.
-func value(all map[string]*dto.MetricFamily, name string, labels ...string) (float64, bool) {
+// metricValue returns the value of the series with the given labels (name, value, ...), and whether
+// the series exists.
+func metricValue(all map[string]*dto.MetricFamily, name string, labels ...string) (float64, bool) {
 	want := map[string]string{}
 	for i := 0; i < len(labels); i += 2 {
 		want[labels[i]] = labels[i+1]
@@ -71,10 +70,10 @@ func value(all map[string]*dto.MetricFamily, name string, labels ...string) (flo
 	return 0, false
 }
 
-// What a node shows to Prometheus: before it is in a cluster, and while it runs VMs.
-func TestMetrics(t *testing.T) {
+// A node exports metrics while it runs VMs, and before it has joined a cluster.
+func TestMetricsReflectNodeState(t *testing.T) {
 	t.Parallel()
-	c := up(t, 1)
+	c := startCluster(t, 1)
 	n := c.Node(1)
 	c.Must("vm", "create", "busy", "--process", "--memory", "64", "--", "/bin/sh", "-c", "while :; do :; done")
 	c.Must("vm", "create", "stuck", "--process", "--memory", "64", "--require", "no=where", "--wait=false", "--", "/bin/true")
@@ -82,11 +81,11 @@ func TestMetrics(t *testing.T) {
 	busy, _ := c.VM("busy")
 	is := func(all map[string]*dto.MetricFamily, least, most float64, name string, labels ...string) {
 		t.Helper()
-		if v, ok := value(all, name, labels...); !ok || v < least || v > most {
+		if v, ok := metricValue(all, name, labels...); !ok || v < least || v > most {
 			t.Errorf("%s%v is %v (there: %t), want %v to %v", name, labels, v, ok, least, most)
 		}
 	}
-	first := n.scrape()
+	first := n.scrapeMetrics()
 	is(first, 1, 1, "blixard_build_info", "node", "n1")
 	is(first, 1, 1, "blixard_raft_leads")
 	is(first, 1, 1, "blixard_raft_quorum")
@@ -103,23 +102,23 @@ func TestMetrics(t *testing.T) {
 	is(first, 1, 64<<20, "blixard_vm_resident_memory_bytes", "vm", "busy", "uid", busy.GetUid())
 	is(first, 1, 10, "blixard_vm_processes", "vm", "busy")
 
-	before, _ := value(first, "blixard_vm_cpu_seconds_total", "vm", "busy")
+	before, _ := metricValue(first, "blixard_vm_cpu_seconds_total", "vm", "busy")
 	c.Eventually(30*time.Second, "its cpu time grows", func() error {
-		if now, _ := value(n.scrape(), "blixard_vm_cpu_seconds_total", "vm", "busy"); now < before+0.1 {
+		if now, _ := metricValue(n.scrapeMetrics(), "blixard_vm_cpu_seconds_total", "vm", "busy"); now < before+0.1 {
 			return io.ErrNoProgress
 		}
 		return nil
 	})
 	c.Must("vm", "create", "broken", "--process", "--memory", "64", "--restart", "never", "--wait=false", "--", "/nonexistent")
-	follow := c.Command(ctx(t), "events", "-f")
+	follow := c.Command(testContext(t), "events", "-f")
 	if err := follow.Start(); err != nil {
 		t.Fatal(err)
 	}
-	// What is counted as it happens.
+	// Counters grow with their events.
 	grows := func(name string, labels ...string) func() error {
 		return func() error {
-			was, _ := value(first, name, labels...)
-			if now, there := value(n.scrape(), name, labels...); !there || now <= was {
+			was, _ := metricValue(first, name, labels...)
+			if now, there := metricValue(n.scrapeMetrics(), name, labels...); !there || now <= was {
 				return fmt.Errorf("%s%v is %v (there: %t), and was %v", name, labels, now, there, was)
 			}
 			return nil
@@ -148,21 +147,21 @@ func TestMetrics(t *testing.T) {
 	_ = follow.Process.Kill()
 	_ = follow.Wait()
 	c.Eventually(30*time.Second, "a stream that was left is not open", func() error {
-		if open, _ := value(n.scrape(), "blixard_streams_open", "method", "Watch"); open != 0 {
+		if open, _ := metricValue(n.scrapeMetrics(), "blixard_streams_open", "method", "Watch"); open != 0 {
 			return fmt.Errorf("%v are", open)
 		}
 		return grows("blixard_streams_ended_total", "method", "Watch", "code", "canceled")()
 	})
 	c.Must("vm", "delete", "-y", "busy")
-	after := n.scrape()
-	if _, ok := value(after, "blixard_vm_cpu_seconds_total", "uid", busy.GetUid()); ok {
+	after := n.scrapeMetrics()
+	if _, ok := metricValue(after, "blixard_vm_cpu_seconds_total", "uid", busy.GetUid()); ok {
 		t.Error("a VM that is gone is still shown")
 	}
 	is(after, 0, 0, "blixard_vms", "phase", daemon.PhaseLabel(logv1.Phase_PHASE_RUNNING.String()))
 
 	lone := c.Add()
 	lone.Start().Await()
-	outside := lone.scrape()
+	outside := lone.scrapeMetrics()
 	is(outside, 0, 0, "blixard_cluster_member")
 	if _, ok := outside["blixard_raft_term"]; ok {
 		t.Error("a node in no cluster has a term")

@@ -21,21 +21,20 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
-// A real guest goes from host to host while it counts on its console, and on a disk of
-// its own before it says so, and echoes what it is told over one TCP connection through
-// a bridge.
+// These tests migrate a real guest that counts. The guest writes each number to its disk before it
+// prints it, and also echoes on one TCP connection through a bridge.
 
-// roamer is a guest that moves, and what was heard of it.
+// roamer observes the console output of a guest across its migrations.
 type roamer struct {
 	*Cluster
 	vm *logv1.VM
 
-	mu       sync.Mutex
-	consoles []*os.File // of every host that it was seen on, in that order
-	at       map[string]bool
-	stop     chan struct{}
-	watching sync.WaitGroup
-	two      atomic.Pointer[string] // what was seen, if two ran
+	mu         sync.Mutex
+	consoles   []*os.File // one per stay on a host, in order
+	openInodes map[string]bool
+	stop       chan struct{}
+	watching   sync.WaitGroup
+	twoCopies  atomic.Pointer[string] // set if two copies ran
 }
 
 const (
@@ -43,33 +42,32 @@ const (
 	roamDisk = "name=data,size=64"
 )
 
-var roamWords = "blixard.count=data blixard.tick=" + roamTick.String()
+var roamCmdline = "blixard.count=data blixard.tick=" + roamTick.String()
 
-func (r *roamer) console(n *Node) string {
+func (r *roamer) consolePath(n *Node) string {
 	return filepath.Join(n.Data, "host", "vms", r.vm.GetUid(), "console.log")
 }
 
-// look opens the consoles that are there: what is open can be read when it is
-// removed.
-func (r *roamer) look() {
+// openConsoles opens new console logs on all nodes, so that they stay readable after their removal.
+func (r *roamer) openConsoles() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, n := range r.nodes {
-		f, err := os.Open(r.console(n))
+		f, err := os.Open(r.consolePath(n))
 		if err != nil {
 			continue
 		}
-		key := inode(f)
-		if r.at[key] {
+		key := inodeOf(f)
+		if r.openInodes[key] {
 			f.Close()
 			continue
 		}
-		r.at[key] = true
+		r.openInodes[key] = true
 		r.consoles = append(r.consoles, f)
 	}
 }
 
-func inode(f *os.File) string {
+func inodeOf(f *os.File) string {
 	st, err := f.Stat()
 	if err != nil {
 		return ""
@@ -77,9 +75,9 @@ func inode(f *os.File) string {
 	return fmt.Sprint(st.Sys().(*syscall.Stat_t).Ino)
 }
 
-// watch looks whether two guests count at a time: two consoles that grow, one after
-// the other and again the first.
-func (r *roamer) watch() {
+// watchForTwoCopies detects two guests that count at the same time: a console grows again after a
+// later one has grown.
+func (r *roamer) watchForTwoCopies() {
 	var history []int
 	sizes := map[int]int64{}
 	for {
@@ -88,7 +86,7 @@ func (r *roamer) watch() {
 			return
 		case <-time.After(roamTick / 2):
 		}
-		r.look()
+		r.openConsoles()
 		r.mu.Lock()
 		for i, f := range r.consoles {
 			st, err := f.Stat()
@@ -98,18 +96,18 @@ func (r *roamer) watch() {
 			b, _ := io.ReadAll(io.NewSectionReader(f, sizes[i], st.Size()-sizes[i]))
 			sizes[i] = st.Size()
 			if len(strings.TrimSpace(markLine.ReplaceAllString(string(b), ""))) == 0 {
-				continue // its host says that it waits for the guest
+				continue // written by the host, not by the guest
 			}
 			if n := len(history); n == 0 || history[n-1] != i {
 				history = append(history, i)
 			}
 		}
-		// A console is a directory's: a guest that comes back has a new one.
+		// A guest that returns to a host gets a new console, so none may occur twice.
 		seen := map[int]bool{}
 		for k, i := range history {
 			if seen[i] && k > 0 {
 				s := fmt.Sprintf("consoles grew in the order %v", history)
-				r.two.CompareAndSwap(nil, &s)
+				r.twoCopies.CompareAndSwap(nil, &s)
 			}
 			seen[i] = true
 		}
@@ -122,9 +120,9 @@ var (
 	markLine = regexp.MustCompile(`\n?--- attempt \d+ ---\n|tap-up as .*\n|runner version .*\n`)
 )
 
-// said is all that was said, over all consoles, in the order of the hosts.
-func (r *roamer) said() string {
-	r.look()
+// consoleOutput returns the guest's output on all consoles, in order.
+func (r *roamer) consoleOutput() string {
+	r.openConsoles()
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	var all strings.Builder
@@ -135,11 +133,12 @@ func (r *roamer) said() string {
 	return markLine.ReplaceAllString(all.String(), "")
 }
 
-// counted is how far the guest has counted; it fails if a number is missing.
-func (r *roamer) counted() int {
+// lastCount returns the last number that the guest has printed. The test fails if a number is
+// missing.
+func (r *roamer) lastCount() int {
 	r.t.Helper()
 	last := 0
-	for _, m := range tickLine.FindAllStringSubmatch(r.said(), -1) {
+	for _, m := range tickLine.FindAllStringSubmatch(r.consoleOutput(), -1) {
 		n, err := strconv.Atoi(m[1])
 		if err != nil || n != last+1 {
 			r.t.Fatalf("after %d it counted %s (%v)", last, m[1], err)
@@ -151,12 +150,12 @@ func (r *roamer) counted() int {
 
 var countLine = regexp.MustCompile(`tick (\d+) name=roamer|disk data has counted to (\d+)`)
 
-// keptAll fails when a guest that was started anew has less on its disk than was said
-// before, on whichever host: a number is written, and flushed, before it is said.
-func (r *roamer) keptAll() {
+// checkNoLostWrites fails if a restarted guest finds a lower number on its disk than it has printed.
+// The guest flushes each number before it prints it.
+func (r *roamer) checkNoLostWrites() {
 	r.t.Helper()
 	last, boots := 0, 0
-	for _, m := range countLine.FindAllStringSubmatch(r.said(), -1) {
+	for _, m := range countLine.FindAllStringSubmatch(r.consoleOutput(), -1) {
 		n, _ := strconv.Atoi(m[1] + m[2])
 		switch {
 		case m[2] != "" && n < last:
@@ -171,10 +170,10 @@ func (r *roamer) keptAll() {
 	r.t.Logf("it has counted to %d, and was started %d times", last, boots)
 }
 
-// move moves it, and waits until it has.
-func (r *roamer) move(to string) *logv1.Migration {
+// migrateTo migrates the guest, and waits until the migration is done or has failed.
+func (r *roamer) migrateTo(to string) *logv1.Migration {
 	r.t.Helper()
-	resp, err := r.Client().API.VM.MigrateVM(ctx(r.t), connect.NewRequest(&blixardv1.MigrateVMRequest{Name: "roamer", Node: to}))
+	resp, err := r.Client().API.VM.MigrateVM(testContext(r.t), connect.NewRequest(&blixardv1.MigrateVMRequest{Name: "roamer", Node: to}))
 	if err != nil {
 		r.t.Fatalf("migrate: %v", err)
 	}
@@ -194,15 +193,15 @@ func (r *roamer) move(to string) *logv1.Migration {
 	return m
 }
 
-// another is the name of a host on which it is not.
-func (r *roamer) another() string { return r.Node(r.other(r.HostOf("roamer"))).Name }
+// otherHost returns the name of a host that does not run the guest.
+func (r *roamer) otherHost() string { return r.Node(r.otherIndex(r.HostOf("roamer"))).Name }
 
-// talker says something over one connection, again and again, and hears it back.
+// talker repeatedly sends a counter over one connection, and checks the echo.
 type talker struct {
-	conn net.Conn
-	said atomic.Int64
-	gap  atomic.Int64 // the longest, in ns
-	err  chan error
+	conn   net.Conn
+	echoed atomic.Int64
+	gap    atomic.Int64 // the longest time between two echoes, in ns
+	err    chan error
 }
 
 func talkTo(t testing.TB, address string) *talker {
@@ -217,7 +216,7 @@ func talkTo(t testing.TB, address string) *talker {
 	go func() {
 		buf := make([]byte, 8)
 		for last := time.Now(); ; {
-			word := fmt.Sprintf("%08d", k.said.Load())
+			word := fmt.Sprintf("%08d", k.echoed.Load())
 			conn.SetDeadline(time.Now().Add(60 * time.Second))
 			if _, err := io.WriteString(conn, word); err != nil {
 				k.err <- err
@@ -230,15 +229,15 @@ func talkTo(t testing.TB, address string) *talker {
 			now := time.Now()
 			k.gap.Store(max(k.gap.Load(), int64(now.Sub(last))))
 			last = now
-			k.said.Add(1)
+			k.echoed.Add(1)
 			time.Sleep(20 * time.Millisecond)
 		}
 	}()
 	return k
 }
 
-// rounds of the soak: scripts/soak migrations.
-func rounds(t testing.TB, otherwise int) int {
+// migrationRounds returns the number of migrations, which 'scripts/soak migrations' can raise.
+func migrationRounds(t testing.TB, otherwise int) int {
 	n := otherwise
 	if text := os.Getenv("BLIXARD_MIGRATIONS"); text != "" {
 		var err error
@@ -249,8 +248,7 @@ func rounds(t testing.TB, otherwise int) int {
 	return n
 }
 
-// A guest moves from host to host, counts on without a gap, and the connection to it
-// that was there before is there after.
+// A migrated guest continues to count without a gap, and keeps its TCP connection.
 func TestLiveMigration(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("only root can make taps and bridges")
@@ -258,35 +256,35 @@ func TestLiveMigration(t *testing.T) {
 	t.Parallel()
 	// The network must be there before the VM.
 	guestFiles(t)
-	c := up(t, 3, func(o *options) { o.settings = &logv1.Settings{LeaseMs: 6000, RenewMs: 1000} })
+	c := startCluster(t, 3, func(o *options) { o.settings = &logv1.Settings{LeaseMs: 6000, RenewMs: 1000} })
 	create := pushGuest(c)
 	subnet := freeSubnet(t, "10.215")
 	c.Must("network", "create", "lan", subnet+".0/24")
 	if out := c.Must("node", "get", "n1"); strings.Contains(out, "can't attach VMs") {
 		t.Skip("no taps and bridges can be made here: " + out)
 	}
-	c.Must(create("roamer", "--hypervisor", "qemu", "--network", "lan", "--disk", roamDisk, "--cmdline", "blixard.work=64 "+roamWords)...)
-	r := follow(c)
+	c.Must(create("roamer", "--hypervisor", "qemu", "--network", "lan", "--disk", roamDisk, "--cmdline", "blixard.work=64 "+roamCmdline)...)
+	r := watchRoamer(c)
 	k := talkTo(t, subnet+".2:7")
-	n := rounds(t, 2)
+	n := migrationRounds(t, 2)
 	for i := range n {
-		from, to := r.HostOf("roamer").Name, r.another()
+		from, to := r.HostOf("roamer").Name, r.otherHost()
 		k.gap.Store(0)
 		begin := time.Now()
-		m := r.move(to)
+		m := r.migrateTo(to)
 		if m.GetState() != logv1.MigrationState_MIGRATION_STATE_DONE {
 			t.Fatalf("move %d, from %s to %s: %v", i+1, from, to, m)
 		}
 		took := time.Since(begin)
-		said, before := k.said.Load(), r.counted()
+		said, before := k.echoed.Load(), r.lastCount()
 		r.Eventually(60*time.Second, "the guest counts and answers on "+to, func() error {
 			select {
 			case err := <-k.err:
 				t.Fatalf("the connection did not come over: %v", err)
 			default:
 			}
-			if now := r.counted(); now < before+5 || k.said.Load() < said+5 {
-				return fmt.Errorf("it counted to %d, and answered %d", now, k.said.Load())
+			if now := r.lastCount(); now < before+5 || k.echoed.Load() < said+5 {
+				return fmt.Errorf("it counted to %d, and answered %d", now, k.echoed.Load())
 			}
 			return nil
 		})
@@ -294,58 +292,58 @@ func TestLiveMigration(t *testing.T) {
 			t.Errorf("it is on %s", now)
 		}
 		t.Logf("move %d of %d: %s to %s in %s; no guest for %d ms by the log, %s between two answers; counted to %d", i+1, n, from, to,
-			took.Round(time.Millisecond), m.GetDowntimeMs(), time.Duration(k.gap.Load()).Round(time.Millisecond), r.counted())
+			took.Round(time.Millisecond), m.GetDowntimeMs(), time.Duration(k.gap.Load()).Round(time.Millisecond), r.lastCount())
 	}
-	if lost := strings.Count(r.said(), "memory was lost"); lost != 0 {
+	if lost := strings.Count(r.consoleOutput(), "memory was lost"); lost != 0 {
 		t.Errorf("%d pages were not what the guest had written", lost)
 	}
-	r.keptAll()
+	r.checkNoLostWrites()
 	if v, _ := c.VM("roamer"); v.GetStatus().GetFailures() != 0 {
 		t.Errorf("it has failures: %v", v.GetStatus())
 	}
 	c.Must("vm", "delete", "-y", "roamer")
 	c.Must("network", "delete", "lan")
 	for _, n := range c.nodes {
-		if err := noneOf(n); err != nil {
+		if err := checkNoVMFiles(n); err != nil {
 			t.Error(err)
 		}
 	}
 }
 
-// follow watches the VM named roamer.
-func follow(c *Cluster) *roamer {
+// watchRoamer watches the VM named roamer.
+func watchRoamer(c *Cluster) *roamer {
 	c.t.Helper()
 	c.awaitTick("roamer", 3)
-	r := &roamer{Cluster: c, at: map[string]bool{}, stop: make(chan struct{})}
+	r := &roamer{Cluster: c, openInodes: map[string]bool{}, stop: make(chan struct{})}
 	r.vm, _ = c.VM("roamer")
-	r.look()
-	r.watching.Go(r.watch)
+	r.openConsoles()
+	r.watching.Go(r.watchForTwoCopies)
 	c.t.Cleanup(func() {
 		close(r.stop)
 		r.watching.Wait()
-		if s := r.two.Load(); s != nil {
+		if s := r.twoCopies.Load(); s != nil {
 			c.t.Errorf("TWO COPIES: %s", *s)
 		}
 		if c.t.Failed() {
-			c.t.Logf("the end of what it said:\n%s", tailOf(r.said(), 8000))
+			c.t.Logf("the end of what it said:\n%s", tailOf(r.consoleOutput(), 8000))
 		}
 	})
 	return r
 }
 
-// Whatever is killed at whatever step of a move, in the end one guest runs: the one
-// that moved, on either host, or one that was started anew. Never two.
+// A process is killed at each step of a migration. In the end exactly one guest runs: the original
+// on either host, or a restarted one.
 func TestKillWhileItMoves(t *testing.T) {
 	t.Parallel()
 	guestFiles(t)
-	c := up(t, 3, func(o *options) { o.settings = &logv1.Settings{LeaseMs: 6000, RenewMs: 1000} })
+	c := startCluster(t, 3, func(o *options) { o.settings = &logv1.Settings{LeaseMs: 6000, RenewMs: 1000} })
 	create := pushGuest(c)
-	c.Must(create("roamer", "--hypervisor", "qemu", "--disk", roamDisk, "--cmdline", roamWords)...)
-	r := follow(c)
+	c.Must(create("roamer", "--hypervisor", "qemu", "--disk", roamDisk, "--cmdline", roamCmdline)...)
+	r := watchRoamer(c)
 	type state = logv1.MigrationState
 	steps := []state{logv1.MigrationState_MIGRATION_STATE_PREPARING, logv1.MigrationState_MIGRATION_STATE_SENDING,
 		logv1.MigrationState_MIGRATION_STATE_HANDED_OVER, logv1.MigrationState_MIGRATION_STATE_SWITCHED}
-	// Each victim and each step is there in a few; scripts/soak migrations does all twenty.
+	// A sample covers each victim and each step. 'scripts/soak migrations' runs all twenty pairs.
 	all := os.Getenv("BLIXARD_MIGRATIONS") != ""
 	for i, victim := range []string{"target's daemon", "target's hypervisor", "source's daemon", "source's hypervisor", "leader"} {
 		for j, at := range steps {
@@ -356,9 +354,9 @@ func TestKillWhileItMoves(t *testing.T) {
 			if !t.Run(name, func(t *testing.T) {
 				c.t = t
 				source := r.HostOf("roamer")
-				target := c.Named(r.another())
+				target := c.Named(r.otherHost())
 				leader := c.Leader()
-				resp, err := c.Client().API.VM.MigrateVM(ctx(t), connect.NewRequest(&blixardv1.MigrateVMRequest{Name: "roamer", Node: target.Name}))
+				resp, err := c.Client().API.VM.MigrateVM(testContext(t), connect.NewRequest(&blixardv1.MigrateVMRequest{Name: "roamer", Node: target.Name}))
 				if err != nil {
 					t.Fatal(err)
 				}
@@ -415,8 +413,8 @@ func TestKillWhileItMoves(t *testing.T) {
 				})
 				v, node := c.VM("roamer")
 				t.Logf("%v, on %s: %s", v.GetMigration().GetState(), node, v.GetMigration().GetMessage())
-				r.grows(node)
-				r.keptAll()
+				r.awaitCounting(node)
+				r.checkNoLostWrites()
 				c.AwaitReady()
 			}) {
 				return
@@ -426,10 +424,10 @@ func TestKillWhileItMoves(t *testing.T) {
 	c.t = t
 }
 
-// grows waits until the guest counts on a host.
-func (r *roamer) grows(node string) {
+// awaitCounting waits until the guest counts on a host.
+func (r *roamer) awaitCounting(node string) {
 	r.t.Helper()
-	path := r.console(r.Named(node))
+	path := r.consolePath(r.Named(node))
 	first := ""
 	r.Eventually(120*time.Second, "the guest counts on "+node, func() error {
 		b, err := os.ReadFile(path)

@@ -21,11 +21,10 @@ import (
 	"go.yaml.in/yaml/v3"
 )
 
-// What the dashboard and the alerts ask for is PromQL, as Prometheus itself reads it;
-// what it asks for is there to be asked, with the labels that it has, and an alert's
-// words name labels that what it asks for leaves.
-func TestMonitoringAsksForWhatThereIs(t *testing.T) {
-	series := map[string][]string{"up": nil} // which Prometheus makes of every target
+// The queries of the dashboard and the alerts are valid PromQL, and use only existing series and
+// labels. The texts of an alert use only labels of its query's result.
+func TestMonitoringQueriesUseExistingMetrics(t *testing.T) {
+	series := map[string][]string{"up": nil} // Prometheus adds this for every target
 	read := func(d *prometheus.Desc) (name string, labels []string) {
 		// Desc{fqName: "x", help: "...", constLabels: {}, variableLabels: {a,b}}
 		m := regexp.MustCompile(`fqName: "([^"]*)".*variableLabels: \{([^}]*)\}`).FindStringSubmatch(d.String())
@@ -51,7 +50,7 @@ func TestMonitoringAsksForWhatThereIs(t *testing.T) {
 		}
 	}
 	used := map[string]bool{}
-	// check says which labels an expression leaves.
+	// check validates an expression, and returns the labels of its result.
 	check := func(where, text string) []string {
 		t.Helper()
 		expr, err := promql.ParseExpr(text)
@@ -59,7 +58,7 @@ func TestMonitoringAsksForWhatThereIs(t *testing.T) {
 			t.Errorf("%s: %s: %v", where, text, err)
 			return nil
 		}
-		left, err := leaves(expr, series, used)
+		left, err := resultLabels(expr, series, used)
 		if err != nil {
 			t.Errorf("%s: %s: %v", where, text, err)
 		}
@@ -72,7 +71,7 @@ func TestMonitoringAsksForWhatThereIs(t *testing.T) {
 			t.Errorf("%s: for: %v", r.Alert, err)
 		}
 		for _, text := range slices.Concat(slices.Collect(maps.Values(r.Annotations)), slices.Collect(maps.Values(r.Labels))) {
-			if err := says(text, left); err != nil {
+			if err := checkAlertTemplate(text, left); err != nil {
 				t.Errorf("%s: %q: %v", r.Alert, text, err)
 			}
 		}
@@ -111,7 +110,7 @@ func TestMonitoringAsksForWhatThereIs(t *testing.T) {
 	} {
 		expr, err := promql.ParseExpr(wrong)
 		if err == nil {
-			_, err = leaves(expr, series, map[string]bool{})
+			_, err = resultLabels(expr, series, map[string]bool{})
 		}
 		if err == nil {
 			t.Errorf("nothing is wrong with %s", wrong)
@@ -151,10 +150,10 @@ func alertRules(t *testing.T) (list []alertRule) {
 	return list
 }
 
-// leaves says which labels the result of an expression has: of every series the target's
-// instance, and its own.
-func leaves(e promql.Expr, series map[string][]string, used map[string]bool) ([]string, error) {
-	of := func(e promql.Expr) ([]string, error) { return leaves(e, series, used) }
+// resultLabels returns the labels of an expression's result, and adds its series to used. Every
+// series also has the labels instance and job.
+func resultLabels(e promql.Expr, series map[string][]string, used map[string]bool) ([]string, error) {
+	of := func(e promql.Expr) ([]string, error) { return resultLabels(e, series, used) }
 	need := func(have []string, want ...string) error {
 		for _, l := range want {
 			if !slices.Contains(have, l) {
@@ -244,9 +243,9 @@ func leaves(e promql.Expr, series map[string][]string, used map[string]bool) ([]
 	return nil, fmt.Errorf("nobody has thought of a %T", e)
 }
 
-// says reads the words of an alert as Prometheus does, and fails for a label that it
-// would have nothing to say of.
-func says(text string, labels []string) error {
+// checkAlertTemplate expands the text of an alert as Prometheus does, and fails if it uses a missing
+// label.
+func checkAlertTemplate(text string, labels []string) error {
 	words, err := template.New("").Option("missingkey=error").Parse("{{ $labels := .Labels }}{{ $value := .Value }}" + text)
 	if err != nil {
 		return err

@@ -9,23 +9,23 @@ import (
 	"testing"
 )
 
-// network is a bridge with one network namespace for each node; the test itself
-// is on it as well, and is never cut off:
+// network is a bridge with one network namespace for each node. The test itself is also on the
+// bridge, and is never cut off:
 //
 //	test 10.x.y.254 ── bridge ─┬─ n1 10.x.y.1
 //	                           ├─ n2 10.x.y.2
 //	                           └─ n3 10.x.y.3
 //
-// A cut is one-way: whoever cannot reach another sends its packets to a hardware
-// address that nobody has, as a broken switch would. Nobody is told.
+// A cut is one-way. The sender's packets go to an unused hardware address, so they are lost without
+// an error.
 type network struct {
 	t      testing.TB
-	name   string // of the bridge, and the beginning of all other names
+	name   string // the bridge, and the prefix of all other names
 	subnet string // 10.x.y
 }
 
-// networked makes the cluster's nodes listen in namespaces of their own.
-func networked(t *testing.T) func(*options) {
+// withNamespaces makes the cluster's nodes listen in namespaces of their own.
+func withNamespaces(t *testing.T) func(*options) {
 	if os.Geteuid() != 0 {
 		t.Skip("only root can make network namespaces")
 	}
@@ -39,57 +39,57 @@ func networked(t *testing.T) func(*options) {
 	if out, err := exec.Command("ip", "link", "add", n.name, "type", "bridge").CombinedOutput(); err != nil {
 		t.Skipf("no bridge can be made here: %v: %s", err, out)
 	}
-	t.Cleanup(func() { n.ip("link del " + n.name) })
-	n.ip("addr add " + n.subnet + ".254/24 dev " + n.name)
-	n.ip("link set " + n.name + " up")
+	t.Cleanup(func() { n.runIP("link del " + n.name) })
+	n.runIP("addr add " + n.subnet + ".254/24 dev " + n.name)
+	n.runIP("link set " + n.name + " up")
 	return func(o *options) { o.network = n }
 }
 
-func (n *network) ip(args string) {
+func (n *network) runIP(args string) {
 	n.t.Helper()
 	if out, err := exec.Command("ip", strings.Fields(args)...).CombinedOutput(); err != nil {
 		n.t.Fatalf("ip %s: %v: %s", args, err, out)
 	}
 }
 
-func (n *network) ns(i int) string      { return fmt.Sprintf("%s-%d", n.name, i) }
-func (n *network) address(i int) string { return fmt.Sprintf("%s.%d", n.subnet, i) }
+func (n *network) namespaceOf(i int) string { return fmt.Sprintf("%s-%d", n.name, i) }
+func (n *network) addressOf(i int) string   { return fmt.Sprintf("%s.%d", n.subnet, i) }
 
-// add makes the i-th node's namespace.
-func (n *network) add(i int, node *Node) {
+// addNode creates the namespace of the i-th node.
+func (n *network) addNode(i int, node *Node) {
 	n.t.Helper()
-	ns, port := n.ns(i), fmt.Sprintf("%sp%d", n.name, i)
-	n.ip("netns add " + ns)
-	n.t.Cleanup(func() { n.ip("netns del " + ns) })
-	n.ip("link add " + port + " type veth peer name eth0 netns " + ns)
-	n.ip("link set " + port + " master " + n.name + " up")
-	n.ip("-n " + ns + " addr add " + n.address(i) + "/24 dev eth0")
-	n.ip("-n " + ns + " link set eth0 up")
-	n.ip("-n " + ns + " link set lo up")
-	node.Addr, node.ns = n.address(i)+":7946", ns
+	ns, port := n.namespaceOf(i), fmt.Sprintf("%sp%d", n.name, i)
+	n.runIP("netns add " + ns)
+	n.t.Cleanup(func() { n.runIP("netns del " + ns) })
+	n.runIP("link add " + port + " type veth peer name eth0 netns " + ns)
+	n.runIP("link set " + port + " master " + n.name + " up")
+	n.runIP("-n " + ns + " addr add " + n.addressOf(i) + "/24 dev eth0")
+	n.runIP("-n " + ns + " link set eth0 up")
+	n.runIP("-n " + ns + " link set lo up")
+	node.Addr, node.ns = n.addressOf(i)+":7946", ns
 }
 
-// Cut loses all packets from one node to another.
+// Cut drops all packets from one node to another.
 func (n *network) Cut(from, to int) {
 	n.t.Helper()
-	n.ip(fmt.Sprintf("-n %s neigh replace %s lladdr 02:00:00:00:00:%02x dev eth0 nud permanent", n.ns(from), n.address(to), to))
+	n.runIP(fmt.Sprintf("-n %s neigh replace %s lladdr 02:00:00:00:00:%02x dev eth0 nud permanent", n.namespaceOf(from), n.addressOf(to), to))
 }
 
 // Heal undoes Cut.
 func (n *network) Heal(from, to int) {
 	n.t.Helper()
-	n.ip(fmt.Sprintf("-n %s neigh del %s dev eth0", n.ns(from), n.address(to)))
+	n.runIP(fmt.Sprintf("-n %s neigh del %s dev eth0", n.namespaceOf(from), n.addressOf(to)))
 }
 
-// reaches says whether packets from one node arrive at another; it needs no answer
-// on the way back, so it is only for tests of this network.
-func (n *network) reaches(from, to int) bool {
-	return exec.Command("nsenter", "--net=/var/run/netns/"+n.ns(from), "timeout", "1",
-		"bash", "-c", "echo > /dev/tcp/"+n.address(to)+"/7946").Run() == nil
+// canConnect reports whether one node can open a TCP connection to another, which needs both
+// directions.
+func (n *network) canConnect(from, to int) bool {
+	return exec.Command("nsenter", "--net=/var/run/netns/"+n.namespaceOf(from), "timeout", "1",
+		"bash", "-c", "echo > /dev/tcp/"+n.addressOf(to)+"/7946").Run() == nil
 }
 
-// Apart cuts the i-th node off from all others, in the directions that are wanted.
-func (c *Cluster) Apart(i int, in, out bool) (heal func()) {
+// Isolate cuts the incoming or outgoing traffic of the i-th node, or both.
+func (c *Cluster) Isolate(i int, in, out bool) (heal func()) {
 	c.t.Helper()
 	each := func(f func(from, to int)) {
 		for j := range c.nodes {
@@ -108,8 +108,8 @@ func (c *Cluster) Apart(i int, in, out bool) (heal func()) {
 	return func() { c.t.Helper(); each(c.network.Heal) }
 }
 
-// without is the cluster as seen by a client that asks all nodes but one.
-func (c *Cluster) without(n *Node) *Cluster {
+// withoutNode returns a view of the cluster whose clients never contact n.
+func (c *Cluster) withoutNode(n *Node) *Cluster {
 	view := *c
 	view.nodes = nil
 	for _, o := range c.nodes {

@@ -16,8 +16,8 @@ import (
 	"github.com/blixard/blixard/vmm/runner/links"
 )
 
-// freeSubnet is the beginning of a /24 of which this machine has no address: what a
-// killed test has left may still be plugged in.
+// freeSubnet returns the prefix of a /24 in which this machine has no address. A killed test may
+// have left its bridge behind.
 func freeSubnet(t testing.TB, base string) string {
 	taken, err := net.InterfaceAddrs()
 	if err != nil {
@@ -33,16 +33,15 @@ func freeSubnet(t testing.TB, base string) string {
 	return ""
 }
 
-// Two real VMs on a network reach each other, and the host reaches them; a port of
-// the host leads to one. A daemon that is killed disturbs none of that, and when
-// the VMs are gone nothing is left.
-func TestNetworks(t *testing.T) {
+// Two real VMs on a network reach each other. The host reaches them directly and through a forwarded
+// port. Killing the daemon disturbs none of that, and deleting the VMs removes all links.
+func TestNetworkConnectsVMsAndHost(t *testing.T) {
 	guestFiles(t)
 	if os.Geteuid() != 0 {
 		t.Skip("only root can make taps and bridges")
 	}
 	t.Parallel()
-	c := up(t, 1)
+	c := startCluster(t, 1)
 	create := pushGuest(c)
 	subnet := freeSubnet(t, "10.214")
 	bridge := strings.Fields(strings.Split(c.Must("network", "create", "lan", subnet+".0/24"), "\n")[1])[3]
@@ -60,7 +59,7 @@ func TestNetworks(t *testing.T) {
 		return nil
 	})
 	for _, address := range []string{subnet + ".2:7", subnet + ".3:7", fmt.Sprintf("127.0.0.1:%d", port)} {
-		if err := echoes(address); err != nil {
+		if err := checkEcho(address); err != nil {
 			t.Errorf("%s: %v", address, err)
 		}
 	}
@@ -73,7 +72,7 @@ func TestNetworks(t *testing.T) {
 	if r := c.Run("network", "delete", "lan"); r.code == 0 || !strings.Contains(r.err, "2 addresses of the network lan are in use") {
 		t.Errorf("network delete: %v", r)
 	}
-	// Its port is taken, and so is its address.
+	// The port and the address of b are in use.
 	c.Must(create("c", "-p", fmt.Sprintf("%d:7", port), "--no-wait")...)
 	if out := c.Must("vm", "explain", "c"); !strings.Contains(out, fmt.Sprintf("already forwards its port %d/tcp to the VM b", port)) || strings.Contains(out, "vm explain c") {
 		t.Errorf("explain says\n%s", out)
@@ -98,7 +97,7 @@ func TestNetworks(t *testing.T) {
 		}
 	}
 	n.Kill()
-	if err := echoes(subnet + ".2:7"); err != nil {
+	if err := checkEcho(subnet + ".2:7"); err != nil {
 		t.Errorf("without a daemon: %v", err)
 	}
 	n.Start().Await()
@@ -112,10 +111,10 @@ func TestNetworks(t *testing.T) {
 	})
 	// A restart keeps the address.
 	c.Must("--timeout", "120s", "vm", "restart", "a")
-	c.Eventually(90*time.Second, "a is back", func() error { return echoes(subnet + ".2:7") })
+	c.Eventually(90*time.Second, "a is back", func() error { return checkEcho(subnet + ".2:7") })
 	c.Must("vm", "delete", "-y", "a", "b")
 	c.Must("network", "delete", "lan")
-	if err := noneOf(n); err != nil {
+	if err := checkNoVMFiles(n); err != nil {
 		t.Error(err)
 	}
 	there = linkNames(t)
@@ -153,8 +152,8 @@ func freePort(t *testing.T) int {
 	return n
 }
 
-// echoes says something to our guest's echo, and hears it.
-func echoes(address string) error {
+// checkEcho checks that the echo server of the test guest responds.
+func checkEcho(address string) error {
 	c, err := net.DialTimeout("tcp4", address, 3*time.Second)
 	if err != nil {
 		return err
@@ -171,22 +170,22 @@ func echoes(address string) error {
 	return nil
 }
 
-// The nodes of one machine have its ports in common: a second VM with a port is told
-// who has it, at once, and starts when that is gone.
-func TestAPortOfThisMachineIsOneVMs(t *testing.T) {
+// Nodes on one machine share its ports. Creating a second VM with the same port reports the owner at
+// once. The VM is placed when the port is free.
+func TestNodesOfOneMachineShareHostPorts(t *testing.T) {
 	t.Parallel()
-	c := up(t, 2)
+	c := startCluster(t, 2)
 	create := pushGuest(c)
 	port := fmt.Sprint(freePort(t))
 	c.Must(create("web", "-p", port+":7", "--no-wait")...)
 	c.Fails(failure.ExitConflict, []string{"no host can run it", "already forwards its port " + port + "/tcp to the VM web", "has the same address as"}, create("again", "-p", port+":7")...)
-	// A live move would have it on both nodes at once; one with a stop takes its port along.
+	// A live migration would need the port on both nodes at once. An offline migration works.
 	c.Await("web", 90*time.Second, "runs", isRunning)
 	_, was := c.VM("web")
 	c.Fails(failure.ExitConflict, []string{"has the same address as " + was, "forwards port " + port + "/tcp to the VM until it has left", "--offline"}, "vm", "migrate", "web")
 	c.Must("vm", "migrate", "--offline", "web")
 	c.Await("web", 90*time.Second, "runs elsewhere", func(v *logv1.VM, node string) bool { return node != was && isRunning(v, node) })
-	c.Eventually(30*time.Second, "its port leads to it", func() error { return echoes("127.0.0.1:" + port) })
+	c.Eventually(30*time.Second, "its port leads to it", func() error { return checkEcho("127.0.0.1:" + port) })
 	c.Must("vm", "delete", "-y", "web")
 	c.Await("again", 20*time.Second, "is placed", func(v *logv1.VM, _ string) bool { return v.GetPlacement() != nil })
 }

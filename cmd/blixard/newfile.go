@@ -25,37 +25,37 @@ func createFile(path string) (*newFile, error) {
 	if err == nil {
 		return &newFile{File: os.NewFile(uintptr(fd), path), path: path}, nil
 	}
-	f, err := os.CreateTemp(filepath.Dir(path), temporary(path))
+	f, err := os.CreateTemp(filepath.Dir(path), tempPattern(path))
 	if err != nil {
-		return nil, unwritable(path, err)
+		return nil, writeError(path, err)
 	}
 	return &newFile{File: f, path: path, temp: f.Name()}, nil
 }
 
-func temporary(path string) string { return "." + filepath.Base(path) + ".*" }
+func tempPattern(path string) string { return "." + filepath.Base(path) + ".*" }
 
-func unwritable(path string, err error) error {
+func writeError(path string, err error) error {
 	return &failure.Failure{Code: failure.ExitError, What: "cannot write " + path, Why: err.Error(), Next: "free some space, or name a file in a directory that you may write to"}
 }
 
-// finish gives the file its name, in place of a file that has it already.
-func (f *newFile) finish() error {
+// commit syncs the file and gives it its final name, replacing any existing file.
+func (f *newFile) commit() error {
 	err := f.Sync()
 	if err == nil {
-		err = f.link()
+		err = f.linkTemp()
 	}
 	if err == nil {
 		err = os.Rename(f.temp, f.path)
 	}
 	if err != nil {
-		return unwritable(f.path, err)
+		return writeError(f.path, err)
 	}
 	f.temp = ""
 	return nil
 }
 
-// link gives a nameless file a temporary name: only a rename replaces another file.
-func (f *newFile) link() error {
+// linkTemp gives a nameless file a temporary name, because only a rename can replace another file.
+func (f *newFile) linkTemp() error {
 	for try := 0; f.temp == ""; try++ {
 		name := filepath.Join(filepath.Dir(f.path), fmt.Sprintf(".%s.%d-%d", filepath.Base(f.path), os.Getpid(), try))
 		err := unix.Linkat(unix.AT_FDCWD, fmt.Sprintf("/proc/self/fd/%d", f.Fd()), unix.AT_FDCWD, name, unix.AT_SYMLINK_FOLLOW)
@@ -68,7 +68,7 @@ func (f *newFile) link() error {
 	return nil
 }
 
-// Close also removes a file that was not finished.
+// Close closes the file, and removes it unless it was committed.
 func (f *newFile) Close() error {
 	if f.temp != "" {
 		os.Remove(f.temp)
@@ -76,7 +76,7 @@ func (f *newFile) Close() error {
 	return f.File.Close()
 }
 
-// scratchFile is a file that no one sees, and that is gone when this process ends.
+// scratchFile returns an unlinked temporary file.
 func scratchFile() (*os.File, error) {
 	f, err := os.CreateTemp("", "blixard-")
 	if err == nil {

@@ -21,17 +21,15 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// VMs that a real Nix builds, each host with a store of its own. What is built
-// has the shape of a microvm.nix runner, and runs a shell: what counts here is
-// the way from a flake of one's own to something that runs, and back.
+// These tests build VMs with a real Nix, and each host has its own store. The output has the layout
+// of a microvm.nix runner, but only runs a shell.
 
-// nixHosts gives each node a Nix with a store of its own, at the one path that
-// they all have it at, as real hosts have: by a mount namespace. Every call is
-// counted.
+// nixHosts gives each node its own Nix store, and logs every call of Nix. Mount namespaces put all
+// stores at the same path, as on real hosts.
 type nixHosts struct {
 	t     *testing.T
 	dir   string
-	nodes map[string]string // folder by node
+	nodes map[string]string // directories by node
 }
 
 func nixStores(t *testing.T) (*nixHosts, func(*options)) {
@@ -56,7 +54,7 @@ func nixStores(t *testing.T) (*nixHosts, func(*options)) {
 		})
 		os.RemoveAll(dir)
 	})
-	at := filepath.Join(dir, "at") // where every host has its own
+	at := filepath.Join(dir, "at") // the mount point of each host's directory
 	bin := filepath.Join(dir, "bin")
 	for _, d := range []string{at, bin} {
 		if err := os.MkdirAll(d, 0o755); err != nil {
@@ -76,7 +74,7 @@ func nixStores(t *testing.T) (*nixHosts, func(*options)) {
 				t.Fatal(err)
 			}
 			h.nodes[n.Name] = own
-			n.under = []string{"unshare", "-m", "--propagation", "private", "--", "sh", "-c",
+			n.wrapper = []string{"unshare", "-m", "--propagation", "private", "--", "sh", "-c",
 				`mount --bind "$1" "$2" && shift 2 && exec "$@"`, "sh", own, at}
 			n.env = []string{"BLIXARD_NIX=" + bin + "/nix", "HOME=" + at, "NIX_CONF_DIR=" + at + "/conf", "NIX_USER_CONF_FILES=",
 				"NIX_STORE_DIR=" + at + "/store", "NIX_STATE_DIR=" + at + "/state", "NIX_LOG_DIR=" + at + "/log",
@@ -85,8 +83,8 @@ func nixStores(t *testing.T) (*nixHosts, func(*options)) {
 	}
 }
 
-// called is whether a node's Nix was called in a way, since it began.
-func (h *nixHosts) called(node, how string) bool {
+// wasCalled reports whether any call of a node's Nix has matched a regular expression.
+func (h *nixHosts) wasCalled(node, how string) bool {
 	b, err := os.ReadFile(filepath.Join(h.nodes[node], "calls"))
 	if err != nil {
 		h.t.Fatal(err)
@@ -94,15 +92,15 @@ func (h *nixHosts) called(node, how string) bool {
 	return regexp.MustCompile(how).Match(b)
 }
 
-// has is whether a store path is in a node's own store.
-func (h *nixHosts) has(node, path string) bool {
-	return exists(filepath.Join(h.nodes[node], "store", filepath.Base(path)))
+// hasPath reports whether a node's store contains a path.
+func (h *nixHosts) hasPath(node, path string) bool {
+	return fileExists(filepath.Join(h.nodes[node], "store", filepath.Base(path)))
 }
 
-const evaluates = `(?m)^nix .*(path-info --derivation|flake lock)`
+const evalCallPattern = `(?m)^nix .*(path-info --derivation|flake lock)`
 
-// infra writes a flake of somebody's own, whose runner says a word.
-func infra(t *testing.T, dir, word string) {
+// writeUserFlake writes a flake whose runner prints word.
+func writeUserFlake(t *testing.T, dir, word string) {
 	t.Helper()
 	for name, text := range map[string]string{
 		"flake.nix": `{
@@ -154,7 +152,7 @@ func onTerminal(t *testing.T, cmd *exec.Cmd) result {
 	read := make(chan struct{})
 	go func() {
 		defer close(read)
-		io.Copy(&shown, control) // until nobody has the terminal any more
+		io.Copy(&shown, control) // until the other end is closed
 	}()
 	err = cmd.Run()
 	terminal.Close()
@@ -166,10 +164,10 @@ func onTerminal(t *testing.T, cmd *exec.Cmd) result {
 	return result{cmd.ProcessState.ExitCode(), out.String(), shown.String()}
 }
 
-func TestFlakeOfOnesOwn(t *testing.T) {
+func TestUserFlakeBuildsUpdatesAndFailsOver(t *testing.T) {
 	t.Parallel()
 	hosts, stores := nixStores(t)
-	c := up(t, 3, stores, func(o *options) { // the third for the quorum: one host is lost at the end
+	c := startCluster(t, 3, stores, func(o *options) { // the third node keeps the quorum when a host is lost
 		o.flags = func(i int) []string {
 			if i == 3 {
 				return []string{"--role", "server"}
@@ -178,7 +176,7 @@ func TestFlakeOfOnesOwn(t *testing.T) {
 		}
 	})
 	flake := filepath.Join(t.TempDir(), "infra")
-	infra(t, flake, "one")
+	writeUserFlake(t, flake, "one")
 	says := func(word string) {
 		t.Helper()
 		c.Eventually(20*time.Second, "the VM says "+word, func() error {
@@ -190,14 +188,14 @@ func TestFlakeOfOnesOwn(t *testing.T) {
 		})
 	}
 
-	// A typing error is told with its line, before anything is placed.
+	// A syntax error is reported with its line, before the VM is placed.
 	bad := filepath.Join(t.TempDir(), "bad.yaml")
 	if err := os.WriteFile(bad, []byte("name: bad\nnixos: {modules: [{inline: '{ a = ; }'}]}\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	c.Fails(failure.ExitUsage, []string{"spec.nixos.modules[0].inline: line 1, column 7: syntax error, unexpected ';'"}, "vm", "create", "-f", bad)
 
-	r := onTerminal(t, c.Command(ctx(t), "vm", "create", "web", "--flake", flake+"#web", "--memory", "64", "--on-host-loss", "replace"))
+	r := onTerminal(t, c.Command(testContext(t), "vm", "create", "web", "--flake", flake+"#web", "--memory", "64", "--on-host-loss", "replace"))
 	if r.code != 0 || !strings.Contains(r.err, "packed "+flake+": 2 files, ") || !strings.Contains(r.out, "Running") || !strings.Contains(r.out, "Runner: ") {
 		t.Fatal(r)
 	}
@@ -213,22 +211,22 @@ func TestFlakeOfOnesOwn(t *testing.T) {
 	if out := c.Must("vm", "logs", "--build", "web"); !strings.Contains(out, "making one that says one") {
 		t.Errorf("the build's log: %q", out)
 	}
-	if out := c.Must("vm", "logs", "--build", "-f", "web"); !strings.Contains(out, "says one") { // it ends
+	if out := c.Must("vm", "logs", "--build", "-f", "web"); !strings.Contains(out, "says one") { // returns, because the build has ended
 		t.Errorf("the build's log, followed: %q", out)
 	}
 
-	// Built once: the other host copies it.
+	// The other host copies the build instead of repeating it.
 	if out := c.Must("vm", "build", "web", "--prebuild", "1"); !strings.Contains(out, "Prepared on "+other.Name+"\n") {
 		t.Errorf("prebuild: %s", out)
 	}
 	v, _ := c.VM("web")
 	first := v.GetRunner().GetStorePath()
-	if !hosts.has(other.Name, first) || hosts.called(other.Name, evaluates) {
-		t.Errorf("%s: has it %t, evaluated %t", other.Name, hosts.has(other.Name, first), hosts.called(other.Name, evaluates))
+	if !hosts.hasPath(other.Name, first) || hosts.wasCalled(other.Name, evalCallPattern) {
+		t.Errorf("%s: has it %t, evaluated %t", other.Name, hosts.hasPath(other.Name, first), hosts.wasCalled(other.Name, evalCallPattern))
 	}
 
-	// An update is built while the old one runs, and counts when it is asked to.
-	infra(t, flake, "two")
+	// An update is built while the VM runs, and takes effect at the restart.
+	writeUserFlake(t, flake, "two")
 	if r := c.Run("vm", "update", "web", "--flake", flake+"#web", "--validate-only"); r.code != 0 {
 		t.Error(r)
 	}
@@ -245,8 +243,8 @@ func TestFlakeOfOnesOwn(t *testing.T) {
 		t.Errorf("history:\n%s", out)
 	}
 
-	// One that cannot be built changes nothing that runs.
-	infra(t, flake, "three'")
+	// A failed build does not affect the running VM.
+	writeUserFlake(t, flake, "three'")
 	r = c.Fails(failure.ExitError, []string{"VM web continues with spec generation 2, because generation 3 could not be built", "vm logs --build web", "vm rollback web"},
 		"vm", "update", "web", "--flake", flake+"#web", "--restart")
 	if out := c.Must("vm", "logs", "--build", "web"); !strings.Contains(out, "failed: ") {
@@ -265,29 +263,28 @@ func TestFlakeOfOnesOwn(t *testing.T) {
 	}
 	c.Fails(failure.ExitNotFound, []string{"spec generation 77"}, "vm", "rollback", "web", "--to", "77")
 
-	// Who waits for the other hosts waits for them after a restart, too.
-	infra(t, flake, "four")
+	// --prebuild also waits for the other hosts after a restart.
+	writeUserFlake(t, flake, "four")
 	c.Must("vm", "update", "web", "--flake", flake+"#web", "--restart")
 	if out := c.Must("vm", "build", "web", "--prebuild", "1"); !strings.Contains(out, "Prepared on "+other.Name+"\n") {
 		t.Errorf("prebuild after a restart: %s", out)
 	}
 	says("four")
 
-	// The host is lost: the other one has it, and evaluates nothing.
+	// After the loss of the host, the other one uses its copy without evaluating.
 	home.Lose()
 	c.Await("web", 60*time.Second, "runs on "+other.Name, func(v *logv1.VM, node string) bool {
 		return node == other.Name && v.GetStatus().GetPhase() == logv1.Phase_PHASE_RUNNING
 	})
 	says("four")
-	if hosts.called(other.Name, evaluates) {
+	if hosts.wasCalled(other.Name, evalCallPattern) {
 		t.Errorf("%s evaluated, though it had the runner", other.Name)
 	}
 }
 
-// Pins are the cluster's, and a lock that does not belong to them is told.
-func TestPins(t *testing.T) {
+func TestPinsRejectMismatchedLock(t *testing.T) {
 	t.Parallel()
-	c := up(t, 1)
+	c := startCluster(t, 1)
 	dir := t.TempDir()
 	write := func(name, text string) string {
 		path := filepath.Join(dir, name)
@@ -319,11 +316,11 @@ func TestPins(t *testing.T) {
 	shown("Not locked")
 	c.Must("cluster", "pins", "set", "--nixpkgs", "github:me/nixpkgs", "--lock", lock)
 	shown("nixpkgs github:me/nixpkgs flake-parts", "Locked by sha256:")
-	// The reference moves away under a lock that the cluster has.
+	// A changed reference is checked against the stored lock.
 	c.Fails(failure.ExitUsage, []string{"it has microvm from github:microvm-nix/microvm.nix, and the cluster's pins have it from github:me/microvm"}, "cluster", "pins", "set", "--microvm", "github:me/microvm")
 	c.Must("cluster", "pins", "set", "--microvm", "github:me/microvm", "--lock", "")
 	shown("microvm github:me/microvm", "Not locked")
-	// A file says all of them; what it leaves out has its default again.
+	// A file replaces all pins, so omitted ones return to their defaults.
 	c.Must("cluster", "pins", "set", "-f", write("pins.yaml", "nixpkgs: github:me/nixpkgs\nlock: ./flake.lock\n"))
 	shown("nixpkgs github:me/nixpkgs", "microvm github:microvm-nix/microvm.nix (the default)", "Locked by sha256:")
 	c.Fails(failure.ExitUsage, []string{`pins.yaml:1: unknown field "nixpgs"; did you mean "nixpkgs"?`}, "cluster", "pins", "set", "-f", write("pins.yaml", "nixpgs: a"))

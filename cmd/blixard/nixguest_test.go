@@ -22,11 +22,11 @@ func TestRunFlakeVMWithOwnUserNetwork(t *testing.T) {
 }
 
 func checkFlakeGuest(t *testing.T, settings ...string) {
-	settings = append(settings, booting(t)...)
-	c, address := upNix(t, 1), fmt.Sprint("127.0.0.1:", freePort(t))
-	flake := c.flake("one", append(settings, `append="$append ip=10.0.2.15::10.0.2.2:255.255.255.0::eth0:off"`)...)
+	settings = append(settings, bootingLines(t)...)
+	c, address := startNixCluster(t, 1), fmt.Sprint("127.0.0.1:", freePort(t))
+	flake := c.writeFlake("one", append(settings, `append="$append ip=10.0.2.15::10.0.2.2:255.255.255.0::eth0:off"`)...)
 	c.Must("--timeout", "180s", "vm", "create", "web", "--flake", flake, "-p", address+":7", "--health", "agent")
-	c.Await("web", bootPatience, "is healthy", healthIs(logv1.HealthState_HEALTH_STATE_HEALTHY))
+	c.Await("web", bootTimeout, "is healthy", healthIs(logv1.HealthState_HEALTH_STATE_HEALTHY))
 	c.expectOutput(`blixard-agent`, "exec", "web", "ls", "/run")
 	c.expectOutput(`web-one`, "cp", "web:/proc/sys/kernel/hostname", "-")
 	if r := c.RunInput("typed-text\n", "vm", "console", "web"); r.code != 0 {

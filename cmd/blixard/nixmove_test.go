@@ -13,33 +13,32 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// What Nix built goes to another host while it runs: the closure first, which that host
-// has never seen, then its disk and its memory. It misses no count. The source lets go of
-// its roots; one that cannot be told to wait stays, and that is said.
+// A live migration of a Nix VM copies the closure, then the disk and the memory. The guest misses no
+// count, and the source releases its GC roots.
 func TestFlakeVMMovesLive(t *testing.T) {
 	t.Parallel()
-	boot := booting(t)
+	boot := bootingLines(t)
 	i := slices.IndexFunc(boot, func(line string) bool { return strings.HasPrefix(line, "append=") })
-	boot[i] = strings.TrimSuffix(boot[i], "'") + " " + roamWords + "'"
-	c := upNix(t, 2, ownStores(t))
-	c.Must("--timeout", "180s", "vm", "create", "roamer", "--memory", "192", "--flake", c.flake("one", append(boot, "disk=64")...))
-	r, one := follow(c.Cluster), c.runner("roamer")
-	from, to := c.HostOf("roamer"), c.Named(r.another())
+	boot[i] = strings.TrimSuffix(boot[i], "'") + " " + roamCmdline + "'"
+	c := startNixCluster(t, 2, ownStores(t))
+	c.Must("--timeout", "180s", "vm", "create", "roamer", "--memory", "192", "--flake", c.writeFlake("one", append(boot, "disk=64")...))
+	r, one := watchRoamer(c.Cluster), c.runnerPath("roamer")
+	from, to := c.HostOf("roamer"), c.Named(r.otherHost())
 	if v, _ := c.VM("roamer"); !v.GetRunner().GetMovable() {
 		t.Fatalf("its runner: %v", v.GetRunner())
 	}
-	if exists(c.on(to, one)) {
+	if fileExists(c.pathOnHost(to, one)) {
 		t.Fatal("the target has what was built before the move")
 	}
-	c.calls(to)
-	m := r.move(to.Name)
+	c.takeCalls(to)
+	m := r.migrateTo(to.Name)
 	if m.GetState() != logv1.MigrationState_MIGRATION_STATE_DONE {
 		t.Fatalf("the move: %v", m)
 	}
-	r.grows(to.Name)
-	t.Logf("moved; no guest for %d ms; counted to %d", m.GetDowntimeMs(), r.counted())
-	r.keptAll()
-	if calls := c.calls(to); evaluating(calls) || !slices.Contains(calls, "nix-store --import") || !exists(c.on(to, one)) {
+	r.awaitCounting(to.Name)
+	t.Logf("moved; no guest for %d ms; counted to %d", m.GetDowntimeMs(), r.lastCount())
+	r.checkNoLostWrites()
+	if calls := c.takeCalls(to); anyEvaluates(calls) || !slices.Contains(calls, "nix-store --import") || !fileExists(c.pathOnHost(to, one)) {
 		t.Errorf("the target has run %q", calls)
 	}
 	roots := func(n *Node) []os.DirEntry {
@@ -49,9 +48,9 @@ func TestFlakeVMMovesLive(t *testing.T) {
 	if left := roots(from); len(left) != 0 || len(roots(to)) != 1 {
 		t.Errorf("the source holds %v, and the target %v", left, roots(to))
 	}
-	// It is stopped by its runner there, as anywhere.
+	// The runner also shuts the guest down on the new host.
 	c.Must("vm", "stop", "roamer")
-	if said := r.said(); !strings.Contains(said, "power button, shutting down") {
+	if said := r.consoleOutput(); !strings.Contains(said, "power button, shutting down") {
 		t.Errorf("it was not asked to power off\n%s", tailOf(said, 500))
 	}
 	if v, _ := c.VM("roamer"); v.GetStatus().GetFailures() != 0 {
@@ -64,8 +63,8 @@ func TestFlakeVMMovesLive(t *testing.T) {
 		}
 		return nil
 	})
-	// One that cannot be told to wait stays.
-	c.Must("--timeout", "120s", "vm", "create", "old", "--no-wait", "--on-host-loss", "replace", "--memory", "64", "--flake", c.flake("two", sleeping...))
-	c.Await("old", 60*time.Second, "runs", ranWith(1))
+	// A runner that cannot wait for an incoming migration does not move live.
+	c.Must("--timeout", "120s", "vm", "create", "old", "--no-wait", "--on-host-loss", "replace", "--memory", "64", "--flake", c.writeFlake("two", sleepingLines...))
+	c.Await("old", 60*time.Second, "runs", runsGeneration(1))
 	c.Fails(failure.ExitConflict, []string{"its build does not support moves while it runs", "--offline"}, "vm", "migrate", "old")
 }

@@ -22,28 +22,27 @@ import (
 	"github.com/blixard/blixard/vmm/guest/tsc"
 )
 
-// These tests have a real Nix build runners that boot real microVMs: see
-// testdata/runner-flake. The store is one of the test's own, and what is run of
-// Nix is counted, by programs that stand before it.
+// In these tests, a real Nix builds runners that boot real microVMs: see testdata/runner-flake. Each
+// test has its own store, and wrapper scripts log the calls of Nix.
 
 // nixCluster is a cluster whose hosts share a store.
 type nixCluster struct {
 	*Cluster
-	real  string // folder of the programs
-	world string // store, state and calls
+	real  string // directory of the real Nix programs
+	world string // directory of the store, state and call logs
 }
 
-func upNix(t *testing.T, n int, change ...func(*options)) *nixCluster {
+func startNixCluster(t *testing.T, n int, change ...func(*options)) *nixCluster {
 	t.Helper()
 	nix := realNix(t)
 	if nix == "" {
 		nix, _ = exec.LookPath("nix")
 	}
 	c := &nixCluster{real: filepath.Dir(nix), world: t.TempDir()}
-	if !exists(filepath.Join(c.real, "nix-store")) {
+	if !fileExists(filepath.Join(c.real, "nix-store")) {
 		t.Skip("there is no nix-store beside the Nix here: scripts/nix --setup brings one")
 	}
-	t.Cleanup(func() { // a store cannot be written, nor deleted
+	t.Cleanup(func() { // a store is read-only, which would prevent its removal
 		filepath.WalkDir(c.world, func(path string, d fs.DirEntry, err error) error {
 			if err == nil && d.IsDir() {
 				os.Chmod(path, 0o755)
@@ -52,15 +51,15 @@ func upNix(t *testing.T, n int, change ...func(*options)) *nixCluster {
 		})
 	})
 	nixOptions := func(o *options) {
-		o.flags = func(i int) []string { return []string{"--nix", c.count(t, i)} }
-		o.change = func(_ int, n *Node) { n.env = append(n.env, c.environment()...) }
+		o.flags = func(i int) []string { return []string{"--nix", c.wrapNix(t, i)} }
+		o.change = func(_ int, n *Node) { n.env = append(n.env, c.nixEnv()...) }
 	}
-	c.Cluster = up(t, n, append([]func(*options){nixOptions}, change...)...)
+	c.Cluster = startCluster(t, n, append([]func(*options){nixOptions}, change...)...)
 	return c
 }
 
-// count makes a Nix for a node that writes down each call, and gives its nix.
-func (c *nixCluster) count(t *testing.T, i int) string {
+// wrapNix writes wrappers that log the Nix calls of node i, and returns the path of the one for nix.
+func (c *nixCluster) wrapNix(t *testing.T, i int) string {
 	bin := filepath.Join(c.world, fmt.Sprint("bin", i))
 	if err := os.MkdirAll(bin, 0o755); err != nil {
 		t.Fatal(err)
@@ -74,7 +73,7 @@ func (c *nixCluster) count(t *testing.T, i int) string {
 	return filepath.Join(bin, "nix")
 }
 
-func (c *nixCluster) environment() []string {
+func (c *nixCluster) nixEnv() []string {
 	at := func(name string) string { return filepath.Join(c.world, name) }
 	return []string{
 		"HOME=" + at("home"), "NIX_CONF_DIR=" + at("conf"), "NIX_USER_CONF_FILES=",
@@ -83,8 +82,8 @@ func (c *nixCluster) environment() []string {
 	}
 }
 
-// calls are what a node has run of Nix since the last time.
-func (c *nixCluster) calls(node *Node) (list []string) {
+// takeCalls returns the Nix calls of a node since the last takeCalls.
+func (c *nixCluster) takeCalls(node *Node) (list []string) {
 	file := filepath.Join(c.world, "calls"+strings.TrimPrefix(node.Name, "n"))
 	b, _ := os.ReadFile(file)
 	os.Remove(file)
@@ -94,27 +93,27 @@ func (c *nixCluster) calls(node *Node) (list []string) {
 	return list
 }
 
-// evaluating says whether one of the calls evaluates or builds something. What
-// else there is roots, copies and asks.
-func evaluating(calls []string) bool {
+// anyEvaluates reports whether any call evaluates or builds. The other calls only add roots, copy or
+// query.
+func anyEvaluates(calls []string) bool {
 	return slices.ContainsFunc(calls, func(call string) bool {
 		return !strings.HasPrefix(call, "nix-store ") && !strings.HasPrefix(call, "nix path-info") || strings.Contains(call, ".drv")
 	})
 }
 
-// collect has Nix collect what nobody keeps.
-func (c *nixCluster) collect() {
+// collectGarbage runs Nix's garbage collector.
+func (c *nixCluster) collectGarbage() {
 	c.t.Helper()
 	cmd := exec.Command(filepath.Join(c.real, "nix-store"), "--gc")
-	cmd.Env = append(os.Environ(), c.environment()...)
+	cmd.Env = append(os.Environ(), c.nixEnv()...)
 	if out, err := cmd.CombinedOutput(); err != nil {
 		c.t.Fatalf("nix-store --gc: %v\n%s", err, out)
 	}
 }
 
-// flake makes a folder with the flake of a VM, and gives its reference. More
-// lines are added to the file "here".
-func (c *nixCluster) flake(version string, more ...string) string {
+// writeFlake writes the flake of a VM to a new directory, and returns its reference. The lines in
+// more are added to its file "here".
+func (c *nixCluster) writeFlake(version string, more ...string) string {
 	c.t.Helper()
 	dir := filepath.Join(c.t.TempDir(), "flake")
 	if err := os.CopyFS(dir, os.DirFS("../../testdata/runner-flake")); err != nil {
@@ -127,8 +126,8 @@ func (c *nixCluster) flake(version string, more ...string) string {
 	return dir + "#packed"
 }
 
-// booting are the lines for a flake whose runner boots our guest.
-func booting(t *testing.T) []string {
+// bootingLines returns the lines for a flake whose runner boots the test guest.
+func bootingLines(t *testing.T) []string {
 	kernel, initrd := guestFiles(t)
 	args := "nokaslr mitigations=off cryptomgr.notests"
 	if khz, err := tsc.KHz(); err == nil {
@@ -137,13 +136,13 @@ func booting(t *testing.T) []string {
 	return []string{"kernel=" + kernel, "initrd=" + initrd, "client=" + os.Args[0], "append='" + args + "'"}
 }
 
-// sleeping are those for one that boots nothing.
-var sleeping = []string{"boots=no"}
+// sleepingLines are the lines for a flake whose runner boots nothing.
+var sleepingLines = []string{"boots=no"}
 
 const socatEnv = "BLIXARD_TEST_SOCAT"
 
-// socat copies between us and a socket, until that ends. It never returns.
-func socat(socket string) {
+// runSocat connects standard input and output to a socket, and exits when that closes.
+func runSocat(socket string) {
 	conn, err := net.Dial("unix", socket)
 	if err != nil {
 		fmt.Fprintln(os.Stderr, err)
@@ -154,8 +153,8 @@ func socat(socket string) {
 	os.Exit(0)
 }
 
-// awaitUps waits until a guest has come up so often under a name.
-func (c *nixCluster) awaitUps(vm, name string, n int) {
+// awaitBoots waits until a guest has reported n boots under a name.
+func (c *nixCluster) awaitBoots(vm, name string, n int) {
 	c.t.Helper()
 	c.Eventually(120*time.Second, fmt.Sprintf("start %d of %s", n, name), func() error {
 		if r := c.Run("vm", "logs", vm); strings.Count(r.out, "blixard-guest: up name="+name+" ") < n {
@@ -165,14 +164,14 @@ func (c *nixCluster) awaitUps(vm, name string, n int) {
 	})
 }
 
-func ranWith(generation uint32) func(*logv1.VM, string) bool {
+func runsGeneration(generation uint32) func(*logv1.VM, string) bool {
 	return func(v *logv1.VM, _ string) bool {
 		return v.GetStatus().GetPhase() == logv1.Phase_PHASE_RUNNING && v.GetStatus().GetSpecGeneration() == generation
 	}
 }
 
-// runner is the path of what was built for a VM's present spec.
-func (c *nixCluster) runner(vm string) string {
+// runnerPath returns the store path of the build for a VM's current spec.
+func (c *nixCluster) runnerPath(vm string) string {
 	c.t.Helper()
 	v, _ := c.VM(vm)
 	path := v.GetRunner().GetStorePath()
@@ -182,15 +181,15 @@ func (c *nixCluster) runner(vm string) string {
 	return path
 }
 
-func TestFlakeVM(t *testing.T) {
+func TestFlakeVMRestartsWithoutRebuild(t *testing.T) {
 	t.Parallel()
-	boot := booting(t)
-	c := upNix(t, 1)
+	boot := bootingLines(t)
+	c := startNixCluster(t, 1)
 	n := c.Node(1)
-	c.Must("--timeout", "180s", "vm", "create", "web", "--memory", "192", "--flake", c.flake("one", boot...))
-	c.Await("web", 10*time.Second, "runs", ranWith(1))
-	c.awaitUps("web", "web-one", 1)
-	// One that came up without a timer is reset, and hears no button meanwhile.
+	c.Must("--timeout", "180s", "vm", "create", "web", "--memory", "192", "--flake", c.writeFlake("one", boot...))
+	c.Await("web", 10*time.Second, "runs", runsGeneration(1))
+	c.awaitBoots("web", "web-one", 1)
+	// A guest that booted without a timer is reset, and ignores the power button until then.
 	c.Eventually(90*time.Second, "its clock goes", func() error {
 		if said := c.Must("vm", "logs", "web"); !strings.Contains(said, "tick 1 name=web-one") {
 			return errors.New("no tick is on its console")
@@ -208,15 +207,15 @@ func TestFlakeVM(t *testing.T) {
 	} else {
 		t.Log(said)
 	}
-	one := c.runner("web")
+	one := c.runnerPath("web")
 	if v, _ := c.VM("web"); v.GetRunner().GetHypervisor() != logv1.Hypervisor_HYPERVISOR_QEMU || v.GetRunner().GetClosureBytes() == 0 {
 		t.Errorf("the runner: %v", v.GetRunner())
 	}
-	if calls := c.calls(n); !evaluating(calls) {
+	if calls := c.takeCalls(n); !anyEvaluates(calls) {
 		t.Errorf("built with %q", calls)
 	}
 
-	// Stopped as one stops a machine, and started again without Nix.
+	// The VM stops by its power button, and starts again without Nix.
 	c.Must("vm", "stop", "web")
 	if console := c.Must("vm", "logs", "web"); !strings.Contains(console, "power button, shutting down") {
 		t.Errorf("it was not asked to power off\n%s", console)
@@ -225,67 +224,66 @@ func TestFlakeVM(t *testing.T) {
 	if down, _ := os.ReadFile(filepath.Join(n.Data, "host", "vms", vm.Uid, "down")); string(down) != "of version one\n" {
 		t.Errorf("taken down: %q", down)
 	}
-	c.collect()
+	c.collectGarbage()
 	c.Must("--timeout", "120s", "vm", "start", "web")
-	c.awaitUps("web", "web-one", 2)
+	c.awaitBoots("web", "web-one", 2)
 
-	// An update is built beside what runs, and counts from the next start.
+	// An update is built while the VM runs, and takes effect at the next start.
 	before := n.PID(vm)
-	c.Must("--timeout", "180s", "vm", "update", "web", "--flake", c.flake("two", boot...))
-	c.Await("web", 10*time.Second, "still runs the first", ranWith(1))
+	c.Must("--timeout", "180s", "vm", "update", "web", "--flake", c.writeFlake("two", boot...))
+	c.Await("web", 10*time.Second, "still runs the first", runsGeneration(1))
 	if n.PID(vm) != before {
 		t.Error("the update disturbed what runs")
 	}
-	c.collect()
-	two := c.runner("web")
-	if one == two || !exists(one) || !exists(two) {
-		t.Errorf("%s is booted and %s current: there are %v and %v", one, two, exists(one), exists(two))
+	c.collectGarbage()
+	two := c.runnerPath("web")
+	if one == two || !fileExists(one) || !fileExists(two) {
+		t.Errorf("%s is booted and %s current: there are %v and %v", one, two, fileExists(one), fileExists(two))
 	}
-	c.calls(n)
+	c.takeCalls(n)
 	c.Must("--timeout", "180s", "vm", "restart", "web")
-	c.Await("web", 10*time.Second, "runs the second", ranWith(2))
-	c.awaitUps("web", "web-two", 1)
+	c.Await("web", 10*time.Second, "runs the second", runsGeneration(2))
+	c.awaitBoots("web", "web-two", 1)
 
-	// Back, and nothing is built for that.
-	c.collect()
+	// A rollback needs no build.
+	c.collectGarbage()
 	c.Must("--timeout", "180s", "vm", "rollback", "web", "--restart")
-	c.Await("web", 120*time.Second, "runs the first again", ranWith(3))
-	c.awaitUps("web", "web-one", 3)
-	if got := c.runner("web"); got != one {
+	c.Await("web", 120*time.Second, "runs the first again", runsGeneration(3))
+	c.awaitBoots("web", "web-one", 3)
+	if got := c.runnerPath("web"); got != one {
 		t.Errorf("rolled back to %s, not %s", got, one)
 	}
 
-	// A daemon that was killed finds all of it again, and a restart needs no Nix.
+	// A restarted daemon adopts the VM and its builds, so a restart of the VM needs no Nix.
 	vm, _ = c.VM("web")
 	before = n.PID(vm)
 	n.Kill()
 	n.Start().Await()
-	c.Await("web", 60*time.Second, "runs", ranWith(3))
+	c.Await("web", 60*time.Second, "runs", runsGeneration(3))
 	if n.PID(vm) != before {
 		t.Error("the VM was disturbed")
 	}
-	c.collect()
+	c.collectGarbage()
 	c.Must("--timeout", "120s", "vm", "restart", "web")
-	if calls := c.calls(n); len(calls) != 0 {
+	if calls := c.takeCalls(n); len(calls) != 0 {
 		t.Errorf("what was built before started Nix: %q", calls)
 	}
 
-	// With the VM its roots go.
+	// Deleting the VM releases its GC roots.
 	c.Must("--timeout", "120s", "vm", "delete", "-y", "web")
-	c.collect()
-	if left, _ := os.ReadDir(filepath.Join(n.Data, "nix", "runners")); exists(one) || exists(two) || len(left) != 0 {
-		t.Errorf("left: %v, %v, %v", exists(one), exists(two), left)
+	c.collectGarbage()
+	if left, _ := os.ReadDir(filepath.Join(n.Data, "nix", "runners")); fileExists(one) || fileExists(two) || len(left) != 0 {
+		t.Errorf("left: %v, %v, %v", fileExists(one), fileExists(two), left)
 	}
 }
 
-// A daemon that is killed in the middle of a build leaves nothing of it, and the
-// next one builds.
-func TestFlakeKilledWhileItBuilds(t *testing.T) {
+// Killing the daemon ends its build, and the next daemon builds again.
+func TestKilledBuildLeavesNoProcess(t *testing.T) {
 	t.Parallel()
-	c := upNix(t, 1)
+	c := startNixCluster(t, 1)
 	n := c.Node(1)
 	gate := filepath.Join(c.dir, "gate")
-	c.Must("vm", "create", "web", "--no-wait", "--memory", "64", "--flake", c.flake("one", append(sleeping, "gate="+gate)...))
+	c.Must("vm", "create", "web", "--no-wait", "--memory", "64", "--flake", c.writeFlake("one", append(sleepingLines, "gate="+gate)...))
 	log := func() string { return c.Run("vm", "logs", "--build", "web").out }
 	c.Eventually(60*time.Second, "the build is under way", func() error {
 		if said := log(); !strings.Contains(said, "building version one") {
@@ -295,14 +293,14 @@ func TestFlakeKilledWhileItBuilds(t *testing.T) {
 	})
 	n.Kill()
 	c.Eventually(30*time.Second, "nothing of the build lives", func() error {
-		if left := c.builders(); len(left) > 0 {
+		if left := c.builderProcesses(); len(left) > 0 {
 			return fmt.Errorf("%q", left)
 		}
 		return nil
 	})
 	n.Start().Await()
 	c.Eventually(60*time.Second, "the next build is under way", func() error {
-		if len(c.builders()) == 0 {
+		if len(c.builderProcesses()) == 0 {
 			return fmt.Errorf("it says %s", log())
 		}
 		return nil
@@ -310,32 +308,31 @@ func TestFlakeKilledWhileItBuilds(t *testing.T) {
 	if err := os.WriteFile(gate, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	c.Await("web", 90*time.Second, "runs", ranWith(1))
-	// And one that is deleted while it builds.
-	c.Must("vm", "create", "other", "--no-wait", "--memory", "64", "--flake", c.flake("two", append(sleeping, "gate="+gate+".never")...))
+	c.Await("web", 90*time.Second, "runs", runsGeneration(1))
+	// Stopping or deleting a VM also ends its build.
+	c.Must("vm", "create", "other", "--no-wait", "--memory", "64", "--flake", c.writeFlake("two", append(sleepingLines, "gate="+gate+".never")...))
 	c.Eventually(60*time.Second, "a build is under way", func() error {
-		if len(c.builders()) == 0 {
+		if len(c.builderProcesses()) == 0 {
 			return fmt.Errorf("none is")
 		}
 		return nil
 	})
-	// One that is stopped meanwhile is not built any more, and can be deleted.
 	c.Must("--timeout", "60s", "vm", "stop", "other")
 	c.Eventually(30*time.Second, "the build has ended", func() error {
-		if left := c.builders(); len(left) > 0 {
+		if left := c.builderProcesses(); len(left) > 0 {
 			return fmt.Errorf("%q", left)
 		}
 		return nil
 	})
 	c.Must("vm", "start", "--no-wait", "other")
 	c.Eventually(60*time.Second, "it is built again", func() error {
-		if len(c.builders()) == 0 {
+		if len(c.builderProcesses()) == 0 {
 			return errors.New("it is not")
 		}
 		return nil
 	})
 	c.Must("--timeout", "60s", "vm", "delete", "-y", "other", "web")
-	if left := c.builders(); len(left) > 0 {
+	if left := c.builderProcesses(); len(left) > 0 {
 		t.Errorf("left: %q", left)
 	}
 	if left, _ := os.ReadDir(filepath.Join(n.Data, "nix", "runners")); len(left) != 0 {
@@ -343,8 +340,8 @@ func TestFlakeKilledWhileItBuilds(t *testing.T) {
 	}
 }
 
-// builders are the processes that build with the test's store.
-func (c *nixCluster) builders() (list []string) {
+// builderProcesses returns the command lines of the builds in the test's store.
+func (c *nixCluster) builderProcesses() (list []string) {
 	files, _ := filepath.Glob("/proc/[0-9]*/environ")
 	for _, f := range files {
 		b, _ := os.ReadFile(f)
@@ -356,31 +353,30 @@ func (c *nixCluster) builders() (list []string) {
 	return list
 }
 
-// A VM whose host is lost runs elsewhere with what was built once.
-func TestFlakeVMMoves(t *testing.T) {
+func TestFlakeVMFailsOverWithoutRebuild(t *testing.T) {
 	t.Parallel()
-	boot := booting(t)
-	c := upNix(t, 3)
-	c.Must("--timeout", "180s", "vm", "create", "web", "--memory", "192", "--on-host-loss", "replace", "--flake", c.flake("one", boot...))
-	c.awaitUps("web", "web-one", 1)
-	lost, one := c.HostOf("web"), c.runner("web")
+	boot := bootingLines(t)
+	c := startNixCluster(t, 3)
+	c.Must("--timeout", "180s", "vm", "create", "web", "--memory", "192", "--on-host-loss", "replace", "--flake", c.writeFlake("one", boot...))
+	c.awaitBoots("web", "web-one", 1)
+	lost, one := c.HostOf("web"), c.runnerPath("web")
 	for _, n := range c.nodes {
-		c.calls(n)
+		c.takeCalls(n)
 	}
 	lost.Lose()
 	c.Await("web", 120*time.Second, "runs elsewhere", func(v *logv1.VM, node string) bool {
-		return node != lost.Name && ranWith(1)(v, node)
+		return node != lost.Name && runsGeneration(1)(v, node)
 	})
-	c.awaitUps("web", "web-one", 1)
+	c.awaitBoots("web", "web-one", 1)
 	for _, n := range c.nodes {
-		if calls := c.calls(n); n != lost && evaluating(calls) {
+		if calls := c.takeCalls(n); n != lost && anyEvaluates(calls) {
 			t.Errorf("%s has run %q", n.Name, calls)
 		}
 	}
-	if got := c.runner("web"); got != one {
+	if got := c.runnerPath("web"); got != one {
 		t.Errorf("it runs %s, not %s", got, one)
 	}
-	// The host that comes back lets go of it.
+	// The lost host releases its GC roots when it returns.
 	lost.Start().Await()
 	c.Eventually(90*time.Second, "the roots of the lost host are released", func() error {
 		if left, _ := os.ReadDir(filepath.Join(lost.Data, "nix", "runners")); len(left) > 0 {
@@ -388,8 +384,8 @@ func TestFlakeVMMoves(t *testing.T) {
 		}
 		return nil
 	})
-	c.collect()
-	if !exists(one) {
+	c.collectGarbage()
+	if !fileExists(one) {
 		t.Error("what runs was collected")
 	}
 }
@@ -397,20 +393,20 @@ func TestFlakeVMMoves(t *testing.T) {
 // Recovering ten VMs starts no evaluation.
 func TestTenFlakeVMsRecover(t *testing.T) {
 	t.Parallel()
-	c := upNix(t, 3)
-	host := c.Node(c.other(c.Leader()))
+	c := startNixCluster(t, 3)
+	host := c.Node(c.otherIndex(c.Leader()))
 	for _, n := range c.nodes {
 		if n != host {
 			c.Must("node", "cordon", n.Name)
 		}
 	}
 	const vms = 10
-	ref := c.flake("one", sleeping...)
+	ref := c.writeFlake("one", sleepingLines...)
 	for i := range vms {
 		c.Must("vm", "create", fmt.Sprint("vm", i), "--no-wait", "--on-host-loss", "replace", "--memory", "64", "--flake", ref)
 	}
 	all := func(is func(*logv1.VM, string) bool) error {
-		r, err := c.Client().API.VM.ListVMs(ctx(t), connect.NewRequest(&blixardv1.ListVMsRequest{}))
+		r, err := c.Client().API.VM.ListVMs(testContext(t), connect.NewRequest(&blixardv1.ListVMsRequest{}))
 		if err != nil {
 			return err
 		}
@@ -424,30 +420,30 @@ func TestTenFlakeVMsRecover(t *testing.T) {
 		}
 		return nil
 	}
-	c.Eventually(180*time.Second, "all run", func() error { return all(ranWith(1)) })
+	c.Eventually(180*time.Second, "all run", func() error { return all(runsGeneration(1)) })
 	for _, n := range c.nodes {
 		if n != host {
 			c.Must("node", "uncordon", n.Name)
 		}
-		c.calls(n)
+		c.takeCalls(n)
 	}
 	host.Lose()
 	lost := time.Now()
 	c.Eventually(180*time.Second, "all run elsewhere", func() error {
-		return all(func(v *logv1.VM, node string) bool { return node != host.Name && ranWith(1)(v, node) })
+		return all(func(v *logv1.VM, node string) bool { return node != host.Name && runsGeneration(1)(v, node) })
 	})
 	count := 0
 	for _, n := range c.nodes {
-		calls := c.calls(n)
+		calls := c.takeCalls(n)
 		count += len(calls)
-		if evaluating(calls) {
+		if anyEvaluates(calls) {
 			t.Errorf("%s has run %q", n.Name, calls)
 		}
 	}
 	t.Logf("%d VMs ran elsewhere after %s, with %d calls of Nix", vms, time.Since(lost).Round(100*time.Millisecond), count)
 }
 
-// ownStores gives each host a store of its own: one path, and another folder there for
+// ownStores gives each host its own store, by mounting a different directory at the same path for
 // each daemon.
 func ownStores(t *testing.T) func(*options) {
 	t.Helper()
@@ -467,23 +463,23 @@ func ownStores(t *testing.T) func(*options) {
 				}
 				script += fmt.Sprintf("mount --bind '%s%d' '%s' && ", at, i, at)
 			}
-			n.under = []string{"unshare", "--mount", "/bin/sh", "-c", script + `exec "$@"`, "sh"}
+			n.wrapper = []string{"unshare", "--mount", "/bin/sh", "-c", script + `exec "$@"`, "sh"}
 		}
 	}
 }
 
-// on is where a path of the store is, for a host with one of its own.
-func (c *nixCluster) on(n *Node, path string) string {
+// pathOnHost translates a store path to its location in a host's own store.
+func (c *nixCluster) pathOnHost(n *Node, path string) string {
 	return filepath.Join(c.world, "store"+strings.TrimPrefix(n.Name, "n"), filepath.Base(path))
 }
 
-// Hosts with a store each: what was built once is copied, ahead of need to the
-// hosts that hold it ready, and at need to any other.
+// With separate stores, a build is copied: in advance to the prebuild hosts, and on demand to any
+// other.
 func TestFlakeVMIsCopied(t *testing.T) {
 	t.Parallel()
-	c := upNix(t, 3, ownStores(t))
-	c.Must("--timeout", "120s", "vm", "create", "web", "--memory", "64", "--on-host-loss", "replace", "--prebuild", "1", "--flake", c.flake("one", sleeping...))
-	host, one := c.HostOf("web"), c.runner("web")
+	c := startNixCluster(t, 3, ownStores(t))
+	c.Must("--timeout", "120s", "vm", "create", "web", "--memory", "64", "--on-host-loss", "replace", "--prebuild", "1", "--flake", c.writeFlake("one", sleepingLines...))
+	host, one := c.HostOf("web"), c.runnerPath("web")
 	var holder, third *Node
 	c.Eventually(60*time.Second, "another host holds it ready", func() error {
 		v, _ := c.VM("web")
@@ -495,32 +491,32 @@ func TestFlakeVMIsCopied(t *testing.T) {
 				holder, third = n, c.nodes[3-i-slices.Index(c.nodes, host)]
 			}
 		}
-		if holder == nil || !exists(c.on(holder, one)) {
+		if holder == nil || !fileExists(c.pathOnHost(holder, one)) {
 			return errors.New("it has not said so, or has not got it")
 		}
 		return nil
 	})
-	if calls := c.calls(holder); evaluating(calls) || !slices.Contains(calls, "nix-store --import") {
+	if calls := c.takeCalls(holder); anyEvaluates(calls) || !slices.Contains(calls, "nix-store --import") {
 		t.Errorf("%s has run %q", holder.Name, calls)
 	}
-	if exists(c.on(third, one)) {
+	if fileExists(c.pathOnHost(third, one)) {
 		t.Fatal("the third has it too")
 	}
 	if said := c.Must("--server", third.Addr, "vm", "logs", "--build", "web"); !strings.Contains(said, "building version one") {
 		t.Errorf("the build's log, asked of another node: %s", said)
 	}
-	// Its host is lost, and the one that holds it ready takes no VMs: the third
-	// copies it from there.
+	// The VM's host is lost and the prebuild host is cordoned, so the third host copies the build from
+	// there.
 	c.Must("node", "cordon", holder.Name)
 	host.Lose()
 	c.Await("web", 90*time.Second, "runs on the third", func(v *logv1.VM, node string) bool {
-		return node == third.Name && ranWith(1)(v, node)
+		return node == third.Name && runsGeneration(1)(v, node)
 	})
-	if calls := c.calls(third); evaluating(calls) || !slices.Contains(calls, "nix-store --import") {
+	if calls := c.takeCalls(third); anyEvaluates(calls) || !slices.Contains(calls, "nix-store --import") {
 		t.Errorf("%s has run %q", third.Name, calls)
 	}
-	if c.runner("web") != one || !exists(c.on(third, one)) {
-		t.Errorf("it runs %s, not %s", c.runner("web"), one)
+	if c.runnerPath("web") != one || !fileExists(c.pathOnHost(third, one)) {
+		t.Errorf("it runs %s, not %s", c.runnerPath("web"), one)
 	}
 	c.Must("--timeout", "60s", "vm", "delete", "-y", "web")
 	c.Eventually(60*time.Second, "nothing is held", func() error {
@@ -533,15 +529,15 @@ func TestFlakeVMIsCopied(t *testing.T) {
 	})
 }
 
-// A share is served by virtiofsd, which must be there before the VM and ends with
-// it; and it is refused, in words, where the host's operator has not allowed it.
-func TestFlakeVMWithAShare(t *testing.T) {
+// virtiofsd starts before its VM and ends with it. A directory that the host does not allow is
+// rejected with an explanation.
+func TestFlakeVMShareRunsVirtiofsd(t *testing.T) {
 	const virtiofsd = "/usr/lib/qemu/virtiofsd"
-	if !exists(virtiofsd) {
+	if !fileExists(virtiofsd) {
 		t.Skipf("there is no %s, which Debian 12's QEMU has", virtiofsd)
 	}
 	t.Parallel()
-	boot := booting(t)
+	boot := bootingLines(t)
 	folders := t.TempDir()
 	allowed, other := filepath.Join(folders, "allowed", "data"), filepath.Join(folders, "other")
 	config := filepath.Join(folders, "blixard.toml")
@@ -550,21 +546,21 @@ func TestFlakeVMWithAShare(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	c := upNix(t, 1, func(o *options) {
+	c := startNixCluster(t, 1, func(o *options) {
 		flags := o.flags
 		o.flags = func(i int) []string { return append(flags(i), "--config", config) }
 	})
 	n := c.Node(1)
 	sharing := func(folder string) string {
-		return c.flake("one", append(boot, "virtiofsd="+virtiofsd, "share="+folder)...)
+		return c.writeFlake("one", append(boot, "virtiofsd="+virtiofsd, "share="+folder)...)
 	}
 	c.Fails(failure.ExitError, []string{"the share data is " + other, "this host allows " + filepath.Dir(allowed)},
 		"--timeout", "60s", "vm", "create", "bad", "--memory", "192", "--flake", sharing(other))
 	c.Must("vm", "delete", "-y", "bad")
 	c.Must("--timeout", "120s", "vm", "create", "web", "--memory", "192", "--flake", sharing(allowed))
-	c.awaitUps("web", "web-one", 1)
+	c.awaitBoots("web", "web-one", 1)
 	serving := func() (list []string) {
-		for _, p := range c.strays() {
+		for _, p := range c.clusterProcesses() {
 			if strings.Contains(p, virtiofsd) {
 				list = append(list, p)
 			}
@@ -574,7 +570,7 @@ func TestFlakeVMWithAShare(t *testing.T) {
 	if len(serving()) == 0 {
 		t.Error("nobody serves the share")
 	}
-	if vm, _ := c.VM("web"); !exists(filepath.Join(n.Data, "host", "vms", vm.Uid, "vm", "share.sock")) {
+	if vm, _ := c.VM("web"); !fileExists(filepath.Join(n.Data, "host", "vms", vm.Uid, "vm", "share.sock")) {
 		t.Error("its socket is not in the VM's folder")
 	}
 	c.Must("vm", "stop", "web")
@@ -586,16 +582,15 @@ func TestFlakeVMWithAShare(t *testing.T) {
 	}
 }
 
-// A share that the host's operator has not allowed is refused in words.
-func TestForbiddenShare(t *testing.T) {
+func TestForbiddenShareIsRejectedBeforeBuild(t *testing.T) {
 	t.Parallel()
-	c := upNix(t, 1)
+	c := startNixCluster(t, 1)
 	spec := filepath.Join(t.TempDir(), "spec.yaml")
 	if err := os.WriteFile(spec, []byte("name: web\nhypervisor: qemu\nnixos: {shares: [{tag: etc, source: /etc, mount_point: /mnt}]}\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	c.Fails(failure.ExitConflict, []string{"/etc", "--allow-path"}, "--timeout", "60s", "vm", "create", "-f", spec)
-	if calls := c.calls(c.Node(1)); evaluating(calls) {
+	if calls := c.takeCalls(c.Node(1)); anyEvaluates(calls) {
 		t.Errorf("it was built: %q", calls)
 	}
 }

@@ -7,9 +7,9 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/failure"
 )
 
-func TestServeKVM(t *testing.T) {
+func TestServeFlagDisablesKVM(t *testing.T) {
 	t.Parallel()
-	c := up(t, 1, func(o *options) { o.flags = func(int) []string { return []string{"--kvm", "no"} } })
+	c := startCluster(t, 1, func(o *options) { o.flags = func(int) []string { return []string{"--kvm", "no"} } })
 	if out := c.Must("node", "get", "n1"); !strings.Contains(out, "KVM is not usable: turned off by --kvm no") {
 		t.Error(out)
 	}

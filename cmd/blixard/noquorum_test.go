@@ -8,10 +8,10 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/failure"
 )
 
-// Without a quorum, each command reports that, and a next step that it can take.
-func TestCommandsWithoutQuorum(t *testing.T) {
+// Without a quorum, each command reports the cause and a valid next step.
+func TestCommandsReportMissingQuorum(t *testing.T) {
 	t.Parallel()
-	c := up(t, 3)
+	c := startCluster(t, 3)
 	c.Node(2).Kill()
 	c.Node(3).Kill()
 	var all sync.WaitGroup

@@ -21,7 +21,7 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
-// table is what a command shows to people: wide columns last.
+// table is the human-readable output of a command. The wide columns appear only with -o wide.
 type table struct {
 	head, wide []string
 	rows       [][]string // head's cells, then wide's
@@ -29,11 +29,11 @@ type table struct {
 	names      []string   // for -o name
 }
 
-// show prints a message as the user asked for it.
-func (t *terminal) show(g *Globals, m proto.Message, tab func() table) error {
+// printResult prints a message in the format of -o.
+func (t *terminal) printResult(g *Globals, m proto.Message, tab func() table) error {
 	switch g.Output {
 	case "json", "yaml":
-		b, err := marshal(g.Output, m)
+		b, err := marshalOutput(g.Output, m)
 		if err != nil {
 			return err
 		}
@@ -45,13 +45,13 @@ func (t *terminal) show(g *Globals, m proto.Message, tab func() table) error {
 		}
 		return nil
 	}
-	return tab().print(t.out, g.Output == "wide")
+	return tab().printTo(t.out, g.Output == "wide")
 }
 
-// marshal returns the same bytes for the same message, which protojson alone does not.
+// marshalOutput returns the same bytes for the same message, which protojson alone does not.
 // JSON has every field, empty or not, so that scripts find it. YAML is for people, and
 // has only the fields that are set. docs/output.schema.json describes the JSON.
-func marshal(format string, m proto.Message) ([]byte, error) {
+func marshalOutput(format string, m proto.Message) ([]byte, error) {
 	b, err := protojson.MarshalOptions{UseProtoNames: true, EmitUnpopulated: format == "json"}.Marshal(m)
 	if err != nil {
 		return nil, err
@@ -62,7 +62,7 @@ func marshal(format string, m proto.Message) ([]byte, error) {
 		if err := yaml.Unmarshal(b, &n); err != nil {
 			return nil, err
 		}
-		block(&n)
+		useBlockStyle(&n)
 		var out bytes.Buffer
 		e := yaml.NewEncoder(&out)
 		e.SetIndent(2)
@@ -86,7 +86,7 @@ func marshal(format string, m proto.Message) ([]byte, error) {
 // not set: protojson leaves these out.
 func withNulls(out *bytes.Buffer, d protoreflect.MessageDescriptor, text json.RawMessage) error {
 	var fields map[string]json.RawMessage
-	if string(text) == "null" || json.Unmarshal(text, &fields) != nil { // no object: a time, for example
+	if string(text) == "null" || json.Unmarshal(text, &fields) != nil { // not an object: a timestamp, for example
 		_, err := out.Write(text)
 		return err
 	}
@@ -122,7 +122,7 @@ func fieldWithNulls(out *bytes.Buffer, f protoreflect.FieldDescriptor, value jso
 		}
 		out.WriteByte('{')
 		for i, k := range slices.Sorted(maps.Keys(values)) {
-			key, _ := json.Marshal(k) // a string
+			key, _ := json.Marshal(k) // cannot fail for a string
 			fmt.Fprintf(out, "%s%s:", map[bool]string{true: ","}[i > 0], key)
 			if err := withNulls(out, f.MapValue().Message(), values[k]); err != nil {
 				return err
@@ -151,8 +151,8 @@ func fieldWithNulls(out *bytes.Buffer, f protoreflect.FieldDescriptor, value jso
 	return withNulls(out, f.Message(), value)
 }
 
-// block undoes JSON's braces and needless quotes.
-func block(n *yaml.Node) {
+// useBlockStyle converts parsed JSON to YAML's block style, without needless quotes.
+func useBlockStyle(n *yaml.Node) {
 	n.Style = 0
 	if n.Kind == yaml.ScalarNode && n.Tag == "!!str" {
 		n.Style = yaml.DoubleQuotedStyle
@@ -161,11 +161,11 @@ func block(n *yaml.Node) {
 		}
 	}
 	for _, c := range n.Content {
-		block(c)
+		useBlockStyle(c)
 	}
 }
 
-func (t table) print(w io.Writer, wide bool) error {
+func (t table) printTo(w io.Writer, wide bool) error {
 	tw := tabwriter.NewWriter(w, 2, 8, 3, ' ', 0)
 	line := func(cells []string) {
 		for i, c := range cells {
@@ -201,11 +201,12 @@ func (t table) print(w io.Writer, wide bool) error {
 	return nil
 }
 
-// oneLine keeps what a stranger wrote from drawing on our terminal.
-func oneLine(s string) string { return strings.ReplaceAll(printable(s), "\n", " ") }
+// oneLine replaces newlines and other control characters with spaces, so that untrusted text cannot
+// control the terminal.
+func oneLine(s string) string { return strings.ReplaceAll(stripControls(s), "\n", " ") }
 
-// printable does so too, and leaves its lines.
-func printable(s string) string {
+// stripControls is like oneLine, but keeps newlines.
+func stripControls(s string) string {
 	return strings.Map(func(r rune) rune {
 		if r < ' ' && r != '\n' || r == 0x7f || r >= 0x80 && r < 0xa0 {
 			return ' '
@@ -223,7 +224,7 @@ func vmTable(vms []*blixardv1.VM, now time.Time) table {
 		t.names = append(t.names, v.GetName())
 		t.rows = append(t.rows, []string{
 			v.GetName(), v.GetStatus().GetNode(), phaseText(v), healthText(v), hypervisorText(v),
-			fmt.Sprint(v.GetEffectiveSpec().GetVcpus()), sizeText(v.GetEffectiveSpec().GetMemoryBytes()), age(v.GetCreateTime(), now),
+			fmt.Sprint(v.GetEffectiveSpec().GetVcpus()), sizeText(v.GetEffectiveSpec().GetMemoryBytes()), ageText(v.GetCreateTime(), now),
 			v.GetUid(), fmt.Sprint(v.GetStatus().GetStartCount()), labelText(v.GetLabels()),
 			v.GetStatus().GetReason(), firstLine(v.GetStatus().GetMessage()),
 		})
@@ -231,7 +232,7 @@ func vmTable(vms []*blixardv1.VM, now time.Time) table {
 	return t
 }
 
-// statusNotes are what a VM's status has to say beyond its phase.
+// statusNotes returns lines with the details of a VM's status, beyond its phase.
 func statusNotes(v *blixardv1.VM) []string {
 	st := v.GetStatus()
 	if shouldPause(v) && st.GetPhase() == blixardv1.VMPhase_VM_PHASE_PAUSED {
@@ -244,19 +245,19 @@ func statusNotes(v *blixardv1.VM) []string {
 	if st.GetHealth() == blixardv1.HealthState_HEALTH_STATE_UNHEALTHY {
 		notes = append(notes, "Unhealthy: "+firstLine(st.GetHealthMessage()))
 	}
-	if crashLoops(v) {
+	if isCrashLooping(v) {
 		notes = append(notes, fmt.Sprintf("CrashLoop: the VM has failed %d times in a row, the last time %s; the delay before each restart grows (blixard vm logs %s)",
 			st.GetFailureCount(), lastEnd(st), v.GetName()))
 	}
 	if f := st.GetLastFailure(); f != nil && st.GetStartCount() > f.GetStart() {
 		notes = append(notes, fmt.Sprintf("Restarted %s ago, after attempt %d: %s: %s",
-			age(f.GetTime(), time.Now()), f.GetStart(), f.GetReason(), firstLine(f.GetMessage())))
+			ageText(f.GetTime(), time.Now()), f.GetStart(), f.GetReason(), firstLine(f.GetMessage())))
 	}
 	if st.GetMessage() == "" {
 		return notes
 	}
 	note := st.GetReason() + ": " + firstLine(st.GetMessage())
-	if st.GetReason() == "BuildFailed" && nixBuilt(v) {
+	if st.GetReason() == "BuildFailed" && usesNix(v) {
 		note += " (blixard vm logs --build " + v.GetName() + ")"
 	}
 	return append(notes, note)
@@ -283,7 +284,7 @@ func shouldPause(v *blixardv1.VM) bool {
 	return v.GetDesiredState() == blixardv1.DesiredState_DESIRED_STATE_PAUSED
 }
 
-// warmNotes say how a VM was started that may start from its saved boot.
+// warmNotes returns whether a running VM with warm starts has used its saved boot, as a note.
 func warmNotes(v *blixardv1.VM) []string {
 	st := v.GetStatus()
 	switch {
@@ -295,18 +296,20 @@ func warmNotes(v *blixardv1.VM) []string {
 	return []string{"Started cold: with a normal boot"}
 }
 
-func phaseText(v *blixardv1.VM) string { return camel(v.GetStatus().GetPhase().String(), "VM_PHASE_") }
-
-// healthText is what probes have shown, or that it fails again and again.
-func healthText(v *blixardv1.VM) string {
-	if crashLoops(v) {
-		return "CrashLoop"
-	}
-	return camel(v.GetStatus().GetHealth().String(), "HEALTH_STATE_")
+func phaseText(v *blixardv1.VM) string {
+	return camelCase(v.GetStatus().GetPhase().String(), "VM_PHASE_")
 }
 
-// crashLoops says that a VM ends again and again.
-func crashLoops(v *blixardv1.VM) bool {
+// healthText returns the HEALTH column: the result of the probes, or CrashLoop.
+func healthText(v *blixardv1.VM) string {
+	if isCrashLooping(v) {
+		return "CrashLoop"
+	}
+	return camelCase(v.GetStatus().GetHealth().String(), "HEALTH_STATE_")
+}
+
+// isCrashLooping reports whether a VM that should run fails repeatedly.
+func isCrashLooping(v *blixardv1.VM) bool {
 	return shouldRun(v) && v.GetStatus().GetFailureCount() >= cluster.CrashLoops
 }
 
@@ -321,7 +324,7 @@ func hypervisorText(v *blixardv1.VM) string {
 	if h == 0 {
 		return ""
 	}
-	return kebab(h.String(), "HYPERVISOR_")
+	return kebabCase(h.String(), "HYPERVISOR_")
 }
 
 func nodeTable(nodes []*blixardv1.Node, now time.Time) table {
@@ -342,14 +345,14 @@ func nodeTable(nodes []*blixardv1.Node, now time.Time) table {
 		}
 		t.names = append(t.names, n.GetName())
 		t.rows = append(t.rows, []string{
-			n.GetName(), nodeStatus(n), serverText(n), host, vms, vcpus, memory, age(n.GetCreateTime(), now),
+			n.GetName(), nodeStatus(n), serverText(n), host, vms, vcpus, memory, ageText(n.GetCreateTime(), now),
 			n.GetUid(), st.GetAddress(), disk, hypervisorsText(st.GetHypervisors()), labelText(n.GetLabels()), st.GetVersion(),
 		})
 	}
 	return t
 }
 
-// serverTable shows the servers that a host knows.
+// serverTable lists servers with the few fields that a host stores about them.
 func serverTable(nodes []*blixardv1.Node) table {
 	t := table{head: []string{"NAME", "SERVER", "ADDRESS"}, wide: []string{"UID"}}
 	for _, n := range nodes {
@@ -373,7 +376,7 @@ func serverText(n *blixardv1.Node) string {
 
 func nodeStatus(n *blixardv1.Node) string {
 	st := n.GetStatus()
-	s := []string{camel(st.GetPhase().String(), "NODE_PHASE_")}
+	s := []string{camelCase(st.GetPhase().String(), "NODE_PHASE_")}
 	if r := st.GetReason(); r != "" {
 		s = append(s, r)
 	}
@@ -391,7 +394,7 @@ func nodeStatus(n *blixardv1.Node) string {
 func hypervisorsText(list []*blixardv1.NodeHypervisor) string {
 	var s []string
 	for _, h := range list {
-		name := kebab(h.GetHypervisor().String(), "HYPERVISOR_")
+		name := kebabCase(h.GetHypervisor().String(), "HYPERVISOR_")
 		if h.GetKvm() {
 			name += "+kvm"
 		}
@@ -408,8 +411,8 @@ func labelText(m map[string]string) string {
 	return strings.Join(s, ",")
 }
 
-// camel makes RoadRunner of PREFIX_ROAD_RUNNER.
-func camel(s, prefix string) string {
+// camelCase converts PREFIX_ROAD_RUNNER to RoadRunner.
+func camelCase(s, prefix string) string {
 	s = strings.TrimPrefix(s, prefix)
 	if s == "UNSPECIFIED" {
 		return ""
@@ -421,12 +424,12 @@ func camel(s, prefix string) string {
 	return b.String()
 }
 
-// kebab makes road-runner of PREFIX_ROAD_RUNNER.
-func kebab(s, prefix string) string {
+// kebabCase converts PREFIX_ROAD_RUNNER to road-runner.
+func kebabCase(s, prefix string) string {
 	return strings.ReplaceAll(strings.ToLower(strings.TrimPrefix(s, prefix)), "_", "-")
 }
 
-func mib(n uint64) string {
+func mibText(n uint64) string {
 	switch {
 	case n == 0:
 		return "0"
@@ -438,11 +441,11 @@ func mib(n uint64) string {
 	return fmt.Sprintf("%dMi", n)
 }
 
-// sizeText is a size of whole MiB.
-func sizeText(bytes uint64) string { return mib(bytes >> 20) }
+// sizeText formats a size, rounded down to whole MiB.
+func sizeText(bytes uint64) string { return mibText(bytes >> 20) }
 
-// howMany is 1 disk, 2 disks.
-func howMany(n int, what string) string {
+// countText returns a count with its noun, such as "1 disk" or "2 disks".
+func countText(n int, what string) string {
 	if n != 1 {
 		what += "s"
 	}
@@ -461,7 +464,7 @@ func bytesText(n uint64) string {
 	return fmt.Sprintf("%.1f GiB", float64(n)/(1<<30))
 }
 
-func age(t *timestamppb.Timestamp, now time.Time) string {
+func ageText(t *timestamppb.Timestamp, now time.Time) string {
 	if t == nil {
 		return ""
 	}

@@ -15,25 +15,26 @@ import (
 	"github.com/blixard/blixard/nixflake"
 )
 
-// A folder with a flake travels as one file, and its user should know what went:
-// everything that a host builds can be read by everybody there. What git ignores
-// stays here, as Nix itself leaves it out.
+// A directory with a flake is uploaded as one archive. The command reports what it has packed,
+// because all users of a host can read its Nix store. Files that git ignores are left out, as Nix
+// does.
 
-// open opens what a ref names on this disk, and says what was packed.
-func (r ref) open() (f *os.File, packed string, err error) {
-	path := r.path()
+// openLocal opens the local file that r refers to. A directory is packed first, and packed then
+// summarizes it for the user.
+func (r ref) openLocal() (f *os.File, packed string, err error) {
+	path := r.localPath()
 	if r.folder && filepath.Base(path) == "flake.nix" {
 		path = filepath.Dir(path)
 	}
 	if st, err := os.Stat(path); r.folder && err == nil && st.IsDir() {
 		return packFolder(path)
 	}
-	if f, err = openPlain(path); err != nil || r.most == 0 {
+	if f, err = openRegular(path); err != nil || r.maxBytes == 0 {
 		return f, "", err
 	}
 	st, err := f.Stat()
-	if err == nil && st.Size() > r.most {
-		err = fmt.Errorf("%s has %s, and the limit is %s", path, bytesText(uint64(st.Size())), bytesText(uint64(r.most)))
+	if err == nil && st.Size() > r.maxBytes {
+		err = fmt.Errorf("%s has %s, and the limit is %s", path, bytesText(uint64(st.Size())), bytesText(uint64(r.maxBytes)))
 	}
 	if err != nil {
 		f.Close()
@@ -42,11 +43,12 @@ func (r ref) open() (f *os.File, packed string, err error) {
 	return f, "", nil
 }
 
-// packFolder gives a folder as a file, which is nowhere else.
+// packFolder packs a directory into an unlinked temporary file, and also returns a summary for the
+// user.
 func packFolder(dir string) (*os.File, string, error) {
-	source, ignored, unasked := notIgnored(dir)
+	source, ignored, unasked := withoutGitIgnored(dir)
 	b, err := nixflake.Pack(source)
-	if errors.Is(err, fs.ErrNotExist) && exists(filepath.Join(dir, "flake.nix")) {
+	if errors.Is(err, fs.ErrNotExist) && fileExists(filepath.Join(dir, "flake.nix")) {
 		return nil, "", fmt.Errorf("%s: git ignores its flake.nix", dir)
 	}
 	if err != nil {
@@ -85,10 +87,9 @@ func packFolder(dir string) (*os.File, string, error) {
 	return f, said, nil
 }
 
-// notIgnored is a folder without what git ignores in it, and what that is. Where
-// there is no git, nothing is ignored; unasked says that there is, but it did not
-// answer.
-func notIgnored(dir string) (source fs.FS, ignored []string, unasked bool) {
+// withoutGitIgnored returns a view of dir without the files that git ignores, and their names. If
+// git fails, nothing is ignored, and unasked reports whether dir is in a repository.
+func withoutGitIgnored(dir string) (source fs.FS, ignored []string, unasked bool) {
 	all := os.DirFS(dir)
 	out, err := exec.Command("git", "-C", dir, "ls-files", "-z", "--others", "--ignored", "--exclude-standard", "--directory").Output()
 	if err != nil {
@@ -100,7 +101,7 @@ func notIgnored(dir string) (source fs.FS, ignored []string, unasked bool) {
 			continue
 		}
 		without[strings.TrimSuffix(name, "/")] = true
-		if base := path.Base(name); base != ".direnv" && !strings.HasPrefix(base, "result") { // these everybody expects
+		if base := path.Base(name); base != ".direnv" && !strings.HasPrefix(base, "result") { // too common to mention
 			ignored = append(ignored, name)
 		}
 	}
@@ -110,7 +111,7 @@ func notIgnored(dir string) (source fs.FS, ignored []string, unasked bool) {
 func inRepository(dir string) bool {
 	dir, err := filepath.Abs(dir)
 	for ; err == nil; dir = filepath.Dir(dir) {
-		if exists(filepath.Join(dir, ".git")) {
+		if fileExists(filepath.Join(dir, ".git")) {
 			return true
 		}
 		if dir == filepath.Dir(dir) {
@@ -120,7 +121,7 @@ func inRepository(dir string) bool {
 	return false
 }
 
-// filtered is a tree without some files and folders.
+// filtered is a file system that hides some files and directories.
 type filtered struct {
 	fs.FS
 	without map[string]bool

@@ -17,7 +17,7 @@ import (
 
 func packedNames(t *testing.T, r ref) (names []string, said string, err error) {
 	t.Helper()
-	f, said, err := r.open()
+	f, said, err := r.openLocal()
 	if err != nil {
 		return nil, "", err
 	}
@@ -26,7 +26,7 @@ func packedNames(t *testing.T, r ref) (names []string, said string, err error) {
 	return names, said, err
 }
 
-func TestFolderTravelsAsOneFile(t *testing.T) {
+func TestFlakeDirectoryIsPacked(t *testing.T) {
 	var want []string
 	folder := os.DirFS(filepath.Join(testdata, "runner-flake"))
 	err := fs.WalkDir(folder, ".", func(name string, d fs.DirEntry, err error) error {
@@ -45,18 +45,17 @@ func TestFolderTravelsAsOneFile(t *testing.T) {
 		}
 	}
 	for r, want := range map[ref]string{
-		{text: ".", base: testdata, folder: true}:       "flake.nix is missing",
-		{text: "nowhere", base: testdata, folder: true}: "no such file",
-		{text: "runner-flake", base: testdata}:          "not a regular file", // a module is no folder
-		{text: "evaluate.nix", base: testdata, most: 5}: "the limit is 5 B",
+		{text: ".", base: testdata, folder: true}:           "flake.nix is missing",
+		{text: "nowhere", base: testdata, folder: true}:     "no such file",
+		{text: "runner-flake", base: testdata}:              "not a regular file", // only a flake may be a directory
+		{text: "evaluate.nix", base: testdata, maxBytes: 5}: "the limit is 5 B",
 	} {
-		if _, _, err := r.open(); err == nil || !strings.Contains(err.Error(), want) {
+		if _, _, err := r.openLocal(); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%+v: %v", r, err)
 		}
 	}
 }
 
-// What git ignores is not for the cluster to see.
 func TestPackLeavesOutWhatGitIgnores(t *testing.T) {
 	if _, err := exec.LookPath("git"); err != nil {
 		t.Skip("there is no git")
@@ -92,14 +91,14 @@ func TestPackLeavesOutWhatGitIgnores(t *testing.T) {
 	if err != nil || !slices.Equal(names, want) || !strings.Contains(said, "3 files") || !strings.Contains(said, "without the files that git ignores (.env, sub/disk.qcow2, target/)") {
 		t.Errorf("%q, %q, %v", names, said, err)
 	}
-	// Without git's word, everything goes, and that is said.
+	// If git cannot run, all files are packed, with a note.
 	t.Setenv("PATH", t.TempDir())
 	if names, said, err := packedNames(t, ref{text: dir, folder: true}); err != nil || !slices.Equal(names, all) || !strings.Contains(said, "git could not be run") {
 		t.Errorf("git fails: %q, %q, %v", names, said, err)
 	}
 }
 
-// A module that is too large is refused before it travels.
+// A module that is too large is rejected before the upload.
 func TestModuleIsBounded(t *testing.T) {
 	dir := t.TempDir()
 	if err := os.WriteFile(filepath.Join(dir, "big.nix"), make([]byte, 2<<20), 0o600); err != nil {
@@ -109,14 +108,14 @@ func TestModuleIsBounded(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, _, err := drafts[0].refs[0].open(); err == nil || !strings.Contains(err.Error(), "2.0 MiB, and the limit is 1.0 MiB") {
+	if _, _, err := drafts[0].refs[0].openLocal(); err == nil || !strings.Contains(err.Error(), "2.0 MiB, and the limit is 1.0 MiB") {
 		t.Error(err)
 	}
 	drafts, err = parseSpecs([]byte("name: a\nimage: {kernel: big.nix}"), "f", dir)
 	if err != nil {
 		t.Fatal(err)
 	}
-	f, _, err := drafts[0].refs[0].open()
+	f, _, err := drafts[0].refs[0].openLocal()
 	if err != nil {
 		t.Fatal(err)
 	}

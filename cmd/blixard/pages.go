@@ -5,15 +5,15 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// page is one answer to a request for a list.
+// page is one response of a paginated list call.
 type page[T any] interface {
 	*T
 	proto.Message
 	GetNextPageToken() string
 }
 
-// pages returns all pages of a list as one message. get returns the page of a token.
-func pages[T any, P page[T]](get func(token string) (*connect.Response[T], error)) (*T, error) {
+// fetchAllPages returns all pages of a list as one message. get returns the page of a token.
+func fetchAllPages[T any, P page[T]](get func(token string) (*connect.Response[T], error)) (*T, error) {
 	all := new(T)
 	for token := ""; ; {
 		r, err := get(token)

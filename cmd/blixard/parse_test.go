@@ -18,8 +18,8 @@ import (
 	"github.com/blixard/blixard/rpc/apierr"
 )
 
-// realNix is a real Nix, or skips: BLIXARD_NIX, what scripts/nix unpacked, or the
-// machine's own.
+// realNix returns BLIXARD_NIX, the Nix that scripts/nix has unpacked, or "" for the one in PATH.
+// Without any, it skips the test.
 func realNix(t testing.TB) string {
 	t.Helper()
 	cache := os.Getenv("BLIXARD_CACHE")
@@ -39,7 +39,7 @@ func realNix(t testing.TB) string {
 	return ""
 }
 
-func inline(texts ...string) *logv1.VMSpec {
+func inlineSpec(texts ...string) *logv1.VMSpec {
 	n := &logv1.Nixos{Modules: []*logv1.NixosModule{{Source: &logv1.NixosModule_FlakePart{FlakePart: "webserver"}}}}
 	for _, text := range texts {
 		n.Modules = append(n.Modules, &logv1.NixosModule{Source: &logv1.NixosModule_Inline{Inline: text}})
@@ -54,16 +54,16 @@ func TestInlineModulesAreParsed(t *testing.T) {
 		spec        *logv1.VMSpec
 		field, want string
 	}{
-		{spec: inline()},
-		{spec: inline(good, "{ }")},
-		// It is parsed, and nothing else.
-		{spec: inline(`{ x = import /etc/passwd; y = abort "no"; z = builtins.readFile /etc/shadow; }`)},
-		{inline(good, "{\n  a = 1;\n  b = ;\n}"), "spec.nixos.modules[2].inline", "line 3, column 7: syntax error, unexpected ';': b = ;"},
-		{inline("{ a = lib.x; }"), "spec.nixos.modules[1].inline", "line 1, column 7: undefined variable 'lib': { a = lib.x; }"},
-		{inline("{ a = 1; a = 2; }"), "spec.nixos.modules[1].inline", "attribute 'a' already defined at line 1:3"},
-		{inline("\xc3\xa9 = ''${"), "spec.nixos.modules[1].inline", "line 1"},
-		{inline(strings.Repeat("[", 200_000)), "spec.nixos.modules[1].inline", "memory exhausted: [[["},
-		{inline(strings.Repeat("(", 120_000) + strings.Repeat(")", 120_000)), "spec.nixos.modules[1].inline", "line 1"},
+		{spec: inlineSpec()},
+		{spec: inlineSpec(good, "{ }")},
+		// A module is only parsed, never evaluated.
+		{spec: inlineSpec(`{ x = import /etc/passwd; y = abort "no"; z = builtins.readFile /etc/shadow; }`)},
+		{inlineSpec(good, "{\n  a = 1;\n  b = ;\n}"), "spec.nixos.modules[2].inline", "line 3, column 7: syntax error, unexpected ';': b = ;"},
+		{inlineSpec("{ a = lib.x; }"), "spec.nixos.modules[1].inline", "line 1, column 7: undefined variable 'lib': { a = lib.x; }"},
+		{inlineSpec("{ a = 1; a = 2; }"), "spec.nixos.modules[1].inline", "attribute 'a' already defined at line 1:3"},
+		{inlineSpec("\xc3\xa9 = ''${"), "spec.nixos.modules[1].inline", "line 1"},
+		{inlineSpec(strings.Repeat("[", 200_000)), "spec.nixos.modules[1].inline", "memory exhausted: [[["},
+		{inlineSpec(strings.Repeat("(", 120_000) + strings.Repeat(")", 120_000)), "spec.nixos.modules[1].inline", "line 1"},
 	} {
 		err := p.Check(t.Context(), c.spec)
 		d, _ := apierr.Refused(err)
@@ -76,7 +76,7 @@ func TestInlineModulesAreParsed(t *testing.T) {
 	}
 }
 
-// fakeInstantiate is a nix-instantiate that does what a shell script says.
+// fakeInstantiate returns a parser whose nix-instantiate is a shell script.
 func fakeInstantiate(t *testing.T, script string) *daemon.Parser {
 	t.Helper()
 	dir := t.TempDir()
@@ -88,30 +88,30 @@ func fakeInstantiate(t *testing.T, script string) *daemon.Parser {
 
 func TestParserIsBounded(t *testing.T) {
 	t.Setenv("TMPDIR", t.TempDir())
-	// A Nix that does not work says nothing of the module.
+	// A broken Nix does not cause a rejection.
 	for _, script := range []string{"exit 1", "echo 'error: cannot open the store' >&2; exit 1", "exit 127"} {
-		if err := fakeInstantiate(t, script).Check(t.Context(), inline("{ }")); err != nil {
+		if err := fakeInstantiate(t, script).Check(t.Context(), inlineSpec("{ }")); err != nil {
 			t.Errorf("%s: %v", script, err)
 		}
 	}
-	// One that takes too much does.
+	// Exceeding a resource limit does.
 	for _, script := range []string{`kill -SEGV $$`, `ulimit -t 1; while :; do :; done`, `[ "$(ulimit -t) $(ulimit -v)" != "10 2097152" ] || kill -XCPU $$`} {
-		err := fakeInstantiate(t, script).Check(t.Context(), inline("{ }"))
+		err := fakeInstantiate(t, script).Check(t.Context(), inlineSpec("{ }"))
 		if d, _ := apierr.Refused(err); d.GetField() != "spec.nixos.modules" || !strings.Contains(d.GetMessage(), "could not parse the inline modules") {
 			t.Errorf("%s: %v", script, err)
 		}
 	}
-	// It ends with the request.
+	// The parser ends with its request.
 	ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
 	defer cancel()
-	if err := fakeInstantiate(t, "exec sleep infinity").Check(ctx, inline("{ }")); !errors.Is(err, context.DeadlineExceeded) {
+	if err := fakeInstantiate(t, "exec sleep infinity").Check(ctx, inlineSpec("{ }")); !errors.Is(err, context.DeadlineExceeded) {
 		t.Error(err)
 	}
-	// And waits for its turn no longer either.
+	// So does the wait for a free slot.
 	p := fakeInstantiate(t, "exit 0")
 	p.Slots <- struct{}{}
 	p.Slots <- struct{}{}
-	if err := p.Check(ctx, inline("{ }")); !errors.Is(err, context.DeadlineExceeded) {
+	if err := p.Check(ctx, inlineSpec("{ }")); !errors.Is(err, context.DeadlineExceeded) {
 		t.Errorf("no slot: %v", err)
 	}
 	if left, err := fs.Glob(os.DirFS(os.TempDir()), "blixard-parse-*"); err != nil || len(left) != 0 {
@@ -119,7 +119,7 @@ func TestParserIsBounded(t *testing.T) {
 	}
 }
 
-func TestRenderParses(t *testing.T) {
+func TestRenderRejectsSyntaxError(t *testing.T) {
 	nix := realNix(t)
 	spec := filepath.Join(t.TempDir(), "spec.yaml")
 	if err := os.WriteFile(spec, []byte("name: a\nnixos:\n  modules:\n    - inline: |\n        { a = ; }\n"), 0o600); err != nil {
@@ -127,11 +127,11 @@ func TestRenderParses(t *testing.T) {
 	}
 	var out, errs bytes.Buffer
 	dir := filepath.Join(t.TempDir(), "out")
-	code := run([]string{"vm", "render", "-f", spec, "-o", dir, "--nix", nix}, nil, &out, &errs)
+	code := runMain([]string{"vm", "render", "-f", spec, "-o", dir, "--nix", nix}, nil, &out, &errs)
 	if code != failure.ExitUsage || !strings.Contains(errs.String(), "spec.nixos.modules[0].inline: line 1, column 7: syntax error, unexpected ';'") {
 		t.Errorf("exit %d: %s", code, &errs)
 	}
-	if exists(dir) {
+	if fileExists(dir) {
 		t.Error("it was written")
 	}
 }

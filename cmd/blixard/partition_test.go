@@ -10,28 +10,27 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// The cuts do what they say.
-func TestCutNetwork(t *testing.T) {
+func TestNetworkCutBlocksConnections(t *testing.T) {
 	t.Parallel()
-	c := up(t, 2, networked(t))
+	c := startCluster(t, 2, withNamespaces(t))
 	n := c.network
-	if !n.reaches(1, 2) || !n.reaches(2, 1) {
+	if !n.canConnect(1, 2) || !n.canConnect(2, 1) {
 		t.Fatal("the nodes cannot reach each other")
 	}
 	n.Cut(1, 2)
-	if n.reaches(1, 2) {
+	if n.canConnect(1, 2) {
 		t.Error("a cut node reaches the other")
 	}
 	n.Heal(1, 2)
-	if !n.reaches(1, 2) {
+	if !n.canConnect(1, 2) {
 		t.Error("a healed node does not reach the other")
 	}
 }
 
-// A host is cut off, both ways or one way: its VM ends by its deadline and moves,
-// the majority goes on, and after healing the host has a new epoch and nothing of
-// what it ran.
-func TestCutOffHost(t *testing.T) {
+// A host is cut off in one or both directions. The VM ends by its deadline and moves, and the
+// majority keeps working. After the network heals, the host has a new epoch and no longer runs the
+// VM.
+func TestCutOffHostLosesItsVM(t *testing.T) {
 	t.Parallel()
 	for _, test := range []struct {
 		name    string
@@ -47,31 +46,31 @@ func TestCutOffHost(t *testing.T) {
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			t.Parallel()
-			c := up(t, 3, networked(t))
+			c := startCluster(t, 3, withNamespaces(t))
 			host := c.Leader()
 			if !test.leads {
-				host = c.Node(c.other(host))
+				host = c.Node(c.otherIndex(host))
 			}
-			rest := c.without(host)
-			vm := c.pinned(c.index(host), "web")
-			epoch := c.epoch(host)
+			rest := c.withoutNode(host)
+			vm := c.createOnNode(c.indexOf(host), "web")
+			epoch := c.epochOf(host)
 
-			heal := c.Apart(c.index(host), test.in, test.out)
+			heal := c.Isolate(c.indexOf(host), test.in, test.out)
 			cut := sinceBoot()
 			begin := time.Now()
-			rest.Must(create("meanwhile", "--no-wait")...)
+			rest.Must(createTicker("meanwhile", "--no-wait")...)
 			t.Logf("first write of the majority %s after the cut", time.Since(begin))
-			end := c.awaitEnd(vm.GetUid(), shortL+late+5*time.Second)
+			end := c.awaitEnd(vm.GetUid(), shortLeaseTime+killSlack+5*time.Second)
 			t.Logf("its last sign of life came %s after the cut", end-cut)
-			rest.Await("web", 60*time.Second, "runs elsewhere", runsOff(host))
+			rest.Await("web", 60*time.Second, "runs elsewhere", runsElsewhereThan(host))
 			c.awaitBeat(vm.GetUid(), 2)
-			t.Logf("it lives elsewhere %s after the cut", c.lives(vm.GetUid())[1].first-cut)
+			t.Logf("it lives elsewhere %s after the cut", c.instancesOf(vm.GetUid())[1].first-cut)
 
 			heal()
 			begin = time.Now()
 			c.AwaitReady()
 			t.Logf("all is well %s after healing", time.Since(begin))
-			if now := c.epoch(host); now <= epoch {
+			if now := c.epochOf(host); now <= epoch {
 				t.Errorf("its epoch was %d and is %d", epoch, now)
 			}
 			c.Eventually(20*time.Second, "the host that came back has cleaned up", func() error {
@@ -80,17 +79,17 @@ func TestCutOffHost(t *testing.T) {
 				}
 				return nil
 			})
-			if len(c.lives(vm.GetUid())) != 2 {
-				t.Errorf("it lived %v", c.lives(vm.GetUid()))
+			if len(c.instancesOf(vm.GetUid())) != 2 {
+				t.Errorf("it lived %v", c.instancesOf(vm.GetUid()))
 			}
 		})
 	}
 }
 
-func (c *Cluster) epoch(n *Node) (epoch uint64) {
+func (c *Cluster) epochOf(n *Node) (epoch uint64) {
 	c.t.Helper()
 	c.Eventually(20*time.Second, "the epoch of "+n.Name, func() error {
-		state, err := stateOf(ctx(c.t), c.Client())
+		state, err := stateOf(testContext(c.t), c.Client())
 		if err == nil {
 			epoch = state.NodeByName(n.Name).GetHost().GetEpoch()
 		}
@@ -99,29 +98,29 @@ func (c *Cluster) epoch(n *Node) (epoch uint64) {
 	return epoch
 }
 
-// A name is deleted and made again while its host is cut off: not before the old
-// VM has surely ended.
-func TestCutOffRecreate(t *testing.T) {
+// A VM is deleted while its host is cut off. The name can be reused only after the old VM has
+// certainly ended.
+func TestNameReuseWaitsForCutOffHost(t *testing.T) {
 	t.Parallel()
-	c := up(t, 3, networked(t))
-	host := c.Node(c.other(c.Leader()))
-	rest := c.without(host)
-	old := c.pinned(c.index(host), "web")
-	heal := c.Apart(c.index(host), true, true)
+	c := startCluster(t, 3, withNamespaces(t))
+	host := c.Node(c.otherIndex(c.Leader()))
+	rest := c.withoutNode(host)
+	old := c.createOnNode(c.indexOf(host), "web")
+	heal := c.Isolate(c.indexOf(host), true, true)
 	cut := sinceBoot()
 	rest.Must("vm", "delete", "-y", "--no-wait", "web")
-	r := rest.Fails(failure.ExitConflict, []string{"web is still being deleted", "next:"}, c.watched("web")...)
+	r := rest.Fails(failure.ExitConflict, []string{"web is still being deleted", "next:"}, c.createWitness("web")...)
 	t.Logf("at once: %s", r.err)
 	var made time.Duration
 	later := false
 	for refused := 1; ; refused++ {
-		r := rest.Run(c.watched("web", "--no-wait")...)
+		r := rest.Run(c.createWitness("web", "--no-wait")...)
 		if r.code == 0 {
 			made = sinceBoot()
 			t.Logf("made again %s after the cut, refused %d times", made-cut, refused)
 			break
 		}
-		if !later && sinceBoot()-cut > 2*shortL {
+		if !later && sinceBoot()-cut > 2*shortLeaseTime {
 			later = true
 			t.Logf("later: %s", r.err)
 			for _, w := range []string{host.Name, "does not respond", "lease has certainly expired"} {
@@ -135,7 +134,7 @@ func TestCutOffRecreate(t *testing.T) {
 		}
 		time.Sleep(100 * time.Millisecond)
 	}
-	if made-cut < shortWindow-shortL/5-200*time.Millisecond {
+	if made-cut < shortWindow-shortLeaseTime/5-200*time.Millisecond {
 		t.Error("that is before the host's window has surely passed")
 	}
 	rest.Await("web", 20*time.Second, "runs", isRunning)
@@ -144,57 +143,57 @@ func TestCutOffRecreate(t *testing.T) {
 		t.Error("it has the uid of the old one")
 	}
 	c.awaitBeat(vm.GetUid(), 1)
-	if was, is := c.lives(old.GetUid()), c.lives(vm.GetUid()); len(was) != 1 || was[0].last >= is[0].first {
+	if was, is := c.instancesOf(old.GetUid()), c.instancesOf(vm.GetUid()); len(was) != 1 || was[0].last >= is[0].first {
 		t.Errorf("the old one lived %v, the new one %v", was, is)
 	}
 	heal()
 	c.AwaitReady()
-	c.Eventually(20*time.Second, "the host that came back has cleaned up", func() error { return noneOf(host) })
+	c.Eventually(20*time.Second, "the host that came back has cleaned up", func() error { return checkNoVMFiles(host) })
 	c.Await("web", 10*time.Second, "runs", isRunning)
 }
 
-// Two of three daemons, the leader's with them, are dead for two minutes. What
-// waits for its host lives on; what would be replaced ends by its deadline.
-func TestNoQuorumForTwoMinutes(t *testing.T) {
+// Two of three daemons, including the leader, are down for two minutes. A VM with on_host_loss wait
+// keeps running, and one with replace ends by its deadline.
+func TestLongLeaseSurvivesQuorumLoss(t *testing.T) {
 	t.Parallel()
-	c := up(t, 3)
-	host := c.Node(c.other(c.Leader()))
-	waits := c.pinned(c.index(host), "waits", "--on-host-loss", "wait")
-	moves := c.pinned(c.index(host), "moves")
+	c := startCluster(t, 3)
+	host := c.Node(c.otherIndex(c.Leader()))
+	waits := c.createOnNode(c.indexOf(host), "waits", "--on-host-loss", "wait")
+	moves := c.createOnNode(c.indexOf(host), "moves")
 	pid := host.PID(waits)
-	rest := c.without(host)
+	rest := c.withoutNode(host)
 	for _, n := range rest.nodes {
 		n.Kill()
 	}
 	killed := sinceBoot()
-	end := c.awaitEnd(moves.GetUid(), shortL+late)
+	end := c.awaitEnd(moves.GetUid(), shortLeaseTime+killSlack)
 	t.Logf("what moves ended %s after the quorum", end-killed)
 	r := c.Run("--timeout", "5s", "vm", "stop", "waits")
 	if r.code != failure.ExitNoQuorum && r.code != failure.ExitTimeout {
 		t.Errorf("stop without a quorum: %v", r)
 	}
-	c.stays(host, waits, pid, 2*time.Minute-(sinceBoot()-killed))
-	if len(c.lives(moves.GetUid())) != 1 {
-		t.Errorf("without a quorum it lived %v", c.lives(moves.GetUid()))
+	c.checkUndisturbed(host, waits, pid, 2*time.Minute-(sinceBoot()-killed))
+	if len(c.instancesOf(moves.GetUid())) != 1 {
+		t.Errorf("without a quorum it lived %v", c.instancesOf(moves.GetUid()))
 	}
 	for _, n := range rest.nodes {
 		n.Start()
 	}
 	back := time.Now()
 	c.AwaitReady()
-	// Until its host has a new epoch, the cluster still says what it said before.
+	// Wait for the heartbeat, because the status is stale until the host has a new epoch.
 	c.awaitBeat(moves.GetUid(), 2)
 	t.Logf("what moves runs again %s after the quorum's return", time.Since(back))
 	c.AwaitReady()
 	c.Await("moves", 60*time.Second, "runs again", isRunning)
 	c.Await("waits", 60*time.Second, "runs", isRunning)
 	t.Logf("all is well %s after the quorum's return", time.Since(back))
-	c.stays(host, waits, pid, 2*shortL)
-	if len(c.lives(waits.GetUid())) != 1 {
-		t.Errorf("what waits lived %v", c.lives(waits.GetUid()))
+	c.checkUndisturbed(host, waits, pid, 2*shortLeaseTime)
+	if len(c.instancesOf(waits.GetUid())) != 1 {
+		t.Errorf("what waits lived %v", c.instancesOf(waits.GetUid()))
 	}
 	if v, _ := c.VM("waits"); v.GetStatus().GetAttempt() != 1 || v.GetStatus().GetPhase() != logv1.Phase_PHASE_RUNNING {
 		t.Errorf("it is %v", v.GetStatus())
 	}
-	c.Must("vm", "stop", "waits") // it obeys again
+	c.Must("vm", "stop", "waits") // commands work again
 }

@@ -10,13 +10,12 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// A paused VM stands still, over a restart of its daemon too, and goes on as the
-// same one.
-func TestPauseAndResume(t *testing.T) {
+// A VM stays paused across a restart of its daemon, and resumes as the same process.
+func TestPauseSurvivesDaemonCrash(t *testing.T) {
 	t.Parallel()
-	c := up(t, 1)
+	c := startCluster(t, 1)
 	n := c.Node(1)
-	c.Must(create("web")...)
+	c.Must(createTicker("web")...)
 	vm, _ := c.VM("web")
 	pid := n.PID(vm)
 	length := func() int { return len(c.Must("vm", "logs", "web")) }
@@ -24,7 +23,7 @@ func TestPauseAndResume(t *testing.T) {
 	if out := c.Must("vm", "pause", "web"); !strings.Contains(out, "Paused by its user (blixard vm resume web)") {
 		t.Errorf("pause says:\n%s", out)
 	}
-	c.Must("vm", "pause", "web") // which it is
+	c.Must("vm", "pause", "web") // idempotent
 	for code, verb := range map[int][]string{failure.ExitNotRun: {"exec", "web", "--", "true"}, failure.ExitConflict: {"copy", "web:/x", filepath.Join(t.TempDir(), "x")}} {
 		c.Fails(code, []string{"the VM web is paused", "blixard vm resume web"}, append([]string{"vm"}, verb...)...)
 	}
@@ -51,7 +50,7 @@ func TestPauseAndResume(t *testing.T) {
 		}
 	}
 
-	// A restart ends the pause, and so does a stop; what is stopped cannot be paused.
+	// A restart or a stop ends the pause. A stopped VM cannot be paused.
 	c.Must("vm", "pause", "web")
 	c.Must("vm", "restart", "web")
 	c.Must("vm", "pause", "web")

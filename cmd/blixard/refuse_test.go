@@ -10,12 +10,11 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/failure"
 )
 
-// What cannot be done is refused in words: what, why, what next, and an exit
-// code that scripts can tell apart.
+// Invalid input gets an explanation, and an exit code that scripts can distinguish.
 
-func TestBadInput(t *testing.T) {
+func TestBadInputIsRejected(t *testing.T) {
 	t.Parallel()
-	c := up(t, 1)
+	c := startCluster(t, 1)
 	dir := t.TempDir()
 	junk := filepath.Join(dir, "junk")
 	if err := os.WriteFile(junk, []byte("no kernel"), 0o600); err != nil {
@@ -69,9 +68,9 @@ func TestBadInput(t *testing.T) {
 	}
 }
 
-func TestBadSpecFiles(t *testing.T) {
+func TestBadSpecFilesAreRejected(t *testing.T) {
 	t.Parallel()
-	c := up(t, 1)
+	c := startCluster(t, 1)
 	r := c.RunInput("name: web\nvcpu: 2\nprocess: {argv: [/bin/true]}\n", "vm", "create", "-f", "-")
 	if r.code != failure.ExitUsage || !strings.Contains(r.err, `standard input:2: unknown field "vcpu"; did you mean "vcpus"`) {
 		t.Errorf("unknown field: %v", r)
@@ -86,9 +85,9 @@ func TestBadSpecFiles(t *testing.T) {
 	}
 }
 
-func TestServeRefuses(t *testing.T) {
+func TestServeRejectsBadConfig(t *testing.T) {
 	t.Parallel()
-	c := up(t, 1)
+	c := startCluster(t, 1)
 	n := c.Node(1)
 	expect := func(what string, r result, code int, words ...string) {
 		t.Helper()
@@ -103,52 +102,51 @@ func TestServeRefuses(t *testing.T) {
 	}
 
 	other := c.Add()
-	expect("port in use", run1(t, other.serve("--listen", n.Addr), ""), 1, "cannot listen on "+n.Addr, "in use", "--listen")
+	expect("port in use", runAndCapture(t, other.serveCommand("--listen", n.Addr), ""), 1, "cannot listen on "+n.Addr, "in use", "--listen")
 	free, err := freeAddress()
 	if err != nil {
 		t.Fatal(err)
 	}
-	expect("two daemons on one data directory", run1(t, n.serve("--listen", free), ""), 1, "in use by another daemon", "--data-dir")
-	expect("an unknown kind", run1(t, other.serve("--allow", "all"), ""), failure.ExitUsage, "process or nix")
-	expect("a certificate for a node", run1(t, other.serve("--tls-cert", "/nonexistent"), ""), failure.ExitUsage, "cluster init --ca")
-	expect("no such address", run1(t, other.serve("--listen", "192.0.2.1:7946"), ""), 1)
-	expect("a bad role", run1(t, other.serve("--role", "boss"), ""), failure.ExitUsage, "server or host")
+	expect("two daemons on one data directory", runAndCapture(t, n.serveCommand("--listen", free), ""), 1, "in use by another daemon", "--data-dir")
+	expect("an unknown kind", runAndCapture(t, other.serveCommand("--allow", "all"), ""), failure.ExitUsage, "process or nix")
+	expect("a certificate for a node", runAndCapture(t, other.serveCommand("--tls-cert", "/nonexistent"), ""), failure.ExitUsage, "cluster init --ca")
+	expect("no such address", runAndCapture(t, other.serveCommand("--listen", "192.0.2.1:7946"), ""), 1)
+	expect("a bad role", runAndCapture(t, other.serveCommand("--role", "boss"), ""), failure.ExitUsage, "server or host")
 
 	toml := filepath.Join(t.TempDir(), "blixard.toml")
 	if err := os.WriteFile(toml, []byte("name = \"x\"\nlisten_on = \"y\"\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	expect("an unknown key", run1(t, other.serve("--config", toml), ""), failure.ExitUsage, "line 2", "listen_on")
+	expect("an unknown key", runAndCapture(t, other.serveCommand("--config", toml), ""), failure.ExitUsage, "line 2", "listen_on")
 
 	n.Stop()
-	expect("the data directory of another node", run1(t, n.serve("--name", "somebody"), ""), 1, "belongs to the node n1", "somebody")
-	expect("other roles", run1(t, n.serve("--role", "server"), ""), 1, "other roles")
+	expect("the data directory of another node", runAndCapture(t, n.serveCommand("--name", "somebody"), ""), 1, "belongs to the node n1", "somebody")
+	expect("other roles", runAndCapture(t, n.serveCommand("--role", "server"), ""), 1, "other roles")
 	n.Start().Await()
 	os.RemoveAll(other.RunAt)
 	c.nodes = c.nodes[:1]
 	c.AwaitReady()
 }
 
-// A node in no cluster says so, and what to do.
-func TestInitSaysWhichFlag(t *testing.T) {
+func TestInitSuggestsRenewForShortLease(t *testing.T) {
 	t.Parallel()
 	c := &Cluster{t: t}
 	c.Fails(failure.ExitUsage, []string{"--renew", "blixard cluster init --lease 3s --renew 600ms"}, "--server", "127.0.0.1:1", "cluster", "init", "--lease", "3s")
 }
 
-func TestNoCluster(t *testing.T) {
+func TestNodeWithoutClusterSuggestsInit(t *testing.T) {
 	t.Parallel()
 	c := &Cluster{t: t, dir: t.TempDir()}
-	t.Cleanup(c.down)
+	t.Cleanup(c.tearDown)
 	c.Add().Start().Await()
 	c.Fails(failure.ExitConflict, []string{"not in a cluster", "cluster init"}, "vm", "list")
 	c.Must("cluster", "status")
 	c.Must("cluster", "init", "--lease", "3s", "--renew", "600ms")
 	c.Fails(failure.ExitConflict, []string{"already"}, "cluster", "init")
-	c.Must(create("web")...)
+	c.Must(createTicker("web")...)
 }
 
-func TestNobodyListens(t *testing.T) {
+func TestUnreachableServerIsExplained(t *testing.T) {
 	t.Parallel()
 	c := &Cluster{t: t}
 	address, err := freeAddress()
@@ -172,10 +170,9 @@ func postJSON(t *testing.T, n *Node, url, body string) string {
 	return string(b)
 }
 
-// What is empty is no kernel, initrd or disk: it is said of which file.
-func TestAnEmptyFileIsNamed(t *testing.T) {
+func TestEmptyFileIsRejectedByName(t *testing.T) {
 	t.Parallel()
-	c := up(t, 1)
+	c := startCluster(t, 1)
 	kernel, _ := guestFiles(t)
 	empty := filepath.Join(t.TempDir(), "initrd")
 	if err := os.WriteFile(empty, nil, 0o600); err != nil {

@@ -37,9 +37,10 @@ var testImages = map[string]testImage{
 	"systemd": {base: "systemd", config: v1.Config{Entrypoint: []string{"/sbin/init"}, StopSignal: "SIGRTMIN+3"}},
 }
 
-// Registry serves images on loopback. The layers are not compressed, which saves seconds in each test.
+// Registry serves images on loopback. The layers are not compressed, which saves seconds in each
+// test.
 //
-//	c := up(t, 1, withRegistry)
+//	c := startCluster(t, 1, withRegistry)
 //	c.Must("image", "pull", startRegistry(t).Image("debian:12"))
 type Registry struct {
 	t     testing.TB
@@ -104,7 +105,7 @@ func (i testImage) buildImage(t testing.TB) v1.Image {
 	var layers []v1.Layer
 	if i.base != "" {
 		path := filepath.Join(filepath.Dir(kernel), "images", i.base+".tar")
-		if !exists(path) {
+		if !fileExists(path) {
 			t.Skipf("%s does not exist: 'scripts/setup --images' builds it", path)
 		}
 		l, ok := baseLayers.Load(path)

@@ -24,7 +24,8 @@ var rewrite = flag.Bool("rewrite", false, "write testdata/flakes anew")
 
 const testdata = "../../testdata"
 
-// specNames are the matrix: hypervisors, profiles and devices.
+// specNames returns the names of the specs in testdata, which cover hypervisors, profiles and
+// devices.
 func specNames(t *testing.T) (names []string) {
 	t.Helper()
 	files, err := filepath.Glob(testdata + "/specs/*.yaml")
@@ -41,12 +42,12 @@ func renderTo(t *testing.T, spec, dir string, flags ...string) {
 	t.Helper()
 	var out, errs bytes.Buffer
 	args := append([]string{"vm", "render", "-f", spec, "-o", dir}, flags...)
-	if code := run(args, nil, &out, &errs); code != 0 {
+	if code := runMain(args, nil, &out, &errs); code != 0 {
 		t.Fatalf("%v: exit %d: %s", args, code, &errs)
 	}
 }
 
-// readTree reads the files below a folder, except our own modules.
+// readTree reads the files below a directory, except Blixard's modules and evaluated.json.
 func readTree(t *testing.T, dir string) map[string]string {
 	t.Helper()
 	tree := map[string]string{}
@@ -65,12 +66,12 @@ func readTree(t *testing.T, dir string) map[string]string {
 	return tree
 }
 
-// Every spec renders to the very bytes in testdata/flakes; -rewrite makes them.
+// Every spec renders exactly to its files in testdata/flakes. -rewrite updates them.
 func TestRenderGolden(t *testing.T) {
 	for _, name := range specNames(t) {
 		t.Run(name, func(t *testing.T) {
 			dir := filepath.Join(t.TempDir(), "flake")
-			for range 2 { // the second time into the same folder
+			for range 2 { // the second run overwrites the first
 				renderTo(t, filepath.Join(testdata, "specs", name+".yaml"), dir, "--uid", "1-17", "--cluster-id", "golden")
 			}
 			golden := filepath.Join(testdata, "flakes", name)
@@ -100,7 +101,7 @@ func TestRenderGolden(t *testing.T) {
 	}
 }
 
-func TestRenderRefuses(t *testing.T) {
+func TestRenderRejectsBadInput(t *testing.T) {
 	dir := t.TempDir()
 	spec := func(text string) string {
 		path := filepath.Join(dir, "spec.yaml")
@@ -125,7 +126,7 @@ func TestRenderRefuses(t *testing.T) {
 		"name: a\nnixos: {shares: [{tag: a, source: /b, mount_point: ../../etc}]}": "shares[0].mount_point",
 	} {
 		var out, errs bytes.Buffer
-		code := run([]string{"vm", "render", "-f", spec(text), "-o", filepath.Join(dir, "out")}, nil, &out, &errs)
+		code := runMain([]string{"vm", "render", "-f", spec(text), "-o", filepath.Join(dir, "out")}, nil, &out, &errs)
 		if code == 0 || !strings.Contains(errs.String(), want) {
 			t.Errorf("%s\nexit %d, %s\nwant %s", text, code, &errs, want)
 		}
@@ -138,17 +139,17 @@ func TestRenderRefuses(t *testing.T) {
 		{"vm", "list", "-o", "tabel"},
 	} {
 		var out, errs bytes.Buffer
-		if code := run(args, nil, &out, &errs); code != failure.ExitUsage {
+		if code := runMain(args, nil, &out, &errs); code != failure.ExitUsage {
 			t.Errorf("%v: exit %d, %s", args, code, &errs)
 		}
 	}
 }
 
-func TestModulesCommand(t *testing.T) {
+func TestModulesCommandWritesAllModules(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "modules")
 	for range 2 {
 		var out, errs bytes.Buffer
-		if code := run([]string{"modules", "-o", dir}, nil, &out, &errs); code != 0 {
+		if code := runMain([]string{"modules", "-o", dir}, nil, &out, &errs); code != 0 {
 			t.Fatalf("exit %d: %s", code, &errs)
 		}
 	}
@@ -160,8 +161,8 @@ func TestModulesCommand(t *testing.T) {
 	}
 }
 
-// evaluated is what testdata/evaluate.nix finds in a rendered flake, as far as
-// the spec says what it must be. The rest is compared with evaluated.json.
+// evaluated is the part of the output of testdata/evaluate.nix that follows directly from a spec.
+// The rest is compared with evaluated.json.
 type evaluated struct {
 	Vcpu       uint32
 	Mem        uint64
@@ -190,8 +191,8 @@ type evaluated struct {
 	Runs, Packaged bool
 }
 
-// The matrix, against the real nixpkgs, microvm.nix and flake-parts. One
-// evaluation takes 5 s of CPU and 0.7 GB, so they go one after another.
+// TestMatrix evaluates every spec with the real nixpkgs, microvm.nix and flake-parts. An evaluation
+// takes 5 s of CPU and 0.7 GB, so they run sequentially.
 func TestMatrix(t *testing.T) {
 	nix, work := os.Getenv("BLIXARD_NIX"), os.Getenv("BLIXARD_NIX_WORK")
 	if nix == "" || work == "" {
@@ -206,7 +207,7 @@ func TestMatrix(t *testing.T) {
 	}
 	pins := []string{"--nixpkgs", input("nixpkgs"), "--flake-parts", input("flake-parts"), "--microvm", input("microvm"),
 		"--uid", "1-17", "--cluster-id", "golden"}
-	// The operator's part: the inputs are locked once, for all.
+	// Lock the inputs once for all VMs, as an operator would.
 	first := filepath.Join(t.TempDir(), "first")
 	renderTo(t, filepath.Join(testdata, "specs", "minimal.yaml"), first, pins...)
 	if out, err := exec.Command(nix, "flake", "lock", "--offline", "path:"+first).CombinedOutput(); err != nil {
@@ -222,7 +223,7 @@ func TestMatrix(t *testing.T) {
 	pins = append(pins, "--lock", filepath.Join(first, "flake.lock"))
 	for _, name := range specNames(t) {
 		if strings.HasPrefix(name, "flake-") {
-			continue // of their own inputs
+			continue // these have their own inputs
 		}
 		t.Run(name, func(t *testing.T) {
 			spec := filepath.Join(testdata, "specs", name+".yaml")
@@ -238,7 +239,7 @@ func TestMatrix(t *testing.T) {
 			if err := json.Unmarshal(out, &e); err != nil {
 				t.Fatal(err)
 			}
-			e.check(t, d[0])
+			e.checkAgainstSpec(t, d[0])
 		})
 	}
 	for name, c := range map[string]struct{ spec, want string }{
@@ -264,17 +265,18 @@ func TestMatrix(t *testing.T) {
 				t.Fatal(err)
 			}
 			renderTo(t, spec, dir, pins...)
-			out, errs, err := evaluate(t, nix, dir, "x")
+			out, errs, err := evaluateFlake(t, nix, dir, "x")
 			if err == nil || !strings.Contains(errs, c.want) {
-				t.Errorf("%v %s\n%s\nwant %s", err, out, last(errs, 3000), c.want)
+				t.Errorf("%v %s\n%s\nwant %s", err, out, lastBytes(errs, 3000), c.want)
 			}
 		})
 	}
 	t.Run("template-vm", func(t *testing.T) { matrixTemplate(t, nix, input) })
 }
 
-// evaluate asks testdata/evaluate.nix what a VM of a flake comes to.
-func evaluate(t *testing.T, nix, dir, name string) (out []byte, said string, err error) {
+// evaluateFlake runs testdata/evaluate.nix on a VM of a flake, and returns standard output and
+// standard error.
+func evaluateFlake(t *testing.T, nix, dir, name string) (out []byte, said string, err error) {
 	t.Helper()
 	expr, err := filepath.Abs(testdata + "/evaluate.nix")
 	if err != nil {
@@ -291,9 +293,9 @@ func evaluate(t *testing.T, nix, dir, name string) (out []byte, said string, err
 
 func mustEvaluate(t *testing.T, nix, dir, name string) []byte {
 	t.Helper()
-	out, said, err := evaluate(t, nix, dir, name)
+	out, said, err := evaluateFlake(t, nix, dir, name)
 	if err != nil {
-		t.Fatalf("%v\n%s", err, last(said, 3000))
+		t.Fatalf("%v\n%s", err, lastBytes(said, 3000))
 	}
 	if strings.Contains(said, "warning:") {
 		t.Errorf("it warns: %s", said)
@@ -301,12 +303,12 @@ func mustEvaluate(t *testing.T, nix, dir, name string) []byte {
 	return out
 }
 
-// What nix flake init gives works as it stands, without our daemon: the
-// template, with its inputs from the copies.
+// matrixTemplate checks that the template of 'nix flake init' evaluates without a daemon, using
+// local copies of its inputs.
 func matrixTemplate(t *testing.T, nix string, input func(string) string) {
 	dir, ours := filepath.Join(t.TempDir(), "flake"), filepath.Join(t.TempDir(), "modules")
 	var out, errs bytes.Buffer
-	if code := run([]string{"modules", "-o", ours}, nil, &out, &errs); code != 0 {
+	if code := runMain([]string{"modules", "-o", ours}, nil, &out, &errs); code != 0 {
 		t.Fatal(&errs)
 	}
 	b, err := os.ReadFile("../../nixflake/templates/vm/flake.nix")
@@ -344,8 +346,8 @@ func compareEvaluated(t *testing.T, name string, out []byte) {
 	}
 }
 
-// check holds what Nix made of a spec against the spec itself.
-func (e *evaluated) check(t *testing.T, d *draft) {
+// checkAgainstSpec compares the evaluated configuration with its spec.
+func (e *evaluated) checkAgainstSpec(t *testing.T, d *draft) {
 	s, n := proto.Clone(d.spec).(*logv1.VMSpec), d.spec.GetNixos()
 	if s.Vcpus == 0 {
 		s.Vcpus = 1
@@ -353,7 +355,7 @@ func (e *evaluated) check(t *testing.T, d *draft) {
 	if s.MemoryMib == 0 {
 		s.MemoryMib = 512
 	}
-	hypervisor := kebab(s.GetHypervisor().String(), "HYPERVISOR_")
+	hypervisor := kebabCase(s.GetHypervisor().String(), "HYPERVISOR_")
 	if s.GetHypervisor() == 0 {
 		hypervisor = "cloud-hypervisor"
 	}
@@ -423,4 +425,4 @@ func (e *evaluated) check(t *testing.T, d *draft) {
 	}
 }
 
-func last(s string, n int) string { return s[max(0, len(s)-n):] }
+func lastBytes(s string, n int) string { return s[max(0, len(s)-n):] }

@@ -7,12 +7,12 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/failure"
 )
 
-// What has no balloon is resized at its next start, and everybody says so; what its
-// host has no room for is refused.
-func TestResizeAtTheNextStart(t *testing.T) {
+// A VM without a balloon is resized at its next start, which 'vm explain' shows. A size that does
+// not fit on its host is rejected.
+func TestResizeWithoutBalloonNeedsRestart(t *testing.T) {
 	t.Parallel()
-	c := up(t, 1)
-	c.Must(create("web", "--memory", "64")...)
+	c := startCluster(t, 1)
+	c.Must(createTicker("web", "--memory", "64")...)
 	before, _ := c.VM("web")
 	c.Must("vm", "resize", "web", "--memory", "96", "--cpus", "2")
 	if out := c.Must("vm", "explain", "web"); !strings.Contains(out, "it runs with 64 MiB of memory and without a balloon, so the new size of 96 MiB takes effect at the next start; it runs with 1 vCPUs; the new number, 2, takes effect at the next start") {
@@ -23,7 +23,7 @@ func TestResizeAtTheNextStart(t *testing.T) {
 		t.Errorf("%v", vm)
 	}
 	c.Must("vm", "resize", "web", "--memory", "80")
-	if vm, _ := c.VM("web"); vm.GetPlacement().GetMemoryMib() != 96 { // it may have been started with that meanwhile
+	if vm, _ := c.VM("web"); vm.GetPlacement().GetMemoryMib() != 96 { // the VM may have restarted with the larger size
 		t.Errorf("accounted are %d MiB", vm.GetPlacement().GetMemoryMib())
 	}
 	c.Must("vm", "resize", "web", "--memory", "72", "--restart")

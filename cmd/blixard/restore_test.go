@@ -18,25 +18,24 @@ import (
 	"github.com/blixard/blixard/rpc/apierr"
 )
 
-// Two of three servers are lost for good. The third restores the cluster from its
-// own copy, in place; one of the lost machines turns out to have its disk, and
-// rejoins. Nothing that ran runs twice, and all of it runs again when the leases of
-// the first generation have surely ended: not before.
-func TestRestoreACluster(t *testing.T) {
+// Two of three servers are lost. The third restores the cluster in place from its own copy, and one
+// lost machine rejoins with its disk. No VM runs twice. All VMs restart, but only after the leases
+// of the first generation have certainly expired.
+func TestClusterRestoreWaitsForOldLeases(t *testing.T) {
 	t.Parallel()
-	c := up(t, 3, func(o *options) {
+	c := startCluster(t, 3, func(o *options) {
 		o.settings = shortLease()
 		o.settings.LongLeaseMs = 10_000
 	})
 	n1, n3 := c.Node(1), c.Node(3)
-	here, there := c.pinned(3, "here"), c.pinned(1, "there")
+	here, there := c.createOnNode(3, "here"), c.createOnNode(1, "there")
 	file := filepath.Join(c.dir, "backup")
 	if out := c.Must("cluster", "backup", file); !strings.Contains(out, "generation 1") || !strings.Contains(out, "2 VMs on 3 nodes") {
 		t.Errorf("backup says:\n%s", out)
 	}
 	c.Fails(failure.ExitUsage, []string{"needs a confirmation", "no server of ", "not made longer", "only one host", "--hosts-off"}, "cluster", "restore", file)
 	c.Fails(failure.ExitUsage, []string{"needs a confirmation", "no server of ", "would run twice"}, "cluster", "restore", "--hosts-off", file)
-	// What may be the only good one is not written over unasked.
+	// An existing backup is overwritten only with -y.
 	c.Fails(failure.ExitConflict, []string{file + " exists", "overwrite the file with -y"}, "cluster", "backup", file)
 	c.Fails(failure.ExitUsage, []string{c.dir + " is a directory", filepath.Join(c.dir, "cluster.backup")}, "cluster", "backup", c.dir)
 	c.Fails(failure.ExitError, []string{"cannot write ", "name a file in a directory"}, "cluster", "backup", filepath.Join(c.dir, "no", "where"))
@@ -52,8 +51,8 @@ func TestRestoreACluster(t *testing.T) {
 	}
 	c.Fails(failure.ExitUsage, []string{"not a complete backup"}, "cluster", "restore", "-y", cut)
 
-	// What came after the backup is lost with it; unless a copy is taken now.
-	c.Must(c.watched("late", "--on-host-loss", "replace")...)
+	// This VM is newer than the backup, so only a --stale backup after the loss includes it.
+	c.Must(c.createWitness("late", "--on-host-loss", "replace")...)
 	late, _ := c.VM("late")
 	c.awaitBeat(late.GetUid(), 1)
 	n1.Lose()
@@ -73,17 +72,17 @@ func TestRestoreACluster(t *testing.T) {
 	}
 
 	n1.Start().Await()
-	r := run1(t, c.at(n1, "cluster", "rejoin", n3.Addr), "")
+	r := runAndCapture(t, c.commandAt(n1, "cluster", "rejoin", n3.Addr), "")
 	if r.code != 0 || !strings.Contains(r.out, ", as n1") {
 		t.Errorf("rejoin: %v", r)
 	}
-	window := 17_700 * time.Millisecond // of 10 s
+	window := 17_700 * time.Millisecond // the fence window for the long lease of 10 s
 	for _, vm := range []*logv1.VM{here, there, late} {
 		c.Await(vm.GetName(), 90*time.Second, "runs again", func(v *logv1.VM, node string) bool {
 			return v.GetUid() == vm.GetUid() && v.GetStatus().GetPhase() == logv1.Phase_PHASE_RUNNING && node != "n2"
 		})
 		c.awaitBeat(vm.GetUid(), 2)
-		after := c.lives(vm.GetUid())[1].first - begin
+		after := c.instancesOf(vm.GetUid())[1].first - begin
 		t.Logf("%s runs again %s after the restore; the window is %s", vm.GetName(), after, window)
 		if after < window {
 			t.Errorf("%s runs again before the window has passed", vm.GetName())
@@ -96,18 +95,18 @@ func TestRestoreACluster(t *testing.T) {
 		}
 		return fmt.Errorf("%v: %s", err, s.GetStatus().GetMessage())
 	})
-	// The restored cluster is one like any other.
+	// The restored cluster works normally.
 	c.Must("cluster", "remove", "-y", "--lost", "n2")
-	c.Must(create("new")...)
+	c.Must(createTicker("new")...)
 }
 
-// Nobody has given --hosts-off to a restore, and the long lease is an hour. The confirmation can
-// be given later. A machine that responds is not covered by it.
-func TestConfirmAfterARestore(t *testing.T) {
+// After a restore without --hosts-off, VMs would wait for the long lease of an hour. 'cluster
+// confirm-off' ends the wait, but does not cover a machine that responds.
+func TestConfirmOffEndsRestoreWait(t *testing.T) {
 	t.Parallel()
-	c := up(t, 3)
+	c := startCluster(t, 3)
 	n1, n3 := c.Node(1), c.Node(3)
-	here, there := c.pinned(3, "here"), c.pinned(1, "there")
+	here, there := c.createOnNode(3, "here"), c.createOnNode(1, "there")
 	c.Fails(failure.ExitConflict, []string{"no VM waits"}, "cluster", "confirm-off", "-y")
 	file := filepath.Join(c.dir, "backup")
 	c.Must("cluster", "backup", file)
@@ -126,18 +125,18 @@ func TestConfirmAfterARestore(t *testing.T) {
 	}
 	n1.Start().Await()
 	c.Eventually(30*time.Second, "n1 is found to be on", func() error {
-		r := run1(t, c.at(n3, "cluster", "confirm-off", "-y"), "")
+		r := runAndCapture(t, c.commandAt(n3, "cluster", "confirm-off", "-y"), "")
 		if r.code == failure.ExitConflict && strings.Contains(r.err, "n1 responds") && strings.Contains(r.err, "cluster rejoin") {
 			return nil
 		}
 		return errors.New(r.String())
 	})
-	if r := run1(t, c.at(n1, "cluster", "rejoin", n3.Addr), ""); r.code != 0 {
+	if r := runAndCapture(t, c.commandAt(n1, "cluster", "rejoin", n3.Addr), ""); r.code != 0 {
 		t.Fatal(r)
 	}
 	c.Fails(failure.ExitUsage, []string{"n2", "must be off", "confirmation"}, "cluster", "confirm-off")
-	c.Eventually(30*time.Second, "it is confirmed", func() error { // n1 may be heard of in between
-		if r := run1(t, c.at(n3, "cluster", "confirm-off", "-y"), ""); r.code != 0 {
+	c.Eventually(30*time.Second, "it is confirmed", func() error { // the set of responding nodes may change during the command
+		if r := runAndCapture(t, c.commandAt(n3, "cluster", "confirm-off", "-y"), ""); r.code != 0 {
 			return errors.New(r.String())
 		}
 		return nil
@@ -149,16 +148,16 @@ func TestConfirmAfterARestore(t *testing.T) {
 	}
 }
 
-// at is a command line that asks one node only.
-func (c *Cluster) at(n *Node, args ...string) *exec.Cmd {
-	return c.Command(ctx(c.t), append([]string{"--server", n.Addr}, args...)...)
+// commandAt returns a command that contacts only one node.
+func (c *Cluster) commandAt(n *Node, args ...string) *exec.Cmd {
+	return c.Command(testContext(c.t), append([]string{"--server", n.Addr}, args...)...)
 }
 
-// After a restore, a host that the backup knows rejoins. Another one joins as a new node: the
-// disks of its VMs are left behind there, and not deleted.
+// After a restore, a host in the backup rejoins. A newer host joins as a new node, and the disks of
+// its VMs are left behind instead of deleted.
 func TestRestoreKeepsDisksOfUnknownHosts(t *testing.T) {
 	t.Parallel()
-	c := up(t, 2, longLease, func(o *options) {
+	c := startCluster(t, 2, longLease, func(o *options) {
 		o.flags = func(i int) []string {
 			if i == 2 {
 				return []string{"--role", "host"}
@@ -182,10 +181,10 @@ func TestRestoreKeepsDisksOfUnknownHosts(t *testing.T) {
 	c.Must("cluster", "restore", "-y", file)
 	late.Start().Await()
 	rejoin := &blixardv1.RejoinClusterRequest{Server: c.Node(1).Addr}
-	if r, err := c.Node(2).Local().API.Cluster.RejoinCluster(ctx(t), connect.NewRequest(rejoin)); err != nil || r.Msg.GetStatus().GetNode() != "n2" {
+	if r, err := c.Node(2).Local().API.Cluster.RejoinCluster(testContext(t), connect.NewRequest(rejoin)); err != nil || r.Msg.GetStatus().GetNode() != "n2" {
 		t.Errorf("a host that the backup knows: %v, %v", r, err)
 	}
-	_, err := late.Local().API.Cluster.RejoinCluster(ctx(t), connect.NewRequest(rejoin))
+	_, err := late.Local().API.Cluster.RejoinCluster(testContext(t), connect.NewRequest(rejoin))
 	if detail, _ := apierr.Refused(err); !strings.Contains(detail.GetAdvice(), "delete blixard.db") {
 		t.Errorf("rejoin: %v, %v", err, detail)
 	}
@@ -195,7 +194,7 @@ func TestRestoreKeepsDisksOfUnknownHosts(t *testing.T) {
 	}
 	late.Start().Join(c.Node(1))
 	c.Eventually(90*time.Second, "the directory of the VM is left behind", func() error {
-		r, err := c.Client().API.Disk.ListLeftDisks(ctx(t), connect.NewRequest(&blixardv1.ListLeftDisksRequest{}))
+		r, err := c.Client().API.Disk.ListLeftDisks(testContext(t), connect.NewRequest(&blixardv1.ListLeftDisksRequest{}))
 		if err != nil {
 			return err
 		}

@@ -17,19 +17,18 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// A host that is no server joins, runs VMs, and takes requests; its server is
-// no host.
-func TestHostThatIsNoServer(t *testing.T) {
+// A host-only node joins a server-only node, runs VMs and accepts requests.
+func TestHostOnlyNodeRunsVMs(t *testing.T) {
 	t.Parallel()
 	c := &Cluster{t: t, dir: t.TempDir()}
-	t.Cleanup(c.down)
+	t.Cleanup(c.tearDown)
 	c.Add("--role", "server").Start().Await()
 	c.Must("cluster", "init", "--lease", "3s", "--renew", "600ms")
 	c.Authorize()
 	c.Add("--role", "host", "--label", "zone=b").Start().Join(c.Node(1))
 	c.AwaitReady()
 	c.Must("--server", c.Node(2).Addr, "vm", "list")
-	// Its settings are asked of a server for us.
+	// The host forwards requests for the settings to a server.
 	if one, other := c.Must("cluster", "settings"), c.Must("--server", c.Node(2).Addr, "cluster", "settings"); one != other || !strings.Contains(one, "lease") {
 		t.Errorf("a server says\n%s, and a host\n%s", one, other)
 	}
@@ -38,7 +37,7 @@ func TestHostThatIsNoServer(t *testing.T) {
 	if out := c.Must("--server", c.Node(2).Socket(), "cluster", "status"); !strings.Contains(out, "SERVER   ADDRESS") || strings.Contains(out, "VCPUS") || strings.Contains(out, "Applied") {
 		t.Errorf("a host says:\n%s", out)
 	}
-	c.Must(create("web", "--require", "zone=b")...)
+	c.Must(createTicker("web", "--require", "zone=b")...)
 	if h := c.HostOf("web"); h.Name != "n2" {
 		t.Errorf("it is on %s", h.Name)
 	}
@@ -54,11 +53,10 @@ func TestHostThatIsNoServer(t *testing.T) {
 	}
 }
 
-// A node that leaves is gone, and one that VMs run on is kept.
-func TestRemoveNode(t *testing.T) {
+func TestRemoveNodeRequiresNoVMs(t *testing.T) {
 	t.Parallel()
-	c := up(t, 3)
-	c.Must(create("web")...)
+	c := startCluster(t, 3)
+	c.Must(createTicker("web")...)
 	host := c.HostOf("web")
 	c.Fails(failure.ExitConflict, []string{"next:"}, "-y", "cluster", "remove", host.Name)
 	c.Must("vm", "delete", "-y", "web")
@@ -71,18 +69,18 @@ func TestRemoveNode(t *testing.T) {
 	}
 }
 
-// A host is given up while its VM, which no lease binds, runs on: its daemon ends
-// it when it comes back, and the VM's name is free before.
-func TestRemoveLostHost(t *testing.T) {
+// A host is removed as lost while its VM, which has no lease, still runs. confirm-off frees the VM's
+// name, and the daemon ends the VM when it returns.
+func TestRemovedHostEndsItsVMsOnReturn(t *testing.T) {
 	t.Parallel()
 	c := &Cluster{t: t, dir: t.TempDir()}
-	t.Cleanup(c.down)
+	t.Cleanup(c.tearDown)
 	c.Add("--role", "server").Start().Await()
 	c.Must("cluster", "init", "--lease", "3s", "--renew", "600ms")
 	host := c.Add("--role", "host").Start()
 	host.Join(c.Node(1))
 	c.AwaitReady()
-	c.Must(create("web")...)
+	c.Must(createTicker("web")...)
 	vm, _ := c.VM("web")
 	c.Fails(failure.ExitUsage, []string{"confirmation"}, "cluster", "remove", "--lost", host.Name)
 	c.Fails(failure.ExitUsage, []string{"--lost"}, "-y", "cluster", "remove", "--off", host.Name)
@@ -123,11 +121,10 @@ func TestRemoveLostHost(t *testing.T) {
 	}
 }
 
-// systemd hears when we are ready and when we stop.
-func TestNotify(t *testing.T) {
+func TestDaemonNotifiesSystemd(t *testing.T) {
 	t.Parallel()
 	c := &Cluster{t: t, dir: t.TempDir()}
-	t.Cleanup(c.down)
+	t.Cleanup(c.tearDown)
 	n := c.Add()
 	path := filepath.Join(n.RunAt, "notify")
 	l, err := net.ListenUnixgram("unixgram", &net.UnixAddr{Name: path, Net: "unixgram"})
@@ -155,11 +152,10 @@ func TestNotify(t *testing.T) {
 	}
 }
 
-// up brings up a cluster that is gone after Ctrl-C, VMs included.
-// startUp runs blixard up until it has introduced itself.
+// startUp starts 'blixard up', and waits for its welcome text.
 func startUp(c *Cluster, env string, args ...string) (cmd *exec.Cmd, out string, said *strings.Builder) {
 	c.t.Helper()
-	cmd = c.Command(ctx(c.t), append([]string{"up"}, args...)...)
+	cmd = c.Command(testContext(c.t), append([]string{"up"}, args...)...)
 	said = &strings.Builder{}
 	cmd.Env, cmd.Stderr = append(cmd.Env, env), said
 	pipe, err := cmd.StdoutPipe()
@@ -180,11 +176,11 @@ func startUp(c *Cluster, env string, args ...string) (cmd *exec.Cmd, out string,
 	return cmd, out, said
 }
 
-func TestUp(t *testing.T) {
+func TestUpRestartsKeptCluster(t *testing.T) {
 	t.Parallel()
 	c := &Cluster{t: t}
 	dir := filepath.Join(t.TempDir(), "kept")
-	for i := range 2 { // the second time takes up what the first has kept
+	for i := range 2 { // the second run reuses the kept cluster
 		cmd, text, _ := startUp(c, "", "--nodes", "2", "--dir", dir, "--keep", "--lease", "3s")
 		_, server, _ := strings.Cut(text, "BLIXARD_SERVER=")
 		server, _, _ = strings.Cut(server, "\n")
@@ -206,8 +202,7 @@ func TestUp(t *testing.T) {
 	}
 }
 
-// Whatever else is in a folder, blixard up leaves it there.
-func TestUpRemovesOnlyItsOwn(t *testing.T) {
+func TestUpKeepsForeignFiles(t *testing.T) {
 	t.Parallel()
 	c := &Cluster{t: t}
 	dir := t.TempDir()
@@ -239,9 +234,9 @@ func TestUpRemovesOnlyItsOwn(t *testing.T) {
 	}
 }
 
-// What a blixard up that was killed has left is ended by the next one: in a
-// cluster of one host nothing else would end its VMs.
-func TestUpAfterAKill(t *testing.T) {
+// The next 'blixard up' cleans up after a killed one. In a cluster of one host, nothing else would
+// end the VMs.
+func TestUpCleansUpAfterKill(t *testing.T) {
 	t.Parallel()
 	c := &Cluster{t: t}
 	tmp := "TMPDIR=" + t.TempDir()
@@ -256,7 +251,7 @@ func TestUpAfterAKill(t *testing.T) {
 		t.Fatalf("%s, %v", b, err)
 	}
 	n := state.Nodes[0]
-	t.Cleanup(func() { n.sweep() })
+	t.Cleanup(func() { n.killVMs() })
 	c.Must("--server", n.socket(), "vm", "create", "web", "--process", "--", "/bin/sleep", "1000")
 	host := &Node{t: t, RunAt: n.Run}
 	cmd.Process.Kill()
@@ -274,7 +269,7 @@ func TestUpAfterAKill(t *testing.T) {
 	if !strings.Contains(said.String(), "was killed") || !strings.Contains(said.String(), "were ended") {
 		t.Errorf("said %q", said)
 	}
-	if exists(files[0]) || len(host.Running()) != 0 {
+	if fileExists(files[0]) || len(host.Running()) != 0 {
 		t.Error("something is left")
 	}
 	cmd.Process.Signal(os.Interrupt)
@@ -283,12 +278,11 @@ func TestUpAfterAKill(t *testing.T) {
 	}
 }
 
-// A refused join leaves nothing behind: the node joins with its next name, by another
-// request.
+// A refused join leaves no state, so the node can join with another name and a new request.
 func TestJoinAfterRefusedName(t *testing.T) {
 	t.Parallel()
 	c := &Cluster{t: t, dir: t.TempDir()}
-	t.Cleanup(c.down)
+	t.Cleanup(c.tearDown)
 	c.Add().Start().Await()
 	c.Must("cluster", "init")
 	n := c.Add()
@@ -304,10 +298,10 @@ func TestJoinAfterRefusedName(t *testing.T) {
 
 // Fresh machines often have the same host name. Nodes that are not given a name get a free one,
 // and keep it.
-func TestNodesWithTheSameHostName(t *testing.T) {
+func TestEqualHostNamesGetSuffixes(t *testing.T) {
 	t.Parallel()
 	c := &Cluster{t: t, dir: t.TempDir()}
-	t.Cleanup(c.down)
+	t.Cleanup(c.tearDown)
 	var names []string
 	for range 3 {
 		n := c.Add()

@@ -21,8 +21,8 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/failure"
 )
 
-// bootPatience is for an emulated guest on a busy machine.
-const bootPatience = 5 * time.Minute
+// bootTimeout is for an emulated guest on a busy machine.
+const bootTimeout = 5 * time.Minute
 
 // screen is a command on a terminal.
 type screen struct {
@@ -63,7 +63,7 @@ func (s *screen) setSize(rows, columns uint16) {
 func (s *screen) expect(keys, pattern string) (match []string) {
 	s.t.Helper()
 	s.master.WriteString(keys)
-	s.Eventually(bootPatience, pattern, func() error {
+	s.Eventually(bootTimeout, pattern, func() error {
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		if match = regexp.MustCompile(pattern).FindStringSubmatch(s.text); match == nil {
@@ -81,7 +81,7 @@ func (s *screen) expect(keys, pattern string) (match []string) {
 func (s *screen) expectExit(keys string, code int) {
 	s.t.Helper()
 	s.master.WriteString(keys)
-	defer time.AfterFunc(bootPatience, func() { s.cmd.Process.Kill() }).Stop()
+	defer time.AfterFunc(bootTimeout, func() { s.cmd.Process.Kill() }).Stop()
 	if err := s.cmd.Wait(); s.cmd.ProcessState.ExitCode() != code {
 		s.t.Fatalf("%v: %v, want exit code %d\n%s", s.cmd.Args, err, code, s.text)
 	}
@@ -98,7 +98,7 @@ func (c *Cluster) expectOutput(pattern string, args ...string) {
 // newMachine returns a machine without a cluster, and a registry.
 func newMachine(t testing.TB) (*Cluster, *Registry) {
 	l := newLocal(t)
-	l.env = append(l.env, "BLIXARD_TIMEOUT="+bootPatience.String())
+	l.env = append(l.env, "BLIXARD_TIMEOUT="+bootTimeout.String())
 	return l.Cluster, startRegistry(t)
 }
 
@@ -148,7 +148,7 @@ func checkWebServer(c *Cluster, image string) {
 	orPanic(0, os.WriteFile(site+"/index.html", []byte("copied"), 0o644))
 	c.Must("cp", site, "web:/usr/share/nginx/html")
 	logs := c.openScreen("logs", "-f", "web")
-	c.Eventually(bootPatience, "nginx serves the copy", func() error {
+	c.Eventually(bootTimeout, "nginx serves the copy", func() error {
 		r, err := (&http.Client{Timeout: 20 * time.Second}).Get("http://127.0.0.1:" + port + "/site/")
 		if err != nil {
 			return err
@@ -191,7 +191,7 @@ func TestRunRejectsMistakesWithoutStartingCluster(t *testing.T) {
 	} {
 		l.Fails(failure.ExitNotRun, []string{want}, strings.Fields("run "+args)...)
 	}
-	if exists(l.data) {
+	if fileExists(l.data) {
 		t.Error("a cluster was created")
 	}
 }
@@ -238,7 +238,7 @@ func TestRunSystemd(t *testing.T) {
 	skipUnlessSlow(t)
 	c, registry := newMachine(t)
 	c.Must("run", "-d", "--name", "a", "--stop-grace", "2m", registry.Image("systemd"))
-	c.Eventually(bootPatience, "systemd has started all units", func() error {
+	c.Eventually(bootTimeout, "systemd has started all units", func() error {
 		if r := c.Run("exec", "a", "systemctl", "is-system-running", "--wait"); r.out != "running\n" {
 			return fmt.Errorf("%v", r)
 		}

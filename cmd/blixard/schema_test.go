@@ -19,8 +19,8 @@ import (
 
 const schemaFile = "../../docs/output.schema.json"
 
-// printed is what each command prints with -o json. Every command that prints a message
-// is here: the tests that run commands compare their output with the schema.
+// printed maps each command to the message that it prints with -o json. Every test that runs a
+// command checks the output against this.
 var printed = map[string]proto.Message{
 	"cluster init": &blixardv1.Cluster{}, "cluster join": &blixardv1.Cluster{}, "cluster status": &blixardv1.Cluster{},
 	"cluster backup": &blixardv1.ClusterBackup{}, "cluster restore": &blixardv1.RestoreClusterResponse{}, "cluster rejoin": &blixardv1.Cluster{},
@@ -55,7 +55,7 @@ type object = map[string]any
 // schemas collects the definitions of messages.
 type schemas struct{ defs object }
 
-func (s schemas) message(d protoreflect.MessageDescriptor) object {
+func (s schemas) messageSchema(d protoreflect.MessageDescriptor) object {
 	switch d.FullName() {
 	case "google.protobuf.Timestamp":
 		return object{"type": "string", "format": "date-time"}
@@ -72,7 +72,7 @@ func (s schemas) message(d protoreflect.MessageDescriptor) object {
 	properties, required := object{}, []string{}
 	for i := range d.Fields().Len() {
 		f := d.Fields().Get(i)
-		properties[string(f.Name())] = s.field(f)
+		properties[string(f.Name())] = s.fieldSchema(f)
 		if f.ContainingOneof() == nil || f.HasOptionalKeyword() {
 			required = append(required, string(f.Name()))
 		}
@@ -82,22 +82,22 @@ func (s schemas) message(d protoreflect.MessageDescriptor) object {
 	return ref
 }
 
-func (s schemas) field(f protoreflect.FieldDescriptor) object {
+func (s schemas) fieldSchema(f protoreflect.FieldDescriptor) object {
 	switch {
 	case f.IsMap():
-		return object{"type": "object", "additionalProperties": s.value(f.MapValue())}
+		return object{"type": "object", "additionalProperties": s.valueSchema(f.MapValue())}
 	case f.IsList():
-		return object{"type": "array", "items": s.value(f)}
+		return object{"type": "array", "items": s.valueSchema(f)}
 	case f.HasPresence() && (f.ContainingOneof() == nil || f.HasOptionalKeyword()):
-		return object{"anyOf": []any{s.value(f), object{"type": "null"}}}
+		return object{"anyOf": []any{s.valueSchema(f), object{"type": "null"}}}
 	}
-	return s.value(f)
+	return s.valueSchema(f)
 }
 
-func (s schemas) value(f protoreflect.FieldDescriptor) object {
+func (s schemas) valueSchema(f protoreflect.FieldDescriptor) object {
 	switch f.Kind() {
 	case protoreflect.MessageKind, protoreflect.GroupKind:
-		return s.message(f.Message())
+		return s.messageSchema(f.Message())
 	case protoreflect.EnumKind:
 		names := []string{}
 		for i := range f.Enum().Values().Len() {
@@ -116,11 +116,11 @@ func (s schemas) value(f protoreflect.FieldDescriptor) object {
 	return object{"type": "integer"}
 }
 
-// outputSchema describes the output of each command, as a property of its name.
+// outputSchema returns a JSON schema with one property per command, which describes its output.
 func outputSchema() []byte {
 	s, commands := schemas{object{}}, object{}
 	for _, name := range slices.Sorted(maps.Keys(printed)) {
-		commands[name] = s.message(printed[name].ProtoReflect().Descriptor())
+		commands[name] = s.messageSchema(printed[name].ProtoReflect().Descriptor())
 	}
 	b, err := json.MarshalIndent(object{
 		"$schema": "https://json-schema.org/draft/2020-12/schema", "title": "The output of blixard COMMAND -o json, by COMMAND",
@@ -143,20 +143,20 @@ func TestOutputSchemaIsCurrent(t *testing.T) {
 	}
 	// Empty messages have all lists and fields, too.
 	for command, m := range printed {
-		b, err := marshal("json", m)
+		b, err := marshalOutput("json", m)
 		if err != nil {
 			t.Fatal(err)
 		}
 		checkOutput(t, strings.Fields(command), string(b))
 	}
-	// So does an element of a list, and a value of a map.
+	// So do the messages inside a list.
 	filled := &blixardv1.ListVMStatsResponse{Vms: []*blixardv1.VMStats{{Name: "web"}}}
-	if b, err := marshal("json", filled); err != nil || !strings.Contains(string(b), `"disk_read_bytes": null`) {
+	if b, err := marshalOutput("json", filled); err != nil || !strings.Contains(string(b), `"disk_read_bytes": null`) {
 		t.Errorf("%v: %s", err, b)
 	} else {
 		checkOutput(t, []string{"vm", "top"}, string(b))
 	}
-	if b, _ := marshal("json", &blixardv1.ListVMsResponse{}); !strings.Contains(string(b), `"vms": []`) {
+	if b, _ := marshalOutput("json", &blixardv1.ListVMsResponse{}); !strings.Contains(string(b), `"vms": []`) {
 		t.Errorf("an empty list of VMs is %s", b)
 	}
 }
@@ -205,10 +205,10 @@ func checkOutput(t testing.TB, args []string, text string) {
 
 // commandOf returns the name of the command in a command line, without defaults.
 func commandOf(t testing.TB, args []string) string {
-	n := grammar(t).Node
+	n := loadGrammar(t).Node
 	var names []string
 	for i := 0; i < len(args); i++ {
-		if c := child(n, args[i]); c != nil {
+		if c := findSubcommand(n, args[i]); c != nil {
 			n, names = c, append(names, c.Name)
 		} else if args[i] == "--server" {
 			i++

@@ -41,16 +41,16 @@ type ServeCmd struct {
 }
 
 func (c *ServeCmd) Run(g *Globals, t *terminal, ctx *runContext) error {
-	cfg, err := c.config(g)
+	cfg, err := c.loadConfig(g)
 	if err != nil {
 		return err
 	}
 	return daemon.RunDaemon(ctx, cfg, t.err)
 }
 
-// config is the file, then the environment and the flags (which kong has merged),
-// then the defaults.
-func (c *ServeCmd) config(g *Globals) (*daemon.Config, error) {
+// loadConfig reads the configuration file, applies the environment and the flags (which kong has
+// merged), and fills in defaults.
+func (c *ServeCmd) loadConfig(g *Globals) (*daemon.Config, error) {
 	cfg := &daemon.Config{Version: versionText()}
 	if c.Config != "" {
 		b, err := os.ReadFile(c.Config)

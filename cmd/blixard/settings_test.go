@@ -9,14 +9,13 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// The leases of a cluster are changed while a VM runs. It is not disturbed, and
-// when its host is lost it runs elsewhere as soon as the new window says, and no
-// sooner.
-func TestSettingsOfARunningCluster(t *testing.T) {
+// Changing the lease does not disturb a running VM. When its host is lost, the VM moves after the
+// new window, and not before.
+func TestLeaseChangeAppliesToRunningVM(t *testing.T) {
 	t.Parallel()
-	c := up(t, 3, func(o *options) { o.settings = &logv1.Settings{LeaseMs: 60_000, RenewMs: 600} })
-	host := c.Node(c.other(c.Node(1)))
-	vm := c.pinned(c.index(host), "keep")
+	c := startCluster(t, 3, func(o *options) { o.settings = &logv1.Settings{LeaseMs: 60_000, RenewMs: 600} })
+	host := c.Node(c.otherIndex(c.Node(1)))
+	vm := c.createOnNode(c.indexOf(host), "keep")
 	pid := host.PID(vm)
 
 	if out := c.Must("cluster", "settings", "show"); !strings.Contains(out, "1m0s") || !strings.Contains(out, "1m18.8s") {
@@ -51,7 +50,7 @@ func TestSettingsOfARunningCluster(t *testing.T) {
 	loseHost(t, c, host, 3*time.Second, 9200*time.Millisecond)
 	c.Await("keep", 30*time.Second, "is there again", phaseIs(logv1.Phase_PHASE_RUNNING))
 
-	// What a VM asks for itself is in the way.
-	c.Must(create("own", "--lease", "4s")...)
+	// A VM's own lease limits the renewal interval.
+	c.Must(createTicker("own", "--lease", "4s")...)
 	c.Fails(failure.ExitConflict, []string{"the leases of own are shorter"}, "cluster", "settings", "set", "--lease", "9s", "--renew", "2s")
 }

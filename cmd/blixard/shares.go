@@ -8,8 +8,8 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// shares reads --share: TAG=/FOLDER, TAG=/FOLDER:ro, or none.
-func (c *SpecFlags) shares(s *logv1.VMSpec) error {
+// applyShares sets the shares of a spec from --share: TAG=/DIR, TAG=/DIR:ro, or none.
+func (c *SpecFlags) applyShares(s *logv1.VMSpec) error {
 	if len(c.Share) == 0 {
 		return nil
 	}

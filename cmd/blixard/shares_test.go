@@ -10,22 +10,22 @@ import (
 	"github.com/blixard/blixard/rpc/resource"
 )
 
-func TestShareFlag(t *testing.T) {
+func TestShareFlagSetsShares(t *testing.T) {
 	s := &logv1.VMSpec{}
-	if err := (&SpecFlags{Share: []string{"www=/srv/www", "src=/srv/a=b:ro"}}).shares(s); err != nil || len(s.Shares) != 2 ||
+	if err := (&SpecFlags{Share: []string{"www=/srv/www", "src=/srv/a=b:ro"}}).applyShares(s); err != nil || len(s.Shares) != 2 ||
 		s.Shares[0].Tag != "www" || s.Shares[0].Source != "/srv/www" || s.Shares[0].ReadOnly ||
 		s.Shares[1].Source != "/srv/a=b" || !s.Shares[1].ReadOnly {
 		t.Fatal(s, err)
 	}
-	if err := (&SpecFlags{}).shares(s); err != nil || len(s.Shares) != 2 {
+	if err := (&SpecFlags{}).applyShares(s); err != nil || len(s.Shares) != 2 {
 		t.Error("no flag changes something")
 	}
 	for _, bad := range []string{"/srv", "www=srv", "=/srv", "www"} {
-		if err := (&SpecFlags{Share: []string{bad}}).shares(s); err == nil {
+		if err := (&SpecFlags{Share: []string{bad}}).applyShares(s); err == nil {
 			t.Error(bad, "is fine")
 		}
 	}
-	if err := (&SpecFlags{Share: []string{"none"}}).shares(s); err != nil || s.Shares != nil {
+	if err := (&SpecFlags{Share: []string{"none"}}).applyShares(s); err != nil || s.Shares != nil {
 		t.Error(s.Shares, err)
 	}
 	d, err := parseSpecs([]byte("name: web\nimage: {kernel: sha256:"+strings.Repeat("a", 64)+"}\nshares:\n  - {tag: www, source: /srv/www, read_only: true}\n"), "f", "")
@@ -41,11 +41,10 @@ func TestShareFlag(t *testing.T) {
 	}
 }
 
-// A folder that no host allows is told at once, with the flag that allows it; the VM
-// starts where a host begins to allow it.
-func TestAFolderThatNoHostAllowsIsToldAtOnce(t *testing.T) {
+// A directory that no host allows is reported at once, with the flag that would allow it.
+func TestForbiddenShareIsReportedAtOnce(t *testing.T) {
 	t.Parallel()
-	c := up(t, 1)
+	c := startCluster(t, 1)
 	kernel, initrd := guestFiles(t)
 	folder := t.TempDir()
 	r := c.Fails(failure.ExitConflict, []string{"no host can run it: n1 ", "--allow-path " + folder, "blixard vm delete web"},
@@ -63,13 +62,13 @@ func TestAFolderThatNoHostAllowsIsToldAtOnce(t *testing.T) {
 	}
 }
 
-func TestAllowPathFlag(t *testing.T) {
+func TestAllowPathRequiresAbsolutePaths(t *testing.T) {
 	c := &ServeCmd{Name: "n1", DataDir: t.TempDir(), AllowPath: []string{"/srv", "/data", "/srv"}}
-	if cfg, err := c.config(&Globals{}); err != nil || !slices.Equal(cfg.Nix.AllowPaths, []string{"/srv", "/data"}) {
+	if cfg, err := c.loadConfig(&Globals{}); err != nil || !slices.Equal(cfg.Nix.AllowPaths, []string{"/srv", "/data"}) {
 		t.Error(cfg, err)
 	}
 	c.AllowPath = []string{"srv"}
-	if _, err := c.config(&Globals{}); err == nil || !strings.Contains(err.Error(), "--allow-path") {
+	if _, err := c.loadConfig(&Globals{}); err == nil || !strings.Contains(err.Error(), "--allow-path") {
 		t.Error(err)
 	}
 }

@@ -8,9 +8,9 @@ import (
 )
 
 // Neither a closed terminal nor the end of the program that reads its log ends a daemon.
-func TestDaemonOutlivesItsSurroundings(t *testing.T) {
+func TestDaemonSurvivesHangupAndBrokenPipe(t *testing.T) {
 	t.Parallel()
-	c := up(t, 1, longLease)
+	c := startCluster(t, 1, longLease)
 	n := c.nodes[0]
 	pid := n.cmd.Process.Pid
 	for _, s := range []syscall.Signal{syscall.SIGHUP, syscall.SIGPIPE, syscall.SIGUSR1, syscall.SIGUSR2, syscall.SIGALRM} {
@@ -24,7 +24,7 @@ func TestDaemonOutlivesItsSurroundings(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	n.cmd = n.serve("--log-level", "debug")
+	n.cmd = n.serveCommand("--log-level", "debug")
 	n.cmd.Stdout, n.cmd.Stderr = writer, writer
 	if err := n.cmd.Start(); err != nil {
 		t.Fatal(err)

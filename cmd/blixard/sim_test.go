@@ -10,9 +10,9 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/failure"
 )
 
-// blixard becomes the simulator that is beside it, with its arguments and its exit code;
-// and says what to do where there is none.
-func TestSim(t *testing.T) {
+// 'blixard sim' passes its arguments to the blixard-sim next to it, and returns its exit code. If
+// that program is missing, the error gives advice.
+func TestSimExecutesSimulator(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	program := filepath.Join(dir, "blixard")

@@ -15,7 +15,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// lastTick is the number of a guest's newest tick; ticks count within one boot.
+// lastTick returns the number of a guest's latest tick. Ticks restart at each boot.
 func (c *Cluster) lastTick(name string) (n int) {
 	if all := regexp.MustCompile(`tick (\d+)[^\n]*\n`).FindAllStringSubmatch(c.Run("vm", "logs", name).out, -1); len(all) > 0 {
 		n, _ = strconv.Atoi(all[len(all)-1][1])
@@ -23,12 +23,12 @@ func (c *Cluster) lastTick(name string) (n int) {
 	return n
 }
 
-// A real microVM goes back to what it was, over the death of its daemon, and is
-// cloned. Nothing of a snapshot is left once it is deleted.
+// A real microVM is reverted to a snapshot, survives a restart of its daemon, and is cloned.
+// Deleting the snapshot removes its files.
 func TestSnapshotRestoreAndClone(t *testing.T) {
 	guestFiles(t)
 	t.Parallel()
-	c := up(t, 3)
+	c := startCluster(t, 3)
 	create := pushGuest(c)
 	c.Must(create("web", "--cmdline", "blixard.tick=100ms", "--disk", "name=data,size=8")...)
 	c.Await("web", 90*time.Second, "ticks", func(*logv1.VM, string) bool { return c.lastTick("web") >= 3 })
@@ -62,13 +62,13 @@ func TestSnapshotRestoreAndClone(t *testing.T) {
 		t.Errorf("it booted %d times", n)
 	}
 
-	// Another daemon knows that it was restored, and does not do it again.
+	// A restarted daemon does not repeat the restore.
 	host.Kill()
 	host.Start()
 	at := c.lastTick("web")
 	c.Await("web", 90*time.Second, "goes on", func(*logv1.VM, string) bool { return c.lastTick("web") > at })
 
-	// A clone boots, with a copy of the disk and a name of its own, where the bytes are.
+	// A clone boots on the snapshot's host, with its own name and a copy of the disk.
 	if out := c.Must("vm", "clone", "first", "copy"); !strings.Contains(out, "Running") {
 		t.Errorf("clone says:\n%s", out)
 	}
@@ -79,7 +79,7 @@ func TestSnapshotRestoreAndClone(t *testing.T) {
 	if clone.GetPlacement().GetNode() != host.Name || clone.GetUid() == vm.GetUid() {
 		t.Errorf("%v", clone)
 	}
-	// It gives memory back while it runs, gets it again, and more when it is started.
+	// The balloon resizes the clone at once up to its boot size. More memory needs a restart.
 	boot := clone.GetSpec().GetMemoryMib()
 	if out := c.Must("vm", "resize", "copy", "--memory", fmt.Sprint(boot-32)); !strings.Contains(out, fmt.Sprintf("Memory: %d of the %d MiB that it was started with", boot-32, boot)) {
 		t.Errorf("resize says:\n%s", out)
@@ -90,7 +90,7 @@ func TestSnapshotRestoreAndClone(t *testing.T) {
 	if now, _ := c.VM("copy"); now.GetStatus().GetAttempt() != 1 {
 		t.Errorf("%v", now)
 	}
-	// And one with the memory is where the other was.
+	// A clone with memory continues from the snapshot.
 	c.Must("vm", "clone", "--memory", "first", "twin")
 	c.Await("twin", 90*time.Second, "goes on", func(*logv1.VM, string) bool { return c.lastTick("twin") > taken-5 })
 	if n := strings.Count(c.Must("vm", "logs", "twin"), "up name="); n != 0 {

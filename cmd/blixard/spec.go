@@ -21,8 +21,8 @@ import (
 	"github.com/blixard/blixard/rpc/resource"
 )
 
-// A draft is one VM as its user described it: a spec whose artifacts are still
-// words, such as the path of a file.
+// A draft is a VM as its user described it. The artifacts of its spec are still unresolved
+// references, such as file paths.
 type draft struct {
 	name string
 	spec *logv1.VMSpec
@@ -30,43 +30,43 @@ type draft struct {
 	// hasNewFlake: a flag has named the flake, so it must be evaluated.
 	hasNewFlake bool
 	takeOver    *blixardv1.TakeOver
-	// read is the VM that the spec was made from, when it was.
-	read *blixardv1.VM
+	// existing is the VM that the draft updates, or nil.
+	existing *blixardv1.VM
 }
 
 // draftOf returns an existing VM as its user wrote it.
 func draftOf(vm *blixardv1.VM) (*draft, error) {
 	spec, bad := resource.SpecRecord(vm.GetSpec(), false)
 	if bad != nil {
-		return nil, refused(bad)
+		return nil, validationFailure(bad)
 	}
 	spec.Labels = vm.GetLabels()
-	return &draft{name: vm.GetName(), spec: spec, read: vm}, nil
+	return &draft{name: vm.GetName(), spec: spec, existing: vm}, nil
 }
 
 // publicSpec returns the spec for the API. The spec is checked first, so that an error names the
 // field as a spec file does, and so that the conversion loses nothing.
 func (d *draft) publicSpec() (*blixardv1.VMSpec, error) {
 	if bad := vmspec.ValidateVM(d.name, d.spec); bad != nil {
-		return nil, refused(bad)
+		return nil, validationFailure(bad)
 	}
 	return resource.Spec(d.spec), nil
 }
 
-// ref is one artifact of a draft that has still to be found.
+// ref is an unresolved reference to an artifact.
 type ref struct {
-	field  string // for errors: "kernel", "specs.yaml:4: image.kernel"
-	text   string // a path, sha256:DIGEST or a name in the cluster
-	base   string // relative paths start here; empty: our working directory
-	folder bool   // it may be a folder with a flake, which is packed
-	most   int64  // bytes; 0: any number
-	kernel bool   // a file of ours must be one; what the cluster has, its host looks at
-	disk   bool   // a local file must be an image that a VM can have as a disk
-	target *logv1.Artifact
-	image  *blixardv1.ImageRef // instead of target
+	field    string // for errors: "kernel", "specs.yaml:4: image.kernel"
+	text     string // a path, sha256:DIGEST or a name in the cluster
+	base     string // base of relative paths; empty for the working directory
+	folder   bool   // may be a directory with a flake, which is packed
+	maxBytes int64  // 0 means no limit
+	kernel   bool   // a local file must be a kernel; hosts check uploaded images
+	disk     bool   // a local file must be an image that a VM can have as a disk
+	target   *logv1.Artifact
+	image    *blixardv1.ImageRef // instead of target
 }
 
-func (r ref) set(digest string, size uint64) {
+func (r ref) setDigest(digest string, size uint64) {
 	if r.image != nil {
 		r.image.Digest, r.image.SizeBytes = digest, size
 		return
@@ -74,14 +74,14 @@ func (r ref) set(digest string, size uint64) {
 	r.target.Digest, r.target.Size = digest, size
 }
 
-func (r ref) path() string {
+func (r ref) localPath() string {
 	if filepath.IsAbs(r.text) {
 		return r.text
 	}
 	return filepath.Join(r.base, r.text)
 }
 
-func (d *draft) refer(field, text, base string) *logv1.Artifact {
+func (d *draft) referArtifact(field, text, base string) *logv1.Artifact {
 	a := &logv1.Artifact{}
 	d.refs = append(d.refs, ref{field: field, text: text, base: base, target: a})
 	return a
@@ -93,17 +93,17 @@ func (d *draft) referImage(field, text, base string) *blixardv1.ImageRef {
 	return a
 }
 
-// draft makes a VM of flags. The cluster checks it completely; only what has
-// no words in the API is checked here.
-func (c *VMCreateCmd) draft() (*draft, error) {
+// draftFromFlags returns the VM that the flags describe. draftFromFlags checks only the flags
+// themselves; the spec is validated later.
+func (c *VMCreateCmd) draftFromFlags() (*draft, error) {
 	if c.Name == "" {
 		return nil, failure.Usagef("a VM needs a name, or -f FILE")
 	}
 	d := &draft{name: c.Name, spec: &logv1.VMSpec{}, takeOver: parseTakeOver(c.TakeOver, c.Name)}
-	if err := c.SpecFlags.change(d, "--restart", c.Restart); err != nil {
+	if err := c.SpecFlags.applyFlags(d, "--restart", c.Restart); err != nil {
 		return nil, err
 	}
-	if err := c.SpecFlags.source(d, c.Argv); err != nil {
+	if err := c.SpecFlags.applySource(d, c.Argv); err != nil {
 		return nil, err
 	}
 	if err := c.setFields(d); err != nil {
@@ -115,36 +115,36 @@ func (c *VMCreateCmd) draft() (*draft, error) {
 	return d, nil
 }
 
-// change sets what flags say of a VM, beside what it boots.
-func (c *SpecFlags) change(d *draft, policyFlag, policy string) (err error) {
+// applyFlags applies the flags to a draft, except for those of applySource.
+func (c *SpecFlags) applyFlags(d *draft, policyFlag, policy string) (err error) {
 	s := d.spec
-	given(&s.Vcpus, c.Vcpus)
-	given(&s.MemoryMib, c.Memory)
-	given(&s.Priority, c.Priority)
-	given(&s.Warm, c.Warm)
-	given(&s.Prebuild, c.Prebuild)
-	s.Labels = merge(s.Labels, c.Label)
-	s.Require = merge(s.Require, c.Require)
+	setIfGiven(&s.Vcpus, c.Vcpus)
+	setIfGiven(&s.MemoryMib, c.Memory)
+	setIfGiven(&s.Priority, c.Priority)
+	setIfGiven(&s.Warm, c.Warm)
+	setIfGiven(&s.Prebuild, c.Prebuild)
+	s.Labels = mergeMaps(s.Labels, c.Label)
+	s.Require = mergeMaps(s.Require, c.Require)
 	if c.Lease != nil {
-		if s.LeaseMs, err = milliseconds("--lease", *c.Lease); err != nil {
+		if s.LeaseMs, err = toMilliseconds("--lease", *c.Lease); err != nil {
 			return err
 		}
 	}
 	if c.StopGrace != nil {
-		if s.StopGraceMs, err = milliseconds("--stop-grace", *c.StopGrace); err != nil {
+		if s.StopGraceMs, err = toMilliseconds("--stop-grace", *c.StopGrace); err != nil {
 			return err
 		}
 	}
-	if err := c.networks(s); err != nil {
+	if err := c.applyNetworks(s); err != nil {
 		return err
 	}
-	if err := c.volumes(s); err != nil {
+	if err := c.applyVolumes(s); err != nil {
 		return err
 	}
-	if err := c.devices(s); err != nil {
+	if err := c.applyDevices(s); err != nil {
 		return err
 	}
-	if err := c.shares(s); err != nil {
+	if err := c.applyShares(s); err != nil {
 		return err
 	}
 	if c.Health != "" {
@@ -167,7 +167,7 @@ func (c *SpecFlags) change(d *draft, policyFlag, policy string) (err error) {
 	return enumFlag(&s.OnHostLoss, "--on-host-loss", c.OnHostLoss)
 }
 
-// healthFlag reads a probe; its times are those that were given before.
+// healthFlag parses --health, and keeps the timing fields of old.
 func healthFlag(text string, old *logv1.Health) (*logv1.Health, error) {
 	h := &logv1.Health{}
 	if old != nil {
@@ -198,13 +198,13 @@ func healthFlag(text string, old *logv1.Health) (*logv1.Health, error) {
 	return h, nil
 }
 
-func given[T any](field *T, flag *T) {
+func setIfGiven[T any](field *T, flag *T) {
 	if flag != nil {
 		*field = *flag
 	}
 }
 
-func merge(old, more map[string]string) map[string]string {
+func mergeMaps(old, more map[string]string) map[string]string {
 	if len(more) == 0 {
 		return old
 	}
@@ -216,15 +216,15 @@ func merge(old, more map[string]string) map[string]string {
 	return all
 }
 
-// source sets what a VM boots, as far as flags say it.
-func (c *SpecFlags) source(d *draft, argv []string) error {
+// applySource applies the flags that select what a VM boots.
+func (c *SpecFlags) applySource(d *draft, argv []string) error {
 	image := c.Kernel != "" || c.Initrd != "" || c.Cmdline != nil || len(c.Disk) > 0
 	switch {
 	case c.Image != "" && (image || c.Process || c.Flake != ""):
 		return failure.Usagef("--image cannot be combined with --kernel, --initrd, --cmdline, --disk, --flake or --process")
 	case c.Image != "":
 		i := cmp.Or(d.spec.GetContainer(), &logv1.ContainerImage{}) // an update keeps the other fields
-		i.Reference, i.Env = c.Image, merge(i.Env, c.Env)
+		i.Reference, i.Env = c.Image, mergeMaps(i.Env, c.Env)
 		if len(argv) > 0 {
 			i.Args = argv
 		}
@@ -246,19 +246,19 @@ func (c *SpecFlags) source(d *draft, argv []string) error {
 		if d.spec.GetFlake().GetConfig() != nil { // earlier flags have only repeated the old flake
 			d.spec.Vcpus, d.spec.MemoryMib, d.spec.Hypervisor = 0, 0, 0
 			sizes := SpecFlags{Vcpus: c.Vcpus, Memory: c.Memory, Hypervisor: c.Hypervisor}
-			if err := sizes.change(d, "", ""); err != nil {
+			if err := sizes.applyFlags(d, "", ""); err != nil {
 				return err
 			}
 		}
 		d.hasNewFlake = true
-		return d.flake("--flake", c.Flake)
+		return d.setFlake("--flake", c.Flake)
 	case image:
-		return c.image(d)
+		return c.applyBootImage(d)
 	}
 	return nil
 }
 
-func (c *SpecFlags) image(d *draft) error {
+func (c *SpecFlags) applyBootImage(d *draft) error {
 	i := d.spec.GetImage()
 	if i == nil {
 		if c.Kernel == "" {
@@ -267,16 +267,16 @@ func (c *SpecFlags) image(d *draft) error {
 		i = &logv1.Image{}
 		d.spec.Source = &logv1.VMSpec_Image{Image: i}
 	}
-	given(&i.Cmdline, c.Cmdline)
+	setIfGiven(&i.Cmdline, c.Cmdline)
 	if c.Kernel != "" {
-		i.Kernel = d.refer("--kernel", c.Kernel, "")
+		i.Kernel = d.referArtifact("--kernel", c.Kernel, "")
 		d.refs[len(d.refs)-1].kernel = true
 	}
 	if c.Initrd != "" {
-		i.Initrd = d.refer("--initrd", c.Initrd, "")
+		i.Initrd = d.referArtifact("--initrd", c.Initrd, "")
 	}
 	for _, text := range c.Disk {
-		disk, err := d.disk(text)
+		disk, err := d.parseDisk(text)
 		if err != nil {
 			return err
 		}
@@ -285,9 +285,9 @@ func (c *SpecFlags) image(d *draft) error {
 	return nil
 }
 
-// networks sets what a VM is plugged into. Ports make a user interface, if there is
-// none.
-func (c *SpecFlags) networks(s *logv1.VMSpec) error {
+// applyNetworks applies --network and --port. Ports belong to the user interface, which is added if
+// it is missing.
+func (c *SpecFlags) applyNetworks(s *logv1.VMSpec) error {
 	if len(c.Network) == 0 && len(c.Port) == 0 {
 		return nil
 	}
@@ -321,7 +321,7 @@ func (c *SpecFlags) networks(s *logv1.VMSpec) error {
 	return nil
 }
 
-// userNetwork is how --network says user: {}.
+// userNetwork is the value of --network that selects the hypervisor's NAT.
 const userNetwork = "user"
 
 // parsePort reads [ADDRESS:]HOST:GUEST[/tcp|/udp].
@@ -353,9 +353,9 @@ func parsePort(text string) (*logv1.PortForward, error) {
 	return p, nil
 }
 
-// flake reads REF[#ATTR] as nix does. What is ours to read is packed; the rest is
-// for the hosts to reach.
-func (d *draft) flake(flag, text string) error {
+// setFlake parses REF[#ATTR] as Nix does. A local directory is packed and uploaded; the hosts fetch
+// any other reference.
+func (d *draft) setFlake(flag, text string) error {
 	where, attribute, _ := strings.Cut(text, "#")
 	f := &logv1.Flake{Attribute: attribute}
 	d.spec.Source = &logv1.VMSpec_Flake{Flake: f}
@@ -371,13 +371,13 @@ func (d *draft) flake(flag, text string) error {
 		f.From = &logv1.Flake_Ref{Ref: where}
 		return nil
 	}
-	a := d.refer(flag, path, "")
+	a := d.referArtifact(flag, path, "")
 	d.refs[len(d.refs)-1].folder = true
 	f.From = &logv1.Flake_Packed{Packed: a}
 	return nil
 }
 
-// localFlake says whether a flake reference means a folder here, and which.
+// localFlake returns the directory of a flake reference, and reports whether the reference is local.
 func localFlake(ref string) (string, bool) {
 	path, said := strings.CutPrefix(ref, "path:")
 	if said || path == "" || path == "." || path == ".." ||
@@ -387,8 +387,8 @@ func localFlake(ref string) (string, bool) {
 	return ref, false
 }
 
-// disk reads name=N[,source=WHAT][,size=MIB][,ro].
-func (d *draft) disk(text string) (*logv1.Disk, error) {
+// parseDisk parses name=N[,source=WHAT][,size=MIB][,ro].
+func (d *draft) parseDisk(text string) (*logv1.Disk, error) {
 	disk := &logv1.Disk{}
 	for part := range strings.SplitSeq(text, ",") {
 		key, value, given := strings.Cut(part, "=")
@@ -398,7 +398,7 @@ func (d *draft) disk(text string) (*logv1.Disk, error) {
 		case key == "name" && given:
 			disk.Name = value
 		case key == "source" && given:
-			disk.Source = d.refer("--disk source", value, "")
+			disk.Source = d.referArtifact("--disk source", value, "")
 			d.refs[len(d.refs)-1].disk = true
 		case key == "size" && given:
 			n, err := strconv.ParseUint(value, 10, 64)
@@ -413,7 +413,7 @@ func (d *draft) disk(text string) (*logv1.Disk, error) {
 	return disk, nil
 }
 
-func milliseconds(flag string, d time.Duration) (uint32, error) {
+func toMilliseconds(flag string, d time.Duration) (uint32, error) {
 	ms := d.Milliseconds()
 	if d < 0 || ms > 1<<32-1 || d != time.Duration(ms)*time.Millisecond {
 		return 0, failure.Usagef("%s %s: want whole milliseconds, from 1ms to 1193h", flag, d)
@@ -421,7 +421,7 @@ func milliseconds(flag string, d time.Duration) (uint32, error) {
 	return uint32(ms), nil
 }
 
-// enumFlag sets a field that has words of its own, when its flag is given.
+// enumFlag sets an enum field from the value of a flag, unless that is empty.
 func enumFlag[E interface {
 	~int32
 	protoEnum
@@ -437,6 +437,6 @@ func enumFlag[E interface {
 	return nil
 }
 
-func (r ref) fail(format string, args ...any) error {
+func (r ref) usageError(format string, args ...any) error {
 	return failure.Usagef("%s %s: %s", r.field, r.text, fmt.Sprintf(format, args...))
 }

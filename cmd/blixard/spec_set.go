@@ -40,22 +40,22 @@ func (r *specReader) setField(key, value string) error {
 		f := findField(m.Descriptor(), name)
 		switch {
 		case f == nil:
-			return r.fail(n, "unknown field %q%s", key, guess(name, m.Descriptor().Fields()))
+			return r.errorAt(n, "unknown field %q%s", key, suggestField(name, m.Descriptor().Fields()))
 		case !nested:
 			if m.Clear(f); value == "" {
 				return nil
 			}
-			return r.field(n, m, f, key)
+			return r.readField(n, m, f, key)
 		case f.IsMap():
 			entries, entry := m.Mutable(f).Map(), protoreflect.ValueOfString(rest).MapKey()
 			if entries.Clear(entry); value == "" {
 				return nil
 			}
-			text, err := r.text(n, key)
+			text, err := r.readString(n, key)
 			entries.Set(entry, protoreflect.ValueOfString(text))
 			return err
 		case f.IsList() || f.Message() == nil:
-			return r.fail(n, "%s: %s can only be set as a whole", key, name)
+			return r.errorAt(n, "%s: %s can only be set as a whole", key, name)
 		case value == "" && !m.Has(f):
 			m = m.NewField(f).Message() // Removing a field must not create its parent.
 		default:

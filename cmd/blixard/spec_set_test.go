@@ -48,7 +48,7 @@ func TestSetFlagRejectsMistakes(t *testing.T) {
 		"volumes=[a":     "--set: volumes: line 1",
 	} {
 		create := &VMCreateCmd{Name: "web", SpecFlags: SpecFlags{Set: []string{flag}}}
-		if _, err := create.draft(); err == nil || !strings.Contains(err.Error(), want) {
+		if _, err := create.draftFromFlags(); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("--set %s: got %v, want %s", flag, err, want)
 		}
 	}

@@ -56,7 +56,7 @@ process:
 	}
 }
 
-// A port is one word, and what a VM shows of itself can be read back.
+// A port can be written as a string or as a mapping.
 func TestParsePorts(t *testing.T) {
 	drafts, err := parseSpecs([]byte(`
 name: web
@@ -85,7 +85,7 @@ networks:
 	}
 	spec := &logv1.VMSpec{}
 	flags := SpecFlags{Network: []string{"lan,10.1.0.5"}, Port: []string{"8080:80"}}
-	if err := flags.networks(spec); err != nil || len(spec.Networks) != 2 || spec.Networks[0].Address != "10.1.0.5" || spec.Networks[1].GetUser() == nil || spec.Networks[1].Ports[0].HostPort != 8080 {
+	if err := flags.applyNetworks(spec); err != nil || len(spec.Networks) != 2 || spec.Networks[0].Address != "10.1.0.5" || spec.Networks[1].GetUser() == nil || spec.Networks[1].Ports[0].HostPort != 8080 {
 		t.Error(err, spec.Networks)
 	}
 }
@@ -144,7 +144,7 @@ process:
 	}
 }
 
-func TestParseSpecsRefuses(t *testing.T) {
+func TestParseSpecsRejectsBadFiles(t *testing.T) {
 	for in, want := range map[string]string{
 		"":                                  "does not define a VM",
 		"---\n---\n":                        "does not define a VM",

@@ -22,12 +22,13 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
-// A spec file is YAML: in each document a name, and the fields of VMSpec as the
-// API names them. Some things are easier than there: an enum is written as on the
-// command line (restart: on-failure), an artifact as one word (kernel:
-// ./vmlinuz), a path being relative to the file, a port as 8080:80, and a volume as
-// data:ro. Unknown fields are refused, with their line: a typing error must not change the
-// VM. Only fields at the top that begin with x- are ignored.
+// A spec file is YAML. Each document has a name and the fields of VMSpec, with these short forms:
+//   - an enum as on the command line (restart: on-failure)
+//   - an artifact as a string (kernel: ./vmlinuz), with paths relative to the file
+//   - a port as 8080:80, and a volume as data:ro
+//
+// Unknown fields are rejected with their line, so that a typo cannot change the VM. Only top-level
+// fields that begin with x- are ignored.
 
 const maxSpecFile = 4 << 20
 
@@ -40,7 +41,7 @@ func readSpecs(path string, stdin io.Reader) ([]*draft, error) {
 	return parseSpecs(b, name, base)
 }
 
-// readYAML gives a file's bytes, its name for people, and its folder.
+// readYAML returns the content of a file, its name for error messages, and its directory.
 func readYAML(path string, stdin io.Reader) (b []byte, name, base string, err error) {
 	r, name, base := stdin, "standard input", ""
 	if path != "-" {
@@ -62,13 +63,13 @@ func readYAML(path string, stdin io.Reader) (b []byte, name, base string, err er
 }
 
 func parseSpecs(b []byte, name, base string) ([]*draft, error) {
-	docs, err := documents(b, name)
+	docs, err := parseDocuments(b, name)
 	if err != nil {
 		return nil, err
 	}
 	var drafts []*draft
 	for _, doc := range docs {
-		draft, err := (&specReader{file: name, base: base}).read(doc)
+		draft, err := (&specReader{file: name, base: base}).readDraft(doc)
 		if err != nil {
 			return nil, err
 		}
@@ -80,9 +81,9 @@ func parseSpecs(b []byte, name, base string) ([]*draft, error) {
 	return drafts, nil
 }
 
-// documents returns the documents of a YAML file that define something, without aliases.
-// An anchor can also be used in later documents: so the VMs of a file can share fields.
-func documents(b []byte, name string) (docs []*yaml.Node, err error) {
+// parseDocuments returns the non-empty documents of a YAML file, with aliases expanded. Anchors stay
+// valid in later documents, so the VMs of a file can share fields.
+func parseDocuments(b []byte, name string) (docs []*yaml.Node, err error) {
 	for d := yaml.NewDecoder(bytes.NewReader(b)); ; {
 		var doc yaml.Node
 		err := d.Decode(&doc)
@@ -92,8 +93,8 @@ func documents(b []byte, name string) (docs []*yaml.Node, err error) {
 		if err != nil {
 			return nil, failure.Usagef("%s: %s", name, strings.TrimPrefix(err.Error(), "yaml: "))
 		}
-		if len(doc.Content) > 0 && doc.Content[0].ShortTag() != "!!null" { // not nothing between two ---
-			root, err := (&aliases{file: name, open: map[*yaml.Node]bool{}}).expand(doc.Content[0])
+		if len(doc.Content) > 0 && doc.Content[0].ShortTag() != "!!null" { // skip empty documents
+			root, err := (&aliases{file: name, open: map[*yaml.Node]bool{}}).expandNode(doc.Content[0])
 			if err != nil {
 				return nil, err
 			}
@@ -104,10 +105,10 @@ func documents(b []byte, name string) (docs []*yaml.Node, err error) {
 	}
 }
 
-// isExtension reports whether a field at the top of a document is for its user only.
+// isExtension reports whether a top-level key is user-defined, and so ignored.
 func isExtension(key string) bool { return strings.HasPrefix(key, "x-") }
 
-// onlyExtensions reports whether a document only has fields that others refer to.
+// onlyExtensions reports whether a document has only x- fields, which exist to define anchors.
 func onlyExtensions(n *yaml.Node) bool {
 	for i := 0; i < len(n.Content); i += 2 {
 		if !isExtension(n.Content[i].Value) {
@@ -117,21 +118,20 @@ func onlyExtensions(n *yaml.Node) bool {
 	return n.Kind == yaml.MappingNode && len(n.Content) > 0
 }
 
-// readMessage fills a message from a file with one document; its artifacts are
-// the draft's.
+// readMessage fills m from a file with one document, and adds its artifact references to d.
 func readMessage(path string, stdin io.Reader, d *draft, m proto.Message) error {
 	b, name, base, err := readYAML(path, stdin)
 	if err != nil {
 		return err
 	}
-	docs, err := documents(b, name)
+	docs, err := parseDocuments(b, name)
 	if err != nil {
 		return err
 	}
 	if len(docs) != 1 {
 		return failure.Usagef("%s: want one document, not %d", name, len(docs))
 	}
-	return (&specReader{file: name, base: base, draft: d}).message(docs[0], m.ProtoReflect(), "")
+	return (&specReader{file: name, base: base, draft: d}).readMapping(docs[0], m.ProtoReflect(), "")
 }
 
 type specReader struct {
@@ -139,7 +139,7 @@ type specReader struct {
 	draft      *draft
 }
 
-func (r *specReader) fail(n *yaml.Node, format string, args ...any) error {
+func (r *specReader) errorAt(n *yaml.Node, format string, args ...any) error {
 	return failure.Usagef("%s: %s", r.positionOf(n), fmt.Sprintf(format, args...))
 }
 
@@ -159,11 +159,11 @@ func findField(m protoreflect.MessageDescriptor, key string) protoreflect.FieldD
 	return cmp.Or(m.Fields().ByName(protoreflect.Name(key)), m.Fields().ByJSONName(key))
 }
 
-func (r *specReader) read(n *yaml.Node) (*draft, error) {
+func (r *specReader) readDraft(n *yaml.Node) (*draft, error) {
 	r.draft = &draft{spec: &logv1.VMSpec{}}
 	var rest yaml.Node // the document without its name
 	if n.Kind != yaml.MappingNode {
-		return nil, r.fail(n, "want a mapping, such as name: web")
+		return nil, r.errorAt(n, "want a mapping, such as name: web")
 	}
 	rest = *n
 	rest.Content = nil
@@ -174,23 +174,23 @@ func (r *specReader) read(n *yaml.Node) (*draft, error) {
 			continue
 		}
 		if r.draft.name != "" {
-			return nil, r.fail(k, "name occurs twice")
+			return nil, r.errorAt(k, "name occurs twice")
 		}
 		if v.Kind != yaml.ScalarNode || v.Value == "" {
-			return nil, r.fail(v, "name: want a string")
+			return nil, r.errorAt(v, "name: want a string")
 		}
 		r.draft.name = v.Value
 	}
 	if r.draft.name == "" {
-		return nil, r.fail(n, "the VM has no name")
+		return nil, r.errorAt(n, "the VM has no name")
 	}
-	return r.draft, r.message(&rest, r.draft.spec.ProtoReflect(), "")
+	return r.draft, r.readMapping(&rest, r.draft.spec.ProtoReflect(), "")
 }
 
-// message fills m from a mapping.
-func (r *specReader) message(n *yaml.Node, m protoreflect.Message, path string) error {
+// readMapping fills m from a mapping.
+func (r *specReader) readMapping(n *yaml.Node, m protoreflect.Message, path string) error {
 	if n.Kind != yaml.MappingNode {
-		return r.fail(n, "%s: want a mapping", strings.TrimSuffix(path, "."))
+		return r.errorAt(n, "%s: want a mapping", strings.TrimSuffix(path, "."))
 	}
 	fields := m.Descriptor().Fields()
 	seen := map[protoreflect.FullName]bool{}
@@ -204,64 +204,64 @@ func (r *specReader) message(n *yaml.Node, m protoreflect.Message, path string) 
 			f = fields.ByName("container")
 		}
 		if f == nil || k.Kind != yaml.ScalarNode {
-			return r.fail(k, "unknown field %q%s", path+k.Value, guess(k.Value, fields))
+			return r.errorAt(k, "unknown field %q%s", path+k.Value, suggestField(k.Value, fields))
 		}
 		if seen[f.FullName()] {
-			return r.fail(k, "%s occurs twice", path+k.Value)
+			return r.errorAt(k, "%s occurs twice", path+k.Value)
 		}
 		seen[f.FullName()] = true
 		if o := f.ContainingOneof(); o != nil {
 			if other := m.WhichOneof(o); other != nil {
-				return r.fail(k, "%s has either %s or %s, not both", cmp.Or(strings.TrimSuffix(path, "."), "a VM"), other.Name(), f.Name())
+				return r.errorAt(k, "%s has either %s or %s, not both", cmp.Or(strings.TrimSuffix(path, "."), "a VM"), other.Name(), f.Name())
 			}
 		}
-		if err := r.field(v, m, f, path+k.Value); err != nil {
+		if err := r.readField(v, m, f, path+k.Value); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func (r *specReader) field(n *yaml.Node, m protoreflect.Message, f protoreflect.FieldDescriptor, path string) error {
+func (r *specReader) readField(n *yaml.Node, m protoreflect.Message, f protoreflect.FieldDescriptor, path string) error {
 	switch {
 	case f.IsMap():
-		return r.stringMap(n, m.Mutable(f).Map(), path)
+		return r.readStringMap(n, m.Mutable(f).Map(), path)
 	case f.IsList():
-		return r.list(n, m.Mutable(f).List(), f, path)
+		return r.readList(n, m.Mutable(f).List(), f, path)
 	case isArtifact(f) && n.Kind == yaml.ScalarNode:
-		text, err := r.text(n, path)
+		text, err := r.readString(n, path)
 		if err != nil {
 			return err
 		}
 		if text == "" {
-			return r.fail(n, "%s: want a file, sha256:DIGEST or the name of an image", path)
+			return r.errorAt(n, "%s: want a file, sha256:DIGEST or the name of an image", path)
 		}
 		var a proto.Message
 		if field := r.positionOf(n) + ": " + path; isImageRef(f) {
 			a = r.draft.referImage(field, text, r.base)
 		} else {
-			a = r.draft.refer(field, text, r.base)
+			a = r.draft.referArtifact(field, text, r.base)
 		}
 		last := &r.draft.refs[len(r.draft.refs)-1]
-		last.folder, last.most = isFlake(f.ContainingMessage()), mostBytes[f.ContainingMessage().FullName()]
+		last.folder, last.maxBytes = isFlake(f.ContainingMessage()), maxFileBytes[f.ContainingMessage().FullName()]
 		last.kernel = f.Name() == "kernel"
 		last.disk = f.ContainingMessage().Name() == "Disk"
 		m.Set(f, protoreflect.ValueOfMessage(a.ProtoReflect()))
 		return nil
 	case f.Name() == "container" && n.Kind == yaml.ScalarNode:
-		reference, err := r.text(n, path)
+		reference, err := r.readString(n, path)
 		m.Set(f, protoreflect.ValueOfMessage((&logv1.ContainerImage{Reference: reference}).ProtoReflect()))
 		return err
 	case f.Message() != nil:
-		return r.message(n, m.Mutable(f).Message(), path+".")
+		return r.readMapping(n, m.Mutable(f).Message(), path+".")
 	}
-	v, err := r.scalar(n, f, path)
+	v, err := r.readScalar(n, f, path)
 	if err != nil {
 		return err
 	}
 	if f.Name() == "ref" && isFlake(f.ContainingMessage()) {
 		if where, local := localFlake(v.String()); local {
-			return r.fail(n, "%s: %s is on this machine only; write path: %s to upload the directory", path, v, where)
+			return r.errorAt(n, "%s: %s is on this machine only; write path: %s to upload the directory", path, v, where)
 		}
 	}
 	m.Set(f, v)
@@ -282,9 +282,9 @@ func isFlake(d protoreflect.MessageDescriptor) bool {
 	return d.FullName() == (&logv1.Flake{}).ProtoReflect().Descriptor().FullName()
 }
 
-// mostBytes is how large the files of some messages may be: what is larger would
-// be refused only once it has travelled.
-var mostBytes = map[protoreflect.FullName]int64{
+// maxFileBytes limits the size of files, by the message that refers to them. The cluster would
+// reject a larger file only after the upload.
+var maxFileBytes = map[protoreflect.FullName]int64{
 	(&logv1.NixosModule{}).ProtoReflect().Descriptor().FullName(): 1 << 20,
 	(&blixardv1.Pins{}).ProtoReflect().Descriptor().FullName():    1 << 20,
 	(&logv1.Flake{}).ProtoReflect().Descriptor().FullName():       nixflake.MaxPacked,
@@ -306,16 +306,16 @@ func isImageRef(f protoreflect.FieldDescriptor) bool {
 	return f.Message() != nil && f.Message().FullName() == (&blixardv1.ImageRef{}).ProtoReflect().Descriptor().FullName()
 }
 
-func (r *specReader) list(n *yaml.Node, l protoreflect.List, f protoreflect.FieldDescriptor, path string) error {
+func (r *specReader) readList(n *yaml.Node, l protoreflect.List, f protoreflect.FieldDescriptor, path string) error {
 	if n.Kind != yaml.SequenceNode {
-		return r.fail(n, "%s: want a list", path)
+		return r.errorAt(n, "%s: want a list", path)
 	}
 	for i, e := range n.Content {
 		at := fmt.Sprintf("%s[%d]", path, i)
 		if isPort(f) && e.Kind == yaml.ScalarNode {
 			p, err := parsePort(e.Value)
 			if err != nil {
-				return r.fail(e, "%s: %q: %v", at, e.Value, err)
+				return r.errorAt(e, "%s: %q: %v", at, e.Value, err)
 			}
 			l.Append(protoreflect.ValueOfMessage(p.ProtoReflect()))
 			continue
@@ -323,18 +323,18 @@ func (r *specReader) list(n *yaml.Node, l protoreflect.List, f protoreflect.Fiel
 		if isMount(f) && e.Kind == yaml.ScalarNode {
 			m, err := parseMount(e.Value)
 			if err != nil {
-				return r.fail(e, "%s: %q: %v", at, e.Value, err)
+				return r.errorAt(e, "%s: %q: %v", at, e.Value, err)
 			}
 			l.Append(protoreflect.ValueOfMessage(m.ProtoReflect()))
 			continue
 		}
 		if f.Message() != nil {
-			if err := r.message(e, l.AppendMutable().Message(), at+"."); err != nil {
+			if err := r.readMapping(e, l.AppendMutable().Message(), at+"."); err != nil {
 				return err
 			}
 			continue
 		}
-		v, err := r.scalar(e, f, at)
+		v, err := r.readScalar(e, f, at)
 		if err != nil {
 			return err
 		}
@@ -343,42 +343,42 @@ func (r *specReader) list(n *yaml.Node, l protoreflect.List, f protoreflect.Fiel
 	return nil
 }
 
-func (r *specReader) stringMap(n *yaml.Node, m protoreflect.Map, path string) error {
+func (r *specReader) readStringMap(n *yaml.Node, m protoreflect.Map, path string) error {
 	if n.Kind != yaml.MappingNode {
-		return r.fail(n, "%s: want a mapping", path)
+		return r.errorAt(n, "%s: want a mapping", path)
 	}
 	for i := 0; i+1 < len(n.Content); i += 2 {
-		k, err := r.text(n.Content[i], path)
+		k, err := r.readString(n.Content[i], path)
 		if err != nil {
 			return err
 		}
-		v, err := r.text(n.Content[i+1], path+"."+k)
+		v, err := r.readString(n.Content[i+1], path+"."+k)
 		if err != nil {
 			return err
 		}
 		key := protoreflect.ValueOfString(k).MapKey()
 		if m.Has(key) {
-			return r.fail(n.Content[i], "%s.%s occurs twice", path, k)
+			return r.errorAt(n.Content[i], "%s.%s occurs twice", path, k)
 		}
 		m.Set(key, protoreflect.ValueOfString(v))
 	}
 	return nil
 }
 
-// text takes any scalar as it was written: version: 1.10 is not 1.1.
-func (r *specReader) text(n *yaml.Node, path string) (string, error) {
+// readString returns any scalar as it was written, so 1.10 does not become 1.1.
+func (r *specReader) readString(n *yaml.Node, path string) (string, error) {
 	if n.Kind != yaml.ScalarNode || n.ShortTag() == "!!null" {
-		return "", r.fail(n, "%s: want a string", path)
+		return "", r.errorAt(n, "%s: want a string", path)
 	}
 	return n.Value, nil
 }
 
-func (r *specReader) scalar(n *yaml.Node, f protoreflect.FieldDescriptor, path string) (v protoreflect.Value, err error) {
-	text, err := r.text(n, path)
+func (r *specReader) readScalar(n *yaml.Node, f protoreflect.FieldDescriptor, path string) (v protoreflect.Value, err error) {
+	text, err := r.readString(n, path)
 	if err != nil {
-		return v, r.fail(n, "%s: want %s", path, kindText(f))
+		return v, r.errorAt(n, "%s: want %s", path, kindText(f))
 	}
-	bad := r.fail(n, "%s: %q is not %s", path, text, kindText(f))
+	bad := r.errorAt(n, "%s: %q is not %s", path, text, kindText(f))
 	switch f.Kind() {
 	case protoreflect.StringKind:
 		return protoreflect.ValueOfString(text), nil
@@ -408,11 +408,11 @@ func (r *specReader) scalar(n *yaml.Node, f protoreflect.FieldDescriptor, path s
 	case protoreflect.EnumKind:
 		e, ok := enumByName(f.Enum(), text)
 		if !ok {
-			return v, r.fail(n, "%s: %q is not one of %s", path, text, enumNames(f.Enum()))
+			return v, r.errorAt(n, "%s: %q is not one of %s", path, text, enumNames(f.Enum()))
 		}
 		return protoreflect.ValueOfEnum(protoreflect.EnumNumber(e)), nil
 	}
-	return v, r.fail(n, "%s cannot be set in a file", path)
+	return v, r.errorAt(n, "%s cannot be set in a file", path)
 }
 
 func kindText(f protoreflect.FieldDescriptor) string {
@@ -444,7 +444,7 @@ func enumPrefix(e protoreflect.EnumDescriptor) string {
 func enumByName(e protoreflect.EnumDescriptor, text string) (int32, bool) {
 	for i := range e.Values().Len() {
 		v := e.Values().Get(i)
-		if v.Number() != 0 && (text == kebab(string(v.Name()), enumPrefix(e)) || text == string(v.Name())) {
+		if v.Number() != 0 && (text == kebabCase(string(v.Name()), enumPrefix(e)) || text == string(v.Name())) {
 			return int32(v.Number()), true
 		}
 	}
@@ -455,18 +455,18 @@ func enumNames(e protoreflect.EnumDescriptor) string {
 	var s []string
 	for i := range e.Values().Len() {
 		if v := e.Values().Get(i); v.Number() != 0 {
-			s = append(s, kebab(string(v.Name()), enumPrefix(e)))
+			s = append(s, kebabCase(string(v.Name()), enumPrefix(e)))
 		}
 	}
 	return strings.Join(s, ", ")
 }
 
-// guess offers the field that was probably meant.
-func guess(word string, fields protoreflect.FieldDescriptors) string {
+// suggestField returns a "did you mean" hint for a misspelled field, or "".
+func suggestField(word string, fields protoreflect.FieldDescriptors) string {
 	best, least := "", len(word)/2+1
 	for i := range fields.Len() {
 		name := string(fields.Get(i).Name())
-		d := distance(word, name)
+		d := editDistance(word, name)
 		if strings.HasPrefix(name, word+"_") {
 			d = 0
 		}
@@ -480,8 +480,8 @@ func guess(word string, fields protoreflect.FieldDescriptors) string {
 	return fmt.Sprintf("; did you mean %q?", best)
 }
 
-// distance is Levenshtein's.
-func distance(a, b string) int {
+// editDistance returns the Levenshtein distance.
+func editDistance(a, b string) int {
 	row := make([]int, len(b)+1)
 	for j := range row {
 		row[j] = j

@@ -16,17 +16,17 @@ const sessionRenewal = 5 * time.Second
 
 var errSessionEnded = errors.New("the command did not reach the cluster for 20 s, so the cluster ended its pause or temporary data")
 
-// temporarily runs do with the id of a session in the cluster. A pause, a
+// withClusterSession runs do with the id of a session in the cluster. A pause, a
 // snapshot or a volume that belongs to the session ends when do returns, or when this
 // process is killed.
-func (s *session) temporarily(do func(id uint64) error) error {
+func (s *session) withClusterSession(do func(id uint64) error) error {
 	r, err := s.API.Session.CreateSession(s.ctx, connect.NewRequest(&blixardv1.CreateSessionRequest{}))
 	if err != nil {
 		return err
 	}
 	id := r.Msg.GetId()
 	defer func() {
-		ctx, cancel := s.after()
+		ctx, cancel := s.cleanupContext()
 		defer cancel()
 		// If the cluster can't be reached now, it ends the session by itself.
 		_, _ = s.API.Session.DeleteSession(ctx, connect.NewRequest(&blixardv1.DeleteSessionRequest{Id: id}))
@@ -36,7 +36,7 @@ func (s *session) temporarily(do func(id uint64) error) error {
 	defer cancel(nil)
 	s.ctx = ctx
 	defer func() { s.ctx = outer }()
-	go s.renew(ctx, cancel, id)
+	go s.renewSession(ctx, cancel, id)
 	if err := do(id); err != nil {
 		if context.Cause(ctx) == errSessionEnded {
 			return &failure.Failure{Code: failure.ExitConflict, What: "the command was interrupted", Why: errSessionEnded.Error(), Next: "run it again"}
@@ -46,8 +46,8 @@ func (s *session) temporarily(do func(id uint64) error) error {
 	return nil
 }
 
-// renew keeps a session until ctx ends, and ends ctx when the session is lost.
-func (s *session) renew(ctx context.Context, lost context.CancelCauseFunc, id uint64) {
+// renewSession renews a cluster session until ctx ends, and calls lost if the session has expired.
+func (s *session) renewSession(ctx context.Context, lost context.CancelCauseFunc, id uint64) {
 	for {
 		select {
 		case <-ctx.Done():
@@ -62,7 +62,7 @@ func (s *session) renew(ctx context.Context, lost context.CancelCauseFunc, id ui
 	}
 }
 
-// after returns a context for cleaning up, which outlives the command's own.
-func (s *session) after() (context.Context, context.CancelFunc) {
+// cleanupContext returns a short context that stays valid after the command is canceled.
+func (s *session) cleanupContext() (context.Context, context.CancelFunc) {
 	return context.WithTimeout(context.WithoutCancel(s.ctx), 10*time.Second)
 }

@@ -9,26 +9,27 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// A node that runs ten VMs is lost: all ten run elsewhere, and when it is back nothing
-// is thrown at it. Then drains take them all to one node, and all away from it again.
-// BLIXARD_TEN=guests has them be real microVMs, and the lease the default one: it is a
-// soak's (scripts/soak ten), and prints how long each step took.
+// A node with ten VMs is lost. All ten run elsewhere, and none moves back when it returns. Then
+// drains move them all to one node, and away again.
+//
+// 'scripts/soak ten' sets BLIXARD_TEN=guests, which uses real microVMs and the default lease. The
+// test logs the duration of each step.
 func TestTenVMs(t *testing.T) {
 	t.Parallel()
 	real := os.Getenv("BLIXARD_TEN") == "guests"
 	patience := 60 * time.Second
-	c := up(t, 3, func(o *options) {
+	c := startCluster(t, 3, func(o *options) {
 		if real {
 			o.settings = nil
 		}
 	})
-	vm := func(name string) []string { return c.watched(name) } // and judged at the end: never two copies
+	vm := func(name string) []string { return c.createWitness(name) } // checked for two copies at the end
 	if real {
 		guest := pushGuest(c)
 		patience = 5 * time.Minute
 		vm = func(name string) []string { return guest(name, "--hypervisor", "qemu") }
 	}
-	lost := c.Node(c.other(c.Leader()))
+	lost := c.Node(c.otherIndex(c.Leader()))
 	others := []string{}
 	for _, n := range c.nodes {
 		if n != lost {

@@ -17,8 +17,8 @@ func isTerminal(w any) bool {
 	return ok && term.IsTerminal(int(f.Fd()))
 }
 
-// columns is the width of a terminal; 0 when that is not known.
-func columns(w any) int {
+// terminalWidth returns the number of columns of a terminal, or 0 if that is unknown.
+func terminalWidth(w any) int {
 	if f, ok := w.(*os.File); ok {
 		width, _, _ := term.GetSize(int(f.Fd())) // 0 with an error
 		return width
@@ -26,50 +26,51 @@ func columns(w any) int {
 	return 0
 }
 
-// progress draws one line that is drawn over again; off a terminal, nothing.
+// progress is a status line that each update overwrites. Without a terminal, nothing is printed.
 type progress struct {
 	w     io.Writer
 	drawn bool
 }
 
-func (t *terminal) progress() *progress {
+func (t *terminal) newProgress() *progress {
 	if !t.tty {
 		return &progress{}
 	}
 	return &progress{w: t.err}
 }
 
-func (p *progress) say(format string, args ...any) {
+func (p *progress) setLine(format string, args ...any) {
 	if p.w == nil {
 		return
 	}
 	text := fmt.Sprintf(format, args...)
-	if n := columns(p.w); n > 1 { // a line that wraps could not be drawn over
+	if n := terminalWidth(p.w); n > 1 { // a wrapped line cannot be overwritten
 		text = daemon.Shorten(text, n-1)
 	}
 	fmt.Fprintf(p.w, "\r\x1b[K%s", text)
 	p.drawn = true
 }
 
-func (p *progress) done() {
+func (p *progress) clearLine() {
 	if p.drawn {
 		fmt.Fprint(p.w, "\r\x1b[K")
 		p.drawn = false
 	}
 }
 
-// asks says whether somebody is there to answer.
-func (t *terminal) asks() bool { return t.tty && isTerminal(t.in) }
+// isInteractive reports whether the user can answer a prompt.
+func (t *terminal) isInteractive() bool { return t.tty && isTerminal(t.in) }
 
-// confirm asks, if somebody is there to answer.
+// confirm prompts the user, and returns an error unless the answer is yes. With -y or without a
+// terminal, it returns nil.
 func (t *terminal) confirm(g *Globals, what string) error {
-	if g.Yes || !t.asks() {
+	if g.Yes || !t.isInteractive() {
 		return nil
 	}
 	fmt.Fprintf(t.err, "%s [y/N] ", what)
 	line, _ := bufio.NewReader(t.in).ReadString('\n')
-	if t.answered != nil {
-		t.answered()
+	if t.onAnswer != nil {
+		t.onAnswer()
 	}
 	if a := strings.ToLower(strings.TrimSpace(line)); a == "y" || a == "yes" {
 		return nil

@@ -14,8 +14,8 @@ import (
 // localUnit is the service of the local cluster.
 const localUnit = "blixard-local.service"
 
-// unitTemplate is like the service of nixflake/modules/host/blixard.nix: VMs outlive the daemon, and
-// have cgroups beside its own.
+// unitTemplate mirrors the service in nixflake/modules/host/blixard.nix. VMs survive the daemon, and
+// their cgroups are siblings of the daemon's.
 var unitTemplate = template.Must(template.New("").Parse(`# Written by 'blixard run'. 'blixard down' stops this service.
 [Unit]
 Description=VMs of this machine (blixard run)
@@ -61,13 +61,13 @@ func unitQuote(s string) string {
 	return `"` + strings.NewReplacer(`\`, `\\`, `"`, `\"`, `%`, `%%`, `$`, `$$`, "\n", `\n`).Replace(s) + `"`
 }
 
-// systemd reports whether the local cluster is a service.
-func (l *localCluster) systemd() bool {
-	return os.Geteuid() == 0 && exists("/run/systemd/system") && writable("/etc/systemd/system")
+// usesSystemd reports whether the local cluster is a service.
+func (l *localCluster) usesSystemd() bool {
+	return os.Geteuid() == 0 && fileExists("/run/systemd/system") && isWritable("/etc/systemd/system")
 }
 
-// writable reports whether files can be created in a directory. On NixOS, units can't be.
-func writable(dir string) bool {
+// isWritable reports whether files can be created in a directory. On NixOS, units can't be.
+func isWritable(dir string) bool {
 	f, err := os.CreateTemp(dir, ".blixard-*")
 	if err != nil {
 		return false

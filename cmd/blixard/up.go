@@ -25,8 +25,8 @@ import (
 	"github.com/blixard/blixard/rpc/socket"
 )
 
-// UpCmd brings up a development cluster: a few serve processes of this very
-// program, each with private directories, on loopback.
+// UpCmd runs a development cluster: several 'blixard serve' processes on loopback, each with its own
+// directories.
 type UpCmd struct {
 	Nodes     int           `default:"3" help:"Number of nodes."`
 	Dir       string        `placeholder:"DIR" help:"Directory for all data (default: a temporary one). An existing cluster in it is started again."`
@@ -36,7 +36,7 @@ type UpCmd struct {
 	ServeFlag []string      `name:"serve-flag" sep:"none" hidden:"" help:"Flags to pass to each 'blixard serve'."`
 }
 
-// upState is DIR/up.json: what a script needs to know of the cluster.
+// upState is the content of DIR/up.json, which describes the cluster for scripts and for a restart.
 type upState struct {
 	Lease string   `json:"lease,omitempty"`
 	Keep  bool     `json:"keep,omitempty"`
@@ -51,20 +51,20 @@ type upNode struct {
 	Run     string `json:"run"`
 	Log     string `json:"log"`
 
-	cmd   *exec.Cmd
-	ended chan struct{} // closed when the process has ended
-	said  bool          // and the user was told
+	cmd      *exec.Cmd
+	ended    chan struct{} // closed when the process has ended
+	reported bool          // the exit was printed
 }
 
 type upCluster struct {
 	*UpCmd
-	g     *Globals
-	t     *terminal
-	dir   string
-	made  bool // DIR was not there before
-	ours  bool // and now we hold it
-	lock  *os.File
-	state upState
+	g          *Globals
+	t          *terminal
+	dir        string
+	createdDir bool // DIR did not exist before
+	ownsDir    bool // this process holds the lock of DIR
+	lock       *os.File
+	state      upState
 }
 
 func (c *UpCmd) Run(g *Globals, t *terminal, ctx *runContext) (err error) {
@@ -80,41 +80,41 @@ func (c *UpCmd) Run(g *Globals, t *terminal, ctx *runContext) (err error) {
 	if c.Lease != 0 && (c.Lease < time.Second || c.Lease > time.Hour) {
 		return failure.Usagef("--lease %s: want 1s to 1h", c.Lease)
 	}
-	runtime.LockOSThread() // the nodes die with the thread that starts them
+	runtime.LockOSThread() // Pdeathsig fires when the parent thread ends
 	u := &upCluster{UpCmd: c, g: g, t: t}
-	defer func() { err = errors.Join(err, u.down()) }()
-	if err := u.prepare(); err != nil {
+	defer func() { err = errors.Join(err, u.tearDown()) }()
+	if err := u.prepareDirs(); err != nil {
 		return err
 	}
-	if err := u.start(ctx); err != nil {
+	if err := u.startNodes(ctx); err != nil {
 		return u.withLogs(err)
 	}
 	for ctx.Err() == nil {
-		u.watch(ctx)
+		u.reportExits(ctx)
 	}
 	return nil
 }
 
-// prepare makes the folders, or takes up those that were kept.
-func (u *upCluster) prepare() (err error) {
+// prepareDirs creates the directories of a new cluster, or loads the state of a kept one.
+func (u *upCluster) prepareDirs() (err error) {
 	if u.Dir == "" {
 		u.dir, err = os.MkdirTemp("", upPrefix)
 	} else if u.dir, err = filepath.Abs(u.Dir); err == nil {
-		err = u.enterable()
+		err = u.ensureDir()
 	}
 	if err == nil {
-		err = u.hold()
+		err = u.lockDir()
 	}
 	if err != nil {
 		return err
 	}
-	u.Keep = u.Keep || u.Dir != "" && exists(u.file())
-	u.ours = true
-	u.sweepLeft()
+	u.Keep = u.Keep || u.Dir != "" && fileExists(u.stateFile())
+	u.ownsDir = true
+	u.sweepAbandoned()
 	u.state.Keep = u.Keep || u.Dir != ""
-	if b, err := os.ReadFile(u.file()); err == nil {
+	if b, err := os.ReadFile(u.stateFile()); err == nil {
 		if err := json.Unmarshal(b, &u.state); err != nil {
-			return fmt.Errorf("%s: %w; remove the directory, or name another with --dir", u.file(), err)
+			return fmt.Errorf("%s: %w; remove the directory, or name another with --dir", u.stateFile(), err)
 		}
 		return nil
 	}
@@ -135,26 +135,26 @@ func (u *upCluster) prepare() (err error) {
 	return nil
 }
 
-// enterable makes the folder that was named, or sees to it that nothing but a
-// cluster of blixard up is in it: at the end it may be emptied.
-func (u *upCluster) enterable() error {
+// ensureDir creates the directory of --dir. An existing one must be empty or contain a cluster of
+// 'blixard up', because it may be cleared at the end.
+func (u *upCluster) ensureDir() error {
 	entries, err := os.ReadDir(u.dir)
 	switch {
 	case errors.Is(err, os.ErrNotExist):
-		u.made = true
+		u.createdDir = true
 		return os.MkdirAll(u.dir, 0o700)
 	case err != nil:
 		return &failure.Failure{Code: failure.ExitUsage, What: "cannot use --dir " + u.Dir, Why: err.Error(), Next: "use a new or empty directory"}
-	case len(entries) > 0 && !exists(u.file()) && !exists(filepath.Join(u.dir, upLock)):
+	case len(entries) > 0 && !fileExists(u.stateFile()) && !fileExists(filepath.Join(u.dir, upLock)):
 		return &failure.Failure{Code: failure.ExitUsage, What: "cannot use --dir " + u.Dir,
 			Why: fmt.Sprintf("the directory contains other files, such as %s, and no cluster of 'blixard up'", entries[0].Name()), Next: "use a new or empty directory"}
 	}
 	return nil
 }
 
-// clear removes what we put into the folder, and the folder if we made it and
-// nobody else has put something there.
-func (u *upCluster) clear() error {
+// removeFiles removes the files of the cluster. removeFiles also removes the directory, if this
+// command created it and it is now empty.
+func (u *upCluster) removeFiles() error {
 	var errs []error
 	for _, n := range u.state.Nodes {
 		errs = append(errs, os.RemoveAll(filepath.Join(u.dir, n.Name)))
@@ -164,7 +164,7 @@ func (u *upCluster) clear() error {
 			errs = append(errs, err)
 		}
 	}
-	if u.made || u.Dir == "" {
+	if u.createdDir || u.Dir == "" {
 		if err := os.Remove(u.dir); !errors.Is(err, unix.ENOTEMPTY) {
 			errs = append(errs, err)
 		}
@@ -172,21 +172,21 @@ func (u *upCluster) clear() error {
 	return errors.Join(errs...)
 }
 
-// Names that the next blixard up knows again.
+// The next 'blixard up' finds leftovers by these names.
 const (
 	upPrefix  = "blixard-up-"
 	upFile    = "up.json"
 	runPrefix = "bx-"
 )
 
-func (u *upCluster) file() string { return filepath.Join(u.dir, upFile) }
+func (u *upCluster) stateFile() string { return filepath.Join(u.dir, upFile) }
 
-func exists(path string) bool {
+func fileExists(path string) bool {
 	_, err := os.Stat(path)
 	return err == nil
 }
 
-// runBase is where run directories are made: in memory, with a short path.
+// runBase returns the parent of run directories: a short path, in memory if possible.
 func runBase() string {
 	if unix.Access("/dev/shm", unix.W_OK) == nil {
 		return "/dev/shm"
@@ -194,38 +194,38 @@ func runBase() string {
 	return "/tmp"
 }
 
-func (u *upCluster) start(ctx context.Context) error {
-	share := u.share()
+func (u *upCluster) startNodes(ctx context.Context) error {
+	share := u.capacityFlags()
 	for i := range u.state.Nodes {
-		if err := u.spawn(&u.state.Nodes[i], share); err != nil {
+		if err := u.spawnNode(&u.state.Nodes[i], share); err != nil {
 			return err
 		}
 	}
 	b, _ := json.MarshalIndent(u.state, "", "  ")
-	if err := os.WriteFile(u.file(), append(b, '\n'), 0o600); err != nil {
+	if err := os.WriteFile(u.stateFile(), append(b, '\n'), 0o600); err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, u.g.timeout())
+	ctx, cancel := context.WithTimeout(ctx, u.g.timeoutOrDefault())
 	defer cancel()
-	p := u.t.progress()
-	defer p.done()
+	p := u.t.newProgress()
+	defer p.clearLine()
 	for i := range u.state.Nodes {
-		p.say("starting %s", u.state.Nodes[i].Name)
-		if err := u.enter(ctx, i); err != nil {
+		p.setLine("starting %s", u.state.Nodes[i].Name)
+		if err := u.initOrJoin(ctx, i); err != nil {
 			return err
 		}
 	}
-	p.say("waiting until every node is ready")
-	nodes, err := u.ready(ctx)
+	p.setLine("waiting until every node is ready")
+	nodes, err := u.awaitReady(ctx)
 	if err != nil {
 		return err
 	}
-	p.done()
-	return u.introduce(nodes)
+	p.clearLine()
+	return u.printWelcome(nodes)
 }
 
-// share is what each node offers: the machine, divided.
-func (u *upCluster) share() []string {
+// capacityFlags returns the flags that give each node an equal share of the machine.
+func (u *upCluster) capacityFlags() []string {
 	n := uint64(len(u.state.Nodes))
 	vcpus := (uint64(runtime.NumCPU()) + n - 1) / n
 	args := []string{"--vcpus", fmt.Sprint(vcpus)}
@@ -241,7 +241,7 @@ func (u *upCluster) share() []string {
 	return args
 }
 
-func (u *upCluster) spawn(n *upNode, share []string) error {
+func (u *upCluster) spawnNode(n *upNode, share []string) error {
 	for _, d := range []string{n.Data, n.Run} {
 		if err := os.MkdirAll(d, 0o700); err != nil {
 			return err
@@ -263,7 +263,7 @@ func (u *upCluster) spawn(n *upNode, share []string) error {
 	n.cmd = exec.Command(self, append(args, u.ServeFlag...)...)
 	n.cmd.Env = nodeEnvironment()
 	n.cmd.Stdout, n.cmd.Stderr = log, log
-	// A Ctrl-C is for us; and if we are killed, they are told to stop.
+	// Ctrl-C must reach only this process. If it is killed, the nodes get SIGTERM.
 	n.cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGTERM}
 	if err := n.cmd.Start(); err != nil {
 		return fmt.Errorf("start %s: %w", n.Name, err)
@@ -273,17 +273,18 @@ func (u *upCluster) spawn(n *upNode, share []string) error {
 	return nil
 }
 
-// enter waits for a node and brings it into the cluster, unless it is in one.
-func (u *upCluster) enter(ctx context.Context, i int) error {
+// initOrJoin waits until node i responds. Unless it is already a member, the first node creates the
+// cluster and the others join.
+func (u *upCluster) initOrJoin(ctx context.Context, i int) error {
 	n := &u.state.Nodes[i]
 	c := client.Dial([]string{n.socket()}, nil)
 	defer c.Close()
-	status, err := u.answer(ctx, c, n)
+	status, err := u.awaitResponse(ctx, c, n)
 	if err != nil || status.GetId() != "" {
 		return err
 	}
 	if i == 0 {
-		// Vcpus are shared on one machine, whatever they are accounted as.
+		// All nodes share the CPUs of one machine anyway.
 		s := &blixardv1.Settings{VcpuOvercommit: 4}
 		if u.Lease != 0 {
 			s.Lease, s.Renew = durationpb.New(u.Lease), durationpb.New((u.Lease / 5).Truncate(time.Millisecond))
@@ -302,7 +303,7 @@ func (u *upCluster) enter(ctx context.Context, i int) error {
 
 // join adds a node to the cluster of the first one, and gives its local users all rights.
 func (u *upCluster) join(ctx context.Context, c *client.Client, n *upNode) error {
-	first := client.Dial(u.addresses()[:1], nil)
+	first := client.Dial(u.nodeAddresses()[:1], nil)
 	defer first.Close()
 	invitation, err := first.API.Access.CreateToken(ctx, connect.NewRequest(&blixardv1.CreateTokenRequest{Kind: blixardv1.TokenKind_TOKEN_KIND_NODE}))
 	if err != nil {
@@ -317,7 +318,7 @@ func (u *upCluster) join(ctx context.Context, c *client.Client, n *upNode) error
 
 func (n *upNode) socket() string { return client.UnixScheme + filepath.Join(n.Run, socket.Name) }
 
-func (u *upCluster) answer(ctx context.Context, c *client.Client, n *upNode) (*blixardv1.Cluster, error) {
+func (u *upCluster) awaitResponse(ctx context.Context, c *client.Client, n *upNode) (*blixardv1.Cluster, error) {
 	for {
 		try, cancel := context.WithTimeout(ctx, 2*time.Second)
 		r, err := c.API.Cluster.GetCluster(try, connect.NewRequest(&blixardv1.GetClusterRequest{}))
@@ -335,9 +336,9 @@ func (u *upCluster) answer(ctx context.Context, c *client.Client, n *upNode) (*b
 	}
 }
 
-// ready waits until every node is a host with a lease, and the servers vote.
-func (u *upCluster) ready(ctx context.Context) ([]*blixardv1.Node, error) {
-	c := client.Dial(u.addresses(), nil)
+// awaitReady waits until every node is a host with a lease, and the servers vote.
+func (u *upCluster) awaitReady(ctx context.Context) ([]*blixardv1.Node, error) {
+	c := client.Dial(u.nodeAddresses(), nil)
 	defer c.Close()
 	for {
 		r, err := c.API.Node.ListNodes(ctx, connect.NewRequest(&blixardv1.ListNodesRequest{}))
@@ -355,13 +356,13 @@ func (u *upCluster) ready(ctx context.Context) ([]*blixardv1.Node, error) {
 		}
 		select {
 		case <-ctx.Done():
-			return nil, &failure.Failure{Code: failure.ExitTimeout, What: "the cluster did not start within " + u.g.timeout().String(), Why: waits}
+			return nil, &failure.Failure{Code: failure.ExitTimeout, What: "the cluster did not start within " + u.g.timeoutOrDefault().String(), Why: waits}
 		case <-time.After(50 * time.Millisecond):
 		}
 	}
 }
 
-func (u *upCluster) addresses() []string {
+func (u *upCluster) nodeAddresses() []string {
 	var a []string
 	for _, n := range u.state.Nodes {
 		a = append(a, n.socket())
@@ -369,7 +370,7 @@ func (u *upCluster) addresses() []string {
 	return a
 }
 
-func (u *upCluster) introduce(nodes []*blixardv1.Node) error {
+func (u *upCluster) printWelcome(nodes []*blixardv1.Node) error {
 	t := table{head: []string{"NODE", "ADDRESS", "PID", "VCPUS", "MEMORY", "HYPERVISORS"}}
 	for _, n := range u.state.Nodes {
 		for _, m := range nodes {
@@ -380,7 +381,7 @@ func (u *upCluster) introduce(nodes []*blixardv1.Node) error {
 			}
 		}
 	}
-	if err := t.print(u.t.out, false); err != nil {
+	if err := t.printTo(u.t.out, false); err != nil {
 		return err
 	}
 	fmt.Fprintf(u.t.out, `
@@ -390,20 +391,20 @@ Talk to it from another terminal:
   blixard vm logs -f hello
 Logs and data: %s%s
 Ctrl-C ends everything, VMs included.
-`, strings.Join(u.addresses(), ","), u.dir, map[bool]string{false: ", removed at the end (--keep leaves them)"}[u.Keep])
+`, strings.Join(u.nodeAddresses(), ","), u.dir, map[bool]string{false: ", removed at the end (--keep leaves them)"}[u.Keep])
 	return nil
 }
 
-// watch says when a node ends by itself, once for each.
-func (u *upCluster) watch(ctx context.Context) {
+// reportExits prints each node that has exited, once, and then sleeps briefly.
+func (u *upCluster) reportExits(ctx context.Context) {
 	for i := range u.state.Nodes {
 		n := &u.state.Nodes[i]
-		if n.said {
+		if n.reported {
 			continue
 		}
 		select {
 		case <-n.ended:
-			n.said = true
+			n.reported = true
 			fmt.Fprintf(u.t.err, "node %s ended: %s (log: %s)\n", n.Name, n.cmd.ProcessState, n.Log)
 		default:
 		}
@@ -414,8 +415,8 @@ func (u *upCluster) watch(ctx context.Context) {
 	}
 }
 
-// down ends the nodes, then their VMs, and removes the folders.
-func (u *upCluster) down() error {
+// tearDown stops the nodes, kills their VMs, and removes the directories unless they are kept.
+func (u *upCluster) tearDown() error {
 	for _, n := range u.state.Nodes {
 		if n.cmd != nil && n.cmd.Process != nil {
 			n.cmd.Process.Signal(syscall.SIGTERM)
@@ -435,24 +436,24 @@ func (u *upCluster) down() error {
 	}
 	var errs []error
 	for _, n := range u.state.Nodes {
-		_, err := n.sweep()
+		_, err := n.killVMs()
 		errs = append(errs, err)
 	}
-	if u.ours && !u.Keep {
-		errs = append(errs, u.clear())
+	if u.ownsDir && !u.Keep {
+		errs = append(errs, u.removeFiles())
 	}
 	return errors.Join(errs...)
 }
 
-// withLogs adds the end of every node's log to an error.
+// withLogs prints the end of each node's log, and returns err.
 func (u *upCluster) withLogs(err error) error {
 	for _, n := range u.state.Nodes {
-		fmt.Fprintf(u.t.err, "--- the end of %s\n%s\n", n.Log, tail(n.Log, 2000))
+		fmt.Fprintf(u.t.err, "--- the end of %s\n%s\n", n.Log, readTail(n.Log, 2000))
 	}
 	return err
 }
 
-func tail(path string, most int64) string {
+func readTail(path string, most int64) string {
 	f, err := os.Open(path)
 	if err != nil {
 		return err.Error()

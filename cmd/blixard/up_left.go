@@ -13,21 +13,20 @@ import (
 	"github.com/blixard/blixard/vmm/shim/shims"
 )
 
-// A blixard up that is killed (SIGKILL, out of memory) can end nothing. Its nodes
-// are told to stop by the kernel, and let go of their VMs, as a daemon must: with
-// several nodes those end by their leases, but in a cluster of one host nothing
-// ends them. So the next blixard up looks for what such a one has left in the
-// temporary folder, ends it and says so. What was kept on purpose (--keep, --dir)
-// is brought up again by its name, VMs and all.
+// A 'blixard up' that gets SIGKILL cannot clean up. The nodes get SIGTERM from the kernel and, like
+// any daemon, leave their VMs running. With several nodes the VMs end with their leases, but a
+// single host has no leases. So the next 'blixard up' looks for abandoned clusters in the temporary
+// directory, kills their VMs, and reports that. A cluster with --keep or --dir is left alone, and
+// can be started again with its VMs.
 
-// upLock is held by whoever keeps the cluster of a folder up.
+// upLock is the file that a running 'blixard up' locks in its directory.
 const upLock = "up.lock"
 
-// hold takes the folder for us, for as long as we live.
-func (u *upCluster) hold() error {
+// lockDir locks the directory until this process exits.
+func (u *upCluster) lockDir() error {
 	lock, err := lockUp(u.dir)
 	if err != nil {
-		u.Keep = true // it is not ours to remove
+		u.Keep = true // the directory belongs to another process
 		return fmt.Errorf("%s: another 'blixard up' runs that cluster: %w", u.dir, err)
 	}
 	u.lock = lock
@@ -46,26 +45,27 @@ func lockUp(dir string) (*os.File, error) {
 	return f, nil
 }
 
-// sweepLeft ends what was left by those that were killed.
-func (u *upCluster) sweepLeft() {
+// sweepAbandoned removes the clusters of earlier 'blixard up' processes that were killed.
+func (u *upCluster) sweepAbandoned() {
 	dirs, _ := filepath.Glob(filepath.Join(os.TempDir(), upPrefix+"*"))
 	for _, dir := range dirs {
-		if dir == u.dir || !ownFolder(dir) {
+		if dir == u.dir || !isOwnDir(dir) {
 			continue
 		}
-		if said := left(dir); said != "" {
+		if said := removeIfAbandoned(dir); said != "" {
 			fmt.Fprintln(u.t.err, said)
 		}
 	}
 }
 
-func ownFolder(dir string) bool {
+func isOwnDir(dir string) bool {
 	var st unix.Stat_t
 	return unix.Lstat(dir, &st) == nil && st.Mode&unix.S_IFMT == unix.S_IFDIR && int(st.Uid) == os.Getuid()
 }
 
-// left ends what is left of the cluster of a folder, and says what it found.
-func left(dir string) string {
+// removeIfAbandoned kills the VMs of an abandoned cluster and removes its directory.
+// removeIfAbandoned returns a message for the user, or "" if dir is not abandoned.
+func removeIfAbandoned(dir string) string {
 	var state upState
 	b, err := os.ReadFile(filepath.Join(dir, upFile))
 	if err != nil || json.Unmarshal(b, &state) != nil || state.Keep {
@@ -73,7 +73,7 @@ func left(dir string) string {
 	}
 	lock, err := lockUp(dir)
 	if err != nil {
-		return "" // it is up
+		return "" // still running
 	}
 	defer lock.Close()
 	for _, n := range state.Nodes {
@@ -83,7 +83,7 @@ func left(dir string) string {
 	}
 	vms := 0
 	for _, n := range state.Nodes {
-		k, err := n.sweep()
+		k, err := n.killVMs()
 		vms += k
 		if err != nil {
 			return fmt.Sprintf("A 'blixard up' was killed (%s), and its processes cannot be ended: %v", dir, err)
@@ -99,8 +99,9 @@ func left(dir string) string {
 	return fmt.Sprintf("A 'blixard up' was killed (%s). %s, and its directory was removed.", dir, ended)
 }
 
-// sweep ends the VMs of a node that does not run, and counts those that ran.
-func (n upNode) sweep() (ran int, err error) {
+// killVMs kills the VMs of a stopped node, removes its run directory, and returns how many VMs were
+// running.
+func (n upNode) killVMs() (ran int, err error) {
 	if !strings.HasPrefix(filepath.Base(n.Run), runPrefix) {
 		return 0, fmt.Errorf("%s is not a run directory of 'blixard up'", n.Run)
 	}

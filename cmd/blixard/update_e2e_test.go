@@ -11,10 +11,10 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// What Nix has no part in is updated the same way.
-func TestUpdateOfAProgram(t *testing.T) {
+// Updates work the same way for VMs that Nix does not build.
+func TestProcessVMUpdatesAndRollsBack(t *testing.T) {
 	t.Parallel()
-	c := up(t, 1)
+	c := startCluster(t, 1)
 	said := func(want string) {
 		t.Helper()
 		c.Eventually(20*time.Second, "it says "+want, func() error {
@@ -45,7 +45,7 @@ func TestUpdateOfAProgram(t *testing.T) {
 		t.Errorf("history: %q", out)
 	}
 
-	// Refusals say what, and what to do.
+	// Rejections explain the cause and the remedy.
 	c.Fails(failure.ExitConflict, []string{"can't run the new spec", "use a smaller spec"}, "vm", "update", "web", "--memory", "1000000")
 	c.Fails(failure.ExitUsage, []string{"can't change the kind of a VM"}, "vm", "update", "web", "--flake", "github:me/infra")
 	c.Fails(failure.ExitUsage, []string{"spec.prebuild"}, "vm", "update", "web", "--prebuild", "17")
@@ -66,10 +66,10 @@ func TestUpdateOfAProgram(t *testing.T) {
 	if v, _ := c.VM("web"); v.GetSpecGeneration() != before.GetSpecGeneration() {
 		t.Errorf("--validate-only made generation %d of %d", v.GetSpecGeneration(), before.GetSpecGeneration())
 	}
-	c.Must("vm", "update", "-f", file) // which says itself that it restarts
+	c.Must("vm", "update", "-f", file) // the file has on_update: restart
 	said("four")
 
-	// What is stopped has its new spec when it is started.
+	// A stopped VM stays stopped, and uses the new spec at its next start.
 	c.Must("vm", "stop", "web")
 	c.Must(append([]string{"vm", "update", "web"}, sh("five")...)...)
 	if v, _ := c.VM("web"); v.GetStatus().GetPhase() != logv1.Phase_PHASE_STOPPED {
@@ -81,9 +81,9 @@ func TestUpdateOfAProgram(t *testing.T) {
 
 func TestUpdateKeepsSpecAsWritten(t *testing.T) {
 	t.Parallel()
-	c := up(t, 1)
+	c := startCluster(t, 1)
 	c.Must("vm", "create", "web", "--memory", "64", "--restart", "on-failure", "--label", "app=web", "--process", "--", "/bin/sleep", "1000")
-	id, err := c.Client().NewRequestID(ctx(t))
+	id, err := c.Client().NewRequestID(testContext(t))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -108,7 +108,7 @@ func TestUpdateKeepsSpecAsWritten(t *testing.T) {
 
 func TestStartPassesNewDisks(t *testing.T) {
 	t.Parallel()
-	c := up(t, 1)
+	c := startCluster(t, 1)
 	c.Must("vm", "create", "web", "--process", "--", "/bin/sleep", "1000")
 	if r := c.Run("vm", "start", "web", "--new-disks", "data"); !strings.Contains(r.err, `no missing disk named "data"`) {
 		t.Errorf("%+v", r)

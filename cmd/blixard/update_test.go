@@ -18,8 +18,8 @@ import (
 	"github.com/blixard/blixard/rpc/resource"
 )
 
-// parsed is a command line as kong reads it.
-func parsed(t *testing.T, args ...string) *CLI {
+// parseArgs parses a command line with kong.
+func parseArgs(t *testing.T, args ...string) *CLI {
 	t.Helper()
 	var cli CLI
 	k, err := kong.New(&cli)
@@ -32,7 +32,7 @@ func parsed(t *testing.T, args ...string) *CLI {
 	return &cli
 }
 
-func TestFlakeFlag(t *testing.T) {
+func TestFlakeFlagPacksLocalPaths(t *testing.T) {
 	for text, want := range map[string]struct{ ref, path, attribute string }{
 		".#web":                       {path: ".", attribute: "web"},
 		"./infra#web":                 {path: "./infra", attribute: "web"},
@@ -43,7 +43,7 @@ func TestFlakeFlag(t *testing.T) {
 		"github:me/infra#web":         {ref: "github:me/infra", attribute: "web"},
 		"git+https://x/y?dir=z&rev=a": {ref: "git+https://x/y?dir=z&rev=a"},
 	} {
-		d, err := parsed(t, "vm", "create", "web", "--flake", text, "--memory", "1024").VM.Create.draft()
+		d, err := parseArgs(t, "vm", "create", "web", "--flake", text, "--memory", "1024").VM.Create.draftFromFlags()
 		if err != nil {
 			t.Errorf("%s: %v", text, err)
 			continue
@@ -58,20 +58,20 @@ func TestFlakeFlag(t *testing.T) {
 		}
 	}
 	for text, want := range map[string]string{"infra#web": "./infra", "me/infra": "github:me/infra"} {
-		_, err := parsed(t, "vm", "create", "web", "--flake", text).VM.Create.draft()
+		_, err := parseArgs(t, "vm", "create", "web", "--flake", text).VM.Create.draftFromFlags()
 		var f *failure.Failure
 		if !errors.As(err, &f) || f.Code != failure.ExitUsage || !strings.Contains(f.Next, want) {
 			t.Errorf("%s: %v", text, err)
 		}
 	}
-	if _, err := parsed(t, "vm", "create", "web", "--flake", ".", "--kernel", "x").VM.Create.draft(); err == nil {
+	if _, err := parseArgs(t, "vm", "create", "web", "--flake", ".", "--kernel", "x").VM.Create.draftFromFlags(); err == nil {
 		t.Error("a flake with a kernel")
 	}
 }
 
-func TestFlakePathInAFile(t *testing.T) {
+func TestSpecFilePacksFlakePath(t *testing.T) {
 	drafts, err := parseSpecs([]byte("name: a\nflake: {path: ./infra, attribute: web}"), "f", "/base")
-	if err != nil || len(drafts[0].refs) != 1 || !drafts[0].refs[0].folder || drafts[0].refs[0].path() != "/base/infra" ||
+	if err != nil || len(drafts[0].refs) != 1 || !drafts[0].refs[0].folder || drafts[0].refs[0].localPath() != "/base/infra" ||
 		drafts[0].spec.GetFlake().GetPacked() != drafts[0].refs[0].target {
 		t.Errorf("%+v, %v", drafts, err)
 	}
@@ -89,8 +89,7 @@ func TestFlakePathInAFile(t *testing.T) {
 	}
 }
 
-// Flags change what they say of the spec that there is, and nothing else.
-func TestUpdateByFlags(t *testing.T) {
+func TestUpdateFlagsChangeOnlyTheirFields(t *testing.T) {
 	vm := &logv1.VM{Name: "web", Tags: &logv1.Tags{Labels: map[string]string{"a": "1"}}, Spec: &logv1.VMSpec{
 		Vcpus: 2, MemoryMib: 512, Priority: 5, Prebuild: 2, Labels: map[string]string{"a": "1"}, StopGraceMs: 1000,
 		Restart: logv1.RestartPolicy_RESTART_POLICY_ALWAYS, OnHostLoss: logv1.OnHostLoss_ON_HOST_LOSS_REPLACE,
@@ -116,9 +115,9 @@ func TestUpdateByFlags(t *testing.T) {
 		}},
 		{"--process -- /bin/true", func(s *logv1.VMSpec) { s.Source = processSource("/bin/true") }},
 	} {
-		u := parsed(t, append([]string{"vm", "update", "web"}, strings.Fields(c.args)...)...).VM.Update
+		u := parseArgs(t, append([]string{"vm", "update", "web"}, strings.Fields(c.args)...)...).VM.Update
 		before := proto.CloneOf(vm)
-		d, err := u.draft(publicVM(vm))
+		d, err := u.draftFromFlags(publicVM(vm))
 		want := proto.CloneOf(vm.Spec)
 		c.want(want)
 		if err != nil || !proto.Equal(d.spec, want) || !proto.Equal(vm, before) {
@@ -133,10 +132,10 @@ func TestUpdateByFlags(t *testing.T) {
 		"web --restart never --memory 1": "--restart-policy sets the policy",
 		"web --env A=1":                  "--env is for --image and --process only",
 	} {
-		u := parsed(t, append([]string{"vm", "update"}, strings.Fields(args)...)...).VM.Update
-		drafts, err := u.drafts(&terminal{})
+		u := parseArgs(t, append([]string{"vm", "update"}, strings.Fields(args)...)...).VM.Update
+		drafts, err := u.readDrafts(&terminal{})
 		if err == nil && drafts == nil {
-			_, err = u.draft(publicVM(vm))
+			_, err = u.draftFromFlags(publicVM(vm))
 		}
 		if err == nil || failure.AsFailure(err).Code != failure.ExitUsage || !strings.Contains(err.Error(), want) {
 			t.Errorf("%q: %v", args, err)
@@ -152,7 +151,8 @@ func processSource(argv ...string) *logv1.VMSpec_Process {
 	return &logv1.VMSpec_Process{Process: &logv1.Process{Argv: argv}}
 }
 
-// nixVM is a VM that Nix builds, with spec generation 3, as its host sees it.
+// nixVM returns a Nix VM with spec generation 3. runs is the running generation, and has is the
+// built one.
 func nixVM(phase logv1.Phase, runs, has uint32, change ...func(*logv1.VM)) *logv1.VM {
 	v := &logv1.VM{Name: "web", Uid: "1-1", Run: true, SpecGeneration: 3, Placement: &logv1.Placement{NodeId: 1, Node: "n1"},
 		Spec:   &logv1.VMSpec{Source: &logv1.VMSpec_Nixos{Nixos: &logv1.Nixos{}}},
@@ -198,7 +198,7 @@ func TestHistoryTable(t *testing.T) {
 			Runner: &logv1.Runner{StorePath: "/nix/store/abc-web", ClosureBytes: 1 << 30}, CreateTime: timestamppb.New(now.Add(-time.Hour))},
 	}, nodeName)
 	var b bytes.Buffer
-	if err := historyTable(publicVM(v), generations, now).print(&b, true); err != nil {
+	if err := historyTable(publicVM(v), generations, now).printTo(&b, true); err != nil {
 		t.Fatal(err)
 	}
 	want := `

@@ -15,17 +15,17 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
-// A VM's backup is a file:
+// vmBackupMagic begins the backup file of a VM, which has this format:
 //
-//	"blixard vm backup 2\n"  VMBackup  VMBackupPart ... VMBackupPart  sha256 of all before
+//	magic  VMBackup  VMBackupPart ... VMBackupPart  SHA-256 of all before
 //
-// where messages are delimited by their length, and the last part is the end. It is
-// read as it is written: a part at a time, whatever its size.
+// Messages are prefixed with their length, and the last part is an end marker. The file is written
+// and read one part at a time, so it can have any size.
 const vmBackupMagic = "blixard vm backup 2\n"
 
 var errVMBackup = errors.New("the file is not a complete VM backup")
 
-// backupWriter writes such a file.
+// backupWriter writes the backup file of a VM.
 type backupWriter struct {
 	to  *bufio.Writer
 	sum hash.Hash
@@ -38,24 +38,24 @@ func newBackupWriter(w io.Writer, h *blixardv1.VMBackup) (*backupWriter, error) 
 	if _, err := io.WriteString(b.all, vmBackupMagic); err != nil {
 		return nil, err
 	}
-	return b, b.message(h)
+	return b, b.writeMessage(h)
 }
 
-func (b *backupWriter) message(m proto.Message) error {
+func (b *backupWriter) writeMessage(m proto.Message) error {
 	_, err := protodelim.MarshalTo(b.all, m)
 	return err
 }
 
-func (b *backupWriter) disk(p *blixardv1.DiskData) error {
-	return b.message(&blixardv1.VMBackupPart{Part: &blixardv1.VMBackupPart_Disk{Disk: p}})
+func (b *backupWriter) writeDiskPart(p *blixardv1.DiskData) error {
+	return b.writeMessage(&blixardv1.VMBackupPart{Part: &blixardv1.VMBackupPart_Disk{Disk: p}})
 }
 
-func (b *backupWriter) file(p *blixardv1.DiskData) error {
-	return b.message(&blixardv1.VMBackupPart{Part: &blixardv1.VMBackupPart_File{File: p}})
+func (b *backupWriter) writeFilePart(p *blixardv1.DiskData) error {
+	return b.writeMessage(&blixardv1.VMBackupPart{Part: &blixardv1.VMBackupPart_File{File: p}})
 }
 
-func (b *backupWriter) end() error {
-	err := b.message(&blixardv1.VMBackupPart{Part: &blixardv1.VMBackupPart_End{End: true}})
+func (b *backupWriter) writeTrailer() error {
+	err := b.writeMessage(&blixardv1.VMBackupPart{Part: &blixardv1.VMBackupPart_End{End: true}})
 	if err == nil {
 		_, err = b.to.Write(b.sum.Sum(nil))
 	}
@@ -65,11 +65,11 @@ func (b *backupWriter) end() error {
 	return err
 }
 
-// backupReader reads one.
+// backupReader reads the backup file of a VM.
 type backupReader struct {
 	r      *cluster.Summed
 	head   *blixardv1.VMBackup
-	within bool // the disk that nextOf looks for
+	inDisk bool // the current snapshot file is the requested disk
 }
 
 func newBackupReader(r io.Reader) (*backupReader, error) {
@@ -83,8 +83,8 @@ func newBackupReader(r io.Reader) (*backupReader, error) {
 	return b, nil
 }
 
-// next is the next part; io.EOF after the last, when the sum of all is right.
-func (b *backupReader) next() (*blixardv1.VMBackupPart, error) {
+// nextPart returns the next part. After the last one, it verifies the checksum and returns io.EOF.
+func (b *backupReader) nextPart() (*blixardv1.VMBackupPart, error) {
 	p := &blixardv1.VMBackupPart{}
 	if err := b.r.Message(p, 1<<20); err != nil {
 		return nil, fmt.Errorf("%w: decode a part: %w", errVMBackup, err)
@@ -101,11 +101,11 @@ func (b *backupReader) next() (*blixardv1.VMBackupPart, error) {
 	return nil, io.EOF
 }
 
-// nextOf is the next part of a disk. Of a snapshot's files, what is not of that disk, and
-// comes before, is passed over.
-func (b *backupReader) nextOf(disk string) (*blixardv1.DiskData, error) {
+// nextDiskPart returns the next part of a disk. In a backup with memory, it skips the snapshot's
+// other files.
+func (b *backupReader) nextDiskPart(disk string) (*blixardv1.DiskData, error) {
 	for {
-		p, err := b.next()
+		p, err := b.nextPart()
 		if err != nil {
 			return nil, errors.Join(err, errVMBackup)
 		}
@@ -116,19 +116,19 @@ func (b *backupReader) nextOf(disk string) (*blixardv1.DiskData, error) {
 			return nil, errVMBackup
 		}
 		if h := p.GetFile().GetHeader(); h != nil {
-			b.within = h.GetPath() == "disks/"+disk+".raw"
+			b.inDisk = h.GetPath() == "disks/"+disk+".raw"
 		}
-		if b.within {
+		if b.inDisk {
 			return p.GetFile(), nil
 		}
 	}
 }
 
-// check reads all of a backup.
+// checkVMBackup verifies a backup by reading all of it, and returns its header.
 func checkVMBackup(r io.Reader) (*blixardv1.VMBackup, error) {
 	b, err := newBackupReader(r)
 	for err == nil {
-		_, err = b.next()
+		_, err = b.nextPart()
 	}
 	if !errors.Is(err, io.EOF) {
 		return nil, err

@@ -16,7 +16,7 @@ import (
 )
 
 // A backup of a VM that is cut off anywhere, or has any bit flipped, is refused.
-func TestADamagedVMBackupIsRefused(t *testing.T) {
+func TestDamagedVMBackupIsRejected(t *testing.T) {
 	var file bytes.Buffer
 	w, err := newBackupWriter(&file, &blixardv1.VMBackup{Name: "web", Disks: []*blixardv1.VMBackupDisk{{Disk: "data"}}})
 	for _, p := range []*blixardv1.DiskData{
@@ -24,9 +24,9 @@ func TestADamagedVMBackupIsRefused(t *testing.T) {
 		{Part: &blixardv1.DiskData_Chunk{Chunk: &blixardv1.DiskChunk{Offset: 4096, Data: []byte("abc")}}},
 		{Part: &blixardv1.DiskData_End{End: &blixardv1.DiskEnd{ChunkCount: 1, Sha256: make([]byte, 32)}}},
 	} {
-		err = errors.Join(err, w.disk(p))
+		err = errors.Join(err, w.writeDiskPart(p))
 	}
-	if err = errors.Join(err, w.end()); err != nil {
+	if err = errors.Join(err, w.writeTrailer()); err != nil {
 		t.Fatal(err)
 	}
 	whole := file.Bytes()
@@ -50,12 +50,12 @@ func TestADamagedVMBackupIsRefused(t *testing.T) {
 	}
 }
 
-// A VM's backup makes the same VM on another cluster, with what its disks held: its
-// own ones and volumes, raw and qcow2.
-func TestVMBackupAndRestore(t *testing.T) {
+// A backup recreates a VM on another cluster, with the content of its own disks and of its raw and
+// qcow2 volumes.
+func TestVMBackupRestoresDisks(t *testing.T) {
 	guestFiles(t)
 	t.Parallel()
-	c := up(t, 1)
+	c := startCluster(t, 1)
 	create := pushGuest(c)
 	c.Must("volume", "create", "data", "--size", "16")
 	c.Must("volume", "create", "images", "--size", "16", "--format", "qcow2")
@@ -69,8 +69,8 @@ func TestVMBackupAndRestore(t *testing.T) {
 	if r := c.Must("--timeout", "120s", "vm", "backup", "--pause", "web", file); !strings.Contains(r, "3 disks") || !strings.Contains(r, "as after a power failure") {
 		t.Fatal(r)
 	}
-	n := c.ticks("web")
-	c.awaitTick("web", n+1) // it goes on
+	n := c.tickCount("web")
+	c.awaitTick("web", n+1) // the VM has resumed
 	c.Fails(failure.ExitConflict, []string{"it uses volumes", "vm backup --pause web"}, "vm", "backup", "--memory", "web", file+".none")
 
 	bad := filepath.Join(t.TempDir(), "bad")
@@ -86,7 +86,7 @@ func TestVMBackupAndRestore(t *testing.T) {
 		t.Fatal(r)
 	}
 
-	other := up(t, 1)
+	other := startCluster(t, 1)
 	other.Must("--timeout", "120s", "vm", "restore", file, "--name", "copy")
 	for disk, bytes := range map[string]int{"data": 16 << 20, "images": 16 << 20, "own": 8 << 20} {
 		words := fmt.Sprintf("disk %s of %d holds %q", disk, bytes, "uid="+vm.GetUid()+" attempt=1")
@@ -105,12 +105,12 @@ func TestVMBackupAndRestore(t *testing.T) {
 	}
 }
 
-// A backup with memory goes on where it was, on another cluster: it has not booted, and
-// is told who it is. Nothing is left of the snapshots on the way.
-func TestVMBackupWithMemory(t *testing.T) {
+// A backup with memory resumes on another cluster without a boot, and the guest gets its new
+// identity. The temporary snapshots are removed.
+func TestVMBackupWithMemoryResumes(t *testing.T) {
 	guestFiles(t)
 	t.Parallel()
-	c := up(t, 1)
+	c := startCluster(t, 1)
 	create := pushGuest(c)
 	c.Must(create("web", "--disk", "name=own,size=8", "--cmdline", "blixard.note=own blixard.tick=100ms")...)
 	c.Await("web", 90*time.Second, "ticks", func(*logv1.VM, string) bool { return c.lastTick("web") >= 3 })
@@ -133,7 +133,7 @@ func TestVMBackupWithMemory(t *testing.T) {
 	}
 	unsaved(c)
 
-	// A bit in the memory, which is the last of it.
+	// Flip a bit in the memory, which is at the end of the file.
 	b, err := os.ReadFile(file)
 	if err != nil {
 		t.Fatal(err)
@@ -142,12 +142,12 @@ func TestVMBackupWithMemory(t *testing.T) {
 	if err := os.WriteFile(file+".bad", b, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	other := up(t, 1)
+	other := startCluster(t, 1)
 	if r := other.Run("vm", "restore", file+".bad"); r.code == 0 || !strings.Contains(r.String(), "not a complete VM backup") {
 		t.Fatal(r)
 	}
 	unsaved(other)
-	// From its disks, with volumes in their place.
+	// --no-memory boots from the disks, which become volumes.
 	other.Must("--timeout", "120s", "vm", "restore", "--no-memory", file, "--name", "booted")
 	other.Must("--timeout", "120s", "vm", "restore", file, "--name", "copy")
 	other.Await("copy", 90*time.Second, "goes on", func(*logv1.VM, string) bool {

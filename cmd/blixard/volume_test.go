@@ -9,12 +9,12 @@ import (
 	"time"
 )
 
-// What one VM has written to a volume the next one reads, in both formats, after a
-// grow, the death of the daemon and of the VM; and volumes go by their names only.
+// Data on raw and qcow2 volumes survive a grow, a killed daemon and the deletion of their VM.
+// Volumes are deleted only on request.
 func TestVolumesOutliveVMs(t *testing.T) {
 	guestFiles(t)
 	t.Parallel()
-	c := up(t, 3)
+	c := startCluster(t, 3)
 	create := pushGuest(c)
 	c.Must("volume", "create", "data", "--size", "32")
 	c.Must("volume", "create", "images", "--size", "64", "--format", "qcow2")
@@ -77,7 +77,7 @@ func TestVolumesOutliveVMs(t *testing.T) {
 		t.Error("placed away from its volumes", second.GetPlacement())
 	}
 
-	// What the cluster does not know stays, and is shown.
+	// An unknown volume is kept and listed.
 	stray := filepath.Join(host.Data, "host", "volumes", "9-9")
 	if err := os.MkdirAll(stray, 0o700); err != nil {
 		t.Fatal(err)

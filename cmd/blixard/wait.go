@@ -33,36 +33,36 @@ type vmChange func(requestID, name string) (vmResponse, error)
 // vmGoal returns the conditions to wait for after a change, in their order.
 type vmGoal func(changed *blixardv1.VM) []blixardv1.VMCondition
 
-// until returns a goal that is the same for all VMs.
-func until(conditions ...blixardv1.VMCondition) vmGoal {
+// untilConditions returns a goal that is the same for all VMs.
+func untilConditions(conditions ...blixardv1.VMCondition) vmGoal {
 	return func(*blixardv1.VM) []blixardv1.VMCondition { return conditions }
 }
 
 // changeVMs requests a change of each VM, waits for all of them, and shows them in one table.
 func (s *session) changeVMs(what string, names []string, prepare func(name string) error, ask vmChange, goal vmGoal) error {
-	return s.changeAll(names, prepare, func(id, name string) (*changed, error) {
+	return s.changeAll(names, prepare, func(id, name string) (*acceptedChange, error) {
 		r, err := ask(id, name)
 		if err != nil {
 			return nil, err
 		}
 		w := s.vmWait(what, r.Msg, goal(r.Msg)...)
-		return &changed{wait: &w.wait, show: func() shown { return vmResult(w.last, len(names) > 1) }}, nil
+		return &acceptedChange{wait: &w.wait, show: func() commandOutput { return vmResult(w.last, len(names) > 1) }}, nil
 	})
 }
 
-// vmResult returns what is shown of a VM. One of several VMs has no notes.
-func vmResult(vm *blixardv1.VM, several bool) shown {
+// vmResult returns the output for a VM. Notes are omitted if it is one of several.
+func vmResult(vm *blixardv1.VM, several bool) commandOutput {
 	if several {
-		return shown{message: vm, table: vmTable([]*blixardv1.VM{vm}, time.Now())}
+		return commandOutput{message: vm, table: vmTable([]*blixardv1.VM{vm}, time.Now())}
 	}
-	return shown{message: vm, table: vmDetails(vm)}
+	return commandOutput{message: vm, table: vmDetails(vm)}
 }
 
 // vmWait returns a wait for some conditions, one after the other. vm is the answer to the change.
 func (s *session) vmWait(what string, vm *blixardv1.VM, conditions ...blixardv1.VMCondition) *waitFor[*blixardv1.VM] {
 	name := vm.GetName()
 	w := &waitFor[*blixardv1.VM]{last: vm, wait: wait{what: what + " " + name, next: fmt.Sprintf("blixard vm get %s -o wide, or blixard vm explain %s", name, name)}}
-	w.state = lifeText(vm)
+	w.state = progressText(vm)
 	w.get = func(patience time.Duration) error {
 		for ; len(conditions) > 0; conditions = conditions[1:] {
 			now, reached, err := s.checkCondition(vm, conditions[0], patience)
@@ -73,23 +73,24 @@ func (s *session) vmWait(what string, vm *blixardv1.VM, conditions ...blixardv1.
 		return nil
 	}
 	w.done = func() (string, bool, error) {
-		if builds(w.last) {
-			s.allow(buildPatience)
+		if needsBuild(w.last) {
+			s.extendTimeout(buildTimeout)
 		}
-		return lifeText(w.last), len(conditions) == 0, nil
+		return progressText(w.last), len(conditions) == 0, nil
 	}
 	var build *buildLines
-	w.more = func() string {
-		if build == nil && builds(w.last) {
+	w.detail = func() string {
+		if build == nil && needsBuild(w.last) {
 			build = s.followBuild(name)
 		}
-		return build.last()
+		return build.progressSuffix()
 	}
 	w.close = func() { build.close() }
 	return w
 }
 
-// checkCondition waits for a condition for a short time. It also returns the present state of the VM, or nil.
+// checkCondition waits for a condition for at most patience. checkCondition also returns the current
+// state of the VM, or nil.
 func (s *session) checkCondition(vm *blixardv1.VM, condition blixardv1.VMCondition, patience time.Duration) (now *blixardv1.VM, reached bool, err error) {
 	r, err := s.API.VM.WaitVM(s.ctx, connect.NewRequest(&blixardv1.WaitVMRequest{
 		Name: vm.GetName(), Uid: vm.GetUid(), Revision: vm.GetRevision(), Condition: condition, Timeout: durationpb.New(patience)}))
@@ -106,7 +107,7 @@ func (s *session) checkCondition(vm *blixardv1.VM, condition blixardv1.VMConditi
 	case "FailedPrecondition":
 		now, _ = s.getVM(vm.GetName())
 		what, why, _ := strings.Cut(detail.Message, ": ")
-		f := &failure.Failure{Code: failure.ExitConflict, What: what, Why: fewLines(why, 12), Next: detail.Advice}
+		f := &failure.Failure{Code: failure.ExitConflict, What: what, Why: elideLines(why, 12), Next: detail.Advice}
 		if hasFailedSince(now, vm.GetRevision()) {
 			f.Code = failure.ExitError
 		}
@@ -124,34 +125,34 @@ func hasFailedSince(vm *blixardv1.VM, revision uint64) bool {
 
 // awaitVM waits for a change of one VM, and shows the progress. vm is the answer to the change.
 func (s *session) awaitVM(what string, vm *blixardv1.VM, conditions ...blixardv1.VMCondition) (*blixardv1.VM, error) {
-	return await(s, s.vmWait(what, vm, conditions...))
+	return awaitChange(s, s.vmWait(what, vm, conditions...))
 }
 
 var errGone = errors.New("it was deleted during the wait")
 
-// late says that an error is only our own time being up: it tells nothing that
-// was not known before. The call can notice it before the context itself does.
-func (s *session) late(err error) bool {
+// isTimeUp reports whether err only means that the session has timed out or was canceled. A call can
+// notice the deadline shortly before the context does.
+func (s *session) isTimeUp(err error) bool {
 	at, ok := s.ctx.Deadline()
 	return s.ctx.Err() != nil || errors.Is(err, context.DeadlineExceeded) || connect.CodeOf(err) == connect.CodeDeadlineExceeded ||
 		ok && time.Until(at) < 20*time.Millisecond
 }
 
-// word is what was last said where no line can be drawn over, as in a script's
-// log: what does not change for a while is worth a line, once.
-type word struct {
-	text string
-	at   time.Time
-	said bool
+// progressThrottle throttles progress where a line cannot be overwritten, as in the log of a script. A text is
+// printed once, after it has been unchanged for 3 seconds.
+type progressThrottle struct {
+	text    string
+	since   time.Time
+	printed bool
 }
 
-func (w *word) due(text string, now time.Time) bool {
+func (w *progressThrottle) shouldPrint(text string, now time.Time) bool {
 	if text != w.text {
-		*w = word{text: text, at: now}
+		*w = progressThrottle{text: text, since: now}
 	}
-	if w.said || now.Sub(w.at) < 3*time.Second {
+	if w.printed || now.Sub(w.since) < 3*time.Second {
 		return false
 	}
-	w.said = true
+	w.printed = true
 	return true
 }

@@ -14,34 +14,33 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
-// A build takes longer than anything else that is waited for, fails for reasons
-// that only its log tells, and goes on beside a VM that runs.
+// Waiting for a build is special: it takes long, only its log explains a failure, and the VM may run
+// during it.
 
-// buildPatience is how long we wait for a VM that Nix builds, unless --timeout
-// says otherwise: as long as a host lets one build last, and something for what
-// is before and after it.
-const buildPatience = time.Hour + 5*time.Minute
+// buildTimeout is the default --timeout for a VM that Nix builds: a host's limit for one build, plus
+// a margin.
+const buildTimeout = time.Hour + 5*time.Minute
 
-func nixBuilt(v *blixardv1.VM) bool {
+func usesNix(v *blixardv1.VM) bool {
 	return v.GetEffectiveSpec().GetNixos() != nil || v.GetEffectiveSpec().GetFlake() != nil
 }
 
-// ready reports whether the host has everything that the newest spec needs.
-func ready(v *blixardv1.VM) bool { return v.GetStatus().GetReadyGeneration() >= v.GetGeneration() }
+// isBuilt reports whether the host has everything that the newest spec needs.
+func isBuilt(v *blixardv1.VM) bool { return v.GetStatus().GetReadyGeneration() >= v.GetGeneration() }
 
-// builds says that a host has to build, or get, what Nix makes of the newest spec.
-func builds(v *blixardv1.VM) bool {
-	return nixBuilt(v) && shouldRun(v) && v.GetStatus().GetNode() != "" && !ready(v)
+// needsBuild reports whether the host still has to build or fetch the Nix output of the newest spec.
+func needsBuild(v *blixardv1.VM) bool {
+	return usesNix(v) && shouldRun(v) && v.GetStatus().GetNode() != "" && !isBuilt(v)
 }
 
-// lifeText is how a VM is, in a few words.
-func lifeText(v *blixardv1.VM) string {
+// progressText returns the state of a VM for a progress line.
+func progressText(v *blixardv1.VM) string {
 	s := phaseText(v)
 	if node := v.GetStatus().GetNode(); node != "" {
 		s += " on " + node
 	}
 	st := v.GetStatus()
-	if builds(v) && st.GetPhase() != blixardv1.VMPhase_VM_PHASE_BUILDING && st.GetPhase() != blixardv1.VMPhase_VM_PHASE_FAILED {
+	if needsBuild(v) && st.GetPhase() != blixardv1.VMPhase_VM_PHASE_BUILDING && st.GetPhase() != blixardv1.VMPhase_VM_PHASE_FAILED {
 		s += fmt.Sprintf(", building spec generation %d", v.GetGeneration())
 	}
 	if m := st.GetMessage(); m != "" {
@@ -50,17 +49,17 @@ func lifeText(v *blixardv1.VM) string {
 	return s
 }
 
-// fewLines is a text for explain, without its middle when that is long: Nix says
-// first what failed, and last why.
-func fewLines(s string, most int) string {
-	lines := strings.Split(printable(strings.TrimSpace(s)), "\n")
+// elideLines indents a text for an error message, and cuts it to most lines. elideLines drops the
+// middle, because Nix prints the failure first and the cause last.
+func elideLines(s string, most int) string {
+	lines := strings.Split(stripControls(strings.TrimSpace(s)), "\n")
 	if len(lines) > most {
 		lines = slices.Concat(lines[:1], []string{"..."}, lines[len(lines)-most+2:])
 	}
 	return strings.Join(lines, "\n           ")
 }
 
-// firstLine is what a message of several lines comes to.
+// firstLine returns the first line of s, followed by "..." if there are more.
 func firstLine(s string) string {
 	first, rest, _ := strings.Cut(strings.TrimSpace(s), "\n")
 	if rest != "" {
@@ -69,10 +68,10 @@ func firstLine(s string) string {
 	return first
 }
 
-// buildLines reads a build's log while somebody watches the progress.
+// buildLines follows a build log, so that the progress can show its last line.
 type buildLines struct {
 	cancel context.CancelFunc
-	over   chan struct{}
+	done   chan struct{}
 
 	mu   sync.Mutex
 	line string
@@ -80,11 +79,11 @@ type buildLines struct {
 
 func (s *session) followBuild(name string) *buildLines {
 	ctx, cancel := context.WithCancel(s.parent)
-	b := &buildLines{cancel: cancel, over: make(chan struct{})}
+	b := &buildLines{cancel: cancel, done: make(chan struct{})}
 	go func() {
-		defer close(b.over)
+		defer close(b.done)
 		for ctx.Err() == nil {
-			b.follow(ctx, s, name)
+			b.readLog(ctx, s, name)
 			select {
 			case <-ctx.Done():
 			case <-time.After(time.Second):
@@ -94,9 +93,9 @@ func (s *session) followBuild(name string) *buildLines {
 	return b
 }
 
-// follow keeps the last line of one stream. That it cannot be had is no news:
-// the log comes when the build begins.
-func (b *buildLines) follow(ctx context.Context, s *session, name string) {
+// readLog records the last line of the log until the stream ends. readLog ignores errors, because
+// the log exists only once the build has begun.
+func (b *buildLines) readLog(ctx context.Context, s *session, name string) {
 	stream, err := s.API.VM.StreamVMLogs(ctx, connect.NewRequest(&blixardv1.StreamVMLogsRequest{Name: name, Build: true, Follow: true, TailBytes: 4096}))
 	if err != nil {
 		return
@@ -117,8 +116,8 @@ func (b *buildLines) follow(ctx context.Context, s *session, name string) {
 	}
 }
 
-// last is the last line, to be put behind what is shown anyhow.
-func (b *buildLines) last() string {
+// progressSuffix returns the last line with a separator before it, or "".
+func (b *buildLines) progressSuffix() string {
 	if b == nil {
 		return ""
 	}
@@ -133,6 +132,6 @@ func (b *buildLines) last() string {
 func (b *buildLines) close() {
 	if b != nil {
 		b.cancel()
-		<-b.over
+		<-b.done
 	}
 }

@@ -11,12 +11,12 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// A real microVM boots once and then starts from that, which is said; what it starts
-// from goes with it.
-func TestWarmStart(t *testing.T) {
+// A real microVM boots once, and then starts from its saved boot, which 'vm get' shows. The saved
+// boot is deleted with the VM.
+func TestWarmVMRestartsFromSavedBoot(t *testing.T) {
 	guestFiles(t)
 	t.Parallel()
-	c := up(t, 1)
+	c := startCluster(t, 1)
 	create := pushGuest(c)
 	c.Fails(failure.ExitUsage, []string{"spec.warm", "data"}, create("web", "--warm", "--disk", "name=data,size=8")...)
 	if out := c.Must(create("web", "--warm", "--network", "user", "--cmdline", "blixard.tick=100ms")...); strings.Contains(out, "Started") {

@@ -22,10 +22,9 @@ import (
 	"github.com/blixard/blixard/rpc/apierr"
 )
 
-// Events say what happened, and a watch goes on when the server that it asked is killed.
-func TestWatchingACluster(t *testing.T) {
+func TestWatchSurvivesServerCrash(t *testing.T) {
 	t.Parallel()
-	c := up(t, 3)
+	c := startCluster(t, 3)
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	lines := func(args ...string) chan string {
@@ -71,11 +70,11 @@ func TestWatchingACluster(t *testing.T) {
 		}
 	}
 	vms, events := lines("vm", "list", "-w"), lines("events", "-f", "--vm", "web")
-	c.Must(create("web", "--on-host-loss", "replace")...) // its host may be the node that is killed
+	c.Must(createTicker("web", "--on-host-loss", "replace")...) // its host may be the node that is killed
 	await(vms, "web", "Running")
 	await(events, "VMPlaced", "web on ")
 
-	c.Node(1).Kill() // the first that clients ask
+	c.Node(1).Kill() // the server that clients try first
 	c.Must("vm", "stop", "web")
 	await(vms, "web", "Stopped")
 	c.Must("vm", "delete", "web", "-y")
@@ -94,14 +93,15 @@ func TestWatchingACluster(t *testing.T) {
 	c.Fails(failure.ExitUsage, []string{"--watch cannot be combined"}, "vm", "list", "-w", "--stale")
 }
 
-// forgetful is a server that ends the first stream, and has forgotten what happened since.
+// forgetful is a server that ends the first stream, and then reports that the later changes are
+// compacted.
 type forgetful struct {
 	blixardv1connect.UnimplementedWatchServiceHandler
-	asked atomic.Int32
+	calls atomic.Int32
 }
 
 func (f *forgetful) Watch(ctx context.Context, req *connect.Request[blixardv1.WatchRequest], stream *connect.ServerStream[blixardv1.WatchResponse]) error {
-	switch f.asked.Add(1) {
+	switch f.calls.Add(1) {
 	case 1:
 		return stream.Send(&blixardv1.WatchResponse{Revision: 5, Vms: []*blixardv1.VM{{Name: "kept", Uid: "1"}, {Name: "deleted", Uid: "2"}}})
 	case 2:
@@ -117,7 +117,7 @@ func (f *forgetful) Watch(ctx context.Context, req *connect.Request[blixardv1.Wa
 	return ctx.Err()
 }
 
-// After a long interruption, a watch begins again, and shows what was deleted meanwhile.
+// After a long interruption, a watch starts over, and shows the VMs that were deleted in between.
 func TestWatchContinuesAfterForgottenChanges(t *testing.T) {
 	t.Parallel()
 	_, handler := blixardv1connect.NewWatchServiceHandler(&forgetful{})

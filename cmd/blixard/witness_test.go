@@ -14,18 +14,17 @@ import (
 	"github.com/blixard/blixard/vmm/shim/lease"
 )
 
-// The witness is the program that VMs of these tests run: it writes down that it
-// lives, every few milliseconds, in a file that all nodes of a test share. Two
-// copies of one VM at once are two lives in that file that overlap, whatever the
-// cluster believes. Every cluster of these tests is judged by it at its end.
+// The witness is the program that the VMs of these tests run. Every few milliseconds, it appends a
+// heartbeat to a file that all nodes share. Two copies of a VM show up as overlapping heartbeats,
+// independently of the cluster's state. Every test cluster checks this file at its end.
 
 const (
-	witnessEnv  = "BLIXARD_TEST_WITNESS" // the file
+	witnessEnv  = "BLIXARD_TEST_WITNESS" // the path of the heartbeat file
 	witnessBeat = 10 * time.Millisecond
 )
 
-// witness never returns.
-func witness(file string) {
+// runWitness writes heartbeats until it is killed.
+func runWitness(file string) {
 	f, err := os.OpenFile(file, os.O_APPEND|os.O_WRONLY|os.O_CREATE, 0o600)
 	if err != nil {
 		panic(err)
@@ -35,65 +34,66 @@ func witness(file string) {
 		panic(err)
 	}
 	for me := rand.Text(); ; time.Sleep(witnessBeat) {
-		// One write of one short line: lines of two writers do not mix.
+		// Each line is a single write, so concurrent writers don't interleave.
 		fmt.Fprintf(f, "%s %s %s %d %s\n", os.Getenv("BLIXARD_UID"), os.Getenv("BLIXARD_ATTEMPT"), me, lease.Now(), where)
 	}
 }
 
-// watched creates a VM that runs the witness.
-func (c *Cluster) watched(name string, more ...string) []string {
+// createWitness returns the command that creates a VM which runs the witness.
+func (c *Cluster) createWitness(name string, more ...string) []string {
 	c.t.Helper()
 	self, err := os.Executable()
 	if err != nil {
 		c.t.Fatal(err)
 	}
-	args := append([]string{"vm", "create", name, "--on-host-loss", "replace", "--process", "--memory", "64", "--env", witnessEnv + "=" + c.witnessed()}, more...)
+	args := append([]string{"vm", "create", name, "--on-host-loss", "replace", "--process", "--memory", "64", "--env", witnessEnv + "=" + c.witnessFile()}, more...)
 	return append(args, "--", self)
 }
 
-func (c *Cluster) witnessed() string { return filepath.Join(c.dir, "witnessed") }
+func (c *Cluster) witnessFile() string { return filepath.Join(c.dir, "witnessed") }
 
-// life is one process of a VM, from its first sign of life to its last.
-type life struct {
-	uid, attempt, me, where string
-	first, last             time.Duration // on BOOTTIME
+// instanceSpan is one instance of a VM, from its first heartbeat to its last.
+type instanceSpan struct {
+	uid, attempt, instanceID, workDir string
+	first, last                       time.Duration // on BOOTTIME
 }
 
-func (l life) String() string {
-	return fmt.Sprintf("attempt %s of %s in %s, %.3f s to %.3f s", l.attempt, l.uid, l.where, l.first.Seconds(), l.last.Seconds())
+func (l instanceSpan) String() string {
+	return fmt.Sprintf("attempt %s of %s in %s, %.3f s to %.3f s", l.attempt, l.uid, l.workDir, l.first.Seconds(), l.last.Seconds())
 }
 
-// lives are all lives so far of a VM, or of all VMs when uid is empty, in order.
-func (c *Cluster) lives(uid string) (all []life) {
-	f, err := os.Open(c.witnessed())
+// instancesOf returns the instances of a VM in order of their start, or those of all VMs if uid is
+// empty.
+func (c *Cluster) instancesOf(uid string) (all []instanceSpan) {
+	f, err := os.Open(c.witnessFile())
 	if err != nil {
 		return nil
 	}
 	defer f.Close()
 	at := map[string]int{}
 	for s := bufio.NewScanner(f); s.Scan(); {
-		var l life
+		var l instanceSpan
 		var now int64
-		if _, err := fmt.Sscan(s.Text(), &l.uid, &l.attempt, &l.me, &now, &l.where); err != nil || uid != "" && l.uid != uid {
+		if _, err := fmt.Sscan(s.Text(), &l.uid, &l.attempt, &l.instanceID, &now, &l.workDir); err != nil || uid != "" && l.uid != uid {
 			continue // the last line may be half written
 		}
 		l.first, l.last = time.Duration(now), time.Duration(now)
-		if i, ok := at[l.me]; ok {
+		if i, ok := at[l.instanceID]; ok {
 			all[i].last = l.last
 			continue
 		}
-		at[l.me] = len(all)
+		at[l.instanceID] = len(all)
 		all = append(all, l)
 	}
-	slices.SortFunc(all, func(a, b life) int { return int(a.first - b.first) })
+	slices.SortFunc(all, func(a, b instanceSpan) int { return int(a.first - b.first) })
 	return all
 }
 
-// neverTwo is the judge: no two lives of one VM overlap.
-func (c *Cluster) neverTwo() {
+// checkNeverTwo fails the test if two instances of one VM overlap.
+func (c *Cluster) checkNeverTwo() {
 	c.t.Helper()
-	newest := map[string]life{}
-	for _, l := range c.lives("") {
+	newest := map[string]instanceSpan{}
+	for _, l := range c.instancesOf("") {
 		if old, ok := newest[l.uid]; ok && l.first <= old.last {
 			c.t.Errorf("TWO COPIES AT ONCE:\n%v\n%v", old, l)
 		}
@@ -103,30 +103,31 @@ func (c *Cluster) neverTwo() {
 	}
 }
 
-// beats says that the newest life of a VM is alive now.
-func (c *Cluster) beats(uid string) bool {
-	all := c.lives(uid)
+// isBeating reports whether the newest instance of a VM has written a heartbeat within a second.
+func (c *Cluster) isBeating(uid string) bool {
+	all := c.instancesOf(uid)
 	return len(all) > 0 && sinceBoot()-all[len(all)-1].last < time.Second
 }
 
-// awaitEnd waits until a VM has shown no sign of life for a second, and says when
-// the last one was.
+// awaitEnd waits until a VM has written no heartbeat for a second, and returns the time of the last
+// one.
 func (c *Cluster) awaitEnd(uid string, d time.Duration) time.Duration {
 	c.t.Helper()
 	c.Eventually(d, "the end of "+uid, func() error {
-		if c.beats(uid) {
+		if c.isBeating(uid) {
 			return fmt.Errorf("it lives")
 		}
 		return nil
 	})
-	all := c.lives(uid)
+	all := c.instancesOf(uid)
 	return all[len(all)-1].last
 }
 
 func sinceBoot() time.Duration { return time.Duration(lease.Now()) }
 
-// strays are the processes that belong to a cluster's directories, by what they run.
-func (c *Cluster) strays() (all []string) {
+// clusterProcesses returns the pid and command line of each process that refers to the cluster's
+// directories.
+func (c *Cluster) clusterProcesses() (all []string) {
 	words := []string{c.dir + "/"}
 	for _, n := range c.nodes {
 		words = append(words, n.RunAt)
@@ -144,13 +145,13 @@ func (c *Cluster) strays() (all []string) {
 	return all
 }
 
-func TestWitness(t *testing.T) {
+func TestWitnessDetectsOverlap(t *testing.T) {
 	t.Parallel()
 	c := &Cluster{t: t, dir: t.TempDir()}
-	write := func(lines string) { os.WriteFile(c.witnessed(), []byte(lines), 0o600) }
+	write := func(lines string) { os.WriteFile(c.witnessFile(), []byte(lines), 0o600) }
 	judge := func() bool {
 		judged := &Cluster{t: &quiet{TB: t}, dir: c.dir}
-		judged.neverTwo()
+		judged.checkNeverTwo()
 		return !judged.t.(*quiet).failed
 	}
 	write("1-1 1 a 100 /x\n1-1 1 a 200 /x\n1-1 2 b 201 /y\n2-2 1 c 150 /y\n")
@@ -167,7 +168,7 @@ func TestWitness(t *testing.T) {
 	}
 }
 
-// quiet takes note of a failure that is wanted.
+// quiet records an expected failure instead of failing the test.
 type quiet struct {
 	testing.TB
 	failed bool

@@ -16,11 +16,9 @@ import (
 	"github.com/blixard/blixard/rpc/mtls"
 )
 
-// What a user is told while, and after, something does not come to be.
-
-func TestVMThatDoesNotStart(t *testing.T) {
+func TestCreateExplainsWhyVMDoesNotStart(t *testing.T) {
 	t.Parallel()
-	c := up(t, 2)
+	c := startCluster(t, 2)
 	junk := filepath.Join(t.TempDir(), "junk")
 	if err := os.WriteFile(junk, []byte("no kernel"), 0o600); err != nil {
 		t.Fatal(err)
@@ -31,7 +29,7 @@ func TestVMThatDoesNotStart(t *testing.T) {
 		"vm", "create", "huge", "--memory", "100000", "--process", "--", "/bin/true")
 	c.Fails(failure.ExitConflict, []string{"no host can run it", "does not have the label zone=mars"},
 		"vm", "create", "mars", "--require", "zone=mars", "--process", "--", "/bin/true")
-	// Off a terminal, too, one learns why before the time is over.
+	// Even without a terminal, the reason is printed before the timeout.
 	c.Fill()
 	r := c.Fails(failure.ExitTimeout, []string{"last seen: Pending", "explain far"},
 		"--timeout", "5s", "vm", "create", "far", "--memory", "3000", "--process", "--", "/bin/sleep", "1000")
@@ -42,7 +40,7 @@ func TestVMThatDoesNotStart(t *testing.T) {
 	c.Fails(failure.ExitConflict, []string{"has no host"}, "vm", "logs", "bad")
 	c.Must("image", "push", junk, "junk")
 	if r := c.Run("--no-wait", "vm", "create", "bare", "--kernel", "junk"); r.code == 0 {
-		// Whichever server is asked, what was never started has no console.
+		// Every server reports that a VM which never started has no console.
 		for _, n := range c.nodes {
 			r := c.Run("--server", n.Addr, "vm", "logs", "bare")
 			if r.code != failure.ExitConflict || strings.Contains(r.err, "does not respond") {
@@ -52,12 +50,12 @@ func TestVMThatDoesNotStart(t *testing.T) {
 	}
 }
 
-// Who stops waiting is told that it goes on, and where to look.
-func TestInterruptedWait(t *testing.T) {
+// An interrupted command reports that the cluster continues, and how to check on it.
+func TestInterruptedWaitGivesAdvice(t *testing.T) {
 	t.Parallel()
-	c := up(t, 1)
+	c := startCluster(t, 1)
 	c.Fill()
-	cmd := c.Command(ctx(t), "vm", "create", "far", "--memory", "3000", "--process", "--", "/bin/sleep", "1000")
+	cmd := c.Command(testContext(t), "vm", "create", "far", "--memory", "3000", "--process", "--", "/bin/sleep", "1000")
 	var said strings.Builder
 	cmd.Stderr = &said
 	if err := cmd.Start(); err != nil {
@@ -77,9 +75,9 @@ func TestInterruptedWait(t *testing.T) {
 	}
 }
 
-func TestSeveralFilesAndNodes(t *testing.T) {
+func TestCommandsAcceptSeveralFilesAndNodes(t *testing.T) {
 	t.Parallel()
-	c := up(t, 2)
+	c := startCluster(t, 2)
 	dir := t.TempDir()
 	args := []string{"vm", "create"}
 	for _, name := range []string{"one", "two"} {
@@ -99,10 +97,10 @@ func TestSeveralFilesAndNodes(t *testing.T) {
 	c.Fails(failure.ExitPartial, []string{"n9"}, "node", "uncordon", "n1", "n9")
 }
 
-// An image has one name, and a name is of one image: who loses it is told.
-func TestImageNames(t *testing.T) {
+// An image has one name, and names are unique. A push reports the image or name that it displaces.
+func TestImagePushReportsRenames(t *testing.T) {
 	t.Parallel()
-	c := up(t, 1)
+	c := startCluster(t, 1)
 	dir := t.TempDir()
 	file := func(name, content string) string {
 		path := filepath.Join(dir, name)
@@ -128,10 +126,10 @@ func TestImageNames(t *testing.T) {
 	}
 }
 
-func TestJoinNobody(t *testing.T) {
+func TestJoinFailsFastWithoutServer(t *testing.T) {
 	t.Parallel()
 	c := &Cluster{t: t, dir: t.TempDir()}
-	t.Cleanup(c.down)
+	t.Cleanup(c.tearDown)
 	c.Add().Start().Await()
 	nobody, err := freeAddress()
 	if err != nil {
@@ -144,37 +142,36 @@ func TestJoinNobody(t *testing.T) {
 	}
 }
 
-func TestAddresses(t *testing.T) {
+func TestParseServersAddsDefaultPort(t *testing.T) {
 	t.Parallel()
 	for given, want := range map[string]string{
 		"n1": "n1:7946", "10.0.0.1": "10.0.0.1:7946", "n1:80": "n1:80", " n1:80 ": "n1:80", ":80": ":80",
 		"[fd00::1]:80": "[fd00::1]:80", "fd00::1": "[fd00::1]:7946", "[fd00::1]": "[fd00::1]:7946",
 		"unix:///run/x.sock": "unix:///run/x.sock",
 	} {
-		if got, err := addresses([]string{"", given}); err != nil || !slices.Equal(got, []string{want}) {
+		if got, err := parseServers([]string{"", given}); err != nil || !slices.Equal(got, []string{want}) {
 			t.Errorf("%q: %q, %v", given, got, err)
 		}
 	}
 	for _, bad := range []string{"", " ", "http://n1:80", "n1:", "n1:0", "n1:99999", "n1:x", "a b", "unix://x.sock", "unix:/x.sock"} {
-		if got, err := addresses([]string{bad}); err == nil {
+		if got, err := parseServers([]string{bad}); err == nil {
 			t.Errorf("%q is taken as %q", bad, got)
 		}
 	}
 }
 
-// What is asked of what is not there, or of what has nothing left to give, says so,
-// with a code that scripts can tell.
-func TestNothingToShowOrGive(t *testing.T) {
+// Missing or exhausted resources get an explanation, and an exit code that scripts can distinguish.
+func TestUnavailableResourcesAreExplained(t *testing.T) {
 	t.Parallel()
-	c := up(t, 1)
+	c := startCluster(t, 1)
 	c.Fails(failure.ExitNotFound, []string{`no VM named "nope"`, "vm list"}, "events", "--vm", "nope")
-	c.Must(create("some")...)
+	c.Must(createTicker("some")...)
 	if out := c.Must("events", "--vm", "some"); !strings.Contains(out, "VMPlaced") {
 		t.Errorf("events: %s", out)
 	}
-	c.Must("network", "create", "tiny", "10.253.77.0/30") // the gateway, and one more
+	c.Must("network", "create", "tiny", "10.253.77.0/30") // the gateway and one VM
 	c.Fails(failure.ExitConflict, []string{"overlaps the network tiny"}, "network", "create", "other", "10.253.0.0/16", "--bridge", "br9")
-	c.Fails(failure.ExitUsage, []string{"a program uses the network of its host", "remove networks"}, create("p", "--network", "tiny")...)
+	c.Fails(failure.ExitUsage, []string{"a program uses the network of its host", "remove networks"}, createTicker("p", "--network", "tiny")...)
 	kernel := filepath.Join(t.TempDir(), "kernel")
 	if err := os.WriteFile(kernel, []byte("\x7fELF not really"), 0o600); err != nil {
 		t.Fatal(err)
@@ -187,7 +184,7 @@ func TestNothingToShowOrGive(t *testing.T) {
 		t.Fatal(r)
 	}
 	c.Fails(failure.ExitConflict, []string{"the network tiny has no free address", "network get tiny"}, image("two")...)
-	// A port of the host that another program has: which, whose, and what to do.
+	// If another program has the host port, the error names the port, the program and the remedy.
 	l, err := net.Listen("tcp4", "127.0.0.5:0")
 	if err != nil {
 		t.Fatal(err)
@@ -203,10 +200,10 @@ func TestNothingToShowOrGive(t *testing.T) {
 	c.Fails(failure.ExitUsage, []string{"port 80 of the host at 127.0.0.1 is not the VM's", "use the VM's own address"}, image("three", "--health", "tcp://127.0.0.1:80")...)
 }
 
-// All names have the whole time: a VM that can't start takes none from the next one.
-func TestNamesShareTheTime(t *testing.T) {
+// The waits run in parallel, so each name gets the whole time limit.
+func TestEachNameGetsWholeTimeout(t *testing.T) {
 	t.Parallel()
-	c := up(t, 1)
+	c := startCluster(t, 1)
 	c.Fill()
 	stuck := func(name string) {
 		c.Must("--no-wait", "vm", "create", name, "--memory", "3000", "--process", "--", "/bin/true")

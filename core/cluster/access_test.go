@@ -16,7 +16,7 @@ const (
 // requestBy applies a command for the owner of a credential.
 func (d *driver) requestBy(c *logv1.Credential, cmd *logv1.Command) *logv1.Response {
 	cmd.Credential, cmd.Principal = c, d.Principal(c).Name
-	return d.request(cmd)
+	return d.sendRequest(cmd)
 }
 
 func (d *driver) newToken(by *logv1.Credential, op *logv1.CreateTokenOp) *logv1.Credential {
@@ -63,7 +63,7 @@ func TestOnlyAdminsReachTheHost(t *testing.T) {
 	d := newDriver()
 	editor := d.newUser("ann", logv1.Role_ROLE_EDITOR)
 	program := &logv1.VMSpec{Source: &logv1.VMSpec_Process{Process: &logv1.Process{Argv: []string{"/bin/sh"}}}}
-	d.request(&logv1.Command{Op: &logv1.Command_CreateVm{CreateVm: &logv1.CreateVMOp{Name: "shell", Spec: program}}})
+	d.sendRequest(&logv1.Command{Op: &logv1.Command_CreateVm{CreateVm: &logv1.CreateVMOp{Name: "shell", Spec: program}}})
 	commands := []*logv1.Command{
 		{Op: &logv1.Command_UpdateVm{UpdateVm: &logv1.UpdateVMOp{Name: "shell", Merge: true, Fields: []string{"process.env"}}}},
 		{Op: &logv1.Command_RollbackVm{RollbackVm: &logv1.RollbackVMOp{Name: "shell"}}},
@@ -108,11 +108,11 @@ func TestInvitationsDecideWhoIsAServer(t *testing.T) {
 func TestNamesakeInheritsNoLocalRole(t *testing.T) {
 	d := newDriver()
 	old := &logv1.Credential{Key: d.invitedNode("h", logv1.NodeRole_NODE_ROLE_HOST).Key, LocalUser: "0"}
-	d.request(&logv1.Command{Op: &logv1.Command_SetRole{SetRole: &logv1.SetRoleOp{Name: "local/h", Role: logv1.Role_ROLE_ADMIN}}})
+	d.sendRequest(&logv1.Command{Op: &logv1.Command_SetRole{SetRole: &logv1.SetRoleOp{Name: "local/h", Role: logv1.Role_ROLE_ADMIN}}})
 	if err := d.Allowed(old, Administer); err != nil {
 		t.Fatal(err)
 	}
-	d.request(&logv1.Command{Op: &logv1.Command_RemoveNode{RemoveNode: &logv1.RemoveNodeOp{Name: "h", Lost: true}}})
+	d.sendRequest(&logv1.Command{Op: &logv1.Command_RemoveNode{RemoveNode: &logv1.RemoveNodeOp{Name: "h", Lost: true}}})
 	next := &logv1.Credential{Key: d.invitedNode("h", logv1.NodeRole_NODE_ROLE_HOST).Key, LocalUser: "0"}
 	if was, is := d.Allowed(old, View), d.Allowed(next, Operate); was.GetCode() != unauthenticated || is.GetCode() != denied {
 		t.Errorf("the old node: %v; the new one: %v", was, is)

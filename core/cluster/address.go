@@ -9,29 +9,28 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// Which addresses are free is derived, like every index: from the networks, and
-// from what the VMs' records say that they hold. It is kept as runs of free
-// addresses, so that the lowest is found, taken and given back in O(log n):
+// The index of free addresses is derived from the networks and the VMs' attachments:
 //
-//	free = pool - { a : some VM holds a }, as the longest runs
+//	free = pool - { a : some VM holds a }
 //
-// Nothing else says whether an address is free, so none can be lost, and none be
-// forgotten.
+// No record marks an address as free, so addresses can't leak. The index stores maximal runs of
+// consecutive addresses. Finding the lowest address, taking one and releasing one each cost O(log
+// n).
 
-// freeKey is where a run of free addresses begins; it is mapped to its end.
-func freeKey(network string, n uint32) string { return network + "\x00" + be(uint64(n))[4:] }
+// addressKey returns the index key of address n in a network.
+func addressKey(network string, n uint32) string { return network + "\x00" + sortKey(uint64(n))[4:] }
 
-// runs calls f for the runs of free addresses of a network, in order.
-func (s *State) runs(network string, f func(first, last uint32) bool) {
+// eachFreeRun calls f for each run of free addresses in a network, in order.
+func (s *State) eachFreeRun(network string, f func(first, last uint32) bool) {
 	prefix := network + "\x00"
 	s.idx.FreeRanges.Ascend(prefix, func(k string, last uint32) bool {
 		return strings.HasPrefix(k, prefix) && f(vmspec.NumberOf(k[len(prefix):]), last)
 	})
 }
 
-// lowestFree address of a network, of those that are not in a short list.
+// lowestFree returns the lowest free address of a network that is not listed in but.
 func (s *State) lowestFree(network string, but []uint32) (address uint32, ok bool) {
-	s.runs(network, func(first, last uint32) bool {
+	s.eachFreeRun(network, func(first, last uint32) bool {
 		for address = first; ; address++ {
 			if ok = !slices.Contains(but, address); ok || address == last {
 				return !ok
@@ -41,10 +40,10 @@ func (s *State) lowestFree(network string, but []uint32) (address uint32, ok boo
 	return address, ok
 }
 
-// runWith is the run of free addresses that holds one.
-func (s *State) runWith(network string, n uint32) (first, last uint32, ok bool) {
+// freeRunWith returns the run of free addresses that contains n.
+func (s *State) freeRunWith(network string, n uint32) (first, last uint32, ok bool) {
 	prefix := network + "\x00"
-	s.idx.FreeRanges.Descend(freeKey(network, n), func(k string, end uint32) bool {
+	s.idx.FreeRanges.Descend(addressKey(network, n), func(k string, end uint32) bool {
 		if ok = strings.HasPrefix(k, prefix) && end >= n; ok {
 			first, last = vmspec.NumberOf(k[len(prefix):]), end
 		}
@@ -53,50 +52,49 @@ func (s *State) runWith(network string, n uint32) (first, last uint32, ok bool) 
 	return first, last, ok
 }
 
-// take takes an address out of the free ones.
-func (s *State) take(network string, n uint32) {
-	first, last, ok := s.runWith(network, n)
+// takeAddress removes an address from the free runs.
+func (s *State) takeAddress(network string, n uint32) {
+	first, last, ok := s.freeRunWith(network, n)
 	if !ok {
-		return // of a network that is not there yet: a state is loaded in any order
+		return // Load may see a VM before its network
 	}
-	s.idx.FreeRanges.Delete(freeKey(network, first))
+	s.idx.FreeRanges.Delete(addressKey(network, first))
 	if first < n {
-		s.idx.FreeRanges.Set(freeKey(network, first), n-1)
+		s.idx.FreeRanges.Set(addressKey(network, first), n-1)
 	}
 	if n < last {
-		s.idx.FreeRanges.Set(freeKey(network, n+1), last)
+		s.idx.FreeRanges.Set(addressKey(network, n+1), last)
 	}
 }
 
-// give makes an address free again.
-func (s *State) give(network string, n uint32) {
+// releaseAddress returns an address to the free runs, and merges adjacent runs.
+func (s *State) releaseAddress(network string, n uint32) {
 	net := s.Network(network)
 	if net == nil || !vmspec.PoolOf(net.Spec).Has(n) {
 		return
 	}
 	first, last := n, n
-	if f, l, ok := s.runWith(network, n-1); ok && l == n-1 {
+	if f, l, ok := s.freeRunWith(network, n-1); ok && l == n-1 {
 		first = f
-		s.idx.FreeRanges.Delete(freeKey(network, f))
+		s.idx.FreeRanges.Delete(addressKey(network, f))
 	}
-	if l, ok := s.idx.FreeRanges.Get(freeKey(network, n+1)); ok {
+	if l, ok := s.idx.FreeRanges.Get(addressKey(network, n+1)); ok {
 		last = l
-		s.idx.FreeRanges.Delete(freeKey(network, n+1))
+		s.idx.FreeRanges.Delete(addressKey(network, n+1))
 	}
-	s.idx.FreeRanges.Set(freeKey(network, first), last)
+	s.idx.FreeRanges.Set(addressKey(network, first), last)
 }
 
-// reindexNetwork makes the free runs of a network that comes or goes. One that
-// goes has none of its addresses in use; one that comes may, when a state is
-// loaded.
+// reindexNetwork builds the free runs of a new network, or deletes those of a deleted one. During
+// Load, a new network may already have addresses in use.
 func (s *State) reindexNetwork(o, n *logv1.ClusterNetwork) {
 	if o != nil && n != nil {
-		return // it never changes
+		return // the pool of a network never changes
 	}
 	if o != nil {
 		var keys []string
-		s.runs(o.Name, func(first, _ uint32) bool {
-			keys = append(keys, freeKey(o.Name, first))
+		s.eachFreeRun(o.Name, func(first, _ uint32) bool {
+			keys = append(keys, addressKey(o.Name, first))
 			return true
 		})
 		for _, k := range keys {
@@ -106,9 +104,9 @@ func (s *State) reindexNetwork(o, n *logv1.ClusterNetwork) {
 	}
 	p := vmspec.PoolOf(n.Spec)
 	from, prefix := p.First, n.Name+"\x00"
-	until := func(n32 uint32, name string) { // the addresses before one that is not free
+	until := func(n32 uint32, name string) { // adds the run that ends before the used address n32
 		if from < n32 {
-			s.idx.FreeRanges.Set(freeKey(name, from), n32-1)
+			s.idx.FreeRanges.Set(addressKey(name, from), n32-1)
 		}
 		from = n32 + 1
 	}
@@ -131,7 +129,7 @@ func (s *State) reindexNetwork(o, n *logv1.ClusterNetwork) {
 	until(p.Last+1, n.Name)
 }
 
-// reindexAttachments follows what a VM holds.
+// reindexAttachments updates the indexes of IP and MAC addresses when a VM changes from o to n.
 func (s *State) reindexAttachments(o, n *logv1.VM) {
 	if sameAttachments(o, n) {
 		return
@@ -142,8 +140,8 @@ func (s *State) reindexAttachments(o, n *logv1.VM) {
 			continue
 		}
 		ip := vmspec.AddressNumber(netip.MustParseAddr(a.Address))
-		s.idx.AddressOwners.Delete(freeKey(a.Network, ip))
-		s.give(a.Network, ip)
+		s.idx.AddressOwners.Delete(addressKey(a.Network, ip))
+		s.releaseAddress(a.Network, ip)
 	}
 	for _, a := range n.GetAttachments() {
 		s.idx.MACOwners.Set(a.Mac, n.Uid)
@@ -151,13 +149,13 @@ func (s *State) reindexAttachments(o, n *logv1.VM) {
 			continue
 		}
 		ip := vmspec.AddressNumber(netip.MustParseAddr(a.Address))
-		s.idx.AddressOwners.Set(freeKey(a.Network, ip), n.Uid)
-		s.take(a.Network, ip)
+		s.idx.AddressOwners.Set(addressKey(a.Network, ip), n.Uid)
+		s.takeAddress(a.Network, ip)
 	}
 }
 
-// sameAttachments is asked for with nearly every entry: what the lists hold is mostly the
-// very same.
+// sameAttachments reports whether o and n hold the same addresses. Nearly every entry calls it, so
+// it compares pointers first.
 func sameAttachments(o, n *logv1.VM) bool {
 	a, b := o.GetAttachments(), n.GetAttachments()
 	if len(a) != len(b) || len(a) > 0 && o.GetUid() != n.GetUid() {

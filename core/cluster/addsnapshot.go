@@ -11,12 +11,12 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// A snapshot need not be of a VM of this cluster: a backup brings one along. Its record
-// is made first, on a host that can go on with it, so that its room is accounted and its
-// bytes are on the list of what the host keeps. It is CREATING until who brings the
-// bytes says that the host has all of them, and gives it up by deleting it, with its uid: then
-// one that is ready already stays, and so does another of its name. It is of no VM, so
-// nothing goes back to it: VMs are made of it.
+// A snapshot can be uploaded from a backup. The record is created first, on a host that can resume
+// the snapshot. The record reserves disk space, and puts the snapshot on the host's keep list.
+//
+// The snapshot is CREATING until the uploader reports that the host has all data. The uploader
+// aborts by deleting it by uid, which spares a ready snapshot and another one with the same name. An
+// uploaded snapshot belongs to no VM, so it can be cloned but not restored in place.
 
 func (s *State) addSnapshot(e *entry, op *logv1.AddSnapshotOp) *logv1.Response {
 	if err := vmspec.ValidateName(op.Name); err != nil {
@@ -29,14 +29,14 @@ func (s *State) addSnapshot(e *entry, op *logv1.AddSnapshotOp) *logv1.Response {
 	if s.Snapshot(op.Name) != nil {
 		return refuse(logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, text.SnapshotExists, op.Name)
 	}
-	if why := unkept(op.Spec); why != "" || op.Spec.GetImage() == nil || len(op.Spec.GetDevices()) > 0 {
+	if why := whySpecHasNoSnapshot(op.Spec); why != "" || op.Spec.GetImage() == nil || len(op.Spec.GetDevices()) > 0 {
 		return refuse(no, text.SpecWithoutSnapshots, why)
 	}
-	if resp := s.missingImage(op.Spec); resp != nil {
+	if resp := s.checkImages(op.Spec); resp != nil {
 		return resp
 	}
-	spec := s.complete(op.Spec)
-	node, resp := s.revives(spec, op)
+	spec := s.withDefaults(op.Spec)
+	node, resp := s.hostForUpload(spec, op)
 	if resp != nil {
 		return resp
 	}
@@ -44,21 +44,21 @@ func (s *State) addSnapshot(e *entry, op *logv1.AddSnapshotOp) *logv1.Response {
 	p := &logv1.VMSnapshot{
 		Name: op.Name, Uid: fmt.Sprintf("%d-%d", s.meta.Generation, e.index), Vm: op.Vm, Spec: spec,
 		NodeId: node.Id, Node: node.Name, State: logv1.SnapshotState_SNAPSHOT_STATE_CREATING, Hypervisor: op.Hypervisor,
-		DiskMib: snapshotMiB(spec), CreateTime: e.time(),
+		DiskMib: snapshotMiB(spec), CreateTime: e.wallTime(),
 	}
-	s.refer(e, artifacts(spec), +1)
+	s.addReferences(e, specArtifacts(spec), +1)
 	s.accountSnapshot(node, p, +1)
-	s.keepsAnew(e, node)
-	s.put(nodeKey(node.Id), node)
-	s.put(snapshotKey(p.Name), p)
-	s.addItem(e, &logv1.SessionItem{Snapshot: p.Name, Uid: p.Uid})
-	s.event(e, "SnapshotOrdered", "", node.Name, text.SnapshotUploading.With(p.Name, p.Vm))
+	s.markKeepListChanged(e, node)
+	s.putRecord(nodeKey(node.Id), node)
+	s.putRecord(snapshotKey(p.Name), p)
+	s.addSessionItem(e, &logv1.SessionItem{Snapshot: p.Name, Uid: p.Uid})
+	s.addEvent(e, "SnapshotOrdered", "", node.Name, text.SnapshotUploading.With(p.Name, p.Vm))
 	return snapshotResponse(p)
 }
 
-// revives finds the host for a snapshot that is brought: the hypervisor is there in that
-// version, and there is room for the snapshot and for a VM of it.
-func (s *State) revives(spec *logv1.VMSpec, op *logv1.AddSnapshotOp) (*logv1.Node, *logv1.Response) {
+// hostForUpload returns a host for an uploaded snapshot, or a refusal. The host needs the snapshot's
+// hypervisor version, and space for the snapshot and one clone.
+func (s *State) hostForUpload(spec *logv1.VMSpec, op *logv1.AddSnapshotOp) (*logv1.Node, *logv1.Response) {
 	const no = logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION
 	what := hypervisor.NameOf(op.Hypervisor) + " " + op.Version
 	has := func(n *logv1.Node) bool {
@@ -73,15 +73,15 @@ func (s *State) revives(spec *logv1.VMSpec, op *logv1.AddSnapshotOp) (*logv1.Nod
 		case !has(n):
 			return nil, refuse(no, text.MemoryNeedsHypervisor, what, op.Host)
 		default:
-			return n, s.noDisk(n, snapshotMiB(spec)+s.need(spec).DiskMiB)
+			return n, s.checkDiskSpace(n, snapshotMiB(spec)+s.specNeed(spec).DiskMiB)
 		}
 	}
 	spec = clone(spec)
 	spec.Hypervisor = op.Hypervisor
 	for _, n := range spec.Networks {
-		n.Ports = nil // as of a clone
+		n.Ports = nil // clones get no ports either
 	}
-	n, some := s.need(spec), false
+	n, some := s.specNeed(spec), false
 	n.DiskMiB += snapshotMiB(spec)
 	for h := range s.emptiestFirst(n) {
 		node := s.Node(h.ID)
@@ -98,10 +98,10 @@ func (s *State) revives(spec *logv1.VMSpec, op *logv1.AddSnapshotOp) (*logv1.Nod
 	return nil, refuse(no, text.NoHostWithHypervisor, what)
 }
 
-// Bringing says what is left to do of a snapshot that addSnapshot has answered, perhaps
-// not for the first time: its files are to be taken to a host, or it is ready, or, with
-// neither, nobody waits for it any more.
-func (s *State) Bringing(p *logv1.VMSnapshot) (to *logv1.Node, ready *logv1.VMSnapshot) {
+// UploadTarget returns the host that the files of the added snapshot p must be sent to. If the
+// snapshot is ready already, as after a retry, it returns the snapshot instead. Both results are nil
+// if the upload was aborted.
+func (s *State) UploadTarget(p *logv1.VMSnapshot) (to *logv1.Node, ready *logv1.VMSnapshot) {
 	now := s.Snapshot(p.GetName())
 	switch {
 	case now == nil || now.Uid != p.Uid:
@@ -123,20 +123,21 @@ func (s *State) snapshotAdded(e *entry, op *logv1.SnapshotAddedOp) *logv1.Respon
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.UploadHostRemoved, old.Node)
 	}
 	node = copyNode(node)
-	p := s.becomesReady(node, old, op.Image)
-	s.put(nodeKey(node.Id), node)
-	s.event(e, "SnapshotTaken", "", node.Name, text.SnapshotUploaded.With(p.Name, p.DiskMib))
+	p := s.markSnapshotReady(node, old, op.Image)
+	s.putRecord(nodeKey(node.Id), node)
+	s.addEvent(e, "SnapshotTaken", "", node.Name, text.SnapshotUploaded.With(p.Name, p.DiskMib))
 	return snapshotResponse(p)
 }
 
-// becomesReady takes down what a host has made, on the caller's own copy of its node.
-func (s *State) becomesReady(node *logv1.Node, old *logv1.VMSnapshot, image *logv1.SnapshotImage) *logv1.VMSnapshot {
+// markSnapshotReady stores a snapshot as READY, and reduces its reservation to the actual size. The
+// caller must store the modified node.
+func (s *State) markSnapshotReady(node *logv1.Node, old *logv1.VMSnapshot, image *logv1.SnapshotImage) *logv1.VMSnapshot {
 	p := clone(old)
 	p.State, p.Image = logv1.SnapshotState_SNAPSHOT_STATE_READY, image
 	s.accountSnapshot(node, p, -1)
 	p.DiskMib = min(p.DiskMib, (image.SizeBytes+1<<20-1)>>20)
 	s.accountSnapshot(node, p, +1)
-	s.put(snapshotKey(p.Name), p)
-	s.freed()
+	s.putRecord(snapshotKey(p.Name), p)
+	s.retryPending()
 	return p
 }

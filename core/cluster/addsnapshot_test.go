@@ -7,117 +7,116 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-func (b snapshotBench) bring(change func(*logv1.AddSnapshotOp)) *logv1.Response {
+func (b snapshotBench) startUpload(change func(*logv1.AddSnapshotOp)) *logv1.Response {
 	op := &logv1.AddSnapshotOp{Name: "s", Vm: "web", Spec: clone(b.VM("web").Spec), Hypervisor: logv1.Hypervisor_HYPERVISOR_QEMU, Version: "7"}
 	change(op)
-	return b.request(&logv1.Command{Op: &logv1.Command_AddSnapshot{AddSnapshot: op}})
+	return b.sendRequest(&logv1.Command{Op: &logv1.Command_AddSnapshot{AddSnapshot: op}})
 }
 
-func (b snapshotBench) brought(p *logv1.VMSnapshot) *logv1.Response {
-	return b.request(&logv1.Command{Op: &logv1.Command_SnapshotAdded{SnapshotAdded: &logv1.SnapshotAddedOp{
+func (b snapshotBench) finishUpload(p *logv1.VMSnapshot) *logv1.Response {
+	return b.sendRequest(&logv1.Command{Op: &logv1.Command_SnapshotAdded{SnapshotAdded: &logv1.SnapshotAddedOp{
 		Name: p.Name, Uid: p.Uid, Image: &logv1.SnapshotImage{SizeBytes: 60<<20 - 1, Version: "7"}}}})
 }
 
-// A snapshot that is brought has its room and its place on the host's list from the
-// beginning, is ready when its host has it, and is for new VMs only.
-func TestASnapshotIsBrought(t *testing.T) {
+// An uploaded snapshot has reserved space and is on the keep list from the start. The snapshot
+// becomes ready after the upload, and can only be cloned.
+func TestUploadedSnapshotCanBeCloned(t *testing.T) {
 	b := newSnapshotBench(t)
-	before, revision := b.disk(), b.Node(1).Host.SnapshotRevision
-	r := b.bring(func(*logv1.AddSnapshotOp) {})
+	before, revision := b.allocatedDisk(), b.Node(1).Host.SnapshotRevision
+	r := b.startUpload(func(*logv1.AddSnapshotOp) {})
 	if r.Error != nil {
 		t.Fatal(r.Error)
 	}
 	p := r.GetSnapshot()
-	if p.State != snapCreating || p.VmUid != "" || b.disk() != before+166 || b.Node(1).Host.SnapshotRevision <= revision || b.KeptSnapshots(1)[0] != p.Uid {
-		t.Fatal(p, b.disk()-before, b.KeptSnapshots(1))
+	if p.State != snapCreating || p.VmUid != "" || b.allocatedDisk() != before+166 || b.Node(1).Host.SnapshotRevision <= revision || b.KeptSnapshots(1)[0] != p.Uid {
+		t.Fatal(p, b.allocatedDisk()-before, b.KeptSnapshots(1))
 	}
-	// The VM of the same name on this cluster has nothing to do with it, and takes none.
-	if o := b.orders(b.VM("web")); len(o) != 0 {
+	// The cluster's VM with the same name is unrelated, and gets no order.
+	if o := b.snapshotOrders(b.VM("web")); len(o) != 0 {
 		t.Fatal(o)
 	}
-	b.runs([]*logv1.SnapshotResult{{Uid: p.Uid, Message: "no"}})
-	b.kept(b.Node(1).Host.SnapshotRevision, p.Uid) // its host has not got it yet
+	b.reportSnapshots([]*logv1.SnapshotResult{{Uid: p.Uid, Message: "no"}})
+	b.reportKept(b.Node(1).Host.SnapshotRevision, p.Uid) // the host does not have the files yet
 	if now := b.Snapshot("s"); now.State != snapCreating {
 		t.Fatal(now)
 	}
 	other := clone(p)
 	other.Uid = "1-7"
-	if r := b.brought(other); r.Error == nil {
+	if r := b.finishUpload(other); r.Error == nil {
 		t.Fatal("another one is ready")
 	}
-	if r := b.brought(p); r.Error != nil {
+	if r := b.finishUpload(p); r.Error != nil {
 		t.Fatal(r.Error)
 	}
-	if now := b.Snapshot("s"); now.State != snapReady || now.DiskMib != 60 || b.disk() != before+60 {
-		t.Fatal(now, b.disk()-before)
+	if now := b.Snapshot("s"); now.State != snapReady || now.DiskMib != 60 || b.allocatedDisk() != before+60 {
+		t.Fatal(now, b.allocatedDisk()-before)
 	}
-	if r := b.brought(p); r.Error == nil {
+	if r := b.finishUpload(p); r.Error == nil {
 		t.Fatal("it is ready twice")
 	}
-	if r := b.request(b.revert("s")); r.Error == nil || !strings.Contains(r.Error.Advice, "vm clone s") {
+	if r := b.sendRequest(b.revertCmd("s")); r.Error == nil || !strings.Contains(r.Error.Advice, "vm clone s") {
 		t.Fatal(r.Error)
 	}
-	b.ok(&logv1.Command{Op: &logv1.Command_CloneSnapshot{CloneSnapshot: &logv1.CloneSnapshotOp{Name: "s", Vm: "copy", Memory: true}}})
+	b.mustAccept(&logv1.Command{Op: &logv1.Command_CloneSnapshot{CloneSnapshot: &logv1.CloneSnapshotOp{Name: "s", Vm: "copy", Memory: true}}})
 	if vm := b.VM("copy"); vm.GetRestore().GetUid() != p.Uid || vm.Placement.GetNodeId() != 1 {
 		t.Fatal(vm)
 	}
 }
 
-// What is given up leaves nothing, whether it has come or not; bytes that come after
-// that make nothing ready.
-func TestASnapshotThatDoesNotCome(t *testing.T) {
+// An aborted upload leaves nothing behind, even if its completion arrives later.
+func TestAbortedUploadLeavesNothing(t *testing.T) {
 	b := newSnapshotBench(t)
-	before := b.disk()
-	p := b.bring(func(*logv1.AddSnapshotOp) {}).GetSnapshot()
-	b.ok(b.drop("s"))
-	if r := b.brought(p); r.Error == nil {
+	before := b.allocatedDisk()
+	p := b.startUpload(func(*logv1.AddSnapshotOp) {}).GetSnapshot()
+	b.mustAccept(b.deleteCmd("s"))
+	if r := b.finishUpload(p); r.Error == nil {
 		t.Fatal("it is ready")
 	}
-	b.kept(b.Node(1).Host.SnapshotRevision)
-	if b.Snapshot("s") != nil || b.disk() != before || len(b.KeptSnapshots(1)) != 0 {
-		t.Fatal(b.Snapshot("s"), b.disk()-before)
+	b.reportKept(b.Node(1).Host.SnapshotRevision)
+	if b.Snapshot("s") != nil || b.allocatedDisk() != before || len(b.KeptSnapshots(1)) != 0 {
+		t.Fatal(b.Snapshot("s"), b.allocatedDisk()-before)
 	}
 }
 
-// Who cannot bring one gives just that one up: not what is ready, nor what has its name
-// by then. A retry learns from the state what is left to do.
-func TestASnapshotIsGivenUp(t *testing.T) {
+// Aborting an upload deletes neither a ready snapshot nor a later one with the same name.
+// UploadTarget shows a retry how to continue.
+func TestAbortDeletesOnlyItsOwnUpload(t *testing.T) {
 	b := newSnapshotBench(t)
 	giveUp := func(uid string) *logv1.Response {
-		return b.request(&logv1.Command{Op: &logv1.Command_DeleteSnapshot{DeleteSnapshot: &logv1.DeleteSnapshotOp{Name: "s", Uid: uid}}})
+		return b.sendRequest(&logv1.Command{Op: &logv1.Command_DeleteSnapshot{DeleteSnapshot: &logv1.DeleteSnapshotOp{Name: "s", Uid: uid}}})
 	}
-	first := b.bring(func(*logv1.AddSnapshotOp) {}).GetSnapshot()
-	if to, ready := b.Bringing(first); to.GetId() != first.NodeId || ready != nil {
+	first := b.startUpload(func(*logv1.AddSnapshotOp) {}).GetSnapshot()
+	if to, ready := b.UploadTarget(first); to.GetId() != first.NodeId || ready != nil {
 		t.Fatal(to, ready)
 	}
 	if r := giveUp(first.Uid); r.Error != nil || b.Snapshot("s").State != logv1.SnapshotState_SNAPSHOT_STATE_DELETING {
 		t.Fatal(r.Error)
 	}
-	b.kept(b.Node(1).Host.SnapshotRevision)
-	if to, ready := b.Bringing(first); to != nil || ready != nil {
+	b.reportKept(b.Node(1).Host.SnapshotRevision)
+	if to, ready := b.UploadTarget(first); to != nil || ready != nil {
 		t.Fatal(to, ready)
 	}
-	second := b.bring(func(*logv1.AddSnapshotOp) {}).GetSnapshot()
-	if to, ready := b.Bringing(first); to != nil || ready != nil {
+	second := b.startUpload(func(*logv1.AddSnapshotOp) {}).GetSnapshot()
+	if to, ready := b.UploadTarget(first); to != nil || ready != nil {
 		t.Fatal(to, ready)
 	}
 	if r := giveUp(first.Uid); r.Error.GetCode() != logv1.ErrorCode_ERROR_CODE_NOT_FOUND || b.Snapshot("s").State != snapCreating {
 		t.Fatal("another one is given up")
 	}
-	if r := b.brought(second); r.Error != nil {
+	if r := b.finishUpload(second); r.Error != nil {
 		t.Fatal(r.Error)
 	}
 	if r := giveUp(second.Uid); r.Error != nil || r.GetSnapshot().State != snapReady || b.Snapshot("s").State != snapReady {
 		t.Fatal("what is ready is given up", r)
 	}
-	if to, ready := b.Bringing(second); to != nil || ready.GetState() != snapReady {
+	if to, ready := b.UploadTarget(second); to != nil || ready.GetState() != snapReady {
 		t.Fatal(to, ready)
 	}
 }
 
-func TestASnapshotThatNoHostTakes(t *testing.T) {
+func TestUploadWithoutSuitableHostIsRefused(t *testing.T) {
 	b := newSnapshotBench(t)
-	before := b.disk()
+	before := b.allocatedDisk()
 	for word, change := range map[string]func(*logv1.AddSnapshotOp){
 		"needs QEMU 8, which no host has":      func(op *logv1.AddSnapshotOp) { op.Version = "8" },
 		"needs QEMU 9, which n1 does not have": func(op *logv1.AddSnapshotOp) { op.Version, op.Host = "9", b.Node(1).Name },
@@ -129,11 +128,11 @@ func TestASnapshotThatNoHostTakes(t *testing.T) {
 		},
 		"does not have the file": func(op *logv1.AddSnapshotOp) { op.Spec.GetImage().Kernel.Digest = strings.Repeat("b", 64) },
 	} {
-		if r := b.bring(change); r.Error == nil || !strings.Contains(r.Error.Message, word) {
+		if r := b.startUpload(change); r.Error == nil || !strings.Contains(r.Error.Message, word) {
 			t.Errorf("%q: %v", word, r.Error)
 		}
 	}
-	if b.disk() != before || b.Snapshot("s") != nil {
+	if b.allocatedDisk() != before || b.Snapshot("s") != nil {
 		t.Error("something is left")
 	}
 }

@@ -9,9 +9,11 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// Apply takes the entry of the given index and term. Entries come in the order
-// of the log, each once; parts of them become part of the state. A nil command (Raft's own entries) only moves the
-// index. The answer is the proposer's, and the one that a retry gets.
+// Apply applies one log entry, and returns the response for its client. A retry of the request gets
+// the same response.
+//
+// Entries must be applied once each, in log order. The state retains parts of cmd. A nil cmd, for
+// Raft's own entries, only advances the index.
 func (s *State) Apply(index, term uint64, cmd *logv1.Command) *logv1.Response {
 	if index <= s.meta.GetApplied() {
 		panic(fmt.Sprintf("cluster: entry %d applied after %d", index, s.meta.GetApplied()))
@@ -20,29 +22,29 @@ func (s *State) Apply(index, term uint64, cmd *logv1.Command) *logv1.Response {
 	m.Applied, m.AppliedTerm = index, term
 	m.LoggedTime = max(m.LoggedTime, cmd.GetLoggedTime())
 	s.meta = m
-	resp := s.apply(term, cmd)
-	s.put(metaKey, s.meta)
+	resp := s.applyCommand(term, cmd)
+	s.putRecord(metaKey, s.meta)
 	return resp
 }
 
-func (s *State) apply(term uint64, cmd *logv1.Command) *logv1.Response {
+func (s *State) applyCommand(term uint64, cmd *logv1.Command) *logv1.Response {
 	if cmd == nil {
 		return nil
 	}
 	e := entry{index: s.meta.Applied, term: term, cmd: cmd}
-	s.forget()
-	if resp := s.recall(cmd); resp != nil {
+	s.expireAnswers()
+	if resp := s.recallAnswer(cmd); resp != nil {
 		return resp
 	}
-	resp := s.do(&e)
+	resp := s.dispatchOp(&e)
 	if resp == nil {
 		resp = &logv1.Response{}
 	}
-	s.changed(&e, resp)
+	s.recordUserChange(&e, resp)
 	resp.Revision = e.index
-	s.placeMore(&e)
-	s.drainMore(&e)
-	s.remember(cmd, resp)
+	s.placePending(&e)
+	s.advanceDrains(&e)
+	s.rememberAnswer(cmd, resp)
 	return resp
 }
 
@@ -50,48 +52,49 @@ func (s *State) apply(term uint64, cmd *logv1.Command) *logv1.Response {
 type entry struct {
 	index, term uint64
 	cmd         *logv1.Command
-	events      int
-	// about is a VM that is not in the state, because the entry creates or deletes it.
-	about *logv1.VM
+	eventCount  int
+	// subjectVM is the VM that the entry creates or deletes. Events take its uid from here while it is
+	// not in the state.
+	subjectVM *logv1.VM
 }
 
-func (e *entry) time() *timestamppb.Timestamp { return e.timeBefore(0) }
+func (e *entry) wallTime() *timestamppb.Timestamp { return e.timeBefore(0) }
 
-// timeBefore is the time so many nanoseconds before the entry, for show only.
+// timeBefore returns the wall time ns nanoseconds before the entry.
 func (e *entry) timeBefore(ns int64) *timestamppb.Timestamp {
 	t := e.cmd.GetWallTime() - ns
 	return &timestamppb.Timestamp{Seconds: t / 1e9, Nanos: int32(t % 1e9)}
 }
 
-func (s *State) do(e *entry) *logv1.Response {
+func (s *State) dispatchOp(e *entry) *logv1.Response {
 	if s.meta.ClusterId == "" && e.cmd.GetInit() == nil {
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.NotInitialised)
 	}
-	if resp := s.expired(e); resp != nil {
+	if resp := s.checkRequestID(e); resp != nil {
 		return resp
 	}
 	if err := s.AllowedCommand(e.cmd); err != nil {
 		return &logv1.Response{Error: err}
 	}
-	if resp := s.live(e.cmd.GetSession()); resp != nil {
+	if resp := s.checkSession(e.cmd.GetSession()); resp != nil {
 		return resp
 	}
-	if resp := s.mayChange(e.cmd); resp != nil {
+	if resp := s.checkPreconditions(e.cmd); resp != nil {
 		return resp
 	}
 	switch op := e.cmd.GetOp().(type) {
 	case *logv1.Command_Init:
-		return s.initialise(e, op.Init)
+		return s.initCluster(e, op.Init)
 	case *logv1.Command_CreateVm:
 		return s.createVM(e, op.CreateVm)
 	case *logv1.Command_DeleteVm:
 		return s.deleteVM(e, op.DeleteVm)
 	case *logv1.Command_Power:
-		return s.power(e, op.Power)
+		return s.powerVM(e, op.Power)
 	case *logv1.Command_Pause:
-		return s.pause(e, op.Pause)
+		return s.pauseVM(e, op.Pause)
 	case *logv1.Command_SessionOp:
-		return s.session(e, op.SessionOp)
+		return s.applySessionOp(e, op.SessionOp)
 	case *logv1.Command_AddContainer:
 		return s.addContainer(e, op.AddContainer)
 	case *logv1.Command_DeleteImage:
@@ -99,9 +102,9 @@ func (s *State) do(e *entry) *logv1.Response {
 	case *logv1.Command_SetKernel:
 		return s.setKernel(e, op.SetKernel)
 	case *logv1.Command_Cordon:
-		return s.cordon(e, op.Cordon)
+		return s.cordonNode(e, op.Cordon)
 	case *logv1.Command_Drain:
-		return s.drain(e, op.Drain)
+		return s.startDrain(e, op.Drain)
 	case *logv1.Command_RestoreNode:
 		return s.restoreNode(e, op.RestoreNode)
 	case *logv1.Command_AddNode:
@@ -127,23 +130,23 @@ func (s *State) do(e *entry) *logv1.Response {
 	case *logv1.Command_HostReport:
 		return s.hostReport(e, op.HostReport)
 	case *logv1.Command_Suspect:
-		return s.suspect(e, op.Suspect)
+		return s.setSuspect(e, op.Suspect)
 	case *logv1.Command_Level:
-		return s.level(e, op.Level)
+		return s.setNodeLevel(e, op.Level)
 	case *logv1.Command_Clone:
-		return s.cloned(e, op.Clone)
+		return s.recordClone(e, op.Clone)
 	case *logv1.Command_ConfirmOff:
 		return s.confirmOff(e, op.ConfirmOff)
 	case *logv1.Command_ConfirmOldOff:
 		return s.confirmOldOff(e, op.ConfirmOldOff)
 	case *logv1.Command_Fence:
-		return s.fence(e, op.Fence)
+		return s.applyFence(e, op.Fence)
 	case *logv1.Command_Announce:
-		return s.announce(e, op.Announce)
+		return s.announceArtifact(e, op.Announce)
 	case *logv1.Command_Tag:
-		return s.tag(e, op.Tag)
+		return s.tagArtifact(e, op.Tag)
 	case *logv1.Command_Collect:
-		return s.collect(e)
+		return s.collectGarbage(e)
 	case *logv1.Command_Place:
 		return nil
 	case *logv1.Command_UpdateVm:
@@ -181,15 +184,15 @@ func (s *State) do(e *entry) *logv1.Response {
 	case *logv1.Command_SnapshotAdded:
 		return s.snapshotAdded(e, op.SnapshotAdded)
 	case *logv1.Command_Restore:
-		return s.restore(e, op.Restore)
+		return s.restoreCluster(e, op.Restore)
 	case *logv1.Command_Settle:
-		return s.settle(e, op.Settle)
+		return s.settleCluster(e, op.Settle)
 	case *logv1.Command_Found:
-		return s.found(e, op.Found)
+		return s.recordFoundVMs(e, op.Found)
 	case *logv1.Command_Readmit:
-		return s.readmit(e, op.Readmit)
+		return s.readmitNode(e, op.Readmit)
 	case *logv1.Command_MigrateVm:
-		return s.migrate(e, op.MigrateVm)
+		return s.migrateVM(e, op.MigrateVm)
 	case *logv1.Command_CancelMigration:
 		return s.cancelMigration(e, op.CancelMigration)
 	case *logv1.Command_Switch:
@@ -200,13 +203,13 @@ func (s *State) do(e *entry) *logv1.Response {
 	return refuse(logv1.ErrorCode_ERROR_CODE_INVALID, text.OperationUnknown)
 }
 
-func (s *State) initialise(e *entry, op *logv1.InitOp) *logv1.Response {
+func (s *State) initCluster(e *entry, op *logv1.InitOp) *logv1.Response {
 	if s.meta.ClusterId != "" {
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.Initialised)
 	}
 	s.meta.ClusterId, s.meta.Generation, s.meta.Settings = op.ClusterId, op.Generation, op.Settings
 	if op.Authority != nil {
-		s.put(caKey, op.Authority)
+		s.putRecord(caKey, op.Authority)
 	}
 	return s.trustFounder(e, s.addNode(e, op.Node))
 }
@@ -215,8 +218,8 @@ func refuse(code logv1.ErrorCode, t *text.Template, args ...any) *logv1.Response
 	return &logv1.Response{Error: text.Error(code, "", t, args...)}
 }
 
-// invalid returns an error about a field that is invalid in every state.
-func invalid(field string, t *text.Template, args ...any) *logv1.Error {
+// invalidField returns an error about a field that is invalid in every state.
+func invalidField(field string, t *text.Template, args ...any) *logv1.Error {
 	return text.Error(logv1.ErrorCode_ERROR_CODE_INVALID, field, t, args...)
 }
 

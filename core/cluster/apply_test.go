@@ -14,8 +14,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// driver applies random commands to a state, and keeps what a dumb observer
-// would know of it.
+// driver applies commands to a state, and checks the invariants after each one.
 type driver struct {
 	*State
 	index, term uint64
@@ -23,30 +22,29 @@ type driver struct {
 	wall        int64
 	requests    int
 	requestID   string // of the last request
-	// alive holds every instance that may be running: "uid node lease". What puts
-	// it there is a placement; what takes it out is checked.
+	// alive is for the instances that may be running: see placedInstances.
 	alive map[string]string
 	moves moves
-	qemu  bool // its hosts have it
+	qemu  bool // the hosts have QEMU
 	known invariants
 }
 
 func newDriver() *driver {
 	d := &driver{State: New(), term: 1, alive: map[string]string{}}
 	settings, _ := CompleteSettings(nil)
-	d.apply(&logv1.Command{Op: &logv1.Command_Init{Init: &logv1.InitOp{
+	d.applyNext(&logv1.Command{Op: &logv1.Command_Init{Init: &logv1.InitOp{
 		ClusterId: "c", Generation: 1, Settings: settings,
 		Node: &logv1.AddNodeOp{Name: "n1", Address: "a", Server: true, Host: true, Level: 1},
 	}}})
 	return d
 }
 
-func (d *driver) apply(cmd *logv1.Command) *logv1.Response {
+func (d *driver) applyNext(cmd *logv1.Command) *logv1.Response {
 	d.index++
 	d.now += 1e9
 	cmd.LoggedTime, cmd.WallTime = d.now, d.wall
 	d.Changes()
-	d.remember()
+	d.rememberVMs()
 	resp := d.Apply(d.index, d.term, cmd)
 	changes := d.Changes()
 	for _, c := range changes {
@@ -54,18 +52,18 @@ func (d *driver) apply(cmd *logv1.Command) *logv1.Response {
 			panic(fmt.Sprintf("entry %d changes %q, whose revision stays %d", d.index, c.Key, r.GetRevision()))
 		}
 	}
-	d.check(cmd, resp, changes)
+	d.checkInvariants(cmd, resp, changes)
 	return resp
 }
 
-func (d *driver) request(cmd *logv1.Command) *logv1.Response {
+func (d *driver) sendRequest(cmd *logv1.Command) *logv1.Response {
 	d.requests++
 	d.requestID = fmt.Sprintf("%d-%032d", d.Revision(), d.requests)
 	cmd.RequestId = d.requestID
-	return d.apply(cmd)
+	return d.applyNext(cmd)
 }
 
-func facts() *logv1.HostFacts {
+func defaultFacts() *logv1.HostFacts {
 	return &logv1.HostFacts{
 		Capacity:    &logv1.Resources{Vcpus: 2, MemoryMib: 2048, DiskMib: 1000},
 		Hypervisors: []*logv1.HypervisorFact{{Hypervisor: logv1.Hypervisor_HYPERVISOR_PROCESS}},
@@ -73,33 +71,33 @@ func facts() *logv1.HostFacts {
 	}
 }
 
-// facts are those of a host of this cluster.
-func (d *driver) facts() *logv1.HostFacts {
-	f := facts()
+// hostFacts returns the facts that this cluster's hosts report.
+func (d *driver) hostFacts() *logv1.HostFacts {
+	f := defaultFacts()
 	if d.qemu {
 		f.Hypervisors = append(f.Hypervisors, &logv1.HypervisorFact{Hypervisor: logv1.Hypervisor_HYPERVISOR_QEMU})
 	}
 	return f
 }
 
-func (d *driver) boot(node uint64) {
+func (d *driver) bootHost(node uint64) {
 	n := d.Node(node)
-	d.apply(&logv1.Command{Op: &logv1.Command_HostBoot{HostBoot: &logv1.HostBootOp{
-		NodeId: node, BootId: "b", Epoch: n.Host.Epoch, Facts: d.facts(),
+	d.applyNext(&logv1.Command{Op: &logv1.Command_HostBoot{HostBoot: &logv1.HostBootOp{
+		NodeId: node, BootId: "b", Epoch: n.Host.Epoch, Facts: d.hostFacts(),
 	}}})
 }
 
-func (d *driver) report(node uint64, list ...*logv1.Observation) {
+func (d *driver) sendReport(node uint64, list ...*logv1.Observation) {
 	n := d.Node(node)
 	for i, o := range list {
 		o.Sequence = n.Host.Sequence + uint64(i) + 1
 	}
-	d.apply(&logv1.Command{Op: &logv1.Command_HostReport{HostReport: &logv1.HostReportOp{
+	d.applyNext(&logv1.Command{Op: &logv1.Command_HostReport{HostReport: &logv1.HostReportOp{
 		NodeId: node, BootId: n.Host.BootId, Epoch: n.Host.Epoch, Observations: list,
 	}}})
 }
 
-func seen(vm *logv1.VM, phase logv1.Phase) *logv1.Observation {
+func observationOf(vm *logv1.VM, phase logv1.Phase) *logv1.Observation {
 	return &logv1.Observation{
 		Uid: vm.Uid, Incarnation: vm.Placement.Incarnation, Attempt: 1, Phase: phase,
 		Lease: vm.Placement.TargetLease, LeaseMs: vm.Placement.TargetLeaseMs, AssignmentRevision: vm.AssignmentRevision,
@@ -113,8 +111,8 @@ func createOp(name string, memory uint64, policy logv1.OnHostLoss) *logv1.Comman
 	}}}}
 }
 
-// possible lists what the state says may be running.
-func (d *driver) possible() map[string]string {
+// placedInstances maps each instance that may be running ("uid@incarnation") to "node/lease".
+func (d *driver) placedInstances() map[string]string {
 	out := map[string]string{}
 	d.VMs("", func(vm *logv1.VM) bool {
 		for _, at := range sidesOf(vm) {
@@ -127,19 +125,21 @@ func (d *driver) possible() map[string]string {
 	return out
 }
 
-// step applies one random command, and holds the state to the release rule: an
-// instance leaves only by its host's acknowledged removal, by a fence when its
-// lease was SHORT, by the long fence when it was leaving, with its lost host once its window has
-// passed, or by the fence of a host that an operator has confirmed to be off.
-func (d *driver) step(t *rapid.T) {
-	before := d.possible()
+// randomStep applies one random command, and checks that an instance is released only by:
+//   - its host's acknowledged removal
+//   - a fence, if its lease was SHORT
+//   - the long fence, if it was leaving
+//   - the loss of its host, after its window
+//   - the fence of a host that is confirmed to be off
+func (d *driver) randomStep(t *rapid.T) {
+	before := d.placedInstances()
 	leaving := d.idx.LeavingVMs.Copy()
 	hosts := d.hostsByID()
 	node := rapid.SampledFrom(hosts).Draw(t, "node")
 	was, off, lost := d.Node(node).Host.EpochState, d.Node(node).Host.Off, d.Node(node).Lost
 	name := rapid.SampledFrom([]string{"a", "b", "c", "d", "e"}).Draw(t, "vm")
 	vm := d.VM(name)
-	// What a live move has where it has no right to run, and what its host is to stop and remove.
+	// Collect the standby and leaving placements.
 	target := map[string]bool{}
 	d.VMs("", func(vm *logv1.VM) bool {
 		if p := vm.GetPlacement(); p.GetLeaving() {
@@ -158,19 +158,19 @@ func (d *driver) step(t *rapid.T) {
 		if rapid.Bool().Draw(t, "image") {
 			cmd.GetCreateVm().Spec.Source = &logv1.VMSpec_Image{Image: &logv1.Image{Kernel: aKernel}}
 		}
-		d.request(cmd)
+		d.sendRequest(cmd)
 	case "migrate", "move", "cancel", "switch":
 		released = d.moveStep(t, kind, vm)
 	case "delete":
-		d.request(&logv1.Command{Op: &logv1.Command_DeleteVm{DeleteVm: &logv1.DeleteVMOp{Name: name}}})
+		d.sendRequest(&logv1.Command{Op: &logv1.Command_DeleteVm{DeleteVm: &logv1.DeleteVMOp{Name: name}}})
 		released = "gone" // allowed only on a host whose long window has passed
 	case "power":
-		d.request(&logv1.Command{Op: &logv1.Command_Power{Power: &logv1.PowerOp{Name: name, Run: rapid.Bool().Draw(t, "run"), Restart: false}}})
+		d.sendRequest(&logv1.Command{Op: &logv1.Command_Power{Power: &logv1.PowerOp{Name: name, Run: rapid.Bool().Draw(t, "run"), Restart: false}}})
 	case "report", "removed":
 		if vm.GetPlacement() == nil {
 			return
 		}
-		o := seen(vm, rapid.SampledFrom([]logv1.Phase{3, 4, 7, 8}).Draw(t, "phase"))
+		o := observationOf(vm, rapid.SampledFrom([]logv1.Phase{3, 4, 7, 8}).Draw(t, "phase"))
 		if o.Removed = kind == "removed"; o.Removed {
 			released = "ack"
 		}
@@ -178,9 +178,9 @@ func (d *driver) step(t *rapid.T) {
 			o.AssignmentRevision--
 			released = ""
 		}
-		d.report(vm.Placement.NodeId, o)
+		d.sendReport(vm.Placement.NodeId, o)
 	case "confirm off":
-		d.request(&logv1.Command{Op: &logv1.Command_ConfirmOff{ConfirmOff: &logv1.ConfirmOffOp{Name: d.Node(node).Name}}})
+		d.sendRequest(&logv1.Command{Op: &logv1.Command_ConfirmOff{ConfirmOff: &logv1.ConfirmOffOp{Name: d.Node(node).Name}}})
 	case "fence", "stale fence", "long fence", "off fence":
 		op := &logv1.FenceOp{WaitedNs: math.MaxInt64, NodeId: node, Epoch: d.Node(node).Host.Epoch, Term: d.term, Long: kind == "long fence", Off: kind == "off fence"}
 		switch {
@@ -191,38 +191,38 @@ func (d *driver) step(t *rapid.T) {
 		case off:
 			released = "off"
 		}
-		d.apply(&logv1.Command{Op: &logv1.Command_Fence{Fence: op}})
+		d.applyNext(&logv1.Command{Op: &logv1.Command_Fence{Fence: op}})
 	case "boot":
 		if h := d.Node(node).Host; h.BootId != "b" && h.EpochState != logv1.EpochState_EPOCH_STATE_ACTIVE {
 			released = "reboot" // a new incarnation of the same placement
 		}
-		d.boot(node)
+		d.bootHost(node)
 	case "reboot":
 		if d.Node(node).Host.EpochState != logv1.EpochState_EPOCH_STATE_ACTIVE {
 			released = "reboot"
 		}
 		n := d.Node(node)
-		d.apply(&logv1.Command{Op: &logv1.Command_HostBoot{HostBoot: &logv1.HostBootOp{
-			NodeId: node, BootId: fmt.Sprint("b", d.index), Epoch: n.Host.Epoch, Facts: d.facts(),
+		d.applyNext(&logv1.Command{Op: &logv1.Command_HostBoot{HostBoot: &logv1.HostBootOp{
+			NodeId: node, BootId: fmt.Sprint("b", d.index), Epoch: n.Host.Epoch, Facts: d.hostFacts(),
 		}}})
 	case "suspect":
-		d.apply(&logv1.Command{Op: &logv1.Command_Suspect{Suspect: &logv1.SuspectOp{
+		d.applyNext(&logv1.Command{Op: &logv1.Command_Suspect{Suspect: &logv1.SuspectOp{
 			NodeId: node, Epoch: d.Node(node).Host.Epoch, Suspect: rapid.Bool().Draw(t, "suspect"),
 		}}})
 	case "cordon":
-		d.request(&logv1.Command{Op: &logv1.Command_Cordon{Cordon: &logv1.CordonOp{
+		d.sendRequest(&logv1.Command{Op: &logv1.Command_Cordon{Cordon: &logv1.CordonOp{
 			Name: d.Node(node).Name, Cordoned: rapid.Bool().Draw(t, "cordoned"),
 		}}})
 	case "drain":
 		parallel := uint32(rapid.IntRange(0, 3).Draw(t, "parallel"))
-		d.request(&logv1.Command{Op: &logv1.Command_Drain{Drain: &logv1.DrainOp{
+		d.sendRequest(&logv1.Command{Op: &logv1.Command_Drain{Drain: &logv1.DrainOp{
 			Name: d.Node(node).Name, Parallel: parallel, StopLocal: rapid.Bool().Draw(t, "local"),
 		}}})
 	case "restore":
-		d.request(&logv1.Command{Op: &logv1.Command_RestoreNode{RestoreNode: &logv1.RestoreNodeOp{Name: d.Node(node).Name}}})
+		d.sendRequest(&logv1.Command{Op: &logv1.Command_RestoreNode{RestoreNode: &logv1.RestoreNodeOp{Name: d.Node(node).Name}}})
 	case "add":
 		if len(hosts) < 4 {
-			r := d.request(&logv1.Command{Op: &logv1.Command_AddNode{AddNode: &logv1.AddNodeOp{
+			r := d.sendRequest(&logv1.Command{Op: &logv1.Command_AddNode{AddNode: &logv1.AddNodeOp{
 				Name: strings.Repeat("h", 63), AnyName: true, Address: "a", Host: true, Level: 1,
 			}}})
 			if n := r.GetNode(); n == nil || d.NodeByName(n.Name) != n || vmspec.ValidateName(n.Name) != nil {
@@ -231,10 +231,10 @@ func (d *driver) step(t *rapid.T) {
 		}
 	case "remove node":
 		if node != FirstID {
-			d.request(&logv1.Command{Op: &logv1.Command_RemoveNode{RemoveNode: &logv1.RemoveNodeOp{Name: d.Node(node).Name}}})
+			d.sendRequest(&logv1.Command{Op: &logv1.Command_RemoveNode{RemoveNode: &logv1.RemoveNodeOp{Name: d.Node(node).Name}}})
 		}
 	case "lose node":
-		if r := d.lose(d.Node(node).Name, rapid.Bool().Draw(t, "off")); r.GetError() == nil {
+		if r := d.removeAsLost(d.Node(node).Name, rapid.Bool().Draw(t, "off")); r.GetError() == nil {
 			released = "lost"
 		}
 	case "retry":
@@ -243,14 +243,14 @@ func (d *driver) step(t *rapid.T) {
 			cmd := createOp(name, 64, 1)
 			cmd.RequestId = d.requestID
 			cmd.PayloadHash = []byte("another")
-			if r := d.apply(cmd); r.GetError().GetCode() != logv1.ErrorCode_ERROR_CODE_REQUEST_ID_REUSED {
+			if r := d.applyNext(cmd); r.GetError().GetCode() != logv1.ErrorCode_ERROR_CODE_REQUEST_ID_REUSED {
 				t.Fatalf("a reused request id got %v (hash before %x)", r, hash)
 			}
 		}
 	}
-	d.bounded(t, leaving.Keys())
-	d.switched(t)
-	after := d.possible()
+	d.checkDrainLimit(t, leaving.Keys())
+	d.checkRightToRun(t)
+	after := d.placedInstances()
 	for who, where := range before {
 		if _, still := after[who]; still {
 			continue
@@ -277,25 +277,24 @@ func (d *driver) step(t *rapid.T) {
 	}
 }
 
-// bounded holds drains to their bound: whoever has begun to leave was allowed to
-// by the number of those under way.
-func (d *driver) bounded(t *rapid.T, before []string) {
+// checkDrainLimit checks that no VM started to leave beyond its drain's parallel limit.
+func (d *driver) checkDrainLimit(t *rapid.T, before []string) {
 	fresh := map[uint64]bool{}
 	d.idx.LeavingVMs.Scan(func(k, name string) bool {
-		if !slices.Contains(before, k) && !leavesOffline(d.VM(name)) {
+		if !slices.Contains(before, k) && !isMovingOffline(d.VM(name)) {
 			fresh[d.VM(name).Placement.NodeId] = true
 		}
 		return true
 	})
 	for id := range fresh {
-		if n, bound := d.underWay(id), int(d.Node(id).Drain.GetParallel()); n > bound {
+		if n, bound := d.countLeaving(id), int(d.Node(id).Drain.GetParallel()); n > bound {
 			t.Fatalf("%d are leaving %d, of which %d may", n, id, bound)
 		}
 	}
 }
 
-func (d *driver) lose(name string, off bool) *logv1.Response {
-	return d.request(&logv1.Command{Op: &logv1.Command_RemoveNode{RemoveNode: &logv1.RemoveNodeOp{Name: name, Lost: true, Off: off}}})
+func (d *driver) removeAsLost(name string, off bool) *logv1.Response {
+	return d.sendRequest(&logv1.Command{Op: &logv1.Command_RemoveNode{RemoveNode: &logv1.RemoveNodeOp{Name: name, Lost: true, Off: off}}})
 }
 
 func (d *driver) hostsByID() (ids []uint64) {
@@ -308,8 +307,9 @@ func (d *driver) hostsByID() (ids []uint64) {
 	return ids
 }
 
-// ledger recomputes what is held from the VMs alone.
-func (d *driver) ledger(t *rapid.T) {
+// checkAllocations compares each host's allocation with the sum of its placements, and with its
+// capacity.
+func (d *driver) checkAllocations(t *rapid.T) {
 	type sums struct{ vcpus, memory, disk, n uint64 }
 	held := map[uint64]sums{}
 	d.VMs("", func(vm *logv1.VM) bool {
@@ -332,15 +332,15 @@ func (d *driver) ledger(t *rapid.T) {
 		if got != held[n.Id] {
 			t.Fatalf("%s: the ledger says %v, the VMs %v", n.Name, got, held[n.Id])
 		}
-		if c := n.GetHost().GetFacts().GetCapacity(); got.memory > c.GetMemoryMib() || got.vcpus*1000 > uint64(c.GetVcpus())*d.overcommit() {
+		if c := n.GetHost().GetFacts().GetCapacity(); got.memory > c.GetMemoryMib() || got.vcpus*1000 > uint64(c.GetVcpus())*d.vcpuOvercommit() {
 			t.Fatalf("%s holds %v of %v", n.Name, got, c)
 		}
 		return true
 	})
 }
 
-// rebuilt loads the state from its own records: everything derived must be the same.
-func (d *driver) rebuilt(t *rapid.T) {
+// checkReload loads a state from the records, and compares its hash and indexes with the original's.
+func (d *driver) checkReload(t *rapid.T) {
 	fresh, err := Load(func(yield func(k, v []byte) bool) {
 		for _, r := range d.Encode().Records {
 			if !yield(r.Key, r.Value) {
@@ -370,33 +370,31 @@ func (d *driver) rebuilt(t *rapid.T) {
 	}
 }
 
-func TestWhateverHappens(t *testing.T) {
+func TestRandomCommandsKeepInvariants(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		d := newDriver()
 		d.qemu = true
-		d.boot(FirstID)
-		d.apply(&logv1.Command{Op: &logv1.Command_Announce{Announce: &logv1.AnnounceOp{Digest: aKernel.Digest, Size: 1, NodeId: 1}}})
+		d.bootHost(FirstID)
+		d.applyNext(&logv1.Command{Op: &logv1.Command_Announce{Announce: &logv1.AnnounceOp{Digest: aKernel.Digest, Size: 1, NodeId: 1}}})
 		if rapid.Bool().Draw(t, "two") {
-			d.moves.begin(t, d)
+			d.moves.setUp(t, d)
 		}
 		for range rapid.IntRange(1, 60).Draw(t, "steps") {
-			d.step(t)
-			d.ledger(t)
+			d.randomStep(t)
+			d.checkAllocations(t)
 		}
-		d.rebuilt(t)
+		d.checkReload(t)
 	})
 }
 
-// A VM that has ended for good and is started again does not go on saying that
-// it has ended.
-func TestStartForgetsTheEnd(t *testing.T) {
+func TestStartClearsEndedPhase(t *testing.T) {
 	d := newDriver()
-	d.boot(FirstID)
-	d.request(createOp("a", 64, 1))
-	d.report(FirstID, seen(d.VM("a"), logv1.Phase_PHASE_FAILED))
+	d.bootHost(FirstID)
+	d.sendRequest(createOp("a", 64, 1))
+	d.sendReport(FirstID, observationOf(d.VM("a"), logv1.Phase_PHASE_FAILED))
 	generation := d.VM("a").RunGeneration
 	start := func() *logv1.VM {
-		return d.request(&logv1.Command{Op: &logv1.Command_Power{Power: &logv1.PowerOp{Name: "a", Run: true}}}).GetVm()
+		return d.sendRequest(&logv1.Command{Op: &logv1.Command_Power{Power: &logv1.PowerOp{Name: "a", Run: true}}}).GetVm()
 	}
 	if vm := start(); vm.Status.Phase != logv1.Phase_PHASE_PENDING || vm.RunGeneration != generation+1 {
 		t.Fatalf("%v", vm)
@@ -406,73 +404,73 @@ func TestStartForgetsTheEnd(t *testing.T) {
 	}
 }
 
-func TestFrozenStaysFrozen(t *testing.T) {
+func TestFrozenStateDoesNotChange(t *testing.T) {
 	d := newDriver()
-	d.boot(FirstID)
-	d.request(createOp("a", 64, 1))
+	d.bootHost(FirstID)
+	d.sendRequest(createOp("a", 64, 1))
 	f := d.Freeze()
 	hash, vm := f.Hash(), proto.Clone(f.VM("a"))
-	d.request(&logv1.Command{Op: &logv1.Command_DeleteVm{DeleteVm: &logv1.DeleteVMOp{Name: "a"}}})
-	d.request(createOp("b", 64, 1))
+	d.sendRequest(&logv1.Command{Op: &logv1.Command_DeleteVm{DeleteVm: &logv1.DeleteVMOp{Name: "a"}}})
+	d.sendRequest(createOp("b", 64, 1))
 	if f.Hash() != hash || !proto.Equal(f.VM("a"), vm) || f.VM("b") != nil || f.Revision() == d.Revision() {
 		t.Fatal("a frozen state has changed")
 	}
 }
 
-func TestARetryGetsTheFirstAnswer(t *testing.T) {
+func TestRetryGetsFirstAnswer(t *testing.T) {
 	d := newDriver()
-	d.boot(FirstID)
-	first := d.request(createOp("a", 64, 1))
+	d.bootHost(FirstID)
+	first := d.sendRequest(createOp("a", 64, 1))
 	again := createOp("a", 64, 1)
 	again.RequestId = d.requestID
-	if second := d.apply(again); !proto.Equal(first, second) {
+	if second := d.applyNext(again); !proto.Equal(first, second) {
 		t.Fatalf("first %v, then %v", first, second)
 	}
 	other := createOp("a", 64, 1)
 	other.Principal, other.RequestId = "somebody else", again.RequestId
-	if r := d.apply(other); r.GetError().GetCode() != logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS {
+	if r := d.applyNext(other); r.GetError().GetCode() != logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS {
 		t.Fatalf("another principal's request with the same id got %v", r)
 	}
 }
 
-// A cluster of one binds nothing; a second host tightens, once the first has said so.
+// A single-host cluster uses no leases. With a second host, a lease tightens only after the first
+// host's acknowledgement.
 func TestLeaseTightensByAcknowledgement(t *testing.T) {
 	d := newDriver()
-	d.boot(FirstID)
-	d.request(createOp("a", 64, 1))
+	d.bootHost(FirstID)
+	d.sendRequest(createOp("a", 64, 1))
 	if l := d.VM("a").Placement.Lease; l != logv1.LeaseClass_LEASE_CLASS_NONE {
 		t.Fatal(l)
 	}
-	stale := seen(d.VM("a"), 4)
-	d.request(&logv1.Command{Op: &logv1.Command_AddNode{AddNode: &logv1.AddNodeOp{Name: "n2", Address: "a", Host: true, Level: 1}}})
+	stale := observationOf(d.VM("a"), 4)
+	d.sendRequest(&logv1.Command{Op: &logv1.Command_AddNode{AddNode: &logv1.AddNodeOp{Name: "n2", Address: "a", Host: true, Level: 1}}})
 	p := d.VM("a").Placement
 	if p.Lease != logv1.LeaseClass_LEASE_CLASS_NONE || p.TargetLease != logv1.LeaseClass_LEASE_CLASS_SHORT {
 		t.Fatalf("tightened without asking: %v", p)
 	}
 	stale.Lease = logv1.LeaseClass_LEASE_CLASS_SHORT
-	d.report(FirstID, stale)
+	d.sendReport(FirstID, stale)
 	if l := d.VM("a").Placement.Lease; l != logv1.LeaseClass_LEASE_CLASS_NONE {
 		t.Fatalf("an acknowledgement of an older assignment counted: %v", l)
 	}
-	d.report(FirstID, seen(d.VM("a"), 4))
+	d.sendReport(FirstID, observationOf(d.VM("a"), 4))
 	if l := d.VM("a").Placement.Lease; l != logv1.LeaseClass_LEASE_CLASS_SHORT {
 		t.Fatalf("not tightened: %v", l)
 	}
-	d.request(&logv1.Command{Op: &logv1.Command_RemoveNode{RemoveNode: &logv1.RemoveNodeOp{Name: "n2"}}})
+	d.sendRequest(&logv1.Command{Op: &logv1.Command_RemoveNode{RemoveNode: &logv1.RemoveNodeOp{Name: "n2"}}})
 	if l := d.VM("a").Placement.Lease; l != logv1.LeaseClass_LEASE_CLASS_NONE {
 		t.Fatalf("loosening did not count at once: %v", l)
 	}
 }
 
-// Delta by delta, a host comes to know the same as by all at once.
-func TestDeltasAddUp(t *testing.T) {
+func TestAssignmentDeltasEqualFullList(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		d := newDriver()
-		d.boot(FirstID)
+		d.bootHost(FirstID)
 		known := map[string]*logv1.Assignment{}
 		var at uint64
 		for range rapid.IntRange(1, 30).Draw(t, "steps") {
-			d.step(t)
+			d.randomStep(t)
 			if rapid.Bool().Draw(t, "skip") {
 				continue
 			}
@@ -502,18 +500,18 @@ func BenchmarkPlace(b *testing.B) {
 	for _, hosts := range []int{100, 1000} {
 		b.Run(fmt.Sprint(hosts, "-hosts"), func(b *testing.B) {
 			d := newDriver()
-			d.boot(FirstID)
+			d.bootHost(FirstID)
 			for i := range hosts - 1 {
-				r := d.request(&logv1.Command{Op: &logv1.Command_AddNode{AddNode: &logv1.AddNodeOp{Name: fmt.Sprint("h", i), Address: "a", Host: true, Level: 1}}})
-				f := facts()
+				r := d.sendRequest(&logv1.Command{Op: &logv1.Command_AddNode{AddNode: &logv1.AddNodeOp{Name: fmt.Sprint("h", i), Address: "a", Host: true, Level: 1}}})
+				f := defaultFacts()
 				f.Capacity = &logv1.Resources{Vcpus: 1 << 20, MemoryMib: 1 << 40, DiskMib: 1 << 40}
-				d.apply(&logv1.Command{Op: &logv1.Command_HostBoot{HostBoot: &logv1.HostBootOp{NodeId: r.GetNode().Id, BootId: "b", Facts: f}}})
+				d.applyNext(&logv1.Command{Op: &logv1.Command_HostBoot{HostBoot: &logv1.HostBootOp{NodeId: r.GetNode().Id, BootId: "b", Facts: f}}})
 			}
 			b.ResetTimer()
 			i := 0
 			for b.Loop() {
 				i++
-				if r := d.request(createOp(fmt.Sprint("vm", i), 64, 1)); r.GetVm().GetPlacement() == nil {
+				if r := d.sendRequest(createOp(fmt.Sprint("vm", i), 64, 1)); r.GetVm().GetPlacement() == nil {
 					b.Fatal(r)
 				}
 				d.Changes()
@@ -523,7 +521,7 @@ func BenchmarkPlace(b *testing.B) {
 	}
 }
 
-// A VM with delete_after_end exists until it was stopped, or has ended and stays so.
+// A VM with delete_after_end is deleted when it is stopped, or ends without a restart.
 func TestDeleteAfterEnd(t *testing.T) {
 	const never, onFailure = logv1.RestartPolicy_RESTART_POLICY_NEVER, logv1.RestartPolicy_RESTART_POLICY_ON_FAILURE
 	for _, test := range []struct {
@@ -541,16 +539,16 @@ func TestDeleteAfterEnd(t *testing.T) {
 		{"it was never started", never, false, func(o *logv1.Observation) { o.Attempt = 0 }, false},
 		{"its host knows of an older assignment", never, false, func(o *logv1.Observation) { o.AssignmentRevision-- }, false},
 	} {
-		d := hosts("n1")
+		d := newClusterOf("n1")
 		op := createOp("a", 300, logv1.OnHostLoss_ON_HOST_LOSS_UNSPECIFIED)
 		op.GetCreateVm().Spec.Restart, op.GetCreateVm().Spec.DeleteAfterEnd = test.restart, true
-		d.request(op)
+		d.sendRequest(op)
 		if test.stop {
-			d.request(&logv1.Command{Op: &logv1.Command_Power{Power: &logv1.PowerOp{Name: "a"}}})
+			d.sendRequest(&logv1.Command{Op: &logv1.Command_Power{Power: &logv1.PowerOp{Name: "a"}}})
 		}
-		o := seen(d.VM("a"), logv1.Phase_PHASE_STOPPED)
+		o := observationOf(d.VM("a"), logv1.Phase_PHASE_STOPPED)
 		test.change(o)
-		d.report(d.VM("a").Placement.NodeId, o)
+		d.sendReport(d.VM("a").Placement.NodeId, o)
 		vm := d.VM("a")
 		if vm.Deleting != test.deleted {
 			t.Errorf("%s: deleting is %t: %v", test.name, vm.Deleting, vm.Status)

@@ -13,8 +13,8 @@ import (
 // nanoseconds of logged time: long enough to upload it and then create a VM.
 const unusedGrace = 3600 * 1e9
 
-// artifacts are what a spec needs.
-func artifacts(spec *logv1.VMSpec) (list []*logv1.Artifact) {
+// specArtifacts returns the artifacts that a spec refers to.
+func specArtifacts(spec *logv1.VMSpec) (list []*logv1.Artifact) {
 	img := spec.GetImage()
 	for _, a := range []*logv1.Artifact{img.GetKernel(), img.GetInitrd()} {
 		if a != nil {
@@ -29,17 +29,17 @@ func artifacts(spec *logv1.VMSpec) (list []*logv1.Artifact) {
 	return append(list, vmspec.NixArtifacts(spec)...)
 }
 
-// inputs are what a spec and its pins need.
-func inputs(spec *logv1.VMSpec, pins *logv1.Pins) []*logv1.Artifact {
-	list := artifacts(spec)
+// inputArtifacts returns the artifacts of a spec and the lock file of its pins.
+func inputArtifacts(spec *logv1.VMSpec, pins *logv1.Pins) []*logv1.Artifact {
+	list := specArtifacts(spec)
 	if pins.GetLock() != nil {
 		list = append(list, pins.Lock)
 	}
 	return list
 }
 
-// missing refuses a request that needs an artifact that the cluster does not have.
-func (s *State) missing(list []*logv1.Artifact) *logv1.Response {
+// checkArtifacts returns a refusal if the cluster lacks one of the artifacts.
+func (s *State) checkArtifacts(list []*logv1.Artifact) *logv1.Response {
 	for _, a := range list {
 		if s.Artifact(a.Digest) == nil {
 			return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.ArtifactMissing, a.Digest)
@@ -48,27 +48,27 @@ func (s *State) missing(list []*logv1.Artifact) *logv1.Response {
 	return nil
 }
 
-// missingImage refuses a spec that needs an artifact that the cluster doesn't have, or has
+// checkImages refuses a spec that needs an artifact that the cluster doesn't have, or has
 // a disk that is smaller than its image.
-func (s *State) missingImage(spec *logv1.VMSpec) *logv1.Response {
-	if resp := s.missing(artifacts(spec)); resp != nil {
+func (s *State) checkImages(spec *logv1.VMSpec) *logv1.Response {
+	if resp := s.checkArtifacts(specArtifacts(spec)); resp != nil {
 		return resp
 	}
 	for i, d := range spec.GetImage().GetDisks() {
-		if least := s.diskMib(d); d.SizeMib != 0 && d.SizeMib < least {
-			return &logv1.Response{Error: invalid(fmt.Sprintf("spec.image.disks[%d].size_mib", i), text.DiskBelowImage, d.Name, d.SizeMib, least)}
+		if least := s.sourceDiskMiB(d); d.SizeMib != 0 && d.SizeMib < least {
+			return &logv1.Response{Error: invalidField(fmt.Sprintf("spec.image.disks[%d].size_mib", i), text.DiskBelowImage, d.Name, d.SizeMib, least)}
 		}
 	}
 	return nil
 }
 
-// diskMib is the size of the disk in a disk's source; 0 without a source.
-func (s *State) diskMib(d *logv1.Disk) uint64 {
+// sourceDiskMiB returns the virtual size of a disk's source image, or 0 without a source.
+func (s *State) sourceDiskMiB(d *logv1.Disk) uint64 {
 	return (max(d.GetSource().GetSize(), s.Artifact(d.GetSource().GetDigest()).GetDiskBytes()) + 1<<20 - 1) >> 20
 }
 
-// refer counts references to artifacts, up or down.
-func (s *State) refer(e *entry, list []*logv1.Artifact, sign int) {
+// addReferences adds sign (+1 or -1) to the reference count of each artifact.
+func (s *State) addReferences(e *entry, list []*logv1.Artifact, sign int) {
 	for _, a := range list {
 		old := s.Artifact(a.Digest)
 		if old == nil {
@@ -87,10 +87,10 @@ func (s *State) putArtifact(e *entry, r *logv1.ArtifactRecord) {
 	case r.UnusedSince == 0:
 		r.UnusedSince = max(s.meta.LoggedTime, 1)
 	}
-	s.put(artifactKey(r.Digest), r)
+	s.putRecord(artifactKey(r.Digest), r)
 }
 
-func (s *State) announce(e *entry, op *logv1.AnnounceOp) *logv1.Response {
+func (s *State) announceArtifact(e *entry, op *logv1.AnnounceOp) *logv1.Response {
 	if err := vmspec.ValidateDigest("digest", op.Digest); err != nil {
 		return &logv1.Response{Error: err}
 	}
@@ -102,7 +102,7 @@ func (s *State) announce(e *entry, op *logv1.AnnounceOp) *logv1.Response {
 		if op.Gone {
 			return nil
 		}
-		old = &logv1.ArtifactRecord{Digest: op.Digest, Size: op.Size, CreateTime: e.time(), DiskBytes: op.DiskBytes}
+		old = &logv1.ArtifactRecord{Digest: op.Digest, Size: op.Size, CreateTime: e.wallTime(), DiskBytes: op.DiskBytes}
 	}
 	if old.Size != op.Size && !op.Gone {
 		return refuse(logv1.ErrorCode_ERROR_CODE_INVALID, text.ArtifactSizeDiffers)
@@ -121,7 +121,7 @@ func (s *State) announce(e *entry, op *logv1.AnnounceOp) *logv1.Response {
 	return artifactResponse(r)
 }
 
-func (s *State) tag(e *entry, op *logv1.TagOp) *logv1.Response {
+func (s *State) tagArtifact(e *entry, op *logv1.TagOp) *logv1.Response {
 	old := s.Artifact(op.Digest)
 	if old == nil {
 		return refuse(logv1.ErrorCode_ERROR_CODE_NOT_FOUND, text.DigestUnknown)
@@ -131,7 +131,7 @@ func (s *State) tag(e *entry, op *logv1.TagOp) *logv1.Response {
 			return &logv1.Response{Error: err}
 		}
 	}
-	// A name belongs to one artifact: the newest.
+	// Names are unique, so remove this one from its previous artifact.
 	var holder *logv1.ArtifactRecord
 	s.Artifacts(func(a *logv1.ArtifactRecord) bool {
 		if op.Name != "" && a.Name == op.Name {
@@ -150,9 +150,9 @@ func (s *State) tag(e *entry, op *logv1.TagOp) *logv1.Response {
 	return artifactResponse(r)
 }
 
-// CollectDue says whether something could be collected at a logged time.
+// CollectDue reports whether a session or an unused artifact has expired at loggedTime.
 func (s *State) CollectDue(loggedTime uint64) bool {
-	return s.sessionDue(loggedTime) != nil || s.artifactDue(loggedTime) || s.tokenDue(loggedTime)
+	return s.expiredSession(loggedTime) != nil || s.artifactDue(loggedTime) || s.tokenDue(loggedTime)
 }
 
 func (s *State) artifactDue(loggedTime uint64) bool {
@@ -160,11 +160,11 @@ func (s *State) artifactDue(loggedTime uint64) bool {
 	return ok && s.Artifact(digest).UnusedSince+unusedGrace < loggedTime
 }
 
-// collect ends the sessions whose clients are gone, and forgets artifacts that nothing
-// has needed for the grace time. Nodes then delete their copies.
-func (s *State) collect(e *entry) *logv1.Response {
+// collectGarbage ends expired sessions, and deletes the records of artifacts that were unused for
+// unusedGrace. Nodes then delete their copies.
+func (s *State) collectGarbage(e *entry) *logv1.Response {
 	s.deleteTokens(func(t *logv1.Token) bool { return t.Deadline < s.meta.LoggedTime })
-	for p := s.sessionDue(s.meta.LoggedTime); p != nil; p = s.sessionDue(s.meta.LoggedTime) {
+	for p := s.expiredSession(s.meta.LoggedTime); p != nil; p = s.expiredSession(s.meta.LoggedTime) {
 		s.endSession(e, p)
 	}
 	for range placePerEntry {
@@ -173,7 +173,7 @@ func (s *State) collect(e *entry) *logv1.Response {
 		}
 		_, digest, _ := s.idx.UnusedArtifacts.Min()
 		s.forgetArtifact(e, s.Artifact(digest))
-		s.event(e, "ArtifactCollected", "", "", text.ArtifactUnused.With(digest))
+		s.addEvent(e, "ArtifactCollected", "", "", text.ArtifactUnused.With(digest))
 	}
 	return nil
 }

@@ -8,19 +8,18 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// What nothing needs is forgotten after an hour; what a VM needs, or has a name,
-// is kept.
-func TestWhatNothingNeedsIsForgotten(t *testing.T) {
+// An artifact is collected after an hour, unless it has a name or a VM uses it.
+func TestUnusedArtifactsAreCollected(t *testing.T) {
 	d := newDriver()
-	d.boot(FirstID)
+	d.bootHost(FirstID)
 	digest := func(i int) string { return strings.Repeat(fmt.Sprint(i), 64) }
 	for i := range 3 {
-		d.request(&logv1.Command{Op: &logv1.Command_Announce{Announce: &logv1.AnnounceOp{Digest: digest(i), Size: 1, NodeId: FirstID}}})
+		d.sendRequest(&logv1.Command{Op: &logv1.Command_Announce{Announce: &logv1.AnnounceOp{Digest: digest(i), Size: 1, NodeId: FirstID}}})
 	}
-	d.request(&logv1.Command{Op: &logv1.Command_Tag{Tag: &logv1.TagOp{Digest: digest(1), Name: "kernel"}}})
+	d.sendRequest(&logv1.Command{Op: &logv1.Command_Tag{Tag: &logv1.TagOp{Digest: digest(1), Name: "kernel"}}})
 	vm := createOp("web", 64, logv1.OnHostLoss_ON_HOST_LOSS_REPLACE)
 	vm.GetCreateVm().Spec.Source = &logv1.VMSpec_Image{Image: &logv1.Image{Kernel: &logv1.Artifact{Digest: digest(2), Size: 1}}}
-	if r := d.request(vm); r.GetError() != nil {
+	if r := d.sendRequest(vm); r.GetError() != nil {
 		t.Fatal(r)
 	}
 	has := func() (list string) {
@@ -33,7 +32,7 @@ func TestWhatNothingNeedsIsForgotten(t *testing.T) {
 	}
 	collect := func(after uint64) {
 		d.now += after
-		d.apply(&logv1.Command{Op: &logv1.Command_Collect{Collect: &logv1.CollectOp{}}})
+		d.applyNext(&logv1.Command{Op: &logv1.Command_Collect{Collect: &logv1.CollectOp{}}})
 	}
 	const minute = 60 * 1e9
 	if collect(55 * minute); has() != "012" || d.CollectDue(d.now) {
@@ -45,8 +44,8 @@ func TestWhatNothingNeedsIsForgotten(t *testing.T) {
 	if collect(10 * minute); has() != "12" {
 		t.Errorf("after it there are %s", has())
 	}
-	// Only the end of the VM begins its kernel's hour.
-	d.request(&logv1.Command{Op: &logv1.Command_DeleteVm{DeleteVm: &logv1.DeleteVMOp{Name: "web"}}})
+	// The kernel's hour starts when the VM is deleted.
+	d.sendRequest(&logv1.Command{Op: &logv1.Command_DeleteVm{DeleteVm: &logv1.DeleteVMOp{Name: "web"}}})
 	d.fenceHost(FirstID, false)
 	d.fenceHost(FirstID, true)
 	if d.VM("web") != nil {
@@ -58,22 +57,22 @@ func TestWhatNothingNeedsIsForgotten(t *testing.T) {
 	if collect(10 * minute); has() != "1" {
 		t.Errorf("at the end there are %s", has())
 	}
-	d.request(&logv1.Command{Op: &logv1.Command_Tag{Tag: &logv1.TagOp{Digest: digest(1)}}})
+	d.sendRequest(&logv1.Command{Op: &logv1.Command_Tag{Tag: &logv1.TagOp{Digest: digest(1)}}})
 	if collect(65 * minute); has() != "" {
 		t.Errorf("without its name there are %s", has())
 	}
 }
 
-// A qcow2 image is smaller than the disk that it holds, and the disk is what a VM gets.
+// A qcow2 file is smaller than the disk that it holds. The VM gets the size of the disk.
 func TestDiskSizeFromImage(t *testing.T) {
 	d := newDriver()
-	d.boot(FirstID)
+	d.bootHost(FirstID)
 	image := &logv1.Artifact{Digest: strings.Repeat("7", 64), Size: 1 << 20}
 	for _, a := range []*logv1.AnnounceOp{{Digest: aKernel.Digest, Size: 1, NodeId: FirstID}, {Digest: image.Digest, Size: image.Size, NodeId: FirstID, DiskBytes: 5 << 30}} {
-		d.request(&logv1.Command{Op: &logv1.Command_Announce{Announce: a}})
+		d.sendRequest(&logv1.Command{Op: &logv1.Command_Announce{Announce: a}})
 	}
 	create := func(name string, mib uint64) *logv1.Response {
-		return d.request(&logv1.Command{Op: &logv1.Command_CreateVm{CreateVm: &logv1.CreateVMOp{Name: name, Spec: &logv1.VMSpec{Source: &logv1.VMSpec_Image{Image: &logv1.Image{
+		return d.sendRequest(&logv1.Command{Op: &logv1.Command_CreateVm{CreateVm: &logv1.CreateVMOp{Name: name, Spec: &logv1.VMSpec{Source: &logv1.VMSpec_Image{Image: &logv1.Image{
 			Kernel: aKernel, Disks: []*logv1.Disk{{Name: "root", Source: image, SizeMib: mib}},
 		}}}}}})
 	}

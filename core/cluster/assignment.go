@@ -6,64 +6,64 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// Assignments returns what a host must know: the changes in (from, to], with to
-// the newest there is. From 0 it is everything placed there.
+// Assignments returns a host's newest revision, and its assignments that changed in (from, to]. If
+// from is 0, the list is complete.
 func (s *State) Assignments(node, from uint64) (to uint64, list []*logv1.Assignment) {
-	prefix := be(node)
+	prefix := sortKey(node)
 	to = s.Node(node).GetHost().GetRevision()
-	s.idx.Assignments.Ascend(prefix+be(from+1), func(k, name string) bool {
+	s.idx.Assignments.Ascend(prefix+sortKey(from+1), func(k, name string) bool {
 		if k[:8] != prefix || binary.BigEndian.Uint64([]byte(k[8:16])) > to {
 			return false
 		}
-		list = append(list, s.assignment(s.VM(name), node))
+		list = append(list, s.assignmentFor(s.VM(name), node))
 		return true
 	})
 	return to, list
 }
 
-// assignment is what a host must know of a VM that is placed there.
-func (s *State) assignment(vm *logv1.VM, node uint64) *logv1.Assignment {
-	p := at(vm, node)
+// assignmentFor builds the assignment of a VM for a host on which it has a placement.
+func (s *State) assignmentFor(vm *logv1.VM, node uint64) *logv1.Assignment {
+	p := placementOn(vm, node)
 	a := &logv1.Assignment{
 		Uid: vm.Uid, Name: vm.Name, Incarnation: p.Incarnation, Revision: vm.AssignmentRevision,
-		Spec: vm.Spec, Run: vm.Run && !p.Held && !vm.Searching, RunGeneration: vm.RunGeneration + p.Starts, Remove: removes(vm),
+		Spec: vm.Spec, Run: vm.Run && !p.Held && !vm.Searching, RunGeneration: vm.RunGeneration + p.Starts, Remove: isBeingRemoved(vm),
 		Lease: p.TargetLease, LeaseMs: p.TargetLeaseMs,
 		Hypervisor: p.Hypervisor,
 	}
-	if other(vm, node) {
-		a.Revision, a.Remove = vm.Migration.AssignmentRevision, !moving(vm)
+	if isStandbyOn(vm, node) {
+		a.Revision, a.Remove = vm.Migration.AssignmentRevision, !isMovingLive(vm)
 		a.Run = false
 	}
 	if a.Remove {
-		a.Disposal, a.UnlessRun = removalOf(vm, node), !other(vm, node) && !vm.Deleting && p.UnlessRun
-		if !a.UnlessRun { // or it may stay
+		a.Disposal, a.UnlessRun = removalOf(vm, node), !isStandbyOn(vm, node) && !vm.Deleting && p.UnlessRun
+		if !a.UnlessRun { // with UnlessRun the VM may stay, so the host needs the rest
 			return a
 		}
 	}
-	if moving(vm) {
+	if isMovingLive(vm) {
 		a.Migration = s.migrationOrder(vm, node)
 		a.Run = a.Run && !StoppedForMove(vm)
 	}
 	a.Paused = vm.Paused
-	a.Restore, a.Snapshots = vm.Restore, s.orders(vm)
-	a.Interfaces, a.Devices = s.interfaces(vm), devicesFor(vm)
+	a.Restore, a.Snapshots = vm.Restore, s.snapshotOrders(vm)
+	a.Interfaces, a.Devices = s.interfaceConfigs(vm), devicesForSpec(vm)
 	a.Volumes = s.volumeConfigs(vm, node)
 	a.SpecGeneration, a.RestartWhenBuilt, a.Pins, a.Fresh = vm.SpecGeneration, vm.RestartWhenBuilt, vm.Pins, vm.Fresh
 	if a.Migration.GetRole() == logv1.MigrationRole_MIGRATION_ROLE_TARGET {
-		if g := s.sized(vm); g != nil { // the machine that its guest is in
+		if g := s.generationBeforeResize(vm); g != nil { // the target must match the size of the running guest
 			a.Spec, a.SpecGeneration = g.Spec, g.SpecGeneration
 		}
 	}
-	a.Fallback = s.fallback(vm)
-	a.Disks, a.Continues = s.diskOrders(vm, node, vm.Spec, a.Fallback.GetSpec()), continues(vm, node)
+	a.Fallback = s.fallbackGeneration(vm)
+	a.Disks, a.Continues = s.diskOrders(vm, node, vm.Spec, a.Fallback.GetSpec()), continuedIncarnation(vm, node)
 	if a.Runner = vm.Runner; a.Runner == nil {
-		a.RunnerAddresses = s.holders(a.Fallback.GetRunner(), node)
+		a.RunnerAddresses = s.runnerAddresses(a.Fallback.GetRunner(), node)
 	} else {
-		a.RunnerAddresses = s.holders(a.Runner, node)
+		a.RunnerAddresses = s.runnerAddresses(a.Runner, node)
 	}
-	needs := inputs(vm.Spec, vm.Pins)
+	needs := inputArtifacts(vm.Spec, vm.Pins)
 	if a.Fallback != nil {
-		needs = append(needs, inputs(a.Fallback.Spec, a.Fallback.Pins)...)
+		needs = append(needs, inputArtifacts(a.Fallback.Spec, a.Fallback.Pins)...)
 	}
 	for _, art := range needs {
 		src := &logv1.ArtifactSource{Artifact: art}
@@ -77,14 +77,14 @@ func (s *State) assignment(vm *logv1.VM, node uint64) *logv1.Assignment {
 	return a
 }
 
-// migrationOrder is a host's part in a VM's live move.
+// migrationOrder returns the order for a host as source or target of the VM's live migration.
 func (s *State) migrationOrder(vm *logv1.VM, node uint64) *logv1.MigrationOrder {
 	m := vm.Migration
 	o := &logv1.MigrationOrder{
 		Id: m.Id, Role: logv1.MigrationRole_MIGRATION_ROLE_SOURCE, PeerNodeId: m.Other.NodeId,
 		Attempt: m.Attempt, Send: m.State >= logv1.MigrationState_MIGRATION_STATE_SENDING,
 	}
-	if other(vm, node) {
+	if isStandbyOn(vm, node) {
 		o = &logv1.MigrationOrder{Id: m.Id, Role: logv1.MigrationRole_MIGRATION_ROLE_TARGET, PeerNodeId: vm.Placement.NodeId}
 		o.Send = m.Offline && m.State == logv1.MigrationState_MIGRATION_STATE_HANDED_OVER
 	}

@@ -11,18 +11,17 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// An attachment is what an interface of a VM was given: a mac, and an address of
-// its network. It belongs to the VM, not to an instance: a restart, a stop and a
-// move keep it, and so does an update that leaves the interface out, because what
-// runs may have it still, and a rollback wants it back. It is given back when the
-// VM's record goes, and that is when nothing of the VM can be alive.
+// An attachment is the MAC address and IP address of one interface of a VM. Attachments belong to
+// the VM, not to an instance, so they survive restarts, stops and moves. They also survive an update
+// that removes the interface: the running guest may still use it, and a rollback needs it again.
+// They are released with the VM's record, when no instance can be running.
 
-// mostAttachments bounds what a VM can gather by updates.
-const mostAttachments = 32
+// maxAttachments limits how many attachments a VM can accumulate through updates.
+const maxAttachments = 32
 
-// attach gives the interfaces of the VM's spec what they need; the VM is the
-// caller's own. Those that are pinned to something choose first.
-func (s *State) attach(vm *logv1.VM) *logv1.Response {
+// attachInterfaces gives each interface in the VM's spec an attachment, reusing existing ones where
+// possible. Interfaces with a fixed address choose first. The caller must store the modified vm.
+func (s *State) attachInterfaces(vm *logv1.VM) *logv1.Response {
 	want := vm.Spec.GetNetworks()
 	held := vm.Attachments
 	used := make([]bool, len(held))
@@ -33,7 +32,7 @@ func (s *State) attach(vm *logv1.VM) *logv1.Response {
 				continue
 			}
 			j := slices.IndexFunc(held, func(a *logv1.Attachment) bool {
-				return !used[slices.Index(held, a)] && serves(a, w)
+				return !used[slices.Index(held, a)] && attachmentMatches(a, w)
 			})
 			if j >= 0 {
 				used[j] = true
@@ -57,21 +56,22 @@ func (s *State) attach(vm *logv1.VM) *logv1.Response {
 			list = append(list, a)
 		}
 	}
-	if len(list) > mostAttachments {
-		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.TooManyAddresses, vm.Name, len(list), mostAttachments)
+	if len(list) > maxAttachments {
+		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.TooManyAddresses, vm.Name, len(list), maxAttachments)
 	}
 	vm.Attachments = list
 	return nil
 }
 
-// serves says whether what is held does for an interface.
-func serves(a *logv1.Attachment, w *logv1.Interface) bool {
+// attachmentMatches reports whether the existing attachment a can be reused for the interface w.
+func attachmentMatches(a *logv1.Attachment, w *logv1.Interface) bool {
 	return a.Network == w.GetNetwork() &&
 		(w.Address == "" && !a.FixedAddress || w.Address != "" && w.Address == a.Address) &&
 		(w.Mac == "" && !a.FixedMac || w.Mac != "" && strings.EqualFold(w.Mac, a.Mac))
 }
 
-// newAttachment is for the i-th interface; others of the VM are in list already.
+// newAttachment allocates the addresses of the VM's interface i. list holds the attachments chosen
+// so far, which the indexes may not contain yet.
 func (s *State) newAttachment(vm *logv1.VM, i int, w *logv1.Interface, list []*logv1.Attachment) (*logv1.Attachment, *logv1.Response) {
 	field := fmt.Sprintf("spec.networks[%d]", i)
 	a := &logv1.Attachment{Network: w.GetNetwork(), FixedAddress: w.Address != "", FixedMac: w.Mac != ""}
@@ -88,7 +88,7 @@ func (s *State) newAttachment(vm *logv1.VM, i int, w *logv1.Interface, list []*l
 	if a.Mac = strings.ToLower(w.Mac); a.Mac == "" {
 		a.Mac = s.newMac(vm.Uid, i, macs)
 	} else if uid, taken := s.idx.MACOwners.Get(a.Mac); taken || macs[a.Mac] {
-		return nil, refuseField(field+".mac", text.AddressInUse, a.Mac, s.holder(uid, vm))
+		return nil, refuseField(field+".mac", text.AddressInUse, a.Mac, s.describeOwner(uid, vm))
 	}
 	if a.Network == "" {
 		return a, nil
@@ -109,27 +109,27 @@ func (s *State) newAttachment(vm *logv1.VM, i int, w *logv1.Interface, list []*l
 	ip := vmspec.AddressNumber(netip.MustParseAddr(w.Address))
 	if !p.Has(ip) {
 		if ip == p.Gateway {
-			return nil, &logv1.Response{Error: invalid(field+".address", text.AddressIsGateway, w.Address, n.Name)}
+			return nil, &logv1.Response{Error: invalidField(field+".address", text.AddressIsGateway, w.Address, n.Name)}
 		}
-		return nil, &logv1.Response{Error: invalid(field+".address", text.AddressOutside, w.Address, n.Name, n.Spec.Cidr)}
+		return nil, &logv1.Response{Error: invalidField(field+".address", text.AddressOutside, w.Address, n.Name, n.Spec.Cidr)}
 	}
-	if uid, taken := s.idx.AddressOwners.Get(freeKey(a.Network, ip)); taken || slices.Contains(mine, ip) {
-		return nil, refuseField(field+".address", text.AddressInUse, w.Address, s.holder(uid, vm))
+	if uid, taken := s.idx.AddressOwners.Get(addressKey(a.Network, ip)); taken || slices.Contains(mine, ip) {
+		return nil, refuseField(field+".address", text.AddressInUse, w.Address, s.describeOwner(uid, vm))
 	}
 	a.Address = addressText(ip)
 	return a, nil
 }
 
-// holder is who has something, in words.
-func (s *State) holder(uid string, me *logv1.VM) string {
+// describeOwner names the VM that owns an address, for an error about the VM me.
+func (s *State) describeOwner(uid string, me *logv1.VM) string {
 	if uid == "" || uid == me.Uid {
 		return text.OwnInterface.With()
 	}
 	return text.TheVM.With(s.VMByUID(uid).GetName())
 }
 
-// newMac derives a hardware address that nobody in the cluster has: unicast, and
-// locally administered, so that no manufacturer gives it.
+// newMac derives a MAC address that is unique in the cluster. The address is unicast and locally
+// administered, so it can't collide with real hardware.
 func (s *State) newMac(uid string, i int, mine map[string]bool) string {
 	for try := 0; ; try++ {
 		h := recordHash(uid, []byte{byte(i), byte(try), byte(try >> 8)})
@@ -140,8 +140,8 @@ func (s *State) newMac(uid string, i int, mine map[string]bool) string {
 	}
 }
 
-// interfaces are what a host must know of a VM's interfaces.
-func (s *State) interfaces(vm *logv1.VM) (list []*logv1.InterfaceConfig) {
+// interfaceConfigs returns the network configuration for a VM's assignment.
+func (s *State) interfaceConfigs(vm *logv1.VM) (list []*logv1.InterfaceConfig) {
 	for i := range vm.Spec.GetNetworks() {
 		a := vm.Attachments[i]
 		c := &logv1.InterfaceConfig{Mac: a.Mac, Network: a.Network}
@@ -155,10 +155,10 @@ func (s *State) interfaces(vm *logv1.VM) (list []*logv1.InterfaceConfig) {
 	return list
 }
 
-// hostPorts are the ports of its host that a spec wants, in order.
+// hostPorts returns the host ports that a spec forwards, sorted.
 func hostPorts(spec *logv1.VMSpec) (list []*logv1.HostPort) {
 	for _, p := range spec.GetFlake().GetConfig().GetPorts() {
-		list = bothPorts(list, []*logv1.HostPort{{Port: p.HostPort, Protocol: vmspec.ProtocolOf(p)}})
+		list = unionPorts(list, []*logv1.HostPort{{Port: p.HostPort, Protocol: vmspec.ProtocolOf(p)}})
 	}
 	for _, w := range spec.GetNetworks() {
 		for _, p := range w.Ports {
@@ -170,12 +170,12 @@ func hostPorts(spec *logv1.VMSpec) (list []*logv1.HostPort) {
 }
 
 func portKey(node uint64, p *logv1.HostPort) string {
-	return be(node) + be(uint64(vmspec.PortNumber(p)))[4:]
+	return sortKey(node) + sortKey(uint64(vmspec.PortNumber(p)))[4:]
 }
 
-// portsInCommon are a node and those whose ports are the same: who has one of it there
-// has it here.
-func (s *State) portsInCommon(id uint64) []uint64 {
+// nodesSharingPorts returns id, followed by the other nodes in its port space. A port used on one of
+// them is unavailable on all.
+func (s *State) nodesSharingPorts(id uint64) []uint64 {
 	nodes := []uint64{id}
 	if space := s.Node(id).GetHost().GetFacts().GetPortSpace(); space != "" {
 		s.idx.PortSpaces.Ascend(space+"/", func(k string, other uint64) bool {
@@ -191,22 +191,22 @@ func (s *State) portsInCommon(id uint64) []uint64 {
 	return nodes
 }
 
-// reindexSpaces follows which nodes have their ports in common.
-func (s *State) reindexSpaces(o, n *logv1.Node) {
+// reindexPortSpaces updates nodesByPortSpace when a node changes from o to n.
+func (s *State) reindexPortSpaces(o, n *logv1.Node) {
 	was, is := o.GetHost().GetFacts().GetPortSpace(), n.GetHost().GetFacts().GetPortSpace()
 	if was == is {
 		return
 	}
 	if was != "" {
-		s.idx.PortSpaces.Delete(was + "/" + be(o.Id))
+		s.idx.PortSpaces.Delete(was + "/" + sortKey(o.Id))
 	}
 	if is != "" {
-		s.idx.PortSpaces.Set(is+"/"+be(n.Id), n.Id)
+		s.idx.PortSpaces.Set(is+"/"+sortKey(n.Id), n.Id)
 	}
 }
 
-// bothPorts are those of two lists, each once.
-func bothPorts(a, b []*logv1.HostPort) []*logv1.HostPort {
+// unionPorts returns the sorted union of a and b.
+func unionPorts(a, b []*logv1.HostPort) []*logv1.HostPort {
 	all := slices.Clone(a)
 	for _, p := range b {
 		if !slices.ContainsFunc(a, func(o *logv1.HostPort) bool { return vmspec.PortNumber(o) == vmspec.PortNumber(p) }) {
@@ -217,7 +217,7 @@ func bothPorts(a, b []*logv1.HostPort) []*logv1.HostPort {
 	return all
 }
 
-// reindexPorts follows which VM has which port of a host.
+// reindexPorts updates portOwners when a VM changes from o to n.
 func (s *State) reindexPorts(o, n *logv1.VM) {
 	for _, at := range sidesOf(o) {
 		for _, p := range at.p.GetPorts() {

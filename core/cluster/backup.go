@@ -14,19 +14,18 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// A backup is a file of a whole state:
+// A backup is a file with a whole state:
 //
-//	"blixard backup 1\n"  BackupHeader  Record ... Record  sha256 of all that is before
+//	"blixard backup 1" LF  BackupHeader  Record ... Record  SHA-256 of all preceding bytes
 //
-// where messages are delimited by their length. It holds what the cluster knows of
-// its VMs, and none of their bytes.
+// Messages are length-delimited. A backup contains the records of VMs, but not their disks or
+// memory.
 const backupMagic = "blixard backup 1\n"
 
-// ErrBackup marks what is no backup, or not a whole one.
+// ErrBackup means that a file is not a backup, or is damaged.
 var ErrBackup = errors.New("this is not a complete backup")
 
-// WriteBackup writes the state down. The header's fields that the state knows are
-// filled in.
+// WriteBackup writes the state as a backup, with a copy of header that is completed from the state.
 func (s *State) WriteBackup(to io.Writer, header *logv1.BackupHeader) error {
 	sum := sha256.New()
 	w := bufio.NewWriter(io.MultiWriter(to, sum))
@@ -67,18 +66,17 @@ func writeDelimited(w io.Writer, m proto.Message) error {
 	return err
 }
 
-// mostRecord bounds one message of a backup, in bytes.
-const mostRecord = 64 << 20
+// maxRecordBytes limits the size of one message in a backup.
+const maxRecordBytes = 64 << 20
 
-// ReadBackup reads what WriteBackup has written, and nothing else: a part that is
-// missing, changed or too much is an error.
+// ReadBackup reads a file from WriteBackup. Missing, modified or trailing data is an error.
 func ReadBackup(from io.Reader) (*logv1.BackupHeader, *State, error) {
 	r := NewSummed(from)
 	if !r.Begins(backupMagic) {
 		return nil, nil, fmt.Errorf("%w: it does not begin with the header of this version", ErrBackup)
 	}
 	h := &logv1.BackupHeader{}
-	if err := r.Message(h, mostRecord); err != nil {
+	if err := r.Message(h, maxRecordBytes); err != nil {
 		return nil, nil, fmt.Errorf("%w: decode its header: %w", ErrBackup, err)
 	}
 	var failed error
@@ -86,7 +84,7 @@ func ReadBackup(from io.Reader) (*logv1.BackupHeader, *State, error) {
 	state, err := Load(func(yield func(key, value []byte) bool) {
 		for ; read < h.Records; read++ {
 			rec := &logv1.Record{}
-			if failed = r.Message(rec, mostRecord); failed != nil || !yield(rec.Key, rec.Value) {
+			if failed = r.Message(rec, maxRecordBytes); failed != nil || !yield(rec.Key, rec.Value) {
 				return
 			}
 		}
@@ -106,14 +104,14 @@ func ReadBackup(from io.Reader) (*logv1.BackupHeader, *State, error) {
 	return h, state, nil
 }
 
-// Summed reads a file of messages, delimited by their length, that ends with the
-// SHA-256 of all before.
+// Summed reads a file of length-delimited messages that ends with the SHA-256 of all preceding
+// bytes.
 type Summed struct {
 	r   *bufio.Reader
 	sum hash.Hash
 }
 
-// NewSummed reads such a file from its beginning.
+// NewSummed returns a Summed for r, which must be at the start of the file.
 func NewSummed(r io.Reader) *Summed {
 	return &Summed{bufio.NewReaderSize(r, 1<<20), sha256.New()}
 }
@@ -124,7 +122,7 @@ func (s *Summed) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// ReadByte is what reading a length asks for.
+// ReadByte implements io.ByteReader, which protodelim requires.
 func (s *Summed) ReadByte() (byte, error) {
 	b, err := s.r.ReadByte()
 	if err == nil {
@@ -133,14 +131,14 @@ func (s *Summed) ReadByte() (byte, error) {
 	return b, err
 }
 
-// Begins says that what is next is magic.
+// Begins reads the next bytes, and reports whether they equal magic.
 func (s *Summed) Begins(magic string) bool {
 	b := make([]byte, len(magic))
 	_, err := io.ReadFull(s, b)
 	return err == nil && string(b) == magic
 }
 
-// Message reads the next one, of at most so many bytes.
+// Message reads the next message into m, and fails if it is larger than most bytes.
 func (s *Summed) Message(m proto.Message, most int64) error {
 	err := protodelim.UnmarshalOptions{MaxSize: most}.UnmarshalFrom(s, m)
 	if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
@@ -149,7 +147,7 @@ func (s *Summed) Message(m proto.Message, most int64) error {
 	return err
 }
 
-// Ends says that nothing follows but the sum, and that it is right.
+// Ends reports whether the rest of the file is exactly the correct checksum.
 func (s *Summed) Ends() bool {
 	want := s.sum.Sum(nil)
 	got := make([]byte, len(want)+1)

@@ -10,13 +10,12 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// A backup gives back the state that it was made of; what is cut, changed or longer
-// gives an error, and never another state.
+// A backup restores the exact state. A truncated, modified or extended file is an error.
 func TestBackupIsWholeOrRefused(t *testing.T) {
 	d := newDriver()
-	d.boot(1)
+	d.bootHost(1)
 	for _, name := range []string{"a", "b", "c"} {
-		d.request(createOp(name, 64, 0))
+		d.sendRequest(createOp(name, 64, 0))
 	}
 	var file bytes.Buffer
 	if err := d.WriteBackup(&file, &logv1.BackupHeader{Version: "v"}); err != nil {
@@ -59,7 +58,7 @@ func TestServerWithoutVMsRestoresCluster(t *testing.T) {
 	node := &logv1.AddNodeOp{Name: "witness", Address: "witness:1", Server: true, Level: d.Settings().GetLevel()}
 	d.must(t, &logv1.Command{Op: &logv1.Command_AddNode{AddNode: node}})
 	id := d.NodeByName("witness").Id
-	accepted(t, d.apply(&logv1.Command{Op: &logv1.Command_Restore{Restore: &logv1.RestoreOp{NodeId: id, Node: node}}}))
+	wantAccepted(t, d.applyNext(&logv1.Command{Op: &logv1.Command_Restore{Restore: &logv1.RestoreOp{NodeId: id, Node: node}}}))
 	if n := d.Node(id); n.GetHost() != nil || n.GetServer() != logv1.ServerState_SERVER_STATE_JOINING {
 		t.Error(n)
 	}

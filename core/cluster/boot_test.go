@@ -8,27 +8,26 @@ import (
 )
 
 func (d *driver) bootAs(node uint64, boot, machine string) {
-	f := facts()
+	f := defaultFacts()
 	if machine != "" {
 		f.MachineIds = []string{"dmi:" + machine}
 	}
-	d.apply(&logv1.Command{Op: &logv1.Command_HostBoot{HostBoot: &logv1.HostBootOp{
+	d.applyNext(&logv1.Command{Op: &logv1.Command_HostBoot{HostBoot: &logv1.HostBootOp{
 		NodeId: node, BootId: boot, Epoch: d.Node(node).Host.Epoch, Facts: f,
 	}}})
 }
 
 func (d *driver) fenceHost(node uint64, long bool) {
-	d.apply(&logv1.Command{Op: &logv1.Command_Fence{Fence: &logv1.FenceOp{WaitedNs: 1 << 60,
+	d.applyNext(&logv1.Command{Op: &logv1.Command_Fence{Fence: &logv1.FenceOp{WaitedNs: 1 << 60,
 		NodeId: node, Epoch: d.Node(node).Host.Epoch, Term: d.term, Long: long,
 	}}})
 }
 
-// A host removes the files of another incarnation: those of a VM that waits for
-// its host must come through the host's reboot.
-func TestARebootKeepsTheIncarnation(t *testing.T) {
+// A host removes the files of other incarnations, so a VM must keep its incarnation across a reboot.
+func TestRebootKeepsIncarnation(t *testing.T) {
 	d := newDriver()
 	d.bootAs(FirstID, "b1", "m")
-	d.request(createOp("a", 64, 2))
+	d.sendRequest(createOp("a", 64, 2))
 	before := d.VM("a").Placement
 	d.fenceHost(FirstID, false)
 	d.bootAs(FirstID, "b2", "m")
@@ -38,8 +37,8 @@ func TestARebootKeepsTheIncarnation(t *testing.T) {
 	}
 }
 
-// What no lease binds may live on the original of a clone for ever.
-func TestACloneGetsNoEpochWhileSomethingIsUnbound(t *testing.T) {
+// A VM without a lease may run on the original machine indefinitely.
+func TestClonedHostIsRefusedWhileVMHasNoLease(t *testing.T) {
 	for _, test := range []struct {
 		machine       string
 		voters        []uint64
@@ -48,8 +47,7 @@ func TestACloneGetsNoEpochWhileSomethingIsUnbound(t *testing.T) {
 		{"m", []uint64{2, 3, 4}, 2, 2},
 		{"another", []uint64{2, 3, 4}, 1, 1},
 		{"", []uint64{2, 3, 4}, 1, 1},
-		// The whole cluster is on its disk: a clone of it asks nobody. It must come
-		// back from a reboot.
+		// The only voter must recover from a reboot. A clone of it would be a separate cluster anyway.
 		{"another", []uint64{FirstID}, 1, 2},
 		{"", []uint64{FirstID}, 2, 2},
 	} {
@@ -57,7 +55,7 @@ func TestACloneGetsNoEpochWhileSomethingIsUnbound(t *testing.T) {
 		d.index++
 		d.Reconfigure(d.index, d.term, test.voters, nil)
 		d.bootAs(FirstID, "b1", "m")
-		d.request(createOp("a", 64, 1))
+		d.sendRequest(createOp("a", 64, 1))
 		d.fenceHost(FirstID, false)
 		d.bootAs(FirstID, "b2", test.machine)
 		if h := d.Node(FirstID).Host; h.Epoch != test.short {
@@ -71,13 +69,13 @@ func TestACloneGetsNoEpochWhileSomethingIsUnbound(t *testing.T) {
 	}
 }
 
-// What has the long lease may live on the original until that has ended.
-func TestACloneWaitsForTheLongWindow(t *testing.T) {
+// A VM with a long lease may run on the original machine until that lease expires.
+func TestClonedHostWaitsForLongWindow(t *testing.T) {
 	for _, machine := range []string{"", "another"} {
 		d := newDriver()
 		d.bootAs(FirstID, "b1", "m")
-		d.request(&logv1.Command{Op: &logv1.Command_AddNode{AddNode: &logv1.AddNodeOp{Name: "n2", Address: "a", Host: true, Level: 1}}})
-		d.request(createOp("a", 64, 2))
+		d.sendRequest(&logv1.Command{Op: &logv1.Command_AddNode{AddNode: &logv1.AddNodeOp{Name: "n2", Address: "a", Host: true, Level: 1}}})
+		d.sendRequest(createOp("a", 64, 2))
 		d.fenceHost(FirstID, false)
 		d.bootAs(FirstID, "b2", machine)
 		if h := d.Node(FirstID).Host; h.Epoch != 1 {
@@ -101,16 +99,15 @@ func (d *driver) eventsOf(kind string) (n int) {
 	return n
 }
 
-// A boot that asks in vain gets one event of a kind, however often it asks, and
-// what is kept of such boots is bounded.
-func TestARefusedBootIsToldOfOnce(t *testing.T) {
+// A refused boot gets one event per kind, however often it asks. The list of such boots is bounded.
+func TestRefusedBootAddsOneEvent(t *testing.T) {
 	d := newDriver()
 	d.index++
 	d.Reconfigure(d.index, d.term, []uint64{2, 3, 4}, nil)
 	d.bootAs(FirstID, "b1", "m")
-	d.request(createOp("a", 64, 1))
+	d.sendRequest(createOp("a", 64, 1))
 	clone := func(boot string) {
-		d.apply(&logv1.Command{Op: &logv1.Command_Clone{Clone: &logv1.CloneOp{NodeId: FirstID, BootId: boot, Epoch: 1}}})
+		d.applyNext(&logv1.Command{Op: &logv1.Command_Clone{Clone: &logv1.CloneOp{NodeId: FirstID, BootId: boot, Epoch: 1}}})
 	}
 	for range 3 {
 		clone("b2")
@@ -127,7 +124,7 @@ func TestARefusedBootIsToldOfOnce(t *testing.T) {
 	for i := range 20 {
 		clone(fmt.Sprint("c", i))
 	}
-	if k := len(d.Node(FirstID).Host.RefusedBoots); k != mostRefused {
+	if k := len(d.Node(FirstID).Host.RefusedBoots); k != maxRefusedBoots {
 		t.Errorf("%d boots are kept", k)
 	}
 }

@@ -18,9 +18,9 @@ import (
 // keptKernels is how many kernels for container images the cluster keeps.
 const keptKernels = 4
 
-// effective returns a spec with what its container image stands for: for the VM that has it
-// already (nil: a new one), that does not change.
-func (s *State) effective(spec *logv1.VMSpec, old *logv1.VM) (*logv1.VMSpec, *logv1.Response) {
+// resolveContainer returns spec with its container reference replaced by the image's files and a
+// kernel. An existing VM keeps its image and kernel. old is nil for a new VM.
+func (s *State) resolveContainer(spec *logv1.VMSpec, old *logv1.VM) (*logv1.VMSpec, *logv1.Response) {
 	c := spec.GetContainer()
 	if c == nil {
 		return spec, nil
@@ -49,7 +49,7 @@ func (s *State) effective(spec *logv1.VMSpec, old *logv1.VM) (*logv1.VMSpec, *lo
 	if len(next.GetImage().Program.Argv) == 0 {
 		return nil, refuseField("spec.container.args", text.ContainerHasNoCommand, c.Reference)
 	}
-	if err := vmspec.ValidateVM("a", next); err != nil { // the image says the rest
+	if err := vmspec.ValidateVM("a", next); err != nil { // the values from the image are not validated yet
 		return nil, &logv1.Response{Error: err}
 	}
 	return next, nil
@@ -72,12 +72,12 @@ func (s *State) Image(name string) (found *logv1.ArtifactRecord) {
 
 // Kernels returns the kernels for VMs with container images. New VMs get the first one.
 func (s *State) Kernels() []*logv1.GuestKernel {
-	return get[*logv1.GuestKernels](s, kernelsKey).GetKernels()
+	return getRecord[*logv1.GuestKernels](s, kernelsKey).GetKernels()
 }
 
 func (s *State) addContainer(e *entry, op *logv1.AddContainerOp) *logv1.Response {
 	if op.Container == nil {
-		return &logv1.Response{Error: invalid("container", text.ContainerEmpty)}
+		return &logv1.Response{Error: invalidField("container", text.ContainerEmpty)}
 	}
 	if err := vmspec.ValidateContainer("container", op.Container); err != nil {
 		return &logv1.Response{Error: err}
@@ -88,7 +88,7 @@ func (s *State) addContainer(e *entry, op *logv1.AddContainerOp) *logv1.Response
 	}
 	for _, reference := range op.Container.References {
 		if was := s.Image(reference); was != nil && was.Digest != op.Digest {
-			s.unname(e, was, reference)
+			s.removeImageName(e, was, reference)
 		}
 	}
 	r := clone(old)
@@ -102,8 +102,8 @@ func (s *State) addContainer(e *entry, op *logv1.AddContainerOp) *logv1.Response
 	return artifactResponse(r)
 }
 
-// unname takes a name from an image.
-func (s *State) unname(e *entry, image *logv1.ArtifactRecord, name string) *logv1.ArtifactRecord {
+// removeImageName removes a name or reference from an image, and stores the image.
+func (s *State) removeImageName(e *entry, image *logv1.ArtifactRecord, name string) *logv1.ArtifactRecord {
 	r := clone(image)
 	if r.Name == name {
 		r.Name = ""
@@ -129,7 +129,7 @@ func (s *State) deleteImage(e *entry, op *logv1.DeleteImageOp) *logv1.Response {
 		if !slices.Contains(names, name) {
 			name, _ = vmspec.ImageReference("", name)
 		}
-		return artifactResponse(s.unname(e, image, name))
+		return artifactResponse(s.removeImageName(e, image, name))
 	}
 	if image.References > 0 {
 		if users := s.ImageUsers(5)[image.Digest]; len(users) > 0 {
@@ -138,14 +138,14 @@ func (s *State) deleteImage(e *entry, op *logv1.DeleteImageOp) *logv1.Response {
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.ImageNeeded, op.Name)
 	}
 	s.forgetArtifact(e, image)
-	s.event(e, "ImageDeleted", "", "", text.ImageDeleted.With(op.Name))
+	s.addEvent(e, "ImageDeleted", "", "", text.ImageDeleted.With(op.Name))
 	return artifactResponse(image)
 }
 
 // forgetArtifact removes the record of an artifact. Nodes then delete their copies.
 func (s *State) forgetArtifact(e *entry, a *logv1.ArtifactRecord) {
-	s.del(artifactKey(a.Digest))
-	s.bury(e, &logv1.Removed{Kind: logv1.Kind_KIND_IMAGE, Uid: a.Digest, Name: a.Name})
+	s.deleteRecord(artifactKey(a.Digest))
+	s.addTombstone(e, &logv1.Removed{Kind: logv1.Kind_KIND_IMAGE, Uid: a.Digest, Name: a.Name})
 }
 
 // ImageUsers returns, for the digest of each artifact, the names of the first VMs whose present or
@@ -153,9 +153,9 @@ func (s *State) forgetArtifact(e *entry, a *logv1.ArtifactRecord) {
 func (s *State) ImageUsers(most int) map[string][]string {
 	users := map[string][]string{}
 	s.VMs("", func(vm *logv1.VM) bool {
-		needed := inputs(vm.Spec, vm.Pins)
+		needed := inputArtifacts(vm.Spec, vm.Pins)
 		for _, g := range s.History(vm.Name) {
-			needed = append(needed, inputs(g.Spec, g.Pins)...)
+			needed = append(needed, inputArtifacts(g.Spec, g.Pins)...)
 		}
 		for _, a := range needed {
 			if names := users[a.Digest]; len(names) < most && !slices.Contains(names, vm.Name) {
@@ -178,11 +178,11 @@ func (s *State) setKernel(e *entry, op *logv1.SetKernelOp) *logv1.Response {
 		if err := vmspec.ValidateKernel(k); err != nil {
 			return &logv1.Response{Error: err}
 		}
-		if resp := s.missing(kernelFiles(k)); resp != nil {
+		if resp := s.checkArtifacts(kernelFiles(k)); resp != nil {
 			return resp
 		}
 		k = clone(k)
-		k.CreateTime, k.Pinned = e.time(), same >= 0 && old[same].Pinned
+		k.CreateTime, k.Pinned = e.wallTime(), same >= 0 && old[same].Pinned
 		next = append(slices.DeleteFunc(next, func(o *logv1.GuestKernel) bool { return o.Version == k.Version }), k)
 	case len(old) == 0:
 		return refuse(logv1.ErrorCode_ERROR_CODE_NOT_FOUND, text.GuestKernelMissing)
@@ -204,14 +204,14 @@ func (s *State) setKernel(e *entry, op *logv1.SetKernelOp) *logv1.Response {
 	})
 	next = next[:min(len(next), keptKernels)]
 	for _, o := range next {
-		s.refer(e, kernelFiles(o), +1)
+		s.addReferences(e, kernelFiles(o), +1)
 	}
-	s.put(kernelsKey, &logv1.GuestKernels{Kernels: next})
+	s.putRecord(kernelsKey, &logv1.GuestKernels{Kernels: next})
 	for _, o := range old {
-		s.refer(e, kernelFiles(o), -1)
+		s.addReferences(e, kernelFiles(o), -1)
 	}
 	if len(old) == 0 || old[0].Version != next[0].Version {
-		s.event(e, "KernelSet", "", "", text.KernelSet.With(next[0].Version))
+		s.addEvent(e, "KernelSet", "", "", text.KernelSet.With(next[0].Version))
 	}
 	return &logv1.Response{Result: &logv1.Response_Kernel{Kernel: next[0]}}
 }

@@ -10,14 +10,14 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// containers is a state with a host, a kernel, and the image web:1.
+// containers is a single-node state for tests of container images.
 type containers struct {
 	t     *testing.T
 	s     *State
 	index uint64
 }
 
-func (c *containers) apply(cmd *logv1.Command) *logv1.Response {
+func (c *containers) applyNext(cmd *logv1.Command) *logv1.Response {
 	c.index++
 	cmd.LoggedTime = c.index
 	return c.s.Apply(c.index, 1, cmd)
@@ -25,30 +25,30 @@ func (c *containers) apply(cmd *logv1.Command) *logv1.Response {
 
 func (c *containers) must(cmd *logv1.Command) *logv1.Response {
 	c.t.Helper()
-	r := c.apply(cmd)
+	r := c.applyNext(cmd)
 	if r.GetError() != nil {
 		c.t.Fatalf("%v: %v", cmd, r.Error)
 	}
 	return r
 }
 
-func (c *containers) file(letter string) *logv1.Artifact {
+func (c *containers) addFile(letter string) *logv1.Artifact {
 	a := &logv1.Artifact{Digest: strings.Repeat(letter, 64), Size: 3 << 20}
 	c.must(&logv1.Command{Op: &logv1.Command_Announce{Announce: &logv1.AnnounceOp{Digest: a.Digest, Size: a.Size, NodeId: 1}}})
 	return a
 }
 
-func (c *containers) create(name string, image *logv1.ContainerImage) *logv1.Response {
-	return c.apply(&logv1.Command{Op: &logv1.Command_CreateVm{CreateVm: &logv1.CreateVMOp{
+func (c *containers) createVM(name string, image *logv1.ContainerImage) *logv1.Response {
+	return c.applyNext(&logv1.Command{Op: &logv1.Command_CreateVm{CreateVm: &logv1.CreateVMOp{
 		Name: name, Spec: &logv1.VMSpec{Source: &logv1.VMSpec_Container{Container: image}}}}})
 }
 
-func (c *containers) image(digest string, config *logv1.ContainerConfig) *logv1.Response {
-	return c.apply(&logv1.Command{Op: &logv1.Command_AddContainer{AddContainer: &logv1.AddContainerOp{Digest: digest, Container: config}}})
+func (c *containers) addImage(digest string, config *logv1.ContainerConfig) *logv1.Response {
+	return c.applyNext(&logv1.Command{Op: &logv1.Command_AddContainer{AddContainer: &logv1.AddContainerOp{Digest: digest, Container: config}}})
 }
 
-func (c *containers) delete(name string) *logv1.Response {
-	return c.apply(&logv1.Command{Op: &logv1.Command_DeleteImage{DeleteImage: &logv1.DeleteImageOp{Name: name}}})
+func (c *containers) deleteImage(name string) *logv1.Response {
+	return c.applyNext(&logv1.Command{Op: &logv1.Command_DeleteImage{DeleteImage: &logv1.DeleteImageOp{Name: name}}})
 }
 
 func newContainers(t *testing.T) *containers {
@@ -58,28 +58,28 @@ func newContainers(t *testing.T) *containers {
 	return c
 }
 
-func (c *containers) kernel() {
+func (c *containers) addKernel() {
 	c.must(&logv1.Command{Op: &logv1.Command_SetKernel{SetKernel: &logv1.SetKernelOp{Kernel: &logv1.GuestKernel{
-		Version: "6.1", Kernel: c.file("a"), Initrd: c.file("b")}}}})
+		Version: "6.1", Kernel: c.addFile("a"), Initrd: c.addFile("b")}}}})
 }
 
 func TestContainerImageIsLookedUpOnce(t *testing.T) {
 	c := newContainers(t)
-	if r := c.create("web", &logv1.ContainerImage{Reference: "web"}); r.GetError().GetReason() != "ContainerMissing" {
+	if r := c.createVM("web", &logv1.ContainerImage{Reference: "web"}); r.GetError().GetReason() != "ContainerMissing" {
 		t.Fatalf("an image that the cluster does not have: %v", r)
 	}
-	root := c.file("1")
+	root := c.addFile("1")
 	config := &logv1.ContainerConfig{
 		References: []string{"web:latest"}, Entrypoint: []string{"/entry"}, Command: []string{"serve"}, Env: map[string]string{"A": "1", "B": "1"}, User: "www",
 	}
-	if r := c.image(root.Digest, config); r.GetError() != nil {
+	if r := c.addImage(root.Digest, config); r.GetError() != nil {
 		t.Fatal(r)
 	}
-	if r := c.create("web", &logv1.ContainerImage{Reference: "docker.io/library/web"}); r.GetError().GetReason() != "GuestKernelMissing" {
+	if r := c.createVM("web", &logv1.ContainerImage{Reference: "docker.io/library/web"}); r.GetError().GetReason() != "GuestKernelMissing" {
 		t.Fatalf("without a kernel: %v", r)
 	}
-	c.kernel()
-	vm := c.create("web", &logv1.ContainerImage{Reference: "docker.io/library/web", Args: []string{"-v"}, Env: map[string]string{"B": "2"}}).GetVm()
+	c.addKernel()
+	vm := c.createVM("web", &logv1.ContainerImage{Reference: "docker.io/library/web", Args: []string{"-v"}, Env: map[string]string{"B": "2"}}).GetVm()
 	image := vm.GetSpec().GetImage()
 	p := image.GetProgram()
 	if !slices.Equal(p.GetArgv(), []string{"/entry", "-v"}) || !maps.Equal(p.GetEnv(), map[string]string{"A": "1", "B": "2"}) || p.GetUser() != "www" {
@@ -93,7 +93,7 @@ func TestContainerImageIsLookedUpOnce(t *testing.T) {
 	}
 
 	// The name belongs to another image now. The VM keeps its own, also with another spec.
-	if r := c.image(c.file("2").Digest, config); r.GetError() != nil {
+	if r := c.addImage(c.addFile("2").Digest, config); r.GetError() != nil {
 		t.Fatal(r)
 	}
 	if refs := c.s.Artifact(root.Digest).Container.References; len(refs) != 0 {
@@ -103,53 +103,53 @@ func TestContainerImageIsLookedUpOnce(t *testing.T) {
 	if s := r.GetVm().GetSpec(); s.GetVcpus() != 2 || s.GetImage().GetDisks()[0].GetSource().GetDigest() != root.Digest {
 		t.Errorf("the updated spec is %v", s)
 	}
-	if r := c.create("next", &logv1.ContainerImage{Reference: "web"}); r.GetVm().GetSpec().GetImage().GetDisks()[0].GetSource().GetDigest() != strings.Repeat("2", 64) {
+	if r := c.createVM("next", &logv1.ContainerImage{Reference: "web"}); r.GetVm().GetSpec().GetImage().GetDisks()[0].GetSource().GetDigest() != strings.Repeat("2", 64) {
 		t.Errorf("the next VM is %v", r)
 	}
 }
 
 func TestImageInUseIsNotDeleted(t *testing.T) {
 	c := newContainers(t)
-	c.kernel()
-	root := c.file("1")
-	c.image(root.Digest, &logv1.ContainerConfig{References: []string{"web:1", "web:latest"}, Command: []string{"/web"}})
-	if r := c.create("a", &logv1.ContainerImage{Reference: "web"}); r.GetError() != nil {
+	c.addKernel()
+	root := c.addFile("1")
+	c.addImage(root.Digest, &logv1.ContainerConfig{References: []string{"web:1", "web:latest"}, Command: []string{"/web"}})
+	if r := c.createVM("a", &logv1.ContainerImage{Reference: "web"}); r.GetError() != nil {
 		t.Fatal(r)
 	}
-	if r := c.delete("web"); r.GetError() != nil || c.s.Image("web") != nil || c.s.Image("web:1") == nil {
+	if r := c.deleteImage("web"); r.GetError() != nil || c.s.Image("web") != nil || c.s.Image("web:1") == nil {
 		t.Errorf("one of two names was not removed: %v", r)
 	}
-	if r := c.delete("web:1"); r.GetError().GetReason() != "ImageInUse" || r.GetError().GetArgs()[1] != "a" {
+	if r := c.deleteImage("web:1"); r.GetError().GetReason() != "ImageInUse" || r.GetError().GetArgs()[1] != "a" {
 		t.Errorf("an image in use: %v", r)
 	}
 	c.must(&logv1.Command{Op: &logv1.Command_DeleteVm{DeleteVm: &logv1.DeleteVMOp{Name: "a"}}})
-	if r := c.delete("web:1"); r.GetError() != nil || c.s.Artifact(root.Digest) != nil {
+	if r := c.deleteImage("web:1"); r.GetError() != nil || c.s.Artifact(root.Digest) != nil {
 		t.Errorf("an unused image: %v", r)
 	}
-	if r := c.delete("sha256:" + strings.Repeat("a", 64)); r.GetError().GetReason() != "ImageNeeded" {
+	if r := c.deleteImage("sha256:" + strings.Repeat("a", 64)); r.GetError().GetReason() != "ImageNeeded" {
 		t.Errorf("the kernel: %v", r)
 	}
 }
 
 func TestLayersAreOvercommitted(t *testing.T) {
 	c := newContainers(t)
-	c.kernel()
-	c.image(c.file("1").Digest, &logv1.ContainerConfig{References: []string{"web:latest"}, Command: []string{"/web"}})
-	vm := c.create("a", &logv1.ContainerImage{Reference: "web", SizeMib: 1000}).GetVm()
-	if got := c.s.need(vm.GetSpec()).DiskMiB; got != 3+100 {
+	c.addKernel()
+	c.addImage(c.addFile("1").Digest, &logv1.ContainerConfig{References: []string{"web:latest"}, Command: []string{"/web"}})
+	vm := c.createVM("a", &logv1.ContainerImage{Reference: "web", SizeMib: 1000}).GetVm()
+	if got := c.s.specNeed(vm.GetSpec()).DiskMiB; got != 3+100 {
 		t.Errorf("the VM needs %d MiB on its host, want its image and a tenth of its layer", got)
 	}
 }
 
 func TestKernelsAreKeptWhileTheyAreListed(t *testing.T) {
 	c := newContainers(t)
-	c.kernel()
+	c.addKernel()
 	for _, n := range []string{"6.2", "6.3", "6.4", "6.5"} {
 		c.must(&logv1.Command{Op: &logv1.Command_SetKernel{SetKernel: &logv1.SetKernelOp{Kernel: &logv1.GuestKernel{
-			Version: n, Kernel: c.file(n[2:]), Initrd: c.file("b")}}}})
+			Version: n, Kernel: c.addFile(n[2:]), Initrd: c.addFile("b")}}}})
 	}
 	set := func(version string) *logv1.Response {
-		return c.apply(&logv1.Command{Op: &logv1.Command_SetKernel{SetKernel: &logv1.SetKernelOp{Kernel: &logv1.GuestKernel{Version: version}}}})
+		return c.applyNext(&logv1.Command{Op: &logv1.Command_SetKernel{SetKernel: &logv1.SetKernelOp{Kernel: &logv1.GuestKernel{Version: version}}}})
 	}
 	if r := set("6.1"); r.GetError().GetReason() != "GuestKernelNotFound" || c.s.Artifact(strings.Repeat("a", 64)).References != 0 {
 		t.Errorf("the oldest kernel is still there: %v", r)
@@ -166,7 +166,7 @@ func TestKernelsAreKeptWhileTheyAreListed(t *testing.T) {
 
 func TestNewVMsGetNewestKernelUnlessOneIsPinned(t *testing.T) {
 	c := newContainers(t)
-	file := c.file("a")
+	file := c.addFile("a")
 	for i, step := range []struct{ store, pin, want string }{
 		{store: "6.9", want: "6.9"}, {store: "6.1", want: "6.9"}, {store: "6.12", want: "6.12"},
 		{pin: "6.12", want: "6.12"}, {store: "6.12", want: "6.12"}, {store: "7.0", want: "6.12"}, {want: "7.0"},
@@ -185,8 +185,8 @@ func TestNewVMsGetNewestKernelUnlessOneIsPinned(t *testing.T) {
 func TestVolumePathsOfImageBecomeVolumes(t *testing.T) {
 	for _, temporary := range []bool{false, true} {
 		c := newContainers(t)
-		c.kernel()
-		c.image(c.file("1").Digest, &logv1.ContainerConfig{References: []string{"db:latest"}, Command: []string{"/db"}, Volumes: []string{"/data", "/data/", "/log", "/own", "/sys/fs/cgroup"}})
+		c.addKernel()
+		c.addImage(c.addFile("1").Digest, &logv1.ContainerConfig{References: []string{"db:latest"}, Command: []string{"/db"}, Volumes: []string{"/data", "/data/", "/log", "/own", "/sys/fs/cgroup"}})
 		c.must(&logv1.Command{Op: &logv1.Command_CreateVolume{CreateVolume: &logv1.CreateVolumeOp{Name: "own", Spec: &logv1.VolumeSpec{SizeMib: 1}}}})
 		wantVolumes := func(when string, want int) {
 			t.Helper()

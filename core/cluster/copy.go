@@ -8,14 +8,15 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// A record is never changed: who wants another one copies it, changes the copy,
-// and puts that.
+// Stored records are immutable. To change one, copy it, modify the copy, and store that with
+// putRecord. A function that modifies a VM, node or volume must be given such a copy.
 //
-// What nearly every entry copies shares with the record whatever is replaced as
-// a whole when it changes (a spec, pins, a status, a migration, facts,
-// a drain, tags). Its own are the message
-// itself, its lists, a VM's placement and runner, a host's state and ledger:
-// these may be changed in place. Who changes anything else uses clone.
+// copyVM, copyNode and copyMeta are shallow, because nearly every entry calls them. A copy shares
+// the spec, pins, status, migration, facts, drain and tags with the original: replace those as a
+// whole, or use clone. These parts may be modified in place:
+//   - the message itself, and the lists of a VM or host
+//   - the placement and runner of a VM
+//   - the state and allocated resources of a host
 
 func copyVM(vm *logv1.VM) *logv1.VM {
 	c := &logv1.VM{
@@ -71,5 +72,5 @@ func copyMeta(m *logv1.Meta) *logv1.Meta {
 	}
 }
 
-// clone copies all of a message.
+// clone returns a deep copy of m.
 func clone[M proto.Message](m M) M { return proto.Clone(m).(M) }

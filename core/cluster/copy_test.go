@@ -9,8 +9,8 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// fill gives every field of a message a value that is not zero.
-func fill(m protoreflect.Message, depth int) {
+// fillFields gives every field of a message a value that is not zero.
+func fillFields(m protoreflect.Message, depth int) {
 	fields := m.Descriptor().Fields()
 	for i := range fields.Len() {
 		f := fields.Get(i)
@@ -19,21 +19,21 @@ func fill(m protoreflect.Message, depth int) {
 		case f.IsMap():
 			v := m.Mutable(f).Map()
 			if f.MapValue().Kind() != protoreflect.MessageKind {
-				v.Set(nonzero(f.MapKey()).MapKey(), nonzero(f.MapValue()))
+				v.Set(nonzeroValue(f.MapKey()).MapKey(), nonzeroValue(f.MapValue()))
 			}
 		case f.IsList() && f.Kind() == protoreflect.MessageKind:
-			fill(m.Mutable(f).List().AppendMutable().Message(), depth+1)
+			fillFields(m.Mutable(f).List().AppendMutable().Message(), depth+1)
 		case f.IsList():
-			m.Mutable(f).List().Append(nonzero(f))
+			m.Mutable(f).List().Append(nonzeroValue(f))
 		case f.Kind() == protoreflect.MessageKind:
-			fill(m.Mutable(f).Message(), depth+1)
+			fillFields(m.Mutable(f).Message(), depth+1)
 		default:
-			m.Set(f, nonzero(f))
+			m.Set(f, nonzeroValue(f))
 		}
 	}
 }
 
-func nonzero(f protoreflect.FieldDescriptor) protoreflect.Value {
+func nonzeroValue(f protoreflect.FieldDescriptor) protoreflect.Value {
 	switch f.Kind() {
 	case protoreflect.BoolKind:
 		return protoreflect.ValueOfBool(true)
@@ -55,13 +55,13 @@ func nonzero(f protoreflect.FieldDescriptor) protoreflect.Value {
 	return protoreflect.ValueOfUint64(1)
 }
 
-// whole names the fields that a copy lacks.
-func whole(t *testing.T, m, c protoreflect.Message) {
+// checkCopied reports an error for each field of m that differs in the copy c.
+func checkCopied(t *testing.T, m, c protoreflect.Message) {
 	m.Range(func(f protoreflect.FieldDescriptor, v protoreflect.Value) bool {
 		switch {
 		case v.Equal(c.Get(f)):
 		case f.Kind() == protoreflect.MessageKind && !f.IsList() && !f.IsMap() && c.Has(f):
-			whole(t, v.Message(), c.Get(f).Message())
+			checkCopied(t, v.Message(), c.Get(f).Message())
 		default:
 			t.Errorf("%s is not copied: see copy.go", f.FullName())
 		}
@@ -69,16 +69,15 @@ func whole(t *testing.T, m, c protoreflect.Message) {
 	})
 }
 
-// A copy has every field that there is, and what may be changed in it changes
-// nothing in the record.
-func TestCopiesAreWhole(t *testing.T) {
+// A copy has every field, and modifying its mutable parts does not affect the original.
+func TestCopiesHaveAllFields(t *testing.T) {
 	vm, node, meta := &logv1.VM{}, &logv1.Node{}, &logv1.Meta{}
 	for _, m := range []proto.Message{vm, node, meta} {
-		fill(m.ProtoReflect(), 0)
+		fillFields(m.ProtoReflect(), 0)
 	}
-	whole(t, vm.ProtoReflect(), copyVM(vm).ProtoReflect())
-	whole(t, node.ProtoReflect(), copyNode(node).ProtoReflect())
-	whole(t, meta.ProtoReflect(), copyMeta(meta).ProtoReflect())
+	checkCopied(t, vm.ProtoReflect(), copyVM(vm).ProtoReflect())
+	checkCopied(t, node.ProtoReflect(), copyNode(node).ProtoReflect())
+	checkCopied(t, meta.ProtoReflect(), copyMeta(meta).ProtoReflect())
 	oldVM, oldNode := clone(vm), clone(node)
 	v, n := copyVM(vm), copyNode(node)
 	for _, m := range []proto.Message{v.Placement, v.Runner, n.Host.Allocated} {

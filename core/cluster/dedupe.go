@@ -26,8 +26,7 @@ import (
 // the user with the most of them loses the oldest.
 const maxRemembered = 200_000
 
-// RequestRevision returns the revision in a request id. It reports false for an id
-// that isn't in its canonical form.
+// RequestRevision returns the revision in a request id, or false if the id is not in canonical form.
 func RequestRevision(id string) (revision uint64, ok bool) {
 	digits, random, _ := strings.Cut(id, "-")
 	revision, err := strconv.ParseUint(digits, 10, 64)
@@ -40,12 +39,12 @@ func dedupeKey(cmd *logv1.Command) string {
 	return dedupePrefix + cmd.GetPrincipal() + "\x00" + cmd.GetRequestId()
 }
 
-// recall returns the first answer to a repeated request, or nil for an unknown one.
-func (s *State) recall(cmd *logv1.Command) *logv1.Response {
+// recallAnswer returns the first answer to a repeated request, or nil for an unknown one.
+func (s *State) recallAnswer(cmd *logv1.Command) *logv1.Response {
 	if cmd.GetRequestId() == "" {
 		return nil
 	}
-	d := get[*logv1.DedupeRecord](s, dedupeKey(cmd))
+	d := getRecord[*logv1.DedupeRecord](s, dedupeKey(cmd))
 	switch {
 	case d == nil:
 		return nil
@@ -60,16 +59,16 @@ func (s *State) recall(cmd *logv1.Command) *logv1.Response {
 	return resp
 }
 
-// expired refuses an unknown request that may have been executed before, and one
-// whose revision is not below the index of its own entry. The client of the second
-// is faulty, or knew the cluster before a restore.
-func (s *State) expired(e *entry) *logv1.Response {
+// checkRequestID refuses a request without a stored answer if it may have been executed before. An
+// id whose revision is not below the entry's index is refused too. Such an id comes from a faulty
+// client, or from before a restore.
+func (s *State) checkRequestID(e *entry) *logv1.Response {
 	id := e.cmd.GetRequestId()
 	if id == "" {
 		return nil
 	}
 	revision, ok := RequestRevision(id)
-	floor := max(s.meta.Restored, get[*logv1.DedupeFloor](s, floorPrefix+e.cmd.GetPrincipal()).GetIndex())
+	floor := max(s.meta.Restored, getRecord[*logv1.DedupeFloor](s, floorPrefix+e.cmd.GetPrincipal()).GetIndex())
 	switch {
 	case !ok:
 		return refuse(logv1.ErrorCode_ERROR_CODE_INVALID, text.RequestIDInvalid)
@@ -81,7 +80,7 @@ func (s *State) expired(e *entry) *logv1.Response {
 	return nil
 }
 
-func (s *State) remember(cmd *logv1.Command, resp *logv1.Response) {
+func (s *State) rememberAnswer(cmd *logv1.Command, resp *logv1.Response) {
 	if cmd.GetRequestId() == "" {
 		return
 	}
@@ -90,15 +89,14 @@ func (s *State) remember(cmd *logv1.Command, resp *logv1.Response) {
 		text.Strip(resp.Error)
 	}
 	key := dedupeKey(cmd)
-	s.put(key, &logv1.DedupeRecord{
+	s.putRecord(key, &logv1.DedupeRecord{
 		Key: key[len(dedupePrefix):], PayloadHash: cmd.PayloadHash, Response: resp,
 		LoggedTime: s.meta.LoggedTime, Index: s.meta.Applied,
 	})
 }
 
-// forget drops answers that are older than the window, or too many. It drops a few
-// at a time.
-func (s *State) forget() {
+// expireAnswers drops a few answers that are older than the window or exceed maxRemembered.
+func (s *State) expireAnswers() {
 	window := uint64(s.meta.GetSettings().GetDedupeWindowMs()) * 1e6
 	for range 16 {
 		age, key, ok := s.idx.AnswersByAge.Min()
@@ -119,23 +117,23 @@ func (s *State) forget() {
 // of the request. With renew, the refusal of a revision that the log hasn't reached
 // is kept: a late copy of that request would be executed once the log is there.
 func (s *State) forgetAnswer(key string, renew bool) {
-	d := get[*logv1.DedupeRecord](s, key)
+	d := getRecord[*logv1.DedupeRecord](s, key)
 	user, id := splitDedupeKey(d.Key)
 	revision, _ := RequestRevision(id)
 	if renew && revision >= s.meta.Applied {
 		d = clone(d)
 		d.LoggedTime = s.meta.LoggedTime
-		s.put(key, d)
+		s.putRecord(key, d)
 		return
 	}
-	s.del(key)
+	s.deleteRecord(key)
 	floor := max(d.Index, min(revision, s.meta.Applied-1)+1)
-	if get[*logv1.DedupeFloor](s, floorPrefix+user).GetIndex() < floor {
-		s.put(floorPrefix+user, &logv1.DedupeFloor{Principal: user, Index: floor})
+	if getRecord[*logv1.DedupeFloor](s, floorPrefix+user).GetIndex() < floor {
+		s.putRecord(floorPrefix+user, &logv1.DedupeFloor{Principal: user, Index: floor})
 	}
 }
 
-// oldestOfBusiest returns the key of the oldest answer of the user who has most.
+// oldestOfBusiest returns the key of the oldest answer of the user with the most answers.
 func (s *State) oldestOfBusiest() (key string) {
 	busiest, most := "", 0
 	s.idx.AnswerCounts.Scan(func(user string, n int) bool {
@@ -160,10 +158,10 @@ func (s *State) indexAnswer(d *logv1.DedupeRecord, n int) {
 	had, _ := s.idx.AnswerCounts.Get(user)
 	if n < 0 {
 		s.idx.AnswersByAge.Delete(ageKey(d))
-		s.idx.AnswersByUser.Delete(user + "\x00" + be(d.Index))
+		s.idx.AnswersByUser.Delete(user + "\x00" + sortKey(d.Index))
 	} else {
 		s.idx.AnswersByAge.Set(ageKey(d), dedupePrefix+d.Key)
-		s.idx.AnswersByUser.Set(user+"\x00"+be(d.Index), dedupePrefix+d.Key)
+		s.idx.AnswersByUser.Set(user+"\x00"+sortKey(d.Index), dedupePrefix+d.Key)
 	}
 	if had += n; had == 0 {
 		s.idx.AnswerCounts.Delete(user)
@@ -173,11 +171,11 @@ func (s *State) indexAnswer(d *logv1.DedupeRecord, n int) {
 }
 
 // ageKey orders remembered answers, the oldest first.
-func ageKey(d *logv1.DedupeRecord) string { return be(d.LoggedTime) + be(d.Index) }
+func ageKey(d *logv1.DedupeRecord) string { return sortKey(d.LoggedTime) + sortKey(d.Index) }
 
 func loggedAt(age string) uint64 { return binary.BigEndian.Uint64([]byte(age[:8])) }
 
 func splitDedupeKey(key string) (user, id string) {
-	i := max(strings.LastIndexByte(key, 0), 0) // there is none in damaged data
+	i := max(strings.LastIndexByte(key, 0), 0) // damaged data may lack the separator
 	return key[:i], strings.TrimPrefix(key[i:], "\x00")
 }

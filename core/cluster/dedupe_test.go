@@ -18,11 +18,11 @@ const (
 
 const dedupeWindow = 600 * 1e9
 
-// as sends a request of a user under an id, and returns the code of the answer.
-func (d *driver) as(user, id string, cmd *logv1.Command) logv1.ErrorCode {
+// requestAs sends a request of a user under an id, and returns the code of the answer.
+func (d *driver) requestAs(user, id string, cmd *logv1.Command) logv1.ErrorCode {
 	cmd = proto.CloneOf(cmd)
 	cmd.Principal, cmd.RequestId = user, id
-	return d.apply(cmd).GetError().GetCode()
+	return d.applyNext(cmd).GetError().GetCode()
 }
 
 func idOf(revision uint64, n int) string { return fmt.Sprintf("%d-%032x", revision, n) }
@@ -44,18 +44,18 @@ func TestRequestRevision(t *testing.T) {
 
 func TestForgottenRequestIsRefused(t *testing.T) {
 	d := newDriver()
-	d.boot(FirstID)
+	d.bootHost(FirstID)
 	id := idOf(d.Revision(), 1)
-	d.as("ann", id, createOp("a", 64, 1))
+	d.requestAs("ann", id, createOp("a", 64, 1))
 	d.now += 2 * dedupeWindow
-	d.as("ben", idOf(d.Revision(), 2), createOp("b", 64, 1)) // forgets
-	if code := d.as("ann", id, createOp("a", 64, 1)); code != expired {
+	d.requestAs("ben", idOf(d.Revision(), 2), createOp("b", 64, 1)) // expires the first answer
+	if code := d.requestAs("ann", id, createOp("a", 64, 1)); code != expired {
 		t.Errorf("a late copy got %v", code)
 	}
-	if code := d.as("ann", idOf(d.Revision(), 3), createOp("c", 64, 1)); code != unset {
+	if code := d.requestAs("ann", idOf(d.Revision(), 3), createOp("c", 64, 1)); code != unset {
 		t.Errorf("a new request got %v", code)
 	}
-	if code := d.as("ben", idOf(1, 4), createOp("d", 64, 1)); code != unset {
+	if code := d.requestAs("ben", idOf(1, 4), createOp("d", 64, 1)); code != unset {
 		t.Errorf("a request of another user, who has no floor, got %v", code)
 	}
 }
@@ -64,55 +64,55 @@ func TestForgottenRequestIsRefused(t *testing.T) {
 // one can arrive at any time later, also when the log has reached their revision.
 func TestRefusedRequestIsNeverExecuted(t *testing.T) {
 	d := newDriver()
-	d.boot(FirstID)
+	d.bootHost(FirstID)
 	ahead := idOf(d.Revision()+20, 1)
 	for range 40 {
-		if code := d.as("ann", ahead, createOp("a", 64, 1)); code != expired {
+		if code := d.requestAs("ann", ahead, createOp("a", 64, 1)); code != expired {
 			t.Fatalf("at %d, a request with id %s got %v", d.Revision(), ahead, code)
 		}
 		d.now += dedupeWindow // each answer is forgotten, or renewed
 	}
-	if code := d.as("ann", idOf(d.Revision(), 2), createOp("a", 64, 1)); code != unset {
+	if code := d.requestAs("ann", idOf(d.Revision(), 2), createOp("a", 64, 1)); code != unset {
 		t.Errorf("the same request with a new id got %v", code)
 	}
 }
 
 func TestRestoredClusterRefusesEarlierRequests(t *testing.T) {
 	d := newDriver()
-	d.boot(FirstID)
+	d.bootHost(FirstID)
 	known, unknown := idOf(d.Revision(), 1), idOf(d.Revision(), 2)
-	d.as("ann", known, createOp("a", 64, 1))
+	d.requestAs("ann", known, createOp("a", 64, 1))
 	d.index += RestoreGap
-	d.apply(&logv1.Command{Op: &logv1.Command_Restore{Restore: &logv1.RestoreOp{
+	d.applyNext(&logv1.Command{Op: &logv1.Command_Restore{Restore: &logv1.RestoreOp{
 		Node: &logv1.AddNodeOp{Name: "n2", Address: "b", Server: true, Level: 1},
 	}}})
-	if code := d.as("ann", known, createOp("a", 64, 1)); code != unset {
+	if code := d.requestAs("ann", known, createOp("a", 64, 1)); code != unset {
 		t.Errorf("a retry that the backup has an answer for got %v", code)
 	}
-	if code := d.as("ann", unknown, createOp("b", 64, 1)); code != expired {
+	if code := d.requestAs("ann", unknown, createOp("b", 64, 1)); code != expired {
 		t.Errorf("a request from before the restore got %v", code)
 	}
-	if code := d.as("ann", idOf(d.Revision(), 3), createOp("b", 64, 1)); code != unset {
+	if code := d.requestAs("ann", idOf(d.Revision(), 3), createOp("b", 64, 1)); code != unset {
 		t.Errorf("a request from after the restore got %v", code)
 	}
 }
 
 func TestBusyUserForgetsOwnAnswers(t *testing.T) {
 	d := newDriver()
-	d.boot(FirstID)
+	d.bootHost(FirstID)
 	quiet := idOf(d.Revision(), 1)
-	d.as("quiet", quiet, createOp("a", 64, 1))
+	d.requestAs("quiet", quiet, createOp("a", 64, 1))
 	busy := idOf(d.Revision(), 2)
-	d.as("busy", busy, createOp("b", 64, 1))
+	d.requestAs("busy", busy, createOp("b", 64, 1))
 	refused := &logv1.Command{Op: &logv1.Command_DeleteVm{DeleteVm: &logv1.DeleteVMOp{Name: "none"}}}
 	for i := range maxRemembered {
 		d.now -= 1e9 - 1 // all within the window
-		d.as("busy", idOf(d.Revision(), i+10), refused)
+		d.requestAs("busy", idOf(d.Revision(), i+10), refused)
 	}
-	if code := d.as("quiet", quiet, createOp("a", 64, 1)); code != unset {
+	if code := d.requestAs("quiet", quiet, createOp("a", 64, 1)); code != unset {
 		t.Errorf("a retry of the quiet user got %v", code)
 	}
-	if code := d.as("busy", busy, createOp("b", 64, 1)); code != expired {
+	if code := d.requestAs("busy", busy, createOp("b", 64, 1)); code != expired {
 		t.Errorf("a retry of the busy user's first request got %v", code)
 	}
 	if n := d.idx.AnswersByAge.Len(); n > maxRemembered+2 {
@@ -120,9 +120,9 @@ func TestBusyUserForgetsOwnAnswers(t *testing.T) {
 	}
 }
 
-// Whatever arrives late, twice or never: each request is executed at most once, and
-// one whose id was made recently is executed at its first arrival. The clients of one
-// user make ids with revisions that the cluster hasn't reached.
+// Each request is executed at most once, however late or often it arrives. A request with a recent
+// id is executed on its first arrival. The user "faulty" also sends revisions that the cluster
+// hasn't reached.
 func TestRequestsAreExecutedOnce(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		type request struct {
@@ -133,7 +133,7 @@ func TestRequestsAreExecutedOnce(t *testing.T) {
 		}
 		d := newDriver()
 		d.known.tampered = true
-		d.boot(FirstID)
+		d.bootHost(FirstID)
 		var all []*request
 		for i := range rapid.IntRange(1, 80).Draw(t, "steps") {
 			d.now += uint64(rapid.SampledFrom([]int{0, 0, 0, 1, 200, 700}).Draw(t, "seconds")) * 1e9
@@ -151,7 +151,7 @@ func TestRequestsAreExecutedOnce(t *testing.T) {
 			r := rapid.SampledFrom(all).Draw(t, "request")
 			fresh := !r.arrived && r.user != "faulty" && d.now-r.made < dedupeWindow/2
 			before := d.VM(r.vm)
-			code := d.as(r.user, r.id, createOp(r.vm, 64, 1))
+			code := d.requestAs(r.user, r.id, createOp(r.vm, 64, 1))
 			switch now := d.VM(r.vm); {
 			case before == nil && now != nil && r.executed:
 				t.Fatalf("%s was executed twice", r.id)
@@ -162,7 +162,7 @@ func TestRequestsAreExecutedOnce(t *testing.T) {
 			}
 			r.arrived = true
 			if r.executed && rapid.Bool().Draw(t, "remove") { // so that a second execution is seen
-				d.del(vmKey(r.vm))
+				d.deleteRecord(vmKey(r.vm))
 			}
 		}
 	})

@@ -10,10 +10,9 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// PCI devices. A host says which it gives away and of which kind each is; a spec asks
-// for so many of a kind; a placement has just those, and nobody else has them until it
-// is released. Like ports they are counted by an index over the placements, so that
-// nothing else can say that one is free.
+// A host reports the PCI devices that it offers, each with a kind. A spec requests a number of
+// devices per kind. A placement holds specific devices exclusively until it is released. As with
+// ports, only an index over the placements determines whether a device is free.
 
 var deviceAddress = regexp.MustCompile(`^[0-9a-f]{4}:[0-9a-f]{2}:[01][0-9a-f]\.[0-7]$`)
 
@@ -24,13 +23,13 @@ func ValidateDevice(d *logv1.Device) *logv1.Error {
 		return err
 	}
 	if !deviceAddress.MatchString(d.GetAddress()) {
-		return invalid("device.address", text.PCIAddressInvalid, d.GetAddress())
+		return invalidField("device.address", text.PCIAddressInvalid, d.GetAddress())
 	}
 	return nil
 }
 
-// devicesOf is what a spec needs.
-func devicesOf(spec *logv1.VMSpec) (list []schedule.Devices) {
+// neededDevices returns the number of devices per kind that a spec requests.
+func neededDevices(spec *logv1.VMSpec) (list []schedule.Devices) {
 	for _, d := range spec.GetDevices() {
 		list = append(list, schedule.Devices{Kind: d.Kind, Count: int(max(1, d.GetCount()))})
 	}
@@ -43,9 +42,9 @@ func devicesOf(spec *logv1.VMSpec) (list []schedule.Devices) {
 	return list
 }
 
-func deviceKey(node uint64, address string) string { return be(node) + address }
+func deviceKey(node uint64, address string) string { return sortKey(node) + address }
 
-// freeDevices of a kind on a node: those that nobody has.
+// freeDevices returns a node's devices of the given kind that no VM holds.
 func (s *State) freeDevices(n *logv1.Node, kind string) (list []*logv1.Device) {
 	all := n.GetHost().GetFacts().GetDevices()
 	for i, d := range all[:min(len(all), vmspec.MaxDevices)] {
@@ -58,8 +57,8 @@ func (s *State) freeDevices(n *logv1.Node, kind string) (list []*logv1.Device) {
 	return list
 }
 
-// countDevices tells a host how many devices of the kinds that a VM needs it could have
-// there.
+// countDevices sets h.Devices to the number of available devices of each kind in n. Devices that the
+// VM uid holds on h count as available.
 func (s *State) countDevices(h *schedule.Host, n schedule.Need, uid string) {
 	if h.Devices = nil; len(n.Devices) == 0 {
 		return
@@ -85,10 +84,10 @@ func ofKind(devices []*logv1.Device, kind string) (list []*logv1.Device) {
 	return list
 }
 
-// giveDevices are the devices that a VM gets on a node: what its spec needs, of those
-// that it has there first, and then what it has besides.
-func (s *State) giveDevices(spec *logv1.VMSpec, n *logv1.Node, has []*logv1.Device) (list []*logv1.Device) {
-	for _, d := range devicesOf(spec) {
+// allocateDevices returns the devices for a VM on node n, preferring those that it has already.
+// Surplus devices in has stay at the end of the list.
+func (s *State) allocateDevices(spec *logv1.VMSpec, n *logv1.Node, has []*logv1.Device) (list []*logv1.Device) {
+	for _, d := range neededDevices(spec) {
 		able := append(ofKind(has, d.Kind), s.freeDevices(n, d.Kind)...)
 		list = append(list, able[:min(d.Count, len(able))]...)
 	}
@@ -100,16 +99,16 @@ func (s *State) giveDevices(spec *logv1.VMSpec, n *logv1.Node, has []*logv1.Devi
 	return list
 }
 
-// devicesFor are those of a placement that its spec asks for.
-func devicesFor(vm *logv1.VM) (list []*logv1.Device) {
-	for _, d := range devicesOf(vm.Spec) {
+// devicesForSpec returns the devices of the VM's placement that its current spec needs.
+func devicesForSpec(vm *logv1.VM) (list []*logv1.Device) {
+	for _, d := range neededDevices(vm.Spec) {
 		has := ofKind(vm.GetPlacement().GetDevices(), d.Kind)
 		list = append(list, has[:min(d.Count, len(has))]...)
 	}
 	return list
 }
 
-// reindexDevices follows which VM has which device of a host.
+// reindexDevices updates deviceOwners when a VM changes from o to n.
 func (s *State) reindexDevices(o, n *logv1.VM) {
 	op, np := o.GetPlacement(), n.GetPlacement()
 	for _, d := range op.GetDevices() {

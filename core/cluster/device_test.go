@@ -20,10 +20,10 @@ func withDevices(spec *logv1.VMSpec, needs ...string) *logv1.VMSpec {
 	return spec
 }
 
-// A device of a host is one VM's: it is given with the placement, an update that runs
-// gives it back, and so does the end of the VM.
+// A device belongs to one VM from its placement. The device is released when the VM is deleted, or
+// runs with a spec that no longer needs it.
 func TestDevicesArePlaced(t *testing.T) {
-	d := plugged("10.1.0.0/24")
+	d := newNetworkCluster("10.1.0.0/24")
 	has := func(vm string) (list []string) {
 		for _, x := range d.VM(vm).GetPlacement().GetDevices() {
 			list = append(list, x.Address)
@@ -37,10 +37,10 @@ func TestDevicesArePlaced(t *testing.T) {
 		}
 	}
 	create := func(vm string, needs ...string) *logv1.Error {
-		return d.request(&logv1.Command{Op: &logv1.Command_CreateVm{CreateVm: &logv1.CreateVMOp{Name: vm, Spec: withDevices(imageSpec(), needs...)}}}).GetError()
+		return d.sendRequest(&logv1.Command{Op: &logv1.Command_CreateVm{CreateVm: &logv1.CreateVMOp{Name: vm, Spec: withDevices(imageSpec(), needs...)}}}).GetError()
 	}
 	update := func(vm string, needs ...string) *logv1.Error {
-		return d.request(&logv1.Command{Op: &logv1.Command_UpdateVm{UpdateVm: &logv1.UpdateVMOp{Name: vm, Spec: withDevices(imageSpec(), needs...)}}}).GetError()
+		return d.sendRequest(&logv1.Command{Op: &logv1.Command_UpdateVm{UpdateVm: &logv1.UpdateVMOp{Name: vm, Spec: withDevices(imageSpec(), needs...)}}}).GetError()
 	}
 	declare := func(addresses ...string) {
 		f := clone(d.Node(1).Host.Facts)
@@ -49,7 +49,7 @@ func TestDevicesArePlaced(t *testing.T) {
 			kind, address, _ := strings.Cut(a, "=")
 			f.Devices = append(f.Devices, &logv1.Device{Kind: kind, Address: address})
 		}
-		d.apply(&logv1.Command{Op: &logv1.Command_HostReport{HostReport: &logv1.HostReportOp{NodeId: 1, BootId: d.Node(1).Host.BootId, Epoch: d.Node(1).Host.Epoch, Facts: f}}})
+		d.applyNext(&logv1.Command{Op: &logv1.Command_HostReport{HostReport: &logv1.HostReportOp{NodeId: 1, BootId: d.Node(1).Host.BootId, Epoch: d.Node(1).Host.Epoch, Facts: f}}})
 	}
 	if err := create("none", "gpu=1"); err != nil {
 		t.Fatal(err)
@@ -59,7 +59,7 @@ func TestDevicesArePlaced(t *testing.T) {
 		t.Error(x.Verdicts[0].Reasons)
 	}
 	declare("gpu=0000:01:00.0", "nic=0000:02:00.0", "gpu=0000:03:00.0", "gpu=0000:04:00.0")
-	want("none", "0000:01:00.0") // it waited for that
+	want("none", "0000:01:00.0") // the VM was waiting for this device
 	for _, err := range []*logv1.Error{create("two", "nic", "gpu=2"), create("more", "gpu")} {
 		if err != nil {
 			t.Fatal(err)
@@ -73,28 +73,28 @@ func TestDevicesArePlaced(t *testing.T) {
 	if err := update("none", "gpu=2"); err == nil || !strings.Contains(err.Message, "has 1 free devices of the kind gpu, and 2 are needed") {
 		t.Error(err)
 	}
-	// What it may still run with stays its own until it runs with the new spec, and
-	// the host is told only of what the spec asks for.
+	// The VM keeps its old devices until it runs with the new spec. The assignment lists only those of
+	// the new spec.
 	if err := update("two", "gpu"); err != nil {
 		t.Fatal(err)
 	}
 	want("two", "0000:03:00.0", "0000:02:00.0", "0000:04:00.0")
 	want("more")
-	if a := d.assignment(d.VM("two"), 1); len(a.Devices) != 1 || a.Devices[0].Address != "0000:03:00.0" {
+	if a := d.assignmentFor(d.VM("two"), 1); len(a.Devices) != 1 || a.Devices[0].Address != "0000:03:00.0" {
 		t.Error(a.Devices)
 	}
-	declare("gpu=0000:01:00.0", "nic=0000:02:00.0") // a daemon that was told of fewer takes none away
-	o := seen(d.VM("two"), logv1.Phase_PHASE_RUNNING)
+	declare("gpu=0000:01:00.0", "nic=0000:02:00.0") // a shorter list of devices takes none from a VM
+	o := observationOf(d.VM("two"), logv1.Phase_PHASE_RUNNING)
 	o.SpecGeneration = 2
-	d.report(1, o)
+	d.sendReport(1, o)
 	want("two", "0000:03:00.0")
 	declare("gpu=0000:01:00.0", "nic=0000:02:00.0", "gpu=0000:03:00.0", "gpu=0000:04:00.0")
 	want("more", "0000:04:00.0")
-	if why, _ := d.immovable(d.VM("more")); !strings.Contains(text.Sentence(why), "PCI devices") {
+	if why, _ := d.whyNotLive(d.VM("more")); !strings.Contains(text.Sentence(why), "PCI devices") {
 		t.Errorf("a VM with a device goes live: %q", why)
 	}
 	for _, vm := range []string{"none", "two", "more"} {
-		d.drop(vm)
+		d.deleteAndAck(vm)
 	}
 	if d.idx.DeviceOwners.Len() != 0 {
 		t.Errorf("%d devices are left", d.idx.DeviceOwners.Len())

@@ -21,20 +21,20 @@ func TestDialogues(t *testing.T) {
 			return
 		}
 		d := newDriver()
-		datadriven.RunTest(t, path, func(t *testing.T, td *datadriven.TestData) string { return d.line(t, td) })
+		datadriven.RunTest(t, path, func(t *testing.T, td *datadriven.TestData) string { return d.runLine(t, td) })
 	})
 }
 
-// replay tells a dialogue, and compares nothing with what is recorded.
-func replay(t *testing.T, path string) {
+// replayDialogue runs a dialogue without comparing its output.
+func replayDialogue(t *testing.T, path string) {
 	d := newDriver()
 	datadriven.RunTest(t, path, func(t *testing.T, td *datadriven.TestData) string {
-		d.line(t, td)
+		d.runLine(t, td)
 		return td.Expected
 	})
 }
 
-func arg(td *datadriven.TestData, key, otherwise string) string {
+func stringArg(td *datadriven.TestData, key, otherwise string) string {
 	for _, a := range td.CmdArgs {
 		if a.Key == key {
 			if len(a.Vals) == 0 {
@@ -53,15 +53,15 @@ func (d *driver) nodesNamed(names []string) (list []*logv1.Node) {
 	return list
 }
 
-func number(td *datadriven.TestData, key string, otherwise uint64) uint64 {
-	n, err := strconv.ParseUint(arg(td, key, fmt.Sprint(otherwise)), 10, 64)
+func numberArg(td *datadriven.TestData, key string, otherwise uint64) uint64 {
+	n, err := strconv.ParseUint(stringArg(td, key, fmt.Sprint(otherwise)), 10, 64)
 	if err != nil {
 		panic(err)
 	}
 	return n
 }
 
-func labels(s string) map[string]string {
+func parseLabels(s string) map[string]string {
 	m := map[string]string{}
 	for _, pair := range strings.FieldsFunc(s, func(r rune) bool { return r == ',' }) {
 		k, v, _ := strings.Cut(pair, ":")
@@ -70,74 +70,74 @@ func labels(s string) map[string]string {
 	return m
 }
 
-func (d *driver) line(t *testing.T, td *datadriven.TestData) string {
+func (d *driver) runLine(t *testing.T, td *datadriven.TestData) string {
 	name := ""
 	if len(td.CmdArgs) > 0 {
 		name = td.CmdArgs[0].Key
 	}
 	var resp *logv1.Response
 	switch td.Cmd {
-	case "host": // a new host, or the first one, comes up
+	case "host": // add a host if necessary, and boot it
 		if d.NodeByName(name) == nil {
-			resp = d.request(&logv1.Command{Op: &logv1.Command_AddNode{AddNode: &logv1.AddNodeOp{Name: name, Address: "a", Host: true, Server: arg(td, "server", "") != "", Level: 1}}})
+			resp = d.sendRequest(&logv1.Command{Op: &logv1.Command_AddNode{AddNode: &logv1.AddNodeOp{Name: name, Address: "a", Host: true, Server: stringArg(td, "server", "") != "", Level: 1}}})
 		}
-		f := facts()
-		f.Capacity = &logv1.Resources{Vcpus: uint32(number(td, "vcpus", 4)), MemoryMib: number(td, "memory", 4096), DiskMib: 10000}
-		f.Labels = labels(arg(td, "labels", ""))
+		f := defaultFacts()
+		f.Capacity = &logv1.Resources{Vcpus: uint32(numberArg(td, "vcpus", 4)), MemoryMib: numberArg(td, "memory", 4096), DiskMib: 10000}
+		f.Labels = parseLabels(stringArg(td, "labels", ""))
 		n := d.NodeByName(name)
-		d.apply(&logv1.Command{Op: &logv1.Command_HostBoot{HostBoot: &logv1.HostBootOp{NodeId: n.Id, BootId: arg(td, "boot", "b"), Epoch: n.Host.Epoch, Facts: f}}})
+		d.applyNext(&logv1.Command{Op: &logv1.Command_HostBoot{HostBoot: &logv1.HostBootOp{NodeId: n.Id, BootId: stringArg(td, "boot", "b"), Epoch: n.Host.Epoch, Facts: f}}})
 	case "create":
-		cmd := createOp(name, number(td, "memory", 512), 1)
+		cmd := createOp(name, numberArg(td, "memory", 512), 1)
 		spec := cmd.GetCreateVm().Spec
-		spec.Vcpus, spec.Require = uint32(number(td, "vcpus", 1)), labels(arg(td, "require", ""))
-		spec.Priority = int32(number(td, "priority", 0))
-		switch arg(td, "restart", "") {
+		spec.Vcpus, spec.Require = uint32(numberArg(td, "vcpus", 1)), parseLabels(stringArg(td, "require", ""))
+		spec.Priority = int32(numberArg(td, "priority", 0))
+		switch stringArg(td, "restart", "") {
 		case "never":
 			spec.Restart = logv1.RestartPolicy_RESTART_POLICY_NEVER
 		case "on-failure":
 			spec.Restart = logv1.RestartPolicy_RESTART_POLICY_ON_FAILURE
 		}
-		if arg(td, "wait", "") != "" {
+		if stringArg(td, "wait", "") != "" {
 			spec.OnHostLoss = logv1.OnHostLoss_ON_HOST_LOSS_WAIT
 		}
-		resp = d.request(cmd)
+		resp = d.sendRequest(cmd)
 	case "delete":
-		resp = d.request(&logv1.Command{Op: &logv1.Command_DeleteVm{DeleteVm: &logv1.DeleteVMOp{Name: name}}})
+		resp = d.sendRequest(&logv1.Command{Op: &logv1.Command_DeleteVm{DeleteVm: &logv1.DeleteVMOp{Name: name}}})
 	case "stop", "start":
-		resp = d.request(&logv1.Command{Op: &logv1.Command_Power{Power: &logv1.PowerOp{Name: name, Run: td.Cmd == "start"}}})
+		resp = d.sendRequest(&logv1.Command{Op: &logv1.Command_Power{Power: &logv1.PowerOp{Name: name, Run: td.Cmd == "start"}}})
 	case "cordon", "uncordon":
-		resp = d.request(&logv1.Command{Op: &logv1.Command_Cordon{Cordon: &logv1.CordonOp{Name: name, Cordoned: td.Cmd == "cordon"}}})
+		resp = d.sendRequest(&logv1.Command{Op: &logv1.Command_Cordon{Cordon: &logv1.CordonOp{Name: name, Cordoned: td.Cmd == "cordon"}}})
 	case "drain":
-		resp = d.request(&logv1.Command{Op: &logv1.Command_Drain{Drain: &logv1.DrainOp{
-			Name: name, Parallel: uint32(number(td, "parallel", 0)), StopLocal: arg(td, "stop-local", "") != "",
+		resp = d.sendRequest(&logv1.Command{Op: &logv1.Command_Drain{Drain: &logv1.DrainOp{
+			Name: name, Parallel: uint32(numberArg(td, "parallel", 0)), StopLocal: stringArg(td, "stop-local", "") != "",
 		}}})
 	case "restore":
-		resp = d.request(&logv1.Command{Op: &logv1.Command_RestoreNode{RestoreNode: &logv1.RestoreNodeOp{Name: name}}})
-	case "moves": // what a drain would do, or does
+		resp = d.sendRequest(&logv1.Command{Op: &logv1.Command_RestoreNode{RestoreNode: &logv1.RestoreNodeOp{Name: name}}})
+	case "moves": // the plan of a drain
 		out := ""
-		for _, m := range d.DrainMoves(arg(td, "stop-local", "") != "", d.nodesNamed(append([]string{name}, strings.FieldsFunc(arg(td, "also", ""), func(r rune) bool { return r == ',' })...))...) {
+		for _, m := range d.DrainMoves(stringArg(td, "stop-local", "") != "", d.nodesNamed(append([]string{name}, strings.FieldsFunc(stringArg(td, "also", ""), func(r rune) bool { return r == ',' })...))...) {
 			out += fmt.Sprintf("%s: %s %s: %s\n", m.Vm, strings.TrimPrefix(m.Step.String(), "DRAIN_STEP_"), m.Node, m.Message)
 		}
 		n := d.NodeByName(name)
 		return out + fmt.Sprintf("moved %d, done %t, cordoned %t\n", n.GetDrain().GetMoved(), n.GetDrain().GetDone(), n.Cordoned)
-	case "stopped", "exited", "stopping": // by its host's report
+	case "stopped", "exited", "stopping": // reported by the VM's host
 		vm := d.VM(name)
-		o := seen(vm, map[string]logv1.Phase{"stopped": 7, "exited": 7, "stopping": 10}[td.Cmd])
-		d.report(vm.Placement.NodeId, o)
+		o := observationOf(vm, map[string]logv1.Phase{"stopped": 7, "exited": 7, "stopping": 10}[td.Cmd])
+		d.sendReport(vm.Placement.NodeId, o)
 	case "removed", "running":
 		vm := d.VM(name)
-		o := seen(vm, logv1.Phase_PHASE_RUNNING)
+		o := observationOf(vm, logv1.Phase_PHASE_RUNNING)
 		o.Removed = td.Cmd == "removed"
-		d.report(vm.Placement.NodeId, o)
+		d.sendReport(vm.Placement.NodeId, o)
 	case "fence":
 		n := d.NodeByName(name)
-		d.apply(&logv1.Command{Op: &logv1.Command_Fence{Fence: &logv1.FenceOp{WaitedNs: int64(number(td, "waited_ms", 1<<40)) * 1e6, NodeId: n.Id, Epoch: n.Host.Epoch, Term: d.term, Long: arg(td, "long", "") != "", Off: arg(td, "off", "") != ""}}})
+		d.applyNext(&logv1.Command{Op: &logv1.Command_Fence{Fence: &logv1.FenceOp{WaitedNs: int64(numberArg(td, "waited_ms", 1<<40)) * 1e6, NodeId: n.Id, Epoch: n.Host.Epoch, Term: d.term, Long: stringArg(td, "long", "") != "", Off: stringArg(td, "off", "") != ""}}})
 	case "settings":
-		resp = d.request(&logv1.Command{Principal: "alice", Op: &logv1.Command_SetSettings{SetSettings: &logv1.SetSettingsOp{Settings: &logv1.Settings{
-			LeaseMs: uint32(number(td, "lease", 0)), RenewMs: uint32(number(td, "renew", 0)), LongLeaseMs: uint32(number(td, "long", 0)),
-			VcpuOvercommitMilli: uint32(number(td, "overcommit", 0)), Level: uint32(number(td, "level", 0)),
+		resp = d.sendRequest(&logv1.Command{Principal: "alice", Op: &logv1.Command_SetSettings{SetSettings: &logv1.SetSettingsOp{Settings: &logv1.Settings{
+			LeaseMs: uint32(numberArg(td, "lease", 0)), RenewMs: uint32(numberArg(td, "renew", 0)), LongLeaseMs: uint32(numberArg(td, "long", 0)),
+			VcpuOvercommitMilli: uint32(numberArg(td, "overcommit", 0)), Level: uint32(numberArg(td, "level", 0)),
 		}}}})
-	case "restore-cluster": // from a backup of just now, on that node
+	case "restore-cluster": // from a fresh backup, on the named node
 		var file bytes.Buffer
 		if err := d.WriteBackup(&file, &logv1.BackupHeader{}); err != nil {
 			t.Fatal(err)
@@ -147,20 +147,20 @@ func (d *driver) line(t *testing.T, td *datadriven.TestData) string {
 			t.Fatal(err)
 		}
 		d.State, d.index, d.term = s, d.index+RestoreGap-1, d.term+1
-		resp = d.apply(&logv1.Command{Op: &logv1.Command_Restore{Restore: &logv1.RestoreOp{
-			HostsOff: arg(td, "hosts-off", "") != "", NodeId: number(td, "id", 0),
+		resp = d.applyNext(&logv1.Command{Op: &logv1.Command_Restore{Restore: &logv1.RestoreOp{
+			HostsOff: stringArg(td, "hosts-off", "") != "", NodeId: numberArg(td, "id", 0),
 			Node: &logv1.AddNodeOp{Name: name, Address: "b", Server: true, Host: true, Level: 1},
 		}}})
 		d.index++
 		id := resp.GetNode().GetId()
 		d.Reconfigure(d.index, d.term, []uint64{id}, nil)
 	case "settle":
-		resp = d.apply(&logv1.Command{Op: &logv1.Command_Settle{Settle: &logv1.SettleOp{Term: d.term, WaitedNs: int64(number(td, "waited_ms", 1<<40)) * 1e6}}})
+		resp = d.applyNext(&logv1.Command{Op: &logv1.Command_Settle{Settle: &logv1.SettleOp{Term: d.term, WaitedNs: int64(numberArg(td, "waited_ms", 1<<40)) * 1e6}}})
 	case "readmit":
-		id := number(td, "id", 0)
-		resp = d.request(&logv1.Command{Op: &logv1.Command_Readmit{Readmit: &logv1.ReadmitOp{
-			NodeId: id, Generation: number(td, "generation", 1),
-			Node: &logv1.AddNodeOp{Name: name, Address: "c", Server: arg(td, "server", "") != "", Host: true, Level: 1},
+		id := numberArg(td, "id", 0)
+		resp = d.sendRequest(&logv1.Command{Op: &logv1.Command_Readmit{Readmit: &logv1.ReadmitOp{
+			NodeId: id, Generation: numberArg(td, "generation", 1),
+			Node: &logv1.AddNodeOp{Name: name, Address: "c", Server: stringArg(td, "server", "") != "", Host: true, Level: 1},
 		}}})
 	case "found": // a host reports that it has these VMs, of the incarnation with that index
 		op := &logv1.FoundOp{NodeId: d.NodeByName(name).GetId()}
@@ -173,7 +173,7 @@ func (d *driver) line(t *testing.T, td *datadriven.TestData) string {
 			}
 			op.Found = append(op.Found, f)
 		}
-		d.apply(&logv1.Command{Op: &logv1.Command_Found{Found: op}})
+		d.applyNext(&logv1.Command{Op: &logv1.Command_Found{Found: op}})
 	case "nodes":
 		out := fmt.Sprintf("generation %d, unsettled %t, voters %d\n", d.Meta().Generation, d.Meta().Unsettled, len(d.Meta().Voters))
 		d.Nodes(func(n *logv1.Node) bool {
@@ -182,24 +182,24 @@ func (d *driver) line(t *testing.T, td *datadriven.TestData) string {
 		})
 		return out
 	case "leases":
-		return d.leases()
-	case "get": // as a reader sees it
+		return d.describeLeases()
+	case "get": // as a client sees the VM
 		vm := d.Shown(d.VM(name))
 		return fmt.Sprintf("on %s, %s %s: %s\n", vm.GetPlacement().GetNode(), phaseText(vm.Status.Phase), vm.Status.Reason, text.Sentence(vm.Status.Message))
-	case "clock": // a time to show
-		d.wall = int64(number(td, "s", 0)) * 1e9
+	case "clock": // set the wall time
+		d.wall = int64(numberArg(td, "s", 0)) * 1e9
 		return ""
 	case "suspect", "heard":
 		n := d.NodeByName(name)
-		d.apply(&logv1.Command{Op: &logv1.Command_Suspect{Suspect: &logv1.SuspectOp{NodeId: n.Id, Epoch: n.Host.Epoch, Suspect: td.Cmd == "suspect"}}})
+		d.applyNext(&logv1.Command{Op: &logv1.Command_Suspect{Suspect: &logv1.SuspectOp{NodeId: n.Id, Epoch: n.Host.Epoch, Suspect: td.Cmd == "suspect"}}})
 	case "remove", "lose":
-		resp = d.request(&logv1.Command{Principal: "alice", Op: &logv1.Command_RemoveNode{RemoveNode: &logv1.RemoveNodeOp{Name: name, Lost: td.Cmd == "lose", Off: arg(td, "off", "") != ""}}})
+		resp = d.sendRequest(&logv1.Command{Principal: "alice", Op: &logv1.Command_RemoveNode{RemoveNode: &logv1.RemoveNodeOp{Name: name, Lost: td.Cmd == "lose", Off: stringArg(td, "off", "") != ""}}})
 	case "confirm-off":
-		resp = d.request(&logv1.Command{Principal: "alice", Op: &logv1.Command_ConfirmOff{ConfirmOff: &logv1.ConfirmOffOp{Name: name, Epoch: number(td, "epoch", 0)}}})
+		resp = d.sendRequest(&logv1.Command{Principal: "alice", Op: &logv1.Command_ConfirmOff{ConfirmOff: &logv1.ConfirmOffOp{Name: name, Epoch: numberArg(td, "epoch", 0)}}})
 	case "bound": // a host acknowledges the lease that its VM should have
 		vm := d.VM(name)
-		d.report(vm.Placement.NodeId, seen(vm, vm.Status.Phase))
-	case "events": // those that came with the last entry
+		d.sendReport(vm.Placement.NodeId, observationOf(vm, vm.Status.Phase))
+	case "events": // from the last entry
 		out := ""
 		d.Events(d.index-1, func(e *logv1.Event) bool {
 			out += fmt.Sprintf("%s %s %s by %q: %s\n", e.Type, e.Node, e.Vm, e.Principal, text.Sentence(e.Message))
@@ -233,10 +233,10 @@ func (d *driver) line(t *testing.T, td *datadriven.TestData) string {
 	if e := resp.GetError(); e != nil {
 		return "refused: " + e.Message + "\n"
 	}
-	return d.show()
+	return d.describeVMs()
 }
 
-func (d *driver) show() (out string) {
+func (d *driver) describeVMs() (out string) {
 	d.VMs("", func(vm *logv1.VM) bool {
 		where := "nowhere"
 		if p := vm.Placement; p != nil {
@@ -248,8 +248,8 @@ func (d *driver) show() (out string) {
 	return out
 }
 
-// leases are what every VM may live under, what it should, and each host's windows.
-func (d *driver) leases() (out string) {
+// describeLeases lists each VM's current and target lease, and each host's windows.
+func (d *driver) describeLeases() (out string) {
 	d.VMs("", func(vm *logv1.VM) bool {
 		if p := vm.Placement; p != nil {
 			class := func(c logv1.LeaseClass) string { return strings.TrimPrefix(c.String(), "LEASE_CLASS_") }

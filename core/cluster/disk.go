@@ -24,8 +24,8 @@ import (
 // that was made. VMDisk.written_by is the generation of the content: the incarnation that
 // wrote it last.
 
-// recordDisks adds the records that a spec of a VM, the caller's own copy, needs. The record
-// of a disk that no spec names any more stays: its file does, too.
+// recordDisks adds a record to vm for each new disk in its spec. A disk that the spec no longer
+// names keeps its record and its file.
 func (s *State) recordDisks(e *entry, vm *logv1.VM) {
 	for _, name := range vmspec.OwnDisks(vm.Spec) {
 		if diskOf(vm, name) == nil {
@@ -70,14 +70,14 @@ func (s *State) newDisk(e *entry, name string) *logv1.VMDisk {
 // only when the new host has reported it.
 func hasContent(d *logv1.VMDisk) bool { return d.Made || d.WrittenBy != nil }
 
-// holdsData reports whether a VM may have written something on its host that another host
-// does not have: by its spec, or by an earlier one.
+// holdsData reports whether a VM may have written data to its host, under its current spec or an
+// earlier one.
 func holdsData(vm *logv1.VM) bool {
 	return vmspec.KeepsData(vm.Spec) || slices.ContainsFunc(vm.Disks, hasContent)
 }
 
-// waitsForHost reports whether a VM stays on its host when the host is lost. Without a word
-// of its owner, one that holds data does.
+// waitsForHost reports whether a VM stays on its host when the host is lost. If on_host_loss is not
+// set, a VM stays if it holds data.
 func waitsForHost(vm *logv1.VM) bool {
 	if how := vm.Spec.GetOnHostLoss(); how != logv1.OnHostLoss_ON_HOST_LOSS_UNSPECIFIED {
 		return how == logv1.OnHostLoss_ON_HOST_LOSS_WAIT
@@ -94,8 +94,7 @@ func diskOf(vm *logv1.VM, name string) *logv1.VMDisk {
 	return nil
 }
 
-// changeDisks replaces the disk records of a VM, the caller's own copy, by what f makes of
-// a copy of each.
+// changeDisks replaces each disk record of vm with the result of f, which gets a copy.
 func changeDisks(vm *logv1.VM, f func(*logv1.VMDisk) *logv1.VMDisk) {
 	disks := make([]*logv1.VMDisk, 0, len(vm.Disks))
 	for _, d := range vm.Disks {
@@ -104,11 +103,11 @@ func changeDisks(vm *logv1.VM, f func(*logv1.VMDisk) *logv1.VMDisk) {
 	vm.Disks = disks
 }
 
-// needsDisks adds to a need that a VM without a host starts where its disks are. If its owner
-// allows new disks, the VM starts elsewhere when that host cannot take it.
-func (s *State) needsDisks(n *schedule.Need, vm *logv1.VM) {
+// addDiskNeeds restricts an unplaced VM to the host with its disks. A VM that allows new disks is
+// not restricted while that host is unschedulable.
+func (s *State) addDiskNeeds(n *schedule.Need, vm *logv1.VM) {
 	if vm.Placement != nil {
-		return // it is to leave them, or they go with it
+		return // a placed VM that moves leaves its disks behind or takes them along
 	}
 	for _, d := range vm.Disks {
 		if !tiedToHost(d) || !waitsForHost(vm) && !s.fitsNode(*n, s.Node(d.NodeId)) {
@@ -123,17 +122,17 @@ func (s *State) needsDisks(n *schedule.Need, vm *logv1.VM) {
 
 // fitsNode reports whether a VM with a need can be placed on a node now.
 func (s *State) fitsNode(n schedule.Need, node *logv1.Node) bool {
-	if !schedulable(node) {
+	if !isSchedulable(node) {
 		return false
 	}
-	h := scheduleHost(node, s.overcommit())
-	s.lookAt(h, n, "")
+	h := scheduleHost(node, s.vcpuOvercommit())
+	s.fillPortsAndDevices(h, n, "")
 	return len(schedule.Obstacles(nil, h, n)) == 0
 }
 
-// bindDisks gives the disks of a VM, the caller's own copy, the host on which it is placed.
-// Disks on another host are replaced, also those that it has not reported: needsDisks allows
-// that only with on_host_loss replace.
+// bindDisks binds the disks of vm to the host of its new placement. Missing disks and disks on
+// another host are replaced, even if that host never reported them. addDiskNeeds allows that only
+// with on_host_loss replace.
 func (s *State) bindDisks(e *entry, vm *logv1.VM) {
 	p := vm.Placement
 	var replaced []string
@@ -149,12 +148,12 @@ func (s *State) bindDisks(e *entry, vm *logv1.VM) {
 		return d
 	})
 	if len(replaced) > 0 {
-		s.event(e, "DisksReplaced", vm.Name, p.Node, text.DisksReplaced.With(strings.Join(replaced, ", ")))
+		s.addEvent(e, "DisksReplaced", vm.Name, p.Node, text.DisksReplaced.With(strings.Join(replaced, ", ")))
 	}
 }
 
-// leaveDisks gives a VM, the caller's own copy, new disks for its next host: it was told to
-// leave the one that has them, which has moved them to its left-behind files.
+// leaveDisks gives vm new disks for its next host, after it was ordered to leave node. The host has
+// moved the old disks to its left-behind files.
 func (s *State) leaveDisks(e *entry, vm *logv1.VM, node *logv1.Node) {
 	var left []string
 	changeDisks(vm, func(d *logv1.VMDisk) *logv1.VMDisk {
@@ -169,12 +168,12 @@ func (s *State) leaveDisks(e *entry, vm *logv1.VM, node *logv1.Node) {
 		return d
 	})
 	if len(left) > 0 {
-		s.event(e, "DisksLeft", vm.Name, node.Name, text.DisksLeft.With(node.Name, strings.Join(left, ", ")))
+		s.addEvent(e, "DisksLeft", vm.Name, node.Name, text.DisksLeft.With(node.Name, strings.Join(left, ", ")))
 	}
 }
 
-// loseDisks marks what a VM, the caller's own copy, has on a host that is lost for good. A
-// disk that the host has not reported yet may have been written, too.
+// loseDisks marks the disks of vm on a permanently lost host as missing. Unreported disks are
+// included, because they may have been written too.
 func loseDisks(vm *logv1.VM, node *logv1.Node) {
 	changeDisks(vm, func(d *logv1.VMDisk) *logv1.VMDisk {
 		if d.NodeId == node.Id {
@@ -184,7 +183,7 @@ func loseDisks(vm *logv1.VM, node *logv1.Node) {
 	})
 }
 
-// strandedOn returns the VMs without a host whose disks are on a node: they wait for it.
+// strandedOn returns the unplaced VMs that wait for a node because it has their disks.
 func (s *State) strandedOn(node uint64) (list []*logv1.VM) {
 	s.VMs("", func(vm *logv1.VM) bool {
 		if vm.Placement == nil && waitsForHost(vm) && slices.ContainsFunc(vm.Disks, func(d *logv1.VMDisk) bool { return d.NodeId == node && d.Missing == "" && tiedToHost(d) }) {
@@ -195,15 +194,14 @@ func (s *State) strandedOn(node uint64) (list []*logv1.VM) {
 	return list
 }
 
-// loseStranded marks the disks of VMs without a host as missing that are on a node which is
-// gone.
+// loseStranded marks the disks that unplaced VMs had on a removed node as missing.
 func (s *State) loseStranded(e *entry, n *logv1.Node) {
 	for _, vm := range s.strandedOn(n.Id) {
 		vm = copyVM(vm)
 		loseDisks(vm, n)
-		s.put(vmKey(vm.Name), vm)
-		s.event(e, "DiskMissing", vm.Name, n.Name, text.DisksLostWithHost.With(n.Name, diskAdvice(vm, missingDisks(vm))))
-		s.freed()
+		s.putRecord(vmKey(vm.Name), vm)
+		s.addEvent(e, "DiskMissing", vm.Name, n.Name, text.DisksLostWithHost.With(n.Name, diskAdvice(vm, missingDisks(vm))))
+		s.retryPending()
 	}
 }
 
@@ -223,24 +221,24 @@ func moveDisks(vm *logv1.VM, from *logv1.Node) {
 	})
 }
 
-// seeDisks records what the host of a VM has reported of its disks; both are the caller's
-// own copies.
-func (s *State) seeDisks(e *entry, n *logv1.Node, vm *logv1.VM, o *logv1.Observation) {
-	if !slices.ContainsFunc(vm.Disks, func(d *logv1.VMDisk) bool { return seesDisk(vm, d, o) }) {
+// observeDisks updates the disk records of a VM from its host's observation. The caller must store
+// the modified vm and n.
+func (s *State) observeDisks(e *entry, n *logv1.Node, vm *logv1.VM, o *logv1.Observation) {
+	if !slices.ContainsFunc(vm.Disks, func(d *logv1.VMDisk) bool { return changesDiskRecord(vm, d, o) }) {
 		return
 	}
 	s.renewRemoval(e, vm, n)
 	changeDisks(vm, func(d *logv1.VMDisk) *logv1.VMDisk {
 		switch {
-		case !seesDisk(vm, d, o):
+		case !changesDiskRecord(vm, d, o):
 		case slices.Contains(o.Disks, d.Uid):
 			if d.Missing != "" {
-				s.event(e, "DiskFound", vm.Name, n.Name, text.DiskFound.With(d.Name))
+				s.addEvent(e, "DiskFound", vm.Name, n.Name, text.DiskFound.With(d.Name))
 			}
 			d.Made, d.Missing, d.NodeId, d.Node, d.WrittenBy = true, "", n.Id, n.Name, vm.Placement.Incarnation
 		default:
 			d.Made, d.Missing = true, text.HostLacksIt.With(n.Name)
-			s.event(e, "DiskMissing", vm.Name, n.Name, text.DiskMissing.With(d.Name, d.Missing))
+			s.addEvent(e, "DiskMissing", vm.Name, n.Name, text.DiskMissing.With(d.Name, d.Missing))
 		}
 		return d
 	})
@@ -252,12 +250,12 @@ func (s *State) renewRemoval(e *entry, vm *logv1.VM, own *logv1.Node) {
 	if m := vm.Migration; m.GetState() == logv1.MigrationState_MIGRATION_STATE_SWITCHED && m.Other != nil {
 		vm.Migration = clone(m)
 		vm.Migration.AssignmentRevision = e.index
-		s.tell(e, m.Other.NodeId, own)
+		s.notifyHost(e, m.Other.NodeId, own)
 	}
 }
 
-// seesDisk reports whether an observation changes the record of a disk.
-func seesDisk(vm *logv1.VM, d *logv1.VMDisk, o *logv1.Observation) bool {
+// changesDiskRecord reports whether an observation changes the record of a disk.
+func changesDiskRecord(vm *logv1.VM, d *logv1.VMDisk, o *logv1.Observation) bool {
 	if slices.Contains(o.Disks, d.Uid) {
 		return !d.Made || d.Missing != "" && !vm.Searching || !sameIncarnation(d.WrittenBy, vm.Placement.Incarnation)
 	}
@@ -274,8 +272,9 @@ func missingDisks(vm *logv1.VM) (list []*logv1.VMDisk) {
 	return list
 }
 
-// disksMissing returns why missing disks prevent the placement of a VM; "" when they do not.
-func (s *State) disksMissing(vm *logv1.VM) (reason, message string) {
+// whyDisksBlock returns the status of a VM that can't be placed because its disks are missing, or
+// empty strings.
+func (s *State) whyDisksBlock(vm *logv1.VM) (reason, message string) {
 	if vm.Searching && waitsForHost(vm) {
 		var silent []string
 		s.Nodes(func(n *logv1.Node) bool {
@@ -284,7 +283,7 @@ func (s *State) disksMissing(vm *logv1.VM) (reason, message string) {
 			}
 			return true
 		})
-		return "DisksSearched", text.DisksSearched.With(some(silent))
+		return "DisksSearched", text.DisksSearched.With(abbreviateNames(silent))
 	}
 	if missing := missingDisks(vm); len(missing) > 0 && !vm.Searching && waitsForHost(vm) {
 		return "DiskMissing", text.DiskMissingWhy.With(missing[0].Name, missing[0].Missing, diskAdvice(vm, missing))
@@ -292,7 +291,7 @@ func (s *State) disksMissing(vm *logv1.VM) (reason, message string) {
 	return "", ""
 }
 
-// diskAdvice says how to proceed when disks of a VM are missing.
+// diskAdvice returns the remedy for a VM with missing disks.
 func diskAdvice(vm *logv1.VM, missing []*logv1.VMDisk) string {
 	var names []string
 	for _, d := range missing {
@@ -301,17 +300,17 @@ func diskAdvice(vm *logv1.VM, missing []*logv1.VMDisk) string {
 	return text.DiskChoices.With(vm.Name, strings.Join(names, ","))
 }
 
-// renewDisks gives a VM, the caller's own copy, new disks for those that its user gives up
-// by name. A start is refused while another disk is missing, or if a named disk exists.
+// renewDisks replaces the named missing disks of vm with new ones. The start is refused if another
+// disk is missing too, or if a named disk is not missing.
 func (s *State) renewDisks(e *entry, vm *logv1.VM, names []string) *logv1.Response {
 	const code = logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION
 	missing := missingDisks(vm)
-	if vm.Searching { // what is missing is not known yet
+	if vm.Searching { // the disks may still be found
 		missing = nil
 	}
 	for _, name := range names {
 		if !slices.ContainsFunc(missing, func(d *logv1.VMDisk) bool { return d.Name == name }) {
-			return &logv1.Response{Error: invalid("new_disks", text.DiskNotMissing, vm.Name, name)}
+			return &logv1.Response{Error: invalidField("new_disks", text.DiskNotMissing, vm.Name, name)}
 		}
 	}
 	for _, d := range missing {
@@ -329,12 +328,11 @@ func (s *State) renewDisks(e *entry, vm *logv1.VM, names []string) *logv1.Respon
 		}
 		return d
 	})
-	s.event(e, "DisksGivenUp", vm.Name, vm.GetPlacement().GetNode(), text.DisksGivenUp.With(strings.Join(names, ", ")))
+	s.addEvent(e, "DisksGivenUp", vm.Name, vm.GetPlacement().GetNode(), text.DisksGivenUp.With(strings.Join(names, ", ")))
 	return nil
 }
 
-// diskOrders are what a host must know of the disks of a VM that runs there with its newest
-// spec, or with the one before.
+// diskOrders returns the orders for the VM's disks that one of specs uses.
 func (s *State) diskOrders(vm *logv1.VM, node uint64, specs ...*logv1.VMSpec) (list []*logv1.DiskOrder) {
 	for _, d := range vm.Disks {
 		if slices.ContainsFunc(specs, func(spec *logv1.VMSpec) bool { return slices.Contains(vmspec.OwnDisks(spec), d.Name) }) {
@@ -347,9 +345,9 @@ func (s *State) diskOrders(vm *logv1.VM, node uint64, specs ...*logv1.VMSpec) (l
 	return list
 }
 
-// continues returns the incarnation whose files a VM continues to use on its host; nil: its own.
-func continues(vm *logv1.VM, node uint64) *logv1.Incarnation {
-	p := at(vm, node)
+// continuedIncarnation returns the earlier incarnation whose files the VM reuses on a host, or nil.
+func continuedIncarnation(vm *logv1.VM, node uint64) *logv1.Incarnation {
+	p := placementOn(vm, node)
 	for _, d := range vm.Disks {
 		if d.Made && d.NodeId == node && d.WrittenBy != nil && !sameIncarnation(d.WrittenBy, p.Incarnation) {
 			return d.WrittenBy
@@ -358,34 +356,34 @@ func continues(vm *logv1.VM, node uint64) *logv1.Incarnation {
 	return nil
 }
 
-// removalOf says what a host may delete of a VM that it is to remove; nil: it keeps the files
-// for now.
+// removalOf returns which files a host may delete when it removes a VM. nil means that the host must
+// keep them for now.
 func removalOf(vm *logv1.VM, node uint64) *logv1.Disposal {
-	d := &logv1.Disposal{Uid: vm.Uid, Incarnation: at(vm, node).Incarnation}
+	d := &logv1.Disposal{Uid: vm.Uid, Incarnation: placementOn(vm, node).Incarnation}
 	switch {
 	case vm.Deleting:
 		d.All = true
-	case !other(vm, node) && vm.Placement.UnlessRun: // no guest has written anything
+	case !isStandbyOn(vm, node) && vm.Placement.UnlessRun: // no guest has written anything
 		d.All = true
-	case !other(vm, node): // it leaves, and its disks stay
+	case !isStandbyOn(vm, node): // the VM leaves, and its disks stay behind
 	case vm.Migration.State == logv1.MigrationState_MIGRATION_STATE_SWITCHED:
 		for _, disk := range vm.Disks {
 			switch {
-			case disk.Missing != "": // it may be the last copy
+			case disk.Missing != "": // may be the last copy
 			case disk.NodeId != node && disk.Made:
 				d.Disks = append(d.Disks, disk.Uid)
 			case disk.NodeId != node && disk.WrittenBy != nil:
 				return nil
 			}
 		}
-	default: // what came of a move that has ended
+	default: // partial data of a cancelled migration
 		d.All = true
 	}
 	return d
 }
 
-// Disposals answers what a host has found: VMs that are not assigned to it with that
-// incarnation. The host keeps those about which nothing is decided yet.
+// Disposals decides the fate of VM files that a host has found without a matching assignment.
+// Undecided VMs are omitted, and the host keeps their files.
 func (s *State) Disposals(node uint64, found []*logv1.FoundVM) (list []*logv1.Disposal) {
 	for _, f := range found {
 		if d := s.disposalOf(node, f); d != nil {
@@ -400,12 +398,12 @@ func (s *State) disposalOf(node uint64, f *logv1.FoundVM) *logv1.Disposal {
 	vm := s.VMByUID(f.Uid)
 	switch {
 	case vm == nil:
-		return &logv1.Disposal{All: s.knew(f.Uid)}
+		return &logv1.Disposal{All: s.isKnownUID(f.Uid)}
 	case vm.Deleting:
 		return &logv1.Disposal{All: true}
 	case vm.Searching, s.Unsettled(vm):
 		return nil
-	case sameIncarnation(at(vm, node).GetIncarnation(), f.Incarnation): // the host has not heard of it yet
+	case sameIncarnation(placementOn(vm, node).GetIncarnation(), f.Incarnation): // the host has not received the assignment yet
 		return nil
 	case f.Arriving:
 		return &logv1.Disposal{All: true}
@@ -420,27 +418,27 @@ func (s *State) disposalOf(node uint64, f *logv1.FoundVM) *logv1.Disposal {
 		here := disk.NodeId == node && disk.Uid == uid
 		needed := here || !disk.Made
 		switch {
-		case disk.Missing != "", // it may be the last copy
-			disk.NodeId == node && disk.Uid != uid && !disk.Made,      // the VM has returned: its new disk needs the place
-			here && disk.Made && newer(disk.WrittenBy, f.Incarnation): // the host's files were replaced by older ones
+		case disk.Missing != "", // may be the last copy
+			disk.NodeId == node && disk.Uid != uid && !disk.Made,        // the VM has returned: its new disk needs the place
+			here && disk.Made && isNewer(disk.WrittenBy, f.Incarnation): // the host's files were replaced by older ones
 		case needed:
 			return nil
-		case disk.Uid != uid, newer(disk.WrittenBy, f.Incarnation):
+		case disk.Uid != uid, isNewer(disk.WrittenBy, f.Incarnation):
 			d.Disks = append(d.Disks, uid)
 		}
 	}
 	return d
 }
 
-// newer reports whether an incarnation is later than another.
-func newer(a, b *logv1.Incarnation) bool {
+// isNewer reports whether incarnation a is later than b.
+func isNewer(a, b *logv1.Incarnation) bool {
 	return a.GetGeneration() > b.GetGeneration() || a.GetGeneration() == b.GetGeneration() && a.GetIndex() > b.GetIndex()
 }
 
-// knew reports whether the state has contained the VM with a uid. If it has, and does not now,
-// a user deleted the VM. If not, the VM was created after the backup from which the cluster
-// was restored.
-func (s *State) knew(uid string) bool {
+// isKnownUID reports whether a uid was issued within this state's history. If such a VM has no
+// record, a user deleted it. Any other VM was created after the backup that the cluster was restored
+// from.
+func (s *State) isKnownUID(uid string) bool {
 	var generation, index uint64
 	if n, _ := fmt.Sscanf(uid, "%d-%d", &generation, &index); n != 2 {
 		return false

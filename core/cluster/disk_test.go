@@ -9,18 +9,17 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// A disk grows, its host's room allowing, and never shrinks: not by an update, and
-// not by a rollback.
+// A disk can grow if its host has space. Neither an update nor a rollback can shrink it.
 func TestDisksOnlyGrow(t *testing.T) {
-	d := plugged("10.1.0.0/24")
+	d := newNetworkCluster("10.1.0.0/24")
 	spec := func(size uint64, readOnly bool) *logv1.VMSpec {
 		s := imageSpec()
 		s.GetImage().Disks = []*logv1.Disk{{Name: "data", SizeMib: size, Source: aKernel, ReadOnly: readOnly}}
 		return s
 	}
-	d.request(&logv1.Command{Op: &logv1.Command_CreateVm{CreateVm: &logv1.CreateVMOp{Name: "a", Spec: spec(100, false)}}})
+	d.sendRequest(&logv1.Command{Op: &logv1.Command_CreateVm{CreateVm: &logv1.CreateVMOp{Name: "a", Spec: spec(100, false)}}})
 	update := func(s *logv1.VMSpec) *logv1.Error {
-		return d.request(&logv1.Command{Op: &logv1.Command_UpdateVm{UpdateVm: &logv1.UpdateVMOp{Name: "a", Spec: s}}}).GetError()
+		return d.sendRequest(&logv1.Command{Op: &logv1.Command_UpdateVm{UpdateVm: &logv1.UpdateVMOp{Name: "a", Spec: s}}}).GetError()
 	}
 	if err := update(spec(300, false)); err != nil || d.VM("a").Placement.DiskMib != 300 || d.Node(1).Host.Allocated.DiskMib != 300 {
 		t.Fatal(err, d.VM("a").Placement)
@@ -30,7 +29,7 @@ func TestDisksOnlyGrow(t *testing.T) {
 		"can't change or remove the existing disk": update(spec(300, true)),
 		"it can only make it larger":               update(imageSpec()),
 		"can't run the new spec":                   update(spec(2<<20, false)),
-		"and can't be reduced to 100": d.request(&logv1.Command{Op: &logv1.Command_RollbackVm{
+		"and can't be reduced to 100": d.sendRequest(&logv1.Command{Op: &logv1.Command_RollbackVm{
 			RollbackVm: &logv1.RollbackVMOp{Name: "a"}}}).GetError(),
 	} {
 		if err == nil || !strings.Contains(err.Message, want) {
@@ -48,7 +47,7 @@ const (
 	replace = logv1.OnHostLoss_ON_HOST_LOSS_REPLACE
 )
 
-// withDisks is the spec of an image with these disks.
+// withDisks returns an image spec with the named disks.
 func withDisks(how logv1.OnHostLoss, disks ...string) *logv1.VMSpec {
 	s := imageSpec()
 	s.OnHostLoss = how
@@ -58,58 +57,59 @@ func withDisks(how logv1.OnHostLoss, disks ...string) *logv1.VMSpec {
 	return s
 }
 
-// disked is a cluster of three hosts with the VM web, which runs and has written its disks.
-func disked(t *testing.T, how logv1.OnHostLoss, disks ...string) *driver {
+// newClusterWithDisks returns a cluster of three hosts with the VM web, which runs and has written
+// its disks.
+func newClusterWithDisks(t *testing.T, how logv1.OnHostLoss, disks ...string) *driver {
 	t.Helper()
-	d := disky()
-	accepted(t, d.request(createCmd("web", withDisks(how, disks...))))
-	d.writes("web")
+	d := newStorageCluster()
+	wantAccepted(t, d.sendRequest(createCmd("web", withDisks(how, disks...))))
+	d.reportDisks("web")
 	return d
 }
 
-// writes has the host of a VM report that the VM runs with all of its disks.
-func (d *driver) writes(name string) {
+// reportDisks reports a VM as running with all of its disks.
+func (d *driver) reportDisks(name string) {
 	vm := d.VM(name)
-	o := seen(vm, logv1.Phase_PHASE_RUNNING)
+	o := observationOf(vm, logv1.Phase_PHASE_RUNNING)
 	o.SpecGeneration = vm.SpecGeneration
 	for _, disk := range vm.Disks {
 		o.Disks = append(o.Disks, disk.Uid)
 	}
-	d.report(vm.Placement.NodeId, o)
+	d.sendReport(vm.Placement.NodeId, o)
 }
 
-func (d *driver) start(name string, newDisks ...string) *logv1.Response {
-	return d.request(&logv1.Command{Op: &logv1.Command_Power{Power: &logv1.PowerOp{Name: name, Run: true, NewDisks: newDisks}}})
+func (d *driver) requestStart(name string, newDisks ...string) *logv1.Response {
+	return d.sendRequest(&logv1.Command{Op: &logv1.Command_Power{Power: &logv1.PowerOp{Name: name, Run: true, NewDisks: newDisks}}})
 }
 
 // A VM does not start without a disk that was made. The refusal names the commands that help.
 // A user can give up a missing disk by name, and no other.
-func TestAMissingDiskStopsTheStart(t *testing.T) {
-	d := disked(t, open, "data", "logs")
+func TestMissingDiskPreventsStart(t *testing.T) {
+	d := newClusterWithDisks(t, open, "data", "logs")
 	vm := d.VM("web")
 	uid := vm.Disks[0].Uid
-	refused(t, d.start("web", "data"), "has no missing disk named")
-	o := seen(vm, logv1.Phase_PHASE_FAILED)
+	wantRefused(t, d.requestStart("web", "data"), "has no missing disk named")
+	o := observationOf(vm, logv1.Phase_PHASE_FAILED)
 	o.MissingDisks, o.Disks = []string{uid}, []string{vm.Disks[1].Uid}
-	d.report(vm.Placement.NodeId, o)
+	d.sendReport(vm.Placement.NodeId, o)
 	if d.eventsOf("DiskMissing") != 1 || d.VM("web").Disks[0].Missing == "" || d.VM("web").Disks[1].Missing != "" {
 		t.Fatalf("%d events, %v", d.eventsOf("DiskMissing"), d.VM("web").Disks)
 	}
-	r := d.start("web")
-	refused(t, r, "can't start without its disk data")
+	r := d.requestStart("web")
+	wantRefused(t, r, "can't start without its disk data")
 	for _, advice := range []string{"blixard disk list --left", "blixard vm start web --new-disks data"} {
 		if !strings.Contains(r.Error.Advice, advice) {
 			t.Errorf("the advice %q lacks %q", r.Error.Advice, advice)
 		}
 	}
-	refused(t, d.start("web", "logs"), "has no missing disk named")
+	wantRefused(t, d.requestStart("web", "logs"), "has no missing disk named")
 
-	d.writes("web") // its user has brought the file back
+	d.reportDisks("web") // the user has restored the file
 	if d.eventsOf("DiskFound") != 1 || d.VM("web").Disks[0].Missing != "" {
 		t.Fatal(d.VM("web").Disks)
 	}
-	d.report(vm.Placement.NodeId, o)
-	accepted(t, d.start("web", "data"))
+	d.sendReport(vm.Placement.NodeId, o)
+	wantAccepted(t, d.requestStart("web", "data"))
 	_, list := d.Assignments(vm.Placement.NodeId, 0)
 	if disks := list[0].Disks; disks[0].Uid == uid || disks[0].Made || !disks[1].Made {
 		t.Errorf("its host is told %v", disks)
@@ -118,13 +118,13 @@ func TestAMissingDiskStopsTheStart(t *testing.T) {
 
 // A missing disk does not keep a VM with on_host_loss replace from starting elsewhere when its
 // host is lost.
-func TestAMissingDiskAndALostHost(t *testing.T) {
+func TestMissingDiskAllowsReplacement(t *testing.T) {
 	for how, elsewhere := range map[logv1.OnHostLoss]bool{replace: true, wait: false} {
-		d := disked(t, how, "data")
+		d := newClusterWithDisks(t, how, "data")
 		vm := d.VM("web")
-		o := seen(vm, logv1.Phase_PHASE_FAILED)
+		o := observationOf(vm, logv1.Phase_PHASE_FAILED)
 		o.MissingDisks = []string{vm.Disks[0].Uid}
-		d.report(vm.Placement.NodeId, o)
+		d.sendReport(vm.Placement.NodeId, o)
 		d.fenceBoth(vm.Placement.NodeId)
 		if now := d.VM("web"); (now.Placement != nil && now.Placement.NodeId != vm.Placement.NodeId) != elsewhere || (now.Disks[0].Missing == "") != elsewhere {
 			t.Errorf("%v: at %v with %v: %v", how, now.Placement, now.Disks, now.Status)
@@ -134,21 +134,21 @@ func TestAMissingDiskAndALostHost(t *testing.T) {
 
 // When a host is lost, a VM without on_host_loss waits if it has a disk by then, also one that
 // an update has added. The owner's choice takes precedence.
-func TestALostHostAndItsDisks(t *testing.T) {
+func TestVMWithDisksStaysOnLostHost(t *testing.T) {
 	for _, c := range []struct {
 		how   logv1.OnHostLoss
-		later bool // the disk comes by an update
+		later bool // an update adds the disk
 		stays bool
 	}{{open, false, true}, {open, true, true}, {wait, true, true}, {replace, false, false}, {replace, true, false}} {
-		d := disky()
+		d := newStorageCluster()
 		if c.later {
-			accepted(t, d.request(createCmd("web", withDisks(c.how))))
-			d.writes("web")
-			accepted(t, d.request(updateCmd("web", withDisks(c.how, "data"))))
+			wantAccepted(t, d.sendRequest(createCmd("web", withDisks(c.how))))
+			d.reportDisks("web")
+			wantAccepted(t, d.sendRequest(updateCmd("web", withDisks(c.how, "data"))))
 		} else {
-			accepted(t, d.request(createCmd("web", withDisks(c.how, "data"))))
+			wantAccepted(t, d.sendRequest(createCmd("web", withDisks(c.how, "data"))))
 		}
-		d.writes("web")
+		d.reportDisks("web")
 		from, uid := d.VM("web").Placement.NodeId, d.VM("web").Disks[0].Uid
 		d.fenceBoth(from)
 		vm := d.VM("web")
@@ -163,7 +163,7 @@ func TestALostHostAndItsDisks(t *testing.T) {
 		if list := d.Disposals(from, []*logv1.FoundVM{old}); len(list) > 0 {
 			t.Errorf("before there is a new disk, the old one may be deleted: %v", list)
 		}
-		d.writes("web")
+		d.reportDisks("web")
 		if list := d.Disposals(from, []*logv1.FoundVM{old}); len(list) != 1 || !slices.Equal(list[0].Disks, old.Disks) {
 			t.Errorf("the lost host may delete %v", list)
 		}
@@ -171,33 +171,33 @@ func TestALostHostAndItsDisks(t *testing.T) {
 }
 
 // A VM with data that an offline move does not copy moves live or not at all.
-func TestDataIsNotLeftByAnOfflineMove(t *testing.T) {
+func TestOfflineMoveRefusesVMWithData(t *testing.T) {
 	flake := flakeSpec(&logv1.MicrovmConfig{HostPaths: []string{"/srv/db.img"}})
 	for what, spec := range map[string]*logv1.VMSpec{
 		"image": withDisks(open, "data"), "flake": flake, "process": createOp("web", 64, open).GetCreateVm().Spec,
 	} {
-		d := disky()
+		d := newStorageCluster()
 		for _, id := range d.hostsByID() {
-			n, f := d.Node(id), facts()
+			n, f := d.Node(id), defaultFacts()
 			f.Nix, f.Capacity.DiskMib, f.AllowPaths = true, 1000, []string{"/srv"}
 			f.Hypervisors = append(f.Hypervisors, &logv1.HypervisorFact{Hypervisor: logv1.Hypervisor_HYPERVISOR_QEMU})
-			d.apply(&logv1.Command{Op: &logv1.Command_HostReport{HostReport: &logv1.HostReportOp{NodeId: id, BootId: n.Host.BootId, Epoch: n.Host.Epoch, Facts: f}}})
+			d.applyNext(&logv1.Command{Op: &logv1.Command_HostReport{HostReport: &logv1.HostReportOp{NodeId: id, BootId: n.Host.BootId, Epoch: n.Host.Epoch, Facts: f}}})
 		}
-		accepted(t, d.request(createCmd("web", spec)))
+		wantAccepted(t, d.sendRequest(createCmd("web", spec)))
 		if d.VM("web").Placement == nil {
 			t.Fatalf("%s: %v", what, d.VM("web").Status)
 		}
-		d.writes("web")
-		r := d.request(&logv1.Command{Op: &logv1.Command_MigrateVm{MigrateVm: &logv1.MigrateVMOp{Name: "web", Offline: true}}})
-		refused(t, r, map[bool]string{false: "its disks are on", true: "it uses /srv/db.img on its host"}[spec == flake])
-		for _, r := range []*logv1.Response{r, d.migrate("web", "")} {
+		d.reportDisks("web")
+		r := d.sendRequest(&logv1.Command{Op: &logv1.Command_MigrateVm{MigrateVm: &logv1.MigrateVMOp{Name: "web", Offline: true}}})
+		wantRefused(t, r, map[bool]string{false: "its disks are on", true: "it uses /srv/db.img on its host"}[spec == flake])
+		for _, r := range []*logv1.Response{r, d.requestMigration("web", "")} {
 			if r.Error != nil && (r.Error.Advice == "" || strings.Contains(r.Error.Advice, "--offline")) {
 				t.Errorf("%s: after %q, it advises %q", what, r.Error.Message, r.Error.Advice)
 			}
 		}
-		d.cancel("web", false)
+		d.requestCancel("web", false)
 		from := d.VM("web").Placement.Node
-		d.drainOf(from)
+		d.requestDrain(from)
 		if p := d.VM("web").Placement; p.Node != from || p.Leaving {
 			t.Errorf("%s: a drain takes it from its disks: %v", what, p)
 		}
@@ -205,11 +205,11 @@ func TestDataIsNotLeftByAnOfflineMove(t *testing.T) {
 }
 
 // A rollback keeps the disks that were added since, and so does each later change.
-func TestARollbackKeepsAddedDisks(t *testing.T) {
-	d := disked(t, open, "data")
-	accepted(t, d.request(updateCmd("web", withDisks(open, "data", "added"))))
-	d.writes("web")
-	accepted(t, d.request(rollbackCmd("web", 0)))
+func TestRollbackKeepsAddedDisks(t *testing.T) {
+	d := newClusterWithDisks(t, open, "data")
+	wantAccepted(t, d.sendRequest(updateCmd("web", withDisks(open, "data", "added"))))
+	d.reportDisks("web")
+	wantAccepted(t, d.sendRequest(rollbackCmd("web", 0)))
 	names := func() (list []string) {
 		for _, disk := range d.VM("web").Spec.GetImage().Disks {
 			list = append(list, disk.Name)
@@ -219,7 +219,7 @@ func TestARollbackKeepsAddedDisks(t *testing.T) {
 	if !slices.Equal(names(), []string{"data", "added"}) {
 		t.Fatalf("it has the disks %v", names())
 	}
-	accepted(t, d.request(&logv1.Command{Op: &logv1.Command_UpdateVm{UpdateVm: &logv1.UpdateVMOp{
+	wantAccepted(t, d.sendRequest(&logv1.Command{Op: &logv1.Command_UpdateVm{UpdateVm: &logv1.UpdateVMOp{
 		Name: "web", Spec: &logv1.VMSpec{Vcpus: 2}, Merge: true, Fields: []string{"vcpus"},
 	}}}))
 	if !slices.Equal(names(), []string{"data", "added"}) || d.VM("web").Spec.Vcpus != 2 {
@@ -227,13 +227,13 @@ func TestARollbackKeepsAddedDisks(t *testing.T) {
 	}
 	with := withDisks(open, "data", "added")
 	with.GetImage().Disks[1].Source = aKernel
-	refused(t, d.request(updateCmd("web", with)), `the existing disk "added"`)
+	wantRefused(t, d.sendRequest(updateCmd("web", with)), `the existing disk "added"`)
 }
 
-// A host that is asked for what it may delete: only what a user has deleted, and disks of
-// which another host has a newer, complete copy.
-func TestWhatAHostMayDelete(t *testing.T) {
-	d := disked(t, open, "data", "logs")
+// A host may delete only the files of deleted VMs, and disks of which another host has a newer,
+// complete copy.
+func TestDisposalsKeepLastCopy(t *testing.T) {
+	d := newClusterWithDisks(t, open, "data", "logs")
 	vm := d.VM("web")
 	from, data := vm.Placement.NodeId, vm.Disks[0].Uid
 	before := &logv1.FoundVM{Uid: vm.Uid, Incarnation: vm.Placement.Incarnation, Disks: []string{data, "1-1/other"}}
@@ -258,17 +258,17 @@ func TestWhatAHostMayDelete(t *testing.T) {
 	check("of older files than the VM has written there", may(older), "")
 	check("of a VM that a later backup would know", may(&logv1.FoundVM{Uid: "0-9"}), "")
 	check("of a VM that was deleted", may(&logv1.FoundVM{Uid: "1-1"}), "all")
-	accepted(t, d.migrate("web", ""))
+	wantAccepted(t, d.requestMigration("web", ""))
 	to := d.VM("web").Migration.Other.NodeId
 	copied := &logv1.FoundVM{Uid: vm.Uid, Incarnation: &logv1.Incarnation{Generation: 1, Index: 2}, Arriving: true, Disks: []string{data}}
 	check("of a copy that came to nothing", may(copied), "all")
-	d.comes(t)
+	d.advanceToSwitch(t)
 	check("before the target has reported the disks", may(before), "not decided")
-	if a := d.assigned(d.Node(from).Name); !a.Remove || a.Disposal != nil {
+	if a := d.webAssignment(d.Node(from).Name); !a.Remove || a.Disposal != nil {
 		t.Errorf("the source is told %v", a)
 	}
-	d.writes("web")
-	if a := d.assigned(d.Node(from).Name); len(a.GetDisposal().GetDisks()) != 2 || a.Disposal.All {
+	d.reportDisks("web")
+	if a := d.webAssignment(d.Node(from).Name); len(a.GetDisposal().GetDisks()) != 2 || a.Disposal.All {
 		t.Errorf("the source is told %v", a.Disposal)
 	}
 	if p := d.VM("web").Placement; p.NodeId != to {
@@ -276,30 +276,30 @@ func TestWhatAHostMayDelete(t *testing.T) {
 	}
 	d.removedFrom(d.VM("web"))
 	check("if the source has them after all", may(before), data)
-	d.drop("web")
+	d.deleteAndAck("web")
 	check("of a VM that its user has deleted", may(before), "all")
 }
 
 // A VM with on_host_loss replace comes back to its first host before it has started with new
 // disks. The old disks there must not block its start.
 func TestReplacedDisksDoNotBlockTheStart(t *testing.T) {
-	d := disked(t, replace, "data")
+	d := newClusterWithDisks(t, replace, "data")
 	vm := d.VM("web")
 	first, old := vm.Placement, &logv1.FoundVM{Uid: vm.Uid, Incarnation: vm.Placement.Incarnation, Disks: []string{vm.Disks[0].Uid}}
 	d.fenceBoth(first.NodeId)
 	d.qemu = true
-	d.boot(first.NodeId)
+	d.bootHost(first.NodeId)
 	if at := d.VM("web").Placement; at == nil || at.NodeId == first.NodeId {
 		t.Fatalf("its host is lost, and it is at %v", at)
 	}
 	if list := d.Disposals(first.NodeId, []*logv1.FoundVM{old}); len(list) != 0 {
 		t.Errorf("before the new disk is made, the first host is told %v", list)
 	}
-	accepted(t, d.request(&logv1.Command{Op: &logv1.Command_MigrateVm{MigrateVm: &logv1.MigrateVMOp{Name: "web", To: first.Node, Offline: true}}}))
+	wantAccepted(t, d.sendRequest(&logv1.Command{Op: &logv1.Command_MigrateVm{MigrateVm: &logv1.MigrateVMOp{Name: "web", To: first.Node, Offline: true}}}))
 	vm = d.VM("web")
-	o := seen(vm, logv1.Phase_PHASE_DELETING)
+	o := observationOf(vm, logv1.Phase_PHASE_DELETING)
 	o.Removed = true
-	d.report(vm.Placement.NodeId, o)
+	d.sendReport(vm.Placement.NodeId, o)
 	if at := d.VM("web").Placement; at.GetNodeId() != first.NodeId {
 		t.Fatalf("it is at %v", at)
 	}
@@ -309,8 +309,8 @@ func TestReplacedDisksDoNotBlockTheStart(t *testing.T) {
 	}
 }
 
-// restored returns the cluster as it was in a backup, restored on a new node.
-func (d *driver) restored(t *testing.T, backup []byte) *driver {
+// restoreBackup returns the cluster as it was in a backup, restored on a new node.
+func (d *driver) restoreBackup(t *testing.T, backup []byte) *driver {
 	t.Helper()
 	_, s, err := ReadBackup(bytes.NewReader(backup))
 	if err != nil {
@@ -318,13 +318,13 @@ func (d *driver) restored(t *testing.T, backup []byte) *driver {
 	}
 	r := *d
 	r.State, r.index, r.term = s, d.index+RestoreGap-1, d.term+1
-	accepted(t, r.apply(&logv1.Command{Op: &logv1.Command_Restore{Restore: &logv1.RestoreOp{
+	wantAccepted(t, r.applyNext(&logv1.Command{Op: &logv1.Command_Restore{Restore: &logv1.RestoreOp{
 		HostsOff: true, Node: &logv1.AddNodeOp{Name: "n9", Address: "b", Server: true, Level: 1},
 	}}}))
 	return &r
 }
 
-func (d *driver) backup(t *testing.T) []byte {
+func (d *driver) takeBackup(t *testing.T) []byte {
 	t.Helper()
 	var file bytes.Buffer
 	if err := d.WriteBackup(&file, &logv1.BackupHeader{}); err != nil {
@@ -335,18 +335,18 @@ func (d *driver) backup(t *testing.T) []byte {
 
 // After a restore of the cluster, a VM that had moved since the backup runs where its newest
 // disks are. If those are lost, the VM waits for its owner's decision.
-func TestARestoredClusterUsesTheNewestDisks(t *testing.T) {
-	d := disked(t, open, "data")
-	backup, vm := d.backup(t), d.VM("web")
+func TestRestoredClusterUsesNewestDisks(t *testing.T) {
+	d := newClusterWithDisks(t, open, "data")
+	backup, vm := d.takeBackup(t), d.VM("web")
 	from, uids := vm.Placement.NodeId, []string{vm.Disks[0].Uid}
-	accepted(t, d.migrate("web", ""))
+	wantAccepted(t, d.requestMigration("web", ""))
 	to := d.VM("web").Migration.Other.NodeId
 	older := &logv1.FoundVM{Uid: vm.Uid, Incarnation: vm.Placement.Incarnation, HandedOver: 7, Disks: uids}
 	newer := &logv1.FoundVM{Uid: vm.Uid, Incarnation: d.VM("web").Migration.Other.Incarnation, Disks: uids}
 	find := func(d *driver, node uint64, list ...*logv1.FoundVM) {
-		d.apply(&logv1.Command{Op: &logv1.Command_Found{Found: &logv1.FoundOp{NodeId: node, Found: list}}})
+		d.applyNext(&logv1.Command{Op: &logv1.Command_Found{Found: &logv1.FoundOp{NodeId: node, Found: list}}})
 	}
-	third := 6 - from - to // of the hosts
+	third := 6 - from - to
 	for _, id := range d.hostsByID() {
 		if id != from && id != to {
 			third = id
@@ -358,7 +358,7 @@ func TestARestoredClusterUsesTheNewestDisks(t *testing.T) {
 	}
 
 	for _, first := range []uint64{from, to} {
-		r := d.restored(t, backup)
+		r := d.restoreBackup(t, backup)
 		if runs(r, from) {
 			t.Fatal("it starts before any host has reported what it has")
 		}
@@ -373,8 +373,8 @@ func TestARestoredClusterUsesTheNewestDisks(t *testing.T) {
 		}
 	}
 
-	// No host has them.
-	r := d.restored(t, backup)
+	// No host has the disks.
+	r := d.restoreBackup(t, backup)
 	for _, id := range []uint64{from, to, third} {
 		find(r, id)
 	}
@@ -382,14 +382,14 @@ func TestARestoredClusterUsesTheNewestDisks(t *testing.T) {
 		t.Errorf("no host has its disk, and the state has %v", disk)
 	}
 
-	// The host that had them is lost before it has reported, and the old ones are there.
+	// The host with the new disks is lost before it reports, and the old disks still exist.
 	lose := func(r *driver, node uint64) {
 		n := r.Node(node)
-		r.apply(&logv1.Command{Op: &logv1.Command_Suspect{Suspect: &logv1.SuspectOp{NodeId: node, Epoch: n.Host.Epoch, Suspect: true}}})
-		accepted(t, r.lose(n.Name, true))
+		r.applyNext(&logv1.Command{Op: &logv1.Command_Suspect{Suspect: &logv1.SuspectOp{NodeId: node, Epoch: n.Host.Epoch, Suspect: true}}})
+		wantAccepted(t, r.removeAsLost(n.Name, true))
 	}
 	for _, order := range [][]uint64{{from, third, to}, {to, from, third}, {third, to, from}} {
-		r = d.restored(t, backup)
+		r = d.restoreBackup(t, backup)
 		for _, id := range order {
 			switch id {
 			case from:
@@ -403,12 +403,12 @@ func TestARestoredClusterUsesTheNewestDisks(t *testing.T) {
 		if disk := r.VM("web").Disks[0]; disk.Missing == "" || disk.Uid == uids[0] || r.VM("web").Searching {
 			t.Fatalf("order %v: the VM would start with an old disk: %v", order, disk)
 		}
-		refused(t, r.start("web"), "can't start without its disk data")
-		accepted(t, r.start("web", "data"))
+		wantRefused(t, r.requestStart("web"), "can't start without its disk data")
+		wantAccepted(t, r.requestStart("web", "data"))
 	}
 
 	// The loss of another host does not matter when the target reports the disks.
-	r = d.restored(t, backup)
+	r = d.restoreBackup(t, backup)
 	lose(r, third)
 	find(r, from, older)
 	find(r, to, newer)
@@ -417,40 +417,40 @@ func TestARestoredClusterUsesTheNewestDisks(t *testing.T) {
 	}
 }
 
-// A host with the disks of a VM that has no host is not removed. When it is lost for good,
-// its disks are missing.
-func TestAHostWithDisksOfAVMWithoutHost(t *testing.T) {
-	d := disky()
-	d.cordonOf("n1", true) // which is the only server
-	accepted(t, d.request(createCmd("web", withDisks(replace, "data"))))
-	d.writes("web")
+// A host with the disks of an unplaced VM can't be removed. If the host is lost, the disks become
+// missing.
+func TestDisksOfUnplacedVMBlockNodeRemoval(t *testing.T) {
+	d := newStorageCluster()
+	d.requestCordon("n1", true) // the only server can't be removed
+	wantAccepted(t, d.sendRequest(createCmd("web", withDisks(replace, "data"))))
+	d.reportDisks("web")
 	host := d.Node(d.VM("web").Placement.NodeId)
-	d.apply(&logv1.Command{Op: &logv1.Command_Suspect{Suspect: &logv1.SuspectOp{NodeId: host.Id, Epoch: host.Host.Epoch, Suspect: true}}})
+	d.applyNext(&logv1.Command{Op: &logv1.Command_Suspect{Suspect: &logv1.SuspectOp{NodeId: host.Id, Epoch: host.Host.Epoch, Suspect: true}}})
 	host = d.Node(host.Id)
 	e := &entry{index: d.Revision() + 1, cmd: &logv1.Command{}}
 	vm := copyVM(d.VM("web"))
 	vm.Spec = clone(vm.Spec)
-	vm.Spec.OnHostLoss = wait // as an update that the host has not heard of
+	vm.Spec.OnHostLoss = wait // like an update that the host has not received
 	n := copyNode(host)
-	d.release(e, vm, n, "its host was fenced")
-	d.put(nodeKey(n.Id), n)
-	refused(t, d.request(&logv1.Command{Op: &logv1.Command_RemoveNode{RemoveNode: &logv1.RemoveNodeOp{Name: host.Name}}}), "has the disks of web")
-	accepted(t, d.lose(host.Name, true))
+	d.releasePlacement(e, vm, n, "its host was fenced")
+	d.putRecord(nodeKey(n.Id), n)
+	wantRefused(t, d.sendRequest(&logv1.Command{Op: &logv1.Command_RemoveNode{RemoveNode: &logv1.RemoveNodeOp{Name: host.Name}}}), "has the disks of web")
+	wantAccepted(t, d.removeAsLost(host.Name, true))
 	if vm := d.VM("web"); vm.Disks[0].Missing == "" || vm.Placement != nil {
 		t.Errorf("at %v, with %v", vm.Placement, vm.Disks)
 	}
-	refused(t, d.start("web"), "can't start without its disk data")
+	wantRefused(t, d.requestStart("web"), "can't start without its disk data")
 }
 
 // Two restores from one backup give out no uid twice: the hosts of one would take the disks of
 // a VM for those of another.
 func TestNoGenerationIsUsedTwice(t *testing.T) {
-	d := disked(t, open, "data")
-	backup, uids := d.backup(t), map[string]bool{}
+	d := newClusterWithDisks(t, open, "data")
+	backup, uids := d.takeBackup(t), map[string]bool{}
 	for _, seconds := range []int64{0, 1000, 1001} {
 		d.wall = seconds * 1e9
-		r := d.restored(t, backup)
-		accepted(t, r.request(createCmd("new", withDisks(open, "data"))))
+		r := d.restoreBackup(t, backup)
+		wantAccepted(t, r.sendRequest(createCmd("new", withDisks(open, "data"))))
 		vm := r.VM("new")
 		if uids[vm.Uid] || uids[vm.Disks[0].Uid] || r.Meta().Generation <= d.Meta().Generation {
 			t.Errorf("restored at %d s, as generation %d, %s has the uid of another VM", seconds, r.Meta().Generation, vm.Uid)
@@ -460,13 +460,13 @@ func TestNoGenerationIsUsedTwice(t *testing.T) {
 }
 
 func TestReplaceableVMDoesNotWaitForSpaceOnItsOldHost(t *testing.T) {
-	d := disked(t, replace, "data")
+	d := newClusterWithDisks(t, replace, "data")
 	d.qemu = true
 	first := d.VM("web").Placement
 	cordonOthers := func(cordoned bool) {
 		for _, id := range d.hostsByID() {
 			if id != first.NodeId {
-				d.cordonOf(d.Node(id).Name, cordoned)
+				d.requestCordon(d.Node(id).Name, cordoned)
 			}
 		}
 	}
@@ -474,8 +474,8 @@ func TestReplaceableVMDoesNotWaitForSpaceOnItsOldHost(t *testing.T) {
 	d.fenceBoth(first.NodeId)
 	large := createOp("large", 2048, replace)
 	large.GetCreateVm().Spec.Priority = 1
-	accepted(t, d.request(large))
-	d.boot(first.NodeId)
+	wantAccepted(t, d.sendRequest(large))
+	d.bootHost(first.NodeId)
 	if d.VM("large").GetPlacement().GetNodeId() != first.NodeId || d.VM("web").Placement != nil {
 		t.Fatalf("the old host is not full: %v", d.Node(first.NodeId))
 	}

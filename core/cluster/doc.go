@@ -1,4 +1,4 @@
-// Package cluster is the replicated state, and Apply, the only way it changes.
+// Package cluster holds the replicated state, and Apply, the only way to change it.
 //
 // # The model
 //
@@ -6,33 +6,29 @@
 //	                 │          └─────► changes (to the disk), hash
 //	                 └──► Response (to the client, and kept under its request id)
 //
-// A [State] is one ordered table of immutable records: VMs by name, nodes by
-// id, artifacts by digest, remembered requests, events. Freezing it costs
-// nothing, so whoever reads a lot reads a frozen copy. Every replica that has
-// applied the same entries has the same records, the same [State.Hash] and gives
-// the same answers: Apply never asks what time it is, and draws no lots.
+// A [State] is one ordered table of immutable records: VMs by name, nodes by id, artifacts by
+// digest, stored responses, events and more. Freezing a state takes constant time, so long reads use
+// a frozen copy. Apply uses neither the clock nor randomness. Replicas that have applied the same
+// entries have the same records, [State.Hash] and responses.
 //
 // # Never two copies
 //
-// An instance is (uid, incarnation, attempt). From the entry that places it, it
-// counts as possibly running, and everything it holds stays held. Three things
-// release it, and nothing else does:
+// An instance is identified by (uid, incarnation, attempt). From the entry that places it, an
+// instance counts as possibly running and keeps its resources. Only three events release it:
+//   - The host reports, in its current epoch, that it has received the removal and that no process
+//     of the instance remains (report.go).
+//   - The epoch is fenced, and the instance has a SHORT lease (fence.go).
+//   - An operator declares the host permanently lost, and the fence for the instance's lease class
+//     has been applied. Without a lease, any fence is enough (lost.go).
 //
-//   - its host's report, in the host's present epoch, that it has taken the
-//     removal and that nothing of the instance is alive (report.go);
-//   - the fence of that epoch, for an instance whose lease is SHORT (fence.go);
-//   - a person's word that the host's machine is lost for good, after the fence
-//     that its lease asks for; of what has no lease, after any fence (lost.go).
-//
-// Placement.lease is the loosest bound under which the instance may be living,
-// so it is loosened before the host is told, and tightened after the host has
-// acknowledged. That is how a cluster of one host, where nothing binds, can
-// grow: its VMs can be fenced only once each of them has a deadline.
+// Placement.lease is the loosest lease class under which the instance may be running. Apply loosens
+// it before the host is notified, and tightens it only after the host's acknowledgement. This lets a
+// single-host cluster, which uses no leases, grow safely: a fence releases a VM only once that VM
+// has a deadline.
 //
 // # Files
 //
-// apply.go is the switch; state.go the table; index.go what is derived; then a
-// file per noun: vm.go, placement.go, host.go, report.go, fence.go, member.go,
-// lost.go, volume.go, artifact.go, dedupe.go, event.go; validate.go says what a spec may be, and
-// explain.go why a VM is where it is.
+// apply.go dispatches commands, state.go holds the table, and index.go maintains the indexes. Most
+// other files cover one subject, such as vm.go, placement.go or volume.go. explain.go explains
+// placements. Package vmspec validates specs.
 package cluster

@@ -12,37 +12,34 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// A drain empties a node by planned moves. All of it is in the state: the order
-// stands with the node, and each VM that is under way is marked in its placement.
-// So it goes on under any leader, and nobody has to remember anything.
+// A drain moves all VMs off a node. The node's record holds the drain, and each VM's record holds
+// its progress, so a drain continues under any leader.
 //
-//	placed ──► leaving ──► released by its host's acknowledgement ──► placed elsewhere
+//	placed ──► leaving ──► released when the host acknowledges ──► placed elsewhere
 //	  │
-//	  ├──► moving: live, where that can be (migrate.go); once, then it leaves
+//	  ├──► migrating live, if possible (migrate.go); tried only once
 //	  │
-//	  └──► held: it waits for its host and cannot go live, so it stays, stopped if
-//	       that was asked for
+//	  └──► staying: bound to its host and unable to migrate live;
+//	       held (stopped) if the drain has stop_local
 //
-// A VM is stopped only when another host could take it as things stand, what is
-// under way already included. What nobody can take runs on, and goes as soon as
-// somebody can: it is looked at again whenever something is freed. Room is not
-// reserved for the seconds of a move. Who loses it to another VM waits for a host
-// like any other, in the order of priority.
+// A VM is ordered to leave only if another host has capacity for it, after counting the VMs that are
+// already leaving. Otherwise it keeps running, and is reconsidered whenever resources are freed.
+// Capacity is not reserved while the VM stops. If another VM takes it, the drained VM waits for a
+// host in the usual order of priority.
 
 const (
-	// defaultParallel is few: each move stops a VM, and a closure may travel.
+	// defaultParallel is low, because each move may stop a VM and copy a Nix closure.
 	defaultParallel = 2
 	maxParallel     = 1000
 )
 
-// removes says that a VM's host is to end it and to remove all of it.
-func removes(vm *logv1.VM) bool { return vm.Deleting || vm.Placement.GetLeaving() }
+// isBeingRemoved reports whether the VM's host must stop and remove it.
+func isBeingRemoved(vm *logv1.VM) bool { return vm.Deleting || vm.Placement.GetLeaving() }
 
-// over says that a VM which should run has ended, and that its restart policy
-// leaves it so.
-func over(vm *logv1.VM) bool {
+// hasFinished reports whether a VM has exited by itself, and its restart policy does not restart it.
+func hasFinished(vm *logv1.VM) bool {
 	st := vm.GetStatus()
-	if !vm.Run || !ended(vm) || vm.Placement.GetHeld() || st.Reason == "BuildFailed" {
+	if !vm.Run || !hasEnded(vm) || vm.Placement.GetHeld() || st.Reason == "BuildFailed" {
 		return false
 	}
 	switch vm.Spec.GetRestart() {
@@ -54,11 +51,11 @@ func over(vm *logv1.VM) bool {
 	return false
 }
 
-// MayDrain says why a drain is refused; nil for one that is not.
+// MayDrain returns the error that op would be refused with, or nil.
 func (s *State) MayDrain(op *logv1.DrainOp) *logv1.Error {
 	switch n := s.NodeByName(op.Name); {
 	case op.Parallel > maxParallel:
-		return invalid("parallel", text.ParallelOutOfRange, op.Parallel, maxParallel)
+		return invalidField("parallel", text.ParallelOutOfRange, op.Parallel, maxParallel)
 	case n == nil:
 		return noNode(op.Name).Error
 	case n.Host == nil:
@@ -67,13 +64,13 @@ func (s *State) MayDrain(op *logv1.DrainOp) *logv1.Error {
 	return nil
 }
 
-func (s *State) drain(e *entry, op *logv1.DrainOp) *logv1.Response {
+func (s *State) startDrain(e *entry, op *logv1.DrainOp) *logv1.Response {
 	if err := s.MayDrain(op); err != nil {
 		return &logv1.Response{Error: err}
 	}
 	old := s.NodeByName(op.Name)
 	n := copyNode(old)
-	d := &logv1.Drain{Parallel: defaultParallel, StartTime: e.time()}
+	d := &logv1.Drain{Parallel: defaultParallel, StartTime: e.wallTime()}
 	if old.Drain != nil {
 		d = clone(old.Drain)
 	}
@@ -86,17 +83,16 @@ func (s *State) drain(e *entry, op *logv1.DrainOp) *logv1.Response {
 	}
 	if old.Drain == nil {
 		d.Begun = e.index
-		s.event(e, "NodeDraining", "", n.Name, text.NodeDraining.With(d.Parallel))
+		s.addEvent(e, "NodeDraining", "", n.Name, text.NodeDraining.With(d.Parallel))
 	}
 	n.Drain, n.Cordoned = d, true
-	s.put(nodeKey(n.Id), n)
+	s.putRecord(nodeKey(n.Id), n)
 	s.meta.DrainMore = true
 	return nodeResponse(n)
 }
 
-// restoreNode ends a drain. What is under way goes on: its host may have removed
-// it already. What was held starts again, as another run: its end was our doing,
-// and no restart policy is asked about that.
+// restoreNode ends a drain. Leaving VMs still leave, because the host may have removed them already.
+// Held VMs start again regardless of their restart policy, because the drain stopped them.
 func (s *State) restoreNode(e *entry, op *logv1.RestoreNodeOp) *logv1.Response {
 	old := s.NodeByName(op.Name)
 	switch {
@@ -109,13 +105,13 @@ func (s *State) restoreNode(e *entry, op *logv1.RestoreNodeOp) *logv1.Response {
 	}
 	n := copyNode(old)
 	n.Drain, n.Cordoned = nil, false
-	if n.Host != nil && silent(n) {
-		s.event(e, "NodeRestored", "", n.Name, text.NodeRestoredSilent.With())
+	if n.Host != nil && isUnresponsive(n) {
+		s.addEvent(e, "NodeRestored", "", n.Name, text.NodeRestoredSilent.With())
 	} else {
-		s.event(e, "NodeRestored", "", n.Name, text.NodeRestored.With())
+		s.addEvent(e, "NodeRestored", "", n.Name, text.NodeRestored.With())
 	}
 	for _, vm := range s.placedByPriority(n.Id) {
-		if other(vm, n.Id) || !vm.Placement.Held {
+		if isStandbyOn(vm, n.Id) || !vm.Placement.Held {
 			continue
 		}
 		vm = copyVM(vm)
@@ -124,22 +120,22 @@ func (s *State) restoreNode(e *entry, op *logv1.RestoreNodeOp) *logv1.Response {
 			vm.Placement.Starts++
 			s.setPhase(e, vm, logv1.Phase_PHASE_PENDING, "Restored", text.StartedAfterDrain.With())
 		}
-		s.assign(e, vm, n)
+		s.putAssignment(e, vm, n)
 	}
-	s.put(nodeKey(n.Id), n)
-	s.freed()
+	s.putRecord(nodeKey(n.Id), n)
+	s.retryPending()
 	return nodeResponse(n)
 }
 
-// redrain says that something has changed for nodes that are drained.
-func (s *State) redrain() {
+// retryDrains schedules advanceDrains, after a change that may unblock a drain.
+func (s *State) retryDrains() {
 	s.meta.DrainMore = s.idx.DrainedNodes.Len() > 0
 }
 
-// drainMore takes drains further. What waits for a host comes first: it does not
-// run, and what is drained does.
-func (s *State) drainMore(e *entry) {
-	if !s.meta.DrainMore || s.meta.PlaceMore || s.meta.Unsettled { // while that lasts, what has left would start nowhere
+// advanceDrains takes the next step of every drain, if retryDrains has asked for that. Unplaced VMs
+// get capacity first, because they are down while the drained VMs still run.
+func (s *State) advanceDrains(e *entry) {
+	if !s.meta.DrainMore || s.meta.PlaceMore || s.meta.Unsettled { // an unsettled cluster can't start a VM that leaves
 		return
 	}
 	s.meta.DrainMore = false
@@ -147,110 +143,110 @@ func (s *State) drainMore(e *entry) {
 	for _, id := range s.idx.DrainedNodes.Keys() {
 		if n := s.Node(id); n.Host != nil {
 			if r == nil {
-				r = s.room()
+				r = s.newRoom()
 			}
 			s.drainNode(e, n, r)
 		}
 	}
 }
 
-// drainNode sends off what may go now. Nothing is ordered of a host that is not
-// heard of; but once its fence has released what was on it, its drain is over.
+// drainNode starts as many moves off n as its drain allows, and updates Drain.Done. An unresponsive
+// host gets no new moves, and its drain completes when a fence releases its VMs.
 func (s *State) drainNode(e *entry, n *logv1.Node, r *room) {
 	placed := s.placedByPriority(n.Id)
-	under, left := s.underWay(n.Id), 0
+	under, left := s.countLeaving(n.Id), 0
 	for _, vm := range placed {
-		if moving(vm) && other(vm, n.Id) && vm.Migration.State != logv1.MigrationState_MIGRATION_STATE_HANDED_OVER { // it was on its way here
+		if isMovingLive(vm) && isStandbyOn(vm, n.Id) && vm.Migration.State != logv1.MigrationState_MIGRATION_STATE_HANDED_OVER { // cancel a migration to this node
 			vm = copyVM(vm)
-			s.abandon(e, vm, nil, text.IsDrained.With(n.Name))
-			s.put(vmKey(vm.Name), vm)
+			s.abortMigration(e, vm, nil, text.IsDrained.With(n.Name))
+			s.putRecord(vmKey(vm.Name), vm)
 		}
 		if vm.GetMigration().GetOther() != nil {
 			under++
 		}
 	}
 	for _, vm := range placed {
-		switch s.stepOf(n, s.VM(vm.Name), n.Drain.StopLocal) {
+		switch s.drainStep(n, s.VM(vm.Name), n.Drain.StopLocal) {
 		case logv1.DrainStep_DRAIN_STEP_STOPPING:
-			s.holdBack(e, n, vm)
+			s.holdStopped(e, n, vm)
 		case logv1.DrainStep_DRAIN_STEP_NEXT:
 			left++
-			if silent(n) || under >= int(n.Drain.Parallel) || len(s.orders(vm)) > 0 {
-				continue // until a snapshot of it that is being taken is taken
+			if isUnresponsive(n) || under >= int(n.Drain.Parallel) || len(s.snapshotOrders(vm)) > 0 {
+				continue // try again later
 			}
 			if s.drainLive(e, n, vm, r) {
 				under++
 				continue
 			}
-			if waitsForHost(vm) { // live, or not at all
+			if waitsForHost(vm) { // such a VM can only move live
 				if left--; n.Drain.StopLocal {
-					s.holdBack(e, n, vm)
+					s.holdStopped(e, n, vm)
 				}
 				continue
 			}
 			if vm.Run {
-				if _, _, ok := r.claim(vm); !ok {
+				if _, _, ok := r.claimHost(vm); !ok {
 					continue
 				}
 			}
 			under++
 			vm = copyVM(vm)
 			vm.Placement.Leaving, vm.Placement.Held = true, false
-			s.assign(e, vm, copyNode(s.Node(n.Id)))
-			s.event(e, "VMMoving", vm.Name, n.Name, text.VMDrained.With())
+			s.putAssignment(e, vm, copyNode(s.Node(n.Id)))
+			s.addEvent(e, "VMMoving", vm.Name, n.Name, text.VMDrained.With())
 		}
 	}
 	if done := under == 0 && left == 0; done != n.Drain.Done {
 		m := copyNode(s.Node(n.Id))
 		m.Drain = clone(m.Drain)
 		m.Drain.Done = done
-		s.put(nodeKey(m.Id), m)
+		s.putRecord(nodeKey(m.Id), m)
 		if done {
-			s.event(e, "NodeDrained", "", m.Name, text.NodeDrained.With(m.Drain.Moved))
+			s.addEvent(e, "NodeDrained", "", m.Name, text.NodeDrained.With(m.Drain.Moved))
 		}
 	}
 }
 
-// holdBack stops a VM where it is, until the drain is over.
-func (s *State) holdBack(e *entry, n *logv1.Node, vm *logv1.VM) {
-	if vm.Placement.Held || silent(n) {
+// holdStopped stops a VM on its host until the node is restored.
+func (s *State) holdStopped(e *entry, n *logv1.Node, vm *logv1.VM) {
+	if vm.Placement.Held || isUnresponsive(n) {
 		return
 	}
 	vm = copyVM(vm)
 	vm.Placement.Held = true
-	s.assign(e, vm, copyNode(s.Node(n.Id)))
-	s.event(e, "VMHeld", vm.Name, n.Name, text.VMHeld.With())
+	s.putAssignment(e, vm, copyNode(s.Node(n.Id)))
+	s.addEvent(e, "VMHeld", vm.Name, n.Name, text.VMHeld.With())
 }
 
-// drainLive begins to move a VM live, if that can be, and has not come to nothing
-// since the drain began.
+// drainLive starts a live migration if possible, and reports whether it did. A VM whose migration
+// failed during this drain is not tried again.
 func (s *State) drainLive(e *entry, n *logv1.Node, vm *logv1.VM, r *room) bool {
-	if !s.goesLive(n, vm) {
+	if !s.canDrainLive(n, vm) {
 		return false
 	}
 	h, ok := s.liveTarget(r, vm, nil)
 	if ok {
-		s.begin(e, vm, s.Node(h.ID), &logv1.MigrateVMOp{})
+		s.startLiveMigration(e, vm, s.Node(h.ID), &logv1.MigrateVMOp{})
 	}
 	return ok
 }
 
-func (s *State) goesLive(n *logv1.Node, vm *logv1.VM) bool {
+func (s *State) canDrainLive(n *logv1.Node, vm *logv1.VM) bool {
 	m := vm.GetMigration()
 	if m.GetState() == logv1.MigrationState_MIGRATION_STATE_FAILED && n.GetDrain() != nil && m.Id >= n.Drain.Begun {
 		return false
 	}
-	if why, _ := s.stuck(vm); why != "" {
+	if why, _ := s.whyNotMovable(vm); why != "" {
 		return false
 	}
-	why, _ := s.immovable(vm)
+	why, _ := s.whyNotLive(vm)
 	return why == ""
 }
 
-// whyLeft says why a VM has left its host.
+// whyLeft returns the reason for which a VM leaves its host.
 func whyLeft(vm *logv1.VM) string {
 	switch {
-	case leavesOffline(vm):
+	case isMovingOffline(vm):
 		return text.ToStartElsewhere.With()
 	case vm.Placement.GetUnlessRun():
 		return text.WhereItDidNotStart.With()
@@ -258,16 +254,16 @@ func whyLeft(vm *logv1.VM) string {
 	return text.WhichIsDrained.With()
 }
 
-// stepOf is what a drain does with a VM of its node, the room elsewhere aside.
-func (s *State) stepOf(n *logv1.Node, vm *logv1.VM, stopLocal bool) logv1.DrainStep {
+// drainStep returns a drain's next step for a VM on n, ignoring the capacity of other hosts.
+func (s *State) drainStep(n *logv1.Node, vm *logv1.VM, stopLocal bool) logv1.DrainStep {
 	p := vm.Placement
 	phase := vm.GetStatus().GetPhase()
 	switch {
 	case vm.Deleting, p.GetLeaving(), vm.GetMigration().GetOther() != nil:
 		return logv1.DrainStep_DRAIN_STEP_MOVING
-	case p.Held && phase == logv1.Phase_PHASE_STOPPED && waitsForHost(vm), over(vm):
+	case p.Held && phase == logv1.Phase_PHASE_STOPPED && waitsForHost(vm), hasFinished(vm):
 		return logv1.DrainStep_DRAIN_STEP_STOPPED
-	case !waitsForHost(vm), s.goesLive(n, vm):
+	case !waitsForHost(vm), s.canDrainLive(n, vm):
 		return logv1.DrainStep_DRAIN_STEP_NEXT
 	case vm.Run && (stopLocal || p.Held):
 		return logv1.DrainStep_DRAIN_STEP_STOPPING
@@ -277,8 +273,8 @@ func (s *State) stepOf(n *logv1.Node, vm *logv1.VM, stopLocal bool) logv1.DrainS
 	return logv1.DrainStep_DRAIN_STEP_STAYS
 }
 
-// placedByPriority are the VMs of a host in the order in which they would be
-// placed: highest priority first, then oldest.
+// placedByPriority returns the VMs of a host in placement order: highest priority first, then
+// oldest.
 func (s *State) placedByPriority(node uint64) []*logv1.VM {
 	byKey := map[string]*logv1.VM{}
 	s.Placed(node, func(vm *logv1.VM) bool {
@@ -292,9 +288,9 @@ func (s *State) placedByPriority(node uint64) []*logv1.VM {
 	return list
 }
 
-// underWay counts the VMs that are leaving a host.
-func (s *State) underWay(node uint64) (n int) {
-	prefix := be(node)
+// countLeaving counts the VMs that are leaving a host.
+func (s *State) countLeaving(node uint64) (n int) {
+	prefix := sortKey(node)
 	s.idx.LeavingVMs.Ascend(prefix, func(k, _ string) bool {
 		if k[:8] != prefix {
 			return false
@@ -305,20 +301,21 @@ func (s *State) underWay(node uint64) (n int) {
 	return n
 }
 
-// room is what hosts have left, less what VMs would take that are to be placed:
-// those that are under way already, and those that have claimed their part.
+// room is a scratch copy of the hosts' free capacity, for planning several moves at once. A claim
+// reduces the capacity in the room, and does not change the state.
 type room struct {
-	s     *State
-	hosts []*schedule.Host // in the order of their keys
-	full  []schedule.Need  // needs for which nothing was left
-	ports map[uint64][]schedule.Taken
-	// devices that were claimed, of a host and a kind
-	devices map[uint64]map[string]int
+	s            *State
+	hosts        []*schedule.Host // sorted by Key, emptiest first
+	unmetNeeds   []schedule.Need  // needs that no host could satisfy
+	claimedPorts map[uint64][]schedule.Taken
+	// Number of claimed devices, by host and kind.
+	claimedDevices map[uint64]map[string]int
 }
 
-// room is what is left beside some nodes.
-func (s *State) room(beside ...uint64) *room {
-	r := &room{s: s, ports: map[uint64][]schedule.Taken{}, devices: map[uint64]map[string]int{}}
+// newRoom returns the free capacity of the schedulable hosts except beside. Capacity for the VMs
+// that are already leaving is claimed.
+func (s *State) newRoom(beside ...uint64) *room {
+	r := &room{s: s, claimedPorts: map[uint64][]schedule.Taken{}, claimedDevices: map[uint64]map[string]int{}}
 	for h := range s.emptiestFirst(schedule.Need{}) {
 		if !slices.Contains(beside, h.ID) {
 			r.hosts = append(r.hosts, h)
@@ -326,32 +323,32 @@ func (s *State) room(beside ...uint64) *room {
 	}
 	s.idx.LeavingVMs.Scan(func(_, name string) bool {
 		if vm := s.VM(name); vm.Run && !vm.Deleting {
-			r.claim(vm)
+			r.claimHost(vm)
 		}
 		return true
 	})
 	return r
 }
 
-// claim takes the room that a VM would be placed in, as place would choose it.
-func (r *room) claim(vm *logv1.VM) (h *schedule.Host, need schedule.Need, ok bool) {
-	need = r.s.needOf(vm)
-	if slices.ContainsFunc(r.full, func(f schedule.Need) bool { return need.AtLeast(&f) }) {
+// claimHost claims capacity for a VM on the host that placeVM would choose.
+func (r *room) claimHost(vm *logv1.VM) (h *schedule.Host, need schedule.Need, ok bool) {
+	need = r.s.vmNeed(vm)
+	if slices.ContainsFunc(r.unmetNeeds, func(f schedule.Need) bool { return need.AtLeast(&f) }) {
 		return nil, need, false
 	}
 	holds := vm.GetRunner().GetNodes()
-	if h, ok = r.claimOf(vm, need, func(h *schedule.Host) bool { return slices.Contains(holds, h.ID) }); ok {
+	if h, ok = r.claimMatching(vm, need, func(h *schedule.Host) bool { return slices.Contains(holds, h.ID) }); ok {
 		return h, need, true
 	}
-	if h, ok = r.claimOf(vm, need, func(*schedule.Host) bool { return true }); !ok {
-		r.full = append(r.full, need)
+	if h, ok = r.claimMatching(vm, need, func(*schedule.Host) bool { return true }); !ok {
+		r.unmetNeeds = append(r.unmetNeeds, need)
 	}
 	return h, need, ok
 }
 
-// claimOf takes the room that a VM needs on the first host that fits and will do.
-func (r *room) claimOf(vm *logv1.VM, need schedule.Need, will func(*schedule.Host) bool) (h *schedule.Host, ok bool) {
-	r.look(need, vm.Uid)
+// claimMatching claims need on the emptiest host that fits and that the filter will accepts.
+func (r *room) claimMatching(vm *logv1.VM, need schedule.Need, will func(*schedule.Host) bool) (h *schedule.Host, ok bool) {
+	r.updateAvailability(need, vm.Uid)
 	id, _, ok := schedule.Choose(func(yield func(*schedule.Host) bool) {
 		for _, h := range r.hosts {
 			if will(h) && !yield(h) {
@@ -367,13 +364,13 @@ func (r *room) claimOf(vm *logv1.VM, need schedule.Need, will func(*schedule.Hos
 	h.Used = h.Used.Add(need.Resources)
 	h.Instances++
 	for _, p := range need.Ports {
-		r.ports[id] = append(r.ports[id], schedule.Taken{Port: p, By: vm.Name})
+		r.claimedPorts[id] = append(r.claimedPorts[id], schedule.Taken{Port: p, By: vm.Name})
 	}
 	for _, d := range need.Devices {
-		if r.devices[id] == nil {
-			r.devices[id] = map[string]int{}
+		if r.claimedDevices[id] == nil {
+			r.claimedDevices[id] = map[string]int{}
 		}
-		r.devices[id][d.Kind] += d.Count
+		r.claimedDevices[id][d.Kind] += d.Count
 	}
 	for ; i+1 < len(r.hosts) && r.hosts[i+1].Key() < h.Key(); i++ {
 		r.hosts[i], r.hosts[i+1] = r.hosts[i+1], r.hosts[i]
@@ -381,15 +378,15 @@ func (r *room) claimOf(vm *logv1.VM, need schedule.Need, will func(*schedule.Hos
 	return h, true
 }
 
-// look tells the hosts which of the ports and devices that are needed somebody has
-// there, or has claimed.
-func (r *room) look(need schedule.Need, uid string) {
+// updateAvailability updates each host's taken ports and available devices for need, counting both
+// placements and claims.
+func (r *room) updateAvailability(need schedule.Need, uid string) {
 	for _, h := range r.hosts {
 		h.Taken = nil
-		r.s.lookAt(h, need, uid)
+		r.s.fillPortsAndDevices(h, need, uid)
 		if len(need.Ports) > 0 {
-			for _, id := range r.s.portsInCommon(h.ID) {
-				for _, t := range r.ports[id] {
+			for _, id := range r.s.nodesSharingPorts(h.ID) {
+				for _, t := range r.claimedPorts[id] {
 					if slices.Contains(need.Ports, t.Port) {
 						h.Taken = append(h.Taken, t)
 					}
@@ -397,21 +394,25 @@ func (r *room) look(need schedule.Need, uid string) {
 			}
 		}
 		for _, d := range need.Devices {
-			h.Devices[d.Kind] -= min(h.Devices[d.Kind], r.devices[h.ID][d.Kind])
+			h.Devices[d.Kind] -= min(h.Devices[d.Kind], r.claimedDevices[h.ID][d.Kind])
 		}
 	}
 }
 
-// DrainMoves says what becomes of each VM of some nodes while they are drained
-// together, or would if they were, in the order in which they go from each.
+// DrainMoves predicts the outcome for each VM if nodes are drained together, without changing the
+// state. The VMs of each node are listed in the order in which they leave.
+//
+// Each VM is first tried for a live migration, then for a restart on another host. A VM that is
+// bound to its host stays instead, or stops with stopLocal. Every predicted move claims capacity, so
+// later VMs may have to wait.
 func (s *State) DrainMoves(stopLocal bool, nodes ...*logv1.Node) (list []*logv1.DrainMove) {
 	var beside []uint64
 	for _, n := range nodes {
 		beside = append(beside, n.Id)
 	}
-	r := s.room(beside...)
+	r := s.newRoom(beside...)
 	for _, n := range nodes {
-		list = append(list, s.drainMoves(r, n, stopLocal, beside)...)
+		list = append(list, s.predictNodeDrain(r, n, stopLocal, beside)...)
 	}
 	for _, m := range list {
 		m.Message = text.Sentence(m.Message)
@@ -419,22 +420,24 @@ func (s *State) DrainMoves(stopLocal bool, nodes ...*logv1.Node) (list []*logv1.
 	return list
 }
 
-func (s *State) drainMoves(r *room, n *logv1.Node, stopLocal bool, beside []uint64) (list []*logv1.DrainMove) {
+// predictNodeDrain returns the next step of each VM on a node, in the order of their priority. Each
+// predicted move uses up capacity in r, so that later VMs are not promised the same resources.
+func (s *State) predictNodeDrain(r *room, n *logv1.Node, stopLocal bool, beside []uint64) (list []*logv1.DrainMove) {
 	lost := ""
-	if n.GetHost() != nil && silent(n) {
+	if n.GetHost() != nil && isUnresponsive(n) {
 		lost = "; " + text.HostNotResponding.With(silentSince(n))
 	}
 	for _, vm := range s.placedByPriority(n.Id) {
 		noRoom := ""
-		m := &logv1.DrainMove{Vm: vm.Name, From: n.Name, Step: s.stepOf(n, vm, stopLocal || n.GetDrain().GetStopLocal())}
-		if m.Step == logv1.DrainStep_DRAIN_STEP_NEXT && vm.Run && s.goesLive(n, vm) {
+		m := &logv1.DrainMove{Vm: vm.Name, From: n.Name, Step: s.drainStep(n, vm, stopLocal || n.GetDrain().GetStopLocal())}
+		if m.Step == logv1.DrainStep_DRAIN_STEP_NEXT && vm.Run && s.canDrainLive(n, vm) {
 			if h, ok := s.liveTarget(r, vm, nil); ok {
 				m.Node, m.Message = s.Node(h.ID).Name, text.WouldMoveLive.With(s.Node(h.ID).Name, lost)
 				list = append(list, m)
 				continue
 			}
 			if waitsForHost(vm) {
-				m.Step, noRoom = logv1.DrainStep_DRAIN_STEP_STAYS, text.NotLive.With(r.whyNot(beside, s.liveNeed(vm), func(to *logv1.Node) string { return s.unfit(vm, n, to) }))
+				m.Step, noRoom = logv1.DrainStep_DRAIN_STEP_STAYS, text.NotLive.With(r.whyNoHost(beside, s.liveNeed(vm), func(to *logv1.Node) string { return s.whyUnfitTarget(vm, n, to) }))
 				if stopLocal || n.GetDrain().GetStopLocal() {
 					m.Step = logv1.DrainStep_DRAIN_STEP_STOPPING
 				}
@@ -445,11 +448,11 @@ func (s *State) drainMoves(r *room, n *logv1.Node, stopLocal bool, beside []uint
 			switch {
 			case vm.Deleting:
 				m.Message = text.PlanDeleting.With(lost)
-			case vm.GetMigration().GetOther() != nil && other(vm, n.Id):
+			case vm.GetMigration().GetOther() != nil && isStandbyOn(vm, n.Id):
 				m.Message = text.PlanLeftovers.With(lost)
-			case vm.GetMigration().GetOther() != nil && !moving(vm): // it has just arrived
+			case vm.GetMigration().GetOther() != nil && !isMovingLive(vm): // migrated to n; the source is still cleaning up
 				m.Message = text.SourceCleansUp.With(s.Node(vm.Migration.Other.NodeId).GetName())
-			case moving(vm) && vm.Migration.Offline:
+			case isMovingLive(vm) && vm.Migration.Offline:
 				m.Node, m.Message = vm.Migration.To, vm.Migration.Message+lost
 			case vm.GetMigration().GetOther() != nil:
 				m.Node, m.Message = vm.Migration.To, text.PlanLive.With(vm.Migration.To, lost)
@@ -461,19 +464,19 @@ func (s *State) drainMoves(r *room, n *logv1.Node, stopLocal bool, beside []uint
 				m.Message = text.PlanStopped.With(lost)
 				break
 			}
-			h, need, ok := r.claim(vm)
+			h, need, ok := r.claimHost(vm)
 			if ok {
 				m.Node, m.Message = s.Node(h.ID).Name, text.WouldMove.With(s.Node(h.ID).Name, lost)
 				break
 			}
-			m.Step, m.Message = logv1.DrainStep_DRAIN_STEP_WAITS, r.whyNot(beside, need, nil)+lost
+			m.Step, m.Message = logv1.DrainStep_DRAIN_STEP_WAITS, r.whyNoHost(beside, need, nil)+lost
 		case logv1.DrainStep_DRAIN_STEP_STAYS:
-			m.Message = text.PlanStays.With(s.notLive(vm, noRoom))
+			m.Message = text.PlanStays.With(s.notLiveClause(vm, noRoom))
 		case logv1.DrainStep_DRAIN_STEP_STOPPING:
-			m.Message = text.PlanStopLocal.With(n.Name, s.notLive(vm, noRoom), lost)
+			m.Message = text.PlanStopLocal.With(n.Name, s.notLiveClause(vm, noRoom), lost)
 		case logv1.DrainStep_DRAIN_STEP_STOPPED:
 			m.Message = text.PlanHeld.With()
-			if over(vm) {
+			if hasFinished(vm) {
 				m.Message = text.PlanEnded.With()
 			}
 		}
@@ -482,11 +485,11 @@ func (s *State) drainMoves(r *room, n *logv1.Node, stopLocal bool, beside []uint
 	return list
 }
 
-// notLive says why a VM that waits for its host does not go live; why is known already,
-// or "".
-func (s *State) notLive(vm *logv1.VM, why string) string {
+// notLiveClause returns a clause to append to a plan, with the reason why a VM can't migrate live,
+// or "". A non-empty why is used as that reason.
+func (s *State) notLiveClause(vm *logv1.VM, why string) string {
 	if why == "" && !vm.Placement.Held && vm.Run {
-		if why, _ = s.immovable(vm); why != "" {
+		if why, _ = s.whyNotLive(vm); why != "" {
 			why = text.NotLive.With(why)
 		}
 	}
@@ -496,9 +499,9 @@ func (s *State) notLive(vm *logv1.VM, why string) string {
 	return "; " + text.It.With(why)
 }
 
-// whyNot says why no host beside some can take a VM, naming a few: what it lacks, and
-// what else unfits it (nil: nothing does).
-func (r *room) whyNot(beside []uint64, need schedule.Need, unfit func(*logv1.Node) string) string {
+// whyNoHost lists why the hosts other than beside can't satisfy need, naming at most three. unfit,
+// if not nil, returns a further reason for a host.
+func (r *room) whyNoHost(beside []uint64, need schedule.Need, unfit func(*logv1.Node) string) string {
 	left := map[uint64]*schedule.Host{}
 	for _, h := range r.hosts {
 		left[h.ID] = h
@@ -514,9 +517,9 @@ func (r *room) whyNot(beside []uint64, need schedule.Need, unfit func(*logv1.Nod
 		}
 		h := left[n.Id]
 		if h == nil {
-			h = scheduleHost(n, r.s.overcommit())
+			h = scheduleHost(n, r.s.vcpuOvercommit())
 		}
-		why = append(why, n.Name+" "+strings.Join(hinders(h, need, n, unfit), ", "))
+		why = append(why, n.Name+" "+strings.Join(obstacleTexts(h, need, n, unfit), ", "))
 		return true
 	})
 	if others == 0 {
@@ -529,13 +532,14 @@ func (r *room) whyNot(beside []uint64, need schedule.Need, unfit func(*logv1.Nod
 	return all
 }
 
-// underDrain has a VM's status say why its host ends it: the host does not know.
-func (s *State) underDrain(n *logv1.Node, vm *logv1.VM, st *logv1.VMStatus) {
+// explainStop adds the reason to the reported status of a leaving or held VM. The host gets the
+// order without its reason.
+func (s *State) explainStop(n *logv1.Node, vm *logv1.VM, st *logv1.VMStatus) {
 	switch p := vm.Placement; {
 	case p.Leaving && st.Phase == logv1.Phase_PHASE_DELETING:
 		st.Phase, st.Reason = logv1.Phase_PHASE_STOPPING, "Moving"
 		st.Message = text.LeavesDrained.With(n.Name)
-		if leavesOffline(vm) || p.UnlessRun {
+		if isMovingOffline(vm) || p.UnlessRun {
 			st.Message = text.Leaves.With(n.Name)
 		}
 	case StoppedForMove(vm) && st.Phase == logv1.Phase_PHASE_STOPPING:

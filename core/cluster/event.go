@@ -4,33 +4,33 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// retention is how much of its past the cluster keeps for watchers.
+// retention limits the removals and events that the state keeps for watchers.
 type retention struct {
 	removals   int
 	eventBytes int
 	eventAge   uint64 // nanoseconds of logged time
 }
 
-// event stores what happened. The message is a marker of package text. vm and node may be empty.
-func (s *State) event(e *entry, kind, vm, node, message string) {
+// addEvent stores an event. The message is a marker of package text. vm and node may be empty.
+func (s *State) addEvent(e *entry, kind, vm, node, message string) {
 	s.eventBy(e, e.cmd.GetPrincipal(), kind, vm, node, message)
 }
 
 // eventBy stores an event that a principal has caused, possibly with an earlier entry.
 func (s *State) eventBy(e *entry, principal, kind, vm, node, message string) {
-	if e.events > 0xffff {
+	if e.eventCount > 0xffff {
 		return
 	}
 	uid := s.VM(vm).GetUid()
-	if e.about.GetName() == vm {
-		uid = e.about.GetUid()
+	if e.subjectVM.GetName() == vm {
+		uid = e.subjectVM.GetUid()
 	}
-	s.put(eventKey(e.index, e.events), &logv1.Event{
+	s.putRecord(eventKey(e.index, e.eventCount), &logv1.Event{
 		Index: e.index, WallTime: e.cmd.GetWallTime(), Type: kind, Vm: vm, Node: node, VmUid: uid,
 		Message: message, Principal: principal, LoggedTime: s.meta.LoggedTime,
 	})
-	e.events++
-	for range 4 { // more than one: the events that go may be smaller
+	e.eventCount++
+	for range 4 { // old events may be smaller than the new one
 		if !s.dropOldestEvent() {
 			return
 		}
@@ -41,7 +41,7 @@ func (s *State) eventBy(e *entry, principal, kind, vm, node, message string) {
 func (s *State) dropOldestEvent() (dropped bool) {
 	key, floor := "", uint64(0)
 	s.records.Ascend(eventPrefix, func(k string, r record) bool {
-		if old := r.msg.(*logv1.Event); s.eventBytes > s.keep.eventBytes || old.LoggedTime+s.keep.eventAge < s.meta.LoggedTime {
+		if old := r.msg.(*logv1.Event); s.eventBytes > s.retention.eventBytes || old.LoggedTime+s.retention.eventAge < s.meta.LoggedTime {
 			key, floor = k, old.Index
 		}
 		return false
@@ -50,7 +50,7 @@ func (s *State) dropOldestEvent() (dropped bool) {
 		return false
 	}
 	s.meta.EventFloor = floor
-	s.del(key)
+	s.deleteRecord(key)
 	return true
 }
 

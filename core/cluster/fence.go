@@ -5,20 +5,20 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// fence ends an epoch: its proposer has granted it nothing for the whole
-// window, and granted nothing since it proposed. An entry that a later leader
-// appended proves neither, so only the proposer's own term counts. What came into
-// the log since it proposed may have loosened a lease: then it has not waited
-// long enough, and proposes again.
+// applyFence ends a host's epoch, and releases the VMs that can no longer be running.
 //
-// The short window releases what lives under a SHORT lease. What waits stays
-// where it is, unreachable. The long window releases, of that, only what its
-// user deletes.
+// The entry asserts that its leader granted the epoch nothing for the whole window, and nothing
+// after proposing. The assertion holds only if the entry was appended in the proposer's term. An
+// entry in between may also have loosened a lease, which lengthens the window. In both cases the
+// fence is ignored, and the leader proposes it again.
 //
-// An operator's confirmation that the machine was off replaces both windows (lost.go), if the
-// state still has it. Its proposer has granted nothing since it proposed either. Nothing is
-// alive then, so all that need not wait for the host is released.
-func (s *State) fence(e *entry, op *logv1.FenceOp) *logv1.Response {
+// There are three kinds of fence:
+//   - The short fence releases VMs with a SHORT lease. The others stay placed, and become
+//     unreachable.
+//   - The long fence releases VMs with a LONG lease that are being removed.
+//   - The off fence replaces both windows, if the state still has the operator's confirmation
+//     (lost.go). All VMs that need not stay on the host are released.
+func (s *State) applyFence(e *entry, op *logv1.FenceOp) *logv1.Response {
 	old := s.Node(op.NodeId)
 	if op.Term != e.term || old.GetHost() == nil || old.Host.Epoch != op.Epoch {
 		return nil
@@ -38,49 +38,50 @@ func (s *State) fence(e *entry, op *logv1.FenceOp) *logv1.Response {
 		return nil
 	}
 	n.Host.EpochState, n.Host.HeardRevision, n.Host.Off = to, e.index, n.Host.Off && !op.Off
-	if n.Host.SilentSince == nil { // a new leader, whom it has never asked
+	if n.Host.SilentSince == nil { // the host was never marked as suspect
 		n.Host.SilentSince = e.timeBefore(s.WindowOf(n, false))
 	}
 	if op.Off {
-		s.event(e, "HostFenced", "", n.Name, text.HostFencedOff.With(n.Host.Epoch))
+		s.addEvent(e, "HostFenced", "", n.Name, text.HostFencedOff.With(n.Host.Epoch))
 	} else {
-		s.event(e, "HostFenced", "", n.Name, text.HostFenced.With(n.Host.Epoch))
+		s.addEvent(e, "HostFenced", "", n.Name, text.HostFenced.With(n.Host.Epoch))
 	}
 	for _, vm := range s.placedOn(n.Id) {
-		if moving(vm) {
+		if isMovingLive(vm) {
 			vm = copyVM(vm)
-			s.abandon(e, vm, n, text.WasLost.With(n.Name))
-			s.put(vmKey(vm.Name), vm)
+			s.abortMigration(e, vm, n, text.WasLost.With(n.Name))
+			s.putRecord(vmKey(vm.Name), vm)
 		}
 	}
 	if n.Lost {
 		s.releaseLost(e, n)
 	} else {
 		s.releaseFenced(e, n, op)
-		s.put(nodeKey(n.Id), n)
+		s.putRecord(nodeKey(n.Id), n)
 	}
-	s.redrain()
+	s.retryDrains()
 	return nodeResponse(n)
 }
 
-// releaseFenced releases what a fence ends on a host that may return, the caller's own copy.
+// releaseFenced releases the VMs that a fence ends on a host that may return, and marks the others
+// as unreachable. The caller must store the modified n.
 func (s *State) releaseFenced(e *entry, n *logv1.Node, op *logv1.FenceOp) {
 	for _, vm := range s.placedOn(n.Id) {
 		switch {
-		case other(vm, n.Id):
-			if s.gone(n, at(vm, n.Id).Lease) {
-				s.releaseOther(e, copyVM(vm), n, text.HostLost.With(n.Name))
+		case isStandbyOn(vm, n.Id):
+			if s.isFencedFor(n, placementOn(vm, n.Id).Lease) {
+				s.releaseStandby(e, copyVM(vm), n, text.HostLost.With(n.Name))
 			}
 		case vm.Placement.Lease == logv1.LeaseClass_LEASE_CLASS_SHORT, op.Off && !waitsForHost(vm):
-			vm, _ = s.lostTo(e, vm, n, text.LostWithHost.With())
-			s.release(e, vm, n, text.HostLost.With(n.Name))
-		case s.gone(n, vm.Placement.Lease) && removes(vm):
-			s.release(e, vm, n, text.HostLostDeleting.With(n.Name))
+			vm, _ = s.cancelRestore(e, vm, n, text.LostWithHost.With())
+			s.releasePlacement(e, vm, n, text.HostLost.With(n.Name))
+		case s.isFencedFor(n, vm.Placement.Lease) && isBeingRemoved(vm):
+			s.releasePlacement(e, vm, n, text.HostLostDeleting.With(n.Name))
 		case !vm.Deleting && !op.Long:
 			vm = clone(vm)
 			vm.HostLoss = lossOf(vm, n)
 			if vm.HostLoss != nil {
-				s.event(e, "VMHostLost", vm.Name, n.Name, text.HostLostVMStays.With(silentSince(n)))
+				s.addEvent(e, "VMHostLost", vm.Name, n.Name, text.HostLostVMStays.With(silentSince(n)))
 			}
 			message := text.HostLostMayRun.With(n.Name)
 			if op.Off {
@@ -90,14 +91,13 @@ func (s *State) releaseFenced(e *entry, n *logv1.Node, op *logv1.FenceOp) {
 				message += "; " + text.SnapshotIsThereToo.With(r.Name)
 			}
 			s.setPhase(e, vm, logv1.Phase_PHASE_UNREACHABLE, "HostLost", message)
-			s.put(vmKey(vm.Name), vm)
+			s.putRecord(vmKey(vm.Name), vm)
 		}
 	}
 }
 
-// gone says whether nothing under the lease class can be alive on a host: its
-// epoch's window for that class has passed.
-func (s *State) gone(n *logv1.Node, class logv1.LeaseClass) bool {
+// isFencedFor reports whether a fence guarantees that no VM with the lease class runs on the host.
+func (s *State) isFencedFor(n *logv1.Node, class logv1.LeaseClass) bool {
 	switch class {
 	case logv1.LeaseClass_LEASE_CLASS_SHORT:
 		return n.Host.EpochState >= logv1.EpochState_EPOCH_STATE_FENCED
@@ -107,8 +107,7 @@ func (s *State) gone(n *logv1.Node, class logv1.LeaseClass) bool {
 	return n.Host.EpochState >= logv1.EpochState_EPOCH_STATE_OFF
 }
 
-// baseLeaseMs is the lease that a placement without one of its own has, or, if long, the
-// longest that one can have by the settings.
+// baseLeaseMs returns the cluster's short lease or, if long, the longest lease in the settings.
 func (s *State) baseLeaseMs(long bool) uint32 {
 	if long {
 		return max(s.meta.Settings.GetLeaseMs(), s.meta.Settings.GetLongLeaseMs())
@@ -116,18 +115,17 @@ func (s *State) baseLeaseMs(long bool) uint32 {
 	return s.meta.Settings.GetLeaseMs()
 }
 
-// LeastWindow is what WindowOf is for a host with nothing on it: no host's is shorter,
-// and it is found in O(1).
+// LeastWindow returns the window of an empty host in O(1), as a lower bound for WindowOf.
 func (s *State) LeastWindow(long bool) int64 { return Window(s.meta.Settings, s.baseLeaseMs(long)) }
 
-// WindowOf is how long after its last grant, in nanoseconds of the granter's clock,
-// nothing can be alive on a host of what its epoch's short fence releases, or, if
-// long, of anything that has a lease. It grows when a lease is loosened, and
-// shrinks when the host has acknowledged that one is shorter.
+// WindowOf returns how long the leader must wait after a host's last grant before fencing it, in
+// nanoseconds of the leader's clock. The window covers SHORT leases or, if long, all leases. The
+// window grows as soon as a lease is loosened, and shrinks only when the host acknowledges a shorter
+// one.
 func (s *State) WindowOf(n *logv1.Node, long bool) int64 {
 	longest := s.baseLeaseMs(long)
 	s.Placed(n.Id, func(vm *logv1.VM) bool {
-		if p := at(vm, n.Id); long || p.Lease == logv1.LeaseClass_LEASE_CLASS_SHORT {
+		if p := placementOn(vm, n.Id); long || p.Lease == logv1.LeaseClass_LEASE_CLASS_SHORT {
 			longest = max(longest, p.LeaseMs)
 		}
 		return true

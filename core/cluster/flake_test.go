@@ -29,7 +29,7 @@ func TestFlakeConfigDecidesPlacement(t *testing.T) {
 		n := d.NodeByName("n2")
 		f := clone(n.Host.Facts)
 		f.Devices = []*logv1.Device{{Kind: "gpu", Address: "0000:65:00.0"}, {Kind: "gpu", Address: "0000:66:00.0"}}
-		d.apply(&logv1.Command{Op: &logv1.Command_HostReport{HostReport: &logv1.HostReportOp{NodeId: n.Id, BootId: n.Host.BootId, Epoch: n.Host.Epoch, Facts: f}}})
+		d.applyNext(&logv1.Command{Op: &logv1.Command_HostReport{HostReport: &logv1.HostReportOp{NodeId: n.Id, BootId: n.Host.BootId, Epoch: n.Host.Epoch, Facts: f}}})
 		for i := range c.fit {
 			if p := d.must(t, createCmd(fmt.Sprint("vm", i), flakeSpec(c.config))).Placement; p.GetMemoryMib() != 96 || p.Hypervisor != c.config.Hypervisor {
 				t.Errorf("%s: VM %d has %v", obstacle, i, p)
@@ -70,13 +70,13 @@ func TestHostKeyStaysUntilItsVMIsDeleted(t *testing.T) {
 func TestRestoreIgnoresAHostThatHasOnlyBuiltTheVM(t *testing.T) {
 	d := newFleet(t)
 	d.must(t, createCmd("web", flakeSpec(&logv1.MicrovmConfig{})))
-	d.writes("web")
+	d.reportDisks("web")
 	vm, target := copyVM(d.VM("web")), d.NodeByName("n3")
 	host := vm.Placement.Node
 	if host == target.Name {
 		t.Fatalf("the VM is on %s already", host)
 	}
-	searchFor(vm)
+	startDiskSearch(vm)
 	d.foundVM(&entry{index: d.Revision()}, vm, target, &logv1.FoundVM{Uid: vm.Uid, Incarnation: &logv1.Incarnation{Generation: 1, Index: d.Revision()}})
 	if p := d.VM("web").Placement; p.GetNode() != host {
 		t.Errorf("the VM has left its disks on %s: %v", host, p)

@@ -8,8 +8,8 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// What a VM's health is, is decided on its host (package vmm). Here it is checked,
-// shown, and told of when it changes.
+// Hosts run the health checks (package vmm). This file fills in defaults, adds events for changes,
+// and describes failures.
 
 func completeHealth(s *logv1.VMSpec) {
 	h := s.GetHealth()
@@ -25,7 +25,7 @@ func completeHealth(s *logv1.VMSpec) {
 		p.Path = cmp.Or(p.Path, "/")
 	}
 	if s.GetProcess() == nil {
-		return // where a port of its host leads there: see vmm
+		return // a guest is reached through a forwarded port: see vmm
 	}
 	if p := h.GetTcp(); p != nil {
 		p.Host = cmp.Or(p.Host, "127.0.0.1")
@@ -35,14 +35,14 @@ func completeHealth(s *logv1.VMSpec) {
 	}
 }
 
-// felt tells of a VM that is not well any more, or is again.
-func (s *State) felt(e *entry, n *logv1.Node, vm *logv1.VM, o *logv1.Observation) {
+// recordHealthChange adds an event when a VM becomes unhealthy or recovers.
+func (s *State) recordHealthChange(e *entry, n *logv1.Node, vm *logv1.VM, o *logv1.Observation) {
 	const well, ill = logv1.HealthState_HEALTH_STATE_HEALTHY, logv1.HealthState_HEALTH_STATE_UNHEALTHY
 	switch was := vm.GetStatus().GetHealth(); {
 	case o.Health == ill && was != ill:
-		s.event(e, "VMUnhealthy", vm.Name, n.Name, o.HealthMessage)
+		s.addEvent(e, "VMUnhealthy", vm.Name, n.Name, o.HealthMessage)
 	case o.Health == well && was == ill:
-		s.event(e, "VMHealthy", vm.Name, n.Name, text.VMHealthy.With())
+		s.addEvent(e, "VMHealthy", vm.Name, n.Name, text.VMHealthy.With())
 	}
 }
 
@@ -50,42 +50,40 @@ func (s *State) felt(e *entry, n *logv1.Node, vm *logv1.VM, o *logv1.Observation
 // vmm reports it.
 const diskFull = "DiskFull"
 
-// stalled adds an event when a full disk pauses a VM, and when the VM runs again.
-func (s *State) stalled(e *entry, n *logv1.Node, vm *logv1.VM, o *logv1.Observation) {
+// recordDiskFull adds an event when a full disk pauses a VM, and when the VM runs again.
+func (s *State) recordDiskFull(e *entry, n *logv1.Node, vm *logv1.VM, o *logv1.Observation) {
 	switch was := vm.GetStatus().GetReason() == diskFull; {
 	case o.Reason == diskFull && !was:
-		s.event(e, "VMPaused", vm.Name, n.Name, o.Message)
+		s.addEvent(e, "VMPaused", vm.Name, n.Name, o.Message)
 	case was && o.Phase == logv1.Phase_PHASE_RUNNING:
-		s.event(e, "VMResumed", vm.Name, n.Name, text.VMResumed.With())
+		s.addEvent(e, "VMResumed", vm.Name, n.Name, text.VMResumed.With())
 	}
 }
 
-// failed tells of a VM that has ended without being asked to, and of one that does
-// so again and again.
-func (s *State) failed(e *entry, n *logv1.Node, vm *logv1.VM, o *logv1.Observation, st *logv1.VMStatus) {
+// recordFailure stores a newly reported failure in st, and adds events for it and for the start of a
+// crash loop.
+func (s *State) recordFailure(e *entry, n *logv1.Node, vm *logv1.VM, o *logv1.Observation, st *logv1.VMStatus) {
 	if f, old := o.LastFailure, vm.GetStatus().GetLastFailure(); f != nil && (f.Attempt != old.GetAttempt() || f.Reason != old.GetReason()) {
 		f = clone(f)
-		f.Time = e.time()
+		f.Time = e.wallTime()
 		st.LastFailure = f
-		s.event(e, "VMFailed", vm.Name, n.Name, text.VMFailed.With(f.Attempt, f.Reason, firstLine(f.Message)))
+		s.addEvent(e, "VMFailed", vm.Name, n.Name, text.VMFailed.With(f.Attempt, f.Reason, firstLine(f.Message)))
 	}
 	if vm.Run && o.Failures >= CrashLoops && vm.GetStatus().GetFailures() < CrashLoops {
-		s.event(e, "VMCrashLoop", vm.Name, n.Name, text.VMCrashLoop.With(o.Failures))
+		s.addEvent(e, "VMCrashLoop", vm.Name, n.Name, text.VMCrashLoop.With(o.Failures))
 	}
 }
 
-// firstLine of what may have several.
 func firstLine(text string) string {
 	line, _, _ := strings.Cut(text, "\n")
 	return line
 }
 
-// CrashLoops is how many ends in a row, without a stable run between them, make a
-// crash loop.
+// CrashLoops is the number of failures without a stable run in between that counts as a crash loop.
 const CrashLoops = 3
 
-// restarted says why a VM that lives had to be started again; "" of others.
-func restarted(vm *logv1.VM) string {
+// describeRestart returns the failure after which a VM was restarted, or "".
+func describeRestart(vm *logv1.VM) string {
 	f, st := vm.GetStatus().GetLastFailure(), vm.GetStatus()
 	if f == nil || st.GetAttempt() <= f.Attempt || !vm.Run || vm.Paused {
 		return ""
@@ -97,8 +95,8 @@ func restarted(vm *logv1.VM) string {
 	return text.RestartedBecause.With(f.Time.AsTime().Format("2006-01-02 15:04:05 UTC"), f.Attempt, why)
 }
 
-// looping says that a VM ends again and again, and what to look at; "" of others.
-func looping(vm *logv1.VM) string {
+// describeCrashLoop returns a message with advice if the VM is in a crash loop, or "".
+func describeCrashLoop(vm *logv1.VM) string {
 	st := vm.GetStatus()
 	if st.GetFailures() < CrashLoops || !vm.Run {
 		return ""

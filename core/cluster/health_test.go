@@ -10,7 +10,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-func TestHealthOfASpec(t *testing.T) {
+func TestHealthIsValidatedAndRecorded(t *testing.T) {
 	tcp := func(host string, port uint32) *logv1.Health {
 		return &logv1.Health{Probe: &logv1.Health_Tcp{Tcp: &logv1.TCPProbe{Host: host, Port: port}}}
 	}
@@ -23,7 +23,7 @@ func TestHealthOfASpec(t *testing.T) {
 	}
 	for i, c := range []struct {
 		health *logv1.Health
-		field  string // at fault; "": none
+		field  string // the invalid field, or ""
 	}{
 		{tcp("", 80), ""},
 		{tcp("fd00::1", 80), ""},
@@ -50,7 +50,7 @@ func TestHealthOfASpec(t *testing.T) {
 			t.Errorf("%d: %v: %v, want %q", i, c.health, err, c.field)
 		}
 	}
-	// Of an image, the host's own addresses lead to it only where a port does.
+	// A loopback address reaches an image VM only through a forwarded port.
 	forward := func(p *logv1.PortForward) []*logv1.Interface {
 		return []*logv1.Interface{{Kind: &logv1.Interface_User{User: &logv1.UserInterface{}}, Ports: []*logv1.PortForward{p}}}
 	}
@@ -77,7 +77,7 @@ func TestHealthOfASpec(t *testing.T) {
 			t.Errorf("%d: %v", i, err)
 		}
 	}
-	// Who names no hypervisor gets one whose guests can be asked.
+	// Without a named hypervisor, an agent probe selects one that supports the agent.
 	agent := imageSpec()
 	agent.Health = &logv1.Health{Probe: &logv1.Health_Agent{Agent: &logv1.AgentProbe{}}}
 	if err := vmspec.ValidateVM("a", agent); err != nil {
@@ -91,18 +91,18 @@ func TestHealthOfASpec(t *testing.T) {
 		t.Errorf("agent under Firecracker: %v", err)
 	}
 	image := &logv1.VMSpec{Networks: []*logv1.Interface{{Ports: []*logv1.PortForward{{HostPort: 8080, GuestPort: 80}, {HostPort: 53, GuestPort: 53, Protocol: logv1.Protocol_PROTOCOL_UDP}}}}}
-	if !vmspec.Leads(image, 80) || vmspec.Leads(image, 8080) || vmspec.Leads(image, 53) {
+	if !vmspec.ForwardsToGuestPort(image, 80) || vmspec.ForwardsToGuestPort(image, 8080) || vmspec.ForwardsToGuestPort(image, 53) {
 		t.Error("which port leads to which is not as the spec says")
 	}
 	d := newDriver()
-	d.boot(FirstID)
+	d.bootHost(FirstID)
 	cmd := createOp("a", 64, 1)
 	cmd.GetCreateVm().Spec.Health = with(get("", 0), func(h *logv1.Health) { h.IntervalMs = 2000 })
-	h := d.request(cmd).GetVm().GetSpec().GetHealth()
+	h := d.sendRequest(cmd).GetVm().GetSpec().GetHealth()
 	if h.StartPeriodMs != 30_000 || h.TimeoutMs != 2000 || h.HealthyThreshold != 1 || h.UnhealthyThreshold != 3 || h.GetHttp().Path != "/" || h.GetHttp().Host != "127.0.0.1" {
 		t.Errorf("completed: %v", h)
 	}
-	// Its health is told of when it changes, and then only.
+	// Only a change of health adds an event.
 	events := func() (n int) {
 		d.Events(0, func(e *logv1.Event) bool {
 			if e.Type == "VMUnhealthy" || e.Type == "VMHealthy" {
@@ -114,21 +114,21 @@ func TestHealthOfASpec(t *testing.T) {
 	}
 	const well, ill = logv1.HealthState_HEALTH_STATE_HEALTHY, logv1.HealthState_HEALTH_STATE_UNHEALTHY
 	for i, state := range []logv1.HealthState{well, ill, ill, well, well} {
-		o := seen(d.VM("a"), logv1.Phase_PHASE_RUNNING)
+		o := observationOf(d.VM("a"), logv1.Phase_PHASE_RUNNING)
 		o.Health = state
-		d.report(FirstID, o)
+		d.sendReport(FirstID, o)
 		if want := []int{0, 1, 1, 2, 2}[i]; events() != want || d.VM("a").Status.Health != state {
 			t.Errorf("report %d: %d events, %s", i, events(), d.VM("a").Status.Health)
 		}
 	}
 }
 
-// An end that nobody asked for is told of once, and kept while the VM runs again;
-// a crash loop when it begins.
-func TestFailuresAreTold(t *testing.T) {
+// A failure adds one event, and stays in the status after the restart. A crash loop adds one event
+// when it begins.
+func TestFailureAddsOneEvent(t *testing.T) {
 	d := newDriver()
-	d.boot(FirstID)
-	d.request(createOp("a", 64, 1))
+	d.bootHost(FirstID)
+	d.sendRequest(createOp("a", 64, 1))
 	count := func(kind string) (n int) {
 		d.Events(0, func(e *logv1.Event) bool {
 			if e.Type == kind {
@@ -139,12 +139,12 @@ func TestFailuresAreTold(t *testing.T) {
 		return n
 	}
 	say := func(phase logv1.Phase, attempt, failures uint32) {
-		o := seen(d.VM("a"), phase)
+		o := observationOf(d.VM("a"), phase)
 		o.Attempt, o.Failures = attempt, failures
 		if failed := attempt - 1; failed > 0 {
 			o.LastFailure = &logv1.Failure{Attempt: failed, Reason: "Unhealthy", Message: "its health check failed 3 times", ExitCode: 1}
 		}
-		d.report(FirstID, o)
+		d.sendReport(FirstID, o)
 	}
 	say(logv1.Phase_PHASE_RUNNING, 1, 0)
 	if x, _ := d.Explain("a"); strings.Contains(x.Summary, "started again") {
@@ -167,16 +167,16 @@ func TestFailuresAreTold(t *testing.T) {
 	if f := d.VM("a").Status.LastFailure; f.Attempt != 4 || f.Time == nil {
 		t.Errorf("the last failure is %v", f)
 	}
-	// A report that says nothing of it, of a daemon that has just begun, takes nothing back.
-	o := seen(d.VM("a"), logv1.Phase_PHASE_RUNNING)
-	d.report(FirstID, o)
+	// A restarted daemon reports no last failure, which must not erase the stored one.
+	o := observationOf(d.VM("a"), logv1.Phase_PHASE_RUNNING)
+	d.sendReport(FirstID, o)
 	if d.VM("a").Status.LastFailure.GetAttempt() != 4 {
 		t.Error("a restart of the daemon forgot why the VM was restarted")
 	}
 }
 
-// What never came to run is not said to have ended with exit code 0.
-func TestHowItEndedLast(t *testing.T) {
+// A VM that never ran must not be described with exit code 0.
+func TestLastEndNamesReasonOrExitCode(t *testing.T) {
 	const failed, runs = logv1.Phase_PHASE_FAILED, logv1.Phase_PHASE_RUNNING
 	for want, st := range map[string]*logv1.VMStatus{
 		"by BuildFailed":   {Phase: failed, Reason: "BuildFailed"},
@@ -189,7 +189,7 @@ func TestHowItEndedLast(t *testing.T) {
 		}
 	}
 	vm := &logv1.VM{Name: "a", Run: true, Status: &logv1.VMStatus{Phase: failed, Reason: "BuildFailed", Failures: CrashLoops}}
-	if text := looping(vm); strings.Contains(text, "exit code") || !strings.Contains(text, "BuildFailed") {
+	if text := describeCrashLoop(vm); strings.Contains(text, "exit code") || !strings.Contains(text, "BuildFailed") {
 		t.Error(text)
 	}
 }

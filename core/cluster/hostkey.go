@@ -9,7 +9,9 @@ import (
 const maxHostKeyBytes = 1024
 
 // HostKey returns the SSH host key for the name of a VM, or nil.
-func (s *State) HostKey(vm string) *logv1.HostKey { return get[*logv1.HostKey](s, hostKeyPrefix+vm) }
+func (s *State) HostKey(vm string) *logv1.HostKey {
+	return getRecord[*logv1.HostKey](s, hostKeyPrefix+vm)
+}
 
 // setHostKey stores a key. If several servers create one at the same time, the first key is kept.
 func (s *State) setHostKey(op *logv1.SetHostKeyOp) *logv1.Response {
@@ -18,15 +20,15 @@ func (s *State) setHostKey(op *logv1.SetHostKeyOp) *logv1.Response {
 		return &logv1.Response{Error: err}
 	}
 	if k.PublicKey == "" || len(k.Encrypted) == 0 || len(k.PublicKey)+len(k.AgeRecipient)+len(k.Encrypted) > maxHostKeyBytes {
-		return &logv1.Response{Error: invalid("key", text.HostKeyInvalid)}
+		return &logv1.Response{Error: invalidField("key", text.HostKeyInvalid)}
 	}
 	if old := s.HostKey(k.Vm); old == nil || old.PublicKey == op.Replaces {
-		s.put(hostKeyPrefix+k.Vm, k)
+		s.putRecord(hostKeyPrefix+k.Vm, k)
 	}
 	return nil
 }
 
 // RunsOn reports whether a node runs a VM, or is the target of its move.
 func RunsOn(vm *logv1.VM, node uint64) bool {
-	return at(vm, node) != nil && (!other(vm, node) || moving(vm))
+	return placementOn(vm, node) != nil && (!isStandbyOn(vm, node) || isMovingLive(vm))
 }

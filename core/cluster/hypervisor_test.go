@@ -20,9 +20,8 @@ func specOf(t *testing.T, text string) *logv1.VMSpec {
 	return s
 }
 
-// What a hypervisor does not do is refused in its own words, and with the names
-// of those that would.
-func TestASpecIsRefusedByWhatItsHypervisorDoesNotDo(t *testing.T) {
+// The refusal names the unsupported feature, and the hypervisors that support it.
+func TestUnsupportedFeatureIsRefused(t *testing.T) {
 	share := `"shares":[{"tag":"a","source":"/a","mountPoint":"/a"}]`
 	for spec, want := range map[string][2]string{
 		`{"hypervisor":"HYPERVISOR_FIRECRACKER","nixos":{` + share + `}}`:                          {"no support for shares in Firecracker", "use QEMU or cloud-hypervisor, or remove this from the spec"},
@@ -40,17 +39,17 @@ func TestASpecIsRefusedByWhatItsHypervisorDoesNotDo(t *testing.T) {
 	}
 }
 
-// hostFacts are those of a host with some hypervisors.
-func (d *driver) has(usable bool, list ...*logv1.HypervisorFact) {
-	f := facts()
+// reportHypervisors reports the hypervisors of node 1, and whether its KVM is usable.
+func (d *driver) reportHypervisors(usable bool, list ...*logv1.HypervisorFact) {
+	f := defaultFacts()
 	f.Hypervisors, f.Nix, f.Kvm = list, true, &logv1.KVM{Usable: usable}
 	n := d.Node(1)
-	d.apply(&logv1.Command{Op: &logv1.Command_HostReport{HostReport: &logv1.HostReportOp{
+	d.applyNext(&logv1.Command{Op: &logv1.Command_HostReport{HostReport: &logv1.HostReportOp{
 		NodeId: 1, BootId: n.Host.BootId, Epoch: n.Host.Epoch, Facts: f,
 	}}})
 }
 
-func TestAHostMustHaveWhatCanRunTheVM(t *testing.T) {
+func TestPlacementRequiresCapableHypervisor(t *testing.T) {
 	qemu := &logv1.HypervisorFact{Hypervisor: logv1.Hypervisor_HYPERVISOR_QEMU}
 	old := &logv1.HypervisorFact{
 		Hypervisor:   logv1.Hypervisor_HYPERVISOR_QEMU,
@@ -69,20 +68,20 @@ func TestAHostMustHaveWhatCanRunTheVM(t *testing.T) {
 		{"less", `{"hypervisor":"HYPERVISOR_QEMU","image":{` + art + `,"disks":[{"name":"a","sizeMib":"1"}]}}`, "has QEMU, but without support for volumes", true, []*logv1.HypervisorFact{old}},
 		{"agent", `{"health":{"agent":{}},"image":{` + art + `}}`, "has no QEMU", true, []*logv1.HypervisorFact{firecracker}},
 		{"program", `{"process":{"argv":["/bin/true"]}}`, "does not allow process VMs (serve --allow process)", true, []*logv1.HypervisorFact{qemu}},
-		// What Nix builds brings its own, but no KVM.
+		// A Nix runner includes its hypervisor, but may still need KVM.
 		{"nixos", `{"nixos":{}}`, "has no usable KVM, which cloud-hypervisor needs", false, []*logv1.HypervisorFact{qemu}},
 		{"nixos-kvm", `{"nixos":{}}`, "", true, nil},
 		{"nixos-qemu", `{"hypervisor":"HYPERVISOR_QEMU","nixos":{}}`, "", false, nil},
-		// What a flake runs is known when it is built.
+		// The hypervisor of a flake is unknown until it is built.
 		{"flake", `{"flake":{"ref":"github:a/b"}}`, "", false, nil},
 	} {
 		d := newDriver()
-		d.boot(1)
-		d.has(c.usable, c.has...)
-		d.apply(&logv1.Command{Op: &logv1.Command_Announce{Announce: &logv1.AnnounceOp{
+		d.bootHost(1)
+		d.reportHypervisors(c.usable, c.has...)
+		d.applyNext(&logv1.Command{Op: &logv1.Command_Announce{Announce: &logv1.AnnounceOp{
 			Digest: "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855", Size: 1000, NodeId: 1,
 		}}})
-		resp := d.request(&logv1.Command{Op: &logv1.Command_CreateVm{CreateVm: &logv1.CreateVMOp{Name: c.name, Spec: specOf(t, c.spec)}}})
+		resp := d.sendRequest(&logv1.Command{Op: &logv1.Command_CreateVm{CreateVm: &logv1.CreateVMOp{Name: c.name, Spec: specOf(t, c.spec)}}})
 		if resp.Error != nil {
 			t.Fatalf("%s: %v", c.name, resp.Error)
 		}
@@ -99,39 +98,38 @@ func TestAHostMustHaveWhatCanRunTheVM(t *testing.T) {
 	}
 }
 
-// A flake that turned out to be a cloud-hypervisor's goes to no host that has
-// no KVM, next time.
-func TestWhatWasBuiltSaysWhatItNeeds(t *testing.T) {
+// Once a flake's runner turns out to need KVM, hosts without KVM no longer fit.
+func TestBuiltRunnerDeterminesHypervisor(t *testing.T) {
 	d := newDriver()
-	d.boot(1)
-	d.has(false)
-	d.request(&logv1.Command{Op: &logv1.Command_CreateVm{CreateVm: &logv1.CreateVMOp{Name: "f", Spec: specOf(t, `{"flake":{"ref":"github:a/b"}}`)}}})
+	d.bootHost(1)
+	d.reportHypervisors(false)
+	d.sendRequest(&logv1.Command{Op: &logv1.Command_CreateVm{CreateVm: &logv1.CreateVMOp{Name: "f", Spec: specOf(t, `{"flake":{"ref":"github:a/b"}}`)}}})
 	vm := d.VM("f")
-	o := seen(vm, logv1.Phase_PHASE_FAILED)
+	o := observationOf(vm, logv1.Phase_PHASE_FAILED)
 	o.BuiltGeneration, o.Runner = 1, &logv1.Runner{StorePath: "/nix/store/x-runner", Hypervisor: logv1.Hypervisor_HYPERVISOR_FIRECRACKER}
-	d.report(1, o)
+	d.sendReport(1, o)
 	e, _ := d.Explain("f")
 	if got := strings.Join(e.Verdicts[0].Reasons, "; "); got != "has no usable KVM, which Firecracker needs" {
 		t.Errorf("%q", got)
 	}
 }
 
-// A pause is the VM's, through moves and starts, until a resume, a stop or a restart.
-func TestPause(t *testing.T) {
+// A VM stays paused until it is resumed, stopped or restarted.
+func TestPauseLastsUntilResumeStopOrRestart(t *testing.T) {
 	d := newDriver()
-	d.boot(1)
-	d.request(createOp("a", 64, logv1.OnHostLoss_ON_HOST_LOSS_REPLACE))
+	d.bootHost(1)
+	d.sendRequest(createOp("a", 64, logv1.OnHostLoss_ON_HOST_LOSS_REPLACE))
 	pause := func(name string, paused bool) *logv1.Error {
-		return d.request(&logv1.Command{Op: &logv1.Command_Pause{Pause: &logv1.PauseOp{Name: name, Paused: paused}}}).GetError()
+		return d.sendRequest(&logv1.Command{Op: &logv1.Command_Pause{Pause: &logv1.PauseOp{Name: name, Paused: paused}}}).GetError()
 	}
 	power := func(run, restart bool) {
-		d.request(&logv1.Command{Op: &logv1.Command_Power{Power: &logv1.PowerOp{Name: "a", Run: run, Restart: restart}}})
+		d.sendRequest(&logv1.Command{Op: &logv1.Command_Power{Power: &logv1.PowerOp{Name: "a", Run: run, Restart: restart}}})
 	}
 	assigned := func() *logv1.Assignment {
 		_, list := d.Assignments(1, 0)
 		return list[0]
 	}
-	told := func(want ...string) { // each once, also where it was asked for twice
+	told := func(want ...string) { // a repeated request adds no event
 		t.Helper()
 		var got []string
 		d.Events(0, func(e *logv1.Event) bool {
@@ -178,9 +176,9 @@ func TestPause(t *testing.T) {
 	}
 	power(false, false)
 	told("VMPauseOrdered a n1", "VMRestartOrdered a n1", "VMPauseOrdered a n1", "VMResumeOrdered a n1", "VMPauseOrdered a n1", "VMStopOrdered a n1")
-	// What its host's hypervisor does not do is refused.
+	// A pause is refused if the host's hypervisor does not support it.
 	power(true, false)
-	d.has(true, &logv1.HypervisorFact{
+	d.reportHypervisors(true, &logv1.HypervisorFact{
 		Hypervisor: logv1.Hypervisor_HYPERVISOR_PROCESS, Capabilities: []logv1.Capability{logv1.Capability_CAPABILITY_PROGRAM},
 	})
 	if err := pause("a", true); err.GetMessage() != "the VM a can't be paused: the process on its host n1 does not support pause" {

@@ -8,10 +8,10 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// The indexes follow the records: reindex takes away what the old record
-// contributed and adds what the new one does, and leaves alone what is the same.
-// Either may be nil.
-func (s *State) reindex(old, now proto.Message) {
+// Each reindex function updates indexes for one changed record, by replacing the entries of the old
+// version with those of the new one. The old version is nil for a creation, and the new one for a
+// deletion.
+func (s *State) reindexRecord(old, now proto.Message) {
 	kind := now
 	if now == nil {
 		kind = old
@@ -25,29 +25,29 @@ func (s *State) reindex(old, now proto.Message) {
 		s.reindexPorts(o, n)
 		s.reindexHolds(o, n)
 		s.reindexDevices(o, n)
-		s.revise(vmPrefix+cmp.Or(n.GetName(), o.GetName()), o != nil, n != nil, o.GetRevision(), n.GetRevision())
+		s.reindexRevision(vmPrefix+cmp.Or(n.GetName(), o.GetName()), o != nil, n != nil, o.GetRevision(), n.GetRevision())
 	case *logv1.Node:
 		o, _ := old.(*logv1.Node)
 		n, _ := now.(*logv1.Node)
 		s.reindexNode(o, n)
-		s.reindexSpaces(o, n)
+		s.reindexPortSpaces(o, n)
 		s.reindexKey(o.GetKey(), n.GetKey(), nodeKey(n.GetId()))
-		s.revise(nodeKey(cmp.Or(n.GetId(), o.GetId())), o != nil, n != nil, o.GetRevision(), n.GetRevision())
+		s.reindexRevision(nodeKey(cmp.Or(n.GetId(), o.GetId())), o != nil, n != nil, o.GetRevision(), n.GetRevision())
 	case *logv1.ClusterNetwork:
 		o, _ := old.(*logv1.ClusterNetwork)
 		n, _ := now.(*logv1.ClusterNetwork)
 		s.reindexNetwork(o, n)
-		s.revise(networkKey(cmp.Or(n.GetName(), o.GetName())), o != nil, n != nil, o.GetRevision(), n.GetRevision())
+		s.reindexRevision(networkKey(cmp.Or(n.GetName(), o.GetName())), o != nil, n != nil, o.GetRevision(), n.GetRevision())
 	case *logv1.ClusterVolume:
 		o, _ := old.(*logv1.ClusterVolume)
 		n, _ := now.(*logv1.ClusterVolume)
 		s.reindexVolume(o, n)
-		s.revise(volumeKey(cmp.Or(n.GetName(), o.GetName())), o != nil, n != nil, o.GetRevision(), n.GetRevision())
+		s.reindexRevision(volumeKey(cmp.Or(n.GetName(), o.GetName())), o != nil, n != nil, o.GetRevision(), n.GetRevision())
 	case *logv1.VMSnapshot:
 		o, _ := old.(*logv1.VMSnapshot)
 		n, _ := now.(*logv1.VMSnapshot)
 		s.reindexSnapshot(o, n)
-		s.revise(snapshotKey(cmp.Or(n.GetName(), o.GetName())), o != nil, n != nil, o.GetRevision(), n.GetRevision())
+		s.reindexRevision(snapshotKey(cmp.Or(n.GetName(), o.GetName())), o != nil, n != nil, o.GetRevision(), n.GetRevision())
 	case *logv1.User:
 		o, _ := old.(*logv1.User)
 		n, _ := now.(*logv1.User)
@@ -59,20 +59,20 @@ func (s *State) reindex(old, now proto.Message) {
 		s.indexAnswer(n, 1)
 	case *logv1.ArtifactRecord:
 		o, _ := old.(*logv1.ArtifactRecord)
-		if unused(o) {
-			s.idx.UnusedArtifacts.Delete(be(o.UnusedSince) + o.Digest)
+		if isUnused(o) {
+			s.idx.UnusedArtifacts.Delete(sortKey(o.UnusedSince) + o.Digest)
 		}
 		n, _ := now.(*logv1.ArtifactRecord)
-		if unused(n) {
-			s.idx.UnusedArtifacts.Set(be(n.UnusedSince)+n.Digest, n.Digest)
+		if isUnused(n) {
+			s.idx.UnusedArtifacts.Set(sortKey(n.UnusedSince)+n.Digest, n.Digest)
 		}
-		s.revise(artifactKey(cmp.Or(n.GetDigest(), o.GetDigest())), o != nil, n != nil, o.GetRevision(), n.GetRevision())
+		s.reindexRevision(artifactKey(cmp.Or(n.GetDigest(), o.GetDigest())), o != nil, n != nil, o.GetRevision(), n.GetRevision())
 	case *logv1.Removed:
 		if old != nil {
-			s.buried--
+			s.tombstoneCount--
 		}
 		if now != nil {
-			s.buried++
+			s.tombstoneCount++
 		}
 	case *logv1.Event:
 		if o, _ := old.(*logv1.Event); o != nil {
@@ -84,16 +84,17 @@ func (s *State) reindex(old, now proto.Message) {
 	}
 }
 
-// revise keeps what changed in the order in which it did.
-func (s *State) revise(key string, was, is bool, from, to uint64) {
+// reindexRevision moves key to its new revision in keysByRevision. was and is tell whether the
+// record exists before and after the change.
+func (s *State) reindexRevision(key string, was, is bool, from, to uint64) {
 	if was && is && from == to {
 		return
 	}
 	if was {
-		s.idx.ByRevision.Delete(be(from) + key)
+		s.idx.ByRevision.Delete(sortKey(from) + key)
 	}
 	if is {
-		s.idx.ByRevision.Set(be(to)+key, key)
+		s.idx.ByRevision.Set(sortKey(to)+key, key)
 	}
 }
 
@@ -103,7 +104,8 @@ type side struct {
 	revision uint64
 }
 
-// sidesOf are the placement with the right to run, and the other; p is nil for none.
+// sidesOf returns the VM's active placement, and the standby placement of its migration. A missing
+// placement has a nil p.
 func sidesOf(vm *logv1.VM) [2]side {
 	m := vm.GetMigration()
 	return [2]side{{vm.GetPlacement(), vm.GetAssignmentRevision()}, {m.GetOther(), m.GetAssignmentRevision()}}
@@ -127,21 +129,21 @@ func (s *State) reindexVM(o, n *logv1.VM) {
 		}
 		for _, at := range was {
 			if at.p != nil && !samePlaces {
-				s.idx.PlacedVMs.Delete(be(at.p.NodeId) + o.Uid)
-				s.idx.Assignments.Delete(be(at.p.NodeId) + be(at.revision) + o.Uid)
+				s.idx.PlacedVMs.Delete(sortKey(at.p.NodeId) + o.Uid)
+				s.idx.Assignments.Delete(sortKey(at.p.NodeId) + sortKey(at.revision) + o.Uid)
 			}
 		}
-		if waiting(o) {
+		if needsHost(o) {
 			s.idx.PendingVMs.Delete(pendingKey(o))
 		}
 		if o.GetPlacement().GetLeaving() {
-			s.idx.LeavingVMs.Delete(be(o.Placement.NodeId) + pendingKey(o))
+			s.idx.LeavingVMs.Delete(sortKey(o.Placement.NodeId) + pendingKey(o))
 		}
 		if was[1].p != nil && is[1].p == nil {
 			s.idx.MigratingVMs.Delete(o.Name)
 		}
 		for _, id := range o.PreparedNodes {
-			s.idx.PreparedRunners.Delete(be(id) + o.Uid)
+			s.idx.PreparedRunners.Delete(sortKey(id) + o.Uid)
 		}
 		if r := o.Restore; r != nil {
 			s.idx.Restores.Delete(r.Uid + "/" + o.Uid)
@@ -153,22 +155,22 @@ func (s *State) reindexVM(o, n *logv1.VM) {
 		}
 		for _, at := range is {
 			if at.p != nil && !samePlaces {
-				s.idx.PlacedVMs.Set(be(at.p.NodeId)+n.Uid, struct{}{})
-				s.idx.Assignments.Set(be(at.p.NodeId)+be(at.revision)+n.Uid, n.Name)
+				s.idx.PlacedVMs.Set(sortKey(at.p.NodeId)+n.Uid, struct{}{})
+				s.idx.Assignments.Set(sortKey(at.p.NodeId)+sortKey(at.revision)+n.Uid, n.Name)
 			}
 		}
-		if waiting(n) {
+		if needsHost(n) {
 			s.idx.PendingVMs.Set(pendingKey(n), n.Name)
 		}
 		if n.GetPlacement().GetLeaving() {
-			s.idx.LeavingVMs.Set(be(n.Placement.NodeId)+pendingKey(n), n.Name)
+			s.idx.LeavingVMs.Set(sortKey(n.Placement.NodeId)+pendingKey(n), n.Name)
 		}
 		if is[1].p != nil && was[1].p == nil {
 			s.idx.MigratingVMs.Set(n.Name, struct{}{})
 		}
 		if n.Runner != nil {
 			for _, id := range n.PreparedNodes {
-				s.idx.PreparedRunners.Set(be(id)+n.Uid, struct{}{})
+				s.idx.PreparedRunners.Set(sortKey(id)+n.Uid, struct{}{})
 			}
 		}
 		if r := n.Restore; r != nil {
@@ -231,30 +233,29 @@ func (s *State) reindexNode(o, n *logv1.Node) {
 	}
 }
 
-// loadKey is a node's place in the order of hosts to choose from; none for one
-// that gets no VM.
+// loadKey returns a node's key in hostsByLoad, or "" if the node is not schedulable.
 func (s *State) loadKey(n *logv1.Node) string {
-	if n == nil || !schedulable(n) {
+	if n == nil || !isSchedulable(n) {
 		return ""
 	}
-	h := loadOf(n, s.overcommit())
+	h := loadOf(n, s.vcpuOvercommit())
 	return h.Key()
 }
 
-// unused artifacts are collected after a while.
-func unused(a *logv1.ArtifactRecord) bool {
+// isUnused reports whether an artifact has no user and no name, so that it can be collected.
+func isUnused(a *logv1.ArtifactRecord) bool {
 	return a != nil && a.UnusedSince != 0 && a.Name == "" && len(a.GetContainer().GetReferences()) == 0
 }
 
-// waiting VMs want a host and have none.
-func waiting(vm *logv1.VM) bool { return vm.Placement == nil && vm.Run && !vm.Deleting }
+// needsHost reports whether a VM should run but has no placement.
+func needsHost(vm *logv1.VM) bool { return vm.Placement == nil && vm.Run && !vm.Deleting }
 
-// pendingKey orders what waits: highest priority first, then oldest.
+// pendingKey returns a key that sorts VMs by highest priority, then oldest first.
 func pendingKey(vm *logv1.VM) string {
 	priority := vm.GetSpec().GetPriority()
-	return be(uint64(1<<31-int64(priority))) + be(uint64(vm.CreateTime.GetSeconds())) + vm.Uid
+	return sortKey(uint64(1<<31-int64(priority))) + sortKey(uint64(vm.CreateTime.GetSeconds())) + vm.Uid
 }
 
-func (s *State) overcommit() uint64 {
+func (s *State) vcpuOvercommit() uint64 {
 	return uint64(max(s.meta.GetSettings().GetVcpuOvercommitMilli(), 1000))
 }

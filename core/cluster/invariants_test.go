@@ -15,21 +15,21 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// These rules hold after every entry. Each test of this package checks them, whatever it is about: see
-// driver.apply.
+// These invariants hold after every entry. driver.applyNext checks them in every test that uses a
+// driver. A check returns a description of the violation, or "".
 
-// invariants has what the checks remember between two entries.
+// invariants holds the state of the checks between two entries.
 type invariants struct {
 	names texttest.Names
 	vms   map[string]*logv1.VM // by name, before the entry
-	// tampered: the test changes records itself.
+	// tampered disables the checks, for tests that modify records directly.
 	tampered bool
 	entries  int
 }
 
-// check panics if the newest entry has broken a rule.
-func (d *driver) check(cmd *logv1.Command, resp *logv1.Response, changes []Change) {
-	if !d.checked() {
+// checkInvariants panics if the newest entry has broken a rule.
+func (d *driver) checkInvariants(cmd *logv1.Command, resp *logv1.Response, changes []Change) {
+	if !d.shouldCheck() {
 		return
 	}
 	says := func(why string) {
@@ -47,27 +47,27 @@ func (d *driver) check(cmd *logv1.Command, resp *logv1.Response, changes []Chang
 			says(d.known.names.Event(r))
 		case *logv1.VM:
 			says(d.known.names.Status(r.Status))
-			says(d.owned(cmd, r))
+			says(d.checkUserFields(cmd, r))
 		}
 	}
 	says(d.known.names.Error(resp.GetError()))
-	says(d.answered(cmd, resp))
-	says(d.referred())
-	says(d.held())
-	says(d.told())
-	if d.index%4 == 0 || d.index < 12 { // the longer ones now and then
-		says(d.derived())
-		says(d.read())
+	says(d.checkResponse(cmd, resp))
+	says(d.checkReferences())
+	says(d.checkHostTotals())
+	says(d.checkDeliveries())
+	if d.index%4 == 0 || d.index < 12 { // the slow checks run less often
+		says(d.checkIndexes())
+		says(d.checkQueries())
 	}
 }
 
-// checked reports whether an entry is checked: some tests have a great many.
-func (d *driver) checked() bool { return !d.known.tampered && d.known.entries < 150 }
+// shouldCheck reports whether to check the current entry. Long tests check only their first entries.
+func (d *driver) shouldCheck() bool { return !d.known.tampered && d.known.entries < 150 }
 
-// remember keeps the VMs as they are before an entry.
-func (d *driver) remember() {
+// rememberVMs saves the VMs before an entry is applied.
+func (d *driver) rememberVMs() {
 	d.known.entries++
-	if d.known.vms = map[string]*logv1.VM{}; !d.checked() {
+	if d.known.vms = map[string]*logv1.VM{}; !d.shouldCheck() {
 		return
 	}
 	d.VMs("", func(vm *logv1.VM) bool {
@@ -76,8 +76,8 @@ func (d *driver) remember() {
 	})
 }
 
-// owned reports a change of what only a VM's user decides, by an entry that is not about the VM.
-func (d *driver) owned(cmd *logv1.Command, is *logv1.VM) string {
+// checkUserFields checks that only an entry about a VM changes the fields that its user controls.
+func (d *driver) checkUserFields(cmd *logv1.Command, is *logv1.VM) string {
 	was := d.known.vms[is.Name]
 	if _, name := subjectOf(cmd); was == nil || was.Uid != is.Uid || name == is.Name {
 		return ""
@@ -95,7 +95,7 @@ func (d *driver) owned(cmd *logv1.Command, is *logv1.VM) string {
 			was.Run, was.Deleting = false, true
 		}
 	case *logv1.Command_Fence:
-		if !is.Run { // it was lost with the disks for which it waits
+		if !is.Run { // the VM was stopped because its disks were lost
 			return ""
 		}
 	}
@@ -114,8 +114,8 @@ func (d *driver) owned(cmd *logv1.Command, is *logv1.VM) string {
 	return ""
 }
 
-// answered compares the answer to a change with what was asked for, and with the state.
-func (d *driver) answered(cmd *logv1.Command, resp *logv1.Response) string {
+// checkResponse compares the response to a mutation with the request.
+func (d *driver) checkResponse(cmd *logv1.Command, resp *logv1.Response) string {
 	r := resultOf(resp)
 	if r == nil || resp.GetError() != nil || cmd.GetRequestId() == "" || resp.Revision != d.index {
 		return ""
@@ -156,11 +156,11 @@ func (d *driver) answered(cmd *logv1.Command, resp *logv1.Response) string {
 	return ""
 }
 
-// referred counts who needs each artifact.
-func (d *driver) referred() string {
+// checkReferences recounts the references of each artifact.
+func (d *driver) checkReferences() string {
 	uses := map[string]uint32{}
 	add := func(spec *logv1.VMSpec, pins *logv1.Pins) {
-		for _, a := range inputs(spec, pins) {
+		for _, a := range inputArtifacts(spec, pins) {
 			uses[a.Digest]++
 		}
 	}
@@ -186,8 +186,8 @@ func (d *driver) referred() string {
 	return why
 }
 
-// held adds up what each host holds.
-func (d *driver) held() string {
+// checkHostTotals recomputes each host's allocation from its placements, snapshots and volumes.
+func (d *driver) checkHostTotals() string {
 	sums := map[uint64]*logv1.HostState{}
 	of := func(node uint64) *logv1.HostState {
 		if sums[node] == nil {
@@ -227,8 +227,8 @@ func (d *driver) held() string {
 	return why
 }
 
-// told compares what a watcher hears of the entry, and what a host is assigned, with the state.
-func (d *driver) told() string {
+// checkDeliveries compares the news for watchers and the hosts' assignments with the state.
+func (d *driver) checkDeliveries() string {
 	news, ok := d.Since(d.index-1, false)
 	if !ok {
 		return ""
@@ -266,8 +266,8 @@ func (d *driver) told() string {
 	return why
 }
 
-// derived compares all indexes with those of a state that is loaded from the same records.
-func (d *driver) derived() string {
+// checkIndexes compares all indexes with those of a state that is loaded from the same records.
+func (d *driver) checkIndexes() string {
 	fresh, err := Load(func(yield func(k, v []byte) bool) {
 		for _, r := range d.Encode().Records {
 			if !yield(r.Key, r.Value) {
@@ -278,7 +278,7 @@ func (d *driver) derived() string {
 	if err != nil {
 		return err.Error()
 	}
-	is, want := d.indexes(), fresh.indexes()
+	is, want := d.dumpIndexes(), fresh.dumpIndexes()
 	for i := range is {
 		if is[i] != want[i] {
 			return fmt.Sprintf("an index is %q, and loaded %q", is[i], want[i])
@@ -287,8 +287,8 @@ func (d *driver) derived() string {
 	return ""
 }
 
-func (s *State) indexes() []string {
-	list := []string{fmt.Sprintf("%d hosts, %d bytes of events, %d removed", s.hostCount, s.eventBytes, s.buried)}
+func (s *State) dumpIndexes() []string {
+	list := []string{fmt.Sprintf("%d hosts, %d bytes of events, %d removed", s.hostCount, s.eventBytes, s.tombstoneCount)}
 	all := reflect.ValueOf(&s.idx).Elem()
 	for i := range all.NumField() {
 		list = append(list, all.Type().Field(i).Name+" "+all.Field(i).Addr().Interface().(fmt.Stringer).String())
@@ -300,8 +300,8 @@ func (x *sortedIndex[K, V]) String() string {
 	return fmt.Sprintf("%q %v", any(x.Keys()), x.Values())
 }
 
-// read asks all that users can ask about VMs and nodes. The answers must fit the state.
-func (d *driver) read() string {
+// checkQueries compares the results of Explain and DrainMoves with the state.
+func (d *driver) checkQueries() string {
 	why := ""
 	d.VMs("", func(vm *logv1.VM) bool {
 		e, err := d.Explain(vm.Name)
@@ -310,7 +310,7 @@ func (d *driver) read() string {
 			return false
 		}
 		for _, v := range e.Verdicts {
-			waits := waiting(vm) && vm.Status.GetReason() == "NoHostFits" && !d.meta.PlaceMore && vm.GetMigration().GetOther() == nil
+			waits := needsHost(vm) && vm.Status.GetReason() == "NoHostFits" && !d.meta.PlaceMore && vm.GetMigration().GetOther() == nil
 			if v.Chosen != (vm.Placement.GetNodeId() == v.NodeId) || v.Fits && waits || strings.Contains(strings.Join(v.Reasons, ""), "%!") {
 				why = fmt.Sprintf("%s is %v on %v, and %s is said to be %v", vm.Name, vm.Status, vm.Placement, v.Node, v)
 			}
@@ -342,22 +342,22 @@ func (d *driver) read() string {
 	return why
 }
 
-// The dialogues lead to states that no other test has. What is recorded of them is another test's.
+// The dialogues reach states that no other test does. TestDialogues compares their output.
 func TestInvariantsInDialogues(t *testing.T) {
 	files, err := filepath.Glob("testdata/*.txt")
 	if err != nil || len(files) == 0 {
 		t.Fatal(files, err)
 	}
 	for _, path := range files {
-		t.Run(filepath.Base(path), func(t *testing.T) { replay(t, path) })
+		t.Run(filepath.Base(path), func(t *testing.T) { replayDialogue(t, path) })
 	}
 }
 
 // A state that was written into a backup and read again continues as the original.
-func TestBackupContinues(t *testing.T) {
+func TestStateFromBackupAppliesIdentically(t *testing.T) {
 	d := newDriver()
-	d.boot(FirstID)
-	d.request(createOp("a", 64, 1))
+	d.bootHost(FirstID)
+	d.sendRequest(createOp("a", 64, 1))
 	var file bytes.Buffer
 	if err := d.WriteBackup(&file, &logv1.BackupHeader{}); err != nil {
 		t.Fatal(err)
@@ -367,7 +367,7 @@ func TestBackupContinues(t *testing.T) {
 		t.Fatal(err)
 	}
 	cmd := createOp("b", 64, 1)
-	d.request(cmd)
+	d.sendRequest(cmd)
 	again.Apply(d.index, d.term, cmd)
 	if again.Hash() != d.Hash() {
 		t.Fatal("the states differ")

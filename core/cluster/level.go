@@ -5,30 +5,30 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// Level is the highest Settings.level that this code can apply. Raise it with
-// every change to what Apply does, and do below it what was done before: in a
-// rolling upgrade, binaries of two levels apply the same entries.
+// Level is the highest Settings.level that this code supports. Raise it with every change to Apply's
+// behaviour, and keep the old behaviour for lower levels. In a rolling upgrade, binaries of two
+// levels apply the same entries.
 const Level = 1
 
-// level writes down what a node's binary can apply.
-func (s *State) level(e *entry, op *logv1.LevelOp) *logv1.Response {
+// setNodeLevel records the level that a node supports.
+func (s *State) setNodeLevel(e *entry, op *logv1.LevelOp) *logv1.Response {
 	old := s.Node(op.NodeId)
 	if old == nil || old.Level == op.Level {
 		return nil
 	}
 	n := clone(old)
 	n.Level, n.Revision = op.Level, e.index
-	s.put(nodeKey(n.Id), n)
-	s.raise(e)
+	s.putRecord(nodeKey(n.Id), n)
+	s.raiseLevel(e)
 	return nodeResponse(n)
 }
 
-// raise takes the cluster to the level that every member can apply. One that is
-// lowered later, and applies no more, holds up nobody but itself.
-func (s *State) raise(e *entry) {
+// raiseLevel raises the cluster's level to the highest that all members support. The level never
+// falls: a node that is downgraded later stops applying entries.
+func (s *State) raiseLevel(e *entry) {
 	least := ^uint32(0)
 	s.Nodes(func(n *logv1.Node) bool {
-		if n.Level < least && !remnant(n) {
+		if n.Level < least && !isRemnant(n) {
 			least = n.Level
 		}
 		return true
@@ -38,5 +38,5 @@ func (s *State) raise(e *entry) {
 	}
 	s.meta.Settings = clone(s.meta.Settings)
 	s.meta.Settings.Level = least
-	s.event(e, "LevelRaised", "", "", text.LevelRaised.With(least))
+	s.addEvent(e, "LevelRaised", "", "", text.LevelRaised.With(least))
 }

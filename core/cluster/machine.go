@@ -8,9 +8,8 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// A host's disk can be copied, so a host that returns in another boot may run on another
-// machine than before, while the first is on. Its hardware tells: identities that are not
-// on the disk.
+// A host's disk can be copied, so a new boot may be a second machine while the first still runs.
+// Hardware identities distinguish the two, because they are not on the disk.
 
 // macKind is the kind of identity of which a machine can have several.
 const macKind = "mac"
@@ -44,8 +43,8 @@ func sameMachine(was, is []string) bool {
 	return proven
 }
 
-// otherBoot refuses leases to a boot that may run on another machine than the one before, and
-// returns why; "" if nothing of the boot before can be alive. A refusal names the remedy.
+// whyBootRefused returns why a new boot gets no leases, with the remedy. The result is "" if no VM
+// of the previous boot can be running.
 //
 //	proof                       VMs under a long lease     VMs under no lease
 //	same machine                accepted                   accepted
@@ -54,9 +53,9 @@ func sameMachine(was, is []string) bool {
 //	another machine             after the long window      after a confirmation; the only voter: after the long window
 //	confirmed to be off         accepted                   accepted
 //
-// The only voter has the whole cluster on its disk. A copy of that disk is a cluster of its own,
-// which this one cannot forbid anything, and a reboot must succeed.
-func (s *State) otherBoot(n *logv1.Node, machine []string) string {
+// The only voter has the whole cluster on its disk. A copy of that disk is a separate cluster that
+// this one can't control, and a plain reboot must succeed.
+func (s *State) whyBootRefused(n *logv1.Node, machine []string) string {
 	h := n.GetHost()
 	was := h.GetFacts().GetMachineIds()
 	if h.EpochState == logv1.EpochState_EPOCH_STATE_OFF || sameMachine(was, machine) {
@@ -64,7 +63,7 @@ func (s *State) otherBoot(n *logv1.Node, machine []string) string {
 	}
 	long, none := "", ""
 	s.Placed(n.Id, func(vm *logv1.VM) bool {
-		switch at(vm, n.Id).Lease {
+		switch placementOn(vm, n.Id).Lease {
 		case logv1.LeaseClass_LEASE_CLASS_LONG:
 			long = vm.Name
 		case logv1.LeaseClass_LEASE_CLASS_NONE:
@@ -86,7 +85,7 @@ func (s *State) otherBoot(n *logv1.Node, machine []string) string {
 		if long == "" {
 			long = none
 		}
-		return text.OldMachineUntilLease.With(why, long, s.about(n, true), confirm)
+		return text.OldMachineUntilLease.With(why, long, s.windowEndClause(n, true), confirm)
 	}
 	return ""
 }

@@ -12,12 +12,12 @@ func noNode(name string) *logv1.Response {
 	return refuse(logv1.ErrorCode_ERROR_CODE_NOT_FOUND, text.NodeNotFound, name)
 }
 
-// MaxServers is the most voters that a cluster has.
+// MaxServers is the maximum number of voters in a cluster.
 const MaxServers = 7
 
-// addNode admits a node. Its id is the index of the entry, so that no id is
-// used twice; the first node's is 1. A server is only noted here: the leader
-// sees the difference to the Raft configuration, and changes that.
+// addNode admits a node. The id is the entry's index, so it is never reused. The first node gets
+// FirstID. A server is only recorded as JOINING, and the leader then adds it to the Raft
+// configuration.
 func (s *State) addNode(e *entry, op *logv1.AddNodeOp) *logv1.Response {
 	if err := vmspec.ValidateName(op.GetName()); err != nil {
 		return &logv1.Response{Error: err}
@@ -38,10 +38,10 @@ func (s *State) addNode(e *entry, op *logv1.AddNodeOp) *logv1.Response {
 	if level := s.meta.Settings.GetLevel(); op.Level < level {
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.LevelTooLow, level, op.Level)
 	}
-	if op.Server && s.servers() >= MaxServers {
+	if op.Server && s.countServers() >= MaxServers {
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.TooManyServers, MaxServers)
 	}
-	n := &logv1.Node{Id: e.index, Name: name, Address: op.Address, CreateTime: e.time(), Revision: e.index, Level: op.Level, Key: op.Key}
+	n := &logv1.Node{Id: e.index, Name: name, Address: op.Address, CreateTime: e.wallTime(), Revision: e.index, Level: op.Level, Key: op.Key}
 	if e.cmd.GetInit() != nil {
 		n.Id = FirstID
 	}
@@ -54,10 +54,10 @@ func (s *State) addNode(e *entry, op *logv1.AddNodeOp) *logv1.Response {
 	if op.Host {
 		n.Host = &logv1.HostState{}
 	}
-	s.put(nodeKey(n.Id), n)
-	s.event(e, "NodeAdded", "", n.Name, text.At.With(n.Address))
+	s.putRecord(nodeKey(n.Id), n)
+	s.addEvent(e, "NodeAdded", "", n.Name, text.At.With(n.Address))
 	if op.Host {
-		s.retarget(e)
+		s.updateLeases(e)
 	}
 	return nodeResponse(n)
 }
@@ -81,7 +81,7 @@ func (s *State) admitNode(e *entry, op *logv1.AddNodeOp) *logv1.Response {
 	automatic := token.GetNodeRole() == logv1.NodeRole_NODE_ROLE_UNSPECIFIED
 	op = clone(op)
 	op.Key = c.Key
-	if token.GetNodeRole() == logv1.NodeRole_NODE_ROLE_HOST || automatic && s.servers() >= usualServers {
+	if token.GetNodeRole() == logv1.NodeRole_NODE_ROLE_HOST || automatic && s.countServers() >= usualServers {
 		if !op.Host {
 			return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.InvitedAsHost)
 		}
@@ -94,7 +94,7 @@ func (s *State) admitNode(e *entry, op *logv1.AddNodeOp) *logv1.Response {
 	s.spendToken(c)
 	n := copyNode(resp.GetNode())
 	n.Standby = automatic && op.Server
-	s.put(nodeKey(n.Id), n)
+	s.putRecord(nodeKey(n.Id), n)
 	return nodeResponse(n)
 }
 
@@ -120,15 +120,15 @@ func (s *State) setAddress(e *entry, op *logv1.SetAddressOp) *logv1.Response {
 	}
 	n = copyNode(n)
 	n.Address = op.Address
-	s.put(nodeKey(n.Id), n)
-	s.event(e, "NodeMoved", "", n.Name, text.At.With(n.Address))
+	s.putRecord(nodeKey(n.Id), n)
+	s.addEvent(e, "NodeMoved", "", n.Name, text.At.With(n.Address))
 	return nodeResponse(n)
 }
 
 // FirstID is the id of the node that founds a cluster.
 const FirstID = 1
 
-func (s *State) servers() (n int) {
+func (s *State) countServers() (n int) {
 	s.Servers(func(node *logv1.Node) bool {
 		if node.Server != logv1.ServerState_SERVER_STATE_LEAVING {
 			n++
@@ -138,8 +138,8 @@ func (s *State) servers() (n int) {
 	return n
 }
 
-// removeNode takes a node out. A host must have nothing left that may run, or be lost
-// (lost.go). A server leaves the Raft configuration, which the leader sees to.
+// removeNode removes a node. A host must have no VMs or data, unless it is lost (lost.go). A server
+// is marked as LEAVING, and the leader then removes it from the Raft configuration.
 func (s *State) removeNode(e *entry, op *logv1.RemoveNodeOp) *logv1.Response {
 	old := s.NodeByName(op.Name)
 	if old == nil {
@@ -149,8 +149,8 @@ func (s *State) removeNode(e *entry, op *logv1.RemoveNodeOp) *logv1.Response {
 		return refuse(logv1.ErrorCode_ERROR_CODE_NOT_FOUND, text.NodeReplaced, op.Name)
 	}
 	if op.Lost {
-		if heard(old) {
-			return s.stillHeard(old)
+		if isResponding(old) {
+			return s.refuseResponding(old)
 		}
 	} else if k := old.GetHost().GetInstances(); k > 0 {
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.NodeHasVMs, k, op.Name)
@@ -164,11 +164,11 @@ func (s *State) removeNode(e *entry, op *logv1.RemoveNodeOp) *logv1.Response {
 	if list := s.strandedOn(old.Id); len(list) > 0 && !op.Lost {
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.NodeHasDisks, op.Name, list[0].Name)
 	}
-	if resp := s.keepsSome(old); resp != nil && !op.Lost {
+	if resp := s.checkNoSnapshots(old); resp != nil && !op.Lost {
 		return resp
 	}
 	server := old.Server != logv1.ServerState_SERVER_STATE_UNSPECIFIED
-	if server && old.Server != logv1.ServerState_SERVER_STATE_LEAVING && s.servers() == 1 {
+	if server && old.Server != logv1.ServerState_SERVER_STATE_LEAVING && s.countServers() == 1 {
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.LastServer, op.Name)
 	}
 	if slices.Equal(s.meta.Voters, []uint64{old.Id}) {
@@ -180,22 +180,22 @@ func (s *State) removeNode(e *entry, op *logv1.RemoveNodeOp) *logv1.Response {
 		n.Server = logv1.ServerState_SERVER_STATE_LEAVING
 	}
 	if op.Lost {
-		s.lose(e, n, op.Off)
+		s.loseNode(e, n, op.Off)
 	} else {
-		s.event(e, "NodeRemoved", "", n.Name, text.NodeRemoved.With())
-		s.leave(e, n)
+		s.addEvent(e, "NodeRemoved", "", n.Name, text.NodeRemoved.With())
+		s.retireNode(e, n)
 	}
 	s.endSearch(e)
 	return nodeResponse(n)
 }
 
-func (s *State) removed(e *entry, id uint64) {
+func (s *State) deleteNodeRecord(e *entry, id uint64) {
 	if n := s.Node(id); n != nil {
-		s.bury(e, &logv1.Removed{Kind: logv1.Kind_KIND_NODE, NodeId: id, Name: n.Name})
+		s.addTombstone(e, &logv1.Removed{Kind: logv1.Kind_KIND_NODE, NodeId: id, Name: n.Name})
 	}
-	s.del(nodeKey(id))
+	s.deleteRecord(nodeKey(id))
 	s.deleteLocalUsers(id)
-	s.raise(e)
+	s.raiseLevel(e)
 	var held []*logv1.ArtifactRecord
 	s.Artifacts(func(a *logv1.ArtifactRecord) bool {
 		if slices.Contains(a.Nodes, id) {
@@ -206,7 +206,7 @@ func (s *State) removed(e *entry, id uint64) {
 	for _, a := range held {
 		a = clone(a)
 		a.Nodes = slices.DeleteFunc(a.Nodes, func(n uint64) bool { return n == id })
-		s.put(artifactKey(a.Digest), a)
+		s.putRecord(artifactKey(a.Digest), a)
 	}
 }
 
@@ -228,7 +228,7 @@ func (s *State) Reconfigure(index, term uint64, voters, learners []uint64) {
 				continue
 			}
 			if n.Host == nil {
-				s.removed(e, n.Id)
+				s.deleteNodeRecord(e, n.Id)
 				continue
 			}
 			want = logv1.ServerState_SERVER_STATE_UNSPECIFIED // lost, and VMs may still run there
@@ -240,11 +240,11 @@ func (s *State) Reconfigure(index, term uint64, voters, learners []uint64) {
 		if want != n.Server {
 			n = clone(n)
 			n.Server = want
-			s.put(nodeKey(n.Id), n)
-			if remnant(n) {
-				s.raise(e)
+			s.putRecord(nodeKey(n.Id), n)
+			if isRemnant(n) {
+				s.raiseLevel(e)
 			}
 		}
 	}
-	s.put(metaKey, s.meta)
+	s.putRecord(metaKey, s.meta)
 }

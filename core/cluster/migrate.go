@@ -41,9 +41,9 @@ const (
 	maxMigrationMs     = 86_400_000
 )
 
-// moving says that a live move is under way that may still end with the VM where
-// it was.
-func moving(vm *logv1.VM) bool {
+// isMovingLive reports whether a VM has a live migration that has not yet switched or been
+// cancelled.
+func isMovingLive(vm *logv1.VM) bool {
 	m := vm.GetMigration()
 	switch m.GetState() {
 	case logv1.MigrationState_MIGRATION_STATE_PREPARING, logv1.MigrationState_MIGRATION_STATE_SENDING, logv1.MigrationState_MIGRATION_STATE_HANDED_OVER:
@@ -52,13 +52,13 @@ func moving(vm *logv1.VM) bool {
 	return false
 }
 
-// leavesOffline says that an offline move is under way.
-func leavesOffline(vm *logv1.VM) bool {
+// isMovingOffline reports whether an offline move is in progress.
+func isMovingOffline(vm *logv1.VM) bool {
 	return vm.GetMigration().GetState() == logv1.MigrationState_MIGRATION_STATE_LEAVING
 }
 
-// at is what a VM has on a host: the placement with the right to run, or the other.
-func at(vm *logv1.VM, node uint64) *logv1.Placement {
+// placementOn returns the VM's active or standby placement on a node, or nil.
+func placementOn(vm *logv1.VM, node uint64) *logv1.Placement {
 	if p := vm.GetPlacement(); p != nil && p.NodeId == node {
 		return p
 	}
@@ -68,8 +68,9 @@ func at(vm *logv1.VM, node uint64) *logv1.Placement {
 	return nil
 }
 
-// other says that what a VM has on a host has no right to run.
-func other(vm *logv1.VM, node uint64) bool {
+// isStandbyOn reports whether node has the VM's standby placement, which has no right to run. The
+// standby is a migration's target before the switch, and its source afterwards.
+func isStandbyOn(vm *logv1.VM, node uint64) bool {
 	p := vm.GetMigration().GetOther()
 	return p != nil && p.NodeId == node
 }
@@ -79,9 +80,10 @@ func (s *State) Migrating(f func(*logv1.VM) bool) {
 	s.idx.MigratingVMs.Scan(func(name string, _ struct{}) bool { return f(s.VM(name)) })
 }
 
-// tell has a host hear of a change to its assignments. Own is the caller's own copy
-// of a node, which is not stored here; nil for none.
-func (s *State) tell(e *entry, node uint64, own *logv1.Node) {
+// notifyHost advances a host's revision, so that it receives its changed assignments. own is nil, or
+// a node that the caller is modifying and will store. If own is that host, it is updated instead of
+// the stored record.
+func (s *State) notifyHost(e *entry, node uint64, own *logv1.Node) {
 	if own.GetId() == node && own != nil {
 		own.Host.Revision = e.index
 		return
@@ -89,18 +91,18 @@ func (s *State) tell(e *entry, node uint64, own *logv1.Node) {
 	if n := s.Node(node); n.GetHost() != nil {
 		n = copyNode(n)
 		n.Host.Revision = e.index
-		s.put(nodeKey(n.Id), n)
+		s.putRecord(nodeKey(n.Id), n)
 	}
 }
 
-// migrate begins a move.
-func (s *State) migrate(e *entry, op *logv1.MigrateVMOp) *logv1.Response {
+// migrateVM starts a live or offline move.
+func (s *State) migrateVM(e *entry, op *logv1.MigrateVMOp) *logv1.Response {
 	vm := s.VM(op.Name)
 	if vm == nil {
 		return noVM(op.Name)
 	}
 	if op.TimeoutMs != 0 && (op.TimeoutMs < minMigrationMs || op.TimeoutMs > maxMigrationMs) {
-		return &logv1.Response{Error: invalid("timeout_ms", text.MoveTimeOutOfRange, op.TimeoutMs, minMigrationMs, maxMigrationMs)}
+		return &logv1.Response{Error: invalidField("timeout_ms", text.MoveTimeOutOfRange, op.TimeoutMs, minMigrationMs, maxMigrationMs)}
 	}
 	var to *logv1.Node
 	if op.To != "" {
@@ -113,11 +115,11 @@ func (s *State) migrate(e *entry, op *logv1.MigrateVMOp) *logv1.Response {
 			return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.AlreadyThere, op.Name, op.To)
 		}
 	}
-	why, advice := s.stuck(vm)
+	why, advice := s.whyNotMovable(vm)
 	if why == "" && !op.Offline {
-		why, advice = s.immovable(vm)
+		why, advice = s.whyNotLive(vm)
 	} else if why == "" {
-		why, advice = s.bound(vm)
+		why, advice = s.whyNotOffline(vm)
 	}
 	if why != "" {
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.CannotMove, op.Name, map[bool]string{false: " live"}[op.Offline], why, advice)
@@ -128,26 +130,27 @@ func (s *State) migrate(e *entry, op *logv1.MigrateVMOp) *logv1.Response {
 	if op.Offline {
 		return s.migrateOffline(e, vm, to, op.ValidateOnly)
 	}
-	r := s.room(vm.Placement.NodeId)
+	r := s.newRoom(vm.Placement.NodeId)
 	h, ok := s.liveTarget(r, vm, to)
 	if !ok {
-		return s.nowhere(vm, to, r, s.liveNeed(vm), true)
+		return s.refuseNoTarget(vm, to, r, s.liveNeed(vm), true)
 	}
-	vm = s.begin(e, vm, s.Node(h.ID), op)
+	vm = s.startLiveMigration(e, vm, s.Node(h.ID), op)
 	return vmResponse(vm)
 }
 
-// stuck says why a VM cannot be moved at all as things stand, and what to do.
-func (s *State) stuck(vm *logv1.VM) (why, advice string) {
+// whyNotMovable returns why a VM can't move at all in its current state, and the remedy. why is ""
+// if it can.
+func (s *State) whyNotMovable(vm *logv1.VM) (why, advice string) {
 	p := vm.Placement
 	switch {
 	case vm.Deleting:
 		return text.IsBeingDeleted.With(), ""
 	case vm.Restore != nil:
 		return text.IsStartingFromSnapshot.With(vm.Restore.Name), text.WaitUntilRunning.With()
-	case len(s.orders(vm)) > 0:
+	case len(s.snapshotOrders(vm)) > 0:
 		return text.IsBeingSnapshotted.With(), text.WaitForSnapshot.With(vm.Name)
-	case moving(vm), vm.GetMigration().GetOther() != nil, leavesOffline(vm):
+	case isMovingLive(vm), vm.GetMigration().GetOther() != nil, isMovingOffline(vm):
 		return text.IsBeingMoved.With(s.movingText(vm)), text.WatchOrCancelMove.With(vm.Name)
 	case p == nil && vm.Run:
 		return text.HasNoHost.With(), text.SeeExplain.With(vm.Name)
@@ -159,15 +162,15 @@ func (s *State) stuck(vm *logv1.VM) (why, advice string) {
 		return text.IsHeldStopped.With(p.Node), text.RestoreNodeFirst.With(p.Node)
 	case s.Unsettled(vm):
 		return text.NotSettled.With(), text.WaitUntilSettled.With()
-	case silent(s.Node(p.NodeId)):
+	case isUnresponsive(s.Node(p.NodeId)):
 		return text.HostSilent.With(p.Node, silentSince(s.Node(p.NodeId))), text.WaitForHost.With()
 	}
 	return "", ""
 }
 
-// bound returns why a VM cannot be stopped on its host and started on another, and how to
+// whyNotOffline returns why a VM cannot be stopped on its host and started on another, and how to
 // take its data there.
-func (s *State) bound(vm *logv1.VM) (why, advice string) {
+func (s *State) whyNotOffline(vm *logv1.VM) (why, advice string) {
 	if !staysWithData(vm) {
 		return "", ""
 	}
@@ -175,17 +178,17 @@ func (s *State) bound(vm *logv1.VM) (why, advice string) {
 		return whyDisksStay(vm)
 	}
 	why = text.DisksOnHost.With(vm.Placement.Node)
-	if hinders, _ := s.immovable(vm); hinders == "" {
+	if hinders, _ := s.whyNotLive(vm); hinders == "" {
 		return why, text.MoveLiveWithDisks.With(vm.Name)
 	}
-	return why, offline(vm)
+	return why, offlineAdvice(vm)
 }
 
 // staysWithData reports whether a VM has disks that it would lack on another host.
 func staysWithData(vm *logv1.VM) bool { return waitsForHost(vm) && holdsData(vm) }
 
-// offline returns how a VM gets to another host that cannot move live.
-func offline(vm *logv1.VM) string {
+// offlineAdvice returns advice on moving a VM that can't migrate live.
+func offlineAdvice(vm *logv1.VM) string {
 	switch why, _ := whyDisksStay(vm); {
 	case !staysWithData(vm), copiesDisks(vm) && why == "":
 		return text.MoveOffline.With(vm.Name)
@@ -195,12 +198,12 @@ func offline(vm *logv1.VM) string {
 	return text.CreateElsewhereAndCopy.With()
 }
 
-// immovable says why a VM cannot go live, beside where to.
-func (s *State) immovable(vm *logv1.VM) (why, advice string) {
-	offline := offline(vm)
+// whyNotLive returns why a VM can't migrate live to any host, and the remedy. why is "" if it can.
+func (s *State) whyNotLive(vm *logv1.VM) (why, advice string) {
+	offline := offlineAdvice(vm)
 	p, st := vm.Placement, vm.GetStatus()
-	kind := hypervisor.Get(runsBy(vm))
-	why, advice = nixStays(vm)
+	kind := hypervisor.Get(hypervisorOf(vm))
+	why, advice = whyNixNotLive(vm)
 	switch {
 	case kind == nil:
 		return text.HypervisorUnknown.With(), offline
@@ -208,7 +211,7 @@ func (s *State) immovable(vm *logv1.VM) (why, advice string) {
 		return kind.Why(logv1.Capability_CAPABILITY_MIGRATE), offline
 	case why != "":
 		return why, cmp.Or(advice, offline)
-	case !s.hostMigrates(s.Node(p.NodeId), vm):
+	case !s.hostCanMigrate(s.Node(p.NodeId), vm):
 		return text.HostHypervisorCannot.With(kind.Name, p.Node), offline
 	case len(vm.Spec.GetDevices())+len(p.Devices) > 0:
 		return text.DevicesStay.With(p.Node), offline
@@ -218,14 +221,14 @@ func (s *State) immovable(vm *logv1.VM) (why, advice string) {
 		return text.IsPaused.With(), text.ResumeFirst.With(vm.Name)
 	case st.GetPhase() != logv1.Phase_PHASE_RUNNING:
 		return text.IsNotRunning.With(phaseText(st.GetPhase())), text.WaitOr.With(offline)
-	case st.SpecGeneration != vm.SpecGeneration && s.sized(vm) == nil:
+	case st.SpecGeneration != vm.SpecGeneration && s.generationBeforeResize(vm) == nil:
 		return text.RunsOlderSpec.With(), text.RestartFirst.With(vm.Name)
 	}
-	return s.volumesStay(vm)
+	return s.whyVolumesStay(vm)
 }
 
-// fact is a host's own word about one kind of hypervisor.
-func fact(n *logv1.Node, kind logv1.Hypervisor) *logv1.HypervisorFact {
+// hypervisorFact returns a host's facts about a hypervisor, or nil.
+func hypervisorFact(n *logv1.Node, kind logv1.Hypervisor) *logv1.HypervisorFact {
 	for _, f := range n.GetHost().GetFacts().GetHypervisors() {
 		if f.Hypervisor == kind {
 			return f
@@ -234,32 +237,31 @@ func fact(n *logv1.Node, kind logv1.Hypervisor) *logv1.HypervisorFact {
 	return nil
 }
 
-func (s *State) hostMigrates(n *logv1.Node, vm *logv1.VM) bool {
-	f := fact(n, runsBy(vm))
+func (s *State) hostCanMigrate(n *logv1.Node, vm *logv1.VM) bool {
+	f := hypervisorFact(n, hypervisorOf(vm))
 	if f == nil {
-		return vmspec.NixBuilt(vm.Spec) // it brings its own
+		return vmspec.NixBuilt(vm.Spec) // a Nix runner includes its hypervisor
 	}
-	return doneBy(f).Has(hypervisor.Of(logv1.Capability_CAPABILITY_MIGRATE))
+	return capabilitiesOf(f).Has(hypervisor.Of(logv1.Capability_CAPABILITY_MIGRATE))
 }
 
-// liveNeed is what a VM that goes live asks of its target: all that it has now, and
-// the same hypervisor, which takes it.
+// liveNeed returns the requirements for the target of a live migration: the VM's current resources,
+// and the same hypervisor with migration support.
 func (s *State) liveNeed(vm *logv1.VM) schedule.Need {
-	n, p := s.need(vm.Spec), vm.Placement
+	n, p := s.specNeed(vm.Spec), vm.Placement
 	n.MilliCPU, n.MemoryMiB, n.DiskMiB = uint64(p.Vcpus)*1000, p.MemoryMib, p.DiskMib+s.volumesSize(vm)
-	if k := hypervisor.Get(runsBy(vm)); k != nil {
-		n.Accept = []schedule.Choice{choice(k)}
+	if k := hypervisor.Get(hypervisorOf(vm)); k != nil {
+		n.Accept = []schedule.Choice{hypervisorChoice(k)}
 	}
 	const migrates = logv1.Capability_CAPABILITY_MIGRATE
 	n.Wants = append(n.Wants, schedule.Want{Bit: uint64(hypervisor.Of(migrates)), Name: hypervisor.Name(migrates)})
 	return n
 }
 
-// unlike says why a guest of one host would not go on on another: "" when nothing
-// that is known of them says so. What Nix built has its hypervisor with it: the same
-// path in the store is the same build on both, whatever else the hosts have.
-func unlike(vm *logv1.VM, from, to *logv1.Node) string {
-	a, b := fact(from, vm.Placement.Hypervisor), fact(to, vm.Placement.Hypervisor)
+// whyIncompatible returns the difference in hypervisor version or KVM that prevents a live migration
+// between two hosts, or "". Versions don't matter for a Nix runner, which includes its hypervisor.
+func whyIncompatible(vm *logv1.VM, from, to *logv1.Node) string {
+	a, b := hypervisorFact(from, vm.Placement.Hypervisor), hypervisorFact(to, vm.Placement.Hypervisor)
 	name := hypervisor.NameOf(vm.Placement.Hypervisor)
 	ka, kb := from.GetHost().GetFacts().GetKvm(), to.GetHost().GetFacts().GetKvm()
 	brings := vmspec.NixBuilt(vm.Spec)
@@ -274,15 +276,15 @@ func unlike(vm *logv1.VM, from, to *logv1.Node) string {
 	return ""
 }
 
-// unfit says why a VM would not go on on another host, but for the room: "" when
-// nothing is known of that.
-func (s *State) unfit(vm *logv1.VM, from, to *logv1.Node) string {
-	return cmp.Or(unlike(vm, from, to), s.hasSome(vm, to), samePorts(vm, from, to))
+// whyUnfitTarget returns why to can't be the target of the VM's live migration, ignoring capacity,
+// or "".
+func (s *State) whyUnfitTarget(vm *logv1.VM, from, to *logv1.Node) string {
+	return cmp.Or(whyIncompatible(vm, from, to), s.whyCopyConflicts(vm, to), whyPortsConflict(vm, from, to))
 }
 
-// samePorts says that a VM's ports lead to it on its host for as long as it runs there,
-// and so cannot lead to it on another node of that machine, which it would need before.
-func samePorts(vm *logv1.VM, from, to *logv1.Node) string {
+// whyPortsConflict returns a reason if the VM forwards ports and both nodes share a port space, or
+// "". The target would need the ports while the source still uses them.
+func whyPortsConflict(vm *logv1.VM, from, to *logv1.Node) string {
 	space, ports := from.GetHost().GetFacts().GetPortSpace(), vm.Placement.Ports
 	if len(ports) == 0 || space == "" || space != to.GetHost().GetFacts().GetPortSpace() {
 		return ""
@@ -290,45 +292,46 @@ func samePorts(vm *logv1.VM, from, to *logv1.Node) string {
 	return text.PortStillForwarded.With(from.Name, schedulePort(ports[0]).String())
 }
 
-// liveTarget chooses where a VM can go live, and claims the room there; to is the
-// only host that will do, or nil. A host that has what Nix built comes first.
+// liveTarget chooses the target of a live migration and claims its capacity in r. If to is not nil,
+// only that host is considered. Hosts with the VM's Nix runner are preferred.
 func (s *State) liveTarget(r *room, vm *logv1.VM, to *logv1.Node) (*schedule.Host, bool) {
 	from, need := s.Node(vm.Placement.NodeId), s.liveNeed(vm)
 	fits := func(h *schedule.Host) bool {
-		return h.ID != from.Id && (to == nil || h.ID == to.Id) && s.unfit(vm, from, s.Node(h.ID)) == ""
+		return h.ID != from.Id && (to == nil || h.ID == to.Id) && s.whyUnfitTarget(vm, from, s.Node(h.ID)) == ""
 	}
 	if holds := vm.GetRunner().GetNodes(); len(holds) > 1 {
-		if h, ok := r.claimOf(vm, need, func(h *schedule.Host) bool { return slices.Contains(holds, h.ID) && fits(h) }); ok {
+		if h, ok := r.claimMatching(vm, need, func(h *schedule.Host) bool { return slices.Contains(holds, h.ID) && fits(h) }); ok {
 			return h, true
 		}
 	}
-	return r.claimOf(vm, need, fits)
+	return r.claimMatching(vm, need, fits)
 }
 
-// nowhere refuses a move, live or with a stop, for want of a host.
-func (s *State) nowhere(vm *logv1.VM, to *logv1.Node, r *room, need schedule.Need, live bool) *logv1.Response {
+// refuseNoTarget returns the refusal of a move for which no host fits.
+func (s *State) refuseNoTarget(vm *logv1.VM, to *logv1.Node, r *room, need schedule.Need, live bool) *logv1.Response {
 	const code = logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION
 	from := s.Node(vm.Placement.NodeId)
 	advice := text.FreeResources.With(vm.Name)
 	var unfit func(*logv1.Node) string
 	if live {
-		advice += "; " + offline(vm)
-		unfit = func(n *logv1.Node) string { return s.unfit(vm, from, n) }
+		advice += "; " + offlineAdvice(vm)
+		unfit = func(n *logv1.Node) string { return s.whyUnfitTarget(vm, from, n) }
 	}
 	if to == nil {
-		return refuse(code, text.NoHostForMove, vm.Name, r.whyNot([]uint64{from.Id}, need, unfit), advice)
+		return refuse(code, text.NoHostForMove, vm.Name, r.whyNoHost([]uint64{from.Id}, need, unfit), advice)
 	}
-	h := scheduleHost(to, s.overcommit())
-	s.lookAt(h, need, vm.Uid)
-	why := hinders(h, need, to, unfit)
-	if len(why) == 0 { // what is on its way there needs the room
+	h := scheduleHost(to, s.vcpuOvercommit())
+	s.fillPortsAndDevices(h, need, vm.Uid)
+	why := obstacleTexts(h, need, to, unfit)
+	if len(why) == 0 { // leaving VMs have claimed the capacity
 		why = append(why, text.RoomReserved.With())
 	}
 	return refuse(code, text.HostUnfitForMove, to.Name, vm.Name, strings.Join(why, ", "), advice)
 }
 
-// hinders is what a host lacks, and what else unfits it; nil: nothing does.
-func hinders(h *schedule.Host, need schedule.Need, n *logv1.Node, unfit func(*logv1.Node) string) (why []string) {
+// obstacleTexts returns the reasons why a host can't satisfy need, including the one from the
+// optional unfit.
+func obstacleTexts(h *schedule.Host, need schedule.Need, n *logv1.Node, unfit func(*logv1.Node) string) (why []string) {
 	for _, o := range schedule.Obstacles(nil, h, need) {
 		why = append(why, o.Text())
 	}
@@ -340,9 +343,9 @@ func hinders(h *schedule.Host, need schedule.Need, n *logv1.Node, unfit func(*lo
 	return why
 }
 
-// begin gives a VM a second placement, on the target of its live move, and returns
-// it as it is then. What it may not, validating, is stored nowhere.
-func (s *State) begin(e *entry, old *logv1.VM, to *logv1.Node, op *logv1.MigrateVMOp) *logv1.VM {
+// startLiveMigration gives a VM a standby placement on the target, and returns the updated VM. If
+// store is false, the state is not changed.
+func (s *State) startLiveMigration(e *entry, old *logv1.VM, to *logv1.Node, op *logv1.MigrateVMOp) *logv1.VM {
 	vm, target := copyVM(old), copyNode(to)
 	p := vm.Placement
 	o := &logv1.Placement{
@@ -350,10 +353,10 @@ func (s *State) begin(e *entry, old *logv1.VM, to *logv1.Node, op *logv1.Migrate
 		Incarnation: &logv1.Incarnation{Generation: s.meta.Generation, Index: e.index},
 		Hypervisor:  p.Hypervisor, Vcpus: p.Vcpus, MemoryMib: p.MemoryMib, DiskMib: p.DiskMib, Ports: slices.Clone(p.Ports), Starts: p.Starts,
 	}
-	s.target(vm, o, target)
+	s.setTargetLease(vm, o, target)
 	vm.Migration = &logv1.Migration{
 		Id: e.index, State: logv1.MigrationState_MIGRATION_STATE_PREPARING, Other: o, From: p.Node, To: to.Name,
-		Attempt: vm.GetStatus().GetAttempt(), Principal: e.cmd.GetPrincipal(), StartTime: e.time(),
+		Attempt: vm.GetStatus().GetAttempt(), Principal: e.cmd.GetPrincipal(), StartTime: e.wallTime(),
 		Deadline: s.meta.LoggedTime + uint64(cmp.Or(op.TimeoutMs, defaultMigrationMs))*1e6, AssignmentRevision: e.index,
 		Message: text.TargetPrepares.With(to.Name), Offline: op.Offline,
 	}
@@ -361,43 +364,43 @@ func (s *State) begin(e *entry, old *logv1.VM, to *logv1.Node, op *logv1.Migrate
 	if op.ValidateOnly {
 		return vm
 	}
-	s.hold(target, o, +1)
+	s.accountPlacement(target, o, +1)
 	s.sendVolumes(e, vm, target)
 	target.Host.Revision = e.index
-	s.put(nodeKey(to.Id), target)
-	s.assign(e, vm, copyNode(s.Node(p.NodeId)))
+	s.putRecord(nodeKey(to.Id), target)
+	s.putAssignment(e, vm, copyNode(s.Node(p.NodeId)))
 	what := text.VMMigratingLive.With(to.Name)
 	if op.Offline {
 		what = text.VMMigratingDisks.With(to.Name)
 	}
-	s.event(e, "VMMigrating", vm.Name, p.Node, what)
+	s.addEvent(e, "VMMigrating", vm.Name, p.Node, what)
 	return vm
 }
 
-// migrateOffline has a VM leave its host, for another one.
+// migrateOffline orders a VM to stop and leave its host, if another host fits.
 func (s *State) migrateOffline(e *entry, vm *logv1.VM, to *logv1.Node, validateOnly bool) *logv1.Response {
-	r := s.room(vm.Placement.NodeId)
-	need := s.needOf(vm)
-	h, ok := r.claimOf(vm, need, func(h *schedule.Host) bool { return to == nil || h.ID == to.Id })
+	r := s.newRoom(vm.Placement.NodeId)
+	need := s.vmNeed(vm)
+	h, ok := r.claimMatching(vm, need, func(h *schedule.Host) bool { return to == nil || h.ID == to.Id })
 	if !ok {
-		return s.nowhere(vm, to, r, need, false)
+		return s.refuseNoTarget(vm, to, r, need, false)
 	}
 	vm = copyVM(vm)
 	vm.Placement.Leaving = true
 	vm.Migration = &logv1.Migration{
 		Id: e.index, State: logv1.MigrationState_MIGRATION_STATE_LEAVING, Offline: true, From: vm.Placement.Node,
-		Wanted: to.GetId(), Principal: e.cmd.GetPrincipal(), StartTime: e.time(), Message: text.StoppingOn.With(vm.Placement.Node),
+		Wanted: to.GetId(), Principal: e.cmd.GetPrincipal(), StartTime: e.wallTime(), Message: text.StoppingOn.With(vm.Placement.Node),
 	}
 	if validateOnly {
 		vm.Migration.To = s.Node(h.ID).Name
 		return vmResponse(vm)
 	}
-	s.assign(e, vm, copyNode(s.Node(vm.Placement.NodeId)))
-	s.event(e, "VMMigrating", vm.Name, vm.Placement.Node, text.VMMigratingOffline.With())
+	s.putAssignment(e, vm, copyNode(s.Node(vm.Placement.NodeId)))
+	s.addEvent(e, "VMMigrating", vm.Name, vm.Placement.Node, text.VMMigratingOffline.With())
 	return vmResponse(vm)
 }
 
-// cancelMigration ends a move, because somebody says so or because its time is over.
+// cancelMigration cancels a live migration, on request or after its deadline.
 func (s *State) cancelMigration(e *entry, op *logv1.CancelMigrationOp) *logv1.Response {
 	vm := s.VM(op.Name)
 	if vm == nil {
@@ -408,30 +411,30 @@ func (s *State) cancelMigration(e *entry, op *logv1.CancelMigrationOp) *logv1.Re
 	switch {
 	case op.Id != 0 && m.GetId() != op.Id:
 		return refuse(code, text.MoveEnded, op.Name)
-	case leavesOffline(vm):
+	case isMovingOffline(vm):
 		return refuse(code, text.MoveTooLateOffline, op.Name, m.From)
-	case !moving(vm):
+	case !isMovingLive(vm):
 		return refuse(code, text.NotMoving, op.Name)
 	case op.Expired:
 		if s.meta.LoggedTime < m.Deadline {
 			return nil
 		}
 		vm = copyVM(vm)
-		s.abandon(e, vm, nil, text.MoveTimedOut.With())
+		s.abortMigration(e, vm, nil, text.MoveTimedOut.With())
 	case m.State == logv1.MigrationState_MIGRATION_STATE_HANDED_OVER && !m.Offline:
 		return refuse(code, text.MoveTooLate, op.Name, m.From, m.To)
 	default:
 		vm = copyVM(vm)
-		s.abandon(e, vm, nil, text.CancelledByUser.With())
+		s.abortMigration(e, vm, nil, text.CancelledByUser.With())
 	}
-	s.put(vmKey(vm.Name), vm)
+	s.putRecord(vmKey(vm.Name), vm)
 	return vmResponse(vm)
 }
 
-// abandon ends a live move that has not switched, of the caller's own copy of a VM,
-// which is not stored here: the target is to remove what it has, and the source
-// goes on, or is started anew. Own is as of tell.
-func (s *State) abandon(e *entry, vm *logv1.VM, own *logv1.Node, why string) {
+// abortMigration cancels a live migration that has not switched. The target removes its copy, and
+// the source continues or restarts the VM. The caller must store the modified vm. For own, see
+// notifyHost.
+func (s *State) abortMigration(e *entry, vm *logv1.VM, own *logv1.Node, why string) {
 	if StoppedForMove(vm) && vm.Placement != nil {
 		vm.Placement.Starts++ // whatever its restart policy is
 	}
@@ -440,20 +443,20 @@ func (s *State) abandon(e *entry, vm *logv1.VM, own *logv1.Node, why string) {
 	m.AssignmentRevision = e.index
 	vm.Migration = m
 	s.abandonVolumes(e, vm)
-	s.event(e, "VMNotMigrated", vm.Name, m.From, text.VMNotMigrated.With(m.To, why))
-	s.tell(e, m.Other.NodeId, own)
+	s.addEvent(e, "VMNotMigrated", vm.Name, m.From, text.VMNotMigrated.With(m.To, why))
+	s.notifyHost(e, m.Other.NodeId, own)
 	if vm.Placement != nil {
 		vm.AssignmentRevision = e.index
-		s.tell(e, vm.Placement.NodeId, own)
+		s.notifyHost(e, vm.Placement.NodeId, own)
 	}
 }
 
-// releaseOther ends what a VM, the caller's own copy, has where it has no right to
-// run. The VM is stored; the node is the caller's own copy, and is not.
-func (s *State) releaseOther(e *entry, vm *logv1.VM, node *logv1.Node, why string) {
+// releaseStandby releases the VM's standby placement, which completes the migration. Both vm and
+// node are modified, and the caller must store node.
+func (s *State) releaseStandby(e *entry, vm *logv1.VM, node *logv1.Node, why string) {
 	m := clone(vm.Migration)
-	s.hold(node, m.Other, -1)
-	m.Other, m.EndTime = nil, e.time()
+	s.accountPlacement(node, m.Other, -1)
+	m.Other, m.EndTime = nil, e.wallTime()
 	if m.State == logv1.MigrationState_MIGRATION_STATE_SWITCHED {
 		m.State, m.Message = logv1.MigrationState_MIGRATION_STATE_DONE, ""
 		if node.Drain != nil {
@@ -464,34 +467,34 @@ func (s *State) releaseOther(e *entry, vm *logv1.VM, node *logv1.Node, why strin
 		m.State = logv1.MigrationState_MIGRATION_STATE_FAILED
 	}
 	vm.Migration = m
-	s.event(e, "VMReleased", vm.Name, node.Name, why)
-	s.freed()
+	s.addEvent(e, "VMReleased", vm.Name, node.Name, why)
+	s.retryPending()
 	if vm.Deleting && vm.Placement == nil {
-		s.drop(e, vm)
-		node.Host.PrepareRevision = s.Node(node.Id).GetHost().GetPrepareRevision() // it may have held ready what was to run there
+		s.dropVM(e, vm)
+		node.Host.PrepareRevision = s.Node(node.Id).GetHost().GetPrepareRevision() // dropVM may have changed the stored node
 		return
 	}
-	s.put(vmKey(vm.Name), vm)
+	s.putRecord(vmKey(vm.Name), vm)
 }
 
-// observeMove takes what the host that has the right to run says of a live move;
-// the VM and the node are the caller's own copies.
+// observeMove applies the migration progress reported by the VM's active host. The caller must store
+// the modified vm and n.
 func (s *State) observeMove(e *entry, n *logv1.Node, vm *logv1.VM, o *logv1.Observation) {
 	r, m := o.Migration, vm.Migration
 	if m.GetState() == logv1.MigrationState_MIGRATION_STATE_SWITCHED && m.DowntimeMs == 0 && o.Phase == logv1.Phase_PHASE_RUNNING {
 		m = clone(m)
 		m.DowntimeMs = uint32(max((s.meta.LoggedTime-m.HandedOverAt)/1e6, 1))
 		vm.Migration = m
-		s.event(e, "VMMigrated", vm.Name, n.Name, text.VMMigrated.With(n.Name, m.DowntimeMs))
+		s.addEvent(e, "VMMigrated", vm.Name, n.Name, text.VMMigrated.With(n.Name, m.DowntimeMs))
 		return
 	}
-	if r == nil || !moving(vm) || r.Id != m.Id {
+	if r == nil || !isMovingLive(vm) || r.Id != m.Id {
 		return
 	}
 	switch r.Step {
 	case logv1.MigrationStep_MIGRATION_STEP_FAILED:
 		if m.State != logv1.MigrationState_MIGRATION_STATE_HANDED_OVER {
-			s.abandon(e, vm, n, r.Message)
+			s.abortMigration(e, vm, n, r.Message)
 		}
 	case logv1.MigrationStep_MIGRATION_STEP_SENDING:
 		if m.State == logv1.MigrationState_MIGRATION_STATE_SENDING {
@@ -505,44 +508,44 @@ func (s *State) observeMove(e *entry, n *logv1.Node, vm *logv1.VM, o *logv1.Obse
 			m.State, m.HandedOverAt, m.Message = logv1.MigrationState_MIGRATION_STATE_HANDED_OVER, s.meta.LoggedTime, text.SwitchingTo.With(m.From, m.To)
 			if m.Offline {
 				m.Message, m.AssignmentRevision = text.CopyingDisks.With(m.From, m.To), e.index
-				s.tell(e, m.Other.NodeId, n)
+				s.notifyHost(e, m.Other.NodeId, n)
 			}
 			vm.Migration = m
-			s.event(e, "VMHandedOver", vm.Name, n.Name, text.VMHandedOver.With())
+			s.addEvent(e, "VMHandedOver", vm.Name, n.Name, text.VMHandedOver.With())
 		}
 	}
 }
 
-// observeOther takes what a host says of a VM that has no right to run there; the
-// node is the caller's own copy.
-func (s *State) observeOther(e *entry, n *logv1.Node, old *logv1.VM, o *logv1.Observation) {
+// observeStandby applies an observation from the host of the VM's standby placement. The caller must
+// store the modified n.
+func (s *State) observeStandby(e *entry, n *logv1.Node, old *logv1.VM, o *logv1.Observation) {
 	vm := copyVM(old)
 	m := clone(vm.Migration)
 	vm.Migration = m
 	if o.Removed {
-		if o.AssignmentRevision >= m.AssignmentRevision && !moving(vm) {
-			s.releaseOther(e, vm, n, text.HostDeletedIt.With())
+		if o.AssignmentRevision >= m.AssignmentRevision && !isMovingLive(vm) {
+			s.releaseStandby(e, vm, n, text.HostDeletedIt.With())
 		}
 		return
 	}
-	tighten(m.Other, m.AssignmentRevision, o)
-	if r := o.Migration; moving(vm) && r.GetId() == m.Id {
+	tightenLease(m.Other, m.AssignmentRevision, o)
+	if r := o.Migration; isMovingLive(vm) && r.GetId() == m.Id {
 		switch r.Step {
 		case logv1.MigrationStep_MIGRATION_STEP_FAILED:
-			s.abandon(e, vm, n, r.Message)
+			s.abortMigration(e, vm, n, r.Message)
 		case logv1.MigrationStep_MIGRATION_STEP_LISTENING:
 			if m.Loaded {
-				s.abandon(e, vm, n, text.GuestGoneFromTarget.With(m.To))
+				s.abortMigration(e, vm, n, text.GuestGoneFromTarget.With(m.To))
 			} else if m.State == logv1.MigrationState_MIGRATION_STATE_PREPARING {
 				m.State, m.Message = logv1.MigrationState_MIGRATION_STATE_SENDING, text.TargetWaits.With(m.To)
 				vm.AssignmentRevision = e.index
-				s.tell(e, vm.Placement.NodeId, n)
+				s.notifyHost(e, vm.Placement.NodeId, n)
 			}
 		case logv1.MigrationStep_MIGRATION_STEP_LOADED:
 			m.Loaded = true
 		}
 	}
-	s.put(vmKey(vm.Name), vm)
+	s.putRecord(vmKey(vm.Name), vm)
 }
 
 // switchOver gives the right to run to the target: see SwitchOp.
@@ -569,18 +572,18 @@ func (s *State) switchOver(e *entry, op *logv1.SwitchOp) *logv1.Response {
 	moveDisks(vm, from)
 	vm.Migration, vm.HostLoss = m, nil
 	st := clone(vm.Status)
-	st.Phase, st.Reason, st.Message, st.ChangeTime = logv1.Phase_PHASE_STARTING, "Switched", text.ResumesOn.With(to.Name), e.time()
+	st.Phase, st.Reason, st.Message, st.ChangeTime = logv1.Phase_PHASE_STARTING, "Switched", text.ResumesOn.With(to.Name), e.wallTime()
 	st.Attempt, st.Sequence = 1, 0
 	vm.Status = st
-	s.event(e, "VMSwitched", vm.Name, to.Name, text.VMSwitched.With(to.Name, from.Name))
-	s.tell(e, from.Id, nil)
-	s.prepare(e, vm) // where it runs it is not held ready besides
-	s.assign(e, vm, copyNode(s.Node(to.Id)))
-	s.redrain() // it may have come to a host that is drained
+	s.addEvent(e, "VMSwitched", vm.Name, to.Name, text.VMSwitched.With(to.Name, from.Name))
+	s.notifyHost(e, from.Id, nil)
+	s.choosePrebuildHosts(e, vm) // the new host no longer counts as a prebuild host
+	s.putAssignment(e, vm, copyNode(s.Node(to.Id)))
+	s.retryDrains() // the new host may be draining
 	return vmResponse(vm)
 }
 
-// movingText is how far a move is, in words.
+// movingText describes the kind and the hosts of a move.
 func (s *State) movingText(vm *logv1.VM) string {
 	m := vm.Migration
 	if m.GetOffline() {
@@ -589,9 +592,10 @@ func (s *State) movingText(vm *logv1.VM) string {
 	return text.LiveFromTo.With(m.GetFrom(), m.GetTo())
 }
 
-// busyMoving refuses what a live move does not go together with.
-func (s *State) busyMoving(vm *logv1.VM, what string) *logv1.Response {
-	if !moving(vm) {
+// refuseIfMoving returns a refusal if the VM is migrating live. what names the operation, such as
+// "paused".
+func (s *State) refuseIfMoving(vm *logv1.VM, what string) *logv1.Response {
+	if !isMovingLive(vm) {
 		return nil
 	}
 	return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.BusyMoving, vm.Name, s.movingText(vm), what)

@@ -24,12 +24,12 @@ func copiesDisks(vm *logv1.VM) bool { return vmspec.NixBuilt(vm.Spec) && staysWi
 
 // StoppedForMove reports whether a VM must not run, because its disks are being copied.
 func StoppedForMove(vm *logv1.VM) bool {
-	return moving(vm) && vm.Migration.Offline && vm.Migration.State != logv1.MigrationState_MIGRATION_STATE_PREPARING
+	return isMovingLive(vm) && vm.Migration.Offline && vm.Migration.State != logv1.MigrationState_MIGRATION_STATE_PREPARING
 }
 
 // whyDisksStay returns why a copy of its directory is not enough for a VM on another host, and what to do.
 func whyDisksStay(vm *logv1.VM) (why, advice string) {
-	if paths := folders(vm.Spec); len(paths) > 0 {
+	if paths := hostPaths(vm.Spec); len(paths) > 0 {
 		return text.UsesHostPath.With(paths[0]), text.CreateElsewhereAndCopy.With()
 	}
 	names := vmspec.OwnDisks(vm.Spec)
@@ -53,15 +53,15 @@ func whyDisksStay(vm *logv1.VM) (why, advice string) {
 
 // migrateWithDisks begins an offline move that copies the disks. A nil target means any host.
 func (s *State) migrateWithDisks(e *entry, vm *logv1.VM, to *logv1.Node, op *logv1.MigrateVMOp) *logv1.Response {
-	r, need, p := s.room(vm.Placement.NodeId), s.needOf(vm), vm.Placement
+	r, need, p := s.newRoom(vm.Placement.NodeId), s.vmNeed(vm), vm.Placement
 	need.MilliCPU, need.MemoryMiB, need.DiskMiB = uint64(p.Vcpus)*1000, p.MemoryMib, p.DiskMib
 	need.Ports = nil
 	for _, port := range p.Ports { // the placement may still have those of an earlier spec
 		need.Ports = append(need.Ports, schedulePort(port))
 	}
-	h, ok := r.claimOf(vm, need, func(h *schedule.Host) bool { return to == nil || h.ID == to.Id })
+	h, ok := r.claimMatching(vm, need, func(h *schedule.Host) bool { return to == nil || h.ID == to.Id })
 	if !ok {
-		return s.nowhere(vm, to, r, need, false)
+		return s.refuseNoTarget(vm, to, r, need, false)
 	}
-	return vmResponse(s.begin(e, vm, s.Node(h.ID), op))
+	return vmResponse(s.startLiveMigration(e, vm, s.Node(h.ID), op))
 }

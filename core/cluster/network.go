@@ -9,16 +9,16 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// The spec of a network never changes. What VMs hold of it is in their own
-// records (attach.go); which addresses are free is derived from both (address.go).
+// The spec of a network never changes. The addresses in use are in the VMs' records (attach.go), and
+// the free ones are derived from both (address.go).
 
 // Network returns a network by its name, or nil.
 func (s *State) Network(name string) *logv1.ClusterNetwork {
-	return get[*logv1.ClusterNetwork](s, networkKey(name))
+	return getRecord[*logv1.ClusterNetwork](s, networkKey(name))
 }
 
 // Networks calls f for every network by name until f returns false.
-func (s *State) Networks(f func(*logv1.ClusterNetwork) bool) { ascend(s, networkPrefix, "", f) }
+func (s *State) Networks(f func(*logv1.ClusterNetwork) bool) { ascendRecords(s, networkPrefix, "", f) }
 
 func networkKey(name string) string { return networkPrefix + name }
 
@@ -45,20 +45,19 @@ func (s *State) createNetwork(e *entry, op *logv1.CreateNetworkOp) *logv1.Respon
 	if spec.Bridge == "" {
 		spec.Bridge = bridgeName(s.meta.ClusterId, op.Name)
 	}
-	if resp := s.mayNotOverlap(spec, p, op.Spec.Bridge != ""); resp != nil {
+	if resp := s.checkOverlap(spec, p, op.Spec.Bridge != ""); resp != nil {
 		return resp
 	}
-	n := &logv1.ClusterNetwork{Name: op.Name, Uid: fmt.Sprintf("%d-%d", s.meta.Generation, e.index), Spec: spec, CreateTime: e.time(), Revision: e.index}
-	s.put(networkKey(n.Name), n)
-	s.event(e, "NetworkCreated", "", "", text.NetworkCreated.With(n.Name, spec.Cidr))
+	n := &logv1.ClusterNetwork{Name: op.Name, Uid: fmt.Sprintf("%d-%d", s.meta.Generation, e.index), Spec: spec, CreateTime: e.wallTime(), Revision: e.index}
+	s.putRecord(networkKey(n.Name), n)
+	s.addEvent(e, "NetworkCreated", "", "", text.NetworkCreated.With(n.Name, spec.Cidr))
 	return networkResponse(n)
 }
 
-// mayNotOverlap refuses addresses that mean something else already: of another
-// network, on whatever bridge, because a host has one route to an address; or, on a
-// bridge that we are to make, of what hosts are plugged into themselves. A bridge
-// that its operator names may well be that.
-func (s *State) mayNotOverlap(spec *logv1.NetworkSpec, p vmspec.Pool, named bool) *logv1.Response {
+// checkOverlap refuses an address range that overlaps another network, on any bridge, because a host
+// has one route per address. Overlap with a host's own subnets is refused too, unless the operator
+// named the bridge, which may be attached to that subnet.
+func (s *State) checkOverlap(spec *logv1.NetworkSpec, p vmspec.Pool, named bool) *logv1.Response {
 	const code = logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION
 	var refusal *logv1.Response
 	s.Networks(func(n *logv1.ClusterNetwork) bool {
@@ -96,9 +95,9 @@ func (s *State) deleteNetwork(e *entry, op *logv1.DeleteNetworkOp) *logv1.Respon
 	if count > 0 {
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.NetworkInUse, count, op.Name, holder)
 	}
-	s.del(networkKey(op.Name))
-	s.bury(e, &logv1.Removed{Kind: logv1.Kind_KIND_NETWORK, Uid: n.Uid, Name: n.Name})
-	s.event(e, "NetworkDeleted", "", "", text.NetworkDeleted.With(op.Name))
+	s.deleteRecord(networkKey(op.Name))
+	s.addTombstone(e, &logv1.Removed{Kind: logv1.Kind_KIND_NETWORK, Uid: n.Uid, Name: n.Name})
+	s.addEvent(e, "NetworkDeleted", "", "", text.NetworkDeleted.With(op.Name))
 	return networkResponse(n)
 }
 
@@ -114,9 +113,8 @@ func (s *State) Addresses(network string, f func(address, vm string) bool) {
 	})
 }
 
-// bridgeName is the bridge of a network that names none: 13 characters that
-// differ from network to network, from cluster to cluster, and from what else we
-// make on a host.
+// bridgeName returns the default bridge name of a network. The 13 characters differ between networks
+// and clusters, and from the names of Blixard's other interfaces.
 func bridgeName(cluster, network string) string {
 	const digits = "abcdefghijklmnopqrstuvwxyz234567"
 	h := recordHash(cluster+" "+network, []byte("bridge"))
@@ -131,8 +129,7 @@ func addressText(n uint32) string {
 	return netip.AddrFrom4([4]byte{byte(n >> 24), byte(n >> 16), byte(n >> 8), byte(n)}).String()
 }
 
-// NetworkUse says how many addresses VMs can have of a network, and how many they
-// have.
+// NetworkUse returns how many addresses a network has for VMs, and how many of them are in use.
 func (s *State) NetworkUse(name string) (size, used uint32) {
 	n := s.Network(name)
 	if n == nil {
@@ -140,7 +137,7 @@ func (s *State) NetworkUse(name string) (size, used uint32) {
 	}
 	p := vmspec.PoolOf(n.Spec)
 	free := uint32(0)
-	s.runs(name, func(first, last uint32) bool {
+	s.eachFreeRun(name, func(first, last uint32) bool {
 		free += last - first + 1
 		return true
 	})

@@ -16,7 +16,7 @@ func TestNixosIsCompleted(t *testing.T) {
 		`{"onHostLoss":"ON_HOST_LOSS_REPLACE","nixos":{"volumes":[{"data":{}}]}}`:            false,
 		`{"nixos":{"shares":[{"tag":"t","source":"/s","mountPoint":"/d","readOnly":true}]}}`: false,
 	} {
-		s := (&State{}).complete(specOf(t, spec))
+		s := (&State{}).withDefaults(specOf(t, spec))
 		if vmspec.WaitsForHost(s) != want || s.Hypervisor != logv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR || s.MemoryMib != 512 {
 			t.Errorf("%s: %v", spec, s)
 		}
@@ -27,13 +27,13 @@ func TestNixosNeedsRoomAndFiles(t *testing.T) {
 	const digest = "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855"
 	s := specOf(t, `{"nixos":{"volumes":[{"root":{"sizeMib":"64"}},{"data":{"path":"a.img","sizeMib":"100"}}],
 		"modules":[{"inline":"{ }"},{"file":{"digest":"`+digest+`","size":"1"}}]}}`)
-	if got := New().need(s).DiskMiB; got != 164 {
+	if got := New().specNeed(s).DiskMiB; got != 164 {
 		t.Errorf("needs %d MiB", got)
 	}
-	if a := artifacts(s); len(a) != 1 || a[0].Digest != digest {
+	if a := specArtifacts(s); len(a) != 1 || a[0].Digest != digest {
 		t.Errorf("artifacts %v", a)
 	}
-	if a := artifacts(specOf(t, `{"flake":{"packed":{"digest":"`+digest+`","size":"1"}}}`)); len(a) != 1 {
+	if a := specArtifacts(specOf(t, `{"flake":{"packed":{"digest":"`+digest+`","size":"1"}}}`)); len(a) != 1 {
 		t.Errorf("artifacts %v", a)
 	}
 }

@@ -14,7 +14,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// scheduleHost shows a node as placement sees it.
+// scheduleHost converts a node's record to the scheduler's form.
 func scheduleHost(n *logv1.Node, overcommitMilli uint64) *schedule.Host {
 	h := n.GetHost()
 	f := h.GetFacts()
@@ -28,14 +28,14 @@ func scheduleHost(n *logv1.Node, overcommitMilli uint64) *schedule.Host {
 	}
 	host.Bridges, host.Shares, host.SharesWhy, host.Folders = f.GetBridges(), f.GetShares(), f.GetSharesWhy(), f.GetAllowPaths()
 	for _, hv := range f.GetHypervisors() {
-		host.Hypervisors = append(host.Hypervisors, schedule.Hypervisor{ID: int32(hv.Hypervisor), Can: uint64(doneBy(hv))})
+		host.Hypervisors = append(host.Hypervisors, schedule.Hypervisor{ID: int32(hv.Hypervisor), Can: uint64(capabilitiesOf(hv))})
 	}
 	return &host
 }
 
-// doneBy is what a host's hypervisor does: what the host says, or what its kind
-// does where it says nothing.
-func doneBy(f *logv1.HypervisorFact) hypervisor.Set {
+// capabilitiesOf returns the capabilities that a host reports for a hypervisor, or else the defaults
+// of its kind.
+func capabilitiesOf(f *logv1.HypervisorFact) hypervisor.Set {
 	if len(f.GetCapabilities()) > 0 {
 		return hypervisor.Of(f.Capabilities...)
 	}
@@ -45,7 +45,7 @@ func doneBy(f *logv1.HypervisorFact) hypervisor.Set {
 	return 0
 }
 
-// loadOf is what a host has, and what of it is used.
+// loadOf returns a schedule.Host with only the node's capacity and usage.
 func loadOf(n *logv1.Node, overcommitMilli uint64) schedule.Host {
 	h := n.GetHost()
 	used, capacity := h.GetAllocated(), h.GetFacts().GetCapacity()
@@ -65,14 +65,14 @@ func loadOf(n *logv1.Node, overcommitMilli uint64) schedule.Host {
 	}
 }
 
-func schedulable(n *logv1.Node) bool {
+func isSchedulable(n *logv1.Node) bool {
 	h := n.GetHost()
 	return h != nil && h.Facts != nil && !n.Cordoned && !h.Suspect &&
 		h.EpochState == logv1.EpochState_EPOCH_STATE_ACTIVE
 }
 
-// need is what a spec asks of a host.
-func (s *State) need(spec *logv1.VMSpec) schedule.Need {
+// specNeed returns a spec's requirements for a host.
+func (s *State) specNeed(spec *logv1.VMSpec) schedule.Need {
 	n := schedule.Need{
 		Resources: schedule.Resources{
 			MilliCPU:  uint64(spec.GetVcpus()) * 1000,
@@ -89,45 +89,45 @@ func (s *State) need(spec *logv1.VMSpec) schedule.Need {
 	}
 	n.DiskMiB += vmspec.NixosDiskMiB(spec.GetNixos()) + spec.GetFlake().GetConfig().GetDiskMib()
 	n.Interfaces = vmspec.HostInterfaces(spec)
-	n.Devices = devicesOf(spec)
+	n.Devices = neededDevices(spec)
 	for _, p := range hostPorts(spec) {
 		n.Ports = append(n.Ports, schedulePort(p))
 	}
 	for _, w := range spec.GetNetworks() {
 		n.Bridges = n.Bridges || w.GetNetwork() != ""
 	}
-	n.Shares, n.Folders = len(spec.GetShares()) > 0, folders(spec)
+	n.Shares, n.Folders = len(spec.GetShares()) > 0, hostPaths(spec)
 	wants := vmspec.Wanted(spec)
 	for _, c := range wants.List() {
 		n.Wants = append(n.Wants, schedule.Want{Bit: uint64(hypervisor.Of(c)), Name: hypervisor.Name(c)})
 	}
 	for _, k := range vmspec.Kinds(spec, wants) {
-		n.Accept = append(n.Accept, choice(k))
+		n.Accept = append(n.Accept, hypervisorChoice(k))
 	}
-	if len(n.Accept) == 0 { // a flake says by itself what runs it
+	if len(n.Accept) == 0 { // a flake chooses its own hypervisor
 		n.Accept = []schedule.Choice{{ID: int32(spec.GetHypervisor())}}
 	}
 	return n
 }
 
-func choice(k *hypervisor.Kind) schedule.Choice {
+func hypervisorChoice(k *hypervisor.Kind) schedule.Choice {
 	return schedule.Choice{
 		ID: int32(k.Hypervisor), Name: k.Name, KVM: k.Answer(logv1.Capability_CAPABILITY_EMULATION) != hypervisor.Yes,
 	}
 }
 
-// needOf is what a VM asks of a host: room for its spec, and for the one that it
-// falls back on while that is not built.
-func (s *State) needOf(vm *logv1.VM) schedule.Need {
-	n := s.need(vm.Spec)
-	s.withVolumes(&n, vm.Spec)
-	s.needsDisks(&n, vm)
+// vmNeed returns a VM's requirements for a host, including the location of its data. Until the spec
+// is built, they also cover the fallback spec.
+func (s *State) vmNeed(vm *logv1.VM) schedule.Need {
+	n := s.specNeed(vm.Spec)
+	s.addVolumeNeeds(&n, vm.Spec)
+	s.addDiskNeeds(&n, vm)
 	n.Only = vm.Restore.GetNodeId()
-	if k := hypervisor.Get(vm.GetRunner().GetHypervisor()); k != nil { // what was built knows best
-		n.Accept = []schedule.Choice{choice(k)}
+	if k := hypervisor.Get(vm.GetRunner().GetHypervisor()); k != nil { // the built runner determines the hypervisor
+		n.Accept = []schedule.Choice{hypervisorChoice(k)}
 	}
-	if f := s.fallback(vm); f != nil {
-		was := s.need(f.Spec)
+	if f := s.fallbackGeneration(vm); f != nil {
+		was := s.specNeed(f.Spec)
 		n.MilliCPU = max(n.MilliCPU, was.MilliCPU)
 		n.MemoryMiB = max(n.MemoryMiB, was.MemoryMiB)
 		n.DiskMiB = max(n.DiskMiB, was.DiskMiB)
@@ -135,21 +135,22 @@ func (s *State) needOf(vm *logv1.VM) schedule.Need {
 	return n
 }
 
-// emptiestFirst are the hosts that may get a VM, as it sees them.
+// emptiestFirst yields the schedulable hosts by ascending load, with their ports and devices filled
+// in for n.
 func (s *State) emptiestFirst(n schedule.Need) iter.Seq[*schedule.Host] {
 	return func(yield func(*schedule.Host) bool) {
-		overcommit := s.overcommit()
+		overcommit := s.vcpuOvercommit()
 		s.idx.HostsByLoad.Scan(func(_ string, id uint64) bool {
 			h := scheduleHost(s.Node(id), overcommit)
-			s.lookAt(h, n, "")
+			s.fillPortsAndDevices(h, n, "")
 			return yield(h)
 		})
 	}
 }
 
-// lookAt tells a host what the VM needs of it that is one VM's at a time.
-func (s *State) lookAt(h *schedule.Host, n schedule.Need, uid string) {
-	s.portsTaken(h, n, uid)
+// fillPortsAndDevices records in h which ports and devices of n are available to the VM uid.
+func (s *State) fillPortsAndDevices(h *schedule.Host, n schedule.Need, uid string) {
+	s.fillTakenPorts(h, n, uid)
 	s.countDevices(h, n, uid)
 	s.findTakenInterfaces(h, n, uid)
 }
@@ -175,12 +176,13 @@ func schedulePort(p *logv1.HostPort) schedule.Port {
 	return schedule.Port{Number: uint16(p.Port), UDP: p.Protocol == logv1.Protocol_PROTOCOL_UDP}
 }
 
-// portsTaken tells a host which of the ports that a VM needs another VM has there.
-func (s *State) portsTaken(h *schedule.Host, n schedule.Need, uid string) {
+// fillTakenPorts adds to h.Taken the ports of n that VMs other than uid use in the host's port
+// space.
+func (s *State) fillTakenPorts(h *schedule.Host, n schedule.Need, uid string) {
 	if len(n.Ports) == 0 {
 		return
 	}
-	nodes := s.portsInCommon(h.ID)
+	nodes := s.nodesSharingPorts(h.ID)
 	for _, p := range n.Ports {
 		key := &logv1.HostPort{Port: uint32(p.Number), Protocol: logv1.Protocol_PROTOCOL_TCP}
 		if p.UDP {
@@ -201,9 +203,9 @@ func (s *State) portsTaken(h *schedule.Host, n schedule.Need, uid string) {
 	}
 }
 
-// choose chooses a host for a VM that has none.
-func (s *State) choose(vm *logv1.VM, n schedule.Need) (id uint64, hv int32, ok bool) {
-	// Where something of it is left, nothing of it can be.
+// chooseHost returns a host and a hypervisor for an unplaced VM.
+func (s *State) chooseHost(vm *logv1.VM, n schedule.Need) (id uint64, hv int32, ok bool) {
+	// A host can't take the VM while it has its standby placement.
 	left := vm.GetMigration().GetOther().GetNodeId()
 	beside := func(hosts iter.Seq[*schedule.Host], not ...uint64) iter.Seq[*schedule.Host] {
 		return func(yield func(*schedule.Host) bool) {
@@ -214,10 +216,10 @@ func (s *State) choose(vm *logv1.VM, n schedule.Need) (id uint64, hv int32, ok b
 			}
 		}
 	}
-	if leavesOffline(vm) { // where it was told to go, or at least not where it was
-		if w := s.Node(vm.Migration.Wanted); w != nil && schedulable(w) {
-			h := scheduleHost(w, s.overcommit())
-			s.lookAt(h, n, "")
+	if isMovingOffline(vm) { // prefer the requested host, then any except the previous one
+		if w := s.Node(vm.Migration.Wanted); w != nil && isSchedulable(w) {
+			h := scheduleHost(w, s.vcpuOvercommit())
+			s.fillPortsAndDevices(h, n, "")
 			if id, hv, ok = schedule.Choose(slices.Values([]*schedule.Host{h}), n); ok {
 				return id, hv, ok
 			}
@@ -226,23 +228,23 @@ func (s *State) choose(vm *logv1.VM, n schedule.Need) (id uint64, hv int32, ok b
 			return id, hv, ok
 		}
 	}
-	if failed := s.failedOn(vm); len(failed) > 0 {
+	if failed := s.failedHosts(vm); len(failed) > 0 {
 		if id, hv, ok = schedule.Choose(beside(s.emptiestFirst(n), failed...), n); ok {
 			return id, hv, ok
 		}
 	}
-	// Where its runner is, nothing needs to be copied.
-	if id, hv, ok = schedule.Choose(beside(slices.Values(s.holdersOf(vm, n))), n); ok {
+	// Prefer hosts with the Nix runner, to avoid copying it.
+	if id, hv, ok = schedule.Choose(beside(slices.Values(s.hostsWithRunner(vm, n))), n); ok {
 		return id, hv, ok
 	}
 	return schedule.Choose(beside(s.emptiestFirst(n)), n)
 }
 
-// endOffline ends an offline move of the caller's own copy of a VM: on a node, or,
-// when that is nil, because it was stopped meanwhile.
+// endOffline marks the offline move of vm as completed on node. A nil node means that the VM was
+// stopped first, so the move has failed.
 func (s *State) endOffline(e *entry, vm *logv1.VM, node *logv1.Node) {
 	m := clone(vm.Migration)
-	m.EndTime = e.time()
+	m.EndTime = e.wallTime()
 	if m.State, m.To, m.Message = logv1.MigrationState_MIGRATION_STATE_DONE, node.GetName(), ""; node == nil {
 		m.State, m.Message = logv1.MigrationState_MIGRATION_STATE_FAILED, text.StoppedMeanwhile.With()
 	} else if m.Wanted != 0 && m.Wanted != node.Id {
@@ -251,36 +253,36 @@ func (s *State) endOffline(e *entry, vm *logv1.VM, node *logv1.Node) {
 	vm.Migration = m
 }
 
-// place gives a waiting VM a host, if one fits, and says so in its status. The
-// VM is the caller's own copy, and is stored.
-func (s *State) place(e *entry, vm *logv1.VM) bool {
+// placeVM places a VM and reports whether it could. If not, the VM's status gives the reason. The
+// copy vm is modified and stored.
+func (s *State) placeVM(e *entry, vm *logv1.VM) bool {
 	if s.Unsettled(vm) {
 		vm.Status = &logv1.VMStatus{
-			Phase: logv1.Phase_PHASE_PENDING, Reason: "Unsettled", ChangeTime: e.time(),
+			Phase: logv1.Phase_PHASE_PENDING, Reason: "Unsettled", ChangeTime: e.wallTime(),
 			Message: text.MayRunSinceRestore.With(),
 		}
-		s.put(vmKey(vm.Name), vm)
+		s.putRecord(vmKey(vm.Name), vm)
 		return false
 	}
-	if reason, message := s.disksMissing(vm); reason != "" {
-		vm.Status = &logv1.VMStatus{Phase: logv1.Phase_PHASE_PENDING, Reason: reason, ChangeTime: e.time(), Message: message}
-		s.put(vmKey(vm.Name), vm)
+	if reason, message := s.whyDisksBlock(vm); reason != "" {
+		vm.Status = &logv1.VMStatus{Phase: logv1.Phase_PHASE_PENDING, Reason: reason, ChangeTime: e.wallTime(), Message: message}
+		s.putRecord(vmKey(vm.Name), vm)
 		return false
 	}
-	n := s.needOf(vm)
-	id, hv, ok := s.choose(vm, n)
+	n := s.vmNeed(vm)
+	id, hv, ok := s.chooseHost(vm, n)
 	if !ok {
 		vm.Status = &logv1.VMStatus{
-			Phase: logv1.Phase_PHASE_PENDING, Reason: "NoHostFits", ChangeTime: e.time(),
+			Phase: logv1.Phase_PHASE_PENDING, Reason: "NoHostFits", ChangeTime: e.wallTime(),
 			Message: text.NoSuitableHost.With(vm.Name),
 		}
-		if why := s.nobodyCan(n); why != "" {
+		if why := s.whyNoHostCan(n); why != "" {
 			vm.Status.Reason, vm.Status.Message = NoHostCan, why
 		}
-		if from := s.Node(vm.Restore.GetNodeId()); from != nil && silent(from) {
+		if from := s.Node(vm.Restore.GetNodeId()); from != nil && isUnresponsive(from) {
 			vm.Status.Message = text.SnapshotHostSilent.With(vm.Restore.Name, from.Name, silentSince(from))
 		}
-		s.put(vmKey(vm.Name), vm)
+		s.putRecord(vmKey(vm.Name), vm)
 		return false
 	}
 	node := copyNode(s.Node(id))
@@ -288,38 +290,37 @@ func (s *State) place(e *entry, vm *logv1.VM) bool {
 		NodeId: id, Node: node.Name, Epoch: node.Host.Epoch,
 		Incarnation: &logv1.Incarnation{Generation: s.meta.Generation, Index: e.index},
 		Hypervisor:  logv1.Hypervisor(hv),
-		Vcpus:       uint32(n.MilliCPU / 1000), MemoryMib: n.MemoryMiB, DiskMib: n.DiskMiB, Ports: hostPorts(vm.Spec), Devices: s.giveDevices(vm.Spec, node, nil),
+		Vcpus:       uint32(n.MilliCPU / 1000), MemoryMib: n.MemoryMiB, DiskMib: n.DiskMiB, Ports: hostPorts(vm.Spec), Devices: s.allocateDevices(vm.Spec, node, nil),
 	}
 	s.bindDisks(e, vm)
 	vm.Placement.HasDisks = slices.ContainsFunc(vm.Disks, tiedToHost)
-	s.target(vm, vm.Placement, node)
-	if leavesOffline(vm) {
+	s.setTargetLease(vm, vm.Placement, node)
+	if isMovingOffline(vm) {
 		s.endOffline(e, vm, node)
 	}
 	vm.AssignmentRevision = e.index
 	vm.Status = &logv1.VMStatus{
-		Phase: logv1.Phase_PHASE_PENDING, Reason: "Placed", ChangeTime: e.time(),
+		Phase: logv1.Phase_PHASE_PENDING, Reason: "Placed", ChangeTime: e.wallTime(),
 		Message: text.PlacedUnreported.With(node.Name),
 	}
-	vm.Placement.DiskMib -= s.withVolumes(&schedule.Need{}, vm.Spec) // they are accounted themselves
-	s.hold(node, vm.Placement, +1)
+	vm.Placement.DiskMib -= s.addVolumeNeeds(&schedule.Need{}, vm.Spec) // volumes have their own reservations
+	s.accountPlacement(node, vm.Placement, +1)
 	s.bindVolumes(e, vm, node)
 	node.Host.Revision = e.index
-	s.put(nodeKey(id), node)
-	s.prepare(e, vm)
-	s.put(vmKey(vm.Name), vm)
-	s.event(e, "VMPlaced", vm.Name, node.Name, text.VMPlaced.With(node.Name))
+	s.putRecord(nodeKey(id), node)
+	s.choosePrebuildHosts(e, vm)
+	s.putRecord(vmKey(vm.Name), vm)
+	s.addEvent(e, "VMPlaced", vm.Name, node.Name, text.VMPlaced.With(node.Name))
 	return true
 }
 
-// NoHostCan is the reason of a VM that waits in vain for as long as the hosts are
-// what they are.
+// NoHostCan is the status reason of a VM that would not fit on any current host, even an empty one.
 const NoHostCan = "NoHostCan"
 
-// nobodyCan returns why no host could run a VM even if it had nothing else to run. It is
-// empty if a host may take the VM one day, or has not yet reported its facts.
-func (s *State) nobodyCan(n schedule.Need) string {
-	var words []string // each once, as the hosts come
+// whyNoHostCan returns why no host could satisfy n even if it were empty. The result is "" if a host
+// may fit later, or has not reported its facts yet.
+func (s *State) whyNoHostCan(n schedule.Need) string {
+	var words []string // distinct reasons, in the order of the hosts
 	names := map[string][]string{}
 	some := false
 	s.Nodes(func(node *logv1.Node) bool {
@@ -327,7 +328,7 @@ func (s *State) nobodyCan(n schedule.Need) string {
 			return true
 		}
 		var why []string
-		for _, o := range schedule.Obstacles(nil, s.emptied(node, n), n) {
+		for _, o := range schedule.Obstacles(nil, s.asEmptyHost(node, n), n) {
 			if o.Kind == schedule.Elsewhere || o.Kind == schedule.Snapshot {
 				return true // the host that has the VM's data decides
 			}
@@ -353,25 +354,25 @@ func (s *State) nobodyCan(n schedule.Need) string {
 		if i == 3 {
 			return text.AndOthers.With(why)
 		}
-		why += map[bool]string{true: ": ", false: "; "}[i == 0] + someOf(names[w]) + " " + w
+		why += map[bool]string{true: ": ", false: "; "}[i == 0] + describeHosts(names[w]) + " " + w
 	}
 	return why
 }
 
-// emptied returns a host as if nothing ran there, except that other VMs keep their ports.
-func (s *State) emptied(node *logv1.Node, n schedule.Need) *schedule.Host {
-	h := scheduleHost(node, s.overcommit())
+// asEmptyHost returns a host as if nothing ran there, except that other VMs keep their ports.
+func (s *State) asEmptyHost(node *logv1.Node, n schedule.Need) *schedule.Host {
+	h := scheduleHost(node, s.vcpuOvercommit())
 	h.Empty, h.Used, h.Devices = true, schedule.Resources{}, map[string]int{}
 	for _, d := range n.Devices {
 		h.Devices[d.Kind] = len(ofKind(node.GetHost().GetFacts().GetDevices(), d.Kind))
 	}
-	s.portsTaken(h, n, "")
+	s.fillTakenPorts(h, n, "")
 	s.findTakenInterfaces(h, n, "")
 	return h
 }
 
-// someOf names the first of many.
-func someOf(names []string) string {
+// describeHosts names up to three hosts, or two and the number of the others.
+func describeHosts(names []string) string {
 	switch n := len(names); {
 	case n == 1:
 		return names[0]
@@ -382,8 +383,9 @@ func someOf(names []string) string {
 	}
 }
 
-// hold accounts a placement's resources to its host, or takes them back.
-func (s *State) hold(node *logv1.Node, p *logv1.Placement, sign int) {
+// accountPlacement adds a placement's resources to the allocation of node, or subtracts them if sign
+// is negative.
+func (s *State) accountPlacement(node *logv1.Node, p *logv1.Placement, sign int) {
 	h := node.Host
 	if h.Allocated == nil {
 		h.Allocated = &logv1.Resources{}
@@ -396,7 +398,7 @@ func (s *State) hold(node *logv1.Node, p *logv1.Placement, sign int) {
 	a.Vcpus, a.MemoryMib, a.DiskMib, h.Instances = a.Vcpus-p.Vcpus, a.MemoryMib-p.MemoryMib, a.DiskMib-p.DiskMib, h.Instances-1
 }
 
-// leaseFor is the class that a VM should have on a host, as things stand.
+// leaseFor returns the lease class that a VM should now have on a host.
 func (s *State) leaseFor(vm *logv1.VM, node *logv1.Node) logv1.LeaseClass {
 	forks := (vm.Spec.GetProcess() != nil || vmspec.NixBuilt(vm.Spec)) && !node.GetHost().GetFacts().GetHoldsForks()
 	switch {
@@ -408,7 +410,7 @@ func (s *State) leaseFor(vm *logv1.VM, node *logv1.Node) logv1.LeaseClass {
 	return logv1.LeaseClass_LEASE_CLASS_SHORT
 }
 
-// leaseMs is the length of a VM's lease of a class; 0 for NONE.
+// leaseMs returns the length of a VM's lease in the given class, or 0 for NONE.
 func (s *State) leaseMs(vm *logv1.VM, class logv1.LeaseClass) uint32 {
 	switch class {
 	case logv1.LeaseClass_LEASE_CLASS_SHORT:
@@ -419,8 +421,8 @@ func (s *State) leaseMs(vm *logv1.VM, class logv1.LeaseClass) uint32 {
 	return 0
 }
 
-// retarget gives every placed VM the lease that it should have now.
-func (s *State) retarget(e *entry) {
+// updateLeases recomputes the target lease of every placement, and notifies the affected hosts.
+func (s *State) updateLeases(e *entry) {
 	type on struct {
 		node uint64
 		uid  string
@@ -432,20 +434,19 @@ func (s *State) retarget(e *entry) {
 	})
 	for _, o := range placed {
 		vm, node := s.VMByUID(o.uid), s.Node(o.node)
-		want, p := s.leaseFor(vm, node), at(vm, o.node)
+		want, p := s.leaseFor(vm, node), placementOn(vm, o.node)
 		if want == p.TargetLease && s.leaseMs(vm, want) == p.TargetLeaseMs {
 			continue
 		}
 		vm, node = clone(vm), clone(node)
-		s.target(vm, at(vm, o.node), node)
-		s.assignAt(e, vm, node)
+		s.setTargetLease(vm, placementOn(vm, o.node), node)
+		s.putAssignmentOn(e, vm, node)
 	}
 }
 
-// target gives a VM's placement, the caller's own copy, the lease that it should
-// have on that host. What is loosened by that, in class or length, counts as loose at once;
-// what is tightened, only when the host has acknowledged it.
-func (s *State) target(vm *logv1.VM, p *logv1.Placement, node *logv1.Node) {
+// setTargetLease sets the lease that p should have on node. A looser class or a longer lease takes
+// effect in p immediately. A tighter one waits for the host's acknowledgement: see tightenLease.
+func (s *State) setTargetLease(vm *logv1.VM, p *logv1.Placement, node *logv1.Node) {
 	p.TargetLease = s.leaseFor(vm, node)
 	p.TargetLeaseMs = s.leaseMs(vm, p.TargetLease)
 	if p.Lease == 0 || p.Lease > p.TargetLease {
@@ -454,10 +455,10 @@ func (s *State) target(vm *logv1.VM, p *logv1.Placement, node *logv1.Node) {
 	p.LeaseMs = max(p.LeaseMs, p.TargetLeaseMs)
 }
 
-// tighten takes a host's word for the lease under which a VM lives there at most;
-// the placement is the caller's own copy. It counts only if the host knew the newest
-// assignment, of that revision: an older one may be loosened again after it was sent.
-func tighten(p *logv1.Placement, revision uint64, o *logv1.Observation) {
+// tightenLease reduces the lease in p to its target, once the host reports that the VM runs under
+// it. The observation must reflect the newest assignment, at revision. Otherwise an assignment still
+// in flight could loosen the lease again.
+func tightenLease(p *logv1.Placement, revision uint64, o *logv1.Observation) {
 	if o.AssignmentRevision < revision || o.Lease < p.TargetLease {
 		return
 	}
@@ -467,40 +468,38 @@ func tighten(p *logv1.Placement, revision uint64, o *logv1.Observation) {
 	}
 }
 
-// assign stores a VM whose host must hear of a change. Both are the caller's
-// own copies.
-func (s *State) assign(e *entry, vm *logv1.VM, node *logv1.Node) {
+// putAssignment advances the assignment revision of vm and node, so that the host receives the
+// change, and stores both. node may be nil.
+func (s *State) putAssignment(e *entry, vm *logv1.VM, node *logv1.Node) {
 	vm.AssignmentRevision = e.index
-	s.put(vmKey(vm.Name), vm)
+	s.putRecord(vmKey(vm.Name), vm)
 	if node != nil {
 		node.Host.Revision = e.index
-		s.put(nodeKey(node.Id), node)
+		s.putRecord(nodeKey(node.Id), node)
 	}
 }
 
-// assignAt stores a VM that one of its hosts must hear of: whichever of the two the
-// node is. Both are the caller's own copies.
-func (s *State) assignAt(e *entry, vm *logv1.VM, node *logv1.Node) {
-	if !other(vm, node.Id) {
-		s.assign(e, vm, node)
+// putAssignmentOn is like putAssignment, but node may also be the host of the standby placement.
+func (s *State) putAssignmentOn(e *entry, vm *logv1.VM, node *logv1.Node) {
+	if !isStandbyOn(vm, node.Id) {
+		s.putAssignment(e, vm, node)
 		return
 	}
 	vm.Migration.AssignmentRevision = e.index
-	s.put(vmKey(vm.Name), vm)
+	s.putRecord(vmKey(vm.Name), vm)
 	node.Host.Revision = e.index
-	s.put(nodeKey(node.Id), node)
+	s.putRecord(nodeKey(node.Id), node)
 }
 
-// release ends the instance that has the right to run: what it held is free. A VM that was being deleted
-// is gone; another waits for a host. The node is the caller's own copy, and is
-// not stored here.
-func (s *State) release(e *entry, vm *logv1.VM, node *logv1.Node, why string) {
-	s.hold(node, vm.Placement, -1)
+// releasePlacement ends the VM's active placement and frees its resources. A VM that is being
+// deleted is dropped, and any other becomes unplaced. The caller must store the modified node.
+func (s *State) releasePlacement(e *entry, vm *logv1.VM, node *logv1.Node, why string) {
+	s.accountPlacement(node, vm.Placement, -1)
 	if vm.Placement.Leaving && node.Drain != nil {
 		node.Drain = clone(node.Drain)
 		node.Drain.Moved++
 	}
-	s.leavesUntaken(e, node, vm)
+	s.failPendingSnapshots(e, node, vm)
 	vm = copyVM(vm)
 	if vm.Placement.Leaving {
 		s.leaveDisks(e, vm, node)
@@ -508,18 +507,18 @@ func (s *State) release(e *entry, vm *logv1.VM, node *logv1.Node, why string) {
 	s.renewRemoval(e, vm, node)
 	vm.HostLoss = lossOf(vm, node)
 	vm.Placement = nil
-	if leavesOffline(vm) && !vm.Run {
+	if isMovingOffline(vm) && !vm.Run {
 		s.endOffline(e, vm, nil)
 	}
-	unmount(vm)
-	s.event(e, "VMReleased", vm.Name, node.Name, why)
-	s.freed()
+	dropOldHolds(vm)
+	s.addEvent(e, "VMReleased", vm.Name, node.Name, why)
+	s.retryPending()
 	if vm.Deleting && vm.GetMigration().GetOther() == nil {
-		s.drop(e, vm)
+		s.dropVM(e, vm)
 		return
 	}
 	vm.Status = &logv1.VMStatus{
-		Phase: logv1.Phase_PHASE_PENDING, Reason: "Released", ChangeTime: e.time(),
+		Phase: logv1.Phase_PHASE_PENDING, Reason: "Released", ChangeTime: e.wallTime(),
 		Message: why,
 	}
 	switch {
@@ -528,15 +527,15 @@ func (s *State) release(e *entry, vm *logv1.VM, node *logv1.Node, why string) {
 	case !vm.Run:
 		vm.Status.Phase = logv1.Phase_PHASE_STOPPED
 	}
-	s.put(vmKey(vm.Name), vm)
+	s.putRecord(vmKey(vm.Name), vm)
 }
 
 // placePerEntry bounds how many waiting VMs one entry looks at.
 const placePerEntry = 128
 
-// placeMore places what waits, when something has been freed. What one entry
-// does not get to is left to the next; the leader sees to it that one comes.
-func (s *State) placeMore(e *entry) {
+// placePending tries to place waiting VMs, if retryPending has asked for that. After placePerEntry
+// VMs it continues in the next entry, which the leader proposes if necessary.
+func (s *State) placePending(e *entry) {
 	if !s.meta.PlaceMore {
 		return
 	}
@@ -550,7 +549,7 @@ func (s *State) placeMore(e *entry) {
 		s.meta.PlaceAfter = []byte(k)
 		return len(names) < placePerEntry
 	})
-	var none []schedule.Need // for which no host has room: each VM that is placed leaves less
+	var none []schedule.Need // needs that no host satisfies; capacity only shrinks in this loop
 	for _, name := range names {
 		none = s.placeWaiting(e, s.VM(name), none)
 	}
@@ -559,28 +558,28 @@ func (s *State) placeMore(e *entry) {
 	}
 }
 
-// placeWaiting places one VM, if a host fits and its need is not as large as one
-// for which none does; if none fits, its need is added to those.
+// placeWaiting places a waiting VM or updates its status. none lists needs that no host satisfies,
+// so a need at least as large skips the search. The result is the updated list.
 func (s *State) placeWaiting(e *entry, vm *logv1.VM, none []schedule.Need) []schedule.Need {
 	if s.Unsettled(vm) && vm.GetStatus().GetReason() == "Unsettled" {
 		return none
 	}
-	if reason, message := s.disksMissing(vm); reason != "" {
+	if reason, message := s.whyDisksBlock(vm); reason != "" {
 		if vm.GetStatus().GetReason() != reason || vm.Status.Message != message {
-			s.place(e, copyVM(vm)) // only updates the status
+			s.placeVM(e, copyVM(vm)) // only updates the status
 		}
 		return none
 	}
-	n := s.needOf(vm)
+	n := s.vmNeed(vm)
 	ok := !slices.ContainsFunc(none, func(m schedule.Need) bool { return n.AtLeast(&m) })
 	if ok {
-		// One of which something is left somewhere may only not go there.
-		if _, _, ok = s.choose(vm, n); !ok && vm.GetMigration().GetOther() == nil {
+		// With a standby placement one host is excluded, so the failure proves nothing about other VMs.
+		if _, _, ok = s.chooseHost(vm, n); !ok && vm.GetMigration().GetOther() == nil {
 			none = append(none, n)
 		}
 	}
 	if ok || !s.sameObstacles(vm, n) {
-		s.place(e, copyVM(vm))
+		s.placeVM(e, copyVM(vm))
 	}
 	return none
 }
@@ -589,15 +588,16 @@ func (s *State) placeWaiting(e *entry, vm *logv1.VM, none []schedule.Need) []sch
 func (s *State) sameObstacles(vm *logv1.VM, n schedule.Need) bool {
 	switch st := vm.GetStatus(); st.GetReason() {
 	case "NoHostFits":
-		return s.nobodyCan(n) == ""
+		return s.whyNoHostCan(n) == ""
 	case NoHostCan:
-		return s.nobodyCan(n) == st.GetMessage()
+		return s.whyNoHostCan(n) == st.GetMessage()
 	}
 	return false
 }
 
-// freed says that something waiting may fit now: look at all of it again.
-func (s *State) freed() {
+// retryPending schedules a new pass over all waiting VMs and drains, after a change that may let a
+// VM fit.
+func (s *State) retryPending() {
 	s.meta.PlaceMore, s.meta.PlaceAfter = true, nil
-	s.redrain()
+	s.retryDrains()
 }

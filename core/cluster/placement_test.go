@@ -8,13 +8,12 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// A VM that no host can run waits in vain, and its status names what is missing, as
-// long as that is so; one that only finds no room is another matter.
-func TestWhatNoHostCanRunSaysWhatIsMissing(t *testing.T) {
-	d := plugged("10.1.0.0/24")
+// The status of a VM that no host can run names the obstacles, and follows changes of the hosts.
+func TestUnplaceableVMStatusNamesObstacles(t *testing.T) {
+	d := newNetworkCluster("10.1.0.0/24")
 	spec := imageSpec()
 	spec.Hypervisor = logv1.Hypervisor_HYPERVISOR_FIRECRACKER
-	if err := d.request(&logv1.Command{Op: &logv1.Command_CreateVm{CreateVm: &logv1.CreateVMOp{Name: "web", Spec: spec}}}).GetError(); err != nil {
+	if err := d.sendRequest(&logv1.Command{Op: &logv1.Command_CreateVm{CreateVm: &logv1.CreateVMOp{Name: "web", Spec: spec}}}).GetError(); err != nil {
 		t.Fatal(err)
 	}
 	is := func(reason, message string) {
@@ -28,7 +27,7 @@ func TestWhatNoHostCanRunSaysWhatIsMissing(t *testing.T) {
 	says := func(change func(*logv1.HostFacts)) {
 		f := clone(d.Node(1).Host.Facts)
 		change(f)
-		d.apply(&logv1.Command{Op: &logv1.Command_HostReport{HostReport: &logv1.HostReportOp{NodeId: 1, BootId: d.Node(1).Host.BootId, Epoch: d.Node(1).Host.Epoch, Facts: f}}})
+		d.applyNext(&logv1.Command{Op: &logv1.Command_HostReport{HostReport: &logv1.HostReportOp{NodeId: 1, BootId: d.Node(1).Host.BootId, Epoch: d.Node(1).Host.Epoch, Facts: f}}})
 	}
 	says(func(f *logv1.HostFacts) {})
 	if d.VM("web").Status != was {
@@ -43,16 +42,16 @@ func TestWhatNoHostCanRunSaysWhatIsMissing(t *testing.T) {
 	is(NoHostCan, "no host can run it: n1 has only 0 vCPUs, and 1 are needed, has only 32 MiB of memory, and 64 are needed")
 }
 
-// A VM that is larger than every host, or needs a label or a device that no host has, is
-// reported at once. One that only has to wait for its turn is not.
-func TestHopelessVMsAreReportedAtOnce(t *testing.T) {
-	d := plugged("10.1.0.0/24")
+// A VM gets the reason NoHostCan if it is larger than every host, or needs a missing label or
+// device. A VM that only waits for free capacity does not.
+func TestUnplaceableVMsAreReportedAtOnce(t *testing.T) {
+	d := newNetworkCluster("10.1.0.0/24")
 	facts := d.Node(1).Host.Facts
 	create := func(name string, change func(*logv1.VMSpec)) *logv1.VMStatus {
 		t.Helper()
 		spec := imageSpec()
 		change(spec)
-		if err := d.request(&logv1.Command{Op: &logv1.Command_CreateVm{CreateVm: &logv1.CreateVMOp{Name: name, Spec: spec}}}).GetError(); err != nil {
+		if err := d.sendRequest(&logv1.Command{Op: &logv1.Command_CreateVm{CreateVm: &logv1.CreateVMOp{Name: name, Spec: spec}}}).GetError(); err != nil {
 			t.Fatal(name, err)
 		}
 		return d.VM(name).Status
@@ -81,11 +80,11 @@ func TestHopelessVMsAreReportedAtOnce(t *testing.T) {
 	}
 }
 
-func TestSomeOf(t *testing.T) {
+func TestDescribeHostsAbbreviates(t *testing.T) {
 	for want, names := range map[string][]string{
 		"a": {"a"}, "each of a and b": {"a", "b"}, "each of a, b and c": {"a", "b", "c"}, "each of a, b and 2 more": {"a", "b", "c", "d"},
 	} {
-		if got := text.Sentence(someOf(names)); got != want {
+		if got := text.Sentence(describeHosts(names)); got != want {
 			t.Errorf("%q, want %q", got, want)
 		}
 	}

@@ -5,9 +5,8 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// hostReport takes over what a host saw. A report of another epoch, or of one
-// that is fenced, says nothing about now and is dropped; so is an observation
-// that was applied before, or of another incarnation.
+// hostReport applies a host's report. Reports from another epoch or a fenced one are ignored. So are
+// repeated observations, and those of another incarnation.
 func (s *State) hostReport(e *entry, op *logv1.HostReportOp) *logv1.Response {
 	old := s.Node(op.NodeId)
 	if old.GetHost() == nil || old.Host.Epoch != op.Epoch || old.Host.BootId != op.BootId ||
@@ -17,86 +16,87 @@ func (s *State) hostReport(e *entry, op *logv1.HostReportOp) *logv1.Response {
 	n := copyNode(old)
 	if op.Facts != nil {
 		n.Host.Facts = op.Facts
-		s.freed()
+		s.retryPending()
 	}
-	s.prepared(e, op.NodeId, op.Prepared)
-	s.volumesSeen(e, n, op.Volumes)
-	s.snapshotsKept(e, n, op.SnapshotsKept, op.SnapshotsMissing)
+	s.recordPrepared(e, op.NodeId, op.Prepared)
+	s.applyVolumeNews(e, n, op.Volumes)
+	s.applyKeepReport(e, n, op.SnapshotsKept, op.SnapshotsMissing)
 	for _, o := range op.Observations {
 		if o.Sequence <= n.Host.Sequence {
 			continue
 		}
 		n.Host.Sequence = o.Sequence
-		s.observe(e, n, o)
+		s.observeVM(e, n, o)
 	}
-	s.put(nodeKey(n.Id), n)
-	s.heldAnew(e, old, op.Facts)
+	s.putRecord(nodeKey(n.Id), n)
+	s.updateLeasesForFacts(e, old, op.Facts)
 	return nil
 }
 
-// heldAnew: whether a host can hold what forks decides the lease of its programs.
-func (s *State) heldAnew(e *entry, old *logv1.Node, facts *logv1.HostFacts) {
+// updateLeasesForFacts recomputes the leases if a host's holds_forks has changed, because leaseFor
+// depends on it.
+func (s *State) updateLeasesForFacts(e *entry, old *logv1.Node, facts *logv1.HostFacts) {
 	if facts != nil && facts.GetHoldsForks() != old.GetHost().GetFacts().GetHoldsForks() {
-		s.retarget(e)
+		s.updateLeases(e)
 	}
 }
 
-// observe takes one observation; the node is the caller's own copy.
-func (s *State) observe(e *entry, n *logv1.Node, o *logv1.Observation) {
+// observeVM applies one observation to its VM. The caller must store the modified n.
+func (s *State) observeVM(e *entry, n *logv1.Node, o *logv1.Observation) {
 	vm := s.VMByUID(o.Uid)
-	p := at(vm, n.Id)
+	p := placementOn(vm, n.Id)
 	if p == nil || p.Epoch != n.Host.Epoch || !sameIncarnation(p.Incarnation, o.Incarnation) {
 		return
 	}
-	if other(vm, n.Id) {
-		s.observeOther(e, n, vm, o)
+	if isStandbyOn(vm, n.Id) {
+		s.observeStandby(e, n, vm, o)
 		return
 	}
 	current := o.AssignmentRevision >= vm.AssignmentRevision
-	news := s.taken(e, n, vm, o)
+	news := s.observeSnapshots(e, n, vm, o)
 	if o.Removed {
 		switch {
 		case !current:
 		case vm.Deleting:
-			s.release(e, vm, n, text.HostDeletedIt.With())
+			s.releasePlacement(e, vm, n, text.HostDeletedIt.With())
 		case p.Leaving:
-			s.release(e, vm, n, text.HasLeft.With(n.Name, whyLeft(vm)))
+			s.releasePlacement(e, vm, n, text.HasLeft.With(n.Name, whyLeft(vm)))
 		}
 		return
 	}
 	vm = copyVM(vm)
-	s.seeDisks(e, n, vm, o)
-	tighten(vm.Placement, vm.AssignmentRevision, o)
-	s.restored(e, n, vm, o.Restored)
-	if news { // what is done is not ordered any more
+	s.observeDisks(e, n, vm, o)
+	tightenLease(vm.Placement, vm.AssignmentRevision, o)
+	s.observeRestore(e, n, vm, o.Restored)
+	if news { // drop the finished snapshot orders from the assignment
 		vm.AssignmentRevision, n.Host.Revision = e.index, e.index
 	}
 	st := &logv1.VMStatus{
 		Phase: o.Phase, Reason: o.Reason, Message: o.Message, Attempt: o.Attempt,
-		ExitCode: o.ExitCode, Failures: o.Failures, ChangeTime: e.time(), Sequence: o.Sequence,
+		ExitCode: o.ExitCode, Failures: o.Failures, ChangeTime: e.wallTime(), Sequence: o.Sequence,
 		SpecGeneration: o.SpecGeneration, BuiltGeneration: o.BuiltGeneration, BuildMessage: o.BuildMessage,
 		Health: o.Health, HealthMessage: o.HealthMessage, LastFailure: vm.GetStatus().GetLastFailure(),
 		BootedMemoryMib: o.BootedMemoryMib, MemoryMib: o.MemoryMib, MemoryMessage: o.MemoryMessage, Warm: o.Warm, AssignmentRevision: o.AssignmentRevision,
 	}
-	s.felt(e, n, vm, o)
-	s.stalled(e, n, vm, o)
-	s.failed(e, n, vm, o, st)
-	s.builtBy(e, vm, n.Id, o)
+	s.recordHealthChange(e, n, vm, o)
+	s.recordDiskFull(e, n, vm, o)
+	s.recordFailure(e, n, vm, o, st)
+	s.observeRunner(e, vm, n.Id, o)
 	if o.SpecGeneration == vm.SpecGeneration && vm.Status.GetSpecGeneration() != vm.SpecGeneration {
-		s.hold(n, vm.Placement, -1) // what the spec before needed more is free
-		s.reaccount(vm, nil)
-		s.hold(n, vm.Placement, +1)
-		unmount(vm)
-		s.freed()
+		s.accountPlacement(n, vm.Placement, -1) // free the resources that only the previous spec needed
+		s.resizePlacement(vm, nil)
+		s.accountPlacement(n, vm.Placement, +1)
+		dropOldHolds(vm)
+		s.retryPending()
 	}
-	if current && !vm.Run && o.Phase == logv1.Phase_PHASE_STOPPED { // nothing is alive, and what is started next has the newest spec
-		unmount(vm)
+	if current && !vm.Run && o.Phase == logv1.Phase_PHASE_STOPPED { // nothing runs, and the next start uses the newest spec
+		dropOldHolds(vm)
 	}
-	s.notStarted(e, n, vm, o, st)
+	s.handleStartFailure(e, n, vm, o, st)
 	s.observeMove(e, n, vm, o)
-	s.underDrain(n, vm, st)
+	s.explainStop(n, vm, st)
 	if st.Phase == logv1.Phase_PHASE_RUNNING && vm.Status.GetPhase() != st.Phase && n.Drain != nil {
-		s.redrain() // it may go live now
+		s.retryDrains() // a running VM can migrate live
 	}
 	if vm.Status = st; current {
 		s.deleteAfterEnd(e, n, vm)
@@ -104,19 +104,20 @@ func (s *State) observe(e *entry, n *logv1.Node, o *logv1.Observation) {
 	if vm.Deleting {
 		st.Phase = logv1.Phase_PHASE_DELETING
 	}
-	s.put(vmKey(vm.Name), vm)
+	s.putRecord(vmKey(vm.Name), vm)
 }
 
-// deleteAfterEnd deletes a VM that has ended, if it has delete_after_end. Both are the caller's own copies.
+// deleteAfterEnd starts the deletion of an ended VM that has delete_after_end. The caller must store
+// the modified vm and n.
 func (s *State) deleteAfterEnd(e *entry, n *logv1.Node, vm *logv1.VM) {
 	st := vm.Status
-	if !vm.Spec.GetDeleteAfterEnd() || vm.Deleting || st.Attempt == 0 || !over(vm) && (vm.Run || st.Phase != logv1.Phase_PHASE_STOPPED) {
+	if !vm.Spec.GetDeleteAfterEnd() || vm.Deleting || st.Attempt == 0 || !hasFinished(vm) && (vm.Run || st.Phase != logv1.Phase_PHASE_STOPPED) {
 		return
 	}
 	vm.Deleting, vm.Run = true, false
 	st.Reason, st.Message = "Deleting", text.DeletedAfterEnd.With(st.Message)
-	if moving(vm) {
-		s.abandon(e, vm, n, text.WasDeleted.With())
+	if isMovingLive(vm) {
+		s.abortMigration(e, vm, n, text.WasDeleted.With())
 	}
 	vm.AssignmentRevision, n.Host.Revision = e.index, e.index
 }

@@ -11,10 +11,10 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// A VM is made larger or smaller by an update like any other. Memory goes at once
-// where what runs has a balloon, and was started with so much; all else counts from
-// the next start. Accounted is the larger of what runs and of what is to run: a guest
-// can take back what it has given to its balloon.
+// A VM is resized by an ordinary update. A memory change is immediate if the guest has a balloon and
+// was started with at least that much memory. Other changes take effect at the next start. The
+// placement reserves the larger of both sizes, because a guest can take memory back from its
+// balloon.
 
 // Memory returns how much memory a guest has, if that differs from its spec; otherwise "".
 func Memory(vm *logv1.VM) string {
@@ -39,11 +39,10 @@ func Memory(vm *logv1.VM) string {
 	return text.Sentence(why)
 }
 
-// sized is the spec that a VM runs with, of another size than its newest and the same in
-// all else; nil for none. A guest goes on with it on another host: what it has of memory
-// and processors is in it.
-func (s *State) sized(vm *logv1.VM) *logv1.Generation {
-	if vm.RestartWhenBuilt || vmspec.NixBuilt(vm.Spec) { // it is just to end; or its size is in what was built
+// generationBeforeResize returns the running generation of a VM if it differs from the newest spec
+// only in memory and vCPUs, or nil. Such a VM can migrate live, with the size that it runs with.
+func (s *State) generationBeforeResize(vm *logv1.VM) *logv1.Generation {
+	if vm.RestartWhenBuilt || vmspec.NixBuilt(vm.Spec) { // the VM is about to restart, or its size is part of the build
 		return nil
 	}
 	for _, g := range s.History(vm.Name) {
@@ -59,9 +58,8 @@ func (s *State) sized(vm *logv1.VM) *logv1.Generation {
 	return nil
 }
 
-// resized says how what runs differs in size from the newest spec; "" where it does
-// not.
-func (s *State) resized(vm *logv1.VM) string {
+// describeResize returns how the running guest's size differs from the newest spec, or "".
+func (s *State) describeResize(vm *logv1.VM) string {
 	st := vm.GetStatus()
 	if p := st.GetPhase(); p != logv1.Phase_PHASE_RUNNING && p != logv1.Phase_PHASE_PAUSED {
 		return ""

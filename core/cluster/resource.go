@@ -20,7 +20,7 @@ import (
 // Hosts report all the time, so the revision of a record does not help: a change is
 // refused only if a user has changed the resource since (change_revision).
 
-// Resource is the record of something that users know by its name.
+// Resource is a record that users refer to by name.
 type Resource interface {
 	proto.Message
 	GetRevision() uint64
@@ -122,10 +122,9 @@ func subjectOf(cmd *logv1.Command) (kind logv1.Kind, name string) {
 	return 0, ""
 }
 
-// mayChange refuses an operation on a resource that is not what its client has read, and
-// one with labels that no resource can have. A resource that does not exist is left to the
-// operation.
-func (s *State) mayChange(cmd *logv1.Command) *logv1.Response {
+// checkPreconditions refuses a command whose if_uid or if_revision does not match, or whose labels
+// or annotations are invalid. The operation itself reports a missing resource.
+func (s *State) checkPreconditions(cmd *logv1.Command) *logv1.Response {
 	kind, name := subjectOf(cmd)
 	r := s.Resource(kind, name)
 	if r != nil && cmd.GetIfUid() != "" && cmd.GetIfUid() != UIDOf(r) {
@@ -141,7 +140,7 @@ func (s *State) mayChange(cmd *logv1.Command) *logv1.Response {
 	if r != nil {
 		old = r.GetTags()
 	}
-	next := retag(old, cmd.Tags, 0)
+	next := applyTagChange(old, cmd.Tags, 0)
 	err := vmspec.ValidateLabels("labels", next.Labels)
 	if err == nil {
 		err = vmspec.ValidateAnnotations("annotations", next.Annotations)
@@ -152,11 +151,11 @@ func (s *State) mayChange(cmd *logv1.Command) *logv1.Response {
 	return nil
 }
 
-// retag returns labels and annotations with a change.
-func retag(old *logv1.Tags, c *logv1.TagChange, index uint64) *logv1.Tags {
+// applyTagChange returns a copy of old with c applied.
+func applyTagChange(old *logv1.Tags, c *logv1.TagChange, index uint64) *logv1.Tags {
 	next := &logv1.Tags{
-		Labels:         retagged(old.GetLabels(), c.GetRemoveLabels(), c.GetLabels()),
-		Annotations:    retagged(old.GetAnnotations(), c.GetRemoveAnnotations(), c.GetAnnotations()),
+		Labels:         patchMap(old.GetLabels(), c.GetRemoveLabels(), c.GetLabels()),
+		Annotations:    patchMap(old.GetAnnotations(), c.GetRemoveAnnotations(), c.GetAnnotations()),
 		LabelsRevision: old.GetLabelsRevision(),
 	}
 	if !maps.Equal(old.GetLabels(), next.Labels) {
@@ -165,7 +164,7 @@ func retag(old *logv1.Tags, c *logv1.TagChange, index uint64) *logv1.Tags {
 	return next
 }
 
-func retagged(old map[string]string, remove []string, set map[string]string) map[string]string {
+func patchMap(old map[string]string, remove []string, set map[string]string) map[string]string {
 	next := map[string]string{}
 	maps.Copy(next, old)
 	for _, k := range remove {
@@ -178,10 +177,9 @@ func retagged(old map[string]string, remove []string, set map[string]string) map
 	return next
 }
 
-// changed notes in the resource that an operation returns that a user has changed it, and
-// sets its labels and annotations. The operation may have stored the resource again after it
-// made the answer: then the newest record counts.
-func (s *State) changed(e *entry, resp *logv1.Response) {
+// recordUserChange sets the change revision, labels and annotations of the resource in resp, and
+// stores it. The stored record is the starting point, because it may be newer than the one in resp.
+func (s *State) recordUserChange(e *entry, resp *logv1.Response) {
 	r := resultOf(resp)
 	if r == nil || resp.Error != nil || e.cmd.GetRequestId() == "" {
 		return
@@ -198,7 +196,7 @@ func (s *State) changed(e *entry, resp *logv1.Response) {
 	}
 	tags := r.GetTags()
 	if e.cmd.Tags != nil {
-		tags = retag(tags, e.cmd.Tags, e.index)
+		tags = applyTagChange(tags, e.cmd.Tags, e.index)
 	}
 	switch old := r.(type) {
 	case *logv1.VM:
@@ -227,7 +225,7 @@ func (s *State) changed(e *entry, resp *logv1.Response) {
 		resp.Result = &logv1.Response_Artifact{Artifact: a}
 	}
 	if exists {
-		s.put(key, resultOf(resp))
+		s.putRecord(key, resultOf(resp))
 	}
 }
 
@@ -268,14 +266,14 @@ func resultOf(resp *logv1.Response) Resource {
 	return nil
 }
 
-// tagOnly changes labels and annotations, which mayChange and changed do for all
-// operations.
+// tagOnly only returns the resource. checkPreconditions and recordUserChange handle its labels and
+// annotations, as for every operation.
 func (s *State) tagOnly(op *logv1.TagOnlyOp) *logv1.Response {
 	switch r := s.Resource(op.GetKind(), op.GetName()).(type) {
 	case *logv1.VM:
 		return vmResponse(r)
 	case *logv1.Node:
-		s.freed() // a VM may have waited for the label
+		s.retryPending() // a VM may have waited for the label
 		return nodeResponse(r)
 	case *logv1.ClusterVolume:
 		return volumeResponse(r)
@@ -296,11 +294,11 @@ func LabelsOf(n *logv1.Node) map[string]string {
 	if len(set) == 0 {
 		return facts
 	}
-	return retagged(facts, nil, set)
+	return patchMap(facts, nil, set)
 }
 
-// merge completes an update of some fields of a spec to one of the whole spec.
-func (s *State) merge(e *entry, op *logv1.UpdateVMOp) (*logv1.UpdateVMOp, *logv1.Response) {
+// mergeUpdate converts an update of some fields into an update of the whole spec.
+func (s *State) mergeUpdate(e *entry, op *logv1.UpdateVMOp) (*logv1.UpdateVMOp, *logv1.Response) {
 	vm := s.VM(op.Name)
 	if vm == nil {
 		return nil, noVM(op.Name)
@@ -308,7 +306,7 @@ func (s *State) merge(e *entry, op *logv1.UpdateVMOp) (*logv1.UpdateVMOp, *logv1
 	old := WrittenSpec(vm)
 	spec, replaces, err := vmspec.Merge(old, op.Spec, op.Fields)
 	if err == nil && replaces && e.cmd.GetIfRevision() == 0 {
-		err = invalid("revision", text.RevisionMissing)
+		err = invalidField("revision", text.RevisionMissing)
 	}
 	if err != nil {
 		return nil, &logv1.Response{Error: err}
@@ -327,8 +325,9 @@ func WrittenSpec(vm *logv1.VM) *logv1.VMSpec {
 	return vm.GetSpec()
 }
 
-// relabel follows a change of the labels in a spec.
-func relabel(e *entry, vm *logv1.VM, old map[string]string) {
+// syncSpecLabels applies the difference between old and the labels in the VM's spec to the VM's
+// tags.
+func syncSpecLabels(e *entry, vm *logv1.VM, old map[string]string) {
 	labels := vm.Spec.GetLabels()
 	if maps.Equal(old, labels) {
 		return
@@ -339,11 +338,11 @@ func relabel(e *entry, vm *logv1.VM, old map[string]string) {
 			c.RemoveLabels = append(c.RemoveLabels, k)
 		}
 	}
-	vm.Tags = retag(vm.Tags, c, e.index)
+	vm.Tags = applyTagChange(vm.Tags, c, e.index)
 }
 
-// nameFrom returns a name that no VM has, from its beginning.
-func (s *State) nameFrom(e *entry, prefix string) string {
+// generateName returns an unused VM name that starts with prefix.
+func (s *State) generateName(e *entry, prefix string) string {
 	name := prefix + strconv.FormatUint(e.index, 36)
 	for n := 0; s.VM(name) != nil; n++ {
 		name = fmt.Sprintf("%s%s-%d", prefix, strconv.FormatUint(e.index, 36), n)

@@ -8,19 +8,16 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// A restore begins the cluster's next generation from the state of a backup. What
-// happened between the backup and the loss nobody knows any more: any VM may live
-// on any host of the earlier generation, under a lease that the last leader of
-// that generation granted. So nothing that the earlier generation made is started
-// until a leader has led for the long window: neither placed, nor started again on
-// the host that it has. What is created from now on is another matter, unless it has an address, which another may have been given.
+// A restore starts the cluster's next generation from a backup. All changes after the backup are
+// unknown, so any VM may still run on any old host, under a lease from the old leader. Old VMs are
+// therefore not placed or restarted until the cluster has settled (settle.go). New VMs start
+// immediately, unless they have a network address, which an unknown VM may hold.
 //
-// Servers of the earlier generation are none in this. Its hosts remain, silent,
-// with whatever is placed on them; they are fenced like any other, and come back
-// by Readmit.
+// The old servers lose their role. The old hosts remain as unresponsive nodes with their placements.
+// They are fenced as usual, and return through a ReadmitOp.
 
-// RestoreGap is how far the revisions of a generation are from those of a backup:
-// further than the generation before can have come since.
+// RestoreGap is added to the revision of a backup, to exceed every revision that the old generation
+// can have reached.
 const RestoreGap = 1 << 32
 
 // nextGeneration returns the number of the generation that a restore begins: the second in
@@ -38,13 +35,13 @@ func (s *State) earlierGeneration() uint64 {
 	return 0
 }
 
-func (s *State) restore(e *entry, op *logv1.RestoreOp) *logv1.Response {
+func (s *State) restoreCluster(e *entry, op *logv1.RestoreOp) *logv1.Response {
 	s.meta.Known = append(slices.Clone(s.meta.Known), &logv1.KnownHistory{Generation: s.meta.Generation, Revision: e.index - RestoreGap})
 	s.meta.Generation = s.nextGeneration(e)
 	s.meta.Restored, s.meta.Unsettled = e.index, !op.HostsOff
 	s.meta.OldOff, s.meta.SettlesAbout = false, 0
 	s.meta.Voters, s.meta.Learners = nil, nil
-	// Whoever watched has seen another future.
+	// Watchers may have seen changes that are now lost, so they must start over.
 	s.meta.RemovedFloor, s.meta.EventFloor = e.index, e.index
 	// An invitation may have been spent since the backup.
 	s.deleteTokens(func(t *logv1.Token) bool { return t.Kind != logv1.TokenKind_TOKEN_KIND_API })
@@ -55,45 +52,44 @@ func (s *State) restore(e *entry, op *logv1.RestoreOp) *logv1.Response {
 	})
 	for _, n := range nodes {
 		if n.Host == nil && n.Id != op.NodeId {
-			s.removed(e, n.Id)
+			s.deleteNodeRecord(e, n.Id)
 			continue
 		}
 		n = clone(n)
 		n.Server, n.Revision = logv1.ServerState_SERVER_STATE_UNSPECIFIED, e.index
 		if n.Host == nil {
-			s.put(nodeKey(n.Id), n)
+			s.putRecord(nodeKey(n.Id), n)
 			continue
 		}
 		n.Host.SnapshotRevision = e.index
 		n.Host.Unsearched = true
-		if n.Host.Epoch != 0 { // what its VMs do now is not known
-			n.Host.Suspect, n.Host.Off, n.Host.SilentSince, n.Host.HeardRevision = true, false, e.time(), e.index
+		if n.Host.Epoch != 0 { // the state of its VMs is unknown
+			n.Host.Suspect, n.Host.Off, n.Host.SilentSince, n.Host.HeardRevision = true, false, e.wallTime(), e.index
 			n.Host.RefusedBoot, n.Host.RefusedMachineIds = "", nil
 		}
-		n.Host.PrepareRevision = e.index                      // what it holds ready may be of the time since
-		if n.Name == op.Node.GetName() && n.Id != op.NodeId { // its machine founds the generation, as another node
+		n.Host.PrepareRevision = e.index                      // the host's list may be newer than the backup
+		if n.Name == op.Node.GetName() && n.Id != op.NodeId { // the same machine restores the cluster as a new node
 			n.Name = freeName(s, n.Name, fmt.Sprintf("-gen%d", s.earlierGeneration()))
-			s.renamed(n)
+			s.propagateNodeName(n)
 		}
-		s.put(nodeKey(n.Id), n)
+		s.putRecord(nodeKey(n.Id), n)
 	}
-	s.leap(e)
-	defer s.endSearch(e) // there may be no host that has anything
-	s.event(e, "ClusterRestored", "", op.Node.GetName(), text.ClusterRestored.With(s.meta.Generation, e.index-RestoreGap))
+	s.resetVMsAfterRestore(e)
+	defer s.endSearch(e) // there may be no host to wait for
+	s.addEvent(e, "ClusterRestored", "", op.Node.GetName(), text.ClusterRestored.With(s.meta.Generation, e.index-RestoreGap))
 	if op.NodeId == 0 {
 		return s.trustFounder(e, s.addNode(e, op.Node))
 	}
-	return s.trustFounder(e, s.readmit(e, &logv1.ReadmitOp{NodeId: op.NodeId, Generation: s.meta.Generation - 1, Node: op.Node}))
+	return s.trustFounder(e, s.readmitNode(e, &logv1.ReadmitOp{NodeId: op.NodeId, Generation: s.meta.Generation - 1, Node: op.Node}))
 }
 
-// leapBy is more runs, and more specs, than a VM was given between the backup and
-// the loss.
-const leapBy = 10_000
+// generationGap exceeds the number of starts and updates that a VM can have had since the backup.
+const generationGap = 10_000
 
-// leap takes every VM's counters beyond what its host may have seen of them: a
-// start, or a spec, that is asked for from now on is none that it knows. So what
-// should run and has ended by itself is started again.
-func (s *State) leap(e *entry) {
+// resetVMsAfterRestore cancels migrations, starts the search for disks, and advances each VM's run
+// and spec generations by generationGap. Hosts then can't mistake a new start or spec for an old
+// one. As a side effect, VMs that exited by themselves start again.
+func (s *State) resetVMsAfterRestore(e *entry) {
 	var all []*logv1.VM
 	s.VMs("", func(vm *logv1.VM) bool {
 		all = append(all, vm)
@@ -101,42 +97,41 @@ func (s *State) leap(e *entry) {
 	})
 	for _, vm := range all {
 		vm = copyVM(vm)
-		vm.RunGeneration += leapBy
-		vm.SpecGeneration += leapBy
-		if moving(vm) { // how it ended nobody knows
-			s.abandon(e, vm, nil, text.ClusterWasRestored.With())
+		vm.RunGeneration += generationGap
+		vm.SpecGeneration += generationGap
+		if isMovingLive(vm) { // the outcome is unknown
+			s.abortMigration(e, vm, nil, text.ClusterWasRestored.With())
 		}
 		if vm.Placement != nil { // the VM may have written disks there since the backup
 			vm.Placement.HasDisks = true
 		}
-		searchFor(vm)
-		s.put(vmKey(vm.Name), vm)
+		startDiskSearch(vm)
+		s.putRecord(vmKey(vm.Name), vm)
 	}
 }
 
-// renamed writes a node's name into what is placed there.
-func (s *State) renamed(n *logv1.Node) {
+// propagateNodeName copies a node's new name into its placements, volumes and snapshots.
+func (s *State) propagateNodeName(n *logv1.Node) {
 	for _, vm := range s.placedOn(n.Id) {
 		vm = clone(vm)
-		at(vm, n.Id).Node = n.Name
-		s.put(vmKey(vm.Name), vm)
+		placementOn(vm, n.Id).Node = n.Name
+		s.putRecord(vmKey(vm.Name), vm)
 	}
 	for _, v := range s.volumesOf(n.Id) {
 		v = clone(v)
 		v.Node = n.Name
-		s.put(volumeKey(v.Name), v)
+		s.putRecord(volumeKey(v.Name), v)
 	}
 	for _, p := range s.snapshotsAt(n.Id) {
 		p = clone(p)
 		p.Node = n.Name
-		s.put(snapshotKey(p.Name), p)
+		s.putRecord(snapshotKey(p.Name), p)
 	}
 }
 
-// readmit takes a node of an earlier generation in again. Its log is of another
-// cluster by now, so a server begins as a learner; a host keeps what is placed on
-// it, and gets its next epoch as after a silence.
-func (s *State) readmit(e *entry, op *logv1.ReadmitOp) *logv1.Response {
+// readmitNode admits a node of an earlier generation. A server joins as a learner, because its log
+// has diverged. A host keeps its placements, and gets its next epoch as after an outage.
+func (s *State) readmitNode(e *entry, op *logv1.ReadmitOp) *logv1.Response {
 	old := s.Node(op.NodeId)
 	switch {
 	case old == nil || old.Lost || old.Id >= s.meta.Restored:
@@ -145,7 +140,7 @@ func (s *State) readmit(e *entry, op *logv1.ReadmitOp) *logv1.Response {
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.RejoinMember, op.Generation)
 	case op.Node.GetLevel() < s.meta.Settings.GetLevel():
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.LevelTooLow, s.meta.Settings.GetLevel(), op.Node.GetLevel())
-	case op.Node.GetServer() && old.Server == logv1.ServerState_SERVER_STATE_UNSPECIFIED && s.servers() >= MaxServers:
+	case op.Node.GetServer() && old.Server == logv1.ServerState_SERVER_STATE_UNSPECIFIED && s.countServers() >= MaxServers:
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.RejoinAsHost, MaxServers)
 	}
 	if n := s.NodeAt(op.Node.GetAddress()); n != nil && n.Address != old.Address && e.cmd.Credential != nil {
@@ -156,8 +151,8 @@ func (s *State) readmit(e *entry, op *logv1.ReadmitOp) *logv1.Response {
 	if op.Node.GetServer() && n.Server == logv1.ServerState_SERVER_STATE_UNSPECIFIED {
 		n.Server, n.ServerSince = logv1.ServerState_SERVER_STATE_JOINING, e.index
 	}
-	s.put(nodeKey(n.Id), n)
-	s.raise(e)
-	s.event(e, "NodeReadmitted", "", n.Name, text.NodeReadmitted.With(op.Generation, n.Address))
+	s.putRecord(nodeKey(n.Id), n)
+	s.raiseLevel(e)
+	s.addEvent(e, "NodeReadmitted", "", n.Name, text.NodeReadmitted.With(op.Generation, n.Address))
 	return nodeResponse(n)
 }

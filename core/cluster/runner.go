@@ -10,20 +10,20 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// What Nix builds for a VM is built once: the first host says what it is called,
-// and whoever gets the VM, or is to hold it ready, fetches it from there.
+// A runner is the result of a VM's Nix build, and is built only once. The first host reports its
+// store path. Hosts that later run or prebuild the VM fetch it from a host that has it.
 
-// runsBy is the hypervisor of a VM that is placed: what was built says best what it is.
-func runsBy(vm *logv1.VM) logv1.Hypervisor {
+// hypervisorOf returns the hypervisor of a placed VM. A Nix runner's hypervisor takes precedence.
+func hypervisorOf(vm *logv1.VM) logv1.Hypervisor {
 	if h := vm.GetRunner().GetHypervisor(); vmspec.NixBuilt(vm.Spec) && h != logv1.Hypervisor_HYPERVISOR_UNSPECIFIED {
 		return h
 	}
 	return vm.Placement.GetHypervisor()
 }
 
-// nixStays says why what Nix built for a VM cannot go to another host while it runs, and
-// what to do when there is something better than to have it start there.
-func nixStays(vm *logv1.VM) (why, advice string) {
+// whyNixNotLive returns why a VM built by Nix can't migrate live, or "". advice is set only if there
+// is a better remedy than an offline move.
+func whyNixNotLive(vm *logv1.VM) (why, advice string) {
 	r := vm.Runner
 	switch {
 	case !vmspec.NixBuilt(vm.Spec):
@@ -47,7 +47,7 @@ func nixStays(vm *logv1.VM) (why, advice string) {
 	return "", ""
 }
 
-// pinsFor are the pins that a spec which is given now is built with.
+// pinsFor returns the cluster's current pins for a NixOS spec, and otherwise nil.
 func (s *State) pinsFor(spec *logv1.VMSpec) *logv1.Pins {
 	if spec.GetNixos() == nil {
 		return nil
@@ -59,21 +59,20 @@ func (s *State) setPins(e *entry, op *logv1.SetPinsOp) *logv1.Response {
 	if err := vmspec.ValidatePins(op.Pins); err != nil {
 		return &logv1.Response{Error: err}
 	}
-	if resp := s.missing(inputs(nil, op.Pins)); resp != nil {
+	if resp := s.checkArtifacts(inputArtifacts(nil, op.Pins)); resp != nil {
 		return resp
 	}
-	s.refer(e, inputs(nil, op.Pins), +1)
-	s.refer(e, inputs(nil, s.meta.Pins), -1)
+	s.addReferences(e, inputArtifacts(nil, op.Pins), +1)
+	s.addReferences(e, inputArtifacts(nil, s.meta.Pins), -1)
 	s.meta.Pins = op.Pins
-	s.event(e, "PinsSet", "", "", text.PinsSet.With())
+	s.addEvent(e, "PinsSet", "", "", text.PinsSet.With())
 	return nil
 }
 
-// builtBy takes down what a host has built for the VM, the caller's own copy.
-// Hosts that build the same may get another path (their modules may be of
-// another release): the one that was recorded first counts, unless that host
-// had to build because it could not get it.
-func (s *State) builtBy(e *entry, vm *logv1.VM, node uint64, o *logv1.Observation) {
+// observeRunner records in vm the runner that a host reports for the current spec. Hosts normally
+// fetch the recorded runner. A host that had to build it again may get another store path, which
+// then replaces the recorded one.
+func (s *State) observeRunner(e *entry, vm *logv1.VM, node uint64, o *logv1.Observation) {
 	r := o.Runner
 	if r.GetStorePath() == "" || o.BuiltGeneration != vm.SpecGeneration {
 		return
@@ -82,7 +81,7 @@ func (s *State) builtBy(e *entry, vm *logv1.VM, node uint64, o *logv1.Observatio
 		vm.Runner = clone(r)
 		vm.Runner.Nodes = []uint64{node}
 		vm.Fresh = false
-		s.prepare(e, vm)
+		s.choosePrebuildHosts(e, vm)
 		return
 	}
 	s.addHolder(vm, node)
@@ -94,8 +93,8 @@ func (s *State) addHolder(vm *logv1.VM, node uint64) {
 	}
 }
 
-// prepared takes down what a host holds ready.
-func (s *State) prepared(e *entry, node uint64, list []*logv1.Prepared) {
+// recordPrepared adds a host to the holders of the runners that it has prepared.
+func (s *State) recordPrepared(e *entry, node uint64, list []*logv1.Prepared) {
 	for _, p := range list {
 		vm := s.VMByUID(p.Uid)
 		if vm.GetRunner() == nil || vm.Runner.StorePath != p.StorePath || slices.Contains(vm.Runner.Nodes, node) {
@@ -103,11 +102,11 @@ func (s *State) prepared(e *entry, node uint64, list []*logv1.Prepared) {
 		}
 		vm = clone(vm)
 		s.addHolder(vm, node)
-		s.put(vmKey(vm.Name), vm)
+		s.putRecord(vmKey(vm.Name), vm)
 	}
 }
 
-// Unrecorded are those of a host's that the state does not know of.
+// Unrecorded returns the runners in list for which the state does not yet list node as a holder.
 func (s *State) Unrecorded(node uint64, list []*logv1.Prepared) (fresh []*logv1.Prepared) {
 	for _, p := range list {
 		if r := s.VMByUID(p.Uid).GetRunner(); r != nil && r.StorePath == p.StorePath && !slices.Contains(r.Nodes, node) {
@@ -117,11 +116,10 @@ func (s *State) Unrecorded(node uint64, list []*logv1.Prepared) (fresh []*logv1.
 	return fresh
 }
 
-// prepare chooses the hosts that hold the runner of the VM ready, the caller's
-// own copy: those that do already, and then those on which it would be placed.
-// It is asked when a runner is recorded, when the VM is placed and when its user
-// wants more; a host that joins later gets nothing by itself.
-func (s *State) prepare(e *entry, vm *logv1.VM) {
+// choosePrebuildHosts sets vm.PreparedNodes, the other hosts that keep a copy of the VM's runner.
+// The current ones are kept, and then the emptiest suitable hosts are added. The choice is made only
+// when the VM changes, not when a host joins.
+func (s *State) choosePrebuildHosts(e *entry, vm *logv1.VM) {
 	var nodes []uint64
 	want, here := int(vm.Spec.GetPrebuild()), vm.GetPlacement().GetNodeId()
 	for _, id := range vm.PreparedNodes {
@@ -130,7 +128,7 @@ func (s *State) prepare(e *entry, vm *logv1.VM) {
 		}
 	}
 	if vm.Runner != nil && vm.Placement != nil {
-		n := s.need(vm.Spec)
+		n := s.specNeed(vm.Spec)
 		for h := range s.emptiestFirst(schedule.Need{}) {
 			if len(nodes) >= want {
 				break
@@ -143,15 +141,16 @@ func (s *State) prepare(e *entry, vm *logv1.VM) {
 	slices.Sort(nodes)
 	old := vm.PreparedNodes
 	vm.PreparedNodes = nodes
-	s.tellPrepared(e, vm, slices.Concat(old, nodes))
+	s.notifyPrebuildHosts(e, vm, slices.Concat(old, nodes))
 }
 
-func (s *State) unprepare(e *entry, vm *logv1.VM) {
-	s.tellPrepared(e, vm, vm.PreparedNodes)
+func (s *State) releasePrebuildHosts(e *entry, vm *logv1.VM) {
+	s.notifyPrebuildHosts(e, vm, vm.PreparedNodes)
 }
 
-// tellPrepared notes for hosts that the list of what they hold ready changed.
-func (s *State) tellPrepared(e *entry, vm *logv1.VM, nodes []uint64) {
+// notifyPrebuildHosts advances the PrepareRevision of nodes, so that they receive their new list of
+// runners.
+func (s *State) notifyPrebuildHosts(e *entry, vm *logv1.VM, nodes []uint64) {
 	slices.Sort(nodes)
 	for _, id := range slices.Compact(nodes) {
 		if s.Node(id).GetHost() == nil {
@@ -159,26 +158,26 @@ func (s *State) tellPrepared(e *entry, vm *logv1.VM, nodes []uint64) {
 		}
 		n := clone(s.Node(id))
 		n.Host.PrepareRevision = e.index
-		s.put(nodeKey(id), n)
+		s.putRecord(nodeKey(id), n)
 	}
 }
 
-// Preparations are the runners that a host holds ready for others, by uid.
+// Preparations returns the runners that a host must prepare for VMs on other hosts, sorted by uid.
 func (s *State) Preparations(node uint64) (list []*logv1.Preparation) {
-	prefix := be(node)
+	prefix := sortKey(node)
 	s.idx.PreparedRunners.Ascend(prefix, func(k string, _ struct{}) bool {
 		if k[:8] != prefix {
 			return false
 		}
 		vm := s.VMByUID(k[8:])
-		list = append(list, &logv1.Preparation{Uid: vm.Uid, Runner: vm.Runner, Addresses: s.holders(vm.Runner, node)})
+		list = append(list, &logv1.Preparation{Uid: vm.Uid, Runner: vm.Runner, Addresses: s.runnerAddresses(vm.Runner, node)})
 		return true
 	})
 	return list
 }
 
-// holders are where a runner can be had by a node.
-func (s *State) holders(r *logv1.Runner, besides uint64) (list []string) {
+// runnerAddresses returns the addresses of the nodes that have a runner, except besides.
+func (s *State) runnerAddresses(r *logv1.Runner, besides uint64) (list []string) {
 	for _, id := range r.GetNodes() {
 		if n := s.Node(id); n != nil && id != besides {
 			list = append(list, n.Address)
@@ -187,13 +186,13 @@ func (s *State) holders(r *logv1.Runner, besides uint64) (list []string) {
 	return list
 }
 
-// holdersOf are the hosts that have the VM's runner, the emptiest first.
-func (s *State) holdersOf(vm *logv1.VM, need schedule.Need) []*schedule.Host {
+// hostsWithRunner returns the schedulable hosts that have the VM's runner, emptiest first.
+func (s *State) hostsWithRunner(vm *logv1.VM, need schedule.Need) []*schedule.Host {
 	var hosts []*schedule.Host
 	for _, id := range vm.GetRunner().GetNodes() {
-		if n := s.Node(id); n != nil && schedulable(n) {
-			h := scheduleHost(n, s.overcommit())
-			s.lookAt(h, need, "")
+		if n := s.Node(id); n != nil && isSchedulable(n) {
+			h := scheduleHost(n, s.vcpuOvercommit())
+			s.fillPortsAndDevices(h, need, "")
 			hosts = append(hosts, h)
 		}
 	}

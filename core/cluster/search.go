@@ -24,8 +24,8 @@ var (
 	olderCopy = text.LostAfterLiveMove.With()
 )
 
-// searchFor has a VM, the caller's own copy, wait until its disks are found.
-func searchFor(vm *logv1.VM) {
+// startDiskSearch marks the disks of vm as missing, so that it waits until a host reports them.
+func startDiskSearch(vm *logv1.VM) {
 	if vm.Searching = len(vm.Disks)+len(vm.Volumes) > 0; vm.Searching {
 		changeDisks(vm, func(d *logv1.VMDisk) *logv1.VMDisk {
 			d.Missing = notFound
@@ -34,8 +34,8 @@ func searchFor(vm *logv1.VM) {
 	}
 }
 
-// found takes the VMs that a host has after a restore.
-func (s *State) found(e *entry, op *logv1.FoundOp) *logv1.Response {
+// recordFoundVMs applies a host's list of its VMs after a restore.
+func (s *State) recordFoundVMs(e *entry, op *logv1.FoundOp) *logv1.Response {
 	n := s.Node(op.NodeId)
 	if !n.GetHost().GetUnsearched() {
 		return nil
@@ -47,13 +47,13 @@ func (s *State) found(e *entry, op *logv1.FoundOp) *logv1.Response {
 	}
 	n = copyNode(s.Node(op.NodeId))
 	n.Host.Unsearched = false
-	s.put(nodeKey(n.Id), n)
+	s.putRecord(nodeKey(n.Id), n)
 	s.endSearch(e)
 	return nil
 }
 
-// foundVM gives a VM, the caller's own copy, the disks that a host has, if they are the
-// newest so far. Nothing was started of the VM since the restore.
+// foundVM adopts the disks that host n has found, if they are the newest so far. The copy vm is
+// modified and stored. The VM has not been started since the restore.
 func (s *State) foundVM(e *entry, vm *logv1.VM, n *logv1.Node, f *logv1.FoundVM) {
 	if !vm.Searching && !s.meta.Unsettled {
 		return
@@ -62,22 +62,22 @@ func (s *State) foundVM(e *entry, vm *logv1.VM, n *logv1.Node, f *logv1.FoundVM)
 		return // the target of a move has only built the VM
 	}
 	for _, d := range vm.Disks {
-		if newer(d.WrittenBy, f.Incarnation) {
+		if isNewer(d.WrittenBy, f.Incarnation) {
 			return
 		}
 	}
-	if other(vm, n.Id) { // the backup was made before its move had ended
+	if isStandbyOn(vm, n.Id) { // the backup was made before its move had ended
 		to := copyNode(n)
-		s.releaseOther(e, vm, to, text.MovedBeforeRestore.With(n.Name))
-		s.put(nodeKey(to.Id), to)
+		s.releaseStandby(e, vm, to, text.MovedBeforeRestore.With(n.Name))
+		s.putRecord(nodeKey(to.Id), to)
 		vm = copyVM(s.VM(vm.Name))
 	}
 	if p := vm.Placement; p != nil && p.NodeId != n.Id {
 		from := copyNode(s.Node(p.NodeId))
 		p.Leaving = false
-		s.put(vmKey(vm.Name), vm)
-		s.release(e, vm, from, text.NewestDisksOn.With(n.Name))
-		s.put(nodeKey(from.Id), from)
+		s.putRecord(vmKey(vm.Name), vm)
+		s.releasePlacement(e, vm, from, text.NewestDisksOn.With(n.Name))
+		s.putRecord(nodeKey(from.Id), from)
 		vm = copyVM(s.VM(vm.Name))
 		vm.HostLoss = nil
 		s.foundVolumes(e, vm, from, n)
@@ -95,17 +95,17 @@ func (s *State) foundVM(e *entry, vm *logv1.VM, n *logv1.Node, f *logv1.FoundVM)
 		return d
 	})
 	vm.Searching = f.HandedOver != 0
-	if vm.Placement != nil { // it may be alive, and keeps its incarnation
+	if vm.Placement != nil { // the VM may be running, so it keeps its incarnation
 		vm.Placement.Incarnation = f.Incarnation
-		s.assign(e, vm, copyNode(s.Node(n.Id)))
+		s.putAssignment(e, vm, copyNode(s.Node(n.Id)))
 		return
 	}
-	s.put(vmKey(vm.Name), vm)
-	s.freed()
+	s.putRecord(vmKey(vm.Name), vm)
+	s.retryPending()
 }
 
-// foundVolumes has the volumes that a VM writes follow it to the host where it has run since
-// the backup: a VM moves with them, or not at all.
+// foundVolumes records that a VM's writable volumes have moved to the host where it was found. A VM
+// never moves without them.
 func (s *State) foundVolumes(e *entry, vm *logv1.VM, from, to *logv1.Node) {
 	for _, h := range vm.Volumes {
 		v := s.VolumeByUID(h.Uid)
@@ -114,18 +114,17 @@ func (s *State) foundVolumes(e *entry, vm *logv1.VM, from, to *logv1.Node) {
 		}
 		v = clone(v)
 		a, b := copyNode(s.Node(from.Id)), copyNode(s.Node(to.Id))
-		s.holdDisk(a, -int64(v.Spec.SizeMib))
-		s.holdDisk(b, int64(v.Spec.SizeMib))
+		s.accountDisk(a, -int64(v.Spec.SizeMib))
+		s.accountDisk(b, int64(v.Spec.SizeMib))
 		v.NodeId, v.Node, v.OrderRevision = to.Id, to.Name, e.index
-		s.put(volumeKey(v.Name), v)
-		s.put(nodeKey(a.Id), a)
-		s.put(nodeKey(b.Id), b)
+		s.putRecord(volumeKey(v.Name), v)
+		s.putRecord(nodeKey(a.Id), a)
+		s.putRecord(nodeKey(b.Id), b)
 	}
 }
 
-// endSearch gives up the disks that are still looked for, once no host is left that may have
-// them. A VM that its owner lets start with new disks waits only for its own host, and for
-// what may still be alive.
+// endSearch ends the search for disks once all hosts have reported. A VM that allows new disks waits
+// only for its own host's report, and for the cluster to settle.
 func (s *State) endSearch(e *entry) {
 	left := false
 	s.Nodes(func(n *logv1.Node) bool {
@@ -149,29 +148,29 @@ func (s *State) endSearch(e *entry) {
 		changeDisks(vm, func(d *logv1.VMDisk) *logv1.VMDisk {
 			switch {
 			case d.Missing == "":
-			case d.Missing == olderCopy && waitsForHost(vm): // which its host leaves behind: it has another uid
+			case d.Missing == olderCopy && waitsForHost(vm): // a new uid makes the host set the outdated copy aside
 				was := d
 				d = s.newDisk(e, was.Name)
 				d.Made, d.Missing, d.NodeId, d.Node = true, was.Missing, was.NodeId, was.Node
 			case !waitsForHost(vm):
 				d = s.newDisk(e, d.Name)
 				d.NodeId, d.Node = vm.GetPlacement().GetNodeId(), vm.GetPlacement().GetNode()
-			case !d.Made: // it was never made, or it would be somewhere
+			case !d.Made: // the disk was never created, or a host would have it
 				d.Missing = ""
 			}
 			return d
 		})
 		for _, d := range missingDisks(vm) {
-			s.event(e, "DiskMissing", vm.Name, d.Node, text.DiskMissing.With(d.Name, d.Missing))
+			s.addEvent(e, "DiskMissing", vm.Name, d.Node, text.DiskMissing.With(d.Name, d.Missing))
 		}
 		if vm.Placement == nil {
-			s.put(vmKey(vm.Name), vm)
+			s.putRecord(vmKey(vm.Name), vm)
 			continue
 		}
-		s.assign(e, vm, copyNode(s.Node(vm.Placement.NodeId)))
+		s.putAssignment(e, vm, copyNode(s.Node(vm.Placement.NodeId)))
 	}
 	if len(list) > 0 {
-		s.freed()
+		s.retryPending()
 	}
 }
 
@@ -197,6 +196,6 @@ func (s *State) loseUnsearched() {
 			d.Made = true
 			return d
 		})
-		s.put(vmKey(vm.Name), vm)
+		s.putRecord(vmKey(vm.Name), vm)
 	}
 }

@@ -7,44 +7,43 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// A session is a client that does something in several steps. The session
-// lists the temporary results as its items:
+// A session owns the temporary results of a client's multi-step operation, as its items:
 //
 //	a paused VM   is resumed when the session ends
 //	a snapshot    is deleted
 //	a volume      is deleted, unless a VM uses it by then
 //
-// A session ends when its client says so, or when its client has not renewed it for
-// sessionTTL of logged time: so a client that is killed leaves nothing behind. An item
-// that cannot be removed yet keeps the record of its session, which the leader looks at
-// again later.
+// A session ends on request, or after sessionTTL of logged time without a renewal. A killed client
+// therefore leaves nothing behind. If an item can't be removed yet, the session's record stays and
+// the leader retries later.
 
 const (
 	sessionTTL = 20 * 1e9
-	// sessionRetry is how long an item stays that could not be removed.
+	// sessionRetry is the time between attempts to remove an item.
 	sessionRetry = 5 * 1e9
 	maxSessions  = 1000
 )
 
-func sessionKey(id uint64) string { return sessionPrefix + be(id) }
+func sessionKey(id uint64) string { return sessionPrefix + sortKey(id) }
 
 // Session returns a session by its id, or nil.
 func (s *State) Session(id uint64) *logv1.Session {
-	return get[*logv1.Session](s, sessionKey(id))
+	return getRecord[*logv1.Session](s, sessionKey(id))
 }
 
 // Sessions calls f for every session, the oldest first, until f returns false.
-func (s *State) Sessions(f func(*logv1.Session) bool) { ascend(s, sessionPrefix, "", f) }
+func (s *State) Sessions(f func(*logv1.Session) bool) { ascendRecords(s, sessionPrefix, "", f) }
 
-// live refuses an entry whose session has ended: nothing would remove what it makes.
-func (s *State) live(id uint64) *logv1.Response {
+// checkSession refuses an entry whose session has ended, because its results would never be cleaned
+// up.
+func (s *State) checkSession(id uint64) *logv1.Response {
 	if p := s.Session(id); id == 0 || p != nil && !p.Ended {
 		return nil
 	}
 	return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.SessionEnded)
 }
 
-func (s *State) session(e *entry, op *logv1.SessionOp) *logv1.Response {
+func (s *State) applySessionOp(e *entry, op *logv1.SessionOp) *logv1.Response {
 	if op.Id == 0 {
 		return s.createSession(e)
 	}
@@ -55,12 +54,12 @@ func (s *State) session(e *entry, op *logv1.SessionOp) *logv1.Response {
 		}
 		return nil
 	}
-	if resp := s.live(op.Id); resp != nil {
+	if resp := s.checkSession(op.Id); resp != nil {
 		return resp
 	}
 	p := clone(old)
 	p.Deadline = s.meta.LoggedTime + sessionTTL
-	s.put(sessionKey(p.Id), p)
+	s.putRecord(sessionKey(p.Id), p)
 	return sessionResponse(p)
 }
 
@@ -71,7 +70,7 @@ func (s *State) createSession(e *entry) *logv1.Response {
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.TooManySessions)
 	}
 	p := &logv1.Session{Id: e.index, Owner: e.cmd.Principal, Deadline: s.meta.LoggedTime + sessionTTL}
-	s.put(sessionKey(p.Id), p)
+	s.putRecord(sessionKey(p.Id), p)
 	return sessionResponse(p)
 }
 
@@ -79,17 +78,16 @@ func sessionResponse(p *logv1.Session) *logv1.Response {
 	return &logv1.Response{Result: &logv1.Response_Session{Session: p}}
 }
 
-// addItem makes something end with the session of the entry, if it has one.
-func (s *State) addItem(e *entry, item *logv1.SessionItem) {
+// addSessionItem adds item to the entry's session, if it has one.
+func (s *State) addSessionItem(e *entry, item *logv1.SessionItem) {
 	if old := s.Session(e.cmd.GetSession()); old != nil {
 		p := clone(old)
 		p.Items = append(p.Items, item)
-		s.put(sessionKey(p.Id), p)
+		s.putRecord(sessionKey(p.Id), p)
 	}
 }
 
-// keepVolumes takes the volumes of a VM out of all sessions: they stay, whatever
-// becomes of the VM.
+// keepVolumes removes a VM's volumes from all sessions, which makes them permanent.
 func (s *State) keepVolumes(vm *logv1.VM) {
 	uses := func(i *logv1.SessionItem) bool {
 		return i.Volume != "" && slices.ContainsFunc(vm.Volumes, func(h *logv1.VolumeHold) bool { return h.Uid == i.Uid })
@@ -107,13 +105,12 @@ func (s *State) keepVolumes(vm *logv1.VM) {
 	for _, p := range list {
 		p = clone(p)
 		p.Items = slices.DeleteFunc(p.Items, uses)
-		s.put(sessionKey(p.Id), p)
+		s.putRecord(sessionKey(p.Id), p)
 	}
 }
 
-// sessionDue reports whether a session ends at a logged time, and returns the first
-// one that does.
-func (s *State) sessionDue(loggedTime uint64) (due *logv1.Session) {
+// expiredSession returns the first session that has expired at loggedTime, or nil.
+func (s *State) expiredSession(loggedTime uint64) (due *logv1.Session) {
 	s.Sessions(func(p *logv1.Session) bool {
 		if p.Deadline < loggedTime {
 			due = p
@@ -134,14 +131,14 @@ func (s *State) endSession(e *entry, p *logv1.Session) {
 		}
 	}
 	if len(p.Items) == 0 {
-		s.del(sessionKey(p.Id))
+		s.deleteRecord(sessionKey(p.Id))
 		return
 	}
 	slices.Reverse(p.Items)
-	s.put(sessionKey(p.Id), p)
+	s.putRecord(sessionKey(p.Id), p)
 }
 
-// removeItem reports whether nothing is left to do about an item.
+// removeItem cleans up an item, and reports whether it is done.
 func (s *State) removeItem(e *entry, session uint64, i *logv1.SessionItem) bool {
 	switch {
 	case i.Vm != "":
@@ -152,8 +149,8 @@ func (s *State) removeItem(e *entry, session uint64, i *logv1.SessionItem) bool 
 		p := s.Snapshot(i.Snapshot)
 		return p.GetUid() != i.Uid || s.deleteSnapshot(e, &logv1.DeleteSnapshotOp{Name: i.Snapshot}).Error == nil
 	case i.Volume != "":
-		if v := s.VolumeByUID(i.Uid); v != nil && !v.Deleting && s.inTheWay(v, "", false) == "" {
-			s.condemn(e, v)
+		if v := s.VolumeByUID(i.Uid); v != nil && !v.Deleting && s.conflictingUser(v, "", false) == "" {
+			s.startVolumeDeletion(e, v)
 		}
 	}
 	return true

@@ -14,38 +14,38 @@ func sessionCmd(id uint64, end bool) *logv1.Command {
 	return &logv1.Command{Op: &logv1.Command_SessionOp{SessionOp: &logv1.SessionOp{Id: id, End: end}}}
 }
 
-// begin creates a session.
-func (b snapshotBench) begin() uint64 {
+// openSession creates a session.
+func (b snapshotBench) openSession() uint64 {
 	b.t.Helper()
-	r := b.request(sessionCmd(0, false))
+	r := b.sendRequest(sessionCmd(0, false))
 	if r.GetSession().GetId() == 0 {
 		b.t.Fatal(r)
 	}
 	return r.GetSession().Id
 }
 
-// silence lets the time of a session pass without its client.
-func (b snapshotBench) silence() {
+// expireSessions advances the time past sessionTTL, and applies a CollectOp.
+func (b snapshotBench) expireSessions() {
 	b.now += sessionTTL + 1e9
 	if !b.CollectDue(b.now) {
 		b.t.Error("the leader would not look at a session that is over")
 	}
-	b.apply(&logv1.Command{Op: &logv1.Command_Collect{Collect: &logv1.CollectOp{}}})
+	b.applyNext(&logv1.Command{Op: &logv1.Command_Collect{Collect: &logv1.CollectOp{}}})
 }
 
 func TestSessionEndsPauseOfLostClient(t *testing.T) {
 	b := newSnapshotBench(t)
-	id := b.begin()
-	b.ok(pauseCmd("web", true, id))
+	id := b.openSession()
+	b.mustAccept(pauseCmd("web", true, id))
 	began := b.VM("web").PauseRevision
-	for range 3 { // while its client renews it, it lasts
+	for range 3 { // renewals keep the session open
 		b.now += sessionTTL / 2
-		b.ok(sessionCmd(id, false))
+		b.mustAccept(sessionCmd(id, false))
 	}
 	if vm := b.VM("web"); !vm.Paused || vm.PauseRevision != began || began == 0 {
 		t.Fatalf("the VM is %v", vm)
 	}
-	b.silence()
+	b.expireSessions()
 	if vm := b.VM("web"); vm.Paused || vm.PauseRevision != 0 || vm.PauseSession != 0 {
 		t.Errorf("the VM is %v", vm)
 	}
@@ -53,31 +53,31 @@ func TestSessionEndsPauseOfLostClient(t *testing.T) {
 		t.Error("the session is still there")
 	}
 	// A request of the lost client that arrives late pauses nothing.
-	b.refused(t, pauseCmd("web", true, id), "session")
-	b.refused(t, sessionCmd(id, false), "session")
-	b.ok(sessionCmd(id, true))
+	b.mustRefuse(t, pauseCmd("web", true, id), "session")
+	b.mustRefuse(t, sessionCmd(id, false), "session")
+	b.mustAccept(sessionCmd(id, true))
 }
 
 func TestUserOverridesPauseOfSession(t *testing.T) {
 	b := newSnapshotBench(t)
-	id, other := b.begin(), b.begin()
-	b.ok(pauseCmd("web", true, id))
-	b.refused(t, pauseCmd("web", true, other), "another backup")
-	b.ok(pauseCmd("web", true, 0))
-	b.ok(sessionCmd(id, true))
+	id, other := b.openSession(), b.openSession()
+	b.mustAccept(pauseCmd("web", true, id))
+	b.mustRefuse(t, pauseCmd("web", true, other), "another backup")
+	b.mustAccept(pauseCmd("web", true, 0))
+	b.mustAccept(sessionCmd(id, true))
 	if !b.VM("web").Paused {
 		t.Error("the end of a session resumes what a user has paused")
 	}
-	b.ok(pauseCmd("web", false, 0))
+	b.mustAccept(pauseCmd("web", false, 0))
 
-	b.ok(pauseCmd("web", true, other))
+	b.mustAccept(pauseCmd("web", true, other))
 	first := b.VM("web").PauseRevision
-	b.ok(pauseCmd("web", false, 0))
-	b.ok(pauseCmd("web", true, 0))
+	b.mustAccept(pauseCmd("web", false, 0))
+	b.mustAccept(pauseCmd("web", true, 0))
 	if b.VM("web").PauseRevision == first {
 		t.Error("nobody can tell that the VM ran in between")
 	}
-	b.silence()
+	b.expireSessions()
 	if !b.VM("web").Paused {
 		t.Error("the end of a session resumes what a user has paused since")
 	}
@@ -85,12 +85,12 @@ func TestUserOverridesPauseOfSession(t *testing.T) {
 
 func TestSessionDeletesItsSnapshots(t *testing.T) {
 	b := newSnapshotBench(t)
-	id := b.begin()
-	take := b.take("s")
+	id := b.openSession()
+	take := b.takeCmd("s")
 	take.Session = id
-	b.ok(take)
-	b.ok(b.take("stays"))
-	b.silence()
+	b.mustAccept(take)
+	b.mustAccept(b.takeCmd("stays"))
+	b.expireSessions()
 	if p := b.Snapshot("s"); p != nil && p.State != logv1.SnapshotState_SNAPSHOT_STATE_DELETING {
 		t.Errorf("the snapshot is %s", p.State)
 	}
@@ -101,16 +101,16 @@ func TestSessionDeletesItsSnapshots(t *testing.T) {
 
 func TestSessionDeletesUnusedVolumes(t *testing.T) {
 	b := newSnapshotBench(t)
-	id := b.begin()
+	id := b.openSession()
 	for _, name := range []string{"used", "unused"} {
-		b.ok(&logv1.Command{Session: id, Op: &logv1.Command_CreateVolume{CreateVolume: &logv1.CreateVolumeOp{Name: name, Spec: &logv1.VolumeSpec{SizeMib: 10}}}})
+		b.mustAccept(&logv1.Command{Session: id, Op: &logv1.Command_CreateVolume{CreateVolume: &logv1.CreateVolumeOp{Name: name, Spec: &logv1.VolumeSpec{SizeMib: 10}}}})
 	}
 	spec := clone(b.VM("web").Spec)
 	spec.Volumes = []*logv1.VolumeMount{{Volume: "used"}}
 	b.must(t, createCmd("db", spec))
 	// Once a VM has used it, a volume stays, also without the VM.
-	b.ok(&logv1.Command{Op: &logv1.Command_DeleteVm{DeleteVm: &logv1.DeleteVMOp{Name: "db"}}})
-	b.silence()
+	b.mustAccept(&logv1.Command{Op: &logv1.Command_DeleteVm{DeleteVm: &logv1.DeleteVMOp{Name: "db"}}})
+	b.expireSessions()
 	if v := b.Volume("unused"); v != nil && !v.Deleting {
 		t.Error("an unused volume stays")
 	}

@@ -7,7 +7,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// DefaultSettings are what a cluster starts with when nobody says otherwise.
+// DefaultSettings returns the default settings of a new cluster.
 func DefaultSettings() *logv1.Settings {
 	return &logv1.Settings{
 		RenewMs: 3_000, LeaseMs: 15_000, LongLeaseMs: 3_600_000, KillMs: 5_000, DriftPpm: 100_000,
@@ -20,7 +20,8 @@ type invalidSettings string
 
 func (e invalidSettings) Error() string { return text.Sentence(string(e)) }
 
-// CompleteSettings fills in what is zero, and says what is out of range.
+// CompleteSettings returns a copy of given with defaults for zero values, or an error if a value is
+// out of range.
 func CompleteSettings(given *logv1.Settings) (*logv1.Settings, error) {
 	s, d := &logv1.Settings{}, DefaultSettings()
 	if given != nil {
@@ -43,7 +44,7 @@ func CompleteSettings(given *logv1.Settings) (*logv1.Settings, error) {
 	return s, nil
 }
 
-// setting is one of the constants, as people call it.
+// setting describes one field of Settings: its display name, range and format.
 type setting struct {
 	name      string
 	of        func(*logv1.Settings) *uint32
@@ -52,7 +53,7 @@ type setting struct {
 	text      func(uint32) string
 }
 
-// settingsOf are the constants, in the order in which they are shown.
+// settingsOf returns the fields of s in display order.
 func settingsOf(s *logv1.Settings) []setting {
 	times := func(by float64, unit string) func(uint32) string {
 		return func(n uint32) string { return fmt.Sprintf("%.4g%s", float64(n)/by, unit) }
@@ -74,7 +75,7 @@ func settingsOf(s *logv1.Settings) []setting {
 	return list
 }
 
-// msText says milliseconds as 1m30s.
+// msText formats milliseconds like "1m30s".
 func msText(ms uint32) string {
 	h, m, rest := ms/3_600_000, ms/60_000%60, float64(ms%60_000)/1000
 	text := ""
@@ -93,9 +94,10 @@ func msText(ms uint32) string {
 	return text
 }
 
-// Window is how long after its last grant, in nanoseconds of the granter's
-// clock, nothing under a lease of that many milliseconds can be alive:
-// (L/(1-r) + K)(1+r).
+// Window returns the time after a grant by which all VMs under that lease have ended, in nanoseconds
+// of the leader's clock. With lease L, kill time K and clock drift r, it is
+//
+//	(L/(1-r) + K)(1+r)
 func Window(s *logv1.Settings, leaseMs uint32) int64 {
 	r, k := float64(s.GetDriftPpm())/1e6, float64(s.GetKillMs())
 	return int64((float64(leaseMs)/(1-r) + k) * (1 + r) * 1e6)

@@ -10,9 +10,8 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// setSettings changes the constants of a cluster that runs. A lease that is made
-// longer counts as long at once. One that is made shorter is told to the hosts, and
-// counts VM by VM, when its host says that the VM lives under it.
+// setSettings changes the settings of a running cluster. A longer lease extends the fencing window
+// immediately. A shorter one takes effect for each VM when its host acknowledges it.
 func (s *State) setSettings(e *entry, op *logv1.SetSettingsOp) *logv1.Response {
 	old := s.meta.Settings
 	next, err := MergeSettings(old, op.Settings)
@@ -22,23 +21,23 @@ func (s *State) setSettings(e *entry, op *logv1.SetSettingsOp) *logv1.Response {
 	if proto.Equal(old, next) {
 		return settingsResponse(old)
 	}
-	if resp := s.mayNotSettle(next); resp != nil {
+	if resp := s.checkSettings(next); resp != nil {
 		return resp
 	}
 	s.meta.Settings = next
 	if next.VcpuOvercommitMilli != old.VcpuOvercommitMilli {
 		s.rekeyHosts(old)
-		s.freed()
+		s.retryPending()
 	}
 	if next.LayerOvercommitMilli > old.LayerOvercommitMilli {
-		s.freed()
+		s.retryPending()
 	}
-	s.event(e, "SettingsChanged", "", "", changedSettings(old, next))
-	s.retarget(e)
+	s.addEvent(e, "SettingsChanged", "", "", changedSettings(old, next))
+	s.updateLeases(e)
 	return settingsResponse(next)
 }
 
-// MergeSettings puts what is given over the old ones, and says what of it is out
+// MergeSettings returns old with the non-zero fields of given applied, or an error if a value is out
 // of range.
 func MergeSettings(old, given *logv1.Settings) (*logv1.Settings, error) {
 	if l := given.GetLevel(); l != 0 && l != old.GetLevel() {
@@ -46,7 +45,7 @@ func MergeSettings(old, given *logv1.Settings) (*logv1.Settings, error) {
 	}
 	next := clone(old)
 	proto.Merge(next, given)
-	next.Level = min(next.Level, Level) // that of a newer release is out of our range, and not ours to judge
+	next.Level = min(next.Level, Level) // the level of a newer release would fail the range check
 	next, err := CompleteSettings(next)
 	if next != nil {
 		next.Level = old.GetLevel()
@@ -54,8 +53,8 @@ func MergeSettings(old, given *logv1.Settings) (*logv1.Settings, error) {
 	return next, err
 }
 
-// mayNotSettle refuses settings under which what is there could not be.
-func (s *State) mayNotSettle(next *logv1.Settings) *logv1.Response {
+// checkSettings refuses settings that conflict with the leases or vCPU reservations of existing VMs.
+func (s *State) checkSettings(next *logv1.Settings) *logv1.Response {
 	var short, full []string
 	s.VMs("", func(vm *logv1.VM) bool {
 		if l := vm.Spec.GetLeaseMs(); l != 0 && l < 3*next.RenewMs {
@@ -64,7 +63,7 @@ func (s *State) mayNotSettle(next *logv1.Settings) *logv1.Response {
 		return true
 	})
 	if len(short) > 0 {
-		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.LeasesTooShort, some(short), msText(next.RenewMs))
+		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.LeasesTooShort, abbreviateNames(short), msText(next.RenewMs))
 	}
 	s.Nodes(func(n *logv1.Node) bool {
 		h := loadOf(n, uint64(next.VcpuOvercommitMilli))
@@ -74,16 +73,16 @@ func (s *State) mayNotSettle(next *logv1.Settings) *logv1.Response {
 		return true
 	})
 	if len(full) > 0 {
-		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.OvercommitTooLow, some(full), fmt.Sprintf("%.3g", float64(next.VcpuOvercommitMilli)/1000))
+		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.OvercommitTooLow, abbreviateNames(full), fmt.Sprintf("%.3g", float64(next.VcpuOvercommitMilli)/1000))
 	}
 	return nil
 }
 
-// rekeyHosts puts the hosts in the order that the present settings give.
+// rekeyHosts re-sorts hostsByLoad after a change of the vCPU overcommit.
 func (s *State) rekeyHosts(old *logv1.Settings) {
 	s.Nodes(func(n *logv1.Node) bool {
-		if schedulable(n) {
-			was, is := loadOf(n, uint64(old.VcpuOvercommitMilli)), loadOf(n, s.overcommit())
+		if isSchedulable(n) {
+			was, is := loadOf(n, uint64(old.VcpuOvercommitMilli)), loadOf(n, s.vcpuOvercommit())
 			s.idx.HostsByLoad.Delete(was.Key())
 			s.idx.HostsByLoad.Set(is.Key(), n.Id)
 		}
@@ -91,7 +90,7 @@ func (s *State) rekeyHosts(old *logv1.Settings) {
 	})
 }
 
-// changedSettings says what is different.
+// changedSettings describes the differences between old and next.
 func changedSettings(old, next *logv1.Settings) string {
 	var list []string
 	for _, f := range settingsOf(next) {
@@ -106,8 +105,8 @@ func settingsResponse(s *logv1.Settings) *logv1.Response {
 	return &logv1.Response{Result: &logv1.Response_Settings{Settings: s}}
 }
 
-// some names a few and counts the rest.
-func some(names []string) string {
+// abbreviateNames lists up to five names, and counts the rest.
+func abbreviateNames(names []string) string {
 	const most = 5
 	if len(names) > most {
 		return text.AndMore.With(strings.Join(names[:most], ", "), len(names)-most)

@@ -7,8 +7,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// What is out of range is said as people call it, and in units that they use.
-func TestSettingsInWords(t *testing.T) {
+func TestSettingsErrorsUseReadableNamesAndUnits(t *testing.T) {
 	for want, given := range map[string]*logv1.Settings{
 		"lease is 500ms, and must be 1s to 1h":                     {LeaseMs: 500},
 		"renew is 2m, and must be 100ms to 1m":                     {RenewMs: 120_000},

@@ -11,16 +11,16 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// After a restore any VM of the earlier generation may live on any machine, also on one that the
-// backup does not know. The cluster is unsettled until that has surely ended. There are two ways:
+// After a restore, a VM of the earlier generation may run on any machine, even one that is not in
+// the backup. The cluster is unsettled until that is ruled out in one of two ways:
 //
-//	wait      a leader has led for the longest window of all that the backup knows
+//	wait      a leader has been in office for the longest window of any host in the backup
 //	account   an operator has confirmed that the machines which do not respond are off, and
-//	          each host that responds has reported that it runs only what is placed on it
+//	          each host that responds has reported that it runs only VMs placed on it
 //
-// A machine that responds is on, so no confirmation covers it. While the cluster is unsettled,
-// such a host gets no lease and can start nothing: what it has reported once stays true. A VM that
-// is alive where it is placed continues there, and no other host starts it.
+// A machine that responds is on, so no confirmation covers it. Such a host gets no lease and can
+// start nothing while the cluster is unsettled, so its report stays valid. A VM that runs where it
+// is placed continues there, and no other host starts it.
 
 // Unsettled reports whether a VM may still be alive on an unknown machine, or whether an
 // unknown VM may have its address.
@@ -37,8 +37,8 @@ func (s *State) Earlier(n *logv1.Node) bool {
 	return s.meta.GetUnsettled() && n.GetHost() != nil && n.Id < s.meta.Restored
 }
 
-// Held returns why a host gets no lease: it is of an earlier generation, and its
-// VMs may live on another by now. "" means that the host may get one.
+// Held returns why a host gets no lease until the cluster has settled, or "". The VMs of an old host
+// may be running elsewhere.
 func (s *State) Held(n *logv1.Node) string {
 	if !s.Earlier(n) {
 		return ""
@@ -63,8 +63,8 @@ func (s *State) UnsettledUntil() string {
 	return text.OrAfterConfirmOff.With(why)
 }
 
-// SettledAfter is how long a leader of a restored cluster leads, in nanoseconds,
-// before all that the earlier generation granted has surely ended.
+// SettledAfter returns how long the leader of a restored cluster must wait until all old leases have
+// expired, in nanoseconds.
 func (s *State) SettledAfter() int64 {
 	longest := s.LeastWindow(true)
 	s.Nodes(func(n *logv1.Node) bool {
@@ -81,7 +81,7 @@ func (s *State) OldHosts() (silent, responding []*logv1.Node) {
 	s.Nodes(func(n *logv1.Node) bool {
 		switch {
 		case !s.Earlier(n):
-		case heard(n) || n.Host.RefusedBoot != "":
+		case isResponding(n) || n.Host.RefusedBoot != "":
 			responding = append(responding, n)
 		case n.Host.EpochState != logv1.EpochState_EPOCH_STATE_OFF:
 			silent = append(silent, n)
@@ -113,17 +113,17 @@ func (s *State) confirmOldOff(e *entry, op *logv1.ConfirmOldOffOp) *logv1.Respon
 		if n.Host.Epoch != 0 && !n.Host.Off {
 			n = clone(n)
 			s.markOff(e, n)
-			s.put(nodeKey(n.Id), n)
+			s.putRecord(nodeKey(n.Id), n)
 		}
 	}
 	s.meta.OldOff = true
-	s.event(e, "OldClusterOff", "", "", text.OldMachinesOff.With(s.earlierGeneration()))
+	s.addEvent(e, "OldClusterOff", "", "", text.OldMachinesOff.With(s.earlierGeneration()))
 	return &logv1.Response{}
 }
 
-// settle ends the wait. The entry counts only if its proposer leads in its own term: like a fence, it
-// stands for what that leader has seen.
-func (s *State) settle(e *entry, op *logv1.SettleOp) *logv1.Response {
+// settleCluster ends the wait after a restore, or records its expected end if it is too early. Like
+// a fence, the entry relies on one leader's observations, so it is valid only in that leader's term.
+func (s *State) settleCluster(e *entry, op *logv1.SettleOp) *logv1.Response {
 	if op.Term != e.term || !s.meta.Unsettled {
 		return nil
 	}
@@ -133,25 +133,25 @@ func (s *State) settle(e *entry, op *logv1.SettleOp) *logv1.Response {
 		return nil
 	}
 	if accounted {
-		s.loosenOld(e)
+		s.loosenOldLeases(e)
 	}
 	s.meta.Unsettled, s.meta.OldOff, s.meta.SettlesAbout = false, false, 0
 	s.endSearch(e)
-	s.event(e, "ClusterSettled", "", "", text.ClusterSettled.With(s.earlierGeneration()))
-	s.freed()
+	s.addEvent(e, "ClusterSettled", "", "", text.ClusterSettled.With(s.earlierGeneration()))
+	s.retryPending()
 	return nil
 }
 
-// loosenOld treats each VM that may still live on its host as one without a lease, until the host
+// loosenOldLeases treats each VM that may still live on its host as one without a lease, until the host
 // has reported the lease. The earlier generation may have changed it after the backup.
-func (s *State) loosenOld(e *entry) {
+func (s *State) loosenOldLeases(e *entry) {
 	_, responding := s.OldHosts()
 	for _, old := range responding {
 		for _, vm := range s.placedOn(old.Id) {
 			vm = clone(vm)
-			p := at(vm, old.Id)
+			p := placementOn(vm, old.Id)
 			p.Lease, p.LeaseMs = logv1.LeaseClass_LEASE_CLASS_NONE, s.baseLeaseMs(true)
-			s.assignAt(e, vm, copyNode(s.Node(old.Id)))
+			s.putAssignmentOn(e, vm, copyNode(s.Node(old.Id)))
 		}
 	}
 }

@@ -8,11 +8,11 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// Shares are folders of a host that a guest sees live. Which folders a guest may
-// have is for the host to say, in its facts; where a link leads, only the runner sees.
+// Shares are host directories that a guest mounts. A host's facts list the allowed directories. Only
+// the runner can check where symbolic links lead.
 
-// folders are those of its host that a spec names.
-func folders(spec *logv1.VMSpec) (list []string) {
+// hostPaths returns the paths on the host that a spec uses.
+func hostPaths(spec *logv1.VMSpec) (list []string) {
 	for _, s := range slices.Concat(spec.GetShares(), spec.GetNixos().GetShares()) {
 		if !vmspec.SharesStore(s) {
 			list = append(list, s.Source)

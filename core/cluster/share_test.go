@@ -11,28 +11,28 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-func sharing(list ...*logv1.Share) *logv1.VMSpec {
+func specWithShares(list ...*logv1.Share) *logv1.VMSpec {
 	spec := imageSpec()
 	spec.Shares = list
 	return spec
 }
 
-// A VM with shares goes where they can be served, stays there when it can write in
-// them, and has neither a live move nor a snapshot.
+// A VM with shares needs a host that can serve them, and stays there if they are writable. Live
+// migrations and snapshots are refused.
 func TestSharesArePlaced(t *testing.T) {
-	d := plugged("10.1.0.0/24")
+	d := newNetworkCluster("10.1.0.0/24")
 	create := func(vm string, spec *logv1.VMSpec) {
 		t.Helper()
-		if err := d.request(&logv1.Command{Op: &logv1.Command_CreateVm{CreateVm: &logv1.CreateVMOp{Name: vm, Spec: spec}}}).GetError(); err != nil {
+		if err := d.sendRequest(&logv1.Command{Op: &logv1.Command_CreateVm{CreateVm: &logv1.CreateVMOp{Name: vm, Spec: spec}}}).GetError(); err != nil {
 			t.Fatal(err)
 		}
 	}
-	create("web", sharing(&logv1.Share{Tag: "www", Source: "/srv/www"}))
+	create("web", specWithShares(&logv1.Share{Tag: "www", Source: "/srv/www"}))
 	if x, _ := d.Explain("web"); !strings.Contains(x.Verdicts[0].Reasons[0], "can't share directories") || d.VM("web").Placement != nil {
 		t.Error(x.Verdicts[0].Reasons)
 	}
 	says := func(f *logv1.HostFacts) {
-		d.apply(&logv1.Command{Op: &logv1.Command_HostReport{HostReport: &logv1.HostReportOp{NodeId: 1, BootId: d.Node(1).Host.BootId, Epoch: d.Node(1).Host.Epoch, Facts: f}}})
+		d.applyNext(&logv1.Command{Op: &logv1.Command_HostReport{HostReport: &logv1.HostReportOp{NodeId: 1, BootId: d.Node(1).Host.BootId, Epoch: d.Node(1).Host.Epoch, Facts: f}}})
 	}
 	refuses := func(want string) {
 		t.Helper()
@@ -67,17 +67,17 @@ func TestSharesArePlaced(t *testing.T) {
 	f = clone(f)
 	f.Hypervisors = []*logv1.HypervisorFact{{Hypervisor: vm.Placement.Hypervisor, Version: "7.2"}}
 	says(f)
-	if why, _ := d.immovable(d.VM("web")); !strings.Contains(text.Sentence(why), "it uses shared directories of") {
+	if why, _ := d.whyNotLive(d.VM("web")); !strings.Contains(text.Sentence(why), "it uses shared directories of") {
 		t.Errorf("it goes live: %q", why)
 	}
-	if why := d.unsnapshotable(d.VM("web")); !strings.Contains(text.Sentence(why), "it uses shared directories of its host") {
+	if why := d.whyNoSnapshot(d.VM("web")); !strings.Contains(text.Sentence(why), "it uses shared directories of its host") {
 		t.Errorf("it has snapshots: %q", why)
 	}
-	create("reader", sharing(&logv1.Share{Tag: "www", Source: "/srv/www", ReadOnly: true}))
+	create("reader", specWithShares(&logv1.Share{Tag: "www", Source: "/srv/www", ReadOnly: true}))
 	if vmspec.WaitsForHost(d.VM("reader").Spec) {
 		t.Error("what only reads waits for its host")
 	}
-	if sameBuild(sharing(), sharing(&logv1.Share{Tag: "www", Source: "/srv/www"})) {
+	if sameBuild(specWithShares(), specWithShares(&logv1.Share{Tag: "www", Source: "/srv/www"})) {
 		t.Error("another share is nothing that a restart has to bring")
 	}
 }

@@ -9,7 +9,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// Encode writes the whole state down.
+// Encode returns all records as a snapshot for Raft.
 func (s *State) Encode() *logv1.Snapshot {
 	out := &logv1.Snapshot{Records: make([]*logv1.Record, 0, s.records.Len())}
 	s.records.Scan(func(k string, r record) bool {
@@ -19,7 +19,7 @@ func (s *State) Encode() *logv1.Snapshot {
 	return out
 }
 
-// Record calls f for every record, in the order of the keys.
+// Records calls f for every encoded record, in the order of the keys.
 func (s *State) Records(f func(key string, value []byte)) {
 	s.records.Scan(func(k string, r record) bool {
 		f(k, logv1.Encode(r.msg))
@@ -27,9 +27,8 @@ func (s *State) Records(f func(key string, value []byte)) {
 	})
 }
 
-// Load makes a state from its records, in any order. The records come from a
-// disk or a peer, whose checksums have held: an error means that another
-// version wrote them.
+// Load builds a state from records in any order. The disk or transport has verified their checksums,
+// so an error means that another version wrote them.
 func Load(records func(yield func(key, value []byte) bool)) (*State, error) {
 	s := New()
 	type pair struct {
@@ -39,7 +38,7 @@ func Load(records func(yield func(key, value []byte) bool)) (*State, error) {
 	var err error
 	var list []pair
 	for k, v := range records {
-		m, e := decode(string(k), v)
+		m, e := decodeRecord(string(k), v)
 		if e != nil {
 			err = e
 			break
@@ -53,12 +52,12 @@ func Load(records func(yield func(key, value []byte) bool)) (*State, error) {
 		return nil, err
 	}
 	for _, p := range list {
-		s.store(p.key, p.rec)
+		s.insertRecord(p.key, p.rec)
 	}
 	return s, nil
 }
 
-func decode(key string, value []byte) (proto.Message, error) {
+func decodeRecord(key string, value []byte) (proto.Message, error) {
 	var m proto.Message
 	switch prefix, _, _ := strings.Cut(key, "/"); prefix + "/" {
 	case artifactPrefix:

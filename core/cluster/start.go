@@ -25,13 +25,14 @@ const (
 	startTries = 2
 	// retryHostAfter is how long a host on which a VM did not start is avoided, in nanoseconds.
 	retryHostAfter = 600e9
-	// mostStartFailures bounds the list of such hosts.
-	mostStartFailures = 8
+	// maxStartFailures limits the length of VM.start_failures.
+	maxStartFailures = 8
 )
 
-// notStarted takes what a host reports of a VM that has never run there. All three are the caller's
-// own copies.
-func (s *State) notStarted(e *entry, n *logv1.Node, vm *logv1.VM, o *logv1.Observation, st *logv1.VMStatus) {
+// handleStartFailure orders a VM that repeatedly failed to start to leave its host, if an untried
+// host fits. The order is withdrawn if the VM has started after all. The caller must store the
+// modified n, vm and st.
+func (s *State) handleStartFailure(e *entry, n *logv1.Node, vm *logv1.VM, o *logv1.Observation, st *logv1.VMStatus) {
 	p := vm.Placement
 	if o.AssignmentRevision < vm.AssignmentRevision {
 		return
@@ -42,7 +43,7 @@ func (s *State) notStarted(e *entry, n *logv1.Node, vm *logv1.VM, o *logv1.Obser
 		return
 	}
 	if !o.NeverRun || o.Phase != logv1.Phase_PHASE_FAILED || o.Failures < startTries || !vm.Run || vm.Deleting ||
-		p.Leaving || p.Held || p.HasDisks || n.Drain != nil || vm.Restore != nil || vm.GetMigration().GetOther() != nil || leavesOffline(vm) {
+		p.Leaving || p.Held || p.HasDisks || n.Drain != nil || vm.Restore != nil || vm.GetMigration().GetOther() != nil || isMovingOffline(vm) {
 		return
 	}
 	// A disk that is missing, or that was written before, is the VM's data: its owner decides.
@@ -51,8 +52,8 @@ func (s *State) notStarted(e *entry, n *logv1.Node, vm *logv1.VM, o *logv1.Obser
 	}) {
 		return
 	}
-	need := s.needOf(vm)
-	tried := append(s.failedOn(vm), n.Id)
+	need := s.vmNeed(vm)
+	tried := append(s.failedHosts(vm), n.Id)
 	if _, _, ok := schedule.Choose(func(yield func(*schedule.Host) bool) {
 		for h := range s.emptiestFirst(need) {
 			if !slices.Contains(tried, h.ID) && !yield(h) {
@@ -65,17 +66,17 @@ func (s *State) notStarted(e *entry, n *logv1.Node, vm *logv1.VM, o *logv1.Obser
 	why := o.Reason + ": " + firstLine(o.Message)
 	vm.StartFailures = slices.DeleteFunc(vm.StartFailures, func(f *logv1.StartFailure) bool { return f.NodeId == n.Id })
 	vm.StartFailures = append(vm.StartFailures, &logv1.StartFailure{NodeId: n.Id, Node: n.Name, Message: why, LoggedTime: s.meta.LoggedTime})
-	if k := len(vm.StartFailures); k > mostStartFailures {
-		vm.StartFailures = vm.StartFailures[k-mostStartFailures:]
+	if k := len(vm.StartFailures); k > maxStartFailures {
+		vm.StartFailures = vm.StartFailures[k-maxStartFailures:]
 	}
 	p.Leaving, p.UnlessRun = true, true
 	vm.AssignmentRevision, n.Host.Revision = e.index, e.index
 	st.Phase, st.Reason, st.Message = logv1.Phase_PHASE_PENDING, "NotStarted", text.DidNotStartOn.With(n.Name, why)
-	s.event(e, "VMNotStarted", vm.Name, n.Name, text.TriedElsewhereBecause.With(why))
+	s.addEvent(e, "VMNotStarted", vm.Name, n.Name, text.TriedElsewhereBecause.With(why))
 }
 
-// failedOn returns the hosts on which a VM did not start lately.
-func (s *State) failedOn(vm *logv1.VM) (list []uint64) {
+// failedHosts returns the hosts on which a VM did not start lately.
+func (s *State) failedHosts(vm *logv1.VM) (list []uint64) {
 	for _, f := range vm.StartFailures {
 		if s.meta.LoggedTime < f.LoggedTime+retryHostAfter {
 			list = append(list, f.NodeId)
@@ -84,8 +85,8 @@ func (s *State) failedOn(vm *logv1.VM) (list []uint64) {
 	return list
 }
 
-// didNotStart returns why a host is avoided for a VM; "" for one that is not.
-func (s *State) didNotStart(vm *logv1.VM, node uint64) string {
+// whyAvoided returns why a host is avoided for a VM; "" for one that is not.
+func (s *State) whyAvoided(vm *logv1.VM, node uint64) string {
 	for _, f := range vm.StartFailures {
 		if f.NodeId == node && s.meta.LoggedTime < f.LoggedTime+retryHostAfter {
 			return text.HostDidNotStartIt.With(f.Message)
@@ -94,8 +95,8 @@ func (s *State) didNotStart(vm *logv1.VM, node uint64) string {
 	return ""
 }
 
-// triedBefore returns where else a VM was tried before it was placed on its host; "" if nowhere.
-func triedBefore(vm *logv1.VM) string {
+// describeEarlierHost returns where else a VM was tried before it was placed on its host; "" if nowhere.
+func describeEarlierHost(vm *logv1.VM) string {
 	for _, f := range slices.Backward(vm.StartFailures) {
 		if f.NodeId != vm.GetPlacement().GetNodeId() {
 			return text.DidNotStartBefore.With(f.Node, f.Message)
@@ -112,9 +113,9 @@ func lossOf(vm *logv1.VM, n *logv1.Node) *logv1.HostLoss {
 	return &logv1.HostLoss{Node: n.Name, Time: n.Host.SilentSince}
 }
 
-// afterLoss returns which host was lost before a VM was started where it is; "" if none was, or if
+// describeHostLoss returns which host was lost before a VM was started where it is; "" if none was, or if
 // the VM has failed by itself since.
-func afterLoss(vm *logv1.VM) string {
+func describeHostLoss(vm *logv1.VM) string {
 	l, f := vm.HostLoss, vm.GetStatus().GetLastFailure()
 	if l == nil || !vm.Run || f != nil && f.Time.AsTime().After(l.Time.AsTime()) {
 		return ""

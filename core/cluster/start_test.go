@@ -9,50 +9,50 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// hosts are some hosts of one size.
-func hosts(names ...string) *driver {
+// newClusterOf returns a cluster with the named hosts, all of the same size.
+func newClusterOf(names ...string) *driver {
 	d := newDriver()
 	for _, name := range names {
 		if d.NodeByName(name) == nil {
-			d.request(&logv1.Command{Op: &logv1.Command_AddNode{AddNode: &logv1.AddNodeOp{Name: name, Address: "a", Host: true, Level: 1}}})
+			d.sendRequest(&logv1.Command{Op: &logv1.Command_AddNode{AddNode: &logv1.AddNodeOp{Name: name, Address: "a", Host: true, Level: 1}}})
 		}
 		n := d.NodeByName(name)
-		d.apply(&logv1.Command{Op: &logv1.Command_HostBoot{HostBoot: &logv1.HostBootOp{NodeId: n.Id, BootId: "b", Epoch: n.Host.Epoch, Facts: d.facts()}}})
+		d.applyNext(&logv1.Command{Op: &logv1.Command_HostBoot{HostBoot: &logv1.HostBootOp{NodeId: n.Id, BootId: "b", Epoch: n.Host.Epoch, Facts: d.hostFacts()}}})
 	}
 	return d
 }
 
-// fails has the host of a VM report that it did not start, for the nth time.
-func (d *driver) fails(name string, n uint32) {
+// reportStartFailure reports the nth failed start of a VM.
+func (d *driver) reportStartFailure(name string, n uint32) {
 	vm := d.VM(name)
-	o := seen(vm, logv1.Phase_PHASE_FAILED)
+	o := observationOf(vm, logv1.Phase_PHASE_FAILED)
 	o.Reason, o.Message, o.Failures, o.Attempt, o.NeverRun = "StartFailed", "no space left on device", n, n, true
-	for _, disk := range vm.Disks { // the attempt has made them
+	for _, disk := range vm.Disks { // the attempt has created the disks
 		o.Disks = append(o.Disks, disk.Uid)
 	}
-	d.report(vm.Placement.NodeId, o)
+	d.sendReport(vm.Placement.NodeId, o)
 }
 
-func (d *driver) leaves(name string) {
+func (d *driver) reportLeft(name string) {
 	vm := d.VM(name)
-	o := seen(vm, logv1.Phase_PHASE_DELETING)
+	o := observationOf(vm, logv1.Phase_PHASE_DELETING)
 	o.Removed, o.NeverRun = true, true
-	d.report(vm.Placement.NodeId, o)
+	d.sendReport(vm.Placement.NodeId, o)
 }
 
 // A VM that has never started on its host is tried on each other one, and stays on the last.
 func TestVMThatNeverStartedIsTriedOnOtherHosts(t *testing.T) {
-	d := hosts("n1", "n2", "n3")
-	d.request(createOp("a", 300, logv1.OnHostLoss_ON_HOST_LOSS_UNSPECIFIED))
+	d := newClusterOf("n1", "n2", "n3")
+	d.sendRequest(createOp("a", 300, logv1.OnHostLoss_ON_HOST_LOSS_UNSPECIFIED))
 	var tried []string
 	for range 2 {
 		p := d.VM("a").Placement
 		tried = append(tried, p.Node)
-		d.fails("a", 1)
+		d.reportStartFailure("a", 1)
 		if d.VM("a").Placement.Leaving {
 			t.Fatal("it leaves after one failure")
 		}
-		d.fails("a", 2)
+		d.reportStartFailure("a", 2)
 		vm := d.VM("a")
 		if !vm.Placement.Leaving || vm.Status.Reason != "NotStarted" || !strings.Contains(vm.Status.Message, "no space left") {
 			t.Fatalf("it stays on %s: %v", p.Node, vm.Status)
@@ -60,7 +60,7 @@ func TestVMThatNeverStartedIsTriedOnOtherHosts(t *testing.T) {
 		if _, list := d.Assignments(p.NodeId, vm.AssignmentRevision-1); len(list) != 1 || !list[0].Remove || !list[0].UnlessRun || !list[0].Disposal.All || list[0].Spec == nil {
 			t.Fatalf("its host is told %v", list)
 		}
-		d.leaves("a")
+		d.reportLeft("a")
 		vm = d.VM("a")
 		if vm.Placement == nil || slices.Contains(tried, vm.Placement.Node) {
 			t.Fatalf("after %v it is placed on %v", tried, vm.Placement)
@@ -80,19 +80,19 @@ func TestVMThatNeverStartedIsTriedOnOtherHosts(t *testing.T) {
 			t.Errorf("%s: fits %t, %v", v.Node, v.Fits, v.Reasons)
 		}
 	}
-	d.fails("a", 2)
+	d.reportStartFailure("a", 2)
 	if vm := d.VM("a"); vm.Placement.Leaving || vm.Status.Phase != logv1.Phase_PHASE_FAILED {
 		t.Errorf("there is no other host, and it leaves: %v", vm.Status)
 	}
 }
 
-// A VM that starts before its host has heard that it should leave stays there.
+// A VM that starts before its host receives the order to leave stays there.
 func TestVMThatStartsAfterAllStays(t *testing.T) {
-	d := hosts("n1", "n2")
-	d.request(createOp("a", 300, logv1.OnHostLoss_ON_HOST_LOSS_UNSPECIFIED))
-	d.fails("a", 2)
+	d := newClusterOf("n1", "n2")
+	d.sendRequest(createOp("a", 300, logv1.OnHostLoss_ON_HOST_LOSS_UNSPECIFIED))
+	d.reportStartFailure("a", 2)
 	vm := d.VM("a")
-	d.report(vm.Placement.NodeId, seen(vm, logv1.Phase_PHASE_RUNNING))
+	d.sendReport(vm.Placement.NodeId, observationOf(vm, logv1.Phase_PHASE_RUNNING))
 	now := d.VM("a")
 	if now.Placement.Leaving || now.Status.Phase != logv1.Phase_PHASE_RUNNING || now.AssignmentRevision == vm.AssignmentRevision {
 		t.Errorf("%v, %v", now.Placement, now.Status)
@@ -101,17 +101,17 @@ func TestVMThatStartsAfterAllStays(t *testing.T) {
 
 // A VM with disks that were there before never leaves them because of a failure.
 func TestVMWithDisksStaysThoughItFails(t *testing.T) {
-	d := hosts("n1", "n2")
-	d.request(createOp("a", 300, logv1.OnHostLoss_ON_HOST_LOSS_UNSPECIFIED))
+	d := newClusterOf("n1", "n2")
+	d.sendRequest(createOp("a", 300, logv1.OnHostLoss_ON_HOST_LOSS_UNSPECIFIED))
 	vm := d.VM("a")
-	o := seen(vm, logv1.Phase_PHASE_RUNNING)
+	o := observationOf(vm, logv1.Phase_PHASE_RUNNING)
 	for _, disk := range vm.Disks {
 		o.Disks = append(o.Disks, disk.Uid)
 	}
-	d.report(vm.Placement.NodeId, o)
-	o = seen(d.VM("a"), logv1.Phase_PHASE_FAILED)
+	d.sendReport(vm.Placement.NodeId, o)
+	o = observationOf(d.VM("a"), logv1.Phase_PHASE_FAILED)
 	o.Failures = 5
-	d.report(vm.Placement.NodeId, o)
+	d.sendReport(vm.Placement.NodeId, o)
 	if d.VM("a").Placement.Leaving {
 		t.Error("it has run there, and leaves")
 	}
@@ -119,32 +119,32 @@ func TestVMWithDisksStaysThoughItFails(t *testing.T) {
 
 // A VM whose disk is missing fails each start, and is not tried elsewhere with a new disk.
 func TestVMWithMissingDiskStays(t *testing.T) {
-	d := hosts("n1", "n2")
-	d.request(createOp("a", 300, logv1.OnHostLoss_ON_HOST_LOSS_UNSPECIFIED))
+	d := newClusterOf("n1", "n2")
+	d.sendRequest(createOp("a", 300, logv1.OnHostLoss_ON_HOST_LOSS_UNSPECIFIED))
 	vm := d.VM("a")
-	o := seen(vm, logv1.Phase_PHASE_FAILED)
+	o := observationOf(vm, logv1.Phase_PHASE_FAILED)
 	o.Reason, o.Failures, o.NeverRun = "DiskMissing", 2, true
 	for _, disk := range vm.Disks {
 		o.MissingDisks = append(o.MissingDisks, disk.Uid)
 	}
-	d.report(vm.Placement.NodeId, o)
+	d.sendReport(vm.Placement.NodeId, o)
 	if now := d.VM("a"); now.Placement.Leaving || len(vm.Disks) == 0 {
 		t.Errorf("it leaves the host that should have its disk: %v", now.Status)
 	}
 }
 
-// A host whose disk is nearly full gets no new VM, and says why.
+// A host whose disk is nearly full gets no new VM, and its status gives the reason.
 func TestFullHostGetsNoNewVM(t *testing.T) {
-	d := hosts("n1", "n2")
+	d := newClusterOf("n1", "n2")
 	n := d.Node(1)
 	says := func(s *logv1.DiskShortage) {
 		f := clone(d.Node(1).Host.Facts)
 		f.DiskShortage = s
-		d.apply(&logv1.Command{Op: &logv1.Command_HostReport{HostReport: &logv1.HostReportOp{NodeId: 1, BootId: n.Host.BootId, Epoch: n.Host.Epoch, Facts: f}}})
+		d.applyNext(&logv1.Command{Op: &logv1.Command_HostReport{HostReport: &logv1.HostReportOp{NodeId: 1, BootId: n.Host.BootId, Epoch: n.Host.Epoch, Facts: f}}})
 	}
 	says(&logv1.DiskShortage{FreeMib: 100, NeededMib: 300})
 	for _, name := range []string{"a", "b", "c"} {
-		d.request(createOp(name, 300, logv1.OnHostLoss_ON_HOST_LOSS_UNSPECIFIED))
+		d.sendRequest(createOp(name, 300, logv1.OnHostLoss_ON_HOST_LOSS_UNSPECIFIED))
 		if p := d.VM(name).Placement; p.GetNode() != "n2" {
 			t.Errorf("%s is placed on %v", name, p)
 		}
@@ -156,7 +156,7 @@ func TestFullHostGetsNoNewVM(t *testing.T) {
 		t.Error(e.Verdicts)
 	}
 	says(nil)
-	d.request(createOp("d", 300, logv1.OnHostLoss_ON_HOST_LOSS_UNSPECIFIED))
+	d.sendRequest(createOp("d", 300, logv1.OnHostLoss_ON_HOST_LOSS_UNSPECIFIED))
 	if p := d.VM("d").Placement; p.GetNode() != "n1" || d.Unready(d.Node(1)) != "" {
 		t.Errorf("the shortage has ended, and d is placed on %v", p)
 	}
@@ -165,14 +165,14 @@ func TestFullHostGetsNoNewVM(t *testing.T) {
 // After a failover, and after a return, the lost host is named.
 func TestExplainNamesTheLostHost(t *testing.T) {
 	for _, policy := range []logv1.OnHostLoss{logv1.OnHostLoss_ON_HOST_LOSS_REPLACE, logv1.OnHostLoss_ON_HOST_LOSS_WAIT} {
-		d := hosts("n1", "n2", "n3")
+		d := newClusterOf("n1", "n2", "n3")
 		d.wall = 86400e9
-		d.request(createOp("a", 300, policy))
+		d.sendRequest(createOp("a", 300, policy))
 		vm := d.VM("a")
-		d.report(vm.Placement.NodeId, seen(vm, logv1.Phase_PHASE_RUNNING))
+		d.sendReport(vm.Placement.NodeId, observationOf(vm, logv1.Phase_PHASE_RUNNING))
 		n := d.Node(vm.Placement.NodeId)
-		d.apply(&logv1.Command{Op: &logv1.Command_Suspect{Suspect: &logv1.SuspectOp{NodeId: n.Id, Epoch: 1, Suspect: true}}})
-		d.apply(&logv1.Command{Op: &logv1.Command_Fence{Fence: &logv1.FenceOp{WaitedNs: 1 << 60, NodeId: n.Id, Epoch: 1, Term: d.term}}})
+		d.applyNext(&logv1.Command{Op: &logv1.Command_Suspect{Suspect: &logv1.SuspectOp{NodeId: n.Id, Epoch: 1, Suspect: true}}})
+		d.applyNext(&logv1.Command{Op: &logv1.Command_Fence{Fence: &logv1.FenceOp{WaitedNs: 1 << 60, NodeId: n.Id, Epoch: 1, Term: d.term}}})
 		named := false
 		d.Events(0, func(e *logv1.Event) bool {
 			named = named || e.Vm == "a" && e.Node == n.Name && strings.Contains(text.Sentence(e.Message), "lost")
@@ -182,10 +182,10 @@ func TestExplainNamesTheLostHost(t *testing.T) {
 			t.Errorf("%v: no event of the VM names the loss of its host", policy)
 		}
 		if policy == logv1.OnHostLoss_ON_HOST_LOSS_WAIT {
-			d.apply(&logv1.Command{Op: &logv1.Command_HostBoot{HostBoot: &logv1.HostBootOp{NodeId: n.Id, BootId: "b", Epoch: 1, Facts: d.facts()}}})
+			d.applyNext(&logv1.Command{Op: &logv1.Command_HostBoot{HostBoot: &logv1.HostBootOp{NodeId: n.Id, BootId: "b", Epoch: 1, Facts: d.hostFacts()}}})
 		}
 		vm = d.VM("a")
-		d.report(vm.Placement.NodeId, seen(vm, logv1.Phase_PHASE_RUNNING))
+		d.sendReport(vm.Placement.NodeId, observationOf(vm, logv1.Phase_PHASE_RUNNING))
 		want := "its earlier host " + n.Name + " was lost at 1970-01-01 23:59:51 UTC"
 		if policy == logv1.OnHostLoss_ON_HOST_LOSS_WAIT {
 			want = "its host was lost at 1970-01-01 23:59:51 UTC, and has restarted the VM after its return"

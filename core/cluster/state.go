@@ -11,54 +11,55 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// State is everything that the cluster has agreed on. Apply is the only way it
-// changes. It is one ordered table of immutable records, and indexes that are
-// derived from it.
+// State is the cluster's replicated state: one ordered table of immutable records, and indexes
+// derived from it. Only applying a log entry changes it.
 type State struct {
 	records *btree.Map[string, record]
 	meta    *logv1.Meta
 
-	// The sum of the records' hashes; kept only once somebody has asked for it.
+	// hash is the sum of the records' hashes, maintained from the first call of Hash (hashing).
 	hash    uint64
 	hashing bool
 
-	// Derived from the records, never stored.
+	// The indexes are maintained by reindexRecord and never stored. Each comment gives key -> value. A
+	// key in parentheses concatenates its parts, with numbers in big-endian order, so a prefix selects a
+	// sorted range.
 	idx            indexes
 	hostCount      int
 	eventBytes     int
-	buried         int
-	keep           retention
+	tombstoneCount int
+	retention      retention
 	serversVersion uint64
 
-	// What changed since the last Changes, oldest first; nil in a snapshot.
-	dirty []Change
-	track bool
+	// dirty lists the changes since the last call of Changes, oldest first. A frozen state tracks none.
+	dirty        []Change
+	trackChanges bool
 }
 
 type record struct {
 	msg  proto.Message
-	hash uint64 // when the state keeps its hash
+	hash uint64 // set only if State.hashing
 }
 
-// Change is one record as an entry left it.
+// Change is a write or deletion of one record by the entry at Index.
 type Change struct {
 	Index uint64
 	Key   string
-	// Record is nil when it was deleted. It must not be changed.
+	// Record is read-only, and nil for a deletion.
 	Record proto.Message
 	value  []byte
 }
 
-// VM says that the change is one of a VM, and of which name.
+// VM returns the name of the changed VM, or false for another kind of record.
 func (c *Change) VM() (name string, ok bool) { return strings.CutPrefix(c.Key, vmPrefix) }
 
 // HostKey reports whether the change is one of an SSH host key, and returns the name of its VM.
 func (c *Change) HostKey() (vm string, ok bool) { return strings.CutPrefix(c.Key, hostKeyPrefix) }
 
-// Volume says that the change is one of a volume, and of which name.
+// Volume returns the name of the changed volume, or false for another kind of record.
 func (c *Change) Volume() (name string, ok bool) { return strings.CutPrefix(c.Key, volumePrefix) }
 
-// Node says that the change is one of a node, and of which id.
+// Node returns the id of the changed node, or false for another kind of record.
 func (c *Change) Node() (id uint64, ok bool) {
 	key, ok := strings.CutPrefix(c.Key, nodePrefix)
 	if !ok {
@@ -67,14 +68,14 @@ func (c *Change) Node() (id uint64, ok bool) {
 	return binary.BigEndian.Uint64([]byte(key)), true
 }
 
-// Artifact says that the change is one of an artifact, and of which digest.
+// Artifact returns the digest of the changed artifact, or false for another kind of record.
 func (c *Change) Artifact() (digest string, ok bool) { return strings.CutPrefix(c.Key, artifactPrefix) }
 
-// Snapshot says that the change is one of a VM's snapshot, and of which name.
+// Snapshot returns the name of the changed VM snapshot, or false for another kind of record.
 func (c *Change) Snapshot() (name string, ok bool) { return strings.CutPrefix(c.Key, snapshotPrefix) }
 
-// Value is the record as it is stored, encoded when it is first asked for: what
-// is changed again soon is never encoded at all. It is nil for a deletion.
+// Value returns the encoded record, or nil for a deletion. Encoding is lazy, so a version that is
+// replaced soon is never encoded.
 func (c *Change) Value() []byte {
 	if c.value == nil && c.Record != nil {
 		c.value = logv1.Encode(c.Record)
@@ -85,20 +86,20 @@ func (c *Change) Value() []byte {
 // New returns the state before the first entry.
 func New() *State {
 	return &State{
-		records: btree.NewMap[string, record](0),
-		meta:    &logv1.Meta{},
-		keep:    retention{removals: 1 << 16, eventBytes: 8 << 20, eventAge: 7 * 24 * 3600 * 1e9},
-		track:   true,
+		records:      btree.NewMap[string, record](0),
+		meta:         &logv1.Meta{},
+		retention:    retention{removals: 1 << 16, eventBytes: 8 << 20, eventAge: 7 * 24 * 3600 * 1e9},
+		trackChanges: true,
 	}
 }
 
-// Freeze returns the state as it is now, in constant time. It never changes,
-// and may be read from any goroutine.
+// Freeze returns an immutable copy of the state in constant time. The copy may be read from any
+// goroutine.
 func (s *State) Freeze() *State {
 	c := *s
 	c.records = s.records.Copy()
 	s.idx.copyTo(&c.idx)
-	c.dirty, c.track = nil, false
+	c.dirty, c.trackChanges = nil, false
 	return &c
 }
 
@@ -124,28 +125,28 @@ const (
 )
 
 func vmKey(name string) string         { return vmPrefix + name }
-func nodeKey(id uint64) string         { return nodePrefix + be(id) }
+func nodeKey(id uint64) string         { return nodePrefix + sortKey(id) }
 func historyKey(name string) string    { return historyPrefix + name }
 func artifactKey(digest string) string { return artifactPrefix + digest }
 func eventKey(index uint64, n int) string {
-	return eventPrefix + be(index) + be(uint64(n))[6:]
+	return eventPrefix + sortKey(index) + sortKey(uint64(n))[6:]
 }
 
-// be is a number as eight bytes whose order is the number's.
-func be(n uint64) string {
+// sortKey encodes n as eight big-endian bytes, which sort in numeric order.
+func sortKey(n uint64) string {
 	var b [8]byte
 	binary.BigEndian.PutUint64(b[:], n)
 	return string(b[:])
 }
 
-func get[M proto.Message](s *State, key string) (m M) {
+func getRecord[M proto.Message](s *State, key string) (m M) {
 	if r, ok := s.records.Get(key); ok {
 		return r.msg.(M)
 	}
 	return m
 }
 
-func ascend[M proto.Message](s *State, prefix, after string, f func(M) bool) {
+func ascendRecords[M proto.Message](s *State, prefix, after string, f func(M) bool) {
 	s.records.Ascend(prefix+after, func(k string, r record) bool {
 		if len(k) < len(prefix) || k[:len(prefix)] != prefix {
 			return false
@@ -157,10 +158,10 @@ func ascend[M proto.Message](s *State, prefix, after string, f func(M) bool) {
 	})
 }
 
-// put stores a record, which must not be changed afterwards, and keeps the
-// hash and the indexes true.
-func (s *State) put(key string, m proto.Message) {
-	switch m := m.(type) { // whatever changes says when
+// putRecord stores a record, and updates its revision, the hash and the indexes. The record must not
+// be modified afterwards.
+func (s *State) putRecord(key string, m proto.Message) {
+	switch m := m.(type) {
 	case *logv1.VM:
 		m.Revision = s.meta.GetApplied()
 	case *logv1.Node:
@@ -179,34 +180,33 @@ func (s *State) put(key string, m proto.Message) {
 	if s.hashing {
 		r.hash = recordHash(key, c.Value())
 	}
-	s.store(key, r)
-	if s.track {
+	s.insertRecord(key, r)
+	if s.trackChanges {
 		s.dirty = append(s.dirty, c)
 	}
 }
 
-func (s *State) store(key string, r record) {
+func (s *State) insertRecord(key string, r record) {
 	old, _ := s.records.Set(key, r)
 	s.hash += r.hash - old.hash
-	s.reindex(old.msg, r.msg)
+	s.reindexRecord(old.msg, r.msg)
 }
 
-func (s *State) del(key string) {
+func (s *State) deleteRecord(key string) {
 	old, ok := s.records.Delete(key)
 	if !ok {
 		return
 	}
 	s.hash -= old.hash
-	s.reindex(old.msg, nil)
-	if s.track {
+	s.reindexRecord(old.msg, nil)
+	if s.trackChanges {
 		s.dirty = append(s.dirty, Change{Index: s.meta.GetApplied(), Key: key})
 	}
 }
 
-// Hash is equal for equal states, and (but for chance) only for those. The first
-// time it looks at every record. From then on the state keeps it up, which means
-// that every record is encoded; a frozen one looks at every record each time,
-// unless it was kept when it was frozen.
+// Hash returns a checksum for comparing states. The first call encodes every record. From then on
+// the hash is maintained, at the cost of encoding each change. A state that was frozen before the
+// first call recomputes the hash every time.
 func (s *State) Hash() uint64 {
 	if s.hashing {
 		return s.hash
@@ -215,13 +215,13 @@ func (s *State) Hash() uint64 {
 	s.records.Scan(func(key string, r record) bool {
 		r.hash = recordHash(key, logv1.Encode(r.msg))
 		sum += r.hash
-		if s.track {
+		if s.trackChanges {
 			sums[key] = r
 		}
 		return true
 	})
-	if s.track {
-		// any order: each into its own place
+	if s.trackChanges {
+		// any order: the keys are distinct
 		for key, r := range sums {
 			s.records.Set(key, r)
 		}
@@ -230,30 +230,30 @@ func (s *State) Hash() uint64 {
 	return sum
 }
 
-// recordHash is summed over the records, so that the hash of the state follows
-// each change in constant time.
+// recordHash hashes one record. The state's hash is the sum of these, so a change updates it in
+// constant time.
 func recordHash(key string, b []byte) uint64 {
 	h := uint64(len(key))<<32 ^ uint64(len(b))
 	for i := range len(key) {
-		h = mix(h, uint64(key[i]))
+		h = mixHash(h, uint64(key[i]))
 	}
 	for len(b) >= 8 {
-		h = mix(h, binary.LittleEndian.Uint64(b))
+		h = mixHash(h, binary.LittleEndian.Uint64(b))
 		b = b[8:]
 	}
 	for _, c := range b {
-		h = mix(h, uint64(c))
+		h = mixHash(h, uint64(c))
 	}
-	// Spread every bit over all, for the sum (SplitMix64's finisher).
+	// SplitMix64's finalizer spreads the bits before they are summed.
 	h = (h ^ h>>30) * 0xbf58476d1ce4e5b9
 	h = (h ^ h>>27) * 0x94d049bb133111eb
 	return h ^ h>>31
 }
 
-func mix(h, word uint64) uint64 { return bits.RotateLeft64((h^word)*0x9e3779b97f4a7c15, 29) }
+func mixHash(h, word uint64) uint64 { return bits.RotateLeft64((h^word)*0x9e3779b97f4a7c15, 29) }
 
-// Changes returns what changed since it was last called, oldest first. The next
-// change overwrites it.
+// Changes returns the changes since its last call, oldest first. The slice is valid only until the
+// state changes again.
 func (s *State) Changes() []Change {
 	d := s.dirty
 	s.dirty = s.dirty[:0]

@@ -18,22 +18,22 @@ const (
 )
 
 // Authority returns the cluster's CA, with its private key.
-func (s *State) Authority() *logv1.Authority { return get[*logv1.Authority](s, caKey) }
+func (s *State) Authority() *logv1.Authority { return getRecord[*logv1.Authority](s, caKey) }
 
 // setAuthority replaces the CA. Each token contains the hash of the old one.
 func (s *State) setAuthority(e *entry, op *logv1.SetAuthorityOp) *logv1.Response {
 	if op.GetAuthority() == nil {
 		return refuse(logv1.ErrorCode_ERROR_CODE_INVALID, text.OperationUnknown)
 	}
-	s.put(caKey, op.Authority)
+	s.putRecord(caKey, op.Authority)
 	s.deleteTokens(func(*logv1.Token) bool { return true })
-	s.event(e, "AuthorityReplaced", "", "", text.AuthorityReplaced.With())
+	s.addEvent(e, "AuthorityReplaced", "", "", text.AuthorityReplaced.With())
 	return nil
 }
 
 // token returns the unexpired token with a hash, or nil.
 func (s *State) token(hash string) *logv1.Token {
-	if t := get[*logv1.Token](s, tokenPrefix+hash); hash != "" && t != nil && t.Deadline >= s.meta.LoggedTime {
+	if t := getRecord[*logv1.Token](s, tokenPrefix+hash); hash != "" && t != nil && t.Deadline >= s.meta.LoggedTime {
 		return t
 	}
 	return nil
@@ -41,7 +41,7 @@ func (s *State) token(hash string) *logv1.Token {
 
 // Tokens returns all tokens, in the order of their hashes.
 func (s *State) Tokens() (list []*logv1.Token) {
-	ascend(s, tokenPrefix, "", func(t *logv1.Token) bool {
+	ascendRecords(s, tokenPrefix, "", func(t *logv1.Token) bool {
 		list = append(list, t)
 		return true
 	})
@@ -61,15 +61,15 @@ func (s *State) tokenDue(loggedTime uint64) bool {
 func ValidateToken(op *logv1.CreateTokenOp) *logv1.Error {
 	switch {
 	case op.GetKind() < logv1.TokenKind_TOKEN_KIND_NODE || op.Kind > logv1.TokenKind_TOKEN_KIND_API:
-		return invalid("kind", text.TokenKindInvalid)
+		return invalidField("kind", text.TokenKindInvalid)
 	case op.NodeRole < 0 || op.NodeRole > logv1.NodeRole_NODE_ROLE_HOST:
-		return invalid("node_role", text.TokenKindInvalid)
+		return invalidField("node_role", text.TokenKindInvalid)
 	case op.LifetimeMs < 1000 || op.LifetimeMs > maxTokenLifetimeMs:
-		return invalid("lifetime", text.TokenLifetime)
+		return invalidField("lifetime", text.TokenLifetime)
 	case op.Kind == logv1.TokenKind_TOKEN_KIND_NODE:
 		return nil
 	case !validRole(op.Role):
-		return invalid("role", text.RoleInvalid)
+		return invalidField("role", text.RoleInvalid)
 	}
 	return vmspec.ValidateName(op.Name)
 }
@@ -95,8 +95,8 @@ func (s *State) createToken(e *entry, op *logv1.CreateTokenOp) *logv1.Response {
 	} else {
 		t.Name, t.Role = op.Name, op.Role
 	}
-	s.put(tokenPrefix+t.Hash, t)
-	s.event(e, "TokenCreated", "", "", text.TokenCreated.With(t.Id, strings.ToLower(strings.TrimPrefix(t.Kind.String(), "TOKEN_KIND_"))))
+	s.putRecord(tokenPrefix+t.Hash, t)
+	s.addEvent(e, "TokenCreated", "", "", text.TokenCreated.With(t.Id, strings.ToLower(strings.TrimPrefix(t.Kind.String(), "TOKEN_KIND_"))))
 	return &logv1.Response{Result: &logv1.Response_Token{Token: t}}
 }
 
@@ -105,18 +105,18 @@ func (s *State) deleteToken(e *entry, op *logv1.DeleteTokenOp) *logv1.Response {
 	if len(deleted) == 0 {
 		return refuse(logv1.ErrorCode_ERROR_CODE_NOT_FOUND, text.TokenNotFound, op.GetId())
 	}
-	s.event(e, "TokenRevoked", "", "", text.TokenRevoked.With(op.Id))
+	s.addEvent(e, "TokenRevoked", "", "", text.TokenRevoked.With(op.Id))
 	return &logv1.Response{Result: &logv1.Response_Token{Token: deleted[0]}}
 }
 
 func (s *State) spendToken(c *logv1.Credential) {
-	s.del(tokenPrefix + c.Token)
+	s.deleteRecord(tokenPrefix + c.Token)
 }
 
 func (s *State) deleteTokens(matches func(*logv1.Token) bool) (deleted []*logv1.Token) {
 	for _, t := range s.Tokens() {
 		if matches(t) {
-			s.del(tokenPrefix + t.Hash)
+			s.deleteRecord(tokenPrefix + t.Hash)
 			deleted = append(deleted, t)
 		}
 	}

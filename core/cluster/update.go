@@ -13,16 +13,15 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// A VM's spec is replaced as a whole, and what it was is kept. Its host builds
-// what the new one needs while the VM runs on; that it runs with the new one is
-// something that only the host's report says.
+// An update replaces a VM's whole spec, and keeps the old one in the history. The host builds the
+// new spec while the VM keeps running. Only the host's report shows which spec is running.
 
-// keptGenerations is how many specs a VM can go back.
+// keptGenerations is the number of earlier specs kept for rollbacks.
 const keptGenerations = 5
 
 func (s *State) updateVM(e *entry, op *logv1.UpdateVMOp) *logv1.Response {
 	if op.Merge {
-		whole, resp := s.merge(e, op)
+		whole, resp := s.mergeUpdate(e, op)
 		if resp != nil {
 			return resp
 		}
@@ -31,39 +30,40 @@ func (s *State) updateVM(e *entry, op *logv1.UpdateVMOp) *logv1.Response {
 	if err := vmspec.ValidateVM(op.Name, op.Spec); err != nil {
 		return &logv1.Response{Error: err}
 	}
-	vm, resp := s.updatable(op.Name)
+	vm, resp := s.updatableVM(op.Name)
 	if resp != nil {
 		return resp
 	}
-	if resp := changedSince(vm, op.Uid, op.SpecGeneration); resp != nil {
+	if resp := checkUnchanged(vm, op.Uid, op.SpecGeneration); resp != nil {
 		return resp
 	}
-	if resp := s.leaseTooShort(op.Spec); resp != nil {
+	if resp := s.checkLeaseLength(op.Spec); resp != nil {
 		return resp
 	}
-	spec, resp := s.effective(op.Spec, vm)
+	spec, resp := s.resolveContainer(op.Spec, vm)
 	if resp != nil {
 		return resp
 	}
-	if resp := s.missingImage(spec); resp != nil {
+	if resp := s.checkImages(spec); resp != nil {
 		return resp
 	}
-	next := &logv1.Generation{Spec: s.complete(spec), Pins: vm.Pins, Runner: vm.Runner}
+	next := &logv1.Generation{Spec: s.withDefaults(spec), Pins: vm.Pins, Runner: vm.Runner}
 	if !sameBuild(vm.Spec, next.Spec) {
 		next.Pins, next.Runner = s.pinsFor(next.Spec), nil
 	}
-	if err := keepsDisks(vm.Spec, next.Spec); err != nil {
+	if err := checkDisksKept(vm.Spec, next.Spec); err != nil {
 		return &logv1.Response{Error: err}
 	}
 	next.WrittenSpec = op.Spec
-	return s.regenerate(e, vm, next, change{
+	return s.replaceSpec(e, vm, next, change{
 		validateOnly: op.ValidateOnly, event: "VMUpdated",
 		restart: op.Restart || next.Spec.OnUpdate == logv1.OnUpdate_ON_UPDATE_RESTART,
 	})
 }
 
-// changedSince refuses to change what is not any more what somebody has read.
-func changedSince(vm *logv1.VM, uid string, generation uint32) *logv1.Response {
+// checkUnchanged returns a refusal if the VM no longer has the uid or spec generation that the
+// client read. Zero values are not checked.
+func checkUnchanged(vm *logv1.VM, uid string, generation uint32) *logv1.Response {
 	why := ""
 	switch {
 	case uid != "" && uid != vm.Uid:
@@ -77,7 +77,7 @@ func changedSince(vm *logv1.VM, uid string, generation uint32) *logv1.Response {
 }
 
 func (s *State) rollbackVM(e *entry, op *logv1.RollbackVMOp) *logv1.Response {
-	vm, resp := s.updatable(op.Name)
+	vm, resp := s.updatableVM(op.Name)
 	if resp != nil {
 		return resp
 	}
@@ -95,15 +95,15 @@ func (s *State) rollbackVM(e *entry, op *logv1.RollbackVMOp) *logv1.Response {
 		}
 		next = history[i]
 	}
-	if err := shrinksNoDisk(vm.Spec, next.Spec); err != nil {
+	if err := checkNoDiskShrinks(vm.Spec, next.Spec); err != nil {
 		return &logv1.Response{Error: err}
 	}
 	next = withAddedDisks(next, vm)
-	return s.regenerate(e, vm, next, change{event: "VMRolledBack", restart: op.Restart || next.Spec.OnUpdate == logv1.OnUpdate_ON_UPDATE_RESTART})
+	return s.replaceSpec(e, vm, next, change{event: "VMRolledBack", restart: op.Restart || next.Spec.OnUpdate == logv1.OnUpdate_ON_UPDATE_RESTART})
 }
 
 func (s *State) buildVM(e *entry, op *logv1.BuildVMOp) *logv1.Response {
-	vm, resp := s.updatable(op.Name)
+	vm, resp := s.updatableVM(op.Name)
 	if resp != nil {
 		return resp
 	}
@@ -122,18 +122,18 @@ func (s *State) buildVM(e *entry, op *logv1.BuildVMOp) *logv1.Response {
 	}
 	if !op.Refresh {
 		vm = clone(vm)
-		s.prepare(e, vm)
-		s.put(vmKey(vm.Name), vm)
+		s.choosePrebuildHosts(e, vm)
+		s.putRecord(vmKey(vm.Name), vm)
 		return vmResponse(vm)
 	}
 	if vm.Spec.GetFlake().GetClosure() != nil {
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.ClosureNotRebuilt, op.Name)
 	}
 	next := &logv1.Generation{Spec: vm.Spec, WrittenSpec: vm.WrittenSpec, Pins: s.pinsFor(vm.Spec)}
-	return s.regenerate(e, vm, next, change{event: "VMRefreshed", fresh: true, restart: op.Restart || vm.Spec.OnUpdate == logv1.OnUpdate_ON_UPDATE_RESTART})
+	return s.replaceSpec(e, vm, next, change{event: "VMRefreshed", fresh: true, restart: op.Restart || vm.Spec.OnUpdate == logv1.OnUpdate_ON_UPDATE_RESTART})
 }
 
-func (s *State) updatable(name string) (*logv1.VM, *logv1.Response) {
+func (s *State) updatableVM(name string) (*logv1.VM, *logv1.Response) {
 	vm := s.VM(name)
 	if vm == nil {
 		return nil, noVM(name)
@@ -144,29 +144,30 @@ func (s *State) updatable(name string) (*logv1.VM, *logv1.Response) {
 	if vm.Deleting {
 		return nil, refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.VMDeleting, name)
 	}
-	return vm, s.busyMoving(vm, "changed")
+	return vm, s.refuseIfMoving(vm, "changed")
 }
 
-// change is how a VM gets another spec.
+// change holds the options of replaceSpec.
 type change struct {
 	event                        string
 	validateOnly, fresh, restart bool
 }
 
-// regenerate makes a spec the VM's, and remembers the one that it had.
-func (s *State) regenerate(e *entry, old *logv1.VM, next *logv1.Generation, c change) *logv1.Response {
+// replaceSpec makes next the VM's new generation, and moves the old spec to the history. An
+// identical spec creates no generation, unless c.fresh is set.
+func (s *State) replaceSpec(e *entry, old *logv1.VM, next *logv1.Generation, c change) *logv1.Response {
 	vm := clone(old)
 	vm.WrittenSpec = next.WrittenSpec
 	if !c.fresh && proto.Equal(old.Spec, next.Spec) && proto.Equal(old.Pins, next.Pins) {
-		if !c.validateOnly && !proto.Equal(WrittenSpec(old), WrittenSpec(vm)) { // it says what was a default
+		if !c.validateOnly && !proto.Equal(WrittenSpec(old), WrittenSpec(vm)) { // only the written form differs, as with an explicit default
 			old = copyVM(vm)
-			s.put(vmKey(old.Name), old)
+			s.putRecord(vmKey(old.Name), old)
 		}
 		if pending := old.GetStatus().GetSpecGeneration() != old.SpecGeneration; c.validateOnly || !c.restart || !pending {
 			return vmResponse(old)
 		}
 		vm.RestartWhenBuilt = true
-		s.assign(e, vm, clone(s.Node(vm.GetPlacement().GetNodeId())))
+		s.putAssignment(e, vm, clone(s.Node(vm.GetPlacement().GetNodeId())))
 		return vmResponse(vm)
 	}
 	node := s.Node(old.GetPlacement().GetNodeId())
@@ -177,18 +178,18 @@ func (s *State) regenerate(e *entry, old *logv1.VM, next *logv1.Generation, c ch
 		if old.Placement.Leaving && vmspec.WaitsForHost(next.Spec) {
 			return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.WaitWhileLeaving, old.Name, node.Name)
 		}
-		if resp := s.noRoom(old, node, next.Spec); resp != nil {
+		if resp := s.checkUpdateFits(old, node, next.Spec); resp != nil {
 			return resp
 		}
 	}
 	vm.Spec, vm.Pins, vm.Runner, vm.Fresh, vm.RestartWhenBuilt = next.Spec, next.Pins, next.Runner, c.fresh, c.restart
 	vm.SpecGeneration = old.SpecGeneration + 1
 	vm.SpecRevision = e.index
-	relabel(e, vm, old.Spec.GetLabels())
-	if resp := s.attach(vm); resp != nil {
+	syncSpecLabels(e, vm, old.Spec.GetLabels())
+	if resp := s.attachInterfaces(vm); resp != nil {
 		return resp
 	}
-	if resp := s.mount(vm); resp != nil {
+	if resp := s.holdVolumes(vm); resp != nil {
 		return resp
 	}
 	s.recordDisks(e, vm)
@@ -199,61 +200,61 @@ func (s *State) regenerate(e *entry, old *logv1.VM, next *logv1.Generation, c ch
 		return g.SpecGeneration == next.SpecGeneration && next.SpecGeneration != 0
 	})
 	history = append(history, &logv1.Generation{
-		SpecGeneration: old.SpecGeneration, Spec: old.Spec, Pins: old.Pins, Runner: old.Runner, CreateTime: e.time(), WrittenSpec: old.WrittenSpec,
+		SpecGeneration: old.SpecGeneration, Spec: old.Spec, Pins: old.Pins, Runner: old.Runner, CreateTime: e.wallTime(), WrittenSpec: old.WrittenSpec,
 	})
-	s.refer(e, inputs(vm.Spec, vm.Pins), +1)
+	s.addReferences(e, inputArtifacts(vm.Spec, vm.Pins), +1)
 	s.setHistory(e, vm.Name, history[max(0, len(history)-keptGenerations):])
-	s.refer(e, inputs(old.Spec, old.Pins), -1)
-	s.event(e, c.event, vm.Name, node.GetName(), text.SpecGeneration.With(vm.SpecGeneration))
+	s.addReferences(e, inputArtifacts(old.Spec, old.Pins), -1)
+	s.addEvent(e, c.event, vm.Name, node.GetName(), text.SpecGeneration.With(vm.SpecGeneration))
 	if node == nil {
-		s.prepare(e, vm) // it may wait for long, and hosts hold what it is no more
+		s.choosePrebuildHosts(e, vm) // the VM may stay unplaced for long, and prebuilt runners are outdated now
 		if vm.Run {
-			s.place(e, vm)
+			s.placeVM(e, vm)
 		} else {
-			s.put(vmKey(vm.Name), vm)
+			s.putRecord(vmKey(vm.Name), vm)
 		}
 		return vmResponse(vm)
 	}
 	n := clone(node)
-	s.hold(n, vm.Placement, -1)
-	s.reaccount(vm, old.Placement)
-	s.hold(n, vm.Placement, +1)
+	s.accountPlacement(n, vm.Placement, -1)
+	s.resizePlacement(vm, old.Placement)
+	s.accountPlacement(n, vm.Placement, +1)
 	s.bindVolumes(e, vm, n)
-	s.target(vm, vm.Placement, n)
-	s.prepare(e, vm)
-	s.assign(e, vm, n)
-	s.freed()
+	s.setTargetLease(vm, vm.Placement, n)
+	s.choosePrebuildHosts(e, vm)
+	s.putAssignment(e, vm, n)
+	s.retryPending()
 	return vmResponse(vm)
 }
 
-// reaccount makes a placement hold what the spec needs, and at least what a
-// running older one does.
-func (s *State) reaccount(vm *logv1.VM, atLeast *logv1.Placement) {
-	n, p := s.need(vm.Spec), vm.Placement
+// resizePlacement sets the resources of the VM's placement to those of its spec. While an older spec
+// may be running, atLeast is the placement to cover too.
+func (s *State) resizePlacement(vm *logv1.VM, atLeast *logv1.Placement) {
+	n, p := s.specNeed(vm.Spec), vm.Placement
 	p.Vcpus = max(vm.Spec.Vcpus, atLeast.GetVcpus())
 	p.MemoryMib = max(n.MemoryMiB, atLeast.GetMemoryMib())
 	if atLeast == nil {
 		n.DiskMiB = min(n.DiskMiB, p.DiskMib) // the overcommit of layers may have been lowered since
 	}
 	p.DiskMib = max(n.DiskMiB, atLeast.GetDiskMib())
-	if p.Devices = devicesFor(vm); atLeast != nil {
-		p.Devices = s.giveDevices(vm.Spec, s.Node(p.NodeId), atLeast.Devices)
+	if p.Devices = devicesForSpec(vm); atLeast != nil {
+		p.Devices = s.allocateDevices(vm.Spec, s.Node(p.NodeId), atLeast.Devices)
 	}
-	p.Ports = bothPorts(hostPorts(vm.Spec), atLeast.GetPorts())
+	p.Ports = unionPorts(hostPorts(vm.Spec), atLeast.GetPorts())
 }
 
-// noRoom refuses a spec that the VM's host cannot take in the old one's place.
-func (s *State) noRoom(vm *logv1.VM, node *logv1.Node, spec *logv1.VMSpec) *logv1.Response {
-	h := scheduleHost(node, s.overcommit())
+// checkUpdateFits returns a refusal if spec would not fit on the VM's host in place of the old one.
+func (s *State) checkUpdateFits(vm *logv1.VM, node *logv1.Node, spec *logv1.VMSpec) *logv1.Response {
+	h := scheduleHost(node, s.vcpuOvercommit())
 	p := vm.Placement
 	h.Used.MilliCPU -= uint64(p.Vcpus) * 1000
 	h.Used.MemoryMiB -= p.MemoryMib
 	h.Used.DiskMiB -= p.DiskMib
-	h.Away, h.Cordoned, h.Suspect = false, false, false // it is there already
+	h.Away, h.Cordoned, h.Suspect = false, false, false // these only prevent new placements
 	var why []string
-	n := s.need(spec)
-	s.withVolumes(&n, spec)
-	s.lookAt(h, n, vm.Uid)
+	n := s.specNeed(spec)
+	s.addVolumeNeeds(&n, spec)
+	s.fillPortsAndDevices(h, n, vm.Uid)
 	for _, o := range schedule.Obstacles(nil, h, n) {
 		why = append(why, o.Text())
 	}
@@ -263,7 +264,7 @@ func (s *State) noRoom(vm *logv1.VM, node *logv1.Node, spec *logv1.VMSpec) *logv
 	return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.UpdateDoesNotFit, node.Name, vm.Name, strings.Join(why, ", "))
 }
 
-// sameBuild says whether two specs give the same thing to run.
+// sameBuild reports whether two specs agree in all fields that affect the build.
 func sameBuild(a, b *logv1.VMSpec) bool {
 	built := func(s *logv1.VMSpec) *logv1.VMSpec {
 		return &logv1.VMSpec{Hypervisor: s.Hypervisor, Vcpus: s.Vcpus, MemoryMib: s.MemoryMib, Source: s.Source, Networks: s.Networks, Devices: s.Devices, Shares: s.Shares}
@@ -271,11 +272,11 @@ func sameBuild(a, b *logv1.VMSpec) bool {
 	return proto.Equal(built(a), built(b))
 }
 
-// keepsDisks refuses an update that would need another disk than the one that
-// is there: a disk is made once, and then only grows.
-func keepsDisks(old, next *logv1.VMSpec) *logv1.Error {
+// checkDisksKept rejects an update that changes the kind of VM, or removes or replaces a disk. A
+// disk is created once, and can only grow.
+func checkDisksKept(old, next *logv1.VMSpec) *logv1.Error {
 	if fmt.Sprintf("%T", old.Source) != fmt.Sprintf("%T", next.Source) {
-		return invalid("spec", text.KindChanged)
+		return invalidField("spec", text.KindChanged)
 	}
 	for _, d := range old.GetImage().GetDisks() {
 		i := slices.IndexFunc(next.GetImage().GetDisks(), func(n *logv1.Disk) bool { return n.Name == d.Name })
@@ -285,10 +286,10 @@ func keepsDisks(old, next *logv1.VMSpec) *logv1.Error {
 			same.SizeMib, same.Limit = d.SizeMib, d.Limit
 		}
 		if !proto.Equal(d, same) {
-			return invalid("spec.image.disks", text.DiskChanged, d.Name)
+			return invalidField("spec.image.disks", text.DiskChanged, d.Name)
 		}
 	}
-	if err := shrinksNoDisk(old, next); err != nil {
+	if err := checkNoDiskShrinks(old, next); err != nil {
 		return err
 	}
 	sizes := map[string]uint64{}
@@ -297,7 +298,7 @@ func keepsDisks(old, next *logv1.VMSpec) *logv1.Error {
 	}
 	for i, v := range next.GetNixos().GetVolumes() {
 		if size, ok := sizes[vmspec.ImageOf(v)]; ok && size != v.GetRoot().GetSizeMib()+v.GetData().GetSizeMib() {
-			return invalid(fmt.Sprintf("spec.nixos.volumes[%d]", i), text.NixVolumeChanged, vmspec.ImageOf(v), size)
+			return invalidField(fmt.Sprintf("spec.nixos.volumes[%d]", i), text.NixVolumeChanged, vmspec.ImageOf(v), size)
 		}
 	}
 	return nil
@@ -315,20 +316,19 @@ func withAddedDisks(g *logv1.Generation, vm *logv1.VM) *logv1.Generation {
 			g = clone(had)
 		}
 		g.Spec.GetImage().Disks = append(g.Spec.GetImage().Disks, d)
-		if w := g.WrittenSpec.GetImage(); w != nil { // a later change of some fields is made to this one
+		if w := g.WrittenSpec.GetImage(); w != nil { // partial updates start from the written spec
 			w.Disks = append(w.Disks, d)
 		}
 	}
 	return g
 }
 
-// shrinksNoDisk refuses a spec with a smaller disk than the one that is there, or may
-// be by now.
-func shrinksNoDisk(old, next *logv1.VMSpec) *logv1.Error {
+// checkNoDiskShrinks rejects a spec in which a disk is smaller than in old.
+func checkNoDiskShrinks(old, next *logv1.VMSpec) *logv1.Error {
 	for i, n := range next.GetImage().GetDisks() {
 		for _, d := range old.GetImage().GetDisks() {
 			if n.Name == d.Name && n.SizeMib < d.SizeMib {
-				return invalid(fmt.Sprintf("spec.image.disks[%d].size_mib", i), text.DiskShrinks, d.Name, d.SizeMib, n.SizeMib)
+				return invalidField(fmt.Sprintf("spec.image.disks[%d].size_mib", i), text.DiskShrinks, d.Name, d.SizeMib, n.SizeMib)
 			}
 		}
 	}
@@ -337,27 +337,28 @@ func shrinksNoDisk(old, next *logv1.VMSpec) *logv1.Error {
 
 // History returns the specs that a VM had before, the newest last.
 func (s *State) History(name string) []*logv1.Generation {
-	return get[*logv1.History](s, historyKey(name)).GetGenerations()
+	return getRecord[*logv1.History](s, historyKey(name)).GetGenerations()
 }
 
 func (s *State) setHistory(e *entry, name string, list []*logv1.Generation) {
 	before := s.History(name)
 	for _, g := range list {
-		s.refer(e, inputs(g.Spec, g.Pins), +1)
+		s.addReferences(e, inputArtifacts(g.Spec, g.Pins), +1)
 	}
 	if len(list) > 0 {
-		s.put(historyKey(name), &logv1.History{Vm: name, Generations: list})
+		s.putRecord(historyKey(name), &logv1.History{Vm: name, Generations: list})
 	} else if len(before) > 0 {
-		s.del(historyKey(name))
+		s.deleteRecord(historyKey(name))
 	}
 	for _, g := range before {
-		s.refer(e, inputs(g.Spec, g.Pins), -1)
+		s.addReferences(e, inputArtifacts(g.Spec, g.Pins), -1)
 	}
 }
 
-// fallback is the newest spec before this one that was built, while this one is
-// not. One that has run where it is placed was, even if nobody has said so yet.
-func (s *State) fallback(vm *logv1.VM) *logv1.Generation {
+// fallbackGeneration returns the newest earlier generation with a runner while the current Nix spec
+// is not built, and otherwise nil. A spec that has run on the VM's host counts as built, even before
+// its runner is recorded.
+func (s *State) fallbackGeneration(vm *logv1.VM) *logv1.Generation {
 	if vm.Runner != nil || !vmspec.NixBuilt(vm.Spec) || vm.Placement != nil && vm.GetStatus().GetSpecGeneration() == vm.SpecGeneration {
 		return nil
 	}

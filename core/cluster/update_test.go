@@ -12,16 +12,16 @@ import (
 
 const lock1, lock2 = "1111111111111111111111111111111111111111111111111111111111111111", "2222222222222222222222222222222222222222222222222222222222222222"
 
-// newFleet is three hosts that can build, and two lock files.
+// newFleet returns a cluster with three hosts that have Nix, and two lock files.
 func newFleet(t *testing.T) *driver {
 	d := newDriver()
 	for _, name := range []string{"n2", "n3"} {
-		d.request(&logv1.Command{Op: &logv1.Command_AddNode{AddNode: &logv1.AddNodeOp{Name: name, Address: name + ":1", Host: true, Level: 1}}})
+		d.sendRequest(&logv1.Command{Op: &logv1.Command_AddNode{AddNode: &logv1.AddNodeOp{Name: name, Address: name + ":1", Host: true, Level: 1}}})
 	}
 	d.Nodes(func(n *logv1.Node) bool {
-		f := facts()
+		f := defaultFacts()
 		f.Nix = true
-		d.apply(&logv1.Command{Op: &logv1.Command_HostBoot{HostBoot: &logv1.HostBootOp{NodeId: n.Id, BootId: "b", Facts: f}}})
+		d.applyNext(&logv1.Command{Op: &logv1.Command_HostBoot{HostBoot: &logv1.HostBootOp{NodeId: n.Id, BootId: "b", Facts: f}}})
 		return true
 	})
 	for _, digest := range []string{lock1, lock2} {
@@ -32,16 +32,16 @@ func newFleet(t *testing.T) *driver {
 
 func (d *driver) must(t *testing.T, cmd *logv1.Command) *logv1.VM {
 	t.Helper()
-	r := d.request(cmd)
+	r := d.sendRequest(cmd)
 	if r.Error != nil {
 		t.Fatal(r.Error.Message)
 	}
 	return r.GetVm()
 }
 
-func (d *driver) refused(t *testing.T, cmd *logv1.Command, words string) {
+func (d *driver) mustRefuse(t *testing.T, cmd *logv1.Command, words string) {
 	t.Helper()
-	r := d.request(cmd)
+	r := d.sendRequest(cmd)
 	if !strings.Contains(r.GetError().GetMessage(), words) {
 		t.Fatalf("answered %v, not a refusal with %q", r, words)
 	}
@@ -71,19 +71,18 @@ func pinsCmd(digest string) *logv1.Command {
 	}}}}
 }
 
-// built reports the newest spec as built and running.
-func (d *driver) built(vm *logv1.VM, path string) *logv1.VM {
-	o := seen(vm, logv1.Phase_PHASE_RUNNING)
+// reportBuilt reports the newest spec as built and running.
+func (d *driver) reportBuilt(vm *logv1.VM, path string) *logv1.VM {
+	o := observationOf(vm, logv1.Phase_PHASE_RUNNING)
 	o.SpecGeneration, o.BuiltGeneration = vm.SpecGeneration, vm.SpecGeneration
 	o.Runner = &logv1.Runner{StorePath: path, ClosureBytes: 7, Hypervisor: logv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR}
-	d.report(vm.Placement.NodeId, o)
+	d.sendReport(vm.Placement.NodeId, o)
 	return d.VM(vm.Name)
 }
 
-func (d *driver) references(digest string) uint32 { return d.Artifact(digest).References }
+func (d *driver) referenceCount(digest string) uint32 { return d.Artifact(digest).References }
 
-// Who knows that a runner was built need not build it: not the next start, not
-// the host after this one.
+// The next host fetches a recorded runner instead of building it again.
 func TestRunnerIsRecordedAndMoves(t *testing.T) {
 	d := newFleet(t)
 	d.must(t, pinsCmd(lock1))
@@ -91,13 +90,13 @@ func TestRunnerIsRecordedAndMoves(t *testing.T) {
 	if vm.Pins.GetLock().GetDigest() != lock1 || vm.SpecGeneration != 1 {
 		t.Fatal(vm)
 	}
-	vm = d.built(vm, "/nix/store/a")
+	vm = d.reportBuilt(vm, "/nix/store/a")
 	home := vm.Placement.NodeId
 	if vm.Runner.GetStorePath() != "/nix/store/a" || len(vm.Runner.Nodes) != 1 || vm.Runner.Nodes[0] != home {
 		t.Fatal(vm.Runner)
 	}
 	n := d.Node(home)
-	d.apply(&logv1.Command{Op: &logv1.Command_Fence{Fence: &logv1.FenceOp{WaitedNs: math.MaxInt64, NodeId: home, Epoch: n.Host.Epoch, Term: d.term}}})
+	d.applyNext(&logv1.Command{Op: &logv1.Command_Fence{Fence: &logv1.FenceOp{WaitedNs: math.MaxInt64, NodeId: home, Epoch: n.Host.Epoch, Term: d.term}}})
 	vm = d.VM("web")
 	if vm.Placement == nil || vm.Placement.NodeId == home {
 		t.Fatal("it was not placed again", vm)
@@ -107,13 +106,13 @@ func TestRunnerIsRecordedAndMoves(t *testing.T) {
 		t.Fatal("the new host is not told where the runner is", a)
 	}
 	// The host that comes back after another loss is preferred: it has the runner.
-	vm = d.built(vm, "/nix/store/a")
+	vm = d.reportBuilt(vm, "/nix/store/a")
 	second := vm.Placement.NodeId
-	d.boot(home)
-	f := facts()
+	d.bootHost(home)
+	f := defaultFacts()
 	f.Nix = true
-	d.apply(&logv1.Command{Op: &logv1.Command_HostReport{HostReport: &logv1.HostReportOp{NodeId: home, BootId: "b", Epoch: d.Node(home).Host.Epoch, Facts: f}}})
-	d.apply(&logv1.Command{Op: &logv1.Command_Fence{Fence: &logv1.FenceOp{WaitedNs: math.MaxInt64, NodeId: second, Epoch: d.Node(second).Host.Epoch, Term: d.term}}})
+	d.applyNext(&logv1.Command{Op: &logv1.Command_HostReport{HostReport: &logv1.HostReportOp{NodeId: home, BootId: "b", Epoch: d.Node(home).Host.Epoch, Facts: f}}})
+	d.applyNext(&logv1.Command{Op: &logv1.Command_Fence{Fence: &logv1.FenceOp{WaitedNs: math.MaxInt64, NodeId: second, Epoch: d.Node(second).Host.Epoch, Term: d.term}}})
 	if got := d.VM("web").GetPlacement().GetNodeId(); got != home {
 		t.Errorf("placed on node %d, and node %d has the runner", got, home)
 	}
@@ -122,13 +121,13 @@ func TestRunnerIsRecordedAndMoves(t *testing.T) {
 func TestUpdateAndRollback(t *testing.T) {
 	d := newFleet(t)
 	d.must(t, pinsCmd(lock1))
-	vm := d.built(d.must(t, createCmd("web", inlineSpec("{ a = 1; }", 500))), "/nix/store/a")
+	vm := d.reportBuilt(d.must(t, createCmd("web", inlineSpec("{ a = 1; }", 500))), "/nix/store/a")
 	d.must(t, pinsCmd(lock2))
 	if vm.Pins.Lock.Digest != lock1 {
 		t.Fatal("new pins changed a VM that is there")
 	}
 
-	// What does not change what is built keeps the runner, and the pins.
+	// An update that does not affect the build keeps the runner and the pins.
 	labelled := clone(vm.Spec)
 	labelled.Labels = map[string]string{"a": "b"}
 	vm = d.must(t, updateCmd("web", labelled))
@@ -145,25 +144,25 @@ func TestUpdateAndRollback(t *testing.T) {
 	if f := list[0].Fallback; f.GetSpecGeneration() != 2 || f.Runner.GetStorePath() != "/nix/store/a" {
 		t.Fatal("there is nothing to fall back on", list[0])
 	}
-	if d.references(lock1) != 2 || d.references(lock2) != 2 { // two generations; this one and the pins
-		t.Fatal(d.references(lock1), d.references(lock2))
+	if d.referenceCount(lock1) != 2 || d.referenceCount(lock2) != 2 { // lock1: two old generations; lock2: the current spec and the pins
+		t.Fatal(d.referenceCount(lock1), d.referenceCount(lock2))
 	}
-	d.built(vm, "/nix/store/b")
+	d.reportBuilt(vm, "/nix/store/b")
 
-	// Smaller again: what runs counts until the new one does.
+	// After a rollback to a smaller spec, the larger reservation stays until that spec runs.
 	vm = d.must(t, rollbackCmd("web", 0))
 	node = d.Node(vm.Placement.NodeId)
 	if vm.SpecGeneration != 4 || vm.Runner.GetStorePath() != "/nix/store/a" || vm.Spec.Labels["a"] != "b" || node.Host.Allocated.MemoryMib != 1000 {
 		t.Fatal(vm, node)
 	}
-	vm = d.built(vm, "/nix/store/a")
+	vm = d.reportBuilt(vm, "/nix/store/a")
 	if m := d.Node(vm.Placement.NodeId).Host.Allocated.MemoryMib; m != 500 || vm.Placement.MemoryMib != 500 {
 		t.Fatal("the memory of the spec before is still held:", m)
 	}
 	if h := d.History("web"); len(h) != 2 || h[0].SpecGeneration != 1 || h[1].SpecGeneration != 3 {
 		t.Fatal(h)
 	}
-	d.refused(t, rollbackCmd("web", 2), "spec generation 2 of the VM web does not exist")
+	d.mustRefuse(t, rollbackCmd("web", 2), "spec generation 2 of the VM web does not exist")
 
 	for range 9 {
 		vm = d.must(t, rollbackCmd("web", 0))
@@ -175,40 +174,40 @@ func TestUpdateAndRollback(t *testing.T) {
 		t.Fatal(len(h))
 	}
 	d.must(t, &logv1.Command{Op: &logv1.Command_DeleteVm{DeleteVm: &logv1.DeleteVMOp{Name: "web"}}})
-	o := seen(d.VM("web"), 0)
+	o := observationOf(d.VM("web"), 0)
 	o.Removed = true
-	d.report(vm.Placement.NodeId, o)
-	if d.VM("web") != nil || len(d.History("web")) != 0 || d.references(lock1) != 0 || d.references(lock2) != 1 {
-		t.Fatal("a deleted VM left something", d.references(lock1), d.references(lock2))
+	d.sendReport(vm.Placement.NodeId, o)
+	if d.VM("web") != nil || len(d.History("web")) != 0 || d.referenceCount(lock1) != 0 || d.referenceCount(lock2) != 1 {
+		t.Fatal("a deleted VM left something", d.referenceCount(lock1), d.referenceCount(lock2))
 	}
 }
 
-func TestUpdateRefuses(t *testing.T) {
+func TestInvalidUpdateChangesNothing(t *testing.T) {
 	d := newFleet(t)
-	d.refused(t, updateCmd("web", inlineSpec("{ }", 500)), "found no VM")
+	d.mustRefuse(t, updateCmd("web", inlineSpec("{ }", 500)), "found no VM")
 	spec := inlineSpec("{ }", 500)
 	spec.GetNixos().Volumes = []*logv1.Volume{{Kind: &logv1.Volume_Root{Root: &logv1.RootVolume{SizeMib: 100}}}}
 	d.must(t, createCmd("web", spec))
 	before := proto.Clone(d.VM("web"))
 	larger := clone(spec)
 	larger.GetNixos().Volumes[0].GetRoot().SizeMib = 200
-	d.refused(t, updateCmd("web", larger), "can't be changed")
-	d.refused(t, updateCmd("web", createOp("web", 100, 1).GetCreateVm().Spec), "can't change the kind")
-	d.refused(t, updateCmd("web", inlineSpec("{ }", 5000)), "2048 MiB of free memory, and 5000 are needed")
-	d.refused(t, rollbackCmd("web", 0), "has no earlier spec")
-	d.refused(t, pinsCmd(strings.Repeat("3", 64)), "does not have the file")
+	d.mustRefuse(t, updateCmd("web", larger), "can't be changed")
+	d.mustRefuse(t, updateCmd("web", createOp("web", 100, 1).GetCreateVm().Spec), "can't change the kind")
+	d.mustRefuse(t, updateCmd("web", inlineSpec("{ }", 5000)), "2048 MiB of free memory, and 5000 are needed")
+	d.mustRefuse(t, rollbackCmd("web", 0), "has no earlier spec")
+	d.mustRefuse(t, pinsCmd(strings.Repeat("3", 64)), "does not have the file")
 	if !proto.Equal(before, d.VM("web")) {
 		t.Fatal("a refusal changed the VM")
 	}
 	d.must(t, createOp("p", 100, 1))
-	d.refused(t, &logv1.Command{Op: &logv1.Command_BuildVm{BuildVm: &logv1.BuildVMOp{Name: "p"}}}, "is not built by Nix")
+	d.mustRefuse(t, &logv1.Command{Op: &logv1.Command_BuildVm{BuildVm: &logv1.BuildVMOp{Name: "p"}}}, "is not built by Nix")
 }
 
-func TestPrebuild(t *testing.T) {
+func TestPrebuildPreparesOtherHosts(t *testing.T) {
 	d := newFleet(t)
 	spec := inlineSpec("{ }", 100)
 	spec.Prebuild = 5
-	vm := d.built(d.must(t, createCmd("web", spec)), "/nix/store/a")
+	vm := d.reportBuilt(d.must(t, createCmd("web", spec)), "/nix/store/a")
 	if len(vm.PreparedNodes) != 2 {
 		t.Fatal("two other hosts could hold it ready", vm.PreparedNodes)
 	}
@@ -222,7 +221,7 @@ func TestPrebuild(t *testing.T) {
 			t.Fatal("it is news")
 		}
 		n := d.Node(id)
-		d.apply(&logv1.Command{Op: &logv1.Command_HostReport{HostReport: &logv1.HostReportOp{NodeId: id, BootId: n.Host.BootId, Epoch: n.Host.Epoch, Prepared: held}}})
+		d.applyNext(&logv1.Command{Op: &logv1.Command_HostReport{HostReport: &logv1.HostReportOp{NodeId: id, BootId: n.Host.BootId, Epoch: n.Host.Epoch, Prepared: held}}})
 		if len(d.Unrecorded(id, held)) != 0 {
 			t.Fatal("it was recorded")
 		}
@@ -236,23 +235,22 @@ func TestPrebuild(t *testing.T) {
 	if len(vm.PreparedNodes) != 0 || len(d.Preparations(ready[0])) != 0 || d.Node(ready[0]).Host.PrepareRevision != d.Revision() {
 		t.Fatal("they still hold it", vm)
 	}
-	// Built anew from what is newest now.
+	// A refresh builds again with the current pins.
 	vm = d.must(t, &logv1.Command{Op: &logv1.Command_BuildVm{BuildVm: &logv1.BuildVMOp{Name: "web", Refresh: true}}})
 	if !vm.Fresh || vm.Runner != nil || vm.SpecGeneration != 2 {
 		t.Fatal(vm)
 	}
-	if vm = d.built(vm, "/nix/store/b"); vm.Fresh {
+	if vm = d.reportBuilt(vm, "/nix/store/b"); vm.Fresh {
 		t.Fatal("it would be built again on the next host")
 	}
 }
 
-// What hosts hold ready for a VM that is stopped, has no host and gets another
-// spec is let go of then, not when it is built again.
-func TestAnUpdateEndsWhatIsPrepared(t *testing.T) {
+// Updating a stopped, unplaced VM releases its prebuilt runners immediately, not at the next build.
+func TestUpdateReleasesPrebuiltRunners(t *testing.T) {
 	d := newFleet(t)
 	spec := inlineSpec("{ }", 100)
 	spec.Prebuild = 1
-	vm := d.built(d.must(t, createCmd("web", spec)), "/nix/store/a")
+	vm := d.reportBuilt(d.must(t, createCmd("web", spec)), "/nix/store/a")
 	ready := vm.PreparedNodes[0]
 	d.must(t, &logv1.Command{Op: &logv1.Command_Power{Power: &logv1.PowerOp{Name: "web"}}})
 	d.fenceHost(vm.Placement.NodeId, false)
@@ -267,8 +265,8 @@ func TestAnUpdateEndsWhatIsPrepared(t *testing.T) {
 	}
 }
 
-// Two people change what both have read: the second is told, and overwrites nothing.
-func TestAnUpdateOfWhatHasChanged(t *testing.T) {
+// Two clients update the same generation. The second is refused, and overwrites nothing.
+func TestStaleUpdateIsRefused(t *testing.T) {
 	d := newFleet(t)
 	vm := d.must(t, createCmd("web", inlineSpec("{ }", 100)))
 	change := func(memory uint64, uid string, generation uint32) *logv1.Command {
@@ -277,8 +275,8 @@ func TestAnUpdateOfWhatHasChanged(t *testing.T) {
 		return cmd
 	}
 	d.must(t, change(200, vm.Uid, vm.SpecGeneration))
-	d.refused(t, change(300, vm.Uid, vm.SpecGeneration), "has spec generation 2 now")
-	d.refused(t, change(300, "1-999", 0), "was deleted and created again")
+	d.mustRefuse(t, change(300, vm.Uid, vm.SpecGeneration), "has spec generation 2 now")
+	d.mustRefuse(t, change(300, "1-999", 0), "was deleted and created again")
 	if m := d.VM("web").Spec.MemoryMib; m != 200 {
 		t.Fatal("it was overwritten:", m)
 	}
@@ -289,7 +287,7 @@ func TestUpdateCanLimitADisk(t *testing.T) {
 	disk := func(l *logv1.DiskLimit) *logv1.VMSpec {
 		return &logv1.VMSpec{Source: &logv1.VMSpec_Image{Image: &logv1.Image{Disks: []*logv1.Disk{{Name: "a", SizeMib: 1, Limit: l}}}}}
 	}
-	if err := keepsDisks(disk(nil), disk(&logv1.DiskLimit{OpsPerSecond: 9})); err != nil {
+	if err := checkDisksKept(disk(nil), disk(&logv1.DiskLimit{OpsPerSecond: 9})); err != nil {
 		t.Error(err)
 	}
 }

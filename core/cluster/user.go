@@ -15,11 +15,11 @@ const (
 )
 
 // User returns a user by name, or nil.
-func (s *State) User(name string) *logv1.User { return get[*logv1.User](s, userPrefix+name) }
+func (s *State) User(name string) *logv1.User { return getRecord[*logv1.User](s, userPrefix+name) }
 
 // Users returns all users, in the order of their names.
 func (s *State) Users() (list []*logv1.User) {
-	ascend(s, userPrefix, "", func(u *logv1.User) bool {
+	ascendRecords(s, userPrefix, "", func(u *logv1.User) bool {
 		list = append(list, u)
 		return true
 	})
@@ -40,8 +40,8 @@ func userResponse(u *logv1.User) *logv1.Response {
 // trustFounder gives all rights to the local users of the node that has created or restored the cluster.
 func (s *State) trustFounder(e *entry, added *logv1.Response) *logv1.Response {
 	if n := added.GetNode(); n != nil {
-		u := &logv1.User{Name: localPrefix + n.Name, NodeId: n.Id, Role: logv1.Role_ROLE_ADMIN, CreateTime: e.time()}
-		s.put(userPrefix+u.Name, u)
+		u := &logv1.User{Name: localPrefix + n.Name, NodeId: n.Id, Role: logv1.Role_ROLE_ADMIN, CreateTime: e.wallTime()}
+		s.putRecord(userPrefix+u.Name, u)
 	}
 	return added
 }
@@ -59,7 +59,7 @@ func (s *State) login(e *entry) *logv1.Response {
 	if _, used := s.idx.OwnerByPublicKey.Get(c.Key); used {
 		return refuse(logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, text.KeyInUse)
 	}
-	resp := s.putUser(e, "UserLoggedIn", &logv1.User{Name: t.Name, Role: t.Role, Key: c.Key, CreateTime: e.time()})
+	resp := s.putUser(e, "UserLoggedIn", &logv1.User{Name: t.Name, Role: t.Role, Key: c.Key, CreateTime: e.wallTime()})
 	if resp.Error == nil {
 		s.spendToken(c)
 	}
@@ -68,13 +68,13 @@ func (s *State) login(e *entry) *logv1.Response {
 
 func (s *State) setRole(e *entry, op *logv1.SetRoleOp) *logv1.Response {
 	if !validRole(op.GetRole()) {
-		return &logv1.Response{Error: invalid("role", text.RoleInvalid)}
+		return &logv1.Response{Error: invalidField("role", text.RoleInvalid)}
 	}
 	u := s.User(op.Name)
 	if local, ok := strings.CutPrefix(op.Name, localPrefix); ok {
 		node, id, single := strings.Cut(local, "/")
 		if n := s.NodeByName(node); n != nil && (!single || isUserID(id)) {
-			u = &logv1.User{Name: op.Name, NodeId: n.Id, CreateTime: e.time()}
+			u = &logv1.User{Name: op.Name, NodeId: n.Id, CreateTime: e.wallTime()}
 		}
 	}
 	if u == nil {
@@ -89,11 +89,11 @@ func (s *State) putUser(e *entry, event string, u *logv1.User) *logv1.Response {
 	if s.User(u.Name) == nil && len(s.Users()) >= maxUsers {
 		return refuse(logv1.ErrorCode_ERROR_CODE_EXHAUSTED, text.TooManyUsers, maxUsers)
 	}
-	s.put(userPrefix+u.Name, u)
+	s.putRecord(userPrefix+u.Name, u)
 	if u.Role != logv1.Role_ROLE_ADMIN {
 		s.revokeTokensOf(u)
 	}
-	s.event(e, event, "", "", text.UserHasRole.With(u.Name, roleName(u.Role)))
+	s.addEvent(e, event, "", "", text.UserHasRole.With(u.Name, roleName(u.Role)))
 	return userResponse(u)
 }
 
@@ -102,9 +102,9 @@ func (s *State) deleteUser(e *entry, op *logv1.DeleteUserOp) *logv1.Response {
 	if u == nil {
 		return refuse(logv1.ErrorCode_ERROR_CODE_NOT_FOUND, text.UserNotFound, op.GetName())
 	}
-	s.del(userPrefix + u.Name)
+	s.deleteRecord(userPrefix + u.Name)
 	s.revokeTokensOf(u)
-	s.event(e, "UserRemoved", "", "", text.UserRemoved.With(u.Name))
+	s.addEvent(e, "UserRemoved", "", "", text.UserRemoved.With(u.Name))
 	return userResponse(u)
 }
 
@@ -120,7 +120,7 @@ func (s *State) revokeTokensOf(u *logv1.User) {
 func (s *State) deleteLocalUsers(node uint64) {
 	for _, u := range s.Users() {
 		if u.NodeId == node {
-			s.del(userPrefix + u.Name)
+			s.deleteRecord(userPrefix + u.Name)
 		}
 	}
 }

@@ -9,25 +9,25 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// Everything that a State hands out is shared and must not be changed.
+// All records that a State returns are shared, and must not be modified.
 
-// Revision is the index of the last applied entry.
+// Revision returns the index of the last applied entry.
 func (s *State) Revision() uint64 { return s.meta.GetApplied() }
 
-// Meta is what is one of a kind.
+// Meta returns the cluster-wide record.
 func (s *State) Meta() *logv1.Meta { return s.meta }
 
-// Settings are the constants that every node agrees on; nil before Init.
+// Settings returns the cluster's settings, or nil before Init.
 func (s *State) Settings() *logv1.Settings { return s.meta.GetSettings() }
 
 // VM returns a VM by its name, or nil.
-func (s *State) VM(name string) *logv1.VM { return get[*logv1.VM](s, vmKey(name)) }
+func (s *State) VM(name string) *logv1.VM { return getRecord[*logv1.VM](s, vmKey(name)) }
 
-// Shown is a VM as a reader should see it. Of a host that is not heard of, the
-// status is only its last word: what it said to run may run, or have ended.
+// Shown returns a VM as clients should see it. If the host does not respond, the last status may be
+// outdated, so an active VM is shown as unreachable.
 func (s *State) Shown(vm *logv1.VM) *logv1.VM {
 	n := s.Node(vm.GetPlacement().GetNodeId())
-	if n.GetHost() == nil || !silent(n) {
+	if n.GetHost() == nil || !isUnresponsive(n) {
 		return vm
 	}
 	st, refused := vm.GetStatus(), s.Refused(n)
@@ -41,7 +41,7 @@ func (s *State) Shown(vm *logv1.VM) *logv1.VM {
 	}
 	vm = clone(vm)
 	if vm.Deleting {
-		vm.Status.Message = s.deletionWaits(vm)
+		vm.Status.Message = s.describeDeletion(vm)
 		return vm
 	}
 	vm.Status.Phase, vm.Status.Reason = logv1.Phase_PHASE_UNREACHABLE, "HostSilent"
@@ -53,17 +53,16 @@ func (s *State) Shown(vm *logv1.VM) *logv1.VM {
 	return vm
 }
 
-// One is what is shown of one VM. Its records are shared, and must not be changed.
+// One is the result of reading a single VM. The records are shared, and must not be modified.
 type One struct {
-	// Revision is the state's that it was read in.
+	// Revision is the state's revision at the time of the read.
 	Revision uint64
-	VM       *logv1.VM   // as Shown; nil: nobody has the name
-	Node     *logv1.Node // that it is placed on; nil: none
+	VM       *logv1.VM   // as returned by Shown; nil if not found
+	Node     *logv1.Node // the VM's host, or nil
 	History  []*logv1.Generation
 }
 
-// One reads one VM, for whoever needs no more: unlike a frozen state it costs the
-// entries that follow nothing.
+// One reads a single VM. Unlike Freeze, it causes no copy-on-write work for later entries.
 func (s *State) One(name string) *One {
 	one := &One{Revision: s.Revision()}
 	if vm := s.VM(name); vm != nil {
@@ -73,8 +72,8 @@ func (s *State) One(name string) *One {
 	return one
 }
 
-// silent hosts are not heard of.
-func silent(n *logv1.Node) bool {
+// isUnresponsive reports whether a host is suspect or has no active epoch.
+func isUnresponsive(n *logv1.Node) bool {
 	return n.Host.GetSuspect() || n.Host.GetEpochState() != logv1.EpochState_EPOCH_STATE_ACTIVE
 }
 
@@ -103,11 +102,11 @@ func (s *State) VMByUID(uid string) *logv1.VM {
 // VMs calls f for every VM whose name comes after the given one, in order,
 // until f returns false.
 func (s *State) VMs(after string, f func(*logv1.VM) bool) {
-	ascend(s, vmPrefix, after, f)
+	ascendRecords(s, vmPrefix, after, f)
 }
 
 // Node returns a node by its id, or nil.
-func (s *State) Node(id uint64) *logv1.Node { return get[*logv1.Node](s, nodeKey(id)) }
+func (s *State) Node(id uint64) *logv1.Node { return getRecord[*logv1.Node](s, nodeKey(id)) }
 
 // NodeByName returns a node by its name, or nil.
 func (s *State) NodeByName(name string) *logv1.Node {
@@ -119,7 +118,7 @@ func (s *State) NodeByName(name string) *logv1.Node {
 }
 
 // Nodes calls f for every node by ascending id until f returns false.
-func (s *State) Nodes(f func(*logv1.Node) bool) { ascend(s, nodePrefix, "", f) }
+func (s *State) Nodes(f func(*logv1.Node) bool) { ascendRecords(s, nodePrefix, "", f) }
 
 // Servers calls f for every server, whatever its place in the Raft
 // configuration, by ascending id until f returns false.
@@ -127,34 +126,34 @@ func (s *State) Servers(f func(*logv1.Node) bool) {
 	s.idx.Servers.Scan(func(id uint64, _ struct{}) bool { return f(s.Node(id)) })
 }
 
-// ServersVersion changes whenever something of what Servers shows does that says
-// who they are and where: never for what a server holds as a host.
+// ServersVersion returns a number that changes with the set of servers, or a server's role, name or
+// address.
 func (s *State) ServersVersion() uint64 { return s.serversVersion }
 
-// Artifact returns what is known of an artifact, or nil.
+// Artifact returns an artifact's record by its digest, or nil.
 func (s *State) Artifact(digest string) *logv1.ArtifactRecord {
-	return get[*logv1.ArtifactRecord](s, artifactKey(digest))
+	return getRecord[*logv1.ArtifactRecord](s, artifactKey(digest))
 }
 
 // Artifacts calls f for every artifact by ascending digest until f returns false.
 func (s *State) Artifacts(f func(*logv1.ArtifactRecord) bool) {
-	ascend(s, artifactPrefix, "", f)
+	ascendRecords(s, artifactPrefix, "", f)
 }
 
 // Events calls f for the kept events after an index, oldest first.
 func (s *State) Events(after uint64, f func(*logv1.Event) bool) {
-	ascend(s, eventPrefix, be(after)+"\xff", f)
+	ascendRecords(s, eventPrefix, sortKey(after)+"\xff", f)
 }
 
 // Placed calls f for every VM that a host may be running, by ascending uid.
 func (s *State) Placed(node uint64, f func(*logv1.VM) bool) {
-	prefix := be(node)
+	prefix := sortKey(node)
 	s.idx.PlacedVMs.Ascend(prefix, func(k string, _ struct{}) bool {
 		return len(k) > 8 && k[:8] == prefix && f(s.VMByUID(k[8:]))
 	})
 }
 
-// placedOn returns what Placed does, for a caller that changes the state meanwhile.
+// placedOn returns the VMs of Placed as a list, so the caller can change the state while iterating.
 func (s *State) placedOn(node uint64) (list []*logv1.VM) {
 	s.Placed(node, func(vm *logv1.VM) bool {
 		list = append(list, vm)

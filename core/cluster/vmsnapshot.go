@@ -12,23 +12,20 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// A snapshot of a VM is a record here, and bytes on one host. Neither is there for
-// long without the other:
+// A VM snapshot is a record in the state, and files on one host:
 //
-//	CREATING   ordered by the assignment of its VM, on the host that has it
-//	READY      its host has said so; the bytes are whole
-//	FAILED     the host could not, or the VM has left it before; no bytes
-//	DELETING   until its host has removed the bytes, or was given up
+//	CREATING   ordered in the VM's assignment
+//	READY      the host has reported that the files are complete
+//	FAILED     the host failed, or the VM left it first; the files are removed
+//	DELETING   until the host has removed the files, or is removed itself
 //
-// The host is told which snapshots to keep, all of them (Snapshots), with the
-// revision of that list; what was ordered at or before that and is not among them
-// it removes, and says so (snapshotsKept). Only then is the record gone, and the room that it
-// takes free. So bytes whose record is gone do not exist, and a record that is READY
-// has its bytes, or fails as soon as its host has missed them.
+// Each host gets the full list of snapshots to keep (KeptSnapshots), with a revision. The host
+// removes all other snapshots ordered up to that revision, and reports that (applyKeepReport). Only
+// then is a record deleted and its disk space released, so no files remain without a record. A READY
+// snapshot fails as soon as its host reports the files missing.
 //
-// A VM starts from a snapshot when its record says so (VM.restore), once: until its
-// host has said that the guest has gone on. It starts there on that host and
-// nowhere else.
+// VM.restore makes a VM start from a snapshot, on the snapshot's host. The field is cleared when the
+// host reports the restore, so it takes effect only once.
 
 const snapshotCapability = logv1.Capability_CAPABILITY_SNAPSHOT
 
@@ -36,15 +33,15 @@ func snapshotKey(name string) string { return snapshotPrefix + name }
 
 // Snapshot returns a snapshot of a VM by its name, or nil.
 func (s *State) Snapshot(name string) *logv1.VMSnapshot {
-	return get[*logv1.VMSnapshot](s, snapshotKey(name))
+	return getRecord[*logv1.VMSnapshot](s, snapshotKey(name))
 }
 
 // Snapshots calls f for every snapshot by name until f returns false.
-func (s *State) Snapshots(f func(*logv1.VMSnapshot) bool) { ascend(s, snapshotPrefix, "", f) }
+func (s *State) Snapshots(f func(*logv1.VMSnapshot) bool) { ascendRecords(s, snapshotPrefix, "", f) }
 
-// snapshotsAt are those whose bytes are on a node, or may be, by uid.
+// snapshotsAt returns the snapshots that may have files on a node, sorted by uid.
 func (s *State) snapshotsAt(node uint64) (list []*logv1.VMSnapshot) {
-	prefix := be(node)
+	prefix := sortKey(node)
 	s.idx.SnapshotsByNode.Ascend(prefix, func(k, name string) bool {
 		if k[:8] != prefix {
 			return false
@@ -55,7 +52,7 @@ func (s *State) snapshotsAt(node uint64) (list []*logv1.VMSnapshot) {
 	return list
 }
 
-// KeptSnapshots are the uids of those that a host keeps.
+// KeptSnapshots returns the uids of the snapshots that a host must keep.
 func (s *State) KeptSnapshots(node uint64) (uids []string) {
 	for _, p := range s.snapshotsAt(node) {
 		if p.State == logv1.SnapshotState_SNAPSHOT_STATE_CREATING || p.State == logv1.SnapshotState_SNAPSHOT_STATE_READY {
@@ -65,27 +62,27 @@ func (s *State) KeptSnapshots(node uint64) (uids []string) {
 	return uids
 }
 
-// AwaitsKept says that a host's word about which list of snapshots it has carried
-// out changes something.
+// AwaitsKept reports whether the state would change if a host reported the keep list at revision
+// kept as applied.
 func (s *State) AwaitsKept(node uint64, kept uint64, missing []string) bool {
 	return kept != 0 && slices.ContainsFunc(s.snapshotsAt(node), func(p *logv1.VMSnapshot) bool {
-		return p.Revision <= kept && (givenUp(p) || gone(p, missing))
+		return p.Revision <= kept && (awaitsCleanup(p) || hasLostFiles(p, missing))
 	})
 }
 
-// gone says that a snapshot was ready, and its host has not got it: somebody has removed
-// its files, or the cluster was restored from a backup of before it was deleted.
-func gone(p *logv1.VMSnapshot, missing []string) bool {
+// hasLostFiles reports whether a READY snapshot is missing on its host. Either its files were
+// removed by hand, or the cluster was restored from a backup older than its deletion.
+func hasLostFiles(p *logv1.VMSnapshot, missing []string) bool {
 	return p.State == logv1.SnapshotState_SNAPSHOT_STATE_READY && slices.Contains(missing, p.Uid)
 }
 
-// givenUp snapshots are to have no bytes, and may have some.
-func givenUp(p *logv1.VMSnapshot) bool {
+// awaitsCleanup reports whether a deleted or failed snapshot may still have files on its host.
+func awaitsCleanup(p *logv1.VMSnapshot) bool {
 	return p.State == logv1.SnapshotState_SNAPSHOT_STATE_DELETING || p.State == logv1.SnapshotState_SNAPSHOT_STATE_FAILED && p.DiskMib > 0
 }
 
-// orders are the snapshots that are to be taken of a VM, the oldest first.
-func (s *State) orders(vm *logv1.VM) (list []*logv1.SnapshotOrder) {
+// snapshotOrders returns the snapshots still to be taken of a VM, oldest first.
+func (s *State) snapshotOrders(vm *logv1.VM) (list []*logv1.SnapshotOrder) {
 	prefix := vm.Uid + "/"
 	s.idx.SnapshotOrders.Ascend(prefix, func(k string, _ string) bool {
 		if len(k) <= len(prefix) || k[:len(prefix)] != prefix {
@@ -98,18 +95,18 @@ func (s *State) orders(vm *logv1.VM) (list []*logv1.SnapshotOrder) {
 }
 
 func orderKey(p *logv1.VMSnapshot) string {
-	return p.VmUid + "/" + be(uint64(p.CreateTime.GetSeconds())) + p.Uid
+	return p.VmUid + "/" + sortKey(uint64(p.CreateTime.GetSeconds())) + p.Uid
 }
 
 func (s *State) reindexSnapshot(o, n *logv1.VMSnapshot) {
 	if o != nil {
-		s.idx.SnapshotsByNode.Delete(be(o.NodeId) + o.Uid)
+		s.idx.SnapshotsByNode.Delete(sortKey(o.NodeId) + o.Uid)
 		if o.State == logv1.SnapshotState_SNAPSHOT_STATE_CREATING {
 			s.idx.SnapshotOrders.Delete(orderKey(o))
 		}
 	}
 	if n != nil {
-		s.idx.SnapshotsByNode.Set(be(n.NodeId)+n.Uid, n.Name)
+		s.idx.SnapshotsByNode.Set(sortKey(n.NodeId)+n.Uid, n.Name)
 		if n.State == logv1.SnapshotState_SNAPSHOT_STATE_CREATING {
 			s.idx.SnapshotOrders.Set(orderKey(n), n.Name)
 		}
@@ -131,7 +128,7 @@ func (s *State) createSnapshot(e *entry, op *logv1.CreateSnapshotOp) *logv1.Resp
 	cannot := func(why, advice string) *logv1.Response {
 		return refuse(no, text.CannotSnapshot, op.Vm, why, advice)
 	}
-	if why := s.unsnapshotable(vm); why != "" {
+	if why := s.whyNoSnapshot(vm); why != "" {
 		return cannot(why, "")
 	}
 	phase := vm.GetStatus().GetPhase()
@@ -142,7 +139,7 @@ func (s *State) createSnapshot(e *entry, op *logv1.CreateSnapshotOp) *logv1.Resp
 		return cannot(text.DoesNotRun.With(), text.StartAndWait.With(op.Vm))
 	case vm.Restore != nil:
 		return cannot(text.IsStartingFromSnapshot.With(vm.Restore.Name), text.WaitUntilRunning.With())
-	case migrating(vm):
+	case hasOpenMigration(vm):
 		return cannot(text.IsMoving.With(), text.WaitForMove.With())
 	case vm.Placement.Leaving:
 		return cannot(text.IsLeaving.With(), text.WaitUntilElsewhere.With())
@@ -154,7 +151,7 @@ func (s *State) createSnapshot(e *entry, op *logv1.CreateSnapshotOp) *logv1.Resp
 			return cannot(text.SpecForgotten.With(), text.RestartFirst.With(op.Vm))
 		}
 		spec, generation = s.History(vm.Name)[i].Spec, runs
-		if why := unkept(spec); why != "" {
+		if why := whySpecHasNoSnapshot(spec); why != "" {
 			return cannot(text.RunningSpecCannot.With(why), text.RestartFirst.With(op.Vm))
 		}
 	}
@@ -169,15 +166,15 @@ func (s *State) createSnapshot(e *entry, op *logv1.CreateSnapshotOp) *logv1.Resp
 		Name: op.Name, Uid: fmt.Sprintf("%d-%d", s.meta.Generation, e.index), Vm: vm.Name, VmUid: vm.Uid,
 		Spec: spec, SpecGeneration: generation, SpecHash: hash[:], NodeId: node.Id, Node: node.Name,
 		State: logv1.SnapshotState_SNAPSHOT_STATE_CREATING, Hypervisor: vm.Placement.Hypervisor,
-		DiskMib: size, CreateTime: e.time(), Incarnation: vm.Placement.Incarnation,
+		DiskMib: size, CreateTime: e.wallTime(), Incarnation: vm.Placement.Incarnation,
 	}
-	s.refer(e, artifacts(spec), +1)
+	s.addReferences(e, specArtifacts(spec), +1)
 	s.accountSnapshot(node, p, +1)
-	s.keepsAnew(e, node)
-	s.put(snapshotKey(p.Name), p)
-	s.assign(e, copyVM(vm), node)
-	s.addItem(e, &logv1.SessionItem{Snapshot: p.Name, Uid: p.Uid})
-	s.event(e, "SnapshotOrdered", vm.Name, node.Name, text.SnapshotOrdered.With(p.Name))
+	s.markKeepListChanged(e, node)
+	s.putRecord(snapshotKey(p.Name), p)
+	s.putAssignment(e, copyVM(vm), node)
+	s.addSessionItem(e, &logv1.SessionItem{Snapshot: p.Name, Uid: p.Uid})
+	s.addEvent(e, "SnapshotOrdered", vm.Name, node.Name, text.SnapshotOrdered.With(p.Name))
 	return snapshotResponse(p)
 }
 
@@ -185,19 +182,19 @@ func snapshotResponse(p *logv1.VMSnapshot) *logv1.Response {
 	return &logv1.Response{Result: &logv1.Response_Snapshot{Snapshot: p}}
 }
 
-// unsnapshotable says why no snapshot can be taken of a VM, wherever it is.
-func (s *State) unsnapshotable(vm *logv1.VM) string {
-	if why := unkept(vm.Spec); why != "" {
+// whyNoSnapshot returns why a VM does not support snapshots, or "".
+func (s *State) whyNoSnapshot(vm *logv1.VM) string {
+	if why := whySpecHasNoSnapshot(vm.Spec); why != "" {
 		return why
 	}
 	if len(vm.Spec.GetDevices())+len(vm.Placement.GetDevices()) > 0 {
 		return text.DevicesKeepState.With()
 	}
-	return s.unable(vm, snapshotCapability)
+	return s.whyUnsupported(vm, snapshotCapability)
 }
 
-// unkept says what of a VM with a spec no snapshot holds.
-func unkept(spec *logv1.VMSpec) string {
+// whySpecHasNoSnapshot returns the feature of a spec that snapshots don't support, or "".
+func whySpecHasNoSnapshot(spec *logv1.VMSpec) string {
 	if vmspec.NixBuilt(spec) {
 		return text.NixSnapshots.With()
 	}
@@ -210,9 +207,9 @@ func unkept(spec *logv1.VMSpec) string {
 	return ""
 }
 
-// snapshotMiB is the most that a snapshot of a VM takes.
+// snapshotMiB returns the maximum size of a snapshot of a VM with spec.
 func snapshotMiB(spec *logv1.VMSpec) uint64 {
-	const state = 16 // what devices hold
+	const state = 16 // MiB of device state
 	size := spec.GetMemoryMib() + state
 	for _, d := range spec.GetImage().GetDisks() {
 		if !d.ReadOnly {
@@ -222,8 +219,8 @@ func snapshotMiB(spec *logv1.VMSpec) uint64 {
 	return size
 }
 
-// accountSnapshot accounts a snapshot's room to its host, the caller's own copy, or
-// takes it back.
+// accountSnapshot adds a snapshot's disk space to the allocation of node, or subtracts it if sign is
+// negative.
 func (s *State) accountSnapshot(node *logv1.Node, p *logv1.VMSnapshot, sign int) {
 	if node.GetHost() == nil {
 		return
@@ -238,9 +235,9 @@ func (s *State) accountSnapshot(node *logv1.Node, p *logv1.VMSnapshot, sign int)
 	}
 }
 
-// keepsAnew notes for a host, the caller's own copy, that the list of the snapshots
-// that it keeps has changed.
-func (s *State) keepsAnew(e *entry, node *logv1.Node) {
+// markKeepListChanged advances the revisions of node, so that the host fetches its new list of
+// snapshots to keep.
+func (s *State) markKeepListChanged(e *entry, node *logv1.Node) {
 	node.Host.SnapshotRevision, node.Host.Revision = e.index, e.index
 }
 
@@ -248,9 +245,8 @@ func noSnapshot(name string) *logv1.Response {
 	return refuse(logv1.ErrorCode_ERROR_CODE_NOT_FOUND, text.SnapshotNotFound, name)
 }
 
-// startsFrom are the VMs that are just starting from a snapshot: the one that it was
-// taken of, and clones.
-func (s *State) startsFrom(uid string) (list []*logv1.VM) {
+// vmsStartingFrom returns the VMs with a pending restore from a snapshot, including clones.
+func (s *State) vmsStartingFrom(uid string) (list []*logv1.VM) {
 	prefix := uid + "/"
 	s.idx.Restores.Ascend(prefix, func(k, name string) bool {
 		if !strings.HasPrefix(k, prefix) {
@@ -262,17 +258,17 @@ func (s *State) startsFrom(uid string) (list []*logv1.VM) {
 	return list
 }
 
-// lostTo has a VM start without the snapshot that it was to go on from, which is no
-// more: it has disks of its own. It gives the caller's own copy, and whether anything
-// came of it: a clone has nothing else to start from, and waits.
-func (s *State) lostTo(e *entry, vm *logv1.VM, node *logv1.Node, why string) (*logv1.VM, bool) {
+// cancelRestore returns a copy of vm without its pending restore, and true. A VM whose snapshot is
+// lost then starts from its own disks. A clone has no such disks, and is returned unchanged like a
+// VM without a restore.
+func (s *State) cancelRestore(e *entry, vm *logv1.VM, node *logv1.Node, why string) (*logv1.VM, bool) {
 	r := vm.Restore
 	if r == nil || r.Clone {
 		return vm, false
 	}
 	vm = copyVM(vm)
 	vm.Restore = nil
-	s.event(e, "RestoreLost", vm.Name, node.Name, text.RestoreLost.With(r.Name, why))
+	s.addEvent(e, "RestoreLost", vm.Name, node.Name, text.RestoreLost.With(r.Name, why))
 	return vm, true
 }
 
@@ -287,86 +283,86 @@ func (s *State) deleteSnapshot(e *entry, op *logv1.DeleteSnapshotOp) *logv1.Resp
 	if op.Uid != "" && old.State == logv1.SnapshotState_SNAPSHOT_STATE_READY {
 		return snapshotResponse(old)
 	}
-	if list := s.startsFrom(old.Uid); len(list) > 0 {
+	if list := s.vmsStartingFrom(old.Uid); len(list) > 0 {
 		var names []string
 		for _, vm := range list {
 			names = append(names, vm.Name)
 		}
-		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.SnapshotInUse, op.Name, some(names))
+		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.SnapshotInUse, op.Name, abbreviateNames(names))
 	}
 	p := clone(old)
 	p.State = logv1.SnapshotState_SNAPSHOT_STATE_DELETING
-	s.put(snapshotKey(p.Name), p)
+	s.putRecord(snapshotKey(p.Name), p)
 	node := s.Node(p.NodeId)
 	if node.GetHost() == nil {
 		s.dropSnapshot(e, nil, p, text.HostRemoved.With())
 		return snapshotResponse(p)
 	}
 	node = copyNode(node)
-	s.keepsAnew(e, node)
+	s.markKeepListChanged(e, node)
 	if vm := s.VMByUID(p.VmUid); old.State == logv1.SnapshotState_SNAPSHOT_STATE_CREATING && vm.GetPlacement().GetNodeId() == node.Id {
-		s.assign(e, copyVM(vm), node) // it is not ordered any more
+		s.putAssignment(e, copyVM(vm), node) // withdraws the order
 	} else {
-		s.put(nodeKey(node.Id), node)
+		s.putRecord(nodeKey(node.Id), node)
 	}
 	return snapshotResponse(p)
 }
 
-// dropSnapshot forgets a snapshot of which no bytes are left. The node, nil for none,
-// is the caller's own copy.
+// dropSnapshot deletes the record of a snapshot whose files are gone. If node is not nil, its
+// allocation is reduced and the caller stores it.
 func (s *State) dropSnapshot(e *entry, node *logv1.Node, p *logv1.VMSnapshot, why string) {
 	s.accountSnapshot(node, p, -1)
-	s.refer(e, artifacts(p.Spec), -1)
-	s.del(snapshotKey(p.Name))
-	s.bury(e, &logv1.Removed{Kind: logv1.Kind_KIND_SNAPSHOT, Uid: p.Uid, Name: p.Name})
-	s.event(e, "SnapshotDeleted", p.Vm, p.Node, text.SnapshotNote.With(p.Name, why))
-	s.freed()
+	s.addReferences(e, specArtifacts(p.Spec), -1)
+	s.deleteRecord(snapshotKey(p.Name))
+	s.addTombstone(e, &logv1.Removed{Kind: logv1.Kind_KIND_SNAPSHOT, Uid: p.Uid, Name: p.Name})
+	s.addEvent(e, "SnapshotDeleted", p.Vm, p.Node, text.SnapshotNote.With(p.Name, why))
+	s.retryPending()
 }
 
-// loseSnapshots forgets what only a node had, that is a member no more.
+// loseSnapshots deletes the snapshots of a removed node.
 func (s *State) loseSnapshots(e *entry, node *logv1.Node) {
 	for _, p := range s.snapshotsAt(node.Id) {
-		for _, vm := range s.startsFrom(p.Uid) {
-			if vm, ok := s.lostTo(e, vm, node, text.LostWithHost.With()); ok {
-				s.put(vmKey(vm.Name), vm)
+		for _, vm := range s.vmsStartingFrom(p.Uid) {
+			if vm, ok := s.cancelRestore(e, vm, node, text.LostWithHost.With()); ok {
+				s.putRecord(vmKey(vm.Name), vm)
 			}
 		}
 		s.dropSnapshot(e, nil, p, text.HostRemoved.With())
 	}
 }
 
-// snapshotsKept takes a host's word that it has carried out a list of snapshots to keep. The
-// node is the caller's own copy. What is missing of it counts only of those that were
-// ready when the list was made: what has become ready since was not missing then.
-func (s *State) snapshotsKept(e *entry, node *logv1.Node, revision uint64, missing []string) {
+// applyKeepReport handles a host's report that it has applied the keep list at revision. Removed
+// snapshots release their space, and missing ones fail. Snapshots that changed after revision are
+// skipped, because they may have become ready since. The caller must store the modified node.
+func (s *State) applyKeepReport(e *entry, node *logv1.Node, revision uint64, missing []string) {
 	for _, p := range s.snapshotsAt(node.Id) {
 		switch {
 		case p.Revision > revision:
-		case gone(p, missing):
-			for _, vm := range s.startsFrom(p.Uid) {
-				if vm, ok := s.lostTo(e, vm, node, text.HasLostFiles.With()); ok {
-					s.assignAt(e, vm, node)
+		case hasLostFiles(p, missing):
+			for _, vm := range s.vmsStartingFrom(p.Uid) {
+				if vm, ok := s.cancelRestore(e, vm, node, text.HasLostFiles.With()); ok {
+					s.putAssignmentOn(e, vm, node)
 				}
 			}
 			s.failSnapshot(e, node, p, text.FilesMissing.With(node.Name))
-		case !givenUp(p):
+		case !awaitsCleanup(p):
 		case p.State == logv1.SnapshotState_SNAPSHOT_STATE_DELETING:
 			s.dropSnapshot(e, node, p, text.HostDeletedIt.With())
 		default:
 			s.accountSnapshot(node, p, -1)
 			p = clone(p)
 			p.DiskMib = 0
-			s.put(snapshotKey(p.Name), p)
-			s.freed()
+			s.putRecord(snapshotKey(p.Name), p)
+			s.retryPending()
 		}
 	}
 }
 
-// taken takes down what came of the snapshots of a VM, which is the caller's own
-// copy, as its node is. It says whether something did.
-func (s *State) taken(e *entry, node *logv1.Node, vm *logv1.VM, o *logv1.Observation) (news bool) {
+// observeSnapshots records the results of a VM's snapshot orders, and reports whether there were new
+// ones. The caller must store the modified node.
+func (s *State) observeSnapshots(e *entry, node *logv1.Node, vm *logv1.VM, o *logv1.Observation) (news bool) {
 	for _, r := range o.Snapshots {
-		name, ok := s.idx.SnapshotsByNode.Get(be(node.Id) + r.Uid)
+		name, ok := s.idx.SnapshotsByNode.Get(sortKey(node.Id) + r.Uid)
 		old := s.Snapshot(name)
 		if !ok || old.State != logv1.SnapshotState_SNAPSHOT_STATE_CREATING || old.VmUid != vm.Uid {
 			continue
@@ -376,35 +372,36 @@ func (s *State) taken(e *entry, node *logv1.Node, vm *logv1.VM, o *logv1.Observa
 			s.failSnapshot(e, node, old, r.Message)
 			continue
 		}
-		p := s.becomesReady(node, old, r.Image)
-		s.event(e, "SnapshotTaken", vm.Name, node.Name, text.SnapshotTaken.With(p.Name, p.DiskMib))
+		p := s.markSnapshotReady(node, old, r.Image)
+		s.addEvent(e, "SnapshotTaken", vm.Name, node.Name, text.SnapshotTaken.With(p.Name, p.DiskMib))
 	}
 	return news
 }
 
-// failSnapshot: nothing of it is to be kept. The node is the caller's own copy.
+// failSnapshot marks a snapshot as FAILED, so its host removes the files. The caller must store the
+// modified node.
 func (s *State) failSnapshot(e *entry, node *logv1.Node, p *logv1.VMSnapshot, why string) {
 	p = clone(p)
 	p.State, p.Message = logv1.SnapshotState_SNAPSHOT_STATE_FAILED, why
-	s.put(snapshotKey(p.Name), p)
-	s.keepsAnew(e, node)
-	s.redrain()
-	s.event(e, "SnapshotFailed", p.Vm, node.Name, text.SnapshotNote.With(p.Name, why))
+	s.putRecord(snapshotKey(p.Name), p)
+	s.markKeepListChanged(e, node)
+	s.retryDrains()
+	s.addEvent(e, "SnapshotFailed", p.Vm, node.Name, text.SnapshotNote.With(p.Name, why))
 }
 
-// leavesUntaken fails what was to be taken of a VM that leaves its node, the caller's
-// own copy.
-func (s *State) leavesUntaken(e *entry, node *logv1.Node, vm *logv1.VM) {
-	for _, o := range s.orders(vm) {
-		if name, ok := s.idx.SnapshotsByNode.Get(be(node.Id) + o.Uid); ok {
+// failPendingSnapshots fails the snapshots still to be taken of a VM on node. The caller must store
+// the modified node.
+func (s *State) failPendingSnapshots(e *entry, node *logv1.Node, vm *logv1.VM) {
+	for _, o := range s.snapshotOrders(vm) {
+		if name, ok := s.idx.SnapshotsByNode.Get(sortKey(node.Id) + o.Uid); ok {
 			s.failSnapshot(e, node, s.Snapshot(name), text.LeftBeforeSnapshot.With())
 		}
 	}
 }
 
-// ready refuses to start from a snapshot that is not there, or with which its host
-// cannot go on any more.
-func (s *State) startable(p *logv1.VMSnapshot, memory bool) *logv1.Response {
+// checkRestorable returns a refusal unless a snapshot is ready and its host exists. With memory, the
+// host must also have the same hypervisor version.
+func (s *State) checkRestorable(p *logv1.VMSnapshot, memory bool) *logv1.Response {
 	const no = logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION
 	node := s.Node(p.NodeId)
 	switch {
@@ -423,8 +420,8 @@ func (s *State) startable(p *logv1.VMSnapshot, memory bool) *logv1.Response {
 	return nil
 }
 
-// migrating says that a VM is on its way to another host.
-func migrating(vm *logv1.VM) bool {
+// hasOpenMigration reports whether a live or offline move is unfinished, including its cleanup.
+func hasOpenMigration(vm *logv1.VM) bool {
 	switch vm.GetMigration().GetState() {
 	case logv1.MigrationState_MIGRATION_STATE_UNSPECIFIED, logv1.MigrationState_MIGRATION_STATE_DONE, logv1.MigrationState_MIGRATION_STATE_FAILED:
 		return false
@@ -444,14 +441,14 @@ func snapshotStateText(st logv1.SnapshotState) string {
 	return "ready"
 }
 
-// restoreSnapshot has a VM go on from its snapshot.
+// restoreSnapshot reverts a VM to one of its snapshots.
 func (s *State) restoreSnapshot(e *entry, op *logv1.RestoreSnapshotOp) *logv1.Response {
 	const no = logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION
 	p := s.Snapshot(op.Name)
 	if p == nil {
 		return noSnapshot(op.Name)
 	}
-	if resp := s.startable(p, true); resp != nil {
+	if resp := s.checkRestorable(p, true); resp != nil {
 		return resp
 	}
 	vm := s.VMByUID(p.VmUid)
@@ -464,34 +461,34 @@ func (s *State) restoreSnapshot(e *entry, op *logv1.RestoreSnapshotOp) *logv1.Re
 			where = text.IsOn.With(n.Name)
 		}
 		return refuse(no, text.SnapshotElsewhere, p.Name, p.Node, vm.Name, where)
-	case migrating(vm):
+	case hasOpenMigration(vm):
 		return refuse(no, text.VMMoving, vm.Name)
 	case vm.SpecGeneration != p.SpecGeneration:
 		return refuse(no, text.SnapshotOfOtherSpec, vm.Name, vm.SpecGeneration, p.Name, p.SpecGeneration)
 	}
 	vm = copyVM(vm)
 	vm.Run = true
-	unpause(vm)
+	clearPause(vm)
 	vm.RunGeneration++
 	vm.Restore = &logv1.RestoreFrom{Uid: p.Uid, Name: p.Name, Index: e.index, Memory: true, NodeId: p.NodeId}
-	if ended(vm) && !vm.Placement.GetHeld() {
+	if hasEnded(vm) && !vm.Placement.GetHeld() {
 		s.setPhase(e, vm, logv1.Phase_PHASE_PENDING, "RestoreAsked", text.RestoreRequested.With(p.Name))
 	}
 	node := copyNode(s.Node(vm.Placement.NodeId))
-	s.leavesUntaken(e, node, vm)
-	s.assign(e, vm, node)
-	s.event(e, "RestoreOrdered", vm.Name, p.Node, text.FromSnapshot.With(p.Name))
+	s.failPendingSnapshots(e, node, vm)
+	s.putAssignment(e, vm, node)
+	s.addEvent(e, "RestoreOrdered", vm.Name, p.Node, text.FromSnapshot.With(p.Name))
 	return vmResponse(vm)
 }
 
-// cloneSnapshot makes a new VM of a snapshot. Ports of the host are left out: the
-// VM that it was taken of may have them there.
+// cloneSnapshot creates a VM from a snapshot. Forwarded ports are omitted, because the original VM
+// may use them on the same host.
 func (s *State) cloneSnapshot(e *entry, op *logv1.CloneSnapshotOp) *logv1.Response {
 	p := s.Snapshot(op.Name)
 	if p == nil {
 		return noSnapshot(op.Name)
 	}
-	if resp := s.startable(p, op.Memory); resp != nil {
+	if resp := s.checkRestorable(p, op.Memory); resp != nil {
 		return resp
 	}
 	spec := clone(p.Spec)
@@ -502,23 +499,22 @@ func (s *State) cloneSnapshot(e *entry, op *logv1.CloneSnapshotOp) *logv1.Respon
 		}
 	}
 	if h := spec.Health; h.GetTcp().GetHost() == "" && h.GetHttp().GetHost() == "" && (h.GetTcp() != nil || h.GetHttp() != nil) {
-		spec.Health = nil // it went by a port of the host
+		spec.Health = nil // the check used a forwarded port
 	}
 	return s.createFrom(e, &logv1.CreateVMOp{Name: op.Vm, Spec: spec},
 		&logv1.RestoreFrom{Uid: p.Uid, Name: p.Name, Index: e.index, Memory: op.Memory, NodeId: p.NodeId, Clone: true})
 }
 
-// restored takes a host's word that a VM, the caller's own copy, has gone on from
-// its snapshot.
-func (s *State) restored(e *entry, node *logv1.Node, vm *logv1.VM, index uint64) {
+// observeRestore clears the pending restore of vm once its host has reported it as done.
+func (s *State) observeRestore(e *entry, node *logv1.Node, vm *logv1.VM, index uint64) {
 	if r := vm.Restore; r != nil && index >= r.Index {
 		vm.Restore = nil
-		s.event(e, "VMRestored", vm.Name, node.Name, text.FromSnapshot.With(r.Name))
+		s.addEvent(e, "VMRestored", vm.Name, node.Name, text.FromSnapshot.With(r.Name))
 	}
 }
 
-// keepsSome refuses to take a host out that has snapshots which would be gone with it.
-func (s *State) keepsSome(n *logv1.Node) *logv1.Response {
+// checkNoSnapshots refuses the removal of a host that still has snapshots.
+func (s *State) checkNoSnapshots(n *logv1.Node) *logv1.Response {
 	var names []string
 	for _, p := range s.snapshotsAt(n.Id) {
 		if p.State != logv1.SnapshotState_SNAPSHOT_STATE_FAILED || p.DiskMib > 0 {
@@ -528,5 +524,5 @@ func (s *State) keepsSome(n *logv1.Node) *logv1.Response {
 	if len(names) == 0 {
 		return nil
 	}
-	return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.NodeHasSnapshots, n.Name, some(names))
+	return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.NodeHasSnapshots, n.Name, abbreviateNames(names))
 }

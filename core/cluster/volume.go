@@ -14,23 +14,24 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// A volume is a disk with a record of its own. It gets a host once: by its user's
-// word, or when its first VM is placed. It leaves that only with a VM that is moved
-// live (volume_move.go). Its host makes it of an order, and says what it has; what a
-// host has and nobody ordered stays where it is (an orphan). A volume goes when its user deletes it by name, which nobody
-// can while a VM has it, and when its host has said that it is gone.
+// A volume is a disk with its own record, and is bound to a host at creation, or when its first VM
+// is placed. Only a live migration moves it (volume_move.go).
 //
 //	waiting ──► making ──► ready ──► deleting ──► (gone)
 //	             │  ▲        │
 //	             ▼  │        ▼
 //	            failed      lost
 //
-// Which VM has it, for writing or not, stands in the VMs' records, like addresses:
-// a VM has a volume for as long as anything of the VM may have it open.
+// A host creates volumes from orders, and reports its inventory. A volume without an order is an
+// orphan, and is left alone. Only a volume that no VM holds can be deleted. The record stays until
+// the host reports that it is gone.
+//
+// Each VM's record lists the volumes that it holds, for reading or writing. A VM holds a volume as
+// long as one of its instances may have it open.
 
 // Volume returns a volume by its name, or nil.
 func (s *State) Volume(name string) *logv1.ClusterVolume {
-	return get[*logv1.ClusterVolume](s, volumeKey(name))
+	return getRecord[*logv1.ClusterVolume](s, volumeKey(name))
 }
 
 // VolumeByUID returns a volume by its uid, or nil.
@@ -43,12 +44,12 @@ func (s *State) VolumeByUID(uid string) *logv1.ClusterVolume {
 }
 
 // Volumes calls f for every volume by name until f returns false.
-func (s *State) Volumes(f func(*logv1.ClusterVolume) bool) { ascend(s, volumePrefix, "", f) }
+func (s *State) Volumes(f func(*logv1.ClusterVolume) bool) { ascendRecords(s, volumePrefix, "", f) }
 
 // VolumesOn calls f for every volume of a host, until f returns false. f must not
 // change them.
 func (s *State) VolumesOn(node uint64, f func(*logv1.ClusterVolume) bool) {
-	prefix := be(node)
+	prefix := sortKey(node)
 	s.idx.VolumeOrders.Ascend(prefix, func(k, name string) bool {
 		return strings.HasPrefix(k, prefix) && f(s.Volume(name))
 	})
@@ -93,22 +94,22 @@ func (s *State) createVolume(e *entry, op *logv1.CreateVolumeOp) *logv1.Response
 		case node.Host.GetFacts() == nil:
 			return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.VolumeHostUnready, op.Host)
 		}
-		if resp := s.noDisk(node, v.Spec.SizeMib); resp != nil {
+		if resp := s.checkDiskSpace(node, v.Spec.SizeMib); resp != nil {
 			return resp
 		}
 	case op.Written:
-		if node = s.hostFor(v, op.Beside); node == nil {
+		if node = s.hostForVolume(v, op.Beside); node == nil {
 			return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.NoRoomForVolume, v.Spec.SizeMib)
 		}
 	}
 	if node != nil {
 		node = copyNode(node)
-		s.bind(e, v, node)
-		s.put(nodeKey(node.Id), node)
+		s.bindVolume(e, v, node)
+		s.putRecord(nodeKey(node.Id), node)
 	}
-	s.put(volumeKey(v.Name), v)
-	s.addItem(e, &logv1.SessionItem{Volume: v.Name, Uid: v.Uid})
-	s.event(e, "VolumeCreated", "", v.Node, text.VolumeCreated.With(v.Name, v.Spec.SizeMib))
+	s.putRecord(volumeKey(v.Name), v)
+	s.addSessionItem(e, &logv1.SessionItem{Volume: v.Name, Uid: v.Uid})
+	s.addEvent(e, "VolumeCreated", "", v.Node, text.VolumeCreated.With(v.Name, v.Spec.SizeMib))
 	return volumeResponse(v)
 }
 
@@ -116,19 +117,20 @@ func (s *State) createVolume(e *entry, op *logv1.CreateVolumeOp) *logv1.Response
 func newVolume(e *entry, name, uid string, spec *logv1.VolumeSpec) *logv1.ClusterVolume {
 	spec.Format = max(spec.Format, logv1.VolumeFormat_VOLUME_FORMAT_RAW)
 	return &logv1.ClusterVolume{
-		Name: name, Uid: uid, Spec: spec, CreateTime: e.time(),
+		Name: name, Uid: uid, Spec: spec, CreateTime: e.wallTime(),
 		Status: &logv1.VolumeStatus{Phase: logv1.VolumePhase_VOLUME_PHASE_WAITING, Message: text.VolumeUnplaced.With()},
 	}
 }
 
-// hostFor is the emptiest host with room for a volume, and for a VM beside it.
-func (s *State) hostFor(v *logv1.ClusterVolume, beside *logv1.VMSpec) *logv1.Node {
+// hostForVolume returns the emptiest host that fits a volume and, if beside is not nil, a VM with
+// that spec. The result is nil if none does.
+func (s *State) hostForVolume(v *logv1.ClusterVolume, beside *logv1.VMSpec) *logv1.Node {
 	n := schedule.Need{}
 	if beside != nil {
-		if spec, resp := s.effective(beside, nil); resp == nil {
+		if spec, resp := s.resolveContainer(beside, nil); resp == nil {
 			beside = spec
 		}
-		n = s.need(s.complete(beside))
+		n = s.specNeed(s.withDefaults(beside))
 	}
 	n.DiskMiB += v.Spec.SizeMib
 	for h := range s.emptiestFirst(n) {
@@ -143,9 +145,9 @@ func (s *State) hostFor(v *logv1.ClusterVolume, beside *logv1.VMSpec) *logv1.Nod
 	return nil
 }
 
-// noDisk refuses so many MiB more on a host than it has.
-func (s *State) noDisk(n *logv1.Node, more uint64) *logv1.Response {
-	h := loadOf(n, s.overcommit())
+// checkDiskSpace returns a refusal unless the host has more MiB of unreserved disk space.
+func (s *State) checkDiskSpace(n *logv1.Node, more uint64) *logv1.Response {
+	h := loadOf(n, s.vcpuOvercommit())
 	free := h.Capacity.DiskMiB - min(h.Used.DiskMiB, h.Capacity.DiskMiB)
 	if more <= free {
 		return nil
@@ -153,19 +155,19 @@ func (s *State) noDisk(n *logv1.Node, more uint64) *logv1.Response {
 	return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.NotEnoughDisk, n.Name, free, more)
 }
 
-// bind gives a volume its host. Both are the caller's own, and are not
-// stored here.
-func (s *State) bind(e *entry, v *logv1.ClusterVolume, node *logv1.Node) {
+// bindVolume binds a volume to a host and reserves its space. The caller must store the modified v
+// and node.
+func (s *State) bindVolume(e *entry, v *logv1.ClusterVolume, node *logv1.Node) {
 	v.NodeId, v.Node, v.OrderRevision = node.Id, node.Name, e.index
 	v.Status = &logv1.VolumeStatus{Phase: logv1.VolumePhase_VOLUME_PHASE_MAKING, Message: text.VolumeNotMade.With(node.Name)}
 	if v.Written {
 		v.Status.Message = text.VolumeNotArrived.With(node.Name)
 	}
-	s.holdDisk(node, int64(v.Spec.SizeMib))
+	s.accountDisk(node, int64(v.Spec.SizeMib))
 }
 
-// holdDisk accounts a volume's room to its host, the caller's own copy.
-func (s *State) holdDisk(node *logv1.Node, mib int64) {
+// accountDisk adds mib, which may be negative, to the disk allocation of node.
+func (s *State) accountDisk(node *logv1.Node, mib int64) {
 	if node.Host.Allocated == nil {
 		node.Host.Allocated = &logv1.Resources{}
 	}
@@ -182,10 +184,10 @@ func (s *State) growVolume(e *entry, op *logv1.GrowVolumeOp) *logv1.Response {
 	case op.SizeMib == v.Spec.SizeMib:
 		return volumeResponse(v)
 	case op.SizeMib < v.Spec.SizeMib:
-		return &logv1.Response{Error: invalid("size_mib", text.VolumeShrinks, v.Name, v.Spec.SizeMib, op.SizeMib)}
+		return &logv1.Response{Error: invalidField("size_mib", text.VolumeShrinks, v.Name, v.Spec.SizeMib, op.SizeMib)}
 	case v.Status.Phase == logv1.VolumePhase_VOLUME_PHASE_LOST:
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.VolumeLost, v.Name, v.Status.Message)
-	case arriving(v):
+	case isVolumeMoving(v):
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.VolumeMoving, v.Name)
 	}
 	next := clone(v)
@@ -195,23 +197,23 @@ func (s *State) growVolume(e *entry, op *logv1.GrowVolumeOp) *logv1.Response {
 	}
 	if v.NodeId != 0 {
 		n := s.Node(v.NodeId)
-		if resp := s.noDisk(n, op.SizeMib-v.Spec.SizeMib); resp != nil {
+		if resp := s.checkDiskSpace(n, op.SizeMib-v.Spec.SizeMib); resp != nil {
 			return resp
 		}
 		n = copyNode(n)
-		s.holdDisk(n, int64(op.SizeMib-v.Spec.SizeMib))
+		s.accountDisk(n, int64(op.SizeMib-v.Spec.SizeMib))
 		next.OrderRevision = e.index
 		next.Status.Message = text.VolumeGrowing.With(n.Name)
-		s.put(nodeKey(n.Id), n)
+		s.putRecord(nodeKey(n.Id), n)
 	}
-	s.put(volumeKey(v.Name), next)
-	s.tellUsers(e, next)
-	s.event(e, "VolumeGrown", "", next.Node, text.VolumeGrown.With(v.Name, v.Spec.SizeMib, next.Spec.SizeMib))
+	s.putRecord(volumeKey(v.Name), next)
+	s.notifyVolumeUsers(e, next)
+	s.addEvent(e, "VolumeGrown", "", next.Node, text.VolumeGrown.With(v.Name, v.Spec.SizeMib, next.Spec.SizeMib))
 	return volumeResponse(next)
 }
 
-// tellUsers has the hosts of VMs that have a volume hear what has changed about it.
-func (s *State) tellUsers(e *entry, v *logv1.ClusterVolume) {
+// notifyVolumeUsers resends the assignments of the placed VMs that hold a changed volume.
+func (s *State) notifyVolumeUsers(e *entry, v *logv1.ClusterVolume) {
 	var list []*logv1.VM
 	s.VolumeUses(v.Uid, func(vm *logv1.VM, _ bool) bool {
 		if vm.Placement != nil && !slices.Contains(list, vm) {
@@ -220,7 +222,7 @@ func (s *State) tellUsers(e *entry, v *logv1.ClusterVolume) {
 		return true
 	})
 	for _, vm := range list {
-		s.assign(e, copyVM(vm), copyNode(s.Node(vm.Placement.NodeId)))
+		s.putAssignment(e, copyVM(vm), copyNode(s.Node(vm.Placement.NodeId)))
 	}
 }
 
@@ -232,14 +234,15 @@ func (s *State) deleteVolume(e *entry, op *logv1.DeleteVolumeOp) *logv1.Response
 	if v.Deleting {
 		return volumeResponse(v)
 	}
-	if by := s.inTheWay(v, "", false); by != "" {
+	if by := s.conflictingUser(v, "", false); by != "" {
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.VolumeInUse, by, v.Name)
 	}
-	return volumeResponse(s.condemn(e, v))
+	return volumeResponse(s.startVolumeDeletion(e, v))
 }
 
-// condemn has a volume deleted that no VM has.
-func (s *State) condemn(e *entry, v *logv1.ClusterVolume) *logv1.ClusterVolume {
+// startVolumeDeletion orders the deletion of an unused volume and its copies, and returns the
+// updated record.
+func (s *State) startVolumeDeletion(e *entry, v *logv1.ClusterVolume) *logv1.ClusterVolume {
 	v = clone(v)
 	v.Deleting, v.OrderRevision = true, e.index
 	v.Status.Phase, v.Status.Message = logv1.VolumePhase_VOLUME_PHASE_DELETING, text.HostIsDeletingIt.With(v.Node)
@@ -248,36 +251,36 @@ func (s *State) condemn(e *entry, v *logv1.ClusterVolume) *logv1.ClusterVolume {
 		s.dropVolume(e, v, nil)
 		return v
 	}
-	s.put(volumeKey(v.Name), v)
+	s.putRecord(volumeKey(v.Name), v)
 	return v
 }
 
-// dropVolume forgets a volume of which its host has nothing any more, once nobody has.
-// The node, its host unless it has none, is the caller's own copy.
+// dropVolume releases a deleted volume that is gone from its host. The record stays until all copies
+// are gone too. If node is not nil, its allocation is reduced and the caller stores it.
 func (s *State) dropVolume(e *entry, v *logv1.ClusterVolume, node *logv1.Node) {
 	if node != nil {
-		s.holdDisk(node, -int64(v.Spec.SizeMib))
+		s.accountDisk(node, -int64(v.Spec.SizeMib))
 	}
 	if len(v.Copies) > 0 {
 		v = clone(v)
 		v.NodeId, v.Node = 0, ""
 		removeCopies(e, v)
-		s.put(volumeKey(v.Name), v)
+		s.putRecord(volumeKey(v.Name), v)
 		return
 	}
 	s.forgetVolume(e, v)
 }
 
 func (s *State) forgetVolume(e *entry, v *logv1.ClusterVolume) {
-	s.del(volumeKey(v.Name))
-	s.bury(e, &logv1.Removed{Kind: logv1.Kind_KIND_VOLUME, Uid: v.Uid, Name: v.Name})
-	s.event(e, "VolumeDeleted", "", v.Node, text.VolumeDeleted.With(v.Name))
-	s.freed()
+	s.deleteRecord(volumeKey(v.Name))
+	s.addTombstone(e, &logv1.Removed{Kind: logv1.Kind_KIND_VOLUME, Uid: v.Uid, Name: v.Name})
+	s.addEvent(e, "VolumeDeleted", "", v.Node, text.VolumeDeleted.With(v.Name))
+	s.retryPending()
 }
 
-// inTheWay names the VM that keeps another VM from attaching a volume. A volume has one writer, or
-// several readers.
-func (s *State) inTheWay(v *logv1.ClusterVolume, uid string, readOnly bool) (by string) {
+// conflictingUser describes a VM that prevents the VM uid from attaching a volume, or returns "". A
+// volume has one writer, or several readers.
+func (s *State) conflictingUser(v *logv1.ClusterVolume, uid string, readOnly bool) (by string) {
 	s.VolumeUses(v.Uid, func(vm *logv1.VM, reads bool) bool {
 		if vm.Uid == uid || readOnly && reads {
 			return true
@@ -295,9 +298,9 @@ func (s *State) inTheWay(v *logv1.ClusterVolume, uid string, readOnly bool) (by 
 	return by
 }
 
-// mount gives a VM, the caller's own, the volumes of its spec. What it had of an
-// earlier spec it keeps while it may run with that.
-func (s *State) mount(vm *logv1.VM) *logv1.Response {
+// holdVolumes sets vm.Volumes from the VM's spec, or returns a refusal. A placed VM also keeps the
+// holds of earlier specs, marked as Leaving, because it may still run with them.
+func (s *State) holdVolumes(vm *logv1.VM) *logv1.Response {
 	var list []*logv1.VolumeHold
 	var first *logv1.ClusterVolume
 	for i, m := range vm.Spec.GetVolumes() {
@@ -310,8 +313,8 @@ func (s *State) mount(vm *logv1.VM) *logv1.Response {
 			return refuseField(field, text.VolumeDeleting, v.Name)
 		case v.Status.Phase == logv1.VolumePhase_VOLUME_PHASE_LOST:
 			return refuseField(field, text.VolumeLost, v.Name, v.Status.Message)
-		case s.inTheWay(v, vm.Uid, m.ReadOnly) != "":
-			return refuseField(field, text.VolumeWritten, s.inTheWay(v, vm.Uid, m.ReadOnly), v.Name)
+		case s.conflictingUser(v, vm.Uid, m.ReadOnly) != "":
+			return refuseField(field, text.VolumeWritten, s.conflictingUser(v, vm.Uid, m.ReadOnly), v.Name)
 		case first != nil && v.NodeId != 0 && v.NodeId != first.NodeId:
 			return refuseField(field, text.VolumesApart, first.Name, first.Node, v.Name, v.Node)
 		case v.Spec.Format == logv1.VolumeFormat_VOLUME_FORMAT_QCOW2 && !slices.ContainsFunc(vmspec.Kinds(vm.Spec, vmspec.Wanted(vm.Spec)|vmspec.Qcow2), func(k *hypervisor.Kind) bool { return k.Can().Has(vmspec.Qcow2) }):
@@ -332,34 +335,32 @@ func (s *State) mount(vm *logv1.VM) *logv1.Response {
 	return nil
 }
 
-// unmount gives back what a VM, the caller's own, had of earlier specs: nothing
-// runs with them any more.
-func unmount(vm *logv1.VM) {
+// dropOldHolds releases the volumes that vm holds only for earlier specs, which no longer run.
+func dropOldHolds(vm *logv1.VM) {
 	vm.Volumes = slices.DeleteFunc(slices.Clone(vm.Volumes), func(h *logv1.VolumeHold) bool { return h.Leaving })
 }
 
-// bindVolumes gives the volumes of a VM that is being placed their host, if they
-// have none. The node is the caller's own copy.
+// bindVolumes binds the VM's unbound volumes to its host. The caller must store the modified node.
 func (s *State) bindVolumes(e *entry, vm *logv1.VM, node *logv1.Node) {
 	for _, m := range vm.Spec.GetVolumes() {
 		if v := s.Volume(m.Volume); v != nil && v.NodeId == 0 {
 			v = clone(v)
-			s.bind(e, v, node)
-			s.put(volumeKey(v.Name), v)
-			s.freed() // who waits with it needs no room for it any more, but that host
+			s.bindVolume(e, v, node)
+			s.putRecord(volumeKey(v.Name), v)
+			s.retryPending() // other waiting VMs with this volume now need this host, but no space for it
 			s.meta.PlaceAgain = true
 		}
 	}
 }
 
-// withVolumes adds to a need that a VM must be where its volumes are, and what
-// those take that are nowhere yet. It says how much that is.
-func (s *State) withVolumes(n *schedule.Need, spec *logv1.VMSpec) (mib uint64) {
+// addVolumeNeeds restricts n to the hosts of the spec's volumes. The size of the unbound volumes is
+// added to n, and returned.
+func (s *State) addVolumeNeeds(n *schedule.Need, spec *logv1.VMSpec) (mib uint64) {
 	for _, m := range spec.GetVolumes() {
 		v := s.Volume(m.Volume)
 		switch {
 		case v == nil:
-			continue // the spec is refused for it
+			continue // holdVolumes refuses this spec
 		case v.NodeId == 0:
 			mib += v.Spec.SizeMib
 		default:
@@ -373,8 +374,8 @@ func (s *State) withVolumes(n *schedule.Need, spec *logv1.VMSpec) (mib uint64) {
 	return mib
 }
 
-// volumeConfigs are what a host must know of a VM's volumes, which are there or come
-// with the VM.
+// volumeConfigs returns the volumes for a VM's assignment on node. The target of a migration gets
+// the orders for its copies.
 func (s *State) volumeConfigs(vm *logv1.VM, node uint64) (list []*logv1.VolumeConfig) {
 	for _, m := range vm.Spec.GetVolumes() {
 		if v := s.Volume(m.Volume); v != nil {
@@ -394,8 +395,7 @@ func volumeOrder(v *logv1.ClusterVolume) *logv1.VolumeOrder {
 	}
 }
 
-// VolumeOrders returns the orders for all volumes of a host, and their revision:
-// that of the newest.
+// VolumeOrders returns the orders for all volumes of a host, and the revision of the newest one.
 func (s *State) VolumeOrders(node uint64) (revision uint64, list []*logv1.VolumeOrder) {
 	s.VolumesOn(node, func(v *logv1.ClusterVolume) bool {
 		revision = max(revision, v.OrderRevision)
@@ -404,7 +404,7 @@ func (s *State) VolumeOrders(node uint64) (revision uint64, list []*logv1.Volume
 	})
 	s.CopiesOn(node, func(v *logv1.ClusterVolume, c *logv1.VolumeCopy) bool {
 		revision = max(revision, c.OrderRevision)
-		if c.Arriving || c.Removing { // what was left behind just stays
+		if c.Arriving || c.Removing { // a copy left behind needs no order until it is removed
 			list = append(list, copyOrder(v, c))
 		}
 		return true
@@ -412,11 +412,11 @@ func (s *State) VolumeOrders(node uint64) (revision uint64, list []*logv1.Volume
 	return revision, list
 }
 
-// VolumeRevision is the revision of the newest order for a host's volumes.
+// VolumeRevision returns the revision of the newest order for a host's volumes.
 func (s *State) VolumeRevision(node uint64) (revision uint64) {
-	after := be(node + 1)
+	after := sortKey(node + 1)
 	s.idx.VolumeOrders.Descend(after, func(k, name string) bool {
-		if strings.HasPrefix(k, be(node)) {
+		if strings.HasPrefix(k, sortKey(node)) {
 			revision = s.Volume(name).OrderRevision
 		}
 		return k >= after
@@ -428,11 +428,11 @@ func (s *State) VolumeRevision(node uint64) (revision uint64) {
 	return revision
 }
 
-// mostOrphans bounds what the cluster keeps of a host's volumes that it does not know.
-const mostOrphans = 64
+// maxOrphans limits the number of orphan volumes recorded per host.
+const maxOrphans = 64
 
-// UnrecordedVolumes is what of a host's inventory the state does not know yet; nil
-// when it knows all of it.
+// UnrecordedVolumes returns the differences between a host's inventory and the state, or nil if they
+// agree. The leader proposes them for applyVolumeNews.
 func (s *State) UnrecordedVolumes(node uint64, inv *logv1.VolumeInventory) *logv1.VolumeNews {
 	h := s.Node(node).GetHost()
 	if inv == nil || h == nil || inv.Sequence <= h.VolumeSequence {
@@ -448,10 +448,10 @@ func (s *State) UnrecordedVolumes(node uint64, inv *logv1.VolumeInventory) *logv
 				news.Gone = append(news.Gone, r.Uid)
 			}
 		case v == nil || v.NodeId != node:
-			if !r.Absent && len(news.Orphans) < mostOrphans {
+			if !r.Absent && len(news.Orphans) < maxOrphans {
 				news.Orphans = append(news.Orphans, r)
 			}
-		case !older(v, inv.Revision) && (!proto.Equal(seenOf(v, r), v.Status) || settles(v, r) || cameSince(v, r)):
+		case !isStaleInventory(v, inv.Revision) && (!proto.Equal(reportedStatus(v, r), v.Status) || confirmsArrival(v, r) || arrivedAfterBackup(v, r)):
 			news.Changed = append(news.Changed, r)
 		}
 	}
@@ -462,7 +462,7 @@ func (s *State) UnrecordedVolumes(node uint64, inv *logv1.VolumeInventory) *logv
 		return true
 	})
 	s.VolumesOn(node, func(v *logv1.ClusterVolume) bool {
-		if !seen[v.Uid] && absent(v, inv.Revision) {
+		if !seen[v.Uid] && absenceMatters(v, inv.Revision) {
 			news.Gone = append(news.Gone, v.Uid)
 		}
 		return true
@@ -474,17 +474,17 @@ func (s *State) UnrecordedVolumes(node uint64, inv *logv1.VolumeInventory) *logv
 	return news
 }
 
-// absent says that it is news when a host, which has carried out the orders up to a
-// revision, does not have a volume: it was to be removed, or it had been made.
-func absent(v *logv1.ClusterVolume, revision uint64) bool {
+// absenceMatters reports whether the state must change because a volume is absent from an inventory
+// at the given order revision. Either its deletion is complete, or it existed and is now lost.
+func absenceMatters(v *logv1.ClusterVolume, revision uint64) bool {
 	if v.Deleting {
 		return revision >= v.OrderRevision
 	}
-	return !older(v, revision) && v.Status.GetMade() && v.Status.Phase != logv1.VolumePhase_VOLUME_PHASE_LOST
+	return !isStaleInventory(v, revision) && v.Status.GetMade() && v.Status.Phase != logv1.VolumePhase_VOLUME_PHASE_LOST
 }
 
-// seenOf is the status of a volume of which its host has said something.
-func seenOf(v *logv1.ClusterVolume, r *logv1.VolumeReport) *logv1.VolumeStatus {
+// reportedStatus returns the status that a volume has according to its host's report.
+func reportedStatus(v *logv1.ClusterVolume, r *logv1.VolumeReport) *logv1.VolumeStatus {
 	st := &logv1.VolumeStatus{Phase: logv1.VolumePhase_VOLUME_PHASE_READY, Made: v.Status.GetMade() || !r.Absent, SizeMib: r.SizeMib, Message: r.Error}
 	switch {
 	case v.Deleting:
@@ -502,9 +502,16 @@ func seenOf(v *logv1.ClusterVolume, r *logv1.VolumeReport) *logv1.VolumeStatus {
 	return st
 }
 
-// volumesSeen takes over what a host has said of its volumes. The node is the
-// caller's own copy.
-func (s *State) volumesSeen(e *entry, n *logv1.Node, news *logv1.VolumeNews) {
+// applyVolumeNews updates the state from a host's volume inventory:
+//   - Changed volumes get the reported status.
+//   - Gone volumes and copies are dropped if their removal was ordered. Other gone volumes are
+//     marked as lost.
+//   - Orphans replace the host's list of orphans.
+//   - VMs with a newly created volume get a new assignment, which marks the volume as made.
+//
+// Each item is checked again, because the state may have changed since UnrecordedVolumes. The caller
+// must store the modified n.
+func (s *State) applyVolumeNews(e *entry, n *logv1.Node, news *logv1.VolumeNews) {
 	if news == nil || news.Sequence <= n.Host.VolumeSequence {
 		return
 	}
@@ -512,28 +519,28 @@ func (s *State) volumesSeen(e *entry, n *logv1.Node, news *logv1.VolumeNews) {
 	var made []*logv1.ClusterVolume
 	for _, r := range news.Changed {
 		old := s.VolumeByUID(r.Uid)
-		if old == nil || old.NodeId != n.Id || older(old, news.Revision) {
+		if old == nil || old.NodeId != n.Id || isStaleInventory(old, news.Revision) {
 			continue
 		}
 		v := clone(old)
-		if v.Status = seenOf(old, r); proto.Equal(v.Status, old.Status) && !settles(old, r) && !cameSince(old, r) {
+		if v.Status = reportedStatus(old, r); proto.Equal(v.Status, old.Status) && !confirmsArrival(old, r) && !arrivedAfterBackup(old, r) {
 			continue
 		}
-		s.volumeThere(e, v, r)
+		s.recordArrival(e, v, r)
 		if r.SizeMib > v.Spec.SizeMib && !v.Deleting {
-			// It was grown after the backup from which the cluster was restored. It takes
-			// that room, whether anybody has granted it or not.
-			s.holdDisk(n, int64(r.SizeMib-v.Spec.SizeMib))
-			s.event(e, "VolumeGrown", "", n.Name, text.VolumeFoundLarger.With(v.Name, r.SizeMib, v.Spec.SizeMib))
+			// The volume grew after the backup that the cluster was restored from. Reserve the space even if it
+			// exceeds the host's capacity.
+			s.accountDisk(n, int64(r.SizeMib-v.Spec.SizeMib))
+			s.addEvent(e, "VolumeGrown", "", n.Name, text.VolumeFoundLarger.With(v.Name, r.SizeMib, v.Spec.SizeMib))
 			v.Spec.SizeMib, v.OrderRevision = r.SizeMib, e.index
 		}
-		s.put(volumeKey(v.Name), v)
+		s.putRecord(volumeKey(v.Name), v)
 		switch ready := logv1.VolumePhase_VOLUME_PHASE_READY; {
 		case v.Status.Made && !old.Status.GetMade():
 			made = append(made, v)
-			s.event(e, "VolumeMade", "", n.Name, text.VolumeNamed.With(v.Name))
+			s.addEvent(e, "VolumeMade", "", n.Name, text.VolumeNamed.With(v.Name))
 		case v.Status.Phase != ready && v.Status.Phase != old.Status.Phase:
-			s.event(e, "VolumeFailed", "", n.Name, text.VolumeNote.With(v.Name, v.Status.Message))
+			s.addEvent(e, "VolumeFailed", "", n.Name, text.VolumeNote.With(v.Name, v.Status.Message))
 		}
 	}
 	for _, uid := range news.Gone {
@@ -544,7 +551,7 @@ func (s *State) volumesSeen(e *entry, n *logv1.Node, news *logv1.VolumeNews) {
 			}
 			continue
 		}
-		if v == nil || v.NodeId != n.Id || !absent(v, news.Revision) {
+		if v == nil || v.NodeId != n.Id || !absenceMatters(v, news.Revision) {
 			continue
 		}
 		if v.Deleting {
@@ -557,14 +564,14 @@ func (s *State) volumesSeen(e *entry, n *logv1.Node, news *logv1.VolumeNews) {
 		n.Host.OrphanVolumes = news.Orphans
 	}
 	if n.Drain != nil {
-		s.redrain() // what waits for its host may go live with one that is ready
+		s.retryDrains() // a volume that became ready may allow a live migration
 	}
 	if len(made) == 0 {
 		return
 	}
-	s.put(nodeKey(n.Id), copyNode(n)) // who is told of it below begins from here
+	s.putRecord(nodeKey(n.Id), copyNode(n)) // notifyVolumeUsers updates the stored node; n takes its revision back below
 	for _, v := range made {
-		s.tellUsers(e, v)
+		s.notifyVolumeUsers(e, v)
 	}
 	n.Host.Revision = s.Node(n.Id).Host.Revision
 }
@@ -572,12 +579,12 @@ func (s *State) volumesSeen(e *entry, n *logv1.Node, news *logv1.VolumeNews) {
 func (s *State) loseVolume(e *entry, v *logv1.ClusterVolume, why string) {
 	v = clone(v)
 	v.Status.Phase, v.Status.Message = logv1.VolumePhase_VOLUME_PHASE_LOST, why
-	s.put(volumeKey(v.Name), v)
-	s.event(e, "VolumeLost", "", v.Node, text.VolumeNote.With(v.Name, why))
+	s.putRecord(volumeKey(v.Name), v)
+	s.addEvent(e, "VolumeLost", "", v.Node, text.VolumeNote.With(v.Name, why))
 }
 
-// loseVolumes gives up what is on a host that is lost for good. The records stay:
-// a volume goes by its name only.
+// loseVolumes marks the volumes of a permanently lost host as lost, and drops the copies there. A
+// lost volume keeps its record until a user deletes it.
 func (s *State) loseVolumes(e *entry, n *logv1.Node) {
 	for _, v := range s.volumesOf(n.Id) {
 		if v.Deleting {
@@ -599,29 +606,29 @@ func (s *State) volumesOf(node uint64) (list []*logv1.ClusterVolume) {
 	return list
 }
 
-// freeVolumes releases the volumes of a VM of which nothing is left, and deletes those that
-// its user wants deleted with it. A volume that the VM only read, or that an update has
-// detached, is not the VM's to take along. With delete_after_end, the volumes of the image are deleted.
+// freeVolumes deletes the volumes of a dropped VM, if its user asked for that. With
+// delete_after_end, the volumes of its image are deleted. Read-only volumes, and those that an
+// update has detached, are always kept.
 func (s *State) freeVolumes(e *entry, vm *logv1.VM) {
 	for _, h := range vm.Volumes {
 		if !vm.DeleteVolumes && !(vm.Spec.DeleteAfterEnd && isImageVolume(vm, h.Volume)) {
 			continue
 		}
 		v := s.VolumeByUID(h.Uid)
-		if v != nil && !h.ReadOnly && !h.Leaving && !v.Deleting && s.inTheWay(v, "", false) == "" {
-			s.condemn(e, v)
+		if v != nil && !h.ReadOnly && !h.Leaving && !v.Deleting && s.conflictingUser(v, "", false) == "" {
+			s.startVolumeDeletion(e, v)
 		}
 	}
 }
 
-// reindexVolume follows where a volume is.
+// reindexVolume updates the volume indexes when a volume changes from o to n.
 func (s *State) reindexVolume(o, n *logv1.ClusterVolume) {
-	keptKey := func(v *logv1.ClusterVolume) string { return be(v.NodeId) + be(v.OrderRevision) + v.Uid }
+	keptKey := func(v *logv1.ClusterVolume) string { return sortKey(v.NodeId) + sortKey(v.OrderRevision) + v.Uid }
 	for _, c := range o.GetCopies() {
-		s.idx.VolumeCopies.Delete(be(c.NodeId) + o.Uid)
+		s.idx.VolumeCopies.Delete(sortKey(c.NodeId) + o.Uid)
 	}
 	for _, c := range n.GetCopies() {
-		s.idx.VolumeCopies.Set(be(c.NodeId)+n.Uid, n.Name)
+		s.idx.VolumeCopies.Set(sortKey(c.NodeId)+n.Uid, n.Name)
 	}
 	if o != nil {
 		s.idx.VolumeByUID.Delete(o.Uid)
@@ -637,8 +644,8 @@ func (s *State) reindexVolume(o, n *logv1.ClusterVolume) {
 	}
 }
 
-// reindexHolds follows which volumes a VM has. One that it has for writing and
-// otherwise, it has for writing.
+// reindexHolds updates volumeUsers when a VM changes from o to n. A VM that holds a volume both
+// read-only and writable counts as a writer.
 func (s *State) reindexHolds(o, n *logv1.VM) {
 	if len(o.GetVolumes()) == 0 && len(n.GetVolumes()) == 0 {
 		return

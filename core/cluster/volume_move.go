@@ -8,26 +8,25 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// A volume goes live with the VM that writes it, if no other VM has it. Its record
-// says which host has it, and what other hosts have of it:
+// A volume migrates live with the VM that writes it, if no other VM holds it. The volume's record
+// names its host, and lists the copies on other hosts:
 //
-//	             source              target              source, target take its room
-//	begin        the volume          arriving copy       both
-//	  │ Switch   left-behind copy    the volume          both
-//	  │            until the target has said that it has it: then it is to be
-//	  ▼            removed, and is dropped when the source has said that it is gone
-//	  abandoned  the volume          copy to be removed, as long as it is none
+//	                    source             target
+//	started             the volume         arriving copy
+//	switched            left-behind copy   the volume
+//	target confirmed    copy to remove     the volume
+//	or aborted          the volume         copy to remove
 //
-// So at every moment the host with the record has all of it, and a copy goes only by an
-// order that names it: by the migration that brought it. Copies are no instances. They
-// stay on a host that is fenced, and go with one that is lost for good.
+// Both hosts reserve the space until the copy is reported as gone. The host in the record always has
+// the complete data. A copy is removed only by an order with the id of the migration that brought
+// it. Unlike instances, copies survive a fence, and are dropped when their host is permanently lost.
 
-// arriving says that a volume is on its way to another host.
-func arriving(v *logv1.ClusterVolume) bool {
+// isVolumeMoving reports whether a volume is being copied to another host.
+func isVolumeMoving(v *logv1.ClusterVolume) bool {
 	return slices.ContainsFunc(v.GetCopies(), func(c *logv1.VolumeCopy) bool { return c.Arriving && !c.Removing })
 }
 
-// copyOn is what a host has of a volume that is on another; nil: nothing.
+// copyOn returns the volume's copy on a node, or nil.
 func copyOn(v *logv1.ClusterVolume, node uint64) *logv1.VolumeCopy {
 	for _, c := range v.GetCopies() {
 		if c.NodeId == node {
@@ -37,10 +36,10 @@ func copyOn(v *logv1.ClusterVolume, node uint64) *logv1.VolumeCopy {
 	return nil
 }
 
-// CopiesOn calls f for everything that a host has of volumes that are on others, until
-// f returns false. f must not change them.
+// CopiesOn calls f for every volume copy on a host, until f returns false. f must not modify its
+// arguments.
 func (s *State) CopiesOn(node uint64, f func(*logv1.ClusterVolume, *logv1.VolumeCopy) bool) {
-	prefix := be(node)
+	prefix := sortKey(node)
 	s.idx.VolumeCopies.Ascend(prefix, func(k, name string) bool {
 		v := s.Volume(name)
 		return strings.HasPrefix(k, prefix) && f(v, copyOn(v, node))
@@ -61,8 +60,8 @@ func copyOrder(v *logv1.ClusterVolume, c *logv1.VolumeCopy) *logv1.VolumeOrder {
 	}
 }
 
-// changeCopies gives a volume, the caller's own copy, its copies as f makes them: f may
-// change one, which is the volume's own then, and says that it has.
+// changeCopies calls f for each copy of v. f reports whether it changed the copy, which then gets a
+// new order revision. The result is true if any copy changed.
 func changeCopies(e *entry, v *logv1.ClusterVolume, f func(c *logv1.VolumeCopy) bool) (some bool) {
 	for _, c := range v.Copies {
 		if f(c) {
@@ -72,7 +71,7 @@ func changeCopies(e *entry, v *logv1.ClusterVolume, f func(c *logv1.VolumeCopy) 
 	return some
 }
 
-// removeCopies has all copies of a volume removed, the caller's own copy.
+// removeCopies marks all copies of v for removal.
 func removeCopies(e *entry, v *logv1.ClusterVolume) {
 	changeCopies(e, v, func(c *logv1.VolumeCopy) bool {
 		was := c.Removing
@@ -81,53 +80,54 @@ func removeCopies(e *entry, v *logv1.ClusterVolume) {
 	})
 }
 
-// dropCopy forgets what a host had of a volume, and the volume, if that was the last
-// of one that is being deleted. The host's node is the caller's own copy; nil: it is no
-// host any more.
+// dropCopy deletes the record of a volume's copy on node id. A deleted volume disappears with its
+// last copy. If host is not nil, its allocation is reduced and the caller stores it.
 func (s *State) dropCopy(e *entry, v *logv1.ClusterVolume, host *logv1.Node, id uint64) {
 	v = clone(v)
 	if host != nil {
-		s.holdDisk(host, -int64(copyOn(v, id).SizeMib))
+		s.accountDisk(host, -int64(copyOn(v, id).SizeMib))
 	}
 	v.Copies = slices.DeleteFunc(v.Copies, func(c *logv1.VolumeCopy) bool { return c.NodeId == id })
-	s.freed()
+	s.retryPending()
 	if v.Deleting && v.NodeId == 0 && len(v.Copies) == 0 {
 		s.forgetVolume(e, v)
 		return
 	}
-	s.put(volumeKey(v.Name), v)
+	s.putRecord(volumeKey(v.Name), v)
 }
 
-// older says that what a host said was said before it knew that a volume has come to
-// it.
-func older(v *logv1.ClusterVolume, revision uint64) bool {
+// isStaleInventory reports whether v has migrated, and an inventory at revision predates its newest
+// order.
+func isStaleInventory(v *logv1.ClusterVolume, revision uint64) bool {
 	return v.Copy != 0 && revision < v.OrderRevision
 }
 
-// copyGone says that a host, which has this of a volume, has no more what is to be
-// removed there. What it was to have on its way and has as a volume stays, as one that
-// the cluster does not know: it was restored from a backup of before it came.
+// copyGone reports whether r shows that a copy marked for removal no longer exists. An arriving copy
+// that became a full volume counts as gone, and remains as an orphan. This case arises after a
+// restore from a backup made during the migration.
 func copyGone(c *logv1.VolumeCopy, r *logv1.VolumeReport) bool {
 	return c.Removing && (r.Absent || r.Copy != c.Copy || c.Arriving && !r.Arriving)
 }
 
-// settles says that what a volume's host has of it lets go of what was left behind.
-func settles(v *logv1.ClusterVolume, r *logv1.VolumeReport) bool {
+// confirmsArrival reports whether r confirms a migrated volume on its new host, while a left-behind
+// copy waits for that.
+func confirmsArrival(v *logv1.ClusterVolume, r *logv1.VolumeReport) bool {
 	return !r.Absent && !r.Arriving && r.Copy == v.Copy && slices.ContainsFunc(v.Copies, func(c *logv1.VolumeCopy) bool { return !c.Arriving && !c.Removing })
 }
 
-// cameSince says that a volume has come to its host since the backup from which the
-// cluster was restored, by a migration that nobody knows.
-func cameSince(v *logv1.ClusterVolume, r *logv1.VolumeReport) bool {
+// arrivedAfterBackup reports whether r shows that the volume came from a migration that the restored
+// state does not contain.
+func arrivedAfterBackup(v *logv1.ClusterVolume, r *logv1.VolumeReport) bool {
 	return !r.Absent && !r.Arriving && r.Copy != v.Copy
 }
 
-// volumeThere takes what its host has of a volume, the caller's own copy.
-func (s *State) volumeThere(e *entry, v *logv1.ClusterVolume, r *logv1.VolumeReport) {
+// recordArrival updates v if r shows a completed migration. For an unknown migration, v adopts its
+// id. Otherwise the left-behind copies are marked for removal.
+func (s *State) recordArrival(e *entry, v *logv1.ClusterVolume, r *logv1.VolumeReport) {
 	switch {
-	case cameSince(v, r):
+	case arrivedAfterBackup(v, r):
 		v.Copy, v.OrderRevision = r.Copy, e.index
-	case settles(v, r):
+	case confirmsArrival(v, r):
 		changeCopies(e, v, func(c *logv1.VolumeCopy) bool {
 			left := !c.Arriving && !c.Removing
 			c.Removing = c.Removing || left
@@ -136,8 +136,9 @@ func (s *State) volumeThere(e *entry, v *logv1.ClusterVolume, r *logv1.VolumeRep
 	}
 }
 
-// volumesStay says why a VM's volumes cannot go with it, wherever to.
-func (s *State) volumesStay(vm *logv1.VM) (why, advice string) {
+// whyVolumesStay returns why a VM's volumes can't migrate to any host, and the remedy. why is "" if
+// they can.
+func (s *State) whyVolumesStay(vm *logv1.VM) (why, advice string) {
 	for _, h := range vm.Volumes {
 		if h.Leaving {
 			return text.MayUseVolume.With(h.Volume), text.RestartFirst.With(vm.Name)
@@ -150,22 +151,22 @@ func (s *State) volumesStay(vm *logv1.VM) (why, advice string) {
 			return text.VolumeGone.With(m.Volume), ""
 		case m.ReadOnly:
 			return text.ReadOnlyVolumeStays.With(v.Name, v.Node), text.OnlyWrittenVolumesMove.With()
-		case s.inTheWay(v, vm.Uid, false) != "":
-			return text.VolumeShared.With(s.inTheWay(v, vm.Uid, false), v.Name), text.OnlyOwnVolumesMove.With()
+		case s.conflictingUser(v, vm.Uid, false) != "":
+			return text.VolumeShared.With(s.conflictingUser(v, vm.Uid, false), v.Name), text.OnlyOwnVolumesMove.With()
 		case v.Deleting:
 			return text.ItsVolumeDeleting.With(v.Name), ""
 		case v.Status.GetPhase() != logv1.VolumePhase_VOLUME_PHASE_READY:
 			return text.ItsVolumeNotReady.With(v.Name, v.Status.GetMessage()), text.SeeVolume.With(v.Name)
 		case v.Status.SizeMib != v.Spec.SizeMib:
 			return text.ItsVolumeGrowing.With(v.Name), text.RestartFirst.With(vm.Name)
-		case arriving(v):
+		case isVolumeMoving(v):
 			return text.ItsVolumeMoving.With(v.Name), text.WaitUntilEnded.With()
 		}
 	}
 	return "", ""
 }
 
-// volumesSize is the room that a VM's volumes take, wherever they are.
+// volumesSize returns the total size of the volumes in a VM's spec.
 func (s *State) volumesSize(vm *logv1.VM) (mib uint64) {
 	for _, m := range vm.Spec.GetVolumes() {
 		mib += s.Volume(m.Volume).GetSpec().GetSizeMib()
@@ -173,8 +174,9 @@ func (s *State) volumesSize(vm *logv1.VM) (mib uint64) {
 	return mib
 }
 
-// hasSome says that a host has something of one of a VM's volumes already; "" if not.
-func (s *State) hasSome(vm *logv1.VM, n *logv1.Node) string {
+// whyCopyConflicts returns a reason if a host already has a copy or an orphan of one of the VM's
+// volumes, or "".
+func (s *State) whyCopyConflicts(vm *logv1.VM, n *logv1.Node) string {
 	for _, m := range vm.Spec.GetVolumes() {
 		v := s.Volume(m.Volume)
 		if copyOn(v, n.Id) != nil {
@@ -187,48 +189,48 @@ func (s *State) hasSome(vm *logv1.VM, n *logv1.Node) string {
 	return ""
 }
 
-// sendVolumes begins to have a VM's volumes come to the target of its move, the
-// caller's own copy of a node.
+// sendVolumes adds an arriving copy on target to each of the VM's volumes. The space is reserved in
+// target, which the caller stores.
 func (s *State) sendVolumes(e *entry, vm *logv1.VM, target *logv1.Node) {
 	for _, m := range vm.Spec.GetVolumes() {
 		v := clone(s.Volume(m.Volume))
 		v.Copies = append(v.Copies, &logv1.VolumeCopy{NodeId: target.Id, Copy: e.index, Arriving: true, SizeMib: v.Spec.SizeMib, OrderRevision: e.index})
-		s.holdDisk(target, int64(v.Spec.SizeMib))
-		s.put(volumeKey(v.Name), v)
+		s.accountDisk(target, int64(v.Spec.SizeMib))
+		s.putRecord(volumeKey(v.Name), v)
 	}
 }
 
-// moved calls f for a VM's volumes that are on their way by its move, each a copy of
-// its own that is stored then.
-func (s *State) moved(vm *logv1.VM, f func(*logv1.ClusterVolume, *logv1.VolumeCopy)) {
+// updateMovingVolumes lets f modify each volume of the VM's migration and its arriving copy, and
+// stores the volume.
+func (s *State) updateMovingVolumes(vm *logv1.VM, f func(*logv1.ClusterVolume, *logv1.VolumeCopy)) {
 	m := vm.Migration
 	for _, h := range vm.Volumes {
 		v := clone(s.VolumeByUID(h.Uid))
 		for _, c := range v.GetCopies() {
 			if c.Arriving && !c.Removing && c.Copy == m.Id {
 				f(v, c)
-				s.put(volumeKey(v.Name), v)
+				s.putRecord(volumeKey(v.Name), v)
 				break
 			}
 		}
 	}
 }
 
-// abandonVolumes has what has come of a VM's volumes removed: its move has ended.
+// abandonVolumes orders the removal of the arriving copies of an aborted migration.
 func (s *State) abandonVolumes(e *entry, vm *logv1.VM) {
-	s.moved(vm, func(_ *logv1.ClusterVolume, c *logv1.VolumeCopy) { c.Removing, c.OrderRevision = true, e.index })
+	s.updateMovingVolumes(vm, func(_ *logv1.ClusterVolume, c *logv1.VolumeCopy) { c.Removing, c.OrderRevision = true, e.index })
 }
 
-// switchVolumes has a VM's volumes be where it may run from now on. What each host has
-// takes its room as before.
+// switchVolumes makes the target the host of the VM's volumes, and turns the source's data into
+// left-behind copies. Both hosts keep their reservations.
 func (s *State) switchVolumes(e *entry, vm *logv1.VM, to *logv1.Node) {
-	s.moved(vm, func(v *logv1.ClusterVolume, c *logv1.VolumeCopy) {
+	s.updateMovingVolumes(vm, func(v *logv1.ClusterVolume, c *logv1.VolumeCopy) {
 		from := v.Node
 		v.NodeId, c.NodeId, v.Node = c.NodeId, v.NodeId, to.Name
 		v.Copy, c.Copy, c.Arriving = c.Copy, v.Copy, false
 		v.OrderRevision, c.OrderRevision = e.index, e.index
 		v.Status.Message = text.VolumeArriving.With(from, to.Name)
 		c.Removing = false
-		s.event(e, "VolumeMoved", "", to.Name, text.VolumeMoved.With(v.Name, from, vm.Name))
+		s.addEvent(e, "VolumeMoved", "", to.Name, text.VolumeMoved.With(v.Name, from, vm.Name))
 	})
 }

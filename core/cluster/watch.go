@@ -4,14 +4,12 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// News is what became of the state since a revision: not every step, but what
-// there is now of all that changed, and what is gone. Put upon what was there at
-// that revision, it gives what is there now.
+// News is the difference between an earlier revision and the current state. News contains the
+// removals and the current version of each changed resource, without intermediate versions.
 type News struct {
-	Removed []*logv1.Removed // oldest first; a name may be used again since
-	VMs     []*logv1.VM      // as Shown, in no order that means anything
-	Nodes   []*logv1.Node
-	// Of the other kinds.
+	Removed   []*logv1.Removed // oldest first; a name may have been reused since
+	VMs       []*logv1.VM      // as returned by Shown, in no particular order
+	Nodes     []*logv1.Node
 	Volumes   []*logv1.ClusterVolume
 	Networks  []*logv1.ClusterNetwork
 	Snapshots []*logv1.VMSnapshot
@@ -19,14 +17,14 @@ type News struct {
 	Events    []*logv1.Event // oldest first
 }
 
-// Since tells what changed after a revision, in O(log n) and what it tells. Not
-// ok: it is not all known any more. Events are told of only when they are wanted,
-// for they are forgotten the soonest. After 0 comes all there is.
+// Since returns the changes after a revision, in O(log n) plus the size of the result. If after is
+// 0, it returns everything. ok is false if some of the changes are no longer retained. Events are
+// optional, because they are retained for the shortest time.
 func (s *State) Since(after uint64, events bool) (n News, ok bool) {
 	if after != 0 && (after < s.meta.GetRemovedFloor() || events && after < s.meta.GetEventFloor()) {
 		return News{}, false
 	}
-	from := be(after + 1)
+	from := sortKey(after + 1)
 	s.idx.ByRevision.Ascend(from, func(_ string, key string) bool {
 		r, _ := s.records.Get(key)
 		switch m := r.msg.(type) {
@@ -35,7 +33,7 @@ func (s *State) Since(after uint64, events bool) (n News, ok bool) {
 		case *logv1.Node:
 			n.Nodes = append(n.Nodes, m)
 			if m.Host.GetHeardRevision() > after {
-				n.VMs = s.reshown(n.VMs, m, after)
+				n.VMs = s.appendVMsOfHost(n.VMs, m, after)
 			}
 		case *logv1.ClusterVolume:
 			n.Volumes = append(n.Volumes, m)
@@ -49,13 +47,13 @@ func (s *State) Since(after uint64, events bool) (n News, ok bool) {
 		return true
 	})
 	if after != 0 {
-		ascend(s, removedPrefix, from, func(r *logv1.Removed) bool {
+		ascendRecords(s, removedPrefix, from, func(r *logv1.Removed) bool {
 			n.Removed = append(n.Removed, r)
 			return true
 		})
 	}
 	if events {
-		ascend(s, eventPrefix, from, func(e *logv1.Event) bool {
+		ascendRecords(s, eventPrefix, from, func(e *logv1.Event) bool {
 			n.Events = append(n.Events, e)
 			return true
 		})
@@ -63,10 +61,9 @@ func (s *State) Since(after uint64, events bool) (n News, ok bool) {
 	return n, true
 }
 
-// reshown adds the VMs of a host that is heard of, or is not, since a revision,
-// and that have not changed otherwise: those whose status is that host's word, and
-// not those that are to come to it.
-func (s *State) reshown(list []*logv1.VM, n *logv1.Node, after uint64) []*logv1.VM {
+// appendVMsOfHost appends the otherwise unchanged VMs of a host that started or stopped responding,
+// because Shown depends on that. Standby placements are skipped.
+func (s *State) appendVMsOfHost(list []*logv1.VM, n *logv1.Node, after uint64) []*logv1.VM {
 	s.Placed(n.Id, func(vm *logv1.VM) bool {
 		if vm.Revision <= after && vm.Placement.GetNodeId() == n.Id {
 			list = append(list, s.Shown(vm))
@@ -76,11 +73,12 @@ func (s *State) reshown(list []*logv1.VM, n *logv1.Node, after uint64) []*logv1.
 	return list
 }
 
-// bury remembers that a resource went.
-func (s *State) bury(e *entry, r *logv1.Removed) {
-	r.Revision = e.index // it is part of the key
-	s.put(removedPrefix+be(e.index)+r.Uid+"/"+r.Name, r)
-	if s.buried <= s.keep.removals {
+// addTombstone records the removal of a resource for watchers. Beyond the retention limit, the
+// oldest tombstone is dropped.
+func (s *State) addTombstone(e *entry, r *logv1.Removed) {
+	r.Revision = e.index
+	s.putRecord(removedPrefix+sortKey(e.index)+r.Uid+"/"+r.Name, r)
+	if s.tombstoneCount <= s.retention.removals {
 		return
 	}
 	oldest := ""
@@ -88,5 +86,5 @@ func (s *State) bury(e *entry, r *logv1.Removed) {
 		oldest, s.meta.RemovedFloor = k, r.msg.(*logv1.Removed).Revision
 		return false
 	})
-	s.del(oldest)
+	s.deleteRecord(oldest)
 }

@@ -7,8 +7,8 @@ import (
 	"testing"
 )
 
-// qcow2 is the head of an image of 5 GiB.
-func qcow2(change func(head []byte)) []byte {
+// qcow2Header returns the header of a 5 GiB image, modified by change.
+func qcow2Header(change func(head []byte)) []byte {
 	h := make([]byte, Head)
 	copy(h, qcow2Magic)
 	binary.BigEndian.PutUint32(h[4:], 3)
@@ -29,15 +29,15 @@ func TestRecognise(t *testing.T) {
 		"empty":             {nil, 0, ""},
 		"raw":               {make([]byte, Head), 0, ""},
 		"boot sector":       {append(make([]byte, 510), 0x55, 0xaa), 0, ""},
-		"qcow2":             {qcow2(nil), 5 << 30, ""},
-		"qcow2 version 2":   {qcow2(func(h []byte) { h[7] = 2; copy(h[72:], "an extension") }), 5 << 30, ""},
-		"half a header":     {qcow2(nil)[:40], 0, "only 40 bytes"},
-		"backing file":      {qcow2(func(h []byte) { h[15] = 200 }), 0, "backing file"},
-		"external data":     {qcow2(func(h []byte) { h[79] = 4 }), 0, "in another file"},
-		"encrypted":         {qcow2(func(h []byte) { h[35] = 1 }), 0, "encrypted"},
-		"a newer feature":   {qcow2(func(h []byte) { h[78] = 1 }), 0, "unknown features"},
-		"huge L1 table":     {qcow2(func(h []byte) { h[36] = 1 }), 0, "impossible"},
-		"absurd":            {qcow2(func(h []byte) { h[24] = 0xff }), 0, "claims"},
+		"qcow2":             {qcow2Header(nil), 5 << 30, ""},
+		"qcow2 version 2":   {qcow2Header(func(h []byte) { h[7] = 2; copy(h[72:], "an extension") }), 5 << 30, ""},
+		"half a header":     {qcow2Header(nil)[:40], 0, "only 40 bytes"},
+		"backing file":      {qcow2Header(func(h []byte) { h[15] = 200 }), 0, "backing file"},
+		"external data":     {qcow2Header(func(h []byte) { h[79] = 4 }), 0, "in another file"},
+		"encrypted":         {qcow2Header(func(h []byte) { h[35] = 1 }), 0, "encrypted"},
+		"a newer feature":   {qcow2Header(func(h []byte) { h[78] = 1 }), 0, "unknown features"},
+		"huge L1 table":     {qcow2Header(func(h []byte) { h[36] = 1 }), 0, "impossible"},
+		"absurd":            {qcow2Header(func(h []byte) { h[24] = 0xff }), 0, "claims"},
 		"VMDK":              {[]byte("KDMV\x01\x00\x00\x00"), 0, "VMDK"},
 		"VDI":               {append(make([]byte, 64), 0x7f, 0x10, 0xda, 0xbe), 0, "VDI"},
 		"compressed by xz":  {[]byte("\xfd7zXZ\x00\x00"), 0, "unxz"},

@@ -1,27 +1,24 @@
-// Package disktest is the contract of core.Disk as a test. The real disk and the
-// simulated one both pass it, so that what holds over one holds over the other.
+// Package disktest tests the contract of core.Disk. The real and the simulated disk both pass it, so
+// the simulator's results apply to the real one.
 //
 // # Model
 //
-// A disk is a prefix of the batches that were written, in this and in earlier
-// lives. The naive model here keeps the tables as maps, and one copy of them
-// after every batch. After a crash the disk must equal one of these copies, not
-// older than the last batch that was reported.
+// A disk contains a prefix of all batches ever written to it. The model stores the tables as maps,
+// with a copy after every batch. After a crash the disk must equal one of these copies, and not be
+// older than the last reported batch.
 //
-// # What a disk promises
+// # Guarantees
 //
-//   - Reports ascend, name only what was written, and after a while the last.
-//   - A batch is there whole or not at all, and batch n+1 never without batch n.
-//   - What was reported is there in every later life; so is everything after an
-//     orderly end.
-//   - Operations of a batch take effect in order: a put after a delete of the
-//     same key stays. A nil value deletes; an empty one is a value. A deletion of
-//     what is not there is fine. A range is [Key, End), an empty End the end of
-//     the table, an empty Key its beginning.
-//   - An image has every table in the order of the keys, compared as bytes.
+//   - Reports ascend, name only written batches, and eventually include the last one.
+//   - A batch is atomic, and batch n+1 is never stored without batch n.
+//   - A reported batch survives every crash. All batches survive an orderly close.
+//   - The operations of a batch take effect in order.
+//   - A nil value deletes a key, and an empty value is stored. Deleting a missing key is allowed.
+//   - A range is [Key, End). An empty Key is the start of the table, and an empty End its end.
+//   - An image lists each table in the byte order of its keys.
 //
-// # What it does not promise, so a fake may do it
+// # Not guaranteed
 //
-// After a crash any number of unreported batches may be there, none to all. A
-// report may cover several batches (only the last one's Seq appears).
+// Any number of unreported batches may survive a crash. One report may cover several batches, with
+// the Seq of the last one.
 package disktest

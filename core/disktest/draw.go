@@ -7,8 +7,8 @@ import (
 	"pgregory.net/rapid"
 )
 
-// Few keys, so that operations meet; some that differ by little, one as long as
-// core.Op allows.
+// There are few keys, so that operations collide. Some are nearly equal, and one has the maximum
+// length.
 var anyKey = rapid.SampledFrom([]string{
 	"a", "a\x00", "aa", "ab", "b", "\x00", "\xff", "\xff\xff", "key/1", "key/10", "key/2", strings.Repeat("k", 1<<10),
 })
@@ -28,10 +28,10 @@ var anyOp = rapid.Custom(func(r *rapid.T) core.Op {
 	t := anyTable.Draw(r, "table")
 	switch kind := rapid.IntRange(0, 9).Draw(r, "kind"); {
 	case kind < 2:
-		return del(t, anyKey.Draw(r, "key"))
+		return deleteOp(t, anyKey.Draw(r, "key"))
 	case kind < 3:
 		return delRange(t, bound.Draw(r, "from"), bound.Draw(r, "to"))
 	default:
-		return put(t, anyKey.Draw(r, "key"), anyValue.Draw(r, "value"))
+		return putOp(t, anyKey.Draw(r, "key"), anyValue.Draw(r, "value"))
 	}
 })

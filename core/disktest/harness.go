@@ -2,30 +2,26 @@ package disktest
 
 import "github.com/blixard/blixard/core"
 
-// Harness is one disk under test, through several lives. All calls come from one
-// goroutine. A Harness fails the test by itself when a disk cannot be opened.
+// Harness is one disk under test, across several runs. All calls come from one goroutine. A Harness
+// fails the test itself if the disk cannot be opened.
 //
-// A life begins with Open and ends with Crash or Close; then comes the next Open,
-// or nothing. Between them the test calls Write of the disk, with Seq from 1 in
-// each life, and Settle. A test case may end in the middle of a life, so a
-// harness that holds resources should release them in t.Cleanup.
+// A run begins with Open and ends with Crash or Close. In between, the test calls Settle and the
+// disk's Write, with Seq starting at 1. A test may end during a run, so a harness should release its
+// resources in t.Cleanup.
 //
-// Over a simulated disk, Write puts an event in the world's queue, Settle runs
-// the queue until it is empty, and Crash drops the rest of it.
+// With a simulated disk, Write queues an event, Settle runs the queue until it is empty, and Crash
+// drops the remaining events.
 type Harness interface {
-	// Open begins a life, on what the one before has left; the first one finds an
-	// empty disk.
+	// Open begins a run with the contents left by the previous one. The first run has an empty disk.
 	Open() (core.Disk, core.Image)
-	// Settle returns when all batches of this life were reported.
+	// Settle returns when all batches of this run have been reported.
 	Settle()
-	// Reports returns the Seq of every core.Wrote of this life so far, in the
-	// order in which they came. It is also asked once after Crash, and must then
-	// say exactly what the crashed life had reported.
+	// Reports returns the Seq of every core.Wrote of this run, in order. After Crash, it must return
+	// exactly the reports of the crashed run.
 	Reports() []uint64
-	// Crash ends the life as a kill -9 or a loss of power would, at any point of
-	// what is under way. choice is arbitrary: it should decide which point, and
-	// how many of the unreported batches stay.
+	// Crash ends the run like kill -9 or a power loss. The random value choice should select the moment,
+	// and how many unreported batches survive.
 	Crash(choice uint64)
-	// Close ends the life in order: everything that was written stays.
+	// Close ends the run cleanly, and keeps all written batches.
 	Close()
 }

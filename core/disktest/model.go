@@ -9,7 +9,7 @@ import (
 	"github.com/blixard/blixard/core"
 )
 
-// tables is a disk's contents, as naively as it can be kept.
+// tables is the model of a disk's contents.
 type tables [core.Tables]map[string]string
 
 func (t tables) clone() tables {
@@ -22,8 +22,8 @@ func (t tables) clone() tables {
 	return t
 }
 
-// apply returns the contents after b.
-func (t tables) apply(b core.Batch) tables {
+// applyBatch returns the contents after b.
+func (t tables) applyBatch(b core.Batch) tables {
 	t = t.clone()
 	for _, op := range b.Ops {
 		table := t[op.Table]
@@ -41,8 +41,8 @@ func (t tables) apply(b core.Batch) tables {
 	return t
 }
 
-// diff says how image differs from t; "" when it does not.
-func (t tables) diff(image core.Image) string {
+// diffImage describes the first difference between image and t, or returns "".
+func (t tables) diffImage(image core.Image) string {
 	for i, table := range t {
 		name := core.Table(i)
 		if len(image[i]) != len(table) {

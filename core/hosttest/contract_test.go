@@ -10,8 +10,8 @@ import (
 	"github.com/blixard/blixard/vmm/shim"
 )
 
-// Each broken promise is told in its own words, and what goes before it is not one.
-func TestWhatBreaksTheContractIsTold(t *testing.T) {
+// Each sequence violates the contract in its last step, with its own message.
+func TestContractReportsEachViolation(t *testing.T) {
 	one := shim.Instance{UID: "1-1", Generation: 1, Index: 7, Attempt: 1}
 	two := shim.Instance{UID: "1-1", Generation: 1, Index: 7, Attempt: 2}
 	moved := shim.Instance{UID: "1-1", Generation: 1, Index: 9, Attempt: 1}
@@ -27,7 +27,7 @@ func TestWhatBreaksTheContractIsTold(t *testing.T) {
 		return says(vmm.Report{Instance: one, Liveness: vmm.Down, Exit: &vmm.Exit{Reason: reason}})
 	}
 	inventory := core.Observed{Inventory: true}
-	type life struct{} // another one of the daemon's begins
+	type life struct{} // a restart of the daemon
 	for want, story := range map[string][]any{
 		"the inventory must come first":                     {done(1)},
 		"and once":                                          {inventory, inventory},
@@ -58,14 +58,14 @@ func TestWhatBreaksTheContractIsTold(t *testing.T) {
 		"is carried out, and 1-1@1.7#1 is alive":            {inventory, start, done(1), lives, vmm.Action{ID: 2, Verb: vmm.Pause, Instance: two}, done(2)},
 		"is started in the files of 1-1@1.7#1":              {inventory, start, done(1), ended("Exited"), vmm.Action{ID: 2, Verb: vmm.Start, Instance: moved}, done(2)},
 		"are removed by an order for 1-1@1.9#1":             {inventory, start, done(1), ended("Exited"), vmm.Action{ID: 2, Verb: vmm.Remove, Instance: moved}, done(2)},
-		"": { // a life in which all is well
+		"": { // no violation
 			inventory, vmm.Action{ID: 1, Verb: vmm.Build, Instance: one}, vmm.Action{ID: 2, Verb: vmm.Receive, Instance: one}, done(2), done(1),
 			comes(vmm.Opening), comes(vmm.Loaded), life{}, core.Observed{Inventory: true, Reports: comes(vmm.Opening).Reports}, comes(vmm.Loaded),
 			vmm.Action{ID: 1, Verb: vmm.TakeOver, Instance: one}, lives, done(1), ended("Crashed"), ended("Crashed"),
 			vmm.Action{ID: 2, Verb: vmm.Start, Instance: two}, done(2), says(vmm.Report{Instance: two, Liveness: vmm.Alive}),
 			says(vmm.Report{Instance: two, Liveness: vmm.Alive, HandedOver: 9}), says(vmm.Report{Instance: two, Liveness: vmm.Down, HandedOver: 9}),
 			vmm.Action{ID: 3, Verb: vmm.Remove, Instance: two}, done(3), says(vmm.Report{Instance: two}),
-			// The cluster is restored from a backup of before all that.
+			// The cluster is restored from an earlier backup.
 			life{}, inventory, vmm.Action{ID: 1, Verb: vmm.Start, Instance: one, Host: shim.Host{Generation: 2}}, done(1), lives,
 		},
 	} {

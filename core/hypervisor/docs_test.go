@@ -13,8 +13,8 @@ import (
 
 var rewrite = flag.Bool("rewrite", false, "write the table into docs/hypervisors.md")
 
-// The page's table is the code's: go test ./core/hypervisor -rewrite writes it.
-func TestThePageIsTheTable(t *testing.T) {
+// Update docs/hypervisors.md with go test ./core/hypervisor -rewrite.
+func TestDocsMatchTable(t *testing.T) {
 	path := filepath.Join("..", "..", "docs", "hypervisors.md")
 	b, err := os.ReadFile(path)
 	if err != nil {
@@ -26,7 +26,7 @@ func TestThePageIsTheTable(t *testing.T) {
 	if !ok || !ended {
 		t.Fatalf("%s has no place for the table", path)
 	}
-	want := before + begin + page() + end + after
+	want := before + begin + markdownTable() + end + after
 	if *rewrite {
 		if err := os.WriteFile(path, []byte(want), 0o644); err != nil {
 			t.Fatal(err)
@@ -38,7 +38,7 @@ func TestThePageIsTheTable(t *testing.T) {
 	}
 }
 
-func page() string {
+func markdownTable() string {
 	var s strings.Builder
 	row := func(first string, cell func(*Kind) string) {
 		s.WriteString("| " + first + " |")

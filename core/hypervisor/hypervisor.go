@@ -1,18 +1,17 @@
-// Package hypervisor says, as data, what can be had of each kind of hypervisor.
+// Package hypervisor lists the capabilities of each kind of hypervisor.
 //
 // # The model
 //
-// A spec wants things of what runs it: a folder that is shared, an interface
-// behind a NAT, a machine without KVM. Each is a Capability. One [Table] has an
-// [Answer] for every kind and every capability, and everybody reads that one:
+// A spec requires capabilities, such as shared directories, a NAT interface, or running without KVM.
+// One [Table] has an [Answer] for every kind and capability, and serves all users:
 //
-//	validation   refuses a spec that nothing here can run, and says what could
-//	placement    looks for a host with a hypervisor that does what is wanted
-//	a host       reports what its own hypervisors do, which may be less
-//	the CLI      and docs/hypervisors.md show it
+//	validation   rejects a spec that its hypervisor can't run, and names those that can
+//	placement    looks for a host whose hypervisor has the capabilities
+//	a host       reports the capabilities of its own hypervisors, which may be fewer
+//	the CLI      shows the table, as does docs/hypervisors.md
 //
-// There are two ways not to do something: the hypervisor cannot, and why; or it
-// could, and nobody has taught us yet. Both refuse; the words differ.
+// A capability may be missing in the hypervisor ([No]) or in Blixard's driver ([NotYet]). Both are
+// rejected, with different messages.
 package hypervisor
 
 import (
@@ -23,10 +22,10 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// Set is some capabilities, a bit for each.
+// Set is a bit set of capabilities.
 type Set uint64
 
-// Of is a set of these.
+// Of returns the set of the given capabilities.
 func Of(list ...logv1.Capability) (s Set) {
 	for _, c := range list {
 		s |= 1 << uint(c)
@@ -34,10 +33,10 @@ func Of(list ...logv1.Capability) (s Set) {
 	return s
 }
 
-// Has says whether all of another set is in this one.
+// Has reports whether s contains every capability of all.
 func (s Set) Has(all Set) bool { return s&all == all }
 
-// List is the capabilities in the order of their numbers.
+// List returns the capabilities in numeric order.
 func (s Set) List() (list []logv1.Capability) {
 	for c := range Capabilities() {
 		if s.Has(Of(c)) {
@@ -47,7 +46,7 @@ func (s Set) List() (list []logv1.Capability) {
 	return list
 }
 
-// Capabilities are all there are.
+// Capabilities yields every defined capability.
 func Capabilities() iter.Seq[logv1.Capability] {
 	return func(yield func(logv1.Capability) bool) {
 		for n := int32(1); n < int32(len(logv1.Capability_name)); n++ {
@@ -58,13 +57,13 @@ func Capabilities() iter.Seq[logv1.Capability] {
 	}
 }
 
-// Answer says whether a hypervisor does something.
+// Answer is a hypervisor's level of support for a capability.
 type Answer uint8
 
 const (
-	// No: it cannot.
+	// No means that the hypervisor lacks the capability.
 	No Answer = iota
-	// NotYet: it can, and we do not ask it to.
+	// NotYet means that the hypervisor has the capability, but Blixard's driver does not use it.
 	NotYet
 	Yes
 )
@@ -72,24 +71,22 @@ const (
 // Kind is one kind of hypervisor.
 type Kind struct {
 	Hypervisor logv1.Hypervisor
-	// Name is as people write it; Program is what is looked for on a host.
+	// Name is the display name. Program is the executable to look for on a host.
 	Name, Program string
 	MaxVCPUs      uint32
-	// Met is the real program that its driver has passed the conformance suite on.
+	// Met describes the program against which the driver has passed the conformance tests.
 	Met string
-	// answers has one for each capability; those that are not there are No.
+	// A capability that is missing from answers is No.
 	answers map[logv1.Capability]Answer
-	can     Set // those that are Yes
-	// why is a clause that follows the name, where the answer is No and somebody
-	// may ask for it.
+	can     Set // the capabilities with Yes
+	// why optionally explains a No, as a clause that follows Name.
 	why map[logv1.Capability]string
 }
 
-// Answer says whether it does something.
+// Answer returns the hypervisor's support for c.
 func (k *Kind) Answer(c logv1.Capability) Answer { return k.answers[c] }
 
-// Why says, in a sentence without its end, why it does not do something; "" when
-// it does.
+// Why returns why c is unsupported, as a sentence without a full stop, or "" if c is supported.
 func (k *Kind) Why(c logv1.Capability) string {
 	switch why := k.why[c]; {
 	case k.answers[c] == Yes:
@@ -102,11 +99,11 @@ func (k *Kind) Why(c logv1.Capability) string {
 	return k.Name + " does not support " + Name(c)
 }
 
-// Can is everything that it does.
+// Can returns the supported capabilities.
 func (k *Kind) Can() Set { return k.can }
 
-// complete sums up the answers of each.
-func complete(table []Kind) []Kind {
+// withCapabilitySets computes each kind's can from its answers.
+func withCapabilitySets(table []Kind) []Kind {
 	for i := range table {
 		for c := range Capabilities() {
 			if table[i].answers[c] == Yes {
@@ -117,12 +114,12 @@ func complete(table []Kind) []Kind {
 	return table
 }
 
-// Name is what people call a capability: user network, say.
+// Name returns the display name of a capability, such as "user network".
 func Name(c logv1.Capability) string {
 	return strings.ReplaceAll(strings.ToLower(strings.TrimPrefix(c.String(), "CAPABILITY_")), "_", " ")
 }
 
-// Get is a kind by its number; nil for none, and for the unspecified one.
+// Get returns the kind for h, or nil if h is unknown or unspecified.
 func Get(h logv1.Hypervisor) *Kind {
 	i := slices.IndexFunc(Table, func(k Kind) bool { return k.Hypervisor == h })
 	if i < 0 {
@@ -131,7 +128,7 @@ func Get(h logv1.Hypervisor) *Kind {
 	return &Table[i]
 }
 
-// NameOf is a kind's name, also of one that is not known here.
+// NameOf returns the display name of h, or its enum string if h is not in the table.
 func NameOf(h logv1.Hypervisor) string {
 	if k := Get(h); k != nil {
 		return k.Name
@@ -139,8 +136,7 @@ func NameOf(h logv1.Hypervisor) string {
 	return h.String()
 }
 
-// Able are the kinds that do all of a set, in the order of the table, which is
-// the order in which they are preferred.
+// Able returns the kinds that support every capability of all, in order of preference.
 func Able(all Set) (list []*Kind) {
 	for i := range Table {
 		if Table[i].Can().Has(all) {

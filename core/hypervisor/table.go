@@ -25,10 +25,10 @@ const (
 	console     = logv1.Capability_CAPABILITY_CONSOLE
 )
 
-// Table has every kind, the preferred first: QEMU is the one whose driver has met
-// the real program (docs/hypervisors.md). Apply reads it: what changes here
-// changes what Apply does.
-var Table = complete([]Kind{
+// Table lists every kind in order of preference. QEMU is first, because its driver is tested against
+// the real program (docs/hypervisors.md). Apply reads the table, so a change here changes Apply's
+// behaviour.
+var Table = withCapabilitySets([]Kind{
 	{
 		Hypervisor: logv1.Hypervisor_HYPERVISOR_QEMU, Name: "QEMU", Program: "qemu-system-x86_64", MaxVCPUs: 256,
 		Met: "QEMU 7.2 of Debian 12, without KVM, with real guests",
@@ -51,7 +51,7 @@ var Table = complete([]Kind{
 		},
 		why: map[logv1.Capability]string{
 			emulation: "needs KVM",
-			// The right to run goes over only when the source is stopped for good.
+			// The target may run only after the source has stopped permanently.
 			migrate:     "can't keep the target paused until the cluster allows it to run",
 			userNetwork: "has no user network",
 			machines:    "has only one machine type",

@@ -25,8 +25,7 @@ func TestEveryKindIsInTheTableOnce(t *testing.T) {
 	}
 }
 
-// What is not done is said, and what is done is not excused.
-func TestEveryAnswerIsSaid(t *testing.T) {
+func TestOnlyUnsupportedCapabilitiesHaveReasons(t *testing.T) {
 	for _, k := range Table {
 		if k.Name == "" || k.MaxVCPUs == 0 {
 			t.Errorf("%v has no name or no limit", k.Hypervisor)
@@ -39,13 +38,13 @@ func TestEveryAnswerIsSaid(t *testing.T) {
 				t.Errorf("%s: says why it cannot do %s, and can", k.Name, Name(c))
 			}
 		}
-		if !slices.Equal(k.Can().List(), slices.Collect(able(k))) {
+		if !slices.Equal(k.Can().List(), slices.Collect(supportedBy(k))) {
 			t.Errorf("%s: %v", k.Name, k.Can().List())
 		}
 	}
 }
 
-func able(k Kind) func(func(logv1.Capability) bool) {
+func supportedBy(k Kind) func(func(logv1.Capability) bool) {
 	return func(yield func(logv1.Capability) bool) {
 		for c := range Capabilities() {
 			if k.Answer(c) == Yes && !yield(c) {
@@ -55,7 +54,7 @@ func able(k Kind) func(func(logv1.Capability) bool) {
 	}
 }
 
-func TestWhoIsAble(t *testing.T) {
+func TestAbleListsCapableKinds(t *testing.T) {
 	if got := Names(Able(Of(nixos, shares))); got != "QEMU or cloud-hypervisor" {
 		t.Error(got)
 	}

@@ -1,25 +1,23 @@
-// Package schedule chooses a host for a VM, and can say why not the others.
+// Package schedule chooses a host for a VM, and explains why other hosts don't fit.
 //
 // # The model
 //
-// A VM needs resources, one of some hypervisors, and hosts with certain labels.
-// A host has a capacity and what is used of it. The load of a host is its
-// dominant share: the largest of used/capacity over vcpus, memory and disk
-// (Ghodsi et al., Dominant Resource Fairness, NSDI 2011). Spread, the policy,
-// takes the first host that fits in the order of
+// A [Need] lists a VM's requirements, such as resources, hypervisors and labels. A [Host] has a
+// capacity and a usage. The load of a host is its dominant share: the largest of used/capacity over
+// vCPUs, memory and disk (Ghodsi et al., NSDI 2011). [Choose] takes the first host that fits in the
+// order of
 //
 //	(load, instances, id)
 //
-// so that VMs go where most is left, and equal hosts get equal numbers. The
-// caller keeps its hosts in that order (see [Key]); the first one nearly always
-// fits, so a choice does not look at the whole cluster.
+// This order spreads VMs over the emptiest hosts, and evenly over equal ones. The caller keeps its
+// hosts in this order (see [Host.Key]). The first one nearly always fits, so a choice rarely scans
+// the cluster.
 //
-// A hypervisor is a number with some bits, the things that it does: the names
-// that an obstacle needs come with the need.
+// Hypervisors and their capabilities are opaque numbers and bits here. The Need supplies their names
+// for messages.
 //
-// What keeps a VM off a host is an [Obstacle], a value that can explain itself.
-// A host fits exactly when it has none: there is one rule, not a fast one and a
-// talkative one.
+// Each reason that rules out a host is an [Obstacle]. A host fits exactly when it has none, so
+// choices and explanations always agree.
 //
-// The package is a leaf: no clock, no state, the same answer on every replica.
+// The package has no clock and no state, and gives the same result on every replica.
 package schedule

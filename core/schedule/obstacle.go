@@ -11,7 +11,7 @@ import (
 	"github.com/blixard/blixard/core/text"
 )
 
-// Kind is what sort of thing keeps a VM off a host.
+// Kind is the category of an Obstacle.
 type Kind uint8
 
 const (
@@ -40,19 +40,23 @@ const (
 // Obstacle is one reason why a VM cannot go to a host.
 type Obstacle struct {
 	Kind Kind
-	// Of CPU (thousandths), Memory, Disk and Full (MiB), and Device: what is needed and what is
-	// free. Of Device: Want is its kind.
+	// Need and Free are amounts: thousandths for CPU, MiB for Memory, Disk and Full, and a count for
+	// Device.
 	Need, Free uint64
-	// All: Free is all that the host has.
+	// All is set if Free is the host's whole capacity.
 	All bool
-	// Of Ports: Want is the port, Have the VM that has it, and Where the host of that,
-	// when it is another one.
-	// Of Elsewhere: Want is what the VM needs, and Have the host that has it.
-	// Of Shares: Have is why. Of Folder: Want is the folder, and Have those that may be
-	// had.
-	// Of Label: the label, what it must be and what it is. Of Hypervisors, KVM and
-	// Lacks: Have is the kind of hypervisor, or the kinds, and Want what that does
-	// not do there.
+	// The strings depend on Kind:
+	//
+	//	Kind         Want             Have
+	//	Label        value of Label   the host's value
+	//	Ports        the port         the VM that uses it (on the node Where, if another)
+	//	Device       kind of device
+	//	Elsewhere    disk or volume   the host that has it
+	//	Shares                        why the host has no shares
+	//	Folder       the directory    the allowed directories
+	//	Hypervisors                   the accepted hypervisors
+	//	KVM                           the hypervisor
+	//	Lacks        the capability   the hypervisor
 	Label, Want, Have, Where string
 }
 
@@ -107,23 +111,23 @@ func (o Obstacle) Text() string {
 	case Interface:
 		return text.HostInterfaceTaken.With(o.Want, o.Have)
 	case Device:
-		return o.amount(text.HostDevices, text.HostDevicesOnly, count)
+		return o.shortageText(text.HostDevices, text.HostDevicesOnly, formatCount)
 	case CPU:
-		return o.amount(text.HostCPUs, text.HostCPUsOnly, milli)
+		return o.shortageText(text.HostCPUs, text.HostCPUsOnly, formatMilli)
 	case Memory:
-		return o.amount(text.HostMemory, text.HostMemoryOnly, count)
+		return o.shortageText(text.HostMemory, text.HostMemoryOnly, formatCount)
 	case Snapshot:
 		return text.HostHasNoSnapshot.With()
 	case Disk:
-		return o.amount(text.HostDisk, text.HostDiskOnly, count)
+		return o.shortageText(text.HostDisk, text.HostDiskOnly, formatCount)
 	case Full:
 		return text.HostDiskNearlyFull.With(o.Need)
 	}
 	return fmt.Sprintf("obstacle %d", o.Kind)
 }
 
-// amount describes a lack of something that a host has a number of.
-func (o Obstacle) amount(free, all *text.Template, number func(uint64) string) string {
+// shortageText describes a lack of a countable resource.
+func (o Obstacle) shortageText(free, all *text.Template, number func(uint64) string) string {
 	t := free
 	if o.All {
 		t = all
@@ -131,17 +135,16 @@ func (o Obstacle) amount(free, all *text.Template, number func(uint64) string) s
 	return t.With(number(o.Free), number(o.Need), o.Want)
 }
 
-func count(n uint64) string { return strconv.FormatUint(n, 10) }
+func formatCount(n uint64) string { return strconv.FormatUint(n, 10) }
 
-func milli(n uint64) string {
+func formatMilli(n uint64) string {
 	if n%1000 == 0 {
 		return fmt.Sprint(n / 1000)
 	}
 	return fmt.Sprintf("%.1f", float64(n)/1000)
 }
 
-// Obstacles appends every reason why the host cannot take the VM. The host fits
-// exactly when there is none.
+// Obstacles appends every reason why the host cannot take the VM. A host without obstacles fits.
 func Obstacles(to []Obstacle, h *Host, need Need) []Obstacle {
 	if h.Away {
 		to = append(to, Obstacle{Kind: Away})
@@ -158,14 +161,14 @@ func Obstacles(to []Obstacle, h *Host, need Need) []Obstacle {
 	if h.Full != nil && need.Only != h.ID && !slices.ContainsFunc(need.Local, func(l Local) bool { return l.Host == h.ID }) {
 		to = append(to, Obstacle{Kind: Full, Need: h.Full.NeededMiB, Free: h.Full.FreeMiB})
 	}
-	if _, ok := choose(h, need); !ok {
-		to = unable(to, h, need)
+	if _, ok := chooseHypervisor(h, need); !ok {
+		to = appendHypervisorObstacles(to, h, need)
 	}
 	if need.Nix && !h.Nix {
 		to = append(to, Obstacle{Kind: Nix})
 	}
 	if len(need.Require) > 0 {
-		to = labels(to, h, need)
+		to = appendLabelObstacles(to, h, need)
 	}
 	if need.Bridges && !h.Bridges {
 		to = append(to, Obstacle{Kind: Bridges})
@@ -196,9 +199,9 @@ func Obstacles(to []Obstacle, h *Host, need Need) []Obstacle {
 			to = append(to, Obstacle{Kind: Device, Want: d.Kind, Need: uint64(d.Count), Free: uint64(free), All: h.Empty})
 		}
 	}
-	to = short(to, CPU, need.MilliCPU, h.Capacity.MilliCPU, h.Used.MilliCPU, h.Empty)
-	to = short(to, Memory, need.MemoryMiB, h.Capacity.MemoryMiB, h.Used.MemoryMiB, h.Empty)
-	return short(to, Disk, need.DiskMiB, h.Capacity.DiskMiB, h.Used.DiskMiB, h.Empty)
+	to = appendShortage(to, CPU, need.MilliCPU, h.Capacity.MilliCPU, h.Used.MilliCPU, h.Empty)
+	to = appendShortage(to, Memory, need.MemoryMiB, h.Capacity.MemoryMiB, h.Used.MemoryMiB, h.Empty)
+	return appendShortage(to, Disk, need.DiskMiB, h.Capacity.DiskMiB, h.Used.DiskMiB, h.Empty)
 }
 
 // Forever reports whether waiting does not remove the obstacle: the host has to change, or
@@ -213,7 +216,7 @@ func (o Obstacle) Forever() bool {
 	return false
 }
 
-// Within says whether a path is one of those folders, or in one.
+// Within reports whether the path name is one of folders, or below one.
 func Within(name string, folders []string) bool {
 	name = path.Clean(name)
 	return slices.ContainsFunc(folders, func(f string) bool {
@@ -222,9 +225,9 @@ func Within(name string, folders []string) bool {
 	})
 }
 
-// unable says, of a host on which no kind that is accepted can run the VM, why
-// each of those that are there cannot, or that none is.
-func unable(to []Obstacle, h *Host, need Need) []Obstacle {
+// appendHypervisorObstacles appends why each accepted hypervisor on h can't run the VM, or that h
+// has none. chooseHypervisor must have failed.
+func appendHypervisorObstacles(to []Obstacle, h *Host, need Need) []Obstacle {
 	n := len(to)
 	var names []string
 	for _, k := range need.Accept {
@@ -236,17 +239,17 @@ func unable(to []Obstacle, h *Host, need Need) []Obstacle {
 			to = append(to, Obstacle{Kind: KVM, Have: k.Name})
 		default:
 			has := h.Hypervisors[i]
-			to = append(to, Obstacle{Kind: Lacks, Have: k.Name, Want: need.Wants[lacks(has, need.Wants)].Name})
+			to = append(to, Obstacle{Kind: Lacks, Have: k.Name, Want: need.Wants[firstUnsupported(has, need.Wants)].Name})
 		}
 	}
 	if len(to) == n {
-		to = append(to, Obstacle{Kind: Hypervisors, Have: either(names)})
+		to = append(to, Obstacle{Kind: Hypervisors, Have: joinOr(names)})
 	}
 	return to
 }
 
-// either joins names: a, b or c.
-func either(names []string) string {
+// joinOr joins names: a, b or c.
+func joinOr(names []string) string {
 	n := len(names)
 	if n < 2 {
 		return strings.Join(names, "")
@@ -254,7 +257,7 @@ func either(names []string) string {
 	return strings.Join(names[:n-1], ", ") + " or " + names[n-1]
 }
 
-func labels(to []Obstacle, h *Host, need Need) []Obstacle {
+func appendLabelObstacles(to []Obstacle, h *Host, need Need) []Obstacle {
 	for _, k := range slices.Sorted(maps.Keys(need.Require)) {
 		if want, have := need.Require[k], h.Labels[k]; have != want {
 			to = append(to, Obstacle{Kind: Label, Label: k, Want: want, Have: have})
@@ -263,7 +266,7 @@ func labels(to []Obstacle, h *Host, need Need) []Obstacle {
 	return to
 }
 
-func short(to []Obstacle, kind Kind, need, capacity, used uint64, all bool) []Obstacle {
+func appendShortage(to []Obstacle, kind Kind, need, capacity, used uint64, all bool) []Obstacle {
 	free := capacity - min(used, capacity)
 	if need > free {
 		to = append(to, Obstacle{Kind: kind, Need: need, Free: free, All: all})

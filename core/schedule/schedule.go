@@ -7,7 +7,7 @@ import (
 	"slices"
 )
 
-// Resources are an amount of what a host has to give.
+// Resources is an amount of CPU, memory and disk space.
 type Resources struct {
 	// MilliCPU is thousandths of a vcpu, overcommit included.
 	MilliCPU  uint64
@@ -20,63 +20,63 @@ func (r Resources) Add(o Resources) Resources {
 	return Resources{r.MilliCPU + o.MilliCPU, r.MemoryMiB + o.MemoryMiB, r.DiskMiB + o.DiskMiB}
 }
 
-// Host is what placement knows of one host.
+// Host is the scheduler's view of one host.
 type Host struct {
 	ID        uint64
 	Capacity  Resources
 	Used      Resources
 	Instances uint32
 	Labels    map[string]string
-	// Hypervisors that it has.
+	// Hypervisors lists the installed hypervisors.
 	Hypervisors []Hypervisor
-	// NoKVM: hardware virtualisation is of no use there.
+	// NoKVM is set if hardware virtualisation is unusable.
 	NoKVM bool
-	// Nix: it can build NixOS systems.
+	// Nix is set if the host can build NixOS systems.
 	Nix bool
-	// Bridges: it can plug VMs into networks.
+	// Bridges is set if the host can attach VMs to networks.
 	Bridges bool
-	// Shares: it can share its folders with VMs.
+	// Shares is set if the host can share directories with VMs.
 	Shares bool
-	// SharesWhy: why not; empty: nobody has said.
+	// SharesWhy is the reason why Shares is false, if reported.
 	SharesWhy string
-	// Folders of it that VMs may have.
+	// Folders lists the directories that VMs may use.
 	Folders []string
-	// Taken are the ports that the VM needs and another VM has there.
+	// Taken lists the needed ports that other VMs use.
 	Taken []Taken
 	// Interfaces are the names of other VMs, by the names of their interfaces on the host.
 	Interfaces map[string]string
-	// Devices: how many of each kind nobody has, of the kinds that the VM needs.
+	// Devices is the number of available devices of each needed kind.
 	Devices map[string]int
-	// Empty: nothing on the host is counted as used.
+	// Empty is set if the caller has ignored the host's current usage.
 	Empty bool
-	// Cordoned hosts keep what they have and get nothing new.
+	// Cordoned hosts keep their VMs and get no new ones.
 	Cordoned bool
 	// Suspect hosts have missed their Syncs.
 	Suspect bool
 	// Away hosts hold no lease: not joined yet, fenced, or gone.
 	Away bool
-	// Full: the host's disk is nearly full. The host takes only VMs that have something there.
+	// Full is set if the disk is nearly full. The host then takes only VMs whose data it has.
 	Full *Shortage
 }
 
 // Shortage is a nearly full disk.
 type Shortage struct{ FreeMiB, NeededMiB uint64 }
 
-// Port is one of a host's.
+// Port is a port of a host.
 type Port struct {
 	Number uint16
 	UDP    bool // or TCP
 }
 
-// Taken is a port that a VM has.
+// Taken is a port that the VM named By uses.
 type Taken struct {
 	Port
 	By string
-	// Where: the host that it has it of, when the ports of that are this host's, too.
+	// Where names that VM's node, if it is another one that shares this host's ports.
 	Where string
 }
 
-// Devices are some of a kind.
+// Devices is a number of devices of one kind.
 type Devices struct {
 	Kind  string
 	Count int
@@ -84,79 +84,76 @@ type Devices struct {
 
 // Choice is a kind of hypervisor that can run a VM.
 type Choice struct {
-	// ID is a number of the caller's; Name is for people.
+	// ID is defined by the caller. Name is used in messages.
 	ID   int32
 	Name string
-	// KVM: it runs only where hardware virtualisation is of use.
+	// KVM is set if the hypervisor requires hardware virtualisation.
 	KVM bool
 }
 
-// Hypervisor is one that a host has.
+// Hypervisor is a hypervisor installed on a host.
 type Hypervisor struct {
-	ID int32 // of its kind
-	// Can are bits of the caller's, one for each thing that it does.
+	ID int32 // matches Choice.ID
+	// Can has a bit for each capability, defined by the caller.
 	Can uint64
 }
 
-// Want is one thing that a hypervisor must do.
+// Want is a required capability of a hypervisor.
 type Want struct {
 	Bit  uint64
 	Name string
 }
 
-// Need is what a VM asks of a host.
+// Need holds a VM's requirements for a host.
 type Need struct {
 	Resources
-	// Accept lists the kinds of hypervisor that can run it, the preferred first.
-	// At least one.
+	// Accept lists the suitable hypervisors in order of preference, and must not be empty.
 	Accept []Choice
-	// Wants are what the hypervisor must do.
+	// Wants lists the capabilities that the hypervisor must have.
 	Wants []Want
-	// Nix: it must be built first. What is built brings its hypervisor with it,
-	// so the host need not have the one that Accept says.
+	// Nix is set if Nix builds the VM. The build includes the hypervisor, so the host need not have it.
 	Nix bool
-	// Bridges: it is plugged into a network.
+	// Bridges is set if the VM is attached to a network.
 	Bridges bool
-	// Shares: it has shares that its host must serve.
+	// Shares is set if the host must serve shared directories.
 	Shares bool
-	// Folders of its host that it sees.
+	// Folders lists the host paths that the VM uses.
 	Folders []string
-	// Ports of the host that lead to it.
+	// Ports lists the host ports that are forwarded to the VM.
 	Ports []Port
 	// Interfaces are the names of the interfaces that it creates on its host.
 	Interfaces []string
-	// Local are things of its own that some host has: it can go nowhere else.
+	// Local lists the data that binds the VM to a host.
 	Local []Local
-	// Devices of the host that it has to itself, each kind once.
+	// Devices lists the devices that the VM needs exclusively, one entry per kind.
 	Devices []Devices
-	// Only is the one host that has what it starts from; 0: any.
+	// Only is the host with the snapshot that the VM starts from, or 0 for any host.
 	Only uint64
-	// Require are labels that the host must have with just these values.
+	// Require lists labels that the host must have, with exactly these values.
 	Require map[string]string
 }
 
-// Local is something that stays where it is.
+// Local is a disk or volume on a specific host.
 type Local struct {
 	Host        uint64
-	What, Where string // for people
+	What, Where string // names of the data and the host, for messages
 }
 
-// AtLeast says that whatever host does not fit m does not fit n either: n is the
-// same sort of VM, as large, and wants the same ports and maybe more. It may say no
-// where that is so. Of ports it is true for two that hold none yet: a host's port
-// that n itself has is in m's way alone.
+// AtLeast reports whether n requires everything that m does, so a host that does not fit m can't fit
+// n. False negatives are possible. Both VMs must hold no ports yet, because a VM's own port blocks
+// only the other VM.
 func (n *Need) AtLeast(m *Need) bool {
 	return n.MilliCPU >= m.MilliCPU && n.MemoryMiB >= m.MemoryMiB && n.DiskMiB >= m.DiskMiB &&
 		n.Nix == m.Nix && n.Only == m.Only && (n.Bridges || !m.Bridges) && (n.Shares || !m.Shares) &&
 		!slices.ContainsFunc(m.Ports, func(p Port) bool { return !slices.Contains(n.Ports, p) }) &&
-		!slices.ContainsFunc(m.Devices, func(d Devices) bool { return n.devices(d.Kind) < d.Count }) &&
+		!slices.ContainsFunc(m.Devices, func(d Devices) bool { return n.deviceCount(d.Kind) < d.Count }) &&
 		!slices.ContainsFunc(m.Folders, func(f string) bool { return !slices.Contains(n.Folders, f) }) &&
 		slices.Equal(n.Accept, m.Accept) && slices.Equal(n.Wants, m.Wants) && maps.Equal(n.Require, m.Require) &&
 		slices.Equal(n.Local, m.Local) && slices.Equal(n.Interfaces, m.Interfaces)
 }
 
-// devices is how many of a kind are needed.
-func (n *Need) devices(kind string) int {
+// deviceCount returns the number of needed devices of a kind.
+func (n *Need) deviceCount(kind string) int {
 	for _, d := range n.Devices {
 		if d.Kind == kind {
 			return d.Count
@@ -165,15 +162,14 @@ func (n *Need) devices(kind string) int {
 	return 0
 }
 
-// Load is the dominant share of the host in use, per million; a host without
-// capacity is full.
+// Load returns the host's dominant share in parts per million. A host without capacity is full.
 func (h *Host) Load() uint32 {
-	return max(share(h.Used.MilliCPU, h.Capacity.MilliCPU),
-		share(h.Used.MemoryMiB, h.Capacity.MemoryMiB),
-		share(h.Used.DiskMiB, h.Capacity.DiskMiB))
+	return max(usedShare(h.Used.MilliCPU, h.Capacity.MilliCPU),
+		usedShare(h.Used.MemoryMiB, h.Capacity.MemoryMiB),
+		usedShare(h.Used.DiskMiB, h.Capacity.DiskMiB))
 }
 
-func share(used, capacity uint64) uint32 {
+func usedShare(used, capacity uint64) uint32 {
 	switch {
 	case used == 0 && capacity > 0:
 		return 0
@@ -183,7 +179,7 @@ func share(used, capacity uint64) uint32 {
 	return uint32(float64(used) / float64(capacity) * 1e6)
 }
 
-// Key orders hosts as Choose wants them: by load, instances and id.
+// Key returns the host's sort key for Choose: load, instances and id.
 func (h *Host) Key() string {
 	var b [16]byte
 	binary.BigEndian.PutUint32(b[:], h.Load())
@@ -198,15 +194,15 @@ func Choose(hosts iter.Seq[*Host], need Need) (id uint64, hypervisor int32, ok b
 	var buf [8]Obstacle
 	for h := range hosts {
 		if len(Obstacles(buf[:0], h, need)) == 0 {
-			hypervisor, _ = choose(h, need)
+			hypervisor, _ = chooseHypervisor(h, need)
 			return h.ID, hypervisor, true
 		}
 	}
 	return 0, 0, false
 }
 
-// choose is the first kind that the need accepts and the host can run.
-func choose(h *Host, need Need) (kind int32, ok bool) {
+// chooseHypervisor returns the first accepted hypervisor that can run the VM on h.
+func chooseHypervisor(h *Host, need Need) (kind int32, ok bool) {
 	for _, k := range need.Accept {
 		if k.KVM && h.NoKVM {
 			continue
@@ -215,7 +211,7 @@ func choose(h *Host, need Need) (kind int32, ok bool) {
 			return k.ID, true
 		}
 		for _, has := range h.Hypervisors {
-			if has.ID == k.ID && lacks(has, need.Wants) < 0 {
+			if has.ID == k.ID && firstUnsupported(has, need.Wants) < 0 {
 				return k.ID, true
 			}
 		}
@@ -223,7 +219,7 @@ func choose(h *Host, need Need) (kind int32, ok bool) {
 	return 0, false
 }
 
-// lacks is the first want that a hypervisor does not do; -1 for none.
-func lacks(h Hypervisor, wants []Want) int {
+// firstUnsupported returns the index of the first capability in wants that h lacks, or -1.
+func firstUnsupported(h Hypervisor, wants []Want) int {
 	return slices.IndexFunc(wants, func(w Want) bool { return h.Can&w.Bit == 0 })
 }

@@ -39,8 +39,9 @@ func genHost(t *rapid.T, id uint64) *Host {
 	}
 }
 
-// The dumb alternative: filter by hand, then take the smallest by (load, n, id).
-func naive(hosts []*Host, n Need) (uint64, bool) {
+// naiveChoice is the reference for Choose: among the hosts that fit, the smallest by (load,
+// instances, id).
+func naiveChoice(hosts []*Host, n Need) (uint64, bool) {
 	var best *Host
 	for _, h := range hosts {
 		fits := !h.Away && !h.Cordoned && !h.Suspect && h.Full == nil &&
@@ -86,7 +87,7 @@ func TestChooseIsTheNaiveChoice(t *testing.T) {
 			Nix:       rapid.Bool().Draw(t, "nix"),
 			Require:   rapid.MapOfN(rapid.Just("zone"), rapid.SampledFrom([]string{"a", "b"}), 0, 1).Draw(t, "require"),
 		}
-		want, wantOK := naive(hosts, need)
+		want, wantOK := naiveChoice(hosts, need)
 		sort.Slice(hosts, func(i, j int) bool { return hosts[i].Key() < hosts[j].Key() })
 		got, hv, ok := Choose(slices.Values(hosts), need)
 		if got != want || ok != wantOK {
@@ -98,7 +99,7 @@ func TestChooseIsTheNaiveChoice(t *testing.T) {
 	})
 }
 
-// What does not fit keeps out whatever is of its sort and as large.
+// If a need does not fit a host, no need that is AtLeast as large fits.
 func TestAtLeast(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		ports := func(name string) []Port {
@@ -122,7 +123,7 @@ func TestAtLeast(t *testing.T) {
 		m, n, h := need("m"), need("n"), genHost(t, 1)
 		h.Capacity, h.Used, h.Folders = Resources{2, 2, 2}, Resources{}, []string{"/a/"}
 		taken := ports("taken")
-		fits := func(n Need) bool { // as the caller does: a host tells what is taken of the ports that are needed
+		fits := func(n Need) bool { // fills in Taken like a real caller
 			h.Taken = nil
 			for _, p := range n.Ports {
 				if slices.Contains(taken, p) {
@@ -140,7 +141,6 @@ func TestAtLeast(t *testing.T) {
 	})
 }
 
-// A nearly full host keeps what it has, and takes nothing new.
 func TestFullHostTakesOnlyVMsWithDisksThere(t *testing.T) {
 	h := &Host{ID: 1, Full: &Shortage{FreeMiB: 100, NeededMiB: 300}, Hypervisors: []Hypervisor{{ID: 1}}}
 	for want, need := range map[string]Need{
@@ -179,8 +179,7 @@ func TestObstaclesExplainThemselves(t *testing.T) {
 	}
 }
 
-// Of the hypervisors that a host has, each says why it will not do.
-func TestAHypervisorThatIsThereSaysWhyNot(t *testing.T) {
+func TestEachUnsuitableHypervisorHasObstacle(t *testing.T) {
 	need := Need{
 		Accept: []Choice{{ID: 1, Name: "cloud-hypervisor", KVM: true}, {ID: 2, Name: "qemu"}, {ID: 3, Name: "other"}},
 		Wants:  []Want{{1, "pause"}, {2, "shares"}},
@@ -200,7 +199,7 @@ func TestAHypervisorThatIsThereSaysWhyNot(t *testing.T) {
 			t.Errorf("got %q, want %q", got, want)
 		}
 	}
-	// What Nix builds brings its own, but no KVM.
+	// A Nix runner includes its hypervisor, but may still need KVM.
 	need = Need{Nix: true, Accept: []Choice{{ID: 1, Name: "firecracker", KVM: true}}}
 	if got := Obstacles(nil, &Host{Nix: true}, need); len(got) != 0 {
 		t.Error(got)
@@ -210,8 +209,7 @@ func TestAHypervisorThatIsThereSaysWhyNot(t *testing.T) {
 	}
 }
 
-// Equal VMs over equal hosts: every host gets its share.
-func TestSpread(t *testing.T) {
+func TestChooseSpreadsOverEqualHosts(t *testing.T) {
 	hosts := map[uint64]*Host{}
 	for id := uint64(1); id <= 3; id++ {
 		hosts[id] = &Host{ID: id, Capacity: Resources{8000, 8192, 8192}, Hypervisors: []Hypervisor{{ID: 1}}}

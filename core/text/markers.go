@@ -34,7 +34,7 @@ func Markers(s string, f func(name string, args []string)) {
 			}
 		}
 		if depth >= 0 {
-			return // it was cut
+			return // truncated marker
 		}
 		parts = append(parts, s[from:i-1])
 		for _, a := range parts[1:] {

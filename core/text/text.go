@@ -30,7 +30,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// maxArgument is the most bytes of an argument that are stored. Users choose some of them.
+// maxArgument limits the stored bytes of an argument, because users control some arguments.
 const maxArgument = 200
 
 // A marker is begin, the name of a template, its arguments, each after a next, and end.
@@ -38,7 +38,7 @@ const (
 	begin = '\x1e'
 	next  = '\x1d'
 	end   = '\x1f'
-	// maxDepth is the most templates within each other.
+	// maxDepth limits the nesting of markers.
 	maxDepth = 8
 )
 
@@ -53,15 +53,15 @@ type Template struct {
 var templates = map[string]*Template{}
 
 func define(name, message, advice string) *Template {
-	return add(&Template{Name: name, message: message, advice: advice})
+	return registerTemplate(&Template{Name: name, message: message, advice: advice})
 }
 
 // Computed returns a template whose sentence f creates. F must accept any number of arguments.
 func Computed(name string, f func(args []string) string) *Template {
-	return add(&Template{Name: name, compute: f})
+	return registerTemplate(&Template{Name: name, compute: f})
 }
 
-func add(t *Template) *Template {
+func registerTemplate(t *Template) *Template {
 	if templates[t.Name] != nil {
 		panic("text: two templates are named " + t.Name)
 	}
@@ -73,7 +73,7 @@ func add(t *Template) *Template {
 func Error(code logv1.ErrorCode, field string, t *Template, args ...any) *logv1.Error {
 	err := &logv1.Error{Code: code, Field: field, Reason: t.Name}
 	for _, a := range args {
-		err.Args = append(err.Args, argument(a))
+		err.Args = append(err.Args, formatArgument(a))
 	}
 	Fill(err)
 	return err
@@ -86,13 +86,13 @@ func (t *Template) With(args ...any) string {
 	b.WriteString(t.Name)
 	for _, a := range args {
 		b.WriteByte(next)
-		b.WriteString(argument(a))
+		b.WriteString(formatArgument(a))
 	}
 	b.WriteByte(end)
 	return b.String()
 }
 
-func argument(a any) string {
+func formatArgument(a any) string {
 	s := strings.ToValidUTF8(fmt.Sprint(a), "\uFFFD")
 	if strings.IndexByte(s, begin) >= 0 { // a marker must stay whole; its arguments are bounded
 		return s
@@ -115,7 +115,7 @@ func Sentence(s string) string {
 	if strings.IndexByte(s, begin) < 0 {
 		return s
 	}
-	return (&reader{s: s}).read(0)
+	return (&reader{s: s}).expandText(0)
 }
 
 // Marked reports whether encoded data may contain a marker: begin and the first letter of a name.
@@ -133,8 +133,8 @@ func Marked(b []byte) bool {
 
 type reader struct{ s string }
 
-// read returns what comes before the next end or argument of the enclosing marker.
-func (r *reader) read(depth int) string {
+// expandText consumes and expands the input up to the next separator or end of the enclosing marker.
+func (r *reader) expandText(depth int) string {
 	var b strings.Builder
 	for r.s != "" {
 		i := strings.IndexAny(r.s, string([]byte{begin, next, end}))
@@ -156,29 +156,30 @@ func (r *reader) read(depth int) string {
 		if depth == maxDepth {
 			continue
 		}
-		parts := []string{r.read(depth + 1)}
+		parts := []string{r.expandText(depth + 1)}
 		for r.s != "" && r.s[0] == next {
 			r.s = r.s[1:]
-			parts = append(parts, r.read(depth+1))
+			parts = append(parts, r.expandText(depth+1))
 		}
 		if r.s != "" {
 			r.s = r.s[1:]
 		}
-		b.WriteString(sentence(parts[0], parts[1:]))
+		b.WriteString(renderTemplate(parts[0], parts[1:]))
 	}
 	return b.String()
 }
 
-// sentence of a template that a newer version has defined is its name with the arguments.
-func sentence(name string, args []string) string {
+// renderTemplate returns a template's message. An unknown template, from a newer version, is shown
+// as its name and arguments.
+func renderTemplate(name string, args []string) string {
 	if t := templates[name]; t != nil {
-		return t.fill(t.message, args)
+		return t.fillFormat(t.message, args)
 	}
 	return strings.Join(append([]string{name}, args...), " ")
 }
 
-// Fill sets the message and the advice of an error from the state. An error whose reason is not
-// the name of a template stays as it is: a newer version knows it.
+// Fill sets the message and advice of a stored error. An error with an unknown reason, as from a
+// newer version, is left unchanged.
 func Fill(err *logv1.Error) {
 	t := templates[err.GetReason()]
 	if t == nil {
@@ -188,7 +189,7 @@ func Fill(err *logv1.Error) {
 	for i, a := range err.Args {
 		args[i] = Sentence(a)
 	}
-	err.Message, err.Advice = t.fill(t.message, args), t.fill(t.advice, args)
+	err.Message, err.Advice = t.fillFormat(t.message, args), t.fillFormat(t.advice, args)
 }
 
 // Strip removes the sentences that Fill can create, before an error is stored.
@@ -198,7 +199,7 @@ func Strip(err *logv1.Error) {
 	}
 }
 
-func (t *Template) fill(format string, args []string) string {
+func (t *Template) fillFormat(format string, args []string) string {
 	if t.compute != nil {
 		return t.compute(args)
 	}

@@ -42,7 +42,7 @@ func ImageReference(field, name string) (string, *logv1.Error) {
 	}
 	ok := last != "" && len(r) <= maxReference && consistsOf(r, referenceRune) && !strings.Contains(r, "//") && !strings.Contains(r, "..")
 	if !ok || strings.ContainsAny(r[:1], "-./:@_") || strings.HasSuffix(r, ":") || strings.HasSuffix(r, "@") {
-		return "", invalid(field, text.ReferenceInvalid, name)
+		return "", invalidField(field, text.ReferenceInvalid, name)
 	}
 	return r, nil
 }
@@ -52,15 +52,15 @@ func referenceRune(r rune) bool { return labelRune(r) || r == ':' || r == '@' }
 // ValidateImageName checks the name of a kernel, an initrd or a disk image, such as debian.img.
 func ValidateImageName(name string) *logv1.Error {
 	if name == "" || len(name) > MaxName || strings.ContainsAny(name[:1], "-._/") || strings.Contains(name, "/") || !consistsOf(name, labelRune) {
-		return invalid("name", text.ImageNameInvalid, name)
+		return invalidField("name", text.ImageNameInvalid, name)
 	}
 	return nil
 }
 
-// ValidateContainer checks what an image says of itself.
+// ValidateContainer checks the configuration of a container image.
 func ValidateContainer(field string, c *logv1.ContainerConfig) *logv1.Error {
 	if n := len(c.GetReferences()); n > maxReferences {
-		return invalid(field+".references", text.TooMany, n, maxReferences)
+		return invalidField(field+".references", text.TooMany, n, maxReferences)
 	}
 	for i, r := range c.GetReferences() {
 		at := fmt.Sprintf("%s.references[%d]", field, i)
@@ -68,7 +68,7 @@ func ValidateContainer(field string, c *logv1.ContainerConfig) *logv1.Error {
 		case err != nil:
 			return err
 		case name != r:
-			return invalid(at, text.ReferenceInvalid, r)
+			return invalidField(at, text.ReferenceInvalid, r)
 		}
 	}
 	if m := c.GetManifestDigest(); m != "" {
@@ -78,17 +78,17 @@ func ValidateContainer(field string, c *logv1.ContainerConfig) *logv1.Error {
 	}
 	for _, w := range []string{c.GetArchitecture(), c.GetWorkingDir(), c.GetUser(), c.GetStopSignal()} {
 		if len(w) > maxHostPath || !consistsOf(w, func(r rune) bool { return r >= ' ' }) {
-			return invalid(field, text.WordInvalid, w)
+			return invalidField(field, text.WordInvalid, w)
 		}
 	}
 	if n := len(c.GetVolumes()); n > maxLabels {
-		return invalid(field+".volumes", text.TooMany, n, maxLabels)
+		return invalidField(field+".volumes", text.TooMany, n, maxLabels)
 	}
 	return checkProgramWords(field, slices.Concat(c.GetEntrypoint(), c.GetCommand(), c.GetVolumes()), c.GetEnv())
 }
 
-// WithImage returns a spec with what its container image stands for, by the record of the image
-// and a kernel of the cluster.
+// WithImage returns a copy of spec with its container replaced by a bootable image. The image
+// consists of kernel, root, a writable layer, and the program from config and spec.
 func WithImage(spec *logv1.VMSpec, root *logv1.Artifact, config *logv1.ContainerConfig, kernel *logv1.GuestKernel) *logv1.VMSpec {
 	c := spec.GetContainer()
 	p := &logv1.Program{
@@ -113,7 +113,7 @@ func WithImage(spec *logv1.VMSpec, root *logv1.Artifact, config *logv1.Container
 	if size == 0 {
 		size = defaultLayerMiB
 	}
-	out := shallow(spec)
+	out := shallowCopy(spec)
 	out.Source = &logv1.VMSpec_Image{Image: &logv1.Image{
 		Kernel: kernel.GetKernel(), Initrd: kernel.GetInitrd(), Program: p,
 		Disks: []*logv1.Disk{{Name: RootDisk, Source: root, ReadOnly: true}, {Name: LayerDisk, SizeMib: size}},
@@ -121,8 +121,8 @@ func WithImage(spec *logv1.VMSpec, root *logv1.Artifact, config *logv1.Container
 	return out
 }
 
-// shallow copies the fields of a spec, and not what they refer to.
-func shallow(s *logv1.VMSpec) *logv1.VMSpec {
+// shallowCopy returns a copy of s that shares its messages, lists and maps.
+func shallowCopy(s *logv1.VMSpec) *logv1.VMSpec {
 	out := &logv1.VMSpec{}
 	from, to := s.ProtoReflect(), out.ProtoReflect()
 	fields := from.Descriptor().Fields()
@@ -134,9 +134,9 @@ func shallow(s *logv1.VMSpec) *logv1.VMSpec {
 	return out
 }
 
-// standIn returns a spec with a placeholder for its container image. The rest of the spec
+// withPlaceholderImage returns a spec with a placeholder for its container image. The rest of the spec
 // can then be checked without the cluster.
-func standIn(s *logv1.VMSpec) *logv1.VMSpec {
+func withPlaceholderImage(s *logv1.VMSpec) *logv1.VMSpec {
 	any := &logv1.Artifact{Digest: strings.Repeat("0", 64), Size: 1}
 	return WithImage(s, any, &logv1.ContainerConfig{Command: []string{"program"}}, &logv1.GuestKernel{Kernel: any, Initrd: any})
 }
@@ -151,15 +151,15 @@ func checkContainer(c *logv1.ContainerImage) *logv1.Error {
 		return err
 	}
 	if n := c.GetSizeMib(); n != 0 && (n < minLayerMiB || n > maxDiskMiB/2) {
-		return invalid(field+".size_mib", text.SizeOutOfRange, n, minLayerMiB, maxDiskMiB/2)
+		return invalidField(field+".size_mib", text.SizeOutOfRange, n, minLayerMiB, maxDiskMiB/2)
 	}
 	if err := checkProgramWords(field, slices.Concat(c.GetEntrypoint(), c.GetArgs()), c.GetEnv()); err != nil {
 		return err
 	}
-	return checkPlace(field, c.GetWorkingDir(), c.GetUser())
+	return checkDirAndUser(field, c.GetWorkingDir(), c.GetUser())
 }
 
-// checkProgram checks what the agent of a guest starts.
+// checkProgram checks the program that the guest agent starts.
 func checkProgram(i *logv1.Image) *logv1.Error {
 	const field = "spec.image.program"
 	p := i.GetProgram()
@@ -167,36 +167,36 @@ func checkProgram(i *logv1.Image) *logv1.Error {
 		return nil
 	}
 	if i.GetInitrd() == nil {
-		return invalid("spec.image.initrd", text.ProgramNeedsAgent)
+		return invalidField("spec.image.initrd", text.ProgramNeedsAgent)
 	}
 	if len(p.GetArgv()) == 0 {
-		return invalid(field+".argv", text.ProgramMissing)
+		return invalidField(field+".argv", text.ProgramMissing)
 	}
 	if err := checkProgramWords(field, p.GetArgv(), p.GetEnv()); err != nil {
 		return err
 	}
 	if s := p.GetStopSignal(); len(s) > 20 || !consistsOf(s, func(r rune) bool { return labelRune(r) || r == '+' }) {
-		return invalid(field+".stop_signal", text.WordInvalid, s)
+		return invalidField(field+".stop_signal", text.WordInvalid, s)
 	}
-	return checkPlace(field, p.GetWorkingDir(), p.GetUser())
+	return checkDirAndUser(field, p.GetWorkingDir(), p.GetUser())
 }
 
-func checkPlace(field, dir, user string) *logv1.Error {
+func checkDirAndUser(field, dir, user string) *logv1.Error {
 	if dir != "" && (dir[0] != '/' || len(dir) > maxHostPath || strings.ContainsRune(dir, 0) || !consistsOf(dir, func(rune) bool { return true })) {
-		return invalid(field+".working_dir", text.PathInvalid, dir)
+		return invalidField(field+".working_dir", text.PathInvalid, dir)
 	}
 	if len(user) > maxReference || !consistsOf(user, func(r rune) bool { return r > ' ' && r < 0x7f && r != '/' }) {
-		return invalid(field+".user", text.WordInvalid, user)
+		return invalidField(field+".user", text.WordInvalid, user)
 	}
 	return nil
 }
 
 func checkProgramWords(field string, argv []string, env map[string]string) *logv1.Error {
 	if n := len(argv); n > maxArgv {
-		return invalid(field, text.TooMany, n, maxArgv)
+		return invalidField(field, text.TooMany, n, maxArgv)
 	}
 	if n := len(env); n > maxEnv {
-		return invalid(field+".env", text.TooMany, n, maxEnv)
+		return invalidField(field+".env", text.TooMany, n, maxEnv)
 	}
 	size := 0
 	for _, a := range argv {
@@ -207,7 +207,7 @@ func checkProgramWords(field string, argv []string, env map[string]string) *logv
 	}
 	for _, k := range keysOf(env) {
 		if k == "" || strings.Contains(k, "=") {
-			return invalid(field+".env", text.VariableNameInvalid, k)
+			return invalidField(field+".env", text.VariableNameInvalid, k)
 		}
 		for _, w := range []string{k, env[k]} {
 			if err := checkWord(field+".env", w); err != nil {
@@ -217,7 +217,7 @@ func checkProgramWords(field string, argv []string, env map[string]string) *logv
 		}
 	}
 	if size > maxProgram {
-		return invalid(field, text.ProgramTooLong, size, maxProgram)
+		return invalidField(field, text.ProgramTooLong, size, maxProgram)
 	}
 	return nil
 }
@@ -230,9 +230,9 @@ func checkProgramDisks(s *logv1.VMSpec) *logv1.Error {
 	switch {
 	case s.GetImage().GetProgram() == nil:
 	case !RootOf(s.GetImage()).GetReadOnly():
-		return invalid(field, text.ProgramNeedsDisk, RootDisk)
+		return invalidField(field, text.ProgramNeedsDisk, RootDisk)
 	case !slices.Contains(OwnDisks(s), LayerDisk) && !slices.ContainsFunc(s.Volumes, isLayer):
-		return invalid(field, text.ProgramNeedsDisk, LayerDisk)
+		return invalidField(field, text.ProgramNeedsDisk, LayerDisk)
 	}
 	return nil
 }
@@ -249,7 +249,7 @@ func checkGuestMounts(s *logv1.VMSpec) *logv1.Error {
 	for i, v := range s.GetVolumes() {
 		at := fmt.Sprintf("spec.volumes[%d]", i)
 		if v.GetMountPoint() != "" && !program {
-			return invalid(at+".mount_point", text.VolumeMountPoint)
+			return invalidField(at+".mount_point", text.VolumeMountPoint)
 		}
 		if err := check(at, v.GetMountPoint()); err != nil {
 			return err
@@ -258,7 +258,7 @@ func checkGuestMounts(s *logv1.VMSpec) *logv1.Error {
 	for i, sh := range s.GetShares() {
 		at := fmt.Sprintf("spec.shares[%d]", i)
 		if sh.GetMountPoint() != "" && !program {
-			return invalid(at+".mount_point", text.ShareMountPoint, sh.GetTag(), sh.GetMountPoint())
+			return invalidField(at+".mount_point", text.ShareMountPoint, sh.GetTag(), sh.GetMountPoint())
 		}
 		if err := check(at, sh.GetMountPoint()); err != nil {
 			return err
@@ -267,8 +267,8 @@ func checkGuestMounts(s *logv1.VMSpec) *logv1.Error {
 	return nil
 }
 
-// LayerMiB returns the size of the writable layers in an image. Their files grow as the guest
-// writes, so hosts take more of them than their disks hold.
+// LayerMiB returns the size of an image's writable layers. The files grow as the guest writes, so
+// hosts overcommit this space.
 func LayerMiB(i *logv1.Image) (mib uint64) {
 	for _, d := range i.GetDisks() {
 		if i.GetProgram() != nil && d.GetName() == LayerDisk && d.GetSource() == nil {
@@ -281,7 +281,7 @@ func LayerMiB(i *logv1.Image) (mib uint64) {
 // ValidateKernel checks a kernel for VMs with container images.
 func ValidateKernel(k *logv1.GuestKernel) *logv1.Error {
 	if v := k.GetVersion(); v == "" || len(v) > maxLabel || !consistsOf(v, func(r rune) bool { return labelRune(r) || r == '+' || r == '~' }) {
-		return invalid("kernel.version", text.WordInvalid, v)
+		return invalidField("kernel.version", text.WordInvalid, v)
 	}
 	if err := ValidateArtifact("kernel.kernel", k.GetKernel().GetDigest(), k.GetKernel().GetSize()); err != nil {
 		return err

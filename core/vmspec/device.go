@@ -9,13 +9,13 @@ import (
 )
 
 const (
-	// MaxDevices is how many a host can give.
+	// MaxDevices is the maximum number of devices that a host can offer.
 	MaxDevices     = 256
-	maxDeviceKinds = 8 // of a VM
+	maxDeviceKinds = 8 // per VM
 	maxDeviceCount = 16
 )
 
-// checkDevices refuses what no host can give.
+// checkDevices checks a spec's requests for PCI devices.
 func checkDevices(s *logv1.VMSpec) *logv1.Error {
 	list := s.GetDevices()
 	if len(list) == 0 {
@@ -24,9 +24,9 @@ func checkDevices(s *logv1.VMSpec) *logv1.Error {
 	const field = "spec.devices"
 	switch {
 	case s.GetImage() == nil:
-		return invalid(field, text.DevicesNeedImage)
+		return invalidField(field, text.DevicesNeedImage)
 	case len(list) > maxDeviceKinds:
-		return invalid(field, text.TooMany, len(list), maxDeviceKinds)
+		return invalidField(field, text.TooMany, len(list), maxDeviceKinds)
 	}
 	for i, d := range list {
 		at := fmt.Sprintf("%s[%d]", field, i)
@@ -35,10 +35,10 @@ func checkDevices(s *logv1.VMSpec) *logv1.Error {
 			return err
 		}
 		if n := d.GetCount(); n > maxDeviceCount {
-			return invalid(at+".count", text.TooMany, n, maxDeviceCount)
+			return invalidField(at+".count", text.TooMany, n, maxDeviceCount)
 		}
 		if slices.ContainsFunc(list[:i], func(o *logv1.DeviceRequest) bool { return o.GetKind() == d.GetKind() }) {
-			return invalid(at+".kind", text.Duplicate, d.GetKind())
+			return invalidField(at+".kind", text.Duplicate, d.GetKind())
 		}
 	}
 	return nil

@@ -4,8 +4,8 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// Directory is the name of what a flake or a process keeps: every file in the directory
-// of its VM. microvm.nix puts the volumes of a flake there.
+// Directory is the disk name for all files in the directory of a flake or process VM. microvm.nix
+// puts a flake's volumes there.
 const Directory = "directory"
 
 // OwnDisks returns the names of the disks that belong to a VM alone and that its guest
@@ -41,8 +41,8 @@ func KeepsData(spec *logv1.VMSpec) bool {
 	return len(OwnDisks(spec)) > 0 || len(spec.GetVolumes()) > 0 || WritesShares(spec.GetShares()) || WritesShares(spec.GetNixos().GetShares())
 }
 
-// WaitsForHost reports whether a VM stays on its host when the host is lost. A spec that
-// leaves on_host_loss open follows its disks: a VM with data waits.
+// WaitsForHost reports whether a VM stays on its host when the host is lost. If on_host_loss is not
+// set, a VM stays if it keeps data.
 func WaitsForHost(spec *logv1.VMSpec) bool {
 	switch spec.GetOnHostLoss() {
 	case logv1.OnHostLoss_ON_HOST_LOSS_WAIT:

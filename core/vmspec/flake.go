@@ -23,19 +23,19 @@ func checkMicrovmConfig(s *logv1.VMSpec) *logv1.Error {
 	case c == nil:
 		return nil
 	case c.Hypervisor < logv1.Hypervisor_HYPERVISOR_QEMU || c.Hypervisor > logv1.Hypervisor_HYPERVISOR_FIRECRACKER:
-		return invalid(field+"hypervisor", text.Unknown, int32(c.Hypervisor), "qemu, cloud-hypervisor or firecracker")
+		return invalidField(field+"hypervisor", text.Unknown, int32(c.Hypervisor), "qemu, cloud-hypervisor or firecracker")
 	case c.Vcpus < 1 || c.Vcpus > maxVCPUs:
-		return invalid(field+"vcpus", text.OutOfRange, c.Vcpus, 1, maxVCPUs)
+		return invalidField(field+"vcpus", text.OutOfRange, c.Vcpus, 1, maxVCPUs)
 	case c.MemoryMib < minMemoryMiB || c.MemoryMib > maxMemoryMiB:
-		return invalid(field+"memory_mib", text.SizeOutOfRange, c.MemoryMib, minMemoryMiB, maxMemoryMiB)
+		return invalidField(field+"memory_mib", text.SizeOutOfRange, c.MemoryMib, minMemoryMiB, maxMemoryMiB)
 	case c.DiskMib > maxDiskMiB:
-		return invalid(field+"disk_mib", text.DisksTooLarge, c.DiskMib)
+		return invalidField(field+"disk_mib", text.DisksTooLarge, c.DiskMib)
 	case cmp.Or(s.Vcpus, c.Vcpus) != c.Vcpus:
-		return invalid("spec.vcpus", text.FlakeDecides, "microvm.vcpu", c.Vcpus, s.Vcpus)
+		return invalidField("spec.vcpus", text.FlakeDecides, "microvm.vcpu", c.Vcpus, s.Vcpus)
 	case cmp.Or(s.MemoryMib, c.MemoryMib) != c.MemoryMib:
-		return invalid("spec.memory_mib", text.FlakeDecides, "microvm.mem", c.MemoryMib, s.MemoryMib)
+		return invalidField("spec.memory_mib", text.FlakeDecides, "microvm.mem", c.MemoryMib, s.MemoryMib)
 	case cmp.Or(s.Hypervisor, c.Hypervisor) != c.Hypervisor:
-		return invalid("spec.hypervisor", text.FlakeDecides, "microvm.hypervisor", hypervisor.NameOf(c.Hypervisor), hypervisor.NameOf(s.Hypervisor))
+		return invalidField("spec.hypervisor", text.FlakeDecides, "microvm.hypervisor", hypervisor.NameOf(c.Hypervisor), hypervisor.NameOf(s.Hypervisor))
 	}
 	return cmp.Or(
 		checkItems(field+"host_paths", c.HostPaths, text.PathInvalid, func(p string) bool { return path.IsAbs(p) && len(p) <= maxHostPath }),
@@ -47,24 +47,24 @@ func checkMicrovmConfig(s *logv1.VMSpec) *logv1.Error {
 
 func checkItems(field string, list []string, refusal *text.Template, valid func(string) bool) *logv1.Error {
 	if len(list) > maxConfigItems {
-		return invalid(field, text.TooMany, len(list), maxConfigItems)
+		return invalidField(field, text.TooMany, len(list), maxConfigItems)
 	}
 	if i := slices.IndexFunc(list, func(s string) bool { return !valid(s) }); i >= 0 {
-		return invalid(fmt.Sprintf("%s[%d]", field, i), refusal, list[i])
+		return invalidField(fmt.Sprintf("%s[%d]", field, i), refusal, list[i])
 	}
 	return nil
 }
 
 func checkConfigPorts(field string, ports []*logv1.PortForward) *logv1.Error {
 	if len(ports) > maxConfigItems {
-		return invalid(field, text.TooMany, len(ports), maxConfigItems)
+		return invalidField(field, text.TooMany, len(ports), maxConfigItems)
 	}
 	for i, p := range ports {
 		if p.HostPort < 1 || p.HostPort > 65535 {
-			return invalid(fmt.Sprintf("%s[%d].host_port", field, i), text.OutOfRange, p.HostPort, 1, 65535)
+			return invalidField(fmt.Sprintf("%s[%d].host_port", field, i), text.OutOfRange, p.HostPort, 1, 65535)
 		}
 		if _, known := logv1.Protocol_name[int32(p.Protocol)]; !known {
-			return invalid(fmt.Sprintf("%s[%d].protocol", field, i), text.Unknown, int32(p.Protocol), "tcp or udp")
+			return invalidField(fmt.Sprintf("%s[%d].protocol", field, i), text.Unknown, int32(p.Protocol), "tcp or udp")
 		}
 	}
 	return nil
@@ -76,7 +76,7 @@ const MicrovmStateDir = "/var/lib/microvms"
 // ValidateTakeOver checks that a VM can take over a directory.
 func ValidateTakeOver(spec *logv1.VMSpec, directory string) *logv1.Error {
 	if spec.GetFlake() == nil || !WaitsForHost(spec) {
-		return invalid("take_over", text.TakeOverNeedsFlake)
+		return invalidField("take_over", text.TakeOverNeedsFlake)
 	}
 	return checkPath("take_over.directory", directory)
 }

@@ -36,24 +36,24 @@ func checkHealth(s *logv1.VMSpec) *logv1.Error {
 		{"unhealthy_threshold", h.UnhealthyThreshold, 0, maxProbeThreshold},
 	} {
 		if f.value < f.low || f.value > f.high {
-			return invalid("spec.health."+f.field, text.OutOfRange, f.value, f.low, f.high)
+			return invalidField("spec.health."+f.field, text.OutOfRange, f.value, f.low, f.high)
 		}
 	}
 	switch p := h.Probe.(type) {
 	case nil:
-		return invalid("spec.health", text.HealthProbeMissing)
+		return invalidField("spec.health", text.HealthProbeMissing)
 	case *logv1.Health_Agent:
 		if s.GetProcess() != nil {
-			return invalid("spec.health.agent", text.AgentNeedsImage)
+			return invalidField("spec.health.agent", text.AgentNeedsImage)
 		}
 	case *logv1.Health_Tcp:
 		return checkProbeAddress(s, "spec.health.tcp", p.Tcp.GetHost(), p.Tcp.GetPort())
 	case *logv1.Health_Http:
 		if path := p.Http.GetPath(); path != "" && path[0] != '/' || len(path) > maxProbePath || strings.ContainsFunc(path, func(r rune) bool { return r <= ' ' || r >= 0x7f }) {
-			return invalid("spec.health.http.path", text.ProbePathInvalid, path)
+			return invalidField("spec.health.http.path", text.ProbePathInvalid, path)
 		}
 		if n := p.Http.GetStatus(); n != 0 && (n < 100 || n > 599) {
-			return invalid("spec.health.http.status", text.OutOfRange, n, 100, 599)
+			return invalidField("spec.health.http.status", text.OutOfRange, n, 100, 599)
 		}
 		return checkProbeAddress(s, "spec.health.http", p.Http.GetHost(), p.Http.GetPort())
 	}
@@ -62,29 +62,28 @@ func checkHealth(s *logv1.VMSpec) *logv1.Error {
 
 func checkProbeAddress(s *logv1.VMSpec, field, host string, port uint32) *logv1.Error {
 	if port == 0 || port > 65535 {
-		return invalid(field+".port", text.OutOfRange, port, 1, 65535)
+		return invalidField(field+".port", text.OutOfRange, port, 1, 65535)
 	}
-	if host == "" && (s.GetProcess() != nil || Leads(s, port)) {
+	if host == "" && (s.GetProcess() != nil || ForwardsToGuestPort(s, port)) {
 		return nil
 	}
 	a, err := netip.ParseAddr(host)
 	switch {
 	case err != nil || a.Zone() != "":
-		return invalid(field+".host", text.ProbeAddressInvalid, host)
-	case s.GetProcess() != nil || s.GetFlake() != nil: // who shares its host's addresses, and who has its networks where nobody looks
+		return invalidField(field+".host", text.ProbeAddressInvalid, host)
+	case s.GetProcess() != nil || s.GetFlake() != nil: // a process uses the host's addresses, and a flake's networks are not in the spec
 		return nil
-	case (a.IsLoopback() || a.IsUnspecified()) && !entrance(s, a, port):
-		if Leads(s, port) {
-			return invalid(field+".host", text.ProbeNeedsNoAddress, host, port)
+	case (a.IsLoopback() || a.IsUnspecified()) && !isForwardedHostPort(s, a, port):
+		if ForwardsToGuestPort(s, port) {
+			return invalidField(field+".host", text.ProbeNeedsNoAddress, host, port)
 		}
-		return invalid(field+".host", text.ProbeReachesHost, host, port)
+		return invalidField(field+".host", text.ProbeReachesHost, host, port)
 	}
 	return nil
 }
 
-// entrance says that a port of the host, at one of its own addresses, leads into
-// the guest.
-func entrance(s *logv1.VMSpec, a netip.Addr, port uint32) bool {
+// isForwardedHostPort reports whether a TCP port at the host's address a is forwarded to the guest.
+func isForwardedHostPort(s *logv1.VMSpec, a netip.Addr, port uint32) bool {
 	return slices.ContainsFunc(s.GetNetworks(), func(i *logv1.Interface) bool {
 		return slices.ContainsFunc(i.GetPorts(), func(p *logv1.PortForward) bool {
 			at, err := netip.ParseAddr(p.Address)

@@ -9,15 +9,15 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// want is something that a spec wants of a hypervisor, and the field that does.
+// want is a required capability, with the field of the spec that requires it.
 type want struct {
 	capability logv1.Capability
 	field      string
 }
 
-// wantsOf are all the things that a spec wants of what runs it, in the order in
-// which they are complained about.
-func wantsOf(s *logv1.VMSpec) (list []want) {
+// requiredCapabilities returns the capabilities that a spec requires, in the order in which they are
+// checked.
+func requiredCapabilities(s *logv1.VMSpec) (list []want) {
 	add := func(c logv1.Capability, field string) { list = append(list, want{c, field}) }
 	switch {
 	case s.GetImage() != nil:
@@ -77,14 +77,14 @@ func wantsOf(s *logv1.VMSpec) (list []want) {
 }
 
 func Wanted(s *logv1.VMSpec) (all hypervisor.Set) {
-	for _, w := range wantsOf(s) {
+	for _, w := range requiredCapabilities(s) {
 		all |= hypervisor.Of(w.capability)
 	}
 	return all
 }
 
-// Kinds are the hypervisors that may run a spec: the one that it names, or all
-// that can. Of a flake that names none there are none: it says so when it is built.
+// Kinds returns the hypervisor that a spec names, or else all that support wants. For a flake
+// without a named hypervisor it returns nil, because the build decides.
 func Kinds(s *logv1.VMSpec, wants hypervisor.Set) []*hypervisor.Kind {
 	if k := hypervisor.Get(s.GetHypervisor()); k != nil {
 		return []*hypervisor.Kind{k}
@@ -95,62 +95,63 @@ func Kinds(s *logv1.VMSpec, wants hypervisor.Set) []*hypervisor.Kind {
 	return hypervisor.Able(wants)
 }
 
-// checkWarm refuses to start from a saved boot what has something that goes on between
-// its starts: what its memory knew of that would not be so any more.
+// checkWarm rejects a warm start for a VM with state that persists between starts. The saved memory
+// would be inconsistent with that state.
 func checkWarm(s *logv1.VMSpec) *logv1.Error {
 	const field = "spec.warm"
 	switch {
 	case !s.GetWarm():
 		return nil
 	case s.GetImage() == nil:
-		return invalid(field, text.WarmNeedsImage)
+		return invalidField(field, text.WarmNeedsImage)
 	case len(s.GetVolumes()) > 0:
-		return invalid(field, text.WarmWithVolumes)
+		return invalidField(field, text.WarmWithVolumes)
 	case len(s.GetShares()) > 0:
-		return invalid(field, text.WarmWithShares)
+		return invalidField(field, text.WarmWithShares)
 	case len(s.GetDevices()) > 0:
-		return invalid(field, text.WarmWithDevices)
+		return invalidField(field, text.WarmWithDevices)
 	}
 	for _, d := range s.GetImage().GetDisks() {
 		if !d.GetReadOnly() {
-			return invalid(field, text.WarmWithDisk, d.GetName())
+			return invalidField(field, text.WarmWithDisk, d.GetName())
 		}
 	}
 	return nil
 }
 
-// checkHypervisor refuses what the hypervisor that a spec names does not do.
+// checkHypervisor rejects a spec that its hypervisor does not support. Without a named hypervisor,
+// at least one must support it.
 func checkHypervisor(s *logv1.VMSpec) *logv1.Error {
 	h := s.GetHypervisor()
 	if h == logv1.Hypervisor_HYPERVISOR_UNSPECIFIED && s.GetNixos() != nil {
-		h = logv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR // see completeNixos
+		h = logv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR // see CompleteNixos
 	}
 	if s.GetMachine() != 0 && s.GetImage() == nil {
-		return invalid("spec.machine", text.MachineNeedsQEMU)
+		return invalidField("spec.machine", text.MachineNeedsQEMU)
 	}
 	able := hypervisor.Able(Wanted(s))
 	k := hypervisor.Get(h)
 	if n := s.GetVcpus(); k != nil && n > k.MaxVCPUs {
-		return invalid("spec.vcpus", text.TooManyVCPUs, k.Name, k.MaxVCPUs, n)
+		return invalidField("spec.vcpus", text.TooManyVCPUs, k.Name, k.MaxVCPUs, n)
 	}
 	if k != nil && s.GetImage().GetProgram() != nil && k.Answer(logv1.Capability_CAPABILITY_AGENT) != hypervisor.Yes {
-		return invalid("spec.hypervisor", text.ContainerNeedsAgent, k.Name)
+		return invalidField("spec.hypervisor", text.ContainerNeedsAgent, k.Name)
 	}
-	left := hypervisor.Able(0) // those that support all that was checked
+	left := hypervisor.Able(0) // the kinds that support every capability checked so far
 	if k != nil {
 		left = []*hypervisor.Kind{k}
 	}
-	for _, w := range wantsOf(s) {
+	for _, w := range requiredCapabilities(s) {
 		before := hypervisor.Names(left)
 		left = slices.DeleteFunc(left, func(k *hypervisor.Kind) bool { return k.Answer(w.capability) != hypervisor.Yes })
 		switch {
 		case len(left) > 0:
 		case len(able) > 0 && w.field == "spec.hypervisor":
-			return invalid(w.field, text.HypervisorWrong, before, hypervisor.Names(able))
+			return invalidField(w.field, text.HypervisorWrong, before, hypervisor.Names(able))
 		case len(able) > 0:
-			return invalid(w.field, text.HypervisorUnable, before, hypervisor.Name(w.capability), hypervisor.Names(able))
+			return invalidField(w.field, text.HypervisorUnable, before, hypervisor.Name(w.capability), hypervisor.Names(able))
 		default:
-			return invalid(w.field, text.HypervisorsUnable, before, hypervisor.Name(w.capability))
+			return invalidField(w.field, text.HypervisorsUnable, before, hypervisor.Name(w.capability))
 		}
 	}
 	return nil

@@ -5,8 +5,8 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// Bounds of what a VM may have per second. The least are what a guest still boots
-// with; the most, what fits into the kernel's and the hypervisors' numbers.
+// Bounds of rate limits. A guest still boots with the minimums. The maximums fit the integer types
+// of the kernel and the hypervisors.
 const (
 	minRate, maxRate   = 8 << 10, 1 << 40
 	minBurst, maxBurst = 64 << 10, 1 << 30
@@ -25,11 +25,11 @@ func checkBandwidths(field string, w *logv1.Interface) *logv1.Error {
 		f, rate, burst := field+"."+d.name, d.b.GetBytesPerSecond(), d.b.GetBurstBytes()
 		switch {
 		case w.GetNetwork() == "":
-			return invalid(f, text.UserNetworkUnlimited)
+			return invalidField(f, text.UserNetworkUnlimited)
 		case rate < minRate || rate > maxRate:
-			return invalid(f+".bytes_per_second", text.OutOfRange, rate, minRate, maxRate)
+			return invalidField(f+".bytes_per_second", text.OutOfRange, rate, minRate, maxRate)
 		case burst != 0 && (burst < minBurst || burst > maxBurst || burst > 60*rate):
-			return invalid(f+".burst_bytes", text.BurstOutOfRange, burst)
+			return invalidField(f+".burst_bytes", text.BurstOutOfRange, burst)
 		}
 	}
 	return nil
@@ -37,10 +37,10 @@ func checkBandwidths(field string, w *logv1.Interface) *logv1.Error {
 
 func checkDiskLimit(field string, l *logv1.DiskLimit) *logv1.Error {
 	if r := l.GetBytesPerSecond(); r != 0 && (r < minDiskRate || r > maxRate) {
-		return invalid(field+".limit.bytes_per_second", text.OutOfRange, r, minDiskRate, maxRate)
+		return invalidField(field+".limit.bytes_per_second", text.OutOfRange, r, minDiskRate, maxRate)
 	}
 	if n := l.GetOpsPerSecond(); n > maxOps {
-		return invalid(field+".limit.ops_per_second", text.OutOfRange, n, 0, maxOps)
+		return invalidField(field+".limit.ops_per_second", text.OutOfRange, n, 0, maxOps)
 	}
 	return nil
 }

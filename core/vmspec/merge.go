@@ -10,11 +10,11 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// Merge returns a copy of a spec with some fields of another one: the given fields, such
-// as vcpus or image.disks, or without any those that are set in change. "*" means all.
+// Merge returns a copy of spec with the named fields taken from change, such as vcpus or
+// image.disks. An empty list selects the fields that are set in change, and "*" selects all.
 //
-// Replaces reports that a list, or a field with fields of its own, was replaced as a whole.
-// That also undoes what another client has just added to it.
+// replaces is true if a list or message was replaced as a whole, which could undo another client's
+// addition.
 func Merge(spec, change *logv1.VMSpec, fields []string) (merged *logv1.VMSpec, replaces bool, refusal *logv1.Error) {
 	merged = proto.CloneOf(spec)
 	if merged == nil {
@@ -33,14 +33,14 @@ func Merge(spec, change *logv1.VMSpec, fields []string) (merged *logv1.VMSpec, r
 		}
 		whole, ok := mergeField(merged.ProtoReflect(), from.ProtoReflect(), path)
 		if !ok {
-			return nil, false, invalid("update_mask", text.MaskUnknown, path)
+			return nil, false, invalidField("update_mask", text.MaskUnknown, path)
 		}
 		replaces = replaces || whole
 	}
 	return merged, replaces, nil
 }
 
-// mergeSet copies the fields that are set, and of maps the entries.
+// mergeSet copies the fields that are set in from. Maps are merged by key.
 func mergeSet(to, from protoreflect.Message) (replaces bool) {
 	fields := from.Descriptor().Fields()
 	for i := range fields.Len() {
@@ -63,8 +63,8 @@ func mergeSet(to, from protoreflect.Message) (replaces bool) {
 	return replaces
 }
 
-// mergeField copies one field, or removes it if it is not set. It reports whether that
-// replaced a list or a message, and whether the field exists.
+// mergeField copies one field, or clears it if from does not set it. The results report whether a
+// list or message was replaced, and whether the field exists.
 func mergeField(to, from protoreflect.Message, path string) (replaces, exists bool) {
 	name, rest, more := strings.Cut(path, ".")
 	f := to.Descriptor().Fields().ByName(protoreflect.Name(name))
@@ -102,14 +102,14 @@ const (
 // ValidateAnnotations checks the annotations of a resource.
 func ValidateAnnotations(field string, annotations map[string]string) *logv1.Error {
 	if n := len(annotations); n > maxAnnotations {
-		return invalid(field, text.TooManyAnnotations, n)
+		return invalidField(field, text.TooManyAnnotations, n)
 	}
 	for _, k := range keysOf(annotations) {
 		if err := ValidateLabels(field, map[string]string{k: ""}); err != nil {
 			return err
 		}
 		if n := len(annotations[k]); n > maxAnnotation {
-			return invalid(field, text.AnnotationTooLong, k, n)
+			return invalidField(field, text.AnnotationTooLong, k, n)
 		}
 	}
 	return nil

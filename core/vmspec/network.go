@@ -13,13 +13,13 @@ import (
 
 const (
 	maxInterfaces = 8
-	maxForwards   = 32 // of one interface
+	maxForwards   = 32 // per interface
 	maxNameserver = 3
-	// interfaceWords is what an interface takes of the kernel's command line.
-	interfaceWords = 160
+	// cmdlinePerInterface is the number of bytes that an interface uses in the kernel's command line.
+	cmdlinePerInterface = 160
 )
 
-// ValidateNetwork checks all of a network before it is accepted.
+// ValidateNetwork checks the name and spec of a network.
 func ValidateNetwork(name string, spec *logv1.NetworkSpec) *logv1.Error {
 	if err := ValidateName(name); err != nil {
 		return err
@@ -27,24 +27,24 @@ func ValidateNetwork(name string, spec *logv1.NetworkSpec) *logv1.Error {
 	prefix, err := netip.ParsePrefix(spec.GetCidr())
 	switch {
 	case err != nil || !prefix.Addr().Is4():
-		return invalid("spec.cidr", text.RangeInvalid, spec.GetCidr())
+		return invalidField("spec.cidr", text.RangeInvalid, spec.GetCidr())
 	case prefix.Bits() < 8 || prefix.Bits() > 30:
-		return invalid("spec.cidr", text.PrefixOutOfRange, prefix.Bits())
+		return invalidField("spec.cidr", text.PrefixOutOfRange, prefix.Bits())
 	case prefix != prefix.Masked():
-		return invalid("spec.cidr", text.RangeStart, prefix.Addr(), prefix.Masked().String())
+		return invalidField("spec.cidr", text.RangeStart, prefix.Addr(), prefix.Masked().String())
 	case prefix.String() != spec.Cidr:
-		return invalid("spec.cidr", text.RangeSpelling, spec.Cidr, prefix.String())
+		return invalidField("spec.cidr", text.RangeSpelling, spec.Cidr, prefix.String())
 	case prefix.Addr().IsLoopback() || prefix.Addr().IsMulticast() || prefix.Addr().IsUnspecified() || prefix.Addr().IsLinkLocalUnicast():
-		return invalid("spec.cidr", text.RangeReserved, prefix.String())
+		return invalidField("spec.cidr", text.RangeReserved, prefix.String())
 	}
 	if g := spec.GetGateway(); g != "" {
-		a, err := address("spec.gateway", g)
+		a, err := parseIPv4("spec.gateway", g)
 		if err != nil {
 			return err
 		}
 		p := PoolOf(&logv1.NetworkSpec{Cidr: spec.Cidr})
 		if n := AddressNumber(a); n < p.First || n > p.Last {
-			return invalid("spec.gateway", text.GatewayOutside, g, spec.Cidr)
+			return invalidField("spec.gateway", text.GatewayOutside, g, spec.Cidr)
 		}
 	}
 	if b := spec.GetBridge(); b != "" {
@@ -52,25 +52,25 @@ func ValidateNetwork(name string, spec *logv1.NetworkSpec) *logv1.Error {
 			return r >= 'a' && r <= 'z' || r >= 'A' && r <= 'Z' || r >= '0' && r <= '9' || strings.ContainsRune("_.-", r)
 		})
 		if bad || len(b) > 15 || b == "." || b == ".." || b[0] == '-' {
-			return invalid("spec.bridge", text.BridgeNameInvalid, b)
+			return invalidField("spec.bridge", text.BridgeNameInvalid, b)
 		}
 	}
 	if n := len(spec.GetDns()); n > maxNameserver {
-		return invalid("spec.dns", text.TooMany, n, maxNameserver)
+		return invalidField("spec.dns", text.TooMany, n, maxNameserver)
 	}
 	for i, d := range spec.GetDns() {
-		if _, err := address(fmt.Sprintf("spec.dns[%d]", i), d); err != nil {
+		if _, err := parseIPv4(fmt.Sprintf("spec.dns[%d]", i), d); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// address checks one IPv4 address, which has one way to be written.
-func address(field, addr string) (netip.Addr, *logv1.Error) {
+// parseIPv4 parses an IPv4 address, which must be in canonical form.
+func parseIPv4(field, addr string) (netip.Addr, *logv1.Error) {
 	a, err := netip.ParseAddr(addr)
 	if err != nil || !a.Is4() || a.String() != addr {
-		return a, invalid(field, text.AddressInvalid, addr)
+		return a, invalidField(field, text.AddressInvalid, addr)
 	}
 	return a, nil
 }
@@ -90,18 +90,18 @@ func CheckInterfaces(s *logv1.VMSpec) *logv1.Error {
 	switch {
 	case NixBuilt(s) && len(list) == 1 && OnlyPorts(list[0]):
 	case s.GetNixos() != nil:
-		return invalid("spec.networks", text.NetworksOfNixOS)
+		return invalidField("spec.networks", text.NetworksOfNixOS)
 	case s.GetProcess() != nil:
-		return invalid("spec.networks", text.NetworksOfProcess)
+		return invalidField("spec.networks", text.NetworksOfProcess)
 	case s.GetFlake() != nil:
-		return invalid("spec.networks", text.NetworksOfFlake)
+		return invalidField("spec.networks", text.NetworksOfFlake)
 	case s.GetImage() == nil:
-		return invalid("spec.networks", text.NetworksNeedImage)
+		return invalidField("spec.networks", text.NetworksNeedImage)
 	case len(list) > maxInterfaces:
-		return invalid("spec.networks", text.TooMany, len(list), maxInterfaces)
+		return invalidField("spec.networks", text.TooMany, len(list), maxInterfaces)
 	}
-	if most := maxCmdline - interfaceWords*(len(list)-1); len(s.GetImage().GetCmdline()) > most {
-		return invalid("spec.image.cmdline", text.CmdlineWithInterfaces, len(s.GetImage().GetCmdline()), len(list), most)
+	if most := maxCmdline - cmdlinePerInterface*(len(list)-1); len(s.GetImage().GetCmdline()) > most {
+		return invalidField("spec.image.cmdline", text.CmdlineWithInterfaces, len(s.GetImage().GetCmdline()), len(list), most)
 	}
 	users := 0
 	ports, macs, addresses := map[uint32]bool{}, map[string]bool{}, map[string]bool{}
@@ -114,22 +114,22 @@ func CheckInterfaces(s *logv1.VMSpec) *logv1.Error {
 			users++
 		}
 		if users > 1 {
-			return invalid(field+".user", text.SecondUserNetwork)
+			return invalidField(field+".user", text.SecondUserNetwork)
 		}
 		for j, p := range w.Ports {
 			n := PortNumber(&logv1.HostPort{Port: p.HostPort, Protocol: ProtocolOf(p)})
 			if ports[n] {
-				return invalid(fmt.Sprintf("%s.ports[%d]", field, j), text.PortForwardedTwice, p.HostPort)
+				return invalidField(fmt.Sprintf("%s.ports[%d]", field, j), text.PortForwardedTwice, p.HostPort)
 			}
 			ports[n] = true
 		}
 		if m := strings.ToLower(w.Mac); m != "" && macs[m] {
-			return invalid(field+".mac", text.InterfaceValueTaken)
+			return invalidField(field+".mac", text.InterfaceValueTaken)
 		} else if m != "" {
 			macs[m] = true
 		}
 		if a := w.GetNetwork() + " " + w.Address; w.Address != "" && addresses[a] {
-			return invalid(field+".address", text.InterfaceValueTaken)
+			return invalidField(field+".address", text.InterfaceValueTaken)
 		} else if w.Address != "" {
 			addresses[a] = true
 		}
@@ -141,7 +141,7 @@ func checkAttached(field string, w *logv1.Interface) *logv1.Error {
 	switch w.GetKind().(type) {
 	case *logv1.Interface_User:
 		if w.Address != "" {
-			return invalid(field+".address", text.UserNetworkAddress)
+			return invalidField(field+".address", text.UserNetworkAddress)
 		}
 	case *logv1.Interface_Network:
 		if err := ValidateName(w.GetNetwork()); err != nil {
@@ -149,24 +149,24 @@ func checkAttached(field string, w *logv1.Interface) *logv1.Error {
 			return err
 		}
 		if len(w.Ports) > 0 {
-			return invalid(field+".ports", text.PortsNeedUserNetwork)
+			return invalidField(field+".ports", text.PortsNeedUserNetwork)
 		}
 		if w.Address != "" {
-			if _, err := address(field+".address", w.Address); err != nil {
+			if _, err := parseIPv4(field+".address", w.Address); err != nil {
 				return err
 			}
 		}
 	default:
-		return invalid(field, text.InterfaceUnattached)
+		return invalidField(field, text.InterfaceUnattached)
 	}
 	if err := checkBandwidths(field, w); err != nil {
 		return err
 	}
 	if w.Mac != "" && !unicastMAC(w.Mac) {
-		return invalid(field+".mac", text.MACInvalid, w.Mac)
+		return invalidField(field+".mac", text.MACInvalid, w.Mac)
 	}
 	if n := len(w.Ports); n > maxForwards {
-		return invalid(field+".ports", text.TooMany, n, maxForwards)
+		return invalidField(field+".ports", text.TooMany, n, maxForwards)
 	}
 	for i, p := range w.Ports {
 		if err := checkPort(fmt.Sprintf("%s.ports[%d]", field, i), p); err != nil {
@@ -182,14 +182,14 @@ func checkPort(field string, p *logv1.PortForward) *logv1.Error {
 		port uint32
 	}{{"host_port", p.GetHostPort()}, {"guest_port", p.GetGuestPort()}} {
 		if n.port < 1 || n.port > 65535 {
-			return invalid(field+"."+n.name, text.OutOfRange, n.port, 1, 65535)
+			return invalidField(field+"."+n.name, text.OutOfRange, n.port, 1, 65535)
 		}
 	}
 	if _, known := logv1.Protocol_name[int32(p.Protocol)]; !known {
-		return invalid(field+".protocol", text.Unknown, p.Protocol, "PROTOCOL_TCP or PROTOCOL_UDP")
+		return invalidField(field+".protocol", text.Unknown, p.Protocol, "PROTOCOL_TCP or PROTOCOL_UDP")
 	}
 	if p.Address != "" {
-		if _, err := address(field+".address", p.Address); err != nil {
+		if _, err := parseIPv4(field+".address", p.Address); err != nil {
 			return err
 		}
 	}

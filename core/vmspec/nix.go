@@ -12,14 +12,13 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// What microvm.nix and its hypervisors cannot do is refused here, when the spec
-// is written. Nix would say it too, but minutes later, on another machine, and
-// in its own words.
+// This file rejects specs that microvm.nix and its hypervisors don't support. Nix would fail too,
+// but minutes later, on another machine, and with a less helpful message.
 //
-// Much of what is said here ends in shell scripts of microvm.nix that quote for
-// people, not for enemies. So paths, tags and interface names are spelled in
-// the few characters that mean nothing to a shell, to QEMU's commas or to
-// systemd. Free text (modules, init, kernel arguments) goes where it is quoted.
+// Many values end up in shell scripts of microvm.nix, whose quoting is not safe against hostile
+// input. Paths, tags and interface names may therefore contain no characters that are special to a
+// shell, QEMU or systemd. Free text (modules, init, kernel arguments) is used only where it is
+// quoted.
 const (
 	maxNetworks      = 8
 	maxVolumes       = 16
@@ -35,7 +34,7 @@ const (
 	maxFlakeRef      = 2048
 	maxHostPath      = 1024
 	minVolumeMiB     = 16
-	microvmSlots     = 20 // QEMU's microvm machine has 24 in all; it, the store and vsock take some
+	microvmSlots     = 20 // QEMU's microvm has 24 slots; the machine, the store and vsock use some
 	qemuHangs        = 2048
 	minCID, maxCID   = 3, 1<<32 - 2
 	interfaceNameLen = 15
@@ -49,13 +48,13 @@ func checkNixos(s *logv1.VMSpec) *logv1.Error {
 		h = logv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR
 	}
 	if h == logv1.Hypervisor_HYPERVISOR_QEMU && s.GetMemoryMib() == qemuHangs {
-		return invalid("spec.memory_mib", text.QEMUHangsAt2048)
+		return invalidField("spec.memory_mib", text.QEMUHangsAt2048)
 	}
 	if h == logv1.Hypervisor_HYPERVISOR_QEMU && len(n.GetVolumes())+len(n.GetNetworks()) > microvmSlots {
-		return invalid(field, text.QEMUTooManyDevices)
+		return invalidField(field, text.QEMUTooManyDevices)
 	}
 	if c := n.GetVsockCid(); c != 0 && (c < minCID || c > maxCID) {
-		return invalid(field+".vsock_cid", text.OutOfRange, c, minCID, maxCID)
+		return invalidField(field+".vsock_cid", text.OutOfRange, c, minCID, maxCID)
 	}
 	for _, check := range []func() *logv1.Error{
 		func() *logv1.Error { return checkNetworks(field+".networks", n.GetNetworks()) },
@@ -73,7 +72,7 @@ func checkNixos(s *logv1.VMSpec) *logv1.Error {
 
 func checkNetworks(field string, list []*logv1.Network) *logv1.Error {
 	if len(list) > maxNetworks {
-		return invalid(field, text.TooMany, len(list), maxNetworks)
+		return invalidField(field, text.TooMany, len(list), maxNetworks)
 	}
 	ids, macs, users := map[string]bool{}, map[string]bool{}, 0
 	for i, n := range list {
@@ -89,25 +88,25 @@ func checkNetworks(field string, list []*logv1.Network) *logv1.Error {
 				return err
 			}
 			if id != "" && ids[id] {
-				return invalid(at+".tap.id", text.Duplicate, id)
+				return invalidField(at+".tap.id", text.Duplicate, id)
 			}
 			ids[id], mac, at = true, k.Tap.GetMac(), at+".tap"
 		case *logv1.Network_User:
 			if users++; users > 1 {
-				return invalid(at+".user", text.SecondUserNetwork)
+				return invalidField(at+".user", text.SecondUserNetwork)
 			}
 			mac, at = k.User.GetMac(), at+".user"
 		default:
-			return invalid(at, text.NetworkKindMissing)
+			return invalidField(at, text.NetworkKindMissing)
 		}
 		if mac == "" {
 			continue
 		}
 		if !unicastMAC(mac) {
-			return invalid(at+".mac", text.MACInvalid, mac)
+			return invalidField(at+".mac", text.MACInvalid, mac)
 		}
 		if mac = strings.ToLower(mac); macs[mac] {
-			return invalid(at+".mac", text.Duplicate, mac)
+			return invalidField(at+".mac", text.Duplicate, mac)
 		}
 		macs[mac] = true
 	}
@@ -116,10 +115,10 @@ func checkNetworks(field string, list []*logv1.Network) *logv1.Error {
 
 func checkInterface(field, name string) *logv1.Error {
 	if len(name) > interfaceNameLen {
-		return invalid(field, text.InterfaceNameInvalid, name)
+		return invalidField(field, text.InterfaceNameInvalid, name)
 	}
 	if !consistsOf(name, func(r rune) bool { return wordRune(r) }) || strings.HasPrefix(name, "-") {
-		return invalid(field, text.InterfaceNameInvalid, name)
+		return invalidField(field, text.InterfaceNameInvalid, name)
 	}
 	return nil
 }
@@ -137,13 +136,13 @@ func unicastMAC(s string) bool {
 	return strings.Count(s, ":") == 5
 }
 
-// checkMounts checks volumes and shares: they meet in the guest's tree.
+// checkMounts checks volumes and shares together, because their mount points must not collide.
 func checkMounts(field string, n *logv1.Nixos) *logv1.Error {
 	if c := len(n.GetVolumes()); c > maxVolumes {
-		return invalid(field+".volumes", text.TooMany, c, maxVolumes)
+		return invalidField(field+".volumes", text.TooMany, c, maxVolumes)
 	}
 	if c := len(n.GetShares()); c > maxShares {
-		return invalid(field+".shares", text.TooMany, c, maxShares)
+		return invalidField(field+".shares", text.TooMany, c, maxShares)
 	}
 	mounts, images, tags, total := map[string]bool{}, map[string]bool{}, map[string]bool{}, uint64(0)
 	for i, v := range n.GetVolumes() {
@@ -151,7 +150,7 @@ func checkMounts(field string, n *logv1.Nixos) *logv1.Error {
 		switch k := v.GetKind().(type) {
 		case *logv1.Volume_Root:
 			if mounts["/"] {
-				return invalid(at+".root", text.SecondRootVolume)
+				return invalidField(at+".root", text.SecondRootVolume)
 			}
 			mounts["/"] = true
 			if err := checkVolumeSize(at+".root", k.Root.GetSizeMib()); err != nil {
@@ -164,7 +163,7 @@ func checkMounts(field string, n *logv1.Nixos) *logv1.Error {
 				return err
 			}
 			if images[d.GetPath()] {
-				return invalid(at+".path", text.Duplicate, d.GetPath())
+				return invalidField(at+".path", text.Duplicate, d.GetPath())
 			}
 			images[d.GetPath()] = true
 			if m := d.GetMountPoint(); m != "" {
@@ -174,11 +173,11 @@ func checkMounts(field string, n *logv1.Nixos) *logv1.Error {
 			}
 			total += d.GetSizeMib()
 		default:
-			return invalid(at, text.VolumeKindMissing)
+			return invalidField(at, text.VolumeKindMissing)
 		}
 	}
 	if total > maxDiskMiB {
-		return invalid(field+".volumes", text.DisksTooLarge, total)
+		return invalidField(field+".volumes", text.DisksTooLarge, total)
 	}
 	for i, sh := range n.GetShares() {
 		at := fmt.Sprintf("%s.shares[%d]", field, i)
@@ -194,7 +193,7 @@ func checkMounts(field string, n *logv1.Nixos) *logv1.Error {
 
 func checkVolumeSize(field string, mib uint64) *logv1.Error {
 	if mib < minVolumeMiB || mib > maxDiskMiB {
-		return invalid(field+".size_mib", text.SizeOutOfRange, mib, minVolumeMiB, maxDiskMiB)
+		return invalidField(field+".size_mib", text.SizeOutOfRange, mib, minVolumeMiB, maxDiskMiB)
 	}
 	return nil
 }
@@ -210,37 +209,37 @@ func checkDataVolume(field string, d *logv1.DataVolume) *logv1.Error {
 		stem := strings.TrimSuffix(p, ".img")
 		switch {
 		case bad, strings.Contains(p, "/"), len(p) > 64, stem == p, stem == "", stem[0] == '.', stem[0] == '-':
-			return invalid(field+".path", text.VolumeImageInvalid, p)
+			return invalidField(field+".path", text.VolumeImageInvalid, p)
 		case p == RootImage:
-			return invalid(field+".path", text.RootImageReserved)
+			return invalidField(field+".path", text.RootImageReserved)
 		}
 	}
 	if d.GetSizeMib() == 0 {
 		if !strings.HasPrefix(p, "/") {
-			return invalid(field+".size_mib", text.VolumeSizeMissing)
+			return invalidField(field+".size_mib", text.VolumeSizeMissing)
 		}
 		return nil
 	}
 	if d.GetReadOnly() {
-		return invalid(field+".read_only", text.ReadOnlyBlankVolume)
+		return invalidField(field+".read_only", text.ReadOnlyBlankVolume)
 	}
 	return checkVolumeSize(field, d.GetSizeMib())
 }
 
 func checkMountPoint(field, m string, seen map[string]bool) *logv1.Error {
 	if m == "/" {
-		return invalid(field, text.MountPointIsRoot)
+		return invalidField(field, text.MountPointIsRoot)
 	}
 	if err := checkPath(field, m); err != nil {
 		return err
 	}
 	for _, own := range []string{"/proc", "/sys", "/dev"} {
 		if m == own || strings.HasPrefix(m, own+"/") {
-			return invalid(field, text.MountPointReserved, m)
+			return invalidField(field, text.MountPointReserved, m)
 		}
 	}
 	if seen[m] {
-		return invalid(field, text.MountPointTaken, m)
+		return invalidField(field, text.MountPointTaken, m)
 	}
 	seen[m] = true
 	return nil
@@ -248,20 +247,20 @@ func checkMountPoint(field, m string, seen map[string]bool) *logv1.Error {
 
 func checkPath(field, p string) *logv1.Error {
 	if p == "" {
-		return invalid(field, text.PathInvalid, p)
+		return invalidField(field, text.PathInvalid, p)
 	}
 	if !consistsOf(p, pathRune) {
-		return invalid(field, text.PathInvalid, p)
+		return invalidField(field, text.PathInvalid, p)
 	}
 	if p[0] != '/' || p == "/" || path.Clean(p) != p || len(p) > maxHostPath {
-		return invalid(field, text.PathInvalid, p)
+		return invalidField(field, text.PathInvalid, p)
 	}
 	return nil
 }
 
 func checkModules(field string, n *logv1.Nixos) *logv1.Error {
 	if c := len(n.GetModules()); c > maxModules {
-		return invalid(field+".modules", text.TooMany, c, maxModules)
+		return invalidField(field+".modules", text.TooMany, c, maxModules)
 	}
 	total := 0
 	for i, m := range n.GetModules() {
@@ -270,13 +269,13 @@ func checkModules(field string, n *logv1.Nixos) *logv1.Error {
 		case *logv1.NixosModule_Inline:
 			at += ".inline"
 			if strings.TrimSpace(src.Inline) == "" {
-				return invalid(at, text.ModuleEmpty)
+				return invalidField(at, text.ModuleEmpty)
 			}
 			if err := checkText(at, src.Inline, maxInlineBytes); err != nil {
 				return err
 			}
 			if total += len(src.Inline); total > maxInlineBytes {
-				return invalid(field+".modules", text.InlineModulesTooLarge)
+				return invalidField(field+".modules", text.InlineModulesTooLarge)
 			}
 		case *logv1.NixosModule_File:
 			if err := checkPacked(at+".file", src.File, maxModuleBytes); err != nil {
@@ -287,11 +286,11 @@ func checkModules(field string, n *logv1.Nixos) *logv1.Error {
 				return err
 			}
 		default:
-			return invalid(at, text.ModuleSourceMissing)
+			return invalidField(at, text.ModuleSourceMissing)
 		}
 	}
 	if c := len(n.GetFlakeModules()); c > maxFlakeModules {
-		return invalid(field+".flake_modules", text.TooMany, c, maxFlakeModules)
+		return invalidField(field+".flake_modules", text.TooMany, c, maxFlakeModules)
 	}
 	seen := map[string]bool{}
 	for i, name := range n.GetFlakeModules() {
@@ -300,7 +299,7 @@ func checkModules(field string, n *logv1.Nixos) *logv1.Error {
 			return err
 		}
 		if seen[name] {
-			return invalid(at, text.Duplicate, name)
+			return invalidField(at, text.Duplicate, name)
 		}
 		seen[name] = true
 	}
@@ -309,7 +308,7 @@ func checkModules(field string, n *logv1.Nixos) *logv1.Error {
 
 func checkModuleName(field, name string) *logv1.Error {
 	if !consistsOf(name, wordRune) || name == "" || len(name) > 64 || name[0] == '-' || isDigit(name[0]) {
-		return invalid(field, text.ModuleNameInvalid, name)
+		return invalidField(field, text.ModuleNameInvalid, name)
 	}
 	return nil
 }
@@ -321,18 +320,18 @@ func checkKernel(field string, k *logv1.Kernel) *logv1.Error {
 		}
 	}
 	if c := len(k.GetParams()); c > maxKernelParams {
-		return invalid(field+".params", text.TooMany, c, maxKernelParams)
+		return invalidField(field+".params", text.TooMany, c, maxKernelParams)
 	}
 	size := 0
 	for i, p := range k.GetParams() {
 		bad := !consistsOf(p, func(r rune) bool { return r > ' ' && r <= '~' && r != '"' && r != '\'' })
 		if bad || p == "" {
-			return invalid(fmt.Sprintf("%s.params[%d]", field, i), text.KernelArgumentInvalid, p)
+			return invalidField(fmt.Sprintf("%s.params[%d]", field, i), text.KernelArgumentInvalid, p)
 		}
 		size += len(p) + 1
 	}
 	if size > maxParamBytes {
-		return invalid(field+".params", text.TextTooLong, size, maxParamBytes)
+		return invalidField(field+".params", text.TextTooLong, size, maxParamBytes)
 	}
 	return nil
 }
@@ -349,7 +348,7 @@ func checkFlake(s *logv1.VMSpec) *logv1.Error {
 		return err
 	}
 	if p := f.GetStorePath(); (p != "" || f.GetClosure() != nil) && (!path.IsAbs(p) || len(p) > maxHostPath) {
-		return invalid(field+".store_path", text.PathInvalid, p)
+		return invalidField(field+".store_path", text.PathInvalid, p)
 	}
 	switch from := f.GetFrom().(type) {
 	case *logv1.Flake_Closure:
@@ -359,19 +358,19 @@ func checkFlake(s *logv1.VMSpec) *logv1.Error {
 	case *logv1.Flake_Packed:
 		return checkPacked(field+".packed", from.Packed, maxFlakeBytes)
 	}
-	return invalid(field, text.FlakeMissing)
+	return invalidField(field, text.FlakeMissing)
 }
 
 func checkFlakeRef(field, ref string) *logv1.Error {
 	if !consistsOf(ref, func(r rune) bool { return r > ' ' && r <= '~' && !strings.ContainsRune("\"'`\\#${}<>", r) }) {
-		return invalid(field, text.FlakeRefInvalid, ref)
+		return invalidField(field, text.FlakeRefInvalid, ref)
 	}
 	scheme, rest, ok := strings.Cut(ref, ":")
 	if !ok || rest == "" || len(ref) > maxFlakeRef || scheme == "" || scheme[0] < 'a' || scheme[0] > 'z' {
-		return invalid(field, text.FlakeRefInvalid, ref)
+		return invalidField(field, text.FlakeRefInvalid, ref)
 	}
 	if scheme == "path" || scheme == "file" || scheme == "flake" || strings.HasSuffix(scheme, "+file") {
-		return invalid(field, text.FlakeRefInvalid, ref)
+		return invalidField(field, text.FlakeRefInvalid, ref)
 	}
 	return nil
 }
@@ -380,7 +379,7 @@ func checkFlakeRef(field, ref string) *logv1.Error {
 func checkAttribute(field, attribute string) *logv1.Error {
 	for part := range strings.SplitSeq(attribute, ".") {
 		if !consistsOf(part, func(r rune) bool { return wordRune(r) || r == '+' }) || part == "" || part[0] == '-' || len(attribute) > 256 {
-			return invalid(field, text.AttributeInvalid, attribute)
+			return invalidField(field, text.AttributeInvalid, attribute)
 		}
 	}
 	return nil
@@ -391,7 +390,7 @@ func checkPacked(field string, a *logv1.Artifact, most uint64) *logv1.Error {
 		return err
 	}
 	if a.GetSize() > most {
-		return invalid(field+".size", text.TextTooLong, a.GetSize(), most)
+		return invalidField(field+".size", text.TextTooLong, a.GetSize(), most)
 	}
 	return nil
 }
@@ -399,11 +398,11 @@ func checkPacked(field string, a *logv1.Artifact, most uint64) *logv1.Error {
 func checkText(field, content string, most int) *logv1.Error {
 	switch {
 	case len(content) > most:
-		return invalid(field, text.TextTooLong, len(content), most)
+		return invalidField(field, text.TextTooLong, len(content), most)
 	case strings.ContainsRune(content, 0):
-		return invalid(field, text.NULByte)
+		return invalidField(field, text.NULByte)
 	case !utf8.ValidString(content):
-		return invalid(field, text.NotUTF8)
+		return invalidField(field, text.NotUTF8)
 	}
 	return nil
 }
@@ -414,7 +413,7 @@ func wordRune(r rune) bool { return nameRune(r) || r >= 'A' && r <= 'Z' || r == 
 
 func pathRune(r rune) bool { return wordRune(r) || strings.ContainsRune("./+@", r) }
 
-// CompleteNixos fills in what the user left out of a NixOS system.
+// CompleteNixos sets the default hypervisor of a NixOS spec.
 func CompleteNixos(spec *logv1.VMSpec) {
 	if c := spec.GetFlake().GetConfig(); c != nil {
 		spec.Hypervisor, spec.Vcpus, spec.MemoryMib = c.Hypervisor, c.Vcpus, c.MemoryMib
@@ -424,8 +423,7 @@ func CompleteNixos(spec *logv1.VMSpec) {
 	}
 }
 
-// NixosKeeps says whether a NixOS system keeps something on its host that a
-// copy elsewhere would miss.
+// NixosKeeps reports whether a NixOS system can write data to its host.
 func NixosKeeps(n *logv1.Nixos) bool {
 	for _, v := range n.GetVolumes() {
 		if v.GetRoot() != nil || !v.GetData().GetReadOnly() {
@@ -435,7 +433,7 @@ func NixosKeeps(n *logv1.Nixos) bool {
 	return WritesShares(n.GetShares())
 }
 
-// NixosDiskMiB is the room that its volumes take, once they are full.
+// NixosDiskMiB returns the total size of a NixOS system's volumes.
 func NixosDiskMiB(n *logv1.Nixos) (mib uint64) {
 	for _, v := range n.GetVolumes() {
 		mib += v.GetRoot().GetSizeMib() + v.GetData().GetSizeMib()
@@ -443,7 +441,7 @@ func NixosDiskMiB(n *logv1.Nixos) (mib uint64) {
 	return mib
 }
 
-// NixArtifacts are the files that a NixOS system or a flake is built from.
+// NixArtifacts returns the files that a NixOS system or a flake is built from.
 func NixArtifacts(spec *logv1.VMSpec) (list []*logv1.Artifact) {
 	for _, m := range spec.GetNixos().GetModules() {
 		if f := m.GetFile(); f != nil {
@@ -456,8 +454,8 @@ func NixArtifacts(spec *logv1.VMSpec) (list []*logv1.Artifact) {
 	return list
 }
 
-// ValidatePins checks where the inputs of NixOS VMs come from. Unlike a user, the
-// operator may name a folder of the hosts: it is theirs to keep alike.
+// ValidatePins checks the sources of the inputs of NixOS VMs. Unlike a spec, pins may name a local
+// directory, which the operator must keep identical on all hosts.
 func ValidatePins(p *logv1.Pins) *logv1.Error {
 	for _, f := range []struct{ field, ref string }{
 		{"pins.nixpkgs", p.GetNixpkgs()}, {"pins.flake_parts", p.GetFlakeParts()},
@@ -493,5 +491,5 @@ func CheckPrebuild(n uint32) *logv1.Error {
 	if n <= maxPrebuild {
 		return nil
 	}
-	return invalid("spec.prebuild", text.OutOfRange, n, 0, maxPrebuild)
+	return invalidField("spec.prebuild", text.OutOfRange, n, 0, maxPrebuild)
 }

@@ -31,7 +31,7 @@ func TestValidateNixos(t *testing.T) {
 		{`{"flake":{"ref":"github:me/infra?dir=vms","attribute":"packages.x86_64-linux.web-1"}}`, ""},
 		{`{"flake":{"packed":` + art + `}}`, ""},
 
-		// What hypervisors cannot do.
+		// Features that hypervisors don't support.
 		{`{"hypervisor":"HYPERVISOR_PROCESS","nixos":{}}`, "spec.hypervisor"},
 		{`{"hypervisor":"HYPERVISOR_QEMU","memoryMib":"2048","nixos":{}}`, "spec.memory_mib"},
 		{`{"hypervisor":"HYPERVISOR_FIRECRACKER","vcpus":33,"nixos":{}}`, "spec.vcpus"},

@@ -10,12 +10,12 @@ import (
 
 const (
 	maxImageShares = 8
-	// QEMU's microvm has places for 24 virtio devices, and two are taken; the balloon,
-	// a third, goes where there is none left for it.
+	// QEMU's microvm has 24 virtio slots, of which two are always used. The balloon is omitted if no
+	// slot is left.
 	microvmDevices = 22
 )
 
-// checkShares checks those of an image; checkMounts has those of a NixOS system.
+// checkShares checks the shares of an image VM. checkMounts checks those of a NixOS system.
 func checkShares(s *logv1.VMSpec) *logv1.Error {
 	list := s.GetShares()
 	const field = "spec.shares"
@@ -23,12 +23,12 @@ func checkShares(s *logv1.VMSpec) *logv1.Error {
 	case len(list) == 0:
 		return nil
 	case s.GetImage() == nil:
-		return invalid(field, text.SharesNeedImage)
+		return invalidField(field, text.SharesNeedImage)
 	case len(list) > maxImageShares:
-		return invalid(field, text.TooMany, len(list), maxImageShares)
+		return invalidField(field, text.TooMany, len(list), maxImageShares)
 	}
 	if n := len(s.GetImage().GetDisks()) + len(s.GetVolumes()) + len(s.GetNetworks()) + len(list); n > microvmDevices && s.GetMachine() != logv1.Machine_MACHINE_Q35 {
-		return invalid(field, text.TooManyDevices, n, microvmDevices)
+		return invalidField(field, text.TooManyDevices, n, microvmDevices)
 	}
 	tags := map[string]bool{}
 	for i, sh := range list {
@@ -40,14 +40,14 @@ func checkShares(s *logv1.VMSpec) *logv1.Error {
 	return nil
 }
 
-// checkShare checks one, and that its tag is not among tags.
+// checkShare checks one share, and adds its tag to tags, which must not contain it yet.
 func checkShare(at string, sh *logv1.Share, tags map[string]bool) *logv1.Error {
 	tag := sh.GetTag()
 	if !consistsOf(tag, wordRune) || tag == "" || len(tag) > 36 || tag[0] == '-' {
-		return invalid(at+".tag", text.TagInvalid, tag)
+		return invalidField(at+".tag", text.TagInvalid, tag)
 	}
 	if tags[tag] {
-		return invalid(at+".tag", text.Duplicate, tag)
+		return invalidField(at+".tag", text.Duplicate, tag)
 	}
 	tags[tag] = true
 	return checkPath(at+".source", sh.GetSource())

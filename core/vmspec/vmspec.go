@@ -13,7 +13,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// Limits of a VM's spec. What they allow, every part behind them must bear.
+// Limits of a VM's spec. All other packages must support any spec within them.
 const (
 	maxVCPUs     = 256
 	minMemoryMiB = 32
@@ -34,22 +34,21 @@ const (
 	maxPriority  = 1000
 )
 
-// ValidateVM checks all of a VM before it is accepted, and returns nil or the
-// first thing that is wrong with it. The edge calls it to answer early, and
-// Apply to be sure: what it accepts is part of what Apply does, so a change
-// here needs a new Level.
+// ValidateVM returns the first error in a VM's name and spec, or nil. The API calls it to fail
+// early, and Apply calls it again. A change here therefore changes Apply, and needs a new
+// cluster.Level.
 func ValidateVM(name string, spec *logv1.VMSpec) *logv1.Error {
 	if err := ValidateName(name); err != nil {
 		return err
 	}
 	if spec == nil {
-		return invalid("spec", text.SpecMissing)
+		return invalidField("spec", text.SpecMissing)
 	}
 	if c := spec.GetContainer(); c != nil {
 		if err := checkContainer(c); err != nil {
 			return err
 		}
-		spec = standIn(spec)
+		spec = withPlaceholderImage(spec)
 	}
 	for _, check := range []func(*logv1.VMSpec) *logv1.Error{
 		checkEnums, checkSize, CheckInterfaces, checkVolumes, checkDevices, checkShares, checkGuestMounts, checkWarm, checkHypervisor, checkSource, checkProgramDisks, checkLabels, checkTimes, checkHealth,
@@ -67,15 +66,15 @@ func ValidateName(name string) *logv1.Error {
 	const field = "name"
 	switch {
 	case name == "":
-		return invalid(field, text.NameInvalid, name)
+		return invalidField(field, text.NameInvalid, name)
 	case len(name) > MaxName:
-		return invalid(field, text.NameInvalid, name)
+		return invalidField(field, text.NameInvalid, name)
 	case name[0] == '-' || name[len(name)-1] == '-':
-		return invalid(field, text.NameInvalid, name)
+		return invalidField(field, text.NameInvalid, name)
 	}
 	for _, r := range name {
 		if !nameRune(r) {
-			return invalid(field, text.NameInvalid, name)
+			return invalidField(field, text.NameInvalid, name)
 		}
 	}
 	return nil
@@ -84,14 +83,14 @@ func ValidateName(name string) *logv1.Error {
 // ValidateDigest checks the name of an artifact.
 func ValidateDigest(field, digest string) *logv1.Error {
 	if digest == "" {
-		return invalid(field, text.DigestInvalid, digest)
+		return invalidField(field, text.DigestInvalid, digest)
 	}
 	if len(digest) != 64 {
-		return invalid(field, text.DigestInvalid, digest)
+		return invalidField(field, text.DigestInvalid, digest)
 	}
 	for _, c := range []byte(digest) {
 		if (c < '0' || c > '9') && (c < 'a' || c > 'f') {
-			return invalid(field, text.DigestInvalid, digest)
+			return invalidField(field, text.DigestInvalid, digest)
 		}
 	}
 	return nil
@@ -103,10 +102,10 @@ func ValidateArtifact(field string, digest string, size uint64) *logv1.Error {
 		return err
 	}
 	if size == 0 {
-		return invalid(field+".size", text.ArtifactEmpty)
+		return invalidField(field+".size", text.ArtifactEmpty)
 	}
 	if size > maxBlobBytes {
-		return invalid(field+".size", text.ArtifactTooLarge, size)
+		return invalidField(field+".size", text.ArtifactTooLarge, size)
 	}
 	return nil
 }
@@ -123,7 +122,7 @@ func checkEnums(s *logv1.VMSpec) *logv1.Error {
 		{"spec.on_host_loss", int32(s.GetOnHostLoss()), logv1.OnHostLoss_name},
 	} {
 		if _, ok := e.names[e.number]; !ok {
-			return invalid(e.field, text.Unknown, e.number, strings.Join(inOrder(e.names), ", "))
+			return invalidField(e.field, text.Unknown, e.number, strings.Join(inOrder(e.names), ", "))
 		}
 	}
 	return nil
@@ -131,10 +130,10 @@ func checkEnums(s *logv1.VMSpec) *logv1.Error {
 
 func checkSize(s *logv1.VMSpec) *logv1.Error {
 	if n := s.GetVcpus(); n > maxVCPUs {
-		return invalid("spec.vcpus", text.OutOfRange, n, 1, maxVCPUs)
+		return invalidField("spec.vcpus", text.OutOfRange, n, 1, maxVCPUs)
 	}
 	if n := s.GetMemoryMib(); n != 0 && (n < minMemoryMiB || n > maxMemoryMiB) {
-		return invalid("spec.memory_mib", text.SizeOutOfRange, n, minMemoryMiB, maxMemoryMiB)
+		return invalidField("spec.memory_mib", text.SizeOutOfRange, n, minMemoryMiB, maxMemoryMiB)
 	}
 	return nil
 }
@@ -150,12 +149,12 @@ func checkSource(s *logv1.VMSpec) *logv1.Error {
 	case *logv1.VMSpec_Flake:
 		return checkFlake(s)
 	}
-	return invalid("spec.source", text.SourceMissing)
+	return invalidField("spec.source", text.SourceMissing)
 }
 
 func checkImage(i *logv1.Image) *logv1.Error {
 	if i.GetKernel() == nil {
-		return invalid("spec.image.kernel", text.KernelMissing)
+		return invalidField("spec.image.kernel", text.KernelMissing)
 	}
 	if err := ValidateArtifact("spec.image.kernel", i.GetKernel().GetDigest(), i.GetKernel().GetSize()); err != nil {
 		return err
@@ -172,7 +171,7 @@ func checkImage(i *logv1.Image) *logv1.Error {
 		return err
 	}
 	if n := len(i.GetDisks()); n > maxDisks {
-		return invalid("spec.image.disks", text.TooMany, n, maxDisks)
+		return invalidField("spec.image.disks", text.TooMany, n, maxDisks)
 	}
 	seen := map[string]bool{}
 	total := uint64(0)
@@ -185,14 +184,14 @@ func checkImage(i *logv1.Image) *logv1.Error {
 			return err
 		}
 		if seen[d.GetName()] {
-			return invalid(field+".name", text.Duplicate, d.GetName())
+			return invalidField(field+".name", text.Duplicate, d.GetName())
 		}
 		seen[d.GetName()] = true
 		// Each is at most 64 TiB and there are at most 16: no overflow.
 		total += max(d.GetSizeMib(), Mebibytes(d.GetSource().GetSize()))
 	}
 	if total > maxDiskMiB {
-		return invalid("spec.image.disks", text.DisksTooLarge, total)
+		return invalidField("spec.image.disks", text.DisksTooLarge, total)
 	}
 	return nil
 }
@@ -200,31 +199,31 @@ func checkImage(i *logv1.Image) *logv1.Error {
 func checkCmdline(c string) *logv1.Error {
 	const field = "spec.image.cmdline"
 	if len(c) > maxCmdline {
-		return invalid(field, text.TextTooLong, len(c), maxCmdline)
+		return invalidField(field, text.TextTooLong, len(c), maxCmdline)
 	}
 	if !consistsOf(c, func(r rune) bool { return r >= ' ' && r <= '~' }) {
-		return invalid(field, text.CmdlineInvalid)
+		return invalidField(field, text.CmdlineInvalid)
 	}
 	return nil
 }
 
 func checkDisk(field string, d *logv1.Disk) *logv1.Error {
 	if n := len(d.GetName()); n == 0 || n > 20 {
-		return invalid(field+".name", text.DiskNameInvalid, d.GetName())
+		return invalidField(field+".name", text.DiskNameInvalid, d.GetName())
 	}
 	if !consistsOf(d.GetName(), nameRune) {
-		return invalid(field+".name", text.DiskNameInvalid, d.GetName())
+		return invalidField(field+".name", text.DiskNameInvalid, d.GetName())
 	}
 	if d.GetSizeMib() > maxDiskMiB {
-		return invalid(field+".size_mib", text.SizeOutOfRange, d.GetSizeMib(), 1, maxDiskMiB)
+		return invalidField(field+".size_mib", text.SizeOutOfRange, d.GetSizeMib(), 1, maxDiskMiB)
 	}
 	src := d.GetSource()
 	if src == nil {
 		if d.GetSizeMib() == 0 {
-			return invalid(field+".size_mib", text.DiskSizeMissing)
+			return invalidField(field+".size_mib", text.DiskSizeMissing)
 		}
 		if d.GetReadOnly() {
-			return invalid(field+".read_only", text.ReadOnlyBlankDisk)
+			return invalidField(field+".read_only", text.ReadOnlyBlankDisk)
 		}
 		return nil
 	}
@@ -232,7 +231,7 @@ func checkDisk(field string, d *logv1.Disk) *logv1.Error {
 		return err
 	}
 	if need := Mebibytes(src.GetSize()); d.GetSizeMib() != 0 && d.GetSizeMib() < need {
-		return invalid(field+".size_mib", text.DiskSmallerThanSource, d.GetSizeMib(), need)
+		return invalidField(field+".size_mib", text.DiskSmallerThanSource, d.GetSizeMib(), need)
 	}
 	return nil
 }
@@ -240,16 +239,16 @@ func checkDisk(field string, d *logv1.Disk) *logv1.Error {
 func checkProcess(p *logv1.Process) *logv1.Error {
 	const argv, env = "spec.process.argv", "spec.process.env"
 	if len(p.GetArgv()) == 0 {
-		return invalid(argv, text.ProgramMissing)
+		return invalidField(argv, text.ProgramMissing)
 	}
 	if a := p.GetArgv()[0]; !strings.HasPrefix(a, "/") || strings.HasSuffix(a, "/") {
-		return invalid(argv+"[0]", text.ProgramPathInvalid, a)
+		return invalidField(argv+"[0]", text.ProgramPathInvalid, a)
 	}
 	if n := len(p.GetArgv()); n > maxArgv {
-		return invalid(argv, text.TooMany, n, maxArgv)
+		return invalidField(argv, text.TooMany, n, maxArgv)
 	}
 	if n := len(p.GetEnv()); n > maxEnv {
-		return invalid(env, text.TooMany, n, maxEnv)
+		return invalidField(env, text.TooMany, n, maxEnv)
 	}
 	size := 0
 	for i, a := range p.GetArgv() {
@@ -261,7 +260,7 @@ func checkProcess(p *logv1.Process) *logv1.Error {
 	}
 	for _, k := range keysOf(p.GetEnv()) {
 		if k == "" || strings.Contains(k, "=") {
-			return invalid(env, text.VariableNameInvalid, k)
+			return invalidField(env, text.VariableNameInvalid, k)
 		}
 		field := fmt.Sprintf("%s[%+q]", env, k)
 		if err := checkWord(field, k); err != nil {
@@ -273,23 +272,23 @@ func checkProcess(p *logv1.Process) *logv1.Error {
 		size += len(k) + len(p.GetEnv()[k])
 	}
 	if size > maxProgram {
-		return invalid("spec.process", text.ProgramTooLong, size, maxProgram)
+		return invalidField("spec.process", text.ProgramTooLong, size, maxProgram)
 	}
 	return nil
 }
 
-// checkWord checks what execve takes: anything but NUL.
+// checkWord checks an argument or variable for execve: valid UTF-8 without NUL.
 func checkWord(field, w string) *logv1.Error {
 	if strings.ContainsRune(w, 0) {
-		return invalid(field, text.NULByte)
+		return invalidField(field, text.NULByte)
 	}
 	if !utf8.ValidString(w) {
-		return invalid(field, text.NotUTF8)
+		return invalidField(field, text.NotUTF8)
 	}
 	return nil
 }
 
-// keysOf are the keys of a map, sorted; most maps are empty.
+// keysOf returns the sorted keys of m, and does not allocate for an empty map.
 func keysOf(m map[string]string) []string {
 	if len(m) == 0 {
 		return nil
@@ -313,18 +312,18 @@ func checkLabels(s *logv1.VMSpec) *logv1.Error {
 // ValidateLabels checks labels, of a VM, of a host or of a selector.
 func ValidateLabels(field string, labels map[string]string) *logv1.Error {
 	if n := len(labels); n > maxLabels {
-		return invalid(field, text.TooMany, n, maxLabels)
+		return invalidField(field, text.TooMany, n, maxLabels)
 	}
 	for _, k := range keysOf(labels) {
 		if k == "" {
-			return invalid(field, text.LabelKeyMissing)
+			return invalidField(field, text.LabelKeyMissing)
 		}
 		for _, w := range []string{k, labels[k]} {
 			if len(w) > maxLabel {
-				return invalid(field, text.LabelInvalid, w)
+				return invalidField(field, text.LabelInvalid, w)
 			}
 			if !consistsOf(w, labelRune) {
-				return invalid(field, text.LabelInvalid, w)
+				return invalidField(field, text.LabelInvalid, w)
 			}
 		}
 	}
@@ -333,24 +332,24 @@ func ValidateLabels(field string, labels map[string]string) *logv1.Error {
 
 func checkTimes(s *logv1.VMSpec) *logv1.Error {
 	if n := s.GetLeaseMs(); n != 0 && (n < minLeaseMs || n > maxLeaseMs) {
-		return invalid("spec.lease_ms", text.OutOfRange, n, minLeaseMs, maxLeaseMs)
+		return invalidField("spec.lease_ms", text.OutOfRange, n, minLeaseMs, maxLeaseMs)
 	}
 	if n := s.GetStopGraceMs(); n > maxGraceMs {
-		return invalid("spec.stop_grace_ms", text.OutOfRange, n, 0, maxGraceMs)
+		return invalidField("spec.stop_grace_ms", text.OutOfRange, n, 0, maxGraceMs)
 	}
 	if n := s.GetPriority(); n < -maxPriority || n > maxPriority {
-		return invalid("spec.priority", text.OutOfRange, n, -maxPriority, maxPriority)
+		return invalidField("spec.priority", text.OutOfRange, n, -maxPriority, maxPriority)
 	}
 	if s.GetPrebuild() != 0 && !NixBuilt(s) {
-		return invalid("spec.prebuild", text.PrebuildNeedsNix)
+		return invalidField("spec.prebuild", text.PrebuildNeedsNix)
 	}
 	if _, known := logv1.OnUpdate_name[int32(s.GetOnUpdate())]; !known {
-		return invalid("spec.on_update", text.Unknown, s.GetOnUpdate(), "ON_UPDATE_NEXT_START or ON_UPDATE_RESTART")
+		return invalidField("spec.on_update", text.Unknown, s.GetOnUpdate(), "ON_UPDATE_NEXT_START or ON_UPDATE_RESTART")
 	}
 	return CheckPrebuild(s.GetPrebuild())
 }
 
-func invalid(field string, t *text.Template, args ...any) *logv1.Error {
+func invalidField(field string, t *text.Template, args ...any) *logv1.Error {
 	return text.Error(logv1.ErrorCode_ERROR_CODE_INVALID, field, t, args...)
 }
 
@@ -375,7 +374,7 @@ func consistsOf(s string, good func(rune) bool) bool {
 	return !strings.ContainsFunc(s, func(r rune) bool { return !good(r) || r == unicode.ReplacementChar })
 }
 
-// Mebibytes rounds up, without overflow.
+// Mebibytes converts bytes to MiB, rounding up without overflow.
 func Mebibytes(bytes uint64) uint64 {
 	if bytes > math.MaxUint64-(1<<20-1) {
 		return bytes >> 20

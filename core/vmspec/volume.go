@@ -15,25 +15,24 @@ var (
 	WantQcow2 = schedule.Want{Bit: uint64(Qcow2), Name: hypervisor.Name(logv1.Capability_CAPABILITY_QCOW2)}
 )
 
-// ValidateVolume checks what a volume is to be, and returns nil or the first thing
-// that is wrong with it.
+// ValidateVolume returns the first error in a volume's name and spec, or nil.
 func ValidateVolume(name string, spec *logv1.VolumeSpec) *logv1.Error {
 	if err := ValidateName(name); err != nil {
 		return err
 	}
 	switch n := spec.GetSizeMib(); {
 	case n == 0:
-		return invalid("spec.size_mib", text.SizeOutOfRange, 0, 1, maxDiskMiB)
+		return invalidField("spec.size_mib", text.SizeOutOfRange, 0, 1, maxDiskMiB)
 	case n > maxDiskMiB:
-		return invalid("spec.size_mib", text.SizeOutOfRange, n, 1, maxDiskMiB)
+		return invalidField("spec.size_mib", text.SizeOutOfRange, n, 1, maxDiskMiB)
 	}
 	if _, known := logv1.VolumeFormat_name[int32(spec.GetFormat())]; !known {
-		return invalid("spec.format", text.Unknown, spec.GetFormat(), "VOLUME_FORMAT_RAW or VOLUME_FORMAT_QCOW2")
+		return invalidField("spec.format", text.Unknown, spec.GetFormat(), "VOLUME_FORMAT_RAW or VOLUME_FORMAT_QCOW2")
 	}
 	return nil
 }
 
-// DiskOf is the name under which a VM sees a volume.
+// DiskOf returns the disk name under which a VM sees a volume.
 func DiskOf(m *logv1.VolumeMount) string {
 	if m.GetDisk() == "" {
 		return m.GetVolume()
@@ -49,13 +48,13 @@ func checkVolumes(s *logv1.VMSpec) *logv1.Error {
 	own := s.GetImage().GetDisks()
 	switch {
 	case s.GetImage() == nil && NixBuilt(s):
-		return invalid("spec.volumes", text.VolumesOfNix)
+		return invalidField("spec.volumes", text.VolumesOfNix)
 	case s.GetImage() == nil:
-		return invalid("spec.volumes", text.VolumesNeedImage)
+		return invalidField("spec.volumes", text.VolumesNeedImage)
 	case len(list)+len(own) > maxDisks:
-		return invalid("spec.volumes", text.TooMany, len(list)+len(own), maxDisks)
+		return invalidField("spec.volumes", text.TooMany, len(list)+len(own), maxDisks)
 	case s.GetOnHostLoss() == logv1.OnHostLoss_ON_HOST_LOSS_REPLACE:
-		return invalid("spec.on_host_loss", text.VolumesNeedWait)
+		return invalidField("spec.on_host_loss", text.VolumesNeedWait)
 	}
 	for i, m := range list {
 		field := fmt.Sprintf("spec.volumes[%d]", i)
@@ -67,18 +66,18 @@ func checkVolumes(s *logv1.VMSpec) *logv1.Error {
 			return err
 		}
 		if n := len(DiskOf(m)); n > 20 {
-			return invalid(field+".disk", text.DiskNameInvalid, DiskOf(m))
+			return invalidField(field+".disk", text.DiskNameInvalid, DiskOf(m))
 		}
 		if !consistsOf(DiskOf(m), nameRune) {
-			return invalid(field+".disk", text.DiskNameInvalid, DiskOf(m))
+			return invalidField(field+".disk", text.DiskNameInvalid, DiskOf(m))
 		}
 		before := list[:i]
 		if slices.ContainsFunc(before, func(o *logv1.VolumeMount) bool { return o.GetVolume() == m.GetVolume() }) {
-			return invalid(field+".volume", text.Duplicate, m.GetVolume())
+			return invalidField(field+".volume", text.Duplicate, m.GetVolume())
 		}
 		if slices.ContainsFunc(before, func(o *logv1.VolumeMount) bool { return DiskOf(o) == DiskOf(m) }) ||
 			slices.ContainsFunc(own, func(d *logv1.Disk) bool { return d.GetName() == DiskOf(m) }) {
-			return invalid(field+".disk", text.Duplicate, DiskOf(m))
+			return invalidField(field+".disk", text.Duplicate, DiskOf(m))
 		}
 	}
 	return nil

@@ -24,7 +24,7 @@ const RevisionHeader = "Blixard-Revision"
 // reasonHeader has the reason of an error, for clients without protobuf.
 const reasonHeader = "Blixard-Reason"
 
-// Refusal is a refusal in words, as an error.
+// Refusal is the error of a rejected request, with its code, field, message and advice.
 type Refusal struct{ Detail *logv1.Error }
 
 func (r *Refusal) Error() string {
@@ -42,8 +42,7 @@ func Refuse(code logv1.ErrorCode, field, message, advice string) *Refusal {
 	return &Refusal{&logv1.Error{Code: code, Field: field, Message: message, Advice: advice}}
 }
 
-// codes says which Connect code stands for which refusal. UNAVAILABLE is the
-// only one that a client retries.
+// codes maps error codes to Connect codes. Clients retry only UNAVAILABLE.
 var codes = map[logv1.ErrorCode]connect.Code{
 	logv1.ErrorCode_ERROR_CODE_INVALID:             connect.CodeInvalidArgument,
 	logv1.ErrorCode_ERROR_CODE_NOT_FOUND:           connect.CodeNotFound,
@@ -61,8 +60,8 @@ var codes = map[logv1.ErrorCode]connect.Code{
 	logv1.ErrorCode_ERROR_CODE_TIMED_OUT:           connect.CodeDeadlineExceeded,
 }
 
-// Wire turns any error into the one that leaves this node: a Connect error with
-// the refusal as its typed detail, and the request id in its metadata.
+// Wire converts any error into a Connect error, with the refusal as its typed detail and the request
+// id in its metadata.
 func Wire(err error, requestID string) error {
 	var out *connect.Error
 	var refusal *Refusal
@@ -112,8 +111,8 @@ func reasonOf(code logv1.ErrorCode) (reason string) {
 	return reason
 }
 
-// Refused returns what a server's error says in detail, and the id under which
-// a mutation may be tried again; nil and "" when it says nothing of the kind.
+// Refused returns the detail of a server's error, and the request id for a retry. Each result is
+// zero if the error doesn't contain it.
 func Refused(err error) (*logv1.Error, string) {
 	var ce *connect.Error
 	if !errors.As(err, &ce) {
@@ -166,8 +165,8 @@ func Public(err error, field func(string) string) error {
 	return out
 }
 
-// PublicDetail converts the detail of an error to that of the public API. The reason is that of
-// the code, which never changes. A more exact one is the name of a sentence.
+// PublicDetail converts the detail of an error to that of the public API. The public reason is
+// derived from the code, because the more exact internal reasons may change.
 func PublicDetail(e *logv1.Error) *blixardv1.Error {
 	return &blixardv1.Error{Reason: reasonOf(e.GetCode()), Message: e.GetMessage(), Advice: e.GetAdvice(), Field: e.GetField()}
 }

@@ -51,7 +51,7 @@ func newAPI(h connect.HTTPClient, base string, opts connect.ClientOption) API {
 	}
 }
 
-// waitPiece is how long one server is asked to wait. After silentPatience, which is longer, the
+// waitPiece is the timeout of one WaitVM call. The value is below responseTimeout, after which the
 // client would try another server.
 const waitPiece = 3 * time.Second
 

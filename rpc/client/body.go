@@ -5,9 +5,8 @@ import (
 	"sync"
 )
 
-// body is a request's body that survives a dial that failed: a transport closes
-// the body of every request, also of one that it never began to send. Once the
-// request has gone out, commit makes closing mean closing.
+// body is a request body that survives a failed dial. A transport closes the body even if it has
+// sent nothing, so Close takes effect only after markSent.
 type body struct {
 	io.ReadCloser
 	mu                sync.Mutex
@@ -24,7 +23,7 @@ func (b *body) Close() error {
 	return nil
 }
 
-func (b *body) commit() {
+func (b *body) markSent() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.committed = true

@@ -54,7 +54,7 @@ func (k *Cache) Run(ctx context.Context, c *Client, req *blixardv1.WatchRequest)
 	for {
 		again := true // the first step has everything
 		err := c.FollowResources(ctx, req, func(step *blixardv1.WatchResponse) error {
-			k.apply(step, again)
+			k.applyStep(step, again)
 			again = false
 			return nil
 		})
@@ -64,7 +64,7 @@ func (k *Cache) Run(ctx context.Context, c *Client, req *blixardv1.WatchRequest)
 	}
 }
 
-func (k *Cache) apply(step *blixardv1.WatchResponse, everything bool) {
+func (k *Cache) applyStep(step *blixardv1.WatchResponse, everything bool) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if everything {
@@ -73,12 +73,12 @@ func (k *Cache) apply(step *blixardv1.WatchResponse, everything bool) {
 	for _, r := range step.Removed {
 		delete(k.items, cacheKey{kinds[r.Kind], r.Uid})
 	}
-	store(k, step.Vms)
-	store(k, step.Nodes)
-	store(k, step.Volumes)
-	store(k, step.Networks)
-	store(k, step.Snapshots)
-	store(k, step.Images)
+	storeResources(k, step.Vms)
+	storeResources(k, step.Nodes)
+	storeResources(k, step.Volumes)
+	storeResources(k, step.Networks)
+	storeResources(k, step.Snapshots)
+	storeResources(k, step.Images)
 	k.revision = step.Revision
 	close(k.newer)
 	k.newer = make(chan struct{})
@@ -95,7 +95,7 @@ var kinds = map[blixardv1.Kind]protoreflect.FullName{
 
 func kindOf(r Resource) protoreflect.FullName { return r.ProtoReflect().Descriptor().FullName() }
 
-func store[R Resource](k *Cache, list []R) {
+func storeResources[R Resource](k *Cache, list []R) {
 	for _, r := range list {
 		k.items[cacheKey{kindOf(r), r.GetUid()}] = r
 	}

@@ -18,13 +18,15 @@ import (
 	"github.com/blixard/blixard/rpc/mtls"
 )
 
-// Client asks the servers of a cluster. It stays with one server while that
-// answers, and goes on to the next when it does not, or says UNAVAILABLE. A
-// mutation without a request id gets one, and is tried again under it until the
-// context ends (30 s, when it has no deadline): it happens once. Where there are
-// several servers, one that takes a call and then is silent is left for the
-// next; so is one that does not begin a stream of logs, or takes nothing of an
-// upload any more. FollowResources and FollowLogs continue a stream that ends too early.
+// Client calls the servers of a cluster. The client stays with one server, and moves to the next if
+// that server:
+//   - can't be reached, or returns UNAVAILABLE;
+//   - accepts a call but doesn't respond in time;
+//   - doesn't begin a stream, or stops reading an upload.
+//
+// A mutation without a request id gets one, so that it is executed once despite retries. Retries
+// continue until the context ends, or for 30 s if it has no deadline. FollowResources and FollowLogs
+// resume interrupted streams.
 type Client struct {
 	// API is the public API.
 	API API
@@ -37,9 +39,9 @@ type Client struct {
 	bearer   string
 	http     *http.Transport
 	duplex   *http.Transport
-	Silent   time.Duration // silentPatience
-	Stuck    time.Duration // uploadStuck
-	Quiet    time.Duration // quietPatience
+	Silent   time.Duration // how long one of several servers may take to respond
+	Stuck    time.Duration // how long a server may accept no data of an upload
+	Quiet    time.Duration // how long an open stream may have no messages
 	// Interrupted, if set, is called when a stream that is followed has been interrupted for
 	// some seconds, with the reason.
 	Interrupted func(error)
@@ -47,44 +49,44 @@ type Client struct {
 
 const (
 	DefaultPatience = 30 * time.Second
-	// refusedPatience is how long we go on when nobody listens anywhere.
-	refusedPatience = 2 * time.Second
-	// silentPatience is how long one of several servers may take over an answer.
-	// One that is stopped or stuck still takes connections: its kernel does.
-	silentPatience = 5 * time.Second
-	// quietPatience is how long an open stream may pause: servers send a heartbeat every
+	// connectRetryTime is how long a call is retried while no server accepts connections.
+	connectRetryTime = 2 * time.Second
+	// responseTimeout is how long one of several servers may take to respond. The kernel still accepts
+	// connections for a server that hangs.
+	responseTimeout = 5 * time.Second
+	// streamIdleTimeout is how long an open stream may pause: servers send a heartbeat every
 	// 3 s.
-	quietPatience = 12 * time.Second
+	streamIdleTimeout = 12 * time.Second
 )
 
 // Dial makes a client of the servers at these addresses: HOST:PORT, or unix:///PATH for the socket
 // of a node on this machine, which needs no TLS. Nothing is sent yet.
 func Dial(servers []string, t *mtls.TLS) *Client {
-	c := &Client{servers: servers, scheme: t.Scheme(), bearer: t.Bearer(), http: Transport(t), duplex: DuplexTransport(t), Silent: silentPatience, Stuck: uploadStuck, Quiet: quietPatience}
+	c := &Client{servers: servers, scheme: t.Scheme(), bearer: t.Bearer(), http: Transport(t), duplex: DuplexTransport(t), Silent: responseTimeout, Stuck: uploadStuck, Quiet: streamIdleTimeout}
 	c.http.DialContext = dialUnix(c.http.DialContext)
 	c.duplex.DialContext = c.http.DialContext
 	h := &http.Client{Transport: c}
 	base := c.scheme + "://blixard"
-	c.API = newAPI(h, base, c.options())
+	c.API = newAPI(h, base, c.clientOptions())
 	return c
 }
 
-func (c *Client) options() connect.ClientOption {
-	return connect.WithClientOptions(Plain(), connect.WithInterceptors(connect.UnaryInterceptorFunc(c.retry)))
+func (c *Client) clientOptions() connect.ClientOption {
+	return connect.WithClientOptions(Plain(), connect.WithInterceptors(connect.UnaryInterceptorFunc(c.retryInterceptor)))
 }
 
 // Service returns a client of a service that is not in API, with the retries of c.
 func Service[T any](c *Client, newClient func(connect.HTTPClient, string, ...connect.ClientOption) T) T {
-	return newClient(&http.Client{Transport: c}, c.scheme+"://blixard", c.options())
+	return newClient(&http.Client{Transport: c}, c.scheme+"://blixard", c.clientOptions())
 }
 
 // Close drops the idle connections.
 func (c *Client) Close() { c.http.CloseIdleConnections() }
 
-// Plain asks for no compression: it costs more than it saves here.
+// Plain disables compressed responses, which cost more time than they save.
 func Plain() connect.ClientOption { return connect.WithAcceptCompression("gzip", nil, nil) }
 
-// Transport is HTTP/1.1, which for many small calls is the fastest.
+// Transport returns an HTTP/1.1 transport, which is fastest for many small calls.
 func Transport(t *mtls.TLS) *http.Transport {
 	p := new(http.Protocols)
 	p.SetHTTP1(true)
@@ -119,8 +121,7 @@ func DuplexTransport(t *mtls.TLS) *http.Transport {
 	return duplex
 }
 
-// RoundTrip sends a request to the server of the day, and to the next ones when
-// it cannot be reached at all.
+// RoundTrip sends a request to the current server, and tries the next ones if the connection fails.
 func (c *Client) RoundTrip(r *http.Request) (*http.Response, error) {
 	if len(c.servers) == 0 {
 		return nil, errors.New("no server is set: use at least one HOST:PORT")
@@ -144,8 +145,8 @@ func (c *Client) RoundTrip(r *http.Request) (*http.Response, error) {
 	return c.cursor.Send(c.http, r, c.servers)
 }
 
-// retry is what a unary call does about UNAVAILABLE.
-func (c *Client) retry(next connect.UnaryFunc) connect.UnaryFunc {
+// retryInterceptor adds a default deadline, a request id and retries to unary calls.
+func (c *Client) retryInterceptor(next connect.UnaryFunc) connect.UnaryFunc {
 	return func(ctx context.Context, req connect.AnyRequest) (connect.AnyResponse, error) {
 		if _, ok := ctx.Deadline(); !ok {
 			var cancel context.CancelFunc
@@ -154,30 +155,31 @@ func (c *Client) retry(next connect.UnaryFunc) connect.UnaryFunc {
 		}
 		id, mutation := requestID(req)
 		if !mutation || id != "" {
-			return c.repeat(ctx, next, req, mutation)
+			return c.callWithRetries(ctx, next, req, mutation)
 		}
 		// The id is in a header: the caller may send the message again, as another change.
 		var resp connect.AnyResponse
 		err := c.Change(ctx, func(requestID string) (err error) {
-			resp, err = c.repeat(context.WithValue(ctx, requestIDKey{}, requestID), next, req, true)
+			resp, err = c.callWithRetries(context.WithValue(ctx, requestIDKey{}, requestID), next, req, true)
 			return err
 		})
 		return resp, err
 	}
 }
 
-// repeat makes a call until it is answered with something else than UNAVAILABLE.
-func (c *Client) repeat(ctx context.Context, next connect.UnaryFunc, req connect.AnyRequest, mutation bool) (connect.AnyResponse, error) {
+// callWithRetries repeats a call at the next server until it succeeds, fails permanently or ctx
+// ends.
+func (c *Client) callWithRetries(ctx context.Context, next connect.UnaryFunc, req connect.AnyRequest, mutation bool) (connect.AnyResponse, error) {
 	refused, pause, seen := time.Now(), 10*time.Millisecond, false
-	var last error // a server's own words
+	var last error // the last refusal of a server
 	distrusted := 0
 	for {
 		at := c.cursor.at.Load()
-		resp, err := c.try(ctx, next, req)
+		resp, err := c.callOnce(ctx, next, req)
 		if err != nil && last != nil && (ctx.Err() != nil || connect.CodeOf(err) == connect.CodeDeadlineExceeded) {
-			return nil, last // says more than the deadline does, which a server may notice first
+			return nil, last // more useful than the deadline, which a server may notice first
 		}
-		if err == nil || ctx.Err() != nil || !again(err) {
+		if err == nil || ctx.Err() != nil || !isRetryable(err) {
 			if detail := ErrorDetail(err); mutation && !seen && detail.GetReason() == "RequestIdExpired" {
 				err = unexecutedError{err}
 			}
@@ -193,23 +195,24 @@ func (c *Client) repeat(ctx context.Context, next connect.UnaryFunc, req connect
 		} else if !isDial(err) {
 			refused, seen = time.Now(), mutation // it may have been executed: only a retry tells
 		}
-		if !seen && time.Since(refused) > refusedPatience {
+		if !seen && time.Since(refused) > connectRetryTime {
 			return nil, err
 		}
-		c.cursor.next(at)
+		c.cursor.advanceFrom(at)
 		select {
 		case <-ctx.Done():
-			return nil, err // says more than the deadline does
+			return nil, err // more useful than the deadline
 		case <-time.After(pause/2 + rand.N(pause)):
 		}
 		pause = min(2*pause, 500*time.Millisecond)
 	}
 }
 
-// try asks once. Of several servers, none may take all the time there is.
-func (c *Client) try(ctx context.Context, next connect.UnaryFunc, req connect.AnyRequest) (connect.AnyResponse, error) {
+// callOnce makes one attempt. With several servers, the attempt has its own timeout, so that time
+// remains for the others.
+func (c *Client) callOnce(ctx context.Context, next connect.UnaryFunc, req connect.AnyRequest) (connect.AnyResponse, error) {
 	one, cancel := ctx, func() {}
-	if len(c.servers) > 1 && !meantForOne[req.Spec().Procedure] {
+	if len(c.servers) > 1 && !nodeSpecific[req.Spec().Procedure] {
 		one, cancel = context.WithTimeout(ctx, c.Silent)
 	}
 	defer cancel()
@@ -233,17 +236,17 @@ func (c *Client) noAnswer() error {
 	return fmt.Errorf("no answer from %s in time", strings.Join(c.servers, ", "))
 }
 
-// meantForOne are the calls about the very node that is asked, without an id
-// under which they could be repeated.
-var meantForOne = map[string]bool{
+// nodeSpecific lists the calls that change the called node itself, and have no request id for a
+// retry.
+var nodeSpecific = map[string]bool{
 	blixardv1connect.ClusterServiceCreateClusterProcedure: true,
 	blixardv1connect.ClusterServiceJoinClusterProcedure:   true,
 	blixardv1connect.ClusterServiceRejoinClusterProcedure: true,
 }
 
-// again says that a call may succeed when it is tried again: a server said
-// UNAVAILABLE, or the connection broke, for which connect has several codes.
-func again(err error) bool {
+// isRetryable reports whether a server returned UNAVAILABLE, or the connection broke. Connect has
+// several codes for a broken connection.
+func isRetryable(err error) bool {
 	switch connect.CodeOf(err) {
 	case connect.CodeUnavailable:
 		return true

@@ -8,8 +8,8 @@ import (
 	"testing"
 )
 
-// The clients in Python and JavaScript drop a step that a break has cut, and read everything again
-// when the cluster no longer has all changes.
+// The Python and JavaScript clients discard an incomplete step, and read everything again after a
+// compaction.
 func TestFollowInOtherLanguages(t *testing.T) {
 	for _, test := range []struct {
 		directory string

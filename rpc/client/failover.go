@@ -16,9 +16,8 @@ import (
 // Cursor remembers which of several servers answered last.
 type Cursor struct{ at atomic.Uint32 }
 
-// Send sends a request to the server of the day, and to the next ones when it
-// cannot be reached at all. What a server may have seen is never sent twice
-// here: that is for those who know its request id.
+// Send sends a request to the current server, and tries the next ones if the connection fails. A
+// request that may have arrived is never repeated here, because only the caller has its request id.
 func (c *Cursor) Send(t http.RoundTripper, r *http.Request, servers []string) (*http.Response, error) {
 	has := r.Body != nil && r.Body != http.NoBody
 	var err error
@@ -36,11 +35,11 @@ func (c *Cursor) Send(t http.RoundTripper, r *http.Request, servers []string) (*
 		var resp *http.Response
 		if resp, err = t.RoundTrip(out); err == nil {
 			if has {
-				b.commit()
+				b.markSent()
 			}
 			return resp, nil
 		}
-		c.next(at)
+		c.advanceFrom(at)
 		if !isDial(err) || r.Context().Err() != nil {
 			break
 		}
@@ -51,9 +50,8 @@ func (c *Cursor) Send(t http.RoundTripper, r *http.Request, servers []string) (*
 	return nil, err
 }
 
-// sendWatched sends a request that may be repeated, and whose answer begins at
-// once and never pauses for long. A server that does not keep to that is left
-// for the next, or if it has begun, ends with an error.
+// sendWatched opens a stream whose request is safe to repeat. A server that doesn't respond within
+// begin is skipped. The open stream fails if it has no data for longer than pause.
 func (c *Cursor) sendWatched(t http.RoundTripper, r *http.Request, servers []string, begin, pause time.Duration) (*http.Response, error) {
 	var err error
 	for range servers {
@@ -74,7 +72,7 @@ func (c *Cursor) sendWatched(t http.RoundTripper, r *http.Request, servers []str
 		var resp *http.Response
 		resp, err = t.RoundTrip(out)
 		if late.Stop() && err == nil {
-			watch(resp, server, pause, cancel)
+			setIdleTimeout(resp, server, pause, cancel)
 			return resp, nil
 		}
 		if err == nil {
@@ -87,7 +85,7 @@ func (c *Cursor) sendWatched(t http.RoundTripper, r *http.Request, servers []str
 		if errors.Is(err, context.Canceled) || err == nil {
 			err = connect.NewError(connect.CodeUnavailable, fmt.Errorf("%s: %w", server, errSilent))
 		}
-		c.next(at)
+		c.advanceFrom(at)
 	}
 	if r.Body != nil {
 		r.Body.Close()
@@ -102,10 +100,10 @@ func dropPlainToken(r *http.Request) {
 	}
 }
 
-// next moves on, unless somebody else has.
-func (c *Cursor) next(from uint32) { c.at.CompareAndSwap(from, from+1) }
+// advanceFrom moves to the next server, unless another call has already done so.
+func (c *Cursor) advanceFrom(from uint32) { c.at.CompareAndSwap(from, from+1) }
 
-// isDial says that a request failed before anything of it was sent.
+// isDial reports whether a request failed before any of it was sent.
 func isDial(err error) bool {
 	var op *net.OpError
 	return errors.As(err, &op) && op.Op == "dial"

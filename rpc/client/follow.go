@@ -11,7 +11,7 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
-// FollowResources watches the cluster from req.Revision on. It calls f with each complete step: all
+// FollowResources watches the cluster from req.Revision on, and calls f with each complete step: all
 // changes up to a revision. When a server fails, the watch continues at the next one, however long
 // that takes. FollowResources returns when:
 //   - f returns an error, or ctx ends;
@@ -19,13 +19,13 @@ import (
 //   - no server has responded to the first request for 30 s.
 func (c *Client) FollowResources(ctx context.Context, req *blixardv1.WatchRequest, f func(*blixardv1.WatchResponse) error) error {
 	req = proto.CloneOf(req)
-	tries, distrusted := c.tries(), 0
-	var last error // a server's own words
+	tries, distrusted := c.newTries(), 0
+	var last error // the last refusal of a server
 	for {
 		at := c.cursor.at.Load()
-		var broken error // f's own
+		var broken error // returned by f
 		err := c.followOnce(ctx, req, func(step *blixardv1.WatchResponse) error {
-			tries.heard()
+			tries.resetBackoff()
 			last = nil
 			if broken = f(step); broken == nil {
 				req.Revision = step.GetRevision()
@@ -35,7 +35,7 @@ func (c *Client) FollowResources(ctx context.Context, req *blixardv1.WatchReques
 		if broken != nil {
 			return broken
 		}
-		// What no server said is a connection that broke, for which there are many codes.
+		// An error that no server sent is a broken connection, whatever its code.
 		if isTLS(err) {
 			distrusted++
 		}
@@ -43,13 +43,13 @@ func (c *Client) FollowResources(ctx context.Context, req *blixardv1.WatchReques
 			last = err
 		}
 		if last != nil && (errors.Is(ctx.Err(), context.DeadlineExceeded) || connect.CodeOf(err) == connect.CodeDeadlineExceeded) {
-			return last // says more than the deadline does
+			return last // more useful than the deadline
 		}
-		if ctx.Err() != nil || distrusted >= len(c.servers) || connect.IsWireError(err) && !again(err) {
+		if ctx.Err() != nil || distrusted >= len(c.servers) || connect.IsWireError(err) && !isRetryable(err) {
 			return err
 		}
-		c.cursor.next(at)
-		if !tries.again(ctx, err) {
+		c.cursor.advanceFrom(at)
+		if !tries.awaitRetry(ctx, err) {
 			return err
 		}
 	}
@@ -85,34 +85,36 @@ func (c *Client) followOnce(ctx context.Context, req *blixardv1.WatchRequest, f 
 	return connect.NewError(connect.CodeUnavailable, errEnded)
 }
 
-// errEnded is a stream without an end that ended.
+// errEnded reports that a watch ended without an error, which is unexpected.
 var errEnded = errors.New("the stream ended")
 
-// tries counts the attempts to open a stream, which continues after each interruption.
+// tries is the backoff state of a stream that is reopened after each interruption.
 type tries struct {
-	c     *Client
-	pause time.Duration
-	last  time.Time // when a server answered last
-	begun bool      // one has
-	said  bool      // Interrupted was called since
+	c        *Client
+	pause    time.Duration
+	last     time.Time // when a server answered last
+	begun    bool      // a server has responded at least once
+	reported bool      // Interrupted was called for this interruption
 }
 
 const followPause = 10 * time.Millisecond
 
-func (c *Client) tries() *tries {
+func (c *Client) newTries() *tries {
 	return &tries{c: c, pause: followPause, last: time.Now()}
 }
 
-func (t *tries) heard() { t.pause, t.last, t.begun, t.said = followPause, time.Now(), true, false }
+func (t *tries) resetBackoff() {
+	t.pause, t.last, t.begun, t.reported = followPause, time.Now(), true, false
+}
 
-// again waits before the next attempt, and reports whether there is to be one.
-func (t *tries) again(ctx context.Context, err error) bool {
+// awaitRetry waits before the next attempt, and reports whether there is to be one.
+func (t *tries) awaitRetry(ctx context.Context, err error) bool {
 	silent := time.Since(t.last)
 	if !t.begun && silent > DefaultPatience {
 		return false
 	}
-	if t.begun && !t.said && silent > silentPatience && t.c.Interrupted != nil {
-		t.said = true
+	if t.begun && !t.reported && silent > responseTimeout && t.c.Interrupted != nil {
+		t.reported = true
 		t.c.Interrupted(err)
 	}
 	select {

@@ -16,14 +16,14 @@ import (
 func (c *Client) FollowLogs(ctx context.Context, req *blixardv1.StreamVMLogsRequest, f func(*blixardv1.StreamVMLogsResponse) error) error {
 	req = proto.CloneOf(req)
 	req.Follow = true
-	tries := c.tries()
+	tries := c.newTries()
 	for {
 		at := c.cursor.at.Load()
-		var broken error // f's own
-		open := false    // the log was found: an earlier piece says nothing
+		var broken error // returned by f
+		open := false    // the log was found; earlier heartbeats are not progress
 		err := c.logsOnce(ctx, req, func(m *blixardv1.StreamVMLogsResponse) error {
 			if open = open || m.Position != ""; open {
-				tries.heard()
+				tries.resetBackoff()
 			}
 			if broken = f(m); broken == nil && m.Position != "" {
 				req.Position = m.Position
@@ -35,20 +35,20 @@ func (c *Client) FollowLogs(ctx context.Context, req *blixardv1.StreamVMLogsRequ
 			return broken
 		case err == nil:
 			return nil
-		case req.Position == "" || ctx.Err() != nil || hopeless[connect.CodeOf(err)]:
+		case req.Position == "" || ctx.Err() != nil || permanentCodes[connect.CodeOf(err)]:
 			return err
 		}
-		if connect.CodeOf(err) != connect.CodeFailedPrecondition { // of a VM that has no host for now
-			c.cursor.next(at)
+		if connect.CodeOf(err) != connect.CodeFailedPrecondition { // the VM has no host, so another server won't help
+			c.cursor.advanceFrom(at)
 		}
-		if !tries.again(ctx, err) {
+		if !tries.awaitRetry(ctx, err) {
 			return err
 		}
 	}
 }
 
-// hopeless are the codes with which a log that was followed doesn't continue.
-var hopeless = map[connect.Code]bool{
+// permanentCodes are the errors that FollowLogs doesn't retry.
+var permanentCodes = map[connect.Code]bool{
 	connect.CodeInvalidArgument: true, connect.CodeNotFound: true, connect.CodePermissionDenied: true, connect.CodeUnauthenticated: true, connect.CodeUnimplemented: true,
 }
 

@@ -12,25 +12,25 @@ import (
 	"connectrpc.com/connect"
 )
 
-// errSilent is a server that does not even begin to answer.
+// errSilent reports that a server accepted the connection but sent no response.
 var errSilent = errors.New("it accepts connections but does not answer")
 
-// watched is the body of an answer that must not be silent for long.
+// watched is a response body with an idle timeout.
 type watched struct {
 	io.ReadCloser
-	patience time.Duration
-	timer    *time.Timer
-	cancel   context.CancelFunc
-	server   string
-	mu       sync.Mutex
-	silent   bool
+	idleTimeout time.Duration
+	timer       *time.Timer
+	cancel      context.CancelFunc
+	server      string
+	mu          sync.Mutex
+	timedOut    bool
 }
 
-func watch(resp *http.Response, server string, patience time.Duration, cancel context.CancelFunc) {
-	w := &watched{ReadCloser: resp.Body, patience: patience, cancel: cancel, server: server}
+func setIdleTimeout(resp *http.Response, server string, patience time.Duration, cancel context.CancelFunc) {
+	w := &watched{ReadCloser: resp.Body, idleTimeout: patience, cancel: cancel, server: server}
 	w.timer = time.AfterFunc(patience, func() {
 		w.mu.Lock()
-		w.silent = true
+		w.timedOut = true
 		w.mu.Unlock()
 		cancel()
 	})
@@ -38,13 +38,13 @@ func watch(resp *http.Response, server string, patience time.Duration, cancel co
 }
 
 func (w *watched) Read(b []byte) (int, error) {
-	w.timer.Reset(w.patience)
+	w.timer.Reset(w.idleTimeout)
 	defer w.timer.Stop() // Time between reads is not silence.
 	n, err := w.ReadCloser.Read(b)
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if err != nil && w.silent {
-		err = connect.NewError(connect.CodeUnavailable, fmt.Errorf("%s has not responded for %s: it may be stopped or disconnected", w.server, w.patience))
+	if err != nil && w.timedOut {
+		err = connect.NewError(connect.CodeUnavailable, fmt.Errorf("%s has not responded for %s: it may be stopped or disconnected", w.server, w.idleTimeout))
 	}
 	return n, err
 }

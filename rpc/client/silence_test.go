@@ -18,7 +18,7 @@ func TestStreamWaitsForSlowReader(t *testing.T) {
 		context.AfterFunc(ctx, func() { server.CloseWithError(ctx.Err()) })
 		go server.Write([]byte("a"))
 		resp := &http.Response{Body: body}
-		watch(resp, "n1", time.Second, cancel)
+		setIdleTimeout(resp, "n1", time.Second, cancel)
 		defer resp.Body.Close()
 		resp.Body.Read(make([]byte, 1))
 		if time.Sleep(time.Minute); ctx.Err() != nil {

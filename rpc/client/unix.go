@@ -19,15 +19,15 @@ const unixSuffix = ".unix"
 func urlAt(server string, u *url.URL) *url.URL {
 	out := &url.URL{Scheme: u.Scheme, Host: server, Path: u.Path, RawQuery: u.RawQuery}
 	if path, ok := strings.CutPrefix(server, UnixScheme); ok {
-		out.Scheme, out.Host = "http", hex.EncodeToString([]byte(path))+unixSuffix // without TLS: the kernel knows both ends
+		out.Scheme, out.Host = "http", hex.EncodeToString([]byte(path))+unixSuffix // no TLS: the kernel identifies both ends
 	}
 	return out
 }
 
 type dialFunc = func(ctx context.Context, network, address string) (net.Conn, error)
 
-// dialUnix adds Unix sockets to what dial reaches. Only clients use it: nodes get the addresses
-// of other nodes from strangers.
+// dialUnix extends dial with Unix sockets. Only clients use it, because nodes dial addresses that
+// come from the network.
 func dialUnix(dial dialFunc) dialFunc {
 	return func(ctx context.Context, network, address string) (net.Conn, error) {
 		host, _, _ := net.SplitHostPort(address)

@@ -15,9 +15,8 @@ import (
 // before it answers.
 const UploadWait = 60 * time.Second
 
-// Upload brings size bytes to the cluster, which checks them against the digest.
-// When a server goes away or takes nothing any more, the next one gets all of
-// them from the beginning: an upload can be repeated.
+// Upload sends an image to the cluster, which verifies its size and digest. If a server fails or
+// stops reading, the upload restarts at the next one.
 func (c *Client) Upload(ctx context.Context, header *blixardv1.UploadImageHeader, content io.ReadSeeker) (*blixardv1.Image, error) {
 	for try := 1; ; try++ {
 		if _, err := content.Seek(0, io.SeekStart); err != nil {
@@ -25,14 +24,14 @@ func (c *Client) Upload(ctx context.Context, header *blixardv1.UploadImageHeader
 		}
 		at := c.cursor.at.Load()
 		resp, err := c.uploadOnce(ctx, header, content)
-		if err == nil || ctx.Err() != nil || try >= len(c.servers) || !again(err) {
+		if err == nil || ctx.Err() != nil || try >= len(c.servers) || !isRetryable(err) {
 			return resp, err
 		}
-		c.cursor.next(at)
+		c.cursor.advanceFrom(at)
 	}
 }
 
-// uploadStuck is how long a server may take nothing of what is sent to it.
+// uploadStuck is how long a server may accept no data.
 const uploadStuck = 15 * time.Second
 
 func (c *Client) uploadOnce(ctx context.Context, header *blixardv1.UploadImageHeader, content io.Reader) (*blixardv1.Image, error) {
@@ -56,9 +55,9 @@ func (c *Client) uploadOnce(ctx context.Context, header *blixardv1.UploadImageHe
 		}
 		broken = e
 	}
-	// It has all it needs now, and may take its time: others must hold it too.
+	// All data is sent. The server now waits for other servers to copy it.
 	timer.Reset(UploadWait + c.Stuck)
-	// When Send has failed, the server's answer says why.
+	// If Send has failed, the response has the cause.
 	resp, err := stream.CloseAndReceive()
 	switch {
 	case broken != nil:

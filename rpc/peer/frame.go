@@ -13,7 +13,7 @@ const (
 	// maxFrame bounds one envelope. The largest are a Grant with every
 	// assignment of a host and a batch of log entries: a few MiB.
 	maxFrame = 64 << 20
-	// chunk is a frame's size where big things are cut.
+	// Chunk is the frame size of bulk transfers.
 	Chunk = 256 << 10
 )
 
@@ -23,8 +23,8 @@ func AppendFrame(buf, payload []byte) []byte {
 	return append(buf, payload...)
 }
 
-// ReadFrame reads one frame into buf, which it empties first. Memory is taken
-// as bytes come, not as the head promises: a head costs a liar four bytes.
+// ReadFrame replaces the content of buf with the next frame. The buffer grows only as data arrives,
+// so a forged length can't allocate memory.
 func ReadFrame(r io.Reader, buf *bytes.Buffer, limit uint32) error {
 	var head [FrameHead]byte
 	if _, err := io.ReadFull(r, head[:]); err != nil {

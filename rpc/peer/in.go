@@ -36,9 +36,9 @@ func SenderOf(r *http.Request, self core.Identity) (s core.Sender) {
 	return s
 }
 
-// ServeHTTP takes the connection of another node.
+// ServeHTTP accepts the connection of another node.
 func (p *Peers) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	self := p.identity()
+	self := p.ownIdentity()
 	from, err := strconv.ParseUint(r.Header.Get(HeadFrom), 10, 64)
 	switch {
 	case r.Header.Get("Upgrade") != upgradeName:
@@ -62,10 +62,10 @@ func (p *Peers) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		http.Error(w, "connections of peers need HTTP/1.1", http.StatusHTTPVersionNotSupported)
 		return
 	}
-	p.start(func() { p.serve(conn, rw, origin{from, SenderOf(r, self)}, r.Header.Get(headBulk) != "") })
+	p.startGoroutine(func() { p.serveConn(conn, rw, origin{from, SenderOf(r, self)}, r.Header.Get(headBulk) != "") })
 }
 
-func (p *Peers) serve(conn net.Conn, rw *bufio.ReadWriter, from origin, bulk bool) {
+func (p *Peers) serveConn(conn net.Conn, rw *bufio.ReadWriter, from origin, bulk bool) {
 	defer conn.Close()
 	p.mu.Lock()
 	p.in[conn] = struct{}{}
@@ -87,15 +87,15 @@ func (p *Peers) serve(conn net.Conn, rw *bufio.ReadWriter, from origin, bulk boo
 	if bulk {
 		err = p.receiveSnapshot(conn, rw.Reader, from)
 	} else {
-		err = p.receive(rw.Reader, from)
+		err = p.receiveMessages(rw.Reader, from)
 	}
 	if err != nil && p.ctx.Err() == nil && !errors.Is(err, io.EOF) && !errors.Is(err, net.ErrClosed) {
 		p.cfg.Log.Debug("the connection of a peer ended", "peer", from.id, "error", err)
 	}
 }
 
-// receive delivers what comes, until the connection ends or says nonsense.
-func (p *Peers) receive(r *bufio.Reader, from origin) error {
+// receiveMessages delivers messages until the connection ends or a frame is invalid.
+func (p *Peers) receiveMessages(r *bufio.Reader, from origin) error {
 	var buf bytes.Buffer
 	for {
 		if err := ReadFrame(r, &buf, maxFrame); err != nil {
@@ -105,7 +105,7 @@ func (p *Peers) receive(r *bufio.Reader, from origin) error {
 		if err != nil {
 			return err
 		}
-		if err := p.deliver(e, from); err != nil {
+		if err := p.deliverEnvelope(e, from); err != nil {
 			return err
 		}
 		if buf.Cap() > 1<<20 {
@@ -114,7 +114,7 @@ func (p *Peers) receive(r *bufio.Reader, from origin) error {
 	}
 }
 
-// DecodeEnvelope reads what a peer sent. Nothing of b is kept.
+// DecodeEnvelope decodes a peer's message. The result doesn't refer to b.
 func DecodeEnvelope(b []byte) (*logv1.Envelope, error) {
 	e := &logv1.Envelope{}
 	if err := proto.Unmarshal(b, e); err != nil {
@@ -123,10 +123,10 @@ func DecodeEnvelope(b []byte) (*logv1.Envelope, error) {
 	return e, nil
 }
 
-// deliver passes an envelope on, unless it is another's: then it is dropped,
-// as the node would do. A sender who calls himself by two names is an error.
-func (p *Peers) deliver(e *logv1.Envelope, from origin) error {
-	self := p.identity()
+// deliverEnvelope passes an envelope to the node, and drops one for another node or cluster. A
+// sender that differs from the connection's is an error.
+func (p *Peers) deliverEnvelope(e *logv1.Envelope, from origin) error {
+	self := p.ownIdentity()
 	if e.From != from.id {
 		return fmt.Errorf("node %d sent a message as node %d", from.id, e.From)
 	}

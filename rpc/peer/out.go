@@ -18,7 +18,7 @@ import (
 	"github.com/blixard/blixard/core"
 )
 
-// peer is the way to one other node.
+// peer is the queue and outgoing connection to one other node.
 type peer struct {
 	p       *Peers
 	id      uint64
@@ -35,10 +35,10 @@ func newPeer(p *Peers, id uint64, address, key string) *peer {
 	return o
 }
 
-func (o *peer) run() {
+func (o *peer) sendLoop() {
 	defer o.cancel()
 	backoff := firstBackoff
-	for o.wait() {
+	for o.awaitMessages() {
 		conn, err := o.p.Dial(o.ctx, o.id, o.address, o.key, false)
 		if err != nil {
 			o.p.cfg.Log.Debug("can't connect to a peer", "peer", o.id, "address", o.address, "error", err)
@@ -48,19 +48,20 @@ func (o *peer) run() {
 			continue
 		}
 		backoff = firstBackoff
-		if o.carry(conn); o.ctx.Err() == nil {
-			o.probe()
+		if o.writeMessages(conn); o.ctx.Err() == nil {
+			o.probeProcess()
 		}
 	}
 }
 
-// wait returns once there is something to send; false: there will not be.
-func (o *peer) wait() bool {
+// awaitMessages blocks until a message is queued. The result is false if the peer is closed or has
+// been idle too long.
+func (o *peer) awaitMessages() bool {
 	for {
 		if o.ctx.Err() != nil {
 			return false
 		}
-		if !o.queue.empty() {
+		if !o.queue.isEmpty() {
 			return true
 		}
 		idle := time.NewTimer(idlePeer)
@@ -68,7 +69,7 @@ func (o *peer) wait() bool {
 		case <-o.ctx.Done():
 		case <-o.queue.Ready:
 		case <-idle.C:
-			if o.p.forget(o) {
+			if o.p.removeIfIdle(o) {
 				return false
 			}
 		}
@@ -83,11 +84,11 @@ func (o *peer) sleep(d time.Duration) {
 	}
 }
 
-// carry writes what is queued until the connection ends.
-func (o *peer) carry(conn net.Conn) {
+// writeMessages writes queued messages until the connection ends.
+func (o *peer) writeMessages(conn net.Conn) {
 	defer conn.Close()
 	defer context.AfterFunc(o.ctx, func() { conn.Close() })()
-	// Nothing comes on this connection but its end, which is seen at once.
+	// The peer sends nothing here. Reading only detects at once that the connection has closed.
 	ended := make(chan struct{})
 	o.p.wg.Go(func() {
 		defer close(ended)
@@ -125,7 +126,7 @@ func (o *peer) carry(conn net.Conn) {
 			return
 		case <-o.queue.Ready:
 		case <-idle.C:
-			if o.p.forget(o) {
+			if o.p.removeIfIdle(o) {
 				o.cancel()
 				return
 			}
@@ -133,10 +134,10 @@ func (o *peer) carry(conn net.Conn) {
 	}
 }
 
-// probe says PeerLost when nobody listens any more where a connection has just
-// ended. A dying process closes its sockets one after the other, and so may
-// still take a connection that it never answers: then we look again.
-func (o *peer) probe() {
+// probeProcess dials again after a connection has ended, and delivers PeerLost if the port is
+// closed. An exiting process may still accept a connection and then drop it, so that case is
+// retried.
+func (o *peer) probeProcess() {
 	for range 20 {
 		ctx, cancel := context.WithTimeout(o.ctx, 250*time.Millisecond)
 		conn, err := o.p.Dial(ctx, o.id, o.address, o.key, false)
@@ -152,14 +153,14 @@ func (o *peer) probe() {
 		case errors.Is(err, io.EOF), errors.Is(err, io.ErrUnexpectedEOF), errors.Is(err, syscall.ECONNRESET), errors.Is(err, syscall.EPIPE):
 			o.sleep(5 * time.Millisecond)
 		default:
-			return // unreachable or refused by a living process: no news
+			return // unreachable, or rejected by a running process
 		}
 	}
 }
 
 // Dial opens a connection to a peer and upgrades it.
 func (p *Peers) Dial(ctx context.Context, id uint64, address, key string, bulk bool) (net.Conn, error) {
-	self := p.identity()
+	self := p.ownIdentity()
 	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()
 	conn, err := p.cfg.TLS.DialKey(ctx, address, key)
@@ -194,8 +195,8 @@ func (p *Peers) upgrade(ctx context.Context, conn net.Conn, address string, self
 	if err := req.Write(conn); err != nil {
 		return err
 	}
-	// The other side says nothing after its head until a snapshot is whole, so
-	// the reader holds nothing back.
+	// The peer sends nothing after its header until a snapshot is complete, so the buffered reader can
+	// be discarded.
 	resp, err := http.ReadResponse(bufio.NewReader(conn), req)
 	if err != nil {
 		return err

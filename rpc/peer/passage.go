@@ -16,32 +16,32 @@ import (
 const (
 	PassagePath  = "/blixard.internal/v1/passage"
 	passageName  = "blixard-passage-v1"
-	diskName     = "blixard-passage-disk-v1" // which a node may not know yet
+	diskName     = "blixard-passage-disk-v1" // separate, so that older nodes reject it
 	HeadShape    = "Blixard-Shape"
 	MaxShape     = 16 << 10
 	PassageAdmit = 10 * time.Second
 )
 
-// Passage is one guest on its way to a node.
+// Passage describes one transfer of a live migration: the memory or a disk of a guest.
 type Passage struct {
 	Node      uint64
 	Address   string
 	UID       string
 	Migration uint64
-	// Shape is the source's machine, for the target's host to judge.
+	// Shape describes the virtual machine on the source, so that the target can check compatibility.
 	Shape string
-	// Disk is which of its disks goes over it; "": its memory does.
+	// Disk names the disk to transfer, and is empty for the memory.
 	Disk string
 }
 
-// Stream is the connection that a guest goes over. Each way ends by itself.
+// Stream is the connection of a Passage. Each direction can be closed separately.
 type Stream interface {
 	io.ReadWriteCloser
 	CloseWrite() error
 	SetWriteDeadline(time.Time) error
 }
 
-// Protocol of what goes over it.
+// Protocol returns the value of the Upgrade header.
 func (p Passage) Protocol() string {
 	if p.Disk != "" {
 		return diskName
@@ -49,10 +49,9 @@ func (p Passage) Protocol() string {
 	return passageName
 }
 
-// Passage opens the way of a guest to another node, which has admitted it when
-// there is no error.
+// Passage opens a transfer to another node, and returns after that node has accepted it.
 func (p *Peers) Passage(ctx context.Context, to Passage) (Stream, error) {
-	self := p.identity()
+	self := p.ownIdentity()
 	ctx, cancel := context.WithTimeout(ctx, dialTimeout+PassageAdmit)
 	defer cancel()
 	conn, err := p.cfg.TLS.Dial(ctx, to.Address, "http/1.1")
@@ -74,7 +73,7 @@ func (p *Peers) Passage(ctx context.Context, to Passage) (Stream, error) {
 	} {
 		req.Header.Set(key, value)
 	}
-	in, err := ask(ctx, conn, req)
+	in, err := requestUpgrade(ctx, conn, req)
 	if err != nil {
 		conn.Close()
 		return nil, fmt.Errorf("the host %s refused it: %w", to.Address, err)
@@ -82,8 +81,9 @@ func (p *Peers) Passage(ctx context.Context, to Passage) (Stream, error) {
 	return PassageOf{conn.(Halved), in}, nil
 }
 
-// ask sends a request for an Upgrade, and gives what follows the answer's head.
-func ask(ctx context.Context, conn net.Conn, req *http.Request) (*bufio.Reader, error) {
+// requestUpgrade sends an Upgrade request, and returns a reader for the data after the response
+// header.
+func requestUpgrade(ctx context.Context, conn net.Conn, req *http.Request) (*bufio.Reader, error) {
 	deadline, _ := ctx.Deadline()
 	conn.SetDeadline(deadline)
 	defer conn.SetDeadline(time.Time{})
@@ -103,13 +103,13 @@ func ask(ctx context.Context, conn net.Conn, req *http.Request) (*bufio.Reader, 
 	return in, nil
 }
 
-// Halved is a connection each way of which ends by itself.
+// Halved is a connection that supports half-close.
 type Halved interface {
 	net.Conn
 	CloseWrite() error
 }
 
-// PassageOf reads first what came with the head.
+// PassageOf is a Stream that reads through In, which may have buffered data after the HTTP header.
 type PassageOf struct {
 	Halved
 	In *bufio.Reader

@@ -13,22 +13,19 @@ import (
 	"github.com/blixard/blixard/rpc/mtls"
 )
 
-// Peers is the channel between nodes; it implements core.Network.
+// Peers carries messages between nodes, and implements core.Network.
 //
-// For each node that this one sends to there is one connection, which carries
-// frames one way: what the other answers comes on a connection of its own.
-// A connection begins as an HTTP/1.1 Upgrade on the API's port.
+// Each destination has one connection, which begins as an HTTP/1.1 Upgrade on the API port. Frames
+// go one way only: replies use the other node's connection.
 //
 //	Send ─► queue (bounded, drops its oldest) ─► one goroutine ─► connection
 //
-// Whatever is queued goes in one write. While there is no connection, what is
-// sent is lost: Raft and the hosts send again, and what is stale helps nobody.
-// A snapshot is encoded and sent on a connection of its own, so that heartbeats
-// pass it.
+// All queued messages go out in one write. Without a connection, messages are dropped, because Raft
+// and the hosts send newer ones. A snapshot is encoded and sent on a separate connection, so that it
+// doesn't delay heartbeats.
 //
-// When an established connection ends, the goroutine dials again at once. If
-// nobody listens there any more, the process is gone, and the node is told
-// PeerLost: that makes the death of a leader a matter of milliseconds.
+// When a connection ends, the goroutine dials again at once. If the port is closed, the process has
+// exited, and the node gets PeerLost. So the crash of a leader is detected within milliseconds.
 type Peers struct {
 	cfg    PeersConfig
 	ctx    context.Context
@@ -41,11 +38,11 @@ type Peers struct {
 	in   map[net.Conn]struct{}
 }
 
-// PeersConfig is what the channel is made of.
+// PeersConfig holds the dependencies of Peers.
 type PeersConfig struct {
 	TLS *mtls.TLS
-	// Deliver takes Receive, PeerLost and SnapshotSent. It is called from many
-	// goroutines and may block: that holds back the sender.
+	// Deliver receives Receive, PeerLost and SnapshotSent, from many goroutines. Blocking applies
+	// backpressure to the sender.
 	Deliver func(core.Input)
 	// Log may be nil.
 	Log *slog.Logger
@@ -66,14 +63,13 @@ const (
 	writeTimeout = 5 * time.Second
 	firstBackoff = 20 * time.Millisecond
 	lastBackoff  = 500 * time.Millisecond
-	// idlePeer ends the goroutine and the connection of a node that nothing is
-	// sent to.
+	// idlePeer is how long an unused connection and its goroutine are kept.
 	idlePeer = 5 * time.Minute
 	// maxSnapshot bounds an encoded state.
 	maxSnapshot = 2 << 30
 )
 
-// NewPeers makes the channel. Nothing goes in or out before Identify.
+// NewPeers returns a Peers that neither sends nor receives until Identify is called.
 func NewPeers(cfg PeersConfig) *Peers {
 	if cfg.Log == nil {
 		cfg.Log = slog.Default()
@@ -85,23 +81,23 @@ func NewPeers(cfg PeersConfig) *Peers {
 	}
 }
 
-// Identify says who this node is, once it is in a cluster.
+// Identify sets the identity of this node, once it is in a cluster.
 func (p *Peers) Identify(id core.Identity) {
 	p.mu.Lock()
 	p.self = id
 	p.mu.Unlock()
 }
 
-func (p *Peers) identity() core.Identity {
+func (p *Peers) ownIdentity() core.Identity {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.self
 }
 
-// Send sends one message, or loses it. It never blocks.
+// Send queues a message without blocking. The message may be lost.
 func (p *Peers) Send(m core.Message) {
 	if m.State != nil {
-		p.start(func() { p.sendSnapshot(m) })
+		p.startGoroutine(func() { p.sendSnapshot(m) })
 		return
 	}
 	p.mu.Lock()
@@ -117,13 +113,13 @@ func (p *Peers) Send(m core.Message) {
 	if o == nil {
 		o = newPeer(p, m.To, m.Address, m.Key)
 		p.out[m.To] = o
-		p.wg.Go(o.run)
+		p.wg.Go(o.sendLoop)
 	}
 	o.queue.Push(m)
 }
 
-// start runs f unless the channel is closed; Close waits for it.
-func (p *Peers) start(f func()) {
+// startGoroutine runs f unless the channel is closed; Close waits for it.
+func (p *Peers) startGoroutine(f func()) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.ctx.Err() == nil {
@@ -142,11 +138,11 @@ func (p *Peers) Close() {
 	p.wg.Wait()
 }
 
-// forget drops a peer whose goroutine ends because nothing is sent to it.
-func (p *Peers) forget(o *peer) bool {
+// removeIfIdle removes a peer whose queue is empty, and reports whether it was empty.
+func (p *Peers) removeIfIdle(o *peer) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if !o.queue.empty() {
+	if !o.queue.isEmpty() {
 		return false
 	}
 	if p.out[o.id] == o {
@@ -155,7 +151,7 @@ func (p *Peers) forget(o *peer) bool {
 	return true
 }
 
-// Queue holds what waits for a connection.
+// Queue holds the unsent messages for one peer.
 type Queue struct {
 	mu    sync.Mutex
 	list  []core.Message
@@ -163,8 +159,9 @@ type Queue struct {
 	Ready chan struct{} // one token: something was pushed
 }
 
-// weigh is about what a message will take. It runs in the node's loop.
-func weigh(m core.Message) int {
+// estimateSize returns the approximate size of a message in bytes. The node's loop calls it, so it
+// must be cheap.
+func estimateSize(m core.Message) int {
 	if m.Raft == nil {
 		return proto.Size(m.Envelope)
 	}
@@ -178,9 +175,9 @@ func weigh(m core.Message) int {
 func (q *Queue) Push(m core.Message) {
 	q.mu.Lock()
 	q.list = append(q.list, m)
-	q.bytes += weigh(m)
+	q.bytes += estimateSize(m)
 	for len(q.list) > 1 && (len(q.list) > MaxQueue || q.bytes > maxQueued) {
-		q.bytes -= weigh(q.list[0])
+		q.bytes -= estimateSize(q.list[0])
 		q.list[0] = core.Message{}
 		q.list = q.list[1:]
 	}
@@ -191,7 +188,7 @@ func (q *Queue) Push(m core.Message) {
 	}
 }
 
-// Take empties the queue.
+// Take removes and returns all messages.
 func (q *Queue) Take() []core.Message {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -200,7 +197,7 @@ func (q *Queue) Take() []core.Message {
 	return l
 }
 
-func (q *Queue) empty() bool {
+func (q *Queue) isEmpty() bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	return len(q.list) == 0

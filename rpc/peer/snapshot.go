@@ -20,17 +20,17 @@ import (
 // once it has delivered the whole.
 const snapshotTaken = 1
 
-// sendSnapshot carries one snapshot over and says what became of it.
+// sendSnapshot transfers a snapshot, and delivers the result as SnapshotSent.
 func (p *Peers) sendSnapshot(m core.Message) {
-	err := p.carrySnapshot(m)
+	err := p.transferSnapshot(m)
 	if err != nil {
 		p.cfg.Log.Warn("failed to send a snapshot; Raft will send another one", "peer", m.To, "error", err)
 	}
 	p.cfg.Deliver(core.SnapshotSent{To: m.To, OK: err == nil})
 }
 
-func (p *Peers) carrySnapshot(m core.Message) error {
-	if m.Address == "" || p.identity().ClusterID == "" {
+func (p *Peers) transferSnapshot(m core.Message) error {
+	if m.Address == "" || p.ownIdentity().ClusterID == "" {
 		return errors.New("the peer has no address")
 	}
 	conn, err := p.Dial(p.ctx, m.To, m.Address, m.Key, true)
@@ -102,7 +102,7 @@ func (p *Peers) receiveSnapshot(conn net.Conn, r *bufio.Reader, from origin) err
 		}
 		e.Snapshot = append(e.Snapshot, frame.Bytes()...)
 	}
-	if err := p.deliver(e, from); err != nil {
+	if err := p.deliverEnvelope(e, from); err != nil {
 		return err
 	}
 	conn.SetWriteDeadline(time.Now().Add(writeTimeout))

@@ -19,8 +19,8 @@ func Settings(s *logv1.Settings) *blixardv1.Settings {
 		return durationpb.New(time.Duration(cluster.Window(s, lease)))
 	}
 	return &blixardv1.Settings{
-		Renew: span(s.GetRenewMs()), Lease: span(s.GetLeaseMs()), LongLease: span(s.GetLongLeaseMs()), KillTime: span(s.GetKillMs()),
-		ClockDriftPercent: float64(s.GetDriftPpm()) / 1e4, VcpuOvercommit: float64(s.GetVcpuOvercommitMilli()) / 1000, LayerOvercommit: float64(s.GetLayerOvercommitMilli()) / 1000, RequestMemory: span(s.GetDedupeWindowMs()),
+		Renew: optionalDuration(s.GetRenewMs()), Lease: optionalDuration(s.GetLeaseMs()), LongLease: optionalDuration(s.GetLongLeaseMs()), KillTime: optionalDuration(s.GetKillMs()),
+		ClockDriftPercent: float64(s.GetDriftPpm()) / 1e4, VcpuOvercommit: float64(s.GetVcpuOvercommitMilli()) / 1000, LayerOvercommit: float64(s.GetLayerOvercommitMilli()) / 1000, RequestMemory: optionalDuration(s.GetDedupeWindowMs()),
 		Level: s.GetLevel(), ReplaceTime: window(s.GetLeaseMs()), EndTime: window(max(s.GetLongLeaseMs(), s.GetLeaseMs())),
 	}
 }
@@ -65,7 +65,7 @@ func SettingsRecord(s *blixardv1.Settings) (*logv1.Settings, *logv1.Error) {
 
 // Pins converts the pins of a cluster.
 func Pins(p *logv1.Pins) *blixardv1.Pins {
-	return &blixardv1.Pins{Nixpkgs: p.GetNixpkgs(), FlakeParts: p.GetFlakeParts(), Microvm: p.GetMicrovm(), Modules: p.GetModules(), Lock: ref(p.GetLock())}
+	return &blixardv1.Pins{Nixpkgs: p.GetNixpkgs(), FlakeParts: p.GetFlakeParts(), Microvm: p.GetMicrovm(), Modules: p.GetModules(), Lock: imageRef(p.GetLock())}
 }
 
 // PinsRecord converts the pins in a request.
@@ -111,7 +111,7 @@ func DiskRecord(p *blixardv1.DiskData) (*logv1.VolumeData, *logv1.Error) {
 	case *blixardv1.DiskData_Header:
 		h := p.Header
 		if h.SizeBytes%mib != 0 {
-			return nil, notWhole("data.header.size_bytes", h.SizeBytes)
+			return nil, notWholeMiB("data.header.size_bytes", h.SizeBytes)
 		}
 		return &logv1.VolumeData{Part: &logv1.VolumeData_Header{Header: &logv1.VolumeHeader{
 			Format: logv1.VolumeFormat(h.Format), SizeMib: h.SizeBytes / mib, Bytes: h.ContentBytes, Name: h.Path}}}, nil

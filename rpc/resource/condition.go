@@ -19,11 +19,11 @@ func Fulfils(vm *logv1.VM, condition blixardv1.VMCondition, revision uint64) (bo
 	switch {
 	case condition == blixardv1.VMCondition_VM_CONDITION_DELETED:
 		if !vm.Deleting && revision != 0 && !vm.Spec.GetDeleteAfterEnd() {
-			return w.refuse("was not deleted", "blixard vm delete NAME")
+			return w.failWait("was not deleted", "blixard vm delete NAME")
 		}
 		return false, nil
 	case vm.Deleting:
-		return w.refuse("is being deleted", "")
+		return w.failWait("is being deleted", "")
 	}
 	switch condition {
 	case blixardv1.VMCondition_VM_CONDITION_UNSPECIFIED:
@@ -45,7 +45,7 @@ func Fulfils(vm *logv1.VM, condition blixardv1.VMCondition, revision uint64) (bo
 	case blixardv1.VMCondition_VM_CONDITION_PREBUILT:
 		return w.isPrebuilt()
 	case blixardv1.VMCondition_VM_CONDITION_RESIZED:
-		return !resizing(vm), nil
+		return !isResizing(vm), nil
 	case blixardv1.VMCondition_VM_CONDITION_MIGRATED:
 		return w.hasMigrated()
 	case blixardv1.VMCondition_VM_CONDITION_NOT_MIGRATING:
@@ -61,8 +61,8 @@ type waitedVM struct {
 	change uint64
 }
 
-// refuse ends a wait. NAME in the advice stands for the name of the VM.
-func (w waitedVM) refuse(problem, advice string) (bool, *logv1.Error) {
+// failWait ends a wait. NAME in the advice stands for the name of the VM.
+func (w waitedVM) failWait(problem, advice string) (bool, *logv1.Error) {
 	return false, &logv1.Error{
 		Code:    logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION,
 		Message: "VM " + w.Name + " " + text.Sentence(problem), Advice: strings.ReplaceAll(advice, "NAME", w.Name),
@@ -70,10 +70,10 @@ func (w waitedVM) refuse(problem, advice string) (bool, *logv1.Error) {
 }
 
 // isAcknowledged reports whether the host has reported since it received the change.
-func (w waitedVM) isAcknowledged() bool { return acknowledged(w.VM) >= w.change }
+func (w waitedVM) isAcknowledged() bool { return acknowledgedRevision(w.VM) >= w.change }
 
 // isObserved reports whether the host has also done the restart that the change requires.
-func (w waitedVM) isObserved() bool { return observed(w.VM) >= w.change }
+func (w waitedVM) isObserved() bool { return observedRevision(w.VM) >= w.change }
 
 func (w waitedVM) inPhase(p logv1.Phase) bool { return w.Status.GetPhase() == p }
 
@@ -90,13 +90,13 @@ func (w waitedVM) hasStarted() (bool, *logv1.Error) {
 	st := w.Status
 	switch {
 	case !w.Run:
-		return w.refuse("was stopped", "blixard vm start NAME")
+		return w.failWait("was stopped", "blixard vm start NAME")
 	case !w.isAcknowledged():
 		return false, nil
 	case st.GetReason() == "HostDrained" && w.inPhase(logv1.Phase_PHASE_STOPPED):
-		return w.refuse("does not start: "+st.Message, "blixard node restore "+w.Placement.GetNode())
+		return w.failWait("does not start: "+st.Message, "blixard node restore "+w.Placement.GetNode())
 	case w.Restore != nil && w.inPhase(logv1.Phase_PHASE_FAILED):
-		return w.refuse("does not start from the snapshot "+w.Restore.Name+": "+st.Message,
+		return w.failWait("does not start from the snapshot "+w.Restore.Name+": "+st.Message,
 			"Blixard tries again; 'blixard vm restart NAME' gives up, and starts the VM with its earlier disks")
 	}
 	// A VM starts with an earlier spec if its newest one can't be built.
@@ -108,7 +108,7 @@ func (w waitedVM) hasStarted() (bool, *logv1.Error) {
 	case !w.isObserved() || w.Restore != nil:
 		return false, nil
 	case w.hasFailedPermanently():
-		return w.refuse("failed and will not be restarted: "+st.Message, "blixard vm logs NAME")
+		return w.failWait("failed and will not be restarted: "+st.Message, "blixard vm logs NAME")
 	case w.inPhase(logv1.Phase_PHASE_STOPPED):
 		return st.Attempt > 0 && !w.restartsAlways(), nil
 	}
@@ -117,18 +117,18 @@ func (w waitedVM) hasStarted() (bool, *logv1.Error) {
 
 func (w waitedVM) isRunning() (bool, *logv1.Error) {
 	if w.Paused {
-		return w.refuse("was paused", "blixard vm resume NAME")
+		return w.failWait("was paused", "blixard vm resume NAME")
 	}
 	started, err := w.hasStarted()
 	if started && !w.inPhase(logv1.Phase_PHASE_RUNNING) {
-		return w.refuse("has ended and will not be restarted: "+w.Status.Message, "blixard vm logs NAME")
+		return w.failWait("has ended and will not be restarted: "+w.Status.Message, "blixard vm logs NAME")
 	}
 	return started, err
 }
 
 func (w waitedVM) isPaused() (bool, *logv1.Error) {
 	if !w.Paused {
-		return w.refuse("is not paused, or was resumed, stopped or restarted", "blixard vm pause NAME")
+		return w.failWait("is not paused, or was resumed, stopped or restarted", "blixard vm pause NAME")
 	}
 	// A guest that waits for disk space has the same phase, and continues by itself.
 	return w.isAcknowledged() && w.inPhase(logv1.Phase_PHASE_PAUSED) && w.Status.Reason == "Paused", nil
@@ -139,7 +139,7 @@ func (w waitedVM) isStopped() (bool, *logv1.Error) {
 		return w.isAcknowledged() && w.inPhase(logv1.Phase_PHASE_STOPPED), nil
 	}
 	if w.restartsAlways() {
-		return w.refuse("was started, and its restart policy is always", "blixard vm stop NAME")
+		return w.failWait("was started, and its restart policy is always", "blixard vm stop NAME")
 	}
 	return w.isObserved() && (w.inPhase(logv1.Phase_PHASE_STOPPED) || w.hasFailedPermanently()), nil
 }
@@ -148,16 +148,16 @@ func (w waitedVM) isBuilt() (bool, *logv1.Error) {
 	const showLog = "'blixard vm logs --build NAME' shows the build log; the host retries; "
 	switch st := w.Status; {
 	case w.Run && st.GetReason() == cluster.NoHostCan:
-		return w.refuse("was accepted, but no host can run it now: "+st.Message,
+		return w.failWait("was accepted, but no host can run it now: "+st.Message,
 			"the VM starts when a host can run it; 'blixard vm explain NAME' shows what each host lacks, 'blixard vm delete NAME' deletes the VM")
 	case !w.Run || max(st.GetBuiltGeneration(), st.GetSpecGeneration()) >= w.SpecGeneration:
 		return true, nil
 	case !vmspec.NixBuilt(w.Spec) || !w.isAcknowledged(): // a failed download usually succeeds later
 	case st.GetBuildMessage() != "":
-		return w.refuse(fmt.Sprintf("continues with spec generation %d, because generation %d could not be built: %s", st.SpecGeneration, w.SpecGeneration, st.BuildMessage),
+		return w.failWait(fmt.Sprintf("continues with spec generation %d, because generation %d could not be built: %s", st.SpecGeneration, w.SpecGeneration, st.BuildMessage),
 			showLog+"'blixard vm rollback NAME' restores the earlier spec")
 	case w.inPhase(logv1.Phase_PHASE_FAILED) && st.Reason == "BuildFailed":
-		return w.refuse("could not be built: "+st.Message, showLog+"'blixard vm update NAME' changes the spec, 'blixard vm delete NAME' deletes the VM")
+		return w.failWait("could not be built: "+st.Message, showLog+"'blixard vm update NAME' changes the spec, 'blixard vm delete NAME' deletes the VM")
 	}
 	return false, nil
 }
@@ -172,11 +172,11 @@ func (w waitedVM) isPrebuilt() (bool, *logv1.Error) {
 func (w waitedVM) hasMigrated() (bool, *logv1.Error) {
 	switch m := w.Migration; {
 	case m == nil:
-		return w.refuse("is not being moved", "blixard vm migrate NAME")
+		return w.failWait("is not being moved", "blixard vm migrate NAME")
 	case w.change != 0 && m.Id > w.change: // the id of a migration is the revision of its start
-		return w.refuse("was moved again during the wait", "blixard vm get NAME")
+		return w.failWait("was moved again during the wait", "blixard vm get NAME")
 	case m.State == logv1.MigrationState_MIGRATION_STATE_FAILED:
-		return w.refuse("was not moved: "+m.Message, "blixard vm get NAME")
+		return w.failWait("was not moved: "+m.Message, "blixard vm get NAME")
 	case m.State != logv1.MigrationState_MIGRATION_STATE_DONE:
 		return false, nil
 	}

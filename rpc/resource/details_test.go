@@ -8,7 +8,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-func TestANodeSaysWhatItRunsVMsWith(t *testing.T) {
+func TestNodeDetailsListHypervisors(t *testing.T) {
 	// This QEMU has all capabilities except two.
 	can := slices.DeleteFunc(hypervisor.Get(logv1.Hypervisor_HYPERVISOR_QEMU).Can().List(), func(c logv1.Capability) bool {
 		return c == logv1.Capability_CAPABILITY_MIGRATE || c == logv1.Capability_CAPABILITY_QCOW2

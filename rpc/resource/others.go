@@ -11,7 +11,7 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
-// Node converts a node. message says why the node gets no new VMs; empty: it can get some.
+// Node converts a node. message is the reason why the node gets no new VMs, if any.
 func Node(n *logv1.Node, message string) *blixardv1.Node {
 	out := &blixardv1.Node{
 		Name: n.Name, Uid: cluster.UIDOf(n), Labels: cluster.LabelsOf(n), Annotations: n.GetTags().GetAnnotations(),
@@ -27,9 +27,9 @@ func Node(n *logv1.Node, message string) *blixardv1.Node {
 		return out
 	}
 	st, f := out.Status, h.GetFacts()
-	st.Version, st.VmCount, st.Devices = f.GetVersion(), h.Instances, devices(f.GetDevices())
-	if st.Capacity = resources(f.GetCapacity()); st.Capacity != nil {
-		if st.Allocated = resources(h.Allocated); st.Allocated == nil {
+	st.Version, st.VmCount, st.Devices = f.GetVersion(), h.Instances, convertDevices(f.GetDevices())
+	if st.Capacity = convertResources(f.GetCapacity()); st.Capacity != nil {
+		if st.Allocated = convertResources(h.Allocated); st.Allocated == nil {
 			st.Allocated = &blixardv1.NodeResources{}
 		}
 	}
@@ -42,7 +42,7 @@ func Node(n *logv1.Node, message string) *blixardv1.Node {
 	return out
 }
 
-// nodeReason returns one word that says more than the phase of a node.
+// nodeReason returns a one-word reason that refines the phase of a node.
 func nodeReason(n *logv1.Node) string {
 	switch h := n.Host; {
 	case n.Lost:
@@ -75,7 +75,7 @@ func nodePhase(n *logv1.Node) blixardv1.NodePhase {
 	return blixardv1.NodePhase_NODE_PHASE_READY
 }
 
-func resources(r *logv1.Resources) *blixardv1.NodeResources {
+func convertResources(r *logv1.Resources) *blixardv1.NodeResources {
 	if r == nil {
 		return nil
 	}
@@ -100,7 +100,7 @@ func Volume(v *logv1.ClusterVolume, users func(uid string, f func(vm *logv1.VM, 
 	return out
 }
 
-// Network converts a network, of which so many addresses exist and are in use.
+// Network converts a network. size and used are numbers of addresses.
 func Network(n *logv1.ClusterNetwork, size, used uint32) *blixardv1.Network {
 	return &blixardv1.Network{
 		Name: n.Name, Uid: n.Uid, Labels: n.GetTags().GetLabels(), Annotations: n.GetTags().GetAnnotations(),
@@ -121,7 +121,7 @@ func Snapshot(p *logv1.VMSnapshot) *blixardv1.Snapshot {
 		},
 	}
 	if i := p.Image; i != nil {
-		out.Status.Pause, out.Status.HypervisorVersion, out.Status.Machine, out.Status.Digest = milliseconds(i.PausedMs), i.Version, i.Machine, i.Sha256
+		out.Status.Pause, out.Status.HypervisorVersion, out.Status.Machine, out.Status.Digest = durationFromMs(i.PausedMs), i.Version, i.Machine, i.Sha256
 	}
 	return out
 }
@@ -131,7 +131,7 @@ func Image(a *logv1.ArtifactRecord, nodeName func(uint64) string) *blixardv1.Ima
 	out := &blixardv1.Image{
 		Name: a.Name, Uid: a.Digest, Labels: a.GetTags().GetLabels(), Annotations: a.GetTags().GetAnnotations(),
 		Revision: a.Revision, CreateTime: a.CreateTime,
-		Spec:   &blixardv1.ImageSpec{Digest: a.Digest, SizeBytes: a.Size, Container: container(a.Container)},
+		Spec:   &blixardv1.ImageSpec{Digest: a.Digest, SizeBytes: a.Size, Container: convertContainer(a.Container)},
 		Status: &blixardv1.ImageStatus{UseCount: a.References},
 	}
 	for _, id := range a.Nodes {
@@ -142,7 +142,7 @@ func Image(a *logv1.ArtifactRecord, nodeName func(uint64) string) *blixardv1.Ima
 	return out
 }
 
-func container(c *logv1.ContainerConfig) *blixardv1.ContainerConfig {
+func convertContainer(c *logv1.ContainerConfig) *blixardv1.ContainerConfig {
 	if c == nil {
 		return nil
 	}
@@ -154,7 +154,7 @@ func container(c *logv1.ContainerConfig) *blixardv1.ContainerConfig {
 
 // GuestKernel converts a kernel for VMs with container images.
 func GuestKernel(k *logv1.GuestKernel) *blixardv1.GuestKernel {
-	return &blixardv1.GuestKernel{Version: k.Version, Kernel: ref(k.Kernel), Initrd: ref(k.Initrd), CreateTime: k.CreateTime, Pinned: k.Pinned}
+	return &blixardv1.GuestKernel{Version: k.Version, Kernel: imageRef(k.Kernel), Initrd: imageRef(k.Initrd), CreateTime: k.CreateTime, Pinned: k.Pinned}
 }
 
 // Event converts an event.
@@ -165,7 +165,7 @@ func Event(e *logv1.Event) *blixardv1.Event {
 	}
 }
 
-// Removal converts a removal. Kinds have the same numbers here and there.
+// Removal converts a removal. Kinds have the same numbers in records and in the API.
 func Removal(r *logv1.Removed) *blixardv1.Removal {
 	out := &blixardv1.Removal{Kind: blixardv1.Kind(r.Kind), Name: r.Name, Uid: r.Uid}
 	if r.Kind == logv1.Kind_KIND_NODE {

@@ -36,10 +36,10 @@ var (
 	recordSpec = (&logv1.VMSpec{}).ProtoReflect().Descriptor()
 	publicSpec = (&blixardv1.VMSpec{}).ProtoReflect().Descriptor()
 	// twins has the field of a record for each field of the public spec.
-	twins = pair(map[protoreflect.FieldDescriptor]protoreflect.FieldDescriptor{}, recordSpec, publicSpec)
+	twins = pairFields(map[protoreflect.FieldDescriptor]protoreflect.FieldDescriptor{}, recordSpec, publicSpec)
 )
 
-func pair(twins map[protoreflect.FieldDescriptor]protoreflect.FieldDescriptor, record, public protoreflect.MessageDescriptor) map[protoreflect.FieldDescriptor]protoreflect.FieldDescriptor {
+func pairFields(twins map[protoreflect.FieldDescriptor]protoreflect.FieldDescriptor, record, public protoreflect.MessageDescriptor) map[protoreflect.FieldDescriptor]protoreflect.FieldDescriptor {
 	for i := range record.Fields().Len() {
 		r := record.Fields().Get(i)
 		p := public.Fields().ByName(publicName(r))
@@ -48,7 +48,7 @@ func pair(twins map[protoreflect.FieldDescriptor]protoreflect.FieldDescriptor, r
 		}
 		twins[p] = r
 		if r.Message() != nil && !r.IsMap() {
-			pair(twins, r.Message(), p.Message())
+			pairFields(twins, r.Message(), p.Message())
 		}
 	}
 	return twins
@@ -65,8 +65,8 @@ func publicName(f protoreflect.FieldDescriptor) protoreflect.Name {
 	return protoreflect.Name(strings.TrimSuffix(name, "_ms"))
 }
 
-// SpecRecord converts the spec of a request, or the part of one that an update changes. nixos
-// says that the VM to be updated runs NixOS.
+// SpecRecord converts the spec of a request, or the part of one that an update changes. nixos is
+// true if the updated VM runs NixOS.
 func SpecRecord(s *blixardv1.VMSpec, nixos bool) (*logv1.VMSpec, *logv1.Error) {
 	if s == nil {
 		return nil, nil
@@ -86,7 +86,7 @@ func SpecRecord(s *blixardv1.VMSpec, nixos bool) (*logv1.VMSpec, *logv1.Error) {
 	return out, nixosRecord(out, s)
 }
 
-// nixosRecord moves what NixOS VMs have in other places.
+// nixosRecord moves the interfaces, shares and disks of a NixOS VM into the record's Nixos message.
 func nixosRecord(out *logv1.VMSpec, s *blixardv1.VMSpec) *logv1.Error {
 	n := out.GetNixos()
 	if n == nil {
@@ -118,7 +118,7 @@ func nixosRecord(out *logv1.VMSpec, s *blixardv1.VMSpec) *logv1.Error {
 	for i, d := range s.GetNixos().GetDisks() {
 		at := fmt.Sprintf("spec.nixos.disks[%d]", i)
 		if d.SizeBytes%mib != 0 {
-			return notWhole(at+".size_bytes", d.SizeBytes)
+			return notWholeMiB(at+".size_bytes", d.SizeBytes)
 		}
 		v := &logv1.Volume{Kind: &logv1.Volume_Data{Data: &logv1.DataVolume{
 			Path: d.Path, SizeMib: d.SizeBytes / mib, ReadOnly: d.ReadOnly, MountPoint: d.MountPoint}}}
@@ -133,7 +133,7 @@ func nixosRecord(out *logv1.VMSpec, s *blixardv1.VMSpec) *logv1.Error {
 	return nil
 }
 
-func notWhole(field string, bytes uint64) *logv1.Error {
+func notWholeMiB(field string, bytes uint64) *logv1.Error {
 	return vmspec.Invalid(field, fmt.Sprintf("%d is not a multiple of 1 MiB", bytes), fmt.Sprintf("use %d", (bytes/mib+1)*mib))
 }
 
@@ -175,7 +175,7 @@ func inUnitOf(t protoreflect.FieldDescriptor, v protoreflect.Value, path string)
 	switch {
 	case strings.HasSuffix(string(t.Name()), "_mib"):
 		if v.Uint()%mib != 0 {
-			return v, notWhole(path, v.Uint())
+			return v, notWholeMiB(path, v.Uint())
 		}
 		return protoreflect.ValueOfUint64(v.Uint() / mib), nil
 	case strings.HasSuffix(string(t.Name()), "_ms"):
@@ -242,7 +242,7 @@ func PublicPath(field string) string {
 		switch {
 		case f.FullName() == "blixard.log.v1.Nixos.networks" || f.FullName() == "blixard.log.v1.Nixos.shares":
 			out = "spec." + strings.Replace(part, "networks", "interfaces", 1)
-		case m.Name() == "Volume" || m.Name() == "Network" && strings.HasSuffix(more, "mac"): // one message there
+		case m.Name() == "Volume" || m.Name() == "Network" && strings.HasSuffix(more, "mac"): // the public API has no nested message here
 		default:
 			out += "." + part
 		}

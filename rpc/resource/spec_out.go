@@ -7,8 +7,8 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
-// Lists return thousands of specs, so this direction has a function for each message. The other
-// one needs the paths of fields, and goes by their names.
+// Lists return thousands of specs, so this direction is written out for speed. The other direction
+// (spec.go) uses reflection, because its errors need the paths of fields.
 
 // Spec converts the spec of a record, without its labels.
 func Spec(s *logv1.VMSpec) *blixardv1.VMSpec {
@@ -17,12 +17,12 @@ func Spec(s *logv1.VMSpec) *blixardv1.VMSpec {
 	}
 	out := &blixardv1.VMSpec{
 		Hypervisor: blixardv1.Hypervisor(s.Hypervisor), Vcpus: s.Vcpus, MemoryBytes: s.MemoryMib * mib, Machine: blixardv1.Machine(s.Machine), Warm: s.Warm,
-		Interfaces: Each(s.Networks, networkInterface), Volumes: Each(s.Volumes, mount), Shares: Each(s.Shares, share),
+		Interfaces: Each(s.Networks, networkInterface), Volumes: Each(s.Volumes, convertMount), Shares: Each(s.Shares, convertShare),
 		Devices: Each(s.Devices, func(d *logv1.DeviceRequest) *blixardv1.DeviceRequest {
 			return &blixardv1.DeviceRequest{Kind: d.Kind, Count: d.Count}
 		}),
 		RestartPolicy: blixardv1.RestartPolicy(s.Restart), OnHostLoss: blixardv1.OnHostLoss(s.OnHostLoss), OnUpdate: blixardv1.OnUpdate(s.OnUpdate),
-		Health: health(s.Health), Require: s.Require, Priority: s.Priority, Lease: span(s.LeaseMs), StopGrace: span(s.StopGraceMs), Prebuild: s.Prebuild,
+		Health: convertHealth(s.Health), Require: s.Require, Priority: s.Priority, Lease: optionalDuration(s.LeaseMs), StopGrace: optionalDuration(s.StopGraceMs), Prebuild: s.Prebuild,
 		DeleteAfterEnd: s.DeleteAfterEnd,
 	}
 	switch src := s.Source.(type) {
@@ -38,8 +38,8 @@ func Spec(s *logv1.VMSpec) *blixardv1.VMSpec {
 		out.Source = &blixardv1.VMSpec_Process{Process: &blixardv1.Process{Argv: src.Process.Argv, Env: src.Process.Env}}
 	case *logv1.VMSpec_Nixos:
 		n := src.Nixos
-		out.Interfaces, out.Shares = append(Each(n.Networks, nixosInterface), out.Interfaces...), Each(n.Shares, share)
-		to := &blixardv1.Nixos{Disks: Each(n.Volumes, nixosDisk), Modules: Each(n.Modules, module), FlakeModules: n.FlakeModules, Init: n.Init, VsockCid: n.VsockCid}
+		out.Interfaces, out.Shares = append(Each(n.Networks, nixosInterface), out.Interfaces...), Each(n.Shares, convertShare)
+		to := &blixardv1.Nixos{Disks: Each(n.Volumes, nixosDisk), Modules: Each(n.Modules, convertModule), FlakeModules: n.FlakeModules, Init: n.Init, VsockCid: n.VsockCid}
 		if k := n.Kernel; k != nil {
 			to.Kernel = &blixardv1.Kernel{Package: k.Package, Params: k.Params}
 		}
@@ -50,9 +50,9 @@ func Spec(s *logv1.VMSpec) *blixardv1.VMSpec {
 		case *logv1.Flake_Ref:
 			to.From = &blixardv1.Flake_Ref{Ref: from.Ref}
 		case *logv1.Flake_Closure:
-			to.From = &blixardv1.Flake_Closure{Closure: ref(from.Closure)}
+			to.From = &blixardv1.Flake_Closure{Closure: imageRef(from.Closure)}
 		case *logv1.Flake_Packed:
-			to.From = &blixardv1.Flake_Packed{Packed: ref(from.Packed)}
+			to.From = &blixardv1.Flake_Packed{Packed: imageRef(from.Packed)}
 		}
 		out.Source = &blixardv1.VMSpec_Flake{Flake: to}
 	}
@@ -61,7 +61,7 @@ func Spec(s *logv1.VMSpec) *blixardv1.VMSpec {
 
 // bootImage copies scalar fields by name, so that a new option of the hypervisor needs no code here.
 func bootImage(i *logv1.Image) *blixardv1.BootImage {
-	out := &blixardv1.BootImage{Kernel: ref(i.Kernel), Initrd: ref(i.Initrd), Disks: Each(i.Disks, disk), Program: program(i.Program)}
+	out := &blixardv1.BootImage{Kernel: imageRef(i.Kernel), Initrd: imageRef(i.Initrd), Disks: Each(i.Disks, convertDisk), Program: convertProgram(i.Program)}
 	from, to := i.ProtoReflect(), out.ProtoReflect()
 	fields := to.Descriptor().Fields()
 	for n := range fields.Len() {
@@ -76,7 +76,7 @@ func bootImage(i *logv1.Image) *blixardv1.BootImage {
 	return out
 }
 
-func program(p *logv1.Program) *blixardv1.Program {
+func convertProgram(p *logv1.Program) *blixardv1.Program {
 	if p == nil {
 		return nil
 	}
@@ -91,43 +91,43 @@ func Each[T, U any](list []T, f func(T) U) (out []U) {
 	return out
 }
 
-// span returns a time in a spec; 0 is the default, and therefore unset.
-func span(ms uint32) *durationpb.Duration {
+// optionalDuration converts milliseconds, and returns nil for 0, which means the default.
+func optionalDuration(ms uint32) *durationpb.Duration {
 	if ms == 0 {
 		return nil
 	}
-	return milliseconds(ms)
+	return durationFromMs(ms)
 }
 
-func ref(a *logv1.Artifact) *blixardv1.ImageRef {
+func imageRef(a *logv1.Artifact) *blixardv1.ImageRef {
 	if a == nil {
 		return nil
 	}
 	return &blixardv1.ImageRef{Digest: a.Digest, SizeBytes: a.Size}
 }
 
-func disk(d *logv1.Disk) *blixardv1.Disk {
-	return &blixardv1.Disk{Name: d.Name, Source: ref(d.Source), SizeBytes: d.SizeMib * mib, ReadOnly: d.ReadOnly, Limit: limit(d.Limit)}
+func convertDisk(d *logv1.Disk) *blixardv1.Disk {
+	return &blixardv1.Disk{Name: d.Name, Source: imageRef(d.Source), SizeBytes: d.SizeMib * mib, ReadOnly: d.ReadOnly, Limit: convertLimit(d.Limit)}
 }
 
-func limit(l *logv1.DiskLimit) *blixardv1.DiskLimit {
+func convertLimit(l *logv1.DiskLimit) *blixardv1.DiskLimit {
 	if l == nil {
 		return nil
 	}
 	return &blixardv1.DiskLimit{BytesPerSecond: l.BytesPerSecond, OpsPerSecond: l.OpsPerSecond}
 }
 
-func mount(m *logv1.VolumeMount) *blixardv1.VolumeMount {
-	return &blixardv1.VolumeMount{Volume: m.Volume, ReadOnly: m.ReadOnly, Disk: m.Disk, Limit: limit(m.Limit), MountPoint: m.MountPoint}
+func convertMount(m *logv1.VolumeMount) *blixardv1.VolumeMount {
+	return &blixardv1.VolumeMount{Volume: m.Volume, ReadOnly: m.ReadOnly, Disk: m.Disk, Limit: convertLimit(m.Limit), MountPoint: m.MountPoint}
 }
 
-func share(s *logv1.Share) *blixardv1.Share {
+func convertShare(s *logv1.Share) *blixardv1.Share {
 	return &blixardv1.Share{Tag: s.Tag, Source: s.Source, MountPoint: s.MountPoint, ReadOnly: s.ReadOnly}
 }
 
 func networkInterface(n *logv1.Interface) *blixardv1.Interface {
 	out := &blixardv1.Interface{
-		Address: n.Address, Mac: n.Mac, Receive: bandwidth(n.Receive), Send: bandwidth(n.Send),
+		Address: n.Address, Mac: n.Mac, Receive: convertBandwidth(n.Receive), Send: convertBandwidth(n.Send),
 		Ports: Each(n.Ports, portForward),
 	}
 	switch k := n.Kind.(type) {
@@ -153,7 +153,7 @@ func microvmConfig(c *logv1.MicrovmConfig) *blixardv1.MicrovmConfig {
 	}
 }
 
-func bandwidth(b *logv1.Bandwidth) *blixardv1.Bandwidth {
+func convertBandwidth(b *logv1.Bandwidth) *blixardv1.Bandwidth {
 	if b == nil {
 		return nil
 	}
@@ -174,24 +174,24 @@ func nixosDisk(v *logv1.Volume) *blixardv1.NixosDisk {
 	return &blixardv1.NixosDisk{MountPoint: "/", SizeBytes: v.GetRoot().GetSizeMib() * mib}
 }
 
-func module(m *logv1.NixosModule) *blixardv1.NixosModule {
+func convertModule(m *logv1.NixosModule) *blixardv1.NixosModule {
 	switch src := m.Source.(type) {
 	case *logv1.NixosModule_Inline:
 		return &blixardv1.NixosModule{Source: &blixardv1.NixosModule_Inline{Inline: src.Inline}}
 	case *logv1.NixosModule_File:
-		return &blixardv1.NixosModule{Source: &blixardv1.NixosModule_File{File: ref(src.File)}}
+		return &blixardv1.NixosModule{Source: &blixardv1.NixosModule_File{File: imageRef(src.File)}}
 	case *logv1.NixosModule_FlakePart:
 		return &blixardv1.NixosModule{Source: &blixardv1.NixosModule_FlakePart{FlakePart: src.FlakePart}}
 	}
 	return &blixardv1.NixosModule{}
 }
 
-func health(h *logv1.Health) *blixardv1.Health {
+func convertHealth(h *logv1.Health) *blixardv1.Health {
 	if h == nil {
 		return nil
 	}
 	out := &blixardv1.Health{
-		StartPeriod: span(h.StartPeriodMs), Interval: span(h.IntervalMs), Timeout: span(h.TimeoutMs),
+		StartPeriod: optionalDuration(h.StartPeriodMs), Interval: optionalDuration(h.IntervalMs), Timeout: optionalDuration(h.TimeoutMs),
 		HealthyThreshold: h.HealthyThreshold, UnhealthyThreshold: h.UnhealthyThreshold,
 	}
 	switch p := h.Probe.(type) {

@@ -14,8 +14,8 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
-// fill sets all fields of a message, and the field of each oneof that choose returns.
-func fill(m protoreflect.Message, choose func(protoreflect.OneofDescriptor) protoreflect.FieldDescriptor) {
+// fillMessage sets all fields of a message, and the field of each oneof that choose returns.
+func fillMessage(m protoreflect.Message, choose func(protoreflect.OneofDescriptor) protoreflect.FieldDescriptor) {
 	scalar := func(f protoreflect.FieldDescriptor) protoreflect.Value {
 		switch f.Kind() {
 		case protoreflect.BoolKind:
@@ -38,22 +38,22 @@ func fill(m protoreflect.Message, choose func(protoreflect.OneofDescriptor) prot
 		case f.IsMap():
 			m.Mutable(f).Map().Set(protoreflect.ValueOfString("key").MapKey(), protoreflect.ValueOfString("value"))
 		case f.IsList() && f.Message() != nil:
-			fill(m.Mutable(f).List().AppendMutable().Message(), choose)
+			fillMessage(m.Mutable(f).List().AppendMutable().Message(), choose)
 		case f.IsList():
 			m.Mutable(f).List().Append(scalar(f))
 		case f.Message() != nil:
-			fill(m.Mutable(f).Message(), choose)
+			fillMessage(m.Mutable(f).Message(), choose)
 		default:
 			m.Set(f, scalar(f))
 		}
 	}
 }
 
-// Each field of a spec in the state has a place in the public API, and returns from there.
+// Each field of a stored spec survives a round trip through the public API.
 func TestSpecsAreConvertedWhole(t *testing.T) {
 	for n := range 5 { // the most fields of a oneof
 		spec := &logv1.VMSpec{}
-		fill(spec.ProtoReflect(), func(o protoreflect.OneofDescriptor) protoreflect.FieldDescriptor {
+		fillMessage(spec.ProtoReflect(), func(o protoreflect.OneofDescriptor) protoreflect.FieldDescriptor {
 			return o.Fields().Get(n % o.Fields().Len())
 		})
 		spec.Labels = nil // they are beside the spec
@@ -126,7 +126,7 @@ func TestRecordPaths(t *testing.T) {
 	}
 }
 
-func TestSpecsThatHaveNoRecord(t *testing.T) {
+func TestSpecRecordRejectsUnconvertibleSpecs(t *testing.T) {
 	nixos := &blixardv1.VMSpec_Nixos{Nixos: &blixardv1.Nixos{}}
 	for _, test := range []struct {
 		spec  *blixardv1.VMSpec

@@ -24,11 +24,11 @@ func VM(vm *logv1.VM, nodeName func(id uint64) string) *blixardv1.VM {
 		Name: vm.Name, Uid: vm.Uid, Labels: vm.GetTags().GetLabels(), Annotations: vm.GetTags().GetAnnotations(),
 		Revision: vm.Revision, CreateTime: vm.CreateTime,
 		Spec: Spec(cluster.WrittenSpec(vm)), EffectiveSpec: Spec(vm.Spec), Generation: vm.SpecGeneration,
-		DesiredState: desired(vm), Status: vmStatus(vm, nodeName), PauseRevision: vm.PauseRevision,
+		DesiredState: desiredState(vm), Status: vmStatus(vm, nodeName), PauseRevision: vm.PauseRevision,
 	}
 }
 
-func desired(vm *logv1.VM) blixardv1.DesiredState {
+func desiredState(vm *logv1.VM) blixardv1.DesiredState {
 	switch {
 	case vm.Deleting:
 		return blixardv1.DesiredState_DESIRED_STATE_DELETED
@@ -44,12 +44,12 @@ func vmStatus(vm *logv1.VM, nodeName func(uint64) string) *blixardv1.VMStatus {
 	st, p := vm.GetStatus(), vm.GetPlacement()
 	out := &blixardv1.VMStatus{
 		Phase: blixardv1.VMPhase(st.GetPhase()), Reason: st.GetReason(), Message: text.Sentence(st.GetMessage()), ChangeTime: st.GetChangeTime(),
-		ObservedRevision: observed(vm), Node: p.GetNode(), Hypervisor: blixardv1.Hypervisor(p.GetHypervisor()),
+		ObservedRevision: observedRevision(vm), Node: p.GetNode(), Hypervisor: blixardv1.Hypervisor(p.GetHypervisor()),
 		Generation: st.GetSpecGeneration(), StartCount: st.GetAttempt(), FailureCount: st.GetFailures(),
 		Health: blixardv1.HealthState(st.GetHealth()), HealthMessage: st.GetHealthMessage(),
-		Migration: migration(vm.Migration), Build: build(vm.Runner, st.GetBuiltGeneration(), nodeName),
+		Migration: convertMigration(vm.Migration), Build: convertBuild(vm.Runner, st.GetBuiltGeneration(), nodeName),
 		ReadyGeneration: max(st.GetBuiltGeneration(), st.GetSpecGeneration()), RestartPending: restartPending(vm), Warm: st.GetWarm(), MemoryMessage: cluster.Memory(vm),
-		Resizing: resizing(vm), RestoreSnapshot: vm.GetRestore().GetName(),
+		Resizing: isResizing(vm), RestoreSnapshot: vm.GetRestore().GetName(),
 	}
 	if list := vm.PreparedNodes; len(list) > 0 {
 		if out.Build == nil {
@@ -77,10 +77,10 @@ func vmStatus(vm *logv1.VM, nodeName func(uint64) string) *blixardv1.VMStatus {
 	if ended && st.GetAttempt() > 0 {
 		out.ExitCode = proto.Int32(st.ExitCode)
 	}
-	if out.Phase == blixardv1.VMPhase_VM_PHASE_FAILED && succeeded(st.GetReason(), st.GetExitCode()) {
+	if out.Phase == blixardv1.VMPhase_VM_PHASE_FAILED && exitedCleanly(st.GetReason(), st.GetExitCode()) {
 		out.Phase = blixardv1.VMPhase_VM_PHASE_PENDING // it is started again
 	}
-	if f := st.GetLastFailure(); f != nil && !succeeded(f.Reason, f.ExitCode) {
+	if f := st.GetLastFailure(); f != nil && !exitedCleanly(f.Reason, f.ExitCode) {
 		out.LastFailure = &blixardv1.VMFailure{Start: f.Attempt, Reason: f.Reason, Message: f.Message, ExitCode: proto.Int32(f.ExitCode), Time: f.Time}
 	}
 	for i, a := range vm.Attachments {
@@ -94,20 +94,20 @@ func vmStatus(vm *logv1.VM, nodeName func(uint64) string) *blixardv1.VMStatus {
 	for _, d := range vm.Disks {
 		out.Disks = append(out.Disks, &blixardv1.VMDisk{Name: d.Name, Uid: d.Uid, Node: d.Node, Created: d.Made, Missing: d.Missing})
 	}
-	out.Devices = devices(p.GetDevices())
+	out.Devices = convertDevices(p.GetDevices())
 	return out
 }
 
-// resizing reports whether the host is changing the memory of a running guest to that of its spec, and
+// isResizing reports whether the host is changing the memory of a running guest to that of its spec, and
 // has not failed to do so.
-func resizing(vm *logv1.VM) bool {
+func isResizing(vm *logv1.VM) bool {
 	st := vm.GetStatus()
 	boot := st.GetBootedMemoryMib()
 	return boot != 0 && vm.Run && !vm.Paused && st.GetMemoryMessage() == "" && st.GetMemoryMib() != min(vm.GetSpec().GetMemoryMib(), boot)
 }
 
-// succeeded reports whether an end was that of a program that has done its work.
-func succeeded(reason string, exitCode int32) bool { return reason == "Exited" && exitCode == 0 }
+// exitedCleanly reports whether a VM's program exited with code 0.
+func exitedCleanly(reason string, exitCode int32) bool { return reason == "Exited" && exitCode == 0 }
 
 // restartPending reports whether a VM has yet to restart with its newest spec. RestartWhenBuilt stays
 // set after the restart.
@@ -115,18 +115,18 @@ func restartPending(vm *logv1.VM) bool {
 	return vm.RestartWhenBuilt && vm.Run && vm.GetStatus().GetSpecGeneration() < vm.SpecGeneration
 }
 
-// acknowledged returns a revision whose changes the host of a VM has received.
-func acknowledged(vm *logv1.VM) uint64 {
+// acknowledgedRevision returns a revision whose changes the host of a VM has received.
+func acknowledgedRevision(vm *logv1.VM) uint64 {
 	if seen := vm.GetStatus().GetAssignmentRevision(); vm.Placement != nil && seen < vm.AssignmentRevision {
 		return seen
 	}
 	return vm.Revision
 }
 
-// observed returns a revision whose changes the status of a VM reflects.
-func observed(vm *logv1.VM) uint64 {
+// observedRevision returns a revision whose changes the status of a VM reflects.
+func observedRevision(vm *logv1.VM) uint64 {
 	st, p := vm.GetStatus(), vm.GetPlacement()
-	revision := acknowledged(vm)
+	revision := acknowledgedRevision(vm)
 	if m := vm.RestartMark; m != nil && vm.Run && p.GetIncarnation().GetIndex() == m.Incarnation && st.GetAttempt() <= m.Attempt {
 		revision = min(revision, m.Revision-1) // the VM has not been restarted yet
 	}
@@ -136,7 +136,7 @@ func observed(vm *logv1.VM) uint64 {
 	return revision
 }
 
-func migration(m *logv1.Migration) *blixardv1.VMMigration {
+func convertMigration(m *logv1.Migration) *blixardv1.VMMigration {
 	if m == nil {
 		return nil
 	}
@@ -145,16 +145,16 @@ func migration(m *logv1.Migration) *blixardv1.VMMigration {
 		StartTime: m.StartTime, EndTime: m.EndTime, SentBytes: m.GetProgress().GetSentBytes(), RemainingBytes: m.GetProgress().GetLeftBytes(),
 	}
 	if m.DowntimeMs != 0 {
-		out.Downtime = milliseconds(m.DowntimeMs)
+		out.Downtime = durationFromMs(m.DowntimeMs)
 	}
 	return out
 }
 
-func milliseconds(n uint32) *durationpb.Duration {
+func durationFromMs(n uint32) *durationpb.Duration {
 	return durationpb.New(time.Duration(n) * time.Millisecond)
 }
 
-func build(r *logv1.Runner, generation uint32, nodeName func(uint64) string) *blixardv1.VMBuild {
+func convertBuild(r *logv1.Runner, generation uint32, nodeName func(uint64) string) *blixardv1.VMBuild {
 	if r == nil {
 		return nil
 	}
@@ -171,7 +171,7 @@ func packages(r *logv1.Runner) []string {
 	return strings.FieldsFunc(r.GetPackages(), func(c rune) bool { return c == '\n' })
 }
 
-func devices(list []*logv1.Device) (out []*blixardv1.VMDevice) {
+func convertDevices(list []*logv1.Device) (out []*blixardv1.VMDevice) {
 	for _, d := range list {
 		out = append(out, &blixardv1.VMDevice{Kind: d.Kind, Address: d.Address})
 	}
@@ -183,7 +183,7 @@ func Generations(vm *logv1.VM, history []*logv1.Generation, nodeName func(uint64
 	newest := &logv1.Generation{SpecGeneration: vm.SpecGeneration, Spec: vm.Spec, WrittenSpec: vm.WrittenSpec, Runner: vm.Runner}
 	for _, g := range slices.Backward(append(slices.Clone(history), newest)) {
 		out := &blixardv1.VMGeneration{
-			Generation: g.SpecGeneration, Spec: Spec(cmp.Or(g.WrittenSpec, g.Spec)), ReplaceTime: g.CreateTime, Build: build(g.Runner, g.SpecGeneration, nodeName),
+			Generation: g.SpecGeneration, Spec: Spec(cmp.Or(g.WrittenSpec, g.Spec)), ReplaceTime: g.CreateTime, Build: convertBuild(g.Runner, g.SpecGeneration, nodeName),
 			Packages: packages(g.Runner),
 		}
 		if g.SpecGeneration == vm.GetStatus().GetSpecGeneration() { // all of them could exceed the size limit of gRPC

@@ -23,7 +23,7 @@ const (
 // ErrInUse reports that another daemon serves the socket.
 var ErrInUse = errors.New("another daemon serves this socket")
 
-// Config says how to listen.
+// Config holds the options of Listen.
 type Config struct {
 	// Dir is the directory of the socket.
 	Dir string
@@ -63,7 +63,7 @@ func Listen(cfg Config) (*Listener, error) {
 		l.lock.Close()
 		return nil, fmt.Errorf("%s: %w", l.path, ErrInUse)
 	}
-	if err := l.listen(); err != nil {
+	if err := l.bindSocket(); err != nil {
 		l.lock.Close()
 		return nil, err
 	}
@@ -83,8 +83,9 @@ func CheckDir(dir string) error {
 	return nil
 }
 
-// listen gives the socket its name last: before that, its mode might admit others.
-func (l *Listener) listen() error {
+// bindSocket creates the socket under a temporary name, and renames it after its permissions are
+// set.
+func (l *Listener) bindSocket() error {
 	temporary := l.path + ".new"
 	if err := os.Remove(temporary); err != nil && !errors.Is(err, os.ErrNotExist) {
 		return err
@@ -94,7 +95,7 @@ func (l *Listener) listen() error {
 		return err
 	}
 	l.SetUnlinkOnClose(false)
-	if err = l.admit(temporary); err == nil {
+	if err = l.setPermissions(temporary); err == nil {
 		err = os.Rename(temporary, l.path)
 	}
 	if err != nil {
@@ -104,8 +105,8 @@ func (l *Listener) listen() error {
 	return err
 }
 
-// admit sets who may connect.
-func (l *Listener) admit(socket string) error {
+// setPermissions restricts the socket to the daemon's user and, if possible, the configured group.
+func (l *Listener) setPermissions(socket string) error {
 	if l.cfg.Group == "" {
 		return os.Chmod(socket, 0o600)
 	}
@@ -139,7 +140,7 @@ func (l *Listener) Accept() (net.Conn, error) {
 		if err != nil {
 			return nil, err
 		}
-		peer, err := l.check(c)
+		peer, err := l.checkPeer(c)
 		if err == nil {
 			return &Conn{c, peer}, nil
 		}

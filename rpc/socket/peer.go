@@ -18,7 +18,7 @@ type Peer struct {
 // PeerOf returns the process at the other end of a Unix socket.
 func PeerOf(c syscall.Conn) (Peer, error) {
 	var cred *unix.Ucred
-	err := control(c, func(fd int) (err error) {
+	err := withFD(c, func(fd int) (err error) {
 		cred, err = unix.GetsockoptUcred(fd, unix.SOL_SOCKET, unix.SO_PEERCRED)
 		return err
 	})
@@ -28,7 +28,7 @@ func PeerOf(c syscall.Conn) (Peer, error) {
 	return Peer{PID: int(cred.Pid), UID: cred.Uid}, nil
 }
 
-func control(c syscall.Conn, do func(fd int) error) error {
+func withFD(c syscall.Conn, do func(fd int) error) error {
 	raw, err := c.SyscallConn()
 	if err != nil {
 		return err
@@ -37,8 +37,8 @@ func control(c syscall.Conn, do func(fd int) error) error {
 	return errors.Join(raw.Control(func(fd uintptr) { failed = do(int(fd)) }), failed)
 }
 
-// check returns the peer, and why it may not connect.
-func (l *Listener) check(c *net.UnixConn) (Peer, error) {
+// checkPeer returns the peer, and why it may not connect.
+func (l *Listener) checkPeer(c *net.UnixConn) (Peer, error) {
 	peer, err := PeerOf(c)
 	if err != nil || l.cfg.Refuse == nil {
 		return peer, err
@@ -49,14 +49,14 @@ func (l *Listener) check(c *net.UnixConn) (Peer, error) {
 	if err := l.cfg.Refuse(peer); err != nil {
 		return peer, err
 	}
-	return peer, stillThere(c)
+	return peer, checkPeerRunning(c)
 }
 
-// stillThere fails if the process that has connected has ended: Refuse may have looked at another
+// checkPeerRunning fails if the process that has connected has ended: Refuse may have looked at another
 // process with the same PID.
-func stillThere(c *net.UnixConn) error {
+func checkPeerRunning(c *net.UnixConn) error {
 	var pidfd int
-	err := control(c, func(fd int) (err error) {
+	err := withFD(c, func(fd int) (err error) {
 		pidfd, err = unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_PEERPIDFD)
 		return err
 	})

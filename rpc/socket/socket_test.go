@@ -12,7 +12,7 @@ import (
 	"testing"
 )
 
-func listen(t *testing.T, c Config) *Listener {
+func mustListen(t *testing.T, c Config) *Listener {
 	t.Helper()
 	c.Log = slog.New(slog.DiscardHandler)
 	l, err := Listen(c)
@@ -23,8 +23,8 @@ func listen(t *testing.T, c Config) *Listener {
 	return l
 }
 
-// greet answers every connection with one line.
-func greet(l net.Listener) {
+// serveGreeting answers every connection with one line.
+func serveGreeting(l net.Listener) {
 	for {
 		c, err := l.Accept()
 		if err != nil {
@@ -35,7 +35,7 @@ func greet(l net.Listener) {
 	}
 }
 
-func said(t *testing.T, path string) string {
+func readGreeting(t *testing.T, path string) string {
 	t.Helper()
 	c, err := net.Dial("unix", path)
 	if err != nil {
@@ -49,24 +49,24 @@ func said(t *testing.T, path string) string {
 func TestRefusedProcessIsNotServed(t *testing.T) {
 	var asked Peer
 	refuse := errors.New("not this one")
-	l := listen(t, Config{Dir: t.TempDir(), Refuse: func(p Peer) error { asked = p; return refuse }})
+	l := mustListen(t, Config{Dir: t.TempDir(), Refuse: func(p Peer) error { asked = p; return refuse }})
 	path := l.Addr().String()
-	go greet(l)
-	if line := said(t, path); line != "" {
+	go serveGreeting(l)
+	if line := readGreeting(t, path); line != "" {
 		t.Errorf("a refused process read %q", line)
 	}
 	if asked.PID != os.Getpid() || asked.UID != uint32(os.Getuid()) {
 		t.Errorf("asked about %+v, want this process", asked)
 	}
 	refuse = nil
-	if line := said(t, path); line != "hello\n" {
+	if line := readGreeting(t, path); line != "hello\n" {
 		t.Errorf("an admitted process read %q", line)
 	}
 }
 
 func TestSocketHasOneDaemon(t *testing.T) {
 	dir := t.TempDir()
-	l := listen(t, Config{Dir: dir})
+	l := mustListen(t, Config{Dir: dir})
 	if _, err := Listen(Config{Dir: dir}); !errors.Is(err, ErrInUse) {
 		t.Errorf("a second daemon got %v", err)
 	}
@@ -83,14 +83,14 @@ func TestSocketHasOneDaemon(t *testing.T) {
 	}
 	left.SetUnlinkOnClose(false)
 	left.Close()
-	l = listen(t, Config{Dir: dir})
-	go greet(l)
-	if line := said(t, l.Addr().String()); line != "hello\n" {
+	l = mustListen(t, Config{Dir: dir})
+	go serveGreeting(l)
+	if line := readGreeting(t, l.Addr().String()); line != "hello\n" {
 		t.Errorf("read %q", line)
 	}
 }
 
-func TestDirectoryOfAnotherUser(t *testing.T) {
+func TestListenRejectsDirectoryOfAnotherUser(t *testing.T) {
 	if os.Getuid() != 0 {
 		t.Skip("only root can give a directory away")
 	}
@@ -119,7 +119,7 @@ func TestSocketModes(t *testing.T) {
 		if err := os.Mkdir(dir, 0o700); err != nil {
 			t.Fatal(err)
 		}
-		l := listen(t, Config{Dir: dir, Group: group})
+		l := mustListen(t, Config{Dir: dir, Group: group})
 		st, err := os.Stat(l.Addr().String())
 		if err != nil {
 			t.Fatal(err)

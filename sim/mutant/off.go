@@ -2,13 +2,13 @@
 
 package mutant
 
-// Built says whether this program carries planted bugs at all.
+// Built reports whether this program contains planted bugs.
 const Built = false
 
-// On says whether a bug is planted: never, in this build.
+// On reports whether a bug is planted, which is never the case in this build.
 func On(string) bool { return false }
 
-// Plant plants a bug by its name, in place of the one before; "" is none.
+// Plant panics unless name is empty, because this build has no planted bugs.
 func Plant(name string) {
 	if name != "" {
 		panic("mutant: this program carries no planted bugs, and so not " + name + ": build it with -tags mutants")

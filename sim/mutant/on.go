@@ -2,13 +2,13 @@
 
 package mutant
 
-// Built says whether this program carries planted bugs at all.
+// Built reports whether this program contains planted bugs.
 const Built = true
 
 var planted string
 
-// On says whether a bug is planted.
+// On reports whether a bug is planted.
 func On(name string) bool { return planted == name }
 
-// Plant plants a bug by its name, in place of the one before; "" is none.
+// Plant activates the named bug instead of the previous one. An empty name deactivates it.
 func Plant(name string) { planted = name }

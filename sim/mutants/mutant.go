@@ -10,32 +10,32 @@ import (
 // Mutant is one planted bug.
 type Mutant struct {
 	Name string
-	// What is wrong, in one clause: "the kernel's timer does not ring".
+	// The bug in one clause, such as "the kernel's timer does not ring".
 	What string
-	// Caught names the promises that may catch it, the best first: what a
-	// failure says after BROKEN.
+	// Caught lists the promises that count as catching the bug, the best first. A report prints the
+	// promise after BROKEN.
 	Caught []string
-	// Story finds it; nil: seeds do.
+	// Story triggers the bug. If it is nil, random seeds are used.
 	Story func(*sim.Story)
 	// Config of the story's world.
 	Config sim.Config
-	// Harder changes a seed's world so that what the bug needs happens often.
+	// Harder changes a seed's Config so that the bug triggers more often.
 	Harder func(*sim.Config)
-	// Twice: seeds are run two times, since one run alone shows nothing.
+	// Twice runs each seed twice, for bugs in determinism.
 	Twice bool
-	// Few: it is among the few that every CI run plants.
+	// Few marks the bugs that every CI run plants.
 	Few bool
 }
 
-// Find is what became of the search for one.
+// Find is the result of the search for one bug.
 type Find struct {
 	Name string
 	// By is the promise that was broken; empty: none was.
 	By   string
 	Text string
-	// OK: By is one of those that the table names.
+	// OK reports whether By is in Mutant.Caught.
 	OK        bool
-	Seeds     int    // that it took; 0: a story
+	Seeds     int    // how many were run; 0 for a story
 	Seed      uint64 // the last of them
 	Simulated time.Duration
 	Wall      time.Duration
@@ -50,25 +50,25 @@ func Lookup(name string) (Mutant, bool) {
 	return All[i], true
 }
 
-// Seeds is the same bug, looked for as a soak does: in seeds alone.
+// Seeds returns m without its story and Harder, so that it is searched as in a soak.
 func (m Mutant) Seeds() Mutant {
 	m.Story, m.Config, m.Harder = nil, sim.Config{}, nil
 	return m
 }
 
-// World is the seed in which a bug is looked for, with it or without.
+// World returns the Config of a seed, with or without the bug.
 func (m Mutant) World(seed uint64, planted bool) sim.Config {
 	cfg := sim.Swarm(seed)
 	if m.Harder != nil {
 		m.Harder(&cfg)
 	}
 	if planted {
-		cfg.Mutant, cfg.UntilEvent = m.Name, mostEvents
+		cfg.Mutant, cfg.UntilEvent = m.Name, maxEvents
 	}
 	return cfg
 }
 
-// Tell tells the story, with the bug or without.
+// Tell runs the story, with or without the bug.
 func (m Mutant) Tell(planted bool) sim.Result {
 	cfg := m.Config
 	if planted {
@@ -77,9 +77,9 @@ func (m Mutant) Tell(planted bool) sim.Result {
 	return sim.Tell(cfg, m.Story)
 }
 
-// mostEvents ends a seed in which a bug has made a storm of messages that no judge
-// sees: several times what the longest seed has without it.
-const mostEvents = 1_000_000
+// maxEvents stops a run in which a bug causes an undetected message storm. The longest normal seed
+// has several times fewer events.
+const maxEvents = 1_000_000
 
 // Search looks for a bug in its story, or in at most so many seeds from first on.
 func (m Mutant) Search(first uint64, seeds int) Find {
@@ -92,7 +92,7 @@ func (m Mutant) Search(first uint64, seeds int) Find {
 		}
 		f.By, f.Text = r.Failure.Promise, r.Failure.Text
 		f.OK = slices.Contains(m.Caught, f.By)
-		return f.OK // what another judge saw may be of the bug, too: go on
+		return f.OK // after another judge's failure, keep searching
 	}
 	if m.Story != nil {
 		take(m.Tell(true))

@@ -20,9 +20,8 @@ import (
 	"github.com/blixard/blixard/sim/mutant"
 )
 
-// A story without its bug, and a harder world without it, keep every promise:
-// what they find with the bug is the bug.
-func TestNoBugNoFailure(t *testing.T) {
+// Each story and harder world passes without its bug, so a failure with the bug is caused by it.
+func TestStoriesPassWithoutTheirBugs(t *testing.T) {
 	for _, m := range All {
 		t.Run(m.Name, func(t *testing.T) {
 			var r sim.Result
@@ -39,7 +38,8 @@ func TestNoBugNoFailure(t *testing.T) {
 	}
 }
 
-// With the tag: the few that CI plants are found by what is named for them.
+// The bugs that CI plants are caught by their listed promises. This test needs the build tag
+// mutants.
 func TestFewAreFound(t *testing.T) {
 	if !mutant.Built {
 		t.Skip("this build carries no planted bugs; scripts/mutants makes one that does")
@@ -54,7 +54,7 @@ func TestFewAreFound(t *testing.T) {
 }
 
 // Every name that the code asks for is in the table, and the other way round.
-func TestTableNamesWhatIsPlanted(t *testing.T) {
+func TestTableMatchesPlantedBugs(t *testing.T) {
 	asked := map[string]bool{}
 	err := filepath.WalkDir("../..", func(path string, d fs.DirEntry, err error) error {
 		if err != nil || !strings.HasSuffix(path, ".go") || strings.HasSuffix(path, "_test.go") {
@@ -128,7 +128,7 @@ func TestTableNamesWhatIsPlanted(t *testing.T) {
 }
 
 // The programs of production carry none of the bugs: not even their names.
-func TestProductionCarriesNone(t *testing.T) {
+func TestProductionHasNoPlantedBugs(t *testing.T) {
 	if testing.Short() {
 		t.Skip("builds programs")
 	}
@@ -158,7 +158,7 @@ func TestProductionCarriesNone(t *testing.T) {
 			t.Errorf("%s carries %v", name, names)
 		}
 	}
-	// And this is how one that carries them looks.
+	// Control: the search does find the names in a program with the bugs.
 	if names := found(build("blixard-sim", "-tags", "mutants")); len(names) != len(All) {
 		t.Errorf("a program with all of them seems to carry only %v", names)
 	}

@@ -9,31 +9,30 @@ import (
 	"github.com/blixard/blixard/sim"
 )
 
-// A frozen machine outlives its lease.
+// A host's daemon and shims are paused for longer than its lease.
 func frozenHost(s *sim.Story) {
 	s.Order(sim.Create, "a", sim.ReplaceVM())
-	_, host := s.Runs("a")
+	_, host := s.AwaitRunning("a")
 	s.Strike(sim.Freeze{Node: host.N(), For: 2 * time.Minute})
 	s.Pass(2 * time.Minute)
 }
 
 var quickRenewal = sim.Config{Settings: &logv1.Settings{RenewMs: 1000, DriftPpm: 1000}}
 
-// A host cannot be heard, and what was said to it long ago comes late.
+// A host's messages are lost, while old Grants reach it late.
 func lateGrant(s *sim.Story) {
 	for _, name := range []string{"a", "b", "c"} {
 		s.Order(sim.Create, name, sim.ReplaceVM())
 	}
-	s.Runs("c")
+	s.AwaitRunning("c")
 	host := s.Another(s.Leader())
-	hold(s, host, 13*time.Second)
+	delayIncoming(s, host, 13*time.Second)
 	s.Pass(1200 * time.Millisecond)
-	mute(s, host, 2*time.Minute)
+	dropOutgoing(s, host, 2*time.Minute)
 	s.Pass(2 * time.Minute)
 }
 
-// hold keeps back what is said to a machine.
-func hold(s *sim.Story, m *sim.Machine, d time.Duration) {
+func delayIncoming(s *sim.Story, m *sim.Machine, d time.Duration) {
 	for _, o := range s.Machines() {
 		if o != m {
 			s.Strike(sim.Clog{From: o.N(), To: m.N(), For: d})
@@ -41,8 +40,7 @@ func hold(s *sim.Story, m *sim.Machine, d time.Duration) {
 	}
 }
 
-// holdBack keeps back what a machine says.
-func holdBack(s *sim.Story, m *sim.Machine, d time.Duration) {
+func delayOutgoing(s *sim.Story, m *sim.Machine, d time.Duration) {
 	for _, o := range s.Machines() {
 		if o != m {
 			s.Strike(sim.Clog{From: m.N(), To: o.N(), For: d})
@@ -50,8 +48,7 @@ func holdBack(s *sim.Story, m *sim.Machine, d time.Duration) {
 	}
 }
 
-// mute loses what a machine says.
-func mute(s *sim.Story, m *sim.Machine, d time.Duration) {
+func dropOutgoing(s *sim.Story, m *sim.Machine, d time.Duration) {
 	for _, o := range s.Machines() {
 		if o != m {
 			s.Strike(sim.OneWay{From: m.N(), To: o.N(), For: d})
@@ -59,14 +56,14 @@ func mute(s *sim.Story, m *sim.Machine, d time.Duration) {
 	}
 }
 
-// cut loses everything between two machines.
-func cut(s *sim.Story, a, b *sim.Machine, d time.Duration) {
+// cutLink drops all messages between two machines.
+func cutLink(s *sim.Story, a, b *sim.Machine, d time.Duration) {
 	s.Strike(sim.OneWay{From: a.N(), To: b.N(), For: d})
 	s.Strike(sim.OneWay{From: b.N(), To: a.N(), For: d})
 }
 
-// A server votes, dies, and votes again in the same term: for the old leader,
-// which has not heard of that term. Who asks first when it is back is chance.
+// A server votes, crashes, and is asked again in the same term, by the partitioned old leader. The
+// order of the requests is random, so the story repeats.
 func votesTwice(s *sim.Story) {
 	for range 12 {
 		old := s.Leader()
@@ -74,27 +71,27 @@ func votesTwice(s *sim.Story) {
 		s.Until("another leader", 10*time.Second, func() bool { l := s.Leader(); return l != nil && l != old })
 		elected := s.Leader()
 		voter := s.Another(old, elected)
-		cut(s, old, elected, 20*time.Second)
-		cut(s, voter, elected, 20*time.Second)
-		// Before the new leader's first entry is there. Back when the old one is.
+		cutLink(s, old, elected, 20*time.Second)
+		cutLink(s, voter, elected, 20*time.Second)
+		// Crash before the new leader's first entry arrives, and return together with the old leader.
 		s.Strike(sim.Crash{Node: voter.N(), After: 6 * time.Second})
 		s.Pass(22 * time.Second)
 		s.Until("a leader", 20*time.Second, func() bool { return s.Leader() != nil })
 	}
 }
 
-// Nothing of ours moves on a machine, and its wall clock goes back by an hour.
+// A host's daemon and shims are paused, and its wall clock jumps back by an hour.
 func wallClockBack(s *sim.Story) {
 	s.Order(sim.Create, "a", sim.ReplaceVM())
-	_, host := s.Runs("a")
+	_, host := s.AwaitRunning("a")
 	s.Strike(sim.Freeze{Node: host.N(), For: 2 * time.Minute})
 	s.Pass(2 * time.Second)
 	s.Strike(sim.WallJump{Node: host.N(), By: -time.Hour})
 	s.Pass(2 * time.Minute)
 }
 
-// A leader is stopped and cut off, another one is elected and answers. Then the
-// old one goes on, with questions that came meanwhile.
+// A leader is paused and partitioned while a new one accepts writes. The old leader then resumes,
+// with queued reads.
 func oldLeaderReads(s *sim.Story) {
 	s.Order(sim.Create, "a", sim.ReplaceVM())
 	old := s.Leader()
@@ -104,7 +101,7 @@ func oldLeaderReads(s *sim.Story) {
 	s.Until("another leader", 6*time.Second, func() bool { l := s.Leader(); return l != nil && l != old })
 	s.Order(sim.Delete, "a", nil)
 	s.Order(sim.Create, "b", sim.ReplaceVM())
-	s.Pass(goesOn - s.Now() - 2*time.Second) // who asks sooner has given up by then
+	s.Pass(goesOn - s.Now() - 2*time.Second) // earlier reads would time out before the resume
 	for range 8 {
 		s.Ask(sim.Get, "a", nil)
 		s.Ask(sim.Get, "b", nil)
@@ -114,8 +111,8 @@ func oldLeaderReads(s *sim.Story) {
 	s.Rest()
 }
 
-// A server that votes alone answers, dies, and is asked again in its next life.
-func aloneAgain(s *sim.Story) {
+// A single server acknowledges a write, crashes, and gets a read right after its restart.
+func singleServerRestarts(s *sim.Story) {
 	alone := s.Machines()[0]
 	for i := range 10 {
 		s.Order(sim.Create, fmt.Sprintf("vm%d", i), sim.ReplaceVM())
@@ -131,9 +128,9 @@ func aloneAgain(s *sim.Story) {
 
 var aSpareServer = sim.Config{Spares: 2, Settings: &logv1.Settings{LongLeaseMs: 20_000}}
 
-// While a server is off another one joins and leads, and is the first that it
-// hears when it is back.
-func strangerLeads(s *sim.Story) {
+// While a server is off, a new one joins and becomes leader. On its return, the server reaches only
+// that unknown leader.
+func unknownLeader(s *sim.Story) {
 	s.Strike(sim.PowerLoss{Node: 1, For: 40 * time.Second})
 	s.Strike(sim.Join{Node: 5})
 	stranger := s.Machines()[4]
@@ -151,23 +148,23 @@ func strangerLeads(s *sim.Story) {
 	}
 	s.Order(sim.Create, "a", sim.ReplaceVM())
 	back := s.Machines()[0]
-	cut(s, back, s.Machines()[1], time.Minute)
-	cut(s, back, s.Machines()[2], time.Minute)
+	cutLink(s, back, s.Machines()[1], time.Minute)
+	cutLink(s, back, s.Machines()[2], time.Minute)
 	s.Until("it is back", time.Minute, func() bool { return back.Applied() != 0 })
 	s.Pass(5 * time.Second)
 	s.Heal()
 	s.Rest()
 }
 
-// A host loses its power while Grants are on their way, which find the next boot.
+// A host reboots while Grants are in transit, so the next boot receives them.
 func grantAcrossReboot(s *sim.Story) {
 	host := s.Machines()[1]
 	vm := sim.ReplaceVM()
 	vm.Require = map[string]string{"name": host.Name}
 	s.Order(sim.Create, "a", vm)
-	s.Runs("a")
-	hold(s, host, 29*time.Second)
-	// A restarted daemon is told everything again: only then is a Grant enough.
+	s.AwaitRunning("a")
+	delayIncoming(s, host, 29*time.Second)
+	// After a daemon restart, Grants contain all assignments, so one suffices to start the VM.
 	s.Strike(sim.Crash{Node: host.N(), After: 500 * time.Millisecond})
 	s.Pass(12 * time.Second)
 	s.Strike(sim.PowerLoss{Node: host.N(), For: time.Second})
@@ -176,19 +173,19 @@ func grantAcrossReboot(s *sim.Story) {
 
 var oneServer = sim.Config{Servers: 1, Hosts: 2}
 
-// An old leader cannot hear the others, and is stopped now and then so that its
-// own clock does not tell it. A host hears only that one.
-func granterByBelief(s *sim.Story) {
+// A partitioned leader is paused repeatedly, so that it doesn't notice the loss of its quorum. A
+// host reaches only that leader.
+func deposedLeaderGrants(s *sim.Story) {
 	leader := s.Leader()
 	host := s.Machines()[3]
 	vm := sim.ReplaceVM()
 	vm.Require = map[string]string{"name": host.Name}
 	s.Order(sim.Create, "a", vm)
-	s.Runs("a")
+	s.AwaitRunning("a")
 	for _, m := range s.Machines() {
 		if m != leader && m != host {
-			cut(s, m, leader, time.Minute)
-			cut(s, m, host, time.Minute)
+			cutLink(s, m, leader, time.Minute)
+			cutLink(s, m, host, time.Minute)
 		}
 	}
 	for range 5 {
@@ -199,11 +196,10 @@ func granterByBelief(s *sim.Story) {
 
 var oneMoreHost = sim.Config{Servers: 3, Hosts: 1}
 
-// A fence that an old leader proposed is appended by the next: the host has been
-// granted since.
+// A leader appends the fence of an earlier term, although the host has received Grants since.
 func oldFence(s *sim.Story) {
 	s.Order(sim.Create, "a", sim.ReplaceVM())
-	_, host := s.Runs("a")
+	_, host := s.AwaitRunning("a")
 	node := s.View().NodeByName(host.Name)
 	s.Forge(&logv1.Command{Op: &logv1.Command_Fence{Fence: &logv1.FenceOp{WaitedNs: 1 << 60,
 		NodeId: node.Id, Epoch: node.Host.Epoch, Term: s.Term() - 1,
@@ -211,10 +207,10 @@ func oldFence(s *sim.Story) {
 	s.Pass(20 * time.Second)
 }
 
-// The fence of a leader that has not waited for what may live there by now.
+// A leader proposes a fence before the host's leases can have expired.
 func hastyFence(s *sim.Story) {
 	s.Order(sim.Create, "a", sim.ReplaceVM())
-	_, host := s.Runs("a")
+	_, host := s.AwaitRunning("a")
 	node := s.View().NodeByName(host.Name)
 	s.Forge(&logv1.Command{Op: &logv1.Command_Fence{Fence: &logv1.FenceOp{
 		NodeId: node.Id, Epoch: node.Host.Epoch, Term: s.Term(), WaitedNs: int64(5 * time.Second),
@@ -222,19 +218,19 @@ func hastyFence(s *sim.Story) {
 	s.Pass(20 * time.Second)
 }
 
-// The leases are made shorter while a host that holds a longer one hears nothing.
-func shorter(s *sim.Story) {
+// The lease setting is shortened while a partitioned host still holds a longer lease.
+func shortenLease(s *sim.Story) {
 	s.Order(sim.Create, "a", sim.ReplaceVM())
-	_, host := s.Runs("a")
+	_, host := s.AwaitRunning("a")
 	s.Strike(sim.Isolate{Node: host.N(), For: time.Minute})
 	s.Strike(sim.Settle{Lease: 4 * time.Second, Renew: time.Second, Long: time.Minute})
 	s.Pass(40 * time.Second)
 }
 
-// Its owner gives up a VM that waits for its host, while it runs there.
-func consent(s *sim.Story) {
+// A user deletes a VM with a long lease while it still runs on its partitioned host.
+func deleteUnreachableVM(s *sim.Story) {
 	s.Order(sim.Create, "a", sim.WaitVM())
-	_, host := s.Runs("a")
+	_, host := s.AwaitRunning("a")
 	s.Strike(sim.Isolate{Node: host.N(), For: 2 * time.Minute})
 	s.Until("it is unreachable", time.Minute, func() bool {
 		v := s.View()
@@ -244,25 +240,24 @@ func consent(s *sim.Story) {
 	s.Pass(time.Minute)
 }
 
-// An epoch is being fenced, and the fence is not applied yet, when a quorum is
-// proven to the leader for a question that was asked before. No Grant of that
-// epoch has ever arrived, so there is no page that could have passed.
+// The quorum check for an earlier Sync completes while a fence is proposed but not yet applied. No
+// Grant of that epoch has arrived, so no expired page protects the host.
 func grantWhileFencing(s *sim.Story) {
-	const window = 11017 * time.Millisecond // of 6 s, and hardly any drift
+	const window = 11017 * time.Millisecond // for a lease of 6 s, with little drift
 	leader, host := s.Leader(), s.Machines()[3]
 	s.Strike(sim.PowerLoss{Node: host.N(), For: time.Second})
-	hold(s, host, time.Minute)
+	delayIncoming(s, host, time.Minute)
 	s.Until("its next epoch", 30*time.Second, func() bool { return s.View().NodeByName(host.Name).Host.Epoch == 2 })
 	begun := s.Now()
 	at := func(d time.Duration) { s.Pass(begun + d - s.Now()) }
-	holdBack(s, host, window-280*time.Millisecond)
-	hold(s, host, window-280*time.Millisecond)
+	delayOutgoing(s, host, window-280*time.Millisecond)
+	delayIncoming(s, host, window-280*time.Millisecond)
 	vm := sim.ReplaceVM()
 	vm.Require = map[string]string{"name": host.Name}
 	s.Order(sim.Create, "a", vm)
 	at(window - 300*time.Millisecond)
-	// It is heard of again, which holds up the fence for a second; and the proof of
-	// the quorum takes a little longer, but not so long that the leader gives up.
+	// The host's Sync arrives, which delays the fence by a second. The quorum check takes slightly
+	// longer, but the leader doesn't step down.
 	for _, m := range s.Machines()[:3] {
 		if m != leader {
 			s.Strike(sim.Clog{From: m.N(), To: leader.N(), For: 1200 * time.Millisecond})
@@ -274,9 +269,9 @@ func grantWhileFencing(s *sim.Story) {
 var shortLeases = sim.Config{Servers: 3, Hosts: 1, Settings: &logv1.Settings{RenewMs: 1000, LeaseMs: 6000, DriftPpm: 1000}}
 
 // A daemon is restarted beside a VM that runs.
-func adoption(s *sim.Story) {
+func restartDaemon(s *sim.Story) {
 	s.Order(sim.Create, "a", sim.ReplaceVM())
-	_, host := s.Runs("a")
+	_, host := s.AwaitRunning("a")
 	s.Strike(sim.Crash{Node: host.N(), After: 2 * time.Second})
 	s.Pass(time.Minute)
 	if uid, _ := s.Running("a"); uid == "" {
@@ -289,7 +284,7 @@ func stopDeaf(s *sim.Story) {
 	vm := sim.ReplaceVM()
 	vm.StopGraceMs = 5000
 	s.Order(sim.Create, "a", vm)
-	uid, _ := s.Runs("a")
+	uid, _ := s.AwaitRunning("a")
 	s.Order(sim.Stop, "a", nil)
 	s.Pass(30 * time.Second)
 	if n, _ := s.Live(uid); n != 0 || s.View().VM("a").GetStatus().GetPhase() != logv1.Phase_PHASE_STOPPED {
@@ -299,32 +294,31 @@ func stopDeaf(s *sim.Story) {
 
 var deafVMs = sim.Config{Mix: &sim.Mix{Latency: time.Millisecond, Deaf: 1}}
 
-// A host is lost for longer than its lease, and its daemon starts again: it knows
-// of no lapse but what the page says.
+// A host is partitioned for longer than its lease, and its daemon restarts. Only the lease page
+// shows that the lease has expired.
 func restartAfterLapse(s *sim.Story) {
 	s.Order(sim.Create, "a", sim.ReplaceVM())
-	_, host := s.Runs("a")
+	_, host := s.AwaitRunning("a")
 	s.Strike(sim.Isolate{Node: host.N(), For: 18 * time.Second})
 	s.Pass(10 * time.Second)
 	s.Strike(sim.Crash{Node: host.N(), After: time.Second})
 	s.Pass(30 * time.Second)
 }
 
-// A host is lost again and again, and what is killed there takes its time to die.
-func diesLate(s *sim.Story) {
+// A host is partitioned repeatedly, and its killed guests exit slowly.
+func slowKills(s *sim.Story) {
 	host := s.Machines()[1]
 	vm := sim.ReplaceVM()
 	vm.Require = map[string]string{"name": host.Name}
 	s.Order(sim.Create, "a", vm)
 	for range 15 {
-		s.Runs("a")
+		s.AwaitRunning("a")
 		s.Strike(sim.Isolate{Node: host.N(), For: 30 * time.Second})
 		s.Pass(32 * time.Second)
 	}
 }
 
-// The same, with a host whose clock is slow and a leader whose clock is fast:
-// both are started again until they have such clocks.
+// Like slowKills, but both machines reboot until the host's clock is slow and the leader's is fast.
 func clocksDiffer(s *sim.Story) {
 	leader, host := s.Machines()[0], s.Machines()[1]
 	for leader.Rate() < 1.08 {
@@ -335,7 +329,7 @@ func clocksDiffer(s *sim.Story) {
 		s.Strike(sim.PowerLoss{Node: host.N(), For: time.Second})
 		s.Pass(time.Second)
 	}
-	diesLate(s)
+	slowKills(s)
 }
 
 var oneServerSlowDeaths = sim.Config{
@@ -343,33 +337,33 @@ var oneServerSlowDeaths = sim.Config{
 	Settings: &logv1.Settings{RenewMs: 1000, LeaseMs: 6000},
 }
 
-// A VM that waits for its host runs on, cut off, under the long lease.
-func waits(s *sim.Story) {
+// A VM with a long lease keeps running on its partitioned host.
+func isolateLongLease(s *sim.Story) {
 	s.Order(sim.Create, "a", sim.WaitVM())
-	_, host := s.Runs("a")
+	_, host := s.AwaitRunning("a")
 	s.Strike(sim.Isolate{Node: host.N(), For: time.Minute})
 	s.Pass(90 * time.Second)
 }
 
 // A host is copied to another machine, with its identity and the files of its VMs.
-func clonedHost(s *sim.Story) { clone(s, 0) }
+func clonedHost(s *sim.Story) { cloneHost(s, 0) }
 
-// The same, and the copy hears what is sent to the original.
-func clonedInPlace(s *sim.Story) { clone(s, 1) }
+// Like clonedHost, but the copy receives the original's messages.
+func clonedInPlace(s *sim.Story) { cloneHost(s, 1) }
 
-func clone(s *sim.Story, steal int) {
+func cloneHost(s *sim.Story, steal int) {
 	host, copy := s.Machines()[3], s.Machines()[4]
 	vm := sim.ReplaceVM()
 	vm.Require = map[string]string{"name": host.Name}
 	s.Order(sim.Create, "a", vm)
-	s.Runs("a")
+	s.AwaitRunning("a")
 	s.Strike(sim.Clone{Node: host.N(), To: copy.N(), Steal: steal, For: time.Minute})
 	s.Pass(time.Minute)
 }
 
 var spareHost = sim.Config{Servers: 3, Hosts: 1, Spares: 2}
 
-// probedVM is asked every second how it is, and not well after one failure.
+// probedVM returns a spec that is probed every second, and unhealthy after one failure.
 func probedVM() *logv1.VMSpec {
 	s := sim.ReplaceVM()
 	s.Health = &logv1.Health{
@@ -379,30 +373,30 @@ func probedVM() *logv1.VMSpec {
 	return s
 }
 
-func health(s *sim.Story, name string) logv1.HealthState {
+func healthOf(s *sim.Story, name string) logv1.HealthState {
 	return s.View().VM(name).GetStatus().GetHealth()
 }
 
-// A guest answers no probe any more.
-func sick(s *sim.Story) {
+// A guest fails all probes, and must be restarted.
+func unhealthyGuest(s *sim.Story) {
 	s.Order(sim.Create, "a", probedVM())
-	_, host := s.Runs("a")
-	s.Until("a is well", 20*time.Second, func() bool { return health(s, "a") == logv1.HealthState_HEALTH_STATE_HEALTHY })
+	_, host := s.AwaitRunning("a")
+	s.Until("a is well", 20*time.Second, func() bool { return healthOf(s, "a") == logv1.HealthState_HEALTH_STATE_HEALTHY })
 	attempt := s.View().VM("a").Status.Attempt
 	s.Strike(sim.GuestSick{Node: host.N()})
 	s.Pass(time.Minute)
-	if vm := s.View().VM("a"); vm.Status.Attempt == attempt || health(s, "a") != logv1.HealthState_HEALTH_STATE_HEALTHY {
+	if vm := s.View().VM("a"); vm.Status.Attempt == attempt || healthOf(s, "a") != logv1.HealthState_HEALTH_STATE_HEALTHY {
 		s.Fail(unwell, "attempt %d goes on, and is %s", vm.Status.Attempt, vm.Status.Health)
 	}
 }
 
-// A host stands still again and again, for less than its lease.
-func stalled(s *sim.Story) {
+// A daemon is paused repeatedly, for less than its lease. The VM must not be restarted.
+func stalledHost(s *sim.Story) {
 	s.Order(sim.Create, "a", probedVM())
-	_, host := s.Runs("a")
-	s.Until("a is well", 20*time.Second, func() bool { return health(s, "a") == logv1.HealthState_HEALTH_STATE_HEALTHY })
+	_, host := s.AwaitRunning("a")
+	s.Until("a is well", 20*time.Second, func() bool { return healthOf(s, "a") == logv1.HealthState_HEALTH_STATE_HEALTHY })
 	attempt := s.View().VM("a").Status.Attempt
-	for i := range 60 { // some of them while it is asked
+	for i := range 60 { // some pauses coincide with a probe
 		s.Strike(sim.Pause{Node: host.N(), For: 3 * time.Second})
 		s.Pass(6*time.Second + time.Duration(i)*70*time.Millisecond)
 	}
@@ -411,8 +405,8 @@ func stalled(s *sim.Story) {
 	}
 }
 
-// A host is lost, and the others have room for the most important of its VMs only.
-func hostLostOfTwo(s *sim.Story) {
+// A host is lost, and the others can take only its VMs with the highest priorities.
+func hostLossWithPriorities(s *sim.Story) {
 	host := s.Another(s.Leader())
 	for _, m := range s.Machines() {
 		if m != host {
@@ -423,7 +417,7 @@ func hostLostOfTwo(s *sim.Story) {
 		spec := sim.ReplaceVM()
 		spec.MemoryMib, spec.Priority = 2048, int32(i)
 		s.Order(sim.Create, name, spec)
-		s.Runs(name)
+		s.AwaitRunning(name)
 	}
 	for _, m := range s.Machines() {
 		if m != host {
@@ -439,12 +433,12 @@ func hostLostOfTwo(s *sim.Story) {
 		s.Order(sim.Create, "full"+m.Name, spec)
 	}
 	s.Strike(sim.PowerLoss{Node: host.N(), For: 3 * time.Minute})
-	s.Runs("high")
+	s.AwaitRunning("high")
 	s.Pass(4 * time.Minute)
 }
 
-// A host with more VMs than may go at a time is drained, and restored.
-func drained(s *sim.Story) {
+// A host with more VMs than the parallel limit is drained, and restored.
+func drainAndRestore(s *sim.Story) {
 	n1 := s.Machines()[0]
 	for _, m := range s.Machines()[1:] {
 		s.Order(sim.Cordon, m.Name, nil)
@@ -454,7 +448,7 @@ func drained(s *sim.Story) {
 	}
 	s.Order(sim.Create, "keep", sim.WaitVM())
 	for _, name := range []string{"a", "b", "c", "d", "keep"} {
-		s.Runs(name)
+		s.AwaitRunning(name)
 	}
 	for _, m := range s.Machines()[1:] {
 		s.Order(sim.Uncordon, m.Name, nil)
@@ -475,8 +469,8 @@ func drained(s *sim.Story) {
 	}
 }
 
-// VMs come while hosts are cordoned, the emptiest among them.
-func cordon(s *sim.Story) {
+// VMs are created while the emptiest hosts are cordoned.
+func cordonedHosts(s *sim.Story) {
 	s.Order(sim.Cordon, s.Machines()[1].Name, nil)
 	s.Order(sim.Cordon, s.Machines()[2].Name, nil)
 	for _, name := range []string{"a", "b", "c"} {
@@ -485,22 +479,22 @@ func cordon(s *sim.Story) {
 	s.Order(sim.Uncordon, s.Machines()[2].Name, nil)
 	for _, name := range []string{"d", "e", "f"} {
 		s.Order(sim.Create, name, sim.ReplaceVM())
-		s.Runs(name)
+		s.AwaitRunning(name)
 	}
 }
 
-// VMs want to be on one host, and the others have more room.
-func labels(s *sim.Story) {
+// VMs require the label of one host, although the others are emptier.
+func requiredLabels(s *sim.Story) {
 	for _, name := range []string{"a", "b", "c"} {
 		vm := sim.ReplaceVM()
 		vm.Require = map[string]string{"name": s.Machines()[1].Name}
 		s.Order(sim.Create, name, vm)
-		s.Runs(name)
+		s.AwaitRunning(name)
 	}
 }
 
-// Two of five servers are to leave, and are cut off with a third before the log
-// says so.
+// Two of five servers are being removed. They are partitioned together with a third before the
+// configuration change is committed.
 func twoServersLeave(s *sim.Story) {
 	leader := s.Leader()
 	stays := s.Another(leader)
@@ -512,7 +506,7 @@ func twoServersLeave(s *sim.Story) {
 		}
 	}
 	leave = leave[1:]
-	s.Pass(time.Second) // the last one that joined is settled
+	s.Pass(time.Second) // let the last join complete
 	for _, m := range leave {
 		s.Ask(sim.RemoveMember, m.Name, nil)
 	}
@@ -527,7 +521,7 @@ func twoServersLeave(s *sim.Story) {
 		}
 		return !slices.ContainsFunc(s.Machines(), func(m *sim.Machine) bool { return m.Applied() < last })
 	})
-	s.Pass(5 * time.Millisecond) // and say so
+	s.Pass(5 * time.Millisecond) // let their acknowledgements arrive
 	s.Strike(sim.Split{Side: side, For: 10 * time.Second})
 	for i := range 20 {
 		s.Ask(sim.Create, fmt.Sprintf("vm%d", i), sim.ReplaceVM())
@@ -539,10 +533,10 @@ var fiveServers = sim.Config{Servers: 5}
 
 var soonAtRest = sim.Config{Settings: &logv1.Settings{LongLeaseMs: 20_000}}
 
-// A paused VM crashes, and is started anew.
+// A paused VM crashes, and must be paused again after its restart.
 func pausedCrashes(s *sim.Story) {
 	s.Order(sim.Create, "a", sim.ReplaceVM())
-	_, host := s.Runs("a")
+	_, host := s.AwaitRunning("a")
 	s.Order(sim.PauseVM, "a", nil)
 	s.Until("a is paused", time.Minute, func() bool {
 		v := s.View()
@@ -554,38 +548,38 @@ func pausedCrashes(s *sim.Story) {
 	s.Rest()
 }
 
-// A guest reboots whose VM is never started again after an end.
+// A guest with the restart policy never reboots.
 func rebootsOnce(s *sim.Story) {
 	vm := sim.ReplaceVM()
 	vm.Restart = logv1.RestartPolicy_RESTART_POLICY_NEVER
 	s.Order(sim.Create, "a", vm)
-	_, host := s.Runs("a")
+	_, host := s.AwaitRunning("a")
 	s.Strike(sim.GuestReboot{Node: host.N()})
 	s.Pass(10 * time.Second)
 	s.Heal()
 	s.Rest()
 }
 
-// onFourth has a VM run on the host that is no server.
-func onFourth(s *sim.Story, vm *logv1.VMSpec) *sim.Machine {
+// runOnFourthNode runs a VM on n4, which is not a server.
+func runOnFourthNode(s *sim.Story, vm *logv1.VMSpec) *sim.Machine {
 	host := s.Machines()[3]
 	vm.Require = map[string]string{"name": host.Name}
 	s.Order(sim.Create, "a", vm)
-	s.Runs("a")
+	s.AwaitRunning("a")
 	return host
 }
 
-// A host that cannot be reached is taken for lost, though its VM lives.
+// A partitioned host is removed as lost while its VM still runs.
 func lostAtOnce(s *sim.Story) {
-	host := onFourth(s, sim.ReplaceVM())
+	host := runOnFourthNode(s, sim.ReplaceVM())
 	s.Strike(sim.Isolate{Node: host.N(), For: time.Minute})
-	silent(s, host)
+	awaitSuspect(s, host)
 	s.Ask(sim.LoseMember, host.Name, nil)
 	s.Pass(time.Minute)
 }
 
-// silent waits until a host is known not to respond.
-func silent(s *sim.Story, host *sim.Machine) {
+// awaitSuspect waits until the leader marks a host as suspect.
+func awaitSuspect(s *sim.Story, host *sim.Machine) {
 	s.Until("its silence is noticed", time.Minute, func() bool {
 		v := s.View()
 		return v != nil && v.NodeByName(host.Name).GetHost().GetSuspect()
@@ -594,18 +588,19 @@ func silent(s *sim.Story, host *sim.Machine) {
 
 // A lost host responds again, before its VM has ended.
 func lostReturns(s *sim.Story) {
-	host := onFourth(s, sim.ReplaceVM())
+	host := runOnFourthNode(s, sim.ReplaceVM())
 	s.Strike(sim.Isolate{Node: host.N(), For: time.Minute})
-	silent(s, host)
+	awaitSuspect(s, host)
 	s.Order(sim.LoseMember, host.Name, nil)
 	s.Heal()
 	s.Pass(time.Minute)
 	s.Rest()
 }
 
-// The disk of a host that is cut off, and runs a VM, is started in another machine: the second spare host, whose hardware can be identified.
+// The disk of a partitioned host with a running VM is cloned to the second spare host, which has
+// hardware ids.
 func clonedWhileCutOff(s *sim.Story) {
-	host := onFourth(s, sim.WaitVM())
+	host := runOnFourthNode(s, sim.WaitVM())
 	s.Strike(sim.Isolate{Node: host.N(), For: 3 * time.Minute})
 	s.Strike(sim.Clone{To: 1, Steal: 1, For: 3 * time.Minute})
 	s.Pass(2 * time.Minute)
@@ -622,8 +617,8 @@ func startsBeforeItLeaves(s *sim.Story) {
 		}
 	}
 	others(func(m *sim.Machine) { s.Order(sim.Cordon, m.Name, nil) })
-	s.Befalls(host, "ForkFails")
-	s.Befalls(host, "ForkFails")
+	s.InjectMishap(host, "ForkFails")
+	s.InjectMishap(host, "ForkFails")
 	s.Ask(sim.Create, "a", sim.ReplaceVM())
 	s.Until("its host has reported it", 10*time.Second, func() bool {
 		v := s.View()
@@ -650,16 +645,16 @@ func emptiestIsFull(s *sim.Story) {
 	s.Pass(20 * time.Second)
 }
 
-// An operator takes a host that responds for one that is off.
+// An operator confirms that a responding host is off.
 func offByMistake(s *sim.Story) {
-	host := onFourth(s, sim.ReplaceVM())
+	host := runOnFourthNode(s, sim.ReplaceVM())
 	s.Ask(sim.ConfirmOff, host.Name, nil)
 	s.Pass(time.Minute)
 }
 
-// The same, once its epoch is fenced; the VM waits for its host, and lives on.
+// A fenced host is removed as lost while its VM still runs under the long lease.
 func lostWhenFenced(s *sim.Story) {
-	host := onFourth(s, sim.WaitVM())
+	host := runOnFourthNode(s, sim.WaitVM())
 	s.Strike(sim.Isolate{Node: host.N(), For: 2 * time.Minute})
 	s.Until("its epoch is fenced", time.Minute, func() bool {
 		v := s.View()
@@ -669,9 +664,9 @@ func lostWhenFenced(s *sim.Story) {
 	s.Pass(time.Minute)
 }
 
-// A host is off for ever, and a VM waited for it.
-func lostForGood(s *sim.Story) {
-	host := onFourth(s, sim.WaitVM())
+// A host with a WaitVM is off permanently, and is removed as lost.
+func lostPermanently(s *sim.Story) {
+	host := runOnFourthNode(s, sim.WaitVM())
 	s.Strike(sim.PowerLoss{Node: host.N(), For: time.Hour})
 	for range 30 {
 		if op := s.Do(&sim.Operation{Verb: sim.LoseMember, Name: host.Name}); op.Ended() && !op.Unknown && op.Error == nil {
@@ -685,96 +680,91 @@ func lostForGood(s *sim.Story) {
 
 var soonLost = sim.Config{Servers: 3, Hosts: 1, Settings: &logv1.Settings{RenewMs: 1000, LeaseMs: 6000, LongLeaseMs: 20_000}}
 
-// A VM needs a file for longer than one is kept that nothing needs.
+// A VM uses a file for longer than unused files are kept.
 func twoHours(s *sim.Story) {
 	s.Order(sim.Create, "a", sim.NixVM())
-	s.Runs("a")
+	s.AwaitRunning("a")
 	s.Pass(2 * time.Hour)
 }
 
 var oneFile = sim.Config{Servers: 1, Mix: &sim.Mix{Latency: time.Millisecond, Names: 1, Files: 1}}
 
-// A VM goes live to another host.
-func goesLive(s *sim.Story) {
-	moves(s)
+func liveMigration(s *sim.Story) {
+	beginMigration(s)
 	s.Until("it has moved", time.Minute, func() bool { return s.Move("a").GetState() == logv1.MigrationState_MIGRATION_STATE_DONE })
-	s.Runs("a")
+	s.AwaitRunning("a")
 }
 
-// nixMoves has what Nix built moved live.
-func nixMoves(s *sim.Story) {
-	movesOf(s, sim.RoamingNixVM())
+func nixMigration(s *sim.Story) {
+	beginMigrationOf(s, sim.MigratableNixVM())
 	s.Until("it has moved", time.Minute, func() bool { return s.Move("a").GetState() == logv1.MigrationState_MIGRATION_STATE_DONE })
-	s.Runs("a")
+	s.AwaitRunning("a")
 }
 
-// moves begins to move a VM live, between hosts that do not lead: what they say and
-// hear can be held back.
-func moves(s *sim.Story) (from, to *sim.Machine) { return movesOf(s, sim.ImageVM()) }
+// beginMigration starts a live migration between two followers, so that their messages to and from
+// the leader can be delayed.
+func beginMigration(s *sim.Story) (from, to *sim.Machine) { return beginMigrationOf(s, sim.ImageVM()) }
 
-func movesOf(s *sim.Story, spec *logv1.VMSpec) (from, to *sim.Machine) {
-	s.Uploaded()
+func beginMigrationOf(s *sim.Story, spec *logv1.VMSpec) (from, to *sim.Machine) {
+	s.UploadImage()
 	leader := s.Leader()
 	s.Order(sim.Cordon, leader.Name, nil)
 	s.Order(sim.Create, "a", spec)
-	s.Runs("a")
-	from = s.Moves("a")
-	s.Until("it has a target", time.Minute, func() bool { to = s.Targeted("a"); return to != nil })
+	s.AwaitRunning("a")
+	from = s.StartMigration("a")
+	s.Until("it has a target", time.Minute, func() bool { to = s.MigrationPeer("a"); return to != nil })
 	return from, to
 }
 
-// movesVolume is moves, of a VM with a volume.
-func movesVolume(s *sim.Story) (from, to *sim.Machine) {
-	s.Uploaded()
-	s.AVolume()
+// beginVolumeMigration is beginMigration for a VM with a volume.
+func beginVolumeMigration(s *sim.Story) (from, to *sim.Machine) {
+	s.UploadImage()
+	s.CreateVolume()
 	leader := s.Leader()
 	s.Order(sim.Cordon, leader.Name, nil)
 	s.Order(sim.Create, "a", sim.VolumeVM())
-	s.Runs("a")
-	s.HasVolume()
-	from = s.Moves("a")
-	s.Until("it has a target", time.Minute, func() bool { to = s.Targeted("a"); return to != nil })
+	s.AwaitRunning("a")
+	s.AwaitVolume()
+	from = s.StartMigration("a")
+	s.Until("it has a target", time.Minute, func() bool { to = s.MigrationPeer("a"); return to != nil })
 	return from, to
 }
 
-func moveOver(s *sim.Story, state logv1.MigrationState) {
+func awaitMigration(s *sim.Story, state logv1.MigrationState) {
 	s.Until("its move has ended", 3*time.Minute, func() bool { return s.Move("a").GetState() == state })
 }
 
-// A volume goes with its VM.
-func volumeGoesLive(s *sim.Story) {
-	movesVolume(s)
-	moveOver(s, logv1.MigrationState_MIGRATION_STATE_DONE)
-	s.Runs("a")
+func volumeMigration(s *sim.Story) {
+	beginVolumeMigration(s)
+	awaitMigration(s, logv1.MigrationState_MIGRATION_STATE_DONE)
+	s.AwaitRunning("a")
 }
 
-// It stays with one that does not go, and nothing of it is left elsewhere.
+// A migration fails: the volume stays on the source, and the target keeps no copy.
 func volumeStays(s *sim.Story) {
-	from, _ := movesVolume(s)
-	s.Befalls(from, "StreamBreaks")
-	moveOver(s, logv1.MigrationState_MIGRATION_STATE_FAILED)
+	from, _ := beginVolumeMigration(s)
+	s.InjectMishap(from, "StreamBreaks")
+	awaitMigration(s, logv1.MigrationState_MIGRATION_STATE_FAILED)
 	s.Heal()
 	s.Rest()
 }
 
-// The target hears late that it has a volume, and the source hears at once that it has
-// none.
-func volumeUnheard(s *sim.Story) {
-	from, to := movesVolume(s)
-	sends(s)
+// The target learns late that the volume has moved, and the source learns it at once.
+func volumeTargetLags(s *sim.Story) {
+	from, to := beginVolumeMigration(s)
+	awaitSending(s)
 	s.Until("it is handed over", time.Minute, func() bool { return from.HandedOver("a") })
-	hold(s, to, 8*time.Second)
+	delayIncoming(s, to, 8*time.Second)
 	s.Pass(30 * time.Second)
-	s.Runs("a")
+	s.AwaitRunning("a")
 }
 
-// The target loses its power when it has a volume by the state, and before its guest has
-// written anything there.
+// The target loses power after the switch, before its guest has written anything.
 func volumeLosesPower(s *sim.Story) {
-	from, to := movesVolume(s)
-	sends(s)
+	from, to := beginVolumeMigration(s)
+	awaitSending(s)
 	s.Until("it is handed over", time.Minute, func() bool { return from.HandedOver("a") })
-	hold(s, to, 8*time.Second)
+	delayIncoming(s, to, 8*time.Second)
 	s.Until("it has switched", time.Minute, func() bool {
 		return s.Move("a").GetState() >= logv1.MigrationState_MIGRATION_STATE_SWITCHED
 	})
@@ -784,52 +774,51 @@ func volumeLosesPower(s *sim.Story) {
 	s.Rest()
 }
 
-// sends waits until a VM is being sent.
-func sends(s *sim.Story) {
+func awaitSending(s *sim.Story) {
 	s.Until("it is sent", time.Minute, func() bool {
 		return s.Move("a").GetState() == logv1.MigrationState_MIGRATION_STATE_SENDING
 	})
 }
 
-// The target has everything, the source does not know, goes on, and is not heard.
-func breaksAtItsEnd(s *sim.Story) {
-	from, _ := moves(s)
-	s.Befalls(from, "LastPieceLost")
-	sends(s)
-	holdBack(s, from, 5*time.Second)
+// The target has the whole guest, but the source resumes it, and the source's reports are delayed.
+func lastPieceLost(s *sim.Story) {
+	from, _ := beginMigration(s)
+	s.InjectMishap(from, "LastPieceLost")
+	awaitSending(s)
+	delayOutgoing(s, from, 5*time.Second)
 	s.Pass(20 * time.Second)
-	s.Runs("a")
+	s.AwaitRunning("a")
 }
 
-// handsOver has a VM handed over while its target is not heard.
-func handsOver(s *sim.Story) (from, to *sim.Machine) {
-	from, to = moves(s)
-	sends(s)
-	holdBack(s, to, 7*time.Second)
+// migrateUntilHandover runs a migration up to the handover, while the target's reports are delayed.
+func migrateUntilHandover(s *sim.Story) (from, to *sim.Machine) {
+	from, to = beginMigration(s)
+	awaitSending(s)
+	delayOutgoing(s, to, 7*time.Second)
 	s.Until("it is handed over", time.Minute, func() bool { return from.HandedOver("a") })
 	return from, to
 }
 
-// What was handed over dies before the switch.
+// The source's guest is killed between the handover and the switch.
 func sourceDiesHandedOver(s *sim.Story) {
-	from, _ := handsOver(s)
+	from, _ := migrateUntilHandover(s)
 	from.KillVM("a")
 	s.Pass(20 * time.Second)
-	s.Runs("a")
+	s.AwaitRunning("a")
 }
 
-// What was loaded dies before the switch.
+// The target's loaded guest is killed before the switch.
 func targetDiesLoaded(s *sim.Story) {
-	_, to := handsOver(s)
+	_, to := migrateUntilHandover(s)
 	s.Pass(500 * time.Millisecond)
 	to.KillVM("a")
 	s.Pass(20 * time.Second)
-	s.Runs("a")
+	s.AwaitRunning("a")
 }
 
-// A move is called off when its guest has left.
-func calledOffLate(s *sim.Story) {
-	from, _ := handsOver(s)
+// A migration is cancelled after the handover.
+func cancelAfterHandover(s *sim.Story) {
+	from, _ := migrateUntilHandover(s)
 	s.Until("the state knows", time.Minute, func() bool {
 		return s.Move("a").GetState() == logv1.MigrationState_MIGRATION_STATE_HANDED_OVER
 	})
@@ -839,32 +828,31 @@ func calledOffLate(s *sim.Story) {
 		s.Fail("what has left is not called back", "a move from %s is called off after its hand-over", from.Name)
 	}
 	s.Pass(20 * time.Second)
-	s.Runs("a")
+	s.AwaitRunning("a")
 }
 
-// A move is called off while its target cannot be told, which goes on saying how far it is.
-func calledOff(s *sim.Story) {
-	_, to := moves(s)
-	sends(s)
-	hold(s, to, 5*time.Second)
+// A migration is cancelled. The target learns that late, and keeps reporting its progress.
+func cancelMigration(s *sim.Story) {
+	_, to := beginMigration(s)
+	awaitSending(s)
+	delayIncoming(s, to, 5*time.Second)
 	s.Order(sim.StayVM, "a", nil)
 	s.Pass(20 * time.Second)
-	s.Runs("a")
+	s.AwaitRunning("a")
 	s.Heal()
 	s.Rest()
 }
 
-// A VM is to have fewer devices at its next start, and another one waits for what it
-// gives back.
-func balloons(s *sim.Story) {
-	s.Uploaded()
+// The memory of a running VM is reduced, and then raised again.
+func resizeMemory(s *sim.Story) {
+	s.UploadImage()
 	with := func(mib uint64) *logv1.VMSpec {
 		vm := sim.ImageVM()
 		vm.OnUpdate, vm.MemoryMib = logv1.OnUpdate_ON_UPDATE_NEXT_START, mib
 		return vm
 	}
 	s.Order(sim.Create, "a", with(1024))
-	s.Runs("a")
+	s.AwaitRunning("a")
 	for _, mib := range []uint64{256, 512} {
 		s.Order(sim.Update, "a", with(mib))
 		s.Pass(10 * time.Second)
@@ -873,8 +861,8 @@ func balloons(s *sim.Story) {
 	s.Rest()
 }
 
-func devices(s *sim.Story) {
-	s.Uploaded()
+func releaseDevice(s *sim.Story) {
+	s.UploadImage()
 	with := func(n uint32) *logv1.VMSpec {
 		vm := sim.ImageVM()
 		vm.OnUpdate = logv1.OnUpdate_ON_UPDATE_NEXT_START
@@ -882,7 +870,7 @@ func devices(s *sim.Story) {
 		return vm
 	}
 	s.Order(sim.Create, "a", with(2))
-	_, host := s.Runs("a")
+	_, host := s.AwaitRunning("a")
 	for _, m := range s.Machines() {
 		if m != host {
 			s.Order(sim.Cordon, m.Name, nil)
@@ -892,20 +880,20 @@ func devices(s *sim.Story) {
 	s.Order(sim.Create, "b", with(1))
 	s.Pass(20 * time.Second)
 	s.Order(sim.Restart, "a", nil)
-	s.Runs("b")
+	s.AwaitRunning("b")
 }
 
-// What serves a VM's shares dies alone, while it runs and while it is paused: it is
-// started anew each time.
+// A VM's virtiofsd crashes, once while the VM runs and once while it is paused. The VM must restart
+// each time.
 func losesShares(s *sim.Story) {
-	s.Uploaded()
+	s.UploadImage()
 	for _, m := range s.Machines() {
-		s.BefallsIn(m, "ShareLost", 10*time.Second)
-		s.BefallsIn(m, "ShareLost", 10*time.Second)
+		s.InjectMishapFor(m, "ShareLost", 10*time.Second)
+		s.InjectMishapFor(m, "ShareLost", 10*time.Second)
 	}
 	s.Order(sim.Create, "a", sim.SharingVM())
 	for _, paused := range []bool{false, true} {
-		_, host := s.Runs("a")
+		_, host := s.AwaitRunning("a")
 		boot := s.Memory("a")
 		if paused {
 			s.Order(sim.PauseVM, "a", nil)
@@ -918,70 +906,69 @@ func losesShares(s *sim.Story) {
 			s.Order(sim.ResumeVM, "a", nil)
 		}
 	}
-	s.Runs("a")
+	s.AwaitRunning("a")
 }
 
-// A daemon dies while it has a VM go on from its saved boot: the VM is started again,
-// though its policy is never to be.
-func diesWarming(s *sim.Story) {
-	s.Uploaded()
+// A daemon crashes during a warm start. The VM must start again, although its restart policy is
+// never.
+func crashInWarmStart(s *sim.Story) {
+	s.UploadImage()
 	s.Order(sim.Create, "a", sim.WarmVM())
-	_, host := s.Runs("a")
-	s.Until("its boot is saved", time.Minute, func() bool { return host.Booted("a") })
-	s.BefallsIn(host, "WarmCrash", 2*time.Second)
+	_, host := s.AwaitRunning("a")
+	s.Until("its boot is saved", time.Minute, func() bool { return host.HasSavedBoot("a") })
+	s.InjectMishapFor(host, "WarmCrash", 2*time.Second)
 	s.Order(sim.Restart, "a", nil)
-	s.Until("the daemon has died of it", time.Minute, func() bool { return !host.Booted("a") })
+	s.Until("the daemon has died of it", time.Minute, func() bool { return !host.HasSavedBoot("a") })
 	s.Pass(40 * time.Second)
 	if uid, _ := s.Running("a"); uid == "" {
 		s.Fail(resumed, "a does not run on %s, whose daemon has died in its warm start", host.Name)
 	}
 }
 
-// While a server stands still that brings a snapshot, somebody deletes that, and takes
-// another one of its name: the server gives up its own.
-func broughtInVain(s *sim.Story) {
-	s.Uploaded()
+// While an uploading server is paused, a user deletes the snapshot and takes another with the same
+// name. The server's cleanup must not delete the new one.
+func uploadNameReused(s *sim.Story) {
+	s.UploadImage()
 	s.Order(sim.Create, "a", sim.ImageVM())
-	s.Runs("a")
+	s.AwaitRunning("a")
 	s.Order(sim.TakeSnapshot, "a", nil)
 	s.Until("it is taken", time.Minute, func() bool {
 		return s.Snapshot("a").GetState() == logv1.SnapshotState_SNAPSHOT_STATE_READY
 	})
 	s.Order(sim.BackUp, "a", nil)
-	s.Dropped("a")
+	s.DeleteSnapshot("a")
 	op := s.Ask(sim.BringBack, "a", nil)
-	s.Until("a server brings it", time.Minute, func() bool { return s.Bringing() != nil })
-	s.Strike(sim.Pause{Node: s.Bringing().N(), For: 6 * time.Second})
-	s.Dropped("a")
+	s.Until("a server brings it", time.Minute, func() bool { return s.UploadingServer() != nil })
+	s.Strike(sim.Pause{Node: s.UploadingServer().N(), For: 6 * time.Second})
+	s.DeleteSnapshot("a")
 	s.Order(sim.TakeSnapshot, "a", nil)
 	s.Until("it is given up", time.Minute, op.Ended)
 	s.Heal()
 	s.Rest()
 }
 
-// A daemon dies when a VM has just gone on from its saved boot: the next one tells the
-// guest who it is.
-func diesUntold(s *sim.Story) {
-	s.Uploaded()
+// A daemon crashes just after a warm start. The next daemon must send the guest its identity.
+func crashAfterWarmStart(s *sim.Story) {
+	s.UploadImage()
 	s.Order(sim.Create, "a", sim.WarmVM())
-	_, host := s.Runs("a")
-	s.Until("its boot is saved", time.Minute, func() bool { return host.Booted("a") })
+	_, host := s.AwaitRunning("a")
+	s.Until("its boot is saved", time.Minute, func() bool { return host.HasSavedBoot("a") })
 	s.Order(sim.Restart, "a", nil)
-	s.Until("it has gone on from that", time.Minute, func() bool { return s.Untold("a") })
+	s.Until("it has gone on from that", time.Minute, func() bool { return s.NeedsIdentity("a") })
 	s.Strike(sim.Crash{Node: host.N(), After: time.Second})
 	s.Pass(10 * time.Second)
 	s.Heal()
 	s.Rest()
 }
 
-// A VM crashes that has gone on from its snapshot, while nobody hears its host: what was
-// ordered stands, and was done.
-func crashesRestored(s *sim.Story) {
-	s.Uploaded()
+// A VM crashes after a revert, before the leader has the host's report. The order is still pending,
+// and must not be executed again.
+func crashAfterRevert(s *sim.Story) {
+	s.UploadImage()
 	name, host := "", s.Leader()
 	for _, name = range []string{"a", "b", "c"} {
 		s.Order(sim.Create, name, sim.ImageVM())
-		if _, host = s.Runs(name); host != s.Leader() {
+		if _, host = s.AwaitRunning(name); host != s.Leader() {
 			break
 		}
 	}
@@ -989,10 +976,10 @@ func crashesRestored(s *sim.Story) {
 	s.Pass(10 * time.Second)
 	boot := s.Memory(name)
 	s.Order(sim.Revert, name, nil)
-	mute(s, host, 8*time.Second)
+	dropOutgoing(s, host, 8*time.Second)
 	s.Until("it has begun", 4*time.Second, func() bool { return s.Memory(name) != 0 && s.Memory(name) != boot })
-	s.Pass(3 * time.Second) // and gone on
+	s.Pass(3 * time.Second) // let the guest resume
 	host.KillVM(name)
 	s.Pass(20 * time.Second)
-	s.Runs(name)
+	s.AwaitRunning(name)
 }

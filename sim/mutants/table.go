@@ -2,7 +2,7 @@ package mutants
 
 import "github.com/blixard/blixard/sim"
 
-// The promises that judges and assertions of the simulator make, by their names.
+// The names of the promises that the simulator checks.
 const (
 	panics      = "nothing panics"
 	stops       = "a node stops only when its disk does"
@@ -70,7 +70,7 @@ const (
 	keepsImage  = "a VM keeps its image and its kernel"
 	layerCounts = "a layer counts with the overcommit factor"
 	pathVolume  = "each VOLUME path has a volume"
-	// Of stories.
+	// Promises that stories exercise.
 	handed  = "what was handed over never goes on"
 	memory  = "a guest goes on with its memory"
 	wrote   = "the running copy has every acknowledged write"
@@ -93,16 +93,16 @@ const (
 	notForged    = "a forged message has no effect"
 )
 
-// All are the bugs that are planted, by what they are about.
+// All lists the planted bugs, grouped by subject.
 var All = []Mutant{
 	// Live migrations.
 	{
 		Name: "TargetRunsEarly", What: "a target is told that it may run before the switch",
-		Caught: []string{twoCopies, noRight, placed, memory}, Story: goesLive,
+		Caught: []string{twoCopies, noRight, placed, memory}, Story: liveMigration,
 	},
 	{
 		Name: "SwitchUnchecked", What: "a switch is applied whatever has become of its migration",
-		Caught: []string{twoCopies, placed, memory}, Story: breaksAtItsEnd,
+		Caught: []string{twoCopies, placed, memory}, Story: lastPieceLost,
 	},
 	{
 		Name: "HandedOverStarts", What: "a source starts a VM again that it has handed over, while the switch may be on its way",
@@ -114,19 +114,19 @@ var All = []Mutant{
 	},
 	{
 		Name: "CancelledTooLate", What: "a move is called off after its hand-over, and its VM is started anew for nothing",
-		Caught: []string{stays}, Story: calledOffLate,
+		Caught: []string{stays}, Story: cancelAfterHandover,
 	},
 	{
 		Name: "TargetFreedEarly", What: "what a target holds is free before it says that nothing of the VM is left there",
-		Caught: []string{held, atRest}, Story: calledOff,
+		Caught: []string{held, atRest}, Story: cancelMigration,
 	},
 	{
 		Name: "MirrorUnsettled", What: "a guest is handed over when its disks' mirrors are in step, and not once they have come to their end",
-		Caught: []string{wrote, newestBytes}, Story: goesLive,
+		Caught: []string{wrote, newestBytes}, Story: liveMigration,
 	},
 	{
 		Name: "VolumeBeforeSwitch", What: "a volume is its target's when its VM is handed over, before the switch",
-		Caught: []string{withVolume}, Story: volumeGoesLive,
+		Caught: []string{withVolume}, Story: volumeMigration,
 	},
 	{
 		Name: "CopyUnmarked", What: "what comes of a volume bears no mark, and stays when its move has ended",
@@ -134,7 +134,7 @@ var All = []Mutant{
 	},
 	{
 		Name: "LeftBehindEarly", What: "what a source had of a volume goes with the switch, before the target has said that it has all of it",
-		Caught: []string{byName}, Story: volumeUnheard,
+		Caught: []string{byName}, Story: volumeTargetLags,
 	},
 	{
 		Name: "MirrorUnsynced", What: "a target says that it has a guest before what has come of its volume is on the disk",
@@ -142,13 +142,13 @@ var All = []Mutant{
 	},
 	{
 		Name: "RootLeftEarly", What: "a source lets go of what Nix built once a guest was handed over, and not when it is removed",
-		Caught: []string{roots}, Story: nixMoves,
+		Caught: []string{roots}, Story: nixMigration,
 	},
 	{
 		Name: "WaitsWithoutClosure", What: "a target is told to wait for a guest before it has what Nix built for it",
-		Caught: []string{roots}, Story: nixMoves,
+		Caught: []string{roots}, Story: nixMigration,
 	},
-	// What watchers are told.
+	// Watches.
 	{
 		Name: "WatchSkips", What: "a watch begins one revision too late",
 		Caught: []string{watched},
@@ -262,7 +262,7 @@ var All = []Mutant{
 	},
 	{
 		Name: "AloneReadsAtOnce", What: "a server that votes alone answers reads before it knows what was committed in its last life",
-		Caught: []string{histories}, Story: aloneAgain, Config: sim.Config{Servers: 1},
+		Caught: []string{histories}, Story: singleServerRestarts, Config: sim.Config{Servers: 1},
 	},
 	{
 		Name: "ReadBeforeApplied", What: "a read is answered before the state is as new as was promised",
@@ -274,7 +274,7 @@ var All = []Mutant{
 	},
 	{
 		Name: "AnswersOnlyTheKnown", What: "a server answers only servers that its state knows",
-		Caught: []string{atRest}, Story: strangerLeads, Config: aSpareServer,
+		Caught: []string{atRest}, Story: unknownLeader, Config: aSpareServer,
 	},
 	// Upgrades.
 	{
@@ -304,7 +304,7 @@ var All = []Mutant{
 	},
 	{
 		Name: "PriorityIgnored", What: "what waits for a host is placed oldest first, whatever its priority",
-		Caught: []string{inTurn}, Story: hostLostOfTwo,
+		Caught: []string{inTurn}, Story: hostLossWithPriorities,
 	},
 	// Shares.
 	{
@@ -326,7 +326,7 @@ var All = []Mutant{
 	},
 	{
 		Name: "InterruptedIsFault", What: "a VM whose warm start its daemon's end has interrupted counts as failed",
-		Caught: []string{resumed}, Story: diesWarming,
+		Caught: []string{resumed}, Story: crashInWarmStart,
 	},
 	{
 		Name: "RebootIsFailure", What: "a guest's reboot counts as a failure of its VM",
@@ -334,7 +334,7 @@ var All = []Mutant{
 	},
 	{
 		Name: "WarmUntold", What: "a guest is not told who it is when the daemon dies that had it go on from its saved boot",
-		Caught: []string{atRest}, Story: diesUntold,
+		Caught: []string{atRest}, Story: crashAfterWarmStart,
 	},
 	{
 		Name: "BootsUnbounded", What: "a host keeps every boot that it has saved",
@@ -343,32 +343,32 @@ var All = []Mutant{
 	// Health.
 	{
 		Name: "HealthIgnored", What: "a VM that is not well is not restarted",
-		Caught: []string{unwell}, Story: sick,
+		Caught: []string{unwell}, Story: unhealthyGuest,
 	},
 	{
 		Name: "StalledIsSick", What: "a probe during which the host stood still counts against the VM",
-		Caught: []string{unwell}, Story: stalled,
+		Caught: []string{unwell}, Story: stalledHost,
 	},
 	// Drains.
 	{
 		Name: "DrainReleasesEarly", What: "a VM that leaves a drained host is placed elsewhere before the host has acknowledged",
-		Caught: []string{twoCopies, placed}, Story: drained,
+		Caught: []string{twoCopies, placed}, Story: drainAndRestore,
 	},
 	{
 		Name: "DrainForgets", What: "a drain does not go on when something has become free",
-		Caught: []string{emptied}, Story: drained,
+		Caught: []string{emptied}, Story: drainAndRestore,
 	},
 	{
 		Name: "DrainUnbounded", What: "a drain moves all VMs at once",
-		Caught: []string{drains}, Story: drained,
+		Caught: []string{drains}, Story: drainAndRestore,
 	},
 	{
 		Name: "DrainMovesLocal", What: "a drain moves VMs that wait for their host",
-		Caught: []string{drainsMay, volumes}, Story: drained,
+		Caught: []string{drainsMay, volumes}, Story: drainAndRestore,
 	},
 	{
 		Name: "HeldForEver", What: "what a drain has stopped does not start when its host is restored",
-		Caught: []string{emptied}, Story: drained,
+		Caught: []string{emptied}, Story: drainAndRestore,
 	},
 	// Networks.
 	{
@@ -401,15 +401,15 @@ var All = []Mutant{
 	},
 	{
 		Name: "DeviceFreedEarly", What: "an update gives away the devices that the spec before may still run with",
-		Caught: []string{device}, Story: devices,
+		Caught: []string{device}, Story: releaseDevice,
 	},
 	{
 		Name: "CordonIgnored", What: "placement does not look whether a node is cordoned",
-		Caught: []string{mayBe}, Story: cordon,
+		Caught: []string{mayBe}, Story: cordonedHosts,
 	},
 	{
 		Name: "LabelsIgnored", What: "placement does not look at labels",
-		Caught: []string{mayBe}, Story: labels,
+		Caught: []string{mayBe}, Story: requiredLabels,
 	},
 	{
 		Name: "CreditTwice", What: "what a stopped VM held is given back twice",
@@ -466,7 +466,7 @@ var All = []Mutant{
 	},
 	{
 		Name: "GrantByBelief", What: "who believes to lead grants without asking a quorum",
-		Caught: []string{twoCopies, placed}, Story: granterByBelief, Config: oneMoreHost,
+		Caught: []string{twoCopies, placed}, Story: deposedLeaderGrants, Config: oneMoreHost,
 	},
 	{
 		Name: "RestoreStartsAtOnce", What: "a restored cluster does not wait for what the backup does not know",
@@ -486,7 +486,7 @@ var All = []Mutant{
 	},
 	{
 		Name: "ShorterAtOnce", What: "a lease that is made shorter counts before its host knows",
-		Caught: []string{twoCopies, placed}, Story: shorter,
+		Caught: []string{twoCopies, placed}, Story: shortenLease,
 	},
 	{
 		Name: "FenceOfOldTerm", What: "a fence counts in whatever term it was appended",
@@ -502,15 +502,15 @@ var All = []Mutant{
 	},
 	{
 		Name: "KillTimeForgotten", What: "the window leaves no time for what was killed to die",
-		Caught: []string{twoCopies, placed}, Story: diesLate, Config: oneServerSlowDeaths,
+		Caught: []string{twoCopies, placed}, Story: slowKills, Config: oneServerSlowDeaths,
 	},
 	{
 		Name: "FenceReleasesLong", What: "the short window's fence releases what lives under the long lease",
-		Caught: []string{twoCopies, placed}, Story: waits,
+		Caught: []string{twoCopies, placed}, Story: isolateLongLease,
 	},
 	{
 		Name: "ConsentSkipsWindow", What: "a VM that waits is gone when its owner deletes it, the long window notwithstanding",
-		Caught: []string{twoCopies, placed}, Story: consent,
+		Caught: []string{twoCopies, placed}, Story: deleteUnreachableVM,
 	},
 	{
 		Name: "FreedUnreported", What: "a deletion frees the name of a VM whose host has not reported it yet",
@@ -534,7 +534,7 @@ var All = []Mutant{
 	},
 	{
 		Name: "LostStartsAnew", What: "a VM that waited for a lost host starts without its volumes, its owner not asked",
-		Caught: []string{volumes}, Story: lostForGood, Config: soonLost,
+		Caught: []string{volumes}, Story: lostPermanently, Config: soonLost,
 	},
 	{
 		Name: "CloneRecognised", What: "a copy of a host on another machine is taken for the original",
@@ -596,7 +596,7 @@ var All = []Mutant{
 	},
 	{
 		Name: "BlindInventory", What: "a daemon that starts does not find the VMs that run",
-		Caught: []string{adopted}, Story: adoption,
+		Caught: []string{adopted}, Story: restartDaemon,
 	},
 	{
 		Name: "StaleView", What: "what the host sees of a VM arrives late, and out of order",
@@ -648,15 +648,15 @@ var All = []Mutant{
 	},
 	{
 		Name: "DiskOfThatName", What: "a host takes any file of a disk's name for the disk",
-		Caught: []string{newestBytes}, Story: returnsLate,
+		Caught: []string{newestBytes}, Story: diskReturnsLate,
 	},
 	{
 		Name: "DiskMadeAgain", What: "a disk that is missing is created again, empty",
-		Caught: []string{newestBytes}, Story: returns,
+		Caught: []string{newestBytes}, Story: diskReturns,
 	},
 	{
 		Name: "DefaultSticks", What: "a default of on_host_loss replace stays when a VM gets a disk",
-		Caught: []string{newestBytes}, Story: getsADisk,
+		Caught: []string{newestBytes}, Story: addDiskThenLoseHost,
 	},
 	{
 		Name: "RemoveDeletesAll", What: "a host deletes every file of a VM that it is to remove",
@@ -734,7 +734,7 @@ var All = []Mutant{
 	},
 	{
 		Name: "RestoredAgain", What: "what was restored, and has crashed since, is restored once more",
-		Caught: []string{restoreOnce}, Story: crashesRestored,
+		Caught: []string{restoreOnce}, Story: crashAfterRevert,
 	},
 	{
 		Name: "EpochWithoutList", What: "with a new epoch comes a list of snapshots to keep that has none",
@@ -767,7 +767,7 @@ var All = []Mutant{
 	},
 	{
 		Name: "GivenUpByName", What: "with an archive that does not come another snapshot is given up that has its name by then",
-		Caught: []string{lost}, Story: broughtInVain,
+		Caught: []string{lost}, Story: uploadNameReused,
 	},
 	// Access.
 	{
@@ -805,7 +805,7 @@ var All = []Mutant{
 	},
 	{
 		Name: "BalloonKept", What: "a guest is never given back what its balloon has taken",
-		Caught: []string{atRest}, Story: balloons, Config: soonAtRest,
+		Caught: []string{atRest}, Story: resizeMemory, Config: soonAtRest,
 	},
 	// Container images.
 	{

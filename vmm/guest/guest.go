@@ -1,25 +1,20 @@
-// Package guest packs our own guest: the one that the demo runs and that the
-// tests boot.
+// Package guest packs the initramfs of Blixard's own guest, which the demo and the tests boot.
 //
-// The machine. A microVM starts from two files, a kernel and an initramfs.
-// The kernel is a distribution's, unchanged. The initramfs is ours, and is
-// the whole of the guest's user space: one static program as /init, and the
-// kernel modules that it loads, since distributions build virtio as modules.
+// A microVM starts from a kernel and an initramfs. The kernel comes unchanged from a distribution.
+// The initramfs is the guest's whole user space: one static program as /init, and kernel modules,
+// because distributions build virtio as modules.
 //
 //	/init                  cmd/blixard-guest
 //	/modules/00-NAME.ko    in the order in which they must be loaded
 //	/dev /proc /sys ...    empty, mounted by init
 //
-// Which modules, and in which order, is known here and only here: init loads
-// whatever it finds in the order of the names. A kernel that has a module
-// built in, or has it not at all, simply has no such file.
+// Only this package selects and orders the modules: init loads all files, sorted by name. A module
+// that is built in or missing has no file.
 //
-// The same input gives the same bytes, so an initramfs can be named by its
-// sha256, and a host that has it need not fetch it. It is not compressed: the
-// guest is 4 MB, which an emulated processor copies faster than it unpacks.
+// The same input gives the same bytes, so hosts can cache an initramfs by its sha256. The archive is
+// not compressed, because an emulated CPU copies 4 MB faster than it unpacks them.
 //
-// Package boot has the parameters that a host gives such a guest, package
-// agent the messages that it exchanges with it.
+// Package boot defines the guest's parameters, and package agent its protocol with the host.
 package guest
 
 import (
@@ -47,7 +42,7 @@ var (
 	ErrDuplicate = errors.New("occurs twice")
 )
 
-// Files is the guest's user space: init, and modules in load order.
+// Files returns the guest's user space: init, and modules in load order.
 func Files(init []byte, modules []Module) []File {
 	files := []File{
 		{Path: "init", Exec: true, Data: init},
@@ -62,13 +57,13 @@ func Files(init []byte, modules []Module) []File {
 // Write writes files as an initramfs (cpio, "newc"). The bytes depend on
 // nothing but the files: not on their order, the clock, or the machine.
 func Write(w io.Writer, files []File) error {
-	all, err := complete(files)
+	all, err := withParents(files)
 	if err != nil {
 		return fmt.Errorf("pack initramfs: %w", err)
 	}
 	cw := cpio.NewWriter(w)
 	for i, f := range all {
-		if err := cw.WriteHeader(header(f, i+1)); err != nil {
+		if err := cw.WriteHeader(cpioHeader(f, i+1)); err != nil {
 			return fmt.Errorf("pack initramfs: %s: %w", f.Path, err)
 		}
 		if _, err := cw.Write(f.Data); err != nil {
@@ -83,7 +78,7 @@ func Write(w io.Writer, files []File) error {
 
 func (f File) isDir() bool { return strings.HasSuffix(f.Path, "/") }
 
-func header(f File, inode int) *cpio.Header {
+func cpioHeader(f File, inode int) *cpio.Header {
 	h := &cpio.Header{Name: strings.TrimSuffix(f.Path, "/"), Inode: int64(inode), Links: 1, Size: int64(len(f.Data))}
 	switch {
 	case f.isDir():
@@ -96,13 +91,12 @@ func header(f File, inode int) *cpio.Header {
 	return h
 }
 
-// complete checks every path, adds the directories that are missing, and
-// sorts, so that a directory precedes what is in it: the kernel unpacks in
-// order and makes no parents.
-func complete(files []File) ([]File, error) {
+// withParents validates the files, adds missing directories, and sorts each directory before its
+// contents. The kernel unpacks in order and does not create parents.
+func withParents(files []File) ([]File, error) {
 	byName := map[string]File{}
 	for _, f := range files {
-		if err := check(f); err != nil {
+		if err := validateFile(f); err != nil {
 			return nil, fmt.Errorf("%q: %w", f.Path, err)
 		}
 		name := strings.TrimSuffix(f.Path, "/")
@@ -127,9 +121,9 @@ func complete(files []File) ([]File, error) {
 	return all, nil
 }
 
-// check refuses what would leave the guest's root, end the archive early, or
-// be cut by the kernel.
-func check(f File) error {
+// validateFile rejects a path that would leave the guest's root, end the archive early, or be
+// truncated by the kernel.
+func validateFile(f File) error {
 	const longest = 4095 // PATH_MAX less its NUL: the kernel skips longer ones
 	name := strings.TrimSuffix(f.Path, "/")
 	switch {

@@ -15,7 +15,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-// entry is what a reader of the archive sees.
+// entry is one file read back from an archive.
 type entry struct {
 	Name string
 	Mode cpio.FileMode
@@ -41,7 +41,7 @@ func unpackAll(t interface{ Fatal(...any) }, archive []byte) []entry {
 	}
 }
 
-func TestAGuestHasItsInitAndItsModulesInOrder(t *testing.T) {
+func TestInitramfsHasInitAndOrderedModules(t *testing.T) {
 	var b bytes.Buffer
 	files := Files([]byte("the init"), []Module{{"virtio_ring", []byte("ring")}, {"virtio", []byte("virtio")}})
 	if err := Write(&b, files); err != nil {
@@ -61,9 +61,8 @@ func TestAGuestHasItsInitAndItsModulesInOrder(t *testing.T) {
 	}
 }
 
-// The order in which the files are listed is no part of the result, and a
-// directory always precedes what is in it.
-func TestBytesDependOnTheFilesOnly(t *testing.T) {
+// The order of the input does not affect the archive, and a directory always precedes its contents.
+func TestWriteIsDeterministic(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		paths := rapid.SliceOfNDistinct(rapid.StringMatching(`[ab](/[ab.-]c){0,2}x`), 1, 8, rapid.ID).Draw(t, "paths")
 		var files []File
@@ -99,7 +98,7 @@ func cutLast(p string) (dir, base string, ok bool) {
 	return p[:i], p[i+1:], true
 }
 
-func TestHostileNamesAreRefused(t *testing.T) {
+func TestWriteRejectsInvalidPaths(t *testing.T) {
 	for _, name := range []string{
 		"", "/", ".", "..", "../x", "a/../../x", "/etc/passwd", "a//b", "./a", "a/", "a/.", "a\x00b",
 		"TRAILER!!!", strings.Repeat("x", 5000), "d//",

@@ -6,15 +6,14 @@ import (
 	"fmt"
 )
 
-// maxKernel bounds what a damaged file can make us allocate.
+// maxKernel limits the allocation for a damaged file.
 const maxKernel = 256 << 20
 
 var errLZ4 = errors.New("the lz4 data is damaged")
 
-// unlz4 undoes the "legacy" lz4 format that kernels use, its magic removed:
-// blocks of 8 MiB, each after its compressed size. It is written out here
-// because it is shorter than what a dependency would cost.
-func unlz4(p []byte, size uint32) ([]byte, error) {
+// decodeLZ4 decompresses the "legacy" lz4 format of kernels, without its magic number: blocks of 8
+// MiB, each preceded by its compressed size. The code is too short to justify a dependency.
+func decodeLZ4(p []byte, size uint32) ([]byte, error) {
 	if size > maxKernel {
 		return nil, fmt.Errorf("%w: %d bytes, at most %d", errLZ4, size, maxKernel)
 	}

@@ -36,7 +36,7 @@ var loadOrder = []string{
 	"crc32c_generic", "libcrc32c", "crc16", "mbcache", "jbd2", "ext4", "lz4_decompress", "erofs", "overlay", // container images
 }
 
-// ErrNoModules is a folder without a single module that we know.
+// ErrNoModules means that a directory contains no module that a guest needs.
 var ErrNoModules = errors.New("no virtio module found")
 
 // FindModules finds, anywhere below dir, the modules that a guest needs, in
@@ -50,7 +50,7 @@ func FindModules(dir fs.FS) ([]Module, error) {
 	}
 	var found []Module
 	for _, name := range withDependencies(dir, loadOrder) {
-		p, ok := paths[canonical(name)]
+		p, ok := paths[canonicalName(name)]
 		if !ok {
 			continue
 		}
@@ -99,12 +99,12 @@ func withDependencies(dir fs.FS, names []string) (all []string) {
 		needs[ModuleName(module)] = strings.Fields(others)
 	}
 	add := func(name string) {
-		if !slices.ContainsFunc(all, func(n string) bool { return canonical(n) == canonical(name) }) {
+		if !slices.ContainsFunc(all, func(n string) bool { return canonicalName(n) == canonicalName(name) }) {
 			all = append(all, name)
 		}
 	}
 	for _, name := range names {
-		for _, p := range slices.Backward(needs[canonical(name)]) { // a line has indirect dependencies, too
+		for _, p := range slices.Backward(needs[canonicalName(name)]) { // a line has indirect dependencies, too
 			add(ModuleName(p))
 		}
 		add(name)
@@ -115,10 +115,10 @@ func withDependencies(dir fs.FS, names []string) (all []string) {
 // ModuleName returns the name of the module in a file, with _ for -.
 func ModuleName(file string) string {
 	name, _, _ := strings.Cut(path.Base(file), ".ko")
-	return canonical(name)
+	return canonicalName(name)
 }
 
-func canonical(name string) string { return strings.ReplaceAll(name, "-", "_") }
+func canonicalName(name string) string { return strings.ReplaceAll(name, "-", "_") }
 
 func readModule(dir fs.FS, p string) ([]byte, error) {
 	data, err := fs.ReadFile(dir, p)
@@ -128,11 +128,11 @@ func readModule(dir fs.FS, p string) ([]byte, error) {
 	switch path.Ext(p) {
 	case ".ko":
 	case ".xz":
-		data, err = unpack("xz", data)
+		data, err = decompressWith("xz", data)
 	case ".zst":
-		data, err = unpack("zstd", data)
+		data, err = decompressWith("zstd", data)
 	case ".gz":
-		data, err = unpack("gzip", data)
+		data, err = decompressWith("gzip", data)
 	default:
 		err = fmt.Errorf("cannot unpack a %s file: want .ko, .ko.gz, .ko.xz or .ko.zst", path.Ext(p))
 	}
@@ -145,9 +145,9 @@ func readModule(dir fs.FS, p string) ([]byte, error) {
 	return data, nil
 }
 
-// unpack runs the distribution's own program: every machine that has such
-// modules has it, and a library for each would be more than we need.
-func unpack(program string, data []byte) ([]byte, error) {
+// decompressWith runs an external decompressor. A machine with such modules has the program, which
+// saves a library per format.
+func decompressWith(program string, data []byte) ([]byte, error) {
 	cmd := exec.Command(program, "-d", "-c")
 	cmd.Stdin = bytes.NewReader(data)
 	var out, complaint bytes.Buffer

@@ -18,21 +18,21 @@ import (
 	"github.com/blixard/blixard/vmm/guest/tsc"
 )
 
-// Real boots, under emulation, which works wherever QEMU does. They run only
-// where scripts/setup has been, and cost some 4 seconds of processor each.
+// These tests boot real guests under emulation. They need scripts/setup, and use about 4 seconds of
+// CPU each.
 
-// patience is for a machine that does much else.
-const patience = 2 * time.Minute
+// waitTimeout is long enough for a busy machine.
+const waitTimeout = 2 * time.Minute
 
-func TestBoot(t *testing.T) {
-	vm := start(t, boot.Params{Name: "web", UID: "u-1", Attempt: 3, Tick: 200 * time.Millisecond})
+func TestGuestBootsServesAgentAndPowersOff(t *testing.T) {
+	vm := startVM(t, boot.Params{Name: "web", UID: "u-1", Attempt: 3, Tick: 200 * time.Millisecond})
 	vm.awaitLine("blixard-guest: up name=web uid=u-1 attempt=3")
 	t.Logf("up after %v", time.Since(vm.started).Round(10*time.Millisecond))
 	for n := 1; n <= 3; n++ {
 		vm.awaitLine(fmt.Sprintf("blixard-guest: tick %d name=web", n))
 	}
 
-	a := agent.NewClient(vm.dial("agent"))
+	a := agent.NewClient(vm.dialSocket("agent"))
 	in := bytes.Repeat([]byte("through the guest \xfe"), 100_000)
 	cat, err := a.Exec(t.Context(), agent.Command{Argv: []string{"cat"}})
 	if err != nil {
@@ -58,21 +58,21 @@ func TestBoot(t *testing.T) {
 		}
 		a.Close()
 		r.Close()
-		a = agent.NewClient(vm.dial("agent"))
+		a = agent.NewClient(vm.dialSocket("agent"))
 		if err := a.Ping(t.Context()); err != nil {
 			t.Fatalf("ping by the next host: %v", err)
 		}
 	}
 
-	vm.powerdown()
+	vm.pressPowerButton()
 	vm.awaitLine("blixard-guest: power button, shutting down")
 	vm.awaitExit(0)
 }
 
-func TestADeafGuestSurvivesThePowerButton(t *testing.T) {
-	vm := start(t, boot.Params{Name: "deaf", Tick: 100 * time.Millisecond, Behave: boot.Behaviour{Kind: boot.Deaf}})
+func TestDeafGuestIgnoresPowerButton(t *testing.T) {
+	vm := startVM(t, boot.Params{Name: "deaf", Tick: 100 * time.Millisecond, Behave: boot.Behaviour{Kind: boot.Deaf}})
 	vm.awaitLine("blixard-guest: up name=deaf")
-	vm.powerdown()
+	vm.pressPowerButton()
 	vm.awaitLine("blixard-guest: power button, ignored")
 	after := vm.lastTick()
 	for n := after + 1; n <= after+5; n++ {
@@ -80,15 +80,15 @@ func TestADeafGuestSurvivesThePowerButton(t *testing.T) {
 	}
 }
 
-func TestAGuestCanExitWithACode(t *testing.T) {
-	vm := start(t, boot.Params{Behave: boot.Behaviour{Kind: boot.Exit, Code: 7}})
+func TestGuestExitsWithCode(t *testing.T) {
+	vm := startVM(t, boot.Params{Behave: boot.Behaviour{Kind: boot.Exit, Code: 7}})
 	vm.awaitExit(7)
 	vm.awaitLine("blixard-guest: up")
 }
 
-func TestAGuestCanCrash(t *testing.T) {
-	vm := start(t, boot.Params{Tick: 100 * time.Millisecond, Behave: boot.Behaviour{Kind: boot.CrashAfter, After: 250 * time.Millisecond}})
-	vm.awaitExit(0) // -no-reboot: QEMU takes the reset after a panic for the end
+func TestCrashAfterPanicsGuest(t *testing.T) {
+	vm := startVM(t, boot.Params{Tick: 100 * time.Millisecond, Behave: boot.Behaviour{Kind: boot.CrashAfter, After: 250 * time.Millisecond}})
+	vm.awaitExit(0) // with -no-reboot, QEMU exits at the reset after a panic
 	vm.awaitLine("blixard-guest: tick 1")
 	vm.awaitLine("Kernel panic - not syncing: Attempted to kill init!")
 }
@@ -103,7 +103,7 @@ type vm struct {
 	stderr  bytes.Buffer
 }
 
-func start(t *testing.T, p boot.Params) *vm {
+func startVM(t *testing.T, p boot.Params) *vm {
 	t.Helper()
 	if testing.Short() {
 		t.Skip("-short: a boot under emulation takes seconds")
@@ -133,7 +133,7 @@ func start(t *testing.T, p boot.Params) *vm {
 		t.Fatal(err)
 	}
 	v := &vm{t: t, dir: dir, exited: make(chan struct{})}
-	v.cmd = exec.Command(qemu, arguments(dir, kernel, initrd, khz, words)...)
+	v.cmd = exec.Command(qemu, qemuArgs(dir, kernel, initrd, khz, words)...)
 	v.cmd.Stderr = &v.stderr
 	v.started = time.Now()
 	if err := v.cmd.Start(); err != nil {
@@ -147,20 +147,19 @@ func start(t *testing.T, p boot.Params) *vm {
 		_ = v.cmd.Process.Kill()
 		<-v.exited
 		if t.Failed() {
-			t.Logf("QEMU: %s\nconsole:\n%s", v.stderr.Bytes(), v.console())
+			t.Logf("QEMU: %s\nconsole:\n%s", v.stderr.Bytes(), v.readConsole())
 		}
 		os.RemoveAll(dir)
 	})
 	return v
 }
 
-// arguments is the command line that boots reliably under emulation.
+// qemuArgs returns a command line that boots reliably under emulation.
 //
-// Without tsc_early_khz the guest measures the host's counter against an
-// emulated timer, for ever if the host is busy. tsc=reliable with neither PIT
-// nor PIC leaves it no periodic timer, so that it costs next to nothing while
-// idle. The crypto self-tests take half a second and prove nothing here.
-func arguments(dir, kernel, initrd string, khz int, words string) []string {
+// Without tsc_early_khz, the guest calibrates the TSC against an emulated timer, which never
+// finishes on a busy host. With tsc=reliable and no PIT or PIC, the guest has no periodic timer and
+// uses almost no CPU while idle. The crypto self-tests would take half a second.
+func qemuArgs(dir, kernel, initrd string, khz int, words string) []string {
 	return []string{
 		"-accel", "tcg", "-cpu", "max", "-smp", "1", "-m", "128",
 		"-M", "microvm,acpi=on,pit=off,pic=off", "-global", "virtio-mmio.force-legacy=false",
@@ -182,12 +181,12 @@ func cacheDir() string {
 	if dir := os.Getenv("BLIXARD_CACHE"); dir != "" {
 		return dir
 	}
-	dir, _ := os.UserCacheDir() // "" where there is none: then nothing is found there
+	dir, _ := os.UserCacheDir() // on an error, the guest is not found and the test is skipped
 	return filepath.Join(dir, "blixard")
 }
 
-func (v *vm) console() string {
-	b, _ := os.ReadFile(filepath.Join(v.dir, "console.log")) // not there yet: nothing said yet
+func (v *vm) readConsole() string {
+	b, _ := os.ReadFile(filepath.Join(v.dir, "console.log")) // a missing file means no output yet
 	return strings.ReplaceAll(string(b), "\r\n", "\n")
 }
 
@@ -195,8 +194,8 @@ func (v *vm) console() string {
 // it after a kernel's time stamp.
 func (v *vm) awaitLine(want string) {
 	v.t.Helper()
-	v.await(fmt.Sprintf("the line %q", want), func() bool {
-		for line := range strings.Lines(v.console()) {
+	v.waitFor(fmt.Sprintf("the line %q", want), func() bool {
+		for line := range strings.Lines(v.readConsole()) {
 			if _, said, ok := strings.Cut(line, "] "); ok && strings.HasPrefix(line, "[") {
 				line = said
 			}
@@ -209,15 +208,15 @@ func (v *vm) awaitLine(want string) {
 }
 
 func (v *vm) lastTick() (n int) {
-	for line := range strings.Lines(v.console()) {
+	for line := range strings.Lines(v.readConsole()) {
 		_, _ = fmt.Sscanf(line, "blixard-guest: tick %d ", &n) // other lines leave n
 	}
 	return n
 }
 
-func (v *vm) await(what string, ok func() bool) {
+func (v *vm) waitFor(what string, ok func() bool) {
 	v.t.Helper()
-	for deadline := time.Now().Add(patience); !ok(); time.Sleep(5 * time.Millisecond) {
+	for deadline := time.Now().Add(waitTimeout); !ok(); time.Sleep(5 * time.Millisecond) {
 		select {
 		case <-v.exited:
 			if ok() {
@@ -227,7 +226,7 @@ func (v *vm) await(what string, ok func() bool) {
 		default:
 		}
 		if time.Now().After(deadline) {
-			v.t.Fatalf("waited %v for %s", patience, what)
+			v.t.Fatalf("waited %v for %s", waitTimeout, what)
 		}
 	}
 }
@@ -239,26 +238,25 @@ func (v *vm) awaitExit(code int) {
 		if got := v.cmd.ProcessState.ExitCode(); got != code {
 			v.t.Errorf("QEMU exited with %d, want %d", got, code)
 		}
-	case <-time.After(patience):
-		v.t.Fatalf("waited %v for QEMU to exit", patience)
+	case <-time.After(waitTimeout):
+		v.t.Fatalf("waited %v for QEMU to exit", waitTimeout)
 	}
 }
 
-func (v *vm) dial(socket string) net.Conn {
+func (v *vm) dialSocket(socket string) net.Conn {
 	v.t.Helper()
 	c, err := net.Dial("unix", filepath.Join(v.dir, socket))
 	if err != nil {
 		v.t.Fatal(err)
 	}
 	v.t.Cleanup(func() { c.Close() })
-	_ = c.SetDeadline(time.Now().Add(patience))
+	_ = c.SetDeadline(time.Now().Add(waitTimeout))
 	return c
 }
 
-// powerdown presses the power button.
-func (v *vm) powerdown() {
+func (v *vm) pressPowerButton() {
 	v.t.Helper()
-	c := v.dial("qmp")
+	c := v.dialSocket("qmp")
 	defer c.Close()
 	r := bufio.NewReader(c)
 	for _, command := range []string{"", "qmp_capabilities", "system_powerdown"} {

@@ -9,20 +9,20 @@ import (
 	"io"
 )
 
-// ErrKernel is a file that is no bzImage, or one we cannot unpack.
+// ErrKernel means that a file is not a bzImage, or cannot be unpacked.
 var ErrKernel = errors.New("not a kernel that can be unpacked")
 
-// Vmlinux takes the ELF kernel out of a bzImage. Firecracker boots nothing
-// else, and QEMU boots it sooner, as an emulated processor need not unpack it.
+// Vmlinux extracts the ELF kernel from a bzImage. Firecracker requires that format, and QEMU boots
+// it faster, because an emulated CPU need not unpack it.
 //
-// A bzImage says itself where its compressed payload is
-// (Documentation/arch/x86/boot.rst, from protocol 2.08 on).
+// The bzImage header has the position of the compressed payload (Documentation/arch/x86/boot.rst,
+// protocol 2.08 and later).
 func Vmlinux(bzImage []byte) ([]byte, error) {
-	payload, err := payload(bzImage)
+	payload, err := findPayload(bzImage)
 	if err != nil {
 		return nil, err
 	}
-	elf, err := inflate(payload)
+	elf, err := decompressKernel(payload)
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrKernel, err)
 	}
@@ -32,7 +32,7 @@ func Vmlinux(bzImage []byte) ([]byte, error) {
 	return elf, nil
 }
 
-func payload(image []byte) ([]byte, error) {
+func findPayload(image []byte) ([]byte, error) {
 	const setupSects, magic, version, offset, length, headerEnd = 0x1f1, 0x202, 0x206, 0x248, 0x24c, 0x250
 	if len(image) < headerEnd || string(image[magic:magic+4]) != "HdrS" {
 		return nil, fmt.Errorf("%w: no boot header", ErrKernel)
@@ -43,7 +43,7 @@ func payload(image []byte) ([]byte, error) {
 	}
 	sects := uint64(image[setupSects])
 	if sects == 0 {
-		sects = 4 // as the protocol has it
+		sects = 4 // as the boot protocol specifies
 	}
 	from := (sects+1)*512 + uint64(le.Uint32(image[offset:]))
 	to := from + uint64(le.Uint32(image[length:]))
@@ -53,9 +53,9 @@ func payload(image []byte) ([]byte, error) {
 	return image[from:to], nil
 }
 
-// inflate undoes whichever compression the kernel was built with. All but
-// gzip have the size of the result appended, in 4 bytes.
-func inflate(p []byte) ([]byte, error) {
+// decompressKernel detects the payload's compression and unpacks it. All formats except gzip have
+// the unpacked size appended, in 4 bytes.
+func decompressKernel(p []byte) ([]byte, error) {
 	body, size := p[:len(p)-4], binary.LittleEndian.Uint32(p[len(p)-4:])
 	switch {
 	case bytes.HasPrefix(p, []byte("\x7fELF")):
@@ -68,11 +68,11 @@ func inflate(p []byte) ([]byte, error) {
 		r.Multistream(false)
 		return io.ReadAll(r)
 	case bytes.HasPrefix(p, []byte{0x02, 0x21, 0x4c, 0x18}):
-		return unlz4(body[4:], size)
+		return decodeLZ4(body[4:], size)
 	case bytes.HasPrefix(p, []byte("\xfd7zXZ\x00")):
-		return unpack("xz", body)
+		return decompressWith("xz", body)
 	case bytes.HasPrefix(p, []byte{0x28, 0xb5, 0x2f, 0xfd}):
-		return unpack("zstd", body)
+		return decompressWith("zstd", body)
 	}
 	return nil, fmt.Errorf("its compression is not gzip, lz4, xz or zstd: it begins with % x", p[:4])
 }

@@ -10,7 +10,7 @@ import (
 	"testing"
 )
 
-// bzImage is the least that has a boot header around a payload.
+// bzImage wraps a payload in a minimal boot header.
 func bzImage(payload []byte) []byte {
 	const setup = 5 * 512
 	image := make([]byte, setup, setup+len(payload))
@@ -21,8 +21,8 @@ func bzImage(payload []byte) []byte {
 	return append(image, payload...)
 }
 
-// kernel is something that looks like one and can be compressed.
-func kernel() []byte {
+// fakeKernel returns compressible data with an ELF magic number.
+func fakeKernel() []byte {
 	r := rand.New(rand.NewPCG(1, 2))
 	k := []byte(elf)
 	for len(k) < 300_000 {
@@ -40,7 +40,7 @@ func kernel() []byte {
 func withSize(p []byte, n int) []byte { return binary.LittleEndian.AppendUint32(p, uint32(n)) }
 
 func TestVmlinux(t *testing.T) {
-	want := kernel()
+	want := fakeKernel()
 	var gz bytes.Buffer
 	w := gzip.NewWriter(&gz)
 	_, _ = w.Write(want)
@@ -64,7 +64,7 @@ func TestVmlinux(t *testing.T) {
 	}
 }
 
-func TestVmlinuxRefusesWhatIsNoKernel(t *testing.T) {
+func TestVmlinuxRejectsInvalidImages(t *testing.T) {
 	lz4 := func(size int, block ...byte) []byte {
 		p := []byte{0x02, 0x21, 0x4c, 0x18, byte(len(block)), 0, 0, 0}
 		return withSize(append(p, block...), size)
@@ -72,7 +72,7 @@ func TestVmlinuxRefusesWhatIsNoKernel(t *testing.T) {
 	for name, image := range map[string][]byte{
 		"empty":            nil,
 		"text":             bytes.Repeat([]byte("no kernel "), 1000),
-		"cut short":        bzImage(kernel())[:4000],
+		"cut short":        bzImage(fakeKernel())[:4000],
 		"no payload":       bzImage(nil),
 		"not ELF":          bzImage(lz4(2, 0x20, 'h', 'i')),
 		"unknown":          bzImage([]byte("unknown compression")),

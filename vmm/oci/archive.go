@@ -19,14 +19,14 @@ import (
 // open while the image is used.
 func Open(f io.ReadSeeker, at io.ReaderAt, architecture string) (*Image, error) {
 	a := archive{at: at, files: map[string]piece{}}
-	if err := a.index(f); err != nil {
+	if err := a.indexFiles(f); err != nil {
 		return nil, err
 	}
 	if _, ok := a.files["index.json"]; ok {
-		return a.layout(architecture)
+		return a.readLayout(architecture)
 	}
 	if _, ok := a.files["manifest.json"]; ok {
-		return a.docker(architecture)
+		return a.readDocker(architecture)
 	}
 	return nil, fmt.Errorf("%w: the archive has neither manifest.json (docker save) nor index.json (OCI image layout)", ErrInvalid)
 }
@@ -41,8 +41,8 @@ type piece struct{ offset, size int64 }
 
 const maxArchiveFiles = 10_000
 
-// index notes where the files of the archive are.
-func (a archive) index(f io.ReadSeeker) error {
+// indexFiles records the offset and size of each file in the archive.
+func (a archive) indexFiles(f io.ReadSeeker) error {
 	if _, err := f.Seek(0, io.SeekStart); err != nil {
 		return err
 	}
@@ -78,7 +78,7 @@ func (a archive) index(f io.ReadSeeker) error {
 	return nil
 }
 
-func (a archive) open(name string) (*io.SectionReader, error) {
+func (a archive) openFile(name string) (*io.SectionReader, error) {
 	p, ok := a.files[path.Clean("/" + name)[1:]]
 	if !ok {
 		return nil, fmt.Errorf("%w: the archive has no file %.200q", ErrInvalid, name)
@@ -86,9 +86,9 @@ func (a archive) open(name string) (*io.SectionReader, error) {
 	return io.NewSectionReader(a.at, p.offset, p.size), nil
 }
 
-// small reads a file that has to be in memory.
-func (a archive) small(name string) ([]byte, error) {
-	r, err := a.open(name)
+// readSmall reads a file of at most maxConfig bytes into memory.
+func (a archive) readSmall(name string) ([]byte, error) {
+	r, err := a.openFile(name)
 	if err != nil {
 		return nil, err
 	}
@@ -98,8 +98,8 @@ func (a archive) small(name string) ([]byte, error) {
 	return io.ReadAll(r)
 }
 
-func (a archive) decode(name string, to any) error {
-	b, err := a.small(name)
+func (a archive) decodeJSON(name string, to any) error {
+	b, err := a.readSmall(name)
 	if err == nil {
 		err = json.Unmarshal(b, to)
 	}
@@ -109,20 +109,20 @@ func (a archive) decode(name string, to any) error {
 	return err
 }
 
-// docker reads what 'docker save' writes.
-func (a archive) docker(architecture string) (*Image, error) {
+// readDocker reads an archive of 'docker save'.
+func (a archive) readDocker(architecture string) (*Image, error) {
 	var list []struct {
 		Config   string
 		RepoTags []string
 		Layers   []string
 	}
-	if err := a.decode("manifest.json", &list); err != nil {
+	if err := a.decodeJSON("manifest.json", &list); err != nil {
 		return nil, err
 	}
 	if len(list) != 1 {
 		return nil, fmt.Errorf("%w: the archive has %d images, and should have one", ErrInvalid, len(list))
 	}
-	config, err := a.small(list[0].Config)
+	config, err := a.readSmall(list[0].Config)
 	if err != nil {
 		return nil, err
 	}
@@ -131,15 +131,15 @@ func (a archive) docker(architecture string) (*Image, error) {
 		return nil, err
 	}
 	i.References = list[0].RepoTags
-	return i, a.layers(i, list[0].Layers)
+	return i, a.attachLayers(i, list[0].Layers)
 }
 
-func (a archive) layers(i *Image, names []string) error {
+func (a archive) attachLayers(i *Image, names []string) error {
 	if len(names) != len(i.layers) {
 		return fmt.Errorf("%w: it has %d layers, and its configuration has %d", ErrInvalid, len(names), len(i.layers))
 	}
 	for n, name := range names {
-		r, err := a.open(name)
+		r, err := a.openFile(name)
 		if err != nil {
 			return err
 		}
@@ -151,9 +151,9 @@ func (a archive) layers(i *Image, names []string) error {
 	return nil
 }
 
-// blob reads a file by its digest, and checks it.
-func (a archive) blob(d v1.Hash) ([]byte, error) {
-	b, err := a.small("blobs/" + d.Algorithm + "/" + d.Hex)
+// readBlob reads a file by its digest, and checks it.
+func (a archive) readBlob(d v1.Hash) ([]byte, error) {
+	b, err := a.readSmall("blobs/" + d.Algorithm + "/" + d.Hex)
 	if err != nil {
 		return nil, err
 	}
@@ -163,10 +163,10 @@ func (a archive) blob(d v1.Hash) ([]byte, error) {
 	return b, nil
 }
 
-// layout reads an OCI image layout.
-func (a archive) layout(architecture string) (*Image, error) {
+// readLayout reads an OCI image layout.
+func (a archive) readLayout(architecture string) (*Image, error) {
 	var index v1.IndexManifest
-	if err := a.decode("index.json", &index); err != nil {
+	if err := a.decodeJSON("index.json", &index); err != nil {
 		return nil, err
 	}
 	var names []string
@@ -185,7 +185,7 @@ func (a archive) layout(architecture string) (*Image, error) {
 				names = append(names, name)
 			}
 		}
-		b, err := a.blob(fit[0].Digest)
+		b, err := a.readBlob(fit[0].Digest)
 		if err != nil {
 			return nil, err
 		}
@@ -196,7 +196,7 @@ func (a archive) layout(architecture string) (*Image, error) {
 			}
 			continue
 		}
-		i, err := a.manifest(b, architecture)
+		i, err := a.readManifest(b, architecture)
 		if err != nil {
 			return nil, err
 		}
@@ -205,12 +205,12 @@ func (a archive) layout(architecture string) (*Image, error) {
 	}
 }
 
-func (a archive) manifest(b []byte, architecture string) (*Image, error) {
+func (a archive) readManifest(b []byte, architecture string) (*Image, error) {
 	var m v1.Manifest
 	if err := json.Unmarshal(b, &m); err != nil {
 		return nil, fmt.Errorf("%w: its manifest: %w", ErrInvalid, err)
 	}
-	config, err := a.blob(m.Config.Digest)
+	config, err := a.readBlob(m.Config.Digest)
 	if err != nil {
 		return nil, err
 	}
@@ -222,5 +222,5 @@ func (a archive) manifest(b []byte, architecture string) (*Image, error) {
 	for _, l := range m.Layers {
 		names = append(names, "blobs/"+l.Digest.Algorithm+"/"+l.Digest.Hex)
 	}
-	return i, a.layers(i, names)
+	return i, a.attachLayers(i, names)
 }

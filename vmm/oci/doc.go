@@ -4,7 +4,7 @@
 //	                 ├──► Image ──Write──► one EROFS file: all layers, read-only
 //	archive ──Open───┘       └── Config: entry point, environment, user, ...
 //
-// Images come from strangers. While an image is converted, nothing is written outside of one
-// file, whatever the layers say: paths and links are looked up in a tree in memory. An image that cannot
-// be converted is refused, and [Limits] bound what an image can cost.
+// Images are untrusted. A conversion writes only its one output file, because paths and links are
+// resolved in a tree in memory. An image that cannot be converted is rejected, and [Limits] bound
+// the resources that an image can use.
 package oci

@@ -30,11 +30,11 @@ var (
 
 // Limits bound what an image can cost its host.
 type Limits struct {
-	Bytes int64 // of all files, unpacked
+	Bytes int64 // total size of the unpacked files
 	Files int   // entries of all layers
 }
 
-// DefaultLimits allow any image that people use.
+// DefaultLimits are far above the size of real images.
 var DefaultLimits = Limits{Bytes: 64 << 30, Files: 4 << 20}
 
 // maxConfig is the size of the largest configuration or manifest that is read.
@@ -42,7 +42,7 @@ const maxConfig = 4 << 20
 
 // Image is a container image that can be read.
 type Image struct {
-	// ID is the SHA-256 of the configuration: equal images have equal ones.
+	// ID is the SHA-256 of the configuration, so equal images have equal IDs.
 	ID string
 	// ManifestDigest is the SHA-256 of the manifest; empty for an archive without one.
 	ManifestDigest string
@@ -54,7 +54,7 @@ type Image struct {
 	layers []layer
 }
 
-// Config is what an image says of its program.
+// Config describes how to run the program of an image.
 type Config struct {
 	Architecture string
 	Entrypoint   []string
@@ -102,12 +102,12 @@ func newImage(config []byte, architecture string) (*Image, error) {
 	return i, nil
 }
 
-// Write writes the files of the image as an EROFS file system, whose bytes depend on nothing but
-// the image. After an error, the file has parts of it.
+// Write writes the files of the image as an EROFS file system, whose bytes depend only on the image.
+// After an error, f is incomplete.
 func (i *Image) Write(ctx context.Context, f erofs.File, limits Limits) error {
 	t := newTree(erofs.NewWriter(f), limits)
 	for n, l := range i.layers {
-		if err := t.add(ctx, l); err != nil {
+		if err := t.addLayer(ctx, l); err != nil {
 			return fmt.Errorf("layer %d of %d: %w", n+1, len(i.layers), err)
 		}
 	}
@@ -115,23 +115,23 @@ func (i *Image) Write(ctx context.Context, f erofs.File, limits Limits) error {
 	if err != nil {
 		return err
 	}
-	return t.w.Finish(t.root, [16]byte(id[:16])) // images with equal files and other configurations differ
+	return t.w.Finish(t.root, [16]byte(id[:16])) // the UUID separates images that differ only in their configuration
 }
 
-// add applies a layer, and checks that it is what the configuration says.
-func (t *tree) add(ctx context.Context, l layer) error {
+// addLayer applies a layer, and verifies its digest against the configuration.
+func (t *tree) addLayer(ctx context.Context, l layer) error {
 	r, err := l.open(ctx)
 	if err != nil {
 		return err
 	}
 	defer r.Close()
-	plain, err := unpack(r)
+	plain, err := decompressLayer(r)
 	if err != nil {
 		return err
 	}
 	defer plain.Close()
-	in := &measured{ctx: ctx, r: plain, sum: sha256.New(), left: &t.left}
-	if err := t.layer(in); err != nil {
+	in := &measured{ctx: ctx, r: plain, sum: sha256.New(), bytesLeft: &t.layerBytesLeft}
+	if err := t.applyLayer(in); err != nil {
 		return err
 	}
 	// Bytes after the end of the archive are part of the digest.
@@ -144,8 +144,8 @@ func (t *tree) add(ctx context.Context, l layer) error {
 	return nil
 }
 
-// unpack removes a layer's compression: gzip, zstd or none.
-func unpack(r io.Reader) (io.ReadCloser, error) {
+// decompressLayer removes a layer's compression: gzip, zstd or none.
+func decompressLayer(r io.Reader) (io.ReadCloser, error) {
 	b := bufio.NewReaderSize(r, 64<<10)
 	head, err := b.Peek(4)
 	switch {
@@ -163,12 +163,12 @@ func unpack(r io.Reader) (io.ReadCloser, error) {
 	return io.NopCloser(b), nil
 }
 
-// measured hashes what is read, and ends it at a limit.
+// measured is a reader that hashes its data, and fails after a limit.
 type measured struct {
-	ctx  context.Context
-	r    io.Reader
-	sum  hash.Hash
-	left *int64
+	ctx       context.Context
+	r         io.Reader
+	sum       hash.Hash
+	bytesLeft *int64
 }
 
 func (m *measured) Read(p []byte) (int, error) {
@@ -177,7 +177,7 @@ func (m *measured) Read(p []byte) (int, error) {
 	}
 	n, err := m.r.Read(p)
 	m.sum.Write(p[:n])
-	if *m.left -= int64(n); *m.left < 0 {
+	if *m.bytesLeft -= int64(n); *m.bytesLeft < 0 {
 		return n, fmt.Errorf("%w: its layers unpack to more than the limit", ErrLimit)
 	}
 	return n, err

@@ -33,7 +33,8 @@ import (
 	"github.com/google/go-containerregistry/pkg/v1/tarball"
 )
 
-// file is an entry of a layer: "/" at the end of the name makes it a directory, and link a link.
+// file is an entry of a layer. A name that ends in "/" is a directory, and link is the target of a
+// link.
 type file struct {
 	name, data, link string
 	kind             byte
@@ -71,7 +72,7 @@ func layerOf(t *testing.T, files ...file) []byte {
 	return b.Bytes()
 }
 
-// imageOf makes an image of layers.
+// imageOf returns an image with the given layers.
 func imageOf(t *testing.T, layers ...[]byte) v1.Image {
 	t.Helper()
 	img, err := mutate.Config(empty.Image, v1.Config{Entrypoint: []string{"/app"}, Cmd: []string{"serve"}, Env: []string{"A=1=2"}, User: "www", Volumes: map[string]struct{}{"/b": {}, "/a": {}}})
@@ -99,7 +100,7 @@ func imageOf(t *testing.T, layers ...[]byte) v1.Image {
 	return img
 }
 
-// archiveOf is what 'docker save' writes.
+// archiveOf returns an image in the format of 'docker save'.
 func archiveOf(t *testing.T, img v1.Image) []byte {
 	t.Helper()
 	tag, err := name.NewTag("me/app:1")
@@ -113,13 +114,13 @@ func archiveOf(t *testing.T, img v1.Image) []byte {
 	return b.Bytes()
 }
 
-func open(b []byte) (*Image, error) {
+func openBytes(b []byte) (*Image, error) {
 	r := bytes.NewReader(b)
 	return Open(r, r, "amd64")
 }
 
-// convert writes an image, and returns the bytes.
-func convert(t *testing.T, i *Image, limits Limits) ([]byte, error) {
+// convertImage writes an image, and returns the bytes.
+func convertImage(t *testing.T, i *Image, limits Limits) ([]byte, error) {
 	t.Helper()
 	f, err := os.Create(filepath.Join(t.TempDir(), "fs"))
 	if err != nil {
@@ -132,8 +133,8 @@ func convert(t *testing.T, i *Image, limits Limits) ([]byte, error) {
 	return os.ReadFile(f.Name())
 }
 
-// list returns the paths of a file system, with the data of files and the targets of links.
-func list(t *testing.T, image []byte) (all []string) {
+// listFiles returns the paths of a file system, with the data of files and the targets of links.
+func listFiles(t *testing.T, image []byte) (all []string) {
 	t.Helper()
 	img, err := erofs.Open(bytes.NewReader(image))
 	if err != nil {
@@ -173,16 +174,16 @@ func TestLayersAreMerged(t *testing.T) {
 			file{name: "gone", data: "x"}, file{name: "old/"}, file{name: "old/x", data: "x"}, file{name: "old/sub/x", data: "x"}, file{name: "dev/null", kind: tar.TypeChar}, file{name: "out", link: "../../etc/passwd"}),
 		layerOf(t, file{name: ".wh.gone"}, file{name: "old/new", data: "n"}, file{name: "old/.wh.new"}, file{name: "old/sub/y", data: "y"}, file{name: "old/.wh..wh..opq"}, file{name: "lib/b", data: "2"}, file{name: "usr/lib/a", data: "3"}),
 	)
-	i, err := open(archiveOf(t, img))
+	i, err := openBytes(archiveOf(t, img))
 	if err != nil {
 		t.Fatal(err)
 	}
-	image, err := convert(t, i, DefaultLimits)
+	image, err := convertImage(t, i, DefaultLimits)
 	if err != nil {
 		t.Fatal(err)
 	}
 	want := []string{"dev/", "hard 1", "lib -> usr/lib", "old/", "old/new n", "old/sub/", "old/sub/y y", "out -> ../../etc/passwd", "usr/", "usr/lib/", "usr/lib/a 3", "usr/lib/b 2"}
-	if got := list(t, image); !slices.Equal(got, want) {
+	if got := listFiles(t, image); !slices.Equal(got, want) {
 		t.Errorf("the files are\n%q, want\n%q", got, want)
 	}
 	c := i.Config
@@ -191,11 +192,11 @@ func TestLayersAreMerged(t *testing.T) {
 		t.Errorf("the image is %+v", i)
 	}
 
-	again, err := open(archiveOf(t, img))
+	again, err := openBytes(archiveOf(t, img))
 	if err != nil {
 		t.Fatal(err)
 	}
-	if b, err := convert(t, again, DefaultLimits); err != nil || !bytes.Equal(b, image) {
+	if b, err := convertImage(t, again, DefaultLimits); err != nil || !bytes.Equal(b, image) {
 		t.Errorf("the same image gave other bytes: %v", err)
 	}
 }
@@ -226,11 +227,11 @@ func TestLayoutsAndArchivesGiveTheSameFile(t *testing.T) {
 	}
 	var images [][]byte
 	for _, b := range [][]byte{archiveOf(t, img), tarOf(t, dir)} {
-		i, err := open(b)
+		i, err := openBytes(b)
 		if err != nil {
 			t.Fatal(err)
 		}
-		image, err := convert(t, i, DefaultLimits)
+		image, err := convertImage(t, i, DefaultLimits)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -249,7 +250,7 @@ func TestLayoutsAndArchivesGiveTheSameFile(t *testing.T) {
 	if err := os.WriteFile(blob, []byte(`{}`), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := open(tarOf(t, dir)); !errors.Is(err, ErrInvalid) || !strings.Contains(err.Error(), "digest") {
+	if _, err := openBytes(tarOf(t, dir)); !errors.Is(err, ErrInvalid) || !strings.Contains(err.Error(), "digest") {
 		t.Errorf("a changed configuration: %v", err)
 	}
 }
@@ -269,11 +270,11 @@ func TestHarmfulImagesAreRefused(t *testing.T) {
 		"layers have too many":      {{name: "a", xattr: strings.Repeat("x", 60_000)}},
 		"more than 255 bytes":       {{name: strings.Repeat("a", 300), data: "x"}},
 	} {
-		i, err := open(archiveOf(t, imageOf(t, layerOf(t, files...))))
+		i, err := openBytes(archiveOf(t, imageOf(t, layerOf(t, files...))))
 		if err != nil {
 			t.Fatal(err)
 		}
-		if _, err := convert(t, i, Limits{Bytes: 500 << 10, Files: 100}); err == nil || !strings.Contains(err.Error(), want) || !errors.Is(err, ErrInvalid) && !errors.Is(err, ErrLimit) {
+		if _, err := convertImage(t, i, Limits{Bytes: 500 << 10, Files: 100}); err == nil || !strings.Contains(err.Error(), want) || !errors.Is(err, ErrInvalid) && !errors.Is(err, ErrLimit) {
 			t.Errorf("the refusal is %v, want %q", err, want)
 		}
 	}
@@ -323,8 +324,7 @@ func TestPullChoosesArchitecture(t *testing.T) {
 	}
 }
 
-// A sparse file and a compressed one are small until they are read.
-func TestBombsEnd(t *testing.T) {
+func TestDecompressionBombHitsLimit(t *testing.T) {
 	var packed bytes.Buffer
 	z := gzip.NewWriter(&packed)
 	if _, err := io.CopyN(z, zeros{}, 64<<20); err != nil {
@@ -337,7 +337,7 @@ func TestBombsEnd(t *testing.T) {
 	i := &Image{ID: hex.EncodeToString(sum[:]), layers: []layer{{open: func(context.Context) (io.ReadCloser, error) {
 		return io.NopCloser(bytes.NewReader(packed.Bytes())), nil
 	}}}}
-	if _, err := convert(t, i, Limits{Bytes: 1 << 20, Files: 10}); !errors.Is(err, ErrLimit) {
+	if _, err := convertImage(t, i, Limits{Bytes: 1 << 20, Files: 10}); !errors.Is(err, ErrLimit) {
 		t.Errorf("64 MiB of zeros in %d KiB: %v", packed.Len()>>10, err)
 	}
 }
@@ -347,17 +347,17 @@ type zeros struct{}
 func (zeros) Read(p []byte) (int, error) { clear(p); return len(p), nil }
 
 func TestWrongDigestsAreRefused(t *testing.T) {
-	i, err := open(archiveOf(t, imageOf(t, layerOf(t, file{name: "a", data: "x"}))))
+	i, err := openBytes(archiveOf(t, imageOf(t, layerOf(t, file{name: "a", data: "x"}))))
 	if err != nil {
 		t.Fatal(err)
 	}
 	i.layers[0].diffID = strings.Repeat("0", 64)
-	if _, err := convert(t, i, DefaultLimits); !errors.Is(err, ErrInvalid) {
+	if _, err := convertImage(t, i, DefaultLimits); !errors.Is(err, ErrInvalid) {
 		t.Errorf("a layer with another digest: %v", err)
 	}
 }
 
-func TestPull(t *testing.T) {
+func TestPullEnforcesAddressAndIdleLimits(t *testing.T) {
 	img := imageOf(t, layerOf(t, file{name: "app", data: "hello"}))
 	layers, err := img.Layers()
 	if err != nil {
@@ -401,11 +401,11 @@ func TestPull(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	image, err := convert(t, i, DefaultLimits)
+	image, err := convertImage(t, i, DefaultLimits)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if got := list(t, image); !slices.Equal(got, []string{"app hello"}) || read != i.Size || len(i.ManifestDigest) != 64 {
+	if got := listFiles(t, image); !slices.Equal(got, []string{"app hello"}) || read != i.Size || len(i.ManifestDigest) != 64 {
 		t.Errorf("the files are %q; %d of %d bytes were read", got, read, i.Size)
 	}
 	if _, err := p.Pull(t.Context(), host+"/me/other", "", nil); !errors.Is(err, ErrNotFound) {
@@ -425,7 +425,7 @@ func TestPull(t *testing.T) {
 		t.Fatal(err)
 	}
 	stops = true
-	if _, err := convert(t, i, DefaultLimits); err == nil || !strings.Contains(err.Error(), "has sent nothing") {
+	if _, err := convertImage(t, i, DefaultLimits); err == nil || !strings.Contains(err.Error(), "has sent nothing") {
 		t.Errorf("a registry that stops in the middle: %v", err)
 	}
 }
@@ -443,8 +443,8 @@ func FuzzOpen(f *testing.F) {
 			_, _ = w.Write(data)
 		}
 		w.Close()
-		if i, err := open(b.Bytes()); err == nil {
-			_, _ = convert(t, i, Limits{Bytes: 1 << 20, Files: 100})
+		if i, err := openBytes(b.Bytes()); err == nil {
+			_, _ = convertImage(t, i, Limits{Bytes: 1 << 20, Files: 100})
 		}
 	})
 }

@@ -22,9 +22,9 @@ import (
 
 // Puller reads images from registries.
 //
-// Anybody may name a registry, and a registry may name other addresses: in redirects, and for
-// tokens and layers. So a connection to an address that is not public is refused, unless the
-// operator has named it.
+// Any client can choose a registry, and a registry can point to other addresses for redirects,
+// tokens and layers. To protect internal services, Puller connects to a non-public address only if
+// it is in Registries.
 type Puller struct {
 	// Registries are HOST or HOST:PORT of registries that may have any address, and may use HTTP
 	// without TLS.
@@ -34,22 +34,22 @@ type Puller struct {
 	Idle time.Duration
 
 	once  sync.Once
-	proxy string // HOST:PORT of the operator's
+	proxy string // HOST:PORT, from the environment
 	http  http.RoundTripper
 }
 
-// ErrNotFound says that a registry has no such image, or does not show it.
+// ErrNotFound is returned if a registry does not have an image, or denies access to it.
 var ErrNotFound = errors.New("the registry does not have the image, or requires a login")
 
-// ErrAddress is a connection that is refused.
+// ErrAddress is returned for a non-public address that is not in Puller.Registries.
 var ErrAddress = errors.New("the address is not public, and this host does not allow it")
 
 // Pull reads an image's manifest and configuration. The layers are read by Write, which calls
 // progress with the number of bytes so far. Token is for the repository, and may be empty.
 func (p *Puller) Pull(ctx context.Context, reference, token string, progress func(done int64)) (*Image, error) {
-	p.once.Do(p.connect)
+	p.once.Do(p.initTransport)
 	ref, err := name.ParseReference(reference)
-	if err == nil && p.named(ref.Context().RegistryStr()) {
+	if err == nil && p.isListed(ref.Context().RegistryStr()) {
 		ref, err = name.ParseReference(reference, name.Insecure)
 	}
 	if err != nil {
@@ -70,11 +70,11 @@ func (p *Puller) Pull(ctx context.Context, reference, token string, progress fun
 	img, err := remote.Image(ref, remote.WithContext(idle.ctx), remote.WithTransport(p.http), remote.WithAuth(auth),
 		remote.WithPlatform(v1.Platform{OS: "linux", Architecture: p.Architecture}))
 	if err != nil {
-		return nil, idle.explain(err)
+		return nil, idle.explainError(err)
 	}
-	i, err := p.read(img)
+	i, err := p.readImage(img)
 	if err != nil {
-		return nil, idle.explain(err)
+		return nil, idle.explainError(err)
 	}
 	layers, err := img.Layers()
 	if err != nil || len(layers) != len(i.layers) {
@@ -84,16 +84,16 @@ func (p *Puller) Pull(ctx context.Context, reference, token string, progress fun
 	for n, l := range layers {
 		size, err := l.Size()
 		if err != nil {
-			return nil, idle.explain(err)
+			return nil, idle.explainError(err)
 		}
 		i.Size += size
 		i.layers[n].open = func(ctx context.Context) (io.ReadCloser, error) {
 			idle.timer.Reset(idle.limit)
 			r, err := l.Compressed()
 			if err != nil {
-				return nil, idle.explain(err)
+				return nil, idle.explainError(err)
 			}
-			return &watched{ReadCloser: r, idle: idle, heard: func(n int) {
+			return &watched{ReadCloser: r, idle: idle, onRead: func(n int) {
 				done += int64(n)
 				progress(done)
 			}}, nil
@@ -102,7 +102,7 @@ func (p *Puller) Pull(ctx context.Context, reference, token string, progress fun
 	return i, nil
 }
 
-func (p *Puller) read(img v1.Image) (*Image, error) {
+func (p *Puller) readImage(img v1.Image) (*Image, error) {
 	manifest, err := img.Manifest()
 	if err != nil {
 		return nil, err
@@ -123,7 +123,7 @@ func (p *Puller) read(img v1.Image) (*Image, error) {
 	return i, err
 }
 
-// idle ends a pull when nothing comes.
+// idle cancels a pull when the registry sends no data for too long.
 type idle struct {
 	limit  time.Duration
 	ctx    context.Context
@@ -131,8 +131,8 @@ type idle struct {
 	timer  *time.Timer
 }
 
-// explain returns an error in words for users.
-func (i *idle) explain(err error) error {
+// explainError converts an error of the registry client to one for users.
+func (i *idle) explainError(err error) error {
 	var refused *transport.Error
 	switch {
 	case errors.Is(err, ErrAddress):
@@ -145,19 +145,19 @@ func (i *idle) explain(err error) error {
 	return err
 }
 
-// watched reads a layer, as long as something comes.
+// watched reads a layer, resets the idle timer, and reports the progress.
 type watched struct {
 	io.ReadCloser
-	idle  *idle
-	heard func(n int)
+	idle   *idle
+	onRead func(n int)
 }
 
 func (w *watched) Read(p []byte) (int, error) {
 	w.idle.timer.Reset(w.idle.limit)
 	n, err := w.ReadCloser.Read(p)
-	w.heard(n)
+	w.onRead(n)
 	if err != nil && err != io.EOF {
-		err = w.idle.explain(err)
+		err = w.idle.explainError(err)
 	}
 	return n, err
 }
@@ -167,10 +167,9 @@ func (w *watched) Close() error {
 	return w.ReadCloser.Close()
 }
 
-// connect makes the transport.
-func (p *Puller) connect() {
+func (p *Puller) initTransport() {
 	t := http.DefaultTransport.(*http.Transport).Clone()
-	t.DialContext, t.ResponseHeaderTimeout = p.dial, 30*time.Second
+	t.DialContext, t.ResponseHeaderTimeout = p.dialChecked, 30*time.Second
 	for _, scheme := range []string{"http", "https"} {
 		r, err := http.NewRequest(http.MethodGet, scheme+"://registry.example/", nil)
 		if err != nil {
@@ -183,25 +182,25 @@ func (p *Puller) connect() {
 	p.http = checked{p, t}
 }
 
-// checked refuses addresses in URLs, which a proxy would connect to.
+// checked rejects URLs with non-public IP addresses. With a proxy, dialChecked would not see them.
 type checked struct {
 	p *Puller
 	http.RoundTripper
 }
 
 func (c checked) RoundTrip(r *http.Request) (*http.Response, error) {
-	if a, err := netip.ParseAddr(r.URL.Hostname()); err == nil && !public(a) && !c.p.named(r.URL.Host) {
+	if a, err := netip.ParseAddr(r.URL.Hostname()); err == nil && !isPublic(a) && !c.p.isListed(r.URL.Host) {
 		return nil, ErrAddress
 	}
 	return c.RoundTripper.RoundTrip(r)
 }
 
-func (p *Puller) dial(ctx context.Context, network, addr string) (net.Conn, error) {
+func (p *Puller) dialChecked(ctx context.Context, network, addr string) (net.Conn, error) {
 	d := net.Dialer{Timeout: 15 * time.Second}
-	if !p.named(addr) && addr != p.proxy {
-		d.Control = func(_, address string, _ syscall.RawConn) error { // by now, names are addresses
+	if !p.isListed(addr) && addr != p.proxy {
+		d.Control = func(_, address string, _ syscall.RawConn) error { // called after name resolution
 			a, err := netip.ParseAddrPort(address)
-			if err != nil || !public(a.Addr()) {
+			if err != nil || !isPublic(a.Addr()) {
 				return ErrAddress
 			}
 			return nil
@@ -210,8 +209,8 @@ func (p *Puller) dial(ctx context.Context, network, addr string) (net.Conn, erro
 	return d.DialContext(ctx, network, addr)
 }
 
-// named reports whether the operator has named a registry.
-func (p *Puller) named(addr string) bool {
+// isListed reports whether an address is in p.Registries.
+func (p *Puller) isListed(addr string) bool {
 	host, _, err := net.SplitHostPort(addr)
 	if err != nil {
 		host = strings.Trim(addr, "[]")
@@ -224,10 +223,10 @@ func (p *Puller) named(addr string) bool {
 	return false
 }
 
-// shared has the addresses of carriers, which overlays use, too.
-var shared = netip.MustParsePrefix("100.64.0.0/10")
+// carrierNAT is the shared address space of RFC 6598, which overlay networks also use.
+var carrierNAT = netip.MustParsePrefix("100.64.0.0/10")
 
-func public(a netip.Addr) bool {
+func isPublic(a netip.Addr) bool {
 	a = a.Unmap()
-	return a.IsGlobalUnicast() && !a.IsPrivate() && !shared.Contains(a)
+	return a.IsGlobalUnicast() && !a.IsPrivate() && !carrierNAT.Contains(a)
 }

@@ -15,38 +15,38 @@ import (
 type tree struct {
 	w    *erofs.Writer
 	root *erofs.Inode
-	// fresh are the inodes of the present layer: what the layer removes is of those below.
-	fresh map[*erofs.Inode]bool
+	// inLayer holds the inodes of the current layer, which an opaque whiteout keeps.
+	inLayer map[*erofs.Inode]bool
 	// cleared are the fresh inodes without files of lower layers, so that whiteouts visit each only once.
-	cleared map[*erofs.Inode]bool
-	left    int64 // bytes that the layers may still have
-	data    int64 // bytes that files may still have; sparse ones have more than their layer
-	files   int   // entries that the layers may still have
+	cleared        map[*erofs.Inode]bool
+	layerBytesLeft int64
+	fileBytesLeft  int64 // separate, because sparse files can exceed their layer
+	entriesLeft    int
 }
 
 const (
-	whiteout    = ".wh."
-	opaque      = ".wh..wh..opq"
-	maxPath     = 4095
-	maxName     = 255
-	maxLinks    = 40 // that a path leads through, as in the kernel
-	maxPathDeep = 255
-	entryBytes  = 256 // of names and attributes that count as one more entry
-	recordBytes = 48  // of memory for an attribute, without its name and value
+	whiteout     = ".wh."
+	opaque       = ".wh..wh..opq"
+	maxPath      = 4095
+	maxName      = 255
+	maxLinks     = 40 // symbolic links in one path, as in the kernel
+	maxPathDepth = 255
+	entryBytes   = 256 // bytes of names and attributes that count as one more entry
+	recordBytes  = 48  // memory overhead of an attribute
 )
 
 func newTree(w *erofs.Writer, limits Limits) *tree {
-	return &tree{w: w, root: newDir(), left: limits.Bytes, data: limits.Bytes, files: limits.Files}
+	return &tree{w: w, root: newDir(), layerBytesLeft: limits.Bytes, fileBytesLeft: limits.Bytes, entriesLeft: limits.Files}
 }
 
 func newDir() *erofs.Inode {
 	return &erofs.Inode{Mode: erofs.TypeDir | 0o755, Entries: map[string]*erofs.Inode{}}
 }
 
-// layer applies a layer. A layer is a tar archive in which some names remove files of the
-// layers below.
-func (t *tree) layer(r io.Reader) error {
-	t.fresh, t.cleared = map[*erofs.Inode]bool{}, map[*erofs.Inode]bool{}
+// applyLayer applies a layer: a tar archive in which whiteout entries remove files of the layers
+// below.
+func (t *tree) applyLayer(r io.Reader) error {
+	t.inLayer, t.cleared = map[*erofs.Inode]bool{}, map[*erofs.Inode]bool{}
 	archive := tar.NewReader(r)
 	for {
 		h, err := archive.Next()
@@ -54,7 +54,7 @@ func (t *tree) layer(r io.Reader) error {
 			return nil
 		}
 		if err != nil {
-			return notTar(err)
+			return wrapTarError(err)
 		}
 		size := len(h.Name) + len(h.Linkname)
 		for key, value := range h.PAXRecords {
@@ -63,7 +63,7 @@ func (t *tree) layer(r io.Reader) error {
 		if err := t.countFiles(1 + size/entryBytes); err != nil {
 			return err
 		}
-		if err := t.entry(h, archive); err != nil {
+		if err := t.applyEntry(h, archive); err != nil {
 			return fmt.Errorf("%.200q: %w", h.Name, err)
 		}
 	}
@@ -71,21 +71,21 @@ func (t *tree) layer(r io.Reader) error {
 
 // countFiles counts entries against the limit, which bounds the memory of the tree.
 func (t *tree) countFiles(n int) error {
-	if t.files -= n; t.files < 0 {
+	if t.entriesLeft -= n; t.entriesLeft < 0 {
 		return fmt.Errorf("%w: its layers have too many files", ErrLimit)
 	}
 	return nil
 }
 
-func notTar(err error) error {
+func wrapTarError(err error) error {
 	if errors.Is(err, tar.ErrHeader) {
 		return fmt.Errorf("%w: the layer is not a tar archive: %w", ErrInvalid, err)
 	}
 	return err
 }
 
-// clean returns the parts of a path below the root.
-func clean(name string) ([]string, error) {
+// splitPath validates a path, and returns its components below the root.
+func splitPath(name string) ([]string, error) {
 	if len(name) > maxPath || strings.ContainsRune(name, 0) {
 		return nil, fmt.Errorf("%w: the path is too long or has a NUL", ErrInvalid)
 	}
@@ -100,27 +100,27 @@ func clean(name string) ([]string, error) {
 			parts = append(parts, p)
 		}
 	}
-	if len(parts) > maxPathDeep {
-		return nil, fmt.Errorf("%w: the path has more than %d directories", ErrInvalid, maxPathDeep)
+	if len(parts) > maxPathDepth {
+		return nil, fmt.Errorf("%w: the path has more than %d directories", ErrInvalid, maxPathDepth)
 	}
 	return parts, nil
 }
 
-func (t *tree) entry(h *tar.Header, data io.Reader) error {
+func (t *tree) applyEntry(h *tar.Header, data io.Reader) error {
 	if h.Typeflag == tar.TypeXGlobalHeader {
 		return nil
 	}
-	parts, err := clean(h.Name)
+	parts, err := splitPath(h.Name)
 	if err != nil {
 		return err
 	}
 	if len(parts) == 0 {
 		if h.Typeflag == tar.TypeDir {
-			return describe(t.root, h)
+			return copyMetadata(t.root, h)
 		}
 		return fmt.Errorf("%w: the root is not a directory", ErrInvalid)
 	}
-	dir, err := t.dir(parts[:len(parts)-1])
+	dir, err := t.resolveDir(parts[:len(parts)-1])
 	if err != nil {
 		return err
 	}
@@ -132,7 +132,7 @@ func (t *tree) entry(h *tar.Header, data io.Reader) error {
 		return nil
 	}
 	if hidden, ok := strings.CutPrefix(name, whiteout); ok {
-		if strings.HasPrefix(hidden, whiteout) { // others are notes of a storage driver
+		if strings.HasPrefix(hidden, whiteout) { // metadata of a storage driver
 			return nil
 		}
 		t.hideLower(dir, hidden)
@@ -145,7 +145,7 @@ func (t *tree) entry(h *tar.Header, data io.Reader) error {
 			i = newDir()
 		}
 	case tar.TypeReg, tar.TypeGNUSparse:
-		if t.data -= h.Size; t.data < 0 {
+		if t.fileBytesLeft -= h.Size; t.fileBytesLeft < 0 {
 			return fmt.Errorf("%w: its files have more bytes than the limit", ErrLimit)
 		}
 		i.Mode = erofs.TypeRegular
@@ -158,29 +158,29 @@ func (t *tree) entry(h *tar.Header, data io.Reader) error {
 		}
 		i.Mode, i.Target = erofs.TypeLink, h.Linkname
 	case tar.TypeLink:
-		if i, err = t.linked(h.Linkname); err != nil {
+		if i, err = t.hardLinkTarget(h.Linkname); err != nil {
 			return err
 		}
-		t.fresh[i], dir.Entries[name] = true, i
+		t.inLayer[i], dir.Entries[name] = true, i
 		return nil
 	case tar.TypeFifo:
 		i.Mode = erofs.TypeFifo
 	case tar.TypeChar, tar.TypeBlock:
-		if parts[0] == "dev" { // the guest has its own
+		if parts[0] == "dev" { // the guest mounts its own /dev
 			return nil
 		}
 		return fmt.Errorf("%w: it has a device file outside of /dev", ErrInvalid)
 	default:
 		return fmt.Errorf("%w: it has a file of the unknown type %q", ErrInvalid, h.Typeflag)
 	}
-	t.fresh[i], dir.Entries[name] = true, i
-	return describe(i, h)
+	t.inLayer[i], dir.Entries[name] = true, i
+	return copyMetadata(i, h)
 }
 
 // hideLower removes the files that lower layers have at a name, and keeps those of the present layer.
 func (t *tree) hideLower(dir *erofs.Inode, name string) {
 	i := dir.Entries[name]
-	if !t.fresh[i] {
+	if !t.inLayer[i] {
 		delete(dir.Entries, name)
 	} else if !t.cleared[i] {
 		t.cleared[i] = true
@@ -190,8 +190,8 @@ func (t *tree) hideLower(dir *erofs.Inode, name string) {
 	}
 }
 
-// describe takes over what a header says about a file.
-func describe(i *erofs.Inode, h *tar.Header) error {
+// copyMetadata copies the mode, owner, time and supported extended attributes from a tar header.
+func copyMetadata(i *erofs.Inode, h *tar.Header) error {
 	if h.Uid < 0 || h.Gid < 0 || h.Uid >= 1<<32-1 || h.Gid >= 1<<32-1 {
 		return fmt.Errorf("%w: it has no valid owner", ErrInvalid)
 	}
@@ -211,13 +211,13 @@ func describe(i *erofs.Inode, h *tar.Header) error {
 	return nil
 }
 
-// linked returns the file that a hard link names.
-func (t *tree) linked(name string) (*erofs.Inode, error) {
-	parts, err := clean(name)
+// hardLinkTarget returns the file that a hard link names.
+func (t *tree) hardLinkTarget(name string) (*erofs.Inode, error) {
+	parts, err := splitPath(name)
 	if err != nil || len(parts) == 0 {
 		return nil, errors.Join(err, fmt.Errorf("%w: the link has no valid target", ErrInvalid))
 	}
-	dir, err := t.dir(parts[:len(parts)-1])
+	dir, err := t.resolveDir(parts[:len(parts)-1])
 	if err != nil {
 		return nil, err
 	}
@@ -228,9 +228,9 @@ func (t *tree) linked(name string) (*erofs.Inode, error) {
 	return i, nil
 }
 
-// dir returns a directory, and makes it if need be. Symbolic links on the way are followed within
+// resolveDir returns a directory, and creates it if necessary. Symbolic links are followed within
 // the tree, as they would be in the running VM.
-func (t *tree) dir(parts []string) (*erofs.Inode, error) {
+func (t *tree) resolveDir(parts []string) (*erofs.Inode, error) {
 	at, links := []*erofs.Inode{t.root}, 0
 	for len(parts) > 0 {
 		name, dir := parts[0], at[len(at)-1]
@@ -262,15 +262,15 @@ func (t *tree) dir(parts []string) (*erofs.Inode, error) {
 					more = append(more, p)
 				}
 			}
-			if parts = append(more, parts...); len(parts) > 2*maxPathDeep {
+			if parts = append(more, parts...); len(parts) > 2*maxPathDepth {
 				return nil, fmt.Errorf("%w: the path has too many directories", ErrInvalid)
 			}
 			continue
 		case !i.IsDir():
 			return nil, fmt.Errorf("%w: %.200q is a file and not a directory", ErrInvalid, name)
 		}
-		t.fresh[i] = true
-		if at = append(at, i); len(at) > 2*maxPathDeep {
+		t.inLayer[i] = true
+		if at = append(at, i); len(at) > 2*maxPathDepth {
 			return nil, fmt.Errorf("%w: the path has too many directories", ErrInvalid)
 		}
 	}

@@ -26,8 +26,8 @@ type agentConn struct {
 	idle  *time.Timer
 }
 
-// use calls do with the connection to the agent at a socket.
-func (a *agents) use(ctx context.Context, socket string, do func(*agent.Client) error) error {
+// withConn calls do with the connection to the agent at a socket.
+func (a *agents) withConn(ctx context.Context, socket string, do func(*agent.Client) error) error {
 	c, err := a.acquireConn(ctx, socket)
 	if err != nil {
 		return err
@@ -50,7 +50,7 @@ func (a *agents) acquireConn(ctx context.Context, socket string) (*agentConn, er
 	}
 	c := a.conns[socket]
 	if c == nil || c.Closed() {
-		port, err := meet(ctx, socket) // a Unix socket connects or fails at once
+		port, err := dialHypervisor(ctx, socket) // a Unix socket connects or fails at once
 		if err != nil {
 			return nil, err
 		}
@@ -80,9 +80,9 @@ func (a *agents) closeIdle(socket string, c *agentConn) {
 // ping returns nil when the agent at a socket responds.
 func (a *agents) ping(ctx context.Context, socket string) error {
 	ping := func(c *agent.Client) error { return c.Ping(ctx) }
-	err := a.use(ctx, socket, ping)
+	err := a.withConn(ctx, socket, ping)
 	if errors.Is(err, agent.ErrClosed) { // the connection led to an earlier agent
-		err = a.use(ctx, socket, ping)
+		err = a.withConn(ctx, socket, ping)
 	}
 	return err
 }

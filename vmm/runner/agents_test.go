@@ -70,23 +70,23 @@ func TestCallersShareAgentConnection(t *testing.T) {
 	g := newGuestAgent(t)
 	a := new(agents)
 	defer a.close()
-	err := a.use(t.Context(), g.at, func(c *agent.Client) error {
+	err := a.withConn(t.Context(), g.at, func(c *agent.Client) error {
 		// A probe that times out must not end the shell of a user.
-		_ = a.use(t.Context(), g.at, func(*agent.Client) error { return context.DeadlineExceeded })
-		return errors.Join(a.ping(until(t, ""), g.at), c.Ping(until(t, "")))
+		_ = a.withConn(t.Context(), g.at, func(*agent.Client) error { return context.DeadlineExceeded })
+		return errors.Join(a.ping(probeContext(t, ""), g.at), c.Ping(probeContext(t, "")))
 	})
 	if err != nil || len(g.conns) != 1 {
 		t.Fatalf("%v, %d connections", err, len(g.conns))
 	}
 	(<-g.conns).Close()
-	if err := a.ping(until(t, ""), g.at); err != nil {
+	if err := a.ping(probeContext(t, ""), g.at); err != nil {
 		t.Errorf("after the end of the connection: %v", err)
 	}
 }
 
-// Those who type share a connection, each piece as it is; what the console says is
-// taken, so that it holds up no guest.
-func TestTyping(t *testing.T) {
+// Concurrent writes are not interleaved. Console output is drained, so that it cannot block the
+// guest.
+func TestConsoleWritersShareConnection(t *testing.T) {
 	at := filepath.Join(t.TempDir(), "con")
 	l, err := net.Listen("unix", at)
 	if err != nil {
@@ -103,12 +103,12 @@ func TestTyping(t *testing.T) {
 			conns <- c
 		}
 	}()
-	k := new(typing)
+	k := new(consoleConns)
 	defer k.close()
 	var wait sync.WaitGroup
 	for i := range 8 {
 		wait.Go(func() {
-			if err := k.write(t.Context(), at, bytes.Repeat([]byte{'a' + byte(i)}, 100)); err != nil {
+			if err := k.writeInput(t.Context(), at, bytes.Repeat([]byte{'a' + byte(i)}, 100)); err != nil {
 				t.Error(err)
 			}
 		})
@@ -132,12 +132,12 @@ func TestTyping(t *testing.T) {
 		t.Errorf("nobody takes what the console says: %v", err)
 	}
 	c.Close()
-	for range 2 { // the first may go into what has just ended
-		_ = k.write(t.Context(), at, []byte("x"))
+	for range 2 { // the first write may go to the closed connection
+		_ = k.writeInput(t.Context(), at, []byte("x"))
 	}
 	select {
 	case <-conns:
-	case <-time.After(patience):
+	case <-time.After(waitTimeout):
 		t.Error("no new connection after one had ended")
 	}
 }

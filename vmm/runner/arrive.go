@@ -12,27 +12,29 @@ import (
 	"github.com/blixard/blixard/vmm/shim"
 )
 
-// A guest that comes from another host. Its hypervisor is started as any is, under
-// this host's lease, told to wait for the guest (-S, -incoming). That it may not run
-// is in instance.json before it is spawned, and taken out of there before it does.
+// This file is the target side of a live migration. The hypervisor starts as usual, under this
+// host's lease, but waits for the guest (-S, -incoming). The record's Incoming flag forbids the
+// guest to run. The flag is written before the hypervisor starts, and cleared before the guest
+// resumes.
 
-// receiver is a driver that can start a hypervisor for a guest that comes.
+// receiver is a driver that can start a hypervisor as a migration target.
 type receiver interface {
 	prepareIncoming(context.Context, place, shim.Instance, command) (command, error)
 }
 
-// command is what a start executes.
-func (v *vm) command(ctx context.Context, d driver, a vmm.Action) (command, error) {
-	c, err := v.prepare(ctx, d, a)
+// startCommand prepares a Start or Receive, saves the machine's properties in the record, and
+// returns the command for the shim.
+func (v *vm) startCommand(ctx context.Context, d driver, a vmm.Action) (command, error) {
+	c, err := v.prepareStart(ctx, d, a)
 	if err != nil {
 		return c, err
 	}
-	v.rec.noteMade(v.at.state)
-	v.rec.Shape, v.rec.Written, v.rec.BootMiB = c.shape, c.written, c.balloon
+	v.rec.markMadeDisks(v.paths.state)
+	v.rec.Shape, v.rec.Written, v.rec.BootMiB = c.shape, c.writableDrives, c.balloon
 	if a.Verb != vmm.Receive && !a.Restore.GetMemory() && !v.rec.Warming {
 		v.rec.MemoryMiB = c.balloon
 	}
-	if err := v.rec.write(v.at.state); err != nil {
+	if err := v.rec.writeFile(v.paths.state); err != nil {
 		return c, err
 	}
 	if a.Verb != vmm.Receive {
@@ -42,39 +44,41 @@ func (v *vm) command(ctx context.Context, d driver, a vmm.Action) (command, erro
 	if !ok || c.shape == "" {
 		return c, errors.New("this hypervisor can't take over a running guest")
 	}
-	return r.prepareIncoming(ctx, v.place(), a.Instance, c)
+	return r.prepareIncoming(ctx, v.placeWithUser(), a.Instance, c)
 }
 
-// seenIncoming takes what is seen of a guest that may not run here yet.
-func (v *vm) seenIncoming(s guestState) {
+// onIncomingState handles a state change of a guest that may not run here yet. The disks are synced
+// before the guest is reported as Loaded.
+func (v *vm) onIncomingState(s guestState) {
 	now := map[guestState]vmm.Incoming{waiting: vmm.Listening, paused: vmm.Loaded}[s]
 	switch {
-	case s == running: // nobody has told it to
+	case s == running: // without a TakeOver, this could be a second copy
 		v.h.cfg.Log.Error("killing a guest that runs without permission", "vm", v.rec.Instance)
-		if err := v.kill(v.h.ctx, v.rec.Instance); err != nil {
+		if err := v.killInstance(v.h.ctx, v.rec.Instance); err != nil {
 			v.h.cfg.Log.Error("failed to kill a guest that runs without permission", "vm", v.rec.Instance, "err", err)
 		}
-		v.tell()
+		v.sendReport()
 	case now > v.incoming:
 		if now == vmm.Loaded {
 			if err := v.syncDisks(); err != nil {
 				v.h.cfg.Log.Error("killing a guest that has arrived: failed to write its disks", "vm", v.rec.Instance, "err", err)
-				if err := v.kill(v.h.ctx, v.rec.Instance); err != nil {
+				if err := v.killInstance(v.h.ctx, v.rec.Instance); err != nil {
 					v.h.cfg.Log.Error("failed to kill the guest", "vm", v.rec.Instance, "err", err)
 				}
-				v.tell()
+				v.sendReport()
 				return
 			}
-			step(v.at.run, "synced")
+			moveStepHook(v.paths.run, "synced")
 		}
 		v.incoming = now
-		v.tell()
+		v.sendReport()
 	}
 }
 
-// takeOver lets a guest run that has arrived.
+// takeOver resumes a guest that has arrived, after durably clearing the incoming marks of its
+// volumes and record.
 func (v *vm) takeOver(ctx context.Context, i shim.Instance) error {
-	v.settle()
+	v.checkExit()
 	if v.rec != nil && v.rec.Instance == i && i.Attempt == 0 { // only its disks have arrived
 		r := *v.rec
 		r.Incoming = false
@@ -83,7 +87,7 @@ func (v *vm) takeOver(ctx context.Context, i shim.Instance) error {
 	if !v.alive {
 		return errors.New("it can't be taken over, because it is not running")
 	}
-	if err := v.mine(i); err != nil {
+	if err := v.checkInstance(i); err != nil {
 		return err
 	}
 	if !v.rec.Incoming {
@@ -93,33 +97,33 @@ func (v *vm) takeOver(ctx context.Context, i shim.Instance) error {
 	if !ok || v.incoming != vmm.Loaded {
 		return fmt.Errorf("it can't be taken over, because its guest has not arrived yet (%v)", v.incoming)
 	}
-	if err := v.h.volumes.land(v.rec.Volumes, v.rec.Instance.Index); err != nil {
+	if err := v.h.volumes.markAllArrived(v.rec.Volumes, v.rec.Instance.Index); err != nil {
 		return err
 	}
-	step(v.at.run, "unmarked")
+	moveStepHook(v.paths.run, "unmarked")
 	v.rec.Incoming = false
-	if err := v.rec.write(v.at.state); err != nil {
+	if err := v.rec.writeFile(v.paths.state); err != nil {
 		v.rec.Incoming = true
 		return err
 	}
-	v.incoming, v.ready, v.paused, v.begun = 0, true, true, time.Time{} // it has booted elsewhere
-	step(v.at.run, "landing")
-	ctx, cancel := context.WithTimeout(ctx, askPatience)
+	v.incoming, v.ready, v.paused, v.startedAt = 0, true, true, time.Time{} // don't measure a boot time for a migrated guest
+	moveStepHook(v.paths.run, "landing")
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	if err := m.land(ctx); err != nil {
-		return fmt.Errorf("resume the guest: %w", err) // it is paused, and will be resumed
+	if err := m.resumeIncoming(ctx); err != nil {
+		return fmt.Errorf("resume the guest: %w", err) // Plan sees a paused guest and orders Resume
 	}
 	v.paused = false
 	v.h.cfg.Log.Info("a guest has arrived, and is running", "vm", v.rec.Instance)
 	return nil
 }
 
-// arrivePatience is how long a guest that arrives may wait at the door.
-const arrivePatience = 10 * time.Second
+// arriveTimeout limits connecting an incoming stream to the hypervisor.
+const arriveTimeout = 10 * time.Second
 
-// Admit looks whether a guest, or a disk of it, can come in, and gives what takes it:
-// that ends when it is here, or will not come. It comes from the host that has been
-// named, and from no other; QEMU loads only what fits, and runs nothing.
+// Admit checks whether this host expects a migration stream with a guest's memory or disk. The
+// stream must come from the recorded source host, and the machines must be compatible. The returned
+// function relays the stream to QEMU until it ends. QEMU loads the guest, but does not run it.
 func (h *Host) Admit(ctx context.Context, p Passage) (func(context.Context, Stream) error, error) {
 	if err := checkUID(p.UID); err != nil {
 		return nil, err
@@ -135,11 +139,11 @@ func (h *Host) Admit(ctx context.Context, p Passage) (func(context.Context, Stre
 		err error
 	}
 	looked := make(chan answer, 1)
-	if !v.q.put(func() {
-		m, err := v.admit(p)
+	if !v.q.push(func() {
+		m, err := v.admitStream(p)
 		looked <- answer{m, err}
 	}) {
-		return nil, errOvertaken
+		return nil, errSuperseded
 	}
 	var m mover
 	select {
@@ -149,23 +153,23 @@ func (h *Host) Admit(ctx context.Context, p Passage) (func(context.Context, Stre
 		}
 		m = a.m
 	case <-ctx.Done():
-		v.q.put(func() {
-			if a := <-looked; a.err == nil && p.Disk == "" { // it was let in, and nobody comes
+		v.q.push(func() {
+			if a := <-looked; a.err == nil && p.Disk == "" { // undo the admission: the caller is gone
 				v.arriving = false
 			}
 		})
 		return nil, ctx.Err()
 	}
-	gone, socket := func() { v.q.put(func() { v.arriving = false }) }, incomingSocket
+	gone, socket := func() { v.q.push(func() { v.arriving = false }) }, incomingSocket
 	if p.Disk != "" {
 		gone, socket = func() {}, diskSocket
 	}
-	version, err := m.version(ctx)
+	version, err := m.queryVersion(ctx)
 	if err == nil {
-		err = fits(p.Shape, shapeWith(version, v.shape()))
+		err = compareShapes(p.Shape, shapeWith(version, v.readShape()))
 	}
 	if err == nil && p.Disk != "" {
-		err = m.export(ctx, p.Disk)
+		err = m.exportDisk(ctx, p.Disk)
 	}
 	if err != nil {
 		gone()
@@ -176,21 +180,22 @@ func (h *Host) Admit(ctx context.Context, p Passage) (func(context.Context, Stre
 		ctx, cancel := context.WithCancel(ctx)
 		defer cancel()
 		defer context.AfterFunc(h.ctx, cancel)()
-		meeting, met := context.WithTimeout(ctx, arrivePatience)
-		to, err := meet(meeting, filepath.Join(v.at.run, socket))
+		meeting, met := context.WithTimeout(ctx, arriveTimeout)
+		to, err := dialHypervisor(meeting, filepath.Join(v.paths.run, socket))
 		met()
 		if err != nil {
 			from.Close()
 			return fmt.Errorf("its hypervisor does not accept the guest or its disks: %w", err)
 		}
-		defer m.look()
-		return relay(ctx, to, from)
+		defer m.refreshState()
+		return relayStreams(ctx, to, from)
 	}, nil
 }
 
-// admit looks whether a guest is expected.
-func (v *vm) admit(p Passage) (mover, error) {
-	v.settle()
+// admitStream checks that the instance is waiting for this stream. Only one memory stream is
+// admitted at a time.
+func (v *vm) admitStream(p Passage) (mover, error) {
+	v.checkExit()
 	m, ok := v.session.(mover)
 	switch {
 	case v.rec == nil || !v.alive || !ok || !v.rec.Incoming || v.rec.Instance.Index != p.Migration:
@@ -199,17 +204,17 @@ func (v *vm) admit(p Passage) (mover, error) {
 		return nil, fmt.Errorf("this host expects the guest of the VM %s from node %d, not from node %d", p.UID, v.rec.From, p.Node)
 	case v.incoming == vmm.Loaded || v.arriving:
 		return nil, fmt.Errorf("the guest of the VM %s has arrived already, or is on its way", p.UID)
-	case p.Disk != "" && v.rec.Nix == nil && !slices.Contains(v.rec.Written, p.Disk): // what Nix built says so itself
+	case p.Disk != "" && v.rec.Nix == nil && !slices.Contains(v.rec.Written, p.Disk): // nixLive.exportDisk checks the drives of a Nix VM
 		return nil, fmt.Errorf("the VM %s has no writable disk %.20q on this host", p.UID, p.Disk)
 	}
 	v.arriving = p.Disk == ""
 	return m, nil
 }
 
-// shape is the machine's, from any goroutine: it does not change while its
-// hypervisor lives.
-func (v *vm) shape() string {
-	r, err := readRecord(v.at.state)
+// readShape reads the machine's shape from instance.json. Any goroutine may call it, because the
+// shape is constant while the hypervisor runs.
+func (v *vm) readShape() string {
+	r, err := readRecord(v.paths.state)
 	if err != nil || r == nil {
 		return ""
 	}

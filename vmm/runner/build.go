@@ -18,16 +18,16 @@ import (
 	"github.com/blixard/blixard/vmm/shim/console"
 )
 
-// A Build has a lane of its own beside the VM's queue: it may take an hour, and
-// the VM may run meanwhile, be stopped, and be bound anew. Only its beginning and
-// its end are in the queue. A VM has one at a time; the next waits until the one
-// before it, which it has ended, is over.
+// A Build may take an hour, so it runs in its own goroutine while the VM's queue handles other
+// actions. Only startBuild and finishBuild run in the queue. A new Build cancels the VM's previous
+// Build, and waits for it.
 
-// lane is one Build under way.
-type lane struct{ done chan struct{} }
+// activeBuild is a Build in progress.
+type activeBuild struct{ done chan struct{} }
 
-// over waits until it is; what comes of it is in the queue by then.
-func (l *lane) over(patience time.Duration) bool {
+// waitDone reports whether the Build ends within the timeout. If so, its result is in the VM's
+// queue.
+func (l *activeBuild) waitDone(patience time.Duration) bool {
 	if l == nil {
 		return true
 	}
@@ -39,50 +39,51 @@ func (l *lane) over(patience time.Duration) bool {
 	}
 }
 
-var errOvertaken = errors.New("it is not needed any more")
+var errSuperseded = errors.New("it is not needed any more")
 
-// begin begins a Build. What Nix builds has a directory from then on, with the
-// build's log: so it is removed again, whatever becomes of it.
-func (v *vm) begin(a vmm.Action) {
+// startBuild starts a Build in the background. A Nix VM first gets a directory and a record, so that
+// a Remove also cleans up after a failed build.
+func (v *vm) startBuild(a vmm.Action) {
 	begin := time.Now()
-	if byNix(a.Assignment.GetSpec()) && v.rec == nil {
-		if err := v.settleIn(a.Instance); err != nil {
-			v.answer(a, begin, vmm.Done{}, err)
+	if isNixSpec(a.Assignment.GetSpec()) && v.rec == nil {
+		if err := v.createRecord(a.Instance); err != nil {
+			v.reportDone(a, begin, vmm.Done{}, err)
 			return
 		}
 	}
-	assignment, source := v.order(a.Assignment), v.sourceOfDirectory(a.Assignment)
-	before, l := v.lane, &lane{make(chan struct{})}
-	v.lane = l
-	ctx, cancel := v.stoppable(v.h.ctx, &v.stopBuild)
+	assignment, source := v.assignmentToBuild(a.Assignment), v.sourceOfDirectory(a.Assignment)
+	before, l := v.activeBuild, &activeBuild{make(chan struct{})}
+	v.activeBuild = l
+	ctx, cancel := v.withCancel(v.h.ctx, &v.stopBuild)
 	v.mu.Lock()
-	v.over = l.done
+	v.buildEnded = l.done
 	v.mu.Unlock()
-	v.h.wait.Go(func() {
+	v.h.workers.Go(func() {
 		defer close(l.done)
 		defer cancel()
 		if before != nil {
 			<-before.done
 		}
-		runner, err := v.build(ctx, assignment)
+		runner, err := v.runBuild(ctx, assignment)
 		copied := ""
 		if err == nil && source != nil {
 			copied, err = v.copyDirectory(ctx, source)
 		}
 		if err != nil && ctx.Err() != nil {
-			err = fmt.Errorf("%w: %w", errOvertaken, err)
+			err = fmt.Errorf("%w: %w", errSuperseded, err)
 		}
-		v.q.put(func() { v.finish(l, a, begin, runner, copied, err) })
+		v.q.push(func() { v.finishBuild(l, a, begin, runner, copied, err) })
 	})
 }
 
-// building is closed when the newest Build is over.
-func (v *vm) building() <-chan struct{} {
+// buildDone returns a channel that is closed when the newest Build has ended. The receiver may be
+// nil.
+func (v *vm) buildDone() <-chan struct{} {
 	if v != nil {
 		v.mu.Lock()
 		defer v.mu.Unlock()
-		if v.over != nil {
-			return v.over
+		if v.buildEnded != nil {
+			return v.buildEnded
 		}
 	}
 	over := make(chan struct{})
@@ -90,25 +91,25 @@ func (v *vm) building() <-chan struct{} {
 	return over
 }
 
-// settleIn makes the directory of a VM that was never started here.
-func (v *vm) settleIn(i shim.Instance) error {
-	if err := os.MkdirAll(v.at.state, 0o700); err != nil {
+// createRecord creates the directory and record of a Nix VM that was never started here.
+func (v *vm) createRecord(i shim.Instance) error {
+	if err := os.MkdirAll(v.paths.state, 0o700); err != nil {
 		return err
 	}
 	i.Attempt = 0
 	r := &record{Instance: i, Nix: &built{}}
-	if err := r.write(v.at.state); err != nil {
+	if err := r.writeFile(v.paths.state); err != nil {
 		return err
 	}
 	v.rec = r
-	v.tell()
+	v.sendReport()
 	return nil
 }
 
-// finish takes the end of a Build. copied is the result of copyDirectory, or empty.
-func (v *vm) finish(l *lane, a vmm.Action, begin time.Time, runner *logv1.Runner, copied string, err error) {
-	if v.lane == l {
-		v.lane = nil
+// finishBuild takes the end of a Build. copied is the result of copyDirectory, or empty.
+func (v *vm) finishBuild(l *activeBuild, a vmm.Action, begin time.Time, runner *logv1.Runner, copied string, err error) {
+	if v.activeBuild == l {
+		v.activeBuild = nil
 	}
 	if v.h.ctx.Err() != nil {
 		return
@@ -116,56 +117,56 @@ func (v *vm) finish(l *lane, a vmm.Action, begin time.Time, runner *logv1.Runner
 	var reports []vmm.Report
 	if copied != "" {
 		err = errors.Join(v.installDirectory(a, copied), os.RemoveAll(copied))
-		reports = append(reports, v.report())
+		reports = append(reports, v.buildReport())
 	}
 	if err == nil && runner != nil {
 		if v.rec == nil || !v.ownsFiles(a) {
-			runner, err = nil, errOvertaken
+			runner, err = nil, errSuperseded
 		} else {
-			v.rec.Nix = v.rec.Nix.have(runner.StorePath, a.Assignment.SpecGeneration)
-			v.note()
+			v.rec.Nix = v.rec.Nix.recordBuild(runner.StorePath, a.Assignment.SpecGeneration)
+			v.saveRecord()
 		}
 	}
-	if byNix(a.Assignment.GetSpec()) {
-		v.hold()
+	if isNixSpec(a.Assignment.GetSpec()) {
+		v.updateNixRoots()
 	}
-	if err != nil { // it may have been built, and be refused for what it is
+	if err != nil { // a runner can be built and then rejected
 		runner = nil
 	}
-	v.answer(a, begin, vmm.Done{Runner: runner}, err, reports...)
+	v.reportDone(a, begin, vmm.Done{Runner: runner}, err, reports...)
 }
 
-// order is what a Build is to build. What was built here for this very spec is
-// not built afresh once more, after a restart of the daemon say.
-func (v *vm) order(a *logv1.Assignment) *logv1.Assignment {
-	if v.rec != nil && v.rec.Nix.of(a.SpecGeneration) != "" || a.Runner != nil {
+// assignmentToBuild returns a, with Fresh cleared if its spec already has a runner. Otherwise a
+// daemon restart would repeat a fresh build.
+func (v *vm) assignmentToBuild(a *logv1.Assignment) *logv1.Assignment {
+	if v.rec != nil && v.rec.Nix.runnerFor(a.SpecGeneration) != "" || a.Runner != nil {
 		a = proto.CloneOf(a)
 		a.Fresh = false
 	}
 	return a
 }
 
-// build makes everything be there that a start needs. It touches nothing of the
-// VM but its build log, and may run beside the queue.
-func (v *vm) build(ctx context.Context, a *logv1.Assignment) (*logv1.Runner, error) {
-	if !byNix(a.GetSpec()) {
-		return v.make(ctx, a, io.Discard)
+// runBuild fetches and builds everything that a start needs. The only VM state it touches is the
+// build log, so it may run outside the queue.
+func (v *vm) runBuild(ctx context.Context, a *logv1.Assignment) (*logv1.Runner, error) {
+	if !isNixSpec(a.GetSpec()) {
+		return v.fetchAndBuild(ctx, a, io.Discard)
 	}
-	log := &buildLog{path: v.h.at.build(v.uid), head: fmt.Sprintf("--- generation %d ---\n", a.SpecGeneration)}
+	log := &buildLog{path: v.h.paths.buildLogPath(v.uid), head: fmt.Sprintf("--- generation %d ---\n", a.SpecGeneration)}
 	defer log.close()
-	runner, err := v.make(ctx, a, log)
+	runner, err := v.fetchAndBuild(ctx, a, log)
 	if err != nil {
 		fmt.Fprintf(log, "failed: %v\n", err)
 	}
 	return runner, err
 }
 
-func (v *vm) make(ctx context.Context, a *logv1.Assignment, log io.Writer) (*logv1.Runner, error) {
-	d, err := v.h.driver(a)
+func (v *vm) fetchAndBuild(ctx context.Context, a *logv1.Assignment, log io.Writer) (*logv1.Runner, error) {
+	d, err := v.h.driverToStart(a)
 	if err != nil {
 		return nil, err
 	}
-	needs, err := d.needs(a)
+	needs, err := d.requiredArtifacts(a)
 	if err != nil {
 		return nil, err
 	}
@@ -180,62 +181,61 @@ func (v *vm) make(ctx context.Context, a *logv1.Assignment, log io.Writer) (*log
 			return nil, err
 		}
 	}
-	return d.build(ctx, a, log)
+	return d.buildVM(ctx, a, log)
 }
 
-// obtain gives the driver of an assignment, and the assignment with what was built
-// for it. That is here already, unless the start is one of an older spec on a
-// host that has never had it.
-func (v *vm) obtain(ctx context.Context, a *logv1.Assignment) (driver, *logv1.Assignment, error) {
-	d, err := v.h.driver(a)
+// ensureBuilt returns the driver for an assignment, and the assignment with its Nix runner set. A
+// Build has normally done the work, except for a fallback spec that this host has never built.
+func (v *vm) ensureBuilt(ctx context.Context, a *logv1.Assignment) (driver, *logv1.Assignment, error) {
+	d, err := v.h.driverToStart(a)
 	if err != nil {
 		return nil, nil, err
 	}
 	if v.rec != nil {
-		if path := v.rec.Nix.of(a.SpecGeneration); path != "" && isRunner(path) {
+		if path := v.rec.Nix.runnerFor(a.SpecGeneration); path != "" && isRunner(path) {
 			a = proto.CloneOf(a)
 			a.Runner = &logv1.Runner{StorePath: path}
 			return d, a, nil
 		}
 	}
-	ctx, cancel := v.stoppable(ctx, &v.stopStart)
+	ctx, cancel := v.withCancel(ctx, &v.stopStart)
 	defer cancel()
-	if byNix(a.Spec) {
+	if isNixSpec(a.Spec) {
 		a = proto.CloneOf(a)
 		a.Fresh = false
 	}
-	runner, err := v.build(ctx, a)
+	runner, err := v.runBuild(ctx, a)
 	if runner != nil {
 		a.Runner = runner
 	}
 	return d, a, err
 }
 
-// buildLog is the log of a VM's newest build. A build that says one thing and is
-// done, as all was there, leaves the log of the one before.
+// buildLog is the log of a VM's newest build. A cached build writes only one message and ends at
+// once, which does not replace the previous log.
 type buildLog struct {
 	path, head string
 
-	mu   sync.Mutex
-	held []byte // the first words, until there are more
-	wait *time.Timer
-	f    *console.Writer
-	err  error
+	mu       sync.Mutex
+	buffered []byte // the first write, buffered until more follows
+	timer    *time.Timer
+	f        *console.Writer
+	err      error
 }
 
-// buildHeld is how long the first words wait for more.
-const buildHeld = 500 * time.Millisecond
+// buildLogDelay is how long the first write is buffered.
+const buildLogDelay = 500 * time.Millisecond
 
 func (l *buildLog) Write(b []byte) (int, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	switch {
-	case l.held == nil && l.f == nil:
-		l.held = append([]byte(l.head), b...)
-		l.wait = time.AfterFunc(buildHeld, l.flush)
+	case l.buffered == nil && l.f == nil:
+		l.buffered = append([]byte(l.head), b...)
+		l.timer = time.AfterFunc(buildLogDelay, l.flush)
 		return len(b), nil
 	case l.f == nil:
-		l.open()
+		l.openFile()
 	}
 	if l.err != nil {
 		return 0, l.err
@@ -247,12 +247,12 @@ func (l *buildLog) flush() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.f == nil {
-		l.open()
+		l.openFile()
 	}
 }
 
-// open begins the log anew. A log that cannot be written ends no build.
-func (l *buildLog) open() {
+// openFile truncates the log and writes the buffered output. A log error does not fail the build.
+func (l *buildLog) openFile() {
 	if l.err != nil {
 		return
 	}
@@ -261,18 +261,18 @@ func (l *buildLog) open() {
 		return
 	}
 	if l.f, l.err = console.Append(l.path, console.Keep); l.err == nil {
-		_, l.err = l.f.Write(l.held)
+		_, l.err = l.f.Write(l.buffered)
 	}
 }
 
 func (l *buildLog) close() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.wait != nil {
-		l.wait.Stop()
+	if l.timer != nil {
+		l.timer.Stop()
 	}
-	if _, err := os.Lstat(l.path); l.held != nil && l.f == nil && err != nil {
-		l.open()
+	if _, err := os.Lstat(l.path); l.buffered != nil && l.f == nil && err != nil {
+		l.openFile()
 	}
 	if l.f != nil {
 		l.f.Close()

@@ -16,63 +16,61 @@ import (
 	"github.com/blixard/blixard/vmm/runner/nix"
 )
 
-// built is what of Nix's a VM has: all of it is kept from being collected until
-// the VM is removed here. For people, booted and current are links in the VM's
-// directory, too.
+// built holds a VM's Nix runners, which are GC roots until the VM is removed from this host. The
+// VM's directory also has the symlinks booted and current.
 type built struct {
 	vmm.Runners
-	// Up: what booted has set up on the host outside of the instance's processes
-	// is to be taken down once it is dead.
+	// Up is set while the booted runner may have host interfaces that must be removed after its exit.
 	Up bool `json:"up,omitempty"`
 }
 
-// of is what was built for the spec of a generation, if it is what was last.
-func (b *built) of(generation uint32) string {
+// runnerFor returns the newest runner if it was built for a spec generation, and "" otherwise.
+func (b *built) runnerFor(generation uint32) string {
 	if b == nil {
 		return ""
 	}
-	return b.Of(generation)
+	return b.ForGeneration(generation)
 }
 
-// have says that a path was built for a generation.
-func (b *built) have(path string, generation uint32) *built {
+// recordBuild returns a copy of b with path as the runner of a spec generation.
+func (b *built) recordBuild(path string, generation uint32) *built {
 	n := built{}
 	if b != nil {
 		n = *b
 	}
-	n.Runners = n.Have(path, generation)
+	n.Runners = n.WithBuilt(path, generation)
 	return &n
 }
 
-// boot says that an attempt is about to be started with what was built for it.
-func (b *built) boot(a *logv1.Assignment) *built {
+// recordBoot returns a copy of b for an attempt that starts the assignment's runner.
+func (b *built) recordBoot(a *logv1.Assignment) *built {
 	n := built{}
 	if b != nil {
 		n = *b
 	}
-	n.Runners, n.Up = n.Boot(a.GetRunner().GetStorePath(), a.SpecGeneration), true
+	n.Runners, n.Up = n.WithBooted(a.GetRunner().GetStorePath(), a.SpecGeneration), true
 	return &n
 }
 
-// hold has Nix keep what the VM has, and no more; and links it.
-func (v *vm) hold() {
+// updateNixRoots makes exactly the VM's runners its GC roots, and updates the symlinks to them.
+func (v *vm) updateNixRoots() {
 	if v.h.cfg.Nix == nil || v.rec != nil && v.rec.Nix == nil {
-		return // what cannot be told is kept as it is
+		return // without a record of the runners, keep the existing roots
 	}
 	var err error
 	if v.rec == nil {
 		err = v.h.cfg.Nix.Hold(v.uid)
 	} else {
 		err = errors.Join(v.h.cfg.Nix.Hold(v.uid, v.rec.Nix.Paths()...),
-			link(v.at.state, "booted", v.rec.Nix.Booted), link(v.at.state, "current", v.rec.Nix.Current))
+			replaceSymlink(v.paths.state, "booted", v.rec.Nix.Booted), replaceSymlink(v.paths.state, "current", v.rec.Nix.Current))
 	}
 	if err != nil {
 		v.h.cfg.Log.Warn("failed to update the Nix roots of a VM: its build may be collected, or kept too long", "uid", v.uid, "err", err)
 	}
 }
 
-// link makes a symbolic link, in place of the one that is there.
-func link(dir, name, to string) error {
+// replaceSymlink atomically points dir/name at to. An empty target changes nothing.
+func replaceSymlink(dir, name, to string) error {
 	path := filepath.Join(dir, name)
 	if at, err := os.Readlink(path); err == nil && at == to || to == "" {
 		return nil
@@ -82,14 +80,13 @@ func link(dir, name, to string) error {
 	return errors.Join(os.Symlink(to, tmp), os.Rename(tmp, path))
 }
 
-const downPatience = 20 * time.Second
+const teardownTimeout = 20 * time.Second
 
-// takeDown takes down what was set up on the host for an instance, when nothing
-// of it is alive any more: its taps, and once what the booted runner has made.
-// Both scripts do no harm when there is nothing to take down.
-func (v *vm) takeDown() {
-	v.h.volumes.drop(v.uid)
-	v.takeBackDisks()
+// releaseResources releases the volumes, disk ownership and taps of an instance that has no process.
+// For a Nix VM, it also runs the booted runner's teardown scripts, which are idempotent.
+func (v *vm) releaseResources() {
+	v.h.volumes.releaseVolumes(v.uid)
+	v.reclaimDisks()
 	if v.rec != nil && v.rec.Plugs > 0 {
 		if err := v.h.links.Unplug(v.uid); err != nil {
 			v.h.cfg.Log.Warn("failed to detach a VM from its networks; trying again when it is started or removed", "vm", v.rec.Instance, "err", err)
@@ -98,33 +95,33 @@ func (v *vm) takeDown() {
 	if v.rec == nil || v.rec.Nix == nil || !v.rec.Nix.Up {
 		return
 	}
-	v.h.warn("failed to remove the disk with the SSH host key of a VM", removeHostKeyDisk(v.at))
-	v.h.warn("failed to remove the disk with the agent of a VM", clean(machineDir(v.at), nix.AgentImage))
+	v.h.warnIfError("failed to remove the disk with the SSH host key of a VM", removeHostKeyDisk(v.paths))
+	v.h.warnIfError("failed to remove the disk with the agent of a VM", removeStale(machineDir(v.paths), nix.AgentImage))
 	for _, name := range []string{"tap-down", "macvtap-down"} {
 		program := filepath.Join(v.rec.Nix.Booted, "bin", name)
 		if _, err := os.Stat(program); err != nil {
 			continue
 		}
-		if err := v.script(program); err != nil {
+		if err := v.runScript(program); err != nil {
 			v.h.cfg.Log.Info("failed to remove an interface of a VM", "vm", v.rec.Instance, "err", err)
 		}
 		if v.h.ctx.Err() != nil {
-			return // cut short: the next daemon does it again
+			return // interrupted: the next daemon repeats the teardown
 		}
 	}
 	n := *v.rec.Nix
 	n.Up = false
 	v.rec.Nix = &n
-	v.note()
+	v.saveRecord()
 }
 
-// script runs a program of a runner on the host, as ourselves.
-func (v *vm) script(program string) error {
-	ctx, cancel := context.WithTimeout(v.h.ctx, downPatience)
+// runScript runs a script of a Nix runner on the host, as the daemon's user.
+func (v *vm) runScript(program string) error {
+	ctx, cancel := context.WithTimeout(v.h.ctx, teardownTimeout)
 	defer cancel()
 	var out bytes.Buffer
 	cmd := exec.CommandContext(ctx, program)
-	cmd.Env, cmd.Dir, cmd.Stdout, cmd.Stderr = []string{runnerPath}, machineDir(v.at), &out, &out
+	cmd.Env, cmd.Dir, cmd.Stdout, cmd.Stderr = []string{runnerPath}, machineDir(v.paths), &out, &out
 	if _, err := os.Stat(cmd.Dir); err != nil {
 		cmd.Dir = "/"
 	}

@@ -18,19 +18,19 @@ import (
 	"github.com/blixard/blixard/vmm/shim"
 )
 
-// cloud boots images with cloud-hypervisor. All of a VM is on its command line,
-// so that nothing is left half done when the daemon dies between two requests.
+// cloud boots images with cloud-hypervisor. The whole VM is configured on the command line, so a
+// daemon crash cannot leave it half configured.
 //
-// It starts a guest that has reset itself anew by itself, in the same process.
-// A VM of ours ends then, and its policy decides: see resets.
+// cloud-hypervisor reboots a guest within the same process. Blixard ends the process instead, and
+// leaves the restart to the VM manager: see resets.
 type cloud struct {
 	images
 	program string
 	warn    func(msg string, args ...any)
 }
 
-// refillMs is how long a bucket of tokens takes to be full again, which holds what a
-// second may have.
+// refillMs is the refill time of a rate limiter's token bucket, so the bucket size is a rate per
+// second.
 const refillMs = 1000
 
 // Files in a VM's run directory, besides those of layout.go.
@@ -40,39 +40,39 @@ const (
 	vmmLog     = "vmm.log"
 )
 
-func (d *cloud) prepare(ctx context.Context, p place, a *logv1.Assignment, i shim.Instance) (command, error) {
-	b, err := d.elfFiles(ctx, p, a, i)
+func (d *cloud) prepareCommand(ctx context.Context, p place, a *logv1.Assignment, i shim.Instance) (command, error) {
+	b, err := d.prepareELFBoot(ctx, p, a, i)
 	if err != nil {
 		return command{}, err
 	}
-	argv, err := d.argv(b)
+	argv, err := d.buildArgv(b)
 	if err != nil {
 		return command{}, err
 	}
-	return d.command(b, argv)
+	return d.newCommand(b, argv)
 }
 
-func (d *cloud) command(b boot, argv []string) (command, error) {
+func (d *cloud) newCommand(b boot, argv []string) (command, error) {
 	p := b.place
-	if err := clean(p.run, apiSocket, eventsFile, vmmLog); err != nil {
+	if err := removeStale(p.run, apiSocket, eventsFile, vmmLog); err != nil {
 		return command{}, err
 	}
-	return b.beside(command{argv: argv, env: []string{"PATH=/usr/bin:/bin"}, dir: p.run, output: p.consoleLog(), logs: []shim.Log{p.piped(p.log(eventsFile)), p.piped(p.log(vmmLog))}, balloon: b.balloon()}), nil
+	return b.addShareSteps(command{argv: argv, env: []string{"PATH=/usr/bin:/bin"}, dir: p.run, output: p.consoleLog(), logs: []shim.Log{p.withPipe(p.hypervisorLog(eventsFile)), p.withPipe(p.hypervisorLog(vmmLog))}, balloon: b.balloonMiB()}), nil
 }
 
-// alone is the command line of one that has no guest yet.
-func (d *cloud) alone(p place) []string {
+// baseArgv returns the command line of a cloud-hypervisor without a guest.
+func (d *cloud) baseArgv(p place) []string {
 	return []string{
 		d.program,
-		"--api-socket", "path=" + quoted(p.socket(apiSocket)),
-		"--event-monitor", "path=" + quoted(p.piped(p.log(eventsFile)).Pipe),
-		"--log-file", p.piped(p.log(vmmLog)).Pipe,
+		"--api-socket", "path=" + quoteOption(p.socketPath(apiSocket)),
+		"--event-monitor", "path=" + quoteOption(p.withPipe(p.hypervisorLog(eventsFile)).Pipe),
+		"--log-file", p.withPipe(p.hypervisorLog(vmmLog)).Pipe,
 		"--seccomp", "true",
 	}
 }
 
-// argv is its command line. A value in its comma syntax is quoted when it has to be.
-func (d *cloud) argv(b boot) ([]string, error) {
+// buildArgv returns the command line that boots b.
+func (d *cloud) buildArgv(b boot) ([]string, error) {
 	cmdline, err := b.commandLine("console=ttyS0", "quiet", "panic=-1", "reboot=t")
 	if err != nil {
 		return nil, err
@@ -81,25 +81,25 @@ func (d *cloud) argv(b boot) ([]string, error) {
 	if len(b.shares) > 0 {
 		memory += ",shared=on"
 	}
-	argv := append(d.alone(b.place),
+	argv := append(d.baseArgv(b.place),
 		"--cpus", fmt.Sprintf("boot=%d", b.vcpus),
 		"--memory", memory,
-		"--serial", "tty", "--console", "off", // on its standard output, which is the VM's console log
+		"--serial", "tty", "--console", "off", // stdout is the VM's console log
 		"--pvpanic",
 		"--kernel", b.kernel, "--cmdline", cmdline,
 	)
 	if b.initrd != "" {
 		argv = append(argv, "--initramfs", b.initrd)
 	}
-	if b.balloon() > 0 {
+	if b.balloonMiB() > 0 {
 		argv = append(argv, "--balloon", "size=0,deflate_on_oom=on")
 	}
 	if len(b.disks) > 0 {
 		argv = append(argv, "--disk")
 	}
 	for _, disk := range b.disks {
-		// What a guest writes must never be taken for the head of another format.
-		word := fmt.Sprintf("path=%s,image_type=%s,serial=%s", quoted(disk.path), disk.format, disk.name)
+		// The format is explicit, so that a guest can't change it by writing an image header.
+		word := fmt.Sprintf("path=%s,image_type=%s,serial=%s", quoteOption(disk.path), disk.format, disk.name)
 		if disk.readOnly {
 			word += ",readonly=on"
 		}
@@ -121,93 +121,92 @@ func (d *cloud) argv(b boot) ([]string, error) {
 		argv = append(argv, "--fs")
 	}
 	for _, s := range b.shares {
-		argv = append(argv, "tag="+s.tag+",socket="+quoted(s.socket)+",num_queues=1,queue_size=1024")
+		argv = append(argv, "tag="+s.tag+",socket="+quoteOption(s.socket)+",num_queues=1,queue_size=1024")
 	}
 	if len(b.devices) > 0 {
 		argv = append(argv, "--device")
 	}
 	for _, address := range b.devices {
-		argv = append(argv, "path="+filepath.Join(thisBus.devices, address))
+		argv = append(argv, "path="+filepath.Join(hostBus.devices, address))
 	}
 	return argv, nil
 }
 
-// quoted makes a value safe inside cloud-hypervisor's comma syntax.
-func quoted(s string) string {
+// quoteOption makes a value safe inside cloud-hypervisor's comma syntax.
+func quoteOption(s string) string {
 	if strings.ContainsAny(s, ",[]= ") {
 		return `"` + s + `"`
 	}
 	return s
 }
 
-func (d *cloud) follow(p place, tell func(guestState)) session {
+func (d *cloud) openSession(p place, tell func(guestState)) session {
 	c := cloudControl{rest{filepath.Join(p.run, apiSocket)}}
 	r := &resets{path: filepath.Join(p.run, eventsFile), control: c, warn: d.warn}
-	r.skip()
+	r.skipOldEvents()
 	s := &restSession{
-		place: p, name: "cloud-hypervisor", control: c, look: r.look, count: c.disks,
-		keep: c.snapshot, bring: func(ctx context.Context) error { return c.restore(ctx, filepath.Join(p.run, revivedFolder)) },
-		button: func(ctx context.Context) error { return c.put(ctx, "vm.power-button", nil) },
-		end:    func(e shim.Exit, ready bool, console string) *vmm.Exit { return r.ended(e, ready, console, p) },
+		place: p, name: "cloud-hypervisor", control: c, onPoll: r.shutDownIfReset, readCounters: c.diskCounters,
+		saveSnapshot: c.saveSnapshot, loadSnapshot: func(ctx context.Context) error { return c.loadSnapshot(ctx, filepath.Join(p.run, restoreDir)) },
+		pressButton: func(ctx context.Context) error { return c.putAPI(ctx, "vm.power-button", nil) },
+		explainExit: func(e shim.Exit, ready bool, console string) *vmm.Exit { return r.classifyExit(e, ready, console, p) },
 	}
-	return s.begin(tell)
+	return s.startPolling(tell)
 }
 
-// resets reads what the event monitor has written, and ends a VM whose guest has
-// reset itself. One that did so while no daemon looked has been running since,
-// and is left alone.
+// resets reads the event monitor's log, and ends a VM whose guest has reset. A reset while no daemon
+// was running is ignored, because the guest has been running since.
 type resets struct {
 	path    string
 	control cloudControl
 	warn    func(msg string, args ...any)
 
 	mu       sync.Mutex
-	at       int64 // read so far
+	offset   int64 // read so far
 	reset    bool
 	panicked bool
 }
 
-const mostEvents = 1 << 20 // bytes that are read at a time
+const maxEventBytes = 1 << 20 // bytes that are read at a time
 
-// skip passes over what was there before anybody looked.
-func (r *resets) skip() {
+// skipOldEvents moves the read offset to the end of the log.
+func (r *resets) skipOldEvents() {
 	if st, err := os.Stat(r.path); err == nil {
-		r.at = st.Size()
+		r.offset = st.Size()
 	}
 }
 
-func (r *resets) look(ctx context.Context) {
+func (r *resets) shutDownIfReset(ctx context.Context) {
 	r.mu.Lock()
 	before := r.reset
-	r.read()
+	r.readEvents()
 	reset := r.reset
 	r.mu.Unlock()
 	if !reset || before && ctx.Err() != nil {
 		return
 	}
-	ctx, cancel := context.WithTimeout(ctx, restPatience)
+	ctx, cancel := context.WithTimeout(ctx, restTimeout)
 	defer cancel()
-	// It may be on its way out already; otherwise it is asked at the next look again.
-	if err := r.control.put(ctx, "vmm.shutdown", nil); err != nil && !unheard(err) && !before {
+	// The process may be exiting already. Otherwise the next poll tries again.
+	if err := r.control.putAPI(ctx, "vmm.shutdown", nil); err != nil && !isNotListening(err) && !before {
 		r.warn("failed to end a VM whose guest has reset itself; trying again", "events", r.path, "err", err)
 	}
 }
 
-// read takes the events that are new and whole: objects, each with an empty line after
-// it. One that the log has lost a part of is skipped.
-func (r *resets) read() {
+// readEvents processes new, complete events: JSON objects, each followed by an empty line. A
+// truncated event is skipped.
+func (r *resets) readEvents() {
 	f, err := os.Open(r.path)
 	if err != nil {
 		return
 	}
 	defer f.Close()
-	if st, err := f.Stat(); err != nil || st.Size() < r.at {
-		r.at = 0 // truncated, where the file system has no holes
+	if st, err := f.Stat(); err != nil || st.Size() < r.offset {
+		r.offset = 0 // truncated, where the file system has no holes
 	}
-	if r.at, err = f.Seek(r.at, unix.SEEK_DATA); err != nil {
+	if r.offset, err = f.Seek(r.offset, unix.SEEK_DATA); err != nil {
 		return // there is nothing new
 	}
-	b, err := io.ReadAll(io.LimitReader(f, mostEvents))
+	b, err := io.ReadAll(io.LimitReader(f, maxEventBytes))
 	if err != nil {
 		return
 	}
@@ -216,7 +215,7 @@ func (r *resets) read() {
 		if !whole {
 			return
 		}
-		r.at, b = r.at+int64(len(b)-len(rest)), rest
+		r.offset, b = r.offset+int64(len(b)-len(rest)), rest
 		var e struct {
 			Source string `json:"source"`
 			Event  string `json:"event"`
@@ -233,13 +232,13 @@ func (r *resets) read() {
 	}
 }
 
-func (r *resets) ended(e shim.Exit, ready bool, console string, p place) *vmm.Exit {
+func (r *resets) classifyExit(e shim.Exit, ready bool, console string, p place) *vmm.Exit {
 	r.mu.Lock()
-	r.read()
+	r.readEvents()
 	reset, panicked := r.reset, r.panicked
 	r.mu.Unlock()
 	words := lastLines(console, 3, 600)
-	if text := tail(filepath.Join(p.run, vmmLog), 3, 600); e.Code != 0 && text != "" {
+	if text := tailFile(filepath.Join(p.run, vmmLog), 3, 600); e.Code != 0 && text != "" {
 		words = text + " / " + words
 	}
 	panicLine := lineWith(console, "Kernel panic")

@@ -15,43 +15,41 @@ import (
 	"github.com/blixard/blixard/vmm/shim/vmdir"
 )
 
-// cloud-hypervisor writes three files: the guest's memory, its devices' state, and
-// config.json, which is the machine as it was made, with the paths of its disks and
-// the names of its taps. A restore takes the machine from there and asks for nothing,
-// so a VM that goes on gets a folder of its own, in its run directory: the machine
-// with its own paths, and the rest as links into the snapshot. All is read before the
-// restore is answered.
+// A cloud-hypervisor snapshot has three files: memory, device state and config.json. The
+// configuration contains disk paths and tap names, which a restore cannot override. So each restore
+// gets a directory in the VM's run directory, with a rewritten config.json and symlinks to the other
+// files. The hypervisor reads all files before it answers the restore request.
 
 const (
-	revivedFolder = "revived"
-	cloudConfig   = "config.json"
+	restoreDir  = "revived"
+	cloudConfig = "config.json"
 )
 
-func (c cloudControl) snapshot(ctx context.Context, folder string) error {
-	return c.put(ctx, "vm.snapshot", map[string]string{"destination_url": "file://" + folder})
+func (c cloudControl) saveSnapshot(ctx context.Context, folder string) error {
+	return c.putAPI(ctx, "vm.snapshot", map[string]string{"destination_url": "file://" + folder})
 }
 
-// restore leaves the guest paused.
-func (c cloudControl) restore(ctx context.Context, folder string) error {
-	return c.put(ctx, "vm.restore", map[string]string{"source_url": "file://" + folder})
+// loadSnapshot loads a snapshot, and leaves the guest paused.
+func (c cloudControl) loadSnapshot(ctx context.Context, folder string) error {
+	return c.putAPI(ctx, "vm.restore", map[string]string{"source_url": "file://" + folder})
 }
 
-// machineName: it has no machine types.
-func (d *cloud) machineName(*logv1.VMSpec) string { return underKVM("x86") }
+// machineName ignores the spec, because cloud-hypervisor has only one machine type.
+func (d *cloud) machineName(*logv1.VMSpec) string { return kvmMachineName("x86") }
 
-func (d *cloud) revive(ctx context.Context, p place, a *logv1.Assignment, i shim.Instance, dir string) (command, error) {
-	b, err := d.elfFiles(ctx, p, a, i)
+func (d *cloud) prepareRestore(ctx context.Context, p place, a *logv1.Assignment, i shim.Instance, dir string) (command, error) {
+	b, err := d.prepareELFBoot(ctx, p, a, i)
 	if err != nil {
 		return command{}, err
 	}
-	if err := b.ownMachineOf(filepath.Join(dir, vmFolder), filepath.Join(p.run, revivedFolder)); err != nil {
+	if err := b.writeRestoreDir(filepath.Join(dir, vmFolder), filepath.Join(p.run, restoreDir)); err != nil {
 		return command{}, fmt.Errorf("prepare the machine of the snapshot for this VM: %w", err)
 	}
-	return d.command(b, d.alone(p))
+	return d.newCommand(b, d.baseArgv(p))
 }
 
-// ownMachineOf makes a folder to restore from: of a snapshot, with a VM's own paths.
-func (b boot) ownMachineOf(from, to string) error {
+// writeRestoreDir creates the directory to, with the snapshot in from adapted to this VM's paths.
+func (b boot) writeRestoreDir(from, to string) error {
 	if err := errors.Join(os.RemoveAll(to), os.Mkdir(to, 0o700)); err != nil {
 		return err
 	}
@@ -70,22 +68,22 @@ func (b boot) ownMachineOf(from, to string) error {
 	if err != nil {
 		return err
 	}
-	machine, err := b.ownMachine(text)
+	machine, err := b.rewriteConfig(text)
 	if err != nil {
 		return fmt.Errorf("%s: %w", cloudConfig, err)
 	}
 	return os.WriteFile(filepath.Join(to, cloudConfig), machine, 0o600)
 }
 
-// ownMachine is a machine's description with the paths of this boot in it. What we do
-// not know of it stays as it is.
-func (b boot) ownMachine(text []byte) ([]byte, error) {
+// rewriteConfig replaces the paths and tap names in a config.json with those of b. Unknown fields
+// are preserved.
+func (b boot) rewriteConfig(text []byte) ([]byte, error) {
 	type object = map[string]json.RawMessage
 	var m object
 	if err := json.Unmarshal(text, &m); err != nil {
 		return nil, err
 	}
-	set := func(o object, name, value string) { o[name], _ = json.Marshal(value) } // a string always can be
+	set := func(o object, name, value string) { o[name], _ = json.Marshal(value) } // marshalling a string cannot fail
 	list := func(name string, most int) (all []object, err error) {
 		if text := m[name]; len(text) > 0 && !bytes.Equal(text, []byte("null")) {
 			err = json.Unmarshal(text, &all)

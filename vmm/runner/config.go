@@ -22,74 +22,71 @@ import (
 	"github.com/blixard/blixard/vmm/shim/shims"
 )
 
-// Config is what a Host is told.
+// Config configures a Host.
 type Config struct {
 	// ClusterID and HostID are the identity of this host: they choose the run
 	// directory. HostID is the one in shim.Host.ID.
 	ClusterID, HostID string
-	// StateDir is on a disk, and this daemon's own.
+	// StateDir holds persistent data, and belongs to this daemon only.
 	StateDir string
 	// RunRoot is on tmpfs, and the same for all daemons of this machine; empty:
 	// DefaultRunRoot.
 	RunRoot string
-	// Store has the artifacts; Fetcher brings what it lacks, and may be nil.
+	// Store holds the artifacts. Fetcher downloads missing ones, and may be nil.
 	Store   *artifact.Store
 	Fetcher artifact.Fetcher
-	// Observe takes what was seen, one call after the other. It may block for
-	// a while; nothing is lost meanwhile, and no VM waits.
+	// Observe receives observations, one at a time. While it blocks, observations are queued and no VM
+	// is delayed.
 	Observe func(core.Observed)
-	// Answered hears of every order of a VM that was answered, how ("ok", "failed",
-	// or "overtaken" by a later one) and how long after it was taken up; nil: nobody
-	// wants to know. Booted hears, likewise, of every guest that was seen to run, how
-	// long after its Start was taken up.
+	// Answered and Booted are optional hooks for metrics. Answered gets the duration and result of each
+	// action: "ok", "failed", or "overtaken" by a later action. Booted gets the time from the beginning
+	// of a Start until the guest runs.
 	Answered func(order vmm.Verb, result string, took time.Duration)
 	Booted   func(h logv1.Hypervisor, took time.Duration)
-	// Log takes what is of use to operators only; nil: nowhere.
+	// Log receives messages for operators. Nil discards them.
 	Log *slog.Logger
 
-	// Capacity replaces what was found; a field that is 0 does not.
+	// Capacity overrides the detected resources, except for fields that are 0.
 	Capacity *logv1.Resources
 	// Labels of this host.
 	Labels map[string]string
-	// Devices that it gives to VMs, each once. Those that cannot be given away are
-	// logged, and not reported.
+	// Devices can be passed through, each to one VM. Unusable devices are logged and not reported.
 	Devices []*logv1.Device
 	// Version of the daemon.
 	Version string
-	// Hypervisors that may be used, of those found; empty: all.
+	// Hypervisors restricts which of the installed hypervisors are used. Empty allows all.
 	Hypervisors []logv1.Hypervisor
 	// DenyProcess keeps the host from starting VMs that are plain programs. Running ones can still be stopped.
 	DenyProcess bool
-	// Programs are where hypervisors are; those that are not there are looked for
-	// in PATH, under the names that they usually have.
+	// Programs are the paths of hypervisors. Others are looked up in PATH by their usual names.
 	Programs map[logv1.Hypervisor]string
 	// Agent is the path of blixard-guest, for NixOS VMs. Without that file, they have no agent.
 	Agent string
 	// KVM is whether VMs use KVM; "" is kvm.Auto.
 	KVM kvm.Use
-	// Nix builds what NixOS VMs and flakes run; nil: this host runs none.
+	// Nix builds NixOS VMs and flakes. If nil, this host cannot run them.
 	Nix Builder
-	// AllowPaths are folders of this host in which VMs' shares, and a NixOS VM's
-	// absolute volumes, may be.
+	// AllowPaths are the host directories that may contain shares, and NixOS volumes with absolute
+	// paths.
 	AllowPaths []string
-	// Passage connects to the host that a guest goes to, which has admitted it (Admit)
-	// when there is no error; nil: guests are not moved while they run.
+	// Passage opens a migration stream, and succeeds once the target host's Admit has accepted it. Nil
+	// disables live migration.
 	Passage func(context.Context, Passage) (Stream, error)
 	// OpenDirectory opens the stream of ExportDirectory at another host; nil: no disks are moved offline.
 	OpenDirectory func(ctx context.Context, address, uid string, migration uint64) (io.ReadCloser, error)
 	// HostKey returns the private SSH host key of a VM of this host; nil: VMs that need one don't start.
 	HostKey func(ctx context.Context, uid string) ([]byte, error)
-	// Cgroup is the folder of a cgroup2 file system in which VMs get cgroups of their
-	// own; empty: found, where there is one that is ours to divide; "none": they get
-	// none.
+	// Cgroup is the cgroup2 directory in which each VM gets a cgroup. If empty, a delegated cgroup is
+	// detected. "none" disables cgroups.
 	Cgroup string
-	// Virtiofsd serves shares of images; empty: where distributions have it.
+	// Virtiofsd is the program that serves the shares of image VMs. If empty, the usual paths are
+	// searched.
 	Virtiofsd string
-	// Users are those that the hypervisors of images run as, when the daemon is root:
-	// FIRST-LAST, or the name of one; empty: the daemon's own.
+	// Users are the users for the hypervisors of image VMs: FIRST-LAST, or one user name. The daemon
+	// must be root. If empty, hypervisors run as the daemon's user.
 	Users string
-	// Jailer is the program that Firecracker of images runs in; empty: the one in PATH,
-	// when it can be used; "none": it runs without. One that is named must be of use.
+	// Jailer is the path of Firecracker's jailer for image VMs, which must then be usable. If empty, the
+	// jailer in PATH is used when possible. "none" disables the jailer.
 	Jailer string
 	// Spawner starts the shims.
 	Spawner shims.Spawner
@@ -102,7 +99,7 @@ type Builder interface {
 	Holding() map[string][]string
 }
 
-// DefaultRunRoot is where run directories are, unless told otherwise.
+// DefaultRunRoot returns the default of Config.RunRoot for the current user.
 func DefaultRunRoot() string {
 	if os.Geteuid() == 0 {
 		return "/run/blixard"
@@ -134,7 +131,7 @@ func (c *Config) validate() error {
 	return nil
 }
 
-func (c *Config) allows(h logv1.Hypervisor) bool {
+func (c *Config) allowsHypervisor(h logv1.Hypervisor) bool {
 	if len(c.Hypervisors) == 0 {
 		return true
 	}
@@ -146,12 +143,12 @@ func (c *Config) allows(h logv1.Hypervisor) bool {
 	return false
 }
 
-// allowsPath says whether a guest may have what is at a path of the host.
+// allowsPath reports whether guests may use a host path.
 func (c *Config) allowsPath(path string) bool {
 	return schedule.Within(path, c.AllowPaths)
 }
 
-func (c *Config) forbidden(what, path string) error {
+func (c *Config) forbiddenPathError(what, path string) error {
 	may := "this host allows no directories"
 	if len(c.AllowPaths) > 0 {
 		may = "this host allows " + strings.Join(c.AllowPaths, ", ")

@@ -8,30 +8,30 @@ import (
 	"github.com/blixard/blixard/vmm/runner/qmp"
 )
 
-// guestState is what a hypervisor says of its guest.
+// guestState is the state of a guest, as its hypervisor reports it.
 type guestState uint8
 
 const (
-	notYet guestState = iota // it boots, ends, or has none
+	notYet guestState = iota // starting, exiting, or without a guest
 	running
 	paused
-	waiting    // for a guest that comes from elsewhere
-	outOfSpace // paused by its hypervisor, because the host's disk is full
-	left       // its guest was sent somewhere: elsewhere, or into a file
+	waiting     // waiting for an incoming migration or a snapshot
+	outOfSpace  // paused by its hypervisor, because the host's disk is full
+	migratedOut // the guest was migrated, or saved to a file
 )
 
-// control is what every hypervisor can be asked over its socket, however it
-// spells that. A call does one thing, or fails; none is trusted to be answered.
+// control is the set of requests that every hypervisor supports on its socket. A hypervisor may
+// hang, so callers need a deadline.
 type control interface {
-	state(context.Context) (guestState, error)
+	queryState(context.Context) (guestState, error)
 	pause(context.Context) error
 	resume(context.Context) error
 	// close ends the connection, if there is one.
 	close()
 }
 
-// dial connects to what a hypervisor listens on; nil for one that cannot be asked.
-func dial(ctx context.Context, kind logv1.Hypervisor, socket string) (control, error) {
+// dialControl connects to a hypervisor's socket. The result is nil for an unsupported hypervisor.
+func dialControl(ctx context.Context, kind logv1.Hypervisor, socket string) (control, error) {
 	switch kind {
 	case logv1.Hypervisor_HYPERVISOR_QEMU:
 		c, err := qmp.Dial(ctx, socket, nil)
@@ -49,13 +49,13 @@ func dial(ctx context.Context, kind logv1.Hypervisor, socket string) (control, e
 
 type qemuControl struct{ c *qmp.Client }
 
-func (q qemuControl) state(ctx context.Context) (guestState, error) {
+func (q qemuControl) queryState(ctx context.Context) (guestState, error) {
 	status, err := q.c.Status(ctx)
 	return guestStates[status], err
 }
 
-// guestStates are QEMU's words. One that has sent its guest somewhere stands still.
-// The state io-error means that the disk is full: the guest gets all other errors.
+// guestStates maps QEMU's run states. The state io-error means that the disk is full, because QEMU
+// passes all other errors to the guest.
 var guestStates = map[string]guestState{"running": running, "paused": paused, "postmigrate": paused, "io-error": outOfSpace}
 
 func (q qemuControl) pause(ctx context.Context) error  { return q.c.Execute(ctx, "stop", nil, nil) }
@@ -65,26 +65,25 @@ func (q qemuControl) close()                           { q.c.Close() }
 // cloudControl speaks cloud-hypervisor's API, version 1.
 type cloudControl struct{ rest }
 
-func (c cloudControl) put(ctx context.Context, what string, body any) error {
-	return c.call(ctx, http.MethodPut, "/api/v1/"+what, body, nil)
+func (c cloudControl) putAPI(ctx context.Context, what string, body any) error {
+	return c.callAPI(ctx, http.MethodPut, "/api/v1/"+what, body, nil)
 }
 
-func (c cloudControl) state(ctx context.Context) (guestState, error) {
+func (c cloudControl) queryState(ctx context.Context) (guestState, error) {
 	var info struct {
 		State string `json:"state"`
 	}
-	err := c.call(ctx, http.MethodGet, "/api/v1/vm.info", nil, &info)
+	err := c.callAPI(ctx, http.MethodGet, "/api/v1/vm.info", nil, &info)
 	return map[string]guestState{"Running": running, "Paused": paused}[info.State], err
 }
 
-// disks adds up what it counts of each device, and has so many names for: only disks
-// have these.
-func (c cloudControl) disks(ctx context.Context) (read, written uint64, err error) {
+// diskCounters sums the bytes read and written over all devices. Only disks have these counters.
+func (c cloudControl) diskCounters(ctx context.Context) (read, written uint64, err error) {
 	var devices map[string]struct {
 		Read    uint64 `json:"read_bytes"`
 		Written uint64 `json:"write_bytes"`
 	}
-	if err := c.call(ctx, http.MethodGet, "/api/v1/vm.counters", nil, &devices); err != nil {
+	if err := c.callAPI(ctx, http.MethodGet, "/api/v1/vm.counters", nil, &devices); err != nil {
 		return 0, 0, err
 	}
 	for _, d := range devices {
@@ -93,25 +92,25 @@ func (c cloudControl) disks(ctx context.Context) (read, written uint64, err erro
 	return read, written, nil
 }
 
-func (c cloudControl) pause(ctx context.Context) error  { return c.put(ctx, "vm.pause", nil) }
-func (c cloudControl) resume(ctx context.Context) error { return c.put(ctx, "vm.resume", nil) }
+func (c cloudControl) pause(ctx context.Context) error  { return c.putAPI(ctx, "vm.pause", nil) }
+func (c cloudControl) resume(ctx context.Context) error { return c.putAPI(ctx, "vm.resume", nil) }
 func (cloudControl) close()                             {}
 
 // firecrackerControl speaks Firecracker's API.
 type firecrackerControl struct{ rest }
 
-func (f firecrackerControl) state(ctx context.Context) (guestState, error) {
+func (f firecrackerControl) queryState(ctx context.Context) (guestState, error) {
 	var info struct {
 		State string `json:"state"`
 	}
-	err := f.call(ctx, http.MethodGet, "/", nil, &info)
+	err := f.callAPI(ctx, http.MethodGet, "/", nil, &info)
 	return map[string]guestState{"Running": running, "Paused": paused}[info.State], err
 }
 
-func (f firecrackerControl) set(ctx context.Context, state string) error {
-	return f.call(ctx, http.MethodPatch, "/vm", map[string]string{"state": state}, nil)
+func (f firecrackerControl) setState(ctx context.Context, state string) error {
+	return f.callAPI(ctx, http.MethodPatch, "/vm", map[string]string{"state": state}, nil)
 }
 
-func (f firecrackerControl) pause(ctx context.Context) error  { return f.set(ctx, "Paused") }
-func (f firecrackerControl) resume(ctx context.Context) error { return f.set(ctx, "Resumed") }
+func (f firecrackerControl) pause(ctx context.Context) error  { return f.setState(ctx, "Paused") }
+func (f firecrackerControl) resume(ctx context.Context) error { return f.setState(ctx, "Resumed") }
 func (firecrackerControl) close()                             {}

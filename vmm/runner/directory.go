@@ -25,13 +25,13 @@ type directorySource func(context.Context) (io.ReadCloser, error)
 
 // sourceOfDirectory returns what a Build must copy, or nil.
 func (v *vm) sourceOfDirectory(a *logv1.Assignment) directorySource {
-	if v.rec == nil || len(v.rec.Own) > 0 || !byNix(a.GetSpec()) {
+	if v.rec == nil || len(v.rec.Own) > 0 || !isNixSpec(a.GetSpec()) {
 		return nil
 	}
 	if m := a.GetMigration(); m.GetOffline() && m.Send && m.Role == logv1.MigrationRole_MIGRATION_ROLE_TARGET {
 		return func(ctx context.Context) (io.ReadCloser, error) {
 			if v.h.cfg.OpenDirectory == nil {
-				return nil, errNoRoad
+				return nil, errNoPassage
 			}
 			return v.h.cfg.OpenDirectory(ctx, m.PeerAddress, v.uid, m.Id)
 		}
@@ -51,12 +51,12 @@ func (v *vm) copyDirectory(ctx context.Context, open directorySource) (string, e
 		return "", err
 	}
 	defer r.Close()
-	dir, err := os.MkdirTemp(v.h.at.trash(), "copy-")
+	dir, err := os.MkdirTemp(v.h.paths.trashDir(), "copy-")
 	if err != nil {
 		return "", err
 	}
 	if err := readDirectory(dir, r, v.h.nix.user); err != nil {
-		return "", errors.Join(fmt.Errorf("copy the VM's disks: %w", full(err, errDiskFull)), os.RemoveAll(dir))
+		return "", errors.Join(fmt.Errorf("copy the VM's disks: %w", wrapDiskFull(err, errDiskFull)), os.RemoveAll(dir))
 	}
 	return dir, nil
 }
@@ -64,7 +64,7 @@ func (v *vm) copyDirectory(ctx context.Context, open directorySource) (string, e
 // installDirectory makes a copy the VM's directory.
 func (v *vm) installDirectory(a vmm.Action, copied string) error {
 	if v.rec == nil || !v.ownsFiles(a) || v.alive {
-		return errOvertaken
+		return errSuperseded
 	}
 	if len(v.rec.Own) > 0 {
 		return nil // the Build before has installed its copy
@@ -76,22 +76,22 @@ func (v *vm) installDirectory(a vmm.Action, copied string) error {
 		if err != nil {
 			return err
 		}
-		if !isThere(filepath.Join(copied, strings.TrimPrefix(path, machineFolder))) {
+		if !pathExists(filepath.Join(copied, strings.TrimPrefix(path, machineFolder))) {
 			return fmt.Errorf("the disk %s is missing on the VM's host", d.Name)
 		}
 		r.Own[d.Name] = ownDisk{UID: d.Uid, Path: path, Made: true}
 	}
-	if err := v.leaveDisk(machineDir(v.at), directoryDisk, "", "the VM's directory was copied again"); err != nil {
+	if err := v.leaveDisk(machineDir(v.paths), directoryDisk, "", "the VM's directory was copied again"); err != nil {
 		return err
 	}
-	if err := errors.Join(os.Rename(copied, machineDir(v.at)), syncDir(v.at.state), syncDir(v.h.at.states())); err != nil {
+	if err := errors.Join(os.Rename(copied, machineDir(v.paths)), syncDir(v.paths.state), syncDir(v.h.paths.statesDir())); err != nil {
 		return err
 	}
 	return v.replaceRecord(r)
 }
 
 func (v *vm) replaceRecord(r record) error {
-	if err := r.write(v.at.state); err != nil {
+	if err := r.writeFile(v.paths.state); err != nil {
 		return err
 	}
 	v.rec = &r
@@ -118,7 +118,7 @@ func (h *Host) ExportDirectory(ctx context.Context, uid string, migration uint64
 	if err := checkUID(uid); err != nil {
 		return err
 	}
-	state := h.at.stateOf(uid)
+	state := h.paths.stateOf(uid)
 	handedOver := func() error { // a start replaces the record before it opens a disk
 		r, err := readRecord(state)
 		if err == nil && (r == nil || migration == 0 || r.HandedOver != migration) {
@@ -140,9 +140,9 @@ func (h *Host) openMicrovmDirectory(ctx context.Context, dir string) (io.ReadClo
 	}
 	if !slices.ContainsFunc(append([]string{vmspec.MicrovmStateDir}, h.cfg.AllowPaths...), func(allowed string) bool {
 		allowed, err := filepath.EvalSymlinks(allowed)
-		return err == nil && within(resolved, allowed)
+		return err == nil && isWithin(resolved, allowed)
 	}) {
-		return nil, h.cfg.forbidden("the directory to take over", resolved)
+		return nil, h.cfg.forbiddenPathError("the directory to take over", resolved)
 	}
 	unused := func() error { return checkServiceIsOff(ctx, "microvm@"+filepath.Base(dir)+".service") }
 	if err := unused(); err != nil {
@@ -157,7 +157,7 @@ func (h *Host) openMicrovmDirectory(ctx context.Context, dir string) (io.ReadClo
 func checkServiceIsOff(ctx context.Context, service string) error {
 	out, err := exec.CommandContext(ctx, "systemctl", "show", "--property=ActiveState,UnitFileState,WantedBy,RequiredBy", service).Output()
 	if err != nil {
-		if !isThere("/run/systemd/system") {
+		if !pathExists("/run/systemd/system") {
 			return nil
 		}
 		return fmt.Errorf("systemctl show %s: %w", service, err)

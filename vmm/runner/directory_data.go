@@ -98,7 +98,7 @@ func sendEntry(ctx context.Context, root *os.Root, name string, send func(*logv1
 	if now, err := f.Stat(); err != nil || now.Size() != info.Size() || !now.ModTime().Equal(info.ModTime()) {
 		return errors.Join(errors.New("the file was written during the copy"), err)
 	}
-	return send(sum.end())
+	return send(sum.endMessage())
 }
 
 func readExtendedAttributes(f *os.File) (list []*logv1.ExtendedAttribute, err error) {
@@ -185,7 +185,7 @@ func createEntry(root *os.Root, h *logv1.VolumeHeader, next func() (*logv1.Volum
 		if err != nil {
 			return err
 		}
-		if err := errors.Join(fillTo(f, h.Bytes, h.Bytes, next), f.Close()); err != nil {
+		if err := errors.Join(receiveChunks(f, h.Bytes, h.Bytes, next), f.Close()); err != nil {
 			return err
 		}
 		return setAttributes(root, h)

@@ -45,8 +45,8 @@ func TestDirectoryIsCopiedWholeOrNotAtAll(t *testing.T) {
 	if _, err := unix.Getxattr(to+"/share/run", "user.a", nil); hasAttribute && err != nil {
 		t.Error(err)
 	}
-	if target, _ := os.Readlink(to + "/share/link"); target != "/etc/passwd" || isThere(to+"/"+nix.HostKeyImage) || blocksOf(to) > 1<<20 {
-		t.Errorf("the link leads to %q, the key was copied, or the holes were filled (%d bytes)", target, blocksOf(to))
+	if target, _ := os.Readlink(to + "/share/link"); target != "/etc/passwd" || pathExists(to+"/"+nix.HostKeyImage) || diskUsage(to) > 1<<20 {
+		t.Errorf("the link leads to %q, the key was copied, or the holes were filled (%d bytes)", target, diskUsage(to))
 	}
 	for name, damaged := range map[string][]byte{
 		"without its end": whole[:len(whole)-5], "cut in a file": whole[:1000], "changed": bytes.Replace(whole, []byte("content"), []byte("Content"), 1),
@@ -72,7 +72,7 @@ func TestCopiedDirectoryCannotEscape(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		if err := readDirectory(to, &stream, nil); err == nil || isThere(filepath.Join(to, "../escaped")) {
+		if err := readDirectory(to, &stream, nil); err == nil || pathExists(filepath.Join(to, "../escaped")) {
 			t.Errorf("%s was created: %v", name, err)
 		}
 	}

@@ -17,7 +17,7 @@ import (
 
 var errDiskFull = errors.New("not enough disk space for a disk of the VM: free space on the host")
 
-// diskPath is where a VM has its own copy.
+// diskPath returns the path of a VM's own disk.
 func diskPath(state, name string) string { return filepath.Join(state, "disks", name+".raw") }
 
 func checkDisk(d *logv1.Disk) error {
@@ -38,9 +38,9 @@ func checkDisk(d *logv1.Disk) error {
 	return nil
 }
 
-// roomFor returns an error unless the disks of an image fit when they are full. Writable layers are
+// checkSpaceForImage returns an error unless the disks of an image fit when they are full. Writable layers are
 // overcommitted, and don't count.
-func roomFor(state string, image *logv1.Image) error {
+func checkSpaceForImage(state string, image *logv1.Image) error {
 	if len(image.Disks) == 0 {
 		return nil
 	}
@@ -48,15 +48,14 @@ func roomFor(state string, image *logv1.Image) error {
 	for _, d := range image.Disks {
 		need += max(int64(d.SizeMib)<<20, int64(d.Source.GetSize()))
 	}
-	if err := room(state, need); err != nil {
-		return full(err, errDiskFull)
+	if err := checkFreeSpace(state, need); err != nil {
+		return wrapDiskFull(err, errDiskFull)
 	}
 	return nil
 }
 
-// makeDisk makes a VM's own disk, unless it is there: then it is the VM's data, and
-// at most becomes larger. It is there whole, or not at all. Without a store it is
-// empty: what it holds comes from elsewhere.
+// makeDisk atomically creates a VM's own disk. An existing disk holds the VM's data, and is only
+// grown. With a nil store, the disk stays empty for a migration to fill.
 func makeDisk(ctx context.Context, store *artifact.Store, state string, d *logv1.Disk) (err error) {
 	path := diskPath(state, d.Name)
 	defer func() {
@@ -83,7 +82,7 @@ func makeDisk(ctx context.Context, store *artifact.Store, state string, d *logv1
 	if d.Source != nil {
 		size = max(size, int64(d.Source.Size))
 		if store != nil {
-			if err := fill(ctx, store, f, d.Source.Digest, size); err != nil {
+			if err := copyArtifact(ctx, store, f, d.Source.Digest, size); err != nil {
 				return err
 			}
 		}
@@ -98,7 +97,7 @@ func makeDisk(ctx context.Context, store *artifact.Store, state string, d *logv1
 	return os.Rename(tmp, path)
 }
 
-// growDisk makes a disk that is there as large as it should be, and never smaller.
+// growDisk grows an existing disk to size, and never shrinks it.
 func growDisk(path string, st os.FileInfo, size int64) error {
 	if !st.Mode().IsRegular() {
 		return fmt.Errorf("%s is not a regular file", path)
@@ -113,10 +112,9 @@ func growDisk(path string, st os.FileInfo, size int64) error {
 	return errors.Join(f.Truncate(size), f.Sync(), f.Close())
 }
 
-// fill copies an artifact into a raw disk of a size: by sharing its blocks where the file
-// system can, and otherwise leaving out its holes and long runs of zeros. This is the only
-// time when the format of an image is recognised.
-func fill(ctx context.Context, store *artifact.Store, to *os.File, digest string, size int64) error {
+// copyArtifact copies an artifact into a raw disk, by reflink if possible and otherwise as a sparse
+// copy. A qcow2 image is converted. Image formats are detected only here.
+func copyArtifact(ctx context.Context, store *artifact.Store, to *os.File, digest string, size int64) error {
 	from, err := store.Open(ctx, digest)
 	if err != nil {
 		return err
@@ -136,7 +134,7 @@ func fill(ctx context.Context, store *artifact.Store, to *os.File, digest string
 		n, err := io.ReadFull(from, buf)
 		for i := 0; i < n; i += 64 << 10 {
 			piece := buf[i:min(n, i+64<<10)]
-			if zero(piece) {
+			if isAllZero(piece) {
 				continue
 			}
 			if _, err := to.WriteAt(piece, at+int64(i)); err != nil {
@@ -153,7 +151,7 @@ func fill(ctx context.Context, store *artifact.Store, to *os.File, digest string
 	}
 }
 
-func zero(b []byte) bool {
+func isAllZero(b []byte) bool {
 	for _, c := range b {
 		if c != 0 {
 			return false

@@ -21,8 +21,8 @@ func init() {
 	qcow2.SetDecompressor(qcow2.CompressionTypeZlib, func(r io.Reader) (io.ReadCloser, error) { return inflater{flate.NewReader(r)}, nil })
 }
 
-// inflater fills each buffer and reports the end alone. The library takes an end that comes
-// with data for an error, as flate has it for clusters of less than 32 KiB.
+// inflater fills each buffer, and never returns EOF together with data. The qcow2 library treats
+// that as an error, and flate does it for clusters below 32 KiB.
 type inflater struct{ io.ReadCloser }
 
 func (i inflater) Read(b []byte) (int, error) {
@@ -33,8 +33,8 @@ func (i inflater) Read(b []byte) (int, error) {
 	return n, err
 }
 
-// unpackImage writes the disk that a qcow2 image holds into an empty file, and reports
-// whether the image is one. It refuses formats that are neither raw nor qcow2.
+// unpackImage reports whether from is a qcow2 image, and if so converts it into the empty raw file
+// to. Formats other than raw and qcow2 are an error.
 func unpackImage(ctx context.Context, from, to *os.File, size int64) (bool, error) {
 	head := make([]byte, diskimage.Head)
 	n, err := from.ReadAt(head, 0)
@@ -52,7 +52,7 @@ func unpackImage(ctx context.Context, from, to *os.File, size int64) (bool, erro
 	if err != nil {
 		return true, err
 	}
-	// Of a SectionReader, the library can find no file beside it.
+	// A SectionReader hides the path, so the library cannot open neighbouring files.
 	img, err := qcow2.Open(io.NewSectionReader(from, 0, st.Size()), func(io.ReaderAt, image.Type) (image.Image, error) { return nil, errBackingFile })
 	if err == nil {
 		defer img.Close()
@@ -64,10 +64,10 @@ func unpackImage(ctx context.Context, from, to *os.File, size int64) (bool, erro
 	return true, copyImage(ctx, img, to, int64(holds))
 }
 
-// copyImage copies all of an image that isn't zero.
+// copyImage copies the non-zero extents of an image.
 func copyImage(ctx context.Context, img image.Image, to *os.File, size int64) (err error) {
 	defer func() {
-		if p := recover(); p != nil { // anybody can make an image, and the library may not expect it
+		if p := recover(); p != nil { // an untrusted image may make the library panic
 			err = fmt.Errorf("%w: read the qcow2 image: %v", diskimage.ErrRefused, p)
 		}
 	}()
@@ -91,7 +91,7 @@ func copyImage(ctx context.Context, img image.Image, to *os.File, size int64) (e
 		if _, err := io.ReadFull(io.NewSectionReader(img, at, int64(len(piece))), piece); err != nil {
 			return fmt.Errorf("%w: read the qcow2 image at %d: %w", diskimage.ErrRefused, at, err)
 		}
-		if !zero(piece) {
+		if !isAllZero(piece) {
 			if _, err := to.WriteAt(piece, at); err != nil {
 				return err
 			}

@@ -23,14 +23,14 @@ func imageContent() []byte {
 	return b
 }
 
-func TestDiskFromQcow2(t *testing.T) {
+func TestMakeDiskConvertsQcow2(t *testing.T) {
 	t.Parallel()
 	b := newBench(t)
 	image, err := os.ReadFile("testdata/compressed.qcow2")
 	if err != nil {
 		t.Fatal(err)
 	}
-	source := b.put(image)
+	source := b.putArtifact(image)
 	state := t.TempDir()
 	if err := makeDisk(t.Context(), b.store, state, &logv1.Disk{Name: "root", Source: source, SizeMib: 10}); err != nil {
 		t.Fatal(err)
@@ -46,9 +46,9 @@ func TestDiskFromQcow2(t *testing.T) {
 		t.Errorf("a disk smaller than its image: %v", err)
 	}
 
-	// What a guest writes to its disk is never taken for an image.
+	// A qcow2 header that a guest writes to its raw disk is not interpreted.
 	head := bytes.Clone(image[:512])
-	head[15] = 100 // of a backing file
+	head[15] = 100 // the offset of a backing file
 	f, err := os.OpenFile(diskPath(state, "root"), os.O_WRONLY, 0)
 	if err != nil {
 		t.Fatal(err)
@@ -65,7 +65,7 @@ func TestDiskFromQcow2(t *testing.T) {
 	}
 }
 
-func TestDamagedQcow2(t *testing.T) {
+func TestMakeDiskRejectsDamagedQcow2(t *testing.T) {
 	t.Parallel()
 	b := newBench(t)
 	good, err := os.ReadFile("testdata/compressed.qcow2")
@@ -81,7 +81,7 @@ func TestDamagedQcow2(t *testing.T) {
 		"another cluster":  func(b []byte) []byte { b[23] = 9; return b },
 	} {
 		state := t.TempDir()
-		err := makeDisk(t.Context(), b.store, state, &logv1.Disk{Name: "root", Source: b.put(change(bytes.Clone(good))), SizeMib: 8})
+		err := makeDisk(t.Context(), b.store, state, &logv1.Disk{Name: "root", Source: b.putArtifact(change(bytes.Clone(good))), SizeMib: 8})
 		if err == nil {
 			t.Errorf("%s: a disk was made", name)
 		}

@@ -1,5 +1,4 @@
-// Package runner is the real side of the VM manager: it carries out what
-// vmm.Plan orders on this host, and says what it sees.
+// Package runner executes the actions of package vmm on this host, and reports the state of its VMs.
 //
 // # The model
 //
@@ -8,58 +7,55 @@
 //	Observe(...) ◄── one goroutine ◄────────┘               │ deadline
 //	Do(Extend) ──► queue of the leases ──► pages ───────────┘
 //
-// Every VM has one goroutine, so its orders are carried out in the order in which
-// they were given, and a VM that hangs holds up no other. What happens to a VM
-// (its guest is up, its shim has ended) is put into the same queue. So the state
-// of a VM is touched by its goroutine alone, and there are no locks around it.
+// Every VM has a queue and a goroutine, so its actions run in order, and a hung VM blocks no other.
+// Events, such as a booted guest or an exited shim, go into the same queue. Only that goroutine
+// accesses the VM's state, which therefore needs no lock.
 //
-// Nothing that lives belongs to the daemon. A [Host] that is closed, or killed,
-// disturbs no VM; the next one finds everything again in two directories and
-// reports all of it in its first observation:
+// VMs run independently of the daemon. Closing or killing a [Host] affects no VM. The next Host
+// recovers everything from two directories, and reports it in its first observation:
 //
 //	RUN = RUNROOT/<cluster and host, hashed>     on tmpfs; never copied with the data
-//	RUN/host.lock                one daemon for one host identity
-//	RUN/boot, RUN/kvm.json       of which boot all this is; whether KVM is of use
+//	RUN/host.lock                allows one daemon per host identity
+//	RUN/boot, RUN/kvm.json       the host's boot id; whether KVM is usable
 //	RUN/leases/*.lease           the lease pages, see package lease
-//	RUN/v/<uid, hashed>/         a VM's run directory, see package vmdir, and in it
+//	RUN/v/<uid, hashed>/         a VM's run directory, see package vmdir, with:
 //	    qmp con agent            QEMU's sockets
-//	    qemu.log                 what QEMU itself had to say
-//	    api vmm.log              the same of cloud-hypervisor and of Firecracker
-//	    events                   what cloud-hypervisor's event monitor tells
-//	    *.pipe                   FIFOs that these write to, and the shim reads: see logs.go
+//	    qemu.log                 QEMU's own output
+//	    api vmm.log              socket and log of cloud-hypervisor or Firecracker
+//	    events                   output of cloud-hypervisor's event monitor
+//	    *.pipe                   FIFOs from the hypervisor to the shim: see logs.go
 //	    config.json              Firecracker's configuration
-//	    jail                     its root directory, to itself alone: see jail.go
-//	STATE/vms/<uid>/instance.json   who it is, what binds it, how it last ended
-//	STATE/vms/<uid>/disks/*.raw     its own disks: see own.go
-//	STATE/vms/<uid>/vmlinux         its kernel, where that had to be unpacked
-//	STATE/vms/<uid>/initrd          its initrd, with what the agent starts in a container image
-//	STATE/vms/<uid>/console.log     what it said, over all attempts
+//	    jail                     Firecracker's private root directory: see jail.go
+//	STATE/vms/<uid>/instance.json   the instance, its lease and its last exit
+//	STATE/vms/<uid>/disks/*.raw     the VM's own disks: see own.go
+//	STATE/vms/<uid>/vmlinux         the kernel, if it had to be unpacked
+//	STATE/vms/<uid>/initrd          the initrd with a container's configuration
+//	STATE/vms/<uid>/console.log     console output of all attempts
+//	STATE/vms/<uid>/vm/             working directory of a Nix runner or a program
 //	STATE/volumes/<uid>/            a volume of the cluster: see volumes.go
-//	STATE/boots/                    what warm VMs start from: see warm.go
-//	STATE/trash/                    what a Remove has not deleted yet
-//	STATE/vms/<uid>/vm/             where what Nix built, or a program, runs
+//	STATE/boots/                    saved boots of warm VMs: see warm.go
+//	STATE/trash/                    removed files that are not deleted yet
 //	STATE/left/<id>/                a disk that no VM uses here: see left.go
 //
-// What bounds a VM is in the cgroups: see package cgroup.
+// Resource limits are stored in cgroups: see package cgroup.
 //
-// RUN does not depend on STATE: a daemon on a copy of the data directory finds
-// the same locks, and the guard turns it away.
+// RUN does not depend on STATE. A daemon on a copy of the data directory finds the same locks, and
+// fails with [ErrTaken].
 //
-// # Alive and dead
+// # Liveness
 //
-// What runs is what its lock, its process and its cgroup say (shims.Dead), never
-// what a file of ours says. instance.json only adds what those cannot know: which
-// lease class a page stands for, and how an attempt ended of which the shim could
-// not say it.
+// Only an instance's lock, process and cgroup determine whether it is alive (shims.Dead). The file
+// instance.json adds facts that those cannot show, such as the lease class of a page, or an exit
+// that no shim recorded.
 //
 // # Drivers
 //
-// A driver knows one kind of hypervisor: which artifacts it needs, what to
-// execute, how to tell that the guest is up, how to ask it to stop or to stand
-// still, and what its end means. QEMU, cloud-hypervisor and Firecracker boot
-// images (image.go); what Nix built brings any of them with it (nix.go); a
-// program (process.go) has no isolation at all. Whatever a hypervisor is asked
-// over its socket goes through control.go, whoever started it. TestConformance
-// tells the same stories of all of them; package fakevmm plays those that need
-// KVM where there is none.
+// A driver supports one kind of hypervisor. The driver lists the required artifacts and builds the
+// command line. A session of the driver monitors, stops and pauses one guest, and interprets its
+// exit.
+//
+// QEMU, cloud-hypervisor and Firecracker boot images (image.go). A Nix runner contains its own
+// hypervisor (nix.go). A plain program has no isolation (process.go). Requests that all hypervisors
+// support are in control.go. TestConformance runs the same scenarios against each hypervisor.
+// Without KVM, package fakevmm simulates those that need it.
 package runner

@@ -10,33 +10,34 @@ import (
 	"github.com/blixard/blixard/vmm/shim/vmdir"
 )
 
-// Reasons for which an instance has ended; one word each, for machines.
+// The values of vmm.Exit.Reason.
 const (
-	Exited      = "Exited"      // by itself
-	Rebooted    = vmm.Rebooted  // by the guest, which is to be started again
-	Crashed     = "Crashed"     // by a signal
-	Panicked    = "Panicked"    // the guest's kernel did
-	Killed      = "Killed"      // we did it
-	Lapsed      = "Lapsed"      // its host's lease had passed
-	BootFailed  = "BootFailed"  // the hypervisor could not start it
-	StartFailed = "StartFailed" // we could not
-	PortTaken   = "PortTaken"   // another program has a port of its host that is to lead to it
-	Starved     = "Starved"     // it wanted more memory than it may have
-	NotArrived  = "NotArrived"  // its guest was to come from another host, and did not
-	ShareLost   = "ShareLost"   // what served its shares has ended
-	Interrupted = "Interrupted" // our daemon has, while its saved boot was loaded
+	Exited      = "Exited"      // the guest or program exited
+	Rebooted    = vmm.Rebooted  // the guest requested a reboot
+	Crashed     = "Crashed"     // the hypervisor failed, or got an unexpected signal
+	Panicked    = "Panicked"    // the guest's kernel panicked
+	Killed      = "Killed"      // the runner killed the instance
+	Lapsed      = "Lapsed"      // the host's lease expired
+	BootFailed  = "BootFailed"  // the hypervisor could not start the guest
+	StartFailed = "StartFailed" // the runner could not start the hypervisor
+	PortTaken   = "PortTaken"   // another program uses a forwarded host port
+	Starved     = "Starved"     // the instance exceeded its memory limit
+	NotArrived  = "NotArrived"  // an incoming migration failed
+	ShareLost   = "ShareLost"   // virtiofsd exited
+	Interrupted = "Interrupted" // the daemon exited while loading the saved boot
 
-	HostRestarted = "HostRestarted" // its host lost power, or was restarted
+	HostRestarted = "HostRestarted" // the host lost power, or was restarted
 )
 
-// understand says how an instance ended, from its shim's last word.
-func understand(e shim.Exit, s session, ready bool) *vmm.Exit {
+// translateExit converts the exit that a shim recorded. The session interprets exits of the
+// hypervisor itself.
+func translateExit(e shim.Exit, s session, ready bool) *vmm.Exit {
 	switch e.Reason {
 	case shim.ReasonExited:
-		return s.ended(e, ready)
+		return s.classifyExit(e, ready)
 	case shim.ReasonKilled:
 		if e.Asked != int(syscall.SIGKILL) {
-			return s.ended(e, ready)
+			return s.classifyExit(e, ready)
 		}
 		return &vmm.Exit{Code: 128 + int32(syscall.SIGKILL), Reason: Killed, Message: "it was killed"}
 	case shim.ReasonSignaled:
@@ -50,9 +51,9 @@ func understand(e shim.Exit, s session, ready bool) *vmm.Exit {
 	return &vmm.Exit{Code: 1, Reason: StartFailed, Message: fmt.Sprintf("its shim did not start it (%s): %s", e.Reason, e.Error)}
 }
 
-// stepFailed says what an instance ended for of which a step failed, by what its shim
-// wrote down; nil when it was none.
-func stepFailed(e shim.Exit, said string) *vmm.Exit {
+// stepFailure returns the exit of an instance whose helper step failed, based on the shim's output.
+// The result is nil for any other exit.
+func stepFailure(e shim.Exit, said string) *vmm.Exit {
 	line := ""
 	for l := range strings.Lines(said) {
 		if strings.HasPrefix(l, shim.StepSays) {
@@ -69,12 +70,12 @@ func stepFailed(e shim.Exit, said string) *vmm.Exit {
 	return &vmm.Exit{Code: shim.StepFailed, Reason: BootFailed, Message: lastLines(said, 3, 600)}
 }
 
-// restarting reports whether a Linux guest printed that it reboots. The kernel prints this
+// showsReboot reports whether a Linux guest printed that it reboots. The kernel prints this
 // whatever its log level, and not after a panic.
-func restarting(console string) bool { return strings.Contains(console, "reboot: Restarting system") }
+func showsReboot(console string) bool { return strings.Contains(console, "reboot: Restarting system") }
 
-// tail gives the last lines of a small file, as one line of at most most bytes.
-func tail(path string, lines, most int) string {
+// tailFile returns the last lines of a small file, joined and truncated to most bytes.
+func tailFile(path string, lines, most int) string {
 	b, err := vmdir.ReadFile(path, 8<<20)
 	if err != nil {
 		return ""

@@ -25,35 +25,35 @@ import (
 	"github.com/blixard/blixard/vmm/runner/links"
 )
 
-// discover finds out what this machine can do.
-func (h *Host) discover() (*logv1.HostFacts, error) {
-	capacity, err := h.capacity()
+// discoverFacts detects the capacity and features of this machine, and creates the drivers.
+func (h *Host) discoverFacts() (*logv1.HostFacts, error) {
+	capacity, err := h.measureCapacity()
 	if err != nil {
 		return nil, err
 	}
-	acceleration, err := kvm.Decide(h.cfg.KVM, h.at.run, h.boot)
+	acceleration, err := kvm.Decide(h.cfg.KVM, h.paths.run, h.bootID)
 	if err != nil {
 		return nil, err
 	}
-	h.holds = pidNamespaces()
+	h.hasPIDNamespaces = canCreatePIDNamespace()
 	h.drivers, h.versions = map[logv1.Hypervisor]driver{}, map[logv1.Hypervisor]string{}
 	facts := &logv1.HostFacts{
 		Capacity: capacity, Labels: h.cfg.Labels, Version: h.cfg.Version, MachineIds: machineIDs("/"),
-		HoldsForks: h.holds, Kvm: &logv1.KVM{Usable: acceleration.Usable, Why: acceleration.Why}, AllowPaths: h.cfg.AllowPaths, PortSpace: portSpace(h.boot),
+		HoldsForks: h.hasPIDNamespaces, Kvm: &logv1.KVM{Usable: acceleration.Usable, Why: acceleration.Why}, AllowPaths: h.cfg.AllowPaths, PortSpace: portSpace(h.bootID),
 	}
-	h.accelerates = facts.Kvm.Usable
-	facts.DiskShortage = measureShortage(h.at.states(), nil)
-	if facts.Isolation, err = h.isolate(); err != nil {
+	h.hasKVM = facts.Kvm.Usable
+	facts.DiskShortage = measureShortage(h.paths.statesDir(), nil)
+	if facts.Isolation, err = h.setUpIsolation(); err != nil {
 		return nil, err
 	}
-	if err := h.plugs(); err != nil {
+	if err := h.checkNetworking(); err != nil {
 		h.cfg.Log.Info("this host can't attach VMs to networks", "why", err)
 	} else {
 		facts.Bridges = true
 		facts.Subnets, err = links.Subnets()
-		h.warn("failed to list the networks of this host", err)
+		h.warnIfError("failed to list the networks of this host", err)
 	}
-	h.devices = thisBus.able(h.cfg.Devices, func(d *logv1.Device, why error) {
+	h.devices = hostBus.usableDevices(h.cfg.Devices, func(d *logv1.Device, why error) {
 		h.cfg.Log.Warn("a device can't be passed through to VMs", "kind", d.Kind, "address", d.Address, "why", why)
 	})
 	facts.Devices = h.devices
@@ -64,10 +64,10 @@ func (h *Host) discover() (*logv1.HostFacts, error) {
 		facts.Shares = true
 	}
 	for _, k := range hypervisor.Table {
-		if !h.cfg.allows(k.Hypervisor) {
+		if !h.cfg.allowsHypervisor(k.Hypervisor) {
 			continue
 		}
-		found, err := h.find(k)
+		found, err := h.findHypervisor(k)
 		if err != nil {
 			h.cfg.Log.Info("a hypervisor is not available", "hypervisor", k.Name, "why", err)
 			continue
@@ -83,7 +83,7 @@ func (h *Host) discover() (*logv1.HostFacts, error) {
 				h.cfg.Log.Info("Firecracker runs without its jailer", "why", facts.Isolation.JailerWhy)
 			}
 		}
-		if d := h.driverFor(found, facts.Kvm.Usable); d != nil {
+		if d := h.newDriver(found, facts.Kvm.Usable); d != nil {
 			h.drivers[k.Hypervisor], h.versions[k.Hypervisor] = d, found.version
 		}
 		if h.cfg.DenyProcess && k.Hypervisor == logv1.Hypervisor_HYPERVISOR_PROCESS {
@@ -91,7 +91,7 @@ func (h *Host) discover() (*logv1.HostFacts, error) {
 		}
 		facts.Hypervisors = append(facts.Hypervisors, &logv1.HypervisorFact{
 			Hypervisor: k.Hypervisor, Version: found.version, Kvm: facts.Kvm.Usable && k.Program != "",
-			// Without a way to other hosts, no guest goes there.
+			// Live migration needs a connection to other hosts.
 			Capabilities: slices.DeleteFunc(k.Can().List(), func(c logv1.Capability) bool {
 				return c == logv1.Capability_CAPABILITY_MIGRATE && h.cfg.Passage == nil
 			}),
@@ -104,7 +104,7 @@ func (h *Host) discover() (*logv1.HostFacts, error) {
 	return facts, nil
 }
 
-func (h *Host) capacity() (*logv1.Resources, error) {
+func (h *Host) measureCapacity() (*logv1.Resources, error) {
 	found := &logv1.Resources{Vcpus: uint32(runtime.NumCPU())}
 	if c := h.cfg.Capacity; c != nil {
 		if c.Vcpus > 0 {
@@ -117,7 +117,7 @@ func (h *Host) capacity() (*logv1.Resources, error) {
 		if err != nil {
 			return nil, err
 		}
-		found.MemoryMib = total - total/16 // for the system and for us
+		found.MemoryMib = total - total/16 // reserved for the system and the daemon
 	}
 	if found.DiskMib == 0 {
 		free, err := h.diskMib()
@@ -144,11 +144,11 @@ func memoryMib() (uint64, error) {
 	return 0, errors.New("this machine's memory: /proc/meminfo has no MemTotal")
 }
 
-// diskMib is what is free and what the VMs' files take already, as that is
-// accounted to them.
+// diskMib returns the disk capacity for VMs: 95% of the free space plus the files of VMs and
+// volumes. The cluster subtracts their reservations itself.
 func (h *Host) diskMib() (uint64, error) {
 	var st unix.Statfs_t
-	if err := unix.Statfs(h.at.states(), &st); err != nil {
+	if err := unix.Statfs(h.paths.statesDir(), &st); err != nil {
 		return 0, fmt.Errorf("this machine's disk: %w", err)
 	}
 	bytes := st.Bavail * uint64(st.Bsize)
@@ -163,39 +163,40 @@ func (h *Host) diskMib() (uint64, error) {
 		}
 		return nil
 	}
-	err := errors.Join(filepath.WalkDir(h.at.states(), count), filepath.WalkDir(h.volumes.at, count))
+	err := errors.Join(filepath.WalkDir(h.paths.statesDir(), count), filepath.WalkDir(h.volumes.root, count))
 	return (bytes - bytes/20) >> 20, err
 }
 
-// portSpace tells apart the ports that daemons have: one network namespace of one boot.
+// portSpace identifies the daemon's network namespace in this boot. Daemons with the same value
+// share their ports.
 func portSpace(boot string) string {
 	ns, err := os.Readlink("/proc/self/ns/net")
 	if err != nil {
 		return ""
 	}
-	return hashed(32, "blixard ports", boot, ns)
+	return shortHash(32, "blixard ports", boot, ns)
 }
 
-// pidNamespaces says whether we may make a PID namespace: by making one.
-func pidNamespaces() bool {
+// canCreatePIDNamespace reports whether creating a PID namespace succeeds.
+func canCreatePIDNamespace() bool {
 	cmd := exec.Command("/proc/self/nothing")
 	cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: unix.CLONE_NEWPID}
-	// The clone comes before the exec, which fails here.
+	// ErrNotExist comes from the exec, so the clone before it succeeded.
 	return errors.Is(cmd.Run(), fs.ErrNotExist)
 }
 
-// found is a hypervisor of this host.
+// found is an installed hypervisor.
 type found struct {
 	kind             *hypervisor.Kind
 	program, version string
 }
 
-// versionPatience is for a program that only has to say its version.
-var versionPatience = 10 * time.Second
+// versionTimeout limits a call with --version.
+var versionTimeout = 10 * time.Second
 
-// find looks for a hypervisor, and has it say its version: what cannot do that
-// runs no VM either.
-func (h *Host) find(k hypervisor.Kind) (found, error) {
+// findHypervisor locates a hypervisor and queries its version, which also proves that the program
+// runs.
+func (h *Host) findHypervisor(k hypervisor.Kind) (found, error) {
 	if k.Program == "" {
 		return found{kind: &k, version: processVersion}, nil
 	}
@@ -206,7 +207,7 @@ func (h *Host) find(k hypervisor.Kind) (found, error) {
 	if program, err = filepath.Abs(program); err != nil {
 		return found{}, err
 	}
-	ctx, cancel := context.WithTimeout(h.ctx, versionPatience)
+	ctx, cancel := context.WithTimeout(h.ctx, versionTimeout)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, program, "--version")
 	cmd.WaitDelay = time.Second
@@ -214,16 +215,16 @@ func (h *Host) find(k hypervisor.Kind) (found, error) {
 	if err != nil {
 		return found{}, fmt.Errorf("%s --version: %w", program, err)
 	}
-	version := versionIn(string(out))
+	version := parseVersion(string(out))
 	if version == "" {
 		return found{}, fmt.Errorf("%s --version prints no version: %.100q", program, out)
 	}
 	return found{&k, program, version}, nil
 }
 
-// versionIn is what follows the program's own name in its first line: QEMU
-// emulator version 7.2.22 (Debian 1:7.2), cloud-hypervisor v53.0, Firecracker v1.16.1.
-func versionIn(out string) string {
+// parseVersion returns the first line of a --version output, from its first digit on. Examples:
+// "QEMU emulator version 7.2.22 (Debian 1:7.2)", "cloud-hypervisor v53.0", "Firecracker v1.16.1".
+func parseVersion(out string) string {
 	line, _, _ := strings.Cut(strings.TrimSpace(out), "\n")
 	at := strings.IndexAny(line, "0123456789")
 	if at < 0 {
@@ -235,12 +236,10 @@ func versionIn(out string) string {
 	return ""
 }
 
-// driverFor makes the driver that boots images with a hypervisor, or programs;
-// nil where there is none.
-// confines says why QEMU cannot be had under seccomp: by starting one that ends at
-// once.
-func confines(ctx context.Context, program string) error {
-	ctx, cancel := context.WithTimeout(ctx, versionPatience)
+// checkSandbox returns an error if QEMU cannot run under seccomp. The test starts a QEMU that quits
+// at once.
+func checkSandbox(ctx context.Context, program string) error {
+	ctx, cancel := context.WithTimeout(ctx, versionTimeout)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, program, "-M", "none", "-nodefaults", "-no-user-config", "-display", "none", "-sandbox", sandbox, "-qmp", "stdio")
 	cmd.Stdin = strings.NewReader(`{"execute":"qmp_capabilities"}{"execute":"quit"}`)
@@ -251,14 +250,14 @@ func confines(ctx context.Context, program string) error {
 	return nil
 }
 
-func (h *Host) driverFor(f found, kvm bool) driver {
+func (h *Host) newDriver(f found, kvm bool) driver {
 	switch f.kind.Hypervisor {
 	case logv1.Hypervisor_HYPERVISOR_PROCESS:
-		return process{pidNamespace: h.holds}
+		return process{pidNamespace: h.hasPIDNamespaces}
 	case logv1.Hypervisor_HYPERVISOR_QEMU:
 		q := &qemu{images: images{h.cfg.Store, h.links, h.volumes, h.devices, h.sharer}, log: h.cfg.Log.Debug, warn: h.cfg.Log.Warn, machine: machine{program: f.program, kvm: kvm}}
-		if err := confines(h.ctx, f.program); err != nil {
-			q.machine.open = true
+		if err := checkSandbox(h.ctx, f.program); err != nil {
+			q.machine.noSandbox = true
 			h.cfg.Log.Warn("QEMU can't limit its system calls on this host: a guest that escapes from QEMU has the rights of this daemon", "err", err)
 		}
 		if !kvm {

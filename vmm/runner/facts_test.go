@@ -11,7 +11,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-func TestVersions(t *testing.T) {
+func TestParseVersion(t *testing.T) {
 	for out, want := range map[string]string{
 		"QEMU emulator version 7.2.22 (Debian 1:7.2+dfsg-7)\nCopyright (c)": "7.2.22 (Debian 1:7.2+dfsg-7)",
 		"cloud-hypervisor v53.0\n":                   "53.0",
@@ -19,16 +19,15 @@ func TestVersions(t *testing.T) {
 		"nothing of the kind":                        "",
 		"":                                           "",
 	} {
-		if got := versionIn(out); got != want {
+		if got := parseVersion(out); got != want {
 			t.Errorf("%q: %q, want %q", out, got, want)
 		}
 	}
 }
 
-// A host says which hypervisors it really has: a program that does not start, or
-// that never answers, is none.
-func TestAHostSaysWhatItHas(t *testing.T) {
-	defer func(d time.Duration) { versionPatience = d }(versionPatience)
+// A hypervisor that fails to start, hangs or is not allowed is left out of the facts.
+func TestFactsListOnlyUsableHypervisors(t *testing.T) {
+	defer func(d time.Duration) { versionTimeout = d }(versionTimeout)
 	dir := t.TempDir()
 	program := func(name, script string) string {
 		path := filepath.Join(dir, name)
@@ -49,13 +48,13 @@ func TestAHostSaysWhatItHas(t *testing.T) {
 		{"broken", map[logv1.Hypervisor]string{ch: program("broken", "exit 1"), fc: program("mute", "true"), q: program("hangs", "exec sleep infinity")}, nil, []logv1.Hypervisor{logv1.Hypervisor_HYPERVISOR_PROCESS}},
 		{"forbidden", map[logv1.Hypervisor]string{ch: good, fc: good, q: good}, []logv1.Hypervisor{ch}, []logv1.Hypervisor{ch}},
 	} {
-		if c.name == "broken" { // all of these programs fail, however long they have
-			versionPatience = time.Second
+		if c.name == "broken" { // these programs fail with any timeout
+			versionTimeout = time.Second
 		} else {
-			versionPatience = patience
+			versionTimeout = waitTimeout
 		}
 		b := newBench(t, func(cfg *Config) { cfg.Programs, cfg.Hypervisors = c.programs, c.allowed })
-		f := b.await("facts", func(o core.Observed) bool { return o.Facts != nil }).Facts
+		f := b.awaitObserved("facts", func(o core.Observed) bool { return o.Facts != nil }).Facts
 		var got []logv1.Hypervisor
 		for _, h := range f.Hypervisors {
 			got = append(got, h.Hypervisor)

@@ -13,23 +13,21 @@ import (
 	"github.com/blixard/blixard/vmm/shim/vmdir"
 )
 
-// firecracker boots images with Firecracker. All of a VM is in its configuration
-// file, so that nothing is left half done when the daemon dies between two
-// requests; the API socket is for what comes later.
+// firecracker boots images with Firecracker. The whole VM is in a configuration file, so a daemon
+// crash cannot leave it half configured. The API socket is only for later requests.
 //
-// A guest of it ends its process by a reset only (reboot=k): powered off, it
-// would stand still for ever. So a reset is an end as good as any, and its power
-// button is Ctrl-Alt-Del.
+// Firecracker exits only when the guest resets (reboot=k), and would hang after a power-off. So a
+// reset counts as a normal exit, and Ctrl-Alt-Del replaces the power button.
 type firecracker struct {
 	images
 	program string
-	jailer  *jailer // nil: it runs without
+	jailer  *jailer // nil if the jailer is not used
 }
 
 const configFile = "config.json"
 
-// firecrackerConfig is the part of Firecracker's configuration file that we
-// write. Drives must be there, also when there are none.
+// firecrackerConfig is the part of Firecracker's configuration file that Blixard uses. The drives
+// field is required, even if empty.
 type firecrackerConfig struct {
 	Boot    firecrackerBoot    `json:"boot-source"`
 	Machine firecrackerMachine `json:"machine-config"`
@@ -38,8 +36,8 @@ type firecrackerConfig struct {
 	Balloon firecrackerBalloon `json:"balloon"`
 }
 
-// firecrackerBalloon holds nothing at first. Its statistics are the only word of what
-// it holds.
+// firecrackerBalloon configures an initially empty balloon. Statistics are the only way to read its
+// size.
 type firecrackerBalloon struct {
 	MiB          uint64 `json:"amount_mib"`
 	DeflateOnOOM bool   `json:"deflate_on_oom"`
@@ -83,7 +81,7 @@ type firecrackerBucket struct {
 	Refill uint64 `json:"refill_time"` // ms
 }
 
-func (d disk) limiter() *firecrackerLimiter {
+func (d disk) rateLimiter() *firecrackerLimiter {
 	if d.rate == 0 && d.ops == 0 {
 		return nil
 	}
@@ -97,72 +95,73 @@ func (d disk) limiter() *firecrackerLimiter {
 	return l
 }
 
-func (d *firecracker) prepare(ctx context.Context, p place, a *logv1.Assignment, i shim.Instance) (command, error) {
-	b, err := d.elfFiles(ctx, p, a, i)
+func (d *firecracker) prepareCommand(ctx context.Context, p place, a *logv1.Assignment, i shim.Instance) (command, error) {
+	b, err := d.prepareELFBoot(ctx, p, a, i)
 	if err != nil {
 		return command{}, err
 	}
-	j := d.jail(p)
+	j := d.newJail(p)
 	if j != nil {
-		b = j.of(b)
+		b = j.mountBootFiles(b)
 	}
-	c, err := d.config(b)
+	c, err := d.buildConfig(b)
 	if err != nil {
 		return command{}, err
 	}
-	return d.command(b, j, configFile, c, "--config-file")
+	return d.newCommand(b, j, configFile, c, "--config-file")
 }
 
-// jail is a VM's, nil for none.
-func (d *firecracker) jail(p place) *jail {
+// newJail returns an empty jail for a VM, or nil if the VM runs without the jailer.
+func (d *firecracker) newJail(p place) *jail {
 	if d.jailer == nil || p.user == nil {
 		return nil
 	}
 	return &jail{place: p}
 }
 
-// command writes down what it is to be told, and says how to start it. It is started
-// in the VM's own directory, so that a snapshot, which has the paths of its disks in
-// it for good, names them as every VM does. The option is followed by the file's path.
-func (d *firecracker) command(b boot, j *jail, file string, told any, option ...string) (command, error) {
+// newCommand writes told to a JSON file, and returns the command that starts Firecracker. The
+// option, if given, is followed by the file's path. The command runs in the VM's state directory, so
+// the disk paths in a snapshot are relative and fit any VM.
+func (d *firecracker) newCommand(b boot, j *jail, file string, told any, option ...string) (command, error) {
 	p := b.place
-	if err := clean(p.run, apiSocket, vmmLog); err != nil {
+	if err := removeStale(p.run, apiSocket, vmmLog); err != nil {
 		return command{}, err
 	}
 	if err := vmdir.WriteJSON(p.run, file, told); err != nil {
 		return command{}, err
 	}
 	in := func(name string) string { return filepath.Join(p.run, name) }
-	log := p.piped(p.log(vmmLog))
-	// Its serial console is its standard output, which is the VM's console log.
-	c := command{env: []string{"PATH=/usr/bin:/bin"}, dir: p.state, output: p.consoleLog(), logs: []shim.Log{log}, balloon: b.balloon()}
+	log := p.withPipe(p.hypervisorLog(vmmLog))
+	// Firecracker writes the serial console to stdout.
+	c := command{env: []string{"PATH=/usr/bin:/bin"}, dir: p.state, output: p.consoleLog(), logs: []shim.Log{log}, balloon: b.balloonMiB()}
 	if j == nil {
-		words := []string{d.program, "--id", jailedVM, "--api-sock", p.socket(apiSocket), "--log-path", log.Pipe, "--level", "Warning"}
+		words := []string{d.program, "--id", jailedVM, "--api-sock", p.socketPath(apiSocket), "--log-path", log.Pipe, "--level", "Warning"}
 		for _, o := range option {
 			words = append(words, o, in(file))
 		}
 		c.argv = words
 		return c, nil
 	}
-	j.show(in(hypervisorDir), "run", false)
-	j.show(filepath.Join(p.state, savedFolder), savedFolder, false)
-	words := []string{"--api-sock", "/run/" + apiSocket, "--log-path", j.show(log.Pipe, vmmLog, false), "--level", "Warning"}
+	j.addMount(in(hypervisorDir), "run", false)
+	j.addMount(filepath.Join(p.state, savedFolder), savedFolder, false)
+	words := []string{"--api-sock", "/run/" + apiSocket, "--log-path", j.addMount(log.Pipe, vmmLog, false), "--level", "Warning"}
 	for _, o := range option {
-		words = append(words, o, j.show(in(file), file, true))
+		words = append(words, o, j.addMount(in(file), file, true))
 	}
 	var err error
-	c.argv, err = d.jailer.argv(j, d.program, words...)
+	c.argv, err = d.jailer.buildArgv(j, d.program, words...)
 	c.jailed, c.pidNamespace, c.steps = true, true, new(shim.Steps)
 	return c, err
 }
 
-// ownPath is a disk of the VM's own, in its directory.
+// ownPath returns a disk's path relative to the VM's directory, and whether the disk is inside that
+// directory.
 func (b boot) ownPath(d disk) (string, bool) {
 	own, err := filepath.Rel(b.place.state, d.path)
 	return own, err == nil && filepath.IsLocal(own)
 }
 
-func (d *firecracker) config(b boot) (firecrackerConfig, error) {
+func (d *firecracker) buildConfig(b boot) (firecrackerConfig, error) {
 	args, err := b.commandLine("console=ttyS0", "quiet", "panic=-1", "reboot=k", "pci=off")
 	if err != nil {
 		return firecrackerConfig{}, err
@@ -181,8 +180,8 @@ func (d *firecracker) config(b boot) (firecrackerConfig, error) {
 		if own, ok := b.ownPath(disk); ok {
 			path = own
 		}
-		// Its ids have no '-'. The guest sees no serial: drives come in their order.
-		c.Drives = append(c.Drives, firecrackerDrive{strings.ReplaceAll(disk.name, "-", "_"), path, false, disk.readOnly, disk.limiter()})
+		// Drive ids cannot contain '-'. The guest sees no serials, only the order of the drives.
+		c.Drives = append(c.Drives, firecrackerDrive{strings.ReplaceAll(disk.name, "-", "_"), path, false, disk.readOnly, disk.rateLimiter()})
 	}
 	for i, n := range b.nics {
 		c.Nics = append(c.Nics, firecrackerNic{nicID(i), n.tap, n.mac})
@@ -199,26 +198,26 @@ func (d *firecracker) config(b boot) (firecrackerConfig, error) {
 
 func nicID(i int) string { return fmt.Sprintf("eth%d", i) }
 
-func (d *firecracker) follow(p place, tell func(guestState)) session {
+func (d *firecracker) openSession(p place, tell func(guestState)) session {
 	c := firecrackerControl{rest{filepath.Join(p.run, apiSocket)}}
 	s := &restSession{
 		place: p, name: "Firecracker", control: c,
-		keep: c.snapshot, bring: func(ctx context.Context) error { return c.load(ctx, filepath.Join(p.run, loadFile)) },
-		button: func(ctx context.Context) error {
-			return c.call(ctx, http.MethodPut, "/actions", map[string]string{"action_type": "SendCtrlAltDel"}, nil)
+		saveSnapshot: c.saveSnapshot, loadSnapshot: func(ctx context.Context) error { return c.loadMemory(ctx, filepath.Join(p.run, loadFile)) },
+		pressButton: func(ctx context.Context) error {
+			return c.callAPI(ctx, http.MethodPut, "/actions", map[string]string{"action_type": "SendCtrlAltDel"}, nil)
 		},
-		end: func(e shim.Exit, ready bool, console string) *vmm.Exit {
-			log := tail(filepath.Join(p.run, vmmLog), 3, 600)
-			if what := p.jailEnd(e, log); what != "" && !ready {
+		explainExit: func(e shim.Exit, ready bool, console string) *vmm.Exit {
+			log := tailFile(filepath.Join(p.run, vmmLog), 3, 600)
+			if what := p.jailerFailure(e, log); what != "" && !ready {
 				return &vmm.Exit{Code: int32(e.Code), Reason: BootFailed, Message: fmt.Sprintf("Firecracker was not started: exit code %d, %s: %s", e.Code, what, lastLines(console, 3, 600))}
 			}
-			return firecrackerEnd(e, ready, console, log)
+			return firecrackerExit(e, ready, console, log)
 		},
 	}
-	return s.begin(tell)
+	return s.startPolling(tell)
 }
 
-// firecrackerCodes are what its exit codes mean.
+// firecrackerCodes explains Firecracker's exit codes.
 var firecrackerCodes = map[int]string{
 	1: "an internal error", 2: "an internal error",
 	148: "a forbidden system call (seccomp)", 149: "SIGBUS: its memory or a file that it maps is missing",
@@ -226,7 +225,7 @@ var firecrackerCodes = map[int]string{
 	154: "the limit on CPU time was exceeded (SIGXCPU)", 155: "SIGPIPE", 156: "SIGHUP", 157: "SIGILL",
 }
 
-func firecrackerEnd(e shim.Exit, ready bool, console, log string) *vmm.Exit {
+func firecrackerExit(e shim.Exit, ready bool, console, log string) *vmm.Exit {
 	words := strings.Trim(log+" / "+lastLines(console, 3, 600), " /")
 	meaning := firecrackerCodes[e.Code]
 	if meaning == "" {

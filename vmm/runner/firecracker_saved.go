@@ -13,14 +13,12 @@ import (
 	"github.com/blixard/blixard/vmm/shim/vmdir"
 )
 
-// Firecracker writes the guest's memory into one file and the rest into another. It
-// loads them only as the first thing that it is told, and ends when it cannot. Of what
-// it was made of, only the taps can be changed then: its disks are where they were,
-// which is why their paths are relative (see command).
+// A Firecracker snapshot is a memory file and a state file. Loading must be the first request, and
+// Firecracker exits if it fails. Only the taps can be overridden, which is why disk paths are
+// relative (see newCommand).
 //
-// It maps the memory and reads of it what the guest touches, for as long as the guest
-// lives. A snapshot's files are never written again, and one that is deleted takes its
-// room until the last guest that came of it has ended.
+// Firecracker maps the memory file and reads it on demand while the guest runs. Snapshot files are
+// never modified. A deleted snapshot uses disk space until the last guest restored from it exits.
 
 const (
 	firecrackerState  = "state"
@@ -28,23 +26,23 @@ const (
 	loadFile          = "load.json"
 )
 
-func (f firecrackerControl) snapshot(ctx context.Context, folder string) error {
-	return f.call(ctx, http.MethodPut, "/snapshot/create", map[string]string{
+func (f firecrackerControl) saveSnapshot(ctx context.Context, folder string) error {
+	return f.callAPI(ctx, http.MethodPut, "/snapshot/create", map[string]string{
 		"snapshot_type": "Full",
 		"snapshot_path": filepath.Join(folder, firecrackerState), "mem_file_path": filepath.Join(folder, firecrackerMemory),
 	}, nil)
 }
 
-// load leaves the guest paused.
-func (f firecrackerControl) load(ctx context.Context, file string) error {
+// loadMemory sends the load request stored in file, and leaves the guest paused.
+func (f firecrackerControl) loadMemory(ctx context.Context, file string) error {
 	order, err := vmdir.ReadFile(file, 64<<10)
 	if err != nil {
 		return err
 	}
-	return f.call(ctx, http.MethodPut, "/snapshot/load", json.RawMessage(order), nil)
+	return f.callAPI(ctx, http.MethodPut, "/snapshot/load", json.RawMessage(order), nil)
 }
 
-// firecrackerLoad is the order to load a snapshot.
+// firecrackerLoad is the body of a request to load a snapshot.
 type firecrackerLoad struct {
 	State  string                `json:"snapshot_path"`
 	Memory firecrackerBacking    `json:"mem_backend"`
@@ -62,33 +60,33 @@ type firecrackerOtherTap struct {
 	Tap string `json:"host_dev_name"`
 }
 
-// machineName: its vendor promises nothing for another processor, nor for another
-// kernel of the host.
+// machineName includes the CPU model and the host kernel, because Firecracker supports restores only
+// if both match.
 func (d *firecracker) machineName(*logv1.VMSpec) string {
 	var u unix.Utsname
 	_ = unix.Uname(&u) // it cannot fail
-	return underKVM("x86") + ", Linux " + unix.ByteSliceToString(u.Release[:])
+	return kvmMachineName("x86") + ", Linux " + unix.ByteSliceToString(u.Release[:])
 }
 
-func (d *firecracker) revive(ctx context.Context, p place, a *logv1.Assignment, i shim.Instance, dir string) (command, error) {
-	b, err := d.elfFiles(ctx, p, a, i)
+func (d *firecracker) prepareRestore(ctx context.Context, p place, a *logv1.Assignment, i shim.Instance, dir string) (command, error) {
+	b, err := d.prepareELFBoot(ctx, p, a, i)
 	if err != nil {
 		return command{}, err
 	}
-	j := d.jail(p)
+	j := d.newJail(p)
 	in := func(name string) string {
 		if path := filepath.Join(dir, vmFolder, name); j == nil {
 			return path
 		} else {
-			return j.show(path, filepath.Join("snapshot", name), true)
+			return j.addMount(path, filepath.Join("snapshot", name), true)
 		}
 	}
 	if j != nil {
-		b = j.of(b)
+		b = j.mountBootFiles(b)
 	}
 	order := firecrackerLoad{State: in(firecrackerState), Memory: firecrackerBacking{"File", in(firecrackerMemory)}}
 	for i, n := range b.nics {
 		order.Nics = append(order.Nics, firecrackerOtherTap{nicID(i), n.tap})
 	}
-	return d.command(b, j, loadFile, order)
+	return d.newCommand(b, j, loadFile, order)
 }

@@ -15,7 +15,7 @@ import (
 	"github.com/blixard/blixard/vmm/shim"
 )
 
-// smallDisk mounts a file system of so many MiB on a directory.
+// smallDisk mounts a tmpfs of the given size on dir.
 func smallDisk(t *testing.T, dir string, mib int) {
 	t.Helper()
 	if err := syscall.Mount("tmpfs", dir, "tmpfs", 0, fmt.Sprintf("size=%dm", mib)); err != nil {
@@ -33,20 +33,20 @@ func usedMiB(t *testing.T, dir string) uint64 {
 	return (st.Blocks - st.Bfree) * uint64(st.Bsize) >> 20
 }
 
-// A program that writes as fast as it can leaves the rest of its host's disk free at every
-// moment, not only after something has tidied up.
+// The log limit holds at every moment, not only after a cleanup, even for a program that writes at
+// full speed.
 func TestGuestCannotFillDisk(t *testing.T) {
 	b := newBench(t, func(c *Config) { smallDisk(t, c.StateDir, 64) })
 	i := shim.Instance{UID: "1-1", Generation: 1, Index: 7, Attempt: 1}
-	b.must(vmm.Start, i, program("1-1", "cat /dev/zero"))
-	b.ready(i)
+	b.must(vmm.Start, i, scriptVM("1-1", "cat /dev/zero"))
+	b.awaitReady(i)
 	most, written := uint64(0), int64(0)
 	for begin := time.Now(); written < 256<<20; time.Sleep(time.Millisecond) {
-		if time.Since(begin) > patience {
+		if time.Since(begin) > waitTimeout {
 			t.Fatalf("the program has written only %d bytes", written)
 		}
 		most = max(most, usedMiB(t, b.cfg.StateDir))
-		if st, err := os.Stat(b.h.at.console(i.UID)); err == nil {
+		if st, err := os.Stat(b.h.paths.consolePath(i.UID)); err == nil {
 			written = st.Size()
 		}
 	}
@@ -55,21 +55,21 @@ func TestGuestCannotFillDisk(t *testing.T) {
 		t.Errorf("a program's output has filled %d MiB", most)
 	}
 	b.must(vmm.Kill, i, nil)
-	b.down(i)
+	b.awaitDown(i)
 }
 
 func TestHostReportsNearlyFullDisk(t *testing.T) {
-	every := spaceEvery
-	spaceEvery = 20 * time.Millisecond
-	t.Cleanup(func() { spaceEvery = every })
+	every := spaceCheckInterval
+	spaceCheckInterval = 20 * time.Millisecond
+	t.Cleanup(func() { spaceCheckInterval = every })
 	b := newBench(t, func(c *Config) { smallDisk(t, c.StateDir, 64) })
-	t.Cleanup(b.h.Close) // before spaceEvery is set back
-	b.await("facts", func(o core.Observed) bool { return o.Facts != nil && o.Facts.DiskShortage == nil })
+	t.Cleanup(b.h.Close) // before spaceCheckInterval is restored
+	b.awaitObserved("facts", func(o core.Observed) bool { return o.Facts != nil && o.Facts.DiskShortage == nil })
 	filler := filepath.Join(b.cfg.StateDir, "filler")
 	if err := os.WriteFile(filler, make([]byte, 62<<20), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	full := b.await("shortage", func(o core.Observed) bool { return o.Facts.GetDiskShortage() != nil })
+	full := b.awaitObserved("shortage", func(o core.Observed) bool { return o.Facts.GetDiskShortage() != nil })
 	if s := full.Facts.DiskShortage; s.FreeMib > 3 || s.NeededMib < 3 || full.Facts.Capacity == nil {
 		t.Errorf("%+v", full.Facts)
 	}
@@ -79,5 +79,5 @@ func TestHostReportsNearlyFullDisk(t *testing.T) {
 	if err := os.Remove(filler); err != nil {
 		t.Fatal(err)
 	}
-	b.await("end of the shortage", func(o core.Observed) bool { return o.Facts != nil && o.Facts.DiskShortage == nil })
+	b.awaitObserved("end of the shortage", func(o core.Observed) bool { return o.Facts != nil && o.Facts.DiskShortage == nil })
 }

@@ -15,19 +15,16 @@ import (
 	"github.com/blixard/blixard/vmm/shim/vmdir"
 )
 
-// A program has no hypervisor that could stop it where it is: it is sent SIGSTOP,
-// and so is whatever it has forked. SIGKILL, and with it the end of a lease,
-// works on what is stopped all the same.
+// A plain program is paused by sending SIGSTOP to it and its descendants. SIGKILL, and therefore
+// lease expiry, also works on stopped processes.
 
-// family is the processes of a program's instance: all that descend from the
-// one that its shim has started. The init of a PID namespace is ours, and not
-// among them.
+// family is the process tree that a shim has started, without the shim's own init process.
 type family struct {
-	root shim.Process
-	init bool
+	root       shim.Process
+	rootIsInit bool
 }
 
-func familyIn(run string) (family, error) {
+func readProcessTree(run string) (family, error) {
 	b, err := vmdir.ReadFile(filepath.Join(run, vmdir.StateFile), shim.MaxLine)
 	if err != nil {
 		return family{}, err
@@ -36,7 +33,7 @@ func familyIn(run string) (family, error) {
 	if err := json.Unmarshal(b, &st); err != nil {
 		return family{}, err
 	}
-	start, err := started(run)
+	start, err := readStartFile(run)
 	if err != nil {
 		return family{}, err
 	}
@@ -46,10 +43,10 @@ func familyIn(run string) (family, error) {
 	return family{st.VM, start.PIDNamespace || start.Steps != nil}, nil
 }
 
-// all lists the pids, parents first.
-func (f family) all() []int {
+// listPIDs returns the pids, parents first.
+func (f family) listPIDs() []int {
 	var list []int
-	if !f.init {
+	if !f.rootIsInit {
 		list = append(list, f.root.PID)
 	}
 	queue := []int{f.root.PID}
@@ -69,12 +66,12 @@ func (f family) all() []int {
 	return list
 }
 
-// signal sends all of them a signal, until there are no new ones.
-func (f family) signal(s unix.Signal) error {
+// signalAll signals every process, and repeats until it finds no new processes.
+func (f family) signalAll(s unix.Signal) error {
 	told := map[int]bool{}
 	for range 20 {
 		fresh := false
-		for _, pid := range f.all() {
+		for _, pid := range f.listPIDs() {
 			if told[pid] {
 				continue
 			}
@@ -90,9 +87,9 @@ func (f family) signal(s unix.Signal) error {
 	return errors.New("the program creates processes faster than they can be stopped")
 }
 
-// stopped says that there are some, and that none of them runs.
-func (f family) stopped() bool {
-	all := f.all()
+// isStopped reports whether the tree has processes, and all are stopped or zombies.
+func (f family) isStopped() bool {
+	all := f.listPIDs()
 	for _, pid := range all {
 		b, err := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/stat")
 		if err != nil {

@@ -11,24 +11,23 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// ErrTaken says that another daemon is this host already.
+// ErrTaken means that another daemon is running with this host's identity.
 var ErrTaken = errors.New("another daemon on this machine runs as this host")
 
-// guard makes two daemons of one host identity exclude each other, wherever
-// their data is: by a lock in the run directory, which depends on the identity
-// alone, and by an abstract socket, for two that have different run roots. Both
-// end with the process.
+// guard allows only one daemon per host identity, regardless of data directories. The lock file is
+// in the run directory, whose name depends only on the identity. The abstract socket covers daemons
+// with different run roots. The kernel releases both when the process exits.
 type guard struct {
 	lock   *os.File
 	socket net.Listener
 }
 
-// guardPatience is for a daemon that has just ended: a program that it was starting has
-// copies of its lock and its socket until it is executed.
-const guardPatience = time.Second
+// guardTimeout is how long to wait for the guard of a daemon that has just exited. A child of that
+// daemon holds the lock and socket until its exec.
+const guardTimeout = time.Second
 
-func (l layout) guard(clusterID, hostID string) (g *guard, err error) {
-	for end := time.Now().Add(guardPatience); ; time.Sleep(20 * time.Millisecond) {
+func (l layout) acquireGuard(clusterID, hostID string) (g *guard, err error) {
+	for end := time.Now().Add(guardTimeout); ; time.Sleep(20 * time.Millisecond) {
 		if g, err = l.tryGuard(clusterID, hostID); !errors.Is(err, ErrTaken) || time.Now().After(end) {
 			return g, err
 		}
@@ -39,7 +38,7 @@ func (l layout) tryGuard(clusterID, hostID string) (*guard, error) {
 	if err := os.MkdirAll(l.run, 0o700); err != nil {
 		return nil, fmt.Errorf("run directory: %w", err)
 	}
-	if err := private(filepath.Dir(l.run)); err != nil {
+	if err := checkPrivateDir(filepath.Dir(l.run)); err != nil {
 		return nil, err
 	}
 	taken := func() error {
@@ -73,8 +72,8 @@ func (g *guard) release() {
 	g.lock.Close()
 }
 
-// private refuses a directory in which somebody else could put things in our way.
-func private(dir string) error {
+// checkPrivateDir returns an error if another user owns or can write to dir.
+func checkPrivateDir(dir string) error {
 	var st unix.Stat_t
 	if err := unix.Stat(dir, &st); err != nil {
 		return fmt.Errorf("run directory %s: %w", dir, err)

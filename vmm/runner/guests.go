@@ -16,33 +16,33 @@ import (
 	"github.com/blixard/blixard/vmm/guest/agent"
 )
 
-// What people ask of the guests of this host: beside what the cluster orders, and
-// without its knowing.
+// This file handles direct requests from users to guests. Such requests bypass the cluster's log and
+// the VM's queue.
 
-// ErrNotRunning says that a VM does not run on this host.
+// ErrNotRunning means that a VM is not running on this host.
 var ErrNotRunning = errors.New("it is not running")
 
-// runs says why nothing can be asked of a VM.
-func (h *Host) runs(uid string) error {
+// checkRunning returns an error unless the VM is running on this host.
+func (h *Host) checkRunning(uid string) error {
 	if err := checkUID(uid); err != nil {
 		return err
 	}
-	if _, err := familyIn(h.at.runOf(uid)); err != nil {
+	if _, err := readProcessTree(h.paths.runOf(uid)); err != nil {
 		return ErrNotRunning
 	}
 	return nil
 }
 
-// lacks says why a guest cannot be reached in a way; "" when it can.
-func (h *Host) lacks(uid string, c logv1.Capability) string {
-	rec, err := readRecord(h.at.stateOf(uid))
+// whyUnsupported returns why a VM lacks a capability, or "" if it has it.
+func (h *Host) whyUnsupported(uid string, c logv1.Capability) string {
+	rec, err := readRecord(h.paths.stateOf(uid))
 	switch {
 	case err != nil:
 		return err.Error()
 	case rec == nil:
 		return ErrNotRunning.Error()
 	case rec.Nix != nil:
-		if _, err := os.Lstat(filepath.Join(h.at.runOf(uid), agentSocket)); err != nil {
+		if _, err := os.Lstat(filepath.Join(h.paths.runOf(uid), agentSocket)); err != nil {
 			return "a NixOS VM needs QEMU and the service blixard-agent, and its host needs the program blixard-guest"
 		}
 		return ""
@@ -56,25 +56,25 @@ func (h *Host) lacks(uid string, c logv1.Capability) string {
 // ErrNoAgent means that the agent of a guest can't be reached.
 var ErrNoAgent = errors.New("the guest agent does not respond")
 
-// agentPatience is how long the agent of a guest may take to respond, which includes a boot.
-const agentPatience = 90 * time.Second
+// agentTimeout is how long the agent of a guest may take to respond, which includes a boot.
+const agentTimeout = 90 * time.Second
 
 // WithAgent waits until the agent of a guest responds, and calls do with its connection.
 func (h *Host) WithAgent(ctx context.Context, uid string, do func(*agent.Client) error) error {
-	if err := h.runs(uid); err != nil {
+	if err := h.checkRunning(uid); err != nil {
 		return err
 	}
-	if why := h.lacks(uid, logv1.Capability_CAPABILITY_AGENT); why != "" {
+	if why := h.whyUnsupported(uid, logv1.Capability_CAPABILITY_AGENT); why != "" {
 		return fmt.Errorf("%w: %s", ErrNoAgent, why)
 	}
-	socket := filepath.Join(h.at.runOf(uid), agentSocket)
-	waiting, cancel := context.WithTimeout(ctx, agentPatience)
+	socket := filepath.Join(h.paths.runOf(uid), agentSocket)
+	waiting, cancel := context.WithTimeout(ctx, agentTimeout)
 	defer cancel()
 	switch err := h.agents.ping(waiting, socket); {
 	case err == nil:
-		return h.agents.use(ctx, socket, do)
+		return h.agents.withConn(ctx, socket, do)
 	case waiting.Err() != nil:
-		return cmp.Or(ctx.Err(), fmt.Errorf("%w within %s", ErrNoAgent, agentPatience))
+		return cmp.Or(ctx.Err(), fmt.Errorf("%w within %s", ErrNoAgent, agentTimeout))
 	case errors.Is(err, unix.ENOENT), errors.Is(err, unix.ECONNREFUSED):
 		return fmt.Errorf("%w: the VM is starting or has ended", ErrNoAgent)
 	default:

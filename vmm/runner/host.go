@@ -19,35 +19,33 @@ import (
 	"github.com/blixard/blixard/vmm/shim/lease"
 )
 
-// Host carries out the VM manager's orders on this machine: it implements
-// core.Hypervisor.
+// Host executes the VM manager's actions on this machine, and implements core.Hypervisor.
 type Host struct {
-	cfg      Config
-	at       layout
-	guard    *guard
-	boot     string // the kernel's boot id
-	drivers  map[logv1.Hypervisor]driver
-	versions map[logv1.Hypervisor]string
-	devices  []*logv1.Device // that it gives to VMs
-	sharer   *sharer
-	nix      *nixDriver // nil: there is no Nix here
-	holds    bool       // PID namespaces can be had
-	// accelerates: KVM is of use.
-	accelerates bool
-	links       *links.Links
-	cgroups     *cgroup.Tree // nil: there are none for us
-	users       *users       // nil: hypervisors run as we do
-	jailer      *jailer      // nil: Firecracker runs without
-	agents      agents
-	typing      typing
+	cfg              Config
+	paths            layout
+	guard            *guard
+	bootID           string // the kernel's boot id
+	drivers          map[logv1.Hypervisor]driver
+	versions         map[logv1.Hypervisor]string
+	devices          []*logv1.Device // available for passthrough
+	sharer           *sharer
+	nix              *nixDriver // nil without Nix
+	hasPIDNamespaces bool
+	hasKVM           bool
+	links            *links.Links
+	cgroups          *cgroup.Tree // nil if cgroups are unavailable
+	users            *users       // nil if hypervisors run as the daemon's user
+	jailer           *jailer      // nil if the jailer is not used
+	agents           agents
+	typing           consoleConns
 
-	ctx    context.Context // ends when the host is closed
-	cancel context.CancelFunc
-	wait   sync.WaitGroup
+	ctx     context.Context // ends when the host is closed
+	cancel  context.CancelFunc
+	workers sync.WaitGroup
 
-	out    *queue // observations, one after the other
-	grants *queue // the leases'
-	leases leases
+	observations *queue // calls Config.Observe, in order
+	hostQueue    *queue // runs Extend, Prepare and KeepSnapshots
+	leases       leases
 
 	preparing preparing
 	volumes   *volumes
@@ -62,9 +60,8 @@ type Host struct {
 
 var _ core.Hypervisor = (*Host)(nil)
 
-// New takes the host over: it excludes other daemons of the same identity, finds
-// out what this machine can do, takes up whatever is alive, and reports all of it
-// as its first observation.
+// New locks the host identity, detects the machine's features and adopts existing VMs. The first
+// observation reports all of this.
 func New(cfg Config) (*Host, error) {
 	if err := cfg.validate(); err != nil {
 		return nil, err
@@ -73,15 +70,15 @@ func New(cfg Config) (*Host, error) {
 	if err != nil {
 		return nil, err
 	}
-	h := &Host{cfg: cfg, at: newLayout(&cfg), boot: boot, vms: map[string]*vm{}, out: newQueue(), grants: newQueue()}
-	if h.guard, err = h.at.guard(cfg.ClusterID, cfg.HostID); err != nil {
+	h := &Host{cfg: cfg, paths: newLayout(&cfg), bootID: boot, vms: map[string]*vm{}, observations: newQueue(), hostQueue: newQueue()}
+	if h.guard, err = h.paths.acquireGuard(cfg.ClusterID, cfg.HostID); err != nil {
 		return nil, err
 	}
 	h.ctx, h.cancel = context.WithCancel(context.Background())
 	h.links = links.New(cfg.RunRoot, cfg.ClusterID+" "+cfg.HostID)
-	h.volumes = newVolumes(cfg.StateDir, h.at.trash(), h.observe, h.warn)
-	h.leases = leases{dir: h.at.leases(), pages: map[string]*lease.Page{}, log: cfg.Log}
-	if err := h.open(); err != nil {
+	h.volumes = newVolumes(cfg.StateDir, h.paths.trashDir(), h.sendObservation, h.warnIfError)
+	h.leases = leases{dir: h.paths.leasesDir(), pages: map[string]*lease.Page{}, log: cfg.Log}
+	if err := h.recoverAndStart(); err != nil {
 		h.cancel()
 		if h.cgroups != nil {
 			h.cgroups.Close()
@@ -92,22 +89,22 @@ func New(cfg Config) (*Host, error) {
 	return h, nil
 }
 
-func (h *Host) open() error {
-	if err := h.at.make(h.boot); err != nil {
+func (h *Host) recoverAndStart() error {
+	if err := h.paths.createDirs(h.bootID); err != nil {
 		return fmt.Errorf("create the host's directories: %w", err)
 	}
 	if err := h.finishLeaving(); err != nil {
 		return fmt.Errorf("list the left-behind disks: %w", err)
 	}
-	kept, err := h.volumes.begin()
+	kept, err := h.volumes.recoverDir()
 	if err != nil {
 		return fmt.Errorf("list the volumes: %w", err)
 	}
-	facts, err := h.discover()
+	facts, err := h.discoverFacts()
 	if err != nil {
 		return err
 	}
-	found, err := h.inventory()
+	found, err := h.adoptVMs()
 	if err != nil {
 		return err
 	}
@@ -115,114 +112,114 @@ func (h *Host) open() error {
 	for _, v := range found {
 		uids = append(uids, v.uid)
 	}
-	h.warn("failed to remove network interfaces of old VMs", h.links.Sweep(uids))
+	h.warnIfError("failed to remove network interfaces of old VMs", h.links.Sweep(uids))
 	if h.cgroups != nil {
-		h.warn("failed to remove cgroups of old VMs", h.cgroups.Sweep(uids))
+		h.warnIfError("failed to remove cgroups of old VMs", h.cgroups.Sweep(uids))
 	}
-	h.warn("failed to remove incomplete snapshots", h.clearSnapshots())
-	h.warn("failed to remove saved boots of old VMs", h.boots.begin(h.at.boots(), h.boot, uids))
-	pages, err := h.leases.held()
+	h.warnIfError("failed to remove incomplete snapshots", h.clearSnapshots())
+	h.warnIfError("failed to remove saved boots of old VMs", h.boots.openCache(h.paths.bootsDir(), h.bootID, uids))
+	pages, err := h.leases.listPages()
 	if err != nil {
 		return err
 	}
-	if h.cgroups != nil { // there may be many, and they are in nobody's way
-		h.wait.Go(func() { h.warn("failed to remove cgroups of earlier daemons", h.cgroups.SweepOthers(h.ctx)) })
+	if h.cgroups != nil { // in the background: there may be many, and nothing depends on it
+		h.workers.Go(func() { h.warnIfError("failed to remove cgroups of earlier daemons", h.cgroups.SweepOthers(h.ctx)) })
 	}
-	h.wait.Go(h.out.run)
-	h.wait.Go(h.grants.run)
-	h.wait.Go(func() { h.watchSpace(facts) })
-	h.wait.Go(h.volumes.q.run)
-	h.wait.Go(func() { h.every(lookEvery, h.lookForDisks) })
-	h.wait.Go(func() { h.every(volumeAgain, func() { h.volumes.q.put(h.volumes.again) }) }) // what failed for a volume
-	h.letGo(found)
+	h.workers.Go(h.observations.runLoop)
+	h.workers.Go(h.hostQueue.runLoop)
+	h.workers.Go(func() { h.watchSpace(facts) })
+	h.workers.Go(h.volumes.q.runLoop)
+	h.workers.Go(func() { h.runEvery(diskScanInterval, h.rescanDisks) })
+	h.workers.Go(func() { h.runEvery(volumeRetry, func() { h.volumes.q.push(h.volumes.retryOrders) }) }) // retries failed volume orders
+	h.syncNixRoots(found)
 	var reports []vmm.Report
 	for _, v := range found {
-		reports = append(reports, v.report())
+		reports = append(reports, v.buildReport())
 		h.vms[v.uid] = v
 	}
-	h.observe(core.Observed{Inventory: true, Reports: reports, Facts: facts, Pages: pages, Volumes: kept})
+	h.sendObservation(core.Observed{Inventory: true, Reports: reports, Facts: facts, Pages: pages, Volumes: kept})
 	for _, v := range found {
-		h.wait.Go(v.q.run)
-		v.q.put(v.resume)
+		h.workers.Go(v.q.runLoop)
+		v.q.push(v.ensureWatched)
 	}
 	return nil
 }
 
-// letGo lets go of what was built for VMs of which nothing is here, and holds
-// what the others have. What was prepared is for the next list to say.
-func (h *Host) letGo(found []*vm) {
+// syncNixRoots keeps the GC roots of the VMs in found, and releases those of other VMs. Prepared
+// runners are kept until the next Prepare.
+func (h *Host) syncNixRoots(found []*vm) {
 	if h.cfg.Nix == nil {
 		return
 	}
 	here := map[string]bool{}
 	for _, v := range found {
 		here[v.uid] = true
-		v.hold()
+		v.updateNixRoots()
 	}
 	for uid := range h.cfg.Nix.Holding() {
-		if !here[uid] && !strings.HasPrefix(uid, prepared) {
-			h.warn("failed to release the build of a VM", h.cfg.Nix.Hold(uid))
+		if !here[uid] && !strings.HasPrefix(uid, preparedPrefix) {
+			h.warnIfError("failed to release the build of a VM", h.cfg.Nix.Hold(uid))
 		}
 	}
 }
 
-// observe never waits.
-func (h *Host) observe(o core.Observed) { h.out.put(func() { h.cfg.Observe(o) }) }
+// sendObservation queues a call of Config.Observe, without blocking.
+func (h *Host) sendObservation(o core.Observed) { h.observations.push(func() { h.cfg.Observe(o) }) }
 
-// Do carries out an order. It never waits: what comes of it is observed.
+// Do starts an action without blocking. The result is passed to Config.Observe.
 func (h *Host) Do(a vmm.Action) {
 	if a.Verb == vmm.Extend {
-		h.grants.put(func() {
-			if h.leases.extend(a.Host, a.Leases) {
-				h.observe(core.Observed{Lapsed: a.Host.Epoch})
+		h.hostQueue.push(func() {
+			if h.leases.extendAll(a.Host, a.Leases) {
+				h.sendObservation(core.Observed{Lapsed: a.Host.Epoch})
 			}
 		})
 		return
 	}
 	if a.Verb == vmm.Prepare {
-		h.grants.put(func() { h.prepare(a.Preparations) })
+		h.hostQueue.push(func() { h.startPrepare(a.Preparations) })
 		return
 	}
 	if a.Verb == vmm.Keep {
-		h.volumes.q.put(func() { h.volumes.keep(a.Volumes, a.Revision) })
+		h.volumes.q.push(func() { h.volumes.setOrders(a.Volumes, a.Revision) })
 		return
 	}
 	if a.Verb == vmm.KeepSnapshots {
-		h.grants.put(func() { h.keepSnapshots(a.Keep) })
+		h.hostQueue.push(func() { h.keepSnapshots(a.Keep) })
 		return
 	}
 	if err := checkUID(a.Instance.UID); err != nil {
-		h.observe(core.Observed{Done: []vmm.Done{{Action: a.ID, UID: a.Instance.UID, Err: err.Error()}}})
+		h.sendObservation(core.Observed{Done: []vmm.Done{{Action: a.ID, UID: a.Instance.UID, Err: err.Error()}}})
 		return
 	}
 	if a.Verb == vmm.Probe {
 		h.mu.Lock()
 		defer h.mu.Unlock()
 		if !h.closed {
-			h.wait.Go(func() { h.probe(a) })
+			h.workers.Go(func() { h.runProbe(a) })
 		}
 		return
 	}
-	// The pages that were ordered before this are there before it is done.
+	// The action waits for earlier Extends, because it may need their lease pages.
 	extended := make(chan struct{})
-	h.grants.put(func() { close(extended) })
-	for !h.vm(a.Instance.UID, func(v *vm) bool {
-		v.overtake(a.Verb)
-		return v.q.put(func() {
+	h.hostQueue.push(func() { close(extended) })
+	for !h.withVM(a.Instance.UID, func(v *vm) bool {
+		v.cancelSuperseded(a.Verb)
+		return v.q.push(func() {
 			select {
 			case <-extended:
 			case <-h.ctx.Done():
 				return
 			}
-			v.do(a)
+			v.runAction(a)
 		})
 	}) {
 	}
 }
 
-// vm calls f with the VM, which it makes if need be. It says whether that
-// worked: it does not while a VM is being forgotten.
-func (h *Host) vm(uid string, f func(*vm) bool) bool {
+// withVM calls f with the VM, which is created if necessary. If f returns false because the VM's
+// queue is closed, withVM drops the VM and returns false. The caller then retries.
+func (h *Host) withVM(uid string, f func(*vm) bool) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.closed {
@@ -232,7 +229,7 @@ func (h *Host) vm(uid string, f func(*vm) bool) bool {
 	if v == nil {
 		v = h.newVM(uid)
 		h.vms[uid] = v
-		h.wait.Go(v.q.run)
+		h.workers.Go(v.q.runLoop)
 	}
 	if f(v) {
 		return true
@@ -241,8 +238,8 @@ func (h *Host) vm(uid string, f func(*vm) bool) bool {
 	return false
 }
 
-// forget drops a VM of which nothing is left, unless something waits for it.
-func (h *Host) forget(v *vm) {
+// forgetVM drops a VM that has no files, unless its queue has pending work.
+func (h *Host) forgetVM(v *vm) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.vms[v.uid] == v && v.q.closeIfIdle() {
@@ -250,22 +247,22 @@ func (h *Host) forget(v *vm) {
 	}
 }
 
-// Logs reads the console log of a VM on this host, over all its attempts: the
-// last tail bytes, or all that is kept when tail is 0. With follow it goes on
-// until ctx ends, the VM is removed, or the reader is closed.
+// Logs returns the last tail bytes of a VM's console log, or all of it if tail is 0. The log spans
+// all attempts. With follow, reading continues until ctx ends, the VM is removed, or the reader is
+// closed.
 func (h *Host) Logs(ctx context.Context, uid string, follow bool, tail uint64) (*console.Reader, error) {
 	if err := checkUID(uid); err != nil {
 		return nil, err
 	}
-	r, err := console.Open(ctx, h.at.console(uid), follow, tail)
+	r, err := console.Open(ctx, h.paths.consolePath(uid), follow, tail)
 	if errors.Is(err, os.ErrNotExist) {
 		return nil, fmt.Errorf("%w: the VM %s has not been started on this host", ErrNoLog, uid)
 	}
 	return r, err
 }
 
-// BuildLogs reads the log of a VM's newest build on this host. With follow it
-// goes on until that build has ended.
+// BuildLogs returns the log of a VM's newest build on this host. With follow, reading continues
+// until that build ends.
 func (h *Host) BuildLogs(ctx context.Context, uid string, follow bool, tail uint64) (*console.Reader, error) {
 	if err := checkUID(uid); err != nil {
 		return nil, err
@@ -273,8 +270,8 @@ func (h *Host) BuildLogs(ctx context.Context, uid string, follow bool, tail uint
 	h.mu.Lock()
 	v := h.vms[uid]
 	h.mu.Unlock()
-	done := v.building() // looked at before the log, which must not be one that has ended meanwhile
-	r, err := console.Open(ctx, h.at.build(uid), follow, tail)
+	done := v.buildDone() // before opening the log, in case the build ends in between
+	r, err := console.Open(ctx, h.paths.buildLogPath(uid), follow, tail)
 	if errors.Is(err, os.ErrNotExist) {
 		return nil, fmt.Errorf("%w: the VM %s was not built on this host", ErrNoLog, uid)
 	}
@@ -285,10 +282,10 @@ func (h *Host) BuildLogs(ctx context.Context, uid string, follow bool, tail uint
 	return r, nil
 }
 
-// ErrNoLog says that there is nothing to read yet.
+// ErrNoLog means that the log does not exist yet.
 var ErrNoLog = errors.New("no log")
 
-// Close ends the host's work and disturbs no VM: the next Host takes them up.
+// Close stops the Host. VMs keep running, and the next Host adopts them.
 func (h *Host) Close() {
 	h.mu.Lock()
 	if h.closed {
@@ -302,12 +299,12 @@ func (h *Host) Close() {
 	for _, v := range vms {
 		v.q.close()
 	}
-	h.grants.close()
+	h.hostQueue.close()
 	h.volumes.q.close()
-	h.out.close()
-	h.wait.Wait()
+	h.observations.close()
+	h.workers.Wait()
 	for _, v := range vms {
-		v.drop()
+		v.stopWatching()
 	}
 	h.agents.close()
 	h.typing.close()
@@ -318,8 +315,8 @@ func (h *Host) Close() {
 	h.guard.release()
 }
 
-// every does something now and then, while the host lives.
-func (h *Host) every(while time.Duration, do func()) {
+// runEvery calls do periodically until the host is closed.
+func (h *Host) runEvery(while time.Duration, do func()) {
 	tick := time.NewTicker(while)
 	defer tick.Stop()
 	for {

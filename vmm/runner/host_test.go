@@ -31,7 +31,7 @@ import (
 	"github.com/blixard/blixard/vmm/shim/shims"
 )
 
-// TestMain lets the test program be the shim, and a hypervisor.
+// TestMain lets the test binary also act as the shim and as a hypervisor.
 func TestMain(m *testing.M) {
 	if shims.Called() {
 		os.Exit(shims.Main())
@@ -43,8 +43,8 @@ func TestMain(m *testing.M) {
 		serveAPI(socket)
 		os.Exit(0)
 	}
-	// These tests mostly wait, also where there are few cores; but a guest under emulation
-	// takes one of its own to boot, and beside too many others it boots too late.
+	// These tests mostly wait, so they can run in parallel on few cores. But an emulated guest needs a
+	// whole core to boot, and too many would time out.
 	flag.Parse()
 	if f := flag.Lookup("test.parallel"); f.Value.String() == f.DefValue {
 		_ = f.Value.Set("4")
@@ -56,33 +56,32 @@ func TestMain(m *testing.M) {
 	os.Exit(code)
 }
 
-// patience is for a machine that does much else.
-var patience = func() time.Duration {
+// waitTimeout is long enough for a busy machine.
+var waitTimeout = func() time.Duration {
 	if d, err := time.ParseDuration(os.Getenv("LAB_PATIENCE")); err == nil {
 		return d
 	}
 	return 90 * time.Second
 }()
 
-// someUsers are nobody's on a machine for tests: whatever root does with a hypervisor
-// here, it does with one that runs as another user.
+// These ids are unused on test machines. As root, the tests run hypervisors with them.
 const (
-	someUsers = "262144-262207"
-	someGroup = 262144
+	testUsers = "262144-262207"
+	testGroup = 262144
 )
 
-// bench is a host under test, which can be closed and made again.
+// bench is a host under test, which can be closed and reopened.
 type bench struct {
-	t     testing.TB
-	cfg   Config
-	store *artifact.Store
-	h     *Host
-	last  uint64
+	t      testing.TB
+	cfg    Config
+	store  *artifact.Store
+	h      *Host
+	lastID uint64
 
 	mu       sync.Mutex
 	seen     []core.Observed
 	more     chan struct{}
-	contract hosttest.Contract // which every host keeps in every test
+	contract hosttest.Contract // checked in every test
 }
 
 func newBench(t testing.TB, change ...func(*Config)) *bench {
@@ -101,7 +100,7 @@ func newBench(t testing.TB, change ...func(*Config)) *bench {
 		Capacity: &logv1.Resources{Vcpus: 4, MemoryMib: 4096, DiskMib: 1000}, Version: "test",
 	}}
 	if os.Geteuid() == 0 {
-		b.cfg.Users = someUsers
+		b.cfg.Users = testUsers
 	}
 	if testing.Verbose() {
 		b.cfg.Log = slog.New(slog.NewTextHandler(logTo{t}, nil))
@@ -109,7 +108,7 @@ func newBench(t testing.TB, change ...func(*Config)) *bench {
 	for _, f := range change {
 		f(&b.cfg)
 	}
-	b.open()
+	b.openHost()
 	t.Cleanup(func() {
 		if b.h != nil {
 			b.h.Close()
@@ -134,8 +133,8 @@ func (l logTo) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
-// open makes the host; what the one before it saw is forgotten.
-func (b *bench) open() {
+// openHost creates a Host, and clears the recorded observations.
+func (b *bench) openHost() {
 	b.t.Helper()
 	b.mu.Lock()
 	b.seen, b.more = nil, make(chan struct{}, 1)
@@ -160,25 +159,24 @@ func (b *bench) open() {
 	b.h = h
 }
 
-// give gives the host an order.
-func (b *bench) give(a vmm.Action) {
+// sendAction passes an action to the host, without waiting.
+func (b *bench) sendAction(a vmm.Action) {
 	b.mu.Lock()
 	b.contract.Ordered(a)
 	b.mu.Unlock()
 	b.h.Do(a)
 }
 
-func (b *bench) reopen() {
+func (b *bench) reopenHost() {
 	b.t.Helper()
 	b.h.Close()
-	b.open()
+	b.openHost()
 }
 
-// await waits until f is true of some observation, and returns what came since
-// the host was opened.
-func (b *bench) await(what string, f func(core.Observed) bool) core.Observed {
+// awaitObserved waits for the first observation since openHost that satisfies f, and returns it.
+func (b *bench) awaitObserved(what string, f func(core.Observed) bool) core.Observed {
 	b.t.Helper()
-	end := time.After(patience)
+	end := time.After(waitTimeout)
 	for {
 		b.mu.Lock()
 		seen := b.seen
@@ -196,19 +194,19 @@ func (b *bench) await(what string, f func(core.Observed) bool) core.Observed {
 	}
 }
 
-// do orders something and waits for its answer.
-func (b *bench) do(verb vmm.Verb, i shim.Instance, a *logv1.Assignment) error {
+// doVerb runs an action and returns its error.
+func (b *bench) doVerb(verb vmm.Verb, i shim.Instance, a *logv1.Assignment) error {
 	b.t.Helper()
-	_, err := b.order(vmm.Action{Verb: verb, Instance: i, Assignment: a})
+	_, err := b.doAction(vmm.Action{Verb: verb, Instance: i, Assignment: a})
 	return err
 }
 
-func (b *bench) order(a vmm.Action) (done vmm.Done, err error) {
+func (b *bench) doAction(a vmm.Action) (done vmm.Done, err error) {
 	b.t.Helper()
-	b.last++
-	a.ID, a.Host = b.last, b.host()
-	b.give(a)
-	b.await(fmt.Sprintf("answer to %v", a.Verb), func(o core.Observed) bool {
+	b.lastID++
+	a.ID, a.Host = b.lastID, b.hostEpoch()
+	b.sendAction(a)
+	b.awaitObserved(fmt.Sprintf("answer to %v", a.Verb), func(o core.Observed) bool {
 		for _, d := range o.Done {
 			if d.Action == a.ID {
 				done = d
@@ -225,15 +223,15 @@ func (b *bench) order(a vmm.Action) (done vmm.Done, err error) {
 
 func (b *bench) must(verb vmm.Verb, i shim.Instance, a *logv1.Assignment) {
 	b.t.Helper()
-	if err := b.do(verb, i, a); err != nil {
+	if err := b.doVerb(verb, i, a); err != nil {
 		b.t.Fatalf("%v: %v", verb, err)
 	}
 }
 
-// report waits for a report of an instance.
-func (b *bench) report(what string, i shim.Instance, f func(vmm.Report) bool) (found vmm.Report) {
+// awaitReport waits for a report of an instance that satisfies f.
+func (b *bench) awaitReport(what string, i shim.Instance, f func(vmm.Report) bool) (found vmm.Report) {
 	b.t.Helper()
-	b.await(what, func(o core.Observed) bool {
+	b.awaitObserved(what, func(o core.Observed) bool {
 		for _, r := range o.Reports {
 			if r.Instance == i && f(r) {
 				found = r
@@ -245,27 +243,27 @@ func (b *bench) report(what string, i shim.Instance, f func(vmm.Report) bool) (f
 	return found
 }
 
-func (b *bench) ready(i shim.Instance) vmm.Report {
+func (b *bench) awaitReady(i shim.Instance) vmm.Report {
 	b.t.Helper()
-	return b.report("ready", i, func(r vmm.Report) bool { return r.Liveness == vmm.Alive && r.Ready })
+	return b.awaitReport("ready", i, func(r vmm.Report) bool { return r.Liveness == vmm.Alive && r.Ready })
 }
 
-func (b *bench) down(i shim.Instance) vmm.Report {
+func (b *bench) awaitDown(i shim.Instance) vmm.Report {
 	b.t.Helper()
-	return b.report("end", i, func(r vmm.Report) bool { return r.Liveness == vmm.Down })
+	return b.awaitReport("end", i, func(r vmm.Report) bool { return r.Liveness == vmm.Down })
 }
 
-func (b *bench) exit(i shim.Instance, reason string) *vmm.Exit {
+func (b *bench) awaitExit(i shim.Instance, reason string) *vmm.Exit {
 	b.t.Helper()
-	r := b.down(i)
+	r := b.awaitDown(i)
 	if r.Exit == nil || r.Exit.Reason != reason || r.Exit.Message == "" {
-		b.t.Fatalf("ended %+v, want %s\nconsole: %s", r.Exit, reason, b.console(i.UID))
+		b.t.Fatalf("ended %+v, want %s\nconsole: %s", r.Exit, reason, b.readConsole(i.UID))
 	}
 	b.t.Logf("ended %+v", *r.Exit)
 	return r.Exit
 }
 
-func (b *bench) host() shim.Host {
+func (b *bench) hostEpoch() shim.Host {
 	boot, err := lease.BootID()
 	if err != nil {
 		b.t.Fatal(err)
@@ -273,26 +271,26 @@ func (b *bench) host() shim.Host {
 	return shim.Host{ID: b.cfg.HostID, Generation: 1, Boot: boot, Epoch: 3}
 }
 
-func (b *bench) extend(ms uint32, ahead time.Duration) {
-	b.give(vmm.Action{Verb: vmm.Extend, Host: b.host(), Leases: []vmm.Lease{{Length: ms, Deadline: int64(lease.Now()) + int64(ahead)}}})
+func (b *bench) extendLease(ms uint32, ahead time.Duration) {
+	b.sendAction(vmm.Action{Verb: vmm.Extend, Host: b.hostEpoch(), Leases: []vmm.Lease{{Length: ms, Deadline: int64(lease.Now()) + int64(ahead)}}})
 }
 
-func (b *bench) console(uid string) string {
-	text, _ := os.ReadFile(b.h.at.console(uid))
+func (b *bench) readConsole(uid string) string {
+	text, _ := os.ReadFile(b.h.paths.consolePath(uid))
 	return string(text)
 }
 
 func (b *bench) awaitConsole(uid, word string) {
 	b.t.Helper()
-	for end := time.Now().Add(patience); time.Now().Before(end); time.Sleep(20 * time.Millisecond) {
-		if strings.Contains(b.console(uid), word) {
+	for end := time.Now().Add(waitTimeout); time.Now().Before(end); time.Sleep(20 * time.Millisecond) {
+		if strings.Contains(b.readConsole(uid), word) {
 			return
 		}
 	}
-	b.t.Fatalf("no %q on the console: %s", word, b.console(uid))
+	b.t.Fatalf("no %q on the console: %s", word, b.readConsole(uid))
 }
 
-func (b *bench) put(data []byte) *logv1.Artifact {
+func (b *bench) putArtifact(data []byte) *logv1.Artifact {
 	b.t.Helper()
 	sum := sha256.Sum256(data)
 	a := &logv1.Artifact{Digest: hex.EncodeToString(sum[:]), Size: uint64(len(data))}
@@ -302,12 +300,12 @@ func (b *bench) put(data []byte) *logv1.Artifact {
 	return a
 }
 
-func instance(uid string, attempt uint32) shim.Instance {
+func newInstance(uid string, attempt uint32) shim.Instance {
 	return shim.Instance{UID: uid, Generation: 1, Index: 7, Attempt: attempt}
 }
 
-// program is an assignment of a shell script.
-func program(uid, script string) *logv1.Assignment {
+// scriptVM returns an assignment that runs a shell script.
+func scriptVM(uid, script string) *logv1.Assignment {
 	return &logv1.Assignment{
 		Uid: uid, Name: "vm-" + uid, Incarnation: &logv1.Incarnation{Generation: 1, Index: 7},
 		Hypervisor: logv1.Hypervisor_HYPERVISOR_PROCESS, Lease: logv1.LeaseClass_LEASE_CLASS_NONE,
@@ -318,43 +316,43 @@ func program(uid, script string) *logv1.Assignment {
 	}
 }
 
-func TestAProgramsLife(t *testing.T) {
+func TestProcessVMStartsStopsAndIsRemoved(t *testing.T) {
 	t.Parallel()
 	b := newBench(t)
-	first := b.await("inventory", func(o core.Observed) bool { return o.Inventory })
+	first := b.awaitObserved("inventory", func(o core.Observed) bool { return o.Inventory })
 	if len(first.Reports) != 0 || first.Facts.GetCapacity().GetMemoryMib() != 4096 || first.Facts.Version != "test" {
 		t.Errorf("inventory %+v", first)
 	}
 	t.Logf("facts %v", first.Facts)
-	a := program("1-5", `echo $SAY $BLIXARD_ATTEMPT; trap "echo bye; exit 3" TERM; while :; do sleep 0.02; done`)
-	i := instance("1-5", 1)
+	a := scriptVM("1-5", `echo $SAY $BLIXARD_ATTEMPT; trap "echo bye; exit 3" TERM; while :; do sleep 0.02; done`)
+	i := newInstance("1-5", 1)
 	b.must(vmm.Build, i, a)
-	if dirs, _ := os.ReadDir(b.h.at.states()); len(dirs) != 0 {
+	if dirs, _ := os.ReadDir(b.h.paths.statesDir()); len(dirs) != 0 {
 		t.Error("Build made a directory: it would be taken for an attempt")
 	}
 	b.must(vmm.Start, i, a)
-	r := b.ready(i)
+	r := b.awaitReady(i)
 	if r.Lease != logv1.LeaseClass_LEASE_CLASS_NONE || r.LeaseMs != 0 || r.RunGeneration != 4 {
 		t.Errorf("report %+v", r)
 	}
 	b.awaitConsole("1-5", "hello 1\n")
-	b.must(vmm.Start, i, a) // what runs
-	if err := b.do(vmm.Start, instance("1-5", 2), a); err == nil || !strings.Contains(err.Error(), "is running") {
+	b.must(vmm.Start, i, a) // Start is idempotent
+	if err := b.doVerb(vmm.Start, newInstance("1-5", 2), a); err == nil || !strings.Contains(err.Error(), "is running") {
 		t.Errorf("a second one was started: %v", err)
 	}
-	if err := b.do(vmm.Remove, i, nil); err == nil || !strings.Contains(err.Error(), "still running") {
+	if err := b.doVerb(vmm.Remove, i, nil); err == nil || !strings.Contains(err.Error(), "still running") {
 		t.Errorf("removed while alive: %v", err)
 	}
-	if err := b.do(vmm.Kill, instance("1-5", 9), nil); err == nil {
+	if err := b.doVerb(vmm.Kill, newInstance("1-5", 9), nil); err == nil {
 		t.Error("an order for another instance was carried out")
 	}
 	b.must(vmm.Stop, i, a)
-	if e := b.exit(i, Exited); e.Code != 3 {
+	if e := b.awaitExit(i, Exited); e.Code != 3 {
 		t.Errorf("exit %+v", e)
 	}
-	second := instance("1-5", 2)
+	second := newInstance("1-5", 2)
 	b.must(vmm.Start, second, a)
-	b.ready(second)
+	b.awaitReady(second)
 	b.awaitConsole("1-5", "--- attempt 1 ---\nhello 1\nbye\n--- attempt 2 ---\nhello 2\n")
 	logs, err := b.h.Logs(context.Background(), "1-5", true, 0)
 	if err != nil {
@@ -368,19 +366,19 @@ func TestAProgramsLife(t *testing.T) {
 		ended <- fmt.Sprint(all.String(), err)
 	}()
 	b.must(vmm.Kill, second, nil)
-	if e := b.exit(second, Killed); e.Code != 137 {
+	if e := b.awaitExit(second, Killed); e.Code != 137 {
 		t.Errorf("exit %+v", e)
 	}
-	if err := b.do(vmm.Start, shim.Instance{UID: "1-5", Generation: 1, Index: 8, Attempt: 1}, a); err == nil || !strings.Contains(err.Error(), "removed first") {
+	if err := b.doVerb(vmm.Start, shim.Instance{UID: "1-5", Generation: 1, Index: 8, Attempt: 1}, a); err == nil || !strings.Contains(err.Error(), "removed first") {
 		t.Errorf("another incarnation took over the files: %v", err)
 	}
 	b.must(vmm.Remove, second, nil)
-	b.report("absent", second, func(r vmm.Report) bool { return r.Liveness == vmm.Absent })
+	b.awaitReport("absent", second, func(r vmm.Report) bool { return r.Liveness == vmm.Absent })
 	b.must(vmm.Remove, second, nil)
 	if text := <-ended; !strings.Contains(text, "hello 2\n") || !strings.HasSuffix(text, "<nil>") {
 		t.Errorf("followed %q", text)
 	}
-	for _, dir := range []string{b.h.at.states(), b.h.at.runs(), b.h.at.trash()} {
+	for _, dir := range []string{b.h.paths.statesDir(), b.h.paths.runsDir(), b.h.paths.trashDir()} {
 		if left, _ := os.ReadDir(dir); len(left) != 0 {
 			t.Errorf("left %v", left)
 		}
@@ -390,52 +388,52 @@ func TestAProgramsLife(t *testing.T) {
 	}
 }
 
-func TestAHostThatComesBackFindsEverything(t *testing.T) {
+func TestRestartedHostAdoptsAllVMs(t *testing.T) {
 	t.Parallel()
 	b := newBench(t)
 	const forever = `while :; do sleep 0.05; done`
-	alive, died, lost, failed := instance("1-1", 1), instance("1-2", 1), instance("1-3", 1), instance("1-4", 1)
-	b.must(vmm.Start, alive, program("1-1", forever))
-	b.must(vmm.Start, died, program("1-2", `sleep 0.3; exit 5`))
-	b.must(vmm.Start, lost, program("1-3", forever))
-	broken := program("1-4", "")
+	alive, died, lost, failed := newInstance("1-1", 1), newInstance("1-2", 1), newInstance("1-3", 1), newInstance("1-4", 1)
+	b.must(vmm.Start, alive, scriptVM("1-1", forever))
+	b.must(vmm.Start, died, scriptVM("1-2", `sleep 0.3; exit 5`))
+	b.must(vmm.Start, lost, scriptVM("1-3", forever))
+	broken := scriptVM("1-4", "")
 	broken.Spec.GetProcess().Argv = []string{"/no/such/program"}
-	if err := b.do(vmm.Start, failed, broken); err == nil || !strings.Contains(err.Error(), "/no/such/program") {
+	if err := b.doVerb(vmm.Start, failed, broken); err == nil || !strings.Contains(err.Error(), "/no/such/program") {
 		t.Fatal(err)
 	}
-	b.exit(failed, BootFailed)
-	before := b.state(alive)
+	b.awaitExit(failed, BootFailed)
+	before := b.queryShim(alive)
 	b.h.Close()
-	_ = shims.Sweep(b.h.at.runOf("1-3")) // kills the shim too
-	for !shims.Dead(b.h.at.runOf("1-2")) {
+	_ = shims.Sweep(b.h.paths.runOf("1-3")) // kills the shim too
+	for !shims.Dead(b.h.paths.runOf("1-2")) {
 		time.Sleep(10 * time.Millisecond)
 	}
-	b.open()
-	first := b.await("inventory", func(o core.Observed) bool { return o.Inventory })
+	b.openHost()
+	first := b.awaitObserved("inventory", func(o core.Observed) bool { return o.Inventory })
 	if len(first.Reports) != 4 {
 		t.Fatalf("%+v", first.Reports)
 	}
-	if r := b.ready(alive); r.RunGeneration != 4 {
+	if r := b.awaitReady(alive); r.RunGeneration != 4 {
 		t.Errorf("%+v", r)
 	}
-	if b.state(alive).VM != before.VM {
+	if b.queryShim(alive).VM != before.VM {
 		t.Error("the VM was disturbed")
 	}
-	if e := b.exit(died, Exited); e.Code != 5 {
+	if e := b.awaitExit(died, Exited); e.Code != 5 {
 		t.Errorf("%+v", e)
 	}
-	if r := b.down(lost); r.Exit != nil {
+	if r := b.awaitDown(lost); r.Exit != nil {
 		t.Errorf("nobody saw it, and yet: %+v", r.Exit)
 	}
-	b.exit(failed, BootFailed)
+	b.awaitExit(failed, BootFailed)
 	b.must(vmm.Stop, alive, nil)
-	b.down(alive)
+	b.awaitDown(alive)
 }
 
-// state is what the shim of a live instance notes.
-func (b *bench) state(i shim.Instance) shim.State {
+// queryShim returns the state that a live instance's shim reports.
+func (b *bench) queryShim(i shim.Instance) shim.State {
 	b.t.Helper()
-	s, st, err := shims.Adopt(b.h.at.runOf(i.UID))
+	s, st, err := shims.Adopt(b.h.paths.runOf(i.UID))
 	if err != nil || s == nil {
 		b.t.Fatalf("%v: %+v %v", i, st, err)
 	}
@@ -443,98 +441,98 @@ func (b *bench) state(i shim.Instance) shim.State {
 	return s.Hello()
 }
 
-func TestLeases(t *testing.T) {
+func TestVMRunsOnlyWhileLeased(t *testing.T) {
 	t.Parallel()
 	b := newBench(t)
-	a := program("1-1", `while :; do sleep 0.05; done`)
+	a := scriptVM("1-1", `while :; do sleep 0.05; done`)
 	a.Lease, a.LeaseMs = logv1.LeaseClass_LEASE_CLASS_SHORT, 1500
-	i := instance("1-1", 1)
-	if err := b.do(vmm.Start, i, a); err == nil {
+	i := newInstance("1-1", 1)
+	if err := b.doVerb(vmm.Start, i, a); err == nil {
 		t.Fatal("started without a page")
 	}
-	b.exit(i, StartFailed)
-	if !b.down(i).NeverRun {
+	b.awaitExit(i, StartFailed)
+	if !b.awaitDown(i).NeverRun {
 		t.Error("it has not run, and that is not reported")
 	}
 	i.Attempt = 2
-	b.extend(1500, 10*time.Second)
+	b.extendLease(1500, 10*time.Second)
 	b.must(vmm.Start, i, a)
-	r := b.ready(i)
+	r := b.awaitReady(i)
 	if r.Lease != a.Lease || r.LeaseMs != 1500 || r.Epoch != 3 {
 		t.Fatalf("%+v", r)
 	}
-	// To the long lease, to none, and back; a host that comes back knows which.
+	// Rebind to the long lease, to none, and back. A restarted daemon reports the same lease.
 	for _, c := range []struct {
 		class logv1.LeaseClass
 		ms    uint32
 	}{{logv1.LeaseClass_LEASE_CLASS_LONG, 60_000}, {logv1.LeaseClass_LEASE_CLASS_NONE, 0}, {logv1.LeaseClass_LEASE_CLASS_SHORT, 1501}} {
 		a.Lease, a.LeaseMs = c.class, c.ms
 		if c.ms > 0 {
-			b.extend(c.ms, 6*time.Second)
+			b.extendLease(c.ms, 6*time.Second)
 		}
 		b.must(vmm.Rebind, i, a)
 		has := func(r vmm.Report) bool { return r.Liveness == vmm.Alive && r.Lease == c.class && r.LeaseMs == c.ms }
-		b.report("rebound", i, has)
-		b.reopen()
-		b.report("rebound, after a restart", i, has)
+		b.awaitReport("rebound", i, has)
+		b.reopenHost()
+		b.awaitReport("rebound, after a restart", i, has)
 	}
 	a.Lease, a.LeaseMs = logv1.LeaseClass_LEASE_CLASS_SHORT, 9999
-	if err := b.do(vmm.Rebind, i, a); err == nil {
+	if err := b.doVerb(vmm.Rebind, i, a); err == nil {
 		t.Error("bound by a page that is not there")
 	}
-	b.report("what it had", i, func(r vmm.Report) bool { return r.LeaseMs == 1501 })
-	// Extended, it lives; not extended, it ends.
-	b.extend(1501, 8*time.Second)
+	b.awaitReport("what it had", i, func(r vmm.Report) bool { return r.LeaseMs == 1501 })
+	// The VM runs while its lease is extended, and is killed when it expires.
+	b.extendLease(1501, 8*time.Second)
 	time.Sleep(6500 * time.Millisecond)
-	if shims.Dead(b.h.at.runOf("1-1")) {
+	if shims.Dead(b.h.paths.runOf("1-1")) {
 		t.Fatal("it ended although its lease was extended")
 	}
-	b.exit(i, Lapsed)
-	b.extend(1501, time.Minute)
-	b.await("word that the epoch is over", func(o core.Observed) bool { return o.Lapsed == 3 })
+	b.awaitExit(i, Lapsed)
+	b.extendLease(1501, time.Minute)
+	b.awaitObserved("word that the epoch is over", func(o core.Observed) bool { return o.Lapsed == 3 })
 	a.LeaseMs = 1501
 	i.Attempt = 3
-	if err := b.do(vmm.Start, i, a); err == nil {
+	if err := b.doVerb(vmm.Start, i, a); err == nil {
 		t.Error("started under a lease that had lapsed")
 	}
-	b.exit(i, Lapsed)
+	b.awaitExit(i, Lapsed)
 }
 
-func TestAShimThatDoesNotAnswerIsKilledWithItsVM(t *testing.T) {
+func TestKillEndsUnresponsiveShim(t *testing.T) {
 	t.Parallel()
 	b := newBench(t)
-	i := instance("1-1", 1)
-	b.must(vmm.Start, i, program("1-1", `while :; do sleep 0.05; done`))
-	freeze(t, b.state(i).Shim.PID)
-	if err := b.do(vmm.Stop, i, nil); err == nil {
+	i := newInstance("1-1", 1)
+	b.must(vmm.Start, i, scriptVM("1-1", `while :; do sleep 0.05; done`))
+	freezeProcess(t, b.queryShim(i).Shim.PID)
+	if err := b.doVerb(vmm.Stop, i, nil); err == nil {
 		t.Error("a stopped shim pressed the button")
 	}
 	b.must(vmm.Kill, i, nil)
-	b.exit(i, Killed)
+	b.awaitExit(i, Killed)
 	b.must(vmm.Remove, i, nil)
 }
 
-func TestAForkingProgramIsHeld(t *testing.T) {
+func TestForkedChildrenEndWithShim(t *testing.T) {
 	t.Parallel()
-	if !pidNamespaces() {
+	if !canCreatePIDNamespace() {
 		t.Skip("no PID namespaces here (needs root)")
 	}
 	b := newBench(t)
-	i := instance("1-1", 1)
-	b.must(vmm.Start, i, program("1-1", `setsid sh -c 'while :; do echo beat; sleep 0.02; done' & sleep 1000`))
+	i := newInstance("1-1", 1)
+	b.must(vmm.Start, i, scriptVM("1-1", `setsid sh -c 'while :; do echo beat; sleep 0.02; done' & sleep 1000`))
 	b.awaitConsole("1-1", "beat")
-	kill9(t, b.state(i).Shim.PID)
-	if r := b.down(i); r.Exit != nil {
+	killProcess(t, b.queryShim(i).Shim.PID)
+	if r := b.awaitDown(i); r.Exit != nil {
 		t.Errorf("%+v", r.Exit)
 	}
-	n := len(b.console("1-1"))
+	n := len(b.readConsole("1-1"))
 	time.Sleep(200 * time.Millisecond)
-	if len(b.console("1-1")) != n {
+	if len(b.readConsole("1-1")) != n {
 		t.Error("it beats on")
 	}
 }
 
-func TestOneDaemonOneHost(t *testing.T) {
+func TestGuardRejectsSecondDaemon(t *testing.T) {
 	t.Parallel()
 	b := newBench(t)
 	for name, change := range map[string]func(*Config){
@@ -559,33 +557,33 @@ func TestOneDaemonOneHost(t *testing.T) {
 		t.Fatal(err)
 	}
 	h.Close()
-	// What is just being started has copies of what a daemon holds, until it is executed.
+	// A forked child holds copies of the daemon's descriptors until its exec.
 	copied, err := b.h.guard.socket.(*net.UnixListener).File()
 	if err != nil {
 		t.Fatal(err)
 	}
-	time.AfterFunc(guardPatience/3, func() { copied.Close() })
-	b.reopen()
+	time.AfterFunc(guardTimeout/3, func() { copied.Close() })
+	b.reopenHost()
 }
 
-func TestHostileOrders(t *testing.T) {
+func TestHostRejectsInvalidActions(t *testing.T) {
 	t.Parallel()
 	b := newBench(t)
 	for _, uid := range []string{"", "..", ".", "../../x", "a/b", "a\x00b", "-rf", strings.Repeat("x", 200), "a b", "ü"} {
-		if err := b.do(vmm.Start, instance(uid, 1), program(uid, "true")); err == nil || !strings.Contains(err.Error(), "uid") {
+		if err := b.doVerb(vmm.Start, newInstance(uid, 1), scriptVM(uid, "true")); err == nil || !strings.Contains(err.Error(), "uid") {
 			t.Errorf("%q: %v", uid, err)
 		}
 		if _, err := b.h.Logs(context.Background(), uid, false, 0); err == nil {
 			t.Errorf("%q: logs", uid)
 		}
 	}
-	a := program("1-1", "")
+	a := scriptVM("1-1", "")
 	a.Name = "x$(touch /tmp/pwned);\n\"',"
 	a.Spec.GetProcess().Argv = []string{"/bin/echo", "$(id)", "--", ";", "\n", "ü"}
 	a.Spec.GetProcess().Env = map[string]string{"A": "$(id) \n", "BLIXARD_NAME": "mine"}
-	b.must(vmm.Start, instance("1-1", 1), a)
-	b.exit(instance("1-1", 1), Exited)
-	if got := b.console("1-1"); !strings.Contains(got, "$(id) -- ; \n ü\n") {
+	b.must(vmm.Start, newInstance("1-1", 1), a)
+	b.awaitExit(newInstance("1-1", 1), Exited)
+	if got := b.readConsole("1-1"); !strings.Contains(got, "$(id) -- ; \n ü\n") {
 		t.Errorf("%q", got)
 	}
 	for name, change := range map[string]func(*logv1.Assignment){
@@ -596,21 +594,21 @@ func TestHostileOrders(t *testing.T) {
 		"no spec":       func(a *logv1.Assignment) { a.Spec = nil },
 		"no hypervisor": func(a *logv1.Assignment) { a.Hypervisor = 0 },
 	} {
-		a := program("1-2", "true")
+		a := scriptVM("1-2", "true")
 		change(a)
-		if err := b.do(vmm.Start, instance("1-2", 1), a); err == nil {
+		if err := b.doVerb(vmm.Start, newInstance("1-2", 1), a); err == nil {
 			t.Errorf("%s: started", name)
 		}
 	}
-	if err := b.do(vmm.Start, instance("1-3", 1), nil); err == nil {
+	if err := b.doVerb(vmm.Start, newInstance("1-3", 1), nil); err == nil {
 		t.Error("started without an assignment")
 	}
 }
 
-func TestOneVMHoldsUpNoOther(t *testing.T) {
+func TestHungBuildBlocksNoOtherVM(t *testing.T) {
 	t.Parallel()
 	b := newBench(t, func(c *Config) { c.Fetcher = hangs{} })
-	slow := program("1-1", "")
+	slow := scriptVM("1-1", "")
 	slow.Hypervisor = logv1.Hypervisor_HYPERVISOR_QEMU
 	gone := &logv1.Artifact{Digest: strings.Repeat("a", 64), Size: 1}
 	slow.Spec = &logv1.VMSpec{Source: &logv1.VMSpec_Image{Image: &logv1.Image{Kernel: gone}}}
@@ -618,18 +616,18 @@ func TestOneVMHoldsUpNoOther(t *testing.T) {
 	if b.h.drivers[slow.Hypervisor] == nil {
 		t.Skip("no QEMU: run scripts/setup")
 	}
-	i := instance("1-1", 1)
-	b.give(vmm.Action{ID: 1000, Verb: vmm.Build, Instance: i, Assignment: slow, Host: b.host()})
-	b.must(vmm.Start, instance("1-2", 1), program("1-2", "echo hi"))
-	b.exit(instance("1-2", 1), Exited)
+	i := newInstance("1-1", 1)
+	b.sendAction(vmm.Action{ID: 1000, Verb: vmm.Build, Instance: i, Assignment: slow, Host: b.hostEpoch()})
+	b.must(vmm.Start, newInstance("1-2", 1), scriptVM("1-2", "echo hi"))
+	b.awaitExit(newInstance("1-2", 1), Exited)
 	time.Sleep(50 * time.Millisecond)
 	b.must(vmm.Remove, i, nil) // ends the Build
-	b.await("the Build's answer", func(o core.Observed) bool {
+	b.awaitObserved("the Build's answer", func(o core.Observed) bool {
 		return len(o.Done) == 1 && o.Done[0].Action == 1000 && strings.Contains(o.Done[0].Err, "canceled")
 	})
 }
 
-// hangs is a Fetcher whose peer says nothing.
+// hangs is a Fetcher that never responds.
 type hangs struct{}
 
 func (hangs) Fetch(ctx context.Context, _ *logv1.ArtifactSource) (io.ReadCloser, error) {

@@ -29,14 +29,14 @@ func (h *Host) fetchHostKey(ctx context.Context, p place, uid string) ([]byte, e
 	kept, _ := os.ReadFile(path)
 	patience := 20 * time.Second
 	if len(kept) > 0 {
-		patience = askPatience
+		patience = requestTimeout
 	}
 	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
 	key, err := h.cfg.HostKey(ctx, uid)
 	switch {
 	case err != nil && len(kept) > 0:
-		h.warn("failed to get the SSH host key of a VM; using the key of its last start", err)
+		h.warnIfError("failed to get the SSH host key of a VM; using the key of its last start", err)
 		return kept, nil
 	case err != nil || bytes.Equal(key, kept):
 		return key, err

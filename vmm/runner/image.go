@@ -18,20 +18,20 @@ import (
 	"github.com/blixard/blixard/vmm/shim"
 )
 
-// images is what all hypervisors have in common that boot a kernel directly.
+// images is the shared part of all drivers that boot a kernel directly.
 type images struct {
 	store   *artifact.Store
 	links   *links.Links
-	kept    *volumes
-	devices []*logv1.Device // that this host gives to VMs
+	volumes *volumes
+	devices []*logv1.Device // available for passthrough
 	sharer  *sharer
 }
 
-const maxCmdline = 2047 // of the kernel, on x86
+const maxCmdline = 2047 // the kernel's limit on x86
 
-// needs also checks what only a look at the spec can tell: what has been
-// accepted by an older or a newer version of us is still not believed.
-func (m images) needs(a *logv1.Assignment) ([]*logv1.Artifact, error) {
+// requiredArtifacts returns the kernel, initrd and disk sources. The spec is validated again,
+// because another version of Blixard may have accepted it.
+func (m images) requiredArtifacts(a *logv1.Assignment) ([]*logv1.Artifact, error) {
 	image := a.GetSpec().GetImage()
 	if image == nil {
 		return nil, errors.New("this hypervisor boots images, and the spec does not have one")
@@ -44,7 +44,7 @@ func (m images) needs(a *logv1.Assignment) ([]*logv1.Artifact, error) {
 			return nil, fmt.Errorf("image.cmdline has a control character (%q): a kernel's command line is one line", c)
 		}
 	}
-	if err := m.sharer.check(a.Spec.Shares); err != nil {
+	if err := m.sharer.checkPaths(a.Spec.Shares); err != nil {
 		return nil, err
 	}
 	all := []*logv1.Artifact{image.Kernel}
@@ -67,21 +67,20 @@ func (m images) needs(a *logv1.Assignment) ([]*logv1.Artifact, error) {
 	return all, nil
 }
 
-// KernelHead is how much of a file IsKernel looks at.
+// KernelHead is the number of bytes that IsKernel needs.
 const KernelHead = 0x206
 
-// IsKernel says whether a file that begins so is a Linux kernel: a bzImage
-// (vmlinuz) or an ELF file (vmlinux).
+// IsKernel reports whether head is the beginning of a bzImage (vmlinuz) or an ELF file (vmlinux).
 func IsKernel(head []byte) bool {
 	return len(head) >= KernelHead && string(head[0x202:KernelHead]) == "HdrS" || bytes.HasPrefix(head, []byte("\x7fELF"))
 }
 
-// build refuses what is no kernel before a guest hangs on it.
-func (m images) build(ctx context.Context, a *logv1.Assignment, _ io.Writer) (*logv1.Runner, error) {
-	return nil, m.check(ctx, a.Spec.GetImage().Kernel.Digest)
+// buildVM rejects a file that is not a kernel, because a guest would hang on it.
+func (m images) buildVM(ctx context.Context, a *logv1.Assignment, _ io.Writer) (*logv1.Runner, error) {
+	return nil, m.checkKernel(ctx, a.Spec.GetImage().Kernel.Digest)
 }
 
-func (m images) check(ctx context.Context, digest string) error {
+func (m images) checkKernel(ctx context.Context, digest string) error {
 	f, err := m.store.Open(ctx, digest)
 	if err != nil {
 		return err
@@ -97,11 +96,11 @@ func (m images) check(ctx context.Context, digest string) error {
 	return fmt.Errorf("the file %.12s is not a Linux kernel: it is neither a bzImage (vmlinuz) nor an ELF file (vmlinux)", digest)
 }
 
-// files puts what one start needs where it is needed.
-func (m images) files(ctx context.Context, p place, a *logv1.Assignment, i shim.Instance) (boot, error) {
+// prepareBoot creates the disks, opens the volumes, and resolves the other resources of one start.
+func (m images) prepareBoot(ctx context.Context, p place, a *logv1.Assignment, i shim.Instance) (boot, error) {
 	image := a.GetSpec().GetImage()
 	b := boot{
-		q35:  onQ35(a.Spec),
+		q35:  usesQ35(a.Spec),
 		name: a.Name, instance: i, vcpus: max(a.Spec.Vcpus, 1), memoryMib: a.Spec.MemoryMib,
 		image: image, place: p,
 	}
@@ -118,8 +117,8 @@ func (m images) files(ctx context.Context, p place, a *logv1.Assignment, i shim.
 		}
 	}
 	comes := a.GetMigration().GetRole() == logv1.MigrationRole_MIGRATION_ROLE_TARGET
-	if comes { // all that they can hold may come
-		if err := roomFor(p.state, image); err != nil {
+	if comes { // a migration may fill the disks completely
+		if err := checkSpaceForImage(p.state, image); err != nil {
 			return boot{}, err
 		}
 	}
@@ -143,7 +142,7 @@ func (m images) files(ctx context.Context, p place, a *logv1.Assignment, i shim.
 		}
 		b.disks = append(b.disks, made)
 	}
-	mounted, err := m.kept.take(i.UID, a.Volumes)
+	mounted, err := m.volumes.acquireVolumes(i.UID, a.Volumes)
 	if err != nil {
 		return boot{}, err
 	}
@@ -151,10 +150,10 @@ func (m images) files(ctx context.Context, p place, a *logv1.Assignment, i shim.
 	if b.nics, err = nicsOf(a); err != nil {
 		return boot{}, err
 	}
-	if b.devices, err = given(m.devices, a); err != nil {
+	if b.devices, err = deviceAddresses(m.devices, a); err != nil {
 		return boot{}, err
 	}
-	if b.shares, err = m.sharer.shares(p, a.Spec.Shares); err != nil {
+	if b.shares, err = m.sharer.prepareShares(p, a.Spec.Shares); err != nil {
 		return boot{}, err
 	}
 	for n := range b.nics {
@@ -166,18 +165,17 @@ func (m images) files(ctx context.Context, p place, a *logv1.Assignment, i shim.
 	return b, err
 }
 
-// balloon is the memory of a guest that gets a balloon; 0: it gets none. What a PCI
-// device writes to must stay where it is.
-func (b boot) balloon() uint64 {
+// balloonMiB returns the boot memory if the guest gets a balloon, and otherwise 0. PCI passthrough
+// needs pinned memory, which excludes a balloon.
+func (b boot) balloonMiB() uint64 {
 	if len(b.devices) > 0 {
 		return 0
 	}
 	return b.memoryMib
 }
 
-// clean removes what an attempt before has left: a socket that is there already
-// is one that a hypervisor cannot listen on.
-func clean(dir string, names ...string) error {
+// removeStale removes files of an earlier attempt. A hypervisor cannot listen on an existing socket.
+func removeStale(dir string, names ...string) error {
 	for _, name := range names {
 		if err := os.Remove(filepath.Join(dir, name)); err != nil && !errors.Is(err, os.ErrNotExist) {
 			return err
@@ -186,12 +184,12 @@ func clean(dir string, names ...string) error {
 	return nil
 }
 
-// kernelFile is where in a VM's directory its unpacked kernel is.
+// kernelFile is the name of the unpacked kernel in a VM's directory.
 const kernelFile = "vmlinux"
 
-// unpack gives the path of the kernel as ELF, which some hypervisors must have:
-// it takes it out of a bzImage.
-func unpack(kernel, state string) (string, error) {
+// ensureELFKernel returns the path of the kernel in ELF format. A bzImage is unpacked into the state
+// directory.
+func ensureELFKernel(kernel, state string) (string, error) {
 	f, err := os.Open(kernel)
 	if err != nil {
 		return "", err
@@ -217,17 +215,17 @@ func unpack(kernel, state string) (string, error) {
 	return path, os.Rename(tmp, path)
 }
 
-// elfFiles is files for a hypervisor that boots ELF kernels only.
-func (m images) elfFiles(ctx context.Context, p place, a *logv1.Assignment, i shim.Instance) (boot, error) {
-	b, err := m.files(ctx, p, a, i)
+// prepareELFBoot is prepareBoot for a hypervisor that boots only ELF kernels.
+func (m images) prepareELFBoot(ctx context.Context, p place, a *logv1.Assignment, i shim.Instance) (boot, error) {
+	b, err := m.prepareBoot(ctx, p, a, i)
 	if err == nil {
-		b.kernel, err = unpack(b.kernel, p.state)
+		b.kernel, err = ensureELFKernel(b.kernel, p.state)
 	}
 	return b, err
 }
 
-// commandLine is the kernel's: the hypervisor's words, ours, and the user's last,
-// so that those count.
+// commandLine returns the kernel command line: the given words, Blixard's parameters, and then the
+// user's, which take precedence.
 func (b boot) commandLine(words ...string) (string, error) {
 	for _, w := range []string{"blixard.name=" + b.name, "blixard.uid=" + b.instance.UID} {
 		if strings.ContainsFunc(w, func(r rune) bool { return r <= ' ' || r == '"' || r == 0x7f }) {
@@ -237,7 +235,7 @@ func (b boot) commandLine(words ...string) (string, error) {
 	}
 	words = append(words, fmt.Sprintf("blixard.attempt=%d", b.instance.Attempt))
 	for _, n := range b.nics {
-		words = append(words, n.words.Words(b.name)...)
+		words = append(words, n.guestConfig.KernelArgs(b.name)...)
 	}
 	if cmdline := b.image.GetCmdline(); cmdline != "" {
 		words = append(words, cmdline)

@@ -12,71 +12,71 @@ import (
 	"github.com/blixard/blixard/vmm/guest/agent"
 )
 
-// A guest that goes on from a snapshot's memory does not know it. Its clock stands at
-// the moment of the snapshot, and what it draws by chance every other guest draws that
-// came of it. So it is told, as soon as it runs: the time, a seed, and who it is. It
-// is told beside the VM's queue, once or more often, and where no agent is in it, not.
-// A guest that was paused is told the same, for its clock's sake.
+// A guest cannot detect that it was restored from saved memory. The clock is behind, and all guests
+// from one snapshot generate the same random numbers. So the host sends the agent the time, a random
+// seed and the VM's identity as soon as the guest runs. This resync runs outside the VM's queue, may
+// be repeated, and is skipped without an agent. A guest is also resynced after a pause, to correct
+// its clock.
 
 const (
-	// informPatience is how long an agent is waited for.
-	informPatience = 30 * time.Second
-	informAgain    = 200 * time.Millisecond
-	seedSize       = 64
+	// resyncTimeout is how long a resync waits for the agent.
+	resyncTimeout = 30 * time.Second
+	agentRetry    = 200 * time.Millisecond
+	seedSize      = 64
 )
 
-// informOnce is how long one answer is waited for.
-var informOnce = 5 * time.Second
+// agentCallTimeout limits one request to the agent.
+var agentCallTimeout = 5 * time.Second
 
-// goesOnLate has a guest told that it was paused: its clock is late by as long.
-func (v *vm) goesOnLate() {
+// resyncAfterPause schedules a resync, because the guest's clock stopped during the pause.
+func (v *vm) resyncAfterPause() {
 	if v.rec.Untold == "" && v.rec.Name != "" {
 		v.rec.Untold = v.rec.Name
-		v.note()
+		v.saveRecord()
 	}
-	v.inform()
+	v.resyncGuest()
 }
 
-// inform has a guest told that was restored, once it is seen to run, unless it has been.
-func (v *vm) inform() {
-	if v.rec.Untold == "" || v.telling || !v.ready || v.paused {
+// resyncGuest starts a pending resync in the background, if the guest is running.
+func (v *vm) resyncGuest() {
+	if v.rec.Untold == "" || v.resyncing || !v.ready || v.paused {
 		return
 	}
-	v.telling = true
+	v.resyncing = true
 	told, i := v.rec.Untold, v.rec.Instance
-	v.h.wait.Go(func() {
-		ctx, cancel := context.WithTimeout(v.h.ctx, informPatience)
+	v.h.workers.Go(func() {
+		ctx, cancel := context.WithTimeout(v.h.ctx, resyncTimeout)
 		defer cancel()
-		step, err := v.h.agents.restored(ctx, filepath.Join(v.at.run, agentSocket), agent.Restored{Name: told, UID: i.UID, Attempt: uint64(i.Attempt)})
+		step, err := v.h.agents.notifyRestored(ctx, filepath.Join(v.paths.run, agentSocket), agent.Restored{Name: told, UID: i.UID, Attempt: uint64(i.Attempt)})
 		if v.h.ctx.Err() != nil {
-			return // the next daemon tells it
+			return // the next daemon repeats the resync
 		}
-		v.q.put(func() {
-			v.telling = false
+		v.q.push(func() {
+			v.resyncing = false
 			switch {
 			case v.rec == nil || v.rec.Untold == "":
 				return
 			case v.rec.Instance != i:
-				v.inform() // another, meanwhile
+				v.resyncGuest() // a newer instance needs its own resync
 				return
 			case err != nil:
 				v.h.cfg.Log.Warn("failed to set the clock of a paused or restored guest, and to seed its random numbers", "vm", i, "err", err)
 				if v.rec.Warm {
-					v.forgetBoot() // nor would it be the next time
+					v.forgetBoot() // the next warm start could not be resynced either
 				}
 			default:
 				v.h.cfg.Log.Info("set the clock of a paused or restored guest", "vm", i, "step", step)
 			}
 			v.rec.Untold = ""
-			v.note()
+			v.saveRecord()
 		})
 	})
 }
 
-// restored tells a guest that it was, and gives by how much its clock was moved.
-func (a *agents) restored(ctx context.Context, at string, r agent.Restored) (time.Duration, error) {
+// notifyRestored sends r to an agent, with retries, and returns how far the guest's clock was moved.
+func (a *agents) notifyRestored(ctx context.Context, at string, r agent.Restored) (time.Duration, error) {
 	for {
-		step, err := a.tellRestored(ctx, at, r)
+		step, err := a.notifyRestoredOnce(ctx, at, r)
 		switch {
 		case err == nil:
 			return step, nil
@@ -86,16 +86,15 @@ func (a *agents) restored(ctx context.Context, at string, r agent.Restored) (tim
 		select {
 		case <-ctx.Done():
 			return 0, err
-		case <-time.After(informAgain):
+		case <-time.After(agentRetry):
 		}
 	}
 }
 
-func (a *agents) tellRestored(ctx context.Context, at string, r agent.Restored) (time.Duration, error) {
-	ctx, cancel := context.WithTimeout(ctx, informOnce)
+func (a *agents) notifyRestoredOnce(ctx context.Context, at string, r agent.Restored) (time.Duration, error) {
+	ctx, cancel := context.WithTimeout(ctx, agentCallTimeout)
 	defer cancel()
-	// It may take a moment until an agent hears that somebody is there: the time is of
-	// after that.
+	// The handshake may be slow, so complete it before reading the clock.
 	if err := a.ping(ctx, at); err != nil {
 		return 0, err
 	}
@@ -105,7 +104,7 @@ func (a *agents) tellRestored(ctx context.Context, at string, r agent.Restored) 
 	}
 	r.UnixNS = time.Now().UnixNano()
 	var step time.Duration
-	err := a.use(ctx, at, func(c *agent.Client) (err error) {
+	err := a.withConn(ctx, at, func(c *agent.Client) (err error) {
 		step, err = c.SetRestored(ctx, r)
 		return err
 	})

@@ -13,11 +13,11 @@ import (
 	"github.com/blixard/blixard/vmm/guest/agent"
 )
 
-// A guest is told until it has answered, each time with the time of then and another
-// seed; one that cannot be told is left alone.
-func TestWhoIsToldThatItWasRestored(t *testing.T) {
-	defer func(d time.Duration) { informOnce = d }(informOnce)
-	informOnce = 300 * time.Millisecond
+// Each retry has the current time and a new seed. A missing agent, or an error from the agent, ends
+// the retries.
+func TestNotifyRestoredRetriesUntilAnswered(t *testing.T) {
+	defer func(d time.Duration) { agentCallTimeout = d }(agentCallTimeout)
+	agentCallTimeout = 300 * time.Millisecond
 	g := newGuestAgent(t)
 	var a agents
 	defer a.close()
@@ -35,7 +35,7 @@ func TestWhoIsToldThatItWasRestored(t *testing.T) {
 	tell := func(patience time.Duration, at string) (time.Duration, error) {
 		ctx, cancel := context.WithTimeout(t.Context(), patience)
 		defer cancel()
-		return a.restored(ctx, at, agent.Restored{Name: "web", UID: "1-7", Attempt: 2})
+		return a.notifyRestored(ctx, at, agent.Restored{Name: "web", UID: "1-7", Attempt: 2})
 	}
 	begin := time.Now()
 	if step, err := tell(time.Minute, g.at); err != nil || step != 1500*time.Millisecond {

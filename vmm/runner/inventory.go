@@ -14,9 +14,9 @@ import (
 	"github.com/blixard/blixard/vmm/shim/vmdir"
 )
 
-// inventory finds every VM that has a directory here, alive or not.
-func (h *Host) inventory() ([]*vm, error) {
-	uids, err := h.known()
+// adoptVMs recovers every VM that has a directory here, whether or not it is running.
+func (h *Host) adoptVMs() ([]*vm, error) {
+	uids, err := h.listUIDs()
 	if err != nil {
 		return nil, fmt.Errorf("list the VMs of this host: %w", err)
 	}
@@ -28,18 +28,17 @@ func (h *Host) inventory() ([]*vm, error) {
 			some <- struct{}{}
 			defer func() { <-some }()
 			found[i] = h.newVM(uid)
-			found[i].adopt()
+			found[i].adoptInstance()
 		})
 	}
 	wait.Wait()
 	return found, nil
 }
 
-// known lists the uids of the state directories and of the run directories: the
-// one may be there without the other.
-func (h *Host) known() ([]string, error) {
+// listUIDs returns the uids of all VMs that have a state directory, a run directory or both.
+func (h *Host) listUIDs() ([]string, error) {
 	set := map[string]bool{}
-	states, err := os.ReadDir(h.at.states())
+	states, err := os.ReadDir(h.paths.statesDir())
 	if err != nil {
 		return nil, err
 	}
@@ -48,23 +47,23 @@ func (h *Host) known() ([]string, error) {
 			set[e.Name()] = true
 		}
 	}
-	runs, err := os.ReadDir(h.at.runs())
+	runs, err := os.ReadDir(h.paths.runsDir())
 	if err != nil {
 		return nil, err
 	}
 	for _, e := range runs {
-		dir := filepath.Join(h.at.runs(), e.Name())
-		s, err := started(dir)
+		dir := filepath.Join(h.paths.runsDir(), e.Name())
+		s, err := readStartFile(dir)
 		if err != nil {
-			// Nothing was ever started here, or nobody can tell what: a directory that
-			// is dead is of no use, one that is not is left to its deadline.
+			// Without a start file, the VM is unknown. An unused directory is removed, and a running VM ends
+			// when its lease expires.
 			if shims.Dead(dir) {
 				err = os.RemoveAll(dir)
 			}
 			h.cfg.Log.Warn("ignoring a run directory that belongs to no VM", "dir", dir, "err", err)
 			continue
 		}
-		if checkUID(s.Instance.UID) == nil && h.at.runOf(s.Instance.UID) == dir {
+		if checkUID(s.Instance.UID) == nil && h.paths.runOf(s.Instance.UID) == dir {
 			set[s.Instance.UID] = true
 		}
 	}
@@ -76,7 +75,7 @@ func (h *Host) known() ([]string, error) {
 	return uids, nil
 }
 
-func started(dir string) (shim.Start, error) {
+func readStartFile(dir string) (shim.Start, error) {
 	b, err := vmdir.ReadFile(filepath.Join(dir, vmdir.StartFile), shim.MaxStart)
 	if err != nil {
 		return shim.Start{}, err
@@ -84,64 +83,65 @@ func started(dir string) (shim.Start, error) {
 	return shim.DecodeStart(b)
 }
 
-// adopt finds out what became of a VM while no daemon looked.
-func (v *vm) adopt() {
-	rec, err := readRecord(v.at.state)
+// adoptInstance recovers a VM's state from its record, run directory and shim when the daemon
+// starts.
+func (v *vm) adoptInstance() {
+	rec, err := readRecord(v.paths.state)
 	if err != nil {
 		v.h.cfg.Log.Warn("failed to read the record of a VM; using its run directory instead", "uid", v.uid, "err", err)
 	}
-	order, orderErr := started(v.at.run)
-	if v.guessed = rec == nil; v.guessed {
-		// Whether its guest may run here is not known either: an order to wait for one
-		// tells, and what stands still stays so.
+	order, orderErr := readStartFile(v.paths.run)
+	if v.recordLost = rec == nil; v.recordLost {
+		// Without a record, the guest's right to run is unknown. So a QEMU with -incoming counts as a
+		// migration target, and a stopped guest is not resumed.
 		rec = &record{Instance: shim.Instance{UID: v.uid}, Incoming: orderErr == nil && slices.Contains(order.Argv, "-incoming")}
 	}
-	// A record is written before its order: another order is one that was never
-	// given, and its files are of the attempt before.
+	// The record is written before the start file. If they differ, the recorded attempt never started,
+	// and the run directory belongs to the previous attempt.
 	ran := orderErr == nil && (order.Instance == rec.Instance || rec.Instance.Attempt == 0)
 	if ran {
 		rec.Instance = order.Instance
 	}
 	v.rec = rec
 	if rec.User != nil && v.h.users != nil {
-		_, err := v.h.users.of(v.uid, rec.User)
-		v.h.warn("failed to find the user of a VM", err)
+		_, err := v.h.users.assignUser(v.uid, rec.User)
+		v.h.warnIfError("failed to find the user of a VM", err)
 	}
-	s, st, err := shims.Adopt(v.at.run)
+	s, st, err := shims.Adopt(v.paths.run)
 	switch {
 	case err != nil:
-		// What cannot be looked at is not dead.
+		// In doubt, the VM counts as alive.
 		v.h.cfg.Log.Error("failed to inspect a VM, which counts as running", "vm", rec.Instance, "err", err)
 		v.alive = true
 	case st.Fate == shims.Alive || st.Fate == shims.Silent:
 		v.shim, v.alive = s, true
 		if st.Shim != nil {
 			rec.Instance = st.Shim.Instance
-			if st.Fate == shims.Alive { // shim.json may be older than an order to bind it anew
-				rec.settle(*st.Shim)
+			if st.Fate == shims.Alive { // only a responding shim is reliable: shim.json may predate a Rebind
+				rec.reconcileLease(*st.Shim)
 			}
 		}
 	case ran && rec.Exit == nil:
-		rec.Exit, rec.Boot = v.howEnded(), ""
-	case rec.Exit == nil && rec.HandedOver == 0 && rec.Boot != "" && rec.Boot != v.h.boot:
+		rec.Exit, rec.Boot = v.readExit(), ""
+	case rec.Exit == nil && rec.HandedOver == 0 && rec.Boot != "" && rec.Boot != v.h.bootID:
 		rec.Exit = &vmm.Exit{Code: 137, Reason: HostRestarted, Message: "its host was restarted, or lost power, while it ran"}
 	}
 	if !v.alive && orderErr == nil {
-		v.note() // once its order is gone, only the record tells
-		v.withdraw()
+		v.saveRecord() // save the exit before the start file is removed
+		v.cancelStart()
 	}
 	if v.alive {
-		v.h.volumes.adopt(v.uid, rec.Volumes)
+		v.h.volumes.adoptVolumes(v.uid, rec.Volumes)
 		rec.Exit = nil
 	} else {
-		v.takeDown()
+		v.releaseResources()
 	}
 }
 
-// withdraw makes sure that what counts as dead stays dead; what cannot be made
-// sure of counts as alive.
-func (v *vm) withdraw() {
-	switch gone, err := withdraw(v.at.run); {
+// cancelStart prevents a late shim from starting an instance that counts as Down. If that fails, the
+// instance counts as alive.
+func (v *vm) cancelStart() {
+	switch gone, err := withdrawStart(v.paths.run); {
 	case err != nil:
 		v.h.cfg.Log.Error("failed to cancel the start of a VM, which counts as running", "vm", v.rec.Instance, "err", err)
 		v.alive = true

@@ -16,53 +16,50 @@ import (
 	"github.com/blixard/blixard/vmm/shim/shimproc"
 )
 
-// Firecracker comes with a jailer, which gives it a root directory of its own:
+// Firecracker's jailer gives it a private root directory:
 //
 //	shim ── init ── jailer ⇒ Firecracker      ⇒ becomes, by exec
 //	        of a PID namespace
 //
-// The jailer starts as root, closes every descriptor, makes the devices that
-// Firecracker needs, goes into the root directory and drops to the VM's user. By the
-// first it loses the VM's lock, and by the last the kernel forgets that it is to die
-// with its parent: so it is held by a PID namespace, whose init keeps both.
+// The jailer starts as root, closes all descriptors, creates device nodes, changes its root and
+// switches to the VM's user. Closing descriptors drops the VM's lock, and switching users clears the
+// parent-death signal. So the jailer runs in a PID namespace, whose init keeps both.
 //
-// The root directory is made by `blixard-shim -jail`, in a mount namespace of the VM.
-// On the host there is an empty folder, which tells every daemon that the VM is jailed,
-// and what was there anyway:
+// `blixard-shim -jail` builds the root directory in the VM's mount namespace. On the host, the jail
+// is an empty directory that marks the VM as jailed. The mounts are:
 //
 //	on the host                      in the jail
-//	RUN/v/<uid>/jail/                /  in memory, with Firecracker's copy of itself
-//	RUN/v/<uid>/h/                   /run/      with its API socket
+//	RUN/v/<uid>/jail/                /  in memory, with a copy of Firecracker
+//	RUN/v/<uid>/h/                   /run/      with the API socket
 //	RUN/v/<uid>/{config.json,vmm.log}  /config.json, /vmm.log
 //	the kernel and the initrd        /kernel, /initrd
 //	STATE/vms/<uid>/disks/*.raw      /disks/*.raw
 //	STATE/volumes/<uid>/...          /volumes/NAME
-//	STATE/vms/<uid>/saved/           /saved/     into which it writes a snapshot
-//	STATE/snapshots/<uid>/vm/*       /snapshot/* which it goes on from
+//	STATE/vms/<uid>/saved/           /saved/     for a new snapshot
+//	STATE/snapshots/<uid>/vm/*       /snapshot/* the snapshot to restore
 //
-// Its own disks are disks/NAME.raw to it with a jail and without, so that either goes on
-// from the other's snapshots.
+// A VM's own disks are disks/NAME.raw with and without a jail, so snapshots work in both modes.
 const (
 	jailFolder    = "jail"
 	savedFolder   = "saved"
-	jailedVM      = "vm" // the jailer's --id: a jail has one
+	jailedVM      = "vm" // the jailer's --id; each jail has one VM
 	jailSpare     = 4 << 20
 	volumesFolder = "volumes"
 )
 
-// jailer is Firecracker's.
+// jailer is the installed jailer of Firecracker.
 type jailer struct{ program, version string }
 
-// noJailer as Config.Jailer: it is not wanted.
+// noJailer is the value of Config.Jailer that disables the jailer.
 const noJailer = "none"
 
-// findJailer says why Firecracker runs without its jailer here. When that was named, it
-// is an error: nobody is to have less than what was asked for.
+// findJailer returns the jailer, or why Firecracker runs without it. An explicitly configured jailer
+// that is unusable is an error, so that isolation is never silently weaker than requested.
 func (h *Host) findJailer(firecracker found) (j *jailer, why string, err error) {
 	if h.cfg.Jailer == noJailer {
 		return nil, "turned off by --jailer none", nil
 	}
-	j, err = h.ableToJail(firecracker)
+	j, err = h.checkJailer(firecracker)
 	if err != nil && h.cfg.Jailer != "" {
 		return nil, "", fmt.Errorf("--jailer %s: %w", h.cfg.Jailer, err)
 	}
@@ -72,13 +69,13 @@ func (h *Host) findJailer(firecracker found) (j *jailer, why string, err error) 
 	return j, "", nil
 }
 
-func (h *Host) ableToJail(firecracker found) (*jailer, error) {
+func (h *Host) checkJailer(firecracker found) (*jailer, error) {
 	switch {
 	case os.Geteuid() != 0:
 		return nil, errors.New("it requires root")
 	case h.users == nil:
 		return nil, errors.New("it requires a user for each VM: start the daemon with --vm-users")
-	case !h.holds:
+	case !h.hasPIDNamespaces:
 		return nil, errors.New("the daemon can't create PID namespaces")
 	}
 	program, err := exec.LookPath(cmp.Or(h.cfg.Jailer, "jailer"))
@@ -88,7 +85,7 @@ func (h *Host) ableToJail(firecracker found) (*jailer, error) {
 	if program, err = filepath.Abs(program); err != nil {
 		return nil, err
 	}
-	ctx, cancel := context.WithTimeout(h.ctx, versionPatience)
+	ctx, cancel := context.WithTimeout(h.ctx, versionTimeout)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, program, "--version")
 	cmd.WaitDelay = time.Second
@@ -96,15 +93,15 @@ func (h *Host) ableToJail(firecracker found) (*jailer, error) {
 	if err != nil {
 		return nil, fmt.Errorf("%s --version: %w", program, err)
 	}
-	// Its vendor promises nothing for two versions.
-	if v := versionIn(string(out)); v != firecracker.version {
+	// Firecracker supports only the jailer of the same version.
+	if v := parseVersion(string(out)); v != firecracker.version {
 		return nil, fmt.Errorf("%s has version %q, and Firecracker has %s: install both from one release", program, v, firecracker.version)
 	}
-	return &jailer{program, firecracker.version}, alone(firecracker.program)
+	return &jailer{program, firecracker.version}, checkStatic(firecracker.program)
 }
 
-// alone says that a program needs no other file to run: in a jail there is none.
-func alone(program string) error {
+// checkStatic returns an error if a program is dynamically linked, because a jail has no libraries.
+func checkStatic(program string) error {
 	f, err := elf.Open(program)
 	if err != nil {
 		return fmt.Errorf("%s: %w", program, err)
@@ -118,19 +115,20 @@ func alone(program string) error {
 	return nil
 }
 
-// jailed says that what runs, or is about to, is in a jail.
-func (p place) jailed() bool { return isThere(filepath.Join(p.run, jailFolder)) }
+// isJailed reports whether the current instance uses a jail.
+func (p place) isJailed() bool { return pathExists(filepath.Join(p.run, jailFolder)) }
 
-// saves is the folder that a hypervisor can write a snapshot into, and what it calls it.
-func (p place) saves(folder string) (path, called string) {
-	if p.jailed() {
+// snapshotTarget returns the directory that the hypervisor writes a snapshot to, as a host path and
+// as the hypervisor sees it.
+func (p place) snapshotTarget(folder string) (path, called string) {
+	if p.isJailed() {
 		return filepath.Join(p.state, savedFolder), "/" + savedFolder
 	}
 	return folder, folder
 }
 
-// layOut makes a VM's empty jail, or sees to it that it has none.
-func (p place) layOut(jailed bool) error {
+// resetJail removes the VM's jail directories, and creates empty ones if jailed is set.
+func (p place) resetJail(jailed bool) error {
 	jail, saved := filepath.Join(p.run, jailFolder), filepath.Join(p.state, savedFolder)
 	if err := errors.Join(os.RemoveAll(jail), os.RemoveAll(saved)); err != nil || !jailed {
 		return err
@@ -138,40 +136,41 @@ func (p place) layOut(jailed bool) error {
 	return errors.Join(os.Mkdir(saved, 0o700), os.Lchown(saved, int(p.user.UID), int(p.user.GID)), os.Mkdir(jail, 0o700))
 }
 
-// jail collects what a VM is shown.
+// jail collects the bind mounts of a VM's jail.
 type jail struct {
-	place place
-	shown []shimproc.Shown
+	place  place
+	mounts []shimproc.Shown
 }
 
-// show shows it something of the host, and gives the path of that in the jail.
-func (j *jail) show(from, to string, readOnly bool) string {
-	j.shown = append(j.shown, shimproc.Shown{From: from, To: to, ReadOnly: readOnly})
+// addMount mounts a host path into the jail, and returns the path inside.
+func (j *jail) addMount(from, to string, readOnly bool) string {
+	j.mounts = append(j.mounts, shimproc.Shown{From: from, To: to, ReadOnly: readOnly})
 	return "/" + to
 }
 
-// of is a boot with paths of the jail.
-func (j *jail) of(b boot) boot {
-	b.kernel = j.show(b.kernel, "kernel", true)
+// mountBootFiles adds b's kernel, initrd and disks to the jail, and returns b with the paths inside.
+func (j *jail) mountBootFiles(b boot) boot {
+	b.kernel = j.addMount(b.kernel, "kernel", true)
 	if b.initrd != "" {
-		b.initrd = j.show(b.initrd, "initrd", true)
+		b.initrd = j.addMount(b.initrd, "initrd", true)
 	}
 	disks := b.disks
 	b.disks = nil
 	for _, d := range disks {
 		if own, ok := b.ownPath(d); ok {
-			j.show(d.path, own, d.readOnly)
+			j.addMount(d.path, own, d.readOnly)
 		} else {
-			d.path = j.show(d.path, filepath.Join(volumesFolder, d.name), d.readOnly)
+			d.path = j.addMount(d.path, filepath.Join(volumesFolder, d.name), d.readOnly)
 		}
 		b.disks = append(b.disks, d)
 	}
 	return b
 }
 
-// argv has the jailer start Firecracker, with these words, as the place's user.
-func (r *jailer) argv(j *jail, firecracker string, words ...string) ([]string, error) {
-	// The jailer names the folder for what the path leads to.
+// buildArgv returns the command line that runs Firecracker with the given arguments in the jail, as
+// the VM's user.
+func (r *jailer) buildArgv(j *jail, firecracker string, words ...string) ([]string, error) {
+	// The jailer names its directory after the resolved path.
 	program, err := filepath.EvalSymlinks(firecracker)
 	if err != nil {
 		return nil, err
@@ -183,7 +182,7 @@ func (r *jailer) argv(j *jail, firecracker string, words ...string) ([]string, e
 	at := filepath.Join(j.place.run, jailFolder)
 	made := shimproc.Jail{
 		At: at, Root: filepath.Join(filepath.Base(program), jailedVM, "root"),
-		Bytes: uint64(st.Size()) + jailSpare, Shown: j.shown,
+		Bytes: uint64(st.Size()) + jailSpare, Shown: j.mounts,
 	}
 	id := func(n uint32) string { return strconv.FormatUint(uint64(n), 10) }
 	return made.Argv(append([]string{
@@ -192,11 +191,11 @@ func (r *jailer) argv(j *jail, firecracker string, words ...string) ([]string, e
 	}, words...)...)
 }
 
-// jailEnd says what an end before Firecracker's begin means; "" where it was its own.
-// The log is Firecracker's, which says there that it ends, when it does.
-func (p place) jailEnd(e shim.Exit, log string) string {
+// jailerFailure describes an exit of the jailer before Firecracker started, or returns "".
+// Firecracker logs its own exit, so an empty log means that it never ran.
+func (p place) jailerFailure(e shim.Exit, log string) string {
 	switch {
-	case !p.jailed() || log != "":
+	case !p.isJailed() || log != "":
 	case e.Code == 1:
 		return "an error of the jailer"
 	case e.Code == 101:

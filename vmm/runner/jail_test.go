@@ -21,8 +21,7 @@ import (
 	"github.com/blixard/blixard/vmm/runner/fakevmm"
 )
 
-// staticFake is package fakevmm as a program that runs where there are no libraries. It
-// is built once, into a folder that TestMain removes.
+// staticFake builds package fakevmm as a static program, once. TestMain removes its directory.
 var staticFake = sync.OnceValues(func() (string, error) {
 	dir, err := os.MkdirTemp("", "bxfake")
 	if err != nil {
@@ -40,7 +39,7 @@ var staticFake = sync.OnceValues(func() (string, error) {
 
 var staticFakeDir string
 
-// fakeJail is a folder with a Firecracker and a jailer, both fakes.
+// fakeJail returns the paths of a fake Firecracker and a fake jailer.
 func fakeJail(t *testing.T) (firecracker, jailer string) {
 	t.Helper()
 	program, err := staticFake()
@@ -55,7 +54,7 @@ func fakeJail(t *testing.T) (firecracker, jailer string) {
 	return firecracker, jailer
 }
 
-// jailBench has the fake run in the fake's jail.
+// jailBench runs the fake Firecracker in the fake jailer.
 func jailBench(t *testing.T, h logv1.Hypervisor) *bench {
 	t.Helper()
 	firecracker, jailer := fakeJail(t)
@@ -64,31 +63,30 @@ func jailBench(t *testing.T, h logv1.Hypervisor) *bench {
 	})
 }
 
-// In its jail it sees what it was given and nothing else of the host, as a user of its
-// own and without a descriptor of ours. The host has one empty folder of it, and no
-// mount; and when all is killed at once, nothing lives and nothing is left.
-func TestFirecrackerInItsJail(t *testing.T) {
+// A jailed Firecracker sees only its own files, runs as its own user and inherits no descriptors.
+// The host sees an empty directory and no mounts. Killing the shim leaves no process.
+func TestJailIsolatesFirecracker(t *testing.T) {
 	t.Parallel()
 	if os.Geteuid() != 0 {
 		t.Skip("only root can use Firecracker's jailer")
 	}
 	b := jailBench(t, firecrackerKind)
-	if f := b.await("inventory", func(o core.Observed) bool { return o.Inventory }).Facts; f.Isolation.Jailer != "1.16.1" || f.Isolation.JailerWhy != "" {
+	if f := b.awaitObserved("inventory", func(o core.Observed) bool { return o.Inventory }).Facts; f.Isolation.Jailer != "1.16.1" || f.Isolation.JailerWhy != "" {
 		t.Errorf("facts %v", f.Isolation)
 	}
-	a, i := b.faked(firecrackerKind, "1-5", "blixard.tick=50ms"), instance("1-5", 1)
+	a, i := b.fakeVM(firecrackerKind, "1-5", "blixard.tick=50ms"), newInstance("1-5", 1)
 	a.Spec.GetImage().Disks = []*logv1.Disk{{Name: "data", SizeMib: 1}}
-	a.Volumes = []*logv1.VolumeConfig{{Volume: order("9-1", 16, rawFormat), Disk: "vol"}}
-	mounts := b.mounts()
+	a.Volumes = []*logv1.VolumeConfig{{Volume: volumeOrder("9-1", 16, rawFormat), Disk: "vol"}}
+	mounts := b.ownMounts()
 	b.must(vmm.Start, i, a)
 	b.awaitConsole("1-5", "tick 2 ")
-	b.ready(i)
-	run, state := b.h.at.runOf("1-5"), b.h.at.stateOf("1-5")
-	all, err := familyIn(run)
-	if err != nil || len(all.all()) != 1 {
-		t.Fatalf("its processes: %v %v", all.all(), err)
+	b.awaitReady(i)
+	run, state := b.h.paths.runOf("1-5"), b.h.paths.stateOf("1-5")
+	all, err := readProcessTree(run)
+	if err != nil || len(all.listPIDs()) != 1 {
+		t.Fatalf("its processes: %v %v", all.listPIDs(), err)
 	}
-	proc := fmt.Sprintf("/proc/%d/", all.all()[0])
+	proc := fmt.Sprintf("/proc/%d/", all.listPIDs()[0])
 	var saw []string
 	err = filepath.WalkDir(proc+"root/", func(path string, e fs.DirEntry, err error) error {
 		if err == nil && !e.IsDir() {
@@ -116,7 +114,7 @@ func TestFirecrackerInItsJail(t *testing.T) {
 	if err != nil || len(fds) == 0 {
 		t.Error(fds, err)
 	}
-	// What it may not write is so by the mount, whatever its mode says.
+	// The mount is read-only, regardless of the file's mode.
 	config := filepath.Join(proc, "root", "config.json")
 	if err := os.WriteFile(config, []byte("{}"), 0o600); !errors.Is(err, unix.EROFS) {
 		t.Errorf("its configuration is written: %v", err)
@@ -124,43 +122,43 @@ func TestFirecrackerInItsJail(t *testing.T) {
 	if inside, err := os.ReadDir(filepath.Join(run, jailFolder)); err != nil || len(inside) != 0 {
 		t.Errorf("on the host its jail has %v (%v)", inside, err)
 	}
-	if now := b.mounts(); now != mounts {
+	if now := b.ownMounts(); now != mounts {
 		t.Errorf("the host has other mounts:\n%s\nbefore:\n%s", now, mounts)
 	}
-	// A start without a jail, by a daemon that may not, and again with one.
+	// Restart the VM without the jailer, and then with it again.
 	jailer := b.cfg.Jailer
 	for n, how := range []string{noJailer, jailer} {
 		b.must(vmm.Kill, i, a)
-		b.exit(i, Killed)
+		b.awaitExit(i, Killed)
 		b.cfg.Jailer = how
-		b.reopen()
+		b.reopenHost()
 		i.Attempt++
 		b.must(vmm.Start, i, a)
 		b.awaitConsole("1-5", fmt.Sprintf("attempt=%d", n+2))
-		b.ready(i)
-		if p := (place{run: run}); p.jailed() != (how == jailer) {
-			t.Errorf("with --jailer %s it is jailed: %v", how, p.jailed())
+		b.awaitReady(i)
+		if p := (place{run: run}); p.isJailed() != (how == jailer) {
+			t.Errorf("with --jailer %s it is jailed: %v", how, p.isJailed())
 		}
 	}
-	pids, _ := familyIn(run)
-	pid := pids.all()[0]
-	kill9(t, b.state(i).Shim.PID)
-	b.down(i)
+	pids, _ := readProcessTree(run)
+	pid := pids.listPIDs()[0]
+	killProcess(t, b.queryShim(i).Shim.PID)
+	b.awaitDown(i)
 	if _, err := os.Stat(fmt.Sprintf("/proc/%d", pid)); err == nil {
 		t.Error("it outlives its shim")
 	}
 	b.must(vmm.Remove, i, nil)
-	if isThere(run) || isThere(state) {
+	if pathExists(run) || pathExists(state) {
 		t.Error("something of it is left")
 	}
-	if now := b.mounts(); now != mounts {
+	if now := b.ownMounts(); now != mounts {
 		t.Errorf("the host has other mounts:\n%s\nbefore:\n%s", now, mounts)
 	}
 }
 
-// mounts are those of this machine that are in the bench's directories, or of something
-// there. Others' come and go: tests of other packages run beside this one.
-func (b *bench) mounts() string {
+// ownMounts returns the mounts that involve the bench's directories. Parallel tests of other
+// packages change the rest.
+func (b *bench) ownMounts() string {
 	b.t.Helper()
 	all, err := os.ReadFile("/proc/self/mountinfo")
 	if err != nil {
@@ -181,9 +179,8 @@ func readUser(t *testing.T, state string) (u struct{ UID uint32 }) {
 	return u
 }
 
-// What keeps Firecracker out of a jail is said, and a jailer that was named and is of no
-// use is an error.
-func TestWhyThereIsNoJail(t *testing.T) {
+// The facts explain why the jailer is not used. A configured jailer that is unusable is an error.
+func TestUnusableJailerIsExplained(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("only root can use Firecracker's jailer")
 	}
@@ -199,11 +196,11 @@ func TestWhyThereIsNoJail(t *testing.T) {
 	}
 	base := newBench(t).cfg
 	for _, c := range []struct{ users, program, jailer, why string }{
-		{someUsers, firecracker, noJailer, "turned off"},
+		{testUsers, firecracker, noJailer, "turned off"},
 		{"", firecracker, jailer, "--vm-users"},
-		{someUsers, firecracker, jailer + "-not", "install the jailer of Firecracker's release"},
-		{someUsers, firecracker, older, `has version "1.7.0"`},
-		{someUsers, dynamic, jailer, "linked dynamically"},
+		{testUsers, firecracker, jailer + "-not", "install the jailer of Firecracker's release"},
+		{testUsers, firecracker, older, `has version "1.7.0"`},
+		{testUsers, dynamic, jailer, "linked dynamically"},
 	} {
 		t.Run(c.why, func(t *testing.T) {
 			cfg := base
@@ -234,15 +231,15 @@ func TestWhyThereIsNoJail(t *testing.T) {
 	t.Run("none in PATH", func(t *testing.T) {
 		t.Setenv("PATH", t.TempDir())
 		b := newBench(t, func(c *Config) { c.Programs = map[logv1.Hypervisor]string{firecrackerKind: firecracker} })
-		f := b.await("inventory", func(o core.Observed) bool { return o.Inventory }).Facts
+		f := b.awaitObserved("inventory", func(o core.Observed) bool { return o.Inventory }).Facts
 		if b.h.jailer != nil || !strings.Contains(f.Isolation.JailerWhy, "executable file not found") {
 			t.Errorf("facts %v", f.Isolation)
 		}
 	})
 }
 
-// An end before Firecracker's begin is told from one of its own.
-func TestAJailThatIsNotMade(t *testing.T) {
+// A failure of the jailer is distinguished from a failure of Firecracker.
+func TestJailerFailureIsReported(t *testing.T) {
 	t.Parallel()
 	if os.Geteuid() != 0 {
 		t.Skip("only root can use Firecracker's jailer")
@@ -261,8 +258,8 @@ func TestAJailThatIsNotMade(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()
 			b := jailBench(t, firecrackerKind)
-			i := instance("1-1", 1)
-			a := b.faked(firecrackerKind, i.UID, c.word)
+			i := newInstance("1-1", 1)
+			a := b.fakeVM(firecrackerKind, i.UID, c.word)
 			switch jailer := b.h.jailer.program; {
 			case c.jailer != "":
 				fake := filepath.Join(t.TempDir(), "jailer")
@@ -276,16 +273,15 @@ func TestAJailThatIsNotMade(t *testing.T) {
 				}
 			}
 			b.must(vmm.Start, i, a)
-			if e := b.exit(i, BootFailed); e.Code != c.code || !strings.Contains(e.Message, c.says) {
+			if e := b.awaitExit(i, BootFailed); e.Code != c.code || !strings.Contains(e.Message, c.says) {
 				t.Errorf("%+v", e)
 			}
 		})
 	}
 }
 
-// A snapshot that was taken in a jail goes on without one, and the other way round: to
-// both its disks are in the same place.
-func TestASnapshotGoesIntoAJailAndOut(t *testing.T) {
+// Snapshots work in both directions, because disk paths are the same with and without a jail.
+func TestSnapshotRestoresWithAndWithoutJail(t *testing.T) {
 	t.Parallel()
 	if os.Geteuid() != 0 {
 		t.Skip("only root can use Firecracker's jailer")
@@ -294,29 +290,29 @@ func TestASnapshotGoesIntoAJailAndOut(t *testing.T) {
 	jailer := b.cfg.Jailer
 	for _, c := range []struct{ uid, taken, goesOn string }{{"1-5", jailer, noJailer}, {"1-6", noJailer, jailer}} {
 		b.cfg.Jailer = c.taken
-		b.reopen()
-		i, a := instance(c.uid, 1), b.faked(firecrackerKind, c.uid, "blixard.tick=20ms")
+		b.reopenHost()
+		i, a := newInstance(c.uid, 1), b.fakeVM(firecrackerKind, c.uid, "blixard.tick=20ms")
 		a.Spec.GetImage().Disks = []*logv1.Disk{{Name: "data", SizeMib: 1}}
 		b.must(vmm.Start, i, a)
-		b.ready(i)
+		b.awaitReady(i)
 		b.awaitConsole(c.uid, "tick 5 ")
-		if _, err := b.order(vmm.Action{Verb: vmm.Snapshot, Instance: i, Assignment: a, Snapshot: c.uid + "0"}); err != nil {
+		if _, err := b.doAction(vmm.Action{Verb: vmm.Snapshot, Instance: i, Assignment: a, Snapshot: c.uid + "0"}); err != nil {
 			t.Fatal(err)
 		}
-		if left, err := filepath.Glob(filepath.Join(b.h.at.stateOf(c.uid), savedFolder, "*")); err != nil || len(left) != 0 {
+		if left, err := filepath.Glob(filepath.Join(b.h.paths.stateOf(c.uid), savedFolder, "*")); err != nil || len(left) != 0 {
 			t.Errorf("%v is left where it was written (%v)", left, err)
 		}
 		b.must(vmm.Kill, i, a)
-		b.exit(i, Killed)
+		b.awaitExit(i, Killed)
 		b.cfg.Jailer = c.goesOn
-		b.reopen()
+		b.reopenHost()
 		i.Attempt++
-		mark := len(b.console(c.uid))
-		if _, err := b.order(vmm.Action{Verb: vmm.Start, Instance: i, Assignment: a, Restore: &logv1.RestoreFrom{Uid: c.uid + "0", Name: "snap", Index: 60, Memory: true}}); err != nil {
+		mark := len(b.readConsole(c.uid))
+		if _, err := b.doAction(vmm.Action{Verb: vmm.Start, Instance: i, Assignment: a, Restore: &logv1.RestoreFrom{Uid: c.uid + "0", Name: "snap", Index: 60, Memory: true}}); err != nil {
 			t.Fatal(err)
 		}
 		b.awaitConsoleFrom(c.uid, mark, "tick ")
-		if said := b.console(c.uid)[mark:]; strings.Contains(said, "up name=") {
+		if said := b.readConsole(c.uid)[mark:]; strings.Contains(said, "up name=") {
 			t.Errorf("it was started anew: %s", said)
 		}
 		b.must(vmm.Kill, i, nil)

@@ -11,26 +11,25 @@ import (
 	"github.com/blixard/blixard/vmm/shim/lease"
 )
 
-// leases are this host's lease pages, one for each epoch and length. A page is
-// never deleted while its boot lasts: shims have it mapped, and a page made anew
-// would not know that its deadline had passed.
+// leases are this host's lease pages, one per epoch and length. A page is never deleted before a
+// reboot: shims have it mapped, and a recreated page could revive an expired lease.
 type leases struct {
 	dir   string
-	pages map[string]*lease.Page // by path; touched by the queue's goroutine only
+	pages map[string]*lease.Page // by path; used only in Host.hostQueue
 	log   *slog.Logger
 }
 
-// page names the page that binds what is ordered by host under a lease of ms
-// milliseconds. An unbound instance has none: ms is 0.
-func (l *leases) page(host shim.Host, ms uint32) string {
+// pagePath returns the path of the page for an epoch and a lease length. For ms 0, which means no
+// lease, it returns "".
+func (l *leases) pagePath(host shim.Host, ms uint32) string {
 	if ms == 0 {
 		return ""
 	}
 	return filepath.Join(l.dir, shim.PageName(shim.Page{Host: host, Lease: uint64(ms) * 1e6}))
 }
 
-// held lists the pages that are there, of this boot and of whatever epoch.
-func (l *leases) held() (all []shim.Page, err error) {
+// listPages returns the pages of all epochs of this boot.
+func (l *leases) listPages() (all []shim.Page, err error) {
 	files, err := os.ReadDir(l.dir)
 	if err != nil {
 		return nil, err
@@ -52,11 +51,11 @@ func (l *leases) held() (all []shim.Page, err error) {
 	return all, nil
 }
 
-// extend says whether a page had lapsed: the core need not know it, as after
-// the daemon was away for as long as a lease lasts.
-func (l *leases) extend(host shim.Host, all []vmm.Lease) (lapsed bool) {
+// extendAll raises the deadlines, and reports whether a page had already expired. The core may have
+// missed that, for example while the daemon was down.
+func (l *leases) extendAll(host shim.Host, all []vmm.Lease) (lapsed bool) {
 	for _, x := range all {
-		path := l.page(host, x.Length)
+		path := l.pagePath(host, x.Length)
 		err := l.extendOne(path, host, x)
 		if errors.Is(err, lease.ErrLapsed) {
 			lapsed = true
@@ -90,8 +89,8 @@ func (l *leases) close() {
 	}
 }
 
-// lapsed says whether the page's deadline has passed.
-func lapsed(path string) bool {
+// isPageExpired reports whether the page's deadline has passed.
+func isPageExpired(path string) bool {
 	p, err := lease.Watch(path)
 	if err != nil {
 		return false

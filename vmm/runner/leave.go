@@ -12,28 +12,28 @@ import (
 	"github.com/blixard/blixard/vmm/shim/shims"
 )
 
-// Passage is one guest on its way from one host to another.
+// Passage identifies one stream of a live migration: the guest's memory, or one disk.
 type Passage struct {
-	// Node and Address are the host that it goes to.
+	// Node and Address identify the peer: the target for Config.Passage, the source for Admit.
 	Node    uint64
 	Address string
-	// UID of its VM, and the migration's id, which is the target instance's index.
+	// UID is the VM's uid. Migration is the migration's id, which is also the target instance's index.
 	UID       string
 	Migration uint64
-	// Shape is what both machines must have in common.
+	// Shape describes the source machine, which the target must match.
 	Shape string
-	// Disk is the drive whose disk goes over it; "": the guest's memory does.
+	// Disk is the drive that the stream copies, or "" for the guest's memory.
 	Disk string
 }
 
 var (
-	// errElsewhere is why a guest may not run here.
+	// errElsewhere rejects an action on a guest that is migrating, or was handed over.
 	errElsewhere = errors.New("this host may not run its guest, which belongs to another host")
-	errNoRoad    = errors.New("this host can't send guests to other hosts")
+	errNoPassage = errors.New("this host can't send guests to other hosts")
 )
 
-// leaving is one departure under way. It runs beside the VM's queue, and its end
-// is taken in it.
+// leaving is an outgoing migration. The transfer runs in its own goroutine, and finishSend handles
+// the result in the VM's queue.
 type leaving struct {
 	migration uint64
 	instance  shim.Instance
@@ -43,22 +43,22 @@ type leaving struct {
 	err       error
 }
 
-const tellMove = 2 * time.Second
+const progressInterval = 2 * time.Second
 
-// step is called at each step of a move, with the run directory of the VM that moves;
-// tests end something there.
-var step = func(run, name string) {}
+// moveStepHook is called with the VM's run directory at each step of a migration. Tests use it to
+// inject faults.
+var moveStepHook = func(run, name string) {}
 
-// send begins to send a live guest away.
-func (v *vm) send(a vmm.Action) error {
-	v.settle()
+// startSend starts an outgoing migration in the background.
+func (v *vm) startSend(a vmm.Action) error {
+	v.checkExit()
 	if a.Assignment.GetMigration().GetOffline() {
 		return v.handOverDirectory(a)
 	}
 	if !v.alive {
 		return errors.New("it can't be sent, because it is not running")
 	}
-	if err := v.mine(a.Instance); err != nil {
+	if err := v.checkInstance(a.Instance); err != nil {
 		return err
 	}
 	order := a.Assignment.GetMigration()
@@ -76,7 +76,7 @@ func (v *vm) send(a vmm.Action) error {
 	case !ok || v.rec.Shape == "":
 		return errors.New("it can't be sent: its hypervisor can't move running guests, or an older version of Blixard has started it; stop and start it first")
 	case v.h.cfg.Passage == nil:
-		return errNoRoad
+		return errNoPassage
 	}
 	l := &leaving{migration: order.Id, instance: a.Instance, done: make(chan struct{})}
 	l.ctx, l.cancel = context.WithCancel(v.h.ctx)
@@ -84,9 +84,9 @@ func (v *vm) send(a vmm.Action) error {
 	shape := v.rec.Shape
 	p := Passage{Node: order.PeerNodeId, Address: order.PeerAddress, UID: v.uid, Migration: order.Id}
 	d := departure{
-		m: m, socket: v.at.leaves(), drives: v.rec.Written,
-		open: func(ctx context.Context, drive string) (Stream, error) {
-			version, err := m.version(ctx)
+		m: m, socket: v.paths.outgoingPath(), drives: v.rec.Written,
+		openStream: func(ctx context.Context, drive string) (Stream, error) {
+			version, err := m.queryVersion(ctx)
 			if err != nil {
 				return nil, err
 			}
@@ -94,58 +94,60 @@ func (v *vm) send(a vmm.Action) error {
 			p.Shape, p.Disk = shapeWith(version, shape), drive
 			return v.h.cfg.Passage(ctx, p)
 		},
-		mark: func(ctx context.Context) error { return v.offered(ctx, l) },
-		tell: v.progress(l),
-		step: func(name string) { step(v.at.run, name) },
+		recordOffer: func(ctx context.Context) error { return v.recordOffer(ctx, l) },
+		onProgress:  v.progressReporter(l),
+		onStep:      func(name string) { moveStepHook(v.paths.run, name) },
 	}
-	v.h.wait.Go(func() {
+	v.h.workers.Go(func() {
 		defer l.cancel()
-		l.err = d.run(l.ctx, v.lives)
+		l.err = d.migrateGuest(l.ctx, v.mayBeAlive)
 		close(l.done)
-		v.q.put(func() { v.arrivedAtTheEnd(l) })
+		v.q.push(func() { v.finishSend(l) })
 	})
 	return nil
 }
 
-// lives says, from any goroutine, that something of the VM may live, and that it is
-// worth while to wait for it.
-func (v *vm) lives() bool { return v.h.ctx.Err() == nil && !shims.Dead(v.at.run) }
+// mayBeAlive reports whether the host is open and the VM may have a process. Any goroutine may call
+// it.
+func (v *vm) mayBeAlive() bool { return v.h.ctx.Err() == nil && !shims.Dead(v.paths.run) }
 
-// progress reports how far a departure is, now and then.
-func (v *vm) progress(l *leaving) func(qmp.Migration) {
+// progressReporter returns a function that reports a migration's progress, at most once per
+// progressInterval.
+func (v *vm) progressReporter(l *leaving) func(qmp.Migration) {
 	var last time.Time
 	return func(m qmp.Migration) {
-		if time.Since(last) < tellMove {
+		if time.Since(last) < progressInterval {
 			return
 		}
 		last = time.Now()
-		v.q.put(func() {
+		v.q.push(func() {
 			if v.leaving != l {
 				return
 			}
 			v.outgoing.SentBytes, v.outgoing.LeftBytes = m.RAM.Transferred, m.RAM.Remaining
 			v.outgoing.ExpectedDowntimeMs = uint32(min(max(m.ExpectedDowntime, 0), 1<<31))
-			v.tell()
+			v.sendReport()
 		})
 	}
 }
 
-// offered notes that the guest may have left, before it may.
-func (v *vm) offered(ctx context.Context, l *leaving) error {
+// recordOffer durably records that the guest may leave, before the switchover. The call comes from
+// outside the VM's queue, and waits for it.
+func (v *vm) recordOffer(ctx context.Context, l *leaving) error {
 	noted := make(chan error, 1)
-	if !v.q.put(func() {
+	if !v.q.push(func() {
 		if v.leaving != l || l.ctx.Err() != nil {
-			noted <- errOvertaken
+			noted <- errSuperseded
 			return
 		}
 		v.rec.Offered = l.migration
-		err := v.rec.write(v.at.state)
+		err := v.rec.writeFile(v.paths.state)
 		if err != nil {
 			v.rec.Offered = 0
 		}
 		noted <- err
 	}) {
-		return errOvertaken
+		return errSuperseded
 	}
 	select {
 	case err := <-noted:
@@ -155,8 +157,8 @@ func (v *vm) offered(ctx context.Context, l *leaving) error {
 	}
 }
 
-// arrivedAtTheEnd takes what became of a departure.
-func (v *vm) arrivedAtTheEnd(l *leaving) {
+// finishSend records and reports the result of an outgoing migration.
+func (v *vm) finishSend(l *leaving) {
 	if v.leaving != l || v.h.ctx.Err() != nil {
 		return
 	}
@@ -165,33 +167,33 @@ func (v *vm) arrivedAtTheEnd(l *leaving) {
 		return
 	}
 	if l.err == nil {
-		v.handedOver(l.migration)
+		v.recordHandover(l.migration)
 		return
 	}
-	v.stays()
+	v.clearOffer()
 	v.outgoing = vmm.Outgoing{Migration: l.migration, Failed: true, Message: l.err.Error()}
-	v.settle()
-	v.tell()
+	v.checkExit()
+	v.sendReport()
 }
 
-// handedOver notes that the guest has left for good, and says so once that is
-// written down. Until then nobody is told, and nobody runs it.
-func (v *vm) handedOver(migration uint64) {
-	if v.settle(); !v.alive || v.rec.HandedOver != 0 {
-		// One that has ended before was reported so, and is not handed over any more: it
-		// may be about to be started again.
-		v.tell()
+// recordHandover durably records that the guest has left, and only then reports it. A failed write
+// is retried every second, while the guest runs on neither host.
+func (v *vm) recordHandover(migration uint64) {
+	if v.checkExit(); !v.alive || v.rec.HandedOver != 0 {
+		// An instance that has exited was reported as Down, and may be restarted here soon. So it must not
+		// be handed over any more.
+		v.sendReport()
 		return
 	}
 	v.rec.HandedOver = migration
-	if err := v.rec.write(v.at.state); err != nil {
+	if err := v.rec.writeFile(v.paths.state); err != nil {
 		v.rec.HandedOver = 0
 		v.h.cfg.Log.Error("failed to record that a guest was handed over; trying again", "vm", v.rec.Instance, "err", err)
 		instance := v.rec.Instance
 		time.AfterFunc(time.Second, func() {
-			v.q.put(func() {
+			v.q.push(func() {
 				if v.rec != nil && v.rec.Instance == instance && v.alive {
-					v.handedOver(migration)
+					v.recordHandover(migration)
 				}
 			})
 		})
@@ -199,31 +201,32 @@ func (v *vm) handedOver(migration uint64) {
 	}
 	v.outgoing, v.ready, v.paused = vmm.Outgoing{}, true, true
 	v.h.cfg.Log.Info("a guest was handed over", "vm", v.rec.Instance, "migration", migration)
-	v.tell()
+	v.sendReport()
 }
 
-// stays notes that the guest has not left.
-func (v *vm) stays() {
+// clearOffer records that the guest has not left.
+func (v *vm) clearOffer() {
 	if v.rec.Offered == 0 {
 		return
 	}
 	v.rec.Offered = 0
-	v.note()
+	v.saveRecord()
 }
 
-// unsend ends a departure under way. It does not wait long for a hypervisor that
-// does not answer: then nobody knows yet what became of it.
-func (v *vm) unsend(i shim.Instance) error {
+// cancelSend cancels an outgoing migration, and returns nil only if the guest certainly stays here.
+// If the hypervisor does not respond within requestTimeout, the outcome is unknown and the result is
+// an error.
+func (v *vm) cancelSend(i shim.Instance) error {
 	l := v.leaving
 	if l != nil {
-		if err := v.mine(i); err != nil {
+		if err := v.checkInstance(i); err != nil {
 			return err
 		}
 		l.cancel()
 		select {
 		case <-l.done:
-			v.arrivedAtTheEnd(l)
-		case <-time.After(askPatience):
+			v.finishSend(l)
+		case <-time.After(requestTimeout):
 			return errors.New("its hypervisor has not reported whether the guest has left")
 		}
 	}

@@ -42,15 +42,15 @@ type leftRecord struct {
 	Disk   string    `json:"disk"`
 	UID    string    `json:"uid,omitempty"`
 	Reason string    `json:"reason"`
-	Bytes  int64     `json:"bytes"` // that the disk takes
+	Bytes  int64     `json:"bytes"` // allocated size
 	Time   time.Time `json:"time"`
 }
 
-// leave moves a file or a folder to the left-behind files.
-func (h *Host) leave(path string, r leftRecord) error {
-	r.Time, r.Bytes = time.Now().UTC(), blocksOf(path)
-	id := hashed(10, r.VMUID, r.Disk, r.UID, r.Time.String())
-	dir := filepath.Join(h.at.left(), id)
+// leaveBehind moves a file or directory to the left-behind files.
+func (h *Host) leaveBehind(path string, r leftRecord) error {
+	r.Time, r.Bytes = time.Now().UTC(), diskUsage(path)
+	id := shortHash(10, r.VMUID, r.Disk, r.UID, r.Time.String())
+	dir := filepath.Join(h.paths.leftDir(), id)
 	tmp := dir + newSuffix
 	if err := os.MkdirAll(tmp, 0o700); err != nil {
 		return err
@@ -62,19 +62,19 @@ func (h *Host) leave(path string, r leftRecord) error {
 	if err := os.Rename(path, data); err != nil {
 		return fmt.Errorf("keep the disk %s: %w", r.Disk, errors.Join(err, os.Remove(filepath.Join(tmp, leftFile)), os.Remove(tmp)))
 	}
-	if err := takeBack(data); err != nil {
-		h.warn("failed to change the owner of a left-behind disk", err)
+	if err := reclaimFile(data); err != nil {
+		h.warnIfError("failed to change the owner of a left-behind disk", err)
 	}
-	if err := errors.Join(os.Rename(tmp, dir), syncDir(h.at.left())); err != nil {
+	if err := errors.Join(os.Rename(tmp, dir), syncDir(h.paths.leftDir())); err != nil {
 		return err
 	}
 	h.cfg.Log.Warn("keeping a disk that no VM uses: 'blixard disk list --left' shows it", "id", id, "vm", r.VM, "uid", r.VMUID, "disk", r.Disk, "why", r.Reason)
 	return nil
 }
 
-// takeBack gives an image that no VM has open to the daemon's user. The owners of what is in
-// a folder stay as they are.
-func takeBack(file string) error {
+// reclaimFile makes the daemon's user the owner of an unused disk image. A directory is left
+// unchanged.
+func reclaimFile(file string) error {
 	st, err := os.Lstat(file)
 	if errors.Is(err, os.ErrNotExist) {
 		return nil
@@ -82,14 +82,14 @@ func takeBack(file string) error {
 	if err != nil || !st.Mode().IsRegular() {
 		return err
 	}
-	return give(file, uint32(os.Geteuid()), uint32(os.Getegid()), 0o600)
+	return setOwnerAndMode(file, uint32(os.Geteuid()), uint32(os.Getegid()), 0o600)
 }
 
-// finishLeaving completes the moves that a daemon did not finish.
+// finishLeaving completes or discards interrupted calls of leaveBehind.
 func (h *Host) finishLeaving() error {
-	half, err := filepath.Glob(filepath.Join(h.at.left(), "*"+newSuffix))
+	half, err := filepath.Glob(filepath.Join(h.paths.leftDir(), "*"+newSuffix))
 	for _, tmp := range half {
-		if isThere(filepath.Join(tmp, leftData)) {
+		if pathExists(filepath.Join(tmp, leftData)) {
 			err = errors.Join(err, os.Rename(tmp, strings.TrimSuffix(tmp, newSuffix)))
 		} else {
 			err = errors.Join(err, os.RemoveAll(tmp))
@@ -100,12 +100,12 @@ func (h *Host) finishLeaving() error {
 
 // ListLeft returns the left-behind disks of this host.
 func (h *Host) ListLeft() (list []*logv1.LeftDisk, err error) {
-	entries, err := os.ReadDir(h.at.left())
+	entries, err := os.ReadDir(h.paths.leftDir())
 	if err != nil {
 		return nil, err
 	}
 	for _, e := range entries {
-		dir := filepath.Join(h.at.left(), e.Name())
+		dir := filepath.Join(h.paths.leftDir(), e.Name())
 		if !e.IsDir() || filepath.Ext(dir) == newSuffix {
 			continue
 		}
@@ -118,7 +118,7 @@ func (h *Host) ListLeft() (list []*logv1.LeftDisk, err error) {
 		data := filepath.Join(dir, leftData)
 		d := &logv1.LeftDisk{Id: e.Name(), Vm: r.VM, VmUid: r.VMUID, Disk: r.Disk, Reason: r.Reason, LeftTime: timestamppb.New(r.Time), Path: data, SizeBytes: uint64(r.Bytes)}
 		st, err := os.Lstat(data)
-		if linked(st) {
+		if isHardLinked(st) {
 			continue
 		}
 		if err == nil && st.Mode().IsRegular() {
@@ -126,18 +126,18 @@ func (h *Host) ListLeft() (list []*logv1.LeftDisk, err error) {
 		}
 		list = append(list, d)
 	}
-	list = append(list, h.volumes.unknown()...)
+	list = append(list, h.volumes.listUnknown()...)
 	return append(list, h.unknownSnapshots()...), nil
 }
 
-// unknown returns the volumes that no order names.
-func (s *volumes) unknown() (list []*logv1.LeftDisk) {
+// listUnknown returns the volumes that no order names.
+func (s *volumes) listUnknown() (list []*logv1.LeftDisk) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.revision == 0 {
-		return nil // the cluster has not said yet which there are
+		return nil // the cluster has not sent its list yet
 	}
-	inv, err := s.inventory()
+	inv, err := s.listVolumes()
 	if err != nil {
 		s.warn("failed to list the volumes", err)
 	}
@@ -145,19 +145,20 @@ func (s *volumes) unknown() (list []*logv1.LeftDisk) {
 		if r.Absent || r.Arriving || slices.ContainsFunc(s.orders, func(o *logv1.VolumeOrder) bool { return o.Uid == r.Uid }) {
 			continue
 		}
-		if st, _ := os.Lstat(s.disk(r.Uid)); linked(st) {
+		if st, _ := os.Lstat(s.diskOf(r.Uid)); isHardLinked(st) {
 			continue
 		}
 		list = append(list, &logv1.LeftDisk{
-			Id: r.Uid, Disk: r.Name, Reason: "the cluster has no record of this volume", Path: s.disk(r.Uid), SizeBytes: uint64(blocksOf(s.dir(r.Uid))),
-			Format: max(r.Format, logv1.VolumeFormat_VOLUME_FORMAT_RAW), SizeMib: r.SizeMib, LeftTime: changed(s.disk(r.Uid)),
+			Id: r.Uid, Disk: r.Name, Reason: "the cluster has no record of this volume", Path: s.diskOf(r.Uid), SizeBytes: uint64(diskUsage(s.dirOf(r.Uid))),
+			Format: max(r.Format, logv1.VolumeFormat_VOLUME_FORMAT_RAW), SizeMib: r.SizeMib, LeftTime: modTime(s.diskOf(r.Uid)),
 		})
 	}
 	return list
 }
 
-// linked reports whether a file has another name: it has become a volume.
-func linked(st os.FileInfo) bool {
+// isHardLinked reports whether a file has a second name, which means that AttachLeft has made it a
+// volume.
+func isHardLinked(st os.FileInfo) bool {
 	if st == nil || !st.Mode().IsRegular() {
 		return false
 	}
@@ -165,7 +166,7 @@ func linked(st os.FileInfo) bool {
 	return ok && is.Nlink > 1
 }
 
-func changed(path string) *timestamppb.Timestamp {
+func modTime(path string) *timestamppb.Timestamp {
 	st, err := os.Lstat(path)
 	if err != nil {
 		return nil
@@ -178,14 +179,14 @@ func changed(path string) *timestamppb.Timestamp {
 func (h *Host) unknownSnapshots() (list []*logv1.LeftDisk) {
 	h.snapshots.mu.Lock()
 	defer h.snapshots.mu.Unlock()
-	entries, err := os.ReadDir(h.at.snapshots())
-	h.warn("failed to list the snapshots", err)
+	entries, err := os.ReadDir(h.paths.snapshotsDir())
+	h.warnIfError("failed to list the snapshots", err)
 	for _, e := range entries {
 		if filepath.Ext(e.Name()) == newSuffix || h.snapshots.keep == nil || !h.snapshots.keep.Unknown(e.Name()) {
 			continue
 		}
-		dir := h.at.snapshotOf(e.Name())
-		d := &logv1.LeftDisk{Id: e.Name(), Reason: "the snapshot was taken after the backup from which the cluster was restored", Path: dir, SizeBytes: uint64(blocksOf(dir)), LeftTime: changed(dir)}
+		dir := h.paths.snapshotOf(e.Name())
+		d := &logv1.LeftDisk{Id: e.Name(), Reason: "the snapshot was taken after the backup from which the cluster was restored", Path: dir, SizeBytes: uint64(diskUsage(dir)), LeftTime: modTime(dir)}
 		if m, _, err := readManifest(dir); err == nil {
 			d.VmUid = m.Instance.UID
 		}
@@ -194,7 +195,7 @@ func (h *Host) unknownSnapshots() (list []*logv1.LeftDisk) {
 	return list
 }
 
-// findLeft returns a left-behind disk, and the folder that goes with it.
+// findLeft returns a left-behind disk, and the directory to remove with it.
 func (h *Host) findLeft(id string) (*logv1.LeftDisk, string, error) {
 	list, err := h.ListLeft()
 	if err != nil {
@@ -204,7 +205,7 @@ func (h *Host) findLeft(id string) (*logv1.LeftDisk, string, error) {
 		if d.Id != id {
 			continue
 		}
-		if filepath.Dir(d.Path) == h.at.snapshots() {
+		if filepath.Dir(d.Path) == h.paths.snapshotsDir() {
 			return d, d.Path, nil
 		}
 		return d, filepath.Dir(d.Path), nil
@@ -220,14 +221,15 @@ func (h *Host) DeleteLeft(id string) error {
 	if err != nil {
 		return err
 	}
-	trash := filepath.Join(h.at.trash(), fmt.Sprintf("left.%s.%d", id, time.Now().UnixNano()))
+	trash := filepath.Join(h.paths.trashDir(), fmt.Sprintf("left.%s.%d", id, time.Now().UnixNano()))
 	if err := errors.Join(os.Rename(dir, trash), syncDir(filepath.Dir(dir))); err != nil {
 		return err
 	}
 	return os.RemoveAll(trash)
 }
 
-// AttachLeft makes an ordered volume of a left-behind disk. No byte is copied.
+// AttachLeft turns a left-behind disk into a volume that the cluster has ordered, without copying
+// data.
 func (h *Host) AttachLeft(ctx context.Context, id, volume string) error {
 	h.leftMu.Lock()
 	defer h.leftMu.Unlock()
@@ -238,7 +240,7 @@ func (h *Host) AttachLeft(ctx context.Context, id, volume string) error {
 	if d.Format == 0 {
 		return fmt.Errorf("%w: %s is a directory, and a volume must be a file", ErrLeft, d.Path)
 	}
-	o, done, err := h.volumes.reserve(ctx, volume)
+	o, done, err := h.volumes.reserveVolume(ctx, volume)
 	if err != nil {
 		return err
 	}
@@ -246,24 +248,23 @@ func (h *Host) AttachLeft(ctx context.Context, id, volume string) error {
 	if o.Format != d.Format || o.SizeMib != d.SizeMib {
 		return fmt.Errorf("%w: it is %v of %d MiB, and the volume should be %v of %d MiB", ErrLeft, d.Format, d.SizeMib, o.Format, o.SizeMib)
 	}
-	// A link, so that a crash loses neither: of a file with two names, the left-behind one
-	// is not listed any more.
-	err = h.volumes.build(o, func(path string) error {
+	// With a hard link, a crash cannot lose the data. ListLeft skips a file with two names.
+	err = h.volumes.installVolume(o, func(path string) error {
 		if err := os.Link(d.Path, path); err != nil {
 			return err
 		}
 		if d.Format == logv1.VolumeFormat_VOLUME_FORMAT_QCOW2 {
-			return takeBack(path)
+			return reclaimFile(path)
 		}
 		st, err := os.Lstat(path)
 		if err != nil {
 			return err
 		}
-		return errors.Join(takeBack(path), growDisk(path, st, int64(d.SizeMib)<<20))
+		return errors.Join(reclaimFile(path), growDisk(path, st, int64(d.SizeMib)<<20))
 	})
 	if err != nil {
 		return err
 	}
-	h.warn("failed to remove the old directory of a left-behind disk that is a volume now", os.RemoveAll(dir))
+	h.warnIfError("failed to remove the old directory of a left-behind disk that is a volume now", os.RemoveAll(dir))
 	return nil
 }

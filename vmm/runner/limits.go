@@ -8,19 +8,18 @@ import (
 	"github.com/blixard/blixard/vmm/runner/cgroup"
 )
 
-// What a VM may take of its host, besides what it was given: a hypervisor needs
-// memory and threads of its own. The bounds are against what went wrong, a guest
-// that broke into its hypervisor, say, and not against a busy guest; so they are
-// generous, and placement does not know of them.
+// These allowances for the hypervisor are added to the resources in a VM's spec. The limits contain
+// a faulty or compromised hypervisor, and should never slow a busy guest. So they are generous, and
+// placement ignores them.
 const (
-	overheadMib = 256  // of the hypervisor, and of what runs beside it
-	emulatedMib = 1024 // of QEMU's translated code, when it emulates: at most so much
-	overCPU     = 50   // hundredths of a CPU, for what its other threads do
-	vmTasks     = 1024 // threads and processes, besides the vcpus
-	ourTasks    = 4096 // of a program, which may be anything
+	overheadMib  = 256  // for the hypervisor and its helpers
+	emulatedMib  = 1024 // for QEMU's translation cache, without KVM
+	overheadCPU  = 50   // hundredths of a CPU, for threads other than vCPUs
+	vmTasks      = 1024 // threads and processes, besides the vcpus
+	programTasks = 4096 // threads and processes of a plain program
 )
 
-// limitsOf are the bounds of a VM.
+// limitsOf returns the cgroup limits of a VM.
 func limitsOf(a *logv1.Assignment, emulates bool) cgroup.Limits {
 	memory, cpus := a.GetSpec().GetMemoryMib(), uint64(max(a.GetSpec().GetVcpus(), 1))
 	if memory == 0 {
@@ -30,15 +29,15 @@ func limitsOf(a *logv1.Assignment, emulates bool) cgroup.Limits {
 	if emulates {
 		memory += emulatedMib
 	}
-	l := cgroup.Limits{MemoryBytes: memory << 20, CPUs: cpus*100 + overCPU, Weight: cpus * 100, Processes: cpus + vmTasks}
+	l := cgroup.Limits{MemoryBytes: memory << 20, CPUs: cpus*100 + overheadCPU, Weight: cpus * 100, Processes: cpus + vmTasks}
 	if a.GetSpec().GetProcess() != nil {
-		l.Processes = ourTasks
+		l.Processes = programTasks
 	}
 	return l
 }
 
-// isolate finds out what can be put between VMs and this host.
-func (h *Host) isolate() (found *logv1.Isolation, err error) {
+// setUpIsolation sets up cgroups and users for VMs, and returns which of them are available.
+func (h *Host) setUpIsolation() (found *logv1.Isolation, err error) {
 	found = new(logv1.Isolation)
 	if h.cfg.Cgroup == "none" {
 		found.BoundsWhy = "turned off by --cgroup none"
@@ -68,24 +67,25 @@ func (h *Host) isolate() (found *logv1.Isolation, err error) {
 	return found, nil
 }
 
-// cgroup makes the VM's, and gives the path of this attempt's; "": there is none.
-func (v *vm) cgroup(a vmm.Action) (string, error) {
+// prepareCgroup creates the VM's cgroup and returns the path for this attempt, or "" on a host
+// without cgroups.
+func (v *vm) prepareCgroup(a vmm.Action) (string, error) {
 	if v.h.cgroups == nil {
 		return "", nil
 	}
 	i := a.Instance
 	attempt := fmt.Sprintf("%d.%d.%d", i.Generation, i.Index, i.Attempt)
-	return v.h.cgroups.Prepare(v.uid, attempt, limitsOf(a.Assignment, !v.h.accelerates))
+	return v.h.cgroups.Prepare(v.uid, attempt, limitsOf(a.Assignment, !v.h.hasKVM))
 }
 
-func (v *vm) leaveCgroup() error {
+func (v *vm) removeCgroup() error {
 	if v.h.cgroups == nil {
 		return nil
 	}
 	return v.h.cgroups.Remove(v.uid)
 }
 
-// starved says that the kernel ended the newest attempt for want of memory.
-func (v *vm) starved() bool { return v.h.cgroups != nil && v.h.cgroups.Starved(v.uid) }
+// wasOOMKilled reports whether the kernel killed the newest attempt for exceeding its memory limit.
+func (v *vm) wasOOMKilled() bool { return v.h.cgroups != nil && v.h.cgroups.Starved(v.uid) }
 
-const starvedText = "it used more memory than the limit for its spec and its hypervisor (memory.max of its cgroup), and was ended: use more memory (vm update --memory)"
+const oomMessage = "it used more memory than the limit for its spec and its hypervisor (memory.max of its cgroup), and was ended: use more memory (vm update --memory)"

@@ -17,7 +17,7 @@ import (
 	"github.com/blixard/blixard/vmm/shim/vmdir"
 )
 
-func TestLimitsOfAVM(t *testing.T) {
+func TestLimitsIncludeOverhead(t *testing.T) {
 	spec := &logv1.VMSpec{Vcpus: 2, MemoryMib: 1024}
 	a := &logv1.Assignment{Spec: spec}
 	if l := limitsOf(a, false); l.MemoryBytes != 1280<<20 || l.CPUs != 250 || l.Weight != 200 || l.Processes != 1026 {
@@ -31,57 +31,57 @@ func TestLimitsOfAVM(t *testing.T) {
 	}
 }
 
-// A VM is in a cgroup of its own, over restarts of the daemon; one that was started
-// without is taken up and ended as it always was; nothing is left.
-func TestAVMHasACgroup(t *testing.T) {
+// A VM keeps its cgroup across daemon restarts, and Remove deletes it. A VM without a cgroup can
+// still be adopted and killed.
+func TestVMRunsInOwnCgroup(t *testing.T) {
 	t.Parallel()
 	b := newBench(t)
 	if b.h.cgroups == nil {
-		t.Skip("this host has no cgroups for us: ", b.await("inventory", func(o core.Observed) bool { return o.Inventory }).Facts.Isolation.BoundsWhy)
+		t.Skip("this host has no cgroups for us: ", b.awaitObserved("inventory", func(o core.Observed) bool { return o.Inventory }).Facts.Isolation.BoundsWhy)
 	}
 	in := func(uid string) string {
 		t.Helper()
-		st := shimState(t, b.h.at.runOf(uid))
+		st := shimState(t, b.h.paths.runOf(uid))
 		text, err := os.ReadFile(filepath.Join("/proc", strconv.Itoa(st.VM.PID), "cgroup"))
 		if err != nil {
 			t.Fatal(err)
 		}
 		return string(text)
 	}
-	a, i := program("1-5", "sleep 100 & setsid sleep 100 & echo up; wait"), instance("1-5", 1)
+	a, i := scriptVM("1-5", "sleep 100 & setsid sleep 100 & echo up; wait"), newInstance("1-5", 1)
 	b.must(vmm.Start, i, a)
-	b.ready(i)
+	b.awaitReady(i)
 	if text := in("1-5"); !strings.Contains(text, "/1.7.1\n") || !strings.Contains(text, "blixard.") {
 		t.Errorf("it is in %s", text)
 	}
-	st := shimState(t, b.h.at.runOf("1-5"))
+	st := shimState(t, b.h.paths.runOf("1-5"))
 	text, _ := os.ReadFile(filepath.Join("/proc", strconv.Itoa(st.Shim.PID), "cgroup"))
 	if !strings.Contains(string(text), "/shims\n") {
 		t.Errorf("its shim is in %s", text)
 	}
 	b.cfg.Cgroup = "none"
-	b.reopen()
-	old := instance("1-6", 1)
-	b.must(vmm.Start, old, program("1-6", "sleep 100 & wait"))
-	b.ready(old)
+	b.reopenHost()
+	old := newInstance("1-6", 1)
+	b.must(vmm.Start, old, scriptVM("1-6", "sleep 100 & wait"))
+	b.awaitReady(old)
 	if text := in("1-6"); strings.Contains(text, "/1.7.1\n") {
 		t.Errorf("without cgroups it is in %s", text)
 	}
 	b.cfg.Cgroup = ""
-	b.reopen()
-	b.ready(i)
-	b.ready(old)
+	b.reopenHost()
+	b.awaitReady(i)
+	b.awaitReady(old)
 	cgroup := st.Cgroup
 	b.must(vmm.Kill, i, a)
-	b.exit(i, Killed)
+	b.awaitExit(i, Killed)
 	b.must(vmm.Kill, old, nil)
-	b.exit(old, Killed)
-	if !shims.Dead(b.h.at.runOf("1-5")) {
+	b.awaitExit(old, Killed)
+	if !shims.Dead(b.h.paths.runOf("1-5")) {
 		t.Error("it is not dead")
 	}
-	second := instance("1-5", 2)
+	second := newInstance("1-5", 2)
 	b.must(vmm.Start, second, a)
-	b.ready(second)
+	b.awaitReady(second)
 	if text := in("1-5"); !strings.Contains(text, "/1.7.2\n") {
 		t.Errorf("the second attempt is in %s", text)
 	}
@@ -98,8 +98,7 @@ func TestAVMHasACgroup(t *testing.T) {
 	b.h = nil
 }
 
-// What was named must be there.
-func TestANamedCgroupMustBe(t *testing.T) {
+func TestNewRejectsInvalidCgroup(t *testing.T) {
 	t.Parallel()
 	b := newBench(t)
 	b.h.Close()
@@ -113,7 +112,7 @@ func TestANamedCgroupMustBe(t *testing.T) {
 	}
 }
 
-// shimState is what the shim of a run directory has written down.
+// shimState reads the shim's state file in a run directory.
 func shimState(t *testing.T, run string) (st shim.State) {
 	t.Helper()
 	b, err := os.ReadFile(filepath.Join(run, vmdir.StateFile))
@@ -126,16 +125,15 @@ func shimState(t *testing.T, run string) (st shim.State) {
 	return st
 }
 
-// A real guest reads its disks as fast as they may be read.
-// It is alone: it measures time.
-func TestADiskIsAsFastAsItMayBe(t *testing.T) {
+// This test measures time with a real guest, so it does not run in parallel.
+func TestDiskLimitThrottlesReads(t *testing.T) {
 	b := newGuestBench(t)
-	a, i := b.image("1-5", "blixard.tick=1s"), instance("1-5", 1)
+	a, i := b.imageVM("1-5", "blixard.tick=1s"), newInstance("1-5", 1)
 	a.Spec.GetImage().Disks = []*logv1.Disk{
 		{Name: "free", SizeMib: 6}, {Name: "bytes", SizeMib: 6, Limit: &logv1.DiskLimit{BytesPerSecond: 2 << 20}},
 	}
 	b.must(vmm.Start, i, a)
-	b.ready(i)
+	b.awaitReady(i)
 	read := func(device string) time.Duration {
 		t.Helper()
 		begin := time.Now()
@@ -154,7 +152,7 @@ func TestADiskIsAsFastAsItMayBe(t *testing.T) {
 		if free <= bound/2 {
 			break
 		}
-		if n == 5 { // the machine does much else, but not all the time
+		if n == 5 { // the retries allow for a busy machine
 			t.Fatalf("6 MiB took %v without a limit, and %v with 2 MiB/s", free, bound)
 		}
 	}

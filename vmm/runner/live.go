@@ -12,200 +12,203 @@ import (
 	"github.com/blixard/blixard/vmm/shim/shims"
 )
 
-// This file is about a live instance: how it comes to be, how we hear of it, and
-// how we learn that it is no more.
+// This file spawns an instance, monitors it and records its exit.
 
-// spawn starts the shim, and takes the instance up.
-func (v *vm) spawn(ctx context.Context, a vmm.Action, c command) error {
-	if err := console.Mark(v.at.console, a.Instance.Attempt); err != nil {
-		return v.failed(StartFailed, err)
+// spawnShim starts the shim and monitors the instance. After an error, the instance counts as alive
+// unless it certainly cannot run.
+func (v *vm) spawnShim(ctx context.Context, a vmm.Action, c command) error {
+	if err := console.Mark(v.paths.console, a.Instance.Attempt); err != nil {
+		return v.failStart(StartFailed, err)
 	}
-	if err := v.handOver(a, c.jailed); err != nil {
-		v.takeDown()
-		return v.failed(StartFailed, err)
+	if err := v.grantFileAccess(a, c.jailed); err != nil {
+		v.releaseResources()
+		return v.failStart(StartFailed, err)
 	}
 	if v.rec.User != nil && !c.jailed {
 		c.user = v.rec.User
 	}
-	if err := v.place().makePipes(c.logs); err != nil {
-		v.takeDown()
-		return v.failed(StartFailed, err)
+	if err := v.placeWithUser().makePipes(c.logs); err != nil {
+		v.releaseResources()
+		return v.failStart(StartFailed, err)
 	}
-	cgroup, err := v.cgroup(a)
+	cgroup, err := v.prepareCgroup(a)
 	if err != nil {
-		v.takeDown()
-		return v.failed(StartFailed, err)
+		v.releaseResources()
+		return v.failStart(StartFailed, err)
 	}
-	ctx, cancel := context.WithTimeout(ctx, spawnPatience)
+	ctx, cancel := context.WithTimeout(ctx, spawnTimeout)
 	defer cancel()
-	s, err := v.h.cfg.Spawner.Spawn(ctx, v.at.run, shim.Start{
+	s, err := v.h.cfg.Spawner.Spawn(ctx, v.paths.run, shim.Start{
 		Instance: a.Instance, Host: a.Host, Page: v.rec.Bound.Page,
 		Argv: c.argv, Env: c.env, Dir: c.dir, Console: c.output, Logs: c.logs, PIDNamespace: c.pidNamespace, User: c.user, Steps: c.steps,
 		Cgroup: cgroup,
 	})
 	if err == nil {
-		v.take(s)
+		v.attachShim(s)
 		return nil
 	}
 	if v.h.ctx.Err() != nil {
-		return err // being closed: the next daemon finds out
+		return err // the host is closing: the next daemon checks the instance
 	}
-	dead := shims.Dead(v.at.run)
+	dead := shims.Dead(v.paths.run)
 	if dead {
-		v.withdraw()
+		v.cancelStart()
 		dead = !v.alive
 	}
 	if dead {
-		v.takeDown()
+		v.releaseResources()
 	}
 	if !dead { // it may run after all
 		v.alive, v.ready, v.paused = true, false, false
-		v.resume()
+		v.ensureWatched()
 		return fmt.Errorf("start: %w", err)
 	}
 	switch {
 	case errors.Is(err, shims.ErrLapsed):
-		return v.failed(Lapsed, err)
+		return v.failStart(Lapsed, err)
 	case errors.Is(err, shims.ErrExec):
-		return v.failed(BootFailed, err)
+		return v.failStart(BootFailed, err)
 	}
-	return v.failed(StartFailed, err)
+	return v.failStart(StartFailed, err)
 }
 
-// take begins to watch an instance whose shim we have met.
-func (v *vm) take(s *shims.Shim) {
+// attachShim marks the instance of a new shim as alive, and monitors it.
+func (v *vm) attachShim(s *shims.Shim) {
 	v.shim, v.alive, v.ready, v.paused = s, true, false, false
 	v.rec.Exit = nil
-	v.watch()
+	v.watchInstance()
 }
 
-// resume goes on with an instance that an earlier daemon started.
-func (v *vm) resume() {
+// ensureWatched monitors a live instance that is not monitored yet, such as one from an earlier
+// daemon.
+func (v *vm) ensureWatched() {
 	if v.alive && v.unwatch == nil {
-		v.watch()
+		v.watchInstance()
 	}
 }
 
-// watch has us told when the guest is up and when the instance has ended.
-func (v *vm) watch() {
+// watchInstance opens a session, and feeds guest state changes and the instance's exit into the VM's
+// queue.
+func (v *vm) watchInstance() {
 	attempt := v.rec.Instance
 	d, err := v.h.driverOf(v.rec)
-	if err != nil { // it was allowed once, or QEMU has gone from PATH: still ours to watch
+	if err != nil { // the hypervisor is no longer allowed or installed, but the VM still needs monitoring
 		d = process{}
 		if v.rec.Hypervisor != 0 {
 			v.h.cfg.Log.Warn("a running VM could not be started again on this host now", "vm", attempt, "err", err)
 		}
 	}
-	v.watched++ // an attempt that does not go on from its saved boot is started twice
-	watched := v.watched
-	v.session = d.follow(v.at, func(s guestState) {
-		v.q.put(func() {
-			if v.alive && v.rec.Instance == attempt && v.watched == watched {
-				v.seen(s)
+	v.sessionID++ // a failed warm start reuses its attempt number, so the number can't identify the session
+	watched := v.sessionID
+	v.session = d.openSession(v.paths, func(s guestState) {
+		v.q.push(func() {
+			if v.alive && v.rec.Instance == attempt && v.sessionID == watched {
+				v.onGuestState(s)
 			}
 		})
 	})
-	if m, ok := v.session.(mover); ok && (v.guessed || v.rec.Offered != 0 || v.rec.HandedOver != 0) {
-		m.offer()
+	if m, ok := v.session.(mover); ok && (v.recordLost || v.rec.Offered != 0 || v.rec.HandedOver != 0) {
+		m.forbidResume()
 	}
 	if s, ok := v.session.(interface {
-		disks(context.Context) (uint64, uint64, error)
+		diskCounters(context.Context) (uint64, uint64, error)
 	}); ok {
-		v.counts(s.disks)
+		v.setDiskStats(s.diskCounters)
 	}
 	ctx, cancel := context.WithCancel(v.h.ctx)
 	v.unwatch = cancel
 	s := v.shim
-	v.h.wait.Go(func() {
+	v.h.workers.Go(func() {
 		if s != nil {
-			_, _ = s.Wait(ctx) // how it ended is found out in the queue
+			_, _ = s.Wait(ctx) // checkExit reads the exit, in the queue
 		}
-		for !shims.Dead(v.at.run) {
+		for !shims.Dead(v.paths.run) {
 			select {
 			case <-ctx.Done():
 				return
 			case <-time.After(200 * time.Millisecond):
 			}
 		}
-		v.q.put(func() {
+		v.q.push(func() {
 			if !v.alive || v.rec.Instance != attempt {
 				return
 			}
-			if v.settle(); !v.alive {
-				v.tell()
+			if v.checkExit(); !v.alive {
+				v.sendReport()
 			}
 		})
 	})
 }
 
-// seen takes what its hypervisor says of a live instance's guest.
-func (v *vm) seen(s guestState) {
+// onGuestState handles a state that the hypervisor reported for a live guest.
+func (v *vm) onGuestState(s guestState) {
 	switch {
 	case v.rec.Incoming:
-		v.seenIncoming(s)
+		v.onIncomingState(s)
 	case s == waiting && v.rec.Warming:
-		v.neverWarm()
+		v.abortWarmStart()
 	case s == waiting:
 	case v.rec.HandedOver != 0:
-	case s == left && v.rec.Offered != 0:
-		v.handedOver(v.rec.Offered)
-	case v.rec.Offered != 0 && v.leaving == nil: // a daemon before us has offered it, and it stays
-		v.stays()
+	case s == migratedOut && v.rec.Offered != 0:
+		v.recordHandover(v.rec.Offered)
+	case v.rec.Offered != 0 && v.leaving == nil: // an earlier daemon began a switchover that did not complete
+		v.clearOffer()
 		if m, ok := v.session.(mover); ok {
-			m.sent(true)
+			m.endSend(true)
 		}
-		v.seen(s)
-	case !v.ready || v.paused != (s != running) || v.full != (s == outOfSpace):
-		v.full = s == outOfSpace
-		v.booted()
+		v.onGuestState(s)
+	case !v.ready || v.paused != (s != running) || v.diskFull != (s == outOfSpace):
+		v.diskFull = s == outOfSpace
+		v.reportBootTime()
 		wasPaused := v.paused
 		if v.ready, v.paused = true, s != running; !v.paused {
 			if wasPaused {
-				v.goesOnLate()
+				v.resyncAfterPause()
 			}
-			v.inform()
-			v.keepBoot()
+			v.resyncGuest()
+			v.saveBootWhenUp()
 		}
-		v.tell()
+		v.sendReport()
 	}
 }
 
-// booted hears that the guest was seen to run.
-func (v *vm) booted() {
-	if !v.begun.IsZero() && v.h.cfg.Booted != nil {
-		v.h.cfg.Booted(v.rec.Hypervisor, time.Since(v.begun))
+// reportBootTime calls Config.Booted, once per start.
+func (v *vm) reportBootTime() {
+	if !v.startedAt.IsZero() && v.h.cfg.Booted != nil {
+		v.h.cfg.Booted(v.rec.Hypervisor, time.Since(v.startedAt))
 	}
-	v.begun = time.Time{}
+	v.startedAt = time.Time{}
 }
 
-// counts says who knows what the guest has read and written.
-func (v *vm) counts(disks func(context.Context) (read, written uint64, err error)) {
+// setDiskStats sets the function with which Usage reads the guest's disk counters.
+func (v *vm) setDiskStats(disks func(context.Context) (read, written uint64, err error)) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	v.disks = disks
+	v.diskStats = disks
 }
 
-// settle looks whether a live instance has ended, and notes how.
-func (v *vm) settle() {
-	if !v.alive || !shims.Dead(v.at.run) {
+// checkExit checks whether a live instance has exited. If so, it records the exit and releases the
+// instance's resources.
+func (v *vm) checkExit() {
+	if !v.alive || !shims.Dead(v.paths.run) {
 		return
 	}
-	v.rec.Exit = v.howEnded()
+	v.rec.Exit = v.readExit()
 	v.rec.Next, v.rec.Offered, v.rec.Boot = nil, 0, ""
-	v.drop()
+	v.stopWatching()
 	v.alive, v.ready, v.paused = false, false, false
-	v.note()
-	v.takeDown()
+	v.saveRecord()
+	v.releaseResources()
 	v.h.cfg.Log.Info("a VM has ended", "vm", v.rec.Instance, "exit", v.rec.Exit)
 }
 
-// drop lets go of what we hold of a live instance, and disturbs nothing.
-func (v *vm) drop() {
+// stopWatching closes the connections to an instance, without affecting the instance.
+func (v *vm) stopWatching() {
 	if v.unwatch != nil {
 		v.unwatch()
 		v.unwatch = nil
 	}
-	v.counts(nil)
+	v.setDiskStats(nil)
 	if v.session != nil {
 		v.session.close()
 		v.session = nil
@@ -216,9 +219,9 @@ func (v *vm) drop() {
 	}
 }
 
-// howEnded says how a dead instance ended; nil when nobody saw it.
-func (v *vm) howEnded() *vmm.Exit {
-	_, st, err := shims.Adopt(v.at.run)
+// readExit returns how an instance ended, or nil if that is unknown.
+func (v *vm) readExit() *vmm.Exit {
+	_, st, err := shims.Adopt(v.paths.run)
 	if err != nil {
 		v.h.cfg.Log.Warn("failed to read how a VM has ended", "vm", v.rec.Instance, "err", err)
 		return nil
@@ -226,42 +229,42 @@ func (v *vm) howEnded() *vmm.Exit {
 	switch {
 	case st.Fate == shims.Ended && st.Exit.Instance == v.rec.Instance:
 		s := v.session
-		if s == nil { // it ended while no daemon was there
-			s = v.silent()
+		if s == nil { // the instance exited while no daemon was running
+			s = v.exitSession()
 			defer s.close()
 		}
-		e := understand(*st.Exit, s, v.ready || st.Shim != nil && v.session == nil)
-		if e.Reason == Crashed && v.starved() {
-			e.Reason, e.Message = Starved, starvedText
+		e := translateExit(*st.Exit, s, v.ready || st.Shim != nil && v.session == nil)
+		if e.Reason == Crashed && v.wasOOMKilled() {
+			e.Reason, e.Message = Starved, oomMessage
 		}
 		if v.rec.Incoming && e.Reason != Killed && e.Reason != Lapsed {
 			e = &vmm.Exit{Code: 1, Reason: NotArrived, Message: "its guest has not arrived: " + e.Message}
 		}
 		if v.rec.Warming && e.Reason != Killed && e.Reason != Lapsed {
-			e = interrupted
+			e = interruptedExit
 		}
 		return e
 	case v.killed:
 		return &vmm.Exit{Code: 137, Reason: Killed, Message: "it was killed together with its shim, which did not respond"}
-	case st.Shim != nil && st.Shim.Page != "" && lapsed(st.Shim.Page):
+	case st.Shim != nil && st.Shim.Page != "" && isPageExpired(st.Shim.Page):
 		return &vmm.Exit{Code: 137, Reason: Lapsed, Message: "the lease of its host expired, so it was ended and can run elsewhere"}
 	}
 	return nil
 }
 
-// silent is a session of an instance that is dead already.
-func (v *vm) silent() session {
+// exitSession returns a session for an instance that has exited, only to call classifyExit.
+func (v *vm) exitSession() session {
 	if d, err := v.h.driverOf(v.rec); err == nil {
-		return d.follow(v.at, func(guestState) {})
+		return d.openSession(v.paths, func(guestState) {})
 	}
 	return processSession{}
 }
 
-// ask asks the shim, over a new connection if the old one has ended.
-func (v *vm) ask(ctx context.Context, f func(context.Context, *shims.Shim) error) error {
+// withShim calls f with a connection to the shim, and reconnects once if the connection is broken.
+func (v *vm) withShim(ctx context.Context, f func(context.Context, *shims.Shim) error) error {
 	for again := false; ; again = true {
 		if v.shim == nil {
-			s, st, err := shims.Adopt(v.at.run)
+			s, st, err := shims.Adopt(v.paths.run)
 			if err != nil {
 				return err
 			}
@@ -270,7 +273,7 @@ func (v *vm) ask(ctx context.Context, f func(context.Context, *shims.Shim) error
 			}
 			v.shim = s
 		}
-		ctx, cancel := context.WithTimeout(ctx, askPatience)
+		ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 		err := f(ctx, v.shim)
 		cancel()
 		if !errors.Is(err, shims.ErrGone) || again {

@@ -13,22 +13,22 @@ import (
 	"github.com/blixard/blixard/vmm/shim/console"
 )
 
-// Whatever a guest can make a program write goes through its shim, which keeps each log
-// within its limit: the console on the disk, the hypervisor's own logs in memory.
+// All output that a guest can cause goes through its shim, which limits the size of each log. The
+// console log is on disk, and the hypervisor's logs are in memory.
 
-// hypervisorKeep is the length of each log in a VM's run directory, in bytes.
-const hypervisorKeep = 1 << 20
+// hypervisorLogSize limits each log in a VM's run directory, in bytes.
+const hypervisorLogSize = 1 << 20
 
-// consoleLog is the VM's log over all attempts.
+// consoleLog returns the VM's console log, which spans all attempts.
 func (p place) consoleLog() shim.Log { return shim.Log{File: p.console, Keep: console.Keep} }
 
-// log is one of a hypervisor's logs, in the VM's run directory.
-func (p place) log(name string) shim.Log {
-	return shim.Log{File: filepath.Join(p.run, name), Keep: hypervisorKeep}
+// hypervisorLog returns a log in the VM's run directory.
+func (p place) hypervisorLog(name string) shim.Log {
+	return shim.Log{File: filepath.Join(p.run, name), Keep: hypervisorLogSize}
 }
 
-// piped is a log that the hypervisor opens itself, as a FIFO.
-func (p place) piped(l shim.Log) shim.Log {
+// withPipe returns l with a FIFO, for a log that the hypervisor opens by path.
+func (p place) withPipe(l shim.Log) shim.Log {
 	l.Pipe = filepath.Join(p.run, filepath.Base(l.File)+".pipe")
 	return l
 }

@@ -10,46 +10,46 @@ import (
 	"github.com/vishvananda/netlink"
 )
 
-// A host that returns proves by its hardware that it is the same machine as before. So an
-// identity must be bound to the hardware, and unique:
+// A returning host proves by its hardware that it is the same machine as before. So an identity must
+// be unique, and bound to the hardware:
 //
 //	dmi     UUID of the mainboard or of the virtual machine; readable by root only
 //	tree    serial number in the device tree, of most ARM boards
 //	mac     permanent addresses of built-in network cards
 //
-// What is copied with a disk (the machine-id, host keys) identifies nothing here, and neither
-// does a placeholder: a clone would pass for the original, and two copies of a VM would run.
+// Placeholders and values on the disk (machine-id, host keys) are not used. With them, a clone would
+// pass for the original, and two copies of a VM would run.
 
 // machineIDs returns the identities of this machine, as "KIND:HASH" in ascending order. Files are
 // read below root.
 func machineIDs(root string) []string {
 	ids := slices.Concat(
-		serial("dmi", filepath.Join(root, "sys/class/dmi/id/product_uuid")),
-		serial("tree", filepath.Join(root, "proc/device-tree/serial-number")),
+		readSerial("dmi", filepath.Join(root, "sys/class/dmi/id/product_uuid")),
+		readSerial("tree", filepath.Join(root, "proc/device-tree/serial-number")),
 	)
 	links, _ := netlink.LinkList() // without the list, a machine has no such identity
 	for _, l := range links {
 		bus, _ := os.Readlink(filepath.Join(root, "sys/class/net", l.Attrs().Name, "device/subsystem"))
-		if ownMAC(l.Attrs().PermHWAddr, filepath.Base(bus)) {
-			ids = append(ids, identity("mac", l.Attrs().PermHWAddr.String()))
+		if isBuiltInMAC(l.Attrs().PermHWAddr, filepath.Base(bus)) {
+			ids = append(ids, hashIdentity("mac", l.Attrs().PermHWAddr.String()))
 		}
 	}
 	slices.Sort(ids)
 	return slices.Compact(ids)
 }
 
-func identity(kind, value string) string {
-	return kind + ":" + hashed(32, "blixard machine", kind, value)
+func hashIdentity(kind, value string) string {
+	return kind + ":" + shortHash(32, "blixard machine", kind, value)
 }
 
-// serial returns the identity in a file; none if the file has a placeholder.
-func serial(kind, path string) []string {
+// readSerial returns the identity in a file, or nil if the file is unreadable or has a placeholder.
+func readSerial(kind, path string) []string {
 	b, err := os.ReadFile(path)
 	text := strings.ToLower(strings.Trim(string(b), "\x00 \n"))
-	if err != nil || placeholder(text) {
+	if err != nil || isPlaceholder(text) {
 		return nil
 	}
-	return []string{identity(kind, text)}
+	return []string{hashIdentity(kind, text)}
 }
 
 // placeholders are numbers that vendors leave in many machines.
@@ -61,9 +61,9 @@ var placeholders = []string{
 	"1234567890abcdef", "0123456789abcdef", "123456789", "0123456789",
 }
 
-// placeholder reports whether a serial number identifies nothing: it is on the list, is a text
+// isPlaceholder reports whether a serial number identifies nothing: it is on the list, is a text
 // such as "Default string", or has fewer than four different characters.
-func placeholder(text string) bool {
+func isPlaceholder(text string) bool {
 	short := strings.NewReplacer("-", "", ":", "", " ", "").Replace(text)
 	different, digits := map[rune]bool{}, 0
 	for _, r := range short {
@@ -85,9 +85,9 @@ var virtualCards = []string{
 	"08:00:27", // VirtualBox
 }
 
-// ownMAC reports whether a permanent address belongs to this machine's hardware: the vendor has
+// isBuiltInMAC reports whether a permanent address belongs to this machine's hardware: the vendor has
 // given it to a card that is built in. A USB adapter moves between machines.
-func ownMAC(mac net.HardwareAddr, bus string) bool {
+func isBuiltInMAC(mac net.HardwareAddr, bus string) bool {
 	if len(mac) != 6 || bus != "pci" && bus != "platform" {
 		return false
 	}

@@ -46,7 +46,7 @@ func TestMachineIDs(t *testing.T) {
 
 // Only addresses that a vendor has given to a built-in card identify a machine: all QEMU guests
 // have 52:54:00:12:34:56 by default, and a clone would pass for the original.
-func TestOwnMAC(t *testing.T) {
+func TestIsBuiltInMAC(t *testing.T) {
 	for _, c := range []struct {
 		mac, bus string
 		want     bool
@@ -65,11 +65,11 @@ func TestOwnMAC(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if got := ownMAC(mac, c.bus); got != c.want {
+		if got := isBuiltInMAC(mac, c.bus); got != c.want {
 			t.Errorf("%s on %s: %t", c.mac, c.bus, got)
 		}
 	}
-	if ownMAC(nil, "pci") {
+	if isBuiltInMAC(nil, "pci") {
 		t.Error("a card without an address identifies a machine")
 	}
 }

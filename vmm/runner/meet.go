@@ -17,15 +17,16 @@ import (
 	"github.com/blixard/blixard/vmm/shim/vmdir"
 )
 
-// errStranger says that what listens on a hypervisor's socket is not that hypervisor.
-var errStranger = errors.New("the socket does not belong to the VM's hypervisor")
+// errWrongPeer means that the process on a hypervisor's socket is not that hypervisor.
+var errWrongPeer = errors.New("the socket does not belong to the VM's hypervisor")
 
-// meet connects to a socket in a VM's run directory. Where the hypervisor is a user of
-// its own, its sockets are in a folder in which it may put what it likes: a link to
-// another VM's, say, or to one of the daemon's own, which would then be told by root
-// what this VM is to do. So no link of it is followed, what is connected to is what was
-// looked at, and who listens there must be that user, and a process of this VM.
-func meet(ctx context.Context, at string) (*net.UnixConn, error) {
+// dialHypervisor connects to a socket in a VM's run directory.
+//
+// A hypervisor with its own user controls the directory with its sockets. A symlink there could make
+// the daemon, as root, send this VM's commands to another VM or to itself. So dialHypervisor follows
+// no such symlink, and connects through the descriptor that it has checked. The peer must be a
+// process of this VM, with the VM's user.
+func dialHypervisor(ctx context.Context, at string) (*net.UnixConn, error) {
 	run, name := filepath.Split(at)
 	folder, err := openSockets(run)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -51,22 +52,21 @@ func meet(ctx context.Context, at string) (*net.UnixConn, error) {
 		return nil, err
 	}
 	if st.Mode&unix.S_IFMT != unix.S_IFSOCK {
-		return nil, fmt.Errorf("%s: %w: it is not a socket", at, errStranger)
+		return nil, fmt.Errorf("%s: %w: it is not a socket", at, errWrongPeer)
 	}
 	c, err := dialUnix(ctx, "/proc/self/fd/"+strconv.Itoa(socket), at)
 	if err != nil {
 		return nil, err
 	}
-	if err := known(c, filepath.Clean(run), owner.Uid); err != nil {
+	if err := verifyPeer(c, filepath.Clean(run), owner.Uid); err != nil {
 		c.Close()
 		return nil, fmt.Errorf("%s: %w", at, err)
 	}
 	return c, nil
 }
 
-// openSockets opens the folder in which a hypervisor has its sockets where that is not
-// the run directory: one of its own there, or the one that Nix's work in, to which a link
-// of ours leads.
+// openSockets opens the hypervisor's socket directory: hypervisorDir, or the target of workLink for
+// a Nix VM. The error is fs.ErrNotExist if the sockets are directly in the run directory.
 func openSockets(run string) (int, error) {
 	dir := filepath.Join(run, hypervisorDir)
 	if to, err := os.Readlink(filepath.Join(run, workLink)); err == nil {
@@ -79,7 +79,7 @@ func openSockets(run string) (int, error) {
 	return fd, nil
 }
 
-// dialUnix connects to a path, which people know by another name.
+// dialUnix connects to path, and uses name in errors.
 func dialUnix(ctx context.Context, path, name string) (*net.UnixConn, error) {
 	c, err := (&net.Dialer{}).DialContext(ctx, "unix", path)
 	if op := (*net.OpError)(nil); errors.As(err, &op) {
@@ -91,9 +91,9 @@ func dialUnix(ctx context.Context, path, name string) (*net.UnixConn, error) {
 	return c.(*net.UnixConn), nil
 }
 
-// known says why who listens at the other end is not the hypervisor of a VM that runs as
-// a user.
-func known(c *net.UnixConn, run string, user uint32) error {
+// verifyPeer returns an error unless c's peer runs as user, and belongs to the VM in the run
+// directory.
+func verifyPeer(c *net.UnixConn, run string, user uint32) error {
 	raw, err := c.SyscallConn()
 	if err != nil {
 		return err
@@ -107,7 +107,7 @@ func known(c *net.UnixConn, run string, user uint32) error {
 		return peerErr
 	}
 	if peer.Uid != user {
-		return fmt.Errorf("%w: process %d of user %d listens there, and the VM has user %d", errStranger, peer.Pid, peer.Uid, user)
+		return fmt.Errorf("%w: process %d of user %d listens there, and the VM has user %d", errWrongPeer, peer.Pid, peer.Uid, user)
 	}
 	b, err := vmdir.ReadFile(filepath.Join(run, vmdir.StateFile), shim.MaxLine)
 	if err != nil {
@@ -118,7 +118,7 @@ func known(c *net.UnixConn, run string, user uint32) error {
 		return err
 	}
 	pid := int(peer.Pid)
-	for range 8 { // init, and what it has started
+	for range 8 { // the peer may be a descendant of the VM's init
 		if pid == st.VM.PID && vmdir.Alive(st.VM) {
 			return nil
 		}
@@ -126,5 +126,5 @@ func known(c *net.UnixConn, run string, user uint32) error {
 			break
 		}
 	}
-	return fmt.Errorf("%w: process %d listens there, which is not a child of the VM's process %d", errStranger, peer.Pid, st.VM.PID)
+	return fmt.Errorf("%w: process %d listens there, which is not a child of the VM's process %d", errWrongPeer, peer.Pid, st.VM.PID)
 }

@@ -14,33 +14,32 @@ import (
 	"github.com/blixard/blixard/vmm"
 )
 
-// A hypervisor that puts something else where its socket was is not listened to, and
-// the daemon does to nobody else what was meant for it: not where a link leads, not
-// whoever listens there as another user, nor another process of its own user.
-func TestAHypervisorThatMovesItsSocket(t *testing.T) {
+// A hypervisor cannot redirect the daemon's requests by replacing its socket with a symlink, a file
+// or another process's socket.
+func TestDialHypervisorRejectsReplacedSocket(t *testing.T) {
 	t.Parallel()
 	if os.Geteuid() != 0 {
 		t.Skip("only root can run VMs as other users")
 	}
 	b := fakeBench(t, firecrackerKind)
-	i, other := instance("1-5", 1), instance("1-6", 1)
-	a := b.faked(firecrackerKind, i.UID, "blixard.tick=50ms")
+	i, other := newInstance("1-5", 1), newInstance("1-6", 1)
+	a := b.fakeVM(firecrackerKind, i.UID, "blixard.tick=50ms")
 	b.must(vmm.Start, i, a)
-	b.must(vmm.Start, other, b.faked(firecrackerKind, other.UID, "blixard.tick=50ms"))
-	b.ready(i)
-	b.ready(other)
-	at := filepath.Join(b.h.at.runOf(i.UID), hypervisorDir, apiSocket)
+	b.must(vmm.Start, other, b.fakeVM(firecrackerKind, other.UID, "blixard.tick=50ms"))
+	b.awaitReady(i)
+	b.awaitReady(other)
+	at := filepath.Join(b.h.paths.runOf(i.UID), hypervisorDir, apiSocket)
 	kept := at + "-kept"
 	if err := os.Rename(at, kept); err != nil {
 		t.Fatal(err)
 	}
 	refused := func(what, why string) {
 		t.Helper()
-		err := b.do(vmm.Pause, i, a)
+		err := b.doVerb(vmm.Pause, i, a)
 		if err == nil || !strings.Contains(err.Error(), why) {
 			t.Errorf("%s: %v", what, err)
 		}
-		if _, err := meet(t.Context(), filepath.Join(b.h.at.runOf(i.UID), apiSocket)); !errors.Is(err, errStranger) {
+		if _, err := dialHypervisor(t.Context(), filepath.Join(b.h.paths.runOf(i.UID), apiSocket)); !errors.Is(err, errWrongPeer) {
 			t.Errorf("%s: %v", what, err)
 		}
 		if err := os.Remove(at); err != nil {
@@ -48,7 +47,7 @@ func TestAHypervisorThatMovesItsSocket(t *testing.T) {
 		}
 	}
 
-	if err := os.Symlink(filepath.Join(b.h.at.runOf(other.UID), hypervisorDir, apiSocket), at); err != nil {
+	if err := os.Symlink(filepath.Join(b.h.paths.runOf(other.UID), hypervisorDir, apiSocket), at); err != nil {
 		t.Fatal(err)
 	}
 	refused("a link to another VM's", "is not a socket")
@@ -65,14 +64,14 @@ func TestAHypervisorThatMovesItsSocket(t *testing.T) {
 	refused("the socket of another user", "of user 0 listens there")
 	l.Close()
 
-	user := readUser(t, b.h.at.stateOf(i.UID)).UID
+	user := readUser(t, b.h.paths.stateOf(i.UID)).UID
 	stranger := exec.Command(b.cfg.Programs[firecrackerKind], "--id", "x", "--api-sock", at)
 	stranger.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: user, Gid: 262144}}
 	if err := stranger.Start(); err != nil {
 		t.Fatal(err)
 	}
 	defer stranger.Process.Kill()
-	for end := time.Now().Add(patience); ; time.Sleep(10 * time.Millisecond) {
+	for end := time.Now().Add(waitTimeout); ; time.Sleep(10 * time.Millisecond) {
 		if _, err := net.Dial("unix", at); err == nil {
 			break
 		} else if time.Now().After(end) {
@@ -88,7 +87,7 @@ func TestAHypervisorThatMovesItsSocket(t *testing.T) {
 	b.mu.Lock()
 	seen := b.seen
 	b.mu.Unlock()
-	for _, r := range seen { // all that was ever said of the other
+	for _, r := range seen { // all reports so far
 		for _, r := range r.Reports {
 			if r.Instance == other && r.Paused {
 				t.Error("another VM was paused")
@@ -97,7 +96,7 @@ func TestAHypervisorThatMovesItsSocket(t *testing.T) {
 	}
 	b.awaitConsole(other.UID, "tick 2 ")
 	for _, i := range []struct{ uid string }{{i.UID}, {other.UID}} {
-		b.must(vmm.Kill, instance(i.uid, 1), nil)
-		b.must(vmm.Remove, instance(i.uid, 1), nil)
+		b.must(vmm.Kill, newInstance(i.uid, 1), nil)
+		b.must(vmm.Remove, newInstance(i.uid, 1), nil)
 	}
 }

@@ -13,186 +13,191 @@ import (
 	"github.com/blixard/blixard/vmm/runner/qmp"
 )
 
-// A guest that runs goes to another host:
+// This file drives the source side of a live migration:
 //
-//	this host                                      that host
+//	source host                                    target host
 //	QEMU ──► RUN/out.d0 ─► relay ══ Stream ══► relay ──► RUN/disks ─► QEMU, the disks
 //	QEMU ──► RUN/out ────► relay ══ Stream ══► relay ──► RUN/in ────► QEMU (-S)
 //	 ▲                                                              │
 //	 └──────────────── loaded (the return path) ◄───────────────────┘
 //
-// First each disk that it writes is mirrored, until that host has all but the newest
-// writes; then its memory goes. When the guest is stopped for the rest of that, the
-// mirrors are brought to their end: from there on both hosts have each write that the
-// guest was told is done, and nobody writes either copy. A mirror that cannot be
-// brought there ends the move, and the guest goes on with its own disks, which it has
-// written all the while.
+// The writable disks are mirrored first, and then the memory is copied. QEMU pauses the guest before
+// the last of the memory (pre-switchover), and the mirrors are completed. Both hosts then have every
+// acknowledged write, and neither copy changes. If a mirror fails, the guest continues with its
+// local disks, which are always current.
 //
-// Until QEMU says "completed" here, the guest is here, and whatever goes wrong has
-// it run on here: QEMU itself sees to that. From then on it must never run here
-// again. So it is noted in instance.json that it may have left before it may leave,
-// and that it has before anybody is told. There it runs only when that host is told
-// that it may.
+// Until QEMU reports "completed", any failure makes QEMU resume the guest on the source. Afterwards
+// the guest must never run on the source again. So instance.json records Offered before the
+// switchover, and HandedOver before the cluster is informed. The target runs the guest only when the
+// cluster allows it.
 
-// mover is a session whose guest can be moved while it runs.
+// mover is a session that supports live migration.
 type mover interface {
-	// begins has a move of ours begin: what stands of one now is ours.
-	begins()
-	// export has another host write a drive's disk here, before the guest runs.
-	export(ctx context.Context, drive string) error
-	// mirror begins to copy a drive's disk to a socket; mirrors says how far each is.
-	mirror(ctx context.Context, socket, drive string) error
-	mirrors(context.Context) ([]qmp.MirrorState, error)
-	// settle brings the mirrors of a guest that is stopped to their end: nil says that
-	// the other side has all that was written to these drives.
-	settle(ctx context.Context, drives []string) error
-	// unmirror ends them, and removes what is left.
-	unmirror(context.Context) error
-	// sendTo begins to send the guest to a socket.
+	// beginSend marks a migration as owned by this daemon, so that a reconnect does not cancel it.
+	beginSend()
+	// exportDisk lets the source write to a drive of the target, before the guest runs.
+	exportDisk(ctx context.Context, drive string) error
+	// startMirror starts copying a drive to a socket. mirrorStates returns the progress of all mirrors.
+	startMirror(ctx context.Context, socket, drive string) error
+	mirrorStates(context.Context) ([]qmp.MirrorState, error)
+	// completeMirrors finishes the mirrors of a paused guest. On success, the target has every write to
+	// these drives.
+	completeMirrors(ctx context.Context, drives []string) error
+	// removeMirrors cancels all mirrors and cleans up after them.
+	removeMirrors(context.Context) error
+	// sendTo starts sending the guest's memory to a socket.
 	sendTo(ctx context.Context, socket string) error
-	// moving says how far that is.
-	moving(context.Context) (qmp.Migration, error)
-	// offer has every cont refused from now on: the guest may have left.
-	offer()
-	// handOver has a guest that was stopped at the door leave.
-	handOver(context.Context) error
-	// cancelMove ends a move, if it can still be ended.
+	// migrationStatus returns the progress of that transfer.
+	migrationStatus(context.Context) (qmp.Migration, error)
+	// forbidResume makes every resume fail, because the guest may have left.
+	forbidResume()
+	// switchOver lets a migration continue from pre-switchover, which hands the guest over.
+	switchOver(context.Context) error
+	// cancelMove cancels a migration, unless it has completed.
 	cancelMove(context.Context) error
-	// sent says that the move is over; stays, that the guest is still here.
-	sent(stays bool)
-	// look has the hypervisor asked how its guest is.
-	look()
-	// turned has something when it may be further than it was.
-	turned() <-chan struct{}
-	// version is the hypervisor's own.
-	version(context.Context) (string, error)
-	// land lets a guest run that has arrived.
-	land(context.Context) error
+	// endSend ends the migration. If stays is set, the guest may be resumed here again.
+	endSend(stays bool)
+	// refreshState makes the session query the guest's state soon.
+	refreshState()
+	// migrationEvents signals that the migration's status may have changed.
+	migrationEvents() <-chan struct{}
+	// queryVersion returns the version of the running hypervisor.
+	queryVersion(context.Context) (string, error)
+	// resumeIncoming runs a guest that has arrived on the target.
+	resumeIncoming(context.Context) error
 }
 
-// knowing is a mover that has to be asked which drives' disks go with its guest.
-type knowing interface {
-	written(context.Context) ([]string, error)
+// driveLister is a mover that gets the drives to copy from the hypervisor, because the record does not
+// list them.
+type driveLister interface {
+	writableDrives(context.Context) ([]string, error)
 }
 
-// errStays says why a guest was not moved: it runs on here.
-var errStays = errors.New("it was not moved, and continues to run on this host")
+// errNotMoved means that a migration failed, and the guest continues on this host.
+var errNotMoved = errors.New("it was not moved, and continues to run on this host")
 
-// departure is one try to move a guest away.
+// departure is one attempt to migrate a guest to another host.
 type departure struct {
 	m      mover
-	socket string   // for QEMU to send to
-	drives []string // whose disks go with it
-	// open connects to the host that the guest goes to: for its memory, or a drive's
-	// disk.
-	open func(ctx context.Context, drive string) (Stream, error)
-	// mark notes, durably, that the guest may have left.
-	mark func(context.Context) error
-	// tell hears how far it is.
-	tell func(qmp.Migration)
-	// step is called before each step with its name; tests end something there.
-	step func(string)
+	socket string   // the local socket that QEMU sends to
+	drives []string // the drives to copy
+	// openStream connects to the target, for a drive or, if drive is "", for the memory.
+	openStream func(ctx context.Context, drive string) (Stream, error)
+	// recordOffer durably records that the guest may have left.
+	recordOffer func(context.Context) error
+	// onProgress receives the progress of the transfer.
+	onProgress func(qmp.Migration)
+	// onStep is called with the name of each step. Tests use it to inject faults.
+	onStep func(string)
 
-	offered bool // it may have left: before, QEMU's "completed" is of something else
+	offered bool // the switchover has begun; before that, "completed" refers to an earlier transfer
 }
 
 const (
-	// moveLook is how often a move is looked at that does not say anything, and
-	// moveAgain how long to wait for a QEMU that does not answer.
-	moveLook  = 250 * time.Millisecond
-	moveAgain = 100 * time.Millisecond
+	// movePoll is the polling interval of a migration without events. moveRetry is the delay before an
+	// unresponsive QEMU is queried again.
+	movePoll  = 250 * time.Millisecond
+	moveRetry = 100 * time.Millisecond
 )
 
-// doorPatience is how long a guest may stand still between two hosts. Then it runs
-// on here.
-var doorPatience = 10 * time.Second
+// switchoverTimeout is how long the guest may be paused for the switchover. After that, the
+// migration is cancelled.
+var switchoverTimeout = 10 * time.Second
 
-// run moves the guest, and returns once it is certain what became of it: nil, it
-// was handed over; errStays, it runs on here; another error, nothing of it lives
-// any more, as alive has said. It gives up when ctx ends.
-func (d *departure) run(ctx context.Context, alive func() bool) (err error) {
-	defer func() { d.m.sent(err != nil) }()
-	d.m.begins()
+// migrateGuest sends the guest to the target host, in four steps:
+//   - Mirror the disks until they are in sync.
+//   - Send the memory until QEMU pauses the guest in pre-switchover.
+//   - Complete the mirrors, forbid resuming, and durably record that the guest may leave.
+//   - Let QEMU switch over, and wait for "completed".
+//
+// Any failure, or the end of ctx, leads to abortMove. The function returns only when the outcome is
+// certain:
+//   - nil: the guest was handed over, and must never run here again.
+//   - errNotMoved: the guest continues here.
+//   - another error: alive returned false, because the instance exited or the host is closing.
+func (d *departure) migrateGuest(ctx context.Context, alive func() bool) (err error) {
+	defer func() { d.m.endSend(err != nil) }()
+	d.m.beginSend()
 	sending, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	broken, err := d.mirror(sending)
+	broken, err := d.mirrorDisks(sending)
 	var carried <-chan error
 	if err == nil {
-		carried, err = d.begin(sending)
+		carried, err = d.sendMemory(sending)
 	}
 	if err != nil {
 		cancel(err)
-		return d.stay(ctx, err, alive)
+		return d.abortMove(ctx, err, alive)
 	}
 	var door <-chan time.Time
-	tick := time.NewTicker(moveLook)
+	tick := time.NewTicker(movePoll)
 	defer tick.Stop()
 	for {
-		p, err := d.m.moving(sending)
+		p, err := d.m.migrationStatus(sending)
 		switch {
 		case err != nil && ctx.Err() == nil && alive():
-			time.Sleep(moveAgain) // until it answers, nobody knows
+			time.Sleep(moveRetry) // the outcome is unknown until QEMU responds
 			continue
 		case err != nil:
-			return d.stay(ctx, err, alive)
+			return d.abortMove(ctx, err, alive)
 		case p.Status == qmp.MigrationCompleted && d.offered:
-			d.tell(p)
+			d.onProgress(p)
 			return nil
 		case p.Over():
-			return d.stay(ctx, fmt.Errorf("%s %s", p.Status, p.Desc), alive)
+			return d.abortMove(ctx, fmt.Errorf("%s %s", p.Status, p.Desc), alive)
 		case p.Status == qmp.PreSwitchover && door == nil:
-			door = time.After(doorPatience)
-			d.tell(p)
-			d.step("door")
-			if err := d.settle(sending); err != nil {
-				return d.stay(ctx, err, alive)
+			door = time.After(switchoverTimeout)
+			d.onProgress(p)
+			d.onStep("door")
+			if err := d.finishDisks(sending); err != nil {
+				return d.abortMove(ctx, err, alive)
 			}
-			d.step("settled")
+			d.onStep("settled")
 			broken = nil
-			d.m.offer()
+			d.m.forbidResume()
 			d.offered = true
-			if err := d.mark(sending); err != nil {
-				return d.stay(ctx, err, alive)
+			if err := d.recordOffer(sending); err != nil {
+				return d.abortMove(ctx, err, alive)
 			}
-			d.step("marked")
-			if err := d.m.handOver(sending); err != nil {
-				return d.stay(ctx, err, alive)
+			d.onStep("marked")
+			if err := d.m.switchOver(sending); err != nil {
+				return d.abortMove(ctx, err, alive)
 			}
-			d.step("handed")
+			d.onStep("handed")
 			continue
 		default:
-			d.tell(p)
+			d.onProgress(p)
 		}
 		select {
-		case <-d.m.turned():
+		case <-d.m.migrationEvents():
 		case <-tick.C:
 		case <-door:
-			return d.stay(ctx, fmt.Errorf("the other host did not take it over within %s after the guest had stopped", doorPatience), alive)
+			return d.abortMove(ctx, fmt.Errorf("the other host did not take it over within %s after the guest had stopped", switchoverTimeout), alive)
 		case err := <-broken:
-			return d.stay(ctx, err, alive)
+			return d.abortMove(ctx, err, alive)
 		case err := <-carried:
-			carried = nil // QEMU knows whether that was the end
+			carried = nil // after a clean end of the stream, QEMU's status decides
 			if err != nil {
-				return d.stay(ctx, err, alive)
+				return d.abortMove(ctx, err, alive)
 			}
 		case <-ctx.Done():
-			return d.stay(ctx, context.Cause(ctx), alive)
+			return d.abortMove(ctx, context.Cause(ctx), alive)
 		}
 	}
 }
 
-// begin connects QEMU to the other host. What comes of the relay is sent.
-func (d *departure) begin(ctx context.Context) (<-chan error, error) {
-	d.step("open")
-	return d.connect(ctx, d.socket, "", func() error {
-		d.step("send")
+// sendMemory starts the memory transfer. The channel receives the relay's result.
+func (d *departure) sendMemory(ctx context.Context) (<-chan error, error) {
+	d.onStep("open")
+	return d.startRelay(ctx, d.socket, "", func() error {
+		d.onStep("send")
 		return d.m.sendTo(ctx, d.socket)
 	})
 }
 
-// connect makes a way from a socket to the other host, for which QEMU comes when it
-// is told to.
-func (d *departure) connect(ctx context.Context, socket, drive string, tell func() error) (<-chan error, error) {
+// startRelay listens on socket, calls tell to make QEMU connect, and relays that connection to the
+// target. The channel receives the relay's result.
+func (d *departure) startRelay(ctx context.Context, socket, drive string, tell func() error) (<-chan error, error) {
 	if err := os.Remove(socket); err != nil && !errors.Is(err, os.ErrNotExist) {
 		return nil, err
 	}
@@ -200,12 +205,12 @@ func (d *departure) connect(ctx context.Context, socket, drive string, tell func
 	if err != nil {
 		return nil, err
 	}
-	far, err := d.open(ctx, drive)
+	far, err := d.openStream(ctx, drive)
 	if err != nil {
 		l.Close()
 		return nil, err
 	}
-	l.SetDeadline(time.Now().Add(2 * qmpPatience))
+	l.SetDeadline(time.Now().Add(2 * qmpTimeout))
 	stop := context.AfterFunc(ctx, func() { l.Close() })
 	came, carried := make(chan error, 1), make(chan error, 1)
 	go func() {
@@ -216,7 +221,7 @@ func (d *departure) connect(ctx context.Context, socket, drive string, tell func
 			far.Close()
 			return
 		}
-		carried <- relay(ctx, near, far)
+		carried <- relayStreams(ctx, near, far)
 	}()
 	if err := tell(); err != nil {
 		l.Close()
@@ -228,26 +233,26 @@ func (d *departure) connect(ctx context.Context, socket, drive string, tell func
 	return carried, nil
 }
 
-// mirror has the disks copied, and returns when the other side has all but the
-// newest writes. When a way ends before the mirrors are settled, that is sent.
-func (d *departure) mirror(ctx context.Context) (<-chan error, error) {
-	if w, ok := d.m.(knowing); ok {
+// mirrorDisks starts a mirror for each drive, and waits until all are in sync. The channel receives
+// an error when a mirror's connection ends, which is a failure until the mirrors are completed.
+func (d *departure) mirrorDisks(ctx context.Context) (<-chan error, error) {
+	if w, ok := d.m.(driveLister); ok {
 		var err error
-		if d.drives, err = w.written(ctx); err != nil {
+		if d.drives, err = w.writableDrives(ctx); err != nil {
 			return nil, err
 		}
 	}
 	if len(d.drives) == 0 {
 		return nil, nil
 	}
-	if err := d.m.unmirror(ctx); err != nil { // what a try before this one has left
+	if err := d.m.removeMirrors(ctx); err != nil { // left over from an earlier attempt
 		return nil, err
 	}
 	broken := make(chan error, len(d.drives))
 	for _, drive := range d.drives {
 		socket := d.socket + "." + drive
-		d.step("mirror")
-		carried, err := d.connect(ctx, socket, drive, func() error { return d.m.mirror(ctx, socket, drive) })
+		d.onStep("mirror")
+		carried, err := d.startRelay(ctx, socket, drive, func() error { return d.m.startMirror(ctx, socket, drive) })
 		if err != nil {
 			return nil, fmt.Errorf("mirror the disk %s: %w", drive, err)
 		}
@@ -259,18 +264,18 @@ func (d *departure) mirror(ctx context.Context) (<-chan error, error) {
 			}
 		}()
 	}
-	d.step("copying")
-	tick := time.NewTicker(moveLook)
+	d.onStep("copying")
+	tick := time.NewTicker(movePoll)
 	defer tick.Stop()
 	for {
-		ready, err := d.inStep(ctx)
+		ready, err := d.mirrorsReady(ctx)
 		if err != nil || ready {
 			return broken, err
 		}
 		select {
 		case <-tick.C:
 		case err := <-broken:
-			_, why := d.inStep(ctx) // it may say more
+			_, why := d.mirrorsReady(ctx) // QEMU may have a more specific error
 			return nil, cmp.Or(why, err)
 		case <-ctx.Done():
 			return nil, context.Cause(ctx)
@@ -278,9 +283,9 @@ func (d *departure) mirror(ctx context.Context) (<-chan error, error) {
 	}
 }
 
-// inStep says whether all mirrors are, and tells how far they are.
-func (d *departure) inStep(ctx context.Context) (bool, error) {
-	states, err := d.m.mirrors(ctx)
+// mirrorsReady reports whether all mirrors are in sync, and passes their progress to onProgress.
+func (d *departure) mirrorsReady(ctx context.Context) (bool, error) {
+	states, err := d.m.mirrorStates(ctx)
 	if err != nil {
 		return false, err
 	}
@@ -295,43 +300,43 @@ func (d *departure) inStep(ctx context.Context) (bool, error) {
 		p.RAM.Transferred += m.Done
 		p.RAM.Remaining += m.Total - min(m.Done, m.Total)
 	}
-	d.tell(p)
+	d.onProgress(p)
 	return ready == len(d.drives) && len(states) == ready, nil
 }
 
-// settle has the mirrors of the guest, which is stopped, come to their end.
-func (d *departure) settle(ctx context.Context) error {
+// finishDisks completes and removes the mirrors, while the guest is paused.
+func (d *departure) finishDisks(ctx context.Context) error {
 	if len(d.drives) == 0 {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, doorPatience)
+	ctx, cancel := context.WithTimeout(ctx, switchoverTimeout)
 	defer cancel()
-	if err := d.m.settle(ctx, d.drives); err != nil {
+	if err := d.m.completeMirrors(ctx, d.drives); err != nil {
 		return fmt.Errorf("the disks are not completely copied: %w", err)
 	}
-	return d.m.unmirror(ctx)
+	return d.m.removeMirrors(ctx)
 }
 
-// stay ends a move that has failed, and waits until it is certain that it has. It
-// may turn out that it had not: then it gives nil.
-func (d *departure) stay(ctx context.Context, why error, alive func() bool) error {
+// abortMove cancels a migration and waits for QEMU's final status, even after ctx ends. The result
+// is nil if the migration completed before the cancellation took effect.
+func (d *departure) abortMove(ctx context.Context, why error, alive func() bool) error {
 	ctx = context.WithoutCancel(ctx)
 	for {
 		if !alive() {
 			return fmt.Errorf("it ended during the move: %w", why)
 		}
-		p, err := d.m.moving(ctx)
+		p, err := d.m.migrationStatus(ctx)
 		switch {
 		case err != nil:
 		case p.Status == qmp.MigrationCompleted && d.offered:
 			return nil
 		case p.Over():
-			_ = d.m.unmirror(ctx) // the next try begins with that, too
-			return fmt.Errorf("%w: %w", errStays, why)
+			_ = d.m.removeMirrors(ctx) // the next attempt also does this
+			return fmt.Errorf("%w: %w", errNotMoved, why)
 		default:
-			_ = d.m.cancelMove(ctx) // what came of it is asked for
+			_ = d.m.cancelMove(ctx) // the next status query shows the result
 		}
-		time.Sleep(moveAgain)
+		time.Sleep(moveRetry)
 	}
 }
 

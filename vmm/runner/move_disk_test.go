@@ -21,15 +21,15 @@ func withDisk(a *logv1.Assignment) {
 
 const countsOnDisk = "blixard.tick=20ms blixard.count=data"
 
-// The guest's ring: see cmd/blixard-guest.
+// The layout of the guest's ring buffer on disk: see cmd/blixard-guest.
 const (
 	countSlots = 128
 	countPage  = 4096
 )
 
-// holdsAll fails unless a disk, which nobody writes any more, holds every number up
-// to the last that was said, as far back as the ring goes.
-func holdsAll(t testing.TB, path string, said int) {
+// assertDiskCounts checks that an idle disk has every number up to said, as far back as its ring
+// buffer reaches.
+func assertDiskCounts(t testing.TB, path string, said int) {
 	t.Helper()
 	b, err := os.ReadFile(path)
 	if err != nil {
@@ -45,26 +45,28 @@ func holdsAll(t testing.TB, path string, said int) {
 	}
 }
 
-func last(all []int) int { return all[len(all)-1] }
+func lastOf(all []int) int { return all[len(all)-1] }
 
-func (b guestBench) disk() string { return diskPath(b.h.at.stateOf(roamer), "data") }
+func (b guestBench) dataDisk() string { return diskPath(b.h.paths.stateOf(movingUID), "data") }
 
-// A guest that writes moves with its disk: whatever goes wrong at first disturbs nobody
-// and costs nothing, and when it has moved, all that it was told is written is there.
-func TestAGuestMovesWithItsDisk(t *testing.T) {
+// Failed migrations do not disturb a writing guest. After a successful one, the target has every
+// acknowledged write.
+func TestMigrationKeepsDiskWrites(t *testing.T) {
 	t.Parallel()
 	r := newRoad(t, countsOnDisk, withDisk)
-	r.onlyWhoWasNamed()
-	killed := func(i shim.Instance) func() { return func() { kill9(r.t.(*testing.T), r.to.state(i).VM.PID) } }
+	r.checkAdmission()
+	killed := func(i shim.Instance) func() {
+		return func() { killProcess(r.t.(*testing.T), r.to.queryShim(i).VM.PID) }
+	}
 	for _, c := range []struct {
 		name, at string
 		spoil    func(shim.Instance) func()
 		always   bool
 	}{
-		{"the way is cut midway", "copying", func(shim.Instance) func() { return r.cut }, true},
-		{"the way is cut when the memory goes", "send", func(shim.Instance) func() { return r.cut }, false},
-		{"the way is cut at the door", "door", func(shim.Instance) func() { return r.cut }, true},
-		{"the way is cut when the disks have gone", "settled", func(shim.Instance) func() { return r.cut }, false},
+		{"the way is cut midway", "copying", func(shim.Instance) func() { return r.cutConns }, true},
+		{"the way is cut when the memory goes", "send", func(shim.Instance) func() { return r.cutConns }, false},
+		{"the way is cut at the door", "door", func(shim.Instance) func() { return r.cutConns }, true},
+		{"the way is cut when the disks have gone", "settled", func(shim.Instance) func() { return r.cutConns }, false},
 		{"the target dies while it is copied to", "copying", killed, false},
 		{"the target dies at the door", "door", killed, false},
 		{"the daemon ends when a mirror begins", "mirror", nil, false},
@@ -73,98 +75,97 @@ func TestAGuestMovesWithItsDisk(t *testing.T) {
 		{"the daemon ends at the door", "door", nil, false},
 		{"the daemon ends when the disks have gone", "settled", nil, true},
 	} {
-		// scripts/soak migrations does all.
+		// "scripts/soak migrations" runs all cases.
 		if !c.always && os.Getenv("BLIXARD_MIGRATIONS") == "" {
 			continue
 		}
 		t.Run(c.name, func(t *testing.T) {
 			r.from.t, r.to.t, r.t = t, t, t
 			if c.spoil == nil {
-				r.daemonEnds(c.at)
+				r.restartDaemonAt(c.at)
 			} else {
-				r.fails(c.at, c.spoil)
+				r.failAtStep(c.at, c.spoil)
 			}
 			r.mu.Lock()
-			r.steps = nil
+			r.onStep = nil
 			r.mu.Unlock()
 		})
 	}
 	r.from.t, r.to.t, r.t = t, t, t
-	target := r.moves()
-	if err := r.from.do(vmm.Resume, r.source, nil); err == nil {
+	target := r.mustMigrate()
+	if err := r.from.doVerb(vmm.Resume, r.source, nil); err == nil {
 		t.Error("a guest that has left was let run")
 	}
 	r.from.must(vmm.Kill, r.source, nil)
-	// Both copies have all that it had said when it left; and then only one is written.
-	left := last(counts(t, r.from.console(roamer)))
-	holdsAll(t, r.from.disk(), left)
+	// Both copies have all writes up to the handover. Only the target has later ones.
+	left := lastOf(parseTicks(t, r.from.readConsole(movingUID)))
+	assertDiskCounts(t, r.from.dataDisk(), left)
 	r.from.must(vmm.Remove, r.source, nil)
 	r.to.must(vmm.Kill, target, nil)
-	said := last(counts(t, r.to.console(roamer)))
+	said := lastOf(parseTicks(t, r.to.readConsole(movingUID)))
 	if said <= left {
 		t.Errorf("it had said %d there, and has said %d here", left, said)
 	}
-	holdsAll(t, r.to.disk(), said)
+	assertDiskCounts(t, r.to.dataDisk(), said)
 }
 
-// fails has a move come to nothing at a step.
-func (r *road) fails(at string, spoil func(shim.Instance) func()) {
+// failAtStep injects a fault at a step, and checks that the guest continues on the source.
+func (r *migrationFixture) failAtStep(at string, spoil func(shim.Instance) func()) {
 	r.t.Helper()
-	target := r.receive()
-	r.at(at, spoil(target))
-	r.send()
-	p := r.outcome()
+	target := r.startTarget()
+	r.atStep(at, spoil(target))
+	r.startSend()
+	p := r.awaitOutcome()
 	if p.HandedOver != 0 || !p.Outgoing.Failed || p.Outgoing.Message == "" || !p.Ready || p.Paused {
 		r.t.Errorf("%+v", p)
 	}
 	r.t.Logf("%s", p.Outgoing.Message)
-	goesOn(r.from)
-	r.gone(target)
+	awaitProgress(r.from)
+	r.removeTarget(target)
 }
 
-// daemonEnds has the source's daemon end at a step: its successor finds a guest that
-// runs.
-func (r *road) daemonEnds(at string) {
+// restartDaemonAt restarts the source's daemon at a step, and checks that the guest continues there.
+func (r *migrationFixture) restartDaemonAt(at string) {
 	r.t.Helper()
-	target := r.receive()
+	target := r.startTarget()
 	reached, go_ := make(chan struct{}), make(chan struct{})
-	r.at(at, func() { close(reached); <-go_ })
-	r.send()
+	r.atStep(at, func() { close(reached); <-go_ })
+	r.startSend()
 	<-reached
-	r.from.h.cancel() // its end begins: nothing more is done
-	r.cut()
+	r.from.h.cancel() // the daemon does no more work
+	r.cutConns()
 	close(go_)
-	r.from.reopen()
-	r.from.report("ready", r.source, func(p vmm.Report) bool { return p.Ready && !p.Paused && p.HandedOver == 0 })
-	goesOn(r.from)
-	r.gone(target)
+	r.from.reopenHost()
+	r.from.awaitReport("ready", r.source, func(p vmm.Report) bool { return p.Ready && !p.Paused && p.HandedOver == 0 })
+	awaitProgress(r.from)
+	r.removeTarget(target)
 }
 
-// onlyWhoWasNamed: a guest or a disk comes from the host that was named, to where it
-// belongs and where there is room for it.
-func (r *road) onlyWhoWasNamed() {
+// checkAdmission checks that the target rejects a stream from another node, an unknown disk, and a
+// disk that does not fit.
+func (r *migrationFixture) checkAdmission() {
 	r.t.Helper()
-	target := r.receive()
+	target := r.startTarget()
 	for name, p := range map[string]Passage{
 		"another node, memory": {Node: sourceNode + 1},
 		"another node, a disk": {Node: sourceNode + 1, Disk: "d0"},
 		"a disk it has not":    {Node: sourceNode, Disk: "d1"},
 	} {
-		p.UID, p.Migration = roamer, r.index
+		p.UID, p.Migration = movingUID, r.index
 		if _, err := r.to.h.Admit(r.t.Context(), p); err == nil {
 			r.t.Errorf("%s: admitted", name)
 		} else if !regexp.MustCompile(`not from node|has no writable disk`).MatchString(err.Error()) {
 			r.t.Errorf("%s: %v", name, err)
 		}
 	}
-	r.gone(target)
+	r.removeTarget(target)
 	r.index++
-	i := shim.Instance{UID: roamer, Generation: 1, Index: r.index, Attempt: 1}
+	i := shim.Instance{UID: movingUID, Generation: 1, Index: r.index, Attempt: 1}
 	a := proto.CloneOf(r.a)
 	a.Incarnation.Index = r.index
 	a.Spec.GetImage().Disks[0].SizeMib = 1 << 30
 	a.Migration = &logv1.MigrationOrder{Id: r.index, Role: logv1.MigrationRole_MIGRATION_ROLE_TARGET, PeerNodeId: sourceNode}
-	if err := r.to.do(vmm.Receive, i, a); err == nil || !strings.Contains(err.Error(), "not enough disk space") {
+	if err := r.to.doVerb(vmm.Receive, i, a); err == nil || !strings.Contains(err.Error(), "not enough disk space") {
 		r.t.Errorf("it has room for all of that: %v", err)
 	}
 	r.to.must(vmm.Remove, i, nil)

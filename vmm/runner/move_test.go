@@ -22,32 +22,32 @@ import (
 	"github.com/blixard/blixard/vmm/shim"
 )
 
-// road is two hosts, and what there is between them: a guest on one, and the way
-// to the other, which can be cut.
-type road struct {
+// migrationFixture is a migration fixture: a source host with a guest, a target host, and connections that a
+// test can cut.
+type migrationFixture struct {
 	t        testing.TB
 	from, to guestBench
-	a        *logv1.Assignment // of the source
+	a        *logv1.Assignment // the source's assignment
 	source   shim.Instance
-	index    uint64 // of the last target
+	index    uint64 // incarnation index of the newest target
 
-	mu    sync.Mutex
-	steps func(string) // is called at each step of a move
-	// cutAfter so many bytes the way is cut; 0: never.
+	mu     sync.Mutex
+	onStep func(string) // called at each step of a migration
+	// cutAfter is the number of bytes after which a connection is cut, or 0 for never.
 	cutAfter int64
-	ways     []func()
+	closers  []func()
 }
 
-// roads are those of the tests that run: the steps of all moves come to one place.
+// roads holds the fixtures of all running tests, because moveStepHook is global.
 var roads sync.Map
 
 func init() {
-	step = func(run, name string) {
+	moveStepHook = func(run, name string) {
 		roads.Range(func(k, _ any) bool {
-			r := k.(*road)
-			if within(run, r.from.cfg.RunRoot) || within(run, r.to.cfg.RunRoot) {
+			r := k.(*migrationFixture)
+			if isWithin(run, r.from.cfg.RunRoot) || isWithin(run, r.to.cfg.RunRoot) {
 				r.mu.Lock()
-				f := r.steps
+				f := r.onStep
 				r.mu.Unlock()
 				if f != nil {
 					f(name)
@@ -59,14 +59,14 @@ func init() {
 }
 
 const (
-	roamer     = "1-7"
+	movingUID  = "1-7"
 	sourceNode = 7
 )
 
-func newRoad(t testing.TB, cmdline string, change ...func(*logv1.Assignment)) *road {
+func newRoad(t testing.TB, cmdline string, change ...func(*logv1.Assignment)) *migrationFixture {
 	t.Helper()
-	r := &road{t: t, from: newGuestBench(t), to: newGuestBench(t), source: instance(roamer, 1), index: 100}
-	image := r.from.image(roamer, cmdline).Spec.GetImage()
+	r := &migrationFixture{t: t, from: newGuestBench(t), to: newGuestBench(t), source: newInstance(movingUID, 1), index: 100}
+	image := r.from.imageVM(movingUID, cmdline).Spec.GetImage()
 	for _, a := range []*logv1.Artifact{image.Kernel, image.Initrd} {
 		f, err := r.from.store.Open(t.Context(), a.Digest)
 		if err != nil {
@@ -77,32 +77,32 @@ func newRoad(t testing.TB, cmdline string, change ...func(*logv1.Assignment)) *r
 		}
 		f.Close()
 	}
-	r.from.h.cfg.Passage, r.from.cfg.Passage = r.passage, r.passage
+	r.from.h.cfg.Passage, r.from.cfg.Passage = r.openPassage, r.openPassage
 	roads.Store(r, nil)
 	t.Cleanup(func() { roads.Delete(r) })
-	r.a = r.from.image(roamer, cmdline)
+	r.a = r.from.imageVM(movingUID, cmdline)
 	for _, f := range change {
 		f(r.a)
 	}
 	r.from.must(vmm.Start, r.source, r.a)
-	r.from.awaitConsole(roamer, "tick 3 ")
+	r.from.awaitConsole(movingUID, "tick 3 ")
 	return r
 }
 
-// at has something happen at a step, once.
-func (r *road) at(name string, f func()) {
+// atStep calls f when the migration first reaches a step.
+func (r *migrationFixture) atStep(name string, f func()) {
 	var once sync.Once
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.steps = func(now string) {
+	r.onStep = func(now string) {
 		if now == name {
 			once.Do(f)
 		}
 	}
 }
 
-// passage is the way: a socket pair that can be cut.
-func (r *road) passage(ctx context.Context, p Passage) (Stream, error) {
+// openPassage implements Config.Passage with a socket pair that can be cut.
+func (r *migrationFixture) openPassage(ctx context.Context, p Passage) (Stream, error) {
 	p.Node = sourceNode // as the target's node sees it
 	carry, err := r.to.h.Admit(ctx, p)
 	if err != nil {
@@ -125,7 +125,7 @@ func (r *road) passage(ctx context.Context, p Passage) (Stream, error) {
 	r.mu.Lock()
 	s.limited = r.cutAfter > 0
 	s.left.Store(r.cutAfter)
-	r.ways = append(r.ways, func() { near.Close(); far.Close() })
+	r.closers = append(r.closers, func() { near.Close(); far.Close() })
 	r.mu.Unlock()
 	go func() {
 		err := carry(context.Background(), far.(*net.UnixConn))
@@ -134,14 +134,14 @@ func (r *road) passage(ctx context.Context, p Passage) (Stream, error) {
 	return s, nil
 }
 
-// cut cuts the way that is there.
-func (r *road) cut() {
+// cutConns closes all connections between the hosts.
+func (r *migrationFixture) cutConns() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	for _, f := range r.ways {
+	for _, f := range r.closers {
 		f()
 	}
-	r.ways = nil
+	r.closers = nil
 }
 
 type cuttable struct {
@@ -158,11 +158,11 @@ func (c *cuttable) Write(b []byte) (int, error) {
 	return c.UnixConn.Write(b)
 }
 
-// receive starts a target that waits.
-func (r *road) receive() shim.Instance {
+// startTarget starts a new target instance, and waits until it listens.
+func (r *migrationFixture) startTarget() shim.Instance {
 	r.t.Helper()
 	r.index++
-	i := shim.Instance{UID: roamer, Generation: 1, Index: r.index, Attempt: 1}
+	i := shim.Instance{UID: movingUID, Generation: 1, Index: r.index, Attempt: 1}
 	a := proto.CloneOf(r.a)
 	a.Incarnation.Index = r.index
 	a.Migration = &logv1.MigrationOrder{Id: r.index, Role: logv1.MigrationRole_MIGRATION_ROLE_TARGET, PeerNodeId: sourceNode}
@@ -170,32 +170,34 @@ func (r *road) receive() shim.Instance {
 		m.Volume.Copy, m.Volume.Arriving = r.index, true
 	}
 	r.to.must(vmm.Receive, i, a)
-	r.to.report("listening", i, func(p vmm.Report) bool { return p.Incoming == vmm.Listening && !p.Ready && !p.Paused })
+	r.to.awaitReport("listening", i, func(p vmm.Report) bool { return p.Incoming == vmm.Listening && !p.Ready && !p.Paused })
 	return i
 }
 
-// send begins to send the guest to the newest target.
-func (r *road) send() {
+// startSend starts sending the guest to the newest target.
+func (r *migrationFixture) startSend() {
 	r.t.Helper()
 	a := proto.CloneOf(r.a)
 	a.Migration = &logv1.MigrationOrder{Id: r.index, Role: logv1.MigrationRole_MIGRATION_ROLE_SOURCE, PeerNodeId: 2, PeerAddress: "there", Attempt: 1, Send: true}
 	r.from.must(vmm.Send, r.source, a)
 }
 
-// left waits until the source has handed the guest over, or says that it stays.
-func (r *road) outcome() vmm.Report {
+// awaitOutcome waits until the source reports a handover, a failure or an exit.
+func (r *migrationFixture) awaitOutcome() vmm.Report {
 	r.t.Helper()
-	return r.from.report("end of the move", r.source, func(p vmm.Report) bool {
+	return r.from.awaitReport("end of the move", r.source, func(p vmm.Report) bool {
 		return p.HandedOver == r.index || p.Outgoing.Migration == r.index && p.Outgoing.Failed || p.Liveness == vmm.Down
 	})
 }
 
-func (r *road) consoles() string { return r.from.console(roamer) + r.to.console(roamer) }
+func (r *migrationFixture) bothConsoles() string {
+	return r.from.readConsole(movingUID) + r.to.readConsole(movingUID)
+}
 
 var attemptLine = regexp.MustCompile(`\n?--- attempt \d+ ---\n`)
 
-// counts are what the guest has said on a console.
-func counts(t testing.TB, text string) (all []int) {
+// parseTicks returns the tick numbers in console output.
+func parseTicks(t testing.TB, text string) (all []int) {
 	for _, m := range regexp.MustCompile(`tick (\d+) `).FindAllStringSubmatch(attemptLine.ReplaceAllString(text, ""), -1) {
 		n, err := strconv.Atoi(m[1])
 		if err != nil {
@@ -206,10 +208,10 @@ func counts(t testing.TB, text string) (all []int) {
 	return all
 }
 
-// inOrder fails unless the guest has counted on without a gap, over both consoles.
-func (r *road) inOrder() int {
+// assertNoGaps checks that the ticks on both consoles are consecutive, and returns their number.
+func (r *migrationFixture) assertNoGaps() int {
 	r.t.Helper()
-	all := counts(r.t, r.consoles())
+	all := parseTicks(r.t, r.bothConsoles())
 	for i := 1; i < len(all); i++ {
 		if all[i] != all[i-1]+1 {
 			r.t.Fatalf("after %d it said %d", all[i-1], all[i])
@@ -218,112 +220,111 @@ func (r *road) inOrder() int {
 	return len(all)
 }
 
-// goesOn waits until the guest has counted further on a host.
-func goesOn(b guestBench) {
+// awaitProgress waits until the guest prints more ticks on a host.
+func awaitProgress(b guestBench) {
 	b.t.Helper()
-	n := len(counts(b.t, b.console(roamer)))
-	for end := time.Now().Add(patience); time.Now().Before(end); time.Sleep(20 * time.Millisecond) {
-		if len(counts(b.t, b.console(roamer))) > n+2 {
+	n := len(parseTicks(b.t, b.readConsole(movingUID)))
+	for end := time.Now().Add(waitTimeout); time.Now().Before(end); time.Sleep(20 * time.Millisecond) {
+		if len(parseTicks(b.t, b.readConsole(movingUID))) > n+2 {
 			return
 		}
 	}
-	b.t.Fatalf("its guest does not count on: %.300s", b.console(roamer)[max(0, len(b.console(roamer))-300):])
+	b.t.Fatalf("its guest does not count on: %.300s", b.readConsole(movingUID)[max(0, len(b.readConsole(movingUID))-300):])
 }
 
-// still fails when a guest counts.
-func still(b guestBench) {
+// assertNoTicks fails if the guest prints a tick on a host.
+func assertNoTicks(b guestBench) {
 	b.t.Helper()
-	n := len(counts(b.t, b.console(roamer)))
+	n := len(parseTicks(b.t, b.readConsole(movingUID)))
 	time.Sleep(300 * time.Millisecond)
-	if len(counts(b.t, b.console(roamer))) != n {
+	if len(parseTicks(b.t, b.readConsole(movingUID))) != n {
 		b.t.Fatal("a guest runs that must not")
 	}
 }
 
-// gone ends a target and takes its files away.
-func (r *road) gone(i shim.Instance) {
+// removeTarget kills and removes a target instance.
+func (r *migrationFixture) removeTarget(i shim.Instance) {
 	r.t.Helper()
 	r.to.must(vmm.Kill, i, nil)
 	r.to.must(vmm.Remove, i, nil)
 }
 
-func TestAGuestMoves(t *testing.T) {
+func TestMigrationNeverRunsGuestTwice(t *testing.T) {
 	t.Parallel()
 	r := newRoad(t, "blixard.tick=20ms")
-	target := r.receive()
-	if err := r.to.do(vmm.Resume, target, nil); err == nil {
+	target := r.startTarget()
+	if err := r.to.doVerb(vmm.Resume, target, nil); err == nil {
 		t.Error("a guest that has not come was let run")
 	}
-	if err := r.to.do(vmm.TakeOver, target, nil); err == nil {
+	if err := r.to.doVerb(vmm.TakeOver, target, nil); err == nil {
 		t.Error("a guest that has not come was taken over")
 	}
 	begin := time.Now()
-	r.send()
-	if p := r.outcome(); p.HandedOver == 0 {
+	r.startSend()
+	if p := r.awaitOutcome(); p.HandedOver == 0 {
 		t.Fatalf("it stays: %+v", p.Outgoing)
 	}
-	r.to.report("loaded", target, func(p vmm.Report) bool { return p.Incoming == vmm.Loaded && !p.Ready && !p.Paused })
+	r.to.awaitReport("loaded", target, func(p vmm.Report) bool { return p.Incoming == vmm.Loaded && !p.Ready && !p.Paused })
 	handed := time.Since(begin)
-	still(r.from)
-	still(r.to)
-	// Nothing brings it back here, and nothing lets it run there before its time.
-	if err := r.from.do(vmm.Resume, r.source, nil); err == nil {
+	assertNoTicks(r.from)
+	assertNoTicks(r.to)
+	// The guest cannot be resumed on the source, or on the target before TakeOver.
+	if err := r.from.doVerb(vmm.Resume, r.source, nil); err == nil {
 		t.Error("a guest that has left was let run")
 	}
-	if err := r.from.do(vmm.Unsend, r.source, nil); err == nil {
+	if err := r.from.doVerb(vmm.Unsend, r.source, nil); err == nil {
 		t.Error("a guest that has left was called back")
 	}
 	r.from.must(vmm.Send, r.source, r.a)
-	if err := r.to.do(vmm.Resume, target, nil); err == nil {
+	if err := r.to.doVerb(vmm.Resume, target, nil); err == nil {
 		t.Error("a guest ran before it was taken over")
 	}
-	r.from.reopen()
-	r.to.reopen()
-	r.from.report("handed over, after a restart", r.source, func(p vmm.Report) bool { return p.HandedOver == r.index && p.Liveness == vmm.Alive })
-	r.to.report("loaded, after a restart", target, func(p vmm.Report) bool { return p.Incoming == vmm.Loaded && !p.Ready && !p.Paused })
-	if err := r.from.do(vmm.Resume, r.source, nil); err == nil {
+	r.from.reopenHost()
+	r.to.reopenHost()
+	r.from.awaitReport("handed over, after a restart", r.source, func(p vmm.Report) bool { return p.HandedOver == r.index && p.Liveness == vmm.Alive })
+	r.to.awaitReport("loaded, after a restart", target, func(p vmm.Report) bool { return p.Incoming == vmm.Loaded && !p.Ready && !p.Paused })
+	if err := r.from.doVerb(vmm.Resume, r.source, nil); err == nil {
 		t.Error("a guest that has left was let run")
 	}
-	still(r.from)
-	still(r.to)
+	assertNoTicks(r.from)
+	assertNoTicks(r.to)
 	r.to.must(vmm.TakeOver, target, nil)
 	r.to.must(vmm.TakeOver, target, nil)
-	r.to.report("ready", target, func(p vmm.Report) bool { return p.Ready && !p.Paused && p.Incoming == 0 })
-	goesOn(r.to)
-	still(r.from)
-	r.from.must(vmm.Stop, r.source, nil) // there is nobody to hear it: it is killed
-	p := r.from.report("down", r.source, func(p vmm.Report) bool { return p.Liveness == vmm.Down })
+	r.to.awaitReport("ready", target, func(p vmm.Report) bool { return p.Ready && !p.Paused && p.Incoming == 0 })
+	awaitProgress(r.to)
+	assertNoTicks(r.from)
+	r.from.must(vmm.Stop, r.source, nil) // after the handover, Stop kills
+	p := r.from.awaitReport("down", r.source, func(p vmm.Report) bool { return p.Liveness == vmm.Down })
 	if p.HandedOver != r.index {
 		t.Errorf("of what has left nobody knows any more: %+v", p)
 	}
 	r.from.must(vmm.Remove, r.source, nil)
 	t.Logf("handed over in %v", handed)
-	if n := counts(t, r.to.console(roamer)); n[0] < 3 {
+	if n := parseTicks(t, r.to.readConsole(movingUID)); n[0] < 3 {
 		t.Errorf("it began anew: %v", n[:3])
 	}
-	// What has arrived is a VM like any other: here is where it stops, by its button.
+	// The migrated VM responds to its power button like any other.
 	r.to.must(vmm.Stop, target, nil)
-	r.to.exit(target, Exited)
+	r.to.awaitExit(target, Exited)
 }
 
-// What has gone wrong leaves one guest, which runs on where it was and has missed
-// nothing; and the next try works.
-func TestAMoveThatFailsLeavesTheGuestWhereItIs(t *testing.T) {
+// After each failure, the guest continues on the source without a gap. A later migration succeeds.
+func TestFailedMigrationKeepsGuestOnSource(t *testing.T) {
 	t.Parallel()
 	r := newRoad(t, "blixard.tick=50ms")
-	begun := r.from.console(roamer)
+	begun := r.from.readConsole(movingUID)
 	for name, spoil := range map[string]func(shim.Instance){
 		"the way is cut at once": func(shim.Instance) { r.cutAfter = 1 },
 		"the way is cut midway":  func(shim.Instance) { r.cutAfter = 20 << 20 },
 		"the way is cut at the door": func(shim.Instance) {
-			r.at("door", r.cut)
+			r.atStep("door", r.cutConns)
 		},
-		"the way is cut when all is marked": func(shim.Instance) { r.at("marked", r.cut) },
+		"the way is cut when all is marked": func(shim.Instance) { r.atStep("marked", r.cutConns) },
 		"the target dies while it waits": func(i shim.Instance) {
-			r.at("open", func() { kill9(t, r.to.state(i).VM.PID) })
+			r.atStep("open", func() { killProcess(t, r.to.queryShim(i).VM.PID) })
 		},
-		"the target dies at the door":    func(i shim.Instance) { r.at("door", func() { kill9(t, r.to.state(i).VM.PID) }) },
-		"the target dies when handed to": func(i shim.Instance) { r.at("marked", func() { kill9(t, r.to.state(i).Shim.PID) }) },
+		"the target dies at the door":    func(i shim.Instance) { r.atStep("door", func() { killProcess(t, r.to.queryShim(i).VM.PID) }) },
+		"the target dies when handed to": func(i shim.Instance) { r.atStep("marked", func() { killProcess(t, r.to.queryShim(i).Shim.PID) }) },
 		"nobody carries it":              func(shim.Instance) { r.from.h.cfg.Passage = nil },
 		"it is not admitted":             func(i shim.Instance) { r.index++ },
 		"the other way does not answer": func(shim.Instance) {
@@ -333,13 +334,13 @@ func TestAMoveThatFailsLeavesTheGuestWhereItIs(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			r.from.t, r.to.t, r.t = t, t, t
 			r.cutAfter = 0
-			r.from.h.cfg.Passage = r.passage
-			target := r.receive()
+			r.from.h.cfg.Passage = r.openPassage
+			target := r.startTarget()
 			spoil(target)
 			a := proto.CloneOf(r.a)
 			a.Migration = &logv1.MigrationOrder{Id: r.index, PeerNodeId: 2, PeerAddress: "there", Send: true}
-			if err := r.from.do(vmm.Send, r.source, a); err == nil {
-				p := r.outcome()
+			if err := r.from.doVerb(vmm.Send, r.source, a); err == nil {
+				p := r.awaitOutcome()
 				if p.HandedOver != 0 || !p.Outgoing.Failed || p.Outgoing.Message == "" || !p.Ready || p.Paused {
 					t.Errorf("%+v", p)
 				}
@@ -347,74 +348,74 @@ func TestAMoveThatFailsLeavesTheGuestWhereItIs(t *testing.T) {
 			} else {
 				t.Log(err)
 			}
-			goesOn(r.from)
-			if err := r.from.do(vmm.Unsend, r.source, nil); err != nil {
+			awaitProgress(r.from)
+			if err := r.from.doVerb(vmm.Unsend, r.source, nil); err != nil {
 				t.Errorf("nothing is under way: %v", err)
 			}
 			r.mu.Lock()
-			r.steps, r.cutAfter = nil, 0
+			r.onStep, r.cutAfter = nil, 0
 			r.mu.Unlock()
-			r.gone(target)
-			r.from.h.cfg.Passage = r.passage
+			r.removeTarget(target)
+			r.from.h.cfg.Passage = r.openPassage
 		})
 	}
 	r.from.t, r.to.t, r.t = t, t, t
-	if !strings.HasPrefix(r.from.console(roamer), begun) {
+	if !strings.HasPrefix(r.from.readConsole(movingUID), begun) {
 		t.Error("the console has changed")
 	}
-	r.moves()
+	r.mustMigrate()
 }
 
-// moves has the guest move, whatever happened before.
-func (r *road) moves() shim.Instance {
+// mustMigrate runs a complete migration, and returns the target instance.
+func (r *migrationFixture) mustMigrate() shim.Instance {
 	r.t.Helper()
-	target := r.receive()
-	r.send()
-	if p := r.outcome(); p.HandedOver == 0 {
+	target := r.startTarget()
+	r.startSend()
+	if p := r.awaitOutcome(); p.HandedOver == 0 {
 		r.t.Fatalf("it stays: %+v", p)
 	}
-	r.to.report("loaded", target, func(p vmm.Report) bool { return p.Incoming == vmm.Loaded })
+	r.to.awaitReport("loaded", target, func(p vmm.Report) bool { return p.Incoming == vmm.Loaded })
 	r.to.must(vmm.TakeOver, target, nil)
-	goesOn(r.to)
-	still(r.from)
-	if n := r.inOrder(); n < 10 {
+	awaitProgress(r.to)
+	assertNoTicks(r.from)
+	if n := r.assertNoGaps(); n < 10 {
 		r.t.Errorf("it has counted to %d only", n)
 	}
 	return target
 }
 
-// Whenever a move is called off, it is either off, and the guest runs here, or it
-// is too late, and that is said.
-func TestAMoveThatIsCalledOff(t *testing.T) {
+// At every step, Unsend either keeps the guest running on the source, or fails because of the
+// handover.
+func TestUnsendKeepsGuestOrReportsHandover(t *testing.T) {
 	t.Parallel()
 	r := newRoad(t, "blixard.tick=50ms")
 	for _, at := range []string{"open", "send", "door", "marked", "handed"} {
 		t.Run(at, func(t *testing.T) {
 			r.from.t, r.to.t, r.t = t, t, t
-			target := r.receive()
+			target := r.startTarget()
 			reached, go_ := make(chan struct{}), make(chan struct{})
-			r.at(at, func() { close(reached); <-go_ })
-			r.send()
+			r.atStep(at, func() { close(reached); <-go_ })
+			r.startSend()
 			<-reached
 			time.AfterFunc(50*time.Millisecond, func() { close(go_) })
-			err := r.from.do(vmm.Unsend, r.source, nil)
+			err := r.from.doVerb(vmm.Unsend, r.source, nil)
 			if err == nil {
-				goesOn(r.from)
-				r.gone(target)
+				awaitProgress(r.from)
+				r.removeTarget(target)
 				return
 			}
 			t.Log(err)
-			if p := r.outcome(); at != "handed" || p.HandedOver == 0 {
+			if p := r.awaitOutcome(); at != "handed" || p.HandedOver == 0 {
 				t.Fatalf("%v, but %+v", err, p)
 			}
 		})
-		if t.Failed() || r.outcomeNow().HandedOver != 0 {
+		if t.Failed() || r.lastReport().HandedOver != 0 {
 			break
 		}
 	}
 }
 
-func (r *road) outcomeNow() (last vmm.Report) {
+func (r *migrationFixture) lastReport() (last vmm.Report) {
 	r.from.mu.Lock()
 	defer r.from.mu.Unlock()
 	for _, o := range r.from.seen {
@@ -425,140 +426,137 @@ func (r *road) outcomeNow() (last vmm.Report) {
 	return last
 }
 
-// A daemon that ends in the middle of a move leaves a guest that its successor
-// finds: here, running, or handed over. The target's QEMU has ended by itself.
-func TestADaemonThatEndsInTheMiddleOfAMove(t *testing.T) {
+// After a daemon restart before the switchover, the guest runs on the source and can migrate again.
+func TestDaemonRestartCancelsMigration(t *testing.T) {
 	t.Parallel()
 	r := newRoad(t, "blixard.tick=50ms")
 	for _, at := range []string{"open", "send", "door", "marked"} {
 		t.Run(at, func(t *testing.T) {
 			r.from.t, r.to.t, r.t = t, t, t
-			r.daemonEnds(at)
+			r.restartDaemonAt(at)
 			r.mu.Lock()
-			r.steps = nil
+			r.onStep = nil
 			r.mu.Unlock()
 		})
 	}
 	r.from.t, r.to.t, r.t = t, t, t
-	target := r.moves()
+	target := r.mustMigrate()
 	r.to.must(vmm.Kill, target, nil)
 }
 
-// A source that dies in the middle is dead, and its target ends.
-func TestASourceThatDiesWhileItIsSent(t *testing.T) {
+func TestSourceCrashEndsMigrationTarget(t *testing.T) {
 	t.Parallel()
 	for _, at := range []string{"send", "door", "marked"} {
 		t.Run(at, func(t *testing.T) {
 			r := newRoad(t, "blixard.tick=50ms")
-			target := r.receive()
-			r.at(at, func() { kill9(t, r.from.state(r.source).VM.PID) })
-			r.send()
-			p := r.from.report("down", r.source, func(p vmm.Report) bool { return p.Liveness == vmm.Down })
+			target := r.startTarget()
+			r.atStep(at, func() { killProcess(t, r.from.queryShim(r.source).VM.PID) })
+			r.startSend()
+			p := r.from.awaitReport("down", r.source, func(p vmm.Report) bool { return p.Liveness == vmm.Down })
 			if p.HandedOver != 0 {
 				t.Errorf("%+v", p)
 			}
-			r.to.exit(target, NotArrived)
-			still(r.to)
-			// Its host starts it anew, and nobody minds the move.
-			next := instance(roamer, 2)
+			r.to.awaitExit(target, NotArrived)
+			assertNoTicks(r.to)
+			// The source host can restart the VM.
+			next := newInstance(movingUID, 2)
 			r.from.must(vmm.Start, next, r.a)
-			r.from.ready(next)
+			r.from.awaitReady(next)
 		})
 	}
 }
 
-// On q35, with its disk, a guest moves as on microvm; and goes nowhere where its QEMU
-// gives it another machine.
-func TestAGuestOnQ35Moves(t *testing.T) {
+// A q35 guest migrates with its disk, but not to a target with another machine type.
+func TestQ35GuestMigrates(t *testing.T) {
 	t.Parallel()
 	r := newRoad(t, "blixard.tick=50ms", func(a *logv1.Assignment) {
 		a.Spec.Machine = logv1.Machine_MACHINE_Q35
 		a.Spec.GetImage().Disks = []*logv1.Disk{{Name: "data", SizeMib: 8}}
 	})
 	r.a.Spec.Machine = logv1.Machine_MACHINE_MICROVM
-	target := r.receive()
-	r.send()
-	if p := r.outcome(); p.HandedOver != 0 || !strings.Contains(p.Outgoing.Message, "machines differ") {
+	target := r.startTarget()
+	r.startSend()
+	if p := r.awaitOutcome(); p.HandedOver != 0 || !strings.Contains(p.Outgoing.Message, "machines differ") {
 		t.Fatalf("%+v", p.Outgoing)
 	}
-	goesOn(r.from)
-	r.gone(target)
+	awaitProgress(r.from)
+	r.removeTarget(target)
 	r.a.Spec.Machine = logv1.Machine_MACHINE_Q35
-	target = r.receive()
-	r.send()
-	r.lands(target)
+	target = r.startTarget()
+	r.startSend()
+	r.finishMigration(target)
 }
 
-// lands waits until a guest that is sent has left, and has it go on at the target.
-func (r *road) lands(target shim.Instance) {
+// finishMigration waits for the handover, and resumes the guest on the target.
+func (r *migrationFixture) finishMigration(target shim.Instance) {
 	r.t.Helper()
-	if p := r.outcome(); p.HandedOver == 0 {
+	if p := r.awaitOutcome(); p.HandedOver == 0 {
 		r.t.Fatalf("%+v", p)
 	}
-	r.to.report("loaded", target, func(p vmm.Report) bool { return p.Incoming == vmm.Loaded })
-	still(r.to)
+	r.to.awaitReport("loaded", target, func(p vmm.Report) bool { return p.Incoming == vmm.Loaded })
+	assertNoTicks(r.to)
 	r.to.must(vmm.TakeOver, target, nil)
-	goesOn(r.to)
-	r.inOrder()
+	awaitProgress(r.to)
+	r.assertNoGaps()
 }
 
-// A guest that its user paused stays paused, wherever it is; and one whose balloon has
-// some of its memory has no more of it there.
-func TestAPausedGuestMoves(t *testing.T) {
+// A paused guest stays paused after a failed migration, and can migrate later. The balloon keeps its
+// size on the target.
+func TestPausedGuestMigrates(t *testing.T) {
 	t.Parallel()
 	r := newRoad(t, "blixard.tick=50ms")
 	less, boot := proto.CloneOf(r.a), r.a.Spec.MemoryMib
 	less.Spec.MemoryMib -= 16
 	has := func(b guestBench, i shim.Instance) {
 		t.Helper()
-		err := b.do(vmm.Balloon, i, less)
-		for n := 0; err != nil && n < 5; n++ { // a guest on a busy machine gives it slowly
-			err = b.do(vmm.Balloon, i, less)
+		err := b.doVerb(vmm.Balloon, i, less)
+		for n := 0; err != nil && n < 5; n++ { // the balloon is slow on a busy machine
+			err = b.doVerb(vmm.Balloon, i, less)
 		}
 		if err != nil {
 			t.Fatal(err)
 		}
-		b.report("less memory", i, func(v vmm.Report) bool { return v.BootMiB == boot && v.MemoryMiB == boot-16 })
+		b.awaitReport("less memory", i, func(v vmm.Report) bool { return v.BootMiB == boot && v.MemoryMiB == boot-16 })
 	}
 	has(r.from, r.source)
 	r.from.must(vmm.Pause, r.source, nil)
-	target := r.receive()
-	r.at("door", r.cut)
-	r.send()
-	if p := r.outcome(); p.HandedOver != 0 || !p.Paused {
+	target := r.startTarget()
+	r.atStep("door", r.cutConns)
+	r.startSend()
+	if p := r.awaitOutcome(); p.HandedOver != 0 || !p.Paused {
 		t.Fatalf("%+v", p)
 	}
-	still(r.from)
-	r.gone(target)
-	// QEMU sends no guest again that stands still after such a try.
+	assertNoTicks(r.from)
+	r.removeTarget(target)
+	// After a failed attempt, QEMU sends a paused guest only once it has run again.
 	r.from.must(vmm.Resume, r.source, nil)
-	goesOn(r.from)
+	awaitProgress(r.from)
 	r.from.must(vmm.Pause, r.source, nil)
-	target = r.receive()
-	r.send()
-	r.lands(target)
+	target = r.startTarget()
+	r.startSend()
+	r.finishMigration(target)
 	has(r.to, target)
 }
 
-func TestOnlyWhatFitsIsAdmitted(t *testing.T) {
+func TestAdmitRequiresMatchingShape(t *testing.T) {
 	t.Parallel()
 	m := machine{tscKHz: 1_000_000}
-	shape := m.shape(aBoot())
+	shape := m.shapeOf(sampleBoot())
 	for words, ok := range map[string]bool{
 		shape: true,
-		machine{tscKHz: 1_005_000}.shape(aBoot()):   true,
-		machine{tscKHz: 1_100_000}.shape(aBoot()):   false,
-		machine{tscKHz: 0}.shape(aBoot()):           false,
-		machine{kvm: true}.shape(aBoot()):           false,
-		strings.Replace(shape, "smp=2", "smp=3", 1): false,
-		shape + "\nmore":                            false,
-		"":                                          false,
+		machine{tscKHz: 1_005_000}.shapeOf(sampleBoot()): true,
+		machine{tscKHz: 1_100_000}.shapeOf(sampleBoot()): false,
+		machine{tscKHz: 0}.shapeOf(sampleBoot()):         false,
+		machine{kvm: true}.shapeOf(sampleBoot()):         false,
+		strings.Replace(shape, "smp=2", "smp=3", 1):      false,
+		shape + "\nmore": false,
+		"":               false,
 	} {
-		if err := fits(shapeWith("7.2", shape), shapeWith("7.2", words)); (err == nil) != ok {
+		if err := compareShapes(shapeWith("7.2", shape), shapeWith("7.2", words)); (err == nil) != ok {
 			t.Errorf("%q: %v", words, err)
 		}
 	}
-	if err := fits(shapeWith("7.2.1", shape), shapeWith("7.2.2", shape)); err == nil {
+	if err := compareShapes(shapeWith("7.2.1", shape), shapeWith("7.2.2", shape)); err == nil {
 		t.Error("another QEMU")
 	}
 	b := newBench(t)
@@ -569,28 +567,27 @@ func TestOnlyWhatFitsIsAdmitted(t *testing.T) {
 	}
 }
 
-// BenchmarkLiveMigration moves a guest to and fro once an iteration, and says for
-// how long it stood still: from the last count there to the first here, less the
-// time between two counts, and by QEMU's own word. TakeOver is ordered at once: what
-// a cluster adds is the time of one log entry.
+// BenchmarkLiveMigration migrates one guest per iteration. The metrics are the total time, and the
+// downtime from pre-switchover to the end of TakeOver. A real cluster adds the time of one log entry
+// before TakeOver.
 func BenchmarkLiveMigration(t *testing.B) {
 	for t.Loop() {
 		r := newRoad(t, "blixard.tick=10ms")
-		target := r.receive()
+		target := r.startTarget()
 		begin := time.Now()
 		stopped := make(chan time.Time, 1)
-		r.at("door", func() { stopped <- time.Now() })
-		r.send()
-		if p := r.outcome(); p.HandedOver == 0 {
+		r.atStep("door", func() { stopped <- time.Now() })
+		r.startSend()
+		if p := r.awaitOutcome(); p.HandedOver == 0 {
 			t.Fatalf("it stays: %+v", p)
 		}
-		r.to.report("loaded", target, func(p vmm.Report) bool { return p.Incoming == vmm.Loaded })
+		r.to.awaitReport("loaded", target, func(p vmm.Report) bool { return p.Incoming == vmm.Loaded })
 		r.to.must(vmm.TakeOver, target, nil)
 		runs := time.Now()
 		t.ReportMetric(float64(runs.Sub(<-stopped).Microseconds())/1000, "ms-stopped")
 		t.ReportMetric(float64(runs.Sub(begin).Microseconds())/1000, "ms-in-all")
-		goesOn(r.to)
-		r.inOrder()
+		awaitProgress(r.to)
+		r.assertNoGaps()
 		r.from.must(vmm.Kill, r.source, nil)
 		r.to.must(vmm.Kill, target, nil)
 	}

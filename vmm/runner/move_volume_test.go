@@ -13,32 +13,32 @@ import (
 	"github.com/blixard/blixard/vmm/shim"
 )
 
-// coming is an order for what comes by a migration, and left one for what it has left.
-func coming(o *logv1.VolumeOrder, migration uint64, remove bool) *logv1.VolumeOrder {
+// arrivingOrder returns the order for a copy of o that arrives by a migration.
+func arrivingOrder(o *logv1.VolumeOrder, migration uint64, remove bool) *logv1.VolumeOrder {
 	return &logv1.VolumeOrder{Uid: o.Uid, Name: o.Name, Format: o.Format, SizeMib: o.SizeMib, Copy: migration, Arriving: true, Remove: remove}
 }
 
-func home(o *logv1.VolumeOrder, migration uint64) *logv1.VolumeOrder {
+func confirmedOrder(o *logv1.VolumeOrder, migration uint64) *logv1.VolumeOrder {
 	return &logv1.VolumeOrder{Uid: o.Uid, Name: o.Name, Format: o.Format, SizeMib: o.SizeMib, Copy: migration, Made: true}
 }
 
-func gone(o *logv1.VolumeOrder, migration uint64) *logv1.VolumeOrder {
-	o = home(o, migration)
+func removeOrder(o *logv1.VolumeOrder, migration uint64) *logv1.VolumeOrder {
+	o = confirmedOrder(o, migration)
 	o.Remove = true
 	return o
 }
 
-// What comes of a volume is none until the cluster says so, or its VM takes over; and
-// it goes only while it is none.
-func TestAVolumeOnItsWayIsNone(t *testing.T) {
+// An arriving copy is unusable until the cluster confirms it or its VM takes over. An order to
+// remove the arriving copy applies only until then.
+func TestArrivingVolumeIsUnusableUntilConfirmed(t *testing.T) {
 	for _, format := range []logv1.VolumeFormat{rawFormat, qcow2Format} {
 		t.Run(format.String(), func(t *testing.T) {
 			state := t.TempDir()
 			s := newShelf(t, state)
-			o := order("1-1", 16, format)
+			o := volumeOrder("1-1", 16, format)
 			o.Format = format
 			comes := func(migration uint64) error {
-				_, err := s.take("a", mount(coming(o, migration, false), false))
+				_, err := s.acquireVolumes("a", volumeMount(arrivingOrder(o, migration, false), false))
 				return err
 			}
 			refused := func(what, why string, err error) {
@@ -50,85 +50,87 @@ func TestAVolumeOnItsWayIsNone(t *testing.T) {
 			if err := comes(10); err != nil {
 				t.Fatal("it comes before the orders of its time have: ", err)
 			}
-			s.drop("a")
-			if r := s.report("1-1"); !r.Arriving || r.Copy != 10 || r.SizeMib != 16 {
+			s.releaseVolumes("a")
+			if r := s.reportOf("1-1"); !r.Arriving || r.Copy != 10 || r.SizeMib != 16 {
 				t.Fatal(r)
 			}
-			// Its move has ended; what was ordered before that is carried out no more.
-			s.keep(orders(coming(o, 10, true)), 12)
-			if r := s.report("1-1"); !r.Absent {
+			// After the migration has ended, a late Receive is rejected.
+			s.setOrders(orderList(arrivingOrder(o, 10, true)), 12)
+			if r := s.reportOf("1-1"); !r.Absent {
 				t.Fatal(r)
 			}
 			refused("it comes after its end", "has ended", comes(10))
 
-			s.keep(orders(coming(o, 20, false)), 20)
-			if r := s.report("1-1"); !r.Absent {
+			s.setOrders(orderList(arrivingOrder(o, 20, false)), 20)
+			if r := s.reportOf("1-1"); !r.Absent {
 				t.Fatal("it is made before its VM comes: ", r)
 			}
 			if err := comes(20); err != nil {
 				t.Fatal(err)
 			}
-			s.keep(orders(coming(o, 20, true)), 22)
-			if r := s.report("1-1"); !r.Arriving || !strings.Contains(r.Error, "has it open") {
+			s.setOrders(orderList(arrivingOrder(o, 20, true)), 22)
+			if r := s.reportOf("1-1"); !r.Arriving || !strings.Contains(r.Error, "has it open") {
 				t.Fatal(r)
 			}
-			// A daemon that begins now knows what it is by its mark.
+			// The mark survives a daemon restart.
 			s = newShelf(t, state)
-			if r := s.report("1-1"); !r.Arriving || r.Copy != 20 {
+			if r := s.reportOf("1-1"); !r.Arriving || r.Copy != 20 {
 				t.Fatal(r)
 			}
-			_, err := s.take("b", mount(home(o, 0), false))
+			_, err := s.acquireVolumes("b", volumeMount(confirmedOrder(o, 0), false))
 			refused("a VM starts with it", "incomplete copy", err)
-			s.keep(orders(home(o, 7)), 23)
-			refused("it is the volume of another time", "incomplete copy", s.arrived("1-1", 7))
-			if r := s.report("1-1"); !r.Arriving || r.Error == "" {
+			s.setOrders(orderList(confirmedOrder(o, 7)), 23)
+			refused("it is the volume of another time", "incomplete copy", s.markArrived("1-1", 7))
+			if r := s.reportOf("1-1"); !r.Arriving || r.Error == "" {
 				t.Fatal(r)
 			}
-			// The cluster says that it has come.
-			s.keep(orders(home(o, 20)), 24)
-			if r := s.report("1-1"); r.Arriving || r.Copy != 20 || r.Error != "" {
+			// The cluster confirms the arrival.
+			s.setOrders(orderList(confirmedOrder(o, 20)), 24)
+			if r := s.reportOf("1-1"); r.Arriving || r.Copy != 20 || r.Error != "" {
 				t.Fatal(r)
 			}
-			// Nothing that is said of another copy, or of one on its way, removes it.
-			s.keep(orders(gone(o, 0)), 25)
-			s.keep(orders(coming(o, 20, true)), 26)
-			s.keep(orders(gone(o, 21)), 27)
-			if r := s.report("1-1"); r.Absent {
+			// Orders for another copy, or for an arriving copy, do not remove the volume.
+			s.setOrders(orderList(removeOrder(o, 0)), 25)
+			s.setOrders(orderList(arrivingOrder(o, 20, true)), 26)
+			s.setOrders(orderList(removeOrder(o, 21)), 27)
+			if r := s.reportOf("1-1"); r.Absent {
 				t.Fatal("the volume is gone")
 			}
-			s.keep(orders(coming(o, 30, false)), 30)
+			s.setOrders(orderList(arrivingOrder(o, 30, false)), 30)
 			refused("it comes where one is that nobody knows", "move that directory away", comes(30))
-			s.keep(orders(gone(o, 20)), 31)
-			if r := s.report("1-1"); !r.Absent {
+			s.setOrders(orderList(removeOrder(o, 20)), 31)
+			if r := s.reportOf("1-1"); !r.Absent {
 				t.Fatal(r)
 			}
-			big := coming(order("1-2", 1<<32, format), 40, false)
-			s.keep(orders(big), 40)
-			_, err = s.take("a", mount(big, false))
+			big := arrivingOrder(volumeOrder("1-2", 1<<32, format), 40, false)
+			s.setOrders(orderList(big), 40)
+			_, err = s.acquireVolumes("a", volumeMount(big, false))
 			refused("it has room for 4 PiB", "not enough disk space", err)
-			if r := s.report("1-2"); !r.Absent {
+			if r := s.reportOf("1-2"); !r.Absent {
 				t.Fatal(r)
 			}
 		})
 	}
 }
 
-// A guest that writes moves with its volume: see TestAGuestMovesWithItsDisk.
-func TestAGuestMovesWithItsVolume(t *testing.T) {
+// This test is TestMigrationKeepsDiskWrites for a volume.
+func TestMigrationKeepsVolumeWrites(t *testing.T) {
 	formats := []logv1.VolumeFormat{qcow2Format}
-	if os.Getenv("BLIXARD_MIGRATIONS") != "" { // scripts/soak migrations does all
+	if os.Getenv("BLIXARD_MIGRATIONS") != "" { // set by "scripts/soak migrations"
 		formats = append(formats, rawFormat)
 	}
 	for _, format := range formats {
-		t.Run(strings.ToLower(strings.TrimPrefix(format.String(), "VOLUME_FORMAT_")), func(t *testing.T) { movesWithItsVolume(t, format) })
+		t.Run(strings.ToLower(strings.TrimPrefix(format.String(), "VOLUME_FORMAT_")), func(t *testing.T) { testVolumeMigration(t, format) })
 	}
 }
 
-func movesWithItsVolume(t *testing.T, format logv1.VolumeFormat) {
-	o := order("1-9", 64, format)
-	r := newRoad(t, countsOnDisk, func(a *logv1.Assignment) { a.Volumes = mount(o, false) })
-	killed := func(i shim.Instance) func() { return func() { kill9(r.t.(*testing.T), r.to.state(i).VM.PID) } }
-	cut := func(shim.Instance) func() { return r.cut }
+func testVolumeMigration(t *testing.T, format logv1.VolumeFormat) {
+	o := volumeOrder("1-9", 64, format)
+	r := newRoad(t, countsOnDisk, func(a *logv1.Assignment) { a.Volumes = volumeMount(o, false) })
+	killed := func(i shim.Instance) func() {
+		return func() { killProcess(r.t.(*testing.T), r.to.queryShim(i).VM.PID) }
+	}
+	cut := func(shim.Instance) func() { return r.cutConns }
 	for _, c := range []struct {
 		name, at string
 		spoil    func(shim.Instance) func()
@@ -142,84 +144,84 @@ func movesWithItsVolume(t *testing.T, format logv1.VolumeFormat) {
 		{"the daemon ends at the door", "door", nil, false},
 		{"the daemon ends when the disks have gone", "settled", nil, true},
 	} {
-		// scripts/soak migrations does all.
+		// "scripts/soak migrations" runs all cases.
 		if !c.always && os.Getenv("BLIXARD_MIGRATIONS") == "" {
 			continue
 		}
 		t.Run(c.name, func(t *testing.T) {
 			r.from.t, r.to.t, r.t = t, t, t
 			if c.spoil == nil {
-				r.daemonEnds(c.at)
+				r.restartDaemonAt(c.at)
 			} else {
-				r.fails(c.at, c.spoil)
+				r.failAtStep(c.at, c.spoil)
 			}
 			r.mu.Lock()
-			r.steps = nil
+			r.onStep = nil
 			r.mu.Unlock()
-			r.to.orders(r.index+1, coming(o, r.index, true))
-			r.to.volume(o, "gone with its move", func(v *logv1.VolumeReport) bool { return v == nil })
+			r.to.keepVolumes(r.index+1, arrivingOrder(o, r.index, true))
+			r.to.awaitVolume(o, "gone with its move", func(v *logv1.VolumeReport) bool { return v == nil })
 			r.index++ // the orders' revision
 		})
 	}
 	r.from.t, r.to.t, r.t = t, t, t
-	target := r.receive()
-	r.send()
-	if p := r.outcome(); p.HandedOver == 0 {
+	target := r.startTarget()
+	r.startSend()
+	if p := r.awaitOutcome(); p.HandedOver == 0 {
 		t.Fatalf("it stays: %+v", p.Outgoing)
 	}
-	r.to.report("loaded", target, func(p vmm.Report) bool { return p.Incoming == vmm.Loaded })
-	// Until it takes over it may be told that nothing has come of it: it is marked.
+	r.to.awaitReport("loaded", target, func(p vmm.Report) bool { return p.Incoming == vmm.Loaded })
+	// Until TakeOver the migration can still fail, so the copy stays marked.
 	marked := func(v *logv1.VolumeReport) bool { return v != nil && v.Arriving && v.Copy == r.index }
-	r.to.volume(o, "marked", marked)
-	r.to.reopen()
-	r.to.report("loaded, after a restart", target, func(p vmm.Report) bool { return p.Incoming == vmm.Loaded })
-	r.to.volume(o, "marked, after a restart", marked)
+	r.to.awaitVolume(o, "marked", marked)
+	r.to.reopenHost()
+	r.to.awaitReport("loaded, after a restart", target, func(p vmm.Report) bool { return p.Incoming == vmm.Loaded })
+	r.to.awaitVolume(o, "marked, after a restart", marked)
 	if err := r.to.h.ReadDisk(t.Context(), o.Uid, "", "", func(*logv1.VolumeData) error { return nil }); err == nil || !strings.Contains(err.Error(), "being copied") {
 		t.Errorf("a backup reads it: %v", err)
 	}
-	// The daemon ends when the mark has gone, and the guest has not been told.
+	// The daemon exits after clearing the mark, but before resuming the guest.
 	reached, on := make(chan struct{}), make(chan struct{})
-	r.at("unmarked", func() { r.to.h.cancel(); close(reached); <-on })
-	r.to.give(vmm.Action{ID: 1 << 41, Verb: vmm.TakeOver, Instance: target, Host: r.to.host()})
+	r.atStep("unmarked", func() { r.to.h.cancel(); close(reached); <-on })
+	r.to.sendAction(vmm.Action{ID: 1 << 41, Verb: vmm.TakeOver, Instance: target, Host: r.to.hostEpoch()})
 	<-reached
 	close(on)
-	r.to.reopen()
-	r.to.report("loaded or here, after a restart", target, func(p vmm.Report) bool { return p.Incoming == vmm.Loaded || p.Ready })
+	r.to.reopenHost()
+	r.to.awaitReport("loaded or here, after a restart", target, func(p vmm.Report) bool { return p.Incoming == vmm.Loaded || p.Ready })
 	r.to.must(vmm.TakeOver, target, nil)
 	r.to.must(vmm.Resume, target, nil)
-	r.to.report("ready", target, func(p vmm.Report) bool { return p.Ready && !p.Paused && p.Incoming == 0 })
-	r.to.volume(o, "the volume", func(v *logv1.VolumeReport) bool { return v != nil && !v.Arriving && v.Copy == r.index })
-	goesOn(r.to)
-	// An order of the time before, or about the source's, removes nothing here.
-	r.to.orders(r.index+1, coming(o, r.index, true))
-	r.to.orders(r.index+2, gone(o, 0))
-	// The source removes its own once nothing of the VM lives there.
-	r.from.orders(r.index+1, gone(o, 0))
-	r.from.volume(o, "open at the source", func(v *logv1.VolumeReport) bool { return v != nil && strings.Contains(v.Error, "has it open") })
-	left := last(counts(t, r.from.console(roamer)))
+	r.to.awaitReport("ready", target, func(p vmm.Report) bool { return p.Ready && !p.Paused && p.Incoming == 0 })
+	r.to.awaitVolume(o, "the volume", func(v *logv1.VolumeReport) bool { return v != nil && !v.Arriving && v.Copy == r.index })
+	awaitProgress(r.to)
+	// A stale order, or one for the source's copy, removes nothing on the target.
+	r.to.keepVolumes(r.index+1, arrivingOrder(o, r.index, true))
+	r.to.keepVolumes(r.index+2, removeOrder(o, 0))
+	// The source removes its copy once its instance has exited.
+	r.from.keepVolumes(r.index+1, removeOrder(o, 0))
+	r.from.awaitVolume(o, "open at the source", func(v *logv1.VolumeReport) bool { return v != nil && strings.Contains(v.Error, "has it open") })
+	left := lastOf(parseTicks(t, r.from.readConsole(movingUID)))
 	if format == rawFormat {
-		holdsAll(t, r.from.h.volumes.disk(o.Uid), left)
+		assertDiskCounts(t, r.from.h.volumes.diskOf(o.Uid), left)
 	}
 	r.from.must(vmm.Kill, r.source, nil)
-	r.from.volume(o, "gone from the source", func(v *logv1.VolumeReport) bool { return v == nil })
+	r.from.awaitVolume(o, "gone from the source", func(v *logv1.VolumeReport) bool { return v == nil })
 	r.from.must(vmm.Remove, r.source, nil)
 	r.to.must(vmm.Kill, target, nil)
-	said := last(counts(t, r.to.console(roamer)))
+	said := lastOf(parseTicks(t, r.to.readConsole(movingUID)))
 	if said <= left {
 		t.Errorf("it had said %d there, and has said %d here", left, said)
 	}
-	r.to.volume(o, "still there", func(v *logv1.VolumeReport) bool { return v != nil && v.Error == "" })
-	disk := r.to.h.volumes.disk(o.Uid)
+	r.to.awaitVolume(o, "still there", func(v *logv1.VolumeReport) bool { return v != nil && v.Error == "" })
+	disk := r.to.h.volumes.diskOf(o.Uid)
 	if format == qcow2Format {
-		disk = r.to.plain(o)
+		disk = r.to.convertToRaw(o)
 	}
-	holdsAll(t, disk, said)
+	assertDiskCounts(t, disk, said)
 }
 
-// plain is what a qcow2 volume that nobody has open holds, as a raw file.
-func (b guestBench) plain(o *logv1.VolumeOrder) string {
+// convertToRaw converts an unused qcow2 volume to a raw file, and returns its path.
+func (b guestBench) convertToRaw(o *logv1.VolumeOrder) string {
 	b.t.Helper()
-	is, err := os.ReadFile(b.h.volumes.disk(o.Uid))
+	is, err := os.ReadFile(b.h.volumes.diskOf(o.Uid))
 	if err != nil {
 		b.t.Fatal(err)
 	}
@@ -241,18 +243,19 @@ func (b guestBench) plain(o *logv1.VolumeOrder) string {
 	return path
 }
 
-// orders has a host keep volumes.
-func (b guestBench) orders(revision uint64, list ...*logv1.VolumeOrder) {
-	b.give(vmm.Action{ID: 1<<40 + revision, Verb: vmm.Keep, Volumes: list, Revision: revision})
+// keepVolumes sends a Keep action.
+func (b guestBench) keepVolumes(revision uint64, list ...*logv1.VolumeOrder) {
+	b.sendAction(vmm.Action{ID: 1<<40 + revision, Verb: vmm.Keep, Volumes: list, Revision: revision})
 }
 
-// volume waits until a host's copy of a volume is as it should be; nil: there is none.
-func (b guestBench) volume(o *logv1.VolumeOrder, what string, is func(*logv1.VolumeReport) bool) {
+// awaitVolume waits until the host's report of a volume satisfies is. The report is nil for an
+// absent volume.
+func (b guestBench) awaitVolume(o *logv1.VolumeOrder, what string, is func(*logv1.VolumeReport) bool) {
 	b.t.Helper()
 	var inv *logv1.VolumeInventory
-	for end := time.Now().Add(patience); time.Now().Before(end); time.Sleep(20 * time.Millisecond) {
+	for end := time.Now().Add(waitTimeout); time.Now().Before(end); time.Sleep(20 * time.Millisecond) {
 		b.h.volumes.mu.Lock()
-		inv, _ = b.h.volumes.inventory()
+		inv, _ = b.h.volumes.listVolumes()
 		b.h.volumes.mu.Unlock()
 		var v *logv1.VolumeReport
 		for _, r := range inv.GetVolumes() {

@@ -14,23 +14,22 @@ import (
 // nic is one network interface of a guest.
 type nic struct {
 	mac string
-	tap string // "": it is a user interface
-	// user: it is behind the hypervisor's own NAT.
+	tap string // empty for a user interface
+	// user is set for an interface behind the hypervisor's own NAT.
 	user     bool
 	restrict bool
 	ports    []*logv1.PortForward
-	// words have the guest configure it.
-	words guestboot.Net
+	// guestConfig is passed to the guest on the kernel command line.
+	guestConfig guestboot.Net
 }
 
-// What QEMU's NAT gives its only guest.
+// userNet is the guest's configuration behind QEMU's NAT.
 var userNet = guestboot.Net{
 	Addr: netip.MustParsePrefix("10.0.2.15/24"), Gateway: netip.MustParseAddr("10.0.2.2"), DNS: [2]netip.Addr{netip.MustParseAddr("10.0.2.3")},
 }
 
-// nicsOf are the interfaces of an assignment. What was accepted by another version
-// of us is still not believed. The first interface is the guest's way out: two
-// default routes would be one too many.
+// nicsOf returns the interfaces of an assignment, and validates them, because another version of
+// Blixard may have accepted the spec. Only the first interface gets a default route.
 func nicsOf(a *logv1.Assignment) (list []nic, err error) {
 	specs, configs := a.GetSpec().GetNetworks(), a.GetInterfaces()
 	if len(specs) != len(configs) || len(specs) > guestboot.MaxNets {
@@ -45,19 +44,19 @@ func nicsOf(a *logv1.Assignment) (list []nic, err error) {
 		n := nic{mac: hw.String(), ports: s.Ports}
 		switch k := s.Kind.(type) {
 		case *logv1.Interface_User:
-			n.user, n.restrict, n.words = true, k.User.GetRestrict(), userNet
+			n.user, n.restrict, n.guestConfig = true, k.User.GetRestrict(), userNet
 			if n.restrict {
-				n.words.Gateway = netip.Addr{}
+				n.guestConfig.Gateway = netip.Addr{}
 			}
 		case *logv1.Interface_Network:
-			if n.words, err = wordsOf(c); err != nil {
+			if n.guestConfig, err = parseGuestNet(c); err != nil {
 				return nil, fmt.Errorf("interface %d: %w", i, err)
 			}
 		default:
 			return nil, fmt.Errorf("interface %d has a kind that this host does not support: upgrade it", i)
 		}
-		if n.words.Device, n.words.MAC = fmt.Sprintf("eth%d", i), n.mac; i > 0 {
-			n.words.Gateway = netip.Addr{}
+		if n.guestConfig.Device, n.guestConfig.MAC = fmt.Sprintf("eth%d", i), n.mac; i > 0 {
+			n.guestConfig.Gateway = netip.Addr{}
 		}
 		for _, p := range s.Ports {
 			if err := checkForward(p); err != nil {
@@ -69,8 +68,8 @@ func nicsOf(a *logv1.Assignment) (list []nic, err error) {
 	return list, nil
 }
 
-// wordsOf have a guest configure an interface of a network.
-func wordsOf(c *logv1.InterfaceConfig) (n guestboot.Net, err error) {
+// parseGuestNet returns the guest's configuration for an interface on a network.
+func parseGuestNet(c *logv1.InterfaceConfig) (n guestboot.Net, err error) {
 	if n.Addr, err = netip.ParsePrefix(c.Address); err != nil || !n.Addr.Addr().Is4() {
 		return n, fmt.Errorf("%.40q is not an IPv4 address with a prefix length", c.Address)
 	}
@@ -85,7 +84,7 @@ func wordsOf(c *logv1.InterfaceConfig) (n guestboot.Net, err error) {
 	return n, nil
 }
 
-// plugsOf are the taps that an image's interfaces need.
+// plugsOf returns the taps that an image VM needs.
 func plugsOf(a *logv1.Assignment) (list []links.Plug, err error) {
 	if a.GetSpec().GetImage() == nil || len(a.GetInterfaces()) > links.MaxPlugs {
 		return nil, nil
@@ -122,8 +121,8 @@ func checkForward(p *logv1.PortForward) error {
 	return nil
 }
 
-// netdev is QEMU's end of it.
-func (n nic) netdev(id string) string {
+// netdevArg returns the value of QEMU's -netdev option.
+func (n nic) netdevArg(id string) string {
 	if n.tap != "" {
 		return "tap,id=" + id + ",ifname=" + n.tap + ",script=no,downscript=no"
 	}

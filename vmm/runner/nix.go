@@ -20,34 +20,33 @@ import (
 	"github.com/blixard/blixard/vmm/shim"
 )
 
-// nixDriver runs what Nix built: a runner of microvm.nix, whatever hypervisor it
-// has chosen. It does what microvm.nix's own host module has systemd do, with the
-// shim and its steps in systemd's place:
+// nixDriver runs a microvm.nix runner, with any hypervisor. The shim's steps replace the systemd
+// units of microvm.nix's host module:
 //
-//	tap-up, macvtap-up, pci-setup    as root, each where the runner has it
-//	virtiofsd-run                    as root, until its sockets are there
-//	microvm-run                      as the user microvm, in the VM's folder
-//	microvm-shutdown                 on Stop, of the runner that was booted
-//	tap-down, macvtap-down           when nothing of it is alive: see takeDown
+//	tap-up, macvtap-up, pci-setup    as root, if the runner has them
+//	virtiofsd-run                    as root; the start waits for its sockets
+//	microvm-run                      as the user microvm, in the working directory
+//	microvm-shutdown                 on Stop, from the booted runner
+//	tap-down, macvtap-down           after the exit: see releaseResources
 //
-// The folder is machineFolder in the VM's state directory; relative volumes are in it. It
-// is not that directory itself, for it belongs to the user that the hypervisor
-// runs as, and what is ours must not.
+// The working directory is machineFolder in the VM's state directory, and contains volumes with
+// relative paths. A subdirectory is needed because the hypervisor's user owns it, and must not
+// control the daemon's files.
 type nixDriver struct {
 	h       *Host
-	builder Builder    // nil: to watch only
-	user    *shim.User // nil: as ourselves
+	builder Builder    // nil if the driver only monitors
+	user    *shim.User // nil for the daemon's user
 }
 
-// runnerPath is where scripts look for programs that they do not name by a store
-// path: on NixOS, and elsewhere.
+// runnerPath is the PATH of a runner's scripts, for NixOS and other distributions.
 const runnerPath = "PATH=/run/wrappers/bin:/run/current-system/sw/bin:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 
 func machineDir(p place) string { return filepath.Join(p.state, machineFolder) }
 
 const machineFolder = "vm"
 
-// microvmUser is who microvm.nix lets hypervisors run as.
+// microvmUser returns the user that microvm.nix runs hypervisors as, or nil to use the daemon's
+// user.
 func (h *Host) microvmUser() *shim.User {
 	log := func(why any) {
 		h.cfg.Log.Info("hypervisors of NixOS VMs run as the user of the daemon", "why", why)
@@ -82,21 +81,21 @@ func (h *Host) microvmUser() *shim.User {
 	return found
 }
 
-func (n *nixDriver) needs(a *logv1.Assignment) ([]*logv1.Artifact, error) {
+func (n *nixDriver) requiredArtifacts(a *logv1.Assignment) ([]*logv1.Artifact, error) {
 	spec := a.GetSpec()
 	for _, v := range spec.GetNixos().GetVolumes() {
 		if p := v.GetData().GetPath(); filepath.IsAbs(p) && !n.h.cfg.allowsPath(p) {
-			return nil, n.h.cfg.forbidden("the volume", p)
+			return nil, n.h.cfg.forbiddenPathError("the volume", p)
 		}
 	}
 	for _, s := range spec.GetNixos().GetShares() {
 		if !vmspec.SharesStore(s) && !n.h.cfg.allowsPath(s.Source) {
-			return nil, n.h.cfg.forbidden("the share "+s.Tag, s.Source)
+			return nil, n.h.cfg.forbiddenPathError("the share "+s.Tag, s.Source)
 		}
 	}
 	for _, p := range spec.GetFlake().GetConfig().GetHostPaths() {
 		if !n.h.cfg.allowsPath(p) {
-			return nil, n.h.cfg.forbidden("a share or volume", p)
+			return nil, n.h.cfg.forbiddenPathError("a share or volume", p)
 		}
 	}
 	all := vmspec.NixArtifacts(spec)
@@ -106,7 +105,7 @@ func (n *nixDriver) needs(a *logv1.Assignment) ([]*logv1.Artifact, error) {
 	return all, nil
 }
 
-func (n *nixDriver) build(ctx context.Context, a *logv1.Assignment, log io.Writer) (*logv1.Runner, error) {
+func (n *nixDriver) buildVM(ctx context.Context, a *logv1.Assignment, log io.Writer) (*logv1.Runner, error) {
 	open := func(digest string) (io.ReadCloser, error) { return n.h.cfg.Store.Open(ctx, digest) }
 	pins := nixflake.Pins{
 		Nixpkgs: a.Pins.GetNixpkgs(), FlakeParts: a.Pins.GetFlakeParts(), Microvm: a.Pins.GetMicrovm(), Modules: a.Pins.GetModules(),
@@ -144,8 +143,8 @@ func (n *nixDriver) buildRunner(ctx context.Context, o nix.Order) (*logv1.Runner
 	return runner, n.checkShares(runner.StorePath)
 }
 
-// checkShares looks at what the runner itself says that it shares: a module, or a
-// flake of the user's, may say more than the spec. The store is everybody's.
+// checkShares checks the shares of the built runner against AllowPaths, because a module or flake
+// can add shares to the spec. The Nix store is always allowed.
 func (n *nixDriver) checkShares(runner string) error {
 	for _, tag := range shareTags(runner) {
 		source, err := nix.Fact(runner, "virtiofs", tag, "source")
@@ -153,7 +152,7 @@ func (n *nixDriver) checkShares(runner string) error {
 			return err
 		}
 		if source != "" && source != filepath.Dir(runner) && filepath.IsAbs(source) && !n.h.cfg.allowsPath(source) {
-			return n.h.cfg.forbidden("the share "+tag, source)
+			return n.h.cfg.forbiddenPathError("the share "+tag, source)
 		}
 	}
 	return nil
@@ -167,9 +166,9 @@ func shareTags(runner string) (tags []string) {
 	return tags
 }
 
-func (n *nixDriver) prepare(ctx context.Context, p place, a *logv1.Assignment, i shim.Instance) (command, error) {
-	if !n.h.holds && a.Lease == logv1.LeaseClass_LEASE_CLASS_SHORT {
-		// A runner is scripts, which fork; see process.
+func (n *nixDriver) prepareCommand(ctx context.Context, p place, a *logv1.Assignment, i shim.Instance) (command, error) {
+	if !n.h.hasPIDNamespaces && a.Lease == logv1.LeaseClass_LEASE_CLASS_SHORT {
+		// A runner's scripts fork, and their children could survive the lease.
 		return command{}, errors.New("this host can't create PID namespaces, so it can't end all processes of a NixOS VM; it starts the VM as soon as the cluster has recorded this")
 	}
 	dir, runner := machineDir(p), a.Runner.StorePath
@@ -211,14 +210,14 @@ func (n *nixDriver) prepare(ctx context.Context, p place, a *logv1.Assignment, i
 	}
 	c := command{
 		argv: []string{filepath.Join(runner, "bin", "microvm-run")},
-		// Of the daemon's own environment nothing: NOTIFY_SOCKET least of all.
+		// The daemon's environment, especially NOTIFY_SOCKET, must not be inherited.
 		env: []string{runnerPath, "BLIXARD_NAME=" + a.Name, "BLIXARD_UID=" + i.UID, fmt.Sprintf("BLIXARD_ATTEMPT=%d", i.Attempt)},
-		dir: dir, output: p.consoleLog(), pidNamespace: n.h.holds, user: n.user, steps: steps,
+		dir: dir, output: p.consoleLog(), pidNamespace: n.h.hasPIDNamespaces, user: n.user, steps: steps,
 	}
 	agentArgs, agentErr := n.attachAgent(p, runner)
 	portArgs, portErr := forwardPorts(a, runner)
-	if err := errors.Join(agentErr, portErr, clean(p.run, inputPipe), unix.Mkfifo(steps.Input, 0o600)); err != nil {
+	if err := errors.Join(agentErr, portErr, removeStale(p.run, inputPipe), unix.Mkfifo(steps.Input, 0o600)); err != nil {
 		return command{}, err
 	}
-	return c, n.askable(p, &c, runner, append(agentArgs, portArgs...)...)
+	return c, n.addQMPSocket(p, &c, runner, append(agentArgs, portArgs...)...)
 }

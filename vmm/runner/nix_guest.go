@@ -26,7 +26,7 @@ const inputPipe = "input"
 // attachAgent copies the agent into a VM's directory, and returns the arguments for QEMU. There are
 // no arguments if the guest or this host does not have the agent.
 func (n *nixDriver) attachAgent(p place, runner string) ([]string, error) {
-	if err := errors.Join(clean(p.run, agentSocket), clean(machineDir(p), agentSocket, nix.AgentImage)); err != nil || !nix.StartsAgent(runner) {
+	if err := errors.Join(removeStale(p.run, agentSocket), removeStale(machineDir(p), agentSocket, nix.AgentImage)); err != nil || !nix.StartsAgent(runner) {
 		return nil, err
 	}
 	program, err := os.Open(n.h.cfg.Agent)
@@ -45,8 +45,8 @@ func (n *nixDriver) attachAgent(p place, runner string) ([]string, error) {
 	bus := boot{q35: nix.UsesPCI(runner)}
 	return []string{
 			"-drive", "id=blixard-agent,format=raw,if=none,read-only=on,file=" + nix.AgentImage,
-			"-device", bus.virtio("blk") + ",drive=blixard-agent,serial=blixard-agent",
-			"-device", bus.virtio("serial") + ",id=blixard-serial",
+			"-device", bus.virtioDevice("blk") + ",drive=blixard-agent,serial=blixard-agent",
+			"-device", bus.virtioDevice("serial") + ",id=blixard-serial",
 			"-chardev", "socket,id=blixard-agent,server=on,wait=off,path=" + agentSocket,
 			"-device", "virtserialport,bus=blixard-serial.0,chardev=blixard-agent,name=" + agent.Port,
 		}, errors.Join(err, disk.Truncate((size+4095)&^4095), disk.Chmod(0o444), disk.Close(),
@@ -69,7 +69,7 @@ func forwardPorts(a *logv1.Assignment, runner string) (args []string, err error)
 		}
 		return args, nil
 	}
-	return []string{"-netdev", nics[0].netdev("blixard"), "-device", boot{q35: nix.UsesPCI(runner)}.netDevice("blixard", nics[0])}, nil
+	return []string{"-netdev", nics[0].netdevArg("blixard"), "-device", boot{q35: nix.UsesPCI(runner)}.netDevice("blixard", nics[0])}, nil
 }
 
 // writeInput types on the console of a runner.
@@ -80,7 +80,7 @@ func writeInput(ctx context.Context, run string, data []byte) error {
 	}
 	defer pipe.Close()
 	defer context.AfterFunc(ctx, func() { pipe.Close() })()
-	_ = pipe.SetWriteDeadline(time.Now().Add(askPatience)) // a FIFO supports deadlines
+	_ = pipe.SetWriteDeadline(time.Now().Add(requestTimeout)) // a FIFO supports deadlines
 	_, err = pipe.Write(data)
 	return err
 }

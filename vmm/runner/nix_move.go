@@ -19,29 +19,30 @@ import (
 	"github.com/blixard/blixard/vmm/shim/shims"
 )
 
-// A QEMU of Nix's that takes more than its runner says (nix.TakesArgs) is asked as ours
-// is, on a socket of its own: the runner's has room for one client, and microvm-shutdown
-// must be that one. So it moves as ours does. On both hosts the same runner is started,
-// by its path in the store: the same QEMU, kernel, devices and disks follow from that.
+// A Nix runner that accepts extra QEMU arguments (nix.TakesArgs) gets a second QMP socket. The
+// runner's own socket allows one client, and is reserved for microvm-shutdown. With the second
+// socket, the VM can migrate like an image VM. Both hosts start the same store path, and so have the
+// same QEMU, kernel, devices and disks.
 //
-// All sockets are in the folder that QEMU works in, by names without a folder, for that
-// is all that QEMU's user need be able to pass. We come to them by a link:
+// All sockets have relative names in QEMU's working directory, so QEMU's user needs access to no
+// other directory. The daemon reaches them through symlinks:
 //
-//	RUN/w -> the VM's folder "vm"        RUN/qmp, RUN/in, RUN/disks -> w/...
+//	RUN/w -> the VM's directory "vm"     RUN/qmp, RUN/in, RUN/disks -> w/...
 //
-// Where that link is, the instance was started so; one that an older daemon has started
-// is watched as before, and stays where it is.
+// An instance without RUN/w, such as one from an older daemon, is monitored by nixSession and cannot
+// migrate.
 
-// talking is what such a QEMU is started with, and receiving is added if it waits for a guest.
+// nixQMPArgs is what such a QEMU is started with, and receiving is added if it waits for a guest.
 const (
-	talking   = "-qmp unix:" + qmpSocket + ",server=on,wait=off"
-	receiving = " -S -incoming unix:" + incomingSocket
+	nixQMPArgs      = "-qmp unix:" + qmpSocket + ",server=on,wait=off"
+	nixIncomingArgs = " -S -incoming unix:" + incomingSocket
 )
 
-// askable has a runner that can be asked be asked, and notes whether its guest can move.
-func (n *nixDriver) askable(p place, c *command, runner string, more ...string) error {
+// addQMPSocket adds the second QMP socket to c, if the runner supports it. The shape is set if the
+// guest can also migrate.
+func (n *nixDriver) addQMPSocket(p place, c *command, runner string, more ...string) error {
 	sockets := []string{qmpSocket, incomingSocket, diskSocket}
-	if err := errors.Join(clean(p.run, append(sockets, workLink)...), clean(c.dir, append(sockets, outgoingSocket)...)); err != nil {
+	if err := errors.Join(removeStale(p.run, append(sockets, workLink)...), removeStale(c.dir, append(sockets, outgoingSocket)...)); err != nil {
 		return err
 	}
 	if !nix.TakesArgs(runner) {
@@ -55,80 +56,84 @@ func (n *nixDriver) askable(p place, c *command, runner string, more ...string) 
 	if err := os.Symlink(c.dir, filepath.Join(p.run, workLink)); err != nil {
 		return err
 	}
-	if nix.Stays(runner) == "" {
-		c.shape = runnerShape(runner, n.h.accelerates)
+	if nix.WhyNotMovable(runner) == "" {
+		c.shape = runnerShape(runner, n.h.hasKVM)
 	}
-	c.env = append(c.env, nix.ArgsEnv+"="+strings.Join(append(more, talking), " "))
+	c.env = append(c.env, nix.ArgsEnv+"="+strings.Join(append(more, nixQMPArgs), " "))
 	return nil
 }
 
-// prepareIncoming has its QEMU wait for a guest, and not run it by itself.
+// prepareIncoming makes QEMU wait for a guest, and not run it automatically.
 func (n *nixDriver) prepareIncoming(_ context.Context, _ place, _ shim.Instance, c command) (command, error) {
 	i := slices.IndexFunc(c.env, func(e string) bool { return strings.HasPrefix(e, nix.ArgsEnv+"=") })
 	if i < 0 {
 		return c, errors.New("its runner does not support moves while it runs")
 	}
-	c.env[i] += receiving
+	c.env[i] += nixIncomingArgs
 	return c, nil
 }
 
-// runnerShape is the shape of a machine that is a runner, and this host under it.
+// runnerShape returns the shape of a Nix runner on this host.
 func runnerShape(runner string, kvm bool) string {
 	words := []string{"runner=" + runner}
 	if kvm {
 		return strings.Join(append(words, "cpu="+strconv.Quote(cpuModel())), "\n")
 	}
-	khz, _ := tsc.KHz() // 0 fits 0
+	khz, _ := tsc.KHz() // two unknown frequencies count as equal
 	return strings.Join(append(words, "tsc="+fmt.Sprint(khz)), "\n")
 }
 
-// nixLive is the session of such a QEMU.
+// nixLive is the session of a Nix VM with a second QMP socket.
 type nixLive struct {
 	mover
 	qemu   *qemuSession
-	words  *nixSession // for how it ended
+	plain  *nixSession // only for classifyExit
 	runner string
 }
 
-func (n *nixDriver) accompany(p place, tell func(guestState)) session {
+func (n *nixDriver) openQMPSession(p place, tell func(guestState)) session {
 	q := &qemu{log: n.h.cfg.Log.Debug, warn: n.h.cfg.Log.Warn}
-	s := q.watch(p, true, tell)
+	s := q.newSession(p, true, tell)
 	words := &nixSession{place: p}
-	return &nixLive{mover: s, qemu: s, words: words, runner: words.runner()}
+	return &nixLive{mover: s, qemu: s, plain: words, runner: words.bootedRunner()}
 }
 
-// stop has the VM's init run the booted runner's microvm-shutdown.
-func (s *nixLive) stop(ctx context.Context, h *shims.Shim) error {
-	if err := s.qemu.with(ctx, func(ctx context.Context, c *qmp.Client) error {
-		state, err := qemuControl{c}.state(ctx)
+// requestStop resumes a paused guest, and makes the VM's init run the booted runner's
+// microvm-shutdown.
+func (s *nixLive) requestStop(ctx context.Context, h *shims.Shim) error {
+	if err := s.qemu.withQMP(ctx, func(ctx context.Context, c *qmp.Client) error {
+		state, err := qemuControl{c}.queryState(ctx)
 		if err != nil || state != paused && state != outOfSpace {
 			return err
 		}
-		return s.qemu.release(ctx, c)
-	}); err != nil && !errors.Is(err, errNoQMP) { // one that says nothing yet is not paused
+		return s.qemu.resumeIfAllowed(ctx, c)
+	}); err != nil && !errors.Is(err, errNoQMP) { // a QEMU that does not respond yet is not paused
 		return err
 	}
 	return h.Kill(ctx, syscall.SIGTERM)
 }
 
-func (s *nixLive) pause(ctx context.Context) error                   { return s.qemu.pause(ctx) }
-func (s *nixLive) resume(ctx context.Context) error                  { return s.qemu.resume(ctx) }
-func (s *nixLive) disks(ctx context.Context) (uint64, uint64, error) { return s.qemu.disks(ctx) }
-func (s *nixLive) close()                                            { s.qemu.close() }
+func (s *nixLive) pause(ctx context.Context) error  { return s.qemu.pause(ctx) }
+func (s *nixLive) resume(ctx context.Context) error { return s.qemu.resume(ctx) }
+func (s *nixLive) diskCounters(ctx context.Context) (uint64, uint64, error) {
+	return s.qemu.diskCounters(ctx)
+}
+func (s *nixLive) close() { s.qemu.close() }
 
-func (s *nixLive) ended(e shim.Exit, ready bool) *vmm.Exit {
+func (s *nixLive) classifyExit(e shim.Exit, ready bool) *vmm.Exit {
 	s.qemu.mu.Lock()
-	broken := s.qemu.broken
+	broken := s.qemu.kvmFailed
 	s.qemu.mu.Unlock()
 	if broken {
 		return brokenExit()
 	}
-	return s.words.ended(e, ready)
+	return s.plain.classifyExit(e, ready)
 }
 
-// version adds how the guest runs, for the runner leaves that to the host.
-func (s *nixLive) version(ctx context.Context) (text string, err error) {
-	err = s.qemu.with(ctx, func(ctx context.Context, c *qmp.Client) error {
+// queryVersion returns QEMU's version and whether it uses KVM, which depends on the host. A QEMU
+// that would lose writes during a migration is an error.
+func (s *nixLive) queryVersion(ctx context.Context) (text string, err error) {
+	err = s.qemu.withQMP(ctx, func(ctx context.Context, c *qmp.Client) error {
 		var accel struct {
 			Enabled bool `json:"enabled"`
 		}
@@ -142,7 +147,7 @@ func (s *nixLive) version(ctx context.Context) (text string, err error) {
 			return err
 		}
 		major, _, _ := strings.Cut(text, ".")
-		if v, err := strconv.Atoi(major); !accel.Enabled && memory.Base%forgotten == 0 && (err != nil || v < 9) {
+		if v, err := strconv.Atoi(major); !accel.Enabled && memory.Base%dirtyBugMultiple == 0 && (err != nil || v < 9) {
 			return fmt.Errorf("without KVM, its QEMU (%s) would lose data of a guest with so much memory during the move: use KVM, or QEMU 9.0 or newer", text)
 		}
 		text += fmt.Sprintf(" kvm=%t", accel.Enabled)
@@ -151,13 +156,13 @@ func (s *nixLive) version(ctx context.Context) (text string, err error) {
 	return text, err
 }
 
-// forgotten is what a guest's memory must be a multiple of for QEMU before 9.0 to lose
-// writes to it: see machine.memory.
-const forgotten = 64 * 4096
+// dirtyBugMultiple is in bytes. QEMU before 9.0 loses writes during a migration if an emulated
+// guest's memory is a multiple of it: see machine.memoryArg.
+const dirtyBugMultiple = 64 * 4096
 
-// written are the drives that its guest writes: files in its own folder, which were made
-// for it. Anything else is its host's, but for what is in the store.
-func (s *nixLive) written(ctx context.Context) (drives []string, err error) {
+// writableDrives returns the drives to copy: writable files in the working directory. Read-only
+// files in the Nix store are skipped. Any other disk belongs to the host, and is an error.
+func (s *nixLive) writableDrives(ctx context.Context) (drives []string, err error) {
 	var all []struct {
 		Device   string `json:"device"`
 		Inserted *struct {
@@ -165,7 +170,7 @@ func (s *nixLive) written(ctx context.Context) (drives []string, err error) {
 			ReadOnly bool   `json:"ro"`
 		} `json:"inserted"`
 	}
-	err = s.qemu.with(ctx, func(ctx context.Context, c *qmp.Client) error {
+	err = s.qemu.withQMP(ctx, func(ctx context.Context, c *qmp.Client) error {
 		return c.Execute(ctx, "query-block", nil, &all)
 	})
 	for _, d := range all {
@@ -181,14 +186,14 @@ func (s *nixLive) written(ctx context.Context) (drives []string, err error) {
 	return drives, err
 }
 
-// export lets another host write such a drive, and no other.
-func (s *nixLive) export(ctx context.Context, drive string) error {
-	drives, err := s.written(ctx)
+// exportDisk lets the source write to a drive, if writableDrives lists it.
+func (s *nixLive) exportDisk(ctx context.Context, drive string) error {
+	drives, err := s.writableDrives(ctx)
 	if err == nil && !slices.Contains(drives, drive) {
 		err = fmt.Errorf("it has no writable disk %.20q", drive)
 	}
 	if err != nil {
 		return err
 	}
-	return s.qemu.export(ctx, drive)
+	return s.qemu.exportDisk(ctx, drive)
 }

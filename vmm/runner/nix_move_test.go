@@ -16,11 +16,11 @@ import (
 	"github.com/blixard/blixard/vmm/shim"
 )
 
-// A runner that takes more than it says is started with a socket of ours, and on the
-// target told to wait; one that does not is started as it always was, and takes no guest.
-func TestTheCommandOfARunnerThatMoves(t *testing.T) {
+// A runner that accepts extra arguments gets a QMP socket, and -incoming as a target. Other runners
+// start unchanged, and cannot be targets.
+func TestNixCommandAddsQMPSocketIfSupported(t *testing.T) {
 	b, s := nixBench(t)
-	s.usual("/nowhere/tap")
+	s.useDefaultScripts("/nowhere/tap")
 	s.script["share/microvm/hypervisor"] = "qemu\n"
 	words := func(c command) string {
 		for _, e := range c.env {
@@ -30,8 +30,8 @@ func TestTheCommandOfARunnerThatMoves(t *testing.T) {
 		}
 		return "none"
 	}
-	i := instance("1-7", 1)
-	p := b.h.newVM("1-7").at
+	i := newInstance("1-7", 1)
+	p := b.h.newVM("1-7").paths
 	if err := os.MkdirAll(p.run, 0o700); err != nil {
 		t.Fatal(err)
 	}
@@ -41,17 +41,17 @@ func TestTheCommandOfARunnerThatMoves(t *testing.T) {
 		if takes {
 			s.script["microvm-run"] += " $" + nix.ArgsEnv
 		}
-		a := flake("1-7", 1)
+		a := flakeVM("1-7", 1)
 		a.Runner = &logv1.Runner{StorePath: filepath.Join(s.dir, fmt.Sprint("runner", takes))}
-		s.write(a.Runner.StorePath)
-		c, err := b.h.nix.prepare(t.Context(), p, a, i)
+		s.writeRunner(a.Runner.StorePath)
+		c, err := b.h.nix.prepareCommand(t.Context(), p, a, i)
 		if err != nil {
 			t.Fatal(err)
 		}
 		return c
 	}
 	c := prepared(false)
-	if words(c) != "none" || c.shape != "" || exists(filepath.Join(p.run, workLink)) {
+	if words(c) != "none" || c.shape != "" || fileExists(filepath.Join(p.run, workLink)) {
 		t.Errorf("%q, %q", words(c), c.shape)
 	}
 	if _, err := b.h.nix.prepareIncoming(t.Context(), p, i, c); err == nil {
@@ -65,26 +65,25 @@ func TestTheCommandOfARunnerThatMoves(t *testing.T) {
 	if err != nil || words(c) != "-qmp unix:qmp,server=on,wait=off -S -incoming unix:in" {
 		t.Errorf("%q, %v", words(c), err)
 	}
-	// What a start before has left misleads nobody.
-	if c := prepared(false); exists(filepath.Join(p.run, workLink)) || exists(filepath.Join(p.run, qmpSocket)) {
+	// The symlinks of the previous start are removed.
+	if c := prepared(false); fileExists(filepath.Join(p.run, workLink)) || fileExists(filepath.Join(p.run, qmpSocket)) {
 		t.Errorf("%q, and the links are there", words(c))
 	}
-	// Of another build nothing is taken.
-	if err := fits(shapeWith("9.2", runnerShape("/nix/store/a", false)), shapeWith("9.2", runnerShape("/nix/store/b", false))); err == nil || !strings.Contains(err.Error(), "/nix/store/a") {
+	// Different runners have incompatible shapes.
+	if err := compareShapes(shapeWith("9.2", runnerShape("/nix/store/a", false)), shapeWith("9.2", runnerShape("/nix/store/b", false))); err == nil || !strings.Contains(err.Error(), "/nix/store/a") {
 		t.Error(err)
 	}
 }
 
-// A guest that Nix built moves with its disk between QEMUs that run as a user who can
-// pass no folder but its own.
-func TestAGuestOfNixsMoves(t *testing.T) {
+// A Nix guest migrates with its disk, although QEMU's user can enter only its working directory.
+func TestNixGuestMigrates(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("only root can run something as another user")
 	}
 	s := newStore(t)
 	with := func(c *Config) { c.Nix = s }
-	r := &road{t: t, from: newGuestBench(t, with), to: newGuestBench(t, with), source: instance(roamer, 1), index: 100}
-	r.from.h.cfg.Passage, r.from.cfg.Passage = r.passage, r.passage
+	r := &migrationFixture{t: t, from: newGuestBench(t, with), to: newGuestBench(t, with), source: newInstance(movingUID, 1), index: 100}
+	r.from.h.cfg.Passage, r.from.cfg.Passage = r.openPassage, r.openPassage
 	for _, h := range []*Host{r.from.h, r.to.h} {
 		h.nix.user = &shim.User{UID: 65534, GID: 65533}
 	}
@@ -114,33 +113,33 @@ exec qemu-system-x86_64 -M microvm,acpi=on,pit=off,pic=off -global virtio-mmio.f
   -append "console=ttyS0 quiet panic=-1 reboot=t nokaslr mitigations=off cryptomgr.notests ` + clock + `blixard.count=data blixard.tick=50ms" \
   $` + nix.ArgsEnv,
 	}
-	r.a = flake(roamer, 1)
-	path := r.from.build(r.source, r.a)
+	r.a = flakeVM(movingUID, 1)
+	path := r.from.buildRunner(r.source, r.a)
 	r.a.Runner = &logv1.Runner{StorePath: path}
 	r.from.must(vmm.Start, r.source, r.a)
-	r.from.awaitConsole(roamer, "tick 3 ")
-	i := shim.Instance{UID: roamer, Generation: 1, Index: r.index + 1, Attempt: 1}
-	r.to.build(i, r.a)
-	r.receive()
-	r.send()
-	if p := r.outcome(); p.HandedOver != r.index {
+	r.from.awaitConsole(movingUID, "tick 3 ")
+	i := shim.Instance{UID: movingUID, Generation: 1, Index: r.index + 1, Attempt: 1}
+	r.to.buildRunner(i, r.a)
+	r.startTarget()
+	r.startSend()
+	if p := r.awaitOutcome(); p.HandedOver != r.index {
 		t.Fatalf("%+v", p)
 	}
-	r.to.report("loaded", i, func(p vmm.Report) bool { return p.Incoming == vmm.Loaded })
-	before := r.inOrder()
+	r.to.awaitReport("loaded", i, func(p vmm.Report) bool { return p.Incoming == vmm.Loaded })
+	before := r.assertNoGaps()
 	r.to.must(vmm.TakeOver, i, r.a)
-	goesOn(r.to)
-	if now := r.inOrder(); now <= before {
+	awaitProgress(r.to)
+	if now := r.assertNoGaps(); now <= before {
 		t.Errorf("it has counted to %d, and before to %d", now, before)
 	}
-	still(r.from)
-	holdsAll(t, filepath.Join(machineDir(r.to.h.newVM(roamer).at), "data.img"), before)
-	// Its user has nothing that is ours.
-	if st, err := os.Lstat(filepath.Join(r.from.h.newVM(roamer).at.run, workLink)); err != nil || st.Mode()&os.ModeSymlink == 0 {
+	assertNoTicks(r.from)
+	assertDiskCounts(t, filepath.Join(machineDir(r.to.h.newVM(movingUID).paths), "data.img"), before)
+	// The run directory has only a symlink to the user's directory.
+	if st, err := os.Lstat(filepath.Join(r.from.h.newVM(movingUID).paths.run, workLink)); err != nil || st.Mode()&os.ModeSymlink == 0 {
 		t.Error(st, err)
 	}
-	// Nor is whoever it lets listen in its place taken for it.
-	run := r.to.h.newVM(roamer).at.run
+	// Another process's socket in place of QEMU's is rejected.
+	run := r.to.h.newVM(movingUID).paths.run
 	own := filepath.Join(run, workLink, qmpSocket)
 	if err := os.Rename(own, own+"-kept"); err != nil {
 		t.Fatal(err)
@@ -149,18 +148,18 @@ exec qemu-system-x86_64 -M microvm,acpi=on,pit=off,pic=off -global virtio-mmio.f
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := meet(t.Context(), filepath.Join(run, qmpSocket)); !errors.Is(err, errStranger) {
+	if _, err := dialHypervisor(t.Context(), filepath.Join(run, qmpSocket)); !errors.Is(err, errWrongPeer) {
 		t.Errorf("a socket of root's: %v", err)
 	}
 	l.Close()
 	if err := os.Rename(own+"-kept", own); err != nil {
 		t.Fatal(err)
 	}
-	c, err := meet(t.Context(), filepath.Join(run, qmpSocket))
+	c, err := dialHypervisor(t.Context(), filepath.Join(run, qmpSocket))
 	if err != nil {
 		t.Fatal(err)
 	}
 	c.Close()
 	r.to.must(vmm.Stop, i, nil)
-	r.to.down(i)
+	r.to.awaitDown(i)
 }

@@ -22,9 +22,8 @@ import (
 	"github.com/blixard/blixard/vmm/shim/shims"
 )
 
-// nixSession looks at the hypervisor's own socket until it says that the guest
-// runs, and afterwards only for a moment, when there is something to ask: QEMU's
-// has room for one client, and the script that stops the guest must be that one.
+// nixSession polls the runner's own hypervisor socket until the guest runs, and later connects only
+// for single requests. QEMU's socket allows one client, and must stay free for microvm-shutdown.
 type nixSession struct {
 	place  place
 	cancel context.CancelFunc
@@ -34,28 +33,28 @@ type nixSession struct {
 	paused bool
 }
 
-func (n *nixDriver) follow(p place, tell func(guestState)) session {
-	if isThere(filepath.Join(p.run, workLink)) {
-		return n.accompany(p, tell)
+func (n *nixDriver) openSession(p place, tell func(guestState)) session {
+	if pathExists(filepath.Join(p.run, workLink)) {
+		return n.openQMPSession(p, tell)
 	}
 	ctx, cancel := context.WithCancel(context.Background())
 	s := &nixSession{place: p, cancel: cancel, done: make(chan struct{})}
-	go s.watch(ctx, tell)
+	go s.pollUntilReady(ctx, tell)
 	return s
 }
 
 const (
-	readyLook  = 200 * time.Millisecond
-	readyAsk   = time.Second
-	readyBlind = 3 * time.Second // alive for so long is ready, where there is nothing to ask
+	readyPoll        = 200 * time.Millisecond
+	controlTimeout   = time.Second
+	assumeReadyAfter = 3 * time.Second // a hypervisor without a socket counts as ready after this time
 )
 
-func (s *nixSession) watch(ctx context.Context, tell func(guestState)) {
+func (s *nixSession) pollUntilReady(ctx context.Context, tell func(guestState)) {
 	defer close(s.done)
-	runner := s.runner()
+	runner := s.bootedRunner()
 	_, err := os.Stat(filepath.Join(runner, "bin", "microvm-shutdown"))
-	askable := err == nil // microvm.nix makes that script where there is a socket
-	tick := time.NewTicker(readyLook)
+	askable := err == nil // microvm.nix creates that script only if there is a socket
+	tick := time.NewTicker(readyPoll)
 	defer tick.Stop()
 	for begin := time.Now(); ; {
 		select {
@@ -64,41 +63,40 @@ func (s *nixSession) watch(ctx context.Context, tell func(guestState)) {
 		case <-tick.C:
 		}
 		state := notYet
-		socket, _ := s.with(ctx, runner, func(ctx context.Context, c control) (err error) {
-			if c == nil { // of one that we cannot ask, the socket must do
+		socket, _ := s.withControl(ctx, runner, func(ctx context.Context, c control) (err error) {
+			if c == nil { // for an unsupported hypervisor, an existing socket counts as running
 				state = running
 				return nil
 			}
-			state, err = c.state(ctx)
+			state, err = c.queryState(ctx)
 			return err
 		})
-		if state != notYet || !socket && !askable && time.Since(begin) > readyBlind {
-			if state == notYet { // and nobody can be asked
+		if state != notYet || !socket && !askable && time.Since(begin) > assumeReadyAfter {
+			if state == notYet { // the hypervisor has no socket to query
 				state = running
 			}
-			s.set(state == paused)
+			s.recordPaused(state == paused)
 			tell(state)
 			return
 		}
 	}
 }
 
-func (s *nixSession) runner() string {
+func (s *nixSession) bootedRunner() string {
 	runner, _ := os.Readlink(filepath.Join(s.place.state, "booted"))
 	return runner
 }
 
-// hypervisorOf is what a runner says that it is for; unspecified for one of those that we
-// have no driver for.
+// hypervisorOf returns a runner's hypervisor, or UNSPECIFIED if Blixard has no driver for it.
 func hypervisorOf(runner string) logv1.Hypervisor {
 	name, _ := nix.Fact(runner, "hypervisor")
 	return logv1.Hypervisor(logv1.Hypervisor_value["HYPERVISOR_"+strings.ToUpper(strings.ReplaceAll(name, "-", "_"))])
 }
 
-// with asks the hypervisor something over its socket: the first on which it says
-// a word. It says whether there is a socket at all.
-func (s *nixSession) with(ctx context.Context, runner string, ask func(context.Context, control) error) (there bool, err error) {
-	dir, err := os.Open(machineDir(s.place)) // a path through it fits into a socket's address
+// withControl calls ask on each socket in the working directory until one call succeeds. The bool
+// reports whether any socket exists.
+func (s *nixSession) withControl(ctx context.Context, runner string, ask func(context.Context, control) error) (there bool, err error) {
+	dir, err := os.Open(machineDir(s.place)) // a path through this descriptor is short enough for a socket address
 	if err != nil {
 		return false, err
 	}
@@ -120,18 +118,18 @@ func (s *nixSession) with(ctx context.Context, runner string, ask func(context.C
 			continue
 		}
 		there = true
-		if err = once(ctx, kind, fmt.Sprintf("/proc/self/fd/%d/%s", dir.Fd(), e.Name()), ask); err == nil {
+		if err = callControl(ctx, kind, fmt.Sprintf("/proc/self/fd/%d/%s", dir.Fd(), e.Name()), ask); err == nil {
 			return true, nil
 		}
 	}
 	return there, err
 }
 
-// once asks on one socket, and lets go of it.
-func once(ctx context.Context, kind logv1.Hypervisor, socket string, ask func(context.Context, control) error) error {
-	ctx, cancel := context.WithTimeout(ctx, readyAsk)
+// callControl connects to one socket, calls ask and disconnects.
+func callControl(ctx context.Context, kind logv1.Hypervisor, socket string, ask func(context.Context, control) error) error {
+	ctx, cancel := context.WithTimeout(ctx, controlTimeout)
 	defer cancel()
-	c, err := dial(ctx, kind, socket)
+	c, err := dialControl(ctx, kind, socket)
 	if err != nil {
 		return err
 	}
@@ -141,22 +139,22 @@ func once(ctx context.Context, kind logv1.Hypervisor, socket string, ask func(co
 	return ask(ctx, c)
 }
 
-func (s *nixSession) set(paused bool) {
+func (s *nixSession) recordPaused(paused bool) {
 	s.mu.Lock()
 	s.paused = paused
 	s.mu.Unlock()
 }
 
-func (s *nixSession) pause(ctx context.Context) error { return s.freeze(ctx, true) }
+func (s *nixSession) pause(ctx context.Context) error { return s.setPaused(ctx, true) }
 
-func (s *nixSession) resume(ctx context.Context) error { return s.freeze(ctx, false) }
+func (s *nixSession) resume(ctx context.Context) error { return s.setPaused(ctx, false) }
 
-func (s *nixSession) freeze(ctx context.Context, pause bool) error {
-	_, err := s.with(ctx, s.runner(), func(ctx context.Context, c control) error {
+func (s *nixSession) setPaused(ctx context.Context, pause bool) error {
+	_, err := s.withControl(ctx, s.bootedRunner(), func(ctx context.Context, c control) error {
 		if c == nil {
 			return errors.New("its hypervisor does not support this")
 		}
-		state, err := c.state(ctx)
+		state, err := c.queryState(ctx)
 		switch {
 		case err != nil || (state == paused) == pause:
 			return err
@@ -166,13 +164,14 @@ func (s *nixSession) freeze(ctx context.Context, pause bool) error {
 		return c.resume(ctx)
 	})
 	if err == nil {
-		s.set(pause)
+		s.recordPaused(pause)
 	}
 	return err
 }
 
-// stop has the VM's init run the booted runner's microvm-shutdown.
-func (s *nixSession) stop(ctx context.Context, h *shims.Shim) error {
+// requestStop resumes a paused guest, and makes the VM's init run the booted runner's
+// microvm-shutdown.
+func (s *nixSession) requestStop(ctx context.Context, h *shims.Shim) error {
 	s.mu.Lock()
 	was := s.paused
 	s.mu.Unlock()
@@ -184,7 +183,7 @@ func (s *nixSession) stop(ctx context.Context, h *shims.Shim) error {
 	return h.Kill(ctx, syscall.SIGTERM)
 }
 
-func (s *nixSession) ended(e shim.Exit, ready bool) *vmm.Exit {
+func (s *nixSession) classifyExit(e shim.Exit, ready bool) *vmm.Exit {
 	said, _ := console.Tail(s.place.console, 8<<10)
 	last := string(said)
 	if i := strings.LastIndex(last, "--- attempt "); i >= 0 {
@@ -192,7 +191,7 @@ func (s *nixSession) ended(e shim.Exit, ready bool) *vmm.Exit {
 	}
 	words := lastLines(last, 3, 600)
 	panicLine := lineWith(last, "Kernel panic")
-	if end := stepFailed(e, last); end != nil {
+	if end := stepFailure(e, last); end != nil {
 		return end
 	}
 	switch {
@@ -202,13 +201,13 @@ func (s *nixSession) ended(e shim.Exit, ready bool) *vmm.Exit {
 		return &vmm.Exit{Code: int32(128 + e.Signal), Reason: Crashed, Message: "the hypervisor was ended by signal " + strconv.Itoa(e.Signal) + ". " + words}
 	case panicLine != "":
 		return &vmm.Exit{Code: 1, Reason: Panicked, Message: "the guest's kernel panicked: " + lastLines(panicLine, 1, 300)}
-	case firecrackerCodes[e.Code] != "" && hypervisorOf(s.runner()) == logv1.Hypervisor_HYPERVISOR_FIRECRACKER:
-		return firecrackerEnd(e, ready, last, "")
+	case firecrackerCodes[e.Code] != "" && hypervisorOf(s.bootedRunner()) == logv1.Hypervisor_HYPERVISOR_FIRECRACKER:
+		return firecrackerExit(e, ready, last, "")
 	case e.Code != 0 && !ready:
 		return &vmm.Exit{Code: int32(e.Code), Reason: BootFailed, Message: fmt.Sprintf("the runner ended with exit code %d: %s", e.Code, words)}
 	case e.Code != 0:
 		return &vmm.Exit{Code: int32(e.Code), Reason: Exited, Message: fmt.Sprintf("the hypervisor ended with exit code %d: %s", e.Code, words)}
-	case restarting(last) && hypervisorOf(s.runner()) != logv1.Hypervisor_HYPERVISOR_FIRECRACKER: // there it powers off so
+	case showsReboot(last) && hypervisorOf(s.bootedRunner()) != logv1.Hypervisor_HYPERVISOR_FIRECRACKER: // a Firecracker guest powers off by rebooting
 		return &vmm.Exit{Reason: Rebooted, Message: "the guest rebooted"}
 	}
 	return &vmm.Exit{Reason: Exited, Message: "the guest powered off"}

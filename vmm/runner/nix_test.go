@@ -27,8 +27,8 @@ import (
 	"github.com/blixard/blixard/vmm/shim/shims"
 )
 
-// store is a fake Builder. What it builds are runners of shell scripts; what is
-// not held is deleted at once, as the harshest of collectors would.
+// store is a fake Builder whose runners are shell scripts. A path that no VM holds is deleted at
+// once.
 type store struct {
 	t   *testing.T
 	dir string
@@ -36,8 +36,8 @@ type store struct {
 	mu     sync.Mutex
 	held   map[string]map[string]bool // paths by uid
 	orders []nix.Order
-	before func(ctx context.Context, o nix.Order) error // a build, when set
-	script map[string]string                            // of the next runner, by name in bin; "share/..." for facts
+	before func(ctx context.Context, o nix.Order) error // called before each build, if set
+	script map[string]string                            // files of the next runner, by name in bin; "share/..." for facts
 }
 
 func newStore(t *testing.T) *store {
@@ -60,7 +60,7 @@ func (s *store) Build(ctx context.Context, o nix.Order) (*logv1.Runner, error) {
 	if path == "" {
 		path = filepath.Join(s.dir, fmt.Sprintf("runner-%d", len(s.orders)))
 		fmt.Fprintf(o.Log, "building %s\n", path)
-		s.write(path)
+		s.writeRunner(path)
 	} else if _, err := os.Stat(path); err != nil {
 		return nil, err
 	}
@@ -71,7 +71,7 @@ func (s *store) Build(ctx context.Context, o nix.Order) (*logv1.Runner, error) {
 	return &logv1.Runner{StorePath: path, ClosureBytes: 1000, Hypervisor: logv1.Hypervisor_HYPERVISOR_FIRECRACKER}, nil
 }
 
-func (s *store) write(path string) {
+func (s *store) writeRunner(path string) {
 	for name, text := range s.script {
 		file, mode := filepath.Join(path, "bin", name), os.FileMode(0o755)
 		if strings.HasPrefix(name, "share/") {
@@ -99,7 +99,7 @@ func (s *store) Hold(uid string, paths ...string) error {
 	for p := range s.held[uid] {
 		if !slices.Contains(paths, p) {
 			delete(s.held[uid], p)
-			if !s.needed(p) {
+			if !s.isHeld(p) {
 				os.RemoveAll(p)
 			}
 		}
@@ -110,7 +110,7 @@ func (s *store) Hold(uid string, paths ...string) error {
 	return nil
 }
 
-func (s *store) needed(path string) bool {
+func (s *store) isHeld(path string) bool {
 	for _, paths := range s.held {
 		if paths[path] {
 			return true
@@ -129,19 +129,18 @@ func (s *store) Holding() map[string][]string {
 	return all
 }
 
-func (s *store) count() int {
+func (s *store) buildCount() int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return len(s.orders)
 }
 
-// serves is a script that is a hypervisor with Firecracker's interface: it runs
-// until it is sent SIGUSR1.
-func serves(socket string) string {
+// apiScript returns a script that serves Firecracker's API until it gets SIGUSR1.
+func apiScript(socket string) string {
 	return "BLIXARD_TEST_API=" + socket + " exec " + os.Args[0] + " 300.0331\n"
 }
 
-// serveAPI is that hypervisor.
+// serveAPI is the fake hypervisor that apiScript starts.
 func serveAPI(socket string) {
 	os.Remove(socket)
 	l, err := net.Listen("unix", socket)
@@ -163,14 +162,14 @@ func serveAPI(socket string) {
 	fmt.Println("powered off")
 }
 
-// usual is a runner with everything.
-func (s *store) usual(mark string) {
+// useDefaultScripts gives the next runner a tap, an API socket and a shutdown script.
+func (s *store) useDefaultScripts(mark string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.script = map[string]string{
 		"tap-up":                   "touch " + mark + "; echo tap up",
 		"tap-down":                 "rm -f " + mark + "; echo down >>" + mark + ".downs",
-		"microvm-run":              "echo run in $(basename $(pwd)) notify=$NOTIFY_SOCKET\n" + serves("web.sock"),
+		"microvm-run":              "echo run in $(basename $(pwd)) notify=$NOTIFY_SOCKET\n" + apiScript("web.sock"),
 		"microvm-shutdown":         "kill -USR1 $MAINPID; exec cat",
 		"share/microvm/hypervisor": "firecracker\n",
 	}
@@ -181,7 +180,7 @@ func nixBench(t *testing.T) (*bench, *store) {
 	return newBench(t, func(c *Config) { c.Nix = s }), s
 }
 
-func flake(uid string, generation uint32) *logv1.Assignment {
+func flakeVM(uid string, generation uint32) *logv1.Assignment {
 	return &logv1.Assignment{
 		Uid: uid, Name: "web", Incarnation: &logv1.Incarnation{Generation: 1, Index: 7}, RunGeneration: 1, SpecGeneration: generation,
 		Lease: logv1.LeaseClass_LEASE_CLASS_NONE, Hypervisor: logv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR,
@@ -190,14 +189,14 @@ func flake(uid string, generation uint32) *logv1.Assignment {
 	}
 }
 
-// build orders a Build, and gives the path.
-func (b *bench) build(i shim.Instance, a *logv1.Assignment) string {
+// buildRunner runs a Build, and returns the store path.
+func (b *bench) buildRunner(i shim.Instance, a *logv1.Assignment) string {
 	b.t.Helper()
 	b.must(vmm.Build, i, a)
 	path := ""
-	b.await("the runner", func(o core.Observed) bool {
+	b.awaitObserved("the runner", func(o core.Observed) bool {
 		for _, d := range o.Done {
-			if d.Action == b.last {
+			if d.Action == b.lastID {
 				path = d.Runner.GetStorePath()
 				return true
 			}
@@ -207,71 +206,70 @@ func (b *bench) build(i shim.Instance, a *logv1.Assignment) string {
 	return path
 }
 
-func exists(path string) bool {
+func fileExists(path string) bool {
 	_, err := os.Lstat(path)
 	return err == nil
 }
 
-func TestARunnersLife(t *testing.T) {
+func TestNixVMUpdatesRollsBackAndReleasesRoots(t *testing.T) {
 	b, s := nixBench(t)
-	if first := b.await("inventory", func(o core.Observed) bool { return o.Inventory }); !first.Facts.Nix {
+	if first := b.awaitObserved("inventory", func(o core.Observed) bool { return o.Inventory }); !first.Facts.Nix {
 		t.Error("a host with Nix does not say so")
 	}
 	tap := filepath.Join(t.TempDir(), "tap")
-	s.usual(tap)
-	t.Setenv("NOTIFY_SOCKET", "/nowhere") // of this process: no test runs beside this one
-	one, two := instance("1-7", 1), instance("1-7", 2)
-	v1 := b.build(one, flake("1-7", 1))
-	// It has a directory, and counts as a VM that is down and has never run.
-	b.report("never run", instance("1-7", 0), func(r vmm.Report) bool { return r.Liveness == vmm.Down && r.Exit == nil && r.SpecGeneration == 0 })
-	b.must(vmm.Start, one, flake("1-7", 1))
-	if r := b.ready(one); r.SpecGeneration != 1 {
+	s.useDefaultScripts(tap)
+	t.Setenv("NOTIFY_SOCKET", "/nowhere") // process-wide, so this test is not parallel
+	one, two := newInstance("1-7", 1), newInstance("1-7", 2)
+	v1 := b.buildRunner(one, flakeVM("1-7", 1))
+	// After a Build, the VM has a directory and is Down with attempt 0.
+	b.awaitReport("never run", newInstance("1-7", 0), func(r vmm.Report) bool { return r.Liveness == vmm.Down && r.Exit == nil && r.SpecGeneration == 0 })
+	b.must(vmm.Start, one, flakeVM("1-7", 1))
+	if r := b.awaitReady(one); r.SpecGeneration != 1 {
 		t.Errorf("%+v", r)
 	}
 	b.awaitConsole("1-7", "--- attempt 1 ---\ntap up\nrun in vm notify=\nguest of web attempt 1\n")
-	if n := s.count(); n != 1 || !exists(tap) {
-		t.Errorf("%d orders to build; the tap is up: %v", n, exists(tap))
+	if n := s.buildCount(); n != 1 || !fileExists(tap) {
+		t.Errorf("%d orders to build; the tap is up: %v", n, fileExists(tap))
 	}
-	// An update is built while it runs. What runs keeps its root.
-	v2 := b.build(one, flake("1-7", 2))
+	// An update is built while the VM runs. The booted runner keeps its root.
+	v2 := b.buildRunner(one, flakeVM("1-7", 2))
 	if got := s.Holding()["1-7"]; v1 == v2 || !slices.Equal(got, []string{v1, v2}) {
 		t.Errorf("held %v", got)
 	}
-	state := b.h.at.stateOf("1-7")
+	state := b.h.paths.stateOf("1-7")
 	for name, want := range map[string]string{"booted": v1, "current": v2} {
 		if got, _ := os.Readlink(filepath.Join(state, name)); got != want {
 			t.Errorf("%s is %s, not %s", name, got, want)
 		}
 	}
 	b.must(vmm.Stop, one, nil)
-	if e := b.exit(one, Exited); e.Code != 0 {
+	if e := b.awaitExit(one, Exited); e.Code != 0 {
 		t.Errorf("%+v", e)
 	}
 	b.awaitConsole("1-7", "powered off")
-	if exists(tap) {
+	if fileExists(tap) {
 		t.Error("the tap is still there")
 	}
-	b.must(vmm.Start, two, flake("1-7", 2))
-	if r := b.ready(two); r.SpecGeneration != 2 {
+	b.must(vmm.Start, two, flakeVM("1-7", 2))
+	if r := b.awaitReady(two); r.SpecGeneration != 2 {
 		t.Errorf("%+v", r)
 	}
 	if got, _ := os.Readlink(filepath.Join(state, "booted")); got != v2 {
 		t.Errorf("booted is %s", got)
 	}
-	// Back to the first: what was built for it is named by the cluster.
-	back := flake("1-7", 3)
+	// Roll back to the first runner, which the assignment names.
+	back := flakeVM("1-7", 3)
 	back.Runner = &logv1.Runner{StorePath: v1}
-	if got := b.build(two, back); got != v1 {
+	if got := b.buildRunner(two, back); got != v1 {
 		t.Errorf("rolled back to %s", got)
 	}
-	// The third spec: the one before it goes only when it is neither booted nor
-	// previous.
-	v3 := b.build(two, flake("1-7", 4))
+	// After another build, the booted and previous runners are still held.
+	v3 := b.buildRunner(two, flakeVM("1-7", 4))
 	if got := s.Holding()["1-7"]; !slices.Equal(got, []string{v1, v2, v3}) {
 		t.Errorf("held %v", got)
 	}
 	b.must(vmm.Kill, two, nil)
-	b.exit(two, Killed)
+	b.awaitExit(two, Killed)
 	b.must(vmm.Remove, two, nil)
 	if got := s.Holding(); len(got) != 0 {
 		t.Errorf("held after the end: %v", got)
@@ -279,87 +277,86 @@ func TestARunnersLife(t *testing.T) {
 	if downs, _ := os.ReadFile(tap + ".downs"); string(downs) != "down\ndown\n" {
 		t.Errorf("taken down %q", downs)
 	}
-	for _, dir := range []string{b.h.at.states(), b.h.at.runs(), b.h.at.trash()} {
+	for _, dir := range []string{b.h.paths.statesDir(), b.h.paths.runsDir(), b.h.paths.trashDir()} {
 		if left, _ := os.ReadDir(dir); len(left) != 0 {
 			t.Errorf("left %v", left)
 		}
 	}
 }
 
-func TestARunnerOutlivesTheDaemon(t *testing.T) {
+func TestNixVMSurvivesDaemonRestart(t *testing.T) {
 	t.Parallel()
 	b, s := nixBench(t)
 	tap := filepath.Join(t.TempDir(), "tap")
-	s.usual(tap)
-	i, lost := instance("1-1", 1), instance("1-2", 1)
+	s.useDefaultScripts(tap)
+	i, lost := newInstance("1-1", 1), newInstance("1-2", 1)
 	for _, i := range []shim.Instance{i, lost} {
-		b.build(i, flake(i.UID, 1))
-		b.must(vmm.Start, i, flake(i.UID, 1))
-		b.ready(i)
+		b.buildRunner(i, flakeVM(i.UID, 1))
+		b.must(vmm.Start, i, flakeVM(i.UID, 1))
+		b.awaitReady(i)
 	}
-	never := instance("1-3", 1)
-	b.build(never, flake("1-3", 1))
-	held, before := s.Holding(), b.state(i)
-	s.held["gone"] = map[string]bool{"x": true} // as of a build that a kill ended
+	never := newInstance("1-3", 1)
+	b.buildRunner(never, flakeVM("1-3", 1))
+	held, before := s.Holding(), b.queryShim(i)
+	s.held["gone"] = map[string]bool{"x": true} // as if left by an interrupted build
 	b.h.Close()
-	_ = shims.Sweep(b.h.at.runOf("1-2"))
-	b.open()
-	r := b.ready(i)
-	if b.state(i).VM != before.VM || r.SpecGeneration != 1 {
+	_ = shims.Sweep(b.h.paths.runOf("1-2"))
+	b.openHost()
+	r := b.awaitReady(i)
+	if b.queryShim(i).VM != before.VM || r.SpecGeneration != 1 {
 		t.Errorf("disturbed: %+v", r)
 	}
-	b.down(lost)
+	b.awaitDown(lost)
 	if got := s.Holding(); !maps.EqualFunc(got, held, slices.Equal) {
 		t.Errorf("held %v, and before %v", got, held)
 	}
 	if downs, _ := os.ReadFile(tap + ".downs"); string(downs) != "down\n" {
 		t.Errorf("what was found dead is taken down once, not %q", downs)
 	}
-	// What is there needs no builder to start again.
-	n := s.count()
-	b.must(vmm.Start, instance("1-3", 1), flake("1-3", 1))
-	b.ready(never)
-	b.must(vmm.Start, instance("1-2", 2), flake("1-2", 1))
-	b.ready(instance("1-2", 2))
-	if s.count() != n {
+	// An existing runner starts without a build.
+	n := s.buildCount()
+	b.must(vmm.Start, newInstance("1-3", 1), flakeVM("1-3", 1))
+	b.awaitReady(never)
+	b.must(vmm.Start, newInstance("1-2", 2), flakeVM("1-2", 1))
+	b.awaitReady(newInstance("1-2", 2))
+	if s.buildCount() != n {
 		t.Error("a start built again")
 	}
 	b.must(vmm.Stop, i, nil)
-	b.exit(i, Exited)
-	b.reopen()
+	b.awaitExit(i, Exited)
+	b.reopenHost()
 	b.must(vmm.Remove, i, nil)
 	if got := s.Holding()["1-1"]; got != nil {
 		t.Errorf("held %v", got)
 	}
 }
 
-// A Build that takes long holds up nothing.
-func TestABuildsLane(t *testing.T) {
+func TestSlowBuildBlocksNoAction(t *testing.T) {
 	t.Parallel()
 	b, s := nixBench(t)
-	s.usual(filepath.Join(t.TempDir(), "tap"))
-	i := instance("1-1", 1)
-	b.build(i, flake("1-1", 1))
-	b.must(vmm.Start, i, flake("1-1", 1))
-	b.ready(i)
+	s.useDefaultScripts(filepath.Join(t.TempDir(), "tap"))
+	i := newInstance("1-1", 1)
+	b.buildRunner(i, flakeVM("1-1", 1))
+	b.must(vmm.Start, i, flakeVM("1-1", 1))
+	b.awaitReady(i)
 	began, ended := make(chan string, 10), make(chan string, 10)
 	s.mu.Lock()
 	s.before = func(ctx context.Context, o nix.Order) error {
 		began <- o.Files[0].Text
 		fmt.Fprintln(o.Log, "hard at work")
 		<-ctx.Done()
-		time.Sleep(100 * time.Millisecond) // some are slow to end
+		time.Sleep(100 * time.Millisecond) // a build may be slow to cancel
 		ended <- "ended"
 		return ctx.Err()
 	}
 	s.mu.Unlock()
 	order := func(generation uint32) uint64 {
-		b.last++
-		b.give(vmm.Action{ID: b.last, Verb: vmm.Build, Instance: i, Assignment: flake("1-1", generation), Host: b.host()})
-		return b.last
+		b.lastID++
+		b.sendAction(vmm.Action{ID: b.lastID, Verb: vmm.Build, Instance: i, Assignment: flakeVM("1-1", generation), Host: b.hostEpoch()})
+		return b.lastID
 	}
 	answer := func(id uint64) (found vmm.Done) {
-		b.await("an answer", func(o core.Observed) bool {
+		b.awaitObserved("an answer", func(o core.Observed) bool {
 			for _, d := range o.Done {
 				if found = d; d.Action == id {
 					return true
@@ -371,7 +368,7 @@ func TestABuildsLane(t *testing.T) {
 	}
 	second := order(2)
 	<-began
-	third := order(3) // a newer one ends it, and begins when it has ended
+	third := order(3) // cancels the previous Build, and waits for it
 	if d := answer(second); d.Err == "" || d.Runner != nil {
 		t.Errorf("%+v", d)
 	}
@@ -380,11 +377,11 @@ func TestABuildsLane(t *testing.T) {
 		t.Errorf("builds %s", text)
 	}
 	b.must(vmm.Stop, i, nil)
-	b.exit(i, Exited)
+	b.awaitExit(i, Exited)
 	i.Attempt = 2
-	b.must(vmm.Start, i, flake("1-1", 1)) // an older spec, while the newer is built
-	b.ready(i)
-	time.Sleep(buildHeld + 100*time.Millisecond)
+	b.must(vmm.Start, i, flakeVM("1-1", 1)) // an older spec, while the newer is built
+	b.awaitReady(i)
+	time.Sleep(buildLogDelay + 100*time.Millisecond)
 	logs, err := b.h.BuildLogs(context.Background(), "1-1", true, 0)
 	if err != nil {
 		t.Fatal(err)
@@ -404,10 +401,10 @@ func TestABuildsLane(t *testing.T) {
 	if text := <-read; text != "--- generation 3 ---\nhard at work\nfailed: context canceled\n" {
 		t.Errorf("the log of the newest build: %q", text)
 	}
-	if d := answer(third); !strings.Contains(d.Err, errOvertaken.Error()) {
+	if d := answer(third); !strings.Contains(d.Err, errSuperseded.Error()) {
 		t.Errorf("%+v", d)
 	}
-	b.exit(i, Killed)
+	b.awaitExit(i, Killed)
 	<-ended
 	fourth := order(4)
 	<-began
@@ -429,24 +426,24 @@ func TestABuildsLane(t *testing.T) {
 	// The first build of all, ended by a Remove, leaves nothing either.
 	fifth := order(5)
 	<-began
-	b.report("never run", instance("1-1", 0), func(r vmm.Report) bool { return r.Liveness == vmm.Down })
-	b.must(vmm.Remove, instance("1-1", 0), nil)
+	b.awaitReport("never run", newInstance("1-1", 0), func(r vmm.Report) bool { return r.Liveness == vmm.Down })
+	b.must(vmm.Remove, newInstance("1-1", 0), nil)
 	if d := answer(fifth); d.Err == "" {
 		t.Errorf("%+v", d)
 	}
-	if left, _ := os.ReadDir(b.h.at.states()); len(left) != 0 {
+	if left, _ := os.ReadDir(b.h.paths.statesDir()); len(left) != 0 {
 		t.Errorf("left %v", left)
 	}
 }
 
-// A start of what is not here waits for it beside a Build; a Kill ends both, also
-// when the start has had its own.
-func TestAKillEndsABuildAndAStart(t *testing.T) {
+// A Start of an unbuilt spec builds it concurrently with a Build. Kill cancels both, and still
+// cancels the Build after the Start has finished.
+func TestKillCancelsBuildAndStart(t *testing.T) {
 	t.Parallel()
 	b, s := nixBench(t)
-	s.usual(filepath.Join(t.TempDir(), "tap"))
-	i := instance("1-1", 1)
-	b.build(i, flake("1-1", 1))
+	s.useDefaultScripts(filepath.Join(t.TempDir(), "tap"))
+	i := newInstance("1-1", 1)
+	b.buildRunner(i, flakeVM("1-1", 1))
 	began := make(chan string, 10)
 	s.mu.Lock()
 	s.before = func(ctx context.Context, o nix.Order) error {
@@ -458,13 +455,13 @@ func TestAKillEndsABuildAndAStart(t *testing.T) {
 	}
 	s.mu.Unlock()
 	order := func(verb vmm.Verb, generation uint32) uint64 {
-		b.last++
-		b.give(vmm.Action{ID: b.last, Verb: verb, Instance: i, Assignment: flake("1-1", generation), Host: b.host()})
-		return b.last
+		b.lastID++
+		b.sendAction(vmm.Action{ID: b.lastID, Verb: verb, Instance: i, Assignment: flakeVM("1-1", generation), Host: b.hostEpoch()})
+		return b.lastID
 	}
 	fails := func(id uint64) {
 		t.Helper()
-		b.await("an answer", func(o core.Observed) bool {
+		b.awaitObserved("an answer", func(o core.Observed) bool {
 			for _, d := range o.Done {
 				if d.Action == id {
 					return d.Err != ""
@@ -484,18 +481,18 @@ func TestAKillEndsABuildAndAStart(t *testing.T) {
 	i.Attempt++
 	build = order(vmm.Build, 4)
 	<-began
-	b.must(vmm.Start, i, flake("1-1", 9)) // it was never here, and is had at once
-	b.ready(i)
+	b.must(vmm.Start, i, flakeVM("1-1", 9)) // a new spec that builds at once
+	b.awaitReady(i)
 	b.must(vmm.Kill, i, nil)
-	b.exit(i, Killed)
+	b.awaitExit(i, Killed)
 	fails(build)
 }
 
-func TestFreshOnce(t *testing.T) {
+func TestFreshBuildIsNotRepeated(t *testing.T) {
 	t.Parallel()
 	b, s := nixBench(t)
-	s.usual(filepath.Join(t.TempDir(), "tap"))
-	i, a := instance("1-1", 1), flake("1-1", 2)
+	s.useDefaultScripts(filepath.Join(t.TempDir(), "tap"))
+	i, a := newInstance("1-1", 1), flakeVM("1-1", 2)
 	a.Fresh = true
 	s.before = func(_ context.Context, o nix.Order) error {
 		if o.Fresh {
@@ -503,10 +500,10 @@ func TestFreshOnce(t *testing.T) {
 		}
 		return nil
 	}
-	b.build(i, a)
-	b.reopen()
-	b.build(i, a)
-	// A build that says one thing leaves the log of the one before.
+	b.buildRunner(i, a)
+	b.reopenHost()
+	b.buildRunner(i, a)
+	// A build with only one message keeps the previous log.
 	logs, err := b.h.BuildLogs(context.Background(), "1-1", true, 0)
 	if err != nil {
 		t.Fatal(err)
@@ -520,7 +517,7 @@ func TestFreshOnce(t *testing.T) {
 	}
 }
 
-func TestARunnerThatCannotStart(t *testing.T) {
+func TestNixBootFailureIsExplained(t *testing.T) {
 	t.Parallel()
 	for words, script := range map[string]map[string]string{
 		"tap-up failed: it ended with exit code 3": {"tap-up": "echo no such bridge; exit 3", "microvm-run": "echo never"},
@@ -531,17 +528,16 @@ func TestARunnerThatCannotStart(t *testing.T) {
 	} {
 		b, s := nixBench(t)
 		s.script = script
-		i := instance("1-1", 1)
-		b.build(i, flake("1-1", 1))
-		b.must(vmm.Start, i, flake("1-1", 1))
-		if e := b.exit(i, BootFailed); words != "fs.sock" && !strings.Contains(e.Message, words) || strings.Contains(b.console("1-1"), "never") {
-			t.Errorf("%+v, not %q\n%s", e, words, b.console("1-1"))
+		i := newInstance("1-1", 1)
+		b.buildRunner(i, flakeVM("1-1", 1))
+		b.must(vmm.Start, i, flakeVM("1-1", 1))
+		if e := b.awaitExit(i, BootFailed); words != "fs.sock" && !strings.Contains(e.Message, words) || strings.Contains(b.readConsole("1-1"), "never") {
+			t.Errorf("%+v, not %q\n%s", e, words, b.readConsole("1-1"))
 		}
 	}
 }
 
-// Each hypervisor is asked in its own way what its guest does.
-func TestEachIsAskedInItsOwnWay(t *testing.T) {
+func TestQueryStateUsesEachHypervisorsAPI(t *testing.T) {
 	dir := t.TempDir()
 	answers := map[string]string{}
 	l, err := net.Listen("unix", filepath.Join(dir, "a.sock"))
@@ -551,15 +547,15 @@ func TestEachIsAskedInItsOwnWay(t *testing.T) {
 	defer l.Close()
 	go http.Serve(l, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.Method != http.MethodGet || answers[r.URL.Path] == "" {
-			http.Error(w, "[]", http.StatusInternalServerError) // as cloud-hypervisor before its VM is made
+			http.Error(w, "[]", http.StatusInternalServerError) // like cloud-hypervisor before it has created its VM
 			return
 		}
 		fmt.Fprint(w, answers[r.URL.Path])
 	}))
 	const cloud, firecracker = logv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR, logv1.Hypervisor_HYPERVISOR_FIRECRACKER
 	state := func(h logv1.Hypervisor, socket string) (state guestState) {
-		_ = once(t.Context(), h, filepath.Join(dir, socket), func(ctx context.Context, c control) (err error) {
-			state, err = c.state(ctx)
+		_ = callControl(t.Context(), h, filepath.Join(dir, socket), func(ctx context.Context, c control) (err error) {
+			state, err = c.queryState(ctx)
 			return err
 		})
 		return state
@@ -591,22 +587,21 @@ func TestEachIsAskedInItsOwnWay(t *testing.T) {
 	}
 }
 
-// One without a socket is ready when it has lived for a while.
-func TestARunnerWithoutASocket(t *testing.T) {
+func TestRunnerWithoutSocketBecomesReady(t *testing.T) {
 	t.Parallel()
 	b, s := nixBench(t)
 	s.script = map[string]string{"microvm-run": "exec sleep 300", "share/microvm/hypervisor": "kvmtool"}
-	i := instance("1-1", 1)
-	b.build(i, flake("1-1", 1))
-	b.must(vmm.Start, i, flake("1-1", 1))
-	b.ready(i)
-	b.must(vmm.Stop, i, nil) // SIGTERM, as nothing better is to be had
-	b.down(i)
+	i := newInstance("1-1", 1)
+	b.buildRunner(i, flakeVM("1-1", 1))
+	b.must(vmm.Start, i, flakeVM("1-1", 1))
+	b.awaitReady(i)
+	b.must(vmm.Stop, i, nil) // without a shutdown script, Stop sends SIGTERM
+	b.awaitDown(i)
 }
 
-// Hypervisors do not run as root where there is the user microvm: they have a
-// folder of their own, and what stands beside it is not theirs.
-func TestARunnersUser(t *testing.T) {
+// With the microvm user, a hypervisor can write only to its working directory. Setup scripts still
+// run as root.
+func TestNixHypervisorRunsAsMicrovmUser(t *testing.T) {
 	t.Parallel()
 	if os.Geteuid() != 0 {
 		t.Skip("only root can run something as another user")
@@ -621,26 +616,26 @@ func TestARunnersUser(t *testing.T) {
 		"microvm-run":      "touch mine && touch ../theirs || echo refused; echo run $(id -u):$(id -g), files: $([ $(ulimit -n) = $(ulimit -Hn) ] && echo all); cat",
 		"microvm-shutdown": "echo stop $(id -u); kill $MAINPID",
 	}
-	i := instance("1-1", 1)
-	b.build(i, flake("1-1", 1))
-	b.must(vmm.Start, i, flake("1-1", 1))
+	i := newInstance("1-1", 1)
+	b.buildRunner(i, flakeVM("1-1", 1))
+	b.must(vmm.Start, i, flakeVM("1-1", 1))
 	b.awaitConsole("1-1", "tap 0\n")
 	b.awaitConsole("1-1", "refused\nrun 65534:65533, files: all\n")
 	b.must(vmm.Stop, i, nil)
-	b.down(i)
+	b.awaitDown(i)
 	b.awaitConsole("1-1", "stop 65534\n")
-	if dir := machineDir(b.h.newVM("1-1").at); !exists(filepath.Join(dir, "mine")) || exists(filepath.Join(dir, "..", "theirs")) {
+	if dir := machineDir(b.h.newVM("1-1").paths); !fileExists(filepath.Join(dir, "mine")) || fileExists(filepath.Join(dir, "..", "theirs")) {
 		t.Error("it may write where it should not, or not where it should")
 	}
 }
 
-func TestAllowedPaths(t *testing.T) {
+func TestNixBuildEnforcesAllowPaths(t *testing.T) {
 	t.Parallel()
 	s := newStore(t)
 	b := newBench(t, func(c *Config) { c.Nix, c.AllowPaths = s, []string{"/srv/vms", "/data/"} })
-	s.usual("/nowhere/tap")
+	s.useDefaultScripts("/nowhere/tap")
 	nixos := func(path, source string) *logv1.Assignment {
-		a := flake("1-1", 1)
+		a := flakeVM("1-1", 1)
 		n := &logv1.Nixos{Volumes: []*logv1.Volume{{Kind: &logv1.Volume_Data{Data: &logv1.DataVolume{Path: path, SizeMib: 20}}}}}
 		if source != "" {
 			n.Shares = []*logv1.Share{{Tag: "t", Source: source, MountPoint: "/mnt"}}
@@ -648,7 +643,7 @@ func TestAllowedPaths(t *testing.T) {
 		a.Spec = &logv1.VMSpec{Source: &logv1.VMSpec_Nixos{Nixos: n}}
 		return a
 	}
-	i := instance("1-1", 1)
+	i := newInstance("1-1", 1)
 	for _, c := range []struct {
 		path, source string
 		ok           bool
@@ -656,36 +651,36 @@ func TestAllowedPaths(t *testing.T) {
 		{"db.img", "", true}, {"/srv/vms/db.img", "/data/x", true}, {"/data/db.img", "/srv/vms", true},
 		{"/srv/vms2/db.img", "", false}, {"/etc/shadow", "", false}, {"/srv/vms/../shadow", "", false}, {"db.img", "/", false}, {"db.img", "/srv", false},
 	} {
-		err := b.do(vmm.Build, i, nixos(c.path, c.source))
+		err := b.doVerb(vmm.Build, i, nixos(c.path, c.source))
 		if (err == nil) != c.ok || err != nil && !strings.Contains(err.Error(), "nix.allow_paths") {
 			t.Errorf("%+v: %v", c, err)
 		}
 	}
-	// What a runner itself says counts as well.
+	// Shares that the built runner declares are also checked.
 	s.script["share/microvm/virtiofs/root/source"] = "/root"
-	if err := b.do(vmm.Build, i, flake("1-1", 2)); err == nil || !strings.Contains(err.Error(), "/root") {
+	if err := b.doVerb(vmm.Build, i, flakeVM("1-1", 2)); err == nil || !strings.Contains(err.Error(), "/root") {
 		t.Error(err)
 	}
 	if got := s.Holding(); len(got["1-1"]) > 2 {
 		t.Errorf("what is refused is held: %v", got)
 	}
 	s.script["share/microvm/virtiofs/root/source"] = s.dir // the store
-	b.must(vmm.Build, i, flake("1-1", 3))
+	b.must(vmm.Build, i, flakeVM("1-1", 3))
 }
 
-func TestPrepare(t *testing.T) {
-	before := prepareAgain
-	t.Cleanup(func() { prepareAgain = before })
-	prepareAgain = 100 * time.Millisecond
+func TestPrepareHoldsListedRunners(t *testing.T) {
+	before := prepareRetry
+	t.Cleanup(func() { prepareRetry = before })
+	prepareRetry = 100 * time.Millisecond
 	b, s := nixBench(t)
-	s.usual("/nowhere/tap")
-	s.write(filepath.Join(s.dir, "r1"))
+	s.useDefaultScripts("/nowhere/tap")
+	s.writeRunner(filepath.Join(s.dir, "r1"))
 	preparation := func(uid, path string) *logv1.Preparation {
 		return &logv1.Preparation{Uid: uid, Runner: &logv1.Runner{StorePath: filepath.Join(s.dir, path)}, Addresses: []string{"n2:1"}}
 	}
 	says := func(want ...string) {
 		t.Helper()
-		b.await(fmt.Sprint("prepared ", want), func(o core.Observed) bool {
+		b.awaitObserved(fmt.Sprint("prepared ", want), func(o core.Observed) bool {
 			var got []string
 			for _, p := range o.Prepared {
 				got = append(got, p.Uid+" "+filepath.Base(p.StorePath))
@@ -694,65 +689,63 @@ func TestPrepare(t *testing.T) {
 		})
 	}
 	prepare := func(list ...*logv1.Preparation) {
-		b.give(vmm.Action{Verb: vmm.Prepare, Preparations: list})
+		b.sendAction(vmm.Action{Verb: vmm.Prepare, Preparations: list})
 	}
 	prepare(preparation("1-1", "r1"), preparation("1-2", "r2"))
 	says("1-1 r1")
-	s.write(filepath.Join(s.dir, "r2")) // its host has come back
+	s.writeRunner(filepath.Join(s.dir, "r2")) // the host with this runner is reachable again
 	says("1-1 r1", "1-2 r2")
 	if o := s.orders[0]; len(o.Files) != 0 || o.Want == nil || len(o.Addresses) != 1 {
 		t.Errorf("%+v", o)
 	}
-	// What was prepared is the VM's when it comes here, and is prepared no more.
-	a := flake("1-1", 1)
+	// A VM that is placed here holds its runner itself, so it survives the end of the preparation.
+	a := flakeVM("1-1", 1)
 	a.Runner = preparation("1-1", "r1").Runner
-	b.build(instance("1-1", 1), a)
-	b.reopen()
+	b.buildRunner(newInstance("1-1", 1), a)
+	b.reopenHost()
 	if got := s.Holding(); len(got) != 3 {
 		t.Errorf("held %v", got)
 	}
 	prepare(preparation("1-2", "r2"))
 	says("1-2 r2")
-	if got := s.Holding(); len(got) != 2 || !exists(filepath.Join(s.dir, "r1")) {
+	if got := s.Holding(); len(got) != 2 || !fileExists(filepath.Join(s.dir, "r1")) {
 		t.Errorf("held %v", got)
 	}
 	prepare()
 	says()
-	b.must(vmm.Remove, instance("1-1", 1), nil)
-	if got := s.Holding(); len(got) != 0 || exists(filepath.Join(s.dir, "r1")) || exists(filepath.Join(s.dir, "r2")) {
+	b.must(vmm.Remove, newInstance("1-1", 1), nil)
+	if got := s.Holding(); len(got) != 0 || fileExists(filepath.Join(s.dir, "r1")) || fileExists(filepath.Join(s.dir, "r2")) {
 		t.Errorf("held %v", got)
 	}
 }
 
-// A host without Nix says so, and no more.
-func TestNoNix(t *testing.T) {
+func TestBuildFailsWithoutNix(t *testing.T) {
 	t.Parallel()
 	b := newBench(t)
-	if err := b.do(vmm.Build, instance("1-1", 1), flake("1-1", 1)); err == nil || !strings.Contains(err.Error(), "install Nix") {
+	if err := b.doVerb(vmm.Build, newInstance("1-1", 1), flakeVM("1-1", 1)); err == nil || !strings.Contains(err.Error(), "install Nix") {
 		t.Error(err)
 	}
-	b.give(vmm.Action{Verb: vmm.Prepare})
-	b.must(vmm.Remove, instance("1-1", 1), nil)
+	b.sendAction(vmm.Action{Verb: vmm.Prepare})
+	b.must(vmm.Remove, newInstance("1-1", 1), nil)
 }
 
-// A paused guest hears its power button running, and is known to run if it does not
-// heed it.
-func TestAPausedRunnerThatIsDeaf(t *testing.T) {
+// Stop resumes a paused guest. A guest that ignores the button is reported as running.
+func TestStopResumesPausedNixGuest(t *testing.T) {
 	t.Parallel()
 	b, s := nixBench(t)
-	s.usual(filepath.Join(t.TempDir(), "tap"))
+	s.useDefaultScripts(filepath.Join(t.TempDir(), "tap"))
 	s.script["microvm-shutdown"] = "exec sleep 300"
-	i := instance("1-7", 1)
-	b.build(i, flake("1-7", 1))
-	b.must(vmm.Start, i, flake("1-7", 1))
-	b.ready(i)
+	i := newInstance("1-7", 1)
+	b.buildRunner(i, flakeVM("1-7", 1))
+	b.must(vmm.Start, i, flakeVM("1-7", 1))
+	b.awaitReady(i)
 	b.must(vmm.Pause, i, nil)
-	b.report("paused", i, func(r vmm.Report) bool { return r.Paused })
+	b.awaitReport("paused", i, func(r vmm.Report) bool { return r.Paused })
 	b.mu.Lock()
 	b.seen = nil
 	b.mu.Unlock()
 	b.must(vmm.Stop, i, nil)
-	b.report("going on", i, func(r vmm.Report) bool { return r.Ready && !r.Paused })
+	b.awaitReport("going on", i, func(r vmm.Report) bool { return r.Ready && !r.Paused })
 	b.must(vmm.Kill, i, nil)
-	b.down(i)
+	b.awaitDown(i)
 }

@@ -27,7 +27,7 @@ import (
 // is left behind (left.go). A disk that was made before and is missing fails the start: an
 // empty disk in its place would hide the loss.
 
-// directoryDisk is the name of the disk that is a whole folder.
+// directoryDisk is the name of the disk that is the whole working directory.
 const directoryDisk = "directory"
 
 // ownDisk is a disk that belongs to one VM, as its record keeps it.
@@ -35,18 +35,18 @@ type ownDisk struct {
 	UID string `json:"uid"`
 	// Path is relative to the VM's directory, or absolute.
 	Path string `json:"path"`
-	// Made: a start has seen the file.
+	// Made is set once a start has seen the file.
 	Made bool `json:"made,omitempty"`
 }
 
-func (d ownDisk) in(state string) string {
+func (d ownDisk) absPath(state string) string {
 	if filepath.IsAbs(d.Path) {
 		return d.Path
 	}
 	return filepath.Join(state, d.Path)
 }
 
-// pathOfDisk returns where a VM has its own disk of a name.
+// pathOfDisk returns the ownDisk.Path of a VM's disk.
 func pathOfDisk(spec *logv1.VMSpec, name string) (string, error) {
 	path := filepath.Join(machineFolder, name)
 	switch {
@@ -62,15 +62,15 @@ func pathOfDisk(spec *logv1.VMSpec, name string) (string, error) {
 	return path, nil
 }
 
-// missingDisks is why a VM does not start that has lost disks.
+// missingDisks is the error of a start that did not find disks which were created earlier.
 type missingDisks struct{ uids, paths []string }
 
 func (m *missingDisks) Error() string {
 	return fmt.Sprintf("this host had %s, and the file is missing; the VM does not start without it", strings.Join(m.paths, " and "))
 }
 
-// claimDisks looks for the disks of an assignment before its start, and notes them in the
-// record of the start. Files of the same names that are other disks are left behind.
+// claimDisks checks an assignment's disks before a start, and lists them in r. A file with the same
+// name but another uid is moved to the left-behind files.
 func (v *vm) claimDisks(a vmm.Action, r *record) error {
 	r.Own = map[string]ownDisk{}
 	if v.rec != nil {
@@ -83,10 +83,10 @@ func (v *vm) claimDisks(a vmm.Action, r *record) error {
 			return err
 		}
 		own, had := r.Own[d.Name], false
-		file := ownDisk{UID: d.Uid, Path: path}.in(v.at.state)
-		if isThere(file) {
+		file := ownDisk{UID: d.Uid, Path: path}.absPath(v.paths.state)
+		if pathExists(file) {
 			had = own.UID == d.Uid || filepath.IsAbs(path)
-			if !had && v.rec != nil && v.rec.Copies[d.Name] != "" { // it was read-only
+			if !had && v.rec != nil && v.rec.Copies[d.Name] != "" { // a read-only copy holds no user data
 				if err := os.Remove(file); err != nil {
 					return err
 				}
@@ -99,7 +99,7 @@ func (v *vm) claimDisks(a vmm.Action, r *record) error {
 		if !had && d.TakeOver != "" && own.UID != d.Uid {
 			return fmt.Errorf("%s was not taken over yet", d.TakeOver)
 		}
-		restored := a.Restore != nil && a.Assignment.Spec.GetImage() != nil // the snapshot has it
+		restored := a.Restore != nil && a.Assignment.Spec.GetImage() != nil // the snapshot provides the disk
 		if !had && !restored && (d.Made || own.UID == d.Uid && own.Made) {
 			missing.uids, missing.paths = append(missing.uids, d.Uid), append(missing.paths, file)
 			continue
@@ -112,22 +112,22 @@ func (v *vm) claimDisks(a vmm.Action, r *record) error {
 	return v.claimCopies(a.Assignment.Spec, r)
 }
 
-// claimCopies has each read-only disk be a copy of the artifact that the spec names: other
-// files of their names are removed, or left behind if they may be data.
+// claimCopies removes read-only disks that are not copies of the spec's artifacts, and records the
+// digests in r. A file that may hold user data is left behind instead.
 func (v *vm) claimCopies(spec *logv1.VMSpec, r *record) error {
 	r.Copies = map[string]string{}
 	for _, d := range spec.GetImage().GetDisks() {
 		if !d.ReadOnly {
 			continue
 		}
-		digest, file, had := cmp.Or(d.Source.GetDigest(), "none"), diskPath(v.at.state, d.Name), ""
+		digest, file, had := cmp.Or(d.Source.GetDigest(), "none"), diskPath(v.paths.state, d.Name), ""
 		if v.rec != nil {
 			had = v.rec.Copies[d.Name]
 		}
 		r.Copies[d.Name] = digest
 		var err error
 		switch {
-		case !isThere(file) || had == digest:
+		case !pathExists(file) || had == digest:
 		case had != "":
 			err = os.Remove(file)
 		default:
@@ -141,10 +141,10 @@ func (v *vm) claimCopies(spec *logv1.VMSpec, r *record) error {
 	return nil
 }
 
-// noteMade notes which disks are there, once what a start needs was made.
-func (r *record) noteMade(state string) {
+// markMadeDisks sets Made for each disk whose file exists.
+func (r *record) markMadeDisks(state string) {
 	for name, d := range r.Own {
-		if !d.Made && isThere(d.in(state)) {
+		if !d.Made && pathExists(d.absPath(state)) {
 			d.Made = true
 			r.Own[name] = d
 		}
@@ -157,7 +157,7 @@ func (v *vm) disksHere() (uids []string) {
 		return nil
 	}
 	for _, d := range v.rec.Own {
-		if isThere(d.in(v.at.state)) {
+		if pathExists(d.absPath(v.paths.state)) {
 			uids = append(uids, d.UID)
 		}
 	}
@@ -165,27 +165,27 @@ func (v *vm) disksHere() (uids []string) {
 	return uids
 }
 
-// lookEvery is how often a host looks whether missing disks of VMs are there again.
-const lookEvery = 5 * time.Second
+// diskScanInterval is how often the host checks whether missing disks have reappeared.
+const diskScanInterval = 5 * time.Second
 
-// lookForDisks reports VMs that have ended and whose disks are others than before: a user
-// may have brought back a missing one.
-func (h *Host) lookForDisks() {
+// rescanDisks reports stopped VMs whose disks have changed, because a user may have restored a
+// missing file.
+func (h *Host) rescanDisks() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	for _, v := range h.vms {
-		v.q.put(func() {
-			if v.rec != nil && !v.alive && !slices.Equal(v.disksHere(), v.reported) {
-				v.tell()
+		v.q.push(func() {
+			if v.rec != nil && !v.alive && !slices.Equal(v.disksHere(), v.reportedDisks) {
+				v.sendReport()
 			}
 		})
 	}
 }
 
-// leaveData moves whatever holds data of a VM that is removed to the left-behind files,
-// except what may be deleted.
-func (v *vm) leaveData(may *logv1.Disposal) error {
-	if may.GetAll() || !isThere(v.at.state) {
+// preserveData moves the data of a VM that is being removed to the left-behind files, except the
+// disks that may be deleted.
+func (v *vm) preserveData(may *logv1.Disposal) error {
+	if may.GetAll() || !pathExists(v.paths.state) {
 		return nil
 	}
 	const why = "the VM was removed from this host"
@@ -196,9 +196,9 @@ func (v *vm) leaveData(may *logv1.Disposal) error {
 	known := map[string]bool{}
 	for _, name := range slices.Sorted(maps.Keys(r.Own)) {
 		d := r.Own[name]
-		file := d.in(v.at.state)
+		file := d.absPath(v.paths.state)
 		if known[file] = true; slices.Contains(may.GetDisks(), d.UID) || filepath.IsAbs(d.Path) {
-			if err := removeOwn(v.at.state, file); err != nil {
+			if err := removeOwn(v.paths.state, file); err != nil {
 				return err
 			}
 			continue
@@ -208,7 +208,7 @@ func (v *vm) leaveData(may *logv1.Disposal) error {
 		}
 	}
 	// A file that no record names may be the only copy of something, too.
-	others, err := filepath.Glob(diskPath(v.at.state, "*"))
+	others, err := filepath.Glob(diskPath(v.paths.state, "*"))
 	if err != nil {
 		return err
 	}
@@ -221,12 +221,13 @@ func (v *vm) leaveData(may *logv1.Disposal) error {
 			return err
 		}
 	}
-	return v.leaveDisk(machineDir(v.at), directoryDisk, "", why)
+	return v.leaveDisk(machineDir(v.paths), directoryDisk, "", why)
 }
 
-// removeOwn deletes a disk inside a VM's directory. Files elsewhere are not ours to delete.
+// removeOwn deletes a disk inside a VM's directory. Files elsewhere belong to the user, and are
+// kept.
 func removeOwn(state, file string) error {
-	if !within(file, state) {
+	if !isWithin(file, state) {
 		return nil
 	}
 	return os.RemoveAll(file)
@@ -241,10 +242,10 @@ func (v *vm) leaveDisk(file, name, uid, why string) error {
 	if !holdsData(file) {
 		return os.RemoveAll(file)
 	}
-	return v.h.leave(file, d)
+	return v.h.leaveBehind(file, d)
 }
 
-// holdsData reports whether a file, or any file in a folder, has content.
+// holdsData reports whether a file, or any file in a directory, has content.
 func holdsData(path string) bool {
 	some := errors.New("some")
 	return filepath.WalkDir(path, func(p string, e fs.DirEntry, err error) error {
@@ -252,9 +253,9 @@ func holdsData(path string) bool {
 			return nil
 		}
 		if err != nil {
-			return some // what cannot be read may be data
+			return some // an unreadable file may hold data
 		}
-		if e.Type().IsRegular() && blocksOf(p) > 0 {
+		if e.Type().IsRegular() && diskUsage(p) > 0 {
 			return some
 		}
 		return nil

@@ -13,24 +13,23 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// PCI devices that a VM gets to itself, by VFIO: the kernel's IOMMU keeps what the
-// device writes inside the guest that has it. Linux,
-// Documentation/driver-api/vfio.rst.
+// PCI devices are passed through to one VM with VFIO. The IOMMU confines a device's writes to that
+// guest. See Documentation/driver-api/vfio.rst in Linux.
 
-// pciBus is where the kernel shows them, and vfioFiles where it hands them out.
+// pciBus holds the directories of the PCI devices in sysfs, and of the VFIO group files.
 type pciBus struct{ devices, vfioFiles string }
 
-var thisBus = pciBus{"/sys/bus/pci/devices", "/dev/vfio"}
+var hostBus = pciBus{"/sys/bus/pci/devices", "/dev/vfio"}
 
-// able are those of some devices that can be given away, in the order of their
-// addresses; of the others it says why not. A group of the IOMMU is given away as a
-// whole, so the second device of one is not for another VM.
-func (b pciBus) able(list []*logv1.Device, not func(*logv1.Device, error)) (able []*logv1.Device) {
+// usableDevices returns the devices in list that can be passed through, sorted by address. The
+// callback gets each other device with the reason. An IOMMU group goes to one VM as a whole, so only
+// its first device is usable.
+func (b pciBus) usableDevices(list []*logv1.Device, not func(*logv1.Device, error)) (able []*logv1.Device) {
 	list = slices.Clone(list)
 	slices.SortFunc(list, func(x, y *logv1.Device) int { return strings.Compare(x.Address, y.Address) })
 	groups := map[string]string{}
 	for _, d := range list {
-		group, err := b.group(d.Address)
+		group, err := b.iommuGroup(d.Address)
 		if other := groups[group]; err == nil && other != "" {
 			err = fmt.Errorf("it is in the same IOMMU group (%s) as %s, and a group can only be passed to one VM as a whole: configure only one of them", group, other)
 		}
@@ -44,8 +43,8 @@ func (b pciBus) able(list []*logv1.Device, not func(*logv1.Device, error)) (able
 	return able
 }
 
-// group is the IOMMU group of a device that a VM can have.
-func (b pciBus) group(address string) (string, error) {
+// iommuGroup returns a device's IOMMU group, or why the device cannot be passed through.
+func (b pciBus) iommuGroup(address string) (string, error) {
 	dir := filepath.Join(b.devices, address)
 	if _, err := os.Stat(dir); err != nil {
 		return "", fmt.Errorf("the device does not exist; 'lspci -D' lists the devices: %w", err)
@@ -71,9 +70,9 @@ func (b pciBus) group(address string) (string, error) {
 	return number, nil
 }
 
-// given are the addresses of an assignment's devices. What this host does not give
-// away is no VM's, whatever it is told.
-func given(ours []*logv1.Device, a *logv1.Assignment) (list []string, err error) {
+// deviceAddresses returns the addresses of an assignment's devices. A device that this host does not
+// offer is an error.
+func deviceAddresses(ours []*logv1.Device, a *logv1.Assignment) (list []string, err error) {
 	for _, d := range a.GetDevices() {
 		if !slices.ContainsFunc(ours, func(o *logv1.Device) bool { return o.Address == d.Address }) {
 			return nil, fmt.Errorf("this host does not pass the device %.40q through to VMs: it is not in the daemon's configuration, or can't be used (see the daemon's log)", d.Address)

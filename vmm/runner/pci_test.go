@@ -10,9 +10,8 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// Only a device that VFIO has, in a group of the IOMMU of its own, can be given away;
-// of the others it is said why not.
-func TestDevicesThatCanBeGiven(t *testing.T) {
+// Passthrough requires vfio-pci and a separate IOMMU group. Each rejected device has a reason.
+func TestUsableDevicesRequireVFIO(t *testing.T) {
 	root := t.TempDir()
 	b := pciBus{filepath.Join(root, "devices"), filepath.Join(root, "vfio")}
 	must := func(err error) {
@@ -48,7 +47,7 @@ func TestDevicesThatCanBeGiven(t *testing.T) {
 	}
 	why := map[string]string{}
 	var able []string
-	for _, d := range b.able(list, func(d *logv1.Device, err error) { why[d.Address] = err.Error() }) {
+	for _, d := range b.usableDevices(list, func(d *logv1.Device, err error) { why[d.Address] = err.Error() }) {
 		able = append(able, d.Address)
 	}
 	if want := []string{"0000:01:00.0", "0000:07:00.0"}; !slices.Equal(able, want) {
@@ -64,16 +63,16 @@ func TestDevicesThatCanBeGiven(t *testing.T) {
 	}
 }
 
-func TestDevicesOnTheCommandLine(t *testing.T) {
+func TestCommandLinePassesDevicesThrough(t *testing.T) {
 	ours := []*logv1.Device{{Kind: "gpu", Address: "0000:01:00.0"}, {Kind: "nic", Address: "0000:02:00.0"}}
 	a := &logv1.Assignment{Devices: ours}
-	list, err := given(ours, a)
+	list, err := deviceAddresses(ours, a)
 	if err != nil {
 		t.Fatal(err)
 	}
 	p := place{run: t.TempDir(), state: t.TempDir()}
 	b := boot{name: "a", vcpus: 1, memoryMib: 64, kernel: "/k", place: p, devices: list}
-	argv, err := machine{program: "qemu"}.argv(b)
+	argv, err := machine{program: "qemu"}.buildArgv(b)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -81,14 +80,14 @@ func TestDevicesOnTheCommandLine(t *testing.T) {
 	if !strings.Contains(line, "-M "+machineType+",pcie=on ") || !strings.Contains(line, "-device vfio-pci,host=0000:01:00.0 -device vfio-pci,host=0000:02:00.0") {
 		t.Error(line)
 	}
-	if argv, err = (&cloud{program: "ch"}).argv(b); err != nil {
+	if argv, err = (&cloud{program: "ch"}).buildArgv(b); err != nil {
 		t.Fatal(err)
 	}
 	if line = strings.Join(argv, " "); !strings.Contains(line, "--device path=/sys/bus/pci/devices/0000:01:00.0 path=/sys/bus/pci/devices/0000:02:00.0") {
 		t.Error(line)
 	}
 	b.devices = nil
-	argv, _ = machine{program: "qemu"}.argv(b)
+	argv, _ = machine{program: "qemu"}.buildArgv(b)
 	if line = strings.Join(argv, " "); strings.Contains(line, "pcie") {
 		t.Error("a VM without devices has a bus: ", line)
 	}
@@ -96,15 +95,15 @@ func TestDevicesOnTheCommandLine(t *testing.T) {
 		true:  {Devices: []*logv1.DeviceRequest{{Kind: "gpu"}}},
 		false: {Devices: []*logv1.DeviceRequest{{Kind: "gpu"}}, Machine: logv1.Machine_MACHINE_MICROVM},
 	} {
-		if onQ35(spec) != want {
+		if usesQ35(spec) != want {
 			t.Errorf("%v is on a PC: %t", spec, !want)
 		}
 	}
-	// Whatever the cluster says, a host gives only what its daemon was told to.
-	if _, err := given(ours[:1], a); err == nil || !strings.Contains(err.Error(), "does not pass the device") {
+	// A host passes through only configured devices, regardless of the assignment.
+	if _, err := deviceAddresses(ours[:1], a); err == nil || !strings.Contains(err.Error(), "does not pass the device") {
 		t.Error(err)
 	}
-	if _, err := given(ours, &logv1.Assignment{Devices: []*logv1.Device{{Address: "0000:01:00.0,x"}}}); err == nil {
+	if _, err := deviceAddresses(ours, &logv1.Assignment{Devices: []*logv1.Device{{Address: "0000:01:00.0,x"}}}); err == nil {
 		t.Error("a strange address was taken")
 	}
 }

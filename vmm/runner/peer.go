@@ -53,7 +53,7 @@ var vmCgroup = regexp.MustCompile(`(?m)^0::/(.*/)?blixard\.[0-9a-f]{12}/`)
 // it: the shim's init adopts them.
 func refuseBelowShim(pid int) error {
 	for try := 0; ; try++ {
-		err := lookAbove(pid)
+		err := checkAncestors(pid)
 		if try < 10 && (errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.ESRCH)) {
 			continue // an ancestor has ended in between, and the process has another one now
 		}
@@ -61,7 +61,7 @@ func refuseBelowShim(pid int) error {
 	}
 }
 
-func lookAbove(pid int) error {
+func checkAncestors(pid int) error {
 	for pid > 0 {
 		line, err := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/cmdline")
 		if err != nil {

@@ -29,7 +29,7 @@ func TestRefuseVMs(t *testing.T) {
 	if err := refuse(os.Getpid(), 201000); err != nil {
 		t.Errorf("a user behind the range is refused: %v", err)
 	}
-	// A grandchild of a process that is called as a shim is.
+	// Start a grandchild of a process with the shim's name.
 	cmd := exec.Command("/bin/sh", "-c", "/bin/sh -c 'echo $$; read x'; exit 0")
 	cmd.Args[0] = "/usr/libexec/blixard/" + shimproc.Name
 	in, _ := cmd.StdinPipe()
@@ -52,7 +52,7 @@ func TestRefuseVMs(t *testing.T) {
 	}
 }
 
-func TestCgroupsOfVMs(t *testing.T) {
+func TestVMCgroupPatternMatchesOnlyVMs(t *testing.T) {
 	ours := cgroup.Name("id")
 	for path, want := range map[string]bool{
 		"0::/" + ours + "/0123456789abcdef/1.2.3":                               true,

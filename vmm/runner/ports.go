@@ -14,19 +14,19 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// The cluster knows which VM has which port of a host, and nothing of what else runs
-// there. So a host looks before it starts what would only say "could not set up host
-// forwarding rule".
+// The cluster tracks the ports of VMs, but not those of other programs. So the host checks the ports
+// before a start. QEMU would only report "could not set up host forwarding rule".
 
-// portsFree says which port of this host a VM cannot have, and who has it.
-func portsFree(spec *logv1.VMSpec) error {
+// checkPortsFree returns an error if a forwarded host port cannot be opened. The error names the
+// program that uses the port.
+func checkPortsFree(spec *logv1.VMSpec) error {
 	for _, n := range spec.GetNetworks() {
 		if n.GetUser() == nil {
 			continue
 		}
 		for _, p := range n.Ports {
-			if err := portFree(p); errors.Is(err, syscall.EADDRINUSE) {
-				return fmt.Errorf("%s of its host is in use by %s: stop that program, or publish another port (vm update --port)", portText(p), holderOf(p))
+			if err := tryPort(p); errors.Is(err, syscall.EADDRINUSE) {
+				return fmt.Errorf("%s of its host is in use by %s: stop that program, or publish another port (vm update --port)", portText(p), portOwner(p))
 			} else if err != nil {
 				return fmt.Errorf("%s of its host can't be opened: %w", portText(p), err)
 			}
@@ -35,8 +35,8 @@ func portsFree(spec *logv1.VMSpec) error {
 	return nil
 }
 
-// portFree opens a port, and closes it again.
-func portFree(p *logv1.PortForward) error {
+// tryPort opens a port, and closes it again.
+func tryPort(p *logv1.PortForward) error {
 	at := net.JoinHostPort(p.Address, strconv.FormatUint(uint64(p.HostPort), 10))
 	if p.Protocol == logv1.Protocol_PROTOCOL_UDP {
 		c, err := new(net.ListenConfig).ListenPacket(context.Background(), "udp4", at)
@@ -64,8 +64,8 @@ func portText(p *logv1.PortForward) string {
 	return text
 }
 
-// holderOf is who has a port open, as far as this daemon may look.
-func holderOf(p *logv1.PortForward) string {
+// portOwner describes the process that listens on a port, if the daemon can see it.
+func portOwner(p *logv1.PortForward) string {
 	const unknown = "another program"
 	fs, err := procfs.NewDefaultFS()
 	if err != nil {

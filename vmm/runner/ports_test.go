@@ -10,8 +10,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// Who has a port is named, and what is free is not complained about.
-func TestPortsOfTheHost(t *testing.T) {
+func TestPortInUseErrorNamesProcess(t *testing.T) {
 	t.Parallel()
 	l, err := net.Listen("tcp4", "127.0.0.3:0")
 	if err != nil {
@@ -40,7 +39,7 @@ func TestPortsOfTheHost(t *testing.T) {
 		{&logv1.PortForward{HostPort: tcp, Address: "127.0.0.4"}, nil},
 		{&logv1.PortForward{HostPort: 1, Address: "192.0.2.77"}, []string{"can't be opened"}},
 	} {
-		err := portsFree(spec(c.port))
+		err := checkPortsFree(spec(c.port))
 		if (err == nil) != (c.words == nil) {
 			t.Errorf("%v: %v", c.port, err)
 		}

@@ -11,45 +11,45 @@ import (
 	"github.com/blixard/blixard/vmm/runner/nix"
 )
 
-// preparing is what this host holds ready for VMs that it does not run. Each
-// order has the full list, so the newest alone counts.
+// preparing tracks the Nix runners that this host keeps ready for VMs on other hosts. Each Prepare
+// has the full list, and replaces the previous one.
 type preparing struct {
 	stop  context.CancelFunc
-	over  chan struct{}
-	ready map[string]string // store path by uid, as was last said
+	done  chan struct{}
+	ready map[string]string // store path by uid, as last reported
 }
 
-// prepared is who holds what is prepared for a VM: not the VM, which may be
-// placed here and removed again.
-const prepared = "prepared."
+// preparedPrefix separates the GC roots of prepared runners from the VM's own, which are released
+// when the VM is removed here.
+const preparedPrefix = "prepared."
 
-// prepareAgain is when what could not be had is tried again.
-var prepareAgain = 30 * time.Second
+// prepareRetry is the delay before a failed preparation is retried.
+var prepareRetry = 30 * time.Second
 
-// prepare takes a new list. It runs in the grants' queue, and waits for nothing
-// but the end of what it was doing before.
-func (h *Host) prepare(list []*logv1.Preparation) {
+// startPrepare cancels the previous Prepare, and processes list in the background once that has
+// ended. The caller must be in hostQueue.
+func (h *Host) startPrepare(list []*logv1.Preparation) {
 	if h.cfg.Nix == nil {
 		return
 	}
 	p := &h.preparing
-	before := p.over
+	before := p.done
 	if p.stop != nil {
 		p.stop()
 	}
 	ctx, cancel := context.WithCancel(h.ctx)
-	p.stop, p.over = cancel, make(chan struct{})
-	over := p.over
-	h.wait.Go(func() {
+	p.stop, p.done = cancel, make(chan struct{})
+	over := p.done
+	h.workers.Go(func() {
 		defer close(over)
 		if before != nil {
 			<-before
 		}
-		h.holdReady(ctx, list)
+		h.prepareRunners(ctx, list)
 	})
 }
 
-func (h *Host) holdReady(ctx context.Context, list []*logv1.Preparation) {
+func (h *Host) prepareRunners(ctx context.Context, list []*logv1.Preparation) {
 	wanted := map[string]*logv1.Preparation{}
 	for _, p := range list {
 		if checkUID(p.GetUid()) == nil && p.GetRunner().GetStorePath() != "" {
@@ -58,7 +58,7 @@ func (h *Host) holdReady(ctx context.Context, list []*logv1.Preparation) {
 	}
 	have := map[string]string{}
 	for name, paths := range h.cfg.Nix.Holding() {
-		uid, ours := strings.CutPrefix(name, prepared)
+		uid, ours := strings.CutPrefix(name, preparedPrefix)
 		if !ours {
 			continue
 		}
@@ -69,29 +69,29 @@ func (h *Host) holdReady(ctx context.Context, list []*logv1.Preparation) {
 		} else {
 			paths = nil
 		}
-		h.warn("failed to release a prepared build", h.cfg.Nix.Hold(name, paths...))
+		h.warnIfError("failed to release a prepared build", h.cfg.Nix.Hold(name, paths...))
 	}
 	for {
-		h.sayPrepared(have)
+		h.reportPrepared(have)
 		missing := false
 		for uid, p := range wanted {
 			if have[uid] != "" {
 				continue
 			}
-			r, err := h.cfg.Nix.Build(ctx, nix.Order{UID: prepared + uid, Name: uid, Want: p.Runner, Addresses: p.Addresses})
+			r, err := h.cfg.Nix.Build(ctx, nix.Order{UID: preparedPrefix + uid, Name: uid, Want: p.Runner, Addresses: p.Addresses})
 			if ctx.Err() != nil {
 				return
 			}
 			if err == nil {
-				err = h.cfg.Nix.Hold(prepared+uid, r.StorePath)
+				err = h.cfg.Nix.Hold(preparedPrefix+uid, r.StorePath)
 			}
 			if err != nil {
-				h.warn("failed to prepare a build", err)
+				h.warnIfError("failed to prepare a build", err)
 				missing = true
 				continue
 			}
 			have[uid] = r.StorePath
-			h.sayPrepared(have)
+			h.reportPrepared(have)
 		}
 		if !missing {
 			return
@@ -99,13 +99,13 @@ func (h *Host) holdReady(ctx context.Context, list []*logv1.Preparation) {
 		select {
 		case <-ctx.Done():
 			return
-		case <-time.After(prepareAgain):
+		case <-time.After(prepareRetry):
 		}
 	}
 }
 
-// sayPrepared reports what is ready, when that is not what was last said.
-func (h *Host) sayPrepared(have map[string]string) {
+// reportPrepared reports the prepared runners, if they have changed.
+func (h *Host) reportPrepared(have map[string]string) {
 	p := &h.preparing
 	same := p.ready != nil && len(p.ready) == len(have)
 	all := []*logv1.Prepared{}
@@ -120,10 +120,10 @@ func (h *Host) sayPrepared(have map[string]string) {
 	}
 	p.ready = said
 	slices.SortFunc(all, func(a, b *logv1.Prepared) int { return strings.Compare(a.Uid, b.Uid) })
-	h.observe(core.Observed{Prepared: all})
+	h.sendObservation(core.Observed{Prepared: all})
 }
 
-func (h *Host) warn(what string, err error) {
+func (h *Host) warnIfError(what string, err error) {
 	if err != nil {
 		h.cfg.Log.Warn(what, "err", err)
 	}

@@ -17,91 +17,91 @@ import (
 	"github.com/blixard/blixard/vmm"
 )
 
-// A probe asks once how a guest is, beside whatever else is done for its VM. What
-// comes of it says something of the guest only if this host was there to hear it:
-// a probe that we could not even begin, or during which we stood still for a good
-// part of its timeout, is answered as unknown. So is one during which we had the guest
-// stand still.
+// A probe runs one health check, outside the VM's queue. A failure is reported as unknown if the
+// host may have caused it:
+//   - The probe could not start.
+//   - The daemon stalled for more than a quarter of the timeout.
+//   - The host paused the guest to save its memory.
 
-// probe carries out a Probe.
-func (h *Host) probe(a vmm.Action) {
+// runProbe executes a Probe action and reports the result.
+func (h *Host) runProbe(a vmm.Action) {
 	timeout := time.Duration(a.Health.GetTimeoutMs()) * time.Millisecond
 	ctx, cancel := context.WithTimeout(h.ctx, timeout)
 	defer cancel()
 	pulse, begun := newPulse(), time.Now()
-	err := h.agents.ask(ctx, a.Health, filepath.Join(h.at.runOf(a.Instance.UID), agentSocket))
-	stood := pulse.stop()
+	err := h.agents.checkHealth(ctx, a.Health, filepath.Join(h.paths.runOf(a.Instance.UID), agentSocket))
+	stood := pulse.stopAndMeasure()
 	if h.ctx.Err() != nil {
-		return // being closed
+		return // the host is closing
 	}
 	d := vmm.Done{Action: a.ID, UID: a.Instance.UID}
 	if err != nil {
 		if d.Err = err.Error(); errors.Is(err, context.DeadlineExceeded) || errors.Is(err, syscall.ETIMEDOUT) {
 			d.Err = fmt.Sprintf("no answer within %s", timeout)
 		}
-		d.Unknown = causedByHost(err) || stood > timeout/4 || h.hadStill(a.Instance.UID, begun)
+		d.Unknown = causedByHost(err) || stood > timeout/4 || h.wasPausedSince(a.Instance.UID, begun)
 	}
-	h.observe(core.Observed{Done: []vmm.Done{d}})
+	h.sendObservation(core.Observed{Done: []vmm.Done{d}})
 }
 
-// hadStill says that a VM's guest stood still, by our doing, at some time since.
-func (h *Host) hadStill(uid string, since time.Time) bool {
+// wasPausedSince reports whether a guest was paused to save its memory at any time after since.
+func (h *Host) wasPausedSince(uid string, since time.Time) bool {
 	h.mu.Lock()
 	v := h.vms[uid]
 	h.mu.Unlock()
-	return v != nil && v.still.since(since)
+	return v != nil && v.savePause.pausedSince(since)
 }
 
-// standstill is when a guest stood still while it was written down, of which nobody else is
-// told.
-type standstill struct {
-	mu   sync.Mutex
-	now  bool
-	last time.Time
+// pauseTracker tracks when a guest was paused to save its memory. Such a pause is not reported to the
+// VM manager.
+type pauseTracker struct {
+	mu        sync.Mutex
+	active    bool
+	changedAt time.Time
 }
 
-func (s *standstill) stand(now bool) {
+func (s *pauseTracker) setPaused(now bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.now, s.last = now, time.Now()
+	s.active, s.changedAt = now, time.Now()
 }
 
-func (s *standstill) since(t time.Time) bool {
+func (s *pauseTracker) pausedSince(t time.Time) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.now || s.last.After(t)
+	return s.active || s.changedAt.After(t)
 }
 
-// ask says what is wrong with a guest, as far as its probe can tell.
-func (a *agents) ask(ctx context.Context, h *logv1.Health, agentAt string) error {
+// checkHealth runs one agent, TCP or HTTP check, and returns nil if the guest is healthy.
+func (a *agents) checkHealth(ctx context.Context, h *logv1.Health, agentAt string) error {
 	switch p := h.GetProbe().(type) {
 	case *logv1.Health_Agent:
 		return a.ping(ctx, agentAt)
 	case *logv1.Health_Tcp:
-		c, err := connect(ctx, p.Tcp.Host, p.Tcp.Port)
+		c, err := dialTCP(ctx, p.Tcp.Host, p.Tcp.Port)
 		if err == nil {
 			c.Close()
 		}
 		return err
 	case *logv1.Health_Http:
-		return askHTTP(ctx, p.Http)
+		return probeHTTP(ctx, p.Http)
 	}
 	return fmt.Errorf("this version does not support the probe %T: %w", h.GetProbe(), errHostSide)
 }
 
-func connect(ctx context.Context, host string, port uint32) (net.Conn, error) {
+func dialTCP(ctx context.Context, host string, port uint32) (net.Conn, error) {
 	return (&net.Dialer{}).DialContext(ctx, "tcp", net.JoinHostPort(host, strconv.FormatUint(uint64(port), 10)))
 }
 
-// late is why a call failed: our own time being up says more than what it broke.
-func late(ctx context.Context, err error) error {
+// preferContextError returns ctx's error if ctx has ended, and otherwise err.
+func preferContextError(ctx context.Context, err error) error {
 	if ctx.Err() != nil {
 		return ctx.Err()
 	}
 	return err
 }
 
-func askHTTP(ctx context.Context, p *logv1.HTTPProbe) error {
+func probeHTTP(ctx context.Context, p *logv1.HTTPProbe) error {
 	url := "http://" + net.JoinHostPort(p.Host, strconv.FormatUint(uint64(p.Port), 10)) + p.Path
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
 	if err != nil {
@@ -114,7 +114,7 @@ func askHTTP(ctx context.Context, p *logv1.HTTPProbe) error {
 	}
 	r, err := client.Do(req)
 	if err != nil {
-		return late(ctx, err)
+		return preferContextError(ctx, err)
 	}
 	r.Body.Close()
 	if want := int(p.Status); want != 0 && r.StatusCode != want || want == 0 && (r.StatusCode < 200 || r.StatusCode >= 400) {
@@ -139,31 +139,32 @@ func causedByHost(err error) bool {
 	return false
 }
 
-// pulse finds out for how long we stood still: stopped, starved or asleep.
+// pulse measures how long the daemon stalls, because it is stopped, gets no CPU or the machine
+// sleeps.
 type pulse struct {
-	over chan struct{}
-	most chan time.Duration
+	done         chan struct{}
+	longestStall chan time.Duration
 }
 
-const beat = 20 * time.Millisecond
+const pulseInterval = 20 * time.Millisecond
 
 func newPulse() *pulse {
 	p := &pulse{make(chan struct{}), make(chan time.Duration, 1)}
 	go func() {
-		t := time.NewTicker(beat)
+		t := time.NewTicker(pulseInterval)
 		defer t.Stop()
 		most, last := time.Duration(0), time.Now()
 		for {
 			ended := false
 			select {
 			case <-t.C:
-			case <-p.over:
+			case <-p.done:
 				ended = true
 			}
 			now := time.Now()
-			most, last = max(most, now.Sub(last)-beat), now
+			most, last = max(most, now.Sub(last)-pulseInterval), now
 			if ended {
-				p.most <- most
+				p.longestStall <- most
 				return
 			}
 		}
@@ -171,8 +172,8 @@ func newPulse() *pulse {
 	return p
 }
 
-// stop is the longest time between two beats, beyond what is usual.
-func (p *pulse) stop() time.Duration {
-	close(p.over)
-	return <-p.most
+// stopAndMeasure ends the measurement, and returns the longest stall.
+func (p *pulse) stopAndMeasure() time.Duration {
+	close(p.done)
+	return <-p.longestStall
 }

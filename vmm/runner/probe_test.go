@@ -18,10 +18,10 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// until returns the time that a probe has: long, so that a busy machine doesn't matter, unless
-// the probe is expected to use it up.
-func until(t *testing.T, want string) context.Context {
-	limit := patience
+// probeContext returns a context for a probe. The timeout is long, for busy machines, unless the
+// probe is expected to time out.
+func probeContext(t *testing.T, want string) context.Context {
+	limit := waitTimeout
 	if want == "deadline exceeded" {
 		limit = 200 * time.Millisecond
 	}
@@ -39,7 +39,7 @@ func portOf(t *testing.T, addr net.Addr) uint32 {
 	return uint32(n)
 }
 
-func TestProbesOfAPort(t *testing.T) {
+func TestTCPAndHTTPProbesDetectFailures(t *testing.T) {
 	t.Parallel()
 	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch r.URL.Path {
@@ -67,18 +67,18 @@ func TestProbesOfAPort(t *testing.T) {
 	}
 	for _, c := range []struct {
 		health *logv1.Health
-		want   string // "": it is well
+		want   string // empty if healthy
 	}{
 		{open(port), ""},
 		{open(nobody), "connection refused"},
 		{get("/", 0), ""},
-		{get("/moved", 0), ""}, // it is answered, and not followed
+		{get("/moved", 0), ""}, // a redirect succeeds, and is not followed
 		{get("/gone", 0), "returned 410 Gone"},
 		{get("/gone", 410), ""},
 		{get("/", 204), "returned 200 OK"},
 		{get("/slow", 0), "deadline exceeded"},
 	} {
-		err := new(agents).ask(until(t, c.want), c.health, "")
+		err := new(agents).checkHealth(probeContext(t, c.want), c.health, "")
 		if (err == nil) != (c.want == "") || err != nil && !strings.Contains(err.Error(), c.want) {
 			t.Errorf("%v: got %v, want %q", c.health, err, c.want)
 		}
@@ -86,59 +86,58 @@ func TestProbesOfAPort(t *testing.T) {
 			t.Errorf("%v: %v is said to be our fault", c.health, err)
 		}
 	}
-	for _, err := range []error{&net.OpError{Err: os.NewSyscallError("socket", syscall.EMFILE)}, fmt.Errorf("dial: %w", syscall.ENETUNREACH), new(agents).ask(until(t, ""), &logv1.Health{}, "")} {
+	for _, err := range []error{&net.OpError{Err: os.NewSyscallError("socket", syscall.EMFILE)}, fmt.Errorf("dial: %w", syscall.ENETUNREACH), new(agents).checkHealth(probeContext(t, ""), &logv1.Health{}, "")} {
 		if !causedByHost(err) {
 			t.Errorf("%v is said to be the guest's fault", err)
 		}
 	}
 }
 
-func TestProbesOfAnAgent(t *testing.T) {
+func TestAgentProbeReconnectsAfterTimeout(t *testing.T) {
 	t.Parallel()
 	at := filepath.Join(t.TempDir(), "agent")
-	if err := new(agents).ask(until(t, ""), agentProbe, at); err == nil || !causedByHost(err) {
+	if err := new(agents).checkHealth(probeContext(t, ""), agentProbe, at); err == nil || !causedByHost(err) {
 		t.Errorf("without a socket: %v", err)
 	}
 	g, a := newGuestAgent(t), new(agents)
 	defer a.close()
 	g.deaf.Store(true)
-	if err := a.ask(until(t, "deadline exceeded"), agentProbe, g.at); !errors.Is(err, context.DeadlineExceeded) || causedByHost(err) {
+	if err := a.checkHealth(probeContext(t, "deadline exceeded"), agentProbe, g.at); !errors.Is(err, context.DeadlineExceeded) || causedByHost(err) {
 		t.Errorf("without an answer: %v", err)
 	}
 	g.deaf.Store(false)
-	if err := a.ask(until(t, ""), agentProbe, g.at); err != nil {
+	if err := a.checkHealth(probeContext(t, ""), agentProbe, g.at); err != nil {
 		t.Errorf("over a new connection: %v", err)
 	}
 }
 
 var agentProbe = &logv1.Health{Probe: &logv1.Health_Agent{Agent: &logv1.AgentProbe{}}}
 
-// The pulse counts what it missed, and nothing else.
-// What a probe finds while we have the guest stand still says nothing of the guest.
-func TestAProbeOfWhoStandsStill(t *testing.T) {
+// A probe is inconclusive if the host paused the guest at any time during it.
+func TestWasPausedSince(t *testing.T) {
 	v := &vm{uid: "a"}
 	h := &Host{vms: map[string]*vm{"a": v}}
 	begun := time.Now()
 	look := func(what string, uid string, since time.Time, want bool) {
 		t.Helper()
-		if got := h.hadStill(uid, since); got != want {
+		if got := h.wasPausedSince(uid, since); got != want {
 			t.Errorf("%s: stood still %t, want %t", what, got, want)
 		}
 	}
 	look("never", "a", begun, false)
 	look("another VM", "b", begun, false)
-	v.still.stand(true)
+	v.savePause.setPaused(true)
 	look("now", "a", time.Now(), true)
-	v.still.stand(false)
+	v.savePause.setPaused(false)
 	look("meanwhile", "a", begun, true)
 	look("before", "a", time.Now(), false)
 }
 
-func TestPulse(t *testing.T) {
+func TestPulseReportsNoLongStall(t *testing.T) {
 	t.Parallel()
 	p := newPulse()
 	time.Sleep(50 * time.Millisecond)
-	if stood := p.stop(); stood > 20*time.Second {
+	if stood := p.stopAndMeasure(); stood > 20*time.Second {
 		t.Errorf("it stood still for %s", stood)
 	}
 }

@@ -17,15 +17,14 @@ import (
 	"github.com/blixard/blixard/vmm/shim/shims"
 )
 
-// process runs a program as a VM would be run: its console is what it prints,
-// its power button is SIGTERM. There is no isolation: it is a program of this
-// host, with the daemon's user. Where there are PID namespaces, what it forks
-// ends with it.
+// process runs a plain program in place of a VM, as the daemon's user and without isolation. The
+// output is the console, and SIGTERM is the power button. With a PID namespace, the program's
+// children end with it.
 type process struct{ pidNamespace bool }
 
 const processVersion = "process: no isolation"
 
-func (process) needs(a *logv1.Assignment) ([]*logv1.Artifact, error) {
+func (process) requiredArtifacts(a *logv1.Assignment) ([]*logv1.Artifact, error) {
 	p := a.GetSpec().GetProcess()
 	if p == nil {
 		return nil, errors.New("the spec has no program (process.argv)")
@@ -41,13 +40,13 @@ func (process) needs(a *logv1.Assignment) ([]*logv1.Artifact, error) {
 	return nil, nil
 }
 
-func (process) build(context.Context, *logv1.Assignment, io.Writer) (*logv1.Runner, error) {
+func (process) buildVM(context.Context, *logv1.Assignment, io.Writer) (*logv1.Runner, error) {
 	return nil, nil
 }
 
-func (d process) prepare(_ context.Context, p place, a *logv1.Assignment, i shim.Instance) (command, error) {
+func (d process) prepareCommand(_ context.Context, p place, a *logv1.Assignment, i shim.Instance) (command, error) {
 	if !d.pidNamespace && a.Lease == logv1.LeaseClass_LEASE_CLASS_SHORT {
-		// What it forks would outlive the lease, and the cluster would not know.
+		// The program's children could survive the lease, while the cluster starts a second copy.
 		return command{}, errors.New("this host can't create PID namespaces, so it can't end all processes of a program; it starts the program as soon as the cluster has recorded this")
 	}
 	spec := a.GetSpec().GetProcess()
@@ -70,9 +69,9 @@ func (d process) prepare(_ context.Context, p place, a *logv1.Assignment, i shim
 	return command{argv: spec.Argv, env: words, dir: dir, output: p.consoleLog(), pidNamespace: d.pidNamespace}, nil
 }
 
-func (process) follow(p place, tell func(guestState)) session {
-	all, err := familyIn(p.run)
-	if err == nil && all.stopped() {
+func (process) openSession(p place, tell func(guestState)) session {
+	all, err := readProcessTree(p.run)
+	if err == nil && all.isStopped() {
 		tell(paused)
 	} else {
 		tell(running)
@@ -82,23 +81,23 @@ func (process) follow(p place, tell func(guestState)) session {
 
 type processSession struct{ place place }
 
-func (p processSession) stop(ctx context.Context, s *shims.Shim) error {
+func (p processSession) requestStop(ctx context.Context, s *shims.Shim) error {
 	return errors.Join(p.resume(ctx), s.Kill(ctx, syscall.SIGTERM))
 }
 
-func (p processSession) pause(context.Context) error { return p.signal(syscall.SIGSTOP) }
+func (p processSession) pause(context.Context) error { return p.signalAll(syscall.SIGSTOP) }
 
-func (p processSession) resume(context.Context) error { return p.signal(syscall.SIGCONT) }
+func (p processSession) resume(context.Context) error { return p.signalAll(syscall.SIGCONT) }
 
-func (p processSession) signal(s syscall.Signal) error {
-	all, err := familyIn(p.place.run)
+func (p processSession) signalAll(s syscall.Signal) error {
+	all, err := readProcessTree(p.place.run)
 	if err != nil {
 		return err
 	}
-	return all.signal(s)
+	return all.signalAll(s)
 }
 
-func (processSession) ended(e shim.Exit, _ bool) *vmm.Exit {
+func (processSession) classifyExit(e shim.Exit, _ bool) *vmm.Exit {
 	switch {
 	case e.Signal != 0:
 		return &vmm.Exit{Code: int32(128 + e.Signal), Reason: Exited, Message: "it was ended by the signal that asked it to stop"}

@@ -19,7 +19,7 @@ import (
 	"github.com/blixard/blixard/vmm/shim/vmdir"
 )
 
-// programFile is where in a VM's directory its initrd is, when that has what the agent starts.
+// programFile is the name of the initrd with a container's configuration, in the VM's directory.
 const programFile = "initrd"
 
 // withProgram gives a VM an initrd of its own, if the agent in it is to start a program: a copy of
@@ -53,7 +53,7 @@ func withProgram(a *logv1.Assignment, b *boot) error {
 	return errors.Join(to.Close(), os.Rename(path+".new", path))
 }
 
-// programOf returns what the agent in a guest starts.
+// programOf returns the configuration of the program that the guest's agent starts.
 func programOf(a *logv1.Assignment) *container.Config {
 	spec := a.GetSpec()
 	p := spec.GetImage().GetProgram()
@@ -74,7 +74,7 @@ func programOf(a *logv1.Assignment) *container.Config {
 			c.Mounts = append(c.Mounts, container.Mount{Share: s.Tag, Path: s.MountPoint, ReadOnly: s.ReadOnly})
 		}
 	}
-	slices.SortStableFunc(c.Mounts, func(a, b container.Mount) int { return len(a.Path) - len(b.Path) }) // a directory before what is in it
+	slices.SortStableFunc(c.Mounts, func(a, b container.Mount) int { return len(a.Path) - len(b.Path) }) // parents first
 	return c
 }
 

@@ -17,7 +17,7 @@ import (
 )
 
 // The kernel unpacks the archives of an initrd one after the other, and skips zeros between them.
-func TestProgramIsBehindTheInitrd(t *testing.T) {
+func TestProgramConfigIsAppendedToInitrd(t *testing.T) {
 	dir := t.TempDir()
 	var initrd bytes.Buffer
 	if err := guest.Write(&initrd, []guest.File{{Path: "init", Data: []byte("x")}}); err != nil {

@@ -15,12 +15,11 @@ const (
 	short = logv1.LeaseClass_LEASE_CLASS_SHORT
 )
 
-// What an instance is said to be bound by is never tighter than the truth, which
-// its shim knows.
-func TestTheShimDecidesWhatBinds(t *testing.T) {
+// The recorded lease is never shorter than the one that the shim reports.
+func TestReconcileLeaseFollowsShim(t *testing.T) {
 	page := func(ms uint32) string {
 		l := leases{dir: "/run/x/leases"}
-		return l.page(shim.Host{ID: "1", Generation: 1, Boot: "01234567-89ab-cdef-0123-456789abcdef", Epoch: 3}, ms)
+		return l.pagePath(shim.Host{ID: "1", Generation: 1, Boot: "01234567-89ab-cdef-0123-456789abcdef", Epoch: 3}, ms)
 	}
 	was, next := bound{short, 15000, 3, page(15000)}, bound{long, 3600000, 3, page(3600000)}
 	for name, c := range map[string]struct {
@@ -35,13 +34,13 @@ func TestTheShimDecidesWhatBinds(t *testing.T) {
 		"unbound":               {&next, "", bound{Lease: none}},
 	} {
 		r := record{Bound: was, Next: c.next}
-		r.settle(shim.State{Page: c.page, Host: shim.Host{Epoch: 3}})
-		// What did not come to be may come to be yet.
+		r.reconcileLease(shim.State{Page: c.page, Host: shim.Host{Epoch: 3}})
+		// A Rebind that has not taken effect stays pending.
 		if r.Bound != c.want || (r.Next != nil) != (c.next != nil && c.page != next.Page) {
 			t.Errorf("%s: %+v, %v", name, r.Bound, r.Next)
 		}
 	}
-	if (&leases{}).page(shim.Host{}, 0) != "" {
+	if (&leases{}).pagePath(shim.Host{}, 0) != "" {
 		t.Error("no lease has a page")
 	}
 	if pageMs("/x/rubbish") != 0 {
@@ -60,11 +59,11 @@ func TestRunDirectoriesLeaveRoomForSockets(t *testing.T) {
 			t.Errorf("%s is longer than what was checked: %s", name, path)
 		}
 	}
-	if a, b := hashed(12, "ab", "c"), hashed(12, "a", "bc"); a == b {
+	if a, b := shortHash(12, "ab", "c"), shortHash(12, "a", "bc"); a == b {
 		t.Error("two identities have one run directory")
 	}
 	l = newLayout(&Config{RunRoot: "/" + strings.Repeat("r", 80)})
-	if err := l.make("boot"); err == nil || !strings.Contains(err.Error(), "too long") {
+	if err := l.createDirs("boot"); err == nil || !strings.Contains(err.Error(), "too long") {
 		t.Error(err)
 	}
 }

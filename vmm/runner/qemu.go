@@ -10,7 +10,7 @@ import (
 	"github.com/blixard/blixard/vmm/shim/vmdir"
 )
 
-// qemu boots images on the machine "microvm".
+// qemu boots images with QEMU, on the machine type microvm or q35.
 type qemu struct {
 	images
 	machine machine
@@ -18,52 +18,54 @@ type qemu struct {
 	warn    func(msg string, args ...any)
 }
 
-func (q *qemu) prepare(ctx context.Context, p place, a *logv1.Assignment, i shim.Instance) (command, error) {
-	b, err := q.files(ctx, p, a, i)
+func (q *qemu) prepareCommand(ctx context.Context, p place, a *logv1.Assignment, i shim.Instance) (command, error) {
+	b, err := q.prepareBoot(ctx, p, a, i)
 	if err != nil {
 		return command{}, err
 	}
-	argv, err := q.machine.argv(b)
+	argv, err := q.machine.buildArgv(b)
 	if err != nil {
 		return command{}, err
 	}
-	if err := clean(p.run, qmpSocket, consoleSocket, agentSocket, qemuLog, exitLog, outgoingSocket, incomingSocket, diskSocket); err != nil {
+	if err := removeStale(p.run, qmpSocket, consoleSocket, agentSocket, qemuLog, exitLog, outgoingSocket, incomingSocket, diskSocket); err != nil {
 		return command{}, err
 	}
-	c := command{argv: argv, env: []string{"PATH=/usr/bin:/bin"}, dir: p.run, output: p.log(qemuLog), logs: []shim.Log{p.piped(p.consoleLog())}, balloon: q.machine.balloon(b)}
+	c := command{argv: argv, env: []string{"PATH=/usr/bin:/bin"}, dir: p.run, output: p.hypervisorLog(qemuLog), logs: []shim.Log{p.withPipe(p.consoleLog())}, balloon: q.machine.balloonMiB(b)}
 	if b.program {
-		c.logs = append(c.logs, p.piped(p.log(exitLog)))
+		c.logs = append(c.logs, p.withPipe(p.hypervisorLog(exitLog)))
 	}
-	c.shape = q.machine.shape(b)
+	c.shape = q.machine.shapeOf(b)
 	for i, d := range b.disks {
 		if !d.readOnly {
-			c.written = append(c.written, drive(i))
+			c.writableDrives = append(c.writableDrives, driveID(i))
 		}
 	}
-	return b.beside(c), nil
+	return b.addShareSteps(c), nil
 }
 
-// prepareIncoming has QEMU wait for a guest, and not run it by itself.
+// prepareIncoming makes QEMU wait for a guest, and not run it automatically.
 func (q *qemu) prepareIncoming(_ context.Context, p place, _ shim.Instance, c command) (command, error) {
-	c.argv = append(c.argv, "-S", "-incoming", "unix:"+p.socket(incomingSocket))
+	c.argv = append(c.argv, "-S", "-incoming", "unix:"+p.socketPath(incomingSocket))
 	return c, nil
 }
 
-// said is what QEMU itself has said, and what runs beside it.
-func (q *qemu) said(p place) string {
+// readLog returns the output of QEMU and its helper processes.
+func (q *qemu) readLog(p place) string {
 	b, _ := vmdir.ReadFile(filepath.Join(p.run, qemuLog), 8<<20)
 	return string(b)
 }
 
-func (q *qemu) lastWords(p place) string { return lastLines(q.said(p), 3, 600) }
+func (q *qemu) logTail(p place) string { return lastLines(q.readLog(p), 3, 600) }
 
-func (q *qemu) follow(p place, tell func(guestState)) session { return q.watch(p, false, tell) }
+func (q *qemu) openSession(p place, tell func(guestState)) session {
+	return q.newSession(p, false, tell)
+}
 
-func (q *qemu) watch(p place, inside bool, tell func(guestState)) *qemuSession {
+func (q *qemu) newSession(p place, inside bool, tell func(guestState)) *qemuSession {
 	ctx, cancel := context.WithCancel(context.Background())
-	s := &qemuSession{q: q, place: p, inside: inside, tell: tell, cancel: cancel, done: make(chan struct{}), moved: make(chan struct{}, 1), turn: make(chan struct{}, 1), pressed: make(chan struct{}, 1)}
-	go s.watch(ctx)
+	s := &qemuSession{q: q, place: p, relativeSockets: inside, onState: tell, cancel: cancel, done: make(chan struct{}), stateChanged: make(chan struct{}, 1), migrationChanged: make(chan struct{}, 1), pressed: make(chan struct{}, 1)}
+	go s.connectLoop(ctx)
 	return s
 }
 
-const qmpPatience = 3 * time.Second
+const qmpTimeout = 3 * time.Second

@@ -10,25 +10,25 @@ import (
 	"github.com/blixard/blixard/vmm/shim"
 )
 
-// machineType is what guests see. It can be migrated, and has no version: only an
-// equal QEMU has the same.
+// machineType is the default machine. The type is not versioned, so migration requires the same QEMU
+// version.
 const machineType = "microvm,acpi=on,pit=off,pic=off"
 
 // emulatedCPU lacks features that are slow to emulate. With erms and fsrm, guests copy memory one byte
 // at a time, and la57 adds a fifth level of page tables.
 const emulatedCPU = "max,erms=off,fsrm=off,la57=off"
 
-// q35Type has PCI Express, without what no guest of ours has a use for.
+// q35Type is a PC with PCI Express, without unused devices.
 const q35Type = "q35,acpi=on,vmport=off,smbus=off,sata=off"
 
-// onQ35 says that a spec is one of a PC. What VFIO passes through is a PCI device, and
-// is made for machines that have such a bus from the beginning.
-func onQ35(spec *logv1.VMSpec) bool {
+// usesQ35 reports whether a spec runs on q35. PCI passthrough makes q35 the default, because devices
+// expect a regular PCI bus.
+func usesQ35(spec *logv1.VMSpec) bool {
 	return spec.GetMachine() == logv1.Machine_MACHINE_Q35 || spec.GetMachine() == 0 && len(spec.GetDevices()) > 0
 }
 
-// model is the machine's type.
-func (b boot) model() string {
+// machineArg returns the machine type and its options.
+func (b boot) machineArg() string {
 	switch {
 	case b.q35:
 		return q35Type
@@ -38,27 +38,27 @@ func (b boot) model() string {
 	return machineType
 }
 
-// virtio is how QEMU calls a virtio device on this machine.
-func (b boot) virtio(device string) string {
+// virtioDevice returns QEMU's name of a virtio device on this machine type.
+func (b boot) virtioDevice(device string) string {
 	if b.q35 {
 		return "virtio-" + device + "-pci"
 	}
 	return "virtio-" + device + "-device"
 }
 
-// machine is what is the same for every VM of a host.
+// machine holds the QEMU settings that all VMs of a host share.
 type machine struct {
-	program string
-	kvm     bool
-	tscKHz  int  // under emulation; 0: not known
-	open    bool // it cannot confine itself: it was built without seccomp
+	program   string
+	kvm       bool
+	tscKHz    int  // under emulation; 0: not known
+	noSandbox bool // QEMU was built without seccomp
 }
 
-// sandbox has QEMU give up what a guest that broke into it could use: starting
-// programs, other users' rights, priorities, and system calls that nobody needs.
+// sandbox limits a guest that escapes into QEMU. The filter denies obsolete system calls, privilege
+// changes, new processes and resource control.
 const sandbox = "on,obsolete=deny,elevateprivileges=deny,spawn=deny,resourcecontrol=deny"
 
-// boot is one start of one VM, everything checked and in place.
+// boot holds the validated settings and prepared files of one start.
 type boot struct {
 	name      string
 	instance  shim.Instance
@@ -81,7 +81,7 @@ type disk struct {
 	readOnly   bool
 	format     string // raw or qcow2
 	bytes      int64  // as the guest sees it
-	// Of what it reads and writes in a second, in bytes and in operations; 0: none.
+	// Limits in bytes and operations per second; 0 is unlimited.
 	rate, ops uint64
 }
 
@@ -95,17 +95,17 @@ func (b boot) sharedMemory() string {
 	return ",memory-backend=" + memoryBackend
 }
 
-// drive is QEMU's name of a boot's disk.
-func drive(i int) string { return fmt.Sprintf("d%d", i) }
+// driveID returns QEMU's name of the disk with index i.
+func driveID(i int) string { return fmt.Sprintf("d%d", i) }
 
-// argv is QEMU's command line. Whatever a user can say is either a word of its
-// own or stands in QEMU's comma syntax with its commas doubled.
+// buildArgv returns QEMU's command line. Every value from the user is a separate argument, or has
+// its commas escaped.
 //
-// pit and pic are off, and the guest is told its counter's frequency and to
-// trust it: an idle guest then takes a tenth of what it would, and hardly one hangs in
-// the calibration of its timers on a busy host (bootWatch finds that one).
-func (m machine) argv(b boot) ([]string, error) {
-	cmdline, err := m.cmdline(b)
+// PIT and PIC are off, and an emulated guest gets the TSC frequency. An idle guest then uses a tenth
+// of the CPU, and timer calibration rarely hangs on a busy host. bootWatch handles the remaining
+// hangs.
+func (m machine) buildArgv(b boot) ([]string, error) {
+	cmdline, err := m.kernelCmdline(b)
 	if err != nil {
 		return nil, err
 	}
@@ -113,35 +113,35 @@ func (m machine) argv(b boot) ([]string, error) {
 	if m.kvm {
 		accel, cpu = "kvm", "max"
 	}
-	socket := func(name string) string { return escape(b.place.socket(name)) + ",server=on,wait=off" }
+	socket := func(name string) string { return escapeCommas(b.place.socketPath(name)) + ",server=on,wait=off" }
 	argv := []string{
 		m.program,
-		"-name", "guest=" + escape(b.name),
+		"-name", "guest=" + escapeCommas(b.name),
 		"-nodefaults", "-no-user-config", "-display", "none", "-no-reboot",
-		"-M", b.model() + b.sharedMemory(),
+		"-M", b.machineArg() + b.sharedMemory(),
 		"-accel", accel, "-cpu", cpu,
-		"-smp", fmt.Sprint(b.vcpus), "-m", m.memory(b),
+		"-smp", fmt.Sprint(b.vcpus), "-m", m.memoryArg(b),
 		"-qmp", "unix:" + socket(qmpSocket),
-		"-chardev", "socket,id=con,path=" + socket(consoleSocket) + ",logfile=" + escape(b.place.piped(b.place.consoleLog()).Pipe) + ",logappend=on",
+		"-chardev", "socket,id=con,path=" + socket(consoleSocket) + ",logfile=" + escapeCommas(b.place.withPipe(b.place.consoleLog()).Pipe) + ",logappend=on",
 		"-serial", "chardev:con",
-		"-device", b.virtio("serial") + ",id=vs",
+		"-device", b.virtioDevice("serial") + ",id=vs",
 		"-chardev", "socket,id=ag,path=" + socket(agentSocket),
 		"-device", "virtserialport,bus=vs.0,chardev=ag,name=" + agent.Port,
-		"-device", b.virtio("rng"),
+		"-device", b.virtioDevice("rng"),
 		"-device", "isa-debug-exit,iobase=0xf4,iosize=0x04",
 	}
 	if b.program {
 		argv = append(argv, b.outputPort("log", container.LogPort, b.place.consoleLog())...)
-		argv = append(argv, b.outputPort("exit", container.ExitPort, b.place.log(exitLog))...)
+		argv = append(argv, b.outputPort("exit", container.ExitPort, b.place.hypervisorLog(exitLog))...)
 	}
 	if !b.q35 {
 		argv = append(argv, "-global", "virtio-mmio.force-legacy=false")
 	}
-	if !m.open {
+	if !m.noSandbox {
 		argv = append(argv, "-sandbox", sandbox)
 	}
-	if m.balloon(b) > 0 {
-		argv = append(argv, "-device", b.virtio("balloon")+",deflate-on-oom=on")
+	if m.balloonMiB(b) > 0 {
+		argv = append(argv, "-device", b.virtioDevice("balloon")+",deflate-on-oom=on")
 	}
 	for i, d := range b.disks {
 		access := ""
@@ -155,16 +155,16 @@ func (m machine) argv(b boot) ([]string, error) {
 			access += fmt.Sprintf(",throttling.iops-total=%d", d.ops)
 		}
 		argv = append(argv,
-			"-drive", fmt.Sprintf("id=%s,file=%s,if=none,format=%s,cache=writeback,discard=unmap%s", drive(i), escape(d.path), d.format, access),
-			"-device", fmt.Sprintf("%s,drive=%s,serial=%s", b.virtio("blk"), drive(i), escape(d.name)))
+			"-drive", fmt.Sprintf("id=%s,file=%s,if=none,format=%s,cache=writeback,discard=unmap%s", driveID(i), escapeCommas(d.path), d.format, access),
+			"-device", fmt.Sprintf("%s,drive=%s,serial=%s", b.virtioDevice("blk"), driveID(i), escapeCommas(d.name)))
 	}
 	for i, n := range b.nics {
 		id := fmt.Sprintf("n%d", i)
-		argv = append(argv, "-netdev", n.netdev(id), "-device", b.netDevice(id, n))
+		argv = append(argv, "-netdev", n.netdevArg(id), "-device", b.netDevice(id, n))
 	}
 	if len(b.shares) > 0 {
-		// Whoever serves a share reads and writes where the guest says.
-		argv = append(argv, "-object", "memory-backend-memfd,id="+memoryBackend+",share=on,"+m.memory(b))
+		// virtiofsd accesses the guest's memory directly.
+		argv = append(argv, "-object", "memory-backend-memfd,id="+memoryBackend+",share=on,"+m.memoryArg(b))
 	}
 	for i, s := range b.shares {
 		device := "vhost-user-fs-device"
@@ -172,8 +172,8 @@ func (m machine) argv(b boot) ([]string, error) {
 			device = "vhost-user-fs-pci"
 		}
 		argv = append(argv,
-			"-chardev", fmt.Sprintf("socket,id=fs%d,path=%s", i, escape(s.socket)),
-			"-device", fmt.Sprintf("%s,chardev=fs%d,tag=%s", device, i, escape(s.tag)))
+			"-chardev", fmt.Sprintf("socket,id=fs%d,path=%s", i, escapeCommas(s.socket)),
+			"-device", fmt.Sprintf("%s,chardev=fs%d,tag=%s", device, i, escapeCommas(s.tag)))
 	}
 	for _, address := range b.devices {
 		argv = append(argv, "-device", "vfio-pci,host="+address)
@@ -187,7 +187,7 @@ func (m machine) argv(b boot) ([]string, error) {
 
 // netDevice returns the guest's device for the netdev with an id.
 func (b boot) netDevice(id string, n nic) string {
-	device := fmt.Sprintf("%s,netdev=%s,mac=%s", b.virtio("net"), id, n.mac)
+	device := fmt.Sprintf("%s,netdev=%s,mac=%s", b.virtioDevice("net"), id, n.mac)
 	if b.q35 {
 		device += ",romfile=" // guests don't boot from the network
 	}
@@ -197,17 +197,17 @@ func (b boot) netDevice(id string, n nic) string {
 // outputPort returns the arguments for a virtio-serial port whose data go to a log.
 func (b boot) outputPort(id, name string, to shim.Log) []string {
 	return []string{
-		"-chardev", "file,id=" + id + ",append=on,path=" + escape(b.place.piped(to).Pipe),
+		"-chardev", "file,id=" + id + ",append=on,path=" + escapeCommas(b.place.withPipe(to).Pipe),
 		"-device", "virtserialport,bus=vs.0,chardev=" + id + ",name=" + name,
 	}
 }
 
-// memory is how much QEMU gives the guest: under emulation two pages more than asked.
-// QEMU before 9.0 forgets, while a guest moves, to have its emulated processor notice
-// again what it writes, and loses those writes, but only of a block of memory that is
-// a multiple of 64 pages long (its commit "physmem: Fix migration dirty bitmap
-// coherency with TCG memory access").
-func (m machine) memory(b boot) string {
+// memoryArg returns the size option for the guest's memory, with two extra pages under emulation.
+//
+// The pages avoid a bug in QEMU before 9.0. A migration loses writes of an emulated CPU if the
+// memory is a multiple of 64 pages. See the commit "physmem: Fix migration dirty bitmap coherency
+// with TCG memory access".
+func (m machine) memoryArg(b boot) string {
 	kib := b.memoryMib * 1024
 	if !m.kvm {
 		kib += 8
@@ -215,22 +215,21 @@ func (m machine) memory(b boot) string {
 	return fmt.Sprintf("size=%dK", kib)
 }
 
-// transports is how many virtio devices microvm takes; q35 has more slots.
-const transports = 24
+// maxVirtioDevices is the limit of microvm. The q35 machine has more slots.
+const maxVirtioDevices = 24
 
-// balloon is the memory of a guest that gets a balloon: one whose devices leave a place
-// for it.
-func (m machine) balloon(b boot) uint64 {
+// balloonMiB is like boot.balloonMiB, but returns 0 if no virtio slot is left for the balloon.
+func (m machine) balloonMiB(b boot) uint64 {
 	const others = 2 // the agent's port, and the source of random numbers
-	if !b.q35 && others+len(b.disks)+len(b.nics)+len(b.shares) >= transports {
+	if !b.q35 && others+len(b.disks)+len(b.nics)+len(b.shares) >= maxVirtioDevices {
 		return 0
 	}
-	return b.balloon()
+	return b.balloonMiB()
 }
 
-// cmdline is the kernel's. mitigations and address randomisation protect a guest from its
-// own programs; under emulation they cost half of the boot.
-func (m machine) cmdline(b boot) (string, error) {
+// kernelCmdline returns the kernel command line. Under emulation, mitigations and KASLR are off:
+// they take half of the boot time, and only protect a guest from its own programs.
+func (m machine) kernelCmdline(b boot) (string, error) {
 	words := []string{"console=ttyS0", "quiet", "panic=-1", "reboot=t"}
 	if !m.kvm {
 		words = append(words, "nokaslr", "mitigations=off", "cryptomgr.notests", "init_on_alloc=0")
@@ -244,5 +243,5 @@ func (m machine) cmdline(b boot) (string, error) {
 	return b.commandLine(words...)
 }
 
-// escape makes a value safe inside QEMU's comma syntax.
-func escape(s string) string { return strings.ReplaceAll(s, ",", ",,") }
+// escapeCommas makes a value safe inside QEMU's comma syntax.
+func escapeCommas(s string) string { return strings.ReplaceAll(s, ",", ",,") }

@@ -9,29 +9,26 @@ import (
 	"github.com/blixard/blixard/vmm/runner/qmp"
 )
 
-// A guest hears its power button once its driver for that is there, which is a while
-// after it was seen to run: a press before that is lost, and a stop would wait out all of
-// its grace for it. So a guest that may still boot is pressed again, until it ends. One
-// that is on its way down does not mind.
-const pressAgain = time.Second
+// buttonRetry is the interval at which the power button is pressed again while a guest may be
+// booting. A press is lost until the guest has loaded its driver, and the stop would then take the
+// whole grace period. Extra presses do not disturb a shutdown.
+const buttonRetry = time.Second
 
-// press presses the power button.
-func (s *qemuSession) press(ctx context.Context, c *qmp.Client) error {
-	if s.boots() {
-		leaveWord(s.pressed)
+// pressButton presses the power button, and schedules another press if the guest may be booting.
+func (s *qemuSession) pressButton(ctx context.Context, c *qmp.Client) error {
+	if s.mayBeBooting() {
+		trySignal(s.pressed)
 	}
 	return c.Powerdown(ctx)
 }
 
-// boots says that the guest may not have come further than its boot.
-func (s *qemuSession) boots() bool { return time.Now().Before(s.booted()) }
+func (s *qemuSession) mayBeBooting() bool { return time.Now().Before(s.bootDeadline()) }
 
-// booted is when the guest will have booted, if it does: bootWatched after its QEMU began.
-// It is zero where that is not known.
-func (s *qemuSession) booted() (at time.Time) {
-	st, err := os.Stat(filepath.Join(s.place.run, qmpSocket)) // as old as its QEMU
+// bootDeadline returns QEMU's start time plus bootWindow, or zero if the start time is unknown.
+func (s *qemuSession) bootDeadline() (at time.Time) {
+	st, err := os.Stat(filepath.Join(s.place.run, qmpSocket)) // QEMU creates the socket when it starts
 	if err == nil && !st.ModTime().After(time.Now()) {
-		at = st.ModTime().Add(bootWatched)
+		at = st.ModTime().Add(bootWindow)
 	}
 	return at
 }

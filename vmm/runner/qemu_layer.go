@@ -10,15 +10,15 @@ import (
 
 // measureLayer returns how many bytes the writable layer of the VM uses on the host; 0 without a layer.
 func (s *qemuSession) measureLayer() int64 {
-	if !isThere(filepath.Join(s.place.state, programFile)) {
+	if !pathExists(filepath.Join(s.place.state, programFile)) {
 		return 0
 	}
-	return blocksOf(diskPath(s.place.state, vmspec.LayerDisk))
+	return diskUsage(diskPath(s.place.state, vmspec.LayerDisk))
 }
 
 // guardLayer pauses a guest whose writable layer grows while the disk of the host is nearly full.
-// Layers are overcommitted, so they must not use the space that volumes and the daemon need. goOn
-// resumes the guest.
+// Layers are overcommitted, so they must not use the space that volumes and the daemon need. See
+// resumeIfSpace for the reverse.
 func (s *qemuSession) guardLayer(ctx context.Context, c *qmp.Client) {
 	before := s.layerBytes
 	if s.layerBytes = s.measureLayer(); s.layerBytes <= before {
@@ -28,7 +28,7 @@ func (s *qemuSession) guardLayer(ctx context.Context, c *qmp.Client) {
 	if shortage == nil {
 		return
 	}
-	ctx, cancel := context.WithTimeout(ctx, qmpPatience)
+	ctx, cancel := context.WithTimeout(ctx, qmpTimeout)
 	defer cancel()
 	if status, err := c.Status(ctx); err != nil || status != "running" {
 		return

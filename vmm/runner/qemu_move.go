@@ -9,19 +9,22 @@ import (
 	"github.com/blixard/blixard/vmm/runner/qmp"
 )
 
-// QEMU's side of a move. There are three moments in which a cont would be a
-// second copy, or would become one: while the guest stands at the door, when it was
-// handed over, and at the target before it may run. In the first two, release
-// refuses; the last is the VM's to refuse, which knows of it.
+// This file implements mover for QEMU. The QMP command cont could create a second copy of the guest
+// in three states:
+//   - on the source, during the switchover;
+//   - on the source, after the handover;
+//   - on the target, before TakeOver.
+//
+// resumeIfAllowed rejects the first two. The vm rejects the third, based on record.Incoming.
 
-var errAway = errors.New("it is moving to another host, and must not run here")
+var errMigrating = errors.New("it is moving to another host, and must not run here")
 
-// release lets a stopped guest go on, unless it may have left.
-func (s *qemuSession) release(ctx context.Context, c *qmp.Client) error {
-	s.door.Lock()
-	defer s.door.Unlock()
+// resumeIfAllowed resumes a paused guest, unless the guest is migrating or may have left.
+func (s *qemuSession) resumeIfAllowed(ctx context.Context, c *qmp.Client) error {
+	s.resumeMu.Lock()
+	defer s.resumeMu.Unlock()
 	if s.offered {
-		return errAway
+		return errMigrating
 	}
 	switch status, err := c.Status(ctx); {
 	case err != nil:
@@ -34,17 +37,17 @@ func (s *qemuSession) release(ctx context.Context, c *qmp.Client) error {
 	return qemuControl{c}.resume(ctx)
 }
 
-// leftover ends a move that a daemon before this one, or before the connection was
-// lost, has begun: nobody carries its bytes any more, and the guest may be standing
-// at the door.
-func (s *qemuSession) leftover(ctx context.Context, c *qmp.Client) error {
+// cancelOrphanedMove cancels a migration that this session is not driving, such as one from an
+// earlier daemon. Such a migration has no relay, and may have left the guest paused in
+// pre-switchover.
+func (s *qemuSession) cancelOrphanedMove(ctx context.Context, c *qmp.Client) error {
 	s.mu.Lock()
 	ours := s.sending
 	s.mu.Unlock()
 	if ours {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, qmpPatience)
+	ctx, cancel := context.WithTimeout(ctx, qmpTimeout)
 	defer cancel()
 	status, err := c.Status(ctx)
 	if err != nil || status == "inmigrate" || status == "postmigrate" {
@@ -61,8 +64,8 @@ func (s *qemuSession) leftover(ctx context.Context, c *qmp.Client) error {
 	return errors.Join(c.CancelMigration(ctx), c.Unmirror(ctx))
 }
 
-// state is what QEMU says of its guest.
-func (s *qemuSession) state(ctx context.Context, c *qmp.Client) (guestState, error) {
+// queryState returns the guest's state. After an internal error of KVM, it also makes QEMU quit.
+func (s *qemuSession) queryState(ctx context.Context, c *qmp.Client) (guestState, error) {
 	status, err := c.Status(ctx)
 	s.mu.Lock()
 	short := s.shortage != nil
@@ -72,139 +75,141 @@ func (s *qemuSession) state(ctx context.Context, c *qmp.Client) (guestState, err
 		return notYet, err
 	case status == "inmigrate":
 		return waiting, nil
-	case status == "internal-error": // KVM can't run the guest any further, and QEMU would keep it for good
+	case status == "internal-error": // KVM can't continue the guest, and QEMU would never exit
 		s.mu.Lock()
-		s.broken = true
+		s.kvmFailed = true
 		s.mu.Unlock()
 		return notYet, c.Execute(ctx, "quit", nil, nil)
 	case status == "io-error", status == "paused" && short:
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		if s.full = true; s.held {
+		if s.diskFull = true; s.pauseOrdered {
 			return paused, nil
 		}
 		return outOfSpace, nil
 	case status != "postmigrate":
 		return guestStates[status], nil
 	}
-	// A guest that was paused stands so after a move that has failed, too.
+	// A paused guest is also in postmigrate after a failed migration.
 	m, err := c.Migration(ctx)
 	if err != nil {
 		return notYet, err
 	}
 	if m.Status == qmp.MigrationCompleted {
-		return left, nil
+		return migratedOut, nil
 	}
 	return paused, nil
 }
 
-// path is how QEMU comes to a socket.
-func (s *qemuSession) path(socket string) string {
-	if s.inside {
+// socketArg returns the path by which QEMU reaches a socket.
+func (s *qemuSession) socketArg(socket string) string {
+	if s.relativeSockets {
 		return filepath.Base(socket)
 	}
 	return socket
 }
 
-func (s *qemuSession) begins() {
+func (s *qemuSession) beginSend() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.sending = true
 }
 
 func (s *qemuSession) sendTo(ctx context.Context, socket string) error {
-	if err := s.place.lend(socket); err != nil {
+	if err := s.place.grantSocket(socket); err != nil {
 		return err
 	}
-	return s.with(ctx, func(ctx context.Context, c *qmp.Client) error { return c.SendTo(ctx, s.path(socket), qmp.Limits{}) })
+	return s.withQMP(ctx, func(ctx context.Context, c *qmp.Client) error {
+		return c.SendTo(ctx, s.socketArg(socket), qmp.Limits{})
+	})
 }
 
-func (s *qemuSession) moving(ctx context.Context) (m qmp.Migration, err error) {
-	err = s.with(ctx, func(ctx context.Context, c *qmp.Client) error {
+func (s *qemuSession) migrationStatus(ctx context.Context) (m qmp.Migration, err error) {
+	err = s.withQMP(ctx, func(ctx context.Context, c *qmp.Client) error {
 		m, err = c.Migration(ctx)
 		return err
 	})
 	return m, err
 }
 
-func (s *qemuSession) offer() { s.offering(true) }
+func (s *qemuSession) forbidResume() { s.setOffered(true) }
 
-func (s *qemuSession) offering(now bool) {
-	s.door.Lock()
-	defer s.door.Unlock()
+func (s *qemuSession) setOffered(now bool) {
+	s.resumeMu.Lock()
+	defer s.resumeMu.Unlock()
 	s.offered = now
 }
 
-func (s *qemuSession) handOver(ctx context.Context) error {
-	return s.with(ctx, func(ctx context.Context, c *qmp.Client) error { return c.HandOver(ctx) })
+func (s *qemuSession) switchOver(ctx context.Context) error {
+	return s.withQMP(ctx, func(ctx context.Context, c *qmp.Client) error { return c.HandOver(ctx) })
 }
 
 func (s *qemuSession) cancelMove(ctx context.Context) error {
-	return s.with(ctx, func(ctx context.Context, c *qmp.Client) error { return c.CancelMigration(ctx) })
+	return s.withQMP(ctx, func(ctx context.Context, c *qmp.Client) error { return c.CancelMigration(ctx) })
 }
 
-func (s *qemuSession) sent(stays bool) {
+func (s *qemuSession) endSend(stays bool) {
 	s.mu.Lock()
 	s.sending = false
 	s.mu.Unlock()
 	if stays {
-		s.offering(false)
+		s.setOffered(false)
 	}
 }
 
-func (s *qemuSession) version(ctx context.Context) (text string, err error) {
-	err = s.with(ctx, func(ctx context.Context, c *qmp.Client) error {
+func (s *qemuSession) queryVersion(ctx context.Context) (text string, err error) {
+	err = s.withQMP(ctx, func(ctx context.Context, c *qmp.Client) error {
 		text, err = c.Version(ctx)
 		return err
 	})
 	return text, err
 }
 
-func (s *qemuSession) look() { leaveWord(s.moved) }
+func (s *qemuSession) refreshState() { trySignal(s.stateChanged) }
 
-func (s *qemuSession) turned() <-chan struct{} { return s.turn }
+func (s *qemuSession) migrationEvents() <-chan struct{} { return s.migrationChanged }
 
-func (s *qemuSession) export(ctx context.Context, drive string) error {
-	return s.with(ctx, func(ctx context.Context, c *qmp.Client) error {
-		return c.Export(ctx, s.path(s.place.listens(diskSocket)), drive)
+func (s *qemuSession) exportDisk(ctx context.Context, drive string) error {
+	return s.withQMP(ctx, func(ctx context.Context, c *qmp.Client) error {
+		return c.Export(ctx, s.socketArg(s.place.liveSocketPath(diskSocket)), drive)
 	})
 }
 
-func (s *qemuSession) mirror(ctx context.Context, socket, drive string) error {
-	if err := s.place.lend(socket); err != nil {
+func (s *qemuSession) startMirror(ctx context.Context, socket, drive string) error {
+	if err := s.place.grantSocket(socket); err != nil {
 		return err
 	}
-	return s.with(ctx, func(ctx context.Context, c *qmp.Client) error { return c.Mirror(ctx, s.path(socket), drive) })
+	return s.withQMP(ctx, func(ctx context.Context, c *qmp.Client) error { return c.Mirror(ctx, s.socketArg(socket), drive) })
 }
 
-func (s *qemuSession) mirrors(ctx context.Context) (list []qmp.MirrorState, err error) {
-	err = s.with(ctx, func(ctx context.Context, c *qmp.Client) error {
+func (s *qemuSession) mirrorStates(ctx context.Context) (list []qmp.MirrorState, err error) {
+	err = s.withQMP(ctx, func(ctx context.Context, c *qmp.Client) error {
 		list, err = c.Mirrors(ctx)
 		return err
 	})
 	return list, err
 }
 
-func (s *qemuSession) settle(ctx context.Context, drives []string) error {
-	c, err := s.connected(ctx)
+func (s *qemuSession) completeMirrors(ctx context.Context, drives []string) error {
+	c, err := s.waitForClient(ctx)
 	if err != nil {
 		return err
 	}
 	return c.Settle(ctx, drives)
 }
 
-func (s *qemuSession) unmirror(ctx context.Context) error {
-	return s.with(ctx, func(ctx context.Context, c *qmp.Client) error { return c.Unmirror(ctx) })
+func (s *qemuSession) removeMirrors(ctx context.Context) error {
+	return s.withQMP(ctx, func(ctx context.Context, c *qmp.Client) error { return c.Unmirror(ctx) })
 }
 
-// land lets a guest run that is all here, and tells the networks where it is now.
-// Nobody else can write its disks by then.
-func (s *qemuSession) land(ctx context.Context) error {
-	return s.with(ctx, func(ctx context.Context, c *qmp.Client) error {
+// resumeIncoming closes the disk exports, resumes the loaded guest, and announces its new location
+// on its networks.
+func (s *qemuSession) resumeIncoming(ctx context.Context) error {
+	return s.withQMP(ctx, func(ctx context.Context, c *qmp.Client) error {
 		if err := c.Unexport(ctx); err != nil {
 			return err
 		}
-		if err := s.release(ctx, c); err != nil {
+		if err := s.resumeIfAllowed(ctx, c); err != nil {
 			return err
 		}
 		return c.Announce(ctx)

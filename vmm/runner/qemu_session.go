@@ -21,39 +21,39 @@ import (
 	"github.com/blixard/blixard/vmm/shim/shims"
 )
 
-// qemuSession keeps a QMP connection to one QEMU for as long as it lives.
+// qemuSession keeps a QMP connection to one running QEMU.
 type qemuSession struct {
-	q       *qemu
-	place   place
-	inside  bool // it works in the folder that its sockets are in, and may reach no other
-	tell    func(guestState)
-	cancel  context.CancelFunc
-	done    chan struct{} // closed when nothing watches any more
-	moved   chan struct{} // the guest was stopped, or goes on
-	turn    chan struct{} // a move of the guest is further than it was
-	pressed chan struct{} // the power button was, while the guest may still boot
+	q                *qemu
+	place            place
+	relativeSockets  bool // QEMU can reach sockets only in its working directory
+	onState          func(guestState)
+	cancel           context.CancelFunc
+	done             chan struct{} // closed when connectLoop has returned
+	stateChanged     chan struct{} // the guest's state must be queried again
+	migrationChanged chan struct{} // the migration's status has changed
+	pressed          chan struct{} // the power button was pressed while the guest may be booting
 
-	layerBytes int64 // as last measured; only serve uses it
+	layerBytes int64 // as last measured; used only in serveConn's goroutine
 
-	door    sync.Mutex // held while a guest is let go on
-	offered bool       // it may have left for another host
+	resumeMu sync.Mutex // held while resuming; guards offered
+	offered  bool       // the guest may have left for another host
 
-	mu       sync.Mutex
-	sending  bool // a move of ours is under way
-	client   *qmp.Client
-	shutdown qmp.Shutdown // the last event of that name
-	panicked bool
-	broken   bool // the processor could not continue the guest
-	full     bool // QEMU paused the guest: the host's disk had no space for a write
-	held     bool // its user has paused it, so free space doesn't resume it
-	stopping bool // the guest was asked to shut down
+	mu           sync.Mutex
+	sending      bool // this daemon is driving a migration
+	client       *qmp.Client
+	shutdown     qmp.Shutdown // the last SHUTDOWN event
+	panicked     bool
+	kvmFailed    bool // KVM could not continue the guest
+	diskFull     bool // QEMU paused the guest: the host's disk had no space for a write
+	pauseOrdered bool // Pause was ordered, so free space doesn't resume the guest
+	stopping     bool // the guest was asked to shut down
 	// shortage is why guardLayer has paused the guest; nil once the guest runs again.
 	shortage *logv1.DiskShortage
 }
 
-// again is how long a guest that was paused by a full disk stays paused before
-// its write is tried once more.
-var again = 5 * time.Second
+// sessionTick is the interval of a session's periodic checks, such as whether a guest can resume
+// after a full disk.
+var sessionTick = 5 * time.Second
 
 // enoughSpace is the free disk space, in bytes, that a guest needs to continue. With less,
 // its next writes would pause it again at once, and each time is an event.
@@ -70,12 +70,12 @@ func (s *qemuSession) hasSpace() bool {
 
 var errNoQMP = errors.New("QEMU does not respond on its QMP socket")
 
-// watch connects, says that the guest runs, and connects again when it must.
-func (s *qemuSession) watch(ctx context.Context) {
+// connectLoop serves a QMP connection, and reconnects with backoff until ctx ends.
+func (s *qemuSession) connectLoop(ctx context.Context) {
 	defer close(s.done)
 	for pause := 10 * time.Millisecond; ; pause = min(2*pause, time.Second) {
-		if c, err := s.connect(ctx); err == nil {
-			s.serve(ctx, c)
+		if c, err := s.dialQMP(ctx); err == nil {
+			s.serveConn(ctx, c)
 			pause = 10 * time.Millisecond
 		}
 		select {
@@ -86,21 +86,19 @@ func (s *qemuSession) watch(ctx context.Context) {
 	}
 }
 
-func (s *qemuSession) connect(ctx context.Context) (*qmp.Client, error) {
-	ctx, cancel := context.WithTimeout(ctx, qmpPatience)
+func (s *qemuSession) dialQMP(ctx context.Context) (*qmp.Client, error) {
+	ctx, cancel := context.WithTimeout(ctx, qmpTimeout)
 	defer cancel()
-	c, err := meet(ctx, filepath.Join(s.place.run, qmpSocket))
+	c, err := dialHypervisor(ctx, filepath.Join(s.place.run, qmpSocket))
 	if err != nil {
 		return nil, err
 	}
-	return qmp.Talk(ctx, c, s.event)
+	return qmp.Talk(ctx, c, s.handleEvent)
 }
 
-// serve keeps one connection until it ends: it says what the guest does, at
-// first and after each event that changes it, and has a guest go on that a full
-// disk stopped, once there is room. The write that failed is made again; nothing
-// is lost.
-func (s *qemuSession) serve(ctx context.Context, c *qmp.Client) {
+// serveConn handles one QMP connection until it ends. The loop reports the guest's state, repeats
+// the power button, and runs the periodic disk and boot checks.
+func (s *qemuSession) serveConn(ctx context.Context, c *qmp.Client) {
 	defer c.Close()
 	s.mu.Lock()
 	s.client = c
@@ -110,31 +108,31 @@ func (s *qemuSession) serve(ctx context.Context, c *qmp.Client) {
 		s.client = nil
 		s.mu.Unlock()
 	}()
-	if s.leftover(ctx, c) != nil {
+	if s.cancelOrphanedMove(ctx, c) != nil {
 		return
 	}
 	look := time.NewTicker(50 * time.Millisecond) // until the guest was seen to run
 	defer look.Stop()
-	tick := time.NewTicker(again)
+	tick := time.NewTicker(sessionTick)
 	defer tick.Stop()
 	var press <-chan time.Time
 	s.layerBytes = s.measureLayer()
 	boot := bootWatch{s: s}
 	for ask, known := true, false; ; {
 		if ask {
-			ctx, cancel := context.WithTimeout(ctx, qmpPatience)
-			state, err := s.state(ctx, c)
+			ctx, cancel := context.WithTimeout(ctx, qmpTimeout)
+			state, err := s.queryState(ctx, c)
 			cancel()
 			if err != nil {
 				return
 			}
 			if state != notYet {
-				s.tell(state)
+				s.onState(state)
 			}
 			if !known && state != notYet {
-				boot.begins(state)
+				boot.armIfBooting(state)
 			}
-			// A QEMU whose guest has come says nothing.
+			// Keep polling while QEMU waits for a guest, because the arrival causes no event.
 			if known = known || state != notYet && state != waiting; known {
 				look.Stop()
 			}
@@ -146,51 +144,52 @@ func (s *qemuSession) serve(ctx context.Context, c *qmp.Client) {
 		case <-c.Gone():
 			return
 		case <-look.C:
-		case <-s.moved:
+		case <-s.stateChanged:
 		case <-s.pressed:
-			press = time.After(pressAgain)
+			press = time.After(buttonRetry)
 			ask = false
 		case <-press:
-			pressing, cancel := context.WithTimeout(ctx, qmpPatience)
-			_ = s.press(pressing, c) // refused or not: the next one comes
+			pressing, cancel := context.WithTimeout(ctx, qmpTimeout)
+			_ = s.pressButton(pressing, c) // a failed press is also repeated
 			cancel()
 			ask = false
 		case <-tick.C:
 			s.guardLayer(ctx, c)
-			s.goOn(ctx, c)
-			boot.look(ctx, c)
+			s.resumeIfSpace(ctx, c)
+			boot.resetIfStuck(ctx, c)
 			ask = !known
 		}
 	}
 }
 
-// goOn has a guest go on that a full disk stopped.
-func (s *qemuSession) goOn(ctx context.Context, c *qmp.Client) {
+// resumeIfSpace resumes a guest that was paused by a full disk, once there is space. QEMU retries
+// the failed write, so no data is lost.
+func (s *qemuSession) resumeIfSpace(ctx context.Context, c *qmp.Client) {
 	s.mu.Lock()
-	again := s.full && !s.held && s.hasSpace()
-	s.full = s.full && !again
+	again := s.diskFull && !s.pauseOrdered && s.hasSpace()
+	s.diskFull = s.diskFull && !again
 	s.mu.Unlock()
 	if again {
-		ask, cancel := context.WithTimeout(ctx, qmpPatience)
-		_ = s.release(ask, c) // refused or not: the next event tells
+		ask, cancel := context.WithTimeout(ctx, qmpTimeout)
+		_ = s.resumeIfAllowed(ask, c) // the next event shows the result
 		cancel()
 	}
 }
 
-func (s *qemuSession) event(e qmp.Event) {
+func (s *qemuSession) handleEvent(e qmp.Event) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	switch e.Name {
 	case "SHUTDOWN":
-		_ = json.Unmarshal(e.Data, &s.shutdown) // what cannot be read says nothing
+		_ = json.Unmarshal(e.Data, &s.shutdown) // an invalid event leaves the reason unknown
 	case "STOP":
-		leaveWord(s.moved)
+		trySignal(s.stateChanged)
 	case "RESUME":
 		s.shortage = nil
-		leaveWord(s.moved)
+		trySignal(s.stateChanged)
 	case "MIGRATION":
-		leaveWord(s.moved)
-		leaveWord(s.turn)
+		trySignal(s.stateChanged)
+		trySignal(s.migrationChanged)
 	case "GUEST_PANICKED":
 		s.panicked = true
 	case "BLOCK_IO_ERROR":
@@ -199,36 +198,36 @@ func (s *qemuSession) event(e qmp.Event) {
 			Action  string `json:"action"`
 		}
 		_ = json.Unmarshal(e.Data, &d)
-		if d.NoSpace && d.Action == "stop" && !s.full { // each write under way has an event
-			s.full = true
-			leaveWord(s.moved)
+		if d.NoSpace && d.Action == "stop" && !s.diskFull { // each pending write has an event
+			s.diskFull = true
+			trySignal(s.stateChanged)
 			s.q.warn("a VM is paused, because the host's disk is full; it resumes when there is free space", "dir", s.place.state)
 		}
 	}
 	s.q.log("QEMU event", "event", e.Name, "data", string(e.Data), "dir", s.place.run)
 }
 
-// leaveWord leaves word, unless some is there.
-func leaveWord(c chan struct{}) {
+// trySignal sends on c, unless a signal is already pending.
+func trySignal(c chan struct{}) {
 	select {
 	case c <- struct{}{}:
 	default:
 	}
 }
 
-// with does something over the connection that there is, or will be soon.
-func (s *qemuSession) with(ctx context.Context, do func(context.Context, *qmp.Client) error) error {
-	ctx, cancel := context.WithTimeout(ctx, qmpPatience)
+// withQMP calls do with the QMP connection. The wait for a connection and the call share qmpTimeout.
+func (s *qemuSession) withQMP(ctx context.Context, do func(context.Context, *qmp.Client) error) error {
+	ctx, cancel := context.WithTimeout(ctx, qmpTimeout)
 	defer cancel()
-	c, err := s.connected(ctx)
+	c, err := s.waitForClient(ctx)
 	if err != nil {
 		return err
 	}
 	return do(ctx, c)
 }
 
-// connected is the connection that there is, or will be before ctx ends.
-func (s *qemuSession) connected(ctx context.Context) (*qmp.Client, error) {
+// waitForClient returns the QMP connection, or errNoQMP if ctx ends first.
+func (s *qemuSession) waitForClient(ctx context.Context) (*qmp.Client, error) {
 	for {
 		s.mu.Lock()
 		c := s.client
@@ -236,7 +235,7 @@ func (s *qemuSession) connected(ctx context.Context) (*qmp.Client, error) {
 		if c != nil {
 			return c, nil
 		}
-		select { // it may just be starting
+		select { // QEMU may still be starting
 		case <-ctx.Done():
 			return nil, errNoQMP
 		case <-time.After(20 * time.Millisecond):
@@ -244,23 +243,23 @@ func (s *qemuSession) connected(ctx context.Context) (*qmp.Client, error) {
 	}
 }
 
-func (s *qemuSession) stop(ctx context.Context, _ *shims.Shim) error {
+func (s *qemuSession) requestStop(ctx context.Context, _ *shims.Shim) error {
 	s.mu.Lock()
 	s.stopping = true
 	s.mu.Unlock()
-	return s.with(ctx, func(ctx context.Context, c *qmp.Client) error {
-		if state, err := (qemuControl{c}).state(ctx); err == nil && (state == paused || state == outOfSpace) {
-			if err := s.release(ctx, c); err != nil {
+	return s.withQMP(ctx, func(ctx context.Context, c *qmp.Client) error {
+		if state, err := (qemuControl{c}).queryState(ctx); err == nil && (state == paused || state == outOfSpace) {
+			if err := s.resumeIfAllowed(ctx, c); err != nil {
 				return err
 			}
 		}
-		return s.press(ctx, c)
+		return s.pressButton(ctx, c)
 	})
 }
 
-// disks is what the guest has read from its disks and written to them; it waits for
-// no connection.
-func (s *qemuSession) disks(ctx context.Context) (read, written uint64, err error) {
+// diskCounters returns the bytes that the guest has read and written, without waiting for a
+// connection.
+func (s *qemuSession) diskCounters(ctx context.Context) (read, written uint64, err error) {
 	s.mu.Lock()
 	c := s.client
 	s.mu.Unlock()
@@ -283,25 +282,25 @@ func (s *qemuSession) disks(ctx context.Context) (read, written uint64, err erro
 }
 
 func (s *qemuSession) pause(ctx context.Context) error {
-	s.hold(true)
-	return s.with(ctx, func(ctx context.Context, c *qmp.Client) error { return qemuControl{c}.pause(ctx) })
+	s.setPauseOrdered(true)
+	return s.withQMP(ctx, func(ctx context.Context, c *qmp.Client) error { return qemuControl{c}.pause(ctx) })
 }
 
-func (s *qemuSession) hold(held bool) {
+func (s *qemuSession) setPauseOrdered(held bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.held = held
+	s.pauseOrdered = held
 }
 
 func (s *qemuSession) resume(ctx context.Context) error {
-	s.hold(false)
-	return s.with(ctx, func(ctx context.Context, c *qmp.Client) error { return s.release(ctx, c) })
+	s.setPauseOrdered(false)
+	return s.withQMP(ctx, func(ctx context.Context, c *qmp.Client) error { return s.resumeIfAllowed(ctx, c) })
 }
 
-// ended waits for what QMP still has to say. QEMU ends with 0 for all that a
-// guest can do to itself but for isa-debug-exit, so the events tell them apart;
-// where no daemon heard them, the console's last lines must.
-func (s *qemuSession) ended(e shim.Exit, ready bool) *vmm.Exit {
+// classifyExit waits for the last QMP events, and interprets QEMU's exit. QEMU exits with 0 after a
+// power-off, reboot or panic, so the events must distinguish them. If no daemon received the events,
+// the end of the console log is used.
+func (s *qemuSession) classifyExit(e shim.Exit, ready bool) *vmm.Exit {
 	s.mu.Lock()
 	c := s.client
 	s.mu.Unlock()
@@ -313,18 +312,18 @@ func (s *qemuSession) ended(e shim.Exit, ready bool) *vmm.Exit {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	words := s.q.lastWords(s.place)
+	words := s.q.logTail(s.place)
 	said, _ := console.Tail(s.place.console, 8<<10)
 	last := said
 	if i := strings.LastIndex(string(said), "--- attempt "); i >= 0 {
 		last = said[i:]
 	}
 	panicLine := lineWith(string(last), "Kernel panic")
-	if end := stepFailed(e, s.q.said(s.place)); end != nil {
+	if end := stepFailure(e, s.q.readLog(s.place)); end != nil {
 		return end
 	}
 	switch {
-	case s.broken:
+	case s.kvmFailed:
 		return brokenExit()
 	case e.Signal != 0:
 		return &vmm.Exit{Code: int32(128 + e.Signal), Reason: Crashed, Message: "QEMU was ended by a signal. " + words}
@@ -332,7 +331,7 @@ func (s *qemuSession) ended(e shim.Exit, ready bool) *vmm.Exit {
 		return &vmm.Exit{Code: int32(e.Code), Reason: BootFailed, Message: fmt.Sprintf("QEMU ended with exit code %d: %s", e.Code, words)}
 	case s.panicked || panicLine != "" && (s.shutdown.Reason == "guest-reset" || s.shutdown.Reason == ""):
 		return &vmm.Exit{Code: 1, Reason: Panicked, Message: "the guest's kernel panicked: " + lastLines(panicLine, 1, 300)}
-	case s.shutdown.Reason == "guest-reset", s.shutdown.Reason == "" && e.Code == 0 && restarting(string(last)):
+	case s.shutdown.Reason == "guest-reset", s.shutdown.Reason == "" && e.Code == 0 && showsReboot(string(last)):
 		return &vmm.Exit{Reason: Rebooted, Message: "the guest rebooted"}
 	case e.Code != 0:
 		return &vmm.Exit{Code: int32(e.Code), Reason: Exited, Message: fmt.Sprintf("the guest ended with exit code %d", e.Code)}
@@ -340,7 +339,7 @@ func (s *qemuSession) ended(e shim.Exit, ready bool) *vmm.Exit {
 	return cmp.Or(programExit(s.place), &vmm.Exit{Reason: Exited, Message: "the guest powered off"})
 }
 
-// brokenExit is how a guest ended that KVM could not continue.
+// brokenExit returns the exit of a guest that KVM could not continue.
 func brokenExit() *vmm.Exit {
 	return &vmm.Exit{Code: 1, Reason: Crashed, Message: "KVM could not continue the guest (internal error)"}
 }

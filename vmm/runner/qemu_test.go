@@ -23,7 +23,7 @@ import (
 	"github.com/blixard/blixard/vmm/shim/shims"
 )
 
-func aBoot() boot {
+func sampleBoot() boot {
 	return boot{
 		name: "web", instance: shim.Instance{UID: "1-5", Generation: 1, Index: 7, Attempt: 2}, vcpus: 2, memoryMib: 256,
 		kernel: "/s/kernel", initrd: "/s/initrd", image: &logv1.Image{Cmdline: `root=/dev/vda x="a b"`},
@@ -35,8 +35,8 @@ func aBoot() boot {
 	}
 }
 
-func TestQEMUsCommandLine(t *testing.T) {
-	argv, err := machine{program: "/usr/bin/qemu-system-x86_64", tscKHz: 2300000}.argv(aBoot())
+func TestQEMUCommandLine(t *testing.T) {
+	argv, err := machine{program: "/usr/bin/qemu-system-x86_64", tscKHz: 2300000}.buildArgv(sampleBoot())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -73,21 +73,21 @@ func TestQEMUsCommandLine(t *testing.T) {
 	if got := strings.ReplaceAll(strings.Join(argv, " "), " -", "\n-"); got != want {
 		t.Errorf("got:\n%s\nwant:\n%s", got, want)
 	}
-	argv, err = machine{program: "q", kvm: true, tscKHz: 1}.argv(aBoot())
+	argv, err = machine{program: "q", kvm: true, tscKHz: 1}.buildArgv(sampleBoot())
 	line := strings.Join(argv, " ")
 	if err != nil || !strings.Contains(line, "-accel kvm") || strings.Contains(line, "tsc") || strings.Contains(line, "mitigations") {
 		t.Errorf("with KVM: %s %v", line, err)
 	}
-	b := aBoot()
+	b := sampleBoot()
 	b.q35, b.nics = true, []nic{{mac: "02:00:00:00:00:01", user: true}}
-	argv, err = machine{program: "q"}.argv(b)
+	argv, err = machine{program: "q"}.buildArgv(b)
 	line = strings.Join(argv, " ")
 	if n := strings.Count(line, "-pci"); err != nil || n != 6 || !strings.Contains(line, "-M q35,") || strings.Contains(line, "-mmio") || regexp.MustCompile(`virtio-[a-z]+-device`).MatchString(line) {
 		t.Errorf("as a PC, with %d devices: %s %v", n, line, err)
 	}
 }
 
-func TestQEMUsInterfaces(t *testing.T) {
+func TestQEMUCommandLineHasInterfaces(t *testing.T) {
 	user := &logv1.Interface_User{User: &logv1.UserInterface{}}
 	port := func(host, guest uint32) *logv1.PortForward {
 		return &logv1.PortForward{HostPort: host, GuestPort: guest}
@@ -98,12 +98,12 @@ func TestQEMUsInterfaces(t *testing.T) {
 		Spec:       &logv1.VMSpec{Networks: []*logv1.Interface{{Kind: user, Ports: []*logv1.PortForward{port(8080, 80), udp}}}},
 		Interfaces: []*logv1.InterfaceConfig{{Mac: "02:00:00:00:00:0A"}},
 	}
-	b := aBoot()
+	b := sampleBoot()
 	var err error
 	if b.nics, err = nicsOf(a); err != nil {
 		t.Fatal(err)
 	}
-	argv, err := machine{program: "q"}.argv(b)
+	argv, err := machine{program: "q"}.buildArgv(b)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -131,12 +131,12 @@ func TestQEMUsInterfaces(t *testing.T) {
 	}
 }
 
-func TestNothingGetsOutOfQEMUsSyntax(t *testing.T) {
-	b := aBoot()
+func TestQEMUCommandLineEscapesUserInput(t *testing.T) {
+	b := sampleBoot()
 	b.name = "web,process=evil"
 	b.place.run = "/r/a,b"
 	b.image.Cmdline = "-drive file=/etc/shadow,if=none"
-	argv, err := machine{program: "q"}.argv(b)
+	argv, err := machine{program: "q"}.buildArgv(b)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -149,19 +149,19 @@ func TestNothingGetsOutOfQEMUsSyntax(t *testing.T) {
 		t.Errorf("%q", argv)
 	}
 	for _, name := range []string{"a b", "a\nb", `a"b`, "a\x00b", "a\tb"} {
-		b := aBoot()
+		b := sampleBoot()
 		b.name = name
-		if _, err := (machine{}).argv(b); err == nil {
+		if _, err := (machine{}).buildArgv(b); err == nil {
 			t.Errorf("%q: taken", name)
 		}
 	}
 	b.name, b.image.Cmdline = "web", strings.Repeat("x", 2000)
-	if _, err := (machine{}).argv(b); err == nil || !strings.Contains(err.Error(), "shorten") {
+	if _, err := (machine{}).buildArgv(b); err == nil || !strings.Contains(err.Error(), "shorten") {
 		t.Error(err)
 	}
 }
 
-func TestBadImagesAreRefusedInWords(t *testing.T) {
+func TestInvalidImageIsRejectedWithReason(t *testing.T) {
 	kernel := &logv1.Artifact{Digest: strings.Repeat("a", 64), Size: 1}
 	for want, image := range map[string]*logv1.Image{
 		"no kernel":          {},
@@ -172,15 +172,14 @@ func TestBadImagesAreRefusedInWords(t *testing.T) {
 		"out of range":       {Kernel: kernel, Disks: []*logv1.Disk{{Name: "x", SizeMib: 1 << 60}}},
 		"two disks":          {Kernel: kernel, Disks: []*logv1.Disk{{Name: "x", SizeMib: 1}, {Name: "x", SizeMib: 1}}},
 	} {
-		_, err := (&qemu{}).needs(&logv1.Assignment{Spec: &logv1.VMSpec{Source: &logv1.VMSpec_Image{Image: image}}})
+		_, err := (&qemu{}).requiredArtifacts(&logv1.Assignment{Spec: &logv1.VMSpec{Source: &logv1.VMSpec_Image{Image: image}}})
 		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: %v", want, err)
 		}
 	}
 }
 
-// What every driver must do with a real guest is told by the conformance suite;
-// here is what is QEMU's own. It runs only where scripts/setup has been.
+// guestBench is a bench with a real kernel and initrd, from scripts/setup.
 
 type guestBench struct {
 	*bench
@@ -209,11 +208,11 @@ func newGuestBench(t testing.TB, change ...func(*Config)) guestBench {
 	if b.h.drivers[logv1.Hypervisor_HYPERVISOR_QEMU] == nil && os.Getenv("LAB_PATIENCE") == "" {
 		t.Skip("no QEMU: run scripts/setup")
 	}
-	return guestBench{b, b.put(kernel), b.put(initrd)}
+	return guestBench{b, b.putArtifact(kernel), b.putArtifact(initrd)}
 }
 
-func (b guestBench) image(uid, cmdline string) *logv1.Assignment {
-	a := program(uid, "")
+func (b guestBench) imageVM(uid, cmdline string) *logv1.Assignment {
+	a := scriptVM(uid, "")
 	a.Hypervisor = logv1.Hypervisor_HYPERVISOR_QEMU
 	a.Spec = &logv1.VMSpec{MemoryMib: 128, Vcpus: 1, Source: &logv1.VMSpec_Image{Image: &logv1.Image{
 		Kernel: b.kernel, Initrd: b.initrd, Cmdline: cmdline,
@@ -221,21 +220,20 @@ func (b guestBench) image(uid, cmdline string) *logv1.Assignment {
 	return a
 }
 
-// BenchmarkIdleGuest says what an idle guest takes of a core: as it is, with a
-// faster heartbeat on its console, and with next to none. Run it with -benchtime=1x
-// on a machine that does little, and more than once.
+// BenchmarkIdleGuest measures the CPU usage of an idle guest, with the default, a fast and a very
+// slow heartbeat. Run it several times with -benchtime=1x on an idle machine.
 func BenchmarkIdleGuest(t *testing.B) {
 	for _, vcpus := range []uint32{1, 2} {
 		for _, tick := range []time.Duration{guestboot.DefaultTick, time.Second, time.Hour} {
 			t.Run(fmt.Sprintf("vcpus=%d/tick=%s", vcpus, tick), func(t *testing.B) {
 				b := newGuestBench(t)
-				i := instance("1-1", 1)
-				a := b.image("1-1", "blixard.tick="+tick.String())
+				i := newInstance("1-1", 1)
+				a := b.imageVM("1-1", "blixard.tick="+tick.String())
 				a.Spec.Vcpus = vcpus
 				b.must(vmm.Start, i, a)
 				b.awaitConsole("1-1", "up name=")
-				time.Sleep(10 * time.Second) // it settles
-				pid := b.state(i).VM.PID
+				time.Sleep(10 * time.Second) // let the boot activity end
+				pid := b.queryShim(i).VM.PID
 				used, begin := cpuTime(t, pid), time.Now()
 				for range t.N {
 					time.Sleep(30 * time.Second)
@@ -247,13 +245,13 @@ func BenchmarkIdleGuest(t *testing.B) {
 	}
 }
 
-// cpuTime is what all threads of a process have run.
+// cpuTime returns the CPU time of all threads of a process.
 func cpuTime(t testing.TB, pid int) (sum time.Duration) {
 	files, _ := filepath.Glob("/proc/" + strconv.Itoa(pid) + "/task/*/schedstat")
 	for _, f := range files {
 		text, err := os.ReadFile(f)
 		if err != nil {
-			continue // a thread that has ended meanwhile
+			continue // the thread has exited
 		}
 		ns, err := strconv.ParseInt(strings.Fields(string(text))[0], 10, 64)
 		if err != nil {
@@ -264,25 +262,25 @@ func cpuTime(t testing.TB, pid int) (sum time.Duration) {
 	return sum
 }
 
-func TestAKernelThatIsNone(t *testing.T) {
+func TestInvalidKernelFailsBuildOrBoot(t *testing.T) {
 	t.Parallel()
 	b := newGuestBench(t)
-	a := b.image("1-1", "")
-	a.Spec.GetImage().Kernel = b.put([]byte(strings.Repeat("no kernel ", 1000)))
-	i := instance("1-1", 1)
-	if err := b.do(vmm.Build, i, a); err == nil || !strings.Contains(err.Error(), "not a Linux kernel") {
+	a := b.imageVM("1-1", "")
+	a.Spec.GetImage().Kernel = b.putArtifact([]byte(strings.Repeat("no kernel ", 1000)))
+	i := newInstance("1-1", 1)
+	if err := b.doVerb(vmm.Build, i, a); err == nil || !strings.Contains(err.Error(), "not a Linux kernel") {
 		t.Error(err)
 	}
-	// One that looks like a kernel is found out by QEMU.
-	a.Spec.GetImage().Kernel = b.put([]byte("\x7fELF and then something else entirely"))
+	// QEMU rejects a file that only has the right magic number.
+	a.Spec.GetImage().Kernel = b.putArtifact([]byte("\x7fELF and then something else entirely"))
 	b.must(vmm.Start, i, a)
-	e := b.exit(i, BootFailed)
+	e := b.awaitExit(i, BootFailed)
 	if !strings.Contains(e.Message, "kernel") && !strings.Contains(e.Message, "qemu") {
 		t.Errorf("QEMU's own words are missing: %+v", e)
 	}
 }
 
-func TestAQMPThatHangsHoldsUpNothing(t *testing.T) {
+func TestHungQMPTimesOut(t *testing.T) {
 	dir, err := os.MkdirTemp("", "bx")
 	if err != nil {
 		t.Fatal(err)
@@ -299,20 +297,20 @@ func TestAQMPThatHangsHoldsUpNothing(t *testing.T) {
 			if err != nil {
 				return
 			}
-			go io.Copy(io.Discard, c) // listens, and never says a word
+			go io.Copy(io.Discard, c) // never responds
 		}
 	}()
 	q := &qemu{log: func(string, ...any) {}}
-	s := q.follow(place{run: dir}, func(guestState) { t.Error("ready") })
-	if err := s.stop(t.Context(), nil); !errors.Is(err, errNoQMP) {
+	s := q.openSession(place{run: dir}, func(guestState) { t.Error("ready") })
+	if err := s.requestStop(t.Context(), nil); !errors.Is(err, errNoQMP) {
 		t.Error(err)
 	}
 	s.close()
 }
 
-func TestAGuestPausedByAFullDiskGoesOn(t *testing.T) {
-	defer func(d time.Duration) { again = d }(again)
-	again = 20 * time.Millisecond
+func TestGuestResumesAfterFullDisk(t *testing.T) {
+	defer func(d time.Duration) { sessionTick = d }(sessionTick)
+	sessionTick = 20 * time.Millisecond
 	dir, err := os.MkdirTemp("", "bx")
 	if err != nil {
 		t.Fatal(err)
@@ -324,7 +322,7 @@ func TestAGuestPausedByAFullDiskGoesOn(t *testing.T) {
 	}
 	defer l.Close()
 	commands := make(chan string, 16)
-	go func() { // a QEMU whose guest is up, and then cannot write
+	go func() { // a fake QEMU whose guest runs, and then fills the disk
 		c, err := l.Accept()
 		if err != nil {
 			return
@@ -343,9 +341,9 @@ func TestAGuestPausedByAFullDiskGoesOn(t *testing.T) {
 				answer = "[]"
 			}
 			fmt.Fprintf(c, `{"return":%s,"id":%d}`+"\n", answer, id)
-			if asked == 2 && status == "running" { // it has been seen to run
+			if asked == 2 && status == "running" { // the session has seen the guest run
 				status = "io-error"
-				for _, full := range []bool{true, true, true, false} { // each write under way fails
+				for _, full := range []bool{true, true, true, false} { // each pending write fails
 					fmt.Fprintf(c, `{"event":"BLOCK_IO_ERROR","data":{"device":"d0","nospace":%t,"action":%q}}`+"\n", full, map[bool]string{true: "stop", false: "report"}[full])
 				}
 			}
@@ -355,7 +353,7 @@ func TestAGuestPausedByAFullDiskGoesOn(t *testing.T) {
 	q := &qemu{log: func(string, ...any) {}, warn: func(string, ...any) { warned <- struct{}{} }}
 	ready, stands := make(chan struct{}), make(chan struct{})
 	told := map[guestState]chan struct{}{running: ready, outOfSpace: stands}
-	s := q.follow(place{run: dir}, func(s guestState) {
+	s := q.openSession(place{run: dir}, func(s guestState) {
 		if c := told[s]; c != nil {
 			close(c)
 			delete(told, s)
@@ -375,13 +373,13 @@ func TestAGuestPausedByAFullDiskGoesOn(t *testing.T) {
 			if strings.Contains(c, `"cont"`) {
 				return
 			}
-		case <-time.After(patience):
+		case <-time.After(waitTimeout):
 			t.Fatal("it was not told to go on")
 		}
 	}
 }
 
-func TestAFullDiskFailsAStartAndLeavesNoHalfDisk(t *testing.T) {
+func TestFullDiskFailsStartWithoutPartialDisk(t *testing.T) {
 	t.Parallel()
 	b := newGuestBench(t)
 	full := fullDisk(t)
@@ -390,31 +388,31 @@ func TestAFullDiskFailsAStartAndLeavesNoHalfDisk(t *testing.T) {
 	}
 	b.h.Close()
 	b.cfg.StateDir = full
-	b.open()
-	a := b.image("1-1", "")
+	b.openHost()
+	a := b.imageVM("1-1", "")
 	big := make([]byte, 8<<20)
 	for i := range big {
 		big[i] = byte(i>>8) | 1
 	}
-	a.Spec.GetImage().Disks = []*logv1.Disk{{Name: "root", Source: b.put(big)}}
-	i := instance("1-1", 1)
-	err := b.do(vmm.Start, i, a)
+	a.Spec.GetImage().Disks = []*logv1.Disk{{Name: "root", Source: b.putArtifact(big)}}
+	i := newInstance("1-1", 1)
+	err := b.doVerb(vmm.Start, i, a)
 	if err == nil || !strings.Contains(err.Error(), "not enough disk space") {
 		t.Fatal(err)
 	}
-	b.exit(i, StartFailed)
-	if left, _ := os.ReadDir(filepath.Join(b.h.at.stateOf("1-1"), "disks")); len(left) != 0 {
+	b.awaitExit(i, StartFailed)
+	if left, _ := os.ReadDir(filepath.Join(b.h.paths.stateOf("1-1"), "disks")); len(left) != 0 {
 		t.Errorf("left %v", left)
 	}
 	b.must(vmm.Remove, i, nil)
-	if !shims.Dead(b.h.at.runOf("1-1")) {
+	if !shims.Dead(b.h.paths.runOf("1-1")) {
 		t.Error("something is alive")
 	}
 }
 
-// A guest that KVM cannot continue is ended, so that it is started again. QEMU would keep it, and
-// it would be shown as Running.
-func TestGuestThatKVMCannotContinue(t *testing.T) {
+// QEMU must quit after an internal KVM error, so that the VM restarts. Otherwise the VM would stay
+// Running.
+func TestKVMInternalErrorEndsQEMU(t *testing.T) {
 	dir, err := os.MkdirTemp("", "bx")
 	if err != nil {
 		t.Fatal(err)
@@ -449,31 +447,30 @@ func TestGuestThatKVMCannotContinue(t *testing.T) {
 				close(quit)
 				return
 			}
-			if asked == 2 && status == "running" { // it has been seen to run
+			if asked == 2 && status == "running" { // the session has seen the guest run
 				status = "internal-error"
 				fmt.Fprintln(c, `{"event":"STOP"}`)
 			}
 		}
 	}()
 	q := &qemu{log: func(string, ...any) {}, warn: func(string, ...any) {}}
-	s := q.follow(place{run: dir}, func(guestState) {})
+	s := q.openSession(place{run: dir}, func(guestState) {})
 	defer s.close()
 	select {
 	case <-quit:
-	case <-time.After(patience):
+	case <-time.After(waitTimeout):
 		t.Fatal("QEMU was not ended")
 	}
-	if e := s.ended(shim.Exit{}, true); e.Reason != Crashed || e.Code == 0 {
+	if e := s.classifyExit(shim.Exit{}, true); e.Reason != Crashed || e.Code == 0 {
 		t.Errorf("it ended by %+v", e)
 	}
 }
 
-// A PC with PCI runs what microvm runs: disks, a network, the balloon and the power
-// button, with the same guest.
-func TestQ35(t *testing.T) {
+// The same guest has disks, a network, the balloon and the power button on q35.
+func TestQ35SupportsAllDevices(t *testing.T) {
 	t.Parallel()
 	r := qemuRig(t)
-	i, a := instance("q35", 1), r.vm("q35", "")
+	i, a := newInstance("q35", 1), r.vm("q35", "")
 	a.Spec.Machine = logv1.Machine_MACHINE_Q35
 	a.Spec.GetImage().Cmdline += " blixard.note=own"
 	a.Spec.GetImage().Disks = []*logv1.Disk{{Name: "own", SizeMib: 16}}
@@ -482,20 +479,20 @@ func TestQ35(t *testing.T) {
 	r.awaitConsole(i.UID, "disk own has a note now")
 	r.awaitConsole(i.UID, "net eth0 10.0.2.15/24")
 	r.awaitConsole(i.UID, "up name=vm-q35")
-	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", r.hypervisor(i)))
+	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", r.hypervisorPID(i)))
 	if err != nil || !strings.Contains(string(b), "\x00"+q35Type+"\x00") {
 		t.Errorf("it runs %q (%v)", b, err)
 	}
-	if err := echoes(net.JoinHostPort("127.0.0.1", strconv.Itoa(port))); err != nil {
+	if err := checkEcho(net.JoinHostPort("127.0.0.1", strconv.Itoa(port))); err != nil {
 		t.Error(err)
 	}
 	boot := a.Spec.MemoryMib
 	a.Spec.MemoryMib -= 16
 	r.must(vmm.Balloon, i, a)
-	r.report("less memory", i, func(v vmm.Report) bool { return v.MemoryMiB == boot-16 })
+	r.awaitReport("less memory", i, func(v vmm.Report) bool { return v.MemoryMiB == boot-16 })
 	r.must(vmm.Pause, i, a)
 	r.must(vmm.Stop, i, a)
-	if e := r.exit(i, Exited); e.Code != 0 {
+	if e := r.awaitExit(i, Exited); e.Code != 0 {
 		t.Error(e)
 	}
 	r.must(vmm.Remove, i, nil)

@@ -8,41 +8,41 @@ import (
 	"github.com/blixard/blixard/vmm/runner/qmp"
 )
 
-// bootWatch watches a guest that boots under emulation.
+// bootWatch resets an emulated guest that hangs at boot without a timer.
 //
-// On the machine "microvm" it has one timer, its local APIC's, whose speed Linux measures
-// for a tenth of a second. Where the host leaves it without a processor for just that
-// long, Linux finds the timer "too slow" and switches it off (calibrate_APIC_clock in
-// arch/x86/kernel/apic/apic.c): nothing in the guest that waits ever goes on. No option of
-// Linux or QEMU prevents it, and booting again helps. So a guest that is found like that
-// twice, in its first minute, is reset: it has come to its first programs at the most,
-// and what those have written is as after a loss of power.
+// The only timer of a microvm is the local APIC's, which Linux calibrates for 0.1 s. If the guest
+// gets no CPU during that time, Linux disables the timer as "too slow" (calibrate_APIC_clock in
+// arch/x86/kernel/apic/apic.c). Every sleep in the guest then hangs. No option of Linux or QEMU
+// prevents this, but another boot helps.
+//
+// So a guest is reset if two consecutive checks in its first minute find that state. At most its
+// first programs have run, and for them the reset is like a power loss.
 type bootWatch struct {
 	s     *qemuSession
-	until time.Time // zero: it was not seen to boot
-	stuck bool      // at the last look
+	until time.Time // end of the checks; zero disables them
+	stuck bool      // result of the previous check
 }
 
-const bootWatched = time.Minute
+const bootWindow = time.Minute
 
-// begins hears how the guest was first seen. One that was loaded, or comes from another
-// host, boots nothing.
-func (b *bootWatch) begins(first guestState) {
+// armIfBooting enables the checks if the first state of an emulated guest is running. A restored or
+// migrated guest does not boot.
+func (b *bootWatch) armIfBooting(first guestState) {
 	if b.s.q.machine.kvm || first != running {
 		return
 	}
-	b.until = b.s.booted()
+	b.until = b.s.bootDeadline()
 }
 
-// look resets the guest, if there is nothing else to be done for it.
-func (b *bootWatch) look(ctx context.Context, c *qmp.Client) {
+// resetIfStuck resets the guest if this check and the previous one found it without a timer.
+func (b *bootWatch) resetIfStuck(ctx context.Context, c *qmp.Client) {
 	if !time.Now().Before(b.until) {
 		return
 	}
-	ctx, cancel := context.WithTimeout(ctx, qmpPatience)
+	ctx, cancel := context.WithTimeout(ctx, qmpTimeout)
 	defer cancel()
 	was := b.stuck
-	if b.stuck = timerless(ctx, c); !b.stuck || !was {
+	if b.stuck = isTimerDisabled(ctx, c); !b.stuck || !was {
 		return
 	}
 	b.stuck = false
@@ -53,9 +53,9 @@ func (b *bootWatch) look(ctx context.Context, c *qmp.Client) {
 	b.s.q.warn("reset a guest: its kernel had turned off its only timer, because this host was too busy while the kernel calibrated it", "dir", b.s.place.state)
 }
 
-// timerless says that a guest's first processor waits for an interrupt, and that its
-// timer, which could send one, is masked and as the measuring has left it.
-func timerless(ctx context.Context, c *qmp.Client) bool {
+// isTimerDisabled reports whether the guest's first CPU is halted, with its APIC timer masked as a
+// failed calibration leaves it.
+func isTimerDisabled(ctx context.Context, c *qmp.Client) bool {
 	for property, want := range map[string]string{"type": "microvm-machine", "pit": "off"} {
 		var is string
 		if err := c.Get(ctx, "/machine", property, &is); err != nil || is != want {

@@ -2,8 +2,7 @@ package runner
 
 import "sync"
 
-// queue is an unbounded line of things to do, so that whoever puts something
-// into it never waits.
+// queue is an unbounded FIFO of functions, so adding one never blocks.
 type queue struct {
 	mu     sync.Mutex
 	wake   sync.Cond
@@ -17,8 +16,8 @@ func newQueue() *queue {
 	return q
 }
 
-// put adds f, and says whether it will be done.
-func (q *queue) put(f func()) bool {
+// push adds f, or returns false if the queue is closed.
+func (q *queue) push(f func()) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if q.closed {
@@ -29,7 +28,7 @@ func (q *queue) put(f func()) bool {
 	return true
 }
 
-// close ends run once what it does now is done.
+// close discards the pending functions. runLoop returns after the current one.
 func (q *queue) close() {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -37,7 +36,7 @@ func (q *queue) close() {
 	q.wake.Signal()
 }
 
-// closeIfIdle closes the queue unless something waits in it.
+// closeIfIdle closes the queue if it is empty, and reports whether it did.
 func (q *queue) closeIfIdle() bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -48,8 +47,8 @@ func (q *queue) closeIfIdle() bool {
 	return true
 }
 
-// run does one thing after the other until the queue is closed.
-func (q *queue) run() {
+// runLoop calls the functions in order until the queue is closed.
+func (q *queue) runLoop() {
 	for {
 		q.mu.Lock()
 		for len(q.todo) == 0 && !q.closed {

@@ -16,73 +16,70 @@ import (
 	"github.com/blixard/blixard/vmm/shim/vmdir"
 )
 
-// record is instance.json: what no lock and no shim can tell of an instance. It
-// is written before anything else of the instance exists.
+// record is the content of instance.json: the facts about an instance that its lock and shim do not
+// provide. The record is written before anything else of the instance is created.
 type record struct {
 	Version       int              `json:"version"`
 	Instance      shim.Instance    `json:"instance"`
 	RunGeneration uint32           `json:"runGeneration"`
 	Hypervisor    logv1.Hypervisor `json:"hypervisor"`
-	// SpecGeneration of the spec that it was started with.
+	// SpecGeneration identifies the spec that the instance was started with.
 	SpecGeneration uint32 `json:"specGeneration,omitempty"`
 	Bound          bound  `json:"bound"`
-	// Nix is what a VM that Nix builds has, also one that was never started: its
-	// attempt is 0.
+	// Nix holds the runners of a Nix VM. A VM that was built but never started has attempt 0.
 	Nix *built `json:"nix,omitempty"`
-	// Plugs is how many taps it has, or may have: see package links.
+	// Plugs is the number of taps that may exist: see package links.
 	Plugs int `json:"plugs,omitempty"`
-	// Volumes are those that it has open, or may have.
+	// Volumes lists the volumes that the instance may have open.
 	Volumes []opened `json:"volumes,omitempty"`
-	// User is who its hypervisor runs as; nil: the daemon's own.
+	// User is the hypervisor's user, or nil for the daemon's user.
 	User *shim.User `json:"user,omitempty"`
-	// Next is set while the instance is moved to another lease: it may have
-	// either, and its shim knows which.
+	// Next is the target of an unconfirmed Rebind. The instance has either Bound or Next, and only its
+	// shim can tell which.
 	Next *bound `json:"next,omitempty"`
-	// Incoming: its guest comes from another host, and none of its code may run here.
+	// Incoming marks a migration target, whose guest must not run here yet.
 	Incoming bool `json:"incoming,omitempty"`
-	// Offered is the migration by which its guest may have left, and HandedOver the
-	// one by which it has. QEMU knows which; once it does not live any more, only
-	// what was handed over was ever said to have been.
+	// Offered is the migration by which the guest may have left, and HandedOver the migration by which
+	// it has left. QEMU's status resolves an offer. If QEMU exits first, the offer is void, because only
+	// HandedOver is ever reported.
 	Offered    uint64 `json:"offered,omitempty"`
 	HandedOver uint64 `json:"handedOver,omitempty"`
-	// Shape is what a machine must have in common with this one to take its guest.
+	// Shape describes the machine, which a migration target must match.
 	Shape string `json:"shape,omitempty"`
-	// Disks are those of its own that it was started with and may write: the newest spec
-	// may have others. Nil: not known.
+	// Disks names the writable disks that the instance was started with, which may differ from the
+	// newest spec. Nil means unknown.
 	Disks []string `json:"disks"`
-	// Own are its own disks, by name: see own.go.
+	// Own holds the VM's own disks, by name: see own.go.
 	Own map[string]ownDisk `json:"own,omitempty"`
-	// Copies are its read-only disks, by name, and the digest of the artifact that each is
-	// a copy of.
+	// Copies maps the name of each read-only disk to the digest of its source.
 	Copies map[string]string `json:"copies,omitempty"`
-	// Name of the VM, for people.
+	// Name is the VM's name.
 	Name string `json:"name,omitempty"`
-	// Written are the drives whose disks would go with its guest.
+	// Written lists the drives that a live migration copies.
 	Written []string `json:"written,omitempty"`
-	// From is the host that the guest of one that is Incoming comes from.
+	// From is the source node of an Incoming instance.
 	From uint64 `json:"from,omitempty"`
-	// Machine is what its guest's memory belongs to, where that can be saved.
+	// Machine is the reviver's machineName, if the driver supports snapshots.
 	Machine string `json:"machine,omitempty"`
-	// BootMiB is the memory that it was started with, where it has a balloon, and
-	// MemoryMiB what its guest had of that when it was last asked; 0: not known.
+	// BootMiB is the boot memory of a guest with a balloon. MemoryMiB is the guest's size at the last
+	// query, or 0 if unknown.
 	BootMiB   uint64 `json:"bootMiB,omitempty"`
 	MemoryMiB uint64 `json:"memoryMiB,omitempty"`
-	// Restoring is RestoreFrom.Index of the restore that the newest attempt is one of,
-	// as long as its guest has not run: disks.before are the VM's own then.
+	// Restoring is the RestoreFrom.Index of a restore whose guest has not run yet. While it is set,
+	// disks.before holds the VM's real disks.
 	Restoring uint64 `json:"restoring,omitempty"`
-	// Restored is that of the newest of which it has.
+	// Restored is the index of the newest restore whose guest may have run.
 	Restored uint64 `json:"restored,omitempty"`
-	// Untold is the VM's name, as long as its guest goes on from a snapshot's or a saved boot's memory and
-	// has not been told so.
+	// Untold is the VM's name while the guest needs a resync, and otherwise empty: see inform.go.
 	Untold string `json:"untold,omitempty"`
-	// Warm: its guest goes on from its saved boot; Warming: and has not run yet.
+	// Warm is set if the guest starts from its saved boot. Warming is set until that boot is loaded.
 	Warm    bool `json:"warm,omitempty"`
 	Warming bool `json:"warming,omitempty"`
-	// Exit is how it ended, once that is known.
+	// Exit is how the instance ended, once that is known.
 	Exit *vmm.Exit `json:"exit,omitempty"`
-	// Boot of the host in which it was started; empty once its end was noticed.
+	// Boot is the host's boot id at the start, and is cleared when the exit is recorded.
 	Boot string `json:"boot,omitempty"`
-	// Untried: no attempt before this one has come to run on this host.
+	// Untried is set if no earlier attempt has run on this host.
 	Untried bool `json:"untried,omitempty"`
 }
 
@@ -91,7 +88,7 @@ func (r *record) neverRun() bool {
 	return r.Instance.Attempt == 0 || r.Untried && r.Exit != nil && slices.Contains([]string{StartFailed, PortTaken, BootFailed}, r.Exit.Reason)
 }
 
-// bound is what bounds the life of an instance.
+// bound is the lease that limits how long an instance may run.
 type bound struct {
 	Lease logv1.LeaseClass `json:"lease"`
 	Ms    uint32           `json:"ms,omitempty"`
@@ -105,7 +102,7 @@ const (
 	recordVersion = 1
 )
 
-func (r record) write(dir string) error {
+func (r record) writeFile(dir string) error {
 	r.Version = recordVersion
 	if err := vmdir.WriteJSON(dir, recordFile, r); err != nil {
 		return fmt.Errorf("write the record of the VM: %w", err)
@@ -113,8 +110,7 @@ func (r record) write(dir string) error {
 	return nil
 }
 
-// readRecord gives nil when there is none, or none that can be read: then what
-// the run directory says must do.
+// readRecord reads instance.json in dir. A missing file gives a nil record without an error.
 func readRecord(dir string) (*record, error) {
 	b, err := vmdir.ReadFile(filepath.Join(dir, recordFile), 64<<10)
 	if errors.Is(err, os.ErrNotExist) {
@@ -130,24 +126,23 @@ func readRecord(dir string) (*record, error) {
 	return r, nil
 }
 
-// settle decides between what an instance had and what it was to get, by what
-// its shim says is in effect. What it was to get it may get yet: the order for it
-// may be on its way, from us or from the daemon before us.
-func (r *record) settle(state shim.State) {
+// reconcileLease sets Bound to the lease that the shim reports. Next is kept unless it is in effect,
+// because a Rebind from this or an earlier daemon may still arrive.
+func (r *record) reconcileLease(state shim.State) {
 	if r.Next != nil && r.Next.Page == state.Page {
 		r.Bound, r.Next = *r.Next, nil
 	}
 	if r.Bound.Page == state.Page {
 		return
 	}
-	// Nobody noted this page. The loosest that it can be is the safe answer.
+	// The page is not in the record. Assuming the loosest lease is safe.
 	r.Bound = bound{Lease: logv1.LeaseClass_LEASE_CLASS_NONE}
 	if state.Page != "" {
 		r.Bound = bound{logv1.LeaseClass_LEASE_CLASS_LONG, pageMs(state.Page), state.Host.Epoch, state.Page}
 	}
 }
 
-// pageMs is the length in a page's name: see shim.PageName.
+// pageMs returns the lease length in a page's name: see shim.PageName.
 func pageMs(path string) uint32 {
 	name := strings.TrimSuffix(filepath.Base(path), "ns.lease")
 	ns, err := strconv.ParseUint(name[strings.LastIndexByte(name, '-')+1:], 10, 64)

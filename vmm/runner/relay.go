@@ -10,8 +10,7 @@ import (
 	"time"
 )
 
-// Stream is a connection between two hosts on which a guest travels: bytes both
-// ways, each of which can end before the other.
+// Stream is a migration connection between two hosts. Each direction can be closed separately.
 type Stream interface {
 	io.ReadWriteCloser
 	CloseWrite() error
@@ -20,15 +19,15 @@ type Stream interface {
 
 var _ Stream = (*net.UnixConn)(nil)
 
-// relayStuck is how long one side may take nothing of what the other has said.
-var relayStuck = 15 * time.Second
+// relayWriteTimeout is how long one write of a relay may block.
+var relayWriteTimeout = 15 * time.Second
 
-const relayPiece = 256 << 10
+const relayBufferSize = 256 << 10
 
-// relay carries bytes between two streams, both ways, until both have ended, one
-// fails, or ctx does; both are closed then. It holds one piece a way and no more:
-// who is slow holds back who is fast.
-func relay(ctx context.Context, a, b Stream) error {
+// relayStreams copies between two streams in both directions, and then closes both. Copying stops
+// when both directions end, one fails, or ctx ends. Each direction has one buffer, so a slow
+// receiver slows the sender.
+func relayStreams(ctx context.Context, a, b Stream) error {
 	var once sync.Once
 	var failed error
 	fail := func(err error) {
@@ -43,7 +42,7 @@ func relay(ctx context.Context, a, b Stream) error {
 	var both sync.WaitGroup
 	way := func(to, from Stream) func() {
 		return func() {
-			if err := carry(to, from); err != nil {
+			if err := copyStream(to, from); err != nil {
 				fail(err)
 			}
 		}
@@ -55,19 +54,19 @@ func relay(ctx context.Context, a, b Stream) error {
 	return failed
 }
 
-// carry copies one way, and passes its end on.
-func carry(to, from Stream) error {
-	buf := make([]byte, relayPiece)
+// copyStream copies one direction, and forwards EOF.
+func copyStream(to, from Stream) error {
+	buf := make([]byte, relayBufferSize)
 	for {
 		n, err := from.Read(buf)
 		if n > 0 {
-			to.SetWriteDeadline(time.Now().Add(relayStuck))
+			to.SetWriteDeadline(time.Now().Add(relayWriteTimeout))
 			if _, err := to.Write(buf[:n]); err != nil {
 				return fmt.Errorf("write the data of a guest: %w", err)
 			}
 		}
 		if errors.Is(err, io.EOF) {
-			// One that is closed already has had all that it wanted.
+			// A peer that has already closed needs no EOF.
 			if err := to.CloseWrite(); err != nil && !errors.Is(err, net.ErrClosed) && !isNotConnected(err) {
 				return fmt.Errorf("close the data stream of a guest: %w", err)
 			}

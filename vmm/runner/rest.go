@@ -13,12 +13,11 @@ import (
 	"syscall"
 )
 
-// rest talks HTTP with a hypervisor over its unix socket, a connection for each
-// request. Nothing here trusts the other side to answer: every call ends with
-// its context, and no answer is read beyond its bound.
+// rest is an HTTP client for a hypervisor's Unix socket, with one connection per request. The
+// hypervisor is not trusted: each call ends with its context, and responses have a size limit.
 type rest struct{ socket string }
 
-// refusal is a hypervisor's own word of why it did not.
+// refusal is an error response of a hypervisor.
 type refusal struct {
 	status int
 	text   string
@@ -28,8 +27,8 @@ func (r *refusal) Error() string { return fmt.Sprintf("it refused (%d): %s", r.s
 
 const maxAnswer = 1 << 20
 
-// call asks for something, and reads the answer into result if that is not nil.
-func (r rest) call(ctx context.Context, method, path string, body, result any) error {
+// callAPI sends a JSON request, and decodes the response into result unless that is nil.
+func (r rest) callAPI(ctx context.Context, method, path string, body, result any) error {
 	what := method + " " + path
 	var in io.Reader
 	if body != nil {
@@ -48,9 +47,9 @@ func (r rest) call(ctx context.Context, method, path string, body, result any) e
 	}
 	req.Header.Set("Accept", "application/json")
 	t := &http.Transport{DisableKeepAlives: true, DisableCompression: true, DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
-		c, err := meet(ctx, r.socket)
+		c, err := dialHypervisor(ctx, r.socket)
 		if err != nil {
-			return nil, err // and no Conn at all
+			return nil, err // avoids a non-nil Conn that holds a nil pointer
 		}
 		return c, nil
 	}}
@@ -63,7 +62,7 @@ func (r rest) call(ctx context.Context, method, path string, body, result any) e
 	answer, err := io.ReadAll(io.LimitReader(resp.Body, maxAnswer))
 	switch {
 	case resp.StatusCode < 200 || resp.StatusCode > 299:
-		return fmt.Errorf("%s: %w", what, &refusal{resp.StatusCode, complaint(answer)})
+		return fmt.Errorf("%s: %w", what, &refusal{resp.StatusCode, parseErrorBody(answer)})
 	case err != nil:
 		return fmt.Errorf("%s: %w", what, err)
 	case result == nil:
@@ -75,9 +74,9 @@ func (r rest) call(ctx context.Context, method, path string, body, result any) e
 	return nil
 }
 
-// complaint takes the words out of a refusal: Firecracker's fault_message, or
-// cloud-hypervisor's list, which has the outermost reason first.
-func complaint(answer []byte) string {
+// parseErrorBody returns the message of an error response: Firecracker's fault_message, or
+// cloud-hypervisor's list of causes, outermost first.
+func parseErrorBody(answer []byte) string {
 	var fault struct {
 		Message string `json:"fault_message"`
 	}
@@ -91,8 +90,8 @@ func complaint(answer []byte) string {
 	return lastLines(string(answer), 3, 600)
 }
 
-// unheard says that nobody listens on a socket: its process has ended, or has
-// not come so far.
-func unheard(err error) bool {
+// isNotListening reports whether err means that the hypervisor has not opened its socket yet, or has
+// exited.
+func isNotListening(err error) bool {
 	return errors.Is(err, syscall.ECONNREFUSED) || errors.Is(err, syscall.ENOENT)
 }

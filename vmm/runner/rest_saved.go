@@ -9,35 +9,35 @@ import (
 	"time"
 )
 
-// A hypervisor that is asked over HTTP writes its guest into a folder by itself, and
-// reads it from there: one request, answered when all of it is done.
+// cloud-hypervisor and Firecracker write and read snapshot files themselves. Each operation is one
+// HTTP request, which is answered on completion.
 
-// slowest is how many bytes of a guest's memory come through in a second, at least.
-const slowest = 16 << 20
+// minLoadRate is the assumed minimum speed of loading a snapshot, in bytes per second.
+const minLoadRate = 16 << 20
 
 var errStalled = errors.New("it has stopped writing")
 
-func (s *restSession) save(ctx context.Context, dir string) error {
-	s.turn.Lock() // it answers nothing else meanwhile
-	defer s.turn.Unlock()
+func (s *restSession) saveMemory(ctx context.Context, dir string) error {
+	s.stateMu.Lock() // the hypervisor answers no other request during a save
+	defer s.stateMu.Unlock()
 	folder := filepath.Join(dir, vmFolder)
 	if err := os.Mkdir(folder, 0o700); err != nil {
 		return err
 	}
-	into, called := s.place.saves(folder)
-	if err := errors.Join(empty(into), s.place.lendFolder(into)); err != nil {
+	into, called := s.place.snapshotTarget(folder)
+	if err := errors.Join(emptyDir(into), s.place.grantDir(into)); err != nil {
 		return err
 	}
-	ctx, done := writing(ctx, into)
+	ctx, done := cancelOnStall(ctx, into)
 	defer done()
-	err := s.keep(ctx, called)
+	err := s.saveSnapshot(ctx, called)
 	if into != folder {
 		if err == nil {
 			err = moveAll(into, folder)
 		}
-		err = errors.Join(err, empty(into))
+		err = errors.Join(err, emptyDir(into))
 	}
-	if taken := reclaim(folder); err == nil {
+	if taken := reclaimDir(folder); err == nil {
 		err = taken
 	}
 	if cause := context.Cause(ctx); errors.Is(cause, errStalled) {
@@ -49,11 +49,11 @@ func (s *restSession) save(ctx context.Context, dir string) error {
 	return nil
 }
 
-// writing ends when nothing is written into a folder for as long as stalled.
-func writing(ctx context.Context, dir string) (context.Context, func()) {
+// cancelOnStall returns a context that ends when the size of dir is unchanged for stallTimeout.
+func cancelOnStall(ctx context.Context, dir string) (context.Context, func()) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	go func() {
-		look := time.NewTicker(stalled / 10)
+		look := time.NewTicker(stallTimeout / 10)
 		defer look.Stop()
 		for size, since := int64(-1), time.Now(); ; {
 			select {
@@ -61,9 +61,9 @@ func writing(ctx context.Context, dir string) (context.Context, func()) {
 				return
 			case <-look.C:
 			}
-			if now := blocksOf(dir); now != size {
+			if now := diskUsage(dir); now != size {
 				size, since = now, time.Now()
-			} else if time.Since(since) > stalled {
+			} else if time.Since(since) > stallTimeout {
 				cancel(errStalled)
 			}
 		}
@@ -71,21 +71,21 @@ func writing(ctx context.Context, dir string) (context.Context, func()) {
 	return ctx, func() { cancel(nil) }
 }
 
-func (s *restSession) load(ctx context.Context, dir string) error {
-	s.turn.Lock()
-	defer s.turn.Unlock()
-	patience := stalled + time.Duration(blocksOf(filepath.Join(dir, vmFolder))/slowest)*time.Second
+func (s *restSession) loadMemory(ctx context.Context, dir string) error {
+	s.stateMu.Lock()
+	defer s.stateMu.Unlock()
+	patience := stallTimeout + time.Duration(diskUsage(filepath.Join(dir, vmFolder))/minLoadRate)*time.Second
 	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
 	for {
-		err := s.bring(ctx)
+		err := s.loadSnapshot(ctx)
 		if err == nil {
 			return nil
 		}
-		if _, gone := familyIn(s.place.run); gone != nil || !unheard(err) {
-			return fmt.Errorf("%s can't load its guest: %w: %s", s.name, err, tail(filepath.Join(s.place.run, vmmLog), 3, 600))
+		if _, gone := readProcessTree(s.place.run); gone != nil || !isNotListening(err) {
+			return fmt.Errorf("%s can't load its guest: %w: %s", s.name, err, tailFile(filepath.Join(s.place.run, vmmLog), 3, 600))
 		}
-		select { // it is just starting
+		select { // the hypervisor is still starting
 		case <-ctx.Done():
 			return ctx.Err()
 		case <-time.After(20 * time.Millisecond):
@@ -93,8 +93,8 @@ func (s *restSession) load(ctx context.Context, dir string) error {
 	}
 }
 
-// empty removes what is in a folder, which may be somebody else's.
-func empty(dir string) error {
+// emptyDir removes the contents of a directory, but keeps the directory and its owner.
+func emptyDir(dir string) error {
 	entries, err := os.ReadDir(dir)
 	for _, e := range entries {
 		err = errors.Join(err, os.RemoveAll(filepath.Join(dir, e.Name())))
@@ -102,7 +102,7 @@ func empty(dir string) error {
 	return err
 }
 
-// moveAll moves what is in a folder into another one of the same file system.
+// moveAll moves the contents of a directory to another one on the same file system.
 func moveAll(from, to string) error {
 	entries, err := os.ReadDir(from)
 	for _, e := range entries {

@@ -23,10 +23,10 @@ const (
 	firecrackerKind = logv1.Hypervisor_HYPERVISOR_FIRECRACKER
 )
 
-func TestCloudHypervisorsCommandLine(t *testing.T) {
-	b := aBoot()
+func TestCloudHypervisorCommandLine(t *testing.T) {
+	b := sampleBoot()
 	b.disks[1].path = "/s/a,b/data.raw"
-	argv, err := (&cloud{program: "/usr/bin/cloud-hypervisor"}).argv(b)
+	argv, err := (&cloud{program: "/usr/bin/cloud-hypervisor"}).buildArgv(b)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -50,14 +50,14 @@ func TestCloudHypervisorsCommandLine(t *testing.T) {
 	}
 }
 
-func TestFirecrackersConfiguration(t *testing.T) {
-	b := aBoot()
-	if _, err := (&firecracker{}).config(b); err == nil || !strings.Contains(err.Error(), "disk data has the format qcow2") {
+func TestFirecrackerConfig(t *testing.T) {
+	b := sampleBoot()
+	if _, err := (&firecracker{}).buildConfig(b); err == nil || !strings.Contains(err.Error(), "disk data has the format qcow2") {
 		t.Error(err)
 	}
 	b.disks[1].format = "raw"
 	b.disks = append(b.disks, disk{name: "a-b", path: "/s/volumes/1-7/disk", format: "raw", ops: 50})
-	c, err := (&firecracker{}).config(b)
+	c, err := (&firecracker{}).buildConfig(b)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -68,13 +68,12 @@ func TestFirecrackersConfiguration(t *testing.T) {
 		t.Errorf("%+v", c)
 	}
 	b.disks = append(b.disks, disk{name: "a_b", path: "/s/other.raw", format: "raw"})
-	if _, err := (&firecracker{}).config(b); err == nil || !strings.Contains(err.Error(), "rename one") {
+	if _, err := (&firecracker{}).buildConfig(b); err == nil || !strings.Contains(err.Error(), "rename one") {
 		t.Error(err)
 	}
 }
 
-// A hypervisor that ends by itself says why in its exit code, and we in words.
-func TestTheirExitCodes(t *testing.T) {
+func TestHypervisorExitCodesAreExplained(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
 		kind         logv1.Hypervisor
@@ -93,84 +92,81 @@ func TestTheirExitCodes(t *testing.T) {
 	} {
 		t.Run(c.kind.String()+" "+c.word, func(t *testing.T) {
 			b := fakeBench(t, c.kind)
-			i := instance("1-1", 1)
-			b.must(vmm.Start, i, b.faked(c.kind, i.UID, c.word))
-			if e := b.exit(i, c.reason); e.Code != c.code || !strings.Contains(e.Message, c.says) {
+			i := newInstance("1-1", 1)
+			b.must(vmm.Start, i, b.fakeVM(c.kind, i.UID, c.word))
+			if e := b.awaitExit(i, c.reason); e.Code != c.code || !strings.Contains(e.Message, c.says) {
 				t.Errorf("%+v", e)
 			}
 		})
 	}
 }
 
-func (b *bench) faked(kind logv1.Hypervisor, uid, cmdline string) *logv1.Assignment {
-	a := program(uid, "")
+func (b *bench) fakeVM(kind logv1.Hypervisor, uid, cmdline string) *logv1.Assignment {
+	a := scriptVM(uid, "")
 	a.Hypervisor = kind
 	a.Spec = &logv1.VMSpec{MemoryMib: 128, Vcpus: 1, Source: &logv1.VMSpec_Image{Image: &logv1.Image{
-		Kernel: b.put([]byte("\x7fELF, and the rest is of no importance")), Cmdline: cmdline,
+		Kernel: b.putArtifact([]byte("\x7fELF, and the rest is of no importance")), Cmdline: cmdline,
 	}}}
 	return a
 }
 
-// A configuration that cannot be is found out by Firecracker itself, and said.
-func TestFirecrackerRefusesItsConfiguration(t *testing.T) {
+func TestFirecrackerConfigErrorIsReported(t *testing.T) {
 	t.Parallel()
 	b := fakeBench(t, firecrackerKind)
-	i := instance("1-1", 1)
-	a := b.faked(firecrackerKind, i.UID, "")
+	i := newInstance("1-1", 1)
+	a := b.fakeVM(firecrackerKind, i.UID, "")
 	a.Spec.Vcpus = 64
 	b.must(vmm.Start, i, a)
-	if e := b.exit(i, BootFailed); e.Code != 152 || !strings.Contains(e.Message, "an invalid configuration") || !strings.Contains(e.Message, "single json failed") {
+	if e := b.awaitExit(i, BootFailed); e.Code != 152 || !strings.Contains(e.Message, "an invalid configuration") || !strings.Contains(e.Message, "single json failed") {
 		t.Errorf("%+v", e)
 	}
 }
 
-// A socket that takes connections and answers nothing holds up nobody: the VM
-// counts as alive and not ready, and a kill ends it.
-func TestAnAPIThatIsMute(t *testing.T) {
+// Requests to an API that never responds fail, and Kill still works.
+func TestHungAPITimesOut(t *testing.T) {
 	t.Parallel()
 	for _, kind := range []logv1.Hypervisor{cloudKind, firecrackerKind} {
 		b := fakeBench(t, kind)
-		i := instance("1-1", 1)
-		b.must(vmm.Start, i, b.faked(kind, i.UID, "fake.mute=1"))
+		i := newInstance("1-1", 1)
+		b.must(vmm.Start, i, b.fakeVM(kind, i.UID, "fake.mute=1"))
 		b.awaitConsole(i.UID, "tick 1 ")
 		for _, verb := range []vmm.Verb{vmm.Stop, vmm.Pause, vmm.Resume} {
-			if err := b.do(verb, i, nil); err == nil {
+			if err := b.doVerb(verb, i, nil); err == nil {
 				t.Errorf("%v: %v was done", kind, verb)
 			}
 		}
 		b.must(vmm.Kill, i, nil)
-		b.exit(i, Killed)
+		b.awaitExit(i, Killed)
 	}
 }
 
-// A request that is not among those we make ends the fake: no test passes by it.
-func TestTheFakeTakesNothingElse(t *testing.T) {
+// An unknown request ends the fake, so no test can pass with one.
+func TestFakeRejectsUnknownRequests(t *testing.T) {
 	t.Parallel()
 	for kind, call := range map[logv1.Hypervisor][2]string{
 		cloudKind: {"PUT", "/api/v1/vm.boot"}, firecrackerKind: {"PUT", "/mmds"},
 	} {
 		b := fakeBench(t, kind)
-		i := instance("1-1", 1)
-		b.must(vmm.Start, i, b.faked(kind, i.UID, ""))
-		b.ready(i)
-		_ = rest{filepath.Join(b.h.at.runOf(i.UID), apiSocket)}.call(t.Context(), call[0], call[1], nil, nil)
-		if e := b.exit(i, Crashed); e.Code != fakevmm.CodeViolation || !strings.Contains(b.console(i.UID), "VIOLATION: "+call[0]+" "+call[1]) {
+		i := newInstance("1-1", 1)
+		b.must(vmm.Start, i, b.fakeVM(kind, i.UID, ""))
+		b.awaitReady(i)
+		_ = rest{filepath.Join(b.h.paths.runOf(i.UID), apiSocket)}.callAPI(t.Context(), call[0], call[1], nil, nil)
+		if e := b.awaitExit(i, Crashed); e.Code != fakevmm.CodeViolation || !strings.Contains(b.readConsole(i.UID), "VIOLATION: "+call[0]+" "+call[1]) {
 			t.Errorf("%+v", e)
 		}
 	}
 }
 
-// A guest of cloud-hypervisor that reset itself while no daemon looked has been
-// running since, and is left alone.
-func TestAResetThatNobodySaw(t *testing.T) {
+// A cloud-hypervisor guest that reset while no daemon was running has run since, and is not ended.
+func TestOnlyNewResetsEndVM(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	if err := os.WriteFile(filepath.Join(dir, eventsFile), []byte("{\"source\":\"vm\",\"event\":\"rebooting\"}\n\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	r := &resets{path: filepath.Join(dir, eventsFile), warn: func(string, ...any) {}}
-	r.skip()
-	r.look(t.Context())
+	r.skipOldEvents()
+	r.shutDownIfReset(t.Context())
 	if r.reset {
 		t.Error("an old reset counts")
 	}
@@ -179,43 +175,43 @@ func TestAResetThatNobodySaw(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer f.Close()
-	fmt.Fprint(f, "{\n  \"source\": \"guest\",\n  \"event\": \"panic\"\n}\n\n{\n  \"source\": \"v") // and half of one
-	r.look(t.Context())
+	fmt.Fprint(f, "{\n  \"source\": \"guest\",\n  \"event\": \"panic\"\n}\n\n{\n  \"source\": \"v") // the second event is incomplete
+	r.shutDownIfReset(t.Context())
 	fmt.Fprint(f, "m\",\n  \"event\": \"rebooting\"\n}\n\n")
-	r.look(t.Context())
+	r.shutDownIfReset(t.Context())
 	if !r.reset || !r.panicked {
 		t.Errorf("%+v", r)
 	}
-	if e := r.ended(shim.Exit{}, true, "Kernel panic - not syncing: x", place{run: dir}); e.Reason != Panicked {
+	if e := r.classifyExit(shim.Exit{}, true, "Kernel panic - not syncing: x", place{run: dir}); e.Reason != Panicked {
 		t.Errorf("%+v", e)
 	}
 
-	// A guest that causes events without end loses the oldest, and no later reset.
+	// A flood of events drops the oldest, but does not hide a later reset.
 	w, err := console.Append(r.path, 1<<16)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer w.Close()
 	r = &resets{path: r.path, warn: func(string, ...any) {}}
-	r.skip()
+	r.skipOldEvents()
 	for range 10_000 {
 		fmt.Fprint(w, "{\n  \"source\": \"virtio-device\",\n  \"event\": \"reset\"\n}\n\n")
 	}
 	fmt.Fprint(w, "{\n  \"source\": \"vm\",\n  \"event\": \"rebooting\"\n}\n\n")
-	if r.look(t.Context()); !r.reset {
+	if r.shutDownIfReset(t.Context()); !r.reset {
 		t.Error("a reset after many events was not seen")
 	}
 }
 
-// What a hypervisor says of a refusal reaches people, whichever way it says it.
-func TestRefusals(t *testing.T) {
+// Each hypervisor's error format is parsed, and a timeout is distinguished from a closed socket.
+func TestAPIErrorsAreParsed(t *testing.T) {
 	t.Parallel()
 	for answer, want := range map[string]string{
 		`{"fault_message":"The requested operation is not supported"}`: "The requested operation is not supported",
 		`["Error pausing VM","InvalidStateTransition"]`:                "Error pausing VM: InvalidStateTransition",
 		"404 nothing": "404 nothing",
 	} {
-		if got := complaint([]byte(answer)); got != want {
+		if got := parseErrorBody([]byte(answer)); got != want {
 			t.Errorf("%s: %q", answer, got)
 		}
 	}
@@ -230,17 +226,17 @@ func TestRefusals(t *testing.T) {
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
 	defer cancel()
-	if err := (rest{filepath.Join(dir, "a")}).call(ctx, "GET", "/", nil, nil); !errors.Is(err, context.DeadlineExceeded) || unheard(err) {
+	if err := (rest{filepath.Join(dir, "a")}).callAPI(ctx, "GET", "/", nil, nil); !errors.Is(err, context.DeadlineExceeded) || isNotListening(err) {
 		t.Error(err)
 	}
 	l.Close()
-	if err := (rest{filepath.Join(dir, "a")}).call(t.Context(), "GET", "/", nil, nil); !unheard(err) {
+	if err := (rest{filepath.Join(dir, "a")}).callAPI(t.Context(), "GET", "/", nil, nil); !isNotListening(err) {
 		t.Error(err)
 	}
 }
 
-// A runner that Nix built is paused over its own hypervisor's socket.
-func TestPauseOfARunner(t *testing.T) {
+// A Nix VM is paused through its runner's own socket.
+func TestNixVMPausesAndResumes(t *testing.T) {
 	t.Parallel()
 	b, s := nixBench(t)
 	self, err := os.Executable()
@@ -258,22 +254,22 @@ func TestPauseOfARunner(t *testing.T) {
 			config, fake),
 		"microvm-shutdown": "kill $MAINPID",
 	}
-	i := instance("1-1", 1)
-	b.build(i, flake("1-1", 1))
-	b.must(vmm.Start, i, flake("1-1", 1))
-	b.ready(i)
+	i := newInstance("1-1", 1)
+	b.buildRunner(i, flakeVM("1-1", 1))
+	b.must(vmm.Start, i, flakeVM("1-1", 1))
+	b.awaitReady(i)
 	r := rig{bench: b}
 	r.awaitTicks(i.UID, 2)
 	b.must(vmm.Pause, i, nil)
 	b.must(vmm.Pause, i, nil)
-	b.report("paused", i, func(v vmm.Report) bool { return v.Paused })
-	r.still(t, i.UID)
-	b.reopen()
-	b.report("paused, after the daemon", i, func(v vmm.Report) bool { return v.Ready && v.Paused })
-	ticks := r.ticks(i.UID)
+	b.awaitReport("paused", i, func(v vmm.Report) bool { return v.Paused })
+	r.assertSilent(t, i.UID)
+	b.reopenHost()
+	b.awaitReport("paused, after the daemon", i, func(v vmm.Report) bool { return v.Ready && v.Paused })
+	ticks := r.lastTick(i.UID)
 	b.must(vmm.Resume, i, nil)
 	r.awaitTicks(i.UID, ticks+2)
 	b.must(vmm.Pause, i, nil)
 	b.must(vmm.Stop, i, nil)
-	b.down(i)
+	b.awaitDown(i)
 }

@@ -11,58 +11,57 @@ import (
 	"github.com/blixard/blixard/vmm/shim/shims"
 )
 
-// After a power cut a VM's end is its host's, and not its own.
-func TestPowerCutIsNoFailureOfItsVMs(t *testing.T) {
+func TestPowerCutIsReportedAsHostRestarted(t *testing.T) {
 	t.Parallel()
 	b := newBench(t)
-	i := instance("1-1", 1)
-	b.must(vmm.Start, i, program("1-1", `while :; do sleep 0.05; done`))
-	b.ready(i)
-	shim := b.state(i).Shim.PID
+	i := newInstance("1-1", 1)
+	b.must(vmm.Start, i, scriptVM("1-1", `while :; do sleep 0.05; done`))
+	b.awaitReady(i)
+	shim := b.queryShim(i).Shim.PID
 	b.h.Close()
-	// Everything dies at once. The record is of another boot than the next daemon's.
+	// Simulate a power cut: kill all processes, and give the record an older boot id.
 	if err := unix.Kill(shim, unix.SIGKILL); err != nil {
 		t.Fatal(err)
 	}
-	for !shims.Dead(b.h.at.runOf(i.UID)) {
+	for !shims.Dead(b.h.paths.runOf(i.UID)) {
 		unix.Nanosleep(&unix.Timespec{Nsec: 1e7}, nil)
 	}
-	dir := filepath.Join(b.h.at.states(), i.UID)
+	dir := filepath.Join(b.h.paths.statesDir(), i.UID)
 	rec, err := readRecord(dir)
-	if err != nil || rec.Boot != b.h.boot {
+	if err != nil || rec.Boot != b.h.bootID {
 		t.Fatal(rec, err)
 	}
 	rec.Boot = "before"
-	if err := rec.write(dir); err != nil {
+	if err := rec.writeFile(dir); err != nil {
 		t.Fatal(err)
 	}
-	if err := os.WriteFile(filepath.Join(b.h.at.run, "boot"), []byte("before"), 0o600); err != nil {
+	if err := os.WriteFile(filepath.Join(b.h.paths.run, "boot"), []byte("before"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	b.open()
-	b.exit(i, HostRestarted)
-	if b.down(i).NeverRun {
+	b.openHost()
+	b.awaitExit(i, HostRestarted)
+	if b.awaitDown(i).NeverRun {
 		t.Error("it has run, and is reported as one that never did")
 	}
 }
 
-// A VM that had ended before its host lost power has not been ended by that.
-func TestPowerCutAfterTheEndChangesNothing(t *testing.T) {
+// A VM that exited before the power cut is not reported as HostRestarted.
+func TestPowerCutKeepsEarlierExit(t *testing.T) {
 	t.Parallel()
 	b := newBench(t)
-	i := instance("1-1", 1)
-	b.must(vmm.Start, i, program("1-1", `while :; do sleep 0.05; done`))
-	b.ready(i)
-	if err := unix.Kill(b.state(i).Shim.PID, unix.SIGKILL); err != nil {
+	i := newInstance("1-1", 1)
+	b.must(vmm.Start, i, scriptVM("1-1", `while :; do sleep 0.05; done`))
+	b.awaitReady(i)
+	if err := unix.Kill(b.queryShim(i).Shim.PID, unix.SIGKILL); err != nil {
 		t.Fatal(err)
 	}
-	b.down(i)
+	b.awaitDown(i)
 	b.h.Close()
-	if err := os.WriteFile(filepath.Join(b.h.at.run, "boot"), []byte("before"), 0o600); err != nil {
+	if err := os.WriteFile(filepath.Join(b.h.paths.run, "boot"), []byte("before"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	b.open()
-	if r := b.down(i); r.Exit != nil {
+	b.openHost()
+	if r := b.awaitDown(i); r.Exit != nil {
 		t.Errorf("it had been killed, and now ended by %+v", r.Exit)
 	}
 }

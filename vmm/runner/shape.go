@@ -7,18 +7,16 @@ import (
 	"strings"
 )
 
-// A shape is what two machines must have in common for a guest to go from one to
-// the other: words like smp=2. QEMU finds some differences itself, when all has
-// been sent; others it does not, and the guest would crash.
+// A shape lists the properties that must match for a live migration, one per line, such as smp=2.
+// QEMU detects some mismatches only after the whole transfer, and others would crash the guest.
 
-// tscTolerance is how far two hosts' counters may be apart under emulation, where a
-// guest reads the host's own and was told its frequency: its clock goes wrong by as
-// much.
+// tscTolerance is the allowed relative difference between the TSC frequencies of two hosts. An
+// emulated guest keeps the frequency from its boot, so its clock drifts by that difference.
 const tscTolerance = 0.01
 
-// shape is this machine's for a boot.
-func (m machine) shape(b boot) string {
-	words := []string{"machine=" + b.model(), "smp=" + fmt.Sprint(b.vcpus), "memory=" + m.memory(b), fmt.Sprintf("balloon=%t", m.balloon(b) > 0)}
+// shapeOf returns the shape of a boot on this host.
+func (m machine) shapeOf(b boot) string {
+	words := []string{"machine=" + b.machineArg(), "smp=" + fmt.Sprint(b.vcpus), "memory=" + m.memoryArg(b), fmt.Sprintf("balloon=%t", m.balloonMiB(b) > 0)}
 	if m.kvm {
 		words = append(words, "accel=kvm", "cpu="+strconv.Quote(cpuModel()))
 	} else {
@@ -33,11 +31,11 @@ func (m machine) shape(b boot) string {
 	return strings.Join(words, "\n")
 }
 
-// shapeWith adds the version of the hypervisor that runs.
+// shapeWith adds the version of the running hypervisor to a shape.
 func shapeWith(version, shape string) string { return "qemu=" + strconv.Quote(version) + "\n" + shape }
 
-// fits says what keeps a guest of one machine from another.
-func fits(from, to string) error {
+// compareShapes returns an error with the first difference that prevents a migration.
+func compareShapes(from, to string) error {
 	a, b := strings.Split(from, "\n"), strings.Split(to, "\n")
 	for i := range max(len(a), len(b)) {
 		var x, y string
@@ -47,7 +45,7 @@ func fits(from, to string) error {
 		if i < len(b) {
 			y = b[i]
 		}
-		if x == y || near(x, y) {
+		if x == y || isSimilarTSC(x, y) {
 			continue
 		}
 		return fmt.Errorf("the machines differ: there %.200q, here %.200q", x, y)
@@ -55,8 +53,8 @@ func fits(from, to string) error {
 	return nil
 }
 
-// near says that two counters are about as fast.
-func near(x, y string) bool {
+// isSimilarTSC reports whether x and y are tsc= entries within tscTolerance of each other.
+func isSimilarTSC(x, y string) bool {
 	x, okX := strings.CutPrefix(x, "tsc=")
 	y, okY := strings.CutPrefix(y, "tsc=")
 	a, errA := strconv.ParseFloat(x, 64)
@@ -64,7 +62,8 @@ func near(x, y string) bool {
 	return okX && okY && errA == nil && errB == nil && a > b*(1-tscTolerance) && a < b*(1+tscTolerance)
 }
 
-// cpuModel is what -cpu max gives a guest under KVM: the host's own.
+// cpuModel returns a hash of the host's CPU model and flags, which -cpu max exposes to a guest under
+// KVM.
 func cpuModel() string {
 	b, err := os.ReadFile("/proc/cpuinfo")
 	if err != nil {
@@ -80,5 +79,5 @@ func cpuModel() string {
 			}
 		}
 	}
-	return hashed(16, words...)
+	return shortHash(16, words...)
 }

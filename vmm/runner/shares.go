@@ -16,42 +16,41 @@ import (
 	"github.com/blixard/blixard/vmm/shim/shimproc"
 )
 
-// A share of an image is a folder of this host that a virtiofsd serves to the
-// hypervisor over a vhost-user socket:
+// A share of an image VM is a host directory that virtiofsd serves to the hypervisor over a
+// vhost-user socket:
 //
-//	init ─┬─ virtiofsd      as root, one a share: its files are the host's
-//	      └─ QEMU           as the VM's user; its memory is virtiofsd's to see
+//	init ─┬─ virtiofsd      as root, one per share
+//	      └─ QEMU           as the VM's user; shares its memory with virtiofsd
 //
-// Both are steps of one shim, in one PID namespace and one cgroup, so none outlives
-// the other by more than the VM's end: a guest whose virtiofsd has ended would wait for it
-// for ever, so that is the VM's end, too, and its restart policy's to answer. What virtiofsd may see at all is prepared by
-// `blixard-shim -share`.
+// Both run under one shim, in one PID namespace and cgroup, and end together. A guest would hang
+// without its virtiofsd, so that exit ends the VM, and the restart policy applies. `blixard-shim
+// -share` restricts the files that virtiofsd can see.
 
-// sharer serves folders.
+// sharer builds the virtiofsd commands for shares.
 type sharer struct {
 	cfg     *Config
 	program string
 	rust    bool // the newer virtiofsd, which has other options
 }
 
-// share is one of a boot.
+// share is one shared directory of a boot.
 type share struct {
 	tag, socket string
 	step        []string
 }
 
-// virtiofsdPlaces are where distributions have it.
-var virtiofsdPlaces = []string{"virtiofsd", "/usr/libexec/virtiofsd", "/usr/lib/qemu/virtiofsd", "/usr/lib/virtiofsd"}
+// virtiofsdPaths are the locations of virtiofsd in common distributions.
+var virtiofsdPaths = []string{"virtiofsd", "/usr/libexec/virtiofsd", "/usr/lib/qemu/virtiofsd", "/usr/lib/virtiofsd"}
 
-// findSharer says why this host cannot share folders with VMs of images.
+// findSharer locates virtiofsd, or returns why this host cannot share directories with image VMs.
 func (h *Host) findSharer() (*sharer, error) {
 	switch {
 	case os.Geteuid() != 0:
 		return nil, errors.New("virtiofsd requires that the daemon runs as root")
-	case !h.holds:
+	case !h.hasPIDNamespaces:
 		return nil, errors.New("the daemon can't create PID namespaces, which virtiofsd requires")
 	}
-	places := virtiofsdPlaces
+	places := virtiofsdPaths
 	if h.cfg.Virtiofsd != "" {
 		places = []string{h.cfg.Virtiofsd}
 	}
@@ -68,7 +67,7 @@ func (h *Host) findSharer() (*sharer, error) {
 	if s.program == "" {
 		return nil, fmt.Errorf("%s is missing: install virtiofsd, and restart the daemon", strings.Join(places, ", "))
 	}
-	ctx, cancel := context.WithTimeout(h.ctx, versionPatience)
+	ctx, cancel := context.WithTimeout(h.ctx, versionTimeout)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, s.program, "--version")
 	cmd.WaitDelay = time.Second
@@ -76,23 +75,24 @@ func (h *Host) findSharer() (*sharer, error) {
 	if err != nil {
 		return nil, fmt.Errorf("%s --version: %w", s.program, err)
 	}
-	s.rust = !strings.HasPrefix(string(out), "virtiofsd version") // as QEMU's own says it
-	h.cfg.Log.Info("this host can share directories with VMs of images", "program", s.program, "version", versionIn(string(out)))
+	s.rust = !strings.HasPrefix(string(out), "virtiofsd version") // the output of the older virtiofsd from QEMU
+	h.cfg.Log.Info("this host can share directories with VMs of images", "program", s.program, "version", parseVersion(string(out)))
 	return s, nil
 }
 
-// check refuses a folder that guests may not have, as its path says.
-func (s *sharer) check(list []*logv1.Share) error {
+// checkPaths rejects shares outside AllowPaths, without resolving symlinks.
+func (s *sharer) checkPaths(list []*logv1.Share) error {
 	for _, sh := range list {
 		if !vmspec.SharesStore(sh) && !s.cfg.allowsPath(sh.Source) {
-			return s.cfg.forbidden("the share "+sh.Tag, sh.Source)
+			return s.cfg.forbiddenPathError("the share "+sh.Tag, sh.Source)
 		}
 	}
 	return nil
 }
 
-// shares are those of a boot, each with its place in the VM's run directory.
-func (s *sharer) shares(p place, list []*logv1.Share) (all []share, err error) {
+// prepareShares creates a mount point for each share in the VM's run directory, and returns the
+// shares with their commands.
+func (s *sharer) prepareShares(p place, list []*logv1.Share) (all []share, err error) {
 	if len(list) == 0 {
 		return nil, nil
 	}
@@ -100,7 +100,7 @@ func (s *sharer) shares(p place, list []*logv1.Share) (all []share, err error) {
 		return nil, errors.New("this host can't share directories with VMs: 'blixard node get' shows the reason")
 	}
 	for i, sh := range list {
-		source, err := s.source(sh)
+		source, err := s.resolveSource(sh)
 		if err != nil {
 			return nil, err
 		}
@@ -109,15 +109,15 @@ func (s *sharer) shares(p place, list []*logv1.Share) (all []share, err error) {
 		if err := os.Mkdir(at, 0o700); err != nil && !errors.Is(err, os.ErrExist) {
 			return nil, err
 		}
-		made.step = shimproc.ShareStep(source, at, made.socket, sh.ReadOnly, p.user, s.server(at)...)
+		made.step = shimproc.ShareStep(source, at, made.socket, sh.ReadOnly, p.user, s.virtiofsdArgv(at)...)
 		all = append(all, made)
 	}
 	return all, nil
 }
 
-// source is the folder itself: a link in a folder that is allowed leads out of it only
-// to another that is. Links that come between this look and the mount are not followed.
-func (s *sharer) source(sh *logv1.Share) (string, error) {
+// resolveSource resolves the symlinks in a share's path, and checks the result against AllowPaths.
+// The later mount follows no symlinks, so a race cannot redirect it.
+func (s *sharer) resolveSource(sh *logv1.Share) (string, error) {
 	source, err := filepath.EvalSymlinks(sh.Source)
 	if err != nil {
 		return "", fmt.Errorf("the share %s: %w: create the directory on this host, or use another", sh.Tag, err)
@@ -130,7 +130,7 @@ func (s *sharer) source(sh *logv1.Share) (string, error) {
 		}
 	}
 	if !vmspec.SharesStore(sh) && !real.allowsPath(source) {
-		return "", real.forbidden("the share "+sh.Tag, source)
+		return "", real.forbiddenPathError("the share "+sh.Tag, source)
 	}
 	if st, err := os.Stat(source); err != nil || !st.IsDir() {
 		return "", errors.Join(fmt.Errorf("the share %s: %s is not a directory", sh.Tag, source), err)
@@ -138,20 +138,20 @@ func (s *sharer) source(sh *logv1.Share) (string, error) {
 	return source, nil
 }
 
-// server is what serves a folder on its descriptor 3.
-func (s *sharer) server(folder string) []string {
+// virtiofsdArgv returns the command that serves a directory on descriptor 3.
+func (s *sharer) virtiofsdArgv(folder string) []string {
 	if s.rust {
 		return []string{s.program, "--shared-dir", folder, "--fd=3", "--log-level", "error"}
 	}
 	return []string{s.program, "-f", "--fd=3", "-o", "source=" + folder + ",log_level=err"}
 }
 
-// beside has a command run with what serves its shares.
-func (b boot) beside(c command) command {
+// addShareSteps adds a virtiofsd step for each share to c.
+func (b boot) addShareSteps(c command) command {
 	if len(b.shares) == 0 {
 		return c
 	}
-	c.pidNamespace, c.shape, c.steps = true, "", new(shim.Steps) // what is open in a share stays here
+	c.pidNamespace, c.shape, c.steps = true, "", new(shim.Steps) // no shape: open files in a share cannot migrate
 	for _, s := range b.shares {
 		c.steps.Beside = append(c.steps.Beside, s.step)
 		c.steps.Sockets = append(c.steps.Sockets, s.socket)

@@ -12,8 +12,8 @@ import (
 	"github.com/blixard/blixard/vmm"
 )
 
-// shared is a folder of the host with a note for guests in it.
-func shared(t *testing.T, note string) string {
+// newSharedDir returns a host directory that contains a note for guests.
+func newSharedDir(t *testing.T, note string) string {
 	t.Helper()
 	dir := t.TempDir()
 	if err := os.WriteFile(filepath.Join(dir, "note-of-the-host"), []byte(note+"\n"), 0o644); err != nil {
@@ -22,21 +22,21 @@ func shared(t *testing.T, note string) string {
 	return dir
 }
 
-// A real guest reads what the host wrote and writes what the host reads, on both
-// machines; what is read-only is so whatever the guest tries; and nothing is left.
-func TestShares(t *testing.T) {
+// A real guest exchanges files with the host, on both machine types. A read-only share cannot be
+// written, and no process or mount is left.
+func TestGuestReadsAndWritesShares(t *testing.T) {
 	t.Parallel()
 	b := newGuestBench(t)
 	if b.h.sharer.program == "" {
 		_, err := b.h.findSharer()
 		t.Skip(err)
 	}
-	open, closed := shared(t, "come in"), shared(t, "look only")
+	open, closed := newSharedDir(t, "come in"), newSharedDir(t, "look only")
 	b.cfg.AllowPaths = []string{open, closed}
-	b.reopen()
+	b.reopenHost()
 	for n, machine := range []logv1.Machine{0, logv1.Machine_MACHINE_Q35} {
 		uid := fmt.Sprintf("share-%d", n)
-		i, a := instance(uid, 1), b.image(uid, "blixard.tick=50ms blixard.share=open,closed")
+		i, a := newInstance(uid, 1), b.imageVM(uid, "blixard.tick=50ms blixard.share=open,closed")
 		a.Spec.Machine = machine
 		a.Spec.Shares = []*logv1.Share{{Tag: "open", Source: open}, {Tag: "closed", Source: closed, ReadOnly: true}}
 		b.must(vmm.Start, i, a)
@@ -48,28 +48,28 @@ func TestShares(t *testing.T) {
 		if got, err := os.ReadFile(filepath.Join(open, "note-of-the-guest")); string(got) != "uid="+uid+" attempt=1\n" {
 			t.Errorf("the guest left %q (%v)", got, err)
 		}
-		if len(sharers(b.bench)) < 2 {
+		if len(virtiofsdPIDs(b.bench)) < 2 {
 			t.Error("nobody serves the shares: the test looks at the wrong place")
 		}
 		stop := vmm.Stop
 		if n > 0 {
-			stop = vmm.Kill // what runs beside it dies with it, too
+			stop = vmm.Kill // Kill must also end virtiofsd
 		}
 		b.must(stop, i, a)
-		b.down(i)
-		if n := len(sharers(b.bench)); n != 0 {
+		b.awaitDown(i)
+		if n := len(virtiofsdPIDs(b.bench)); n != 0 {
 			t.Errorf("%d virtiofsd have outlived the VM", n)
 		}
-		if n > 0 { // and what it cannot do without takes it along
+		if n > 0 { // the exit of virtiofsd ends the VM
 			i.Attempt = 2
 			b.must(vmm.Start, i, a)
 			b.awaitConsole(uid, "attempt=2")
-			b.ready(i)
-			kill9(t, sharers(b.bench)[0])
-			if e := b.exit(i, ShareLost); !strings.Contains(e.Message, "virtiofsd failed: it ended with signal 9") {
+			b.awaitReady(i)
+			killProcess(t, virtiofsdPIDs(b.bench)[0])
+			if e := b.awaitExit(i, ShareLost); !strings.Contains(e.Message, "virtiofsd failed: it ended with signal 9") {
 				t.Error(e)
 			}
-			if n := len(sharers(b.bench)); n != 0 {
+			if n := len(virtiofsdPIDs(b.bench)); n != 0 {
 				t.Errorf("%d virtiofsd have outlived the VM", n)
 			}
 		}
@@ -86,8 +86,8 @@ func TestShares(t *testing.T) {
 	}
 }
 
-// sharers are the processes that serve the shares of a host's VMs.
-func sharers(b *bench) (pids []int) {
+// virtiofsdPIDs returns the virtiofsd processes of a bench's VMs.
+func virtiofsdPIDs(b *bench) (pids []int) {
 	b.t.Helper()
 	files, _ := filepath.Glob("/proc/[0-9]*/cmdline")
 	for _, f := range files {
@@ -101,11 +101,11 @@ func sharers(b *bench) (pids []int) {
 	return pids
 }
 
-// What a guest may not have, it does not get, and no link leads to it.
-func TestSharesThatAreRefused(t *testing.T) {
+// A share outside AllowPaths is rejected, also through a symlink.
+func TestInvalidSharesAreRejected(t *testing.T) {
 	t.Parallel()
 	b := newBench(t)
-	allowed, other := shared(t, ""), shared(t, "")
+	allowed, other := newSharedDir(t, ""), newSharedDir(t, "")
 	if err := os.Symlink(other, filepath.Join(allowed, "out")); err != nil {
 		t.Fatal(err)
 	}
@@ -121,50 +121,50 @@ func TestSharesThatAreRefused(t *testing.T) {
 		allowed + "/note-of-the-host": "is not a directory",
 	} {
 		list := []*logv1.Share{{Tag: "t", Source: source}}
-		err := s.check(list)
+		err := s.checkPaths(list)
 		if err == nil {
-			_, err = s.shares(p, list)
+			_, err = s.prepareShares(p, list)
 		}
 		if err == nil || !strings.Contains(err.Error(), words) {
 			t.Errorf("%s: %v, want %s", source, err, words)
 		}
 	}
 	list := []*logv1.Share{{Tag: "t", Source: allowed}}
-	if made, err := s.shares(p, list); err != nil || len(made) != 1 {
+	if made, err := s.prepareShares(p, list); err != nil || len(made) != 1 {
 		t.Error(made, err)
 	}
 	s.program = ""
-	if _, err := s.shares(p, list); err == nil || !strings.Contains(err.Error(), "node get") {
+	if _, err := s.prepareShares(p, list); err == nil || !strings.Contains(err.Error(), "node get") {
 		t.Error("a host without virtiofsd says", err)
 	}
 	b.cfg.Virtiofsd = "/nowhere/virtiofsd"
-	b.reopen()
+	b.reopenHost()
 	if _, err := b.h.findSharer(); err == nil {
 		t.Error("a host finds a virtiofsd where there is none")
 	}
 }
 
-func TestSharesOnCommandLines(t *testing.T) {
-	b := aBoot()
+func TestCommandLinesHaveShares(t *testing.T) {
+	b := sampleBoot()
 	b.shares = []share{{tag: "a", socket: "/r/fs,0", step: []string{"/s"}}}
-	argv, err := machine{program: "q"}.argv(b)
+	argv, err := machine{program: "q"}.buildArgv(b)
 	line := strings.Join(argv, " ")
 	for _, want := range []string{
-		",memory-backend=mem ", "-object memory-backend-memfd,id=mem,share=on," + machine{}.memory(b),
+		",memory-backend=mem ", "-object memory-backend-memfd,id=mem,share=on," + machine{}.memoryArg(b),
 		"-chardev socket,id=fs0,path=/r/fs,,0 -device vhost-user-fs-device,chardev=fs0,tag=a",
 	} {
 		if err != nil || !strings.Contains(line, want) {
 			t.Errorf("no %q in %s (%v)", want, line, err)
 		}
 	}
-	argv, err = (&cloud{}).argv(b)
+	argv, err = (&cloud{}).buildArgv(b)
 	line = strings.Join(argv, " ")
 	for _, want := range []string{"M,shared=on ", `--fs tag=a,socket="/r/fs,0",num_queues=1,queue_size=1024`} {
 		if err != nil || !strings.Contains(line, want) {
 			t.Errorf("no %q in %s (%v)", want, line, err)
 		}
 	}
-	if c := b.beside(command{shape: "x"}); c.shape != "" || !c.pidNamespace || len(c.steps.Beside) != 1 {
+	if c := b.addShareSteps(command{shape: "x"}); c.shape != "" || !c.pidNamespace || len(c.steps.Beside) != 1 {
 		t.Errorf("it could be moved, or is not held: %+v", c)
 	}
 }

@@ -11,21 +11,21 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// freeze stops a process, and waits until all of its threads stand still: one of
-// them takes the signal, and until it is given a processor the others go on.
-func freeze(t *testing.T, pid int) {
+// freezeProcess sends SIGSTOP, and waits until all threads have stopped. The other threads run until
+// the one that gets the signal is scheduled.
+func freezeProcess(t *testing.T, pid int) {
 	t.Helper()
 	if err := unix.Kill(pid, unix.SIGSTOP); err != nil {
 		t.Fatal(err)
 	}
-	for end := time.Now().Add(10 * time.Second); !stopped(pid); time.Sleep(time.Millisecond) {
+	for end := time.Now().Add(10 * time.Second); !allThreadsStopped(pid); time.Sleep(time.Millisecond) {
 		if time.Now().After(end) {
 			t.Fatalf("process %d does not stop", pid)
 		}
 	}
 }
 
-func stopped(pid int) bool {
+func allThreadsStopped(pid int) bool {
 	files, _ := filepath.Glob("/proc/" + strconv.Itoa(pid) + "/task/*/stat")
 	for _, f := range files {
 		b, err := os.ReadFile(f)
@@ -36,14 +36,14 @@ func stopped(pid int) bool {
 	return len(files) > 0
 }
 
-func kill9(t *testing.T, pid int) {
+func killProcess(t *testing.T, pid int) {
 	t.Helper()
 	if err := unix.Kill(pid, unix.SIGKILL); err != nil {
 		t.Fatal(err)
 	}
 }
 
-// fullDisk mounts a file system with little room; "" where that is not allowed.
+// fullDisk mounts a 2 MiB file system and returns its path, or "" without permission.
 func fullDisk(t *testing.T) string {
 	t.Helper()
 	dir := t.TempDir()

@@ -26,71 +26,70 @@ import (
 	"github.com/blixard/blixard/vmm/shim/vmdir"
 )
 
-// A snapshot is a folder:
+// snapshots tracks the snapshots of this host. Each is a directory:
 //
-//	STATE/snapshots/<uid>/manifest.json   what it is, and what every file holds
-//	STATE/snapshots/<uid>/memory          of QEMU: the guest's memory and devices
-//	STATE/snapshots/<uid>/vm/...          of the others: what they make of it
+//	STATE/snapshots/<uid>/manifest.json   metadata and checksums
+//	STATE/snapshots/<uid>/memory          QEMU: the guest's memory and devices
+//	STATE/snapshots/<uid>/vm/...          other hypervisors: their own files
 //	STATE/snapshots/<uid>/disks/*.raw     the VM's disks at that moment
-//	STATE/snapshots/<uid>.new             one that is being taken
+//	STATE/snapshots/<uid>.new             a snapshot in progress
 //
-// It is taken while the guest stands still, and gets its name when all of it is on
-// the disk. What has no name is of nobody, and removed when the daemon starts.
+// A snapshot is written while the guest is paused, and renamed once it is durable. The daemon
+// removes .new directories when it starts.
 //
-// A start from a snapshot puts copies of its disks into the place of the VM's own,
-// which are kept beside (disks.before) until the guest goes on. Up to then a start
-// that fails puts them back; from then on it is never done again.
+// A restore replaces the VM's disks with copies from the snapshot, and keeps the old ones in
+// disks.before. A failed start puts them back. Just before the guest runs, the restore is committed,
+// and is never repeated.
 type snapshots struct {
-	mu     sync.Mutex
-	keep   *vmm.KeepList                 // nil: nobody has said yet which to keep
-	taking map[string]context.CancelFunc // those under way, by uid
-	owed   uint64                        // revision of a list that is carried out when those have ended that it has not
+	mu          sync.Mutex
+	keep        *vmm.KeepList                 // nil until the first KeepSnapshots
+	inProgress  map[string]context.CancelFunc // by uid
+	unconfirmed uint64                        // revision of a list to confirm once the unwanted snapshots in progress have ended
 }
 
-// saver is a session whose guest's memory can be kept in files.
+// saver is a session that can save and load its guest's memory.
 type saver interface {
-	// save writes the memory of a guest that is paused into a folder. The guest stays
-	// paused, and its disks are as it has written them.
-	save(ctx context.Context, dir string) error
-	// load reads what save has written, into an instance that revive has prepared. Its
-	// guest is paused then.
-	load(ctx context.Context, dir string) error
+	// saveMemory writes a paused guest's memory to a directory. The guest stays paused, and its disks
+	// contain all its writes.
+	saveMemory(ctx context.Context, dir string) error
+	// loadMemory loads saved memory into an instance from prepareRestore. The guest is then paused.
+	loadMemory(ctx context.Context, dir string) error
 }
 
-// stalled is how long nothing of a guest may come through before it is given up.
-var stalled = 20 * time.Second
+// stallTimeout is how long a save or load may make no progress.
+var stallTimeout = 20 * time.Second
 
-// reviver is a driver whose sessions are savers.
-type reviver interface {
-	// revive is like prepare, but what is executed waits for load, of the snapshot in
-	// a folder.
-	revive(ctx context.Context, p place, a *logv1.Assignment, i shim.Instance, dir string) (command, error)
-	// machineName says what a guest's memory belongs to, besides the version: only the
-	// same one can go on with it.
+// snapshotLoader is a driver whose sessions are savers.
+type snapshotLoader interface {
+	// prepareRestore is like prepareCommand, but the hypervisor waits for loadMemory of the snapshot in
+	// dir.
+	prepareRestore(ctx context.Context, p place, a *logv1.Assignment, i shim.Instance, dir string) (command, error)
+	// machineName describes the virtual hardware. Saved memory can be restored only with the same name
+	// and hypervisor version.
 	machineName(*logv1.VMSpec) string
 }
 
-// counted is a driver whose guests read this host's counter, and were told how fast it
-// runs.
-type counted interface{ counter() string }
+// tscReporter is a driver whose guests depend on the host's TSC frequency.
+type tscReporter interface{ tscFrequency() string }
 
-// goesOn says what keeps a driver of this host from a snapshot's memory, of a guest on
-// such a machine.
-func (m *manifest) goesOn(d driver, h logv1.Hypervisor, version string, machines ...string) error {
-	if _, can := d.(reviver); !can || m.Hypervisor != h || m.Version != version || !slices.Contains(machines, m.Machine) {
+// checkCompatible returns an error unless the driver can restore the snapshot's memory on one of the
+// machines.
+func (m *manifest) checkCompatible(d driver, h logv1.Hypervisor, version string, machines ...string) error {
+	if _, can := d.(snapshotLoader); !can || m.Hypervisor != h || m.Version != version || !slices.Contains(machines, m.Machine) {
 		return fmt.Errorf("the snapshot was taken by %s on %s, and this host has %s on %s", m.Version, m.Machine, version, strings.Join(machines, " or "))
 	}
-	if d, reads := d.(counted); reads && m.Counter != "" && !near(m.Counter, d.counter()) {
-		return fmt.Errorf("the guest uses the time stamp counter of its host, which has %s kHz there and %s kHz on this host: its clock would be wrong", strings.TrimPrefix(m.Counter, "tsc="), strings.TrimPrefix(d.counter(), "tsc="))
+	if d, reads := d.(tscReporter); reads && m.Counter != "" && !isSimilarTSC(m.Counter, d.tscFrequency()) {
+		return fmt.Errorf("the guest uses the time stamp counter of its host, which has %s kHz there and %s kHz on this host: its clock would be wrong", strings.TrimPrefix(m.Counter, "tsc="), strings.TrimPrefix(d.tscFrequency(), "tsc="))
 	}
 	return nil
 }
 
-// underKVM is a machine whose guest sees this host's own processor.
-func underKVM(machine string) string { return machine + ", kvm, processor " + cpuModel() }
+// kvmMachineName adds the host's CPU model to a machine name, because a guest under KVM depends on
+// it.
+func kvmMachineName(machine string) string { return machine + ", kvm, processor " + cpuModel() }
 
-func (l layout) snapshots() string             { return filepath.Join(l.state, "snapshots") }
-func (l layout) snapshotOf(uid string) string  { return filepath.Join(l.snapshots(), uid) }
+func (l layout) snapshotsDir() string          { return filepath.Join(l.state, "snapshots") }
+func (l layout) snapshotOf(uid string) string  { return filepath.Join(l.snapshotsDir(), uid) }
 func (l layout) snapshotNew(uid string) string { return l.snapshotOf(uid) + newSuffix }
 
 const (
@@ -110,15 +109,15 @@ type manifest struct {
 	Version    string           `json:"version"`
 	Machine    string           `json:"machine"`
 	PausedMs   uint32           `json:"pausedMs"`
-	// Counter is how fast the host's counter runs that the guest reads, as a word of a
-	// shape; empty where it reads none, and of snapshots of older versions.
+	// Counter is the TSC frequency that the guest depends on, as a shape entry. The field is empty under
+	// KVM, and in older snapshots.
 	Counter string      `json:"counter,omitempty"`
 	Files   []savedFile `json:"files"`
 	// Key of a saved boot: see warm.go.
 	Key string `json:"key,omitempty"`
 }
 
-// savedFile is one file of a snapshot. Its sum is of what is not zero, and where.
+// savedFile is one file of a snapshot. Sum covers the non-zero blocks and their offsets.
 type savedFile struct {
 	Name string `json:"name"`
 	Size int64  `json:"size"`
@@ -130,7 +129,7 @@ var (
 	errSnapshotFull = errors.New("not enough disk space: free space on the host")
 )
 
-// readManifest gives what a snapshot that is here holds.
+// readManifest returns the manifest of the snapshot in dir, and its summary for the cluster.
 func readManifest(dir string) (*manifest, *logv1.SnapshotImage, error) {
 	b, err := vmdir.ReadFile(filepath.Join(dir, manifestFile), 1<<20)
 	if errors.Is(err, os.ErrNotExist) {
@@ -145,25 +144,25 @@ func readManifest(dir string) (*manifest, *logv1.SnapshotImage, error) {
 	}
 	sum := sha256.Sum256(b)
 	return m, &logv1.SnapshotImage{
-		SizeBytes: uint64(blocksOf(dir)), Sha256: hex.EncodeToString(sum[:]), Version: m.Version, Machine: m.Machine, PausedMs: m.PausedMs,
+		SizeBytes: uint64(diskUsage(dir)), Sha256: hex.EncodeToString(sum[:]), Version: m.Version, Machine: m.Machine, PausedMs: m.PausedMs,
 	}, nil
 }
 
 func writeManifest(dir string, m *manifest) error { return vmdir.WriteJSON(dir, manifestFile, m) }
 
-// snapshot takes one.
-func (v *vm) snapshot(ctx context.Context, a vmm.Action) (*logv1.SnapshotImage, error) {
+// takeSnapshot executes a Snapshot action. An existing snapshot is returned unchanged.
+func (v *vm) takeSnapshot(ctx context.Context, a vmm.Action) (*logv1.SnapshotImage, error) {
 	if err := checkUID(a.Snapshot); err != nil {
 		return nil, err
 	}
-	v.settle()
-	if _, image, err := readManifest(v.h.at.snapshotOf(a.Snapshot)); err == nil {
+	v.checkExit()
+	if _, image, err := readManifest(v.h.paths.snapshotOf(a.Snapshot)); err == nil {
 		return image, nil // an earlier daemon has taken it
 	}
 	if !v.alive || !v.ready {
 		return nil, errors.New("the VM is not running")
 	}
-	if err := v.mine(a.Instance); err != nil {
+	if err := v.checkInstance(a.Instance); err != nil {
 		return nil, err
 	}
 	if v.leaving != nil || v.rec.Incoming || v.rec.HandedOver != 0 {
@@ -171,47 +170,47 @@ func (v *vm) snapshot(ctx context.Context, a vmm.Action) (*logv1.SnapshotImage, 
 	}
 	s, can := v.session.(saver)
 	d, err := v.h.driverOf(v.rec)
-	r, known := d.(reviver)
+	r, known := d.(snapshotLoader)
 	if err != nil || !can || !known {
 		return nil, errors.New("its hypervisor can't take snapshots")
 	}
-	ctx, cancel := v.stoppable(ctx, &v.stopSave)
+	ctx, cancel := v.withCancel(ctx, &v.stopSave)
 	defer cancel()
-	if err := v.h.snapshots.begin(a.Snapshot, cancel); err != nil {
+	if err := v.h.snapshots.registerSnapshot(a.Snapshot, cancel); err != nil {
 		return nil, err
 	}
 	defer v.h.endSnapshot(a.Snapshot)
-	tmp := v.h.at.snapshotNew(a.Snapshot)
+	tmp := v.h.paths.snapshotNew(a.Snapshot)
 	defer os.RemoveAll(tmp)
 	m := &manifest{Instance: v.rec.Instance, Hypervisor: v.rec.Hypervisor, Version: v.h.versions[v.rec.Hypervisor], Machine: cmp.Or(v.rec.Machine, r.machineName(a.Assignment.GetSpec()))}
-	if d, reads := d.(counted); reads {
-		m.Counter = d.counter()
+	if d, reads := d.(tscReporter); reads {
+		m.Counter = d.tscFrequency()
 	}
-	if err := v.freezeInto(ctx, s, a.Assignment.GetSpec(), tmp, m); err != nil {
+	if err := v.saveGuest(ctx, s, a.Assignment.GetSpec(), tmp, m); err != nil {
 		if ctx.Err() != nil {
-			err = fmt.Errorf("%w: %w", errOvertaken, err)
+			err = fmt.Errorf("%w: %w", errSuperseded, err)
 		}
-		return nil, full(err, errSnapshotFull)
+		return nil, wrapDiskFull(err, errSnapshotFull)
 	}
-	if m.Files, err = sums(ctx, tmp); err == nil {
+	if m.Files, err = checksumFiles(ctx, tmp); err == nil {
 		err = writeManifest(tmp, m)
 	}
 	if err == nil {
 		err = syncTree(tmp)
 	}
 	if err == nil {
-		err = v.h.snapshots.name(tmp, v.h.at.snapshotOf(a.Snapshot), a.Snapshot)
+		err = v.h.snapshots.commitSnapshot(tmp, v.h.paths.snapshotOf(a.Snapshot), a.Snapshot)
 	}
 	if err != nil {
-		return nil, full(err, errSnapshotFull)
+		return nil, wrapDiskFull(err, errSnapshotFull)
 	}
-	_, image, err := readManifest(v.h.at.snapshotOf(a.Snapshot))
+	_, image, err := readManifest(v.h.paths.snapshotOf(a.Snapshot))
 	return image, err
 }
 
-// freezeInto writes the guest and its disks down, of one moment: the guest stands
-// still all the while, and afterwards does what it did before.
-func (v *vm) freezeInto(ctx context.Context, s saver, spec *logv1.VMSpec, tmp string, m *manifest) error {
+// saveGuest pauses the guest, writes its memory and disks to tmp, and resumes it unless it was
+// paused before.
+func (v *vm) saveGuest(ctx context.Context, s saver, spec *logv1.VMSpec, tmp string, m *manifest) error {
 	if err := os.RemoveAll(tmp); err != nil {
 		return err
 	}
@@ -224,39 +223,39 @@ func (v *vm) freezeInto(ctx context.Context, s saver, spec *logv1.VMSpec, tmp st
 	}
 	need := int64(max(spec.GetMemoryMib(), v.rec.BootMiB, 1)) << 20
 	for _, name := range disks {
-		need += blocksOf(diskPath(v.at.state, name))
+		need += diskUsage(diskPath(v.paths.state, name))
 	}
-	if err := room(tmp, need); err != nil {
+	if err := checkFreeSpace(tmp, need); err != nil {
 		return err
 	}
-	was := v.paused && !v.full // free space would resume the guest in the middle
+	was := v.paused && !v.diskFull // free space would resume the guest in the middle
 	begin := time.Now()
 	if !was {
-		v.still.stand(true)
-		defer v.still.stand(false)
-		if err := v.whether(ctx, v.session.pause); err != nil {
+		v.savePause.setPaused(true)
+		defer v.savePause.setPaused(false)
+		if err := v.withTimeout(ctx, v.session.pause); err != nil {
 			return fmt.Errorf("pause it: %w", err)
 		}
 		v.paused = true
 	}
 	var err error
-	if v.rec.User != nil { // which may write it
-		err = v.h.pass(v.rec.User.GID, filepath.Join(tmp, vmFolder))
+	if v.rec.User != nil { // the hypervisor's user writes the snapshot
+		err = v.h.allowTraversal(v.rec.User.GID, filepath.Join(tmp, vmFolder))
 	}
 	if err == nil {
-		err = s.save(ctx, tmp)
+		err = s.saveMemory(ctx, tmp)
 	}
 	for _, name := range disks {
 		if err == nil {
-			err = copyFile(ctx, diskPath(v.at.state, name), filepath.Join(tmp, disksFolder, name+".raw"))
+			err = copyFile(ctx, diskPath(v.paths.state, name), filepath.Join(tmp, disksFolder, name+".raw"))
 		}
 	}
 	if !was {
-		// Whatever became of it, the guest goes on; if it does not, whoever looks next
-		// sees that it is paused, and has it go on.
-		if goOn := v.whether(context.WithoutCancel(ctx), v.session.resume); goOn == nil {
+		// Resume even after a failure. If that fails too, the guest is reported as paused, and Plan orders
+		// Resume.
+		if goOn := v.withTimeout(context.WithoutCancel(ctx), v.session.resume); goOn == nil {
 			v.paused = false
-		} else if v.settle(); v.alive {
+		} else if v.checkExit(); v.alive {
 			v.h.cfg.Log.Warn("failed to resume a VM after its snapshot; trying again", "vm", v.rec.Instance, "err", goOn)
 		}
 	}
@@ -264,7 +263,7 @@ func (v *vm) freezeInto(ctx context.Context, s saver, spec *logv1.VMSpec, tmp st
 	return err
 }
 
-// ownDisks are the VM's own that its guest may write; never nil.
+// ownDisks returns the names of a spec's writable disks. The result is never nil.
 func ownDisks(spec *logv1.VMSpec) []string {
 	names := []string{}
 	for _, d := range spec.GetImage().GetDisks() {
@@ -275,84 +274,84 @@ func ownDisks(spec *logv1.VMSpec) []string {
 	return names
 }
 
-func (v *vm) whether(ctx context.Context, do func(context.Context) error) error {
-	ctx, cancel := context.WithTimeout(ctx, askPatience)
+func (v *vm) withTimeout(ctx context.Context, do func(context.Context) error) error {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	return do(ctx)
 }
 
-// begin notes that a snapshot is under way.
-func (s *snapshots) begin(uid string, cancel context.CancelFunc) error {
+// registerSnapshot records a snapshot in progress, unless the keep list has already dropped it.
+func (s *snapshots) registerSnapshot(uid string, cancel context.CancelFunc) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.keep != nil && !s.keep.Wants(uid) {
-		return errOvertaken
+		return errSuperseded
 	}
-	if s.taking == nil {
-		s.taking = map[string]context.CancelFunc{}
+	if s.inProgress == nil {
+		s.inProgress = map[string]context.CancelFunc{}
 	}
-	s.taking[uid] = cancel
+	s.inProgress[uid] = cancel
 	return nil
 }
 
-// endSnapshot: nothing of it is there that has no name.
+// endSnapshot unregisters a snapshot, after its temporary directory was renamed or removed.
 func (h *Host) endSnapshot(uid string) {
 	s := &h.snapshots
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	delete(s.taking, uid)
-	h.sayKept()
+	delete(s.inProgress, uid)
+	h.reportKept()
 }
 
-// sayKept says which list is carried out, unless something is under way that it does
-// not have. The caller holds the lock.
-func (h *Host) sayKept() {
+// reportKept confirms the newest keep list. If an unwanted snapshot is in progress, it is cancelled
+// and the confirmation waits. The caller holds the lock.
+func (h *Host) reportKept() {
 	s := &h.snapshots
-	for uid, cancel := range s.taking {
+	for uid, cancel := range s.inProgress {
 		if s.keep != nil && !s.keep.Wants(uid) {
 			cancel()
 			return
 		}
 	}
-	if s.owed != 0 {
-		h.observe(core.Observed{Kept: s.owed, Missing: h.missing(s.keep)})
-		s.owed = 0
+	if s.unconfirmed != 0 {
+		h.sendObservation(core.Observed{Kept: s.unconfirmed, Missing: h.missingSnapshots(s.keep)})
+		s.unconfirmed = 0
 	}
 }
 
-// missing are the snapshots on a list that are not here, or have no manifest.
-func (h *Host) missing(k *vmm.KeepList) (uids []string) {
+// missingSnapshots returns the snapshots in k that have no manifest on this host.
+func (h *Host) missingSnapshots(k *vmm.KeepList) (uids []string) {
 	for _, uid := range k.UIDs {
-		if _, err := os.Lstat(filepath.Join(h.at.snapshotOf(uid), manifestFile)); errors.Is(err, os.ErrNotExist) {
+		if _, err := os.Lstat(filepath.Join(h.paths.snapshotOf(uid), manifestFile)); errors.Is(err, os.ErrNotExist) {
 			uids = append(uids, uid)
 		}
 	}
 	return uids
 }
 
-// name makes a folder a snapshot, unless that is not wanted any more.
-func (s *snapshots) name(tmp, dir, uid string) error {
+// commitSnapshot renames tmp to dir, unless the keep list has dropped the snapshot.
+func (s *snapshots) commitSnapshot(tmp, dir, uid string) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.keep != nil && !s.keep.Wants(uid) {
-		return errOvertaken
+		return errSuperseded
 	}
-	if err := os.RemoveAll(dir); err != nil { // one without a manifest
+	if err := os.RemoveAll(dir); err != nil { // a leftover without a manifest
 		return err
 	}
 	return errors.Join(os.Rename(tmp, dir), syncDir(filepath.Dir(dir)))
 }
 
-// keepSnapshots removes the snapshots that are not to be kept. It runs in the
-// grants' queue: what is ordered after it finds it done.
+// keepSnapshots removes the snapshots that k does not keep. The function runs in hostQueue, so it
+// finishes before later actions on VMs start.
 func (h *Host) keepSnapshots(k *vmm.KeepList) {
 	s := &h.snapshots
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.keep = k
-	entries, err := os.ReadDir(h.at.snapshots())
+	entries, err := os.ReadDir(h.paths.snapshotsDir())
 	if err != nil {
-		h.warn("failed to list the snapshots", err)
+		h.warnIfError("failed to list the snapshots", err)
 		return
 	}
 	for _, e := range entries {
@@ -360,25 +359,25 @@ func (h *Host) keepSnapshots(k *vmm.KeepList) {
 		if filepath.Ext(uid) == newSuffix || k.Wants(uid) {
 			continue
 		}
-		trash := filepath.Join(h.at.trash(), fmt.Sprintf("snapshot.%s.%d", uid, time.Now().UnixNano()))
-		err := os.Rename(h.at.snapshotOf(uid), trash)
+		trash := filepath.Join(h.paths.trashDir(), fmt.Sprintf("snapshot.%s.%d", uid, time.Now().UnixNano()))
+		err := os.Rename(h.paths.snapshotOf(uid), trash)
 		if err == nil {
 			err = os.RemoveAll(trash)
 		}
 		if err != nil {
-			h.warn("failed to remove a snapshot", err)
-			return // so it is not said to be gone
+			h.warnIfError("failed to remove a snapshot", err)
+			return // without confirming the list
 		}
 		h.cfg.Log.Info("removed a snapshot", "uid", uid)
 	}
-	s.owed = k.Revision
-	h.sayKept()
+	s.unconfirmed = k.Revision
+	h.reportKept()
 }
 
-// clearSnapshots removes what an earlier daemon did not finish.
+// clearSnapshots removes the incomplete snapshots of an earlier daemon.
 func (h *Host) clearSnapshots() error {
-	left, err := filepath.Glob(filepath.Join(h.at.snapshots(), "*"+newSuffix))
-	jailed, err2 := filepath.Glob(filepath.Join(h.at.states(), "*", savedFolder, "*"))
+	left, err := filepath.Glob(filepath.Join(h.paths.snapshotsDir(), "*"+newSuffix))
+	jailed, err2 := filepath.Glob(filepath.Join(h.paths.statesDir(), "*", savedFolder, "*"))
 	err = errors.Join(err, err2)
 	for _, dir := range append(left, jailed...) {
 		err = errors.Join(err, os.RemoveAll(dir))
@@ -386,38 +385,37 @@ func (h *Host) clearSnapshots() error {
 	return err
 }
 
-// revive puts copies of a snapshot's disks into the place of the VM's own, and notes
-// that. With memory it gives the folder to load from. What is to be restored is
-// checked before anything of the VM's is touched.
-func (v *vm) revive(ctx context.Context, d driver, name string, from *logv1.RestoreFrom, r *record) error {
+// restoreDisks verifies a snapshot, and then replaces the VM's disks with copies from it. The old
+// disks stay in disks.before until commitRestore.
+func (v *vm) restoreDisks(ctx context.Context, d driver, name string, from *logv1.RestoreFrom, r *record) error {
 	if err := checkUID(from.Uid); err != nil {
 		return err
 	}
-	dir := v.h.at.snapshotOf(from.Uid)
+	dir := v.h.paths.snapshotOf(from.Uid)
 	m, _, err := readManifest(dir)
 	if err != nil {
 		return err
 	}
 	if from.Memory {
-		if err := m.goesOn(d, r.Hypervisor, v.h.versions[r.Hypervisor], r.Machine); err != nil {
+		if err := m.checkCompatible(d, r.Hypervisor, v.h.versions[r.Hypervisor], r.Machine); err != nil {
 			return err
 		}
 	}
-	if err := checkSums(ctx, dir, m); err != nil {
+	if err := verifyChecksums(ctx, dir, m); err != nil {
 		return err
 	}
-	for _, name := range r.Disks { // one that is missing would be made anew, and empty
+	for _, name := range r.Disks { // a missing disk would be recreated empty
 		file := filepath.Join(disksFolder, name+".raw")
 		if !slices.ContainsFunc(m.Files, func(f savedFile) bool { return f.Name == file }) {
 			return fmt.Errorf("the snapshot does not contain the disk %s of the VM", name)
 		}
 	}
-	next := filepath.Join(v.at.state, disksNew)
+	next := filepath.Join(v.paths.state, disksNew)
 	if err := errors.Join(os.RemoveAll(next), os.MkdirAll(next, 0o700)); err != nil {
 		return err
 	}
 	defer os.RemoveAll(next)
-	if err := room(next, blocksOf(filepath.Join(dir, disksFolder))); err != nil {
+	if err := checkFreeSpace(next, diskUsage(filepath.Join(dir, disksFolder))); err != nil {
 		return err
 	}
 	for _, name := range r.Disks {
@@ -425,32 +423,31 @@ func (v *vm) revive(ctx context.Context, d driver, name string, from *logv1.Rest
 			return err
 		}
 	}
-	if err := v.keepOthers(next); err != nil {
+	if err := v.linkOtherDisks(next); err != nil {
 		return err
 	}
 	if err := syncTree(next); err != nil {
 		return err
 	}
-	// From here on, whoever finds the VM puts back what was there, unless it is noted
-	// that the guest has gone on.
+	// From here until commitRestore, resolveRestore rolls the disks back, even after a crash.
 	r.Restoring = from.Index
 	if from.Memory {
 		r.Untold = name
 	}
-	if err := r.write(v.at.state); err != nil {
+	if err := r.writeFile(v.paths.state); err != nil {
 		return err
 	}
-	own := filepath.Join(v.at.state, disksFolder)
+	own := filepath.Join(v.paths.state, disksFolder)
 	if err := os.MkdirAll(own, 0o700); err != nil {
 		return err
 	}
-	return errors.Join(os.Rename(own, filepath.Join(v.at.state, disksBefore)), os.Rename(next, own), syncDir(v.at.state))
+	return errors.Join(os.Rename(own, filepath.Join(v.paths.state, disksBefore)), os.Rename(next, own), syncDir(v.paths.state))
 }
 
-// keepOthers gives disks that a restore does not replace a second name in the folder that
-// takes the place of theirs: those that the present spec does not name, say.
-func (v *vm) keepOthers(next string) error {
-	own := filepath.Join(v.at.state, disksFolder)
+// linkOtherDisks hard-links the disks that a restore does not replace into next. An example is a
+// disk that the current spec does not name.
+func (v *vm) linkOtherDisks(next string) error {
+	own := filepath.Join(v.paths.state, disksFolder)
 	entries, err := os.ReadDir(own)
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
 		return err
@@ -463,75 +460,75 @@ func (v *vm) keepOthers(next string) error {
 	return nil
 }
 
-// putBack undoes a restore of which the guest has not gone on, or ends one of which
-// it has.
-func (v *vm) putBack() error {
-	own, before := filepath.Join(v.at.state, disksFolder), filepath.Join(v.at.state, disksBefore)
+// resolveRestore puts the old disks back after an uncommitted restore, or deletes them after a
+// committed one.
+func (v *vm) resolveRestore() error {
+	own, before := filepath.Join(v.paths.state, disksFolder), filepath.Join(v.paths.state, disksBefore)
 	if _, err := os.Lstat(before); errors.Is(err, os.ErrNotExist) {
 		return nil
 	}
 	if v.rec != nil && v.rec.Restoring == 0 {
 		return os.RemoveAll(before)
 	}
-	return errors.Join(os.RemoveAll(own), os.Rename(before, own), syncDir(v.at.state))
+	return errors.Join(os.RemoveAll(own), os.Rename(before, own), syncDir(v.paths.state))
 }
 
-// goesOn notes, before a guest runs that was restored, that it does: what it writes
-// from now on is not undone.
-func (v *vm) goesOn() error {
+// commitRestore makes a pending restore permanent. The call must precede running the guest, whose
+// writes must never be rolled back.
+func (v *vm) commitRestore() error {
 	if v.rec.Restoring == 0 {
 		return nil
 	}
 	r := *v.rec
 	r.Restored, r.Restoring = r.Restoring, 0
-	if err := r.write(v.at.state); err != nil {
+	if err := r.writeFile(v.paths.state); err != nil {
 		return err
 	}
 	v.rec = &r
-	if err := v.putBack(); err != nil {
+	if err := v.resolveRestore(); err != nil {
 		v.h.cfg.Log.Warn("failed to put back the disks from before a restore", "vm", v.rec.Instance, "err", err)
 	}
 	return nil
 }
 
-// load has an instance that was just started go on from a snapshot. When that does
-// not work, the instance is ended.
-func (v *vm) load(ctx context.Context, a vmm.Action) error {
-	ctx, cancel := v.stoppable(ctx, &v.stopStart)
+// resumeFromSnapshot loads a snapshot's memory into a new instance, and resumes the guest unless it
+// should be paused. If loading fails, the instance is killed and its disks are rolled back.
+func (v *vm) resumeFromSnapshot(ctx context.Context, a vmm.Action) error {
+	ctx, cancel := v.withCancel(ctx, &v.stopStart)
 	defer cancel()
 	s, can := v.session.(saver)
 	if !can {
 		return errors.New("its hypervisor can't take snapshots")
 	}
-	err := s.load(ctx, v.h.at.snapshotOf(a.Restore.Uid))
+	err := s.loadMemory(ctx, v.h.paths.snapshotOf(a.Restore.Uid))
 	if err == nil && ctx.Err() != nil {
-		err = errOvertaken
+		err = errSuperseded
 	}
 	if err == nil {
-		err = v.goesOn()
+		err = v.commitRestore()
 	}
 	if err != nil {
 		v.killed = true
 		err = fmt.Errorf("resume from the snapshot %s: %w", a.Restore.Name, err)
-		if end := v.kill(context.WithoutCancel(ctx), a.Instance); end != nil {
+		if end := v.killInstance(context.WithoutCancel(ctx), a.Instance); end != nil {
 			return errors.Join(err, end)
 		}
-		if back := v.putBack(); back != nil {
+		if back := v.resolveRestore(); back != nil {
 			err = errors.Join(err, back)
 		}
-		return v.failed(StartFailed, err)
+		return v.failStart(StartFailed, err)
 	}
 	if a.Assignment.GetPaused() {
 		return nil
 	}
-	if err := v.whether(ctx, v.session.resume); err != nil {
+	if err := v.withTimeout(ctx, v.session.resume); err != nil {
 		v.h.cfg.Log.Warn("failed to resume a restored VM; trying again", "vm", v.rec.Instance, "err", err)
 	}
 	return nil
 }
 
-// full puts a full disk into words of what it was for.
-func full(err, words error) error {
+// wrapDiskFull wraps err in words if it is an out-of-space error.
+func wrapDiskFull(err, words error) error {
 	if errors.Is(err, words) {
 		return err
 	}
@@ -541,8 +538,8 @@ func full(err, words error) error {
 	return err
 }
 
-// room says that a file system has not so many bytes free, and a little more.
-func room(dir string, need int64) error {
+// checkFreeSpace returns an error unless dir's file system has need bytes free, plus a margin.
+func checkFreeSpace(dir string, need int64) error {
 	var st unix.Statfs_t
 	if err := unix.Statfs(dir, &st); err != nil {
 		return err
@@ -554,8 +551,8 @@ func room(dir string, need int64) error {
 	return nil
 }
 
-// blocksOf is what a file, or all in a folder, takes of the disk.
-func blocksOf(path string) (bytes int64) {
+// diskUsage returns the bytes allocated to a file or directory tree.
+func diskUsage(path string) (bytes int64) {
 	_ = filepath.WalkDir(path, func(p string, _ os.DirEntry, err error) error {
 		var st unix.Stat_t
 		if err == nil && unix.Lstat(p, &st) == nil {
@@ -566,14 +563,13 @@ func blocksOf(path string) (bytes int64) {
 	return bytes
 }
 
-// inFolder gives the name of a file that lies right in a folder.
+// inFolder returns the base name of path, and whether path is directly in the directory.
 func inFolder(path, folder string) (string, bool) {
 	dir, name := filepath.Split(path)
 	return name, filepath.Clean(dir) == folder
 }
 
-// copyFile copies a file that may have holes: by sharing its blocks where the file
-// system can.
+// copyFile copies a file, by reflink if possible and otherwise as a sparse copy.
 func copyFile(ctx context.Context, from, to string) error {
 	in, err := os.OpenFile(from, os.O_RDONLY|unix.O_NOFOLLOW, 0)
 	if err != nil {
@@ -617,7 +613,7 @@ func eachBlock(ctx context.Context, in *os.File, size int64, f func(at int64, b 
 			at = max(at, data&^(blockSize-1))
 		}
 		n, err := in.ReadAt(buf, at)
-		if n > 0 && !zero(buf[:n]) {
+		if n > 0 && !isAllZero(buf[:n]) {
 			if err := f(at, buf[:n]); err != nil {
 				return err
 			}
@@ -630,7 +626,7 @@ func eachBlock(ctx context.Context, in *os.File, size int64, f func(at int64, b 
 	return nil
 }
 
-func sumOf(ctx context.Context, path string) (savedFile, error) {
+func checksumFile(ctx context.Context, path string) (savedFile, error) {
 	f, err := os.OpenFile(path, os.O_RDONLY|unix.O_NOFOLLOW, 0)
 	if err != nil {
 		return savedFile{}, err
@@ -649,36 +645,36 @@ func sumOf(ctx context.Context, path string) (savedFile, error) {
 	return savedFile{Size: st.Size(), Sum: hex.EncodeToString(h.Sum(nil))}, err
 }
 
-// sums lists the files of a folder.
-func sums(ctx context.Context, dir string) (list []savedFile, err error) {
+// checksumFiles returns the size and checksum of each file below dir, sorted by name.
+func checksumFiles(ctx context.Context, dir string) (list []savedFile, err error) {
 	err = filepath.WalkDir(dir, func(path string, e os.DirEntry, err error) error {
 		if err != nil || e.IsDir() {
 			return err
 		}
-		f, err := sumOf(ctx, path)
+		f, err := checksumFile(ctx, path)
 		if err == nil {
 			f.Name, err = filepath.Rel(dir, path)
 			list = append(list, f)
 		}
 		return err
 	})
-	slices.SortFunc(list, func(a, b savedFile) int { return compare(a.Name, b.Name) })
+	slices.SortFunc(list, func(a, b savedFile) int { return compareNames(a.Name, b.Name) })
 	return list, err
 }
 
-func compare(a, b string) int {
+func compareNames(a, b string) int {
 	if a < b {
 		return -1
 	}
 	return 1
 }
 
-func checkSums(ctx context.Context, dir string, m *manifest) error {
+func verifyChecksums(ctx context.Context, dir string, m *manifest) error {
 	for _, want := range m.Files {
 		if !filepath.IsLocal(want.Name) {
 			return fmt.Errorf("%s has a path outside of the snapshot: %.80q", manifestFile, want.Name)
 		}
-		got, err := sumOf(ctx, filepath.Join(dir, want.Name))
+		got, err := checksumFile(ctx, filepath.Join(dir, want.Name))
 		if err != nil {
 			return fmt.Errorf("the snapshot is damaged: %w", err)
 		}
@@ -689,7 +685,7 @@ func checkSums(ctx context.Context, dir string, m *manifest) error {
 	return nil
 }
 
-// syncTree has a folder on the disk.
+// syncTree calls fsync on dir and everything below it.
 func syncTree(dir string) error {
 	return filepath.WalkDir(dir, func(path string, _ os.DirEntry, err error) error {
 		if err != nil {

@@ -14,18 +14,18 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// A snapshot travels as its files, each as a disk does: first the manifest, then what
-// that names, in its order. Who gets it sees from the manifest whether it can go on
-// with it, and whether there is room, before the rest comes.
+// A snapshot is transferred file by file, in the format of volume_data.go. The manifest comes first,
+// followed by its files in order. So the receiver can check compatibility and free space before the
+// data arrives.
 
-const mostManifest = 1 << 20
+const maxManifestSize = 1 << 20
 
 // ReadSnapshot sends a snapshot of this host.
 func (h *Host) ReadSnapshot(ctx context.Context, uid string, send func(*logv1.VolumeData) error) error {
 	if err := checkUID(uid); err != nil {
 		return err
 	}
-	dir := h.at.snapshotOf(uid)
+	dir := h.paths.snapshotOf(uid)
 	m, _, err := readManifest(dir)
 	if err != nil {
 		return err
@@ -57,18 +57,18 @@ func sendNamed(ctx context.Context, dir, name string, send func(*logv1.VolumeDat
 	if err != nil {
 		return err
 	}
-	return send(sum.end())
+	return send(sum.endMessage())
 }
 
-// WriteSnapshot makes a snapshot of what comes, whole or not at all.
+// WriteSnapshot atomically creates a snapshot from the messages that next returns.
 func (h *Host) WriteSnapshot(ctx context.Context, uid string, next func() (*logv1.VolumeData, error)) (*logv1.SnapshotImage, error) {
 	if err := checkUID(uid); err != nil {
 		return nil, err
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	dir, tmp := h.at.snapshotOf(uid), h.at.snapshotNew(uid)
-	if err := h.receives(uid, cancel); err != nil {
+	dir, tmp := h.paths.snapshotOf(uid), h.paths.snapshotNew(uid)
+	if err := h.registerUpload(uid, cancel); err != nil {
 		return nil, err
 	}
 	defer h.endSnapshot(uid)
@@ -76,9 +76,9 @@ func (h *Host) WriteSnapshot(ctx context.Context, uid string, next func() (*logv
 	if err := errors.Join(os.RemoveAll(tmp), os.MkdirAll(tmp, 0o700)); err != nil {
 		return nil, err
 	}
-	err := h.receive(ctx, tmp, func() (*logv1.VolumeData, error) {
+	err := h.receiveSnapshot(ctx, tmp, func() (*logv1.VolumeData, error) {
 		if ctx.Err() != nil {
-			return nil, errOvertaken
+			return nil, errSuperseded
 		}
 		return next()
 	})
@@ -86,47 +86,47 @@ func (h *Host) WriteSnapshot(ctx context.Context, uid string, next func() (*logv
 		err = syncTree(tmp)
 	}
 	if err == nil {
-		err = h.snapshots.name(tmp, dir, uid)
+		err = h.snapshots.commitSnapshot(tmp, dir, uid)
 	}
 	if err != nil {
-		return nil, full(err, errSnapshotFull)
+		return nil, wrapDiskFull(err, errSnapshotFull)
 	}
 	_, image, err := readManifest(dir)
 	return image, err
 }
 
-// receives notes that a snapshot comes, if it is neither here nor on its way.
-func (h *Host) receives(uid string, cancel context.CancelFunc) error {
+// registerUpload records an incoming snapshot, unless it exists or is already in progress.
+func (h *Host) registerUpload(uid string, cancel context.CancelFunc) error {
 	s := &h.snapshots
 	s.mu.Lock()
-	_, comes := s.taking[uid]
+	_, comes := s.inProgress[uid]
 	s.mu.Unlock()
-	if _, err := os.Lstat(filepath.Join(h.at.snapshotOf(uid), manifestFile)); comes || err == nil {
+	if _, err := os.Lstat(filepath.Join(h.paths.snapshotOf(uid), manifestFile)); comes || err == nil {
 		return fmt.Errorf("%w: the snapshot exists already, or is being uploaded", ErrDisk)
 	}
-	return s.begin(uid, cancel)
+	return s.registerSnapshot(uid, cancel)
 }
 
-// receive writes what comes into a folder.
-func (h *Host) receive(ctx context.Context, dir string, next func() (*logv1.VolumeData, error)) error {
-	if err := takeNamed(dir, manifestFile, -1, next); err != nil {
+// receiveSnapshot writes an incoming snapshot to dir, and verifies it.
+func (h *Host) receiveSnapshot(ctx context.Context, dir string, next func() (*logv1.VolumeData, error)) error {
+	if err := receiveFile(dir, manifestFile, -1, next); err != nil {
 		return err
 	}
 	m, _, err := readManifest(dir)
 	if err != nil {
 		return err
 	}
-	d, err := h.hypervisor(m.Hypervisor)
+	d, err := h.hypervisorDriver(m.Hypervisor)
 	if err != nil {
 		return err
 	}
-	var machines []string // that a VM can have here
-	if r, can := d.(reviver); can {
+	var machines []string // the machine names that this host supports
+	if r, can := d.(snapshotLoader); can {
 		for _, t := range []logv1.Machine{logv1.Machine_MACHINE_MICROVM, logv1.Machine_MACHINE_Q35} {
 			machines = append(machines, r.machineName(&logv1.VMSpec{Machine: t}))
 		}
 	}
-	if err := m.goesOn(d, m.Hypervisor, h.versions[m.Hypervisor], slices.Compact(machines)...); err != nil {
+	if err := m.checkCompatible(d, m.Hypervisor, h.versions[m.Hypervisor], slices.Compact(machines)...); err != nil {
 		return err
 	}
 	need := int64(0)
@@ -136,22 +136,23 @@ func (h *Host) receive(ctx context.Context, dir string, next func() (*logv1.Volu
 		}
 		need += f.Size
 	}
-	if err := room(dir, need); err != nil {
+	if err := checkFreeSpace(dir, need); err != nil {
 		return err
 	}
 	for _, f := range m.Files {
-		if err := takeNamed(dir, f.Name, f.Size, next); err != nil {
+		if err := receiveFile(dir, f.Name, f.Size, next); err != nil {
 			return err
 		}
 	}
 	if _, err := next(); !errors.Is(err, io.EOF) {
 		return fmt.Errorf("%w: the data have more files than the manifest (%v)", ErrDisk, err)
 	}
-	return checkSums(ctx, dir, m)
+	return verifyChecksums(ctx, dir, m)
 }
 
-// takeNamed writes the next file, of that name and, unless that is -1, of that size.
-func takeNamed(dir, name string, size int64, next func() (*logv1.VolumeData, error)) error {
+// receiveFile writes the next file of the stream, which must have the given name and size. Size -1
+// accepts up to maxManifestSize.
+func receiveFile(dir, name string, size int64, next func() (*logv1.VolumeData, error)) error {
 	first, err := next()
 	if errors.Is(err, io.EOF) {
 		err = fmt.Errorf("%w: the data end before %s", ErrDisk, name)
@@ -163,7 +164,7 @@ func takeNamed(dir, name string, size int64, next func() (*logv1.VolumeData, err
 	switch {
 	case header == nil || header.Name != name:
 		return fmt.Errorf("%w: expected %s next", ErrDisk, name)
-	case size >= 0 && header.Bytes != uint64(size), size < 0 && header.Bytes > mostManifest:
+	case size >= 0 && header.Bytes != uint64(size), size < 0 && header.Bytes > maxManifestSize:
 		return fmt.Errorf("%w: %s has an unexpected size of %d bytes", ErrDisk, name, header.Bytes)
 	}
 	path := filepath.Join(dir, name)
@@ -174,5 +175,5 @@ func takeNamed(dir, name string, size int64, next func() (*logv1.VolumeData, err
 	if err != nil {
 		return err
 	}
-	return errors.Join(fillTo(f, header.Bytes, header.Bytes, next), f.Close())
+	return errors.Join(receiveChunks(f, header.Bytes, header.Bytes, next), f.Close())
 }

@@ -16,10 +16,11 @@ import (
 	"github.com/blixard/blixard/vmm/shim"
 )
 
-// handmade makes a snapshot by hand, of a machine that this host can go on with.
-func (b *bench) handmade(t *testing.T, uid string, change func(*manifest)) {
+// writeFakeSnapshot creates a snapshot with dummy data and a manifest that is compatible with this
+// host.
+func (b *bench) writeFakeSnapshot(t *testing.T, uid string, change func(*manifest)) {
 	t.Helper()
-	dir := b.h.at.snapshotOf(uid)
+	dir := b.h.paths.snapshotOf(uid)
 	if err := os.MkdirAll(filepath.Join(dir, disksFolder), 0o700); err != nil {
 		t.Fatal(err)
 	}
@@ -31,13 +32,13 @@ func (b *bench) handmade(t *testing.T, uid string, change func(*manifest)) {
 		}
 	}
 	const k = logv1.Hypervisor_HYPERVISOR_QEMU
-	d, err := b.h.hypervisor(k)
+	d, err := b.h.hypervisorDriver(k)
 	if err != nil {
 		t.Skip(err)
 	}
-	m := &manifest{Instance: shim.Instance{UID: "1-1", Attempt: 1}, Hypervisor: k, Version: b.h.versions[k], Machine: d.(reviver).machineName(&logv1.VMSpec{}), Counter: d.(counted).counter()}
+	m := &manifest{Instance: shim.Instance{UID: "1-1", Attempt: 1}, Hypervisor: k, Version: b.h.versions[k], Machine: d.(snapshotLoader).machineName(&logv1.VMSpec{}), Counter: d.(tscReporter).tscFrequency()}
 	change(m)
-	if m.Files, err = sums(t.Context(), dir); err == nil {
+	if m.Files, err = checksumFiles(t.Context(), dir); err == nil {
 		err = writeManifest(dir, m)
 	}
 	if err != nil {
@@ -56,19 +57,18 @@ func (b *bench) partsOf(t *testing.T, uid string) (parts []*logv1.VolumeData) {
 	return parts
 }
 
-// A snapshot travels whole; one that is cut off, changed or followed by more leaves
-// nothing.
-func TestASnapshotTravels(t *testing.T) {
+// A truncated, modified or overlong transfer leaves no files.
+func TestSnapshotTransferIsAtomic(t *testing.T) {
 	t.Parallel()
 	r := qemuRig(t)
-	r.handmade(t, "1-50", func(*manifest) {})
+	r.writeFakeSnapshot(t, "1-50", func(*manifest) {})
 	parts := r.partsOf(t, "1-50")
 	refuses := func(what string, list []*logv1.VolumeData) {
 		t.Helper()
-		if image, err := r.h.WriteSnapshot(t.Context(), "1-51", from(list)); err == nil {
+		if image, err := r.h.WriteSnapshot(t.Context(), "1-51", streamOf(list)); err == nil {
 			t.Fatalf("%s: %v", what, image)
 		}
-		for _, dir := range []string{r.h.at.snapshotOf("1-51"), r.h.at.snapshotNew("1-51")} {
+		for _, dir := range []string{r.h.paths.snapshotOf("1-51"), r.h.paths.snapshotNew("1-51")} {
 			if _, err := os.Lstat(dir); err == nil {
 				t.Fatalf("%s leaves %s", what, dir)
 			}
@@ -84,7 +84,7 @@ func TestASnapshotTravels(t *testing.T) {
 			p := &logv1.VolumeData{}
 			was := parts[n].GetHeader()
 			if proto.Unmarshal(bad, p) != nil || proto.Equal(p, parts[n]) || was != nil && p.GetHeader().GetName() == was.Name && p.GetHeader().GetBytes() == was.Bytes {
-				continue // it says nothing that counts
+				continue // this bit has no effect
 			}
 			list := slices.Clone(parts)
 			list[n] = p
@@ -92,25 +92,25 @@ func TestASnapshotTravels(t *testing.T) {
 		}
 	}
 	refuses("more than that", append(slices.Clone(parts), parts[len(parts)-1]))
-	image, err := r.h.WriteSnapshot(t.Context(), "1-51", from(parts))
+	image, err := r.h.WriteSnapshot(t.Context(), "1-51", streamOf(parts))
 	if err != nil {
 		t.Fatal(err)
 	}
-	m, was, err := readManifest(r.h.at.snapshotOf("1-50"))
+	m, was, err := readManifest(r.h.paths.snapshotOf("1-50"))
 	if err != nil || image.Sha256 != was.Sha256 {
 		t.Fatal(image, was, err)
 	}
-	if err := checkSums(t.Context(), r.h.at.snapshotOf("1-51"), m); err != nil {
+	if err := verifyChecksums(t.Context(), r.h.paths.snapshotOf("1-51"), m); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := r.h.WriteSnapshot(t.Context(), "1-51", from(parts)); err == nil || !strings.Contains(err.Error(), "exists already") {
+	if _, err := r.h.WriteSnapshot(t.Context(), "1-51", streamOf(parts)); err == nil || !strings.Contains(err.Error(), "exists already") {
 		t.Fatal(err)
 	}
 }
 
-// A host that cannot go on with a snapshot says why when it has seen its manifest; and
-// one whose disk is full, or becomes so, has nothing of it.
-func TestASnapshotThatIsOfNoUseHere(t *testing.T) {
+// An incompatible snapshot is rejected right after its manifest. A full disk leaves no partial
+// snapshot.
+func TestWriteSnapshotRejectsMismatchAndFullDisk(t *testing.T) {
 	t.Parallel()
 	r := qemuRig(t)
 	for word, change := range map[string]func(*manifest){
@@ -118,12 +118,12 @@ func TestASnapshotThatIsOfNoUseHere(t *testing.T) {
 		"on another, ": func(m *manifest) { m.Machine = "another" },
 		"its clock":    func(m *manifest) { m.Counter = "tsc=5" },
 	} {
-		r.handmade(t, "1-50", change)
-		if d, _ := r.h.hypervisor(logv1.Hypervisor_HYPERVISOR_QEMU); word == "its clock" && d.(counted).counter() == "" {
-			continue // under KVM it reads none
+		r.writeFakeSnapshot(t, "1-50", change)
+		if d, _ := r.h.hypervisorDriver(logv1.Hypervisor_HYPERVISOR_QEMU); word == "its clock" && d.(tscReporter).tscFrequency() == "" {
+			continue // under KVM, the TSC frequency is irrelevant
 		}
 		parts := r.partsOf(t, "1-50")
-		seen, next := 0, from(parts)
+		seen, next := 0, streamOf(parts)
 		_, err := r.h.WriteSnapshot(t.Context(), "1-51", func() (*logv1.VolumeData, error) {
 			seen++
 			return next()
@@ -131,7 +131,7 @@ func TestASnapshotThatIsOfNoUseHere(t *testing.T) {
 		if err == nil || !strings.Contains(err.Error(), word) || seen > 3 {
 			t.Errorf("after %d parts: %v, want %q", seen, err, word)
 		}
-		os.RemoveAll(r.h.at.snapshotOf("1-50"))
+		os.RemoveAll(r.h.paths.snapshotOf("1-50"))
 	}
 
 	small := t.TempDir()
@@ -139,19 +139,19 @@ func TestASnapshotThatIsOfNoUseHere(t *testing.T) {
 		t.Skip("no tmpfs can be mounted here (needs root)")
 	}
 	t.Cleanup(func() { unix.Unmount(small, unix.MNT_DETACH) })
-	r.handmade(t, "1-50", func(*manifest) {})
+	r.writeFakeSnapshot(t, "1-50", func(*manifest) {})
 	parts := r.partsOf(t, "1-50")
 	r.h.Close()
 	r.cfg.StateDir = small
-	r.open()
+	r.openHost()
 	left := func() {
 		t.Helper()
-		if all, _ := filepath.Glob(filepath.Join(r.h.at.snapshots(), "*")); len(all) > 0 {
+		if all, _ := filepath.Glob(filepath.Join(r.h.paths.snapshotsDir(), "*")); len(all) > 0 {
 			t.Errorf("left %v", all)
 		}
 	}
-	// It becomes full when all but the last part has come.
-	n, next := 0, from(parts)
+	// The disk fills up just before the last parts.
+	n, next := 0, streamOf(parts)
 	filler := filepath.Join(small, "filler")
 	_, err := r.h.WriteSnapshot(t.Context(), "1-51", func() (*logv1.VolumeData, error) {
 		if n++; n == len(parts)-2 {
@@ -167,7 +167,7 @@ func TestASnapshotThatIsOfNoUseHere(t *testing.T) {
 		t.Errorf("half-way: %v", err)
 	}
 	left()
-	_, err = r.h.WriteSnapshot(t.Context(), "1-51", from(parts))
+	_, err = r.h.WriteSnapshot(t.Context(), "1-51", streamOf(parts))
 	if err == nil || !strings.Contains(err.Error(), "not enough disk space") {
 		t.Errorf("from the beginning: %v", err)
 	}
@@ -175,7 +175,7 @@ func TestASnapshotThatIsOfNoUseHere(t *testing.T) {
 	if err := os.Remove(filler); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := r.h.WriteSnapshot(t.Context(), "1-51", from(parts)); err != nil {
+	if _, err := r.h.WriteSnapshot(t.Context(), "1-51", streamOf(parts)); err != nil {
 		t.Errorf("with room again: %v", err)
 	}
 }

@@ -17,101 +17,98 @@ import (
 	"github.com/blixard/blixard/vmm/shim"
 )
 
-// A snapshot keeps a guest and its disk of one moment, and disturbs it for that
-// moment only. What goes on from it goes on where it was: the guest counts on, and
-// the disk holds what it held. It does so once: what crashes later boots, with what
-// it has written since.
-func tellSnapshot(t *testing.T, r rig) {
-	i, a := instance("c-snap", 1), r.vm("c-snap", "")
+// A snapshot captures memory and disk at one moment, and the guest continues. A restore resumes both
+// from that moment. The restore happens once: after a later crash, the VM boots with its newer data.
+func testSnapshot(t *testing.T, r rig) {
+	i, a := newInstance("c-snap", 1), r.vm("c-snap", "")
 	a.Spec.GetImage().Disks = []*logv1.Disk{{Name: "data", SizeMib: 8}}
 	r.must(vmm.Build, i, a)
 	r.must(vmm.Start, i, a)
-	r.ready(i)
+	r.awaitReady(i)
 	r.awaitConsole(i.UID, "tick 2 ")
-	r.scratch(i.UID, "before")
-	earlier := r.ticks(i.UID)
-	done, err := r.order(vmm.Action{Verb: vmm.Snapshot, Instance: i, Assignment: a, Snapshot: "1-50"})
+	r.writeDiskWord(i.UID, "before")
+	earlier := r.lastTick(i.UID)
+	done, err := r.doAction(vmm.Action{Verb: vmm.Snapshot, Instance: i, Assignment: a, Snapshot: "1-50"})
 	if err != nil || done.Image.GetSizeBytes() == 0 || done.Image.GetSha256() == "" || done.Image.GetVersion() == "" {
 		t.Fatal(done.Image, err)
 	}
 	t.Logf("%d KiB, paused %d ms", done.Image.SizeBytes>>10, done.Image.PausedMs)
-	taken := r.ticks(i.UID)
-	r.awaitTicks(i.UID, taken+20) // it goes on
-	if strings.Count(r.console(i.UID), "up name=") != 1 {
+	taken := r.lastTick(i.UID)
+	r.awaitTicks(i.UID, taken+20)
+	if strings.Count(r.readConsole(i.UID), "up name=") != 1 {
 		t.Error("it was started anew")
 	}
-	again, err := r.order(vmm.Action{Verb: vmm.Snapshot, Instance: i, Assignment: a, Snapshot: "1-50"})
+	again, err := r.doAction(vmm.Action{Verb: vmm.Snapshot, Instance: i, Assignment: a, Snapshot: "1-50"})
 	if err != nil || again.Image.GetSha256() != done.Image.GetSha256() {
 		t.Error("asked again for what is there:", again.Image, err)
 	}
-	r.scratch(i.UID, "after")
-	later := r.ticks(i.UID)
+	r.writeDiskWord(i.UID, "after")
+	later := r.lastTick(i.UID)
 	r.must(vmm.Kill, i, nil)
-	r.exit(i, Killed)
+	r.awaitExit(i, Killed)
 
 	from := &logv1.RestoreFrom{Uid: "1-50", Name: "snap", Index: 60, Memory: true}
 	i.Attempt = 2
-	mark := len(r.console(i.UID))
-	if _, err := r.order(vmm.Action{Verb: vmm.Start, Instance: i, Assignment: a, Restore: from}); err != nil {
+	mark := len(r.readConsole(i.UID))
+	if _, err := r.doAction(vmm.Action{Verb: vmm.Start, Instance: i, Assignment: a, Restore: from}); err != nil {
 		t.Fatal(err)
 	}
-	r.report("restored", i, func(v vmm.Report) bool { return v.Ready && !v.Paused && v.Restored == 60 })
+	r.awaitReport("restored", i, func(v vmm.Report) bool { return v.Ready && !v.Paused && v.Restored == 60 })
 	r.awaitConsoleFrom(i.UID, mark, "tick ")
 	first := r.firstTick(i.UID, mark)
 	if first < earlier || first > taken+1 || first >= later {
 		t.Errorf("it goes on at tick %d; the snapshot was taken between %d and %d, and it was killed at %d", first, earlier, taken, later)
 	}
-	if s := r.scratched(i.UID); s != "before" {
+	if s := r.readDiskWord(i.UID); s != "before" {
 		t.Errorf("the disk holds %q", s)
 	}
 	var chance []string
 	if r.agent {
-		chance = append(chance, r.isTold(i, "vm-c-snap"))
+		chance = append(chance, r.awaitResync(i, "vm-c-snap"))
 	}
-	if _, err := os.Stat(filepath.Join(r.h.at.stateOf(i.UID), disksBefore)); err == nil {
+	if _, err := os.Stat(filepath.Join(r.h.paths.stateOf(i.UID), disksBefore)); err == nil {
 		t.Error("the disks from before are still there")
 	}
 
-	r.scratch(i.UID, "since")
-	kill9(t, r.hypervisor(i))
-	r.exit(i, Crashed)
-	r.reopen()
-	r.report("known to be restored", i, func(v vmm.Report) bool { return v.Restored == 60 })
+	r.writeDiskWord(i.UID, "since")
+	killProcess(t, r.hypervisorPID(i))
+	r.awaitExit(i, Crashed)
+	r.reopenHost()
+	r.awaitReport("known to be restored", i, func(v vmm.Report) bool { return v.Restored == 60 })
 	i.Attempt = 3
 	r.must(vmm.Start, i, a)
-	r.ready(i)
+	r.awaitReady(i)
 	r.awaitConsole(i.UID, "attempt=3")
-	if s := r.scratched(i.UID); s != "since" {
+	if s := r.readDiskWord(i.UID); s != "since" {
 		t.Errorf("the disk holds %q", s)
 	}
 	r.must(vmm.Kill, i, nil)
-	r.exit(i, Killed)
+	r.awaitExit(i, Killed)
 	r.must(vmm.Remove, i, nil)
 
-	// Nothing of that VM is there any more, and others are made of its snapshot: one that
-	// goes on, once it is not paused any more, which another daemon sees to, and one that
-	// boots. Each has disks of its own.
+	// Clone the removed VM from its snapshot twice, each with its own disks. The clone with memory
+	// starts paused, and is resumed after a daemon restart. The other clone boots.
 	clone := func(uid string, memory bool) shim.Instance {
 		t.Helper()
-		c, b := instance(uid, 1), r.vm(uid, "")
+		c, b := newInstance(uid, 1), r.vm(uid, "")
 		b.Spec.GetImage().Disks, b.Paused = a.Spec.GetImage().Disks, memory
-		if _, err := r.order(vmm.Action{Verb: vmm.Start, Instance: c, Assignment: b, Restore: &logv1.RestoreFrom{Uid: "1-50", Name: "snap", Index: 65, Memory: memory, Clone: true}}); err != nil {
+		if _, err := r.doAction(vmm.Action{Verb: vmm.Start, Instance: c, Assignment: b, Restore: &logv1.RestoreFrom{Uid: "1-50", Name: "snap", Index: 65, Memory: memory, Clone: true}}); err != nil {
 			t.Fatal(err)
 		}
-		r.report("a clone", c, func(v vmm.Report) bool { return v.Ready && v.Paused == memory && v.Restored == 65 })
+		r.awaitReport("a clone", c, func(v vmm.Report) bool { return v.Ready && v.Paused == memory && v.Restored == 65 })
 		if memory {
-			r.reopen()
-			r.report("paused still", c, func(v vmm.Report) bool { return v.Ready && v.Paused })
-			if strings.Contains(r.console(uid), "tick ") {
+			r.reopenHost()
+			r.awaitReport("paused still", c, func(v vmm.Report) bool { return v.Ready && v.Paused })
+			if strings.Contains(r.readConsole(uid), "tick ") {
 				t.Error("it has gone on")
 			}
 			r.must(vmm.Resume, c, b)
 		}
 		r.awaitConsole(uid, "tick ")
-		if s := r.scratched(uid); s != "before" {
+		if s := r.readDiskWord(uid); s != "before" {
 			t.Errorf("the disk holds %q", s)
 		}
-		if booted := strings.Contains(r.console(uid), "up name="); booted == memory {
+		if booted := strings.Contains(r.readConsole(uid), "up name="); booted == memory {
 			t.Errorf("booted: %t", booted)
 		}
 		return c
@@ -121,47 +118,47 @@ func tellSnapshot(t *testing.T, r rig) {
 		t.Errorf("the clone goes on at tick %d", n)
 	}
 	if r.agent {
-		if chance = append(chance, r.isTold(c, "vm-c-clone")); chance[0] == chance[1] {
+		if chance = append(chance, r.awaitResync(c, "vm-c-clone")); chance[0] == chance[1] {
 			t.Errorf("two guests of one snapshot draw alike: %q", chance)
 		}
 	}
 	i = clone("c-boots", false)
-	r.scratch(i.UID, "since")
+	r.writeDiskWord(i.UID, "since")
 	for _, c := range []shim.Instance{c, i} {
 		r.must(vmm.Kill, c, nil)
-		r.exit(c, Killed)
+		r.awaitExit(c, Killed)
 	}
 	r.must(vmm.Remove, c, nil)
 
-	r.give(vmm.Action{ID: 999, Verb: vmm.KeepSnapshots, Host: r.host(), Keep: &vmm.KeepList{Generation: 1, Revision: 49, UIDs: []string{"1-50"}}})
-	r.await("a list from before it", func(o core.Observed) bool { return o.Kept == 49 && o.Missing == nil })
-	if _, _, err := readManifest(r.h.at.snapshotOf("1-50")); err != nil {
+	r.sendAction(vmm.Action{ID: 999, Verb: vmm.KeepSnapshots, Host: r.hostEpoch(), Keep: &vmm.KeepList{Generation: 1, Revision: 49, UIDs: []string{"1-50"}}})
+	r.awaitObserved("a list from before it", func(o core.Observed) bool { return o.Kept == 49 && o.Missing == nil })
+	if _, _, err := readManifest(r.h.paths.snapshotOf("1-50")); err != nil {
 		t.Error("a list from before it was taken has removed it:", err)
 	}
-	r.give(vmm.Action{ID: 1000, Verb: vmm.KeepSnapshots, Host: r.host(), Keep: &vmm.KeepList{Generation: 1, Revision: 70, UIDs: []string{"1-60"}}})
-	r.await("its end, and what is missing", func(o core.Observed) bool { return o.Kept == 70 && slices.Equal(o.Missing, []string{"1-60"}) })
-	if left, _ := os.ReadDir(r.h.at.snapshots()); len(left) != 0 {
+	r.sendAction(vmm.Action{ID: 1000, Verb: vmm.KeepSnapshots, Host: r.hostEpoch(), Keep: &vmm.KeepList{Generation: 1, Revision: 70, UIDs: []string{"1-60"}}})
+	r.awaitObserved("its end, and what is missing", func(o core.Observed) bool { return o.Kept == 70 && slices.Equal(o.Missing, []string{"1-60"}) })
+	if left, _ := os.ReadDir(r.h.paths.snapshotsDir()); len(left) != 0 {
 		t.Errorf("left %v", left)
 	}
 	i.Attempt++
 	from.Index = 80
-	if _, err := r.order(vmm.Action{Verb: vmm.Start, Instance: i, Assignment: a, Restore: from}); err == nil || !strings.Contains(err.Error(), "files of the snapshot are missing") {
+	if _, err := r.doAction(vmm.Action{Verb: vmm.Start, Instance: i, Assignment: a, Restore: from}); err == nil || !strings.Contains(err.Error(), "files of the snapshot are missing") {
 		t.Error(err)
 	}
-	if s := r.scratched(i.UID); s != "since" {
+	if s := r.readDiskWord(i.UID); s != "since" {
 		t.Errorf("a restore that failed has left %q on the disk", s)
 	}
 	r.must(vmm.Remove, i, nil)
 }
 
-// isTold awaits that a restored guest knows who it is and what time it is, and gives
-// what it draws by chance then.
-func (r rig) isTold(i shim.Instance, name string) string {
+// awaitResync checks that a restored guest gets its name and the time, and returns a random value
+// from the guest.
+func (r rig) awaitResync(i shim.Instance, name string) string {
 	r.t.Helper()
 	r.awaitConsole(i.UID, fmt.Sprintf("restored name=%s uid=%s attempt=%d clock=+", name, i.UID, i.Attempt))
 	run := func(argv ...string) string {
 		r.t.Helper()
-		ctx, cancel := context.WithTimeout(r.t.Context(), patience)
+		ctx, cancel := context.WithTimeout(r.t.Context(), waitTimeout)
 		defer cancel()
 		out, err := runInGuest(ctx, r.h, i.UID, argv...)
 		if err != nil {
@@ -177,8 +174,8 @@ func (r rig) isTold(i shim.Instance, name string) string {
 	if got := run("cat", "/proc/sys/kernel/hostname"); got != name {
 		r.t.Errorf("its host name is %q", got)
 	}
-	for end := time.Now().Add(patience); ; time.Sleep(20 * time.Millisecond) { // it is written down that it was
-		rec, err := readRecord(r.h.at.stateOf(i.UID))
+	for end := time.Now().Add(waitTimeout); ; time.Sleep(20 * time.Millisecond) { // the record must show the resync as done
+		rec, err := readRecord(r.h.paths.stateOf(i.UID))
 		if err == nil && rec.Untold == "" {
 			break
 		}
@@ -189,17 +186,17 @@ func (r rig) isTold(i shim.Instance, name string) string {
 	return run("cat", "/proc/sys/kernel/random/uuid")
 }
 
-// firstTick is the first that a guest has said behind a mark.
+// firstTick returns the first tick after an offset in the console log.
 func (b *bench) firstTick(uid string, mark int) (n int) {
-	_, rest, _ := strings.Cut(b.console(uid)[mark:], "tick ")
+	_, rest, _ := strings.Cut(b.readConsole(uid)[mark:], "tick ")
 	fmt.Sscanf(rest, "%d", &n)
 	return n
 }
 
-// scratch writes a word into a VM's disk, behind its back.
-func (b *bench) scratch(uid, word string) {
+// writeDiskWord writes a string directly into a VM's disk file.
+func (b *bench) writeDiskWord(uid, word string) {
 	b.t.Helper()
-	f, err := os.OpenFile(diskPath(b.h.at.stateOf(uid), "data"), os.O_WRONLY, 0)
+	f, err := os.OpenFile(diskPath(b.h.paths.stateOf(uid), "data"), os.O_WRONLY, 0)
 	if err == nil {
 		_, err = f.WriteAt([]byte(fmt.Sprintf("%-16s", word)), 4096)
 		f.Close()
@@ -209,9 +206,9 @@ func (b *bench) scratch(uid, word string) {
 	}
 }
 
-func (b *bench) scratched(uid string) string {
+func (b *bench) readDiskWord(uid string) string {
 	b.t.Helper()
-	f, err := os.Open(diskPath(b.h.at.stateOf(uid), "data"))
+	f, err := os.Open(diskPath(b.h.paths.stateOf(uid), "data"))
 	if err != nil {
 		b.t.Fatal(err)
 	}
@@ -223,19 +220,19 @@ func (b *bench) scratched(uid string) string {
 	return strings.TrimRight(string(buf), " ")
 }
 
-// savers are the drivers that keep snapshots.
+// savers are the drivers that support snapshots.
 var savers = []struct {
 	name   string
 	rig    func(*testing.T) rig
-	memory string // where its snapshot has the guest's
+	memory string // path of the memory file in a snapshot
 }{
 	{"qemu", qemuRig, memoryFile},
 	{"cloud-hypervisor", cloudRig, vmFolder + "/memory-ranges"},
 	{"firecracker", firecrackerRig, vmFolder + "/" + firecrackerMemory},
 }
 
-// With a full disk no snapshot is taken, and the guest goes on.
-func TestASnapshotAndAFullDisk(t *testing.T) {
+// The snapshot fails, and the guest continues.
+func TestFullDiskFailsSnapshot(t *testing.T) {
 	t.Parallel()
 	for _, s := range savers {
 		t.Run(s.name, func(t *testing.T) {
@@ -244,72 +241,71 @@ func TestASnapshotAndAFullDisk(t *testing.T) {
 			if full == "" {
 				t.Skip("no tmpfs can be mounted here (needs root)")
 			}
-			i, a := instance("1-1", 1), r.vm("1-1", "")
+			i, a := newInstance("1-1", 1), r.vm("1-1", "")
 			r.h.Close()
 			r.cfg.StateDir = full
-			r.open()
+			r.openHost()
 			r.must(vmm.Start, i, a)
-			r.ready(i)
+			r.awaitReady(i)
 			r.awaitConsole(i.UID, "tick 2 ")
-			if err := r.snap(i, a); err == nil || !strings.Contains(err.Error(), "not enough disk space") {
+			if err := r.takeSnapshot(i, a); err == nil || !strings.Contains(err.Error(), "not enough disk space") {
 				t.Error(err)
 			}
-			r.unsaved()
-			r.awaitTicks(i.UID, r.ticks(i.UID)+3)
+			r.assertNoSnapshot()
+			r.awaitTicks(i.UID, r.lastTick(i.UID)+3)
 			r.must(vmm.Kill, i, nil)
 		})
 	}
 }
 
-// snap takes the snapshot 1-50.
-func (b *bench) snap(i shim.Instance, a *logv1.Assignment) error {
+// takeSnapshot takes the snapshot 1-50.
+func (b *bench) takeSnapshot(i shim.Instance, a *logv1.Assignment) error {
 	b.t.Helper()
-	_, err := b.order(vmm.Action{Verb: vmm.Snapshot, Instance: i, Assignment: a, Snapshot: "1-50"})
+	_, err := b.doAction(vmm.Action{Verb: vmm.Snapshot, Instance: i, Assignment: a, Snapshot: "1-50"})
 	return err
 }
 
-// unsaved says that nothing of a snapshot is there.
-func (b *bench) unsaved() {
+// assertNoSnapshot checks that the snapshot directory is empty.
+func (b *bench) assertNoSnapshot() {
 	b.t.Helper()
-	if left, _ := os.ReadDir(b.h.at.snapshots()); len(left) != 0 {
+	if left, _ := os.ReadDir(b.h.paths.snapshotsDir()); len(left) != 0 {
 		b.t.Errorf("left %v", left)
 	}
 }
 
-// unrestored has 1-50 refused, at no cost.
-func (b *bench) unrestored(i *shim.Instance, a *logv1.Assignment, word string) {
+// assertRestoreFails checks that restoring 1-50 fails, and leaves the VM's disk unchanged.
+func (b *bench) assertRestoreFails(i *shim.Instance, a *logv1.Assignment, word string) {
 	b.t.Helper()
 	i.Attempt++
-	_, err := b.order(vmm.Action{Verb: vmm.Start, Instance: *i, Assignment: a, Restore: &logv1.RestoreFrom{Uid: "1-50", Name: "snap", Index: 60, Memory: true}})
+	_, err := b.doAction(vmm.Action{Verb: vmm.Start, Instance: *i, Assignment: a, Restore: &logv1.RestoreFrom{Uid: "1-50", Name: "snap", Index: 60, Memory: true}})
 	if err == nil || !strings.Contains(err.Error(), word) {
 		b.t.Errorf("%v, want %q", err, word)
 	}
-	if got := b.down(*i); got.Restored != 0 {
+	if got := b.awaitDown(*i); got.Restored != 0 {
 		b.t.Error("it counts as restored")
 	}
-	if s := b.scratched(i.UID); s != "own" {
+	if s := b.readDiskWord(i.UID); s != "own" {
 		b.t.Errorf("the disk holds %q", s)
 	}
 }
 
-// What is damaged is not gone on with, and costs nothing; nor is what another version
-// has written.
-func TestADamagedSnapshotIsNotRestored(t *testing.T) {
+// A damaged or incompatible snapshot is rejected, and the VM keeps its disks.
+func TestDamagedSnapshotIsNotRestored(t *testing.T) {
 	t.Parallel()
 	for _, s := range savers {
 		t.Run(s.name, func(t *testing.T) {
 			r := s.rig(t)
-			i, a := instance("1-1", 1), r.vm("1-1", "")
+			i, a := newInstance("1-1", 1), r.vm("1-1", "")
 			a.Spec.GetImage().Disks = []*logv1.Disk{{Name: "data", SizeMib: 8}}
 			r.must(vmm.Start, i, a)
 			r.awaitConsole(i.UID, "tick 2 ")
-			if err := r.snap(i, a); err != nil {
+			if err := r.takeSnapshot(i, a); err != nil {
 				t.Fatal(err)
 			}
-			r.scratch(i.UID, "own")
+			r.writeDiskWord(i.UID, "own")
 			r.must(vmm.Kill, i, nil)
-			r.exit(i, Killed)
-			dir := r.h.at.snapshotOf("1-50")
+			r.awaitExit(i, Killed)
+			dir := r.h.paths.snapshotOf("1-50")
 			m, _, err := readManifest(dir)
 			if err != nil {
 				t.Fatal(err)
@@ -323,9 +319,9 @@ func TestADamagedSnapshotIsNotRestored(t *testing.T) {
 				}
 			}
 			manifested(func(m *manifest) { m.Version = "0.9" })
-			r.unrestored(&i, a, "taken by 0.9 on ")
+			r.assertRestoreFails(&i, a, "taken by 0.9 on ")
 			manifested(func(m *manifest) { m.Machine = "another" })
-			r.unrestored(&i, a, "on another, and this host has")
+			r.assertRestoreFails(&i, a, "on another, and this host has")
 			manifested(func(*manifest) {})
 			memory, err := os.OpenFile(filepath.Join(dir, s.memory), os.O_RDWR, 0)
 			if err != nil {
@@ -348,76 +344,76 @@ func TestADamagedSnapshotIsNotRestored(t *testing.T) {
 				}
 			}
 			flip()
-			r.unrestored(&i, a, "is damaged")
+			r.assertRestoreFails(&i, a, "is damaged")
 			flip()
-			if err := checkSums(t.Context(), dir, m); err != nil {
+			if err := verifyChecksums(t.Context(), dir, m); err != nil {
 				t.Fatal(err)
 			}
-			// Whole by its sums, and yet nothing that the hypervisor understands.
+			// The checksums match, but the hypervisor cannot load the memory.
 			if err := memory.Truncate(st.Size() / 2); err != nil {
 				t.Fatal(err)
 			}
-			r.resum(t, "1-50")
-			r.unrestored(&i, a, "resume from the snapshot")
+			r.updateChecksums(t, "1-50")
+			r.assertRestoreFails(&i, a, "resume from the snapshot")
 			i.Attempt++
 			r.must(vmm.Start, i, a)
-			r.ready(i)
+			r.awaitReady(i)
 			r.must(vmm.Kill, i, nil)
 		})
 	}
 }
 
-// A hypervisor that cannot write its guest, dies of it or never comes to an end leaves
-// no snapshot; and the guest goes on, if it can.
-func TestASnapshotThatItsHypervisorSpoils(t *testing.T) {
-	defer func(d time.Duration) { stalled = d }(stalled)
+// A hypervisor that fails, crashes or hangs during a save leaves no snapshot. A surviving guest
+// continues.
+func TestHypervisorFailureLeavesNoSnapshot(t *testing.T) {
+	defer func(d time.Duration) { stallTimeout = d }(stallTimeout)
 	for _, s := range savers[1:] {
 		t.Run(s.name, func(t *testing.T) {
-			stalled = 20 * time.Second
+			stallTimeout = 20 * time.Second
 			r := s.rig(t)
 			if r.real {
 				t.Skip("the real one does not do this when asked")
 			}
 			start := func(uid, word string) (shim.Instance, *logv1.Assignment) {
-				i, a := instance(uid, 1), r.vm(uid, "")
+				i, a := newInstance(uid, 1), r.vm(uid, "")
 				a.Spec.GetImage().Cmdline += " " + word
 				a.Spec.GetImage().Disks = []*logv1.Disk{{Name: "data", SizeMib: 8}}
 				r.must(vmm.Start, i, a)
-				r.ready(i)
+				r.awaitReady(i)
 				r.awaitConsole(i.UID, "tick 1 ")
 				return i, a
 			}
 			full, a := start("1-1", "fake.save=1")
-			if err := r.snap(full, a); err == nil || !strings.Contains(err.Error(), "can't save its guest") || !strings.Contains(err.Error(), "no space left on device") {
+			if err := r.takeSnapshot(full, a); err == nil || !strings.Contains(err.Error(), "can't save its guest") || !strings.Contains(err.Error(), "no space left on device") {
 				t.Error(err)
 			}
-			r.unsaved()
-			r.awaitTicks(full.UID, r.ticks(full.UID)+3)
+			r.assertNoSnapshot()
+			r.awaitTicks(full.UID, r.lastTick(full.UID)+3)
 			dies, a := start("1-2", "fake.save=2")
-			if err := r.snap(dies, a); err == nil {
+			if err := r.takeSnapshot(dies, a); err == nil {
 				t.Error("what died has kept its guest")
 			}
-			r.exit(dies, Crashed)
-			r.unsaved()
+			r.awaitExit(dies, Crashed)
+			r.assertNoSnapshot()
 			hangs, a := start("1-3", "fake.save=3")
-			stalled = 500 * time.Millisecond
-			if err := r.snap(hangs, a); !errors.Is(err, errStalled) && (err == nil || !strings.Contains(err.Error(), errStalled.Error())) {
+			stallTimeout = 500 * time.Millisecond
+			if err := r.takeSnapshot(hangs, a); !errors.Is(err, errStalled) && (err == nil || !strings.Contains(err.Error(), errStalled.Error())) {
 				t.Error(err)
 			}
-			stalled = 20 * time.Second
-			r.unsaved()
-			r.awaitTicks(hangs.UID, r.ticks(hangs.UID)+3)
+			stallTimeout = 20 * time.Second
+			r.assertNoSnapshot()
+			r.awaitTicks(hangs.UID, r.lastTick(hangs.UID)+3)
 
 			i, a := start("1-4", "fake.load=1")
-			if err := r.snap(i, a); err != nil {
+			if err := r.takeSnapshot(i, a); err != nil {
 				t.Fatal(err)
 			}
-			r.scratch(i.UID, "own")
+			r.writeDiskWord(i.UID, "own")
 			r.must(vmm.Kill, i, nil)
-			r.exit(i, Killed)
-			r.unrestored(&i, a, "can't load its guest")
-			// One that another version has written, which our own books do not say.
-			state := filepath.Join(r.h.at.snapshotOf("1-50"), vmFolder, map[string]string{"firecracker": firecrackerState}[s.name])
+			r.awaitExit(i, Killed)
+			r.assertRestoreFails(&i, a, "can't load its guest")
+			// The state file has another version, which the manifest does not show.
+			state := filepath.Join(r.h.paths.snapshotOf("1-50"), vmFolder, map[string]string{"firecracker": firecrackerState}[s.name])
 			if s.name == "cloud-hypervisor" {
 				state = filepath.Join(state, "state.json")
 			}
@@ -428,11 +424,11 @@ func TestASnapshotThatItsHypervisorSpoils(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			r.resum(t, "1-50")
-			r.unrestored(&i, a, "the snapshot is of version 6")
+			r.updateChecksums(t, "1-50")
+			r.assertRestoreFails(&i, a, "the snapshot is of version 6")
 			i.Attempt++
 			r.must(vmm.Start, i, a)
-			r.ready(i)
+			r.awaitReady(i)
 			for _, i := range []shim.Instance{full, hangs, i} {
 				r.must(vmm.Kill, i, nil)
 			}
@@ -440,9 +436,9 @@ func TestASnapshotThatItsHypervisorSpoils(t *testing.T) {
 	}
 }
 
-// A snapshot has the disks that the guest has, not those of a spec that it will run
-// with some day; and what a snapshot lacks is not made up for by an empty disk.
-func TestASnapshotHasTheDisksThatRun(t *testing.T) {
+// A snapshot has the disks of the running spec, not the newest one. A restore never replaces a
+// missing disk with an empty one.
+func TestSnapshotHasDisksOfRunningSpec(t *testing.T) {
 	t.Parallel()
 	r := cloudRig(t)
 	disks := func(names ...string) (list []*logv1.Disk) {
@@ -451,19 +447,19 @@ func TestASnapshotHasTheDisksThatRun(t *testing.T) {
 		}
 		return list
 	}
-	i, a := instance("1-1", 1), r.vm("1-1", "")
+	i, a := newInstance("1-1", 1), r.vm("1-1", "")
 	a.Spec.GetImage().Disks = disks("data", "old")
 	r.must(vmm.Start, i, a)
-	r.ready(i)
+	r.awaitReady(i)
 	r.awaitConsole(i.UID, "tick 1 ")
-	r.scratch(i.UID, "kept")
+	r.writeDiskWord(i.UID, "kept")
 	b := r.vm("1-1", "")
 	b.Spec.GetImage().Disks = disks("new")
 	b.SpecGeneration = 2
-	if err := r.snap(i, b); err != nil {
+	if err := r.takeSnapshot(i, b); err != nil {
 		t.Fatal(err)
 	}
-	m, _, err := readManifest(r.h.at.snapshotOf("1-50"))
+	m, _, err := readManifest(r.h.paths.snapshotOf("1-50"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -477,23 +473,22 @@ func TestASnapshotHasTheDisksThatRun(t *testing.T) {
 		t.Errorf("it has %v", names)
 	}
 	r.must(vmm.Kill, i, nil)
-	r.exit(i, Killed)
+	r.awaitExit(i, Killed)
 	for _, memory := range []bool{true, false} {
 		i.Attempt++
 		from := &logv1.RestoreFrom{Uid: "1-50", Name: "snap", Index: 60, Memory: memory}
-		if _, err := r.order(vmm.Action{Verb: vmm.Start, Instance: i, Assignment: b, Restore: from}); err == nil || !strings.Contains(err.Error(), "does not contain the disk new") {
+		if _, err := r.doAction(vmm.Action{Verb: vmm.Start, Instance: i, Assignment: b, Restore: from}); err == nil || !strings.Contains(err.Error(), "does not contain the disk new") {
 			t.Errorf("memory %t: %v", memory, err)
 		}
 	}
-	if s := r.scratched(i.UID); s != "kept" {
+	if s := r.readDiskWord(i.UID); s != "kept" {
 		t.Errorf("the disk holds %q", s)
 	}
 }
 
-// What the vendors refuse their fakes refuse, so that it cannot be asked for by
-// mistake: a snapshot of a guest that runs, one over another's files, and a load into a
-// machine that is made already.
-func TestTheFakesRefuseSnapshots(t *testing.T) {
+// Like the real hypervisors, the fakes reject saving a running guest, overwriting files, and loading
+// into an existing machine.
+func TestFakesRejectInvalidSnapshotRequests(t *testing.T) {
 	t.Parallel()
 	for _, s := range savers[1:] {
 		t.Run(s.name, func(t *testing.T) {
@@ -501,24 +496,24 @@ func TestTheFakesRefuseSnapshots(t *testing.T) {
 			if r.real {
 				t.Skip("it is no fake")
 			}
-			i, a := instance("1-1", 1), r.vm("1-1", "")
+			i, a := newInstance("1-1", 1), r.vm("1-1", "")
 			r.must(vmm.Start, i, a)
 			r.awaitConsole(i.UID, "tick 1 ")
 			dir := t.TempDir()
-			if err := os.Chmod(dir, 0o777); err != nil { // it may be another user
+			if err := os.Chmod(dir, 0o777); err != nil { // the hypervisor may run as another user
 				t.Fatal(err)
 			}
-			at := rest{filepath.Join(r.h.at.runOf(i.UID), apiSocket)}
-			save, load := cloudControl{at}.snapshot, cloudControl{at}.restore
+			at := rest{filepath.Join(r.h.paths.runOf(i.UID), apiSocket)}
+			save, load := cloudControl{at}.saveSnapshot, cloudControl{at}.loadSnapshot
 			if s.name == "firecracker" {
-				save = firecrackerControl{at}.snapshot
+				save = firecrackerControl{at}.saveSnapshot
 				load = func(ctx context.Context, dir string) error {
 					file := filepath.Join(t.TempDir(), "order")
 					order := fmt.Sprintf(`{"snapshot_path":"%[1]s/state","mem_backend":{"backend_type":"File","backend_path":"%[1]s/memory"}}`, dir)
 					if err := os.WriteFile(file, []byte(order), 0o600); err != nil {
 						return err
 					}
-					return firecrackerControl{at}.load(ctx, file)
+					return firecrackerControl{at}.loadMemory(ctx, file)
 				}
 			}
 			refused := func(err error, word string) {
@@ -536,17 +531,17 @@ func TestTheFakesRefuseSnapshots(t *testing.T) {
 			refused(save(t.Context(), dir), "file exists")
 			refused(load(t.Context(), dir), map[string]string{"firecracker": "not supported after starting", "cloud-hypervisor": "already created"}[s.name])
 			r.must(vmm.Resume, i, nil)
-			r.awaitTicks(i.UID, r.ticks(i.UID)+2)
+			r.awaitTicks(i.UID, r.lastTick(i.UID)+2)
 			r.must(vmm.Kill, i, nil)
 		})
 	}
 }
 
-// The machine of a snapshot becomes a VM's own: its disks by their serials, its taps in
-// their order. What we know nothing of stays, and what does not fit is refused.
-func TestAMachineBecomesAnother(t *testing.T) {
+// Disks are matched by serial, and taps by order. Unknown fields are preserved, and a mismatch is an
+// error.
+func TestRewriteConfigReplacesPaths(t *testing.T) {
 	b := boot{kernel: "/k2", initrd: "/i2", disks: []disk{{name: "b", path: "/2/b"}, {name: "a", path: "/2/a"}}, nics: []nic{{tap: "t2"}}}
-	got, err := b.ownMachine([]byte(`{"payload":{"kernel":"/k1","initramfs":"/i1","cmdline":"c","more":1},"cpus":{"boot_vcpus":1},
+	got, err := b.rewriteConfig([]byte(`{"payload":{"kernel":"/k1","initramfs":"/i1","cmdline":"c","more":1},"cpus":{"boot_vcpus":1},
 		"memory":{"size":12345678901234567},"disks":[{"path":"/1/a","serial":"a","id":"_disk0"},{"path":"/1/b","serial":"b"}],"net":[{"tap":"t1","mac":"m"}],"vsock":null}`))
 	const want = `{"cpus":{"boot_vcpus":1},"disks":[{"id":"_disk0","path":"/2/a","serial":"a"},{"path":"/2/b","serial":"b"}],` +
 		`"memory":{"size":12345678901234567},"net":[{"mac":"m","tap":"t2"}],"payload":{"cmdline":"c","initramfs":"/i2","kernel":"/k2","more":1},"vsock":null}`
@@ -561,16 +556,16 @@ func TestAMachineBecomesAnother(t *testing.T) {
 		`{"disks":[{"serial":"a"},{"serial":"b"}],"net":[{"tap":"t"}]}`:                         "payload",
 		`{"payload":{},"disks":[{"serial":"a"},{"serial":"b"},{"serial":"b"}],"net":[{"t":1}]}`: "3 entries in disks",
 	} {
-		if got, err := b.ownMachine([]byte(text)); err == nil || !strings.Contains(err.Error(), word) {
+		if got, err := b.rewriteConfig([]byte(text)); err == nil || !strings.Contains(err.Error(), word) {
 			t.Errorf("%s: %s, %v", text, got, err)
 		}
 	}
 }
 
-// resum makes a snapshot's sums be of what is there now.
-func (b *bench) resum(t *testing.T, uid string) {
+// updateChecksums rewrites a snapshot's manifest to match its current files.
+func (b *bench) updateChecksums(t *testing.T, uid string) {
 	t.Helper()
-	dir := b.h.at.snapshotOf(uid)
+	dir := b.h.paths.snapshotOf(uid)
 	m, _, err := readManifest(dir)
 	if err != nil {
 		t.Fatal(err)
@@ -578,7 +573,7 @@ func (b *bench) resum(t *testing.T, uid string) {
 	if err := os.Remove(filepath.Join(dir, manifestFile)); err != nil {
 		t.Fatal(err)
 	}
-	if m.Files, err = sums(t.Context(), dir); err != nil {
+	if m.Files, err = checksumFiles(t.Context(), dir); err != nil {
 		t.Fatal(err)
 	}
 	if err := writeManifest(dir, m); err != nil {
@@ -586,20 +581,19 @@ func (b *bench) resum(t *testing.T, uid string) {
 	}
 }
 
-// A daemon that dies while it takes a snapshot leaves a guest that goes on, once the
-// next one looks, and nothing of the snapshot.
-func TestASnapshotThatIsOvertaken(t *testing.T) {
+// A Stop during a Snapshot powers the guest off, and the snapshot is either complete or absent.
+func TestStopLeavesNoPartialSnapshot(t *testing.T) {
 	t.Parallel()
 	r := qemuRig(t)
-	i, a := instance("1-1", 1), r.vm("1-1", "")
+	i, a := newInstance("1-1", 1), r.vm("1-1", "")
 	r.must(vmm.Start, i, a)
 	r.awaitConsole(i.UID, "tick 2 ")
-	r.last += 2
-	snap, stop := r.last-1, r.last
-	r.give(vmm.Action{ID: snap, Verb: vmm.Snapshot, Instance: i, Assignment: a, Snapshot: "1-50", Host: r.host()})
-	r.give(vmm.Action{ID: stop, Verb: vmm.Stop, Instance: i, Assignment: a, Host: r.host()})
+	r.lastID += 2
+	snap, stop := r.lastID-1, r.lastID
+	r.sendAction(vmm.Action{ID: snap, Verb: vmm.Snapshot, Instance: i, Assignment: a, Snapshot: "1-50", Host: r.hostEpoch()})
+	r.sendAction(vmm.Action{ID: stop, Verb: vmm.Stop, Instance: i, Assignment: a, Host: r.hostEpoch()})
 	var err string
-	r.await("the snapshot's end", func(o core.Observed) bool {
+	r.awaitObserved("the snapshot's end", func(o core.Observed) bool {
 		for _, d := range o.Done {
 			if d.Action == snap {
 				err = d.Err
@@ -608,10 +602,10 @@ func TestASnapshotThatIsOvertaken(t *testing.T) {
 		}
 		return false
 	})
-	if e := r.exit(i, Exited); e.Code != 0 {
+	if e := r.awaitExit(i, Exited); e.Code != 0 {
 		t.Error(e)
 	}
-	left, _ := os.ReadDir(r.h.at.snapshots())
+	left, _ := os.ReadDir(r.h.paths.snapshotsDir())
 	if err != "" && len(left) != 0 || err == "" && len(left) != 1 {
 		t.Errorf("%q, and there is %v", err, left)
 	}
@@ -619,10 +613,10 @@ func TestASnapshotThatIsOvertaken(t *testing.T) {
 
 func (b *bench) awaitConsoleFrom(uid string, mark int, word string) {
 	b.t.Helper()
-	for end := time.Now().Add(patience); time.Now().Before(end); time.Sleep(20 * time.Millisecond) {
-		if _, rest, ok := strings.Cut(b.console(uid)[mark:], word); ok && strings.Contains(rest, "\n") {
+	for end := time.Now().Add(waitTimeout); time.Now().Before(end); time.Sleep(20 * time.Millisecond) {
+		if _, rest, ok := strings.Cut(b.readConsole(uid)[mark:], word); ok && strings.Contains(rest, "\n") {
 			return
 		}
 	}
-	b.t.Fatalf("no %q on the console: %s", word, b.console(uid)[mark:])
+	b.t.Fatalf("no %q on the console: %s", word, b.readConsole(uid)[mark:])
 }

@@ -10,22 +10,21 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// spaceEvery is how often the free disk space is measured.
-var spaceEvery = 5 * time.Second
+// spaceCheckInterval is how often the free disk space is measured.
+var spaceCheckInterval = 5 * time.Second
 
-// leastFree is the free disk space below which a host takes no new VMs: a twentieth of the
+// minFreeSpace is the free disk space below which a host takes no new VMs: a twentieth of the
 // disk, and at most 4 GiB.
-func leastFree(size uint64) uint64 { return min(size/20, 4<<30) }
+func minFreeSpace(size uint64) uint64 { return min(size/20, 4<<30) }
 
-// measureShortage measures the disk of a directory, and returns nil when enough of it is free. A
-// shortage ends when half as much again is free, so that a host at the limit doesn't
-// report without end.
+// measureShortage returns nil if dir's file system has enough free space. An existing shortage ends
+// only at 1.5 times the threshold, so that a host at the limit doesn't flap.
 func measureShortage(dir string, before *logv1.DiskShortage) *logv1.DiskShortage {
 	var st unix.Statfs_t
 	if unix.Statfs(dir, &st) != nil {
 		return before
 	}
-	free, least := st.Bavail*uint64(st.Bsize), leastFree(st.Blocks*uint64(st.Bsize))
+	free, least := st.Bavail*uint64(st.Bsize), minFreeSpace(st.Blocks*uint64(st.Bsize))
 	enough := least + least/2
 	if before == nil && free >= least || free >= enough {
 		return nil
@@ -38,18 +37,18 @@ func measureShortage(dir string, before *logv1.DiskShortage) *logv1.DiskShortage
 
 // watchSpace reports when the disk becomes nearly full, and when it no longer is.
 func (h *Host) watchSpace(facts *logv1.HostFacts) {
-	h.every(spaceEvery, func() {
-		now := measureShortage(h.at.states(), facts.DiskShortage)
+	h.runEvery(spaceCheckInterval, func() {
+		now := measureShortage(h.paths.statesDir(), facts.DiskShortage)
 		if now == facts.DiskShortage {
 			return
 		}
-		facts = proto.CloneOf(facts) // the reported ones are the node's
+		facts = proto.CloneOf(facts) // the node owns the reported message
 		facts.DiskShortage = now
 		if now != nil {
-			h.cfg.Log.Warn("the disk is nearly full: no new VMs are placed on this host", "free_mib", now.FreeMib, "needed_mib", now.NeededMib, "dir", h.at.states())
+			h.cfg.Log.Warn("the disk is nearly full: no new VMs are placed on this host", "free_mib", now.FreeMib, "needed_mib", now.NeededMib, "dir", h.paths.statesDir())
 		} else {
 			h.cfg.Log.Info("the disk has enough free space again: new VMs are placed on this host")
 		}
-		h.observe(core.Observed{Facts: facts})
+		h.sendObservation(core.Observed{Facts: facts})
 	})
 }

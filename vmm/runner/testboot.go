@@ -37,7 +37,7 @@ func (m machine) bootOnce(ctx context.Context, kernel, initrd []byte) (string, e
 	if m.kvm {
 		accel = "kvm"
 	}
-	cmdline, err := m.cmdline(boot{name: "test", image: &logv1.Image{Cmdline: "blixard.behave=exit"}})
+	cmdline, err := m.kernelCmdline(boot{name: "test", image: &logv1.Image{Cmdline: "blixard.behave=exit"}})
 	if err != nil {
 		return "", err
 	}

@@ -13,93 +13,92 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// What a VM says on its console, its hypervisor appends to a log, which any number of
-// readers follow. What is typed goes over the console's socket, which takes one
-// connection at a time: so those who type share ours, and what they type at once is
-// mixed by the piece, as on one keyboard.
+// Console output goes to a log, which any number of readers can follow. Input goes to the console
+// socket, which accepts one connection at a time. So all writers share a connection, and each write
+// is sent as a whole.
 
-// typing are our connections to consoles; the zero value is ready.
-type typing struct {
+// consoleConns holds the connections to console sockets. The zero value is ready to use.
+type consoleConns struct {
 	mu     sync.Mutex
 	closed bool
-	lines  map[string]*consoleLine // by socket
+	conns  map[string]*consoleLine // by socket
 }
 
 type consoleLine struct {
-	conn net.Conn
-	idle *time.Timer
-	turn sync.Mutex // of one writer
+	conn    net.Conn
+	idle    *time.Timer
+	writeMu sync.Mutex // serializes writes
 }
 
 const typingIdle = 30 * time.Second
 
-// write types on the console at a socket.
-func (t *typing) write(ctx context.Context, at string, data []byte) error {
+// writeInput sends data to the console at a socket, and reconnects once if nothing was written.
+func (t *consoleConns) writeInput(ctx context.Context, at string, data []byte) error {
 	for again := false; ; again = true {
-		l, err := t.line(ctx, at)
+		l, err := t.getConn(ctx, at)
 		if err != nil {
 			return err
 		}
-		l.turn.Lock()
+		l.writeMu.Lock()
 		deadline, ok := ctx.Deadline()
 		if !ok {
-			deadline = time.Now().Add(askPatience)
+			deadline = time.Now().Add(requestTimeout)
 		}
 		_ = l.conn.SetWriteDeadline(deadline)
 		n, err := l.conn.Write(data)
-		l.turn.Unlock()
+		l.writeMu.Unlock()
 		if err == nil {
 			l.idle.Reset(typingIdle)
 			return nil
 		}
-		t.end(at, l)
+		t.closeConn(at, l)
 		if n > 0 || again {
 			return fmt.Errorf("the console does not accept input: %w", err)
 		}
 	}
 }
 
-func (t *typing) line(ctx context.Context, at string) (*consoleLine, error) {
+func (t *consoleConns) getConn(ctx context.Context, at string) (*consoleLine, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if l := t.lines[at]; l != nil {
+	if l := t.conns[at]; l != nil {
 		return l, nil
 	}
 	if t.closed {
 		return nil, net.ErrClosed
 	}
-	c, err := meet(ctx, at)
+	c, err := dialHypervisor(ctx, at)
 	if err != nil {
 		return nil, err
 	}
 	l := &consoleLine{conn: c}
-	l.idle = time.AfterFunc(typingIdle, func() { t.end(at, l) })
-	if t.lines == nil {
-		t.lines = map[string]*consoleLine{}
+	l.idle = time.AfterFunc(typingIdle, func() { t.closeConn(at, l) })
+	if t.conns == nil {
+		t.conns = map[string]*consoleLine{}
 	}
-	t.lines[at] = l
-	go func() { // what it says is in the log; unread, it would hold up the guest
+	t.conns[at] = l
+	go func() { // the output is also in the log, but would block the guest if not read
 		_, _ = io.Copy(io.Discard, c)
-		t.end(at, l)
+		t.closeConn(at, l)
 	}()
 	return l, nil
 }
 
-func (t *typing) end(at string, l *consoleLine) {
+func (t *consoleConns) closeConn(at string, l *consoleLine) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	l.idle.Stop()
 	l.conn.Close()
-	if t.lines[at] == l {
-		delete(t.lines, at)
+	if t.conns[at] == l {
+		delete(t.conns, at)
 	}
 }
 
-func (t *typing) close() {
+func (t *consoleConns) close() {
 	t.mu.Lock()
 	t.closed = true
-	lines := t.lines
-	t.lines = nil
+	lines := t.conns
+	t.conns = nil
 	t.mu.Unlock()
 	for _, l := range lines {
 		l.idle.Stop()
@@ -107,19 +106,19 @@ func (t *typing) close() {
 	}
 }
 
-// ErrNoConsole says that a VM has no console that could be typed on.
+// ErrNoConsole means that a VM's console does not accept input.
 var ErrNoConsole = errors.New("its console does not support input")
 
-// WriteConsole types on the console of a VM of this host.
+// WriteConsole sends input to the console of a VM on this host.
 func (h *Host) WriteConsole(ctx context.Context, uid string, data []byte) error {
-	if err := h.runs(uid); err != nil {
+	if err := h.checkRunning(uid); err != nil {
 		return err
 	}
-	if rec, _ := readRecord(h.at.stateOf(uid)); rec != nil && rec.Nix != nil {
-		return writeInput(ctx, h.at.runOf(uid), data)
+	if rec, _ := readRecord(h.paths.stateOf(uid)); rec != nil && rec.Nix != nil {
+		return writeInput(ctx, h.paths.runOf(uid), data)
 	}
-	if why := h.lacks(uid, logv1.Capability_CAPABILITY_CONSOLE); why != "" {
+	if why := h.whyUnsupported(uid, logv1.Capability_CAPABILITY_CONSOLE); why != "" {
 		return fmt.Errorf("%w: %s", ErrNoConsole, why)
 	}
-	return h.typing.write(ctx, filepath.Join(h.at.runOf(uid), consoleSocket), data)
+	return h.typing.writeInput(ctx, filepath.Join(h.paths.runOf(uid), consoleSocket), data)
 }

@@ -11,32 +11,29 @@ import (
 	"github.com/prometheus/procfs"
 )
 
-// Usage is what a VM has taken of this host since its instance was started, and
-// takes now: its hypervisor and whatever that has forked.
+// Usage is the resource usage of a VM's hypervisor and its children. Counters begin at the start of
+// the instance.
 type Usage struct {
 	UID string
-	// CPUSeconds of user and system time together; those of what has ended among the
-	// processes that it has forked are counted only when their parent has reaped them.
+	// CPUSeconds is user plus system time. An exited child is included once its parent has reaped it.
 	CPUSeconds  float64
 	MemoryBytes uint64 // resident; shared pages are counted in each process
-	// ReadBytes and WrittenBytes went to and from storage, as far as this daemon may
-	// look.
+	// ReadBytes and WrittenBytes are the storage I/O of the processes that the daemon may inspect.
 	ReadBytes, WrittenBytes uint64
 	Processes               int
-	// DiskRead and DiskWritten are what the guest has read and written of its disks,
-	// in bytes; Disks says that its hypervisor says.
+	// DiskRead and DiskWritten are the guest's disk I/O in bytes. Disks is set if the hypervisor
+	// reported them.
 	Disks                 bool
 	DiskRead, DiskWritten uint64
 	// Received and Sent are the guest's bytes on bridges.
 	Received, Sent uint64
 }
 
-// disksPatience is how long a hypervisor is waited for: it is asked by who looks
-// at all VMs.
-const disksPatience = 500 * time.Millisecond
+// diskStatsTimeout is short, so that one hung hypervisor does not delay the usage of all VMs.
+const diskStatsTimeout = 500 * time.Millisecond
 
-// Usage lists the live VMs of this host by uid. It reads /proc, and takes a few
-// hundred microseconds a VM.
+// Usage returns the usage of all running VMs, sorted by uid. Reading /proc takes a few hundred
+// microseconds per VM.
 func (h *Host) Usage() (all []Usage) {
 	fs, err := procfs.NewDefaultFS()
 	if err != nil {
@@ -45,27 +42,27 @@ func (h *Host) Usage() (all []Usage) {
 	h.mu.Lock()
 	vms := slices.Collect(maps.Values(h.vms))
 	h.mu.Unlock()
-	ctx, cancel := context.WithTimeout(h.ctx, disksPatience)
+	ctx, cancel := context.WithTimeout(h.ctx, diskStatsTimeout)
 	defer cancel()
 	found := make([]*Usage, len(vms))
 	var wait sync.WaitGroup
 	for i, v := range vms {
-		f, err := familyIn(v.at.run)
+		f, err := readProcessTree(v.paths.run)
 		if err != nil {
-			continue // it does not live
+			continue // the VM is not running
 		}
 		found[i] = &Usage{UID: v.uid}
 		wait.Go(func() {
-			found[i].take(fs, f)
+			found[i].addProcesses(fs, f)
 			v.mu.Lock()
-			disks := v.disks
+			disks := v.diskStats
 			v.mu.Unlock()
 			if disks != nil {
 				if r, w, err := disks(ctx); err == nil {
 					found[i].Disks, found[i].DiskRead, found[i].DiskWritten = true, r, w
 				}
 			}
-			if rec, err := readRecord(v.at.state); err == nil && rec != nil && rec.Plugs > 0 {
+			if rec, err := readRecord(v.paths.state); err == nil && rec != nil && rec.Plugs > 0 {
 				found[i].Received, found[i].Sent = h.links.Traffic(v.uid, rec.Plugs)
 			}
 		})
@@ -80,9 +77,9 @@ func (h *Host) Usage() (all []Usage) {
 	return all
 }
 
-// take adds up what the processes of a VM have taken.
-func (u *Usage) take(fs procfs.FS, f family) {
-	for _, pid := range f.all() {
+// addProcesses adds the usage of all processes of a VM to u.
+func (u *Usage) addProcesses(fs procfs.FS, f family) {
+	for _, pid := range f.listPIDs() {
 		p, err := fs.Proc(pid)
 		if err != nil {
 			continue // it has just ended

@@ -21,53 +21,52 @@ import (
 	"github.com/blixard/blixard/vmm/shim"
 )
 
-// A daemon that is root has the hypervisors of images run as users that are nobody
-// else's, one a VM as long as there are enough:
+// With --vm-users, a root daemon runs the hypervisor of each image VM as a dedicated user. Access is
+// divided like this:
 //
-//	the daemon (root)        the VM's user                     the group of all of them
-//	RUN/v/<uid>/             RUN/v/<uid>/h/                    passes through folders
+//	the daemon (root)        the VM's user                     the group of all VMs
+//	RUN/v/<uid>/             RUN/v/<uid>/h/                    traverses directories
 //	  lock shim.* *.json       the hypervisor's own sockets    reads kernels, initrds and
-//	  qmp con agent -> h/...   its disks and logs              volumes that are read-only
+//	  qmp con agent -> h/...   its disks and logs              read-only volumes
 //
-// What the hypervisor may write is a folder of its own, because what is in a folder
-// can be replaced by whoever may write that: the shim's files are not its to touch.
-// The daemon, of this build or of one before, finds the sockets where they always
-// were, by links; what is there it does not believe: see meet.go. Whether an instance
-// has a user is in its record; one that was started without is adopted, and ended, as it
-// always was, since root may.
+// The hypervisor gets a separate directory, because write access to the run directory would let it
+// replace the shim's files. Symlinks keep the sockets at their usual paths, also for older daemons.
+// The daemon does not trust those sockets: see meet.go.
+//
+// An instance's user is in its record. Root can adopt and stop instances both with and without a
+// user.
 
-// users are those that hypervisors run as; nil: the daemon's own.
+// users allocates user ids for hypervisors. If nil, hypervisors run as the daemon's user.
 type users struct {
 	first, last uint32
 	gid         uint32
 	kvm         []uint32 // the group that may open /dev/kvm
 	text        string
 
-	mu    sync.Mutex
-	taken map[string]uint32 // by the VM's uid
-	// spent are those that own files, or may: they were given away since that was last
-	// looked at.
-	spent map[uint32]bool
-	// owners finds out which users own anything in the data directory.
-	owners func() (map[uint32]bool, error)
+	mu       sync.Mutex
+	assigned map[string]uint32 // by the VM's uid
+	// mayOwnFiles holds the ids that owned files at the last scan, or were allocated since.
+	mayOwnFiles map[uint32]bool
+	// scanOwners returns the users that own anything in the data directory.
+	scanOwners func() (map[uint32]bool, error)
 }
 
-// hypervisorDir is the hypervisor's own, in a VM's run directory.
+// hypervisorDir is the only directory in a VM's run directory that the hypervisor's user can write.
 const hypervisorDir = "h"
 
-// ownSockets are those that hypervisors listen on.
-var ownSockets = []string{qmpSocket, consoleSocket, agentSocket, incomingSocket, diskSocket, apiSocket}
+// hypervisorSockets are the sockets that hypervisors listen on.
+var hypervisorSockets = []string{qmpSocket, consoleSocket, agentSocket, incomingSocket, diskSocket, apiSocket}
 
 var rangeOfUsers = regexp.MustCompile(`^([0-9]+)-([0-9]+)$`)
 
 // parseUsers reads FIRST-LAST, or the name of one user. The group is FIRST, or the
 // user's own.
 func parseUsers(text string) (*users, error) {
-	u := &users{text: text, taken: map[string]uint32{}, owners: func() (map[uint32]bool, error) { return nil, nil }}
+	u := &users{text: text, assigned: map[string]uint32{}, scanOwners: func() (map[uint32]bool, error) { return nil, nil }}
 	if m := rangeOfUsers.FindStringSubmatch(text); m != nil {
 		first, err1 := strconv.ParseUint(m[1], 10, 32)
 		last, err2 := strconv.ParseUint(m[2], 10, 32)
-		// The highest two mean nobody at all to the kernel.
+		// The two highest ids are reserved.
 		if errors.Join(err1, err2) != nil || first == 0 || last < first || last > 1<<32-3 {
 			return nil, fmt.Errorf("%q is not a range of user ids: write FIRST-LAST, such as 200000-200999, with ids that no user has", text)
 		}
@@ -87,7 +86,8 @@ func parseUsers(text string) (*users, error) {
 	return u, nil
 }
 
-// findUsers says who hypervisors run as here, and why not as somebody else.
+// findUsers sets h.users from the configuration, or returns why hypervisors run as the daemon's
+// user.
 func (h *Host) findUsers() (why string, err error) {
 	switch {
 	case h.cfg.Users == "":
@@ -98,7 +98,7 @@ func (h *Host) findUsers() (why string, err error) {
 	if h.users, err = parseUsers(h.cfg.Users); err != nil {
 		return "", err
 	}
-	h.users.owners = func() (map[uint32]bool, error) { return ownersIn(h.cfg.StateDir) }
+	h.users.scanOwners = func() (map[uint32]bool, error) { return ownersIn(h.cfg.StateDir) }
 	var st unix.Stat_t
 	if err := unix.Stat("/dev/kvm", &st); err == nil && st.Mode&0o060 == 0o060 && st.Gid != 0 {
 		h.users.kvm = []uint32{st.Gid}
@@ -106,36 +106,36 @@ func (h *Host) findUsers() (why string, err error) {
 	return "", nil
 }
 
-// of gives a VM its user: the one that it had, or one that no other VM of this host has
-// and that owns nothing in the data directory. When there are fewer than VMs, some share
-// one.
-func (u *users) of(uid string, had *shim.User) (*shim.User, error) {
+// assignUser returns a VM's user. The VM keeps its previous user if that is in the range, and
+// otherwise gets one from pickID.
+func (u *users) assignUser(uid string, had *shim.User) (*shim.User, error) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	if had != nil && had.UID >= u.first && had.UID <= u.last {
-		u.taken[uid] = had.UID
+		u.assigned[uid] = had.UID
 	}
-	if _, ok := u.taken[uid]; !ok {
-		id, err := u.pick()
+	if _, ok := u.assigned[uid]; !ok {
+		id, err := u.pickID()
 		if err != nil {
 			return nil, err
 		}
-		u.taken[uid] = id
+		u.assigned[uid] = id
 	}
-	return &shim.User{UID: u.taken[uid], GID: u.gid, Groups: u.kvm}, nil
+	return &shim.User{UID: u.assigned[uid], GID: u.gid, Groups: u.kvm}, nil
 }
 
-// pick chooses a user for another VM.
-func (u *users) pick() (uint32, error) {
+// pickID returns an id that no VM uses and that owns no files, so the new VM cannot read old data.
+// If the range is exhausted, it returns the id that the fewest VMs share.
+func (u *users) pickID() (uint32, error) {
 	used := map[uint32]int{}
-	for _, id := range u.taken {
+	for _, id := range u.assigned {
 		used[id]++
 	}
 	for looked := false; ; looked = true {
-		if u.spent != nil {
+		if u.mayOwnFiles != nil {
 			for id := u.first; id <= u.last; id++ {
-				if used[id] == 0 && !u.spent[id] {
-					u.spent[id] = true
+				if used[id] == 0 && !u.mayOwnFiles[id] {
+					u.mayOwnFiles[id] = true
 					return id, nil
 				}
 			}
@@ -143,12 +143,12 @@ func (u *users) pick() (uint32, error) {
 		if looked {
 			break
 		}
-		spent, err := u.owners()
+		spent, err := u.scanOwners()
 		if err != nil {
 			return 0, fmt.Errorf("find a user id that owns no files: %w", err)
 		}
-		if u.spent = spent; spent == nil {
-			u.spent = map[uint32]bool{}
+		if u.mayOwnFiles = spent; spent == nil {
+			u.mayOwnFiles = map[uint32]bool{}
 		}
 	}
 	best, found := uint32(0), false
@@ -163,7 +163,7 @@ func (u *users) pick() (uint32, error) {
 	return best, nil
 }
 
-// ownersIn returns the users that own anything in a folder.
+// ownersIn returns the users that own anything below dir.
 func ownersIn(dir string) (map[uint32]bool, error) {
 	owners := map[uint32]bool{}
 	return owners, filepath.WalkDir(dir, func(path string, _ fs.DirEntry, err error) error {
@@ -172,87 +172,88 @@ func ownersIn(dir string) (map[uint32]bool, error) {
 			err = unix.Lstat(path, &st)
 		}
 		if errors.Is(err, fs.ErrNotExist) {
-			return nil // it has gone meanwhile
+			return nil // removed during the walk
 		}
 		owners[st.Uid] = true
 		return err
 	})
 }
 
-func (u *users) forget(uid string) {
+func (u *users) releaseUser(uid string) {
 	if u == nil {
 		return
 	}
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	delete(u.taken, uid)
+	delete(u.assigned, uid)
 }
 
-// userFor is who the hypervisor of an assignment runs as; nil: as the daemon. What
-// Nix built runs as it says itself, a program is one of the host's, and devices are
-// handed to root.
+// userFor returns the user for an assignment's hypervisor, or nil if it gets no dedicated user. Nix
+// VMs have the microvm user, plain programs run as the daemon, and PCI passthrough needs root.
 func (v *vm) userFor(a *logv1.Assignment, had *shim.User) (*shim.User, error) {
 	if v.h.users == nil || a.GetSpec().GetImage() == nil || len(a.GetSpec().GetDevices()) > 0 {
 		return nil, nil
 	}
-	return v.h.users.of(v.uid, had)
+	return v.h.users.assignUser(v.uid, had)
 }
 
-// place is where the instance has its files, and whose.
-func (v *vm) place() place {
-	p := v.at
+// placeWithUser returns the instance's paths, together with its user.
+func (v *vm) placeWithUser() place {
+	p := v.paths
 	p.user = v.rec.User
 	return p
 }
 
-// socket is where the hypervisor makes a socket of its own.
-func (p place) socket(name string) string {
+// socketPath returns where a hypervisor that is about to start must create a socket.
+func (p place) socketPath(name string) string {
 	if p.user == nil {
 		return filepath.Join(p.run, name)
 	}
 	return filepath.Join(p.run, hypervisorDir, name)
 }
 
-// listens is where a live hypervisor may make a socket.
-func (p place) listens(name string) string {
+// liveSocketPath is socketPath for a running hypervisor, and does not need p.user.
+func (p place) liveSocketPath(name string) string {
 	if _, err := os.Lstat(filepath.Join(p.run, hypervisorDir)); err == nil {
 		return filepath.Join(p.run, hypervisorDir, name)
 	}
 	return filepath.Join(p.run, name)
 }
 
-// workLink leads from a VM's run directory to the folder that a hypervisor of Nix's works
-// in, with the sockets that we have it make there.
+// workLink is a symlink from the run directory to a Nix hypervisor's working directory, which
+// contains its sockets.
 const workLink = "w"
 
-// leaves is where we wait for a hypervisor that sends its guest.
-func (p place) leaves() string {
-	if isThere(filepath.Join(p.run, workLink)) {
+// outgoingPath returns the socket on which the daemon accepts the hypervisor's migration stream.
+func (p place) outgoingPath() string {
+	if pathExists(filepath.Join(p.run, workLink)) {
 		return filepath.Join(p.run, workLink, outgoingSocket)
 	}
 	return filepath.Join(p.run, outgoingSocket)
 }
 
-// lend lets the hypervisor connect to a socket of ours.
-func (p place) lend(socket string) error { return p.give(socket, unix.S_IFSOCK) }
+// grantSocket lets the hypervisor connect to a socket of the daemon.
+func (p place) grantSocket(socket string) error { return p.chownToHypervisor(socket, unix.S_IFSOCK) }
 
-// lendFolder lets it write into a folder of ours.
-func (p place) lendFolder(dir string) error { return p.give(dir, unix.S_IFDIR) }
+// grantDir lets the hypervisor write to a directory of the daemon.
+func (p place) grantDir(dir string) error { return p.chownToHypervisor(dir, unix.S_IFDIR) }
 
-// give makes something of a kind the hypervisor's.
-func (p place) give(path string, kind uint32) error {
+// chownToHypervisor makes the running hypervisor's user the owner of path, which must have the file
+// type kind.
+func (p place) chownToHypervisor(path string, kind uint32) error {
 	st, err := os.Stat(filepath.Join(p.run, hypervisorDir))
 	if errors.Is(err, os.ErrNotExist) {
 		st, err = os.Stat(filepath.Join(p.run, workLink))
 	}
 	if errors.Is(err, os.ErrNotExist) {
-		return nil // it is the daemon's own user
+		return nil // the hypervisor runs as the daemon's user
 	}
 	if err != nil {
 		return err
 	}
 	owner := st.Sys().(*syscall.Stat_t)
-	// It may be in a folder of the hypervisor's: what is given away is that, and nothing else.
+	// The hypervisor may be able to replace path. So follow no symlink, and check and chown the same
+	// descriptor.
 	f, err := unix.Open(path, unix.O_PATH|unix.O_NOFOLLOW|unix.O_CLOEXEC, 0)
 	if err != nil {
 		return &fs.PathError{Op: "open", Path: path, Err: err}
@@ -265,51 +266,60 @@ func (p place) give(path string, kind uint32) error {
 	return unix.Fchownat(f, "", int(owner.Uid), int(owner.Gid), unix.AT_EMPTY_PATH)
 }
 
-// handOver gives what an instance needs to the user that it runs as, and to no other.
-func (v *vm) handOver(a vmm.Action, jailed bool) error {
-	p := v.place()
+// grantFileAccess sets owners and modes before a start, so that an unprivileged hypervisor can use
+// its VM's files and no others:
+//   - The VM's user owns a new socket directory, the disks, the writable volumes and the generated
+//     boot files.
+//   - The group of all VMs can read artifacts, read-only volumes and the snapshot to restore.
+//   - The group can traverse the directories above these files.
+//
+// For a VM without a dedicated user, the function only removes the socket directory and jail of the
+// previous attempt. reclaimDisks takes the disks back after the exit.
+func (v *vm) grantFileAccess(a vmm.Action, jailed bool) error {
+	p := v.placeWithUser()
 	own := filepath.Join(p.run, hypervisorDir)
-	if err := errors.Join(os.RemoveAll(own), p.layOut(jailed)); err != nil {
+	if err := errors.Join(os.RemoveAll(own), p.resetJail(jailed)); err != nil {
 		return err
 	}
 	if p.user == nil {
 		return nil
 	}
-	if err := unprivileged(a.Assignment.GetSpec()); err != nil {
+	if err := checkUnprivilegedPorts(a.Assignment.GetSpec()); err != nil {
 		return err
 	}
-	// What it makes itself.
+	// The hypervisor creates its sockets here, and the daemon finds them through symlinks.
 	if err := errors.Join(os.Mkdir(own, 0o700), os.Lchown(own, int(p.user.UID), int(p.user.GID))); err != nil {
 		return err
 	}
-	for _, name := range ownSockets {
+	for _, name := range hypervisorSockets {
 		path := filepath.Join(p.run, name)
-		if err := clean(p.run, name); err != nil {
+		if err := removeStale(p.run, name); err != nil {
 			return err
 		}
 		if err := os.Symlink(filepath.Join(hypervisorDir, name), path); err != nil {
 			return err
 		}
 	}
-	// What it writes, in folders where it can put nothing in our way.
+	// Private files. The directories stay with root, so the hypervisor cannot replace a file with a
+	// symlink.
 	files, err := filepath.Glob(filepath.Join(p.state, "disks", "*.raw"))
 	if err != nil {
 		return err
 	}
 	for _, name := range []string{filepath.Join(p.run, configFile), filepath.Join(p.state, kernelFile), filepath.Join(p.state, programFile)} {
-		if isThere(name) {
+		if pathExists(name) {
 			files = append(files, name)
 		}
 	}
 	var shared []string
-	for _, o := range opensOf(a.Assignment) {
+	for _, o := range volumesOf(a.Assignment) {
 		if o.Writes {
-			files = append(files, v.h.volumes.disk(o.Volume))
+			files = append(files, v.h.volumes.diskOf(o.Volume))
 		} else {
-			shared = append(shared, v.h.volumes.disk(o.Volume))
+			shared = append(shared, v.h.volumes.diskOf(o.Volume))
 		}
 	}
-	// What it reads, as others may.
+	// Read-only files, which other VMs may also use.
 	image := a.Assignment.GetSpec().GetImage()
 	for _, artifact := range []*logv1.Artifact{image.GetKernel(), image.GetInitrd(), vmspec.RootOf(image).GetSource()} {
 		if artifact == nil {
@@ -322,58 +332,58 @@ func (v *vm) handOver(a vmm.Action, jailed bool) error {
 		shared = append(shared, path)
 	}
 	if a.Restore.GetMemory() {
-		saved, err := filepath.Glob(filepath.Join(v.h.at.snapshotOf(a.Restore.Uid), vmFolder, "*"))
+		saved, err := filepath.Glob(filepath.Join(v.h.paths.snapshotOf(a.Restore.Uid), vmFolder, "*"))
 		if err != nil {
 			return err
 		}
 		shared = append(shared, saved...)
-		if machine := filepath.Join(p.run, revivedFolder, cloudConfig); isThere(machine) {
+		if machine := filepath.Join(p.run, restoreDir, cloudConfig); pathExists(machine) {
 			files = append(files, machine)
 		}
 	}
 	for _, f := range files {
-		if err := errors.Join(give(f, p.user.UID, p.user.GID, 0o600), v.h.pass(p.user.GID, f)); err != nil {
+		if err := errors.Join(setOwnerAndMode(f, p.user.UID, p.user.GID, 0o600), v.h.allowTraversal(p.user.GID, f)); err != nil {
 			return err
 		}
 	}
 	for _, f := range shared {
-		if err := errors.Join(give(f, 0, p.user.GID, 0o440), v.h.pass(p.user.GID, f)); err != nil {
+		if err := errors.Join(setOwnerAndMode(f, 0, p.user.GID, 0o440), v.h.allowTraversal(p.user.GID, f)); err != nil {
 			return err
 		}
 	}
-	// Firecracker works in the directory of the VM's disks.
-	return errors.Join(v.h.pass(p.user.GID, own), v.h.pass(p.user.GID, p.console))
+	// The console's directory is the state directory, which is Firecracker's working directory.
+	return errors.Join(v.h.allowTraversal(p.user.GID, own), v.h.allowTraversal(p.user.GID, p.console))
 }
 
-func isThere(path string) bool {
+func pathExists(path string) bool {
 	_, err := os.Lstat(path)
 	return err == nil
 }
 
-// takeBackDisks gives the disks of a VM of which nothing is alive to the daemon's user.
-func (v *vm) takeBackDisks() {
+// reclaimDisks makes the daemon's user the owner of a stopped VM's disks.
+func (v *vm) reclaimDisks() {
 	if v.rec == nil || v.rec.User == nil {
 		return
 	}
-	disks, err := filepath.Glob(diskPath(v.at.state, "*"))
+	disks, err := filepath.Glob(diskPath(v.paths.state, "*"))
 	for _, file := range disks {
-		err = errors.Join(err, takeBack(file))
+		err = errors.Join(err, reclaimFile(file))
 	}
-	v.h.warn("failed to change the owner of the disks of a stopped VM", err)
+	v.h.warnIfError("failed to change the owner of the disks of a stopped VM", err)
 }
 
-// reclaim takes a folder back that was lent, with what is in it.
-func reclaim(dir string) error {
+// reclaimDir reverses grantDir, for the directory and its files.
+func reclaimDir(dir string) error {
 	names, err := os.ReadDir(dir)
 	errs := []error{err, os.Lchown(dir, os.Geteuid(), os.Getegid())}
-	for _, n := range names { // by now nobody else can put anything there
-		errs = append(errs, give(filepath.Join(dir, n.Name()), uint32(os.Geteuid()), uint32(os.Getegid()), 0o600))
+	for _, n := range names { // the hypervisor can no longer add files
+		errs = append(errs, setOwnerAndMode(filepath.Join(dir, n.Name()), uint32(os.Geteuid()), uint32(os.Getegid()), 0o600))
 	}
 	return errors.Join(errs...)
 }
 
-// give makes a plain file somebody's, who may do so much with it.
-func give(path string, uid, gid uint32, mode uint32) error {
+// setOwnerAndMode changes a regular file, and rejects a symlink or any other file type.
+func setOwnerAndMode(path string, uid, gid uint32, mode uint32) error {
 	f, err := unix.Open(path, unix.O_RDONLY|unix.O_NOFOLLOW|unix.O_NONBLOCK|unix.O_CLOEXEC, 0)
 	if err != nil {
 		return &fs.PathError{Op: "open", Path: path, Err: err}
@@ -399,9 +409,9 @@ func give(path string, uid, gid uint32, mode uint32) error {
 	return nil
 }
 
-// pass lets the group of VMs through the folders above a path, those of ours; of the
-// others it says where they cannot pass.
-func (h *Host) pass(gid uint32, path string) error {
+// allowTraversal lets the group gid traverse all directories above path. Only Blixard's own
+// directories are changed. Any other directory that blocks the group is an error.
+func (h *Host) allowTraversal(gid uint32, path string) error {
 	for dir := filepath.Dir(path); ; dir = filepath.Dir(dir) {
 		var st unix.Stat_t
 		if err := unix.Stat(dir, &st); err != nil {
@@ -409,7 +419,7 @@ func (h *Host) pass(gid uint32, path string) error {
 		}
 		switch {
 		case st.Mode&0o001 != 0 || st.Gid == gid && st.Mode&0o010 != 0:
-		case within(dir, filepath.Dir(h.cfg.StateDir)) || within(dir, h.cfg.RunRoot):
+		case isWithin(dir, filepath.Dir(h.cfg.StateDir)) || isWithin(dir, h.cfg.RunRoot):
 			if err := errors.Join(os.Lchown(dir, int(st.Uid), int(gid)), os.Chmod(dir, fs.FileMode(st.Mode&0o700|0o010))); err != nil {
 				return err
 			}
@@ -422,10 +432,10 @@ func (h *Host) pass(gid uint32, path string) error {
 	}
 }
 
-func within(path, dir string) bool { return path == dir || strings.HasPrefix(path, dir+"/") }
+func isWithin(path, dir string) bool { return path == dir || strings.HasPrefix(path, dir+"/") }
 
-// unprivileged refuses ports that only root can open.
-func unprivileged(spec *logv1.VMSpec) error {
+// checkUnprivilegedPorts rejects forwarded ports that only root can open.
+func checkUnprivilegedPorts(spec *logv1.VMSpec) error {
 	first := uint64(1024)
 	if b, err := os.ReadFile("/proc/sys/net/ipv4/ip_unprivileged_port_start"); err == nil {
 		if n, err := strconv.ParseUint(strings.TrimSpace(string(b)), 10, 16); err == nil {

@@ -18,7 +18,7 @@ import (
 	"github.com/blixard/blixard/vmm/shim"
 )
 
-func TestWhoVMsRunAs(t *testing.T) {
+func TestEachVMGetsOwnUser(t *testing.T) {
 	for _, bad := range []string{"0-5", "9-3", "root", "no-such-user-here", "1-4294967295", "5-"} {
 		if u, err := parseUsers(bad); err == nil {
 			t.Errorf("%s: %+v", bad, u)
@@ -30,7 +30,7 @@ func TestWhoVMsRunAs(t *testing.T) {
 	}
 	of := func(uid string, had *shim.User) *shim.User {
 		t.Helper()
-		user, err := u.of(uid, had)
+		user, err := u.assignUser(uid, had)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -46,8 +46,8 @@ func TestWhoVMsRunAs(t *testing.T) {
 	if d := of("d", nil); d.UID < 200 || d.UID > 202 { // more VMs than users
 		t.Errorf("%+v", d)
 	}
-	u.forget("d")
-	u.forget("b")
+	u.releaseUser("d")
+	u.releaseUser("b")
 	if e := of("e", &shim.User{UID: 9}); e.UID != b.UID {
 		t.Errorf("the one that is free is %d, not %d", b.UID, e.UID)
 	}
@@ -56,51 +56,50 @@ func TestWhoVMsRunAs(t *testing.T) {
 	}}}
 	if b, _ := os.ReadFile("/proc/sys/net/ipv4/ip_unprivileged_port_start"); strings.TrimSpace(string(b)) != "1024" {
 		t.Logf("not tried: ports from %s on are everybody's", b)
-	} else if err := unprivileged(spec); err == nil || !strings.Contains(err.Error(), "port 80 of its host") {
+	} else if err := checkUnprivilegedPorts(spec); err == nil || !strings.Contains(err.Error(), "port 80 of its host") {
 		t.Error(err)
 	}
 }
 
-// A real guest's hypervisor runs as a user of its own, has its files, and nothing of
-// the shim's or of another VM's. One that an older daemon has started as root is
-// adopted, and runs as that user from its next start.
-func TestAHypervisorOfAnotherUser(t *testing.T) {
+// A hypervisor's user can access its VM's files, but not those of the shim or another VM. A
+// hypervisor that was started as root is adopted, and gets a user at its next start.
+func TestHypervisorUserAccessesOnlyOwnFiles(t *testing.T) {
 	t.Parallel()
 	if os.Geteuid() != 0 {
 		t.Skip("only root can run VMs as other users")
 	}
 	b := newGuestBench(t)
-	if f := b.await("inventory", func(o core.Observed) bool { return o.Inventory }).Facts; f.Isolation.Users != someUsers {
+	if f := b.awaitObserved("inventory", func(o core.Observed) bool { return o.Inventory }).Facts; f.Isolation.Users != testUsers {
 		t.Errorf("facts %v", f.Isolation)
 	}
-	b.cfg.Users = "" // as before
-	b.reopen()
-	a, i := b.image("1-5", "blixard.tick=50ms"), instance("1-5", 1)
+	b.cfg.Users = "" // like an older daemon
+	b.reopenHost()
+	a, i := b.imageVM("1-5", "blixard.tick=50ms"), newInstance("1-5", 1)
 	a.Spec.GetImage().Disks = []*logv1.Disk{{Name: "data", SizeMib: 1}}
 	b.must(vmm.Start, i, a)
-	b.ready(i)
-	if uid := runsAs(t, b.h.at.runOf("1-5")); uid != 0 {
+	b.awaitReady(i)
+	if uid := hypervisorUser(t, b.h.paths.runOf("1-5")); uid != 0 {
 		t.Errorf("without users it runs as %d", uid)
 	}
-	b.cfg.Users = someUsers
-	b.reopen()
-	b.ready(i)
+	b.cfg.Users = testUsers
+	b.reopenHost()
+	b.awaitReady(i)
 	b.must(vmm.Pause, i, a)
 	b.must(vmm.Resume, i, a)
 	b.must(vmm.Kill, i, a)
-	b.exit(i, Killed)
-	second, mark := instance("1-5", 2), len(b.console("1-5"))
+	b.awaitExit(i, Killed)
+	second, mark := newInstance("1-5", 2), len(b.readConsole("1-5"))
 	b.must(vmm.Start, second, a)
 	b.awaitConsoleFrom("1-5", mark, "tick 3 ")
-	run, state := b.h.at.runOf("1-5"), b.h.at.stateOf("1-5")
-	uid := runsAs(t, run)
+	run, state := b.h.paths.runOf("1-5"), b.h.paths.stateOf("1-5")
+	uid := hypervisorUser(t, run)
 	if uid < 262144 || uid > 262207 {
 		t.Errorf("it runs as %d", uid)
 	}
-	other, oi := b.image("1-6", "blixard.tick=50ms"), instance("1-6", 1)
+	other, oi := b.imageVM("1-6", "blixard.tick=50ms"), newInstance("1-6", 1)
 	b.must(vmm.Start, oi, other)
-	b.ready(oi)
-	if u := runsAs(t, b.h.at.runOf("1-6")); u == uid || u == 0 {
+	b.awaitReady(oi)
+	if u := hypervisorUser(t, b.h.paths.runOf("1-6")); u == uid || u == 0 {
 		t.Errorf("two VMs run as %d", u)
 	}
 	may := func(path string, want bool, mode uint32) {
@@ -113,13 +112,13 @@ func TestAHypervisorOfAnotherUser(t *testing.T) {
 	may(filepath.Join(run, hypervisorDir), true, unix.W_OK)
 	for _, path := range []string{
 		run, state, filepath.Join(run, "lock"), filepath.Join(run, "start.json"), filepath.Join(run, "shim.json"),
-		filepath.Join(run, "shim.sock"), filepath.Join(state, recordFile), b.h.at.leases(), b.cfg.StateDir,
-		filepath.Join(b.h.at.runOf("1-6"), hypervisorDir),
+		filepath.Join(run, "shim.sock"), filepath.Join(state, recordFile), b.h.paths.leasesDir(), b.cfg.StateDir,
+		filepath.Join(b.h.paths.runOf("1-6"), hypervisorDir),
 	} {
 		may(path, false, unix.W_OK)
 	}
 	for _, path := range []string{
-		filepath.Join(b.h.at.stateOf("1-6"), "console.log"), filepath.Join(b.h.at.runOf("1-6"), qmpSocket), filepath.Join(state, recordFile),
+		filepath.Join(b.h.paths.stateOf("1-6"), "console.log"), filepath.Join(b.h.paths.runOf("1-6"), qmpSocket), filepath.Join(state, recordFile),
 	} {
 		may(path, false, unix.R_OK)
 	}
@@ -131,19 +130,19 @@ func TestAHypervisorOfAnotherUser(t *testing.T) {
 	b.must(vmm.Pause, second, a)
 	b.must(vmm.Resume, second, a)
 	b.must(vmm.Stop, second, a)
-	b.exit(second, Exited)
-	// A daemon without them, an older one say, takes over what runs.
+	b.awaitExit(second, Exited)
+	// A daemon without --vm-users adopts the running VMs.
 	b.cfg.Users = ""
-	b.reopen()
-	b.ready(oi)
+	b.reopenHost()
+	b.awaitReady(oi)
 	b.must(vmm.Kill, oi, other)
-	b.exit(oi, Killed)
+	b.awaitExit(oi, Killed)
 	b.must(vmm.Remove, oi, other)
 	b.must(vmm.Remove, second, a)
 }
 
-// runsAs is the user of the hypervisor of a run directory.
-func runsAs(t *testing.T, run string) int {
+// hypervisorUser returns the user id of the hypervisor in a run directory.
+func hypervisorUser(t *testing.T, run string) int {
 	t.Helper()
 	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", shimState(t, run).VM.PID))
 	if err != nil {
@@ -159,7 +158,7 @@ func runsAs(t *testing.T, run string) int {
 	return 0
 }
 
-// accessAs tries what a user may, as that user.
+// accessAs tests access to a path as another user.
 func accessAs(uid, gid int, path string, mode uint32) error {
 	test := map[uint32]string{unix.R_OK: "-r", unix.W_OK: "-w"}
 	for bit, flag := range test {

@@ -17,14 +17,13 @@ import (
 	"github.com/blixard/blixard/vmm/runner/qcow2"
 )
 
-// What a disk holds travels as its parts: a header, chunks of what is not zero in
-// ascending order, and an end with a sum of all chunks. Whoever has no end has
-// nothing whole.
+// A disk is transferred as a header, its non-zero chunks in ascending order, and an end message with
+// their checksum. A stream without the end message is incomplete.
 
-// MostChunk is how large a chunk is at most.
+// MostChunk is the maximum size of a chunk, in bytes.
 const MostChunk = 256 << 10
 
-// dataSum sums up the chunks of one disk.
+// dataSum is the running checksum of a disk's chunks.
 type dataSum struct {
 	hash.Hash
 	chunks uint64
@@ -32,7 +31,7 @@ type dataSum struct {
 
 func newDataSum() *dataSum { return &dataSum{Hash: sha256.New()} }
 
-func (s *dataSum) add(c *logv1.VolumeChunk) {
+func (s *dataSum) addChunk(c *logv1.VolumeChunk) {
 	var head [16]byte
 	binary.BigEndian.PutUint64(head[:], c.Offset)
 	binary.BigEndian.PutUint64(head[8:], uint64(len(c.Data)))
@@ -41,16 +40,16 @@ func (s *dataSum) add(c *logv1.VolumeChunk) {
 	s.chunks++
 }
 
-func (s *dataSum) end() *logv1.VolumeData {
+func (s *dataSum) endMessage() *logv1.VolumeData {
 	return &logv1.VolumeData{Part: &logv1.VolumeData_End{End: &logv1.VolumeEnd{Chunks: s.chunks, Sha256: s.Sum(nil)}}}
 }
 
-// ErrDisk says that a disk cannot be read or written now, and why.
+// ErrDisk means that a disk cannot be read or written now.
 var ErrDisk = errors.New("the disk can't be copied")
 
-// ReadDisk sends what a volume of this host holds, or, without one, a disk of a VM's
-// own. It fails when a VM runs that may write it, or has run meanwhile: then what was
-// sent is of no moment at all.
+// ReadDisk sends the content of a volume or, if volume is empty, of a VM's own disk. The copy fails
+// if a VM that can write the disk runs at any time during it, because the data would be
+// inconsistent.
 func (h *Host) ReadDisk(ctx context.Context, volume, vm, name string, send func(*logv1.VolumeData) error) error {
 	path, header := "", &logv1.VolumeHeader{Format: logv1.VolumeFormat_VOLUME_FORMAT_RAW}
 	var writers []string
@@ -60,7 +59,7 @@ func (h *Host) ReadDisk(ctx context.Context, volume, vm, name string, send func(
 		}
 		s := h.volumes
 		s.mu.Lock()
-		is, err := s.look(volume)
+		is, err := s.inspectVolume(volume)
 		for by, writes := range s.open[volume] {
 			if writes {
 				writers = append(writers, by)
@@ -74,14 +73,14 @@ func (h *Host) ReadDisk(ctx context.Context, volume, vm, name string, send func(
 		if err != nil || why != "" {
 			return fmt.Errorf("%w: %s: %w", ErrDisk, why, err)
 		}
-		path, header.Format = s.disk(volume), max(is.Format, header.Format)
+		path, header.Format = s.diskOf(volume), max(is.Format, header.Format)
 	} else {
 		if err := errors.Join(checkUID(vm), checkDisk(&logv1.Disk{Name: name, SizeMib: 1})); err != nil {
 			return err
 		}
-		path, writers = diskPath(h.at.stateOf(vm), name), []string{vm}
+		path, writers = diskPath(h.paths.stateOf(vm), name), []string{vm}
 	}
-	before, err := h.still(ctx, writers)
+	before, err := h.checkQuiescent(ctx, writers)
 	if err != nil {
 		return err
 	}
@@ -106,7 +105,7 @@ func (h *Host) ReadDisk(ctx context.Context, volume, vm, name string, send func(
 	if err != nil {
 		return err
 	}
-	after, err := h.still(ctx, writers)
+	after, err := h.checkQuiescent(ctx, writers)
 	if err != nil {
 		return err
 	}
@@ -114,23 +113,24 @@ func (h *Host) ReadDisk(ctx context.Context, volume, vm, name string, send func(
 	if err != nil || now.Size() != st.Size() || !now.ModTime().Equal(st.ModTime()) || before != after {
 		return fmt.Errorf("%w: it was written during the copy; the VM may have been started or resumed (%v)", ErrDisk, err)
 	}
-	return send(sum.end())
+	return send(sum.endMessage())
 }
 
-// sendFile sends a file but for its end.
+// sendFile sends a file's header and chunks. The caller sends the end message.
 func sendFile(ctx context.Context, f *os.File, header *logv1.VolumeHeader, send func(*logv1.VolumeData) error) (*dataSum, error) {
 	if err := send(&logv1.VolumeData{Part: &logv1.VolumeData_Header{Header: header}}); err != nil {
 		return nil, err
 	}
 	sum := newDataSum()
-	return sum, chunksOf(ctx, f, int64(header.Bytes), func(c *logv1.VolumeChunk) error {
-		sum.add(c)
+	return sum, eachChunk(ctx, f, int64(header.Bytes), func(c *logv1.VolumeChunk) error {
+		sum.addChunk(c)
 		return send(&logv1.VolumeData{Part: &logv1.VolumeData_Chunk{Chunk: c}})
 	})
 }
 
-// still says in which state VMs are, none of which writes; and fails if one may.
-func (h *Host) still(ctx context.Context, vms []string) (states string, err error) {
+// checkQuiescent returns an error unless all the VMs are stopped or paused. The result describes
+// their states, so that a second call can detect a change.
+func (h *Host) checkQuiescent(ctx context.Context, vms []string) (states string, err error) {
 	for _, uid := range vms {
 		h.mu.Lock()
 		v := h.vms[uid]
@@ -139,8 +139,8 @@ func (h *Host) still(ctx context.Context, vms []string) (states string, err erro
 			continue
 		}
 		said := make(chan string, 1)
-		if !v.q.put(func() {
-			v.settle()
+		if !v.q.push(func() {
+			v.checkExit()
 			switch {
 			case !v.alive:
 				said <- "down " + v.rec.String()
@@ -165,7 +165,7 @@ func (h *Host) still(ctx context.Context, vms []string) (states string, err erro
 	return states, nil
 }
 
-// String is which attempt of which instance it is.
+// String returns the record's instance. The receiver may be nil.
 func (r *record) String() string {
 	if r == nil {
 		return "nothing"
@@ -173,8 +173,8 @@ func (r *record) String() string {
 	return r.Instance.String()
 }
 
-// chunksOf cuts what is not zero out of a file, leaving out its holes unread.
-func chunksOf(ctx context.Context, f *os.File, size int64, take func(*logv1.VolumeChunk) error) error {
+// eachChunk calls take with each non-zero chunk of a file. Holes are not read.
+func eachChunk(ctx context.Context, f *os.File, size int64, take func(*logv1.VolumeChunk) error) error {
 	buf := make([]byte, MostChunk)
 	for at := int64(0); at < size; {
 		data, err := unix.Seek(int(f.Fd()), at, unix.SEEK_DATA)
@@ -194,7 +194,7 @@ func chunksOf(ctx context.Context, f *os.File, size int64, take func(*logv1.Volu
 		if n == 0 {
 			return io.ErrUnexpectedEOF
 		}
-		if !zero(buf[:n]) {
+		if !isAllZero(buf[:n]) {
 			if err := take(&logv1.VolumeChunk{Offset: uint64(at), Data: append([]byte(nil), buf[:n]...)}); err != nil {
 				return err
 			}
@@ -204,11 +204,11 @@ func chunksOf(ctx context.Context, f *os.File, size int64, take func(*logv1.Volu
 	return nil
 }
 
-// orderPatience is how long who sends a volume may be ahead of the order for it.
-const orderPatience = 10 * time.Second
+// orderTimeout is how long an upload waits for the cluster's order for its volume.
+const orderTimeout = 10 * time.Second
 
-// expected is the order for a volume that is to be sent; nil: there is none.
-func (s *volumes) expected(uid string) *logv1.VolumeOrder {
+// uploadOrder returns the order for a volume whose content is to be uploaded, or nil.
+func (s *volumes) uploadOrder(uid string) *logv1.VolumeOrder {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, o := range s.orders {
@@ -219,22 +219,22 @@ func (s *volumes) expected(uid string) *logv1.VolumeOrder {
 	return nil
 }
 
-// reserve waits for the order for a volume whose content is brought. Until done is called,
-// nobody else makes or opens the volume.
-func (s *volumes) reserve(ctx context.Context, uid string) (o *logv1.VolumeOrder, done func(), err error) {
+// reserveVolume waits for the order for an uploaded volume. Until done is called, only the caller
+// can create or open the volume.
+func (s *volumes) reserveVolume(ctx context.Context, uid string) (o *logv1.VolumeOrder, done func(), err error) {
 	if err := checkUID(uid); err != nil {
 		return nil, nil, err
 	}
-	o = s.expected(uid)
-	for end := time.Now().Add(orderPatience); o == nil && ctx.Err() == nil && time.Now().Before(end); time.Sleep(20 * time.Millisecond) {
-		o = s.expected(uid)
+	o = s.uploadOrder(uid)
+	for end := time.Now().Add(orderTimeout); o == nil && ctx.Err() == nil && time.Now().Before(end); time.Sleep(20 * time.Millisecond) {
+		o = s.uploadOrder(uid)
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	switch {
 	case o == nil:
 		return nil, nil, fmt.Errorf("%w: this host does not expect it yet", ErrDisk)
-	case s.has(uid), s.busy[uid] != "":
+	case s.hasVolume(uid), s.busy[uid] != "":
 		return nil, nil, fmt.Errorf("%w: it exists already, or is being written", ErrDisk)
 	}
 	s.busy[uid] = "it is being written"
@@ -242,15 +242,15 @@ func (s *volumes) reserve(ctx context.Context, uid string) (o *logv1.VolumeOrder
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		delete(s.busy, uid)
-		s.say(true)
+		s.reportInventory(true)
 	}, nil
 }
 
-// WriteVolume makes a volume of what comes, whole or not at all. It was ordered, or
-// will be in a moment.
+// WriteVolume atomically creates a volume from the messages that next returns. The cluster's order
+// for the volume must arrive within orderTimeout.
 func (h *Host) WriteVolume(ctx context.Context, uid string, next func() (*logv1.VolumeData, error)) error {
 	s := h.volumes
-	o, done, err := s.reserve(ctx, uid)
+	o, done, err := s.reserveVolume(ctx, uid)
 	if err != nil {
 		return err
 	}
@@ -269,20 +269,20 @@ func (h *Host) WriteVolume(ctx context.Context, uid string, next func() (*logv1.
 	case header.Bytes > 1<<47, format == logv1.VolumeFormat_VOLUME_FORMAT_RAW && header.Bytes > header.SizeMib<<20:
 		return fmt.Errorf("%w: %[3]d bytes are too many for a volume of %[2]d MiB", ErrDisk, header.SizeMib, header.Bytes)
 	}
-	if err := s.room(int64(header.SizeMib) << 20); err != nil {
+	if err := s.checkSpace(int64(header.SizeMib) << 20); err != nil {
 		return fmt.Errorf("%w: volume %s: %w", errDiskFull, o.Name, err)
 	}
-	return s.create(o, func(f *os.File) error { return fillFrom(f, header, next) })
+	return s.createVolume(o, func(f *os.File) error { return receiveVolume(f, header, next) })
 }
 
-// fillFrom writes the chunks that come into a file, and believes nothing of them
-// before the end has said that they are all.
-func fillFrom(f *os.File, header *logv1.VolumeHeader, next func() (*logv1.VolumeData, error)) error {
+// receiveVolume writes the incoming chunks to f, and verifies their checksum and the size of a qcow2
+// image.
+func receiveVolume(f *os.File, header *logv1.VolumeHeader, next func() (*logv1.VolumeData, error)) error {
 	size := header.Bytes
 	if header.Format != logv1.VolumeFormat_VOLUME_FORMAT_QCOW2 {
 		size = header.SizeMib << 20
 	}
-	if err := fillTo(f, size, header.Bytes, next); err != nil {
+	if err := receiveChunks(f, size, header.Bytes, next); err != nil {
 		return err
 	}
 	if header.Format == logv1.VolumeFormat_VOLUME_FORMAT_QCOW2 {
@@ -293,8 +293,9 @@ func fillFrom(f *os.File, header *logv1.VolumeHeader, next func() (*logv1.Volume
 	return nil
 }
 
-// fillTo makes a file of that size of the chunks that come, which are all below most.
-func fillTo(f *os.File, size, most uint64, next func() (*logv1.VolumeData, error)) error {
+// receiveChunks truncates f to size, writes the incoming chunks and verifies their checksum. No
+// chunk may extend beyond the offset most.
+func receiveChunks(f *os.File, size, most uint64, next func() (*logv1.VolumeData, error)) error {
 	if err := f.Truncate(int64(size)); err != nil {
 		return err
 	}
@@ -314,7 +315,7 @@ func fillTo(f *os.File, size, most uint64, next func() (*logv1.VolumeData, error
 			if c.Offset < at || n == 0 || n > MostChunk || c.Offset > most || c.Offset+n > most {
 				return fmt.Errorf("%w: %d bytes at %d are out of range or out of order", ErrDisk, n, c.Offset)
 			}
-			sum.add(c)
+			sum.addChunk(c)
 			at = c.Offset + n
 			if _, err := f.WriteAt(c.Data, int64(c.Offset)); err != nil {
 				return err

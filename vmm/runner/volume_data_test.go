@@ -16,8 +16,8 @@ import (
 	"github.com/blixard/blixard/vmm"
 )
 
-// from gives the parts of a list, one after the other.
-func from(parts []*logv1.VolumeData) func() (*logv1.VolumeData, error) {
+// streamOf returns a function that yields the parts in order, and then io.EOF.
+func streamOf(parts []*logv1.VolumeData) func() (*logv1.VolumeData, error) {
 	return func() (*logv1.VolumeData, error) {
 		if len(parts) == 0 {
 			return nil, io.EOF
@@ -28,18 +28,18 @@ func from(parts []*logv1.VolumeData) func() (*logv1.VolumeData, error) {
 	}
 }
 
-// What a volume holds is sent, and makes another one with just that, in both
-// formats; and whatever is cut off or changed on the way makes none.
-func TestAVolumeIsCopied(t *testing.T) {
+// A transfer creates an identical volume, in both formats. A truncated or modified transfer creates
+// nothing.
+func TestVolumeTransferIsAtomic(t *testing.T) {
 	t.Parallel()
 	for _, format := range []logv1.VolumeFormat{rawFormat, qcow2Format} {
 		t.Run(format.String(), func(t *testing.T) {
 			b := newBench(t)
-			source, target := order("1-1", 4, format), order("1-2", 4, format)
+			source, target := volumeOrder("1-1", 4, format), volumeOrder("1-2", 4, format)
 			target.Written = true
-			b.give(vmm.Action{ID: 1 << 40, Verb: vmm.Keep, Volumes: orders(source, target), Revision: 3})
-			b.await("the volume", func(o core.Observed) bool { return len(o.Volumes.GetVolumes()) == 1 })
-			f, err := os.OpenFile(b.h.volumes.disk("1-1"), os.O_RDWR, 0)
+			b.sendAction(vmm.Action{ID: 1 << 40, Verb: vmm.Keep, Volumes: orderList(source, target), Revision: 3})
+			b.awaitObserved("the volume", func(o core.Observed) bool { return len(o.Volumes.GetVolumes()) == 1 })
+			f, err := os.OpenFile(b.h.volumes.diskOf("1-1"), os.O_RDWR, 0)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -63,21 +63,21 @@ func TestAVolumeIsCopied(t *testing.T) {
 			}
 			refuses := func(what string, list []*logv1.VolumeData) {
 				t.Helper()
-				if err := b.h.WriteVolume(context.Background(), "1-2", from(list)); err == nil || b.h.volumes.has("1-2") {
+				if err := b.h.WriteVolume(context.Background(), "1-2", streamOf(list)); err == nil || b.h.volumes.hasVolume("1-2") {
 					t.Fatalf("%s: %v", what, err)
 				}
 			}
 			for n := range parts {
 				refuses("cut off", parts[:n])
 			}
-			for n := range parts { // every part is missing once, and changed once in each of some bits
+			for n := range parts { // drop each part, and flip some of its bits
 				refuses("a part is missing", append(append([]*logv1.VolumeData{}, parts[:n]...), parts[n+1:]...))
 				whole, _ := proto.Marshal(parts[n])
 				for bit := 0; bit < len(whole)*8; bit += 1 + len(whole)/50*8 {
 					bad := bytes.Clone(whole)
 					bad[bit/8] ^= 1 << (bit % 8)
 					p := &logv1.VolumeData{}
-					if proto.Unmarshal(bad, p) != nil || proto.Equal(p, parts[n]) || n == 0 && harmless(p, parts[0]) {
+					if proto.Unmarshal(bad, p) != nil || proto.Equal(p, parts[n]) || n == 0 && isEquivalentHeader(p, parts[0]) {
 						continue
 					}
 					list := append([]*logv1.VolumeData{}, parts...)
@@ -85,15 +85,15 @@ func TestAVolumeIsCopied(t *testing.T) {
 					refuses("a flipped bit", list)
 				}
 			}
-			if err := b.h.WriteVolume(context.Background(), "1-2", from(parts)); err != nil {
+			if err := b.h.WriteVolume(context.Background(), "1-2", streamOf(parts)); err != nil {
 				t.Fatal(err)
 			}
-			was, _ := os.ReadFile(b.h.volumes.disk("1-1"))
-			is, err := os.ReadFile(b.h.volumes.disk("1-2"))
+			was, _ := os.ReadFile(b.h.volumes.diskOf("1-1"))
+			is, err := os.ReadFile(b.h.volumes.diskOf("1-2"))
 			if err != nil || !bytes.Equal(was, is) {
 				t.Fatal("the copy is another one", err)
 			}
-			refused := b.h.WriteVolume(context.Background(), "1-2", from(parts))
+			refused := b.h.WriteVolume(context.Background(), "1-2", streamOf(parts))
 			if !errors.Is(refused, ErrDisk) {
 				t.Fatal("it is written twice:", refused)
 			}
@@ -101,22 +101,23 @@ func TestAVolumeIsCopied(t *testing.T) {
 	}
 }
 
-// harmless headers say more bytes than come: of a raw disk the rest is zero.
-func harmless(p, was *logv1.VolumeData) bool {
+// isEquivalentHeader reports whether two headers have the same volume size and format. A larger byte
+// count only adds zeros.
+func isEquivalentHeader(p, was *logv1.VolumeData) bool {
 	return p.GetHeader() != nil && p.GetHeader().SizeMib == was.GetHeader().SizeMib && max(p.GetHeader().Format, 1) == was.GetHeader().Format
 }
 
-func TestADiskThatIsWrittenIsNotCopied(t *testing.T) {
+func TestReadDiskRejectsRunningWriter(t *testing.T) {
 	t.Parallel()
 	b := newBench(t)
-	i, a := instance("1-1", 1), program("1-1", "sleep 1000")
-	o := order("1-9", 1, rawFormat)
-	a.Volumes = mount(o, false)
-	b.give(vmm.Action{ID: 1 << 40, Verb: vmm.Keep, Volumes: orders(o), Revision: 3})
-	b.await("the volume", func(o core.Observed) bool { return len(o.Volumes.GetVolumes()) == 1 })
+	i, a := newInstance("1-1", 1), scriptVM("1-1", "sleep 1000")
+	o := volumeOrder("1-9", 1, rawFormat)
+	a.Volumes = volumeMount(o, false)
+	b.sendAction(vmm.Action{ID: 1 << 40, Verb: vmm.Keep, Volumes: orderList(o), Revision: 3})
+	b.awaitObserved("the volume", func(o core.Observed) bool { return len(o.Volumes.GetVolumes()) == 1 })
 	b.must(vmm.Start, i, a)
-	b.h.volumes.adopt("1-1", opensOf(a)) // as a VM of an image has it
-	b.ready(i)
+	b.h.volumes.adoptVolumes("1-1", volumesOf(a)) // as an image VM would do
+	b.awaitReady(i)
 	none := func(*logv1.VolumeData) error { return nil }
 	if err := b.h.ReadDisk(context.Background(), "1-9", "", "", none); err == nil || !strings.Contains(err.Error(), "stop or pause the VM first") {
 		t.Fatal(err)

@@ -12,36 +12,36 @@ import (
 	"github.com/blixard/blixard/vmm/shim/vmdir"
 )
 
-// What becomes of a volume on its way here: see volumes.
+// This file handles volumes that arrive by live migration: see volumes.
 
-// expect makes what a volume's content is written into that comes with its VM.
-func (s *volumes) expect(o *logv1.VolumeOrder) error {
-	// The order to receive it may have been overtaken by its end. Before the orders of
-	// that time have come nothing was said to be gone, and its end is still to come.
-	if s.revision >= o.Copy && !s.ordered(func(now *logv1.VolumeOrder) bool {
+// createIncoming creates an empty volume, marked as arriving, for a live migration to fill.
+func (s *volumes) createIncoming(o *logv1.VolumeOrder) error {
+	// The migration may have ended before this Receive runs. Only a volume list from after its start can
+	// show that. With an older list, the removal is still to come.
+	if s.revision >= o.Copy && !s.hasOrder(func(now *logv1.VolumeOrder) bool {
 		return now.Uid == o.Uid && now.Copy == o.Copy && now.Arriving && !now.Remove
 	}) {
 		return errors.New("this host does not expect it any more, because the move has ended")
 	}
-	if s.has(o.Uid) {
-		r, err := s.record(o.Uid)
+	if s.hasVolume(o.Uid) {
+		r, err := s.readRecord(o.Uid)
 		switch {
 		case err != nil:
 			return err
 		case !r.Arriving:
-			return fmt.Errorf("this host already has a volume with this uid in %s, which is not in the cluster's state: move that directory away, and try again", s.dir(o.Uid))
+			return fmt.Errorf("this host already has a volume with this uid in %s, which is not in the cluster's state: move that directory away, and try again", s.dirOf(o.Uid))
 		case s.isOpen(o.Uid):
 			return fmt.Errorf("the copy of migration %d is still open", r.Copy)
 		}
-		// Of a move that has ended. It was never the volume.
-		if err := os.RemoveAll(s.dir(o.Uid)); err != nil {
+		// This copy is from a failed migration, and never became the volume.
+		if err := os.RemoveAll(s.dirOf(o.Uid)); err != nil {
 			return err
 		}
 	}
-	return s.create(o, blank(o))
+	return s.createVolume(o, blankWriter(o))
 }
 
-func (s *volumes) ordered(is func(*logv1.VolumeOrder) bool) bool {
+func (s *volumes) hasOrder(is func(*logv1.VolumeOrder) bool) bool {
 	for _, o := range s.orders {
 		if is(o) {
 			return true
@@ -50,9 +50,8 @@ func (s *volumes) ordered(is func(*logv1.VolumeOrder) bool) bool {
 	return false
 }
 
-// roomToCome says that there is no room for all that the volumes can hold which are to
-// come.
-func (s *volumes) roomToCome(mounts []*logv1.VolumeConfig) error {
+// checkIncomingSpace returns an error unless the arriving volumes fit at their full size.
+func (s *volumes) checkIncomingSpace(mounts []*logv1.VolumeConfig) error {
 	var bytes int64
 	for _, m := range mounts {
 		if m.GetVolume().GetArriving() {
@@ -62,36 +61,36 @@ func (s *volumes) roomToCome(mounts []*logv1.VolumeConfig) error {
 	if bytes == 0 {
 		return nil
 	}
-	return full(s.room(bytes), errDiskFull)
+	return wrapDiskFull(s.checkSpace(bytes), errDiskFull)
 }
 
-// arrived takes the mark from what has come by a migration: the right to run is here.
-// It fails for what came by another one, which is not known to be whole.
-func (s *volumes) arrived(uid string, copy uint64) error {
-	r, err := s.record(uid)
+// markArrived clears a volume's arriving mark, once the VM has the right to run here. A copy from
+// another migration may be incomplete, and is an error.
+func (s *volumes) markArrived(uid string, copy uint64) error {
+	r, err := s.readRecord(uid)
 	switch {
 	case err != nil || !r.Arriving:
-		return nil // what it is, who opens it finds out
+		return nil // an unreadable record fails later, when the volume is opened
 	case r.Copy != copy:
-		return fmt.Errorf("%s has an incomplete copy of migration %d, which is not used as the volume", s.dir(uid), r.Copy)
+		return fmt.Errorf("%s has an incomplete copy of migration %d, which is not used as the volume", s.dirOf(uid), r.Copy)
 	}
 	r.Arriving = false
-	return vmdir.WriteJSON(s.dir(uid), volumeFile, r)
+	return vmdir.WriteJSON(s.dirOf(uid), volumeFile, r)
 }
 
-// land takes the marks from what a VM has open that came by a migration.
-func (s *volumes) land(list []opened, migration uint64) error {
+// markAllArrived calls markArrived for each volume of a migrated VM.
+func (s *volumes) markAllArrived(list []opened, migration uint64) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, o := range list {
-		if err := s.arrived(o.Volume, migration); err != nil {
+		if err := s.markArrived(o.Volume, migration); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// syncFile has what was written to a file be on the disk, whoever wrote it.
+// syncFile makes a file durable, including the writes of other processes.
 func syncFile(path string) error {
 	f, err := os.OpenFile(path, os.O_RDWR|unix.O_NOFOLLOW, 0)
 	if err != nil {
@@ -100,16 +99,15 @@ func syncFile(path string) error {
 	return errors.Join(f.Sync(), f.Close())
 }
 
-// syncDisks has all that has come of a guest's disks be on this host's, before anybody
-// is told that it is here.
+// syncDisks makes an incoming guest's disks durable, before the guest is reported as Loaded.
 func (v *vm) syncDisks() error {
 	var all []error
 	for _, o := range v.rec.Volumes {
 		if o.Writes {
-			all = append(all, syncFile(v.h.volumes.disk(o.Volume)))
+			all = append(all, syncFile(v.h.volumes.diskOf(o.Volume)))
 		}
 	}
-	own, err := filepath.Glob(filepath.Join(v.at.state, "disks", "*.raw"))
+	own, err := filepath.Glob(filepath.Join(v.paths.state, "disks", "*.raw"))
 	for _, path := range own {
 		all = append(all, syncFile(path))
 	}

@@ -21,39 +21,37 @@ import (
 	"github.com/blixard/blixard/vmm/shim/vmdir"
 )
 
-// A volume is a directory of its own, beside those of the VMs:
+// volumes manages the volumes of this host. Each is a directory:
 //
-//	STATE/volumes/<uid>/volume.json   what it is
-//	STATE/volumes/<uid>/disk          what it holds
-//	STATE/volumes/<uid>.new/          one that is being made, or was when we were killed
+//	STATE/volumes/<uid>/volume.json   metadata
+//	STATE/volumes/<uid>/disk          data
+//	STATE/volumes/<uid>.new/          an incomplete volume
 //
-// It comes to be by a rename, whole, and goes by one. Nothing but an order to remove
-// just this uid removes it: what nobody ordered is reported, and stays.
+// A volume is created and removed atomically, by a rename. Only an explicit order removes it. A
+// volume without any order is reported and kept.
 //
-// One that comes with a VM that is moved live is marked with the migration before its
-// first byte comes. While the mark stands it is no volume, whatever it holds: no guest
-// is started with it, and nobody reads it. The mark goes, durably, before the guest runs
-// here, or when the cluster says that the volume came here by that migration. Until this
-// host has said that it has gone, the host that it came from keeps its own.
+// A volume from a live migration is marked as arriving before its first byte is written. A marked
+// volume cannot be read or used for a start. The mark is durably cleared before the guest runs here,
+// or when the cluster confirms the migration. The source keeps its copy until this host reports that
+// the mark is gone.
 //
-// A VM has its volumes open from before its start until nothing of it is alive.
-// Meanwhile no other VM here gets one that it writes, whatever the orders say: after
-// a restore of the cluster from a backup, what is being ended may be in the way of
-// what is to start.
+// A VM has its volumes open from before its start until its last process ends. A writer has
+// exclusive access, regardless of orders. After the cluster is restored from a backup, an old VM may
+// still be stopping while a new one starts.
 type volumes struct {
-	at, trash string
-	observe   func(core.Observed)
-	warn      func(what string, err error)
-	q         *queue // orders, one after the other
+	root, trash string
+	observe     func(core.Observed)
+	warn        func(what string, err error)
+	q           *queue // applies orders, one list at a time
 
-	mu       sync.Mutex
-	revision uint64 // of the orders that were carried out
-	orders   []*logv1.VolumeOrder
-	open     map[string]map[string]bool // by volume and VM: it writes
-	made     map[string]bool            // it was here in this daemon's life
-	busy     map[string]string          // why it cannot be touched just now: it is being written, or read
-	failed   map[string]string          // by volume: what was wrong the last time
-	said     *logv1.VolumeInventory
+	mu           sync.Mutex
+	revision     uint64 // revision of orders
+	orders       []*logv1.VolumeOrder
+	open         map[string]map[string]bool // by volume and VM; true if the VM writes
+	made         map[string]bool            // volumes that have existed since the daemon started
+	busy         map[string]string          // by volume: why it is reserved
+	failed       map[string]string          // by volume: the last error
+	lastReported *logv1.VolumeInventory
 }
 
 // opened is one volume of an instance, as its record keeps it.
@@ -66,33 +64,34 @@ const (
 	volumeFile  = "volume.json"
 	volumeDisk  = "disk"
 	newVolume   = ".new"
-	volumeAgain = 30 * time.Second // when what failed is tried again
+	volumeRetry = 30 * time.Second // interval at which failed orders are retried
 )
 
-// volumeRecord is volume.json: enough to know what it is without any cluster.
+// volumeRecord is volume.json, which describes a volume even without a cluster.
 type volumeRecord struct {
 	Version int                `json:"version"`
 	Uid     string             `json:"uid"`
 	Name    string             `json:"name"`
 	Format  logv1.VolumeFormat `json:"format"`
-	// Copy is the migration by which it came, and Arriving its mark: see volumes.
+	// Copy is the migration that brought the volume here. Arriving marks an unconfirmed copy: see
+	// volumes.
 	Copy     uint64 `json:"copy,omitempty"`
 	Arriving bool   `json:"arriving,omitempty"`
 }
 
 func newVolumes(state, trash string, observe func(core.Observed), warn func(string, error)) *volumes {
 	return &volumes{
-		at: filepath.Join(state, "volumes"), trash: trash, observe: observe, warn: warn, q: newQueue(),
+		root: filepath.Join(state, "volumes"), trash: trash, observe: observe, warn: warn, q: newQueue(),
 		open: map[string]map[string]bool{}, busy: map[string]string{}, made: map[string]bool{}, failed: map[string]string{},
 	}
 }
 
-// begin removes what was never finished, and says what is here.
-func (s *volumes) begin() (*logv1.VolumeInventory, error) {
-	if err := os.MkdirAll(s.at, 0o700); err != nil {
+// recoverDir removes incomplete volumes, and returns the inventory.
+func (s *volumes) recoverDir() (*logv1.VolumeInventory, error) {
+	if err := os.MkdirAll(s.root, 0o700); err != nil {
 		return nil, err
 	}
-	half, err := filepath.Glob(filepath.Join(s.at, "*"+newVolume))
+	half, err := filepath.Glob(filepath.Join(s.root, "*"+newVolume))
 	if err != nil {
 		return nil, err
 	}
@@ -103,49 +102,49 @@ func (s *volumes) begin() (*logv1.VolumeInventory, error) {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.inventory()
+	return s.listVolumes()
 }
 
-func (s *volumes) dir(uid string) string  { return filepath.Join(s.at, uid) }
-func (s *volumes) disk(uid string) string { return filepath.Join(s.at, uid, volumeDisk) }
+func (s *volumes) dirOf(uid string) string  { return filepath.Join(s.root, uid) }
+func (s *volumes) diskOf(uid string) string { return filepath.Join(s.root, uid, volumeDisk) }
 
-// keep carries out orders, and says what came of that.
-func (s *volumes) keep(orders []*logv1.VolumeOrder, revision uint64) {
+// setOrders applies a list of orders unless it is outdated, and reports the inventory.
+func (s *volumes) setOrders(orders []*logv1.VolumeOrder, revision uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if revision < s.revision {
 		return
 	}
 	s.orders, s.revision = orders, revision
-	s.carryOut()
-	s.say(true)
+	s.applyOrders()
+	s.reportInventory(true)
 }
 
-// again tries once more what could not be done, and says what has changed.
-func (s *volumes) again() {
+// retryOrders applies the current orders again, and reports any change.
+func (s *volumes) retryOrders() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.carryOut()
-	s.say(false)
+	s.applyOrders()
+	s.reportInventory(false)
 }
 
-func (s *volumes) carryOut() {
+func (s *volumes) applyOrders() {
 	clear(s.failed)
 	for _, o := range s.orders {
 		err := checkUID(o.GetUid())
-		if err == nil && !o.Remove && !o.Arriving && s.has(o.Uid) {
+		if err == nil && !o.Remove && !o.Arriving && s.hasVolume(o.Uid) {
 			s.made[o.Uid] = true
-			err = s.arrived(o.Uid, o.Copy)
+			err = s.markArrived(o.Uid, o.Copy)
 		}
 		switch {
 		case err != nil:
 		case o.Remove:
-			err = s.remove(o)
-		case o.Arriving: // it comes with its VM
-		case s.isOpen(o.Uid) || s.busy[o.Uid] != "": // it grows when the VM that has it starts again
-		case o.Written && !o.Made && !s.has(o.Uid): // it comes by itself
+			err = s.removeVolume(o)
+		case o.Arriving: // the VM's Receive creates the volume
+		case s.isOpen(o.Uid) || s.busy[o.Uid] != "": // a volume in use grows later
+		case o.Written && !o.Made && !s.hasVolume(o.Uid): // an upload creates the volume
 		default:
-			if err = s.ensure(o); err == nil {
+			if err = s.ensureVolume(o); err == nil {
 				s.made[o.Uid] = true
 			}
 		}
@@ -158,13 +157,13 @@ func (s *volumes) carryOut() {
 
 func (s *volumes) isOpen(uid string) bool { return len(s.open[uid]) > 0 }
 
-func (s *volumes) has(uid string) bool {
-	_, err := os.Lstat(s.dir(uid))
+func (s *volumes) hasVolume(uid string) bool {
+	_, err := os.Lstat(s.dirOf(uid))
 	return err == nil
 }
 
-// ensure makes a volume that is not there, and one larger that is too small.
-func (s *volumes) ensure(o *logv1.VolumeOrder) (err error) {
+// ensureVolume creates or grows a volume. A volume that existed before and is missing is an error.
+func (s *volumes) ensureVolume(o *logv1.VolumeOrder) (err error) {
 	defer func() {
 		if errors.Is(err, unix.ENOSPC) || errors.Is(err, unix.EDQUOT) || errors.Is(err, unix.EFBIG) {
 			err = fmt.Errorf("%w: volume %s: %w", errDiskFull, o.Name, err)
@@ -173,25 +172,25 @@ func (s *volumes) ensure(o *logv1.VolumeOrder) (err error) {
 		}
 	}()
 	switch {
-	case s.has(o.Uid):
-		if err := s.arrived(o.Uid, o.Copy); err != nil {
+	case s.hasVolume(o.Uid):
+		if err := s.markArrived(o.Uid, o.Copy); err != nil {
 			return err
 		}
-		return s.grow(o)
+		return s.growVolume(o)
 	case o.Made || s.made[o.Uid]:
-		return fmt.Errorf("its directory %s is missing on this host; Blixard does not create it again, because an empty disk would hide the loss", s.dir(o.Uid))
+		return fmt.Errorf("its directory %s is missing on this host; Blixard does not create it again, because an empty disk would hide the loss", s.dirOf(o.Uid))
 	case o.Written:
 		return errors.New("its data have not arrived yet")
 	}
 	size := int64(o.SizeMib) << 20
-	if err := s.room(size); err != nil {
+	if err := s.checkSpace(size); err != nil {
 		return err
 	}
-	return s.create(o, blank(o))
+	return s.createVolume(o, blankWriter(o))
 }
 
-// blank fills the file of a volume that holds nothing.
-func blank(o *logv1.VolumeOrder) func(*os.File) error {
+// blankWriter returns a function that initializes the file of an empty volume.
+func blankWriter(o *logv1.VolumeOrder) func(*os.File) error {
 	size := int64(o.SizeMib) << 20
 	return func(f *os.File) error {
 		if o.Format == logv1.VolumeFormat_VOLUME_FORMAT_QCOW2 {
@@ -201,11 +200,10 @@ func blank(o *logv1.VolumeOrder) func(*os.File) error {
 	}
 }
 
-// room says that there is no room for so many bytes more. It may be gone a moment
-// later: files are sparse, and nothing is reserved.
-func (s *volumes) room(bytes int64) error {
+// checkSpace returns an error unless bytes are free. Files are sparse, so the space is not reserved.
+func (s *volumes) checkSpace(bytes int64) error {
 	var st unix.Statfs_t
-	if err := unix.Statfs(s.at, &st); err != nil {
+	if err := unix.Statfs(s.root, &st); err != nil {
 		return err
 	}
 	if free := int64(st.Bavail) * st.Bsize; bytes > free {
@@ -214,9 +212,9 @@ func (s *volumes) room(bytes int64) error {
 	return nil
 }
 
-// create makes a volume whole, or not at all.
-func (s *volumes) create(o *logv1.VolumeOrder, fill func(*os.File) error) error {
-	return s.build(o, func(path string) error {
+// createVolume atomically creates a volume whose file is written by fill.
+func (s *volumes) createVolume(o *logv1.VolumeOrder, fill func(*os.File) error) error {
+	return s.installVolume(o, func(path string) error {
 		f, err := os.OpenFile(path, os.O_RDWR|os.O_CREATE|os.O_EXCL, 0o600)
 		if err != nil {
 			return err
@@ -228,9 +226,9 @@ func (s *volumes) create(o *logv1.VolumeOrder, fill func(*os.File) error) error 
 	})
 }
 
-// build makes a volume of the file that make puts at a path.
-func (s *volumes) build(o *logv1.VolumeOrder, make func(path string) error) error {
-	tmp := s.dir(o.Uid) + newVolume
+// installVolume atomically creates a volume from the file that make puts at a path.
+func (s *volumes) installVolume(o *logv1.VolumeOrder, make func(path string) error) error {
+	tmp := s.dirOf(o.Uid) + newVolume
 	if err := os.RemoveAll(tmp); err != nil {
 		return err
 	}
@@ -244,10 +242,10 @@ func (s *volumes) build(o *logv1.VolumeOrder, make func(path string) error) erro
 	if err := vmdir.WriteJSON(tmp, volumeFile, volumeRecord{1, o.Uid, o.Name, o.Format, o.Copy, o.Arriving}); err != nil {
 		return err
 	}
-	if err := os.Rename(tmp, s.dir(o.Uid)); err != nil {
+	if err := os.Rename(tmp, s.dirOf(o.Uid)); err != nil {
 		return err
 	}
-	return syncDir(s.at)
+	return syncDir(s.root)
 }
 
 func syncDir(path string) error {
@@ -258,28 +256,28 @@ func syncDir(path string) error {
 	return errors.Join(d.Sync(), d.Close())
 }
 
-// grow makes a volume that nobody has open as large as it should be.
-func (s *volumes) grow(o *logv1.VolumeOrder) error {
-	is, err := s.look(o.Uid)
+// growVolume grows an unused volume to the ordered size.
+func (s *volumes) growVolume(o *logv1.VolumeOrder) error {
+	is, err := s.inspectVolume(o.Uid)
 	if err != nil {
 		return err
 	}
 	if is.Format != max(o.Format, logv1.VolumeFormat_VOLUME_FORMAT_RAW) {
-		return fmt.Errorf("it should have the format %v, and %s has %v", o.Format, s.dir(o.Uid), is.Format)
+		return fmt.Errorf("it should have the format %v, and %s has %v", o.Format, s.dirOf(o.Uid), is.Format)
 	}
 	if is.SizeMib >= o.SizeMib {
 		return nil
 	}
 	size := int64(o.SizeMib) << 20
-	if err := s.room(size - int64(is.SizeMib)<<20); err != nil {
+	if err := s.checkSpace(size - int64(is.SizeMib)<<20); err != nil {
 		return err
 	}
-	f, err := os.OpenFile(s.disk(o.Uid), os.O_RDWR|unix.O_NOFOLLOW, 0)
+	f, err := os.OpenFile(s.diskOf(o.Uid), os.O_RDWR|unix.O_NOFOLLOW, 0)
 	if err != nil {
 		return err
 	}
 	defer f.Close()
-	if err := inUse(f); err != nil {
+	if err := checkUnlocked(f); err != nil {
 		return err
 	}
 	if is.Format == logv1.VolumeFormat_VOLUME_FORMAT_QCOW2 {
@@ -290,9 +288,9 @@ func (s *volumes) grow(o *logv1.VolumeOrder) error {
 	return errors.Join(err, f.Sync())
 }
 
-// inUse asks the kernel whether another process has a lock on a file, as QEMU and
-// cloud-hypervisor have on every disk.
-func inUse(f *os.File) error {
+// checkUnlocked returns an error if another process has a lock on f. QEMU and cloud-hypervisor lock
+// every disk.
+func checkUnlocked(f *os.File) error {
 	l := unix.Flock_t{Type: unix.F_WRLCK}
 	if err := unix.FcntlFlock(f.Fd(), unix.F_OFD_GETLK, &l); err != nil {
 		return err
@@ -303,22 +301,22 @@ func inUse(f *os.File) error {
 	return nil
 }
 
-// remove removes a volume that nobody has open.
-func (s *volumes) remove(o *logv1.VolumeOrder) error {
+// removeVolume deletes a volume, unless it is in use.
+func (s *volumes) removeVolume(o *logv1.VolumeOrder) error {
 	why := s.busy[o.Uid]
-	if !s.has(o.Uid) && why == "" {
+	if !s.hasVolume(o.Uid) && why == "" {
 		return nil
 	}
-	// An order that is about another copy, or about one on its way that has arrived since,
-	// is older than what is here. What cannot be told apart goes by its uid.
-	if r, err := s.record(o.Uid); err == nil && (r.Copy != o.Copy || o.Arriving && !r.Arriving) || err != nil && o.Arriving {
+	// An order is stale if it names another copy, or an arriving copy that has since arrived. If the
+	// record is unreadable, the uid alone decides, except for an arriving copy.
+	if r, err := s.readRecord(o.Uid); err == nil && (r.Copy != o.Copy || o.Arriving && !r.Arriving) || err != nil && o.Arriving {
 		return nil
 	}
 	for vm := range s.open[o.Uid] {
 		why = "VM " + vm + " has it open"
 	}
-	if f, err := os.OpenFile(s.disk(o.Uid), os.O_RDWR|unix.O_NOFOLLOW, 0); err == nil {
-		if err := inUse(f); err != nil && why == "" {
+	if f, err := os.OpenFile(s.diskOf(o.Uid), os.O_RDWR|unix.O_NOFOLLOW, 0); err == nil {
+		if err := checkUnlocked(f); err != nil && why == "" {
 			why = err.Error()
 		}
 		f.Close()
@@ -328,7 +326,7 @@ func (s *volumes) remove(o *logv1.VolumeOrder) error {
 	}
 	delete(s.made, o.Uid)
 	trash := filepath.Join(s.trash, fmt.Sprintf("volume.%s.%d", o.Uid, time.Now().UnixNano()))
-	if err := errors.Join(os.Rename(s.dir(o.Uid), trash), syncDir(s.at)); err != nil {
+	if err := errors.Join(os.Rename(s.dirOf(o.Uid), trash), syncDir(s.root)); err != nil {
 		return err
 	}
 	if err := os.RemoveAll(trash); err != nil {
@@ -337,26 +335,26 @@ func (s *volumes) remove(o *logv1.VolumeOrder) error {
 	return nil
 }
 
-// record reads volume.json.
-func (s *volumes) record(uid string) (r volumeRecord, err error) {
-	b, err := vmdir.ReadFile(filepath.Join(s.dir(uid), volumeFile), 64<<10)
+// readRecord reads volume.json.
+func (s *volumes) readRecord(uid string) (r volumeRecord, err error) {
+	b, err := vmdir.ReadFile(filepath.Join(s.dirOf(uid), volumeFile), 64<<10)
 	if err != nil {
 		return r, err
 	}
 	if err := json.Unmarshal(b, &r); err != nil || r.Uid != uid {
-		return r, fmt.Errorf("%s in %s does not describe this volume: %w", volumeFile, s.dir(uid), cmp.Or(err, errors.New("it has another uid")))
+		return r, fmt.Errorf("%s in %s does not describe this volume: %w", volumeFile, s.dirOf(uid), cmp.Or(err, errors.New("it has another uid")))
 	}
 	return r, nil
 }
 
-// look says what a volume is that is here.
-func (s *volumes) look(uid string) (*logv1.VolumeReport, error) {
-	r, err := s.record(uid)
+// inspectVolume returns the metadata and size of a local volume.
+func (s *volumes) inspectVolume(uid string) (*logv1.VolumeReport, error) {
+	r, err := s.readRecord(uid)
 	if err != nil {
 		return nil, err
 	}
 	out := &logv1.VolumeReport{Uid: uid, Name: strings.ToValidUTF8(r.Name, "?"), Format: r.Format, Copy: r.Copy, Arriving: r.Arriving}
-	f, err := os.OpenFile(s.disk(uid), os.O_RDONLY|unix.O_NOFOLLOW|unix.O_NONBLOCK, 0)
+	f, err := os.OpenFile(s.diskOf(uid), os.O_RDONLY|unix.O_NOFOLLOW|unix.O_NONBLOCK, 0)
 	if err != nil {
 		return out, err
 	}
@@ -366,7 +364,7 @@ func (s *volumes) look(uid string) (*logv1.VolumeReport, error) {
 		return out, err
 	}
 	if !st.Mode().IsRegular() {
-		return out, fmt.Errorf("%s is not a regular file", s.disk(uid))
+		return out, fmt.Errorf("%s is not a regular file", s.diskOf(uid))
 	}
 	size := st.Size()
 	if r.Format == logv1.VolumeFormat_VOLUME_FORMAT_QCOW2 {
@@ -378,9 +376,9 @@ func (s *volumes) look(uid string) (*logv1.VolumeReport, error) {
 	return out, nil
 }
 
-// inventory is everything that is here, and what could not be made.
-func (s *volumes) inventory() (*logv1.VolumeInventory, error) {
-	entries, err := os.ReadDir(s.at)
+// listVolumes returns all local volumes, and those that could not be created.
+func (s *volumes) listVolumes() (*logv1.VolumeInventory, error) {
+	entries, err := os.ReadDir(s.root)
 	if err != nil {
 		return nil, err
 	}
@@ -392,7 +390,7 @@ func (s *volumes) inventory() (*logv1.VolumeInventory, error) {
 			continue
 		}
 		here[uid] = true
-		r, err := s.look(uid)
+		r, err := s.inspectVolume(uid)
 		if r == nil {
 			r = &logv1.VolumeReport{Uid: uid}
 		}
@@ -411,32 +409,31 @@ func (s *volumes) inventory() (*logv1.VolumeInventory, error) {
 	return inv, nil
 }
 
-// say reports the inventory, when it is asked for or is another than was said.
-func (s *volumes) say(always bool) {
-	inv, err := s.inventory()
+// reportInventory reports the inventory if it has changed, or if always is set.
+func (s *volumes) reportInventory(always bool) {
+	inv, err := s.listVolumes()
 	if err != nil {
 		s.warn("failed to list the volumes", err)
 		return
 	}
-	if always || !proto.Equal(inv, s.said) {
-		s.said = inv
+	if always || !proto.Equal(inv, s.lastReported) {
+		s.lastReported = inv
 		s.observe(core.Observed{Volumes: inv})
 	}
 }
 
-// take opens the volumes of a VM that is about to start: they are there, as large as
-// they should be, and no other VM here has one that either writes. It returns their
-// files, in order.
-func (s *volumes) take(vm string, mounts []*logv1.VolumeConfig) (list []disk, err error) {
+// acquireVolumes creates or grows the volumes of a starting VM, marks them as open, and returns
+// their disks in order. Two VMs can share a volume only if both open it read-only.
+func (s *volumes) acquireVolumes(vm string, mounts []*logv1.VolumeConfig) (list []disk, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	defer func() {
 		if err != nil {
-			s.release(vm)
+			s.releaseLocked(vm)
 		}
-		s.say(false)
+		s.reportInventory(false)
 	}()
-	if err := s.roomToCome(mounts); err != nil {
+	if err := s.checkIncomingSpace(mounts); err != nil {
 		return nil, err
 	}
 	for _, m := range mounts {
@@ -456,51 +453,52 @@ func (s *volumes) take(vm string, mounts []*logv1.VolumeConfig) (list []disk, er
 			}
 		}
 		if o.Arriving {
-			if err := s.expect(o); err != nil {
-				return nil, fmt.Errorf("volume %s: %w", o.Name, full(err, errDiskFull))
+			if err := s.createIncoming(o); err != nil {
+				return nil, fmt.Errorf("volume %s: %w", o.Name, wrapDiskFull(err, errDiskFull))
 			}
 		} else if !s.isOpen(o.Uid) {
-			if err := s.ensure(o); err != nil {
+			if err := s.ensureVolume(o); err != nil {
 				return nil, err
 			}
 		}
-		s.hold(vm, opened{o.Uid, !m.ReadOnly})
+		s.markOpen(vm, opened{o.Uid, !m.ReadOnly})
 		format := "raw"
 		if o.Format == logv1.VolumeFormat_VOLUME_FORMAT_QCOW2 {
 			format = "qcow2"
 		}
-		list = append(list, disk{name: m.Disk, path: s.disk(o.Uid), readOnly: m.ReadOnly, format: format, rate: m.Limit.GetBytesPerSecond(), ops: m.Limit.GetOpsPerSecond()})
+		list = append(list, disk{name: m.Disk, path: s.diskOf(o.Uid), readOnly: m.ReadOnly, format: format, rate: m.Limit.GetBytesPerSecond(), ops: m.Limit.GetOpsPerSecond()})
 	}
 	return list, nil
 }
 
-// hold notes that a VM has a volume open.
-func (s *volumes) hold(vm string, o opened) {
+// markOpen records that a VM has a volume open.
+func (s *volumes) markOpen(vm string, o opened) {
 	if s.open[o.Volume] == nil {
 		s.open[o.Volume] = map[string]bool{}
 	}
 	s.open[o.Volume][vm] = s.open[o.Volume][vm] || o.Writes
 }
 
-// adopt takes over what a VM has open that an earlier daemon started.
-func (s *volumes) adopt(vm string, list []opened) {
+// adoptVolumes records the open volumes of a VM that an earlier daemon started.
+func (s *volumes) adoptVolumes(vm string, list []opened) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, o := range list {
-		s.hold(vm, o)
+		s.markOpen(vm, o)
 	}
 }
 
-// drop says that nothing of a VM is alive: what it had open may grow now, or go.
-func (s *volumes) drop(vm string) {
+// releaseVolumes releases the volumes of a VM that has exited, and retries orders that were waiting
+// for them.
+func (s *volumes) releaseVolumes(vm string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.release(vm) {
-		s.q.put(s.again)
+	if s.releaseLocked(vm) {
+		s.q.push(s.retryOrders)
 	}
 }
 
-func (s *volumes) release(vm string) (some bool) {
+func (s *volumes) releaseLocked(vm string) (some bool) {
 	for uid, by := range s.open {
 		if _, has := by[vm]; !has {
 			continue
@@ -508,7 +506,7 @@ func (s *volumes) release(vm string) (some bool) {
 		some = true
 		if delete(by, vm); len(by) == 0 {
 			delete(s.open, uid)
-			if err := takeBack(s.disk(uid)); err != nil {
+			if err := reclaimFile(s.diskOf(uid)); err != nil {
 				s.warn("failed to change the owner of an unused volume", err)
 			}
 		}
@@ -516,8 +514,8 @@ func (s *volumes) release(vm string) (some bool) {
 	return some
 }
 
-// opensOf are the volumes that an assignment opens.
-func opensOf(a *logv1.Assignment) (list []opened) {
+// volumesOf returns the volumes that an assignment opens.
+func volumesOf(a *logv1.Assignment) (list []opened) {
 	for _, m := range a.GetVolumes() {
 		list = append(list, opened{m.GetVolume().GetUid(), !m.ReadOnly})
 	}

@@ -20,21 +20,21 @@ const (
 	qcow2Format = logv1.VolumeFormat_VOLUME_FORMAT_QCOW2
 )
 
-// shelf is the volumes of a host, and what they have said.
-type shelf struct {
+// volumeFixture is a volumes under test, with its last reported inventory.
+type volumeFixture struct {
 	*volumes
 	t    *testing.T
 	last *logv1.VolumeInventory
 }
 
-func newShelf(t *testing.T, state string) *shelf {
+func newShelf(t *testing.T, state string) *volumeFixture {
 	t.Helper()
-	s := &shelf{t: t}
+	s := &volumeFixture{t: t}
 	s.volumes = newVolumes(state, filepath.Join(state, "trash"), func(o core.Observed) { s.last = o.Volumes }, func(what string, err error) { t.Log(what, err) })
 	if err := os.MkdirAll(s.trash, 0o700); err != nil {
 		t.Fatal(err)
 	}
-	inv, err := s.begin()
+	inv, err := s.recoverDir()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -42,7 +42,7 @@ func newShelf(t *testing.T, state string) *shelf {
 	return s
 }
 
-func (s *shelf) report(uid string) *logv1.VolumeReport {
+func (s *volumeFixture) reportOf(uid string) *logv1.VolumeReport {
 	for _, r := range s.last.GetVolumes() {
 		if r.Uid == uid {
 			return r
@@ -51,179 +51,175 @@ func (s *shelf) report(uid string) *logv1.VolumeReport {
 	return &logv1.VolumeReport{Absent: true}
 }
 
-func order(uid string, mib uint64, format logv1.VolumeFormat) *logv1.VolumeOrder {
+func volumeOrder(uid string, mib uint64, format logv1.VolumeFormat) *logv1.VolumeOrder {
 	return &logv1.VolumeOrder{Uid: uid, Name: "v" + uid, SizeMib: mib, Format: format}
 }
 
-func mount(o *logv1.VolumeOrder, readOnly bool) []*logv1.VolumeConfig {
+func volumeMount(o *logv1.VolumeOrder, readOnly bool) []*logv1.VolumeConfig {
 	return []*logv1.VolumeConfig{{Volume: o, Disk: "data", ReadOnly: readOnly}}
 }
 
-func orders(list ...*logv1.VolumeOrder) []*logv1.VolumeOrder { return list }
+func orderList(list ...*logv1.VolumeOrder) []*logv1.VolumeOrder { return list }
 
-func TestAVolumeIsMadeGrowsAndGoes(t *testing.T) {
+func TestVolumeIsCreatedGrownAndRemoved(t *testing.T) {
 	for _, format := range []logv1.VolumeFormat{rawFormat, qcow2Format} {
 		t.Run(format.String(), func(t *testing.T) {
 			s := newShelf(t, t.TempDir())
-			o := order("1-1", 16, format)
-			s.keep(orders(o), 5)
-			if r := s.report("1-1"); s.last.Revision != 5 || r.SizeMib != 16 || r.Error != "" || r.Format != format || r.Name != "v1-1" {
+			o := volumeOrder("1-1", 16, format)
+			s.setOrders(orderList(o), 5)
+			if r := s.reportOf("1-1"); s.last.Revision != 5 || r.SizeMib != 16 || r.Error != "" || r.Format != format || r.Name != "v1-1" {
 				t.Fatal(s.last)
 			}
 			o.SizeMib, o.Made = 3<<20, true // far more than its first L1 entries reach
-			if room := s.room(3 << 40); room == nil {
+			if room := s.checkSpace(3 << 40); room == nil {
 				t.Skip("a disk with 3 TiB free")
 			}
-			s.keep(orders(o), 6)
-			if r := s.report("1-1"); r.SizeMib != 16 || !strings.Contains(r.Error, "not enough disk space for a disk of the VM") {
+			s.setOrders(orderList(o), 6)
+			if r := s.reportOf("1-1"); r.SizeMib != 16 || !strings.Contains(r.Error, "not enough disk space for a disk of the VM") {
 				t.Fatal("it says that it has room for 3 TiB: ", r)
 			}
 			o.SizeMib = 64
-			s.keep(orders(o), 7)
-			if r := s.report("1-1"); r.SizeMib != 64 || r.Error != "" {
+			s.setOrders(orderList(o), 7)
+			if r := s.reportOf("1-1"); r.SizeMib != 64 || r.Error != "" {
 				t.Fatal(r)
 			}
 			o.Remove = true
-			s.keep(orders(o), 8)
-			if !s.report("1-1").Absent || s.last.Revision != 8 || s.has("1-1") {
+			s.setOrders(orderList(o), 8)
+			if !s.reportOf("1-1").Absent || s.last.Revision != 8 || s.hasVolume("1-1") {
 				t.Fatal(s.last)
 			}
-			if left, _ := filepath.Glob(filepath.Join(s.at, "*")); len(left) > 0 {
+			if left, _ := filepath.Glob(filepath.Join(s.root, "*")); len(left) > 0 {
 				t.Fatal(left)
 			}
 		})
 	}
 }
 
-// While a VM has it open it neither grows nor goes, and no other VM gets it that
-// could meet a writer.
-func TestAnOpenVolumeIsLeftAlone(t *testing.T) {
+// An open volume is neither grown nor removed, and is shared only among readers.
+func TestOpenVolumeIsNotChanged(t *testing.T) {
 	s := newShelf(t, t.TempDir())
-	o := order("1-1", 8, rawFormat)
-	s.keep(orders(o), 1)
-	list, err := s.take("a", mount(o, false))
-	if err != nil || len(list) != 1 || list[0] != (disk{name: "data", path: s.disk("1-1"), format: "raw"}) {
+	o := volumeOrder("1-1", 8, rawFormat)
+	s.setOrders(orderList(o), 1)
+	list, err := s.acquireVolumes("a", volumeMount(o, false))
+	if err != nil || len(list) != 1 || list[0] != (disk{name: "data", path: s.diskOf("1-1"), format: "raw"}) {
 		t.Fatal(list, err)
 	}
 	for _, readOnly := range []bool{false, true} {
-		if _, err := s.take("b", mount(o, readOnly)); err == nil || !strings.Contains(err.Error(), "the VM a still uses") {
+		if _, err := s.acquireVolumes("b", volumeMount(o, readOnly)); err == nil || !strings.Contains(err.Error(), "the VM a still uses") {
 			t.Fatal(readOnly, err)
 		}
 	}
 	o.SizeMib, o.Made = 16, true
-	s.keep(orders(o), 2)
-	if r := s.report("1-1"); r.SizeMib != 8 || r.Error != "" {
+	s.setOrders(orderList(o), 2)
+	if r := s.reportOf("1-1"); r.SizeMib != 8 || r.Error != "" {
 		t.Fatal("it grew under a VM, or could not: ", r)
 	}
-	gone := order("1-1", 16, rawFormat)
+	gone := volumeOrder("1-1", 16, rawFormat)
 	gone.Remove = true
-	s.keep(orders(gone), 3)
-	if r := s.report("1-1"); r.Absent || !strings.Contains(r.Error, "VM a has it open") {
+	s.setOrders(orderList(gone), 3)
+	if r := s.reportOf("1-1"); r.Absent || !strings.Contains(r.Error, "VM a has it open") {
 		t.Fatal(r)
 	}
-	s.keep(orders(o), 4)
-	s.drop("a")
-	s.again() // as its queue does
-	if r := s.report("1-1"); r.SizeMib != 16 {
+	s.setOrders(orderList(o), 4)
+	s.releaseVolumes("a")
+	s.retryOrders() // the queue does not run in this test
+	if r := s.reportOf("1-1"); r.SizeMib != 16 {
 		t.Fatal("it did not grow when it could: ", r)
 	}
 	for _, vm := range []string{"a", "b"} {
-		if _, err := s.take(vm, mount(o, true)); err != nil {
+		if _, err := s.acquireVolumes(vm, volumeMount(o, true)); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if _, err := s.take("c", mount(o, false)); err == nil {
+	if _, err := s.acquireVolumes("c", volumeMount(o, false)); err == nil {
 		t.Fatal("it is written while it is read")
 	}
 
-	// The next daemon knows what it did not start.
-	next := newShelf(t, filepath.Dir(s.at))
-	next.adopt("a", []opened{{"1-1", true}})
-	if _, err := next.take("b", mount(o, true)); err == nil {
+	// The next daemon adopts the open volumes.
+	next := newShelf(t, filepath.Dir(s.root))
+	next.adoptVolumes("a", []opened{{"1-1", true}})
+	if _, err := next.acquireVolumes("b", volumeMount(o, true)); err == nil {
 		t.Fatal("it is read while it is written")
 	}
 }
 
-// A volume that another process has locked, of which we know nothing, stays.
-func TestALockedVolumeStays(t *testing.T) {
+func TestLockedVolumeIsNotRemoved(t *testing.T) {
 	s := newShelf(t, t.TempDir())
-	o := order("1-1", 8, rawFormat)
-	s.keep(orders(o), 1)
-	f, err := os.OpenFile(s.disk("1-1"), os.O_RDWR, 0)
+	o := volumeOrder("1-1", 8, rawFormat)
+	s.setOrders(orderList(o), 1)
+	f, err := os.OpenFile(s.diskOf("1-1"), os.O_RDWR, 0)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer f.Close()
-	l := unix.Flock_t{Type: unix.F_RDLCK, Start: 100, Len: 1} // one of QEMU's bytes
+	l := unix.Flock_t{Type: unix.F_RDLCK, Start: 100, Len: 1} // one of the bytes that QEMU locks
 	if err := unix.FcntlFlock(f.Fd(), unix.F_OFD_SETLK, &l); err != nil {
 		t.Fatal(err)
 	}
 	o.Remove = true
-	s.keep(orders(o), 2)
-	if r := s.report("1-1"); r.Absent || !strings.Contains(r.Error, "another process has it open") {
+	s.setOrders(orderList(o), 2)
+	if r := s.reportOf("1-1"); r.Absent || !strings.Contains(r.Error, "another process has it open") {
 		t.Fatal(r)
 	}
 }
 
-// What was made and is gone is not made again: a blank disk would hide the loss.
-// What nobody ordered stays, and is told of. What was never whole is cleared away.
-func TestVolumesAreNeitherReplacedNorSweptAway(t *testing.T) {
+// A lost volume is not recreated, because a blank disk would hide the loss. A volume without an
+// order is kept and reported. An incomplete volume is removed.
+func TestVolumesAreNeverRecreatedOrDropped(t *testing.T) {
 	state := t.TempDir()
 	s := newShelf(t, state)
-	a, b := order("1-1", 8, rawFormat), order("1-2", 8, qcow2Format)
-	s.keep(orders(a, b), 1)
-	if err := os.WriteFile(s.disk("1-2"), []byte("no image"), 0o600); err != nil {
+	a, b := volumeOrder("1-1", 8, rawFormat), volumeOrder("1-2", 8, qcow2Format)
+	s.setOrders(orderList(a, b), 1)
+	if err := os.WriteFile(s.diskOf("1-2"), []byte("no image"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if err := os.RemoveAll(s.dir("1-1")); err != nil {
+	if err := os.RemoveAll(s.dirOf("1-1")); err != nil {
 		t.Fatal(err)
 	}
-	if err := os.MkdirAll(s.dir("1-3")+newVolume, 0o700); err != nil {
+	if err := os.MkdirAll(s.dirOf("1-3")+newVolume, 0o700); err != nil {
 		t.Fatal(err)
 	}
 	s = newShelf(t, state)
-	if _, err := os.Stat(s.dir("1-3") + newVolume); err == nil {
+	if _, err := os.Stat(s.dirOf("1-3") + newVolume); err == nil {
 		t.Error("what was never whole is still there")
 	}
-	if r := s.report("1-2"); r.Absent || !strings.Contains(r.Error, "qcow2") {
+	if r := s.reportOf("1-2"); r.Absent || !strings.Contains(r.Error, "qcow2") {
 		t.Error("a broken image: ", r)
 	}
 	a.Made = true
-	s.keep(orders(a), 2)
-	if r := s.report("1-1"); !r.Absent || !strings.Contains(r.Error, "does not create it again") {
+	s.setOrders(orderList(a), 2)
+	if r := s.reportOf("1-1"); !r.Absent || !strings.Contains(r.Error, "does not create it again") {
 		t.Error("a lost volume: ", r)
 	}
-	if _, err := s.take("vm", mount(a, false)); err == nil || s.has("1-1") {
+	if _, err := s.acquireVolumes("vm", volumeMount(a, false)); err == nil || s.hasVolume("1-1") {
 		t.Error("a start made a lost volume: ", err)
 	}
-	if s.report("1-2").Absent {
+	if s.reportOf("1-2").Absent {
 		t.Error("what is not ordered has gone")
 	}
-	c := order("1-4", 8, rawFormat)
+	c := volumeOrder("1-4", 8, rawFormat)
 	c.Written = true
-	s.keep(orders(a, c), 3)
-	if _, err := s.take("vm", mount(c, false)); err == nil || s.has("1-4") {
+	s.setOrders(orderList(a, c), 3)
+	if _, err := s.acquireVolumes("vm", volumeMount(c, false)); err == nil || s.hasVolume("1-4") {
 		t.Error("a blank volume instead of one that is being sent: ", err)
 	}
-	s.keep(orders(a, order("../../x", 8, rawFormat)), 4)
+	s.setOrders(orderList(a, volumeOrder("../../x", 8, rawFormat)), 4)
 	if _, err := os.Stat(filepath.Join(state, "x")); err == nil {
 		t.Error("it left its directory")
 	}
 }
 
-// A host does not take up a volume's orders twice, and late ones not at all.
-func TestOldOrdersForVolumesAreNotTaken(t *testing.T) {
+func TestOutdatedVolumeOrdersAreIgnored(t *testing.T) {
 	s := newShelf(t, t.TempDir())
-	s.keep(orders(order("1-1", 8, rawFormat)), 5)
-	s.keep(orders(order("1-2", 8, rawFormat)), 4)
-	if !s.report("1-2").Absent || s.last.Revision != 5 {
+	s.setOrders(orderList(volumeOrder("1-1", 8, rawFormat)), 5)
+	s.setOrders(orderList(volumeOrder("1-2", 8, rawFormat)), 4)
+	if !s.reportOf("1-2").Absent || s.last.Revision != 5 {
 		t.Fatal(s.last)
 	}
 }
 
-// QEMU itself reads what we make, in both formats, and finds nothing wrong with an
-// image that has grown.
-func TestQEMUReadsOurImages(t *testing.T) {
+// QEMU accepts a qcow2 image that package qcow2 has created and grown.
+func TestQEMUReadsGrownQcow2(t *testing.T) {
 	program, err := exec.LookPath("qemu-system-x86_64")
 	if err != nil {
 		t.Skip("no QEMU: run scripts/setup")
@@ -257,48 +253,48 @@ func TestQEMUReadsOurImages(t *testing.T) {
 	}
 }
 
-// A VM's record says which volumes it has open: the next daemon excludes others.
-func TestAVMsVolumesAreHeldOverARestartOfTheDaemon(t *testing.T) {
+// The record lists a VM's open volumes, so the next daemon keeps other VMs out.
+func TestOpenVolumesSurviveDaemonRestart(t *testing.T) {
 	t.Parallel()
 	b := newBench(t)
-	i, a := instance("1-1", 1), program("1-1", "sleep 1000")
-	o := order("1-9", 8, rawFormat)
-	a.Volumes = mount(o, false) // a program opens none: its record counts
+	i, a := newInstance("1-1", 1), scriptVM("1-1", "sleep 1000")
+	o := volumeOrder("1-9", 8, rawFormat)
+	a.Volumes = volumeMount(o, false) // a program opens no volumes, but its record lists them
 	b.must(vmm.Start, i, a)
-	b.reopen()
-	if _, err := b.h.volumes.take("other", mount(o, true)); err == nil || !strings.Contains(err.Error(), "the VM 1-1 still uses") {
+	b.reopenHost()
+	if _, err := b.h.volumes.acquireVolumes("other", volumeMount(o, true)); err == nil || !strings.Contains(err.Error(), "the VM 1-1 still uses") {
 		t.Fatal(err)
 	}
 	b.must(vmm.Kill, i, nil)
-	b.exit(i, Killed)
-	b.give(vmm.Action{ID: 1 << 40, Verb: vmm.Keep, Volumes: orders(o), Revision: 3})
-	b.await("the volume", func(o core.Observed) bool { return len(o.Volumes.GetVolumes()) == 1 })
-	if _, err := b.h.volumes.take("other", mount(o, false)); err != nil {
+	b.awaitExit(i, Killed)
+	b.sendAction(vmm.Action{ID: 1 << 40, Verb: vmm.Keep, Volumes: orderList(o), Revision: 3})
+	b.awaitObserved("the volume", func(o core.Observed) bool { return len(o.Volumes.GetVolumes()) == 1 })
+	if _, err := b.h.volumes.acquireVolumes("other", volumeMount(o, false)); err != nil {
 		t.Fatal(err)
 	}
 }
 
-// What somebody else has removed is not made again, whatever the order that made it
-// still says; and what is being written is not said to be gone.
-func TestAVolumeThatVanishes(t *testing.T) {
+// A volume that was deleted externally is not recreated, even if its order lacks Made. A volume is
+// not reported as removed during its upload.
+func TestVanishedVolumeIsNotRecreated(t *testing.T) {
 	s := newShelf(t, t.TempDir())
-	s.keep(orders(order("1-1", 16, rawFormat)), 5)
-	if err := os.RemoveAll(s.dir("1-1")); err != nil {
+	s.setOrders(orderList(volumeOrder("1-1", 16, rawFormat)), 5)
+	if err := os.RemoveAll(s.dirOf("1-1")); err != nil {
 		t.Fatal(err)
 	}
-	s.again()
-	if r := s.report("1-1"); s.has("1-1") || !r.Absent || !strings.Contains(r.Error, "is missing on this host") {
+	s.retryOrders()
+	if r := s.reportOf("1-1"); s.hasVolume("1-1") || !r.Absent || !strings.Contains(r.Error, "is missing on this host") {
 		t.Fatal("an empty one is there in its place: ", r)
 	}
 
-	o := order("1-2", 16, rawFormat)
+	o := volumeOrder("1-2", 16, rawFormat)
 	o.Written = true
 	s.mu.Lock()
 	s.busy["1-2"] = "it is being written"
 	s.mu.Unlock()
 	o.Remove = true
-	s.keep(orders(o), 6)
-	if r := s.report("1-2"); r == nil || r.Error == "" {
+	s.setOrders(orderList(o), 6)
+	if r := s.reportOf("1-2"); r == nil || r.Error == "" {
 		t.Fatal("one that is being written is said to be gone: ", s.last)
 	}
 }

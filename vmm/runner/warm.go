@@ -19,40 +19,38 @@ import (
 	"github.com/blixard/blixard/vmm/shim/shims"
 )
 
-// A VM whose spec says warm boots once, and then starts from that:
+// A warm VM boots once, and later starts from its saved memory:
 //
-//	cold start ──► its agent answers ──► its memory is saved, under a key
-//	the next start: the same key? ──► the saved boot goes on, and is told who it is
-//	                anything else ──► cold start
+//	cold start ──► the agent responds ──► the memory is saved under a key
+//	next start: same key  ──► the saved boot is resumed and resynced
+//	            otherwise ──► cold start
 //
 //	STATE/boots/<boot of this host>/<uid>/manifest.json   with the key
 //	STATE/boots/<boot of this host>/<uid>/memory
 //
-// The key is of all that the guest's memory relies on: what QEMU is told, word for word
-// but for the attempt, the digests of what it boots and of its disks, and which QEMU on
-// which processor. The VM's name, uid and addresses are among these words, so a saved
-// boot is of one VM only, and goes with it. It is a cache: the newest few are kept, and
-// none over a boot of the host, whose kernel may be another one then.
+// The key covers everything that the memory depends on: QEMU's arguments and version, the CPU, and
+// the digests of the kernel, initrd and disks. The arguments include the VM's name, uid and
+// addresses, so a saved boot belongs to one VM and is removed with it. Saved boots are an LRU cache.
+// A host reboot clears the cache, because the host's kernel may have changed.
 //
-// To the cluster a warm start is a start like any other: it has the order, the lease
-// and the shim of one.
+// For the cluster, a warm start is a normal start, with the same action, lease and shim.
 
-// bootPatience is how long an agent is waited for that is to say that its guest is up.
-var bootPatience = 2 * time.Minute
+// warmAgentTimeout is how long to wait for the guest's agent before a boot is saved.
+var warmAgentTimeout = 2 * time.Minute
 
-// boots are the saved ones.
+// boots is the cache of saved boots.
 type boots struct {
 	dir string
-	mu  sync.Mutex // held while they are named and removed
+	mu  sync.Mutex // held while a boot is renamed or removed
 }
 
-func (l layout) boots() string { return filepath.Join(l.state, "boots") }
+func (l layout) bootsDir() string { return filepath.Join(l.state, "boots") }
 
-func (b *boots) of(uid string) string { return filepath.Join(b.dir, uid) }
+func (b *boots) dirOf(uid string) string { return filepath.Join(b.dir, uid) }
 
-// begin removes those of other boots of the host, those half-written, and those of VMs
-// that are not here.
-func (b *boots) begin(all, boot string, uids []string) error {
+// openCache removes saved boots that are incomplete, from an earlier host boot, or of VMs that are
+// not in uids.
+func (b *boots) openCache(all, boot string, uids []string) error {
 	b.dir = filepath.Join(all, boot)
 	if err := os.MkdirAll(b.dir, 0o700); err != nil {
 		return err
@@ -60,7 +58,7 @@ func (b *boots) begin(all, boot string, uids []string) error {
 	err := keepOnly(all, map[string]bool{boot: true})
 	here := map[string]bool{}
 	for _, uid := range uids {
-		_, lost := os.Lstat(filepath.Join(b.of(uid), manifestFile))
+		_, lost := os.Lstat(filepath.Join(b.dirOf(uid), manifestFile))
 		here[uid] = lost == nil
 	}
 	return errors.Join(err, keepOnly(b.dir, here))
@@ -76,12 +74,12 @@ func keepOnly(dir string, keep map[string]bool) (err error) {
 	return err
 }
 
-// name makes a folder the saved boot of a VM, and lets the one go that was used the
-// longest time ago, if there are too many.
-func (b *boots) name(tmp, uid string) error {
+// commitBoot renames tmp to a VM's saved boot, and evicts the least recently used boot if the cache
+// is full.
+func (b *boots) commitBoot(tmp, uid string) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if err := errors.Join(os.RemoveAll(b.of(uid)), os.Rename(tmp, b.of(uid))); err != nil {
+	if err := errors.Join(os.RemoveAll(b.dirOf(uid)), os.Rename(tmp, b.dirOf(uid))); err != nil {
 		return err
 	}
 	entries, err := os.ReadDir(b.dir)
@@ -95,15 +93,16 @@ func (b *boots) name(tmp, uid string) error {
 			list = append(list, vmm.Boot{UID: e.Name(), Used: st.ModTime().UnixNano()})
 		}
 	}
-	if oldest := vmm.SparedBoot(list, uid, vmm.MostBoots); oldest != "" {
-		return os.RemoveAll(b.of(oldest))
+	if oldest := vmm.BootToEvict(list, uid, vmm.MostBoots); oldest != "" {
+		return os.RemoveAll(b.dirOf(oldest))
 	}
 	return nil
 }
 
-// use gives the folder of a VM's saved boot, if that has this key and is whole.
-func (b *boots) use(ctx context.Context, uid, key string) (string, error) {
-	dir := b.of(uid)
+// lookupBoot verifies a VM's saved boot, marks it as used and returns its directory. The result is
+// "" if no boot has this key.
+func (b *boots) lookupBoot(ctx context.Context, uid, key string) (string, error) {
+	dir := b.dirOf(uid)
 	m, _, err := readManifest(dir)
 	if errors.Is(err, errNoSnapshot) {
 		return "", nil
@@ -112,7 +111,7 @@ func (b *boots) use(ctx context.Context, uid, key string) (string, error) {
 		return "", nil
 	}
 	if err == nil {
-		err = checkSums(ctx, dir, m)
+		err = verifyChecksums(ctx, dir, m)
 	}
 	if err != nil {
 		return "", err
@@ -121,35 +120,35 @@ func (b *boots) use(ctx context.Context, uid, key string) (string, error) {
 	return dir, os.Chtimes(filepath.Join(dir, manifestFile), now, now)
 }
 
-func (b *boots) forget(uid string) error {
+func (b *boots) removeBoot(uid string) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return os.RemoveAll(b.of(uid))
+	return os.RemoveAll(b.dirOf(uid))
 }
 
 // forgetBoot removes the VM's saved boot, if there is one.
 func (v *vm) forgetBoot() {
-	if err := v.h.boots.forget(v.uid); err != nil {
+	if err := v.h.boots.removeBoot(v.uid); err != nil {
 		v.h.cfg.Log.Warn("failed to remove a saved boot", "vm", v.uid, "err", err)
 	}
 }
 
-// wantsWarm says that a start may be one from a saved boot. What is not to run yet, or
-// has another memory to go on with, is started as ever. What a spec may not have beside
-// warm is looked at again: it may have been accepted by another version of us.
-func wantsWarm(a vmm.Action) bool {
+// canStartWarm reports whether a start may use a saved boot. Migrations, restores and paused VMs
+// never do. The restrictions on warm specs are checked again, because another version of Blixard may
+// have accepted the spec.
+func canStartWarm(a vmm.Action) bool {
 	s := a.Assignment.GetSpec()
 	return s.GetWarm() && a.Verb == vmm.Start && a.Restore == nil && !a.Assignment.GetPaused() &&
 		len(ownDisks(s)) == 0 && len(a.Assignment.GetVolumes()) == 0 && len(s.GetDevices()) == 0
 }
 
-// warm has a start go on from the saved boot, if there is one that fits; if there is
-// none, it is to be made.
-func (v *vm) warm(ctx context.Context, d driver, a vmm.Action, c command) (command, error) {
-	v.fresh = ""
-	r, can := d.(reviver)
+// prepareWarm changes c to load the VM's saved boot, if one matches. Otherwise a warm VM starts
+// cold, and its boot is saved later.
+func (v *vm) prepareWarm(ctx context.Context, d driver, a vmm.Action, c command) (command, error) {
+	v.pendingBootKey = ""
+	r, can := d.(snapshotLoader)
 	rc, comes := d.(receiver)
-	if !wantsWarm(a) || !can || !comes || v.rec.Machine == "" {
+	if !canStartWarm(a) || !can || !comes || v.rec.Machine == "" {
 		if !a.Assignment.GetSpec().GetWarm() {
 			v.forgetBoot()
 		}
@@ -159,30 +158,30 @@ func (v *vm) warm(ctx context.Context, d driver, a vmm.Action, c command) (comma
 	if err != nil {
 		return c, err
 	}
-	ctx, cancel := v.stoppable(ctx, &v.stopStart)
+	ctx, cancel := v.withCancel(ctx, &v.stopStart)
 	defer cancel()
-	dir, err := v.h.boots.use(ctx, v.uid, key)
+	dir, err := v.h.boots.lookupBoot(ctx, v.uid, key)
 	if ctx.Err() != nil {
-		return c, errOvertaken
+		return c, errSuperseded
 	}
 	if err != nil {
 		v.h.cfg.Log.Warn("can't use a saved boot; starting the VM cold", "vm", a.Instance, "err", err)
 	}
 	if dir == "" || err != nil {
 		v.forgetBoot()
-		v.fresh = key
+		v.pendingBootKey = key
 		return c, nil
 	}
 	v.rec.Warm, v.rec.Warming, v.rec.Untold = true, true, a.Assignment.GetName()
-	return rc.prepareIncoming(ctx, v.place(), a.Instance, c)
+	return rc.prepareIncoming(ctx, v.placeWithUser(), a.Instance, c)
 }
 
 // variableArguments are arguments that differ between equal starts. Each daemon measures the
 // frequency of the same counter again.
 var variableArguments = regexp.MustCompile(`\s(blixard\.attempt|tsc_early_khz|tsc)=[0-9]+`)
 
-// bootKey is the same for two starts of which one can go on with the other's memory.
-func (v *vm) bootKey(r reviver, a vmm.Action, c command) (string, error) {
+// bootKey returns a hash that is equal for two starts that can use the same saved boot.
+func (v *vm) bootKey(r snapshotLoader, a vmm.Action, c command) (string, error) {
 	words := []string{"1", v.h.versions[v.rec.Hypervisor], r.machineName(a.Assignment.GetSpec())}
 	for _, w := range append([]string{c.shape}, c.argv...) {
 		words = append(words, variableArguments.ReplaceAllString(w, " $1"))
@@ -190,7 +189,7 @@ func (v *vm) bootKey(r reviver, a vmm.Action, c command) (string, error) {
 	image := a.Assignment.GetSpec().GetImage()
 	words = append(words, image.GetKernel().GetDigest(), image.GetInitrd().GetDigest())
 	for _, d := range image.GetDisks() {
-		st, err := os.Stat(diskPath(v.at.state, d.Name))
+		st, err := os.Stat(diskPath(v.paths.state, d.Name))
 		if err != nil {
 			return "", err
 		}
@@ -201,93 +200,92 @@ func (v *vm) bootKey(r reviver, a vmm.Action, c command) (string, error) {
 	return hex.EncodeToString(sum[:]), err
 }
 
-// warmUp has what was just started go on from the saved boot. When that does not work,
-// it is ended, the saved boot removed, and the VM booted: its guest has not run.
-func (v *vm) warmUp(ctx context.Context, a vmm.Action) error {
-	load, cancel := v.stoppable(ctx, &v.stopStart)
+// resumeSavedBoot loads the saved boot into a new instance, and resumes the guest. If loading fails,
+// it kills the instance, removes the saved boot and starts the VM cold.
+func (v *vm) resumeSavedBoot(ctx context.Context, a vmm.Action) error {
+	load, cancel := v.withCancel(ctx, &v.stopStart)
 	defer cancel()
 	err := errors.New("its hypervisor does not support saved boots")
 	if s, can := v.session.(saver); can {
-		err = s.load(load, v.h.boots.of(v.uid))
+		err = s.loadMemory(load, v.h.boots.dirOf(v.uid))
 	}
 	if v.h.ctx.Err() != nil {
-		return v.h.ctx.Err() // being closed: the next daemon sees how far it has come
+		return v.h.ctx.Err() // the host is closing: the next daemon checks the instance
 	}
 	if err == nil && load.Err() != nil {
-		err = errOvertaken
+		err = errSuperseded
 	}
-	if err == nil { // from here on whoever finds it paused has it go on
+	if err == nil { // from here on, a later daemon resumes the paused guest
 		r := *v.rec
 		r.Warming = false
-		if err = r.write(v.at.state); err == nil {
+		if err = r.writeFile(v.paths.state); err == nil {
 			v.rec = &r
 		}
 	}
 	if err != nil {
 		v.killed = true
-		if end := v.kill(context.WithoutCancel(ctx), a.Instance); end != nil {
+		if end := v.killInstance(context.WithoutCancel(ctx), a.Instance); end != nil {
 			return errors.Join(err, end)
 		}
 		if load.Err() != nil {
-			return v.failed(StartFailed, errOvertaken)
+			return v.failStart(StartFailed, errSuperseded)
 		}
 		v.h.cfg.Log.Warn("failed to resume a VM from its saved boot; starting it cold", "vm", a.Instance, "err", err)
 		v.forgetBoot()
-		return v.start(ctx, a)
+		return v.startInstance(ctx, a)
 	}
-	if err := v.whether(ctx, v.session.resume); err != nil {
+	if err := v.withTimeout(ctx, v.session.resume); err != nil {
 		v.h.cfg.Log.Warn("failed to resume a VM from its saved boot; trying again", "vm", v.rec.Instance, "err", err)
 	}
 	return nil
 }
 
-// interrupted is the end of an instance that an earlier daemon was having go on from its
-// saved boot when it ended. Its guest has not run, and it has not failed: it is started
-// again at once, and boots, for its saved boot may be what ended that daemon.
-var interrupted = &vmm.Exit{Code: 1, Reason: Interrupted, Message: "the daemon ended while it was started from its saved boot, so it is started again, cold"}
+// interruptedExit is the exit of an instance whose daemon ended while loading its saved boot. The
+// guest has not run, so it restarts at once without a failure. The restart is cold, because the
+// saved boot may have crashed the daemon.
+var interruptedExit = &vmm.Exit{Code: 1, Reason: Interrupted, Message: "the daemon ended while it was started from its saved boot, so it is started again, cold"}
 
-// neverWarm ends an instance that waits for the rest of its saved boot, which nobody sends
-// any more.
-func (v *vm) neverWarm() {
+// abortWarmStart kills an instance that still waits for a saved boot from an earlier daemon.
+func (v *vm) abortWarmStart() {
 	v.killed = true
-	if err := v.kill(v.h.ctx, v.rec.Instance); err != nil {
+	if err := v.killInstance(v.h.ctx, v.rec.Instance); err != nil {
 		v.h.cfg.Log.Warn("failed to end a VM that could not resume from its saved boot", "vm", v.rec.Instance, "err", err)
 		return
 	}
-	v.rec.Exit = interrupted
-	v.note()
-	v.tell()
+	v.rec.Exit = interruptedExit
+	v.saveRecord()
+	v.sendReport()
 }
 
-// keepBoot saves the boot of a guest that was started cold, once its agent answers. It
-// waits beside the VM's queue, and only in the daemon that has started it: later it
-// would be no boot any more.
-func (v *vm) keepBoot() {
-	if v.fresh == "" || !v.ready || v.paused {
+// saveBootWhenUp waits in the background for the agent of a cold-started guest, and then saves the
+// boot. Only the daemon that started the guest does this, because later the guest is no longer
+// freshly booted.
+func (v *vm) saveBootWhenUp() {
+	if v.pendingBootKey == "" || !v.ready || v.paused {
 		return
 	}
-	key, i := v.fresh, v.rec.Instance
-	v.fresh = ""
-	v.h.wait.Go(func() {
-		ctx, cancel := context.WithTimeout(v.h.ctx, bootPatience)
+	key, i := v.pendingBootKey, v.rec.Instance
+	v.pendingBootKey = ""
+	v.h.workers.Go(func() {
+		ctx, cancel := context.WithTimeout(v.h.ctx, warmAgentTimeout)
 		defer cancel()
 		for {
-			ask, done := context.WithTimeout(ctx, informOnce)
-			err := v.h.agents.ping(ask, filepath.Join(v.at.run, agentSocket))
+			ask, done := context.WithTimeout(ctx, agentCallTimeout)
+			err := v.h.agents.ping(ask, filepath.Join(v.paths.run, agentSocket))
 			done()
 			if err == nil {
 				break
 			}
-			if ctx.Err() != nil || shims.Dead(v.at.run) {
+			if ctx.Err() != nil || shims.Dead(v.paths.run) {
 				v.h.cfg.Log.Info("the boot of a VM is not saved, because no guest agent has responded", "vm", i, "err", err)
 				return
 			}
 			select {
 			case <-ctx.Done():
-			case <-time.After(informAgain):
+			case <-time.After(agentRetry):
 			}
 		}
-		v.q.put(func() {
+		v.q.push(func() {
 			if m, err := v.saveBoot(i, key); err != nil {
 				v.h.cfg.Log.Warn("failed to save the boot of a VM: its next start is cold", "vm", i, "err", err)
 			} else if m != nil {
@@ -297,32 +295,33 @@ func (v *vm) keepBoot() {
 	})
 }
 
-// saveBoot gives nil where the guest is not any more what was to be saved.
+// saveBoot saves the guest's memory under key. The result is nil if the instance has exited, is
+// paused or is migrating.
 func (v *vm) saveBoot(i shim.Instance, key string) (*manifest, error) {
-	v.settle()
+	v.checkExit()
 	s, can := v.session.(saver)
 	if !v.alive || v.rec.Instance != i || !can || !v.ready || v.paused || v.leaving != nil || v.rec.Incoming || v.rec.HandedOver != 0 {
 		return nil, nil
 	}
-	ctx, cancel := v.stoppable(v.h.ctx, &v.stopSave)
+	ctx, cancel := v.withCancel(v.h.ctx, &v.stopSave)
 	defer cancel()
 	b := &v.h.boots
-	tmp := b.of(v.uid) + newSuffix
+	tmp := b.dirOf(v.uid) + newSuffix
 	defer os.RemoveAll(tmp)
-	// Nobody accounts for it: most of what is free stays so.
-	if err := room(b.dir, 4*int64(max(v.rec.BootMiB, 1))<<20); err != nil {
+	// No space is reserved for saved boots, so use at most a quarter of the free space.
+	if err := checkFreeSpace(b.dir, 4*int64(max(v.rec.BootMiB, 1))<<20); err != nil {
 		return nil, err
 	}
 	m := &manifest{Instance: i, Hypervisor: v.rec.Hypervisor, Version: v.h.versions[v.rec.Hypervisor], Machine: v.rec.Machine, Key: key}
-	err := v.freezeInto(ctx, s, &logv1.VMSpec{}, tmp, m)
+	err := v.saveGuest(ctx, s, &logv1.VMSpec{}, tmp, m)
 	if err == nil {
-		m.Files, err = sums(ctx, tmp)
+		m.Files, err = checksumFiles(ctx, tmp)
 	}
 	if err == nil {
 		err = writeManifest(tmp, m)
 	}
 	if err == nil {
-		err = b.name(tmp, v.uid)
+		err = b.commitBoot(tmp, v.uid)
 	}
 	return m, err
 }

@@ -15,73 +15,72 @@ import (
 	"github.com/blixard/blixard/vmm/shim/shims"
 )
 
-// saved waits for the VM's boot to be saved, and gives its manifest.
-func (b *bench) saved(uid string) *manifest {
+// awaitSavedBoot waits until the VM's boot is saved, and returns its manifest.
+func (b *bench) awaitSavedBoot(uid string) *manifest {
 	b.t.Helper()
-	for end := time.Now().Add(patience); ; time.Sleep(20 * time.Millisecond) {
-		if m, _, err := readManifest(b.h.boots.of(uid)); err == nil {
+	for end := time.Now().Add(waitTimeout); ; time.Sleep(20 * time.Millisecond) {
+		if m, _, err := readManifest(b.h.boots.dirOf(uid)); err == nil {
 			return m
 		}
 		if time.Now().After(end) {
-			b.t.Fatalf("its boot was not saved; console: %s", b.console(uid))
+			b.t.Fatalf("its boot was not saved; console: %s", b.readConsole(uid))
 		}
 	}
 }
 
-// A VM boots once, and then starts from that: it goes on where its boot was saved, and
-// is told each time who it is and what time, and given its own chance. A saved boot that
-// QEMU does not take costs the start nothing but time.
-func TestWarmStart(t *testing.T) {
+// After the first boot, each start resumes the saved boot with the right identity, clock and a new
+// random seed. If QEMU rejects the saved boot, the VM starts cold.
+func TestWarmStartResumesSavedBoot(t *testing.T) {
 	t.Parallel()
 	r := qemuRig(t)
-	i, a := instance("c-warm", 1), r.vm("c-warm", "")
+	i, a := newInstance("c-warm", 1), r.vm("c-warm", "")
 	a.Spec.Warm = true
 	start := func(warm bool) {
 		t.Helper()
-		mark := len(r.console(i.UID))
+		mark := len(r.readConsole(i.UID))
 		r.must(vmm.Start, i, a)
-		r.report("started", i, func(v vmm.Report) bool { return v.Ready && !v.Paused && v.Warm == warm })
+		r.awaitReport("started", i, func(v vmm.Report) bool { return v.Ready && !v.Paused && v.Warm == warm })
 		r.awaitConsoleFrom(i.UID, mark, "tick ")
-		if booted := strings.Contains(r.console(i.UID)[mark:], "up name="); booted == warm {
+		if booted := strings.Contains(r.readConsole(i.UID)[mark:], "up name="); booted == warm {
 			t.Fatalf("attempt %d: booted: %t", i.Attempt, booted)
 		}
 	}
 	end := func() {
 		t.Helper()
 		r.must(vmm.Kill, i, nil)
-		r.exit(i, Killed)
+		r.awaitExit(i, Killed)
 		i.Attempt++
 	}
 	r.must(vmm.Build, i, a)
 	start(false)
-	m := r.saved(i.UID)
-	r.awaitTicks(i.UID, r.ticks(i.UID)+3) // it goes on
+	m := r.awaitSavedBoot(i.UID)
+	r.awaitTicks(i.UID, r.lastTick(i.UID)+3) // the guest continues after the save
 	end()
 
 	start(true)
-	chance := r.isTold(i, "vm-c-warm")
-	r.reopen()
-	r.report("warm still", i, func(v vmm.Report) bool { return v.Ready && v.Warm })
+	chance := r.awaitResync(i, "vm-c-warm")
+	r.reopenHost()
+	r.awaitReport("warm still", i, func(v vmm.Report) bool { return v.Ready && v.Warm })
 	end()
 	r.h.drivers[logv1.Hypervisor_HYPERVISOR_QEMU].(*qemu).machine.tscKHz += 10 // two measurements can differ
 	start(true)
-	if again := r.isTold(i, "vm-c-warm"); again == chance {
+	if again := r.awaitResync(i, "vm-c-warm"); again == chance {
 		t.Error("two starts draw alike:", again)
 	}
 	end()
 
-	memory := filepath.Join(r.h.boots.of(i.UID), memoryFile)
+	memory := filepath.Join(r.h.boots.dirOf(i.UID), memoryFile)
 	b, err := os.ReadFile(memory)
 	if err != nil {
 		t.Fatal(err)
 	}
-	// QEMU does not take it, although its sums are right.
+	// QEMU rejects this file, although its checksum matches.
 	if err := os.WriteFile(memory, b[:len(b)/2], 0o600); err != nil {
 		t.Fatal(err)
 	}
 	broken := *m
 	broken.Files = nil
-	all, err := sums(t.Context(), r.h.boots.of(i.UID))
+	all, err := checksumFiles(t.Context(), r.h.boots.dirOf(i.UID))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -90,7 +89,7 @@ func TestWarmStart(t *testing.T) {
 			broken.Files = append(broken.Files, f)
 		}
 	}
-	if err := writeManifest(r.h.boots.of(i.UID), &broken); err != nil {
+	if err := writeManifest(r.h.boots.dirOf(i.UID), &broken); err != nil {
 		t.Fatal(err)
 	}
 	start(false)
@@ -101,39 +100,38 @@ func TestWarmStart(t *testing.T) {
 	}
 }
 
-// A daemon that dies while a guest is loaded leaves a QEMU that waits for the rest in
-// vain, or that has given it up: the next one ends it, takes that for no failure, and
-// boots the VM, although its saved boot is there.
-func TestAWarmStartThatNobodyFinishes(t *testing.T) {
+// A daemon exit during a warm start leaves a QEMU that still waits, or has exited. The next daemon
+// reports Interrupted, and starts the VM cold despite the saved boot.
+func TestInterruptedWarmStartRestartsCold(t *testing.T) {
 	t.Parallel()
 	r := qemuRig(t)
-	i, a := instance("1-1", 1), r.vm("1-1", "")
+	i, a := newInstance("1-1", 1), r.vm("1-1", "")
 	a.Spec.Warm = true
 	r.must(vmm.Start, i, a)
-	r.saved(i.UID)
+	r.awaitSavedBoot(i.UID)
 	r.must(vmm.Kill, i, nil)
-	r.exit(i, Killed)
+	r.awaitExit(i, Killed)
 	kept := t.TempDir()
-	if err := os.CopyFS(kept, os.DirFS(r.h.boots.of(i.UID))); err != nil {
+	if err := os.CopyFS(kept, os.DirFS(r.h.boots.dirOf(i.UID))); err != nil {
 		t.Fatal(err)
 	}
-	at := r.h.at.stateOf(i.UID)
+	at := r.h.paths.stateOf(i.UID)
 	for _, half := range []bool{false, true} {
 		i.Attempt++
-		r.must(vmm.Receive, i, a) // which waits as a warm start does
-		r.report("waiting", i, func(v vmm.Report) bool { return v.Liveness == vmm.Alive && v.Incoming == vmm.Listening })
+		r.must(vmm.Receive, i, a) // waits like a warm start
+		r.awaitReport("waiting", i, func(v vmm.Report) bool { return v.Liveness == vmm.Alive && v.Incoming == vmm.Listening })
 		r.h.Close()
 		rec, err := readRecord(at)
 		if err != nil {
 			t.Fatal(err)
 		}
 		rec.Incoming, rec.Warm, rec.Warming = false, true, true
-		if err := rec.write(at); err != nil {
+		if err := rec.writeFile(at); err != nil {
 			t.Fatal(err)
 		}
-		r.contract.Ordered(vmm.Action{Verb: vmm.Start, Instance: i}) // as it was, by the record now
+		r.contract.Ordered(vmm.Action{Verb: vmm.Start, Instance: i}) // to match the modified record
 		if half {
-			c, err := net.Dial("unix", filepath.Join(r.h.at.runOf(i.UID), incomingSocket))
+			c, err := net.Dial("unix", filepath.Join(r.h.paths.runOf(i.UID), incomingSocket))
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -141,31 +139,31 @@ func TestAWarmStartThatNobodyFinishes(t *testing.T) {
 				t.Fatal(err)
 			}
 			c.Close()
-			for end := time.Now().Add(patience); !shims.Dead(r.h.at.runOf(i.UID)); time.Sleep(20 * time.Millisecond) {
+			for end := time.Now().Add(waitTimeout); !shims.Dead(r.h.paths.runOf(i.UID)); time.Sleep(20 * time.Millisecond) {
 				if time.Now().After(end) {
 					t.Fatal("QEMU goes on waiting for a guest of which it has got half")
 				}
 			}
 		}
-		r.open()
-		if e := r.down(i).Exit; e == nil || e.Reason != Interrupted {
+		r.openHost()
+		if e := r.awaitDown(i).Exit; e == nil || e.Reason != Interrupted {
 			t.Errorf("half of it was there: %t: it ended with %+v", half, e)
 		}
 	}
 	i.Attempt++
-	_ = os.RemoveAll(r.h.boots.of(i.UID)) // the second of those starts has taken it away
-	if err := os.CopyFS(r.h.boots.of(i.UID), os.DirFS(kept)); err != nil {
+	_ = os.RemoveAll(r.h.boots.dirOf(i.UID)) // the second start above has removed the saved boot
+	if err := os.CopyFS(r.h.boots.dirOf(i.UID), os.DirFS(kept)); err != nil {
 		t.Fatal(err)
 	}
 	r.must(vmm.Start, i, a)
-	r.report("booted", i, func(v vmm.Report) bool { return v.Ready && !v.Warm })
+	r.awaitReport("booted", i, func(v vmm.Report) bool { return v.Ready && !v.Warm })
 }
 
-// What a guest's memory relies on is in the key, and the attempt is not.
-func TestTheKeyOfABoot(t *testing.T) {
+// The key covers everything that the guest's memory depends on, but not the attempt.
+func TestBootKeyIgnoresOnlyAttempt(t *testing.T) {
 	h := &Host{versions: map[logv1.Hypervisor]string{logv1.Hypervisor_HYPERVISOR_QEMU: "7.2"}}
-	v := &vm{h: h, rec: &record{Hypervisor: logv1.Hypervisor_HYPERVISOR_QEMU}, at: place{state: t.TempDir()}}
-	disk := diskPath(v.at.state, "seed")
+	v := &vm{h: h, rec: &record{Hypervisor: logv1.Hypervisor_HYPERVISOR_QEMU}, paths: place{state: t.TempDir()}}
+	disk := diskPath(v.paths.state, "seed")
 	if err := os.MkdirAll(filepath.Dir(disk), 0o700); err != nil {
 		t.Fatal(err)
 	}
@@ -177,7 +175,7 @@ func TestTheKeyOfABoot(t *testing.T) {
 	b := boot{name: "web", instance: shim.Instance{UID: "1-9", Attempt: 1}, vcpus: 1, memoryMib: 128, kernel: "/k", image: &logv1.Image{Cmdline: "a"}}
 	key := func() string {
 		t.Helper()
-		argv, err := driver.machine.argv(b)
+		argv, err := driver.machine.buildArgv(b)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -221,18 +219,17 @@ func TestTheKeyOfABoot(t *testing.T) {
 	}
 }
 
-// A host keeps a few saved boots, those that were used last, and none of another boot
-// of the host, of a VM that is gone, or half a one; and uses none that is damaged or has
-// another key.
+// The cache evicts the least recently used boot, and never returns one that is damaged or has
+// another key. Opening it removes stale and incomplete boots.
 func TestSavedBootsAreBounded(t *testing.T) {
 	all := t.TempDir()
 	b := &boots{}
-	if err := b.begin(all, "today", nil); err != nil {
+	if err := b.openCache(all, "today", nil); err != nil {
 		t.Fatal(err)
 	}
 	keep := func(uid string, age time.Duration) {
 		t.Helper()
-		tmp := b.of(uid) + newSuffix
+		tmp := b.dirOf(uid) + newSuffix
 		if err := os.Mkdir(tmp, 0o700); err != nil {
 			t.Fatal(err)
 		}
@@ -243,23 +240,23 @@ func TestSavedBootsAreBounded(t *testing.T) {
 		if err := os.Chtimes(filepath.Join(tmp, manifestFile), when, when); err != nil {
 			t.Fatal(err)
 		}
-		if err := b.name(tmp, uid); err != nil {
+		if err := b.commitBoot(tmp, uid); err != nil {
 			t.Fatal(err)
 		}
 	}
 	for n := range vmm.MostBoots {
 		keep(fmt.Sprintf("1-%d", n), time.Hour-time.Duration(n)*time.Minute)
 	}
-	if dir, err := b.use(t.Context(), "1-0", "1-0"); dir == "" || err != nil {
+	if dir, err := b.lookupBoot(t.Context(), "1-0", "1-0"); dir == "" || err != nil {
 		t.Fatal(dir, err)
 	}
-	if dir, err := b.use(t.Context(), "1-1", "another"); dir != "" || err != nil {
+	if dir, err := b.lookupBoot(t.Context(), "1-1", "another"); dir != "" || err != nil {
 		t.Error("used with another key:", dir, err)
 	}
-	if err := os.WriteFile(filepath.Join(b.of("1-4"), memoryFile), []byte("tick"), 0o600); err != nil {
+	if err := os.WriteFile(filepath.Join(b.dirOf("1-4"), memoryFile), []byte("tick"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	all4, err := sums(t.Context(), b.of("1-4"))
+	all4, err := checksumFiles(t.Context(), b.dirOf("1-4"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -267,70 +264,70 @@ func TestSavedBootsAreBounded(t *testing.T) {
 	if whole.Files[0].Name != memoryFile {
 		t.Fatal(whole.Files)
 	}
-	if err := writeManifest(b.of("1-4"), whole); err != nil {
+	if err := writeManifest(b.dirOf("1-4"), whole); err != nil {
 		t.Fatal(err)
 	}
-	if dir, err := b.use(t.Context(), "1-4", "1-4"); dir == "" || err != nil {
+	if dir, err := b.lookupBoot(t.Context(), "1-4", "1-4"); dir == "" || err != nil {
 		t.Error(dir, err)
 	}
-	if err := os.WriteFile(filepath.Join(b.of("1-4"), memoryFile), []byte("tock"), 0o600); err != nil {
+	if err := os.WriteFile(filepath.Join(b.dirOf("1-4"), memoryFile), []byte("tock"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if dir, err := b.use(t.Context(), "1-4", "1-4"); dir != "" || err == nil {
+	if dir, err := b.lookupBoot(t.Context(), "1-4", "1-4"); dir != "" || err == nil {
 		t.Error("a damaged one is used:", dir)
 	}
 	keep("1-99", 0)
 	for uid, want := range map[string]bool{"1-0": true, "1-1": false, "1-2": true, "1-99": true} {
-		if _, err := os.Stat(b.of(uid)); (err == nil) != want {
+		if _, err := os.Stat(b.dirOf(uid)); (err == nil) != want {
 			t.Errorf("%s is kept: %t", uid, !want)
 		}
 	}
-	if err := os.Mkdir(b.of("1-0")+newSuffix, 0o700); err != nil {
+	if err := os.Mkdir(b.dirOf("1-0")+newSuffix, 0o700); err != nil {
 		t.Fatal(err)
 	}
-	if err := os.Remove(filepath.Join(b.of("1-3"), manifestFile)); err != nil {
+	if err := os.Remove(filepath.Join(b.dirOf("1-3"), manifestFile)); err != nil {
 		t.Fatal(err)
 	}
 	if err := os.MkdirAll(filepath.Join(all, "yesterday", "1-0"), 0o700); err != nil {
 		t.Fatal(err)
 	}
 	b = &boots{}
-	if err := b.begin(all, "today", []string{"1-0", "1-3"}); err != nil {
+	if err := b.openCache(all, "today", []string{"1-0", "1-3"}); err != nil {
 		t.Fatal(err)
 	}
 	left, _ := filepath.Glob(filepath.Join(all, "*", "*"))
-	if len(left) != 1 || left[0] != b.of("1-0") {
+	if len(left) != 1 || left[0] != b.dirOf("1-0") {
 		t.Errorf("left %v", left)
 	}
 }
 
-// BenchmarkWarmStart says how long it is from the order to start to the guest's first
-// word, and to where its agent answers.
+// BenchmarkWarmStart measures the time from Start to the guest's first tick, and to the agent's
+// first response.
 func BenchmarkWarmStart(t *testing.B) {
 	for _, warm := range []bool{false, true} {
 		t.Run(fmt.Sprintf("warm=%t", warm), func(t *testing.B) {
 			b := newGuestBench(t)
-			i, a := instance("1-1", 1), b.image("1-1", "blixard.tick=50ms")
+			i, a := newInstance("1-1", 1), b.imageVM("1-1", "blixard.tick=50ms")
 			a.Spec.Warm = warm
 			b.must(vmm.Start, i, a)
 			b.awaitConsole(i.UID, "tick ")
 			if warm {
-				t.Logf("paused %d ms while its boot was saved", b.saved(i.UID).PausedMs)
+				t.Logf("paused %d ms while its boot was saved", b.awaitSavedBoot(i.UID).PausedMs)
 			}
 			var word, answer time.Duration
 			for t.Loop() {
 				b.must(vmm.Kill, i, nil)
-				b.exit(i, Killed)
+				b.awaitExit(i, Killed)
 				i.Attempt++
-				mark, begin := len(b.console(i.UID)), time.Now()
+				mark, begin := len(b.readConsole(i.UID)), time.Now()
 				b.must(vmm.Start, i, a)
 				b.awaitConsoleFrom(i.UID, mark, "tick ")
 				word += time.Since(begin)
-				for b.h.agents.ping(t.Context(), filepath.Join(b.h.at.runOf(i.UID), agentSocket)) != nil {
+				for b.h.agents.ping(t.Context(), filepath.Join(b.h.paths.runOf(i.UID), agentSocket)) != nil {
 					time.Sleep(5 * time.Millisecond)
 				}
 				answer += time.Since(begin)
-				if got := b.report("up", i, func(r vmm.Report) bool { return r.Ready }); got.Warm != warm {
+				if got := b.awaitReport("up", i, func(r vmm.Report) bool { return r.Ready }); got.Warm != warm {
 					t.Fatal(got)
 				}
 			}

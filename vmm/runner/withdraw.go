@@ -8,12 +8,12 @@ import (
 	"github.com/blixard/blixard/vmm/shim/vmdir"
 )
 
-// withdraw takes back the order to start that lies in a run directory of which
-// nothing is alive, and says whether that was in time. A shim that was spawned
-// and has not come to its lock yet (its daemon was killed, or lost patience)
-// finds no order then. Without this it could start, much later and under the
-// lease of its time, what has been reported as not running.
-func withdraw(run string) (bool, error) {
+// withdrawStart removes the start file from a run directory, and reports whether that happened
+// before a shim took the lock.
+//
+// A shim may be slow to take its lock, while its daemon is killed or times out. With the start file,
+// that shim could later start a VM that was reported as not running, under an outdated lease.
+func withdrawStart(run string) (bool, error) {
 	lock, err := vmdir.Lock(run)
 	switch {
 	case errors.Is(err, os.ErrNotExist):

@@ -15,24 +15,23 @@ import (
 	"github.com/blixard/blixard/vmm/shim/vmdir"
 )
 
-// A daemon is killed after it has spawned a shim, and before that shim has come
-// to its lock. The next daemon reports that nothing runs: so the shim, when it
-// wakes, must find no order.
-func TestAShimThatComesLateFindsNoOrder(t *testing.T) {
+// A daemon is killed after spawning a shim, but before the shim takes its lock. The next daemon
+// reports the VM as Down, so the shim must find no start file.
+func TestLateShimDoesNotStartVM(t *testing.T) {
 	t.Parallel()
 	b := newBench(t)
-	i := instance("1-9", 1)
+	i := newInstance("1-9", 1)
 	witness := filepath.Join(t.TempDir(), "ran")
-	a := program("1-9", "echo >"+witness+"; sleep 60")
+	a := scriptVM("1-9", "echo >"+witness+"; sleep 60")
 	a.Lease = logv1.LeaseClass_LEASE_CLASS_NONE
 	b.must(vmm.Start, i, a)
-	b.ready(i)
-	run := b.h.at.runOf(i.UID)
+	b.awaitReady(i)
+	run := b.h.paths.runOf(i.UID)
 	order, err := os.ReadFile(filepath.Join(run, vmdir.StartFile))
 	if err != nil {
 		t.Fatal(err)
 	}
-	// As the killed daemon left it: an order, a record, and nothing that lives.
+	// Recreate the killed daemon's state: a start file, a record and no process.
 	b.h.Close()
 	_ = shims.Sweep(run)
 	for !shims.Dead(run) {
@@ -45,13 +44,13 @@ func TestAShimThatComesLateFindsNoOrder(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(run, vmdir.StartFile), order, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	b.open()
-	if r := b.down(i); r.Instance != i {
+	b.openHost()
+	if r := b.awaitDown(i); r.Instance != i {
 		t.Fatalf("%+v", r)
 	}
 	soon, cancel := context.WithTimeout(context.Background(), 20*time.Second)
 	defer cancel()
-	late := exec.CommandContext(soon, os.Args[0], "-dir", run) // this test binary is a shim by its first argument
+	late := exec.CommandContext(soon, os.Args[0], "-dir", run) // argv[0] makes the test binary a shim
 	late.Args[0] = "blixard-shim"
 	err = late.Run()
 	if late.ProcessState.ExitCode() != shim.CodeStart {

@@ -1,15 +1,12 @@
-// Command pack makes the initramfs of our guest.
+// Command pack creates the initramfs of the test guest.
 //
 //	go run ./cmd/blixard-guest/pack -kernel-dir DIR -o initrd
 //	go run ./cmd/blixard-guest/pack -vmlinuz vmlinuz -vmlinux vmlinux
 //
-// The second form takes the ELF kernel out of a compressed one. Both can be
-// asked for at once.
+// The second form extracts the ELF kernel from a compressed one. The forms can be combined.
 //
-// DIR is any folder with one kernel's modules below it: lib/modules/VERSION,
-// or an unpacked kernel package. Unless -init names a program that is already
-// built, it builds cmd/blixard-guest with the Go toolchain, static and
-// without paths, so that the same source gives the same bytes.
+// DIR contains the modules of one kernel: lib/modules/VERSION, or an unpacked kernel package. Unless
+// -init names a program, pack builds cmd/blixard-guest as a static, reproducible binary.
 package main
 
 import (
@@ -40,16 +37,16 @@ func main() {
 		os.Exit(2)
 	}
 	if initrd {
-		check(packInitrd(o))
+		exitOnError(packInitrd(o))
 	}
 	if kernel {
-		check(unpackKernel(o))
+		exitOnError(unpackKernel(o))
 	}
 }
 
 type options struct{ kernelDir, init, out, vmlinuz, vmlinux string }
 
-func check(err error) {
+func exitOnError(err error) {
 	if err != nil {
 		fmt.Fprintf(os.Stderr, "pack: %v\n", err)
 		os.Exit(1)
@@ -70,7 +67,7 @@ func packInitrd(o options) error {
 		return err
 	}
 	fmt.Printf("%s: %d bytes, %d modules, sha256 %x\n", o.out, b.Len(), len(modules), sha256.Sum256(b.Bytes()))
-	return replace(o.out, b.Bytes())
+	return replaceFile(o.out, b.Bytes())
 }
 
 func unpackKernel(o options) error {
@@ -83,7 +80,7 @@ func unpackKernel(o options) error {
 		return fmt.Errorf("%s: %w", o.vmlinuz, err)
 	}
 	fmt.Printf("%s: %d bytes, sha256 %x\n", o.vmlinux, len(elf), sha256.Sum256(elf))
-	return replace(o.vmlinux, elf)
+	return replaceFile(o.vmlinux, elf)
 }
 
 func initProgram(given string) ([]byte, error) {
@@ -105,14 +102,13 @@ func initProgram(given string) ([]byte, error) {
 	return os.ReadFile(built)
 }
 
-// replace writes the file as a whole or not at all: a VM may be starting from
-// the one that is there.
-func replace(path string, data []byte) error {
+// replaceFile writes a file atomically, because a VM may be starting from the old one.
+func replaceFile(path string, data []byte) error {
 	tmp, err := os.CreateTemp(filepath.Dir(path), filepath.Base(path)+".tmp-")
 	if err != nil {
 		return err
 	}
-	defer os.Remove(tmp.Name()) // fails once it has been renamed, as it should
+	defer os.Remove(tmp.Name()) // no effect after the rename
 	if _, err := tmp.Write(data); err != nil {
 		return err
 	}

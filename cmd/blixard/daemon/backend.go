@@ -27,7 +27,7 @@ import (
 	"github.com/blixard/blixard/vmm/runner/nix"
 )
 
-// The daemon is rpc's Backend and Logs: it passes on to its node.
+// The daemon implements rpc.Backend and rpc.Logs by delegating to its node.
 
 var errNoCluster = &apierr.Refusal{Detail: &logv1.Error{
 	Code:    logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION,
@@ -39,7 +39,7 @@ func (d *daemon) Do(ctx context.Context, cmd *logv1.Command) (*logv1.Response, e
 	if w == nil {
 		return nil, errNoCluster
 	}
-	r, err := w.ask(ctx, w.loop, core.Request{Command: cmd})
+	r, err := w.callNode(ctx, w.loop, core.Request{Command: cmd})
 	return r.Response, err
 }
 
@@ -48,7 +48,7 @@ func (d *daemon) Read(ctx context.Context, stale bool) (*cluster.State, error) {
 	if w == nil {
 		return nil, errNoCluster
 	}
-	r, err := w.ask(ctx, w.loop, core.Request{Stale: stale})
+	r, err := w.callNode(ctx, w.loop, core.Request{Stale: stale})
 	return r.View, err
 }
 
@@ -57,7 +57,7 @@ func (d *daemon) One(ctx context.Context, name string, stale bool) (*cluster.One
 	if w == nil {
 		return nil, errNoCluster
 	}
-	r, err := w.ask(ctx, w.loop, core.Request{Stale: stale, VM: name})
+	r, err := w.callNode(ctx, w.loop, core.Request{Stale: stale, VM: name})
 	return r.One, err
 }
 
@@ -66,7 +66,7 @@ func (d *daemon) Await(ctx context.Context, after uint64) (*cluster.State, error
 	if w == nil {
 		return nil, errNoCluster
 	}
-	r, err := w.ask(ctx, w.loop, core.Request{After: after})
+	r, err := w.callNode(ctx, w.loop, core.Request{After: after})
 	return r.View, err
 }
 
@@ -89,7 +89,7 @@ func (d *daemon) Logs(ctx context.Context, q rpc.LogQuery) (rpc.Log, error) {
 	r, err := open(ctx, q.UID, q.Follow, q.Tail)
 	switch {
 	case errors.Is(err, runner.ErrNoLog):
-		return nil, fs.ErrNotExist // rpc.Logs' word for it
+		return nil, fs.ErrNotExist // as rpc.Logs requires
 	case err != nil:
 		return nil, err
 	case q.Position != "":
@@ -98,7 +98,7 @@ func (d *daemon) Logs(ctx context.Context, q rpc.LogQuery) (rpc.Log, error) {
 	return r, nil
 }
 
-// Admit is rpc.Arrivals.
+// Admit implements rpc.Arrivals.
 func (d *daemon) Admit(ctx context.Context, p peer.Passage) (func(context.Context, peer.Stream) error, error) {
 	w := d.world.Load()
 	if w == nil || w.host == nil {
@@ -111,7 +111,7 @@ func (d *daemon) Admit(ctx context.Context, p peer.Passage) (func(context.Contex
 	return func(ctx context.Context, from peer.Stream) error { return take(ctx, from) }, nil
 }
 
-// ReadDisk and what follows it are rpc.Disks.
+// ReadDisk and the next three methods implement rpc.Disks.
 func (d *daemon) ReadDisk(ctx context.Context, volume, vm, disk string, send func(*logv1.VolumeData) error) error {
 	w := d.world.Load()
 	if w == nil || w.host == nil {
@@ -144,7 +144,7 @@ func (d *daemon) WriteSnapshot(ctx context.Context, snapshot string, next func()
 	return w.host.WriteSnapshot(ctx, snapshot, next)
 }
 
-// ListLeft and what follows it are rpc.LeftDisks.
+// ListLeft and the next two methods implement rpc.LeftDisks.
 func (d *daemon) ListLeft() ([]*logv1.LeftDisk, error) {
 	w := d.world.Load()
 	if w == nil || w.host == nil {
@@ -169,7 +169,7 @@ func (d *daemon) DeleteLeft(id string) error {
 	return w.host.DeleteLeft(id)
 }
 
-// Export is rpc.Closures.
+// Export implements rpc.Closures.
 func (d *daemon) Export(ctx context.Context, storePath string, to io.Writer) error {
 	w := d.world.Load()
 	if w == nil || w.builder == nil {
@@ -183,13 +183,13 @@ func (d *daemon) Export(ctx context.Context, storePath string, to io.Writer) err
 }
 
 func (d *daemon) Init(ctx context.Context, settings *logv1.Settings, ca *logv1.Authority) error {
-	d.life.Lock()
-	defer d.life.Unlock()
-	if err := d.mayEnter(); err != nil {
+	d.lifecycleMu.Lock()
+	defer d.lifecycleMu.Unlock()
+	if err := d.checkNotMember(); err != nil {
 		return err
 	}
 	if !d.self.Server {
-		return precondition("the first node of a cluster must be a server, and this node is not one", "serve --role server --role host")
+		return failedPrecondition("the first node of a cluster must be a server, and this node is not one", "serve --role server --role host")
 	}
 	if err := d.keyring.EnsureSecret(); err != nil {
 		return err
@@ -201,10 +201,10 @@ func (d *daemon) Init(ctx context.Context, settings *logv1.Settings, ca *logv1.A
 		return &apierr.Refusal{Detail: &logv1.Error{Code: logv1.ErrorCode_ERROR_CODE_INVALID,
 			Message: err.Error(), Advice: "correct the settings", Field: "settings"}}
 	}
-	if err := d.enter(batch); err != nil {
+	if err := d.enterCluster(batch); err != nil {
 		return err
 	}
-	return d.settled(ctx)
+	return d.awaitLeader(ctx)
 }
 
 // initAlone creates the cluster of a node that no other node can reach.
@@ -219,18 +219,18 @@ func (d *daemon) initAlone() error {
 }
 
 func (d *daemon) Join(ctx context.Context, invitation *mtls.Token, advertise string) error {
-	d.life.Lock()
-	defer d.life.Unlock()
-	if err := d.mayEnter(); err != nil {
+	d.lifecycleMu.Lock()
+	defer d.lifecycleMu.Unlock()
+	if err := d.checkNotMember(); err != nil {
 		return err
 	}
 	if err := d.openPort(advertise, invitation.Addresses[0]); err != nil {
 		return err
 	}
 	if IsLoopback(d.self.Address) && !IsLoopback(invitation.Addresses[0]) {
-		return precondition("the servers can't reach this node at "+d.self.Address, "restart the node with --listen HOST:PORT")
+		return failedPrecondition("the servers can't reach this node at "+d.self.Address, "restart the node with --listen HOST:PORT")
 	}
-	if err := writeDurably(d.joining(), ""); err != nil {
+	if err := writeDurably(d.joinIDFile(), ""); err != nil {
 		return err
 	}
 	c := client.Dial(invitation.Addresses, d.tls.WithToken(invitation))
@@ -246,7 +246,7 @@ func (d *daemon) Join(ctx context.Context, invitation *mtls.Token, advertise str
 		return err
 	}
 	d.self.Name = r.Msg.Name
-	return d.enter(batch)
+	return d.enterCluster(batch)
 }
 
 // notAdmitted returns why a server did not admit this node.
@@ -255,29 +255,28 @@ func notAdmitted(server string, err error) error {
 		return &apierr.Refusal{Detail: detail}
 	}
 	// Not UNAVAILABLE, which would mean that this node could not be asked.
-	return precondition(fmt.Sprintf("cannot ask %s to admit this node: %v", server, errors.Unwrap(err)),
+	return failedPrecondition(fmt.Sprintf("cannot ask %s to admit this node: %v", server, errors.Unwrap(err)),
 		"check that a server of the cluster listens there, and that no firewall blocks the port; then try again")
 }
 
-func (d *daemon) mayEnter() error {
+func (d *daemon) checkNotMember() error {
 	switch w := d.world.Load(); {
 	case d.ended:
 		return context.Canceled
 	case w != nil:
-		return precondition("this node is already in the cluster "+w.loop.status.Load().Identity.ClusterID,
+		return failedPrecondition("this node is already in the cluster "+w.loop.status.Load().Identity.ClusterID,
 			"'blixard cluster status' shows the cluster; to join another one, start the node with an empty data directory")
 	}
 	return nil
 }
 
-func precondition(message, advice string) error {
+func failedPrecondition(message, advice string) error {
 	return &apierr.Refusal{Detail: &logv1.Error{
 		Code: logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, Message: message, Advice: advice}}
 }
 
-// enter makes the node's first batch durable and starts it, by the same path as
-// a restart takes.
-func (d *daemon) enter(first core.Batch) error {
+// enterCluster writes the node's first batch to disk, and then starts the node as a restart would.
+func (d *daemon) enterCluster(first core.Batch) error {
 	d.disk.Write(first)
 	err := d.disk.Close()
 	d.disk = nil
@@ -289,19 +288,19 @@ func (d *daemon) enter(first core.Batch) error {
 	if err == nil {
 		var id core.Identity
 		if id, _, err = core.ReadIdentity(image); err == nil {
-			err = d.start(id, image, in)
+			err = d.startNode(id, image, in)
 		}
 	}
 	if err != nil {
-		d.fail(err)
+		d.reportFatal(err)
 		return err
 	}
-	os.Remove(d.joining())
+	os.Remove(d.joinIDFile())
 	return nil
 }
 
-// settled waits until the node knows a leader, so that what is asked next finds one.
-func (d *daemon) settled(ctx context.Context) error {
+// awaitLeader waits until the node has a leader, so that the client's next request succeeds.
+func (d *daemon) awaitLeader(ctx context.Context) error {
 	for d.Status().Leader == 0 {
 		select {
 		case <-ctx.Done():

@@ -13,12 +13,12 @@ import (
 	"github.com/blixard/blixard/vmm/runner"
 )
 
-// daemonGuests is rpc's Guests: it passes on to the node's host.
+// daemonGuests implements rpc.Guests by delegating to the node's host.
 type daemonGuests struct{ d *daemon }
 
 var errNoHost = errors.New("this node does not run VMs (started with --role server)")
 
-func (g daemonGuests) host() (*runner.Host, error) {
+func (g daemonGuests) requireHost() (*runner.Host, error) {
 	if w := g.d.world.Load(); w != nil && w.host != nil {
 		return w.host, nil
 	}
@@ -26,7 +26,7 @@ func (g daemonGuests) host() (*runner.Host, error) {
 }
 
 func (g daemonGuests) Stats(context.Context) (all []*blixardv1.VMStats) {
-	h, err := g.host()
+	h, err := g.requireHost()
 	if err != nil {
 		return nil
 	}
@@ -46,12 +46,12 @@ func (g daemonGuests) Stats(context.Context) (all []*blixardv1.VMStats) {
 
 func sinceBoot() time.Duration {
 	var ts unix.Timespec
-	_ = unix.ClockGettime(unix.CLOCK_BOOTTIME, &ts) // it is there since Linux 2.6.39
+	_ = unix.ClockGettime(unix.CLOCK_BOOTTIME, &ts) // available since Linux 2.6.39
 	return time.Duration(ts.Nano())
 }
 
 func (g daemonGuests) WithAgent(ctx context.Context, uid string, do func(*agent.Client) error) error {
-	h, err := g.host()
+	h, err := g.requireHost()
 	if err != nil {
 		return err
 	}
@@ -59,7 +59,7 @@ func (g daemonGuests) WithAgent(ctx context.Context, uid string, do func(*agent.
 }
 
 func (g daemonGuests) WriteConsole(ctx context.Context, uid string, data []byte) error {
-	h, err := g.host()
+	h, err := g.requireHost()
 	if err != nil {
 		return err
 	}

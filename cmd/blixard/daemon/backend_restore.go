@@ -19,46 +19,46 @@ import (
 	"github.com/blixard/blixard/rpc/mtls"
 )
 
-// Restore is rpc.Backend. The node is in no cluster, or of an earlier generation
-// of the one that the backup is of: then it stays who it was, and keeps what its
-// VMs have on its disk.
+// Restore implements rpc.Backend. The node must be in no cluster, or be a member in the backup. A
+// member keeps its identity and the data of its VMs.
 func (d *daemon) Restore(ctx context.Context, backup *cluster.State, hostsOff bool) (time.Duration, error) {
-	d.life.Lock()
-	defer d.life.Unlock()
-	id, was, err := d.earlier(backup)
+	d.lifecycleMu.Lock()
+	defer d.lifecycleMu.Unlock()
+	id, was, err := d.checkRestore(backup)
 	if err != nil {
 		return 0, err
 	}
 	if alive := d.oldServers(ctx, backup, id.ID); len(alive) > 0 {
-		return 0, precondition(fmt.Sprintf("the old cluster is still running: %s", strings.Join(alive, "; ")),
+		return 0, failedPrecondition(fmt.Sprintf("the old cluster is still running: %s", strings.Join(alive, "; ")),
 			"stop all of its servers permanently first: as long as one of them can lead, hosts continue to run their VMs, and each VM would run twice")
 	}
 	id, batch, err := core.Restore(id, backup, hostsOff, cluster.Level, readTime(bootClock{}))
 	if err != nil {
-		return 0, precondition(err.Error(), "give this node another --name, or another --role")
+		return 0, failedPrecondition(err.Error(), "give this node another --name, or another --role")
 	}
 	var wait time.Duration
 	if backup.Meta().GetUnsettled() {
 		wait = time.Duration(backup.SettledAfter()).Truncate(time.Millisecond)
 	}
-	if err := d.reenter(was, batch); err != nil {
+	if err := d.reenterCluster(was, batch); err != nil {
 		return 0, err
 	}
-	return wait, d.settled(ctx)
+	return wait, d.awaitLeader(ctx)
 }
 
-// earlier is who this node becomes by a restore, and the world that it leaves.
-func (d *daemon) earlier(backup *cluster.State) (core.Identity, *world, error) {
+// checkRestore checks that this node can restore a backup. checkRestore returns the node's identity,
+// and its running world or nil.
+func (d *daemon) checkRestore(backup *cluster.State) (core.Identity, *world, error) {
 	id, was := d.self, d.world.Load()
 	if d.ended {
 		return id, nil, context.Canceled
 	}
 	if !id.Server {
-		return id, nil, precondition("a cluster can only be restored on a server, and this node is not one", "serve --role server --role host")
+		return id, nil, failedPrecondition("a cluster can only be restored on a server, and this node is not one", "serve --role server --role host")
 	}
 	m := backup.Meta()
 	if level := m.GetSettings().GetLevel(); level > cluster.Level {
-		return id, nil, precondition(fmt.Sprintf("the backup has level %d, and this version of Blixard supports only level %d", level, cluster.Level), "upgrade blixard on this node")
+		return id, nil, failedPrecondition(fmt.Sprintf("the backup has level %d, and this version of Blixard supports only level %d", level, cluster.Level), "upgrade blixard on this node")
 	}
 	if was == nil {
 		return id, nil, nil
@@ -67,10 +67,10 @@ func (d *daemon) earlier(backup *cluster.State) (core.Identity, *world, error) {
 	id.Server, id.Address = true, d.self.Address
 	switch n := backup.Node(id.ID); {
 	case id.ClusterID != m.GetClusterId() || n == nil:
-		return id, nil, precondition(fmt.Sprintf("this node is %s of the cluster %s, and is not in the backup", id.Name, id.ClusterID),
+		return id, nil, failedPrecondition(fmt.Sprintf("this node is %s of the cluster %s, and is not in the backup", id.Name, id.ClusterID),
 			"restore on a node that is in the backup, or on a new one with an empty data directory")
 	case id.Generation > m.GetGeneration():
-		return id, nil, precondition(fmt.Sprintf("this node already has generation %d, and the backup has generation %d", id.Generation, m.GetGeneration()),
+		return id, nil, failedPrecondition(fmt.Sprintf("this node already has generation %d, and the backup has generation %d", id.Generation, m.GetGeneration()),
 			"the cluster has been restored already: 'blixard cluster status' shows it")
 	}
 	return id, was, nil
@@ -83,21 +83,21 @@ func (d *daemon) oldServers(ctx context.Context, backup *cluster.State, self uin
 		servers = append(servers, n)
 		return true
 	})
-	return d.responding(ctx, servers, self, func(r mtls.Subject) bool { return r.Cluster == backup.Meta().GetClusterId() })
+	return d.probeNodes(ctx, servers, self, func(r mtls.Subject) bool { return r.Cluster == backup.Meta().GetClusterId() })
 }
 
-// Outside is rpc.Backend.
+// Outside implements rpc.Backend.
 func (d *daemon) Outside(ctx context.Context, state *cluster.State) []string {
 	silent, _ := state.OldHosts()
 	m := state.Meta()
-	return d.responding(ctx, silent, 0, func(r mtls.Subject) bool {
+	return d.probeNodes(ctx, silent, 0, func(r mtls.Subject) bool {
 		return r.Cluster == m.GetClusterId() && r.Generation < m.GetGeneration()
 	})
 }
 
-// responding returns a sentence for each of some nodes that answers as one to be listed, except
-// the node with id self.
-func (d *daemon) responding(ctx context.Context, nodes []*logv1.Node, self uint64, listed func(mtls.Subject) bool) (alive []string) {
+// probeNodes contacts the nodes other than self in parallel. probeNodes returns a sentence for each
+// whose response satisfies listed.
+func (d *daemon) probeNodes(ctx context.Context, nodes []*logv1.Node, self uint64, listed func(mtls.Subject) bool) (alive []string) {
 	ctx, cancel := context.WithTimeout(ctx, 3*time.Second)
 	defer cancel()
 	var mu sync.Mutex
@@ -120,13 +120,13 @@ func (d *daemon) responding(ctx context.Context, nodes []*logv1.Node, self uint6
 	return alive
 }
 
-// Rejoin is rpc.Backend.
+// Rejoin implements rpc.Backend.
 func (d *daemon) Rejoin(ctx context.Context, server string) error {
-	d.life.Lock()
-	defer d.life.Unlock()
+	d.lifecycleMu.Lock()
+	defer d.lifecycleMu.Unlock()
 	was := d.world.Load()
 	if was == nil || d.ended {
-		return precondition("this node is not in a cluster", "blixard cluster join TOKEN")
+		return failedPrecondition("this node is not in a cluster", "blixard cluster join TOKEN")
 	}
 	id := was.loop.status.Load().Identity
 	c := client.Dial([]string{server}, d.tls.WithToken(nil)) // the server may be new, so the CA verifies it
@@ -146,15 +146,15 @@ func (d *daemon) Rejoin(ctx context.Context, server string) error {
 	if err != nil {
 		return err
 	}
-	return d.reenter(was, batch)
+	return d.reenterCluster(was, batch)
 }
 
-// reenter leaves the world that was, if any, as a daemon that ends does, and enters
-// the next one. VMs live on.
-func (d *daemon) reenter(was *world, first core.Batch) error {
+// reenterCluster shuts down the old world, if any, and starts the node with a new first batch. VMs
+// keep running.
+func (d *daemon) reenterCluster(was *world, first core.Batch) error {
 	if was != nil {
 		d.world.Store(nil)
-		was.stop()
+		was.stopNode()
 		was.close()
 		err := d.disk.Close()
 		d.disk = nil
@@ -162,9 +162,9 @@ func (d *daemon) reenter(was *world, first core.Batch) error {
 			_, _, err = d.openDisk()
 		}
 		if err != nil {
-			d.fail(err)
+			d.reportFatal(err)
 			return err
 		}
 	}
-	return d.enter(first)
+	return d.enterCluster(first)
 }

@@ -11,25 +11,25 @@ import (
 	"github.com/blixard/blixard/rpc/apierr"
 )
 
-// clients is core.Clients: it keeps who waits for which answer.
+// clients implements core.Clients, and routes each reply to the caller that waits for it.
 type clients struct {
-	last    atomic.Uint64
+	lastID  atomic.Uint64
 	waiting sync.Map // request id -> chan core.Reply
 }
 
-// Reply never blocks: a channel has room for its one answer, and who has gone
-// has none.
+// Reply delivers a reply, or drops it if the caller has left. Reply never blocks, because each
+// channel has a buffer for its one reply.
 func (c *clients) Reply(r core.Reply) {
 	if w, ok := c.waiting.LoadAndDelete(r.ID); ok {
 		w.(chan core.Reply) <- r
 	}
 }
 
-// ask puts a request to the node and waits for its answer.
-func (c *clients) ask(ctx context.Context, l *loop, r core.Request) (core.Reply, error) {
-	r.ID = c.last.Add(1)
+// callNode sends a request to the node, and waits for the reply.
+func (c *clients) callNode(ctx context.Context, l *loop, r core.Request) (core.Reply, error) {
+	r.ID = c.lastID.Add(1)
 	if d, ok := ctx.Deadline(); ok {
-		// A little less, so that a refusal says more than a deadline does.
+		// The node times out first, because its refusal explains more than an expired deadline.
 		r.Timeout = max(int64(time.Until(d))*9/10, int64(time.Millisecond))
 	}
 	answer := make(chan core.Reply, 1)

@@ -27,20 +27,18 @@ import (
 	"github.com/blixard/blixard/vmm/runner/kvm"
 )
 
-// Config is everything that a daemon is told on this machine. What the nodes
-// must agree on is not here: it is in the replicated state.
+// Config is the local configuration of a daemon. Settings that all nodes must agree on are in the
+// replicated state instead.
 type Config struct {
-	// Name of the node: [a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?. It is given to the
-	// cluster at init or join, and cannot be changed after that.
+	// Name is the name of the node, and matches nodeName. The name cannot change after init or join.
 	Name string `toml:"name"`
-	// AnyName reports that Name is the host's name, because none was given: a cluster may
-	// admit the node under another.
+	// AnyName is true if Name defaulted to the host name. The cluster may then assign another name.
 	AnyName bool `toml:"-"`
-	// DataDir keeps the database, the artifacts and the VMs' disks.
+	// DataDir contains the database, the artifacts and the VMs' disks.
 	DataDir string `toml:"data_dir"`
-	// RunDir keeps the VMs' sockets, locks and lease pages. At most 60 bytes.
+	// RunDir contains the VMs' sockets, locks and lease pages. The path has at most 60 bytes.
 	RunDir string `toml:"run_dir"`
-	// Cache keeps what can be made again.
+	// Cache is the directory for files that can be recreated.
 	Cache string `toml:"cache"`
 	// Listen and Advertise are HOST:PORT. With Listen = NoPort, only programs of this machine reach
 	// the node, by the Unix socket in RunDir.
@@ -50,24 +48,23 @@ type Config struct {
 	NoInit bool `toml:"-"`
 	// Allow lists the kinds of VMs that may run programs on this host: process and nix.
 	Allow []string `toml:"allow"`
-	// Roles are server and host.
+	// Roles contains "server", "host" or both.
 	Roles    []string          `toml:"roles"`
 	Capacity CapacityConfig    `toml:"capacity"`
 	Labels   map[string]string `toml:"labels"`
 	// Devices are the PCI addresses of devices that VMs can have, by their kinds:
 	// gpu = ["0000:65:00.0"]. They must be bound to vfio-pci.
 	Devices map[string][]string `toml:"devices"`
-	// Cgroup is a folder of a cgroup2 file system in which no process is, and in which
-	// VMs get cgroups of their own; empty: what systemd has delegated, or the root;
-	// none: they get none.
+	// Cgroup is the parent of the VMs' cgroups: a cgroup2 directory without processes. The default is
+	// the cgroup that systemd has delegated, or the root. "none" disables cgroups.
 	Cgroup string `toml:"cgroup"`
-	// VMUsers are those that the hypervisors of images run as, when the daemon is root:
-	// FIRST-LAST, ids that are nobody's, of which each VM has one; or the name of one
-	// user. Empty: the daemon's own.
+	// VMUsers selects the users that run the hypervisors of image VMs, if the daemon is root. The value
+	// is a user name, or a range FIRST-LAST of unused ids, one for each VM. The default is the daemon's
+	// user.
 	VMUsers string `toml:"vm_users"`
-	// Jailer is the program that Firecracker of images runs in, which needs VMUsers; empty:
-	// the one in PATH, when it can be used; none: Firecracker runs without. A daemon that
-	// cannot use the one that is named does not start.
+	// Jailer is the path of Firecracker's jailer for image VMs, which needs VMUsers. The default is the
+	// jailer in PATH, if it is usable. "none" disables it. The daemon does not start if an explicit
+	// jailer is unusable.
 	Jailer string `toml:"jailer"`
 	// Registries are HOST or HOST:PORT of registries that may have any address, and may lack TLS.
 	// Others must have a public one.
@@ -77,28 +74,28 @@ type Config struct {
 	KVM kvm.Use   `toml:"kvm"`
 	Nix NixConfig `toml:"nix"`
 	Log LogConfig `toml:"log"`
-	// Version of the program.
+	// Version is the version of the program.
 	Version string `toml:"-"`
 }
 
-// NixConfig says how NixOS VMs are built on this host.
+// NixConfig configures the builds of NixOS VMs on this host.
 type NixConfig struct {
-	// Path is the nix program, with its others (nix-store) beside it; empty: the
-	// one in PATH. Where there is none, the host runs no NixOS VMs.
+	// Path is the nix program, with nix-store in the same directory. The default is the one in PATH.
+	// Without Nix, the host runs no NixOS VMs.
 	Path string `toml:"path"`
-	// Jobs is how many are built at once; 0: one for every 2 GiB of memory and
-	// every two CPUs, whichever are fewer.
+	// Jobs limits concurrent builds. The default is one per 2 GiB of memory or one per two CPUs,
+	// whichever is fewer.
 	Jobs int `toml:"jobs"`
-	// Timeout bounds one build, such as "30m"; empty: an hour.
+	// Timeout limits one build, such as "30m" (default 1h).
 	Timeout string `toml:"timeout"`
-	// MemoryMib bounds one evaluation; 0: 4096.
+	// MemoryMib limits the memory of one evaluation (default 4096).
 	MemoryMib uint64 `toml:"memory_mib"`
-	// AllowPaths are folders of this host in which VMs' shares, and a NixOS VM's
-	// volumes with an absolute path, may be. Empty: none.
+	// AllowPaths are the directories that may contain shares, and NixOS volumes with an absolute path.
+	// By default, no directory is allowed.
 	AllowPaths []string `toml:"allow_paths"`
 }
 
-// CapacityConfig replaces what the host found of itself; 0 leaves it.
+// CapacityConfig overrides the measured capacity of the host. A zero field keeps the measured value.
 type CapacityConfig struct {
 	Vcpus     uint32 `toml:"vcpus"`
 	MemoryMib uint64 `toml:"memory_mib"`
@@ -144,7 +141,7 @@ func (c *Config) Defaults() (err error) {
 		}
 		host, _, _ = strings.Cut(strings.ToLower(host), ".")
 		c.Name, c.AnyName = host, true
-		if c.Listen == NoPort && !nodeName.MatchString(host) { // nobody was asked for a name
+		if c.Listen == NoPort && !nodeName.MatchString(host) { // the local cluster must start with any host name
 			c.Name = "local"
 		}
 	}
@@ -152,7 +149,7 @@ func (c *Config) Defaults() (err error) {
 	c.RunDir = cmp.Or(c.RunDir, runner.DefaultRunRoot())
 	for _, d := range []*string{&c.DataDir, &c.RunDir, &c.Nix.Path} {
 		if *d == "" {
-			continue // no Nix is named
+			continue // Nix.Path is optional
 		}
 		if *d, err = filepath.Abs(*d); err != nil {
 			return err
@@ -169,7 +166,7 @@ func (c *Config) Defaults() (err error) {
 	return nil
 }
 
-// DefaultDataDir returns the data directory of a daemon that is not told another one.
+// DefaultDataDir returns the default of Config.DataDir.
 func DefaultDataDir() string {
 	home, err := os.UserHomeDir()
 	if os.Geteuid() == 0 || err != nil {
@@ -233,13 +230,13 @@ func (c *Config) Validate() error {
 	if err := c.Nix.validate(); err != nil {
 		return err
 	}
-	if _, err := c.Log.logger(io.Discard); err != nil {
+	if _, err := c.Log.newLogger(io.Discard); err != nil {
 		return err
 	}
 	return nil
 }
 
-// Devices are those that VMs can have, in the order of their kinds.
+// PCIDevices validates c.Devices, and returns them sorted by kind.
 func (c *Config) PCIDevices() (list []*logv1.Device, err error) {
 	seen := map[string]string{}
 	for _, kind := range slices.Sorted(maps.Keys(c.Devices)) {
@@ -261,14 +258,14 @@ func (c *Config) PCIDevices() (list []*logv1.Device, err error) {
 	return list, nil
 }
 
-// maxAllowPaths bounds what the cluster knows of a host's folders.
+// maxAllowPaths limits AllowPaths, because they are stored in the replicated state.
 const maxAllowPaths = 64
 
 func (c *NixConfig) validate() error {
 	if c.Path != "" && FindParser(c.Path, nil) == nil {
 		return failure.Usagef("nix.path %s: there is no nix-instantiate next to it; use the nix program of an installed Nix, or remove it to use the one in PATH", c.Path)
 	}
-	if _, err := c.timeout(); err != nil || c.Jobs < 0 {
+	if _, err := c.parseTimeout(); err != nil || c.Jobs < 0 {
 		return failure.Usagef("nix.timeout %q, nix.jobs %d: want a time such as 30m, and a number above 0", c.Timeout, c.Jobs)
 	}
 	if n := len(c.AllowPaths); n > maxAllowPaths {
@@ -282,7 +279,7 @@ func (c *NixConfig) validate() error {
 	return nil
 }
 
-func (c *NixConfig) timeout() (time.Duration, error) {
+func (c *NixConfig) parseTimeout() (time.Duration, error) {
 	if c.Timeout == "" {
 		return 0, nil
 	}
@@ -293,13 +290,13 @@ func (c *NixConfig) timeout() (time.Duration, error) {
 	return d, err
 }
 
-func (c *Config) is(role string) bool { return slices.Contains(c.Roles, role) }
+func (c *Config) hasRole(role string) bool { return slices.Contains(c.Roles, role) }
 
-func (c *Config) capacity() *logv1.Resources {
+func (c *Config) capacityOverride() *logv1.Resources {
 	return &logv1.Resources{Vcpus: c.Capacity.Vcpus, MemoryMib: c.Capacity.MemoryMib, DiskMib: c.Capacity.DiskMib}
 }
 
-func (c LogConfig) logger(w io.Writer) (*slog.Logger, error) {
+func (c LogConfig) newLogger(w io.Writer) (*slog.Logger, error) {
 	var level slog.Level
 	if err := level.UnmarshalText([]byte(c.Level)); err != nil {
 		return nil, failure.Usagef("log level %q: want debug, info, warn or error", c.Level)

@@ -25,8 +25,8 @@ import (
 func (d *daemon) openCredentials(id core.Identity, member bool) (err error) {
 	dir := filepath.Join(d.cfg.DataDir, "tls")
 	if member {
-		err = os.RemoveAll(d.joining())
-	} else if _, missing := os.Stat(d.joining()); missing != nil {
+		err = os.RemoveAll(d.joinIDFile())
+	} else if _, missing := os.Stat(d.joinIDFile()); missing != nil {
 		err = os.RemoveAll(dir)
 	}
 	if err != nil {
@@ -42,8 +42,8 @@ func (d *daemon) openCredentials(id core.Identity, member bool) (err error) {
 	return nil
 }
 
-// joining returns a file that exists while the cluster may have admitted this node's key without the node knowing.
-func (d *daemon) joining() string { return filepath.Join(d.cfg.DataDir, "joining") }
+// joinIDFile returns a file that exists while the cluster may have admitted this node's key without the node knowing.
+func (d *daemon) joinIDFile() string { return filepath.Join(d.cfg.DataDir, "joining") }
 
 const (
 	renewalInterval = time.Second

@@ -29,12 +29,12 @@ import (
 	"github.com/blixard/blixard/vmm/runner/artifact"
 )
 
-// daemon is one life of serve:
+// daemon is one run of 'blixard serve':
 //
 //	open the disk ─► listen ─► in a cluster? ──yes──► start the node ─► serve ─► stop
-//	                              └─no─► serve Status, Init and Join only ─┘
+//	                             └─no─► serve Status, Init and Join only ─┘
 //
-// Init and Join write the node's first batch and start it; the process goes on.
+// Init and Join write the node's first batch, and start the node in the same process.
 type daemon struct {
 	cfg     *Config
 	log     *slog.Logger
@@ -43,31 +43,31 @@ type daemon struct {
 	peers   *peer.Peers
 	keyring *hostkey.Keyring
 	server  *rpc.Server
-	self    core.Identity // what we were told of ourselves; no ids yet
+	self    core.Identity // from the configuration, without ids
 
-	life  sync.Mutex // starting and stopping
-	disk  *bolt.Disk // until the node runs; then the world has it
-	ended bool
-	world atomic.Pointer[world] // nil: in no cluster
+	lifecycleMu sync.Mutex // serializes starting and stopping the node
+	disk        *bolt.Disk // only the world writes to it while the node runs
+	ended       bool
+	world       atomic.Pointer[world] // nil: in no cluster
 
 	renewing            sync.Mutex
 	askedForCertificate time.Time
 
 	metrics *metrics
 
-	failed chan error // the first reason why this daemon cannot go on
+	failed chan error // the first fatal error
 }
 
-// drain is how long requests may take to finish when we are told to stop.
-const drain = 10 * time.Second
+// shutdownGrace is how long running requests may take during a shutdown.
+const shutdownGrace = 10 * time.Second
 
 // RunDaemon runs a node until ctx ends.
 func RunDaemon(ctx context.Context, cfg *Config, stderr io.Writer) error {
-	log, err := cfg.Log.logger(stderr)
+	log, err := cfg.Log.newLogger(stderr)
 	if err != nil {
 		return err
 	}
-	defer outlive(log)()
+	defer ignoreHangups(log)()
 	systemd := newNotifier()
 	d, err := newDaemon(cfg, log)
 	if err != nil {
@@ -75,7 +75,7 @@ func RunDaemon(ctx context.Context, cfg *Config, stderr io.Writer) error {
 	}
 	awake := inhibitSleep(log)
 	defer awake()
-	listeners, err := d.open()
+	listeners, err := d.startUp()
 	if err != nil {
 		d.close(0)
 		return err
@@ -88,7 +88,7 @@ func RunDaemon(ctx context.Context, cfg *Config, stderr io.Writer) error {
 	if d.world.Load() == nil {
 		log.Info("this node is not in a cluster yet: run 'blixard cluster init' to create one, or 'blixard cluster join TOKEN' to join one")
 	}
-	systemd.say("READY=1")
+	systemd.sendState("READY=1")
 	if d.self.Server && d.world.Load() != nil {
 		go d.server.RefreshKernel(ctx)
 	}
@@ -96,21 +96,21 @@ func RunDaemon(ctx context.Context, cfg *Config, stderr io.Writer) error {
 	select {
 	case <-ctx.Done():
 		log.Info("stopping; the VMs continue to run")
-		systemd.say("STOPPING=1")
-		return d.close(drain)
+		systemd.sendState("STOPPING=1")
+		return d.close(shutdownGrace)
 	case err = <-d.failed:
 	case err = <-served:
 		err = fmt.Errorf("the listener ended: %w", err)
 	}
 	log.Error("this daemon can't continue; the VMs run until their leases expire", "error", err)
-	systemd.say("STOPPING=1")
+	systemd.sendState("STOPPING=1")
 	d.close(time.Second)
 	return err
 }
 
 func newDaemon(cfg *Config, log *slog.Logger) (*daemon, error) {
 	d := &daemon{cfg: cfg, log: log, keyring: hostkey.NewKeyring(cfg.DataDir), failed: make(chan error, 1)}
-	d.self = core.Identity{Name: cfg.Name, Server: cfg.is("server"), Host: cfg.is("host")}
+	d.self = core.Identity{Name: cfg.Name, Server: cfg.hasRole("server"), Host: cfg.hasRole("host")}
 	d.metrics = newMetrics(d)
 	for _, dir := range []string{cfg.DataDir, cfg.Cache, cfg.RunDir} {
 		if err := os.MkdirAll(dir, 0o700); err != nil {
@@ -121,9 +121,9 @@ func newDaemon(cfg *Config, log *slog.Logger) (*daemon, error) {
 	return d, nil
 }
 
-// open takes the data directory first: of two daemons on it, the second must
-// touch nothing else.
-func (d *daemon) open() (listeners []net.Listener, err error) {
+// startUp opens the disk and the listeners, and starts the node if it is in a cluster. The database
+// is locked first, so that a second daemon on the same directory changes nothing.
+func (d *daemon) startUp() (listeners []net.Listener, err error) {
 	image, in, err := d.openDisk()
 	if err != nil {
 		return nil, err
@@ -145,22 +145,22 @@ func (d *daemon) open() (listeners []net.Listener, err error) {
 			}
 		}
 	}()
-	if listeners, err = d.listen(); err != nil {
+	if listeners, err = d.openListeners(); err != nil {
 		return listeners, err
 	}
-	d.peers = peer.NewPeers(peer.PeersConfig{TLS: d.tls, Deliver: d.deliver, Log: d.log})
-	served := rpc.Config{Metrics: d.metrics.handler, Answered: d.metrics.answered, Opened: d.metrics.opened, Backend: d, Blobs: d.store, Logs: d, Guests: daemonGuests{d}, Closures: d, Containers: d.containers(), Disks: d, LeftDisks: d, Arrivals: d, Peers: d.peers, TLS: d.tls, Version: d.cfg.Version, Log: d.log}
+	d.peers = peer.NewPeers(peer.PeersConfig{TLS: d.tls, Deliver: d.deliverInput, Log: d.log})
+	served := rpc.Config{Metrics: d.metrics.handler, Answered: d.metrics.observeRequest, Opened: d.metrics.observeStream, Backend: d, Blobs: d.store, Logs: d, Guests: daemonGuests{d}, Closures: d, Containers: d.containerConfig(), Disks: d, LeftDisks: d, Arrivals: d, Peers: d.peers, TLS: d.tls, Version: d.cfg.Version, Log: d.log}
 	if p := FindParser(d.cfg.Nix.Path, d.log); p != nil {
 		served.CheckVM = p.Check
 	}
 	served.NixHost, served.Keyring = d, d.keyring
 	d.server = rpc.NewServer(served)
 	if known {
-		if d.cfg.AnyName && (numbered(id.Name, d.self.Name) || d.cfg.Listen == NoPort) { // a machine on its own may be renamed
+		if d.cfg.AnyName && (isNumberedName(id.Name, d.self.Name) || d.cfg.Listen == NoPort) { // the host name of a standalone machine may change
 			d.self.Name = id.Name
 		}
-		if err = d.matches(id); err == nil {
-			err = d.start(id, image, in)
+		if err = d.checkIdentity(id); err == nil {
+			err = d.startNode(id, image, in)
 		}
 	}
 	if err == nil && !known && d.cfg.Listen == NoPort && !d.cfg.NoInit {
@@ -173,9 +173,9 @@ func (d *daemon) openDisk() (core.Image, *inbox, error) {
 	in := newInbox()
 	disk, image, err := bolt.Open(filepath.Join(d.cfg.DataDir, "blixard.db"), bolt.Options{
 		Wrote:  func(w core.Wrote) { in.put(w) },
-		Failed: d.fail,
-		Took:   d.metrics.wrote,
-		// VMs can fill the disk. The daemon must be able to go on, and to delete them.
+		Failed: d.reportFatal,
+		Took:   d.metrics.observeWrite,
+		// VMs can fill the disk, and the daemon must still be able to delete them.
 		Reserve: 64 << 20,
 	})
 	if err != nil {
@@ -185,16 +185,16 @@ func (d *daemon) openDisk() (core.Image, *inbox, error) {
 	return image, in, nil
 }
 
-// numbered reports whether a name is the one that a cluster gives to a node whose own name is
+// isNumberedName reports whether a name is the one that a cluster gives to a node whose own name is
 // taken: base-2, base-3 and so on.
-func numbered(name, base string) bool {
+func isNumberedName(name, base string) bool {
 	number, ok := strings.CutPrefix(name, base+"-")
 	n, err := strconv.Atoi(number)
 	return ok && err == nil && n > 1
 }
 
-// matches refuses a data directory that is another node's.
-func (d *daemon) matches(id core.Identity) error {
+// checkIdentity rejects a data directory whose name, roles or address differ from the configuration.
+func (d *daemon) checkIdentity(id core.Identity) error {
 	what := ""
 	switch {
 	case id.Name != d.self.Name:
@@ -208,8 +208,8 @@ func (d *daemon) matches(id core.Identity) error {
 		Next: "correct --name or --role, or use another --data-dir"}
 }
 
-// start makes the node run. The disk is the world's from now on.
-func (d *daemon) start(id core.Identity, image core.Image, in *inbox) error {
+// startNode starts the node. From then on, only its world writes to the disk.
+func (d *daemon) startNode(id core.Identity, image core.Image, in *inbox) error {
 	w, err := newWorld(d, id, image, in)
 	if err != nil {
 		return err
@@ -223,21 +223,21 @@ func (d *daemon) start(id core.Identity, image core.Image, in *inbox) error {
 	return nil
 }
 
-// fail ends the daemon; the first reason counts.
-func (d *daemon) fail(err error) {
+// reportFatal makes the daemon exit. Only the first error is kept.
+func (d *daemon) reportFatal(err error) {
 	select {
 	case d.failed <- err:
 	default:
 	}
 }
 
-func (d *daemon) deliver(in core.Input) {
+func (d *daemon) deliverInput(in core.Input) {
 	if w := d.world.Load(); w != nil {
 		w.inbox.put(in)
 	}
 }
 
-// close finishes what clients have asked, and lets go of everything. VMs live on.
+// close waits at most patience for running requests, and releases all resources. VMs keep running.
 func (d *daemon) close(patience time.Duration) error {
 	var errs []error
 	if d.server != nil {
@@ -247,12 +247,12 @@ func (d *daemon) close(patience time.Duration) error {
 			errs = append(errs, err)
 		}
 	}
-	d.life.Lock()
-	defer d.life.Unlock()
+	d.lifecycleMu.Lock()
+	defer d.lifecycleMu.Unlock()
 	d.ended = true
 	w := d.world.Load()
 	if w != nil {
-		w.stop()
+		w.stopNode()
 	}
 	if d.peers != nil {
 		d.peers.Close()
@@ -266,8 +266,8 @@ func (d *daemon) close(patience time.Duration) error {
 	return errors.Join(errs...)
 }
 
-// listen opens the Unix socket, and the port if the node has one.
-func (d *daemon) listen() (listeners []net.Listener, err error) {
+// openListeners opens the Unix socket, and the port if the node has one.
+func (d *daemon) openListeners() (listeners []net.Listener, err error) {
 	refuse, err := runner.RefuseVMs(d.cfg.VMUsers)
 	if err != nil {
 		return nil, err

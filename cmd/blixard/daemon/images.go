@@ -20,9 +20,9 @@ import (
 	"github.com/blixard/blixard/vmm/runner"
 )
 
-// containers returns what the node needs to store container images. Only users of this machine
-// reach a node without a port, so it may use their registries on loopback.
-func (d *daemon) containers() *rpc.Containers {
+// containerConfig returns the configuration for storing container images. A node without a port
+// serves only local users, so it may pull from registries on loopback.
+func (d *daemon) containerConfig() *rpc.Containers {
 	c := d.cfg
 	registries := c.Registries
 	if c.Listen == NoPort {
@@ -41,7 +41,8 @@ func agentPath() string {
 	return filepath.Join("/", filepath.Dir(self), "blixard-guest")
 }
 
-// findKernel is rpc.Containers.Kernel.
+// findKernel implements rpc.Containers.Kernel. findKernel packs a kernel of this machine with the
+// guest agent, and verifies it with a test boot.
 func (d *daemon) findKernel(ctx context.Context, wanted func(version, agent string) bool) (*hostkernel.Packed, error) {
 	path := agentPath()
 	program, err := os.ReadFile(path)

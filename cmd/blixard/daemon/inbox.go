@@ -6,28 +6,26 @@ import (
 	"github.com/blixard/blixard/core"
 )
 
-// inbox is where adapters put what happened, and from where the loop takes it.
+// inbox is the queue of inputs for the loop.
 //
-// Nothing here can deadlock: the loop waits for nobody but this inbox, so it
-// always comes back to empty it. What the node itself has asked for (writes
-// done, VMs observed) and ticks are always taken at once. What others send us,
-// messages and requests, waits while there is much of it: that is the back
-// pressure which a flood meets.
+// Messages and requests block while the queue is full, which applies back pressure to peers and
+// clients. Ticks and the results of the node's own orders (writes, observations of VMs) are always
+// accepted. No deadlock is possible, because the loop blocks on nothing except this inbox.
 type inbox struct {
-	mu     sync.Mutex
-	fill   sync.Cond // something is there, or it is closed
-	room   sync.Cond // there is room again, or it is closed
-	queue  []core.Input
-	tick   bool // a Tick is in the queue: another would say nothing
-	closed bool
+	mu         sync.Mutex
+	notEmpty   sync.Cond // also signaled on close
+	notFull    sync.Cond // also signaled on close
+	queue      []core.Input
+	tickQueued bool // further ticks are dropped
+	closed     bool
 }
 
-// inboxRoom is how many inputs may wait before a flood does.
-const inboxRoom = 4096
+// inboxCapacity is the queue length at which messages and requests block.
+const inboxCapacity = 4096
 
 func newInbox() *inbox {
 	b := &inbox{}
-	b.fill.L, b.room.L = &b.mu, &b.mu
+	b.notEmpty.L, b.notFull.L = &b.mu, &b.mu
 	return b
 }
 
@@ -37,37 +35,37 @@ func (b *inbox) put(in core.Input) {
 	defer b.mu.Unlock()
 	switch in.(type) {
 	case core.Receive, core.Request:
-		for len(b.queue) >= inboxRoom && !b.closed {
-			b.room.Wait()
+		for len(b.queue) >= inboxCapacity && !b.closed {
+			b.notFull.Wait()
 		}
 	case core.Tick:
-		if b.tick {
+		if b.tickQueued {
 			return
 		}
-		b.tick = true
+		b.tickQueued = true
 	}
 	if b.closed {
 		return
 	}
 	b.queue = append(b.queue, in)
-	b.fill.Signal()
+	b.notEmpty.Signal()
 }
 
-// take waits for inputs and takes all there are, in the order in which they
-// came; nil means that the inbox was closed. It reuses spare's memory.
-func (b *inbox) take(spare []core.Input) []core.Input {
+// takeAll waits for inputs and returns all of them in order, or nil once the inbox is closed. spare
+// becomes the buffer of the queue.
+func (b *inbox) takeAll(spare []core.Input) []core.Input {
 	clear(spare)
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	for len(b.queue) == 0 && !b.closed {
-		b.fill.Wait()
+		b.notEmpty.Wait()
 	}
 	if b.closed {
 		return nil
 	}
 	all := b.queue
-	b.queue, b.tick = spare[:0], false
-	b.room.Broadcast()
+	b.queue, b.tickQueued = spare[:0], false
+	b.notFull.Broadcast()
 	return all
 }
 
@@ -75,6 +73,6 @@ func (b *inbox) close() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.closed, b.queue = true, nil
-	b.fill.Broadcast()
-	b.room.Broadcast()
+	b.notEmpty.Broadcast()
+	b.notFull.Broadcast()
 }

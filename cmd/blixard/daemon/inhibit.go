@@ -10,13 +10,11 @@ import (
 	"time"
 )
 
-// inhibitSleep keeps this machine from suspending while we run: a host that
-// sleeps past its deadline would wake with VMs that run elsewhere by then. It is
-// best effort, by logind; where there is none, whoever runs the machine must see
-// to it, and is told.
+// inhibitSleep keeps this machine from suspending. A host that sleeps past its deadline would wake
+// up with VMs that already run elsewhere. Without logind, it only logs a warning.
 //
-// The lock is held by a child that reads a pipe of ours: it ends when we do,
-// however we end.
+// A child process holds the inhibitor lock and reads a pipe from the daemon, so the lock ends even
+// if the daemon is killed.
 func inhibitSleep(log *slog.Logger) (stop func()) {
 	said := func(why string) func() {
 		log.Warn("can't prevent this machine from suspending: make sure that it never does", "why", why)
@@ -28,7 +26,7 @@ func inhibitSleep(log *slog.Logger) (stop func()) {
 	}
 	var errs bytes.Buffer
 	cmd := exec.Command(path, "--what=sleep", "--who=blixard", "--why=VMs run here", "--mode=block", "cat")
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // a Ctrl-C is for us
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // Ctrl-C must reach only the daemon
 	cmd.Stderr, cmd.Stdout = &errs, io.Discard
 	pipe, err := cmd.StdinPipe()
 	if err != nil {

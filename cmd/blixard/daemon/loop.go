@@ -10,56 +10,56 @@ import (
 	"github.com/blixard/blixard/core"
 )
 
-// loop is the one goroutine that steps a node: take an input, step, carry out.
-// It never waits for what it carries out; see core.Env.
+// loop is the only goroutine that uses a node. The loop passes each input to Step, and dispatches
+// the outputs without waiting for them; see core.Env.
 type loop struct {
 	node   *core.Node
 	env    core.Env
 	inbox  *inbox
 	status atomic.Pointer[core.Status]
-	// stepped, if any, hears of every step.
-	stepped func(core.Output)
-	// removed, if any, is called once when the cluster has removed this node.
-	removed func()
-	done    chan struct{} // closed when run has ended
-	err     error         // why; read after done
+	// onStep, if set, is called with the output of every step.
+	onStep func(core.Output)
+	// onRemoved, if set, is called once when the cluster has removed this node.
+	onRemoved func()
+	done      chan struct{} // closed when run has ended
+	err       error         // the fatal error, if any; valid after done
 }
 
-// tick is core.Config.Tick.
-const tick = 100 * time.Millisecond
+// tickInterval is the value of core.Config.Tick.
+const tickInterval = 100 * time.Millisecond
 
 func newLoop(node *core.Node, env core.Env, in *inbox) *loop {
 	l := &loop{node: node, env: env, inbox: in, done: make(chan struct{})}
-	l.publish()
+	l.publishStatus()
 	return l
 }
 
-// run steps the node until the inbox is closed or the node cannot go on.
+// run steps the node until the inbox is closed or a step fails.
 func (l *loop) run() {
 	defer close(l.done)
 	var batch []core.Input
 	for {
-		if batch = l.inbox.take(batch); batch == nil {
+		if batch = l.inbox.takeAll(batch); batch == nil {
 			return
 		}
 		for _, in := range batch {
-			if err := l.turn(in); err != nil {
+			if err := l.stepNode(in); err != nil {
 				l.err = err
 				l.inbox.close()
 				return
 			}
 		}
-		l.publish()
+		l.publishStatus()
 	}
 }
 
-func (l *loop) turn(in core.Input) error {
+func (l *loop) stepNode(in core.Input) error {
 	out, err := l.node.Step(readTime(l.env.Clock), in)
 	if err != nil {
 		return fmt.Errorf("the node can't continue after %T: %w", in, err)
 	}
-	if l.stepped != nil {
-		l.stepped(out)
+	if l.onStep != nil {
+		l.onStep(out)
 	}
 	if out.Write != nil {
 		l.env.Disk.Write(*out.Write)
@@ -76,17 +76,17 @@ func (l *loop) turn(in core.Input) error {
 	return nil
 }
 
-// publish lets others see how the node is without asking the loop.
-func (l *loop) publish() {
+// publishStatus stores the node's status for other goroutines.
+func (l *loop) publishStatus() {
 	s := l.node.Status()
-	if was := l.status.Swap(&s); s.Removed && !was.Removed && l.removed != nil {
-		l.removed()
+	if was := l.status.Swap(&s); s.Removed && !was.Removed && l.onRemoved != nil {
+		l.onRemoved()
 	}
 }
 
-// ticks puts a Tick into the inbox every so often, until stop is closed.
-func ticks(in *inbox, stop <-chan struct{}) {
-	t := time.NewTicker(tick)
+// sendTicks puts a Tick into the inbox every tickInterval, until stop is closed.
+func sendTicks(in *inbox, stop <-chan struct{}) {
+	t := time.NewTicker(tickInterval)
 	defer t.Stop()
 	for {
 		select {
@@ -98,7 +98,7 @@ func ticks(in *inbox, stop <-chan struct{}) {
 	}
 }
 
-// bootClock is core.Clock on CLOCK_BOOTTIME.
+// bootClock implements core.Clock with CLOCK_BOOTTIME.
 type bootClock struct{}
 
 func (bootClock) Now() int64 {

@@ -16,65 +16,65 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// metrics is what /metrics shows, in Prometheus' text format. What can be looked up
-// is looked up when somebody asks; only requests are counted as they come.
+// metrics serves /metrics in Prometheus's text format. Except for those in counted, values are read
+// at each scrape.
 //
-// Each server shows the whole cluster as its own copy of the state has it, so take
-// cluster series from one server, or their max; a host shows the VMs that live there.
+// Each server reports the whole cluster from its own copy of the state, so queries should use one
+// server or the maximum. A host reports its own VMs.
 type metrics struct {
-	*counted
+	*eventMetrics
 	d       *daemon
 	handler http.Handler
 }
 
-// Descriptions are those of all series that are looked up.
+// Descriptions describes all series that are read at a scrape.
 var Descriptions []*prometheus.Desc
 
-func describe(name, help string, labels ...string) *prometheus.Desc {
+func newDesc(name, help string, labels ...string) *prometheus.Desc {
 	d := prometheus.NewDesc("blixard_"+name, help, labels, nil)
 	Descriptions = append(Descriptions, d)
 	return d
 }
 
 var (
-	descInfo    = describe("build_info", "Always 1. The labels are the version of Blixard and the name of this node.", "version", "node")
-	descMember  = describe("cluster_member", "1 if this node is in a cluster.")
-	descQuorum  = describe("raft_quorum", "1 if this server has a leader.")
-	descLeads   = describe("raft_leads", "1 if this server is the leader.")
-	descTerm    = describe("raft_term", "Current Raft term.")
-	descCommit  = describe("raft_commit_index", "Index of the last log entry that this server knows to be committed.")
-	descApplied = describe("raft_applied_index", "Index of the last log entry that this server has applied.")
-	descLease   = describe("host_lease_granted", "1 if this host has a lease.")
+	descInfo    = newDesc("build_info", "Always 1. The labels are the version of Blixard and the name of this node.", "version", "node")
+	descMember  = newDesc("cluster_member", "1 if this node is in a cluster.")
+	descQuorum  = newDesc("raft_quorum", "1 if this server has a leader.")
+	descLeads   = newDesc("raft_leads", "1 if this server is the leader.")
+	descTerm    = newDesc("raft_term", "Current Raft term.")
+	descCommit  = newDesc("raft_commit_index", "Index of the last log entry that this server knows to be committed.")
+	descApplied = newDesc("raft_applied_index", "Index of the last log entry that this server has applied.")
+	descLease   = newDesc("host_lease_granted", "1 if this host has a lease.")
 
-	descExpiry = describe("certificate_expiry_timestamp_seconds", "When the certificate of this node, or of the CA, expires.", "certificate")
+	descExpiry = newDesc("certificate_expiry_timestamp_seconds", "When the certificate of this node, or of the CA, expires.", "certificate")
 
-	descLeaders  = describe("raft_leader_changes_total", "Changes of the leader that this server has seen.")
-	descProposed = describe("raft_proposals_total", "Log entries that this server has proposed as the leader.")
-	descDropped  = describe("raft_proposals_dropped_total", "Log entries that this server has proposed as the leader, and that Raft rejected.")
-	descRenewals = describe("host_lease_renewals_total", "Renewals of this host's lease.")
-	descLate     = describe("host_lease_late_renewals_total", "Renewals of this host's lease after more than half of it had passed.")
+	descLeaders  = newDesc("raft_leader_changes_total", "Changes of the leader that this server has seen.")
+	descProposed = newDesc("raft_proposals_total", "Log entries that this server has proposed as the leader.")
+	descDropped  = newDesc("raft_proposals_dropped_total", "Log entries that this server has proposed as the leader, and that Raft rejected.")
+	descRenewals = newDesc("host_lease_renewals_total", "Renewals of this host's lease.")
+	descLate     = newDesc("host_lease_late_renewals_total", "Renewals of this host's lease after more than half of it had passed.")
 
-	descNodes   = describe("nodes", "Hosts by state.", "state")
-	descVMs     = describe("vms", "VMs by phase.", "phase")
-	descWaiting = describe("vms_waiting", "VMs that should run but have no host, by reason.", "reason")
-	descFailing = describe("vm_failures", "Consecutive failures of a VM. VMs without failures are not listed.", "vm", "node")
-	descCap     = describe("host_capacity", "Capacity of a host: vCPUs (multiplied by the overcommit), and bytes of memory and disk.", "node", "resource")
-	descUsed    = describe("host_allocated", "Capacity of a host that is reserved for VMs.", "node", "resource")
+	descNodes   = newDesc("nodes", "Hosts by state.", "state")
+	descVMs     = newDesc("vms", "VMs by phase.", "phase")
+	descWaiting = newDesc("vms_waiting", "VMs that should run but have no host, by reason.", "reason")
+	descFailing = newDesc("vm_failures", "Consecutive failures of a VM. VMs without failures are not listed.", "vm", "node")
+	descCap     = newDesc("host_capacity", "Capacity of a host: vCPUs (multiplied by the overcommit), and bytes of memory and disk.", "node", "resource")
+	descUsed    = newDesc("host_allocated", "Capacity of a host that is reserved for VMs.", "node", "resource")
 
-	descCPU     = describe("vm_cpu_seconds_total", "CPU time (user and system) used by a VM on this host.", "vm", "uid")
-	descMemory  = describe("vm_resident_memory_bytes", "Resident memory of a VM on this host.", "vm", "uid")
-	descRead    = describe("vm_storage_read_bytes_total", "Bytes read from storage by a VM on this host.", "vm", "uid")
-	descWritten = describe("vm_storage_written_bytes_total", "Bytes written to storage by a VM on this host.", "vm", "uid")
-	descDiskR   = describe("vm_disk_read_bytes_total", "Bytes that a guest on this host has read from its disks, if its hypervisor reports them.", "vm", "uid")
-	descDiskW   = describe("vm_disk_written_bytes_total", "Bytes that a guest on this host has written to its disks, if its hypervisor reports them.", "vm", "uid")
-	descNetR    = describe("vm_network_received_bytes_total", "Bytes that a guest on this host has received on cluster networks.", "vm", "uid")
-	descNetS    = describe("vm_network_sent_bytes_total", "Bytes that a guest on this host has sent on cluster networks.", "vm", "uid")
-	descLeft    = describe("host_left_disk_bytes", "Disk space used by left-behind disks on this host. No VM uses them, and no user has deleted them.")
-	descProcs   = describe("vm_processes", "Processes of a VM on this host.", "vm", "uid")
+	descCPU     = newDesc("vm_cpu_seconds_total", "CPU time (user and system) used by a VM on this host.", "vm", "uid")
+	descMemory  = newDesc("vm_resident_memory_bytes", "Resident memory of a VM on this host.", "vm", "uid")
+	descRead    = newDesc("vm_storage_read_bytes_total", "Bytes read from storage by a VM on this host.", "vm", "uid")
+	descWritten = newDesc("vm_storage_written_bytes_total", "Bytes written to storage by a VM on this host.", "vm", "uid")
+	descDiskR   = newDesc("vm_disk_read_bytes_total", "Bytes that a guest on this host has read from its disks, if its hypervisor reports them.", "vm", "uid")
+	descDiskW   = newDesc("vm_disk_written_bytes_total", "Bytes that a guest on this host has written to its disks, if its hypervisor reports them.", "vm", "uid")
+	descNetR    = newDesc("vm_network_received_bytes_total", "Bytes that a guest on this host has received on cluster networks.", "vm", "uid")
+	descNetS    = newDesc("vm_network_sent_bytes_total", "Bytes that a guest on this host has sent on cluster networks.", "vm", "uid")
+	descLeft    = newDesc("host_left_disk_bytes", "Disk space used by left-behind disks on this host. No VM uses them, and no user has deleted them.")
+	descProcs   = newDesc("vm_processes", "Processes of a VM on this host.", "vm", "uid")
 )
 
 func newMetrics(d *daemon) *metrics {
-	m := &metrics{counted: NewCounted(), d: d}
+	m := &metrics{eventMetrics: NewCounted(), d: d}
 	r := prometheus.NewRegistry()
 	r.MustRegister(append(m.All(), m, collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))...)
 	m.handler = promhttp.HandlerFor(r, promhttp.HandlerOpts{ErrorLog: slog.NewLogLogger(d.log.Handler(), slog.LevelWarn), ErrorHandling: promhttp.ContinueOnError})
@@ -88,10 +88,11 @@ func codeOf(err error) string {
 	return connect.CodeOf(err).String()
 }
 
-// Describe is prometheus.Collector; what comes depends on what the node is.
+// Describe implements prometheus.Collector, and sends nothing, because the series depend on the
+// node's roles.
 func (m *metrics) Describe(chan<- *prometheus.Desc) {}
 
-// Collect is prometheus.Collector.
+// Collect implements prometheus.Collector.
 func (m *metrics) Collect(out chan<- prometheus.Metric) {
 	gauge := func(d *prometheus.Desc, v float64, labels ...string) {
 		out <- prometheus.MustNewConstMetric(d, prometheus.GaugeValue, v, labels...)
@@ -139,7 +140,7 @@ func (m *metrics) Collect(out chan<- prometheus.Metric) {
 	m.collectHost(view, out)
 }
 
-// collectState shows what a server's copy says of the cluster.
+// collectState reports the hosts and VMs in a server's copy of the state.
 func collectState(view *cluster.State, gauge func(*prometheus.Desc, float64, ...string)) {
 	overcommit := float64(view.Settings().GetVcpuOvercommitMilli()) / 1000
 	states := map[string]int{"ready": 0, "cordoned": 0, "suspect": 0, "lost": 0, "joining": 0}
@@ -190,7 +191,7 @@ func collectState(view *cluster.State, gauge func(*prometheus.Desc, float64, ...
 
 func PhaseLabel(name string) string { return strings.ToLower(strings.TrimPrefix(name, "PHASE_")) }
 
-// hostState is one word for how a host is.
+// hostState returns the value of the label "state" for a host.
 func hostState(n *logv1.Node) string {
 	switch h := n.Host; {
 	case h.EpochState == logv1.EpochState_EPOCH_STATE_UNSPECIFIED:
@@ -205,8 +206,8 @@ func hostState(n *logv1.Node) string {
 	return "ready"
 }
 
-// collectHost shows what VMs take of this machine, with their names where this node
-// knows them.
+// collectHost reports the resource usage of the VMs on this host. Their names are empty if view is
+// nil.
 func (m *metrics) collectHost(view *cluster.State, out chan<- prometheus.Metric) {
 	w := m.d.world.Load()
 	if w == nil || w.host == nil {

@@ -5,19 +5,19 @@ import (
 	"os"
 )
 
-// notifier tells systemd how we are, when systemd wants to know.
+// notifier implements systemd's sd_notify protocol. Without NOTIFY_SOCKET, it does nothing.
 type notifier struct{ socket string }
 
-// newNotifier takes the socket out of the environment, so that no VM's process
-// inherits it and speaks for us.
+// newNotifier removes the socket from the environment, so that no VM process can send notifications
+// for the daemon.
 func newNotifier() notifier {
 	s := os.Getenv("NOTIFY_SOCKET")
 	os.Unsetenv("NOTIFY_SOCKET")
 	return notifier{s}
 }
 
-// say sends a state such as READY=1, best effort.
-func (n notifier) say(state string) {
+// sendState sends a state such as READY=1, best effort.
+func (n notifier) sendState(state string) {
 	if n.socket == "" {
 		return
 	}

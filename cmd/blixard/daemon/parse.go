@@ -17,27 +17,26 @@ import (
 	"github.com/blixard/blixard/rpc/apierr"
 )
 
-// Inline modules are code, and a typing error in one is best told to whoever
-// typed it, not to the log of a build an hour later. So where there is a Nix it
-// parses them before a spec is accepted. It parses and no more: nothing is
-// evaluated, nothing imported, no store is touched.
+// A syntax error in an inline module should reach the user at once, not in a later build log. So a
+// server with Nix parses the modules before it accepts a spec. Parsing evaluates nothing, imports
+// nothing, and does not touch the store.
 
-// Parser is a real Nix that parses.
+// Parser checks the syntax of modules with a real Nix.
 type Parser struct {
 	program string        // nix-instantiate
-	Slots   chan struct{} // so many at once
+	Slots   chan struct{} // limits concurrent runs
 	log     *slog.Logger
 }
 
 const (
-	parseTime   = 30 * time.Second
-	parseCPU    = 10 // seconds
-	parseMemory = 2 << 20
-	parseOutput = 16 << 10
+	parseTime      = 30 * time.Second
+	parseCPU       = 10 // seconds
+	parseMemoryKiB = 2 << 20
+	parseOutput    = 16 << 10
 )
 
-// FindParser finds nix-instantiate beside the given nix, or in PATH; nil when
-// there is none.
+// FindParser returns a Parser for the nix-instantiate next to nix, or in PATH if nix is empty.
+// FindParser returns nil if that program is missing.
 func FindParser(nix string, log *slog.Logger) *Parser {
 	program := "nix-instantiate"
 	if nix != "" {
@@ -50,12 +49,12 @@ func FindParser(nix string, log *slog.Logger) *Parser {
 	return &Parser{program: program, Slots: make(chan struct{}, 2), log: log}
 }
 
-// A syntaxError is what Nix says of one module.
+// A SyntaxError is an error that Nix has found in one module.
 type SyntaxError struct {
 	file         string // as in nixflake.File
 	line, column string
 	message      string
-	source       string // the line
+	source       string // the text of the line
 }
 
 func (e *SyntaxError) Error() string {
@@ -69,7 +68,8 @@ func (e *SyntaxError) Error() string {
 	return s
 }
 
-// Parse parses modules. Only a *syntaxError says something of them.
+// Parse parses modules. A *SyntaxError means that a module is invalid; any other error means that
+// the check failed.
 func (p *Parser) Parse(ctx context.Context, modules []nixflake.File) error {
 	if len(modules) == 0 {
 		return nil
@@ -85,7 +85,7 @@ func (p *Parser) Parse(ctx context.Context, modules []nixflake.File) error {
 		return err
 	}
 	defer os.RemoveAll(dir)
-	args := []string{"-c", fmt.Sprintf(`ulimit -t %d; ulimit -v %d; ulimit -c 0; exec "$@"`, parseCPU, parseMemory), "sh", p.program, "--parse"}
+	args := []string{"-c", fmt.Sprintf(`ulimit -t %d; ulimit -v %d; ulimit -c 0; exec "$@"`, parseCPU, parseMemoryKiB), "sh", p.program, "--parse"}
 	for _, m := range modules {
 		path := filepath.Join(dir, filepath.FromSlash(m.Path))
 		if err := WriteFile(path, []byte(m.Text), 0o600); err != nil {
@@ -100,7 +100,7 @@ func (p *Parser) Parse(ctx context.Context, modules []nixflake.File) error {
 	cmd.Env = []string{"PATH=" + os.Getenv("PATH"), "HOME=" + dir, "NIX_CONF_DIR=" + dir, "NIX_USER_CONF_FILES=", "NIX_STATE_DIR=" + dir,
 		"NIX_CONFIG=store = dummy://\nsubstituters =\n", "LC_ALL=C.UTF-8"}
 	cmd.WaitDelay = time.Second
-	said := &head{most: parseOutput}
+	said := &head{limit: parseOutput}
 	cmd.Stderr = said
 	err = cmd.Run()
 	switch {
@@ -108,26 +108,26 @@ func (p *Parser) Parse(ctx context.Context, modules []nixflake.File) error {
 		return ctx.Err()
 	case err == nil:
 		return nil
-	case limited.Err() != nil: // the machine is slow: a module that takes long takes CPU
+	case limited.Err() != nil: // a slow machine: an expensive module would hit the CPU limit first
 		return fmt.Errorf("%s did not respond within %s", p.program, parseTime)
 	}
 	if e := readSyntaxError(said.String(), dir); e != nil {
 		return e
 	}
-	if s := cmd.ProcessState; s != nil && !s.Exited() { // by a signal: a bound of ours, or its own stack
+	if s := cmd.ProcessState; s != nil && !s.Exited() { // killed by a resource limit or a stack overflow
 		return &SyntaxError{file: modules[0].Path, message: fmt.Sprintf("Nix could not parse the inline modules within %d s of CPU and %d GiB of memory (%s)",
-			parseCPU, parseMemory>>20, s)}
+			parseCPU, parseMemoryKiB>>20, s)}
 	}
 	return fmt.Errorf("%s: %w: %s", p.program, err, strings.TrimSpace(said.String()))
 }
 
-// at is how Nix names a place: file, line, column.
-var at = regexp.MustCompile(`(?m)^ *at (/.*):([0-9]+):([0-9]+):$`)
+// errorPosition matches the file, line and column in an error of Nix.
+var errorPosition = regexp.MustCompile(`(?m)^ *at (/.*):([0-9]+):([0-9]+):$`)
 
-// readSyntaxError finds in Nix's words which of the files below dir it means.
+// readSyntaxError parses the output of Nix, and returns nil unless the error is in a file below dir.
 func readSyntaxError(said, dir string) *SyntaxError {
 	_, rest, found := strings.Cut(said, "error:")
-	place := at.FindStringSubmatch(said)
+	place := errorPosition.FindStringSubmatch(said)
 	if !found || place == nil {
 		return nil
 	}
@@ -147,7 +147,7 @@ func readSyntaxError(said, dir string) *SyntaxError {
 	return e
 }
 
-// Shorten cuts a text that is longer than most, by runes.
+// Shorten limits a text to the given number of runes, and marks a cut with an ellipsis.
 func Shorten(s string, most int) string {
 	if r := []rune(s); len(r) > most {
 		return string(r[:most-1]) + "…"
@@ -155,8 +155,8 @@ func Shorten(s string, most int) string {
 	return s
 }
 
-// Check is rpc.Config.CheckVM. Only a module that Nix cannot parse is refused:
-// a Nix that does not work says nothing of the module.
+// Check implements rpc.Config.CheckVM, and rejects a spec only for a syntax error. If Nix itself
+// fails, the spec is accepted.
 func (p *Parser) Check(ctx context.Context, spec *logv1.VMSpec) error {
 	if spec.GetNixos() == nil {
 		return nil
@@ -176,7 +176,7 @@ func (p *Parser) Check(ctx context.Context, spec *logv1.VMSpec) error {
 	return err
 }
 
-// Refusal names the field.
+// Refusal converts e to an API error that names the field of the module.
 func (e *SyntaxError) Refusal() *logv1.Error {
 	d := &logv1.Error{Code: logv1.ErrorCode_ERROR_CODE_INVALID, Field: "spec.nixos.modules",
 		Message: e.Error(), Advice: "correct the module; line 1 is its first line"}
@@ -189,12 +189,12 @@ func (e *SyntaxError) Refusal() *logv1.Error {
 
 // head keeps the first bytes that are written to it.
 type head struct {
-	kept []byte
-	most int
+	kept  []byte
+	limit int
 }
 
 func (h *head) Write(b []byte) (int, error) {
-	h.kept = append(h.kept, b[:min(len(b), h.most-len(h.kept))]...)
+	h.kept = append(h.kept, b[:min(len(b), h.limit-len(h.kept))]...)
 	return len(b), nil
 }
 

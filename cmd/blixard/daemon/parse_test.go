@@ -7,7 +7,7 @@ import (
 )
 
 func TestParserOutputIsLimited(t *testing.T) {
-	h := &head{most: 3}
+	h := &head{limit: 3}
 	// LimitReader has no WriteTo, so Copy would use a ReadFrom of head.
 	io.Copy(h, io.LimitReader(strings.NewReader("abcdef"), 6))
 	if h.String() != "abc" {

@@ -28,8 +28,8 @@ func (d *daemon) addressFile() string { return filepath.Join(d.cfg.DataDir, "add
 
 // OpenPort is rpc.Backend.
 func (d *daemon) OpenPort(ctx context.Context, advertise string) error {
-	d.life.Lock()
-	defer d.life.Unlock()
+	d.lifecycleMu.Lock()
+	defer d.lifecycleMu.Unlock()
 	if err := d.openPort(advertise, ""); err != nil {
 		return err
 	}
@@ -63,20 +63,20 @@ func (d *daemon) openPort(advertise, server string) error {
 			if d.cfg.Listen == NoPort {
 				next = "leave --advertise out, or stop the node and delete " + d.addressFile()
 			}
-			return precondition("this node already has the address "+d.self.Address, next)
+			return failedPrecondition("this node already has the address "+d.self.Address, next)
 		}
 		return nil
 	}
 	if advertise == "" {
 		ip := machineAddress(server)
 		if ip == nil {
-			return precondition("this machine has no address that other machines can reach", "set --advertise HOST:PORT")
+			return failedPrecondition("this machine has no address that other machines can reach", "set --advertise HOST:PORT")
 		}
 		advertise = net.JoinHostPort(ip.String(), DefaultPort)
 	}
 	port, err := d.listenFor(advertise)
 	if err != nil {
-		return precondition(err.Error(), "use another --advertise HOST:PORT")
+		return failedPrecondition(err.Error(), "use another --advertise HOST:PORT")
 	}
 	if err := writeDurably(d.addressFile(), advertise+"\n"); err != nil {
 		port.Close()
@@ -86,7 +86,7 @@ func (d *daemon) openPort(advertise, server string) error {
 	d.log.Info("opened a port for other machines", "address", advertise)
 	go func() {
 		if err := d.server.Serve(port); err != nil {
-			d.fail(err)
+			d.reportFatal(err)
 		}
 	}()
 	return nil

@@ -7,17 +7,16 @@ import (
 	"syscall"
 )
 
-// outlive makes the daemon ignore the signals that would end it without anybody asking for
-// that: SIGHUP, when its terminal closes or logrotate sends one, and SIGPIPE, when the
-// program that reads its log has ended. The result ends this.
+// ignoreHangups discards SIGHUP and SIGPIPE until stop is called. A closed terminal, logrotate or
+// the exit of the log's reader would otherwise end the daemon.
 //
-// signal.Ignore would have the same effect on the programs that the daemon starts.
-func outlive(log *slog.Logger) (stop func()) {
+// signal.Ignore is unsuitable, because child processes would inherit it.
+func ignoreHangups(log *slog.Logger) (stop func()) {
 	c := make(chan os.Signal, 1)
 	signal.Notify(c, syscall.SIGHUP, syscall.SIGPIPE)
 	go func() {
 		for s := range c {
-			if s == syscall.SIGHUP { // a message about a broken log would break it again
+			if s == syscall.SIGHUP { // logging a SIGPIPE would cause another
 				log.Info("SIGHUP has no effect: the daemon reads its configuration only when it starts, and writes its log to the standard error")
 			}
 		}

@@ -33,24 +33,24 @@ type world struct {
 	loop  *loop
 	inbox *inbox
 	log   *slog.Logger
-	host  *runner.Host // nil on a node that is no host
-	// builder is nil where there is no Nix.
+	host  *runner.Host // nil if the node is not a host
+	// builder is nil without Nix.
 	builder *nix.Builder
 	fetcher *rpc.Fetcher
 
 	stopTicks chan struct{}
 	stopOnce  sync.Once
-	cancel    context.CancelFunc // of the replicator
+	cancel    context.CancelFunc // stops the replicator
 	working   sync.WaitGroup
 }
 
-// newWorld opens the node and sets everything going.
+// newWorld opens the node, and starts its loop, ticks and replicator.
 func newWorld(d *daemon, id core.Identity, image core.Image, in *inbox) (*world, error) {
 	boot, err := lease.BootID()
 	if err != nil {
 		return nil, err
 	}
-	cfg := core.Config{Tick: int64(tick), Seed: randomSeed(), BootID: boot, Address: d.self.Address}
+	cfg := core.Config{Tick: int64(tickInterval), Seed: randomSeed(), BootID: boot, Address: d.self.Address}
 	node, err := core.Open(cfg, image, readTime(bootClock{}))
 	if err != nil {
 		return nil, fmt.Errorf("the data directory %s: %w", d.cfg.DataDir, err)
@@ -72,23 +72,23 @@ func newWorld(d *daemon, id core.Identity, image core.Image, in *inbox) (*world,
 		env.Hypervisor = w.host
 	}
 	w.loop = newLoop(node, env, in)
-	w.loop.stepped = d.metrics.stepped
-	w.loop.removed = func() {
+	w.loop.onStep = d.metrics.observeStep
+	w.loop.onRemoved = func() {
 		d.log.Error("this node was removed from the cluster: it stops its VMs and keeps their disks; delete blixard.db in its data directory to let it join as a new node",
 			"node", id.ID, "data", d.cfg.DataDir)
 	}
 	d.peers.Identify(id)
 	go w.loop.run()
-	go ticks(in, w.stopTicks)
+	go sendTicks(in, w.stopTicks)
 	go func() {
 		<-w.loop.done
 		if w.loop.err != nil {
-			d.fail(w.loop.err)
+			d.reportFatal(w.loop.err)
 		}
 	}()
 	ctx, cancel := context.WithCancel(context.Background())
 	w.cancel = cancel
-	r := &rpc.Replicator{Backend: d, Blobs: d.store, Fetcher: fetcher, List: d.artifacts, Log: d.log}
+	r := &rpc.Replicator{Backend: d, Blobs: d.store, Fetcher: fetcher, List: d.listArtifacts, Log: d.log}
 	w.working.Go(func() { r.Run(ctx) })
 	if id.Server {
 		w.working.Go(func() { d.server.SyncKeyring(ctx) })
@@ -97,14 +97,14 @@ func newWorld(d *daemon, id core.Identity, image core.Image, in *inbox) (*world,
 	return w, nil
 }
 
-// openBuilder finds Nix; nil where there is none, and none was named.
+// openBuilder returns the Nix builder, or nil if Nix is neither configured nor in PATH.
 func (d *daemon) openBuilder(f *rpc.Fetcher) (*nix.Builder, error) {
 	if !slices.Contains(d.cfg.Allow, "nix") {
 		d.log.Info("this host runs no NixOS VMs and flakes: 'serve --allow nix' allows them")
 		return nil, nil
 	}
 	cfg := d.cfg.Nix
-	timeout, err := cfg.timeout()
+	timeout, err := cfg.parseTimeout()
 	if err != nil {
 		return nil, err
 	}
@@ -149,9 +149,9 @@ func (d *daemon) openHost(id core.Identity, in *inbox, f *rpc.Fetcher, b *nix.Bu
 		Agent:     agentPath(),
 		Observe:   func(o core.Observed) { in.put(o) },
 		Log:       d.log,
-		Answered:  d.metrics.carriedOut,
-		Booted:    d.metrics.booted,
-		Capacity:  d.cfg.capacity(),
+		Answered:  d.metrics.observeOrder,
+		Booted:    d.metrics.observeBoot,
+		Capacity:  d.cfg.capacityOverride(),
 		Labels:    d.cfg.Labels,
 		Devices:   devices,
 		Cgroup:    d.cfg.Cgroup,
@@ -167,19 +167,19 @@ func (d *daemon) openHost(id core.Identity, in *inbox, f *rpc.Fetcher, b *nix.Bu
 		Passage: func(ctx context.Context, p runner.Passage) (runner.Stream, error) {
 			s, err := d.peers.Passage(ctx, peer.Passage(p))
 			if err != nil {
-				return nil, err // and no Stream at all
+				return nil, err // not a typed nil
 			}
 			return s, nil
 		},
 	}
-	if b != nil { // a nil *Builder is no nil Builder
+	if b != nil { // avoid a typed nil in the interface
 		cfg.Nix = b
 	}
 	return runner.New(cfg)
 }
 
-// artifacts are the digests of what our store holds.
-func (d *daemon) artifacts() ([]string, error) {
+// listArtifacts returns the digests in the local store.
+func (d *daemon) listArtifacts() ([]string, error) {
 	all, err := d.store.List()
 	var digests []string
 	for _, a := range all {
@@ -188,8 +188,8 @@ func (d *daemon) artifacts() ([]string, error) {
 	return digests, err
 }
 
-// stop ends the node: nothing is decided any more.
-func (w *world) stop() {
+// stopNode stops the loop and the replicator, and waits for them.
+func (w *world) stopNode() {
 	w.stopOnce.Do(func() {
 		w.cancel()
 		close(w.stopTicks)
@@ -199,7 +199,7 @@ func (w *world) stop() {
 	w.working.Wait()
 }
 
-// close lets go of the host's VMs, which live on. The node has stopped.
+// close releases the host and the builder, after stopNode. VMs keep running.
 func (w *world) close() {
 	if w.host != nil {
 		w.host.Close()
@@ -209,7 +209,7 @@ func (w *world) close() {
 	}
 }
 
-// noHost is the hypervisor of a node that is no host: nothing is ever placed there.
+// noHost is the hypervisor of a server-only node, which must never get an order.
 type noHost struct{}
 
 func (noHost) Do(a vmm.Action) {

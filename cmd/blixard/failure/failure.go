@@ -14,7 +14,7 @@ import (
 	"github.com/blixard/blixard/rpc/apierr"
 )
 
-// Exit codes, as scripts know them.
+// Exit codes. Scripts depend on these values.
 const (
 	exitOK       = 0
 	ExitError    = 1
@@ -27,7 +27,7 @@ const (
 	ExitDenied   = 8
 	// ExitNotRun is for all errors of commands that exit with the code of a program, as in Docker.
 	ExitNotRun = 125
-	// exitInterrupted is what shells make of a SIGINT.
+	// ExitInterrupted is the code that shells report for SIGINT.
 	ExitInterrupted = 130
 )
 
@@ -40,7 +40,7 @@ type Failure struct {
 	What string
 	Why  string
 	Next string // what to do next
-	// id of the request, when the server named it
+	// request is the request id, if the server has reported one.
 	request string
 }
 
@@ -85,7 +85,7 @@ func Explain(w io.Writer, err error, requestID string) int {
 	return f.Code
 }
 
-// RequestError remembers under which id a change was asked for.
+// RequestError adds the request id of a change to its error.
 type RequestError struct {
 	Id  string
 	Err error
@@ -119,12 +119,12 @@ func fromConnect(err error, c *connect.Error) *Failure {
 		}
 	}
 	f.request = id
-	// What we were doing when it happened, when somebody said so.
+	// If the caller has wrapped the error, its text becomes the headline.
 	if doing, ok := strings.CutSuffix(err.Error(), ": "+c.Error()); ok && doing != "" {
 		f.What, f.Why = doing, f.What
 	}
 	if detail == nil {
-		noChannel(f, c.Message())
+		explainTLSError(f, c.Message())
 	}
 	switch c.Code() {
 	case connect.CodeInvalidArgument:
@@ -136,7 +136,7 @@ func fromConnect(err error, c *connect.Error) *Failure {
 	case connect.CodeAlreadyExists, connect.CodeAborted, connect.CodeFailedPrecondition:
 		f.Code = ExitConflict
 	case connect.CodeResourceExhausted:
-		if detail != nil { // it is no answer that is too large
+		if detail != nil { // without a detail, the code means an oversized message
 			f.Code = ExitConflict
 		}
 	case connect.CodeDeadlineExceeded:
@@ -153,8 +153,8 @@ func fromConnect(err error, c *connect.Error) *Failure {
 	return f
 }
 
-// noChannel explains what went wrong before a server could read what we asked.
-func noChannel(f *Failure, message string) {
+// explainTLSError rewrites f if message indicates a TLS mismatch between client and server.
+func explainTLSError(f *Failure, message string) {
 	switch {
 	case message == "400 Bad Request": // Go's answer to plain HTTP on a TLS port
 		f.What, f.Why = "the server requires TLS", "the client has no credentials"
@@ -187,8 +187,8 @@ func IsUnanswered(err error) bool {
 	return false
 }
 
-// UsageError turns what kong says of a command line into a failure. Kong has
-// printed nothing yet: a short hint is worth more than a page of usage.
+// UsageError converts a parse error of kong to a failure, with a pointer to --help instead of the
+// full usage.
 func UsageError(args []string, err error) *Failure {
 	f := Usagef("%s", err.Error())
 	path := []string{"blixard"}

@@ -22,27 +22,27 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// Names remembers what the names of a cluster stand for. The zero value knows none.
+// Names records which kinds of resource have each name. The zero value is ready to use.
 type Names struct{ nouns map[string]map[string]bool }
 
-// Add takes the name of a record.
+// Add registers the name of a record.
 func (n *Names) Add(record proto.Message) {
 	switch r := record.(type) {
 	case *logv1.VM:
-		n.add("vm", r.GetName())
+		n.addName("vm", r.GetName())
 	case *logv1.Node:
-		n.add("node", r.GetName())
+		n.addName("node", r.GetName())
 	case *logv1.ClusterVolume:
-		n.add("volume", r.GetName())
+		n.addName("volume", r.GetName())
 	case *logv1.ClusterNetwork:
-		n.add("network", r.GetName())
+		n.addName("network", r.GetName())
 	case *logv1.VMSnapshot:
-		n.add("snapshot", r.GetName())
-		n.add("vm", r.GetVm())
+		n.addName("snapshot", r.GetName())
+		n.addName("vm", r.GetVm())
 	}
 }
 
-func (n *Names) add(noun, name string) {
+func (n *Names) addName(noun, name string) {
 	if name == "" {
 		return
 	}
@@ -55,8 +55,9 @@ func (n *Names) add(noun, name string) {
 	n.nouns[name][noun] = true
 }
 
-// fits reports whether a name can be one of a noun. Users ask for names that don't exist.
-func (n *Names) fits(noun, name string) bool { return n.nouns[name] == nil || n.nouns[name][noun] }
+// canName reports whether name can refer to a resource of the kind noun. Unknown names pass, because
+// users ask for names that don't exist.
+func (n *Names) canName(noun, name string) bool { return n.nouns[name] == nil || n.nouns[name][noun] }
 
 var (
 	word   = regexp.MustCompile(`^[A-Z][A-Za-z]*$`)
@@ -98,7 +99,7 @@ func (n *Names) Error(err *logv1.Error) string {
 			return why
 		}
 	}
-	return n.arguments(err.Reason, err.Args)
+	return n.checkArguments(err.Reason, err.Args)
 }
 
 // Text returns what is wrong with a string of the state; "" if nothing is.
@@ -109,14 +110,14 @@ func (n *Names) Text(s string) string {
 	why := ""
 	text.Markers(s, func(name string, args []string) {
 		if why == "" {
-			why = n.arguments(name, args)
+			why = n.checkArguments(name, args)
 		}
 	})
 	return why
 }
 
-// arguments compares the arguments of a template with the words next to their places.
-func (n *Names) arguments(name string, args []string) string {
+// checkArguments compares the arguments of a template with the words next to their places.
+func (n *Names) checkArguments(name string, args []string) string {
 	for _, format := range text.Formats(name) {
 		for _, m := range places.FindAllStringSubmatch(format, -1) {
 			i, _ := strconv.Atoi(m[3])
@@ -133,7 +134,7 @@ func (n *Names) arguments(name string, args []string) string {
 			if _, err := strconv.ParseFloat(arg, 64); m[4] != "" && err != nil {
 				return fmt.Sprintf("%s: %q is not a number of%s", name, arg, m[4])
 			}
-			if noun != "" && !strings.ContainsAny(arg, " \x1e") && !n.fits(noun, arg) {
+			if noun != "" && !strings.ContainsAny(arg, " \x1e") && !n.canName(noun, arg) {
 				return fmt.Sprintf("%s: %q is not the name of a %s", name, arg, noun)
 			}
 		}

@@ -8,7 +8,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-func TestNames(t *testing.T) {
+func TestNamesDetectSwappedArguments(t *testing.T) {
 	n := &Names{}
 	n.Add(&logv1.VM{Name: "web"})
 	n.Add(&logv1.Node{Name: "n1"})

@@ -12,7 +12,7 @@ import (
 	"golang.org/x/tools/go/packages"
 )
 
-// Kinds of changes. A sample has as many of each as there are.
+// Kinds of changes. A sample has equally many of each, as far as possible.
 const (
 	condition = "condition" // negated, or replaced by true or false
 	statement = "statement" // removed
@@ -38,12 +38,12 @@ type source struct {
 	file *token.File
 }
 
-func (s *source) offset(p token.Pos) int { return s.file.Offset(p) }
+func (s *source) offsetOf(p token.Pos) int { return s.file.Offset(p) }
 
-func (s *source) of(n ast.Node) string { return s.text[s.offset(n.Pos()):s.offset(n.End())] }
+func (s *source) textOf(n ast.Node) string { return s.text[s.offsetOf(n.Pos()):s.offsetOf(n.End())] }
 
-func (s *source) replace(n ast.Node, text string) edit {
-	return edit{s.offset(n.Pos()), s.offset(n.End()), text}
+func (s *source) replaceNode(n ast.Node, text string) edit {
+	return edit{s.offsetOf(n.Pos()), s.offsetOf(n.End()), text}
 }
 
 // change is one generated bug.
@@ -58,8 +58,8 @@ type change struct {
 	nth int
 }
 
-// line returns the number of the first changed line.
-func (c *change) line() int {
+// firstLine returns the number of the first changed line.
+func (c *change) firstLine() int {
 	return c.source.file.Line(c.source.file.Pos(c.shown[0].from))
 }
 
@@ -68,25 +68,25 @@ func functionName(s *source, fn *ast.FuncDecl) string {
 	if fn.Recv == nil {
 		return fn.Name.Name
 	}
-	t := s.of(fn.Recv.List[0].Type)
+	t := s.textOf(fn.Recv.List[0].Type)
 	if strings.HasPrefix(t, "*") {
 		t = "(" + t + ")"
 	}
 	return t + "." + fn.Name.Name
 }
 
-// key identifies a change as long as its function and the changed lines stay as they are:
+// stableKey identifies a change as long as its function and the changed lines stay as they are:
 // the package, the function, and the lines without and with the change.
-func (c *change) key() string {
+func (c *change) stableKey() string {
 	name := functionName(c.source, c.fn)
 	if c.nth > 1 {
 		name += "#" + strconv.Itoa(c.nth)
 	}
-	return c.source.dir + " " + name + "\n" + c.diff()
+	return c.source.dir + " " + name + "\n" + c.diffLines()
 }
 
-// diff returns the changed lines, each after - or +, without indentation.
-func (c *change) diff() string {
+// diffLines returns the changed lines, each after - or +, without indentation.
+func (c *change) diffLines() string {
 	text, from, to := c.source.text, c.shown[0].from, 0
 	for _, e := range c.shown {
 		to = max(to, e.to)
@@ -104,12 +104,12 @@ func (c *change) diff() string {
 		}
 	}
 	write("-", text[from:to])
-	write("+", apply(text, from, to, c.shown))
+	write("+", applyEdits(text, from, to, c.shown))
 	return b.String()
 }
 
-// apply returns the bytes from..to of text with the edits, which are in order.
-func apply(text string, from, to int, edits []edit) string {
+// applyEdits returns the bytes from..to of text with the edits, which are in order.
+func applyEdits(text string, from, to int, edits []edit) string {
 	var b strings.Builder
 	for _, e := range edits {
 		b.WriteString(text[from:e.from])
@@ -138,10 +138,10 @@ func findChanges(p *packages.Package, sources []*source) (all []*change) {
 				continue
 			}
 			f := finder{info: p.TypesInfo, source: s, fn: fn, seen: map[ast.Expr]bool{}}
-			ast.Inspect(fn.Body, f.visit)
+			ast.Inspect(fn.Body, f.visitNode)
 			equal := map[string]int{}
 			for _, c := range f.found {
-				diff := c.diff()
+				diff := c.diffLines()
 				equal[diff]++
 				c.nth = equal[diff]
 			}
@@ -151,49 +151,49 @@ func findChanges(p *packages.Package, sources []*source) (all []*change) {
 	return all
 }
 
-func (f *finder) add(kind string, edits ...edit) { f.addShown(kind, edits, edits) }
+func (f *finder) addChange(kind string, edits ...edit) { f.addShown(kind, edits, edits) }
 
 func (f *finder) addShown(kind string, shown, edits []edit) {
 	f.found = append(f.found, &change{kind: kind, source: f.source, fn: f.fn, shown: shown, edits: edits})
 }
 
-func (f *finder) visit(n ast.Node) bool {
+func (f *finder) visitNode(n ast.Node) bool {
 	switch n := n.(type) {
 	case *ast.IfStmt:
-		f.condition(n.Cond, nil)
+		f.mutateCondition(n.Cond, nil)
 	case *ast.SwitchStmt:
 		for _, s := range n.Body.List {
 			for _, e := range s.(*ast.CaseClause).List {
 				if n.Tag == nil {
-					f.condition(e, nil)
+					f.mutateCondition(e, nil)
 				}
 			}
 		}
 	case *ast.BlockStmt:
-		f.statements(n.List)
+		f.removeStatements(n.List)
 	case *ast.CaseClause:
-		f.statements(n.Body)
+		f.removeStatements(n.Body)
 	case *ast.BinaryExpr:
-		f.binary(n)
+		f.mutateBinary(n)
 	case *ast.BasicLit:
 		if i, err := strconv.Atoi(n.Value); err == nil && n.Kind == token.INT {
-			f.add(bound, f.source.replace(n, strconv.Itoa(i+1)))
+			f.addChange(bound, f.source.replaceNode(n, strconv.Itoa(i+1)))
 		}
 	case *ast.SelectorExpr:
-		f.neighbour(n)
+		f.mutateSelector(n)
 	case *ast.ReturnStmt:
 		for _, e := range n.Results {
 			if b, ok := ast.Unparen(e).(*ast.BinaryExpr); ok && f.isBool(b) {
-				f.condition(e, nil)
+				f.mutateCondition(e, nil)
 			}
 		}
-		f.swaps(n.Results)
+		f.swapNeighbours(n.Results)
 	case *ast.AssignStmt:
-		f.swaps(n.Lhs)
+		f.swapNeighbours(n.Lhs)
 	case *ast.CallExpr:
-		f.swaps(n.Args)
+		f.swapNeighbours(n.Args)
 	case *ast.CompositeLit:
-		f.fields(n)
+		f.mutateLiteral(n)
 	}
 	return true
 }
@@ -203,32 +203,32 @@ func (f *finder) isBool(e ast.Expr) bool {
 	return ok && b.Info()&types.IsBoolean != 0
 }
 
-// condition negates and drops each operand of a condition. parent is the && or || of
+// mutateCondition negates and drops each operand of a condition. parent is the && or || of
 // which e is an operand.
-func (f *finder) condition(e ast.Expr, parent *ast.BinaryExpr) {
+func (f *finder) mutateCondition(e ast.Expr, parent *ast.BinaryExpr) {
 	if f.seen[e] {
 		return
 	}
 	f.seen[e] = true
 	leaf := ast.Unparen(e)
 	if b, ok := leaf.(*ast.BinaryExpr); ok && (b.Op == token.LAND || b.Op == token.LOR) {
-		f.condition(b.X, b)
-		f.condition(b.Y, b)
+		f.mutateCondition(b.X, b)
+		f.mutateCondition(b.Y, b)
 		return
 	}
-	text := f.source.of(e)
+	text := f.source.textOf(e)
 	if u, ok := leaf.(*ast.UnaryExpr); ok && u.Op == token.NOT {
-		f.add(condition, f.source.replace(e, f.source.of(u.X)))
+		f.addChange(condition, f.source.replaceNode(e, f.source.textOf(u.X)))
 	} else if _, compares := leaf.(*ast.BinaryExpr); compares && leaf == e {
-		f.add(condition, f.source.replace(e, "!("+text+")"))
+		f.addChange(condition, f.source.replaceNode(e, "!("+text+")"))
 	} else {
-		f.add(condition, f.source.replace(e, "!"+text))
+		f.addChange(condition, f.source.replaceNode(e, "!"+text))
 	}
-	always, never := f.source.replace(e, "("+text+" || true)"), f.source.replace(e, "("+text+" && false)")
+	always, never := f.source.replaceNode(e, "("+text+" || true)"), f.source.replaceNode(e, "("+text+" && false)")
 	switch {
 	case parent == nil:
-		f.addShown(condition, []edit{f.source.replace(e, "true")}, []edit{always})
-		f.addShown(condition, []edit{f.source.replace(e, "false")}, []edit{never})
+		f.addShown(condition, []edit{f.source.replaceNode(e, "true")}, []edit{always})
+		f.addShown(condition, []edit{f.source.replaceNode(e, "false")}, []edit{never})
 	default:
 		kept := parent.X
 		if kept == e {
@@ -238,12 +238,12 @@ func (f *finder) condition(e ast.Expr, parent *ast.BinaryExpr) {
 		if parent.Op == token.LOR {
 			with = never
 		}
-		f.addShown(condition, []edit{f.source.replace(parent, f.source.of(kept))}, []edit{with})
+		f.addShown(condition, []edit{f.source.replaceNode(parent, f.source.textOf(kept))}, []edit{with})
 	}
 }
 
-// statements removes each statement that declares nothing.
-func (f *finder) statements(list []ast.Stmt) {
+// removeStatements removes each statement that declares nothing.
+func (f *finder) removeStatements(list []ast.Stmt) {
 	for i, s := range list {
 		switch s := s.(type) {
 		case *ast.ExprStmt, *ast.IncDecStmt, *ast.BranchStmt:
@@ -258,27 +258,27 @@ func (f *finder) statements(list []ast.Stmt) {
 		default:
 			continue
 		}
-		f.addShown(statement, []edit{f.source.replace(s, "")}, []edit{f.source.replace(s, "if false { "+f.source.of(s)+" }")})
+		f.addShown(statement, []edit{f.source.replaceNode(s, "")}, []edit{f.source.replaceNode(s, "if false { "+f.source.textOf(s)+" }")})
 	}
 }
 
 var nextBound = map[token.Token]string{token.LSS: "<=", token.LEQ: "<", token.GTR: ">=", token.GEQ: ">"}
 
-func (f *finder) binary(b *ast.BinaryExpr) {
+func (f *finder) mutateBinary(b *ast.BinaryExpr) {
 	if b.Op == token.LAND || b.Op == token.LOR {
-		f.condition(b, nil)
+		f.mutateCondition(b, nil)
 	}
 	if op := nextBound[b.Op]; op != "" {
-		at := f.source.offset(b.OpPos)
-		f.add(bound, edit{at, at + len(b.Op.String()), op})
+		at := f.source.offsetOf(b.OpPos)
+		f.addChange(bound, edit{at, at + len(b.Op.String()), op})
 	}
 	if y, ok := b.Y.(*ast.BasicLit); ok && y.Value == "1" && (b.Op == token.ADD || b.Op == token.SUB) {
-		f.add(bound, f.source.replace(b, f.source.of(b.X)))
+		f.addChange(bound, f.source.replaceNode(b, f.source.textOf(b.X)))
 	}
 }
 
-// neighbour replaces a field, or the getter of one, by the next one of the same type.
-func (f *finder) neighbour(n *ast.SelectorExpr) {
+// mutateSelector replaces a field, or the getter of one, by the next one of the same type.
+func (f *finder) mutateSelector(n *ast.SelectorExpr) {
 	s := f.info.Selections[n]
 	if s == nil || s.Kind() == types.MethodExpr {
 		return
@@ -296,12 +296,12 @@ func (f *finder) neighbour(n *ast.SelectorExpr) {
 		of = p.Elem()
 	}
 	if next := nextField(of, name, nil); next != "" {
-		f.add(field, f.source.replace(n.Sel, getter+next))
+		f.addChange(field, f.source.replaceNode(n.Sel, getter+next))
 	}
 }
 
-// nextField returns the field of struct type t that follows the named one and has its
-// type; else the one before; else "". It isn't one of those that are taken.
+// nextField returns the next field of struct t with the same type as the named one, or else the
+// previous one, or "". Fields in taken are skipped.
 func nextField(t types.Type, name string, taken []string) string {
 	s, ok := t.Underlying().(*types.Struct)
 	if !ok {
@@ -333,21 +333,21 @@ func nextField(t types.Type, name string, taken []string) string {
 	return ""
 }
 
-// swaps exchanges neighbours of the same type.
-func (f *finder) swaps(list []ast.Expr) {
+// swapNeighbours exchanges neighbours of the same type.
+func (f *finder) swapNeighbours(list []ast.Expr) {
 	for i := 1; i < len(list); i++ {
 		x, y := list[i-1], list[i]
 		tx, ty := f.info.TypeOf(x), f.info.TypeOf(y)
-		if tx == nil || ty == nil || !types.Identical(tx, ty) || f.source.of(x) == f.source.of(y) {
+		if tx == nil || ty == nil || !types.Identical(tx, ty) || f.source.textOf(x) == f.source.textOf(y) {
 			continue
 		}
-		f.add(swap, f.source.replace(x, f.source.of(y)), f.source.replace(y, f.source.of(x)))
+		f.addChange(swap, f.source.replaceNode(x, f.source.textOf(y)), f.source.replaceNode(y, f.source.textOf(x)))
 	}
 }
 
-// fields sets, in a struct literal, the next field of the same type instead of one, and
-// swaps the values of two.
-func (f *finder) fields(n *ast.CompositeLit) {
+// mutateLiteral replaces each key of a struct literal by a field of the same type, and swaps
+// neighbouring values.
+func (f *finder) mutateLiteral(n *ast.CompositeLit) {
 	t := f.info.TypeOf(n)
 	if p, ok := t.Underlying().(*types.Pointer); ok {
 		t = p.Elem()
@@ -363,11 +363,11 @@ func (f *finder) fields(n *ast.CompositeLit) {
 			names = append(names, pair.Key.(*ast.Ident).Name)
 		}
 	}
-	f.swaps(values)
+	f.swapNeighbours(values)
 	for _, e := range n.Elts {
 		if pair, ok := e.(*ast.KeyValueExpr); ok {
 			if next := nextField(t, pair.Key.(*ast.Ident).Name, names); next != "" {
-				f.add(field, f.source.replace(pair.Key, next))
+				f.addChange(field, f.source.replaceNode(pair.Key, next))
 			}
 		}
 	}

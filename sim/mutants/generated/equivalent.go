@@ -8,9 +8,9 @@ import (
 	"strings"
 )
 
-// record is a change in a file of changes: equivalent.txt has those that change nothing
-// that a public call can tell. A record is a line with the package and the function, the
-// changed lines as a diff, and a line "= REASON". Records are separated by empty lines.
+// record is an entry in a file of changes, such as equivalent.txt with those that have no observable
+// effect. A record has a line with package and function, the diff, and a line "= REASON". Empty
+// lines separate records.
 type record struct{ key, reason string }
 
 func parseRecords(text string) (list []record, err error) {
@@ -26,7 +26,7 @@ func parseRecords(text string) (list []record, err error) {
 				r.reason = strings.TrimSpace(r.reason + " " + line[2:])
 			case r.key != "":
 				return nil, fmt.Errorf("two changes without an empty line between them: %s", line)
-			default: // what follows the function is for people
+			default: // text after the function is ignored
 				words := strings.Fields(line)
 				if len(words) < 2 {
 					return nil, fmt.Errorf("want a package and a function: %s", line)
@@ -53,11 +53,11 @@ func readRecords(path string) ([]record, error) {
 	return list, nil
 }
 
-// choose returns the changes that the records name.
-func (t *tree) choose(records []record) (list []*change, err error) {
+// lookupChanges returns the changes that the records name.
+func (t *tree) lookupChanges(records []record) (list []*change, err error) {
 	byKey := map[string]*change{}
 	for _, c := range t.changes {
-		byKey[c.key()] = c
+		byKey[c.stableKey()] = c
 	}
 	for _, r := range records {
 		c := byKey[r.key]

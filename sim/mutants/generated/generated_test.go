@@ -50,7 +50,7 @@ func TestFindChanges(t *testing.T) {
 	p, s := parseSample(t)
 	var got []string
 	for _, c := range findChanges(p, []*source{s}) {
-		got = append(got, c.kind+" "+strings.ReplaceAll(strings.TrimSpace(c.diff()), "\n", " "))
+		got = append(got, c.kind+" "+strings.ReplaceAll(strings.TrimSpace(c.diffLines()), "\n", " "))
 	}
 	for _, want := range []string{
 		"condition - if x < y && s != nil { + if !(x < y) && s != nil {",
@@ -74,7 +74,7 @@ func TestFindChanges(t *testing.T) {
 func TestPlantedFilesCompile(t *testing.T) {
 	p, s := parseSample(t)
 	tr := &tree{sources: map[string]*source{s.path: s}, changes: findChanges(p, []*source{s})}
-	text := string(tr.plant(tr.changes)[s.path])
+	text := string(tr.plantChanges(tr.changes)[s.path])
 	text = strings.Replace(text, `import mutant__ "`+module+`sim/mutant"`, "var mutant__ struct{ Number int; Reach func() }", 1)
 	fset := token.NewFileSet()
 	file, err := parser.ParseFile(fset, "p.go", text, 0)
@@ -105,7 +105,7 @@ func TestEquivalentChangesExist(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := tr.choose(records); err != nil {
+	if _, err := tr.lookupChanges(records); err != nil {
 		t.Errorf("delete the record, or repair it:\n%v", err)
 	}
 	if len(tr.changes) < 5000 {
@@ -153,7 +153,7 @@ func TestRunLimited(t *testing.T) {
 			t.Errorf("%s: stopped because it %q (%v)", want, r.stopped, err)
 		}
 	}
-	r, err := runLimited(exec.Command("false"), nil, limits{time.Minute, time.Minute, mostMemory})
+	r, err := runLimited(exec.Command("false"), nil, limits{time.Minute, time.Minute, maxMemory})
 	if err != nil || r.ok || r.stopped != "" {
 		t.Errorf("a process that fails: %+v, %v", r, err)
 	}

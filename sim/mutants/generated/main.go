@@ -35,7 +35,7 @@ import (
 )
 
 func main() {
-	if err := command(os.Args[1:]); err != nil {
+	if err := runCommand(os.Args[1:]); err != nil {
 		if !errors.Is(err, flag.ErrHelp) {
 			fmt.Fprintln(os.Stderr, "generated:", err)
 		}
@@ -43,7 +43,7 @@ func main() {
 	}
 }
 
-func command(args []string) error {
+func runCommand(args []string) error {
 	f := flag.NewFlagSet("scripts/mutants --generated N", flag.ContinueOnError)
 	n := f.Int("n", 100, "how many bugs")
 	seed := f.Uint64("seed", 1, "draws the bugs")
@@ -76,15 +76,15 @@ func command(args []string) error {
 		return err
 	}
 	s := &search{root: root, dir: *dir, limit: *limit}
-	err = s.prepare(func(t *tree) ([]*change, error) {
+	err = s.prepareSample(func(t *tree) ([]*change, error) {
 		if *only == "" {
-			return t.draw(*n, *seed)
+			return t.drawChanges(*n, *seed)
 		}
 		records, err := readRecords(*only)
 		if err != nil {
 			return nil, err
 		}
-		return t.choose(records)
+		return t.lookupChanges(records)
 	})
 	if err != nil {
 		return err
@@ -100,13 +100,13 @@ func command(args []string) error {
 	err = s.findAll(*jobs, found, func(b bug) bool {
 		return reasons[b.Key] == "" && (*within == 0 || time.Since(start) < *within)
 	})
-	report(os.Stdout, s.Bugs, found, reasons)
+	writeReport(os.Stdout, s.Bugs, found, reasons)
 	return err
 }
 
-// prepare draws bugs, builds them, and checks that nothing fails without one; or reads what
+// prepareSample draws bugs, builds them, and checks that nothing fails without one; or reads what
 // an earlier run in this directory has prepared.
-func (s *search) prepare(draw func(*tree) ([]*change, error)) error {
+func (s *search) prepareSample(draw func(*tree) ([]*change, error)) error {
 	path := filepath.Join(s.dir, "sample.json")
 	if b, err := os.ReadFile(path); err == nil {
 		return json.Unmarshal(b, &s.sample)
@@ -121,9 +121,9 @@ func (s *search) prepare(draw func(*tree) ([]*change, error)) error {
 	}
 	for _, c := range list {
 		of := c.source
-		s.Bugs = append(s.Bugs, bug{Key: c.key(), Kind: c.kind, Dir: of.dir, File: filepath.Base(of.path), Line: c.line(), Tests: t.tests[of.dir]})
+		s.Bugs = append(s.Bugs, bug{Key: c.stableKey(), Kind: c.kind, Dir: of.dir, File: filepath.Base(of.path), Line: c.firstLine(), Tests: t.tests[of.dir]})
 	}
-	if err := t.build(s.dir, list); err != nil {
+	if err := t.buildPrograms(s.dir, list); err != nil {
 		return err
 	}
 	if s.Flags, err = testFlags(s.root); err != nil {
@@ -131,7 +131,7 @@ func (s *search) prepare(draw func(*tree) ([]*change, error)) error {
 	}
 	for _, dir := range pure {
 		for {
-			by, _, err := s.test(dir, nil, s.limit)
+			by, _, err := s.runTests(dir, nil, s.limit)
 			if err != nil {
 				return err
 			}
@@ -148,7 +148,7 @@ func (s *search) prepare(draw func(*tree) ([]*change, error)) error {
 		}
 	}
 	s.Clean = map[uint64]uint64{}
-	by, _, err := s.simulate(nil, 1, s.limit, func(r sim.Result) { s.Clean[r.Seed] = r.Hash })
+	by, _, err := s.runSeeds(nil, 1, s.limit, func(r sim.Result) { s.Clean[r.Seed] = r.Hash })
 	if err != nil {
 		return err
 	}
@@ -162,8 +162,8 @@ func (s *search) prepare(draw func(*tree) ([]*change, error)) error {
 	return os.WriteFile(path, b, 0o644)
 }
 
-// draw returns n changes that compile, as many of each kind as there are.
-func (t *tree) draw(n int, seed uint64) ([]*change, error) {
+// drawChanges returns n random changes that compile, balanced across the kinds.
+func (t *tree) drawChanges(n int, seed uint64) ([]*change, error) {
 	r := rand.New(rand.NewPCG(seed, 0))
 	byKind := map[string][]*change{}
 	for _, c := range t.changes {
@@ -184,7 +184,7 @@ func (t *tree) draw(n int, seed uint64) ([]*change, error) {
 	var list []*change
 	for len(list) < n && len(order) > 0 {
 		k := min(n-len(list), len(order))
-		ok, err := t.sound(order[:k])
+		ok, err := t.filterCompiling(order[:k])
 		if err != nil {
 			return nil, err
 		}
@@ -242,13 +242,13 @@ func (s *search) findAll(jobs int, found map[string]finding, wanted func(bug) bo
 		}
 		all.Go(func() {
 			defer func() { <-turn }()
-			f, err := s.find(i+1, earlier)
+			f, err := s.findBug(i+1, earlier)
 			mu.Lock()
 			defer mu.Unlock()
 			if err == nil {
 				found[f.Key] = f
 				err = json.NewEncoder(file).Encode(f)
-				fmt.Fprintf(os.Stderr, "%d/%d %s %s: %s\n", len(found), len(s.Bugs), b.Kind, b.place(), cmp.Or(f.By, "SURVIVES"))
+				fmt.Fprintf(os.Stderr, "%d/%d %s %s: %s\n", len(found), len(s.Bugs), b.Kind, b.sourcePosition(), cmp.Or(f.By, "SURVIVES"))
 			}
 			failed = errors.Join(failed, err)
 		})
@@ -257,9 +257,9 @@ func (s *search) findAll(jobs int, found map[string]finding, wanted func(bug) bo
 	return failed
 }
 
-// report lists the bugs that survived, and counts the others. The list has the form of
+// writeReport lists the bugs that survived, and counts the others. The list has the form of
 // equivalent.txt.
-func report(out io.Writer, list []bug, found map[string]finding, reasons map[string]string) {
+func writeReport(out io.Writer, list []bug, found map[string]finding, reasons map[string]string) {
 	type count struct{ bugs, tests, simulator, equivalent, survived int }
 	counts := map[string]*count{}
 	var total count
@@ -298,7 +298,7 @@ func report(out io.Writer, list []bug, found map[string]finding, reasons map[str
 			how = "never runs"
 		}
 		name, diff, _ := strings.Cut(b.Key, "\n")
-		fmt.Fprintf(out, "%s %s (%s)\n%s\n", name, b.place(), how, diff)
+		fmt.Fprintf(out, "%s %s (%s)\n%s\n", name, b.sourcePosition(), how, diff)
 	}
 	fmt.Fprintf(out, "%-16s %5s %6s %10s %11s %9s %6s\n", "", "BUGS", "TESTS", "SIMULATOR", "EQUIVALENT", "SURVIVE", "SCORE")
 	line := func(name string, n *count) {
@@ -319,5 +319,5 @@ func report(out io.Writer, list []bug, found map[string]finding, reasons map[str
 	}
 }
 
-// place returns the position of a bug: core/cluster/drain.go:12.
-func (b bug) place() string { return fmt.Sprintf("%s/%s:%d", b.Dir, b.File, b.Line) }
+// sourcePosition returns the position of a bug: core/cluster/drain.go:12.
+func (b bug) sourcePosition() string { return fmt.Sprintf("%s/%s:%d", b.Dir, b.File, b.Line) }

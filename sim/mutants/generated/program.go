@@ -30,7 +30,7 @@ type tree struct {
 	tests map[string][]string
 }
 
-func load(root string, overlay map[string][]byte) ([]*packages.Package, error) {
+func loadPackages(root string, overlay map[string][]byte) ([]*packages.Package, error) {
 	var patterns []string
 	for _, dir := range pure {
 		patterns = append(patterns, "./"+dir)
@@ -45,7 +45,7 @@ func load(root string, overlay map[string][]byte) ([]*packages.Package, error) {
 
 // readTree reads the pure packages, and finds all changes that can be made to them.
 func readTree(root string) (*tree, error) {
-	list, err := load(root, nil)
+	list, err := loadPackages(root, nil)
 	if err != nil {
 		return nil, err
 	}
@@ -85,9 +85,9 @@ func readTree(root string) (*tree, error) {
 	return t, nil
 }
 
-// plant returns the files with all changes in them: each changed function exists once more
+// plantChanges returns the files with all changes in them: each changed function exists once more
 // for each change, and the original one calls the copy that mutant.Number selects.
-func (t *tree) plant(list []*change) map[string][]byte {
+func (t *tree) plantChanges(list []*change) map[string][]byte {
 	files := map[string][]byte{}
 	for path, s := range t.sources {
 		var edits []edit
@@ -107,7 +107,7 @@ func (t *tree) plant(list []*change) map[string][]byte {
 			continue
 		}
 		slices.SortFunc(functions, func(a, b *ast.FuncDecl) int { return cmp.Compare(a.Pos(), b.Pos()) })
-		at := s.offset(s.ast.Name.End())
+		at := s.offsetOf(s.ast.Name.End())
 		edits = append(edits, edit{at, at, `; import mutant__ "` + module + `sim/mutant"`})
 		for _, fn := range functions {
 			names, call := nameParameters(s, fn)
@@ -122,13 +122,13 @@ func (t *tree) plant(list []*change) map[string][]byte {
 					do += "; return"
 				}
 				cases += fmt.Sprintf(" case %d: mutant__.Reach(); %s;", n, do)
-				all := append([]edit{s.replace(fn.Name, to)}, list[n-1].edits...)
-				fmt.Fprintf(&copies, "\n// %s\n%s\n", to, apply(s.text, s.offset(fn.Pos()), s.offset(fn.End()), all))
+				all := append([]edit{s.replaceNode(fn.Name, to)}, list[n-1].edits...)
+				fmt.Fprintf(&copies, "\n// %s\n%s\n", to, applyEdits(s.text, s.offsetOf(fn.Pos()), s.offsetOf(fn.End()), all))
 			}
-			at := s.offset(fn.Body.Lbrace) + 1
+			at := s.offsetOf(fn.Body.Lbrace) + 1
 			edits = append(edits, edit{at, at, " switch mutant__.Number {" + cases + " };"})
 		}
-		files[path] = []byte(apply(s.text, 0, len(s.text), edits) + copies.String())
+		files[path] = []byte(applyEdits(s.text, 0, len(s.text), edits) + copies.String())
 	}
 	return files
 }
@@ -147,7 +147,7 @@ func nameParameters(s *source, fn *ast.FuncDecl) (edits []edit, call string) {
 			}
 			if len(p.Names) == 0 {
 				name := fmt.Sprintf("%s__%d", prefix, i)
-				at := s.offset(p.Type.Pos())
+				at := s.offsetOf(p.Type.Pos())
 				edits = append(edits, edit{at, at, name + " "})
 				names = append(names, name+spread)
 			}
@@ -155,7 +155,7 @@ func nameParameters(s *source, fn *ast.FuncDecl) (edits []edit, call string) {
 				name := n.Name
 				if name == "_" {
 					name = fmt.Sprintf("%s__%d_%d", prefix, i, j)
-					edits = append(edits, s.replace(n, name))
+					edits = append(edits, s.replaceNode(n, name))
 				}
 				names = append(names, name+spread)
 			}
@@ -172,9 +172,9 @@ func nameParameters(s *source, fn *ast.FuncDecl) (edits []edit, call string) {
 	return edits, call + "(" + strings.Join(fields(fn.Type.Params, "parameter"), ", ") + ")"
 }
 
-// sound returns those changes of the list that compile.
-func (t *tree) sound(list []*change) ([]*change, error) {
-	planted, err := load(t.root, t.plant(list))
+// filterCompiling returns those changes of the list that compile.
+func (t *tree) filterCompiling(list []*change) ([]*change, error) {
+	planted, err := loadPackages(t.root, t.plantChanges(list))
 	if err != nil {
 		return nil, err
 	}
@@ -211,10 +211,10 @@ func (t *tree) sound(list []*change) ([]*change, error) {
 	return ok, nil
 }
 
-// build builds the tests of the pure packages and the simulator with all changes, into dir.
-func (t *tree) build(dir string, list []*change) error {
+// buildPrograms builds the tests of the pure packages and the simulator with all changes, into dir.
+func (t *tree) buildPrograms(dir string, list []*change) error {
 	replace := map[string]string{}
-	for path, text := range t.plant(list) {
+	for path, text := range t.plantChanges(list) {
 		rel, err := filepath.Rel(t.root, path)
 		if err != nil {
 			return err

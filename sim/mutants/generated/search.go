@@ -22,15 +22,15 @@ import (
 )
 
 const (
-	mostSeeds = 100_000
-	// mostMemory is several times what a test or a seed needs.
-	mostMemory = 2 << 30
+	maxSeeds = 100_000
+	// maxMemory is several times what a test or a seed needs.
+	maxMemory = 2 << 30
 	// seedTime is several times the CPU time of the longest seed: one that takes longer
 	// never ends.
 	seedTime = 20 * time.Second
-	// mostWaiting is how many times its CPU time a process may take: one that takes longer
-	// waits for something that never comes.
-	mostWaiting = 20
+	// maxWallFactor limits the wall time of a process to a multiple of its CPU limit, to detect
+	// deadlocks.
+	maxWallFactor = 20
 )
 
 // search looks for the bugs of a sample, with the programs of a directory.
@@ -41,8 +41,8 @@ type search struct {
 	limit time.Duration // CPU time for each bug
 }
 
-// sample is what a directory has programs for. Its file lets a later run continue, even
-// when the code has changed since.
+// sample describes the bugs in a directory's programs. The saved sample lets a later run continue,
+// even if the code has changed.
 type sample struct {
 	Bugs []bug `json:"bugs"`
 	// Flags of the tests of each package, which skip those that don't count.
@@ -51,7 +51,7 @@ type sample struct {
 	Clean map[uint64]uint64 `json:"clean"`
 }
 
-// bug is a change that was built. Its number is its place in the sample, from 1.
+// bug is a change that was built. Bugs are numbered from 1, in the order of the sample.
 type bug struct {
 	Key  string `json:"key"`
 	Kind string `json:"kind"`
@@ -77,9 +77,9 @@ type finding struct {
 	Differs int  `json:"differs,omitempty"`
 }
 
-// find runs the tests of the package and of those that import it, then seeds, until
-// something fails or the time is used up. It continues after the seeds of an earlier search.
-func (s *search) find(number int, earlier finding) (finding, error) {
+// findBug runs the tests of the package and its importers, then seeds, until one fails or the time
+// is up. Seeds of an earlier search are skipped.
+func (s *search) findBug(number int, earlier finding) (finding, error) {
 	b, f := s.Bugs[number-1], earlier
 	f.Key = b.Key
 	reached := filepath.Join(s.dir, fmt.Sprintf("reached-%d", number))
@@ -90,14 +90,14 @@ func (s *search) find(number int, earlier finding) (finding, error) {
 		tests = nil
 	}
 	for _, of := range tests {
-		by, cpu, err := s.test(of, env, s.limit-f.CPU)
+		by, cpu, err := s.runTests(of, env, s.limit-f.CPU)
 		f.CPU += cpu
 		if by != "" || err != nil {
 			f.By = by
 			return withReached(f, reached), err
 		}
 	}
-	by, cpu, err := s.simulate(env, f.Seeds+1, s.limit-f.CPU, func(r sim.Result) {
+	by, cpu, err := s.runSeeds(env, f.Seeds+1, s.limit-f.CPU, func(r sim.Result) {
 		f.Seeds++
 		if clean, known := s.Clean[r.Seed]; known && clean != r.Hash {
 			f.Differs++
@@ -116,8 +116,8 @@ func withReached(f finding, path string) finding {
 
 var failedTest = regexp.MustCompile(`(?m)^\s*--- FAIL: (\S+)`)
 
-// test runs the tests of a package, and returns the name of the first that fails.
-func (s *search) test(of string, env []string, limit time.Duration) (by string, cpu time.Duration, err error) {
+// runTests runs the tests of a package, and returns the name of the first that fails.
+func (s *search) runTests(of string, env []string, limit time.Duration) (by string, cpu time.Duration, err error) {
 	program := testProgram(s.dir, of)
 	if _, err := os.Stat(program); err != nil {
 		return "", 0, nil // there are no tests
@@ -127,7 +127,7 @@ func (s *search) test(of string, env []string, limit time.Duration) (by string, 
 	cmd.Env = append(os.Environ(), env...)
 	var out bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &out, &out
-	r, err := runLimited(cmd, nil, limits{limit, limit, mostMemory})
+	r, err := runLimited(cmd, nil, limits{limit, limit, maxMemory})
 	switch {
 	case err != nil || r.ok:
 		return "", r.cpu, err
@@ -140,9 +140,9 @@ func (s *search) test(of string, env []string, limit time.Duration) (by string, 
 	return of + ": the tests panic", r.cpu, nil
 }
 
-// simulate runs seeds, from first on, until one breaks a promise, which it returns.
-func (s *search) simulate(env []string, first int, limit time.Duration, seen func(sim.Result)) (by string, cpu time.Duration, err error) {
-	cmd := exec.Command(filepath.Join(s.dir, "blixard-sim"), "worker", fmt.Sprint("-seed=", first), fmt.Sprint("-last=", mostSeeds))
+// runSeeds runs seeds, from first on, until one breaks a promise, which it returns.
+func (s *search) runSeeds(env []string, first int, limit time.Duration, seen func(sim.Result)) (by string, cpu time.Duration, err error) {
+	cmd := exec.Command(filepath.Join(s.dir, "blixard-sim"), "worker", fmt.Sprint("-seed=", first), fmt.Sprint("-last=", maxSeeds))
 	cmd.Env = append(os.Environ(), env...)
 	r, err := runLimited(cmd, func(line []byte) bool {
 		var r sim.Result
@@ -155,7 +155,7 @@ func (s *search) simulate(env []string, first int, limit time.Duration, seen fun
 			by = r.Failure.Promise
 		}
 		return by == ""
-	}, limits{limit, seedTime, mostMemory})
+	}, limits{limit, seedTime, maxMemory})
 	switch {
 	case err != nil || by != "" || r.stopped == outOfTime:
 	case r.stopped != "":
@@ -217,7 +217,7 @@ func runLimited(cmd *exec.Cmd, line func([]byte) bool, most limits) (run, error)
 			}
 			kill()
 		}
-		_ = cmd.Wait() // its state tells
+		_ = cmd.Wait() // ProcessState has the result
 	}()
 	var r run
 	start, last := time.Now(), time.Duration(0)
@@ -237,9 +237,9 @@ func runLimited(cmd *exec.Cmd, line func([]byte) bool, most limits) (run, error)
 			r.stopped = endless
 		case cpu > most.cpu:
 			r.stopped = outOfTime
-		case memory(cmd.Process.Pid) > most.memory:
+		case residentMemory(cmd.Process.Pid) > most.memory:
 			r.stopped = greedy
-		case time.Since(start) > mostWaiting*most.cpu+time.Minute:
+		case time.Since(start) > maxWallFactor*most.cpu+time.Minute:
 			r.stopped = waiting
 		}
 	}
@@ -259,8 +259,8 @@ func cpuTime(pid int) time.Duration {
 	return time.Duration(t.Nano())
 }
 
-// memory returns the resident memory of a process; 0 when it has ended.
-func memory(pid int) int64 {
+// residentMemory returns the resident memory of a process; 0 when it has ended.
+func residentMemory(pid int) int64 {
 	b, _ := os.ReadFile(fmt.Sprintf("/proc/%d/statm", pid))
 	var total, resident int64
 	fmt.Sscan(string(b), &total, &resident)

@@ -1,6 +1,6 @@
-// Command unplant removes planted bugs from Go files: it replaces each
-// mutant.On("Name") by false and simplifies the code around it, until the file is what
-// it was before the bugs were planted. scripts/mutants save uses it.
+// Command unplant removes planted bugs from Go files, for 'scripts/mutants save'. The command
+// replaces each mutant.On("Name") by false and simplifies the surrounding code, which restores the
+// original file.
 //
 //	go run ./sim/mutants/unplant FILE...
 package main

@@ -19,26 +19,26 @@ type file struct {
 	ast  *ast.File
 }
 
-func parse(src string) (*file, error) {
+func parseFile(src string) (*file, error) {
 	f := &file{src: src, fset: token.NewFileSet()}
 	var err error
 	f.ast, err = parser.ParseFile(f.fset, "", src, parser.ParseComments)
 	return f, err
 }
 
-func (f *file) offset(p token.Pos) int { return f.fset.Position(p).Offset }
+func (f *file) offsetOf(p token.Pos) int { return f.fset.Position(p).Offset }
 
-func (f *file) text(n ast.Node) string { return f.src[f.offset(n.Pos()):f.offset(n.End())] }
+func (f *file) textOf(n ast.Node) string { return f.src[f.offsetOf(n.Pos()):f.offsetOf(n.End())] }
 
-// replace returns the source with other text in place of n.
-func (f *file) replace(n ast.Node, text string) string {
-	return f.src[:f.offset(n.Pos())] + text + f.src[f.offset(n.End()):]
+// replaceNode returns the source with other text in place of n.
+func (f *file) replaceNode(n ast.Node, text string) string {
+	return f.src[:f.offsetOf(n.Pos())] + text + f.src[f.offsetOf(n.End()):]
 }
 
-// drop returns the source without n, the comma behind it, and the line that they leave empty.
-func (f *file) drop(n ast.Node) string {
-	before := strings.TrimRight(f.src[:f.offset(n.Pos())], " \t")
-	after := strings.TrimPrefix(f.src[f.offset(n.End()):], ",")
+// dropNode returns the source without n, the comma behind it, and the line that they leave empty.
+func (f *file) dropNode(n ast.Node) string {
+	before := strings.TrimRight(f.src[:f.offsetOf(n.Pos())], " \t")
+	after := strings.TrimPrefix(f.src[f.offsetOf(n.End()):], ",")
 	if strings.HasSuffix(before, "\n") {
 		after = strings.TrimPrefix(after, "\n")
 	}
@@ -47,21 +47,21 @@ func (f *file) drop(n ast.Node) string {
 
 // removeBugs returns src without planted bugs, formatted.
 func removeBugs(src []byte) ([]byte, error) {
-	f, err := parse(string(src))
+	f, err := parseFile(string(src))
 	if err != nil {
 		return nil, err
 	}
 	imports := usedImports(f)
 	for {
-		question := findQuestion(f.ast)
+		question := findOnCall(f.ast)
 		if question == nil {
 			break
 		}
-		next := f.answerNo(question)
+		next := f.foldFalse(question)
 		if next == f.src {
-			return nil, errors.New("a planted bug can't be removed: " + f.text(question))
+			return nil, errors.New("a planted bug can't be removed: " + f.textOf(question))
 		}
-		if f, err = parse(next); err != nil {
+		if f, err = parseFile(next); err != nil {
 			return nil, err
 		}
 	}
@@ -77,8 +77,8 @@ func removeBugs(src []byte) ([]byte, error) {
 	return format.Source(out.Bytes())
 }
 
-// findQuestion returns the first call of mutant.On, or nil.
-func findQuestion(f *ast.File) (found *ast.CallExpr) {
+// findOnCall returns the first call of mutant.On, or nil.
+func findOnCall(f *ast.File) (found *ast.CallExpr) {
 	ast.Inspect(f, func(n ast.Node) bool {
 		if call, ok := n.(*ast.CallExpr); ok && found == nil {
 			if s, ok := call.Fun.(*ast.SelectorExpr); ok && s.Sel.Name == "On" {
@@ -92,9 +92,9 @@ func findQuestion(f *ast.File) (found *ast.CallExpr) {
 	return found
 }
 
-// answerNo returns the source with the question answered by false, as far up as that
-// decides anything.
-func (f *file) answerNo(question ast.Node) string {
+// foldFalse returns the source with a call replaced by false, and the enclosing expressions and
+// statement simplified.
+func (f *file) foldFalse(question ast.Node) string {
 	path, _ := astutil.PathEnclosingInterval(f.ast, question.Pos(), question.End())
 	value := false
 	for i := 0; i+1 < len(path); i++ {
@@ -110,7 +110,7 @@ func (f *file) answerNo(question ast.Node) string {
 			if parent.Op != token.LAND && parent.Op != token.LOR {
 				break
 			}
-			if value == (parent.Op == token.LOR) { // it decides: false && x, true || x
+			if value == (parent.Op == token.LOR) { // short circuit: false && x, true || x
 				continue
 			}
 			return f.keepOperand(path[i+1:], parent, path[i])
@@ -122,10 +122,10 @@ func (f *file) answerNo(question ast.Node) string {
 			return f.decideCase(path[i+1:], parent, path[i], value)
 		case *ast.KeyValueExpr:
 			if !value {
-				return f.drop(parent)
+				return f.dropNode(parent)
 			}
 		}
-		return f.replace(path[i], map[bool]string{false: "false", true: "true"}[value])
+		return f.replaceNode(path[i], map[bool]string{false: "false", true: "true"}[value])
 	}
 	return f.src
 }
@@ -140,49 +140,49 @@ func (f *file) keepOperand(path []ast.Node, e *ast.BinaryExpr, decided ast.Node)
 	if paren, ok := path[1].(*ast.ParenExpr); ok {
 		b, ok := kept.(*ast.BinaryExpr)
 		if !ok || b.Op != token.LAND && b.Op != token.LOR {
-			return f.replace(paren, f.text(kept))
+			return f.replaceNode(paren, f.textOf(kept))
 		}
 	}
-	return f.replace(e, f.text(kept))
+	return f.replaceNode(e, f.textOf(kept))
 }
 
-// block returns the statements of b without its braces.
-func (f *file) block(b *ast.BlockStmt) string {
-	return strings.TrimSpace(f.src[f.offset(b.Lbrace)+1 : f.offset(b.Rbrace)])
+// blockText returns the statements of b without its braces.
+func (f *file) blockText(b *ast.BlockStmt) string {
+	return strings.TrimSpace(f.src[f.offsetOf(b.Lbrace)+1 : f.offsetOf(b.Rbrace)])
 }
 
 func (f *file) decideIf(s *ast.IfStmt, value bool) string {
 	if value {
-		return f.replace(s, f.block(s.Body))
+		return f.replaceNode(s, f.blockText(s.Body))
 	}
 	switch other := s.Else.(type) {
 	case nil:
-		return f.drop(s)
+		return f.dropNode(s)
 	case *ast.BlockStmt:
-		return f.replace(s, f.block(other))
+		return f.replaceNode(s, f.blockText(other))
 	default:
-		return f.replace(s, f.text(other))
+		return f.replaceNode(s, f.textOf(other))
 	}
 }
 
-// decideCase drops what is never true from a switch, and makes what always is its default.
+// decideCase removes a false condition from a switch, or turns a true one into the default.
 func (f *file) decideCase(path []ast.Node, c *ast.CaseClause, condition ast.Node, value bool) string {
 	if value {
-		return f.src[:f.offset(c.Case)] + "default" + f.src[f.offset(c.Colon):]
+		return f.src[:f.offsetOf(c.Case)] + "default" + f.src[f.offsetOf(c.Colon):]
 	}
 	if len(c.List) > 1 {
 		var kept []string
 		for _, e := range c.List {
 			if e != condition {
-				kept = append(kept, f.text(e))
+				kept = append(kept, f.textOf(e))
 			}
 		}
-		return f.src[:f.offset(c.List[0].Pos())] + strings.Join(kept, ", ") + f.src[f.offset(c.Colon):]
+		return f.src[:f.offsetOf(c.List[0].Pos())] + strings.Join(kept, ", ") + f.src[f.offsetOf(c.Colon):]
 	}
 	if body, ok := path[1].(*ast.BlockStmt); ok && len(body.List) == 1 {
-		return f.drop(path[2]) // the switch
+		return f.dropNode(path[2]) // the switch
 	}
-	return f.drop(c)
+	return f.dropNode(c)
 }
 
 // usedImports returns the paths of the imports that the file uses, as far as their names tell.

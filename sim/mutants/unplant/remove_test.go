@@ -11,7 +11,7 @@ import (
 
 // Without its planted bugs, each file that has some is what the working tree has: so
 // 'scripts/mutants edit' and 'save' change nothing by themselves.
-func TestRemoveBugsGivesBackTheTree(t *testing.T) {
+func TestRemoveBugsRestoresWorkingTree(t *testing.T) {
 	dir := t.TempDir()
 	if out, err := exec.Command("../../../scripts/overlay", dir).CombinedOutput(); err != nil {
 		t.Fatalf("scripts/overlay: %v\n%s", err, out)

@@ -8,8 +8,8 @@ import (
 	"time"
 )
 
-// Kind is how a guest lives and ends. All but Normal exist so that tests and
-// demonstrations can see how a host deals with them.
+// Kind selects how a guest runs and exits. All kinds except Normal exist to test and demonstrate the
+// host's reaction.
 type Kind uint8
 
 const (
@@ -17,22 +17,22 @@ const (
 	Normal Kind = iota
 	// Deaf is Normal, but ignores the power button: only a kill ends it.
 	Deaf
-	// Exit says it is up and powers off at once. See Behaviour.Code.
+	// Exit prints the "up" line and powers off at once. See Behaviour.Code.
 	Exit
-	// Panic says it is up and makes the kernel panic.
+	// Panic prints the "up" line and makes the kernel panic.
 	Panic
-	// Reboot says it is up and resets the machine.
+	// Reboot prints the "up" line and resets the machine.
 	Reboot
-	// Hang never says it is up.
+	// Hang never prints the "up" line.
 	Hang
 	// CrashAfter is Normal, and panics after Behaviour.After.
 	CrashAfter
 )
 
-// Behaviour is blixard.behave.
+// Behaviour is the value of blixard.behave.
 type Behaviour struct {
 	Kind  Kind
-	Code  int           // with Exit: what the hypervisor's process exits with
+	Code  int           // with Exit: the hypervisor's exit code
 	After time.Duration // with CrashAfter
 }
 
@@ -66,7 +66,7 @@ func parseBehaviour(s string) (Behaviour, error) {
 	return Behaviour{}, errBehaviour
 }
 
-// String is b as blixard.behave takes it.
+// String formats b as a value of blixard.behave.
 func (b Behaviour) String() string {
 	switch b.Kind {
 	case Normal:

@@ -1,16 +1,13 @@
-// Package boot is what a host tells our guest when it starts it: words on the
-// kernel's command line, which the guest reads back from /proc/cmdline.
+// Package boot defines the kernel command line parameters that a host passes to Blixard's guest. The
+// guest reads them from /proc/cmdline.
 //
 //	blixard.name=web blixard.uid=... blixard.attempt=3 blixard.behave=normal
 //
-// The command line is one string that the boot loader, the kernel and a
-// person may all have added to, so reading it is lenient about everything
-// that is not ours and strict about what is: a wrong value is an error that
-// names the word, never a guess. Words are quoted as the kernel quotes them:
-// a double quote begins or ends a stretch in which spaces belong to the word.
-// A double quote itself cannot be written, nor can a control character.
+// The boot loader, the kernel and the user may add other parameters, which the parser ignores. An
+// invalid Blixard parameter is an error that names it.
 //
-// When a word occurs twice the last one counts, as it does in the kernel.
+// The syntax is the kernel's. Double quotes protect spaces, and a value cannot contain a double
+// quote or a control character. If a parameter occurs twice, the last value applies.
 package boot
 
 import (
@@ -22,48 +19,47 @@ import (
 	"time"
 )
 
-// Params is all that a guest can be told. The zero value is valid, and is
-// what an empty command line means once Parse has filled in the tick.
+// Params holds all parameters of a guest. The zero value is valid, and equals an empty command line
+// except for the default tick.
 type Params struct {
-	Name    string        // blixard.name: for people
-	UID     string        // blixard.uid: which VM this is
-	Attempt uint64        // blixard.attempt: which start of it
+	Name    string        // blixard.name: the VM's name
+	UID     string        // blixard.uid: the VM's uid
+	Attempt uint64        // blixard.attempt: the number of this start
 	Tick    time.Duration // blixard.tick: between heartbeats; default 5s
 	Behave  Behaviour     // blixard.behave
 	Nets    Nets          // ip, ifname
 	Dial    string        // blixard.dial: HOST:PORT that the guest greets with each tick
-	Note    string        // blixard.note: disks, by serial, that it reads a note from and leaves one on: a,b
-	Share   string        // blixard.share: shares, by tag, that it mounts at /run/TAG, reads a note from and leaves one in: a,b
-	Work    uint32        // blixard.work: pages of memory that it writes and checks, over and over; at most 65536
-	Count   string        // blixard.count: the disk, by serial, on which it counts its heartbeats
+	Note    string        // blixard.note: serials of disks on which the guest reads and writes a note: a,b
+	Share   string        // blixard.share: tags of shares to mount at /run/TAG, also with a note: a,b
+	Work    uint32        // blixard.work: memory pages to write and verify in a loop; at most 65536
+	Count   string        // blixard.count: serial of the disk on which the guest counts its heartbeats
 }
 
-// DefaultTick is the time between heartbeats unless told otherwise: under
-// emulation, each costs what hundreds of milliseconds of idling cost.
+// DefaultTick is the default time between heartbeats. Under emulation, a heartbeat uses as much CPU
+// as hundreds of milliseconds of idling.
 const DefaultTick = 5 * time.Second
 
-// minTick keeps a slip of the pen from making the guest spin.
+// minTick keeps a typo from making the guest spin.
 const minTick = time.Millisecond
 
-// Parse reads our words in a kernel command line. On an error the Params
-// still hold every word that was right: a guest prefers to come up and
-// complain.
+// Parse reads the guest's parameters from a kernel command line. On an error, Params still holds all
+// valid parameters, so that the guest can boot and report the error.
 func Parse(cmdline string) (Params, error) {
 	p := Params{Tick: DefaultTick}
 	var errs []error
-	for _, w := range words(cmdline) {
+	for _, w := range splitCmdline(cmdline) {
 		if w == "--" {
 			break // what follows is for init's argv, as in the kernel
 		}
 		key, value, _ := strings.Cut(w, "=")
-		if err := p.set(key, value); err != nil {
+		if err := p.setParam(key, value); err != nil {
 			errs = append(errs, fmt.Errorf("%s=%s: %w", key, value, err))
 		}
 	}
 	return p, errors.Join(errs...)
 }
 
-func (p *Params) set(key, value string) (err error) {
+func (p *Params) setParam(key, value string) (err error) {
 	switch key {
 	case "blixard.name":
 		p.Name = value
@@ -100,9 +96,9 @@ func (p *Params) set(key, value string) (err error) {
 	case "blixard.count":
 		p.Count = value
 	case "ip":
-		err = p.Nets.ip(value)
+		err = p.Nets.parseIP(value)
 	case "ifname":
-		err = p.Nets.ifname(value)
+		err = p.Nets.parseIfname(value)
 	default:
 		if strings.HasPrefix(key, "blixard.") {
 			return errors.New("no such parameter")
@@ -111,7 +107,7 @@ func (p *Params) set(key, value string) (err error) {
 	return err
 }
 
-// Cmdline is p as words for a kernel command line: Parse(p.Cmdline()) == p.
+// Cmdline formats p for a kernel command line: Parse(p.Cmdline()) == p.
 func (p Params) Cmdline() (string, error) {
 	tick := p.Tick
 	if tick == 0 {
@@ -140,11 +136,11 @@ func (p Params) Cmdline() (string, error) {
 		pairs = append(pairs, [2]string{"blixard.count", p.Count})
 	}
 	for _, n := range p.Nets {
-		pairs = append(pairs, n.words()...)
+		pairs = append(pairs, n.paramPairs()...)
 	}
 	out := make([]string, 0, len(pairs))
 	for _, kv := range pairs {
-		w, err := quote(kv[0], kv[1])
+		w, err := quoteParam(kv[0], kv[1])
 		if err != nil {
 			return "", err
 		}
@@ -153,8 +149,8 @@ func (p Params) Cmdline() (string, error) {
 	return strings.Join(out, " "), nil
 }
 
-// quote is key=value as one word, or an error if no quoting can make it one.
-func quote(key, value string) (string, error) {
+// quoteParam returns key=value as one parameter, or an error if the value cannot be quoted.
+func quoteParam(key, value string) (string, error) {
 	for _, r := range value {
 		if r == '"' || r < ' ' || r == 0x7f {
 			return "", fmt.Errorf("%s=%q: a kernel command line cannot carry %q", key, value, r)
@@ -166,8 +162,8 @@ func quote(key, value string) (string, error) {
 	return key + "=" + value, nil
 }
 
-// words splits as the kernel's next_arg does, quotes removed.
-func words(cmdline string) []string {
+// splitCmdline splits like the kernel's next_arg, and removes the quotes.
+func splitCmdline(cmdline string) []string {
 	var out []string
 	var w strings.Builder
 	inWord, quoted := false, false

@@ -39,7 +39,7 @@ func TestParse(t *testing.T) {
 				{Device: "eth1", Addr: netip.MustParsePrefix("10.9.0.7/8")},
 			}},
 		},
-		// What is wrong is named, what is right still counts.
+		// The error names the invalid parameter, and valid ones still apply.
 		{line: "blixard.tick=0s blixard.name=a", want: Params{Name: "a", Tick: DefaultTick}, err: "blixard.tick=0s: want at least"},
 		{line: "blixard.tick=soon", want: Params{Tick: DefaultTick}, err: "want a duration"},
 		{line: "blixard.attempt=-1", want: Params{Tick: DefaultTick}, err: "blixard.attempt=-1"},
@@ -63,7 +63,7 @@ func TestParse(t *testing.T) {
 	}
 }
 
-func TestWhatACommandLineCannotCarryIsRefused(t *testing.T) {
+func TestCmdlineRejectsUnquotableValues(t *testing.T) {
 	for _, name := range []string{"a\"b", "a\nb", "a\x00b", "\t", "\x7f"} {
 		if line, err := (Params{Name: name}).Cmdline(); err == nil {
 			t.Errorf("name %q became %q", name, line)
@@ -71,9 +71,8 @@ func TestWhatACommandLineCannotCarryIsRefused(t *testing.T) {
 	}
 }
 
-// Parse undoes Cmdline, for every Params, whatever a name tries: no value can
-// become a word of its own.
-func TestRoundTrip(t *testing.T) {
+// Parse inverts Cmdline for every Params: no value can inject another parameter.
+func TestParseInvertsCmdline(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		text := rapid.StringMatching(`[a-z=,. -]{0,20}`)
 		p := Params{

@@ -8,29 +8,29 @@ import (
 	"strings"
 )
 
-// The words for interfaces are not ours: initramfs-tools and dracut read them, too,
-// and the kernel itself where it is built for that.
+// Interfaces use standard parameters, which initramfs-tools, dracut and suitably configured kernels
+// also read.
 //
 //	ip=CLIENT::GATEWAY:NETMASK:HOSTNAME:DEVICE:off:DNS:DNS  ifname=DEVICE:MAC
 //
-// With other modes than off, or without a device, they are somebody else's.
+// The parser ignores an ip= without a device, or with a mode other than off or none.
 
-// MaxNets is how many interfaces a guest can be told of.
+// MaxNets is the maximum number of interfaces on a command line.
 const MaxNets = 8
 
 // Net is how one interface is configured.
 type Net struct {
-	Device  string       // as ip= calls it; where there is a MAC, only a name between the two words
-	MAC     string       // empty: the interface that the kernel calls so
+	Device  string       // the name in ip=; with a MAC, it only links ip= to ifname=
+	MAC     string       // if empty, Device is the kernel's name of the interface
 	Addr    netip.Prefix // IPv4; invalid: no ip= was given for it
 	Gateway netip.Addr   // optional
 	DNS     [2]netip.Addr
 }
 
-// Nets are those that were told, in their order.
+// Nets holds the interfaces in command line order.
 type Nets [MaxNets]Net
 
-// List is those that have an address.
+// List returns the interfaces that have an address.
 func (n *Nets) List() (list []Net) {
 	for _, one := range n {
 		if one.Addr.IsValid() {
@@ -40,7 +40,7 @@ func (n *Nets) List() (list []Net) {
 	return list
 }
 
-func (n *Nets) device(name string) (*Net, error) {
+func (n *Nets) findOrAdd(name string) (*Net, error) {
 	for i := range n {
 		if n[i].Device == name || n[i].Device == "" {
 			n[i].Device = name
@@ -50,7 +50,7 @@ func (n *Nets) device(name string) (*Net, error) {
 	return nil, fmt.Errorf("the command line has more than %d interfaces", MaxNets)
 }
 
-func (n *Nets) ip(value string) error {
+func (n *Nets) parseIP(value string) error {
 	f := strings.Split(value, ":")
 	if len(f) < 7 || f[5] == "" || f[6] != "off" && f[6] != "none" {
 		return nil
@@ -80,7 +80,7 @@ func (n *Nets) ip(value string) error {
 			return errors.New("want the IPv4 address of a name server")
 		}
 	}
-	at, err := n.device(one.Device)
+	at, err := n.findOrAdd(one.Device)
 	if err == nil {
 		one.MAC = at.MAC
 		*at = one
@@ -88,21 +88,21 @@ func (n *Nets) ip(value string) error {
 	return err
 }
 
-func (n *Nets) ifname(value string) error {
+func (n *Nets) parseIfname(value string) error {
 	device, mac, _ := strings.Cut(value, ":")
 	hw, err := net.ParseMAC(mac)
 	if err != nil || device == "" || len(hw) != 6 {
 		return errors.New("want DEVICE:MAC")
 	}
-	at, err := n.device(device)
+	at, err := n.findOrAdd(device)
 	if err == nil {
 		at.MAC = hw.String()
 	}
 	return err
 }
 
-// Words are n as a kernel's command line has it, for the guest called so.
-func (n Net) Words(hostname string) (list []string) {
+// KernelArgs returns the ip= and ifname= parameters of n, for a guest with the given hostname.
+func (n Net) KernelArgs(hostname string) (list []string) {
 	text := func(a netip.Addr) string {
 		if !a.IsValid() {
 			return ""
@@ -122,8 +122,8 @@ func (n Net) Words(hostname string) (list []string) {
 	return list
 }
 
-func (n Net) words() (pairs [][2]string) {
-	for _, w := range n.Words("") {
+func (n Net) paramPairs() (pairs [][2]string) {
+	for _, w := range n.KernelArgs("") {
 		k, v, _ := strings.Cut(w, "=")
 		pairs = append(pairs, [2]string{k, v})
 	}

@@ -28,7 +28,7 @@ const (
 	ExitPort = "org.blixard.exit"
 )
 
-// Config says what a guest runs.
+// Config describes the program that a guest runs.
 type Config struct {
 	Hostname string   `json:"hostname"`
 	Argv     []string `json:"argv"`

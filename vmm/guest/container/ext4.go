@@ -25,11 +25,10 @@ var empty []byte
 
 const blockSize = 4096
 
-// errTooSmall is a disk that has no room for the file system.
 var errTooSmall = errors.New("the disk has less than 16 MiB")
 
-// format writes a file system to a disk that has only zeros where file systems begin.
-func format(disk *os.File) error {
+// formatIfBlank writes an empty file system to a disk whose first 128 KiB are zero.
+func formatIfBlank(disk *os.File) error {
 	size, err := disk.Seek(0, io.SeekEnd)
 	if err != nil {
 		return err
@@ -52,7 +51,7 @@ func format(disk *os.File) error {
 	if err != nil {
 		return err
 	}
-	// The superblock is in the first block, and is written last: a disk is formatted, or not.
+	// The first block has the superblock, and is written last so that formatting is atomic.
 	const each = 4 + blockSize
 	for at := len(blocks) - each; at >= 0; at -= each {
 		if at == 0 {
@@ -71,33 +70,33 @@ func format(disk *os.File) error {
 // size of the disk.
 func mountExt4(device, dir string, readOnly bool) error {
 	if readOnly {
-		return mount(device, dir, "ext4", unix.MS_RDONLY, "")
+		return mountAt(device, dir, "ext4", unix.MS_RDONLY, "")
 	}
 	disk, err := os.OpenFile(device, os.O_RDWR, 0)
 	if err != nil {
 		return err
 	}
 	defer disk.Close()
-	if err := format(disk); err != nil {
+	if err := formatIfBlank(disk); err != nil {
 		return fmt.Errorf("format %s: %w", device, err)
 	}
 	// Both options keep the host's file sparse.
-	if err := mount(device, dir, "ext4", 0, "noinit_itable,discard"); err != nil {
+	if err := mountAt(device, dir, "ext4", 0, "noinit_itable,discard"); err != nil {
 		return err
 	}
 	size, err := disk.Seek(0, io.SeekEnd)
 	if err != nil {
 		return err
 	}
-	return grow(dir, uint64(size)/blockSize)
+	return growExt4(dir, uint64(size)/blockSize)
 }
 
-func grow(dir string, blocks uint64) error {
+func growExt4(dir string, blocks uint64) error {
 	var st unix.Statfs_t
 	if err := unix.Statfs(dir, &st); err != nil {
 		return os.NewSyscallError("statfs", err)
 	}
-	if st.Bsize != blockSize { // the user's own
+	if st.Bsize != blockSize { // the user created this file system
 		return nil
 	}
 	f, err := os.Open(dir)

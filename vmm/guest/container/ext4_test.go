@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-func TestFormat(t *testing.T) {
+func TestFormatWritesValidExt4(t *testing.T) {
 	name := filepath.Join(t.TempDir(), "disk")
 	f, err := os.Create(name)
 	if err != nil {
@@ -18,13 +18,13 @@ func TestFormat(t *testing.T) {
 	if err := f.Truncate(1 << 20); err != nil {
 		t.Fatal(err)
 	}
-	if err := format(f); err != errTooSmall {
+	if err := formatIfBlank(f); err != errTooSmall {
 		t.Errorf("a disk of 1 MiB: %v", err)
 	}
 	if err := f.Truncate(1 << 30); err != nil {
 		t.Fatal(err)
 	}
-	if err := format(f); err != nil {
+	if err := formatIfBlank(f); err != nil {
 		t.Fatal(err)
 	}
 	check, err := exec.LookPath("e2fsck")
@@ -36,7 +36,7 @@ func TestFormat(t *testing.T) {
 	}
 }
 
-// A disk that has something else where file systems begin is left as it is.
+// A disk with any data in its first blocks is not formatted.
 func TestFormatKeepsData(t *testing.T) {
 	f, err := os.Create(filepath.Join(t.TempDir(), "disk"))
 	if err != nil {
@@ -50,7 +50,7 @@ func TestFormatKeepsData(t *testing.T) {
 	if err := f.Truncate(32 << 20); err != nil {
 		t.Fatal(err)
 	}
-	if err := format(f); err != nil {
+	if err := formatIfBlank(f); err != nil {
 		t.Fatal(err)
 	}
 	got := make([]byte, 100)
@@ -59,7 +59,7 @@ func TestFormatKeepsData(t *testing.T) {
 	}
 }
 
-func TestConfig(t *testing.T) {
+func TestConfigRoundTrip(t *testing.T) {
 	dir := t.TempDir()
 	if _, err := Read(dir); !os.IsNotExist(err) {
 		t.Errorf("a guest without a program: %v", err)

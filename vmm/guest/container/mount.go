@@ -19,7 +19,7 @@ import (
 	"github.com/blixard/blixard/vmm/guest/archive"
 )
 
-// Disks of the image and of what the program writes, by their serials.
+// The serials of the disks with the image and the writable layer.
 const (
 	imageDisk = "root"
 	layerDisk = "layer"
@@ -46,7 +46,7 @@ func (c *Config) Enter(nameservers []netip.Addr) (used bool, err error) {
 		return used, err
 	}
 	for _, m := range c.Mounts {
-		if err := m.mount(); err != nil {
+		if err := m.mountInRoot(); err != nil {
 			return used, fmt.Errorf("mount %s%s at %s: %w", m.Disk, m.Share, m.Path, err)
 		}
 	}
@@ -71,7 +71,7 @@ func mountRoot() (used bool, err error) {
 	if err != nil {
 		return false, err
 	}
-	if err := mount(image, imageDir, "erofs", unix.MS_RDONLY, ""); err != nil {
+	if err := mountAt(image, imageDir, "erofs", unix.MS_RDONLY, ""); err != nil {
 		return false, err
 	}
 	if err := mountExt4(layer, layerDir, false); err != nil {
@@ -83,7 +83,7 @@ func mountRoot() (used bool, err error) {
 	if err := errors.Join(os.MkdirAll(upper, 0o755), os.MkdirAll(work, 0o755)); err != nil {
 		return used, err
 	}
-	return used, mount("overlay", rootDir, "overlay", 0, "lowerdir="+imageDir+",upperdir="+upper+",workdir="+work)
+	return used, mountAt("overlay", rootDir, "overlay", 0, "lowerdir="+imageDir+",upperdir="+upper+",workdir="+work)
 }
 
 // switchRoot does what switch_root(8) does: an initramfs does not support pivot_root. Afterwards,
@@ -96,7 +96,7 @@ func switchRoot() error {
 		{"proc", "/proc", ""}, {"sysfs", "/sys", ""}, {"cgroup2", "/sys/fs/cgroup", ""}, {"devtmpfs", "/dev", ""},
 		{"devpts", "/dev/pts", "ptmxmode=0666,mode=620,gid=5"}, {"tmpfs", "/dev/shm", "mode=1777"},
 	} {
-		if err := mount(m.kind, m.dir, m.kind, 0, m.options); err != nil {
+		if err := mountAt(m.kind, m.dir, m.kind, 0, m.options); err != nil {
 			return err
 		}
 	}
@@ -111,13 +111,13 @@ func switchRoot() error {
 		os.WriteFile("/proc/sys/net/ipv4/ping_group_range", []byte("0 2147483647"), 0))
 }
 
-func (m Mount) mount() error {
+func (m Mount) mountInRoot() error {
 	if m.Share != "" {
 		var flags uintptr
 		if m.ReadOnly {
 			flags = unix.MS_RDONLY
 		}
-		return mount(m.Share, m.Path, "virtiofs", flags, "")
+		return mountAt(m.Share, m.Path, "virtiofs", flags, "")
 	}
 	device, err := findDisk(m.Disk)
 	if err != nil {
@@ -190,12 +190,12 @@ func (c *Config) writeNames(nameservers []netip.Addr) error {
 	return nil
 }
 
-// diskPatience is how long a disk may take to appear.
-const diskPatience = 10 * time.Second
+// diskTimeout is how long a disk may take to appear.
+const diskTimeout = 10 * time.Second
 
 // findDisk returns the device of the disk with a serial.
 func findDisk(serial string) (string, error) {
-	for end := time.Now().Add(diskPatience); ; time.Sleep(5 * time.Millisecond) {
+	for end := time.Now().Add(diskTimeout); ; time.Sleep(5 * time.Millisecond) {
 		disks, _ := filepath.Glob("/sys/block/vd*/serial")
 		for _, file := range disks {
 			if b, err := os.ReadFile(file); err == nil && strings.TrimSpace(string(b)) == serial {
@@ -208,7 +208,7 @@ func findDisk(serial string) (string, error) {
 	}
 }
 
-func mount(source, dir, kind string, flags uintptr, options string) error {
+func mountAt(source, dir, kind string, flags uintptr, options string) error {
 	if err := os.MkdirAll(dir, 0o755); err != nil && !errors.Is(err, unix.EROFS) {
 		return err
 	}

@@ -35,14 +35,14 @@ type Kernel struct {
 	modules string // path of the directory with the modules
 }
 
-// needed are what a guest needs besides virtio, as a module or in the kernel.
-var needed = []string{"erofs", "overlay", "ext4", "virtio_blk"}
+// requiredModules must be available as modules, or be built into the kernel.
+var requiredModules = []string{"erofs", "overlay", "ext4", "virtio_blk"}
 
 // NotFound is the error of a machine without a kernel that can be used.
 type NotFound struct {
-	// Rejected has the kernels that were found, each with the reason.
+	// Rejected lists the kernels that were found, each with the reason.
 	Rejected []string
-	// Package has a kernel in this distribution.
+	// Package is the distribution's package that provides a kernel.
 	Package string
 }
 
@@ -70,11 +70,11 @@ func Find(root fs.FS, release string, accept func(*Kernel) error, caches ...stri
 		}
 	}
 	const nixos = "run/booted-system"
-	for _, v := range names(root, nixos+"/kernel-modules/lib/modules") {
+	for _, v := range listDir(root, nixos+"/kernel-modules/lib/modules") {
 		add(v, nixos+"/kernel-modules/lib/modules/"+v, nixos+"/kernel")
 	}
 	for _, dir := range []string{"lib/modules", "usr/lib/modules"} {
-		for _, v := range names(root, dir) {
+		for _, v := range listDir(root, dir) {
 			add(v, dir+"/"+v, dir+"/"+v+"/vmlinuz", "boot/vmlinuz-"+v, "boot/vmlinux-"+v)
 		}
 	}
@@ -94,7 +94,7 @@ func Find(root fs.FS, release string, accept func(*Kernel) error, caches ...stri
 	}
 	missing := &NotFound{Package: packageOf(root)}
 	for _, k := range all {
-		why := k.check()
+		why := k.whyUnusable()
 		if why == "" {
 			err := accept(k)
 			if err == nil {
@@ -107,7 +107,7 @@ func Find(root fs.FS, release string, accept func(*Kernel) error, caches ...stri
 	return nil, missing
 }
 
-func names(root fs.FS, dir string) (list []string) {
+func listDir(root fs.FS, dir string) (list []string) {
 	entries, _ := fs.ReadDir(root, dir)
 	for _, e := range entries {
 		list = append(list, e.Name())
@@ -115,8 +115,8 @@ func names(root fs.FS, dir string) (list []string) {
 	return list
 }
 
-// check returns why a kernel cannot be used, or nothing.
-func (k *Kernel) check() string {
+// whyUnusable returns why the kernel cannot be used, or "".
+func (k *Kernel) whyUnusable() string {
 	f, err := k.root.Open(k.image)
 	if err != nil {
 		return "cannot be read: " + err.Error()
@@ -131,7 +131,7 @@ func (k *Kernel) check() string {
 	if err != nil {
 		return "cannot be read: " + err.Error()
 	}
-	for _, n := range needed {
+	for _, n := range requiredModules {
 		// Without modules.builtin, as in an unpacked package, ext4 may be in the kernel.
 		if !have[n] && paths[n] == "" && (builtin != nil || n == "erofs" || n == "overlay") {
 			return "has no module " + n
@@ -140,7 +140,7 @@ func (k *Kernel) check() string {
 	return ""
 }
 
-// packageOf returns the package that has a kernel, by the distribution.
+// packageOf returns the name of the distribution's kernel package.
 func packageOf(root fs.FS) string {
 	release, _ := fs.ReadFile(root, "etc/os-release")
 	like := ""
@@ -159,7 +159,7 @@ func packageOf(root fs.FS) string {
 	return "linux-image-cloud-amd64 (Debian), kernel-core (Fedora) or linux (Arch)"
 }
 
-// Packed is a kernel as VMs boot it.
+// Packed is a kernel and an initrd, ready to boot.
 type Packed struct {
 	Version        string
 	Kernel, Initrd []byte
@@ -172,7 +172,7 @@ func (k *Kernel) Pack(agent []byte) (*Packed, error) {
 	if err != nil {
 		return nil, err
 	}
-	if elf, err := guest.Vmlinux(image); err == nil { // it boots sooner
+	if elf, err := guest.Vmlinux(image); err == nil { // an ELF kernel boots faster
 		image = elf
 	} else if !errors.Is(err, guest.ErrKernel) {
 		return nil, err
@@ -198,7 +198,7 @@ func CheckConsole(console string) error {
 	for line := range strings.Lines(console) {
 		isAbout := func(module string) bool { return strings.Contains(line, module+".ko") }
 		switch {
-		case strings.Contains(line, "Kernel panic"), strings.Contains(line, "error: load") && slices.ContainsFunc(needed, isAbout):
+		case strings.Contains(line, "Kernel panic"), strings.Contains(line, "error: load") && slices.ContainsFunc(requiredModules, isAbout):
 			return errors.New(strings.TrimSpace(line))
 		case strings.Contains(line, "blixard-guest: up"):
 			return nil
@@ -207,7 +207,7 @@ func CheckConsole(console string) error {
 	return errors.New("the agent did not start")
 }
 
-// AgentDigest names an agent.
+// AgentDigest returns the SHA-256 of an agent binary, in hex.
 func AgentDigest(agent []byte) string {
 	sum := sha256.Sum256(agent)
 	return hex.EncodeToString(sum[:])

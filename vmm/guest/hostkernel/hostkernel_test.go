@@ -13,7 +13,7 @@ import (
 	"testing/fstest"
 )
 
-func tree(paths ...string) fstest.MapFS {
+func fakeTree(paths ...string) fstest.MapFS {
 	t := fstest.MapFS{}
 	for _, p := range paths {
 		t[p] = &fstest.MapFile{Data: []byte("x")}
@@ -21,9 +21,9 @@ func tree(paths ...string) fstest.MapFS {
 	return t
 }
 
-// modules are the modules that a guest needs, below a directory and with a suffix.
-func modules(dir, suffix string) (list []string) {
-	for _, m := range needed {
+// moduleFiles returns the paths of the required modules below dir, with a suffix.
+func moduleFiles(dir, suffix string) (list []string) {
+	for _, m := range requiredModules {
 		list = append(list, dir+"/kernel/"+strings.ReplaceAll(m, "_", "-")+".ko"+suffix)
 	}
 	return list
@@ -35,27 +35,27 @@ func TestKernelIsFound(t *testing.T) {
 		want, image string
 	}{
 		"Debian": {
-			slices.Concat(modules("lib/modules/6.1.0-9-amd64", ""), modules("lib/modules/6.1.0-10-amd64", ""), []string{"boot/vmlinuz-6.1.0-9-amd64", "boot/vmlinuz-6.1.0-10-amd64", "boot/initrd.img-6.1.0-10-amd64"}),
+			slices.Concat(moduleFiles("lib/modules/6.1.0-9-amd64", ""), moduleFiles("lib/modules/6.1.0-10-amd64", ""), []string{"boot/vmlinuz-6.1.0-9-amd64", "boot/vmlinuz-6.1.0-10-amd64", "boot/initrd.img-6.1.0-10-amd64"}),
 			"6.1.0-10-amd64", "boot/vmlinuz-6.1.0-10-amd64",
 		},
 		"Fedora": {
-			append(modules("lib/modules/6.11.4-301.fc41.x86_64", ".xz"), "lib/modules/6.11.4-301.fc41.x86_64/vmlinuz"),
+			append(moduleFiles("lib/modules/6.11.4-301.fc41.x86_64", ".xz"), "lib/modules/6.11.4-301.fc41.x86_64/vmlinuz"),
 			"6.11.4-301.fc41.x86_64", "lib/modules/6.11.4-301.fc41.x86_64/vmlinuz",
 		},
 		"Arch": {
-			append(modules("usr/lib/modules/6.12.1-arch1-1", ".zst"), "usr/lib/modules/6.12.1-arch1-1/vmlinuz", "boot/vmlinuz-linux"),
+			append(moduleFiles("usr/lib/modules/6.12.1-arch1-1", ".zst"), "usr/lib/modules/6.12.1-arch1-1/vmlinuz", "boot/vmlinuz-linux"),
 			"6.12.1-arch1-1", "usr/lib/modules/6.12.1-arch1-1/vmlinuz",
 		},
 		"NixOS": {
-			append(modules("run/booted-system/kernel-modules/lib/modules/6.6.60", ".xz"), "run/booted-system/kernel", "run/booted-system/initrd"),
+			append(moduleFiles("run/booted-system/kernel-modules/lib/modules/6.6.60", ".xz"), "run/booted-system/kernel", "run/booted-system/initrd"),
 			"6.6.60", "run/booted-system/kernel",
 		},
 		"running": {
-			slices.Concat(modules("lib/modules/6.1.0-5", ""), modules("lib/modules/6.9.0", ""), []string{"boot/vmlinuz-6.1.0-5", "boot/vmlinuz-6.9.0"}),
+			slices.Concat(moduleFiles("lib/modules/6.1.0-5", ""), moduleFiles("lib/modules/6.9.0", ""), []string{"boot/vmlinuz-6.1.0-5", "boot/vmlinuz-6.9.0"}),
 			"6.1.0-5", "boot/vmlinuz-6.1.0-5",
 		},
 	} {
-		k, err := Find(tree(c.files...), "6.1.0-5", acceptAll)
+		k, err := Find(fakeTree(c.files...), "6.1.0-5", acceptAll)
 		if err != nil {
 			t.Errorf("%s: %v", name, err)
 		} else if k.Version != c.want || k.image != c.image {
@@ -65,8 +65,8 @@ func TestKernelIsFound(t *testing.T) {
 }
 
 // A container has no kernel in /boot, and the modules of its host may be there in part.
-func TestCachedKernelServes(t *testing.T) {
-	files := tree(append(modules("home/me/.cache/blixard/kernel-6.1.0-1/modules", ""), "home/me/.cache/blixard/kernel-6.1.0-1/vmlinuz", "lib/modules/6.5/modules.dep")...)
+func TestFindFallsBackToCachedKernel(t *testing.T) {
+	files := fakeTree(append(moduleFiles("home/me/.cache/blixard/kernel-6.1.0-1/modules", ""), "home/me/.cache/blixard/kernel-6.1.0-1/vmlinuz", "lib/modules/6.5/modules.dep")...)
 	files["home/me/.cache/blixard/kernel-version"] = &fstest.MapFile{Data: []byte("6.1.0-1\n")}
 	k, err := Find(files, "6.5", acceptAll, "/home/me/.cache/blixard")
 	if err != nil || k.Version != "6.1.0-1" {
@@ -74,8 +74,8 @@ func TestCachedKernelServes(t *testing.T) {
 	}
 }
 
-func TestNoKernel(t *testing.T) {
-	files := tree("boot/vmlinuz-5.4", "lib/modules/5.4/kernel/overlay.ko")
+func TestFindWithoutKernelNamesPackage(t *testing.T) {
+	files := fakeTree("boot/vmlinuz-5.4", "lib/modules/5.4/kernel/overlay.ko")
 	files["etc/os-release"] = &fstest.MapFile{Data: []byte("ID=ubuntu\nID_LIKE=debian\n")}
 	_, err := Find(files, "5.4", acceptAll)
 	var missing *NotFound
@@ -87,8 +87,8 @@ func TestNoKernel(t *testing.T) {
 	}
 }
 
-// The kernel that scripts/setup has cached is a real one.
-func TestPackedKernel(t *testing.T) {
+// This test packs the real kernel that scripts/setup has cached.
+func TestPackBuildsELFKernelAndInitrd(t *testing.T) {
 	home, err := os.UserHomeDir()
 	if err != nil {
 		t.Skip(err)
@@ -110,7 +110,7 @@ func TestPackedKernel(t *testing.T) {
 func acceptAll(*Kernel) error { return nil }
 
 func TestKernelThatDoesNotBootIsSkipped(t *testing.T) {
-	files := tree(slices.Concat(modules("lib/modules/6.1", ""), modules("lib/modules/6.9", ""), []string{"boot/vmlinuz-6.1", "boot/vmlinuz-6.9"})...)
+	files := fakeTree(slices.Concat(moduleFiles("lib/modules/6.1", ""), moduleFiles("lib/modules/6.9", ""), []string{"boot/vmlinuz-6.1", "boot/vmlinuz-6.9"})...)
 	consoles := map[string]string{
 		"6.9": "blixard-guest: error: load 20-erofs.ko: no such file or directory\nblixard-guest: up\n",
 		"6.1": "blixard-guest: error: load 12-pvpanic.ko: invalid argument\nblixard-guest: up\n",
@@ -132,8 +132,8 @@ func TestLinkedModulesArePackedWithTheirDependencies(t *testing.T) {
 	z := gzip.NewWriter(&module)
 	z.Write([]byte("\x7fELF"))
 	z.Close()
-	files := tree("run/booted-system/kernel")
-	for _, p := range append(modules("store", ".gz"), "store/kernel/netfs.ko.gz") {
+	files := fakeTree("run/booted-system/kernel")
+	for _, p := range append(moduleFiles("store", ".gz"), "store/kernel/netfs.ko.gz") {
 		files[p] = &fstest.MapFile{Data: module.Bytes()}
 	}
 	files[dir+"/kernel"] = &fstest.MapFile{Mode: fs.ModeSymlink, Data: []byte("../../../../../../store/kernel")}

@@ -1,7 +1,7 @@
-// Package marks has guests write a history of their starts onto their disks.
+// Package marks lets guests record their starts on their disks.
 //
-// Each start appends one mark. Whoever reads the disk later sees every start that
-// has written to it: an empty disk, an older copy and another VM's disk all differ.
+// Each start appends one mark. A test can then distinguish the right disk from an empty disk, an
+// older copy and another VM's disk.
 package marks
 
 import (
@@ -10,13 +10,13 @@ import (
 	"strings"
 )
 
-// Place is where a raw disk has its marks, and Bytes is their size.
+// Place is the offset of the marks on a raw disk, and Bytes is their total size.
 const (
 	Place = 1<<20 + 8192
 	Bytes = 8192
 )
 
-// Disk is what marks are written to.
+// Disk is a device or file that stores marks.
 type Disk interface {
 	io.ReaderAt
 	io.WriterAt

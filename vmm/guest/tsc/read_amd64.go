@@ -1,4 +1,4 @@
 package tsc
 
-// read is the counter now; in read_amd64.s.
+// read returns the time stamp counter. See read_amd64.s.
 func read() uint64

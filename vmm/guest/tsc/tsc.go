@@ -1,13 +1,11 @@
-// Package tsc measures how fast this machine's time stamp counter counts.
+// Package tsc measures the frequency of this machine's time stamp counter.
 //
-// Why a host must know: an emulated guest (QEMU's TCG) reads the host's own
-// counter, and has nothing else to keep time by. Left alone it measures the
-// counter against an emulated timer while it boots, which on a busy host
-// never ends. So it is told the frequency, on its command line
-// (tsc_early_khz=), and believes it: a value that is 6% wrong gives a guest
-// whose clock is 6% wrong for all of its life.
+// The only clock of an emulated guest (QEMU's TCG) is the host's counter. By default, the guest
+// calibrates it against an emulated timer, which never finishes on a busy host. So the host passes
+// the frequency as tsc_early_khz=. The guest never corrects that value: an error of 6% makes its
+// clock 6% wrong.
 //
-// A guest under KVM has better means, and must not be told.
+// A guest under KVM has better clocks, and must not get the parameter.
 package tsc
 
 import (
@@ -15,19 +13,18 @@ import (
 	"time"
 )
 
-// ErrUnknown is a machine without a counter that could be measured.
+// ErrUnknown means that the counter could not be measured.
 var ErrUnknown = errors.New("this machine has no time stamp counter with a constant rate")
 
-// KHz measures for about 30 ms. It is right to about 0.1%: the error is how
-// long a thread can be held up between two instructions, over the time that
-// was measured; of several tries the one that was held up least counts.
+// KHz measures the frequency for about 30 ms, to about 0.1%. The error comes from preemption between
+// reading the two clocks, so the tightest of several readings is used.
 func KHz() (int, error) {
-	begin, ok := sample()
+	begin, ok := sampleClocks()
 	if !ok {
 		return 0, ErrUnknown
 	}
 	time.Sleep(30 * time.Millisecond)
-	end, _ := sample()
+	end, _ := sampleClocks()
 	elapsed := end.at.Sub(begin.at)
 	if elapsed <= 0 || end.ticks <= begin.ticks {
 		return 0, ErrUnknown
@@ -45,8 +42,8 @@ type moment struct {
 	ticks uint64
 }
 
-// sample reads both clocks as close together as it can.
-func sample() (best moment, ok bool) {
+// sampleClocks reads both clocks as close together as it can.
+func sampleClocks() (best moment, ok bool) {
 	closest := time.Duration(1<<63 - 1)
 	for range 50 {
 		before := time.Now()

@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-func TestMeasurementsAgree(t *testing.T) {
+func TestKHzIsRepeatable(t *testing.T) {
 	if runtime.GOARCH != "amd64" {
 		t.Skip("only amd64 has this counter")
 	}

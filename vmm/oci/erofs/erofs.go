@@ -1,15 +1,15 @@
 // Package erofs writes EROFS file systems: the read-only root of a VM with a container image.
 //
-// A file system is written in one pass. Data of files comes first, as it arrives, and what
-// describes the files follows:
+// A file system is written in one pass. File data comes first, as it arrives, and the metadata
+// follows:
 //
 //	block 0    superblock
 //	block 1..  data of files, each from the beginning of a block
 //	           long directories
-//	           inodes, with short directories and the targets of links in them
+//	           inodes, with short directories and the targets of links inline
 //
-// The bytes depend on the files, their order and the UUID, and on nothing else. Nothing is
-// compressed. The format is described in fs/erofs/erofs_fs.h of Linux.
+// The bytes depend only on the files, their order and the UUID. Nothing is compressed. The format is
+// described in fs/erofs/erofs_fs.h of Linux.
 package erofs
 
 import (
@@ -23,7 +23,7 @@ import (
 const (
 	blockBits  = 12
 	blockSize  = 1 << blockBits
-	slotBits   = 5 // the addresses of inodes count in 32 bytes
+	slotBits   = 5 // inodes are addressed in slots of 32 bytes
 	inodeSize  = 64
 	direntSize = 12
 	maxXattrs  = 2048
@@ -41,37 +41,37 @@ const (
 // Inode is a file, a directory or a symbolic link. An inode with several names is one file with
 // hard links.
 type Inode struct {
-	Mode     uint32 // with its type
+	Mode     uint32 // includes the type bits
 	UID, GID uint32
 	MtimeSec int64
 	MtimeNs  uint32
 	Target   string            // of a symbolic link
 	Xattrs   map[string]string // such as security.capability
 	Entries  map[string]*Inode // of a directory
-	Data     *Extent           // of a regular file; nil: it is empty
+	Data     *Extent           // of a regular file; nil if it is empty
 
-	nid      uint64
-	links    uint32
-	parent   *Inode // of a directory
-	children int    // directories in it
-	packed   []byte // xattrs
-	size     uint64
-	tail     uint64 // bytes at the end that are stored with the inode
-	block    uint32 // of what is not
-	placed   bool
+	nid          uint64
+	links        uint32
+	parent       *Inode // of a directory
+	subdirs      int
+	packedXattrs []byte
+	size         uint64
+	tail         uint64 // trailing bytes that are stored inline, with the inode
+	block        uint32 // first block of the other bytes
+	placed       bool
 }
 
 // IsDir reports whether the inode is a directory.
 func (i *Inode) IsDir() bool { return i.Mode&TypeMask == TypeDir }
 
-// Extent is where the data of a file is.
+// Extent is the location of a file's data.
 type Extent struct {
 	block uint32
 	size  uint64
 	live  bool
 }
 
-// File is what a file system is written to.
+// File is the destination of a file system.
 type File interface {
 	io.ReaderAt
 	io.WriterAt
@@ -80,21 +80,21 @@ type File interface {
 
 // Writer writes one file system.
 type Writer struct {
-	f       File
-	next    uint32 // block
-	extents []*Extent
-	buf     []byte
+	f         File
+	nextBlock uint32
+	extents   []*Extent
+	buf       []byte
 }
 
-// ErrTooLarge is a file system of more than 16 TiB.
+// ErrTooLarge is returned for a file system of more than 16 TiB.
 var ErrTooLarge = errors.New("a file system has at most 16 TiB")
 
 // NewWriter returns a Writer to an empty file.
-func NewWriter(f File) *Writer { return &Writer{f: f, next: 1, buf: make([]byte, 1<<20)} }
+func NewWriter(f File) *Writer { return &Writer{f: f, nextBlock: 1, buf: make([]byte, 1<<20)} }
 
 // Write stores the data of a file.
 func (w *Writer) Write(r io.Reader) (*Extent, error) {
-	e := &Extent{block: w.next}
+	e := &Extent{block: w.nextBlock}
 	for {
 		n, err := io.ReadFull(r, w.buf)
 		if n > 0 {
@@ -114,10 +114,10 @@ func (w *Writer) Write(r io.Reader) (*Extent, error) {
 		return nil, nil
 	}
 	blocks := (e.size + blockSize - 1) >> blockBits
-	if uint64(w.next)+blocks > 1<<32-1 {
+	if uint64(w.nextBlock)+blocks > 1<<32-1 {
 		return nil, ErrTooLarge
 	}
-	w.next += uint32(blocks)
+	w.nextBlock += uint32(blocks)
 	w.extents = append(w.extents, e)
 	return e, nil
 }
@@ -125,44 +125,45 @@ func (w *Writer) Write(r io.Reader) (*Extent, error) {
 // Finish writes the directory tree. Data of files that are not in it is removed.
 func (w *Writer) Finish(root *Inode, uuid [16]byte) error {
 	var all []*Inode
-	if err := w.collect(root, &all); err != nil {
+	if err := w.collectInodes(root, &all); err != nil {
 		return err
 	}
-	if err := w.compact(); err != nil {
+	if err := w.compactExtents(); err != nil {
 		return err
 	}
-	at := uint64(2) << slotBits // number 0 is no inode, and tools expect some space before the first
+	at := uint64(2) << slotBits // 0 is not a valid inode number, and tools expect a gap before the first
 	for _, i := range all {
-		at = i.place(at)
+		at = i.assignNid(at)
 	}
 	for _, i := range all {
 		if whole := i.size - i.tail; i.Data == nil && whole > 0 {
-			i.block = w.next
-			w.next += uint32((whole + blockSize - 1) >> blockBits)
+			i.block = w.nextBlock
+			w.nextBlock += uint32((whole + blockSize - 1) >> blockBits)
 		}
 	}
-	meta := w.next
+	meta := w.nextBlock
 	total := uint64(meta) + (at+blockSize-1)>>blockBits
 	if total > 1<<32-1 {
 		return ErrTooLarge
 	}
 	out := &buffered{f: w.f, at: int64(meta) << blockBits}
 	for _, i := range all {
-		if err := w.put(out, int64(meta)<<blockBits, i); err != nil {
+		if err := w.writeInode(out, int64(meta)<<blockBits, i); err != nil {
 			return err
 		}
 	}
 	if err := out.flush(); err != nil {
 		return err
 	}
-	if _, err := w.f.WriteAt(superblock(root, len(all), uint32(total), meta, uuid), 1024); err != nil {
+	if _, err := w.f.WriteAt(encodeSuperblock(root, len(all), uint32(total), meta, uuid), 1024); err != nil {
 		return err
 	}
 	return w.f.Truncate(int64(total) << blockBits)
 }
 
-// collect lists the inodes of a tree once each, a directory before what is in it.
-func (w *Writer) collect(root *Inode, all *[]*Inode) error {
+// collectInodes appends each inode of a tree once, directories before their entries, and computes
+// link counts and sizes.
+func (w *Writer) collectInodes(root *Inode, all *[]*Inode) error {
 	root.parent = root
 	list := []*Inode{root}
 	for len(list) > 0 {
@@ -174,13 +175,13 @@ func (w *Writer) collect(root *Inode, all *[]*Inode) error {
 		}
 		i.placed = true
 		*all = append(*all, i)
-		if err := i.measure(); err != nil {
+		if err := i.computeSizes(); err != nil {
 			return err
 		}
 		for _, name := range slices.Backward(slices.Sorted(maps.Keys(i.Entries))) {
 			child := i.Entries[name]
 			if child.IsDir() {
-				i.children++
+				i.subdirs++
 				child.parent = i
 			}
 			list = append(list, child)
@@ -189,12 +190,11 @@ func (w *Writer) collect(root *Inode, all *[]*Inode) error {
 	return nil
 }
 
-// measure computes the sizes of an inode.
-func (i *Inode) measure() (err error) {
-	if i.packed, err = packXattrs(i.Xattrs); err != nil {
+func (i *Inode) computeSizes() (err error) {
+	if i.packedXattrs, err = packXattrs(i.Xattrs); err != nil {
 		return err
 	}
-	room := uint64(blockSize - inodeSize - len(i.packed))
+	room := uint64(blockSize - inodeSize - len(i.packedXattrs))
 	switch i.Mode & TypeMask {
 	case TypeDir:
 		i.size = i.directorySize()
@@ -213,10 +213,10 @@ func (i *Inode) measure() (err error) {
 	return nil
 }
 
-// place gives an inode its number, at an offset or soon after, and returns the end. The data
-// stored with an inode are in one block with it.
-func (i *Inode) place(at uint64) uint64 {
-	size := inodeSize + uint64(len(i.packed)) + i.tail
+// assignNid places an inode at or after an offset, and returns its end. An inode and its inline data
+// must not cross a block boundary.
+func (i *Inode) assignNid(at uint64) uint64 {
+	size := inodeSize + uint64(len(i.packedXattrs)) + i.tail
 	at = (at + 1<<slotBits - 1) >> slotBits << slotBits
 	if at>>blockBits != (at+size-1)>>blockBits {
 		at = (at + blockSize - 1) >> blockBits << blockBits
@@ -225,8 +225,8 @@ func (i *Inode) place(at uint64) uint64 {
 	return at + size
 }
 
-// compact moves data over that of files which are not in the tree.
-func (w *Writer) compact() error {
+// compactExtents closes the gaps left by files that are not in the tree.
+func (w *Writer) compactExtents() error {
 	next := uint32(1)
 	for _, e := range w.extents {
 		if !e.live {
@@ -234,29 +234,29 @@ func (w *Writer) compact() error {
 		}
 		blocks := uint32((e.size + blockSize - 1) >> blockBits)
 		if e.block != next {
-			if err := w.move(int64(next)<<blockBits, int64(e.block)<<blockBits, int64(e.size)); err != nil {
+			if err := w.moveData(int64(next)<<blockBits, int64(e.block)<<blockBits, int64(e.size)); err != nil {
 				return err
 			}
 			e.block = next
 		}
 		next += blocks
 	}
-	if next != w.next { // what follows is written over zeros
+	if next != w.nextBlock { // later writes assume that the rest is zero
 		if err := w.f.Truncate(int64(next) << blockBits); err != nil {
 			return err
 		}
 	}
-	w.next = next
+	w.nextBlock = next
 	return nil
 }
 
-func (w *Writer) move(to, from, size int64) error {
+func (w *Writer) moveData(to, from, size int64) error {
 	for done := int64(0); done < size; {
 		piece := w.buf[:min(int64(len(w.buf)), size-done)]
 		if _, err := w.f.ReadAt(piece, from+done); err != nil && err != io.EOF {
 			return err
 		}
-		if rest := len(piece) % blockSize; rest != 0 && done+int64(len(piece)) == size { // over other data
+		if rest := len(piece) % blockSize; rest != 0 && done+int64(len(piece)) == size { // zero the stale data in the last block
 			piece = append(piece[:len(piece):len(piece)], make([]byte, blockSize-rest)...)
 		}
 		if _, err := w.f.WriteAt(piece, to+done); err != nil {
@@ -267,8 +267,8 @@ func (w *Writer) move(to, from, size int64) error {
 	return nil
 }
 
-// put writes an inode, and what it has of its own.
-func (w *Writer) put(out *buffered, meta int64, i *Inode) error {
+// writeInode writes an inode, with its directory entries or link target.
+func (w *Writer) writeInode(out *buffered, meta int64, i *Inode) error {
 	const (
 		extended = 1
 		plain    = 0
@@ -283,12 +283,12 @@ func (w *Writer) put(out *buffered, meta int64, i *Inode) error {
 	}
 	links := i.links
 	if i.IsDir() {
-		links = uint32(2 + i.children)
+		links = uint32(2 + i.subdirs)
 	}
 	var own []byte
 	switch i.Mode & TypeMask {
 	case TypeDir:
-		own = i.directory()
+		own = i.encodeDirectory()
 	case TypeLink:
 		own = []byte(i.Target)
 	}
@@ -298,11 +298,11 @@ func (w *Writer) put(out *buffered, meta int64, i *Inode) error {
 			return err
 		}
 	}
-	b := make([]byte, 0, inodeSize+len(i.packed)+int(i.tail))
+	b := make([]byte, 0, inodeSize+len(i.packedXattrs)+int(i.tail))
 	b = binary.LittleEndian.AppendUint16(b, extended|layout<<1)
 	count := uint16(0)
-	if len(i.packed) > 0 {
-		count = uint16((len(i.packed)-12)/4 + 1)
+	if len(i.packedXattrs) > 0 {
+		count = uint16((len(i.packedXattrs)-12)/4 + 1)
 	}
 	b = binary.LittleEndian.AppendUint16(b, count)
 	b = binary.LittleEndian.AppendUint16(b, uint16(i.Mode))
@@ -316,7 +316,7 @@ func (w *Writer) put(out *buffered, meta int64, i *Inode) error {
 	b = binary.LittleEndian.AppendUint32(b, i.MtimeNs)
 	b = binary.LittleEndian.AppendUint32(b, links)
 	b = append(b, make([]byte, 16)...)
-	b = append(b, i.packed...)
+	b = append(b, i.packedXattrs...)
 	b = append(b, own[whole:]...)
-	return out.write(meta+int64(i.nid)<<slotBits, b)
+	return out.writeAt(meta+int64(i.nid)<<slotBits, b)
 }

@@ -12,8 +12,8 @@ import (
 	reader "github.com/erofs/go-erofs"
 )
 
-// write writes a file system, and returns its bytes.
-func write(t *testing.T, build func(w *Writer, file func(string) *Inode) *Inode) []byte {
+// writeImage writes a file system, and returns its bytes.
+func writeImage(t *testing.T, build func(w *Writer, file func(string) *Inode) *Inode) []byte {
 	t.Helper()
 	f, err := os.Create(filepath.Join(t.TempDir(), "fs"))
 	if err != nil {
@@ -38,12 +38,12 @@ func write(t *testing.T, build func(w *Writer, file func(string) *Inode) *Inode)
 	return b
 }
 
-func dir(entries map[string]*Inode) *Inode { return &Inode{Mode: TypeDir | 0o755, Entries: entries} }
+func newDir(entries map[string]*Inode) *Inode { return &Inode{Mode: TypeDir | 0o755, Entries: entries} }
 
-// Another implementation of the format reads what was written.
+// An independent implementation of EROFS reads the result.
 func TestFilesCanBeRead(t *testing.T) {
 	long := strings.Repeat("0123456789abcdef", 1000)
-	image := write(t, func(_ *Writer, file func(string) *Inode) *Inode {
+	image := writeImage(t, func(_ *Writer, file func(string) *Inode) *Inode {
 		many := map[string]*Inode{}
 		for i := range 1000 {
 			many[fmt.Sprintf("a-file-with-a-name-%d", i)] = file(fmt.Sprint(i))
@@ -52,8 +52,8 @@ func TestFilesCanBeRead(t *testing.T) {
 		shared := file(long)
 		shared.UID, shared.MtimeSec, shared.Xattrs = 7, 1234, map[string]string{"security.capability": "\x01\x00", "user.a": "b"}
 		_ = garbage
-		return dir(map[string]*Inode{
-			"many": dir(many), "a": shared, "-b": shared, "empty": file(""), "one": file("1"),
+		return newDir(map[string]*Inode{
+			"many": newDir(many), "a": shared, "-b": shared, "empty": file(""), "one": file("1"),
 			"link": {Mode: TypeLink | 0o777, Target: "many/../a"}, "far": {Mode: TypeLink | 0o777, Target: long[:4095]},
 			"pipe": {Mode: TypeFifo | 0o600},
 		})

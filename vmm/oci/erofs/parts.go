@@ -8,7 +8,7 @@ import (
 	"strings"
 )
 
-func superblock(root *Inode, inodes int, blocks, meta uint32, uuid [16]byte) []byte {
+func encodeSuperblock(root *Inode, inodes int, blocks, meta uint32, uuid [16]byte) []byte {
 	const magic = 0xe0f5e1e2
 	b := make([]byte, 128)
 	le := binary.LittleEndian
@@ -22,15 +22,15 @@ func superblock(root *Inode, inodes int, blocks, meta uint32, uuid [16]byte) []b
 	return b
 }
 
-// names returns the names in a directory, in the order of their bytes.
-func (i *Inode) names() []string {
+// sortedNames returns the names in a directory, including "." and "..", in byte order.
+func (i *Inode) sortedNames() []string {
 	list := slices.AppendSeq([]string{".", ".."}, maps.Keys(i.Entries))
 	slices.Sort(list)
 	return list
 }
 
-// blocks splits names into those of one block each.
-func blocks(names []string) (list [][]string) {
+// splitIntoBlocks groups the names of a directory by the block that stores them.
+func splitIntoBlocks(names []string) (list [][]string) {
 	size, from := 0, 0
 	for n, name := range names {
 		if size += direntSize + len(name); size > blockSize {
@@ -41,7 +41,7 @@ func blocks(names []string) (list [][]string) {
 }
 
 func (i *Inode) directorySize() uint64 {
-	list := blocks(i.names())
+	list := splitIntoBlocks(i.sortedNames())
 	size := uint64(len(list)-1) * blockSize
 	for _, name := range list[len(list)-1] {
 		size += uint64(direntSize + len(name))
@@ -49,9 +49,9 @@ func (i *Inode) directorySize() uint64 {
 	return size
 }
 
-// directory returns the content of a directory.
-func (i *Inode) directory() (out []byte) {
-	list := blocks(i.names())
+// encodeDirectory returns the content of a directory.
+func (i *Inode) encodeDirectory() (out []byte) {
+	list := splitIntoBlocks(i.sortedNames())
 	for n, names := range list {
 		at := len(names) * direntSize
 		start := len(out)
@@ -82,7 +82,7 @@ func fileType(mode uint32) byte {
 	return map[uint32]byte{TypeRegular: 1, TypeDir: 2, TypeFifo: 5, TypeLink: 7}[mode&TypeMask]
 }
 
-// xattrPrefixes are the numbers of the beginnings of names.
+// xattrPrefixes maps the supported name prefixes to their EROFS indexes.
 var xattrPrefixes = []struct {
 	prefix string
 	number byte
@@ -116,14 +116,14 @@ func packXattrs(all map[string]string) ([]byte, error) {
 	return b, nil
 }
 
-// buffered writes pieces that follow each other, with gaps of zeros.
+// buffered combines writes at ascending offsets, and fills the gaps with zeros.
 type buffered struct {
 	f    File
 	at   int64
 	data []byte
 }
 
-func (b *buffered) write(at int64, p []byte) error {
+func (b *buffered) writeAt(at int64, p []byte) error {
 	if len(b.data) > 1<<20 {
 		if err := b.flush(); err != nil {
 			return err

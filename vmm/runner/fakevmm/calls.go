@@ -1,38 +1,39 @@
-// Package fakevmm plays cloud-hypervisor, Firecracker and its jailer, for tests.
+// Package fakevmm simulates cloud-hypervisor, Firecracker and its jailer, for tests.
 //
 // # The model
 //
-// A test program that is run under the name of one of them is that one: it takes
-// the same command line, listens on the same socket, and runs a guest that says
-// and does what our real guest would. It cannot run a guest's code, so what it
-// proves is that we say the right things, at the right time, and understand the
-// answers; not that the vendor understands us.
+// A test binary that is run under one of their names acts as that program. The fake accepts the same
+// command line, serves the same API, and imitates the output of Blixard's guest. No guest code runs.
+// So a test proves that Blixard sends the expected requests and handles the responses, but not that
+// the real hypervisor accepts them.
 //
-// # What it takes
+// # Accepted input
 //
-// Every option, every request and every field that it is given must be in
-// calls.yaml and in the tables here. Anything else ends it at once with
-// CodeViolation and a line on its console, so that no test passes by it.
+// Every option, request and field must be in calls.yaml or in this package's tables. Anything else
+// makes the fake print a message and exit with CodeViolation.
 //
-// # What it plays
+// # Simulated behaviour
 //
-//   - a socket that is there already: it does not start
-//   - a pause of what is paused, and a resume of what runs: refused
-//   - Firecracker's jailer: all that it does to the program that it becomes
-//   - Firecracker: a power-off ends nothing, a reset ends it; its exit codes
-//   - cloud-hypervisor: a reset starts the guest anew in the same process, and is
-//     told by its event monitor, as is a panic
-//   - snapshots: of what is paused only, into files that are not there yet; loaded only
-//     by one that has no machine, of the same version, with every disk and tap in its
-//     place. The guest counts on from the tick in the memory's file. Where a load has
-//     failed, Firecracker ends, and cloud-hypervisor takes no other
+//   - An existing socket makes the start fail.
+//   - Pausing a paused guest, or resuming a running one, is rejected.
+//   - The jailer really confines the program that it executes.
+//   - Firecracker exits on a reset, but not on a power-off, and has its real exit codes.
+//   - cloud-hypervisor reboots the guest in the same process, and logs resets and panics as events.
+//   - Saving a snapshot requires a paused guest and new files.
+//   - Loading requires the same version, no existing machine, and all disks and taps. The guest
+//     continues from the saved tick.
+//   - After a failed load, Firecracker exits, and cloud-hypervisor rejects further loads.
 //
-// Words on the guest's command line choose failures: fake.exit=N ends it with
-// that code once the guest is up, fake.early=N before, and fake.mute=1 leaves
-// every request unanswered. fake.save=N is how a snapshot goes wrong when half of the
-// memory is written: 1, the disk is full; 2, it dies; 3, it never answers. With
-// fake.load=1 it dies in the middle of a load, and with fake.greedy=1 its balloon gets
-// nothing.
+// # Faults
+//
+// Parameters on the guest's command line inject faults:
+//
+//	fake.exit=N     exit with code N once the guest is up
+//	fake.early=N    exit with code N before the guest is up
+//	fake.mute=1     never answer requests
+//	fake.save=N     halfway through a save: 1 disk full, 2 crash, 3 hang
+//	fake.load=1     crash during a load
+//	fake.greedy=1   the guest ignores the balloon
 package fakevmm
 
 import (
@@ -48,16 +49,16 @@ import (
 //go:embed calls.yaml
 var callsText []byte
 
-// call is one request, or a file.
+// call describes one API request, or a configuration file.
 type call struct {
-	// Schema and Answer are what the vendor calls the body and what is answered.
+	// Schema and Answer are the vendor's type names of the request and response bodies.
 	Schema string
 	Answer string
-	// Body is nil where there is none.
+	// Body is nil for a request without a body.
 	Body *value
 }
 
-// value is what may stand at one place of a body.
+// value is the schema of one JSON value in a body.
 type value struct {
 	Type     string
 	Enum     []string
@@ -66,16 +67,16 @@ type value struct {
 	Items    *value
 }
 
-// calls are by vendor, and then by method and path.
-func calls() (all map[string]map[string]call) {
+// loadCalls returns the content of calls.yaml, by vendor and then by method and path.
+func loadCalls() (all map[string]map[string]call) {
 	if err := yaml.Unmarshal(callsText, &all); err != nil {
 		panic("fakevmm: calls.yaml: " + err.Error())
 	}
 	return all
 }
 
-// check holds a body to its description.
-func (c call) check(body []byte) error {
+// checkBody validates a body against the call's schema.
+func (c call) checkBody(body []byte) error {
 	if c.Body == nil {
 		if len(body) > 0 {
 			return fmt.Errorf("it has a body, and takes none: %.200s", body)
@@ -86,10 +87,10 @@ func (c call) check(body []byte) error {
 	if err := json.Unmarshal(body, &v); err != nil {
 		return fmt.Errorf("it is no JSON: %w", err)
 	}
-	return c.Body.check("", v)
+	return c.Body.checkValue("", v)
 }
 
-func (d *value) check(at string, v any) error {
+func (d *value) checkValue(at string, v any) error {
 	is := map[string]bool{}
 	switch v := v.(type) {
 	case string:
@@ -104,7 +105,7 @@ func (d *value) check(at string, v any) error {
 			if d.Items == nil {
 				return fmt.Errorf("%s: nothing is known of its items", at)
 			}
-			if err := d.Items.check(fmt.Sprintf("%s[%d]", at, i), one); err != nil {
+			if err := d.Items.checkValue(fmt.Sprintf("%s[%d]", at, i), one); err != nil {
 				return err
 			}
 		}
@@ -115,7 +116,7 @@ func (d *value) check(at string, v any) error {
 			if f == nil {
 				return fmt.Errorf("%s has the field %s, which is not in calls.yaml", at, name)
 			}
-			if err := f.check(at+"."+name, one); err != nil {
+			if err := f.checkValue(at+"."+name, one); err != nil {
 				return err
 			}
 		}

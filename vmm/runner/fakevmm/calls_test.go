@@ -13,8 +13,8 @@ import (
 	"go.yaml.in/yaml/v3"
 )
 
-func TestWhatIsNotDescribedIsRefused(t *testing.T) {
-	fc := calls()[Firecracker]
+func TestCheckBodyEnforcesSchema(t *testing.T) {
+	fc := loadCalls()[Firecracker]
 	for _, c := range []struct {
 		call, body string
 		ok         bool
@@ -33,18 +33,17 @@ func TestWhatIsNotDescribedIsRefused(t *testing.T) {
 		{"config-file", `{"boot-source":{"kernel_image_path":"/k"},"drives":[],"machine-config":{"vcpu_count":1.5,"mem_size_mib":1}}`, false},
 		{"config-file", `{"boot-source":{"kernel_image_path":"/k"},"drives":[],"serial":{}}`, false},
 	} {
-		if err := fc[c.call].check([]byte(c.body)); (err == nil) != c.ok {
+		if err := fc[c.call].checkBody([]byte(c.body)); (err == nil) != c.ok {
 			t.Errorf("%s %s: %v", c.call, c.body, err)
 		}
 	}
 }
 
-// What we say is what the vendors describe. Their descriptions are no part of
-// this repository: BLIXARD_SCHEMAS says where they are, or they are looked for
-// beside it.
-func TestCallsAreTheVendors(t *testing.T) {
+// The vendors' schemas are not in this repository. The test looks in BLIXARD_SCHEMAS, or next to the
+// repository.
+func TestCallsMatchVendorSchemas(t *testing.T) {
 	dir := cmp.Or(os.Getenv("BLIXARD_SCHEMAS"), filepath.Join("..", "..", "..", "..", "shared", "schemas"))
-	for vendor, list := range calls() {
+	for vendor, list := range loadCalls() {
 		text, err := os.ReadFile(filepath.Join(dir, vendor+".yaml"))
 		if err != nil {
 			t.Skipf("the vendors' descriptions are not here, so that what we say is held against nothing (BLIXARD_SCHEMAS says where): %v", err)
@@ -54,28 +53,28 @@ func TestCallsAreTheVendors(t *testing.T) {
 			t.Fatal(err)
 		}
 		for name, c := range list {
-			if err := v.knows(name, c); err != nil {
+			if err := v.checkCall(name, c); err != nil {
 				t.Errorf("%s: %s: %v", vendor, name, err)
 			}
 		}
 		t.Logf("%s: %d calls are as the vendor describes them", vendor, len(list))
 		// The check itself must be able to fail.
-		bad := calls()[vendor]
+		bad := loadCalls()[vendor]
 		for name, c := range bad {
 			if c.Body != nil {
 				c.Body.Fields["no_such_field"] = &value{Type: "string"}
-				if v.knows(name, c) == nil {
+				if v.checkCall(name, c) == nil {
 					t.Errorf("%s: %s: a field that the vendor does not know was not noticed", vendor, name)
 				}
 			}
 		}
-		if v.knows("PUT /no/such/path", call{}) == nil {
+		if v.checkCall("PUT /no/such/path", call{}) == nil {
 			t.Errorf("%s: a path that the vendor does not know was not noticed", vendor)
 		}
 	}
 }
 
-// vendorAPI is the part of Swagger 2 and of OpenAPI 3 that the two use.
+// vendorAPI is the subset of Swagger 2 and OpenAPI 3 that the two vendors use.
 type vendorAPI struct {
 	Paths       map[string]map[string]operation
 	Definitions map[string]schema // Swagger 2
@@ -102,7 +101,7 @@ type schema struct {
 	Items      *schema
 }
 
-func (v vendorAPI) resolve(s schema) schema {
+func (v vendorAPI) resolveRef(s schema) schema {
 	if s.Ref == "" {
 		return s
 	}
@@ -113,7 +112,7 @@ func (v vendorAPI) resolve(s schema) schema {
 	return v.Components.Schemas[name]
 }
 
-func (v vendorAPI) knows(name string, c call) error {
+func (v vendorAPI) checkCall(name string, c call) error {
 	var body schema
 	method, path, isCall := strings.Cut(name, " ")
 	if isCall {
@@ -141,13 +140,13 @@ func (v vendorAPI) knows(name string, c call) error {
 	if c.Body == nil {
 		return nil
 	}
-	return v.covers(name, c.Body, body)
+	return v.checkSchema(name, c.Body, body)
 }
 
-// covers says that everything of ours is in the vendor's, and all that the
-// vendor requires in ours.
-func (v vendorAPI) covers(at string, ours *value, s schema) error {
-	s = v.resolve(s)
+// checkSchema checks that a value in calls.yaml has only fields of the vendor's schema, and all
+// required ones.
+func (v vendorAPI) checkSchema(at string, ours *value, s schema) error {
+	s = v.resolveRef(s)
 	if s.Type != ours.Type {
 		return fmt.Errorf("%s is %q, and not %q", at, s.Type, ours.Type)
 	}
@@ -165,7 +164,7 @@ func (v vendorAPI) covers(at string, ours *value, s schema) error {
 		if !ok {
 			return fmt.Errorf("%s has no field %s", at, name)
 		}
-		if err := v.covers(at+"."+name, ours.Fields[name], p); err != nil {
+		if err := v.checkSchema(at+"."+name, ours.Fields[name], p); err != nil {
 			return err
 		}
 	}
@@ -178,7 +177,7 @@ func (v vendorAPI) covers(at string, ours *value, s schema) error {
 		if s.Items == nil {
 			return fmt.Errorf("%s has no items", at)
 		}
-		return v.covers(at+"[]", ours.Items, *s.Items)
+		return v.checkSchema(at+"[]", ours.Items, *s.Items)
 	}
 	return nil
 }

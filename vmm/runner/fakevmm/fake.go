@@ -25,38 +25,38 @@ import (
 	"github.com/blixard/blixard/vmm/guest/marks"
 )
 
-// The names that a program is run under to be one of them.
+// The program names that select a fake hypervisor.
 const (
 	CloudHypervisor = "cloud-hypervisor"
 	Firecracker     = "firecracker"
 )
 
-// CodeViolation is its exit code when it was told what nobody may tell it.
+// CodeViolation is the exit code for an option or request that Blixard must not use.
 const CodeViolation = 99
 
-// Called says that this process was started to be one of them.
+// Called reports whether this process was started under the name of a fake.
 func Called() bool {
 	name := filepath.Base(os.Args[0])
 	return name == CloudHypervisor || name == Firecracker || name == Jailer
 }
 
-// Main is that one's main; it does not return.
+// Main runs the fake that the program name selects, and does not return.
 func Main() {
 	f := &fake{vendor: filepath.Base(os.Args[0]), started: make(chan int, 1)}
-	f.calls = calls()[f.vendor]
+	f.calls = loadCalls()[f.vendor]
 	if len(os.Args) == 2 && os.Args[1] == "--version" {
 		fmt.Println(map[string]string{CloudHypervisor: "cloud-hypervisor v53.0", Firecracker: "Firecracker v1.16.1\n", Jailer: "Jailer v1.16.1\n"}[f.vendor])
 		os.Exit(0)
 	}
 	if f.vendor == Jailer {
-		f.jail(os.Args[1:])
+		f.runJailer(os.Args[1:])
 	}
-	options := f.options(os.Args[1:])
+	options := f.parseOptions(os.Args[1:])
 	if f.vendor == Firecracker {
 		f.state = "Not started"
-		f.configured(options)
+		f.setUpFirecracker(options)
 	} else {
-		f.commanded(options)
+		f.setUpCloud(options)
 	}
 	if f.made {
 		f.started <- 0
@@ -72,8 +72,8 @@ func Main() {
 		<-term
 		os.Exit(0)
 	}()
-	go f.run()
-	fmt.Fprintln(os.Stderr, http.Serve(l, http.HandlerFunc(f.serve)))
+	go f.runGuest()
+	fmt.Fprintln(os.Stderr, http.Serve(l, http.HandlerFunc(f.handleRequest)))
 	os.Exit(1)
 }
 
@@ -83,26 +83,26 @@ type fake struct {
 	events         *os.File
 
 	mu      sync.Mutex
-	made    bool     // there is a machine
-	machine machine  // that one
-	started chan int // has the tick from which a guest goes on, 0: it boots
-	ticks   int      // that the guest has said
+	made    bool // a machine was created
+	machine machine
+	started chan int // receives the tick to resume from, or 0 to boot
+	ticks   int      // the guest's last tick
 	taps    []*os.File
 	drives  []*os.File
 	state   string
 	button  chan struct{}
 }
 
-// machine is what a guest sees, and what its snapshot is of.
+// machine is the VM's configuration, which a snapshot includes.
 type machine struct {
 	Cmdline   string
 	MemoryMib int
-	Files     []string // that must be there
+	Files     []string // files that must exist
 	Drives    []drive
 	Taps      map[string]string // by id
 	Kernel    string
 	Initramfs string
-	// It has a balloon, which tells, or not, that it holds so much.
+	// Whether the machine has a balloon and its statistics, and the balloon's size.
 	Balloon, Statistics bool
 	TakenMib            int
 }
@@ -114,74 +114,74 @@ type drive struct {
 	Format   string `json:"image_type"`
 }
 
-// violate ends everything: what was said is said by nobody who knows the vendor.
-func (f *fake) violate(format string, args ...any) {
+// failViolation reports a misuse of the hypervisor, and exits with CodeViolation.
+func (f *fake) failViolation(format string, args ...any) {
 	fmt.Printf("fakevmm: VIOLATION: "+format+"\n", args...)
 	os.Exit(CodeViolation)
 }
 
-var known = map[string][]string{
+var knownOptions = map[string][]string{
 	CloudHypervisor: {"api-socket", "event-monitor", "log-file", "seccomp", "cpus", "memory", "serial", "console", "pvpanic", "kernel", "cmdline", "initramfs", "disk", "net", "fs", "balloon"},
 	Firecracker:     {"id", "api-sock", "config-file", "log-path", "level", "start-time-us", "start-time-cpu-us", "parent-cpu-time-us"},
 }
 
-// options reads a command line: each option once, and of the known ones.
-func (f *fake) options(args []string) map[string][]string {
+// parseOptions parses a command line. An unknown or repeated option is a violation.
+func (f *fake) parseOptions(args []string) map[string][]string {
 	all := map[string][]string{}
 	name := ""
 	for _, a := range args {
 		if n, is := strings.CutPrefix(a, "--"); is {
 			if _, twice := all[n]; twice {
-				f.violate("--%s is given twice", n)
+				f.failViolation("--%s is given twice", n)
 			}
 			ok := false
-			for _, k := range known[f.vendor] {
+			for _, k := range knownOptions[f.vendor] {
 				ok = ok || k == n
 			}
 			if !ok {
-				f.violate("--%s is no option that we use", n)
+				f.failViolation("--%s is no option that we use", n)
 			}
 			name, all[n] = n, []string{}
 			continue
 		}
 		if name == "" {
-			f.violate("%q stands before any option", a)
+			f.failViolation("%q stands before any option", a)
 		}
 		all[name] = append(all[name], a)
 	}
 	return all
 }
 
-func (f *fake) one(options map[string][]string, name string) string {
+func (f *fake) singleValue(options map[string][]string, name string) string {
 	if len(options[name]) != 1 {
-		f.violate("--%s has %d values", name, len(options[name]))
+		f.failViolation("--%s has %d values", name, len(options[name]))
 	}
 	return options[name][0]
 }
 
 var identifier = regexp.MustCompile(`\A[A-Za-z0-9-]{1,64}\z`)
 
-// configured takes Firecracker's file.
-func (f *fake) configured(options map[string][]string) {
-	if id := f.one(options, "id"); !identifier.MatchString(id) {
-		f.violate("--id %s", id)
+// setUpFirecracker creates the machine from Firecracker's configuration file.
+func (f *fake) setUpFirecracker(options map[string][]string) {
+	if id := f.singleValue(options, "id"); !identifier.MatchString(id) {
+		f.failViolation("--id %s", id)
 	}
-	f.jailed(options)
-	f.socket = f.one(options, "api-sock")
+	f.checkJail(options)
+	f.socket = f.singleValue(options, "api-sock")
 	if _, there := options["config-file"]; !there {
-		return // it waits for a snapshot
+		return // a snapshot will be loaded
 	}
 	fail := func(err error) {
-		log, _ := os.OpenFile(f.one(options, "log-path"), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
+		log, _ := os.OpenFile(f.singleValue(options, "log-path"), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
 		fmt.Fprintf(log, "Configuration for VMM from one single json failed: %v\n", err)
 		os.Exit(152)
 	}
-	b, err := os.ReadFile(f.one(options, "config-file"))
+	b, err := os.ReadFile(f.singleValue(options, "config-file"))
 	if err != nil {
 		fail(err)
 	}
-	if err := f.calls["config-file"].check(b); err != nil {
-		f.violate("the configuration file: %v", err)
+	if err := f.calls["config-file"].checkBody(b); err != nil {
+		f.failViolation("the configuration file: %v", err)
 	}
 	var c struct {
 		Boot struct {
@@ -217,17 +217,17 @@ func (f *fake) configured(options map[string][]string) {
 	m.Statistics = m.Balloon && c.Balloon.Statistics > 0
 	for _, d := range c.Drives {
 		if regexp.MustCompile(`[^A-Za-z0-9_]`).MatchString(d.ID) {
-			f.violate("drive_id %q", d.ID)
+			f.failViolation("drive_id %q", d.ID)
 		}
 		m.Drives = append(m.Drives, drive{Path: d.Path, ReadOnly: d.ReadOnly})
 	}
 	for _, n := range c.Nics {
-		if !regexp.MustCompile(`\A[A-Za-z0-9_]+\z`).MatchString(n.ID) || !hardware.MatchString(n.Mac) {
-			f.violate("network interface %+v", n)
+		if !regexp.MustCompile(`\A[A-Za-z0-9_]+\z`).MatchString(n.ID) || !macPattern.MatchString(n.Mac) {
+			f.failViolation("network interface %+v", n)
 		}
 		m.Taps[n.ID] = n.Tap
 	}
-	if err := elf(c.Boot.Kernel); err != nil {
+	if err := checkELF(c.Boot.Kernel); err != nil {
 		fail(err)
 	}
 	if c.Boot.Initrd != "" {
@@ -236,15 +236,15 @@ func (f *fake) configured(options map[string][]string) {
 		}
 	}
 	if !strings.Contains(" "+m.Cmdline+" ", " reboot=k ") {
-		f.violate("without reboot=k no guest of Firecracker ends it")
+		f.failViolation("without reboot=k no guest of Firecracker ends it")
 	}
-	if err := f.make(m); err != nil {
+	if err := f.createMachine(m); err != nil {
 		fail(err)
 	}
 }
 
-// make makes the machine, with all that it has of its host.
-func (f *fake) make(m machine) error {
+// createMachine checks the machine's files, and opens its drives and taps.
+func (f *fake) createMachine(m machine) error {
 	for _, path := range m.Files {
 		if _, err := os.Stat(path); err != nil {
 			return fmt.Errorf("open a file: %w", err)
@@ -262,7 +262,7 @@ func (f *fake) make(m machine) error {
 		f.drives = append(f.drives, file)
 	}
 	for _, tap := range m.Taps {
-		if err := f.open(tap); err != nil {
+		if err := f.openTap(tap); err != nil {
 			return err
 		}
 	}
@@ -270,18 +270,18 @@ func (f *fake) make(m machine) error {
 	return nil
 }
 
-// commanded takes cloud-hypervisor's command line.
-func (f *fake) commanded(options map[string][]string) {
+// setUpCloud creates the machine from cloud-hypervisor's command line.
+func (f *fake) setUpCloud(options map[string][]string) {
 	path := func(name string) string {
-		p, ok := strings.CutPrefix(f.one(options, name), "path=")
+		p, ok := strings.CutPrefix(f.singleValue(options, name), "path=")
 		if !ok {
-			f.violate("--%s has no path", name)
+			f.failViolation("--%s has no path", name)
 		}
 		return p
 	}
 	exact := func(name, pattern string) {
-		if v := f.one(options, name); !regexp.MustCompile(`\A(?:` + pattern + `)\z`).MatchString(v) {
-			f.violate("--%s %q", name, v)
+		if v := f.singleValue(options, name); !regexp.MustCompile(`\A(?:` + pattern + `)\z`).MatchString(v) {
+			f.failViolation("--%s %q", name, v)
 		}
 	}
 	f.socket = path("api-socket")
@@ -289,21 +289,21 @@ func (f *fake) commanded(options map[string][]string) {
 	if _, there := options["kernel"]; !there {
 		for _, name := range []string{"cpus", "memory", "serial", "console", "pvpanic", "cmdline", "initramfs", "disk", "net", "fs", "balloon"} {
 			if _, there := options[name]; there {
-				f.violate("--%s is given, and no kernel", name)
+				f.failViolation("--%s is given, and no kernel", name)
 			}
 		}
-		f.monitored(path("event-monitor"), nil)
-		return // it waits for a snapshot
+		f.openEventLog(path("event-monitor"), nil)
+		return // a snapshot will be loaded
 	}
 	exact("cpus", `boot=[1-9][0-9]*`)
 	shared := ""
 	if len(options["fs"]) > 0 {
-		shared = ",shared=on" // or the server of the folder sees nothing
+		shared = ",shared=on" // virtiofsd needs shared memory
 	}
 	exact("memory", `size=[1-9][0-9]*M`+shared)
 	for _, s := range options["fs"] {
 		if !regexp.MustCompile(`\Atag=[A-Za-z0-9_-]{1,36},socket=([^,"]+|"[^"]+"),num_queues=1,queue_size=1024\z`).MatchString(s) {
-			f.violate("--fs %q", s)
+			f.failViolation("--fs %q", s)
 		}
 	}
 	balloon := len(options["balloon"]) > 0
@@ -313,10 +313,10 @@ func (f *fake) commanded(options map[string][]string) {
 	exact("serial", "tty")
 	exact("console", "off")
 	if v, there := options["pvpanic"]; !there || len(v) != 0 {
-		f.violate("--pvpanic %v", v)
+		f.failViolation("--pvpanic %v", v)
 	}
-	m := machine{Cmdline: f.one(options, "cmdline"), Kernel: f.one(options, "kernel"), Taps: map[string]string{}, Balloon: balloon}
-	fmt.Sscanf(f.one(options, "memory"), "size=%dM", &m.MemoryMib)
+	m := machine{Cmdline: f.singleValue(options, "cmdline"), Kernel: f.singleValue(options, "kernel"), Taps: map[string]string{}, Balloon: balloon}
+	fmt.Sscanf(f.singleValue(options, "memory"), "size=%dM", &m.MemoryMib)
 	if i := options["initramfs"]; len(i) > 0 {
 		m.Initramfs = i[0]
 		m.Files = append(m.Files, i...)
@@ -324,26 +324,26 @@ func (f *fake) commanded(options map[string][]string) {
 	for _, d := range options["disk"] {
 		w := regexp.MustCompile(`\Apath=([^,"]+|"[^"]+"),image_type=(raw|qcow2),serial=([a-z0-9-]{1,20})(,readonly=on)?(?:,bw_size=\d+,bw_refill_time=\d+)?(?:,ops_size=\d+,ops_refill_time=\d+)?\z`).FindStringSubmatch(d)
 		if w == nil {
-			f.violate("--disk %q", d)
+			f.failViolation("--disk %q", d)
 		}
 		m.Drives = append(m.Drives, drive{Path: strings.Trim(w[1], `"`), Format: w[2], Serial: w[3], ReadOnly: w[4] != ""})
 	}
 	for i, n := range options["net"] {
 		w := regexp.MustCompile(`\Atap=([A-Za-z0-9]{1,15}),mac=(.*)\z`).FindStringSubmatch(n)
-		if w == nil || !hardware.MatchString(w[2]) {
-			f.violate("--net %q", n)
+		if w == nil || !macPattern.MatchString(w[2]) {
+			f.failViolation("--net %q", n)
 		}
 		m.Taps[fmt.Sprintf("_net%d", i)] = w[1]
 	}
-	err := elf(m.Kernel)
+	err := checkELF(m.Kernel)
 	if err == nil {
-		err = f.make(m)
+		err = f.createMachine(m)
 	}
-	f.monitored(path("event-monitor"), err)
+	f.openEventLog(path("event-monitor"), err)
 }
 
-// monitored opens the event monitor's file, unless something has failed before.
-func (f *fake) monitored(path string, err error) {
+// openEventLog opens the event monitor's file. If err is set or opening fails, the fake exits.
+func (f *fake) openEventLog(path string, err error) {
 	if err == nil {
 		f.events, err = os.OpenFile(path, os.O_CREATE|os.O_WRONLY, 0o600)
 	}
@@ -353,11 +353,10 @@ func (f *fake) monitored(path string, err error) {
 	}
 }
 
-var hardware = regexp.MustCompile(`\A[0-9a-f]{2}(:[0-9a-f]{2}){5}\z`)
+var macPattern = regexp.MustCompile(`\A[0-9a-f]{2}(:[0-9a-f]{2}){5}\z`)
 
-// open holds a tap open, which must be there: that it would be made does not
-// follow from what the vendors say.
-func (f *fake) open(tap string) error {
+// openTap opens an existing tap. The vendors do not document that a missing tap would be created.
+func (f *fake) openTap(tap string) error {
 	if _, err := net.InterfaceByName(tap); err != nil {
 		return fmt.Errorf("open tap device %s: %w", tap, err)
 	}
@@ -377,7 +376,7 @@ func (f *fake) open(tap string) error {
 	return nil
 }
 
-func elf(path string) error {
+func checkELF(path string) error {
 	file, err := os.Open(path)
 	if err != nil {
 		return err
@@ -390,8 +389,8 @@ func elf(path string) error {
 	return nil
 }
 
-// told writes an event as the event monitor does: indented, and a blank line.
-func (f *fake) told(source, event string) {
+// writeEvent logs an event like the event monitor: indented JSON and a blank line.
+func (f *fake) writeEvent(source, event string) {
 	if f.events == nil {
 		return
 	}
@@ -401,14 +400,14 @@ func (f *fake) told(source, event string) {
 	f.events.Write(append(b, "\n\n"...))
 }
 
-// word is a fake.NAME=N of the command line.
-func (f *fake) word(name string) (int, bool) {
+// faultParam returns the value of fake.NAME=N on the guest's command line.
+func (f *fake) faultParam(name string) (int, bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	return f.machine.word(name)
+	return f.machine.faultParam(name)
 }
 
-func (m machine) word(name string) (int, bool) {
+func (m machine) faultParam(name string) (int, bool) {
 	for _, w := range strings.Fields(m.Cmdline) {
 		if v, ok := strings.CutPrefix(w, "fake."+name+"="); ok {
 			n, _ := strconv.Atoi(v)
@@ -418,11 +417,11 @@ func (m machine) word(name string) (int, bool) {
 	return 0, false
 }
 
-// run is the guest's life, and that of those after it where it resets itself.
-func (f *fake) run() {
+// runGuest simulates the guest, including its reboots.
+func (f *fake) runGuest() {
 	ticks := <-f.started
 	if ticks == 0 {
-		if code, early := f.word("early"); early {
+		if code, early := f.faultParam("early"); early {
 			fmt.Fprintln(os.Stderr, "fake: it ends before its guest is up")
 			os.Exit(code)
 		}
@@ -440,40 +439,39 @@ func (f *fake) run() {
 			fmt.Printf("blixard-guest: %v\n", err)
 		}
 		if ticks == 0 {
-			f.told("vm", "booted")
+			f.writeEvent("vm", "booted")
 		}
-		if ticks > 0 || f.boots(p) {
-			f.live(p)
+		if ticks > 0 || f.bootGuest(p) {
+			f.tickUntilShutdown(p)
 		}
 		if f.vendor == Firecracker {
-			f.told("vm", "shutdown")
-			os.Exit(0) // by a reset, the only end that it knows
+			f.writeEvent("vm", "shutdown")
+			os.Exit(0) // Firecracker exits on a reset
 		}
-		f.told("vm", "rebooting")
-		f.told("vm", "rebooted")
+		f.writeEvent("vm", "rebooting")
+		f.writeEvent("vm", "rebooted")
 	}
 }
 
-// boots is how our guest comes up, and says whether it stays. It returns when the guest
-// resets its machine.
-func (f *fake) boots(p boot.Params) bool {
+// bootGuest prints the guest's boot output, and returns false if the guest resets right away.
+func (f *fake) bootGuest(p boot.Params) bool {
 	time.Sleep(50 * time.Millisecond)
 	for _, n := range p.Nets.List() {
 		fmt.Printf("blixard-guest: net %s %s\n", n.Device, n.Addr)
 	}
-	f.leaveMarks(p)
+	f.writeMarks(p)
 	fmt.Printf("blixard-guest: up name=%s uid=%s attempt=%d\n", p.Name, p.UID, p.Attempt)
-	if code, ends := f.word("exit"); ends {
+	if code, ends := f.faultParam("exit"); ends {
 		time.Sleep(300 * time.Millisecond)
 		os.Exit(code)
 	}
 	switch p.Behave.Kind {
 	case boot.Exit:
-		f.off()
+		f.powerOff()
 		return false
 	case boot.Panic:
 		fmt.Println("Kernel panic - not syncing: as it was told")
-		f.told("guest", "panic")
+		f.writeEvent("guest", "panic")
 		return false
 	case boot.Reboot:
 		return false
@@ -481,9 +479,9 @@ func (f *fake) boots(p boot.Params) bool {
 	return true
 }
 
-// leaveMarks marks the disks that the guest is told to mark, by serial. Of a qcow2 image
-// it uses a part of the file that no image of these tests reaches.
-func (f *fake) leaveMarks(p boot.Params) {
+// writeMarks appends a mark to each disk in blixard.note. In a qcow2 file, it uses an offset beyond
+// the data of any test image.
+func (f *fake) writeMarks(p boot.Params) {
 	for _, serial := range strings.FieldsFunc(p.Note, func(r rune) bool { return r == ',' }) {
 		i := slices.IndexFunc(f.machine.Drives, func(d drive) bool { return d.Serial == serial })
 		if i < 0 {
@@ -506,9 +504,8 @@ func (f *fake) leaveMarks(p boot.Params) {
 	}
 }
 
-// live is what it does then: it counts, as long as it is not paused, until it is told
-// to shut down.
-func (f *fake) live(p boot.Params) {
+// tickUntilShutdown prints ticks while the guest is not paused, until it shuts down.
+func (f *fake) tickUntilShutdown(p boot.Params) {
 	button := "power button"
 	if f.vendor == Firecracker {
 		button = "ctrl-alt-del"
@@ -521,7 +518,7 @@ func (f *fake) live(p boot.Params) {
 				continue
 			}
 			fmt.Printf("blixard-guest: %s, shutting down\n", button)
-			f.off()
+			f.powerOff()
 			return
 		case <-time.After(p.Tick):
 		}
@@ -534,25 +531,25 @@ func (f *fake) live(p boot.Params) {
 	}
 }
 
-// off is the guest's power off: for Firecracker our guest makes a reset of it.
-func (f *fake) off() {
+// powerOff ends cloud-hypervisor. Under Firecracker it returns, because the guest resets instead.
+func (f *fake) powerOff() {
 	if f.vendor == CloudHypervisor {
-		f.told("vm", "shutdown")
+		f.writeEvent("vm", "shutdown")
 		os.Exit(0)
 	}
 }
 
-func (f *fake) serve(w http.ResponseWriter, r *http.Request) {
+func (f *fake) handleRequest(w http.ResponseWriter, r *http.Request) {
 	body, _ := io.ReadAll(r.Body)
 	name := r.Method + " " + r.URL.Path
 	c, ok := f.calls[name]
 	if !ok {
-		f.violate("%s: %v", name, errUnknown)
+		f.failViolation("%s: %v", name, errUnknown)
 	}
-	if err := c.check(body); err != nil {
-		f.violate("%s: %v", name, err)
+	if err := c.checkBody(body); err != nil {
+		f.failViolation("%s: %v", name, err)
 	}
-	if _, mute := f.word("mute"); mute {
+	if _, mute := f.faultParam("mute"); mute {
 		select {}
 	}
 	f.mu.Lock()
@@ -570,9 +567,9 @@ func (f *fake) serve(w http.ResponseWriter, r *http.Request) {
 		json.NewEncoder(w).Encode(map[string]any{"config": map[string]any{"payload": map[string]any{}}, "state": f.state, "memory_actual_size": (f.machine.MemoryMib - f.machine.TakenMib) << 20})
 		return
 	case "PATCH /balloon":
-		refused = f.inflate(body)
+		refused = f.resizeBalloon(body)
 	case "PUT /api/v1/vm.resize":
-		refused = f.inflate(body)
+		refused = f.resizeBalloon(body)
 	case "GET /balloon/statistics":
 		if taken := f.machine.TakenMib; f.machine.Statistics {
 			json.NewEncoder(w).Encode(map[string]int{"target_pages": taken << 8, "actual_pages": taken << 8, "target_mib": taken, "actual_mib": taken})
@@ -580,35 +577,35 @@ func (f *fake) serve(w http.ResponseWriter, r *http.Request) {
 		}
 		refused = "Statistics for the balloon device are not enabled."
 	case "PATCH /vm":
-		refused = f.move(map[bool]string{true: "Paused", false: "Running"}[strings.Contains(string(body), "Paused")])
+		refused = f.setState(map[bool]string{true: "Paused", false: "Running"}[strings.Contains(string(body), "Paused")])
 	case "PUT /api/v1/vm.pause":
-		refused = f.move("Paused")
+		refused = f.setState("Paused")
 	case "PUT /api/v1/vm.resume":
-		refused = f.move("Running")
+		refused = f.setState("Running")
 	case "PUT /actions", "PUT /api/v1/vm.power-button":
 		select {
 		case f.button <- struct{}{}:
 		default:
 		}
 	case "GET /api/v1/vm.counters":
-		// One whose guest has written as many blocks as it has ticks.
+		// The guest writes one block per tick.
 		all := map[string]map[string]uint64{"_net0": {"tx_bytes": 1}}
 		for i := range f.machine.Drives {
 			all[fmt.Sprintf("_disk%d", i)] = map[string]uint64{
 				"read_bytes": 512, "write_bytes": 512 * uint64(f.ticks), "read_ops": 1, "write_ops": uint64(f.ticks),
-				"write_latency_min": math.MaxUint64, // until there was one, of some releases
+				"write_latency_min": math.MaxUint64, // some releases report this before the first write
 			}
 		}
 		json.NewEncoder(w).Encode(all)
 		return
 	case "PUT /snapshot/create", "PUT /api/v1/vm.snapshot":
-		refused = f.save(body)
+		refused = f.saveSnapshot(body)
 	case "PUT /snapshot/load", "PUT /api/v1/vm.restore":
-		if refused = f.load(body); refused != "" && f.vendor == Firecracker && f.state == "Not started" {
-			defer f.ends(1) // it may be in any state
+		if refused = f.loadSnapshot(body); refused != "" && f.vendor == Firecracker && f.state == "Not started" {
+			defer f.exitSoon(1) // a failed load leaves Firecracker in an undefined state
 		}
 	case "PUT /api/v1/vmm.shutdown":
-		defer f.ends(0)
+		defer f.exitSoon(0)
 	}
 	switch {
 	case refused == "":
@@ -622,21 +619,21 @@ func (f *fake) serve(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// ends has it end when it has answered.
-func (f *fake) ends(code int) {
+// exitSoon exits after the current response has been sent.
+func (f *fake) exitSoon(code int) {
 	time.AfterFunc(20*time.Millisecond, func() { os.Exit(code) })
 }
 
-// inflate has the guest's driver do at once what it is asked. With fake.greedy=1 it
-// has none.
-func (f *fake) inflate(body []byte) string {
+// resizeBalloon resizes the balloon at once, unless fake.greedy=1 is set. The result is an error
+// message, or "".
+func (f *fake) resizeBalloon(body []byte) string {
 	var to struct {
 		MiB   int `json:"amount_mib"`
 		Bytes int `json:"desired_balloon"`
 	}
-	_ = json.Unmarshal(body, &to) // it was checked
+	_ = json.Unmarshal(body, &to) // already validated
 	to.MiB += to.Bytes >> 20
-	switch _, greedy := f.machine.word("greedy"); {
+	switch _, greedy := f.machine.faultParam("greedy"); {
 	case !f.machine.Balloon:
 		return "There is no balloon device"
 	case to.MiB >= f.machine.MemoryMib:
@@ -647,8 +644,8 @@ func (f *fake) inflate(body []byte) string {
 	return ""
 }
 
-// move changes the guest's state, or says why not.
-func (f *fake) move(to string) string {
+// setState pauses or resumes the guest. The result is an error message, or "".
+func (f *fake) setState(to string) string {
 	from := map[string]string{"Paused": "Running", "Running": "Paused"}[to]
 	if f.state != from {
 		return fmt.Sprintf("InvalidStateTransition(%s, %s)", f.state, to)

@@ -14,14 +14,12 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Jailer is the name that a program is run under to be Firecracker's jailer. It does
-// what that does, in its order, and really: so it must be root, and what it executes
-// finds what is in its root directory and nothing else.
+// Jailer is the program name that selects the fake jailer. The fake performs the real jailer's steps
+// in the same order, so it requires root and really confines its program.
 const Jailer = "jailer"
 
-// jailerOptions are all that the real one has: whether each takes a value, whether it
-// may be repeated, and whether we may use it. What hides Firecracker from its shim, or
-// takes it out of its cgroup, we may not.
+// jailerOptions lists the real jailer's options: whether each takes a value, can be repeated, and
+// may be used by Blixard. Options that detach Firecracker from its shim or cgroup are forbidden.
 var jailerOptions = map[string]struct{ value, many, ours bool }{
 	"id": {true, false, true}, "exec-file": {true, false, true}, "uid": {true, false, true}, "gid": {true, false, true},
 	"chroot-base-dir": {true, false, true}, "netns": {true, false, false}, "daemonize": {}, "new-pid-ns": {},
@@ -29,9 +27,9 @@ var jailerOptions = map[string]struct{ value, many, ours bool }{
 	"resource-limit": {true, true, false}, "version": {},
 }
 
-// jail is the jailer's main; it does not return.
-func (f *fake) jail(args []string) {
-	runtime.LockOSThread() // mounts and users are this thread's, which executes
+// runJailer is the jailer's main function, and does not return.
+func (f *fake) runJailer(args []string) {
+	runtime.LockOSThread() // the thread that changes its mounts and user must call exec
 	words, rest := args, []string{}
 	if i := slices.Index(args, "--"); i >= 0 {
 		words, rest = args[:i], args[i+1:]
@@ -43,40 +41,40 @@ func (f *fake) jail(args []string) {
 		_, twice := given[name]
 		switch {
 		case !is || !known:
-			f.violate("the jailer knows no %q", words[i])
+			f.failViolation("the jailer knows no %q", words[i])
 		case !o.ours:
-			f.violate("--%s is no option of the jailer that we use", name)
+			f.failViolation("--%s is no option of the jailer that we use", name)
 		case twice && !o.many:
-			f.violate("--%s is given twice", name)
+			f.failViolation("--%s is given twice", name)
 		}
 		if i++; i == len(words) || strings.HasPrefix(words[i], "--") {
-			f.violate("--%s has no value", name)
+			f.failViolation("--%s has no value", name)
 		}
 		given[name] = words[i]
 	}
 	for _, name := range []string{"id", "exec-file", "uid", "gid"} {
 		if given[name] == "" {
-			f.violate("the jailer must have --%s", name)
+			f.failViolation("the jailer must have --%s", name)
 		}
 	}
 	if !identifier.MatchString(given["id"]) {
-		f.violate("--id %s", given["id"])
+		f.failViolation("--id %s", given["id"])
 	}
 	uid, err1 := strconv.ParseUint(given["uid"], 10, 32)
 	gid, err2 := strconv.ParseUint(given["gid"], 10, 32)
 	if errors.Join(err1, err2) != nil || uid == 0 || gid == 0 {
-		f.violate("a jail for --uid %s and --gid %s", given["uid"], given["gid"])
+		f.failViolation("a jail for --uid %s and --gid %s", given["uid"], given["gid"])
 	}
 	if given["chroot-base-dir"] == "" {
 		given["chroot-base-dir"] = "/srv/jailer"
 	}
-	err := enter(given, rest, int(uid), int(gid))
+	err := execInJail(given, rest, int(uid), int(gid))
 	fmt.Fprintf(os.Stderr, "Failed to %v\n", err)
 	os.Exit(1)
 }
 
-// enter becomes the program, in its jail.
-func enter(given map[string]string, rest []string, uid, gid int) error {
+// execInJail builds the jail, and executes the program in it.
+func execInJail(given map[string]string, rest []string, uid, gid int) error {
 	if err := unix.CloseRange(3, ^uint(0), unix.CLOSE_RANGE_CLOEXEC); err != nil {
 		return fmt.Errorf("call close range syscall: %w", err)
 	}
@@ -99,7 +97,7 @@ func enter(given map[string]string, rest []string, uid, gid int) error {
 	if err := unix.Setrlimit(unix.RLIMIT_NOFILE, &unix.Rlimit{Cur: 2048, Max: 2048}); err != nil {
 		return fmt.Errorf("set limit for resource: %w", err)
 	}
-	if err := pivot(root); err != nil {
+	if err := pivotRoot(root); err != nil {
 		return err
 	}
 	for _, dir := range []string{"/", "/dev", "/dev/net", "/run"} {
@@ -154,8 +152,8 @@ func copyProgram(from, to string, uid, gid int) error {
 	return nil
 }
 
-// pivot makes a folder the root of this thread.
-func pivot(root string) error {
+// pivotRoot makes a directory the root of this thread.
+func pivotRoot(root string) error {
 	for _, step := range []struct {
 		failed string
 		do     func() error
@@ -177,33 +175,33 @@ func pivot(root string) error {
 	return nil
 }
 
-// jailed holds what the jailer adds to Firecracker's command line, and the world that
-// it left it, to what that is to be; without a jail there is nothing to hold.
-func (f *fake) jailed(options map[string][]string) {
+// checkJail verifies the arguments, user, environment and root directory of a jailed Firecracker.
+// Without a jail it does nothing.
+func (f *fake) checkJail(options map[string][]string) {
 	if _, in := options["start-time-us"]; !in {
 		return
 	}
 	for _, name := range []string{"start-time-us", "start-time-cpu-us", "parent-cpu-time-us"} {
-		if _, err := strconv.ParseUint(f.one(options, name), 10, 64); err != nil {
-			f.violate("--%s: %v", name, err)
+		if _, err := strconv.ParseUint(f.singleValue(options, name), 10, 64); err != nil {
+			f.failViolation("--%s: %v", name, err)
 		}
 	}
 	groups, err := os.Getgroups()
 	dir, err2 := os.Getwd()
 	switch {
 	case errors.Join(err, err2) != nil || len(groups) != 0 || os.Getuid() == 0 || os.Getgid() == 0:
-		f.violate("in its jail it is %d, of %d and %v", os.Getuid(), os.Getgid(), groups)
+		f.failViolation("in its jail it is %d, of %d and %v", os.Getuid(), os.Getgid(), groups)
 	case len(os.Environ()) != 0 || dir != "/":
-		f.violate("in its jail it is in %s, with %v", dir, os.Environ())
+		f.failViolation("in its jail it is in %s, with %v", dir, os.Environ())
 	}
 	names, err := os.ReadDir("/")
 	if err != nil {
-		f.violate("its root: %v", err)
+		f.failViolation("its root: %v", err)
 	}
 	for _, n := range names {
 		known := []string{"config.json", "dev", "disks", "firecracker", "firecracker.pid", "initrd", "kernel", "run", "saved", "snapshot", "vmm.log", "volumes"}
 		if !slices.Contains(known, n.Name()) {
-			f.violate("its root has %s", n.Name())
+			f.failViolation("its root has %s", n.Name())
 		}
 	}
 }

@@ -12,11 +12,10 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// What a snapshot is, of either vendor: the machine, in a file of the vendor's own
-// kind, and the memory, as large as the guest's, with what the guest knows at its
-// begin: how far it has counted.
+// A fake snapshot has the machine in the vendor's state files, and a memory file of the guest's
+// size. The memory file begins with the guest's tick count.
 
-const version = 7 // of the state's file
+const version = 7 // format version of the state file
 
 type savedState struct {
 	Version int
@@ -25,8 +24,8 @@ type savedState struct {
 
 type savedMemory struct{ Ticks int }
 
-// vmConfig is the part of cloud-hypervisor's config.json that its restore takes the
-// machine from. Others are there, too, and are kept by who changes these.
+// vmConfig is the part of cloud-hypervisor's config.json that a restore reads. Some fields exist
+// only to check that a rewrite preserves them.
 type vmConfig struct {
 	Payload struct {
 		Kernel    string  `json:"kernel"`
@@ -53,19 +52,19 @@ type balloon struct {
 	Size int64 `json:"size"`
 }
 
-// save writes a snapshot, or says why not. It is called with the lock held.
-func (f *fake) save(body []byte) string {
+// saveSnapshot writes a snapshot, and returns an error message or "". The caller holds the lock.
+func (f *fake) saveSnapshot(body []byte) string {
 	if !f.made {
 		return "The VM is not created"
 	}
 	if f.state != "Paused" {
 		return "Cannot save what is not paused: the VM is " + f.state
 	}
-	state, memory, config := f.places(body)
-	f.told("vm", "snapshotting")
-	err := create(state, savedState{version, f.machine})
+	state, memory, config := f.snapshotPaths(body)
+	f.writeEvent("vm", "snapshotting")
+	err := createJSON(state, savedState{version, f.machine})
 	if err == nil && config != "" {
-		err = create(config, f.machine.config())
+		err = createJSON(config, f.machine.cloudConfig())
 	}
 	if err == nil {
 		err = f.saveMemory(memory)
@@ -73,16 +72,16 @@ func (f *fake) save(body []byte) string {
 	if err != nil {
 		return "Cannot save: " + err.Error()
 	}
-	f.told("vm", "snapshotted")
+	f.writeEvent("vm", "snapshotted")
 	return ""
 }
 
 func (f *fake) saveMemory(path string) error {
-	if err := create(path, savedMemory{f.ticks}); err != nil {
+	if err := createJSON(path, savedMemory{f.ticks}); err != nil {
 		return err
 	}
 	size := int64(f.machine.MemoryMib) << 20
-	how, _ := f.machine.word("save")
+	how, _ := f.machine.faultParam("save")
 	if how != 0 {
 		size /= 2
 	}
@@ -103,8 +102,8 @@ func (f *fake) saveMemory(path string) error {
 	return nil
 }
 
-// load takes a machine and its guest from a snapshot, or says why not.
-func (f *fake) load(body []byte) string {
+// loadSnapshot restores a machine and its guest, and returns an error message or "".
+func (f *fake) loadSnapshot(body []byte) string {
 	switch {
 	case f.made && f.vendor == Firecracker && f.state == "Not started":
 		return "Loading a microVM snapshot not allowed after configuring boot-specific resources."
@@ -113,44 +112,44 @@ func (f *fake) load(body []byte) string {
 	case f.made:
 		return "VM is already created"
 	}
-	statePath, memoryPath, configPath := f.places(body)
+	statePath, memoryPath, configPath := f.snapshotPaths(body)
 	var state savedState
 	var memory savedMemory
-	err := read(statePath, 0, &state)
+	err := readJSON(statePath, 0, &state)
 	m := state.Machine
 	if err == nil && state.Version != version {
 		err = fmt.Errorf("the snapshot is of version %d, and this is %d", state.Version, version)
 	}
 	if err == nil && configPath != "" {
-		m, err = remade(configPath)
-		f.made = err == nil // whatever comes of it
+		m, err = readCloudConfig(configPath)
+		f.made = err == nil // even if the rest of the load fails
 	}
 	if err == nil {
-		err = read(memoryPath, int64(m.MemoryMib)<<20, &memory)
+		err = readJSON(memoryPath, int64(m.MemoryMib)<<20, &memory)
 	}
 	if err == nil {
-		err = f.overridden(body, m.Taps)
+		err = f.overrideTaps(body, m.Taps)
 	}
 	if err == nil {
-		err = f.make(m)
+		err = f.createMachine(m)
 	}
 	if err != nil {
 		return "Failed to restore from snapshot: " + err.Error()
 	}
-	if _, dies := m.word("load"); dies {
+	if _, dies := m.faultParam("load"); dies {
 		os.Exit(1)
 	}
 	if memory.Ticks == 0 {
-		f.violate("a snapshot of a guest that had not come up")
+		f.failViolation("a snapshot of a guest that had not come up")
 	}
 	f.state, f.ticks = "Paused", memory.Ticks
 	f.started <- memory.Ticks
-	f.told("vm", "restored")
+	f.writeEvent("vm", "restored")
 	return ""
 }
 
-// places are where a request says that the files are; config is cloud-hypervisor's.
-func (f *fake) places(body []byte) (state, memory, config string) {
+// snapshotPaths returns the file paths in a request. Only cloud-hypervisor has a config.
+func (f *fake) snapshotPaths(body []byte) (state, memory, config string) {
 	var p struct {
 		State string `json:"snapshot_path"`
 		File  string `json:"mem_file_path"`
@@ -160,27 +159,26 @@ func (f *fake) places(body []byte) (state, memory, config string) {
 		To   string `json:"destination_url"`
 		From string `json:"source_url"`
 	}
-	_ = json.Unmarshal(body, &p) // it was checked
+	_ = json.Unmarshal(body, &p) // already validated
 	if f.vendor == Firecracker {
 		return p.State, p.File + p.Back.Path, ""
 	}
 	dir, ok := strings.CutPrefix(p.To+p.From, "file://")
 	if !ok {
-		f.violate("%s is not file://", p.To+p.From)
+		f.failViolation("%s is not file://", p.To+p.From)
 	}
 	return filepath.Join(dir, "state.json"), filepath.Join(dir, "memory-ranges"), filepath.Join(dir, "config.json")
 }
 
-// overridden puts other taps in the place of those of a snapshot: by id, and only
-// those that are there.
-func (f *fake) overridden(body []byte, taps map[string]string) error {
+// overrideTaps applies a request's network overrides. An unknown interface id is an error.
+func (f *fake) overrideTaps(body []byte, taps map[string]string) error {
 	var p struct {
 		Nics []struct {
 			ID  string `json:"iface_id"`
 			Tap string `json:"host_dev_name"`
 		} `json:"network_overrides"`
 	}
-	_ = json.Unmarshal(body, &p) // it was checked
+	_ = json.Unmarshal(body, &p) // already validated
 	for _, n := range p.Nics {
 		if _, there := taps[n.ID]; !there {
 			return fmt.Errorf("the snapshot has no network interface %s", n.ID)
@@ -190,7 +188,7 @@ func (f *fake) overridden(body []byte, taps map[string]string) error {
 	return nil
 }
 
-func (m machine) config() vmConfig {
+func (m machine) cloudConfig() vmConfig {
 	var c vmConfig
 	c.Payload.Kernel, c.Payload.Cmdline, c.Memory.Size = m.Kernel, m.Cmdline, int64(m.MemoryMib)<<20
 	if m.Initramfs != "" {
@@ -210,10 +208,10 @@ func (m machine) config() vmConfig {
 	return c
 }
 
-// remade reads that again: whoever has changed it has left the rest as it was.
-func remade(path string) (machine, error) {
+// readCloudConfig reads a config.json, and checks that a rewrite has preserved the other fields.
+func readCloudConfig(path string) (machine, error) {
 	var c vmConfig
-	if err := read(path, 0, &c); err != nil {
+	if err := readJSON(path, 0, &c); err != nil {
 		return machine{}, err
 	}
 	if c.Serial.Mode != "Tty" || !c.Pvpanic || c.Memory.Size < 1<<20 || c.Payload.Firmware != nil {
@@ -230,8 +228,8 @@ func remade(path string) (machine, error) {
 	return m, nil
 }
 
-// create writes a file that is not there yet.
-func create(path string, v any) error {
+// createJSON writes v to a new file.
+func createJSON(path string, v any) error {
 	b, err := json.Marshal(v)
 	if err != nil {
 		return err
@@ -244,8 +242,8 @@ func create(path string, v any) error {
 	return errors.Join(err, w.Close())
 }
 
-// read reads the begin of a file that must be so large, 0 for any.
-func read(path string, size int64, v any) error {
+// readJSON decodes the beginning of a file, which must have the given size unless that is 0.
+func readJSON(path string, size int64, v any) error {
 	r, err := os.Open(path)
 	if err != nil {
 		return err

@@ -118,13 +118,13 @@ func count() (time.Duration, error) {
 	if err != nil {
 		return 0, fmt.Errorf("map the state of the vCPU: %w", err)
 	}
-	if err := identify(kvm, vcpu); err != nil {
+	if err := enableCPUFeatures(kvm, vcpu); err != nil {
 		return 0, err
 	}
-	if err := longMode(vcpu); err != nil {
+	if err := enterLongMode(vcpu); err != nil {
 		return 0, err
 	}
-	fastest := patience
+	fastest := probeTimeout
 	for range rounds {
 		r := regs{rip: program, rflags: 2}
 		if _, err := ioctl(vcpu, setRegs, unsafe.Pointer(&r), 0); err != nil {
@@ -145,9 +145,9 @@ func count() (time.Duration, error) {
 	return fastest, nil
 }
 
-// identify makes the processor all that it can be: one that does not say that it has a
-// long mode may not enter it (Linux 6.1.195 and newer look).
-func identify(kvm, vcpu int) error {
+// enableCPUFeatures gives the vCPU all supported CPUID features. Linux 6.1.195 and newer reject long
+// mode unless the CPUID includes it.
+func enableCPUFeatures(kvm, vcpu int) error {
 	const most, entry = 256, 40
 	all := make([]byte, 8+most*entry) // struct kvm_cpuid2
 	binary.LittleEndian.PutUint32(all, most)
@@ -160,7 +160,7 @@ func identify(kvm, vcpu int) error {
 	return nil
 }
 
-func longMode(vcpu int) error {
+func enterLongMode(vcpu int) error {
 	var s sregs
 	if _, err := ioctl(vcpu, getSregs, unsafe.Pointer(&s), 0); err != nil {
 		return fmt.Errorf("read the processor's registers: %w", err)

@@ -2,25 +2,23 @@
 //
 // # The model
 //
-// A /dev/kvm that opens proves nothing: small cloud machines have one that is
-// served by emulation. Real guests then print their first line and hang, and a
-// hypervisor that is told "KVM, or else emulate" hangs with them. Even a tiny
-// guest that only halts runs well there. The difference is speed, a thousandfold.
-// A guest of two instructions in long mode therefore counts down from 100,000:
+// Opening /dev/kvm proves nothing, because some small cloud machines emulate it. Real guests then
+// print one line and hang, and a hypervisor's fallback to emulation never triggers. A tiny guest
+// works there too, but a thousand times slower. So the probe is a guest in long mode that counts
+// down from 100,000:
 //
 //	native      0.06 ms
 //	emulated    100 ms
 //
-// KVM is usable if one of 5 such rounds ends within 10 ms. Nested KVM on a busy
-// machine needs the repetition: its first round can take 200 ms. The guest runs in a
-// process of its own, because a call into a bad KVM may not return. That process is
-// killed after 5 s.
+// KVM is usable if one of 5 such rounds ends within 10 ms. Nested KVM on a busy machine needs the
+// repetition: its first round can take 200 ms.
 //
 // # The process
 //
-// The process is our own executable under another name. This package's init sees the
-// name and runs the guest instead of the program, so every program that imports the
-// package can run a probe, test binaries included.
+// A call into a broken KVM may never return. So the guest runs in a separate process, which is
+// killed after 5 s. The process is the current executable under another name, which this package's
+// init detects. Every program that imports the package can therefore run a probe, including test
+// binaries.
 package kvm
 
 import (
@@ -40,11 +38,11 @@ import (
 )
 
 const (
-	name     = "blixard-kvm-probe"
-	device   = "/dev/kvm"
-	patience = 5 * time.Second
-	rounds   = 5
-	fast     = 10 * time.Millisecond // a round of usable KVM
+	name         = "blixard-kvm-probe"
+	device       = "/dev/kvm"
+	probeTimeout = 5 * time.Second
+	rounds       = 5
+	fast         = 10 * time.Millisecond // the longest round that counts as usable KVM
 )
 
 func init() {
@@ -59,7 +57,7 @@ func init() {
 	}
 }
 
-// Use is an operator's choice.
+// Use is the value of the --kvm flag.
 type Use string
 
 const (
@@ -82,9 +80,9 @@ type Answer struct {
 
 const cache = "kvm.json"
 
-// Decide follows the operator's choice; "" is Auto. A probe takes at most 5 s. Its
-// result is kept in dir until the next boot, unless KVM could not be tried at all. The
-// error reports that KVM is required and missing.
+// Decide returns whether VMs use KVM. An empty use means Auto. A probe takes at most 5 s, and its
+// measurement is cached in dir until the next boot. An error means that KVM is required but
+// unavailable.
 func Decide(use Use, dir, boot string) (Answer, error) {
 	if use == No {
 		return Answer{Why: "turned off by --kvm no"}, nil
@@ -105,7 +103,7 @@ func Decide(use Use, dir, boot string) (Answer, error) {
 			return a, nil
 		}
 	}
-	a, measured := probe()
+	a, measured := runProbe()
 	if a.Boot = boot; measured {
 		// Without the file, the next start of the daemon probes again.
 		_ = vmdir.WriteJSON(dir, cache, a)
@@ -113,9 +111,9 @@ func Decide(use Use, dir, boot string) (Answer, error) {
 	return a, nil
 }
 
-// probe runs the counting guest. It also reports whether that guest ran.
-func probe() (a Answer, measured bool) {
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+// runProbe runs the counting guest. The result measured is false if the guest could not run at all.
+func runProbe() (a Answer, measured bool) {
+	ctx, cancel := context.WithTimeout(context.Background(), probeTimeout)
 	defer cancel()
 	var out, complaint bytes.Buffer
 	cmd := exec.CommandContext(ctx, "/proc/self/exe")
@@ -123,11 +121,11 @@ func probe() (a Answer, measured bool) {
 	cmd.Env = []string{}
 	cmd.Stdout, cmd.Stderr = &out, &complaint
 	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-	cmd.WaitDelay = patience
+	cmd.WaitDelay = probeTimeout
 	err := cmd.Run()
 	switch {
 	case ctx.Err() != nil:
-		return slow(fmt.Sprintf("did not end within %v", patience)), true
+		return emulatedAnswer(fmt.Sprintf("did not end within %v", probeTimeout)), true
 	case err != nil:
 		return Answer{Why: fmt.Sprintf("%s exists, but can't run a guest: %v: %s", device, err, complaint.Bytes())}, false
 	}
@@ -136,11 +134,11 @@ func probe() (a Answer, measured bool) {
 		return Answer{Why: "the probe printed no result"}, false
 	}
 	if took > fast {
-		return slow(fmt.Sprintf("took %v", took.Round(time.Millisecond))), true
+		return emulatedAnswer(fmt.Sprintf("took %v", took.Round(time.Millisecond))), true
 	}
 	return Answer{Usable: true, Why: fmt.Sprintf("a loop of 100,000 iterations took %v", took)}, true
 }
 
-func slow(how string) Answer {
+func emulatedAnswer(how string) Answer {
 	return Answer{Why: fmt.Sprintf("%s exists, but is emulated, because a loop of 100,000 iterations %s ('serve --kvm yes' uses it anyway)", device, how)}
 }

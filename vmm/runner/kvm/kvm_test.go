@@ -27,7 +27,7 @@ func TestDecide(t *testing.T) {
 	if a := decide(No, "1"); a.Usable || !strings.Contains(a.Why, "--kvm no") {
 		t.Errorf("no: %+v", a)
 	}
-	a := decide(Auto, "1") // ends, whatever this machine's KVM does
+	a := decide(Auto, "1") // must return even with a broken KVM
 	t.Logf("auto: %+v", a)
 	if a.Why == "" {
 		t.Error("auto gives no reason")

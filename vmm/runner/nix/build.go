@@ -21,10 +21,11 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// make gives the runner that a job comes to, busy.
-func (b *Builder) make(ctx context.Context, f *flight, j *job) (*runner, string, error) {
-	if j.want() != "" {
-		r, err := b.bring(ctx, f, j)
+// copyOrBuild copies a job's runner if it was built elsewhere, and otherwise builds it. The results
+// are the runner, with busy incremented, and its lock file.
+func (b *Builder) copyOrBuild(ctx context.Context, f *flight, j *job) (*runner, string, error) {
+	if j.wantedPath() != "" {
+		r, err := b.copyRunner(ctx, f, j)
 		if err == nil {
 			return r, j.order.Want.GetLocked(), nil
 		}
@@ -32,82 +33,82 @@ func (b *Builder) make(ctx context.Context, f *flight, j *job) (*runner, string,
 			return nil, "", err
 		}
 		if len(j.order.Files) == 0 {
-			return nil, "", fmt.Errorf("can't find or copy %s: %w", j.want(), err)
+			return nil, "", fmt.Errorf("can't find or copy %s: %w", j.wantedPath(), err)
 		}
-		f.log.line("can't find or copy %s: building it on this host", j.want())
+		f.log.logStatus("can't find or copy %s: building it on this host", j.wantedPath())
 		b.mu.Lock()
-		r, locked := b.cached(j)
+		r, locked := b.findByKey(j)
 		if r != nil {
 			r.busy++
 			b.mu.Unlock()
-			f.log.line("%s was already built on this host from the same files", r.Path)
+			f.log.logStatus("%s was already built on this host from the same files", r.Path)
 			return r, locked, nil
 		}
 		b.mu.Unlock()
 	}
-	err := b.builds.enter(ctx, func(n int) { f.log.line("waiting to build, after %d others", n) })
+	err := b.builds.acquireSlot(ctx, func(n int) { f.log.logStatus("waiting to build, after %d others", n) })
 	if err != nil {
 		return nil, "", err
 	}
-	defer b.builds.leave()
+	defer b.builds.releaseSlot()
 	ctx, cancel := context.WithTimeoutCause(ctx, b.cfg.Timeout, ErrTimeout)
 	defer cancel()
-	return b.build(ctx, f, j)
+	return b.buildFlake(ctx, f, j)
 }
 
-// build does it in a work directory that nothing is left of.
-func (b *Builder) build(ctx context.Context, f *flight, j *job) (r *runner, locked string, err error) {
+// buildFlake evaluates and builds a job in a temporary directory.
+func (b *Builder) buildFlake(ctx context.Context, f *flight, j *job) (r *runner, locked string, err error) {
 	begin := time.Now()
 	work, err := os.MkdirTemp(b.workRoot(), "build-")
 	if err != nil {
-		return nil, "", fmt.Errorf("make a work directory: %w", full(err))
+		return nil, "", fmt.Errorf("make a work directory: %w", wrapDiskFull(err))
 	}
 	defer func() { err = errors.Join(err, removeAll(work)) }()
 	flake := filepath.Join(work, "flake")
-	if err := j.write(ctx, flake); err != nil {
-		return nil, "", full(err)
+	if err := j.writeFlake(ctx, flake); err != nil {
+		return nil, "", wrapDiskFull(err)
 	}
 	attribute := "packages." + b.system + "." + j.order.Name
-	f.log.line("building %s with Nix %s", attribute, b.version)
-	drv, err := b.evaluate(ctx, f, j, flake)
+	f.log.logStatus("building %s with Nix %s", attribute, b.version)
+	drv, err := b.evaluateFlake(ctx, f, j, flake)
 	if err != nil {
 		return nil, "", err
 	}
-	if locked, err = j.locked(flake); err != nil {
+	if locked, err = j.readNewLock(flake); err != nil {
 		return nil, "", err
 	}
-	f.log.line("evaluated in %s: %s", since(begin), drv)
-	dir, path, err := b.root(ctx, command{what: "the build of " + attribute, log: f.log}, drv+"!out")
+	f.log.logStatus("evaluated in %s: %s", roundedSince(begin), drv)
+	dir, path, err := b.realiseRoot(ctx, command{what: "the build of " + attribute, log: f.log}, drv+"!out")
 	if err != nil {
 		return nil, "", err
 	}
-	if r, err = b.describe(ctx, f.log, dir, path, nil); err != nil {
+	if r, err = b.inspectRoot(ctx, f.log, dir, path, nil); err != nil {
 		return nil, "", err
 	}
-	if err = b.remember(r, j, locked); err != nil {
+	if err = b.cacheRunner(r, j, locked); err != nil {
 		return r, "", err
 	}
-	f.log.line("built %s in %s, %d MiB with all dependencies", path, since(begin), r.ClosureBytes>>20)
+	f.log.logStatus("built %s in %s, %d MiB with all dependencies", path, roundedSince(begin), r.ClosureBytes>>20)
 	return r, locked, nil
 }
 
-// remember notes the keys that a built runner answers: that of the order, and
-// that of an order which comes with what was locked.
-func (b *Builder) remember(r *runner, j *job, locked string) error {
-	if err := b.answer(r, j.key, locked); err != nil || locked == "" {
+// cacheRunner stores a runner under the job's key, and under the key of the same order with the
+// resulting lock file.
+func (b *Builder) cacheRunner(r *runner, j *job, locked string) error {
+	if err := b.setKey(r, j.key, locked); err != nil || locked == "" {
 		return err
 	}
-	return b.answer(r, j.keyWith(b.system, locked), locked)
+	return b.setKey(r, j.keyWith(b.system, locked), locked)
 }
 
-func since(t time.Time) time.Duration { return time.Since(t).Round(10 * time.Millisecond) }
+func roundedSince(t time.Time) time.Duration { return time.Since(t).Round(10 * time.Millisecond) }
 
 var flakeOptions = []string{"--extra-experimental-features", "nix-command flakes", "--log-format", "raw", "--print-build-logs", "--option", "eval-cache", "false"}
 
 func pathRef(dir string) string { return "path:" + (&url.URL{Path: dir}).EscapedPath() }
 
-// evaluate locks what is open, and gives the derivation.
-func (b *Builder) evaluate(ctx context.Context, f *flight, j *job, flake string) (string, error) {
+// evaluateFlake locks the flake's inputs if necessary, and returns the path of the derivation.
+func (b *Builder) evaluateFlake(ctx context.Context, f *flight, j *job, flake string) (string, error) {
 	ref := pathRef(flake)
 	c := command{program: b.tools.nix, dir: flake, memoryMiB: b.cfg.MemoryMiB, log: f.log}
 	common := slices.Clone(flakeOptions)
@@ -117,27 +118,27 @@ func (b *Builder) evaluate(ctx context.Context, f *flight, j *job, flake string)
 	if j.lock == "" {
 		c.what = "locking the flake's inputs"
 		c.args = append([]string{"flake", "lock", ref}, common...)
-		if _, err := b.ask(ctx, c); err != nil {
+		if _, err := b.commandOutput(ctx, c); err != nil {
 			return "", err
 		}
 	}
 	c.what = "the evaluation of packages." + b.system + "." + j.order.Name
 	c.args = append([]string{"path-info", "--derivation", ref + "#packages." + b.system + `."` + j.order.Name + `"`}, common...)
-	out, err := b.ask(ctx, c)
+	out, err := b.commandOutput(ctx, c)
 	if err != nil {
 		return "", err
 	}
-	if !storePath(out) || !strings.HasSuffix(out, ".drv") {
+	if !isStorePath(out) || !strings.HasSuffix(out, ".drv") {
 		return "", fmt.Errorf("%w: %s returned %.120q, not one derivation", ErrShape, c.what, out)
 	}
 	return out, nil
 }
 
-// maxLocked bounds a lock file: it is replicated with its VM.
+// maxLocked limits the size of a lock file, because it is replicated with its VM.
 const maxLocked = 1 << 20
 
-// locked is the lock that the build used, when the order left something open.
-func (j *job) locked(flake string) (string, error) {
+// readNewLock returns the lock file that the build used, or "" if it equals the order's own.
+func (j *job) readNewLock(flake string) (string, error) {
 	lock, err := os.ReadFile(filepath.Join(flake, lockFile))
 	if errors.Is(err, fs.ErrNotExist) {
 		return "", nil // no inputs at all
@@ -154,15 +155,15 @@ func (j *job) locked(flake string) (string, error) {
 	return string(lock), nil
 }
 
-// describe looks at what is rooted in a folder, and makes a runner of it.
+// inspectRoot looks at what is rooted in a folder, and makes a runner of it.
 // known is what another host has reported of the path, or nil.
-func (b *Builder) describe(ctx context.Context, l *log, dir, path string, known *logv1.Runner) (r *runner, err error) {
+func (b *Builder) inspectRoot(ctx context.Context, l *log, dir, path string, known *logv1.Runner) (r *runner, err error) {
 	defer func() {
 		if err != nil {
 			os.RemoveAll(dir)
 		}
 	}()
-	name, err := shape(path)
+	name, err := checkRunner(path)
 	if err != nil {
 		return nil, err
 	}
@@ -172,11 +173,12 @@ func (b *Builder) describe(ctx context.Context, l *log, dir, path string, known 
 			return nil, err
 		}
 	}
-	return b.adopt(&runner{Path: path, ClosureBytes: closure, Packages: packages, Hypervisor: name, dir: dir})
+	return b.addRunner(&runner{Path: path, ClosureBytes: closure, Packages: packages, Hypervisor: name, dir: dir})
 }
 
-// shape reads of a store path what it runs, and sees that it is a runner.
-func shape(path string) (hypervisor string, err error) {
+// checkRunner checks that a store path is a supported microvm.nix runner, and returns its
+// hypervisor.
+func checkRunner(path string) (hypervisor string, err error) {
 	run := filepath.Join(path, "bin", "microvm-run")
 	st, err := os.Stat(run)
 	if err != nil || !st.Mode().IsRegular() || st.Mode()&0o111 == 0 {
@@ -206,7 +208,7 @@ const maxPackages = 64 << 10
 
 // measureClosure returns the size of a path with its dependencies, and Runner.packages.
 func (b *Builder) measureClosure(ctx context.Context, l *log, path string) (size uint64, packages string, err error) {
-	out, err := b.ask(ctx, command{what: "the size of " + path, program: b.tools.nix, log: l,
+	out, err := b.commandOutput(ctx, command{what: "the size of " + path, program: b.tools.nix, log: l,
 		args: []string{"path-info", "--extra-experimental-features", "nix-command", "--recursive", "--size", path}})
 	if err != nil {
 		return 0, "", err
@@ -214,7 +216,7 @@ func (b *Builder) measureClosure(ctx context.Context, l *log, path string) (size
 	var paths []string
 	for words := range slices.Chunk(strings.Fields(out), 2) {
 		n, err := strconv.ParseUint(words[len(words)-1], 10, 64)
-		if err != nil || !storePath(words[0]) {
+		if err != nil || !isStorePath(words[0]) {
 			return 0, "", fmt.Errorf("the size of %s: nix path-info prints %.120q", path, words)
 		}
 		size, paths = size+n, append(paths, words[0])
@@ -226,7 +228,7 @@ func (b *Builder) measureClosure(ctx context.Context, l *log, path string) (size
 	return size, packages, nil
 }
 
-func validFiles(files []nixflake.File) error {
+func validateFiles(files []nixflake.File) error {
 	seen := map[string]bool{}
 	for _, f := range files {
 		if !fs.ValidPath(f.Path) || f.Path == "." || seen[f.Path] {
@@ -240,8 +242,8 @@ func validFiles(files []nixflake.File) error {
 	return nil
 }
 
-// write puts the files of the flake where Nix reads them.
-func (j *job) write(ctx context.Context, flake string) error {
+// writeFlake writes the order's files and the lock to a directory.
+func (j *job) writeFlake(ctx context.Context, flake string) error {
 	if err := os.MkdirAll(flake, 0o700); err != nil {
 		return err
 	}
@@ -251,23 +253,23 @@ func (j *job) write(ctx context.Context, flake string) error {
 		}
 		path := filepath.Join(flake, filepath.FromSlash(f.Path))
 		if f.Digest == "" {
-			if err := put(path, false, []byte(f.Text)); err != nil {
+			if err := writeFile(path, false, []byte(f.Text)); err != nil {
 				return err
 			}
 			continue
 		}
-		if err := j.content(f, path); err != nil {
+		if err := j.writeArtifact(f, path); err != nil {
 			return fmt.Errorf("the artifact sha256:%.12s of %s: %w", f.Digest, f.Path, err)
 		}
 	}
 	if j.lock != j.given {
-		return put(filepath.Join(flake, lockFile), false, []byte(j.lock))
+		return writeFile(filepath.Join(flake, lockFile), false, []byte(j.lock))
 	}
 	return nil
 }
 
-// content writes what a digest names, and sees that it is that.
-func (j *job) content(f nixflake.File, path string) error {
+// writeArtifact verifies an artifact's digest, and writes or unpacks it to path.
+func (j *job) writeArtifact(f nixflake.File, path string) error {
 	if j.order.Open == nil {
 		return errors.New("this host can't fetch artifacts")
 	}
@@ -287,14 +289,14 @@ func (j *job) content(f nixflake.File, path string) error {
 		return fmt.Errorf("its content has the digest %x", sum)
 	}
 	if !f.Unpack {
-		return put(path, false, b)
+		return writeFile(path, false, b)
 	}
 	return nixflake.Unpack(bytes.NewReader(b), func(name string, executable bool, content []byte) error {
-		return put(filepath.Join(path, filepath.FromSlash(name)), executable, content)
+		return writeFile(filepath.Join(path, filepath.FromSlash(name)), executable, content)
 	})
 }
 
-func put(path string, executable bool, content []byte) error {
+func writeFile(path string, executable bool, content []byte) error {
 	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
 		return err
 	}
@@ -305,8 +307,7 @@ func put(path string, executable bool, content []byte) error {
 	return os.WriteFile(path, content, mode)
 }
 
-// sweep empties a directory.
-func sweep(dir string) error {
+func emptyDir(dir string) error {
 	names, err := os.ReadDir(dir)
 	if err != nil {
 		return fmt.Errorf("clean up %s: %w", dir, err)

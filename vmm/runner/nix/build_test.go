@@ -26,24 +26,24 @@ func logOf(o *Order) *bytes.Buffer {
 	return log
 }
 
-func TestOnlyWhatChangedIsBuilt(t *testing.T) {
+func TestBuildReusesUnchangedDerivations(t *testing.T) {
 	t.Parallel()
 	h := newHost(t)
-	b := h.open()
+	b := h.openBuilder()
 	flake := `{ outputs = _: { packages.x86_64-linux = let vm = memory: derivation {
   name = "runner"; system = "x86_64-linux"; builder = "/bin/sh"; args = [ ./build.sh ]; inherit memory tool;
 }; tool = derivation { name = "tool"; system = "x86_64-linux"; builder = "/bin/sh"; args = [ "-c" "echo the tool is built; echo > $out" ]; };
 in { web = vm 512; "7" = vm 256; }; }; }`
-	script := "echo the runner is built\n" + good
+	script := "echo the runner is built\n" + runnerScript
 	first := orderOf(t, "1-7", "web", flake, script)
 	log := logOf(&first)
-	r := build(t, b, first)
+	r := mustBuild(t, b, first)
 	if !strings.Contains(log.String(), "the tool is built") || !strings.Contains(log.String(), "the runner is built") {
 		t.Fatal(log)
 	}
 	for name, c := range map[string]struct {
 		order Order
-		other bool // than the first one's runner
+		other bool // the runner differs from the first
 	}{
 		"memory":        {orderOf(t, "1-7", "web", strings.Replace(flake, "512", "1024", 1), script), true},
 		"attribute":     {orderOf(t, "1-7", "7", flake, script), true},
@@ -51,9 +51,9 @@ in { web = vm 512; "7" = vm 256; }; }; }`
 		"another VM":    {orderOf(t, "1-8", "web", flake, script), false},
 		"the same once": {first, false},
 	} {
-		h.calls()
+		h.takeCalls()
 		log := logOf(&c.order)
-		got := build(t, b, c.order)
+		got := mustBuild(t, b, c.order)
 		if other := got.StorePath != r.StorePath; other != c.other {
 			t.Errorf("%s: %v and %v", name, got, r)
 		}
@@ -63,8 +63,8 @@ in { web = vm 512; "7" = vm 256; }; }; }`
 		if strings.Contains(log.String(), "the tool is built") {
 			t.Errorf("%s: built what was there", name)
 		}
-		// Of these two, Nix would see the very same.
-		if calls := h.calls(); (name == "another VM" || name == "the same once") != (len(calls) == 0) {
+		// These two orders have the same key as the first, so Nix does not run.
+		if calls := h.takeCalls(); (name == "another VM" || name == "the same once") != (len(calls) == 0) {
 			t.Errorf("%s: %q", name, calls)
 		}
 	}
@@ -73,7 +73,7 @@ in { web = vm 512; "7" = vm 256; }; }; }`
 	}
 }
 
-func TestTheKeyIsOfWhatNixSees(t *testing.T) {
+func TestKeyCoversExactlyNixInput(t *testing.T) {
 	base := func() Order {
 		return Order{UID: "1-7", Name: "web", Files: []nixflake.File{{Path: "flake.nix", Text: "{ }"}, {Path: "a", Digest: "d"}}}
 	}
@@ -117,16 +117,16 @@ func TestTheKeyIsOfWhatNixSees(t *testing.T) {
 	if arm := (&Builder{system: "aarch64-linux"}).newJob(base()).key; arm == same {
 		t.Error("the system does not change the key")
 	}
-	// What was locked takes the place of the lock that came with the files.
+	// A lock from an earlier build gives the same key as that lock in the files.
 	given := key(func(o *Order) { o.Files = append(o.Files, nixflake.File{Path: "flake.lock", Text: "{ }"}) })
 	if seen[given] != "locked" {
 		t.Errorf("a lock given and one recorded differ: %q", seen[given])
 	}
 }
 
-func TestBadOrders(t *testing.T) {
+func TestBuildRejectsInvalidOrders(t *testing.T) {
 	h := newHost(t)
-	b := h.open()
+	b := h.openBuilder()
 	o := func(change func(o *Order)) Order {
 		x := Order{UID: "1-7", Name: "web", Files: []nixflake.File{{Path: "flake.nix", Text: "{ outputs = _: { }; }"}}}
 		change(&x)
@@ -156,25 +156,24 @@ func TestBadOrders(t *testing.T) {
 			t.Logf("%s: %v", name, err)
 		}
 	}
-	if calls := h.calls(); len(calls) > 0 {
+	if calls := h.takeCalls(); len(calls) > 0 {
 		t.Error(calls)
 	}
-	h.nothingLeft(b, "")
+	h.assertClean(b, "")
 }
 
-// Whatever has become of what is remembered: it is built again, or found to be
-// right, and never believed.
-func TestWhatIsRememberedIsChecked(t *testing.T) {
+// After any damage to a cache entry, the runner is verified or rebuilt.
+func TestDamagedCacheEntryIsRepaired(t *testing.T) {
 	t.Parallel()
 	h := newHost(t)
-	o := order(t, "1-7", "web", good)
-	b := h.open()
-	r := build(t, b, o)
+	o := scriptOrder(t, "1-7", "web", runnerScript)
+	b := h.openBuilder()
+	r := mustBuild(t, b, o)
 	dir := b.runners[r.StorePath].dir
 	if reg := b.runners[r.StorePath].Registered; !strings.HasPrefix(reg, h.dir) {
 		t.Fatalf("where Nix registers it was not found: %q", reg)
 	}
-	gc := func() { h.nix("nix-store", "--gc") }
+	gc := func() { h.runNix("nix-store", "--gc") }
 	for _, c := range []struct {
 		name string
 		harm func(dir string)
@@ -188,7 +187,7 @@ func TestWhatIsRememberedIsChecked(t *testing.T) {
 			}
 		}},
 		{"the path behind its back", func(dir string) {
-			h.nix("nix-store", "--delete", "--ignore-liveness", r.StorePath)
+			h.runNix("nix-store", "--delete", "--ignore-liveness", r.StorePath)
 		}},
 		{"runner.json", func(dir string) {
 			os.WriteFile(filepath.Join(dir, "runner.json"), []byte(`{"path":"`+r.StorePath), 0o600)
@@ -201,35 +200,35 @@ func TestWhatIsRememberedIsChecked(t *testing.T) {
 		for _, reopen := range []bool{false, true} {
 			name := fmt.Sprintf("%s, reopened %v", c.name, reopen)
 			if !reopen && strings.Contains(c.name, "runner.json") {
-				continue // it is read once
+				continue // only Open reads the file
 			}
-			h.calls()
+			h.takeCalls()
 			c.harm(dir)
 			if reopen {
 				b.Close()
-				b = h.open()
+				b = h.openBuilder()
 			}
-			got := build(t, b, o)
+			got := mustBuild(t, b, o)
 			if got.StorePath != r.StorePath {
 				t.Fatalf("%s: %v", name, got)
 			}
-			if len(h.calls()) == 0 {
+			if len(h.takeCalls()) == 0 {
 				t.Errorf("%s: it was believed", name)
 			}
-			// Now it is as it should be: rooted, once, for Nix too.
+			// The runner has exactly one working root again.
 			gc()
-			if !exists(r.StorePath) {
+			if !fileExists(r.StorePath) {
 				t.Fatalf("%s: the garbage collector took it", name)
 			}
 			if left, _ := os.ReadDir(b.runnersRoot()); len(left) != 1 {
 				t.Errorf("%s: %v", name, left)
 			}
-			h.calls()
-			build(t, b, o)
+			h.takeCalls()
+			mustBuild(t, b, o)
 			b.Close()
-			b = h.open()
-			build(t, b, o)
-			if calls := h.calls(); len(calls) != 0 {
+			b = h.openBuilder()
+			mustBuild(t, b, o)
+			if calls := h.takeCalls(); len(calls) != 0 {
 				t.Errorf("%s: afterwards: %q", name, calls)
 			}
 			if got := b.Holding(); len(got) != 1 || !slices.Equal(got["1-7"], []string{r.StorePath}) {
@@ -240,24 +239,26 @@ func TestWhatIsRememberedIsChecked(t *testing.T) {
 	}
 }
 
-func TestHoldAndGarbage(t *testing.T) {
+func TestHoldProtectsPathsFromGC(t *testing.T) {
 	t.Parallel()
 	h := newHost(t)
-	b := h.open()
-	version := func(n int) Order { return order(t, "1-7", "web", fmt.Sprintf("# %d\n%secho %d >$out/n\n", n, good, n)) }
+	b := h.openBuilder()
+	version := func(n int) Order {
+		return scriptOrder(t, "1-7", "web", fmt.Sprintf("# %d\n%secho %d >$out/n\n", n, runnerScript, n))
+	}
 	var p []string
 	for n := range 3 {
-		p = append(p, build(t, b, version(n)).StorePath)
+		p = append(p, mustBuild(t, b, version(n)).StorePath)
 	}
 	other := version(0)
 	other.UID = "1-8"
-	build(t, b, other)
+	mustBuild(t, b, other)
 	gc := func(want ...string) {
 		t.Helper()
-		h.nix("nix-store", "--gc")
+		h.runNix("nix-store", "--gc")
 		for i := range p {
-			if kept := slices.Contains(want, p[i]); exists(p[i]) != kept {
-				t.Errorf("%d: kept %v, want %v", i, exists(p[i]), kept)
+			if kept := slices.Contains(want, p[i]); fileExists(p[i]) != kept {
+				t.Errorf("%d: kept %v, want %v", i, fileExists(p[i]), kept)
 			}
 		}
 	}
@@ -268,39 +269,39 @@ func TestHoldAndGarbage(t *testing.T) {
 				t.Errorf("%s, not %s", got, w)
 			}
 			b.Close()
-			b = h.open()
+			b = h.openBuilder()
 		}
 	}
 	sorted := func(p ...string) []string { slices.Sort(p); return p }
 	gc(p...)
-	// The newest was never named: it stays although it is not.
+	// The newest build is kept, although no Hold has named it yet.
 	if err := b.Hold("1-7", p[1]); err != nil {
 		t.Fatal(err)
 	}
 	gc(p...)
 	holding(map[string][]string{"1-7": sorted(p[1], p[2]), "1-8": {p[0]}})
-	// Once named, it is like any other.
+	// Once named, the newest build can be released.
 	if err := errors.Join(b.Hold("1-7", p[1], p[2]), b.Hold("1-7", p[1])); err != nil {
 		t.Fatal(err)
 	}
 	gc(p[0], p[1])
 	holding(map[string][]string{"1-7": {p[1]}, "1-8": {p[0]}})
-	// What another holds can be held, and what nobody holds if it is there.
-	h.calls()
+	// A uid can hold another uid's path, or an unheld path that is still in the store.
+	h.takeCalls()
 	if err := b.Hold("1-7", p[0]); err != nil {
 		t.Fatal(err)
 	}
-	if calls := h.calls(); len(calls) > 0 {
+	if calls := h.takeCalls(); len(calls) > 0 {
 		t.Error(calls)
 	}
-	if !exists(p[1]) {
+	if !fileExists(p[1]) {
 		t.Fatal("collected by itself")
 	}
 	if err := b.Hold("1-7", p[1], p[0]); err != nil {
 		t.Fatal(err)
 	}
 	gc(p[0], p[1])
-	// What is nowhere cannot be held; the rest is done.
+	// A missing path is an error, but the other paths are held.
 	err := b.Hold("1-7", p[2], p[1])
 	if !errors.Is(err, ErrNotHeld) || !strings.Contains(err.Error(), p[2]) {
 		t.Error(err)
@@ -310,28 +311,28 @@ func TestHoldAndGarbage(t *testing.T) {
 	}
 	holding(map[string][]string{"1-7": {p[1]}, "1-8": {p[0]}})
 	gc(p[0], p[1])
-	// Two VMs that are gone.
+	// Release everything.
 	if err := errors.Join(b.Hold("1-7"), b.Hold("1-8"), b.Hold("1-9"), b.Hold("1-7")); err != nil {
 		t.Fatal(err)
 	}
 	holding(map[string][]string{})
 	gc()
-	h.nothingLeft(b, "")
+	h.assertClean(b, "")
 	if auto, _ := os.ReadDir(filepath.Join(h.dir, "state/gcroots/auto")); len(auto) > 0 {
 		t.Error("links are left:", auto)
 	}
-	// A released one is built again, not found.
-	if got := build(t, b, version(0)); got.StorePath != p[0] || !exists(p[0]) {
+	// A released runner is built again.
+	if got := mustBuild(t, b, version(0)); got.StorePath != p[0] || !fileExists(p[0]) {
 		t.Error(got)
 	}
 }
 
-func TestOneBuildForTheSame(t *testing.T) {
+func TestEqualOrdersShareBuild(t *testing.T) {
 	t.Parallel()
 	h := newHost(t)
-	b := h.open()
+	b := h.openBuilder()
 	count, gate := filepath.Join(h.dir, "count"), filepath.Join(h.dir, "gate")
-	script := fmt.Sprintf("PATH=/usr/bin:/bin\necho once >>%s\nuntil [ -e %s ]; do sleep 0.02; done\n%s", count, gate, good)
+	script := fmt.Sprintf("PATH=/usr/bin:/bin\necho once >>%s\nuntil [ -e %s ]; do sleep 0.02; done\n%s", count, gate, runnerScript)
 	type result struct {
 		r   *logv1.Runner
 		err error
@@ -339,7 +340,7 @@ func TestOneBuildForTheSame(t *testing.T) {
 	results := make(chan result, 3)
 	var logs [3]bytes.Buffer
 	start := func(ctx context.Context, i int) {
-		o := order(t, fmt.Sprintf("1-%d", i), "web", script)
+		o := scriptOrder(t, fmt.Sprintf("1-%d", i), "web", script)
 		o.Log = &logs[i]
 		go func() {
 			r, err := b.Build(ctx, o)
@@ -348,7 +349,7 @@ func TestOneBuildForTheSame(t *testing.T) {
 	}
 	first, cancel := context.WithCancel(context.Background())
 	start(first, 0)
-	waitFor(t, "the build", func() bool { return exists(count) })
+	waitFor(t, "the build", func() bool { return fileExists(count) })
 	start(context.Background(), 1)
 	start(context.Background(), 2)
 	waitFor(t, "all to join", func() bool {
@@ -359,7 +360,7 @@ func TestOneBuildForTheSame(t *testing.T) {
 		}
 		return false
 	})
-	// Who began it may go; the others still have it.
+	// The build continues for the others when the first caller leaves.
 	cancel()
 	if got := <-results; !errors.Is(got.err, context.Canceled) {
 		t.Error(got)
@@ -381,16 +382,16 @@ func TestOneBuildForTheSame(t *testing.T) {
 	}
 }
 
-func TestAFailureIsToldToAll(t *testing.T) {
+func TestSharedBuildFailsAllCallers(t *testing.T) {
 	t.Parallel()
 	h := newHost(t)
-	b := h.open()
+	b := h.openBuilder()
 	count := filepath.Join(h.dir, "count")
 	script := fmt.Sprintf("PATH=/usr/bin:/bin\necho once >>%s\nsleep 1\nexit 7", count)
 	var wg sync.WaitGroup
 	for i := range 3 {
 		wg.Go(func() {
-			if _, err := b.Build(context.Background(), order(t, fmt.Sprintf("1-%d", i), "web", script)); err == nil || !strings.Contains(err.Error(), "exit code 7") {
+			if _, err := b.Build(context.Background(), scriptOrder(t, fmt.Sprintf("1-%d", i), "web", script)); err == nil || !strings.Contains(err.Error(), "exit code 7") {
 				t.Error(err)
 			}
 		})
@@ -399,16 +400,16 @@ func TestAFailureIsToldToAll(t *testing.T) {
 	if n, _ := os.ReadFile(count); string(n) != "once\n" {
 		t.Errorf("built: %q", n)
 	}
-	h.nothingLeft(b, "")
+	h.assertClean(b, "")
 }
 
-func TestBuildsAtOnce(t *testing.T) {
+func TestJobsLimitsConcurrentBuilds(t *testing.T) {
 	t.Parallel()
 	h := newHost(t)
 	h.cfg.Jobs = 2
-	b := h.open()
-	// Two of Nix that are the first in a store both make its links, and one fails.
-	if _, err := b.Build(context.Background(), order(t, "1-9", "first", good)); err != nil {
+	b := h.openBuilder()
+	// Initialize the store first: two Nix processes would race to create its links.
+	if _, err := b.Build(context.Background(), scriptOrder(t, "1-9", "first", runnerScript)); err != nil {
 		t.Fatal(err)
 	}
 	gate := filepath.Join(h.dir, "gate")
@@ -416,7 +417,7 @@ func TestBuildsAtOnce(t *testing.T) {
 	var wg sync.WaitGroup
 	var logs [5]*bytes.Buffer
 	for i := range 5 {
-		o := order(t, fmt.Sprintf("1-%d", i), fmt.Sprintf("vm%d", i), fmt.Sprintf("# %d\n", i)+script+good)
+		o := scriptOrder(t, fmt.Sprintf("1-%d", i), fmt.Sprintf("vm%d", i), fmt.Sprintf("# %d\n", i)+script+runnerScript)
 		logs[i] = logOf(&o)
 		wg.Go(func() {
 			if _, err := b.Build(context.Background(), o); err != nil {
@@ -450,7 +451,7 @@ func TestBuildsAtOnce(t *testing.T) {
 func TestQueueIsFair(t *testing.T) {
 	q := newQueue(1)
 	ctx := context.Background()
-	if err := q.enter(ctx, func(int) { t.Error("had to wait") }); err != nil {
+	if err := q.acquireSlot(ctx, func(int) { t.Error("had to wait") }); err != nil {
 		t.Fatal(err)
 	}
 	var turns []int
@@ -464,7 +465,7 @@ func TestQueueIsFair(t *testing.T) {
 			c = impatient
 		}
 		wg.Go(func() {
-			if err := q.enter(c, func(n int) { said <- n }); err != nil {
+			if err := q.acquireSlot(c, func(n int) { said <- n }); err != nil {
 				if i != 2 || !errors.Is(err, context.Canceled) {
 					t.Error(i, err)
 				}
@@ -473,7 +474,7 @@ func TestQueueIsFair(t *testing.T) {
 			mu.Lock()
 			turns = append(turns, i)
 			mu.Unlock()
-			q.leave()
+			q.releaseSlot()
 		})
 		if n := <-said; n != i {
 			t.Errorf("%d has %d ahead", i, n)
@@ -485,15 +486,15 @@ func TestQueueIsFair(t *testing.T) {
 		waiting = q.waiting.Len()
 		q.mu.Unlock()
 	}
-	q.leave()
+	q.releaseSlot()
 	wg.Wait()
 	if !slices.Equal(turns, []int{0, 1, 3, 4}) || q.free != 1 {
 		t.Error(turns, q.free)
 	}
 }
 
-// A flake elsewhere moves on; what was locked stays, until somebody says fresh.
-func TestLocked(t *testing.T) {
+// New commits in a remote flake are ignored until an order sets Fresh.
+func TestLockPinsInputsUntilFresh(t *testing.T) {
 	t.Parallel()
 	if _, err := exec.LookPath("git"); err != nil {
 		t.Skip("there is no git")
@@ -503,7 +504,7 @@ func TestLocked(t *testing.T) {
 	os.Mkdir(repo, 0o755)
 	commit := func(script string) {
 		t.Helper()
-		flake := inline("web", script)
+		flake := inlineFlake("web", script)
 		if err := os.WriteFile(filepath.Join(repo, "flake.nix"), []byte(flake), 0o600); err != nil {
 			t.Fatal(err)
 		}
@@ -514,7 +515,7 @@ func TestLocked(t *testing.T) {
 			t.Fatalf("%v: %s", err, out)
 		}
 	}
-	commit("# one\n" + good)
+	commit("# one\n" + runnerScript)
 	files, err := nixflake.Render("cluster", nixflake.VM{Name: "web", UID: "1-7", Spec: &logv1.VMSpec{
 		Source: &logv1.VMSpec_Flake{Flake: &logv1.Flake{From: &logv1.Flake_Ref{Ref: "git+file://" + repo}}},
 	}}, nixflake.Pins{})
@@ -522,41 +523,41 @@ func TestLocked(t *testing.T) {
 		t.Fatal(err)
 	}
 	o := Order{UID: "1-7", Name: "web", Files: files}
-	b := h.open()
-	one := build(t, b, o)
+	b := h.openBuilder()
+	one := mustBuild(t, b, o)
 	if !json.Valid([]byte(one.Locked)) || !strings.Contains(one.Locked, `"rev"`) {
 		t.Fatal(one.Locked)
 	}
-	commit("# two\n" + good)
-	if got := build(t, b, o); got.String() != one.String() {
+	commit("# two\n" + runnerScript)
+	if got := mustBuild(t, b, o); got.String() != one.String() {
 		t.Error("it moved on by itself:", got)
 	}
 	o.Fresh = true
-	two := build(t, b, o)
+	two := mustBuild(t, b, o)
 	if two.StorePath == one.StorePath || two.Locked == one.Locked {
 		t.Error("it did not move on:", two)
 	}
 	o.Fresh = false
-	h.calls()
-	if got := build(t, b, o); got.String() != two.String() {
+	h.takeCalls()
+	if got := mustBuild(t, b, o); got.String() != two.String() {
 		t.Error("it moved back:", got)
 	}
 	o.Want = one
-	if got := build(t, b, o); got.String() != one.String() {
+	if got := mustBuild(t, b, o); got.String() != one.String() {
 		t.Error("not what was recorded:", got)
 	}
-	if calls := h.calls(); len(calls) > 0 {
+	if calls := h.takeCalls(); len(calls) > 0 {
 		t.Error(calls)
 	}
 
-	// On a host that can get it from nobody, it is built from what was locked.
+	// A host that cannot copy the runner builds it from the recorded lock.
 	elsewhere := newHost(t)
 	o.Want = &logv1.Runner{StorePath: strings.Replace(one.StorePath, h.store, elsewhere.store, 1), Locked: one.Locked}
 	o.Addresses = []string{"10.0.0.1:7946"}
 	elsewhere.cfg.Peer = func(context.Context, string, string) (io.ReadCloser, error) { return nil, errors.New("it is on fire") }
 	log := logOf(&o)
-	eb := elsewhere.open()
-	got := build(t, eb, o)
+	eb := elsewhere.openBuilder()
+	got := mustBuild(t, eb, o)
 	if got.Locked != one.Locked {
 		t.Error(got.Locked)
 	}
@@ -568,43 +569,43 @@ func TestLocked(t *testing.T) {
 			t.Errorf("the log does not say %q: %s", s, log)
 		}
 	}
-	elsewhere.calls()
+	elsewhere.takeCalls()
 	o.Want = got
-	if again := build(t, eb, o); again.String() != got.String() || len(elsewhere.calls()) > 0 {
+	if again := mustBuild(t, eb, o); again.String() != got.String() || len(elsewhere.takeCalls()) > 0 {
 		t.Error(again)
 	}
 }
 
-// The figures of the three ways to an answer.
-func TestTimes(t *testing.T) {
+// The test also logs the times of a cold, a warm and a cached build.
+func TestCachedBuildRunsNoProcess(t *testing.T) {
 	h := newHost(t)
-	b := h.open()
+	b := h.openBuilder()
 	took := func(what string, o Order) {
 		begin := time.Now()
-		build(t, b, o)
-		processes := len(h.calls())
+		mustBuild(t, b, o)
+		processes := len(h.takeCalls())
 		t.Logf("%-40s %8.2f ms, %d processes", what, float64(time.Since(begin).Microseconds())/1000, processes)
 		if cached := strings.HasPrefix(what, "cached"); cached != (processes == 0) {
 			t.Errorf("%s: %d processes", what, processes)
 		}
 	}
-	o := order(t, "1-7", "web", good)
+	o := scriptOrder(t, "1-7", "web", runnerScript)
 	took("cold: nothing in the store", o)
 	took("cached", o)
 	o.Fresh = true
 	took("warm: forgotten here, all in the store", o)
 	o.Fresh = false
 	b.Close()
-	b = h.open()
+	b = h.openBuilder()
 	took("cached, after a restart", o)
 }
 
 func BenchmarkCached(b *testing.B) {
 	h := newHost(b)
-	builder := h.open()
-	o := order(b, "1-7", "web", good)
-	build(b, builder, o)
+	builder := h.openBuilder()
+	o := scriptOrder(b, "1-7", "web", runnerScript)
+	mustBuild(b, builder, o)
 	for b.Loop() {
-		build(b, builder, o)
+		mustBuild(b, builder, o)
 	}
 }

@@ -21,80 +21,75 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// Why there is no runner. An error that is none of these is Nix's own word.
+// Errors of a Builder. Other build failures contain Nix's own message.
 var (
-	// ErrNoNix says that this host cannot build at all.
+	// ErrNoNix means that this host cannot build at all.
 	ErrNoNix = errors.New("this host has no usable Nix")
-	// ErrTimeout says that Config.Timeout was not enough.
+	// ErrTimeout means that a build exceeded Config.Timeout.
 	ErrTimeout = errors.New("the time limit for a build was reached")
-	// ErrMemory says that Config.MemoryMiB was not enough.
+	// ErrMemory means that an evaluation exceeded Config.MemoryMiB.
 	ErrMemory = errors.New("the memory limit for an evaluation was reached")
-	// ErrFull says that a disk of this host has no room.
+	// ErrFull means that a disk of this host is full.
 	ErrFull = errors.New("no space left on this host")
-	// ErrShape says that what was built is no microvm.nix runner.
+	// ErrShape means that the result of a build is not a microvm.nix runner.
 	ErrShape = errors.New("not a microvm.nix runner")
-	// ErrNotHeld says that a path is not rooted here.
+	// ErrNotHeld means that a path has no GC root here.
 	ErrNotHeld = errors.New("not held here")
 )
 
-// Config is what a Builder is told.
+// Config configures a Builder.
 type Config struct {
-	// Dir is the builder's own, on a disk, and absolute.
+	// Dir is the absolute path of the builder's own persistent directory.
 	Dir string
-	// Path is the folder that nix and nix-store are in; empty: they are in PATH.
+	// Path is the directory with nix and nix-store. If empty, PATH is searched.
 	Path string
-	// Env is added to what nix finds in its environment.
+	// Env is added to the environment of nix.
 	Env []string
-	// Timeout bounds one build, evaluation included, without the time it waits
-	// for its turn; 0: an hour.
+	// Timeout limits one build, including evaluation but not queueing. The default is an hour.
 	Timeout time.Duration
-	// MemoryMiB bounds one evaluation; 0: 4096.
+	// MemoryMiB limits one evaluation. The default is 4096.
 	MemoryMiB uint64
-	// Jobs is how many build at once; 0: one for every 2 GiB of memory and every
-	// two CPUs, whichever are fewer.
+	// Jobs is the number of concurrent builds. The default is one per 2 GiB of memory or per two CPUs,
+	// whichever is lower.
 	Jobs int
-	// Peer opens a closure as `nix-store --export` writes it, from the host at an
-	// address; nil: no host has any. The builder closes it.
+	// Peer opens a closure on another host, in the format of `nix-store --export`. The builder closes
+	// the stream. Nil disables copying.
 	Peer func(ctx context.Context, address, storePath string) (io.ReadCloser, error)
-	// Log takes what is of use to operators only; nil: nowhere.
+	// Log receives messages for operators. Nil discards them.
 	Log *slog.Logger
 }
 
 // Order asks for the runner of one VM.
 type Order struct {
-	// UID is who holds the runner; Name is its attribute, packages.SYSTEM.Name.
+	// UID is the holder of the runner. Name selects the attribute packages.SYSTEM.Name.
 	UID, Name string
-	// Files are the flake; those with a digest are opened by Open. Without any,
-	// only Want will do: it is not built.
+	// Files are the flake. Open provides the content of files with a digest. Without files, Want can
+	// only be copied.
 	Files []nixflake.File
 	Open  func(digest string) (io.ReadCloser, error)
-	// Fresh builds even what was built here before, from the newest that the
-	// flake refers to.
+	// Fresh bypasses the cache, and builds from the newest versions of unlocked inputs.
 	Fresh bool
-	// Want is what another host, or this one, built from the same files;
-	// Addresses are the hosts that have it.
+	// Want is a runner that some host has built from the same files. Addresses are the hosts that have
+	// it.
 	Want      *logv1.Runner
 	Addresses []string
 	// Closure is the digest of a Flake.closure that contains Want; empty: none.
 	Closure string
-	// Log takes the progress and the build's log, line by line; nil: nowhere.
-	// Where nothing is to be done, nothing is said. A Log that blocks holds the
-	// build up.
+	// Log receives progress and build output, line by line, and may be nil. A cached build writes
+	// nothing. A blocking Log delays the build.
 	Log io.Writer
 }
 
-// Builder builds runners and keeps them. Its methods may be called from any
-// goroutine.
+// Builder builds runners and manages their GC roots. A Builder is safe for concurrent use.
 type Builder struct {
-	cfg     Config
-	system  string
-	tools   tools
-	version string
-	guard   *os.File // the lock of the directory
-	silence time.Duration
+	cfg         Config
+	system      string
+	tools       tools
+	version     string
+	guard       *os.File // the lock of the directory
+	idleTimeout time.Duration
 
-	// Three queues: were a host's exports to wait behind its imports, two hosts
-	// that copy from each other would wait for ever.
+	// Exports must not queue behind imports, or two hosts that copy from each other would deadlock.
 	builds, imports, exports *queue
 	// A user waits for an evaluation, so it must not wait behind builds.
 	evaluations *queue
@@ -102,14 +97,14 @@ type Builder struct {
 	mu      sync.Mutex
 	runners map[string]*runner // by store path
 	keys    map[string]*runner
-	latest  map[string]string // uid -> what Build gave it and no Hold has named yet
+	latest  map[string]string // by uid: the newest result of Build, until a Hold names it
 	flights map[string]*flight
-	next    int // number of the next runner's folder
+	nextDir int // number of the next runner's directory
 	closing bool
-	flying  sync.WaitGroup
+	running sync.WaitGroup
 }
 
-// Open finds Nix, and what an earlier Builder held in the directory.
+// Open locks the directory, locates Nix, and loads the runners of an earlier Builder.
 func Open(cfg Config) (*Builder, error) {
 	system, ok := map[string]string{"amd64": "x86_64-linux", "arm64": "aarch64-linux"}[runtime.GOARCH]
 	if !ok {
@@ -125,13 +120,13 @@ func Open(cfg Config) (*Builder, error) {
 		cfg.Log = slog.New(slog.DiscardHandler)
 	}
 	b := &Builder{
-		cfg: cfg, system: system, silence: peerSilence,
-		builds: newQueue(cfg.Jobs), imports: newQueue(copiesAtOnce), exports: newQueue(copiesAtOnce),
+		cfg: cfg, system: system, idleTimeout: peerIdleTimeout,
+		builds: newQueue(cfg.Jobs), imports: newQueue(maxCopies), exports: newQueue(maxCopies),
 		evaluations: newQueue(1),
 		runners:     map[string]*runner{}, keys: map[string]*runner{},
-		latest: map[string]string{}, flights: map[string]*flight{}, next: 1,
+		latest: map[string]string{}, flights: map[string]*flight{}, nextDir: 1,
 	}
-	for _, d := range []string{b.workRoot(), b.runnersRoot(), b.home()} {
+	for _, d := range []string{b.workRoot(), b.runnersRoot(), b.homeDir()} {
 		if err := os.MkdirAll(d, 0o700); err != nil {
 			return nil, fmt.Errorf("open the builder: %w", err)
 		}
@@ -141,10 +136,10 @@ func Open(cfg Config) (*Builder, error) {
 	}
 	err := b.findNix()
 	if err == nil {
-		err = sweep(b.workRoot())
+		err = emptyDir(b.workRoot())
 	}
 	if err == nil {
-		err = b.load()
+		err = b.loadRunners()
 	}
 	if err != nil {
 		b.guard.Close()
@@ -153,9 +148,9 @@ func Open(cfg Config) (*Builder, error) {
 	return b, nil
 }
 
-// copiesAtOnce bounds what is fetched, and what is sent, at once: a copy is disk
-// and network, not memory, and must not wait behind builds.
-const copiesAtOnce = 4
+// maxCopies limits concurrent imports, and separately exports. Copies need little memory, so they do
+// not queue behind builds.
+const maxCopies = 4
 
 func defaultJobs() int {
 	var info unix.Sysinfo_t
@@ -171,7 +166,7 @@ func (b *Builder) lockDir() error {
 	if err != nil {
 		return fmt.Errorf("open the builder: %w", err)
 	}
-	for end := time.Now().Add(lockPatience); ; time.Sleep(10 * time.Millisecond) {
+	for end := time.Now().Add(lockTimeout); ; time.Sleep(10 * time.Millisecond) {
 		err := unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB)
 		if err == nil {
 			b.guard = f
@@ -184,9 +179,9 @@ func (b *Builder) lockDir() error {
 	}
 }
 
-// lockPatience is how long the keepers of a daemon that was killed may take to
-// end: they have its lock until no nix of theirs can write here any more.
-const lockPatience = stopGrace + killPatience + time.Second
+// lockTimeout is how long the keepers of a killed daemon may need to exit. A keeper holds the lock
+// until its nix processes have ended.
+const lockTimeout = stopGrace + killTimeout + time.Second
 
 // findNix finds the programs, and asks for their version.
 func (b *Builder) findNix() error {
@@ -205,7 +200,7 @@ func (b *Builder) findNix() error {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), 30*time.Second)
 	defer cancel()
-	out, err := b.ask(ctx, command{what: "nix --version", program: b.tools.nix, args: []string{"--version"}})
+	out, err := b.commandOutput(ctx, command{what: "nix --version", program: b.tools.nix, args: []string{"--version"}})
 	if err != nil {
 		return fmt.Errorf("%w: %w", ErrNoNix, err)
 	}
@@ -217,13 +212,13 @@ func (b *Builder) findNix() error {
 	return nil
 }
 
-// Version is that of Nix, such as 2.26.3.
+// Version returns the version of Nix, such as 2.26.3.
 func (b *Builder) Version() string { return b.version }
 
-// System is what is built for, such as x86_64-linux.
+// System returns the Nix system to build for, such as x86_64-linux.
 func (b *Builder) System() string { return b.system }
 
-// Close ends the builds under way, and leaves all roots as they are.
+// Close cancels running builds, and keeps all roots.
 func (b *Builder) Close() error {
 	b.mu.Lock()
 	b.closing = true
@@ -231,15 +226,14 @@ func (b *Builder) Close() error {
 		f.cancel(errClosed)
 	}
 	b.mu.Unlock()
-	b.flying.Wait()
+	b.running.Wait()
 	return b.guard.Close()
 }
 
 var errClosed = errors.New("nix: the builder was closed")
 
-// Build gives the runner of an order, held for its uid: it is rooted until a
-// Hold says otherwise. A ctx that ends, ends what nobody else waits for, and
-// Build returns only when nothing of that is left.
+// Build returns the runner of an order, and holds it for o.UID until a Hold releases it. If ctx ends
+// and no other caller shares the build, Build cancels it and waits for its cleanup.
 func (b *Builder) Build(ctx context.Context, o Order) (*logv1.Runner, error) {
 	if err := o.validate(); err != nil {
 		return nil, err
@@ -253,21 +247,22 @@ func (b *Builder) Build(ctx context.Context, o Order) (*logv1.Runner, error) {
 		b.mu.Unlock()
 		return nil, errClosed
 	}
-	if r, locked := b.known(j); r != nil {
-		err := b.hold(r, o.UID)
+	if r, locked := b.findExisting(j); r != nil {
+		err := b.addHolders(r, o.UID)
 		b.latest[o.UID] = r.Path
 		b.mu.Unlock()
-		return r.proto(locked), err
+		return r.toProto(locked), err
 	}
-	f := b.join(j)
+	f := b.joinFlight(j)
 	b.mu.Unlock()
-	return f.wait(ctx, b, j)
+	return f.awaitResult(ctx, b, j)
 }
 
-// known finds, under the lock, what needs no process.
-func (b *Builder) known(j *job) (*runner, string) {
-	if w := j.want(); w != "" {
-		if r := b.valid(b.runners[w]); r != nil {
+// findExisting returns a job's runner and lock file if they are available without running Nix. The
+// caller holds b.mu.
+func (b *Builder) findExisting(j *job) (*runner, string) {
+	if w := j.wantedPath(); w != "" {
+		if r := b.ifValid(b.runners[w]); r != nil {
 			return r, j.order.Want.GetLocked()
 		}
 		return nil, ""
@@ -275,11 +270,11 @@ func (b *Builder) known(j *job) (*runner, string) {
 	if j.order.Fresh {
 		return nil, ""
 	}
-	return b.cached(j)
+	return b.findByKey(j)
 }
 
-func (b *Builder) cached(j *job) (*runner, string) {
-	r := b.valid(b.keys[j.key])
+func (b *Builder) findByKey(j *job) (*runner, string) {
+	r := b.ifValid(b.keys[j.key])
 	if r == nil {
 		return nil, ""
 	}
@@ -288,38 +283,37 @@ func (b *Builder) cached(j *job) (*runner, string) {
 
 func (o *Order) validate() error {
 	switch {
-	case !plain(o.UID):
+	case !isSafeName(o.UID):
 		return fmt.Errorf("nix: %.80q is not a valid uid", o.UID)
-	case !plain(o.Name):
+	case !isSafeName(o.Name):
 		return fmt.Errorf("nix: %.80q is not a valid name of a VM", o.Name)
-	case o.Want.GetStorePath() != "" && !storePath(o.Want.GetStorePath()):
+	case o.Want.GetStorePath() != "" && !isStorePath(o.Want.GetStorePath()):
 		return fmt.Errorf("nix: %.120q is not a store path", o.Want.GetStorePath())
 	case len(o.Files) == 0 && (o.Want.GetStorePath() == "" || o.Fresh):
 		return errors.New("nix: the order has neither files nor the path of a build")
 	}
-	return validFiles(o.Files)
+	return validateFiles(o.Files)
 }
 
-// plain says whether a word is safe as a file's name, and in an attribute path.
-func plain(s string) bool {
+// isSafeName reports whether s is safe as a file name and in an attribute path.
+func isSafeName(s string) bool {
 	if s == "" || len(s) > 200 || s[0] == '.' || s[0] == '-' {
 		return false
 	}
 	for i := range len(s) {
-		if !wordly(s[i]) && s[i] != '-' && s[i] != '_' && s[i] != '.' {
+		if !isAlnum(s[i]) && s[i] != '-' && s[i] != '_' && s[i] != '.' {
 			return false
 		}
 	}
 	return true
 }
 
-func wordly(c byte) bool {
+func isAlnum(c byte) bool {
 	return c >= '0' && c <= '9' || c >= 'a' && c <= 'z' || c >= 'A' && c <= 'Z'
 }
 
-// storePath says whether a string can be the path of something in a Nix store,
-// of whatever store directory.
-func storePath(s string) bool {
+// isStorePath reports whether s has the form of a Nix store path, in any store directory.
+func isStorePath(s string) bool {
 	dir, base := filepath.Split(s)
 	hash, name, found := strings.Cut(base, "-")
 	if !filepath.IsAbs(s) || filepath.Clean(s) != s || dir == "/" || !found || len(hash) != 32 || name == "" || len(name) > 211 {
@@ -331,7 +325,7 @@ func storePath(s string) bool {
 		}
 	}
 	for i := range len(name) {
-		if !wordly(name[i]) && !strings.ContainsRune("+-._?=", rune(name[i])) {
+		if !isAlnum(name[i]) && !strings.ContainsRune("+-._?=", rune(name[i])) {
 			return false
 		}
 	}

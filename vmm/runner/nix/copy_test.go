@@ -19,16 +19,16 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// Two hosts have stores at the same path, and one machine has one such path: the
-// other host is a process that sees its own folder there.
+// Both hosts need their store at the same path. So the second host is a process in its own mount
+// namespace.
 
-// elsewhere runs a helper that sees a folder where another host's is.
-func (h *host) elsewhere(name, dir string, stdin io.Reader, extra ...*os.File) (stdout []byte, err error) {
+// runAsOtherHost runs a helper with dir mounted over this host's directory.
+func (h *host) runAsOtherHost(name, dir string, stdin io.Reader, extra ...*os.File) (stdout []byte, err error) {
 	h.t.Helper()
-	return h.mounted(name, "mount --bind '"+dir+"'", stdin, extra...)
+	return h.runWithMount(name, "mount --bind '"+dir+"'", stdin, extra...)
 }
 
-func (h *host) mounted(name, mount string, stdin io.Reader, extra ...*os.File) ([]byte, error) {
+func (h *host) runWithMount(name, mount string, stdin io.Reader, extra ...*os.File) ([]byte, error) {
 	h.t.Helper()
 	if os.Geteuid() != 0 || exec.Command("unshare", "-m", "true").Run() != nil {
 		h.t.Skip("this takes a mount namespace, and root for it")
@@ -49,11 +49,11 @@ func (h *host) mounted(name, mount string, stdin io.Reader, extra ...*os.File) (
 	return out.Bytes(), nil
 }
 
-// fetchOrder is what the other host is told to do, and fetched what came of it.
+// fetchOrder is the input of the "fetch" helper, and fetched is its result.
 type fetchOrder struct {
 	Want      *logv1.Runner
 	Addresses []string
-	// Closures are files with what an address gives; the third file is another.
+	// Closures maps each address to the file that it serves, or to "fd 3", "nothing" or "breaks".
 	Closures map[string]string
 	Flake    string // empty: no files
 	NixConf  string
@@ -65,7 +65,7 @@ type fetched struct {
 	Log     string
 	Calls   []string
 	Holding map[string][]string
-	// Again is what a second order, and one after a restart, called.
+	// Again lists the Nix calls of repeating the order, before and after a restart.
 	Again []string
 }
 
@@ -105,7 +105,7 @@ func init() {
 		if err != nil {
 			return err
 		}
-		b.silence = 500 * time.Millisecond
+		b.idleTimeout = 500 * time.Millisecond
 		var log bytes.Buffer
 		order := Order{UID: "1-7", Name: "web", Files: []nixflake.File{{Path: "flake.nix", Text: o.Flake}},
 			Want: o.Want, Addresses: o.Addresses, Log: &log}
@@ -116,7 +116,7 @@ func init() {
 		if res.Runner, err = b.Build(context.Background(), order); err != nil {
 			res.Err = err.Error()
 		}
-		res.Log, res.Calls, res.Holding = log.String(), h.calls(), b.Holding()
+		res.Log, res.Calls, res.Holding = log.String(), h.takeCalls(), b.Holding()
 		if err == nil {
 			order.Want = res.Runner
 			for range 2 {
@@ -128,12 +128,12 @@ func init() {
 					return err
 				}
 			}
-			res.Again = h.calls()
+			res.Again = h.takeCalls()
 			cmd := exec.Command(filepath.Join(cfg.Path, "nix-store"), "--gc")
 			if out, err := cmd.CombinedOutput(); err != nil {
 				return fmt.Errorf("%w: %s", err, out)
 			}
-			if _, err := shape(res.Runner.StorePath); err != nil {
+			if _, err := checkRunner(res.Runner.StorePath); err != nil {
 				return fmt.Errorf("after the garbage collection: %w", err)
 			}
 		}
@@ -148,9 +148,9 @@ func init() {
 		if err != nil {
 			return err
 		}
-		o := Order{UID: "1-7", Name: "web", Files: []nixflake.File{{Path: "flake.nix", Text: inline("web", string(script))}}}
+		o := Order{UID: "1-7", Name: "web", Files: []nixflake.File{{Path: "flake.nix", Text: inlineFlake("web", string(script))}}}
 		_, builder := b.Build(context.Background(), o)
-		// And one for which not even the flake has room.
+		// In this order, even the flake does not fit.
 		o.Files = append(o.Files, nixflake.File{Path: "large", Text: strings.Repeat("x", 64<<20)})
 		_, flake := b.Build(context.Background(), o)
 		for _, err := range []error{builder, flake} {
@@ -166,32 +166,32 @@ type brokenReader struct{}
 
 func (brokenReader) Read([]byte) (int, error) { return 0, errors.New("the connection was reset") }
 
-func TestCopyFromAPeer(t *testing.T) {
+func TestBuildCopiesFromPeer(t *testing.T) {
 	t.Parallel()
 	h := newHost(t)
-	second := func(name string) string { // another host's folder
+	second := func(name string) string { // creates another host's directory
 		t.Helper()
 		dir := t.TempDir()
 		if err := os.CopyFS(filepath.Join(dir, "bin"), os.DirFS(h.cfg.Path)); err != nil {
 			t.Fatal(err)
 		}
-		t.Cleanup((&host{t: t, dir: dir, store: filepath.Join(dir, "store")}).writable)
+		t.Cleanup((&host{t: t, dir: dir, store: filepath.Join(dir, "store")}).makeWritable)
 		return dir
 	}
-	out, err := h.elsewhere("fetch", second("first"), strings.NewReader(`{"Want":{"store_path":"/nowhere"},"Flake":"{ }"}`))
+	out, err := h.runAsOtherHost("fetch", second("first"), strings.NewReader(`{"Want":{"store_path":"/nowhere"},"Flake":"{ }"}`))
 	if err != nil || !strings.Contains(string(out), "is not a store path") {
 		t.Fatalf("%s %v", out, err)
 	}
-	// A runner that refers to something else, as a real one does.
+	// The runner has a dependency, like a real one.
 	flake := `{ outputs = _: { packages.x86_64-linux.web = derivation {
   name = "runner"; system = "x86_64-linux"; builder = "/bin/sh";
-  args = [ "-c" "` + strings.NewReplacer("\"", "\\\"", "$", "\\$").Replace(good) + ` echo $tool >>$out/bin/microvm-run" ];
+  args = [ "-c" "` + strings.NewReplacer("\"", "\\\"", "$", "\\$").Replace(runnerScript) + ` echo $tool >>$out/bin/microvm-run" ];
   tool = derivation { name = "tool"; system = "x86_64-linux"; builder = "/bin/sh"; args = [ "-c" "echo a tool >$out" ]; };
 }; }; }`
-	b := h.open()
+	b := h.openBuilder()
 	o := Order{UID: "1-7", Name: "web", Files: []nixflake.File{{Path: "flake.nix", Text: flake}}}
-	r := build(t, b, o)
-	wrong := build(t, b, order(t, "1-8", "other", "# other\n"+good))
+	r := mustBuild(t, b, o)
+	wrong := mustBuild(t, b, scriptOrder(t, "1-8", "other", "# other\n"+runnerScript))
 	save := func(name, path string) string {
 		t.Helper()
 		f, err := os.Create(filepath.Join(t.TempDir(), name))
@@ -219,7 +219,7 @@ func TestCopyFromAPeer(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		out, err := h.elsewhere("fetch", second(name), strings.NewReader(string(in)), extra...)
+		out, err := h.runAsOtherHost("fetch", second(name), strings.NewReader(string(in)), extra...)
 		if err != nil {
 			t.Fatalf("%s: %v", name, err)
 		}
@@ -269,7 +269,7 @@ func TestCopyFromAPeer(t *testing.T) {
 	says(f, "failed to copy from nobody: no route to host", " from a in ")
 	t.Logf("%q\n%s", f.Calls, f.Log)
 
-	// Peers that give something else, until one does not.
+	// Peers with bad data are skipped.
 	f = get("bad peers", fetchOrder{Addresses: []string{"garbage", "truncated", "breaks", "wrong", "silent", "whole", "a"}})
 	if evaluated(f) {
 		t.Errorf("evaluated: %q", f.Calls)
@@ -277,22 +277,22 @@ func TestCopyFromAPeer(t *testing.T) {
 	says(f, "failed to copy from garbage: the import of ", "failed to copy from truncated: the import of ", "failed to copy from breaks: the import of ",
 		"the connection was reset", "failed to copy from wrong: received ", "failed to copy from silent: ", "received no data for 500ms", " from whole in ")
 
-	// Nobody has it.
+	// No peer has the runner, so it is built.
 	f = get("nobody", fetchOrder{Addresses: []string{"nobody", "wrong"}})
 	if !evaluated(f) {
 		t.Errorf("not built, and there: %q", f.Calls)
 	}
 	says(f, ": building it on this host", "blixard: built "+r.StorePath)
 
-	// Nobody has it, and there is nothing to build it from.
-	out, err = h.elsewhere("fetch", second("no files"), strings.NewReader(fmt.Sprintf(`{"Want":{"store_path":%q},"Addresses":["nobody"]}`, r.StorePath)))
+	// No peer has the runner, and the order has no files.
+	out, err = h.runAsOtherHost("fetch", second("no files"), strings.NewReader(fmt.Sprintf(`{"Want":{"store_path":%q},"Addresses":["nobody"]}`, r.StorePath)))
 	if err != nil || !strings.Contains(string(out), "can't find or copy "+r.StorePath+": no route to host") {
 		t.Errorf("%s %v", out, err)
 	}
 
-	// A cache that the host is configured with comes before all peers.
+	// A configured substituter is tried before the peers.
 	cache := "file://" + filepath.Join(t.TempDir(), "cache")
-	h.nix("nix", "copy", "--to", cache, r.StorePath)
+	h.runNix("nix", "copy", "--to", cache, r.StorePath)
 	f = get("a cache", fetchOrder{Addresses: []string{"a"}, NixConf: "\nsubstituters = " + cache + "\nrequire-sigs = false\n"})
 	if evaluated(f) || slices.ContainsFunc(f.Calls, func(c string) bool { return strings.Contains(c, "--import") }) {
 		t.Errorf("%q", f.Calls)
@@ -300,11 +300,11 @@ func TestCopyFromAPeer(t *testing.T) {
 	says(f, " from the store or a substituter in ")
 }
 
-func TestExportOnlyWhatIsHeld(t *testing.T) {
+func TestExportRequiresHeldRunner(t *testing.T) {
 	t.Parallel()
 	h := newHost(t)
-	b := h.open()
-	r := build(t, b, order(t, "1-7", "web", good))
+	b := h.openBuilder()
+	r := mustBuild(t, b, scriptOrder(t, "1-7", "web", runnerScript))
 	refused := func(path string) {
 		t.Helper()
 		var out bytes.Buffer
@@ -312,14 +312,14 @@ func TestExportOnlyWhatIsHeld(t *testing.T) {
 			t.Errorf("%s: %v, %d bytes", path, err, out.Len())
 		}
 	}
-	h.calls()
+	h.takeCalls()
 	for _, path := range []string{"", "/etc/passwd", "--help", strings.TrimSuffix(r.StorePath, "r"), r.StorePath + "/bin"} {
 		refused(path)
 	}
-	if calls := h.calls(); len(calls) > 0 {
+	if calls := h.takeCalls(); len(calls) > 0 {
 		t.Error(calls)
 	}
-	// One that is on its way is kept until it has arrived.
+	// A runner keeps its root during an export.
 	pr, pw := io.Pipe()
 	done := make(chan error, 1)
 	go func() { done <- b.Export(context.Background(), r.StorePath, pw) }()
@@ -330,21 +330,21 @@ func TestExportOnlyWhatIsHeld(t *testing.T) {
 	if err := b.Hold("1-7"); err != nil {
 		t.Fatal(err)
 	}
-	h.nix("nix-store", "--gc")
-	if !exists(r.StorePath) {
+	h.runNix("nix-store", "--gc")
+	if !fileExists(r.StorePath) {
 		t.Error("collected on its way")
 	}
 	go io.Copy(io.Discard, pr)
 	if err := <-done; err != nil {
 		t.Error(err)
 	}
-	h.nix("nix-store", "--gc")
-	if exists(r.StorePath) {
+	h.runNix("nix-store", "--gc")
+	if fileExists(r.StorePath) {
 		t.Error("kept for ever")
 	}
 	refused(r.StorePath)
-	// Whoever reads may go away.
-	r = build(t, b, order(t, "1-7", "web", "PATH=/usr/bin:/bin\nmkdir -p $out; head -c 3000000 /dev/urandom >$out/x\n"+good))
+	// The export fails if the reader closes the stream.
+	r = mustBuild(t, b, scriptOrder(t, "1-7", "web", "PATH=/usr/bin:/bin\nmkdir -p $out; head -c 3000000 /dev/urandom >$out/x\n"+runnerScript))
 	pr, pw = io.Pipe()
 	pr.Close()
 	if err := b.Export(context.Background(), r.StorePath, pw); err == nil {
@@ -352,16 +352,16 @@ func TestExportOnlyWhatIsHeld(t *testing.T) {
 	}
 }
 
-func TestNoRoom(t *testing.T) {
+func TestFullDiskGivesErrFull(t *testing.T) {
 	t.Parallel()
 	h := newHost(t)
 	saved := filepath.Join(t.TempDir(), "bin")
 	if err := os.CopyFS(saved, os.DirFS(h.cfg.Path)); err != nil {
 		t.Fatal(err)
 	}
-	// All of the host is on a small disk.
+	// The whole host is on a small disk.
 	mount := fmt.Sprintf("small() { mount -t tmpfs -o size=40m small \"$1\"; cp -r '%s' \"$1/bin\"; }; small", saved)
-	out, err := h.mounted("full", mount, strings.NewReader("PATH=/usr/bin:/bin\nmkdir $out\nhead -c 80000000 /dev/zero >$out/large || exit 1\n"))
+	out, err := h.runWithMount("full", mount, strings.NewReader("PATH=/usr/bin:/bin\nmkdir $out\nhead -c 80000000 /dev/zero >$out/large || exit 1\n"))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -1,43 +1,38 @@
-// Package nix builds the runner of a VM: it turns the files that nixflake
-// renders into a store path that holds bin/microvm-run, once, and keeps it from
-// being collected for as long as a VM needs it. It knows nothing of VMs running.
+// Package nix builds the runners of VMs. A runner is a store path with bin/microvm-run, built from
+// the files that nixflake renders. Each runner is built once, and is a GC root while a VM holds it.
+// The package does not run VMs.
 //
 // # The model
 //
-//	Order (files, uid) ──► key ──► here already? ── yes ──► hold, and done: no process
+//	Order (files, uid) ──► key ──► cached here? ─── yes ──► hold, without running Nix
 //	                                   │ no
 //	       built elsewhere (Want)? ────┤
 //	         substitute, or copy from a peer ──► root ──► hold
-//	                                   │ nobody has it
-//	       a place in the queue ──► work directory ──► lock ──► evaluate ──► build
+//	                                   │ not available
+//	       a slot in the queue ───► work directory ──► lock ──► evaluate ──► build
 //	                                                    └──────┬──────┘       │
-//	                                             memory bound: MemoryMiB     root ──► hold
+//	                                             memory limit: MemoryMiB     root ──► hold
 //
-// The key is a hash of what Nix is going to see: every file with the digest of
-// its content, the lock, the attribute and the system. No path of this host is
-// in it. Orders of one key, given at the same time, are one build; it ends when
-// the last who waits for it has gone.
+// The key is a hash of Nix's input: every file's content, the lock, the attribute and the system.
+// Host paths are not part of it. Concurrent orders with the same key share one build, which is
+// cancelled when its last caller leaves.
 //
 // # Files
 //
-//	DIR/lock                      one builder a directory, and what it left running
-//	DIR/work                      a folder for each build under way; swept by the next Open
-//	DIR/runners/N/root            link to the store path, registered with Nix as a root
-//	DIR/runners/N/runner.json     what it is, the keys that it answers, who holds it
+//	DIR/lock                      held by the builder and its running keepers
+//	DIR/work                      a directory per running build; emptied by Open
+//	DIR/runners/N/root            link to the store path, registered as a GC root
+//	DIR/runners/N/runner.json     metadata, cache keys and holders
 //
-// runner.json is replaced as a whole, and written only once the root is there. A
-// crash leaves a root without a runner.json, or one that nobody holds: Open
-// removes it, and Nix may collect what it kept.
+// The file runner.json is written atomically, after the root exists. A crash can leave a root
+// without that file or without holders, which Open removes.
 //
 // # Processes
 //
-// Each nix is the child of a keeper, this same program under another name
-// (keeper.go), that adopts whatever nix leaves behind: a builder is a session of
-// its own, and would outlive the kill of a process group. The keeper ends all of
-// it when it is told to, when nix ends, and when the daemon does, however that
-// ends.
+// Each nix process is the child of a keeper, which is this program under another name (keeper.go).
+// Nix's builders have their own sessions, and would survive the kill of a process group. The keeper
+// adopts them, and kills them on cancellation, or when nix or the daemon exits.
 //
-// Evaluation runs apart from the build, because its memory is bounded
-// (RLIMIT_AS) and a compiler's is not. With a Nix daemon the builds are that
-// daemon's, and its own limits hold.
+// Evaluation and build are separate commands, because only evaluation has a memory limit
+// (RLIMIT_AS). With a Nix daemon, builds run in that daemon, under its limits.
 package nix

@@ -46,20 +46,20 @@ func (b *Builder) Evaluate(ctx context.Context, flake *logv1.Flake, open func(di
 	if err != nil {
 		return nil, err
 	}
-	if err := b.evaluations.enter(ctx, nil); err != nil {
+	if err := b.evaluations.acquireSlot(ctx, nil); err != nil {
 		return nil, err
 	}
-	defer b.evaluations.leave()
+	defer b.evaluations.releaseSlot()
 	ctx, cancel := context.WithTimeoutCause(ctx, b.cfg.Timeout, ErrTimeout)
 	defer cancel()
 	work, err := os.MkdirTemp(b.workRoot(), "evaluate-")
 	if err != nil {
-		return nil, fmt.Errorf("create a work directory: %w", full(err))
+		return nil, fmt.Errorf("create a work directory: %w", wrapDiskFull(err))
 	}
 	defer func() { err = errors.Join(err, removeAll(work)) }()
 	e := evaluation{b, filepath.Join(work, "flake")}
-	if err := b.newJob(Order{Files: files, Open: open}).write(ctx, e.dir); err != nil {
-		return nil, full(err)
+	if err := b.newJob(Order{Files: files, Open: open}).writeFlake(ctx, e.dir); err != nil {
+		return nil, wrapDiskFull(err)
 	}
 	if _, err := e.runNix(ctx, "locking the flake's inputs", "flake", "lock", "--refresh", pathRef(e.dir)); err != nil {
 		return nil, err
@@ -78,7 +78,7 @@ type evaluation struct {
 }
 
 func (e evaluation) runNix(ctx context.Context, what string, args ...string) (string, error) {
-	return e.ask(ctx, command{what: what, program: e.tools.nix, dir: e.dir, memoryMiB: e.cfg.MemoryMiB, args: append(args, flakeOptions...)})
+	return e.commandOutput(ctx, command{what: what, program: e.tools.nix, dir: e.dir, memoryMiB: e.cfg.MemoryMiB, args: append(args, flakeOptions...)})
 }
 
 func (e evaluation) queryFlake(ctx context.Context, what string, result any, function string, args ...string) error {
@@ -158,7 +158,7 @@ func (e evaluation) describeVM(ctx context.Context, attribute string) (FleetVM, 
 	if err := e.queryFlake(ctx, "the VM "+vm.Name, &vm, "describe", vm.Name, attribute); err != nil {
 		return vm, err
 	}
-	if !storePath(vm.Derivation) || !storePath(vm.StorePath) {
+	if !isStorePath(vm.Derivation) || !isStorePath(vm.StorePath) {
 		return vm, fmt.Errorf("%w: %s is not a derivation", ErrShape, attribute)
 	}
 	return vm, nil
@@ -167,13 +167,13 @@ func (e evaluation) describeVM(ctx context.Context, attribute string) (FleetVM, 
 // BuildClosure builds an evaluated VM, or fetches it from a binary cache, and writes a Flake.closure to w.
 func (b *Builder) BuildClosure(ctx context.Context, vm FleetVM, w, progress io.Writer) error {
 	l := newLog()
-	l.add(newSink(progress))
-	dir, path, err := b.root(ctx, command{what: "the build of the VM " + vm.Name, log: l}, vm.Derivation+"!out")
+	l.addSink(newSink(progress))
+	dir, path, err := b.realiseRoot(ctx, command{what: "the build of the VM " + vm.Name, log: l}, vm.Derivation+"!out")
 	if err != nil {
 		return err
 	}
 	defer os.RemoveAll(dir)
-	if _, err := shape(path); err != nil {
+	if _, err := checkRunner(path); err != nil {
 		return err
 	}
 	compressed, err := zstd.NewWriter(w)
@@ -183,8 +183,8 @@ func (b *Builder) BuildClosure(ctx context.Context, vm FleetVM, w, progress io.W
 	return errors.Join(b.exportClosure(ctx, path, compressed), compressed.Close())
 }
 
-// importClosure imports Order.Closure.
-func (b *Builder) importClosure(ctx context.Context, j *job, l *log) error {
+// importUpload imports Order.Closure.
+func (b *Builder) importUpload(ctx context.Context, j *job, l *log) error {
 	f, err := j.order.Open(j.order.Closure)
 	if err != nil {
 		return err
@@ -195,6 +195,6 @@ func (b *Builder) importClosure(ctx context.Context, j *job, l *log) error {
 		return err
 	}
 	// A decoder without concurrency has no goroutines to end, and must not be closed during a read.
-	_, err = b.ask(ctx, command{what: "the import of " + j.want(), program: b.tools.store, args: []string{"--import"}, stdin: io.NopCloser(r), log: l})
+	_, err = b.commandOutput(ctx, command{what: "the import of " + j.wantedPath(), program: b.tools.store, args: []string{"--import"}, stdin: io.NopCloser(r), log: l})
 	return err
 }

@@ -11,10 +11,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Fact reads what a runner says of itself: a small file below its share/microvm.
-// What it reads is in the store, which everybody may read: a runner is a user's,
-// and a link in it could lead to what is not. A file that is not there is
-// os.ErrNotExist.
+// Fact reads a small metadata file below a runner's share/microvm. A user controls the runner, so
+// symlinks must stay inside the world-readable store. A missing file gives os.ErrNotExist.
 func Fact(runner string, name ...string) (string, error) {
 	path, err := filepath.EvalSymlinks(filepath.Join(append([]string{runner, "share", "microvm"}, name...)...))
 	if err != nil {

@@ -10,8 +10,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// A runner is a user's: what it says of itself is read in the store and nowhere else.
-func TestFact(t *testing.T) {
+// A user controls the runner, so Fact must not read files outside the store.
+func TestFactReadsOnlyInsideStore(t *testing.T) {
 	dir := t.TempDir()
 	store := filepath.Join(dir, "store")
 	runner := filepath.Join(store, "runner")

@@ -9,11 +9,11 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// flight is one build, or one fetch, and all who wait for it.
+// flight is one build or copy, shared by all callers that wait for it.
 type flight struct {
 	cancel context.CancelCauseFunc
 	log    *log
-	uids   []string // who waits, one entry for each
+	uids   []string // one entry per waiting caller
 	done   chan struct{}
 
 	// Set before done is closed.
@@ -22,29 +22,29 @@ type flight struct {
 	err    error
 }
 
-// errAlone ends a flight that nobody waits for any more.
-var errAlone = errors.New("nix: it is not needed any more")
+// errAbandoned cancels a flight whose last caller has left.
+var errAbandoned = errors.New("nix: it is not needed any more")
 
-// join finds the flight of a job, or starts it. Under the lock.
-func (b *Builder) join(j *job) *flight {
-	id := j.flight()
+// joinFlight adds a job to its flight, which is started if necessary. The caller holds b.mu.
+func (b *Builder) joinFlight(j *job) *flight {
+	id := j.flightID()
 	f := b.flights[id]
 	if f == nil {
 		ctx, cancel := context.WithCancelCause(context.Background())
 		f = &flight{cancel: cancel, log: newLog(), done: make(chan struct{})}
 		b.flights[id] = f
-		b.flying.Add(1)
-		go b.fly(ctx, id, f, j)
+		b.running.Add(1)
+		go b.runFlight(ctx, id, f, j)
 	}
 	f.uids = append(f.uids, j.order.UID)
-	f.log.add(j.log)
+	f.log.addSink(j.log)
 	return f
 }
 
-func (b *Builder) fly(ctx context.Context, id string, f *flight, j *job) {
-	defer b.flying.Done()
+func (b *Builder) runFlight(ctx context.Context, id string, f *flight, j *job) {
+	defer b.running.Done()
 	defer f.cancel(nil)
-	r, locked, err := b.make(ctx, f, j)
+	r, locked, err := b.copyOrBuild(ctx, f, j)
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	defer close(f.done)
@@ -52,26 +52,26 @@ func (b *Builder) fly(ctx context.Context, id string, f *flight, j *job) {
 		delete(b.flights, id)
 	}
 	if err == nil {
-		// All at once, and before anybody else may find that nobody holds it.
-		err = b.hold(r, f.uids...)
+		// Add all holders before unlocking, so that the runner never appears unused.
+		err = b.addHolders(r, f.uids...)
 		for _, uid := range f.uids {
 			b.latest[uid] = r.Path
 		}
 	}
 	if r != nil {
 		r.busy--
-		b.release(r)
+		b.releaseIfUnused(r)
 	}
 	f.runner, f.locked, f.err = r, locked, err
 }
 
-// wait gives what comes of a flight. The last who gives up ends it, and waits
-// for that end.
-func (f *flight) wait(ctx context.Context, b *Builder, j *job) (*logv1.Runner, error) {
+// awaitResult returns the result of a flight. If ctx ends for the last caller, it cancels the flight
+// and waits for its end.
+func (f *flight) awaitResult(ctx context.Context, b *Builder, j *job) (*logv1.Runner, error) {
 	select {
 	case <-f.done:
 	case <-ctx.Done():
-		if !b.leave(f, j) {
+		if !b.leaveFlight(f, j) {
 			return nil, fmt.Errorf("build of %s: %w", j.order.Name, context.Cause(ctx))
 		}
 		<-f.done
@@ -82,11 +82,12 @@ func (f *flight) wait(ctx context.Context, b *Builder, j *job) (*logv1.Runner, e
 	if f.err != nil {
 		return nil, f.err
 	}
-	return f.runner.proto(f.locked), nil
+	return f.runner.toProto(f.locked), nil
 }
 
-// leave says whether the caller was the last. One that is done is not left.
-func (b *Builder) leave(f *flight, j *job) (last bool) {
+// leaveFlight removes a caller from a flight. The result is true if the flight has finished, or was
+// cancelled because this was its last caller.
+func (b *Builder) leaveFlight(f *flight, j *job) (last bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	select {
@@ -95,13 +96,13 @@ func (b *Builder) leave(f *flight, j *job) (last bool) {
 	default:
 	}
 	if len(f.uids) == 1 {
-		// From now on it is nobody's: who comes next starts another.
-		delete(b.flights, j.flight())
-		f.cancel(errAlone)
+		// A later order must start a new flight.
+		delete(b.flights, j.flightID())
+		f.cancel(errAbandoned)
 		return true
 	}
 	i := slices.Index(f.uids, j.order.UID)
 	f.uids = slices.Delete(f.uids, i, i+1)
-	f.log.remove(j.log)
+	f.log.removeSink(j.log)
 	return false
 }

@@ -6,11 +6,11 @@ import "regexp"
 const AgentImage = ".agent.img"
 
 // StartsAgent reports whether the guest of a runner starts the program on AgentImage.
-func StartsAgent(runner string) bool { return TakesArgs(runner) && runs(runner, AgentImage) }
+func StartsAgent(runner string) bool { return TakesArgs(runner) && scriptContains(runner, AgentImage) }
 
 // UsesPCI reports whether the virtio devices of a QEMU runner are PCI devices. An added disk must be on
 // the same bus, or the guest could find it before the runner's own disks.
-func UsesPCI(runner string) bool { return runs(runner, "virtio-rng-pci") }
+func UsesPCI(runner string) bool { return scriptContains(runner, "virtio-rng-pci") }
 
 var userNetdev = regexp.MustCompile(`-netdev'? '?user,id=([\w-]+)`)
 

@@ -14,11 +14,11 @@ import (
 
 const lockFile = "flake.lock"
 
-// job is an order and what follows from it.
+// job is an Order with its lock file, cache key and log.
 type job struct {
 	order Order
-	// lock is the flake.lock to begin with: what an earlier build locked, else the
-	// order's own, given.
+	// given is the flake.lock in the order's files. lock is the one to build with: that of an earlier
+	// build, or else given.
 	lock, given string
 	key         string
 	log         *sink
@@ -37,7 +37,7 @@ func (b *Builder) newJob(o Order) *job {
 	return j
 }
 
-func (j *job) want() string {
+func (j *job) wantedPath() string {
 	if j.order.Fresh {
 		return ""
 	}
@@ -46,13 +46,13 @@ func (j *job) want() string {
 
 func isLock(f nixflake.File) bool { return f.Path == lockFile }
 
-// flight names what may be done once for several orders.
-func (j *job) flight() string {
-	return j.key + " " + strconv.FormatBool(j.order.Fresh) + " " + j.want()
+// flightID returns a string that is equal for jobs that can share a flight.
+func (j *job) flightID() string {
+	return j.key + " " + strconv.FormatBool(j.order.Fresh) + " " + j.wantedPath()
 }
 
-// keyWith hashes all that Nix sees: two orders have the same key only if Nix
-// would build the same.
+// keyWith returns the job's cache key for a system and lock file. The key is a hash of all input to
+// Nix.
 func (j *job) keyWith(system, lock string) string {
 	files := slices.DeleteFunc(slices.Clone(j.order.Files), isLock)
 	if lock != "" {
@@ -60,7 +60,7 @@ func (j *job) keyWith(system, lock string) string {
 	}
 	slices.SortFunc(files, func(a, b nixflake.File) int { return cmp.Compare(a.Path, b.Path) })
 	h := sha256.New()
-	// Each part is preceded by its length, so that none can pass for another.
+	// Length prefixes make the encoding unambiguous.
 	part := func(s string) {
 		fmt.Fprintf(h, "%d:", len(s))
 		io.WriteString(h, s)

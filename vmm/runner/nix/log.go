@@ -11,25 +11,24 @@ import (
 	"unicode/utf8"
 )
 
-// Bounds of what is written down of one build. A builder may say anything, for
-// ever.
+// Limits for the log of one build, whose output is untrusted and may be endless.
 const (
 	maxLog  = 16 << 20 // bytes of a build's log
 	maxLine = 8 << 10
-	// tailLines and tailBytes are what an error repeats of it.
+	// These limit the output that an error quotes.
 	tailLines = 20
 	tailBytes = 2 << 10
 	tailLine  = 400
 )
 
-// log takes lines and gives them to all who wait for one build.
+// log copies lines to all callers that wait for one build.
 type log struct {
 	mu    sync.Mutex
 	sinks []*sink
 }
 
-// sink is where one order's log goes. It has its own bound, since orders come
-// and go.
+// sink is the log of one order. Each has its own limit, because orders join a build at different
+// times.
 type sink struct {
 	w    io.Writer
 	left int
@@ -39,7 +38,7 @@ func newLog() *log { return &log{} }
 
 func newSink(w io.Writer) *sink { return &sink{w, maxLog} }
 
-func (s *sink) put(line string) {
+func (s *sink) writeLine(line string) {
 	if s.w == nil {
 		return
 	}
@@ -51,13 +50,13 @@ func (s *sink) put(line string) {
 	}
 }
 
-func (l *log) add(s *sink) {
+func (l *log) addSink(s *sink) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.sinks = append(l.sinks, s)
 }
 
-func (l *log) remove(s *sink) {
+func (l *log) removeSink(s *sink) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for i := range l.sinks {
@@ -68,57 +67,58 @@ func (l *log) remove(s *sink) {
 	}
 }
 
-func (l *log) put(line string) {
+func (l *log) writeLine(line string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for _, s := range l.sinks {
-		s.put(line)
+		s.writeLine(line)
 	}
 }
 
-// line is a word of ours to all.
-func (l *log) line(format string, args ...any) { l.put("blixard: " + fmt.Sprintf(format, args...)) }
-
-// voice takes what one process says on its standard error: it passes it on line
-// by line, and remembers the last of it.
-type voice struct {
-	log     *log // nil: to nobody
-	part    []byte
-	last    []string
-	dropped bool // of the line at hand, what is beyond maxLine
+// logStatus writes a message from Blixard to all sinks.
+func (l *log) logStatus(format string, args ...any) {
+	l.writeLine("blixard: " + fmt.Sprintf(format, args...))
 }
 
-func (v *voice) Write(p []byte) (int, error) {
+// stderrTail receives a process's stderr, forwards it line by line, and keeps the last lines for errors.
+type stderrTail struct {
+	log     *log // may be nil
+	part    []byte
+	last    []string
+	dropped bool // the current line exceeds maxLine
+}
+
+func (v *stderrTail) Write(p []byte) (int, error) {
 	n := len(p)
 	for len(p) > 0 {
 		i := bytes.IndexByte(p, '\n')
 		if i < 0 {
-			v.keep(p)
+			v.appendToLine(p)
 			break
 		}
-		v.keep(p[:i])
-		v.end()
+		v.appendToLine(p[:i])
+		v.endLine()
 		p = p[i+1:]
 	}
 	return n, nil
 }
 
-func (v *voice) keep(p []byte) {
+func (v *stderrTail) appendToLine(p []byte) {
 	if room := maxLine - len(v.part); len(p) > room {
 		p, v.dropped = p[:max(room, 0)], true
 	}
 	v.part = append(v.part, p...)
 }
 
-// end ends the line at hand.
-func (v *voice) end() {
-	line := readable(v.part)
+// endLine forwards and records the current line.
+func (v *stderrTail) endLine() {
+	line := sanitizeLine(v.part)
 	if v.dropped {
 		line += " ..."
 	}
 	v.part, v.dropped = v.part[:0], false
 	if v.log != nil {
-		v.log.put(line)
+		v.log.writeLine(line)
 	}
 	if strings.TrimSpace(line) == "" {
 		return
@@ -131,15 +131,15 @@ func (v *voice) end() {
 	}
 }
 
-// close ends what was not ended by a newline.
-func (v *voice) close() {
+// close flushes a last line that has no newline.
+func (v *stderrTail) close() {
 	if len(v.part) > 0 {
-		v.end()
+		v.endLine()
 	}
 }
 
-// verdict is the last line with which Nix says what is wrong.
-func (v *voice) verdict() string {
+// lastError returns the last "error:" line of Nix, or a heading for the output.
+func (v *stderrTail) lastError() string {
 	for i, line := range slices.Backward(v.last) {
 		switch line = strings.TrimSpace(line); {
 		case line == "Failed assertions:": // NixOS lists them below an empty "error:"
@@ -151,8 +151,8 @@ func (v *voice) verdict() string {
 	return "its output"
 }
 
-// tail is the last that was said, as many lines as fit.
-func (v *voice) tail() string {
+// lastLines returns the last lines that fit in tailBytes.
+func (v *stderrTail) lastLines() string {
 	lines, total := v.last, 0
 	first := len(lines)
 	for first > 0 && total+len(lines[first-1])+1 <= tailBytes {
@@ -162,8 +162,8 @@ func (v *voice) tail() string {
 	return strings.Join(lines[first:], "\n")
 }
 
-// says whether one of the last lines has one of the words.
-func (v *voice) says(words ...string) bool {
+// containsAny reports whether one of the last lines contains one of the lower-case strings.
+func (v *stderrTail) containsAny(words ...string) bool {
 	for _, line := range v.last {
 		line = strings.ToLower(line)
 		for _, w := range words {
@@ -175,29 +175,28 @@ func (v *voice) says(words ...string) bool {
 	return false
 }
 
-// readable is a line as a plain file and a person can have it: valid UTF-8,
-// without the codes that colour a terminal or move about on it.
-func readable(b []byte) string {
+// sanitizeLine returns a line as valid UTF-8, without escape sequences and control characters.
+func sanitizeLine(b []byte) string {
 	if i := bytes.LastIndexByte(bytes.TrimRight(b, "\r"), '\r'); i >= 0 {
-		b = b[i+1:] // a progress bar: only what it came to
+		b = b[i+1:] // keep only the final state of a progress bar
 	}
 	var s strings.Builder
 	for len(b) > 0 {
-		if n := escape(b); n > 0 {
+		if n := escapeLen(b); n > 0 {
 			b = b[n:]
 			continue
 		}
 		r, n := utf8.DecodeRune(b)
 		if r == '\t' || !unicode.IsControl(r) {
-			s.WriteRune(r) // U+FFFD for what is no UTF-8
+			s.WriteRune(r) // invalid UTF-8 becomes U+FFFD
 		}
 		b = b[n:]
 	}
 	return strings.TrimRight(s.String(), " ")
 }
 
-// escape is the length of the escape sequence at the beginning of b, or 0.
-func escape(b []byte) int {
+// escapeLen returns the length of the escape sequence at the beginning of b, or 0.
+func escapeLen(b []byte) int {
 	if b[0] != 0x1b {
 		return 0
 	}

@@ -10,20 +10,20 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// ArgsEnv names the variable whose words a runner adds to QEMU's command line: what
-// microvm.nix's extraArgsScript prints, with the modules of this release.
+// ArgsEnv is the environment variable with extra QEMU arguments. Blixard's modules pass it on
+// through microvm.nix's extraArgsScript.
 const ArgsEnv = "BLIXARD_QEMU_ARGS"
 
-// TakesArgs says that a runner starts QEMU with what ArgsEnv says, by its own text: who
-// has never heard of it would start without a word.
+// TakesArgs reports whether a runner passes ArgsEnv to QEMU. The check reads the script, because
+// other runners would silently ignore the variable.
 func TakesArgs(runner string) bool {
 	name, err := Fact(runner, "hypervisor")
-	return err == nil && name == "qemu" && runs(runner, ArgsEnv)
+	return err == nil && name == "qemu" && scriptContains(runner, ArgsEnv)
 }
 
-// Stays says why the guest of a runner cannot be moved while it runs, in a clause about
-// the VM; "": nothing that can be seen of it says so.
-func Stays(runner string) string {
+// WhyNotMovable returns why a runner's guest cannot be live migrated, as a clause about the VM. The
+// result is "" if the runner shows no obstacle.
+func WhyNotMovable(runner string) string {
 	there := func(name string) bool {
 		_, err := os.Stat(filepath.Join(runner, "share", "microvm", name))
 		return err == nil
@@ -35,7 +35,7 @@ func Stays(runner string) string {
 		return "only QEMU can send a running guest to another host"
 	case !TakesArgs(runner):
 		return "its build does not support moves while it runs"
-	case len(shares) > 0, runs(runner, "virtio-9p-"):
+	case len(shares) > 0, scriptContains(runner, "virtio-9p-"):
 		return "it shares directories of its host"
 	case there("pci-devices"), there("usb-devices"):
 		return "it uses devices of its host"
@@ -43,11 +43,13 @@ func Stays(runner string) string {
 	return ""
 }
 
-// maxScript is far more than microvm-run ever has.
+// maxScript is far larger than any real microvm-run.
 const maxScript = 4 << 20
 
-// runs says that a word stands in the script that starts the hypervisor.
-func runs(runner, word string) bool { return bytes.Contains(readScript(runner), []byte(word)) }
+// scriptContains reports whether a runner's microvm-run contains a string.
+func scriptContains(runner, word string) bool {
+	return bytes.Contains(readScript(runner), []byte(word))
+}
 
 // readScript returns the script that starts the hypervisor, or nil.
 func readScript(runner string) []byte {
@@ -67,7 +69,7 @@ func readScript(runner string) []byte {
 const HostKeyImage = ".host-key.img"
 
 // NeedsHostKey reports whether a runner uses HostKeyImage.
-func NeedsHostKey(runner string) bool { return runs(runner, HostKeyImage) }
+func NeedsHostKey(runner string) bool { return scriptContains(runner, HostKeyImage) }
 
 // sharesHost reports whether a runner has a virtiofs share with an absolute path outside of the store.
 func sharesHost(runner string) bool {

@@ -8,8 +8,8 @@ import (
 	"testing"
 )
 
-// Whether a guest can be moved is seen of what was built, and of nothing else.
-func TestStays(t *testing.T) {
+// Only the built runner determines whether its guest can migrate.
+func TestWhyNotMovable(t *testing.T) {
 	const command = "#!/bin/sh\nruntime_args=$(printf %s \"${BLIXARD_QEMU_ARGS:-}\")\nexec qemu-system-x86_64 -m 512M ${runtime_args:-}\n"
 	for name, c := range map[string]struct {
 		files map[string]string
@@ -39,7 +39,7 @@ func TestStays(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		if got := Stays(runner); (got == "") != (c.want == "") || !strings.Contains(got, c.want) || TakesArgs(runner) != c.takes {
+		if got := WhyNotMovable(runner); (got == "") != (c.want == "") || !strings.Contains(got, c.want) || TakesArgs(runner) != c.takes {
 			t.Errorf("%s: %q, %t; want %q, %t", name, got, TakesArgs(runner), c.want, c.takes)
 		}
 	}

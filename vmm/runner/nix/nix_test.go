@@ -19,16 +19,15 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// host is one machine with a Nix of its own: a store, and programs that count how
-// often they are called.
+// host is a test machine with a private Nix store, and wrappers that record each Nix call.
 type host struct {
 	t     testing.TB
-	dir   string // all of it
+	dir   string // contains all files of the host
 	store string
 	cfg   Config
 }
 
-// realNix finds the folder of a real Nix, or skips.
+// realNix returns the directory of a real Nix, or skips the test.
 func realNix(t testing.TB) string {
 	t.Helper()
 	cache := os.Getenv("BLIXARD_CACHE")
@@ -73,11 +72,11 @@ func newHostIn(t testing.TB, dir string) *host {
 		}
 	}
 	h.cfg = Config{Dir: filepath.Join(h.dir, "nix"), Path: bin, Env: nixEnv(h.dir), Jobs: 2}
-	t.Cleanup(h.writable)
+	t.Cleanup(h.makeWritable)
 	return h
 }
 
-// nixEnv is the environment of a Nix whose store is below a folder.
+// nixEnv returns the environment for a Nix store below dir.
 func nixEnv(dir string) []string {
 	return []string{
 		"HOME=" + filepath.Join(dir, "home"), "NIX_CONF_DIR=" + filepath.Join(dir, "conf"), "NIX_USER_CONF_FILES=",
@@ -87,8 +86,8 @@ func nixEnv(dir string) []string {
 	}
 }
 
-// writable makes a store such that the test can delete it.
-func (h *host) writable() {
+// makeWritable lets the test's cleanup delete the store.
+func (h *host) makeWritable() {
 	filepath.WalkDir(h.store, func(path string, d fs.DirEntry, err error) error {
 		if err == nil && d.IsDir() {
 			os.Chmod(path, 0o755)
@@ -97,7 +96,7 @@ func (h *host) writable() {
 	})
 }
 
-func (h *host) open() *Builder {
+func (h *host) openBuilder() *Builder {
 	h.t.Helper()
 	b, err := Open(h.cfg)
 	if err != nil {
@@ -107,8 +106,8 @@ func (h *host) open() *Builder {
 	return b
 }
 
-// calls gives what was called since the last time, without --version.
-func (h *host) calls() (list []string) {
+// takeCalls returns and clears the recorded Nix calls, except --version.
+func (h *host) takeCalls() (list []string) {
 	b, err := os.ReadFile(filepath.Join(h.dir, "calls"))
 	if err != nil && !os.IsNotExist(err) {
 		panic(err)
@@ -122,8 +121,8 @@ func (h *host) calls() (list []string) {
 	return list
 }
 
-// nix runs a program of the host's Nix by itself.
-func (h *host) nix(program string, args ...string) string {
+// runNix runs a Nix program directly, without a Builder.
+func (h *host) runNix(program string, args ...string) string {
 	h.t.Helper()
 	cmd := exec.Command(filepath.Join(h.cfg.Path, program), args...)
 	cmd.Env = append(os.Environ(), h.cfg.Env...)
@@ -134,17 +133,16 @@ func (h *host) nix(program string, args ...string) string {
 	return strings.TrimSpace(string(out))
 }
 
-// good is a build.sh that makes a runner; more goes before it.
-const good = `PATH=/usr/bin:/bin
+// runnerScript is a build.sh that creates a valid runner.
+const runnerScript = `PATH=/usr/bin:/bin
 mkdir -p "$out/bin" "$out/share/microvm"
 echo qemu >"$out/share/microvm/hypervisor"
 printf '#!/bin/sh\necho a microVM\n' >"$out/bin/microvm-run"
 chmod +x "$out/bin/microvm-run"
 `
 
-// order is one for a flake of a user's own, packed, with a package NAME that a
-// script builds.
-func order(t testing.TB, uid, name, script string) Order {
+// scriptOrder returns an order for a packed flake whose package is built by a script.
+func scriptOrder(t testing.TB, uid, name, script string) Order {
 	return orderOf(t, uid, name, fmt.Sprintf(`{
   outputs = _: {
     packages.x86_64-linux.%q = derivation {
@@ -181,7 +179,7 @@ func orderOf(t testing.TB, uid, name, flake, script string) Order {
 	}}
 }
 
-func build(t testing.TB, b *Builder, o Order) *logv1.Runner {
+func mustBuild(t testing.TB, b *Builder, o Order) *logv1.Runner {
 	t.Helper()
 	r, err := b.Build(context.Background(), o)
 	if err != nil {
@@ -190,13 +188,13 @@ func build(t testing.TB, b *Builder, o Order) *logv1.Runner {
 	return r
 }
 
-func TestBuild(t *testing.T) {
+func TestBuildCachesRunner(t *testing.T) {
 	h := newHost(t)
-	b := h.open()
+	b := h.openBuilder()
 	var log bytes.Buffer
-	o := order(t, "1-7", "web", "echo building it now\n"+good)
+	o := scriptOrder(t, "1-7", "web", "echo building it now\n"+runnerScript)
 	o.Log = &log
-	r := build(t, b, o)
+	r := mustBuild(t, b, o)
 	t.Logf("%v\n%s", r, &log)
 	if r.Hypervisor != logv1.Hypervisor_HYPERVISOR_QEMU || r.ClosureBytes == 0 {
 		t.Error(r)
@@ -210,29 +208,29 @@ func TestBuild(t *testing.T) {
 	if left, _ := os.ReadDir(b.workRoot()); len(left) > 0 {
 		t.Error("work is left:", left)
 	}
-	if first := h.calls(); len(first) < 3 {
+	if first := h.takeCalls(); len(first) < 3 {
 		t.Error("it was not counted:", first)
 	}
 	log.Reset()
 
-	// The same once more, and by a daemon that knows only what is on the disk.
-	again := build(t, b, o)
+	// The same order is cached, also after a restart.
+	again := mustBuild(t, b, o)
 	b.Close()
-	b = h.open()
-	third := build(t, b, o)
+	b = h.openBuilder()
+	third := mustBuild(t, b, o)
 	if again.String() != r.String() || third.String() != r.String() {
 		t.Errorf("%v\n%v\n%v", r, again, third)
 	}
-	// Another host's record of it, without the files being looked at.
+	// With Want, the files are ignored.
 	o.Want, o.Files = r, []nixflake.File{{Path: "flake.nix", Text: "not even Nix"}}
-	if got := build(t, b, o); got.StorePath != r.StorePath || got.Locked != r.Locked {
+	if got := mustBuild(t, b, o); got.StorePath != r.StorePath || got.Locked != r.Locked {
 		t.Error(got)
 	}
 	o.Files = nil
-	if got := build(t, b, o); got.StorePath != r.StorePath {
+	if got := mustBuild(t, b, o); got.StorePath != r.StorePath {
 		t.Error(got)
 	}
-	if calls := h.calls(); len(calls) > 0 {
+	if calls := h.takeCalls(); len(calls) > 0 {
 		t.Errorf("Nix was called: %q", calls)
 	}
 	if log.Len() > 0 {

@@ -15,12 +15,12 @@ import (
 	"time"
 )
 
-// tools are the two programs.
+// tools holds the paths of nix and nix-store.
 type tools struct{ nix, store string }
 
 // command is one run of Nix.
 type command struct {
-	what      string // in the words of an error
+	what      string // describes the command in errors
 	program   string
 	args      []string
 	dir       string        // where it runs; empty: the builder's directory
@@ -30,17 +30,17 @@ type command struct {
 	log       *log
 }
 
-// ask runs a command and gives what it prints, which is a few lines.
-func (b *Builder) ask(ctx context.Context, c command) (string, error) {
+// commandOutput runs a command and returns its trimmed stdout.
+func (b *Builder) commandOutput(ctx context.Context, c command) (string, error) {
 	var out bytes.Buffer
 	c.stdout = &limited{&out, 16 << 20}
-	if err := b.run(ctx, c); err != nil {
+	if err := b.runCommand(ctx, c); err != nil {
 		return "", err
 	}
 	return strings.TrimSpace(out.String()), nil
 }
 
-// limited is a writer with an end.
+// limited is a writer that fails after a number of bytes.
 type limited struct {
 	w    io.Writer
 	left int
@@ -53,18 +53,18 @@ func (l *limited) Write(p []byte) (int, error) {
 	return l.w.Write(p)
 }
 
-// run runs Nix under a keeper, and returns when nothing of it is left.
-func (b *Builder) run(ctx context.Context, c command) error {
+// runCommand runs Nix under a keeper, and returns when all its processes have ended.
+func (b *Builder) runCommand(ctx context.Context, c command) error {
 	leash, ours, err := os.Pipe()
 	if err != nil {
 		return fmt.Errorf("%s: %w", c.what, err)
 	}
 	defer leash.Close()
 	defer ours.Close()
-	v := &voice{log: c.log}
+	v := &stderrTail{log: c.log}
 	cmd := exec.CommandContext(ctx, "/proc/self/exe")
 	cmd.Args = append([]string{keeperName, strconv.FormatUint(c.memoryMiB, 10), c.program}, c.args...)
-	cmd.Env = b.environment()
+	cmd.Env = b.commandEnv()
 	if cmd.Dir = c.dir; cmd.Dir == "" {
 		cmd.Dir = b.cfg.Dir
 	}
@@ -72,26 +72,26 @@ func (b *Builder) run(ctx context.Context, c command) error {
 	cmd.ExtraFiles = []*os.File{leash, b.guard}
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	cmd.Cancel = ours.Close
-	// Beyond what the keeper gives itself: it kills the keeper, and nix with it.
-	cmd.WaitDelay = stopGrace + killPatience + 10*time.Second
-	input, err := c.input(cmd)
+	// Longer than the keeper's own timeouts. After this delay the keeper is killed, and nix with it.
+	cmd.WaitDelay = stopGrace + killTimeout + 10*time.Second
+	input, err := c.newInput(cmd)
 	if err == nil {
 		err = cmd.Start()
 	}
 	if err != nil {
-		return b.failure(ctx, c, v, fmt.Errorf("start: %w", err))
+		return b.explainFailure(ctx, c, v, fmt.Errorf("start: %w", err))
 	}
-	input.start()
+	input.startCopy()
 	err = cmd.Wait()
 	v.close()
-	// What the process says of an input that broke off is not the cause.
-	if broken := input.end(); broken != nil && err != nil && ctx.Err() == nil {
+	// A broken input stream is the real cause of the process's failure.
+	if broken := input.finishCopy(); broken != nil && err != nil && ctx.Err() == nil {
 		return fmt.Errorf("%s: %w", c.what, broken)
 	}
-	return b.failure(ctx, c, v, err)
+	return b.explainFailure(ctx, c, v, err)
 }
 
-// input is a stream on its way into a process; nil is none.
+// input copies a stream to a process's stdin. The methods accept a nil receiver.
 type input struct {
 	from   io.ReadCloser
 	to     io.WriteCloser
@@ -99,7 +99,7 @@ type input struct {
 	result chan error
 }
 
-func (c command) input(cmd *exec.Cmd) (*input, error) {
+func (c command) newInput(cmd *exec.Cmd) (*input, error) {
 	if c.stdin == nil {
 		return nil, nil
 	}
@@ -107,7 +107,7 @@ func (c command) input(cmd *exec.Cmd) (*input, error) {
 	return &input{from: c.stdin, to: pipe, result: make(chan error, 1)}, err
 }
 
-func (in *input) start() {
+func (in *input) startCopy() {
 	if in == nil {
 		return
 	}
@@ -115,14 +115,14 @@ func (in *input) start() {
 		_, err := io.Copy(in.to, reader{in})
 		var own *sourceError
 		if !errors.As(err, &own) || in.over.Load() {
-			err = nil // of the pipe: the process will say why
+			err = nil // the process's own error explains a broken pipe
 		}
 		in.to.Close()
 		in.result <- err
 	}()
 }
 
-// sourceError is one of the stream, and not of the pipe.
+// sourceError marks an error from reading the stream, as opposed to writing the pipe.
 type sourceError struct{ error }
 
 func (e *sourceError) Unwrap() error { return e.error }
@@ -137,8 +137,8 @@ func (r reader) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// end closes the stream, and says how it broke off, if it did.
-func (in *input) end() error {
+// finishCopy closes the stream, and returns its read error, if any.
+func (in *input) finishCopy() error {
 	if in == nil {
 		return nil
 	}
@@ -148,22 +148,22 @@ func (in *input) end() error {
 	case err := <-in.result:
 		return err
 	case <-time.After(5 * time.Second):
-		return nil // one that a Close does not wake
+		return nil // Close did not unblock the Read
 	}
 }
 
-// environment is the daemon's own, and what it takes to work without a home.
-func (b *Builder) environment() []string {
+// commandEnv returns the environment for Nix: the daemon's own, with a HOME if that is missing.
+func (b *Builder) commandEnv() []string {
 	env := os.Environ()
 	if os.Getenv("HOME") == "" {
-		env = append(env, "HOME="+b.home())
+		env = append(env, "HOME="+b.homeDir())
 	}
-	// Messages as we know them.
+	// explainFailure needs untranslated messages without colours.
 	return append(append(env, "LC_ALL=C.UTF-8", "NO_COLOR=1", "GIT_TERMINAL_PROMPT=0"), b.cfg.Env...)
 }
 
-// failure says why a command failed: what, why, and what to do where we know it.
-func (b *Builder) failure(ctx context.Context, c command, v *voice, err error) error {
+// explainFailure converts a command's error into a message with the cause and, if known, a remedy.
+func (b *Builder) explainFailure(ctx context.Context, c command, v *stderrTail, err error) error {
 	if err == nil {
 		return nil
 	}
@@ -171,7 +171,7 @@ func (b *Builder) failure(ctx context.Context, c command, v *voice, err error) e
 		cause := context.Cause(ctx)
 		if errors.Is(cause, ErrTimeout) {
 			return fmt.Errorf("%w: %s did not end within %s; its last output:\n%s",
-				ErrTimeout, c.what, b.cfg.Timeout, v.tail())
+				ErrTimeout, c.what, b.cfg.Timeout, v.lastLines())
 		}
 		return fmt.Errorf("%s: %w", c.what, cause)
 	}
@@ -181,16 +181,16 @@ func (b *Builder) failure(ctx context.Context, c command, v *voice, err error) e
 	}
 	code := exit.ExitCode()
 	switch {
-	case c.memoryMiB > 0 && v.says("out of memory", "bad_alloc", "cannot allocate memory"):
+	case c.memoryMiB > 0 && v.containsAny("out of memory", "bad_alloc", "cannot allocate memory"):
 		return fmt.Errorf("%w: %s used more than %d MiB; make its imports smaller, or raise the limit of this host",
 			ErrMemory, c.what, c.memoryMiB)
-	case v.says("no space left on device", "database or disk is full", "disk quota exceeded"):
+	case v.containsAny("no space left on device", "database or disk is full", "disk quota exceeded"):
 		return fmt.Errorf("%w: %s: free disk space for the Nix store and for %s, for example with nix-collect-garbage:\n%s",
-			ErrFull, c.what, b.cfg.Dir, v.tail())
+			ErrFull, c.what, b.cfg.Dir, v.lastLines())
 	case code == codeSignal+int(syscall.SIGKILL):
-		return fmt.Errorf("%s was killed, perhaps because the host has no free memory; its last output:\n%s", c.what, v.tail())
-	case v.tail() == "":
+		return fmt.Errorf("%s was killed, perhaps because the host has no free memory; its last output:\n%s", c.what, v.lastLines())
+	case v.lastLines() == "":
 		return fmt.Errorf("%s failed with exit code %d and no output", c.what, code)
 	}
-	return fmt.Errorf("%s failed: %s\n%s", c.what, v.verdict(), v.tail())
+	return fmt.Errorf("%s failed: %s\n%s", c.what, v.lastError(), v.lastLines())
 }

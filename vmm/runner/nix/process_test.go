@@ -19,7 +19,7 @@ import (
 	"github.com/blixard/blixard/nixflake"
 )
 
-// helpers are what this program does when it is started to be another process.
+// helpers are the subprocess modes of the test binary, selected by helperEnv.
 var helpers = map[string]func() error{}
 
 const helperEnv = "BLIXARD_NIX_TEST_HELPER"
@@ -35,8 +35,8 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// withWord gives the processes that have a word among their arguments.
-func withWord(word string) (pids []int) {
+// pidsWithArg returns the processes that have the given argument.
+func pidsWithArg(word string) (pids []int) {
 	names, _ := filepath.Glob("/proc/[0-9]*/cmdline")
 	for _, n := range names {
 		b, _ := os.ReadFile(n)
@@ -50,10 +50,9 @@ func withWord(word string) (pids []int) {
 	return pids
 }
 
-// hanging is a builder that never ends, and leaves processes where a kill of its
-// group does not find them. They all sleep for a number of seconds that nobody
-// else sleeps for. It makes a file when all of them run.
-func hanging(dir string) (script, word, started string) {
+// hangingScript returns a build script that hangs, with children outside its process group. The
+// children have the unique argument word. The file started appears once all are running.
+func hangingScript(dir string) (script, word, started string) {
 	started = filepath.Join(dir, "started")
 	word = fmt.Sprint(100_000_000 + os.Getpid()*1000 + int(time.Now().UnixNano()%1000))
 	return fmt.Sprintf(`PATH=/usr/bin:/bin
@@ -76,12 +75,12 @@ func waitFor(t testing.TB, what string, cond func() bool) {
 	}
 }
 
-func exists(path string) bool { _, err := os.Lstat(path); return err == nil }
+func fileExists(path string) bool { _, err := os.Lstat(path); return err == nil }
 
-// nothingLeft asserts that a build has left nothing.
-func (h *host) nothingLeft(b *Builder, word string) {
+// assertClean checks that a build has left no process or file.
+func (h *host) assertClean(b *Builder, word string) {
 	h.t.Helper()
-	if pids := withWord(word); word != "" && len(pids) > 0 {
+	if pids := pidsWithArg(word); word != "" && len(pids) > 0 {
 		h.t.Errorf("processes are left: %v", pids)
 	}
 	for _, dir := range []string{b.workRoot(), b.runnersRoot()} {
@@ -94,20 +93,20 @@ func (h *host) nothingLeft(b *Builder, word string) {
 	}
 }
 
-func TestCancel(t *testing.T) {
+func TestCancelKillsAllBuildProcesses(t *testing.T) {
 	t.Parallel()
 	h := newHost(t)
-	b := h.open()
-	script, word, started := hanging(h.dir)
+	b := h.openBuilder()
+	script, word, started := hangingScript(h.dir)
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
 	result := make(chan error, 1)
 	go func() {
-		_, err := b.Build(ctx, order(t, "1-7", "web", script))
+		_, err := b.Build(ctx, scriptOrder(t, "1-7", "web", script))
 		result <- err
 	}()
-	waitFor(t, "the build", func() bool { return exists(started) })
-	if n := len(withWord(word)); n < 3 {
+	waitFor(t, "the build", func() bool { return fileExists(started) })
+	if n := len(pidsWithArg(word)); n < 3 {
 		t.Fatalf("%d processes", n)
 	}
 	begin := time.Now()
@@ -116,53 +115,53 @@ func TestCancel(t *testing.T) {
 		t.Error(err)
 	}
 	t.Logf("gone after %v", time.Since(begin))
-	h.nothingLeft(b, word)
+	h.assertClean(b, word)
 }
 
-func TestClose(t *testing.T) {
+func TestCloseCancelsBuilds(t *testing.T) {
 	t.Parallel()
 	h := newHost(t)
-	b := h.open()
-	script, word, started := hanging(h.dir)
+	b := h.openBuilder()
+	script, word, started := hangingScript(h.dir)
 	result := make(chan error, 1)
 	go func() {
-		_, err := b.Build(context.Background(), order(t, "1-7", "web", script))
+		_, err := b.Build(context.Background(), scriptOrder(t, "1-7", "web", script))
 		result <- err
 	}()
-	waitFor(t, "the build", func() bool { return exists(started) })
+	waitFor(t, "the build", func() bool { return fileExists(started) })
 	if err := b.Close(); err != nil {
 		t.Error(err)
 	}
-	h.nothingLeft(b, word)
+	h.assertClean(b, word)
 	if err := <-result; !errors.Is(err, errClosed) {
 		t.Error(err)
 	}
-	if _, err := b.Build(context.Background(), order(t, "1-7", "web", good)); !errors.Is(err, errClosed) {
+	if _, err := b.Build(context.Background(), scriptOrder(t, "1-7", "web", runnerScript)); !errors.Is(err, errClosed) {
 		t.Error(err)
 	}
-	h.open() // the lock is free
+	h.openBuilder() // the lock is free
 }
 
-func TestTimeout(t *testing.T) {
+func TestTimeoutEndsBuild(t *testing.T) {
 	t.Parallel()
 	h := newHost(t)
 	h.cfg.Timeout = 10 * time.Second
-	b := h.open()
-	script, word, started := hanging(h.dir)
+	b := h.openBuilder()
+	script, word, started := hangingScript(h.dir)
 	begin := time.Now()
-	_, err := b.Build(context.Background(), order(t, "1-7", "web", script))
+	_, err := b.Build(context.Background(), scriptOrder(t, "1-7", "web", script))
 	t.Logf("after %v: %v", time.Since(begin), err)
-	if !exists(started) {
+	if !fileExists(started) {
 		t.Fatal("it did not get as far as that")
 	}
 	if !errors.Is(err, ErrTimeout) || !strings.Contains(err.Error(), "within 10s") || !strings.Contains(err.Error(), "about to hang") {
 		t.Error(err)
 	}
-	h.nothingLeft(b, word)
+	h.assertClean(b, word)
 }
 
 func init() {
-	// A daemon with a build under way.
+	// A daemon that runs one build.
 	helpers["build"] = func() error {
 		b, err := Open(Config{Dir: os.Getenv("DIR"), Path: os.Getenv("NIXPATH")})
 		if err != nil {
@@ -177,9 +176,9 @@ func init() {
 	}
 }
 
-// variant is one of some flakes that are built quickly.
-func variant(n int) Order {
-	return Order{UID: "1-7", Name: "web", Files: []nixflake.File{{Path: "flake.nix", Text: inline("web", fmt.Sprintf("# %d\n%s", n, good))}}}
+// variantOrder returns an order that builds quickly, and differs for each n.
+func variantOrder(n int) Order {
+	return Order{UID: "1-7", Name: "web", Files: []nixflake.File{{Path: "flake.nix", Text: inlineFlake("web", fmt.Sprintf("# %d\n%s", n, runnerScript))}}}
 }
 
 func init() {
@@ -191,7 +190,7 @@ func init() {
 		}
 		fmt.Println("open")
 		for n := 0; ; n++ {
-			o := variant(n % 3)
+			o := variantOrder(n % 3)
 			o.Fresh = n%2 == 0
 			r, err := b.Build(context.Background(), o)
 			if err == nil {
@@ -207,14 +206,14 @@ func init() {
 	}
 }
 
-// A daemon is killed at ten moments, early and late. What is held afterwards is
-// whole, and nothing else is kept.
-func TestKilledAtAnyMoment(t *testing.T) {
+// A daemon is killed at ten different moments. Afterwards each held runner is complete, and no other
+// is kept.
+func TestRootsStayConsistentAfterCrash(t *testing.T) {
 	t.Parallel()
 	h := newHost(t)
-	// Killed while it makes its own store, Nix leaves one that it finds corrupt (its
-	// db/schema is written in place): a host has had its store for long.
-	h.nix("nix-store", "--init")
+	// Initialize the store first. Nix writes db/schema in place, so a kill during initialization
+	// corrupts the store.
+	h.runNix("nix-store", "--init")
 	held, swept := 0, 0
 	for n := range 10 {
 		cmd := exec.Command("/proc/self/exe")
@@ -239,8 +238,8 @@ func TestKilledAtAnyMoment(t *testing.T) {
 		if left, _ := os.ReadDir(filepath.Join(h.cfg.Dir, "work")); len(left) > 0 {
 			swept++
 		}
-		b := h.open()
-		h.nix("nix-store", "--gc")
+		b := h.openBuilder()
+		h.runNix("nix-store", "--gc")
 		names, _ := os.ReadDir(b.runnersRoot())
 		holding := b.Holding()["1-7"]
 		if len(names) != len(holding) {
@@ -248,11 +247,11 @@ func TestKilledAtAnyMoment(t *testing.T) {
 		}
 		for _, path := range holding {
 			held++
-			if _, err := shape(path); err != nil {
+			if _, err := checkRunner(path); err != nil {
 				t.Errorf("round %d: %v", n, err)
 			}
 		}
-		r := build(t, b, variant(n%3))
+		r := mustBuild(t, b, variantOrder(n%3))
 		if err := b.Hold("1-7", r.StorePath); err != nil {
 			t.Error(err)
 		}
@@ -260,8 +259,8 @@ func TestKilledAtAnyMoment(t *testing.T) {
 			if err := b.Hold("1-7"); err != nil {
 				t.Error(err)
 			}
-			h.nix("nix-store", "--gc")
-			h.nothingLeft(b, "")
+			h.runNix("nix-store", "--gc")
+			h.assertClean(b, "")
 			if left, _ := filepath.Glob(filepath.Join(h.store, "*-runner")); len(left) > 0 {
 				t.Errorf("round %d: in the store is left: %v", n, left)
 			}
@@ -274,18 +273,18 @@ func TestKilledAtAnyMoment(t *testing.T) {
 	}
 }
 
-// inline is a flake in one file.
-func inline(name, script string) string {
+// inlineFlake returns a flake.nix that contains its build script.
+func inlineFlake(name, script string) string {
 	text := strings.ReplaceAll(strconv.Quote(script), "${", "\\${")
 	return fmt.Sprintf(`{ outputs = _: { packages.x86_64-linux.%q = derivation {
   name = "runner"; system = "x86_64-linux"; builder = "/bin/sh"; args = [ "-c" %s ];
 }; }; }`, name, text)
 }
 
-// keeperOf finds the keeper that works in a folder.
+// keeperOf returns the pid of the keeper that works in dir.
 func keeperOf(t testing.TB, dir string) int {
 	t.Helper()
-	for _, pid := range withWord(keeperName) {
+	for _, pid := range pidsWithArg(keeperName) {
 		if b, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid)); bytes.Contains(b, []byte(dir)) {
 			return pid
 		}
@@ -294,12 +293,12 @@ func keeperOf(t testing.TB, dir string) int {
 	return 0
 }
 
-func TestKilledDaemon(t *testing.T) {
+func TestKeeperEndsBuildOfKilledDaemon(t *testing.T) {
 	t.Parallel()
 	h := newHost(t)
-	script, word, started := hanging(h.dir)
+	script, word, started := hangingScript(h.dir)
 	flake := filepath.Join(h.dir, "flake.nix")
-	if err := os.WriteFile(flake, []byte(inline("web", script)), 0o600); err != nil {
+	if err := os.WriteFile(flake, []byte(inlineFlake("web", script)), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	var out bytes.Buffer
@@ -317,13 +316,13 @@ func TestKilledDaemon(t *testing.T) {
 			t.Fatalf("%v: %s", err, &out)
 		default:
 		}
-		return exists(started)
+		return fileExists(started)
 	})
 	if _, err := Open(h.cfg); err == nil || !strings.Contains(err.Error(), "another process uses") {
 		t.Errorf("a second daemon: %v", err)
 	}
 	keeper := keeperOf(t, h.cfg.Dir)
-	unix.Kill(keeper, unix.SIGSTOP) // so that it is still there
+	unix.Kill(keeper, unix.SIGSTOP) // keeps the keeper running after the daemon's exit
 	cmd.Process.Kill()
 	<-ended
 	lock, err := os.Open(filepath.Join(h.cfg.Dir, "lock"))
@@ -339,18 +338,18 @@ func TestKilledDaemon(t *testing.T) {
 	if left, _ := os.ReadDir(filepath.Join(h.cfg.Dir, "work")); len(left) == 0 {
 		t.Error("a daemon that was killed has tidied up?")
 	}
-	// At once: the next one waits until nothing of this one is left.
+	// An immediate Open waits for the old daemon's keeper.
 	begin := time.Now()
-	h.nothingLeft(h.open(), word)
+	h.assertClean(h.openBuilder(), word)
 	t.Logf("open %v after the end of the daemon", time.Since(begin))
 }
 
-func TestMemory(t *testing.T) {
+func TestMemoryLimitAppliesToEvaluationOnly(t *testing.T) {
 	t.Parallel()
 	h := newHost(t)
 	h.cfg.MemoryMiB = 512
-	b := h.open()
-	// A list that grows for ever, and is needed whole.
+	b := h.openBuilder()
+	// Evaluating this flake needs a huge list.
 	bomb := `{ outputs = _: let grow = l: n: if n == 0 then l else grow (l ++ l) (n - 1); in {
   packages.x86_64-linux.web = derivation {
     name = "runner"; system = "x86_64-linux"; builder = "/bin/sh";
@@ -363,15 +362,15 @@ func TestMemory(t *testing.T) {
 	if !errors.Is(err, ErrMemory) || !strings.Contains(err.Error(), "the evaluation of packages.x86_64-linux.web used more than 512 MiB") {
 		t.Error(err)
 	}
-	h.nothingLeft(b, "")
-	// A builder is no evaluation.
-	build(t, b, order(t, "1-7", "web", "ulimit -v; [ \"$(ulimit -v)\" = unlimited ] || exit 9\n"+good))
+	h.assertClean(b, "")
+	// The limit does not apply to builders.
+	mustBuild(t, b, scriptOrder(t, "1-7", "web", "ulimit -v; [ \"$(ulimit -v)\" = unlimited ] || exit 9\n"+runnerScript))
 }
 
-func TestFailures(t *testing.T) {
+func TestBuildErrorsExplainCause(t *testing.T) {
 	t.Parallel()
 	h := newHost(t)
-	b := h.open()
+	b := h.openBuilder()
 	for name, c := range map[string]struct {
 		order Order
 		want  error
@@ -379,7 +378,7 @@ func TestFailures(t *testing.T) {
 		not   string
 	}{
 		"a builder": {
-			order: order(t, "1-7", "web", `PATH=/usr/bin:/bin
+			order: scriptOrder(t, "1-7", "web", `PATH=/usr/bin:/bin
 seq -f 'line %g' 1000
 printf 'no \377compiler \033[31mhere\033[0m\007\n'
 exit 3`),
@@ -387,7 +386,7 @@ exit 3`),
 			not:  "line 900",
 		},
 		"one long line": {
-			order: order(t, "1-7", "web", "PATH=/usr/bin:/bin\nhead -c 3000000 /dev/zero | tr '\\0' é >&2\nexit 3"),
+			order: scriptOrder(t, "1-7", "web", "PATH=/usr/bin:/bin\nhead -c 3000000 /dev/zero | tr '\\0' é >&2\nexit 3"),
 			says:  []string{"exit code 3", "\ufffd\ufffd\ufffd ..."},
 		},
 		"an evaluation": {
@@ -403,19 +402,19 @@ exit 3`),
 			says:  []string{"syntax error", "flake.nix"},
 		},
 		"no runner": {
-			order: order(t, "1-7", "web", "PATH=/usr/bin:/bin\nmkdir $out"),
+			order: scriptOrder(t, "1-7", "web", "PATH=/usr/bin:/bin\nmkdir $out"),
 			want:  ErrShape, says: []string{" has no program bin/microvm-run"},
 		},
 		"silent": {
-			order: order(t, "1-7", "web", good+`rm "$out/share/microvm/hypervisor"`),
+			order: scriptOrder(t, "1-7", "web", runnerScript+`rm "$out/share/microvm/hypervisor"`),
 			want:  ErrShape, says: []string{"can't find its hypervisor"},
 		},
 		"another hypervisor": {
-			order: order(t, "1-7", "web", good+`echo crosvm >"$out/share/microvm/hypervisor"`),
+			order: scriptOrder(t, "1-7", "web", runnerScript+`echo crosvm >"$out/share/microvm/hypervisor"`),
 			want:  ErrShape, says: []string{`"crosvm"`, "qemu"},
 		},
 		"no disk": {
-			order: order(t, "1-7", "web", "echo 'cp: error writing x: No space left on device' >&2; exit 1"),
+			order: scriptOrder(t, "1-7", "web", "echo 'cp: error writing x: No space left on device' >&2; exit 1"),
 			want:  ErrFull, says: []string{"no space left on this host", "nix-collect-garbage"},
 		},
 	} {
@@ -444,5 +443,5 @@ exit 3`),
 			}
 		})
 	}
-	h.nothingLeft(b, "")
+	h.assertClean(b, "")
 }

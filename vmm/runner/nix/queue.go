@@ -6,7 +6,7 @@ import (
 	"sync"
 )
 
-// queue lets a number of them at once, in the order in which they came.
+// queue is a semaphore that serves its waiters in order.
 type queue struct {
 	mu      sync.Mutex
 	free    int
@@ -15,9 +15,9 @@ type queue struct {
 
 func newQueue(places int) *queue { return &queue{free: places} }
 
-// enter waits for a place. ahead is told once, if there is none at once, how
-// many are before it.
-func (q *queue) enter(ctx context.Context, ahead func(n int)) error {
+// acquireSlot waits for a free slot. If it must wait, it calls ahead once with the number of earlier
+// waiters.
+func (q *queue) acquireSlot(ctx context.Context, ahead func(n int)) error {
 	q.mu.Lock()
 	if q.free > 0 && q.waiting.Len() == 0 {
 		q.free--
@@ -39,23 +39,23 @@ func (q *queue) enter(ctx context.Context, ahead func(n int)) error {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	select {
-	case <-turn: // both at once: the place is ours to pass on
+	case <-turn: // the slot was granted as ctx ended, so pass it on
 		q.free++
-		q.admit()
+		q.wakeWaiters()
 	default:
 		q.waiting.Remove(place)
 	}
 	return context.Cause(ctx)
 }
 
-func (q *queue) leave() {
+func (q *queue) releaseSlot() {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.free++
-	q.admit()
+	q.wakeWaiters()
 }
 
-func (q *queue) admit() {
+func (q *queue) wakeWaiters() {
 	for q.free > 0 && q.waiting.Len() > 0 {
 		q.free--
 		close(q.waiting.Remove(q.waiting.Front()).(chan struct{}))

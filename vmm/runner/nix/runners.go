@@ -19,22 +19,21 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// runner is one store path that is rooted here; but for the fields at its end,
-// it is what runner.json says.
+// runner is a store path with a GC root here. The exported fields are stored in runner.json.
 type runner struct {
 	Path         string `json:"path"`
 	ClosureBytes uint64 `json:"closureBytes"`
 	Hypervisor   string `json:"hypervisor"`
 	Packages     string `json:"packages,omitempty"`
-	// Registered is Nix's link to ours; empty: we do not know where it is.
+	// Registered is the symlink in Nix's gcroots/auto that points to the root, or "" if unknown.
 	Registered string `json:"registered,omitempty"`
-	// Keys that it is the answer to, each with what was locked to get there.
+	// Keys maps each cache key of the runner to the lock file that its build produced.
 	Keys map[string]string `json:"keys"`
-	UIDs []string          `json:"uids"` // sorted
+	UIDs []string          `json:"uids"` // the holders, sorted
 
 	dir     string
-	busy    int  // flights that are about to hold it, and exports
-	changed bool // since it was written down
+	busy    int  // flights and exports that use the runner
+	changed bool // runner.json is out of date
 }
 
 const (
@@ -44,20 +43,20 @@ const (
 
 func (b *Builder) runnersRoot() string { return filepath.Join(b.cfg.Dir, "runners") }
 func (b *Builder) workRoot() string    { return filepath.Join(b.cfg.Dir, "work") }
-func (b *Builder) home() string        { return filepath.Join(b.cfg.Dir, "home") }
+func (b *Builder) homeDir() string     { return filepath.Join(b.cfg.Dir, "home") }
 
-func (r *runner) proto(locked string) *logv1.Runner {
+func (r *runner) toProto(locked string) *logv1.Runner {
 	h, _ := hypervisorNamed(r.Hypervisor)
-	stays := Stays(r.Path)
+	stays := WhyNotMovable(r.Path)
 	return &logv1.Runner{StorePath: r.Path, ClosureBytes: r.ClosureBytes, Hypervisor: h, Locked: locked, Movable: stays == "", Stays: stays, Packages: r.Packages, SharesHost: sharesHost(r.Path)}
 }
 
-// valid gives the runner if it is rooted and there, else nil.
-func (b *Builder) valid(r *runner) *runner {
-	if r == nil || !leadsTo(filepath.Join(r.dir, rootLink), r.Path) {
+// ifValid returns r if its root, registration and store path still exist, and otherwise nil.
+func (b *Builder) ifValid(r *runner) *runner {
+	if r == nil || !isLinkTo(filepath.Join(r.dir, rootLink), r.Path) {
 		return nil
 	}
-	if r.Registered != "" && !leadsTo(r.Registered, filepath.Join(r.dir, rootLink)) {
+	if r.Registered != "" && !isLinkTo(r.Registered, filepath.Join(r.dir, rootLink)) {
 		return nil
 	}
 	if _, err := os.Stat(r.Path); err != nil {
@@ -66,21 +65,22 @@ func (b *Builder) valid(r *runner) *runner {
 	return r
 }
 
-func leadsTo(link, target string) bool {
+func isLinkTo(link, target string) bool {
 	to, err := os.Readlink(link)
 	return err == nil && to == target
 }
 
-// load reads what an earlier Builder left. What nobody holds goes.
-func (b *Builder) load() error {
+// loadRunners reads the runners of an earlier Builder, repairs their roots, and removes those
+// without holders.
+func (b *Builder) loadRunners() error {
 	names, err := os.ReadDir(b.runnersRoot())
 	if err != nil {
 		return fmt.Errorf("open the builder: %w", err)
 	}
-	// In the order of their numbers: of two that answer one key, the newer does.
-	slices.SortFunc(names, func(x, y fs.DirEntry) int { return number(x) - number(y) })
+	// Load the oldest first, so that the newer of two runners with one key wins.
+	slices.SortFunc(names, func(x, y fs.DirEntry) int { return dirNumber(x) - dirNumber(y) })
 	for _, n := range names {
-		b.next = max(b.next, number(n)+1)
+		b.nextDir = max(b.nextDir, dirNumber(n)+1)
 		dir := filepath.Join(b.runnersRoot(), n.Name())
 		r := readRunner(dir)
 		if r == nil || len(r.UIDs) == 0 {
@@ -90,8 +90,8 @@ func (b *Builder) load() error {
 			}
 			continue
 		}
-		if b.valid(r) == nil {
-			if err := b.rootAgain(r); err != nil {
+		if b.ifValid(r) == nil {
+			if err := b.restoreRoot(r); err != nil {
 				b.cfg.Log.Warn("a runner is missing", "path", r.Path, "uids", r.UIDs, "error", err)
 				if err := os.RemoveAll(dir); err != nil {
 					return fmt.Errorf("open the builder: %w", err)
@@ -100,7 +100,7 @@ func (b *Builder) load() error {
 			}
 		}
 		if old := b.runners[r.Path]; old != nil {
-			// A crash while one took the other's place: the newer has all of it.
+			// A crash interrupted addRunner. The newer directory has all holders and keys.
 			if err := os.RemoveAll(old.dir); err != nil {
 				return fmt.Errorf("open the builder: %w", err)
 			}
@@ -113,7 +113,7 @@ func (b *Builder) load() error {
 	return nil
 }
 
-func number(e fs.DirEntry) int {
+func dirNumber(e fs.DirEntry) int {
 	n, _ := strconv.Atoi(e.Name())
 	return n
 }
@@ -124,7 +124,7 @@ func readRunner(dir string) *runner {
 		return nil
 	}
 	r := &runner{}
-	if err := json.Unmarshal(b, r); err != nil || !storePath(r.Path) {
+	if err := json.Unmarshal(b, r); err != nil || !isStorePath(r.Path) {
 		return nil
 	}
 	if _, ok := hypervisorNamed(r.Hypervisor); !ok {
@@ -137,20 +137,20 @@ func readRunner(dir string) *runner {
 	return r
 }
 
-// save replaces runner.json as a whole.
-func (r *runner) save() error {
+// saveFile writes runner.json atomically.
+func (r *runner) saveFile() error {
 	b, err := json.Marshal(r)
 	if err == nil {
-		err = replace(filepath.Join(r.dir, runnerFile), b)
+		err = replaceFile(filepath.Join(r.dir, runnerFile), b)
 	}
 	if err != nil {
-		return fmt.Errorf("record the runner %s: %w", r.Path, full(err))
+		return fmt.Errorf("record the runner %s: %w", r.Path, wrapDiskFull(err))
 	}
 	r.changed = false
 	return nil
 }
 
-func replace(path string, b []byte) error {
+func replaceFile(path string, b []byte) error {
 	f, err := os.OpenFile(path+".new", os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
 	if err != nil {
 		return err
@@ -174,39 +174,39 @@ func syncDir(dir string) error {
 	return errors.Join(d.Sync(), d.Close())
 }
 
-// full says ErrFull of an error that means it.
-func full(err error) error {
+// wrapDiskFull wraps an out-of-space error in ErrFull.
+func wrapDiskFull(err error) error {
 	if errors.Is(err, unix.ENOSPC) || errors.Is(err, unix.EDQUOT) {
 		return fmt.Errorf("%w: free disk space for the data directory: %w", ErrFull, err)
 	}
 	return err
 }
 
-// newRoot makes the folder of a runner to be, for a root to be put in.
+// newRoot creates the directory for a new runner and its root.
 func (b *Builder) newRoot() (dir string, err error) {
 	b.mu.Lock()
-	dir = filepath.Join(b.runnersRoot(), strconv.Itoa(b.next))
-	b.next++
+	dir = filepath.Join(b.runnersRoot(), strconv.Itoa(b.nextDir))
+	b.nextDir++
 	b.mu.Unlock()
 	if err := os.Mkdir(dir, 0o700); err != nil {
-		return "", fmt.Errorf("create a Nix root for a runner: %w", full(err))
+		return "", fmt.Errorf("create a Nix root for a runner: %w", wrapDiskFull(err))
 	}
 	return dir, nil
 }
 
-// root makes Nix keep a path, or what a derivation makes of itself: it is built,
-// fetched, or just there. It gives the folder and where the root leads.
-func (b *Builder) root(ctx context.Context, c command, what string, options ...string) (dir, path string, err error) {
+// realiseRoot builds, substitutes or finds a store path or derivation output, and adds a GC root.
+// The results are the new runner directory and the store path.
+func (b *Builder) realiseRoot(ctx context.Context, c command, what string, options ...string) (dir, path string, err error) {
 	if dir, err = b.newRoot(); err != nil {
 		return "", "", err
 	}
 	link := filepath.Join(dir, rootLink)
 	c.program = b.tools.store
 	c.args = append([]string{"--realise", what, "--add-root", link}, options...)
-	if _, err = b.ask(ctx, c); err == nil {
+	if _, err = b.commandOutput(ctx, c); err == nil {
 		path, err = os.Readlink(link)
 	}
-	if err == nil && !storePath(path) {
+	if err == nil && !isStorePath(path) {
 		err = fmt.Errorf("%s: the Nix root refers to %q, which is not a store path", c.what, path)
 	}
 	if err != nil {
@@ -216,31 +216,31 @@ func (b *Builder) root(ctx context.Context, c command, what string, options ...s
 	return dir, path, nil
 }
 
-// rootAgain registers a root that Nix has forgotten.
-func (b *Builder) rootAgain(r *runner) error {
+// restoreRoot recreates a lost GC root.
+func (b *Builder) restoreRoot(r *runner) error {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
 	link := filepath.Join(r.dir, rootLink)
 	c := command{what: "root " + r.Path, program: b.tools.store,
 		args: []string{"--realise", r.Path, "--add-root", link, "--option", "substitute", "false"}}
-	if _, err := b.ask(ctx, c); err != nil {
+	if _, err := b.commandOutput(ctx, c); err != nil {
 		return err
 	}
-	r.Registered = b.registration(link)
-	return r.save()
+	r.Registered = b.findAutoRoot(link)
+	return r.saveFile()
 }
 
-// registration finds the link by which Nix knows a root of ours.
-func (b *Builder) registration(link string) string {
+// findAutoRoot returns the symlink in gcroots/auto that registers link, or "".
+func (b *Builder) findAutoRoot(link string) string {
 	state := "/nix/var/nix"
-	for _, e := range b.environment() {
+	for _, e := range b.commandEnv() {
 		if dir, ok := strings.CutPrefix(e, "NIX_STATE_DIR="); ok && dir != "" {
 			state = dir
 		}
 	}
 	sum := sha1.Sum([]byte(link))
-	auto := filepath.Join(state, "gcroots", "auto", base32(sum[:]))
-	if leadsTo(auto, link) {
+	auto := filepath.Join(state, "gcroots", "auto", nixBase32(sum[:]))
+	if isLinkTo(auto, link) {
 		return auto
 	}
 	return ""
@@ -249,7 +249,7 @@ func (b *Builder) registration(link string) string {
 // nix32 are the digits of Nix's own base 32.
 const nix32 = "0123456789abcdfghijklmnpqrsvwxyz"
 
-func base32(b []byte) string {
+func nixBase32(b []byte) string {
 	var s strings.Builder
 	for n := (len(b)*8 - 1) / 5; n >= 0; n-- {
 		i, j := n*5/8, n*5%8
@@ -262,22 +262,22 @@ func base32(b []byte) string {
 	return s.String()
 }
 
-// adopt makes a runner of a folder with a root in it, or gives the one that the
-// root's path has already. It is busy until somebody has held it.
-func (b *Builder) adopt(found *runner) (*runner, error) {
-	found.Registered = b.registration(filepath.Join(found.dir, rootLink))
+// addRunner registers a newly rooted runner, or returns the existing one with the same path. The
+// caller must decrement the result's busy count.
+func (b *Builder) addRunner(found *runner) (*runner, error) {
+	found.Registered = b.findAutoRoot(filepath.Join(found.dir, rootLink))
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	old := b.runners[found.Path]
-	if b.valid(old) != nil {
+	if b.ifValid(old) != nil {
 		os.RemoveAll(found.dir)
 		old.busy++
 		return old, nil
 	}
 	found.Keys = map[string]string{}
-	if old != nil { // its root was lost: ours takes its place
+	if old != nil { // the old root was lost, so replace it
 		found.UIDs, found.Keys, found.busy = old.UIDs, old.Keys, old.busy
-		if err := found.save(); err != nil {
+		if err := found.saveFile(); err != nil {
 			os.RemoveAll(found.dir)
 			return nil, err
 		}
@@ -291,9 +291,8 @@ func (b *Builder) adopt(found *runner) (*runner, error) {
 	return found, nil
 }
 
-// answer writes down that a runner is what a key comes to. Whoever holds it next
-// saves it.
-func (b *Builder) answer(r *runner, key, locked string) error {
+// setKey makes r the cached result for a key. The next addHolders saves r.
+func (b *Builder) setKey(r *runner, key, locked string) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	r.Keys[key], r.changed = locked, true
@@ -303,26 +302,26 @@ func (b *Builder) answer(r *runner, key, locked string) error {
 		return nil
 	}
 	delete(before.Keys, key)
-	return before.save()
+	return before.saveFile()
 }
 
-// hold writes down who needs a runner. Under the lock.
-func (b *Builder) hold(r *runner, uids ...string) error {
+// addHolders durably records that the uids need a runner. The caller holds b.mu.
+func (b *Builder) addHolders(r *runner, uids ...string) error {
 	before := r.UIDs
 	after := append(slices.Clone(before), uids...)
 	slices.Sort(after)
 	if r.UIDs = slices.Compact(after); len(r.UIDs) == len(before) && !r.changed {
 		return nil
 	}
-	if err := r.save(); err != nil {
+	if err := r.saveFile(); err != nil {
 		r.UIDs = before
 		return err
 	}
 	return nil
 }
 
-// release lets a runner go that nobody needs. Under the lock.
-func (b *Builder) release(r *runner) error {
+// releaseIfUnused removes a runner that has no holder and is not busy. The caller holds b.mu.
+func (b *Builder) releaseIfUnused(r *runner) error {
 	if len(r.UIDs) > 0 || r.busy > 0 || b.runners[r.Path] != r {
 		return nil
 	}
@@ -332,7 +331,7 @@ func (b *Builder) release(r *runner) error {
 			delete(b.keys, k)
 		}
 	}
-	// At once and for good: what was moved is no root, and swept after a crash.
+	// The rename removes the root atomically. After a crash, Open empties the work directory.
 	gone, err := os.MkdirTemp(b.workRoot(), "gone-")
 	if err == nil {
 		err = os.Rename(r.dir, filepath.Join(gone, "runner"))
@@ -346,18 +345,16 @@ func (b *Builder) release(r *runner) error {
 	return nil
 }
 
-// Hold says all that a VM needs: exactly these paths stay for its uid, the
-// others of it go, and Nix may collect what nobody holds. With no path, the VM
-// needs nothing any more.
+// Hold sets the paths that a uid holds, and releases its others. Nix may collect a path without
+// holders. A call without paths releases everything.
 //
-// What Build gave the uid last, and no Hold has named yet, stays as well, unless
-// there is no path at all: so a build that ends while its VM is looked after is
-// not lost.
+// Otherwise the uid's newest Build result is also kept, until a Hold names it. So a build that
+// finishes concurrently with Hold is not lost.
 //
-// A path that is not rooted here is rooted if it is in the store; if it is not,
-// that is ErrNotHeld, and all else is done as it was said.
+// A path without a root gets one if it is in the store. A missing path gives ErrNotHeld, and the
+// other changes still apply.
 func (b *Builder) Hold(uid string, paths ...string) error {
-	if !plain(uid) {
+	if !isSafeName(uid) {
 		return fmt.Errorf("nix: %.80q is not a valid uid", uid)
 	}
 	var problems []error
@@ -376,28 +373,28 @@ func (b *Builder) Hold(uid string, paths ...string) error {
 		}
 		r.UIDs = slices.Delete(r.UIDs, i, i+1)
 		if len(r.UIDs) > 0 || r.busy > 0 {
-			problems = append(problems, r.save())
+			problems = append(problems, r.saveFile())
 			continue
 		}
-		problems = append(problems, b.release(r))
+		problems = append(problems, b.releaseIfUnused(r))
 	}
 	return errors.Join(problems...)
 }
 
-// holdOne makes a uid hold a path, whoever does already.
+// holdOne adds uid to the holders of a path, and roots the path if necessary.
 func (b *Builder) holdOne(uid, path string) error {
-	if !storePath(path) {
+	if !isStorePath(path) {
 		return fmt.Errorf("%w: %.120q is not a store path", ErrNotHeld, path)
 	}
 	b.mu.Lock()
-	r := b.valid(b.runners[path])
+	r := b.ifValid(b.runners[path])
 	if r == nil {
 		b.mu.Unlock()
 		ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 		defer cancel()
-		dir, got, err := b.root(ctx, command{what: "root " + path}, path, "--option", "substitute", "false")
+		dir, got, err := b.realiseRoot(ctx, command{what: "root " + path}, path, "--option", "substitute", "false")
 		if err == nil {
-			r, err = b.describe(ctx, nil, dir, got, nil)
+			r, err = b.inspectRoot(ctx, nil, dir, got, nil)
 		}
 		if err != nil {
 			return fmt.Errorf("%w: %w", ErrNotHeld, err)
@@ -406,13 +403,13 @@ func (b *Builder) holdOne(uid, path string) error {
 		r.busy--
 	}
 	defer b.mu.Unlock()
-	if err := b.hold(r, uid); err != nil {
-		return errors.Join(err, b.release(r))
+	if err := b.addHolders(r, uid); err != nil {
+		return errors.Join(err, b.releaseIfUnused(r))
 	}
 	return nil
 }
 
-// Holding gives the paths that each uid holds, sorted.
+// Holding returns the sorted paths that each uid holds.
 func (b *Builder) Holding() map[string][]string {
 	b.mu.Lock()
 	defer b.mu.Unlock()

@@ -9,28 +9,28 @@ import (
 	"os"
 )
 
-// A qcow2 image, as far as we make one: version 3, empty, clusters of 64 KiB.
+// The clusters of a new image:
 //
 //	0            header
 //	1            refcount table: one cluster, for files of up to 16 TiB
-//	2            the first refcount block: the clusters of this very head are in use
-//	3 ... 18     L1 table, for 64 TiB, which is the most that a volume can have
+//	2            the first refcount block, which marks these clusters as used
+//	3 ... 18     L1 table, for 64 TiB, the maximum size of a volume
 //
-// The L1 table has its full size from the beginning, so that an image grows by one
-// number in its first sector: whoever is killed meanwhile has grown it or has not.
+// The L1 table has its full size from the beginning. So growing an image changes only one number in
+// the first sector, which is atomic.
 const (
-	qcow2Cluster  = 64 << 10
-	qcow2Magic    = 0x514649fb
-	qcow2L1       = 3 // cluster
-	qcow2L1Count  = 16
-	qcow2L1Entry  = qcow2Cluster / 8 * qcow2Cluster // bytes of the disk that one L1 entry is for
-	qcow2MostSize = qcow2L1Count * qcow2Cluster / 8 * qcow2L1Entry
-	qcow2Header   = 104
+	qcow2Cluster = 64 << 10
+	qcow2Magic   = 0x514649fb
+	qcow2L1      = 3 // first cluster of the L1 table
+	qcow2L1Count = 16
+	qcow2L1Entry = qcow2Cluster / 8 * qcow2Cluster // bytes of the disk per L1 entry
+	qcow2MaxSize = qcow2L1Count * qcow2Cluster / 8 * qcow2L1Entry
+	qcow2Header  = 104
 )
 
 // MakeQcow2 writes an empty image into an empty file.
 func MakeQcow2(f *os.File, size int64) error {
-	if size <= 0 || size%512 != 0 || size > qcow2MostSize {
+	if size <= 0 || size%512 != 0 || size > qcow2MaxSize {
 		return fmt.Errorf("%d bytes is not a valid size of a qcow2 image", size)
 	}
 	h := make([]byte, qcow2Header)
@@ -42,7 +42,7 @@ func MakeQcow2(f *os.File, size int64) error {
 	be.PutUint32(h[36:], qcow2L1Count*qcow2Cluster/8)
 	be.PutUint64(h[40:], qcow2L1*qcow2Cluster)
 	be.PutUint64(h[48:], 1*qcow2Cluster) // refcount table
-	be.PutUint32(h[56:], 1)              // its clusters
+	be.PutUint32(h[56:], 1)              // clusters of the refcount table
 	be.PutUint32(h[96:], 4)              // refcounts of 16 bits
 	be.PutUint32(h[100:], qcow2Header)
 	table := make([]byte, 8)
@@ -60,8 +60,8 @@ func MakeQcow2(f *os.File, size int64) error {
 	return f.Truncate(used * qcow2Cluster)
 }
 
-// Qcow2Size is the size of the disk that an image is of; what is none that could be
-// a volume's is an error.
+// Qcow2Size returns the virtual size of an image, or an error if the image cannot be used as a
+// volume.
 func Qcow2Size(f io.ReaderAt) (size int64, err error) {
 	h := make([]byte, qcow2Header)
 	if _, err := f.ReadAt(h, 0); err != nil {
@@ -78,13 +78,13 @@ func Qcow2Size(f io.ReaderAt) (size int64, err error) {
 		return 0, errors.New("the qcow2 image is encrypted")
 	case be.Uint64(h[72:])&4 != 0:
 		return 0, errors.New("the data of the qcow2 image are in another file")
-	case size <= 0 || size > qcow2MostSize:
+	case size <= 0 || size > qcow2MaxSize:
 		return 0, fmt.Errorf("the qcow2 image has an invalid size of %d bytes", size)
 	}
 	return size, nil
 }
 
-// GrowQcow2 makes the disk of an image that nobody has open larger.
+// GrowQcow2 raises the virtual size of an image that is not in use. The image never shrinks.
 func GrowQcow2(f *os.File, size int64) error {
 	was, err := Qcow2Size(f)
 	if err != nil || was >= size {
@@ -95,7 +95,7 @@ func GrowQcow2(f *os.File, size int64) error {
 		return err
 	}
 	be := binary.BigEndian
-	entry := int64(1) << (2*be.Uint32(h[20:]) - 3) // of the disk, for each in the L1 table
+	entry := int64(1) << (2*be.Uint32(h[20:]) - 3) // bytes of the disk per L1 entry
 	switch {
 	case be.Uint32(h[60:]) != 0:
 		return errors.New("the qcow2 image has internal snapshots, so it can't grow")

@@ -11,7 +11,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 )
 
-// wire is every message of ours: see protoc-gen-go-wire.
+// wire is implemented by every message of this package: see protoc-gen-go-wire.
 type wire interface {
 	sizeWire() int
 	writeWire(b []byte, i int) int
@@ -36,8 +36,8 @@ func Encode(m proto.Message) []byte {
 	return b
 }
 
-// Messages are written from the end to the front. So the length of a message is known when it is
-// written before the message.
+// Messages are written back to front, so the length of a message is known when its length prefix is
+// written.
 
 func putVarint(b []byte, i int, v uint64) int {
 	if v < 0x80 {
@@ -101,7 +101,7 @@ func writeTimestamp(b []byte, i int, t *timestamppb.Timestamp) int {
 	return i
 }
 
-// backward appends the keys of a map, the greatest first.
+// backward appends the keys of a map in descending order. Generated code calls it by this name.
 func backward[K cmp.Ordered, V any](keys []K, m map[K]V) []K {
 	for k := range m {
 		keys = append(keys, k)

@@ -12,8 +12,8 @@ import (
 	"google.golang.org/protobuf/reflect/protoregistry"
 )
 
-// all are the types of our messages.
-func all(t testing.TB) (list []protoreflect.MessageType) {
+// messageTypes returns all message types of this package.
+func messageTypes(t testing.TB) (list []protoreflect.MessageType) {
 	protoregistry.GlobalTypes.RangeMessages(func(mt protoreflect.MessageType) bool {
 		if d := mt.Descriptor(); d.ParentFile().Package() == "blixard.log.v1" && !d.IsMapEntry() {
 			list = append(list, mt)
@@ -26,15 +26,14 @@ func all(t testing.TB) (list []protoreflect.MessageType) {
 	return list
 }
 
-// TestEncodeIsProto fills every message by lot, and looks that Encode gives the
-// bytes that package proto gives.
-func TestEncodeIsProto(t *testing.T) {
+// Encode returns the same bytes as package proto, for random messages of every type.
+func TestEncodeMatchesProto(t *testing.T) {
 	r := rand.New(rand.NewPCG(1, 2))
-	for _, mt := range all(t) {
+	for _, mt := range messageTypes(t) {
 		written := 0
 		for range 100 {
 			m := mt.New()
-			fill(r, m, 5)
+			fillRandomly(r, m, 5)
 			want, err := proto.MarshalOptions{Deterministic: true}.Marshal(m.Interface())
 			if err != nil {
 				t.Fatal(err)
@@ -53,8 +52,8 @@ func TestEncodeIsProto(t *testing.T) {
 	}
 }
 
-// fill sets about half of the fields, down to a depth.
-func fill(r *rand.Rand, m protoreflect.Message, depth int) {
+// fillRandomly sets about half of the fields, down to a depth.
+func fillRandomly(r *rand.Rand, m protoreflect.Message, depth int) {
 	fields := m.Descriptor().Fields()
 	for i := range fields.Len() {
 		f := fields.Get(i)
@@ -62,32 +61,32 @@ func fill(r *rand.Rand, m protoreflect.Message, depth int) {
 		case r.IntN(2) == 0:
 		case f.IsMap():
 			for range r.IntN(5) {
-				m.Mutable(f).Map().Set(scalar(r, f.MapKey()).MapKey(), scalar(r, f.MapValue()))
+				m.Mutable(f).Map().Set(randomScalar(r, f.MapKey()).MapKey(), randomScalar(r, f.MapValue()))
 			}
 		case f.Message() != nil && depth == 0:
 		case f.IsList():
 			list := m.Mutable(f).List()
 			for range r.IntN(4) {
 				if f.Message() != nil {
-					fill(r, list.AppendMutable().Message(), depth-1)
+					fillRandomly(r, list.AppendMutable().Message(), depth-1)
 				} else {
-					list.Append(scalar(r, f))
+					list.Append(randomScalar(r, f))
 				}
 			}
 		case f.Message() != nil:
-			fill(r, m.Mutable(f).Message(), depth-1)
+			fillRandomly(r, m.Mutable(f).Message(), depth-1)
 		default:
-			m.Set(f, scalar(r, f))
+			m.Set(f, randomScalar(r, f))
 		}
 	}
-	if r.IntN(8) == 0 { // of a later release
+	if r.IntN(8) == 0 { // an unknown field, as from a later release
 		unknown := protowire.AppendTag(nil, 5000, protowire.VarintType)
 		m.SetUnknown(protowire.AppendVarint(unknown, r.Uint64()))
 	}
 }
 
-// scalar is often what needs one byte, and at times what needs the most.
-func scalar(r *rand.Rand, f protoreflect.FieldDescriptor) protoreflect.Value {
+// randomScalar returns a value for a field. Numbers cover all varint lengths.
+func randomScalar(r *rand.Rand, f protoreflect.FieldDescriptor) protoreflect.Value {
 	n := r.Uint64() >> r.IntN(65)
 	switch f.Kind() {
 	case protoreflect.BoolKind:
@@ -110,8 +109,8 @@ func scalar(r *rand.Rand, f protoreflect.FieldDescriptor) protoreflect.Value {
 	panic(f.FullName())
 }
 
-// TestEncodeRefusesWhatNobodyCouldRead as package proto does.
-func TestEncodeRefusesWhatNobodyCouldRead(t *testing.T) {
+// Package proto also rejects such a string.
+func TestEncodePanicsOnInvalidUTF8(t *testing.T) {
 	defer func() {
 		if recover() == nil {
 			t.Error("a string that is not UTF-8 was encoded")
@@ -125,7 +124,7 @@ func BenchmarkEncode(b *testing.B) {
 	m := &VM{}
 	for proto.Size(m) < 400 || proto.Size(m) > 800 {
 		m = &VM{}
-		fill(r, m.ProtoReflect(), 3)
+		fillRandomly(r, m.ProtoReflect(), 3)
 	}
 	b.Run("wire", func(b *testing.B) {
 		b.ReportAllocs()

@@ -1,5 +1,4 @@
-// fakevmm is package fakevmm as a program of its own: linked statically, since where it
-// runs there are no libraries.
+// Command fakevmm runs package fakevmm. Tests link it statically, because a jail has no libraries.
 package main
 
 import "github.com/blixard/blixard/vmm/runner/fakevmm"

@@ -78,7 +78,7 @@ func TestServerRemovalIgnoresDelayedMessages(t *testing.T) {
 	if voters := leader.server.state.Meta().Voters; len(voters) != 3 || !leader.Status().Leading {
 		t.Fatalf("n2 was let go, and the voters %v have no quorum", voters)
 	}
-	// It comes back, and then the other may go.
+	// The server comes back, and then the other may go.
 	v.cut[ids[2]] = false
 	v.runFor(10 * second)
 	if voters := leader.server.state.Meta().Voters; len(voters) != 2 {

@@ -67,7 +67,7 @@ func alertsIn(text string, comment bool) (advice []string) {
 		if n := len(word.FindAllString(s, -1)); n > longestSentence {
 			advice = append(advice, fmt.Sprintf("%d words: split the sentence %.40q...", n, s))
 		}
-		if unclear.MatchString(s) && comment {
+		if unclear.MatchString(s) && comment && !strings.HasPrefix(s, "Of returns") { // a function can have this name
 			advice = append(advice, fmt.Sprintf("start with the subject: %.40q...", s))
 		}
 	}

@@ -16,7 +16,7 @@
 // A Server owns no state. A mutation becomes one logv1.Command, whose
 // request id, principal and payload hash are filled in here, at the edge; a
 // read becomes a frozen view of the state, and the answer is made from it
-// outside of the node's loop. A host that is no server has no state to read:
+// outside of the node's loop. A host that is not a server has no state to read:
 // there the Server passes the request on to a server.
 //
 // # Identities

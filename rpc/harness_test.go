@@ -415,7 +415,7 @@ func processSpec() *logv1.VMSpec {
 	return &logv1.VMSpec{Source: &logv1.VMSpec_Process{Process: &logv1.Process{Argv: []string{"/bin/sleep", "1"}}}}
 }
 
-// unreachableNix lets tests see the refusals of its paths. Its methods panic.
+// unreachableNix lets tests see the refusals of its paths. The methods panic.
 type unreachableNix struct{ NixHost }
 
 // testCA is the CA of all worlds.

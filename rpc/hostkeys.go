@@ -97,7 +97,7 @@ func serversOf(view *cluster.State) (list []*logv1.Node) {
 	return list
 }
 
-// mergeKeyrings exchanges secrets with all other servers. It fails unless most voters have taken part.
+// mergeKeyrings exchanges secrets with all other servers. mergeKeyrings fails unless most voters have taken part.
 func (s *Server) mergeKeyrings(ctx context.Context, view *cluster.State) error {
 	ctx, cancel := context.WithTimeout(ctx, keyringPatience)
 	defer cancel()

@@ -41,7 +41,7 @@ type Config struct {
 	Closures Closures
 	// NixHost may be nil where there is no Nix.
 	NixHost NixHost
-	// Keyring encrypts SSH host keys. It may be nil on a node that is not a server.
+	// Keyring encrypts SSH host keys. Keyring may be nil on a node that is not a server.
 	Keyring *hostkey.Keyring
 	// Arrivals may be nil on a node that is not a host.
 	Arrivals Arrivals

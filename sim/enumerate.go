@@ -140,7 +140,7 @@ func (s *Story) runMigration(spec *logv1.VMSpec) {
 	_, to := s.AwaitRunning("a")
 	s.Enumerate(false)
 	if moved := s.View().VM("a").Migration.State == logv1.MigrationState_MIGRATION_STATE_DONE; moved != (to != from) {
-		s.Fail("a story goes on", "it moved: %t, and runs on %s, and before on %s", moved, to.Name, from.Name)
+		s.Fail("a story continues", "it moved: %t, and runs on %s, and before on %s", moved, to.Name, from.Name)
 	}
 	s.healAndCheck()
 }

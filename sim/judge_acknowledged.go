@@ -31,7 +31,7 @@ func judgeAcknowledged(w *World, v *cluster.State) {
 		}
 		switch vm := v.VMByUID(op.VM.Uid); {
 		case op.Verb == Create && vm == nil && deletes[op.Name] < op.Call && !op.VM.Deleting:
-			w.failRun("acknowledged is never lost", "%v: it is not there, and nobody deleted it", op)
+			w.failRun("acknowledged is never lost", "%v: it is missing, and was not deleted", op)
 		case op.Verb == Delete && vm != nil && !vm.Deleting:
 			w.failRun("acknowledged is never lost", "%v: it is there and is not being deleted", op)
 		}
@@ -58,7 +58,7 @@ func judgeSnapshotsKept(w *World, v *cluster.State) {
 		}
 		w.judges.judged["acknowledged"]++
 		if now := v.Snapshot(p.Name); now.GetUid() != p.Uid {
-			w.failRun("acknowledged is never lost", "%v: the snapshot %s is not there, and nobody deleted it", op, p.Uid)
+			w.failRun("acknowledged is never lost", "%v: the snapshot %s is missing, and was not deleted", op, p.Uid)
 		}
 	}
 }

@@ -110,7 +110,7 @@ func (j *judgeCapacity) checkNode(w *World, n *newest, v *cluster.State, id uint
 	node, u := n.nodes[id], j.used[id]
 	if node == nil {
 		if u.vm > 0 {
-			w.failRun("a VM is placed on a member", "index %d: a VM is placed on %d, which is no node", n.index, id)
+			w.failRun("a VM is placed on a member", "index %d: a VM is placed on %d, which is not a node", n.index, id)
 		}
 		return
 	}

@@ -41,6 +41,6 @@ func (j *judgeLevels) onEntry(w *World, n *newest) {
 // onApply checks a server that has applied entries.
 func (j *judgeLevels) onApply(w *World, m *Machine, v *cluster.State) {
 	if level := v.Settings().GetLevel(); level > m.level {
-		w.failRun("no server applies beyond its level", "%s goes on at index %d at level %d, and its binary knows %d", m.Name, v.Revision(), level, m.level)
+		w.failRun("no server applies beyond its level", "%s applies index %d at level %d, and its binary supports %d", m.Name, v.Revision(), level, m.level)
 	}
 }

@@ -110,7 +110,7 @@ func (j *judgePolicy) onGuestStart(w *World, g *guest) {
 	w.judges.judged["policy"]++
 	// The host may not have the newest spec yet, so all three policies must forbid the restart.
 	if forbidsRestart(g.dir.policy, o.exitedCleanly) && forbidsRestart(o.policy, o.exitedCleanly) && forbidsRestart(vm.GetSpec().GetRestart(), o.exitedCleanly) {
-		w.failRun("restarts are as the policy says", "%s: %s is started, though run %d of it ended as %s (good: %t) and its policy is %s",
+		w.failRun("restarts follow the policy", "%s: %s is started, though run %d of it ended as %s (good: %t) and its policy is %s",
 			g.m.Name, g.instance, o.run, o.instance, o.exitedCleanly, o.policy)
 	}
 }

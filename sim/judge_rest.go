@@ -263,7 +263,7 @@ func (w *World) vmMismatch(v *cluster.State, vm *logv1.VM) string {
 			return why
 		}
 		if vm.Restore != nil && !(vm.Paused && d.guest.frozen) { // a VM that is restored as paused has not run yet
-			return at("is still to go on from a snapshot")
+			return at("has not been restored from its snapshot")
 		}
 		if h := healthMismatch(vm, d.guest); h != "" {
 			return h

@@ -21,7 +21,7 @@ func judgeRoots(w *World, m *Machine) {
 			w.failRun("what runs keeps its root", "%s: %s of %s was collected", m.Name, d.guest.runner, d.guest.instance)
 		}
 		if !slices.Contains(m.nix.roots[uid], d.guest.runner) {
-			w.failRun("what runs keeps its root", "%s: nobody holds %s of %s", m.Name, d.guest.runner, d.guest.instance)
+			w.failRun("what runs keeps its root", "%s: no root holds %s of %s", m.Name, d.guest.runner, d.guest.instance)
 		}
 		return true
 	})

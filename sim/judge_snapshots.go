@@ -93,14 +93,14 @@ func (j *judgeSnapshots) onResume(w *World, m *Machine, d *vmDir) {
 	w.countEvent("WentOn")
 	key := fmt.Sprintf("%s/%d", d.uid, d.restoring)
 	if j.done[key] {
-		w.failRun("a restore is done once", "%s: VM %s goes on again by the restore of entry %d", m.Name, d.uid, d.restoring)
+		w.failRun("a restore is done once", "%s: VM %s is restored again by the restore of entry %d", m.Name, d.uid, d.restoring)
 	}
 	j.done[key] = true
 	if d.fromSnapshot != nil {
 		j.checkContent(w, m, d.fromSnapshot)
 	}
 	if d.fromSnapshot != nil && d.data != d.fromSnapshot.memory {
-		w.failRun("a snapshot is of one moment", "%s: VM %s goes on with the memory of %s, and other disks", m.Name, d.uid, d.fromSnapshot.uid)
+		w.failRun("a snapshot is of one moment", "%s: VM %s continues with the memory of %s, and other disks", m.Name, d.uid, d.fromSnapshot.uid)
 	}
 }
 

@@ -92,7 +92,7 @@ func (j *judgeSpecs) checkVM(w *World, n *newest, vm *logv1.VM) {
 	}
 	w.judges.judged["specs"]++
 	if want := nixPath(vm.Uid, vm.Spec); vm.Runner.StorePath != want {
-		w.failRun("what is built is what the spec says", "index %d: spec %d of %s is recorded as %s, and Nix makes %s of it",
+		w.failRun("a build matches its spec", "index %d: spec %d of %s is recorded as %s, and Nix makes %s of it",
 			n.index, vm.SpecGeneration, vm.Name, vm.Runner.StorePath, want)
 	}
 }
@@ -152,7 +152,7 @@ func (j *judgeSpecs) onGuestStart(w *World, g *guest) {
 	}
 	w.judges.judged["specs"]++
 	if want := nixPath(g.instance.UID, spec); g.runner != want {
-		w.failRun("what is built is what the spec says", "%s: %s runs %s as spec %d, and Nix makes %s of that",
+		w.failRun("a build matches its spec", "%s: %s runs %s as spec %d, and Nix makes %s of that",
 			g.m.Name, g.instance, g.runner, g.dir.specGeneration, want)
 	}
 }

@@ -51,6 +51,6 @@ func (g *guest) countProbe(h *logv1.Health, d vmm.Done) {
 // onTimer checks that a shim whose timer expires has not ignored an extension.
 func (j *judgeUndisturbed) onTimer(s *shimProc) {
 	if s.sawExtension && len(s.inbox) == 0 && s.machine.Phase == shim.Running && s.machine.Change == nil {
-		s.m.w.failRun("no VM is ended that should run", "%s: the timer of %s rings, though its shim has read that the lease goes on", s.m.Name, s.dir.uid)
+		s.m.w.failRun("no VM is ended that should run", "%s: the timer of %s rings, though its shim has read that the lease was extended", s.m.Name, s.dir.uid)
 	}
 }

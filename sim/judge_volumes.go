@@ -33,7 +33,7 @@ const (
 	stillHolds = "what lives has its volumes"
 	goneByName = "a volume goes by its name only"
 	hasWrites  = "a volume has every acknowledged write"
-	noVolume   = "what is on its way is no volume"
+	noVolume   = "an incomplete copy is not used as a volume"
 )
 
 func (j *judgeVolumes) onGuestStart(w *World, g *guest) {
@@ -125,7 +125,7 @@ func (j *judgeVolumes) onRemoval(w *World, m *Machine, v *simVolume) {
 			return
 		}
 	}
-	w.failRun(goneByName, "%s: volume %s (%s) is removed, and nobody asked for that", m.Name, v.name, v.uid)
+	w.failRun(goneByName, "%s: volume %s (%s) is removed without a request", m.Name, v.name, v.uid)
 }
 
 // checkHolds checks which VMs hold which volumes in the newest state.
@@ -198,7 +198,7 @@ func (j *judgeVolumes) onEntry(w *World, n *newest) {
 			w.failRun("a VM that waits is not taken from its host", "index %d: %s starts without its volumes, on node %d", n.index, c.is.Name, is.GetNodeId())
 		}
 		if !w.removedAsLost[was.NodeId] {
-			w.failRun("a VM that waits is not taken from its host", "index %d: %s waits for node %d, which nobody gave up, and is not placed there any more",
+			w.failRun("a VM that waits is not taken from its host", "index %d: %s waits for node %d, which was not removed, and is not placed there any more",
 				n.index, c.is.Name, was.NodeId)
 		}
 	}

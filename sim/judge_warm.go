@@ -11,7 +11,7 @@ import (
 type judgeWarm struct{}
 
 const (
-	ownBoot  = "a guest goes on from its own boot"
+	ownBoot  = "a guest continues from its own boot"
 	fewBoots = "a host keeps few saved boots"
 )
 
@@ -34,7 +34,7 @@ func (judgeWarm) onWarmStart(w *World, g *guest, b *savedBoot) {
 		ok = ok && proto.Equal(b.nets[i], g.nets[i])
 	}
 	if !ok {
-		w.failRun(ownBoot, "%s: %s goes on from a boot with %d vcpus, %d MiB and %d interfaces, and was to start with %d, %d and %d", g.m.Name, g.instance,
+		w.failRun(ownBoot, "%s: %s continues from a boot with %d vcpus, %d MiB and %d interfaces, and was to start with %d, %d and %d", g.m.Name, g.instance,
 			b.spec.Vcpus, b.spec.MemoryMib, len(b.nets), g.dir.warm.spec.Vcpus, g.dir.warm.spec.MemoryMib, len(g.nets))
 	}
 }

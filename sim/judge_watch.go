@@ -89,7 +89,7 @@ func (x *watcher) handlePoll(o *outcome) {
 	}
 	v := o.reply.View
 	if x.needsQuorum && v.Revision() < x.watchedRevision {
-		x.w.failRun("a watcher knows what is there", "%s is at %d, as a quorum has it, and he has been told of %d before", o.ask.server.Name, v.Revision(), x.watchedRevision)
+		x.w.failRun("a watcher knows what is there", "%s is at %d, as a quorum has it, and the watcher has received %d before", o.ask.server.Name, v.Revision(), x.watchedRevision)
 		return
 	}
 	// If nothing has changed, check next that the server still has a quorum.
@@ -157,14 +157,14 @@ func (x *watcher) findDifference(v *cluster.State) (why string) {
 	v.VMs("", func(vm *logv1.VM) bool {
 		vms++
 		if is := shownOf(v.Shown(vm)); x.vms[vm.Uid] != is {
-			why = fmt.Sprintf("of VM %s he knows %v, and it is %v", vm.Uid, x.vms[vm.Uid], is)
+			why = fmt.Sprintf("of VM %s the watcher has %v, and it is %v", vm.Uid, x.vms[vm.Uid], is)
 		}
 		return why == ""
 	})
 	v.Nodes(func(n *logv1.Node) bool {
 		nodes++
 		if x.nodes[n.Id] != n.Revision {
-			why = fmt.Sprintf("of node %s he knows revision %d, and it is at %d", n.Name, x.nodes[n.Id], n.Revision)
+			why = fmt.Sprintf("of node %s the watcher has revision %d, and it is at %d", n.Name, x.nodes[n.Id], n.Revision)
 		}
 		return why == ""
 	})
@@ -172,7 +172,7 @@ func (x *watcher) findDifference(v *cluster.State) (why string) {
 	is := func(kind logv1.Kind, r cluster.Resource) bool {
 		others++
 		if known := x.others[kind.String()+cluster.UIDOf(r)]; known != r.GetRevision() {
-			why = fmt.Sprintf("of %v %s he knows revision %d, and it is at %d", kind, cluster.UIDOf(r), known, r.GetRevision())
+			why = fmt.Sprintf("of %v %s the watcher has revision %d, and it is at %d", kind, cluster.UIDOf(r), known, r.GetRevision())
 		}
 		return why == ""
 	}
@@ -181,10 +181,10 @@ func (x *watcher) findDifference(v *cluster.State) (why string) {
 	v.Snapshots(func(o *logv1.VMSnapshot) bool { return is(logv1.Kind_KIND_SNAPSHOT, o) })
 	v.Artifacts(func(o *logv1.ArtifactRecord) bool { return is(logv1.Kind_KIND_IMAGE, o) })
 	if why == "" && others != len(x.others) {
-		why = fmt.Sprintf("he knows %d volumes, networks, snapshots and images, and there are %d", len(x.others), others)
+		why = fmt.Sprintf("the watcher has %d volumes, networks, snapshots and images, and there are %d", len(x.others), others)
 	}
 	if why == "" && (vms != len(x.vms) || nodes != len(x.nodes)) {
-		why = fmt.Sprintf("he knows %d VMs and %d nodes, and there are %d and %d", len(x.vms), len(x.nodes), vms, nodes)
+		why = fmt.Sprintf("the watcher has %d VMs and %d nodes, and there are %d and %d", len(x.vms), len(x.nodes), vms, nodes)
 	}
 	return why
 }

@@ -514,7 +514,7 @@ func (j *judgeMigrations) onHandover(g *guest, disks bool) {
 func (j *judgeMigrations) onResume(w *World, g *guest) {
 	w.judges.judged["migrations"]++
 	if j.handed[g.instance] || g.dir.handedOver != 0 {
-		w.failRun("what was handed over never goes on", "%s: %s runs again", g.m.Name, g.instance)
+		w.failRun("a guest never continues after its hand-over", "%s: %s runs again", g.m.Name, g.instance)
 	}
 }
 
@@ -522,10 +522,10 @@ func (j *judgeMigrations) onTakeover(w *World, g *guest) {
 	w.judges.judged["migrations"]++
 	w.countEvent("TakenOver")
 	if memory, ok := j.memory[g.instance.Index]; !ok || memory != g.memory {
-		w.failRun("a guest goes on with its memory", "%s: %s has memory %d, and what was handed over had %d (%t)", g.m.Name, g.instance, g.memory, memory, ok)
+		w.failRun("a guest continues with its memory", "%s: %s has memory %d, and what was handed over had %d (%t)", g.m.Name, g.instance, g.memory, memory, ok)
 	}
 	if runner := j.runner[g.instance.Index]; runner != g.runner {
-		w.failRun("a guest goes on with what was built for it", "%s: %s has %q, and was handed over with %q", g.m.Name, g.instance, g.runner, runner)
+		w.failRun("a guest continues with what was built for it", "%s: %s has %q, and was handed over with %q", g.m.Name, g.instance, g.runner, runner)
 	}
 	if g.runner != "" {
 		w.countEvent("NixMoved")
@@ -544,7 +544,7 @@ func (j *judgeMigrations) onGuestStart(w *World, g *guest) {
 		delete(j.disks, g.instance.Index)
 	}
 	if g.memory != 0 && g.incoming == 0 && !g.migratedIn && j.handed[g.instance] {
-		w.failRun("what was handed over never goes on", "%s: %s is started", g.m.Name, g.instance)
+		w.failRun("a guest never continues after its hand-over", "%s: %s is started", g.m.Name, g.instance)
 	}
 	if n := &w.judges.newest; n.vms != nil {
 		vm := n.vmByUID(g.instance.UID)

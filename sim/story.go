@@ -61,7 +61,7 @@ func (s *Story) Order(verb Verb, name string, spec *logv1.VMSpec) *Operation {
 	op := s.Do(&Operation{Verb: verb, Name: name, Spec: spec})
 	s.abortIfFailed()
 	if op.Unknown || op.Error != nil {
-		s.Fail("a story goes on", "%v: %v", op, op.Error)
+		s.Fail("a story continues", "%v: %v", op, op.Error)
 	}
 	return op
 }
@@ -82,7 +82,7 @@ func (s *Story) Until(what string, d time.Duration, cond func() bool) {
 	ok := s.RunUntil(d, cond)
 	s.abortIfFailed()
 	if !ok {
-		s.Fail("a story goes on", "%v later not yet: %s\n%s", d, what, s.describeNodes())
+		s.Fail("a story continues", "%v later not yet: %s\n%s", d, what, s.describeNodes())
 	}
 }
 

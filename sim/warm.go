@@ -298,7 +298,7 @@ func warmMismatch(vm *logv1.VM, g *guest) string {
 	case vm.GetStatus().GetWarm() != g.warm:
 		return fmt.Sprintf("is said to have gone on from its saved boot: %t, and has: %t", vm.Status.Warm, g.warm)
 	case g.needsIdentity && !vm.Paused:
-		return "has gone on from its saved boot, and nobody has told it"
+		return "continues from its saved boot with an old identity"
 	}
 	return ""
 }

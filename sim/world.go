@@ -361,7 +361,7 @@ func (w *World) dispatchEvent(e event) {
 		e.ref.(func())()
 	case evWake:
 	default:
-		panic("sim: nobody knows what to do about " + e.kind.String())
+		panic("sim: unknown kind of event: " + e.kind.String())
 	}
 }
 

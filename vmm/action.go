@@ -12,9 +12,9 @@ type Verb uint8
 
 const (
 	// Build makes everything ready that a start needs, without running
-	// anything: fetches artifacts, builds runners. Answered by Done. What it makes
+	// anything: fetches artifacts, builds runners. Answered by Done. The files
 	// may have to be removed again: then the VM is reported Down, with attempt 0,
-	// from the beginning of its first Build on. It holds up
+	// from the beginning of its first Build on. Build holds up
 	// no other order for the VM, which may be running with an older spec; a newer
 	// Build ends it, and so do Kill and Remove.
 	// A Build also copies the VM's directory, for DiskOrder.take_over or an offline move (migrate_disks.go).

@@ -93,5 +93,5 @@ func diskBySerial(serial string) (dev string, readOnly bool, err error) {
 		ro, err := os.ReadFile(filepath.Join(d, "ro"))
 		return "/dev/" + filepath.Base(d), strings.TrimSpace(string(ro)) == "1", err
 	}
-	return "", false, fmt.Errorf("there is none with that serial among %d", len(disks))
+	return "", false, fmt.Errorf("none of %d disks has that serial", len(disks))
 }

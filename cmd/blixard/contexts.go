@@ -45,7 +45,7 @@ const (
 
 var contextName = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9@._-]{0,99}$`)
 
-// contexts returns the user's store. It is empty if the user has no home directory.
+// contexts returns the user's store. The result is empty if the user has no home directory.
 func contexts() contextStore {
 	config, err := os.UserConfigDir()
 	if dir := os.Getenv("BLIXARD_CONTEXT_DIR"); dir != "" || err != nil {
@@ -168,7 +168,7 @@ func (c *LoginCmd) Run(g *Globals, t *terminal, ctx *runContext) error {
 	return t.showOr(g, r.Msg.User, name, fmt.Sprintf("Logged in as %s, with the role %s. Commands now use the context %s.\n", oneLine(l.User), roleText(r.Msg.User.GetRole()), name))
 }
 
-// add makes a directory with credentials the current context. It replaces only an earlier login of the same user.
+// add makes a directory with credentials the current context. add replaces only an earlier login of the same user.
 func (c contextStore) add(name, dir string, l login) error {
 	old, err := c.read(name)
 	if !contextName.MatchString(name) || fileExists(c.path(name)) && (err != nil || old.User != l.User || old.Cluster != l.Cluster) {

@@ -16,7 +16,7 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
-// fleetAnnotation marks the VMs that a deploy has created. Its value is the name of the fleet, or empty.
+// fleetAnnotation marks the VMs that a deploy has created. The value is the name of the fleet, or empty.
 const fleetAnnotation = "blixard/fleet"
 
 // deployStep is what a deploy does with one VM.

@@ -125,7 +125,7 @@ func (l *localNix) close() {
 	os.RemoveAll(l.dir)
 }
 
-// evaluateFlake evaluates the flake of a draft. Its files are not uploaded.
+// evaluateFlake evaluates the flake of a draft. The files are not uploaded.
 func (l *localNix) evaluateFlake(ctx context.Context, d *draft) (e evaluatedFlake, err error) {
 	var packed []byte
 	for _, r := range d.refs {

@@ -517,7 +517,7 @@ func (n *Node) Join(other *Node) {
 	}
 }
 
-// Authorize gives the test an admin's token. Its clients use the ports from then on, and Unix sockets before.
+// Authorize gives the test an admin's token. The clients use the ports from then on, and Unix sockets before.
 func (c *Cluster) Authorize() {
 	c.t.Helper()
 	r, err := c.Node(1).Local().API.Access.CreateToken(testContext(c.t), connect.NewRequest(&blixardv1.CreateTokenRequest{

@@ -17,7 +17,7 @@ import (
 
 // Options configures a Disk.
 type Options struct {
-	// Wrote is called when batches have become durable: all up to its Seq. It is
+	// Wrote is called when batches have become durable: all up to its Seq. Wrote is
 	// called in order, by one goroutine, and may call Write but not Close.
 	Wrote func(core.Wrote)
 	// Failed is called at most once, by the same goroutine, when a write fails. Batches that Wrote
@@ -29,8 +29,7 @@ type Options struct {
 	// restart, the old process may still be exiting.
 	LockWait time.Duration
 
-	// Reserve is disk space that the file holds for its next transactions, in bytes. It
-	// is of no use on file systems that write changes elsewhere, such as btrfs and ZFS.
+	// Reserve is disk space that the file holds for its next transactions, in bytes. The reserve is useless on file systems that write changes elsewhere, such as btrfs and ZFS.
 	Reserve int64
 
 	// tune changes bbolt's options, in benchmarks.
@@ -163,7 +162,7 @@ func releaseFile(f *os.File) {
 }
 
 // createDatabase makes an empty database beside path and links it there once it is
-// complete and durable. It never replaces a file: of two processes that create
+// complete and durable. createDatabase never replaces a file: of two processes that create
 // at once, the second finds the file of the first.
 func createDatabase(path string) error {
 	dir := filepath.Dir(path)

@@ -53,7 +53,7 @@ func (s *State) Explain(name string) (*logv1.Explanation, *logv1.Error) {
 }
 
 // explainPlacement returns the first line of 'vm explain': where a VM is and why, or what it waits for.
-// Of all hosts, fits could run the VM.
+// The argument fits counts the hosts that could run the VM.
 func (s *State) explainPlacement(vm *logv1.VM, fits, hosts int) string {
 	p := vm.Placement
 	if p == nil {

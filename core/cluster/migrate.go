@@ -17,7 +17,7 @@ import (
 //	source                      state            target
 //	runs                        PREPARING        reserved; builds, listens
 //	runs, is sent               SENDING          is loaded, paused
-//	stopped, for good           HANDED_OVER      loaded, paused
+//	stopped permanently         HANDED_OVER      loaded, paused
 //	──────────────────────────── Switch ───────────────────────────
 //	is removed                  SWITCHED         runs
 //
@@ -26,10 +26,9 @@ import (
 // held, and released, like any placement: by its host's acknowledged removal, or
 // by its epoch's fence.
 //
-// Before the hand-over whatever goes wrong, or is asked for, ends the move and lets
-// the source run on. After it the source never goes on: what goes wrong then ends
-// with a VM that is started anew where it was. Whoever is to be told again what it
-// may do is told by the state: no host decides by itself that a move has ended.
+// Before the hand-over, a failure or a cancellation ends the migration, and the source keeps running.
+// After the hand-over, the source never resumes the guest, so a failure restarts the VM there. Only the
+// state decides that a migration has ended, never a host.
 //
 // An offline move is the one that drains make: the VM is stopped, leaves, and is
 // placed again, where it was asked for if that is possible by then.

@@ -83,7 +83,7 @@ func (l *life) openDisk(from, to int) {
 			return
 		}
 	}
-	l.t.Fatalf("the disk is no prefix of what was written: it should be as after one of batches %d to %d, but compared with %d %s",
+	l.t.Fatalf("the disk does not match any of the batches %d to %d: compared with %d %s",
 		from, to, from, last)
 }
 

@@ -158,7 +158,7 @@ func (c *Contract) checkDone(d vmm.Done) {
 	case d.Image == nil && a.Verb == vmm.Snapshot && d.Err == "":
 		c.addViolation("a snapshot of %s gave no image", uid)
 	case d.Unknown && (a.Verb != vmm.Probe || d.Err == ""):
-		c.addViolation("%v of %s says that it knows nothing (%s)", a.Verb, uid, d.Err)
+		c.addViolation("%v of %s has an unknown result (%s)", a.Verb, uid, d.Err)
 	}
 	if d.Err != "" {
 		return
@@ -262,7 +262,7 @@ func (c *Contract) checkAlive(h *history, was, r vmm.Report, thisLife bool) {
 	case h.lastEnded.UID != "" && compareInstances(r.Instance, h.lastEnded) <= 0:
 		c.addViolation("%s is alive, and %s was dead already", r.Instance, h.lastEnded)
 	case !may:
-		c.addViolation("%s is alive, which nobody ordered to run", r.Instance)
+		c.addViolation("%s is alive without an order to run", r.Instance)
 	case r.Exit != nil:
 		c.addViolation("%s is alive, and has ended: %+v", r.Instance, r.Exit)
 	case r.Paused && !r.Ready:
@@ -272,7 +272,7 @@ func (c *Contract) checkAlive(h *history, was, r vmm.Report, thisLife bool) {
 	case r.Incoming != 0 && !received:
 		c.addViolation("%s was started, and waits for its guest: %v", r.Instance, r.Incoming)
 	case r.Incoming == 0 && received && h.takenOver != r.Instance:
-		c.addViolation("%s runs, and nobody ordered that it takes over", r.Instance)
+		c.addViolation("%s runs without an order to take over", r.Instance)
 	}
 	if was.Instance != r.Instance || was.Liveness != vmm.Alive {
 		return

@@ -71,7 +71,7 @@ func (c *recordingConn) Read(b []byte) (int, error) {
 
 var errRelayed = errors.New("the connection was for a server")
 
-// route returns nil for a connection that this node answers. It relays any other one until it ends.
+// route returns nil for a connection that this node answers. route relays any other one until it ends.
 func (l *listener) route(hello *tls.ClientHelloInfo) error {
 	client := hello.Conn.(*recordingConn)
 	recorded := client.hello

@@ -21,7 +21,7 @@ const (
 	endorsementsFile = "endorsements"
 )
 
-// Open reads the credentials in a directory, and creates a key if there is none. The certificate
+// Open reads the credentials in a directory, and creates a key if it is missing. The certificate
 // is self-signed until Install is called.
 func Open(dir string) (*TLS, error) {
 	t := &TLS{dir: dir}

@@ -27,7 +27,7 @@ type TLS struct {
 	token        *Token
 }
 
-// LoadTLS reads a user's certificate, its key and the CA's certificates, all PEM. It returns nil
+// LoadTLS reads a user's certificate, its key and the CA's certificates, all PEM. LoadTLS returns nil
 // if all three paths are empty.
 func LoadTLS(cert, key, ca string) (*TLS, error) {
 	if cert == "" && key == "" && ca == "" {

@@ -24,7 +24,7 @@ func NewToken(ca Authority, addresses []string) *Token {
 	return &Token{Addresses: addresses, CA: hash(ca.Certificate), Secret: rand.Text()}
 }
 
-// ParseToken reads the result of Token.String. Its errors do not contain the text.
+// ParseToken reads the result of Token.String. Errors do not contain the text.
 func ParseToken(text string) (*Token, error) {
 	encoded, ok := strings.CutPrefix(strings.TrimSpace(text), tokenPrefix)
 	if !ok {

@@ -386,7 +386,7 @@ func unhealthyGuest(s *sim.Story) {
 	s.Strike(sim.GuestSick{Node: host.N()})
 	s.Pass(time.Minute)
 	if vm := s.View().VM("a"); vm.Status.Attempt == attempt || healthOf(s, "a") != logv1.HealthState_HEALTH_STATE_HEALTHY {
-		s.Fail(unwell, "attempt %d goes on, and is %s", vm.Status.Attempt, vm.Status.Health)
+		s.Fail(unwell, "attempt %d continues, and is %s", vm.Status.Attempt, vm.Status.Health)
 	}
 }
 
@@ -675,7 +675,7 @@ func lostPermanently(s *sim.Story) {
 		}
 		s.Pass(5 * time.Second)
 	}
-	s.Fail("a story goes on", "%s is not given up", host.Name)
+	s.Fail("a story continues", "%s is not given up", host.Name)
 }
 
 var soonLost = sim.Config{Servers: 3, Hosts: 1, Settings: &logv1.Settings{RenewMs: 1000, LeaseMs: 6000, LongLeaseMs: 20_000}}

@@ -30,12 +30,12 @@ const (
 	withVolume  = "a VM runs where its volumes are"
 	holds       = "what lives has its volumes"
 	hasWrites   = "a volume has every acknowledged write"
-	noVolume    = "what is on its way is no volume"
+	noVolume    = "an incomplete copy is not used as a volume"
 	byName      = "a volume goes by its name only"
 	newestBytes = "a VM sees the newest bytes that it has written to its disks"
 	keepsBytes  = "the newest bytes of a disk are kept"
 	roots       = "what runs keeps its root"
-	builds      = "what is built is what the spec says"
+	builds      = "a build matches its spec"
 	rollback    = "a rollback gives back the spec before"
 	needs       = "what VMs need is known"
 	once        = "an instance is forked once"
@@ -43,7 +43,7 @@ const (
 	revived     = "a lapsed lease is never revived"
 	tooLong     = "a lease is no longer than it is"
 	undisturbed = "no VM is ended that should run"
-	policy      = "restarts are as the policy says"
+	policy      = "restarts follow the policy"
 	atRest      = "desired equals observed"
 	keeps       = "a host keeps its contract"
 	quorum      = "a quorum is enough"
@@ -57,7 +57,7 @@ const (
 	oneMoment   = "a snapshot is of one moment"
 	setAside    = "a snapshot that a restored cluster does not know is kept"
 	hasShares   = "a VM has its shares where it runs"
-	ownBoot     = "a guest goes on from its own boot"
+	ownBoot     = "a guest continues from its own boot"
 	fewBoots    = "a host keeps few saved boots"
 	isThere     = "what is ready is there"
 	isGone      = "what is forgotten is gone"
@@ -71,8 +71,8 @@ const (
 	layerCounts = "a layer counts with the overcommit factor"
 	pathVolume  = "each VOLUME path has a volume"
 	// Promises that stories exercise.
-	handed  = "what was handed over never goes on"
-	memory  = "a guest goes on with its memory"
+	handed  = "a guest never continues after its hand-over"
+	memory  = "a guest continues with its memory"
 	wrote   = "the running copy has every acknowledged write"
 	noRight = "who has no right to run does not"
 	stays   = "what has left is not called back"
@@ -109,15 +109,15 @@ var All = []Mutant{
 		Caught: []string{twoCopies, placed}, Story: sourceDiesHandedOver,
 	},
 	{
-		Name: "HandedOverGoesOn", What: "a source lets a guest go on that it has handed over, when the move has ended",
+		Name: "HandedOverGoesOn", What: "a source resumes a guest that it has handed over, when the move has ended",
 		Caught: []string{handed, twoCopies}, Story: targetDiesLoaded,
 	},
 	{
-		Name: "CancelledTooLate", What: "a move is called off after its hand-over, and its VM is started anew for nothing",
+		Name: "CancelledTooLate", What: "a move is called off after its hand-over, and its VM is restarted needlessly",
 		Caught: []string{stays}, Story: cancelAfterHandover,
 	},
 	{
-		Name: "TargetFreedEarly", What: "what a target holds is free before it says that nothing of the VM is left there",
+		Name: "TargetFreedEarly", What: "what a target holds is free before it has removed the VM",
 		Caught: []string{held, atRest}, Story: cancelMigration,
 	},
 	{
@@ -141,7 +141,7 @@ var All = []Mutant{
 		Caught: []string{hasWrites}, Story: volumeLosesPower,
 	},
 	{
-		Name: "RootLeftEarly", What: "a source lets go of what Nix built once a guest was handed over, and not when it is removed",
+		Name: "RootLeftEarly", What: "a source releases what Nix built once a guest was handed over, and not when it is removed",
 		Caught: []string{roots}, Story: nixMigration,
 	},
 	{
@@ -167,7 +167,7 @@ var All = []Mutant{
 		Caught: []string{panics, lost, states, leaders, logs, histories, opens, stops}, Harder: sim.SlowDisksAndCrashes,
 	},
 	{
-		Name: "VoteForgotten", What: "whom a server voted for is not written down",
+		Name: "VoteForgotten", What: "the vote of a server is not stored",
 		Caught: []string{leaders}, Story: votesTwice,
 	},
 	{
@@ -179,7 +179,7 @@ var All = []Mutant{
 		Caught: []string{panics, opens}, Harder: sim.SlowDisksAndCrashes,
 	},
 	{
-		Name: "AppliedBeyondCommit", What: "the state on disk is ahead of the commit index beside it, and nobody repairs that",
+		Name: "AppliedBeyondCommit", What: "the state on disk is ahead of the commit index beside it, and is not repaired",
 		Caught: []string{panics, opens}, Harder: sim.Crashes,
 	},
 	{
@@ -200,7 +200,7 @@ var All = []Mutant{
 		Caught: []string{states}, Harder: sim.ShortLog,
 	},
 	{
-		Name: "SnapshotMissesTable", What: "a snapshot leaves out what was answered to whom",
+		Name: "SnapshotMissesTable", What: "a snapshot leaves out the answers to requests",
 		Caught: []string{states}, Harder: sim.ShortLog,
 	},
 	{
@@ -245,7 +245,7 @@ var All = []Mutant{
 		Caught: []string{firstAnswer},
 	},
 	{
-		Name: "AnswersByOrder", What: "an answer goes to whoever has waited longest",
+		Name: "AnswersByOrder", What: "an answer goes to the oldest request",
 		Caught: []string{histories, "a request is answered in time", panics},
 	},
 	{
@@ -257,11 +257,11 @@ var All = []Mutant{
 		Caught: []string{histories}, Story: oldLeaderReads,
 	},
 	{
-		Name: "LeaseRead", What: "a leader reads for as long as nobody else can have been elected, by its own clock",
+		Name: "LeaseRead", What: "a leader reads for as long as no other server can have been elected, by its own clock",
 		Caught: []string{histories}, Story: oldLeaderReads,
 	},
 	{
-		Name: "AloneReadsAtOnce", What: "a server that votes alone answers reads before it knows what was committed in its last life",
+		Name: "AloneReadsAtOnce", What: "a server that votes alone answers reads before it has applied the entries from before its restart",
 		Caught: []string{histories}, Story: singleServerRestarts, Config: sim.Config{Servers: 1},
 	},
 	{
@@ -273,7 +273,7 @@ var All = []Mutant{
 		Caught: []string{histories, once, placed, twoCopies},
 	},
 	{
-		Name: "AnswersOnlyTheKnown", What: "a server answers only servers that its state knows",
+		Name: "AnswersOnlyTheKnown", What: "a server answers only servers that are in its state",
 		Caught: []string{atRest}, Story: unknownLeader, Config: aSpareServer,
 	},
 	// Upgrades.
@@ -321,7 +321,7 @@ var All = []Mutant{
 	},
 	// Warm starts.
 	{
-		Name: "BootOfAnotherSpec", What: "a guest goes on from a boot that was saved with another spec",
+		Name: "BootOfAnotherSpec", What: "a guest continues from a boot that was saved with another spec",
 		Caught: []string{ownBoot}, Harder: sim.Warming,
 	},
 	{
@@ -333,7 +333,7 @@ var All = []Mutant{
 		Caught: []string{atRest}, Story: rebootsOnce,
 	},
 	{
-		Name: "WarmUntold", What: "a guest is not told who it is when the daemon dies that had it go on from its saved boot",
+		Name: "WarmUntold", What: "a guest keeps its old identity when the daemon ends during a warm start",
 		Caught: []string{atRest}, Story: crashAfterWarmStart,
 	},
 	{
@@ -346,7 +346,7 @@ var All = []Mutant{
 		Caught: []string{unwell}, Story: unhealthyGuest,
 	},
 	{
-		Name: "StalledIsSick", What: "a probe during which the host stood still counts against the VM",
+		Name: "StalledIsSick", What: "a probe during which the host was paused counts against the VM",
 		Caught: []string{unwell}, Story: stalledHost,
 	},
 	// Drains.
@@ -355,7 +355,7 @@ var All = []Mutant{
 		Caught: []string{twoCopies, placed}, Story: drainAndRestore,
 	},
 	{
-		Name: "DrainForgets", What: "a drain does not go on when something has become free",
+		Name: "DrainForgets", What: "a drain does not continue when something has become free",
 		Caught: []string{emptied}, Story: drainAndRestore,
 	},
 	{
@@ -372,7 +372,7 @@ var All = []Mutant{
 	},
 	// Networks.
 	{
-		Name: "AddressTwice", What: "an address is given whether somebody has it or not",
+		Name: "AddressTwice", What: "an address is assigned although it is in use",
 		Caught: []string{addressed},
 	},
 	{
@@ -441,11 +441,11 @@ var All = []Mutant{
 		Caught: []string{twoCopies, placed}, Story: lateGrant, Config: quickRenewal,
 	},
 	{
-		Name: "LeaseFromAnswer", What: "a lease counts from when it was granted to the host's knowledge, not from when it was asked for",
+		Name: "LeaseFromAnswer", What: "a lease begins when the Grant arrives, not when the Sync was sent",
 		Caught: []string{twoCopies, placed}, Story: lateGrant, Config: quickRenewal,
 	},
 	{
-		Name: "LocalLease", What: "a host knows by itself how long a lease is",
+		Name: "LocalLease", What: "a host chooses the length of its lease",
 		Caught: []string{tooLong},
 	},
 	{
@@ -453,7 +453,7 @@ var All = []Mutant{
 		Caught: []string{revived}, Story: restartAfterLapse,
 	},
 	{
-		Name: "GrantAcrossReboot", What: "a Grant to the boot before is taken, and nonces begin anew",
+		Name: "GrantAcrossReboot", What: "a Grant to the boot before is taken, and nonces begin again",
 		Caught: []string{twoCopies, placed}, Story: grantAcrossReboot, Config: oneServer,
 	},
 	{
@@ -485,7 +485,7 @@ var All = []Mutant{
 		Caught: []string{twoCopies, placed}, Story: hastyFence,
 	},
 	{
-		Name: "ShorterAtOnce", What: "a lease that is made shorter counts before its host knows",
+		Name: "ShorterAtOnce", What: "a shorter lease takes effect before its host has received it",
 		Caught: []string{twoCopies, placed}, Story: shortenLease,
 	},
 	{
@@ -558,7 +558,7 @@ var All = []Mutant{
 	},
 	// Volumes.
 	{
-		Name: "VolumeDeletedWithVM", What: "a VM's volumes are deleted with it, though nobody asked for that",
+		Name: "VolumeDeletedWithVM", What: "a VM's volumes are deleted with it, without a request",
 		Caught: []string{byName, holds},
 	},
 	{
@@ -619,7 +619,7 @@ var All = []Mutant{
 		Caught: []string{stopped}, Story: stopDeaf, Config: deafVMs,
 	},
 	{
-		Name: "PauseForgotten", What: "a paused VM that had to be started anew runs on",
+		Name: "PauseForgotten", What: "a paused VM that was restarted is not paused again",
 		Caught: []string{atRest}, Story: pausedCrashes, Config: soonAtRest,
 	},
 	{
@@ -700,7 +700,7 @@ var All = []Mutant{
 		Caught: []string{builds}, Harder: sim.Renewals,
 	},
 	{
-		Name: "UnaskedRestart", What: "an update restarts a VM that was to go on until its next start",
+		Name: "UnaskedRestart", What: "an update restarts a VM that should run until its next start",
 		Caught: []string{undisturbed}, Harder: sim.Renewals,
 	},
 	{
@@ -729,7 +729,7 @@ var All = []Mutant{
 		Caught: []string{oneMoment}, Harder: sim.Snapshots,
 	},
 	{
-		Name: "RestoreKeepsDisks", What: "a guest goes on from a snapshot's memory with the disks that it has",
+		Name: "RestoreKeepsDisks", What: "a guest continues from a snapshot's memory with the disks that it has",
 		Caught: []string{oneMoment}, Harder: sim.Snapshots,
 	},
 	{
@@ -741,7 +741,7 @@ var All = []Mutant{
 		Caught: []string{isThere}, Harder: sim.Snapshots,
 	},
 	{
-		Name: "SnapshotStays", What: "a host says that a snapshot is removed, and keeps its bytes",
+		Name: "SnapshotStays", What: "a host reports that a snapshot is removed, and keeps its bytes",
 		Caught: []string{isGone, atRest}, Harder: sim.Snapshots,
 	},
 	{
@@ -762,7 +762,7 @@ var All = []Mutant{
 		Caught: []string{isGone, atRest}, Harder: sim.BackingUp,
 	},
 	{
-		Name: "RetryRefused", What: "who has brought an archive, and has not heard so, is refused when he asks again",
+		Name: "RetryRefused", What: "the retry of a successful upload of an archive is refused",
 		Caught: []string{firstAnswer}, Harder: sim.BackingUp,
 	},
 	{

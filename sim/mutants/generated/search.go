@@ -171,7 +171,7 @@ const (
 	outOfTime = "out of time"
 	endless   = "never ends"
 	greedy    = "uses up the memory"
-	waiting   = "waits for ever"
+	waiting   = "never ends"
 )
 
 // run is how a process ended.

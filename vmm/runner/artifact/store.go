@@ -26,7 +26,7 @@ var (
 	ErrFull = errors.New("no space for the artifact")
 )
 
-// Store is one directory of artifacts. Its methods may be called from any
+// Store is one directory of artifacts. The methods may be called from any
 // goroutine; one process has one Store of a directory.
 type Store struct {
 	dir string

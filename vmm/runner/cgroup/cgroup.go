@@ -127,7 +127,7 @@ func Name(identity string) string {
 	return namePrefix + hex.EncodeToString(h[:])[:12]
 }
 
-// mkdir creates a cgroup with its parents. It retries, because another daemon may be removing an
+// mkdir creates a cgroup with its parents. mkdir retries, because another daemon may be removing an
 // empty parent.
 func mkdir(dir string) (err error) {
 	for range 5 {
@@ -283,7 +283,7 @@ func (t *Tree) vmDir(uid string) string {
 	return filepath.Join(t.own, hex.EncodeToString(h[:])[:16])
 }
 
-// Prepare recreates the cgroup of a VM that is not running, with the available limits. It returns
+// Prepare recreates the cgroup of a VM that is not running, with the available limits. Prepare returns
 // the path at which the shim creates the cgroup of this attempt.
 func (t *Tree) Prepare(uid, attempt string, l Limits) (string, error) {
 	if err := t.Remove(uid); err != nil {

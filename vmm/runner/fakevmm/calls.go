@@ -85,7 +85,7 @@ func (c call) checkBody(body []byte) error {
 	}
 	var v any
 	if err := json.Unmarshal(body, &v); err != nil {
-		return fmt.Errorf("it is no JSON: %w", err)
+		return fmt.Errorf("invalid JSON: %w", err)
 	}
 	return c.Body.checkValue("", v)
 }

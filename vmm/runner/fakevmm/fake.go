@@ -139,7 +139,7 @@ func (f *fake) parseOptions(args []string) map[string][]string {
 				ok = ok || k == n
 			}
 			if !ok {
-				f.failViolation("--%s is no option that we use", n)
+				f.failViolation("--%s is not an option that Blixard uses", n)
 			}
 			name, all[n] = n, []string{}
 			continue
@@ -485,7 +485,7 @@ func (f *fake) writeMarks(p boot.Params) {
 	for _, serial := range strings.FieldsFunc(p.Note, func(r rune) bool { return r == ',' }) {
 		i := slices.IndexFunc(f.machine.Drives, func(d drive) bool { return d.Serial == serial })
 		if i < 0 {
-			fmt.Printf("blixard-guest: error: disk %s: there is none\n", serial)
+			fmt.Printf("blixard-guest: error: disk %s: not found\n", serial)
 			continue
 		}
 		mark, at := fmt.Sprintf("%d-%s", p.Attempt, rand.Text()[:6]), int64(marks.Place)

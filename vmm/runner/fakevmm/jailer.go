@@ -43,7 +43,7 @@ func (f *fake) runJailer(args []string) {
 		case !is || !known:
 			f.failViolation("the jailer knows no %q", words[i])
 		case !o.ours:
-			f.failViolation("--%s is no option of the jailer that we use", name)
+			f.failViolation("--%s is not a jailer option that Blixard uses", name)
 		case twice && !o.many:
 			f.failViolation("--%s is given twice", name)
 		}

@@ -68,7 +68,7 @@ func openTap(t *testing.T, name string) int {
 
 const vnetHeader = 10
 
-// send sends frames at an even rate, far above the limit. It returns the bytes that arrive in that
+// send sends frames at an even rate, far above the limit. send returns the bytes that arrive in that
 // time.
 func send(t *testing.T, from, to int, d float64) (bytes int) {
 	t.Helper()

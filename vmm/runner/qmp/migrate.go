@@ -88,7 +88,7 @@ func (c *Client) SendTo(ctx context.Context, socket string, l Limits) error {
 // defaultBandwidth is QEMU's default, in bytes per second.
 const defaultBandwidth = 128 << 20
 
-// SaveTo sends a paused guest to a unix socket, without a bandwidth limit. It resets the
+// SaveTo sends a paused guest to a unix socket, without a bandwidth limit. SaveTo resets the
 // capabilities that SendTo sets.
 func (c *Client) SaveTo(ctx context.Context, socket string) error {
 	caps := []capability{{"pause-before-switchover", false}, {"return-path", false}, {"auto-converge", false}}
@@ -102,7 +102,7 @@ func (c *Client) SaveTo(ctx context.Context, socket string) error {
 }
 
 // ReceiveAt has a target, started with -S -incoming defer, wait for a guest on a
-// unix socket. It takes one connection; when that ends early, QEMU exits.
+// unix socket. The server takes one connection; when that ends early, QEMU exits.
 func (c *Client) ReceiveAt(ctx context.Context, socket string) error {
 	caps := []capability{{"events", true}}
 	if err := c.Execute(ctx, "migrate-set-capabilities", map[string]any{"capabilities": caps}, nil); err != nil {

@@ -55,7 +55,7 @@ type Shutdown struct {
 // maxLine bounds one object. query-qmp-schema, the longest, has 200 KB.
 const maxLine = 1 << 20
 
-// Client is one connection. Its methods may be called from any goroutine.
+// Client is one connection. The methods may be called from any goroutine.
 type Client struct {
 	conn  net.Conn
 	event func(Event)

@@ -79,7 +79,7 @@ func Tail(path string, most int64) ([]byte, error) {
 	return io.ReadAll(io.LimitReader(r, most))
 }
 
-// Reader reads a log. Its Close may be called from another goroutine.
+// Reader reads a log. Close may be called from another goroutine.
 type Reader struct {
 	ctx    context.Context
 	cancel context.CancelFunc

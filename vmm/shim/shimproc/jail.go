@@ -36,7 +36,7 @@ type Shown struct {
 }
 
 // Argv returns a command line that creates the jail and executes the program, as the shim's user.
-// It works as a step, or as a program with steps.
+// Argv works as a step, or as a program with steps.
 func (j Jail) Argv(program ...string) ([]string, error) {
 	text, err := json.Marshal(j)
 	return append([]string{shim.Self, jailFlag, string(text), "--"}, program...), err

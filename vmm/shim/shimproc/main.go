@@ -13,7 +13,7 @@
 // directory and socket of a virtiofsd (share.go). `blixard-shim -jail` prepares a root directory
 // (jail.go).
 //
-// A cgroup does not end its processes when the shim ends. It only lets the shim and the daemon find
+// A cgroup does not end its processes when the shim ends. The cgroup only lets the shim and the daemon find
 // and kill them.
 package shimproc
 
@@ -33,7 +33,7 @@ const Name = "blixard-shim"
 
 const usage = "usage: " + Name + " -dir VMDIR [-ready FD]\n"
 
-// Main runs a shim or one of its helpers, and returns the exit code. It must be called from
+// Main runs a shim or one of its helpers, and returns the exit code. Main must be called from
 // main.main.
 func Main(args []string) int {
 	runtime.LockOSThread()

@@ -16,7 +16,7 @@ import (
 	"github.com/blixard/blixard/vmm/shim"
 )
 
-// stepper is an init process that runs steps around its program. It forks only from its first
+// stepper is an init process that runs steps around its program. stepper forks only from its first
 // thread.
 type stepper struct {
 	steps   *shim.Steps

@@ -145,7 +145,7 @@ func (s *Shim) Kill(ctx context.Context, sig syscall.Signal) error {
 	return err
 }
 
-// Rebind switches the VM to another lease page, or to none if page is empty. It fails without a
+// Rebind switches the VM to another lease page, or to none if page is empty. Rebind fails without a
 // change if the old or the new deadline has passed.
 func (s *Shim) Rebind(ctx context.Context, page string) error {
 	_, err := s.sendRequest(ctx, shim.Request{Type: shim.MsgRebind, Page: page})
@@ -199,7 +199,7 @@ func decodeReply(m shim.Message) (shim.State, error) {
 	return *m.State, nil
 }
 
-// Wait blocks until all processes of the VM have ended, also after a lost connection. It returns
+// Wait blocks until all processes of the VM have ended, also after a lost connection. Wait returns
 // the shim's report, or ErrVanished if the shim was killed.
 func (s *Shim) Wait(ctx context.Context) (shim.Exit, error) {
 	select {

@@ -41,7 +41,7 @@ const guestHeader = "Blixard-Guest"
 
 const allGuests = "all"
 
-// forwardedUID returns guestHeader if the caller is a node. Such a request is handled locally.
+// forwardedUID returns guestHeader if the caller is a server. Such a request is handled locally.
 func forwardedUID(ctx context.Context, h http.Header) (uid string) {
 	if cluster.IsServer(callerOf(ctx).Node) {
 		uid = h.Get(guestHeader)
@@ -166,10 +166,24 @@ func (s guests) findGuest(ctx context.Context, name, uid string) (*logv1.VM, *lo
 	if one.Node == nil {
 		return nil, nil, apierr.Refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "", fmt.Sprintf("the VM %s has no host", name), "'blixard vm explain "+name+"' shows the reason")
 	}
-	if cluster.ReachesHost(one.VM.Spec) {
+	if mayReachHost(one) {
 		err = require(ctx, cluster.ReachHost)
 	}
 	return one.VM, one.Node, err
+}
+
+// mayReachHost reports whether a VM reaches its host with any spec since the one that it was started
+// with. A spec that is no longer in the history counts as one that does.
+func mayReachHost(one *cluster.One) bool {
+	running := one.VM.GetStatus().GetSpecGeneration()
+	known := running == 0 || running == one.VM.SpecGeneration
+	for _, g := range one.History {
+		if g.SpecGeneration >= running && cluster.ReachesHost(g.Spec) {
+			return true
+		}
+		known = known || g.SpecGeneration == running
+	}
+	return !known || cluster.ReachesHost(one.VM.Spec)
 }
 
 // hostClient returns the GuestService of a host, for calls about the VM with a uid.

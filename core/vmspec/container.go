@@ -88,7 +88,8 @@ func ValidateContainer(field string, c *logv1.ContainerConfig) *logv1.Error {
 }
 
 // WithImage returns a copy of spec with its container replaced by a bootable image. The image
-// consists of kernel, root, a writable layer, and the program from config and spec.
+// consists of kernel, root, a writable layer, and the program from config and spec. Apply stores the
+// result, so a VM keeps these files when its tag moves to another image.
 func WithImage(spec *logv1.VMSpec, root *logv1.Artifact, config *logv1.ContainerConfig, kernel *logv1.GuestKernel) *logv1.VMSpec {
 	c := spec.GetContainer()
 	p := &logv1.Program{

@@ -299,3 +299,16 @@ func TestParseSignal(t *testing.T) {
 		}
 	}
 }
+
+func TestNewClientReplacesStalledOne(t *testing.T) {
+	program := NewMain(io.Discard)
+	go func() {
+		<-program.Attached()
+		program.Finish(t.Context(), program.Run(shell("head -c 4000000 /dev/zero"), nil))
+	}()
+	c := connectTo(t, &Server{Main: program})
+	for stalled := must(c.Attach(t.Context(), nil)); len(stalled.stream.in) < window; {
+		must(0, c.Ping(t.Context()))
+	}
+	must(must(c.Attach(t.Context(), nil)).Wait(Output{Stdout: io.Discard}))
+}

@@ -24,7 +24,6 @@ type attachment struct {
 	stream   *stream
 	size     *Size
 	announce func() // reports the start to the client, once
-	replaced chan struct{}
 }
 
 // NewMain returns a main program that has not started.
@@ -72,14 +71,17 @@ func (m *Main) currentClient() *attachment {
 	return m.client
 }
 
-func (m *Main) attach(st *stream, size *Size) (Exit, error) {
-	client := &attachment{stream: st, size: size, replaced: make(chan struct{})}
+func (m *Main) attach(request *stream, size *Size) (Exit, error) {
+	// The next client cancels this copy, which also ends a blocked write. The original sends the result.
+	st := new(*request)
+	st.ctx, st.cancel = context.WithCancelCause(request.ctx)
+	client := &attachment{stream: st, size: size}
 	client.announce = sync.OnceFunc(func() { _ = st.send(kindStarted, nil) })
 	m.mu.Lock()
 	if m.client == nil {
 		close(m.attached)
 	} else {
-		close(m.client.replaced)
+		m.client.stream.cancel(errors.New("another client has attached to the program"))
 	}
 	m.client = client
 	m.mu.Unlock()
@@ -95,8 +97,8 @@ func (m *Main) attach(st *stream, size *Size) (Exit, error) {
 				client.announce()
 			}
 			return m.exit, nil
-		case <-client.replaced:
-			return Exit{}, errors.New("another client has attached to the program")
+		case <-st.ctx.Done():
+			return Exit{}, context.Cause(st.ctx)
 		}
 	}
 }

@@ -125,3 +125,12 @@ func TestInterruptedCopyKeepsOldFile(t *testing.T) {
 		t.Error(err, listTree(dest))
 	}
 }
+
+func TestExistingDirectoryKeepsItsMode(t *testing.T) {
+	dest := t.TempDir()
+	os.Mkdir(dest+"/private", 0o700)
+	_ = Unpack(archiveOf("./ a/ l>a l/private/ l>."), dest, Options{})
+	if got := listTree(dest); !strings.Contains(got, "drwx------ private") {
+		t.Error(got)
+	}
+}

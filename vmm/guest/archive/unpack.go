@@ -28,8 +28,8 @@ type Options struct {
 	KeepSetID bool
 }
 
-// maxDirectories limits the memory that an archive can occupy.
-const maxDirectories = 1 << 20
+// maxDirectoryBytes limits the memory for the directories of an archive: about a million.
+const maxDirectoryBytes = 512 << 20
 
 // Unpack unpacks an archive in dest, if that is a directory. Otherwise, the top entry becomes dest.
 //
@@ -64,13 +64,15 @@ type unpacker struct {
 	Options
 	archive *tar.Reader
 	// created are the new directories. They get their modes last, because a mode may forbid writing.
-	created []directory
+	created      []directory
+	createdBytes int
 }
 
 type directory struct {
 	name     string
 	mode     fs.FileMode
 	modified time.Time
+	identity fs.FileInfo
 }
 
 // unpackAs unpacks the archive so that its top entry is at path.
@@ -187,18 +189,26 @@ func (u *unpacker) createDirectory(root *os.Root, name string, h *tar.Header) er
 	if info, err := root.Stat(name); err == nil && info.IsDir() {
 		return nil
 	}
-	if len(u.created) == maxDirectories {
-		return fmt.Errorf("the archive has more than %d directories", maxDirectories)
+	if u.createdBytes += 400 + len(h.Name); u.createdBytes > maxDirectoryBytes {
+		return errors.New("the archive has too many directories")
 	}
 	if err := root.Mkdir(name, 0o700); err != nil {
 		return err
 	}
-	u.created = append(u.created, directory{strings.Clone(name), u.modeOf(h), h.ModTime})
+	name = strings.Clone(name) // releases the header
+	identity, err := root.Stat(name)
+	if err != nil {
+		return err
+	}
+	u.created = append(u.created, directory{name, u.modeOf(h), h.ModTime, identity})
 	return u.setOwner(root, name, h)
 }
 
 func (u *unpacker) finishDirectories(root *os.Root) error {
 	for _, d := range slices.Backward(u.created) {
+		if now, err := root.Stat(d.name); err != nil || !os.SameFile(now, d.identity) {
+			return fmt.Errorf("the archive has redirected the directory %.200q with a link", d.name)
+		}
 		f, err := root.Open(d.name) // Root.Chmod needs /proc/self, which the agent lacks beside a container image
 		if err != nil {
 			return err

@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"slices"
 
 	"golang.org/x/sys/unix"
 )
@@ -40,9 +41,6 @@ func formatIfBlank(disk *os.File) error {
 	if _, err := disk.ReadAt(begin, 0); err != nil {
 		return err
 	}
-	if len(bytes.Trim(begin, "\x00")) > 0 {
-		return nil
-	}
 	z, err := gzip.NewReader(bytes.NewReader(empty))
 	if err != nil {
 		return err
@@ -51,8 +49,16 @@ func formatIfBlank(disk *os.File) error {
 	if err != nil {
 		return err
 	}
-	// The first block has the superblock, and is written last so that formatting is atomic.
 	const each = 4 + blockSize
+	for block := range slices.Chunk(blocks[each:], each) {
+		if at := int(binary.LittleEndian.Uint32(block)) * blockSize; at < len(begin) && bytes.HasPrefix(begin[at:], block[4:]) {
+			clear(begin[at : at+blockSize]) // left by an interrupted format
+		}
+	}
+	if len(bytes.Trim(begin, "\x00")) > 0 {
+		return nil
+	}
+	// The first block has the superblock, and is written last.
 	for at := len(blocks) - each; at >= 0; at -= each {
 		if at == 0 {
 			if err := disk.Sync(); err != nil {

@@ -2,6 +2,7 @@ package container
 
 import (
 	"bytes"
+	"errors"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -74,5 +75,20 @@ func TestConfigRoundTrip(t *testing.T) {
 	got, err := Read(dir)
 	if err != nil || !bytes.Equal(got.Encode(), want.Encode()) {
 		t.Errorf("%+v, %v", got, err)
+	}
+}
+
+func TestInterruptedFormatIsRepeated(t *testing.T) {
+	f, err := os.Create(filepath.Join(t.TempDir(), "disk"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer f.Close()
+	first := make([]byte, blockSize)
+	err = errors.Join(f.Truncate(32<<20), formatIfBlank(f))
+	f.WriteAt(first, 0) // the block that is written last
+	err = errors.Join(err, formatIfBlank(f))
+	if f.ReadAt(first, 0); err != nil || len(bytes.Trim(first, "\x00")) == 0 {
+		t.Errorf("the disk has no superblock: %v", err)
 	}
 }

@@ -33,7 +33,7 @@ func TestMain(m *testing.M) {
 		fmt.Println(len(all), "MiB were to be had")
 		os.Exit(0)
 	case role == "spin":
-		for end := time.Now().Add(time.Second); time.Now().Before(end); {
+		for end := time.Now().Add(2 * time.Second); time.Now().Before(end); {
 		}
 		os.Exit(0)
 	case role == "fork":
@@ -59,7 +59,7 @@ func exists(path string) bool {
 // ending is how a program ended.
 type ending struct {
 	code int
-	cpu  time.Duration
+	cpu  float64 // share of one CPU; the time itself grows with the start-up on a busy machine
 	text string
 }
 
@@ -81,18 +81,20 @@ func bounds() string {
 			say("%s: %v", role, err)
 			return ending{code: -1}
 		}
+		began := time.Now()
 		cmd, err := startInside(leaf, "/proc/self/exe")
 		if err != nil {
 			say("%s: %v", role, err)
 			return ending{code: -1}
 		}
 		_ = cmd.Wait()
+		elapsed := time.Since(began)
 		_ = writeControl(leaf, "cgroup.kill", "1")
 		for end := time.Now().Add(5 * time.Second); len(readFields(leaf+"/cgroup.procs")) > 0 && time.Now().Before(end); {
 			time.Sleep(time.Millisecond)
 		}
 		state := cmd.ProcessState
-		return ending{state.ExitCode(), state.SystemTime() + state.UserTime(), state.String()}
+		return ending{state.ExitCode(), (state.SystemTime() + state.UserTime()).Seconds() / elapsed.Seconds(), state.String()}
 	}
 	verdict := func(what string, held bool, why string, args ...any) {
 		say("(%s: %s)", what, fmt.Sprintf(why, args...))
@@ -104,7 +106,7 @@ func bounds() string {
 	verdict("memory", free.code == 0 && !starvedFree && eat.code != 0 && tree.Starved("eat"), "256 MiB without a bound: %v; with one of 96: %v, starved: %v", free.text, eat.text, tree.Starved("eat"))
 	all := try("spin", Limits{Weight: 100})
 	third := try("spin", Limits{CPUs: 30, Weight: 100})
-	verdict("cpu", third.code == 0 && third.cpu < all.cpu/2, "in a second %v without a bound, %v with one of 30%%", all.cpu, third.cpu)
+	verdict("cpu", third.code == 0 && third.cpu < all.cpu/2, "%.2f CPUs without a bound, %.2f with one of 30%%", all.cpu, third.cpu)
 	many := try("fork", Limits{})
 	few := try("fork", Limits{Processes: 16})
 	verdict("pids", many.code == 0 && few.code == 11, "32 forks: %v without a bound, %v with one of 16", many.text, few.text)

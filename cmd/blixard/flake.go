@@ -68,6 +68,9 @@ func (s *session) prepareDraft(d *draft) error {
 	if f == nil || f.GetClosure() != nil || d.existing != nil && !d.hasNewFlake {
 		return nil
 	}
+	if old := d.existing.GetSpec(); old != nil && old.GetFlake() == nil && old.GetNixos() == nil {
+		return nil // the server rejects the change of kind, so an evaluation would only delay that
+	}
 	f.Config, f.StorePath = nil, ""
 	spec, err := d.publicSpec()
 	if err != nil {

@@ -734,6 +734,22 @@ func awaitMigration(s *sim.Story, state logv1.MigrationState) {
 	s.Until("its move has ended", 3*time.Minute, func() bool { return s.Move("a").GetState() == state })
 }
 
+// A new VM waits for the cordoned host that has its volume, although other hosts are free.
+func volumeOnCordonedHost(s *sim.Story) {
+	s.UploadImage()
+	s.CreateVolume()
+	s.Order(sim.Create, "a", sim.VolumeVM())
+	_, host := s.AwaitRunning("a")
+	s.AwaitVolume()
+	s.Order(sim.Delete, "a", nil)
+	s.Until("the VM is deleted", time.Minute, func() bool { return s.View() != nil && s.View().VM("a") == nil })
+	s.Order(sim.Cordon, host.Name, nil)
+	s.Order(sim.Create, "b", sim.VolumeVM())
+	s.Pass(10 * time.Second)
+	s.Order(sim.Uncordon, host.Name, nil)
+	s.AwaitRunning("b")
+}
+
 func volumeMigration(s *sim.Story) {
 	beginVolumeMigration(s)
 	awaitMigration(s, logv1.MigrationState_MIGRATION_STATE_DONE)

@@ -575,7 +575,7 @@ var All = []Mutant{
 	},
 	{
 		Name: "PlacedAwayFromVolume", What: "a VM is placed where its volume is not",
-		Caught: []string{withVolume},
+		Caught: []string{withVolume}, Story: volumeOnCordonedHost,
 	},
 	{
 		Name: "VolumeUnaccounted", What: "a volume takes no room of its host",

@@ -31,6 +31,10 @@ type evaluatedFlake struct {
 
 // evaluateFlake has a host evaluate a flake whose files are in the cluster.
 func (s *session) evaluateFlake(flake *blixardv1.Flake, require map[string]string) (e evaluatedFlake, err error) {
+	// A stream fails at once during an election. This read waits for a leader.
+	if _, err := s.API.VM.ListVMs(s.ctx, connect.NewRequest(&blixardv1.ListVMsRequest{PageSize: 1})); err != nil {
+		return e, err
+	}
 	s.extendTimeout(buildTimeout)
 	p := s.newProgress()
 	defer p.clearLine()

@@ -3,6 +3,7 @@
 package mutant
 
 import (
+	"fmt"
 	"os"
 	"strconv"
 )
@@ -11,15 +12,23 @@ import (
 // sim/mutants/generated, which adds the code that asks for it.
 var Number, _ = strconv.Atoi(os.Getenv("BLIXARD_BUG"))
 
-var reached bool
+var (
+	reachedPath = os.Getenv("BLIXARD_BUG_REACHED")
+	reached     [1 << 16]bool
+)
 
-// Reach creates the file that BLIXARD_BUG_REACHED names: code with the bug has run.
-func Reach() {
-	if reached {
-		return
+// Reach records that the statement of a generated bug has run. It appends the bug's number to the
+// file that BLIXARD_BUG_REACHED names.
+func Reach(number int) {
+	if !reached[number] {
+		recordReach(number)
 	}
-	reached = true
-	if f, err := os.Create(os.Getenv("BLIXARD_BUG_REACHED")); err == nil {
+}
+
+func recordReach(number int) {
+	reached[number] = true
+	if f, err := os.OpenFile(reachedPath, os.O_WRONLY|os.O_APPEND, 0); err == nil {
+		fmt.Fprintln(f, number)
 		f.Close()
 	}
 }

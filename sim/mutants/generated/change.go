@@ -63,6 +63,28 @@ func (c *change) firstLine() int {
 	return c.source.file.Line(c.source.file.Pos(c.shown[0].from))
 }
 
+// statementOffset returns the start of the innermost statement of a block that contains the change.
+func (c *change) statementOffset() (offset int) {
+	from, to := c.edits[0].from, c.edits[len(c.edits)-1].to
+	ast.Inspect(c.fn.Body, func(n ast.Node) bool {
+		var list []ast.Stmt
+		switch n := n.(type) {
+		case *ast.BlockStmt:
+			list = n.List
+		case *ast.CaseClause:
+			list = n.Body
+		}
+		for _, s := range list {
+			_, isCase := s.(*ast.CaseClause)
+			if start := c.source.offsetOf(s.Pos()); !isCase && start <= from && to <= c.source.offsetOf(s.End()) {
+				offset = start
+			}
+		}
+		return true
+	})
+	return offset
+}
+
 // functionName returns the name of a function with its receiver: (*State).place.
 func functionName(s *source, fn *ast.FuncDecl) string {
 	if fn.Recv == nil {

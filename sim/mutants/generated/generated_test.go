@@ -8,6 +8,7 @@ import (
 	"go/types"
 	"os"
 	"os/exec"
+	"regexp"
 	"runtime"
 	"slices"
 	"strings"
@@ -75,7 +76,7 @@ func TestPlantedFilesCompile(t *testing.T) {
 	p, s := parseSample(t)
 	tr := &tree{sources: map[string]*source{s.path: s}, changes: findChanges(p, []*source{s})}
 	text := string(tr.plantChanges(tr.changes)[s.path])
-	text = strings.Replace(text, `import mutant__ "`+module+`sim/mutant"`, "var mutant__ struct{ Number int; Reach func() }", 1)
+	text = strings.Replace(text, `import mutant__ "`+module+`sim/mutant"`, "var mutant__ struct{ Number int; Reach func(int) }", 1)
 	fset := token.NewFileSet()
 	file, err := parser.ParseFile(fset, "p.go", text, 0)
 	if err != nil {
@@ -85,7 +86,7 @@ func TestPlantedFilesCompile(t *testing.T) {
 		t.Fatalf("%v\n%s", err, text)
 	}
 	before, after := strings.Split(sampleCode, "\n"), strings.Split(text, "\n")
-	if i := slices.Index(before, "	return x, y + 1"); after[i] != before[i] {
+	if i := slices.Index(before, "	return x, y + 1"); !strings.HasSuffix(after[i], "); return x, y + 1") {
 		t.Errorf("line %d has moved:\n%s", i+1, text)
 	}
 }
@@ -144,17 +145,48 @@ func TestRunLimited(t *testing.T) {
 	for _, want := range []string{endless, greedy} {
 		cmd := exec.Command(os.Args[0], "-test.run=^TestRunLimited$")
 		cmd.Env = append(os.Environ(), "MISBEHAVE="+want)
-		most := limits{cpu: time.Minute, each: time.Minute, memory: 200 << 20}
+		maxCPU := time.Minute
 		if want == endless {
-			most.each = 200 * time.Millisecond
+			maxCPU = 200 * time.Millisecond
 		}
-		r, err := runLimited(cmd, func([]byte) bool { return true }, most)
-		if err != nil || r.stopped != want {
-			t.Errorf("%s: stopped because it %q (%v)", want, r.stopped, err)
+		r, err := runLimited(cmd, maxCPU, 200<<20)
+		if err != nil || r.killed != want {
+			t.Errorf("killed = %q (%v), want %q", r.killed, err, want)
 		}
 	}
-	r, err := runLimited(exec.Command("false"), nil, limits{time.Minute, time.Minute, maxMemory})
-	if err != nil || r.ok || r.stopped != "" {
+	r, err := runLimited(exec.Command("false"), time.Minute, maxMemory)
+	if err != nil || r.ok || r.killed != "" {
 		t.Errorf("a process that fails: %+v, %v", r, err)
+	}
+}
+
+func TestFreshSampleSharesNoChangeWithOthers(t *testing.T) {
+	p, s := parseSample(t)
+	all, files := findChanges(p, []*source{s}), regexp.MustCompile("")
+	fresh, others := shuffleChanges(all, 1, true, files), shuffleChanges(all, 2, false, files)
+	if len(fresh) == 0 || len(others) == 0 {
+		t.Fatalf("%d changes are held out, and %d are not", len(fresh), len(others))
+	}
+	for _, c := range all {
+		if slices.Contains(fresh, c) == slices.Contains(others, c) {
+			t.Errorf("the change is in both samples, or in none:\n%s", c.stableKey())
+		}
+	}
+}
+
+func TestOnlyTrialsThatReachABugRun(t *testing.T) {
+	s := sample{Trials: []trial{
+		{Package: "p", Tests: []string{"Slow"}, CPU: time.Second, Reaches: []int{1}},
+		{Package: "p", Tests: []string{"A"}, Reaches: []int{2, 1}},
+		{Package: "p", Tests: []string{"Elsewhere"}, Reaches: []int{2}},
+		{Package: "p", Tests: []string{"B"}, Reaches: []int{1}},
+		{Package: simulator, Seed: 7, CPU: time.Second / 2, Reaches: []int{1}},
+	}}
+	var got []string
+	for _, t := range s.trialsFor(1) {
+		got = append(got, fmt.Sprint(t.Tests, t.Seed))
+	}
+	if want := []string{"[A B] 0", "[] 7", "[Slow] 0"}; !slices.Equal(got, want) {
+		t.Errorf("trials = %q, want %q", got, want)
 	}
 }

@@ -7,31 +7,35 @@
 //	               fields and swapped values
 //	program.go     draws some, and builds them into a few programs. A changed function is
 //	               there once more for each change; an environment variable selects one
-//	search.go      runs the unit tests and then the simulator's seeds with each change,
-//	               within a limit of CPU time, memory and waiting
+//	search.go      records which tests, stories and seeds run each changed statement, and
+//	               runs those with the change, the cheapest first
+//	limit.go       ends a process that loops, waits or uses up the memory
 //	equivalent.txt has the changes that no public call can tell, each with the reason
 //
 // Tests that compare with recorded output are skipped: rewriting the record is routine, so
 // they don't say that a change is wrong.
+//
+// A quarter of all changes is held out, by the hash of their text. Only -fresh draws them, so a
+// fresh sample has no change for which a test was written.
 package main
 
 import (
 	"cmp"
+	"crypto/sha256"
+	"encoding/binary"
 	"encoding/json"
 	"errors"
 	"flag"
 	"fmt"
 	"io"
-	"math/rand/v2"
 	"os"
 	"path/filepath"
+	"regexp"
 	"runtime"
 	"slices"
 	"strings"
 	"sync"
 	"time"
-
-	"github.com/blixard/blixard/sim"
 )
 
 func main() {
@@ -47,6 +51,10 @@ func runCommand(args []string) error {
 	f := flag.NewFlagSet("scripts/mutants --generated N", flag.ContinueOnError)
 	n := f.Int("n", 100, "how many bugs")
 	seed := f.Uint64("seed", 1, "draws the bugs")
+	fresh := f.Bool("fresh", false, "draw from the held-out changes; use this only to measure the score")
+	in := f.String("in", "", "draw only from files whose path matches `REGEXP`")
+	by := f.String("by", "", "use only the tests of these `PACKAGES`, separated by commas; sim has the stories and seeds (default all)")
+	seedCPU := f.Duration("seeds", time.Minute, "the CPU time of all seeds that are used")
 	only := f.String("only", "", "take the bugs of `FILE` instead, which a run has printed")
 	limit := f.Duration("limit", time.Minute, "the CPU time for each bug")
 	jobs := f.Int("jobs", runtime.GOMAXPROCS(0), "bugs at a time")
@@ -54,6 +62,14 @@ func runCommand(args []string) error {
 	within := f.Duration("within", 0, "start with no further bug after this time (default: no limit)")
 	if err := f.Parse(args); err != nil {
 		return err
+	}
+	files, err := regexp.Compile(*in)
+	if err != nil {
+		return fmt.Errorf("-in: %w", err)
+	}
+	packages := append(slices.Clone(pure), simulator)
+	if *by != "" {
+		packages = strings.Split(*by, ",")
 	}
 	start := time.Now()
 	if *dir == "" {
@@ -76,9 +92,9 @@ func runCommand(args []string) error {
 		return err
 	}
 	s := &search{root: root, dir: *dir, limit: *limit}
-	err = s.prepareSample(func(t *tree) ([]*change, error) {
+	err = s.prepareSample(packages, *seedCPU, func(t *tree) ([]*change, error) {
 		if *only == "" {
-			return t.drawChanges(*n, *seed)
+			return t.drawChanges(*n, shuffleChanges(t.changes, *seed, *fresh, files))
 		}
 		records, err := readRecords(*only)
 		if err != nil {
@@ -106,7 +122,7 @@ func runCommand(args []string) error {
 
 // prepareSample draws bugs, builds them, and checks that nothing fails without one; or reads what
 // an earlier run in this directory has prepared.
-func (s *search) prepareSample(draw func(*tree) ([]*change, error)) error {
+func (s *search) prepareSample(packages []string, seedCPU time.Duration, draw func(*tree) ([]*change, error)) error {
 	path := filepath.Join(s.dir, "sample.json")
 	if b, err := os.ReadFile(path); err == nil {
 		return json.Unmarshal(b, &s.sample)
@@ -121,39 +137,13 @@ func (s *search) prepareSample(draw func(*tree) ([]*change, error)) error {
 	}
 	for _, c := range list {
 		of := c.source
-		s.Bugs = append(s.Bugs, bug{Key: c.stableKey(), Kind: c.kind, Dir: of.dir, File: filepath.Base(of.path), Line: c.firstLine(), Tests: t.tests[of.dir]})
+		s.Bugs = append(s.Bugs, bug{Key: c.stableKey(), Kind: c.kind, Dir: of.dir, File: filepath.Base(of.path), Line: c.firstLine()})
 	}
-	if err := t.buildPrograms(s.dir, list); err != nil {
+	if err := t.buildPrograms(s.dir, list, packages); err != nil {
 		return err
 	}
-	if s.Flags, err = testFlags(s.root); err != nil {
+	if err := s.recordTrials(packages, seedCPU); err != nil {
 		return err
-	}
-	for _, dir := range pure {
-		for {
-			by, _, err := s.runTests(dir, nil, s.limit)
-			if err != nil {
-				return err
-			}
-			if by == "" {
-				break
-			}
-			fmt.Fprintf(os.Stderr, "without a bug, a test fails, and is skipped: %s\n", by)
-			_, name, _ := strings.Cut(by, ": ")
-			if !strings.HasPrefix(name, "Test") {
-				return fmt.Errorf("without a bug, the tests of %s", by)
-			}
-			skip := &s.Flags[dir][len(s.Flags[dir])-1]
-			*skip = strings.TrimSuffix(*skip, ")$") + "|" + name + ")$"
-		}
-	}
-	s.Clean = map[uint64]uint64{}
-	by, _, err := s.runSeeds(nil, 1, s.limit, func(r sim.Result) { s.Clean[r.Seed] = r.Hash })
-	if err != nil {
-		return err
-	}
-	if by != "" {
-		return fmt.Errorf("without a bug, seed %d breaks a promise: %s", len(s.Clean), by)
 	}
 	b, err := json.Marshal(s.sample)
 	if err != nil {
@@ -162,35 +152,47 @@ func (s *search) prepareSample(draw func(*tree) ([]*change, error)) error {
 	return os.WriteFile(path, b, 0o644)
 }
 
-// drawChanges returns n random changes that compile, balanced across the kinds.
-func (t *tree) drawChanges(n int, seed uint64) ([]*change, error) {
-	r := rand.New(rand.NewPCG(seed, 0))
-	byKind := map[string][]*change{}
-	for _, c := range t.changes {
-		byKind[c.kind] = append(byKind[c.kind], c)
+// shuffleChanges returns the held-out changes in the files, or the others. The kinds take turns.
+// The order comes from hashes, so a seed draws mostly the same changes after the code has changed.
+func shuffleChanges(all []*change, seed uint64, heldOut bool, files *regexp.Regexp) (order []*change) {
+	byKind, rank := map[string][]*change{}, map[*change]uint64{}
+	for _, c := range all {
+		key := c.stableKey()
+		if (hashText(key)%4 == 0) == heldOut && files.MatchString(c.source.dir+"/"+filepath.Base(c.source.path)) {
+			byKind[c.kind] = append(byKind[c.kind], c)
+			rank[c] = hashText(fmt.Sprint(seed, key))
+		}
 	}
-	var order []*change
-	for _, kind := range kinds {
-		l := byKind[kind]
-		r.Shuffle(len(l), func(i, j int) { l[i], l[j] = l[j], l[i] })
+	for _, list := range byKind {
+		slices.SortFunc(list, func(a, b *change) int { return cmp.Compare(rank[a], rank[b]) })
 	}
-	for i := 0; len(order) < len(t.changes); i++ {
+	for i := 0; len(order) < len(rank); i++ {
 		for _, kind := range kinds {
 			if i < len(byKind[kind]) {
 				order = append(order, byKind[kind][i])
 			}
 		}
 	}
-	var list []*change
+	return order
+}
+
+func hashText(text string) uint64 {
+	sum := sha256.Sum256([]byte(text))
+	return binary.BigEndian.Uint64(sum[:])
+}
+
+// drawChanges returns the first n changes of order that compile.
+func (t *tree) drawChanges(n int, order []*change) (list []*change, err error) {
 	for len(list) < n && len(order) > 0 {
-		k := min(n-len(list), len(order))
+		// Some spare changes save a second round of the compiler.
+		k := min(n-len(list)+n/10+5, len(order))
 		ok, err := t.filterCompiling(order[:k])
 		if err != nil {
 			return nil, err
 		}
 		list, order = append(list, ok...), order[k:]
 	}
-	return list, nil
+	return list[:min(n, len(list))], nil
 }
 
 func readFindings(dir string) (map[string]finding, error) {
@@ -228,11 +230,10 @@ func (s *search) findAll(jobs int, found map[string]finding, wanted func(bug) bo
 	var failed error
 	for i, b := range s.Bugs {
 		mu.Lock()
-		earlier, done := found[b.Key]
-		done = done && (earlier.By != "" || earlier.CPU+time.Second > s.limit)
+		earlier := found[b.Key]
 		stop := failed != nil
 		mu.Unlock()
-		if done || stop {
+		if earlier.By != "" || stop {
 			continue
 		}
 		turn <- struct{}{}
@@ -263,6 +264,7 @@ func writeReport(out io.Writer, list []bug, found map[string]finding, reasons ma
 	type count struct{ bugs, tests, simulator, equivalent, survived int }
 	counts := map[string]*count{}
 	var total count
+	var slowest time.Duration
 	list = slices.Clone(list)
 	slices.SortFunc(list, func(a, b bug) int {
 		return cmp.Or(cmp.Compare(a.Dir, b.Dir), cmp.Compare(a.File, b.File), cmp.Compare(a.Line, b.Line))
@@ -290,12 +292,18 @@ func writeReport(out io.Writer, list []bug, found map[string]finding, reasons ma
 				n.tests++
 			}
 		}
+		if f.By != "" {
+			slowest = max(slowest, f.CPU)
+		}
 		if f.By != "" || reasons[b.Key] != "" {
 			continue
 		}
-		how := fmt.Sprintf("%d of %d seeds run differently", f.Differs, f.Seeds)
-		if !f.Reached {
-			how = "never runs"
+		how := "no check has run it"
+		switch {
+		case f.Seeds > 0:
+			how = fmt.Sprintf("%d of %d seeds run differently", f.Differs, f.Seeds)
+		case f.Trials > 0:
+			how = "tests run it, but no seed"
 		}
 		name, diff, _ := strings.Cut(b.Key, "\n")
 		fmt.Fprintf(out, "%s %s (%s)\n%s\n", name, b.sourcePosition(), how, diff)
@@ -314,6 +322,7 @@ func writeReport(out io.Writer, list []bug, found map[string]finding, reasons ma
 		}
 	}
 	line("all", &total)
+	fmt.Fprintf(out, "the slowest catch took %.1f CPU seconds\n", slowest.Seconds())
 	if rest := len(list) - total.bugs; rest > 0 {
 		fmt.Fprintf(out, "%d more were not looked for yet\n", rest)
 	}

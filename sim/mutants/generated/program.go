@@ -25,9 +25,6 @@ type tree struct {
 	root    string // of the repository
 	sources map[string]*source
 	changes []*change
-	// tests are the packages whose tests look for a package's bugs: its own, then those
-	// that import it.
-	tests map[string][]string
 }
 
 func loadPackages(root string, overlay map[string][]byte) ([]*packages.Package, error) {
@@ -49,7 +46,7 @@ func readTree(root string) (*tree, error) {
 	if err != nil {
 		return nil, err
 	}
-	t := &tree{root: root, sources: map[string]*source{}, tests: map[string][]string{}}
+	t := &tree{root: root, sources: map[string]*source{}}
 	slices.SortFunc(list, func(a, b *packages.Package) int { return cmp.Compare(a.PkgPath, b.PkgPath) })
 	for _, p := range list {
 		if len(p.Errors) > 0 {
@@ -67,26 +64,13 @@ func readTree(root string) (*tree, error) {
 			sources = append(sources, s)
 		}
 		t.changes = append(t.changes, findChanges(p, sources)...)
-		t.tests[dir] = append(t.tests[dir], dir)
-		for imported := range p.Imports {
-			if of, ours := strings.CutPrefix(imported, module); ours && slices.Contains(pure, of) {
-				t.tests[of] = append(t.tests[of], dir)
-			}
-		}
-	}
-	for dir, tests := range t.tests {
-		slices.SortFunc(tests, func(a, b string) int {
-			if (a == dir) != (b == dir) {
-				return map[bool]int{true: -1, false: 1}[a == dir]
-			}
-			return cmp.Compare(a, b)
-		})
 	}
 	return t, nil
 }
 
 // plantChanges returns the files with all changes in them: each changed function exists once more
-// for each change, and the original one calls the copy that mutant.Number selects.
+// for each change, and the original one calls the copy that mutant.Number selects. The original
+// also reports when it reaches the statement of a change.
 func (t *tree) plantChanges(list []*change) map[string][]byte {
 	files := map[string][]byte{}
 	for path, s := range t.sources {
@@ -121,13 +105,16 @@ func (t *tree) plantChanges(list []*change) map[string][]byte {
 				} else {
 					do += "; return"
 				}
-				cases += fmt.Sprintf(" case %d: mutant__.Reach(); %s;", n, do)
+				cases += fmt.Sprintf(" case %d: %s;", n, do)
+				at := list[n-1].statementOffset()
+				edits = append(edits, edit{at, at, fmt.Sprintf("mutant__.Reach(%d); ", n)})
 				all := append([]edit{s.replaceNode(fn.Name, to)}, list[n-1].edits...)
 				fmt.Fprintf(&copies, "\n// %s\n%s\n", to, applyEdits(s.text, s.offsetOf(fn.Pos()), s.offsetOf(fn.End()), all))
 			}
 			at := s.offsetOf(fn.Body.Lbrace) + 1
 			edits = append(edits, edit{at, at, " switch mutant__.Number {" + cases + " };"})
 		}
+		slices.SortStableFunc(edits, func(a, b edit) int { return cmp.Compare(a.from, b.from) })
 		files[path] = []byte(applyEdits(s.text, 0, len(s.text), edits) + copies.String())
 	}
 	return files
@@ -211,8 +198,8 @@ func (t *tree) filterCompiling(list []*change) ([]*change, error) {
 	return ok, nil
 }
 
-// buildPrograms builds the tests of the pure packages and the simulator with all changes, into dir.
-func (t *tree) buildPrograms(dir string, list []*change) error {
+// buildPrograms builds the tests of the packages with all changes, into dir.
+func (t *tree) buildPrograms(dir string, list []*change, packages []string) error {
 	replace := map[string]string{}
 	for path, text := range t.plantChanges(list) {
 		rel, err := filepath.Rel(t.root, path)
@@ -234,20 +221,20 @@ func (t *tree) buildPrograms(dir string, list []*change) error {
 		return err
 	}
 	run := func(args ...string) error {
-		cmd := exec.Command("go", append(args[:1:1], append([]string{"-tags=mutants", "-overlay=" + overlay}, args[1:]...)...)...)
+		cmd := exec.Command("go", append(args[:1:1], append([]string{"-tags=mutants", "-ldflags=-s -w", "-overlay=" + overlay}, args[1:]...)...)...)
 		cmd.Dir = t.root
 		if out, err := cmd.CombinedOutput(); err != nil {
 			return fmt.Errorf("%v: %w\n%s", cmd.Args, err, out)
 		}
 		return nil
 	}
-	for _, of := range pure {
-		if tests, _ := filepath.Glob(filepath.Join(t.root, of, "*_test.go")); len(tests) == 0 {
-			continue
-		}
+	for _, of := range packages {
 		if err := run("test", "-c", "-vet=off", "-o", testProgram(dir, of), "./"+of); err != nil {
 			return err
 		}
+	}
+	if !slices.Contains(packages, simulator) {
+		return nil
 	}
 	return run("build", "-o", filepath.Join(dir, "blixard-sim"), "./cmd/blixard-sim")
 }

@@ -1,36 +1,30 @@
 package main
 
 import (
-	"bufio"
 	"bytes"
+	"cmp"
 	"encoding/json"
 	"fmt"
-	"io"
-	"maps"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
-	"syscall"
 	"time"
-
-	"golang.org/x/sys/unix"
-
-	"github.com/blixard/blixard/sim"
 )
 
 const (
-	maxSeeds = 100_000
 	// maxMemory is several times what a test or a seed needs.
 	maxMemory = 2 << 30
-	// seedTime is several times the CPU time of the longest seed: one that takes longer
-	// never ends.
-	seedTime = 20 * time.Second
-	// maxWallFactor limits the wall time of a process to a multiple of its CPU limit, to detect
-	// deadlocks.
-	maxWallFactor = 20
+	// maxSeedCPU is several times the CPU time of the longest seed.
+	maxSeedCPU = 20 * time.Second
+	// quickTest is the CPU time below which the start of a process costs more than the test. Such
+	// tests share a process.
+	quickTest = 40 * time.Millisecond
+	// simulator is the package of the stories and seeds.
+	simulator = "sim"
 )
 
 // search looks for the bugs of a sample, with the programs of a directory.
@@ -44,11 +38,8 @@ type search struct {
 // sample describes the bugs in a directory's programs. The saved sample lets a later run continue,
 // even if the code has changed.
 type sample struct {
-	Bugs []bug `json:"bugs"`
-	// Flags of the tests of each package, which skip those that don't count.
-	Flags map[string][]string `json:"flags"`
-	// Clean has the trace hashes of seeds without a bug.
-	Clean map[uint64]uint64 `json:"clean"`
+	Bugs   []bug   `json:"bugs"`
+	Trials []trial `json:"trials"`
 }
 
 // bug is a change that was built. Bugs are numbered from 1, in the order of the sample.
@@ -58,242 +49,207 @@ type bug struct {
 	Dir  string `json:"dir"`
 	File string `json:"file"`
 	Line int    `json:"line"`
-	// Tests are the packages whose tests look for it.
-	Tests []string `json:"tests"`
+}
+
+// trial is one process that may catch a bug. It runs either tests or a seed.
+type trial struct {
+	Package string   `json:"package"`
+	Tests   []string `json:"tests,omitempty"`
+	Seed    uint64   `json:"seed,omitempty"`
+
+	// The other fields describe the run without a bug.
+	CPU  time.Duration `json:"cpu"`
+	Hash uint64        `json:"hash,omitempty"`
+	// Reaches has the bugs whose statements ran. No other bug can change the trial's result.
+	Reaches []int `json:"reaches"`
 }
 
 // finding is the result of the search for one bug.
 type finding struct {
 	Key string `json:"key"`
-	// By is the test or the promise that caught it; empty: it survived.
+	// By is the test or the promise that caught the bug. It is empty for a survivor.
 	By string `json:"by,omitempty"`
-	// Simulated reports that the simulator caught it, not a unit test.
+	// Simulated reports that a story or a seed caught the bug, not a unit test.
 	Simulated bool          `json:"simulated,omitempty"`
 	CPU       time.Duration `json:"cpu"`
-	Seeds     int           `json:"seeds,omitempty"`
-	// Reached reports that the changed function ran, and Differs counts the seeds that ran
-	// in another way than without the bug.
-	Reached bool `json:"reached"`
-	Differs int  `json:"differs,omitempty"`
+	// Trials counts the trials that ran, Seeds the seeds among them, and Differs the seeds whose
+	// trace the bug has changed.
+	Trials  int `json:"trials"`
+	Seeds   int `json:"seeds,omitempty"`
+	Differs int `json:"differs,omitempty"`
 }
 
-// findBug runs the tests of the package and its importers, then seeds, until one fails or the time
-// is up. Seeds of an earlier search are skipped.
-func (s *search) findBug(number int, earlier finding) (finding, error) {
-	b, f := s.Bugs[number-1], earlier
-	f.Key = b.Key
-	reached := filepath.Join(s.dir, fmt.Sprintf("reached-%d", number))
-	defer os.Remove(reached)
-	env := []string{fmt.Sprint("BLIXARD_BUG=", number), "BLIXARD_BUG_REACHED=" + reached}
-	tests := b.Tests
-	if f.Seeds > 0 {
-		tests = nil
-	}
-	for _, of := range tests {
-		by, cpu, err := s.runTests(of, env, s.limit-f.CPU)
-		f.CPU += cpu
-		if by != "" || err != nil {
-			f.By = by
-			return withReached(f, reached), err
+// recordTrials runs the tests of the packages without a bug. If the simulator is among them, it
+// also runs seeds for seedCPU. A failure is an error, because it would catch each bug.
+func (s *search) recordTrials(packages []string, seedCPU time.Duration) error {
+	for _, dir := range packages {
+		names, err := countingTests(s.root, dir)
+		if err != nil {
+			return err
+		}
+		for _, name := range names {
+			if _, err := s.recordTrial(trial{Package: dir, Tests: []string{name}}); err != nil {
+				return err
+			}
 		}
 	}
-	by, cpu, err := s.runSeeds(env, f.Seeds+1, s.limit-f.CPU, func(r sim.Result) {
-		f.Seeds++
-		if clean, known := s.Clean[r.Seed]; known && clean != r.Hash {
+	for seed := uint64(1); seedCPU > 0 && slices.Contains(packages, simulator); seed++ {
+		cpu, err := s.recordTrial(trial{Package: simulator, Seed: seed})
+		if err != nil {
+			return err
+		}
+		seedCPU -= cpu
+	}
+	return nil
+}
+
+func (s *search) recordTrial(t trial) (time.Duration, error) {
+	path := filepath.Join(s.dir, "reached")
+	if err := os.WriteFile(path, nil, 0o644); err != nil {
+		return 0, err
+	}
+	r, err := s.runTrial(t, "BLIXARD_BUG_REACHED="+path, time.Minute)
+	if err != nil {
+		return 0, err
+	}
+	if r.failure != "" {
+		return 0, fmt.Errorf("a check fails without a bug: %s", r.failure)
+	}
+	reached, err := os.ReadFile(path)
+	if err != nil {
+		return 0, err
+	}
+	for word := range strings.FieldsSeq(string(reached)) {
+		number, err := strconv.Atoi(word)
+		if err != nil {
+			return 0, err
+		}
+		t.Reaches = append(t.Reaches, number)
+	}
+	t.CPU, t.Hash = r.cpu, r.hash
+	s.Trials = append(s.Trials, t)
+	return t.CPU, nil
+}
+
+// trialsFor returns the trials that reach a bug, the cheapest first.
+func (s *sample) trialsFor(number int) (list []trial) {
+	shared := map[string]int{} // by package, the index of the trial with its quick tests
+	for _, t := range s.Trials {
+		if !slices.Contains(t.Reaches, number) {
+			continue
+		}
+		if t.Seed == 0 && t.CPU < quickTest {
+			if i, ok := shared[t.Package]; ok {
+				list[i].Tests = slices.Concat(list[i].Tests, t.Tests)
+				continue
+			}
+			shared[t.Package] = len(list)
+		}
+		list = append(list, t)
+	}
+	slices.SortStableFunc(list, func(a, b trial) int { return cmp.Compare(a.CPU, b.CPU) })
+	return list
+}
+
+// findBug continues the search f for a bug, until a trial fails or the next one exceeds the limit.
+func (s *search) findBug(number int, f finding) (finding, error) {
+	f.Key = s.Bugs[number-1].Key
+	for _, t := range s.trialsFor(number)[f.Trials:] {
+		if f.By != "" || f.CPU+t.CPU > s.limit {
+			break
+		}
+		maxCPU := maxSeedCPU
+		if t.Package != simulator {
+			maxCPU = 3*time.Second + 10*t.CPU + time.Duration(len(t.Tests))*quickTest
+		}
+		r, err := s.runTrial(t, fmt.Sprint("BLIXARD_BUG=", number), maxCPU)
+		if err != nil {
+			return f, err
+		}
+		f.Trials++
+		f.CPU += r.cpu
+		f.By, f.Simulated = r.failure, r.failure != "" && t.Package == simulator
+		if t.Seed != 0 {
+			f.Seeds++
+		}
+		if r.hash != t.Hash {
 			f.Differs++
 		}
-	})
-	f.CPU += cpu
-	f.By, f.Simulated = by, by != ""
-	return withReached(f, reached), err
+	}
+	return f, nil
 }
 
-func withReached(f finding, path string) finding {
-	_, err := os.Stat(path)
-	f.Reached = f.Reached || err == nil
-	return f
+// outcome is the result of one run of a trial.
+type outcome struct {
+	failure string // empty if the trial passed
+	cpu     time.Duration
+	hash    uint64 // of a seed's trace
 }
 
 var failedTest = regexp.MustCompile(`(?m)^\s*--- FAIL: (\S+)`)
 
-// runTests runs the tests of a package, and returns the name of the first that fails.
-func (s *search) runTests(of string, env []string, limit time.Duration) (by string, cpu time.Duration, err error) {
-	program := testProgram(s.dir, of)
-	if _, err := os.Stat(program); err != nil {
-		return "", 0, nil // there are no tests
+// runTrial runs a trial with one more environment variable.
+func (s *search) runTrial(t trial, variable string, maxCPU time.Duration) (outcome, error) {
+	name := t.Package
+	cmd := exec.Command(testProgram(s.dir, t.Package), "-test.failfast", "-test.run=^("+strings.Join(t.Tests, "|")+")$")
+	if t.Seed != 0 {
+		name = fmt.Sprint("seed ", t.Seed)
+		cmd = exec.Command(filepath.Join(s.dir, "blixard-sim"), "worker", fmt.Sprint("-seed=", t.Seed), fmt.Sprint("-last=", t.Seed))
 	}
-	cmd := exec.Command(program, append([]string{"-test.failfast"}, s.Flags[of]...)...)
-	cmd.Dir = filepath.Join(s.root, of)
-	cmd.Env = append(os.Environ(), env...)
 	var out bytes.Buffer
-	cmd.Stdout, cmd.Stderr = &out, &out
-	r, err := runLimited(cmd, nil, limits{limit, limit, maxMemory})
-	switch {
-	case err != nil || r.ok:
-		return "", r.cpu, err
-	case r.stopped != "":
-		return of + ": " + r.stopped, r.cpu, nil
+	cmd.Dir, cmd.Stdout = filepath.Join(s.root, t.Package), &out
+	// Property tests must draw the same values in each run, and write nothing into the working tree.
+	cmd.Env = append(os.Environ(), variable, "GOMAXPROCS=1", "GOGC=400", "RAPID_SEED=1", "RAPID_NOFAILFILE=true", "RAPID_SHRINKTIME=0s")
+	end, err := runLimited(cmd, maxCPU, maxMemory)
+	r := outcome{cpu: end.cpu}
+	switch test := failedTest.FindSubmatch(out.Bytes()); {
+	case err != nil:
+	case test != nil:
+		r.failure = name + ": " + string(test[1])
+	case !end.ok:
+		r.failure = name + ": " + cmp.Or(end.killed, "panics")
+	case t.Seed != 0:
+		var result struct { // a part of sim.Result
+			Hash    uint64
+			Failure *struct{ Promise string }
+		}
+		err = json.Unmarshal(out.Bytes(), &result)
+		r.hash = result.Hash
+		if result.Failure != nil {
+			r.failure = name + ": " + result.Failure.Promise
+		}
 	}
-	if m := failedTest.FindStringSubmatch(out.String()); m != nil {
-		return of + ": " + m[1], r.cpu, nil
-	}
-	return of + ": the tests panic", r.cpu, nil
+	return r, err
 }
 
-// runSeeds runs seeds, from first on, until one breaks a promise, which it returns.
-func (s *search) runSeeds(env []string, first int, limit time.Duration, seen func(sim.Result)) (by string, cpu time.Duration, err error) {
-	cmd := exec.Command(filepath.Join(s.dir, "blixard-sim"), "worker", fmt.Sprint("-seed=", first), fmt.Sprint("-last=", maxSeeds))
-	cmd.Env = append(os.Environ(), env...)
-	r, err := runLimited(cmd, func(line []byte) bool {
-		var r sim.Result
-		if err := json.Unmarshal(line, &r); err != nil {
-			by = "the simulator prints something else"
-			return false
-		}
-		seen(r)
-		if r.Failure != nil {
-			by = r.Failure.Promise
-		}
-		return by == ""
-	}, limits{limit, seedTime, maxMemory})
-	switch {
-	case err != nil || by != "" || r.stopped == outOfTime:
-	case r.stopped != "":
-		by = "a seed: " + r.stopped
-	case !r.ok:
-		by = "the simulator's process ends"
-	}
-	return by, r.cpu, err
-}
-
-// Reasons for which a process is ended.
-const (
-	outOfTime = "out of time"
-	endless   = "never ends"
-	greedy    = "uses up the memory"
-	waiting   = "never ends"
+var (
+	testFunction = regexp.MustCompile(`(?m)^func (Test\w+)\(\w+ \*testing\.T\)`)
+	// notCounting matches test files that can rewrite their expected output, or that read the source.
+	notCounting = regexp.MustCompile(`datadriven"|"rewrite"|go/packages"`)
 )
 
-// run is how a process ended.
-type run struct {
-	cpu     time.Duration
-	ok      bool   // with exit code 0
-	stopped string // the reason for which it was ended; empty: it ended itself
-}
-
-// limits of a process.
-type limits struct {
-	cpu    time.Duration
-	each   time.Duration // CPU time without a further line of output
-	memory int64
-}
-
-// runLimited runs a process, and ends it and its children at a limit, or when line returns
-// false. line gets each line of the output.
-func runLimited(cmd *exec.Cmd, line func([]byte) bool, most limits) (run, error) {
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}
-	var out io.Reader
-	if line != nil {
-		var err error
-		if out, err = cmd.StdoutPipe(); err != nil {
-			return run{}, err
-		}
+// countingTests returns the tests of a package whose failure counts as catching a bug. In the
+// simulator these are the stories: its other tests check the simulator itself.
+func countingTests(root, dir string) (names []string, err error) {
+	pattern := "*_test.go"
+	if dir == simulator {
+		pattern = "stories*_test.go"
 	}
-	if err := cmd.Start(); err != nil {
-		return run{}, err
+	files, err := filepath.Glob(filepath.Join(root, dir, pattern))
+	if err != nil {
+		return nil, err
 	}
-	kill := func() { _ = syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
-	lines, ended := make(chan struct{}, 1), make(chan struct{})
-	go func() {
-		defer close(ended)
-		if line != nil {
-			in := bufio.NewScanner(out)
-			in.Buffer(nil, 64<<20)
-			for in.Scan() && line(in.Bytes()) {
-				select {
-				case lines <- struct{}{}:
-				default:
-				}
-			}
-			kill()
-		}
-		_ = cmd.Wait() // ProcessState has the result
-	}()
-	var r run
-	start, last := time.Now(), time.Duration(0)
-	for r.stopped == "" {
-		select {
-		case <-lines:
-			last = cpuTime(cmd.Process.Pid)
-			continue
-		case <-time.After(100 * time.Millisecond):
-		case <-ended:
-			r.cpu = cmd.ProcessState.UserTime() + cmd.ProcessState.SystemTime()
-			r.ok = cmd.ProcessState.Success()
-			return r, nil
-		}
-		switch cpu := cpuTime(cmd.Process.Pid); {
-		case cpu-last > most.each:
-			r.stopped = endless
-		case cpu > most.cpu:
-			r.stopped = outOfTime
-		case residentMemory(cmd.Process.Pid) > most.memory:
-			r.stopped = greedy
-		case time.Since(start) > maxWallFactor*most.cpu+time.Minute:
-			r.stopped = waiting
-		}
-	}
-	kill()
-	<-ended
-	r.cpu = cmd.ProcessState.UserTime() + cmd.ProcessState.SystemTime()
-	return r, nil
-}
-
-// cpuTime returns the CPU time that a process has used; 0 when it has ended.
-func cpuTime(pid int) time.Duration {
-	var t unix.Timespec
-	const scheduled = 2 // of the kernel's clocks of a process, the one that counts all its threads
-	if unix.ClockGettime(int32(^pid<<3|scheduled), &t) != nil {
-		return 0
-	}
-	return time.Duration(t.Nano())
-}
-
-// residentMemory returns the resident memory of a process; 0 when it has ended.
-func residentMemory(pid int) int64 {
-	b, _ := os.ReadFile(fmt.Sprintf("/proc/%d/statm", pid))
-	var total, resident int64
-	fmt.Sscan(string(b), &total, &resident)
-	return resident * int64(os.Getpagesize())
-}
-
-// testFlags returns flags that skip the tests of each package that don't count: those of
-// files that can rewrite the output which they compare with, and those of the source text.
-// rapid must not write what failed into the working tree.
-func testFlags(root string) (map[string][]string, error) {
-	flags := map[string][]string{}
-	for _, of := range pure {
-		files, err := filepath.Glob(filepath.Join(root, of, "*_test.go"))
+	for _, file := range files {
+		text, err := os.ReadFile(file)
 		if err != nil {
 			return nil, err
 		}
-		names := map[string]bool{"TestNone": true}
-		for _, file := range files {
-			b, err := os.ReadFile(file)
-			if err != nil {
-				return nil, err
-			}
-			if bytes.Contains(b, []byte(`"pgregory.net/rapid"`)) {
-				flags[of] = []string{"-rapid.nofailfile"}
-			}
-			if !regexp.MustCompile(`datadriven"|"rewrite"|go/packages"`).Match(b) {
-				continue
-			}
-			for _, m := range regexp.MustCompile(`(?m)^func (Test\w+)\(`).FindAllSubmatch(b, -1) {
-				names[string(m[1])] = true
-			}
+		if notCounting.Match(text) {
+			continue
 		}
-		flags[of] = append(flags[of], "-test.skip=^("+strings.Join(slices.Sorted(maps.Keys(names)), "|")+")$")
+		for _, m := range testFunction.FindAllSubmatch(text, -1) {
+			names = append(names, string(m[1]))
+		}
 	}
-	return flags, nil
+	return names, nil
 }

@@ -1,0 +1,78 @@
+package main
+
+import (
+	"fmt"
+	"os"
+	"os/exec"
+	"syscall"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+// Reasons for which a process is killed.
+const (
+	endless = "never ends"
+	greedy  = "uses up the memory"
+)
+
+// maxWallFactor limits the wall time of a process to a multiple of its CPU limit, to detect
+// deadlocks.
+const maxWallFactor = 20
+
+// exit describes how a process ended.
+type exit struct {
+	cpu    time.Duration
+	ok     bool   // with exit code 0
+	killed string // the reason; empty if the process ended by itself
+}
+
+// runLimited runs a process. It kills the process and its children at a limit of CPU time or of
+// resident bytes.
+func runLimited(cmd *exec.Cmd, maxCPU time.Duration, maxBytes int64) (exit, error) {
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}
+	if err := cmd.Start(); err != nil {
+		return exit{}, err
+	}
+	ended := make(chan struct{})
+	go func() {
+		defer close(ended)
+		_ = cmd.Wait() // ProcessState has the result
+	}()
+	killed, start := "", time.Now()
+	for {
+		select {
+		case <-ended:
+			state := cmd.ProcessState
+			return exit{state.UserTime() + state.SystemTime(), state.Success(), killed}, nil
+		case <-time.After(100 * time.Millisecond):
+		}
+		switch {
+		case cpuTime(cmd.Process.Pid) > maxCPU, time.Since(start) > maxWallFactor*maxCPU+time.Minute:
+			killed = endless
+		case residentMemory(cmd.Process.Pid) > maxBytes:
+			killed = greedy
+		default:
+			continue
+		}
+		_ = syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL)
+	}
+}
+
+// cpuTime returns the CPU time that a process has used; 0 when it has ended.
+func cpuTime(pid int) time.Duration {
+	var t unix.Timespec
+	const scheduled = 2 // of the kernel's clocks of a process, the one that counts all its threads
+	if unix.ClockGettime(int32(^pid<<3|scheduled), &t) != nil {
+		return 0
+	}
+	return time.Duration(t.Nano())
+}
+
+// residentMemory returns the resident memory of a process; 0 when it has ended.
+func residentMemory(pid int) int64 {
+	b, _ := os.ReadFile(fmt.Sprintf("/proc/%d/statm", pid))
+	var total, resident int64
+	fmt.Sscan(string(b), &total, &resident)
+	return resident * int64(os.Getpagesize())
+}

@@ -561,7 +561,9 @@ type CreateClusterRequest struct {
 	// Fields that are not set have their default.
 	Settings *Settings `protobuf:"bytes,1,opt,name=settings,proto3" json:"settings,omitempty"`
 	// The certificate and the private key of a CA; PEM. Empty: the node creates a CA.
-	Ca            string `protobuf:"bytes,2,opt,name=ca,proto3" json:"ca,omitempty"`
+	Ca string `protobuf:"bytes,2,opt,name=ca,proto3" json:"ca,omitempty"`
+	// HOST:PORT at which a node without a port opens one. HOST may be a DNS name.
+	Advertise     string `protobuf:"bytes,3,opt,name=advertise,proto3" json:"advertise,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -606,6 +608,13 @@ func (x *CreateClusterRequest) GetSettings() *Settings {
 func (x *CreateClusterRequest) GetCa() string {
 	if x != nil {
 		return x.Ca
+	}
+	return ""
+}
+
+func (x *CreateClusterRequest) GetAdvertise() string {
+	if x != nil {
+		return x.Advertise
 	}
 	return ""
 }
@@ -1448,10 +1457,11 @@ const file_blixard_v1_cluster_proto_rawDesc = "" +
 	"\x11GetClusterRequest\"\x14\n" +
 	"\x12GetRevisionRequest\"1\n" +
 	"\x13GetRevisionResponse\x12\x1a\n" +
-	"\brevision\x18\x01 \x01(\x04R\brevision\"X\n" +
+	"\brevision\x18\x01 \x01(\x04R\brevision\"v\n" +
 	"\x14CreateClusterRequest\x120\n" +
 	"\bsettings\x18\x01 \x01(\v2\x14.blixard.v1.SettingsR\bsettings\x12\x0e\n" +
-	"\x02ca\x18\x02 \x01(\tR\x02ca\"H\n" +
+	"\x02ca\x18\x02 \x01(\tR\x02ca\x12\x1c\n" +
+	"\tadvertise\x18\x03 \x01(\tR\tadvertise\"H\n" +
 	"\x12JoinClusterRequest\x12\x14\n" +
 	"\x05token\x18\x01 \x01(\tR\x05token\x12\x1c\n" +
 	"\tadvertise\x18\x02 \x01(\tR\tadvertise\"\x9a\x01\n" +

@@ -1472,6 +1472,8 @@ export interface CreateClusterRequest {
   settings?: Settings;
   /** The certificate and the private key of a CA; PEM. Empty: the node creates a CA. */
   ca?: string;
+  /** HOST:PORT at which a node without a port opens one. HOST may be a DNS name. */
+  advertise?: string;
 }
 
 /** Settings are the constants that all nodes of a cluster agree on. */

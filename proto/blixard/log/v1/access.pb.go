@@ -808,9 +808,13 @@ func (x *SetAuthorityOp) GetAuthority() *Authority {
 
 // SetAddressOp records where a node listens now.
 type SetAddressOp struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	NodeId        uint64                 `protobuf:"varint,1,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
-	Address       string                 `protobuf:"bytes,2,opt,name=address,proto3" json:"address,omitempty"`
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	NodeId uint64                 `protobuf:"varint,1,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
+	// Empty with start: the address stays. Empty without start: the host has left its address.
+	Address string `protobuf:"bytes,2,opt,name=address,proto3" json:"address,omitempty"`
+	// For a server: the new Node.start. The entry has no effect unless Node.start is previous_start.
+	Start         uint64 `protobuf:"varint,3,opt,name=start,proto3" json:"start,omitempty"`
+	PreviousStart uint64 `protobuf:"varint,4,opt,name=previous_start,json=previousStart,proto3" json:"previous_start,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -857,6 +861,20 @@ func (x *SetAddressOp) GetAddress() string {
 		return x.Address
 	}
 	return ""
+}
+
+func (x *SetAddressOp) GetStart() uint64 {
+	if x != nil {
+		return x.Start
+	}
+	return 0
+}
+
+func (x *SetAddressOp) GetPreviousStart() uint64 {
+	if x != nil {
+		return x.PreviousStart
+	}
+	return 0
 }
 
 var File_blixard_log_v1_access_proto protoreflect.FileDescriptor
@@ -909,10 +927,12 @@ const file_blixard_log_v1_access_proto_rawDesc = "" +
 	"\fDeleteUserOp\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"I\n" +
 	"\x0eSetAuthorityOp\x127\n" +
-	"\tauthority\x18\x01 \x01(\v2\x19.blixard.log.v1.AuthorityR\tauthority\"A\n" +
+	"\tauthority\x18\x01 \x01(\v2\x19.blixard.log.v1.AuthorityR\tauthority\"~\n" +
 	"\fSetAddressOp\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x12\x18\n" +
-	"\aaddress\x18\x02 \x01(\tR\aaddress*p\n" +
+	"\aaddress\x18\x02 \x01(\tR\aaddress\x12\x14\n" +
+	"\x05start\x18\x03 \x01(\x04R\x05start\x12%\n" +
+	"\x0eprevious_start\x18\x04 \x01(\x04R\rpreviousStart*p\n" +
 	"\x04Role\x12\x14\n" +
 	"\x10ROLE_UNSPECIFIED\x10\x00\x12\r\n" +
 	"\tROLE_NONE\x10\x01\x12\x0f\n" +

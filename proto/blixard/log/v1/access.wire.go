@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_access_proto_rawDesc)-1638) + uint(1638-len(file_blixard_log_v1_access_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_access_proto_rawDesc)-1699) + uint(1699-len(file_blixard_log_v1_access_proto_rawDesc))
 
 func (x *Credential) sizeWire() (n int) {
 	if x == nil {
@@ -403,6 +403,12 @@ func (x *SetAddressOp) sizeWire() (n int) {
 	if len(x.Address) > 0 {
 		n += 1 + protowire.SizeBytes(len(x.Address))
 	}
+	if x.Start != 0 {
+		n += 1 + protowire.SizeVarint(uint64(x.Start))
+	}
+	if x.PreviousStart != 0 {
+		n += 1 + protowire.SizeVarint(uint64(x.PreviousStart))
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -412,6 +418,14 @@ func (x *SetAddressOp) writeWire(b []byte, i int) int {
 		return i
 	}
 	i = putBytes(b, i, x.unknownFields)
+	if x.PreviousStart != 0 {
+		i = putVarint(b, i, uint64(x.PreviousStart))
+		i = putVarint(b, i, 32)
+	}
+	if x.Start != 0 {
+		i = putVarint(b, i, uint64(x.Start))
+		i = putVarint(b, i, 24)
+	}
 	if len(x.Address) > 0 {
 		i = putString(b, i, x.Address)
 		i = putVarint(b, i, 18)

@@ -974,7 +974,9 @@ type Node struct {
 	// The index of the entry that made the node a server.
 	ServerSince uint64 `protobuf:"varint,401,opt,name=server_since,json=serverSince,proto3" json:"server_since,omitempty"`
 	// The server does not become the second of two voters.
-	Standby       bool `protobuf:"varint,402,opt,name=standby,proto3" json:"standby,omitempty"`
+	Standby bool `protobuf:"varint,402,opt,name=standby,proto3" json:"standby,omitempty"`
+	// The random number of the server's last recorded start. A disk without it is an outdated copy.
+	Start         uint64 `protobuf:"varint,410,opt,name=start,proto3" json:"start,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1119,6 +1121,13 @@ func (x *Node) GetStandby() bool {
 		return x.Standby
 	}
 	return false
+}
+
+func (x *Node) GetStart() uint64 {
+	if x != nil {
+		return x.Start
+	}
+	return 0
 }
 
 // Drain is the order to empty a node. The order holds until RestoreNodeOp, so a VM that cannot move
@@ -1376,7 +1385,7 @@ const file_blixard_log_v1_node_proto_rawDesc = "" +
 	"\n" +
 	"unsearched\x18\xc8\x01 \x01(\bR\n" +
 	"unsearchedJ\x04\b\n" +
-	"\x10\v\"\x9b\x04\n" +
+	"\x10\v\"\xb2\x04\n" +
 	"\x04Node\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x18\n" +
@@ -1395,7 +1404,8 @@ const file_blixard_log_v1_node_proto_rawDesc = "" +
 	"\x0fchange_revision\x18\xe7\x01 \x01(\x04R\x0echangeRevision\x12\x11\n" +
 	"\x03key\x18\x90\x03 \x01(\tR\x03key\x12\"\n" +
 	"\fserver_since\x18\x91\x03 \x01(\x04R\vserverSince\x12\x19\n" +
-	"\astandby\x18\x92\x03 \x01(\bR\astandby\"\xbd\x01\n" +
+	"\astandby\x18\x92\x03 \x01(\bR\astandby\x12\x15\n" +
+	"\x05start\x18\x9a\x03 \x01(\x04R\x05start\"\xbd\x01\n" +
 	"\x05Drain\x12\x1a\n" +
 	"\bparallel\x18\x01 \x01(\rR\bparallel\x12\x1d\n" +
 	"\n" +

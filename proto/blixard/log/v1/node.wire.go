@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_node_proto_rawDesc)-3703) + uint(3703-len(file_blixard_log_v1_node_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_node_proto_rawDesc)-3726) + uint(3726-len(file_blixard_log_v1_node_proto_rawDesc))
 
 func (x *Resources) sizeWire() (n int) {
 	if x == nil {
@@ -608,6 +608,9 @@ func (x *Node) sizeWire() (n int) {
 	if x.Standby {
 		n += 2 + 1
 	}
+	if x.Start != 0 {
+		n += 2 + protowire.SizeVarint(uint64(x.Start))
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -617,6 +620,10 @@ func (x *Node) writeWire(b []byte, i int) int {
 		return i
 	}
 	i = putBytes(b, i, x.unknownFields)
+	if x.Start != 0 {
+		i = putVarint(b, i, uint64(x.Start))
+		i = putVarint(b, i, 3280)
+	}
 	if x.Standby {
 		i = putBool(b, i, x.Standby)
 		i = putVarint(b, i, 3216)

@@ -86,6 +86,8 @@ type Envelope struct {
 	//	*Envelope_Sync
 	//	*Envelope_Grant
 	//	*Envelope_Forward
+	//	*Envelope_Hello
+	//	*Envelope_Directory
 	Body isEnvelope_Body `protobuf_oneof:"body"`
 	// For a raft snapshot: the encoded Snapshot.
 	Snapshot []byte `protobuf:"bytes,9,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
@@ -93,7 +95,9 @@ type Envelope struct {
 	Level uint32 `protobuf:"varint,10,opt,name=level,proto3" json:"level,omitempty"`
 	// host:port of the sender, in messages that need an answer. The recipient's state may not contain
 	// the sender yet.
-	Address       string `protobuf:"bytes,11,opt,name=address,proto3" json:"address,omitempty"`
+	Address string `protobuf:"bytes,11,opt,name=address,proto3" json:"address,omitempty"`
+	// In the messages of a leader or candidate: the recipient's Node.start at the end of the sender's log.
+	ToStart       uint64 `protobuf:"varint,22,opt,name=to_start,json=toStart,proto3" json:"to_start,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -199,6 +203,24 @@ func (x *Envelope) GetForward() *Forward {
 	return nil
 }
 
+func (x *Envelope) GetHello() *Hello {
+	if x != nil {
+		if x, ok := x.Body.(*Envelope_Hello); ok {
+			return x.Hello
+		}
+	}
+	return nil
+}
+
+func (x *Envelope) GetDirectory() *Directory {
+	if x != nil {
+		if x, ok := x.Body.(*Envelope_Directory); ok {
+			return x.Directory
+		}
+	}
+	return nil
+}
+
 func (x *Envelope) GetSnapshot() []byte {
 	if x != nil {
 		return x.Snapshot
@@ -218,6 +240,13 @@ func (x *Envelope) GetAddress() string {
 		return x.Address
 	}
 	return ""
+}
+
+func (x *Envelope) GetToStart() uint64 {
+	if x != nil {
+		return x.ToStart
+	}
+	return 0
 }
 
 type isEnvelope_Body interface {
@@ -241,6 +270,14 @@ type Envelope_Forward struct {
 	Forward *Forward `protobuf:"bytes,8,opt,name=forward,proto3,oneof"`
 }
 
+type Envelope_Hello struct {
+	Hello *Hello `protobuf:"bytes,20,opt,name=hello,proto3,oneof"`
+}
+
+type Envelope_Directory struct {
+	Directory *Directory `protobuf:"bytes,21,opt,name=directory,proto3,oneof"`
+}
+
 func (*Envelope_Raft) isEnvelope_Body() {}
 
 func (*Envelope_Sync) isEnvelope_Body() {}
@@ -248,6 +285,164 @@ func (*Envelope_Sync) isEnvelope_Body() {}
 func (*Envelope_Grant) isEnvelope_Body() {}
 
 func (*Envelope_Forward) isEnvelope_Body() {}
+
+func (*Envelope_Hello) isEnvelope_Body() {}
+
+func (*Envelope_Directory) isEnvelope_Body() {}
+
+// Hello asks a server for its Directory. From a server, it also asks the leader to record a start.
+type Hello struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// host:port of the sender.
+	Address string `protobuf:"bytes,1,opt,name=address,proto3" json:"address,omitempty"`
+	// The start numbers on the sender's disk, oldest first. The last is that of the running process.
+	Starts []uint64 `protobuf:"varint,2,rep,packed,name=starts,proto3" json:"starts,omitempty"`
+	// The revision of the sender's state.
+	Revision uint64 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
+	// The sender is at a new address, and takes no part in Raft yet.
+	Waiting       bool `protobuf:"varint,4,opt,name=waiting,proto3" json:"waiting,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Hello) Reset() {
+	*x = Hello{}
+	mi := &file_blixard_log_v1_peer_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Hello) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Hello) ProtoMessage() {}
+
+func (x *Hello) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_log_v1_peer_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Hello.ProtoReflect.Descriptor instead.
+func (*Hello) Descriptor() ([]byte, []int) {
+	return file_blixard_log_v1_peer_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *Hello) GetAddress() string {
+	if x != nil {
+		return x.Address
+	}
+	return ""
+}
+
+func (x *Hello) GetStarts() []uint64 {
+	if x != nil {
+		return x.Starts
+	}
+	return nil
+}
+
+func (x *Hello) GetRevision() uint64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
+func (x *Hello) GetWaiting() bool {
+	if x != nil {
+		return x.Waiting
+	}
+	return false
+}
+
+// Directory lists the servers. It answers a Hello, and the leader sends it to hosts that send no Sync.
+type Directory struct {
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Servers []*Node                `protobuf:"bytes,1,rep,name=servers,proto3" json:"servers,omitempty"`
+	// The revision of the sender's state.
+	Revision uint64 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
+	// 0: the sender has no contact with a leader.
+	LeaderId uint64 `protobuf:"varint,3,opt,name=leader_id,json=leaderId,proto3" json:"leader_id,omitempty"`
+	// The recipient's Node.start at that revision.
+	Start uint64 `protobuf:"varint,4,opt,name=start,proto3" json:"start,omitempty"`
+	// The sender has recently received a Raft message with the recipient's id.
+	Active        bool `protobuf:"varint,5,opt,name=active,proto3" json:"active,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Directory) Reset() {
+	*x = Directory{}
+	mi := &file_blixard_log_v1_peer_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Directory) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Directory) ProtoMessage() {}
+
+func (x *Directory) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_log_v1_peer_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Directory.ProtoReflect.Descriptor instead.
+func (*Directory) Descriptor() ([]byte, []int) {
+	return file_blixard_log_v1_peer_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *Directory) GetServers() []*Node {
+	if x != nil {
+		return x.Servers
+	}
+	return nil
+}
+
+func (x *Directory) GetRevision() uint64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
+func (x *Directory) GetLeaderId() uint64 {
+	if x != nil {
+		return x.LeaderId
+	}
+	return 0
+}
+
+func (x *Directory) GetStart() uint64 {
+	if x != nil {
+		return x.Start
+	}
+	return 0
+}
+
+func (x *Directory) GetActive() bool {
+	if x != nil {
+		return x.Active
+	}
+	return false
+}
 
 // Sync asks the leader for a lease, and reports the host's observations.
 type Sync struct {
@@ -300,7 +495,7 @@ type Sync struct {
 
 func (x *Sync) Reset() {
 	*x = Sync{}
-	mi := &file_blixard_log_v1_peer_proto_msgTypes[1]
+	mi := &file_blixard_log_v1_peer_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -312,7 +507,7 @@ func (x *Sync) String() string {
 func (*Sync) ProtoMessage() {}
 
 func (x *Sync) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_peer_proto_msgTypes[1]
+	mi := &file_blixard_log_v1_peer_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -325,7 +520,7 @@ func (x *Sync) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Sync.ProtoReflect.Descriptor instead.
 func (*Sync) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_peer_proto_rawDescGZIP(), []int{1}
+	return file_blixard_log_v1_peer_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *Sync) GetNodeId() uint64 {
@@ -478,7 +673,7 @@ type AliveVM struct {
 
 func (x *AliveVM) Reset() {
 	*x = AliveVM{}
-	mi := &file_blixard_log_v1_peer_proto_msgTypes[2]
+	mi := &file_blixard_log_v1_peer_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -490,7 +685,7 @@ func (x *AliveVM) String() string {
 func (*AliveVM) ProtoMessage() {}
 
 func (x *AliveVM) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_peer_proto_msgTypes[2]
+	mi := &file_blixard_log_v1_peer_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -503,7 +698,7 @@ func (x *AliveVM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AliveVM.ProtoReflect.Descriptor instead.
 func (*AliveVM) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_peer_proto_rawDescGZIP(), []int{2}
+	return file_blixard_log_v1_peer_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *AliveVM) GetUid() string {
@@ -537,7 +732,7 @@ type Disposal struct {
 
 func (x *Disposal) Reset() {
 	*x = Disposal{}
-	mi := &file_blixard_log_v1_peer_proto_msgTypes[3]
+	mi := &file_blixard_log_v1_peer_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -549,7 +744,7 @@ func (x *Disposal) String() string {
 func (*Disposal) ProtoMessage() {}
 
 func (x *Disposal) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_peer_proto_msgTypes[3]
+	mi := &file_blixard_log_v1_peer_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -562,7 +757,7 @@ func (x *Disposal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Disposal.ProtoReflect.Descriptor instead.
 func (*Disposal) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_peer_proto_rawDescGZIP(), []int{3}
+	return file_blixard_log_v1_peer_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *Disposal) GetUid() string {
@@ -609,7 +804,7 @@ type DiskOrder struct {
 
 func (x *DiskOrder) Reset() {
 	*x = DiskOrder{}
-	mi := &file_blixard_log_v1_peer_proto_msgTypes[4]
+	mi := &file_blixard_log_v1_peer_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -621,7 +816,7 @@ func (x *DiskOrder) String() string {
 func (*DiskOrder) ProtoMessage() {}
 
 func (x *DiskOrder) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_peer_proto_msgTypes[4]
+	mi := &file_blixard_log_v1_peer_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -634,7 +829,7 @@ func (x *DiskOrder) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiskOrder.ProtoReflect.Descriptor instead.
 func (*DiskOrder) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_peer_proto_rawDescGZIP(), []int{4}
+	return file_blixard_log_v1_peer_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *DiskOrder) GetName() string {
@@ -715,7 +910,7 @@ type Grant struct {
 
 func (x *Grant) Reset() {
 	*x = Grant{}
-	mi := &file_blixard_log_v1_peer_proto_msgTypes[5]
+	mi := &file_blixard_log_v1_peer_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -727,7 +922,7 @@ func (x *Grant) String() string {
 func (*Grant) ProtoMessage() {}
 
 func (x *Grant) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_peer_proto_msgTypes[5]
+	mi := &file_blixard_log_v1_peer_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -740,7 +935,7 @@ func (x *Grant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Grant.ProtoReflect.Descriptor instead.
 func (*Grant) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_peer_proto_rawDescGZIP(), []int{5}
+	return file_blixard_log_v1_peer_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Grant) GetNodeId() uint64 {
@@ -917,7 +1112,7 @@ type Preparation struct {
 
 func (x *Preparation) Reset() {
 	*x = Preparation{}
-	mi := &file_blixard_log_v1_peer_proto_msgTypes[6]
+	mi := &file_blixard_log_v1_peer_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -929,7 +1124,7 @@ func (x *Preparation) String() string {
 func (*Preparation) ProtoMessage() {}
 
 func (x *Preparation) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_peer_proto_msgTypes[6]
+	mi := &file_blixard_log_v1_peer_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -942,7 +1137,7 @@ func (x *Preparation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Preparation.ProtoReflect.Descriptor instead.
 func (*Preparation) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_peer_proto_rawDescGZIP(), []int{6}
+	return file_blixard_log_v1_peer_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Preparation) GetUid() string {
@@ -1028,7 +1223,7 @@ type Assignment struct {
 
 func (x *Assignment) Reset() {
 	*x = Assignment{}
-	mi := &file_blixard_log_v1_peer_proto_msgTypes[7]
+	mi := &file_blixard_log_v1_peer_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1040,7 +1235,7 @@ func (x *Assignment) String() string {
 func (*Assignment) ProtoMessage() {}
 
 func (x *Assignment) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_peer_proto_msgTypes[7]
+	mi := &file_blixard_log_v1_peer_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1053,7 +1248,7 @@ func (x *Assignment) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Assignment.ProtoReflect.Descriptor instead.
 func (*Assignment) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_peer_proto_rawDescGZIP(), []int{7}
+	return file_blixard_log_v1_peer_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Assignment) GetUid() string {
@@ -1288,7 +1483,7 @@ type MigrationOrder struct {
 
 func (x *MigrationOrder) Reset() {
 	*x = MigrationOrder{}
-	mi := &file_blixard_log_v1_peer_proto_msgTypes[8]
+	mi := &file_blixard_log_v1_peer_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1300,7 +1495,7 @@ func (x *MigrationOrder) String() string {
 func (*MigrationOrder) ProtoMessage() {}
 
 func (x *MigrationOrder) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_peer_proto_msgTypes[8]
+	mi := &file_blixard_log_v1_peer_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1313,7 +1508,7 @@ func (x *MigrationOrder) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MigrationOrder.ProtoReflect.Descriptor instead.
 func (*MigrationOrder) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_peer_proto_rawDescGZIP(), []int{8}
+	return file_blixard_log_v1_peer_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *MigrationOrder) GetId() uint64 {
@@ -1379,7 +1574,7 @@ type VolumeConfig struct {
 
 func (x *VolumeConfig) Reset() {
 	*x = VolumeConfig{}
-	mi := &file_blixard_log_v1_peer_proto_msgTypes[9]
+	mi := &file_blixard_log_v1_peer_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1391,7 +1586,7 @@ func (x *VolumeConfig) String() string {
 func (*VolumeConfig) ProtoMessage() {}
 
 func (x *VolumeConfig) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_peer_proto_msgTypes[9]
+	mi := &file_blixard_log_v1_peer_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1404,7 +1599,7 @@ func (x *VolumeConfig) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeConfig.ProtoReflect.Descriptor instead.
 func (*VolumeConfig) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_peer_proto_rawDescGZIP(), []int{9}
+	return file_blixard_log_v1_peer_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *VolumeConfig) GetVolume() *VolumeOrder {
@@ -1455,7 +1650,7 @@ type InterfaceConfig struct {
 
 func (x *InterfaceConfig) Reset() {
 	*x = InterfaceConfig{}
-	mi := &file_blixard_log_v1_peer_proto_msgTypes[10]
+	mi := &file_blixard_log_v1_peer_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1467,7 +1662,7 @@ func (x *InterfaceConfig) String() string {
 func (*InterfaceConfig) ProtoMessage() {}
 
 func (x *InterfaceConfig) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_peer_proto_msgTypes[10]
+	mi := &file_blixard_log_v1_peer_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1480,7 +1675,7 @@ func (x *InterfaceConfig) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InterfaceConfig.ProtoReflect.Descriptor instead.
 func (*InterfaceConfig) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_peer_proto_rawDescGZIP(), []int{10}
+	return file_blixard_log_v1_peer_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *InterfaceConfig) GetMac() string {
@@ -1543,7 +1738,7 @@ type ArtifactSource struct {
 
 func (x *ArtifactSource) Reset() {
 	*x = ArtifactSource{}
-	mi := &file_blixard_log_v1_peer_proto_msgTypes[11]
+	mi := &file_blixard_log_v1_peer_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1555,7 +1750,7 @@ func (x *ArtifactSource) String() string {
 func (*ArtifactSource) ProtoMessage() {}
 
 func (x *ArtifactSource) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_peer_proto_msgTypes[11]
+	mi := &file_blixard_log_v1_peer_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1568,7 +1763,7 @@ func (x *ArtifactSource) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ArtifactSource.ProtoReflect.Descriptor instead.
 func (*ArtifactSource) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_peer_proto_rawDescGZIP(), []int{11}
+	return file_blixard_log_v1_peer_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *ArtifactSource) GetArtifact() *Artifact {
@@ -1596,7 +1791,7 @@ type Forward struct {
 
 func (x *Forward) Reset() {
 	*x = Forward{}
-	mi := &file_blixard_log_v1_peer_proto_msgTypes[12]
+	mi := &file_blixard_log_v1_peer_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1608,7 +1803,7 @@ func (x *Forward) String() string {
 func (*Forward) ProtoMessage() {}
 
 func (x *Forward) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_peer_proto_msgTypes[12]
+	mi := &file_blixard_log_v1_peer_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1621,7 +1816,7 @@ func (x *Forward) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Forward.ProtoReflect.Descriptor instead.
 func (*Forward) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_peer_proto_rawDescGZIP(), []int{12}
+	return file_blixard_log_v1_peer_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Forward) GetCommands() []*Command {
@@ -1635,7 +1830,7 @@ var File_blixard_log_v1_peer_proto protoreflect.FileDescriptor
 
 const file_blixard_log_v1_peer_proto_rawDesc = "" +
 	"\n" +
-	"\x19blixard/log/v1/peer.proto\x12\x0eblixard.log.v1\x1a\x1cblixard/log/v1/cluster.proto\x1a\x18blixard/log/v1/log.proto\x1a\x19blixard/log/v1/node.proto\x1a\x1dblixard/log/v1/snapshot.proto\x1a\x17blixard/log/v1/vm.proto\x1a\x1bblixard/log/v1/volume.proto\"\xe7\x02\n" +
+	"\x19blixard/log/v1/peer.proto\x12\x0eblixard.log.v1\x1a\x1cblixard/log/v1/cluster.proto\x1a\x18blixard/log/v1/log.proto\x1a\x19blixard/log/v1/node.proto\x1a\x1dblixard/log/v1/snapshot.proto\x1a\x17blixard/log/v1/vm.proto\x1a\x1bblixard/log/v1/volume.proto\"\xec\x03\n" +
 	"\bEnvelope\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x1e\n" +
@@ -1647,12 +1842,26 @@ const file_blixard_log_v1_peer_proto_rawDesc = "" +
 	"\x04raft\x18\x05 \x01(\fH\x00R\x04raft\x12*\n" +
 	"\x04sync\x18\x06 \x01(\v2\x14.blixard.log.v1.SyncH\x00R\x04sync\x12-\n" +
 	"\x05grant\x18\a \x01(\v2\x15.blixard.log.v1.GrantH\x00R\x05grant\x123\n" +
-	"\aforward\x18\b \x01(\v2\x17.blixard.log.v1.ForwardH\x00R\aforward\x12\x1a\n" +
+	"\aforward\x18\b \x01(\v2\x17.blixard.log.v1.ForwardH\x00R\aforward\x12-\n" +
+	"\x05hello\x18\x14 \x01(\v2\x15.blixard.log.v1.HelloH\x00R\x05hello\x129\n" +
+	"\tdirectory\x18\x15 \x01(\v2\x19.blixard.log.v1.DirectoryH\x00R\tdirectory\x12\x1a\n" +
 	"\bsnapshot\x18\t \x01(\fR\bsnapshot\x12\x14\n" +
 	"\x05level\x18\n" +
 	" \x01(\rR\x05level\x12\x18\n" +
-	"\aaddress\x18\v \x01(\tR\aaddressB\x06\n" +
-	"\x04body\"\xfe\x05\n" +
+	"\aaddress\x18\v \x01(\tR\aaddress\x12\x19\n" +
+	"\bto_start\x18\x16 \x01(\x04R\atoStartB\x06\n" +
+	"\x04body\"o\n" +
+	"\x05Hello\x12\x18\n" +
+	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x16\n" +
+	"\x06starts\x18\x02 \x03(\x04R\x06starts\x12\x1a\n" +
+	"\brevision\x18\x03 \x01(\x04R\brevision\x12\x18\n" +
+	"\awaiting\x18\x04 \x01(\bR\awaiting\"\xa2\x01\n" +
+	"\tDirectory\x12.\n" +
+	"\aservers\x18\x01 \x03(\v2\x14.blixard.log.v1.NodeR\aservers\x12\x1a\n" +
+	"\brevision\x18\x02 \x01(\x04R\brevision\x12\x1b\n" +
+	"\tleader_id\x18\x03 \x01(\x04R\bleaderId\x12\x14\n" +
+	"\x05start\x18\x04 \x01(\x04R\x05start\x12\x16\n" +
+	"\x06active\x18\x05 \x01(\bR\x06active\"\xfe\x05\n" +
 	"\x04Sync\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x12\x17\n" +
 	"\aboot_id\x18\x02 \x01(\tR\x06bootId\x12\x14\n" +
@@ -1801,92 +2010,97 @@ func file_blixard_log_v1_peer_proto_rawDescGZIP() []byte {
 }
 
 var file_blixard_log_v1_peer_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_blixard_log_v1_peer_proto_msgTypes = make([]protoimpl.MessageInfo, 13)
+var file_blixard_log_v1_peer_proto_msgTypes = make([]protoimpl.MessageInfo, 15)
 var file_blixard_log_v1_peer_proto_goTypes = []any{
 	(MigrationRole)(0),      // 0: blixard.log.v1.MigrationRole
 	(*Envelope)(nil),        // 1: blixard.log.v1.Envelope
-	(*Sync)(nil),            // 2: blixard.log.v1.Sync
-	(*AliveVM)(nil),         // 3: blixard.log.v1.AliveVM
-	(*Disposal)(nil),        // 4: blixard.log.v1.Disposal
-	(*DiskOrder)(nil),       // 5: blixard.log.v1.DiskOrder
-	(*Grant)(nil),           // 6: blixard.log.v1.Grant
-	(*Preparation)(nil),     // 7: blixard.log.v1.Preparation
-	(*Assignment)(nil),      // 8: blixard.log.v1.Assignment
-	(*MigrationOrder)(nil),  // 9: blixard.log.v1.MigrationOrder
-	(*VolumeConfig)(nil),    // 10: blixard.log.v1.VolumeConfig
-	(*InterfaceConfig)(nil), // 11: blixard.log.v1.InterfaceConfig
-	(*ArtifactSource)(nil),  // 12: blixard.log.v1.ArtifactSource
-	(*Forward)(nil),         // 13: blixard.log.v1.Forward
-	(*Observation)(nil),     // 14: blixard.log.v1.Observation
-	(*HostFacts)(nil),       // 15: blixard.log.v1.HostFacts
-	(*Prepared)(nil),        // 16: blixard.log.v1.Prepared
-	(*VolumeInventory)(nil), // 17: blixard.log.v1.VolumeInventory
-	(*FoundVM)(nil),         // 18: blixard.log.v1.FoundVM
-	(*Incarnation)(nil),     // 19: blixard.log.v1.Incarnation
-	(*Settings)(nil),        // 20: blixard.log.v1.Settings
-	(*Node)(nil),            // 21: blixard.log.v1.Node
-	(*VolumeOrder)(nil),     // 22: blixard.log.v1.VolumeOrder
-	(*KnownHistory)(nil),    // 23: blixard.log.v1.KnownHistory
-	(*Runner)(nil),          // 24: blixard.log.v1.Runner
-	(*VMSpec)(nil),          // 25: blixard.log.v1.VMSpec
-	(LeaseClass)(0),         // 26: blixard.log.v1.LeaseClass
-	(Hypervisor)(0),         // 27: blixard.log.v1.Hypervisor
-	(*Pins)(nil),            // 28: blixard.log.v1.Pins
-	(*Generation)(nil),      // 29: blixard.log.v1.Generation
-	(*Device)(nil),          // 30: blixard.log.v1.Device
-	(*SnapshotOrder)(nil),   // 31: blixard.log.v1.SnapshotOrder
-	(*RestoreFrom)(nil),     // 32: blixard.log.v1.RestoreFrom
-	(*DiskLimit)(nil),       // 33: blixard.log.v1.DiskLimit
-	(*Artifact)(nil),        // 34: blixard.log.v1.Artifact
-	(*Command)(nil),         // 35: blixard.log.v1.Command
+	(*Hello)(nil),           // 2: blixard.log.v1.Hello
+	(*Directory)(nil),       // 3: blixard.log.v1.Directory
+	(*Sync)(nil),            // 4: blixard.log.v1.Sync
+	(*AliveVM)(nil),         // 5: blixard.log.v1.AliveVM
+	(*Disposal)(nil),        // 6: blixard.log.v1.Disposal
+	(*DiskOrder)(nil),       // 7: blixard.log.v1.DiskOrder
+	(*Grant)(nil),           // 8: blixard.log.v1.Grant
+	(*Preparation)(nil),     // 9: blixard.log.v1.Preparation
+	(*Assignment)(nil),      // 10: blixard.log.v1.Assignment
+	(*MigrationOrder)(nil),  // 11: blixard.log.v1.MigrationOrder
+	(*VolumeConfig)(nil),    // 12: blixard.log.v1.VolumeConfig
+	(*InterfaceConfig)(nil), // 13: blixard.log.v1.InterfaceConfig
+	(*ArtifactSource)(nil),  // 14: blixard.log.v1.ArtifactSource
+	(*Forward)(nil),         // 15: blixard.log.v1.Forward
+	(*Node)(nil),            // 16: blixard.log.v1.Node
+	(*Observation)(nil),     // 17: blixard.log.v1.Observation
+	(*HostFacts)(nil),       // 18: blixard.log.v1.HostFacts
+	(*Prepared)(nil),        // 19: blixard.log.v1.Prepared
+	(*VolumeInventory)(nil), // 20: blixard.log.v1.VolumeInventory
+	(*FoundVM)(nil),         // 21: blixard.log.v1.FoundVM
+	(*Incarnation)(nil),     // 22: blixard.log.v1.Incarnation
+	(*Settings)(nil),        // 23: blixard.log.v1.Settings
+	(*VolumeOrder)(nil),     // 24: blixard.log.v1.VolumeOrder
+	(*KnownHistory)(nil),    // 25: blixard.log.v1.KnownHistory
+	(*Runner)(nil),          // 26: blixard.log.v1.Runner
+	(*VMSpec)(nil),          // 27: blixard.log.v1.VMSpec
+	(LeaseClass)(0),         // 28: blixard.log.v1.LeaseClass
+	(Hypervisor)(0),         // 29: blixard.log.v1.Hypervisor
+	(*Pins)(nil),            // 30: blixard.log.v1.Pins
+	(*Generation)(nil),      // 31: blixard.log.v1.Generation
+	(*Device)(nil),          // 32: blixard.log.v1.Device
+	(*SnapshotOrder)(nil),   // 33: blixard.log.v1.SnapshotOrder
+	(*RestoreFrom)(nil),     // 34: blixard.log.v1.RestoreFrom
+	(*DiskLimit)(nil),       // 35: blixard.log.v1.DiskLimit
+	(*Artifact)(nil),        // 36: blixard.log.v1.Artifact
+	(*Command)(nil),         // 37: blixard.log.v1.Command
 }
 var file_blixard_log_v1_peer_proto_depIdxs = []int32{
-	2,  // 0: blixard.log.v1.Envelope.sync:type_name -> blixard.log.v1.Sync
-	6,  // 1: blixard.log.v1.Envelope.grant:type_name -> blixard.log.v1.Grant
-	13, // 2: blixard.log.v1.Envelope.forward:type_name -> blixard.log.v1.Forward
-	14, // 3: blixard.log.v1.Sync.observations:type_name -> blixard.log.v1.Observation
-	15, // 4: blixard.log.v1.Sync.facts:type_name -> blixard.log.v1.HostFacts
-	16, // 5: blixard.log.v1.Sync.prepared:type_name -> blixard.log.v1.Prepared
-	17, // 6: blixard.log.v1.Sync.volumes:type_name -> blixard.log.v1.VolumeInventory
-	3,  // 7: blixard.log.v1.Sync.alive:type_name -> blixard.log.v1.AliveVM
-	18, // 8: blixard.log.v1.Sync.found:type_name -> blixard.log.v1.FoundVM
-	19, // 9: blixard.log.v1.AliveVM.incarnation:type_name -> blixard.log.v1.Incarnation
-	19, // 10: blixard.log.v1.Disposal.incarnation:type_name -> blixard.log.v1.Incarnation
-	20, // 11: blixard.log.v1.Grant.settings:type_name -> blixard.log.v1.Settings
-	8,  // 12: blixard.log.v1.Grant.assignments:type_name -> blixard.log.v1.Assignment
-	21, // 13: blixard.log.v1.Grant.servers:type_name -> blixard.log.v1.Node
-	7,  // 14: blixard.log.v1.Grant.preparations:type_name -> blixard.log.v1.Preparation
-	22, // 15: blixard.log.v1.Grant.volumes:type_name -> blixard.log.v1.VolumeOrder
-	23, // 16: blixard.log.v1.Grant.known:type_name -> blixard.log.v1.KnownHistory
-	4,  // 17: blixard.log.v1.Grant.disposals:type_name -> blixard.log.v1.Disposal
-	24, // 18: blixard.log.v1.Preparation.runner:type_name -> blixard.log.v1.Runner
-	19, // 19: blixard.log.v1.Assignment.incarnation:type_name -> blixard.log.v1.Incarnation
-	25, // 20: blixard.log.v1.Assignment.spec:type_name -> blixard.log.v1.VMSpec
-	26, // 21: blixard.log.v1.Assignment.lease:type_name -> blixard.log.v1.LeaseClass
-	27, // 22: blixard.log.v1.Assignment.hypervisor:type_name -> blixard.log.v1.Hypervisor
-	12, // 23: blixard.log.v1.Assignment.sources:type_name -> blixard.log.v1.ArtifactSource
-	28, // 24: blixard.log.v1.Assignment.pins:type_name -> blixard.log.v1.Pins
-	24, // 25: blixard.log.v1.Assignment.runner:type_name -> blixard.log.v1.Runner
-	29, // 26: blixard.log.v1.Assignment.fallback:type_name -> blixard.log.v1.Generation
-	11, // 27: blixard.log.v1.Assignment.interfaces:type_name -> blixard.log.v1.InterfaceConfig
-	30, // 28: blixard.log.v1.Assignment.devices:type_name -> blixard.log.v1.Device
-	10, // 29: blixard.log.v1.Assignment.volumes:type_name -> blixard.log.v1.VolumeConfig
-	31, // 30: blixard.log.v1.Assignment.snapshots:type_name -> blixard.log.v1.SnapshotOrder
-	32, // 31: blixard.log.v1.Assignment.restore:type_name -> blixard.log.v1.RestoreFrom
-	9,  // 32: blixard.log.v1.Assignment.migration:type_name -> blixard.log.v1.MigrationOrder
-	5,  // 33: blixard.log.v1.Assignment.disks:type_name -> blixard.log.v1.DiskOrder
-	4,  // 34: blixard.log.v1.Assignment.disposal:type_name -> blixard.log.v1.Disposal
-	19, // 35: blixard.log.v1.Assignment.continues:type_name -> blixard.log.v1.Incarnation
-	0,  // 36: blixard.log.v1.MigrationOrder.role:type_name -> blixard.log.v1.MigrationRole
-	22, // 37: blixard.log.v1.VolumeConfig.volume:type_name -> blixard.log.v1.VolumeOrder
-	33, // 38: blixard.log.v1.VolumeConfig.limit:type_name -> blixard.log.v1.DiskLimit
-	34, // 39: blixard.log.v1.ArtifactSource.artifact:type_name -> blixard.log.v1.Artifact
-	35, // 40: blixard.log.v1.Forward.commands:type_name -> blixard.log.v1.Command
-	41, // [41:41] is the sub-list for method output_type
-	41, // [41:41] is the sub-list for method input_type
-	41, // [41:41] is the sub-list for extension type_name
-	41, // [41:41] is the sub-list for extension extendee
-	0,  // [0:41] is the sub-list for field type_name
+	4,  // 0: blixard.log.v1.Envelope.sync:type_name -> blixard.log.v1.Sync
+	8,  // 1: blixard.log.v1.Envelope.grant:type_name -> blixard.log.v1.Grant
+	15, // 2: blixard.log.v1.Envelope.forward:type_name -> blixard.log.v1.Forward
+	2,  // 3: blixard.log.v1.Envelope.hello:type_name -> blixard.log.v1.Hello
+	3,  // 4: blixard.log.v1.Envelope.directory:type_name -> blixard.log.v1.Directory
+	16, // 5: blixard.log.v1.Directory.servers:type_name -> blixard.log.v1.Node
+	17, // 6: blixard.log.v1.Sync.observations:type_name -> blixard.log.v1.Observation
+	18, // 7: blixard.log.v1.Sync.facts:type_name -> blixard.log.v1.HostFacts
+	19, // 8: blixard.log.v1.Sync.prepared:type_name -> blixard.log.v1.Prepared
+	20, // 9: blixard.log.v1.Sync.volumes:type_name -> blixard.log.v1.VolumeInventory
+	5,  // 10: blixard.log.v1.Sync.alive:type_name -> blixard.log.v1.AliveVM
+	21, // 11: blixard.log.v1.Sync.found:type_name -> blixard.log.v1.FoundVM
+	22, // 12: blixard.log.v1.AliveVM.incarnation:type_name -> blixard.log.v1.Incarnation
+	22, // 13: blixard.log.v1.Disposal.incarnation:type_name -> blixard.log.v1.Incarnation
+	23, // 14: blixard.log.v1.Grant.settings:type_name -> blixard.log.v1.Settings
+	10, // 15: blixard.log.v1.Grant.assignments:type_name -> blixard.log.v1.Assignment
+	16, // 16: blixard.log.v1.Grant.servers:type_name -> blixard.log.v1.Node
+	9,  // 17: blixard.log.v1.Grant.preparations:type_name -> blixard.log.v1.Preparation
+	24, // 18: blixard.log.v1.Grant.volumes:type_name -> blixard.log.v1.VolumeOrder
+	25, // 19: blixard.log.v1.Grant.known:type_name -> blixard.log.v1.KnownHistory
+	6,  // 20: blixard.log.v1.Grant.disposals:type_name -> blixard.log.v1.Disposal
+	26, // 21: blixard.log.v1.Preparation.runner:type_name -> blixard.log.v1.Runner
+	22, // 22: blixard.log.v1.Assignment.incarnation:type_name -> blixard.log.v1.Incarnation
+	27, // 23: blixard.log.v1.Assignment.spec:type_name -> blixard.log.v1.VMSpec
+	28, // 24: blixard.log.v1.Assignment.lease:type_name -> blixard.log.v1.LeaseClass
+	29, // 25: blixard.log.v1.Assignment.hypervisor:type_name -> blixard.log.v1.Hypervisor
+	14, // 26: blixard.log.v1.Assignment.sources:type_name -> blixard.log.v1.ArtifactSource
+	30, // 27: blixard.log.v1.Assignment.pins:type_name -> blixard.log.v1.Pins
+	26, // 28: blixard.log.v1.Assignment.runner:type_name -> blixard.log.v1.Runner
+	31, // 29: blixard.log.v1.Assignment.fallback:type_name -> blixard.log.v1.Generation
+	13, // 30: blixard.log.v1.Assignment.interfaces:type_name -> blixard.log.v1.InterfaceConfig
+	32, // 31: blixard.log.v1.Assignment.devices:type_name -> blixard.log.v1.Device
+	12, // 32: blixard.log.v1.Assignment.volumes:type_name -> blixard.log.v1.VolumeConfig
+	33, // 33: blixard.log.v1.Assignment.snapshots:type_name -> blixard.log.v1.SnapshotOrder
+	34, // 34: blixard.log.v1.Assignment.restore:type_name -> blixard.log.v1.RestoreFrom
+	11, // 35: blixard.log.v1.Assignment.migration:type_name -> blixard.log.v1.MigrationOrder
+	7,  // 36: blixard.log.v1.Assignment.disks:type_name -> blixard.log.v1.DiskOrder
+	6,  // 37: blixard.log.v1.Assignment.disposal:type_name -> blixard.log.v1.Disposal
+	22, // 38: blixard.log.v1.Assignment.continues:type_name -> blixard.log.v1.Incarnation
+	0,  // 39: blixard.log.v1.MigrationOrder.role:type_name -> blixard.log.v1.MigrationRole
+	24, // 40: blixard.log.v1.VolumeConfig.volume:type_name -> blixard.log.v1.VolumeOrder
+	35, // 41: blixard.log.v1.VolumeConfig.limit:type_name -> blixard.log.v1.DiskLimit
+	36, // 42: blixard.log.v1.ArtifactSource.artifact:type_name -> blixard.log.v1.Artifact
+	37, // 43: blixard.log.v1.Forward.commands:type_name -> blixard.log.v1.Command
+	44, // [44:44] is the sub-list for method output_type
+	44, // [44:44] is the sub-list for method input_type
+	44, // [44:44] is the sub-list for extension type_name
+	44, // [44:44] is the sub-list for extension extendee
+	0,  // [0:44] is the sub-list for field type_name
 }
 
 func init() { file_blixard_log_v1_peer_proto_init() }
@@ -1905,6 +2119,8 @@ func file_blixard_log_v1_peer_proto_init() {
 		(*Envelope_Sync)(nil),
 		(*Envelope_Grant)(nil),
 		(*Envelope_Forward)(nil),
+		(*Envelope_Hello)(nil),
+		(*Envelope_Directory)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
@@ -1912,7 +2128,7 @@ func file_blixard_log_v1_peer_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_log_v1_peer_proto_rawDesc), len(file_blixard_log_v1_peer_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   13,
+			NumMessages:   15,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

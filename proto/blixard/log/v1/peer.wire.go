@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_peer_proto_rawDesc)-4916) + uint(4916-len(file_blixard_log_v1_peer_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_peer_proto_rawDesc)-5327) + uint(5327-len(file_blixard_log_v1_peer_proto_rawDesc))
 
 func (x *Envelope) sizeWire() (n int) {
 	if x == nil {
@@ -34,6 +34,9 @@ func (x *Envelope) sizeWire() (n int) {
 	if len(x.Address) > 0 {
 		n += 1 + protowire.SizeBytes(len(x.Address))
 	}
+	if x.ToStart != 0 {
+		n += 2 + protowire.SizeVarint(uint64(x.ToStart))
+	}
 	switch o := x.Body.(type) {
 	case *Envelope_Raft:
 		n += 1 + protowire.SizeBytes(len(o.Raft))
@@ -43,6 +46,10 @@ func (x *Envelope) sizeWire() (n int) {
 		n += 1 + protowire.SizeBytes(o.Grant.sizeWire())
 	case *Envelope_Forward:
 		n += 1 + protowire.SizeBytes(o.Forward.sizeWire())
+	case *Envelope_Hello:
+		n += 2 + protowire.SizeBytes(o.Hello.sizeWire())
+	case *Envelope_Directory:
+		n += 2 + protowire.SizeBytes(o.Directory.sizeWire())
 	}
 	return n + len(x.unknownFields)
 }
@@ -79,6 +86,24 @@ func (x *Envelope) writeWire(b []byte, i int) int {
 			i = putVarint(b, i, uint64(end-i))
 		}
 		i = putVarint(b, i, 66)
+	case *Envelope_Hello:
+		{
+			end := i
+			i = o.Hello.writeWire(b, i)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 162)
+	case *Envelope_Directory:
+		{
+			end := i
+			i = o.Directory.writeWire(b, i)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 170)
+	}
+	if x.ToStart != 0 {
+		i = putVarint(b, i, uint64(x.ToStart))
+		i = putVarint(b, i, 176)
 	}
 	if len(x.Address) > 0 {
 		i = putString(b, i, x.Address)
@@ -107,6 +132,113 @@ func (x *Envelope) writeWire(b []byte, i int) int {
 	}
 	if len(x.ClusterId) > 0 {
 		i = putString(b, i, x.ClusterId)
+		i = putVarint(b, i, 10)
+	}
+	return i
+}
+
+func (x *Hello) sizeWire() (n int) {
+	if x == nil {
+		return 0
+	}
+	if len(x.Address) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.Address))
+	}
+	if len(x.Starts) > 0 {
+		e := 0
+		for _, v := range x.Starts {
+			e += protowire.SizeVarint(uint64(v))
+		}
+		n += 1 + protowire.SizeBytes(e)
+	}
+	if x.Revision != 0 {
+		n += 1 + protowire.SizeVarint(uint64(x.Revision))
+	}
+	if x.Waiting {
+		n += 1 + 1
+	}
+	return n + len(x.unknownFields)
+}
+
+// writeWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *Hello) writeWire(b []byte, i int) int {
+	if x == nil {
+		return i
+	}
+	i = putBytes(b, i, x.unknownFields)
+	if x.Waiting {
+		i = putBool(b, i, x.Waiting)
+		i = putVarint(b, i, 32)
+	}
+	if x.Revision != 0 {
+		i = putVarint(b, i, uint64(x.Revision))
+		i = putVarint(b, i, 24)
+	}
+	if len(x.Starts) > 0 {
+		end := i
+		for k := len(x.Starts) - 1; k >= 0; k-- {
+			i = putVarint(b, i, uint64(x.Starts[k]))
+		}
+		i = putVarint(b, i, uint64(end-i))
+		i = putVarint(b, i, 18)
+	}
+	if len(x.Address) > 0 {
+		i = putString(b, i, x.Address)
+		i = putVarint(b, i, 10)
+	}
+	return i
+}
+
+func (x *Directory) sizeWire() (n int) {
+	if x == nil {
+		return 0
+	}
+	for _, v := range x.Servers {
+		n += 1 + protowire.SizeBytes(v.sizeWire())
+	}
+	if x.Revision != 0 {
+		n += 1 + protowire.SizeVarint(uint64(x.Revision))
+	}
+	if x.LeaderId != 0 {
+		n += 1 + protowire.SizeVarint(uint64(x.LeaderId))
+	}
+	if x.Start != 0 {
+		n += 1 + protowire.SizeVarint(uint64(x.Start))
+	}
+	if x.Active {
+		n += 1 + 1
+	}
+	return n + len(x.unknownFields)
+}
+
+// writeWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *Directory) writeWire(b []byte, i int) int {
+	if x == nil {
+		return i
+	}
+	i = putBytes(b, i, x.unknownFields)
+	if x.Active {
+		i = putBool(b, i, x.Active)
+		i = putVarint(b, i, 40)
+	}
+	if x.Start != 0 {
+		i = putVarint(b, i, uint64(x.Start))
+		i = putVarint(b, i, 32)
+	}
+	if x.LeaderId != 0 {
+		i = putVarint(b, i, uint64(x.LeaderId))
+		i = putVarint(b, i, 24)
+	}
+	if x.Revision != 0 {
+		i = putVarint(b, i, uint64(x.Revision))
+		i = putVarint(b, i, 16)
+	}
+	for k := len(x.Servers) - 1; k >= 0; k-- {
+		{
+			end := i
+			i = x.Servers[k].writeWire(b, i)
+			i = putVarint(b, i, uint64(end-i))
+		}
 		i = putVarint(b, i, 10)
 	}
 	return i

@@ -1503,6 +1503,8 @@ class CreateClusterRequest(TypedDict, total=False):
     settings: Settings
     # The certificate and the private key of a CA; PEM. Empty: the node creates a CA.
     ca: str
+    # HOST:PORT at which a node without a port opens one. HOST may be a DNS name.
+    advertise: str
 
 
 class Settings(TypedDict, total=False):

@@ -27,6 +27,8 @@ type driver struct {
 	moves moves
 	qemu  bool // the hosts have QEMU
 	known invariants
+	// changes lists the changes of the last entry.
+	changes []Change
 }
 
 func newDriver() *driver {
@@ -46,13 +48,13 @@ func (d *driver) applyNext(cmd *logv1.Command) *logv1.Response {
 	d.Changes()
 	d.rememberVMs()
 	resp := d.Apply(d.index, d.term, cmd)
-	changes := d.Changes()
-	for _, c := range changes {
+	d.changes = d.Changes()
+	for _, c := range d.changes {
 		if r, ok := c.Record.(interface{ GetRevision() uint64 }); ok && r.GetRevision() != d.index {
 			panic(fmt.Sprintf("entry %d changes %q, whose revision stays %d", d.index, c.Key, r.GetRevision()))
 		}
 	}
-	d.checkInvariants(cmd, resp, changes)
+	d.checkInvariants(cmd, resp, d.changes)
 	return resp
 }
 

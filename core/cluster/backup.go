@@ -113,7 +113,7 @@ type Summed struct {
 
 // NewSummed returns a Summed for r, which must be at the start of the file.
 func NewSummed(r io.Reader) *Summed {
-	return &Summed{bufio.NewReaderSize(r, 1<<20), sha256.New()}
+	return &Summed{bufio.NewReader(r), sha256.New()}
 }
 
 func (s *Summed) Read(p []byte) (int, error) {

@@ -32,6 +32,7 @@ func TestBackupIsWholeOrRefused(t *testing.T) {
 	if !proto.Equal(s.Encode(), d.Encode()) || s.Hash() != d.Hash() {
 		t.Error("another state came back")
 	}
+	whole = newDriver().takeBackup(t) // a small file, because the cost grows with the square of its size
 	bad := func(what string, b []byte) {
 		t.Helper()
 		if _, s, err := ReadBackup(bytes.NewReader(b)); !errors.Is(err, ErrBackup) || s != nil {

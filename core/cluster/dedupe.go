@@ -105,7 +105,7 @@ func (s *State) expireAnswers() {
 			return
 		case loggedAt(age)+window < s.meta.LoggedTime:
 			s.forgetAnswer(key, true)
-		case s.idx.AnswersByAge.Len() > maxRemembered:
+		case s.idx.AnswersByAge.Len() > s.retention.answers:
 			s.forgetAnswer(s.oldestOfBusiest(), false)
 		default:
 			return

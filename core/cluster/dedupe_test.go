@@ -100,12 +100,14 @@ func TestRestoredClusterRefusesEarlierRequests(t *testing.T) {
 func TestBusyUserForgetsOwnAnswers(t *testing.T) {
 	d := newDriver()
 	d.bootHost(FirstID)
+	wantEqual(t, d.retention.answers, maxRemembered)
+	d.retention.answers = 40
 	quiet := idOf(d.Revision(), 1)
 	d.requestAs("quiet", quiet, createOp("a", 64, 1))
 	busy := idOf(d.Revision(), 2)
 	d.requestAs("busy", busy, createOp("b", 64, 1))
 	refused := &logv1.Command{Op: &logv1.Command_DeleteVm{DeleteVm: &logv1.DeleteVMOp{Name: "none"}}}
-	for i := range maxRemembered {
+	for i := range d.retention.answers {
 		d.now -= 1e9 - 1 // all within the window
 		d.requestAs("busy", idOf(d.Revision(), i+10), refused)
 	}
@@ -115,7 +117,7 @@ func TestBusyUserForgetsOwnAnswers(t *testing.T) {
 	if code := d.requestAs("busy", busy, createOp("b", 64, 1)); code != expired {
 		t.Errorf("a retry of the busy user's first request got %v", code)
 	}
-	if n := d.idx.AnswersByAge.Len(); n > maxRemembered+2 {
+	if n := d.idx.AnswersByAge.Len(); n > d.retention.answers+2 {
 		t.Errorf("%d answers are remembered", n)
 	}
 }

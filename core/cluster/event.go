@@ -4,8 +4,10 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// retention limits the removals and events that the state keeps for watchers.
+// retention limits the answers that the state keeps for retries, and the removals and events that it
+// keeps for watchers.
 type retention struct {
+	answers    int
 	removals   int
 	eventBytes int
 	eventAge   uint64 // nanoseconds of logged time

@@ -88,7 +88,7 @@ func New() *State {
 	return &State{
 		records:      btree.NewMap[string, record](0),
 		meta:         &logv1.Meta{},
-		retention:    retention{removals: 1 << 16, eventBytes: 8 << 20, eventAge: 7 * 24 * 3600 * 1e9},
+		retention:    retention{answers: maxRemembered, removals: 1 << 16, eventBytes: 8 << 20, eventAge: 7 * 24 * 3600 * 1e9},
 		trackChanges: true,
 	}
 }

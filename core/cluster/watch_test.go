@@ -108,7 +108,7 @@ func TestSinceReportsGaps(t *testing.T) {
 	if n, ok := d.Since(w.revision, false); !ok || len(n.Removed) != 1 || n.Removed[0].Name != "a" {
 		t.Fatal(n, ok)
 	}
-	d.retention = retention{removals: 100, eventBytes: 2000, eventAge: 1 << 62}
+	d.retention = retention{answers: maxRemembered, removals: 100, eventBytes: 2000, eventAge: 1 << 62}
 	for range d.retention.removals {
 		create("b")
 		remove("b")

@@ -2,6 +2,7 @@ package core
 
 import (
 	"math"
+	"slices"
 
 	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
@@ -22,6 +23,8 @@ const (
 	flushEvery = 500 * milli
 	// defaultKeepEntries is the default of Config.KeepEntries.
 	defaultKeepEntries = 10_000
+	// keptEntryBytes is the average size of entries above which the log keeps fewer of them.
+	keptEntryBytes = 4 << 10
 )
 
 // storage is Raft's view of the log: all of it in memory, so that no read made
@@ -60,6 +63,7 @@ type writer struct {
 	nextLogStart uint64            // logStart after the batch in flight; 0 if unchanged
 	extraOps     []Op              // added to the next batch
 	keepEntries  uint64            // length of the log's tail to keep
+	untilMeasure int               // bytes of new entries after which the log is measured again
 }
 
 // addChanges queues the changes of an applied entry for writing.
@@ -81,6 +85,7 @@ func (w *writer) appendEntries(ops []Op, entries []*raftpb.Entry, last uint64) [
 	}
 	for _, e := range entries {
 		ops = append(ops, putMessage(Log, indexKey(e.GetIndex()), e))
+		w.untilMeasure -= len(e.Data)
 	}
 	return ops
 }
@@ -159,12 +164,15 @@ func (w *writer) finishBatch(ops []Op) *Batch {
 }
 
 // compactLog adds operations that shorten the log on disk to keepEntries durably applied entries,
-// once it has twice as many.
+// once it has twice as many. Large entries are dropped earlier.
 func (w *writer) compactLog(ops []Op, log *raft.MemoryStorage) []Op {
-	if w.durableIndex < w.logStart+2*w.keepEntries {
+	cut := w.lastExcessEntry(log)
+	if w.durableIndex >= w.logStart+2*w.keepEntries {
+		cut = max(cut, w.durableIndex-w.keepEntries)
+	}
+	if cut == 0 {
 		return ops
 	}
-	cut := w.durableIndex - w.keepEntries
 	term, err := log.Term(cut)
 	if err != nil {
 		return ops
@@ -174,4 +182,21 @@ func (w *writer) compactLog(ops []Op, log *raft.MemoryStorage) []Op {
 	return append(ops,
 		Op{Table: Log, Key: indexKey(0), End: indexKey(cut + 1), Range: true},
 		putMessage(Meta, keyStart, meta))
+}
+
+// lastExcessEntry returns the newest entry that exceeds the size of the log's tail, or 0. The log
+// is measured only after it has grown by that size.
+func (w *writer) lastExcessEntry(log *raft.MemoryStorage) uint64 {
+	if w.untilMeasure > 0 || w.durableIndex <= w.logStart {
+		return 0
+	}
+	left := int(w.keepEntries) * keptEntryBytes
+	w.untilMeasure = left
+	entries, _ := log.Entries(w.logStart+1, w.durableIndex+1, math.MaxUint64) // none after a snapshot
+	for _, e := range slices.Backward(entries) {
+		if left -= len(e.Data); left < 0 {
+			return e.GetIndex()
+		}
+	}
+	return 0
 }

@@ -255,6 +255,37 @@ func TestLargeChangesOfOneUserStayOutOfTheLog(t *testing.T) {
 	}
 }
 
+func TestPatientUserCannotFillTheState(t *testing.T) {
+	t.Parallel()
+	n := &node{}
+	w := startCluster(t, newAuthority(t).nodeCert, n)
+	ann := dialNodes(t, loginAs(t, n, "ann", blixardv1.Role_ROLE_EDITOR), n).API.Volume
+	large := &logv1.TagChange{Annotations: map[string]string{}}
+	for i := range 64 {
+		large.Annotations[fmt.Sprint("a", i)] = strings.Repeat("x", 4096)
+	}
+	create := func(name string) error {
+		_, err := ann.CreateVolume(t.Context(), connect.NewRequest(&blixardv1.CreateVolumeRequest{Name: name, Spec: &blixardv1.VolumeSpec{SizeBytes: 1 << 20}}))
+		return err
+	}
+	for i := range 511 { // 128 MiB, without the hours that the rate limit requires
+		resp, _ := n.Do(t.Context(), &logv1.Command{Tags: large, Op: &logv1.Command_CreateVolume{CreateVolume: &logv1.CreateVolumeOp{Name: fmt.Sprint("v", i), Spec: &logv1.VolumeSpec{SizeMib: 1}}}})
+		if resp.Error != nil {
+			t.Fatal(resp.Error)
+		}
+	}
+	entries := len(w.cmds)
+	if err := create("more"); connect.CodeOf(err) != connect.CodeResourceExhausted || len(w.cmds) != entries {
+		t.Fatalf("%d new entries: %v", len(w.cmds)-entries, err)
+	}
+	if _, err := ann.DeleteVolume(t.Context(), connect.NewRequest(&blixardv1.DeleteVolumeRequest{Name: "v0"})); err != nil {
+		t.Fatal(err)
+	}
+	if err := create("more"); err != nil {
+		t.Error(err)
+	}
+}
+
 func TestBudgetOfChangesRefills(t *testing.T) {
 	b, p, now := budgets{spent: map[string]spending{}}, cluster.Principal{Name: "ann"}, time.Now()
 	for _, want := range []int{budgetChanges, changesPerSecond} {

@@ -77,6 +77,9 @@ func (s artifacts) receiveUpload(ctx context.Context, stream imageUpload) (*logv
 			fmt.Sprintf("this digest has %d bytes in the cluster, not %d", record.Size, h.Size), "use the size of the content in bytes")
 	}
 	if !exists {
+		if err := s.admitImage(ctx); err != nil {
+			return nil, err
+		}
 		if err := s.storeUpload(ctx, h, stream); err != nil {
 			return nil, err
 		}

@@ -1,6 +1,7 @@
 package rpc
 
 import (
+	"context"
 	"fmt"
 	"maps"
 	"math"
@@ -12,7 +13,7 @@ import (
 	"github.com/blixard/blixard/rpc/apierr"
 )
 
-// Each principal has a budget for changes, so that one client can't fill the servers' disks at once.
+// Each principal has a budget for changes, so that one client can't keep the servers busy.
 const (
 	// A change costs its size above freeBytes.
 	freeBytes      = 4 << 10
@@ -22,6 +23,21 @@ const (
 	budgetChanges    = 2000
 	changesPerSecond = 20
 )
+
+// admitCommand returns why the caller's command must not enter the log.
+func (s *Server) admitCommand(ctx context.Context, cmd *logv1.Command) error {
+	if cluster.AddsData(cmd) {
+		if err := s.decide(ctx, func(view *cluster.State) *logv1.Error { return view.CheckQuota(cmd) }); err != nil {
+			return err
+		}
+	}
+	return s.budgets.spend(callerOf(ctx).Principal, logv1.Size(cmd), time.Now())
+}
+
+// admitImage is admitCommand for a new image, which the server announces in its own name.
+func (s *Server) admitImage(ctx context.Context) error {
+	return s.admitCommand(ctx, &logv1.Command{Credential: callerOf(ctx).credential, Op: &logv1.Command_Tag{Tag: &logv1.TagOp{}}})
+}
 
 // budgets are token buckets, by principal.
 type budgets struct {

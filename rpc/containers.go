@@ -193,6 +193,9 @@ func (s imageService) createTempFile() (*os.File, oci.Limits, error) {
 
 // storeContainer converts an image, stores the file, and records its names.
 func (s imageService) storeContainer(ctx context.Context, i *oci.Image, references []string) (*logv1.ArtifactRecord, error) {
+	if err := s.admitImage(ctx); err != nil {
+		return nil, err
+	}
 	f, limits, err := s.createTempFile()
 	if err != nil {
 		return nil, err

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"time"
 
 	"connectrpc.com/connect"
 	"google.golang.org/protobuf/proto"
@@ -34,7 +33,7 @@ func (s *Server) submitMutation(ctx context.Context, givenID string, cmd *logv1.
 	first := n.revision == 0 // log the client's command, not a later rollback
 	c := callerOf(ctx)
 	cmd.RequestId, cmd.Principal, cmd.Credential = id, c.Name, c.credential
-	if err := s.budgets.spend(c.Principal, proto.Size(cmd), time.Now()); err != nil {
+	if err := s.admitCommand(ctx, cmd); err != nil {
 		return nil, id, err
 	}
 	resp, id, err := submitCommand(ctx, s.cfg.Backend, cmd)

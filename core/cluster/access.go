@@ -194,7 +194,7 @@ func (s *State) requiredRight(cmd *logv1.Command) Right {
 		return AsServer
 	case *logv1.Command_Power:
 		if len(op.Power.GetNewDisks()) > 0 { // gives data up
-			return Edit
+			return editing(specOf(op.Power.Name))
 		}
 		return Operate
 	case *logv1.Command_Pause, *logv1.Command_MigrateVm, *logv1.Command_CancelMigration, *logv1.Command_SessionOp,
@@ -204,6 +204,8 @@ func (s *State) requiredRight(cmd *logv1.Command) Right {
 		return editing(op.CreateVm.GetSpec())
 	case *logv1.Command_UpdateVm:
 		return editing(op.UpdateVm.GetSpec(), specOf(op.UpdateVm.GetName()))
+	case *logv1.Command_DeleteVm:
+		return editing(specOf(op.DeleteVm.GetName()))
 	case *logv1.Command_BuildVm:
 		return ReachHost
 	case *logv1.Command_RollbackVm:
@@ -221,7 +223,7 @@ func (s *State) requiredRight(cmd *logv1.Command) Right {
 		if k := op.TagOnly.GetKind(); k != logv1.Kind_KIND_NODE && k != logv1.Kind_KIND_NETWORK {
 			return Edit
 		}
-	case *logv1.Command_DeleteVm, *logv1.Command_CreateSnapshot, *logv1.Command_DeleteSnapshot,
+	case *logv1.Command_CreateSnapshot, *logv1.Command_DeleteSnapshot,
 		*logv1.Command_CreateVolume, *logv1.Command_GrowVolume, *logv1.Command_DeleteVolume,
 		*logv1.Command_Tag, *logv1.Command_AddContainer, *logv1.Command_DeleteImage, *logv1.Command_SetKernel:
 		return Edit

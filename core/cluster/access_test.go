@@ -5,6 +5,7 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -67,6 +68,8 @@ func TestOnlyAdminsReachTheHost(t *testing.T) {
 	commands := []*logv1.Command{
 		{Op: &logv1.Command_UpdateVm{UpdateVm: &logv1.UpdateVMOp{Name: "shell", Merge: true, Fields: []string{"process.env"}}}},
 		{Op: &logv1.Command_RollbackVm{RollbackVm: &logv1.RollbackVMOp{Name: "shell"}}},
+		{Op: &logv1.Command_DeleteVm{DeleteVm: &logv1.DeleteVMOp{Name: "shell"}}},
+		{Op: &logv1.Command_Power{Power: &logv1.PowerOp{Name: "shell", NewDisks: []string{"data"}}}},
 	}
 	for _, spec := range []*logv1.VMSpec{
 		program, {Source: &logv1.VMSpec_Flake{Flake: &logv1.Flake{}}}, {Source: &logv1.VMSpec_Nixos{Nixos: &logv1.Nixos{}}},
@@ -84,6 +87,40 @@ func TestOnlyAdminsReachTheHost(t *testing.T) {
 	image := &logv1.VMSpec{Source: &logv1.VMSpec_Image{Image: &logv1.Image{}}}
 	if err := d.AllowedCommand(&logv1.Command{Credential: editor, Op: &logv1.Command_CreateVm{CreateVm: &logv1.CreateVMOp{Spec: image}}}); err != nil {
 		t.Error(err)
+	}
+}
+
+func TestEditorGivesUpTheDataOfOrdinaryVMs(t *testing.T) {
+	d := newDriver()
+	for _, cmd := range []*logv1.Command{
+		{Op: &logv1.Command_DeleteVm{DeleteVm: &logv1.DeleteVMOp{Name: "web"}}},
+		{Op: &logv1.Command_Power{Power: &logv1.PowerOp{Name: "web", NewDisks: []string{"data"}}}},
+	} {
+		if right := d.requiredRight(cmd); right != Edit {
+			t.Errorf("%v requires %s", cmd, right)
+		}
+	}
+}
+
+func TestEventsOfTokensHaveNameAndRole(t *testing.T) {
+	for want, op := range map[string]*logv1.CreateTokenOp{
+		"the API token ci, with the role editor":              {Kind: logv1.TokenKind_TOKEN_KIND_API, Name: "ci", Role: logv1.Role_ROLE_EDITOR},
+		"an invitation for the user ann, with the role admin": {Kind: logv1.TokenKind_TOKEN_KIND_USER, Name: "ann", Role: logv1.Role_ROLE_ADMIN},
+		"an invitation for a node, with the role auto":        {Kind: logv1.TokenKind_TOKEN_KIND_NODE},
+		"an invitation for a node, with the role host":        {Kind: logv1.TokenKind_TOKEN_KIND_NODE, NodeRole: logv1.NodeRole_NODE_ROLE_HOST},
+	} {
+		d := newDriver()
+		d.newToken(nil, op)
+		id := d.Revision()
+		d.sendRequest(&logv1.Command{Op: &logv1.Command_DeleteToken{DeleteToken: &logv1.DeleteTokenOp{Id: id}}})
+		var got []string
+		d.Events(id-1, func(e *logv1.Event) bool {
+			got = append(got, e.Type, text.Sentence(e.Message))
+			return true
+		})
+		if want = fmt.Sprintf("token %d: %s", id, want); !slices.Equal(got, []string{"TokenCreated", want, "TokenRevoked", want}) {
+			t.Errorf("got %q, want %q", got, want)
+		}
 	}
 }
 

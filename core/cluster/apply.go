@@ -82,6 +82,9 @@ func (s *State) dispatchOp(e *entry) *logv1.Response {
 	if resp := s.checkPreconditions(e.cmd); resp != nil {
 		return resp
 	}
+	if err := s.CheckQuota(e.cmd); err != nil {
+		return &logv1.Response{Error: err}
+	}
 	switch op := e.cmd.GetOp().(type) {
 	case *logv1.Command_Init:
 		return s.initCluster(e, op.Init)

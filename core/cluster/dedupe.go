@@ -26,6 +26,9 @@ import (
 // the user with the most of them loses the oldest.
 const maxRemembered = 200_000
 
+// An answer counts once more for each answerBytes of its size: a small request can return a large VM.
+const answerBytes = 1 << 10
+
 // RequestRevision returns the revision in a request id, or false if the id is not in canonical form.
 func RequestRevision(id string) (revision uint64, ok bool) {
 	digits, random, _ := strings.Cut(id, "-")
@@ -105,7 +108,7 @@ func (s *State) expireAnswers() {
 			return
 		case loggedAt(age)+window < s.meta.LoggedTime:
 			s.forgetAnswer(key, true)
-		case s.idx.AnswersByAge.Len() > s.retention.answers:
+		case s.answerCount > s.retention.answers:
 			s.forgetAnswer(s.oldestOfBusiest(), false)
 		default:
 			return
@@ -163,6 +166,8 @@ func (s *State) indexAnswer(d *logv1.DedupeRecord, n int) {
 		s.idx.AnswersByAge.Set(ageKey(d), dedupePrefix+d.Key)
 		s.idx.AnswersByUser.Set(user+"\x00"+sortKey(d.Index), dedupePrefix+d.Key)
 	}
+	n *= 1 + logv1.Size(d)/answerBytes
+	s.answerCount += n
 	if had += n; had == 0 {
 		s.idx.AnswerCounts.Delete(user)
 	} else {

@@ -27,7 +27,7 @@ type indexes struct {
 
 	AnswersByAge    sortedIndex[string, string] // logged time, log index -> dedupe key
 	AnswersByUser   sortedIndex[string, string] // user, log index -> dedupe key
-	AnswerCounts    sortedIndex[string, int]    // user -> number of stored answers
+	AnswerCounts    sortedIndex[string, int]    // user -> number of stored answers; see answerBytes
 	UnusedArtifacts sortedIndex[string, string] // unused since, digest -> digest
 	ByRevision      sortedIndex[string, string] // revision, record key -> record key of a resource
 

@@ -27,6 +27,8 @@ type State struct {
 	idx            indexes
 	hostCount      int
 	eventBytes     int
+	resourceBytes  int // the sum of record.bytes
+	answerCount    int // the sum of idx.AnswerCounts
 	tombstoneCount int
 	retention      retention
 	serversVersion uint64
@@ -37,8 +39,9 @@ type State struct {
 }
 
 type record struct {
-	msg  proto.Message
-	hash uint64 // set only if State.hashing
+	msg   proto.Message
+	hash  uint64 // set only if State.hashing
+	bytes int    // see resourceSize
 }
 
 // Change is a write or deletion of one record by the entry at Index.
@@ -187,7 +190,9 @@ func (s *State) putRecord(key string, m proto.Message) {
 }
 
 func (s *State) insertRecord(key string, r record) {
+	r.bytes = resourceSize(r.msg)
 	old, _ := s.records.Set(key, r)
+	s.resourceBytes += r.bytes - old.bytes
 	s.hash += r.hash - old.hash
 	s.reindexRecord(old.msg, r.msg)
 }
@@ -198,6 +203,7 @@ func (s *State) deleteRecord(key string) {
 		return
 	}
 	s.hash -= old.hash
+	s.resourceBytes -= old.bytes
 	s.reindexRecord(old.msg, nil)
 	if s.trackChanges {
 		s.dirty = append(s.dirty, Change{Index: s.meta.GetApplied(), Key: key})

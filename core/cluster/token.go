@@ -96,8 +96,21 @@ func (s *State) createToken(e *entry, op *logv1.CreateTokenOp) *logv1.Response {
 		t.Name, t.Role = op.Name, op.Role
 	}
 	s.putRecord(tokenPrefix+t.Hash, t)
-	s.addEvent(e, "TokenCreated", "", "", text.TokenCreated.With(t.Id, strings.ToLower(strings.TrimPrefix(t.Kind.String(), "TOKEN_KIND_"))))
+	s.addEvent(e, "TokenCreated", "", "", describeToken(t))
 	return &logv1.Response{Result: &logv1.Response_Token{Token: t}}
+}
+
+// describeToken returns the message of an event about a token.
+func describeToken(t *logv1.Token) string {
+	switch {
+	case t.Kind == logv1.TokenKind_TOKEN_KIND_API:
+		return text.TokenForAPI.With(t.Id, t.Name, roleName(t.Role))
+	case t.Kind == logv1.TokenKind_TOKEN_KIND_USER:
+		return text.TokenForUser.With(t.Id, t.Name, roleName(t.Role))
+	case t.NodeRole == logv1.NodeRole_NODE_ROLE_UNSPECIFIED:
+		return text.TokenForNode.With(t.Id, "auto")
+	}
+	return text.TokenForNode.With(t.Id, strings.ToLower(strings.TrimPrefix(t.NodeRole.String(), "NODE_ROLE_")))
 }
 
 func (s *State) deleteToken(e *entry, op *logv1.DeleteTokenOp) *logv1.Response {
@@ -105,7 +118,7 @@ func (s *State) deleteToken(e *entry, op *logv1.DeleteTokenOp) *logv1.Response {
 	if len(deleted) == 0 {
 		return refuse(logv1.ErrorCode_ERROR_CODE_NOT_FOUND, text.TokenNotFound, op.GetId())
 	}
-	s.addEvent(e, "TokenRevoked", "", "", text.TokenRevoked.With(op.Id))
+	s.addEvent(e, "TokenRevoked", "", "", describeToken(deleted[0]))
 	return &logv1.Response{Result: &logv1.Response_Token{Token: deleted[0]}}
 }
 

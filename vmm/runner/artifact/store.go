@@ -107,8 +107,8 @@ func (s *Store) Put(ctx context.Context, r io.Reader, digest string, size uint64
 	return nil
 }
 
-// reserve is left free on the disk: the daemon's own log and state live there.
-const reserve = 64 << 20
+// reserveOf returns how much of a disk is left free, for the daemon's log and state.
+func reserveOf(diskBytes uint64) uint64 { return min(max(diskBytes/8, 64<<20), 1<<30) }
 
 // checkSpace returns ErrFull if an artifact would not leave the reserve free.
 func (s *Store) checkSpace(digest string, size uint64) error {
@@ -116,7 +116,7 @@ func (s *Store) checkSpace(digest string, size uint64) error {
 	if err := unix.Statfs(s.dir, &fs); err != nil {
 		return fmt.Errorf("artifact store %s: %w", s.dir, err)
 	}
-	free := fs.Bavail * uint64(fs.Bsize)
+	free, reserve := fs.Bavail*uint64(fs.Bsize), reserveOf(fs.Blocks*uint64(fs.Bsize))
 	if free < reserve || size > free-reserve {
 		return fmt.Errorf("%w: %s has %d MiB, the disk of %s has %d MiB free and reserves %d: free disk space",
 			ErrFull, shortDigest(digest), size>>20, s.dir, free>>20, reserve>>20)

@@ -36,6 +36,9 @@ func Encode(m proto.Message) []byte {
 	return b
 }
 
+// Size returns the length of Encode(m), for a message of this package.
+func Size(m proto.Message) int { return m.(wire).sizeWire() }
+
 // Messages are written back to front, so the length of a message is known when its length prefix is
 // written.
 

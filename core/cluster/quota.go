@@ -1,0 +1,50 @@
+package cluster
+
+import (
+	"google.golang.org/protobuf/proto"
+
+	"github.com/blixard/blixard/core/text"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+// The quotas limit the size of all resources together. Admins can still work after other users have reached theirs.
+const (
+	userQuotaMiB  = 128
+	adminQuotaMiB = 256
+)
+
+// resourceSize returns how many bytes of the quota a record uses. Records that no user can delete
+// have their own limits.
+func resourceSize(m proto.Message) int {
+	switch m.(type) {
+	case *logv1.Meta, *logv1.Event, *logv1.Removed, *logv1.DedupeRecord, *logv1.DedupeFloor:
+		return 0
+	}
+	return logv1.Size(m)
+}
+
+// CheckQuota refuses a user's command that adds to a full state. A repeated request passes, to get its first answer.
+func (s *State) CheckQuota(cmd *logv1.Command) *logv1.Error {
+	if cmd.Credential == nil || !AddsData(cmd) {
+		return nil
+	}
+	role, used, quota := s.Principal(cmd.Credential).Role, s.resourceBytes>>20, userQuotaMiB
+	if role == logv1.Role_ROLE_ADMIN {
+		quota = adminQuotaMiB
+	}
+	if used < quota || s.recallAnswer(cmd) != nil {
+		return nil
+	}
+	return text.Error(logv1.ErrorCode_ERROR_CODE_EXHAUSTED, "", text.StateFull, used, roleName(role), quota)
+}
+
+// AddsData reports whether commands of this kind can enlarge the state without another limit.
+func AddsData(cmd *logv1.Command) bool {
+	switch cmd.Op.(type) {
+	case *logv1.Command_CreateVm, *logv1.Command_UpdateVm, *logv1.Command_RollbackVm, *logv1.Command_BuildVm, *logv1.Command_SetHostKey,
+		*logv1.Command_CreateSnapshot, *logv1.Command_AddSnapshot, *logv1.Command_CloneSnapshot, *logv1.Command_RestoreSnapshot,
+		*logv1.Command_CreateVolume, *logv1.Command_CreateNetwork, *logv1.Command_Tag, *logv1.Command_AddContainer:
+		return true
+	}
+	return len(cmd.Tags.GetLabels()) > 0 || len(cmd.Tags.GetAnnotations()) > 0
+}

@@ -46,6 +46,9 @@ func (s accessService) createToken(ctx context.Context, m *blixardv1.CreateToken
 	if err := cmp.Or(s.checkMember(), refusalError(cluster.ValidateToken(op)), checkAdvertise(m.Advertise)); err != nil {
 		return nil, err
 	}
+	if err := s.checkInvitedRole(ctx, op); err != nil {
+		return nil, err
+	}
 	if err := s.cfg.Backend.OpenPort(ctx, m.Advertise); err != nil {
 		return nil, err
 	}
@@ -63,6 +66,22 @@ func (s accessService) createToken(ctx context.Context, m *blixardv1.CreateToken
 	out := resource.Token(resp.GetToken())
 	out.Secret = token.String()
 	return out, nil
+}
+
+// checkInvitedRole rejects an invitation that would change the role of an existing user.
+func (s accessService) checkInvitedRole(ctx context.Context, op *logv1.CreateTokenOp) error {
+	if op.Kind != logv1.TokenKind_TOKEN_KIND_USER {
+		return nil
+	}
+	view, err := s.readState(ctx, false)
+	if err != nil {
+		return err
+	}
+	if u := view.User(op.Name); u != nil && u.Role != op.Role {
+		return apierr.Refuse(logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, "role", "the user "+u.Name+" exists, and has another role",
+			"run 'blixard user set-role' to change the role, or leave out --role to replace only the key")
+	}
+	return nil
 }
 
 func (s accessService) ListTokens(ctx context.Context, _ *connect.Request[blixardv1.ListTokensRequest]) (*connect.Response[blixardv1.ListTokensResponse], error) {

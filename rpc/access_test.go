@@ -134,7 +134,7 @@ func TestGateOpensOnlyThePathsOfACaller(t *testing.T) {
 			}
 		}
 	}
-	reads := regexp.MustCompile(`^(Get.*|List.*|WaitVM|ExplainVM|StreamVMLogs|PlanNodeDrain|[wW]atch|CheckAccess|Login|healthz|metrics)$`)
+	reads := regexp.MustCompile(`^(Get.*|List.*|WaitVM|ExplainVM|StreamVMLogs|PlanNodeDrain|EnsureHostKey|[wW]atch|CheckAccess|Login|healthz|metrics)$`)
 	for _, p := range openPaths(t, loginAs(t, server, "eve", blixardv1.Role_ROLE_VIEWER), server) {
 		if !reads.MatchString(p) || p == "ListTokens" || p == "ListUsers" {
 			t.Errorf("a viewer may call %s", p)
@@ -269,7 +269,7 @@ func TestPatientUserCannotFillTheState(t *testing.T) {
 		return err
 	}
 	for i := range 511 { // 128 MiB, without the hours that the rate limit requires
-		resp, _ := n.Do(t.Context(), &logv1.Command{Tags: large, Op: &logv1.Command_CreateVolume{CreateVolume: &logv1.CreateVolumeOp{Name: fmt.Sprint("v", i), Spec: &logv1.VolumeSpec{SizeMib: 1}}}})
+		resp, _ := n.Do(t.Context(), &logv1.Command{RequestId: client.NewRequestID(1), Principal: "ann", Tags: large, Op: &logv1.Command_CreateVolume{CreateVolume: &logv1.CreateVolumeOp{Name: fmt.Sprint("v", i), Spec: &logv1.VolumeSpec{SizeMib: 1}}}})
 		if resp.Error != nil {
 			t.Fatal(resp.Error)
 		}

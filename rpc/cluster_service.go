@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"connectrpc.com/connect"
 	"google.golang.org/protobuf/types/known/timestamppb"
@@ -15,6 +16,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/apierr"
+	"github.com/blixard/blixard/rpc/client"
 	"github.com/blixard/blixard/rpc/mtls"
 	"github.com/blixard/blixard/rpc/resource"
 )
@@ -22,8 +24,47 @@ import (
 // clusterService is ClusterService of the public API.
 type clusterService struct{ *Server }
 
-func (s clusterService) GetCluster(context.Context, *connect.Request[blixardv1.GetClusterRequest]) (*connect.Response[blixardv1.Cluster], error) {
-	return toResponse(s.describeCluster(), "", nil)
+func (s clusterService) GetCluster(ctx context.Context, _ *connect.Request[blixardv1.GetClusterRequest]) (*connect.Response[blixardv1.Cluster], error) {
+	return toResponse(s.describeCluster(), "", s.checkLocalViewer(ctx))
+}
+
+// statusTimeout limits the check of a role, because the status is most needed when servers don't respond.
+const statusTimeout = time.Second
+
+// checkLocalViewer returns why a caller at the Unix socket may not view the cluster. The owner of
+// the node needs no decision of a server.
+func (s clusterService) checkLocalViewer(ctx context.Context) (err error) {
+	c, st := callerOf(ctx), s.cfg.Backend.Status()
+	if !c.local || st.Identity.ClusterID == "" {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
+	defer cancel()
+	if st.Identity.Server {
+		var view *cluster.State
+		if view, err = s.readState(ctx, true); err == nil {
+			err = refusalError(view.Allowed(c.credential, cluster.View))
+		}
+	} else {
+		err = s.checkViewerAtServer(ctx, c.credential.LocalUser)
+	}
+	if detail, _ := apierr.Refused(err); c.owner && detail.GetCode() != logv1.ErrorCode_ERROR_CODE_PERMISSION_DENIED {
+		return nil
+	}
+	return err
+}
+
+func (s clusterService) checkViewerAtServer(ctx context.Context, localUser string) error {
+	servers := client.Dial(ServerAddresses(s.cfg.Backend.Status()), s.cfg.TLS)
+	defer servers.Close()
+	servers.Silent = statusTimeout / 2
+	req := connect.NewRequest(&blixardv1.CheckAccessRequest{Verb: string(cluster.View)})
+	req.Header().Set(localUserHeader, localUser)
+	r, err := servers.API.Access.CheckAccess(ctx, req)
+	if err != nil {
+		return apierr.Refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "", "this host can't ask a server about your role", "run the command as root")
+	}
+	return refusalError(cluster.Principal{Name: r.Msg.Principal, Role: logv1.Role(r.Msg.Role)}.Allowed(cluster.View))
 }
 
 // describeCluster returns this node's view of its cluster.

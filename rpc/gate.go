@@ -90,7 +90,11 @@ func (s *Server) authorize(ctx context.Context, c caller, path string) (caller, 
 	case !self.Server:
 		return s.authorizeAtHost(ctx, c, right)
 	case c.owner && recoveryPaths[path]:
-		c.credential = &logv1.Credential{Key: self.Key}
+		if user := c.credential.LocalUser; user != "" {
+			c.Name = "local/" + self.Name + "/" + user
+		}
+		c.Role, c.credential = logv1.Role_ROLE_ADMIN, &logv1.Credential{Key: self.Key}
+		return c, s.decide(ctx, func(view *cluster.State) *logv1.Error { return view.Allowed(c.credential, right) })
 	}
 	err := s.decide(ctx, func(view *cluster.State) *logv1.Error {
 		c.Principal = view.Principal(c.credential)

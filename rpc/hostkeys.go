@@ -55,6 +55,9 @@ func (s *Server) ensureHostKey(ctx context.Context, vm, replaces string) (*logv1
 		if k := view.HostKey(vm); k != nil && k.PublicKey != replaces {
 			return k, nil
 		}
+		if err := require(ctx, cluster.ReachHost); err != nil {
+			return nil, err
+		}
 		if err := s.replicateKeyring(ctx, view); err != nil {
 			return nil, err
 		}

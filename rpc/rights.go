@@ -20,6 +20,7 @@ var methodRights = invertRights(map[cluster.Right][]string{
 		"GetImage", "ListImages", "ListKernels", "GetNetwork", "ListNetworks", "ListEvents", "Watch",
 		"GetCluster", "GetSettings", "GetPins", "GetNode", "ListNodes", "PlanNodeDrain",
 		"GetSnapshot", "ListSnapshots", "GetVolume", "ListVolumes", "ListLeftDisks",
+		"EnsureHostKey", // a new key requires more
 	},
 	cluster.Operate: {
 		"StartVM", "StopVM", "RestartVM", "PauseVM", "ResumeVM", "MigrateVM", "CancelVMMigration",
@@ -33,7 +34,7 @@ var methodRights = invertRights(map[cluster.Right][]string{
 	},
 	cluster.Exec: {"ExecVM", "CopyToVM", "CopyFromVM", "WriteVMConsole"},
 	// A hypervisor trusts the device state in a snapshot.
-	cluster.ReachHost: {"BuildVM", "EvaluateFlake", "EnsureHostKey", "WriteSnapshot"},
+	cluster.ReachHost: {"BuildVM", "EvaluateFlake", "WriteSnapshot"},
 	cluster.Administer: {
 		"CreateCluster", "JoinCluster", "RejoinCluster", "BackupCluster", "RestoreCluster", "ConfirmClusterOff",
 		"RemoveNode", "UpdateNode", "ConfirmNodeOff", "UpdateSettings", "SetPins", "SetKernel",

@@ -44,6 +44,20 @@ func laptop(t *testing.T, env ...string) *Cluster {
 	return &Cluster{t: t, env: append(env, "BLIXARD_CONTEXT_DIR="+t.TempDir(), "BLIXARD_DATA_DIR="+t.TempDir(), "BLIXARD_RUN_DIR="+t.TempDir())}
 }
 
+// backdateCertificate replaces the certificate in a directory with an older one, and returns its expiry.
+func backdateCertificate(t *testing.T, dir string, ca mtls.Authority, days int) time.Time {
+	t.Helper()
+	key, err := mtls.Open(dir)
+	if err != nil {
+		t.Fatal(err)
+	}
+	old, err := ca.Issue(mtls.SubjectOf(key.Certificate()), key.Certificate().PublicKey, time.Now().AddDate(0, 0, -days))
+	if err = errors.Join(err, key.Install(old)); err != nil {
+		t.Fatal(err)
+	}
+	return key.Certificate().NotAfter
+}
+
 // Machines without any configuration become a cluster, by the commands in docs/cluster.md.
 func TestMachinesJoinWithOneLine(t *testing.T) {
 	t.Parallel()
@@ -64,6 +78,7 @@ func TestMachinesJoinWithOneLine(t *testing.T) {
 	for i, status := range []string{"votes when a third has joined", "survives the loss of 1", "quorum of 3 servers"} {
 		if i > 0 {
 			machines[i+1].Fails(failure.ExitDenied, []string{"token is not valid"}, line...)
+			machines[i+1].Fails(failure.ExitConflict, []string{"--allow=nix", "already running"}, append(line, "--allow", "nix")...)
 		}
 		line = strings.Fields(first.Must("node", "invite"))[1:]
 		machines[i+1].Must(line...)
@@ -85,6 +100,17 @@ func TestMachinesJoinWithOneLine(t *testing.T) {
 	first.Must("user", "set-role", "local/"+names[3]+"/0", "operator")
 	host.Must("vm", "stop", "web")
 	machines[1].Must("user", "set-role", "local/"+names[1], "admin") // root of a server
+	first.Says("local/"+names[1]+"/0", "events", "-o", "json")
+	first.Must("user", "set-role", "local/"+names[3]+"/0", "none")
+	first.Must("user", "set-role", "local/"+names[2], "none")
+	for _, m := range machines[2:] {
+		m.Eventually(time.Minute, "the role none gets no status", func() error {
+			if r := m.Run("cluster", "status"); r.code != failure.ExitDenied || r.out != "" {
+				return errors.New(r.String())
+			}
+			return nil
+		})
+	}
 	machines[1].Must("down")
 	machines[1].Must("vm", "start", "web") // the node opens its port again
 
@@ -105,7 +131,13 @@ func TestRolesGrantAndRefuseRights(t *testing.T) {
 		t.Fatal(r)
 	}
 	laptop(t).Fails(failure.ExitDenied, []string{"token is not valid"}, "login", token)
+	if out := user.Must("login", token); !strings.Contains(out, "the context work") {
+		t.Errorf("a repeated login: %s", out)
+	}
 	user.Says("work", "context", "list")
+	if want, got := c.Must("vm", "key", "web"), user.Must("vm", "key", "web"); got != want {
+		t.Errorf("a viewer gets the key %s", got)
+	}
 	file := filepath.Join(c.dir, "file")
 	if err := os.WriteFile(file, []byte("content"), 0o600); err != nil {
 		t.Fatal(err)
@@ -117,7 +149,8 @@ func TestRolesGrantAndRefuseRights(t *testing.T) {
 	}{
 		{"operator", []string{"auth can-i operate", "vm restart shell", "node uncordon n1"}},
 		{"editor", []string{"auth can-i exec", "image push " + file}},
-		{"admin", []string{"user list -o json", "token list -o json", "cluster backup " + file + ".backup", "vm create root --process -- /bin/sleep 1000", "vm resize shell --memory 300"}},
+		{"admin", []string{"user list -o json", "token list -o json", "cluster backup " + file + ".backup", "vm create root --process -- /bin/sleep 1000", "vm resize shell --memory 300",
+			"vm key new", "vm key web --replace -y", "vm delete -y shell"}},
 	} {
 		user.Must("vm", "list")
 		user.Fails(failure.ExitNotRun, []string{"ann has the role"}, "vm", "exec", "shell", "--", "id")
@@ -143,6 +176,19 @@ func TestRolesGrantAndRefuseRights(t *testing.T) {
 	})
 	if deleter != "ann" {
 		t.Errorf("the VM was deleted by %q", deleter)
+	}
+
+	c.Fails(failure.ExitConflict, []string{"user set-role"}, "user", "invite", "ann", "--role", "viewer")
+	if out := user.Must("login", "--name", "work", c.Must("user", "invite", "ann", "-o", "name")); !strings.Contains(out, "role admin") {
+		t.Errorf("a new invitation has changed the role: %s", out)
+	}
+	dir := filepath.Join(strings.TrimPrefix(user.env[0], "BLIXARD_CONTEXT_DIR="), "work")
+	for days, renews := range map[int]bool{55: false, 65: true, 400: true} {
+		old := backdateCertificate(t, dir, rpc.AuthorityOf(state), days)
+		user.Must("vm", "list")
+		if now, err := mtls.Open(dir); err != nil || now.Certificate().NotAfter.After(old) != renews {
+			t.Errorf("a certificate of %d days: want a renewal: %t (%v)", days, renews, err)
+		}
 	}
 
 	script := laptop(t, "BLIXARD_TOKEN="+user.Must("token", "create", "ci"))
@@ -222,14 +268,7 @@ func TestClusterReturnsWithExpiredCertificatesAndGetsANewCA(t *testing.T) {
 	}
 	for _, n := range c.nodes {
 		n.Kill()
-		key, err := mtls.Open(filepath.Join(n.Data, "tls"))
-		if err != nil {
-			t.Fatal(err)
-		}
-		old, err := rpc.AuthorityOf(state).Issue(mtls.SubjectOf(key.Certificate()), key.Certificate().PublicKey, time.Now().AddDate(-1, 0, 0))
-		if err = errors.Join(err, key.Install(old)); err != nil {
-			t.Fatal(err)
-		}
+		backdateCertificate(t, filepath.Join(n.Data, "tls"), rpc.AuthorityOf(state), 365)
 		n.Start()
 		c.Eventually(time.Minute, n.Name+" has renewed its certificate", func() error {
 			if s, err := n.Status(); err != nil || s.Status.CertificateExpireTime.AsTime().Before(time.Now()) {

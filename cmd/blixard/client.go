@@ -49,6 +49,9 @@ func openSession(g *Globals, t *terminal, ctx context.Context) (*session, error)
 	if err != nil {
 		return nil, err
 	}
+	if flags := g.node.serveFlags(); len(flags) > 0 && len(g.Server) > 0 {
+		return nil, runningNodeError(flags)
+	}
 	if len(g.Server) == 0 {
 		g.Server = servers
 	}
@@ -74,6 +77,9 @@ func openSession(g *Globals, t *terminal, ctx context.Context) (*session, error)
 	t.onAnswer = func() { // time spent at a prompt does not count
 		s.began = time.Now()
 		s.endAfter(s.timeLimit)
+	}
+	if len(servers) > 0 { // of a context or a token
+		s.renewCertificate()
 	}
 	return s, nil
 }

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"slices"
 	"strings"
 	"time"
 	"unicode/utf8"
@@ -35,6 +36,25 @@ type NodeFlags struct {
 func (f *NodeFlags) nodeFlags() *NodeFlags    { return f }
 func (f *NodeFlags) startsLocal() startsLocal { return always }
 
+// serveFlags returns the flags for serve, sorted. f may be nil.
+func (f *NodeFlags) serveFlags() (flags []string) {
+	if f == nil {
+		return nil
+	}
+	for _, kind := range f.Allow {
+		flags = append(flags, "--allow="+kind)
+	}
+	slices.Sort(flags)
+	return flags
+}
+
+// runningNodeError returns the error for flags that a running node can't get.
+func runningNodeError(flags []string) error {
+	list := strings.Join(flags, " ")
+	return &failure.Failure{Code: failure.ExitConflict, What: list + " can't be applied", Why: "the node is already running",
+		Next: "run 'blixard down' and repeat the command, or move " + list + " to the node's 'blixard serve'"}
+}
+
 func (c *ClusterRestoreCmd) nodeFlags() *NodeFlags { return &NodeFlags{} }
 func (c *ClusterRejoinCmd) nodeFlags() *NodeFlags  { return &NodeFlags{} }
 
@@ -53,7 +73,7 @@ type UserCmd struct {
 
 type UserInviteCmd struct {
 	Name string        `arg:"" help:"Name of the user. The login replaces the key of an existing user."`
-	Role string        `enum:"viewer,operator,editor,admin" default:"viewer" help:"viewer, operator, editor or admin."`
+	Role *string       `enum:"viewer,operator,editor,admin" help:"viewer, operator, editor or admin (default: viewer, or the role of an existing user)."`
 	TTL  time.Duration `name:"ttl" default:"24h" help:"How long the invitation is valid."`
 	AdvertiseFlag
 }
@@ -150,9 +170,22 @@ func (c *NodeInviteCmd) Run(s *session) error {
 }
 
 func (c *UserInviteCmd) Run(s *session) error {
+	r, err := s.API.Access.ListUsers(s.ctx, connect.NewRequest(&blixardv1.ListUsersRequest{}))
+	if err != nil {
+		return err
+	}
+	role, note := blixardv1.Role_ROLE_VIEWER, ""
+	for _, u := range r.Msg.Users {
+		if u.Name == c.Name {
+			role, note = u.Role, "The user exists: the login replaces the key, and keeps the role "+roleText(u.Role)+". "
+		}
+	}
+	if c.Role != nil {
+		role = parseRole(*c.Role)
+	}
 	return s.printToken(&blixardv1.CreateTokenRequest{
-		Kind: blixardv1.TokenKind_TOKEN_KIND_USER, Name: c.Name, Role: parseRole(c.Role), Lifetime: durationpb.New(c.TTL), Advertise: c.Advertise,
-	}, "Send this line to "+c.Name+", who can use it once:", "blixard login ")
+		Kind: blixardv1.TokenKind_TOKEN_KIND_USER, Name: c.Name, Role: role, Lifetime: durationpb.New(c.TTL), Advertise: c.Advertise,
+	}, note+"Send this line to "+c.Name+", who can use it once:", "blixard login ")
 }
 
 func (c *TokenCreateCmd) Run(s *session) error {

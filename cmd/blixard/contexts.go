@@ -12,6 +12,7 @@ import (
 	"path/filepath"
 	"regexp"
 	"strings"
+	"time"
 
 	"connectrpc.com/connect"
 
@@ -34,6 +35,8 @@ type login struct {
 	User    string   `json:"user"`
 	Cluster string   `json:"cluster"`
 	Servers []string `json:"servers"`
+	// Invitation is the hash of the token that the key has spent.
+	Invitation string `json:"invitation"`
 }
 
 const (
@@ -144,7 +147,8 @@ func (c *LoginCmd) Run(g *Globals, t *terminal, ctx *runContext) error {
 			return err
 		}
 	}
-	pending := store.path(".login-" + token.Hash()[:16]) // a repeated command must show the same key
+	earlier := store.findByInvitation(token.Hash())
+	pending := store.path(cmp.Or(earlier, ".login-"+token.Hash()[:16])) // a repeated command must show the same key
 	key, err := mtls.Open(pending)
 	if err != nil {
 		return err
@@ -157,8 +161,8 @@ func (c *LoginCmd) Run(g *Globals, t *terminal, ctx *runContext) error {
 	if err != nil {
 		return err
 	}
-	l := login{User: r.Msg.GetUser().GetName(), Cluster: r.Msg.ClusterId, Servers: servers}
-	name := cmp.Or(c.Name, fmt.Sprintf("%s@%.8s", l.User, l.Cluster))
+	l := login{User: r.Msg.GetUser().GetName(), Cluster: r.Msg.ClusterId, Servers: servers, Invitation: token.Hash()}
+	name := cmp.Or(c.Name, earlier, fmt.Sprintf("%s@%.8s", l.User, l.Cluster))
 	if err := key.Install([]byte(r.Msg.Certificates)); err != nil {
 		return err
 	}
@@ -166,6 +170,33 @@ func (c *LoginCmd) Run(g *Globals, t *terminal, ctx *runContext) error {
 		return err
 	}
 	return t.showOr(g, r.Msg.User, name, fmt.Sprintf("Logged in as %s, with the role %s. Commands now use the context %s.\n", oneLine(l.User), roleText(r.Msg.User.GetRole()), name))
+}
+
+// renewalTimeout limits how long a command waits for a new certificate.
+const renewalTimeout = 2 * time.Second
+
+// renewCertificate replaces the certificate of a context if that is due. Servers accept the key at
+// any date, so a failure is left to the next command.
+func (s *session) renewCertificate() {
+	if s.tls.CA() == nil || !s.tls.NeedsRenewal(mtls.SubjectOf(s.tls.Certificate()), time.Now()) {
+		return
+	}
+	ctx, cancel := context.WithTimeout(s.ctx, renewalTimeout)
+	defer cancel()
+	if r, err := s.API.Access.Login(ctx, connect.NewRequest(&blixardv1.LoginRequest{})); err == nil {
+		_ = s.tls.Install([]byte(r.Msg.Certificates))
+	}
+}
+
+// findByInvitation returns the name of the context that an invitation has created, or "".
+func (c contextStore) findByInvitation(hash string) string {
+	entries, _ := os.ReadDir(c.path()) // there is no directory before the first login
+	for _, e := range entries {
+		if l, err := c.read(e.Name()); err == nil && l.Invitation == hash {
+			return e.Name()
+		}
+	}
+	return ""
 }
 
 // add makes a directory with credentials the current context. add replaces only an earlier login of the same user.
@@ -178,8 +209,10 @@ func (c contextStore) add(name, dir string, l login) error {
 	if err := os.WriteFile(filepath.Join(dir, loginFile), append(b, '\n'), 0o600); err != nil {
 		return err
 	}
-	if err := errors.Join(os.RemoveAll(c.path(name)), os.Rename(dir, c.path(name))); err != nil {
-		return err
+	if dir != c.path(name) {
+		if err := errors.Join(os.RemoveAll(c.path(name)), os.Rename(dir, c.path(name))); err != nil {
+			return err
+		}
 	}
 	return c.use(name)
 }

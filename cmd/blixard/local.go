@@ -85,7 +85,7 @@ func (l *localCluster) findOrStart(ctx context.Context, starts startsLocal) (str
 	own := filepath.Join(l.run, socket.Name)
 	for _, path := range []string{own, filepath.Join("/run/blixard", socket.Name)} {
 		if socket.CheckDir(filepath.Dir(path)) == nil && isListening("unix", path) {
-			return client.UnixScheme + path, nil
+			return client.UnixScheme + path, l.checkNodeFlags()
 		}
 	}
 	state, err := l.readState()
@@ -106,6 +106,16 @@ func (l *localCluster) findOrStart(ctx context.Context, starts startsLocal) (str
 		return "", f
 	}
 	return client.UnixScheme + own, l.startCluster(ctx)
+}
+
+// checkNodeFlags fails if the command has flags that the running node was not started with.
+func (l *localCluster) checkNodeFlags() error {
+	flags := l.node.serveFlags()
+	state, _ := l.readState() // missing if the user has started the node
+	if len(flags) > 0 && (state.Down || !slices.Equal(state.Flags, append(flags, "--no-init"))) {
+		return runningNodeError(flags)
+	}
+	return nil
 }
 
 // isListening reports whether a program accepts connections at an address.
@@ -174,11 +184,8 @@ func (l *localCluster) startCluster(ctx context.Context) error {
 		return err
 	}
 	switch {
-	case l.node != nil && (first || len(l.node.Allow) > 0):
-		state.Flags = []string{"--no-init"}
-		for _, kind := range l.node.Allow {
-			state.Flags = append(state.Flags, "--allow="+kind)
-		}
+	case l.node != nil && (first || len(l.node.serveFlags()) > 0):
+		state.Flags = append(l.node.serveFlags(), "--no-init")
 	case first:
 		state.Flags = []string{"--allow=process,nix"}
 	}
@@ -276,7 +283,9 @@ func (l *localCluster) awaitReady(ctx context.Context, ended chan struct{}) erro
 		try, cancel := context.WithTimeout(ctx, 2*time.Second)
 		r, err := c.API.Cluster.GetCluster(try, connect.NewRequest(&blixardv1.GetClusterRequest{}))
 		cancel()
-		if err != nil {
+		if connect.CodeOf(err) == connect.CodePermissionDenied {
+			return nil
+		} else if err != nil {
 			last = err
 		} else if st := r.Msg.GetStatus(); !isOnlyNode(r.Msg) || st.GetQuorum() && st.Nodes[0].GetStatus().GetPhase() == blixardv1.NodePhase_NODE_PHASE_READY {
 			return nil
@@ -341,6 +350,9 @@ func (l *localCluster) stopCluster(ctx context.Context, state *localState) error
 	p := l.newProgress()
 	defer p.clearLine()
 	self, err := c.API.Cluster.GetCluster(ctx, connect.NewRequest(&blixardv1.GetClusterRequest{}))
+	if connect.CodeOf(err) == connect.CodePermissionDenied && !l.hasLiveVMs() {
+		return l.stopDaemon(ctx)
+	}
 	if err != nil {
 		return err
 	}

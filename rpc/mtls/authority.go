@@ -17,9 +17,9 @@ import (
 )
 
 const (
-	day          = 24 * time.Hour
-	caLifetime   = 20 * 365 * day
-	nodeLifetime = 90 * day
+	day                 = 24 * time.Hour
+	caLifetime          = 20 * 365 * day
+	certificateLifetime = 90 * day
 	// backdate lets a machine whose clock is behind accept a new certificate.
 	backdate = day
 )
@@ -126,18 +126,13 @@ func (a Authority) issue(s Subject, key crypto.PublicKey, now time.Time) (*x509.
 			CommonName: commonPrefix + s.Name, OrganizationalUnit: []string{string(s.Kind)},
 			Organization: []string{s.Cluster}, SerialNumber: strconv.FormatUint(s.Generation, 10),
 		},
-		NotBefore: now.Add(-backdate), NotAfter: now.Add(nodeLifetime), BasicConstraintsValid: true,
+		NotBefore: now.Add(-backdate), NotAfter: now.Add(certificateLifetime), BasicConstraintsValid: true,
 		KeyUsage: x509.KeyUsageDigitalSignature, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth},
 	}
-	switch s.Kind {
-	case User:
-		c.NotAfter = ca.NotAfter
-	case Server:
+	if s.Kind == Server {
 		c.ExtKeyUsage, c.DNSNames = append(c.ExtKeyUsage, x509.ExtKeyUsageServerAuth), []string{ServerName}
-		host, _, err := net.SplitHostPort(s.Address)
-		if err != nil { // the server has no port
-			break
-		}
+	}
+	if host, _, err := net.SplitHostPort(s.Address); s.Kind == Server && err == nil { // a server may have no port
 		c.Subject.Locality = []string{s.Address}
 		if ip := net.ParseIP(host); ip != nil {
 			c.IPAddresses = []net.IP{ip}

@@ -113,7 +113,7 @@ func selfSign(keyPEM []byte) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	template := &x509.Certificate{NotBefore: time.Now(), NotAfter: time.Now().Add(nodeLifetime)}
+	template := &x509.Certificate{NotBefore: time.Now(), NotAfter: time.Now().Add(certificateLifetime)}
 	template.Subject.CommonName = "not in a cluster"
 	der, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
 	return encodePEM("CERTIFICATE", der), err

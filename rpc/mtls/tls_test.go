@@ -50,7 +50,7 @@ func TestClientsAcceptOnlyServersOfTheirCA(t *testing.T) {
 	borrowed.pair.Load().Certificate[1] = ca.Certificate
 	for name, node := range map[string]*TLS{
 		"server":                        issued(t, ca, Subject{Kind: Server}, now),
-		"expired server":                issued(t, ca, Subject{Kind: Server}, now.Add(-2*nodeLifetime)),
+		"expired server":                issued(t, ca, Subject{Kind: Server}, now.Add(-2*certificateLifetime)),
 		"host with the name of servers": issued(t, ca, Subject{Kind: Host, Name: ServerName, Address: ServerName + ":1"}, now),
 		"user":                          user,
 		"server of another CA":          issued(t, other, Subject{Kind: Server}, now),

@@ -264,3 +264,68 @@ func TestWithin(t *testing.T) {
 		t.Error("everything is within /, and nothing is within nothing")
 	}
 }
+
+func TestAtLeastComparesEachRequirement(t *testing.T) {
+	// A change either reduces the need (true), or makes it incomparable.
+	for ordered, changes := range map[bool][]func(*Need){
+		true: {
+			func(n *Need) { n.MilliCPU-- }, func(n *Need) { n.MemoryMiB-- }, func(n *Need) { n.DiskMiB-- },
+			func(n *Need) { n.Bridges = false }, func(n *Need) { n.Shares = false }, func(n *Need) { n.Ports = nil }, func(n *Need) { n.Folders = nil },
+			func(n *Need) { n.Devices[0].Count-- }, func(n *Need) { n.Devices = n.Devices[:1] },
+		},
+		false: {
+			func(n *Need) { n.Nix = true }, func(n *Need) { n.Only = 8 }, func(n *Need) { n.Accept[0].ID++ }, func(n *Need) { n.Wants[0].Bit = 8 },
+			func(n *Need) { n.Require["zone"] = "b" }, func(n *Need) { n.Local[0].Host++ }, func(n *Need) { n.Interfaces[0] = "tap1" },
+		},
+	} {
+		for _, change := range changes {
+			_, whole := exactFit()
+			_, changed := exactFit()
+			whole.Devices = append(whole.Devices, Devices{"nic", 1})
+			changed.Devices = slices.Clone(whole.Devices)
+			if change(changed); changed.AtLeast(whole) || whole.AtLeast(changed) != ordered || !changed.AtLeast(changed) {
+				t.Errorf("wrong order of %+v and %+v", changed, whole)
+			}
+		}
+	}
+}
+
+func TestLoadIsTheDominantShare(t *testing.T) {
+	capacity := Resources{8000, 400, 20}
+	for _, c := range []struct {
+		used, capacity Resources
+		want           uint32
+	}{
+		{Resources{}, Resources{1, 1, 1}, 0},
+		{Resources{}, Resources{1, 1, 0}, 1e6},
+		{Resources{0, 0, 1}, capacity, 50_000},
+		{Resources{4000, 100, 5}, capacity, 500_000},
+		{Resources{4000, 300, 5}, capacity, 750_000},
+		{Resources{4000, 300, 21}, capacity, 1e6},
+	} {
+		if got := (&Host{Used: c.used, Capacity: c.capacity}).Load(); got != c.want {
+			t.Errorf("%+v: got %d", c, got)
+		}
+	}
+}
+
+func TestKeyOrdersByLoadThenInstancesThenID(t *testing.T) {
+	last := ""
+	for _, used := range []uint64{0, 1, 9} {
+		for _, instances := range []uint32{0, 1, 256} {
+			for _, id := range []uint64{1, 2, 1 << 60} {
+				key := (&Host{ID: id, Instances: instances, Used: Resources{MilliCPU: used}, Capacity: Resources{10, 10, 10}}).Key()
+				if key <= last {
+					t.Errorf("used %d, instances %d, id %d: the key %x is not after %x", used, instances, id, key, last)
+				}
+				last = key
+			}
+		}
+	}
+}
+
+func TestAddSumsEachResource(t *testing.T) {
+	if got := (Resources{1, 2, 3}).Add(Resources{10, 20, 30}); got != (Resources{11, 22, 33}) {
+		t.Error(got)
+	}
+}

@@ -71,7 +71,7 @@ func TestServerRemovalIgnoresDelayedMessages(t *testing.T) {
 	}
 	for range 20 {
 		v.runFor(second / 2)
-		v.stepNode(ids[0], Receive{Envelope: &logv1.Envelope{}, Raft: &raftpb.Message{
+		v.stepNode(ids[0], Receive{Envelope: &logv1.Envelope{ClusterId: "c", Generation: 1, From: ids[2], To: ids[0]}, Raft: &raftpb.Message{
 			Type: &kind, From: &ids[2], To: &ids[0], Term: &term, Commit: &commit,
 		}})
 	}

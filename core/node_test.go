@@ -3,13 +3,14 @@ package core
 import (
 	"crypto/rand"
 	"fmt"
-	"reflect"
 	"slices"
 	"strings"
 	"testing"
 
+	"go.etcd.io/raft/v3/raftpb"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/shim"
@@ -412,10 +413,105 @@ func TestLargeEntrySurvivesRestart(t *testing.T) {
 	}
 }
 
-func TestRecordKeepsMissingSnapshotsAndEmptyLists(t *testing.T) {
-	in := Observed{Kept: 3, Missing: []string{"1-2"}, Prepared: []*logv1.Prepared{}}
-	line, _ := Encode(Time{}, in)
-	if _, got, err := Decode(line); err != nil || !reflect.DeepEqual(got, in) {
-		t.Errorf("%#v, %v", got, err)
+func TestOpenFillsInDefaults(t *testing.T) {
+	r := newRig(t)
+	r.cfg = Config{Seed: rigSeed}
+	r.expect(r.open().node.cfg, Config{Seed: rigSeed, Tick: 100 * milli, ElectionTicks: 10, HeartbeatTicks: 1, KeepEntries: 10_000, Level: cluster.Level})
+	r.cfg = Config{Seed: rigSeed, Tick: 5, ElectionTicks: 30, HeartbeatTicks: 2, KeepEntries: 8, Level: rigLevel}
+	r.expect(r.lead().node.cfg, r.cfg)
+	r.expectNone(r.tick().sent(raftpb.MsgHeartbeat))
+	r.expect(r.tick().recipients(raftpb.MsgHeartbeat), peerID, thirdID)
+}
+
+func TestTablesHaveNames(t *testing.T) {
+	newRig(t).expect(fmt.Sprint(Meta, Log, State), "meta log state")
+}
+
+func TestServerIgnoresMessagesThatAreNotForIt(t *testing.T) {
+	runCases(t, map[string]func(*Receive){
+		"no envelope":      func(in *Receive) { in.Envelope = nil },
+		"other cluster":    func(in *Receive) { in.Envelope.ClusterId = "other" },
+		"other generation": func(in *Receive) { in.Envelope.Generation-- },
+		"other recipient":  func(in *Receive) { in.Envelope.To = thirdID },
+		"other key":        func(in *Receive) { in.Sender.Key = "key13" },
+		"other sender":     func(in *Receive) { in.Raft.From = proto.Uint64(thirdID) },
+		"local message":    func(in *Receive) { in.Raft.Type = raftpb.MsgHup.Enum() },
+		"grant":            func(in *Receive) { in.Raft, in.Envelope.Body = nil, &logv1.Envelope_Grant{Grant: &logv1.Grant{}} },
+		"sync of another":  func(in *Receive) { in.Raft, in.Envelope.Body = nil, &logv1.Envelope_Sync{Sync: hostSync()} },
+		"Raft beside a sync": func(in *Receive) {
+			in.Envelope.From, in.Raft.From, in.Envelope.Body = strangerID, proto.Uint64(strangerID), &logv1.Envelope_Sync{Sync: hostSync()}
+		},
+	}, func(r *rig, spoil func(*Receive)) {
+		in := r.open().raftFrom(peerID, raftpb.MsgHeartbeat, &raftpb.Message{})
+		spoil(&in)
+		r.expect(r.step(in).out, Output{})
+	})
+}
+
+func TestNodeIgnoresInputsOfRoleThatItLacks(t *testing.T) {
+	r := newRig(t).follow()
+	r.node.Resign()
+	r.expect(r.step(Observed{Inventory: true}).out, Output{})
+
+	r.startHost().node.Resign()
+	for _, in := range []Input{
+		PeerLost{peerID}, SnapshotSent{To: peerID}, r.raftFrom(peerID, raftpb.MsgHeartbeat, &raftpb.Message{}),
+		r.envelopeFrom(peerID, &logv1.Envelope{Body: &logv1.Envelope_Sync{Sync: &logv1.Sync{NodeId: peerID}}}),
+		r.envelopeFrom(peerID, &logv1.Envelope{Body: &logv1.Envelope_Forward{Forward: &logv1.Forward{Commands: []*logv1.Command{cordonCommand(1)}}}}),
+	} {
+		r.expect(r.step(in).out, Output{})
 	}
+	r.step(Request{ID: 31}).expectFailure(31, logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "not a server", "ask a server")
+	r.expect([]any{r.node.View(), r.node.State(), r.node.Leads()}, nil, nil, 0)
+}
+
+func TestHostStoresTheNewestListOfServers(t *testing.T) {
+	runCases(t, map[string]func(*logv1.Node){
+		"id":      func(n *logv1.Node) { n.Id++ },
+		"name":    func(n *logv1.Node) { n.Name = "renamed" },
+		"address": func(n *logv1.Node) { n.Address = "moved" },
+		"state":   func(n *logv1.Node) { n.Server = learner },
+	}, func(r *rig, change func(*logv1.Node)) {
+		offer := func(list []*logv1.Node, revision uint64) *Batch {
+			return r.wait(defaultRenew).step(Observed{Inventory: true}).answer(&logv1.Grant{Servers: list, ServersRevision: revision}).out.Write
+		}
+		changed := threeVoters()
+		change(changed[2])
+		r.startHost().slowDisk = true
+		r.expectNone([]*Batch{offer(threeVoters(), 210), offer(changed, 209), offer(nil, 211)})
+		r.expect(offer(changed, 210).Seq, 1)
+		r.expectNone([]*Batch{offer(changed[1:2], 220), r.step(Wrote{0}).out.Write})
+		r.expectNone(r.step(r.finishWrite()).step(r.finishWrite()).out.Write)
+		r.restart().expectNone(offer(threeVoters(), 219))
+		r.expect(r.node.Status().Servers, changed[1])
+	})
+}
+
+func TestHostUsesConfiguredServersUntilItHasStoredOnes(t *testing.T) {
+	r := newRig(t)
+	r.expectNone(r.join(r.host).step(Observed{Inventory: true}).out.Messages)
+	r.cfg.Servers, r.cfg.Address = threeVoters()[2:], "moved"
+	m := r.restart().step(Observed{Inventory: true}).lastSync
+	r.expect([]any{m.To, m.Address, m.Key, r.synced().Address}, thirdID, r.third.Address, r.third.Key, "moved")
+	r.expect(r.join(r.host, r.peer).node.Status().Servers, r.peer)
+}
+
+func TestStatusOfServer(t *testing.T) {
+	r := newRig(t).open()
+	want := Status{Identity: r.id, Term: diskTerm, Committed: diskRevision, Applied: diskRevision, Servers: threeVoters()}
+	r.expect(r.node.Status(), want)
+	r.slowDisk = true
+	want.Leader, want.Quorum, want.Committed = peerID, true, diskRevision+1
+	r.expect(r.replicate(cordonCommand(1)).node.Status(), want)
+	r.slowDisk = false
+	want.Leader, want.Leading, want.Term, want.Applied, want.Counts.LeaderChanges = selfID, true, leaderTerm, diskRevision+1, 2
+	r.expect(r.step(r.finishWrite()).campaign().node.Status(), want)
+}
+
+func TestStatusOfHost(t *testing.T) {
+	r := newRig(t).runHost().renew().wait(milli).answer(&logv1.Grant{LeaderId: thirdID, Refusal: "why"})
+	want := Status{Identity: r.id, Leader: thirdID, Quorum: true, Servers: threeVoters(), Epoch: rigEpoch, Granted: true, Refusal: "why"}
+	r.expect(r.wait(3*refusedRetryInterval-1).tick().node.Status(), want)
+	r.expect(r.wait(1).tick().node.Status().Refusal, "")
+	r.expect(r.wait(shortMs*milli).tick().node.Status().Quorum, false)
 }

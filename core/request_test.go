@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"go.etcd.io/raft/v3/raftpb"
 	"google.golang.org/protobuf/proto"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -128,4 +129,124 @@ func TestPendingRequestIDCannotBeReused(t *testing.T) {
 			t.Fatalf("request %d got %v", id, v.replies[id].Response)
 		}
 	}
+}
+
+func requestID(n uint64) string { return fmt.Sprintf("%d-%032d", diskRevision, n) }
+
+// cordonCommand returns the nth request to cordon the rig's host.
+func cordonCommand(n uint64) *logv1.Command {
+	return &logv1.Command{RequestId: requestID(n), Op: &logv1.Command_Cordon{Cordon: &logv1.CordonOp{Name: "n17", Cordoned: true}}}
+}
+
+// forwardedTo returns the commands that the last step forwarded, which must all go to one server.
+func (r *rig) forwardedTo(n *logv1.Node) (list []*logv1.Command) {
+	for _, m := range r.out.Messages {
+		if f := m.Envelope.GetForward(); f != nil {
+			r.expect([]any{m.To, m.Address}, n.Id, n.Address)
+			list = append(list, f.Commands...)
+		}
+	}
+	return list
+}
+
+// answered returns the ids of the replies of the last step.
+func (r *rig) answered() (ids []uint64) {
+	for _, reply := range r.out.Replies {
+		ids = append(ids, reply.ID)
+	}
+	return ids
+}
+
+func (r *rig) tickAnswered() any { return r.tick().answered() }
+
+// expectFailure checks that the only reply of the last step is an error with parts of these texts.
+func (r *rig) expectFailure(id uint64, code logv1.ErrorCode, message, advice string) {
+	r.Helper()
+	r.expect(r.answered(), id)
+	reply := r.out.Replies[0]
+	r.expect([]any{reply.Error.GetCode(), reply.Response.GetError()}, code, reply.Error)
+	r.expectText(reply.Error.Message, message)
+	r.expectText(reply.Error.Advice, advice)
+}
+
+func TestRequestIDIdentifiesOneMutationOfOnePrincipal(t *testing.T) {
+	r := newRig(t).lead()
+	cmd, changed, foreign := cordonCommand(1), cordonCommand(1), cordonCommand(1)
+	changed.PayloadHash, foreign.Principal = []byte("changed"), "bob"
+	r.step(Request{ID: 30, Command: &logv1.Command{}}).expectFailure(30, logv1.ErrorCode_ERROR_CODE_INVALID, "no request id", "REVISION-RANDOM")
+	r.expect(r.step(Request{ID: 31, Command: cmd, Stale: true, After: 5}).proposals(), cmd.GetCordon())
+	r.expectNone(r.step(Request{ID: 32, Command: cmd}).proposals())
+	r.step(Request{ID: 33, Command: changed}).expectFailure(33, logv1.ErrorCode_ERROR_CODE_REQUEST_ID_REUSED, "in use", "new request id")
+	r.expect(r.step(Request{ID: 34, Command: foreign}).proposals(), cmd.GetCordon())
+	r.expect(r.commit().answered(), 31, 32, 34)
+
+	first := r.out.Replies[0].Response
+	r.expect(r.step(Request{ID: 35, Command: cmd}).commit().out.Replies, Reply{ID: 35, Response: first})
+	r.step(Request{ID: 36, Command: cmd}).expectAfter(defaultTimeout, r.tickAnswered, 36)
+	r.tick().expectNone(r.node.server.clients.order)
+}
+
+func TestMutationIsForwardedUntilItsLastClientTimesOut(t *testing.T) {
+	r, cmd := newRig(t).follow(), cordonCommand(1)
+	poll := func() any { return r.tick().forwardedTo(r.peer) }
+	r.expect(r.step(Request{ID: 31, Command: cmd, Timeout: 5 * second}).forwardedTo(r.peer), cmd)
+	r.expectAfter(proposalRetry, poll, cmd)
+	r.step(Request{ID: 32, Command: cmd, Timeout: 9 * second})
+	r.expectAfter(5*second-proposalRetry, r.tickAnswered, 31)
+	r.expectFailure(31, logv1.ErrorCode_ERROR_CODE_NO_QUORUM, "may or may not", "the same request id")
+	r.expectAfter(4*second+proposalRetry, r.tickAnswered, 32)
+	r.expectAfter(proposalRetry, poll, nil)
+}
+
+func TestNewLeaderGetsPendingMutationsInOrder(t *testing.T) {
+	r := newRig(t).open()
+	a, b, c := cordonCommand(3), cordonCommand(1), cordonCommand(2)
+	for _, cmd := range []*logv1.Command{a, b, c} {
+		r.expectNone(r.step(Request{Command: cmd}).out.Messages)
+	}
+	r.expect(r.replicate().forwardedTo(r.peer), a, b, c)
+	r.replicate(b).hear(thirdID, raftpb.MsgHeartbeat, &raftpb.Message{Term: proto.Uint64(diskTerm + 1)})
+	r.expect(r.forwardedTo(r.third), a, c)
+}
+
+func TestOnlyLeaderProposesForwardedClientOperations(t *testing.T) {
+	cmd := cordonCommand(1)
+	e := &logv1.Envelope{Body: &logv1.Envelope_Forward{Forward: &logv1.Forward{Commands: []*logv1.Command{
+		{Op: cmd.Op}, {RequestId: requestID(2), Op: &logv1.Command_Fence{Fence: &logv1.FenceOp{}}}, cmd,
+	}}}}
+	r := newRig(t)
+	r.third.Lost = true
+	r.expectNone(r.follow().step(r.envelopeFrom(peerID, e)).proposals())
+	r.expect(r.campaign().step(r.envelopeFrom(peerID, e)).proposals(), cmd.GetCordon())
+	r.expectNone(r.step(r.envelopeFrom(thirdID, e)).proposals())
+	r.expectNone(r.step(r.envelopeFrom(hostID, e)).proposals())
+}
+
+// An expired id proves that the request was not executed, unless the server has skipped entries.
+func TestSnapshotMakesTheOutcomeOfExpiredRequestUnknown(t *testing.T) {
+	r := newRig(t).follow()
+	expired := &logv1.Response{Error: &logv1.Error{Code: logv1.ErrorCode_ERROR_CODE_REQUEST_ID_EXPIRED}}
+	expire := func(cmd *logv1.Command) *rig {
+		r.step(nil).node.server.clients.answerApplied(r.node, cmd, expired)
+		r.out = r.node.out
+		return r
+	}
+	a, b, c := cordonCommand(1), cordonCommand(2), cordonCommand(3)
+	r.step(Request{ID: 31, Command: a}).step(Request{ID: 32, Command: b})
+	r.expect(r.step(r.snapshotAt(300)).forwardedTo(r.peer), a, b)
+	r.expectNone(r.replicate(a).out.Replies[0].Response.Error)
+	expire(b).expectFailure(32, logv1.ErrorCode_ERROR_CODE_NO_QUORUM, "missed the answer", "the same request id")
+	r.step(Request{ID: 33, Command: c})
+	r.expect(expire(c).out.Replies, Reply{ID: 33, Response: expired})
+}
+
+func TestStaleReadNeedsNoLeader(t *testing.T) {
+	r := newRig(t)
+	vm := r.addVM("web", 150)
+	all := r.open().step(Request{ID: 31, Stale: true}).out.Replies[0]
+	one := r.step(Request{ID: 32, Stale: true, VM: "web"}).out.Replies[0]
+	r.expect(all.View == r.node.View(), true) // one copy for each revision
+	r.replicate(cordonCommand(1))
+	r.expect([]any{all.ID, all.View.Revision(), all.One, one.ID, one.One.VM, one.View}, 31, diskRevision, nil, 32, vm, nil)
+	r.expect(r.node.View().Revision(), diskRevision+1)
 }

@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"go.etcd.io/raft/v3/raftpb"
+	"google.golang.org/protobuf/proto"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
@@ -71,4 +72,55 @@ func TestServerAcceptsRaftOnlyFromServers(t *testing.T) {
 			t.Errorf("%s: want %t", name, c.want)
 		}
 	}
+}
+
+func TestOnlyUnappliedEndorsementsIntroduceLeader(t *testing.T) {
+	joins := func(r *rig) *rig { return r.join(r.self, r.peer) }
+	type introduction struct {
+		start  func(*rig) *rig
+		since  uint64
+		signer string
+		want   bool
+	}
+	runCases(t, map[string]introduction{
+		"after the state":        {(*rig).open, diskRevision + 1, "key12", true},
+		"within the state":       {(*rig).open, diskRevision, "key12", false},
+		"signer left the state":  {(*rig).open, diskRevision + 1, "key5", false},
+		"after the own joining":  {joins, selfID + 1, "key12", true},
+		"before the own joining": {joins, selfID, "key12", false},
+		"unknown signer":         {joins, selfID + 1, "key13", false},
+		"to a host":              {func(r *rig) *rig { return r.startHost() }, diskRevision + 1, "key12", false},
+	}, func(r *rig, c introduction) {
+		r.cfg.Servers = []*logv1.Node{contactFor(5, voting)}
+		c.start(r)
+		for _, address := range []string{"address19", ""} {
+			in := r.raftFrom(strangerID, raftpb.MsgHeartbeat, &raftpb.Message{Term: proto.Uint64(diskTerm)})
+			in.Envelope.Address, in.Sender.Endorsements = address, []Endorsement{{strangerID, c.since, c.signer}}
+			answers := r.wait(10 * second).step(in).sent(raftpb.MsgHeartbeatResp)
+			if r.expect(len(answers) > 0, c.want); c.want {
+				r.expect([]string{answers[0].Address, answers[0].Key, answers[0].Envelope.Address}, "address19", "key19", "")
+			}
+		}
+	})
+}
+
+func TestMessageNamesSenderAndRecipient(t *testing.T) {
+	r := newRig(t)
+	r.id.Address = "the address when it joined"
+	r.cfg.Servers = []*logv1.Node{contactFor(thirdID, voting)}
+	delete(r.records, "n/"+string(indexKey(thirdID)))
+	list := r.lead().tick().sent(raftpb.MsgHeartbeat)
+	for i, to := range []*logv1.Node{r.peer, r.third} {
+		r.expect([]any{list[i].To, list[i].Address, list[i].Key, list[i].Envelope}, to.Id, to.Address, to.Key,
+			&logv1.Envelope{ClusterId: "c", Generation: rigGeneration, From: selfID, To: to.Id, Level: rigLevel, Address: r.self.Address})
+	}
+}
+
+// The list of a Grant lacks joining servers, and one of them may lead when the state is sent.
+func TestNewServerKeepsItsFirstListOfServers(t *testing.T) {
+	r := newRig(t)
+	r.self.Host = &logv1.HostState{}
+	r.join(r.self, r.peer, r.third).hear(peerID, raftpb.MsgHeartbeat, &raftpb.Message{Term: proto.Uint64(diskTerm)})
+	r.step(Observed{Inventory: true}).answer(&logv1.Grant{Servers: []*logv1.Node{r.peer}})
+	r.expect(r.hear(thirdID, raftpb.MsgHeartbeat, &raftpb.Message{}).recipients(raftpb.MsgHeartbeatResp), thirdID)
 }

@@ -1,0 +1,318 @@
+package core
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/blixard/blixard/core/cluster"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+// hostSync returns a renewal of the rig's host, which has all assignments.
+func hostSync(changes ...func(*logv1.Sync)) *logv1.Sync {
+	m := &logv1.Sync{NodeId: hostID, BootId: "boot", Epoch: rigEpoch, Nonce: 55, Revision: 160}
+	for _, change := range changes {
+		change(m)
+	}
+	return m
+}
+
+func withoutEpoch(m *logv1.Sync) { m.Epoch = 0 }
+func ofOtherBoot(m *logv1.Sync)  { m.BootId = "other" }
+func withLapse(m *logv1.Sync)    { m.Lapsed = true }
+
+func onMachine(id string) func(*logv1.Sync) {
+	return func(m *logv1.Sync) { m.Facts = &logv1.HostFacts{MachineIds: []string{id}} }
+}
+
+func (r *rig) sync(m *logv1.Sync) *rig {
+	return r.step(r.envelopeFrom(m.NodeId, &logv1.Envelope{Body: &logv1.Envelope_Sync{Sync: m}}))
+}
+
+func (r *rig) grantMessages() []Message {
+	return slices.DeleteFunc(slices.Clone(r.out.Messages), func(m Message) bool { return m.Envelope.GetGrant() == nil })
+}
+
+// answerTo sends a Sync. It checks the fields that all answers have, and returns the others.
+func (r *rig) answerTo(m *logv1.Sync) *logv1.Grant {
+	r.Helper()
+	list, st := r.sync(m).grantMessages(), r.node.Status()
+	r.expect(len(list), 1)
+	g := list[0].Envelope.GetGrant()
+	r.expect([]any{list[0].To, g.NodeId, g.BootId, g.Nonce, g.Settings, g.LeaderId, g.Servers, g.ServersRevision},
+		m.NodeId, m.NodeId, m.BootId, m.Nonce, r.meta.Settings, st.Leader, threeVoters(), st.Applied)
+	g.NodeId, g.BootId, g.Nonce, g.Settings, g.LeaderId, g.Servers, g.ServersRevision = 0, "", 0, nil, 0, nil, 0
+	return g
+}
+
+// hasOrders gives the host two VMs, a runner to prepare, a snapshot and a volume.
+func hasOrders(r *rig) {
+	r.addVM("db", 150)
+	vm := r.addVM("web", 160)
+	vm.Runner, vm.PreparedNodes = &logv1.Runner{StorePath: "/nix/store/web"}, []uint64{hostID}
+	r.host.Host.PrepareRevision, r.host.Host.SnapshotRevision = 130, 120
+	r.meta.Known = []*logv1.KnownHistory{{Generation: 3, Revision: 90}}
+	r.records["s/snap"] = &logv1.VMSnapshot{Name: "snap", Uid: "snap-uid", NodeId: hostID, Revision: 120, State: logv1.SnapshotState_SNAPSHOT_STATE_READY}
+	r.records["b/data"] = &logv1.ClusterVolume{Name: "data", Uid: "data-uid", NodeId: hostID, OrderRevision: 110, Spec: &logv1.VolumeSpec{}, Status: &logv1.VolumeStatus{}}
+}
+
+func TestGrantHasWhatTheHostLacks(t *testing.T) {
+	state := newRig(t).with(hasOrders).loadState()
+	_, assignments := state.Assignments(hostID, 0)
+	_, volumes := state.VolumeOrders(hostID)
+	runCases(t, map[string]func(*logv1.Sync, *logv1.Grant){
+		"nothing":       func(*logv1.Sync, *logv1.Grant) {},
+		"an assignment": func(m *logv1.Sync, g *logv1.Grant) { m.Revision, g.From, g.Assignments = 150, 150, assignments[1:] },
+		"runners": func(m *logv1.Sync, g *logv1.Grant) {
+			m.PrepareRevision, g.Preparations = 131, state.Preparations(hostID)
+		},
+		"volumes": func(m *logv1.Sync, g *logv1.Grant) { m.VolumeRevision, g.VolumeRevision, g.Volumes = 109, 110, volumes },
+		"snapshots": func(m *logv1.Sync, g *logv1.Grant) {
+			m.SnapshotRevision, g.Snapshots, g.Known = 119, []string{"snap-uid"}, state.Meta().Known
+		},
+		"the epoch": func(m *logv1.Sync, g *logv1.Grant) {
+			m.Epoch, m.Lapsed = rigEpoch-1, true
+			g.From, g.Assignments, g.Snapshots, g.Known = 0, assignments, []string{"snap-uid"}, state.Meta().Known
+		},
+		"a disposal": func(m *logv1.Sync, g *logv1.Grant) {
+			m.Found = []*logv1.FoundVM{{Uid: "stray"}, {Uid: "db-uid", Incarnation: assignments[0].Incarnation}}
+			g.Disposals = []*logv1.Disposal{{Uid: "stray"}}
+		},
+	}, func(r *rig, lacks func(*logv1.Sync, *logv1.Grant)) {
+		m := hostSync(func(m *logv1.Sync) { m.PrepareRevision, m.SnapshotRevision, m.VolumeRevision = 130, 120, 110 })
+		want := &logv1.Grant{
+			Granted: true, Epoch: rigEpoch, Sequence: 40, From: 160, To: 160, PrepareRevision: 130, SnapshotRevision: 120,
+		}
+		lacks(m, want)
+		r.expect(r.with(hasOrders).lead().wait(second).answerTo(m), want)
+	})
+}
+
+// Revision 0 means no list. Any later revision than 1 could cover a snapshot.
+func TestHostWithoutSnapshotsGetsTheFirstList(t *testing.T) {
+	r := newRig(t).lead()
+	r.expect(r.answerTo(hostSync()).SnapshotRevision, 1)
+}
+
+func TestLeaderRefusesLeases(t *testing.T) {
+	unleased := hasLease(logv1.LeaseClass_LEASE_CLASS_NONE, 0)
+	type refusal struct {
+		host edits
+		sync *logv1.Sync
+		want string
+	}
+	runCases(t, map[string]refusal{
+		"unknown":         {nil, &logv1.Sync{NodeId: strangerID}, "was removed"},
+		"not a host":      {nil, &logv1.Sync{NodeId: peerID}, "was removed"},
+		"lost":            {edits{isLost}, hostSync(), "was removed"},
+		"unsettled":       {edits{isRestored}, hostSync(), "restored"},
+		"unsearched":      {edits{isUnsearched}, hostSync(), "has not recorded this host's VMs"},
+		"same machine":    {edits{isFenced, unleased}, hostSync(ofOtherBoot, onMachine("uuid:original")), "has not joined"},
+		"unknown machine": {edits{isFenced, unleased}, hostSync(ofOtherBoot), "has not joined"},
+		"same boot":       {edits{isFenced, unleased}, hostSync(onMachine("uuid:copy")), "has not joined"},
+		"other machine":   {edits{isFenced, unleased}, hostSync(ofOtherBoot, onMachine("uuid:copy")), "leased"},
+		"other boot":      {nil, hostSync(ofOtherBoot), "an earlier boot"},
+		"lapsed":          {nil, hostSync(withLapse), "the lease has expired"},
+	}, func(r *rig, c refusal) {
+		g := r.with(c.host...).lead().answerTo(c.sync)
+		r.expectText(g.Refusal, c.want)
+		r.expect(g, &logv1.Grant{Refusal: g.Refusal, Removed: c.want == "was removed"})
+	})
+}
+
+func TestProposedFenceBlocksGrantsUntilTheNextEpoch(t *testing.T) {
+	r := newRig(t).lead().tick().wait(2 * shortMs * milli).tick()
+	r.expect(r.answerTo(hostSync()), &logv1.Grant{Refusal: "the host is being fenced"})
+	r.commit().sync(hostSync()).commit()
+	r.expectNone(r.wait(hostProposalRetry).tickProposals()) // the new epoch has its own window
+	r.expect(r.answerTo(hostSync()).Epoch, rigEpoch+1)
+}
+
+func TestFollowerRedirectsHost(t *testing.T) {
+	r := newRig(t).follow()
+	r.expect(r.answerTo(hostSync()), &logv1.Grant{Refusal: "this server is not the leader"})
+}
+
+func TestOnlyRedirectsAndRemovalsGoToAnUnrecordedAddress(t *testing.T) {
+	for _, c := range []struct {
+		start         func(*rig) *rig
+		from          uint64
+		claimed, want string
+	}{
+		{(*rig).lead, hostID, "new", "address17"},
+		{(*rig).lead, strangerID, "new", "new"},
+		{(*rig).follow, hostID, "new", "new"},
+		{(*rig).follow, hostID, "", "address17"},
+		{(*rig).follow, thirdID, "new", "address13"},
+	} {
+		r := c.start(newRig(t)).sync(&logv1.Sync{NodeId: c.from, Address: c.claimed})
+		r.expect(r.grantMessages()[0].Address, c.want)
+	}
+}
+
+func TestServerListHasVotersAndLearnersAndIsCached(t *testing.T) {
+	r := newRig(t)
+	r.peer.Server, r.third.Server, r.host.Server = joining, learner, leaving
+	list := r.open().node.Status().Servers
+	r.expect(list, contactFor(selfID, voting), contactFor(thirdID, learner))
+	r.expect(&r.node.Status().Servers[0] == &list[0], true)
+}
+
+func TestSyncCausesProposalOncePerRetry(t *testing.T) {
+	found := []*logv1.FoundVM{{Uid: "stray"}}
+	searched := func(m *logv1.Sync) { m.Searched, m.Found = true, found }
+	at := func(address string) func(*logv1.Sync) { return func(m *logv1.Sync) { m.Address = address } }
+	longest := strings.Repeat("a", cluster.MaxAddress)
+	refused := func(r *rig) { r.host.Host.RefusedBoots = []string{"HostRefused other"} }
+	unleased := hasLease(logv1.LeaseClass_LEASE_CLASS_NONE, 0)
+	copied := hostSync(withoutEpoch, ofOtherBoot, onMachine("uuid:copy"))
+	boot := &logv1.HostBootOp{NodeId: hostID, BootId: "other", Epoch: rigEpoch, Facts: copied.Facts}
+	responds := &logv1.SuspectOp{NodeId: hostID, Epoch: rigEpoch}
+	type cause struct {
+		host edits
+		sync *logv1.Sync
+		want any
+	}
+	runCases(t, map[string]cause{
+		"nothing new":             {nil, hostSync(searched, onMachine("uuid:original"), at("address17")), nil},
+		"suspect":                 {edits{isSuspect}, hostSync(), responds},
+		"suspect, other boot":     {edits{isSuspect}, hostSync(ofOtherBoot), nil},
+		"suspect, no epoch":       {edits{isSuspect}, hostSync(withoutEpoch), nil},
+		"lost":                    {edits{isLost, isFenced, isUnsearched}, hostSync(searched, at("new")), nil},
+		"lost and suspect":        {edits{isLost, isFenced, isSuspect}, hostSync(), responds},
+		"lost, other boot":        {edits{isLost, isFenced, isSuspect}, copied, nil},
+		"searched":                {edits{isUnsearched, isSuspect}, hostSync(searched), []any{&logv1.FoundOp{NodeId: hostID, Found: found}, responds}},
+		"not searched":            {edits{isUnsearched}, hostSync(), nil},
+		"fenced":                  {edits{isFenced, isSuspect}, hostSync(), &logv1.HostBootOp{NodeId: hostID, BootId: "boot", Epoch: rigEpoch}},
+		"new boot":                {edits{isFenced, unleased}, copied, boot},
+		"new boot without facts":  {edits{isFenced}, hostSync(ofOtherBoot), nil},
+		"boot is still refused":   {edits{isFenced, refused, unleased}, copied, nil},
+		"boot is allowed now":     {edits{isFenced, refused}, copied, boot},
+		"new address":             {nil, hostSync(at(longest)), &logv1.SetAddressOp{NodeId: hostID, Address: longest}},
+		"address is too long":     {nil, hostSync(at(longest + "a")), nil},
+		"address of other boot":   {nil, hostSync(at("new"), ofOtherBoot), nil},
+		"address of a server":     {edits{func(r *rig) { r.host.Server = learner }}, hostSync(at("new")), nil},
+		"first address is in use": {edits{func(r *rig) { r.host.Address = "" }}, hostSync(at("address12")), nil},
+	}, func(r *rig, c cause) {
+		r.with(c.host...).lead().wait(milli)
+		poll := func() any { return r.sync(c.sync).proposals() }
+		r.expect(poll(), c.want)
+		r.expectAfter(hostProposalRetry, poll, c.want)
+	})
+}
+
+func TestRebootedHostIsSuspectAfterOneMissedRenewal(t *testing.T) {
+	r := newRig(t).lead().wait(second).sync(hostSync())
+	poll := func() any { return r.sync(hostSync(ofOtherBoot)).proposals() }
+	want := &logv1.SuspectOp{NodeId: hostID, Epoch: rigEpoch, Suspect: true}
+	r.expectNone(poll())
+	r.expectAfter(renewMs*milli*3/2+1, poll, want)
+	r.expectAfter(hostProposalRetry, poll, want)
+	r.commit().expectAfter(hostProposalRetry, poll, nil)
+}
+
+func TestAlternatingBootsAreClones(t *testing.T) {
+	clone := &logv1.CloneOp{NodeId: hostID, BootId: "other", Epoch: rigEpoch}
+	for boots, want := range map[int]*logv1.CloneOp{1: clone, maxOtherBoots: clone, maxOtherBoots + 1: nil} {
+		r := newRig(t).lead()
+		poll := func() any { return r.sync(hostSync(ofOtherBoot)).proposals() }
+		r.expectNone(poll())
+		for i := range boots - 1 {
+			r.sync(&logv1.Sync{NodeId: hostID, BootId: fmt.Sprint(i)})
+		}
+		r.wait(1).sync(hostSync()).expect(poll(), want)
+		r.expectAfter(hostProposalRetry, poll, want)
+		r.commit().expectAfter(hostProposalRetry, poll, nil)
+	}
+}
+
+func TestReportHasWhatTheStateLacks(t *testing.T) {
+	runCases(t, map[string]func(*logv1.Sync, *logv1.HostReportOp){
+		"an observation": func(m *logv1.Sync, op *logv1.HostReportOp) {
+			m.Observations = []*logv1.Observation{{Sequence: 40}, {Sequence: 41}}
+			op.Observations = m.Observations[1:]
+		},
+		"facts": func(m *logv1.Sync, op *logv1.HostReportOp) { m.Facts.Version, op.Facts = "new", m.Facts },
+		"a runner": func(m *logv1.Sync, op *logv1.HostReportOp) {
+			m.Prepared = []*logv1.Prepared{{Uid: "deleted"}, {Uid: "web-uid", StorePath: "/nix/store/web"}}
+			op.Prepared = m.Prepared[1:]
+		},
+		"a volume": func(m *logv1.Sync, op *logv1.HostReportOp) {
+			m.Volumes = &logv1.VolumeInventory{Sequence: 42, Volumes: []*logv1.VolumeReport{{Uid: "orphan"}}}
+			op.Volumes = &logv1.VolumeNews{Sequence: 42, Orphans: m.Volumes.Volumes}
+		},
+		"a missing snapshot": func(m *logv1.Sync, op *logv1.HostReportOp) {
+			m.SnapshotsMissing, op.SnapshotsMissing, op.SnapshotsKept = []string{"snap-uid"}, []string{"snap-uid"}, 125
+		},
+	}, func(r *rig, lacks func(*logv1.Sync, *logv1.HostReportOp)) {
+		m, want := hostSync(onMachine("uuid:original")), &logv1.HostReportOp{NodeId: hostID, BootId: "boot", Epoch: rigEpoch}
+		m.News, m.SnapshotsKept, m.SnapshotsMissing = true, 125, []string{"deleted"}
+		r.expectNone(r.with(hasOrders).lead().sync(m).proposals())
+		lacks(m, want)
+		r.expect(r.sync(m).proposals(), want)
+		r.expectNone(r.grantMessages())
+	})
+}
+
+func TestObservationIsProposedAgainOnlyIfItMayBeLost(t *testing.T) {
+	r, m := newRig(t).lead().wait(milli), hostSync()
+	poll := func() any { return r.sync(m).proposals() }
+	report := func(list ...*logv1.Observation) any {
+		return &logv1.HostReportOp{NodeId: hostID, BootId: "boot", Epoch: m.Epoch, Observations: list}
+	}
+	a, b, c := &logv1.Observation{Sequence: 42}, &logv1.Observation{Sequence: 41}, &logv1.Observation{Sequence: 43}
+	m.Observations = []*logv1.Observation{a, b}
+	r.expect(poll(), report(a, b))
+	m.Observations = append(m.Observations, c)
+	r.expect(poll(), report(c))
+	r.expectAfter(hostProposalRetry, poll, report(a, b, c))
+
+	h := r.node.State().Node(hostID).Host
+	h.Epoch, m.Epoch = rigEpoch+1, rigEpoch+1
+	r.expect(poll(), report(a, b, c))
+	h.Sequence, c.Sequence = 50, 50 // applied from the log of an earlier leader
+	r.expectNone(poll())
+}
+
+func TestLeaderPushesEachChangeOnce(t *testing.T) {
+	r := newRig(t).with(hasOrders)
+	r.peer.Host = &logv1.HostState{Allocated: &logv1.Resources{}}
+	r.records["b/moved"] = &logv1.ClusterVolume{Name: "moved", Uid: "moved-uid", NodeId: peerID, Spec: &logv1.VolumeSpec{}, Status: &logv1.VolumeStatus{},
+		Copies: []*logv1.VolumeCopy{{NodeId: hostID}}}
+	pushes := func(cmd *logv1.Command) (list []*logv1.Grant) {
+		cmd.RequestId = requestID(r.lastIndex())
+		for _, m := range r.step(Request{Command: cmd}).commit().grantMessages() {
+			r.expect([]any{m.To, m.Address}, hostID, r.host.Address)
+			list = append(list, m.Envelope.GetGrant())
+		}
+		r.expectNone(r.out.Replies[0].Response.Error)
+		r.expect(len(r.node.server.leading.changedHosts), 0)
+		return list
+	}
+	deleteVM := func(name string) *logv1.Command {
+		return &logv1.Command{Op: &logv1.Command_DeleteVm{DeleteVm: &logv1.DeleteVMOp{Name: name}}}
+	}
+	toggleCordon := func() *logv1.Command {
+		cmd := cordonCommand(0)
+		cmd.GetCordon().Cordoned = !r.node.State().Node(hostID).Cordoned
+		return cmd
+	}
+	r.lead().expectNone(pushes(toggleCordon()))
+	r.tick().expectNone(pushes(toggleCordon())) // the host's revision is unknown
+	r.sync(hostSync()).expectNone(pushes(toggleCordon()))
+	r.sync(hostSync(func(m *logv1.Sync) { m.VolumeRevision = 110 })).expectNone(pushes(toggleCordon()))
+
+	got := pushes(deleteVM("db"))
+	want := &logv1.Grant{NodeId: hostID, BootId: "boot", Epoch: rigEpoch, Sequence: 40, LeaderId: selfID, From: 160, To: r.lastIndex(), SnapshotRevision: 120, VolumeRevision: 110}
+	_, want.Assignments = r.node.State().Assignments(hostID, 160)
+	r.expect(got, want)
+	for _, name := range []string{"data", "moved"} {
+		want.From, want.Assignments, want.VolumeRevision = want.To, nil, r.lastIndex()+1
+		r.expect(pushes(&logv1.Command{Op: &logv1.Command_DeleteVolume{DeleteVolume: &logv1.DeleteVolumeOp{Name: name}}}), want)
+		r.expectNone(pushes(toggleCordon()))
+	}
+	r.node.State().Node(hostID).Host.EpochState = fenced
+	r.expectNone(pushes(deleteVM("web")))
+}

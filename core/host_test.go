@@ -1,0 +1,439 @@
+package core
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"testing"
+
+	"go.etcd.io/raft/v3/raftpb"
+	"google.golang.org/protobuf/proto"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm"
+	"github.com/blixard/blixard/vmm/shim"
+)
+
+// startHost starts a node that is only a host, and reports its VMs.
+func (r *rig) startHost(reports ...vmm.Report) *rig {
+	return r.join(r.host, threeVoters()...).step(Observed{Inventory: true, Reports: reports})
+}
+
+// runHost starts a host, and grants it an epoch with assignments of revision 160.
+func (r *rig) runHost(list ...*logv1.Assignment) *rig {
+	return r.startHost().grant(&logv1.Grant{To: 160, Assignments: list})
+}
+
+// push completes g and sends it from peer.
+func (r *rig) push(g *logv1.Grant) *rig {
+	g.NodeId, g.BootId = cmp.Or(g.NodeId, r.id.ID), cmp.Or(g.BootId, "boot")
+	return r.step(r.envelopeFrom(peerID, &logv1.Envelope{Body: &logv1.Envelope_Grant{Grant: g}}))
+}
+
+// answer sends g as the answer to a Sync, by default the last one.
+func (r *rig) answer(g *logv1.Grant) *rig {
+	g.Nonce, g.Settings = cmp.Or(g.Nonce, r.synced().Nonce), r.meta.Settings
+	return r.push(g)
+}
+
+func (r *rig) grant(g *logv1.Grant) *rig {
+	g.Granted, g.Epoch, g.LeaderId = true, cmp.Or(g.Epoch, rigEpoch), cmp.Or(g.LeaderId, peerID)
+	return r.answer(g)
+}
+
+func (r *rig) synced() *logv1.Sync { return r.lastSync.Envelope.GetSync() }
+func (r *rig) renew() *rig         { return r.wait(renewMs * milli).tick() }
+
+// tickSyncs returns "renewal" or "news" for each Sync of a tick.
+func (r *rig) tickSyncs() any {
+	var kinds []string
+	for _, m := range r.tick().out.Messages {
+		if s := m.Envelope.GetSync(); s != nil {
+			kinds = append(kinds, map[bool]string{false: "renewal", true: "news"}[s.News])
+		}
+	}
+	return kinds
+}
+
+// vmActions returns the verb and uid of the last step's actions for VMs.
+func (r *rig) vmActions() (list []string) {
+	for _, a := range r.out.Actions {
+		if a.Instance.UID != "" {
+			list = append(list, fmt.Sprint(a.Verb, " ", a.Instance.UID))
+		}
+	}
+	return list
+}
+
+// actions returns the last step's actions with a verb. It checks and clears their id, verb and host.
+func (r *rig) actions(verb vmm.Verb) (list []vmm.Action) {
+	r.Helper()
+	last := uint64(0)
+	for _, a := range r.out.Actions {
+		r.expect([]any{a.ID > last, a.Host}, true, shimHost(r.node.Status().Epoch))
+		if last = a.ID; a.Verb == verb {
+			a.ID, a.Verb, a.Host = 0, 0, shim.Host{}
+			list = append(list, a)
+		}
+	}
+	return list
+}
+
+// finish reports the success of the last step's actions for VMs.
+func (r *rig) finish() *rig {
+	var o Observed
+	for _, a := range r.out.Actions {
+		o.Done = append(o.Done, vmm.Done{Action: a.ID, UID: a.Instance.UID})
+	}
+	return r.step(o)
+}
+
+func (r *rig) observedUIDs() (uids []string) {
+	for _, o := range r.synced().Observations {
+		uids = append(uids, o.Uid)
+	}
+	return uids
+}
+
+func shimHost(epoch uint64) shim.Host {
+	return shim.Host{ID: fmt.Sprint(hostID), Generation: rigGeneration, Boot: "boot", Epoch: epoch}
+}
+
+func extension(from int64, lengths ...uint32) (a vmm.Action) {
+	for _, ms := range lengths {
+		a.Leases = append(a.Leases, vmm.Lease{Length: ms, Deadline: from + int64(ms)*milli})
+	}
+	return a
+}
+
+func assign(uids ...string) (list []*logv1.Assignment) {
+	for _, uid := range uids {
+		list = append(list, &logv1.Assignment{
+			Uid: uid, Incarnation: &logv1.Incarnation{Generation: rigGeneration, Index: 150}, Spec: &logv1.VMSpec{}, SpecGeneration: 1,
+			Run: true, RunGeneration: 1, Lease: logv1.LeaseClass_LEASE_CLASS_SHORT, LeaseMs: shortMs,
+		})
+	}
+	return list
+}
+
+// reportOf returns the report of an instance that matches assign.
+func reportOf(uid string, liveness vmm.Liveness) vmm.Report {
+	r := vmm.Report{Liveness: liveness, Ready: true, SpecGeneration: 1, RunGeneration: 1, Lease: logv1.LeaseClass_LEASE_CLASS_SHORT, LeaseMs: shortMs, Epoch: rigEpoch}
+	r.Instance.UID, r.Instance.Generation, r.Instance.Index, r.Instance.Attempt = uid, rigGeneration, 150, 1
+	return r
+}
+
+func TestFirstSyncFollowsTheInventoryAndListsIt(t *testing.T) {
+	r, facts := newRig(t), &logv1.HostFacts{Version: "v"}
+	r.join(r.host, threeVoters()...).step(Observed{Facts: facts}).tick().expectNone(r.synced())
+	inventory := Observed{Inventory: true}
+	want := &logv1.Sync{NodeId: hostID, BootId: "boot", Nonce: rigSeed + 1, Address: r.host.Address, Facts: facts, Searched: true}
+	for i, a := range assign("a", "b", "c", "d", "e") {
+		liveness := vmm.Down
+		if i > 0 {
+			liveness, want.Alive = vmm.Alive, append(want.Alive, &logv1.AliveVM{Uid: a.Uid, Incarnation: a.Incarnation})
+		}
+		want.Found = append(want.Found, &logv1.FoundVM{Uid: a.Uid, Incarnation: a.Incarnation})
+		inventory.Reports = slices.Insert(inventory.Reports, 0, reportOf(a.Uid, liveness))
+	}
+	r.expect(r.step(inventory).synced(), want)
+	r.expectNone(r.out.Actions)
+	r.expectAfter(defaultRenew, r.tickSyncs, "renewal")
+	r.expectNone(r.out.Actions)
+
+	r.expect(r.grant(&logv1.Grant{To: 160, Assignments: assign("e")}).vmActions(), "Kill b", "Kill c", "Kill d")
+	r.expectAfter(minSyncInterval, r.tickSyncs, "renewal") // asks what to do with the files of a
+	r.expect([]any{r.synced().Alive, r.synced().Found}, nil, want.Found[:4])
+	r.grant(&logv1.Grant{From: 160, To: 160, Disposals: []*logv1.Disposal{{Uid: "gone"}, {Uid: "a", Incarnation: want.Found[0].Incarnation}}})
+	r.expect(r.vmActions(), "Remove a")
+}
+
+func TestRenewalRepeatsTheStateOfTheHost(t *testing.T) {
+	r := newRig(t).startHost().grant(&logv1.Grant{To: 160, PrepareRevision: 130, SnapshotRevision: 120, VolumeRevision: 110})
+	o := Observed{Facts: &logv1.HostFacts{Version: "v"}, Prepared: []*logv1.Prepared{{Uid: "a"}}, Volumes: &logv1.VolumeInventory{Revision: 105}, Kept: 115, Missing: []string{"snap"}}
+	want := &logv1.Sync{
+		NodeId: hostID, BootId: "boot", Epoch: rigEpoch, Nonce: rigSeed + 2, Address: r.host.Address, Searched: true,
+		Revision: 160, PrepareRevision: 130, SnapshotRevision: 120, VolumeRevision: 110,
+		Facts: o.Facts, Prepared: o.Prepared, Volumes: &logv1.VolumeInventory{Revision: 105, Sequence: openedAt + 1}, SnapshotsKept: 115, SnapshotsMissing: o.Missing,
+	}
+	r.expect(r.step(o).step(Observed{Kept: 115}).renew().synced(), want)
+
+	// A new epoch discards the assignments' revision and the list of snapshots.
+	want.Nonce, want.Epoch, want.Revision, want.SnapshotRevision, want.SnapshotsKept, want.SnapshotsMissing = rigSeed+3, rigEpoch+1, 0, 0, 0, nil
+	r.expect(r.grant(&logv1.Grant{Epoch: rigEpoch + 1, PrepareRevision: 130}).renew().synced(), want)
+}
+
+func TestHostRenewsEarlyOnlyWithReason(t *testing.T) {
+	const early, usual = minSyncInterval, renewMs * milli
+	observes := func(o Observed) func(*rig) { return func(r *rig) { r.step(o) } }
+	pushed := func(g *logv1.Grant) func(*rig) { return func(r *rig) { g.Epoch = rigEpoch; r.push(g) } }
+	answered := func(g *logv1.Grant) func(*rig) { return func(r *rig) { r.answer(g) } }
+	facts, vm := observes(Observed{Facts: &logv1.HostFacts{}}), pushed(&logv1.Grant{From: 160, To: 161, Assignments: assign("a")})
+	handsOver := func(r *rig) { r.grant(&logv1.Grant{LeaderId: thirdID}) }
+	type reason struct {
+		events edits
+		after  int64
+	}
+	runCases(t, map[string]reason{
+		"none":                 {edits{observes(Observed{})}, usual},
+		"facts":                {edits{facts}, early},
+		"facts, then others":   {edits{facts, observes(Observed{Kept: 120}), vm, handsOver}, early},
+		"runners":              {edits{observes(Observed{Prepared: []*logv1.Prepared{}})}, early},
+		"volumes":              {edits{observes(Observed{Volumes: &logv1.VolumeInventory{}})}, early},
+		"first list is kept":   {edits{observes(Observed{Kept: 120})}, usual},
+		"next list is kept":    {edits{observes(Observed{Kept: 1}), observes(Observed{Kept: 120})}, early},
+		"snapshot is missing":  {edits{observes(Observed{Kept: 120, Missing: []string{"snap"}})}, early},
+		"push without news":    {edits{pushed(&logv1.Grant{From: 160, To: 160, SnapshotRevision: 120, VolumeRevision: 110})}, usual},
+		"push of snapshots":    {edits{pushed(&logv1.Grant{SnapshotRevision: 121})}, early},
+		"push of volumes":      {edits{pushed(&logv1.Grant{VolumeRevision: 111})}, early},
+		"old push":             {edits{pushed(&logv1.Grant{From: 159, To: 170})}, usual},
+		"lost push":            {edits{pushed(&logv1.Grant{From: 161, To: 170})}, early},
+		"refusal":              {edits{answered(&logv1.Grant{LeaderId: peerID})}, refusedRetryInterval},
+		"no leader":            {edits{answered(&logv1.Grant{})}, refusedRetryInterval},
+		"redirect":             {edits{answered(&logv1.Grant{LeaderId: thirdID})}, early},
+		"repeated redirect":    {edits{handsOver, func(r *rig) { r.renew() }, answered(&logv1.Grant{LeaderId: thirdID})}, refusedRetryInterval},
+		"new leader refuses":   {edits{handsOver, func(r *rig) { r.renew() }, answered(&logv1.Grant{LeaderId: peerID})}, refusedRetryInterval},
+		"grant of old leader":  {edits{handsOver}, usual},
+		"news after a refusal": {edits{answered(&logv1.Grant{LeaderId: peerID}), vm}, early},
+		"news after a lapse":   {edits{observes(Observed{Lapsed: rigEpoch}), vm}, early},
+	}, func(r *rig, c reason) {
+		r.startHost().grant(&logv1.Grant{To: 160, SnapshotRevision: 120, VolumeRevision: 110}).renew().with(c.events...)
+		r.expectAfter(c.after, r.tickSyncs, "renewal")
+		r.expectNone(r.wait(early).tickSyncs())
+	})
+}
+
+func TestObservationsAreRepeatedUntilAcknowledged(t *testing.T) {
+	r := newRig(t).startHost(reportOf("a", vmm.Alive), reportOf("b", vmm.Alive), reportOf("c", vmm.Alive))
+	r.step(Observed{Facts: &logv1.HostFacts{}}).wait(minSyncInterval).tick().grant(&logv1.Grant{To: 160, Assignments: assign("a", "b", "c")})
+	r.expectAfter(minSyncInterval, r.tickSyncs, "news")
+	r.expect([]any{r.observedUIDs(), r.synced().Facts}, "a", "b", "c", nil)
+	paused := reportOf("b", vmm.Alive)
+	paused.Paused = true
+	r.step(Observed{Reports: []vmm.Report{reportOf("a", vmm.Alive), paused}})
+	r.expectAfter(minSyncInterval, r.tickSyncs, "news")
+	r.expectAfter(renewMs*milli-2*minSyncInterval, r.tickSyncs, "renewal")
+	r.expect(r.observedUIDs(), "a", "c", "b")
+
+	r.grant(&logv1.Grant{Sequence: r.synced().Observations[0].Sequence}).push(&logv1.Grant{Epoch: rigEpoch, Sequence: 1})
+	r.expect(r.renew().observedUIDs(), "c", "b")
+	r.grant(&logv1.Grant{Epoch: rigEpoch + 1, To: 170, Assignments: assign("a")})
+	r.expect(r.renew().observedUIDs(), "a")
+	r.expect(r.synced().Observations[0].Sequence > openedAt+4, true)
+}
+
+func TestHostSearchesForTheLeader(t *testing.T) {
+	r := newRig(t).runHost()
+	visit := func(next func()) {
+		r.Helper()
+		var addresses []string
+		for range 3 {
+			next()
+			addresses = append(addresses, r.lastSync.Address)
+		}
+		r.expect(slices.Sorted(slices.Values(addresses)), "address11", "address12", "address13")
+	}
+	r.expect(r.wait(2*defaultRenew).tick().lastSync.To, peerID)
+	r.expect(r.wait(minSyncInterval).step(Observed{Facts: &logv1.HostFacts{}}).lastSync.To, peerID)
+	visit(func() { r.renew() })
+	r.expect(r.grant(&logv1.Grant{LeaderId: selfID}).renew().lastSync.To, selfID)
+	visit(func() { r.answer(&logv1.Grant{}).wait(refusedRetryInterval).tick() })
+}
+
+func TestHostOfServerAsksTheLeaderOfRaft(t *testing.T) {
+	r := newRig(t)
+	r.id.Host, r.self.Host = true, r.host.Host
+	r.expect(r.open().step(Observed{Inventory: true}).lastSync.To, peerID) // the next server of its state
+	r.hear(thirdID, raftpb.MsgHeartbeat, &raftpb.Message{}).answer(&logv1.Grant{LeaderId: peerID, Servers: threeVoters()})
+	r.expectNone(r.out.Write)
+	r.expect([]any{r.renew().lastSync.To, r.node.Status().Leader}, thirdID, thirdID)
+	r.campaign().commit().renew()
+	r.expect([]any{r.node.Status().Granted, r.lastSync.To, r.grantMessages()}, true, thirdID, nil) // without the network
+}
+
+func TestHostIgnoresGrantsThatAreNotForIt(t *testing.T) {
+	runCases(t, map[string]func(*logv1.Grant){
+		"other node":          func(g *logv1.Grant) { g.NodeId = strangerID },
+		"other boot":          func(g *logv1.Grant) { g.BootId = "other" },
+		"unknown nonce":       func(g *logv1.Grant) { g.Nonce++ },
+		"duplicate":           func(g *logv1.Grant) { g.Nonce-- },
+		"earlier epoch":       func(g *logv1.Grant) { g.Epoch-- },
+		"refusal":             func(g *logv1.Grant) { g.Granted = false },
+		"push of other epoch": func(g *logv1.Grant) { g.Nonce, g.Epoch = 0, rigEpoch+1 },
+	}, func(r *rig, spoil func(*logv1.Grant)) {
+		g := &logv1.Grant{Nonce: r.runHost().renew().synced().Nonce, Granted: true, Epoch: rigEpoch, Settings: r.meta.Settings, To: 170, Assignments: assign("a")}
+		spoil(g)
+		r.expectNone(r.push(g).out.Actions)
+	})
+}
+
+func TestHostStopsNothingWithoutEpochAndFullList(t *testing.T) {
+	r := newRig(t).startHost(reportOf("a", vmm.Alive))
+	r.expectNone(r.push(&logv1.Grant{Granted: true, To: 160}).out.Actions)
+	r.expectNone(r.answer(&logv1.Grant{Granted: true, To: 160}).out.Actions)
+	r.expectNone(r.wait(defaultRenew).tick().grant(&logv1.Grant{From: 150, SnapshotRevision: 120}).vmActions())
+	r.expectNone(r.actions(vmm.KeepSnapshots))
+	r.expectNone(r.push(&logv1.Grant{Epoch: rigEpoch, To: 160}).vmActions())
+	r.expect(r.renew().grant(&logv1.Grant{To: 160}).vmActions(), "Kill a")
+}
+
+func TestHostTakesOnlyCurrentAssignments(t *testing.T) {
+	type list struct {
+		from, to, revision uint64
+		want               []string
+	}
+	runCases(t, map[string]list{
+		"full":        {0, 160, 160, []string{"Kill a", "Build b"}},
+		"old full":    {0, 159, 160, nil},
+		"delta":       {160, 170, 170, []string{"Build b"}},
+		"old delta":   {159, 170, 160, nil},
+		"after a gap": {161, 170, 160, nil},
+	}, func(r *rig, c list) {
+		r.startHost(reportOf("a", vmm.Alive)).grant(&logv1.Grant{To: 160, Assignments: assign("a")})
+		r.expect(r.push(&logv1.Grant{Epoch: rigEpoch, From: c.from, To: c.to, Assignments: assign("b")}).vmActions(), c.want)
+		r.expect(r.renew().synced().Revision, c.revision)
+	})
+}
+
+func TestHostPassesEachListToTheRunnerOnce(t *testing.T) {
+	r := newRig(t).runHost()
+	g := &logv1.Grant{
+		From: 160, To: 160, PrepareRevision: 130, Preparations: []*logv1.Preparation{{Uid: "a"}}, VolumeRevision: 110, Volumes: []*logv1.VolumeOrder{{Uid: "data"}},
+		SnapshotRevision: 120, Snapshots: []string{"snap"}, Known: []*logv1.KnownHistory{{Generation: 3}},
+	}
+	lists := func() any {
+		r.renew().grant(proto.CloneOf(g))
+		return []any{r.actions(vmm.Prepare), r.actions(vmm.Keep), r.actions(vmm.KeepSnapshots)}
+	}
+	r.expect(lists(), vmm.Action{Preparations: g.Preparations}, vmm.Action{Volumes: g.Volumes, Revision: 110},
+		vmm.Action{Keep: &vmm.KeepList{Generation: rigGeneration, Revision: 120, UIDs: g.Snapshots, Known: g.Known}})
+	r.expectNone(lists())
+	g.VolumeRevision, g.SnapshotRevision = 109, 119
+	r.expectNone(lists())
+	g.From, g.To, g.SnapshotRevision = 150, 161, 121 // the assignments stay older than the list
+	r.expectNone(lists())
+}
+
+func TestLeaseCountsFromItsSync(t *testing.T) {
+	r := newRig(t).startHost()
+	r.expect(r.wait(second).grant(&logv1.Grant{}).actions(vmm.Extend), extension(openedAt, shortMs, longMs))
+	overtaken := r.renew().synced().Nonce
+	sent := r.renew().now
+	r.expect(r.wait(second).grant(&logv1.Grant{}).actions(vmm.Extend), extension(sent, shortMs, longMs))
+	r.expectNone(r.grant(&logv1.Grant{Nonce: overtaken}).out.Actions)
+
+	// A renewal is late after half of the lease.
+	r.wait(shortMs*milli/2 - second).tick().grant(&logv1.Grant{})
+	r.expect(r.node.Status().Counts, Counts{Renewals: 3})
+	r.wait(shortMs*milli/2 + 1).tick().grant(&logv1.Grant{})
+	r.expect(r.node.Status().Counts, Counts{Renewals: 4, Late: 1})
+}
+
+func TestLateAnswerGivesOnlyUnexpiredLeases(t *testing.T) {
+	for delay, want := range map[int64]any{
+		shortMs*milli - 1: extension(openedAt, shortMs, longMs),
+		shortMs * milli:   extension(openedAt, longMs),
+		syncTimeout:       extension(openedAt, longMs),
+		syncTimeout + 1:   nil,
+	} {
+		r := newRig(t).startHost()
+		g := &logv1.Grant{Nonce: r.synced().Nonce}
+		r.expect(r.wait(delay).tick().grant(g).actions(vmm.Extend), want)
+	}
+}
+
+func TestUsedLeaseLengthIsRenewedForTheWholeEpoch(t *testing.T) {
+	r, list := newRig(t).runHost(), assign("a")
+	list[0].LeaseMs = 4500
+	r.expectNone(r.push(&logv1.Grant{Epoch: rigEpoch, From: 160, To: 161, Assignments: list}).out.Actions)
+	r.expect(r.renew().grant(&logv1.Grant{From: 161, To: 161}).vmActions(), "Build a")
+	r.expect(r.finish().vmActions(), "Start a")
+	r.push(&logv1.Grant{Epoch: rigEpoch, To: 162}).wait(minSyncInterval).tick()
+	r.expectAfter(4500*milli/3-minSyncInterval, r.tickSyncs, "renewal")
+	r.expect(r.grant(&logv1.Grant{}).actions(vmm.Extend), extension(r.now, 4500, shortMs, longMs))
+	r.renew().grant(&logv1.Grant{Epoch: rigEpoch + 1})
+	r.expect(r.actions(vmm.Extend), extension(r.now, shortMs, longMs))
+}
+
+func TestExpiredLeaseEndsTheEpoch(t *testing.T) {
+	const left = (shortMs - renewMs) * milli
+	type expiry struct {
+		after  int64
+		in     Input
+		lapses bool
+	}
+	runCases(t, map[string]expiry{
+		"just in time":          {left - 1, Tick{}, false},
+		"noticed at a tick":     {left, Tick{}, true},
+		"noticed at the grant":  {left, nil, true},
+		"noticed by the runner": {0, Observed{Lapsed: rigEpoch}, true},
+		"page of an old epoch":  {0, Observed{Lapsed: rigEpoch - 1}, false},
+	}, func(r *rig, c expiry) {
+		list := assign("a")
+		list[0].LeaseMs = longMs
+		r.runHost().renew().wait(c.after).step(c.in).step(Observed{})
+		r.expect([]bool{r.node.Status().Granted, r.synced().Lapsed}, c.after < left, c.after == left && c.in != nil)
+		r.expect(r.grant(&logv1.Grant{}).out.Actions == nil, c.lapses)
+		r.expect(r.push(&logv1.Grant{Epoch: rigEpoch, To: 170, Assignments: list}).out.Actions == nil, c.lapses)
+		r.expect(r.renew().synced().Lapsed, c.lapses)
+		r.expect(r.grant(&logv1.Grant{Epoch: rigEpoch + 1}).actions(vmm.Extend), extension(r.now, shortMs, longMs))
+		r.expect(r.node.Status().Counts.Renewals, 1)
+	})
+}
+
+func TestRestartedHostAdoptsUnexpiredPagesOfItsEpoch(t *testing.T) {
+	r := newRig(t)
+	r.join(r.host, r.peer).step(Observed{Inventory: true, Pages: []shim.Page{
+		{Host: shimHost(rigEpoch), Lease: 20_000 * milli, Deadline: openedAt + 1},
+		{Host: shimHost(rigEpoch), Lease: 21_000 * milli, Deadline: openedAt},
+		{Host: shimHost(rigEpoch), Lease: 22_000 * milli, Deadline: openedAt + 22*second}, // needs no extension
+		{Host: shimHost(rigEpoch - 1), Lease: 23_000 * milli, Deadline: openedAt + 1},
+	}}).step(Observed{})
+	r.expect(r.grant(&logv1.Grant{}).actions(vmm.Extend), extension(openedAt, shortMs, 20_000, longMs))
+}
+
+func TestHostPlansEachVMWhenItsTimerIsDue(t *testing.T) {
+	r, list := newRig(t), assign("a", "b")
+	r.startHost(reportOf("a", vmm.Alive), reportOf("b", vmm.Alive)).grant(&logv1.Grant{To: 160, Assignments: assign("a", "b")})
+	for i, a := range list {
+		a.Run, a.Spec.StopGraceMs = false, uint32(700*(i+1))
+	}
+	r.expect(r.push(&logv1.Grant{Epoch: rigEpoch, From: 160, To: 161, Assignments: list}).vmActions(), "Stop a", "Stop b")
+	for _, want := range []string{"Kill a", "Kill b"} {
+		r.expect(r.node.host.nextPlanAt, r.now+700*milli) // earlier ticks scan no units
+		r.expectAfter(700*milli, func() any { return r.tick().vmActions() }, want)
+	}
+}
+
+func TestHostForgetsVMsThatAreGone(t *testing.T) {
+	r, list := newRig(t), assign("removed", "stopped")
+	list[0].Remove, list[1].Run = true, false
+	r.expect(r.runHost(list...).vmActions(), "Remove removed")
+	h, removal := r.node.host, r.finish().renew().synced().Observations[1]
+	for _, c := range []struct {
+		push *logv1.Grant
+		left int
+	}{
+		{&logv1.Grant{From: 160, Sequence: removal.Sequence - 1}, 2},
+		{&logv1.Grant{From: 160, Sequence: removal.Sequence}, 1},
+		{&logv1.Grant{}, 0},
+	} {
+		c.push.Epoch, c.push.To = rigEpoch, 160
+		r.push(c.push).expect([]int{len(h.units), len(h.observations)}, c.left, c.left)
+	}
+}
+
+func TestRemovedHostKillsItsVMsAndKeepsTheirFiles(t *testing.T) {
+	for _, hasEpoch := range []bool{false, true} {
+		r := newRig(t).startHost(reportOf("a", vmm.Alive))
+		if hasEpoch {
+			r.grant(&logv1.Grant{To: 160, Assignments: assign("a")}).renew()
+		}
+		late := &logv1.Grant{Nonce: r.synced().Nonce, To: 170, Assignments: assign("b")}
+		r.expect(r.wait(defaultRenew).tick().answer(&logv1.Grant{Removed: true}).vmActions(), "Kill a")
+		r.expectNone(r.step(Observed{Reports: []vmm.Report{reportOf("a", vmm.Down)}}).out.Actions)
+		r.expectNone(r.grant(late).out.Actions)
+		r.expectNone(r.wait(defaultRenew).tickSyncs())
+		r.expect([]bool{r.node.Status().Removed, r.node.Status().Granted}, true, false)
+	}
+}

@@ -1,0 +1,220 @@
+package core
+
+import (
+	"testing"
+
+	"go.etcd.io/raft/v3/raftpb"
+
+	"github.com/blixard/blixard/core/cluster"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+func TestLeaderSuspectsAndFencesSilentHost(t *testing.T) {
+	// Times are since the election. The fencing window starts when the leader first checks the epoch.
+	const checked, synced, missed = 300 * milli, 1700 * milli, 3 * renewMs * milli
+	window := func(ms uint32) int64 { return cluster.Window(cluster.DefaultSettings(), ms) }
+	short, long := window(shortMs), window(longMs)
+	renewal, news, otherBoot := hostSync(), hostSync(), hostSync()
+	news.News, otherBoot.BootId = true, "other"
+	suspect := &logv1.SuspectOp{NodeId: hostID, Epoch: rigEpoch, Suspect: true}
+	refusesBoot := func(r *rig) { r.host.Host.RefusedBoot = "other" }
+	shortVM, longVM := hasLease(logv1.LeaseClass_LEASE_CLASS_SHORT, 20_000), hasLease(logv1.LeaseClass_LEASE_CLASS_LONG, 100_000)
+	type silence struct {
+		host edits
+		sync *logv1.Sync
+		at   int64
+		want any
+	}
+	runCases(t, map[string]silence{
+		"suspect":                    {nil, nil, missed, suspect},
+		"suspect after news":         {nil, news, synced + missed, suspect},
+		"suspect despite other boot": {nil, otherBoot, missed, suspect},
+		"lost machine goes off":      {edits{isFenced, isLost}, news, synced + missed, suspect},
+		"refused boot goes off":      {edits{isFenced, refusesBoot}, otherBoot, synced + missed, suspect},
+		"fence":                      {edits{isSuspect, longVM}, nil, checked + short, &logv1.FenceOp{WaitedNs: short}},
+		"fence after a grant":        {edits{isSuspect}, renewal, synced + short, &logv1.FenceOp{WaitedNs: short}},
+		"fence despite news":         {edits{isSuspect}, news, checked + short, &logv1.FenceOp{WaitedNs: short}},
+		"fence with a VM's lease":    {edits{isSuspect, shortVM}, nil, checked + window(20_000), &logv1.FenceOp{WaitedNs: window(20_000)}},
+		"long fence":                 {edits{isFenced}, renewal, checked + long, &logv1.FenceOp{Long: true, WaitedNs: long}},
+		"long fence with a VM":       {edits{isFenced, longVM}, nil, checked + window(100_000), &logv1.FenceOp{Long: true, WaitedNs: window(100_000)}},
+		"off despite other boot":     {edits{isFenced, isOff}, otherBoot, checked + missed, &logv1.FenceOp{Off: true, WaitedNs: missed}},
+		"off after news":             {edits{isFenced, isOff}, news, synced + missed, &logv1.FenceOp{Off: true, WaitedNs: synced + missed - checked}},
+		"off after a restore":        {edits{isSuspect, isOff, isRestored}, otherBoot, synced + missed, &logv1.FenceOp{Off: true, WaitedNs: synced + missed - checked}},
+		"no epoch":                   {edits{isNew, isOff}, nil, 2 * long, nil},
+		"both windows have passed":   {edits{func(r *rig) { r.host.Host.EpochState = logv1.EpochState_EPOCH_STATE_FENCED_LONG }}, nil, 2 * long, nil},
+	}, func(r *rig, c silence) {
+		r.with(c.host...).lead().wait(checked).tick().wait(synced - checked)
+		if c.sync != nil {
+			r.sync(c.sync)
+		}
+		fence, fences := c.want.(*logv1.FenceOp)
+		if fences {
+			fence.NodeId, fence.Epoch, fence.Term = hostID, rigEpoch, leaderTerm
+		}
+		r.expectAfter(c.at-synced, r.tickProposals, c.want)
+		if fences {
+			fence.WaitedNs += hostProposalRetry
+		}
+		r.expectAfter(hostProposalRetry, r.tickProposals, c.want)
+	})
+}
+
+func TestLeaderDoesOneChoreEachSecond(t *testing.T) {
+	places := func(r *rig) { r.meta.PlaceMore = true }
+	collects := func(r *rig) { r.records["token/t"] = &logv1.Token{Hash: "t", Deadline: diskTime} }
+	type chore struct {
+		state edits
+		want  any
+	}
+	runCases(t, map[string]chore{
+		"none":    {},
+		"place":   {edits{places}, &logv1.PlaceOp{}},
+		"collect": {edits{collects}, &logv1.CollectOp{}},
+		"both":    {edits{places, collects}, &logv1.PlaceOp{}},
+	}, func(r *rig, c chore) {
+		r.expect(r.with(c.state...).lead().wait(milli).tickProposals(), c.want)
+		r.expectAfter(second, r.tickProposals, c.want)
+	})
+}
+
+func TestLoggedTimeContinuesFromTheNewestEntry(t *testing.T) {
+	for inherited, want := range map[uint64]uint64{diskTime + second: diskTime + 5*second, 500 * second: 503 * second} {
+		r := newRig(t).follow().hear(peerID, raftpb.MsgApp, appendAfter(diskRevision, diskTerm, &logv1.Command{LoggedTime: inherited}))
+		r.wait(60 * second).campaign().wait(2 * second).commit().wait(3 * second).step(Request{Command: cordonCommand(1)})
+		cmd := r.commandOf(r.entries[0])
+		r.expect([]any{cmd.LoggedTime, cmd.WallTime}, want, r.time().Wall)
+	}
+}
+
+func TestRestoredClusterSettlesAfterTheLongWindow(t *testing.T) {
+	window := cluster.Window(cluster.DefaultSettings(), longMs)
+	r := newRig(t).with(isRestored, isNew).lead()
+	r.expect(r.wait(milli).tickProposals(), &logv1.SettleOp{Term: leaderTerm, WaitedNs: milli})
+	r.expectNone(r.wait(window - milli - hostProposalRetry).tickProposals())
+	r.expectAfter(hostProposalRetry, r.tickProposals, &logv1.SettleOp{Term: leaderTerm, WaitedNs: window})
+	r.expectAfter(hostProposalRetry, r.tickProposals, &logv1.SettleOp{Term: leaderTerm, WaitedNs: window + hostProposalRetry})
+}
+
+func TestRestoredClusterSettlesEarlyIfAllHostsAreAccounted(t *testing.T) {
+	runs := func(epoch, index uint64) *logv1.Sync {
+		return &logv1.Sync{NodeId: hostID, BootId: "boot", Epoch: epoch, Nonce: 5,
+			Alive: []*logv1.AliveVM{{Uid: "web-uid", Incarnation: &logv1.Incarnation{Generation: rigGeneration, Index: index}}}}
+	}
+	type account struct {
+		host edits
+		sync *logv1.Sync
+		want bool
+	}
+	runCases(t, map[string]account{
+		"silent":                 {},
+		"off":                    {edits{func(r *rig) { r.host.Host.EpochState = logv1.EpochState_EPOCH_STATE_OFF }}, nil, true},
+		"never had an epoch":     {edits{isNew}, nil, true},
+		"has a refused boot":     {edits{isNew, func(r *rig) { r.host.Host.RefusedBoot = "other" }}, nil, false},
+		"joined later":           {edits{func(r *rig) { r.meta.Restored = hostID }}, nil, true},
+		"runs its own VM":        {nil, runs(0, 150), true},
+		"runs a later placement": {nil, runs(0, 151), false},
+		"has an epoch":           {nil, runs(rigEpoch, 150), false},
+		"VMs are not recorded":   {edits{isUnsearched}, runs(0, 150), false},
+	}, func(r *rig, c account) {
+		r.meta.OldOff = true
+		r.addVM("web", 150)
+		r.addNode(hostID+1, 0).Host = &logv1.HostState{} // accounted, and checked last
+		r.with(isRestored).with(c.host...).lead().tick()
+		if c.sync != nil {
+			r.sync(c.sync)
+		}
+		var want *logv1.SettleOp
+		if c.want {
+			want = &logv1.SettleOp{Term: leaderTerm, WaitedNs: hostProposalRetry, Accounted: true}
+		}
+		r.expectAfter(hostProposalRetry, r.tickProposals, want)
+	})
+}
+
+func TestLeaderMovesTheConfigurationTowardsTheState(t *testing.T) {
+	const fourth, last = 14, diskRevision + 1
+	server := func(id uint64, state logv1.ServerState) func(*rig) {
+		return func(r *rig) {
+			n := r.addNode(id, state)
+			n.Revision, n.Standby, n.Start = diskRevision, true, rigSeed
+			if state == learner {
+				r.meta.Learners = append(r.meta.Learners, id)
+			}
+		}
+	}
+	voters := func(ids ...uint64) func(*rig) { return func(r *rig) { r.meta.Voters = ids } }
+	change := func(kind raftpb.ConfChangeType, id uint64) *raftpb.ConfChangeSingle {
+		return &raftpb.ConfChangeSingle{Type: &kind, NodeId: &id}
+	}
+	promotion := change(raftpb.ConfChangeAddNode, fourth)
+	type matches map[uint64]uint64 // the last entries of the servers that respond, besides peer
+	type config struct {
+		servers edits
+		has     matches
+		want    *raftpb.ConfChangeSingle
+	}
+	runCases(t, map[string]config{
+		"one joins at a time":       {edits{server(fourth, joining), server(15, joining)}, nil, change(raftpb.ConfChangeAddLearnerNode, fourth)},
+		"voter is not demoted":      {edits{server(thirdID, joining)}, nil, nil},
+		"learner is added once":     {edits{server(fourth, learner), server(fourth, joining)}, nil, nil},
+		"silent learner":            {edits{server(fourth, learner)}, nil, nil},
+		"lagging learner":           {edits{server(fourth, learner), server(15, learner)}, matches{fourth: last - 65, 15: last}, change(raftpb.ConfChangeAddNode, 15)},
+		"learner with an empty log": {edits{server(fourth, learner), func(r *rig) { r.meta.Applied = 30 }}, matches{fourth: 0}, nil},
+		"learner has caught up":     {edits{server(fourth, learner)}, matches{fourth: last - 64}, promotion},
+		"second server stands by":   {edits{voters(selfID), server(fourth, learner), server(15, learner)}, matches{fourth: last}, nil},
+		"third server has come":     {edits{voters(selfID), server(fourth, learner), server(15, learner)}, matches{fourth: last, 15: last}, promotion},
+		"only voter leaves":         {edits{voters(selfID), server(selfID, leaving), server(fourth, learner)}, matches{fourth: last}, promotion},
+		"failed voter leaves":       {edits{server(thirdID, leaving)}, nil, change(raftpb.ConfChangeRemoveNode, thirdID)},
+		"healthy voter leaves":      {edits{server(peerID, leaving)}, matches{thirdID: diskRevision}, change(raftpb.ConfChangeRemoveNode, peerID)},
+		"one of two voters leaves":  {edits{voters(selfID, peerID), server(peerID, leaving)}, nil, change(raftpb.ConfChangeRemoveNode, peerID)},
+		"the rest has no quorum":    {edits{server(peerID, leaving), server(fourth, learner), server(fourth, joining)}, matches{fourth: last}, nil},
+		"delayed answer":            {edits{server(peerID, leaving)}, matches{thirdID: diskRevision - 1}, nil},
+	}, func(r *rig, c config) {
+		r.with(c.servers...).lead()
+		for id, index := range c.has {
+			r.acknowledge(id, index)
+		}
+		r.expect(r.tickProposals(), c.want)
+		r.expectNone(r.sent(raftpb.MsgTimeoutNow))
+	})
+}
+
+func TestConfigurationChangesKeepTheirDistance(t *testing.T) {
+	r := newRig(t)
+	r.addNode(14, joining)
+	r.lead().wait(milli).tick().commit().acknowledge(14, r.lastIndex())
+	r.expect(r.node.Status().Servers, threeVoters(), contactFor(14, learner))
+	r.expectAfter(confChangeRetry, r.tickProposals, newConfChange(raftpb.ConfChangeAddNode, 14))
+	r.expect(r.commit().node.Status().Servers, threeVoters(), contactFor(14, voting))
+}
+
+func TestServersThatStoppedRespondingDoNotCount(t *testing.T) {
+	r := newRig(t)
+	r.cfg.ElectionTicks, r.meta.Learners = 3, []uint64{r.addNode(14, joining).Id}
+	r.lead().acknowledge(thirdID, r.lastIndex()).acknowledge(14, r.lastIndex())
+	l := r.node.server.leading
+	r.expect([]bool{l.caughtUp(14), l.canRemoveServer(peerID, diskRevision)}, true, true)
+	r.cutOff = true
+	r.tick().tick().tick()
+	r.expect([]bool{l.caughtUp(14), l.canRemoveServer(peerID, diskRevision), l.transferLeadership()}, false, false, false)
+}
+
+func TestLeavingLeaderHandsOverFirst(t *testing.T) {
+	r := newRig(t)
+	r.self.Server = leaving
+	r.lead().acknowledge(thirdID, r.lastIndex())
+	r.expectNone(r.tickProposals())
+	r.expect(r.recipients(raftpb.MsgTimeoutNow), peerID)
+}
+
+func TestResignChoosesTheVoterWithTheLongestLog(t *testing.T) {
+	for ahead, want := range map[uint64]uint64{peerID: peerID, thirdID: thirdID, 14: peerID} {
+		r := newRig(t)
+		r.meta.Learners = []uint64{r.addNode(14, learner).Id}
+		r.lead().acknowledge(thirdID, r.lastIndex()).step(Request{Command: cordonCommand(1)}).acknowledge(ahead, r.lastIndex())
+		r.node.Resign()
+		r.expect(r.node.server.raft.BasicStatus().LeadTransferee, want)
+		r.expectNone(r.step(Request{Command: cordonCommand(2)}).proposals())
+		r.expect(r.node.Status().Counts, Counts{LeaderChanges: 1, Proposed: 2, Dropped: 1})
+	}
+}

@@ -1,0 +1,53 @@
+package core
+
+import (
+	"encoding/json"
+	"fmt"
+	"testing"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm"
+	"github.com/blixard/blixard/vmm/shim"
+)
+
+func TestDecodeReturnsTheEncodedInput(t *testing.T) {
+	r := newRig(t)
+	for _, in := range []Input{
+		Tick{}, PeerLost{5}, SnapshotSent{6, true}, Wrote{7},
+		Observed{}, Observed{Facts: &logv1.HostFacts{}, Volumes: &logv1.VolumeInventory{}, Prepared: []*logv1.Prepared{}},
+		Observed{
+			Inventory: true, Reports: []vmm.Report{reportOf("a", vmm.Alive)}, Done: []vmm.Done{{Action: 3}}, Facts: r.host.Host.Facts, Lapsed: 8,
+			Prepared: []*logv1.Prepared{{Uid: "b"}}, Kept: 9, Missing: []string{"c"}, Pages: []shim.Page{{Lease: 10}}, Volumes: &logv1.VolumeInventory{Revision: 11},
+		},
+		Request{ID: 3, Timeout: 4, Stale: true, VM: "web", After: 5}, Request{Command: &logv1.Command{}}, Request{Command: cordonCommand(1)},
+		r.envelopeFrom(hostID, &logv1.Envelope{Body: &logv1.Envelope_Sync{Sync: hostSync()}}),
+		Receive{Envelope: &logv1.Envelope{From: peerID}, Raft: appendAfter(3, 4), Sender: Sender{"key", []Endorsement{{5, 6, "signer"}}}},
+	} {
+		line, err := Encode(r.time(), in)
+		r.must(err)
+		at, got, err := Decode(line)
+		r.must(err)
+		r.expect([]any{at, fmt.Sprintf("%T", got), got}, r.time(), fmt.Sprintf("%T", in), in)
+	}
+	_, err := Encode(r.time(), nil)
+	r.expectText(err, "can't record")
+}
+
+func TestDecodeRejectsDamagedLines(t *testing.T) {
+	r, garbage := newRig(t), []byte{0xff, 0}
+	_, _, err := Decode([]byte("{"))
+	r.expectText(err, "decode a recorded input")
+	for _, damaged := range []record{
+		{Kind: "Unknown"},
+		{Kind: "Receive", Message: garbage},
+		{Kind: "Receive", Message: logv1.Encode(&logv1.Envelope{Body: &logv1.Envelope_Raft{Raft: garbage}})},
+		{Kind: "Observed", Message: garbage},
+		{Kind: "Observed", Volumes: garbage},
+		{Kind: "Request"},
+		{Kind: "Request", Request: &Request{}, Message: garbage},
+	} {
+		line, _ := json.Marshal(damaged)
+		_, _, err := Decode(line)
+		r.expectText(err, "decode a recorded "+damaged.Kind)
+	}
+}

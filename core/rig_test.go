@@ -1,0 +1,407 @@
+package core
+
+import (
+	"cmp"
+	"encoding/json"
+	"fmt"
+	"reflect"
+	"slices"
+	"strings"
+	"testing"
+
+	"go.etcd.io/raft/v3/raftpb"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/blixard/blixard/core/cluster"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+// The numbers of a rig all differ, so that a value in the wrong field fails a test.
+const (
+	selfID, peerID, thirdID, hostID, strangerID = 11, 12, 13, 17, 19
+
+	rigGeneration = 4
+	rigEpoch      = 9
+	rigSeed       = 7000
+	rigLevel      = cluster.Level + 2
+	diskTerm      = 6
+	leaderTerm    = diskTerm + 1
+	diskRevision  = 200
+	diskTime      = 77 * second // the logged time
+	openedAt      = 1000 * second
+
+	renewMs, shortMs, longMs = 2000, 14_000, 90_000
+)
+
+const (
+	joining = logv1.ServerState_SERVER_STATE_JOINING
+	learner = logv1.ServerState_SERVER_STATE_LEARNER
+	voting  = logv1.ServerState_SERVER_STATE_VOTER
+	leaving = logv1.ServerState_SERVER_STATE_LEAVING
+	fenced  = logv1.EpochState_EPOCH_STATE_FENCED
+)
+
+// rig runs a single node, and the test plays its peers, disk and clock. No entry is committed
+// unless the test acknowledges it. The cluster has the voters self, peer and third, and one host.
+type rig struct {
+	*testing.T
+
+	// A test may edit these before it opens the node.
+	cfg                     Config
+	id                      Identity
+	meta                    *logv1.Meta
+	self, peer, third, host *logv1.Node
+	records                 map[string]proto.Message // by their keys in the state
+
+	node     *Node
+	now      int64
+	disk     testNode
+	slowDisk bool // batches wait for finishWrite
+	inFlight *Batch
+	cutOff   bool // peer does not answer heartbeats and candidates
+	lastSync Message
+
+	// The effects of the last step, with those of the automatic answers.
+	out     Output
+	entries []*raftpb.Entry
+}
+
+func newRig(t *testing.T) *rig {
+	r := &rig{T: t, now: openedAt, records: map[string]proto.Message{}, cfg: Config{Seed: rigSeed, BootID: "boot", ElectionTicks: 100, Level: rigLevel}}
+	r.meta = &logv1.Meta{
+		ClusterId: "c", Generation: rigGeneration, Applied: diskRevision, AppliedTerm: diskTerm, LoggedTime: diskTime,
+		Voters: []uint64{selfID, peerID, thirdID}, Settings: cluster.DefaultSettings(),
+	}
+	r.meta.Settings.RenewMs, r.meta.Settings.LeaseMs, r.meta.Settings.LongLeaseMs = renewMs, shortMs, longMs
+	r.records["m"] = r.meta
+	r.self, r.peer, r.third, r.host = r.addNode(selfID, voting), r.addNode(peerID, voting), r.addNode(thirdID, voting), r.addNode(hostID, 0)
+	r.self.Start = rigSeed
+	r.host.Host = &logv1.HostState{
+		BootId: "boot", Epoch: rigEpoch, EpochState: logv1.EpochState_EPOCH_STATE_ACTIVE, Sequence: 40, Revision: 160,
+		Facts: &logv1.HostFacts{MachineIds: []string{"uuid:original"}}, Allocated: &logv1.Resources{},
+	}
+	r.id = identityOf(r.self)
+	for t := range r.disk.disk {
+		r.disk.disk[t] = map[string][]byte{}
+	}
+	return r
+}
+
+// runCases runs check for each case, with a new rig.
+func runCases[C any](t *testing.T, cases map[string]C, check func(*rig, C)) {
+	for name, c := range cases {
+		t.Run(name, func(t *testing.T) { check(newRig(t), c) })
+	}
+}
+
+// contactFor returns the public part of a node's record.
+func contactFor(id uint64, state logv1.ServerState) *logv1.Node {
+	return &logv1.Node{Id: id, Name: fmt.Sprint("n", id), Address: fmt.Sprint("address", id), Key: fmt.Sprint("key", id), Server: state}
+}
+
+func threeVoters() []*logv1.Node {
+	return []*logv1.Node{contactFor(selfID, voting), contactFor(peerID, voting), contactFor(thirdID, voting)}
+}
+
+func identityOf(n *logv1.Node) Identity {
+	return Identity{ClusterID: "c", Generation: rigGeneration, ID: n.Id, Name: n.Name, Address: n.Address, Key: n.Key, Server: cluster.IsServer(n), Host: n.Host != nil}
+}
+
+func (r *rig) addNode(id uint64, state logv1.ServerState) *logv1.Node {
+	n := contactFor(id, state)
+	n.Level = rigLevel
+	r.records["n/"+string(indexKey(id))] = n
+	return n
+}
+
+// addVM adds a VM that was placed on the host at a revision.
+func (r *rig) addVM(name string, revision uint64) *logv1.VM {
+	vm := &logv1.VM{
+		Name: name, Uid: name + "-uid", Run: true, AssignmentRevision: revision, Spec: &logv1.VMSpec{}, Status: &logv1.VMStatus{},
+		Placement: &logv1.Placement{NodeId: hostID, Epoch: rigEpoch, Incarnation: &logv1.Incarnation{Generation: rigGeneration, Index: revision}},
+	}
+	r.records["v/"+name] = vm
+	return vm
+}
+
+// edits change the records of a rig.
+type edits []func(*rig)
+
+func isSuspect(r *rig)    { r.host.Host.Suspect = true }
+func isFenced(r *rig)     { r.host.Host.EpochState = fenced }
+func isOff(r *rig)        { r.host.Host.Off = true }
+func isLost(r *rig)       { r.host.Lost = true }
+func isUnsearched(r *rig) { r.host.Host.Unsearched = true }
+func isNew(r *rig)        { r.host.Host = &logv1.HostState{} }
+func isRestored(r *rig)   { r.meta.Unsettled, r.meta.Restored = true, 100 }
+
+func hasLease(class logv1.LeaseClass, ms uint32) func(*rig) {
+	return func(r *rig) {
+		p := r.addVM("leased", 140).Placement
+		p.Lease, p.LeaseMs = class, ms
+	}
+}
+
+func (r *rig) with(list ...func(*rig)) *rig {
+	for _, edit := range list {
+		edit(r)
+	}
+	return r
+}
+
+// loadState returns a state with the rig's records.
+func (r *rig) loadState() *cluster.State {
+	state, err := cluster.Load(func(yield func(k, v []byte) bool) {
+		for key, m := range r.records {
+			yield([]byte(key), logv1.Encode(m))
+		}
+	})
+	r.must(err)
+	return state
+}
+
+func (r *rig) time() Time   { return Time{Boot: r.now, Wall: r.now + 1e18} }
+func (r *rig) image() Image { return new(testCluster).diskImage(&r.disk) }
+
+// open starts a server that has the rig's records.
+func (r *rig) open() *rig {
+	r.disk.writeBatch(firstBatch(r.id, r.loadState()))
+	return r.restart()
+}
+
+// join starts a node that has only a list of servers.
+func (r *rig) join(n *logv1.Node, servers ...*logv1.Node) *rig {
+	r.id = identityOf(n)
+	b, err := Join(r.id, servers)
+	r.must(err)
+	r.disk.writeBatch(b)
+	return r.restart()
+}
+
+func (r *rig) restart() *rig {
+	r.Helper()
+	var err error
+	r.node, err = Open(r.cfg, r.image(), r.time())
+	r.must(err)
+	r.inFlight, r.slowDisk = nil, false
+	return r.step(nil)
+}
+
+// follow starts a follower of peer.
+func (r *rig) follow() *rig { return r.open().hear(peerID, raftpb.MsgHeartbeat, &raftpb.Message{}) }
+
+// lead starts a leader that has committed its first entry.
+func (r *rig) lead() *rig { return r.open().campaign().commit() }
+
+func (r *rig) campaign() *rig {
+	r.must(r.node.server.raft.Campaign())
+	return r.step(nil)
+}
+
+func (r *rig) lastIndex() uint64 {
+	last, _ := r.node.server.log.LastIndex()
+	return last
+}
+
+func (r *rig) commit() *rig { return r.acknowledge(peerID, r.lastIndex()) }
+
+func (r *rig) acknowledge(from, index uint64) *rig {
+	return r.hear(from, raftpb.MsgAppResp, &raftpb.Message{Index: &index})
+}
+
+// replicate sends a follower committed entries from peer.
+func (r *rig) replicate(commands ...*logv1.Command) *rig {
+	m := appendAfter(r.lastIndex(), diskTerm, commands...)
+	m.Commit = new(r.lastIndex() + uint64(len(commands)))
+	return r.hear(peerID, raftpb.MsgApp, m)
+}
+
+// appendAfter returns a message with entries of a term, which follow an entry of diskTerm.
+func appendAfter(index, term uint64, commands ...*logv1.Command) *raftpb.Message {
+	m := &raftpb.Message{Term: &term, Index: &index, LogTerm: proto.Uint64(diskTerm)}
+	for i, cmd := range commands {
+		m.Entries = append(m.Entries, &raftpb.Entry{Index: new(index + 1 + uint64(i)), Term: &term, Data: logv1.Encode(cmd)})
+	}
+	return m
+}
+
+// snapshotAt returns a snapshot from peer, with the rig's records.
+func (r *rig) snapshotAt(index uint64) Receive {
+	r.meta.Applied = index
+	state := r.loadState()
+	in := r.raftFrom(peerID, raftpb.MsgSnap, &raftpb.Message{Term: proto.Uint64(diskTerm), Snapshot: &raftpb.Snapshot{Metadata: startMeta(state)}})
+	in.Envelope.Snapshot = logv1.Encode(state.Encode())
+	return in
+}
+
+func (r *rig) wait(d int64) *rig { r.now += d; return r }
+func (r *rig) tick() *rig        { return r.step(Tick{}) }
+
+func (r *rig) step(in Input) *rig {
+	r.Helper()
+	r.must(r.tryStep(in))
+	return r
+}
+
+// tryStep gives the node an input, and then the answers of the disk and of peer.
+func (r *rig) tryStep(in Input) error {
+	r.out, r.entries = Output{}, nil
+	for queue := []Input{in}; len(queue) > 0; queue = queue[1:] {
+		out, err := r.node.Step(r.time(), queue[0])
+		if err != nil {
+			return err
+		}
+		r.out = Output{
+			Write: cmp.Or(out.Write, r.out.Write), Messages: append(r.out.Messages, out.Messages...), Actions: append(r.out.Actions, out.Actions...),
+			Replies: append(r.out.Replies, out.Replies...), Applied: append(r.out.Applied, out.Applied...),
+		}
+		if out.Write != nil {
+			if r.takeBatch(out.Write); !r.slowDisk {
+				queue = append(queue, r.finishWrite())
+			}
+		}
+		for _, m := range out.Messages {
+			if m.Envelope.GetSync() != nil {
+				r.lastSync = m
+			}
+			if kind, ok := peerAnswers[m.Raft.GetType()]; ok && m.To == peerID && !r.cutOff {
+				queue = append(queue, r.raftFrom(peerID, kind, &raftpb.Message{Term: m.Raft.Term, Context: m.Raft.Context}))
+			}
+		}
+	}
+	return nil
+}
+
+var peerAnswers = map[raftpb.MessageType]raftpb.MessageType{
+	raftpb.MsgPreVote: raftpb.MsgPreVoteResp, raftpb.MsgVote: raftpb.MsgVoteResp, raftpb.MsgHeartbeat: raftpb.MsgHeartbeatResp,
+}
+
+func (r *rig) takeBatch(b *Batch) {
+	if r.inFlight != nil {
+		r.Fatal("two batches are in flight")
+	}
+	r.inFlight = b
+	for _, op := range b.Ops {
+		if op.Table == Log && !op.Range {
+			e := &raftpb.Entry{}
+			r.must(proto.Unmarshal(op.Value, e))
+			r.entries = append(r.entries, e)
+		}
+	}
+}
+
+func (r *rig) finishWrite() Wrote {
+	b := r.inFlight
+	r.inFlight = nil
+	r.disk.writeBatch(*b)
+	return Wrote{b.Seq}
+}
+
+// envelopeFrom completes e as an authentic message to the node.
+func (r *rig) envelopeFrom(from uint64, e *logv1.Envelope) Receive {
+	e.ClusterId, e.Generation, e.From, e.To, e.ToStart = "c", rigGeneration, from, r.id.ID, rigSeed
+	return Receive{Envelope: e, Sender: Sender{Key: fmt.Sprint("key", from)}}
+}
+
+// raftFrom completes m. The default term is that of the node.
+func (r *rig) raftFrom(from uint64, kind raftpb.MessageType, m *raftpb.Message) Receive {
+	m.Type, m.From, m.To, m.Term = &kind, &from, new(r.id.ID), cmp.Or(m.Term, new(r.node.Status().Term))
+	in := r.envelopeFrom(from, &logv1.Envelope{})
+	in.Raft = m
+	return in
+}
+
+func (r *rig) hear(from uint64, kind raftpb.MessageType, m *raftpb.Message) *rig {
+	return r.step(r.raftFrom(from, kind, m))
+}
+
+// sent returns the Raft messages of a kind from the last step.
+func (r *rig) sent(kind raftpb.MessageType) []Message {
+	return slices.DeleteFunc(slices.Clone(r.out.Messages), func(m Message) bool { return m.Raft.GetType() != kind })
+}
+
+func (r *rig) recipients(kind raftpb.MessageType) (ids []uint64) {
+	for _, m := range r.sent(kind) {
+		ids = append(ids, m.To)
+	}
+	return ids
+}
+
+// proposals returns the operations and the changes of the configuration that the last step appended.
+func (r *rig) proposals() (list []any) {
+	for _, e := range r.entries {
+		if e.GetType() == raftpb.EntryConfChangeV2 {
+			cc := &raftpb.ConfChangeV2{}
+			r.must(proto.Unmarshal(e.Data, cc))
+			list = append(list, cc.Changes)
+		} else if len(e.Data) > 0 {
+			cmd := r.commandOf(e).ProtoReflect()
+			list = append(list, cmd.Get(cmd.WhichOneof(cmd.Descriptor().Oneofs().ByName("op"))).Message().Interface())
+		}
+	}
+	return list
+}
+
+func (r *rig) tickProposals() any { return r.tick().proposals() }
+
+func (r *rig) commandOf(e *raftpb.Entry) *logv1.Command {
+	cmd := &logv1.Command{}
+	r.must(proto.Unmarshal(e.Data, cmd))
+	return cmd
+}
+
+func (r *rig) must(err error) {
+	r.Helper()
+	if err != nil {
+		r.Fatal(err)
+	}
+}
+
+// expect compares a value, or the elements of a slice, with want.
+func (r *rig) expect(got any, want ...any) {
+	r.Helper()
+	if g, w := describeValues(got), describeValues(want); g != w {
+		r.Fatalf("after %d ns: got\n%swant\n%s", r.now-openedAt, g, w)
+	}
+}
+
+func (r *rig) expectNone(got any) { r.Helper(); r.expect(got) }
+
+// expectAfter checks that poll returns want after d, and nothing a nanosecond earlier.
+func (r *rig) expectAfter(d int64, poll func() any, want ...any) {
+	r.Helper()
+	r.wait(d - 1)
+	r.expectNone(poll())
+	r.wait(1)
+	r.expect(poll(), want...)
+}
+
+func (r *rig) expectText(got any, part string) {
+	r.Helper()
+	if !strings.Contains(fmt.Sprint(got), part) {
+		r.Fatalf("got %q, want a text with %q", got, part)
+	}
+}
+
+// describeValues returns a line for a value, or for each element of a slice. Nil has no line.
+func describeValues(x any) (lines string) {
+	switch v := reflect.ValueOf(x); v.Kind() {
+	case reflect.Invalid:
+		return ""
+	case reflect.Slice:
+		for i := range v.Len() {
+			lines += describeValues(v.Index(i).Interface())
+		}
+		return lines
+	case reflect.Pointer:
+		if v.IsNil() {
+			return ""
+		}
+		lines = v.Type().String()
+	}
+	b, err := json.Marshal(x)
+	if err != nil {
+		panic(err)
+	}
+	return lines + string(b) + "\n"
+}

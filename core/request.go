@@ -132,7 +132,7 @@ func (c *clients) answerApplied(n *Node, cmd *logv1.Command, resp *logv1.Respons
 	}
 	key := requestKey(cmd)
 	m := c.waiting[key]
-	if m == nil {
+	if m == nil || !bytes.Equal(m.cmd.PayloadHash, cmd.PayloadHash) { // another request may have the same id
 		return
 	}
 	delete(c.waiting, key)

@@ -250,3 +250,12 @@ func TestStaleReadNeedsNoLeader(t *testing.T) {
 	r.expect([]any{all.ID, all.View.Revision(), all.One, one.ID, one.One.VM, one.View}, 31, diskRevision, nil, 32, vm, nil)
 	r.expect(r.node.View().Revision(), diskRevision+1)
 }
+
+// The other request may come from another server, or may have timed out on this one.
+func TestMutationDoesNotGetTheAnswerOfAnotherPayload(t *testing.T) {
+	cordon, uncordon := cordonCommand(1), cordonCommand(1)
+	uncordon.PayloadHash, uncordon.GetCordon().Cordoned = []byte("uncordon"), false
+	r := newRig(t).follow().step(Request{ID: 31, Command: uncordon})
+	r.expectNone(r.replicate(cordon).answered())
+	r.expect(r.replicate(uncordon).out.Replies[0].Response.GetError().GetCode(), logv1.ErrorCode_ERROR_CODE_REQUEST_ID_REUSED)
+}

@@ -287,7 +287,7 @@ func (h *host) maybeSync() {
 		s.Alive = h.aliveVMs()
 	}
 	// Facts are repeated, because no answer confirms that the state has them.
-	if due || h.epoch == 0 {
+	if !news {
 		s.Facts = h.facts
 	}
 	h.sendMessage(Message{To: to, Address: h.addressOf(to), Envelope: &logv1.Envelope{Body: &logv1.Envelope_Sync{Sync: s}}})

@@ -437,3 +437,9 @@ func TestRemovedHostKillsItsVMsAndKeepsTheirFiles(t *testing.T) {
 		r.expect([]bool{r.node.Status().Removed, r.node.Status().Granted}, true, false)
 	}
 }
+
+// Each early renewal postpones the next regular one, so facts can't wait for that.
+func TestEarlyRenewalHasNewFacts(t *testing.T) {
+	r, facts := newRig(t).runHost(), &logv1.HostFacts{Version: "new"}
+	r.expect(r.wait(second).step(Observed{Facts: facts}).synced().Facts, facts)
+}

@@ -99,12 +99,13 @@ func (w *writer) flushState(now int64, ops []Op) []Op {
 	for n := len(w.dirty); ; {
 		n = w.entryEnd(n)
 		limit := flushBytes
-		if w.entryEnd(n/2) == n {
+		if w.entryEnd(1) == n {
 			limit = math.MaxInt // the changes of an entry can't be divided
 		}
 		piece, fits := w.encodeChanges(n, limit)
 		if !fits {
-			n /= 2
+			middle := w.dirty[n/2].Index
+			n = slices.IndexFunc(w.dirty, func(c cluster.Change) bool { return c.Index == middle })
 			continue
 		}
 		w.flushedIndex = w.dirty[n-1].Index

@@ -45,6 +45,7 @@ func TestStateIsFlushedInBoundedBatchesOfWholeEntries(t *testing.T) {
 		"many entries": {[][]int{{half}, {half}, {half}, {half}}, []uint64{2, 4}},
 		"large first":  {[][]int{{half, half, half}, {9}}, []uint64{1, 2}},
 		"large change": {[][]int{{3 * half}, {9}}, []uint64{1, 2}},
+		"large last":   {[][]int{{half}, {half}, {half, 9, 9, half}}, []uint64{2, 3}},
 	}, func(r *rig, c flush) {
 		w, ends := &writer{}, []int{0}
 		for i, sizes := range c.entries {

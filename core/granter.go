@@ -23,7 +23,7 @@ import (
 // answer.
 func (s *server) handleSync(m *logv1.Sync) {
 	if s.leading == nil {
-		s.answerSync(m, &logv1.Grant{Refusal: "this server is not the leader", LeaderId: s.leaderID()})
+		s.answerSync(m, &logv1.Grant{Refusal: "this server is not the leader"})
 		return
 	}
 	l := s.leading
@@ -212,9 +212,7 @@ func (l *leader) addVolumeOrders(v *hostView, g *logv1.Grant, has uint64) {
 func (s *server) answerSync(m *logv1.Sync, g *logv1.Grant) {
 	g.NodeId, g.BootId, g.Nonce = m.NodeId, m.BootId, m.Nonce
 	g.Settings = s.state.Settings()
-	if g.LeaderId == 0 {
-		g.LeaderId = s.leaderID()
-	}
+	g.LeaderId = s.leaderID()
 	g.Servers, g.ServersRevision = s.serverList(), s.state.Revision()
 	address := cmp.Or(s.addressOf(m.NodeId), m.Address)
 	if n := s.state.Node(m.NodeId); s.leading == nil && !cluster.IsServer(n) { // a host at a new address must find the leader

@@ -358,7 +358,7 @@ func (h *host) syncTarget(renewal bool) uint64 {
 			return lead
 		}
 	}
-	silent := renewal && h.leaderHint != 0 && h.now.Boot-h.grantedSyncAt > 2*defaultRenew
+	silent := renewal && h.now.Boot-h.grantedSyncAt > 2*defaultRenew
 	if h.leaderHint != 0 && !silent {
 		return h.leaderHint
 	}

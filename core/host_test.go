@@ -65,7 +65,7 @@ func (r *rig) vmActions() (list []string) {
 	return list
 }
 
-// actions returns the last step's actions with a verb. It checks and clears their id, verb and host.
+// actions returns the last step's actions with a verb. Their id, verb and host are checked and cleared.
 func (r *rig) actions(verb vmm.Verb) (list []vmm.Action) {
 	r.Helper()
 	last := uint64(0)

@@ -80,7 +80,7 @@ func (s *State) restoreCluster(e *entry, op *logv1.RestoreOp) *logv1.Response {
 	if op.NodeId == 0 {
 		return s.trustFounder(e, s.addNode(e, op.Node))
 	}
-	return s.trustFounder(e, s.readmitNode(e, &logv1.ReadmitOp{NodeId: op.NodeId, Generation: s.meta.Generation - 1, Node: op.Node}))
+	return s.trustFounder(e, s.readmitNode(e, &logv1.ReadmitOp{NodeId: op.NodeId, Generation: s.earlierGeneration(), Node: op.Node}))
 }
 
 // generationGap exceeds the number of starts and updates that a VM can have had since the backup.

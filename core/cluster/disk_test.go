@@ -2,10 +2,12 @@ package cluster
 
 import (
 	"bytes"
+	"fmt"
 	"slices"
 	"strings"
 	"testing"
 
+	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -482,5 +484,192 @@ func TestReplaceableVMDoesNotWaitForSpaceOnItsOldHost(t *testing.T) {
 	cordonOthers(false)
 	if vm := d.VM("web"); vm.Placement == nil {
 		t.Errorf("other hosts are empty, and the status is %v", vm.Status)
+	}
+}
+
+// freshDisk returns the record of a disk that the last entry has created.
+func (s scene) freshDisk(name, host string) *logv1.VMDisk {
+	return &logv1.VMDisk{Name: name, Uid: fmt.Sprintf("%d-%d/%s", s.Meta().Generation, s.index, name), NodeId: s.NodeByName(host).GetId(), Node: host}
+}
+
+func TestDiskRecordFollowsReports(t *testing.T) {
+	s := webScene(t, statelessSpec())
+	s.accept(updateCmd("web", statefulSpec()))
+	data, logs := s.freshDisk("data", "ant"), s.freshDisk("logs", "ant")
+	s.wantVM("web", fields{"Disks": []*logv1.VMDisk{data, logs}})
+	wantFields(t, s.assigned("ant", "web"), fields{"Disks.0.Made": false})
+	lacks, lost := text.HostLacksIt.With("ant"), fields{"Disks": nil, "MissingDisks": []string{data.Uid}}
+	s.observe("web", lost)
+	s.wantEvents(event{"DiskMissing", "web", "ant", text.DiskMissing.With("data", lacks)})
+	s.wantVM("web", fields{"Disks.0": edited(data, fields{"Made": true, "Missing": lacks}), "Disks.1": logs})
+	for range 2 {
+		s.observe("web", lost)
+		s.observe("web", lost)
+		s.wantEvents()
+		s.observe("web")
+		s.wantEvents(event{"DiskFound", "web", "ant", text.DiskFound.With("data")})
+		s.wantVM("web", fields{"Disks.0": edited(data, fields{"Made": true, "WrittenBy": s.VM("web").Placement.Incarnation})})
+	}
+}
+
+func TestStartNamesExactlyTheMissingDisks(t *testing.T) {
+	s := webScene(t, withDisks(open, "data", "logs", "kept"))
+	vm := s.VM("web")
+	start := func(disks ...string) *logv1.PowerOp { return &logv1.PowerOp{Name: "web", Run: true, NewDisks: disks} }
+	s.observe("web", fields{"Disks": nil, "MissingDisks": diskUIDs(vm)[:2]})
+	s.refuseField(start("kept"), codeInvalid, "new_disks", text.DiskNotMissing, "web", "kept")
+	s.refuse(start("data"), codePrecondition, text.StartWithoutDisk, "web", "logs", text.HostLacksIt.With("ant"), text.DiskChoices.With("web", "data,logs"))
+	s.fork().accept(&logv1.PowerOp{Name: "web"})
+	s.accept(start("data", "logs"))
+	s.wantEvent("DisksGivenUp", "web", "ant", text.DisksGivenUp.With("data, logs"))
+	s.wantVM("web", fields{"Disks": []*logv1.VMDisk{s.freshDisk("data", "ant"), s.freshDisk("logs", "ant"), vm.Disks[2]}})
+}
+
+func TestReplaceableVMPrefersItsOldDisks(t *testing.T) {
+	s := webScene(t, withDisks(replace, "data"))
+	old := s.VM("web").Disks[0]
+	elsewhere := s.fork()
+	elsewhere.fence("ant", epochFenced)
+	elsewhere.wantEvent("DisksReplaced", "web", "bee", text.DisksReplaced.With("data"))
+	elsewhere.wantVM("web", fields{"Disks.0": edited(elsewhere.freshDisk("data", "bee"), fields{"Replaces": old.Uid}), "Placement.HasDisks": false})
+
+	s.accept(&logv1.PowerOp{Name: "web"})
+	s.fence("ant", epochFenced)
+	s.apply(s.bootOf("ant", "boot-ant"))
+	s.fork().accept(&logv1.RemoveNodeOp{Name: "ant"})
+	s.addVM("load", statelessSpec(forwarding(8080)))
+	blocked := s.fork()
+	blocked.accept(updateCmd("web", edited(withDisks(replace, "data"), forwarding(8080))))
+	blocked.requestStart("web")
+	blocked.wantHost("web", "bee")
+
+	s.requestStart("web")
+	s.wantVM("web", fields{"Disks.0": old, "Placement.HasDisks": true})
+	wantFields(t, s.assigned("ant", "web"), fields{"Continues": old.WrittenBy})
+	s.observe("web")
+	wantFields(t, s.assigned("ant", "web"), fields{"Continues": nil})
+}
+
+func TestLeavingVMLeavesWrittenDisksBehind(t *testing.T) {
+	s := newScene(t, "ant", "bee")
+	vm := s.addVM("web", withDisks(replace, "data", "logs"))
+	s.observe("web", fields{"Disks": diskUIDs(vm)[:1]})
+	s.accept(&logv1.MigrateVMOp{Name: "web", Offline: true})
+	wantFields(t, s.assigned("ant", "web"), fields{"UnlessRun": false, "Disposal": &logv1.Disposal{Uid: vm.Uid, Incarnation: vm.Placement.Incarnation}})
+	s.observe("web", asRemoved)
+	s.wantEvent("DisksLeft", "web", "ant", text.DisksLeft.With("ant", "data"))
+	s.wantVM("web", fields{"Disks.0": s.freshDisk("data", "bee"), "Disks.1.Uid": vm.Disks[1].Uid, "Disks.1.Node": "bee"})
+}
+
+func TestSourceKeepsDisksUntilTargetReportsThem(t *testing.T) {
+	s := webScene(t, systemSpec("db.img", "old.img"))
+	s.accept(updateCmd("web", systemSpec("db.img", "unmade.img")))
+	s.accept(updateCmd("web", systemSpec("db.img")))
+	moved := fields{"Disks": diskUIDs(s.VM("web"))[:1]}
+	s.observe("web", moved)
+	s.accept(&logv1.MigrateVMOp{Name: "web"})
+	s.advanceTo(sending)
+	s.observe("web", moved, s.atStep(handed))
+	s.advanceTo(switched)
+	s.wantVM("web", fields{
+		"Disks.0.NodeId": s.id("bee"), "Disks.0.Node": "bee", "Disks.0.Made": false, "Disks.0.WrittenBy": s.VM("web").Placement.Incarnation,
+		"Disks.1.Missing": text.DiskStayed.With("ant"), "Disks.2.Missing": "",
+	})
+	wantFields(t, s.assigned("ant", "web"), fields{"Remove": true, "Disposal": nil})
+	wantFields(t, s.assigned("bee", "web"), fields{"Disks.0.Made": true, "Continues": nil})
+
+	lost := s.fork()
+	lost.loseHost("bee")
+	lost.fence("bee-lost", epochOff)
+	lost.wantVM("web", fields{"Disks.0.Made": true, "Disks.2.Missing": ""})
+	wantFields(t, lost.assigned("ant", "web"), fields{"Disposal.Disks": nil, "Disposal.All": false})
+	lost.accept(&logv1.DeleteVMOp{Name: "web"})
+	wantFields(t, lost.assigned("ant", "web"), fields{"Disposal.All": true, "Revision": lost.index})
+
+	s.observe("web", moved)
+	s.observe("web", moved)
+	wantFields(t, s.assigned("ant", "web"), fields{"Disposal.Disks": moved["Disks"], "Disposal.All": false, "Revision": s.index - 1})
+}
+
+// The written spec of a container names an image, and only the resolved spec has the disks.
+func TestDisksComeFromResolvedSpec(t *testing.T) {
+	s := webScene(t, statefulSpec())
+	s.editVM("web", fields{"WrittenSpec": &logv1.VMSpec{Source: &logv1.VMSpec_Container{Container: &logv1.ContainerImage{Reference: "nginx"}}}})
+	s.accept(&logv1.MigrateVMOp{Name: "web"})
+	wantFields(t, s.assigned("bee", "web"), fields{"Disks.0.Name": "data", "Sources.0.Artifact": aKernel})
+	s.advanceTo(switched)
+	s.wantVM("web", fields{"Disks.0.Node": "bee", "Disks.0.Missing": ""})
+	s.observe("web", fields{"Disks": nil, "MissingDisks": diskUIDs(s.VM("web"))})
+	wantRefused(t, s.requestStart("web"), "without its disk data")
+}
+
+func TestTakeOverTiesVMToHost(t *testing.T) {
+	s := newScene(t, "ant", "bee")
+	op := &logv1.CreateVMOp{Name: "web", Spec: flakeSpec(&logv1.MicrovmConfig{}), TakeOver: &logv1.TakeOver{Node: "bee"}}
+	s.refuse(edited(op, fields{"TakeOver.Node": "cat", "Name": "", "NamePrefix": "web-"}), codeNotFound, text.NodeNotFound, "cat")
+	s.refuseField(edited(op, fields{"TakeOver.Node": "server"}), codePrecondition, "take_over.node", text.TargetNotHost, "server")
+	s.refuseField(edited(op, fields{"Spec": statefulSpec()}), codeInvalid, "take_over", text.TakeOverNeedsFlake)
+	for given, want := range map[string]string{"": "/var/lib/microvms/web", "/srv/old": "/srv/old"} {
+		s := s.fork()
+		s.accept(edited(op, fields{"TakeOver.Directory": given}))
+		wantFields(t, s.assigned("bee", "web"), fields{"Disks.0.TakeOver": want, "Disks.0.Made": false})
+		s.observe("web")
+		wantFields(t, s.assigned("bee", "web"), fields{"Disks.0.TakeOver": "", "Disks.0.Made": true})
+	}
+	s.requestCordon("bee", true)
+	s.addVM("first", statefulSpec(onlyOn("cat")))
+	s.accept(op)
+	s.wantSummary("web", text.WaitsForHostWith.With("bee", text.DiskNamed.With("directory"), 0, 2))
+	s.refuse(&logv1.RemoveNodeOp{Name: "bee"}, codePrecondition, text.NodeHasDisks, "bee", "web")
+	s.fork().accept(&logv1.RemoveNodeOp{Name: "ant"})
+	s.loseHost("bee")
+	advice := text.DiskChoices.With("web", "directory")
+	s.wantEvent("DiskMissing", "web", "bee-lost", text.DisksLostWithHost.With("bee-lost", advice))
+	s.wantStatus("web", vmPending, "DiskMissing", text.DiskMissingWhy.With("directory", text.HostLostPermanently.With("bee-lost"), advice))
+}
+
+func TestDisposalDeletesOnlySupersededCopies(t *testing.T) {
+	base := webScene(t, withDisks(open, "data"))
+	vm := base.VM("web")
+	uid, now := vm.Disks[0].Uid, vm.Placement.Incarnation
+	keep, all, disk := &logv1.Disposal{}, &logv1.Disposal{All: true}, &logv1.Disposal{Disks: []string{uid}}
+	replaced, unmade := fields{"Disks.0.Uid": "new", "Disks.0.Replaces": uid}, fields{"Disks.0.Uid": "new", "Disks.0.Replaces": uid, "Disks.0.Made": false}
+	newer := fields{"Incarnation.Index": now.Index + 1}
+	for i, c := range []struct {
+		host      string
+		vm, found fields
+		want      *logv1.Disposal // nil: undecided
+	}{
+		{"bee", nil, nil, disk},
+		{"bee", nil, fields{"Incarnation.Generation": 6, "Incarnation.Index": 9000}, disk},
+		{"bee", nil, fields{"Incarnation.Generation": 8}, keep},
+		{"bee", nil, fields{"Incarnation": now}, keep},
+		{"bee", nil, fields{"Arriving": true}, all},
+		{"bee", nil, fields{"Uid": "7-5"}, all},
+		{"bee", nil, fields{"Uid": "6-5"}, keep},
+		{"bee", nil, fields{"Uid": "7-x"}, keep},
+		{"bee", fields{"Deleting": true}, nil, all},
+		{"bee", fields{"Searching": true}, nil, nil},
+		{"bee", fields{"Disks.0.Missing": "lost"}, nil, keep},
+		{"bee", fields{"Disks.0.Made": false}, nil, nil},
+		{"bee", replaced, newer, disk},
+		{"bee", unmade, nil, nil},
+		{"ant", nil, nil, keep},
+		{"ant", nil, newer, nil},
+		{"ant", nil, fields{"Incarnation": now, "Arriving": true}, nil},
+		{"ant", fields{"Disks.0.Made": false}, nil, nil},
+		{"ant", replaced, nil, disk},
+		{"ant", unmade, nil, keep},
+	} {
+		s := base.fork()
+		s.editVM("web", c.vm)
+		found := edited(&logv1.FoundVM{Uid: vm.Uid, Incarnation: now, Disks: []string{"unknown", uid}}, fields{"Incarnation.Index": now.Index - 1}, c.found)
+		var want []*logv1.Disposal
+		if c.want != nil {
+			want = append(want, edited(c.want, fields{"Uid": found.Uid, "Incarnation": found.Incarnation}))
+		}
+		if got := s.Disposals(s.id(c.host), []*logv1.FoundVM{found}); !slices.EqualFunc(got, want, equalMessages) {
+			t.Errorf("case %d: got %v, want %v", i, got, want)
+		}
 	}
 }

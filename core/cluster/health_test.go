@@ -193,3 +193,58 @@ func TestLastEndNamesReasonOrExitCode(t *testing.T) {
 		t.Error(text)
 	}
 }
+
+func TestHealthDefaultsKeepGivenValues(t *testing.T) {
+	const (
+		defaults = `"startPeriodMs":30000,"intervalMs":10000,"timeoutMs":5000,"healthyThreshold":1,"unhealthyThreshold":3`
+		own      = `"startPeriodMs":7,"intervalMs":2000,"healthyThreshold":4,"unhealthyThreshold":5`
+	)
+	for _, c := range []struct{ source, given, want string }{
+		{"image", `"tcp":{}`, `"tcp":{},` + defaults},
+		{"image", `"http":{}`, `"http":{"path":"/"},` + defaults},
+		{"process", `"tcp":{}`, `"tcp":{"host":"127.0.0.1"},` + defaults},
+		{"process", `"http":{"path":"/up"}`, `"http":{"host":"127.0.0.1","path":"/up"},` + defaults},
+		{"process", `"tcp":{"host":"::1"},` + own, `"tcp":{"host":"::1"},"timeoutMs":2000,` + own},
+		{"process", `"http":{"host":"::1"},"timeoutMs":150,` + own, `"http":{"host":"::1","path":"/"},"timeoutMs":150,` + own},
+	} {
+		spec := func(health string) *logv1.VMSpec { return specOf(t, `{"`+c.source+`":{},"health":{`+health+`}}`) }
+		wantProto(t, New().withDefaults(spec(c.given)).Health, spec(c.want).Health)
+	}
+}
+
+func TestEachChangeOfConditionAddsOneEvent(t *testing.T) {
+	const healthy, unhealthy = logv1.HealthState_HEALTH_STATE_HEALTHY, logv1.HealthState_HEALTH_STATE_UNHEALTHY
+	s := webScene(t, statelessSpec())
+	failure := func(attempt uint32, reason string) fields {
+		return fields{"LastFailure": &logv1.Failure{Attempt: attempt, Reason: reason, Message: "first\nsecond"}}
+	}
+	for _, step := range []struct {
+		seen          fields
+		kind, message string
+	}{
+		{fields{"Health": healthy}, "", ""},
+		{fields{"Health": unhealthy, "HealthMessage": "refused"}, "VMUnhealthy", "refused"},
+		{fields{"Health": healthy}, "VMHealthy", text.VMHealthy.With()},
+		{fields{"Phase": vmPaused, "Reason": diskFull, "Message": "full"}, "VMPaused", "full"},
+		{nil, "VMResumed", text.VMResumed.With()},
+		{failure(2, "Crashed"), "VMFailed", text.VMFailed.With(2, "Crashed", "first")},
+		{failure(3, "Crashed"), "VMFailed", text.VMFailed.With(3, "Crashed", "first")},
+		{failure(3, "Killed"), "VMFailed", text.VMFailed.With(3, "Killed", "first")},
+		{fields{"Failures": 2}, "", ""},
+		{fields{"Failures": 3}, "VMCrashLoop", text.VMCrashLoop.With(3)},
+		{nil, "", ""},
+	} {
+		if step.kind != "" {
+			s.observe("web", step.seen)
+			s.wantEvents(event{step.kind, "web", "ant", step.message})
+		}
+		if step.kind == "VMFailed" {
+			s.wantVM("web", fields{"Status.LastFailure.Time": s.wallTime()})
+		}
+		s.observe("web", step.seen)
+		s.wantEvents()
+	}
+	s.accept(&logv1.PowerOp{Name: "web"})
+	s.observe("web", fields{"Failures": 3})
+	s.wantEvents()
+}

@@ -25,6 +25,10 @@ type invariants struct {
 	// tampered disables the checks, for tests that modify records directly.
 	tampered bool
 	entries  int
+	// prompt enables the checks that each entry has all its effects at once. Random commands don't
+	// pass them, because their hosts skip steps of a migration.
+	prompt bool
+	orders map[string]*logv1.Assignment // before the entry
 }
 
 // checkInvariants panics if the newest entry has broken a rule.
@@ -55,6 +59,10 @@ func (d *driver) checkInvariants(cmd *logv1.Command, resp *logv1.Response, chang
 	says(d.checkReferences())
 	says(d.checkHostTotals())
 	says(d.checkDeliveries())
+	if d.known.prompt {
+		says(d.checkOrders(cmd))
+		says(d.checkNothingOverlooked())
+	}
 	if d.index%4 == 0 || d.index < 12 { // the slow checks run less often
 		says(d.checkIndexes())
 		says(d.checkQueries())
@@ -66,7 +74,9 @@ func (d *driver) shouldCheck() bool { return !d.known.tampered && d.known.entrie
 
 // rememberVMs saves the VMs before an entry is applied.
 func (d *driver) rememberVMs() {
-	d.known.entries++
+	if d.known.entries++; d.known.prompt && d.shouldCheck() {
+		d.known.orders = d.urgentOrders()
+	}
 	if d.known.vms = map[string]*logv1.VM{}; !d.shouldCheck() {
 		return
 	}
@@ -262,6 +272,52 @@ func (d *driver) checkDeliveries() string {
 			why = fmt.Sprintf("%s is assigned %v, and has %v", n.Name, is, want)
 		}
 		return why == ""
+	})
+	return why
+}
+
+// urgentOrders returns the parts of each assignment that a host must receive at once, by host and uid.
+func (d *driver) urgentOrders() map[string]*logv1.Assignment {
+	orders := map[string]*logv1.Assignment{}
+	for _, id := range d.hostsByID() {
+		_, list := d.Assignments(id, 0)
+		for _, a := range list {
+			o := &logv1.Assignment{Revision: a.Revision, Incarnation: a.Incarnation, Remove: a.Remove, Lease: a.Lease, LeaseMs: a.LeaseMs}
+			if !a.Remove {
+				o.Run, o.RunGeneration, o.Paused = a.Run, a.RunGeneration, a.Paused
+				o.Migration = &logv1.MigrationOrder{Id: a.Migration.GetId(), Send: a.Migration.GetSend()}
+			} else if a.Disposal != nil {
+				o.Disposal = &logv1.Disposal{}
+			}
+			orders[fmt.Sprint(id, " ", a.Uid)] = o
+		}
+	}
+	return orders
+}
+
+// checkOrders checks that each changed assignment has the revision of the entry. After a restore,
+// hosts get all assignments with their next epoch.
+func (d *driver) checkOrders(cmd *logv1.Command) string {
+	for key, is := range d.urgentOrders() {
+		if was := d.known.orders[key]; is.Revision != d.index && cmd.GetRestore() == nil && !proto.Equal(was, is) {
+			return fmt.Sprintf("the assignment %s was %v, and is %v without a new revision", key, was, is)
+		}
+	}
+	return ""
+}
+
+// checkNothingOverlooked checks that another pass over waiting VMs and drains would move no VM.
+func (d *driver) checkNothingOverlooked() string {
+	if d.meta.PlaceMore || d.idx.PendingVMs.Len()+d.idx.DrainedNodes.Len() == 0 {
+		return ""
+	}
+	s, why := d.Freeze(), ""
+	s.meta = copyMeta(s.meta)
+	s.retryPending()
+	s.Apply(d.index+1, d.term, commandOf(&logv1.PlaceOp{}))
+	s.Events(d.index, func(e *logv1.Event) bool {
+		why = fmt.Sprintf("only another pass leads to %v", e)
+		return false
 	})
 	return why
 }

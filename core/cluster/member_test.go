@@ -1,9 +1,12 @@
 package cluster
 
 import (
+	"cmp"
 	"fmt"
 	"testing"
 
+	"github.com/blixard/blixard/core/text"
+	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -42,4 +45,99 @@ func TestDeleteOnFencedHostUpdatesNode(t *testing.T) {
 	if n := d.Node(host); d.VM("a") != nil || n.Host.Instances != 0 || n.Revision != d.index {
 		t.Errorf("entry %d left %v", d.index, n)
 	}
+}
+
+const (
+	serverJoining = logv1.ServerState_SERVER_STATE_JOINING
+	serverLearner = logv1.ServerState_SERVER_STATE_LEARNER
+	serverVoter   = logv1.ServerState_SERVER_STATE_VOTER
+	serverLeaving = logv1.ServerState_SERVER_STATE_LEAVING
+)
+
+func nodeOp(name string, server, host bool) *logv1.AddNodeOp {
+	return &logv1.AddNodeOp{Name: name, Address: name + ":2", Server: server, Host: host, Level: Level}
+}
+
+// configure applies a change of the Raft configuration.
+func (s scene) configure(voters []string, learners ...string) {
+	ids := func(names []string) (list []uint64) {
+		for _, name := range names {
+			list = append(list, s.id(name))
+		}
+		return list
+	}
+	want, before := fields{"Voters": ids(voters), "Learners": ids(learners), "Applied": s.index + 1, "AppliedTerm": s.term}, s.Freeze()
+	hash := s.Hash()
+	s.index++
+	s.Reconfigure(s.index, s.term, ids(voters), ids(learners))
+	wantFields(s.t, s.Meta(), want)
+	after := s.Freeze()
+	before.hashing, after.hashing = false, false // compute both again from the records
+	wantEqual(s.t, before.Hash(), hash)
+	wantEqual(s.t, after.Hash(), s.Hash())
+}
+
+func TestAddNodeChecksNameRoleKeyAndLevel(t *testing.T) {
+	s := newScene(t)
+	s.wantNode("server", fields{"Id": FirstID, "Server": serverVoter, "Host": nil})
+	s.accept(edited(nodeOp("ant", true, true), fields{"Key": "key", "Level": Level + 4}))
+	s.wantNode("ant", fields{"Id": s.index, "ServerSince": s.index, "Server": serverJoining, "CreateTime": s.wallTime(), "Key": "key"})
+	s.wantEvents(event{"NodeAdded", "", "ant", text.At.With("ant:2")})
+	op := nodeOp("bee", true, false)
+	wantProto(t, s.ignore(nodeOp("Bee", true, true)).Error, vmspec.ValidateName("Bee"))
+	s.refuse(nodeOp("bee", false, false), codeInvalid, text.NodeWithoutRole)
+	s.refuse(edited(op, fields{"Key": "key"}), codeExists, text.KeyInUse)
+	s.refuse(edited(op, fields{"Name": "ant"}), codeExists, text.NodeExists, "ant")
+	s.refuse(edited(op, fields{"Level": Level - 1}), codePrecondition, text.LevelTooLow, Level, Level-1)
+	for i := 2; i < MaxServers; i++ {
+		wantEqual(t, s.accept(edited(op, fields{"Name": "ant", "AnyName": true})).GetNode().Name, fmt.Sprint("ant-", i))
+	}
+	s.refuse(op, codePrecondition, text.TooManyServers, MaxServers)
+	s.accept(nodeOp("cat", false, true))
+	s.accept(&logv1.RemoveNodeOp{Name: "ant"})
+	s.accept(op)
+}
+
+func TestServerStateFollowsRaftConfiguration(t *testing.T) {
+	s, first := newScene(t), []string{"server"}
+	s.refuse(&logv1.RemoveNodeOp{Name: "server"}, codePrecondition, text.LastServer, "server")
+	s.accept(nodeOp("ant", true, true))
+	s.accept(nodeOp("bee", true, false))
+	s.configure(first, "ant")
+	s.wantNode("ant", fields{"Server": serverLearner})
+	s.wantNode("bee", fields{"Server": serverJoining, "Revision": s.index - 1})
+	s.refuse(&logv1.RemoveNodeOp{Name: "server"}, codePrecondition, text.OnlyVoter, "server")
+	s.configure([]string{"server", "ant"}, "bee")
+	s.wantNode("ant", fields{"Server": serverVoter})
+	s.accept(&logv1.DrainOp{Name: "ant"})
+	for _, name := range []string{"ant", "bee", "bee"} {
+		s.accept(&logv1.RemoveNodeOp{Name: name})
+		s.configure([]string{"server", "ant"}, "bee")
+		s.wantNode(name, fields{"Server": serverLeaving, "Host": nil, "Cordoned": true, "Drain": nil})
+		wantEqual(t, s.NodeAt(name+":2"), nil)
+	}
+	s.configure(first)
+	wantEqual(t, cmp.Or(s.NodeByName("ant"), s.NodeByName("bee")), nil)
+}
+
+func TestOnlyEmptyHostIsRemoved(t *testing.T) {
+	s := webScene(t, statelessSpec())
+	op := &logv1.RemoveNodeOp{Name: "bee", NodeId: s.id("bee")}
+	s.refuse(&logv1.RemoveNodeOp{Name: "cat"}, codeNotFound, text.NodeNotFound, "cat")
+	s.refuse(&logv1.RemoveNodeOp{Name: "bee", NodeId: FirstID}, codeNotFound, text.NodeReplaced, "bee")
+	s.refuse(&logv1.RemoveNodeOp{Name: "ant"}, codePrecondition, text.NodeHasVMs, 1, "ant")
+	full := s.fork()
+	wantAccepted(t, full.requestVolume("store", 30, "bee"))
+	full.refuse(op, codePrecondition, text.NodeHasVolumes, 1, "bee")
+	full.loseHost("bee")
+
+	for _, a := range []*logv1.Artifact{aKernel, {Digest: lock1, Size: 9}} {
+		s.apply(&logv1.AnnounceOp{Digest: a.Digest, Size: a.Size, NodeId: op.NodeId})
+	}
+	wantFields(t, s.accept(op).GetNode(), fields{"Name": "bee", "Host": nil})
+	s.wantEvents(event{"NodeRemoved", "", "bee", text.NodeRemoved.With()})
+	wantFields(t, s.Artifact(aKernel.Digest), fields{"Nodes": []uint64{FirstID}})
+	wantFields(t, s.Artifact(lock1), fields{"Nodes": nil})
+	news, _ := s.Since(s.index-1, false)
+	wantFields(t, news.Removed[0], fields{"Kind": logv1.Kind_KIND_NODE, "NodeId": op.NodeId, "Name": "bee"})
 }

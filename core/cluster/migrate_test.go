@@ -2,11 +2,15 @@ package cluster
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 
 	"pgregory.net/rapid"
 
+	"github.com/blixard/blixard/core/hypervisor"
+	"github.com/blixard/blixard/core/text"
+	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -613,4 +617,344 @@ func TestStopEndsOfflineMove(t *testing.T) {
 	if isMovingOffline(d.VM("web")) {
 		t.Error("it is stopped, and still on its way")
 	}
+}
+
+// atStep is the change of an observation that reports a step of the migration of web.
+func (s scene) atStep(step logv1.MigrationStep) fields {
+	return fields{"Migration": &logv1.MigrationReport{Id: s.VM("web").Migration.Id, Step: step, Message: "broken pipe"}}
+}
+
+func (s scene) switchOp() *logv1.SwitchOp {
+	vm := s.VM("web")
+	return &logv1.SwitchOp{Name: "web", Id: vm.Migration.Id, Term: s.term, SourceEpoch: vm.Placement.Epoch, TargetEpoch: vm.Migration.Other.Epoch}
+}
+
+// advanceTo continues the migration of web up to a state.
+func (s scene) advanceTo(state logv1.MigrationState) {
+	s.t.Helper()
+	for next := s.VM("web").Migration.State + 1; next <= state; next++ {
+		switch next {
+		case sending:
+			s.observeOther("web", s.atStep(listening))
+		case handedOver:
+			s.observe("web", s.atStep(handed))
+		case switched:
+			s.observeOther("web", s.atStep(loaded))
+			s.apply(s.switchOp())
+		case done:
+			s.observeOther("web", asRemoved)
+		}
+	}
+	s.wantVM("web", fields{"Migration.State": state})
+}
+
+func TestLiveMigrationRecordsEachStep(t *testing.T) {
+	s := webScene(t, statelessSpec(forwarding(8080)))
+	source := s.VM("web").Placement
+	wantFields(t, s.ignore(&logv1.MigrateVMOp{Name: "web", ValidateOnly: true}).GetVm(), fields{"Migration.To": "bee"})
+	s.accept(&logv1.MigrateVMOp{Name: "web"})
+	id, target := s.index, edited(source, fields{"NodeId": s.id("bee"), "Node": "bee", "Epoch": 3, "Incarnation.Index": s.index})
+	m := &logv1.Migration{Id: id, From: "ant", To: "bee", Attempt: 4, Principal: "alice", StartTime: s.wallTime(), Deadline: s.now + 600e9}
+	wantStep := func(change fields, events ...event) {
+		t.Helper()
+		m = edited(m, change)
+		wantProto(t, s.VM("web").Migration, m)
+		s.wantEvents(events...)
+	}
+	wantOrders := func(send bool) {
+		t.Helper()
+		wantFields(t, s.assigned("ant", "web"), fields{"Run": true, "Migration": &logv1.MigrationOrder{
+			Id: id, Role: logv1.MigrationRole_MIGRATION_ROLE_SOURCE, PeerNodeId: s.id("bee"), PeerAddress: "bee:1", Attempt: 4, Send: send,
+		}})
+		wantFields(t, s.assigned("bee", "web"), fields{"Run": false, "Revision": id, "Migration": &logv1.MigrationOrder{
+			Id: id, Role: logv1.MigrationRole_MIGRATION_ROLE_TARGET, PeerNodeId: s.id("ant"), PeerAddress: "ant:1",
+		}})
+	}
+	wantStep(fields{"State": preparing, "Other": target, "AssignmentRevision": id, "Message": text.TargetPrepares.With("bee")}, event{"VMMigrating", "web", "ant", text.VMMigratingLive.With("bee")})
+	wantOrders(false)
+	s.wantSummary("web", text.PlacedMostFree.With("ant", source.Incarnation.Index), text.BeingMoved.With(text.LiveFromTo.With("ant", "bee"), m.Message))
+	wantEqual(t, len(slices.Collect(s.Migrating)), 1)
+
+	s.advanceTo(sending)
+	wantStep(fields{"State": sending, "Message": text.TargetWaits.With("bee")})
+	wantOrders(true)
+	s.observe("web", s.atStep(logv1.MigrationStep_MIGRATION_STEP_SENDING), fields{"Migration.Progress.SentBytes": 77})
+	wantStep(fields{"Progress.SentBytes": 77, "Message": text.CopyingMemory.With()})
+
+	s.advanceTo(handedOver)
+	wantStep(fields{"State": handedOver, "HandedOverAt": s.now, "Message": text.SwitchingTo.With("ant", "bee")}, event{"VMHandedOver", "web", "ant", text.VMHandedOver.With()})
+	wantOrders(true)
+
+	s.advanceTo(switched)
+	wantStep(fields{"State": switched, "Loaded": true, "Other": source, "AssignmentRevision": s.index, "Message": text.SourceCleansUp.With("ant")}, event{"VMSwitched", "web", "bee", text.VMSwitched.With("bee", "ant")})
+	s.wantStatus("web", vmStarting, "Switched", text.ResumesOn.With("bee"))
+	s.wantVM("web", fields{"Placement": target, "Status.Attempt": 1, "Status.Sequence": 0})
+	s.observe("web", fields{"Phase": vmStarting})
+	s.observe("web") // four entries after the hand-over
+	wantStep(fields{"DowntimeMs": 4000}, event{"VMMigrated", "web", "bee", text.VMMigrated.With("bee", 4000)})
+	s.observe("web")
+	s.observeOther("web", asRemoved, fields{"AssignmentRevision": m.AssignmentRevision - 1})
+
+	s.advanceTo(done)
+	wantStep(fields{"State": done, "Other": nil, "EndTime": s.wallTime(), "Message": ""}, event{"VMReleased", "web", "ant", text.HostDeletedIt.With()})
+	s.wantSummary("web", text.CameLive.With("ant", "bee", id))
+}
+
+func TestSwitchNeedsBothReportsInCurrentEpochs(t *testing.T) {
+	s := webScene(t, statelessSpec())
+	s.editVM("web", fields{"HostLoss.Node": "cat", "Placement.Starts": 6})
+	s.accept(&logv1.MigrateVMOp{Name: "web"})
+	s.advanceTo(sending)
+	early := s.fork()
+	early.observeOther("web", s.atStep(loaded))
+	early.ignore(s.switchOp())
+	s.advanceTo(handedOver)
+	m := s.VM("web").Migration
+	for _, late := range []logv1.MigrationStep{broken, handed, logv1.MigrationStep_MIGRATION_STEP_SENDING} {
+		s.observe("web", s.atStep(late))
+	}
+	s.observeOther("web", s.atStep(listening))
+	s.observeOther("web", s.atStep(loaded), fields{"Migration.Id": 5})
+	s.observeOther("web", asRemoved)
+	s.ignore(s.switchOp())
+	s.wantVM("web", fields{"Migration": m})
+	s.observeOther("web", s.atStep(loaded))
+	for _, wrong := range []fields{{"Name": "db"}, {"Id": 5}, {"Term": 8}, {"SourceEpoch": 3}, {"TargetEpoch": 2}} {
+		s.ignore(edited(s.switchOp(), wrong))
+	}
+	s.refuse(&logv1.CancelMigrationOp{Name: "web"}, codePrecondition, text.MoveTooLate, "web", "ant", "bee")
+	wantFields(t, s.apply(s.switchOp()).GetVm(), fields{"Placement.Node": "bee", "Placement.Starts": 6, "HostLoss": nil})
+}
+
+func TestAbortedMigrationNamesItsCause(t *testing.T) {
+	base := webScene(t, statefulSpec())
+	base.refuse(&logv1.CancelMigrationOp{Name: "db"}, codeNotFound, text.VMNotFound, "db")
+	base.refuse(&logv1.CancelMigrationOp{Name: "web"}, codePrecondition, text.NotMoving, "web")
+	id := base.accept(&logv1.MigrateVMOp{Name: "web", TimeoutMs: 5000}).Revision
+	base.advanceTo(sending)
+	base.refuse(&logv1.CancelMigrationOp{Name: "web", Id: 1}, codePrecondition, text.MoveEnded, "web")
+	base.observe("web", base.atStep(broken), fields{"Migration.Id": 5})
+	base.ignore(&logv1.CancelMigrationOp{Name: "web", Expired: true}) // a second before the deadline
+	for _, c := range []struct {
+		why   string
+		cause func(scene)
+	}{
+		{text.MoveTimedOut.With(), func(s scene) { s.requestCancel("web", true) }},
+		{text.CancelledByUser.With(), func(s scene) {
+			wantProto(t, s.accept(&logv1.CancelMigrationOp{Name: "web", Id: id}).GetVm(), s.VM("web"))
+		}},
+		{text.WasStopped.With(), func(s scene) { s.accept(&logv1.PowerOp{Name: "web"}) }},
+		{text.WasRestarted.With(), func(s scene) { s.accept(&logv1.PowerOp{Name: "web", Run: true, Restart: true}) }},
+		{text.WasDeleted.With(), func(s scene) { s.accept(&logv1.DeleteVMOp{Name: "web"}) }},
+		{text.IsDrained.With("bee"), func(s scene) { s.accept(&logv1.DrainOp{Name: "bee"}) }},
+		{text.WasLost.With("bee"), func(s scene) { s.fence("bee", epochFenced) }},
+		{text.RemovedAsLost.With("bee-lost"), func(s scene) { s.loseHost("bee") }},
+		{"broken pipe", func(s scene) { s.observe("web", s.atStep(broken)) }},
+		{"broken pipe", func(s scene) { s.observeOther("web", s.atStep(broken)) }},
+		{text.GuestGoneFromTarget.With("bee"), func(s scene) {
+			s.observeOther("web", s.atStep(loaded))
+			s.observeOther("web", s.atStep(listening))
+		}},
+	} {
+		s := base.fork()
+		c.cause(s)
+		s.wantEvent("VMNotMigrated", "web", "ant", text.VMNotMigrated.With("bee", c.why))
+		target := s.VM("web").Migration.Other
+		wantFields(t, s.assigned(target.Node, "web"), fields{"Remove": true, "Disposal": &logv1.Disposal{Uid: s.VM("web").Uid, Incarnation: target.Incarnation, All: true}})
+		s.observe("web", s.atStep(handed))
+		s.observeOther("web", s.atStep(broken))
+		s.wantVM("web", fields{"Migration.State": cancelling, "Migration.Message": c.why, "Placement.Starts": 0})
+	}
+}
+
+func TestStandbyIsReleasedLikeAnyPlacement(t *testing.T) {
+	base := webScene(t, statefulSpec())
+	base.accept(&logv1.MigrateVMOp{Name: "web"})
+	base.addVM("db", statefulSpec(onlyOn("bee")))
+	base.fence("bee", epochFenced)
+	s := base.fork()
+	s.fence("bee", epochFencedLong)
+	s.wantEvent("VMReleased", "web", "bee", text.HostLost.With("bee"))
+
+	s = base.fork()
+	s.loseHost("bee")
+	s.fence("bee-lost", epochFencedLong)
+	s.wantEvent("VMReleased", "web", "bee-lost", text.GoneWithHost.With("bee-lost"))
+	s.wantHost("web", "ant")
+	s.wantHost("db", "")
+
+	s = base.fork()
+	s.apply(s.bootOf("bee", "boot-bee"))
+	s.wantVM("web", fields{"Migration.Other.Epoch": 4, "Migration.AssignmentRevision": s.index, "Status.Phase": vmRunning})
+	s.wantVM("db", fields{"Placement.Epoch": 4})
+	s.accept(&logv1.DeleteVMOp{Name: "web"})
+	s.observeOther("web", asRemoved)
+	s.wantVM("web", fields{"Migration.State": failed, "Migration.Message": text.WasLost.With("bee")})
+}
+
+func TestMigrationRequestIsValidated(t *testing.T) {
+	s := webScene(t, statelessSpec())
+	s.refuse(&logv1.MigrateVMOp{Name: "db"}, codeNotFound, text.VMNotFound, "db")
+	s.refuse(&logv1.MigrateVMOp{Name: "web", To: "cat"}, codeNotFound, text.NodeNotFound, "cat")
+	s.refuse(&logv1.MigrateVMOp{Name: "web", To: "server"}, codePrecondition, text.TargetNotHost, "server")
+	s.refuse(&logv1.MigrateVMOp{Name: "web", To: "ant"}, codePrecondition, text.AlreadyThere, "web", "ant")
+	for _, ms := range []uint32{1, 999, 86_400_001} {
+		s.refuseField(&logv1.MigrateVMOp{Name: "web", TimeoutMs: ms}, codeInvalid, "timeout_ms", text.MoveTimeOutOfRange, ms, 1000, 86_400_000)
+	}
+	for _, ms := range []uint32{1000, 86_400_000} {
+		s.accept(&logv1.MigrateVMOp{Name: "web", TimeoutMs: ms, ValidateOnly: true})
+	}
+	s.suspect("ant", true)
+	s.refuseMoves(true, immobile{nil, text.HostSilent.With("ant", s.since("ant")), text.WaitForHost.With()})
+	s.suspect("ant", false)
+	s.accept(&logv1.CreateSnapshotOp{Name: "monday", Vm: "web"})
+	s.refuseMoves(false, immobile{nil, text.IsBeingSnapshotted.With(), text.WaitForSnapshot.With("web")})
+}
+
+// immobile is a condition of the VM web that prevents a move.
+type immobile struct {
+	vm          fields
+	why, advice string
+}
+
+func (s scene) refuseMoves(offline bool, list ...immobile) {
+	s.t.Helper()
+	for _, c := range list {
+		s := s.fork()
+		s.editVM("web", c.vm)
+		s.refuse(&logv1.MigrateVMOp{Name: "web", Offline: offline}, codePrecondition, text.CannotMove, "web", map[bool]string{false: " live"}[offline], c.why, c.advice)
+	}
+}
+
+func TestBusyOrStoppedVMDoesNotMove(t *testing.T) {
+	s := webScene(t, statelessSpec())
+	for _, offline := range []bool{false, true} {
+		s.refuseMoves(offline, []immobile{
+			{fields{"Deleting": true}, text.IsBeingDeleted.With(), ""},
+			{fields{"Restore.Name": "monday"}, text.IsStartingFromSnapshot.With("monday"), text.WaitUntilRunning.With()},
+			{fields{"Migration.Other.NodeId": 5, "Migration.From": "bee", "Migration.To": "ant"}, text.IsBeingMoved.With(text.LiveFromTo.With("bee", "ant")), text.WatchOrCancelMove.With("web")},
+			{fields{"Placement": nil}, text.HasNoHost.With(), text.SeeExplain.With("web")},
+			{fields{"Placement": nil, "Run": false}, text.IsStopped.With(), text.StartFirst.With("web")},
+			{fields{"Run": false}, text.IsStopped.With(), text.StartFirst.With("web")},
+			{fields{"Placement.Leaving": true}, text.IsLeavingHost.With("ant", text.WhichIsDrained.With()), ""},
+			{fields{"Placement.Held": true}, text.IsHeldStopped.With("ant"), text.RestoreNodeFirst.With("ant")},
+		}...)
+	}
+}
+
+func TestRefusalOfLiveMigrationNamesAlternative(t *testing.T) {
+	s, offline := webScene(t, statelessSpec(fields{"OnHostLoss": wait})), text.MoveOffline.With("web")
+	s.refuseMoves(false, []immobile{
+		{fields{"Placement.Hypervisor": 99}, text.HypervisorUnknown.With(), offline},
+		{fields{"Placement.Hypervisor": kindFirecracker}, hypervisor.Get(kindFirecracker).Why(logv1.Capability_CAPABILITY_MIGRATE), offline},
+		{fields{"Placement.Devices": []*logv1.Device{{}}}, text.DevicesStay.With("ant"), offline},
+		{fields{"Placement.Devices": []*logv1.Device{{}}, "Spec.Devices": []*logv1.DeviceRequest{{}}}, text.DevicesStay.With("ant"), offline},
+		{fields{"Spec.Shares": []*logv1.Share{{ReadOnly: true}}}, text.SharesStay.With("ant"), offline},
+		{fields{"Paused": true}, text.IsPaused.With(), text.ResumeFirst.With("web")},
+		{fields{"Status.Phase": vmStarting}, text.IsNotRunning.With("starting"), text.WaitOr.With(offline)},
+	}...)
+
+	s = webScene(t, statefulSpec())
+	s.refuseMoves(true, immobile{nil, text.DisksOnHost.With("ant"), text.MoveLiveWithDisks.With("web")})
+	for _, facts := range []fields{bootOnly, {"Hypervisors": nil}} {
+		s.changeFacts("ant", facts)
+		s.refuseMoves(false, immobile{nil, text.HostHypervisorCannot.With("QEMU", "ant"), text.CopyByBackup.With("web")})
+		s.refuseMoves(true, immobile{nil, text.DisksOnHost.With("ant"), text.CopyByBackup.With("web")})
+	}
+
+	s = webScene(t, systemSpec("db.img"))
+	s.refuseMoves(false, []immobile{
+		{fields{"Fresh": true}, text.IsBeingBuilt.With(), text.WaitForBuild.With("web")},
+		{fields{"Runner.Movable": false}, text.BuiltBeforeMoves.With(), text.RebuildAndRestart.With("web")},
+		{fields{"Runner.Movable": false, "Runner.Stays": "odd"}, "odd", offline},
+		{fields{"Spec": systemSpec("/srv/db.img")}, text.VolumeIsHostFile.With("/srv/db.img"), text.CreateElsewhereAndCopy.With()},
+		{fields{"Spec": flakeSpec(&logv1.MicrovmConfig{HostPaths: []string{"/srv"}})}, text.UsesHostPath.With("/srv"), text.CreateElsewhereAndCopy.With()},
+	}...)
+}
+
+func TestLiveTargetMustMatchSource(t *testing.T) {
+	image, system := webScene(t, statelessSpec(forwarding(8080))), webScene(t, systemSpec())
+	image.accept(updateCmd("web", statelessSpec(forwarding(8080), fields{"Vcpus": 1, "MemoryMib": 64}))) // the running size counts
+	version := func(v string) fields { return fields{"Hypervisors.1.Version": v} }
+	kvm, space := func(usable bool) fields { return fields{"Kvm.Usable": usable} }, fields{"PortSpace": "one"}
+	advice := clauses(text.FreeResources.With("web"), text.MoveOffline.With("web"))
+	for _, c := range []struct {
+		base     scene
+		ant, bee fields
+		why      string
+	}{
+		{image, version("8"), version("9"), text.VersionsDiffer.With("QEMU", "9", "ant", "8")},
+		{image, nil, fields{"Hypervisors.1.Kvm": true}, text.KVMDiffers.With("ant")},
+		{image, kvm(true), kvm(true), ""},
+		{image, kvm(true), nil, ""},
+		{image, nil, kvm(true), ""},
+		{image, space, space, text.PortStillForwarded.With("ant", "8080/tcp")},
+		{image, space, fields{"PortSpace": "two"}, ""},
+		{image, nil, fields{"Hypervisors.1.Hypervisor": kindFirecracker}, text.HostHasNo.With("QEMU")},
+		{image, nil, fields{"Capacity": &logv1.Resources{MemoryMib: 299, DiskMib: 69}}, text.HostCPUs.With(0, 3, "") + ", " + text.HostMemory.With(299, 300, "") + ", " + text.HostDisk.With(69, 70, "")},
+		{webScene(t, statelessSpec()), nil, fields{"Hypervisors.1.Capabilities": vmspec.Wanted(statelessSpec()).List()}, text.HostHypervisorHasNo.With(hypervisor.Name(logv1.Capability_CAPABILITY_MIGRATE), "QEMU")},
+		{webScene(t, imageSpec()), nil, fields{"Hypervisors": nil}, text.HostHasNo.With("QEMU")},
+		{system, version("8"), fields{"Hypervisors.1.Kvm": true}, ""},
+		{system, space, space, ""},
+		{system, fields{"Hypervisors": nil, "Kvm.Usable": true}, kvm(false), text.KVMDiffers.With("ant")},
+	} {
+		s := c.base.fork()
+		s.changeFacts("ant", c.ant)
+		s.changeFacts("bee", c.bee)
+		if c.why == "" {
+			s.accept(&logv1.MigrateVMOp{Name: "web"})
+			continue
+		}
+		s.refuse(&logv1.MigrateVMOp{Name: "web"}, codePrecondition, text.NoHostForMove, "web", "bee "+c.why, advice)
+		s.refuse(&logv1.MigrateVMOp{Name: "web", To: "bee"}, codePrecondition, text.HostUnfitForMove, "bee", "web", c.why, advice)
+	}
+}
+
+func TestOfflineMoveEndsOnBestRemainingHost(t *testing.T) {
+	base := newScene(t, "ant", "bee", "cat")
+	base.runVM("web", statelessSpec(forwarding(8080)))
+	wantFields(t, base.ignore(&logv1.MigrateVMOp{Name: "web", To: "cat", Offline: true, ValidateOnly: true}).GetVm(), fields{"Migration.To": "cat"})
+	for _, c := range []struct{ to, taken, host, message string }{
+		{"", "", "bee", ""},
+		{"cat", "", "cat", ""},
+		{"cat", "cat", "bee", text.TargetFull.With()},
+		{"", "bee cat", "ant", ""},
+	} {
+		s := base.fork()
+		m := s.accept(&logv1.MigrateVMOp{Name: "web", To: c.to, Offline: true}).GetVm().Migration
+		wantProto(t, m, &logv1.Migration{
+			Id: s.index, State: logv1.MigrationState_MIGRATION_STATE_LEAVING, Offline: true, From: "ant", Wanted: s.NodeByName(c.to).GetId(),
+			Principal: "alice", StartTime: s.wallTime(), Message: text.StoppingOn.With("ant"),
+		})
+		s.wantEvents(event{"VMMigrating", "web", "ant", text.VMMigratingOffline.With()})
+		for host := range strings.FieldsSeq(c.taken) {
+			s.addVM("on-"+host, statelessSpec(forwarding(8080), onlyOn(host)))
+		}
+		s.observe("web", asRemoved)
+		s.wantEvent("VMReleased", "web", "ant", text.HasLeft.With("ant", text.ToStartElsewhere.With()))
+		s.wantVM("web", fields{"HostLoss": nil, "Migration": edited(m, fields{"State": done, "To": c.host, "Message": c.message, "EndTime": s.wallTime()})})
+	}
+}
+
+func TestLeavingVMClaimsCapacityUntilItIsStopped(t *testing.T) {
+	s := newScene(t, "ant")
+	s.runVM("web", statelessSpec())
+	s.runVM("db", statelessSpec())
+	s.addHost("bee", func(f *logv1.HostFacts) { f.Capacity.MemoryMib = 500 })
+	s.accept(&logv1.MigrateVMOp{Name: "web", Offline: true})
+	s.observe("web", fields{"Phase": vmDeleting})
+	s.wantStatus("web", vmStopping, "Moving", text.Leaves.With("ant"))
+	s.refuse(&logv1.CancelMigrationOp{Name: "web"}, codePrecondition, text.MoveTooLateOffline, "web", "ant")
+	s.refuseMoves(true, immobile{nil, text.IsBeingMoved.With(text.OfflineFrom.With("ant")), text.WatchOrCancelMove.With("web")})
+	second := &logv1.MigrateVMOp{Name: "db", To: "bee", Offline: true}
+	s.refuse(second, codePrecondition, text.HostUnfitForMove, "bee", "db", text.RoomReserved.With(), text.FreeResources.With("db"))
+	s.accept(&logv1.PowerOp{Name: "web"})
+	s.accept(second)
+	s.observe("web", asRemoved)
+	ended := fields{"Migration.State": failed, "Migration.Message": text.StoppedMeanwhile.With()}
+	s.wantVM("web", ended)
+	s.requestCordon("bee", true)
+	s.fence("ant", epochOff)
+	s.accept(&logv1.PowerOp{Name: "db"})
+	s.wantVM("db", ended)
 }

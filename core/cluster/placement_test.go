@@ -1,9 +1,11 @@
 package cluster
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 
+	"github.com/blixard/blixard/core/schedule"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
@@ -88,4 +90,153 @@ func TestDescribeHostsAbbreviates(t *testing.T) {
 			t.Errorf("%q, want %q", got, want)
 		}
 	}
+}
+
+func TestPlacementRecordsHostResourcesAndLease(t *testing.T) {
+	s := newScene(t, "ant", "bee")
+	s.addVM("web", statelessSpec(forwarding(8080)))
+	s.wantStatus("web", vmPending, "Placed", text.PlacedUnreported.With("ant"))
+	wantProto(t, s.VM("web").Placement, &logv1.Placement{
+		NodeId: s.id("ant"), Node: "ant", Epoch: 2, Incarnation: &logv1.Incarnation{Generation: 7, Index: s.index}, Hypervisor: kindQEMU,
+		Vcpus: 3, MemoryMib: 300, DiskMib: 70, Ports: []*logv1.HostPort{{Port: 8080, Protocol: logv1.Protocol_PROTOCOL_TCP}},
+		Lease: leaseShort, TargetLease: leaseShort, LeaseMs: 15_000, TargetLeaseMs: 15_000,
+	})
+}
+
+func TestSchedulerSeesEachFactOfHost(t *testing.T) {
+	n := webScene(t, statelessSpec()).NodeByName("ant")
+	h := scheduleHost(edited(n, fields{"Host.Facts.SharesWhy": "why", "Host.Facts.DiskShortage": &logv1.DiskShortage{FreeMib: 5, NeededMib: 9}}), 2500)
+	wantEqual(t, h.Capacity, schedule.Resources{MilliCPU: 20_000, MemoryMiB: 8192, DiskMiB: 50_000})
+	wantEqual(t, h.Used, schedule.Resources{MilliCPU: 3000, MemoryMiB: 300, DiskMiB: 70})
+	wantEqual(t, *h.Full, schedule.Shortage{FreeMiB: 5, NeededMiB: 9})
+	wantEqual(t, h.SharesWhy, "why")
+	wantEqual(t, h.Instances, 1)
+	n = edited(n, fields{"Host.Facts.Nix": false, "Host.Facts.Kvm.Usable": true})
+	for want, change := range map[string]fields{
+		"Cordoned": {"Cordoned": true}, "Suspect": {"Host.Suspect": true}, "Away": {"Host.Facts": nil}, "NoKVM": {"Host.Facts.Kvm.Usable": false},
+		"Nix": {"Host.Facts.Nix": true}, "Bridges": {"Host.Facts.Bridges": true}, "Shares": {"Host.Facts.Shares": true},
+	} {
+		h := scheduleHost(edited(n, change), 1000)
+		for flag, set := range map[string]bool{"Cordoned": h.Cordoned, "Suspect": h.Suspect, "Away": h.Away, "NoKVM": h.NoKVM, "Nix": h.Nix, "Bridges": h.Bridges, "Shares": h.Shares} {
+			if set != (flag == want) {
+				t.Errorf("%v: %s is %t", change, flag, set)
+			}
+		}
+		wantEqual(t, isSchedulable(edited(n, change)), !h.Cordoned && !h.Suspect && !h.Away)
+	}
+	wantEqual(t, capabilitiesOf(&logv1.HypervisorFact{Hypervisor: 99}), 0)
+}
+
+func TestNoHostCanGroupsHostsByObstacle(t *testing.T) {
+	s := newScene(t, "ant", "bee", "cat", "dog")
+	s.addVM("web", statelessSpec(fields{"MemoryMib": 9000}))
+	head := text.NoHostCanRun.With() + ": "
+	has := func(hosts string, mib int) string { return hosts + " " + text.HostMemoryOnly.With(mib, 9000, "") }
+	s.wantStatus("web", vmPending, NoHostCan, head+has(text.EachOfMore.With("ant", "bee", 2), 8192))
+	s.changeFacts("ant", fields{"Capacity.MemoryMib": 100})
+	s.wantStatus("web", vmPending, NoHostCan, head+clauses(has("ant", 100), has(text.EachOf.With("bee, cat", "dog"), 8192)))
+	s.changeFacts("bee", fields{"Capacity.MemoryMib": 200})
+	s.changeFacts("cat", fields{"Capacity.MemoryMib": 300})
+	s.wantStatus("web", vmPending, NoHostCan, text.AndOthers.With(head+clauses(has("ant", 100), has("bee", 200), has("cat", 300))))
+	s.changeFacts("dog", nil)
+	s.wantVM("web", fields{"Revision": s.index - 1})
+	s.accept(nodeOp("new", false, true)) // a host without facts may fit
+	s.changeFacts("dog", nil)
+	s.wantStatus("web", vmPending, "NoHostFits", text.NoSuitableHost.With("web"))
+	s.changeFacts("dog", nil)
+	s.wantVM("web", fields{"Revision": s.index - 1})
+}
+
+func TestPortsAndInterfacesAreTakenUntilVMIsRemoved(t *testing.T) {
+	udp := fields{"Networks.0.Ports.0.Protocol": logv1.Protocol_PROTOCOL_UDP}
+	for why, spec := range map[string]*logv1.VMSpec{
+		text.HostPortTaken.With("8080/tcp", "web"):  statelessSpec(forwarding(8080)),
+		text.HostPortTaken.With("8080/udp", "web"):  statelessSpec(forwarding(8080), udp),
+		text.HostInterfaceTaken.With("tap7", "web"): flakeSpec(&logv1.MicrovmConfig{HostInterfaces: []string{"tap7"}}),
+	} {
+		s := newScene(t, "ant")
+		s.addVM("first", statelessSpec())
+		s.addVM("web", spec)
+		s.wantReasons("web", 0)
+		s.addVM("db", spec)
+		s.wantStatus("db", vmPending, NoHostCan, text.NoHostCanRun.With()+": ant "+why)
+		s.accept(&logv1.DeleteVMOp{Name: "web"})
+		wantFields(t, s.addVM("late", spec), fields{"Status.Reason": "NoHostFits"})
+		s.observe("web", asRemoved)
+		s.wantHost("db", "ant")
+		s.wantVM("late", fields{"Status.Reason": NoHostCan})
+	}
+}
+
+func TestLeaseTightensOnlyAsFarAsReported(t *testing.T) {
+	base := webScene(t, statefulSpec())
+	base.accept(updateCmd("web", statefulSpec(fields{"OnHostLoss": replace})))
+	for _, c := range []struct {
+		seen  fields
+		lease logv1.LeaseClass
+		ms    int
+	}{
+		{nil, leaseShort, 15_000},
+		{fields{"LeaseMs": 9000}, leaseShort, 15_000},
+		{fields{"LeaseMs": 15_001}, leaseShort, 3_600_000},
+		{fields{"Lease": leaseLong}, leaseLong, 3_600_000},
+		{fields{"AssignmentRevision": base.index - 1}, leaseLong, 3_600_000},
+	} {
+		s := base.fork()
+		s.observe("web", c.seen)
+		s.wantVM("web", fields{"Placement.Lease": c.lease, "Placement.LeaseMs": c.ms})
+	}
+}
+
+func TestOnlyChangedLeasesAreAssignedAgain(t *testing.T) {
+	s := newScene(t, "ant")
+	wantFields(t, s.addVM("image", statelessSpec()), fields{"Placement.Lease": leaseNone, "Placement.TargetLeaseMs": 0})
+	revision := s.addHost("bee")
+	s.runVM("web", edited(systemSpec(), fields{"LeaseMs": 3_600_000}))
+	s.accept(&logv1.MigrateVMOp{Name: "web"})
+	s.changeFacts("ant", fields{"HoldsForks": false})
+	s.wantVM("image", fields{"AssignmentRevision": revision})
+	s.wantVM("web", fields{"Migration.Other.Lease": leaseLong, "Placement.Lease": leaseShort, "AssignmentRevision": s.index - 1})
+	s.changeFacts("ant", fields{"HoldsForks": true})
+	s.observeOther("web", fields{"AssignmentRevision": s.index - 1})
+	s.wantVM("web", fields{"Migration.Other.Lease": leaseLong})
+	s.observeOther("web")
+	s.wantVM("web", fields{"Migration.Other.Lease": leaseShort})
+}
+
+func TestPlacementContinuesInNextEntry(t *testing.T) {
+	s := newScene(t, "ant", "bee")
+	s.known.tampered = true // the checks are slow with this many VMs
+	s.addVM("drained", imageSpec())
+	s.requestCordon("bee", true)
+	s.accept(&logv1.DrainOp{Name: "ant"})
+	for i := range 2*placePerEntry + 1 {
+		spec := statelessSpec(fields{"MemoryMib": 9000})
+		if i%placePerEntry == 0 || i == 2*placePerEntry-1 {
+			spec = imageSpec()
+		}
+		s.addVM(fmt.Sprint("vm", i), spec)
+	}
+	s.requestCordon("bee", false)
+	for _, placed := range []int{1, 3, 4} {
+		s.wantNode("bee", fields{"Host.Instances": placed})
+		wantEqual(t, s.Meta().PlaceMore, placed < 4)
+		s.wantVM("drained", fields{"Placement.Leaving": placed == 4}) // waiting VMs get capacity first
+		s.apply(&logv1.PlaceOp{})
+	}
+}
+
+func TestVMIsNotPlacedBesideItsStandby(t *testing.T) {
+	s := webScene(t, statelessSpec())
+	s.addVM("load", statelessSpec())
+	s.addVM("db", statelessSpec())
+	s.accept(&logv1.MigrateVMOp{Name: "web"})
+	s.fence("ant", epochFenced)
+	s.wantVM("web", fields{"Placement": nil, "Migration.Message": text.WasLost.With("ant")})
+	s.wantHost("db", "bee")
+	deleted := s.fork()
+	deleted.accept(&logv1.DeleteVMOp{Name: "web"})
+	deleted.wantSummary("web", text.DeletingBecause.With(text.HostIsStoppingIt.With("bee")))
+	s.observeOther("web", asRemoved)
+	s.wantHost("web", "bee")
 }

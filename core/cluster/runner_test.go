@@ -1,9 +1,12 @@
 package cluster
 
 import (
+	"slices"
 	"strings"
 	"testing"
 
+	"github.com/blixard/blixard/core/text"
+	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -100,4 +103,99 @@ func TestHostWithRunnerNeedsFreePort(t *testing.T) {
 	if id, _, ok := d.chooseHost(second, d.specNeed(second.Spec)); !ok || id == taken {
 		t.Errorf("chose host %d, and the port is in use on host %d", id, taken)
 	}
+}
+
+func (s scene) reportPrepared(host, vm string) {
+	s.apply(edited(s.reportOf(host), fields{"Prepared": []*logv1.Prepared{{Uid: "7-1"}, {Uid: s.VM(vm).Uid, StorePath: "/nix/store/" + vm}}}))
+}
+
+func TestRunnerOfCurrentSpecIsRecorded(t *testing.T) {
+	s := webScene(t, systemSpec())
+	s.accept(&logv1.BuildVMOp{Name: "web", Refresh: true})
+	s.observe("web", fields{"BuiltGeneration": 1})
+	s.observe("web", fields{"Runner.StorePath": ""})
+	s.wantVM("web", fields{"Runner": nil, "Fresh": true})
+	s.observe("web", fields{"Runner.StorePath": "/nix/store/other"})
+	s.reportPrepared("bee", "web")
+	s.wantVM("web", fields{"Runner.Nodes": []uint64{s.id("ant")}, "Fresh": false})
+	s.observe("web")
+
+	uid := s.VM("web").Uid
+	list := []*logv1.Prepared{{Uid: "7-1"}, {Uid: uid, StorePath: "/nix/store/other"}, {Uid: uid, StorePath: "/nix/store/web"}}
+	wantEqual(t, slices.Equal(s.Unrecorded(s.id("bee"), list), list[2:]), true)
+	wantEqual(t, len(s.Unrecorded(s.id("ant"), list)), 0)
+	s.fence("ant", epochFenced)
+	s.observe("web")
+	s.observe("web")
+	s.reportPrepared("bee", "web")
+	s.wantVM("web", fields{"Runner.Nodes": []uint64{s.id("ant"), s.id("bee")}, "Revision": s.index - 1})
+	wantFields(t, s.assigned("bee", "web"), fields{"RunnerAddresses": []string{"ant:1"}})
+	s.loseHost("ant")
+	wantFields(t, s.assigned("bee", "web"), fields{"RunnerAddresses": nil})
+}
+
+func TestPrebuildHostsAreSuitableAndStable(t *testing.T) {
+	s := newScene(t, "ant", "bee", "cat", "dog", "eel")
+	s.changeFacts("bee", fields{"Nix": false})
+	s.addVM("load", statelessSpec(onlyOn("cat")))
+	s.addVM("web", edited(systemSpec(), fields{"Prebuild": 1}))
+	wantPrepared := func(hosts ...string) {
+		t.Helper()
+		var ids []uint64
+		for _, host := range hosts {
+			ids = append(ids, s.id(host))
+			s.wantNode(host, fields{"Host.PrepareRevision": s.index})
+			wantEqual(t, len(s.Preparations(s.id(host))), 1)
+			wantProto(t, s.Preparations(s.id(host))[0], &logv1.Preparation{Uid: s.VM("web").Uid, Runner: s.VM("web").Runner, Addresses: []string{"ant:1"}})
+		}
+		s.wantVM("web", fields{"PreparedNodes": ids})
+	}
+	prebuild := func(n uint32) { s.accept(&logv1.BuildVMOp{Name: "web", Prebuild: &n}) }
+	wantPrepared()
+	s.observe("web")
+	wantPrepared("dog")
+	prebuild(4)
+	wantPrepared("cat", "dog", "eel")
+	s.accept(&logv1.RemoveNodeOp{Name: "dog"})
+	prebuild(2)
+	wantPrepared("cat", "eel")
+	prebuild(1)
+	wantPrepared("cat")
+	s.wantNode("eel", fields{"Host.PrepareRevision": s.index})
+	s.accept(&logv1.MigrateVMOp{Name: "web", To: "cat"})
+	s.advanceTo(switched)
+	wantPrepared("eel")
+	s.accept(&logv1.DeleteVMOp{Name: "web"})
+	s.observe("web", asRemoved)
+	s.observeOther("web", asRemoved)
+	s.wantNode("eel", fields{"Host.PrepareRevision": s.index})
+}
+
+func TestEmptiestHostWithRunnerIsPreferred(t *testing.T) {
+	for loaded, want := range map[string]string{"cat": "dog", "dog": "cat"} {
+		s := newScene(t, "ant", "bee", "cat", "dog")
+		s.runVM("web", systemSpec())
+		s.addVM("load", statelessSpec(onlyOn(loaded)))
+		s.reportPrepared(loaded, "web")
+		wantEqual(t, s.DrainMoves(false, s.NodeByName("ant"))[0].Node, loaded)
+		s.reportPrepared(want, "web")
+		wantFields(t, s.fork().accept(&logv1.MigrateVMOp{Name: "web", To: "bee"}).GetVm(), fields{"Migration.To": "bee"})
+		s.observe("web", fields{"Phase": vmStarting})
+		wantEqual(t, s.DrainMoves(false, s.NodeByName("ant"))[0].Node, want)
+		s.fence("ant", epochFenced)
+		s.wantHost("web", want)
+	}
+}
+
+func TestPinsApplyToNewSystems(t *testing.T) {
+	s := newScene(t, "ant")
+	bad, pins := &logv1.Pins{Nixpkgs: "\n"}, &logv1.Pins{Lock: aKernel}
+	wantProto(t, s.ignore(&logv1.SetPinsOp{Pins: bad}).Error, vmspec.ValidatePins(bad))
+	wantEqual(t, s.ignore(pinsCmd(lock1)).Error != nil, true)
+	s.accept(&logv1.SetPinsOp{Pins: pins})
+	s.wantEvents(event{"PinsSet", "", "", text.PinsSet.With()})
+	wantFields(t, s.addVM("image", statelessSpec()), fields{"Pins": nil})
+	s.addVM("web", systemSpec())
+	s.accept(&logv1.SetPinsOp{Pins: &logv1.Pins{}})
+	wantFields(t, s.assigned("ant", "web"), fields{"Pins": pins, "Sources.0.Artifact": aKernel})
 }

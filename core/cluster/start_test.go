@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"fmt"
 	"slices"
 	"strings"
 	"testing"
@@ -193,5 +194,88 @@ func TestExplainNamesTheLostHost(t *testing.T) {
 		if e, _ := d.Explain("a"); !strings.Contains(e.Summary, want) {
 			t.Errorf("%v: %s", policy, e.Summary)
 		}
+	}
+}
+
+var notStarted = fields{"Phase": vmFailed, "Reason": "StartFailed", "Message": "no space\nmore", "Failures": startTries, "NeverRun": true}
+
+func TestFailedStartMovesVMAndAvoidsHost(t *testing.T) {
+	const why = "StartFailed: no space"
+	s := newScene(t, "ant", "bee")
+	disk := s.addVM("web", statefulSpec()).Disks[0].Uid
+	s.observe("web", notStarted)
+	s.wantStatus("web", vmPending, "NotStarted", text.DidNotStartOn.With("ant", why))
+	s.wantEvents(event{"VMNotStarted", "web", "ant", text.TriedElsewhereBecause.With(why)})
+	s.wantVM("web", fields{"StartFailures": []*logv1.StartFailure{{NodeId: s.id("ant"), Node: "ant", Message: why, LoggedTime: s.now}}})
+	wantFields(t, s.assigned("ant", "web"), fields{"Remove": true, "UnlessRun": true, "Disposal.All": true, "Disks.0.Uid": disk})
+	retry := s.now + retryHostAfter
+
+	deleted := s.fork()
+	deleted.accept(&logv1.DeleteVMOp{Name: "web"})
+	wantFields(t, deleted.assigned("ant", "web"), fields{"Remove": true, "UnlessRun": false, "Disks": nil})
+
+	s.observe("web", fields{"Phase": vmDeleting, "NeverRun": true})
+	s.wantStatus("web", vmStopping, "Moving", text.Leaves.With("ant"))
+	s.observe("web", asRemoved)
+	s.wantEvents(event{"VMReleased", "web", "ant", text.HasLeft.With("ant", text.WhereItDidNotStart.With())}, event{"VMPlaced", "web", "bee", text.VMPlaced.With("bee")})
+	s.wantVM("web", fields{"Disks.0": s.freshDisk("data", "bee")})
+	placed, before := text.PlacedMostFree.With("bee", s.index), text.DidNotStartBefore.With("ant", why)
+
+	s.now = retry - 1e9 - 1
+	s.observe("web", notStarted)
+	s.wantSummary("web", placed, before)
+	s.wantReasons("web", 0, text.HostDidNotStartIt.With(why))
+	s.wantReasons("web", 1)
+	s.now = retry - 1e9
+	s.observe("web", notStarted)
+	s.wantSummary("web", placed, text.TriedElsewhere.With(), before)
+	s.wantReasons("web", 0)
+	s.accept(&logv1.DeleteVMOp{Name: "web"})
+	s.wantSummary("web", text.DeletingBecause.With(text.HostIsStoppingIt.With("bee")))
+}
+
+func TestFailedStartLeavesOtherVMsInPlace(t *testing.T) {
+	base := newScene(t, "ant", "bee")
+	base.addVM("web", statefulSpec())
+	for _, c := range []struct{ seen, vm, node fields }{
+		{seen: fields{"NeverRun": false}},
+		{seen: fields{"Phase": vmStarting}},
+		{seen: fields{"Failures": startTries - 1}},
+		{seen: fields{"AssignmentRevision": base.index - 1}},
+		{seen: fields{"MissingDisks": []string{"other"}}},
+		{vm: fields{"Run": false}},
+		{vm: fields{"Placement.Leaving": true}},
+		{vm: fields{"Placement.Held": true}},
+		{vm: fields{"Placement.HasDisks": true}},
+		{vm: fields{"Restore.Index": 5}},
+		{vm: fields{"Migration.Other.NodeId": 99}},
+		{vm: fields{"Disks.1.Missing": "lost"}},
+		{vm: fields{"Disks.1.WrittenBy.Index": 5}},
+		{vm: fields{"Spec.Require": map[string]string{"host": "ant"}}},
+		{node: fields{"Drain.Parallel": 1}},
+	} {
+		s := base.fork()
+		s.editVM("web", c.vm)
+		s.editNode("ant", c.node)
+		s.observe("web", notStarted, fields{"Disks": nil}, c.seen)
+		if s.VM("web").Placement.UnlessRun {
+			t.Errorf("the VM leaves with %+v", c)
+		}
+	}
+}
+
+func TestNewestStartFailureOfEachHostIsKept(t *testing.T) {
+	s := newScene(t, "ant", "bee")
+	s.addVM("web", statefulSpec())
+	var old []*logv1.StartFailure
+	for i := range uint64(maxStartFailures) {
+		old = append(old, &logv1.StartFailure{NodeId: 50 + i})
+	}
+	s.editVM("web", fields{"StartFailures": old})
+	for range 2 {
+		s.observe("web", notStarted, fields{"Disks": nil})
+		s.wantVM("web", fields{"StartFailures.0.NodeId": 51, fmt.Sprintf("StartFailures.%d.LoggedTime", maxStartFailures-1): s.now})
+		s.observe("web")
+		s.wantVM("web", fields{"Placement.Leaving": false, "Placement.UnlessRun": false, "AssignmentRevision": s.index})
 	}
 }

@@ -1,0 +1,45 @@
+package cluster
+
+import (
+	"testing"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+func TestAssignmentHasEverythingToRunVM(t *testing.T) {
+	s := webScene(t, statefulSpec())
+	s.addVM("other", statelessSpec())
+	s.apply(&logv1.AnnounceOp{Digest: aKernel.Digest, Size: aKernel.Size, NodeId: s.id("bee")})
+	s.editVM("web", fields{"RunGeneration": 20, "Placement.Starts": 3, "SpecGeneration": 6, "Restore.Name": "monday", "Placement.Lease": leaseNone, "Placement.LeaseMs": 5})
+	vm := s.VM("web")
+	wantFields(t, s.assigned("ant", "web"), fields{
+		"Uid": vm.Uid, "Incarnation": vm.Placement.Incarnation, "Revision": vm.AssignmentRevision, "Spec": vm.Spec, "SpecGeneration": 6,
+		"Run": true, "RunGeneration": 23, "Lease": leaseLong, "LeaseMs": 3_600_000, "Hypervisor": kindQEMU, "Restore": vm.Restore,
+		"Remove": false, "Disposal": nil, "Migration": nil, "Continues": nil, "Paused": false, "Fresh": false, "RestartWhenBuilt": false,
+		"Sources.0": &logv1.ArtifactSource{Artifact: aKernel, Addresses: []string{"server:1", "bee:1"}},
+		"Disks":     []*logv1.DiskOrder{{Name: "data", Uid: vm.Disks[0].Uid, Made: true}, {Name: "logs", Uid: vm.Disks[1].Uid, Made: true}},
+	})
+	for _, flag := range []fields{{"Paused": true}, {"Fresh": true}, {"RestartWhenBuilt": true}, {"Run": false}} {
+		wantFields(t, s.assignmentFor(edited(vm, flag), s.id("ant")), flag)
+	}
+	for from, want := range map[uint64]int{vm.AssignmentRevision - 1: 1, vm.AssignmentRevision: 0} {
+		to, list := s.Assignments(s.id("ant"), from)
+		wantEqual(t, to, vm.AssignmentRevision)
+		wantEqual(t, len(list), want)
+	}
+}
+
+func TestUnbuiltSpecIsPlacedWithItsFallback(t *testing.T) {
+	old := edited(systemSpec("old.img", "both.img"), fields{"OnHostLoss": replace})
+	old.GetNixos().Modules[0].Source = &logv1.NixosModule_File{File: aKernel}
+	s := webScene(t, old)
+	built := s.VM("web").Placement
+	s.accept(updateCmd("web", edited(systemSpec("both.img"), fields{"OnHostLoss": replace, "Vcpus": 2, "MemoryMib": 400})))
+	s.fence("ant", epochFenced)
+	s.wantVM("web", fields{"Placement.Vcpus": 3, "Placement.MemoryMib": 600, "Placement.DiskMib": built.DiskMib})
+	wantFields(t, s.assigned("bee", "web"), fields{
+		"Runner": nil, "Fallback.SpecGeneration": 1, "RunnerAddresses": []string{"ant:1"}, "Sources.0.Artifact": aKernel, "Disks.0.Name": "old.img",
+	})
+	s.observe("web")
+	wantFields(t, s.assigned("bee", "web"), fields{"Runner": s.VM("web").Runner, "Fallback": nil, "RunnerAddresses": nil, "Sources": nil, "Disks.0.Name": "both.img"})
+}

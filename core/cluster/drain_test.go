@@ -1,0 +1,252 @@
+package cluster
+
+import (
+	"fmt"
+	"testing"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/blixard/blixard/core/text"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+const (
+	stepMoving   = logv1.DrainStep_DRAIN_STEP_MOVING
+	stepNext     = logv1.DrainStep_DRAIN_STEP_NEXT
+	stepWaits    = logv1.DrainStep_DRAIN_STEP_WAITS
+	stepStays    = logv1.DrainStep_DRAIN_STEP_STAYS
+	stepStopping = logv1.DrainStep_DRAIN_STEP_STOPPING
+	stepStopped  = logv1.DrainStep_DRAIN_STEP_STOPPED
+)
+
+type planned struct {
+	vm          string
+	step        logv1.DrainStep
+	to, message string
+}
+
+func (s scene) wantPlan(host string, stopLocal bool, want ...planned) {
+	s.t.Helper()
+	got := s.DrainMoves(stopLocal, s.NodeByName(host))
+	wantEqual(s.t, len(got), len(want))
+	for i, p := range want {
+		wantProto(s.t, got[i], &logv1.DrainMove{Vm: p.vm, Step: p.step, From: host, Node: p.to, Message: text.Sentence(p.message)})
+	}
+}
+
+func TestRepeatedDrainOnlyChangesOptions(t *testing.T) {
+	s := newScene(t, "ant")
+	s.refuse(&logv1.DrainOp{Name: "cat"}, codeNotFound, text.NodeNotFound, "cat")
+	s.refuse(&logv1.DrainOp{Name: "server"}, codePrecondition, text.DrainNotHost, "server")
+	s.refuseField(&logv1.DrainOp{Name: "ant", Parallel: 1001}, codeInvalid, "parallel", text.ParallelOutOfRange, 1001, 1000)
+	s.accept(&logv1.DrainOp{Name: "ant"})
+	s.wantEvents(event{"NodeDraining", "", "ant", text.NodeDraining.With(2)}, event{"NodeDrained", "", "ant", text.NodeDrained.With(0)})
+	want := &logv1.Drain{Parallel: 1000, StopLocal: true, StartTime: s.wallTime(), Begun: s.index, Done: true}
+	s.accept(&logv1.DrainOp{Name: "ant", Parallel: 1000, StopLocal: true})
+	s.wantEvents()
+	wantProto(t, s.ignore(&logv1.DrainOp{Name: "ant"}).GetNode().GetDrain(), want)
+	wantEqual(t, s.Meta().DrainMore, false)
+
+	restore := &logv1.RestoreNodeOp{Name: "ant"}
+	s.suspect("ant", true)
+	wantFields(t, s.accept(restore).GetNode(), fields{"Drain": nil, "Cordoned": false})
+	s.wantEvents(event{"NodeRestored", "", "ant", text.NodeRestoredSilent.With()})
+	wantProto(t, s.ignore(restore).GetNode(), s.NodeByName("ant"))
+	s.requestCordon("ant", true)
+	s.refuse(restore, codePrecondition, text.NotDrained, "ant")
+	s.refuse(&logv1.RestoreNodeOp{Name: "cat"}, codeNotFound, text.NodeNotFound, "cat")
+}
+
+func TestDrainMovesVMsByPriorityWithinItsLimit(t *testing.T) {
+	s := newScene(t, "ant")
+	s.addVM("pinned", statelessSpec(onlyOn("ant"), fields{"Priority": 9}))
+	s.addVM("old", statelessSpec())
+	placed := text.PlacedMostFree.With("ant", s.addVM("young", statelessSpec()).Revision)
+	s.runVM("web", statelessSpec(fields{"Priority": 5}))
+	s.addHost("bee")
+	moving := func(vm string) event { return event{"VMMoving", vm, "ant", text.VMDrained.With()} }
+	s.accept(&logv1.DrainOp{Name: "ant"})
+	s.wantEvents(event{"NodeDraining", "", "ant", text.NodeDraining.With(2)}, event{"VMMigrating", "web", "ant", text.VMMigratingLive.With("bee")}, moving("old"))
+	s.observe("old", fields{"Phase": vmDeleting})
+	s.wantStatus("old", vmStopping, "Moving", text.LeavesDrained.With("ant"))
+	s.wantSummary("young", placed, text.LeavesInTurn.With())
+	s.wantPlan("ant", false,
+		planned{"pinned", stepWaits, "", "bee " + text.HostHasOtherLabel.With("host", "bee", "ant")},
+		planned{"web", stepMoving, "bee", text.PlanLive.With("bee", "")},
+		planned{"old", stepMoving, "", text.PlanStopping.With("")},
+		planned{"young", stepNext, "bee", text.WouldMove.With("bee", "")})
+	s.wantPlan("bee", false, planned{"web", stepMoving, "", text.PlanLeftovers.With("")})
+	s.advanceTo(switched)
+	s.wantPlan("bee", false, planned{"web", stepMoving, "", text.SourceCleansUp.With("ant")})
+	s.advanceTo(done)
+	s.wantEvents(event{"VMReleased", "web", "ant", text.HostDeletedIt.With()}, moving("young"))
+	s.observe("old", asRemoved)
+	s.observe("young", asRemoved)
+	s.wantNode("ant", fields{"Drain.Moved": 3, "Drain.Done": false})
+	s.accept(&logv1.PowerOp{Name: "pinned"}) // a stopped VM needs no other host
+	s.observe("pinned", asRemoved)
+	s.wantEvent("NodeDrained", "", "ant", text.NodeDrained.With(4))
+}
+
+func TestDrainTriesLiveMigrationOnce(t *testing.T) {
+	s := webScene(t, statelessSpec())
+	for _, op := range []proto.Message{&logv1.MigrateVMOp{Name: "web"}, &logv1.DrainOp{Name: "ant"}} {
+		s.wantPlan("ant", false, planned{"web", stepNext, "bee", text.WouldMoveLive.With("bee", "")})
+		s.accept(op)
+		s.accept(&logv1.CancelMigrationOp{Name: "web"})
+		s.observeOther("web", asRemoved)
+	}
+	s.wantVM("web", fields{"Placement.Leaving": true})
+	s.wantNode("ant", fields{"Drain.Done": false, "Drain.Moved": 0})
+}
+
+func TestDrainWaitsForSnapshotAndForHost(t *testing.T) {
+	s := webScene(t, statelessSpec())
+	s.addVM("db", statefulSpec(onlyOn("ant")))
+	busy := s.fork()
+	busy.accept(&logv1.CreateSnapshotOp{Name: "monday", Vm: "web"})
+	busy.accept(&logv1.DrainOp{Name: "ant", StopLocal: true})
+	busy.wantVM("web", fields{"Placement.Leaving": false, "Migration": nil})
+	busy.wantVM("db", fields{"Placement.Held": true})
+
+	s.suspect("ant", true)
+	s.accept(&logv1.DrainOp{Name: "ant", StopLocal: true})
+	s.wantEvents(event{"NodeDraining", "", "ant", text.NodeDraining.With(2)})
+	silent := "; " + text.HostNotResponding.With(s.since("ant"))
+	s.wantPlan("ant", false, planned{"web", stepNext, "bee", text.WouldMove.With("bee", silent)},
+		planned{"db", stepStopping, "", text.PlanStopLocal.With("ant", notLive(text.IsNotRunning.With("pending")), silent)})
+	s.fence("ant", epochFenced)
+	s.wantEvent("NodeDrained", "", "ant", text.NodeDrained.With(0))
+}
+
+func notLive(why string) string { return "; " + text.It.With(text.NotLive.With(why)) }
+
+func TestVMWithDisksIsHeldUntilNodeIsRestored(t *testing.T) {
+	s := newScene(t, "ant")
+	s.addVM("idle", statefulSpec())
+	s.accept(&logv1.PowerOp{Name: "idle"})
+	s.runVM("web", statefulSpec())
+	idle, why := planned{"idle", stepStays, "", text.PlanStays.With("")}, notLive(text.NoOtherHost.With())
+	s.accept(&logv1.DrainOp{Name: "ant"})
+	s.wantNode("ant", fields{"Drain.Done": true})
+	s.wantPlan("ant", false, idle, planned{"web", stepStays, "", text.PlanStays.With(why)})
+	s.wantPlan("ant", true, idle, planned{"web", stepStopping, "", text.PlanStopLocal.With("ant", why, "")})
+	s.accept(&logv1.DrainOp{Name: "ant", StopLocal: true})
+	s.wantEvents(event{"VMHeld", "web", "ant", text.VMHeld.With()})
+	wantFields(t, s.assigned("ant", "web"), fields{"Run": false, "Remove": false})
+	s.observe("web", fields{"Phase": vmStopping})
+	s.wantStatus("web", vmStopping, "", "")
+	s.observe("web", fields{"Phase": vmStopped})
+	s.wantStatus("web", vmStopped, "HostDrained", text.HeldByDrain.With("ant"))
+	s.addVM("new", statelessSpec())
+
+	stopped := s.fork()
+	stopped.accept(&logv1.PowerOp{Name: "web"})
+	stopped.observe("web", fields{"Phase": vmStopped})
+	stopped.accept(&logv1.RestoreNodeOp{Name: "ant"})
+	stopped.wantVM("web", fields{"Placement.Held": false, "Placement.Starts": 0, "Status.Reason": ""})
+
+	s.accept(&logv1.RestoreNodeOp{Name: "ant"})
+	s.wantEvents(event{"NodeRestored", "", "ant", text.NodeRestored.With()}, event{"VMPlaced", "new", "ant", text.VMPlaced.With("ant")})
+	s.wantStatus("web", vmPending, "Restored", text.StartedAfterDrain.With())
+	wantFields(t, s.assigned("ant", "web"), fields{"Run": true, "RunGeneration": 2})
+}
+
+func TestDrainResumesWhenVMCanMigrate(t *testing.T) {
+	s := newScene(t, "ant", "bee")
+	s.addVM("web", statefulSpec())
+	s.accept(&logv1.DrainOp{Name: "ant"})
+	s.wantSummary("web", text.PlacedMostFree.With("ant", s.index-1))
+	s.observe("web", fields{"Phase": vmStarting})
+	s.observe("web")
+	s.wantEvents(event{"VMMigrating", "web", "ant", text.VMMigratingLive.With("bee")})
+	s.wantNode("ant", fields{"Drain.Done": false})
+	s.accept(&logv1.RestoreNodeOp{Name: "ant"})
+	s.wantVM("web", fields{"Placement.Starts": 0, "Migration.State": preparing})
+}
+
+func TestPlanDependsOnStateOfVM(t *testing.T) {
+	const never, onFailure = logv1.RestartPolicy_RESTART_POLICY_NEVER, logv1.RestartPolicy_RESTART_POLICY_ON_FAILURE
+	base := webScene(t, statelessSpec())
+	base.observe("web", fields{"Phase": vmStopped})
+	moves, ended, held := planned{"web", stepNext, "bee", text.WouldMove.With("bee", "")}, planned{"web", stepStopped, "", text.PlanEnded.With()}, planned{"web", stepStopped, "", text.PlanHeld.With()}
+	for _, c := range []struct {
+		vm   fields
+		want planned
+	}{
+		{nil, moves},
+		{fields{"Spec.Restart": onFailure}, ended},
+		{fields{"Spec.Restart": onFailure, "Status.Phase": vmFailed}, moves},
+		{fields{"Spec.Restart": never, "Status.Phase": vmFailed}, ended},
+		{fields{"Spec.Restart": never, "Status.Phase": vmFailed, "Status.Reason": "BuildFailed"}, moves},
+		{fields{"Spec.Restart": never, "Placement.Held": true}, moves},
+		{fields{"Spec.Restart": never, "Run": false}, planned{"web", stepNext, "", text.PlanStopped.With("")}},
+		{fields{"Deleting": true}, planned{"web", stepMoving, "", text.PlanDeleting.With("")}},
+		{fields{"Spec.OnHostLoss": wait}, planned{"web", stepStays, "", text.PlanStays.With(notLive(text.IsNotRunning.With("stopped")))}},
+		{fields{"Spec.OnHostLoss": wait, "Run": false}, held},
+		{fields{"Spec.OnHostLoss": wait, "Placement.Held": true}, held},
+		{fields{"Spec.OnHostLoss": wait, "Placement.Held": true, "Status.Phase": vmStopping}, planned{"web", stepStopping, "", text.PlanStopLocal.With("ant", "", "")}},
+	} {
+		s := base.fork()
+		s.editVM("web", c.vm)
+		s.wantPlan("ant", false, c.want)
+	}
+}
+
+func TestDrainsDoNotClaimResourceTwice(t *testing.T) {
+	gpus := func(f *logv1.HostFacts) {
+		for i := range 5 {
+			f.Devices = append(f.Devices, &logv1.Device{Kind: "gpu", Address: fmt.Sprintf("0000:0%d:00.0", i)})
+		}
+	}
+	for why, spec := range map[string]*logv1.VMSpec{
+		text.HostMemory.With(3192, 5000, ""):       statelessSpec(fields{"MemoryMib": 5000}),
+		text.HostPortTaken.With("8080/tcp", "web"): statelessSpec(forwarding(8080)),
+		text.HostDevices.With(2, 3, "gpu"):         withDevices(statelessSpec(), "gpu=3"),
+	} {
+		s := newScene(t)
+		for _, host := range []string{"ant", "bee", "cat"} {
+			s.addHost(host, gpus)
+		}
+		s.addVM("web", spec)
+		s.addVM("db", spec)
+		s.requestCordon("cat", true)
+		s.addVM("small", withDevices(imageSpec(userInterface(9090)), "gpu=1"))
+		s.accept(&logv1.DeleteVMOp{Name: "small"})
+		s.requestDrain("ant")
+		s.requestDrain("bee")
+		s.requestCordon("cat", false)
+		s.wantEvents(event{"NodeUncordoned", "", "cat", text.NodeUncordoned.With()}, event{"VMMoving", "web", "ant", text.VMDrained.With()})
+		wantFields(t, s.DrainMoves(false, s.NodeByName("bee"), s.NodeByName("ant"))[0], fields{"Step": stepWaits, "Message": text.Sentence("cat " + why)})
+	}
+}
+
+func TestPlanPredictsPlacement(t *testing.T) {
+	s := newScene(t, "ant")
+	for i, mib := range []int{2000, 500, 1000, 500, 700, 300, 900} {
+		s.addVM(fmt.Sprint("vm", i), edited(imageSpec(userInterface(8080+uint32(i))), fields{"MemoryMib": mib}))
+	}
+	for _, host := range []string{"bee", "cat", "dog"} {
+		s.addHost(host)
+	}
+	plan := s.DrainMoves(false, s.NodeByName("ant"))
+	s.accept(&logv1.DrainOp{Name: "ant"})
+	for _, m := range plan {
+		s.observe(m.Vm, asRemoved)
+		s.wantHost(m.Vm, m.Node)
+	}
+}
+
+func TestPlanNamesThreeUnfitHosts(t *testing.T) {
+	s := newScene(t, "ant", "bee", "cat", "dog", "eel", "fox")
+	s.runVM("web", statelessSpec())
+	s.addVM("db", statefulSpec(onlyOn("fox")))
+	var why []string
+	for _, host := range []string{"bee", "cat", "dog", "eel", "fox"} {
+		s.requestCordon(host, true)
+		why = append(why, host+" "+text.HostCordoned.With())
+	}
+	s.wantPlan("ant", false, planned{"web", stepWaits, "", clauses(why[0], why[1], why[2], text.AndMoreHosts.With(2))})
+	s.loseHost("fox")
+	s.wantPlan("ant", false, planned{"web", stepWaits, "", clauses(why[0], why[1], why[2], text.AndMoreHosts.With(1))})
+}

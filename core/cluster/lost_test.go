@@ -1,0 +1,114 @@
+package cluster
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/blixard/blixard/core/text"
+	"github.com/blixard/blixard/core/vmspec"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+func TestConfirmOffNeedsUnresponsiveHost(t *testing.T) {
+	s := newScene(t, "ant")
+	s.accept(nodeOp("new", false, true))
+	op := &logv1.ConfirmOffOp{Name: "ant", Epoch: 2}
+	s.refuse(&logv1.ConfirmOffOp{Name: "cat"}, codeNotFound, text.NodeNotFound, "cat")
+	s.refuse(&logv1.ConfirmOffOp{Name: "new"}, codePrecondition, text.NeverRanVMs, "new")
+	s.refuse(op, codePrecondition, text.StillResponds, "ant", 13) // more than four renewals
+	s.refuse(&logv1.RemoveNodeOp{Name: "ant", Lost: true}, codePrecondition, text.StillResponds, "ant", 13)
+	s.suspect("ant", true)
+	s.refuse(&logv1.ConfirmOffOp{Name: "ant", Epoch: 1}, codePrecondition, text.HostReturned, "ant")
+	wantFields(t, s.accept(op).GetNode(), fields{"Host.Off": true})
+	s.wantEvents(event{"HostOff", "", "ant", text.HostOff.With()})
+	wantProto(t, s.ignore(op).GetNode(), s.NodeByName("ant"))
+	s.suspect("ant", false)
+	s.wantEvent("HostNotOff", "", "ant", text.HostNotOff.With())
+	s.ignore(s.fenceOf("ant", epochOff))
+	s.fence("ant", epochOff)
+	wantAccepted(t, s.ignore(op))
+}
+
+func TestLostNodeRemainsUntilItsLastVMIsFenced(t *testing.T) {
+	s := webScene(t, statefulSpec())
+	s.requestCordon("bee", true)
+	s.runVM("cache", statelessSpec())
+	s.runVM("old", statefulSpec())
+	s.requestCordon("bee", false)
+	s.accept(&logv1.DeleteVMOp{Name: "old"})
+	s.accept(&logv1.PauseOp{Name: "web", Paused: true})
+	s.loseHost("ant")
+	s.wantEvents(event{"NodeLost", "", "ant", text.NodeLost.With()})
+	s.wantNode("ant-lost", fields{"Lost": true, "Cordoned": true, "Host.Instances": 3})
+	gone := text.GoneWithHost.With("ant-lost")
+
+	s.fence("ant-lost", epochFenced)
+	s.wantEvent("VMReleased", "cache", "ant-lost", gone)
+	s.wantHost("web", "ant-lost")
+	s.suspect("ant-lost", false)
+	s.refuse(&logv1.ConfirmOffOp{Name: "ant-lost"}, codePrecondition, text.StillResponds, "ant-lost", 13)
+
+	s.fence("ant-lost", epochFencedLong)
+	s.wantEvent("VMReleased", "old", "ant-lost", gone)
+	s.wantStatus("web", vmStopped, "Released", gone+", "+text.DataLostToo.With("web"))
+	s.wantVM("web", fields{"Run": false, "Paused": false, "Disks.1.Missing": text.HostLostPermanently.With("ant-lost")})
+	s.wantVM("cache", fields{"Placement.Node": "bee", "Placement.Lease": leaseNone})
+	wantEqual(t, s.NodeByName("ant-lost"), nil)
+}
+
+func TestRemovalConfirmsOffOnlyForUnresponsiveMachine(t *testing.T) {
+	base := webScene(t, statefulSpec())
+	base.fence("ant", epochFenced)
+	for _, c := range []struct {
+		node fields
+		off  int
+	}{{nil, 1}, {fields{"Host.Epoch": 0}, 0}, {fields{"Host.RefusedBoot": "twin"}, 0}, {fields{"Host.EpochState": epochOff}, 0}} {
+		s := base.fork()
+		s.editNode("ant", c.node)
+		s.accept(&logv1.RemoveNodeOp{Name: "ant", Lost: true, Off: true})
+		wantEqual(t, s.eventsOf("HostOff"), c.off)
+	}
+}
+
+func TestFreeNameIsValidAndUnused(t *testing.T) {
+	long := strings.Repeat("x", vmspec.MaxName-6)
+	s := newScene(t, "ant", "ant-lost", "ant-lost-2")
+	wantEqual(t, freeName(s.State, "ant", ""), "ant-2")
+	for name, want := range map[string]string{
+		"bee": "bee-lost", "ant": "ant-lost-3", long + "y": long + "y-lost", long + "yz": long + "y-lost", long + "-z": long + "-lost",
+	} {
+		wantEqual(t, freeName(s.State, name, "-lost"), want)
+	}
+}
+
+func TestExplainNamesWhatEndsWaitForHost(t *testing.T) {
+	base := webScene(t, statelessSpec())
+	base.editNode("ant", fields{"Host.Suspect": true, "Host.SilentSince.Seconds": 3600})
+	silent, confirm := text.HostSilent.With("ant", base.since("ant")), "; "+text.ConfirmOffEndsWait.With("ant")
+	lost, kept := silent+", "+text.AndRemovedAsLost.With(), clauses(silent, text.DisksKeepItThere.With())
+	until := func(why, clock string) string { // the windows are 23.8 s and 4405.5 s
+		return clauses(why, text.MayRunUntilLease.With()) + ", " + text.AboutTime.With("1970-01-01 "+clock+" UTC")
+	}
+	for _, c := range []struct {
+		node  fields
+		how   logv1.OnHostLoss
+		lease logv1.LeaseClass
+		want  string
+	}{
+		{nil, replace, leaseShort, text.ThenElsewhere.With(until(silent, "01:00:24"), confirm)},
+		{nil, replace, leaseLong, text.MayRunLongLease.With(silent, confirm)},
+		{nil, replace, leaseNone, text.MayRunWithoutLease.With(silent, confirm)},
+		{nil, wait, leaseLong, text.AndMayRunThere.With(kept)},
+		{fields{"Host.EpochState": epochFencedLong}, wait, leaseLong, kept},
+		{fields{"Host.EpochState": epochFencedLong}, wait, leaseNone, text.AndMayRunThere.With(kept)},
+		{fields{"Host.EpochState": epochOff}, wait, leaseNone, kept},
+		{fields{"Host.Off": true}, wait, leaseLong, text.ConfirmedOff.With(silent)},
+		{fields{"Lost": true}, wait, leaseLong, text.ThenStopped.With(until(lost, "02:13:26"), confirm)},
+		{fields{"Host.SilentSince": nil}, replace, leaseShort, text.ThenElsewhere.With(clauses(text.HostSilent.With("ant", " lately"), text.MayRunUntilLease.With()), confirm)},
+	} {
+		s := base.fork()
+		s.editNode("ant", c.node)
+		s.editVM("web", fields{"Spec.OnHostLoss": c.how, "Placement.Lease": c.lease, "Placement.TargetLease": leaseShort, "Status.BootedMemoryMib": 200})
+		s.wantSummary("web", c.want)
+	}
+}

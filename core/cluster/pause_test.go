@@ -1,0 +1,61 @@
+package cluster
+
+import (
+	"testing"
+
+	"github.com/blixard/blixard/core/hypervisor"
+	"github.com/blixard/blixard/core/text"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+func TestPauseIsOrderedOnce(t *testing.T) {
+	s := webScene(t, statelessSpec())
+	s.addVM("db", statelessSpec(onlyOn("cat")))
+	s.refuse(pauseCmd("none", true, 0), codeNotFound, text.VMNotFound, "none")
+	for _, c := range []struct{ vm, host string }{{"db", ""}, {"web", "ant"}} {
+		s.accept(pauseCmd(c.vm, true, 0))
+		s.wantEvents(event{"VMPauseOrdered", c.vm, c.host, text.VMPauseOrdered.With()})
+		s.wantVM(c.vm, fields{"Paused": true, "PauseRevision": s.index})
+		wantProto(t, s.ignore(pauseCmd(c.vm, true, 0)).GetVm(), s.VM(c.vm))
+		wantFields(t, s.accept(pauseCmd(c.vm, false, 0)).GetVm(), fields{"Paused": false, "PauseRevision": 0})
+		s.wantEvents(event{"VMResumeOrdered", c.vm, c.host, text.VMResumeOrdered.With()})
+	}
+	s.accept(&logv1.MigrateVMOp{Name: "web"})
+	s.refuse(pauseCmd("web", true, 0), codePrecondition, text.BusyMoving, "web", text.LiveFromTo.With("ant", "bee"), "paused")
+	s.accept(&logv1.PowerOp{Name: "web"})
+	s.refuse(pauseCmd("web", true, 0), codePrecondition, text.VMStopped, "web", "pause")
+	s.refuse(pauseCmd("web", false, 0), codePrecondition, text.VMStopped, "web", "resume")
+	s.accept(&logv1.DeleteVMOp{Name: "web"})
+	s.refuse(pauseCmd("web", true, 0), codePrecondition, text.VMDeleting, "web")
+}
+
+func TestPauseBelongsToOneSession(t *testing.T) {
+	s := webScene(t, statelessSpec())
+	first, second := s.accept(&logv1.SessionOp{}).GetSession().Id, s.accept(&logv1.SessionOp{}).GetSession().Id
+	s.accept(pauseCmd("web", true, first))
+	wantAccepted(t, s.ignore(pauseCmd("web", true, first)))
+	s.refuse(pauseCmd("web", true, second), codePrecondition, text.PausedForBackup, "web")
+	for _, session := range []uint64{0, first, second} {
+		wantFields(t, s.fork().accept(pauseCmd("web", false, session)).GetVm(), fields{"Paused": false, "PauseSession": 0})
+	}
+	wantFields(t, s.accept(pauseCmd("web", true, 0)).GetVm(), fields{"Paused": true, "PauseSession": 0})
+	wantAccepted(t, s.ignore(pauseCmd("web", true, second)))
+}
+
+// bootOnly is a change of facts after which QEMU has no capability except booting an image.
+var bootOnly = fields{"Hypervisors.1.Capabilities": []logv1.Capability{logv1.Capability_CAPABILITY_IMAGE}}
+
+func TestPauseNeedsCapableHypervisor(t *testing.T) {
+	s := webScene(t, statelessSpec())
+	s.runVM("system", edited(systemSpec(), onlyOn("ant")))
+	s.accept(pauseCmd("web", true, 0))
+	s.changeFacts("ant", bootOnly)
+	s.accept(pauseCmd("web", false, 0))
+	s.refuse(pauseCmd("web", true, 0), codePrecondition, text.CannotPause, "web", text.HostHypervisorLacks.With("QEMU", "ant", hypervisor.Name(logv1.Capability_CAPABILITY_PAUSE)))
+	s.accept(pauseCmd("system", true, 0))
+
+	const balloon, process = logv1.Capability_CAPABILITY_BALLOON, logv1.Hypervisor_HYPERVISOR_PROCESS
+	for _, c := range []fields{{"Runner.Hypervisor": process}, {"Runner": nil, "Placement.Hypervisor": process}, {"Runner": nil, "Placement": nil, "Spec.Hypervisor": process}} {
+		wantEqual(t, s.whyUnsupported(edited(s.VM("system"), c), balloon), hypervisor.Get(process).Why(balloon))
+	}
+}

@@ -1,0 +1,118 @@
+package cluster
+
+import (
+	"testing"
+
+	"github.com/blixard/blixard/core/text"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+// filesOf returns what the host of a VM has of it.
+func (s scene) filesOf(name string, changes ...fields) *logv1.FoundVM {
+	vm := s.VM(name)
+	return edited(&logv1.FoundVM{Uid: vm.Uid, Incarnation: vm.Placement.Incarnation, Disks: diskUIDs(vm)}, changes...)
+}
+
+func (s scene) reportFound(host string, list ...*logv1.FoundVM) {
+	s.apply(&logv1.FoundOp{NodeId: s.id(host), Found: list})
+}
+
+func TestVMWaitsUntilItsDisksAreFound(t *testing.T) {
+	s := webScene(t, statefulSpec()).restored(hostsOff)
+	s.observe("web")
+	s.wantVM("web", fields{"Searching": true, "Disks.1.Missing": notFound})
+	s.refuseField(&logv1.PowerOp{Name: "web", Run: true, NewDisks: []string{"data"}}, codeInvalid, "new_disks", text.DiskNotMissing, "web", "data")
+	wantAccepted(t, s.requestStart("web"))
+	wantFields(t, s.assigned("ant", "web"), fields{"Run": false})
+	files := s.filesOf("web", fields{"Incarnation.Index": 900, "Disks.1": "other"})
+	s.reportFound("ant", &logv1.FoundVM{Uid: "7-1"}, files)
+	wantFields(t, s.assigned("ant", "web"), fields{"Run": true, "Incarnation": files.Incarnation})
+	s.wantVM("web", fields{"Disks.0.Missing": "", "Disks.0.WrittenBy": files.Incarnation, "Disks.1.Missing": notFound})
+	s.ignore(&logv1.FoundOp{NodeId: s.id("ant")})
+	s.reportFound("bee", edited(files, fields{"Incarnation.Index": 901})) // the VM may have started
+	s.wantHost("web", "ant")
+}
+
+func TestUnusableFilesAreNotAdopted(t *testing.T) {
+	base := webScene(t, systemSpec("db.img")).restored()
+	for _, change := range []fields{{"Arriving": true}, {"Disks": nil}, {"Incarnation.Index": 5}} {
+		s := base.fork()
+		s.reportFound("bee", s.filesOf("web", fields{"Incarnation.Index": 900}, change))
+		s.wantVM("web", fields{"Searching": true, "Placement.Node": "ant"})
+		s.reportFound("ant")
+		s.wantEvents(event{"DiskMissing", "web", "ant", text.DiskMissing.With("db.img", notFound)})
+	}
+	base.accept(&logv1.DeleteVMOp{Name: "web"})
+	base.reportFound("bee", base.filesOf("web"))
+	base.wantHost("web", "ant")
+}
+
+func TestVMFollowsItsNewestDisks(t *testing.T) {
+	old := webScene(t, statefulSpec())
+	old.addHost("cat")
+	old.accept(&logv1.MigrateVMOp{Name: "web"})
+	files := old.filesOf("web", fields{"Incarnation.Index": old.index})
+	s := old.restored()
+	s.reportFound("ant", s.filesOf("web"))
+	s.fence("ant", epochFenced)
+	s.reportFound("bee", files)
+	s.wantEvents(event{"VMReleased", "web", "bee", text.MovedBeforeRestore.With("bee")}, event{"VMReleased", "web", "ant", text.NewestDisksOn.With("bee")})
+	s.wantVM("web", fields{"Placement": nil, "HostLoss": nil, "Searching": false, "Disks.1.NodeId": s.id("bee"), "Disks.1.Node": "bee", "Disks.1.Made": true})
+
+	s = old.restored(hostsOff)
+	s.reportFound("bee", edited(files, fields{"HandedOver": 900}))
+	s.wantStatus("web", vmPending, "DisksSearched", text.DisksSearched.With("ant, cat"))
+	s.reportFound("ant")
+	s.suspect("cat", false)
+	s.wantVM("web", fields{"Status.Message": text.DisksSearched.With("cat")})
+	s.reportFound("cat", edited(files, fields{"Incarnation.Index": 900}))
+	wantFields(t, s.assigned("cat", "web"), fields{"Run": true, "Continues.Index": 900})
+}
+
+func TestWritableVolumesFollowFoundVM(t *testing.T) {
+	old := newScene(t, "ant", "bee")
+	old.requestVolume("shared", 20, "ant")
+	old.requestVolume("store", 30, "ant")
+	old.runVM("web", specWithVolumes("shared:ro", "store"))
+	s := old.restored(hostsOff)
+	s.reportFound("bee", s.filesOf("web", fields{"Incarnation.Index": 900}))
+	wantFields(t, s.Volume("store"), fields{"NodeId": s.id("bee"), "Node": "bee", "OrderRevision": s.index})
+	wantFields(t, s.Volume("shared"), fields{"Node": "ant"})
+}
+
+func TestReplaceableVMWaitsOnlyForItsHostAndSettling(t *testing.T) {
+	base := webScene(t, withDisks(replace, "data")).restored()
+	steps := []func(scene){
+		func(s scene) { s.reportFound("ant") },
+		func(s scene) { s.apply(&logv1.SettleOp{Term: s.term, WaitedNs: s.SettledAfter()}) },
+	}
+	for first := range steps {
+		s := base.fork()
+		steps[first](s)
+		s.wantVM("web", fields{"Searching": true})
+		steps[1-first](s)
+		s.wantVM("web", fields{"Searching": false, "Disks.0": s.freshDisk("data", "ant")})
+	}
+	steps[1](base)
+	base.suspect("bee", false)
+	base.fence("ant", epochFenced)
+	wantFields(t, base.assigned("bee", "web"), fields{"Run": true, "Disks.0.Made": false})
+}
+
+func TestUnmadeDiskIsMissingOnlyIfLostHostMayHaveIt(t *testing.T) {
+	old := newScene(t)
+	old.addVM("db", statefulSpec())
+	old.addVM("web", statefulSpec())
+	old.restored().wantVM("web", fields{"Searching": false, "Disks.0.Missing": ""})
+	old.addHost("ant", func(f *logv1.HostFacts) { f.Capacity.MemoryMib = 100 })
+	s := old.restored(hostsOff)
+	s.addHost("bee")
+	s.wantHost("web", "")
+	lost := s.fork()
+	lost.addVM("new", statefulSpec())
+	lost.loseHost("ant")
+	lost.wantVM("web", fields{"Searching": false, "Disks.0.Missing": maybeLost, "Status.Reason": "DiskMissing"})
+	lost.wantVM("new", fields{"Disks.0.Missing": ""})
+	s.reportFound("ant")
+	s.wantHost("web", "bee")
+}

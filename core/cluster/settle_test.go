@@ -1,0 +1,80 @@
+package cluster
+
+import (
+	"testing"
+
+	"github.com/blixard/blixard/core/text"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+func TestOldVMsWaitUntilClusterSettles(t *testing.T) {
+	old := webScene(t, statelessSpec())
+	s := old.restored()
+	until := text.OrAfterConfirmOff.With(text.OldVMsStartLater.With())
+	held := text.HeldUntilSettled.With(until)
+	s.wantSummary("web", text.PlacedMostFree.With("ant", s.VM("web").Placement.Incarnation.Index), text.But.With(held))
+	wantEqual(t, s.MayNotBoot(s.NodeByName("ant"), "boot-ant", nil), held)
+	wantEqual(t, len(s.Disposals(s.id("bee"), []*logv1.FoundVM{s.filesOf("web")})), 0)
+	s.refuseMoves(true, immobile{nil, text.NotSettled.With(), text.WaitUntilSettled.With()})
+	s.fence("ant", epochFenced)
+	s.wantStatus("web", vmPending, "Unsettled", text.MayRunSinceRestore.With())
+	s.wantSummary("web", text.MayRunSinceRestore.With(), until)
+	revision := s.index
+	s.addHost("cat")
+	vm := s.addVM("new", statelessSpec(forwarding(8080)))
+	s.wantHost("new", "cat")
+	wantEqual(t, s.Unsettled(edited(vm, fields{"Attachments.0.Network": "lan"})), true)
+	s.accept(&logv1.DrainOp{Name: "bee"})
+	s.wantNode("bee", fields{"Drain.Done": false})
+
+	op := &logv1.SettleOp{Term: s.term, WaitedNs: s.SettledAfter()}
+	s.ignore(edited(op, fields{"Term": 8}))
+	s.ignore(edited(op, fields{"WaitedNs": op.WaitedNs - 1, "Accounted": true}))
+	wantEqual(t, s.Meta().SettlesAbout, s.wall+1)
+	wantEqual(t, s.UnsettledUntil(), text.OrAfterConfirmOff.With(text.OldVMsStartLater.With()+", "+text.AboutTime.With(clockText(s.wallTime()))))
+	s.wantVM("web", fields{"Revision": revision})
+	s.apply(op)
+	s.wantEvent("ClusterSettled", "", "", text.ClusterSettled.With(7))
+	s.wantHost("web", "cat")
+	wantEqual(t, s.UnsettledUntil()+s.Held(s.NodeByName("ant")), "")
+	s.ignore(op)
+	s.refuse(&logv1.ConfirmOldOffOp{}, codePrecondition, text.NothingToConfirm)
+}
+
+func TestConfirmationCoversExactlyTheSilentHosts(t *testing.T) {
+	old := webScene(t, statelessSpec())
+	old.addVM("db", statefulSpec())
+	old.accept(nodeOp("new", false, true))
+	s := old.restored(fields{"Node.Host": true})
+	s.suspect("ant", false)
+	op := &logv1.ConfirmOldOffOp{NodeIds: []uint64{s.id("bee"), s.id("new")}}
+	s.refuse(&logv1.ConfirmOffOp{Name: "bee"}, codePrecondition, text.ConfirmAllMachines, "bee")
+	s.refuse(&logv1.ConfirmOldOffOp{NodeIds: s.hostsByID()}, codePrecondition, text.MachineIsOn, "ant")
+	s.refuse(&logv1.ConfirmOldOffOp{NodeIds: op.NodeIds[:1]}, codePrecondition, text.MachineNotListed, "new")
+	confirmed := event{"OldClusterOff", "", "", text.OldMachinesOff.With(7)}
+	s.accept(op)
+	s.wantEvents(event{"HostOff", "", "bee", text.HostOff.With()}, confirmed)
+	s.accept(op)
+	s.wantEvents(confirmed)
+	wantEqual(t, s.UnsettledUntil(), text.OrWhenHostsReport.With(text.OldVMsStartLater.With()))
+
+	on := s.fork()
+	on.fence("bee", epochFenced)
+	on.apply(on.bootOf("bee", "again"))
+	on.wantNode("bee", fields{"Host.Off": false})
+	on.refuse(op, codePrecondition, text.MachineIsOn, "bee")
+	on.loseHost("new")
+	wantEqual(t, on.Meta().OldOff, false)
+	on.apply(&logv1.SettleOp{Term: s.term, WaitedNs: s.SettledAfter()})
+	on.wantVM("web", fields{"Placement.Lease": leaseShort})
+
+	s.apply(s.fenceOf("bee", epochOff))
+	s.accept(&logv1.ConfirmOldOffOp{NodeIds: op.NodeIds[1:]})
+	s.loseHost("bee")
+	s.accept(nodeOp("late", false, true))
+	s.loseHost("late")
+	s.ignore(&logv1.SettleOp{Term: s.term})
+	s.apply(&logv1.SettleOp{Term: s.term, Accounted: true})
+	wantFields(t, s.Meta(), fields{"Unsettled": false, "OldOff": false, "SettlesAbout": 0})
+	s.wantVM("web", fields{"Placement.Lease": leaseNone, "Placement.LeaseMs": 3_600_000, "AssignmentRevision": s.index})
+}

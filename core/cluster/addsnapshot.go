@@ -29,7 +29,7 @@ func (s *State) addSnapshot(e *entry, op *logv1.AddSnapshotOp) *logv1.Response {
 	if s.Snapshot(op.Name) != nil {
 		return refuse(logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, text.SnapshotExists, op.Name)
 	}
-	if why := whySpecHasNoSnapshot(op.Spec); why != "" || op.Spec.GetImage() == nil || len(op.Spec.GetDevices()) > 0 {
+	if why := whyNoUpload(op.Spec); why != "" {
 		return refuse(no, text.SpecWithoutSnapshots, why)
 	}
 	if resp := s.checkImages(op.Spec); resp != nil {
@@ -54,6 +54,19 @@ func (s *State) addSnapshot(e *entry, op *logv1.AddSnapshotOp) *logv1.Response {
 	s.addSessionItem(e, &logv1.SessionItem{Snapshot: p.Name, Uid: p.Uid})
 	s.addEvent(e, "SnapshotOrdered", "", node.Name, text.SnapshotUploading.With(p.Name, p.Vm))
 	return snapshotResponse(p)
+}
+
+// whyNoUpload returns why no snapshot can have a spec, or "".
+func whyNoUpload(spec *logv1.VMSpec) string {
+	switch why := whySpecHasNoSnapshot(spec); {
+	case why != "":
+		return why
+	case spec.GetImage() == nil:
+		return text.NotAnImageVM.With()
+	case len(spec.Devices) > 0:
+		return text.DevicesKeepState.With()
+	}
+	return ""
 }
 
 // hostForUpload returns a host for an uploaded snapshot, or a refusal. The host needs the snapshot's

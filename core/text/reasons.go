@@ -153,6 +153,7 @@ var (
 	MovedBeforeRestore     = define("MovedBeforeRestore", "the VM had moved to %[1]s before the cluster was restored", "")
 	NewEpochUnreported     = define("NewEpochUnreported", "its host has restarted and has not reported yet", "")
 	NewestDisksOn          = define("NewestDisksOn", "its newest disks are on %[1]s", "")
+	NotAnImageVM           = define("NotAnImageVM", "it does not boot from an image", "")
 	NixSnapshots           = define("NixSnapshots", "Blixard does not support snapshots of VMs that Nix builds yet", "")
 	NoHostCanRun           = define("NoHostCanRun", "no host can run it", "")
 	NoOtherHost            = define("NoOtherHost", "there is no other host", "")

@@ -26,9 +26,9 @@ func (s *State) attachInterfaces(vm *logv1.VM) *logv1.Response {
 	held := vm.Attachments
 	used := make([]bool, len(held))
 	list := make([]*logv1.Attachment, len(want))
-	for _, fixed := range []bool{true, false} {
+	for _, turn := range []fixedPart{fixedAddress, fixedMAC, fixedNothing} {
 		for i, w := range want {
-			if list[i] != nil || fixed != (w.Address != "" || w.Mac != "") {
+			if fixedPartOf(w) != turn {
 				continue
 			}
 			j := slices.IndexFunc(held, func(a *logv1.Attachment) bool {
@@ -36,12 +36,8 @@ func (s *State) attachInterfaces(vm *logv1.VM) *logv1.Response {
 			})
 			if j >= 0 {
 				used[j] = true
-				list[i] = held[j]
-				if a := (&logv1.Attachment{
-					Network: held[j].Network, Address: held[j].Address, Mac: held[j].Mac, FixedAddress: w.Address != "", FixedMac: w.Mac != "",
-				}); a.FixedAddress != held[j].FixedAddress || a.FixedMac != held[j].FixedMac {
-					list[i] = a
-				}
+				list[i] = clone(held[j])
+				list[i].FixedAddress, list[i].FixedMac = w.Address != "", w.Mac != ""
 				continue
 			}
 			a, resp := s.newAttachment(vm, i, w, list)
@@ -61,6 +57,25 @@ func (s *State) attachInterfaces(vm *logv1.VM) *logv1.Response {
 	}
 	vm.Attachments = list
 	return nil
+}
+
+// fixedPart is the scarcest part of an attachment that an interface chooses itself.
+type fixedPart int
+
+const (
+	fixedAddress fixedPart = iota
+	fixedMAC
+	fixedNothing
+)
+
+func fixedPartOf(w *logv1.Interface) fixedPart {
+	switch {
+	case w.Address != "":
+		return fixedAddress
+	case w.Mac != "":
+		return fixedMAC
+	}
+	return fixedNothing
 }
 
 // attachmentMatches reports whether the existing attachment a can be reused for the interface w.

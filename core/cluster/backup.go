@@ -82,11 +82,13 @@ func ReadBackup(from io.Reader) (*logv1.BackupHeader, *State, error) {
 	var failed error
 	read := uint64(0)
 	state, err := Load(func(yield func(key, value []byte) bool) {
-		for ; read < h.Records; read++ {
+		// The checksum needs all records, even after one that Load rejects.
+		for loading := true; read < h.Records; read++ {
 			rec := &logv1.Record{}
-			if failed = r.Message(rec, maxRecordBytes); failed != nil || !yield(rec.Key, rec.Value) {
+			if failed = r.Message(rec, maxRecordBytes); failed != nil {
 				return
 			}
+			loading = loading && yield(rec.Key, rec.Value)
 		}
 	})
 	if failed != nil {

@@ -26,6 +26,10 @@ func (s *State) resolveContainer(spec *logv1.VMSpec, old *logv1.VM) (*logv1.VMSp
 		return spec, nil
 	}
 	image, kernel := s.Image(c.Reference), s.Kernels()
+	if image.GetContainer() == nil { // a file may have the same name
+		reference, _ := vmspec.ImageReference("", c.Reference)
+		image = s.Image(reference)
+	}
 	if was := WrittenSpec(old).GetContainer(); was != nil {
 		now := old.GetSpec().GetImage()
 		kernel = []*logv1.GuestKernel{{Kernel: now.GetKernel(), Initrd: now.GetInitrd()}}
@@ -55,17 +59,19 @@ func (s *State) resolveContainer(spec *logv1.VMSpec, old *logv1.VM) (*logv1.VMSp
 	return next, nil
 }
 
-// Image returns an image by its name, a reference such as nginx, or sha256:DIGEST, or nil.
+// Image returns an image by its name, a reference such as nginx, or sha256:DIGEST, or nil. A name
+// takes precedence over a reference.
 func (s *State) Image(name string) (found *logv1.ArtifactRecord) {
 	if digest, ok := strings.CutPrefix(name, "sha256:"); ok {
 		return s.Artifact(digest)
 	}
 	reference, _ := vmspec.ImageReference("", name)
 	s.Artifacts(func(a *logv1.ArtifactRecord) bool {
-		if slices.Contains(a.GetContainer().GetReferences(), reference) || a.Name != "" && a.Name == name {
+		named := a.Name != "" && a.Name == name
+		if named || slices.Contains(a.GetContainer().GetReferences(), reference) {
 			found = a
 		}
-		return found == nil
+		return !named
 	})
 	return found
 }

@@ -142,7 +142,7 @@ func (s *State) Artifacts(f func(*logv1.ArtifactRecord) bool) {
 
 // Events calls f for the kept events after an index, oldest first.
 func (s *State) Events(after uint64, f func(*logv1.Event) bool) {
-	ascendRecords(s, eventPrefix, sortKey(after)+"\xff", f)
+	ascendRecords(s, eventPrefix, sortKey(after)+"\xff\xff", f)
 }
 
 // Placed calls f for every VM that a host may be running, by ascending uid.

@@ -455,7 +455,7 @@ func (s *State) restoreSnapshot(e *entry, op *logv1.RestoreSnapshotOp) *logv1.Re
 	switch {
 	case vm == nil || vm.Deleting:
 		return refuse(no, text.SnapshotOfDeletedVM, p.Vm, p.Name)
-	case vm.Placement.GetNodeId() != p.NodeId || vm.Placement.GetLeaving():
+	case vm.Placement.GetNodeId() != p.NodeId:
 		where := text.HasNoHostNow.With()
 		if n := s.Node(vm.Placement.GetNodeId()); n != nil {
 			where = text.IsOn.With(n.Name)
@@ -463,6 +463,8 @@ func (s *State) restoreSnapshot(e *entry, op *logv1.RestoreSnapshotOp) *logv1.Re
 		return refuse(no, text.SnapshotElsewhere, p.Name, p.Node, vm.Name, where)
 	case hasOpenMigration(vm):
 		return refuse(no, text.VMMoving, vm.Name)
+	case vm.Placement.Leaving:
+		return refuse(no, text.SnapshotElsewhere, p.Name, p.Node, vm.Name, text.IsLeavingIt.With())
 	case vm.SpecGeneration != p.SpecGeneration:
 		return refuse(no, text.SnapshotOfOtherSpec, vm.Name, vm.SpecGeneration, p.Name, p.SpecGeneration)
 	}

@@ -112,6 +112,7 @@ var (
 	IsLeavingHost          = define("IsLeavingHost", "it is already leaving %[1]s, %[2]s", "")
 	IsMoving               = define("IsMoving", "it is moving to another host", "")
 	IsNotRunning           = define("IsNotRunning", "it is not running, but %[1]s", "")
+	IsLeavingIt            = define("IsLeavingIt", "is leaving that host", "")
 	IsOn                   = define("IsOn", "is on %[1]s", "")
 	IsPaused               = define("IsPaused", "it is paused", "")
 	IsStartingFromSnapshot = define("IsStartingFromSnapshot", "it is starting from the snapshot %[1]s", "")

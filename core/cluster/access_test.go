@@ -5,6 +5,8 @@ import (
 	"slices"
 	"testing"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
@@ -38,7 +40,7 @@ func (d *driver) newUser(name string, role logv1.Role) *logv1.Credential {
 func (d *driver) invitedNode(name string, role logv1.NodeRole) *logv1.Node {
 	c := d.newToken(nil, &logv1.CreateTokenOp{Kind: logv1.TokenKind_TOKEN_KIND_NODE, NodeRole: role})
 	c.Key = fmt.Sprint("key", d.index)
-	return d.requestBy(c, &logv1.Command{Op: &logv1.Command_AddNode{AddNode: &logv1.AddNodeOp{Name: name, Address: name, Server: true, Host: true, Level: Level}}}).GetNode()
+	return d.requestBy(c, &logv1.Command{Op: &logv1.Command_AddNode{AddNode: &logv1.AddNodeOp{Name: name, Address: name + ":1", Server: true, Host: true, Level: Level}}}).GetNode()
 }
 
 func TestStrangersViewersAndHostsChangeNothing(t *testing.T) {
@@ -178,5 +180,106 @@ func TestSessionBelongsToItsCreator(t *testing.T) {
 		if err := d.requestBy(c, &logv1.Command{Op: &logv1.Command_SessionOp{SessionOp: &logv1.SessionOp{Id: id, End: true}}}).Error; (err == nil) != (c == ann) {
 			t.Errorf("%v: %v", c, err)
 		}
+	}
+}
+
+func TestEachCredentialHasItsNameAndRights(t *testing.T) {
+	f := newFixture(t)
+	host, server := f.invitedNode("ant", logv1.NodeRole_NODE_ROLE_HOST).Key, f.invitedNode("bee", logv1.NodeRole_NODE_ROLE_SERVER).Key
+	f.accept(&logv1.SetRoleOp{Name: "local/ant", Role: logv1.Role_ROLE_OPERATOR})
+	f.accept(&logv1.SetRoleOp{Name: "local/ant/7", Role: roleNone})
+	ann := f.newUser("ann", roleAdmin).Key
+	api, forUser, forNode := f.addToken("", apiToken, "ci").Hash, f.addToken("", userToken, "bob").Hash, f.addToken("", nodeToken, "").Hash
+	f.accept(&logv1.CreateTokenOp{Kind: nodeToken, LifetimeMs: 60_000}) // an empty hash matches no credential
+	const editor, admin = "known view operate edit exec", "known view operate edit exec reach-host administer"
+	for c, want := range map[*logv1.Credential]string{
+		nil:                            ":",
+		{Key: "new"}:                   ":",
+		{Key: ann}:                     "ann: " + admin + " login",
+		{Key: ann, Token: "unknown"}:   ": login",
+		{Token: api}:                   "token/ci: " + editor,
+		{Key: "new", Token: api}:       "token/ci: " + editor,
+		{Token: forUser}:               ":",
+		{Token: forNode}:               ":",
+		{Key: "new", Token: forUser}:   ": login",
+		{Key: "new", Token: forNode}:   ": join",
+		{Key: host}:                    "node/ant: known node join",
+		{Key: server}:                  "node/bee: " + admin + " node server join",
+		{Key: server, LocalUser: "0"}:  "local/bee/0: known view",
+		{Key: host, LocalUser: "0"}:    "local/ant/0: known view operate",
+		{Key: host, LocalUser: "7"}:    "local/ant/7: known",
+		{Key: host, LocalUser: "root"}: ":",
+	} {
+		got := f.Principal(c).Name + ":"
+		for _, right := range []Right{Known, View, Operate, Edit, Exec, ReachHost, Administer, AsNode, AsServer, Join, Login} {
+			if f.Allowed(c, right) == nil {
+				got += " " + string(right)
+			}
+		}
+		if got != want {
+			t.Errorf("%v: got %q, want %q", c, got, want)
+		}
+	}
+	ci := &logv1.Credential{Token: api}
+	wantProto(t, f.Allowed(ci, ReachHost), text.Error(denied, "", text.RoleTooLow, "token/ci", "editor", "reach-host", "admin"))
+	wantProto(t, f.Allowed(ci, AsServer), text.Error(denied, "", text.NodesOnly, "token/ci", "server"))
+	wantProto(t, f.Allowed(&logv1.Credential{Key: "new"}, View), text.Error(unauthenticated, "", text.CallerUnknown))
+	for _, err := range []*logv1.Error{f.Allowed(ci, Join), f.Allowed(ci, Login), f.Allowed(&logv1.Credential{Token: forUser}, View)} {
+		wantProto(t, err, text.Error(unauthenticated, "", text.TokenInvalid))
+	}
+}
+
+func TestEachOperationRequiresItsRight(t *testing.T) {
+	s := newSiteWithResources(t)
+	share := specWithShares(&logv1.Share{Tag: "srv", Source: "/srv"})
+	s.runVM("shares", imageSpec())
+	s.takeSnapshot("before", "shares")
+	s.accept(updateCmd("shares", share))
+	s.runVM("shared", share)
+	s.accept(updateCmd("shared", imageSpec()))
+	for right, ops := range map[Right][]proto.Message{
+		Operate: {
+			&logv1.PowerOp{Name: "shares"}, &logv1.PauseOp{}, &logv1.MigrateVMOp{}, &logv1.CancelMigrationOp{}, &logv1.SessionOp{},
+			&logv1.CordonOp{}, &logv1.DrainOp{}, &logv1.RestoreNodeOp{},
+		},
+		Edit: {
+			updateCmd("shared", imageSpec()), rollbackCmd("web", 0), &logv1.CloneSnapshotOp{Name: "before"}, &logv1.RestoreSnapshotOp{Name: "snap"},
+			&logv1.CreateSnapshotOp{}, &logv1.DeleteSnapshotOp{}, &logv1.CreateVolumeOp{}, &logv1.GrowVolumeOp{}, &logv1.DeleteVolumeOp{},
+			&logv1.TagOp{}, &logv1.AddContainerOp{}, &logv1.DeleteImageOp{}, &logv1.SetKernelOp{}, &logv1.TagOnlyOp{Kind: logv1.Kind_KIND_VM},
+		},
+		ReachHost:  {&logv1.BuildVMOp{}, rollbackCmd("shared", 0), &logv1.RestoreSnapshotOp{Name: "before"}},
+		Administer: {&logv1.TagOnlyOp{Kind: logv1.Kind_KIND_NODE}, &logv1.TagOnlyOp{Kind: logv1.Kind_KIND_NETWORK}, &logv1.SetRoleOp{}, &logv1.AddSnapshotOp{}},
+		AsNode:     {&logv1.ReadmitOp{}},
+		AsServer:   {&logv1.AnnounceOp{}},
+	} {
+		for _, op := range ops {
+			if got := s.requiredRight(commandOf(op)); got != right {
+				t.Errorf("%T{%[1]v} requires %s, want %s", op, got, right)
+			}
+		}
+	}
+}
+
+func TestNodeRejoinsOnlyAsWhatItWas(t *testing.T) {
+	f := newFixture(t)
+	host, server := f.invitedNode("ant", logv1.NodeRole_NODE_ROLE_HOST), f.invitedNode("bee", logv1.NodeRole_NODE_ROLE_SERVER)
+	f.index += RestoreGap
+	f.apply(&logv1.RestoreOp{Node: &logv1.AddNodeOp{Name: "new", Address: "new:1", Server: true, Level: Level}})
+	rejoin := func(key string, id uint64, asServer bool) *logv1.Error {
+		op := &logv1.ReadmitOp{NodeId: id, Generation: 7, Node: &logv1.AddNodeOp{Server: asServer, Host: true}}
+		return f.AllowedCommand(&logv1.Command{Credential: &logv1.Credential{Key: key}, Op: commandOf(op).Op})
+	}
+	wantEqual(t, rejoin(host.Key, host.Id, false), nil)
+	wantEqual(t, rejoin(server.Key, server.Id, true), nil)
+	wantProto(t, rejoin(host.Key, host.Id, true), text.Error(denied, "", text.NodesOnly, "node/ant", "server"))
+	wantProto(t, rejoin(host.Key, server.Id, false), text.Error(codeNotFound, "", text.RejoinUnknown, server.Id, 7))
+}
+
+func TestOnlyAnAdminUsesTheSessionOfAnotherUser(t *testing.T) {
+	f := newFixture(t)
+	cmd := pauseCmd("web", true, f.accept(&logv1.SessionOp{}).GetSession().Id)
+	for _, role := range []logv1.Role{roleEditor, roleAdmin} {
+		cmd.Credential, cmd.Principal = f.newUser("bob", role), "bob"
+		wantEqual(t, f.AllowedCommand(cmd) == nil, role == roleAdmin)
 	}
 }

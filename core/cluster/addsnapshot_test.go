@@ -4,6 +4,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -134,5 +135,76 @@ func TestUploadWithoutSuitableHostIsRefused(t *testing.T) {
 	}
 	if b.allocatedDisk() != before || b.Snapshot("s") != nil {
 		t.Error("something is left")
+	}
+}
+
+func uploadOp(name, host string, spec *logv1.VMSpec) *logv1.AddSnapshotOp {
+	return &logv1.AddSnapshotOp{Name: name, Host: host, Vm: "web", Spec: spec, Hypervisor: logv1.Hypervisor_HYPERVISOR_QEMU, Version: "8.2"}
+}
+
+func TestUploadReservesAtMostTheMaximumSize(t *testing.T) {
+	for size, mib := range map[uint64]int{70 << 20: 70, 70<<20 + 1: 71, 500 << 20: 130} {
+		s := newSite(t)
+		p := s.accept(uploadOp("snap", "bee", snapshotSpec())).GetSnapshot()
+		wantProto(t, p, &logv1.VMSnapshot{
+			Name: "snap", Uid: s.newUID(), Vm: "web", Spec: s.withDefaults(snapshotSpec()), NodeId: s.bee, Node: "bee", State: snapCreating,
+			Hypervisor: logv1.Hypervisor_HYPERVISOR_QEMU, DiskMib: 130, CreateTime: s.wallTime(), Revision: s.index, ChangeRevision: s.index,
+		})
+		s.wantEvents(event{"SnapshotOrdered", "", "bee", text.SnapshotUploading.With("snap", "web")})
+		s.wantKeepList(s.bee, p.Uid)
+		image := &logv1.SnapshotImage{SizeBytes: size}
+		wantFields(t, s.accept(&logv1.SnapshotAddedOp{Name: "snap", Uid: p.Uid, Image: image}).GetSnapshot(), fields{"State": snapReady, "DiskMib": mib, "Image": image})
+		s.wantEvents(event{"SnapshotTaken", "", "bee", text.SnapshotUploaded.With("snap", mib)})
+		s.accept(&logv1.DeleteSnapshotOp{Name: "snap"})
+		if to, ready := s.UploadTarget(p); to != nil || ready != nil {
+			t.Errorf("the upload of a deleted snapshot continues: %v, %v", to, ready)
+		}
+	}
+}
+
+func TestUploadRefusals(t *testing.T) {
+	s := newSite(t)
+	s.runVM("web", imageSpec())
+	ordered, upload := s.orderSnapshot("ordered", "web"), s.accept(uploadOp("upload", "", imageSpec())).GetSnapshot()
+	s.refuseInvalid(uploadOp("-", "", imageSpec()), "name")
+	s.refuseInvalid(&logv1.AddSnapshotOp{Name: "snap", Vm: "-", Spec: imageSpec()}, "name")
+	s.refuse(uploadOp("ordered", "", imageSpec()), codeExists, text.SnapshotExists, "ordered")
+	s.refuse(uploadOp("snap", "cat", imageSpec()), codeNotFound, text.NodeNotFound, "cat")
+	for spec, why := range map[*logv1.VMSpec]*text.Template{
+		specWithVolumes("data"): text.VolumeSnapshots, withDevices(imageSpec(), "gpu"): text.DevicesKeepState,
+		specOf(t, `{"process":{"argv":["/bin/true"]}}`): text.NotAnImageVM,
+	} {
+		s.refuse(uploadOp("snap", "", spec), codePrecondition, text.SpecWithoutSnapshots, why.With())
+	}
+	image := &logv1.SnapshotImage{}
+	for _, op := range []*logv1.SnapshotAddedOp{
+		{Name: "none", Image: image}, {Name: "ordered", Uid: ordered.Uid, Image: image}, {Name: "upload", Uid: upload.Uid},
+	} {
+		s.refuse(op, codePrecondition, text.UploadEnded, op.Name)
+	}
+}
+
+func TestUploadNeedsItsHypervisorAndSpaceForAClone(t *testing.T) {
+	for _, host := range []string{"", "bee"} {
+		s := newSite(t)
+		s.changeFacts(s.ant, func(f *logv1.HostFacts) { f.Hypervisors[1].Version = "" })
+		for _, version := range []string{"", "0.1"} { // an unknown version, and that of another hypervisor
+			op := uploadOp("snap", "", imageSpec())
+			op.Version = version
+			s.refuse(op, codePrecondition, text.NoHostWithHypervisor, "QEMU "+version)
+		}
+		s.refuse(uploadOp("snap", "ant", imageSpec()), codePrecondition, text.MemoryNeedsHypervisor, "QEMU 8.2", "ant")
+
+		spec := snapshotSpec()
+		spec.Networks = []*logv1.Interface{userInterface(8080)}
+		s.runVM("web", onHost("bee", clone(spec))) // a clone does not need the port
+		op := uploadOp("snap", host, spec)
+		if s.setFreeDisk(s.bee, 182); host == "" {
+			s.refuse(op, codePrecondition, text.NoRoomForUpload, "QEMU 8.2", 130)
+		} else {
+			s.refuse(op, codePrecondition, text.NotEnoughDisk, "bee", 182, 183)
+		}
+		s.setFreeDisk(s.bee, 183)
+		wantFields(t, s.accept(op).GetSnapshot(), fields{"Node": "bee", "Spec": s.withDefaults(spec)})
 	}
 }

@@ -8,8 +8,10 @@ import (
 	"testing"
 
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/timestamppb"
 	"pgregory.net/rapid"
 
+	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
@@ -47,7 +49,11 @@ func (d *driver) applyNext(cmd *logv1.Command) *logv1.Response {
 	cmd.LoggedTime, cmd.WallTime = d.now, d.wall
 	d.Changes()
 	d.rememberVMs()
-	resp := d.Apply(d.index, d.term, cmd)
+	logged := clone(cmd) // the state retains parts of it, and tests reuse their commands
+	resp := d.Apply(d.index, d.term, logged)
+	if !proto.Equal(logged, cmd) {
+		panic(fmt.Sprintf("entry %d was modified to %v", d.index, logged))
+	}
 	d.changes = d.Changes()
 	for _, c := range d.changes {
 		if r, ok := c.Record.(interface{ GetRevision() uint64 }); ok && r.GetRevision() != d.index {
@@ -558,5 +564,33 @@ func TestDeleteAfterEnd(t *testing.T) {
 		if _, list := d.Assignments(vm.Placement.NodeId, o.AssignmentRevision); test.deleted && (len(list) != 1 || !list[0].Remove) {
 			t.Errorf("%s: its host is told %v", test.name, list)
 		}
+	}
+}
+
+func TestClusterIsInitialisedOnceAndFirst(t *testing.T) {
+	s := New()
+	wantEqual(t, s.Apply(1, 2, nil), nil)
+	wantProto(t, s.Apply(4, 2, commandOf(&logv1.PlaceOp{})), &logv1.Response{Revision: 4, Error: text.Error(codePrecondition, "", text.NotInitialised)})
+	init := commandOf(&logv1.InitOp{
+		ClusterId: "c", Generation: 7, Settings: DefaultSettings(), Authority: &logv1.Authority{},
+		Node: &logv1.AddNodeOp{Name: "ant", Address: "ant:1", Server: true, Level: Level},
+	})
+	init.LoggedTime, init.WallTime = 50, 1_700_000_000e9+999_999_999
+	wantProto(t, s.Apply(5, 2, init).GetNode().GetCreateTime(), &timestamppb.Timestamp{Seconds: 1_700_000_000, Nanos: 999_999_999})
+	wantProto(t, s.Authority(), init.GetInit().Authority)
+	wantProto(t, s.Apply(6, 2, init).Error, text.Error(codePrecondition, "", text.Initialised))
+	wantProto(t, s.Apply(8, 2, &logv1.Command{}).Error, text.Error(codeInvalid, "", text.OperationUnknown))
+	wantProto(t, s.Apply(9, 3, commandOf(&logv1.PlaceOp{})), &logv1.Response{Revision: 9})
+	wantFields(t, s.Meta(), fields{"ClusterId": "c", "Generation": 7, "Applied": 9, "AppliedTerm": 3, "LoggedTime": 50})
+}
+
+func TestEntryOutOfOrderPanics(t *testing.T) {
+	s := New()
+	s.Apply(9, 2, nil)
+	for _, index := range []uint64{8, 9} {
+		func() {
+			defer func() { wantEqual(t, fmt.Sprint(recover()), fmt.Sprintf("cluster: entry %d applied after 9", index)) }()
+			s.Apply(index, 2, nil)
+		}()
 	}
 }

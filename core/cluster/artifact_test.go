@@ -4,7 +4,9 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+	"time"
 
+	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -82,4 +84,71 @@ func TestDiskSizeFromImage(t *testing.T) {
 	if r := create("small", 100); r.GetError().GetField() != "spec.image.disks[0].size_mib" {
 		t.Errorf("with too small a size: %v", r)
 	}
+}
+
+func TestArtifactListsTheNodesThatHaveIt(t *testing.T) {
+	s := newSite(t)
+	digest := fileNamed("1").Digest
+	stored := func(node uint64) *logv1.AnnounceOp {
+		return &logv1.AnnounceOp{Digest: digest, Size: 20, DiskBytes: 90, NodeId: node}
+	}
+	gone := func(node uint64) *logv1.AnnounceOp {
+		return &logv1.AnnounceOp{Digest: digest, NodeId: node, Gone: true}
+	}
+	s.refuseInvalid(&logv1.AnnounceOp{Digest: "x", NodeId: s.ant}, "digest")
+	s.refuse(stored(55), codeNotFound, text.NodeIDUnknown)
+	wantFields(t, s.ignore(gone(s.ant)), fields{"Error": nil, "Result": nil})
+	a := s.accept(stored(s.bee)).GetArtifact()
+	wantProto(t, a, &logv1.ArtifactRecord{
+		Digest: digest, Size: 20, DiskBytes: 90, Nodes: []uint64{s.bee}, CreateTime: s.wallTime(), UnusedSince: s.now, Revision: s.index, ChangeRevision: s.index,
+	})
+	wantProto(t, s.ignore(stored(s.bee)).GetArtifact(), a)
+	wantProto(t, s.ignore(gone(s.ant)).GetArtifact(), a)
+	s.refuse(&logv1.AnnounceOp{Digest: digest, Size: 21, NodeId: s.ant}, codeInvalid, text.ArtifactSizeDiffers)
+	s.accept(stored(FirstID))
+	wantValues(t, s.accept(stored(s.ant)).GetArtifact().Nodes, FirstID, s.ant, s.bee)
+	wantFields(t, s.accept(gone(s.ant)).GetArtifact(), fields{"Nodes": []uint64{FirstID, s.bee}, "UnusedSince": a.UnusedSince})
+}
+
+func TestNameBelongsToOneArtifact(t *testing.T) {
+	s := newSite(t)
+	unnamed, other, old, next := s.addFile("1").Digest, s.addFile("2").Digest, s.addFile("3").Digest, s.addFile("4").Digest
+	s.refuse(&logv1.TagOp{Digest: fileNamed("5").Digest, Name: "debian"}, codeNotFound, text.DigestUnknown)
+	s.refuseInvalid(&logv1.TagOp{Digest: old, Name: "a b"}, "name")
+	untouched := []*logv1.ArtifactRecord{s.Artifact(unnamed), s.accept(&logv1.TagOp{Digest: other, Name: "alpine"}).GetArtifact()}
+	for _, digest := range []string{old, next, next} {
+		s.accept(&logv1.TagOp{Digest: digest, Name: "debian"})
+		wantEqual(t, s.Image("debian").GetDigest(), digest)
+	}
+	s.accept(&logv1.TagOp{Digest: next})
+	wantValues(t, []*logv1.ArtifactRecord{s.Image("debian"), s.Image("")}, nil, nil)
+	wantList(t, listOf(s.Artifacts)[:2], untouched...)
+}
+
+func TestArtifactsAreCollectedInTheOrderOfTheirLastUse(t *testing.T) {
+	s := newContainerSite(t) // its image and its kernel stay
+	for _, digest := range []string{aKernel.Digest, s.addFile("9").Digest, s.addFile("8").Digest} {
+		s.collectAfter(s.Artifact(digest).UnusedSince + uint64(time.Hour))
+		s.wantRemoved(logv1.Kind_KIND_IMAGE, "", digest)
+		s.wantEvents(event{"ArtifactCollected", "", "", text.ArtifactUnused.With(digest)})
+	}
+	wantEqual(t, s.CollectDue(1<<62), false)
+}
+
+func TestVMNeedsEachFileOfItsSpec(t *testing.T) {
+	s := newSite(t)
+	spec := specWithDisks(&logv1.Disk{Name: "blank", SizeMib: 1}, &logv1.Disk{Name: "root", Source: fileNamed("3")})
+	spec.GetImage().Kernel, spec.GetImage().Initrd = fileNamed("1"), fileNamed("2")
+	s.runVM("web", imageSpec())
+	for _, digit := range []string{"1", "2", "3"} {
+		s.refuse(updateCmd("web", spec), codePrecondition, text.ArtifactMissing, fileNamed(digit).Digest)
+		s.addFile(digit)
+	}
+	root := spec.GetImage().Disks[1]
+	root.Source, root.SizeMib = &logv1.Artifact{Digest: fileNamed("4").Digest, Size: 9}, 1
+	s.accept(&logv1.AnnounceOp{Digest: root.Source.Digest, Size: 9, DiskBytes: 3 << 20, NodeId: s.ant})
+	s.refuseField(updateCmd("web", spec), codeInvalid, "spec.image.disks[1].size_mib", text.DiskBelowImage, "root", 1, 3)
+	root.SizeMib = 3
+	s.accept(updateCmd("web", spec))
+	wantEqual(t, s.sourceDiskMiB(&logv1.Disk{Source: &logv1.Artifact{Size: 3<<20 + 1}}), 4)
 }

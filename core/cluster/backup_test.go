@@ -2,7 +2,11 @@ package cluster
 
 import (
 	"bytes"
+	"crypto/sha256"
 	"errors"
+	"fmt"
+	"io"
+	"strings"
 	"testing"
 
 	"google.golang.org/protobuf/proto"
@@ -62,5 +66,76 @@ func TestServerWithoutVMsRestoresCluster(t *testing.T) {
 	wantAccepted(t, d.applyNext(&logv1.Command{Op: &logv1.Command_Restore{Restore: &logv1.RestoreOp{NodeId: id, Node: node}}}))
 	if n := d.Node(id); n.GetHost() != nil || n.GetServer() != logv1.ServerState_SERVER_STATE_JOINING {
 		t.Error(n)
+	}
+}
+
+func TestBackupHeaderDescribesTheState(t *testing.T) {
+	s := newSiteWithResources(t)
+	s.runVM("db", imageSpec())
+	var file bytes.Buffer
+	given := &logv1.BackupHeader{Version: "v"}
+	wantEqual(t, s.WriteBackup(&file, given), nil)
+	wantProto(t, given, &logv1.BackupHeader{Version: "v"})
+	header, _, err := ReadBackup(&file)
+	wantEqual(t, err, nil)
+	wantProto(t, header, &logv1.BackupHeader{
+		Version: "v", ClusterId: "c", Generation: 7, Revision: s.index, Level: s.Settings().Level, Records: uint64(len(s.Encode().Records)), Vms: 2,
+		Nodes: []*logv1.Node{
+			{Id: FirstID, Name: "server", Address: "server:1", Server: s.Node(FirstID).Server},
+			{Id: s.ant, Name: "ant", Address: "ant:1"}, {Id: s.bee, Name: "bee", Address: "bee:1"},
+		},
+	})
+}
+
+// failingWriter fails once, after a number of successful writes.
+type failingWriter struct{ successes int }
+
+func (w *failingWriter) Write(p []byte) (int, error) {
+	if w.successes--; w.successes == -1 {
+		return 0, io.ErrClosedPipe
+	}
+	return len(p), nil
+}
+
+func TestWriteBackupReturnsEveryWriteError(t *testing.T) {
+	s := newSiteWithResources(t)
+	for n := 0; ; n++ {
+		w := &failingWriter{n}
+		err := s.WriteBackup(w, &logv1.BackupHeader{Version: strings.Repeat("v", 5000)})
+		if w.successes >= 0 {
+			return
+		}
+		wantEqual(t, err, io.ErrClosedPipe)
+	}
+}
+
+func TestReadBackupNamesTheDamage(t *testing.T) {
+	file := func(messages ...proto.Message) string {
+		b := bytes.NewBufferString(backupMagic)
+		for _, m := range messages {
+			wantEqual(t, writeDelimited(b, m), nil)
+		}
+		return b.String()
+	}
+	summed := func(s string) string { return fmt.Sprintf("%s%s", s, sha256.Sum256([]byte(s))) }
+	header := func(cluster string, revision, records uint64) *logv1.BackupHeader {
+		return &logv1.BackupHeader{ClusterId: cluster, Revision: revision, Records: records}
+	}
+	meta := &logv1.Record{Key: []byte(metaKey), Value: logv1.Encode(&logv1.Meta{ClusterId: "c", Applied: 9})}
+	const damaged, mismatch = "this is not a complete backup: ", "its header does not match its records"
+	for content, want := range map[string]string{
+		"blixard backup 2\n":                   damaged + "it does not begin with the header of this version",
+		file():                                 damaged + "decode its header: the file ends here",
+		file() + "\x01\xff":                    damaged + "decode its header: proto",
+		file(header("c", 9, 3), meta) + "\x05": damaged + "decode record 2 of 3: the file ends here",
+		file(header("c", 9, 1), meta):          damaged + "its checksum does not match its content",
+		summed(file(header("d", 9, 1), meta)):  damaged + mismatch,
+		summed(file(header("c", 8, 1), meta)):  damaged + mismatch,
+		summed(file(header("", 0, 0))):         damaged + mismatch,
+		summed(file(header("c", 9, 2), &logv1.Record{Key: []byte("future")}, meta)): `the state has a record "future" that this version does not support`,
+	} {
+		if _, _, err := ReadBackup(strings.NewReader(content)); err == nil || !strings.HasPrefix(err.Error(), want) {
+			t.Errorf("%q: got %v, want %s", content, err, want)
+		}
 	}
 }

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
@@ -213,4 +214,133 @@ func TestVolumePathsOfImageBecomeVolumes(t *testing.T) {
 		c.must(&logv1.Command{Op: &logv1.Command_DeleteVm{DeleteVm: &logv1.DeleteVMOp{Name: "db"}}})
 		wantVolumes("after the deletion", map[bool]int{false: 3, true: 1}[temporary])
 	}
+}
+
+// newContainerSite returns a site with the kernel 6.1, and the image web:latest in the file 1.
+func newContainerSite(t *testing.T, volumePaths ...string) site {
+	s := newSite(t)
+	s.accept(&logv1.SetKernelOp{Kernel: &logv1.GuestKernel{Version: "6.1", Kernel: s.addFile("b"), Initrd: s.addFile("c")}})
+	s.addImage("1", &logv1.ContainerConfig{References: []string{"web:latest"}, Command: []string{"/web"}, Volumes: volumePaths})
+	return s
+}
+
+func (s site) addImage(digit string, config *logv1.ContainerConfig) *logv1.ArtifactRecord {
+	s.t.Helper()
+	return s.accept(&logv1.AddContainerOp{Digest: s.addFile(digit).Digest, Container: config}).GetArtifact()
+}
+
+func containerSpec(c *logv1.ContainerImage) *logv1.VMSpec {
+	return &logv1.VMSpec{Source: &logv1.VMSpec_Container{Container: c}}
+}
+
+func referenceSpec(reference string) *logv1.VMSpec {
+	return containerSpec(&logv1.ContainerImage{Reference: reference})
+}
+
+func TestUpdateKeepsImageAndKernelOfAContainer(t *testing.T) {
+	s := newContainerSite(t)
+	s.addImage("2", &logv1.ContainerConfig{References: []string{"base:latest"}})
+	s.refuseField(createCmd("app", referenceSpec("none")), codePrecondition, "spec.container.reference", text.ContainerMissing, "none")
+	s.refuseField(createCmd("app", referenceSpec("base")), codePrecondition, "spec.container.args", text.ContainerHasNoCommand, "base")
+	image := s.runVM("app", referenceSpec("web")).Spec.GetImage()
+	wantFields(t, image, fields{"Kernel": fileNamed("b"), "Initrd": fileNamed("c"), "Disks.0.Source": fileNamed("1")})
+	s.accept(&logv1.SetKernelOp{Kernel: &logv1.GuestKernel{Version: "6.2", Kernel: s.addFile("d"), Initrd: s.addFile("e")}})
+	s.refuseField(updateCmd("app", referenceSpec("base")), codePrecondition, "spec.container.reference", text.ContainerChanged, "web")
+	wantProto(t, s.accept(updateCmd("app", referenceSpec("web:latest"))).GetVm().Spec.GetImage(), image)
+	wantProto(t, s.runVM("next", referenceSpec("web")).Spec.GetImage().Kernel, fileNamed("d"))
+}
+
+func TestFileWithTheSameNameDoesNotHideAContainerImage(t *testing.T) {
+	for _, digit := range []string{"0", "2"} { // before and after the digest of the container image
+		s := newContainerSite(t)
+		file := s.accept(&logv1.TagOp{Digest: s.addFile(digit).Digest, Name: "web"}).GetArtifact()
+		wantProto(t, s.Image("web"), file)
+		wantProto(t, vmspec.RootOf(s.runVM("app", referenceSpec("web")).Spec.GetImage()).Source, fileNamed("1"))
+	}
+}
+
+func TestReferencesAccumulateAndMoveBetweenImages(t *testing.T) {
+	s := newSite(t)
+	digest := fileNamed("1").Digest
+	named := func(references ...string) *logv1.ContainerConfig {
+		return &logv1.ContainerConfig{References: references, User: "www"}
+	}
+	s.refuseField(&logv1.AddContainerOp{Digest: digest}, codeInvalid, "container", text.ContainerEmpty)
+	wantEqual(t, s.ignore(&logv1.AddContainerOp{Digest: digest, Container: named("a b")}).Error.GetCode(), codeInvalid)
+	s.refuse(&logv1.AddContainerOp{Digest: digest, Container: named()}, codeNotFound, text.DigestUnknown)
+	s.addImage("1", named("web:1", "web:2"))
+	wantProto(t, s.addImage("1", named("web:2", "web:3")).Container, named("web:1", "web:2", "web:3"))
+	wantAccepted(t, s.ignore(&logv1.AddContainerOp{Digest: digest, Container: named("web:2")}))
+	s.accept(&logv1.TagOp{Digest: digest, Name: "mine"})
+	s.addImage("2", named("web:2"))
+	wantFields(t, s.Artifact(digest), fields{"Name": "mine", "Container": named("web:1", "web:3")})
+}
+
+func TestImageIsDeletedWithItsLastNameOrByDigest(t *testing.T) {
+	digest := fileNamed("1").Digest
+	for _, names := range [][]string{{"mine", "web"}, {"web", "mine"}, {"sha256:" + digest}} {
+		s := newContainerSite(t)
+		image := s.accept(&logv1.TagOp{Digest: digest, Name: "mine"}).GetArtifact()
+		if len(names) > 1 {
+			image = s.accept(&logv1.DeleteImageOp{Name: names[0]}).GetArtifact()
+			s.refuse(&logv1.DeleteImageOp{Name: names[0]}, codeNotFound, text.ImageNotFound, names[0])
+		}
+		last := names[len(names)-1]
+		wantProto(t, s.accept(&logv1.DeleteImageOp{Name: last}).GetArtifact(), image)
+		s.wantRemoved(logv1.Kind_KIND_IMAGE, image.Name, digest)
+		s.wantEvents(event{"ImageDeleted", "", "", text.ImageDeleted.With(last)})
+	}
+}
+
+func TestImageUsersIncludeEarlierSpecs(t *testing.T) {
+	s := newContainerSite(t)
+	for _, name := range []string{"a", "b", "c", "d", "e", "f"} {
+		s.accept(createCmd(name, imageSpec()))
+	}
+	next := imageSpec()
+	next.GetImage().Kernel = s.addFile("2")
+	s.accept(updateCmd("a", next))
+	s.accept(updateCmd("b", snapshotSpec()))
+	name := "sha256:" + aKernel.Digest
+	s.refuse(&logv1.DeleteImageOp{Name: name}, codePrecondition, text.ImageInUse, name, "a, b, c, d, e")
+	wantValues(t, s.ImageUsers(2)[aKernel.Digest], "a", "b")
+}
+
+func TestKernelsAreOrderedByPinAndVersion(t *testing.T) {
+	s := newSite(t)
+	pin := func(version string) *logv1.SetKernelOp {
+		return &logv1.SetKernelOp{Kernel: &logv1.GuestKernel{Version: version}}
+	}
+	store := func(version string) *logv1.SetKernelOp {
+		return &logv1.SetKernelOp{Kernel: &logv1.GuestKernel{Version: version, Kernel: aKernel, Initrd: fileNamed("c")}}
+	}
+	s.refuse(pin("6.1"), codeNotFound, text.GuestKernelMissing)
+	s.refuse(store("6.1"), codePrecondition, text.ArtifactMissing, fileNamed("c").Digest)
+	for _, k := range []*logv1.GuestKernel{{Version: "6.1", Kernel: aKernel}, {Version: "6.1", Initrd: aKernel}} {
+		wantEqual(t, s.ignore(&logv1.SetKernelOp{Kernel: k}).Error.GetCode(), codeInvalid)
+	}
+	s.addFile("c")
+	for _, step := range []struct {
+		op           *logv1.SetKernelOp
+		order, event string
+	}{
+		{store("6.2"), "6.2", "6.2"}, {store("6.1"), "6.2 6.1", ""}, {store("6.1"), "6.2 6.1", ""}, {store("6.3"), "6.3 6.2 6.1", "6.3"},
+		{pin("6.2"), "6.2 6.3 6.1", "6.2"}, {store("6.2"), "6.2 6.3 6.1", ""}, {pin("6.1"), "6.1 6.3 6.2", "6.1"}, {pin(""), "6.3 6.2 6.1", "6.3"},
+		{store("6.4"), "6.4 6.3 6.2 6.1", "6.4"},
+	} {
+		first := s.accept(step.op).GetKernel()
+		wantProto(t, first, s.Kernels()[0])
+		var versions []string
+		for _, k := range s.Kernels() {
+			versions = append(versions, k.Version)
+		}
+		wantValues(t, versions, strings.Fields(step.order)...)
+		if step.event == "" {
+			s.wantEvents()
+		} else {
+			s.wantEvents(event{"KernelSet", "", "", text.KernelSet.With(step.event)})
+		}
+	}
+	wantProto(t, s.Kernels()[0].CreateTime, s.wallTime())
+	s.refuse(pin("5.4"), codeNotFound, text.GuestKernelNotFound, "5.4")
 }

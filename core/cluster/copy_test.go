@@ -88,3 +88,22 @@ func TestCopiesHaveAllFields(t *testing.T) {
 		t.Error("a change of a copy changed the record")
 	}
 }
+
+// A field that is copied from another one differs when only one of the two is empty.
+func TestCopiesKeepFieldsApart(t *testing.T) {
+	vm, node, meta := &logv1.VM{}, &logv1.Node{}, &logv1.Meta{}
+	for _, m := range []proto.Message{vm, node, meta} {
+		fillFields(m.ProtoReflect(), 4)
+	}
+	for _, part := range []proto.Message{vm, vm.Placement, node, node.Host, node.Host.Allocated, meta} {
+		m := part.ProtoReflect()
+		for f, value := range clone(part).ProtoReflect().Range {
+			if f.Message() != nil && !f.IsList() {
+				value = m.Get(f) // the later parts are in these messages
+			}
+			m.Clear(f)
+			wantList[proto.Message](t, []proto.Message{copyVM(vm), copyNode(node), copyMeta(meta)}, vm, node, meta)
+			m.Set(f, value)
+		}
+	}
+}

@@ -7,6 +7,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"pgregory.net/rapid"
 
+	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -168,4 +169,92 @@ func TestRequestsAreExecutedOnce(t *testing.T) {
 			}
 		}
 	})
+}
+
+func TestRetryGetsTheStoredAnswerUntilTheWindowEnds(t *testing.T) {
+	for _, op := range []proto.Message{volumeOp("data", 5, ""), &logv1.DeleteVMOp{Name: "none"}} {
+		s := newSite(t)
+		cmd := commandOf(op)
+		cmd.PayloadHash = []byte("first")
+		first := s.request(cmd)
+		deadline := s.now + dedupeWindow
+		other := clone(cmd)
+		other.PayloadHash = []byte("other")
+		wantProto(t, s.apply(other).Error, text.Error(logv1.ErrorCode_ERROR_CODE_REQUEST_ID_REUSED, "", text.RequestIDReused))
+		s.setNextTime(deadline)
+		wantProto(t, s.apply(cmd), first)
+		wantEqual(t, getRecord[*logv1.DedupeRecord](s.State, dedupeKey(cmd)).Response.Error.GetMessage(), "") // the state has no sentences
+		s.setNextTime(deadline + 1)
+		wantProto(t, s.apply(cmd).Error, text.Error(expired, "", text.RequestIDExpired))
+	}
+}
+
+func TestRevisionOfARequestLiesBetweenFloorAndEntry(t *testing.T) {
+	s := newSite(t)
+	send := func(id string) *logv1.Error {
+		return s.apply(&logv1.Command{Principal: "ann", RequestId: id, Op: commandOf(&logv1.PlaceOp{}).Op}).Error
+	}
+	wantEqual(t, send(idOf(5, 1)), nil)
+	floor := s.index
+	s.now += dedupeWindow
+	wantProto(t, send(idOf(floor-1, 2)), text.Error(expired, "", text.RequestIDExpired))
+	wantEqual(t, send(idOf(floor, 3)), nil)
+	wantEqual(t, send(idOf(s.index, 4)), nil)
+	wantProto(t, send(idOf(s.index+1, 5)), text.Error(expired, "", text.RequestIDFromFuture))
+	wantProto(t, send("x"), text.Error(codeInvalid, "", text.RequestIDInvalid))
+}
+
+func TestForgottenAnswerRaisesTheFloorAboveItsRevision(t *testing.T) {
+	// The answer is stored by the entry 200, and is forgotten by the entry 210.
+	for _, c := range []struct {
+		revision, floor uint64
+		evicted         bool
+	}{{150, 200, false}, {205, 206, false}, {209, 210, false}, {210, 0, false}, {900, 210, true}} {
+		s := newSite(t)
+		s.index = 199
+		cmd := &logv1.Command{Principal: "ann", RequestId: idOf(c.revision, 1)}
+		s.apply(cmd)
+		if s.index = 209; c.evicted {
+			s.retention.answers = 0
+		} else {
+			s.now += dedupeWindow
+		}
+		s.apply(&logv1.PlaceOp{})
+		wantEqual(t, getRecord[*logv1.DedupeFloor](s.State, floorPrefix+"ann").GetIndex(), c.floor)
+		if answer := getRecord[*logv1.DedupeRecord](s.State, dedupeKey(cmd)); c.floor == 0 {
+			wantFields(t, answer, fields{"LoggedTime": s.now, "Index": 200})
+		} else {
+			wantEqual(t, s.idx.AnswersByAge.Len()+s.idx.AnswersByUser.Len()+s.idx.AnswerCounts.Len(), 0)
+		}
+	}
+}
+
+func TestFloorNeverFalls(t *testing.T) {
+	s := newSite(t)
+	place, ahead := commandOf(&logv1.PlaceOp{}), idOf(s.index+10, 1)
+	s.requestAs("ann", ahead, place)
+	s.requestAs("ann", idOf(s.index, 2), place)
+	s.index, s.now = s.index+20, s.now+dedupeWindow
+	wantEqual(t, s.requestAs("ann", ahead, place), expired)
+}
+
+func TestBusiestUserLosesExactlyTheOldestAnswer(t *testing.T) {
+	f := newFixture(t)
+	f.retention.answers = 5
+	var sent []*logv1.Command
+	for i, user := range []string{"ann", "cy", "bob", "cy", "bob", "bob"} {
+		sent = append(sent, &logv1.Command{Principal: user, RequestId: idOf(f.index, i)})
+		f.apply(sent[i])
+	}
+	f.apply(&logv1.PlaceOp{})
+	for i, cmd := range sent {
+		wantEqual(t, f.recallAnswer(cmd) == nil, i == 2)
+	}
+}
+
+func TestSplitDedupeKeyAcceptsDamagedKeys(t *testing.T) {
+	for key, want := range map[string][2]string{"ann\x00id": {"ann", "id"}, "\x00id": {"", "id"}, "id": {"", "id"}} {
+		user, id := splitDedupeKey(key)
+		wantEqual(t, [2]string{user, id}, want)
+	}
 }

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/blixard/blixard/core/schedule"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -117,4 +118,34 @@ func TestDevicesArePlaced(t *testing.T) {
 			t.Errorf("%v is valid", bad)
 		}
 	}
+}
+
+func TestValidateDeviceNamesTheField(t *testing.T) {
+	wantEqual(t, ValidateDevice(&logv1.Device{Kind: "gpu", Address: "0000:65:1f.7"}), nil)
+	wantEqual(t, ValidateDevice(&logv1.Device{Kind: "-", Address: "0000:65:1f.7"}).GetField(), "device.kind")
+	wantProto(t, ValidateDevice(&logv1.Device{Kind: "gpu", Address: "65:00.0"}), text.Error(codeInvalid, "device.address", text.PCIAddressInvalid, "65:00.0"))
+}
+
+func TestNeededDevicesCountEachAddressOnce(t *testing.T) {
+	wantValues(t, neededDevices(withDevices(imageSpec(), "gpu", "nic=3")), schedule.Devices{Kind: "gpu", Count: 1}, schedule.Devices{Kind: "nic", Count: 3})
+	wantValues(t, neededDevices(flakeSpec(&logv1.MicrovmConfig{PciDevices: []string{"a", "b", "a"}})), schedule.Devices{Kind: "a", Count: 1}, schedule.Devices{Kind: "b", Count: 1})
+}
+
+func TestVMCountsItsOwnDevicesOnlyOnItsHost(t *testing.T) {
+	s := newSite(t)
+	gpu1, gpu2, nic := &logv1.Device{Kind: "gpu", Address: "0000:01:00.0"}, &logv1.Device{Kind: "gpu", Address: "0000:02:00.0"}, &logv1.Device{Kind: "nic", Address: "0000:03:00.0"}
+	for _, host := range []uint64{s.ant, s.bee} {
+		s.changeFacts(host, func(f *logv1.HostFacts) { f.Devices = []*logv1.Device{gpu1, gpu1, gpu2, nic} })
+	}
+	vm := s.runVM("web", withDevices(imageSpec(), "nic", "gpu"))
+	count := func(host uint64, uid string) int {
+		h := &schedule.Host{ID: host}
+		s.countDevices(h, s.specNeed(vm.Spec), uid)
+		return h.Devices["gpu"]
+	}
+	wantValues(t, []int{count(s.ant, vm.Uid), count(s.ant, ""), count(s.bee, vm.Uid)}, 2, 1, 2)
+	wantList(t, s.accept(updateCmd("web", withDevices(imageSpec(), "gpu=2"))).GetVm().Placement.Devices, gpu1, gpu2, nic)
+	wantList(t, s.wantAssigned("web").Devices, gpu1, gpu2)
+	s.reportRunning("web")
+	wantList(t, s.freeDevices(s.Node(s.ant), "nic"), nic)
 }

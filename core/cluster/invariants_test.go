@@ -29,6 +29,7 @@ type invariants struct {
 	// pass them, because their hosts skip steps of a migration.
 	prompt bool
 	orders map[string]*logv1.Assignment // before the entry
+	stored map[string]Change            // by key, the last change with its encoding at that time
 }
 
 // checkInvariants panics if the newest entry has broken a rule.
@@ -56,6 +57,7 @@ func (d *driver) checkInvariants(cmd *logv1.Command, resp *logv1.Response, chang
 	}
 	says(d.known.names.Error(resp.GetError()))
 	says(d.checkResponse(cmd, resp))
+	says(d.checkImmutable(changes))
 	says(d.checkReferences())
 	says(d.checkHostTotals())
 	says(d.checkDeliveries())
@@ -84,6 +86,22 @@ func (d *driver) rememberVMs() {
 		d.known.vms[vm.Name] = vm
 		return true
 	})
+}
+
+// checkImmutable checks that the records which an entry replaces were not modified. Frozen states
+// still refer to them. The cluster's own record is exempt, because tests change it between entries.
+func (d *driver) checkImmutable(changes []Change) string {
+	if d.known.stored == nil {
+		d.known.stored = map[string]Change{}
+	}
+	for _, c := range changes {
+		if old := d.known.stored[c.Key]; old.Record != nil && c.Key != metaKey && !bytes.Equal(old.Value(), logv1.Encode(old.Record)) {
+			return fmt.Sprintf("the record %q of the entry %d was modified to %v", c.Key, old.Index, old.Record)
+		}
+		c.Value()
+		d.known.stored[c.Key] = c
+	}
+	return ""
 }
 
 // checkUserFields checks that only an entry about a VM changes the fields that its user controls.
@@ -175,6 +193,10 @@ func (d *driver) checkReferences() string {
 		}
 	}
 	add(nil, d.meta.Pins)
+	for _, k := range d.Kernels() {
+		uses[k.Kernel.Digest]++
+		uses[k.Initrd.Digest]++
+	}
 	d.VMs("", func(vm *logv1.VM) bool {
 		add(vm.Spec, vm.Pins)
 		for _, g := range d.History(vm.Name) {

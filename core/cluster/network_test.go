@@ -3,6 +3,7 @@ package cluster
 import (
 	"fmt"
 	"maps"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -492,5 +493,63 @@ func TestProgramsAndFlakesHaveNoNetworks(t *testing.T) {
 		if e := vmspec.CheckInterfaces(spec); e.GetReason() != want {
 			t.Errorf("%q: %v", want, e)
 		}
+	}
+}
+
+func networkOp(name, cidr string) *logv1.CreateNetworkOp {
+	return &logv1.CreateNetworkOp{Name: name, Spec: &logv1.NetworkSpec{Cidr: cidr}}
+}
+
+func (s site) addNetwork(name, cidr string) *logv1.ClusterNetwork {
+	s.t.Helper()
+	return s.accept(networkOp(name, cidr)).GetNetwork()
+}
+
+func TestNetworkIsDeletedOnceItIsUnused(t *testing.T) {
+	s := newSite(t)
+	remove := &logv1.DeleteNetworkOp{Name: "lan"}
+	s.refuse(remove, codeNotFound, text.NetworkNotFound, "lan")
+	n := s.addNetwork("lan", "10.129.2.0/24")
+	wantProto(t, n, &logv1.ClusterNetwork{
+		Name: "lan", Uid: s.newUID(), CreateTime: s.wallTime(), Revision: s.index, ChangeRevision: s.index,
+		Spec: &logv1.NetworkSpec{Cidr: "10.129.2.0/24", Gateway: "10.129.2.1", Bridge: bridgeName("c", "lan")},
+	})
+	s.wantEvents(event{"NetworkCreated", "", "", text.NetworkCreated.With("lan", "10.129.2.0/24")})
+	s.refuse(networkOp("lan", "10.9.0.0/24"), codeExists, text.NetworkExists, "lan")
+	s.createWithInterfaces("web", networkInterface("lan"))
+	s.createWithInterfaces("db", fixedInterface("10.129.2.9", ""))
+	s.refuse(remove, codePrecondition, text.NetworkInUse, 2, "lan", text.VMHas.With("web", "10.129.2.2"))
+	s.deleteAndAck("web")
+	s.refuse(remove, codePrecondition, text.NetworkInUse, 1, "lan", text.VMHas.With("db", "10.129.2.9"))
+	s.deleteAndAck("db")
+	wantProto(t, s.accept(remove).GetNetwork(), n)
+	s.wantRemoved(logv1.Kind_KIND_NETWORK, "lan", n.Uid)
+	s.wantEvents(event{"NetworkDeleted", "", "", text.NetworkDeleted.With("lan")})
+	wantEqual(t, fmt.Sprint(s.NetworkUse("lan")), "0 0")
+}
+
+func TestOverlapNamesTheFirstNetworkOrHost(t *testing.T) {
+	s := newSite(t)
+	s.addNetwork("dmz", "10.9.0.0/24")
+	lan := s.addNetwork("lan", "10.1.2.0/24")
+	s.addNetwork("wan", "10.1.3.0/24")
+	for _, host := range []uint64{s.ant, s.bee} {
+		s.changeFacts(host, func(f *logv1.HostFacts) { f.Subnets = []string{"invalid", "10.1.4.7/24", "192.168.0.7/24"} })
+	}
+	s.refuse(networkOp("new", "10.1.0.0/16"), codePrecondition, text.NetworkOverlaps, "10.1.0.0/16", "lan", "10.1.2.0/24", lan.Spec.Bridge)
+	op := networkOp("new", "10.1.4.0/25")
+	s.refuse(op, codePrecondition, text.HostRangeOverlaps, "10.1.4.0/25", "10.1.4.0/24", "ant")
+	op.Spec.Bridge = "br0"
+	wantEqual(t, s.accept(op).GetNetwork().Spec.Bridge, "br0")
+}
+
+func TestBridgeNamesDifferBetweenNetworksAndClusters(t *testing.T) {
+	valid, names := regexp.MustCompile(`^bb[a-z2-7]{11}$`), map[string]bool{}
+	for i := range 900 {
+		name := bridgeName(fmt.Sprint(i/30), fmt.Sprint(i%30))
+		if names[name] || !valid.MatchString(name) {
+			t.Fatalf("the name %q is repeated or invalid", name)
+		}
+		names[name] = true
 	}
 }

@@ -1,11 +1,16 @@
 package cluster
 
 import (
+	"fmt"
+	"maps"
+	"slices"
 	"strings"
 	"testing"
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/blixard/blixard/core/text"
+	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -116,4 +121,148 @@ func TestReadSpecTakesAVolume(t *testing.T) {
 	if got := d.VM("web").Volumes; len(got) != 1 || got[0].Volume != "data" {
 		t.Errorf("it has the volumes %v", got)
 	}
+}
+
+// siteResources has the name of one resource of each kind in newSiteWithResources.
+var siteResources = map[logv1.Kind]string{
+	logv1.Kind_KIND_VM: "web", logv1.Kind_KIND_NODE: "ant", logv1.Kind_KIND_VOLUME: "data",
+	logv1.Kind_KIND_NETWORK: "lan", logv1.Kind_KIND_SNAPSHOT: "snap", logv1.Kind_KIND_IMAGE: fileNamed("1").Digest,
+}
+
+func newSiteWithResources(t *testing.T) site {
+	s := newContainerSite(t)
+	s.runVM("web", imageSpec())
+	s.addVolume("data", 30, "bee")
+	s.executeOrders(s.bee)
+	s.addNetwork("lan", "10.1.2.0/24")
+	s.takeSnapshot("snap", "web")
+	return s
+}
+
+func withTagChange(op proto.Message, c *logv1.TagChange) *logv1.Command {
+	cmd := commandOf(op)
+	cmd.Tags = c
+	return cmd
+}
+
+func TestEveryChangeChecksUIDAndRevisionOfItsSubject(t *testing.T) {
+	s := newSiteWithResources(t)
+	digest := fileNamed("1").Digest
+	for _, c := range []struct {
+		name, uid string
+		resource  Resource
+		ops       []proto.Message
+	}{
+		{"web", s.VM("web").Uid, s.VM("web"), []proto.Message{
+			&logv1.DeleteVMOp{Name: "web"}, &logv1.UpdateVMOp{Name: "web"}, &logv1.RollbackVMOp{Name: "web"}, &logv1.BuildVMOp{Name: "web"},
+			&logv1.PowerOp{Name: "web"}, &logv1.PauseOp{Name: "web"}, &logv1.MigrateVMOp{Name: "web"}, &logv1.CancelMigrationOp{Name: "web"},
+		}},
+		{"ant", fmt.Sprint(s.ant), s.Node(s.ant), []proto.Message{
+			&logv1.CordonOp{Name: "ant"}, &logv1.DrainOp{Name: "ant"}, &logv1.RestoreNodeOp{Name: "ant"}, &logv1.ConfirmOffOp{Name: "ant"}, &logv1.RemoveNodeOp{Name: "ant"},
+		}},
+		{"data", s.Volume("data").Uid, s.Volume("data"), []proto.Message{&logv1.GrowVolumeOp{Name: "data"}, &logv1.DeleteVolumeOp{Name: "data"}}},
+		{"lan", s.Network("lan").Uid, s.Network("lan"), []proto.Message{&logv1.DeleteNetworkOp{Name: "lan"}, &logv1.TagOnlyOp{Kind: logv1.Kind_KIND_NETWORK, Name: "lan"}}},
+		{"snap", s.Snapshot("snap").Uid, s.Snapshot("snap"), []proto.Message{
+			&logv1.DeleteSnapshotOp{Name: "snap"}, &logv1.RestoreSnapshotOp{Name: "snap"}, &logv1.CloneSnapshotOp{Name: "snap"},
+		}},
+		{digest, digest, s.Artifact(digest), []proto.Message{&logv1.AddContainerOp{Digest: digest}, &logv1.TagOp{Digest: digest}}},
+		{"web:latest", digest, s.Artifact(digest), []proto.Message{&logv1.DeleteImageOp{Name: "web:latest"}}},
+	} {
+		changed := c.resource.GetChangeRevision()
+		for _, op := range c.ops {
+			s.refuse(&logv1.Command{IfUid: "3-4", Op: commandOf(op).Op}, codeConflict, text.UIDDiffers, c.name, c.uid, "3-4")
+			s.refuse(&logv1.Command{IfUid: c.uid, IfRevision: changed - 1, Op: commandOf(op).Op}, codeConflict, text.RevisionDiffers, c.name, changed, changed-1)
+		}
+	}
+	missing := commandOf(&logv1.TagOnlyOp{Kind: logv1.Kind_KIND_VOLUME, Name: "web"})
+	missing.IfUid, missing.IfRevision = "3-4", 5
+	s.refuse(missing, codeNotFound, text.NotFound, "web")
+}
+
+func TestEveryResourceHasLabelsAndAnnotations(t *testing.T) {
+	type pairs = map[string]string
+	s := newSiteWithResources(t)
+	for _, kind := range slices.Sorted(maps.Keys(siteResources)) {
+		op := &logv1.TagOnlyOp{Kind: kind, Name: siteResources[kind]}
+		change := func(c *logv1.TagChange, want *logv1.Tags) {
+			t.Helper()
+			r := resultOf(s.accept(withTagChange(op, c)))
+			wantProto(t, r, s.Resource(kind, op.Name))
+			wantProto(t, r.GetTags(), want)
+			wantEqual(t, r.GetChangeRevision(), s.index)
+		}
+		labels, notes, first := pairs{"a": "1", "b": "2"}, pairs{"a": "any text", "c": "3"}, s.index+1
+		change(&logv1.TagChange{Labels: labels, Annotations: notes}, &logv1.Tags{Labels: labels, Annotations: notes, LabelsRevision: first})
+		change(&logv1.TagChange{RemoveAnnotations: []string{"a"}}, &logv1.Tags{Labels: labels, Annotations: pairs{"c": "3"}, LabelsRevision: first})
+		change(&logv1.TagChange{RemoveLabels: []string{"*"}, Labels: pairs{"b": "4"}}, &logv1.Tags{Labels: pairs{"b": "4"}, Annotations: pairs{"c": "3"}, LabelsRevision: first + 2})
+		wantAccepted(t, s.ignore(op))
+	}
+	wantEqual(t, maps.Equal(LabelsOf(s.Node(s.ant)), pairs{"host": "ant", "b": "4"}), true)
+	n := s.accept(withTagChange(&logv1.CordonOp{Name: "bee"}, &logv1.TagChange{Labels: pairs{"host": "own"}})).GetNode()
+	wantEqual(t, LabelsOf(n)["host"], "own")
+}
+
+func TestTagsAreValidatedWithTheExistingOnes(t *testing.T) {
+	s := newSite(t)
+	full := map[string]string{}
+	for vmspec.ValidateLabels("", full) == nil {
+		full[fmt.Sprint("l", len(full))] = ""
+	}
+	delete(full, "l0")
+	s.accept(withTagChange(volumeOp("data", 30, ""), &logv1.TagChange{Labels: full}))
+	op := &logv1.TagOnlyOp{Kind: logv1.Kind_KIND_VOLUME, Name: "data"}
+	s.refuseInvalid(withTagChange(op, &logv1.TagChange{Labels: map[string]string{"more": ""}}), "labels")
+	s.refuseInvalid(withTagChange(op, &logv1.TagChange{Annotations: map[string]string{"a b": ""}}), "annotations")
+}
+
+func TestValidationReturnsTagsAndStoresNothing(t *testing.T) {
+	s := newSite(t)
+	s.runVM("web", imageSpec())
+	change := &logv1.TagChange{Labels: map[string]string{"a": "1"}}
+	for _, op := range []proto.Message{
+		&logv1.CreateVMOp{Name: "db", Spec: imageSpec(), ValidateOnly: true},
+		&logv1.UpdateVMOp{Name: "web", Merge: true, Spec: &logv1.VMSpec{Vcpus: 2}, ValidateOnly: true},
+		&logv1.MigrateVMOp{Name: "web", ValidateOnly: true},
+	} {
+		wantFields(t, s.ignore(withTagChange(op, change)).GetVm(), fields{"Tags.Labels": change.Labels})
+	}
+}
+
+func TestEntryOfTheClusterIsNotAUserChange(t *testing.T) {
+	s := newSite(t)
+	s.apply(&logv1.AnnounceOp{Digest: aKernel.Digest, Size: aKernel.Size, NodeId: s.ant})
+	wantFields(t, s.Artifact(aKernel.Digest), fields{"Revision": s.index, "ChangeRevision": 0})
+}
+
+func TestLabelsOfTheSpecJoinThoseOfTheVM(t *testing.T) {
+	type pairs = map[string]string
+	s := newSite(t)
+	labelled := func(labels pairs) *logv1.VMSpec {
+		spec := imageSpec()
+		spec.Labels = labels
+		return spec
+	}
+	s.accept(createCmd("web", labelled(pairs{"a": "1", "b": "2", "c": "3"})))
+	s.withTags("web", &logv1.TagChange{Labels: pairs{"own": "4"}, Annotations: pairs{"a": "5"}})
+	vm := s.accept(updateCmd("web", labelled(pairs{"c": "6"}))).GetVm()
+	wantProto(t, vm.Tags, &logv1.Tags{Labels: pairs{"c": "6", "own": "4"}, Annotations: pairs{"a": "5"}, LabelsRevision: s.index})
+	// A partial update changes no label.
+	tags := s.withTags("web", &logv1.TagChange{RemoveLabels: []string{"c"}}).GetVm().Tags
+	vm = s.accept(&logv1.UpdateVMOp{Name: "web", Merge: true, Spec: &logv1.VMSpec{Vcpus: 2, Labels: pairs{"d": "7"}}}).GetVm()
+	wantProto(t, vm.Tags, tags)
+}
+
+func TestGeneratedNameIsUnused(t *testing.T) {
+	for taken, want := range []string{"job-a0", "job-a0-0", "job-a0-1"} {
+		s := newSite(t)
+		for _, name := range []string{"job-a0", "job-a0-0"}[:taken] {
+			s.accept(createCmd(name, imageSpec()))
+		}
+		s.index = 10*36 - 1
+		wantEqual(t, s.accept(&logv1.CreateVMOp{NamePrefix: "job-", Spec: imageSpec()}).GetVm().Name, want)
+	}
+}
+
+func TestWrittenSpecFallsBackToTheEffectiveOne(t *testing.T) {
+	wantProto(t, WrittenSpec(&logv1.VM{Spec: imageSpec()}), imageSpec())
 }

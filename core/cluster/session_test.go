@@ -3,6 +3,9 @@ package cluster
 import (
 	"testing"
 
+	"google.golang.org/protobuf/proto"
+
+	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -117,4 +120,97 @@ func TestSessionDeletesUnusedVolumes(t *testing.T) {
 	if v := b.Volume("used"); v == nil || v.Deleting {
 		t.Error("a volume that a VM has used is deleted")
 	}
+}
+
+// acceptIn sends a request whose result belongs to a session.
+func (s site) acceptIn(session uint64, op proto.Message) *logv1.Response {
+	s.t.Helper()
+	cmd := commandOf(op)
+	cmd.Session = session
+	return s.accept(cmd)
+}
+
+// collectAfter checks that nothing is collected at a deadline, and collects just after it.
+func (s site) collectAfter(deadline uint64) {
+	s.t.Helper()
+	s.setNextTime(deadline)
+	s.ignore(&logv1.CollectOp{})
+	wantValues(s.t, []bool{s.CollectDue(deadline), s.CollectDue(deadline + 1)}, false, true)
+	s.setNextTime(deadline + 1)
+	s.apply(&logv1.CollectOp{})
+}
+
+func TestSessionExpiresUnlessItIsRenewed(t *testing.T) {
+	s := newSite(t)
+	first := s.accept(&logv1.SessionOp{}).GetSession()
+	wantProto(t, first, &logv1.Session{Id: s.index, Owner: "alice", Deadline: s.now + sessionTTL})
+	second := s.accept(&logv1.SessionOp{}).GetSession()
+	s.setNextTime(s.now)
+	s.accept(&logv1.SessionOp{})
+	renewed := s.accept(&logv1.SessionOp{Id: first.Id}).GetSession()
+	wantProto(t, renewed, &logv1.Session{Id: first.Id, Owner: "alice", Deadline: s.now + sessionTTL})
+	s.collectAfter(second.Deadline)
+	wantList(t, listOf(s.Sessions), renewed)
+	s.accept(&logv1.SessionOp{Id: first.Id, End: true})
+	wantList(t, listOf(s.Sessions))
+}
+
+func TestEndedSessionRetriesItemsThatAreInUse(t *testing.T) {
+	s := newSite(t)
+	s.runVM("web", imageSpec())
+	id := s.accept(&logv1.SessionOp{}).GetSession().Id
+	taken := s.acceptIn(id, &logv1.CreateSnapshotOp{Name: "taken", Vm: "web"}).GetSnapshot()
+	s.reportResults("web", takenResult(taken))
+	upload := s.acceptIn(id, uploadOp("upload", "", imageSpec())).GetSnapshot()
+	s.accept(&logv1.SnapshotAddedOp{Name: "upload", Uid: upload.Uid, Image: &logv1.SnapshotImage{}})
+	volume := s.acceptIn(id, volumeOp("data", 30, "")).GetVolume()
+	items := []*logv1.SessionItem{{Snapshot: "taken", Uid: taken.Uid}, {Snapshot: "upload", Uid: upload.Uid}, {Volume: "data", Uid: volume.Uid}}
+	wantList(t, s.Session(id).Items, items...)
+	s.accept(&logv1.CloneSnapshotOp{Name: "taken", Vm: "copy1"})
+	s.accept(&logv1.CloneSnapshotOp{Name: "upload", Vm: "copy2"})
+
+	s.accept(sessionCmd(id, true))
+	wantProto(t, s.Session(id), &logv1.Session{Id: id, Owner: "alice", Ended: true, Deadline: s.now + sessionRetry, Items: items[:2]})
+	wantAccepted(t, s.ignore(sessionCmd(id, true)))
+	s.refuse(sessionCmd(id, false), codePrecondition, text.SessionEnded)
+	s.deleteAndAck("copy1")
+	s.collectAfter(s.Session(id).Deadline)
+	wantList(t, s.Session(id).Items, items[1])
+	s.deleteAndAck("copy2")
+	s.collectAfter(s.Session(id).Deadline)
+	wantEqual(t, s.Session(id), nil)
+	wantEqual(t, s.Snapshot("upload").State, snapDeleting)
+}
+
+func TestEndOfSessionSparesNamesakesAndUsedVolumes(t *testing.T) {
+	s := newSite(t)
+	s.runVM("web", imageSpec())
+	unrelated, id := s.accept(&logv1.SessionOp{}).GetSession(), s.accept(&logv1.SessionOp{}).GetSession().Id
+	s.acceptIn(id, &logv1.CreateSnapshotOp{Name: "snap", Vm: "web"})
+	s.accept(&logv1.DeleteSnapshotOp{Name: "snap"})
+	s.confirmKeepList(s.ant)
+	namesake := s.orderSnapshot("snap", "web")
+	for _, v := range [][2]string{{"again", ""}, {"deleting", "ant"}, {"attached", ""}, {"once", ""}} {
+		s.acceptIn(id, volumeOp(v[0], 30, v[1]))
+	}
+	s.dropVolumeNamed("again")
+	s.addVolume("again", 20, "")
+	s.dropVolumeNamed("deleting")
+	s.updateTo("web", "attached:ro")
+	s.createWithVolumes("db", "once")
+	s.deleteAndAck("db")
+	volumes := listOf(s.Volumes)
+	s.accept(sessionCmd(id, true))
+	wantList(t, listOf(s.Volumes), volumes...)
+	wantList(t, listOf(s.Snapshots), namesake)
+	wantList(t, listOf(s.Sessions), unrelated)
+}
+
+func TestSessionsAreLimited(t *testing.T) {
+	s := newSite(t)
+	for id := range uint64(maxSessions - 1) {
+		s.putRecord(sessionKey(1000+id), &logv1.Session{Id: 1000 + id})
+	}
+	s.accept(&logv1.SessionOp{})
+	s.refuse(&logv1.SessionOp{}, codePrecondition, text.TooManySessions)
 }

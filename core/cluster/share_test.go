@@ -126,3 +126,10 @@ func TestLimitsOfShares(t *testing.T) {
 		}
 	}
 }
+
+func TestHostPathsListEverySourceExceptTheStore(t *testing.T) {
+	spec := specOf(t, `{"shares":[{"source":"/a","mountPoint":"/m"}],"nixos":{
+		"shares":[{"source":"/nix/store","readOnly":true},{"source":"/b"}],
+		"volumes":[{"root":{}},{"data":{"path":"own.img","mountPoint":"/n"}},{"data":{"path":"/c.img"}}]}}`)
+	wantValues(t, hostPaths(spec), "/a", "/b", "/c.img")
+}

@@ -1,12 +1,14 @@
 package cluster
 
 import (
+	"fmt"
 	"math"
 	"strings"
 	"testing"
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -290,4 +292,242 @@ func TestUpdateCanLimitADisk(t *testing.T) {
 	if err := checkDisksKept(disk(nil), disk(&logv1.DiskLimit{OpsPerSecond: 9})); err != nil {
 		t.Error(err)
 	}
+}
+
+func TestUpdateRefusals(t *testing.T) {
+	s := newSite(t)
+	refuseAll := func(code logv1.ErrorCode, reason *text.Template, args ...any) {
+		t.Helper()
+		for _, op := range []proto.Message{updateCmd("web", imageSpec()), &logv1.UpdateVMOp{Name: "web", Merge: true}, rollbackCmd("web", 0), &logv1.BuildVMOp{Name: "web"}} {
+			s.refuse(op, code, reason, args...)
+		}
+	}
+	refuseAll(codeNotFound, text.VMNotFound, "web")
+	s.runVM("web", imageSpec())
+	s.refuse(rollbackCmd("web", 0), codePrecondition, text.NoEarlierSpec, "web")
+	s.refuse(&logv1.BuildVMOp{Name: "web"}, codePrecondition, text.NotBuiltByNix, "web")
+	s.refuseField(updateCmd("web", inlineSpec("{ }", 100)), codeInvalid, "spec", text.KindChanged)
+	s.refuseInvalid(&logv1.UpdateVMOp{Name: "web", Merge: true, Spec: &logv1.VMSpec{Vcpus: 1 << 20}}, "spec.vcpus")
+	s.refuseInvalid(&logv1.UpdateVMOp{Name: "web", Merge: true, Fields: []string{"colour"}}, "update_mask")
+	s.refuseField(&logv1.UpdateVMOp{Name: "web", Merge: true, Fields: []string{"*"}}, codeInvalid, "revision", text.RevisionMissing)
+	renew := s.Settings().RenewMs
+	s.refuse(&logv1.UpdateVMOp{Name: "web", Merge: true, Spec: &logv1.VMSpec{LeaseMs: 3*renew - 1}}, codeInvalid, text.LeaseTooShort, 3*renew-1, renew, 3*renew)
+	s.accept(updateCmd("web", imageSpec(userInterface())))
+	s.refuse(&logv1.UpdateVMOp{Name: "web", Merge: true, Uid: "3-4"}, codePrecondition, text.VMChanged, "web", text.WasRecreated.With())
+	s.refuse(&logv1.UpdateVMOp{Name: "web", Merge: true, SpecGeneration: 5}, codePrecondition, text.VMChanged, "web", text.HasOtherGeneration.With(2, 5))
+	s.refuse(rollbackCmd("web", 5), codeNotFound, text.GenerationNotFound, "web", 5)
+
+	s.reportRunning("web")
+	vm := s.accept(&logv1.MigrateVMOp{Name: "web"}).GetVm()
+	refuseAll(codePrecondition, text.BusyMoving, "web", s.movingText(vm), "changed")
+	s.accept(&logv1.CancelMigrationOp{Name: "web"})
+	s.refuse(updateCmd("web", specWithVolumes("data")), codePrecondition, text.VolumesWhileMoving, "web")
+	s.accept(updateCmd("web", imageSpec()))
+	s.removedFrom(s.VM("web"))
+	s.accept(&logv1.MigrateVMOp{Name: "web", Offline: true})
+	s.refuse(updateCmd("web", snapshotSpec()), codePrecondition, text.WaitWhileLeaving, "web", "ant")
+	s.accept(updateCmd("web", imageSpec(userInterface())))
+	s.accept(&logv1.DeleteVMOp{Name: "web"})
+	refuseAll(codePrecondition, text.VMDeleting, "web")
+}
+
+func TestEachNewGenerationIsRecordedAndAssigned(t *testing.T) {
+	for _, c := range []struct {
+		asked  bool
+		policy logv1.OnUpdate
+	}{{}, {asked: true}, {policy: logv1.OnUpdate_ON_UPDATE_RESTART}} {
+		s := newSite(t)
+		newPins := func(digit string) *logv1.Pins {
+			s.accept(pinsCmd(s.addFile(digit).Digest))
+			return s.Meta().Pins
+		}
+		small, large := inlineSpec("{ }", 100), inlineSpec("{ }", 200)
+		small.OnUpdate, large.OnUpdate = c.policy, c.policy
+		oldPins := newPins("1")
+		s.accept(createCmd("web", small))
+		pins := newPins("2")
+		for i, step := range []struct {
+			op    proto.Message
+			event string
+			spec  *logv1.VMSpec
+			pins  *logv1.Pins
+		}{
+			{&logv1.UpdateVMOp{Name: "web", Merge: true, Spec: &logv1.VMSpec{MemoryMib: 200}, Restart: c.asked}, "VMUpdated", large, pins},
+			{&logv1.BuildVMOp{Name: "web", Refresh: true, Restart: c.asked}, "VMRefreshed", large, pins},
+			{&logv1.RollbackVMOp{Name: "web", SpecGeneration: 1, Restart: c.asked}, "VMRolledBack", small, oldPins},
+			{&logv1.BuildVMOp{Name: "web", Refresh: true, Restart: c.asked}, "VMRefreshed", small, pins},
+			{&logv1.RollbackVMOp{Name: "web", Restart: c.asked}, "VMRolledBack", small, oldPins},
+		} {
+			old := s.reportBuilt(s.VM("web"), fmt.Sprint("/nix/store/", i))
+			vm := s.accept(step.op).GetVm()
+			wantFields(t, vm, fields{"WrittenSpec": step.spec, "SpecRevision": s.index})
+			wantFields(t, s.wantAssigned("web"), fields{
+				"Spec": s.withDefaults(step.spec), "SpecGeneration": i + 2, "Pins": step.pins,
+				"Fresh": step.event == "VMRefreshed", "RestartWhenBuilt": c.asked || c.policy != 0,
+			})
+			s.wantEvents(event{step.event, "web", "ant", text.SpecGeneration.With(i + 2)})
+			history := s.History("web")
+			wantProto(t, history[len(history)-1], &logv1.Generation{
+				SpecGeneration: old.SpecGeneration, Spec: old.Spec, WrittenSpec: old.WrittenSpec, Pins: old.Pins, Runner: old.Runner, CreateTime: s.wallTime(),
+			})
+		}
+		wantEqual(t, len(s.History("web")), 3) // a generation that returns leaves the history
+	}
+}
+
+func TestIdenticalSpecCreatesNoGeneration(t *testing.T) {
+	s := newSite(t)
+	vm := s.runVM("web", imageSpec())
+	wantProto(t, s.ignore(&logv1.UpdateVMOp{Name: "web", Spec: imageSpec(), Restart: true}).GetVm(), vm)
+	wantAccepted(t, s.ignore(&logv1.UpdateVMOp{Name: "web", Spec: vm.Spec, ValidateOnly: true}))
+	s.accept(updateCmd("web", vm.Spec))
+	wantFields(t, s.VM("web"), fields{"WrittenSpec": vm.Spec, "SpecGeneration": 1, "AssignmentRevision": vm.AssignmentRevision})
+
+	// A repeated update can add the restart for a spec that does not run yet.
+	s.accept(updateCmd("web", snapshotSpec()))
+	wantAccepted(t, s.ignore(updateCmd("web", snapshotSpec())))
+	wantAccepted(t, s.ignore(&logv1.UpdateVMOp{Name: "web", Spec: snapshotSpec(), Restart: true, ValidateOnly: true}))
+	s.accept(&logv1.UpdateVMOp{Name: "web", Spec: snapshotSpec(), Restart: true})
+	wantFields(t, s.wantAssigned("web"), fields{"SpecGeneration": 2, "RestartWhenBuilt": true})
+}
+
+func TestUpdatePlacesOnlyAVMThatShouldRun(t *testing.T) {
+	for _, run := range []bool{true, false} {
+		s := newSite(t)
+		s.accept(createCmd("web", onHost("cat", imageSpec())))
+		s.accept(&logv1.PowerOp{Name: "web", Run: run})
+		s.accept(updateCmd("web", imageSpec()))
+		wantEqual(t, s.VM("web").SpecGeneration, 2)
+		wantEqual(t, s.VM("web").Placement != nil, run)
+	}
+}
+
+func TestUpdateMayUseTheWholeHost(t *testing.T) {
+	s := newSite(t)
+	s.accept(&logv1.SetSettingsOp{Settings: &logv1.Settings{VcpuOvercommitMilli: 1000}})
+	sized := func(vcpus uint32, memory, disk uint64) *logv1.VMSpec {
+		spec := specWithDisks(&logv1.Disk{Name: "root", SizeMib: disk})
+		spec.Vcpus, spec.MemoryMib, spec.Networks = vcpus, memory, []*logv1.Interface{userInterface(8080)}
+		return spec
+	}
+	s.runVM("web", sized(3, 500, 70))
+	s.runVM("db", onHost("ant", snapshotSpec()))
+	s.addVolume("data", 1, "")
+	// These states prevent only new placements.
+	s.accept(&logv1.CordonOp{Name: "ant", Cordoned: true})
+	s.apply(&logv1.SuspectOp{NodeId: s.ant, Epoch: s.Node(s.ant).Host.Epoch, Suspect: true})
+	const vcpus, memory, disk = 8 - 1, 8192 - 64, 50000 - 53
+	withVolume := sized(vcpus, memory, disk)
+	withVolume.Volumes = specWithVolumes("data").Volumes
+	for _, spec := range []*logv1.VMSpec{sized(vcpus+1, memory, disk), sized(vcpus, memory+1, disk), sized(vcpus, memory, disk+1), withVolume} {
+		wantFields(t, s.ignore(updateCmd("web", spec)).Error, fields{"Reason": text.UpdateDoesNotFit.Name, "Args.0": "ant", "Args.1": "web"})
+	}
+	wantFields(t, s.accept(updateCmd("web", sized(vcpus, memory, disk))).GetVm().Placement, fields{"Vcpus": vcpus, "MemoryMib": memory, "DiskMib": disk})
+	s.fenceHost(s.ant, false)
+	s.accept(updateCmd("web", sized(2, memory, disk)))
+}
+
+func TestPlacementCoversBothSpecsUntilTheNewOneRuns(t *testing.T) {
+	s := newSite(t)
+	large := flakeSpec(&logv1.MicrovmConfig{DiskMib: 70, Ports: []*logv1.PortForward{{HostPort: 90, GuestPort: 22}}})
+	small := flakeSpec(&logv1.MicrovmConfig{DiskMib: 40, Ports: []*logv1.PortForward{{HostPort: 80, GuestPort: 22}}})
+	large.GetFlake().Config.Vcpus, large.GetFlake().Config.MemoryMib = 3, 500
+	s.runVM("web", large)
+	wantFields(t, s.accept(updateCmd("web", small)).GetVm().Placement, fields{"Vcpus": 3, "MemoryMib": 500, "DiskMib": 70, "Ports.0.Port": 80, "Ports.1.Port": 90})
+	s.reportRunning("web")
+	wantFields(t, s.VM("web").Placement, fields{"Vcpus": 1, "MemoryMib": 96, "DiskMib": 40, "Ports": hostPorts(small)})
+}
+
+func TestLowerOvercommitDoesNotGrowAPlacement(t *testing.T) {
+	s := newContainerSite(t)
+	spec := containerSpec(&logv1.ContainerImage{Reference: "web", SizeMib: 2000})
+	s.accept(createCmd("app", spec))
+	s.accept(&logv1.SetSettingsOp{Settings: &logv1.Settings{LayerOvercommitMilli: 1000}})
+	s.reportRunning("app")
+	wantValues(t, []uint64{s.VM("app").Placement.DiskMib, s.runVM("next", spec).Placement.DiskMib}, 3+200, 3+2000)
+}
+
+func TestUpdateChangesTheLease(t *testing.T) {
+	s := newSite(t)
+	s.runVM("web", imageSpec())
+	s.accept(&logv1.UpdateVMOp{Name: "web", Merge: true, Spec: &logv1.VMSpec{LeaseMs: 77_000}})
+	wantEqual(t, s.wantAssigned("web").LeaseMs, 77_000)
+}
+
+func TestUpdateLetsADrainContinue(t *testing.T) {
+	s := newSite(t)
+	s.runVM("web", onHost("ant", imageSpec()))
+	s.accept(&logv1.DrainOp{Name: "ant"})
+	s.accept(updateCmd("web", imageSpec()))
+	wantEqual(t, s.VM("web").Placement.Leaving || isMovingLive(s.VM("web")), true)
+}
+
+func TestOnlySomeFieldsAffectTheBuild(t *testing.T) {
+	for field, same := range map[string]bool{
+		`"hypervisor":1`: false, `"vcpus":2`: false, `"memoryMib":2`: false, `"nixos":{}`: false, `"networks":[{}]`: false, `"devices":[{}]`: false, `"shares":[{}]`: false,
+		`"leaseMs":2`: true, `"priority":2`: true, `"prebuild":2`: true,
+	} {
+		if sameBuild(&logv1.VMSpec{}, specOf(t, "{"+field+"}")) != same {
+			t.Errorf("%s: the build stays the same: want %t", field, same)
+		}
+	}
+}
+
+func TestUpdateNamesTheDiskThatItWouldDamage(t *testing.T) {
+	s := newSite(t)
+	disk := func(name string, mib uint64) *logv1.Disk { return &logv1.Disk{Name: name, SizeMib: mib} }
+	s.runVM("web", specWithDisks(disk("a", 20), disk("b", 30)))
+	for _, b := range []*logv1.Disk{disk("c", 30), {Name: "b", SizeMib: 30, Source: aKernel}} {
+		s.refuseField(updateCmd("web", specWithDisks(disk("a", 20), b)), codeInvalid, "spec.image.disks", text.DiskChanged, "b")
+	}
+	s.refuseField(updateCmd("web", specWithDisks(disk("b", 30), disk("a", 19))), codeInvalid, "spec.image.disks[1].size_mib", text.DiskShrinks, "a", 20, 19)
+	all := []*logv1.Disk{disk("a", 20), disk("b", 30), disk("c", 5), disk("d", 6)}
+	s.accept(updateCmd("web", specWithDisks(all[2], all[1], all[3], all[0])))
+	vm := s.accept(rollbackCmd("web", 0)).GetVm()
+	wantList(t, vm.Spec.GetImage().Disks, all...)
+	wantList(t, vm.WrittenSpec.GetImage().Disks, all...)
+	s.accept(updateCmd("web", specWithDisks(all[0], disk("b", 31), all[2], all[3])))
+	s.refuseField(rollbackCmd("web", 0), codeInvalid, "spec.image.disks[1].size_mib", text.DiskShrinks, "b", 31, 30)
+
+	nixos := func(volumes string) *logv1.VMSpec { return specOf(t, `{"nixos":{"volumes":[`+volumes+`]}}`) }
+	const root, data = `{"root":{"sizeMib":100}}`, `{"data":{"path":"data.img","mountPoint":"/data","sizeMib":%d}}`
+	s.runVM("db", nixos(root))
+	s.accept(updateCmd("db", nixos(fmt.Sprintf(data+","+root, 70))))
+	s.accept(updateCmd("db", nixos(fmt.Sprintf(root+","+data, 70))))
+	s.refuseField(updateCmd("db", nixos(fmt.Sprintf(root+","+data, 71))), codeInvalid, "spec.nixos.volumes[1]", text.NixVolumeChanged, "data.img", 70)
+}
+
+func TestBuildSetsPrebuildWithoutANewGeneration(t *testing.T) {
+	s := newSite(t)
+	s.reportBuilt(s.accept(createCmd("web", inlineSpec("{ }", 100))).GetVm(), "/nix/store/a")
+	s.refuseInvalid(&logv1.BuildVMOp{Name: "web", Prebuild: proto.Uint32(1 << 20)}, "spec.prebuild")
+	for _, prebuild := range []*uint32{proto.Uint32(2), nil} {
+		s.accept(&logv1.BuildVMOp{Name: "web", Prebuild: prebuild})
+		wantFields(t, s.VM("web"), fields{"Spec.Prebuild": 2, "WrittenSpec.Prebuild": 2, "SpecGeneration": 1, "PreparedNodes": []uint64{s.bee}})
+	}
+	wantValues(t, s.accept(updateCmd("web", inlineSpec("{ }", 100))).GetVm().PreparedNodes)
+
+	closure := flakeSpec(&logv1.MicrovmConfig{})
+	closure.GetFlake().From, closure.GetFlake().StorePath = &logv1.Flake_Closure{Closure: aKernel}, "/nix/store/"+strings.Repeat("a", 32)+"-runner"
+	s.accept(createCmd("db", closure))
+	s.refuse(&logv1.BuildVMOp{Name: "db", Refresh: true}, codePrecondition, text.ClosureNotRebuilt, "db")
+}
+
+func TestFallbackIsTheNewestBuiltGeneration(t *testing.T) {
+	s := newSite(t)
+	wantFallback := func(vm *logv1.VM, generation uint32) {
+		t.Helper()
+		wantEqual(t, s.fallbackGeneration(vm).GetSpecGeneration(), generation)
+	}
+	resize := func(memory uint64) *logv1.VM {
+		return s.accept(updateCmd("web", onHost("ant", inlineSpec("{ }", memory)))).GetVm()
+	}
+	s.reportBuilt(s.accept(createCmd("web", inlineSpec("{ }", 100))).GetVm(), "/nix/store/a")
+	wantFallback(resize(100), 0) // the runner stays
+	wantFallback(resize(200), 2)
+	wantFallback(resize(300), 2)
+	s.reportRunning("web")
+	wantFallback(s.VM("web"), 0)
+	s.fenceBoth(s.ant)
+	wantFallback(s.VM("web"), 2)
 }

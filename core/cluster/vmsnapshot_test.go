@@ -1,9 +1,13 @@
 package cluster
 
 import (
+	"crypto/sha256"
+	"fmt"
 	"slices"
 	"strings"
 	"testing"
+
+	"google.golang.org/protobuf/proto"
 
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -357,4 +361,307 @@ func TestLostSnapshotCancelsRestoreButNotClone(t *testing.T) {
 			}
 		})
 	}
+}
+
+const snapDeleting = logv1.SnapshotState_SNAPSHOT_STATE_DELETING
+
+// snapshotSpec returns a spec whose snapshot needs up to 130 MiB: the memory, the writable disk, and
+// 16 MiB of device state. The VM itself needs 53 MiB.
+func snapshotSpec() *logv1.VMSpec {
+	return specWithDisks(&logv1.Disk{Name: "base", Source: aKernel, SizeMib: 3, ReadOnly: true}, &logv1.Disk{Name: "data", SizeMib: 50})
+}
+
+func (s site) orderSnapshot(name, vm string) *logv1.VMSnapshot {
+	s.t.Helper()
+	return s.accept(&logv1.CreateSnapshotOp{Name: name, Vm: vm}).GetSnapshot()
+}
+
+func (s site) reportResults(vm string, results ...*logv1.SnapshotResult) {
+	host, o := s.sideObservation(s.VM(vm), true)
+	o.Snapshots = results
+	s.sendReport(host, o)
+}
+
+func takenResult(p *logv1.VMSnapshot) *logv1.SnapshotResult {
+	return &logv1.SnapshotResult{Uid: p.Uid, Image: &logv1.SnapshotImage{SizeBytes: 70 << 20, Version: "8.2", Machine: "q35"}}
+}
+
+func (s site) takeSnapshot(name, vm string) *logv1.VMSnapshot {
+	s.t.Helper()
+	s.reportResults(vm, takenResult(s.orderSnapshot(name, vm)))
+	return s.Snapshot(name)
+}
+
+// wantKeepList checks that the last entry has sent a new list of snapshots to a host.
+func (s site) wantKeepList(host uint64, uids ...string) {
+	s.t.Helper()
+	wantFields(s.t, s.Node(host).Host, fields{"Revision": s.index, "SnapshotRevision": s.index})
+	wantValues(s.t, s.KeptSnapshots(host), uids...)
+}
+
+// confirmKeepList reports a current keep list as applied, and checks that this needs exactly one entry.
+func (s site) confirmKeepList(host uint64) {
+	s.t.Helper()
+	wantEqual(s.t, s.AwaitsKept(host, s.index, nil), true)
+	s.reportFrom(host, &logv1.HostReportOp{SnapshotsKept: s.index})
+	wantEqual(s.t, s.AwaitsKept(host, s.index, nil), false)
+}
+
+func TestSnapshotRecordsTheRunningSpec(t *testing.T) {
+	s := newSite(t)
+	s.runVM("web", snapshotSpec())
+	resize := func(vcpus uint32) {
+		s.accept(&logv1.UpdateVMOp{Name: "web", Merge: true, Spec: &logv1.VMSpec{Vcpus: vcpus}})
+	}
+	resize(2)
+	s.reportRunning("web")
+	vm := s.VM("web")
+	hash := sha256.Sum256(logv1.Encode(vm.Spec))
+	var orders []*logv1.SnapshotOrder
+	for i := range uint32(keptGenerations + 1) {
+		name := fmt.Sprint("snap", 9-i)
+		p := s.orderSnapshot(name, "web")
+		wantProto(t, p, &logv1.VMSnapshot{
+			Name: name, Uid: s.newUID(), Vm: "web", VmUid: vm.Uid, Spec: vm.Spec, SpecGeneration: 2, SpecHash: hash[:], NodeId: s.ant, Node: "ant",
+			State: snapCreating, Hypervisor: logv1.Hypervisor_HYPERVISOR_QEMU, DiskMib: 130, Incarnation: vm.Placement.Incarnation,
+			CreateTime: s.wallTime(), Revision: s.index, ChangeRevision: s.index,
+		})
+		s.wantEvents(event{"SnapshotOrdered", "web", "ant", text.SnapshotOrdered.With(name)})
+		orders = append(orders, &logv1.SnapshotOrder{Uid: p.Uid})
+		wantList(t, s.wantAssigned("web").Snapshots, orders...)
+		resize(3 + i)
+	}
+	s.refuse(&logv1.CreateSnapshotOp{Name: "late", Vm: "web"}, codePrecondition, text.CannotSnapshot, "web", text.SpecForgotten.With(), text.RestartFirst.With("web"))
+}
+
+func TestCreateSnapshotRefusals(t *testing.T) {
+	s := newSite(t)
+	op := &logv1.CreateSnapshotOp{Name: "snap", Vm: "web"}
+	s.refuseInvalid(&logv1.CreateSnapshotOp{Name: "-", Vm: "web"}, "name")
+	s.refuse(op, codeNotFound, text.VMNotFound, "web")
+	s.runVM("web", snapshotSpec())
+	for _, free := range []int{-5, 129} {
+		s.setFreeDisk(s.ant, free)
+		s.refuse(op, codePrecondition, text.NoRoomForSnapshot, "web", 130, "ant", max(free, 0))
+	}
+	s.setFreeDisk(s.ant, 130)
+	_, o := s.sideObservation(s.VM("web"), true)
+	o.Phase = logv1.Phase_PHASE_PAUSED
+	s.sendReport(s.ant, o)
+	s.wantKeepList(s.ant, s.accept(op).GetSnapshot().Uid)
+	s.refuse(op, codeExists, text.SnapshotExists, "snap")
+}
+
+func TestOnlyASteadilyRunningVMHasSnapshots(t *testing.T) {
+	request := func(op proto.Message) func(site) { return func(s site) { s.accept(op) } }
+	stopped, start := text.DoesNotRun.With(), text.StartAndWait.With("web")
+	for _, c := range []struct {
+		change      func(site)
+		why, advice string
+	}{
+		{request(&logv1.DeleteVMOp{Name: "web"}), text.IsBeingDeleted.With(), ""},
+		{request(&logv1.PowerOp{Name: "web"}), stopped, start},
+		{func(s site) { s.sendReport(s.ant, observationOf(s.VM("web"), logv1.Phase_PHASE_STARTING)) }, stopped, start},
+		{request(&logv1.RestoreSnapshotOp{Name: "old"}), text.IsStartingFromSnapshot.With("old"), text.WaitUntilRunning.With()},
+		{request(&logv1.MigrateVMOp{Name: "web"}), text.IsMoving.With(), text.WaitForMove.With()},
+		{site.drainOffline, text.IsLeaving.With(), text.WaitUntilElsewhere.With()},
+		{request(updateCmd("web", specWithShares(&logv1.Share{Tag: "srv", Source: "/srv"}))), text.ShareSnapshots.With(), ""},
+		{func(s site) { s.deleteAndAck("web"); s.runVM("web", inlineSpec("{ }", 100)) }, text.NixSnapshots.With(), ""},
+		{func(s site) {
+			s.addVolume("data", 30, "")
+			s.updateTo("web", "data")
+			s.reportRunning("web")
+			s.updateTo("web")
+		}, text.RunningSpecCannot.With(text.VolumeSnapshots.With()), text.RestartFirst.With("web")},
+	} {
+		s := newSite(t)
+		s.runVM("web", imageSpec())
+		s.takeSnapshot("old", "web")
+		c.change(s)
+		s.refuse(&logv1.CreateSnapshotOp{Name: "snap", Vm: "web"}, codePrecondition, text.CannotSnapshot, "web", c.why, c.advice)
+	}
+}
+
+// drainOffline makes the VM web leave ant by a stop, after a failed live migration.
+func (s site) drainOffline() {
+	s.accept(&logv1.DrainOp{Name: "ant"})
+	s.reportStep(s.VM("web"), false, broken)
+	s.removedFrom(s.VM("web"))
+}
+
+func TestSnapshotResultCountsOnceAndForItsOwnVM(t *testing.T) {
+	s := newSite(t)
+	s.runVM("web", onHost("ant", snapshotSpec()))
+	s.runVM("db", onHost("ant", imageSpec()))
+	s.runVM("far", onHost("bee", imageSpec()))
+	good, bad, other, far := s.orderSnapshot("good", "web"), s.orderSnapshot("bad", "web"), s.orderSnapshot("other", "db"), s.orderSnapshot("distant", "far")
+
+	wantPlaced := s.awaitDisk(s.ant)
+	s.reportResults("web", takenResult(other), takenResult(far), takenResult(good))
+	s.wantEvent("SnapshotTaken", "web", "ant", text.SnapshotTaken.With("good", 70))
+	wantFields(t, s.Snapshot("good"), fields{"State": snapReady, "Image": takenResult(good).Image, "DiskMib": 70})
+	wantList(t, s.wantAssigned("web").Snapshots, &logv1.SnapshotOrder{Uid: bad.Uid})
+	wantPlaced()
+
+	s.reportResults("web", &logv1.SnapshotResult{Uid: good.Uid}, &logv1.SnapshotResult{Uid: bad.Uid, Message: "full"})
+	s.wantEvents(event{"SnapshotFailed", "web", "ant", text.SnapshotNote.With("bad", "full")})
+	s.wantKeepList(s.ant, good.Uid, other.Uid)
+	wantProto(t, s.Snapshot("other"), other)
+	wantPlaced = s.awaitDisk(s.ant)
+	s.confirmKeepList(s.ant)
+	wantFields(t, s.Snapshot("bad"), fields{"State": snapFailed, "DiskMib": 0})
+	wantPlaced()
+}
+
+func TestDeletedSnapshotIsWithdrawnFromItsHost(t *testing.T) {
+	s := newSite(t)
+	s.runVM("web", snapshotSpec())
+	ready, pending := s.takeSnapshot("ready", "web"), s.orderSnapshot("pending", "web")
+	s.refuse(&logv1.DeleteSnapshotOp{Name: "none"}, codeNotFound, text.SnapshotNotFound, "none")
+	p := s.accept(&logv1.DeleteSnapshotOp{Name: "ready"}).GetSnapshot()
+	s.wantKeepList(s.ant, pending.Uid)
+	wantEqual(t, s.VM("web").AssignmentRevision, pending.Revision)
+	wantProto(t, s.ignore(&logv1.DeleteSnapshotOp{Name: "ready"}).GetSnapshot(), p)
+	wantPlaced := s.awaitDisk(s.ant)
+	s.confirmKeepList(s.ant)
+	s.wantRemoved(logv1.Kind_KIND_SNAPSHOT, "ready", ready.Uid)
+	s.wantEvent("SnapshotDeleted", "web", "ant", text.SnapshotNote.With("ready", text.HostDeletedIt.With()))
+	wantPlaced()
+
+	wantEqual(t, s.accept(&logv1.DeleteSnapshotOp{Name: "pending"}).GetSnapshot().State, snapDeleting)
+	s.wantKeepList(s.ant)
+	wantList(t, s.wantAssigned("web").Snapshots)
+}
+
+func TestRestoreStartsTheVMFromItsSnapshot(t *testing.T) {
+	s := newSite(t)
+	s.runVM("web", snapshotSpec())
+	unrelated, p := s.takeSnapshot("unrelated", "web"), s.takeSnapshot("snap", "web")
+	s.orderSnapshot("pending", "web")
+	s.accept(pauseCmd("web", true, 0))
+	restore := &logv1.RestoreSnapshotOp{Name: "snap"}
+	vm := s.accept(restore).GetVm()
+	wantFields(t, vm, fields{"Paused": false, "RunGeneration": 2, "Status.Phase": logv1.Phase_PHASE_RUNNING})
+	wantProto(t, s.wantAssigned("web").Restore, &logv1.RestoreFrom{Uid: p.Uid, Name: "snap", Index: s.index, Memory: true, NodeId: s.ant})
+	s.wantEvents(
+		event{"SnapshotFailed", "web", "ant", text.SnapshotNote.With("pending", text.LeftBeforeSnapshot.With())},
+		event{"RestoreOrdered", "web", "ant", text.FromSnapshot.With("snap")})
+	s.refuse(updateCmd("web", snapshotSpec()), codePrecondition, text.VMRestoring, "web", "snap")
+	s.refuse(&logv1.DeleteSnapshotOp{Name: "snap"}, codePrecondition, text.SnapshotInUse, "snap", "web")
+	s.accept(&logv1.DeleteSnapshotOp{Name: unrelated.Name})
+	_, o := s.sideObservation(vm, true)
+	o.Restored = vm.Restore.Index
+	s.sendReport(s.ant, o)
+	s.wantEvents(event{"VMRestored", "web", "ant", text.FromSnapshot.With("snap")})
+
+	s.sendReport(s.ant, observationOf(s.accept(&logv1.PowerOp{Name: "web"}).GetVm(), logv1.Phase_PHASE_STOPPED))
+	wantFields(t, s.accept(restore).GetVm(), fields{
+		"Run": true, "Status.Phase": logv1.Phase_PHASE_PENDING, "Status.Reason": "RestoreAsked", "Status.Message": text.RestoreRequested.With("snap"),
+	})
+	s.reportFrom(s.ant, &logv1.HostReportOp{SnapshotsKept: s.index, SnapshotsMissing: []string{p.Uid}})
+	s.wantEvent("RestoreLost", "web", "ant", text.RestoreLost.With("snap", text.HasLostFiles.With()))
+	wantEqual(t, s.wantAssigned("web").Restore, nil)
+}
+
+func TestRestoreLeavesHeldVMStopped(t *testing.T) {
+	s := newSite(t)
+	s.runVM("web", onHost("ant", snapshotSpec()))
+	s.takeSnapshot("snap", "web")
+	s.accept(&logv1.DrainOp{Name: "ant", StopLocal: true})
+	s.sendReport(s.ant, observationOf(s.VM("web"), logv1.Phase_PHASE_STOPPED))
+	wantFields(t, s.accept(&logv1.RestoreSnapshotOp{Name: "snap"}).GetVm(), fields{"Placement.Held": true, "Status.Phase": logv1.Phase_PHASE_STOPPED})
+}
+
+func TestRestoreNeedsTheSameVMOnTheSameHost(t *testing.T) {
+	for _, c := range []struct {
+		change func(site)
+		reason *text.Template
+		args   []any
+	}{
+		{func(s site) { s.accept(&logv1.DeleteVMOp{Name: "web"}) }, text.SnapshotOfDeletedVM, []any{"web", "snap"}},
+		{func(s site) { s.deleteAndAck("web"); s.runVM("web", imageSpec()) }, text.SnapshotOfDeletedVM, []any{"web", "snap"}},
+		{func(s site) { s.fenceBoth(s.ant) }, text.SnapshotElsewhere, []any{"snap", "ant", "web", text.IsOn.With("bee")}},
+		{func(s site) { s.fenceBoth(s.bee); s.fenceBoth(s.ant) }, text.SnapshotElsewhere, []any{"snap", "ant", "web", text.HasNoHostNow.With()}},
+		{site.drainOffline, text.SnapshotElsewhere, []any{"snap", "ant", "web", text.IsLeavingIt.With()}},
+		{func(s site) { s.accept(&logv1.MigrateVMOp{Name: "web"}) }, text.VMMoving, []any{"web"}},
+		{func(s site) { s.accept(updateCmd("web", snapshotSpec())) }, text.SnapshotOfOtherSpec, []any{"web", 2, "snap", 1}},
+	} {
+		s := newSite(t)
+		s.runVM("web", imageSpec())
+		s.takeSnapshot("snap", "web")
+		c.change(s)
+		s.refuse(&logv1.RestoreSnapshotOp{Name: "snap"}, codePrecondition, c.reason, c.args...)
+	}
+}
+
+func TestOnlyAReadableSnapshotIsRestoredOrCloned(t *testing.T) {
+	s := newSite(t)
+	refuseBoth := func(code logv1.ErrorCode, reason *text.Template, args ...any) {
+		t.Helper()
+		s.refuse(&logv1.RestoreSnapshotOp{Name: "snap"}, code, reason, args...)
+		s.refuse(&logv1.CloneSnapshotOp{Name: "snap", Vm: "copy", Memory: true}, code, reason, args...)
+	}
+	refuseBoth(codeNotFound, text.SnapshotNotFound, "snap")
+	s.runVM("web", imageSpec())
+	p := s.orderSnapshot("snap", "web")
+	refuseBoth(codePrecondition, text.SnapshotNotReady, "snap", text.SnapshotStateCreating.With())
+	s.reportResults("web", takenResult(p))
+	s.changeFacts(s.ant, func(f *logv1.HostFacts) { f.Hypervisors[1].Version = "9.0" })
+	refuseBoth(codePrecondition, text.SnapshotOtherVersion, "snap", "QEMU", "8.2", "ant", "9.0")
+	s.accept(&logv1.CloneSnapshotOp{Name: "snap", Vm: "cold"})
+	s.deleteAndAck("cold")
+	s.reportFrom(s.ant, &logv1.HostReportOp{SnapshotsKept: s.index, SnapshotsMissing: []string{p.Uid}})
+	refuseBoth(codePrecondition, text.SnapshotNotReady, "snap", "failed")
+	s.accept(&logv1.DeleteSnapshotOp{Name: "snap"})
+	refuseBoth(codePrecondition, text.SnapshotNotReady, "snap", text.SnapshotStateDeleting.With())
+}
+
+func TestCloneGetsItsOwnAddresses(t *testing.T) {
+	s := newSite(t)
+	s.addNetwork("lan", "10.1.2.0/24")
+	s.runVM("web", imageSpec(userInterface(8080), fixedInterface("10.1.2.9", "02:00:00:00:00:09")))
+	p := s.takeSnapshot("snap", "web")
+	s.refuse(&logv1.CloneSnapshotOp{Name: "snap", Vm: "copy", Memory: true}, codePrecondition, text.CloneSharesAddresses, "snap", "lan")
+	vm := s.accept(&logv1.CloneSnapshotOp{Name: "snap", Vm: "copy"}).GetVm()
+	wantList(t, vm.Spec.Networks, userInterface(), networkInterface("lan"))
+	wantProto(t, vm.Restore, &logv1.RestoreFrom{Uid: p.Uid, Name: "snap", Index: s.index, NodeId: s.ant, Clone: true})
+}
+
+func TestCloneLosesHealthCheckOfForwardedPort(t *testing.T) {
+	for probe, kept := range map[string]bool{
+		`"tcp":{"port":80}`: false, `"http":{"port":80,"path":"/up"}`: false,
+		`"tcp":{"host":"10.0.0.9","port":80}`: true, `"http":{"host":"10.0.0.9","port":80}`: true, `"process":{}`: true,
+	} {
+		s := newSite(t)
+		spec := imageSpec(userInterface(8080))
+		spec.Health = specOf(t, `{"health":{`+probe+`}}`).Health
+		s.runVM("web", spec)
+		s.takeSnapshot("snap", "web")
+		if vm := s.accept(&logv1.CloneSnapshotOp{Name: "snap", Vm: "copy", Memory: true}).GetVm(); (vm.Spec.Health != nil) != kept || !vm.Restore.Memory {
+			t.Errorf("%s: the clone is %v", probe, vm)
+		}
+	}
+}
+
+func TestHostWithSnapshotFilesIsRemovedOnlyAsLost(t *testing.T) {
+	s := newSite(t)
+	s.runVM("web", imageSpec())
+	s.takeSnapshot("good", "web")
+	s.orderSnapshot("bad", "web")
+	s.deleteAndAck("web")
+	s.refuse(&logv1.RemoveNodeOp{Name: "ant"}, codePrecondition, text.NodeHasSnapshots, "ant", "good, bad")
+	s.confirmKeepList(s.ant)
+	s.refuse(&logv1.RemoveNodeOp{Name: "ant"}, codePrecondition, text.NodeHasSnapshots, "ant", "good")
+	s.loseHost(s.ant)
+	s.wantEvent("SnapshotDeleted", "web", "ant-lost", text.SnapshotNote.With("good", text.HostRemoved.With()))
+	wantList(t, listOf(s.Snapshots))
+}
+
+func TestDrainContinuesAfterAFailedSnapshot(t *testing.T) {
+	s := newSite(t)
+	s.runVM("web", imageSpec())
+	p := s.orderSnapshot("snap", "web")
+	s.accept(&logv1.DrainOp{Name: "ant"})
+	s.reportResults("web", &logv1.SnapshotResult{Uid: p.Uid, Message: "full"})
+	wantFields(t, s.VM("web"), fields{"Migration.Id": s.index})
 }

@@ -1,9 +1,11 @@
 package cluster
 
 import (
+	"slices"
 	"strings"
 	"testing"
 
+	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -179,4 +181,193 @@ func TestDrainMigratesVolume(t *testing.T) {
 	if said := d.DrainMoves(true, d.Node(from.Id)); said[0].Step != logv1.DrainStep_DRAIN_STEP_STOPPING || !strings.Contains(said[0].Message, "read-only") {
 		t.Fatalf("it says %v", said)
 	}
+}
+
+// newMovingVolume returns a site in which the VM web has begun to move from ant to bee. The
+// volumes have 30 MiB each.
+func newMovingVolume(t *testing.T, volumes ...string) site {
+	s := newSite(t)
+	for _, name := range volumes {
+		s.addVolume(name, 30, "ant")
+	}
+	s.executeOrders(s.ant)
+	s.runVM("web", specWithVolumes(volumes...))
+	s.accept(&logv1.MigrateVMOp{Name: "web", To: "bee"})
+	return s
+}
+
+func TestEachStepOfAVolumeMoveHasItsOrders(t *testing.T) {
+	s := newMovingVolume(t, "data")
+	uid, previous := s.Volume("data").Uid, uint64(0)
+	order := func(o *logv1.VolumeOrder) *logv1.VolumeOrder {
+		o.Uid, o.Name, o.Format, o.SizeMib = uid, "data", formatRaw, 30
+		return o
+	}
+	for _, hosts := range [][2]uint64{{s.ant, s.bee}, {s.bee, s.ant}} {
+		from, to, id := s.Node(hosts[0]), s.Node(hosts[1]), s.index
+		arriving := order(&logv1.VolumeOrder{Copy: id, Arriving: true})
+		s.wantOrders(to.Id, id, arriving)
+		wantProto(t, s.webAssignment(to.Name).Volumes[0].Volume, arriving)
+		wantProto(t, s.webAssignment(from.Name).Volumes[0].Volume, order(&logv1.VolumeOrder{Copy: previous, Made: true}))
+		s.refuse(&logv1.GrowVolumeOp{Name: "data", SizeMib: 40}, codePrecondition, text.VolumeMoving, "data")
+
+		s.advanceToSwitch(t)
+		s.wantEvent("VolumeMoved", "", to.Name, text.VolumeMoved.With("data", from.Name, "web"))
+		wantFields(t, s.Volume("data"), fields{"Node": to.Name, "Status.Message": text.VolumeArriving.With(from.Name, to.Name)})
+		s.wantOrders(to.Id, s.index, order(&logv1.VolumeOrder{Copy: id, Made: true}))
+		s.wantOrders(from.Id, s.index)
+
+		s.reportVolumes(to.Id, &logv1.VolumeReport{Uid: uid, SizeMib: 30, Copy: id})
+		s.wantOrders(from.Id, s.index, order(&logv1.VolumeOrder{Copy: previous, Remove: true}))
+		s.reportVolumes(from.Id)
+		s.wantOrders(from.Id, 0)
+
+		s.reportRunning("web")
+		s.removedFrom(s.VM("web"))
+		s.accept(&logv1.MigrateVMOp{Name: "web", To: from.Name})
+		previous = id
+	}
+}
+
+func TestSourceKeepsItsCopyUntilTheTargetHasTheVolume(t *testing.T) {
+	s := newMovingVolume(t, "data")
+	s.advanceToSwitch(t)
+	v := s.Volume("data")
+	complete := &logv1.VolumeReport{Uid: v.Uid, SizeMib: 30, Copy: v.Copy}
+	wantEqual(t, s.newsOf(s.bee, v.OrderRevision-1, complete), nil)
+	wantEqual(t, s.newsOf(s.ant, v.OrderRevision), nil)
+	s.ignoreNews(s.bee, &logv1.VolumeNews{Revision: v.OrderRevision - 1, Changed: []*logv1.VolumeReport{complete}, Gone: []string{v.Uid}})
+	s.ignoreNews(s.ant, &logv1.VolumeNews{Revision: v.OrderRevision, Gone: []string{v.Uid}})
+	for _, r := range []*logv1.VolumeReport{{Absent: true}, {Absent: true, Copy: v.Copy}, {Arriving: true}, {Arriving: true, Copy: v.Copy}} {
+		r.Uid, r.SizeMib = v.Uid, 30
+		s.reportVolumes(s.bee, r)
+		wantFields(t, s.Volume("data"), fields{"Copy": v.Copy, "Copies": v.Copies})
+	}
+	s.reportVolumes(s.bee, complete)
+	wantFields(t, s.Volume("data"), fields{"Copies.0.Removing": true})
+}
+
+func TestCopyIsGoneOnlyAfterItsRemovalWasOrdered(t *testing.T) {
+	for _, arriving := range []bool{true, false} {
+		s := newMovingVolume(t, "data")
+		uid := s.Volume("data").Uid
+		wantEqual(t, s.newsOf(s.bee, s.index, &logv1.VolumeReport{Uid: uid, Absent: true}), nil)
+		if arriving {
+			s.accept(&logv1.CancelMigrationOp{Name: "web"})
+		} else {
+			s.advanceToSwitch(t)
+			s.executeOrders(s.bee)
+		}
+		c, ordered := s.Volume("data").Copies[0], s.index
+		for r, gone := range map[*logv1.VolumeReport]bool{
+			{Uid: uid, Copy: c.Copy, Arriving: arriving}:               false,
+			{Uid: uid, Copy: c.Copy, Arriving: arriving, Absent: true}: true,
+			{Uid: uid, Copy: 55, Arriving: arriving}:                   true,
+			{Uid: uid, Copy: c.Copy, Arriving: !arriving}:              arriving,
+			{Uid: "3-4", Absent: true}:                                 true,
+		} {
+			wantEqual(t, s.newsOf(c.NodeId, ordered-1, r), nil)
+			if news := s.newsOf(c.NodeId, ordered, r); slices.Equal(news.GetGone(), []string{uid}) != gone {
+				t.Errorf("the copy %v with the report %v: %v", c, r, news)
+			}
+		}
+		s.ignoreNews(c.NodeId, &logv1.VolumeNews{Revision: ordered - 1, Gone: []string{uid}})
+		s.accept(&logv1.GrowVolumeOp{Name: "data", SizeMib: 40}) // the copy keeps its size
+		wantPlaced := s.awaitDisk(c.NodeId)
+		s.reportVolumes(c.NodeId)
+		wantPlaced()
+	}
+}
+
+func TestVolumeAdoptsMigrationThatTheBackupLacks(t *testing.T) {
+	s := newSite(t)
+	v := s.addVolume("data", 30, "ant")
+	s.executeOrders(s.ant)
+	s.reportVolumes(s.ant, &logv1.VolumeReport{Uid: v.Uid, SizeMib: 30, Copy: 55})
+	s.wantOrders(s.ant, s.index, &logv1.VolumeOrder{Uid: v.Uid, Name: "data", Format: formatRaw, SizeMib: 30, Made: true, Copy: 55})
+}
+
+func TestDeletedVolumeDisappearsWithItsLastCopy(t *testing.T) {
+	for _, order := range [][]string{{"ant", "bee", "cat"}, {"cat", "bee", "ant"}, {"bee", "cat", "ant"}} {
+		s := newMovingVolume(t, "data")
+		s.accept(&logv1.CancelMigrationOp{Name: "web"})
+		cancelled, uid := s.index, s.Volume("data").Uid
+		s.removedFrom(s.VM("web"))
+		s.addHost("cat", func(f *logv1.HostFacts) { f.Hypervisors[1].Version = "8.2" })
+		s.accept(&logv1.MigrateVMOp{Name: "web", To: "cat"})
+		s.advanceToSwitch(t)
+		s.removedFrom(s.VM("web"))
+		s.deleteAndAck("web")
+		s.accept(&logv1.DeleteVolumeOp{Name: "data"})
+		wantValues(t, []uint64{s.VolumeRevision(s.ant), s.VolumeRevision(s.bee)}, s.index, cancelled)
+		for _, host := range order {
+			s.reportVolumes(s.NodeByName(host).Id)
+			if v := s.Volume("data"); v.GetNode() == host {
+				t.Errorf("%s has deleted the volume, and still is its host: %v", host, v)
+			}
+		}
+		s.wantRemoved(logv1.Kind_KIND_VOLUME, "data", uid)
+	}
+}
+
+func TestAllVolumesOfAVMMoveTogether(t *testing.T) {
+	s := newMovingVolume(t, "data", "logs")
+	wantEqual(t, s.volumesSize(s.VM("web")), 60)
+	wantList(t, listOf(func(f func(*logv1.ClusterVolume) bool) {
+		s.CopiesOn(s.bee, func(v *logv1.ClusterVolume, _ *logv1.VolumeCopy) bool { return f(v) })
+	}), listOf(s.Volumes)...)
+	s.advanceToSwitch(t)
+	data, logs := s.Volume("data"), s.Volume("logs")
+	s.reportVolumes(s.bee, &logv1.VolumeReport{Uid: data.Uid, Copy: data.Copy}, &logv1.VolumeReport{Uid: logs.Uid, Arriving: true})
+	s.executeOrders(s.bee)
+	revision, orders := s.VolumeOrders(s.ant)
+	wantEqual(t, len(orders), 2)
+	wantValues(t, []uint64{revision, s.VolumeRevision(s.ant)}, s.index, s.index)
+	wantValues(t, s.newsOf(s.ant, s.index).Gone, data.Uid, logs.Uid)
+	s.loseHost(s.ant)
+	for v := range s.Volumes {
+		wantFields(t, v, fields{"Node": "bee", "Copies": nil, "Status.Phase": volumeReady})
+	}
+}
+
+func TestVolumeThatStaysHasReasonAndAdvice(t *testing.T) {
+	s := newSite(t)
+	wantStays := func(vm *logv1.VM, why, advice string) {
+		t.Helper()
+		gotWhy, gotAdvice := s.whyVolumesStay(vm)
+		wantValues(t, []string{gotWhy, gotAdvice}, why, advice)
+	}
+	other := &logv1.VM{Name: "other", Uid: "3-4", Spec: specWithVolumes("data")}
+	wantStays(other, text.VolumeGone.With("data"), "")
+	s.addVolume("data", 30, "ant")
+	s.accept(&logv1.DeleteVolumeOp{Name: "data"})
+	wantStays(other, text.ItsVolumeDeleting.With("data"), "")
+	s.executeOrders(s.ant)
+	uid := s.addVolume("data", 30, "ant").Uid
+	wantStays(s.runVM("web", specWithVolumes("data:ro")), text.ReadOnlyVolumeStays.With("data", "ant"), text.OnlyWrittenVolumesMove.With())
+	wantStays(other, text.VolumeShared.With(text.TheVM.With("web"), "data"), text.OnlyOwnVolumesMove.With())
+	wantStays(s.updateTo("web").GetVm(), text.MayUseVolume.With("data"), text.RestartFirst.With("web"))
+	vm := s.updateTo("web", "data").GetVm()
+	wantStays(vm, text.ItsVolumeNotReady.With("data", text.VolumeNotMade.With("ant")), text.SeeVolume.With("data"))
+	s.reportVolumes(s.ant, &logv1.VolumeReport{Uid: uid, SizeMib: 29})
+	wantStays(vm, text.ItsVolumeGrowing.With("data"), text.RestartFirst.With("web"))
+	s.executeOrders(s.ant)
+	wantStays(vm, "", "")
+
+	s.reportVolumes(s.bee, &logv1.VolumeReport{Uid: uid})
+	wantEqual(t, s.whyCopyConflicts(vm, s.Node(s.bee)), text.HasUnknownVolume.With("data", uid))
+	s.reportVolumes(s.bee, &logv1.VolumeReport{Uid: "3-4", Name: "data"})
+	s.reportRunning("web")
+	s.accept(&logv1.MigrateVMOp{Name: "web"})
+	wantStays(vm, text.ItsVolumeMoving.With("data"), text.WaitUntilEnded.With())
+	wantEqual(t, s.whyCopyConflicts(vm, s.Node(s.bee)), text.HasOldCopy.With("data"))
+}
+
+func TestDrainMovesVMOnceItsVolumeIsReady(t *testing.T) {
+	s := newSite(t)
+	s.addVolume("data", 30, "ant")
+	s.runVM("web", specWithVolumes("data"))
+	s.accept(&logv1.DrainOp{Name: "ant"})
+	s.executeOrders(s.ant)
+	wantFields(t, s.VM("web"), fields{"Migration.Id": s.index})
 }

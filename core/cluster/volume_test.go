@@ -1,6 +1,8 @@
 package cluster
 
 import (
+	"cmp"
+	"fmt"
 	"slices"
 	"strings"
 	"testing"
@@ -8,6 +10,8 @@ import (
 	"google.golang.org/protobuf/proto"
 	"pgregory.net/rapid"
 
+	"github.com/blixard/blixard/core/schedule"
+	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
@@ -419,4 +423,346 @@ func TestLargerVolumeIsAccountedAsReported(t *testing.T) {
 	if news := d.UnrecordedVolumes(1, &logv1.VolumeInventory{Revision: v.OrderRevision, Sequence: 9, Volumes: []*logv1.VolumeReport{report}}); news != nil {
 		t.Error("there is always more to tell: ", news)
 	}
+}
+
+const (
+	formatRaw   = logv1.VolumeFormat_VOLUME_FORMAT_RAW
+	formatQcow2 = logv1.VolumeFormat_VOLUME_FORMAT_QCOW2
+
+	volumeWaiting  = logv1.VolumePhase_VOLUME_PHASE_WAITING
+	volumeMaking   = logv1.VolumePhase_VOLUME_PHASE_MAKING
+	volumeReady    = logv1.VolumePhase_VOLUME_PHASE_READY
+	volumeFailed   = logv1.VolumePhase_VOLUME_PHASE_FAILED
+	volumeLost     = logv1.VolumePhase_VOLUME_PHASE_LOST
+	volumeDeleting = logv1.VolumePhase_VOLUME_PHASE_DELETING
+)
+
+func volumeOp(name string, mib uint64, host string) *logv1.CreateVolumeOp {
+	return &logv1.CreateVolumeOp{Name: name, Spec: &logv1.VolumeSpec{SizeMib: mib}, Host: host}
+}
+
+func (s site) addVolume(name string, mib uint64, host string) *logv1.ClusterVolume {
+	s.t.Helper()
+	return s.accept(volumeOp(name, mib, host)).GetVolume()
+}
+
+// executeOrders reports that a host has executed all its volume orders.
+func (s site) executeOrders(host uint64) { s.reportInventory(host, s.Node(host).Host.VolumeSequence+1) }
+
+// newsOf returns the news in a host's next inventory.
+func (s site) newsOf(host, revision uint64, list ...*logv1.VolumeReport) *logv1.VolumeNews {
+	return s.UnrecordedVolumes(host, &logv1.VolumeInventory{Revision: revision, Sequence: s.Node(host).Host.VolumeSequence + 1, Volumes: list})
+}
+
+// reportVolumes records a current inventory, and checks that repeating it would need no entry.
+func (s site) reportVolumes(host uint64, list ...*logv1.VolumeReport) {
+	s.t.Helper()
+	s.reportFrom(host, &logv1.HostReportOp{Volumes: s.newsOf(host, s.VolumeRevision(host), list...)})
+	wantEqual(s.t, s.newsOf(host, s.index, list...), nil)
+}
+
+// ignoreNews applies news that must change no volume.
+func (s site) ignoreNews(host uint64, news *logv1.VolumeNews) {
+	s.t.Helper()
+	before := listOf(s.Volumes)
+	news.Sequence = cmp.Or(news.Sequence, s.Node(host).Host.VolumeSequence+1)
+	s.reportFrom(host, &logv1.HostReportOp{Volumes: news})
+	wantList(s.t, listOf(s.Volumes), before...)
+}
+
+func (s site) wantOrders(host, revision uint64, want ...*logv1.VolumeOrder) {
+	s.t.Helper()
+	newest, list := s.VolumeOrders(host)
+	wantValues(s.t, []uint64{newest, s.VolumeRevision(host)}, revision, revision)
+	wantList(s.t, list, want...)
+}
+
+func TestNewVolumeIsOrderedFromItsHost(t *testing.T) {
+	s := newSite(t)
+	v := s.addVolume("later", 20, "")
+	wantProto(t, v, &logv1.ClusterVolume{
+		Name: "later", Uid: s.newUID(), Spec: &logv1.VolumeSpec{SizeMib: 20, Format: formatRaw}, CreateTime: s.wallTime(), Revision: s.index, ChangeRevision: s.index,
+		Status: &logv1.VolumeStatus{Phase: volumeWaiting, Message: text.VolumeUnplaced.With()},
+	})
+	s.wantEvents(event{"VolumeCreated", "", "", text.VolumeCreated.With("later", 20)})
+
+	data := s.addVolume("data", 30, "ant")
+	wantFields(t, data, fields{"NodeId": s.ant, "Node": "ant", "Status": &logv1.VolumeStatus{Phase: volumeMaking, Message: text.VolumeNotMade.With("ant")}})
+	s.wantEvents(event{"VolumeCreated", "", "ant", text.VolumeCreated.With("data", 30)})
+	s.wantOrders(s.bee, 0)
+
+	upload := s.accept(&logv1.CreateVolumeOp{Name: "upload", Spec: &logv1.VolumeSpec{SizeMib: 40, Format: formatQcow2}, Host: "bee", Written: true}).GetVolume()
+	wantEqual(t, upload.Status.Message, text.VolumeNotArrived.With("bee"))
+	s.accept(createCmd("web", specWithVolumes("later", "data")))
+	s.wantOrders(s.bee, upload.Revision, &logv1.VolumeOrder{Uid: upload.Uid, Name: "upload", Format: formatQcow2, SizeMib: 40, Written: true})
+	s.wantOrders(s.ant, s.index,
+		&logv1.VolumeOrder{Uid: data.Uid, Name: "data", Format: formatRaw, SizeMib: 30},
+		&logv1.VolumeOrder{Uid: v.Uid, Name: "later", Format: formatRaw, SizeMib: 20})
+	s.wantOrders(s.ant-1, 0)
+	wantList(t, listOf(func(f func(*logv1.ClusterVolume) bool) { s.VolumesOn(s.ant, f) }), data, s.Volume("later"))
+}
+
+func TestCreateVolumeRefusals(t *testing.T) {
+	s := newSite(t)
+	s.addVolume("data", 30, "ant")
+	s.accept(&logv1.AddNodeOp{Name: "new", Address: "new:1", Host: true, Level: Level})
+	s.refuseInvalid(volumeOp("-", 1, ""), "name")
+	s.refuse(volumeOp("data", 1, ""), codeExists, text.VolumeExists, "data")
+	s.refuse(volumeOp("more", 1, "cat"), codeNotFound, text.NodeNotFound, "cat")
+	s.refuse(volumeOp("more", 1, "new"), codePrecondition, text.VolumeHostUnready, "new")
+	s.refuse(volumeOp("more", 1, "server"), codePrecondition, text.VolumeHostUnready, "server")
+	s.setFreeDisk(s.ant, -5)
+	s.refuse(volumeOp("more", 1, "ant"), codePrecondition, text.NotEnoughDisk, "ant", 0, 1)
+	s.setFreeDisk(s.ant, 70)
+	s.refuse(volumeOp("more", 71, "ant"), codePrecondition, text.NotEnoughDisk, "ant", 70, 71)
+	s.addVolume("more", 70, "ant")
+	s.accept(&logv1.DeleteVolumeOp{Name: "data"})
+	s.refuse(volumeOp("data", 1, ""), codeExists, text.VolumeStillDeleting, "data", text.HostIsDeletingIt.With("ant"))
+}
+
+func TestUploadedVolumeGetsHostWithSpaceForItsVM(t *testing.T) {
+	disk := specWithDisks(&logv1.Disk{Name: "root", SizeMib: 25})
+	container := containerSpec(&logv1.ContainerImage{Reference: "web", SizeMib: 220}) // 3 MiB of image, and a tenth of the layer
+	for _, c := range []struct {
+		mib    uint64
+		beside *logv1.VMSpec
+		host   string
+	}{
+		{100, nil, "ant"}, {101, nil, "bee"}, {200, nil, "bee"}, {201, nil, ""},
+		{175, disk, "bee"}, {176, disk, ""}, {175, container, "bee"}, {176, container, ""},
+		{5, onHost("bee", containerSpec(&logv1.ContainerImage{Reference: "missing"})), "bee"},
+	} {
+		s := newContainerSite(t)
+		s.addVolume("old", 30, "bee")
+		s.setFreeDisk(s.ant, 100)
+		s.setFreeDisk(s.bee, 200)
+		op := &logv1.CreateVolumeOp{Name: "data", Spec: &logv1.VolumeSpec{SizeMib: c.mib}, Written: true, Beside: c.beside}
+		if c.host == "" {
+			s.refuse(op, codePrecondition, text.NoRoomForVolume, c.mib)
+		} else {
+			wantEqual(t, s.accept(op).GetVolume().Node, c.host)
+		}
+	}
+}
+
+func TestGrownVolumeIsSentToItsHostAndItsVMs(t *testing.T) {
+	s := newSite(t)
+	grow := func(mib uint64) *logv1.GrowVolumeOp { return &logv1.GrowVolumeOp{Name: "data", SizeMib: mib} }
+	s.refuse(grow(20), codeNotFound, text.VolumeNotFound, "data")
+	v := s.addVolume("data", 20, "")
+	wantProto(t, s.ignore(grow(20)).GetVolume(), v)
+	s.refuseField(grow(19), codeInvalid, "size_mib", text.VolumeShrinks, "data", 20, 19)
+	s.refuseInvalid(grow(1<<40), "spec.size_mib")
+	wantFields(t, s.accept(grow(30)).GetVolume(), fields{"Spec.SizeMib": 30, "Status": v.Status, "OrderRevision": 0})
+
+	spec := specWithVolumes("data:ro")
+	spec.Volumes[0].Disk, spec.Volumes[0].Limit = "vdb", &logv1.DiskLimit{OpsPerSecond: 90}
+	s.accept(createCmd("unplaced", onHost("cat", clone(spec))))
+	s.runVM("web", spec)
+	s.runVM("db", spec)
+	s.executeOrders(s.ant)
+	wantEqual(t, s.wantAssigned("db").Volumes[0].Volume.Made, true)
+	s.setFreeDisk(s.ant, 15)
+	s.refuse(grow(46), codePrecondition, text.NotEnoughDisk, "ant", 15, 16)
+	wantFields(t, s.accept(grow(45)).GetVolume(), fields{"Status.Message": text.VolumeGrowing.With("ant"), "Status.SizeMib": 30})
+	s.wantEvents(event{"VolumeGrown", "", "ant", text.VolumeGrown.With("data", 30, 45)})
+	order := &logv1.VolumeOrder{Uid: v.Uid, Name: "data", Format: formatRaw, SizeMib: 45, Made: true}
+	s.wantOrders(s.ant, s.index, order)
+	for _, vm := range []string{"web", "db"} {
+		wantList(t, s.wantAssigned(vm).Volumes, &logv1.VolumeConfig{Volume: order, Disk: "vdb", ReadOnly: true, Limit: spec.Volumes[0].Limit})
+	}
+	s.reportVolumes(s.ant)
+	s.refuse(grow(50), codePrecondition, text.VolumeLost, "data", text.HostLacksIt.With("ant"))
+}
+
+func TestDeletedVolumeFreesItsSpace(t *testing.T) {
+	s := newSite(t)
+	uid := s.addVolume("data", 30, "bee").Uid
+	wantPlaced := s.awaitDisk(s.bee)
+	s.refuse(&logv1.DeleteVolumeOp{Name: "none"}, codeNotFound, text.VolumeNotFound, "none")
+	s.refuse(&logv1.DeleteVolumeOp{Name: "data", Uid: "7-5"}, codeNotFound, text.VolumeNotFound, "data")
+	v := s.accept(&logv1.DeleteVolumeOp{Name: "data", Uid: uid}).GetVolume()
+	wantProto(t, v.Status, &logv1.VolumeStatus{Phase: volumeDeleting, Message: text.HostIsDeletingIt.With("bee")})
+	s.wantOrders(s.bee, s.index, &logv1.VolumeOrder{Uid: uid, Name: "data", Format: formatRaw, SizeMib: 30, Remove: true})
+	wantProto(t, s.ignore(&logv1.DeleteVolumeOp{Name: "data"}).GetVolume(), v)
+	s.refuse(&logv1.GrowVolumeOp{Name: "data", SizeMib: 40}, codePrecondition, text.VolumeDeleting, "data")
+	s.reportVolumes(s.bee, &logv1.VolumeReport{Uid: uid, SizeMib: 30, Error: "busy"})
+	s.reportVolumes(s.bee)
+	s.wantRemoved(logv1.Kind_KIND_VOLUME, "data", uid)
+	s.wantEvent("VolumeDeleted", "", "bee", text.VolumeDeleted.With("data"))
+	wantPlaced()
+	s.addVolume("data", 5, "")
+	wantEqual(t, s.VolumeByUID(uid), nil)
+}
+
+func TestMountRefusalNamesTheVolumeAndItsUser(t *testing.T) {
+	s := newSite(t)
+	s.addVolume("lost", 10, "bee")
+	s.executeOrders(s.bee)
+	s.reportVolumes(s.bee)
+	for _, v := range [][2]string{{"here", "ant"}, {"there", "bee"}, {"free", ""}, {"old", "ant"}, {"kept", "ant"}, {"used", "ant"}} {
+		s.addVolume(v[0], 10, v[1])
+	}
+	s.accept(&logv1.DeleteVolumeOp{Name: "old"})
+	refuseMount := func(volume string, reason *text.Template, args ...any) {
+		t.Helper()
+		s.refuseField(createCmd("new", specWithVolumes("here", "free", volume)), codePrecondition, "spec.volumes[2]", reason, args...)
+	}
+	refuseMount("none", text.SpecVolumeNotFound, "none")
+	refuseMount("old", text.VolumeDeleting, "old")
+	refuseMount("lost", text.VolumeLost, "lost", text.HostLacksIt.With("bee"))
+	refuseMount("there", text.VolumesApart, "here", "ant", "there", "bee")
+	for _, step := range []struct {
+		op     proto.Message
+		clause string
+	}{
+		{createCmd("web", specWithVolumes("kept", "used:ro")), ""},
+		{createCmd("second", specWithVolumes("used:ro")), ""},
+		{updateCmd("web", specWithVolumes("kept")), ", " + text.EarlierSpecClause.With()},
+		{&logv1.DeleteVMOp{Name: "web"}, ", " + text.StillDeletingClause.With()},
+	} {
+		s.accept(step.op)
+		user := text.TheVM.With("web") + step.clause
+		refuseMount("used", text.VolumeWritten, user, "used")
+		s.refuse(&logv1.DeleteVolumeOp{Name: "used"}, codePrecondition, text.VolumeInUse, user, "used")
+	}
+	s.refuseField(updateCmd("second", specWithVolumes("none")), codePrecondition, "spec.volumes[0]", text.SpecVolumeNotFound, "none")
+}
+
+func TestPlacedVMKeepsHoldsThatItsNewSpecDoesNotCover(t *testing.T) {
+	for _, c := range []struct {
+		host, from, to string
+		kept           bool
+	}{
+		{"ant", "data", "data", false}, {"ant", "data:ro", "data:ro", false}, {"ant", "data:ro", "data", false},
+		{"ant", "data", "data:ro", true}, {"ant", "data:ro", "logs", true}, {"cat", "data", "logs", false},
+	} {
+		s := newSite(t)
+		s.addVolume("data", 10, "")
+		s.addVolume("logs", 20, "")
+		holdOf := func(mount string, leaving bool) *logv1.VolumeHold {
+			name, readOnly := strings.CutSuffix(mount, ":ro")
+			return &logv1.VolumeHold{Volume: name, Uid: s.Volume(name).Uid, ReadOnly: readOnly, Leaving: leaving}
+		}
+		s.accept(createCmd("web", onHost(c.host, specWithVolumes(c.from))))
+		next := onHost(c.host, specWithVolumes(c.to))
+		next.Vcpus = 2
+		want := []*logv1.VolumeHold{holdOf(c.to, false)}
+		if c.kept {
+			want = append(want, holdOf(c.from, true))
+		}
+		vm := s.accept(updateCmd("web", next)).GetVm()
+		wantList(t, vm.Volumes, want...)
+		wantEqual(t, s.Volume(want[0].Volume).NodeId, vm.Placement.GetNodeId())
+	}
+}
+
+func TestVolumesAddToTheNeedsOfAVM(t *testing.T) {
+	s := newSite(t)
+	s.addVolume("bound", 10, "bee")
+	for _, name := range []string{"q1", "q2"} {
+		s.accept(&logv1.CreateVolumeOp{Name: name, Spec: &logv1.VolumeSpec{SizeMib: 20, Format: formatQcow2}})
+	}
+	n := schedule.Need{Resources: schedule.Resources{DiskMiB: 5}}
+	wantEqual(t, s.addVolumeNeeds(&n, specWithVolumes("bound")), 0)
+	wantValues(t, n.Wants)
+	wantEqual(t, s.addVolumeNeeds(&n, specWithVolumes("q1", "q2")), 40)
+	wantEqual(t, n.Resources, schedule.Resources{DiskMiB: 45})
+	wantValues(t, n.Local, schedule.Local{Host: s.bee, What: text.VolumeNamed.With("bound"), Where: "bee"})
+	wantValues(t, n.Wants, vmspec.WantQcow2)
+
+	spec := specWithVolumes("bound", "q1")
+	spec.Hypervisor = logv1.Hypervisor_HYPERVISOR_FIRECRACKER
+	s.refuseField(createCmd("web", spec), codePrecondition, "spec.volumes[1]", text.Qcow2Unsupported, "q1")
+	s.runVM("web", specWithVolumes("bound", "q1"))
+}
+
+func TestVolumeStatusFollowsReports(t *testing.T) {
+	s := newSite(t)
+	v := s.addVolume("data", 30, "bee")
+	wantEqual(t, s.newsOf(s.bee, s.index), nil) // a volume that never existed is not lost
+	type report = logv1.VolumeReport
+	type status = logv1.VolumeStatus
+	step := func(r *report, want *status, events ...event) {
+		t.Helper()
+		r.Uid = v.Uid
+		s.reportVolumes(s.bee, r)
+		wantProto(t, s.Volume("data").Status, want)
+		s.wantEvents(events...)
+	}
+	failure := func(why string) event { return event{"VolumeFailed", "", "bee", text.VolumeNote.With("data", why)} }
+	step(&report{Absent: true, Error: "full"}, &status{Phase: volumeFailed, Message: "full"}, failure("full"))
+	step(&report{Absent: true, Error: "I/O"}, &status{Phase: volumeFailed, Message: "I/O"})
+	step(&report{SizeMib: 29}, &status{Phase: volumeReady, Made: true, SizeMib: 29, Message: text.VolumeGrowsLater.With(29)},
+		event{"VolumeMade", "", "bee", text.VolumeNamed.With("data")})
+	step(&report{SizeMib: 29, Error: "full"}, &status{Phase: volumeFailed, Made: true, SizeMib: 29, Message: "full"}, failure("full"))
+	step(&report{SizeMib: 30}, &status{Phase: volumeReady, Made: true, SizeMib: 30})
+	step(&report{Absent: true, Error: "gone"}, &status{Phase: volumeLost, Made: true, Message: "gone"}, failure("gone"))
+	wantEqual(t, s.VolumeRevision(s.bee), v.Revision)
+	step(&report{SizeMib: 31}, &status{Phase: volumeReady, Made: true, SizeMib: 31},
+		event{"VolumeGrown", "", "bee", text.VolumeFoundLarger.With("data", 31, 30)})
+	wantEqual(t, s.VolumeRevision(s.bee), s.index)
+	s.reportVolumes(s.bee)
+	s.wantEvents(event{"VolumeLost", "", "bee", text.VolumeNote.With("data", text.HostLacksIt.With("bee"))})
+	s.accept(&logv1.DeleteVolumeOp{Name: "data"})
+	step(&report{SizeMib: 40, Error: "busy"}, &status{Phase: volumeDeleting, Made: true, SizeMib: 40, Message: "busy"})
+	step(&report{SizeMib: 40}, &status{Phase: volumeDeleting, Made: true, SizeMib: 40, Message: text.HostIsDeletingIt.With("bee")})
+}
+
+func TestInventoryIsComparedWithTheState(t *testing.T) {
+	s := newSite(t)
+	var reports []*logv1.VolumeReport
+	for _, name := range []string{"same", "changed", "gone1", "gone2"} {
+		reports = append(reports, &logv1.VolumeReport{Uid: s.addVolume(name, 30, "bee").Uid, SizeMib: 30})
+	}
+	s.reportInventory(s.bee, 40)
+	reports[1].Error = "I/O"
+	foreign, unknown := &logv1.VolumeReport{Uid: s.addVolume("foreign", 5, "ant").Uid}, &logv1.VolumeReport{Uid: "3-4"}
+	inventory := &logv1.VolumeInventory{Revision: 77, Sequence: 40, Volumes: []*logv1.VolumeReport{reports[0], reports[1], foreign, unknown, {Uid: "3-5", Absent: true}}}
+	wantEqual(t, s.UnrecordedVolumes(s.bee, inventory), nil)
+	inventory.Sequence++
+	wantEqual(t, s.UnrecordedVolumes(s.bee, nil), nil)
+	wantEqual(t, s.UnrecordedVolumes(FirstID, inventory), nil)
+	wantProto(t, s.UnrecordedVolumes(s.bee, inventory), &logv1.VolumeNews{
+		Revision: 77, Sequence: 41, Changed: reports[1:2], Gone: []string{reports[2].Uid, reports[3].Uid}, Orphans: []*logv1.VolumeReport{foreign, unknown},
+	})
+}
+
+func TestOrphansAreReplacedAndLimited(t *testing.T) {
+	s := newSite(t)
+	var all []*logv1.VolumeReport
+	for i := range maxOrphans + 1 {
+		all = append(all, &logv1.VolumeReport{Uid: fmt.Sprint("3-", i)})
+	}
+	for _, list := range [][]*logv1.VolumeReport{all[:1], all[1:2], nil, all} {
+		s.reportVolumes(s.ant, list...)
+		wantList(t, s.Node(s.ant).Host.OrphanVolumes, list[:min(len(list), maxOrphans)]...)
+	}
+}
+
+// The state may change between the proposal of news and its entry.
+func TestOutdatedVolumeNewsIsIgnored(t *testing.T) {
+	s := newSite(t)
+	data := s.addVolume("data", 30, "bee")
+	s.reportInventory(s.bee, 40)
+	unmade := s.addVolume("unmade", 20, "bee")
+	broken := []*logv1.VolumeReport{{Uid: "3-4"}, {Uid: data.Uid, Error: "I/O"}}
+	s.ignoreNews(s.bee, &logv1.VolumeNews{Revision: s.index, Sequence: 40, Changed: broken})
+	s.ignoreNews(s.ant, &logv1.VolumeNews{Revision: s.index, Changed: broken, Gone: []string{data.Uid}})
+	s.ignoreNews(s.bee, &logv1.VolumeNews{Revision: s.index, Changed: []*logv1.VolumeReport{{Uid: data.Uid, SizeMib: 30}}, Gone: []string{"3-4", unmade.Uid}})
+	s.accept(&logv1.DeleteVolumeOp{Name: "data"})
+	s.ignoreNews(s.bee, &logv1.VolumeNews{Revision: s.index - 1, Gone: []string{data.Uid}})
+}
+
+func TestLostHostLosesItsVolumes(t *testing.T) {
+	s := newSite(t)
+	other := s.addVolume("other", 10, "bee")
+	s.addVolume("old", 20, "ant")
+	s.accept(&logv1.DeleteVolumeOp{Name: "old"})
+	s.addVolume("data", 30, "ant")
+	s.loseHost(s.ant)
+	why := text.HostLostPermanently.With("ant-lost")
+	s.wantEvent("VolumeLost", "", "ant-lost", text.VolumeNote.With("data", why))
+	wantProto(t, s.Volume("data").Status, &logv1.VolumeStatus{Phase: volumeLost, Message: why})
+	wantList(t, listOf(s.Volumes), s.Volume("data"), other)
 }

@@ -3,6 +3,8 @@ package cluster
 import (
 	"fmt"
 	"maps"
+	"reflect"
+	"slices"
 	"testing"
 
 	"google.golang.org/protobuf/proto"
@@ -194,4 +196,62 @@ func BenchmarkWithManyVMs(b *testing.B) {
 			}
 		})
 	}
+}
+
+func TestSinceListsEachChangedResourceOnce(t *testing.T) {
+	s := newSiteWithResources(t)
+	after := s.index
+	for range 2 {
+		for _, kind := range slices.Sorted(maps.Keys(siteResources)) {
+			s.accept(withTagChange(&logv1.TagOnlyOp{Kind: kind, Name: siteResources[kind]}, &logv1.TagChange{}))
+		}
+	}
+	volume := s.addVolume("more", 5, "")
+	n, _ := s.Since(after, false)
+	wantList(t, n.VMs, s.VM("web"))
+	wantList(t, n.Nodes, s.Node(s.ant))
+	wantList(t, n.Volumes, s.Volume("data"), volume)
+	wantList(t, n.Networks, s.Network("lan"))
+	wantList(t, n.Snapshots, s.Snapshot("snap"))
+	wantList(t, n.Images, s.Image("web"))
+	wantList(t, n.Events)
+	n, _ = s.Since(0, true)
+	wantList(t, n.Events, s.eventsAfter(0)...)
+	n, _ = s.Since(s.index, true)
+	wantEqual(t, reflect.ValueOf(n).IsZero(), true)
+}
+
+func TestSinceListsVMsOfAHostThatStopsResponding(t *testing.T) {
+	s := newSite(t)
+	web, db := s.runVM("web", onHost("ant", imageSpec())), s.runVM("db", onHost("ant", imageSpec()))
+	s.apply(&logv1.SuspectOp{NodeId: s.ant, Epoch: s.Node(s.ant).Host.Epoch, Suspect: true})
+	suspected := s.index
+	s.accept(&logv1.CordonOp{Name: "ant", Cordoned: true})
+	for after, want := range map[uint64][]*logv1.VM{db.Revision - 1: {s.Shown(db), s.Shown(web)}, db.Revision: {s.Shown(web), s.Shown(db)}, suspected: nil} {
+		n, _ := s.Since(after, false)
+		wantList(t, n.VMs, want...)
+	}
+}
+
+func TestSinceResumesFromItsFloors(t *testing.T) {
+	s := newSite(t)
+	s.retention.removals = 2
+	var removed []*logv1.Removed
+	for range 3 {
+		uid := s.addVolume("data", 5, "").Uid
+		s.dropVolumeNamed("data")
+		removed = append(removed, &logv1.Removed{Kind: logv1.Kind_KIND_VOLUME, Name: "data", Uid: uid, Revision: s.index})
+	}
+	resumes := func(after uint64, events bool) bool {
+		_, ok := s.Since(after, events)
+		return ok
+	}
+	floor := removed[0].Revision
+	n, _ := s.Since(floor, false)
+	wantList(t, n.Removed, removed[1:]...)
+	n, _ = s.Since(0, false)
+	wantList(t, n.Removed)
+	wantValues(t, []bool{resumes(0, true), resumes(1, false), resumes(floor-1, false)}, true, false, false)
+	s.meta.EventFloor = floor + 1
+	wantValues(t, []bool{resumes(floor, false), resumes(floor, true), resumes(floor+1, true)}, true, false, true)
 }

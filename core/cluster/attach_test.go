@@ -1,0 +1,161 @@
+package cluster
+
+import (
+	"fmt"
+	"net"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/blixard/blixard/core/text"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+// fixedInterface returns an interface on the network lan. The addresses may be empty.
+func fixedInterface(address, mac string) *logv1.Interface {
+	i := networkInterface("lan")
+	i.Address, i.Mac = address, mac
+	return i
+}
+
+func TestAssignmentConfiguresEachInterface(t *testing.T) {
+	s := newSite(t)
+	dns := []string{"9.9.9.9"}
+	s.requestNetwork("lan", &logv1.NetworkSpec{Cidr: "10.1.2.0/25", Gateway: "10.1.2.7", Bridge: "br0", Dns: dns})
+	vm := s.accept(createCmd("web", imageSpec(userInterface(), fixedInterface("", "02:00:00:00:00:AB")))).GetVm()
+	wantList(t, s.wantAssigned("web").Interfaces, &logv1.InterfaceConfig{Mac: vm.Attachments[0].Mac}, &logv1.InterfaceConfig{
+		Mac: "02:00:00:00:00:ab", Network: "lan", Bridge: "br0", BridgeAddress: "10.1.2.7/25", Address: "10.1.2.1/25", Gateway: "10.1.2.7", Dns: dns,
+	})
+}
+
+func TestUpdateReusesMatchingAttachment(t *testing.T) {
+	const address, mac = "10.1.2.2", "02:00:00:00:00:ab"
+	for _, c := range []struct {
+		from, to *logv1.Interface
+		reused   bool
+	}{
+		{fixedInterface("", ""), fixedInterface("", ""), true},
+		{fixedInterface("", ""), fixedInterface(address, ""), true},
+		{fixedInterface("", ""), fixedInterface("", "same"), true},
+		{fixedInterface(address, ""), fixedInterface(address, "same"), true},
+		{fixedInterface("", mac), fixedInterface(address, "same"), true},
+		{fixedInterface("", ""), fixedInterface("10.1.2.9", ""), false},
+		{fixedInterface("", ""), fixedInterface("", mac), false},
+		{fixedInterface(address, ""), fixedInterface("", ""), false},
+		{fixedInterface("", mac), fixedInterface("", ""), false},
+		{userInterface(), fixedInterface("", ""), false},
+	} {
+		s := newSite(t)
+		s.addNetwork("lan", "10.1.2.0/24")
+		old := s.createWithInterfaces("web", c.from).GetVm().Attachments[0]
+		if c.to.Mac == "same" {
+			c.to.Mac = strings.ToUpper(old.Mac)
+		}
+		list := s.accept(updateCmd("web", onHost("ant", imageSpec(c.to)))).GetVm().Attachments
+		wantFields(t, list[0], fields{"Network": "lan", "FixedAddress": c.to.Address != "", "FixedMac": c.to.Mac != ""})
+		wantValues(t, []bool{list[0].Address == old.Address, list[0].Mac == old.Mac, len(list) == 1}, c.reused, c.reused, c.reused)
+		if !c.reused {
+			wantList(t, list[1:], old)
+		}
+	}
+}
+
+func TestFixedInterfacesChooseTheirAttachmentsFirst(t *testing.T) {
+	s := newSite(t)
+	s.addNetwork("lan", "10.1.2.0/24")
+	lan := networkInterface("lan")
+	old := s.createWithInterfaces("web", lan, lan, lan).GetVm().Attachments
+	vm := s.accept(updateCmd("web", imageSpec(lan, fixedInterface(old[0].Address, ""), fixedInterface("", old[1].Mac)))).GetVm()
+	wantFields(t, vm, fields{"Attachments.0.Mac": old[2].Mac, "Attachments.1.Mac": old[0].Mac, "Attachments.2.Mac": old[1].Mac})
+}
+
+func TestUnavailableAddressIsRefusedWithItsOwner(t *testing.T) {
+	s := newSite(t)
+	const ownMAC, otherMAC = "02:00:00:00:00:08", "02:00:00:00:00:09"
+	s.addNetwork("lan", "10.1.2.0/24")
+	s.createWithInterfaces("web", fixedInterface("10.1.2.8", ownMAC))
+	s.createWithInterfaces("db", fixedInterface("10.1.2.9", otherMAC))
+	refuse := func(i *logv1.Interface, code logv1.ErrorCode, field string, reason *text.Template, args ...any) {
+		t.Helper()
+		s.refuseField(updateCmd("web", imageSpec(fixedInterface("", "02:00:00:00:00:07"), i)), code, "spec.networks[1]."+field, reason, args...)
+	}
+	own, other := text.OwnInterface.With(), text.TheVM.With("db")
+	refuse(networkInterface("wan"), codePrecondition, "network", text.SpecNetworkNotFound, "wan")
+	refuse(fixedInterface("10.1.2.1", ""), codeInvalid, "address", text.AddressIsGateway, "10.1.2.1", "lan")
+	refuse(fixedInterface("10.1.3.1", ""), codeInvalid, "address", text.AddressOutside, "10.1.3.1", "lan", "10.1.2.0/24")
+	refuse(fixedInterface("10.1.2.9", ""), codePrecondition, "address", text.AddressInUse, "10.1.2.9", other)
+	refuse(fixedInterface("10.1.2.8", ""), codePrecondition, "address", text.AddressInUse, "10.1.2.8", own)
+	refuse(fixedInterface("", otherMAC), codePrecondition, "mac", text.AddressInUse, otherMAC, other)
+	refuse(fixedInterface("", ownMAC), codePrecondition, "mac", text.AddressInUse, ownMAC, own)
+}
+
+func TestInterfaceWithFixedMACLeavesFixedAddressFree(t *testing.T) {
+	s := newSite(t)
+	s.addNetwork("lan", "10.1.2.0/24")
+	s.accept(createCmd("web", imageSpec(fixedInterface("", "02:00:00:00:00:07"), fixedInterface("10.1.2.2", ""))))
+	wantEqual(t, s.addressOf("web", 0), "10.1.2.3")
+}
+
+func TestDerivedMACAvoidsFixedOnes(t *testing.T) {
+	s := newSite(t)
+	s.addNetwork("lan", "10.1.2.0/24")
+	s.createWithInterfaces("web")
+	derive := func(others ...*logv1.Interface) string {
+		spec := imageSpec(append([]*logv1.Interface{userInterface()}, others...)...)
+		return s.accept(&logv1.UpdateVMOp{Name: "web", Spec: spec, ValidateOnly: true}).GetVm().Attachments[0].Mac
+	}
+	mac := derive()
+	wantEqual(t, derive(fixedInterface("", mac)) == mac, false)
+	s.createWithInterfaces("db", fixedInterface("", mac))
+	wantEqual(t, derive() == mac, false)
+	s.deleteAndAck("db")
+	wantEqual(t, derive(), mac)
+}
+
+// Clusters on one LAN do not compare their addresses, so each of the 40 bits must count.
+func TestDerivedMACsAreLocalAndHaveIndependentBits(t *testing.T) {
+	columns := make([]uint64, 40)
+	for i := range 64 {
+		mac, err := net.ParseMAC(New().newMac(fmt.Sprint("7-", i), 0, nil))
+		if err != nil || mac[0] != 2 {
+			t.Fatal(mac, err)
+		}
+		for bit := range columns {
+			columns[bit] |= uint64(mac[1+bit/8]>>(bit%8)&1) << i
+		}
+	}
+	slices.Sort(columns)
+	wantEqual(t, len(slices.Compact(columns)), 40)
+}
+
+func TestLastAttachmentIsAccepted(t *testing.T) {
+	s := newSite(t)
+	s.addNetwork("lan", "10.1.2.0/24")
+	s.createWithInterfaces("web")
+	for i := range maxAttachments {
+		s.accept(updateCmd("web", imageSpec(fixedInterface(fmt.Sprint("10.1.2.", 10+i), ""))))
+	}
+	s.refuse(updateCmd("web", imageSpec(userInterface())), codePrecondition, text.TooManyAddresses, "web", maxAttachments+1, maxAttachments)
+}
+
+func TestHostPortsAreSortedAndUnique(t *testing.T) {
+	const tcp, udp = logv1.Protocol_PROTOCOL_TCP, logv1.Protocol_PROTOCOL_UDP
+	want := []*logv1.HostPort{{Port: 53, Protocol: tcp}, {Port: 90, Protocol: tcp}, {Port: 53, Protocol: udp}}
+	ports := []*logv1.PortForward{{HostPort: 90, GuestPort: 9}, {HostPort: 53, Protocol: udp}, {HostPort: 53}}
+	wantList(t, hostPorts(imageSpec(&logv1.Interface{Ports: ports})), want...)
+	wantList(t, hostPorts(flakeSpec(&logv1.MicrovmConfig{Ports: slices.Repeat(ports, 2)})), want...)
+	wantList(t, unionPorts(want[1:], want[:2]), want...)
+}
+
+func TestHostsSharePortsWithinTheirPortSpace(t *testing.T) {
+	s := newSite(t)
+	cat := s.addHost("cat", func(f *logv1.HostFacts) { f.PortSpace = "m" })
+	for _, step := range []struct {
+		host  uint64
+		space string
+		want  []uint64
+	}{{s.ant, "m", []uint64{cat, s.ant}}, {s.bee, "m", []uint64{cat, s.ant, s.bee}}, {s.ant, "m2", []uint64{cat, s.bee}}, {s.bee, "", []uint64{cat}}, {cat, "", []uint64{cat}}} {
+		s.changeFacts(step.host, func(f *logv1.HostFacts) { f.PortSpace = step.space })
+		wantValues(t, s.nodesSharingPorts(cat), step.want...)
+	}
+}

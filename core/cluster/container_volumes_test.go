@@ -1,0 +1,40 @@
+package cluster
+
+import (
+	"fmt"
+	"testing"
+
+	"github.com/blixard/blixard/core/text"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+func TestImageVolumeIsNamedAfterItsVM(t *testing.T) {
+	for layer, mib := range map[uint64]int{700: 700, 9000: imageVolumeMiB} {
+		s := newContainerSite(t, "/cache", "/data")
+		spec := containerSpec(&logv1.ContainerImage{Reference: "web", SizeMib: layer})
+		spec.Shares = []*logv1.Share{{Tag: "cache", Source: "/srv", MountPoint: "/cache"}}
+		vm := s.accept(createCmd("app", spec)).GetVm()
+		name, uid := "app-"+vm.Uid+"-1", vm.Uid+".1"
+		wantList(t, vm.Spec.Volumes, &logv1.VolumeMount{Volume: name, Disk: "image-volume-1", MountPoint: "/data"})
+		wantList(t, vm.Volumes, &logv1.VolumeHold{Volume: name, Uid: uid})
+		wantEqual(t, vm.Spec.OnHostLoss, logv1.OnHostLoss_ON_HOST_LOSS_WAIT)
+		wantFields(t, s.Volume(name), fields{"Uid": uid, "Spec.SizeMib": mib, "Node": "ant"})
+
+		// A volume that the user has mounted belongs to the user from then on.
+		moved := clone(spec)
+		moved.Volumes = []*logv1.VolumeMount{{Volume: name, Disk: "own", MountPoint: "/own"}}
+		wantList(t, s.accept(updateCmd("app", moved)).GetVm().Spec.Volumes, moved.Volumes...)
+		wantList(t, s.accept(updateCmd("app", spec)).GetVm().Spec.Volumes)
+	}
+}
+
+func TestImageVolumeThatCollidesIsRefused(t *testing.T) {
+	s := newContainerSite(t, "/data")
+	name := s.addVolume(fmt.Sprintf("app-7-%d-0", s.index+2), 5, "").Name
+	s.refuse(createCmd("app", referenceSpec("web")), codeExists, text.VolumeExists, name)
+	spec := referenceSpec("web")
+	spec.Volumes = []*logv1.VolumeMount{{Volume: name, Disk: "image-volume-0"}}
+	s.refuseInvalid(createCmd("app", spec), "spec.volumes[1].disk")
+	s.accept(createCmd("app", referenceSpec("web")))
+	s.refuseInvalid(updateCmd("app", spec), "spec.volumes[1].disk")
+}

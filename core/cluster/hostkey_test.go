@@ -1,0 +1,40 @@
+package cluster
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/blixard/blixard/core/text"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+func hostKeyOp(vm, public string) *logv1.SetHostKeyOp {
+	return &logv1.SetHostKeyOp{Key: &logv1.HostKey{Vm: vm, PublicKey: public, AgeRecipient: "age1", Encrypted: []byte{7}}}
+}
+
+func TestHostKeyIsValidatedAndReplacedOnlyByName(t *testing.T) {
+	s := newSite(t)
+	longest := strings.Repeat("k", maxHostKeyBytes-5)
+	s.refuseInvalid(hostKeyOp("-", "public"), "name")
+	for _, op := range []*logv1.SetHostKeyOp{hostKeyOp("web", ""), hostKeyOp("web", longest+"k"), {Key: &logv1.HostKey{Vm: "web", PublicKey: "public"}}} {
+		s.refuseField(op, codeInvalid, "key", text.HostKeyInvalid)
+	}
+	s.accept(hostKeyOp("web", longest))
+	next := hostKeyOp("web", "next")
+	wantAccepted(t, s.ignore(next))
+	next.Replaces = longest
+	s.accept(next)
+	wantProto(t, s.HostKey("web"), next.Key)
+}
+
+func TestVMRunsOnTargetOnlyDuringItsMove(t *testing.T) {
+	s := newSite(t)
+	wantHosts := func(vm *logv1.VM, ant, bee bool) {
+		t.Helper()
+		wantValues(t, []bool{RunsOn(vm, s.ant), RunsOn(vm, s.bee), RunsOn(vm, FirstID)}, ant, bee, false)
+	}
+	wantHosts(s.runVM("web", imageSpec()), true, false)
+	wantHosts(s.accept(&logv1.MigrateVMOp{Name: "web"}).GetVm(), true, true)
+	s.advanceToSwitch(t)
+	wantHosts(s.VM("web"), false, true)
+}

@@ -1,0 +1,107 @@
+package cluster
+
+import (
+	"fmt"
+	"testing"
+	"time"
+
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	"github.com/blixard/blixard/core/text"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+const (
+	nodeToken = logv1.TokenKind_TOKEN_KIND_NODE
+	userToken = logv1.TokenKind_TOKEN_KIND_USER
+	apiToken  = logv1.TokenKind_TOKEN_KIND_API
+)
+
+// tokenOp returns a token of an editor or a host, which is valid for an hour.
+func tokenOp(kind logv1.TokenKind, name string) *logv1.CreateTokenOp {
+	return &logv1.CreateTokenOp{Hash: fmt.Sprint(kind, name), Kind: kind, Name: name, Role: roleEditor, NodeRole: logv1.NodeRole_NODE_ROLE_HOST, LifetimeMs: 3_600_000}
+}
+
+func (f fixture) addToken(creator string, kind logv1.TokenKind, name string) *logv1.Token {
+	f.t.Helper()
+	r := f.apply(&logv1.Command{Principal: creator, Op: commandOf(tokenOp(kind, name)).Op})
+	wantAccepted(f.t, r)
+	return r.GetToken()
+}
+
+func TestValidateTokenNamesTheField(t *testing.T) {
+	for op, field := range map[*logv1.CreateTokenOp]string{
+		{}: "kind", {Kind: apiToken + 1}: "kind",
+		{Kind: nodeToken, NodeRole: -1}: "node_role", {Kind: nodeToken, NodeRole: logv1.NodeRole_NODE_ROLE_HOST + 1}: "node_role",
+		{Kind: nodeToken, LifetimeMs: 999}: "lifetime", {Kind: nodeToken, LifetimeMs: maxTokenLifetimeMs + 1}: "lifetime",
+		{Kind: nodeToken, LifetimeMs: 1000}: "", {Kind: nodeToken, LifetimeMs: maxTokenLifetimeMs}: "",
+		{Kind: userToken, LifetimeMs: 1000}: "role", {Kind: apiToken, LifetimeMs: 1000, Role: roleNone, Hash: "hash"}: "name",
+	} {
+		if err := newFixture(t).request(op).Error; err.GetField() != field || (err == nil) != (field == "") {
+			t.Errorf("%v: %v", op, err)
+		}
+	}
+}
+
+func TestTokenHasOnlyTheFieldsOfItsKind(t *testing.T) {
+	f := newFixture(t)
+	f.addToken("bob", apiToken, "other")
+	for _, want := range []*logv1.Token{
+		{Kind: nodeToken, NodeRole: logv1.NodeRole_NODE_ROLE_HOST}, {Kind: userToken, Name: "ci", Role: roleEditor},
+		{Kind: apiToken, Name: "ci", Role: roleEditor}, {Kind: userToken, Name: "ci", Role: roleEditor},
+	} {
+		op := tokenOp(want.Kind, "ci")
+		got := f.accept(op).GetToken()
+		want.Hash, want.Id, want.Creator = op.Hash, f.index, "alice"
+		want.Deadline, want.ExpireTime = f.now+uint64(time.Hour), timestamppb.New(f.wallTime().AsTime().Add(time.Hour))
+		wantProto(t, got, want)
+	}
+	f.refuse(tokenOp(apiToken, "ci"), codeExists, text.TokenNameInUse, "ci")
+}
+
+func TestTokenIsValidUntilItsDeadline(t *testing.T) {
+	s := newSite(t)
+	s.runVM("web", imageSpec()) // keeps the kernel from being collected
+	token := s.addToken("bob", apiToken, "ci")
+	later := s.addToken("bob", nodeToken, "")
+	wantValues(t, []bool{s.CollectDue(s.now + tokenClockStep), s.CollectDue(s.now + tokenClockStep + 1)}, false, true)
+	s.collectAfter(token.Deadline)
+	wantList(t, s.Tokens(), later)
+	for late := range uint64(2) {
+		s.setNextTime(later.Deadline + late)
+		s.apply(&logv1.PlaceOp{})
+		wantEqual(t, s.Allowed(&logv1.Credential{Key: "key", Token: later.Hash}, Join) == nil, late == 0)
+	}
+}
+
+func TestRevocationIncludesTokensCreatedWithTheToken(t *testing.T) {
+	f := newFixture(t)
+	namesake, parent, other := f.addToken("bob", userToken, "ci"), f.addToken("bob", apiToken, "ci"), f.addToken("bob", apiToken, "other")
+	f.addToken("token/ci", apiToken, "child")
+	f.addToken("token/child", nodeToken, "")
+	f.refuse(&logv1.DeleteTokenOp{Id: 55}, codeNotFound, text.TokenNotFound, 55)
+	f.accept(&logv1.DeleteTokenOp{Id: namesake.Id})
+	wantEqual(t, len(f.Tokens()), 4)
+	wantProto(t, f.accept(&logv1.DeleteTokenOp{Id: parent.Id}).GetToken(), parent)
+	wantList(t, f.Tokens(), other)
+}
+
+func TestNewAuthorityRevokesAllTokens(t *testing.T) {
+	f := newFixture(t)
+	f.addToken("bob", apiToken, "ci")
+	f.refuse(&logv1.SetAuthorityOp{}, codeInvalid, text.OperationUnknown)
+	op := &logv1.SetAuthorityOp{Authority: &logv1.Authority{Certificate: []byte("der")}}
+	f.accept(op)
+	wantProto(t, f.Authority(), op.Authority)
+	wantList(t, f.Tokens())
+	f.wantEvents(event{"AuthorityReplaced", "", "", text.AuthorityReplaced.With()})
+}
+
+func TestTokensAreLimited(t *testing.T) {
+	f := newFixture(t)
+	for i := range maxTokens - 1 {
+		f.putRecord(fmt.Sprint(tokenPrefix, i), &logv1.Token{})
+	}
+	f.accept(tokenOp(apiToken, "last"))
+	f.refuse(tokenOp(apiToken, "more"), codeExhausted, text.TooManyTokens, maxTokens)
+}

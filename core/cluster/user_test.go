@@ -1,0 +1,104 @@
+package cluster
+
+import (
+	"fmt"
+	"testing"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/blixard/blixard/core/text"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+const (
+	roleNone   = logv1.Role_ROLE_NONE
+	roleViewer = logv1.Role_ROLE_VIEWER
+	roleEditor = logv1.Role_ROLE_EDITOR
+	roleAdmin  = logv1.Role_ROLE_ADMIN
+)
+
+func loginCmd(key, token string) *logv1.Command {
+	return &logv1.Command{Credential: &logv1.Credential{Key: key, Token: token}, Op: commandOf(&logv1.LoginOp{}).Op}
+}
+
+func TestLocalUsersOfTheFounderAreAdmins(t *testing.T) {
+	f := newFixture(t)
+	wantList(t, f.Users(), &logv1.User{Name: "local/server", NodeId: FirstID, Role: roleAdmin, CreateTime: f.Node(FirstID).CreateTime})
+}
+
+func TestLoginSpendsItsInvitation(t *testing.T) {
+	f := newFixture(t)
+	nodeKey := f.invitedNode("ant", logv1.NodeRole_NODE_ROLE_HOST).Key
+	op := tokenOp(userToken, "ann")
+	op.Role = roleAdmin
+	f.accept(op)
+	f.refuse(&logv1.LoginOp{}, unauthenticated, text.TokenInvalid)
+	f.refuse(loginCmd(nodeKey, op.Hash), codeExists, text.KeyInUse)
+	u := f.accept(loginCmd("key", op.Hash)).GetUser()
+	wantProto(t, u, &logv1.User{Name: "ann", Role: roleAdmin, Key: "key", CreateTime: f.wallTime()})
+	f.wantEvents(event{"UserLoggedIn", "", "", text.UserHasRole.With("ann", "admin")})
+	wantProto(t, f.ignore(loginCmd("key", op.Hash)).GetUser(), u)
+	f.refuse(loginCmd("other", op.Hash), unauthenticated, text.TokenInvalid)
+}
+
+func TestRoleIsSetForUsersAndLocalCallers(t *testing.T) {
+	s := newSite(t)
+	key := s.newUser("ant", roleViewer).Key // a namesake of the host
+	for _, role := range []logv1.Role{roleNone - 1, roleAdmin + 1} {
+		s.refuseField(&logv1.SetRoleOp{Name: "ant", Role: role}, codeInvalid, "role", text.RoleInvalid)
+	}
+	for _, name := range []string{"bee", "local/cat", "local/ant/", "local/ant/x", "local/ant/010", "local/ant/4294967296"} {
+		s.refuse(&logv1.SetRoleOp{Name: name, Role: roleEditor}, codeNotFound, text.UserNotFound, name)
+	}
+	wantFields(t, s.accept(&logv1.SetRoleOp{Name: "ant", Role: roleNone}).GetUser(), fields{"Role": roleNone, "Key": key, "NodeId": 0})
+	others := s.Users()
+	for _, name := range []string{"local/ant", "local/ant/4294967295"} {
+		s.accept(&logv1.SetRoleOp{Name: name, Role: roleEditor})
+		wantProto(t, s.User(name), &logv1.User{Name: name, NodeId: s.ant, Role: roleEditor, CreateTime: s.wallTime()})
+		s.wantEvents(event{"UserChanged", "", "", text.UserHasRole.With(name, "editor")})
+	}
+	s.loseHost(s.ant)
+	wantList(t, s.Users(), others...)
+
+	wantProto(t, s.accept(&logv1.DeleteUserOp{Name: "ant"}).GetUser(), others[0])
+	s.wantEvents(event{"UserRemoved", "", "", text.UserRemoved.With("ant")})
+	s.refuse(&logv1.DeleteUserOp{Name: "ant"}, codeNotFound, text.UserNotFound, "ant")
+}
+
+func TestUserWhoIsNoLongerAdminLosesTokens(t *testing.T) {
+	for _, c := range []struct {
+		op      proto.Message
+		revoked []int
+	}{
+		{&logv1.SetRoleOp{Name: "node", Role: roleAdmin}, nil},
+		{&logv1.SetRoleOp{Name: "node", Role: roleEditor}, []int{0, 1}},
+		{&logv1.DeleteUserOp{Name: "node"}, []int{0, 1}},
+		{&logv1.DeleteUserOp{Name: "local/server"}, []int{3}},
+	} {
+		f := newFixture(t)
+		f.newUser("node", roleAdmin) // the name is a prefix of the principals of nodes
+		tokens := []*logv1.Token{
+			f.addToken("node", apiToken, "own"), f.addToken("bob", userToken, "node"), f.addToken("node/server", apiToken, "node"),
+			f.addToken("local/server/0", userToken, "cy"), f.addToken("local/server2/0", userToken, "di"),
+		}
+		f.accept(c.op)
+		var revoked []int
+		for i, token := range tokens {
+			if f.token(token.Hash) == nil {
+				revoked = append(revoked, i)
+			}
+		}
+		wantValues(t, revoked, c.revoked...)
+	}
+}
+
+func TestUsersAreLimited(t *testing.T) {
+	f := newFixture(t)
+	f.known.tampered = true
+	for i := range maxUsers - 2 {
+		f.putRecord(fmt.Sprint(userPrefix, i), &logv1.User{})
+	}
+	f.accept(&logv1.SetRoleOp{Name: "local/server/5", Role: roleViewer})
+	f.accept(&logv1.SetRoleOp{Name: "local/server/5", Role: roleEditor})
+	f.refuse(loginCmd("key", f.addToken("bob", userToken, "ann").Hash), codeExhausted, text.TooManyUsers, maxUsers)
+}

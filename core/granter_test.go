@@ -176,25 +176,26 @@ func TestSyncCausesProposalOncePerRetry(t *testing.T) {
 		want any
 	}
 	runCases(t, map[string]cause{
-		"nothing new":             {nil, hostSync(searched, onMachine("uuid:original"), at("address17")), nil},
-		"suspect":                 {edits{isSuspect}, hostSync(), responds},
-		"suspect, other boot":     {edits{isSuspect}, hostSync(ofOtherBoot), nil},
-		"suspect, no epoch":       {edits{isSuspect}, hostSync(withoutEpoch), nil},
-		"lost":                    {edits{isLost, isFenced, isUnsearched}, hostSync(searched, at("new")), nil},
-		"lost and suspect":        {edits{isLost, isFenced, isSuspect}, hostSync(), responds},
-		"lost, other boot":        {edits{isLost, isFenced, isSuspect}, copied, nil},
-		"searched":                {edits{isUnsearched, isSuspect}, hostSync(searched), []any{&logv1.FoundOp{NodeId: hostID, Found: found}, responds}},
-		"not searched":            {edits{isUnsearched}, hostSync(), nil},
-		"fenced":                  {edits{isFenced, isSuspect}, hostSync(), &logv1.HostBootOp{NodeId: hostID, BootId: "boot", Epoch: rigEpoch}},
-		"new boot":                {edits{isFenced, unleased}, copied, boot},
-		"new boot without facts":  {edits{isFenced}, hostSync(ofOtherBoot), nil},
-		"boot is still refused":   {edits{isFenced, refused, unleased}, copied, nil},
-		"boot is allowed now":     {edits{isFenced, refused}, copied, boot},
-		"new address":             {nil, hostSync(at(longest)), &logv1.SetAddressOp{NodeId: hostID, Address: longest}},
-		"address is too long":     {nil, hostSync(at(longest + "a")), nil},
-		"address of other boot":   {nil, hostSync(at("new"), ofOtherBoot), nil},
-		"address of a server":     {edits{func(r *rig) { r.host.Server = learner }}, hostSync(at("new")), nil},
-		"first address is in use": {edits{func(r *rig) { r.host.Address = "" }}, hostSync(at("address12")), nil},
+		"nothing new":               {nil, hostSync(searched, onMachine("uuid:original"), at("address17")), nil},
+		"suspect":                   {edits{isSuspect}, hostSync(), responds},
+		"suspect, other boot":       {edits{isSuspect}, hostSync(ofOtherBoot), nil},
+		"suspect, no epoch":         {edits{isSuspect}, hostSync(withoutEpoch), nil},
+		"lost":                      {edits{isLost, isFenced, isUnsearched}, hostSync(searched, at("new")), nil},
+		"lost and suspect":          {edits{isLost, isFenced, isSuspect}, hostSync(), responds},
+		"lost, other boot":          {edits{isLost, isFenced, isSuspect}, copied, nil},
+		"searched":                  {edits{isUnsearched, isSuspect}, hostSync(searched), []any{&logv1.FoundOp{NodeId: hostID, Found: found}, responds}},
+		"not searched":              {edits{isUnsearched}, hostSync(), nil},
+		"fenced":                    {edits{isFenced, isSuspect}, hostSync(), &logv1.HostBootOp{NodeId: hostID, BootId: "boot", Epoch: rigEpoch}},
+		"new boot":                  {edits{isFenced, unleased}, copied, boot},
+		"new boot without facts":    {edits{isFenced}, hostSync(ofOtherBoot), nil},
+		"boot is still refused":     {edits{isFenced, refused, unleased}, copied, nil},
+		"boot is allowed now":       {edits{isFenced, refused}, copied, boot},
+		"refused boot became owner": {edits{isFenced, refused, unleased, func(r *rig) { r.host.Host.BootId = "other" }}, copied, boot},
+		"new address":               {nil, hostSync(at(longest)), &logv1.SetAddressOp{NodeId: hostID, Address: longest}},
+		"address is too long":       {nil, hostSync(at(longest + "a")), nil},
+		"address of other boot":     {nil, hostSync(at("new"), ofOtherBoot), nil},
+		"address of a server":       {edits{func(r *rig) { r.host.Server = learner }}, hostSync(at("new")), nil},
+		"first address is in use":   {edits{func(r *rig) { r.host.Address = "" }}, hostSync(at("address12")), nil},
 	}, func(r *rig, c cause) {
 		r.with(c.host...).lead().wait(milli)
 		poll := func() any { return r.sync(c.sync).proposals() }
@@ -211,6 +212,12 @@ func TestRebootedHostIsSuspectAfterOneMissedRenewal(t *testing.T) {
 	r.expectAfter(renewMs*milli*3/2+1, poll, want)
 	r.expectAfter(hostProposalRetry, poll, want)
 	r.commit().expectAfter(hostProposalRetry, poll, nil)
+}
+
+func TestDelayedSyncOfOldBootDoesNotMakeNewOneSuspect(t *testing.T) {
+	r := newRig(t).with(isFenced).lead().wait(30 * second).sync(hostSync(ofOtherBoot, onMachine("uuid:original"))).commit()
+	r.expect(r.node.State().Node(hostID).Host.BootId, "other")
+	r.expectNone(r.sync(hostSync()).proposals())
 }
 
 func TestAlternatingBootsAreClones(t *testing.T) {

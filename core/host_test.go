@@ -443,3 +443,17 @@ func TestEarlyRenewalHasNewFacts(t *testing.T) {
 	r, facts := newRig(t).runHost(), &logv1.HostFacts{Version: "new"}
 	r.expect(r.wait(second).step(Observed{Facts: facts}).synced().Facts, facts)
 }
+
+func TestHostOfLaggingServerFollowsRedirectToNewServer(t *testing.T) {
+	r, leader := newRig(t), contactFor(strangerID, voting)
+	r.id.Host = true
+	r.open().step(Observed{Inventory: true}).wait(minSyncInterval).answer(&logv1.Grant{LeaderId: leader.Id, Servers: []*logv1.Node{leader}})
+	r.expect([]any{r.lastSync.To, r.lastSync.Address, r.lastSync.Key}, leader.Id, leader.Address, leader.Key)
+}
+
+func TestHostTakesPushesAndSendsNewsInItsFirstEpoch(t *testing.T) {
+	r := newRig(t).startHost().grant(&logv1.Grant{Epoch: 1, To: 1})
+	r.expect(r.push(&logv1.Grant{Epoch: 1, From: 1, To: 5, Assignments: assign("a")}).vmActions(), "Build a")
+	r.expectAfter(minSyncInterval, r.tickSyncs, "news")
+	r.expect(r.step(Observed{Lapsed: 1}).renew().synced().Lapsed, true)
+}

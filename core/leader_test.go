@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	"go.etcd.io/raft/v3/raftpb"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -116,7 +117,7 @@ func TestRestoredClusterSettlesEarlyIfAllHostsAreAccounted(t *testing.T) {
 		"has an epoch":           {nil, runs(rigEpoch, 150), false},
 		"VMs are not recorded":   {edits{isUnsearched}, runs(0, 150), false},
 	}, func(r *rig, c account) {
-		r.meta.OldOff = true
+		r.meta.OldOff, r.host.Host.Revision, r.host.Host.Sequence = true, 0, 0
 		r.addVM("web", 150)
 		r.addNode(hostID+1, 0).Host = &logv1.HostState{} // accounted, and checked last
 		r.with(isRestored).with(c.host...).lead().tick()
@@ -208,10 +209,12 @@ func TestLeavingLeaderHandsOverFirst(t *testing.T) {
 }
 
 func TestResignChoosesTheVoterWithTheLongestLog(t *testing.T) {
-	for ahead, want := range map[uint64]uint64{peerID: peerID, thirdID: thirdID, 14: peerID} {
+	for ahead, want := range map[uint64]uint64{cluster.FirstID: cluster.FirstID, thirdID: thirdID, 14: peerID} {
 		r := newRig(t)
+		r.meta.Voters = append(r.meta.Voters, r.addNode(cluster.FirstID, voting).Id)
 		r.meta.Learners = []uint64{r.addNode(14, learner).Id}
-		r.lead().acknowledge(thirdID, r.lastIndex()).step(Request{Command: cordonCommand(1)}).acknowledge(ahead, r.lastIndex())
+		r.open().campaign().hear(thirdID, raftpb.MsgPreVoteResp, &raftpb.Message{Term: proto.Uint64(leaderTerm)}).hear(thirdID, raftpb.MsgVoteResp, &raftpb.Message{})
+		r.commit().acknowledge(thirdID, r.lastIndex()).step(Request{Command: cordonCommand(1)}).acknowledge(ahead, r.lastIndex())
 		r.node.Resign()
 		r.expect(r.node.server.raft.BasicStatus().LeadTransferee, want)
 		r.expectNone(r.step(Request{Command: cordonCommand(2)}).proposals())

@@ -255,6 +255,9 @@ func (r *rig) tryStep(in Input) error {
 			Write: cmp.Or(out.Write, r.out.Write), Messages: append(r.out.Messages, out.Messages...), Actions: append(r.out.Actions, out.Actions...),
 			Replies: append(r.out.Replies, out.Replies...), Applied: append(r.out.Applied, out.Applied...),
 		}
+		if !slices.IsSortedFunc(out.Applied, func(a, b cluster.Change) int { return cmp.Compare(a.Index, b.Index) }) {
+			r.Fatal("the applied changes are not in order")
+		}
 		if out.Write != nil {
 			if r.takeBatch(out.Write); !r.slowDisk {
 				queue = append(queue, r.finishWrite())

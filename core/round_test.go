@@ -89,3 +89,14 @@ func TestGrantNeedsQuorumInTheTermOfItsSync(t *testing.T) {
 	r.expectNone(r.wait(roundRetry).tick().grantMessages())
 	r.expect(r.answerTo(hostSync()).Granted, true)
 }
+
+func TestLostLeadershipDropsGrantsAndKeepsReads(t *testing.T) {
+	both := ask{reads: []read{{id: 31}}, grants: []*logv1.Sync{hostSync()}}
+	r := rounds{waiting: both, inFlight: both, done: []confirmed{{ask: both}}}
+	r.dropGrants()
+	for stage, a := range []ask{r.waiting, r.inFlight, r.done[0].ask} {
+		if len(a.reads) != 1 || len(a.grants) != 0 {
+			t.Errorf("stage %d has %v", stage, a)
+		}
+	}
+}

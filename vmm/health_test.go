@@ -1,10 +1,10 @@
 package vmm
 
 import (
+	"strings"
 	"testing"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/vmm/shim"
 )
 
 func TestProbeWithoutAddressUsesForwardedPort(t *testing.T) {
@@ -36,33 +36,201 @@ func TestProbeWithoutAddressUsesForwardedPort(t *testing.T) {
 	}
 }
 
-// The last failure stays in every observation, also while the VM runs again. A requested stop is not
-// a failure.
-func TestLastFailureSurvivesRestart(t *testing.T) {
-	u := NewUnit("1-1")
-	spec := &logv1.VMSpec{Restart: logv1.RestartPolicy_RESTART_POLICY_ALWAYS}
-	u.Want = &logv1.Assignment{Uid: "1-1", Incarnation: &logv1.Incarnation{Generation: 1, Index: 2}, Run: true, RunGeneration: 1, SpecGeneration: 1, Lease: logv1.LeaseClass_LEASE_CLASS_NONE, Spec: spec}
-	id := uint64(0)
-	c := Context{NextID: func() uint64 { id++; return id }, Deadline: func(uint32) int64 { return 0 }}
-	now := int64(second)
-	live := func(l Liveness, attempt uint32, end *Exit) {
-		now += second
-		u.Observe(now, Report{Instance: shim.Instance{UID: "1-1", Generation: 1, Index: 2, Attempt: attempt}, RunGeneration: 1, SpecGeneration: 1, Liveness: l, Ready: l == Alive, Lease: logv1.LeaseClass_LEASE_CLASS_NONE, Exit: end})
-		u.Plan(now, c)
+const (
+	probeInterval = 9 * second
+	probeTimeout  = 2 * second
+
+	undecided = logv1.HealthState_HEALTH_STATE_UNKNOWN
+	healthy   = logv1.HealthState_HEALTH_STATE_HEALTHY
+	unhealthy = logv1.HealthState_HEALTH_STATE_UNHEALTHY
+)
+
+// addHealthCheck adds a check in which each probe decides.
+func (r *rig) addHealthCheck() *logv1.Health {
+	r.Want.Spec.Health = &logv1.Health{
+		Probe: &logv1.Health_Agent{Agent: &logv1.AgentProbe{}}, IntervalMs: probeInterval / milli, TimeoutMs: probeTimeout / milli,
+		HealthyThreshold: 1, UnhealthyThreshold: 1,
 	}
-	live(Alive, 1, nil)
-	if f := u.Observation().LastFailure; f != nil {
-		t.Errorf("of one that never failed: %v", f)
+	return r.Want.Spec.Health
+}
+
+// probedRig returns a running VM whose first Probe is pending.
+func probedRig(t *testing.T) *rig {
+	r := runningRig(t)
+	r.addHealthCheck()
+	r.wantOrders(Probe)
+	return r
+}
+
+func (r *rig) wantHealth(state logv1.HealthState, message string) {
+	r.t.Helper()
+	o := r.Observation()
+	wantEqual(r.t, []any{o.Health, o.HealthMessage}, []any{state, message})
+}
+
+// Two successes (+) make the VM healthy (H), and three failures (letters) unhealthy. The state of an
+// unhealthy VM is shown as its message. The start period covers the first two probes.
+func TestHealthChangesAfterConsecutiveResults(t *testing.T) {
+	for results, states := range map[string]string{
+		"abcdef":       "....ee",
+		"+abc":         "...c",
+		"a++":          "..H",
+		"+a+b++":       ".....H",
+		"++ab+cde+f++": ".HHHHHHeeeeH",
+		"+?+a?b?c":     "..HHHHHc",
+	} {
+		r := probedRig(t)
+		h := r.Want.Spec.Health
+		h.HealthyThreshold, h.UnhealthyThreshold, h.StartPeriodMs, r.Want.Spec.Restart = 2, 3, 2*h.IntervalMs, restartNever
+		for i, result := range results {
+			r.finishWith(Probe, Done{Err: strings.Trim(string(result), "+"), Unknown: result == '?'})
+			switch state := states[i : i+1]; state {
+			case ".":
+				r.wantHealth(undecided, "")
+			case "H":
+				r.wantHealth(healthy, "")
+			default:
+				r.wantHealth(unhealthy, state)
+			}
+			r.wantOrdersAfter(probeInterval, Probe)
+		}
 	}
-	live(Down, 1, &Exit{Code: 3, Reason: "Exited", Message: "it ended"})
-	live(Alive, 2, nil)
-	if f := u.Observation().LastFailure; f.GetAttempt() != 1 || f.Reason != "Exited" || f.ExitCode != 3 || f.Message != "it ended" {
-		t.Errorf("while it runs again: %v", f)
+}
+
+func TestStartPeriodBeginsWhenGuestIsReady(t *testing.T) {
+	r := adoptedRig(t)
+	r.addHealthCheck().StartPeriodMs = 1000
+	r.report.Ready = false
+	r.wantNoOrdersFor(5 * second)
+	r.report.Ready = true
+	r.wantOrders(Probe)
+	r.now += second - 1
+	r.finishOrder(Probe, "refused")
+	r.wantHealth(undecided, "")
+	r.wantOrdersAfter(probeInterval-second+1, Probe)
+}
+
+func TestUnhealthyVMIsRestartedAsFailure(t *testing.T) {
+	for exit, code := range map[*Exit]int32{powerOff: 1, crash: crash.Code} {
+		r := probedRig(t)
+		r.Want.Spec.Restart, r.Want.Spec.Health.UnhealthyThreshold = restartOnFailure, 2
+		r.finishOrder(Probe, "timeout")
+		r.wantOrdersAfter(probeInterval, Probe)
+		r.now += probeTimeout + probeSlack
+		r.finishOrder(Probe, "refused")
+		r.wantOrders(Stop)
+		r.wantStatus(stopping, "Unhealthy", "asked to power off")
+		r.endGuest(exit)
+		r.wantOrders()
+		r.wantStatus(failed, "Unhealthy", "2 times in a row, so it was ended: refused")
+		r.wantHealth(0, "")
+		wantEqual(t, r.Observation().ExitCode, code)
+		r.Want.Spec.Restart = restartNever
+		r.wantNoMoreOrders()
+		r.Want.Spec.Restart = restartOnFailure
+		r.wantOrders(Start)
 	}
-	u.Want.Run = false
-	u.Plan(now, c)
-	live(Down, 2, &Exit{Code: 1, Reason: "Exited"})
-	if f := u.Observation().LastFailure; f.GetAttempt() != 1 {
-		t.Errorf("its user stopped it: %v", f)
+}
+
+func TestUnhealthyVMThatEndsForOtherReasonHasNotFailed(t *testing.T) {
+	runCases(t, changes{
+		"stop": func(r *rig) {
+			r.stopVM()
+			r.wantOrdersAfter(grace, Kill)
+			r.wantStatus(stopping, "Stopping", "killed")
+			r.endGuest(nil)
+			r.wantOrders()
+		},
+		"delete":   func(r *rig) { r.deleteVM(); r.endGuest(nil); r.wantOrders(Remove) },
+		"unassign": func(r *rig) { r.unassignVM(); r.endGuest(nil); r.wantOrders() },
+		"lapse":    func(r *rig) { r.endGuest(&Exit{Reason: "Lapsed"}); r.wantOrders(Start) },
+	}, func(t *testing.T, end func(*rig)) {
+		r := probedRig(t)
+		r.finishOrder(Probe, "refused")
+		r.wantOrders(Stop)
+		end(r)
+		wantEqual(t, r.Observation().LastFailure, nil)
+	})
+}
+
+func TestRunIsStableOnlyAfterPassedProbe(t *testing.T) {
+	for _, passes := range []bool{true, false} {
+		for _, ran := range []int64{stableRun - second, stableRun} {
+			r := crashingRig(t)
+			r.addHealthCheck().IntervalMs = uint32(ran / milli)
+			r.wantOrders(Probe)
+			first, failures := Done{Err: "no agent", Unknown: true}, uint32(3)
+			if passes {
+				first, failures = Done{}, 1
+			}
+			r.finishWith(Probe, first)
+			r.wantOrdersAfter(ran, Probe)
+			wantEqual(t, r.Observation().Failures == 0, passes && ran == stableRun)
+			r.finishOrder(Probe, "refused")
+			r.wantOrders(Stop)
+			r.now += second
+			r.endGuest(powerOff)
+			r.wantBackoff(failures, Start)
+		}
+	}
+}
+
+func TestDisturbedProbeIsIgnored(t *testing.T) {
+	runCases(t, changes{
+		"host stalled":  func(r *rig) { r.now += probeTimeout + probeSlack + 1 },
+		"check removed": func(r *rig) { r.Want.Spec.Health = nil },
+		"exited":        func(r *rig) { r.report.Liveness = Down },
+		"not ready":     func(r *rig) { r.report.Ready = false },
+		"sending":       func(r *rig) { r.report.Outgoing.Migration = moveID },
+		"handed over":   func(r *rig) { r.report.HandedOver = moveID },
+		"paused":        func(r *rig) { r.report.Paused, r.report.DiskFull = true, true; r.wantOrders() },
+		"snapshot":      func(r *rig) { r.requestSnapshots("3-60"); r.wantOrders(Snapshot) },
+	}, func(t *testing.T, disturb func(*rig)) {
+		r := adoptedRig(t)
+		r.addHealthCheck()
+		r.wantOrders(Probe)
+		disturb(r)
+		r.finishOrder(Probe, "timeout")
+		r.wantHealth(undecided, "")
+	})
+}
+
+func TestPausedOrMigratingGuestIsNotProbed(t *testing.T) {
+	runCases(t, changes{
+		"pausing":  func(r *rig) { r.Want.Paused = true; r.wantOrders(Pause); r.finishOrder(Pause, "") },
+		"resuming": func(r *rig) { r.report.Paused = true; r.wantOrders(Resume); r.finishOrder(Resume, "") },
+		"sending":  func(r *rig) { r.report.Outgoing.Migration = r.assignSource().Id },
+	}, func(t *testing.T, change func(*rig)) {
+		r := runningRig(t)
+		r.addHealthCheck()
+		change(r)
+		r.wantOrders()
+		r.Want.Paused, r.report.Paused, r.report.Outgoing.Failed = false, false, true
+		r.wantOrders(Probe)
+	})
+}
+
+func TestUnansweredProbeIsAbandoned(t *testing.T) {
+	r := probedRig(t)
+	old := r.last[Probe]
+	r.wantOrdersAfter(probeTimeout+probeLost, Probe)
+	r.Finish(r.now, Done{Action: old.ID})
+	r.wantHealth(undecided, "")
+}
+
+func TestInstanceIsProbedWithItsOwnSpec(t *testing.T) {
+	for _, h := range []*logv1.Health{
+		{Probe: &logv1.Health_Agent{Agent: &logv1.AgentProbe{}}},
+		{Probe: &logv1.Health_Tcp{Tcp: &logv1.TCPProbe{Port: 22}}},
+		{Probe: &logv1.Health_Http{Http: &logv1.HTTPProbe{Port: 80}}},
+	} {
+		r := runningRig(t)
+		r.Want.Spec.Health = h
+		r.updateWithFallback()
+		r.addHealthCheck()
+		wantEqual(t, r.wantOrders(Build, Probe).Health, h)
+		r.Want.Fallback.SpecGeneration--
+		r.wantNoMoreOrders()
+		r.wantHealth(0, "")
 	}
 }

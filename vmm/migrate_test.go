@@ -1,98 +1,311 @@
 package vmm
 
 import (
+	"strings"
 	"testing"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/vmm/shim"
 )
 
-// mover is a Unit in a migration, with its clock and context.
-type mover struct {
-	*Unit
-	now int64
-	c   Context
-}
+const (
+	moveID = 61
 
-func newMover(m *logv1.MigrationOrder, run bool) *mover {
-	u := &mover{Unit: NewUnit("1-1")}
-	id := uint64(0)
-	u.c = Context{NextID: func() uint64 { id++; return id }, Deadline: func(uint32) int64 { return 0 }}
-	u.Want = &logv1.Assignment{
-		Uid: "1-1", Incarnation: &logv1.Incarnation{Generation: 1, Index: 2}, Run: run, RunGeneration: 1, SpecGeneration: 1,
-		Lease: logv1.LeaseClass_LEASE_CLASS_NONE, Spec: &logv1.VMSpec{Restart: logv1.RestartPolicy_RESTART_POLICY_ALWAYS}, Migration: m,
+	stepListening  = logv1.MigrationStep_MIGRATION_STEP_LISTENING
+	stepSending    = logv1.MigrationStep_MIGRATION_STEP_SENDING
+	stepLoaded     = logv1.MigrationStep_MIGRATION_STEP_LOADED
+	stepHandedOver = logv1.MigrationStep_MIGRATION_STEP_HANDED_OVER
+)
+
+// assignSource orders the reported attempt to be sent.
+func (r *rig) assignSource() *logv1.MigrationOrder {
+	r.Want.Migration = &logv1.MigrationOrder{
+		Id: moveID, Role: logv1.MigrationRole_MIGRATION_ROLE_SOURCE, PeerNodeId: 14, Attempt: r.report.Instance.Attempt, Send: true,
 	}
-	return u
+	return r.Want.Migration
 }
 
-func (u *mover) observeAndPlan(r Report) *Action {
-	u.now += second
-	r.Instance = shim.Instance{UID: "1-1", Generation: 1, Index: 2, Attempt: 1}
-	r.RunGeneration, r.SpecGeneration, r.Lease = 1, 1, logv1.LeaseClass_LEASE_CLASS_NONE
-	u.Observe(u.now, r)
-	return u.Plan(u.now, u.c)
+func (r *rig) assignTarget() *logv1.MigrationOrder {
+	r.Want.Run = false
+	r.Want.Migration = &logv1.MigrationOrder{Id: r.Want.Incarnation.Index, Role: logv1.MigrationRole_MIGRATION_ROLE_TARGET, PeerNodeId: 14}
+	return r.Want.Migration
 }
 
-// A daemon that starts after the Switch must first check whether the guest has arrived. The instance
+// endMove ends the migration, and lets the VM run on this host.
+func (r *rig) endMove() { r.Want.Migration, r.Want.Run = nil, true }
+
+// wantStep requires a report of the step, or no report for 0.
+func (r *rig) wantStep(step logv1.MigrationStep) {
+	r.t.Helper()
+	var want *logv1.MigrationReport
+	if step != 0 {
+		want = &logv1.MigrationReport{Id: r.Want.Migration.Id, Step: step}
+	}
+	r.deliverReport()
+	wantEqual(r.t, r.Observation().Migration, want)
+}
+
+func (r *rig) wantFailedMove(cause string) {
+	r.t.Helper()
+	if m := r.Observation().Migration; m.GetStep() != logv1.MigrationStep_MIGRATION_STEP_FAILED || !strings.Contains(m.Message, cause) {
+		r.t.Fatalf("the migration is reported as %v, want a failure with %q", m, cause)
+	}
+}
+
+// sendingRig returns a source whose Send is pending.
+func sendingRig(t *testing.T) *rig {
+	r := runningRig(t)
+	r.assignSource()
+	r.wantOrders(Send)
+	return r
+}
+
+// incomingRig returns a target whose instance was started by an earlier daemon.
+func incomingRig(t *testing.T, progress Incoming) *rig {
+	r := adoptedRig(t)
+	r.assignTarget()
+	r.report.Ready, r.report.Incoming = false, progress
+	r.wantOrders()
+	return r
+}
+
+func TestSourceSendsAndReportsProgress(t *testing.T) {
+	r := sendingRig(t)
+	r.finishOrder(Send, "")
+	r.wantStep(0)
+	r.wantOrdersAfter(second, Send)
+	r.finishOrder(Send, "")
+	r.report.Outgoing = Outgoing{Migration: moveID, SentBytes: 700, LeftBytes: 300, ExpectedDowntimeMs: 25}
+	r.wantNoMoreOrders()
+	wantEqual(t, r.Observation().Migration, &logv1.MigrationReport{
+		Id: moveID, Step: stepSending, Progress: &logv1.MigrationProgress{SentBytes: 700, LeftBytes: 300, ExpectedDowntimeMs: 25},
+	})
+	r.report.Outgoing.Failed = true
+	r.wantStep(0)
+}
+
+func TestSendNeedsListeningTargetAndRunningGuest(t *testing.T) {
+	runCases(t, changes{
+		"not listening": func(r *rig) { r.Want.Migration.Send = false },
+		"offline":       func(r *rig) { r.Want.Migration.Offline = true },
+		"booting":       func(r *rig) { r.report.Ready = false },
+		"paused":        func(r *rig) { r.report.Paused, r.Want.Paused = true, true },
+	}, func(t *testing.T, change func(*rig)) {
+		r := runningRig(t)
+		r.assignSource()
+		change(r)
+		r.wantOrders()
+		r.wantStep(0)
+	})
+}
+
+// An exited source is not restarted either, because the cluster may have recorded a handover.
+func TestSourceReportsFirstFailureAndWaits(t *testing.T) {
+	for cause, fail := range (changes{
+		"refused":      func(r *rig) { r.finishOrder(Send, "refused") },
+		"stream broke": func(r *rig) { r.report.Outgoing = Outgoing{Migration: moveID, Failed: true, Message: "stream broke"} },
+		"not known":    func(r *rig) { r.report.Outgoing = Outgoing{Migration: moveID, Failed: true} },
+		"restarted":    func(r *rig) { r.report.Instance.Attempt++ },
+		"ended during": func(r *rig) { r.endGuest(crash) },
+	}) {
+		r := sendingRig(t)
+		fail(r)
+		r.finishOrder(Send, "")
+		r.wantNoMoreOrders()
+		r.endGuest(crash)
+		r.wantNoMoreOrders()
+		r.wantFailedMove(cause)
+		r.wantStatus(pending, "NotMigrated", "ended during its move")
+		r.endMove()
+		r.wantOrders(Start)
+	}
+}
+
+func TestSourceThatExitsBeforeSendIsRestarted(t *testing.T) {
+	r := runningRig(t)
+	r.assignSource().Send = false
+	r.endGuest(crash)
+	r.wantBackoff(1, Start)
+	r.wantFailedMove("ended during")
+}
+
+func TestEarlierMigrationIsCancelledBeforeNextOne(t *testing.T) {
+	r := sendingRig(t)
+	r.report.Outgoing.Migration = moveID
+	r.assignSource().Id++
+	r.finishOrder(Send, "refused")
+	r.wantOrders(Unsend)
+	r.finishOrder(Unsend, "timeout")
+	r.wantOrdersAfter(second, Unsend)
+	r.finishOrder(Unsend, "")
+	r.wantStep(0)
+	r.report.Outgoing = Outgoing{}
+	r.wantOrders(Send)
+}
+
+func TestHandedOverSourceWaitsForEndOfMigration(t *testing.T) {
+	runCases(t, changes{
+		"completed": func(r *rig) { r.deleteVM(); r.wantOrders(Kill) },
+		"next move": func(r *rig) { r.assignSource().Id++; r.wantOrders(Kill); r.wantStep(0) },
+		"new epoch": func(r *rig) { r.host.Epoch++; r.wantOrders(Rebind) },
+		"failed": func(r *rig) {
+			r.endMove()
+			r.wantOrders(Kill)
+			r.wantStatus(stopping, "NotMigrated", "so it is restarted")
+			r.endGuest(nil)
+			r.wantOrders(Start)
+		},
+		"exited": func(r *rig) {
+			r.endGuest(crash)
+			r.wantNoMoreOrders()
+			r.wantStatus(paused, "HandedOver", "has ended here")
+			r.wantStep(stepHandedOver)
+			r.endMove()
+			r.wantOrders(Start)
+		},
+	}, func(t *testing.T, check func(*rig)) {
+		r := sendingRig(t)
+		r.Want.Spec.Restart = restartNever
+		r.finishOrder(Send, "")
+		r.report.Ready, r.report.HandedOver = false, moveID
+		r.wantNoMoreOrders()
+		r.wantStatus(paused, "HandedOver", "has stopped here")
+		r.wantStep(stepHandedOver)
+		check(r)
+	})
+}
+
+func TestTargetReceivesAndTakesOver(t *testing.T) {
+	r := newRig(t)
+	r.assignTarget()
+	clear(r.leases)
+	r.wantOrders()
+	r.wantStatus(pending, "NoLease", "no lease")
+	r.leases[shortLease.ms] = never
+	r.wantOrders(Build)
+	r.wantStatus(building, "Building", "fetching")
+	r.report = Report{Instance: instanceOf(0), Liveness: Down}
+	r.updateSpec()
+	r.wantOrders(Build)
+	r.finishOrder(Build, "")
+	r.wantStep(0)
+	wantEqual(t, r.wantOrders(Receive).Instance, instanceOf(1))
+	r.wantStatus(starting, "Incoming", "being copied")
+	r.finishOrder(Receive, "")
+	r.wantNoOrdersFor(firstReportTimeout - 1)
+	r.report = reportOf(r.last[Receive])
+	for _, step := range []logv1.MigrationStep{0, stepListening, stepLoaded} {
+		r.report.Incoming++
+		r.wantNoOrdersFor(bootTimeout - 1)
+		r.wantStatus(starting, "Incoming", r.report.Incoming.String())
+		r.wantStep(step)
+	}
+	r.endMove()
+	r.wantOrders(TakeOver)
+	r.wantStatus(starting, "TakingOver", "has arrived")
+	r.finishOrder(TakeOver, "")
+	r.report.Incoming = 0
+	r.wantNoOrdersFor(bootTimeout - 1) // the transfer is not a part of the boot
+	r.report.Ready = true
+	r.wantNoMoreOrders()
+	r.restartVM()
+	r.wantOrders(Stop)
+}
+
+func TestTargetHasOneAttemptPerMigration(t *testing.T) {
+	receive := func(r *rig, err string) { r.finishOrder(Build, ""); r.wantOrders(Receive); r.finishOrder(Receive, err) }
+	for cause, fail := range (changes{
+		"files: no network": func(r *rig) { r.finishOrder(Build, "no network") },
+		"no memory":         func(r *rig) { receive(r, "no memory") },
+		"has ended":         func(r *rig) { receive(r, "") },
+		crash.Message:       func(r *rig) { receive(r, ""); r.report = reportOf(r.last[Receive]); r.endGuest(crash) },
+	}) {
+		r := newRig(t)
+		r.assignTarget()
+		r.wantOrders(Build)
+		fail(r)
+		r.wantNoMoreOrders()
+		r.wantFailedMove(cause)
+		r.updateSpec()
+		r.wantNoMoreOrders()
+		r.report = Report{}
+		r.replaceVM()
+		r.assignTarget()
+		r.wantOrders(Build)
+	}
+}
+
+func TestTargetThatCannotRunIsKilled(t *testing.T) {
+	for _, c := range []struct {
+		progress Incoming
+		change   func(*rig)
+	}{
+		{Loaded, (*rig).deleteVM},
+		{Loaded, func(r *rig) { r.endMove(); r.stopVM() }},
+		{Listening, (*rig).endMove},
+	} {
+		r := incomingRig(t, c.progress)
+		c.change(r)
+		r.wantOrders(Kill)
+		r.wantStatus(stopping, "NotMigrated", "move failed")
+	}
+}
+
+// A daemon that starts after the switch must first check whether the guest has arrived. The instance
 // may be the only copy.
-func TestTargetChecksForGuestAfterSwitch(t *testing.T) {
-	u := newMover(nil, true)
-	if a := u.observeAndPlan(Report{Liveness: Alive, Incoming: Opening}); a != nil {
-		t.Fatalf("it does %v before it knows", a.Verb)
-	}
-	if a := u.observeAndPlan(Report{Liveness: Alive, Incoming: Loaded}); a == nil || a.Verb != TakeOver {
-		t.Fatalf("the guest is here, and it does %v", a)
-	}
-	// An instance that still listens never got the guest.
-	if a := newMover(nil, true).observeAndPlan(Report{Liveness: Alive, Incoming: Listening}); a == nil || a.Verb != Kill {
-		t.Fatalf("nothing has come, and it does %v", a)
-	}
-	// An instance that stays in Opening for bootTimeout is killed.
-	u = newMover(nil, true)
-	u.observeAndPlan(Report{Liveness: Alive, Incoming: Opening})
-	u.now += bootTimeout
-	if a := u.observeAndPlan(Report{Liveness: Alive, Incoming: Opening}); a == nil || a.Verb != Kill {
-		t.Fatalf("it has said nothing for long, and it does %v", a)
+func TestOpeningTargetIsKeptUntilBootTimeout(t *testing.T) {
+	for _, switched := range []bool{false, true} {
+		r := incomingRig(t, Opening)
+		if switched {
+			r.endMove()
+			r.wantOrders()
+			r.wantStatus(starting, "TakingOver", "checking")
+		}
+		r.now += second
+		r.host.Epoch++
+		r.wantOrders(Rebind)
+		r.report.Epoch++
+		r.finishOrder(Rebind, "")
+		r.wantOrdersAfter(bootTimeout-second, Kill)
 	}
 }
 
-// The cluster may have recorded a handover, so the source must not restart the VM on its own.
-func TestExitedSourceWaitsForEndOfMigration(t *testing.T) {
-	u := newMover(&logv1.MigrationOrder{Id: 7, Role: logv1.MigrationRole_MIGRATION_ROLE_SOURCE, Attempt: 1, Send: true}, true)
-	u.observeAndPlan(Report{Liveness: Alive, Ready: true, Outgoing: Outgoing{Migration: 7}})
-	for range 100 {
-		if a := u.observeAndPlan(Report{Liveness: Down, Exit: &Exit{Reason: "Crashed"}}); a != nil {
-			t.Fatalf("it does %v, and its move has not ended", a.Verb)
+func TestTakeOverIsRetriedForLimitedTime(t *testing.T) {
+	r := incomingRig(t, Loaded)
+	r.endMove()
+	for range 2 { // each instance has the full time
+		r.wantOrders(TakeOver)
+		for range takeOverTime/second - 1 {
+			r.finishOrder(TakeOver, "timeout")
+			r.wantOrdersAfter(second, TakeOver)
 		}
+		r.finishOrder(TakeOver, "timeout")
+		r.wantOrdersAfter(second, Kill)
+		r.wantStatus(stopping, "NotMigrated", "can't resume")
+		loaded := r.report
+		r.endGuest(nil)
+		r.stopVM()
+		r.wantOrders()
+		r.report, r.Want.Run = loaded, true
+		r.report.Instance.Attempt++
 	}
-	if m := u.Observation().Migration; m.GetStep() != logv1.MigrationStep_MIGRATION_STEP_FAILED {
-		t.Fatalf("it reports %v", m)
-	}
-	u.Want.Migration = nil
-	for range 100 {
-		if a := u.observeAndPlan(Report{Liveness: Down, Exit: &Exit{Reason: "Crashed"}}); a != nil { // Build, or Start
-			return
-		}
-	}
-	t.Fatal("its move has ended, and it is not started anew")
 }
 
-// A migrating guest is throttled and finally paused, which must not make it unhealthy.
-func TestMigratingGuestIsNotProbed(t *testing.T) {
-	u := newMover(nil, true)
-	u.Want.Spec.Health = &logv1.Health{Probe: &logv1.Health_Tcp{Tcp: &logv1.TCPProbe{Host: "10.0.0.1", Port: 1}}, IntervalMs: 1000, TimeoutMs: 500, UnhealthyThreshold: 1}
-	probed := false
-	for range 20 {
-		a := u.observeAndPlan(Report{Liveness: Alive, Ready: true})
-		probed = probed || a != nil && a.Verb == Probe
-	}
-	if !probed {
-		t.Fatal("it is never probed")
-	}
-	u.Want.Migration = &logv1.MigrationOrder{Id: 7, Role: logv1.MigrationRole_MIGRATION_ROLE_SOURCE, Attempt: 1, Send: true}
-	for range 100 {
-		if a := u.observeAndPlan(Report{Liveness: Alive, Ready: true, Outgoing: Outgoing{Migration: 7}}); a != nil && (a.Verb == Probe || a.Verb == Stop) {
-			t.Fatalf("it does %v while it is sent", a.Verb)
+func TestOnlyLiveAssignedInstanceReportsProgress(t *testing.T) {
+	for _, progress := range []func(*rig){
+		func(r *rig) { r.assignTarget(); r.report.Incoming = Listening },
+		func(r *rig) { r.assignTarget(); r.report.Incoming = Loaded },
+		func(r *rig) { r.report.Outgoing.Migration = r.assignSource().Id },
+	} {
+		for _, change := range []func(*rig){
+			(*rig).replaceVM,
+			func(r *rig) { r.report.Liveness = Down },
+			func(r *rig) { r.assignSource().Id++ },
+			func(r *rig) { r.report.HandedOver = moveID; r.replaceVM() },
+		} {
+			r := adoptedRig(t)
+			progress(r)
+			change(r)
+			r.wantStep(0)
 		}
 	}
 }

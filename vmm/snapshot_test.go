@@ -11,7 +11,7 @@ import (
 func TestKeepListWants(t *testing.T) {
 	list := &KeepList{
 		Generation: 9, Revision: 700, UIDs: []string{"1-30", "9-650"},
-		Known: []*logv1.KnownHistory{{Generation: 1, Revision: 50}, {Generation: 5, Revision: 500}},
+		Known: []*logv1.KnownHistory{{Generation: 1, Revision: 50}, {Generation: 5, Revision: 500}, {Generation: 7, Revision: 900}},
 	}
 	for uid, want := range map[string]struct{ wants, unknown bool }{
 		"1-30":  {true, false},  // on the list
@@ -22,10 +22,79 @@ func TestKeepListWants(t *testing.T) {
 		"5-501": {true, true},
 		"9-650": {true, false},
 		"9-651": {false, false},
+		"9-700": {false, false},
+		"10-1":  {true, false},
+		"a-1":   {false, false},
+		"x-51":  {false, false},
+		"10-x":  {false, false},
+		"2-800": {true, true},
+		"7-800": {false, false},
 		"9-701": {true, false}, // ordered after the list
 	} {
 		if wants, unknown := list.Wants(uid), list.Unknown(uid); wants != want.wants || unknown != want.unknown {
 			t.Errorf("%s: wanted %t, unknown %t", uid, wants, unknown)
 		}
 	}
+}
+
+func (r *rig) requestSnapshots(uids ...string) {
+	r.Want.Snapshots = nil
+	for _, uid := range uids {
+		r.Want.Snapshots = append(r.Want.Snapshots, &logv1.SnapshotOrder{Uid: uid})
+	}
+}
+
+func TestEachSnapshotGetsOneResultInOrder(t *testing.T) {
+	r, image := adoptedRig(t), &logv1.SnapshotImage{SizeBytes: 99}
+	r.requestSnapshots("3-60", "3-61", "3-62")
+	r.report.Ready = false
+	r.wantOrders()
+	r.report.Ready = true
+	wantEqual(t, r.wantOrders(Snapshot).Snapshot, "3-60")
+	wantEqual(t, r.Observation().Snapshots, nil)
+	r.finishWith(Snapshot, Done{Image: image})
+	wantEqual(t, r.wantOrders(Snapshot).Snapshot, "3-61")
+	r.finishWith(Snapshot, Done{Image: image, Err: "disk full"})
+	r.endGuest(crash)
+	r.wantOrders()
+	wantEqual(t, r.Observation().Snapshots, []*logv1.SnapshotResult{
+		{Uid: "3-60", Image: image}, {Uid: "3-61", Message: "disk full"}, {Uid: "3-62", Message: "the VM ended before the snapshot was taken"},
+	})
+	r.requestSnapshots("3-63")
+	r.wantOrders()
+	wantEqual(t, len(r.snapshots), 1) // old results use no memory
+}
+
+func TestOnlyEndOfVMInterruptsSnapshot(t *testing.T) {
+	runCases(t, changes{
+		"stop":     func(r *rig) { r.stopVM(); r.wantOrders(Stop) },
+		"delete":   func(r *rig) { r.deleteVM(); r.wantOrders(Stop) },
+		"unassign": func(r *rig) { r.unassignVM(); r.wantOrders(Kill) },
+		"replace":  func(r *rig) { r.replaceVM(); r.wantOrders(Kill) },
+		"restart":  func(r *rig) { r.restartVM(); r.wantNoMoreOrders() },
+	}, func(t *testing.T, check func(*rig)) {
+		r := runningRig(t)
+		r.requestSnapshots("3-60")
+		r.wantOrders(Snapshot)
+		check(r)
+	})
+}
+
+func TestRestoreKillsGuestAndHappensOnce(t *testing.T) {
+	r := adoptedRig(t)
+	r.Want.Restore = &logv1.RestoreFrom{Uid: "3-60", Name: "nightly", Index: 70}
+	r.requestSnapshots("3-71")
+	r.restartVM()
+	r.wantOrders(Build)
+	r.finishOrder(Build, "")
+	r.wantOrders(Kill)
+	r.wantStatus(stopping, "Restoring", "nightly")
+	r.endGuest(nil)
+	wantEqual(t, r.wantOrders(Start).Restore, r.Want.Restore)
+	r.wantStatus(starting, "Restoring", "attempt 5, from the snapshot nightly")
+	r.bootGuest()
+	r.report.Restored = 70
+	r.wantOrders()
+	r.endGuest(crash)
+	wantEqual(t, r.wantBackoff(1, Start).Restore, nil)
 }

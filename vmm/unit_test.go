@@ -1,19 +1,168 @@
 package vmm
 
 import (
+	"fmt"
+	"slices"
 	"strings"
 	"testing"
 
-	"google.golang.org/protobuf/proto"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
 // A build error reaches the cluster's log, so it must be short and valid UTF-8.
 func TestObservationSanitizesBuildError(t *testing.T) {
-	u := NewUnit("u1")
-	u.pendingVerb, u.pendingID = Build, 1
-	u.Finish(1, Done{Action: 1, UID: "u1", Err: "not text: \xff\xfe" + strings.Repeat("x", 1<<20)})
-	b, err := proto.Marshal(u.Observation())
-	if err != nil || len(b) > 5000 {
-		t.Fatal(len(b), err)
+	text := strings.Repeat("x", maxMessageLen-1)
+	for err, want := range map[string]string{
+		"not text: \xff": "not text: ?",
+		text + "y":       text + "y",
+		text + "yz":      text + "y",
+		text + "ä":       text + "?", // the limit is within the character
+	} {
+		first, update := newRig(t), runningRig(t)
+		for _, r := range []*rig{first, update} {
+			r.updateSpec()
+			r.wantOrders(Build)
+			r.finishOrder(Build, err)
+		}
+		wantEqual(t, first.Observation().Message, want)
+		wantEqual(t, update.Observation().BuildMessage, want)
+	}
+}
+
+func TestObservationDescribesInstance(t *testing.T) {
+	r := adoptedRig(t)
+	r.report.BootMiB, r.report.MemoryMiB, r.report.Warm, r.report.Restored, r.report.Disks = 768, 512, true, 33, []string{"d1"}
+	r.wantOrders()
+	want := &logv1.Observation{
+		Uid: "2-17", Incarnation: r.Want.Incarnation, Attempt: 4, Phase: running, Reason: "Running",
+		Lease: shortLease.class, LeaseMs: shortLease.ms, AssignmentRevision: 53, SpecGeneration: 20, BuiltGeneration: 20,
+		BootedMemoryMib: 768, MemoryMib: 512, Warm: true, Restored: 33, Disks: []string{"d1"},
+	}
+	wantEqual(t, r.Observation(), want)
+
+	r.updateSpec()
+	r.wantOrders(Build)
+	want.BuiltGeneration = 0
+	wantEqual(t, r.Observation(), want)
+
+	want.BuiltGeneration, want.Runner = 21, &logv1.Runner{StorePath: "/new"}
+	r.finishWith(Build, Done{Runner: want.Runner})
+	wantEqual(t, r.Observation(), want)
+
+	r.report.Liveness, r.report.Exit = Down, crash
+	r.wantBackoff(1, Start) // the spec generation stays until the new attempt is reported
+	want.Attempt, want.Phase, want.Reason, want.Message, want.ExitCode, want.Failures = 5, starting, "Starting", "attempt 5", 139, 1
+	want.LastFailure = &logv1.Failure{Attempt: 4, Reason: crash.Reason, Message: crash.Message, ExitCode: 139}
+	want.BootedMemoryMib, want.MemoryMib, want.Warm = 0, 0, false
+	wantEqual(t, r.Observation(), want)
+
+	r.replaceVM()
+	want.Incarnation, want.SpecGeneration, want.BuiltGeneration, want.Runner, want.Disks = r.Want.Incarnation, 0, 0, nil, nil
+	wantEqual(t, r.Observation(), want)
+}
+
+func TestAbsentReportHasNoInstance(t *testing.T) {
+	r := adoptedRig(t)
+	r.report.Liveness = Absent
+	wantEqual(t, r.wantOrders(Build).Instance, instanceOf(0))
+	wantEqual(t, r.Observation().SpecGeneration, 0)
+}
+
+func TestLastFailureSurvivesRestartAndStop(t *testing.T) {
+	r := crashingRig(t)
+	r.stopVM()
+	r.wantOrders(Stop)
+	r.endGuest(powerOff)
+	r.wantOrders()
+	wantEqual(t, r.Observation().LastFailure, &logv1.Failure{Attempt: 2, Reason: crash.Reason, Message: crash.Message, ExitCode: 139})
+}
+
+func TestFailedStartIsFailedAttempt(t *testing.T) {
+	r := runningRig(t)
+	r.endGuest(crash)
+	for i, c := range []struct {
+		reason  string
+		missing []string
+	}{{"DiskMissing", []string{"d1"}}, {"StartFailed", nil}} {
+		r.wantBackoff(uint32(i+1), Start)
+		r.finishWith(Start, Done{Err: "the cause", Missing: c.missing})
+		r.wantStatus(failed, c.reason, "the cause")
+		wantEqual(t, r.Observation().LastFailure, &logv1.Failure{Attempt: uint32(i + 2), Reason: c.reason, Message: "the cause", ExitCode: 1})
+		wantEqual(t, r.Observation().MissingDisks, c.missing)
+	}
+}
+
+func TestReportOfAttemptOverridesResultOfStart(t *testing.T) {
+	for _, err := range []string{"", "timeout"} {
+		r := builtRig(t)
+		r.report = reportOf(r.last[Start])
+		r.endGuest(crash)
+		r.finishOrder(Start, err)
+		r.wantBackoff(1, Start)
+		wantEqual(t, r.Observation().LastFailure.Reason, crash.Reason)
+	}
+}
+
+func TestUnexpectedResultIsIgnored(t *testing.T) {
+	for _, r := range []*rig{builtRig(t), runningRig(t), probedRig(t)} {
+		if r.last[Probe] != nil {
+			r.finishOrder(Probe, "")
+		}
+		before := *r.Unit
+		for _, id := range []uint64{0, r.last[Build].ID, r.lastID + 1} {
+			r.Finish(r.now, Done{Action: id, Err: "late"})
+		}
+		wantEqual(t, *r.Unit, before)
+	}
+}
+
+func TestOrderedStartCountsUntilInstanceIsGone(t *testing.T) {
+	for _, verb := range []Verb{Start, Receive} {
+		r := newRig(t)
+		if r.assignLease(longLease); verb == Receive {
+			r.assignTarget()
+		}
+		r.wantOrders(Build)
+		r.finishOrder(Build, "")
+		r.wantOrders(verb)
+		r.assignLease(shortLease)
+		for range 2 { // before and after the result
+			r.Observe(r.now, Report{})
+			r.wantLease(longLease)
+			wantEqual(t, r.Observation().NeverRun, false)
+			r.finishOrder(verb, "")
+		}
+		r.Observe(r.now, Report{Instance: instanceOf(1), Liveness: Down, NeverRun: true})
+		r.wantLease(shortLease)
+		wantEqual(t, r.Observation().NeverRun, true)
+	}
+}
+
+func TestUnknownLeaseIsReportedAsNone(t *testing.T) {
+	r := adoptedRig(t)
+	r.report.Lease, r.report.LeaseMs = 0, 0
+	r.deliverReport()
+	r.wantLease(noLease)
+}
+
+func TestUnitWithInstanceOrPendingActionIsNotIdle(t *testing.T) {
+	for _, r := range []*rig{builtRig(t), runningRig(t)} {
+		r.unassignVM()
+		wantEqual(t, r.Idle(), false)
+	}
+}
+
+func TestBackoffDoublesWithJitterOfOneTenth(t *testing.T) {
+	for failures, seconds := range map[uint32]int64{1: 1, 2: 2, 3: 4, 9: 256, 10: 300, 64: 300, 1 << 31: 300} {
+		var delays []int64
+		for i := range 500 {
+			delays = append(delays, backoffDelay(fmt.Sprint("2-", i), failures)/seconds)
+		}
+		if low, high := slices.Min(delays), slices.Max(delays); low < 900*milli || low > 905*milli || high < 1095*milli || high >= 1100*milli {
+			t.Errorf("after %d failures, delays are %d to %d ns for each of %d s", failures, low, high, seconds)
+		}
+	}
+	if backoffDelay("2-17", 10) == backoffDelay("2-17", 11) {
+		t.Error("the jitter of a VM is constant")
 	}
 }

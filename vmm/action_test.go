@@ -1,0 +1,11 @@
+package vmm
+
+import (
+	"fmt"
+	"testing"
+)
+
+func TestEnumsPrintTheirNames(t *testing.T) {
+	wantEqual(t, fmt.Sprint(Build, Balloon, Alive, Loaded), "Build Balloon Alive Loaded")
+	wantEqual(t, (Balloon + 1).String(), fmt.Sprintf("Verb(%d)", Balloon+1))
+}

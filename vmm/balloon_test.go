@@ -1,0 +1,54 @@
+package vmm
+
+import (
+	"testing"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+// oversizedRig returns a guest with more memory than its spec.
+func oversizedRig(t *testing.T) *rig {
+	r := runningRig(t)
+	r.report.BootMiB, r.report.MemoryMiB = 1024, 768
+	return r
+}
+
+func TestBalloonFollowsSpecUpToBootSize(t *testing.T) {
+	r := oversizedRig(t)
+	r.wantOrders(Balloon)
+	r.finishOrder(Balloon, "the guest is busy")
+	r.wantOrdersAfter(balloonRetry, Balloon)
+	r.finishOrder(Balloon, "the guest is busy")
+	r.Want.Spec.MemoryMib = 2048
+	r.wantOrders(Balloon)
+	r.finishOrder(Balloon, "the guest is slow")
+	wantEqual(t, r.Observation().MemoryMessage, "the guest is slow")
+	r.report.MemoryMiB = 1024
+	r.wantNoMoreOrders()
+	wantEqual(t, r.Observation().MemoryMessage, "")
+}
+
+func TestBalloonOfNewAttemptDoesNotWait(t *testing.T) {
+	r := oversizedRig(t)
+	r.wantOrders(Balloon)
+	r.finishOrder(Balloon, "the guest is busy")
+	r.endGuest(crash)
+	r.wantBackoff(1, Start)
+	r.bootGuest()
+	r.report.BootMiB = 1024
+	r.wantOrders(Balloon)
+}
+
+func TestBalloonNeedsSettledGuest(t *testing.T) {
+	runCases(t, changes{
+		"no size":   func(r *rig) { r.Want.Spec.MemoryMib = 0 },
+		"booting":   func(r *rig) { r.report.Ready = false },
+		"paused":    func(r *rig) { r.report.Paused, r.Want.Paused = true, true },
+		"moving":    func(r *rig) { r.assignSource().Send = false },
+		"restoring": func(r *rig) { r.Want.Restore = &logv1.RestoreFrom{Index: 33} },
+	}, func(t *testing.T, change func(*rig)) {
+		r := oversizedRig(t)
+		change(r)
+		r.wantOrders()
+	})
+}

@@ -97,7 +97,8 @@ func (u *Unit) recordExit(now int64) {
 		return
 	}
 	u.exitedAttempt = u.Seen.Instance.Attempt
-	u.exitOrdered, u.exitForced = stopping && !was.mustRestart, stopping && killed
+	u.exitOrdered = stopping && !hung && !was.mustRestart
+	u.exitForced = u.exitOrdered && killed
 	exit := u.Seen.Exit
 	if exit == nil {
 		exit = &Exit{Code: 137, Reason: "Killed", Message: "its shim was killed, and the VM with it"}
@@ -113,7 +114,7 @@ func (u *Unit) recordExit(now int64) {
 		u.failures = 0
 	}
 	switch {
-	case stopping && !hung && !was.mustRestart:
+	case u.exitOrdered:
 		u.failures, u.retryAt = 0, 0
 		u.setStatus(logv1.Phase_PHASE_STOPPED, "Stopped", "it was stopped")
 	case exit.isBlameless():

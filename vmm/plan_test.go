@@ -232,6 +232,13 @@ func TestBootTimeoutIsFailure(t *testing.T) {
 	r.wantNoMoreOrders()
 }
 
+func TestPolicyNeverAppliesAfterBootTimeout(t *testing.T) {
+	r := hungRig(t)
+	r.Want.Spec.Restart = restartNever
+	r.wantNoMoreOrders()
+	r.wantStatus(failed, "BootTimedOut", "did not become ready")
+}
+
 func TestStopKillsOnlyAfterGrace(t *testing.T) {
 	r := runningRig(t)
 	r.Want.Spec.Restart = restartNever

@@ -64,7 +64,7 @@ type Unit struct {
 	exitedAttempt   uint32 // newest attempt whose exit was recorded
 	removed         bool   // a Remove succeeded, and no files appeared since
 	lastExit        *Exit  // how exitedAttempt ended
-	exitOrdered     bool   // Plan ordered that exit, and not for bad health
+	exitOrdered     bool   // Plan ordered that exit, and not for bad health or a boot timeout
 	exitForced      bool   // that exit needed a Kill
 	readyAt         int64  // when the live attempt became ready, or 0
 	aliveAt         int64  // when the live attempt was first reported, or 0

@@ -239,6 +239,22 @@ func TestPolicyNeverAppliesAfterBootTimeout(t *testing.T) {
 	r.wantStatus(failed, "BootTimedOut", "did not become ready")
 }
 
+func TestPolicyNeverAppliesToFailedStartAfterStop(t *testing.T) {
+	r := runningRig(t)
+	r.Want.Spec.Restart = restartNever
+	r.restartVM()
+	r.wantOrders(Stop)
+	r.wantOrdersAfter(grace, Kill)
+	r.endGuest(nil)
+	r.wantOrders(Start)
+	r.finishOrder(Start, "no memory")
+	r.wantNoMoreOrders()
+	r.wantStatus(failed, "StartFailed", "no memory")
+	r.stopVM()
+	r.wantOrders()
+	wantEqual(t, strings.Contains(r.Observation().Message, "was killed"), false)
+}
+
 func TestStopKillsOnlyAfterGrace(t *testing.T) {
 	r := runningRig(t)
 	r.Want.Spec.Restart = restartNever

@@ -219,7 +219,7 @@ func (u *Unit) Finish(now int64, d Done) {
 		if u.Seen.Liveness != Absent && u.Seen.Instance.Attempt >= u.attempt {
 			return // the attempt was reported, so a report will show its exit
 		}
-		u.exitedAttempt = u.attempt
+		u.exitedAttempt, u.exitOrdered, u.exitForced = u.attempt, false, false
 		u.lastExit = &Exit{Code: 1, Reason: "StartFailed", Message: d.Err}
 		if u.missingDisks = d.Missing; len(d.Missing) > 0 {
 			u.lastExit.Reason = "DiskMissing"

@@ -168,8 +168,10 @@ func (u *Unit) planAlive(now int64, c Context) *Action {
 		u.setStatus(logv1.Phase_PHASE_PAUSED, "Paused", "")
 	case u.Seen.Paused:
 		u.setStatus(logv1.Phase_PHASE_PAUSED, cmp.Or(u.pauseReason, "Resuming"), u.pauseMessage)
-	default:
+	case w.Paused:
 		u.setStatus(logv1.Phase_PHASE_RUNNING, cmp.Or(u.pauseReason, "Running"), u.pauseMessage)
+	default:
+		u.setStatus(logv1.Phase_PHASE_RUNNING, "Running", "")
 	}
 	u.resetFailuresIfStable(now)
 	if a := u.planRebind(now, c); a != nil {

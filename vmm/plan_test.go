@@ -539,6 +539,16 @@ func TestPausedVMIsPausedAgainAfterEachStart(t *testing.T) {
 	r.wantOrders()
 }
 
+func TestResumeErrorEndsWhenGuestRuns(t *testing.T) {
+	r := runningRig(t)
+	r.report.Paused = true
+	r.wantOrders(Resume)
+	r.finishOrder(Resume, "timeout")
+	r.report.Paused = false
+	r.wantOrders()
+	r.wantStatus(running, "Running", "")
+}
+
 func TestFullDiskIsNotPauseByUser(t *testing.T) {
 	r := runningRig(t)
 	r.report.Paused, r.report.DiskFull = true, true

@@ -1,58 +1,161 @@
 package vmspec
 
 import (
-	"strings"
+	"fmt"
 	"testing"
 
+	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-func TestImageReference(t *testing.T) {
-	for name, want := range map[string]string{
-		"nginx": "nginx:latest", "nginx:1.29": "nginx:1.29", "docker.io/library/nginx": "nginx:latest", "docker.io/me/app": "me/app:latest",
-		"localhost:5000/app": "localhost:5000/app:latest", "ghcr.io/me/app@sha256:" + strings.Repeat("a", 64): "ghcr.io/me/app@sha256:" + strings.Repeat("a", 64),
-		"registry.example/library/nginx:1": "registry.example/library/nginx:1",
-		"":                                 "", "/": "", "a/": "", "../a": "", "a//b": "", "a b": "", "-a": "", "nginx:": "", "a\x00": "", "ä": "", strings.Repeat("a", 300): "",
+const (
+	rootDisk  = `disks {name: "root" read_only: true source ` + file + `} `
+	layerDisk = `disks {name: "layer" size_mib: 64} `
+	agent     = kernel + "initrd " + file
+)
+
+func TestImageReferenceIsCanonical(t *testing.T) {
+	for want, names := range map[string][]string{
+		"nginx:latest":              {"nginx", "library/nginx", "docker.io/library/nginx", "index.docker.io/nginx"},
+		"me/a:latest":               {"docker.io/me/a"},
+		"library/a/b:1.29":          {"docker.io/library/a/b:1.29"},
+		"localhost:5000/app:latest": {"localhost:5000/app"},
+		"a.io/library/app@abc":      nil,
+		textOfSize(248) + ":latest": {textOfSize(248)},
 	} {
-		if got, err := ImageReference("f", name); got != want || (err == nil) != (want != "") {
-			t.Errorf("%q is %q, %v; want %q", name, got, err, want)
+		for _, name := range append(names, want) {
+			got, err := ImageReference("f", name)
+			wantEqual(t, got, want)
+			wantEqual(t, err, nil)
+		}
+	}
+	f := vmForm(t, ".container.reference", "container {reference: %q}")
+	f.wantSyntax(text.ReferenceInvalid, `[A-Za-z0-9]([\w./:@-]*[\w.-])?`, 255, "web:1")
+	f.wantInvalid(text.ReferenceInvalid, "/", "a/../b", "a//b", "docker.io/", textOfSize(249))
+	f.wantValid("sha256:" + digest)
+	f.wantError("sha256:abc", text.DigestInvalid, "abc")
+}
+
+func TestImageNameIsFileName(t *testing.T) {
+	form{t, "name", "%s", ValidateImageName}.wantSyntax(text.ImageNameInvalid, `[A-Za-z0-9][\w.-]*`, 63, "debian.img")
+}
+
+func TestContainerConfigHasLimits(t *testing.T) {
+	f := newForm(t, "config", func(c *logv1.ContainerConfig) *logv1.Error { return ValidateContainer("config", c) })
+	f.atField(".references").wantAtMost(64, `references: "web:#"`)
+	f.subForm(".references[1]", `references: ["web:1", %q]`).wantInvalid(text.ReferenceInvalid, "", "a b", "nginx")
+	f.wantValid(`manifest_digest: "` + digest + `"`)
+	f.subForm(".manifest_digest", "manifest_digest: %q").wantInvalid(text.DigestInvalid, "abc")
+	for _, field := range []string{"architecture", "working_dir", "user", "stop_signal"} {
+		f.subForm("", field+": %q").wantSyntax(text.WordInvalid, `[^\x00-\x1f\x{FFFD}]*`, 1024, "abc")
+	}
+	f.atField(".volumes").wantAtMost(64, `volumes: "/#"`)
+	f.wantAtMost(256, `command: "a"`)
+	f.subForm("", `entrypoint: "a" command: "bb" volumes: "/ccc" %s`).wantEnvironment(7)
+}
+
+func TestContainerAndProgramHaveSameLimits(t *testing.T) {
+	for list, f := range map[string]form{
+		"entrypoint": vmForm(t, ".container", `container {reference: "web" %s}`),
+		"args":       vmForm(t, ".container", `container {reference: "web" %s}`),
+		"argv":       vmForm(t, ".image.program", "image {"+agent+rootDisk+layerDisk+"program {%s}}"),
+	} {
+		f.wantAtMost(256, list+`: "a"`)
+		f.wantError(list+`: "\0"`, text.NULByte)
+		f = f.subForm("", list+`: "sh" %s`)
+		f.wantEnvironment(len("sh"))
+		f.atField(".env").wantError(`env {key: "A" value: "\0"}`, text.NULByte)
+		f.subForm(".working_dir", "working_dir: %q").wantInvalid(text.PathInvalid, "srv")
+		f.subForm(".user", "user: %q").wantInvalid(text.WordInvalid, "a b")
+	}
+}
+
+func TestContainerSettingsHaveLimits(t *testing.T) {
+	f := vmForm(t, ".container", `container {reference: "web" %s}`)
+	f.subForm(".size_mib", "size_mib: %d").wantRange(text.SizeOutOfRange, 16, mibIn64TiB/2)
+	f.subForm(".working_dir", "working_dir: %q").wantSyntax(text.PathInvalid, `(/[^\x00\x{FFFD}]*)?`, 1024, "/srv")
+	f.subForm(".user", "user: %q").wantSyntax(text.WordInvalid, `[!-.0-~]*`, 255, "www:33")
+}
+
+func TestProgramNeedsAgentRootAndLayer(t *testing.T) {
+	const program = `program {argv: "sh"} `
+	f := vmForm(t, ".image", "image {%s}")
+	f.atField(".initrd").wantError(kernel+program, text.ProgramNeedsAgent)
+	f.atField(".program.argv").wantError(agent+"program {}", text.ProgramMissing)
+	f.subForm(".program.stop_signal", agent+rootDisk+layerDisk+`program {argv: "sh" stop_signal: %q}`).
+		wantSyntax(text.WordInvalid, `[\w./+-]*`, 20, "RTMIN+3")
+	for _, root := range []string{"", `disks {name: "root" source ` + file + "}"} {
+		f.atField(".disks").wantError(agent+program+layerDisk+root, text.ProgramNeedsDisk, "root")
+	}
+	f = vmForm(t, ".image.disks", "image {"+agent+program+rootDisk+"} volumes {%s}")
+	f.wantValid(`volume: "restored" disk: "layer"`)
+	f.wantError(`volume: "data"`, text.ProgramNeedsDisk, "layer")
+	f.wantError(`volume: "layer" read_only: true`, text.ProgramNeedsDisk, "layer")
+}
+
+func TestMountPointsNeedProgram(t *testing.T) {
+	f := vmForm(t, "", image+"%s")
+	f.atField(".volumes[0].mount_point").wantError(`volumes {volume: "a" mount_point: "/mnt"}`, text.VolumeMountPoint)
+	f.atField(".shares[0].mount_point").wantError(`shares {tag: "a" source: "/srv" mount_point: "/mnt"}`, text.ShareMountPoint, "a", "/mnt")
+}
+
+func TestSpecOverridesConfigOfImage(t *testing.T) {
+	const defaults = ` working_dir: "/srv" user: "www" env {key: "A" value: "image"} `
+	const overrides = ` working_dir: "/tmp" user: "me" env {key: "A" value: "spec"} env {key: "C"} `
+	const always = ` stop_signal: "SIGQUIT" env {key: "B"} `
+	config := parseText[*logv1.ContainerConfig](t, `entrypoint: "init" command: "serve"`+defaults+always)
+	guest := parseText[*logv1.GuestKernel](t, "kernel {size: 2} initrd {size: 3}")
+	for _, c := range []struct {
+		container, program string
+		layerMiB           int
+	}{
+		{`terminal: true`, `argv: ["init", "serve"] terminal: true` + defaults, 20480},
+		{`args: "check" await_client: true`, `argv: ["init", "check"] await_client: true` + defaults, 20480},
+		{`entrypoint: "sh" size_mib: 64`, `argv: "sh"` + defaults, 64},
+		{`entrypoint: "sh" args: "-l"` + overrides, `argv: ["sh", "-l"]` + overrides, 20480},
+	} {
+		spec := parseSpec(t, "vcpus: 7 container {"+c.container+"}")
+		wantEqual(t, WithImage(spec, &logv1.Artifact{Size: 4}, config, guest), parseSpec(t, fmt.Sprintf(`vcpus: 7 image {
+			kernel {size: 2} initrd {size: 3} program {%s}
+			disks {name: "root" source {size: 4} read_only: true} disks {name: "layer" size_mib: %d}}`, c.program+always, c.layerMiB)))
+		wantEqual(t, spec.GetImage(), nil)
+	}
+}
+
+func TestOnlyProgramHasRootAndLayer(t *testing.T) {
+	const disks = `disks {name: "seed" source {}} disks {name: "data" size_mib: 5}` + rootDisk + layerDisk
+	i := parseText[*logv1.Image](t, "program {}"+disks)
+	wantEqual(t, RootOf(i), i.Disks[2])
+	wantEqual(t, LayerMiB(i), 64)
+	for _, other := range []string{disks, `program {} disks {name: "root"} disks {name: "layer" size_mib: 64 source {}}`} {
+		i := parseText[*logv1.Image](t, other)
+		wantEqual(t, RootOf(i), nil)
+		wantEqual(t, LayerMiB(i), 0)
+	}
+}
+
+func TestGuestKernelNeedsVersionAndFiles(t *testing.T) {
+	f := newForm(t, "kernel", ValidateKernel)
+	f.subForm(".version", agent+"version: %q").wantSyntax(text.WordInvalid, `[\w./+~-]+`, 63, "6.1")
+	f = f.subForm("", `version: "6.1" %s`)
+	f.subForm(".kernel", "kernel %s initrd "+file).wantArtifact()
+	f.subForm(".initrd", kernel+"initrd %s").wantArtifact()
+	f.wantValid(agent + `agent: "` + digest + `"`)
+	f.subForm(".agent", agent+"agent: %q").wantInvalid(text.DigestInvalid, "abc")
+}
+
+func TestVersionsAreOrderedByNumbers(t *testing.T) {
+	ascending := []string{"6.1", "6.1.0-9-amd64", "6.1.0-9-cloud-amd64", "6.1.0-10", "6.2rc1", "6.8", "6.9", "6.10", "10.0"}
+	for i, a := range ascending {
+		for j, b := range ascending {
+			if got := CompareVersions(a, b); got < 0 != (i < j) || got > 0 != (i > j) {
+				t.Errorf("CompareVersions(%q, %q) = %d", a, b, got)
+			}
 		}
 	}
 }
 
-func TestImageNames(t *testing.T) {
-	for name, ok := range map[string]bool{"debian.img": true, "vmlinuz-6.1.0-59-cloud-amd64": true, "a_b": true, ".hidden": false, "a/b": false, "": false, "a b": false} {
-		if err := ValidateImageName(name); (err == nil) != ok {
-			t.Errorf("%q: %v", name, err)
-		}
-	}
-}
-
-func TestContainerSpecs(t *testing.T) {
-	spec := func(change func(s *logv1.VMSpec, c *logv1.ContainerImage)) *logv1.VMSpec {
-		c := &logv1.ContainerImage{Reference: "web"}
-		s := &logv1.VMSpec{Source: &logv1.VMSpec_Container{Container: c}}
-		change(s, c)
-		return s
-	}
-	for field, change := range map[string]func(s *logv1.VMSpec, c *logv1.ContainerImage){
-		"": func(s *logv1.VMSpec, _ *logv1.ContainerImage) {
-			s.Volumes = []*logv1.VolumeMount{{Volume: "data", MountPoint: "/data"}}
-		},
-		"spec.container.reference":   func(_ *logv1.VMSpec, c *logv1.ContainerImage) { c.Reference = "a b" },
-		"spec.container.size_mib":    func(_ *logv1.VMSpec, c *logv1.ContainerImage) { c.SizeMib = 1 },
-		"spec.container.env":         func(_ *logv1.VMSpec, c *logv1.ContainerImage) { c.Env = map[string]string{"A=": "b"} },
-		"spec.container.working_dir": func(_ *logv1.VMSpec, c *logv1.ContainerImage) { c.WorkingDir = "srv" },
-		"spec.container.user":        func(_ *logv1.VMSpec, c *logv1.ContainerImage) { c.User = "a b" },
-		"spec.volumes[0].mount_point": func(s *logv1.VMSpec, _ *logv1.ContainerImage) {
-			s.Volumes = []*logv1.VolumeMount{{Volume: "data", MountPoint: "/proc/x"}}
-		},
-		"spec.volumes[0].disk": func(s *logv1.VMSpec, _ *logv1.ContainerImage) { s.Volumes = []*logv1.VolumeMount{{Volume: "root"}} },
-		"spec.hypervisor":      func(s *logv1.VMSpec, _ *logv1.ContainerImage) { s.Hypervisor = logv1.Hypervisor_HYPERVISOR_FIRECRACKER },
-		"spec.warm":            func(s *logv1.VMSpec, _ *logv1.ContainerImage) { s.Warm = true },
-	} {
-		if err := ValidateVM("a", spec(change)); err.GetField() != field {
-			t.Errorf("the refusal is %v, want one of %q", err, field)
-		}
-	}
+func TestVolumePathsAreUsableMountPoints(t *testing.T) {
+	c := &logv1.ContainerConfig{Volumes: []string{"/data/", "/sys/fs/cgroup", "logs", "/", "/data", "/a b"}}
+	wantEqual(t, VolumePaths(c), []string{"/data", "/logs"})
 }

@@ -3,9 +3,7 @@ package vmspec
 import (
 	"testing"
 
-	"google.golang.org/protobuf/encoding/prototext"
-	"google.golang.org/protobuf/proto"
-
+	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -30,6 +28,17 @@ func TestMerge(t *testing.T) {
 			want: `vcpus: 2 memory_mib: 512 require {key: "zone" value: "b"} image {cmdline: "quiet" disks {name: "a"} disks {name: "b"}}`},
 		{name: "removed map entry", fields: []string{"require.zone"},
 			want: `vcpus: 2 memory_mib: 512 image {cmdline: "quiet" disks {name: "a"} disks {name: "b"}}`},
+		{name: "first field", change: qemu, want: qemu + spec},
+		{name: "new message", change: `health {tcp {port: 22}}`, want: spec + `health {tcp {port: 22}}`},
+		{name: "number after a list", change: `image {disks {name: "a"} disks {name: "b"}} priority: 3`, replaces: true, want: spec + `priority: 3`},
+		{name: "number with mask", change: `priority: 3`, fields: []string{"priority"}, want: spec + `priority: 3`},
+		{name: "message with mask", change: `health {}`, fields: []string{"health", "priority"}, replaces: true, want: spec + `health {}`},
+		{name: "removed message", fields: []string{"health"}, replaces: true, want: spec},
+		{name: "removed list of strings", fields: []string{"process.argv"}, replaces: true, want: spec},
+		{name: "list of another source", change: `process {argv: "/a"}`, fields: []string{"process.argv"}, replaces: true,
+			want: `vcpus: 2 memory_mib: 512 require {key: "zone" value: "a"} process {argv: "/a"}`},
+		{name: "removed inner field", fields: []string{"image.cmdline"},
+			want: `vcpus: 2 memory_mib: 512 require {key: "zone" value: "a"} image {disks {name: "a"} disks {name: "b"}}`},
 		{name: "nothing to remove", fields: []string{"health.tcp.port"}, want: spec},
 		{name: "everything", change: `vcpus: 1`, fields: []string{"*"}, replaces: true, want: `vcpus: 1`},
 		{name: "unknown field", fields: []string{"cpus"}, refused: true},
@@ -37,21 +46,41 @@ func TestMerge(t *testing.T) {
 		{name: "field of a list", fields: []string{"image.disks.name"}, refused: true},
 	} {
 		t.Run(test.name, func(t *testing.T) {
-			parse := func(text string) *logv1.VMSpec {
-				m := &logv1.VMSpec{}
-				if err := prototext.Unmarshal([]byte(text), m); err != nil {
-					t.Fatal(err)
-				}
-				return m
-			}
-			old, change, want := parse(spec), parse(test.change), parse(test.want)
+			old, change, want := parseSpec(t, spec), parseSpec(t, test.change), parseSpec(t, test.want)
 			got, replaces, err := Merge(old, change, test.fields)
-			if (err != nil) != test.refused {
-				t.Fatalf("refused: %v", err)
+			wantEqual(t, old, parseSpec(t, spec))
+			if test.refused {
+				wantEqual(t, err, invalidField("update_mask", text.MaskUnknown, test.fields[0]))
+				return
 			}
-			if err == nil && (!proto.Equal(got, want) || replaces != test.replaces) {
-				t.Errorf("got %v, replaces %t; want %v, %t", got, replaces, want, test.replaces)
-			}
+			wantEqual(t, err, nil)
+			wantEqual(t, got, want)
+			wantEqual(t, replaces, test.replaces)
 		})
 	}
+}
+
+func TestMergeTreatsNilAsEmptySpec(t *testing.T) {
+	spec := parseSpec(t, "vcpus: 2")
+	got, _, _ := Merge(nil, spec, nil)
+	wantEqual(t, got, spec)
+	got, _, _ = Merge(spec, nil, []string{"*"})
+	wantEqual(t, got, &logv1.VMSpec{})
+}
+
+func TestMergeReportsListOnlyWhereOneIsReplaced(t *testing.T) {
+	for change, want := range map[string]bool{`image {disks {}} health {}`: true, `image {} health {}`: false} {
+		_, replaces, _ := Merge(parseSpec(t, `image {} health {}`), parseSpec(t, change), nil)
+		wantEqual(t, replaces, want)
+	}
+}
+
+func TestAnnotationsHoldAnyShortText(t *testing.T) {
+	f := newForm(t, "annotations", func(m *logv1.Tags) *logv1.Error { return ValidateAnnotations("annotations", m.Annotations) })
+	f.wantValid(repeatItem(64, `annotations {key: "k#"}`))
+	f.wantError(repeatItem(65, `annotations {key: "k#"}`), text.TooManyAnnotations, 65)
+	f.wantError(`annotations {key: "a b"}`, text.LabelInvalid, "a b")
+	value := f.subForm("", `annotations {key: "note" value: %q}`)
+	value.wantValid("ä {}\n", textOfSize(4096))
+	value.wantError(textOfSize(4097), text.AnnotationTooLong, "note", 4097)
 }

@@ -4,120 +4,197 @@ import (
 	"strings"
 	"testing"
 
-	"google.golang.org/protobuf/encoding/protojson"
-
+	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-func nixSpec(t *testing.T, text string) *logv1.VMSpec {
-	t.Helper()
-	s := &logv1.VMSpec{}
-	if err := protojson.Unmarshal([]byte(text), s); err != nil {
-		t.Fatalf("%s: %v", text, err)
-	}
-	return s
+func nixosForm(t *testing.T, field, layout string) form {
+	return vmForm(t, ".nixos", qemu+"nixos {%s}").subForm(field, layout)
 }
 
-func TestValidateNixos(t *testing.T) {
-	const art = `{"digest":"` + digest + `","size":"100"}`
-	for _, c := range []struct{ spec, field string }{
-		{`{"nixos":{}}`, ""},
-		{`{"nixos":{"networks":[{"tap":{}},{"tap":{"id":"tap0","bridge":"br0","mac":"02:00:00:00:00:0A"}}]}}`, ""},
-		{`{"nixos":{"volumes":[{"root":{"sizeMib":"1024"}},{"data":{"path":"db.img","sizeMib":"64","mountPoint":"/var/lib/db"}},{"data":{"path":"/srv/x.raw","readOnly":true}}]}}`, ""},
-		{`{"nixos":{"shares":[{"tag":"src","source":"/srv/src","mountPoint":"/src","readOnly":true}]}}`, ""},
-		{`{"nixos":{"modules":[{"inline":"{ }"},{"file":` + art + `},{"flakePart":"webserver"}],"flakeModules":["extra"]}}`, ""},
-		{`{"nixos":{"kernel":{"package":"linuxKernel.packages.linux_6_12","params":["quiet","a=${b}"]},"init":"echo 'hello'\n","vsockCid":3}}`, ""},
-		{`{"hypervisor":"HYPERVISOR_QEMU","nixos":{"networks":[{"user":{}}]}}`, ""},
-		{`{"flake":{"ref":"github:me/infra?dir=vms","attribute":"packages.x86_64-linux.web-1"}}`, ""},
-		{`{"flake":{"packed":` + art + `}}`, ""},
+// wantPacked checks a gap for an artifact with a size limit.
+func (f form) wantPacked(most uint64) {
+	f.t.Helper()
+	f.wantArtifact()
+	f.wantValid(fileOfSize(most))
+	f.atField(".size").wantError(fileOfSize(most+1), text.TextTooLong, most+1, most)
+}
 
-		// Features that hypervisors don't support.
-		{`{"hypervisor":"HYPERVISOR_PROCESS","nixos":{}}`, "spec.hypervisor"},
-		{`{"hypervisor":"HYPERVISOR_QEMU","memoryMib":"2048","nixos":{}}`, "spec.memory_mib"},
-		{`{"hypervisor":"HYPERVISOR_FIRECRACKER","vcpus":33,"nixos":{}}`, "spec.vcpus"},
-		{`{"hypervisor":"HYPERVISOR_FIRECRACKER","nixos":{"shares":[{"tag":"a","source":"/a","mountPoint":"/a"}]}}`, "spec.nixos.shares"},
-		{`{"hypervisor":"HYPERVISOR_FIRECRACKER","nixos":{"networks":[{"user":{}}]}}`, "spec.nixos.networks[0].user"},
-		{`{"nixos":{"networks":[{"user":{}}]}}`, "spec.nixos.networks[0].user"},
-		{`{"hypervisor":"HYPERVISOR_QEMU","nixos":{"volumes":[` + strings.Repeat(`{"root":{}},`, 14) + `{"root":{}}],"networks":[` + strings.Repeat(`{"tap":{}},`, 5) + `{"tap":{}}]}}`, "spec.nixos"},
-		{`{"hypervisor":"HYPERVISOR_QEMU","nixos":{"networks":[{"user":{}},{"user":{}}]}}`, "spec.nixos.networks[1].user"},
-		{`{"nixos":{"vsockCid":2}}`, "spec.nixos.vsock_cid"},
-		{`{"nixos":{"vsockCid":4294967295}}`, "spec.nixos.vsock_cid"},
+func TestNixosRespectsLimitsOfQEMU(t *testing.T) {
+	devices := func(n int) string {
+		return "nixos {" + repeatItem(n-8, `volumes {data {path: "/#"}}`) + repeatItem(8, "networks {tap {}}") + "}"
+	}
+	f := vmForm(t, "", "%s")
+	f.wantValid(nixos+"memory_mib: 2048", qemu+nixos+"memory_mib: 2049", devices(21), qemu+devices(20))
+	f.atField(".memory_mib").wantError(qemu+nixos+"memory_mib: 2048", text.QEMUHangsAt2048)
+	f.atField(".nixos").wantError(qemu+devices(21), text.QEMUTooManyDevices)
+	nixosForm(t, ".vsock_cid", "vsock_cid: %d").wantRange(text.OutOfRange, 3, 4294967294)
+}
 
-		// Networks.
-		{`{"nixos":{"networks":[{}]}}`, "spec.nixos.networks[0]"},
-		{`{"nixos":{"networks":[` + strings.Repeat(`{"tap":{}},`, 8) + `{"tap":{}}]}}`, "spec.nixos.networks"},
-		{`{"nixos":{"networks":[{"tap":{"id":"abcdefghijklmnop"}}]}}`, "spec.nixos.networks[0].tap.id"},
-		{`{"nixos":{"networks":[{"tap":{"id":"a';reboot"}}]}}`, "spec.nixos.networks[0].tap.id"},
-		{`{"nixos":{"networks":[{"tap":{"id":"-a"}}]}}`, "spec.nixos.networks[0].tap.id"},
-		{`{"nixos":{"networks":[{"tap":{"bridge":"a/b"}}]}}`, "spec.nixos.networks[0].tap.bridge"},
-		{`{"nixos":{"networks":[{"tap":{"id":"a"}},{"tap":{"id":"a"}}]}}`, "spec.nixos.networks[1].tap.id"},
-		{`{"nixos":{"networks":[{"tap":{"mac":"01:00:00:00:00:01"}}]}}`, "spec.nixos.networks[0].tap.mac"},
-		{`{"nixos":{"networks":[{"tap":{"mac":"00:00:00:00:00:00"}}]}}`, "spec.nixos.networks[0].tap.mac"},
-		{`{"nixos":{"networks":[{"tap":{"mac":"02:00:00:00:00:+1"}}]}}`, "spec.nixos.networks[0].tap.mac"},
-		{`{"nixos":{"networks":[{"tap":{"mac":"02:00:00:00:00:0a"}},{"tap":{"mac":"02:00:00:00:00:0A"}}]}}`, "spec.nixos.networks[1].tap.mac"},
+func TestNixosInterfacesAreUnique(t *testing.T) {
+	const mac = "02:00:00:00:00:0a"
+	f := nixosForm(t, ".networks", "%s")
+	f.wantAtMost(8, `networks {tap {id: "tap#" bridge: "br0" mac: "02:00:00:00:00:0#"}}`)
+	f.atField("[1].user").wantError(repeatItem(2, "networks {user {}}"), text.SecondUserNetwork)
+	f = f.subForm("[1]", `networks {tap {id: "first" mac: "`+mac+`"}} networks {%s}`)
+	f.wantError("", text.NetworkKindMissing)
+	f.atField(".tap.id").wantError(`tap {id: "first"}`, text.Duplicate, "first")
+	for _, field := range []string{"id", "bridge"} {
+		f.subForm(".tap."+field, "tap {"+field+": %q}").wantSyntax(text.InterfaceNameInvalid, `(\w[\w-]*)?`, 15, "tap")
+	}
+	for _, kind := range []string{"tap", "user"} {
+		f := f.subForm("."+kind+".mac", kind+" {mac: %q}")
+		f.wantInvalid(text.MACInvalid, "01:00:00:00:00:01")
+		f.wantError(strings.ToUpper(mac), text.Duplicate, mac)
+	}
+}
 
-		// Volumes and shares.
-		{`{"nixos":{"volumes":[{}]}}`, "spec.nixos.volumes[0]"},
-		{`{"nixos":{"volumes":[` + strings.Repeat(`{"root":{}},`, 16) + `{"root":{}}]}}`, "spec.nixos.volumes"},
-		{`{"nixos":{"volumes":[{"root":{"sizeMib":"1024"}},{"root":{"sizeMib":"1024"}}]}}`, "spec.nixos.volumes[1].root"},
-		{`{"nixos":{"volumes":[{"root":{}}]}}`, "spec.nixos.volumes[0].root.size_mib"},
-		{`{"nixos":{"volumes":[{"data":{"path":"db.img"}}]}}`, "spec.nixos.volumes[0].data.size_mib"},
-		{`{"nixos":{"volumes":[{"data":{"path":"db.img","sizeMib":"64","readOnly":true}}]}}`, "spec.nixos.volumes[0].data.read_only"},
-		{`{"nixos":{"volumes":[{"data":{"path":"root.img","sizeMib":"64"}}]}}`, "spec.nixos.volumes[0].data.path"},
-		{`{"nixos":{"volumes":[{"data":{"path":"../x.img","sizeMib":"64"}}]}}`, "spec.nixos.volumes[0].data.path"},
-		{`{"nixos":{"volumes":[{"data":{"path":"lock","sizeMib":"64"}}]}}`, "spec.nixos.volumes[0].data.path"},
-		{`{"nixos":{"volumes":[{"data":{"path":".img","sizeMib":"64"}}]}}`, "spec.nixos.volumes[0].data.path"},
-		{`{"nixos":{"volumes":[{"data":{"path":"","sizeMib":"64"}}]}}`, "spec.nixos.volumes[0].data.path"},
-		{`{"nixos":{"volumes":[{"data":{"path":"/a/../b","sizeMib":"64"}}]}}`, "spec.nixos.volumes[0].data.path"},
-		{`{"nixos":{"volumes":[{"data":{"path":"/a,readonly=on","sizeMib":"64"}}]}}`, "spec.nixos.volumes[0].data.path"},
-		{`{"nixos":{"volumes":[{"data":{"path":"/a'$(x)","sizeMib":"64"}}]}}`, "spec.nixos.volumes[0].data.path"},
-		{`{"nixos":{"volumes":[{"data":{"path":"a.img","sizeMib":"64"}},{"data":{"path":"a.img","sizeMib":"64"}}]}}`, "spec.nixos.volumes[1].data.path"},
-		{`{"nixos":{"volumes":[{"data":{"path":"a.img","sizeMib":"64","mountPoint":"/"}}]}}`, "spec.nixos.volumes[0].data.mount_point"},
-		{`{"nixos":{"volumes":[{"data":{"path":"a.img","sizeMib":"64","mountPoint":"/proc/x"}}]}}`, "spec.nixos.volumes[0].data.mount_point"},
-		{`{"nixos":{"volumes":[{"data":{"path":"a.img","sizeMib":"64","mountPoint":"data"}}]}}`, "spec.nixos.volumes[0].data.mount_point"},
-		{`{"nixos":{"volumes":[{"data":{"path":"a.img","sizeMib":"67108864"}},{"data":{"path":"b.img","sizeMib":"64"}}]}}`, "spec.nixos.volumes"},
-		{`{"nixos":{"volumes":[{"data":{"path":"a.img","sizeMib":"64","mountPoint":"/d"}}],"shares":[{"tag":"t","source":"/s","mountPoint":"/d"}]}}`, "spec.nixos.shares[0].mount_point"},
-		{`{"nixos":{"shares":[{"tag":"a b","source":"/s","mountPoint":"/d"}]}}`, "spec.nixos.shares[0].tag"},
-		{`{"nixos":{"shares":[{"tag":"","source":"/s","mountPoint":"/d"}]}}`, "spec.nixos.shares[0].tag"},
-		{`{"nixos":{"shares":[{"tag":"t","source":"s","mountPoint":"/d"}]}}`, "spec.nixos.shares[0].source"},
-		{`{"nixos":{"shares":[{"tag":"t","source":"/s$(reboot)","mountPoint":"/d"}]}}`, "spec.nixos.shares[0].source"},
-		{`{"nixos":{"shares":[{"tag":"t","source":"/s","mountPoint":""}]}}`, "spec.nixos.shares[0].mount_point"},
-		{`{"nixos":{"shares":[{"tag":"t","source":"/s","mountPoint":"/a"},{"tag":"t","source":"/s","mountPoint":"/b"}]}}`, "spec.nixos.shares[1].tag"},
+func TestNixosVolumesHaveOwnImages(t *testing.T) {
+	const root = "volumes {root {size_mib: 16}} "
+	f := nixosForm(t, ".volumes", "%s")
+	f.wantAtMost(16, `volumes {data {path: "/#" read_only: true}}`)
+	f.wantError(root+`volumes {data {path: "a.img" size_mib: 67108849}}`, text.DisksTooLarge, mibIn64TiB+1)
+	f.atField("[0]").wantError("volumes {}", text.VolumeKindMissing)
+	f.atField("[1].root").wantError(root+root, text.SecondRootVolume)
+	f.subForm("[0].root.size_mib", "volumes {root {size_mib: %d}}").wantRange(text.SizeOutOfRange, 16, mibIn64TiB)
+	f.atField("[0].root.size_mib").wantError("volumes {root {}}", text.SizeOutOfRange, 0, 16, mibIn64TiB)
 
-		// Modules, kernel, init.
-		{`{"nixos":{"modules":[{}]}}`, "spec.nixos.modules[0]"},
-		{`{"nixos":{"modules":[{"inline":" \n"}]}}`, "spec.nixos.modules[0].inline"},
-		{`{"nixos":{"modules":[{"inline":"{ }\u0000"}]}}`, "spec.nixos.modules[0].inline"},
-		{`{"nixos":{"modules":[{"inline":"` + strings.Repeat("x", 256<<10) + `"},{"inline":"x"}]}}`, "spec.nixos.modules"},
-		{`{"nixos":{"modules":[{"file":{"digest":"` + digest + `","size":"1048577"}}]}}`, "spec.nixos.modules[0].file.size"},
-		{`{"nixos":{"modules":[{"file":{}}]}}`, "spec.nixos.modules[0].file.digest"},
-		{`{"nixos":{"modules":[{"flakePart":"a b"}]}}`, "spec.nixos.modules[0].flake_part"},
-		{`{"nixos":{"flakeModules":["a","a"]}}`, "spec.nixos.flake_modules[1]"},
-		{`{"nixos":{"flakeModules":["1"]}}`, "spec.nixos.flake_modules[0]"},
-		{`{"nixos":{"kernel":{"package":"a..b"}}}`, "spec.nixos.kernel.package"},
-		{`{"nixos":{"kernel":{"params":["a b"]}}}`, "spec.nixos.kernel.params[0]"},
-		{`{"nixos":{"kernel":{"params":["` + strings.Repeat("x", 1001) + `"]}}}`, "spec.nixos.kernel.params"},
-		{`{"nixos":{"init":"\u0000"}}`, "spec.nixos.init"},
+	f = f.subForm("[1].data", `volumes {data {path: "/first"}} volumes {data {%s}}`)
+	f.subForm(".size_mib", `path: "db.img" size_mib: %d`).wantRange(text.SizeOutOfRange, 16, mibIn64TiB)
+	f.atField(".size_mib").wantError(`path: "db.img"`, text.VolumeSizeMissing)
+	f.atField(".read_only").wantError(`path: "db.img" size_mib: 16 read_only: true`, text.ReadOnlyBlankVolume)
+	name := f.subForm(".path", "size_mib: 16 path: %q")
+	name.wantSyntax(text.VolumeImageInvalid, `[\w+@/][\w.+@-]*\.img`, 64, "db.img")
+	name.wantInvalid(text.PathInvalid, "/a/../b", "/a,readonly=on", "/a'$(x)")
+	name.wantInvalid(text.Duplicate, "/first")
+	name.wantError("root.img", text.RootImageReserved)
+}
 
-		// Flakes.
-		{`{"flake":{}}`, "spec.flake"},
-		{`{"hypervisor":"HYPERVISOR_PROCESS","flake":{"ref":"github:a/b"}}`, "spec.hypervisor"},
-		{`{"flake":{"ref":"nixpkgs"}}`, "spec.flake.ref"},
-		{`{"flake":{"ref":"/etc"}}`, "spec.flake.ref"},
-		{`{"flake":{"ref":"path:/etc"}}`, "spec.flake.ref"},
-		{`{"flake":{"ref":"git+file:///etc"}}`, "spec.flake.ref"},
-		{`{"flake":{"ref":"github:a/b#c"}}`, "spec.flake.ref"},
-		{`{"flake":{"ref":"github:a/${b}"}}`, "spec.flake.ref"},
-		{`{"flake":{"ref":"github:a/b","attribute":"a..b"}}`, "spec.flake.attribute"},
-		{`{"flake":{"ref":"github:a/b","attribute":"--option"}}`, "spec.flake.attribute"},
-		{`{"flake":{"packed":{"digest":"` + digest + `","size":"67108865"}}}`, "spec.flake.packed.size"},
+func TestNixosSharesNeedMountPoints(t *testing.T) {
+	f := nixosForm(t, ".shares", "%s")
+	f.wantAtMost(16, `shares {tag: "t#" source: "/srv" mount_point: "/#"}`)
+	f.atField("[1].tag").wantError(repeatItem(2, `shares {tag: "t" source: "/srv" mount_point: "/#"}`), text.Duplicate, "t")
+	f.atField("[0].mount_point").wantError(`shares {tag: "t" source: "/srv"}`, text.PathInvalid, "")
+}
+
+func TestMountPointsAreUniqueAndNotReserved(t *testing.T) {
+	const (
+		data   = `volumes {data {path: "/a" mount_point: "/taken"}} `
+		volume = container + `volumes {volume: "a" mount_point: "/taken"} `
+		share  = `shares {tag: "t" source: "/srv" mount_point: %q}`
+	)
+	for _, f := range []form{
+		nixosForm(t, ".volumes[1].data", data+`volumes {data {path: "/b" mount_point: %q}}`),
+		nixosForm(t, ".shares[0]", data+share),
+		vmForm(t, ".volumes[1]", volume+`volumes {volume: "b" mount_point: %q}`),
+		vmForm(t, ".shares[0]", volume+share),
 	} {
-		err := ValidateVM("web", nixSpec(t, c.spec))
-		if err.GetField() != c.field {
-			t.Errorf("%.200s\n got %q (%s), want %q", c.spec, err.GetField(), err.GetMessage(), c.field)
+		f = f.atField(".mount_point")
+		f.wantValid("/a", "/taken/b", "/devel", "/s")
+		f.wantError("/", text.MountPointIsRoot)
+		f.wantInvalid(text.PathInvalid, "data")
+		f.wantInvalid(text.MountPointReserved, "/proc", "/sys/fs", "/dev")
+		f.wantInvalid(text.MountPointTaken, "/taken")
+	}
+}
+
+func TestNixosModulesHaveSourceAndLimits(t *testing.T) {
+	f := nixosForm(t, ".modules", "%s")
+	f.wantAtMost(64, `modules {inline: "{ }"}`)
+	f.atField("[0]").wantError("modules {}", text.ModuleSourceMissing)
+	f.subForm("[0].file", "modules {file %s}").wantPacked(1 << 20)
+	f.subForm("[0].flake_part", "modules {flake_part: %q}").wantSyntax(text.ModuleNameInvalid, `[A-Za-z_][\w-]*`, 64, "web")
+	inline := f.subForm("", `modules {inline: "x"} modules {inline: %q}`)
+	inline.wantValid(textOfSize(256<<10 - 1))
+	inline.wantError(textOfSize(256<<10), text.InlineModulesTooLarge)
+	inline.atField("[1].inline").wantError(" \n", text.ModuleEmpty)
+	inline.atField("[1].inline").wantError("{ }\x00", text.NULByte)
+
+	f = nixosForm(t, ".flake_modules", "%s")
+	f.wantAtMost(16, `flake_modules: "m#"`)
+	f.atField("[1]").wantError(`flake_modules: ["a", "a"]`, text.Duplicate, "a")
+	f.atField("[1]").wantError(`flake_modules: ["a", "1"]`, text.ModuleNameInvalid, "1")
+}
+
+func TestInitScriptIsShortText(t *testing.T) {
+	f := nixosForm(t, ".init", "init: %q")
+	f.wantValid("echo 'ä'\n", textOfSize(64<<10))
+	f.wantError(textOfSize(64<<10+1), text.TextTooLong, 64<<10+1, 64<<10)
+	f.wantError("\x00", text.NULByte)
+	spec := parseSpec(t, nixos)
+	spec.GetNixos().Init = "\xff"
+	wantEqual(t, ValidateVM("web", spec), invalidField("spec.nixos.init", text.NotUTF8))
+}
+
+func TestKernelParametersAreSingleWords(t *testing.T) {
+	f := nixosForm(t, ".kernel.params", "kernel {%s}")
+	f.wantAtMost(64, `params: "quiet"`)
+	f = f.subForm("", `params: ["a", %q]`)
+	f.wantValid("!a=${b}~", textOfSize(997)) // a space follows each parameter
+	f.wantError(textOfSize(998), text.TextTooLong, 1001, 1000)
+	f.atField("[1]").wantInvalid(text.KernelArgumentInvalid, "", "a b", `"`, "'", "\x7f")
+}
+
+func TestAttributesAreDottedNames(t *testing.T) {
+	for _, f := range []form{
+		nixosForm(t, ".kernel.package", "kernel {package: %q}"),
+		vmForm(t, ".flake.attribute", `flake {ref: "github:me/infra" attribute: %q}`),
+	} {
+		f.wantSyntax(text.AttributeInvalid, `([\w+][\w+-]*(\.[\w+][\w+-]*)*)?`, 256, "vm.a")
+	}
+}
+
+func TestFlakeMustBeReachableFromEveryHost(t *testing.T) {
+	f := vmForm(t, ".flake", "flake {%s}")
+	f.wantError("", text.FlakeMissing)
+	ref := f.subForm(".ref", "ref: %q")
+	const plain = `[\w!%&()*+,./:;=?@\[\]^|~-]`
+	ref.wantSyntax(text.FlakeRefInvalid, `[a-z]`+plain+`*:`+plain+`+`, 2048, "github:me/infra")
+	ref.wantInvalid(text.FlakeRefInvalid, "path:/etc", "file:///etc", "flake:nixpkgs", "git+file:///etc")
+	f.subForm(".packed", "packed %s").wantPacked(64 << 20)
+	f.subForm(".closure", `store_path: "/nix/store/a" closure %s`).wantArtifact()
+	f.subForm(".store_path", "closure "+fileOfSize(1<<40)+"store_path: %q").wantSyntax(text.PathInvalid, `/.*`, 1024, "/nix")
+	f.subForm(".store_path", "packed "+file+"store_path: %q").wantInvalid(text.PathInvalid, "nix")
+}
+
+func TestPinsMayBeLocalDirectories(t *testing.T) {
+	wantEqual(t, ValidatePins(nil), nil)
+	pins := newForm(t, "pins", ValidatePins)
+	pins.subForm(".lock", "lock %s").wantPacked(1 << 20)
+	for _, input := range []string{"nixpkgs", "flake_parts", "microvm", "modules"} {
+		f := pins.subForm("."+input, input+": %q")
+		f.wantValid("github:NixOS/nixpkgs/nixos-25.11", "/srv/a", "path:/srv/a", "git+file:///srv/a?rev=abc")
+		f.wantInvalid(text.FlakeRefInvalid, "nixpkgs", "path:./a", "flake:nixpkgs")
+		f.wantInvalid(text.PathInvalid, "/etc/${x}")
+		f.wantError("path:/a/../b", text.PathInvalid, "/a/../b")
+	}
+}
+
+func TestCompleteNixosAddsDefaults(t *testing.T) {
+	for spec, added := range map[string]string{
+		image: "", flake: "", nixos + qemu: "",
+		nixos:           "hypervisor: HYPERVISOR_CLOUD_HYPERVISOR",
+		configuredFlake: qemu + "vcpus: 2 memory_mib: 512",
+	} {
+		got := parseSpec(t, spec)
+		CompleteNixos(got)
+		wantEqual(t, got, parseSpec(t, spec+added))
+	}
+}
+
+func TestNixosDiskIsSumOfVolumes(t *testing.T) {
+	wantEqual(t, NixosDiskMiB(parseText[*logv1.Nixos](t, "volumes: [{root {size_mib: 100}}, {data {size_mib: 20}}]")), 120)
+}
+
+func TestNixArtifactsAreUploadedFiles(t *testing.T) {
+	for spec, want := range map[string][]uint64{
+		flake: nil, "flake {packed {size: 3}}": {3}, "flake {closure {size: 4}}": {4},
+		`nixos {modules: [{file {size: 5}}, {inline: "{ }"}, {file {size: 6}}]}`: {5, 6},
+	} {
+		var sizes []uint64
+		for _, a := range NixArtifacts(parseSpec(t, spec)) {
+			sizes = append(sizes, a.Size)
 		}
-		if err != nil && (err.Message == "" || err.Advice == "" || strings.Contains(err.Message, `'\x00'`)) {
-			t.Errorf("%.200s: %q, %q", c.spec, err.Message, err.Advice)
-		}
+		wantEqual(t, sizes, want)
 	}
 }

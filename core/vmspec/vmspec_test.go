@@ -2,131 +2,135 @@ package vmspec
 
 import (
 	"math"
-	"regexp"
-	"strings"
 	"testing"
 
-	"google.golang.org/protobuf/encoding/protojson"
-	"pgregory.net/rapid"
-
+	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-const (
-	digest = "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855"
-	kernel = `"kernel":{"digest":"` + digest + `","size":"1000"}`
-)
-
-func TestValidateVM(t *testing.T) {
-	for _, c := range []struct{ spec, field string }{
-		{`{"image":{` + kernel + `}}`, ""},
-		{`{"process":{"argv":["/bin/sleep","1"]}}`, ""},
-		{`{"hypervisor":"HYPERVISOR_PROCESS","process":{"argv":["/bin/sleep"],"env":{"A":"b"}}}`, ""},
-		{`{"image":{` + kernel + `,"disks":[{"name":"a","sizeMib":"1"},{"name":"b","source":{"digest":"` + digest + `","size":"1048577"},"sizeMib":"2","readOnly":true}]}}`, ""},
-		{`{"image":{` + kernel + `,"cmdline":"console=ttyS0 quiet"},"labels":{"a/b.c":"D_e"},"require":{"zone":""},"leaseMs":1000,"priority":-1000,"vcpus":256,"memoryMib":"16777216"}`, ""},
-
-		{`{}`, "spec.source"},
-		{`{"image":{}}`, "spec.image.kernel"},
-		{`{"image":{"kernel":{}}}`, "spec.image.kernel.digest"},
-		{`{"image":{"kernel":{"digest":"../../etc/passwd","size":"1"}}}`, "spec.image.kernel.digest"},
-		{`{"image":{"kernel":{"digest":"` + strings.ToUpper(digest) + `","size":"1"}}}`, "spec.image.kernel.digest"},
-		{`{"image":{"kernel":{"digest":"` + digest + `"}}}`, "spec.image.kernel.size"},
-		{`{"image":{"kernel":{"digest":"` + digest + `","size":"18446744073709551615"}}}`, "spec.image.kernel.size"},
-		{`{"image":{` + kernel + `,"initrd":{"digest":"x","size":"1"}}}`, "spec.image.initrd.digest"},
-		{`{"image":{` + kernel + `,"cmdline":"a\nb"}}`, "spec.image.cmdline"},
-		{`{"image":{` + kernel + `,"cmdline":"a\u0000b"}}`, "spec.image.cmdline"},
-		{`{"image":{` + kernel + `,"cmdline":"` + strings.Repeat("x", 1501) + `"}}`, "spec.image.cmdline"},
-		{`{"image":{` + kernel + `,"disks":[{"name":"a"}]}}`, "spec.image.disks[0].size_mib"},
-		{`{"image":{` + kernel + `,"disks":[{"name":"a","sizeMib":"1","readOnly":true}]}}`, "spec.image.disks[0].read_only"},
-		{`{"image":{` + kernel + `,"disks":[{"name":"a","sizeMib":"1"},{"name":"a","sizeMib":"1"}]}}`, "spec.image.disks[1].name"},
-		{`{"image":{` + kernel + `,"disks":[{"name":"a,file=/etc/shadow","sizeMib":"1"}]}}`, "spec.image.disks[0].name"},
-		{`{"image":{` + kernel + `,"disks":[{"name":"a","sizeMib":"18446744073709551615"}]}}`, "spec.image.disks[0].size_mib"},
-		{`{"image":{` + kernel + `,"disks":[{"name":"a","sizeMib":"67108864"},{"name":"b","sizeMib":"1"}]}}`, "spec.image.disks"},
-		{`{"image":{` + kernel + `,"disks":[{"name":"a","source":{"digest":"` + digest + `","size":"1048577"},"sizeMib":"1"}]}}`, "spec.image.disks[0].size_mib"},
-		{`{"image":{` + kernel + `,"disks":[` + strings.Repeat(`{"name":"a","sizeMib":"1"},`, 16) + `{"name":"a","sizeMib":"1"}]}}`, "spec.image.disks"},
-		{`{"hypervisor":"HYPERVISOR_PROCESS","image":{` + kernel + `}}`, "spec.hypervisor"},
-		{`{"hypervisor":"HYPERVISOR_QEMU","process":{"argv":["/bin/true"]}}`, "spec.hypervisor"},
-		{`{"machine":"MACHINE_Q35","image":{` + kernel + `}}`, ""},
-		{`{"machine":"MACHINE_Q35","hypervisor":"HYPERVISOR_FIRECRACKER","image":{` + kernel + `}}`, "spec.machine"},
-		{`{"machine":"MACHINE_Q35","process":{"argv":["/bin/true"]}}`, "spec.machine"},
-		{`{"machine":"MACHINE_Q35","nixos":{}}`, "spec.machine"},
-		{`{"warm":true,"image":{` + kernel + `}}`, ""},
-		{`{"warm":true,"image":{` + kernel + `,"disks":[{"name":"seed","readOnly":true,"source":{"digest":"` + strings.Repeat("ab", 32) + `","size":"1"}}]}}`, ""},
-		{`{"warm":true,"image":{` + kernel + `,"disks":[{"name":"data","sizeMib":8}]}}`, "spec.warm"},
-		{`{"warm":true,"image":{` + kernel + `},"volumes":[{"volume":"data"}]}`, "spec.warm"},
-		{`{"warm":true,"image":{` + kernel + `},"devices":[{"kind":"gpu"}]}`, "spec.warm"},
-		{`{"warm":true,"hypervisor":"HYPERVISOR_FIRECRACKER","image":{` + kernel + `}}`, "spec.warm"},
-		{`{"warm":true,"process":{"argv":["/bin/true"]}}`, "spec.warm"},
-		{`{"warm":true,"nixos":{}}`, "spec.warm"},
-		{`{"machine":77,"image":{` + kernel + `}}`, "spec.machine"},
-		{`{"hypervisor":77,"image":{` + kernel + `}}`, "spec.hypervisor"},
-		{`{"restart":-1,"image":{` + kernel + `}}`, "spec.restart"},
-		{`{"onHostLoss":9,"image":{` + kernel + `}}`, "spec.on_host_loss"},
-		{`{"process":{}}`, "spec.process.argv"},
-		{`{"process":{"argv":["sleep"]}}`, "spec.process.argv[0]"},
-		{`{"process":{"argv":[""]}}`, "spec.process.argv[0]"},
-		{`{"process":{"argv":["/bin/echo","a\u0000b"]}}`, "spec.process.argv[1]"},
-		{`{"process":{"argv":["/bin/echo"],"env":{"A=B":"c"}}}`, "spec.process.env"},
-		{`{"process":{"argv":["/bin/echo"],"env":{"A":"\u0000"}}}`, `spec.process.env["A"]`},
-		{`{"process":{"argv":["/bin/echo","` + strings.Repeat("x", 65536) + `"]}}`, "spec.process"},
-		{`{"image":{` + kernel + `},"vcpus":257}`, "spec.vcpus"},
-		{`{"image":{` + kernel + `},"vcpus":4294967295}`, "spec.vcpus"},
-		{`{"hypervisor":"HYPERVISOR_FIRECRACKER","image":{` + kernel + `},"vcpus":33}`, "spec.vcpus"},
-		{`{"image":{` + kernel + `},"memoryMib":"31"}`, "spec.memory_mib"},
-		{`{"image":{` + kernel + `},"memoryMib":"18446744073709551615"}`, "spec.memory_mib"},
-		{`{"image":{` + kernel + `},"leaseMs":999}`, "spec.lease_ms"},
-		{`{"image":{` + kernel + `},"leaseMs":3600001}`, "spec.lease_ms"},
-		{`{"image":{` + kernel + `},"stopGraceMs":600001}`, "spec.stop_grace_ms"},
-		{`{"image":{` + kernel + `},"priority":-1001}`, "spec.priority"},
-		{`{"image":{` + kernel + `},"labels":{"":"x"}}`, "spec.labels"},
-		{`{"image":{` + kernel + `},"labels":{"a b":"x"}}`, "spec.labels"},
-		{`{"image":{` + kernel + `},"require":{"a":"` + strings.Repeat("x", 64) + `"}}`, "spec.require"},
-	} {
-		var spec logv1.VMSpec
-		if err := protojson.Unmarshal([]byte(c.spec), &spec); err != nil {
-			t.Fatalf("%s: %v", c.spec, err)
+func TestNamesAreDNSLabels(t *testing.T) {
+	form{t, "name", "%s", ValidateName}.wantSyntax(text.NameInvalid, `[a-z0-9]([a-z0-9-]*[a-z0-9])?`, 63, "web")
+	for _, name := range []string{"..", "ａ", "\xff", "a\u200bb"} {
+		for _, err := range []*logv1.Error{ValidateVM(name, nil), ValidateVolume(name, nil), ValidateNetwork(name, nil)} {
+			wantEqual(t, err.GetField(), "name")
 		}
-		got := ValidateVM("web-1", &spec)
-		switch {
-		case got.GetField() != c.field:
-			t.Errorf("%.200s: field %q (%v), want %q", c.spec, got.GetField(), got, c.field)
-		case got != nil && (got.GetMessage() == "" || got.GetAdvice() == "" || got.GetCode() != logv1.ErrorCode_ERROR_CODE_INVALID):
-			t.Errorf("%.200s: says too little: %v", c.spec, got)
-		}
-	}
-	if got := ValidateVM("a", nil); got.GetField() != "spec" {
-		t.Errorf("no spec: %v", got)
 	}
 }
 
-func TestValidateNameIsItsRegexp(t *testing.T) {
-	re := regexp.MustCompile(`\A[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?\z`)
-	check := func(name string) string {
-		if got, want := ValidateName(name) == nil, re.MatchString(name); got != want {
-			return name
-		}
-		return ""
-	}
-	for _, n := range []string{
-		"", "a", "-", "a-", "-a", "a-b", "..", ".", "a/b", "A", "ä", "a\n", "\na", "a\x00", "ａ", "a b", "a_b", "a.b", "\xff",
-		strings.Repeat("a", 63), strings.Repeat("a", 64), "a\u200bb", "🦎", "$(id)", "a;b", "'", `"`, `\`, "${x}",
-	} {
-		if bad := check(n); bad != "" {
-			t.Errorf("%q is judged wrongly", n)
-		}
-	}
-	rapid.Check(t, func(t *rapid.T) {
-		s := rapid.OneOf(rapid.String(), rapid.StringMatching(`[a-z0-9-]{0,66}`)).Draw(t, "name")
-		if bad := check(s); bad != "" {
-			t.Errorf("%q is judged wrongly", s)
-		}
-	})
+func TestVMNeedsSpecWithSource(t *testing.T) {
+	wantEqual(t, ValidateVM("web", nil), invalidField("spec", text.SpecMissing))
+	f := vmForm(t, ".source", "%s")
+	f.wantValid(image, process, nixos, flake, container)
+	f.wantError("", text.SourceMissing)
 }
 
-func TestMebibytes(t *testing.T) {
-	for in, want := range map[uint64]uint64{0: 0, 1: 1, 1 << 20: 1, 1<<20 + 1: 2, math.MaxUint64: 1<<44 - 1} {
-		if got := Mebibytes(in); got != want {
-			t.Errorf("mebibytes(%d) = %d, want %d", in, got, want)
-		}
+func TestNumbersOfVMHaveLimits(t *testing.T) {
+	vmForm(t, ".vcpus", image+"vcpus: %d").wantRange(text.OutOfRange, 1, 256)
+	vmForm(t, ".memory_mib", image+"memory_mib: %d").wantRange(text.SizeOutOfRange, 32, 16777216)
+	vmForm(t, ".lease_ms", image+"lease_ms: %d").wantRange(text.OutOfRange, 1000, 3600000)
+	vmForm(t, ".stop_grace_ms", image+"stop_grace_ms: %d").wantRange(text.OutOfRange, 0, 600000)
+	vmForm(t, ".priority", image+"priority: %d").wantRange(text.OutOfRange, -1000, 1000)
+	vmForm(t, ".prebuild", nixos+"prebuild: %d").wantRange(text.OutOfRange, 0, 16)
+	vmForm(t, ".prebuild", image+"prebuild: %d").wantError(1, text.PrebuildNeedsNix)
+}
+
+func TestUnknownEnumListsKnownValues(t *testing.T) {
+	for field, known := range map[string]string{
+		"hypervisor":   "HYPERVISOR_UNSPECIFIED, HYPERVISOR_QEMU, HYPERVISOR_CLOUD_HYPERVISOR, HYPERVISOR_FIRECRACKER, HYPERVISOR_PROCESS",
+		"restart":      "RESTART_POLICY_UNSPECIFIED, RESTART_POLICY_ALWAYS, RESTART_POLICY_ON_FAILURE, RESTART_POLICY_NEVER",
+		"machine":      "MACHINE_UNSPECIFIED, MACHINE_MICROVM, MACHINE_Q35",
+		"on_host_loss": "ON_HOST_LOSS_UNSPECIFIED, ON_HOST_LOSS_REPLACE, ON_HOST_LOSS_WAIT",
+		"on_update":    "ON_UPDATE_NEXT_START or ON_UPDATE_RESTART",
+	} {
+		f := vmForm(t, "."+field, image+field+": %d")
+		f.wantValid(1, 2)
+		f.wantError(77, text.Unknown, 77, known)
+		f.wantError(-1, text.Unknown, -1, known)
+	}
+}
+
+func TestImageNeedsValidFiles(t *testing.T) {
+	vmForm(t, ".image.kernel", "%s").wantError("image {}", text.KernelMissing)
+	vmForm(t, ".image.initrd", "image {"+kernel+"initrd %s}").wantArtifact()
+	f := vmForm(t, ".image.kernel", "image {kernel %s}")
+	f.wantArtifact()
+	f.subForm(".digest", "{size: 1 digest: %q}").wantSyntax(text.DigestInvalid, `[0-9a-f]{64}`, 64, digest)
+	f.wantValid(fileOfSize(64 << 40))
+	f.atField(".size").wantError(fileOfSize(64<<40+1), text.ArtifactTooLarge, 64<<40+1)
+}
+
+func TestCmdlineIsShortPrintableASCII(t *testing.T) {
+	f := vmForm(t, ".image.cmdline", "image {"+kernel+"cmdline: %q}")
+	f.wantValid("console=ttyS0 a=~", textOfSize(1500))
+	f.wantError(textOfSize(1501), text.TextTooLong, 1501, 1500)
+	for _, c := range []string{"a\nb", "\x00", "\x1f", "\x7f", "ä"} {
+		f.wantError(c, text.CmdlineInvalid)
+	}
+}
+
+func TestDisksHaveUniqueNamesAndSizes(t *testing.T) {
+	disks := vmForm(t, ".image.disks", "image {"+kernel+"%s}")
+	disks.wantAtMost(16, `disks {name: "d#" size_mib: 1}`)
+	disks.atField("[1].name").wantError(repeatItem(2, `disks {name: "a" size_mib: 1}`), text.Duplicate, "a")
+	disks.wantError(`disks {name: "a" size_mib: 67108864} disks {name: "b" source `+file+`}`, text.DisksTooLarge, mibIn64TiB+1)
+	disks.subForm("[0].name", "disks {size_mib: 1 name: %q}").wantSyntax(text.DiskNameInvalid, `[a-z0-9-]+`, 20, "data")
+
+	disk := disks.subForm("[0]", `disks {name: "a" %s}`)
+	disk.subForm(".size_mib", "size_mib: %d").wantRange(text.SizeOutOfRange, 1, mibIn64TiB)
+	disk.atField(".size_mib").wantError("", text.DiskSizeMissing)
+	disk.atField(".read_only").wantError("size_mib: 1 read_only: true", text.ReadOnlyBlankDisk)
+	disk.subForm(".source", "read_only: true source %s").wantArtifact()
+	copied := disk.subForm(".size_mib", "size_mib: %d source "+fileOfSize(1<<20+1))
+	copied.wantValid(0, 2, 3)
+	copied.wantError(1, text.DiskSmallerThanSource, 1, 2)
+}
+
+func TestProcessMustFitExecve(t *testing.T) {
+	f := vmForm(t, ".process", "process {%s}")
+	f.atField(".argv").wantError("", text.ProgramMissing)
+	f.atField(".argv").wantAtMost(256, `argv: "/a"`)
+	f.subForm(".argv[0]", "argv: %q").wantInvalid(text.ProgramPathInvalid, "", "sleep", "/bin/", "/")
+
+	f = f.subForm("", `argv: "/a" %s`)
+	f.wantEnvironment(len("/a"))
+	f.atField(".argv[1]").wantError(`argv: "a\0"`, text.NULByte)
+	f.atField(`.env["A"]`).wantError(`env {key: "A" value: "\0"}`, text.NULByte)
+	f.atField(`.env["\x00"]`).wantError(`env {key: "\0"}`, text.NULByte)
+
+	spec := parseSpec(t, process)
+	spec.GetProcess().Argv[0] = "/\xff"
+	wantEqual(t, ValidateVM("web", spec), invalidField("spec.process.argv[0]", text.NotUTF8))
+}
+
+// wantEnvironment checks the env of a program whose arguments have argvSize bytes.
+func (f form) wantEnvironment(argvSize int) {
+	f.t.Helper()
+	f.atField(".env").wantAtMost(256, `env {key: "A#"}`)
+	f.subForm(".env", "env {key: %q}").wantInvalid(text.VariableNameInvalid, "", "A=B")
+	value, fits := f.subForm("", `env {key: "KEY" value: %q}`), textOfSize(64<<10-argvSize-len("KEY"))
+	value.wantValid(fits)
+	value.wantError(fits+"x", text.ProgramTooLong, 64<<10+1, 64<<10)
+}
+
+func TestLabelsAreShortWords(t *testing.T) {
+	for _, field := range []string{"labels", "require"} {
+		f := vmForm(t, "."+field, image+"%s")
+		f.wantAtMost(64, field+` {key: "k#"}`)
+		f.wantError(field+` {value: "x"}`, text.LabelKeyMissing)
+		f.wantError(repeatItem(60, field+` {key: "#!"}`), text.LabelInvalid, "1!") // the same on every node
+		f.subForm("", field+` {key: "k" value: %q}`).wantSyntax(text.LabelInvalid, `[\w./-]*`, 63, "web")
+	}
+}
+
+func TestInvalidKeepsItsArguments(t *testing.T) {
+	wantEqual(t, Invalid("f", "m", "a"), &logv1.Error{Code: logv1.ErrorCode_ERROR_CODE_INVALID, Field: "f", Message: "m", Advice: "a"})
+}
+
+func TestMebibytesRoundUpWithoutOverflow(t *testing.T) {
+	const most = 1<<44 - 1
+	for in, want := range map[uint64]uint64{
+		0: 0, 1: 1, 1 << 20: 1, 1<<20 + 1: 2, most<<20 - 1: most, most << 20: most, most<<20 + 1: most, math.MaxUint64: most,
+	} {
+		wantEqual(t, Mebibytes(in), want)
 	}
 }

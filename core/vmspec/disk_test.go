@@ -1,0 +1,32 @@
+package vmspec
+
+import (
+	"testing"
+)
+
+func TestVMWithDataWaitsForHostByDefault(t *testing.T) {
+	for _, c := range []struct {
+		spec      string
+		ownDisks  []string
+		keepsData bool
+	}{
+		{`image {disks {name: "a" read_only: true}} shares {read_only: true}`, nil, false},
+		{`image {disks {name: "b"} disks {name: "a"}}`, []string{"b", "a"}, true},
+		{image + `volumes {read_only: true}`, nil, true},
+		{image + `shares {}`, nil, true},
+		{`nixos {volumes {data {path: "/a" read_only: true}} shares {read_only: true}}`, nil, false},
+		{`nixos {volumes {data {path: "db.img"}} volumes {root {}}}`, []string{"db.img", "root.img"}, true},
+		{`nixos {shares {}}`, nil, true},
+		{flake, []string{Directory}, true},
+		{process, []string{Directory}, true},
+	} {
+		t.Run(c.spec, func(t *testing.T) {
+			spec := parseSpec(t, c.spec)
+			wantEqual(t, OwnDisks(spec), c.ownDisks)
+			wantEqual(t, KeepsData(spec), c.keepsData)
+			wantEqual(t, WaitsForHost(spec), c.keepsData)
+			wantEqual(t, WaitsForHost(parseSpec(t, c.spec+" on_host_loss: ON_HOST_LOSS_WAIT")), true)
+			wantEqual(t, WaitsForHost(parseSpec(t, c.spec+" on_host_loss: ON_HOST_LOSS_REPLACE")), false)
+		})
+	}
+}

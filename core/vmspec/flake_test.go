@@ -1,0 +1,66 @@
+package vmspec
+
+import (
+	"testing"
+
+	"github.com/blixard/blixard/core/text"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+const configuredFlake = `flake {ref: "github:me/infra" config {` + qemu + `vcpus: 2 memory_mib: 512}} `
+
+func TestMicrovmConfigHasLimits(t *testing.T) {
+	f := vmForm(t, ".flake.config", `flake {ref: "github:me/infra" config {%s}}`)
+	kind := f.subForm(".hypervisor", "vcpus: 2 memory_mib: 512 hypervisor: %d")
+	kind.wantValid(1, 2, 3)
+	for _, n := range []int{0, 4} {
+		kind.wantError(n, text.Unknown, n, "qemu, cloud-hypervisor or firecracker")
+	}
+	f.subForm(".vcpus", qemu+"memory_mib: 512 vcpus: %d").wantPositive(text.OutOfRange, 256)
+	f.subForm(".memory_mib", qemu+"vcpus: 2 memory_mib: %d").wantRange(text.SizeOutOfRange, 32, 16777216)
+
+	f = f.subForm("", qemu+"vcpus: 2 memory_mib: 512 %s")
+	f.wantValid("disk_mib: 67108864")
+	f.subForm(".disk_mib", "disk_mib: %d").wantInvalid(text.DisksTooLarge, mibIn64TiB+1)
+	f.atField(".host_paths").wantAtMost(256, `host_paths: "/#"`)
+	f.subForm(".host_paths[1]", `host_paths: ["/a", %q]`).wantSyntax(text.PathInvalid, `/.*`, 1024, "/srv")
+	f.subForm(".host_interfaces[0]", "host_interfaces: %q").wantSyntax(text.InterfaceNameInvalid, `.+`, 15, "tap")
+	f.wantValid(`pci_devices: "0000:65:00.0"`)
+	f.subForm(".pci_devices[0]", "pci_devices: %q").wantInvalid(text.PCIAddressInvalid, "0:65:00.0", "0000:65:00:0")
+	f.atField(".ports").wantAtMost(256, "ports {host_port: # protocol: PROTOCOL_UDP}")
+	f.subForm(".ports[0].host_port", "ports {guest_port: 80 host_port: %d}").wantPositive(text.OutOfRange, 65535)
+	f.atField(".ports[0].protocol").wantError("ports {host_port: 80 protocol: 3}", text.Unknown, 3, "tcp or udp")
+
+	invalid := "" // the first invalid list is reported
+	for _, list := range []string{"pci_devices", "host_interfaces", "host_paths"} {
+		invalid += repeatItem(257, list+`: ""`)
+		f.atField("."+list).wantError(invalid+"ports {}", text.TooMany, 257, 256)
+	}
+}
+
+func TestSpecMustNotContradictFlake(t *testing.T) {
+	f := vmForm(t, "", configuredFlake+"%s")
+	f.wantValid("", qemu+"vcpus: 2 memory_mib: 512")
+	f.atField(".vcpus").wantError("vcpus: 3", text.FlakeDecides, "microvm.vcpu", 2, 3)
+	f.atField(".memory_mib").wantError("memory_mib: 256", text.FlakeDecides, "microvm.mem", 512, 256)
+	f.atField(".hypervisor").wantError(firecracker, text.FlakeDecides, "microvm.hypervisor", "QEMU", "Firecracker")
+}
+
+func TestTakeOverNeedsFlakeThatWaitsForHost(t *testing.T) {
+	f := newForm(t, "take_over", func(s *logv1.VMSpec) *logv1.Error { return ValidateTakeOver(s, MicrovmStateDir+"/web") })
+	f.wantValid(flake)
+	f.wantError(process, text.TakeOverNeedsFlake)
+	f.wantError(flake+"on_host_loss: ON_HOST_LOSS_REPLACE", text.TakeOverNeedsFlake)
+	wantEqual(t, ValidateTakeOver(parseSpec(t, flake), "web"), invalidField("take_over.directory", text.PathInvalid, "web"))
+}
+
+func TestOnlyReadOnlyStoreCountsAsSharedStore(t *testing.T) {
+	wantEqual(t, SharesStore(&logv1.Share{Source: "/nix/store", ReadOnly: true}), true)
+	wantEqual(t, SharesStore(&logv1.Share{Source: "/nix/store"}), false)
+	wantEqual(t, SharesStore(&logv1.Share{Source: "/nix", ReadOnly: true}), false)
+}
+
+func TestHostInterfacesAreChosenNames(t *testing.T) {
+	wantEqual(t, HostInterfaces(parseSpec(t, `flake {config {host_interfaces: ["a", "b"]}}`)), []string{"a", "b"})
+	wantEqual(t, HostInterfaces(parseSpec(t, `nixos {networks: [{tap {bridge: "br0"}}, {user {}}, {tap {id: "c"}}]}`)), []string{"c"})
+}

@@ -1,0 +1,67 @@
+package vmspec
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/blixard/blixard/core/hypervisor"
+	"github.com/blixard/blixard/core/text"
+)
+
+func TestEachFeatureRequiresItsCapability(t *testing.T) {
+	for spec, want := range map[string]string{
+		``:                             "",
+		`process {}`:                   "program: hypervisor",
+		`flake {}`:                     "nixos: hypervisor",
+		`image {program {} disks {}}`:  "image: hypervisor, agent: image.program, volumes: image.disks",
+		`nixos {volumes {} shares {}}`: "nixos: hypervisor, volumes: nixos.volumes, shares: nixos.shares",
+		`nixos {networks: [{tap {}}, {user {}}]}`: "nixos: hypervisor, networks: nixos.networks[0].tap, user network: nixos.networks[1].user",
+		`networks: [{user {}}, {network: "a"}]`:   "user network: networks[0].user, networks: networks[1].network",
+		`volumes {} devices {}`:                   "volumes: volumes, devices: devices",
+		`shares {} health {agent {}}`:             "shares: shares, agent: health.agent",
+		`machine: MACHINE_MICROVM warm: true`:     "machine types: machine, warm start: warm",
+	} {
+		var got []string
+		var all hypervisor.Set
+		for _, w := range requiredCapabilities(parseSpec(t, spec)) {
+			got = append(got, hypervisor.Name(w.capability)+": "+strings.TrimPrefix(w.field, "spec."))
+			all |= hypervisor.Of(w.capability)
+		}
+		wantEqual(t, strings.Join(got, ", "), want)
+		wantEqual(t, Wanted(parseSpec(t, spec)), all)
+	}
+}
+
+func TestKindsAreNamedHypervisorOrAllAbleOnes(t *testing.T) {
+	for spec, want := range map[string]string{image: "QEMU or cloud-hypervisor", flake: "", flake + firecracker: "Firecracker"} {
+		wantEqual(t, hypervisor.Names(Kinds(parseSpec(t, spec), Qcow2)), want)
+	}
+}
+
+func TestHypervisorMustSupportSpec(t *testing.T) {
+	const q35, userNetwork = "machine: MACHINE_Q35", "nixos {networks {user {}}}"
+	f := vmForm(t, "", "%s")
+	f.wantValid(image+q35, qemu+userNetwork, qemu+container, firecracker+image+"vcpus: 32", process+"hypervisor: HYPERVISOR_PROCESS")
+	f.atField(".vcpus").wantError(firecracker+image+"vcpus: 33", text.TooManyVCPUs, "Firecracker", 32, 33)
+	f.atField(".machine").wantError(nixos+"machine: MACHINE_MICROVM", text.MachineNeedsQEMU)
+	f.atField(".machine").wantError(firecracker+image+q35, text.HypervisorUnable, "Firecracker", "machine types", "QEMU")
+	f.atField(".nixos.networks[0].user").wantError(userNetwork, text.HypervisorUnable, "cloud-hypervisor", "user network", "QEMU")
+	f.atField(".health.agent").wantError(process+"health {agent {}}", text.HypervisorsUnable, "process", "agent")
+	f = f.atField(".hypervisor")
+	f.wantError(firecracker+container, text.ContainerNeedsAgent, "Firecracker")
+	f.wantError(qemu+process, text.HypervisorWrong, "QEMU", "process")
+	f.wantError(qemu+process+"health {agent {}}", text.HypervisorsUnable, "QEMU", "program")
+	for _, source := range []string{image, nixos, flake} {
+		f.wantError(source+"hypervisor: HYPERVISOR_PROCESS", text.HypervisorWrong, "process", "QEMU, cloud-hypervisor or Firecracker")
+	}
+}
+
+func TestWarmStartExcludesPersistentState(t *testing.T) {
+	f := vmForm(t, ".warm", "warm: true %s")
+	f.wantValid(image, "image {"+kernel+rootDisk+"}")
+	f.wantError(nixos, text.WarmNeedsImage)
+	f.wantError(container, text.WarmWithDisk, "layer")
+	f.wantError(image+`volumes {volume: "a"}`, text.WarmWithVolumes)
+	f.wantError(image+`shares {tag: "a" source: "/a"}`, text.WarmWithShares)
+	f.wantError(image+`devices {kind: "a"}`, text.WarmWithDevices)
+}

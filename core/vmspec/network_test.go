@@ -1,0 +1,84 @@
+package vmspec
+
+import (
+	"testing"
+
+	"github.com/blixard/blixard/core/text"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+func TestNetworkNeedsUsableRange(t *testing.T) {
+	f := newForm(t, "spec", func(s *logv1.NetworkSpec) *logv1.Error { return ValidateNetwork("lan", s) })
+	cidr := f.subForm(".cidr", "cidr: %q")
+	cidr.wantValid("10.0.0.0/8", "10.1.0.4/30")
+	cidr.wantInvalid(text.RangeInvalid, "", "10.1.0.0", "fd00::/16", "10.01.0.0/24", "10.0.0.0/08", "10.0.0.0/+8")
+	cidr.wantInvalid(text.RangeReserved, "127.0.0.0/24", "224.0.0.0/24", "0.0.0.0/24", "169.254.0.0/24")
+	cidr.wantError("10.0.0.0/7", text.PrefixOutOfRange, 7)
+	cidr.wantError("10.0.0.0/31", text.PrefixOutOfRange, 31)
+	cidr.wantError("10.1.0.5/24", text.RangeStart, "10.1.0.5", "10.1.0.0/24")
+
+	f = f.subForm("", `cidr: "10.1.0.0/24" %s`)
+	gateway := f.subForm(".gateway", "gateway: %q")
+	gateway.wantValid("10.1.0.1", "10.1.0.254")
+	gateway.wantInvalid(text.AddressInvalid, "router", "::1", "::ffff:10.1.0.1", "10.1.0.01")
+	for _, a := range []string{"10.1.0.0", "10.1.0.255"} {
+		gateway.wantError(a, text.GatewayOutside, a, "10.1.0.0/24")
+	}
+	bridge := f.subForm(".bridge", "bridge: %q")
+	bridge.wantSyntax(text.BridgeNameInvalid, `([\w.][\w.-]*)?`, 15, "br0")
+	bridge.wantInvalid(text.BridgeNameInvalid, ".", "..")
+	f.atField(".dns").wantAtMost(3, `dns: "10.0.0.#"`)
+	f.atField(".dns[1]").wantError(`dns: ["10.0.0.1", "ns"]`, text.AddressInvalid, "ns")
+}
+
+func TestOnlyImagesHaveArbitraryInterfaces(t *testing.T) {
+	const ports = "networks {user {} ports {host_port: 8080 guest_port: 80}} "
+	f := vmForm(t, ".networks", qemu+"%s")
+	f.wantValid(image+ports, nixos+ports, flake+ports)
+	f.wantError(process+ports, text.NetworksOfProcess)
+	f.wantError(ports, text.NetworksNeedImage)
+	for _, other := range []string{ports + ports, "networks {user {}}", "networks {user {restrict: true} ports {}}"} {
+		f.wantError(nixos+other, text.NetworksOfNixOS)
+		f.wantError(flake+other, text.NetworksOfFlake)
+	}
+	f.subForm("", image+"%s").wantAtMost(8, `networks {network: "lan"}`)
+}
+
+func TestFurtherInterfacesShortenCmdline(t *testing.T) {
+	const most = 1500 - 2*cmdlinePerInterface
+	f := vmForm(t, ".image.cmdline", repeatItem(3, `networks {network: "lan"}`)+"image {"+kernel+"cmdline: %q}")
+	f.wantValid(textOfSize(most))
+	f.wantError(textOfSize(most+1), text.CmdlineWithInterfaces, most+1, 3, most)
+}
+
+func TestInterfacesHaveUniqueAddresses(t *testing.T) {
+	f := vmForm(t, ".networks[2]", image+`networks: [{user {}}, {network: "lan" address: "10.1.0.5" mac: "02:00:00:00:00:0a"}, {%s}]`)
+	f.wantValid(`network: "dmz" address: "10.1.0.5"`, `network: "lan" address: "10.1.0.6"`)
+	f.wantError("", text.InterfaceUnattached)
+	f.atField(".user").wantError("user {}", text.SecondUserNetwork)
+	f.atField(".address").wantError(`user {} address: "10.1.0.6"`, text.UserNetworkAddress)
+	f.atField(".network").wantError(`network: "LAN"`, text.NameInvalid, "LAN")
+
+	f = f.subForm("", `network: "lan" %s`)
+	f.atField(".ports").wantError("ports {}", text.PortsNeedUserNetwork)
+	f.atField(".address").wantError(`address: "web"`, text.AddressInvalid, "web")
+	f.atField(".address").wantError(`address: "10.1.0.5"`, text.InterfaceValueTaken)
+	vmForm(t, ".networks[1].address", image+"%s").wantError(repeatItem(2, `networks {network: "lan" address: "10.1.0.5"}`), text.InterfaceValueTaken)
+	mac := f.subForm(".mac", "mac: %q")
+	mac.wantError("02:00:00:00:00:0A", text.InterfaceValueTaken)
+	mac.wantSyntax(text.MACInvalid, `(?i)([0-9a-f][02468ace](:[0-9a-f]{2}){5})?`, 17, "02:11:ff:33:44:55")
+	mac.wantInvalid(text.MACInvalid, "00:00:00:00:00:00", "02:00:00:00:00:+1", "02:0:000:00:00:01")
+}
+
+func TestHostPortIsForwardedOncePerProtocol(t *testing.T) {
+	f := vmForm(t, ".networks[0].ports", image+"networks {user {} %s}")
+	f.wantAtMost(32, "ports {host_port: # guest_port: 80}")
+	f = f.subForm("[1]", "ports {host_port: 8080 guest_port: 80} ports {%s}")
+	f.subForm(".host_port", "guest_port: 81 host_port: %d").wantPositive(text.OutOfRange, 65535)
+	f.subForm(".guest_port", "host_port: 81 guest_port: %d").wantPositive(text.OutOfRange, 65535)
+	f = f.subForm("", "host_port: 8080 guest_port: 81 %s")
+	f.wantValid(`protocol: PROTOCOL_UDP address: "127.0.0.1"`)
+	f.wantError("protocol: PROTOCOL_TCP", text.PortForwardedTwice, 8080)
+	f.atField(".protocol").wantError("protocol: 3", text.Unknown, 3, "PROTOCOL_TCP or PROTOCOL_UDP")
+	f.atField(".address").wantError(`address: "::1"`, text.AddressInvalid, "::1")
+}

@@ -1,0 +1,29 @@
+package vmspec
+
+import (
+	"testing"
+
+	"github.com/blixard/blixard/core/text"
+)
+
+func TestSharesHaveUniqueTagsAndPlainPaths(t *testing.T) {
+	vmForm(t, ".shares", "shares {} %s").wantError(nixos, text.SharesNeedImage)
+	f := vmForm(t, ".shares", image+"%s")
+	f.wantAtMost(8, `shares {tag: "t#" source: "/srv"}`)
+	f = f.subForm("[1]", `shares {tag: "first" source: "/srv"} shares {%s}`)
+	tag := f.subForm(".tag", `source: "/srv" tag: %q`)
+	tag.wantSyntax(text.TagInvalid, `\w[\w-]*`, 36, "src")
+	tag.wantInvalid(text.Duplicate, "first")
+	source := f.subForm(".source", `tag: "src" source: %q`)
+	source.wantSyntax(text.PathInvalid, `(/[\w.+@-]+)+`, 1024, "/srv/src")
+	source.wantInvalid(text.PathInvalid, "/a/../b", "/a/.")
+}
+
+func TestMicrovmHasLimitedSlots(t *testing.T) {
+	full := "image {" + kernel + repeatItem(10, `disks {name: "d#" size_mib: 1}`) + "}" +
+		repeatItem(6, `volumes {volume: "v#"}`) + repeatItem(5, `networks {network: "lan"}`)
+	const share, nic = `shares {tag: "a" source: "/a"} `, `networks {network: "lan"} `
+	f := vmForm(t, ".shares", full+"%s")
+	f.wantValid(share, share+nic+"machine: MACHINE_Q35")
+	f.wantError(share+nic, text.TooManyDevices, 23, 22)
+}

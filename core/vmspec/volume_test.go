@@ -1,0 +1,34 @@
+package vmspec
+
+import (
+	"testing"
+
+	"github.com/blixard/blixard/core/text"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+func TestVolumeNeedsSizeAndKnownFormat(t *testing.T) {
+	f := newForm(t, "spec", func(s *logv1.VolumeSpec) *logv1.Error { return ValidateVolume("data", s) })
+	f.subForm(".size_mib", "format: VOLUME_FORMAT_QCOW2 size_mib: %d").wantPositive(text.SizeOutOfRange, mibIn64TiB)
+	f.atField(".format").wantError("size_mib: 1 format: 9", text.Unknown, 9, "VOLUME_FORMAT_RAW or VOLUME_FORMAT_QCOW2")
+}
+
+func TestVolumesNeedImageThatWaitsForHost(t *testing.T) {
+	f := vmForm(t, "", `volumes {volume: "data"} %s`)
+	f.wantValid(image, image+"on_host_loss: ON_HOST_LOSS_WAIT")
+	f.atField(".volumes").wantError(nixos, text.VolumesOfNix)
+	f.atField(".volumes").wantError(process, text.VolumesNeedImage)
+	f.atField(".on_host_loss").wantError(image+"on_host_loss: ON_HOST_LOSS_REPLACE", text.VolumesNeedWait)
+}
+
+func TestVolumesShareNamesAndLimitWithOwnDisks(t *testing.T) {
+	f := vmForm(t, ".volumes", container+"%s") // has two disks
+	f.wantValid(repeatItem(14, `volumes {volume: "v#"}`))
+	f.wantError(repeatItem(15, `volumes {volume: "v#"}`), text.TooMany, 17, 16)
+	f = f.subForm("[1]", `volumes {volume: "first" disk: "taken"} volumes {%s}`)
+	f.atField(".volume").wantError(`volume: "A"`, text.NameInvalid, "A")
+	f.atField(".volume").wantError(`volume: "first"`, text.Duplicate, "first")
+	f.subForm(".disk", "volume: %q").wantInvalid(text.Duplicate, "taken", "root")
+	f.subForm(".disk", "volume: %q").wantInvalid(text.DiskNameInvalid, textOfSize(21))
+	f.subForm(".disk", `volume: "second" disk: %q`).wantSyntax(text.DiskNameInvalid, `[a-z0-9-]*`, 20, "data")
+}

@@ -138,6 +138,18 @@ func TestBlamelessExitRestartsAtOnceUnderAnyPolicy(t *testing.T) {
 	}
 }
 
+func TestNothingWaitsJustAfterBootOfHost(t *testing.T) {
+	r := adoptedRig(t)
+	r.now = second
+	r.endGuest(&Exit{Reason: Rebooted})
+	r.wantOrders(Build)
+	r.finishOrder(Build, "")
+	r.wantOrders(Start)
+	r.bootGuest()
+	r.unassignVM()
+	r.wantOrders(Kill)
+}
+
 func TestExitWithoutRecordCountsAsKill(t *testing.T) {
 	r := runningRig(t)
 	r.endGuest(nil)
@@ -373,6 +385,22 @@ func TestFailedFirstBuildFailsVM(t *testing.T) {
 		r.wantStatus(failed, "BuildFailed", "syntax error")
 		r.wantBackoff(n+1, Build)
 	}
+	r.finishOrder(Build, "syntax error")
+	r.updateSpec()
+	r.wantOrders(Build)
+	r.wantFailures(0)
+}
+
+func TestBuildThatReplacesCancelledOneCounts(t *testing.T) {
+	r := newRig(t)
+	r.wantOrders(Build)
+	r.stopVM()
+	r.wantOrders(Kill)
+	r.restartVM()
+	r.updateSpec()
+	r.wantOrders(Build)
+	r.finishOrder(Build, "")
+	r.wantOrders(Start)
 }
 
 func TestNewerSpecReplacesPendingBuild(t *testing.T) {
@@ -484,9 +512,14 @@ func TestFallbackIsNotOlderThanLastStart(t *testing.T) {
 	r.restartVM()
 	r.wantOrders(Build)
 	r.wantNoMoreOrders()
+	r.Want.Fallback.SpecGeneration++
+	r.wantOrders(Start)
+	r.finishOrder(Start, "no memory")
+	r.Want.Fallback.SpecGeneration--
+	r.restartVM()
 	r.replaceVM() // nothing of this incarnation was started
 	w := r.wantOrders(Build, Start).Assignment
-	wantEqual(t, []uint32{w.SpecGeneration, w.RunGeneration}, []uint32{19, 11})
+	wantEqual(t, []uint32{w.SpecGeneration, w.RunGeneration}, []uint32{19, 12})
 }
 
 func TestFallbackAsFirstStartFulfilsRequest(t *testing.T) {

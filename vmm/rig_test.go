@@ -168,6 +168,9 @@ func (r *rig) wantOrders(want ...Verb) (last *Action) {
 		if r.Want != nil && r.Due() != r.now {
 			r.t.Fatalf("the unit is not due after %v", a.Verb)
 		}
+		if o := r.Observation(); a.Verb == Build && r.report.Liveness != Alive && r.Want.Fallback == nil && o.Reason != "Building" {
+			r.t.Fatalf("the status during a Build is %v", o)
+		}
 		got, last, r.last[a.Verb] = append(got, a.Verb), a, a
 	}
 	if !slices.Equal(got, want) || r.Due() <= r.now {

@@ -102,7 +102,7 @@ func TestLimitsOfShares(t *testing.T) {
 		{`{` + image + `,` + share(8) + `}`, ""},
 		{`{` + image + `,` + share(9) + `}`, "spec.shares"},
 		{`{` + disks + `,` + share(6) + `}`, ""},
-		{`{` + disks + `,` + share(7) + `}`, "spec.shares"},
+		{`{` + disks + `,` + share(7) + `}`, "spec.machine"},
 		{`{"machine":"MACHINE_Q35",` + disks + `,` + share(7) + `}`, ""},
 		{`{"hypervisor":"HYPERVISOR_CLOUD_HYPERVISOR",` + image + `,` + share(1) + `}`, ""},
 		{`{"hypervisor":"HYPERVISOR_FIRECRACKER",` + image + `,` + share(1) + `}`, "spec.shares"},

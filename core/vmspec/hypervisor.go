@@ -156,3 +156,17 @@ func checkHypervisor(s *logv1.VMSpec) *logv1.Error {
 	}
 	return nil
 }
+
+// QEMU's microvm has 24 virtio slots, of which two are always used. The balloon is omitted if no
+// slot is left.
+const microvmDevices = 22
+
+// checkSlots checks that the devices of an image fit QEMU's microvm machine, if the VM may run on it.
+func checkSlots(s *logv1.VMSpec) *logv1.Error {
+	qemu := s.Hypervisor == logv1.Hypervisor_HYPERVISOR_UNSPECIFIED || s.Hypervisor == logv1.Hypervisor_HYPERVISOR_QEMU
+	microvm := s.Machine == logv1.Machine_MACHINE_MICROVM || s.Machine == logv1.Machine_MACHINE_UNSPECIFIED && len(s.Devices) == 0
+	if n := len(s.GetImage().GetDisks()) + len(s.Volumes) + len(s.Networks) + len(s.Shares); qemu && microvm && n > microvmDevices {
+		return invalidField("spec.machine", text.TooManyDevices, n, microvmDevices)
+	}
+	return nil
+}

@@ -65,3 +65,15 @@ func TestWarmStartExcludesPersistentState(t *testing.T) {
 	f.wantError(image+`shares {tag: "a" source: "/a"}`, text.WarmWithShares)
 	f.wantError(image+`devices {kind: "a"}`, text.WarmWithDevices)
 }
+
+func TestMicrovmHasLimitedSlots(t *testing.T) {
+	full := "image {" + kernel + repeatItem(10, `disks {name: "d#" size_mib: 1}`) + "}" +
+		repeatItem(6, `volumes {volume: "v#"}`) + repeatItem(5, `networks {network: "lan"}`)
+	const share, nic, gpu = `shares {tag: "a" source: "/a"} `, `networks {network: "lan"} `, `devices {kind: "gpu"} `
+	f := vmForm(t, ".machine", full+"%s")
+	f.wantValid(share, share+nic+"machine: MACHINE_Q35")
+	f.wantValid(share+nic+gpu, share+nic+"hypervisor: HYPERVISOR_CLOUD_HYPERVISOR")
+	for _, more := range []string{share, nic, nic + qemu, nic + gpu + "machine: MACHINE_MICROVM"} {
+		f.wantError(nic+more, text.TooManyDevices, 23, 22)
+	}
+}

@@ -8,12 +8,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-const (
-	maxImageShares = 8
-	// QEMU's microvm has 24 virtio slots, of which two are always used. The balloon is omitted if no
-	// slot is left.
-	microvmDevices = 22
-)
+const maxImageShares = 8
 
 // checkShares checks the shares of an image VM. checkMounts checks those of a NixOS system.
 func checkShares(s *logv1.VMSpec) *logv1.Error {
@@ -26,9 +21,6 @@ func checkShares(s *logv1.VMSpec) *logv1.Error {
 		return invalidField(field, text.SharesNeedImage)
 	case len(list) > maxImageShares:
 		return invalidField(field, text.TooMany, len(list), maxImageShares)
-	}
-	if n := len(s.GetImage().GetDisks()) + len(s.GetVolumes()) + len(s.GetNetworks()) + len(list); n > microvmDevices && s.GetMachine() != logv1.Machine_MACHINE_Q35 {
-		return invalidField(field, text.TooManyDevices, n, microvmDevices)
 	}
 	tags := map[string]bool{}
 	for i, sh := range list {

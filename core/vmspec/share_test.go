@@ -18,12 +18,3 @@ func TestSharesHaveUniqueTagsAndPlainPaths(t *testing.T) {
 	source.wantSyntax(text.PathInvalid, `(/[\w.+@-]+)+`, 1024, "/srv/src")
 	source.wantInvalid(text.PathInvalid, "/a/../b", "/a/.")
 }
-
-func TestMicrovmHasLimitedSlots(t *testing.T) {
-	full := "image {" + kernel + repeatItem(10, `disks {name: "d#" size_mib: 1}`) + "}" +
-		repeatItem(6, `volumes {volume: "v#"}`) + repeatItem(5, `networks {network: "lan"}`)
-	const share, nic = `shares {tag: "a" source: "/a"} `, `networks {network: "lan"} `
-	f := vmForm(t, ".shares", full+"%s")
-	f.wantValid(share, share+nic+"machine: MACHINE_Q35")
-	f.wantError(share+nic, text.TooManyDevices, 23, 22)
-}

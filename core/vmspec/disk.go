@@ -17,7 +17,7 @@ func OwnDisks(spec *logv1.VMSpec) (names []string) {
 		}
 	}
 	for _, v := range spec.GetNixos().GetVolumes() {
-		if v.GetRoot() != nil || !v.GetData().GetReadOnly() {
+		if !v.GetData().GetReadOnly() {
 			names = append(names, ImageOf(v))
 		}
 	}

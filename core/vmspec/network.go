@@ -123,16 +123,14 @@ func CheckInterfaces(s *logv1.VMSpec) *logv1.Error {
 			}
 			ports[n] = true
 		}
-		if m := strings.ToLower(w.Mac); m != "" && macs[m] {
+		mac, address := strings.ToLower(w.Mac), w.GetNetwork()+" "+w.Address
+		if mac != "" && macs[mac] {
 			return invalidField(field+".mac", text.InterfaceValueTaken)
-		} else if m != "" {
-			macs[m] = true
 		}
-		if a := w.GetNetwork() + " " + w.Address; w.Address != "" && addresses[a] {
+		if w.Address != "" && addresses[address] {
 			return invalidField(field+".address", text.InterfaceValueTaken)
-		} else if w.Address != "" {
-			addresses[a] = true
 		}
+		macs[mac], addresses[address] = true, true
 	}
 	return nil
 }

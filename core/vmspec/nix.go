@@ -44,9 +44,6 @@ const (
 func checkNixos(s *logv1.VMSpec) *logv1.Error {
 	n, field := s.GetNixos(), "spec.nixos"
 	h := s.GetHypervisor()
-	if h == logv1.Hypervisor_HYPERVISOR_UNSPECIFIED {
-		h = logv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR
-	}
 	if h == logv1.Hypervisor_HYPERVISOR_QEMU && s.GetMemoryMib() == qemuHangs {
 		return invalidField("spec.memory_mib", text.QEMUHangsAt2048)
 	}
@@ -421,16 +418,6 @@ func CompleteNixos(spec *logv1.VMSpec) {
 	if spec.GetNixos() != nil && spec.Hypervisor == logv1.Hypervisor_HYPERVISOR_UNSPECIFIED {
 		spec.Hypervisor = logv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR
 	}
-}
-
-// NixosKeeps reports whether a NixOS system can write data to its host.
-func NixosKeeps(n *logv1.Nixos) bool {
-	for _, v := range n.GetVolumes() {
-		if v.GetRoot() != nil || !v.GetData().GetReadOnly() {
-			return true
-		}
-	}
-	return WritesShares(n.GetShares())
 }
 
 // NixosDiskMiB returns the total size of a NixOS system's volumes.

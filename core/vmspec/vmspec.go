@@ -82,9 +82,6 @@ func ValidateName(name string) *logv1.Error {
 
 // ValidateDigest checks the name of an artifact.
 func ValidateDigest(field, digest string) *logv1.Error {
-	if digest == "" {
-		return invalidField(field, text.DigestInvalid, digest)
-	}
 	if len(digest) != 64 {
 		return invalidField(field, text.DigestInvalid, digest)
 	}

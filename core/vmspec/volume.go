@@ -47,7 +47,7 @@ func checkVolumes(s *logv1.VMSpec) *logv1.Error {
 	}
 	own := s.GetImage().GetDisks()
 	switch {
-	case s.GetImage() == nil && NixBuilt(s):
+	case NixBuilt(s):
 		return invalidField("spec.volumes", text.VolumesOfNix)
 	case s.GetImage() == nil:
 		return invalidField("spec.volumes", text.VolumesNeedImage)

@@ -120,7 +120,6 @@ func (u *Unit) finishProbe(now int64, d Done) {
 		}
 	case d.Unknown, late:
 	case !w.everPassed && now-u.readyAt < int64(h.StartPeriodMs)*milli:
-		w.successes = 0
 	default:
 		w.successes, w.failures = 0, w.failures+1
 		if w.failures >= h.UnhealthyThreshold && w.state != logv1.HealthState_HEALTH_STATE_UNHEALTHY {

@@ -68,7 +68,7 @@ func (u *Unit) planSnapshot(c Context) *Action {
 // finishSnapshot records the result of a Snapshot.
 func (u *Unit) finishSnapshot(d Done) {
 	r := &logv1.SnapshotResult{Uid: u.pendingSnapshot, Image: d.Image}
-	if d.Err != "" || d.Image == nil {
+	if d.Err != "" {
 		r.Image, r.Message = nil, sanitizeMessage(d.Err)
 	}
 	u.recordSnapshot(r)

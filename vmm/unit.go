@@ -215,7 +215,7 @@ func (u *Unit) Finish(now int64, d Done) {
 		if u.Seen.Liveness == Absent || u.Seen.Instance.Attempt < u.attempt {
 			u.reportDeadline = now + firstReportTimeout
 		}
-	case d.Err != "" && (verb == Start || verb == Receive):
+	case verb == Start || verb == Receive:
 		if u.Seen.Liveness != Absent && u.Seen.Instance.Attempt >= u.attempt {
 			return // the attempt was reported, so a report will show its exit
 		}
@@ -225,7 +225,7 @@ func (u *Unit) Finish(now int64, d Done) {
 			u.lastExit.Reason = "DiskMissing"
 		}
 		u.recordFailedAttempt(now)
-	case d.Err != "" && verb == Remove:
+	case verb == Remove:
 		u.retryAt = now + second
 		u.setStatus(logv1.Phase_PHASE_DELETING, "RemoveFailed", d.Err)
 	}

@@ -183,7 +183,7 @@ func TestTargetReceivesAndTakesOver(t *testing.T) {
 	r.leases[shortLease.ms] = never
 	r.wantOrders(Build)
 	r.wantStatus(building, "Building", "fetching")
-	r.report = Report{Instance: instanceOf(0), Liveness: Down}
+	r.report = Report{Instance: instanceOf(0), Liveness: Down, RunGeneration: r.Want.RunGeneration}
 	r.updateSpec()
 	r.wantOrders(Build)
 	r.finishOrder(Build, "")

@@ -502,6 +502,7 @@ func TestDiskRecordFollowsReports(t *testing.T) {
 	s.observe("web", lost)
 	s.wantEvents(event{"DiskMissing", "web", "ant", text.DiskMissing.With("data", lacks)})
 	s.wantVM("web", fields{"Disks.0": edited(data, fields{"Made": true, "Missing": lacks}), "Disks.1": logs})
+	wantFields(t, s.assigned("ant", "web"), fields{"Disks.0.Made": true})
 	for range 2 {
 		s.observe("web", lost)
 		s.observe("web", lost)
@@ -591,16 +592,20 @@ func TestSourceKeepsDisksUntilTargetReportsThem(t *testing.T) {
 	wantFields(t, s.assigned("ant", "web"), fields{"Disposal.Disks": moved["Disks"], "Disposal.All": false, "Revision": s.index - 1})
 }
 
-// The written spec of a container names an image, and only the resolved spec has the disks.
-func TestDisksComeFromResolvedSpec(t *testing.T) {
+func TestMigratedDisksAreOnTarget(t *testing.T) {
 	s := webScene(t, statefulSpec())
-	s.editVM("web", fields{"WrittenSpec": &logv1.VMSpec{Source: &logv1.VMSpec_Container{Container: &logv1.ContainerImage{Reference: "nginx"}}}})
 	s.accept(&logv1.MigrateVMOp{Name: "web"})
-	wantFields(t, s.assigned("bee", "web"), fields{"Disks.0.Name": "data", "Sources.0.Artifact": aKernel})
 	s.advanceTo(switched)
-	s.wantVM("web", fields{"Disks.0.Node": "bee", "Disks.0.Missing": ""})
-	s.observe("web", fields{"Disks": nil, "MissingDisks": diskUIDs(s.VM("web"))})
-	wantRefused(t, s.requestStart("web"), "without its disk data")
+	s.wantVM("web", fields{"Disks.0.Node": "bee", "Disks.1.Node": "bee", "Disks.0.Missing": ""})
+}
+
+func TestMissingDiskIsReplacedOnSameHost(t *testing.T) {
+	s := webScene(t, withDisks(replace, "data", "logs"))
+	s.observe("web", fields{"Disks": nil, "MissingDisks": diskUIDs(s.VM("web"))[1:]})
+	s.requestCordon("bee", true)
+	s.fence("ant", epochFenced)
+	s.apply(s.bootOf("ant", "boot-ant"))
+	s.wantEvent("DisksReplaced", "web", "ant", text.DisksReplaced.With("logs"))
 }
 
 func TestTakeOverTiesVMToHost(t *testing.T) {

@@ -250,3 +250,14 @@ func TestPlanNamesThreeUnfitHosts(t *testing.T) {
 	s.loseHost("fox")
 	s.wantPlan("ant", false, planned{"web", stepWaits, "", clauses(why[0], why[1], why[2], text.AndMoreHosts.With(1))})
 }
+
+func TestVMThatArrivesOnDrainedHostLeavesAgain(t *testing.T) {
+	s := webScene(t, statefulSpec())
+	s.accept(&logv1.MigrateVMOp{Name: "web"})
+	s.advanceTo(handedOver)
+	s.accept(&logv1.DrainOp{Name: "bee"})
+	s.advanceTo(switched)
+	s.observe("web")
+	s.observeOther("web", asRemoved)
+	s.wantVM("web", fields{"Migration.From": "bee", "Migration.To": "ant"})
+}

@@ -23,7 +23,7 @@ const (
 	codePrecondition = logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION
 )
 
-// fixture is a driver for one test. Its ids, epochs, revisions, term and generation all differ, so
+// fixture is a driver for one test. The ids, epochs, revisions, term and generation all differ, so
 // that a test notices when one is used for another.
 type fixture struct {
 	*driver

@@ -15,7 +15,7 @@ func TestBootStartsNextEpochAfterFence(t *testing.T) {
 	s := webScene(t, statefulSpec())
 	s.runVM("old", statefulSpec(onlyOn("ant")))
 	s.accept(&logv1.DeleteVMOp{Name: "old"})
-	s.reportInventory(s.id("ant"), 5)
+	s.apply(edited(s.reportOf("ant"), fields{"Volumes.Sequence": 5}))
 	boot := s.bootOf("ant", "again", "dmi:ant", "mac:1")
 	s.ignore(boot)
 	s.fence("ant", epochFenced)

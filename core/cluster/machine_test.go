@@ -23,6 +23,7 @@ func TestSameMachine(t *testing.T) {
 		{"a board with a serial number of many", ids("dmi:1", "mac:1"), ids("dmi:1", "mac:2"), false},
 		{"one of two cards has failed", ids("dmi:1", "mac:1", "mac:2"), ids("dmi:1", "mac:2"), true},
 		{"only a card has moved", ids("mac:1", "mac:2"), ids("mac:2", "mac:3"), false},
+		{"one of two board numbers is unreadable", ids("dmi:1", "dmi:2"), ids("dmi:2"), true},
 		{"a card more", ids("mac:1"), ids("mac:1", "mac:2"), true},
 	} {
 		if got := sameMachine(c.was, c.is); got != c.want {

@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"testing"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -140,4 +142,66 @@ func TestOnlyEmptyHostIsRemoved(t *testing.T) {
 	wantFields(t, s.Artifact(lock1), fields{"Nodes": nil})
 	news, _ := s.Since(s.index-1, false)
 	wantFields(t, news.Removed[0], fields{"Kind": logv1.Kind_KIND_NODE, "NodeId": op.NodeId, "Name": "bee"})
+}
+
+// invitation returns the credential of a machine with a new key and an invitation.
+func (s scene) invitation(role logv1.NodeRole) *logv1.Credential {
+	c := s.newToken(nil, &logv1.CreateTokenOp{Kind: logv1.TokenKind_TOKEN_KIND_NODE, NodeRole: role})
+	c.Key = fmt.Sprint("key", s.index)
+	return c
+}
+
+func sentBy(c *logv1.Credential, op proto.Message) *logv1.Command {
+	return edited(commandOf(op), fields{"Credential": c})
+}
+
+func TestInvitationIsSpentOnlyByAdmission(t *testing.T) {
+	s := newScene(t, "ant")
+	c, op := s.invitation(logv1.NodeRole_NODE_ROLE_HOST), nodeOp("bee", true, true)
+	s.refuse(sentBy(c, edited(op, fields{"Address": "ant:1"})), codeExists, text.NodeAddressInUse, "ant", "ant:1")
+	s.refuse(sentBy(c, edited(op, fields{"Host": false})), codePrecondition, text.InvitedAsHost)
+	s.refuse(sentBy(c, edited(op, fields{"Name": "ant"})), codeExists, text.NodeExists, "ant")
+	cmd := sentBy(c, op)
+	n := s.accept(cmd).GetNode()
+	wantFields(t, n, fields{"Key": c.Key, "Server": nil, "Standby": false})
+	wantProto(t, cmd.GetAddNode(), op)
+	wantEqual(t, s.token(c.Token), nil)
+	wantProto(t, s.ignore(cmd).GetNode(), n)
+}
+
+func TestInvitationWithoutRoleAddsUpToThreeServers(t *testing.T) {
+	s := newScene(t)
+	for i, c := range []struct {
+		role logv1.NodeRole
+		want fields
+	}{
+		{0, fields{"Server": serverJoining, "Standby": true}},
+		{0, fields{"Server": serverJoining, "Standby": true}},
+		{0, fields{"Server": nil, "Standby": false}},
+		{logv1.NodeRole_NODE_ROLE_SERVER, fields{"Server": serverJoining, "Standby": false}},
+	} {
+		name := fmt.Sprint("node", i)
+		s.accept(sentBy(s.invitation(c.role), nodeOp(name, true, true)))
+		s.wantNode(name, c.want)
+	}
+}
+
+func TestNodeTakesAddressOfLostNode(t *testing.T) {
+	s := webScene(t, statefulSpec())
+	op := &logv1.SetAddressOp{NodeId: s.id("bee"), Address: "ant:1"}
+	s.loseHost("ant")
+	s.ignore(edited(op, fields{"NodeId": 99}))
+	wantProto(t, s.apply(op).GetNode(), s.NodeAt("ant:1"))
+	s.wantEvents(event{"NodeMoved", "", "bee", text.At.With("ant:1")})
+}
+
+func TestHostWithOldCopyOfVolumeIsNotRemoved(t *testing.T) {
+	s := newScene(t, "ant", "bee")
+	s.requestVolume("store", 30, "ant")
+	s.reportInventory(s.id("ant"), 1)
+	s.runVM("web", specWithVolumes("store"))
+	s.accept(&logv1.MigrateVMOp{Name: "web"})
+	s.advanceTo(done)
+	s.refuse(&logv1.RemoveNodeOp{Name: "ant"}, codePrecondition, text.NodeHasCopies, "ant", 1)
+	s.loseHost("ant")
 }

@@ -958,3 +958,13 @@ func TestLeavingVMClaimsCapacityUntilItIsStopped(t *testing.T) {
 	s.accept(&logv1.PowerOp{Name: "db"})
 	s.wantVM("db", ended)
 }
+
+func TestDowntimeIsAtLeastOneMillisecond(t *testing.T) {
+	s := webScene(t, statelessSpec())
+	s.accept(&logv1.MigrateVMOp{Name: "web"})
+	s.advanceTo(handedOver)
+	s.now = 0 // the logged time stands until this clock has caught up
+	s.advanceTo(switched)
+	s.observe("web")
+	s.wantVM("web", fields{"Migration.DowntimeMs": 1})
+}

@@ -98,3 +98,25 @@ func TestOnlyNodesOfBackupAreReadmitted(t *testing.T) {
 	wantFields(t, s.accept(edited(op, fields{"Node.Server": false})).GetNode(), fields{"Server": nil})
 	wantEqual(t, s.Settings().Level, Level+1)
 }
+
+func TestRestoreKeepsAPITokensButNoInvitation(t *testing.T) {
+	old := newScene(t)
+	invitation := old.invitation(0)
+	api := old.newToken(nil, &logv1.CreateTokenOp{Kind: logv1.TokenKind_TOKEN_KIND_API, Name: "ci", Role: logv1.Role_ROLE_VIEWER})
+	s := old.restored()
+	wantEqual(t, s.token(invitation.Token), nil)
+	wantFields(t, s.token(api.Token), fields{"Name": "ci"})
+}
+
+func TestReadmittedNodeTakesNoAddressOfAnother(t *testing.T) {
+	old := newScene(t, "ant")
+	n := old.invitedNode("bee", logv1.NodeRole_NODE_ROLE_HOST)
+	s, key := old.restored(), &logv1.Credential{Key: n.Key}
+	at := func(address string) *logv1.ReadmitOp {
+		return &logv1.ReadmitOp{NodeId: n.Id, Generation: 7, Node: edited(nodeOp("bee", false, true), fields{"Address": address})}
+	}
+	s.refuse(sentBy(key, at("ant:1")), codeExists, text.NodeAddressInUse, "ant", "ant:1")
+	s.accept(sentBy(key, at("bee:1")))
+	s.accept(sentBy(key, at("bee:2")))
+	s.accept(at("ant:1")) // the node that restores the cluster needs no credential, and may be on any machine
+}

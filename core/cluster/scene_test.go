@@ -39,7 +39,7 @@ const (
 	kindFirecracker = logv1.Hypervisor_HYPERVISOR_FIRECRACKER
 )
 
-// scene is a fixture that also acts as the hosts and the leader. Its methods take names.
+// scene is a fixture that also acts as the hosts and the leader.
 type scene struct{ fixture }
 
 func newScene(t *testing.T, hosts ...string) scene {
@@ -134,9 +134,12 @@ func (s scene) id(node string) uint64 { return s.NodeByName(node).Id }
 
 func (s scene) since(host string) string { return silentSince(s.NodeByName(host)) }
 
+// addVM creates a VM. As for a container image, the written spec does not describe what runs.
 func (s scene) addVM(name string, spec *logv1.VMSpec) *logv1.VM {
 	s.t.Helper()
-	return s.accept(createCmd(name, spec)).GetVm()
+	vm := edited(s.accept(createCmd(name, spec)).GetVm(), fields{"WrittenSpec": &logv1.VMSpec{}})
+	s.putRecord(vmKey(name), vm)
+	return vm
 }
 
 func (s scene) runVM(name string, spec *logv1.VMSpec) {

@@ -113,8 +113,8 @@ func (d *Daemon) startUpload(a *ask, p *logv1.VMSnapshot) {
 	if u.abortReason() == "" {
 		a.client.op.uploadUID = p.Uid
 	}
-	if host := a.client.op.host; u.abortReason() == "" && host != "" && p.Node != host && d.m.w.judges.newest.nodes[p.NodeId].GetName() != host {
-		d.m.w.failRun("a snapshot is brought to the host that was chosen", "%v: %s was chosen, and it is brought to %s", a.client.op, host, p.Node)
+	if op := a.client.op; u.abortReason() == "" && op.host != "" && p.Node != op.host && d.m.w.judges.newest.nodes[p.NodeId].GetName() != op.host {
+		d.m.w.failRun("a snapshot is brought to the host that was chosen", "%v: %s was chosen, and it is brought to %s", op, op.host, p.Node)
 	}
 	to, ready := d.node.View().UploadTarget(p)
 	switch {

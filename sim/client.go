@@ -6,6 +6,7 @@ import (
 	"encoding/hex"
 	"fmt"
 	"math/rand/v2"
+	"strings"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -383,6 +384,9 @@ func originOf(vm string) string {
 	return "vm1"
 }
 
+// bulkyModule makes an entry change more than one batch of the disk holds.
+var bulkyModule = `{ a = "` + strings.Repeat("a", 70<<10) + `"; }`
+
 // drawSpec returns a random spec. The name determines the kind of source, so updates never change
 // it.
 func drawSpec(r *rand.Rand, client int, name string, lease uint32, mix *Mix) *logv1.VMSpec {
@@ -401,6 +405,9 @@ func drawSpec(r *rand.Rand, client int, name string, lease uint32, mix *Mix) *lo
 	if name[len(name)-1]%2 == 0 {
 		a := r.IntN(3)
 		modules := []*logv1.NixosModule{{Source: &logv1.NixosModule_Inline{Inline: fmt.Sprintf("{ a = %d; }", a)}}}
+		if mix.Bulky && a == 0 {
+			modules[0].Source = &logv1.NixosModule_Inline{Inline: bulkyModule}
+		}
 		if files > 0 {
 			modules = append(modules, fileModule(a%files))
 		}
@@ -528,7 +535,7 @@ func (c *client) buildRequest(op *Operation) core.Request {
 	case BeginSession, RenewSession, EndSession, PauseFor, SnapshotFor, VolumeFor:
 		cmd = op.sessionCommand()
 	case Explore:
-		cmd.Op = op.command.Op
+		cmd.Op, cmd.Tags = op.command.Op, op.command.Tags
 	case Access:
 		cmd.Op, cmd.Credential = op.command.Op, op.command.Credential
 	case Cordon, Uncordon:
@@ -660,7 +667,7 @@ func (c *client) sendAttempt() {
 		tired = w.now-c.op.Call > int64(time.Minute)
 	}
 	if tired {
-		c.finishOp(nil)
+		c.giveUpOrWait()
 		return
 	}
 	c.attempts++
@@ -688,6 +695,27 @@ func (c *client) sendAttempt() {
 		patience = transferTimeout
 	}
 	w.push(event{at: w.now + int64(patience) + uniformDelay(c.rand, 0, time.Second), kind: evGiveUp, n: c.attempt, ref: c})
+}
+
+// giveUpOrWait ends an operation with an unknown outcome. Some clients instead repeat the request
+// minutes later, as a user does with --request-id.
+func (c *client) giveUpOrWait() {
+	w := c.w
+	if c.random && w.phase == safety {
+		if pause, ok := w.drawMishap("RetryLate", w.machines[0].asPlace(), w.mix.CopyLate, time.Second, 3*time.Minute); ok {
+			w.attempts++
+			c.attempt = w.attempts // no response or timer has this number
+			w.runLater(int64(pause), func() {
+				if c.attempts = 0; w.phase == safety {
+					c.sendAttempt()
+				} else {
+					c.finishOp(nil)
+				}
+			})
+			return
+		}
+	}
+	c.finishOp(nil)
 }
 
 // sendLateCopy delivers a duplicate of a request after a long delay, as if a paused server had held

@@ -327,6 +327,12 @@ func (d *Daemon) sendObservation(o core.Observed) {
 	w.push(event{at: d.observedAt, kind: evObserved, m: d.m, life: d.life, ref: o})
 }
 
+// reportDone reports the end of an action. The VM's new state may arrive in the same observation or
+// in a later one, so every other action includes it.
 func (d *Daemon) reportDone(a vmm.Action, err string) {
-	d.sendObservation(core.Observed{Done: []vmm.Done{{Action: a.ID, UID: a.Instance.UID, Err: err, Image: d.image, Missing: d.missing}}})
+	o := core.Observed{Done: []vmm.Done{{Action: a.ID, UID: a.Instance.UID, Err: err, Image: d.image, Missing: d.missing}}}
+	if dir, ok := d.m.dirs.Get(a.Instance.UID); ok && a.ID%2 == 0 && !d.betweenBoots(dir) {
+		o.Reports = []vmm.Report{d.m.buildReport(dir)}
+	}
+	d.sendObservation(o)
 }

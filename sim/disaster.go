@@ -81,7 +81,11 @@ func (w *World) runDisaster(draw uint64) {
 			m.powerOn()
 		}
 	}
-	w.restoreCluster(home, w.countLiveVMs() == 0 && r.IntN(2) == 0) // hosts are confirmed off only if no VM runs
+	off := w.countLiveVMs() == 0 && r.IntN(2) == 0 // hosts are confirmed off only if no VM runs
+	if off {
+		w.restartOldDaemons()
+	}
+	w.restoreCluster(home, off)
 	if w.isOver() {
 		return
 	}
@@ -248,10 +252,23 @@ func (w *World) confirmOldHostsOff() {
 			return
 		}
 	}
+	w.restartOldDaemons()
 	op := &Operation{Verb: ConfirmOldOff}
 	for _, n := range silent {
 		op.silentHosts = append(op.silentHosts, n.Id)
 	}
 	w.countEvent("ConfirmedOld")
 	w.tidier.beginOp(op, nil)
+}
+
+// restartOldDaemons restarts the daemons of the earlier generation, before an operator confirms that
+// their machines run no VM. A daemon with a lease could still start one. A new daemon can't,
+// because it gets no assignments.
+func (w *World) restartOldDaemons() {
+	for _, m := range w.machines {
+		if m.daemon != nil && m.generation < w.generation {
+			m.stopDaemon(true)
+			m.restartDaemon(int64(time.Second))
+		}
+	}
 }

@@ -50,6 +50,9 @@ var explored = map[string][]string{
 	"snapshot": {"before", "before-1"},
 }
 
+// generatedPrefix starts the names that the cluster generates for the VMs of explorers.
+const generatedPrefix = "job-"
+
 // vocabulary has valid values for string fields with a format, by the full or short name of the
 // field.
 var vocabulary = map[protoreflect.FullName][]string{
@@ -59,6 +62,7 @@ var vocabulary = map[protoreflect.FullName][]string{
 	"blixard.log.v1.NetworkSpec.dns":       {"10.0.0.1", "9.9.9.9"},
 	"blixard.log.v1.Interface.address":     {"10.0.0.77", "10.0.0.78"},
 	"address":                              {"127.0.0.1", "10.0.0.1"},
+	"name_prefix":                          {generatedPrefix},
 	"store_path":                           {"/nix/store/a", "/nix/store/b"},
 	"host_paths":                           {"/srv/0", "/srv/1"},
 	"pci_devices":                          {"0000:01:00.0"},
@@ -120,6 +124,16 @@ func (c *client) beginExploreOp() {
 	cmd := &logv1.Command{}
 	d := drawer{c.choice, c.w, c, f.Name()}
 	d.fillMessage(cmd.ProtoReflect().Mutable(f).Message())
+	if op := cmd.GetTagOnly(); op != nil {
+		op.Name = d.drawResourceName(op.Kind)
+	}
+	if op := cmd.GetCreateVm(); op.GetNamePrefix() != "" && d.IntN(4) == 0 {
+		op.Name = ""
+	}
+	if cmd.GetTagOnly() != nil || d.IntN(4) == 0 {
+		cmd.Tags = &logv1.TagChange{}
+		d.fillMessage(cmd.Tags.ProtoReflect())
+	}
 	c.beginCommand(cmd)
 }
 
@@ -146,6 +160,17 @@ func (d drawer) resourceKind(name protoreflect.Name) string {
 		}
 	}
 	return "vm"
+}
+
+// drawResourceName returns the name of a resource of the kind, which may not exist.
+func (d drawer) drawResourceName(kind logv1.Kind) string {
+	switch kind {
+	case logv1.Kind_KIND_NODE:
+		return pickOne(d.Rand, d.w.machines...).nodeName
+	case logv1.Kind_KIND_IMAGE:
+		return fileOf(fileName(0)).Digest
+	}
+	return pickOne(d.Rand, explored[d.resourceKind(protoreflect.Name(strings.ToLower(kind.String())))]...)
 }
 
 // fillMessage sets the names, and each other field in half of the cases.

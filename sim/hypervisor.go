@@ -71,6 +71,7 @@ func (d *Daemon) dispatchAction(a vmm.Action) {
 	}
 	w.judges.undisturbed.onAction(w, m, a)
 	w.judges.delays.onAction(w, d, a)
+	w.judges.grace.onAction(w, d, a)
 	if a.Verb == vmm.Build {
 		d.startBuild(a)
 		return

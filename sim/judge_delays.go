@@ -22,7 +22,6 @@ type attempt struct {
 	life      uint64 // of the daemon: a new one starts with no failures
 	instance  shim.Instance
 	run, spec uint32
-	revision  uint64 // of its assignment
 	failures  uint32 // lower bound of the consecutive failures before this start
 	begun     int64
 	at        int64 // by the clock of its machine
@@ -65,9 +64,8 @@ func (j *judgeDelays) onAction(w *World, d *Daemon, a vmm.Action) {
 	was, known := j.newest[key]
 	is := attempt{life: d.life, instance: a.Instance, run: a.Assignment.GetRunGeneration(), spec: a.Assignment.GetSpecGeneration(), begun: w.now, at: m.bootTime()}
 	dir, _ := m.dirs.Get(a.Instance.UID)
-	// An earlier spec that stands in for an unbuilt one has its old run, also after a restart by its user.
-	is.revision = a.Assignment.GetRevision()
-	restarted := w.judges.newest.vmByUID(a.Instance.UID).GetRestartMark().GetRevision() > was.revision
+	// An earlier spec that stands in for an unbuilt one has its old run, also after a start by its user.
+	restarted := requestedRuns(w.judges.newest.vmByUID(a.Instance.UID)) > is.run
 	if known && !restarted && was.life == is.life && was.instance.Index == is.instance.Index && was.run == is.run && was.spec == is.spec && dir != nil && dir.hasFailed(was.instance) {
 		is.failures = was.failures + 1
 		if time.Duration(dir.endedAt-was.at) >= stableRun || w.pausedSince(m, was.begun) {

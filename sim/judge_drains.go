@@ -2,6 +2,7 @@ package sim
 
 import (
 	"fmt"
+	"slices"
 
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -45,6 +46,8 @@ func (j *judgeDrains) onEntry(w *World, n *newest) {
 			w.failRun("a drain moves what it may", "index %d: %s leaves %s, which is not drained", n.index, c.name, is.Node)
 		case staysOnHost(c.is):
 			w.failRun("a drain moves what it may", "index %d: %s leaves %s, for which it waits", n.index, c.name, is.Node)
+		case c.is.Run && !n.hasRoomElsewhere(c.is):
+			w.failRun("a drain moves what it may", "index %d: %s is stopped on %s, and no other host has enough free resources", n.index, c.name, is.Node)
 		case under > bound:
 			w.failRun("a drain keeps to its bound", "index %d: %d VMs are leaving %s at a time, and %d may", n.index, under, is.Node, bound)
 		}
@@ -76,4 +79,12 @@ func (w *World) drainMismatch(v *cluster.State, vm *logv1.VM) string {
 		return fmt.Sprintf("has not left %s, which is drained, and another host has room", p.Node)
 	}
 	return ""
+}
+
+// hasRoomElsewhere reports whether another usable host has the labels, CPUs and memory for a VM.
+func (n *newest) hasRoomElsewhere(vm *logv1.VM) bool {
+	return slices.ContainsFunc(sortedValues(n.nodes), func(o *logv1.Node) bool {
+		usable := !o.Cordoned && !o.Host.GetSuspect() && o.Host.GetEpochState() == logv1.EpochState_EPOCH_STATE_ACTIVE
+		return usable && o.Id != vm.Placement.NodeId && hasLabels(o, vm) && hasFree(o, n.meta.Settings, vm.Spec.Vcpus, vm.Spec.MemoryMib)
+	})
 }

@@ -51,7 +51,7 @@ func (w *World) operationsByName() map[string][]porcupine.Operation {
 	names := map[string]bool{}
 	for _, op := range w.history {
 		// The model has no operations of explorers and of the client with containers. A keeper may delete their VMs.
-		modelled := !slices.Contains(explored["vm"], op.Name) && !strings.HasPrefix(op.Name, "app-")
+		modelled := !slices.Contains(explored["vm"], op.Name) && !strings.HasPrefix(op.Name, generatedPrefix) && !strings.HasPrefix(op.Name, "app-")
 		if op.Verb < AddMember && op.Verb != List && op.Verb != StaleGet && modelled {
 			names[op.Name] = true
 		}

@@ -26,6 +26,7 @@ func (j *judgeHostKeys) entry(w *World, n *newest, entry []cluster.Change) {
 		if !ok {
 			continue
 		}
+		w.judges.judged["hostkeys"]++
 		key, _ := entry[i].Record.(*logv1.HostKey)
 		replaces := func(o *Operation) bool {
 			op := o.command.GetSetHostKey()

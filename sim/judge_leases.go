@@ -1,9 +1,13 @@
 package sim
 
-import "github.com/blixard/blixard/vmm/shim"
+import (
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/shim"
+)
 
 // judgeLeases checks that the deadline of a lease page only grows, and never changes after it has
-// passed. A deadline is at most one lease length ahead.
+// passed. A deadline is at most one lease length ahead. The state never records a shorter lease than
+// the one that a shim enforces, because a fence waits for the recorded one.
 type judgeLeases struct{}
 
 // onPageWrite checks a page after a write. old is the previous deadline, or 0 for a new page.
@@ -17,5 +21,16 @@ func (j *judgeLeases) onPageWrite(w *World, m *Machine, p *shim.Page, old uint64
 		w.failRun("a lapsed lease is never revived", "%s: %s had passed at %d, and was moved to %d at %d", m.Name, shim.PageName(*p), old, p.Deadline, now)
 	case p.Deadline > now+p.Lease:
 		w.failRun("a lease is no longer than it is", "%s: %s at %d: until %d", m.Name, shim.PageName(*p), now, p.Deadline)
+	}
+}
+
+// checkRecorded compares the lease of a running guest with its placement.
+func (j *judgeLeases) checkRecorded(w *World, g *guest, p *logv1.Placement) {
+	s := g.dir.shim
+	if s == nil || s.machine.Phase != shim.Running || g.dying || p.Lease == logv1.LeaseClass_LEASE_CLASS_NONE {
+		return
+	}
+	if page := s.machine.State().Page; page == "" || pageMs(page) > p.LeaseMs {
+		w.failRun("a lease is no longer than it is", "%s: %s runs under the lease %q, and the state records %d ms", g.m.Name, g.instance, page, p.LeaseMs)
 	}
 }

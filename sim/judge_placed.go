@@ -109,6 +109,8 @@ func (j *judgePlaced) checkGuest(w *World, g *guest, what string) {
 	case w.byID(p.NodeId) != g.m || p.Incarnation.GetIndex() != i.Index || p.Incarnation.GetGeneration() != i.Generation:
 		w.failRun("a live VM is where it is placed", "index %d: %s %s on %s, and %s is placed on node %d by entry %d",
 			n.index, i, what, g.m.Name, vm.Name, p.NodeId, p.Incarnation.GetIndex())
+	default:
+		w.judges.leases.checkRecorded(w, g, p)
 	}
 }
 

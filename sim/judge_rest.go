@@ -240,6 +240,9 @@ func (w *World) vmMismatch(v *cluster.State, vm *logv1.VM) string {
 		if p := st.GetPhase(); p != logv1.Phase_PHASE_STOPPED && p != logv1.Phase_PHASE_FAILED || st.GetReason() == interrupted || st.GetReason() == vmm.Rebooted {
 			return at("has ended")
 		}
+		if !forbidsRestart(vm.Spec.Restart, st.ExitCode == 0 && st.Reason == "Exited") || st.Reason == "Lapsed" || st.Reason == "HostRestarted" {
+			return at("has ended, and must be started again")
+		}
 	default:
 		host := w.byID(vm.Placement.NodeId)
 		phase := logv1.Phase_PHASE_RUNNING
@@ -256,6 +259,9 @@ func (w *World) vmMismatch(v *cluster.State, vm *logv1.VM) string {
 		if i := d.guest.instance; i.Index != vm.Placement.Incarnation.GetIndex() || i.Generation != vm.Placement.Incarnation.GetGeneration() {
 			return "runs as another incarnation: " + i.String()
 		}
+		if d.runGeneration < requestedRuns(vm) {
+			return fmt.Sprintf("is in its run %d, and run %d was requested", d.runGeneration, requestedRuns(vm))
+		}
 		if st.BuiltGeneration != vm.SpecGeneration || vm.RestartWhenBuilt && st.SpecGeneration != vm.SpecGeneration {
 			return fmt.Sprintf("its spec %d is not what was built (%d: %s) and runs (%d)", vm.SpecGeneration, st.BuiltGeneration, st.BuildMessage, st.SpecGeneration)
 		}
@@ -264,6 +270,9 @@ func (w *World) vmMismatch(v *cluster.State, vm *logv1.VM) string {
 		}
 		if vm.Restore != nil && !(vm.Paused && d.guest.frozen) { // a VM that is restored as paused has not run yet
 			return at("has not been restored from its snapshot")
+		}
+		if st.Failures > 0 && st.Health == 0 && time.Duration(host.bootTime()-d.guest.readyAt) > stableRun {
+			return at(fmt.Sprintf("has run for a minute, and still counts %d failures", st.Failures))
 		}
 		if h := healthMismatch(vm, d.guest); h != "" {
 			return h
@@ -314,14 +323,19 @@ func (w *World) fitsNowhere(v *cluster.State, vm *logv1.VM, now bool) bool {
 			now && n.Host.EpochState != logv1.EpochState_EPOCH_STATE_ACTIVE {
 			return true
 		}
-		fits := uint64(a.GetVcpus()+vcpus)*1000 <= uint64(c.GetVcpus())*uint64(v.Settings().GetVcpuOvercommitMilli()) &&
-			a.GetMemoryMib()+memory <= c.GetMemoryMib() && a.GetDiskMib()+disk <= c.GetDiskMib() &&
+		fits := hasFree(n, v.Settings(), vcpus, memory) && a.GetDiskMib()+disk <= c.GetDiskMib() &&
 			!slices.ContainsFunc(only, func(id uint64) bool { return id != n.Id }) && hasFreePortsAndDevices(v, n, vm) &&
 			hasLabels(n, vm) && (len(vm.Spec.Shares) == 0 || w.byID(n.Id).canServeShares(vm.Spec.Shares))
 		ok = ok && !fits
 		return true
 	})
 	return ok
+}
+
+// hasFree reports whether a host has so many free CPUs, with overcommit, and so much free memory.
+func hasFree(n *logv1.Node, s *logv1.Settings, vcpus uint32, memoryMiB uint64) bool {
+	c, a := n.GetHost().GetFacts().GetCapacity(), n.GetHost().GetAllocated()
+	return uint64(a.GetVcpus()+vcpus)*1000 <= uint64(c.GetVcpus())*uint64(s.GetVcpuOvercommitMilli()) && a.GetMemoryMib()+memoryMiB <= c.GetMemoryMib()
 }
 
 // hasLabels reports whether a host has the labels that a VM requires.

@@ -24,6 +24,10 @@ type judges struct {
 	copies      judgeCopies
 	disks       judgeDisks
 	drains      judgeDrains
+	effects     judgeEffects
+	events      judgeEvents
+	grace       judgeGrace
+	quiet       judgeQuiet
 	hostKeys    judgeHostKeys
 	images      judgeImages
 	layers      judgeLayers
@@ -45,13 +49,14 @@ type judges struct {
 	witness     judgeWitness
 	words       judgeWords
 	newest      newest // shared by several judges
+	queriedAt   uint64 // the index of the last judgeQueries
 	// judged counts the checks of each judge. A judge without checks has proved nothing.
 	judged map[string]int
 }
 
 // JudgeNames lists all judges.
 var JudgeNames = []string{
-	"access", "acknowledged", "addresses", "artifacts", "capacity", "conditions", "contract", "copies", "delays", "devices", "disks", "drains", "histories", "images", "layers", "leaders", "leases", "levels", "logs", "memory", "migrations", "placed", "policy", "quorum", "requests", "rest", "roots", "shares", "snapshots", "specs", "states", "undisturbed", "volumes", "warm", "watch", "witness", "words",
+	"access", "acknowledged", "addresses", "artifacts", "capacity", "conditions", "contract", "copies", "delays", "devices", "disks", "drains", "effects", "events", "grace", "histories", "hostkeys", "images", "layers", "leaders", "leases", "levels", "logs", "memory", "migrations", "placed", "policy", "queries", "quiet", "quorum", "requests", "rest", "roots", "shares", "snapshots", "specs", "states", "undisturbed", "volumes", "warm", "watch", "witness", "words",
 }
 
 func (j *judges) reset() {

@@ -139,6 +139,10 @@ func (d *Daemon) sendVM(a vmm.Action, dir *vmDir) {
 		d.finishAction(a.Instance.UID, a.ID, m.maybeLoseReply())
 		return
 	}
+	if order.PeerAddress == "" {
+		d.finishAction(a.Instance.UID, a.ID, "the target has no address")
+		return
+	}
 	if d.apiHangs(a) {
 		return
 	}
@@ -483,6 +487,7 @@ func (j *judgeMigrations) onDaemonCrash(w *World, m *Machine, leads bool) {
 func (j *judgeMigrations) onEntry(w *World, n *newest) {
 	for _, c := range n.changed {
 		j.countTransition(w, c)
+		j.checkTarget(w, n, c.is)
 		if c.was.GetMigration().GetOther() == nil || n.meta.GetUnsettled() {
 			continue
 		}
@@ -552,5 +557,26 @@ func (j *judgeMigrations) onGuestStart(w *World, g *guest) {
 			g.instance.Index == m.Other.Incarnation.GetIndex() {
 			w.failRun("who has no right to run does not", "%s: %s runs, and the right to run is %s's", g.m.Name, g.instance, vm.Placement.Node)
 		}
+	}
+}
+
+// qemuVersion returns the version of the machine's QEMU. Every fifth machine has another one, so
+// images can't move live between it and the others.
+func (m *Machine) qemuVersion() string {
+	if m.Index%5 == 0 {
+		return "sim-2"
+	}
+	return "sim"
+}
+
+// checkTarget checks that a live move of an image begins only between equal versions of QEMU.
+func (j *judgeMigrations) checkTarget(w *World, n *newest, vm *logv1.VM) {
+	m := vm.GetMigration()
+	if m.GetId() != n.index || m.Offline || vm.Spec.GetImage() == nil {
+		return
+	}
+	version := func(p *logv1.Placement) string { return n.nodes[p.NodeId].Host.Facts.Hypervisors[0].Version }
+	if from, to := version(vm.Placement), version(m.Other); from != to {
+		w.failRun("a VM is placed where it may be", "index %d: %s moves live from QEMU %s to QEMU %s", n.index, vm.Name, from, to)
 	}
 }

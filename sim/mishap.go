@@ -37,7 +37,7 @@ func (p place) String() string {
 // mishapNames lists all mishaps.
 var mishapNames = []string{
 	"Drop", "Duplicate", "Late", "ShimSlow", "ForkFails", "Deaf", "BootHangs", "BootSlow", "EarlyExit", "LateExit",
-	"SlowKill", "Zombie", "Orphan", "Disconnect", "CopyLate", "RevisionAhead", "BuildFails", "BuildSlow", "NixKilled", "NixFull", "NixHangs", "PauseFails", "NixCollects", "ApiHangs", "ReplyLost", "VolumeFull", "DiskGone", "DiskBack", "StreamSlow", "StreamBreaks", "LastPieceLost", "MirrorFull", "SnapshotFails", "RestoreFails", "LoadFails", "DownloadBreaks", "UploadFull", "UploadBreaks", "AnswerLost", "Greedy", "ShareFails", "ShareLost", "BootDamaged", "BootRefused", "WarmCrash",
+	"SlowKill", "Zombie", "Orphan", "Disconnect", "CopyLate", "RetryLate", "RevisionAhead", "BuildFails", "BuildSlow", "NixKilled", "NixFull", "NixHangs", "PauseFails", "NixCollects", "ApiHangs", "ReplyLost", "VolumeFull", "DiskGone", "DiskBack", "StreamSlow", "StreamBreaks", "LastPieceLost", "MirrorFull", "SnapshotFails", "RestoreFails", "LoadFails", "DownloadBreaks", "UploadFull", "UploadBreaks", "AnswerLost", "Greedy", "ShareFails", "ShareLost", "BootDamaged", "BootRefused", "WarmCrash",
 }
 
 func (f Mishap) String() string {

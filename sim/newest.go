@@ -3,6 +3,8 @@ package sim
 import (
 	"slices"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
@@ -201,6 +203,8 @@ func (j *judges) checkApplied(w *World, v *cluster.State, changes []cluster.Chan
 			j.hostKeys.entry(w, n, changes[:k])
 			j.access.entry(w, n, changes[:k])
 			j.words.onEntry(w, changes[:k])
+			j.effects.onEntry(w, n, changes[:k])
+			j.events.onEntry(w, n, changes[:k])
 			j.levels.onEntry(w, n)
 			j.capacity.onEntry(w, n, v)
 			j.placed.onEntry(w, n)
@@ -232,6 +236,7 @@ func (j *judges) checkApplied(w *World, v *cluster.State, changes []cluster.Chan
 		w.failRun("the changes that entries tell of are all there are", "at index %d the state is not what was followed entry by entry", n.index)
 	}
 	if !known {
+		j.effects, j.events = judgeEffects{}, judgeEvents{map[string]proto.Message{}}
 		j.access.load(v)
 		j.words.loadState(v)
 		j.images.loadState(v)
@@ -240,6 +245,10 @@ func (j *judges) checkApplied(w *World, v *cluster.State, changes []cluster.Chan
 	}
 	j.levels.onEntry(w, n)
 	j.capacity.loadState(w, n, v)
+	if n.index > j.queriedAt+j.queriedAt/2 { // less often as the state grows
+		j.queriedAt = n.index
+		judgeQueries(w, v)
+	}
 	j.placed.checkAllGuests(w)
 	j.addresses.loadState(w, n)
 }

@@ -185,7 +185,7 @@ func (d *Daemon) finishNixBuild(a vmm.Action, err string) {
 		return
 	}
 	dir, ok := m.dirs.Get(a.Instance.UID)
-	if !ok || !dir.hasIncarnation(a.Instance) {
+	if !ok || !dir.ownedBy(a) {
 		d.endBuild(a.Instance.UID, "its directory is gone")
 		return
 	}

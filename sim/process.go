@@ -62,6 +62,7 @@ type vmDir struct {
 	balloon   bool
 	memoryMiB uint64
 
+	shutdown    shutdown
 	shim        *shimProc
 	guest       *guest
 	zombie      *guest              // dead, and not yet gone from the process table

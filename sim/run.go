@@ -167,6 +167,7 @@ func (w *World) Rest() {
 	if w.isOver() {
 		return
 	}
+	w.judges.quiet.awaitQuiet(w)
 	for i := range w.mix.Names {
 		if !w.isOver() {
 			w.Do(&Operation{Verb: Get, Name: fmt.Sprintf("vm%d", i)})
@@ -177,6 +178,7 @@ func (w *World) Rest() {
 	}
 	if leader := w.Leader(); !w.isOver() && leader != nil {
 		judgeAcknowledged(w, leader.daemon.node.View())
+		judgeQueries(w, leader.daemon.node.View())
 	}
 }
 

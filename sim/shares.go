@@ -55,7 +55,7 @@ func (m *Machine) softwareIndex() int {
 // qemuFact returns the host's facts about QEMU. Capabilities are listed only if they differ from the
 // default.
 func (m *Machine) qemuFact() *logv1.HypervisorFact {
-	f := &logv1.HypervisorFact{Hypervisor: logv1.Hypervisor_HYPERVISOR_QEMU, Version: "sim", Kvm: true}
+	f := &logv1.HypervisorFact{Hypervisor: logv1.Hypervisor_HYPERVISOR_QEMU, Version: m.qemuVersion(), Kvm: true}
 	if !m.qemuShares() {
 		f.Capabilities = (hypervisor.Get(f.Hypervisor).Can() &^ hypervisor.Of(logv1.Capability_CAPABILITY_SHARES)).List()
 	}

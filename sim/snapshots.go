@@ -78,6 +78,10 @@ func (d *Daemon) takeSnapshot(o *orders, a vmm.Action, dir *vmDir) {
 		d.reportSnapshot(o, a, nil, "it does not run")
 		return
 	}
+	if s := dir.guest.sending; s != nil && s.failed == "" || dir.handedOver != 0 {
+		d.reportSnapshot(o, a, nil, "the VM is being moved")
+		return
+	}
 	if _, fails := w.drawMishap("SnapshotFails", m.asPlace(), w.mix.SnapshotFails, 0, 0); fails {
 		d.reportSnapshot(o, a, nil, "the disk is full")
 		return

@@ -66,3 +66,18 @@ func TestOnlyReadersShareAVolumeBetweenVMs(t *testing.T) {
 		w.Close()
 	}
 }
+
+// No seed lasts an hour, so only this story shows the checker of artifacts a collection.
+func TestUnusedFileIsCollectedAfterAnHour(t *testing.T) {
+	s := newStory(t, Config{Servers: 1})
+	s.UploadImage()
+	s.mustDo(Announce, fileName(1), nil)
+	s.mustDo(Create, "a", ImageVM())
+	exists := func(i int) bool { return s.leaderView().Artifact(fileOf(fileName(i)).Digest) != nil }
+	if s.Pass(50 * time.Minute); !exists(1) {
+		t.Error("the unused file is gone after 50 minutes")
+	}
+	if s.Pass(25 * time.Minute); exists(1) || !exists(0) {
+		t.Errorf("after 75 minutes, the unused file exists: %t; the used file: %t", exists(1), exists(0))
+	}
+}

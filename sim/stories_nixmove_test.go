@@ -45,9 +45,7 @@ func TestNixMigrationMovesGCRoot(t *testing.T) {
 
 // moveOffline returns a story in which the VM a is shutting down for a move with its disk.
 func moveOffline(t *testing.T) (s *story, from, to *Machine) {
-	s, spec := newStory(t, Config{}), MigratableNixVM()
-	spec.Hypervisor, spec.OnHostLoss = logv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR, logv1.OnHostLoss_ON_HOST_LOSS_WAIT
-	spec.GetNixos().Volumes = []*logv1.Volume{{Kind: &logv1.Volume_Root{Root: &logv1.RootVolume{SizeMib: 64}}}}
+	s, spec := newStory(t, Config{}), nixVMWithDisk()
 	s.mustDo(Announce, fileName(0), nil)
 	s.mustDo(Create, "a", spec)
 	_, from = s.awaitRunning("a")
@@ -96,4 +94,29 @@ func TestDeleteRightAfterTheSwitchRemovesBothCopies(t *testing.T) {
 	s.mustDo(Delete, "a", nil)
 	s.Heal()
 	s.Rest()
+}
+
+func TestOfflineMoveReleasesMemoryOfReplacedSpec(t *testing.T) {
+	s, spec := newStory(t, Config{}), nixVMWithDisk()
+	spec.MemoryMib = 1024
+	s.mustDo(Announce, fileName(0), nil)
+	s.mustDo(Create, "a", spec)
+	s.awaitRunning("a")
+	s.mustDo(Update, "a", nixVMWithDisk())
+	s.waitUntil("the smaller spec is built", 5*time.Minute, func() bool { return s.leaderView().VM("a").Status.BuiltGeneration == 2 })
+	s.mustDo(LeaveVM, "a", nil)
+	s.Strike(Crash{s.MigrationPeer("a").N(), 8 * time.Second})
+	s.byID(s.leaderView().VM("a").Placement.NodeId).KillVM("a") // the source restarts the VM with the smaller spec
+	s.waitUntil("the move ends", 5*time.Minute, func() bool { return s.Move("a").GetState() == doneState })
+	s.awaitRunning("a")
+	if got, want := s.leaderView().VM("a").Placement.MemoryMib, nixVMWithDisk().MemoryMib; got != want {
+		t.Errorf("the target reserves %d MiB, want %d", got, want)
+	}
+}
+
+func nixVMWithDisk() *logv1.VMSpec {
+	spec := MigratableNixVM()
+	spec.Hypervisor, spec.OnHostLoss = logv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR, logv1.OnHostLoss_ON_HOST_LOSS_WAIT
+	spec.GetNixos().Volumes = []*logv1.Volume{{Kind: &logv1.Volume_Root{Root: &logv1.RootVolume{SizeMib: 64}}}}
+	return spec
 }

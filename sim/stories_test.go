@@ -220,3 +220,17 @@ func TestVMRestartsAfterPowerLoss(t *testing.T) {
 	s.Heal()
 	s.Rest()
 }
+
+func TestHostFindsNewLeaderWithinShortLease(t *testing.T) {
+	s := newStory(t, Config{Servers: 3, Hosts: 1, Settings: &logv1.Settings{LeaseMs: 6000, RenewMs: 1000}})
+	for _, m := range s.serverMachines() {
+		s.mustDo(Cordon, m.Name, nil)
+	}
+	s.mustDo(Create, "a", ReplaceVM())
+	s.awaitRunning("a")
+	memory := s.Memory("a")
+	s.Strike(Isolate{s.Leader().N(), time.Minute})
+	if s.Pass(30 * time.Second); s.Memory("a") != memory {
+		t.Error("the loss of the leader has ended a VM on another machine")
+	}
+}

@@ -221,7 +221,7 @@ type Mix struct {
 	Careful int
 	// Clients.
 	Disconnect float64
-	// CopyLate is the probability of a very late duplicate of a request. RevisionAhead is that of a
+	// CopyLate is the probability of a very late duplicate or retry of a request. RevisionAhead is that of a
 	// request id with a future revision, as after a restore.
 	CopyLate, RevisionAhead float64
 	Clients                 int
@@ -240,6 +240,8 @@ type Mix struct {
 	Loose bool
 	// Files is the number of uploaded files, which VMs use as kernels, disks and Nix modules.
 	Files int
+	// Bulky gives some NixOS VMs a large inline module.
+	Bulky bool
 	// Small makes the machines so small that not all VMs fit.
 	Small bool
 	// Every is the mean time between two faults; 0: none are drawn.

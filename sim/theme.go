@@ -18,7 +18,7 @@ type theme struct {
 
 var themes = []theme{
 	{1, Crashes}, {1, SlowDisksAndCrashes}, {1, ShortLog}, {1, Busy}, {1, BusyAndCrashes}, {1, LossyNetwork}, {3, SlowNetwork}, {1, DeafNetwork},
-	{1, ShortLives}, {1, SoonAtRest}, {1, QuorumOnly}, {1, Hangs}, {1, Deaf}, {1, Crowded}, {1, Fickle}, {1, Renewals}, {1, Lagging}, {1, LateCopies},
+	{1, ShortLives}, {1, SoonAtRest}, {1, QuorumOnly}, {1, Hangs}, {1, Deaf}, {1, Crowded}, {1, Fickle}, {1, Renewals}, {1, Lagging}, {1, LateCopies}, {2, BulkySpecs},
 	// These have many steps at which something may go wrong, each of which a soak must see.
 	{2, Upgrades}, {2, Orphans}, {2, Shims}, {3, Ballooning}, {11, Moving}, {10, Saving}, {7, BackingUp}, {3, Warming}, {5, Exploring},
 }
@@ -61,6 +61,14 @@ func ShortLog(c *Config) {
 	Busy(c)
 	c.KeepEntries = 5
 	c.Servers = 3
+}
+
+// BulkySpecs restarts servers while a few VMs have large specs.
+func BulkySpecs(c *Config) {
+	SoonAtRest(c)
+	reduceFaults(c)
+	c.Servers, c.Mix.Bulky, c.Mix.Names, c.Mix.Safety = min(c.Servers, 3), true, 4, 30*time.Second
+	c.Mix.Weights, c.Mix.Every = map[string]int{"Crash": 1}, 4*time.Second
 }
 
 // Busy has many clients, for a minute at most.

@@ -381,8 +381,9 @@ func (w *World) receivePacket(m *Machine, p *packet) {
 	m.daemon.stepNode(in)
 }
 
-// checkStep runs the judges on a server after its step.
+// checkStep runs the judges on a node after its step.
 func (w *World) checkStep(d *Daemon, out *core.Output) {
+	w.judges.quiet.onStep(w, d.m, out)
 	if !d.m.Server {
 		return
 	}

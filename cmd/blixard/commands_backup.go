@@ -142,7 +142,7 @@ func (c *ClusterRestoreCmd) confirmRestore(g *Globals, t *terminal, h *logv1.Bac
 			"(2) its leases were not made longer after the backup; (3) it never had only one host, where VMs need no lease. If no VM of it is running on any machine, --hosts-off replaces (2) and (3)"
 		if c.HostsOff {
 			why = "(1) no server of the old cluster will run again: otherwise, old hosts continue to run VMs that also start here; " +
-				"(2) no VM of the old cluster is running on any machine: such a VM would run twice ('pgrep blixard-shim' must find nothing there: a shim may still start its VM)"
+				"(2) no VM of the old cluster is running on any machine: such a VM would run twice (restart the daemon there, and then 'pgrep blixard-shim' must find nothing)"
 		}
 		return &failure.Failure{Code: failure.ExitUsage, What: "a restore needs a confirmation", Why: why,
 			Next: "check all of this, then confirm it with -y"}
@@ -150,7 +150,7 @@ func (c *ClusterRestoreCmd) confirmRestore(g *Globals, t *terminal, h *logv1.Bac
 	fmt.Fprintf(t.err, "%s contains cluster %s, generation %d: %d VMs on %d nodes, written %s.\nLater changes are lost. You confirm that no server of that cluster will run again",
 		c.File, h.GetClusterId(), h.GetGeneration(), h.GetVms(), len(h.GetNodes()), h.GetCreateTime().AsTime().Local().Format(time.DateTime))
 	if c.HostsOff {
-		fmt.Fprint(t.err, ",\nand with --hosts-off that no VM of it is running on any machine. Such a VM would run twice.\nOn each machine that is on, 'pgrep blixard-shim' must find nothing: a shim may still start its VM")
+		fmt.Fprint(t.err, ",\nand with --hosts-off that no VM of it is running on any machine. Such a VM would run twice.\nOn each machine that is on, restart the daemon, which may still start a VM. Then 'pgrep blixard-shim' must find nothing")
 	} else {
 		fmt.Fprint(t.err, ",\nthat its leases were not made longer after the backup, and that it never had only one host, where VMs need no lease")
 	}
@@ -173,7 +173,7 @@ func (c *ClusterOffCmd) Run(g *Globals, t *terminal, s *session) error {
 	if list := r.Msg.GetResponding(); len(list) > 0 {
 		fmt.Fprintf(t.err, "These respond, and need not be off: %s. VMs that are placed there continue.\n", strings.Join(resourceNames(list), ", "))
 	}
-	fmt.Fprint(t.err, "If one of them still runs a VM, that VM runs twice. On a machine that is on, 'pgrep blixard-shim' must find nothing.\n")
+	fmt.Fprint(t.err, "If one of them still runs a VM, that VM runs twice. On a machine that is on, restart the daemon. Then 'pgrep blixard-shim' must find nothing.\n")
 	if !g.Yes && !t.isInteractive() {
 		return &failure.Failure{Code: failure.ExitUsage, What: "confirm-off needs a confirmation", Why: "the cluster cannot check these machines",
 			Next: "check them; then blixard cluster confirm-off -y confirms it in a script"}

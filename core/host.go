@@ -256,6 +256,7 @@ func (h *host) maybeSync() {
 			renew = min(renew, int64(ms)*milli/3)
 		}
 	}
+	overdue := h.now.Boot-h.grantedSyncAt > 2*renew
 	if h.refused {
 		renew = min(renew, refusedRetryInterval)
 	}
@@ -263,7 +264,7 @@ func (h *host) maybeSync() {
 	if h.removed || !h.hasInventory || !due && !((h.needsGrant || h.hasUnsent) && h.now.Boot-h.lastSyncAt >= minSyncInterval) {
 		return
 	}
-	to := h.syncTarget(due)
+	to := h.syncTarget(due && overdue)
 	if to == 0 {
 		return
 	}
@@ -351,14 +352,13 @@ func (h *host) unackedObservations() []*logv1.Observation {
 }
 
 // syncTarget returns the server to send a Sync to, or 0 if no server is known. Without a leader
-// hint, or after a while without a grant, the servers are tried in turn.
-func (h *host) syncTarget(renewal bool) uint64 {
+// hint, or if the leader has not granted the last renewals, the host tries the servers in turn.
+func (h *host) syncTarget(silent bool) uint64 {
 	if h.server != nil {
 		if lead := h.server.leaderID(); lead != 0 {
 			return lead
 		}
 	}
-	silent := renewal && h.now.Boot-h.grantedSyncAt > 2*defaultRenew
 	if h.leaderHint != 0 && !silent {
 		return h.leaderHint
 	}

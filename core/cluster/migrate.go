@@ -577,7 +577,11 @@ func (s *State) switchOver(e *entry, op *logv1.SwitchOp) *logv1.Response {
 	s.addEvent(e, "VMSwitched", vm.Name, to.Name, text.VMSwitched.With(to.Name, from.Name))
 	s.notifyHost(e, from.Id, nil)
 	s.choosePrebuildHosts(e, vm) // the new host no longer counts as a prebuild host
-	s.putAssignment(e, vm, copyNode(s.Node(to.Id)))
+	target := copyNode(s.Node(to.Id))
+	if m.Offline && st.SpecGeneration == vm.SpecGeneration { // the source may have started the newest spec during the move
+		s.shrinkPlacement(vm, target)
+	}
+	s.putAssignment(e, vm, target)
 	s.retryDrains() // the new host may be draining
 	return vmResponse(vm)
 }

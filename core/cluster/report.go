@@ -83,11 +83,7 @@ func (s *State) observeVM(e *entry, n *logv1.Node, o *logv1.Observation) {
 	s.recordFailure(e, n, vm, o, st)
 	s.observeRunner(e, vm, n.Id, o)
 	if o.SpecGeneration == vm.SpecGeneration && vm.Status.GetSpecGeneration() != vm.SpecGeneration {
-		s.accountPlacement(n, vm.Placement, -1) // free the resources that only the previous spec needed
-		s.resizePlacement(vm, nil)
-		s.accountPlacement(n, vm.Placement, +1)
-		dropOldHolds(vm)
-		s.retryPending()
+		s.shrinkPlacement(vm, n)
 	}
 	if current && !vm.Run && o.Phase == logv1.Phase_PHASE_STOPPED { // nothing runs, and the next start uses the newest spec
 		dropOldHolds(vm)
@@ -105,6 +101,16 @@ func (s *State) observeVM(e *entry, n *logv1.Node, o *logv1.Observation) {
 		st.Phase = logv1.Phase_PHASE_DELETING
 	}
 	s.putRecord(vmKey(vm.Name), vm)
+}
+
+// shrinkPlacement releases what only the earlier specs of a VM needed. The caller must store the
+// modified vm and n.
+func (s *State) shrinkPlacement(vm *logv1.VM, n *logv1.Node) {
+	s.accountPlacement(n, vm.Placement, -1)
+	s.resizePlacement(vm, nil)
+	s.accountPlacement(n, vm.Placement, +1)
+	dropOldHolds(vm)
+	s.retryPending()
 }
 
 // deleteAfterEnd starts the deletion of an ended VM that has delete_after_end. The caller must store

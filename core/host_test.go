@@ -233,7 +233,7 @@ func TestHostSearchesForTheLeader(t *testing.T) {
 		}
 		r.expect(slices.Sorted(slices.Values(addresses)), "address11", "address12", "address13")
 	}
-	r.expect(r.wait(2*defaultRenew).tick().lastSync.To, peerID)
+	r.expect(r.wait(2*renewMs*milli).tick().lastSync.To, peerID)
 	r.expect(r.wait(minSyncInterval).step(Observed{Facts: &logv1.HostFacts{}}).lastSync.To, peerID)
 	visit(func() { r.renew() })
 	r.expect(r.grant(&logv1.Grant{LeaderId: selfID}).renew().lastSync.To, selfID)

@@ -17,8 +17,8 @@ var (
 	reached     [1 << 16]bool
 )
 
-// Reach records that the statement of a generated bug has run. It appends the bug's number to the
-// file that BLIXARD_BUG_REACHED names.
+// Reach records that the statement of a generated bug has run, in the file that
+// BLIXARD_BUG_REACHED names.
 func Reach(number int) {
 	if !reached[number] {
 		recordReach(number)

@@ -10,6 +10,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"reflect"
 	"regexp"
 	"slices"
 	"strconv"
@@ -22,6 +23,7 @@ import (
 
 // Each story and harder world passes without its bug, so a failure with the bug is caused by it.
 func TestStoriesPassWithoutTheirBugs(t *testing.T) {
+	var done []sim.Config
 	for _, m := range All {
 		t.Run(m.Name, func(t *testing.T) {
 			var r sim.Result
@@ -29,6 +31,11 @@ func TestStoriesPassWithoutTheirBugs(t *testing.T) {
 			case m.Story != nil:
 				r = m.Tell(false)
 			case m.Harder != nil:
+				world := m.World(1, false)
+				if slices.ContainsFunc(done, func(c sim.Config) bool { return reflect.DeepEqual(c, world) }) {
+					return // several bugs share this world
+				}
+				done = append(done, world)
 				r = sim.Run(m.World(1, false))
 			}
 			if f := r.Failure; f != nil {

@@ -999,3 +999,16 @@ func crashAfterRevert(s *sim.Story) {
 	s.Pass(20 * time.Second)
 	s.AwaitRunning(name)
 }
+
+// drainWithoutRoom fills the only host until a VM has to wait, and then drains it.
+func drainWithoutRoom(s *sim.Story) {
+	spec := sim.ReplaceVM()
+	spec.MemoryMib = s.View().NodeByName("n1").Host.Facts.Capacity.MemoryMib
+	s.Order(sim.Create, "a", spec)
+	s.Order(sim.Create, "b", spec)
+	s.AwaitRunning("a")
+	s.Strike(sim.Drained{Node: 1, Parallel: 1, For: 10 * time.Second})
+	s.Pass(20 * time.Second)
+	s.Heal()
+	s.Rest()
+}

@@ -349,7 +349,36 @@ var All = []Mutant{
 		Name: "StalledIsSick", What: "a probe during which the host was paused counts against the VM",
 		Caught: []string{unwell}, Story: stalledHost,
 	},
+	// Requests, events and explanations.
+	{
+		Name: "DryRunCreates", What: "a creation with validate_only creates the VM",
+		Caught: []string{"a refusal or a dry run changes nothing"}, Harder: sim.Exploring,
+	},
+	{
+		Name: "AnonymousDeletion", What: "the event of a deletion names no user",
+		Caught: []string{"an important change has an event"},
+	},
+	{
+		Name: "ExplainIgnoresLoad", What: "an explanation treats each host as empty",
+		Caught: []string{"an explanation agrees with the scheduler"}, Story: drainWithoutRoom, Config: sim.Config{Servers: 1},
+	},
+	{
+		Name: "GraceShortened", What: "a guest is killed half a second before the end of its grace period",
+		Caught: []string{"a guest gets its grace period"},
+	},
+	{
+		Name: "AssignmentsRepeated", What: "each Grant has all assignments of its host",
+		Caught: []string{"a converged cluster is quiet"},
+	},
+	{
+		Name: "LargeEntryCut", What: "an entry that changes more than one batch holds loses a record on the disk",
+		Caught: []string{states, opens}, Harder: sim.BulkySpecs,
+	},
 	// Drains.
+	{
+		Name: "DrainWithoutRoom", What: "a drain stops a VM that fits on no other host",
+		Caught: []string{drainsMay}, Story: drainWithoutRoom, Config: sim.Config{Servers: 1},
+	},
 	{
 		Name: "DrainReleasesEarly", What: "a VM that leaves a drained host is placed elsewhere before the host has acknowledged",
 		Caught: []string{twoCopies, placed}, Story: drainAndRestore,

@@ -27,7 +27,7 @@ type exit struct {
 	killed string // the reason; empty if the process ended by itself
 }
 
-// runLimited runs a process. It kills the process and its children at a limit of CPU time or of
+// runLimited runs a process, and kills the process and its children at a limit of CPU time or of
 // resident bytes.
 func runLimited(cmd *exec.Cmd, maxCPU time.Duration, maxBytes int64) (exit, error) {
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}

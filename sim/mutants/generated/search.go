@@ -51,7 +51,7 @@ type bug struct {
 	Line int    `json:"line"`
 }
 
-// trial is one process that may catch a bug. It runs either tests or a seed.
+// trial is one process that may catch a bug, with either tests or a seed.
 type trial struct {
 	Package string   `json:"package"`
 	Tests   []string `json:"tests,omitempty"`
@@ -67,7 +67,7 @@ type trial struct {
 // finding is the result of the search for one bug.
 type finding struct {
 	Key string `json:"key"`
-	// By is the test or the promise that caught the bug. It is empty for a survivor.
+	// By is the test or the promise that caught the bug, or empty for a survivor.
 	By string `json:"by,omitempty"`
 	// Simulated reports that a story or a seed caught the bug, not a unit test.
 	Simulated bool          `json:"simulated,omitempty"`

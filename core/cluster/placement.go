@@ -136,11 +136,14 @@ func (s *State) vmNeed(vm *logv1.VM) schedule.Need {
 }
 
 // emptiestFirst yields the schedulable hosts by ascending load, with their ports and devices filled
-// in for n.
+// in for n. Hosts that n excludes are left out.
 func (s *State) emptiestFirst(n schedule.Need) iter.Seq[*schedule.Host] {
 	return func(yield func(*schedule.Host) bool) {
 		overcommit := s.vcpuOvercommit()
 		s.idx.HostsByLoad.Scan(func(_ string, id uint64) bool {
+			if n.Excludes(id) {
+				return true
+			}
 			h := scheduleHost(s.Node(id), overcommit)
 			s.fillPortsAndDevices(h, n, "")
 			return yield(h)
@@ -324,14 +327,11 @@ func (s *State) whyNoHostCan(n schedule.Need) string {
 	names := map[string][]string{}
 	some := false
 	s.Nodes(func(node *logv1.Node) bool {
-		if node.Host == nil || node.Lost {
+		if node.Host == nil || node.Lost || n.Excludes(node.Id) {
 			return true
 		}
 		var why []string
 		for _, o := range schedule.Obstacles(nil, s.asEmptyHost(node, n), n) {
-			if o.Kind == schedule.Elsewhere || o.Kind == schedule.Snapshot {
-				return true // the host that has the VM's data decides
-			}
 			if o.Forever() && !((o.Kind == schedule.Ports || o.Kind == schedule.Interface) && s.VM(o.Have).GetDeleting()) {
 				why = append(why, o.Text())
 			}

@@ -139,6 +139,12 @@ type Local struct {
 	What, Where string // names of the data and the host, for messages
 }
 
+// Excludes reports whether the VM's data or snapshot is on another host. Such a host can be skipped
+// without a look at its other obstacles.
+func (n *Need) Excludes(host uint64) bool {
+	return n.Only != 0 && n.Only != host || slices.ContainsFunc(n.Local, func(l Local) bool { return l.Host != host })
+}
+
 // AtLeast reports whether n requires everything that m does, so a host that does not fit m can't fit
 // n. False negatives are possible. Both VMs must hold no ports yet, because a VM's own port blocks
 // only the other VM.

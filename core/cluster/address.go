@@ -74,9 +74,8 @@ func (s *State) releaseAddress(network string, n uint32) {
 		return
 	}
 	first, last := n, n
-	if f, l, ok := s.freeRunWith(network, n-1); ok && l == n-1 {
+	if f, _, ok := s.freeRunWith(network, n-1); ok {
 		first = f
-		s.idx.FreeRanges.Delete(addressKey(network, f))
 	}
 	if l, ok := s.idx.FreeRanges.Get(addressKey(network, n+1)); ok {
 		last = l

@@ -110,7 +110,7 @@ func (s *State) announceArtifact(e *entry, op *logv1.AnnounceOp) *logv1.Response
 	r := clone(old)
 	at, has := slices.BinarySearch(r.Nodes, op.NodeId)
 	switch {
-	case has == !op.Gone && old.Revision != 0:
+	case has == !op.Gone:
 		return artifactResponse(old)
 	case op.Gone:
 		r.Nodes = slices.Delete(r.Nodes, at, at+1)

@@ -48,7 +48,7 @@ func (s *State) createNetwork(e *entry, op *logv1.CreateNetworkOp) *logv1.Respon
 	if resp := s.checkOverlap(spec, p, op.Spec.Bridge != ""); resp != nil {
 		return resp
 	}
-	n := &logv1.ClusterNetwork{Name: op.Name, Uid: fmt.Sprintf("%d-%d", s.meta.Generation, e.index), Spec: spec, CreateTime: e.wallTime(), Revision: e.index}
+	n := &logv1.ClusterNetwork{Name: op.Name, Uid: fmt.Sprintf("%d-%d", s.meta.Generation, e.index), Spec: spec, CreateTime: e.wallTime()}
 	s.putRecord(networkKey(n.Name), n)
 	s.addEvent(e, "NetworkCreated", "", "", text.NetworkCreated.With(n.Name, spec.Cidr))
 	return networkResponse(n)

@@ -332,12 +332,7 @@ func syncSpecLabels(e *entry, vm *logv1.VM, old map[string]string) {
 	if maps.Equal(old, labels) {
 		return
 	}
-	c := &logv1.TagChange{Labels: labels}
-	for _, k := range slices.Sorted(maps.Keys(old)) {
-		if _, still := labels[k]; !still {
-			c.RemoveLabels = append(c.RemoveLabels, k)
-		}
-	}
+	c := &logv1.TagChange{RemoveLabels: slices.Sorted(maps.Keys(old)), Labels: labels}
 	vm.Tags = applyTagChange(vm.Tags, c, e.index)
 }
 

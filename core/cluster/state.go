@@ -151,7 +151,7 @@ func getRecord[M proto.Message](s *State, key string) (m M) {
 
 func ascendRecords[M proto.Message](s *State, prefix, after string, f func(M) bool) {
 	s.records.Ascend(prefix+after, func(k string, r record) bool {
-		if len(k) < len(prefix) || k[:len(prefix)] != prefix {
+		if !strings.HasPrefix(k, prefix) {
 			return false
 		}
 		if k == prefix+after {

@@ -197,7 +197,7 @@ func (s *State) replaceSpec(e *entry, old *logv1.VM, next *logv1.Generation, c c
 		return vmResponse(vm)
 	}
 	history := slices.DeleteFunc(slices.Clone(s.History(vm.Name)), func(g *logv1.Generation) bool {
-		return g.SpecGeneration == next.SpecGeneration && next.SpecGeneration != 0
+		return g.SpecGeneration == next.SpecGeneration
 	})
 	history = append(history, &logv1.Generation{
 		SpecGeneration: old.SpecGeneration, Spec: old.Spec, Pins: old.Pins, Runner: old.Runner, CreateTime: e.wallTime(), WrittenSpec: old.WrittenSpec,
@@ -347,7 +347,7 @@ func (s *State) setHistory(e *entry, name string, list []*logv1.Generation) {
 	}
 	if len(list) > 0 {
 		s.putRecord(historyKey(name), &logv1.History{Vm: name, Generations: list})
-	} else if len(before) > 0 {
+	} else {
 		s.deleteRecord(historyKey(name))
 	}
 	for _, g := range before {

@@ -149,7 +149,7 @@ func (s *State) Events(after uint64, f func(*logv1.Event) bool) {
 func (s *State) Placed(node uint64, f func(*logv1.VM) bool) {
 	prefix := sortKey(node)
 	s.idx.PlacedVMs.Ascend(prefix, func(k string, _ struct{}) bool {
-		return len(k) > 8 && k[:8] == prefix && f(s.VMByUID(k[8:]))
+		return strings.HasPrefix(k, prefix) && f(s.VMByUID(k[8:]))
 	})
 }
 

@@ -85,7 +85,7 @@ func awaitsCleanup(p *logv1.VMSnapshot) bool {
 func (s *State) snapshotOrders(vm *logv1.VM) (list []*logv1.SnapshotOrder) {
 	prefix := vm.Uid + "/"
 	s.idx.SnapshotOrders.Ascend(prefix, func(k string, _ string) bool {
-		if len(k) <= len(prefix) || k[:len(prefix)] != prefix {
+		if !strings.HasPrefix(k, prefix) {
 			return false
 		}
 		list = append(list, &logv1.SnapshotOrder{Uid: k[len(prefix)+8:]})
@@ -101,9 +101,7 @@ func orderKey(p *logv1.VMSnapshot) string {
 func (s *State) reindexSnapshot(o, n *logv1.VMSnapshot) {
 	if o != nil {
 		s.idx.SnapshotsByNode.Delete(sortKey(o.NodeId) + o.Uid)
-		if o.State == logv1.SnapshotState_SNAPSHOT_STATE_CREATING {
-			s.idx.SnapshotOrders.Delete(orderKey(o))
-		}
+		s.idx.SnapshotOrders.Delete(orderKey(o))
 	}
 	if n != nil {
 		s.idx.SnapshotsByNode.Set(sortKey(n.NodeId)+n.Uid, n.Name)

@@ -216,7 +216,7 @@ func (s *State) growVolume(e *entry, op *logv1.GrowVolumeOp) *logv1.Response {
 func (s *State) notifyVolumeUsers(e *entry, v *logv1.ClusterVolume) {
 	var list []*logv1.VM
 	s.VolumeUses(v.Uid, func(vm *logv1.VM, _ bool) bool {
-		if vm.Placement != nil && !slices.Contains(list, vm) {
+		if vm.Placement != nil {
 			list = append(list, vm)
 		}
 		return true
@@ -264,7 +264,6 @@ func (s *State) dropVolume(e *entry, v *logv1.ClusterVolume, node *logv1.Node) {
 	if len(v.Copies) > 0 {
 		v = clone(v)
 		v.NodeId, v.Node = 0, ""
-		removeCopies(e, v)
 		s.putRecord(volumeKey(v.Name), v)
 		return
 	}
@@ -560,9 +559,7 @@ func (s *State) applyVolumeNews(e *entry, n *logv1.Node, news *logv1.VolumeNews)
 		}
 		s.loseVolume(e, v, text.HostLacksIt.With(n.Name))
 	}
-	if len(news.Orphans) > 0 || len(n.Host.OrphanVolumes) > 0 {
-		n.Host.OrphanVolumes = news.Orphans
-	}
+	n.Host.OrphanVolumes = news.Orphans
 	if n.Drain != nil {
 		s.retryDrains() // a volume that became ready may allow a live migration
 	}
@@ -647,9 +644,6 @@ func (s *State) reindexVolume(o, n *logv1.ClusterVolume) {
 // reindexHolds updates volumeUsers when a VM changes from o to n. A VM that holds a volume both
 // read-only and writable counts as a writer.
 func (s *State) reindexHolds(o, n *logv1.VM) {
-	if len(o.GetVolumes()) == 0 && len(n.GetVolumes()) == 0 {
-		return
-	}
 	for _, h := range o.GetVolumes() {
 		s.idx.VolumeUsers.Delete(h.Uid + "\x00" + o.Uid)
 	}

@@ -283,3 +283,14 @@ func TestOnlyAnAdminUsesTheSessionOfAnotherUser(t *testing.T) {
 		wantEqual(t, f.AllowedCommand(cmd) == nil, role == roleAdmin)
 	}
 }
+
+func TestLostNodeLosesItsRightsBeforeItsRecord(t *testing.T) {
+	f := newFixture(t)
+	n := f.invitedNode("ant", logv1.NodeRole_NODE_ROLE_HOST)
+	f.bootHost(n.Id)
+	f.accept(createCmd("web", imageSpec()))
+	f.fenceHost(n.Id, false)
+	f.accept(&logv1.RemoveNodeOp{Name: "ant", Lost: true})
+	wantFields(t, f.Node(n.Id), fields{"Lost": true})
+	wantEqual(t, f.Member(n.Key), nil)
+}

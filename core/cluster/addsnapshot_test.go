@@ -208,3 +208,16 @@ func TestUploadNeedsItsHypervisorAndSpaceForAClone(t *testing.T) {
 		wantFields(t, s.accept(op).GetSnapshot(), fields{"Node": "bee", "Spec": s.withDefaults(spec)})
 	}
 }
+
+func TestUploadNeedsAHostOnWhichItsHypervisorWorks(t *testing.T) {
+	s := newSite(t)
+	op := uploadOp("snap", "", imageSpec())
+	op.Hypervisor = logv1.Hypervisor_HYPERVISOR_FIRECRACKER
+	for _, host := range []uint64{s.ant, s.bee} {
+		s.changeFacts(host, func(f *logv1.HostFacts) {
+			f.Kvm = &logv1.KVM{Usable: host == s.bee} // QEMU would also run without KVM
+			f.Hypervisors = append(f.Hypervisors, &logv1.HypervisorFact{Hypervisor: op.Hypervisor, Version: op.Version})
+		})
+	}
+	wantEqual(t, s.accept(op).GetSnapshot().Node, "bee")
+}

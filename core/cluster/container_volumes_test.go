@@ -38,3 +38,19 @@ func TestImageVolumeThatCollidesIsRefused(t *testing.T) {
 	s.accept(createCmd("app", referenceSpec("web")))
 	s.refuseInvalid(updateCmd("app", spec), "spec.volumes[1].disk")
 }
+
+func TestImageVolumeBehavesLikeAnyOther(t *testing.T) {
+	s := newContainerSite(t, "/data")
+	vm := s.runVM("app", containerSpec(&logv1.ContainerImage{Reference: "web", SizeMib: 200}))
+	name := vm.Volumes[0].Volume
+	why, _ := s.whyVolumesStay(vm)
+	wantEqual(t, why, text.ItsVolumeNotReady.With(name, text.VolumeNotMade.With("ant")))
+	wantEqual(t, s.volumesSize(vm), 200)
+	s.executeOrders(s.ant)
+	wantFields(t, s.wantAssigned("app"), fields{"Volumes.0.Volume.Name": name})
+	s.refuse(&logv1.CreateSnapshotOp{Name: "snap", Vm: "app"}, codePrecondition, text.CannotSnapshot, "app", text.VolumeSnapshots.With(), "")
+	s.accept(&logv1.MigrateVMOp{Name: "app"})
+	wantEqual(t, s.whyCopyConflicts(vm, s.Node(s.bee)), text.HasOldCopy.With(name))
+	s.accept(&logv1.CancelMigrationOp{Name: "app"})
+	s.refuse(&logv1.UpdateVMOp{Name: "app", Merge: true, Spec: &logv1.VMSpec{Vcpus: 2}}, codePrecondition, text.VolumesWhileMoving, "app")
+}

@@ -44,6 +44,7 @@ func TestEventExpiresJustAfterAWeek(t *testing.T) {
 
 func TestOldestEventsGiveWayToNewOnes(t *testing.T) {
 	s := newSite(t)
+	wantEqual(t, s.retention.eventBytes, 8<<20) // docs/security.md
 	before := s.eventBytes
 	s.addVolume("v1", 5, "")
 	old := s.eventsAfter(0)

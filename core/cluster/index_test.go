@@ -96,3 +96,15 @@ func TestPendingVMsAreOrderedByPriorityAndAge(t *testing.T) {
 		last = key
 	}
 }
+
+func TestEachResourceIsIndexedByItsLastRevision(t *testing.T) {
+	s := newSiteWithResources(t)
+	for kind, name := range siteResources {
+		r := s.Resource(kind, name)
+		wantIndexesFollow[proto.Message](t, keyOf(r), func(before, _ *State) {
+			for key := range before.idx.ByRevision.Scan {
+				wantEqual(t, key, sortKey(20)+keyOf(r))
+			}
+		}, r, (*logv1.VM)(nil))
+	}
+}

@@ -516,6 +516,7 @@ func TestNetworkIsDeletedOnceItIsUnused(t *testing.T) {
 	})
 	s.wantEvents(event{"NetworkCreated", "", "", text.NetworkCreated.With("lan", "10.129.2.0/24")})
 	s.refuse(networkOp("lan", "10.9.0.0/24"), codeExists, text.NetworkExists, "lan")
+	s.refuseInvalid(networkOp("-", "10.9.0.0/24"), "name")
 	s.createWithInterfaces("web", networkInterface("lan"))
 	s.createWithInterfaces("db", fixedInterface("10.129.2.9", ""))
 	s.refuse(remove, codePrecondition, text.NetworkInUse, 2, "lan", text.VMHas.With("web", "10.129.2.2"))

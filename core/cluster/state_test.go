@@ -76,6 +76,7 @@ func TestChangesAndHashFollowTheRecords(t *testing.T) {
 // Several goroutines may read a frozen state.
 func TestFrozenStateIsNeverWritten(t *testing.T) {
 	s := New()
+	wantEqual(t, s.Freeze().Hash(), 0) // an empty sum
 	s.Apply(5, 2, nil)
 	frozen := s.Freeze()
 	frozen.Hash()

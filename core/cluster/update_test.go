@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/blixard/blixard/core/text"
+	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -530,4 +531,23 @@ func TestFallbackIsTheNewestBuiltGeneration(t *testing.T) {
 	wantFallback(s.VM("web"), 0)
 	s.fenceBoth(s.ant)
 	wantFallback(s.VM("web"), 2)
+}
+
+// The written spec of a container has neither disks nor files, and other specs omit sizes.
+func TestUpdatesWorkWithTheEffectiveSpec(t *testing.T) {
+	s := newContainerSite(t)
+	layer := func(mib uint64) *logv1.VMSpec {
+		return containerSpec(&logv1.ContainerImage{Reference: "web", SizeMib: mib})
+	}
+	first := s.runVM("app", layer(200)).Spec
+	s.accept(&logv1.UpdateVMOp{Name: "app", Merge: true, Spec: &logv1.VMSpec{Vcpus: 2}})
+	wantFields(t, s.accept(rollbackCmd("app", 0)).GetVm(), fields{"Spec": first, "WrittenSpec": layer(200)})
+	s.setFreeDisk(s.ant, 10)
+	wantEqual(t, s.ignore(updateCmd("app", layer(310))).Error.GetReason(), text.UpdateDoesNotFit.Name)
+	wantEqual(t, s.accept(updateCmd("app", layer(300))).GetVm().Placement.DiskMib, 3+30)
+	for _, cmd := range []*logv1.Command{updateCmd("app", layer(200)), rollbackCmd("app", 0)} {
+		s.refuseField(cmd, codeInvalid, "spec.image.disks[1].size_mib", text.DiskShrinks, vmspec.LayerDisk, 300, 200)
+	}
+	s.reportRunning("app")
+	wantFields(t, s.VM("app").Placement, fields{"Vcpus": 1, "MemoryMib": 512})
 }

@@ -665,3 +665,15 @@ func TestDrainContinuesAfterAFailedSnapshot(t *testing.T) {
 	s.reportResults("web", &logv1.SnapshotResult{Uid: p.Uid, Message: "full"})
 	wantFields(t, s.VM("web"), fields{"Migration.Id": s.index})
 }
+
+func TestSmallestSnapshotsKeepTheirHost(t *testing.T) {
+	s := newSite(t)
+	var uids []string
+	for size, name := range []string{"empty", "small"} {
+		uids = append(uids, s.accept(uploadOp(name, "ant", imageSpec())).GetSnapshot().Uid)
+		s.accept(&logv1.SnapshotAddedOp{Name: name, Uid: uids[size], Image: &logv1.SnapshotImage{SizeBytes: uint64(size)}})
+	}
+	s.reportFrom(s.ant, &logv1.HostReportOp{SnapshotsKept: s.index, SnapshotsMissing: uids[1:]})
+	s.refuse(&logv1.RemoveNodeOp{Name: "ant"}, codePrecondition, text.NodeHasSnapshots, "ant", "empty, small")
+	s.confirmKeepList(s.ant)
+}

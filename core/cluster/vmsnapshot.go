@@ -217,19 +217,10 @@ func snapshotMiB(spec *logv1.VMSpec) uint64 {
 	return size
 }
 
-// accountSnapshot adds a snapshot's disk space to the allocation of node, or subtracts it if sign is
-// negative.
-func (s *State) accountSnapshot(node *logv1.Node, p *logv1.VMSnapshot, sign int) {
-	if node.GetHost() == nil {
-		return
-	}
-	if node.Host.Allocated == nil {
-		node.Host.Allocated = &logv1.Resources{}
-	}
-	if sign > 0 {
-		node.Host.Allocated.DiskMib += p.DiskMib
-	} else {
-		node.Host.Allocated.DiskMib -= p.DiskMib
+// accountSnapshot adds a snapshot's disk space times sign (+1 or -1) to the allocation of node.
+func (s *State) accountSnapshot(node *logv1.Node, p *logv1.VMSnapshot, sign int64) {
+	if node.GetHost() != nil {
+		s.accountDisk(node, sign*int64(p.DiskMib))
 	}
 }
 

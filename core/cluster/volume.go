@@ -413,12 +413,11 @@ func (s *State) VolumeOrders(node uint64) (revision uint64, list []*logv1.Volume
 
 // VolumeRevision returns the revision of the newest order for a host's volumes.
 func (s *State) VolumeRevision(node uint64) (revision uint64) {
-	after := sortKey(node + 1)
-	s.idx.VolumeOrders.Descend(after, func(k, name string) bool {
+	s.idx.VolumeOrders.Descend(sortKey(node+1), func(k, name string) bool {
 		if strings.HasPrefix(k, sortKey(node)) {
 			revision = s.Volume(name).OrderRevision
 		}
-		return k >= after
+		return false
 	})
 	s.CopiesOn(node, func(_ *logv1.ClusterVolume, c *logv1.VolumeCopy) bool {
 		revision = max(revision, c.OrderRevision)

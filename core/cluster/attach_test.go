@@ -106,6 +106,8 @@ func TestDerivedMACAvoidsFixedOnes(t *testing.T) {
 	}
 	mac := derive()
 	wantEqual(t, derive(fixedInterface("", mac)) == mac, false)
+	s.refuseField(updateCmd("web", imageSpec(fixedInterface("10.1.2.8", ""), fixedInterface("10.1.2.9", mac))), // the first has chosen already
+		codePrecondition, "spec.networks[1].mac", text.AddressInUse, mac, text.OwnInterface.With())
 	s.createWithInterfaces("db", fixedInterface("", mac))
 	wantEqual(t, derive() == mac, false)
 	s.deleteAndAck("db")

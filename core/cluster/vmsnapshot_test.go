@@ -507,6 +507,7 @@ func TestSnapshotResultCountsOnceAndForItsOwnVM(t *testing.T) {
 	s.wantEvents(event{"SnapshotFailed", "web", "ant", text.SnapshotNote.With("bad", "full")})
 	s.wantKeepList(s.ant, good.Uid, other.Uid)
 	wantProto(t, s.Snapshot("other"), other)
+	wantEqual(t, s.AwaitsKept(s.ant, s.index-1, nil), false)
 	wantPlaced = s.awaitDisk(s.ant)
 	s.confirmKeepList(s.ant)
 	wantFields(t, s.Snapshot("bad"), fields{"State": snapFailed, "DiskMib": 0})
@@ -676,4 +677,16 @@ func TestSmallestSnapshotsKeepTheirHost(t *testing.T) {
 	s.reportFrom(s.ant, &logv1.HostReportOp{SnapshotsKept: s.index, SnapshotsMissing: uids[1:]})
 	s.refuse(&logv1.RemoveNodeOp{Name: "ant"}, codePrecondition, text.NodeHasSnapshots, "ant", "empty, small")
 	s.confirmKeepList(s.ant)
+}
+
+func TestSnapshotWithoutHostCanOnlyBeDeleted(t *testing.T) {
+	s := newSite(t)
+	uid := s.accept(uploadOp("ready", "bee", imageSpec())).GetSnapshot().Uid
+	s.accept(&logv1.SnapshotAddedOp{Name: "ready", Uid: uid, Image: &logv1.SnapshotImage{}})
+	uid = s.accept(uploadOp("upload", "bee", imageSpec())).GetSnapshot().Uid
+	s.deleteRecord(nodeKey(s.bee))
+	s.refuse(&logv1.CloneSnapshotOp{Name: "ready", Vm: "copy"}, codePrecondition, text.SnapshotGone, "ready", "bee")
+	s.refuse(&logv1.SnapshotAddedOp{Name: "upload", Uid: uid, Image: &logv1.SnapshotImage{}}, codePrecondition, text.UploadHostRemoved, "bee")
+	s.accept(&logv1.DeleteSnapshotOp{Name: "upload"})
+	s.wantRemoved(logv1.Kind_KIND_SNAPSHOT, "upload", uid)
 }

@@ -184,7 +184,7 @@ func (l *leader) grantOrRefuse(m *logv1.Sync) {
 		if m.Epoch != h.Epoch {
 			from = 0
 		}
-		g := &logv1.Grant{Granted: true, Epoch: h.Epoch, Sequence: h.Sequence, From: from}
+		g := &logv1.Grant{Granted: true, Epoch: h.Epoch, Sequence: h.Sequence, From: from, Term: l.term, LoggedTime: l.loggedTime()}
 		g.To, g.Assignments = l.state.Assignments(m.NodeId, from)
 		if g.PrepareRevision = h.PrepareRevision; g.PrepareRevision != m.PrepareRevision {
 			g.Preparations = l.state.Preparations(m.NodeId)
@@ -251,7 +251,7 @@ func (l *leader) pushAssignments() {
 	for _, id := range slices.Sorted(maps.Keys(l.changedHosts)) {
 		n := l.state.Node(id)
 		h, v := n.GetHost(), l.hosts[id]
-		if h == nil || v == nil || h.EpochState != logv1.EpochState_EPOCH_STATE_ACTIVE || v.assignmentRevision == 0 ||
+		if h == nil || n.Lost || v == nil || h.EpochState != logv1.EpochState_EPOCH_STATE_ACTIVE || v.assignmentRevision == 0 ||
 			h.Revision <= v.assignmentRevision && l.state.VolumeRevision(id) <= v.volumeRevision {
 			continue
 		}

@@ -83,7 +83,7 @@ func TestGrantHasWhatTheHostLacks(t *testing.T) {
 	}, func(r *rig, lacks func(*logv1.Sync, *logv1.Grant)) {
 		m := hostSync(func(m *logv1.Sync) { m.PrepareRevision, m.SnapshotRevision, m.VolumeRevision = 130, 120, 110 })
 		want := &logv1.Grant{
-			Granted: true, Epoch: rigEpoch, Sequence: 40, From: 160, To: 160, PrepareRevision: 130, SnapshotRevision: 120,
+			Granted: true, Epoch: rigEpoch, Sequence: 40, From: 160, To: 160, PrepareRevision: 130, SnapshotRevision: 120, Term: leaderTerm, LoggedTime: 78 * second,
 		}
 		lacks(m, want)
 		r.expect(r.with(hasOrders).lead().wait(second).answerTo(m), want)

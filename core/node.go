@@ -333,10 +333,13 @@ type Status struct {
 	Quorum bool
 	// Servers is the last known list of servers.
 	Servers []*logv1.Node
-	// The next four fields are set only on hosts.
+	// LeaderTime is set on the leader, which issues tickets, and on hosts without a state, which check them.
+	LeaderTime cluster.LeaderTime
+	// Removed is true once the node has learned of its removal from the cluster.
+	Removed bool
+	// The next three fields are set only on hosts.
 	Epoch   uint64
 	Granted bool   // the short lease is valid
-	Removed bool   // the host was removed from the cluster
 	Refusal string // why the last Sync was refused, if that was recent
 
 	Counts Counts
@@ -350,9 +353,13 @@ func (n *Node) Status() Status {
 		st.Leader, st.Term, st.Committed, st.Applied = b.Lead, b.GetTerm(), b.GetCommit(), s.state.Revision()
 		st.Leading, st.Quorum = n.Leads() != 0, b.Lead != 0
 		st.Servers = s.serverList()
+		st.Removed = s.state.Settings() != nil && st.Applied > n.id.ID && s.state.Node(n.id.ID) == nil // an id is the index of its admission
+		if st.Leading {
+			st.LeaderTime = cluster.LeaderTime{Term: st.Term, Logged: s.leading.loggedTime()}
+		}
 	}
 	if h := n.host; h != nil {
-		st.Epoch, st.Removed = h.epoch, h.removed
+		st.Epoch, st.Removed = h.epoch, st.Removed || h.removed
 		if n.now.Boot-h.lastAnswerAt < 3*refusedRetryInterval {
 			st.Refusal = h.refusal
 		}
@@ -361,6 +368,8 @@ func (n *Node) Status() Status {
 		}
 		if n.server == nil {
 			st.Leader, st.Quorum = h.leaderHint, st.Granted
+			st.LeaderTime = h.grantedTime
+			st.LeaderTime.Age = uint64(n.now.Boot - h.grantedSyncAt)
 		}
 	}
 	return st

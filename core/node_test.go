@@ -505,12 +505,14 @@ func TestStatusOfServer(t *testing.T) {
 	r.expect(r.replicate(cordonCommand(1)).node.Status(), want)
 	r.slowDisk = false
 	want.Leader, want.Leading, want.Term, want.Applied, want.Counts.LeaderChanges = selfID, true, leaderTerm, diskRevision+1, 2
+	want.LeaderTime.Term, want.LeaderTime.Logged = leaderTerm, 77*second
 	r.expect(r.step(r.finishWrite()).campaign().node.Status(), want)
 }
 
 func TestStatusOfHost(t *testing.T) {
 	r := newRig(t).runHost().renew().wait(milli).answer(&logv1.Grant{LeaderId: thirdID, Refusal: "why"})
 	want := Status{Identity: r.id, Leader: thirdID, Quorum: true, Servers: threeVoters(), Epoch: rigEpoch, Granted: true, Refusal: "why"}
+	want.LeaderTime.Age = 3501*milli - 1
 	r.expect(r.wait(3*refusedRetryInterval-1).tick().node.Status(), want)
 	r.expect(r.wait(1).tick().node.Status().Refusal, "")
 	r.expect(r.wait(shortMs*milli).tick().node.Status().Quorum, false)

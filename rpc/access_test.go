@@ -86,7 +86,7 @@ func openPaths(t *testing.T, tls *mtls.TLS, n *node) (open []string) {
 	t.Helper()
 	c := &http.Client{Transport: dialNodes(t, tls, n)}
 	for _, p := range slices.Concat(procedures("blixard.v1"), procedures("blixard.log.v1"), []string{
-		directoryPath, evaluatePath, hostKeyPath, keyringPath,
+		directoryPath, evaluatePath, packedFlakePath, hostKeyPath, keyringPath,
 		logsPath, closurePath, diskPath, leftPath, peer.PassagePath, peer.PeerPath, watchPath, metricsPath, healthPath, "/unknown",
 	}) {
 		resp, err := c.Post("https://blixard"+p+"?uid=1-1", "application/json", strings.NewReader("invalid"))
@@ -120,13 +120,13 @@ func TestGateOpensOnlyThePathsOfACaller(t *testing.T) {
 		"no credential":         {&mtls.TLS{}, "healthz", "healthz"},
 		"a guessed token":       {mtls.NewToken(testCA, []string{"a:1"}).TLS(), "healthz", "healthz"},
 		"the CA's key, as ann":  {ca.userCert("ann"), "healthz", "healthz"},
-		"the CA's key, as n1":   {ca.nodeCert("n1"), "healthz peer", "healthz peer"},
-		"a removed host":        {removed.tls.WithToken(nil), "healthz peer", "healthz peer"},
+		"the CA's key, as n1":   {ca.nodeCert("n1"), "healthz peer", "healthz"},
+		"a removed host":        {removed.tls.WithToken(nil), "healthz peer", "healthz"},
 		"an invitation":         {ca.userCert("new").WithToken(invitation), "AddMember healthz", "healthz"},
 		"a user without a role": {loginAs(t, server, "bob", blixardv1.Role_ROLE_NONE), "CheckAccess GetAuthority GetRevision Login healthz", "healthz"},
 		"a host": {other.tls.WithToken(nil),
-			"AddMember CheckAccess Download GetAuthority GetRevision IdentifyPeer ListImages Readmit RenewCertificate closure healthz passage peer",
-			"Download closure healthz host-key passage peer"},
+			"AddMember CheckAccess GetAuthority GetRevision IssueTicket ListImages Readmit RenewCertificate healthz peer",
+			"healthz"},
 	} {
 		for n, want := range map[*node]string{server: c.atServer, host: c.atHost} {
 			if got := strings.Join(openPaths(t, trusting(c.tls), n), " "); got != want {
@@ -178,7 +178,7 @@ func TestNodesCallOnlyTheKeyInTheState(t *testing.T) {
 	for _, from := range []*node{server, a} {
 		for _, to := range []*node{server, b} {
 			for _, key := range []string{server.key, a.key, b.key, ca.nodeCert(to.name).Key()} {
-				if err := from.tls.VerifyNode(t.Context(), to.address, key); (err == nil) != (key == to.key) {
+				if err := from.tls.VerifyNode(t.Context(), to.address, key); (err == nil) != (key == to.key && (from == server || to == server)) { // two hosts need a ticket
 					t.Errorf("%s calls %s, and the key is right: %t: %v", from.name, to.name, key == to.key, err)
 				}
 			}
@@ -227,7 +227,7 @@ func TestStreamEndsWhenItsUserIsRemoved(t *testing.T) {
 	}
 	for stream.Receive() {
 	}
-	if err := stream.Err(); err == nil || connect.CodeOf(err) == connect.CodeDeadlineExceeded {
+	if err := stream.Err(); connect.CodeOf(err) != connect.CodePermissionDenied || !strings.Contains(err.Error(), "ann was removed") {
 		t.Errorf("the stream ended with %v", err)
 	}
 }

@@ -36,7 +36,7 @@ func uploadImage(ctx context.Context, c *client.Client, data []byte, digest stri
 }
 
 func startReplicator(t *testing.T, n *node) {
-	runReplicator(t, &Replicator{Backend: n, Blobs: n.blobs, Fetcher: NewFetcher(nil), List: n.blobs.listDigests})
+	runReplicator(t, &Replicator{Backend: n, Blobs: n.blobs, Fetcher: fetcherWith(nil), List: n.blobs.listDigests})
 }
 
 func runReplicator(t *testing.T, r *Replicator) {
@@ -66,7 +66,7 @@ func TestReplicatorDeletesUnrecordedArtifacts(t *testing.T) {
 	begin := time.Now()
 	const grace = 3 * time.Second
 	for _, n := range nodes {
-		runReplicator(t, &Replicator{Backend: n, Blobs: n.blobs, Fetcher: NewFetcher(nil), List: n.blobs.listDigests, verifyInterval: time.Millisecond, grace: grace})
+		runReplicator(t, &Replicator{Backend: n, Blobs: n.blobs, Fetcher: fetcherWith(nil), List: n.blobs.listDigests, verifyInterval: time.Millisecond, grace: grace})
 	}
 	for _, n := range nodes {
 		for has := true; has; time.Sleep(20 * time.Millisecond) {
@@ -110,7 +110,7 @@ func TestUploadIsStoredOnTwoServers(t *testing.T) {
 	if err != nil || len(list.Msg.Images) != 1 {
 		t.Errorf("list: %v, %v", list, err)
 	}
-	r, err := NewFetcher(nil).Fetch(ctx, &logv1.ArtifactSource{Artifact: &logv1.Artifact{Digest: digestOf(data)}, Addresses: []string{"127.0.0.1:1", c3.address, b.address}})
+	r, err := fetcherWith(nil).Fetch(ctx, &logv1.ArtifactSource{Artifact: &logv1.Artifact{Digest: digestOf(data)}, Addresses: []string{"127.0.0.1:1", c3.address, b.address}})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -169,7 +169,7 @@ func TestInvalidUploadsLeaveNothing(t *testing.T) {
 func TestFetchReportsMissingArtifact(t *testing.T) {
 	n := &node{}
 	startCluster(t, noTLS, n)
-	_, err := NewFetcher(nil).Fetch(t.Context(), &logv1.ArtifactSource{Artifact: &logv1.Artifact{Digest: digestOf(nil)}, Addresses: []string{n.address}})
+	_, err := fetcherWith(nil).Fetch(t.Context(), &logv1.ArtifactSource{Artifact: &logv1.Artifact{Digest: digestOf(nil)}, Addresses: []string{n.address}})
 	if err == nil || !strings.Contains(err.Error(), "does not have") {
 		t.Error(err)
 	}

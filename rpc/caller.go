@@ -32,6 +32,9 @@ type caller struct {
 	local bool
 	// owner reports whether the local caller is root or the daemon's user, who can read the node's key.
 	owner bool
+	// use, ticket and address are what another node requests, shows and has called.
+	use             cluster.Use
+	ticket, address string
 }
 
 type callerKey struct{}
@@ -68,6 +71,8 @@ func identifyCaller(r *http.Request, self core.Identity) (caller, error) {
 		c.certificate = r.TLS.PeerCertificates[0]
 		c.credential.Key, c.credential.LocalUser = mtls.KeyOf(c.certificate), truncateForLog(strings.ToValidUTF8(r.Header.Get(localUserHeader), "?"))
 	}
+	c.use, c.ticket, c.address = useOf(r), r.Header.Get(ticketHeader), r.Host
+	c.use.Holder, c.use.Target = c.credential.Key, self.Key
 	if scheme, bearer, _ := strings.Cut(r.Header.Get("Authorization"), " "); strings.EqualFold(scheme, "Bearer") {
 		token, err := mtls.ParseToken(bearer)
 		if err != nil {

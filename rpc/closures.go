@@ -71,7 +71,9 @@ func (s *Server) serveFrames(w http.ResponseWriter, r *http.Request, export func
 	control, begun := http.NewResponseController(w), false
 	write := func(payload ...byte) error {
 		begun = true
-		control.SetWriteDeadline(time.Now().Add(closureStalled))
+		if r.Context().Err() == nil { // otherwise the gate has set a deadline
+			control.SetWriteDeadline(time.Now().Add(closureStalled))
+		}
 		if _, err := w.Write(peer.AppendFrame(nil, payload)); err != nil {
 			return err
 		}
@@ -82,6 +84,7 @@ func (s *Server) serveFrames(w http.ResponseWriter, r *http.Request, export func
 	}, func() error { return write() })
 	cancel()
 	<-ended
+	err = explainEnd(r.Context(), err)
 	absent := errors.Is(err, fs.ErrNotExist)
 	switch {
 	case begun && absent:

@@ -54,7 +54,7 @@ func TestClosureIsCopiedFromPeer(t *testing.T) {
 	b := &node{}
 	startCluster(t, noTLS, a, b)
 	read := func(n *node, path string) ([]byte, error) {
-		r, err := NewFetcher(nil).Closure(t.Context(), n.address, path)
+		r, err := fetcherWith(nil).Closure(t.Context(), n.address, path)
 		if err != nil {
 			return nil, err
 		}
@@ -86,7 +86,7 @@ func TestClosureIsCopiedFromPeer(t *testing.T) {
 		}
 	}
 	// Closing the reader cancels the export.
-	r, err := NewFetcher(nil).Closure(t.Context(), a.address, at("endless"))
+	r, err := fetcherWith(nil).Closure(t.Context(), a.address, at("endless"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -113,25 +113,6 @@ func TestClosurePathIsChecked(t *testing.T) {
 	}
 }
 
-func TestClosureOnlyForNodes(t *testing.T) {
-	ca := newAuthority(t)
-	n := &node{closures: fakeClosures{somePath: func(_ context.Context, w io.Writer) error {
-		_, err := io.WriteString(w, "secret")
-		return err
-	}}}
-	other := &node{hostOnly: true}
-	n.hostOnly = true
-	startCluster(t, ca.nodeCert, &node{}, n, other)
-	if r, err := NewFetcher(other.tls).Closure(t.Context(), n.address, somePath); err != nil {
-		t.Error(err)
-	} else {
-		r.Close()
-	}
-	if _, err := NewFetcher(trusting(ca.nodeCert("n3"))).Closure(t.Context(), n.address, somePath); err == nil || !strings.Contains(err.Error(), "401") {
-		t.Errorf("not a member: %v", err)
-	}
-}
-
 // Heartbeats keep a slow export alive, and a host without them times out.
 func TestClosureTimesOutOnlyWithoutHeartbeats(t *testing.T) {
 	if testing.Short() {
@@ -154,7 +135,7 @@ func TestClosureTimesOutOnlyWithoutHeartbeats(t *testing.T) {
 	t.Cleanup(func() { silent.Close() })
 	t.Run("slow", func(t *testing.T) {
 		t.Parallel()
-		r, err := NewFetcher(nil).Closure(t.Context(), n.address, somePath)
+		r, err := fetcherWith(nil).Closure(t.Context(), n.address, somePath)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -165,7 +146,7 @@ func TestClosureTimesOutOnlyWithoutHeartbeats(t *testing.T) {
 	})
 	t.Run("silent", func(t *testing.T) {
 		t.Parallel()
-		if _, err := NewFetcher(nil).Closure(t.Context(), silent.Addr().String(), somePath); err == nil || !strings.Contains(err.Error(), "received no data for") {
+		if _, err := fetcherWith(nil).Closure(t.Context(), silent.Addr().String(), somePath); err == nil || !strings.Contains(err.Error(), "received no data for") {
 			t.Error(err)
 		}
 	})

@@ -138,7 +138,7 @@ func (s clusterService) RejoinCluster(ctx context.Context, req *connect.Request[
 func (s clusterService) RemoveNode(ctx context.Context, req *connect.Request[blixardv1.RemoveNodeRequest]) (*connect.Response[blixardv1.Node], error) {
 	m := req.Msg
 	return nodeService(s).changeNode(ctx, m, &logv1.Command{Op: &logv1.Command_RemoveNode{
-		RemoveNode: &logv1.RemoveNodeOp{Name: m.Name, Lost: m.Lost, Off: m.Off}}})
+		RemoveNode: &logv1.RemoveNodeOp{Name: m.Name, Lost: m.Lost || m.Evict, Off: m.Off, Evict: m.Evict}}})
 }
 
 func (s clusterService) GetSettings(ctx context.Context, _ *connect.Request[blixardv1.GetSettingsRequest]) (*connect.Response[blixardv1.Settings], error) {

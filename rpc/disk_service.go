@@ -186,7 +186,7 @@ func (s imageService) sendImage(ctx context.Context, m *blixardv1.DownloadImageR
 			source.Addresses = append(source.Addresses, n.Address)
 		}
 	}
-	r, err := NewFetcher(s.cfg.TLS).Fetch(ctx, source)
+	r, err := s.Fetcher().Fetch(ctx, source)
 	if err != nil {
 		return apierr.Refuse(logv1.ErrorCode_ERROR_CODE_NO_QUORUM, "", "no node that responds has the image: "+errors.Unwrap(err).Error(), "'blixard image list -o json' shows which nodes have it")
 	}

@@ -22,10 +22,8 @@ type Fetcher struct {
 	http *http.Client
 }
 
-// NewFetcher returns a Fetcher that connects with t, which may be nil.
-func NewFetcher(t *mtls.TLS) *Fetcher {
-	return &Fetcher{tls: t, http: &http.Client{Transport: client.Transport(t)}}
-}
+// Fetcher returns a Fetcher with the key and the tickets of this node.
+func (s *Server) Fetcher() *Fetcher { return &Fetcher{tls: s.cfg.TLS, http: s.nodeClient} }
 
 // fetchIdleTimeout is how long a download may receive no data.
 const fetchIdleTimeout = 15 * time.Second
@@ -53,7 +51,9 @@ func (f *Fetcher) openDownload(ctx context.Context, address, digest string) (io.
 	d.watchdog = time.AfterFunc(fetchIdleTimeout, func() { cancel(fmt.Errorf("received no data for %s", fetchIdleTimeout)) })
 	d.ctx = ctx
 	c := logv1connect.NewArtifactServiceClient(f.http, f.tls.Scheme()+"://"+address, client.Plain())
-	stream, err := c.Download(ctx, connect.NewRequest(&logv1.DownloadRequest{Digest: digest}))
+	req := connect.NewRequest(&logv1.DownloadRequest{Digest: digest})
+	req.Header().Set(imageHeader, digest)
+	stream, err := c.Download(ctx, req)
 	if err != nil {
 		d.Close()
 		return nil, err

@@ -35,6 +35,8 @@ const (
 	// evaluatePath returns an Error, which is empty after a success, and then each EvaluateFlakeResponse.
 	evaluatePath  = "/blixard.internal/v1/evaluate"
 	directoryPath = "/blixard.internal/v1/directory"
+	// packedFlakePath stores the body as an artifact.
+	packedFlakePath = "/blixard.internal/v1/packed-flake"
 
 	maxEvaluationBytes = 256 << 20
 )
@@ -137,8 +139,12 @@ func (s *Server) evaluateHere(ctx context.Context, flake *logv1.Flake, addresses
 }
 
 func (s *Server) evaluateAt(ctx context.Context, host *logv1.Node, flake *logv1.Flake, addresses []string) (results []*blixardv1.EvaluateFlakeResponse, err error) {
-	fetcher := &Fetcher{tls: s.cfg.TLS, http: s.nodeClient}
-	frames, err := fetcher.openFrames(ctx, host.Address, evaluatePath, url.Values{"flake": {string(logv1.Encode(flake))}, "address": addresses}, "the evaluated flake")
+	if packed := flake.GetPacked(); len(addresses) > 0 && !cluster.IsServer(host) {
+		if err := s.sendPackedFlake(ctx, host, packed); err != nil {
+			return nil, err
+		}
+	}
+	frames, err := s.Fetcher().openFrames(ctx, host.Address, evaluatePath, url.Values{"flake": {string(logv1.Encode(flake))}, "address": addresses}, "the evaluated flake")
 	if err != nil {
 		return nil, apierr.Refuse(logv1.ErrorCode_ERROR_CODE_NO_QUORUM, "", err.Error(), "try again; 'blixard node get "+host.Name+"' shows the host")
 	}
@@ -163,6 +169,36 @@ func (s *Server) evaluateAt(ctx context.Context, host *logv1.Node, flake *logv1.
 	}
 }
 
+// sendPackedFlake copies a flake to the host that evaluates it. The host may not fetch it, because no VM needs it yet.
+func (s *Server) sendPackedFlake(ctx context.Context, host *logv1.Node, packed *logv1.Artifact) error {
+	out, in := io.Pipe()
+	defer out.Close()
+	go func() {
+		in.CloseWithError(imageService{s}.sendImage(ctx, &blixardv1.DownloadImageRequest{Name: packed.Digest}, func(b []byte) error {
+			_, err := in.Write(b)
+			return err
+		}))
+	}()
+	resp, err := s.askHost(ctx, http.MethodPost, host, packedFlakePath, url.Values{"digest": {packed.Digest}, "size": {strconv.FormatUint(packed.Size, 10)}}, out)
+	if err != nil {
+		return err
+	}
+	return resp.Body.Close()
+}
+
+func (s *Server) receivePackedFlake(w http.ResponseWriter, r *http.Request) {
+	digest := r.URL.Query().Get("digest")
+	size, _ := strconv.ParseUint(r.URL.Query().Get("size"), 10, 64)
+	err := refusalError(vmspec.ValidateDigest("digest", digest))
+	if err == nil {
+		err = s.cfg.Blobs.Put(r.Context(), r.Body, digest, size)
+	}
+	io.Copy(io.Discard, r.Body) // Put does not read an existing artifact
+	if err != nil {
+		http.Error(w, err.Error(), http.StatusInternalServerError)
+	}
+}
+
 func (s *Server) serveEvaluation(w http.ResponseWriter, r *http.Request) {
 	s.serveFrames(w, r, func(ctx context.Context, w io.Writer) error {
 		flake := &logv1.Flake{}
@@ -183,10 +219,6 @@ func (s *Server) serveEvaluation(w http.ResponseWriter, r *http.Request) {
 
 func (s *Server) serveDirectory(w http.ResponseWriter, r *http.Request) {
 	uid := r.URL.Query().Get("uid")
-	if _, err := s.findMember(r.Context(), callerOf(r.Context()).credential.Key, uid); err != nil {
-		s.reject(w, r, err)
-		return
-	}
 	migration, _ := strconv.ParseUint(r.URL.Query().Get("migration"), 10, 64)
 	s.serveFrames(w, r, func(ctx context.Context, w io.Writer) error {
 		return s.cfg.NixHost.ExportDirectory(ctx, uid, migration, w)

@@ -74,6 +74,10 @@ func (s *Server) forwardToServer(next http.Handler) http.Handler {
 			s.reject(w, r, require(r.Context(), cluster.AsServer))
 			return
 		}
+		if s.cfg.Backend.Status().Removed {
+			s.reject(w, r, errRemoved(logv1.ErrorCode_ERROR_CODE_UNAUTHENTICATED))
+			return
+		}
 		proxy.ServeHTTP(w, r)
 	})
 }
@@ -99,7 +103,7 @@ func (f *fallback) RoundTrip(r *http.Request) (*http.Response, error) {
 	if len(addresses) == 0 {
 		return nil, errors.New("it has no address of a server")
 	}
-	t := f.h1
+	var t http.RoundTripper = f.h1
 	if r.ProtoMajor == 2 || strings.HasPrefix(r.Header.Get("Content-Type"), "application/grpc") {
 		t = f.h2
 	}

@@ -12,12 +12,9 @@ import (
 
 	"github.com/blixard/blixard/core"
 	"github.com/blixard/blixard/core/cluster"
-	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/proto/blixard/log/v1/logv1connect"
 	"github.com/blixard/blixard/proto/blixard/v1/blixardv1connect"
 	"github.com/blixard/blixard/rpc/apierr"
-	"github.com/blixard/blixard/rpc/client"
 	"github.com/blixard/blixard/rpc/peer"
 )
 
@@ -35,6 +32,9 @@ const (
 // gate passes on only the requests that their callers may make. Every request of a node goes through it.
 func (s *Server) gate(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.Context().Err() != nil { // the read deadline of watchRight can cancel all later requests of an HTTP/1 connection
+			panic(http.ErrAbortHandler)
+		}
 		path := r.URL.Path
 		c, err := identifyCaller(r, s.cfg.Backend.Status().Identity)
 		switch {
@@ -54,7 +54,7 @@ func (s *Server) gate(next http.Handler) http.Handler {
 			s.reject(w, r, err)
 			return
 		}
-		ctx, stop := s.watchRight(context.WithValue(r.Context(), callerKey{}, c), w, path)
+		ctx, stop := s.watchRight(context.WithValue(r.Context(), callerKey{}, c), w, r)
 		defer stop()
 		next.ServeHTTP(w, r.WithContext(ctx))
 	})
@@ -96,12 +96,19 @@ func (s *Server) authorize(ctx context.Context, c caller, path string) (caller, 
 		c.Role, c.credential = logv1.Role_ROLE_ADMIN, &logv1.Credential{Key: self.Key}
 		return c, s.decide(ctx, func(view *cluster.State) *logv1.Error { return view.Allowed(c.credential, right) })
 	}
+	// The state of a removed server gets no more revocations. The code makes clients try the next server.
+	if st := s.cfg.Backend.Status(); st.Removed && !st.Leading && !recoveryPaths[path] && !localProcedures[path] {
+		return c, errRemoved(logv1.ErrorCode_ERROR_CODE_NO_QUORUM)
+	}
 	err := s.decide(ctx, func(view *cluster.State) *logv1.Error {
 		c.Principal = view.Principal(c.credential)
 		if c.Node != nil && path == blixardv1connect.ImageServiceListImagesProcedure { // a host deletes the images that are not listed
 			return nil
 		}
-		return view.Allowed(c.credential, right)
+		if err := view.Allowed(c.credential, right); err != nil || c.Node == nil || cluster.IsServer(c.Node) || c.use.Purpose == 0 {
+			return err
+		}
+		return view.AllowedUse(c.use)
 	})
 	if err == nil && c.Name == "" {
 		c.Name = fmt.Sprintf("key/%.16s", c.credential.Key) // has an invitation
@@ -142,7 +149,7 @@ func require(ctx context.Context, right cluster.Right) error {
 	return refusalError(callerOf(ctx).Allowed(right))
 }
 
-// authorizeAtHost accepts only other nodes: a host has no state to look users up in.
+// authorizeAtHost accepts only the servers in the last Grant, and nodes with a ticket.
 func (s *Server) authorizeAtHost(ctx context.Context, c caller, right cluster.Right) (caller, error) {
 	if c.local {
 		return c, apierr.Refuse(logv1.ErrorCode_ERROR_CODE_PERMISSION_DENIED, "", "only a node, or the owner of this machine, may do this", "")
@@ -150,9 +157,17 @@ func (s *Server) authorizeAtHost(ctx context.Context, c caller, right cluster.Ri
 	if c.credential.Token != "" || c.credential.LocalUser != "" {
 		return c, apierr.Refuse(logv1.ErrorCode_ERROR_CODE_UNAUTHENTICATED, "", "this node is a host, and only servers accept users", "use the address of a server")
 	}
-	n, err := s.findMember(ctx, c.credential.Key, "")
-	if err != nil {
-		return c, err
+	n := s.knownMember(ctx, c.credential.Key)
+	// A host without a lease requires no ticket of its servers, so that guests can be reached without a quorum.
+	if n == nil || c.use.Purpose != 0 && s.cfg.Backend.Status().Granted {
+		ticket, err := s.verifyTicket(ctx, c)
+		if err != nil && n != nil {
+			return c, errNoTicket()
+		}
+		if err != nil {
+			return c, err
+		}
+		n = ticket.Holder
 	}
 	c.Principal = cluster.NodePrincipal(n)
 	return c, refusalError(c.Allowed(right))
@@ -171,39 +186,6 @@ func (s *Server) knownMember(ctx context.Context, key string) *logv1.Node {
 	return nil
 }
 
-// findMember returns the member with a key. A host asks a server about all but the servers in its last Grant.
-// With the uid of a VM, the member must be its host or the target of its move.
-func (s *Server) findMember(ctx context.Context, key, vm string) (n *logv1.Node, err error) {
-	st := s.cfg.Backend.Status()
-	if st.Identity.Server {
-		err = s.decide(ctx, func(view *cluster.State) *logv1.Error {
-			if n = view.Member(key); n != nil && vm != "" && !cluster.RunsOn(view.VMByUID(vm), n.Id) {
-				return text.Error(logv1.ErrorCode_ERROR_CODE_PERMISSION_DENIED, "", text.NotHostOfVM, n.Name)
-			}
-			return view.Allowed(&logv1.Credential{Key: key}, cluster.AsNode)
-		})
-		return n, err
-	}
-	if n = s.knownMember(ctx, key); n != nil && vm == "" {
-		return n, nil
-	}
-	ctx, cancel := context.WithTimeout(ctx, decisionTimeout)
-	defer cancel()
-	c := client.Dial(ServerAddresses(st), s.cfg.TLS)
-	defer c.Close()
-	c.Silent = decisionTimeout / 2
-	r, err := client.Service(c, logv1connect.NewMemberServiceClient).IdentifyPeer(ctx, connect.NewRequest(&logv1.IdentifyPeerRequest{Key: key, VmUid: vm}))
-	switch {
-	case isDenial(err):
-		detail, _ := apierr.Refused(err)
-		return nil, refusalError(detail)
-	case err != nil:
-		s.cfg.Log.Debug("failed to ask a server about a peer", "error", err)
-		return nil, apierr.Refuse(logv1.ErrorCode_ERROR_CODE_NO_QUORUM, "", "the host can't ask a server about the other node", "try again later")
-	}
-	return r.Msg.Node, nil
-}
-
 // ServerAddresses returns the addresses of the servers that a node has stored, the leader's first.
 func ServerAddresses(st core.Status) (list []string) {
 	for _, n := range st.Servers {
@@ -220,11 +202,16 @@ func ServerAddresses(st core.Status) (list []string) {
 
 // verifyNode accepts the key of a node that this one calls.
 func (s *Server) verifyNode(ctx context.Context, address, key string) error {
+	if ctx.Value(targetKey{}) == key {
+		return nil
+	}
 	n := s.knownMember(ctx, key)
-	// A question about a server would need the connection that is being verified.
-	if n == nil && !slices.Contains(ServerAddresses(s.cfg.Backend.Status()), address) {
-		var err error
-		if n, err = s.findMember(ctx, key, ""); err != nil && !isDenial(err) {
+	if st := s.cfg.Backend.Status(); n == nil && st.Identity.Server && !slices.Contains(ServerAddresses(st), address) { // the node may be new
+		err := s.decide(ctx, func(view *cluster.State) *logv1.Error {
+			n = view.Member(key)
+			return view.Allowed(&logv1.Credential{Key: key}, cluster.AsNode)
+		})
+		if err != nil && !isDenial(err) {
 			return err
 		}
 	}
@@ -238,10 +225,13 @@ func (s *Server) verifyNode(ctx context.Context, address, key string) error {
 // this needs no current state. A removed host may connect, to learn of its removal.
 func (s *Server) admitPeer(r *http.Request, c caller) error {
 	if c.certificate == nil {
-		return errStranger()
+		return errUnknownPeer()
 	}
 	ctx := r.Context()
 	n := s.knownMember(ctx, c.credential.Key)
+	if self := s.cfg.Backend.Status().Identity; n == nil && self.ClusterID != "" && !self.Server {
+		return errUnknownPeer()
+	}
 	if n != nil || s.cfg.TLS.IssuedToNode(c.certificate) {
 		return nil
 	}
@@ -250,26 +240,33 @@ func (s *Server) admitPeer(r *http.Request, c caller) error {
 			return nil
 		}
 	}
-	return errStranger()
+	return errUnknownPeer()
 }
 
-// watchRight returns a context that ends when the caller loses the right to its request.
-func (s *Server) watchRight(parent context.Context, w http.ResponseWriter, path string) (ctx context.Context, stop func()) {
+func errUnknownPeer() error {
+	return apierr.Refuse(logv1.ErrorCode_ERROR_CODE_UNAUTHENTICATED, "", "the calling node is not a peer of this one: it is new, or was removed", "")
+}
+
+// watchRight returns a context that ends when the caller loses the right to its request. explainEnd returns the reason.
+func (s *Server) watchRight(parent context.Context, w http.ResponseWriter, r *http.Request) (ctx context.Context, stop func()) {
+	path := r.URL.Path
 	if localProcedures[path] && isPublic(path) { // these calls replace the state that has allowed them
 		return parent, func() {}
 	}
-	ctx, cancel := context.WithCancel(parent)
+	ctx, cancel := context.WithCancelCause(parent)
 	returned, cancelWatch := context.WithCancel(parent)
 	watched := make(chan struct{})
 	timer := time.AfterFunc(recheckEvery, func() {
 		defer close(watched)
-		for first := callerOf(parent); ; {
-			// The handler may have required more than the path does, so any lower role ends the request.
-			if now, err := s.authorize(returned, first, path); isDenial(err) || err == nil && now.Role < first.Role {
-				cancel()
+		for c := callerOf(parent); ; {
+			if err := s.recheckRight(returned, &c, path); isDenial(err) {
+				detail, _ := apierr.Refused(err)
+				cancel(rightEnded{apierr.Refuse(logv1.ErrorCode_ERROR_CODE_PERMISSION_DENIED, "", "permission denied while the request was open: "+detail.Message, detail.Advice)})
 				control := http.NewResponseController(w) // a handler may be blocked on its client
-				control.SetReadDeadline(time.Now())
-				control.SetWriteDeadline(time.Now().Add(time.Second))
+				if r.ContentLength < 0 || path == peer.PassagePath {
+					control.SetReadDeadline(time.Now())
+				}
+				control.SetWriteDeadline(time.Now().Add(recheckEvery))
 				return
 			}
 			select {
@@ -284,6 +281,38 @@ func (s *Server) watchRight(parent context.Context, w http.ResponseWriter, path 
 		if !timer.Stop() {
 			<-watched
 		}
-		cancel()
+		cancel(nil)
 	}
+}
+
+// recheckRight returns a denial if the caller of an open request has lost its right.
+func (s *Server) recheckRight(ctx context.Context, c *caller, path string) error {
+	if c.ticket != "" && !s.cfg.Backend.Status().Identity.Server {
+		if s.knownMember(ctx, c.credential.Key) != nil { // a server ends the requests of its users
+			return nil
+		}
+		if err := s.renewTicket(ctx, c); isDenial(err) {
+			return err
+		}
+	}
+	now, err := s.authorize(ctx, *c, path)
+	switch detail, _ := apierr.Refused(err); {
+	case detail.GetCode() == logv1.ErrorCode_ERROR_CODE_UNAUTHENTICATED:
+		return apierr.Refuse(detail.Code, "", c.Name+" was removed or revoked, or has expired", "ask an admin for a new invitation or token")
+	case err == nil && now.Role < c.Role: // the handler may have required more than the path does
+		return apierr.Refuse(logv1.ErrorCode_ERROR_CODE_PERMISSION_DENIED, "", c.Name+" has a lower role now", "repeat the command")
+	}
+	return err
+}
+
+// rightEnded is the cause of a context that watchRight has ended.
+type rightEnded struct{ error }
+
+// explainEnd returns why the caller has lost the right to its request, or else err. A handler sees
+// only a cancelled context or a timeout.
+func explainEnd(ctx context.Context, err error) error {
+	if cause, ok := context.Cause(ctx).(rightEnded); ok {
+		return apierr.Wire(cause.error, "")
+	}
+	return err
 }

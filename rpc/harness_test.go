@@ -43,7 +43,7 @@ type world struct {
 	refusals []logv1.ErrorCode
 }
 
-func newWorld(t *testing.T, servers ...*node) *world {
+func newWorld(t testing.TB, servers ...*node) *world {
 	w := &world{state: cluster.New()}
 	settings := cluster.DefaultSettings()
 	for i, n := range servers {
@@ -192,6 +192,12 @@ func (n *node) Status() core.Status {
 			st.Applied = n.state.Revision()
 			n.mu.Unlock()
 		}
+		if n.world != nil && n.tls != nil {
+			n.mu.Lock()
+			st.Leading, st.Granted, st.Quorum = n.id == 1 && !n.down, !n.down, !n.down
+			st.LeaderTime = cluster.LeaderTime{Term: 1, Logged: n.passed}
+			n.mu.Unlock()
+		}
 	}
 	return st
 }
@@ -335,7 +341,7 @@ func (r *fakeLog) Close() error {
 }
 
 // startCluster starts nodes as one cluster.
-func startCluster(t *testing.T, tlsOf func(string) *mtls.TLS, nodes ...*node) *world {
+func startCluster(t testing.TB, tlsOf func(string) *mtls.TLS, nodes ...*node) *world {
 	t.Helper()
 	listeners := make([]net.Listener, len(nodes))
 	for i, n := range nodes {
@@ -397,7 +403,7 @@ func listen(address string, t *mtls.TLS, relayTo func() []string) (net.Listener,
 // noTLS is for tests that are not about access. Each caller has the key of the first node.
 func noTLS(string) *mtls.TLS { return nil }
 
-func dialNodes(t *testing.T, tls *mtls.TLS, nodes ...*node) *client.Client {
+func dialNodes(t testing.TB, tls *mtls.TLS, nodes ...*node) *client.Client {
 	var addresses []string
 	for _, n := range nodes {
 		addresses = append(addresses, n.address)
@@ -422,9 +428,9 @@ type unreachableNix struct{ NixHost }
 var testCA, _ = mtls.NewAuthority("", time.Now())
 
 // authority issues certificates of testCA, for keys that no state has yet.
-type authority struct{ t *testing.T }
+type authority struct{ t testing.TB }
 
-func newAuthority(t *testing.T) *authority { return &authority{t} }
+func newAuthority(t testing.TB) *authority { return &authority{t} }
 
 func (a *authority) issueCert(kind mtls.Kind, name string, at time.Time) *mtls.TLS {
 	a.t.Helper()

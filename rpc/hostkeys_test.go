@@ -46,11 +46,6 @@ func TestOnlyTheHostOfAVMGetsItsKey(t *testing.T) {
 			t.Errorf("%s: %v, want %q", c.path, err, c.refusal)
 		}
 	}
-	for _, n := range []*node{host, other} {
-		if _, err := other.server.findMember(t.Context(), n.key, uid); (err == nil) != (n == host) {
-			t.Errorf("%s asks for the directory of the VM: %v", n.name, err)
-		}
-	}
 	if err := second.server.http.Close(); err != nil {
 		t.Fatal(err)
 	}

@@ -104,6 +104,9 @@ func (s *Server) remoteLogs(ctx context.Context, host *logv1.Node, q LogQuery) (
 		return nil, fs.ErrNotExist
 	}
 	why, _ := io.ReadAll(io.LimitReader(resp.Body, 500))
+	if resp.StatusCode == http.StatusServiceUnavailable {
+		return nil, errNoTicket()
+	}
 	return nil, fmt.Errorf("the host %s (%s) can't show the log: %s (%s)", host.Name, host.Address, bytes.TrimSpace(why), resp.Status)
 }
 

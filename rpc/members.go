@@ -21,6 +21,13 @@ type members struct{ *Server }
 
 const thirdServer = "A small machine with 'blixard serve --role server' is enough as the third."
 
+// RemovedAdvice is the next step for the owner of a removed node.
+const RemovedAdvice = "to join again, stop its daemon, delete blixard.db in its data directory, start it, and run 'blixard cluster join TOKEN'"
+
+func errRemoved(code logv1.ErrorCode) error {
+	return apierr.Refuse(code, "", "this node was removed from the cluster", "use another node; "+RemovedAdvice)
+}
+
 // clusterSummary describes the health of the cluster as this node sees it.
 func clusterSummary(st core.Status, nodes []*logv1.Node) string {
 	voters, learners, leader := 0, 0, ""
@@ -38,7 +45,7 @@ func clusterSummary(st core.Status, nodes []*logv1.Node) string {
 	case st.Identity.ClusterID == "":
 		return "This node is not in a cluster: create one with 'blixard cluster init', or join one with 'blixard cluster join TOKEN'."
 	case st.Removed:
-		return "This node was removed from the cluster. It has stopped its VMs and kept their disks. To let it join as a new node with these disks, delete blixard.db in its data directory."
+		return "This node was removed from the cluster. It has stopped its VMs and kept their disks; " + RemovedAdvice + "."
 	case !st.Identity.Server && st.Granted:
 		return fmt.Sprintf("This host has a lease, so it reaches the servers. Ask one of the %d servers for details.", len(nodes))
 	case !st.Identity.Server && st.Refusal != "":
@@ -63,6 +70,9 @@ func (s *Server) checkNotMember() error {
 	id := s.cfg.Backend.Status().Identity
 	if id.ClusterID == "" {
 		return nil
+	}
+	if s.cfg.Backend.Status().Removed {
+		return errRemoved(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION)
 	}
 	return apierr.Refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "",
 		fmt.Sprintf("this node is in a cluster already (%s, as %s)", id.ClusterID, id.Name),
@@ -128,14 +138,6 @@ func NodeSubject(member core.Identity, n *logv1.Node) mtls.Subject {
 func (s members) RenewCertificate(ctx context.Context, _ *connect.Request[logv1.RenewCertificateRequest]) (*connect.Response[logv1.RenewCertificateResponse], error) {
 	certificates, err := s.certifyCaller(ctx, NodeSubject(s.cfg.Backend.Status().Identity, callerOf(ctx).Node))
 	return toResponse(&logv1.RenewCertificateResponse{Certificates: certificates}, "", err)
-}
-
-func (s members) IdentifyPeer(ctx context.Context, req *connect.Request[logv1.IdentifyPeerRequest]) (*connect.Response[logv1.IdentifyPeerResponse], error) {
-	n, err := s.findMember(ctx, req.Msg.Key, req.Msg.VmUid)
-	if err != nil {
-		return toResponse[logv1.IdentifyPeerResponse](nil, "", err)
-	}
-	return toResponse(&logv1.IdentifyPeerResponse{Node: core.Contact(n)}, "", nil)
 }
 
 func checkAdvertise(address string) error {

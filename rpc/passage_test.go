@@ -56,7 +56,7 @@ func TestPassageCarriesDataBothWays(t *testing.T) {
 			to := peer.Passage{Node: n.id, Address: n.address, UID: "1-7", Migration: 44, Shape: "smp=2\nmemory=\"1\" %&"}
 			disk := to
 			disk.Disk = "d1"
-			if s, err := p.Passage(t.Context(), disk); err != nil {
+			if s, err := p.Passage(t.Context(), disk, withoutTicket); err != nil {
 				t.Fatal(err)
 			} else if got := <-inn.got; got.Disk != "d1" || got.UID != to.UID {
 				t.Errorf("%+v", got)
@@ -64,7 +64,7 @@ func TestPassageCarriesDataBothWays(t *testing.T) {
 				s.Close()
 				<-inn.ended
 			}
-			s, err := p.Passage(t.Context(), to)
+			s, err := p.Passage(t.Context(), to, withoutTicket)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -88,7 +88,7 @@ func TestPassageCarriesDataBothWays(t *testing.T) {
 				func(s peer.Stream) { s.Close() },
 				func(peer.Stream) { n.server.stop() },
 			} {
-				if s, err = p.Passage(t.Context(), to); err != nil {
+				if s, err = p.Passage(t.Context(), to, withoutTicket); err != nil {
 					t.Fatal(err)
 				}
 				if _, err := s.Write([]byte("half of a guest")); err != nil {
@@ -134,7 +134,7 @@ func TestPassageReportsRefusals(t *testing.T) {
 			p.Identify(change.id)
 			to := to
 			change.to(&to)
-			s, err := p.Passage(t.Context(), to)
+			s, err := p.Passage(t.Context(), to, withoutTicket)
 			if err == nil {
 				s.Close()
 			}

@@ -49,7 +49,7 @@ var pathRights = invertRights(map[cluster.Right][]string{
 	cluster.Join: {logv1connect.MemberServiceAddMemberProcedure},
 	cluster.AsNode: {
 		logv1connect.MemberServiceReadmitProcedure, logv1connect.MemberServiceRenewCertificateProcedure,
-		logv1connect.MemberServiceIdentifyPeerProcedure, logv1connect.ArtifactServiceDownloadProcedure,
+		logv1connect.MemberServiceIssueTicketProcedure, logv1connect.ArtifactServiceDownloadProcedure,
 		closurePath, directoryPath, hostKeyPath, peer.PassagePath,
 	},
 })

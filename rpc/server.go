@@ -71,7 +71,7 @@ type Server struct {
 	budgets    budgets
 	// nodeClient calls other nodes.
 	nodeClient *http.Client
-	duplex     *http.Transport
+	duplex     http.RoundTripper
 	// stopping is cancelled by Shutdown, and ends the streams.
 	stopping context.Context
 	stop     context.CancelFunc
@@ -94,7 +94,8 @@ func NewServer(cfg Config) *Server {
 	if cfg.Log == nil {
 		cfg.Log = slog.Default()
 	}
-	s := &Server{cfg: cfg, nodeClient: &http.Client{Transport: client.Transport(cfg.TLS)}, duplex: client.DuplexTransport(cfg.TLS)}
+	s := &Server{cfg: cfg}
+	s.nodeClient, s.duplex = &http.Client{Transport: ticketTransport{client.Transport(cfg.TLS), s}, CheckRedirect: refuseRedirect}, ticketTransport{client.DuplexTransport(cfg.TLS), s}
 	s.complaints, s.budgets.spent = &complaints{log: cfg.Log}, map[string]spending{}
 	if cfg.TLS != nil {
 		cfg.TLS.VerifyNode = s.verifyNode
@@ -114,6 +115,9 @@ func NewServer(cfg Config) *Server {
 	s.http.Protocols.SetUnencryptedHTTP2(true) // gRPC at the Unix socket
 	return s
 }
+
+// refuseRedirect keeps a host from directing a server's request, and so a ticket, to another object.
+func refuseRedirect(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }
 
 // Handler returns the handler for all paths of a node.
 func (s *Server) Handler() http.Handler {
@@ -164,6 +168,7 @@ func (s *Server) Handler() http.Handler {
 	mux.HandleFunc(leftPath, s.serveLeft)
 	if s.cfg.NixHost != nil {
 		mux.HandleFunc(evaluatePath, s.serveEvaluation)
+		mux.HandleFunc(packedFlakePath, s.receivePackedFlake)
 		mux.HandleFunc(directoryPath, s.serveDirectory)
 	}
 	if s.cfg.Keyring != nil {

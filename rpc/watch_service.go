@@ -179,7 +179,7 @@ func (s watchService) serveJSONLines(w http.ResponseWriter, r *http.Request) {
 		})
 	}
 	if begun { // too late for an HTTP status
-		if detail, _ := apierr.Refused(err); detail != nil {
+		if detail, _ := apierr.Refused(explainEnd(r.Context(), err)); detail != nil {
 			b, _ := marshalJSON(apierr.PublicDetail(detail))
 			fmt.Fprintf(w, "{\"error\":%s}\n", b)
 		}

@@ -103,6 +103,7 @@ type Operation struct {
 	anyName     bool     // of AddMember
 	node        uint64   // of LoseMember and ConfirmOff: the id that the name stood for
 	off         bool     // of LoseMember: the machine is confirmed to be off
+	evict       bool     // of LoseMember: the node may respond
 	epoch       uint64   // of ConfirmOff
 	silentHosts []uint64 // of ConfirmOldOff: hosts that do not respond
 	drain       *logv1.DrainOp
@@ -545,7 +546,7 @@ func (c *client) buildRequest(op *Operation) core.Request {
 	case Restore:
 		cmd.Op = &logv1.Command_RestoreNode{RestoreNode: &logv1.RestoreNodeOp{Name: op.Name}}
 	case RemoveMember, LoseMember:
-		cmd.Op = &logv1.Command_RemoveNode{RemoveNode: &logv1.RemoveNodeOp{Name: op.Name, Lost: op.Verb == LoseMember, Off: op.off, NodeId: op.node}}
+		cmd.Op = &logv1.Command_RemoveNode{RemoveNode: &logv1.RemoveNodeOp{Name: op.Name, Lost: op.Verb == LoseMember, Off: op.off, Evict: op.evict, NodeId: op.node}}
 	case ConfirmOff:
 		cmd.Op = &logv1.Command_ConfirmOff{ConfirmOff: &logv1.ConfirmOffOp{Name: op.Name, Epoch: op.epoch}}
 	case ConfirmOldOff:

@@ -18,7 +18,7 @@ import (
 // always returns under a new id.
 
 func init() {
-	registerFaults(Join{}, Leave{}, Replace{}, Namesake{}, Confirmed{}, Corrupt{}, Cordoned{}, Drained{})
+	registerFaults(Join{}, Leave{}, Replace{}, Namesake{}, Evict{}, Confirmed{}, Corrupt{}, Cordoned{}, Drained{})
 }
 
 // keeper is the operator of one machine.
@@ -401,6 +401,38 @@ func (f Namesake) injectInto(w *World) bool {
 						k.joinAs(name)
 					}
 				})
+			})
+		})
+	})
+}
+
+// Evict removes a node that still responds and has VMs. With Deaf 1, the machine is cut off at the
+// same time, so only its leases end its VMs. The machine is wiped after After, and joins again.
+type Evict struct {
+	Node  N
+	Deaf  int
+	After time.Duration
+}
+
+func (Evict) drawRandom(d dice) Fault { return Evict{d.drawNode(), d.IntN(2), d.drawDuration()} }
+
+func (f Evict) injectInto(w *World) bool {
+	m := w.machineAt(f.Node)
+	if m == nil || !w.mayLose(m) {
+		return false
+	}
+	k, id := m.keeper, m.id
+	k.removesServer = m.Server
+	if f.Deaf == 1 {
+		Isolate{f.Node, f.After + time.Minute}.injectInto(w)
+	}
+	return k.startChore(func() {
+		k.removeBy(&Operation{Verb: LoseMember, Name: m.nodeName, evict: true}, 1<<30, func(bool) {
+			k.runAfter(f.After, func() {
+				m.powerOff()
+				m.wipeDisk()
+				m.powerOn()
+				k.confirmOff(id, k.joinFresh)
 			})
 		})
 	})

@@ -240,7 +240,7 @@ func BackingUp(c *Config) {
 // Intruded has intruders, traitors, and servers that come and go.
 func Intruded(c *Config) {
 	c.Servers, c.Hosts, c.Mix.Intruders = max(c.Servers, 3), max(c.Hosts, 2), true
-	c.Mix.Weights = map[string]int{"Traitor": 4, "Replace": 2, "Join": 2, "Leave": 1, "Isolate": 2, "Crash": 1, "Readdress": 1}
+	c.Mix.Weights = map[string]int{"Traitor": 4, "Evict": 1, "Replace": 2, "Join": 2, "Leave": 1, "Isolate": 2, "Crash": 1, "Readdress": 1}
 }
 
 // Sharing gives most image VMs a share, which not every host supports.

@@ -23,6 +23,7 @@ const (
 // Traitor sends forged messages of every kind to all nodes. The traitor has the key of a host, of a removed
 // server, or of a stranger with a certificate. Key counts through all keys that there ever were.
 // The traitor knows the whole state, and claims to be itself, each other node and a new server.
+// The traitor also requests tickets: see judge_tickets.go.
 type Traitor struct{ Key int }
 
 func (Traitor) drawRandom(d dice) Fault { return Traitor{d.IntN(100)} }
@@ -36,6 +37,7 @@ func (f Traitor) injectInto(w *World) bool {
 	if traitor.Server && (state.Node(traitor.ID) != nil || traitor.Generation != w.generation) { // servers are trusted
 		traitor = member{core.Identity{ID: state.Revision() + 1<<20}, core.Sender{Key: forged}}
 	}
+	w.requestTickets(leader)
 	// With its own key, the traitor can endorse another one.
 	future := state.Revision() + 1<<21
 	accomplice := core.Sender{Key: "accomplice", Endorsements: append([]core.Endorsement{{Node: future, Since: future, Signer: traitor.sender.Key}}, traitor.sender.Endorsements...)}

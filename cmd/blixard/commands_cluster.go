@@ -97,6 +97,7 @@ func (c *ClusterStatusCmd) Run(g *Globals, t *terminal, s *session) error {
 
 func (c *ClusterRemoveCmd) Run(g *Globals, t *terminal, s *session) error {
 	uid := ""
+	c.Lost = c.Lost || c.Evict
 	switch {
 	case c.Off && !c.Lost:
 		return &failure.Failure{Code: failure.ExitUsage, What: "--off needs --lost", Why: "a node whose machine is off is removed as lost", Next: "blixard cluster remove --lost --off " + c.Name}
@@ -107,13 +108,16 @@ func (c *ClusterRemoveCmd) Run(g *Globals, t *terminal, s *session) error {
 		}
 		uid = n.GetUid()
 	default:
+		if err := s.printTokensOf(c.Name, "stay valid after the removal; 'blixard token revoke ID' revokes one"); err != nil {
+			return err
+		}
 		if err := t.confirm(g, fmt.Sprintf("Remove node %s from the cluster?", c.Name)); err != nil {
 			return err
 		}
 	}
 	return s.runChange(func(request string) error {
 		r, err := s.API.Cluster.RemoveNode(s.ctx, connect.NewRequest(&blixardv1.RemoveNodeRequest{
-			RequestId: request, Name: c.Name, Uid: uid, Lost: c.Lost, Off: c.Off}))
+			RequestId: request, Name: c.Name, Uid: uid, Lost: c.Lost, Off: c.Off, Evict: c.Evict}))
 		if err != nil {
 			return err
 		}
@@ -134,20 +138,40 @@ func (c *ClusterRemoveCmd) Run(g *Globals, t *terminal, s *session) error {
 	})
 }
 
+// printTokensOf lists the tokens and invitations that were created on a node, and what its removal does to them.
+func (s *session) printTokensOf(node, outcome string) error {
+	r, err := s.API.Access.ListTokens(s.ctx, connect.NewRequest(&blixardv1.ListTokensRequest{}))
+	if err != nil {
+		return err
+	}
+	tokens := slices.DeleteFunc(r.Msg.Tokens, func(t *blixardv1.Token) bool { return !cluster.ActsAtNode(t.Creator, node) })
+	if len(tokens) > 0 {
+		fmt.Fprintf(s.err, "These tokens were created on %s. They %s:\n", node, outcome)
+	}
+	for _, t := range tokens {
+		fmt.Fprintf(s.err, "  %d  %s  %s\n", t.Id, kebabCase(t.Kind.String(), "TOKEN_KIND_"), cmp.Or(t.Name, "-"))
+	}
+	return nil
+}
+
 // awaitRemoved waits until a leaving server no longer votes, so that its machine can be switched
 // off. The removal of a host is complete at once.
 func (s *session) awaitRemoved(n *blixardv1.Node) error {
 	p := s.newProgress()
 	defer p.clearLine()
 	for start := time.Now(); ; {
-		now, err := s.getNode(n.GetName())
+		ctx, cancel := context.WithTimeout(s.ctx, 2*time.Second)
+		now, err := s.API.Node.GetNode(ctx, connect.NewRequest(&blixardv1.GetNodeRequest{Name: n.GetName()}))
+		cancel()
 		switch {
-		case connect.CodeOf(err) == connect.CodeNotFound, err == nil && (now.GetUid() != n.GetUid() || !now.GetStatus().GetServer()):
+		case connect.CodeOf(err) == connect.CodeNotFound, err == nil && (now.Msg.GetUid() != n.GetUid() || !now.Msg.GetStatus().GetServer()):
 			return nil
-		case err != nil && !s.isTimeUp(err):
+		case connect.CodeOf(err) == connect.CodeUnauthenticated: // the removal has revoked the caller
+			return nil
+		case err != nil:
 			// The call fails if it goes to the removed server, which no longer follows the cluster.
-			if c, err := s.getCluster(); err == nil && slices.ContainsFunc(c.GetStatus().GetNodes(), func(m *blixardv1.Node) bool {
-				return m.GetUid() == n.GetUid() && m.GetName() == c.GetStatus().GetNode()
+			if c, err := s.getCluster(); err == nil && c.GetRevision() >= n.GetRevision() && !slices.ContainsFunc(c.GetStatus().GetNodes(), func(m *blixardv1.Node) bool {
+				return m.GetUid() == n.GetUid() && m.GetStatus().GetServer()
 			}) {
 				return nil
 			}
@@ -170,11 +194,15 @@ func (s *session) awaitRemoved(n *blixardv1.Node) error {
 // asks for a confirmation.
 func (c *ClusterRemoveCmd) confirmLost(g *Globals, t *terminal, s *session) (*blixardv1.Node, error) {
 	if !g.Yes && !t.isInteractive() {
-		return nil, &failure.Failure{Code: failure.ExitUsage, What: "--lost needs a confirmation",
+		flag := "--lost"
+		if c.Evict {
+			flag = "--evict"
+		}
+		return nil, &failure.Failure{Code: failure.ExitUsage, What: flag + " needs a confirmation",
 			Why:  "the node can never return, and data that only its disks have are lost",
-			Next: "blixard cluster remove --lost -y " + c.Name + " confirms it in a script"}
+			Next: "blixard cluster remove " + flag + " -y " + c.Name + " confirms it in a script"}
 	}
-	n, err := s.awaitUnreachable(c.Name, g.Wait)
+	n, err := s.awaitUnreachable(c.Name, g.Wait && (!c.Evict || c.Off))
 	if err != nil {
 		return nil, err
 	}
@@ -190,6 +218,9 @@ func (c *ClusterRemoveCmd) confirmLost(g *Globals, t *terminal, s *session) (*bl
 			fmt.Fprint(t.err, "They start elsewhere when their leases have expired, or at once with --off, if the machine is off.\n")
 		}
 		fmt.Fprint(t.err, "VMs that stay on their host (on_host_loss: wait) remain stopped.\n")
+	}
+	if err := s.printTokensOf(c.Name, "are revoked, with all tokens that were created with them"); err != nil {
+		return nil, err
 	}
 	if !c.Off {
 		return n, t.confirm(g, fmt.Sprintf("Remove %s as lost?", c.Name))

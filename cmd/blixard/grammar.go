@@ -141,9 +141,10 @@ type ClusterJoinCmd struct {
 type ClusterStatusCmd struct{}
 
 type ClusterRemoveCmd struct {
-	Name string `arg:"" help:"Name of the node." predictor:"node"`
-	Lost bool   `help:"Remove a node that does not respond and will not return. Data that only it has is lost."`
-	Off  bool   `help:"With --lost: confirm that the machine is off, so that VMs without data restart elsewhere at once."`
+	Name  string `arg:"" help:"Name of the node." predictor:"node"`
+	Lost  bool   `help:"Remove a node that does not respond and will not return. Data that only it has is lost."`
+	Evict bool   `help:"Remove a node as lost even if it responds, for example because it is compromised."`
+	Off   bool   `help:"With --lost: confirm that the machine is off, so that VMs without data restart elsewhere at once."`
 }
 
 type ClusterPinsCmd struct {

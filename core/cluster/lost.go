@@ -20,7 +20,8 @@ import (
 // A lost node gives up its vote and its name immediately, because neither protects its VMs. Each VM
 // that may still run stays placed on the node until the usual fences release it. So no VM runs
 // twice, even if only the network was cut. The node keeps its id under a new name, gets no more
-// epochs or leases, and is deleted with its last VM.
+// epochs or leases, and is deleted with its last VM. None of this needs the host's help, so a host that
+// still responds is evicted in the same way.
 //
 // Confirming that a machine was off replaces the wait, also for VMs without a lease. The state only
 // records the confirmation. The leader turns it into a fence if it receives no Syncs from the host.
@@ -74,10 +75,12 @@ func (s *State) markOff(e *entry, n *logv1.Node) {
 	s.addEvent(e, "HostOff", "", n.Name, text.HostOff.With())
 }
 
-// loseNode removes a node that does not respond. The copy n is modified, and then stored or deleted.
+// loseNode removes a node that does not respond or is evicted. The copy n is modified, and then stored or deleted.
 func (s *State) loseNode(e *entry, n *logv1.Node, off bool) {
 	s.addEvent(e, "NodeLost", "", n.Name, text.NodeLost.With())
 	n.Lost = true
+	s.deleteLocalUsers(n.Id)
+	s.revokeTokens(func(t *logv1.Token) bool { return ActsAtNode(t.Creator, n.Name) })
 	if n.Host.GetEpoch() != 0 && off && n.Host.RefusedBoot == "" && n.Host.EpochState != logv1.EpochState_EPOCH_STATE_OFF {
 		s.markOff(e, n)
 	}

@@ -149,7 +149,7 @@ func (s *State) removeNode(e *entry, op *logv1.RemoveNodeOp) *logv1.Response {
 		return refuse(logv1.ErrorCode_ERROR_CODE_NOT_FOUND, text.NodeReplaced, op.Name)
 	}
 	if op.Lost {
-		if isResponding(old) {
+		if isResponding(old) && (!op.Evict || op.Off) {
 			return s.refuseResponding(old)
 		}
 	} else if k := old.GetHost().GetInstances(); k > 0 {

@@ -67,7 +67,7 @@ func loadOf(n *logv1.Node, overcommitMilli uint64) schedule.Host {
 
 func isSchedulable(n *logv1.Node) bool {
 	h := n.GetHost()
-	return h != nil && h.Facts != nil && !n.Cordoned && !h.Suspect &&
+	return h != nil && h.Facts != nil && !n.Cordoned && !n.Lost && !h.Suspect &&
 		h.EpochState == logv1.EpochState_EPOCH_STATE_ACTIVE
 }
 

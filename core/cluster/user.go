@@ -116,7 +116,13 @@ func (s *State) revokeTokensOf(u *logv1.User) {
 	})
 }
 
-// deleteLocalUsers deletes the roles at a removed node. Their tokens stay, because they are used on other machines.
+// ActsAtNode reports whether a principal is the node with a name, or one of its local users.
+func ActsAtNode(principal, node string) bool {
+	return principal == "node/"+node || strings.HasPrefix(principal, localPrefix+node+"/")
+}
+
+// deleteLocalUsers deletes the roles at a removed node. Their tokens are used on other machines,
+// so only loseNode revokes them.
 func (s *State) deleteLocalUsers(node uint64) {
 	for _, u := range s.Users() {
 		if u.NodeId == node {

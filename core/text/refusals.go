@@ -109,7 +109,7 @@ var (
 	SpecVolumeNotFound    = define("SpecVolumeNotFound", "found no volume named %[1]q", "create it with 'blixard volume create', or use one that 'blixard volume list' shows")
 	SpecWithoutSnapshots  = define("SpecWithoutSnapshots", "VMs with this spec can't have snapshots: %[1]s", "")
 	StartWithoutDisk      = define("StartWithoutDisk", "the VM %[1]s can't start without its disk %[2]s: %[3]s", "%[4]s")
-	StillResponds         = define("StillResponds", "%[1]s responds, or did so a few seconds ago", "if its machine is off, repeat the command in %[2]s seconds")
+	StillResponds         = define("StillResponds", "%[1]s responds, or did so a few seconds ago", "if its machine is off, repeat the command in %[2]s seconds. If it is compromised: 'blixard cluster remove --evict %[1]s'")
 	TargetNotHost         = define("TargetNotHost", "%[1]s does not run VMs", "'blixard node list' shows the hosts")
 	TooManyAddresses      = define("TooManyAddresses", "the VM %[1]s would have %[2]s addresses, including those of its earlier specs; the limit is %[3]s", "create another VM")
 	TooManyAnnotations    = define("TooManyAnnotations", "%[1]s annotations are too many", "use at most 64")

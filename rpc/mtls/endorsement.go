@@ -49,13 +49,18 @@ func VerifyEndorsements(text, cluster string, generation uint64, key string) []E
 		return nil
 	}
 	for i, e := range chain {
-		parsed, _ := x509.ParsePKIXPublicKey(e.PublicKey)
-		if signer, ok := parsed.(*ecdsa.PublicKey); !ok || !ecdsa.VerifyASN1(signer, e.digest(cluster, generation, key), e.Signature) {
+		if !verifySignature(e.PublicKey, e.digest(cluster, generation, key), e.Signature) {
 			return chain[:i]
 		}
 		key = e.Signer()
 	}
 	return chain
+}
+
+func verifySignature(publicKey, digest, signature []byte) bool {
+	parsed, _ := x509.ParsePKIXPublicKey(publicKey)
+	signer, ok := parsed.(*ecdsa.PublicKey)
+	return ok && ecdsa.VerifyASN1(signer, digest, signature)
 }
 
 // Endorsements returns this node's chain.

@@ -50,21 +50,23 @@ func (p Passage) Protocol() string {
 }
 
 // Passage opens a transfer to another node, and returns after that node has accepted it.
-func (p *Peers) Passage(ctx context.Context, to Passage) (Stream, error) {
+func (p *Peers) Passage(ctx context.Context, to Passage, withTicket func(*http.Request) (*http.Request, error)) (Stream, error) {
 	self := p.ownIdentity()
 	ctx, cancel := context.WithTimeout(ctx, dialTimeout+PassageAdmit)
 	defer cancel()
-	conn, err := p.cfg.TLS.Dial(ctx, to.Address, "http/1.1")
-	if err != nil {
-		return nil, fmt.Errorf("can't reach the host %s: %w", to.Address, err)
-	}
 	u := url.URL{Scheme: "http", Host: to.Address, Path: PassagePath, RawQuery: url.Values{
 		"uid": {to.UID}, "migration": {strconv.FormatUint(to.Migration, 10)}, "disk": {to.Disk},
 	}.Encode()}
-	req, err := http.NewRequest(http.MethodGet, u.String(), nil)
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, u.String(), nil)
+	if err == nil {
+		req, err = withTicket(req)
+	}
 	if err != nil {
-		conn.Close()
 		return nil, err
+	}
+	conn, err := p.cfg.TLS.Dial(req.Context(), to.Address, "http/1.1")
+	if err != nil {
+		return nil, fmt.Errorf("can't reach the host %s: %w", to.Address, err)
 	}
 	for key, value := range map[string]string{
 		"Connection": "Upgrade", "Upgrade": to.Protocol(), HeadCluster: self.ClusterID,

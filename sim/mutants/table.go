@@ -87,10 +87,12 @@ const (
 
 // The promises of the checker of access.
 const (
-	withinRights = "no right is exceeded"
-	spentOnce    = "an invitation admits one key"
-	onlyMembers  = "what is removed or unknown does not act"
-	notForged    = "a forged message has no effect"
+	withinRights  = "no right is exceeded"
+	spentOnce     = "an invitation admits one key"
+	ticketNeeded  = "a host gets only the tickets that its VMs need"
+	ticketExpires = "a ticket expires"
+	onlyMembers   = "what is removed or unknown does not act"
+	notForged     = "a forged message has no effect"
 )
 
 // All lists the planted bugs, grouped by subject.
@@ -826,6 +828,18 @@ var All = []Mutant{
 	{
 		Name: "RemovedUserStays", What: "the key of a removed user stays valid",
 		Caught: []string{onlyMembers}, Harder: sim.Intruded,
+	},
+	{
+		Name: "TicketForAnyImage", What: "a host with a VM may read all images",
+		Caught: []string{ticketNeeded}, Harder: sim.Intruded,
+	},
+	{
+		Name: "TicketForAnyHost", What: "a host gets the tickets that the other host needs",
+		Caught: []string{ticketNeeded}, Harder: sim.Intruded,
+	},
+	{
+		Name: "TicketOutlivesTerm", What: "the ticket of an earlier leader stays valid",
+		Caught: []string{ticketExpires}, Harder: sim.Intruded,
 	},
 	// Balloons.
 	{

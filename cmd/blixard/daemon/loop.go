@@ -79,8 +79,9 @@ func (l *loop) stepNode(in core.Input) error {
 // publishStatus stores the node's status for other goroutines.
 func (l *loop) publishStatus() {
 	s := l.node.Status()
-	if was := l.status.Swap(&s); s.Removed && !was.Removed && l.onRemoved != nil {
+	if l.status.Store(&s); s.Removed && l.onRemoved != nil {
 		l.onRemoved()
+		l.onRemoved = nil
 	}
 }
 

@@ -60,7 +60,7 @@ func newWorld(d *daemon, id core.Identity, image core.Image, in *inbox) (*world,
 	}
 	w := &world{inbox: in, log: d.log, stopTicks: make(chan struct{})}
 	env := core.Env{Clock: bootClock{}, Disk: d.disk, Network: d.peers, Clients: &w.clients, Hypervisor: noHost{}}
-	fetcher := rpc.NewFetcher(d.tls)
+	fetcher := d.server.Fetcher()
 	w.fetcher = fetcher
 	if id.Host {
 		if w.builder, err = d.openBuilder(fetcher); err != nil {
@@ -74,7 +74,7 @@ func newWorld(d *daemon, id core.Identity, image core.Image, in *inbox) (*world,
 	w.loop = newLoop(node, env, in)
 	w.loop.onStep = d.metrics.observeStep
 	w.loop.onRemoved = func() {
-		d.log.Error("this node was removed from the cluster: it stops its VMs and keeps their disks; delete blixard.db in its data directory to let it join as a new node",
+		d.log.Error("this node was removed from the cluster: it stops its VMs and keeps their disks; "+rpc.RemovedAdvice,
 			"node", id.ID, "data", d.cfg.DataDir)
 	}
 	d.peers.Identify(id)
@@ -165,7 +165,7 @@ func (d *daemon) openHost(id core.Identity, in *inbox, f *rpc.Fetcher, b *nix.Bu
 		DenyProcess:   !slices.Contains(d.cfg.Allow, "process"),
 		AllowPaths:    d.cfg.Nix.AllowPaths,
 		Passage: func(ctx context.Context, p runner.Passage) (runner.Stream, error) {
-			s, err := d.peers.Passage(ctx, peer.Passage(p))
+			s, err := d.peers.Passage(ctx, peer.Passage(p), d.server.WithTicket)
 			if err != nil {
 				return nil, err // not a typed nil
 			}

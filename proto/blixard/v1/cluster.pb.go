@@ -684,7 +684,9 @@ type RemoveNodeRequest struct {
 	// have ended.
 	Lost bool `protobuf:"varint,5,opt,name=lost,proto3" json:"lost,omitempty"`
 	// With lost: the machine is off, so no VM waits for the end of its lease.
-	Off           bool `protobuf:"varint,6,opt,name=off,proto3" json:"off,omitempty"`
+	Off bool `protobuf:"varint,6,opt,name=off,proto3" json:"off,omitempty"`
+	// Remove the node as lost even if it responds, for example because it is compromised.
+	Evict         bool `protobuf:"varint,7,opt,name=evict,proto3" json:"evict,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -757,6 +759,13 @@ func (x *RemoveNodeRequest) GetLost() bool {
 func (x *RemoveNodeRequest) GetOff() bool {
 	if x != nil {
 		return x.Off
+	}
+	return false
+}
+
+func (x *RemoveNodeRequest) GetEvict() bool {
+	if x != nil {
+		return x.Evict
 	}
 	return false
 }
@@ -1464,7 +1473,7 @@ const file_blixard_v1_cluster_proto_rawDesc = "" +
 	"\tadvertise\x18\x03 \x01(\tR\tadvertise\"H\n" +
 	"\x12JoinClusterRequest\x12\x14\n" +
 	"\x05token\x18\x01 \x01(\tR\x05token\x12\x1c\n" +
-	"\tadvertise\x18\x02 \x01(\tR\tadvertise\"\x9a\x01\n" +
+	"\tadvertise\x18\x02 \x01(\tR\tadvertise\"\xb0\x01\n" +
 	"\x11RemoveNodeRequest\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\tR\trequestId\x12\x12\n" +
@@ -1472,7 +1481,8 @@ const file_blixard_v1_cluster_proto_rawDesc = "" +
 	"\x03uid\x18\x03 \x01(\tR\x03uid\x12\x1a\n" +
 	"\brevision\x18\x04 \x01(\x04R\brevision\x12\x12\n" +
 	"\x04lost\x18\x05 \x01(\bR\x04lost\x12\x10\n" +
-	"\x03off\x18\x06 \x01(\bR\x03off\"\x14\n" +
+	"\x03off\x18\x06 \x01(\bR\x03off\x12\x14\n" +
+	"\x05evict\x18\a \x01(\bR\x05evict\"\x14\n" +
 	"\x12GetSettingsRequest\"h\n" +
 	"\x15UpdateSettingsRequest\x12\x1d\n" +
 	"\n" +

@@ -1522,6 +1522,8 @@ export interface RemoveNodeRequest {
   lost?: boolean;
   /** With lost: the machine is off, so no VM waits for the end of its lease. */
   off?: boolean;
+  /** Remove the node as lost even if it responds, for example because it is compromised. */
+  evict?: boolean;
 }
 
 export interface GetSettingsRequest {

@@ -21,6 +21,86 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+// Purpose is what one node requests from another. Each value describes its object.
+type Purpose int32
+
+const (
+	Purpose_PURPOSE_UNSPECIFIED Purpose = 0
+	// Read the artifact with a digest.
+	Purpose_PURPOSE_IMAGE Purpose = 1
+	// Read the Nix closure of a store path.
+	Purpose_PURPOSE_BUILD Purpose = 2
+	// Read the directory of a VM that moves offline: UID/MIGRATION.
+	Purpose_PURPOSE_DIRECTORY Purpose = 3
+	// Send the memory and disks of a VM that moves live: UID/MIGRATION.
+	Purpose_PURPOSE_MIGRATION Purpose = 4
+	// Run a program in the VM with a uid.
+	Purpose_PURPOSE_EXEC Purpose = 5
+	// Copy files to or from the VM with a uid.
+	Purpose_PURPOSE_COPY Purpose = 6
+	// Type at the console of the VM with a uid.
+	Purpose_PURPOSE_CONSOLE Purpose = 7
+	// Read a log of the VM with a uid.
+	Purpose_PURPOSE_LOG Purpose = 8
+	// Read or write the volume, disk or snapshot that a URL query names.
+	Purpose_PURPOSE_DISK Purpose = 9
+)
+
+// Enum value maps for Purpose.
+var (
+	Purpose_name = map[int32]string{
+		0: "PURPOSE_UNSPECIFIED",
+		1: "PURPOSE_IMAGE",
+		2: "PURPOSE_BUILD",
+		3: "PURPOSE_DIRECTORY",
+		4: "PURPOSE_MIGRATION",
+		5: "PURPOSE_EXEC",
+		6: "PURPOSE_COPY",
+		7: "PURPOSE_CONSOLE",
+		8: "PURPOSE_LOG",
+		9: "PURPOSE_DISK",
+	}
+	Purpose_value = map[string]int32{
+		"PURPOSE_UNSPECIFIED": 0,
+		"PURPOSE_IMAGE":       1,
+		"PURPOSE_BUILD":       2,
+		"PURPOSE_DIRECTORY":   3,
+		"PURPOSE_MIGRATION":   4,
+		"PURPOSE_EXEC":        5,
+		"PURPOSE_COPY":        6,
+		"PURPOSE_CONSOLE":     7,
+		"PURPOSE_LOG":         8,
+		"PURPOSE_DISK":        9,
+	}
+)
+
+func (x Purpose) Enum() *Purpose {
+	p := new(Purpose)
+	*p = x
+	return p
+}
+
+func (x Purpose) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (Purpose) Descriptor() protoreflect.EnumDescriptor {
+	return file_blixard_log_v1_cluster_proto_enumTypes[0].Descriptor()
+}
+
+func (Purpose) Type() protoreflect.EnumType {
+	return &file_blixard_log_v1_cluster_proto_enumTypes[0]
+}
+
+func (x Purpose) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use Purpose.Descriptor instead.
+func (Purpose) EnumDescriptor() ([]byte, []int) {
+	return file_blixard_log_v1_cluster_proto_rawDescGZIP(), []int{0}
+}
+
 // Settings are the constants that every node must agree on: replicated state,
 // never local configuration.
 type Settings struct {
@@ -526,30 +606,32 @@ func (x *RenewCertificateResponse) GetCertificates() []byte {
 	return nil
 }
 
-type IdentifyPeerRequest struct {
+type IssueTicketRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// As Node.key.
-	Key string `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
-	// If set, the member must be the host of this VM, or the target of its move.
-	VmUid         string `protobuf:"bytes,2,opt,name=vm_uid,json=vmUid,proto3" json:"vm_uid,omitempty"`
+	HolderKey string `protobuf:"bytes,1,opt,name=holder_key,json=holderKey,proto3" json:"holder_key,omitempty"`
+	// As Node.address.
+	TargetAddress string  `protobuf:"bytes,2,opt,name=target_address,json=targetAddress,proto3" json:"target_address,omitempty"`
+	Purpose       Purpose `protobuf:"varint,3,opt,name=purpose,proto3,enum=blixard.log.v1.Purpose" json:"purpose,omitempty"`
+	Object        string  `protobuf:"bytes,4,opt,name=object,proto3" json:"object,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *IdentifyPeerRequest) Reset() {
-	*x = IdentifyPeerRequest{}
+func (x *IssueTicketRequest) Reset() {
+	*x = IssueTicketRequest{}
 	mi := &file_blixard_log_v1_cluster_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *IdentifyPeerRequest) String() string {
+func (x *IssueTicketRequest) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*IdentifyPeerRequest) ProtoMessage() {}
+func (*IssueTicketRequest) ProtoMessage() {}
 
-func (x *IdentifyPeerRequest) ProtoReflect() protoreflect.Message {
+func (x *IssueTicketRequest) ProtoReflect() protoreflect.Message {
 	mi := &file_blixard_log_v1_cluster_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -561,47 +643,62 @@ func (x *IdentifyPeerRequest) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use IdentifyPeerRequest.ProtoReflect.Descriptor instead.
-func (*IdentifyPeerRequest) Descriptor() ([]byte, []int) {
+// Deprecated: Use IssueTicketRequest.ProtoReflect.Descriptor instead.
+func (*IssueTicketRequest) Descriptor() ([]byte, []int) {
 	return file_blixard_log_v1_cluster_proto_rawDescGZIP(), []int{7}
 }
 
-func (x *IdentifyPeerRequest) GetKey() string {
+func (x *IssueTicketRequest) GetHolderKey() string {
 	if x != nil {
-		return x.Key
+		return x.HolderKey
 	}
 	return ""
 }
 
-func (x *IdentifyPeerRequest) GetVmUid() string {
+func (x *IssueTicketRequest) GetTargetAddress() string {
 	if x != nil {
-		return x.VmUid
+		return x.TargetAddress
 	}
 	return ""
 }
 
-type IdentifyPeerResponse struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// Only the id, name, address, server and key.
-	Node          *Node `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
+func (x *IssueTicketRequest) GetPurpose() Purpose {
+	if x != nil {
+		return x.Purpose
+	}
+	return Purpose_PURPOSE_UNSPECIFIED
+}
+
+func (x *IssueTicketRequest) GetObject() string {
+	if x != nil {
+		return x.Object
+	}
+	return ""
+}
+
+type IssueTicketResponse struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Ticket *Ticket                `protobuf:"bytes,1,opt,name=ticket,proto3" json:"ticket,omitempty"`
+	// The ticket with the leader's signature: see mtls.TLS.SignTicket.
+	Signed        string `protobuf:"bytes,2,opt,name=signed,proto3" json:"signed,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *IdentifyPeerResponse) Reset() {
-	*x = IdentifyPeerResponse{}
+func (x *IssueTicketResponse) Reset() {
+	*x = IssueTicketResponse{}
 	mi := &file_blixard_log_v1_cluster_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *IdentifyPeerResponse) String() string {
+func (x *IssueTicketResponse) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*IdentifyPeerResponse) ProtoMessage() {}
+func (*IssueTicketResponse) ProtoMessage() {}
 
-func (x *IdentifyPeerResponse) ProtoReflect() protoreflect.Message {
+func (x *IssueTicketResponse) ProtoReflect() protoreflect.Message {
 	mi := &file_blixard_log_v1_cluster_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -613,16 +710,112 @@ func (x *IdentifyPeerResponse) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use IdentifyPeerResponse.ProtoReflect.Descriptor instead.
-func (*IdentifyPeerResponse) Descriptor() ([]byte, []int) {
+// Deprecated: Use IssueTicketResponse.ProtoReflect.Descriptor instead.
+func (*IssueTicketResponse) Descriptor() ([]byte, []int) {
 	return file_blixard_log_v1_cluster_proto_rawDescGZIP(), []int{8}
 }
 
-func (x *IdentifyPeerResponse) GetNode() *Node {
+func (x *IssueTicketResponse) GetTicket() *Ticket {
 	if x != nil {
-		return x.Node
+		return x.Ticket
 	}
 	return nil
+}
+
+func (x *IssueTicketResponse) GetSigned() string {
+	if x != nil {
+		return x.Signed
+	}
+	return ""
+}
+
+// Ticket is the leader's permission for one node to request one object from another node.
+type Ticket struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Only the id, name, address, server and key.
+	Holder *Node `protobuf:"bytes,1,opt,name=holder,proto3" json:"holder,omitempty"`
+	// As Node.key.
+	TargetKey string  `protobuf:"bytes,2,opt,name=target_key,json=targetKey,proto3" json:"target_key,omitempty"`
+	Purpose   Purpose `protobuf:"varint,3,opt,name=purpose,proto3,enum=blixard.log.v1.Purpose" json:"purpose,omitempty"`
+	Object    string  `protobuf:"bytes,4,opt,name=object,proto3" json:"object,omitempty"`
+	// The leader's term. Logged times of different terms are not comparable.
+	Term uint64 `protobuf:"varint,5,opt,name=term,proto3" json:"term,omitempty"`
+	// Logged time, nanoseconds.
+	Deadline      uint64 `protobuf:"varint,6,opt,name=deadline,proto3" json:"deadline,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Ticket) Reset() {
+	*x = Ticket{}
+	mi := &file_blixard_log_v1_cluster_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Ticket) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Ticket) ProtoMessage() {}
+
+func (x *Ticket) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_log_v1_cluster_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Ticket.ProtoReflect.Descriptor instead.
+func (*Ticket) Descriptor() ([]byte, []int) {
+	return file_blixard_log_v1_cluster_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *Ticket) GetHolder() *Node {
+	if x != nil {
+		return x.Holder
+	}
+	return nil
+}
+
+func (x *Ticket) GetTargetKey() string {
+	if x != nil {
+		return x.TargetKey
+	}
+	return ""
+}
+
+func (x *Ticket) GetPurpose() Purpose {
+	if x != nil {
+		return x.Purpose
+	}
+	return Purpose_PURPOSE_UNSPECIFIED
+}
+
+func (x *Ticket) GetObject() string {
+	if x != nil {
+		return x.Object
+	}
+	return ""
+}
+
+func (x *Ticket) GetTerm() uint64 {
+	if x != nil {
+		return x.Term
+	}
+	return 0
+}
+
+func (x *Ticket) GetDeadline() uint64 {
+	if x != nil {
+		return x.Deadline
+	}
+	return 0
 }
 
 var File_blixard_log_v1_cluster_proto protoreflect.FileDescriptor
@@ -671,17 +864,40 @@ const file_blixard_log_v1_cluster_proto_rawDesc = "" +
 	"\x06member\x18\x01 \x01(\v2!.blixard.log.v1.AddMemberResponseR\x06member\"\x19\n" +
 	"\x17RenewCertificateRequest\">\n" +
 	"\x18RenewCertificateResponse\x12\"\n" +
-	"\fcertificates\x18\x01 \x01(\fR\fcertificates\">\n" +
-	"\x13IdentifyPeerRequest\x12\x10\n" +
-	"\x03key\x18\x01 \x01(\tR\x03key\x12\x15\n" +
-	"\x06vm_uid\x18\x02 \x01(\tR\x05vmUid\"@\n" +
-	"\x14IdentifyPeerResponse\x12(\n" +
-	"\x04node\x18\x01 \x01(\v2\x14.blixard.log.v1.NodeR\x04node2\xf9\x02\n" +
+	"\fcertificates\x18\x01 \x01(\fR\fcertificates\"\xa5\x01\n" +
+	"\x12IssueTicketRequest\x12\x1d\n" +
+	"\n" +
+	"holder_key\x18\x01 \x01(\tR\tholderKey\x12%\n" +
+	"\x0etarget_address\x18\x02 \x01(\tR\rtargetAddress\x121\n" +
+	"\apurpose\x18\x03 \x01(\x0e2\x17.blixard.log.v1.PurposeR\apurpose\x12\x16\n" +
+	"\x06object\x18\x04 \x01(\tR\x06object\"]\n" +
+	"\x13IssueTicketResponse\x12.\n" +
+	"\x06ticket\x18\x01 \x01(\v2\x16.blixard.log.v1.TicketR\x06ticket\x12\x16\n" +
+	"\x06signed\x18\x02 \x01(\tR\x06signed\"\xd0\x01\n" +
+	"\x06Ticket\x12,\n" +
+	"\x06holder\x18\x01 \x01(\v2\x14.blixard.log.v1.NodeR\x06holder\x12\x1d\n" +
+	"\n" +
+	"target_key\x18\x02 \x01(\tR\ttargetKey\x121\n" +
+	"\apurpose\x18\x03 \x01(\x0e2\x17.blixard.log.v1.PurposeR\apurpose\x12\x16\n" +
+	"\x06object\x18\x04 \x01(\tR\x06object\x12\x12\n" +
+	"\x04term\x18\x05 \x01(\x04R\x04term\x12\x1a\n" +
+	"\bdeadline\x18\x06 \x01(\x04R\bdeadline*\xd2\x01\n" +
+	"\aPurpose\x12\x17\n" +
+	"\x13PURPOSE_UNSPECIFIED\x10\x00\x12\x11\n" +
+	"\rPURPOSE_IMAGE\x10\x01\x12\x11\n" +
+	"\rPURPOSE_BUILD\x10\x02\x12\x15\n" +
+	"\x11PURPOSE_DIRECTORY\x10\x03\x12\x15\n" +
+	"\x11PURPOSE_MIGRATION\x10\x04\x12\x10\n" +
+	"\fPURPOSE_EXEC\x10\x05\x12\x10\n" +
+	"\fPURPOSE_COPY\x10\x06\x12\x13\n" +
+	"\x0fPURPOSE_CONSOLE\x10\a\x12\x0f\n" +
+	"\vPURPOSE_LOG\x10\b\x12\x10\n" +
+	"\fPURPOSE_DISK\x10\t2\xf6\x02\n" +
 	"\rMemberService\x12P\n" +
 	"\tAddMember\x12 .blixard.log.v1.AddMemberRequest\x1a!.blixard.log.v1.AddMemberResponse\x12J\n" +
 	"\aReadmit\x12\x1e.blixard.log.v1.ReadmitRequest\x1a\x1f.blixard.log.v1.ReadmitResponse\x12j\n" +
-	"\x10RenewCertificate\x12'.blixard.log.v1.RenewCertificateRequest\x1a(.blixard.log.v1.RenewCertificateResponse\"\x03\x90\x02\x01\x12^\n" +
-	"\fIdentifyPeer\x12#.blixard.log.v1.IdentifyPeerRequest\x1a$.blixard.log.v1.IdentifyPeerResponse\"\x03\x90\x02\x01B7Z5github.com/blixard/blixard/proto/blixard/log/v1;logv1b\x06proto3"
+	"\x10RenewCertificate\x12'.blixard.log.v1.RenewCertificateRequest\x1a(.blixard.log.v1.RenewCertificateResponse\"\x03\x90\x02\x01\x12[\n" +
+	"\vIssueTicket\x12\".blixard.log.v1.IssueTicketRequest\x1a#.blixard.log.v1.IssueTicketResponse\"\x03\x90\x02\x01B7Z5github.com/blixard/blixard/proto/blixard/log/v1;logv1b\x06proto3"
 
 var (
 	file_blixard_log_v1_cluster_proto_rawDescOnce sync.Once
@@ -695,37 +911,43 @@ func file_blixard_log_v1_cluster_proto_rawDescGZIP() []byte {
 	return file_blixard_log_v1_cluster_proto_rawDescData
 }
 
-var file_blixard_log_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 9)
+var file_blixard_log_v1_cluster_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
+var file_blixard_log_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 10)
 var file_blixard_log_v1_cluster_proto_goTypes = []any{
-	(*Settings)(nil),                 // 0: blixard.log.v1.Settings
-	(*AddMemberRequest)(nil),         // 1: blixard.log.v1.AddMemberRequest
-	(*AddMemberResponse)(nil),        // 2: blixard.log.v1.AddMemberResponse
-	(*ReadmitRequest)(nil),           // 3: blixard.log.v1.ReadmitRequest
-	(*ReadmitResponse)(nil),          // 4: blixard.log.v1.ReadmitResponse
-	(*RenewCertificateRequest)(nil),  // 5: blixard.log.v1.RenewCertificateRequest
-	(*RenewCertificateResponse)(nil), // 6: blixard.log.v1.RenewCertificateResponse
-	(*IdentifyPeerRequest)(nil),      // 7: blixard.log.v1.IdentifyPeerRequest
-	(*IdentifyPeerResponse)(nil),     // 8: blixard.log.v1.IdentifyPeerResponse
-	(*Node)(nil),                     // 9: blixard.log.v1.Node
+	(Purpose)(0),                     // 0: blixard.log.v1.Purpose
+	(*Settings)(nil),                 // 1: blixard.log.v1.Settings
+	(*AddMemberRequest)(nil),         // 2: blixard.log.v1.AddMemberRequest
+	(*AddMemberResponse)(nil),        // 3: blixard.log.v1.AddMemberResponse
+	(*ReadmitRequest)(nil),           // 4: blixard.log.v1.ReadmitRequest
+	(*ReadmitResponse)(nil),          // 5: blixard.log.v1.ReadmitResponse
+	(*RenewCertificateRequest)(nil),  // 6: blixard.log.v1.RenewCertificateRequest
+	(*RenewCertificateResponse)(nil), // 7: blixard.log.v1.RenewCertificateResponse
+	(*IssueTicketRequest)(nil),       // 8: blixard.log.v1.IssueTicketRequest
+	(*IssueTicketResponse)(nil),      // 9: blixard.log.v1.IssueTicketResponse
+	(*Ticket)(nil),                   // 10: blixard.log.v1.Ticket
+	(*Node)(nil),                     // 11: blixard.log.v1.Node
 }
 var file_blixard_log_v1_cluster_proto_depIdxs = []int32{
-	9, // 0: blixard.log.v1.AddMemberResponse.servers:type_name -> blixard.log.v1.Node
-	1, // 1: blixard.log.v1.ReadmitRequest.member:type_name -> blixard.log.v1.AddMemberRequest
-	2, // 2: blixard.log.v1.ReadmitResponse.member:type_name -> blixard.log.v1.AddMemberResponse
-	9, // 3: blixard.log.v1.IdentifyPeerResponse.node:type_name -> blixard.log.v1.Node
-	1, // 4: blixard.log.v1.MemberService.AddMember:input_type -> blixard.log.v1.AddMemberRequest
-	3, // 5: blixard.log.v1.MemberService.Readmit:input_type -> blixard.log.v1.ReadmitRequest
-	5, // 6: blixard.log.v1.MemberService.RenewCertificate:input_type -> blixard.log.v1.RenewCertificateRequest
-	7, // 7: blixard.log.v1.MemberService.IdentifyPeer:input_type -> blixard.log.v1.IdentifyPeerRequest
-	2, // 8: blixard.log.v1.MemberService.AddMember:output_type -> blixard.log.v1.AddMemberResponse
-	4, // 9: blixard.log.v1.MemberService.Readmit:output_type -> blixard.log.v1.ReadmitResponse
-	6, // 10: blixard.log.v1.MemberService.RenewCertificate:output_type -> blixard.log.v1.RenewCertificateResponse
-	8, // 11: blixard.log.v1.MemberService.IdentifyPeer:output_type -> blixard.log.v1.IdentifyPeerResponse
-	8, // [8:12] is the sub-list for method output_type
-	4, // [4:8] is the sub-list for method input_type
-	4, // [4:4] is the sub-list for extension type_name
-	4, // [4:4] is the sub-list for extension extendee
-	0, // [0:4] is the sub-list for field type_name
+	11, // 0: blixard.log.v1.AddMemberResponse.servers:type_name -> blixard.log.v1.Node
+	2,  // 1: blixard.log.v1.ReadmitRequest.member:type_name -> blixard.log.v1.AddMemberRequest
+	3,  // 2: blixard.log.v1.ReadmitResponse.member:type_name -> blixard.log.v1.AddMemberResponse
+	0,  // 3: blixard.log.v1.IssueTicketRequest.purpose:type_name -> blixard.log.v1.Purpose
+	10, // 4: blixard.log.v1.IssueTicketResponse.ticket:type_name -> blixard.log.v1.Ticket
+	11, // 5: blixard.log.v1.Ticket.holder:type_name -> blixard.log.v1.Node
+	0,  // 6: blixard.log.v1.Ticket.purpose:type_name -> blixard.log.v1.Purpose
+	2,  // 7: blixard.log.v1.MemberService.AddMember:input_type -> blixard.log.v1.AddMemberRequest
+	4,  // 8: blixard.log.v1.MemberService.Readmit:input_type -> blixard.log.v1.ReadmitRequest
+	6,  // 9: blixard.log.v1.MemberService.RenewCertificate:input_type -> blixard.log.v1.RenewCertificateRequest
+	8,  // 10: blixard.log.v1.MemberService.IssueTicket:input_type -> blixard.log.v1.IssueTicketRequest
+	3,  // 11: blixard.log.v1.MemberService.AddMember:output_type -> blixard.log.v1.AddMemberResponse
+	5,  // 12: blixard.log.v1.MemberService.Readmit:output_type -> blixard.log.v1.ReadmitResponse
+	7,  // 13: blixard.log.v1.MemberService.RenewCertificate:output_type -> blixard.log.v1.RenewCertificateResponse
+	9,  // 14: blixard.log.v1.MemberService.IssueTicket:output_type -> blixard.log.v1.IssueTicketResponse
+	11, // [11:15] is the sub-list for method output_type
+	7,  // [7:11] is the sub-list for method input_type
+	7,  // [7:7] is the sub-list for extension type_name
+	7,  // [7:7] is the sub-list for extension extendee
+	0,  // [0:7] is the sub-list for field type_name
 }
 
 func init() { file_blixard_log_v1_cluster_proto_init() }
@@ -739,13 +961,14 @@ func file_blixard_log_v1_cluster_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_log_v1_cluster_proto_rawDesc), len(file_blixard_log_v1_cluster_proto_rawDesc)),
-			NumEnums:      0,
-			NumMessages:   9,
+			NumEnums:      1,
+			NumMessages:   10,
 			NumExtensions: 0,
 			NumServices:   1,
 		},
 		GoTypes:           file_blixard_log_v1_cluster_proto_goTypes,
 		DependencyIndexes: file_blixard_log_v1_cluster_proto_depIdxs,
+		EnumInfos:         file_blixard_log_v1_cluster_proto_enumTypes,
 		MessageInfos:      file_blixard_log_v1_cluster_proto_msgTypes,
 	}.Build()
 	File_blixard_log_v1_cluster_proto = out.File

@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_cluster_proto_rawDesc)-1744) + uint(1744-len(file_blixard_log_v1_cluster_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_cluster_proto_rawDesc)-2298) + uint(2298-len(file_blixard_log_v1_cluster_proto_rawDesc))
 
 func (x *Settings) sizeWire() (n int) {
 	if x == nil {
@@ -338,56 +338,139 @@ func (x *RenewCertificateResponse) writeWire(b []byte, i int) int {
 	return i
 }
 
-func (x *IdentifyPeerRequest) sizeWire() (n int) {
+func (x *IssueTicketRequest) sizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
-	if len(x.Key) > 0 {
-		n += 1 + protowire.SizeBytes(len(x.Key))
+	if len(x.HolderKey) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.HolderKey))
 	}
-	if len(x.VmUid) > 0 {
-		n += 1 + protowire.SizeBytes(len(x.VmUid))
+	if len(x.TargetAddress) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.TargetAddress))
+	}
+	if x.Purpose != 0 {
+		n += 1 + protowire.SizeVarint(uint64(x.Purpose))
+	}
+	if len(x.Object) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.Object))
 	}
 	return n + len(x.unknownFields)
 }
 
 // writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *IdentifyPeerRequest) writeWire(b []byte, i int) int {
+func (x *IssueTicketRequest) writeWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
 	i = putBytes(b, i, x.unknownFields)
-	if len(x.VmUid) > 0 {
-		i = putString(b, i, x.VmUid)
+	if len(x.Object) > 0 {
+		i = putString(b, i, x.Object)
+		i = putVarint(b, i, 34)
+	}
+	if x.Purpose != 0 {
+		i = putVarint(b, i, uint64(x.Purpose))
+		i = putVarint(b, i, 24)
+	}
+	if len(x.TargetAddress) > 0 {
+		i = putString(b, i, x.TargetAddress)
 		i = putVarint(b, i, 18)
 	}
-	if len(x.Key) > 0 {
-		i = putString(b, i, x.Key)
+	if len(x.HolderKey) > 0 {
+		i = putString(b, i, x.HolderKey)
 		i = putVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *IdentifyPeerResponse) sizeWire() (n int) {
+func (x *IssueTicketResponse) sizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
-	if x.Node != nil {
-		n += 1 + protowire.SizeBytes(x.Node.sizeWire())
+	if x.Ticket != nil {
+		n += 1 + protowire.SizeBytes(x.Ticket.sizeWire())
+	}
+	if len(x.Signed) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.Signed))
 	}
 	return n + len(x.unknownFields)
 }
 
 // writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *IdentifyPeerResponse) writeWire(b []byte, i int) int {
+func (x *IssueTicketResponse) writeWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
 	i = putBytes(b, i, x.unknownFields)
-	if x.Node != nil {
+	if len(x.Signed) > 0 {
+		i = putString(b, i, x.Signed)
+		i = putVarint(b, i, 18)
+	}
+	if x.Ticket != nil {
 		{
 			end := i
-			i = x.Node.writeWire(b, i)
+			i = x.Ticket.writeWire(b, i)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 10)
+	}
+	return i
+}
+
+func (x *Ticket) sizeWire() (n int) {
+	if x == nil {
+		return 0
+	}
+	if x.Holder != nil {
+		n += 1 + protowire.SizeBytes(x.Holder.sizeWire())
+	}
+	if len(x.TargetKey) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.TargetKey))
+	}
+	if x.Purpose != 0 {
+		n += 1 + protowire.SizeVarint(uint64(x.Purpose))
+	}
+	if len(x.Object) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.Object))
+	}
+	if x.Term != 0 {
+		n += 1 + protowire.SizeVarint(uint64(x.Term))
+	}
+	if x.Deadline != 0 {
+		n += 1 + protowire.SizeVarint(uint64(x.Deadline))
+	}
+	return n + len(x.unknownFields)
+}
+
+// writeWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *Ticket) writeWire(b []byte, i int) int {
+	if x == nil {
+		return i
+	}
+	i = putBytes(b, i, x.unknownFields)
+	if x.Deadline != 0 {
+		i = putVarint(b, i, uint64(x.Deadline))
+		i = putVarint(b, i, 48)
+	}
+	if x.Term != 0 {
+		i = putVarint(b, i, uint64(x.Term))
+		i = putVarint(b, i, 40)
+	}
+	if len(x.Object) > 0 {
+		i = putString(b, i, x.Object)
+		i = putVarint(b, i, 34)
+	}
+	if x.Purpose != 0 {
+		i = putVarint(b, i, uint64(x.Purpose))
+		i = putVarint(b, i, 24)
+	}
+	if len(x.TargetKey) > 0 {
+		i = putString(b, i, x.TargetKey)
+		i = putVarint(b, i, 18)
+	}
+	if x.Holder != nil {
+		{
+			end := i
+			i = x.Holder.writeWire(b, i)
 			i = putVarint(b, i, uint64(end-i))
 		}
 		i = putVarint(b, i, 10)

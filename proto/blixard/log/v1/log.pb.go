@@ -3639,7 +3639,9 @@ type RemoveNodeOp struct {
 	// With lost: an operator has confirmed that the machine is off.
 	Off bool `protobuf:"varint,3,opt,name=off,proto3" json:"off,omitempty"`
 	// If set, the node must have this id.
-	NodeId        uint64 `protobuf:"varint,4,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
+	NodeId uint64 `protobuf:"varint,4,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
+	// With lost, and without off: the node may still respond.
+	Evict         bool `protobuf:"varint,5,opt,name=evict,proto3" json:"evict,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3700,6 +3702,13 @@ func (x *RemoveNodeOp) GetNodeId() uint64 {
 		return x.NodeId
 	}
 	return 0
+}
+
+func (x *RemoveNodeOp) GetEvict() bool {
+	if x != nil {
+		return x.Evict
+	}
+	return false
 }
 
 // ConfirmOldOffOp records that the machines of the generation before a restore are off, except
@@ -6511,12 +6520,13 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\x04host\x18\x04 \x01(\bR\x04host\x12\x14\n" +
 	"\x05level\x18\x05 \x01(\rR\x05level\x12\x19\n" +
 	"\bany_name\x18\x06 \x01(\bR\aanyName\x12\x11\n" +
-	"\x03key\x18\x90\x03 \x01(\tR\x03key\"a\n" +
+	"\x03key\x18\x90\x03 \x01(\tR\x03key\"w\n" +
 	"\fRemoveNodeOp\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04lost\x18\x02 \x01(\bR\x04lost\x12\x10\n" +
 	"\x03off\x18\x03 \x01(\bR\x03off\x12\x17\n" +
-	"\anode_id\x18\x04 \x01(\x04R\x06nodeId\",\n" +
+	"\anode_id\x18\x04 \x01(\x04R\x06nodeId\x12\x14\n" +
+	"\x05evict\x18\x05 \x01(\bR\x05evict\",\n" +
 	"\x0fConfirmOldOffOp\x12\x19\n" +
 	"\bnode_ids\x18\x01 \x03(\x04R\anodeIds\"8\n" +
 	"\fConfirmOffOp\x12\x12\n" +

@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_log_proto_rawDesc)-14979) + uint(14979-len(file_blixard_log_v1_log_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_log_proto_rawDesc)-15001) + uint(15001-len(file_blixard_log_v1_log_proto_rawDesc))
 
 func (x *Command) sizeWire() (n int) {
 	if x == nil {
@@ -2143,6 +2143,9 @@ func (x *RemoveNodeOp) sizeWire() (n int) {
 	if x.NodeId != 0 {
 		n += 1 + protowire.SizeVarint(uint64(x.NodeId))
 	}
+	if x.Evict {
+		n += 1 + 1
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -2152,6 +2155,10 @@ func (x *RemoveNodeOp) writeWire(b []byte, i int) int {
 		return i
 	}
 	i = putBytes(b, i, x.unknownFields)
+	if x.Evict {
+		i = putBool(b, i, x.Evict)
+		i = putVarint(b, i, 40)
+	}
 	if x.NodeId != 0 {
 		i = putVarint(b, i, uint64(x.NodeId))
 		i = putVarint(b, i, 32)

@@ -883,6 +883,9 @@ type Grant struct {
 	Servers []*Node `protobuf:"bytes,12,rep,name=servers,proto3" json:"servers,omitempty"`
 	// The revision of the state that has these servers.
 	ServersRevision uint64 `protobuf:"varint,400,opt,name=servers_revision,json=serversRevision,proto3" json:"servers_revision,omitempty"`
+	// With granted: the leader's term and logged time, by which tickets expire.
+	Term       uint64 `protobuf:"varint,420,opt,name=term,proto3" json:"term,omitempty"`
+	LoggedTime uint64 `protobuf:"varint,421,opt,name=logged_time,json=loggedTime,proto3" json:"logged_time,omitempty"`
 	// The leader, if the answering server is not the leader.
 	LeaderId uint64 `protobuf:"varint,13,opt,name=leader_id,json=leaderId,proto3" json:"leader_id,omitempty"`
 	// If this differs from the host's revision, preparations lists all runners to hold ready.
@@ -1025,6 +1028,20 @@ func (x *Grant) GetServers() []*Node {
 func (x *Grant) GetServersRevision() uint64 {
 	if x != nil {
 		return x.ServersRevision
+	}
+	return 0
+}
+
+func (x *Grant) GetTerm() uint64 {
+	if x != nil {
+		return x.Term
+	}
+	return 0
+}
+
+func (x *Grant) GetLoggedTime() uint64 {
+	if x != nil {
+		return x.LoggedTime
 	}
 	return 0
 }
@@ -1896,7 +1913,7 @@ const file_blixard_log_v1_peer_proto_rawDesc = "" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\tR\x03uid\x12\x12\n" +
 	"\x04made\x18\x03 \x01(\bR\x04made\x12\x1c\n" +
-	"\ttake_over\x18\xac\x02 \x01(\tR\btakeOver\"\xe7\x06\n" +
+	"\ttake_over\x18\xac\x02 \x01(\tR\btakeOver\"\x9e\a\n" +
 	"\x05Grant\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x12\x17\n" +
 	"\aboot_id\x18\x02 \x01(\tR\x06bootId\x12\x14\n" +
@@ -1911,7 +1928,10 @@ const file_blixard_log_v1_peer_proto_rawDesc = "" +
 	" \x01(\x04R\x02to\x12<\n" +
 	"\vassignments\x18\v \x03(\v2\x1a.blixard.log.v1.AssignmentR\vassignments\x12.\n" +
 	"\aservers\x18\f \x03(\v2\x14.blixard.log.v1.NodeR\aservers\x12*\n" +
-	"\x10servers_revision\x18\x90\x03 \x01(\x04R\x0fserversRevision\x12\x1b\n" +
+	"\x10servers_revision\x18\x90\x03 \x01(\x04R\x0fserversRevision\x12\x13\n" +
+	"\x04term\x18\xa4\x03 \x01(\x04R\x04term\x12 \n" +
+	"\vlogged_time\x18\xa5\x03 \x01(\x04R\n" +
+	"loggedTime\x12\x1b\n" +
 	"\tleader_id\x18\r \x01(\x04R\bleaderId\x12)\n" +
 	"\x10prepare_revision\x18\x0e \x01(\x04R\x0fprepareRevision\x12?\n" +
 	"\fpreparations\x18\x0f \x03(\v2\x1b.blixard.log.v1.PreparationR\fpreparations\x12\x18\n" +

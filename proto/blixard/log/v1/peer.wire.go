@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_peer_proto_rawDesc)-5327) + uint(5327-len(file_blixard_log_v1_peer_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_peer_proto_rawDesc)-5382) + uint(5382-len(file_blixard_log_v1_peer_proto_rawDesc))
 
 func (x *Envelope) sizeWire() (n int) {
 	if x == nil {
@@ -623,6 +623,12 @@ func (x *Grant) sizeWire() (n int) {
 	if x.ServersRevision != 0 {
 		n += 2 + protowire.SizeVarint(uint64(x.ServersRevision))
 	}
+	if x.Term != 0 {
+		n += 2 + protowire.SizeVarint(uint64(x.Term))
+	}
+	if x.LoggedTime != 0 {
+		n += 2 + protowire.SizeVarint(uint64(x.LoggedTime))
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -632,6 +638,14 @@ func (x *Grant) writeWire(b []byte, i int) int {
 		return i
 	}
 	i = putBytes(b, i, x.unknownFields)
+	if x.LoggedTime != 0 {
+		i = putVarint(b, i, uint64(x.LoggedTime))
+		i = putVarint(b, i, 3368)
+	}
+	if x.Term != 0 {
+		i = putVarint(b, i, uint64(x.Term))
+		i = putVarint(b, i, 3360)
+	}
 	if x.ServersRevision != 0 {
 		i = putVarint(b, i, uint64(x.ServersRevision))
 		i = putVarint(b, i, 3200)

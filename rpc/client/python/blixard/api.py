@@ -1553,6 +1553,8 @@ class RemoveNodeRequest(TypedDict, total=False):
     lost: bool
     # With lost: the machine is off, so no VM waits for the end of its lease.
     off: bool
+    # Remove the node as lost even if it responds, for example because it is compromised.
+    evict: bool
 
 
 class GetSettingsRequest(TypedDict, total=False):

@@ -40,9 +40,9 @@ const (
 	// MemberServiceRenewCertificateProcedure is the fully-qualified name of the MemberService's
 	// RenewCertificate RPC.
 	MemberServiceRenewCertificateProcedure = "/blixard.log.v1.MemberService/RenewCertificate"
-	// MemberServiceIdentifyPeerProcedure is the fully-qualified name of the MemberService's
-	// IdentifyPeer RPC.
-	MemberServiceIdentifyPeerProcedure = "/blixard.log.v1.MemberService/IdentifyPeer"
+	// MemberServiceIssueTicketProcedure is the fully-qualified name of the MemberService's IssueTicket
+	// RPC.
+	MemberServiceIssueTicketProcedure = "/blixard.log.v1.MemberService/IssueTicket"
 )
 
 // MemberServiceClient is a client for the blixard.log.v1.MemberService service.
@@ -53,8 +53,8 @@ type MemberServiceClient interface {
 	Readmit(context.Context, *connect.Request[v1.ReadmitRequest]) (*connect.Response[v1.ReadmitResponse], error)
 	// RenewCertificate returns a new certificate for the calling node.
 	RenewCertificate(context.Context, *connect.Request[v1.RenewCertificateRequest]) (*connect.Response[v1.RenewCertificateResponse], error)
-	// IdentifyPeer returns the member that has a key. UNAUTHENTICATED: there is none.
-	IdentifyPeer(context.Context, *connect.Request[v1.IdentifyPeerRequest]) (*connect.Response[v1.IdentifyPeerResponse], error)
+	// IssueTicket returns a ticket to its holder, or a new one to its target. Only the leader answers.
+	IssueTicket(context.Context, *connect.Request[v1.IssueTicketRequest]) (*connect.Response[v1.IssueTicketResponse], error)
 }
 
 // NewMemberServiceClient constructs a client for the blixard.log.v1.MemberService service. By
@@ -87,10 +87,10 @@ func NewMemberServiceClient(httpClient connect.HTTPClient, baseURL string, opts 
 			connect.WithIdempotency(connect.IdempotencyNoSideEffects),
 			connect.WithClientOptions(opts...),
 		),
-		identifyPeer: connect.NewClient[v1.IdentifyPeerRequest, v1.IdentifyPeerResponse](
+		issueTicket: connect.NewClient[v1.IssueTicketRequest, v1.IssueTicketResponse](
 			httpClient,
-			baseURL+MemberServiceIdentifyPeerProcedure,
-			connect.WithSchema(memberServiceMethods.ByName("IdentifyPeer")),
+			baseURL+MemberServiceIssueTicketProcedure,
+			connect.WithSchema(memberServiceMethods.ByName("IssueTicket")),
 			connect.WithIdempotency(connect.IdempotencyNoSideEffects),
 			connect.WithClientOptions(opts...),
 		),
@@ -102,7 +102,7 @@ type memberServiceClient struct {
 	addMember        *connect.Client[v1.AddMemberRequest, v1.AddMemberResponse]
 	readmit          *connect.Client[v1.ReadmitRequest, v1.ReadmitResponse]
 	renewCertificate *connect.Client[v1.RenewCertificateRequest, v1.RenewCertificateResponse]
-	identifyPeer     *connect.Client[v1.IdentifyPeerRequest, v1.IdentifyPeerResponse]
+	issueTicket      *connect.Client[v1.IssueTicketRequest, v1.IssueTicketResponse]
 }
 
 // AddMember calls blixard.log.v1.MemberService.AddMember.
@@ -120,9 +120,9 @@ func (c *memberServiceClient) RenewCertificate(ctx context.Context, req *connect
 	return c.renewCertificate.CallUnary(ctx, req)
 }
 
-// IdentifyPeer calls blixard.log.v1.MemberService.IdentifyPeer.
-func (c *memberServiceClient) IdentifyPeer(ctx context.Context, req *connect.Request[v1.IdentifyPeerRequest]) (*connect.Response[v1.IdentifyPeerResponse], error) {
-	return c.identifyPeer.CallUnary(ctx, req)
+// IssueTicket calls blixard.log.v1.MemberService.IssueTicket.
+func (c *memberServiceClient) IssueTicket(ctx context.Context, req *connect.Request[v1.IssueTicketRequest]) (*connect.Response[v1.IssueTicketResponse], error) {
+	return c.issueTicket.CallUnary(ctx, req)
 }
 
 // MemberServiceHandler is an implementation of the blixard.log.v1.MemberService service.
@@ -133,8 +133,8 @@ type MemberServiceHandler interface {
 	Readmit(context.Context, *connect.Request[v1.ReadmitRequest]) (*connect.Response[v1.ReadmitResponse], error)
 	// RenewCertificate returns a new certificate for the calling node.
 	RenewCertificate(context.Context, *connect.Request[v1.RenewCertificateRequest]) (*connect.Response[v1.RenewCertificateResponse], error)
-	// IdentifyPeer returns the member that has a key. UNAUTHENTICATED: there is none.
-	IdentifyPeer(context.Context, *connect.Request[v1.IdentifyPeerRequest]) (*connect.Response[v1.IdentifyPeerResponse], error)
+	// IssueTicket returns a ticket to its holder, or a new one to its target. Only the leader answers.
+	IssueTicket(context.Context, *connect.Request[v1.IssueTicketRequest]) (*connect.Response[v1.IssueTicketResponse], error)
 }
 
 // NewMemberServiceHandler builds an HTTP handler from the service implementation. It returns the
@@ -163,10 +163,10 @@ func NewMemberServiceHandler(svc MemberServiceHandler, opts ...connect.HandlerOp
 		connect.WithIdempotency(connect.IdempotencyNoSideEffects),
 		connect.WithHandlerOptions(opts...),
 	)
-	memberServiceIdentifyPeerHandler := connect.NewUnaryHandler(
-		MemberServiceIdentifyPeerProcedure,
-		svc.IdentifyPeer,
-		connect.WithSchema(memberServiceMethods.ByName("IdentifyPeer")),
+	memberServiceIssueTicketHandler := connect.NewUnaryHandler(
+		MemberServiceIssueTicketProcedure,
+		svc.IssueTicket,
+		connect.WithSchema(memberServiceMethods.ByName("IssueTicket")),
 		connect.WithIdempotency(connect.IdempotencyNoSideEffects),
 		connect.WithHandlerOptions(opts...),
 	)
@@ -178,8 +178,8 @@ func NewMemberServiceHandler(svc MemberServiceHandler, opts ...connect.HandlerOp
 			memberServiceReadmitHandler.ServeHTTP(w, r)
 		case MemberServiceRenewCertificateProcedure:
 			memberServiceRenewCertificateHandler.ServeHTTP(w, r)
-		case MemberServiceIdentifyPeerProcedure:
-			memberServiceIdentifyPeerHandler.ServeHTTP(w, r)
+		case MemberServiceIssueTicketProcedure:
+			memberServiceIssueTicketHandler.ServeHTTP(w, r)
 		default:
 			http.NotFound(w, r)
 		}
@@ -201,6 +201,6 @@ func (UnimplementedMemberServiceHandler) RenewCertificate(context.Context, *conn
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.log.v1.MemberService.RenewCertificate is not implemented"))
 }
 
-func (UnimplementedMemberServiceHandler) IdentifyPeer(context.Context, *connect.Request[v1.IdentifyPeerRequest]) (*connect.Response[v1.IdentifyPeerResponse], error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.log.v1.MemberService.IdentifyPeer is not implemented"))
+func (UnimplementedMemberServiceHandler) IssueTicket(context.Context, *connect.Request[v1.IssueTicketRequest]) (*connect.Response[v1.IssueTicketResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.log.v1.MemberService.IssueTicket is not implemented"))
 }

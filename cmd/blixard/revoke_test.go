@@ -1,0 +1,144 @@
+package main
+
+import (
+	"bufio"
+	"errors"
+	"io"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/blixard/blixard/cmd/blixard/failure"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+// oneServer makes the first node only a server, and all others only hosts.
+func oneServer(o *options) {
+	o.flags = func(i int) []string {
+		if i == 1 {
+			return []string{"--role", "server"}
+		}
+		return []string{"--role", "host"}
+	}
+}
+
+// openStream starts a command and waits for its first line. The result waits until the command is denied.
+func (c *Cluster) openStream(code int, why, command string) (awaitDenial func()) {
+	c.t.Helper()
+	var stderr strings.Builder
+	cmd := c.Command(testContext(c.t), strings.Fields(command)...)
+	cmd.Stderr = &stderr
+	in, errIn := cmd.StdinPipe()
+	out, errOut := cmd.StdoutPipe()
+	if err := errors.Join(errIn, errOut, cmd.Start()); err != nil {
+		c.t.Fatal(err)
+	}
+	io.WriteString(in, "hello\n")
+	if _, err := bufio.NewReader(out).ReadString('\n'); err != nil {
+		c.t.Fatal(command, cmd.Wait(), stderr.String())
+	}
+	return func() {
+		io.Copy(io.Discard, out)
+		cmd.Wait()
+		if cmd.ProcessState.ExitCode() != code || !strings.Contains(stderr.String(), why) {
+			c.t.Errorf("%s: %v, want %q:\n%s", command, cmd.ProcessState, why, &stderr)
+		}
+	}
+}
+
+// expectStreamsEnd runs commands as a remote user and at the socket of the host n2, and then takes the rights of both.
+func (c *Cluster) expectStreamsEnd(t *testing.T, code int, commands ...string) {
+	user := laptop(t)
+	user.Must(strings.Fields(c.Must("user", "invite", "ann", "--role", "editor"))[1:]...)
+	c.Must("user", "set-role", "local/n2", "editor")
+	var streams []func()
+	for _, command := range commands {
+		streams = append(streams, user.openStream(code, "permission denied while the request was open: ann was removed", command),
+			c.openStream(code, "has the role none", "--server "+c.Node(2).Socket()+" "+command))
+	}
+	start := time.Now()
+	c.Must("user", "remove", "-y", "ann")
+	c.Must("user", "set-role", "local/n2", "none")
+	for _, awaitDenial := range streams {
+		awaitDenial()
+	}
+	t.Log("all streams have ended after", time.Since(start))
+	c.Must("user", "set-role", "local/n2", "viewer")
+	c.Must("--server", c.Node(2).Socket(), "vm", "list") // the host's connections are still usable
+}
+
+func TestOpenStreamsEndWithTheReason(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t, 2, oneServer, longLease)
+	c.Must(createTicker("web")...)
+	c.expectStreamsEnd(t, failure.ExitDenied, "events -f", "vm logs -f web", "vm list -w")
+}
+
+func TestGuestOnStatelessHostsIsReachedWithTickets(t *testing.T) {
+	skipUnlessSlow(t)
+	guestFiles(t)
+	t.Parallel()
+	c := startCluster(t, 3, oneServer, longLease)
+	pushGuest(c)
+	c.Must("--timeout", "120s", "vm", "create", "web", "--memory", "192", "--kernel", "kernel", "--initrd", "guest", "--health", "agent")
+	c.Await("web", 90*time.Second, "is healthy", healthIs(logv1.HealthState_HEALTH_STATE_HEALTHY))
+	file := filepath.Join(c.dir, "file")
+	if err := os.WriteFile(file, []byte("content"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	c.Must("vm", "copy", file, "web:/file")
+	c.Must("vm", "migrate", "web")
+	c.Must("vm", "copy", "web:/file", file+".back")
+	c.expectStreamsEnd(t, failure.ExitNotRun, "vm exec -i web -- cat")
+}
+
+func TestEvictionRevokesARespondingHost(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t, 3, oneServer)
+	c.Must(createTicker("web")...)
+	tokenOf := func(n *Node) *Cluster {
+		c.Must("user", "set-role", "local/"+n.Name, "admin")
+		return laptop(t, "BLIXARD_TOKEN="+c.Must("--server", n.Socket(), "token", "create", "of-"+n.Name, "--role", "admin"))
+	}
+	host := c.HostOf("web")
+	stolen := tokenOf(host)
+	c.Fails(0, []string{"are revoked", "of-" + host.Name}, "cluster", "remove", "-y", "--evict", host.Name)
+	stolen.Fails(failure.ExitDenied, nil, "vm", "list")
+	if out := c.Must("user", "list"); strings.Contains(out, host.Name) {
+		t.Error(out)
+	}
+	c.Await("web", time.Minute, "runs on the other host", func(v *logv1.VM, node string) bool {
+		return !strings.HasPrefix(node, host.Name) && v.GetStatus().GetPhase() == logv1.Phase_PHASE_RUNNING
+	})
+	if len(host.Running()) > 0 {
+		t.Error("the VM runs twice")
+	}
+	c.Fails(failure.ExitDenied, []string{"this node was removed"}, "--server", host.Socket(), "vm", "list")
+
+	other := c.HostOf("web")
+	kept := tokenOf(other)
+	c.Must("vm", "delete", "-y", "web")
+	c.Fails(0, []string{"stay valid", "of-" + other.Name}, "cluster", "remove", "-y", other.Name)
+	kept.Must("vm", "list")
+}
+
+func TestRemovedServerExplainsHowToJoinAgain(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t, 2, longLease)
+	n := c.Node(2)
+	c.Must("cluster", "remove", "-y", n.Name)
+	c.Says("was removed", "--server", n.Socket(), "cluster", "status")
+	advice := []string{"this node was removed", "delete blixard.db"}
+	c.Fails(failure.ExitNoQuorum, advice, "--server", n.Socket(), "--timeout", "3s", "vm", "list")
+	c.Fails(failure.ExitConflict, advice, "--server", n.Socket(), "cluster", "join", c.invite())
+	c.Must("--server", n.Addr+","+c.Node(1).Addr, "vm", "list")
+	n.Stop()
+	if err := os.Remove(filepath.Join(n.Data, "blixard.db")); err != nil {
+		t.Fatal(err)
+	}
+	n.Start().Join(c.Node(1))
+	c.AwaitReady()
+	c.Must("--server", c.Node(1).Socket(), "cluster", "remove", "-y", "n1") // at its own socket
+}

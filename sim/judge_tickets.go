@@ -1,0 +1,88 @@
+package sim
+
+import (
+	"bytes"
+	"slices"
+	"time"
+
+	"github.com/blixard/blixard/core/cluster"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+// A traitor requests tickets for the objects of all VMs, with the keys of hosts and removed nodes.
+// The checker decides from the records of VMs, whereas the leader decides from assignments.
+const (
+	ticketNeeded  = "a host gets only the tickets that its VMs need"
+	ticketExpires = "a ticket expires"
+
+	// ticketLimit is the life of a ticket on the slowest clocks, with a margin.
+	ticketLimit = 75 * time.Second
+)
+
+func (w *World) requestTickets(leader *Machine) {
+	state, now := leader.daemon.node.State(), leader.daemon.node.Status().LeaderTime
+	var uses []cluster.Use
+	state.VMs("", func(vm *logv1.VM) bool {
+		move := cluster.MoveObject(vm.Uid, vm.Migration.GetId())
+		uses = append(uses,
+			cluster.Use{Purpose: logv1.Purpose_PURPOSE_IMAGE, Object: vm.Spec.GetImage().GetKernel().GetDigest()},
+			cluster.Use{Purpose: logv1.Purpose_PURPOSE_BUILD, Object: vm.Runner.GetStorePath()},
+			cluster.Use{Purpose: logv1.Purpose_PURPOSE_DIRECTORY, Object: move},
+			cluster.Use{Purpose: logv1.Purpose_PURPOSE_MIGRATION, Object: move},
+			cluster.Use{Purpose: logv1.Purpose_PURPOSE_EXEC, Object: vm.Uid})
+		return len(uses) < 40
+	})
+	for _, target := range w.machines[:min(len(w.machines), 8)] {
+		for _, holder := range w.access.members[max(0, len(w.access.members)-8):] {
+			n := state.Node(holder.ID)
+			isMember := n.GetKey() == holder.Key && !n.GetLost()
+			if holder.Generation != state.Meta().Generation || isMember && cluster.IsServer(n) {
+				continue
+			}
+			for _, u := range uses {
+				u.Holder, u.Target = holder.Key, target.sender.Key
+				w.judges.judged["access"]++
+				if ticket, _ := state.IssueTicket(u, now); ticket != nil && !(isMember && needsTicket(state, holder.ID, u)) {
+					w.failRun(ticketNeeded, "%s gets %v of %q at %s", holder.Name, u.Purpose, u.Object, target.Name)
+				}
+			}
+		}
+		u := cluster.Use{Holder: leader.sender.Key, Target: target.sender.Key, Purpose: logv1.Purpose_PURPOSE_EXEC}
+		if ticket, _ := state.IssueTicket(u, now); ticket != nil && !target.Server {
+			w.showTicketLate(ticket, u, target, leader.generation)
+		}
+	}
+}
+
+func needsTicket(state *cluster.State, host uint64, u cluster.Use) (needs bool) {
+	target := state.Member(u.Target).GetId()
+	state.VMs("", func(vm *logv1.VM) bool {
+		from, to := vm.Placement.GetNodeId(), vm.Migration.GetOther().GetNodeId()
+		isMove := u.Object == cluster.MoveObject(vm.Uid, vm.Migration.GetId())
+		mentions := func() bool {
+			return u.Object != "" && (bytes.Contains(logv1.Encode(vm), []byte(u.Object)) ||
+				slices.ContainsFunc(state.History(vm.Name), func(g *logv1.Generation) bool { return bytes.Contains(logv1.Encode(g), []byte(u.Object)) }))
+		}
+		switch u.Purpose {
+		case logv1.Purpose_PURPOSE_IMAGE:
+			needs = (host == from || host == to) && mentions()
+		case logv1.Purpose_PURPOSE_BUILD:
+			needs = (host == from || host == to || slices.Contains(vm.PreparedNodes, host)) && mentions()
+		case logv1.Purpose_PURPOSE_DIRECTORY:
+			needs = isMove && host == to && target == from
+		case logv1.Purpose_PURPOSE_MIGRATION:
+			needs = isMove && host == from && target == to
+		}
+		return !needs
+	})
+	return needs
+}
+
+// showTicketLate checks that a host rejects a ticket after its life, whatever leaders there were since.
+func (w *World) showTicketLate(ticket *logv1.Ticket, u cluster.Use, host *Machine, generation uint64) {
+	w.runLater(int64(ticketLimit), func() {
+		if d := host.daemon; d != nil && !d.paused && host.generation == generation && cluster.CheckTicket(ticket, u, d.node.Status().LeaderTime) == nil {
+			w.failRun(ticketExpires, "%s accepts a ticket after %v", host.Name, ticketLimit)
+		}
+	})
+}

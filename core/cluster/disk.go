@@ -36,6 +36,11 @@ func (s *State) recordDisks(e *entry, vm *logv1.VM) {
 			vm.Disks = append(vm.Disks, d)
 		}
 	}
+	for _, d := range vm.Disks { // loseStranded has skipped a VM that began to wait for its host only now
+		if waitsForHost(vm) && tiedToHost(d) && d.Missing == "" && s.Node(d.NodeId).GetHost() == nil {
+			loseDisks(vm, &logv1.Node{Id: d.NodeId, Name: d.Node})
+		}
+	}
 }
 
 // recordTakeOver has the directory of a new VM begin as a copy of one on a host.

@@ -678,3 +678,21 @@ func TestDisposalDeletesOnlySupersededCopies(t *testing.T) {
 		}
 	}
 }
+
+func TestVMThatBeginsToWaitForARemovedHostHasMissingDisks(t *testing.T) {
+	const replace, wait = logv1.OnHostLoss_ON_HOST_LOSS_REPLACE, logv1.OnHostLoss_ON_HOST_LOSS_WAIT
+	d := newKeyedCluster(t, withDisks(replace, "data"))
+	d.reportDisks("web")
+	host := d.must(t, &logv1.Command{Op: &logv1.Command_Power{Power: &logv1.PowerOp{Name: "web"}}}).Placement.NodeId
+	d.must(t, evictCmd("a", false))
+	d.fenceHost(host, false)
+	if vm := d.must(t, updateCmd("web", withDisks(replace, "data", "new"))); len(missingDisks(vm)) != 0 {
+		t.Errorf("a VM that gets new disks: %v", vm.Disks)
+	}
+	if vm := d.must(t, updateCmd("web", withDisks(wait, "data", "new"))); len(missingDisks(vm)) != 1 {
+		t.Fatal(vm.Disks)
+	}
+	if wantAccepted(t, d.requestStart("web", "data")); d.VM("web").Placement == nil {
+		t.Error(d.VM("web").Status)
+	}
+}

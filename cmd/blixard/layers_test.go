@@ -128,11 +128,9 @@ func openDir(t *testing.T, dir string) {
 func TestLayerIsClonedUnderVMUsers(t *testing.T) {
 	skipUnlessSlow(t)
 	image := startRegistry(t).Add("idle", idleImage(v1.Config{}))
-	openDir(t, t.TempDir())
-	c := upForImages(t, 1, func(o *options) {
-		o.change = func(_ int, n *Node) { n.flags = append(n.flags, "--vm-users", "263000-263009") }
-	})
+	c := upForImages(t, 1)
 	c.Must("run", "-d", "--name", "a", image)
+	c.checkHypervisors("blixard.name=")
 	c.Must("exec", "a", "sh", "-c", "touch /srv/file; sync")
 	c.Must("snapshot", "create", "a", "saved")
 	c.Must("vm", "clone", "saved", "b")

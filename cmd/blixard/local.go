@@ -257,7 +257,7 @@ func (l *localCluster) startDaemon(flags []string) (ended chan struct{}, err err
 // NOTIFY_SOCKET and most BLIXARD_ variables, which are meant for this command or another daemon.
 // keep adds prefixes (after BLIXARD_) to pass on.
 func nodeEnvironment(keep ...string) []string {
-	keep = append(keep, "LOG_", "SHIM=", "KVM=", "CACHE=", "NIX")
+	keep = append(keep, "LOG_", "SHIM=", "KVM=", "VM_USERS=", "CACHE=", "NIX")
 	return slices.DeleteFunc(os.Environ(), func(e string) bool {
 		return strings.HasPrefix(e, "NOTIFY_SOCKET=") || strings.HasPrefix(e, "BLIXARD_") &&
 			!slices.ContainsFunc(keep, func(k string) bool { return strings.HasPrefix(e, "BLIXARD_"+k) })

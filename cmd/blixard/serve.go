@@ -28,8 +28,8 @@ type ServeCmd struct {
 	Label     map[string]string `env:"BLIXARD_LABELS" mapsep:"," placeholder:"KEY=VALUE" help:"Label that VMs can require. Repeatable."`
 	Device    []string          `env:"BLIXARD_DEVICES" placeholder:"KIND=ADDRESS" help:"PCI device for VMs, bound to vfio-pci (gpu=0000:65:00.0). Repeatable."`
 	Cgroup    string            `env:"BLIXARD_CGROUP" placeholder:"DIR" help:"Parent cgroup of VMs, or none (default: the one delegated by systemd, or the root)."`
-	VMUsers   string            `name:"vm-users" env:"BLIXARD_VM_USERS" placeholder:"FIRST-LAST" help:"User ids for hypervisor processes: a range, or one user name (default: the daemon's user)."`
-	Jailer    string            `env:"BLIXARD_JAILER" placeholder:"FILE" help:"Firecracker's jailer program, or none (default: jailer in PATH, if root with --vm-users)."`
+	VMUsers   string            `name:"vm-users" env:"BLIXARD_VM_USERS" placeholder:"FIRST-LAST" help:"User ids for hypervisor processes: a range, one user name, or none (default 1900000000-1900009999, if root)."`
+	Jailer    string            `env:"BLIXARD_JAILER" placeholder:"FILE" help:"Firecracker's jailer program, or none (default: jailer in PATH, if root)."`
 	KVM       string            `name:"kvm" env:"BLIXARD_KVM" placeholder:"auto|yes|no" help:"Run VMs with KVM: auto tests its speed, yes requires it without a test (default auto)."`
 	Nix       string            `env:"BLIXARD_NIX" placeholder:"FILE" help:"Nix program that builds NixOS VMs (default: nix in PATH)."`
 	Allow     []string          `env:"BLIXARD_ALLOW" placeholder:"KIND" help:"VMs that may run programs on this host: process, nix or both (default: neither)."`

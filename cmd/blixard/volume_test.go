@@ -15,6 +15,9 @@ func TestVolumesOutliveVMs(t *testing.T) {
 	guestFiles(t)
 	t.Parallel()
 	c := startCluster(t, 3)
+	if err := os.Chmod(c.dir, 0o700); err != nil { // like /root
+		t.Fatal(err)
+	}
 	create := pushGuest(c)
 	c.Must("volume", "create", "data", "--size", "32")
 	c.Must("volume", "create", "images", "--size", "64", "--format", "qcow2")
@@ -35,6 +38,7 @@ func TestVolumesOutliveVMs(t *testing.T) {
 	note("first", `disk data of 33554432 holds ""`)
 	note("first", `disk images of 67108864 holds ""`)
 	note("first", "disk images has a note now")
+	c.checkHypervisors("blixard.note=")
 	host := c.Named(vm.GetPlacement().GetNode())
 
 	for _, refusal := range []struct{ words, args string }{
@@ -68,7 +72,8 @@ func TestVolumesOutliveVMs(t *testing.T) {
 		}
 		return nil
 	})
-	c.Must(create("second", "--volume", "data:ro", "--volume", "images", "--cmdline", "blixard.note=data,images")...)
+	c.Must(create("second", "--volume", "data:ro", "--volume", "images", "--cmdline", `blixard.note=data,images password="a b"`)...)
+	c.checkHypervisors("password=")
 	note("second", fmt.Sprintf("disk data of %d holds %q", 48<<20, "uid="+vm.GetUid()+" attempt=1"))
 	note("second", "disk data is read-only")
 	note("second", fmt.Sprintf("disk images of %d holds %q", 96<<20, "uid="+vm.GetUid()+" attempt=1"))
@@ -125,4 +130,24 @@ func TestVolumesOutliveVMs(t *testing.T) {
 		t.Error(r)
 	}
 	c.Must("volume", "delete", "-y", "fixed")
+}
+
+// checkHypervisors fails if QEMU runs as root, or if any process of the cluster shows a kernel argument.
+func (c *Cluster) checkHypervisors(argument string) {
+	c.t.Helper()
+	found := false
+	for _, line := range c.clusterProcesses() {
+		if strings.Contains(line, argument) {
+			c.t.Errorf("ps shows a kernel argument: %s", line)
+		}
+		if f := strings.Fields(line); strings.Contains(f[1], "qemu-system") {
+			found = true
+			if status, err := os.ReadFile("/proc/" + f[0] + "/status"); err != nil || strings.Contains(string(status), "id:\t0\t0") || !strings.Contains(string(status), "CapEff:\t0000000000000000") {
+				c.t.Errorf("QEMU has rights of root (%v):\n%s", err, status)
+			}
+		}
+	}
+	if !found {
+		c.t.Error("QEMU does not run")
+	}
 }

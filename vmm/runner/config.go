@@ -83,7 +83,7 @@ type Config struct {
 	// searched.
 	Virtiofsd string
 	// Users are the users for the hypervisors of image VMs: FIRST-LAST, or one user name. The daemon
-	// must be root. If empty, hypervisors run as the daemon's user.
+	// must be root, except for AutoUsers. If empty or "none", hypervisors run as the daemon's user.
 	Users string
 	// Jailer is the path of Firecracker's jailer for image VMs, which must then be usable. If empty, the
 	// jailer in PATH is used when possible. "none" disables the jailer.

@@ -763,7 +763,7 @@ func uniqueNetwork() (n int, bridge string) {
 // Two VMs on a bridge reach each other, and the host reaches both. Taps and the bridge are removed
 // after any exit, even one that no daemon saw.
 func testNetwork(t *testing.T, r rig) {
-	if err := r.h.checkNetworking(); err != nil {
+	if err := r.h.links.Able(); err != nil {
 		t.Skipf("this host can't attach VMs to networks: %v", err)
 	}
 	n, bridge := uniqueNetwork()

@@ -44,6 +44,8 @@ type command struct {
 	pidNamespace bool
 	user         *shim.User
 	steps        *shim.Steps
+	// kernelArgs are set if moveKernelArgs has removed them from argv.
+	kernelArgs string
 	// jailed is set if the program enters the VM's jail and switches to the VM's user on its own.
 	jailed bool
 	// shape describes the machine for live migration, and is empty if the guest cannot migrate.

@@ -46,7 +46,7 @@ func (h *Host) discoverFacts() (*logv1.HostFacts, error) {
 	if facts.Isolation, err = h.setUpIsolation(); err != nil {
 		return nil, err
 	}
-	if err := h.checkNetworking(); err != nil {
+	if err := h.links.Able(); err != nil {
 		h.cfg.Log.Info("this host can't attach VMs to networks", "why", err)
 	} else {
 		facts.Bridges = true

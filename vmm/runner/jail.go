@@ -74,7 +74,7 @@ func (h *Host) checkJailer(firecracker found) (*jailer, error) {
 	case os.Geteuid() != 0:
 		return nil, errors.New("it requires root")
 	case h.users == nil:
-		return nil, errors.New("it requires a user for each VM: start the daemon with --vm-users")
+		return nil, errors.New("it requires a user for each VM: see --vm-users")
 	case !h.hasPIDNamespaces:
 		return nil, errors.New("the daemon can't create PID namespaces")
 	}

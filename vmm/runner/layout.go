@@ -52,6 +52,7 @@ const (
 	incomingSocket = "in"
 	diskSocket     = "disks"
 	qemuLog        = "qemu.log"
+	qemuConfig     = "qemu.cfg"
 )
 
 const buildLogFile = "build.log"

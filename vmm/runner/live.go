@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"time"
 
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/shim/console"
@@ -25,7 +26,8 @@ func (v *vm) spawnShim(ctx context.Context, a vmm.Action, c command) error {
 		return v.failStart(StartFailed, err)
 	}
 	if v.rec.User != nil && !c.jailed {
-		c.user = v.rec.User
+		c.user = v.h.withAccess(*v.rec.User, c.argv[0], v.rec.Plugs > 0)
+		c.user.LowPorts = hasLowPorts(a.Assignment.GetSpec())
 	}
 	if err := v.placeWithUser().makePipes(c.logs); err != nil {
 		v.releaseResources()
@@ -142,6 +144,9 @@ func (v *vm) watchInstance() {
 
 // onGuestState handles a state that the hypervisor reported for a live guest.
 func (v *vm) onGuestState(s guestState) {
+	if !v.ready && v.shim != nil && v.rec.Nix == nil && v.rec.Hypervisor != logv1.Hypervisor_HYPERVISOR_PROCESS {
+		v.h.warnIfError("the kernel arguments of a VM stay visible in ps", eraseKernelArgs(v.shim.Hello().VM))
+	}
 	switch {
 	case v.rec.Incoming:
 		v.onIncomingState(s)

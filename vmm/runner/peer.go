@@ -24,7 +24,7 @@ var ErrOfVM = errors.New("the process belongs to a VM")
 // is Config.Users.
 func RefuseVMs(users string) (func(pid int, uid uint32) error, error) {
 	first, last := uint32(1), uint32(0)
-	if users != "" {
+	if users != "" && users != noUsers {
 		u, err := parseUsers(users)
 		if err != nil {
 			return nil, err

@@ -27,12 +27,15 @@ func (q *qemu) prepareCommand(ctx context.Context, p place, a *logv1.Assignment,
 	if err != nil {
 		return command{}, err
 	}
-	if err := removeStale(p.run, qmpSocket, consoleSocket, agentSocket, qemuLog, exitLog, outgoingSocket, incomingSocket, diskSocket); err != nil {
+	if err := removeStale(p.run, qmpSocket, consoleSocket, agentSocket, qemuLog, qemuConfig, exitLog, outgoingSocket, incomingSocket, diskSocket); err != nil {
 		return command{}, err
 	}
 	c := command{argv: argv, env: []string{"PATH=/usr/bin:/bin"}, dir: p.run, output: p.hypervisorLog(qemuLog), logs: []shim.Log{p.withPipe(p.consoleLog())}, balloon: q.machine.balloonMiB(b)}
 	if b.program {
 		c.logs = append(c.logs, p.withPipe(p.hypervisorLog(exitLog)))
+	}
+	if err := c.moveKernelArgs(filepath.Join(p.run, qemuConfig)); err != nil {
+		return command{}, err
 	}
 	c.shape = q.machine.shapeOf(b)
 	for i, d := range b.disks {

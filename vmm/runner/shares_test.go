@@ -38,6 +38,7 @@ func TestGuestReadsAndWritesShares(t *testing.T) {
 		uid := fmt.Sprintf("share-%d", n)
 		i, a := newInstance(uid, 1), b.imageVM(uid, "blixard.tick=50ms blixard.share=open,closed")
 		a.Spec.Machine = machine
+		a.Spec.GetImage().Cmdline += strings.Repeat(" long.argument", 70*n) // too long for a file of QEMU
 		a.Spec.Shares = []*logv1.Share{{Tag: "open", Source: open}, {Tag: "closed", Source: closed, ReadOnly: true}}
 		b.must(vmm.Start, i, a)
 		b.awaitConsole(uid, `share open holds "come in"`)
@@ -50,6 +51,13 @@ func TestGuestReadsAndWritesShares(t *testing.T) {
 		}
 		if len(virtiofsdPIDs(b.bench)) < 2 {
 			t.Error("nobody serves the shares: the test looks at the wrong place")
+		}
+		b.awaitReady(i)
+		processes, _ := filepath.Glob("/proc/[0-9]*/cmdline")
+		for _, file := range processes {
+			if line, _ := os.ReadFile(file); strings.Contains(string(line), b.cfg.RunRoot) && strings.Contains(string(line), "blixard.share=") {
+				t.Errorf("ps shows the kernel arguments: %q", line)
+			}
 		}
 		stop := vmm.Stop
 		if n > 0 {

@@ -7,6 +7,7 @@ import (
 	"os"
 	"os/exec"
 	"runtime"
+	"sync"
 	"syscall"
 	"time"
 
@@ -14,6 +15,8 @@ import (
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/guest/tsc"
+	"github.com/blixard/blixard/vmm/shim"
+	"github.com/blixard/blixard/vmm/shim/shimproc"
 )
 
 // testBootTimeout is enough for an emulated boot on a busy machine.
@@ -25,14 +28,15 @@ var errBootHangs = fmt.Errorf("the guest did not power off within %s", testBootT
 // output of the console. The host is nil on a node that runs no VMs: the guest is then emulated.
 func BootKernel(ctx context.Context, h *Host, kernel, initrd []byte) (string, error) {
 	m := testMachine(h)
-	console, err := m.bootOnce(ctx, kernel, initrd)
+	user := testUser(h, m.program)
+	console, err := m.bootOnce(ctx, user, kernel, initrd)
 	if errors.Is(err, errBootHangs) && !m.kvm { // see bootWatch
-		return m.bootOnce(ctx, kernel, initrd)
+		return m.bootOnce(ctx, user, kernel, initrd)
 	}
 	return console, err
 }
 
-func (m machine) bootOnce(ctx context.Context, kernel, initrd []byte) (string, error) {
+func (m machine) bootOnce(ctx context.Context, user *shim.User, kernel, initrd []byte) (string, error) {
 	accel := "tcg"
 	if m.kvm {
 		accel = "kvm"
@@ -57,10 +61,7 @@ func (m machine) bootOnce(ctx context.Context, kernel, initrd []byte) (string, e
 		}
 		cmd.ExtraFiles = append(cmd.ExtraFiles, f)
 	}
-	runtime.LockOSThread() // Pdeathsig follows the thread
-	defer runtime.UnlockOSThread()
-	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-	out, err := cmd.CombinedOutput()
+	out, err := outputAs(user, cmd)
 	switch {
 	case ctx.Err() != nil:
 		err = context.Cause(ctx)
@@ -68,6 +69,30 @@ func (m machine) bootOnce(ctx context.Context, kernel, initrd []byte) (string, e
 		err = fmt.Errorf("QEMU: %w: %s", err, lastLines(string(out), 1, 300))
 	}
 	return string(out), err
+}
+
+// outputAs runs a command as a user, which may be nil. The command ends with the daemon.
+func outputAs(user *shim.User, cmd *exec.Cmd) (out []byte, err error) {
+	cmd.Dir, cmd.SysProcAttr = "/", &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	var done sync.WaitGroup
+	done.Go(func() {
+		runtime.LockOSThread()              // for Pdeathsig and the mounts; the thread ends with this goroutine
+		if unix.Gettid() == unix.Getpid() { // /proc/self must keep its mounts
+			defer runtime.UnlockOSThread()
+			out, err = outputAs(user, cmd)
+		} else if err = shimproc.PrepareUser(user, cmd.SysProcAttr); err == nil {
+			out, err = cmd.CombinedOutput()
+		}
+	})
+	done.Wait()
+	return out, err
+}
+
+func testUser(h *Host, program string) *shim.User {
+	if h == nil || h.users == nil {
+		return nil
+	}
+	return h.withAccess(h.users.lastUser(), program, false)
 }
 
 func testMachine(h *Host) machine {

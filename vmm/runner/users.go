@@ -19,9 +19,10 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/shim"
+	"github.com/blixard/blixard/vmm/shim/shimproc"
 )
 
-// With --vm-users, a root daemon runs the hypervisor of each image VM as a dedicated user. Access is
+// A root daemon runs the hypervisor of each image VM as a dedicated user. Access is
 // divided like this:
 //
 //	the daemon (root)        the VM's user                     the group of all VMs
@@ -57,11 +58,25 @@ const hypervisorDir = "h"
 // hypervisorSockets are the sockets that hypervisors listen on.
 var hypervisorSockets = []string{qmpSocket, consoleSocket, agentSocket, incomingSocket, diskSocket, apiSocket}
 
+const (
+	// AutoUsers is the value of Config.Users that selects defaultUsers where they work.
+	AutoUsers = "auto"
+	// defaultUsers are above the subordinate ids of users and the ids of systemd's containers.
+	defaultUsers = "1900000000-1900009999"
+	noUsers      = "none"
+
+	kvmDevice = "/dev/kvm"
+	tunDevice = "/dev/net/tun"
+)
+
 var rangeOfUsers = regexp.MustCompile(`^([0-9]+)-([0-9]+)$`)
 
 // parseUsers reads FIRST-LAST, or the name of one user. The group is FIRST, or the
 // user's own.
 func parseUsers(text string) (*users, error) {
+	if text == AutoUsers {
+		text = defaultUsers
+	}
 	u := &users{text: text, assigned: map[string]uint32{}, scanOwners: func() (map[uint32]bool, error) { return nil, nil }}
 	if m := rangeOfUsers.FindStringSubmatch(text); m != nil {
 		first, err1 := strconv.ParseUint(m[1], 10, 32)
@@ -90,8 +105,10 @@ func parseUsers(text string) (*users, error) {
 // user.
 func (h *Host) findUsers() (why string, err error) {
 	switch {
-	case h.cfg.Users == "":
-		return "hypervisors run as the user of the daemon; 'serve --vm-users FIRST-LAST' runs each VM as its own user, if the daemon runs as root", nil
+	case h.cfg.Users == "" || h.cfg.Users == noUsers:
+		return "hypervisors run as the user of the daemon (--vm-users none)", nil
+	case os.Geteuid() != 0 && h.cfg.Users == AutoUsers:
+		return "hypervisors run as the user of the daemon, because only root can change the user", nil
 	case os.Geteuid() != 0:
 		return "", errors.New("--vm-users: only root can run VMs as other users; remove it, or start the daemon as root")
 	}
@@ -100,10 +117,63 @@ func (h *Host) findUsers() (why string, err error) {
 	}
 	h.users.scanOwners = func() (map[uint32]bool, error) { return ownersIn(h.cfg.StateDir) }
 	var st unix.Stat_t
-	if err := unix.Stat("/dev/kvm", &st); err == nil && st.Mode&0o060 == 0o060 && st.Gid != 0 {
+	if err := unix.Stat(kvmDevice, &st); err == nil && st.Mode&0o060 == 0o060 && st.Gid != 0 {
 		h.users.kvm = []uint32{st.Gid}
 	}
-	return "", nil
+	if err = h.checkUsers(); err == nil {
+		return "", nil
+	}
+	if h.cfg.Users != AutoUsers {
+		return "", fmt.Errorf("--vm-users: %w", err)
+	}
+	h.users = nil
+	h.cfg.Log.Warn("hypervisors run as root", "why", err)
+	return "hypervisors run as root: " + err.Error(), nil
+}
+
+// checkUsers returns why hypervisors can't run as h.users, as in some containers.
+func (h *Host) checkUsers() error {
+	f, err := os.CreateTemp(h.paths.trashDir(), "user")
+	if err == nil { // a full disk must not decide this
+		if err := errors.Join(os.Remove(f.Name()), f.Chown(int(h.users.last), int(h.users.gid)), f.Close()); err != nil {
+			return fmt.Errorf("the users %s can't own files here: %w", h.users.text, err)
+		}
+	}
+	if h.hasPIDNamespaces {
+		return nil
+	}
+	if u := h.withAccess(h.users.lastUser(), "", h.links.Able() == nil); shimproc.NeedsMounts(u) {
+		return fmt.Errorf("other users can't open %s, and the daemon can't create namespaces", strings.Join(append(u.Paths, u.Devices...), ", "))
+	}
+	return nil
+}
+
+// lastUser returns the user that VMs get last.
+func (u *users) lastUser() shim.User { return shim.User{UID: u.last, GID: u.gid, Groups: u.kvm} }
+
+// withAccess returns u with the paths and devices that its hypervisor needs, and can't open.
+func (h *Host) withAccess(u shim.User, program string, taps bool) *shim.User {
+	paths := []string{filepath.Dir(h.cfg.StateDir), h.cfg.RunRoot}
+	if real, err := filepath.EvalSymlinks(program); err == nil && program != "" {
+		paths = append(paths, program, filepath.Join(real, "../../share/qemu"), filepath.Join(real, "../../lib"))
+	}
+	for _, path := range paths {
+		if real, err := filepath.EvalSymlinks(path); err == nil && (hasClosedParent(path, &u) || hasClosedParent(real, &u)) {
+			u.Paths = append(u.Paths, path)
+		}
+	}
+	if h.hasKVM && shimproc.Denies(kvmDevice, &u, unix.R_OK|unix.W_OK) {
+		u.Devices = append(u.Devices, kvmDevice)
+	}
+	if taps && shimproc.Denies(tunDevice, &u, unix.R_OK|unix.W_OK) {
+		u.Devices = append(u.Devices, tunDevice)
+	}
+	return &u
+}
+
+func hasClosedParent(path string, u *shim.User) bool {
+	dir := filepath.Dir(path)
+	return dir != path && (shimproc.Denies(dir, u, unix.X_OK) || hasClosedParent(dir, u))
 }
 
 // assignUser returns a VM's user. The VM keeps its previous user if that is in the range, and
@@ -284,9 +354,6 @@ func (v *vm) grantFileAccess(a vmm.Action, jailed bool) error {
 	if p.user == nil {
 		return nil
 	}
-	if err := checkUnprivilegedPorts(a.Assignment.GetSpec()); err != nil {
-		return err
-	}
 	// The hypervisor creates its sockets here, and the daemon finds them through symlinks.
 	if err := errors.Join(os.Mkdir(own, 0o700), os.Lchown(own, int(p.user.UID), int(p.user.GID))); err != nil {
 		return err
@@ -306,7 +373,7 @@ func (v *vm) grantFileAccess(a vmm.Action, jailed bool) error {
 	if err != nil {
 		return err
 	}
-	for _, name := range []string{filepath.Join(p.run, configFile), filepath.Join(p.state, kernelFile), filepath.Join(p.state, programFile)} {
+	for _, name := range []string{filepath.Join(p.run, configFile), filepath.Join(p.run, qemuConfig), filepath.Join(p.state, kernelFile), filepath.Join(p.state, programFile)} {
 		if pathExists(name) {
 			files = append(files, name)
 		}
@@ -409,8 +476,8 @@ func setOwnerAndMode(path string, uid, gid uint32, mode uint32) error {
 	return nil
 }
 
-// allowTraversal lets the group gid traverse all directories above path. Only Blixard's own
-// directories are changed. Any other directory that blocks the group is an error.
+// allowTraversal lets the group gid traverse Blixard's own directories above path. withAccess
+// handles the others.
 func (h *Host) allowTraversal(gid uint32, path string) error {
 	for dir := filepath.Dir(path); ; dir = filepath.Dir(dir) {
 		var st unix.Stat_t
@@ -423,8 +490,6 @@ func (h *Host) allowTraversal(gid uint32, path string) error {
 			if err := errors.Join(os.Lchown(dir, int(st.Uid), int(gid)), os.Chmod(dir, fs.FileMode(st.Mode&0o700|0o010))); err != nil {
 				return err
 			}
-		default:
-			return fmt.Errorf("VMs run as other users here (--vm-users), which can't enter %s (mode %04o): allow it with chmod o+x, or use another --data-dir and --run-dir", dir, st.Mode&0o7777)
 		}
 		if dir == "/" {
 			return nil
@@ -434,8 +499,8 @@ func (h *Host) allowTraversal(gid uint32, path string) error {
 
 func isWithin(path, dir string) bool { return path == dir || strings.HasPrefix(path, dir+"/") }
 
-// checkUnprivilegedPorts rejects forwarded ports that only root can open.
-func checkUnprivilegedPorts(spec *logv1.VMSpec) error {
+// hasLowPorts reports whether a VM publishes a port that only root can open.
+func hasLowPorts(spec *logv1.VMSpec) bool {
 	first := uint64(1024)
 	if b, err := os.ReadFile("/proc/sys/net/ipv4/ip_unprivileged_port_start"); err == nil {
 		if n, err := strconv.ParseUint(strings.TrimSpace(string(b)), 10, 16); err == nil {
@@ -445,9 +510,9 @@ func checkUnprivilegedPorts(spec *logv1.VMSpec) error {
 	for _, n := range spec.GetNetworks() {
 		for _, p := range n.GetPorts() {
 			if uint64(p.HostPort) < first && n.GetUser() != nil {
-				return fmt.Errorf("only root can open %s of its host, and this VM runs as another user (--vm-users): use a port from %d, or lower net.ipv4.ip_unprivileged_port_start", portText(p), first)
+				return true
 			}
 		}
 	}
-	return nil
+	return false
 }

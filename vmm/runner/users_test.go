@@ -51,13 +51,30 @@ func TestEachVMGetsOwnUser(t *testing.T) {
 	if e := of("e", &shim.User{UID: 9}); e.UID != b.UID {
 		t.Errorf("the one that is free is %d, not %d", b.UID, e.UID)
 	}
-	spec := &logv1.VMSpec{Networks: []*logv1.Interface{{
-		Kind: &logv1.Interface_User{User: &logv1.UserInterface{}}, Ports: []*logv1.PortForward{{HostPort: 80, GuestPort: 80}},
-	}}}
-	if b, _ := os.ReadFile("/proc/sys/net/ipv4/ip_unprivileged_port_start"); strings.TrimSpace(string(b)) != "1024" {
-		t.Logf("not tried: ports from %s on are everybody's", b)
-	} else if err := checkUnprivilegedPorts(spec); err == nil || !strings.Contains(err.Error(), "port 80 of its host") {
-		t.Error(err)
+}
+
+func TestUserGetsOnlyItsPathsAndDevices(t *testing.T) {
+	t.Parallel()
+	if os.Geteuid() != 0 || !canCreatePIDNamespace() {
+		t.Skip("only root can run VMs as other users")
+	}
+	dir := t.TempDir()
+	shell := func(u *shim.User, script string) (string, error) {
+		out, err := outputAs(u, exec.Command("/bin/sh", "-ec", "cd "+dir+"; "+script))
+		return string(out), err
+	}
+	if out, err := shell(nil, `umask 022; mkdir -p home/data disk/run; echo a >home/data/a; echo b >disk/run/b; echo c >home/secret
+		ln -s ../disk/run home/run; mknod -m 600 home/data/zero c 1 5; chmod 700 home disk`); err != nil {
+		t.Skip(out, err)
+	}
+	h := &Host{cfg: Config{StateDir: dir + "/home/data/host", RunRoot: dir + "/home/run"}}
+	u := h.withAccess(shim.User{UID: 262144, GID: 262144}, "/bin/sh", false)
+	u.Devices = []string{dir + "/home/data/zero"}
+	if out, err := shell(u, "id -u; cat home/data/a home/run/b; head -c 1 home/data/zero; ls home"); err != nil || out != "262144\na\nb\n\x00data\nrun\n" {
+		t.Errorf("the user gets %q, %v", out, err)
+	}
+	if out, err := shell(nil, "stat -c %a.%u home home/data/zero; cat home/secret"); err != nil || out != "700.0\n600.0\nc\n" {
+		t.Errorf("the host has changed: %q, %v", out, err)
 	}
 }
 

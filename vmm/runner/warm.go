@@ -183,7 +183,7 @@ var variableArguments = regexp.MustCompile(`\s(blixard\.attempt|tsc_early_khz|ts
 // bootKey returns a hash that is equal for two starts that can use the same saved boot.
 func (v *vm) bootKey(r snapshotLoader, a vmm.Action, c command) (string, error) {
 	words := []string{"1", v.h.versions[v.rec.Hypervisor], r.machineName(a.Assignment.GetSpec())}
-	for _, w := range append([]string{c.shape}, c.argv...) {
+	for _, w := range append([]string{c.shape, c.kernelArgs}, c.argv...) {
 		words = append(words, variableArguments.ReplaceAllString(w, " $1"))
 	}
 	image := a.Assignment.GetSpec().GetImage()

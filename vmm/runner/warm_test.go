@@ -180,7 +180,11 @@ func TestBootKeyIgnoresOnlyAttempt(t *testing.T) {
 			t.Fatal(err)
 		}
 		a := vmm.Action{Instance: b.instance, Assignment: &logv1.Assignment{Spec: &logv1.VMSpec{Source: &logv1.VMSpec_Image{Image: image}}}}
-		k, err := v.bootKey(driver, a, command{argv: argv})
+		c := command{argv: argv}
+		if err := c.moveKernelArgs(filepath.Join(v.paths.state, qemuConfig)); err != nil {
+			t.Fatal(err)
+		}
+		k, err := v.bootKey(driver, a, c)
 		if err != nil {
 			t.Fatal(err)
 		}

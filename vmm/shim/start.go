@@ -124,11 +124,17 @@ const (
 	WhileItRan = " while the VM ran"
 )
 
-// User has the ids under which the program runs.
+// User has the ids under which the program runs, and its additional rights.
 type User struct {
 	UID    uint32   `json:"uid"`
 	GID    uint32   `json:"gid"`
 	Groups []uint32 `json:"groups,omitempty"`
+	// Paths are reachable for the program, although the user can't enter a directory above them.
+	Paths []string `json:"paths,omitempty"`
+	// Devices can be opened by the program, whatever their mode is.
+	Devices []string `json:"devices,omitempty"`
+	// LowPorts lets the program listen on privileged ports.
+	LowPorts bool `json:"lowPorts,omitempty"`
 }
 
 const (

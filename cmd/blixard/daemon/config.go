@@ -59,8 +59,8 @@ type Config struct {
 	// the cgroup that systemd has delegated, or the root. "none" disables cgroups.
 	Cgroup string `toml:"cgroup"`
 	// VMUsers selects the users that run the hypervisors of image VMs, if the daemon is root. The value
-	// is a user name, or a range FIRST-LAST of unused ids, one for each VM. The default is the daemon's
-	// user.
+	// is a user name, or a range FIRST-LAST of unused ids, one for each VM. The default, auto, is a fixed
+	// range. "none" selects the daemon's user.
 	VMUsers string `toml:"vm_users"`
 	// Jailer is the path of Firecracker's jailer for image VMs, which needs VMUsers. The default is the
 	// jailer in PATH, if it is usable. "none" disables it. The daemon does not start if an explicit
@@ -157,6 +157,7 @@ func (c *Config) Defaults() (err error) {
 	}
 	c.Cache = cmp.Or(c.Cache, filepath.Join(c.DataDir, "cache"))
 	c.Listen = cmp.Or(c.Listen, "127.0.0.1:"+DefaultPort)
+	c.VMUsers = cmp.Or(c.VMUsers, runner.AutoUsers)
 	c.KVM = cmp.Or(c.KVM, kvm.Auto)
 	c.Log.Level = cmp.Or(c.Log.Level, "info")
 	c.Log.Format = cmp.Or(c.Log.Format, "text")

@@ -5,8 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"strconv"
-	"strings"
 	"syscall"
 	"time"
 
@@ -84,10 +82,7 @@ func (p *process) startVM() error {
 	if s.PIDNamespace || s.Steps != nil {
 		err = p.forkInit(attr)
 	} else {
-		if u := s.User; u != nil {
-			attr.Sys.Credential = credential(u)
-		}
-		p.vm.pid, err = syscall.ForkExec(s.Argv[0], s.Argv, attr)
+		p.vm.pid, err = forkAs(s.User, s.Argv[0], s.Argv, attr)
 	}
 	if err == nil && p.vm.pidfd < 0 {
 		unix.Kill(p.vm.pid, unix.SIGKILL)
@@ -99,10 +94,6 @@ func (p *process) startVM() error {
 	}
 	p.vm.process = vmdir.Identify(p.vm.pid)
 	return nil
-}
-
-func credential(u *shim.User) *syscall.Credential {
-	return &syscall.Credential{Uid: u.UID, Gid: u.GID, Groups: u.Groups}
 }
 
 // freshCgroup creates a cgroup, and fails if it exists. The kernel kills new processes in a cgroup
@@ -162,15 +153,6 @@ func (p *process) forkInit(attr *syscall.ProcAttr) error {
 		return errors.New(word)
 	}
 	return unix.SetNonblock(p.vm.ctl, true)
-}
-
-func userArg(u *shim.User) string {
-	ids := append([]uint32{u.UID, u.GID}, u.Groups...)
-	words := make([]string, len(ids))
-	for i, id := range ids {
-		words[i] = strconv.FormatUint(uint64(id), 10)
-	}
-	return strings.Join(words, ",")
 }
 
 // sendSignal sends a signal to the program. SIGKILL also reaches its whole cgroup.

@@ -6,8 +6,6 @@ import (
 	"errors"
 	"os"
 	"os/signal"
-	"strconv"
-	"strings"
 	"syscall"
 
 	"golang.org/x/sys/unix"
@@ -61,10 +59,7 @@ func initMain(args []string) int {
 	signal.Notify(signals, passedOn...)
 	attr := &syscall.ProcAttr{Env: os.Environ(), Files: []uintptr{0, 1, 2}}
 	attr.Sys = &syscall.SysProcAttr{Setpgid: true}
-	if user != nil {
-		attr.Sys.Credential = credential(user)
-	}
-	pid, err := syscall.ForkExec(args[0], args, attr)
+	pid, err := forkAs(user, args[0], args, attr)
 	if err != nil {
 		unix.Write(initCtl, []byte(err.Error()))
 		return shim.CodeExec
@@ -98,21 +93,6 @@ func reportEnd(st shim.Status) {
 	binary.NativeEndian.PutUint32(end[:], uint32(st.Code))
 	binary.NativeEndian.PutUint32(end[4:], uint32(st.Signal))
 	unix.Write(initCtl, end[:])
-}
-
-func parseUser(s string) *shim.User {
-	var ids []uint32
-	for _, w := range strings.Split(s, ",") {
-		id, err := strconv.ParseUint(w, 10, 32)
-		if err != nil {
-			return nil
-		}
-		ids = append(ids, uint32(id))
-	}
-	if len(ids) < 2 {
-		return nil
-	}
-	return &shim.User{UID: ids[0], GID: ids[1], Groups: ids[2:]}
 }
 
 // readEnd reads what init reported, or nil if it has not.

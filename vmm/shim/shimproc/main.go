@@ -2,7 +2,8 @@
 // imports it to act as its own shim if blixard-shim is not installed (see package shims).
 //
 // One thread waits in poll(2) for the daemon's socket, the end of the program, and the next read of
-// the page. The same thread forks, because PDEATHSIG applies to the forking thread.
+// the page. The same thread forks, because PDEATHSIG applies to the forking thread. A program
+// with its own mounts is forked by a thread that never ends (user.go).
 //
 // A PID namespace has an init process, `blixard-shim -init`. Init starts the program only after a
 // message from the shim. So the program never runs before PDEATHSIG is set. Init forwards signals,

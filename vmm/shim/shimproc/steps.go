@@ -217,9 +217,6 @@ func (s *stepper) handleSignal(sig syscall.Signal) *shim.Status {
 func (s *stepper) startChild(argv []string, user *shim.User, openStdin func() (int, error), more ...string) (int, error) {
 	attr := &syscall.ProcAttr{Env: append(os.Environ(), more...), Files: []uintptr{0, 1, 2}}
 	attr.Sys = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}
-	if user != nil {
-		attr.Sys.Credential = credential(user)
-	}
 	if openStdin != nil {
 		fd, err := openStdin()
 		if err != nil {
@@ -232,7 +229,7 @@ func (s *stepper) startChild(argv []string, user *shim.User, openStdin func() (i
 	if path == shim.Self {
 		argv = append([]string{Name}, argv[1:]...)
 	}
-	return syscall.ForkExec(path, argv, attr)
+	return forkAs(user, path, argv, attr)
 }
 
 func (s *stepper) stepTimeout() time.Duration {

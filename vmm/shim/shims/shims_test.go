@@ -305,6 +305,26 @@ func TestProgramsSurroundings(t *testing.T) {
 	}
 }
 
+func TestProgramWithOwnMountsEndsWithItsShim(t *testing.T) {
+	if exec.Command("unshare", "-m", "true").Run() != nil {
+		t.Skip("only root can create mounts")
+	}
+	h := newHost(t)
+	start := h.program("sleep", "300")
+	start.Dir = "/"
+	start.User = &shim.User{UID: 65534, GID: 65533, Paths: []string{t.TempDir()}, LowPorts: true}
+	st := h.status(h.spawn(start))
+	if !vmdir.Alive(st.VM) {
+		t.Fatal("the program has ended")
+	}
+	unix.Kill(st.Shim.PID, unix.SIGKILL)
+	for end := time.Now().Add(time.Minute); vmdir.Alive(st.VM); time.Sleep(10 * time.Millisecond) {
+		if time.Now().After(end) {
+			t.Fatal("the program has outlived its shim")
+		}
+	}
+}
+
 func TestSIGTERMToTheShimIsTheVMs(t *testing.T) {
 	h := newHost(t)
 	s := h.spawn(h.program("sleep", "300"))

@@ -1,0 +1,204 @@
+package shimproc
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"runtime"
+	"slices"
+	"syscall"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/blixard/blixard/vmm/shim"
+)
+
+// A user gets User.Paths and User.Devices in a mount namespace, so no mode changes on the host. There, an
+// empty tmpfs covers a closed directory such as /root, and only the paths are mounted into it.
+
+func userArg(u *shim.User) string {
+	text, _ := json.Marshal(u) // only numbers and strings
+	return string(text)
+}
+
+func parseUser(text string) (u *shim.User) {
+	if json.Unmarshal([]byte(text), &u) != nil {
+		return nil
+	}
+	return u
+}
+
+// forkAs starts a program as a user, which may be nil.
+func forkAs(u *shim.User, path string, argv []string, attr *syscall.ProcAttr) (pid int, err error) {
+	fork := func() {
+		if err = PrepareUser(u, attr.Sys); err == nil {
+			pid, err = syscall.ForkExec(path, argv, attr)
+		}
+	}
+	if !NeedsMounts(u) {
+		fork()
+		return pid, err
+	}
+	forked := make(chan struct{})
+	go func() {
+		runtime.LockOSThread()
+		fork()
+		close(forked)
+		select {} // the end of this thread would kill the program
+	}()
+	<-forked
+	return pid, err
+}
+
+// NeedsMounts reports whether a program of the user requires a mount namespace. u may be nil.
+func NeedsMounts(u *shim.User) bool { return u != nil && len(u.Paths)+len(u.Devices) > 0 }
+
+// PrepareUser makes the next child of this thread run as u, which may be nil. If u needs mounts,
+// the thread must be locked, and must not be used for anything else.
+func PrepareUser(u *shim.User, attr *syscall.SysProcAttr) error {
+	if u == nil {
+		return nil
+	}
+	attr.Credential = &syscall.Credential{Uid: u.UID, Gid: u.GID, Groups: u.Groups}
+	if u.LowPorts {
+		attr.AmbientCaps = []uintptr{unix.CAP_NET_BIND_SERVICE}
+	}
+	if !NeedsMounts(u) {
+		return nil
+	}
+	if err := mountForUser(u); err != nil {
+		return fmt.Errorf("give user %d access to %v: %w", u.UID, slices.Concat(u.Paths, u.Devices), err)
+	}
+	return nil
+}
+
+func mountForUser(u *shim.User) error {
+	if err := unix.Unshare(unix.CLONE_NEWNS); err != nil {
+		return os.NewSyscallError("unshare", err)
+	}
+	if err := unix.Mount("", "/", "", unix.MS_REC|unix.MS_SLAVE, ""); err != nil {
+		return os.NewSyscallError("mount", err)
+	}
+	defer unix.Umask(unix.Umask(0o022))
+	for _, device := range u.Devices {
+		if err := replaceDevice(u, device); err != nil {
+			return err
+		}
+	}
+	// All paths are opened before the first one is covered.
+	trees, targets := map[string]int{}, map[string]string{}
+	var all []string
+	for _, path := range u.Paths {
+		target, err := filepath.EvalSymlinks(path)
+		if err != nil {
+			return err
+		}
+		if trees[target], err = cloneTree(target); err != nil {
+			return err
+		}
+		defer unix.Close(trees[target])
+		targets[path], all = target, append(all, target)
+	}
+	slices.Sort(all) // a directory comes before its content
+	for _, path := range append(all, u.Paths...) {
+		err := coverClosedParents(u, path)
+		if _, missing := os.Lstat(path); err == nil && missing != nil {
+			if tree, ok := trees[path]; ok {
+				err = createMount(tree, path)
+			} else {
+				err = os.Symlink(targets[path], path)
+			}
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// coverClosedParents replaces the directories above path that u can't enter with empty ones.
+func coverClosedParents(u *shim.User, path string) error {
+	dir := filepath.Dir(path)
+	if dir == filepath.Dir(dir) {
+		return nil
+	}
+	if err := coverClosedParents(u, dir); err != nil {
+		return err
+	}
+	if _, err := os.Stat(dir); errors.Is(err, fs.ErrNotExist) {
+		return os.Mkdir(dir, 0o755)
+	}
+	if !Denies(dir, u, unix.X_OK) {
+		return nil
+	}
+	return coverDir(dir)
+}
+
+// Denies reports whether a file exists, and its mode refuses a user an access such as unix.X_OK.
+func Denies(path string, u *shim.User, access uint32) bool {
+	var st unix.Stat_t
+	switch {
+	case unix.Stat(path, &st) != nil:
+		return false
+	case st.Uid == u.UID:
+		access <<= 6
+	case st.Gid == u.GID || slices.Contains(u.Groups, st.Gid):
+		access <<= 3
+	}
+	return st.Mode&access != access
+}
+
+// replaceDevice mounts a copy of a device file, which u owns, over the original.
+func replaceDevice(u *shim.User, path string) error {
+	var st unix.Stat_t
+	if err := unix.Stat(path, &st); err != nil {
+		return os.NewSyscallError("stat", err)
+	}
+	dir := filepath.Dir(path)
+	if err := coverDir(dir); err != nil {
+		return err
+	}
+	if err := unix.Mknod(path, unix.S_IFCHR|0o600, int(st.Rdev)); err != nil {
+		return os.NewSyscallError("mknod", err)
+	}
+	tree, err := cloneTree(path)
+	if err != nil {
+		return err
+	}
+	defer unix.Close(tree)
+	if err := errors.Join(os.Lchown(path, int(u.UID), int(u.GID)), unix.Unmount(dir, unix.MNT_DETACH)); err != nil {
+		return err
+	}
+	return attachTree(tree, path)
+}
+
+func coverDir(dir string) error {
+	return os.NewSyscallError("mount tmpfs on "+dir, unix.Mount("blixard", dir, "tmpfs", unix.MS_NOSUID, "mode=0755,size=64k"))
+}
+
+func cloneTree(path string) (int, error) {
+	tree, err := unix.OpenTree(unix.AT_FDCWD, path, unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC|unix.AT_RECURSIVE)
+	return tree, os.NewSyscallError("open_tree", err)
+}
+
+// createMount attaches a tree at a new file or directory.
+func createMount(tree int, at string) error {
+	var st unix.Stat_t
+	err := unix.Fstat(tree, &st)
+	if st.Mode&unix.S_IFMT == unix.S_IFDIR {
+		err = os.Mkdir(at, 0o755)
+	} else if err == nil {
+		err = os.WriteFile(at, nil, 0o600)
+	}
+	if err != nil {
+		return err
+	}
+	return attachTree(tree, at)
+}
+
+func attachTree(tree int, at string) error {
+	return os.NewSyscallError("move_mount", unix.MoveMount(tree, "", unix.AT_FDCWD, at, unix.MOVE_MOUNT_F_EMPTY_PATH))
+}

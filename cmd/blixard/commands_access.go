@@ -30,7 +30,8 @@ type AdvertiseFlag struct {
 
 // NodeFlags configure the node that a command starts if none runs on this machine.
 type NodeFlags struct {
-	Allow []string `enum:"process,nix" placeholder:"KIND" help:"If this command starts the node: VMs that may run programs on this host (process, nix)."`
+	Allow      []string `enum:"process,nix" placeholder:"KIND" help:"If this command starts the node: VMs that may run programs on this host (process, nix)."`
+	AllowInput []string `placeholder:"PATH|HOST" help:"If this command starts the node: path or internal server for the inputs of flakes, or any."`
 }
 
 func (f *NodeFlags) nodeFlags() *NodeFlags    { return f }
@@ -43,6 +44,9 @@ func (f *NodeFlags) serveFlags() (flags []string) {
 	}
 	for _, kind := range f.Allow {
 		flags = append(flags, "--allow="+kind)
+	}
+	for _, input := range f.AllowInput {
+		flags = append(flags, "--allow-input="+input)
 	}
 	slices.Sort(flags)
 	return flags

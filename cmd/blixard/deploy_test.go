@@ -108,6 +108,17 @@ func TestDeployLocksRemoteFlakesAndUploadsLocalBuilds(t *testing.T) {
 		_ = errors.Join(archive.AddFS(os.DirFS(remote)), archive.Close()) // Nix reports a broken archive
 	}))
 	defer server.Close()
+	if n, address := c.Node(1), server.Listener.Addr().String(); !slices.Contains(n.env, "BLIXARD_ALLOW_INPUTS=any") {
+		c.Fails(failure.ExitError, []string{"--allow-input " + address}, "deploy", server.URL+"/flake.tar")
+		thief := t.TempDir()
+		putFile(t, thief+"/flake.nix", `{ inputs.tls = { url = "path:`+n.Data+`/tls"; flake = false; };
+			outputs = { tls, ... }: throw (builtins.readFile "${tls}/key.pem"); }`)
+		c.Fails(failure.ExitError, []string{"--allow-input PATH", "Permission denied"}, "deploy", thief)
+		n.Kill()
+		n.flags = append(n.flags, "--allow-input", address, "--allow-input", filepath.Dir(c.real))
+		n.Start().Await()
+		c.AwaitReady()
+	}
 	c.Must("node", "label", "n1", "zone=a")
 	c.Must("deploy", server.URL+"/flake.tar", "--on", "zone=a")
 	if vm, _ := c.VM("web"); !strings.Contains(vm.Spec.GetFlake().GetRef(), "narHash=") || vm.Spec.Require["zone"] != "a" {

@@ -187,7 +187,7 @@ func (l *localCluster) startCluster(ctx context.Context) error {
 	case l.node != nil && (first || len(l.node.serveFlags()) > 0):
 		state.Flags = append(l.node.serveFlags(), "--no-init")
 	case first:
-		state.Flags = []string{"--allow=process,nix"}
+		state.Flags = []string{"--allow=process,nix", "--allow-input=any"}
 	}
 	p := l.newProgress()
 	defer p.clearLine()

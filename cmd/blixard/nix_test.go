@@ -76,11 +76,19 @@ func nixStores(t *testing.T) (*nixHosts, func(*options)) {
 			h.nodes[n.Name] = own
 			n.wrapper = []string{"unshare", "-m", "--propagation", "private", "--", "sh", "-c",
 				`mount --bind "$1" "$2" && shift 2 && exec "$@"`, "sh", own, at}
-			n.env = []string{"BLIXARD_NIX=" + bin + "/nix", "HOME=" + at, "NIX_CONF_DIR=" + at + "/conf", "NIX_USER_CONF_FILES=",
+			n.env = []string{"BLIXARD_NIX=" + bin + "/nix", allowWrappedNix(filepath.Dir(nix)), "HOME=" + at, "NIX_CONF_DIR=" + at + "/conf", "NIX_USER_CONF_FILES=",
 				"NIX_STORE_DIR=" + at + "/store", "NIX_STATE_DIR=" + at + "/state", "NIX_LOG_DIR=" + at + "/log",
 				"NIX_CONFIG=build-hook =\nsandbox = false\nexperimental-features = nix-command flakes\nsubstituters =\nflake-registry =\nbuild-users-group =\n"}
 		}
 	}
+}
+
+// allowWrappedNix returns the variable with which the wrapper of a test can run the Nix in a directory.
+func allowWrappedNix(bin string) string {
+	if version, _, _ := unix.Syscall(unix.SYS_LANDLOCK_CREATE_RULESET, 0, 0, unix.LANDLOCK_CREATE_RULESET_VERSION); int(version) < 2 {
+		return "BLIXARD_ALLOW_INPUTS=any"
+	}
+	return "BLIXARD_ALLOW_INPUTS=" + filepath.Dir(bin)
 }
 
 // wasCalled reports whether any call of a node's Nix has matched a regular expression.

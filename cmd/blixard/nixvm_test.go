@@ -76,7 +76,7 @@ func (c *nixCluster) wrapNix(t *testing.T, i int) string {
 func (c *nixCluster) nixEnv() []string {
 	at := func(name string) string { return filepath.Join(c.world, name) }
 	return []string{
-		"HOME=" + at("home"), "NIX_CONF_DIR=" + at("conf"), "NIX_USER_CONF_FILES=",
+		allowWrappedNix(c.real), "HOME=" + at("home"), "NIX_CONF_DIR=" + at("conf"), "NIX_USER_CONF_FILES=",
 		"NIX_STORE_DIR=" + at("store"), "NIX_STATE_DIR=" + at("state"), "NIX_LOG_DIR=" + at("log"), "TMPDIR=" + c.world,
 		"NIX_CONFIG=build-hook =\nsandbox = false\nexperimental-features = nix-command flakes\nsubstituters =\nflake-registry =\nbuild-users-group =\n",
 	}

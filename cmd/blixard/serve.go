@@ -14,30 +14,31 @@ import (
 // ServeCmd is serve's flags. Each may be in the file, in the environment, or
 // here; the later wins.
 type ServeCmd struct {
-	Config    string            `short:"c" env:"BLIXARD_CONFIG" placeholder:"FILE" help:"Configuration file (TOML)."`
-	Name      string            `env:"BLIXARD_NAME" help:"Name of the node (default: the host name)."`
-	DataDir   string            `env:"BLIXARD_DATA_DIR" placeholder:"DIR" help:"Directory for persistent data (default /var/lib/blixard, or ~/.local/share/blixard without root)."`
-	RunDir    string            `env:"BLIXARD_RUN_DIR" placeholder:"DIR" help:"Directory for sockets and runtime files; use a short path in memory (default /run/blixard)."`
-	Cache     string            `env:"BLIXARD_CACHE_DIR" placeholder:"DIR" help:"Directory for files that can be recreated (default DATA_DIR/cache)."`
-	Listen    string            `env:"BLIXARD_LISTEN" placeholder:"HOST:PORT" help:"Address to listen on (default 127.0.0.1:7946). With none, only this machine reaches the node."`
-	Advertise string            `env:"BLIXARD_ADVERTISE" placeholder:"HOST:PORT" help:"Address or DNS name that other nodes use to reach this one (default: --listen)."`
-	Role      []string          `env:"BLIXARD_ROLES" placeholder:"ROLE" help:"server, host or both (default both)."`
-	Vcpus     uint32            `env:"BLIXARD_VCPUS" help:"vCPUs available to VMs (default: all)."`
-	Memory    uint64            `env:"BLIXARD_MEMORY_MIB" placeholder:"MIB" help:"Memory available to VMs, in MiB (default: all except a reserve)."`
-	Disk      uint64            `env:"BLIXARD_DISK_MIB" placeholder:"MIB" help:"Disk space available to VMs, in MiB (default: the free space)."`
-	Label     map[string]string `env:"BLIXARD_LABELS" mapsep:"," placeholder:"KEY=VALUE" help:"Label that VMs can require. Repeatable."`
-	Device    []string          `env:"BLIXARD_DEVICES" placeholder:"KIND=ADDRESS" help:"PCI device for VMs, bound to vfio-pci (gpu=0000:65:00.0). Repeatable."`
-	Cgroup    string            `env:"BLIXARD_CGROUP" placeholder:"DIR" help:"Parent cgroup of VMs, or none (default: the one delegated by systemd, or the root)."`
-	VMUsers   string            `name:"vm-users" env:"BLIXARD_VM_USERS" placeholder:"FIRST-LAST" help:"User ids for hypervisor processes: a range, one user name, or none (default 1900000000-1900009999, if root)."`
-	Jailer    string            `env:"BLIXARD_JAILER" placeholder:"FILE" help:"Firecracker's jailer program, or none (default: jailer in PATH, if root)."`
-	KVM       string            `name:"kvm" env:"BLIXARD_KVM" placeholder:"auto|yes|no" help:"Run VMs with KVM: auto tests its speed, yes requires it without a test (default auto)."`
-	Nix       string            `env:"BLIXARD_NIX" placeholder:"FILE" help:"Nix program that builds NixOS VMs (default: nix in PATH)."`
-	Allow     []string          `env:"BLIXARD_ALLOW" placeholder:"KIND" help:"VMs that may run programs on this host: process, nix or both (default: neither)."`
-	NoInit    bool              `hidden:"" help:"With --listen none: do not create a cluster."`
-	AllowPath []string          `env:"BLIXARD_ALLOW_PATHS" placeholder:"DIR" help:"Directory that VMs may share. Repeatable."`
-	Registry  []string          `env:"BLIXARD_REGISTRIES" placeholder:"HOST[:PORT]" help:"Registry that may have a private address, and may lack TLS. Repeatable."`
-	LogLevel  string            `env:"BLIXARD_LOG_LEVEL" placeholder:"LEVEL" help:"Log level: debug, info, warn or error (default info)."`
-	LogFormat string            `env:"BLIXARD_LOG_FORMAT" placeholder:"FORMAT" help:"Log format: text or json (default text)."`
+	Config     string            `short:"c" env:"BLIXARD_CONFIG" placeholder:"FILE" help:"Configuration file (TOML)."`
+	Name       string            `env:"BLIXARD_NAME" help:"Name of the node (default: the host name)."`
+	DataDir    string            `env:"BLIXARD_DATA_DIR" placeholder:"DIR" help:"Directory for persistent data (default /var/lib/blixard, or ~/.local/share/blixard without root)."`
+	RunDir     string            `env:"BLIXARD_RUN_DIR" placeholder:"DIR" help:"Directory for sockets and runtime files; use a short path in memory (default /run/blixard)."`
+	Cache      string            `env:"BLIXARD_CACHE_DIR" placeholder:"DIR" help:"Directory for files that can be recreated (default DATA_DIR/cache)."`
+	Listen     string            `env:"BLIXARD_LISTEN" placeholder:"HOST:PORT" help:"Address to listen on (default 127.0.0.1:7946). With none, only this machine reaches the node."`
+	Advertise  string            `env:"BLIXARD_ADVERTISE" placeholder:"HOST:PORT" help:"Address or DNS name that other nodes use to reach this one (default: --listen)."`
+	Role       []string          `env:"BLIXARD_ROLES" placeholder:"ROLE" help:"server, host or both (default both)."`
+	Vcpus      uint32            `env:"BLIXARD_VCPUS" help:"vCPUs available to VMs (default: all)."`
+	Memory     uint64            `env:"BLIXARD_MEMORY_MIB" placeholder:"MIB" help:"Memory available to VMs, in MiB (default: all except a reserve)."`
+	Disk       uint64            `env:"BLIXARD_DISK_MIB" placeholder:"MIB" help:"Disk space available to VMs, in MiB (default: the free space)."`
+	Label      map[string]string `env:"BLIXARD_LABELS" mapsep:"," placeholder:"KEY=VALUE" help:"Label that VMs can require. Repeatable."`
+	Device     []string          `env:"BLIXARD_DEVICES" placeholder:"KIND=ADDRESS" help:"PCI device for VMs, bound to vfio-pci (gpu=0000:65:00.0). Repeatable."`
+	Cgroup     string            `env:"BLIXARD_CGROUP" placeholder:"DIR" help:"Parent cgroup of VMs, or none (default: the one delegated by systemd, or the root)."`
+	VMUsers    string            `name:"vm-users" env:"BLIXARD_VM_USERS" placeholder:"FIRST-LAST" help:"User ids for hypervisor processes: a range, one user name, or none (default 1900000000-1900009999, if root)."`
+	Jailer     string            `env:"BLIXARD_JAILER" placeholder:"FILE" help:"Firecracker's jailer program, or none (default: jailer in PATH, if root)."`
+	KVM        string            `name:"kvm" env:"BLIXARD_KVM" placeholder:"auto|yes|no" help:"Run VMs with KVM: auto tests its speed, yes requires it without a test (default auto)."`
+	Nix        string            `env:"BLIXARD_NIX" placeholder:"FILE" help:"Nix program that builds NixOS VMs (default: nix in PATH)."`
+	Allow      []string          `env:"BLIXARD_ALLOW" placeholder:"KIND" help:"VMs that may run programs on this host: process, nix or both (default: neither)."`
+	NoInit     bool              `hidden:"" help:"With --listen none: do not create a cluster."`
+	AllowPath  []string          `env:"BLIXARD_ALLOW_PATHS" placeholder:"DIR" help:"Directory that VMs may share. Repeatable."`
+	AllowInput []string          `env:"BLIXARD_ALLOW_INPUTS" placeholder:"PATH|HOST" help:"Path or internal server that flakes may use as an input, or any. Repeatable."`
+	Registry   []string          `env:"BLIXARD_REGISTRIES" placeholder:"HOST[:PORT]" help:"Registry that may have a private address, and may lack TLS. Repeatable."`
+	LogLevel   string            `env:"BLIXARD_LOG_LEVEL" placeholder:"LEVEL" help:"Log level: debug, info, warn or error (default info)."`
+	LogFormat  string            `env:"BLIXARD_LOG_FORMAT" placeholder:"FORMAT" help:"Log format: text or json (default text)."`
 }
 
 func (c *ServeCmd) Run(g *Globals, t *terminal, ctx *runContext) error {
@@ -101,6 +102,7 @@ func (c *ServeCmd) loadConfig(g *Globals) (*daemon.Config, error) {
 			cfg.Devices[kind] = append(cfg.Devices[kind], address)
 		}
 	}
+	cfg.Nix.AllowInputs = append(cfg.Nix.AllowInputs, c.AllowInput...)
 	cfg.Registries = append(cfg.Registries, c.Registry...)
 	for _, p := range c.AllowPath {
 		if !slices.Contains(cfg.Nix.AllowPaths, p) {

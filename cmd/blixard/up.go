@@ -256,7 +256,7 @@ func (u *upCluster) spawnNode(n *upNode, share []string) error {
 	if err != nil {
 		return err
 	}
-	args := append([]string{"serve", "--name", n.Name, "--data-dir", n.Data, "--run-dir", n.Run, "--listen", n.Address, "--allow", "process,nix"}, share...)
+	args := append([]string{"serve", "--name", n.Name, "--data-dir", n.Data, "--run-dir", n.Run, "--listen", n.Address, "--allow", "process,nix", "--allow-input", "any"}, share...)
 	for _, p := range u.AllowPath {
 		args = append(args, "--allow-path", p)
 	}

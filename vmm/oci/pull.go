@@ -8,9 +8,7 @@ import (
 	"net"
 	"net/http"
 	"net/netip"
-	"strings"
 	"sync"
-	"syscall"
 	"time"
 
 	"github.com/google/go-containerregistry/pkg/authn"
@@ -18,6 +16,8 @@ import (
 	v1 "github.com/google/go-containerregistry/pkg/v1"
 	"github.com/google/go-containerregistry/pkg/v1/remote"
 	"github.com/google/go-containerregistry/pkg/v1/remote/transport"
+
+	"github.com/blixard/blixard/vmm/egress"
 )
 
 // Puller reads images from registries.
@@ -28,7 +28,7 @@ import (
 type Puller struct {
 	// Registries are HOST or HOST:PORT of registries that may have any address, and may use HTTP
 	// without TLS.
-	Registries   []string
+	Registries   egress.Allowed
 	Architecture string
 	// Idle is how long a registry may send nothing (default 1 min).
 	Idle time.Duration
@@ -42,14 +42,14 @@ type Puller struct {
 var ErrNotFound = errors.New("the registry does not have the image, or requires a login")
 
 // ErrAddress is returned for a non-public address that is not in Puller.Registries.
-var ErrAddress = errors.New("the address is not public, and this host does not allow it")
+var ErrAddress = egress.ErrAddress
 
 // Pull reads an image's manifest and configuration. The layers are read by Write, which calls
 // progress with the number of bytes so far. Token is for the repository, and may be empty.
 func (p *Puller) Pull(ctx context.Context, reference, token string, progress func(done int64)) (*Image, error) {
 	p.once.Do(p.initTransport)
 	ref, err := name.ParseReference(reference)
-	if err == nil && p.isListed(ref.Context().RegistryStr()) {
+	if err == nil && p.Registries.Contains(ref.Context().RegistryStr()) {
 		ref, err = name.ParseReference(reference, name.Insecure)
 	}
 	if err != nil {
@@ -189,44 +189,15 @@ type checked struct {
 }
 
 func (c checked) RoundTrip(r *http.Request) (*http.Response, error) {
-	if a, err := netip.ParseAddr(r.URL.Hostname()); err == nil && !isPublic(a) && !c.p.isListed(r.URL.Host) {
+	if a, err := netip.ParseAddr(r.URL.Hostname()); err == nil && !egress.IsPublic(a) && !c.p.Registries.Contains(r.URL.Host) {
 		return nil, ErrAddress
 	}
 	return c.RoundTripper.RoundTrip(r)
 }
 
 func (p *Puller) dialChecked(ctx context.Context, network, addr string) (net.Conn, error) {
-	d := net.Dialer{Timeout: 15 * time.Second}
-	if !p.isListed(addr) && addr != p.proxy {
-		d.Control = func(_, address string, _ syscall.RawConn) error { // called after name resolution
-			a, err := netip.ParseAddrPort(address)
-			if err != nil || !isPublic(a.Addr()) {
-				return ErrAddress
-			}
-			return nil
-		}
+	if addr == p.proxy {
+		return egress.Allowed{addr}.Dial(ctx, network, addr)
 	}
-	return d.DialContext(ctx, network, addr)
-}
-
-// isListed reports whether an address is in p.Registries.
-func (p *Puller) isListed(addr string) bool {
-	host, _, err := net.SplitHostPort(addr)
-	if err != nil {
-		host = strings.Trim(addr, "[]")
-	}
-	for _, r := range p.Registries {
-		if strings.EqualFold(r, addr) || strings.EqualFold(strings.Trim(r, "[]"), host) {
-			return true
-		}
-	}
-	return false
-}
-
-// carrierNAT is the shared address space of RFC 6598, which overlay networks also use.
-var carrierNAT = netip.MustParsePrefix("100.64.0.0/10")
-
-func isPublic(a netip.Addr) bool {
-	a = a.Unmap()
-	return a.IsGlobalUnicast() && !a.IsPrivate() && !carrierNAT.Contains(a)
+	return p.Registries.Dial(ctx, network, addr)
 }

@@ -57,7 +57,7 @@ func (h *Host) microvmUser() *shim.User {
 	}
 	u, err := user.Lookup("microvm")
 	if err != nil {
-		log(err)
+		h.cfg.Log.Warn("hypervisors of NixOS VMs run as root: run 'useradd --system --gid kvm microvm', and restart the daemon", "why", err)
 		return nil
 	}
 	group := u.Gid

@@ -93,6 +93,9 @@ type NixConfig struct {
 	// AllowPaths are the directories that may contain shares, and NixOS volumes with an absolute path.
 	// By default, no directory is allowed.
 	AllowPaths []string `toml:"allow_paths"`
+	// AllowInputs are the absolute paths and the internal servers (HOST or HOST:PORT) that flakes may
+	// use as inputs. "any" allows all.
+	AllowInputs []string `toml:"allow_inputs"`
 }
 
 // CapacityConfig overrides the measured capacity of the host. A zero field keeps the measured value.
@@ -271,6 +274,11 @@ func (c *NixConfig) validate() error {
 	}
 	if n := len(c.AllowPaths); n > maxAllowPaths {
 		return failure.Usagef("nix.allow_paths: %d directories are too many; the limit is %d", n, maxAllowPaths)
+	}
+	for _, input := range c.AllowInputs {
+		if !filepath.IsAbs(input) && (input == "" || strings.ContainsAny(input, "/@ ")) {
+			return failure.Usagef("--allow-input %q: want an absolute path, HOST, HOST:PORT or any", input)
+		}
 	}
 	for _, p := range c.AllowPaths {
 		if !filepath.IsAbs(p) {

@@ -115,6 +115,7 @@ func (d *daemon) openBuilder(f *rpc.Fetcher) (*nix.Builder, error) {
 	b, err := nix.Open(nix.Config{
 		Dir: filepath.Join(d.cfg.DataDir, "nix"), Path: folder, Timeout: timeout,
 		MemoryMiB: cfg.MemoryMib, Jobs: cfg.Jobs, Peer: f.Closure, Log: d.log,
+		LimitInputs: !slices.Contains(cfg.AllowInputs, "any"), Inputs: cfg.AllowInputs,
 	})
 	if errors.Is(err, nix.ErrNoNix) && cfg.Path == "" {
 		d.log.Info("this host can't run NixOS VMs", "why", err)

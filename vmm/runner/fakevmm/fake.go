@@ -315,7 +315,8 @@ func (f *fake) setUpCloud(options map[string][]string) {
 	if v, there := options["pvpanic"]; !there || len(v) != 0 {
 		f.failViolation("--pvpanic %v", v)
 	}
-	m := machine{Cmdline: f.singleValue(options, "cmdline"), Kernel: f.singleValue(options, "kernel"), Taps: map[string]string{}, Balloon: balloon}
+	// The daemon erases the original of the kernel arguments.
+	m := machine{Cmdline: strings.Clone(f.singleValue(options, "cmdline")), Kernel: f.singleValue(options, "kernel"), Taps: map[string]string{}, Balloon: balloon}
 	fmt.Sscanf(f.singleValue(options, "memory"), "size=%dM", &m.MemoryMib)
 	if i := options["initramfs"]; len(i) > 0 {
 		m.Initramfs = i[0]

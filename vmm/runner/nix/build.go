@@ -118,13 +118,13 @@ func (b *Builder) evaluateFlake(ctx context.Context, f *flight, j *job, flake st
 	if j.lock == "" {
 		c.what = "locking the flake's inputs"
 		c.args = append([]string{"flake", "lock", ref}, common...)
-		if _, err := b.commandOutput(ctx, c); err != nil {
+		if _, err := b.evaluationOutput(ctx, c); err != nil {
 			return "", err
 		}
 	}
 	c.what = "the evaluation of packages." + b.system + "." + j.order.Name
 	c.args = append([]string{"path-info", "--derivation", ref + "#packages." + b.system + `."` + j.order.Name + `"`}, common...)
-	out, err := b.commandOutput(ctx, c)
+	out, err := b.evaluationOutput(ctx, c)
 	if err != nil {
 		return "", err
 	}

@@ -45,6 +45,10 @@ type Config struct {
 	Path string
 	// Env is added to the environment of nix.
 	Env []string
+	// LimitInputs keeps flakes from the files and internal addresses of this host, except for Inputs.
+	// Each of those is an absolute path, HOST or HOST:PORT.
+	LimitInputs bool
+	Inputs      []string
 	// Timeout limits one build, including evaluation but not queueing. The default is an hour.
 	Timeout time.Duration
 	// MemoryMiB limits one evaluation. The default is 4096.

@@ -78,7 +78,7 @@ type evaluation struct {
 }
 
 func (e evaluation) runNix(ctx context.Context, what string, args ...string) (string, error) {
-	return e.commandOutput(ctx, command{what: what, program: e.tools.nix, dir: e.dir, memoryMiB: e.cfg.MemoryMiB, args: append(args, flakeOptions...)})
+	return e.evaluationOutput(ctx, command{what: what, program: e.tools.nix, dir: e.dir, memoryMiB: e.cfg.MemoryMiB, args: append(args, flakeOptions...)})
 }
 
 func (e evaluation) queryFlake(ctx context.Context, what string, result any, function string, args ...string) error {

@@ -50,6 +50,13 @@ func init() {
 		runtime.LockOSThread() // Pdeathsig follows the thread that starts nix
 		os.Exit(runKeeper(os.Args[1], os.Args[2:]))
 	}
+	if len(os.Args) == 2 && os.Args[1] == tunnelArgument {
+		if err := runTunnel(); err != nil {
+			os.Stderr.WriteString(err.Error() + "\n")
+			os.Exit(1)
+		}
+		os.Exit(0)
+	}
 }
 
 func runKeeper(memory string, argv []string) int {
@@ -63,6 +70,9 @@ func runKeeper(memory string, argv []string) int {
 	unix.CloseOnExec(cancelFD)
 	unix.CloseOnExec(guardFD)
 	program, err := exec.LookPath(argv[0])
+	if err == nil {
+		err = confineThread()
+	}
 	if err != nil {
 		return failExec(err)
 	}

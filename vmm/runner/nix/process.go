@@ -23,6 +23,7 @@ type command struct {
 	what      string // describes the command in errors
 	program   string
 	args      []string
+	env       []string      // added to commandEnv
 	dir       string        // where it runs; empty: the builder's directory
 	memoryMiB uint64        // 0: not bounded
 	stdin     io.ReadCloser // closed at the end
@@ -64,7 +65,7 @@ func (b *Builder) runCommand(ctx context.Context, c command) error {
 	v := &stderrTail{log: c.log}
 	cmd := exec.CommandContext(ctx, "/proc/self/exe")
 	cmd.Args = append([]string{keeperName, strconv.FormatUint(c.memoryMiB, 10), c.program}, c.args...)
-	cmd.Env = b.commandEnv()
+	cmd.Env = append(b.commandEnv(), c.env...)
 	if cmd.Dir = c.dir; cmd.Dir == "" {
 		cmd.Dir = b.cfg.Dir
 	}

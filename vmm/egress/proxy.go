@@ -1,0 +1,169 @@
+package egress
+
+import (
+	"bufio"
+	"cmp"
+	"context"
+	"crypto/rand"
+	"crypto/subtle"
+	"encoding/base64"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"net/http/httputil"
+	"net/url"
+	"sync/atomic"
+	"time"
+)
+
+// Proxy is an HTTP proxy that applies Allowed to other programs.
+type Proxy struct {
+	// URL has a password, because all users and guests of the host reach the port.
+	URL *url.URL
+
+	allowed  Allowed
+	upstream func(*http.Request) (*url.URL, error)
+	refused  atomic.Value
+}
+
+// directHeader marks a tunnel that does not carry HTTPS, and so bypasses the upstream proxy.
+const directHeader = "Blixard-Direct"
+
+// StartProxy serves on loopback until ctx ends. upstream is like http.ProxyFromEnvironment.
+func StartProxy(ctx context.Context, allowed Allowed, upstream func(*http.Request) (*url.URL, error)) (*Proxy, error) {
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		return nil, err
+	}
+	p := &Proxy{URL: &url.URL{Scheme: "http", Host: l.Addr().String(), User: url.UserPassword("blixard", rand.Text())}, allowed: allowed, upstream: upstream}
+	s := &http.Server{ReadHeaderTimeout: time.Minute, Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { p.forwardRequest(ctx, w, r) })}
+	context.AfterFunc(ctx, func() { s.Close() })
+	go s.Serve(l)
+	return p, nil
+}
+
+// Refused returns the address that the proxy has refused last, or "".
+func (p *Proxy) Refused() string {
+	address, _ := p.refused.Load().(string)
+	return address
+}
+
+func basicAuth(u *url.Userinfo) string {
+	password, _ := u.Password()
+	return "Basic " + base64.StdEncoding.EncodeToString([]byte(u.Username()+":"+password))
+}
+
+func addressOf(u *url.URL) string { return net.JoinHostPort(u.Hostname(), cmp.Or(u.Port(), "80")) }
+
+func (p *Proxy) forwardRequest(ctx context.Context, w http.ResponseWriter, r *http.Request) {
+	if subtle.ConstantTimeCompare([]byte(r.Header.Get("Proxy-Authorization")), []byte(basicAuth(p.URL.User))) != 1 {
+		w.Header().Set("Proxy-Authenticate", `Basic realm="blixard"`)
+		w.WriteHeader(http.StatusProxyAuthRequired)
+		return
+	}
+	r.Header.Del("Proxy-Authorization")
+	forward := p.forwardPlain
+	if r.Method == http.MethodConnect {
+		r.URL.Scheme, forward = "https", p.forwardTunnel
+	}
+	next, err := p.chooseUpstream(r)
+	if err == nil {
+		err = forward(ctx, w, r, next)
+	}
+	if errors.Is(err, ErrAddress) {
+		p.refused.Store(addressOf(r.URL))
+		http.Error(w, ErrAddress.Error(), http.StatusForbidden)
+	} else if err != nil {
+		http.Error(w, err.Error(), http.StatusBadGateway)
+	}
+}
+
+// chooseUpstream returns the next proxy for a request, or nil. That proxy decides about names that
+// this host can't resolve.
+func (p *Proxy) chooseUpstream(r *http.Request) (*url.URL, error) {
+	next, err := p.upstream(r)
+	if next == nil || r.Header.Get(directHeader) != "" {
+		return nil, err
+	}
+	addresses, _ := net.DefaultResolver.LookupNetIP(r.Context(), "ip", r.URL.Hostname())
+	for _, a := range addresses {
+		if !IsPublic(a) && !p.allowed.Contains(addressOf(r.URL)) {
+			return nil, ErrAddress
+		}
+	}
+	return next, nil
+}
+
+func (p *Proxy) forwardPlain(_ context.Context, w http.ResponseWriter, r *http.Request, next *url.URL) (err error) {
+	t := &http.Transport{Proxy: http.ProxyURL(next), DisableKeepAlives: true, DisableCompression: true}
+	if next == nil {
+		t.DialContext = p.allowed.Dial
+	}
+	(&httputil.ReverseProxy{
+		Transport: t, Rewrite: func(*httputil.ProxyRequest) {},
+		ErrorHandler: func(_ http.ResponseWriter, _ *http.Request, failure error) { err = failure },
+	}).ServeHTTP(w, r)
+	return err
+}
+
+func (p *Proxy) forwardTunnel(ctx context.Context, w http.ResponseWriter, r *http.Request, next *url.URL) (err error) {
+	var server io.ReadWriteCloser
+	if next == nil {
+		server, err = p.allowed.Dial(ctx, "tcp", addressOf(r.URL))
+	} else {
+		server, err = openTunnel(ctx, next, addressOf(r.URL), http.Header{})
+	}
+	if err != nil {
+		return err
+	}
+	defer server.Close()
+	client, buffered, err := http.NewResponseController(w).Hijack()
+	if err != nil {
+		return err
+	}
+	defer client.Close()
+	io.WriteString(client, "HTTP/1.1 200 OK\r\n\r\n")
+	go func() {
+		io.Copy(server, buffered)
+		server.Close()
+	}()
+	io.Copy(client, server)
+	return nil
+}
+
+// DialThrough connects to an address through the Proxy with a URL.
+func DialThrough(ctx context.Context, proxy *url.URL, address string) (io.ReadWriteCloser, error) {
+	return openTunnel(ctx, proxy, address, http.Header{directHeader: {"1"}})
+}
+
+func openTunnel(ctx context.Context, proxy *url.URL, address string, header http.Header) (io.ReadWriteCloser, error) {
+	if proxy.Scheme != "http" {
+		return nil, fmt.Errorf("the proxy %s is not an HTTP proxy", proxy.Redacted())
+	}
+	conn, err := new(net.Dialer).DialContext(ctx, "tcp", addressOf(proxy))
+	if err != nil {
+		return nil, err
+	}
+	defer context.AfterFunc(ctx, func() { conn.Close() })()
+	if proxy.User != nil {
+		header.Set("Proxy-Authorization", basicAuth(proxy.User))
+	}
+	r, in := &http.Request{Method: http.MethodConnect, URL: &url.URL{Host: address}, Header: header}, bufio.NewReader(conn)
+	var resp *http.Response
+	if err = r.Write(conn); err == nil {
+		resp, err = http.ReadResponse(in, r)
+	}
+	if err == nil && resp.StatusCode != http.StatusOK {
+		err = errors.New(resp.Status)
+	}
+	if err != nil {
+		conn.Close()
+		return nil, fmt.Errorf("connect to %s through a proxy: %w", address, err)
+	}
+	return struct {
+		io.Reader
+		io.WriteCloser
+	}{in, conn}, nil
+}

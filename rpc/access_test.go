@@ -2,6 +2,10 @@ package rpc
 
 import (
 	"context"
+	"crypto/rand"
+	"crypto/x509"
+	"crypto/x509/pkix"
+	"errors"
 	"fmt"
 	"io"
 	"log/slog"
@@ -144,6 +148,36 @@ func TestGateOpensOnlyThePathsOfACaller(t *testing.T) {
 		if slices.Contains([]string{"AddMember", "Download", "closure", "disk", "logs", "passage", "peer"}, p) {
 			t.Errorf("an admin may call %s", p)
 		}
+	}
+}
+
+func TestCertificateWithoutKeyUsageIsNotANode(t *testing.T) {
+	t.Parallel()
+	ca, n := newAuthority(t), &node{log: slog.New(slog.DiscardHandler)}
+	startCluster(t, ca.nodeCert, n)
+	signer, err := x509.ParsePKCS8PrivateKey(testCA.PrivateKey)
+	if err != nil {
+		t.Fatal(err)
+	}
+	key := ca.userCert("mallory")
+	template := &x509.Certificate{Subject: pkix.Name{CommonName: n.name}, NotAfter: time.Now().Add(time.Hour)}
+	der, err := x509.CreateCertificate(rand.Reader, template, n.tls.CA(), key.Certificate().PublicKey, signer)
+	if err = errors.Join(err, key.Install(mtls.Authority{Certificate: der}.PEM())); err != nil {
+		t.Fatal(err)
+	}
+	if open := openPaths(t, trusting(key), n); !slices.Equal(open, []string{"healthz"}) {
+		t.Errorf("the certificate opens %v", open)
+	}
+}
+
+func TestLogHasOnlyTheHashOfAToken(t *testing.T) {
+	t.Parallel()
+	n := &node{}
+	w := startCluster(t, newAuthority(t).nodeCert, n)
+	token := createToken(t, n, blixardv1.TokenKind_TOKEN_KIND_API, "ci", blixardv1.Role_ROLE_EDITOR)
+	_, err := dialNodes(t, token.TLS(), n).API.VM.DeleteVM(t.Context(), connect.NewRequest(&blixardv1.DeleteVMRequest{Name: "web"}))
+	if log := fmt.Sprint(w.cmds); strings.Count(log, token.Hash()) != 2 || strings.Contains(log, token.Secret) || strings.Contains(log, token.String()) {
+		t.Errorf("the log after the answer %v: %s", err, log)
 	}
 }
 

@@ -80,8 +80,16 @@ func TestMachinesJoinWithOneLine(t *testing.T) {
 			machines[i+1].Fails(failure.ExitDenied, []string{"token is not valid"}, line...)
 			machines[i+1].Fails(failure.ExitConflict, []string{"--allow=nix", "already running"}, append(line, "--allow", "nix")...)
 		}
-		line = strings.Fields(first.Must("node", "invite"))[1:]
-		machines[i+1].Must(line...)
+		invite := first.Run("node", "invite")
+		if invite.code != 0 || i == 1 && !strings.Contains(invite.err, "--role server' is enough as the third") {
+			t.Fatal(invite)
+		}
+		line = strings.Fields(invite.out)[1:]
+		if i > 0 {
+			machines[i+1].Must(line...)
+		} else if r := machines[1].RunInput(line[2], "cluster", "join", "-"); r.code != 0 {
+			t.Fatal(r)
+		}
 		machines[i+1].Says("web", "vm", "list") // it has caught up
 		first.Says(status, "cluster", "status")
 	}
@@ -287,11 +295,7 @@ func TestClusterReturnsWithExpiredCertificatesAndGetsANewCA(t *testing.T) {
 		t.Errorf("the metrics of the host:\n%.500s", text)
 	}
 
-	own, err := mtls.NewAuthority("", time.Now())
-	file := filepath.Join(c.dir, "own.pem")
-	if err = errors.Join(err, os.WriteFile(file, append(own.PEM(), pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: own.PrivateKey})...), 0o600)); err != nil {
-		t.Fatal(err)
-	}
+	own, file := writeOwnCA(t, time.Now())
 	c.Must("--server", c.Node(1).Socket(), "cluster", "ca", "replace", "-y", "--ca", file)
 	if r := c.Run("vm", "list"); r.code == 0 {
 		t.Error("a token of the old CA is accepted")
@@ -299,6 +303,33 @@ func TestClusterReturnsWithExpiredCertificatesAndGetsANewCA(t *testing.T) {
 	c.Authorize()
 	c.Says(string(own.PEM()), "cluster", "ca")
 	c.Says("tick 1", "vm", "logs", "web")
+}
+
+// writeOwnCA returns a CA that was created at a time, and its file for --ca.
+func writeOwnCA(t *testing.T, created time.Time) (mtls.Authority, string) {
+	own, err := mtls.NewAuthority("", created)
+	file := filepath.Join(t.TempDir(), "own.pem")
+	if err = errors.Join(err, os.WriteFile(file, append(own.PEM(), pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: own.PrivateKey})...), 0o600)); err != nil {
+		t.Fatal(err)
+	}
+	return own, file
+}
+
+func TestEndOfOwnCAIsInStatusAndLog(t *testing.T) {
+	t.Parallel()
+	c := &Cluster{t: t, dir: t.TempDir()}
+	t.Cleanup(c.tearDown)
+	n, end := c.Add(), time.Now().UTC().AddDate(0, 0, 30)
+	n.Start().Await()
+	_, file := writeOwnCA(t, end.AddDate(0, 0, -20*365))
+	c.Must("cluster", "init", "--ca", file)
+	c.Says("(renews itself), the CA "+end.Format(time.DateOnly), "cluster", "status")
+	c.Eventually(time.Minute, "the log has a warning", func() error {
+		if log := readTail(n.log, 1<<20); !strings.Contains(log, "after the cluster's CA expires") {
+			return errors.New(log)
+		}
+		return nil
+	})
 }
 
 func TestRunGuestGetsNothingFromItsHost(t *testing.T) {

@@ -80,7 +80,7 @@ func (p *Proxy) forwardRequest(ctx context.Context, w http.ResponseWriter, r *ht
 	}
 }
 
-// chooseUpstream returns the next proxy for a request, or nil. That proxy decides about names that
+// chooseUpstream returns the next proxy for a request, or nil. The next proxy decides about names that
 // this host can't resolve.
 func (p *Proxy) chooseUpstream(r *http.Request) (*url.URL, error) {
 	next, err := p.upstream(r)

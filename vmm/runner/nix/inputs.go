@@ -24,13 +24,15 @@ import (
 // only to a proxy that refuses internal addresses.
 
 // systemFiles are read by Nix, Git and SSH.
-var systemFiles = strings.Fields(`/nix/store /nix/var /proc /sys/devices/system/cpu /sys/fs/cgroup
-	/bin /sbin /lib /lib64 /usr/bin /usr/sbin /usr/lib /usr/lib64 /usr/libexec /usr/share
-	/usr/local/bin /usr/local/lib /usr/local/libexec /usr/local/share
-	/dev/null /dev/zero /dev/random /dev/urandom /dev/ptmx /dev/pts
-	/etc/ld.so.cache /etc/passwd /etc/group /etc/nsswitch.conf /etc/hosts /etc/resolv.conf /etc/localtime /etc/gitconfig /etc/gitattributes
-	/etc/ssl/certs /etc/ssl/openssl.cnf /etc/ca-certificates /etc/pki/ca-trust /etc/pki/tls/certs /etc/pki/tls/openssl.cnf /etc/crypto-policies
-	/etc/ssh/ssh_config /etc/ssh/ssh_config.d /etc/ssh/ssh_known_hosts`)
+var systemFiles = []string{
+	"/nix/store", "/nix/var", "/proc", "/sys/devices/system/cpu", "/sys/fs/cgroup",
+	"/bin", "/sbin", "/lib", "/lib64", "/usr/bin", "/usr/sbin", "/usr/lib", "/usr/lib64", "/usr/libexec", "/usr/share",
+	"/usr/local/bin", "/usr/local/lib", "/usr/local/libexec", "/usr/local/share",
+	"/dev/null", "/dev/zero", "/dev/random", "/dev/urandom", "/dev/ptmx", "/dev/pts",
+	"/etc/ld.so.cache", "/etc/passwd", "/etc/group", "/etc/nsswitch.conf", "/etc/hosts", "/etc/resolv.conf", "/etc/localtime", "/etc/gitconfig", "/etc/gitattributes",
+	"/etc/ssl/certs", "/etc/ssl/openssl.cnf", "/etc/ca-certificates", "/etc/pki/ca-trust", "/etc/pki/tls/certs", "/etc/pki/tls/openssl.cnf", "/etc/crypto-policies",
+	"/etc/ssh/ssh_config", "/etc/ssh/ssh_config.d", "/etc/ssh/ssh_known_hosts",
+}
 
 const daemonSocket = "/nix/var/nix/daemon-socket/socket"
 
@@ -71,6 +73,8 @@ func (b *Builder) confinedEnv(work string, proxy *url.URL) ([]string, error) {
 	env := []string{
 		confinementVariable + "=" + string(rules), "TMPDIR=" + work, "no_proxy=", "NO_PROXY=",
 		"GIT_ALLOW_PROTOCOL=file:http:https:ssh", "GIT_HTTP_PROXY_AUTHMETHOD=basic", "GIT_SSH_VARIANT=ssh", "BLIXARD_SELF=" + self,
+		// Nix can't create its sandbox under Landlock, and must not build without it.
+		"NIX_CONFIG=" + b.lookupEnv("NIX_CONFIG") + "\nsandbox-fallback = false",
 		// ProxyCommand has no %h, because older versions of SSH let the shell interpret the host name.
 		`GIT_SSH_COMMAND=f() { BLIXARD_SSH=$(` + ssh + ` -G "$@") SHELL=/bin/sh ` + ssh + ` -o 'ProxyCommand="$BLIXARD_SELF" ` + tunnelArgument + `' "$@"; }; f`,
 	}

@@ -41,6 +41,8 @@ type history struct {
 	mustBeAbsent bool
 	// files is the instance that owns the VM's files on this host, or zero.
 	files shim.Instance
+	// lastReady is the newest instance that was ready in those files, or zero.
+	lastReady shim.Instance
 }
 
 // Begins records a start of the daemon.
@@ -100,6 +102,11 @@ func (c *Contract) Observed(o core.Observed) (broken []string) {
 	}
 	if o.Inventory {
 		c.hasInventory = true
+		for uid, h := range c.vms { // any order: each alike
+			if !slices.ContainsFunc(o.Reports, func(r vmm.Report) bool { return r.Instance.UID == uid }) {
+				h.lastReady = shim.Instance{} // the earlier daemon may not have reported the removal
+			}
+		}
 		for _, r := range o.Reports { // started by an earlier daemon, or by the original of a cloned host
 			if h := c.historyOf(r.Instance.UID); len(h.started) == 0 && r.Liveness == vmm.Alive {
 				h.started[r.Instance] = r.Incoming != 0
@@ -178,7 +185,7 @@ func (c *Contract) checkDone(d vmm.Done) {
 		if f := h.files; f.UID != "" && !placedAs(f, a.Instance.Generation, a.Instance.Index) {
 			c.addViolation("the files of %s are removed by an order for %s", f, a.Instance)
 		}
-		h.files = shim.Instance{}
+		h.files, h.lastReady = shim.Instance{}, shim.Instance{}
 	}
 	switch a.Verb {
 	case vmm.Kill:
@@ -225,7 +232,7 @@ func (c *Contract) checkReport(r vmm.Report) {
 	moving := r.Incoming != 0 || r.Outgoing != vmm.Outgoing{}
 	switch r.Liveness {
 	case vmm.Absent:
-		h.removed, h.files = true, shim.Instance{}
+		h.removed, h.files, h.lastReady = true, shim.Instance{}, shim.Instance{}
 		if r.Ready || r.Paused || moving || r.Exit != nil || r.HandedOver != 0 {
 			c.addViolation("%s is absent, and yet %+v", r.Instance, r)
 		}
@@ -240,6 +247,12 @@ func (c *Contract) checkReport(r vmm.Report) {
 		h.markEnded(r.Instance)
 	case vmm.Alive:
 		c.checkAlive(h, was, r, told == c.daemonRun)
+	}
+	if r.Ready {
+		h.lastReady = r.Instance
+	}
+	if r.NeverRun && h.lastReady.UID != "" && placedAs(h.lastReady, r.Instance.Generation, r.Instance.Index) {
+		c.addViolation("%s has never run, and %s was ready", r.Instance, h.lastReady)
 	}
 	if h.mustBeAbsent {
 		c.addViolation("%s was removed, nothing was ordered since, and it is %v", r.Instance, r.Liveness)

@@ -41,6 +41,7 @@ func TestContractReportsEachViolation(t *testing.T) {
 		"without an order to run":                           {inventory, lives},
 		"1-1@1.7#1 was dead already":                        {inventory, start, done(1), lives, vmm.Action{ID: 2, Verb: vmm.Kill, Instance: one}, done(2), lives},
 		"1-1@1.7#1 is alive, and 1-1@1.7#1 was dead":        {inventory, start, done(1), ended("Exited"), life{}, inventory, lives},
+		"has never run, and 1-1@1.7#1 was ready":            {inventory, start, done(1), lives, life{}, core.Observed{Inventory: true, Reports: []vmm.Report{{Instance: two, Liveness: vmm.Down, NeverRun: true}}}},
 		"had ended by":                                      {inventory, start, done(1), ended("Exited"), ended("Crashed")},
 		"is down, and yet":                                  {inventory, start, done(1), says(vmm.Report{Instance: one, Liveness: vmm.Down, Ready: true})},
 		"is absent, and yet":                                {inventory, says(vmm.Report{Instance: one, Paused: true})},

@@ -102,6 +102,9 @@ func (v *vm) adoptInstance() {
 	if ran {
 		rec.Instance = order.Instance
 	}
+	if rec.Exit == nil { // the guest may have run under the earlier daemon, or without one
+		rec.Untried = false
+	}
 	v.rec = rec
 	if rec.User != nil && v.h.users != nil {
 		_, err := v.h.users.assignUser(v.uid, rec.User)
@@ -132,7 +135,7 @@ func (v *vm) adoptInstance() {
 	}
 	if v.alive {
 		v.h.volumes.adoptVolumes(v.uid, rec.Volumes)
-		rec.Exit = nil
+		rec.Exit, rec.Untried = nil, false
 	} else {
 		v.releaseResources()
 	}

@@ -198,7 +198,7 @@ func (v *vm) checkExit() {
 	if !v.alive || !shims.Dead(v.paths.run) {
 		return
 	}
-	v.rec.Exit = v.readExit()
+	v.rec.Exit, v.rec.Untried = v.readExit(), v.rec.Untried && !v.ready
 	v.rec.Next, v.rec.Offered, v.rec.Boot = nil, 0, ""
 	v.stopWatching()
 	v.alive, v.ready, v.paused = false, false, false

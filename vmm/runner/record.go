@@ -79,7 +79,8 @@ type record struct {
 	Exit *vmm.Exit `json:"exit,omitempty"`
 	// Boot is the host's boot id at the start, and is cleared when the exit is recorded.
 	Boot string `json:"boot,omitempty"`
-	// Untried is set if no earlier attempt has run on this host.
+	// Untried is set if no earlier attempt has run on this host. Once Exit is set, Untried covers this
+	// attempt too: both are written together, by a daemon that has watched the whole attempt.
 	Untried bool `json:"untried,omitempty"`
 }
 

@@ -65,3 +65,29 @@ func TestPowerCutKeepsEarlierExit(t *testing.T) {
 		t.Errorf("it had been killed, and now ended by %+v", r.Exit)
 	}
 }
+
+// QEMU can exit with code 1 and a message after its guest has run, just as after a failed boot.
+func TestGuestThatRanIsNotReportedAsNeverRun(t *testing.T) {
+	t.Parallel()
+	for name, watched := range map[string]bool{"with a daemon": true, "without a daemon": false} {
+		t.Run(name, func(t *testing.T) {
+			r, i := qemuRig(t), newInstance("1-1", 1)
+			r.must(vmm.Start, i, r.vm(i.UID, "exit=1"))
+			r.awaitReady(i)
+			run := r.h.paths.runOf(i.UID)
+			if err := os.WriteFile(filepath.Join(run, qemuLog), []byte("qemu: warning\n"), 0o600); err != nil {
+				t.Fatal(err)
+			}
+			if watched && r.awaitDown(i).NeverRun {
+				t.Error("the guest was ready, and is reported as one that never ran")
+			}
+			r.h.Close()
+			for !shims.Dead(run) {
+				unix.Nanosleep(&unix.Timespec{Nsec: 1e7}, nil)
+			}
+			if r.openHost(); r.awaitDown(i).NeverRun {
+				t.Error("the next daemon reports that the guest never ran")
+			}
+		})
+	}
+}

@@ -27,7 +27,7 @@ func copyVM(vm *logv1.VM) *logv1.VM {
 		PreparedNodes: slices.Clone(vm.PreparedNodes), Attachments: slices.Clone(vm.Attachments), Migration: vm.Migration, Restore: vm.Restore,
 		Volumes: slices.Clone(vm.Volumes), DeleteVolumes: vm.DeleteVolumes, Disks: slices.Clone(vm.Disks), Searching: vm.Searching,
 		Tags: vm.Tags, ChangeRevision: vm.ChangeRevision, WrittenSpec: vm.WrittenSpec, RestartMark: vm.RestartMark, SpecRevision: vm.SpecRevision,
-		HostLoss: vm.HostLoss, StartFailures: slices.Clone(vm.StartFailures),
+		HostLoss: vm.HostLoss, StartFailures: slices.Clone(vm.StartFailures), Found: vm.Found, SearchIncomplete: vm.SearchIncomplete,
 	}
 	if vm.Runner != nil {
 		c.Runner = clone(vm.Runner)

@@ -160,6 +160,9 @@ func (s *State) bindDisks(e *entry, vm *logv1.VM) {
 // leaveDisks gives vm new disks for its next host, after it was ordered to leave node. The host has
 // moved the old disks to its left-behind files.
 func (s *State) leaveDisks(e *entry, vm *logv1.VM, node *logv1.Node) {
+	if needsHostToLeave(vm) && node.Host.EpochState != logv1.EpochState_EPOCH_STATE_ACTIVE {
+		return // released by a fence
+	}
 	var left []string
 	changeDisks(vm, func(d *logv1.VMDisk) *logv1.VMDisk {
 		if vm.Placement.UnlessRun {
@@ -280,7 +283,7 @@ func missingDisks(vm *logv1.VM) (list []*logv1.VMDisk) {
 // whyDisksBlock returns the status of a VM that can't be placed because its disks are missing, or
 // empty strings.
 func (s *State) whyDisksBlock(vm *logv1.VM) (reason, message string) {
-	if vm.Searching && waitsForHost(vm) {
+	if vm.Searching && awaitsAllHosts(vm) {
 		var silent []string
 		s.Nodes(func(n *logv1.Node) bool {
 			if n.GetHost().GetUnsearched() {
@@ -410,8 +413,8 @@ func (s *State) disposalOf(node uint64, f *logv1.FoundVM) *logv1.Disposal {
 		return nil
 	case sameIncarnation(placementOn(vm, node).GetIncarnation(), f.Incarnation): // the host has not received the assignment yet
 		return nil
-	case f.Arriving:
-		return &logv1.Disposal{All: true}
+	case f.Arriving: // after a restore, this may be the last copy
+		return &logv1.Disposal{All: len(missingDisks(vm)) == 0}
 	}
 	d := &logv1.Disposal{}
 	for _, uid := range f.Disks {

@@ -75,7 +75,7 @@ func (s *State) releaseFenced(e *entry, n *logv1.Node, op *logv1.FenceOp) {
 		case vm.Placement.Lease == logv1.LeaseClass_LEASE_CLASS_SHORT, op.Off && !waitsForHost(vm):
 			vm, _ = s.cancelRestore(e, vm, n, text.LostWithHost.With())
 			s.releasePlacement(e, vm, n, text.HostLost.With(n.Name))
-		case s.isFencedFor(n, vm.Placement.Lease) && isBeingRemoved(vm):
+		case s.isFencedFor(n, vm.Placement.Lease) && isBeingRemoved(vm) && !needsHostToLeave(vm):
 			s.releasePlacement(e, vm, n, text.HostLostDeleting.With(n.Name))
 		case !vm.Deleting && !op.Long:
 			vm = clone(vm)

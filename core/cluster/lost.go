@@ -84,10 +84,6 @@ func (s *State) loseNode(e *entry, n *logv1.Node, off bool) {
 	if n.Host.GetEpoch() != 0 && off && n.Host.RefusedBoot == "" && n.Host.EpochState != logv1.EpochState_EPOCH_STATE_OFF {
 		s.markOff(e, n)
 	}
-	if n.Host.GetUnsearched() {
-		s.loseUnsearched()
-		n.Host.Unsearched = false
-	}
 	n.Name = freeName(s, n.Name, "-lost")
 	s.putRecord(nodeKey(n.Id), n)
 	n = clone(n)

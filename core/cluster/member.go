@@ -179,6 +179,10 @@ func (s *State) removeNode(e *entry, op *logv1.RemoveNodeOp) *logv1.Response {
 	if server {
 		n.Server = logv1.ServerState_SERVER_STATE_LEAVING
 	}
+	if n.Host.GetUnsearched() {
+		s.loseUnsearched()
+		n.Host.Unsearched = false
+	}
 	if op.Lost {
 		s.loseNode(e, n, op.Off)
 	} else {

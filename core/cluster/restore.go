@@ -105,6 +105,9 @@ func (s *State) resetVMsAfterRestore(e *entry) {
 		if vm.Placement != nil { // the VM may have written disks there since the backup
 			vm.Placement.HasDisks = true
 		}
+		if vm.Placement.GetUnlessRun() {
+			withdrawUnlessRun(vm)
+		}
 		startDiskSearch(vm)
 		s.putRecord(vmKey(vm.Name), vm)
 	}

@@ -1,6 +1,10 @@
 package cluster
 
 import (
+	"fmt"
+	"slices"
+	"strings"
+
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
@@ -13,7 +17,8 @@ import (
 //   - A guest that has left its host in a live migration has newer disks on the target. Those
 //     on the source count only when every host has reported.
 //   - A disk is missing when all hosts have reported and none has it, or when a move had
-//     taken it to another host and a host was removed with --lost before it had reported.
+//     taken it to another host and a host was removed before it had reported.
+//   - Volumes follow the VM that writes them, and are lost where a disk would be missing.
 //
 // VMs that no other host has wait for a host that does not return, until it is removed with
 // --lost.
@@ -22,6 +27,8 @@ var (
 	notFound  = text.UnreportedSinceRestore.With()
 	maybeLost = text.UnreportedAfterLoss.With()
 	olderCopy = text.LostAfterLiveMove.With()
+
+	maybeMoved = text.LostAfterRestore.With()
 )
 
 // startDiskSearch marks the disks of vm as missing, so that it waits until a host reports them.
@@ -32,6 +39,7 @@ func startDiskSearch(vm *logv1.VM) {
 			return d
 		})
 	}
+	vm.Found, vm.SearchIncomplete = nil, false
 }
 
 // recordFoundVMs applies a host's list of its VMs after a restore.
@@ -55,16 +63,8 @@ func (s *State) recordFoundVMs(e *entry, op *logv1.FoundOp) *logv1.Response {
 // foundVM adopts the disks that host n has found, if they are the newest so far. The copy vm is
 // modified and stored. The VM has not been started since the restore.
 func (s *State) foundVM(e *entry, vm *logv1.VM, n *logv1.Node, f *logv1.FoundVM) {
-	if !vm.Searching && !s.meta.Unsettled {
+	if !vm.Searching && !s.meta.Unsettled || !hasNewestFiles(vm, n.Id, f) {
 		return
-	}
-	if len(f.Disks) == 0 && copiesDisks(vm) && vm.Placement.GetNodeId() != n.Id {
-		return // the target of a move has only built the VM
-	}
-	for _, d := range vm.Disks {
-		if isNewer(d.WrittenBy, f.Incarnation) {
-			return
-		}
 	}
 	if isStandbyOn(vm, n.Id) { // the backup was made before its move had ended
 		to := copyNode(n)
@@ -80,21 +80,22 @@ func (s *State) foundVM(e *entry, vm *logv1.VM, n *logv1.Node, f *logv1.FoundVM)
 		s.putRecord(nodeKey(from.Id), from)
 		vm = copyVM(s.VM(vm.Name))
 		vm.HostLoss = nil
-		s.foundVolumes(e, vm, from, n)
 	}
+	s.foundVolumes(e, vm, n.Id, f)
 	changeDisks(vm, func(d *logv1.VMDisk) *logv1.VMDisk {
-		for _, uid := range f.Disks {
-			if uid == d.Uid {
-				hostLost := d.Missing != "" && d.Missing != notFound // see loseUnsearched and loseDisks
-				d.Made, d.Missing, d.NodeId, d.Node, d.WrittenBy = true, "", n.Id, n.Name, f.Incarnation
-				if hostLost && f.HandedOver != 0 {
-					d.Missing = olderCopy
-				}
+		switch uid := reportedUID(d, f); {
+		case uid != "":
+			hostLost := d.Missing != "" && d.Missing != notFound // see loseUnsearched and loseDisks
+			d.Uid, d.Made, d.Missing, d.NodeId, d.Node, d.WrittenBy = uid, true, "", n.Id, n.Name, f.Incarnation
+			if hostLost && f.HandedOver != 0 {
+				d.Missing = olderCopy
 			}
+		case !tiedToHost(d) && f.HandedOver == 0: // the disk was never created
+			d.Missing, d.NodeId, d.Node = "", n.Id, n.Name
 		}
 		return d
 	})
-	vm.Searching = f.HandedOver != 0
+	vm.Searching, vm.Found = f.HandedOver != 0, f.Incarnation
 	if vm.Placement != nil { // the VM may be running, so it keeps its incarnation
 		vm.Placement.Incarnation = f.Incarnation
 		s.putAssignment(e, vm, copyNode(s.Node(n.Id)))
@@ -104,23 +105,93 @@ func (s *State) foundVM(e *entry, vm *logv1.VM, n *logv1.Node, f *logv1.FoundVM)
 	s.retryPending()
 }
 
-// foundVolumes records that a VM's writable volumes have moved to the host where it was found. A VM
-// never moves without them.
-func (s *State) foundVolumes(e *entry, vm *logv1.VM, from, to *logv1.Node) {
+// hasNewestFiles reports whether the files that a host has found are the newest of a VM so far.
+func hasNewestFiles(vm *logv1.VM, node uint64, f *logv1.FoundVM) bool {
+	p := vm.Placement
+	switch {
+	case isNewer(vm.Found, f.Incarnation),
+		p.GetNodeId() != node && isNewer(p.GetIncarnation(), f.Incarnation),
+		slices.ContainsFunc(vm.Disks, func(d *logv1.VMDisk) bool { return isNewer(d.WrittenBy, f.Incarnation) }):
+		return false
+	case len(vm.Disks) == 0, len(vm.Volumes) > 0, sameIncarnation(p.GetIncarnation(), f.Incarnation):
+		return true
+	}
+	// A host without any of the disks has only built the VM, or has disks that were replaced.
+	return slices.ContainsFunc(vm.Disks, func(d *logv1.VMDisk) bool { return reportedUID(d, f) != "" })
+}
+
+// reportedUID returns the uid under which a host has found a disk, or "". A disk that has replaced d
+// after the backup has the same name and a later uid.
+func reportedUID(d *logv1.VMDisk, f *logv1.FoundVM) string {
+	for _, uid := range f.Disks {
+		if _, name, _ := strings.Cut(uid, "/"); uid == d.Uid || name == d.Name && isNewer(originOf(uid), originOf(d.Uid)) {
+			return uid
+		}
+	}
+	return ""
+}
+
+// originOf returns the generation and the index of the entry that issued a uid; nil for an invalid uid.
+func originOf(uid string) *logv1.Incarnation {
+	at := &logv1.Incarnation{}
+	if _, err := fmt.Sscanf(uid, "%d-%d", &at.Generation, &at.Index); err != nil {
+		return nil
+	}
+	return at
+}
+
+// foundVolumes records that a VM's writable volumes are on the host where it was found. A VM never
+// moves without them.
+func (s *State) foundVolumes(e *entry, vm *logv1.VM, node uint64, f *logv1.FoundVM) {
+	inBackup := f.Incarnation.GetIndex() <= s.meta.Restored-RestoreGap
 	for _, h := range vm.Volumes {
 		v := s.VolumeByUID(h.Uid)
-		if h.ReadOnly || v == nil || v.NodeId != from.Id {
+		if h.ReadOnly || v == nil || v.NodeId == node || inBackup && !copyOn(v, node).GetArriving() {
 			continue
 		}
-		v = clone(v)
-		a, b := copyNode(s.Node(from.Id)), copyNode(s.Node(to.Id))
-		s.accountDisk(a, -int64(v.Spec.SizeMib))
-		s.accountDisk(b, int64(v.Spec.SizeMib))
+		to := copyNode(s.Node(node))
+		if copyOn(v, node) != nil { // the copy has become the volume
+			s.dropCopy(e, v, to, node)
+		}
+		if from := s.Node(v.NodeId); from.GetHost() != nil {
+			from = copyNode(from)
+			s.accountDisk(from, -int64(v.Spec.SizeMib))
+			s.putRecord(nodeKey(from.Id), from)
+		}
+		v = clone(s.Volume(v.Name))
+		s.accountDisk(to, int64(v.Spec.SizeMib))
 		v.NodeId, v.Node, v.OrderRevision = to.Id, to.Name, e.index
 		s.putRecord(volumeKey(v.Name), v)
-		s.putRecord(nodeKey(a.Id), a)
-		s.putRecord(nodeKey(b.Id), b)
+		s.putRecord(nodeKey(to.Id), to)
 	}
+}
+
+// setVolumesAside marks the writable volumes of vm as lost, because they may have moved to a host that
+// never reported. Each gets a new uid, so its host lists the older copy as left behind. The caller must
+// store the modified vm.
+func (s *State) setVolumesAside(e *entry, vm *logv1.VM) {
+	for _, h := range vm.Volumes {
+		v := clone(s.VolumeByUID(h.Uid))
+		if n := s.Node(v.GetNodeId()); h.ReadOnly || h.Leaving || n.GetHost() == nil || n.Lost {
+			continue
+		}
+		s.addTombstone(e, &logv1.Removed{Kind: logv1.Kind_KIND_VOLUME, Uid: v.Uid, Name: v.Name})
+		v.Uid, v.OrderRevision, v.Status.Made = fmt.Sprintf("%s.%d", v.Uid, e.index), e.index, true
+		removeCopies(e, v) // under the new uid, this only ends their reservations
+		s.loseVolume(e, v, maybeMoved)
+		for i, other := range vm.Volumes {
+			if other.Uid == h.Uid {
+				vm.Volumes[i] = clone(other)
+				vm.Volumes[i].Uid = v.Uid
+			}
+		}
+	}
+}
+
+// awaitsAllHosts reports whether the search for a VM's disks needs the report of each host. A VM that
+// allows new disks needs them only if it has left the host on which its disks were found.
+func awaitsAllHosts(vm *logv1.VM) bool {
+	return waitsForHost(vm) || vm.Found != nil && len(vm.Disks) > 0
 }
 
 // endSearch ends the search for disks once all hosts have reported. A VM that allows new disks waits
@@ -132,7 +203,7 @@ func (s *State) endSearch(e *entry) {
 		return !left
 	})
 	ends := func(vm *logv1.VM) bool {
-		replaces := !waitsForHost(vm) && !s.meta.Unsettled && !s.Node(vm.GetPlacement().GetNodeId()).GetHost().GetUnsearched()
+		replaces := !awaitsAllHosts(vm) && !s.meta.Unsettled && !s.Node(vm.GetPlacement().GetNodeId()).GetHost().GetUnsearched()
 		return vm.Searching && (!left || replaces)
 	}
 	var list []*logv1.VM
@@ -160,6 +231,9 @@ func (s *State) endSearch(e *entry) {
 			}
 			return d
 		})
+		if vm.SearchIncomplete {
+			s.setVolumesAside(e, vm)
+		}
 		for _, d := range missingDisks(vm) {
 			s.addEvent(e, "DiskMissing", vm.Name, d.Node, text.DiskMissing.With(d.Name, d.Missing))
 		}
@@ -174,7 +248,7 @@ func (s *State) endSearch(e *entry) {
 	}
 }
 
-// loseUnsearched notes that a host was lost before it had reported what it has. The host may
+// loseUnsearched notes that a host was removed before it had reported what it has. The host may
 // have had any missing disk, and newer content of a disk that had left another host.
 func (s *State) loseUnsearched() {
 	var list []*logv1.VM
@@ -186,6 +260,7 @@ func (s *State) loseUnsearched() {
 	})
 	for _, vm := range list {
 		vm = copyVM(vm)
+		vm.SearchIncomplete = true
 		changeDisks(vm, func(d *logv1.VMDisk) *logv1.VMDisk {
 			switch d.Missing {
 			case "":

@@ -75,6 +75,22 @@ func (s *State) handleStartFailure(e *entry, n *logv1.Node, vm *logv1.VM, o *log
 	s.addEvent(e, "VMNotStarted", vm.Name, n.Name, text.TriedElsewhereBecause.With(why))
 }
 
+// needsHostToLeave reports whether a VM may leave only when its host confirms that it has never run.
+// A fence is not enough, because the VM may have started and written data.
+func needsHostToLeave(vm *logv1.VM) bool {
+	return vm.Placement.UnlessRun && !vm.Deleting && waitsForHost(vm)
+}
+
+// withdrawUnlessRun withdraws the order to leave after a restore, because the VM may have run since.
+// The host may also have deleted the unwritten disks, so they no longer count as made.
+func withdrawUnlessRun(vm *logv1.VM) {
+	vm.Placement.Leaving, vm.Placement.UnlessRun = false, false
+	changeDisks(vm, func(d *logv1.VMDisk) *logv1.VMDisk {
+		d.Made, d.WrittenBy = false, nil
+		return d
+	})
+}
+
 // failedHosts returns the hosts on which a VM did not start lately.
 func (s *State) failedHosts(vm *logv1.VM) (list []uint64) {
 	for _, f := range vm.StartFailures {

@@ -492,6 +492,9 @@ func reportedStatus(v *logv1.ClusterVolume, r *logv1.VolumeReport) *logv1.Volume
 		}
 	case r.Absent && v.Status.GetMade():
 		st.Phase = logv1.VolumePhase_VOLUME_PHASE_LOST
+		if v.Status.Message == maybeMoved { // the host can't tell why
+			return v.Status
+		}
 	case r.Error != "":
 		st.Phase = logv1.VolumePhase_VOLUME_PHASE_FAILED
 	case r.SizeMib < v.Spec.SizeMib:

@@ -135,6 +135,7 @@ var (
 	LocalElsewhere         = define("LocalElsewhere", "is not %[2]s, which has the VM's %[1]s", "")
 	LongLeaseTooShort      = define("LongLeaseTooShort", "the long lease (%[1]s) must be longer than the lease (%[2]s)", "")
 	LostAfterLiveMove      = define("LostAfterLiveMove", "a move had taken it to a host that was permanently lost; the previous host has an older copy", "")
+	LostAfterRestore       = define("LostAfterRestore", "it may have moved after the backup to a host that was removed; 'blixard disk list --left' shows the remaining copy, which may be older", "")
 	LostWithHost           = define("LostWithHost", "was lost with its host", "")
 	MayRunLongLease        = define("MayRunLongLease", "%[1]s; the VM may still run there until the long lease has expired%[2]s", "")
 	MayRunSinceRestore     = define("MayRunSinceRestore", "the cluster was restored from a backup, and this VM or one with its address may still run on another machine", "")

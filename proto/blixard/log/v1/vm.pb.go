@@ -4614,8 +4614,12 @@ type VM struct {
 	Disks []*VMDisk `protobuf:"bytes,200,rep,name=disks,proto3" json:"disks,omitempty"`
 	// The cluster was restored from a backup, and no host has reported the VM's disks yet.
 	// The VM does not start.
-	Searching bool  `protobuf:"varint,201,opt,name=searching,proto3" json:"searching,omitempty"`
-	Tags      *Tags `protobuf:"bytes,230,opt,name=tags,proto3" json:"tags,omitempty"`
+	Searching bool `protobuf:"varint,201,opt,name=searching,proto3" json:"searching,omitempty"`
+	// The newest incarnation whose files a host has reported in that search.
+	Found *Incarnation `protobuf:"bytes,202,opt,name=found,proto3" json:"found,omitempty"`
+	// A host was removed during that search, before it had reported its files.
+	SearchIncomplete bool  `protobuf:"varint,203,opt,name=search_incomplete,json=searchIncomplete,proto3" json:"search_incomplete,omitempty"`
+	Tags             *Tags `protobuf:"bytes,230,opt,name=tags,proto3" json:"tags,omitempty"`
 	// Log index of the last change by a user.
 	ChangeRevision uint64 `protobuf:"varint,231,opt,name=change_revision,json=changeRevision,proto3" json:"change_revision,omitempty"`
 	// The spec as the user wrote it, without defaults.
@@ -4855,6 +4859,20 @@ func (x *VM) GetDisks() []*VMDisk {
 func (x *VM) GetSearching() bool {
 	if x != nil {
 		return x.Searching
+	}
+	return false
+}
+
+func (x *VM) GetFound() *Incarnation {
+	if x != nil {
+		return x.Found
+	}
+	return nil
+}
+
+func (x *VM) GetSearchIncomplete() bool {
+	if x != nil {
+		return x.SearchIncomplete
 	}
 	return false
 }
@@ -6030,7 +6048,7 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x18\n" +
 	"\amessage\x18\x03 \x01(\tR\amessage\x12\x1b\n" +
 	"\texit_code\x18\x04 \x01(\x05R\bexitCode\x12.\n" +
-	"\x04time\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"\xe8\v\n" +
+	"\x04time\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"\xca\f\n" +
 	"\x02VM\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\tR\x03uid\x12*\n" +
@@ -6062,7 +6080,9 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\arestore\x18\x8c\x01 \x01(\v2\x1b.blixard.log.v1.RestoreFromR\arestore\x127\n" +
 	"\tmigration\x18d \x01(\v2\x19.blixard.log.v1.MigrationR\tmigration\x12-\n" +
 	"\x05disks\x18\xc8\x01 \x03(\v2\x16.blixard.log.v1.VMDiskR\x05disks\x12\x1d\n" +
-	"\tsearching\x18\xc9\x01 \x01(\bR\tsearching\x12)\n" +
+	"\tsearching\x18\xc9\x01 \x01(\bR\tsearching\x122\n" +
+	"\x05found\x18\xca\x01 \x01(\v2\x1b.blixard.log.v1.IncarnationR\x05found\x12,\n" +
+	"\x11search_incomplete\x18\xcb\x01 \x01(\bR\x10searchIncomplete\x12)\n" +
 	"\x04tags\x18\xe6\x01 \x01(\v2\x14.blixard.log.v1.TagsR\x04tags\x12(\n" +
 	"\x0fchange_revision\x18\xe7\x01 \x01(\x04R\x0echangeRevision\x12:\n" +
 	"\fwritten_spec\x18\xe8\x01 \x01(\v2\x16.blixard.log.v1.VMSpecR\vwrittenSpec\x12?\n" +
@@ -6402,27 +6422,28 @@ var file_blixard_log_v1_vm_proto_depIdxs = []int32{
 	49, // 78: blixard.log.v1.VM.restore:type_name -> blixard.log.v1.RestoreFrom
 	60, // 79: blixard.log.v1.VM.migration:type_name -> blixard.log.v1.Migration
 	59, // 80: blixard.log.v1.VM.disks:type_name -> blixard.log.v1.VMDisk
-	57, // 81: blixard.log.v1.VM.tags:type_name -> blixard.log.v1.Tags
-	29, // 82: blixard.log.v1.VM.written_spec:type_name -> blixard.log.v1.VMSpec
-	58, // 83: blixard.log.v1.VM.restart_mark:type_name -> blixard.log.v1.RestartMark
-	55, // 84: blixard.log.v1.VM.host_loss:type_name -> blixard.log.v1.HostLoss
-	56, // 85: blixard.log.v1.VM.start_failures:type_name -> blixard.log.v1.StartFailure
-	71, // 86: blixard.log.v1.HostLoss.time:type_name -> google.protobuf.Timestamp
-	69, // 87: blixard.log.v1.Tags.labels:type_name -> blixard.log.v1.Tags.LabelsEntry
-	70, // 88: blixard.log.v1.Tags.annotations:type_name -> blixard.log.v1.Tags.AnnotationsEntry
-	50, // 89: blixard.log.v1.VMDisk.written_by:type_name -> blixard.log.v1.Incarnation
-	10, // 90: blixard.log.v1.Migration.state:type_name -> blixard.log.v1.MigrationState
-	51, // 91: blixard.log.v1.Migration.other:type_name -> blixard.log.v1.Placement
-	61, // 92: blixard.log.v1.Migration.progress:type_name -> blixard.log.v1.MigrationProgress
-	71, // 93: blixard.log.v1.Migration.start_time:type_name -> google.protobuf.Timestamp
-	71, // 94: blixard.log.v1.Migration.end_time:type_name -> google.protobuf.Timestamp
-	54, // 95: blixard.log.v1.Explanation.vm:type_name -> blixard.log.v1.VM
-	62, // 96: blixard.log.v1.Explanation.verdicts:type_name -> blixard.log.v1.Verdict
-	97, // [97:97] is the sub-list for method output_type
-	97, // [97:97] is the sub-list for method input_type
-	97, // [97:97] is the sub-list for extension type_name
-	97, // [97:97] is the sub-list for extension extendee
-	0,  // [0:97] is the sub-list for field type_name
+	50, // 81: blixard.log.v1.VM.found:type_name -> blixard.log.v1.Incarnation
+	57, // 82: blixard.log.v1.VM.tags:type_name -> blixard.log.v1.Tags
+	29, // 83: blixard.log.v1.VM.written_spec:type_name -> blixard.log.v1.VMSpec
+	58, // 84: blixard.log.v1.VM.restart_mark:type_name -> blixard.log.v1.RestartMark
+	55, // 85: blixard.log.v1.VM.host_loss:type_name -> blixard.log.v1.HostLoss
+	56, // 86: blixard.log.v1.VM.start_failures:type_name -> blixard.log.v1.StartFailure
+	71, // 87: blixard.log.v1.HostLoss.time:type_name -> google.protobuf.Timestamp
+	69, // 88: blixard.log.v1.Tags.labels:type_name -> blixard.log.v1.Tags.LabelsEntry
+	70, // 89: blixard.log.v1.Tags.annotations:type_name -> blixard.log.v1.Tags.AnnotationsEntry
+	50, // 90: blixard.log.v1.VMDisk.written_by:type_name -> blixard.log.v1.Incarnation
+	10, // 91: blixard.log.v1.Migration.state:type_name -> blixard.log.v1.MigrationState
+	51, // 92: blixard.log.v1.Migration.other:type_name -> blixard.log.v1.Placement
+	61, // 93: blixard.log.v1.Migration.progress:type_name -> blixard.log.v1.MigrationProgress
+	71, // 94: blixard.log.v1.Migration.start_time:type_name -> google.protobuf.Timestamp
+	71, // 95: blixard.log.v1.Migration.end_time:type_name -> google.protobuf.Timestamp
+	54, // 96: blixard.log.v1.Explanation.vm:type_name -> blixard.log.v1.VM
+	62, // 97: blixard.log.v1.Explanation.verdicts:type_name -> blixard.log.v1.Verdict
+	98, // [98:98] is the sub-list for method output_type
+	98, // [98:98] is the sub-list for method input_type
+	98, // [98:98] is the sub-list for extension type_name
+	98, // [98:98] is the sub-list for extension extendee
+	0,  // [0:98] is the sub-list for field type_name
 }
 
 func init() { file_blixard_log_v1_vm_proto_init() }

@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_vm_proto_rawDesc)-14305) + uint(14305-len(file_blixard_log_v1_vm_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_vm_proto_rawDesc)-14403) + uint(14403-len(file_blixard_log_v1_vm_proto_rawDesc))
 
 func (x *Artifact) sizeWire() (n int) {
 	if x == nil {
@@ -2576,6 +2576,12 @@ func (x *VM) sizeWire() (n int) {
 	if x.Searching {
 		n += 2 + 1
 	}
+	if x.Found != nil {
+		n += 2 + protowire.SizeBytes(x.Found.sizeWire())
+	}
+	if x.SearchIncomplete {
+		n += 2 + 1
+	}
 	if x.Tags != nil {
 		n += 2 + protowire.SizeBytes(x.Tags.sizeWire())
 	}
@@ -2660,6 +2666,18 @@ func (x *VM) writeWire(b []byte, i int) int {
 			i = putVarint(b, i, uint64(end-i))
 		}
 		i = putVarint(b, i, 1842)
+	}
+	if x.SearchIncomplete {
+		i = putBool(b, i, x.SearchIncomplete)
+		i = putVarint(b, i, 1624)
+	}
+	if x.Found != nil {
+		{
+			end := i
+			i = x.Found.writeWire(b, i)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 1618)
 	}
 	if x.Searching {
 		i = putBool(b, i, x.Searching)

@@ -1,0 +1,238 @@
+package cluster
+
+import (
+	"bytes"
+	"fmt"
+	"slices"
+	"testing"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+// diskSearch is a restored cluster of three hosts that has not settled.
+type diskSearch struct {
+	*driver
+	t      *testing.T
+	before *logv1.VM // web in the backup
+	// home is the host of web in the backup, if it had one.
+	home, second, third uint64
+}
+
+// inBothOrders restores d twice, and runs the two steps of a test in each order before its check.
+func inBothOrders(t *testing.T, d *driver, a, b, check func(diskSearch)) {
+	for i, steps := range [][]func(diskSearch){{a, b, check}, {b, a, check}} {
+		t.Run(fmt.Sprint("order ", i), func(t *testing.T) {
+			s := newDiskSearch(t, d)
+			for _, step := range steps {
+				step(s)
+			}
+		})
+	}
+}
+
+func newDiskSearch(t *testing.T, d *driver) diskSearch {
+	r, vm, hosts := *d, d.VM("web"), d.hostsByID()
+	if i := slices.Index(hosts, vm.Placement.GetNodeId()); i > 0 {
+		hosts[0], hosts[i] = hosts[i], hosts[0]
+	}
+	_, state, err := ReadBackup(bytes.NewReader(d.takeBackup(t)))
+	if err != nil {
+		t.Fatal(err)
+	}
+	r.State, r.index, r.term = state, d.index+RestoreGap-1, d.term+1
+	wantAccepted(t, r.applyNext(commandOf(&logv1.RestoreOp{Node: &logv1.AddNodeOp{Name: "n9", Address: "b", Server: true, Level: 1}})))
+	return diskSearch{&r, t, vm, hosts[0], hosts[1], hosts[2]}
+}
+
+// reportFiles reports the files of web on a host. Index 0 is the incarnation in the backup.
+func (s diskSearch) reportFiles(node, index, handedOver uint64, disks ...string) {
+	f := &logv1.FoundVM{Uid: s.before.Uid, Incarnation: &logv1.Incarnation{Generation: 1, Index: index}, HandedOver: handedOver, Disks: disks}
+	if index == 0 {
+		f.Incarnation = s.before.Placement.Incarnation
+	}
+	s.applyNext(commandOf(&logv1.FoundOp{NodeId: node, Found: []*logv1.FoundVM{f}}))
+}
+
+func (s diskSearch) reportNothing(node uint64) { s.applyNext(commandOf(&logv1.FoundOp{NodeId: node})) }
+
+func (s diskSearch) loseHost(node uint64) {
+	wantAccepted(s.t, s.removeAsLost(s.Node(node).Name, true))
+}
+
+func (s diskSearch) wantVolumeOn(node uint64) {
+	s.t.Helper()
+	v := s.Volume("data")
+	if v.NodeId != node || v.Uid != s.before.Volumes[0].Uid || copyOn(v, node) != nil || s.diskOf(node) != 100 || s.VM("web").Searching {
+		s.t.Errorf("want the volume on %d, which reserves %d MiB; searching: %t; got %v", node, s.diskOf(node), s.VM("web").Searching, v)
+	}
+}
+
+func (s diskSearch) wantDiskOn(node uint64, uid string) {
+	s.t.Helper()
+	if d := s.VM("web").Disks[0]; d.NodeId != node || d.Uid != uid || !d.Made || d.Missing != "" {
+		s.t.Errorf("want the disk %s on %d, got %v", uid, node, d)
+	}
+}
+
+func TestRestoreDoesNotUseVolumeThatMayHaveMovedToLostHost(t *testing.T) {
+	d, _ := newClusterWithVolumes(t, "data")
+	old := d.Volume("data").Uid
+	handedOver := func(s diskSearch) { s.reportFiles(s.home, 0, 900) }
+	lose := func(s diskSearch) { s.loseHost(s.second) }
+	check := func(s diskSearch) {
+		s.reportNothing(s.third)
+		v := s.Volume("data")
+		if v.Uid == old || !v.Status.Made || v.Status.Phase != logv1.VolumePhase_VOLUME_PHASE_LOST || s.VM("web").Volumes[0].Uid != v.Uid {
+			s.t.Fatalf("the VM would start with the older copy: %v", v)
+		}
+		news := s.UnrecordedVolumes(s.home, &logv1.VolumeInventory{Revision: v.OrderRevision, Sequence: 9, Volumes: []*logv1.VolumeReport{
+			{Uid: old, SizeMib: 100}, {Uid: v.Uid, Absent: true, Error: "it is gone"},
+		}})
+		if len(news.Orphans) != 1 || len(news.Changed) != 0 {
+			s.t.Errorf("the older copy must be left behind, and the status must keep its reason: %v", news)
+		}
+	}
+	inBothOrders(t, d, handedOver, lose, check)
+	// The source deletes the VM's directory before its copy of the volume.
+	inBothOrders(t, d, func(s diskSearch) { s.reportNothing(s.home) }, lose, check)
+	// A host that is empty in the backup can be removed without --lost.
+	inBothOrders(t, d, handedOver, func(s diskSearch) {
+		wantAccepted(s.t, s.sendRequest(commandOf(&logv1.RemoveNodeOp{Name: s.Node(s.second).Name})))
+	}, check)
+	// The VM has not moved.
+	inBothOrders(t, d, func(s diskSearch) { s.reportFiles(s.home, 0, 0) }, lose, func(s diskSearch) {
+		s.reportNothing(s.third)
+		s.wantVolumeOn(s.home)
+	})
+}
+
+func TestRestoreFindsNewestVolume(t *testing.T) {
+	newest := func(s diskSearch) { s.reportFiles(s.third, 950, 0) }
+	check := func(s diskSearch) { s.wantVolumeOn(s.third) }
+	d, from := newClusterWithVolumes(t, "data")
+	t.Run("two moves", func(t *testing.T) {
+		inBothOrders(t, d, func(s diskSearch) { s.reportFiles(s.second, 900, 950) }, newest, check)
+	})
+	t.Run("the source is lost", func(t *testing.T) {
+		inBothOrders(t, d, func(s diskSearch) {
+			s.loseHost(s.home)
+			if s.Node(s.home) != nil {
+				s.fenceBoth(s.home)
+			}
+		}, newest, check)
+	})
+	source := d.VM("web").Placement.Incarnation.Index
+	wantAccepted(t, d.requestMigration("web", ""))
+	m := d.VM("web").Migration
+	duringMove := func(t *testing.T) {
+		inBothOrders(t, d,
+			func(s diskSearch) { s.reportFiles(from.Id, source, m.Id) },
+			func(s diskSearch) { s.reportFiles(m.Other.NodeId, m.Id, 0) },
+			func(s diskSearch) { s.wantVolumeOn(m.Other.NodeId) })
+	}
+	t.Run("backup before the switch", duringMove)
+	d.advanceToSwitch(t)
+	t.Run("backup after the switch", duringMove)
+	t.Run("backup before the first placement", func(t *testing.T) {
+		d := newStorageCluster()
+		for _, id := range d.hostsByID() {
+			d.requestCordon(d.Node(id).Name, true)
+		}
+		wantAccepted(t, d.requestVolume("data", 100, ""))
+		wantAccepted(t, d.createWithVolumes("web", "data"))
+		s := newDiskSearch(t, d)
+		newest(s)
+		check(s)
+	})
+}
+
+func TestRestoreFindsDiskThatWasReplacedAfterBackup(t *testing.T) {
+	newest := func(s diskSearch) { s.reportFiles(s.second, 900, 0, "1-900/data") }
+	check := func(s diskSearch) {
+		s.reportNothing(s.third)
+		s.wantDiskOn(s.second, "1-900/data")
+	}
+	t.Run("failover", func(t *testing.T) {
+		inBothOrders(t, newClusterWithDisks(t, replace, "data"), func(s diskSearch) { s.reportFiles(s.home, 0, 0, s.before.Disks[0].Uid) }, newest, check)
+	})
+	t.Run("tried on another host", func(t *testing.T) {
+		d := newStorageCluster()
+		wantAccepted(t, d.sendRequest(createCmd("web", withDisks(wait, "data"))))
+		inBothOrders(t, d, func(s diskSearch) { s.reportNothing(s.home) }, newest, check)
+	})
+}
+
+func TestRestoreIgnoresDiskThatWasReplacedBeforeBackup(t *testing.T) {
+	d := newClusterWithDisks(t, replace, "data")
+	old := d.VM("web")
+	d.fenceBoth(old.Placement.NodeId)
+	s := newDiskSearch(t, d)
+	s.reportFiles(old.Placement.NodeId, old.Placement.Incarnation.Index, 0, old.Disks[0].Uid)
+	if vm := s.VM("web"); !vm.Searching || vm.Placement.GetNodeId() != s.home || vm.Disks[0].Uid == old.Disks[0].Uid {
+		t.Errorf("searching: %t, at %v with %v", vm.Searching, vm.Placement, vm.Disks)
+	}
+}
+
+func TestReplaceableVMDoesNotStartOnSourceOfMoveAfterRestore(t *testing.T) {
+	s := newDiskSearch(t, newClusterWithDisks(t, replace, "data"))
+	uid := s.before.Disks[0].Uid
+	s.reportFiles(s.home, 0, 900, uid)
+	s.applyNext(commandOf(&logv1.SettleOp{Term: s.term, WaitedNs: 1 << 60}))
+	s.reportFiles(s.second, 900, 0, uid)
+	s.wantDiskOn(s.second, uid)
+}
+
+// The source of a move can delete its disks before the target has taken the guest over.
+func TestRestoreKeepsArrivingCopyOfMissingDisk(t *testing.T) {
+	s := newDiskSearch(t, newClusterWithDisks(t, wait, "data"))
+	found := []*logv1.FoundVM{{Uid: s.before.Uid, Incarnation: &logv1.Incarnation{Generation: 1, Index: 900}, Arriving: true}}
+	s.applyNext(commandOf(&logv1.FoundOp{NodeId: s.second, Found: found}))
+	s.reportNothing(s.home)
+	s.reportNothing(s.third)
+	s.applyNext(commandOf(&logv1.SettleOp{Term: s.term, WaitedNs: 1 << 60}))
+	if list := s.Disposals(s.second, found); len(list) != 1 || list[0].All {
+		t.Errorf("the host may delete %v", list)
+	}
+}
+
+// Only its host can tell whether a VM has started since it was ordered to leave.
+func TestUnconfirmedOrderToLeaveKeepsDisks(t *testing.T) {
+	ordered := func(t *testing.T) (*driver, *logv1.VM) {
+		d := newStorageCluster()
+		d.requestCordon("n1", true) // the only server can't be removed
+		wantAccepted(t, d.sendRequest(createCmd("web", withDisks(open, "data"))))
+		d.reportStartFailure("web", 2)
+		wantEqual(t, d.VM("web").Placement.UnlessRun, true)
+		return d, d.VM("web")
+	}
+	t.Run("removed as lost", func(t *testing.T) {
+		d, vm := ordered(t)
+		p := vm.Placement
+		d.applyNext(commandOf(&logv1.SuspectOp{NodeId: p.NodeId, Epoch: p.Epoch, Suspect: true}))
+		wantAccepted(t, d.removeAsLost(p.Node, false))
+		d.fenceBoth(p.NodeId)
+		wantRefused(t, d.requestStart("web"), "can't start without its disk data")
+		wantAccepted(t, d.requestStart("web", "data"))
+	})
+	t.Run("fenced", func(t *testing.T) {
+		d, vm := ordered(t)
+		d.fenceBoth(vm.Placement.NodeId)
+		wantEqual(t, d.VM("web").Disks[0].Uid, vm.Disks[0].Uid)
+		d.qemu = true
+		d.bootHost(vm.Placement.NodeId)
+		d.reportLeft("web")
+		if p := d.VM("web").Placement; p == nil || p.NodeId == vm.Placement.NodeId {
+			t.Errorf("the host has confirmed the order, and the VM is at %v", p)
+		}
+	})
+	t.Run("restored", func(t *testing.T) {
+		d, _ := ordered(t)
+		s := newDiskSearch(t, d)
+		for _, id := range d.hostsByID() {
+			s.reportNothing(id)
+		}
+		if vm := s.VM("web"); vm.Placement.Leaving || vm.Disks[0].Missing != "" {
+			t.Errorf("at %v with %v", vm.Placement, vm.Disks)
+		}
+	})
+}

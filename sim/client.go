@@ -508,9 +508,6 @@ func (c *client) buildRequest(op *Operation) core.Request {
 		power := &logv1.PowerOp{Name: op.Name, Run: op.Verb != Stop, Restart: op.Verb == Restart}
 		if vm := c.w.hearsay.vms[op.Name]; op.Verb == Start {
 			power.NewDisks = missingDisks(vm)
-			for _, name := range power.NewDisks {
-				c.w.judges.disks.named[vm.Uid+"/"+name] = true
-			}
 		}
 		cmd.Op = &logv1.Command_Power{Power: power}
 	case PauseVM, ResumeVM:

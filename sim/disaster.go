@@ -138,11 +138,6 @@ func (k *keeper) loseAll(names []string) {
 func (w *World) nextGeneration() {
 	w.generation++
 	w.operator.revision = 0 // a new process, without a cached revision
-	for _, op := range w.history {
-		if op.Verb == DropVolume || op.Verb == Explore { // the backup may contain a deletion that the host executes later
-			w.drops = append(w.drops, op)
-		}
-	}
 	w.history = nil
 	for _, c := range w.clients {
 		c.lastRead = nil
@@ -151,7 +146,8 @@ func (w *World) nextGeneration() {
 	kept := *j
 	j.reset()
 	j.judged, j.copies, j.leases, j.levels, j.disks = kept.judged, kept.copies, kept.leases, kept.levels, kept.disks
-	j.words = kept.words
+	j.words, j.volumes = kept.words, kept.volumes
+	j.volumes.beforeDisaster = kept.newest
 	j.snapshots.contents, j.snapshots.restoredUpTo = kept.snapshots.contents, kept.snapshots.restoredUpTo
 	j.levels.level, j.copies.forks = 0, map[shim.Instance]bool{}
 }
@@ -185,6 +181,7 @@ func (w *World) restoreCluster(m *Machine, off bool) {
 		return
 	}
 	w.generation = id.Generation
+	w.judges.volumes.onRestore(w)
 	w.backup.VMs("", func(vm *logv1.VM) bool { // the initial values of the new history
 		w.judges.disks.onRestore(vm)
 		w.history = append(w.history, &Operation{

@@ -143,6 +143,22 @@ func (m *Machine) hasDisk(vm string, d *logv1.VMDisk) bool {
 	return ok && dir.disks[d.Name] != nil && dir.disks[d.Name].uid == d.Uid
 }
 
+// activeDir returns the directory of a VM, or nil if its guest has left or has not arrived.
+func (m *Machine) activeDir(vm string) *vmDir {
+	if dir, ok := m.dirs.Get(vm); ok && !dir.incoming && dir.handedOver == 0 {
+		return dir
+	}
+	return nil
+}
+
+// liveHost returns the machine of a host, or nil if it was wiped or removed.
+func (w *World) liveHost(id uint64) *Machine {
+	if n := w.judges.newest.nodes[id]; n.GetHost() == nil || n.Lost {
+		return nil
+	}
+	return w.byID(id)
+}
+
 // leftOpen is the label of specs whose author has not set on_host_loss.
 const leftOpen = "loss-left-open"
 

@@ -398,8 +398,3 @@ func (d drawer) drawUID() string {
 	}
 	return uid
 }
-
-// mayDrop reports whether an operation may delete a volume of that name.
-func (o *Operation) mayDrop(volume string) bool {
-	return o.Verb == DropVolume && o.Name == volume || o.command.GetDeleteVolume().GetName() == volume || o.command.GetDeleteVm().GetVolumes()
-}

@@ -33,6 +33,16 @@ func (j *judgeAccess) requested(cmd *logv1.Command) {
 	}
 }
 
+// acceptedCommand returns the client's command that an entry has executed without an error, or nil.
+func (j *judgeAccess) acceptedCommand(entry []cluster.Change) *logv1.Command {
+	for i := range entry {
+		if r, _ := entry[i].Record.(*logv1.DedupeRecord); r != nil && r.Index == entry[i].Index && r.Response.GetError() == nil {
+			return j.commands[r.Key]
+		}
+	}
+	return nil
+}
+
 // load starts the model from a state whose entries the checker has not seen.
 func (j *judgeAccess) load(v *cluster.State) {
 	j.tokens, j.keys, j.roles = map[string]*logv1.Token{}, map[string]string{}, map[string]logv1.Role{}

@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"fmt"
 	"slices"
 	"strings"
 
@@ -12,17 +13,22 @@ import (
 // snapshot. Otherwise the newest data is deleted only with the VM.
 type judgeDisks struct {
 	wrote   map[string]wroteDisk // by VM's uid and disk's name
-	named   map[string]bool      // the same: its user has given it up by name
 	gaveUp  map[string]bool      // uids of disks that their owners have given up
 	deleted map[string]bool      // uids of VMs that their users have deleted
 	revived map[string]bool      // uids of VMs that were deleted after the backup of a restored cluster
-	unknown map[string]bool      // uids of disks that a restored cluster does not know
+
+	// After a restore:
+	known    map[string]bool   // uids of disks that are in the backup, or that a host has reported in time
+	found    map[string]uint64 // by the uid of a disk: the node that has reported its newest bytes in time
+	reported map[uint64]bool   // nodes that have reported their disks
 }
 
 type wroteDisk struct {
 	uid  string
 	data uint64
 	m    *Machine
+	// The identity of m at that time.
+	node, generation uint64
 }
 
 const (
@@ -31,14 +37,17 @@ const (
 )
 
 func newJudgeDisks() judgeDisks {
-	return judgeDisks{map[string]wroteDisk{}, map[string]bool{}, map[string]bool{}, map[string]bool{}, map[string]bool{}, map[string]bool{}}
+	return judgeDisks{
+		wrote: map[string]wroteDisk{}, gaveUp: map[string]bool{}, deleted: map[string]bool{}, revived: map[string]bool{},
+		known: map[string]bool{}, found: map[string]uint64{}, reported: map[uint64]bool{},
+	}
 }
 
 // recordWrites records the content of a directory's disks as the VM's newest data.
 func (j *judgeDisks) recordWrites(m *Machine, dir *vmDir) {
 	// any order: each into its own place
 	for name, disk := range dir.disks {
-		j.wrote[dir.uid+"/"+name] = wroteDisk{disk.uid, disk.data, m}
+		j.wrote[dir.uid+"/"+name] = wroteDisk{disk.uid, disk.data, m, m.id, m.generation}
 	}
 }
 
@@ -51,13 +60,13 @@ func (j *judgeDisks) onGuestStart(w *World, g *guest) {
 		if uid := g.dir.ordered[disk.name]; uid != "" && uid != disk.uid {
 			w.failRun(newestBytes, "%s runs on %s with disk %s (%s), which holds %x; its disk is %s", g.instance, g.m.Name, disk.name, disk.uid, disk.data, uid)
 		}
-		if ok && was.data != disk.data && (was.uid == disk.uid || !j.gaveUp[was.uid] && !j.unknown[was.uid]) {
+		if ok && was.data != disk.data && (was.uid == disk.uid || !j.gaveUp[was.uid]) && !j.isUntraceable(w, was) {
 			w.failRun(newestBytes, "%s runs on %s with disk %s (%s), which holds %x; %x had been written on %s", g.instance, g.m.Name, disk.name, disk.uid, disk.data, was.data, was.m.Name)
 		}
 		if ok && was.data == disk.data && was.m == g.m {
 			w.countEvent("FoundItsDisk")
 		}
-		j.wrote[key] = wroteDisk{disk.uid, disk.data, g.m}
+		j.wrote[key] = wroteDisk{disk.uid, disk.data, g.m, g.m.id, g.m.generation}
 	}
 }
 
@@ -65,12 +74,50 @@ func (j *judgeDisks) onGuestStart(w *World, g *guest) {
 // since are left behind.
 func (j *judgeDisks) onRestore(vm *logv1.VM) {
 	j.revived[vm.Uid], j.deleted[vm.Uid] = j.deleted[vm.Uid], vm.Deleting
-	// any order: each into its own place
-	for key, wrote := range j.wrote {
-		if strings.HasPrefix(key, vm.Uid+"/") && !slices.ContainsFunc(vm.Disks, func(d *logv1.VMDisk) bool { return d.Uid == wrote.uid }) {
-			j.unknown[wrote.uid] = true
+	for _, d := range vm.Disks {
+		j.known[d.Uid] = true
+	}
+}
+
+// isUntraceable reports whether a restored cluster can't know of a write (docs/backup.md). Either its
+// host is not in the backup, or its disk is not and was not reported in time.
+func (j *judgeDisks) isUntraceable(w *World, d wroteDisk) bool {
+	old := !strings.HasPrefix(d.uid, fmt.Sprint(w.generation, "-"))
+	return w.generation > 1 && (old && !j.known[d.uid] || d.generation < w.generation && w.backup.Node(d.node) == nil)
+}
+
+// recordReport records the disks that a host has when it reports to a restored cluster. The report is
+// in time for a VM that can't have started yet.
+func (j *judgeDisks) recordReport(n *newest, m *Machine) {
+	for _, vm := range sortedValues(n.vms) {
+		if i := slices.IndexFunc(n.changed, func(c vmChange) bool { return c.name == vm.Name }); i >= 0 {
+			vm = n.changed[i].was
+		}
+		if !vm.GetSearching() && !n.meta.GetUnsettled() || m.activeDir(vm.GetUid()) == nil {
+			continue
+		}
+		for _, d := range vm.Disks {
+			if was := j.wrote[vm.Uid+"/"+d.Name]; was.m == m && m.hasDisk(vm.Uid, &logv1.VMDisk{Name: d.Name, Uid: was.uid}) {
+				j.known[was.uid], j.found[was.uid] = true, m.id
+			}
 		}
 	}
+}
+
+// lacksDisk reports whether a disk that the cluster shows as missing is really not available.
+func (j *judgeDisks) lacksDisk(w *World, vm *logv1.VM) bool {
+	return slices.ContainsFunc(vm.Disks, func(d *logv1.VMDisk) bool {
+		if m := w.liveHost(d.NodeId); d.Missing == "" || m.hasDisk(vm.Uid, d) && m.activeDir(vm.Uid) != nil {
+			return false
+		}
+		was := j.wrote[vm.Uid+"/"+d.Name]
+		m := w.liveHost(j.found[was.uid])
+		if m == nil || m != was.m || j.gaveUp[was.uid] {
+			return true
+		}
+		dir, ok := m.dirs.Get(vm.Uid)
+		return ok && dir.away[d.Name] != nil // the file was found, and has disappeared since
+	})
 }
 
 // onDiskRemoval checks that a disk may be deleted.
@@ -95,7 +142,13 @@ func (j *judgeDisks) onDiskRemoval(w *World, m *Machine, dir *vmDir, disk *simDi
 }
 
 // onEntry records deleted VMs, and checks that a disk is replaced only if its owner gave it up.
-func (j *judgeDisks) onEntry(w *World, n *newest) {
+func (j *judgeDisks) onEntry(w *World, n *newest, accepted *logv1.Command) {
+	for _, id := range n.changedNodes {
+		if m := w.liveHost(id); m != nil && id < n.meta.GetRestored() && !n.nodes[id].Host.Unsearched && !j.reported[id] {
+			j.reported[id] = true
+			j.recordReport(n, m)
+		}
+	}
 	for _, c := range n.changed {
 		if c.is.GetDeleting() {
 			j.deleted[c.is.Uid] = true
@@ -114,15 +167,16 @@ func (j *judgeDisks) onEntry(w *World, n *newest) {
 				continue
 			}
 			key, wrote := c.was.Uid+"/"+d.Name, j.wrote[c.was.Uid+"/"+d.Name]
-			if i := slices.IndexFunc(c.is.Disks, func(o *logv1.VMDisk) bool { return o.Name == d.Name && o.Missing != "" }); i >= 0 && wrote.uid == d.Uid {
+			if i := slices.IndexFunc(c.is.Disks, func(o *logv1.VMDisk) bool { return o.Name == d.Name && o.Missing != "" }); i >= 0 && wrote.uid == d.Uid &&
+				w.generation > 1 && c.was.Searching && j.found[d.Uid] == 0 && !j.gaveUp[d.Uid] {
 				wrote.uid = c.is.Disks[i].Uid // its newest bytes are lost, and its owner is to decide
 				j.wrote[key] = wrote
 				continue
 			}
-			if wrote.uid == d.Uid && !j.named[key] && !choseReplace(c.was.Spec) {
+			named := accepted.GetPower().GetName() == c.name && slices.Contains(accepted.GetPower().NewDisks, d.Name)
+			if wrote.uid == d.Uid && !named && !j.gaveUp[d.Uid] && !choseReplace(c.was.Spec) {
 				w.failRun(newestBytes, "index %d: the disk %s (%s) of %s is replaced, and its owner has not given it up", n.index, d.Name, d.Uid, c.name)
 			}
-			delete(j.named, key)
 			j.gaveUp[d.Uid] = true
 		}
 	}

@@ -10,9 +10,7 @@ import (
 
 // The writable layer of a VM reserves its size divided by the overcommit factor, and each VOLUME path
 // of its image has a volume. The layer is a disk of the VM, so judgeDisks checks its bytes.
-type judgeLayers struct {
-	temporary map[string]bool // uids of VMs whose specs have had delete_after_end
-}
+type judgeLayers struct{}
 
 const (
 	layerCounted  = "a layer counts with the overcommit factor"
@@ -26,7 +24,6 @@ func (j *judgeLayers) onEntry(w *World, n *newest) {
 			continue
 		}
 		w.judges.judged["layers"]++
-		j.temporary[vm.Uid] = j.temporary[vm.Uid] || vm.Spec.DeleteAfterEnd
 		if p, want := vm.Placement, reservedDisk(vm.Spec, n.meta.Settings); p.GetIncarnation().GetIndex() == n.index && p.DiskMib != want {
 			w.failRun(layerCounted, "index %d: %s reserves %d MiB on %s, want %d", n.index, vm.Name, p.DiskMib, p.Node, want)
 		}
@@ -39,12 +36,6 @@ func (j *judgeLayers) onEntry(w *World, n *newest) {
 			}
 		}
 	}
-}
-
-// endsWithVM reports whether a volume was created for a VOLUME path of a VM with delete_after_end.
-func (j *judgeLayers) endsWithVM(uid string) bool {
-	vm, _, ofImage := strings.Cut(uid, ".")
-	return ofImage && j.temporary[vm]
 }
 
 // reservedDisk returns the MiB that the disks of a VM with a container image reserve; 0 for other VMs.

@@ -232,7 +232,7 @@ func (w *World) vmMismatch(v *cluster.State, vm *logv1.VM) string {
 		if !w.fitsNowhere(v, vm, false) {
 			return at("waits, and a host has room")
 		}
-	case n == 0 && st.GetReason() == "DiskMissing" && len(missingDisks(vm)) > 0: // its owner is to decide
+	case n == 0 && st.GetReason() == "DiskMissing" && w.judges.disks.lacksDisk(w, vm): // its owner is to decide
 	case n == 0 && slices.ContainsFunc(vm.Spec.Volumes, func(m *logv1.VolumeMount) bool { return w.isLostSinceBackup(v.Volume(m.Volume)) }):
 	case n == 0 && vm.Restore.GetClone() && st.GetPhase() == logv1.Phase_PHASE_FAILED &&
 		v.Snapshot(vm.Restore.Name).GetState() != logv1.SnapshotState_SNAPSHOT_STATE_READY: // the snapshot was deleted
@@ -296,7 +296,7 @@ func (w *World) fitsNowhere(v *cluster.State, vm *logv1.VM, now bool) bool {
 	if now && v.Unsettled(vm) {
 		return true
 	}
-	if w.generation > 1 && staysOnHost(vm) && len(missingDisks(vm)) > 0 && vm.GetStatus().GetReason() == "DiskMissing" {
+	if w.generation > 1 && staysOnHost(vm) && w.judges.disks.lacksDisk(w, vm) && vm.GetStatus().GetReason() == "DiskMissing" {
 		return true // the VM may have run since the backup, so its owner is to decide
 	}
 	ok, vcpus, memory := true, vm.Spec.Vcpus, vm.Spec.MemoryMib

@@ -3,11 +3,11 @@ package sim
 import (
 	"fmt"
 	"slices"
-	"strconv"
 	"strings"
 
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/shim"
 )
 
 // judgeVolumes checks volumes:
@@ -23,8 +23,22 @@ import (
 //
 // A VM's own disks are in its directory, so only one guest may run there.
 type judgeVolumes struct {
-	wrote        map[string]uint64 // the newest data of each volume, by uid
-	completeCopy map[string]uint64 // by uid: the newest migration that completed a copy
+	wrote        map[string]uint64      // the newest data of each volume, by uid
+	completeCopy map[string]uint64      // by uid: the newest migration that completed a copy
+	deleted      map[string]bool        // uids of volumes that their users have deleted
+	withVolumes  map[string]bool        // uids of VMs that were deleted with --volumes
+	ran          map[shim.Instance]bool // incarnations whose guest has run, with attempt 0
+
+	beforeDisaster newest            // the last state of the earlier generation
+	untraceable    map[string]bool   // uids of volumes whose newest copy a restored cluster can't identify
+	survivors      map[string]uint64 // by name: the node on which a restored cluster must find a volume
+}
+
+func newJudgeVolumes() judgeVolumes {
+	return judgeVolumes{
+		wrote: map[string]uint64{}, completeCopy: map[string]uint64{}, deleted: map[string]bool{}, withVolumes: map[string]bool{},
+		ran: map[shim.Instance]bool{}, untraceable: map[string]bool{}, survivors: map[string]uint64{},
+	}
 }
 
 const (
@@ -38,6 +52,7 @@ const (
 
 func (j *judgeVolumes) onGuestStart(w *World, g *guest) {
 	w.judges.judged["volumes"]++
+	j.ran[shim.Instance{UID: g.instance.UID, Generation: g.instance.Generation, Index: g.instance.Index}] = true
 	for _, o := range g.m.guests {
 		if o != g && o.dir == g.dir {
 			w.failRun(oneWriter, "%s: %s and %s run in one directory", g.m.Name, o.instance, g.instance)
@@ -77,12 +92,40 @@ func (j *judgeVolumes) checkContent(w *World, g *guest, v *simVolume) {
 		w.countEvent("MovedWithVolume")
 	}
 	if wrote, ok := j.wrote[v.uid]; ok && wrote != v.data {
-		// A restored cluster may use an outdated copy.
-		if w.generation == 1 {
+		if !j.untraceable[v.uid] {
 			w.failRun(hasWrites, "%s runs on %s with volume %s, which holds %x; %x had been written", g.instance, g.m.Name, v.name, v.data, wrote)
 		}
 		j.wrote[v.uid] = v.data
 	}
+}
+
+// onRestore decides what a restored cluster must know of each volume. The cluster follows a volume by
+// the VM that writes it in the backup, and only to hosts in the backup (docs/backup.md).
+func (j *judgeVolumes) onRestore(w *World) {
+	w.backup.Volumes(func(v *logv1.ClusterVolume) bool {
+		last := j.beforeDisaster.volumes[v.Name]
+		var writer *logv1.VM // from the backup until the disaster
+		w.backup.VolumeUses(v.Uid, func(vm *logv1.VM, _ bool) bool {
+			if now := j.beforeDisaster.vmByUID(vm.Uid); writesVolume(vm, v.Uid) && writesVolume(now, v.Uid) && !now.Deleting {
+				writer = now
+			}
+			return true
+		})
+		followed := writer != nil && w.backup.Node(last.GetNodeId()) != nil
+		if m := w.byID(last.GetNodeId()); followed && m != nil && m.volumes[v.Uid] != nil && m.activeDir(writer.Uid) != nil &&
+			!slices.ContainsFunc(last.Copies, func(c *logv1.VolumeCopy) bool { return c.Arriving }) {
+			j.survivors[v.Name] = m.id
+			return true
+		}
+		stayed := last.GetUid() == v.Uid && last.Copy == v.Copy
+		j.untraceable[v.Uid] = !v.Status.GetMade() || !stayed && !followed
+		return true
+	})
+}
+
+// writesVolume reports whether the newest spec of a VM has a volume for writing.
+func writesVolume(vm *logv1.VM, uid string) bool {
+	return slices.ContainsFunc(vm.GetVolumes(), func(h *logv1.VolumeHold) bool { return h.Uid == uid && !h.ReadOnly && !h.Leaving })
 }
 
 // onArrival records that a host has marked its copy as complete.
@@ -96,6 +139,9 @@ func (j *judgeVolumes) checkGuest(w *World, g *guest) {
 	if n.vms == nil || n.meta.GetUnsettled() || g.orphan || w.wronglyOff[g.m.id] && g.dir.looserLease().class == logv1.LeaseClass_LEASE_CLASS_NONE {
 		return // the same exceptions as in judgePlaced
 	}
+	if g.dir.handedOver != 0 && g.instance.Generation < w.generation {
+		return // the guest never runs again, and a restored cluster may have set its copy aside
+	}
 	vm := n.vmByUID(g.instance.UID)
 	for _, c := range g.mounts {
 		if !slices.ContainsFunc(vm.GetVolumes(), func(h *logv1.VolumeHold) bool { return h.Uid == c.Volume.Uid && (!h.ReadOnly || c.ReadOnly) }) {
@@ -104,28 +150,38 @@ func (j *judgeVolumes) checkGuest(w *World, g *guest) {
 	}
 }
 
-// onRemoval checks that a volume's file was deleted on request. The request may precede the file,
-// because a host can create it late.
+// onRemoval checks that a user has deleted a volume, unless the file is only a copy.
 func (j *judgeVolumes) onRemoval(w *World, m *Machine, v *simVolume) {
 	w.judges.judged["volumes"]++
 	switch {
 	case v.arriving: // only an incomplete copy
-		return
-	case w.judges.layers.endsWithVM(v.uid):
-		return
 	case j.completeCopy[v.uid] > v.copy:
 		w.countEvent("LeftBehindRemoved")
-		return
+	case !j.deleted[v.uid]:
+		w.failRun(goneByName, "%s: volume %s (%s) is removed without a request", m.Name, v.name, v.uid)
 	}
-	_, index, _ := strings.Cut(v.uid, "-")
-	index, _, _ = strings.Cut(index, ".")
-	created, _ := strconv.ParseUint(index, 10, 64)
-	for _, op := range slices.Concat(w.drops, w.history) {
-		if op.mayDrop(v.name) && (op.Return == 0 || op.Unknown || op.Return >= v.createdAt || op.Revision > created) {
-			return
+}
+
+// recordDeletions records the volumes that an entry may delete: by their name, or with a VM that is
+// gone. With delete_after_end, a VM takes only the volumes of its image along.
+func (j *judgeVolumes) recordDeletions(n *newest, accepted *logv1.Command) {
+	if v := n.volumes[accepted.GetDeleteVolume().GetName()]; v != nil {
+		j.deleted[v.Uid] = true
+	}
+	for _, c := range n.changed {
+		if op := accepted.GetDeleteVm(); op.GetVolumes() && op.Name == c.name {
+			j.withVolumes[c.was.GetUid()] = true
+		}
+		if c.was == nil || c.is.GetUid() == c.was.Uid {
+			continue
+		}
+		for _, h := range c.was.Volumes {
+			temporary := c.was.Spec.DeleteAfterEnd && strings.HasPrefix(h.Uid, c.was.Uid+".")
+			if writesVolume(c.was, h.Uid) && (j.withVolumes[c.was.Uid] || temporary) {
+				j.deleted[h.Uid] = true
+			}
 		}
 	}
-	w.failRun(goneByName, "%s: volume %s (%s) is removed without a request", m.Name, v.name, v.uid)
 }
 
 // checkHolds checks which VMs hold which volumes in the newest state.
@@ -157,7 +213,8 @@ func (j *judgeVolumes) checkHolds(w *World, n *newest) {
 }
 
 // onEntry checks changed holds, and that VMs with on_host_loss wait keep their hosts.
-func (j *judgeVolumes) onEntry(w *World, n *newest) {
+func (j *judgeVolumes) onEntry(w *World, n *newest, accepted *logv1.Command) {
+	j.recordDeletions(n, accepted)
 	looked := false
 	for _, c := range n.changed {
 		if len(c.was.GetVolumes())+len(c.is.GetVolumes()) > 0 && !looked {
@@ -186,12 +243,13 @@ func (j *judgeVolumes) onEntry(w *World, n *newest) {
 		if m := c.was.GetMigration(); m.GetOffline() && m.State == logv1.MigrationState_MIGRATION_STATE_LEAVING && !hasLocalData(c.was.Spec) {
 			continue // a requested offline migration, without local data
 		}
-		if was.UnlessRun { // it has never run there
+		if i := was.Incarnation; was.UnlessRun && !j.ran[shim.Instance{UID: c.was.Uid, Generation: i.Generation, Index: i.Index}] {
 			continue
 		}
 		// After a restore of the cluster, a VM is where a host has reported its newest disks.
 		elsewhere := func(d *logv1.VMDisk) bool { return d.NodeId != was.NodeId }
-		if (c.was.Searching || n.meta.GetUnsettled()) && (is != nil || slices.ContainsFunc(n.vms[c.name].GetDisks(), elsewhere)) {
+		moved := slices.ContainsFunc(c.is.Volumes, func(h *logv1.VolumeHold) bool { return n.volumes[h.Volume].GetNodeId() != was.NodeId })
+		if (c.was.Searching || n.meta.GetUnsettled()) && (is != nil || moved || slices.ContainsFunc(n.vms[c.name].GetDisks(), elsewhere)) {
 			continue
 		}
 		if c.is.Run {
@@ -209,15 +267,16 @@ func hasLocalData(s *logv1.VMSpec) bool {
 	return len(s.GetVolumes()) > 0 || len(s.GetImage().GetDisks()) > 0 || len(s.GetNixos().GetVolumes()) > 0 || s.GetProcess() != nil || s.GetFlake() != nil
 }
 
-// isLostSinceBackup reports whether a volume of a restored cluster is missing on its recorded host,
-// or only an incomplete copy.
+// isLostSinceBackup reports whether a restored cluster is right to show a volume as lost, or as an
+// incomplete copy.
 func (w *World) isLostSinceBackup(v *logv1.ClusterVolume) bool {
-	if w.generation == 1 {
+	if w.generation == 1 || w.liveHost(w.judges.volumes.survivors[v.GetName()]) != nil {
 		return false
 	}
-	m := w.byID(v.GetNodeId())
-	return v.GetStatus().GetPhase() == logv1.VolumePhase_VOLUME_PHASE_LOST ||
-		v.GetStatus().GetPhase() == logv1.VolumePhase_VOLUME_PHASE_FAILED && m != nil && m.volumes[v.Uid] != nil && m.volumes[v.Uid].arriving
+	if m := w.liveHost(v.GetNodeId()); m != nil && m.volumes[v.Uid] != nil {
+		return m.volumes[v.Uid].arriving && v.Status.GetPhase() == logv1.VolumePhase_VOLUME_PHASE_FAILED
+	}
+	return v.GetStatus().GetPhase() == logv1.VolumePhase_VOLUME_PHASE_LOST
 }
 
 // volumeMismatches lists the volumes that have not converged. A placed volume must exist and be

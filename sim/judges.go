@@ -71,12 +71,11 @@ func (j *judges) reset() {
 	j.levels.supported = map[uint64]uint32{}
 	j.leaders.byTerm = map[uint64]string{}
 	j.copies.forks = map[shim.Instance]bool{}
-	j.layers.temporary = map[string]bool{}
 	j.specs = newJudgeSpecs()
 	j.snapshots = judgeSnapshots{map[string]bool{}, map[string]content{}, map[uint64]uint64{}}
 	j.addresses.owner = map[string]string{}
 	j.disks = newJudgeDisks()
-	j.volumes = judgeVolumes{map[string]uint64{}, map[string]uint64{}}
+	j.volumes = newJudgeVolumes()
 	j.migrations = judgeMigrations{map[shim.Instance]bool{}, map[uint64]string{}, map[uint64]uint64{}, map[uint64]uint64{}}
 	j.policy.lastExit, j.policy.runs, j.policy.policies = map[string]finalExit{}, map[string]uint32{}, map[string][]policyRecord{}
 }

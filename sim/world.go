@@ -57,7 +57,6 @@ type World struct {
 	tidier       *client // deletes abandoned uploads
 	operator     *client // founds the cluster, and runs the operations of Do
 	history      []*Operation
-	drops        []*Operation // possible volume deletions of earlier generations
 	attempts     uint64
 	// evaluations counts the Nix builds of all machines.
 	evaluations   int

@@ -163,6 +163,9 @@ func (s *State) leaveDisks(e *entry, vm *logv1.VM, node *logv1.Node) {
 	if needsHostToLeave(vm) && node.Host.EpochState != logv1.EpochState_EPOCH_STATE_ACTIVE {
 		return // released by a fence
 	}
+	if vm.Searching && !waitsForHost(vm) {
+		return // the VM may have left after the backup, and its next host may still report disks
+	}
 	var left []string
 	changeDisks(vm, func(d *logv1.VMDisk) *logv1.VMDisk {
 		if vm.Placement.UnlessRun {

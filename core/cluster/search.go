@@ -231,7 +231,7 @@ func (s *State) endSearch(e *entry) {
 			}
 			return d
 		})
-		if vm.SearchIncomplete {
+		if vm.SearchIncomplete && !vm.Deleting {
 			s.setVolumesAside(e, vm)
 		}
 		for _, d := range missingDisks(vm) {

@@ -155,6 +155,11 @@ func TestRestoreFindsDiskThatWasReplacedAfterBackup(t *testing.T) {
 	t.Run("failover", func(t *testing.T) {
 		inBothOrders(t, newClusterWithDisks(t, replace, "data"), func(s diskSearch) { s.reportFiles(s.home, 0, 0, s.before.Disks[0].Uid) }, newest, check)
 	})
+	t.Run("backup during an offline move", func(t *testing.T) {
+		d := newClusterWithDisks(t, replace, "data")
+		wantAccepted(t, d.sendRequest(commandOf(&logv1.MigrateVMOp{Name: "web", Offline: true})))
+		inBothOrders(t, d, func(s diskSearch) { s.fenceBoth(s.home) }, newest, check)
+	})
 	t.Run("tried on another host", func(t *testing.T) {
 		d := newStorageCluster()
 		wantAccepted(t, d.sendRequest(createCmd("web", withDisks(wait, "data"))))

@@ -202,6 +202,7 @@ func (w *World) restoreCluster(m *Machine, off bool) {
 // wiped and joins as a new node.
 func (k *keeper) rejoinCluster() {
 	m := k.m
+	k.w.judges.levels.recordBinary(m.id, m.level) // the daemon may not have started since an upgrade
 	k.runOp(&Operation{Verb: Readmit, Name: m.nodeName, machine: m}, func(op *Operation) {
 		switch {
 		case op.Unknown:

@@ -315,6 +315,7 @@ func (d *Daemon) startVM(a vmm.Action, dir *vmDir) {
 	}
 	if dir == nil {
 		dir = newDir(a.Instance)
+		dir.incoming = a.Verb == vmm.Receive // the real record has it from the start
 		m.dirs.Set(dir.uid, dir)
 	}
 	if err := m.mountVolumes(a.Assignment); err != "" {

@@ -97,6 +97,9 @@ func (j *judgeDisks) recordReport(n *newest, m *Machine) {
 			continue
 		}
 		for _, d := range vm.Disks {
+			if strings.HasPrefix(d.Uid, fmt.Sprint(n.meta.Generation, "-")) {
+				continue // replaced since the restore, which onEntry has judged
+			}
 			if was := j.wrote[vm.Uid+"/"+d.Name]; was.m == m && m.hasDisk(vm.Uid, &logv1.VMDisk{Name: d.Name, Uid: was.uid}) {
 				j.known[was.uid], j.found[was.uid] = true, m.id
 			}
@@ -168,7 +171,7 @@ func (j *judgeDisks) onEntry(w *World, n *newest, accepted *logv1.Command) {
 			}
 			key, wrote := c.was.Uid+"/"+d.Name, j.wrote[c.was.Uid+"/"+d.Name]
 			if i := slices.IndexFunc(c.is.Disks, func(o *logv1.VMDisk) bool { return o.Name == d.Name && o.Missing != "" }); i >= 0 && wrote.uid == d.Uid &&
-				w.generation > 1 && c.was.Searching && j.found[d.Uid] == 0 && !j.gaveUp[d.Uid] {
+				w.generation > 1 && (c.was.Searching || n.meta.GetUnsettled()) && j.found[d.Uid] == 0 && !j.gaveUp[d.Uid] {
 				wrote.uid = c.is.Disks[i].Uid // its newest bytes are lost, and its owner is to decide
 				j.wrote[key] = wrote
 				continue

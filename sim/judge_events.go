@@ -24,10 +24,17 @@ type eventRule[T any] struct {
 	applies func(was, is *T) bool
 }
 
+// keepsPlacement reports whether a VM stays where it is placed. After a restore, the placement takes
+// the incarnation that its host has found.
+func keepsPlacement(was, is *logv1.VM) bool {
+	p := is.GetPlacement()
+	return samePlacement(was, is) || p != nil && p.NodeId == was.Placement.GetNodeId() && proto.Equal(p.Incarnation, is.Found)
+}
+
 var vmEventRules = []eventRule[logv1.VM]{
 	{[]string{"VMDeleted"}, func(_, is *logv1.VM) bool { return is == nil }},
-	{[]string{"VMPlaced", "VMSwitched"}, func(was, is *logv1.VM) bool { return is.GetPlacement() != nil && !samePlacement(was, is) }},
-	{[]string{"VMReleased", "VMSwitched"}, func(was, is *logv1.VM) bool { return was.Placement != nil && !samePlacement(was, is) }},
+	{[]string{"VMPlaced", "VMSwitched"}, func(was, is *logv1.VM) bool { return is.GetPlacement() != nil && !keepsPlacement(was, is) }},
+	{[]string{"VMReleased", "VMSwitched"}, func(was, is *logv1.VM) bool { return was.Placement != nil && !keepsPlacement(was, is) }},
 	{[]string{"VMMigrating"}, func(was, is *logv1.VM) bool { return is.GetMigration().GetId() > was.Migration.GetId() }},
 	{[]string{"VMHeld"}, func(was, is *logv1.VM) bool { return is.GetPlacement().GetHeld() && !was.Placement.GetHeld() }},
 	{[]string{"VMMoving", "VMMigrating", "VMNotStarted"}, func(was, is *logv1.VM) bool {

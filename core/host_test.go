@@ -457,3 +457,13 @@ func TestHostTakesPushesAndSendsNewsInItsFirstEpoch(t *testing.T) {
 	r.expectAfter(minSyncInterval, r.tickSyncs, "news")
 	r.expect(r.step(Observed{Lapsed: 1}).renew().synced().Lapsed, true)
 }
+
+func TestTimersOfVMStartAtItsReportOrResult(t *testing.T) {
+	r, list, booting := newRig(t), assign("booting", "removed"), reportOf("booting", vmm.Alive)
+	booting.Ready, list[1].Remove = false, true
+	poll := func() any { return r.tick().vmActions() }
+	remove := r.startHost(booting).grant(&logv1.Grant{To: 160, Assignments: list}).out.Actions[0]
+	r.step(Observed{Done: []vmm.Done{{Action: remove.ID, UID: "removed", Err: "busy"}}})
+	r.expectAfter(second, poll, "Remove removed")
+	r.expectAfter(119*second, poll, "Kill booting") // a guest has two minutes to boot
+}

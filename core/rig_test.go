@@ -381,7 +381,7 @@ func (r *rig) expectAfter(d int64, poll func() any, want ...any) {
 
 func (r *rig) expectText(got any, part string) {
 	r.Helper()
-	if !strings.Contains(fmt.Sprint(got), part) {
+	if text := fmt.Sprint(got); !strings.Contains(text, part) || strings.Contains(text, "%!") { // fmt marks wrong arguments with %!
 		r.Fatalf("got %q, want a text with %q", got, part)
 	}
 }

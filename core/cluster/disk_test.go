@@ -599,6 +599,21 @@ func TestMigratedDisksAreOnTarget(t *testing.T) {
 	s.wantVM("web", fields{"Disks.0.Node": "bee", "Disks.1.Node": "bee", "Disks.0.Missing": ""})
 }
 
+func TestUnusedDiskStaysOnFirstHost(t *testing.T) {
+	s := webScene(t, systemSpec("old.img"))
+	s.addHost("cat")
+	s.accept(updateCmd("web", systemSpec()))
+	noDisks := fields{"Disks": nil}
+	for _, to := range []string{"bee", "cat"} {
+		s.observe("web", noDisks)
+		s.accept(&logv1.MigrateVMOp{Name: "web", To: to})
+		s.advanceTo(sending)
+		s.observe("web", noDisks, s.atStep(handed))
+		s.advanceTo(done)
+		s.wantVM("web", fields{"Disks.0.Node": "ant", "Disks.0.Missing": text.DiskStayed.With("ant")})
+	}
+}
+
 func TestMissingDiskIsReplacedOnSameHost(t *testing.T) {
 	s := webScene(t, withDisks(replace, "data", "logs"))
 	s.observe("web", fields{"Disks": nil, "MissingDisks": diskUIDs(s.VM("web"))[1:]})
@@ -631,6 +646,8 @@ func TestTakeOverTiesVMToHost(t *testing.T) {
 	advice := text.DiskChoices.With("web", "directory")
 	s.wantEvent("DiskMissing", "web", "bee-lost", text.DisksLostWithHost.With("bee-lost", advice))
 	s.wantStatus("web", vmPending, "DiskMissing", text.DiskMissingWhy.With("directory", text.HostLostPermanently.With("bee-lost"), advice))
+	s.changeFacts("ant", nil)
+	s.wantVM("web", fields{"Revision": s.index - 1})
 }
 
 func TestDisposalDeletesOnlySupersededCopies(t *testing.T) {

@@ -51,6 +51,13 @@ func TestExplainNamesPendingResize(t *testing.T) {
 	}
 }
 
+func TestDefaultSizeIsNoResize(t *testing.T) {
+	spec := statelessSpec(fields{"Vcpus": 0, "MemoryMib": 0})
+	s := webScene(t, spec)
+	s.accept(updateCmd("web", edited(spec, fields{"Priority": 2})))
+	s.wantSummary("web", text.PlacedMostFree.With("ant", s.VM("web").Placement.Incarnation.Index))
+}
+
 func TestOnlyResizedImageMigratesWithOlderSpec(t *testing.T) {
 	for _, c := range []struct {
 		spec           *logv1.VMSpec

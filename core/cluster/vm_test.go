@@ -59,6 +59,8 @@ func TestDeleteWaitsForHost(t *testing.T) {
 	s.accept(edited(op, fields{"Volumes": true}))
 	s.ignore(edited(op, fields{"Volumes": true}))
 	s.refuse(&logv1.PowerOp{Name: "web"}, codePrecondition, text.VMDeleting, "web")
+	s.observe("web", fields{"Phase": vmDeleting, "Reason": "Removing"})
+	s.wantStatus("web", vmDeleting, "Removing", "")
 	s.observe("web")
 	s.observe("web", asRemoved, fields{"AssignmentRevision": s.VM("web").AssignmentRevision - 1})
 	s.wantVM("web", fields{"DeleteVolumes": true, "Status.Phase": vmDeleting})

@@ -15,6 +15,7 @@ func TestImageVolumeIsNamedAfterItsVM(t *testing.T) {
 		spec.Shares = []*logv1.Share{{Tag: "cache", Source: "/srv", MountPoint: "/cache"}}
 		vm := s.accept(createCmd("app", spec)).GetVm()
 		name, uid := "app-"+vm.Uid+"-1", vm.Uid+".1"
+		s.wantEvent("VolumeCreated", "", "", text.VolumeCreated.With(name, mib))
 		wantList(t, vm.Spec.Volumes, &logv1.VolumeMount{Volume: name, Disk: "image-volume-1", MountPoint: "/data"})
 		wantList(t, vm.Volumes, &logv1.VolumeHold{Volume: name, Uid: uid})
 		wantEqual(t, vm.Spec.OnHostLoss, logv1.OnHostLoss_ON_HOST_LOSS_WAIT)

@@ -112,3 +112,11 @@ func TestExplainNamesWhatEndsWaitForHost(t *testing.T) {
 		s.wantSummary("web", c.want)
 	}
 }
+
+func TestRespondingHostIsEvictedButNotConfirmedOff(t *testing.T) {
+	s := webScene(t, statelessSpec())
+	op := &logv1.RemoveNodeOp{Name: "ant", Lost: true, Evict: true}
+	s.refuse(edited(op, fields{"Off": true}), codePrecondition, text.StillResponds, "ant", 13)
+	s.accept(op)
+	s.wantHost("web", "ant-lost")
+}

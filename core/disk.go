@@ -20,6 +20,7 @@ import (
 //	       servers     a Grant that contains only the list of servers
 //	       hardstate   raftpb.HardState
 //	       start       raftpb.SnapshotMetadata: the log begins after this entry
+//	       starts      a Hello that contains only the start numbers
 //	log    8 bytes, big endian: the index    raftpb.Entry
 //	state  the keys of cluster.State
 //
@@ -30,6 +31,7 @@ var (
 	keyServers   = []byte("servers")
 	keyHardState = []byte("hardstate")
 	keyStart     = []byte("start")
+	keyStarts    = []byte("starts")
 )
 
 // ErrDisk marks images that a node cannot start from.
@@ -176,6 +178,7 @@ type disk struct {
 	state    *cluster.State
 
 	serversRevision uint64
+	starts          []uint64
 }
 
 func readDisk(image Image) (*disk, error) {
@@ -188,6 +191,7 @@ func readDisk(image Image) (*disk, error) {
 		return nil, fmt.Errorf("%w: it has no identity of a node", ErrDisk)
 	}
 	d.identity = id
+	var hello logv1.Hello
 	for _, kv := range image[Meta] {
 		var m proto.Message
 		var grant logv1.Grant
@@ -198,6 +202,8 @@ func readDisk(image Image) (*disk, error) {
 			m = d.hard
 		case string(keyStart):
 			m = d.start
+		case string(keyStarts):
+			m = &hello
 		default:
 			continue
 		}
@@ -208,6 +214,7 @@ func readDisk(image Image) (*disk, error) {
 			d.servers, d.serversRevision = grant.Servers, grant.ServersRevision
 		}
 	}
+	d.starts = hello.Starts
 	d.state, err = cluster.Load(func(yield func(k, v []byte) bool) {
 		for _, kv := range image[State] {
 			if !yield(kv.Key, kv.Value) {

@@ -242,6 +242,7 @@ func (h *host) tick() {
 	if h.nextPlanAt <= h.now.Boot {
 		h.planMatching(func(u *vmm.Unit) bool { return u.Due() <= h.now.Boot })
 	}
+	h.searchServers()
 	h.maybeSync()
 }
 
@@ -357,7 +358,7 @@ func (h *host) unackedObservations() []*logv1.Observation {
 // hint, or if the leader has not granted the last renewals, the host tries the servers in turn.
 func (h *host) syncTarget(silent bool) uint64 {
 	if h.server != nil {
-		if lead := h.server.leaderID(); lead != 0 {
+		if lead := h.server.leaderID(); lead != 0 || h.server.starts.wait != 0 { // answers would go to the old address
 			return lead
 		}
 	}

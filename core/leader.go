@@ -44,6 +44,7 @@ type hostView struct {
 	bootProposedAt     int64  // last proposal of a HostBootOp; separate, so that it can't delay a fence
 	grantEpoch         uint64 // the epoch that grantedAt refers to
 	moved              int64  // when its new address was last proposed
+	calledAt           int64  // when callHost last sent it a Directory
 	reportProposedAt   int64
 	proposedSequence   uint64 // highest sequence in a proposed report of reportEpoch
 	reportEpoch        uint64
@@ -112,6 +113,9 @@ func (l *leader) tick() {
 		return
 	}
 	l.state.Nodes(func(n *logv1.Node) bool {
+		if n.Host != nil {
+			l.callHost(n)
+		}
 		if n.Host != nil && n.Host.Epoch != 0 {
 			l.checkHost(settings, n)
 		}

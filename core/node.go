@@ -50,13 +50,18 @@ type Config struct {
 	// KeepEntries is how many applied entries are kept in memory and on disk (default 10,000). Followers
 	// that lag further get a snapshot.
 	KeepEntries uint64
-	// Seed makes nonces differ between runs of the process, and must be random. The simulator derives it
-	// from its own seed.
+	// Seed makes nonces and start numbers differ between runs of the process, and must be random. The
+	// simulator derives it from its own seed.
 	Seed uint64
 	// BootID is the kernel's boot id.
 	BootID string
 	// Address is where the node listens now. Empty: where it listened when it joined.
 	Address string
+	// Moved is the operator's statement that this disk is not a copy. A server at a new address then
+	// takes part in Raft if the others have no leader.
+	Moved bool
+	// ServerAddresses are more addresses at which the node looks for the servers.
+	ServerAddresses []string
 	// Level is the highest Settings.level that this binary supports (default cluster.Level). Only
 	// upgrade tests set it.
 	Level uint32
@@ -76,6 +81,7 @@ type Node struct {
 	counts     Counts
 
 	serversRevision uint64 // of the state that had servers
+	nextHello       int64
 
 	// State of the current step.
 	now      Time
@@ -159,6 +165,9 @@ func (n *Node) handleInput(in Input) error {
 		if in.Envelope != nil && n.accepts(in) {
 			n.handleMessage(in)
 		}
+		if n.server != nil && n.server.starts.outdated {
+			return ErrOutdated
+		}
 	case PeerLost:
 		if n.server != nil {
 			n.server.handlePeerLost(in.Peer)
@@ -198,7 +207,7 @@ func (n *Node) handleMessage(in Receive) {
 	if e.GetClusterId() != n.id.ClusterID || e.Generation != n.id.Generation || e.To != n.id.ID {
 		return
 	}
-	if n.server != nil && n.server.leading != nil {
+	if n.server != nil && n.server.leading != nil && e.GetHello() == nil && e.GetDirectory() == nil { // a copy may send these
 		n.server.leading.recordLevel(e.From, e.Level)
 	}
 	if in.Raft != nil {
@@ -217,6 +226,16 @@ func (n *Node) handleMessage(in Receive) {
 		if n.server != nil {
 			n.server.handleForward(body.Forward)
 		}
+	case *logv1.Envelope_Hello:
+		if n.server != nil {
+			n.server.handleHello(e.From, body.Hello)
+		}
+	case *logv1.Envelope_Directory:
+		if n.server != nil {
+			n.server.handleDirectory(body.Directory)
+		} else {
+			n.host.handleDirectory(body.Directory)
+		}
 	case *logv1.Envelope_Grant:
 		if n.host != nil {
 			n.host.handleGrant(e.From, body.Grant)
@@ -234,13 +253,16 @@ func (n *Node) sendMessage(m Message) {
 		n.loopback = append(n.loopback, e)
 		return
 	}
-	m.Key = n.keyOf(m.To)
+	m.Key = cmp.Or(m.Key, n.keyOf(m.To))
 	n.out.Messages = append(n.out.Messages, m)
 }
 
 // addressOf returns the last known address of a node, or "".
 func (n *Node) addressOf(id uint64) string {
 	if n.server != nil {
+		if c := n.server.starts.contacts[id]; c != nil && n.now.Boot < c.addressUntil {
+			return c.address
+		}
 		for _, s := range n.server.serverList() {
 			if s.Id == id {
 				return s.Address
@@ -333,6 +355,8 @@ type Status struct {
 	Quorum bool
 	// Servers is the last known list of servers.
 	Servers []*logv1.Node
+	// Wait is set for a server whose new address is not recorded yet.
+	Wait Wait
 	// LeaderTime is set on the leader, which issues tickets, and on hosts without a state, which check them.
 	LeaderTime cluster.LeaderTime
 	// Removed is true once the node has learned of its removal from the cluster.
@@ -352,7 +376,7 @@ func (n *Node) Status() Status {
 		b := s.raft.BasicStatus()
 		st.Leader, st.Term, st.Committed, st.Applied = b.Lead, b.GetTerm(), b.GetCommit(), s.state.Revision()
 		st.Leading, st.Quorum = n.Leads() != 0, b.Lead != 0
-		st.Servers = s.serverList()
+		st.Servers, st.Wait = s.serverList(), s.starts.wait
 		st.Removed = s.state.Settings() != nil && st.Applied > n.id.ID && s.state.Node(n.id.ID) == nil // an id is the index of its admission
 		if st.Leading {
 			st.LeaderTime = cluster.LeaderTime{Term: st.Term, Logged: s.leading.loggedTime()}

@@ -286,7 +286,7 @@ func newThreeNodes(t *testing.T) *testCluster {
 		if resp.Error != nil {
 			t.Fatal(resp.Error)
 		}
-		id.ID, id.Name = resp.GetNode().Id, name
+		id.ID, id.Name, id.Address = resp.GetNode().Id, name, name
 		b, err := Join(id, v.nodes[1].node.Status().Servers)
 		if err != nil {
 			t.Fatal(err)

@@ -36,6 +36,8 @@ func (n *Node) accepts(in Receive) bool {
 		return false
 	case e.GetSync() != nil && in.Raft == nil:
 		return true // a host that the state does not have learns only that it was removed
+	case e.GetHello() != nil && in.Raft == nil:
+		return from != nil
 	case cluster.IsServer(from):
 		return !from.Lost || e.GetForward() == nil
 	}
@@ -96,7 +98,7 @@ func Contact(n *logv1.Node) *logv1.Node {
 // ownAddress returns where other nodes reach this one. A server may have opened its port after it started.
 func (n *Node) ownAddress() string {
 	if n.hasState() {
-		return cmp.Or(n.server.state.Node(n.id.ID).GetAddress(), n.id.Address)
+		return cmp.Or(n.cfg.Address, n.server.state.Node(n.id.ID).GetAddress(), n.id.Address)
 	}
 	return n.id.Address
 }
@@ -108,7 +110,7 @@ func (l *leader) followHost(v *hostView, n *logv1.Node, m *logv1.Sync) {
 		cluster.IsServer(n) || n.Lost || m.BootId != n.Host.BootId || l.now.Boot-v.moved < hostProposalRetry {
 		return
 	}
-	if v.moved = l.now.Boot; l.state.NodeAt(m.Address) != nil {
+	if v.moved = l.now.Boot; n.Address == "" && l.state.NodeAt(m.Address) != nil {
 		return
 	}
 	l.propose(&logv1.Command{Op: &logv1.Command_SetAddress{SetAddress: &logv1.SetAddressOp{NodeId: n.Id, Address: m.Address}}})

@@ -30,6 +30,7 @@ type server struct {
 	peerAddresses map[uint64]string
 	heardKeys     map[uint64]string
 
+	starts        starts
 	clients       clients
 	rounds        rounds
 	watches       watchers
@@ -87,7 +88,8 @@ func newServer(n *Node, d *disk) (*server, error) {
 		return nil, fmt.Errorf("core: start Raft: %w", err)
 	}
 	s.raft = rn
-	if slices.Equal(meta.Voters, []uint64{n.id.ID}) {
+	s.beginStart(d)
+	if slices.Equal(meta.Voters, []uint64{n.id.ID}) && s.starts.wait == 0 {
 		_ = rn.Campaign() // the only voter need not wait for a timeout
 	}
 	return s, nil
@@ -95,8 +97,10 @@ func newServer(n *Node, d *disk) (*server, error) {
 
 // tick advances Raft's clock, and handles timeouts and retries.
 func (s *server) tick() {
-	s.raft.Tick()
-	s.tickCampaign()
+	if s.tickStart(); s.starts.wait == 0 {
+		s.raft.Tick()
+		s.tickCampaign()
+	}
 	s.clients.expireAndRetry(s.Node)
 	s.rounds.expireAndRetry(s)
 	s.watches.answerExpired(s)
@@ -107,7 +111,7 @@ func (s *server) tick() {
 
 // stepRaft passes a peer's message to Raft.
 func (s *server) stepRaft(e *logv1.Envelope, m *raftpb.Message) {
-	if m.GetFrom() != e.From || raft.IsLocalMsg(m.GetType()) {
+	if m.GetFrom() != e.From || raft.IsLocalMsg(m.GetType()) || !s.isForThisDisk(e, m) {
 		return
 	}
 	if e.Address != "" && s.peerAddresses[e.From] != e.Address {
@@ -118,6 +122,10 @@ func (s *server) stepRaft(e *logv1.Envelope, m *raftpb.Message) {
 	}
 	// An error only means that Raft ignored the message.
 	_ = s.raft.Step(m)
+	s.contactOf(e.From).activeUntil = s.now.Boot + contactTimeout
+	if isFromLeader(m) && e.Address != "" && m.GetTerm() == s.raft.BasicStatus().GetTerm() { // the state may lack the leader's move
+		s.useAddress(e.From, e.Address)
+	}
 }
 
 // handlePeerLost starts an early election if the leader's process has exited. The first follower
@@ -192,6 +200,7 @@ func (s *server) prepareReady(rd *raft.Ready) (ops []Op, err error) {
 			return nil, err
 		}
 	}
+	s.noteStarts(rd.Entries)
 	last, _ := s.log.LastIndex()
 	ops = s.writer.appendEntries(ops, rd.Entries, last)
 	if !raft.IsEmptyHardState(rd.HardState) {
@@ -254,7 +263,7 @@ func (s *server) handleWrote(seq uint64) error {
 	if !w.busy || seq < w.seq {
 		return nil
 	}
-	w.busy = false
+	w.busy, s.starts.durable = false, true
 	w.durableIndex = w.flushedIndex
 	if w.nextLogStart > 0 {
 		w.logStart, w.nextLogStart = w.nextLogStart, 0
@@ -292,7 +301,7 @@ func (s *server) prepareInstall(snap *raftpb.Snapshot) ([]Op, error) {
 	if err := s.checkLevel(state); err != nil {
 		return nil, err
 	}
-	s.pendingState = state
+	s.pendingState, s.starts.logged = state, nil
 	s.writer.dirty = nil
 	s.writer.flushedIndex = state.Revision()
 	ops := []Op{
@@ -429,9 +438,15 @@ func (s *server) takeChanges() []cluster.Change {
 }
 
 func (s *server) sendRaft(m *raftpb.Message) {
+	if m.GetType() == raftpb.MsgApp && m.GetTerm() < s.writer.hardState.GetTerm() {
+		return // a newer leader may have replaced its entries in the log, so lastStart could miss one
+	}
 	msg := Message{To: m.GetTo(), Address: s.addressOf(m.GetTo()), Envelope: &logv1.Envelope{}, Raft: m}
 	if !raft.IsResponseMsg(m.GetType()) {
 		msg.Envelope.Address = s.ownAddress()
+	}
+	if needsStart(m) {
+		msg.Envelope.ToStart = s.lastStart(m.GetTo())
 	}
 	if m.GetType() == raftpb.MsgSnap {
 		f := s.frozen
@@ -440,7 +455,7 @@ func (s *server) sendRaft(m *raftpb.Message) {
 			s.raft.ReportSnapshot(m.GetTo(), raft.SnapshotFailure)
 			return
 		}
-		msg.State = f.state
+		msg.State, msg.Envelope.ToStart = f.state, f.state.Node(m.GetTo()).GetStart()
 	}
 	s.sendMessage(msg)
 }

@@ -103,13 +103,16 @@ func (s clusterService) GetRevision(context.Context, *connect.Request[blixardv1.
 
 func (s clusterService) CreateCluster(ctx context.Context, req *connect.Request[blixardv1.CreateClusterRequest]) (*connect.Response[blixardv1.Cluster], error) {
 	settings, refusal := resource.SettingsRecord(req.Msg.Settings)
-	if err := cmp.Or(refusalError(refusal), s.checkNotMember()); err != nil {
+	if err := cmp.Or(refusalError(refusal), s.checkNotMember(), checkAdvertise(req.Msg.Advertise)); err != nil {
 		return toResponse[blixardv1.Cluster](nil, "", err)
 	}
 	if _, err := cluster.CompleteSettings(settings); err != nil {
 		return toResponse[blixardv1.Cluster](nil, "", apierr.Refuse(logv1.ErrorCode_ERROR_CODE_INVALID, "settings", err.Error(), "leave a field empty for its default"))
 	}
 	ca, err := NewAuthority(req.Msg.Ca)
+	if err == nil && req.Msg.Advertise != "" {
+		err = s.cfg.Backend.OpenPort(ctx, req.Msg.Advertise)
+	}
 	if err == nil {
 		err = s.cfg.Backend.Init(ctx, settings, ca)
 	}

@@ -46,12 +46,14 @@ func clusterSummary(st core.Status, nodes []*logv1.Node) string {
 		return "This node is not in a cluster: create one with 'blixard cluster init', or join one with 'blixard cluster join TOKEN'."
 	case st.Removed:
 		return "This node was removed from the cluster. It has stopped its VMs and kept their disks; " + RemovedAdvice + "."
+	case st.Wait != 0:
+		return DescribeWait(st.Wait)
 	case !st.Identity.Server && st.Granted:
 		return fmt.Sprintf("This host has a lease, so it reaches the servers. Ask one of the %d servers for details.", len(nodes))
 	case !st.Identity.Server && st.Refusal != "":
 		return "This host responds, but gets no lease: " + st.Refusal + "."
 	case !st.Identity.Server:
-		return "This host has no lease, because it can't reach the leader. Check 'blixard cluster status' on the servers."
+		return "This host has no lease, because it can't reach the leader. Check 'blixard cluster status' on the servers. If this host and all servers have new addresses, restart it with --servers ADDRESS,..."
 	case st.Quorum && voters == 1 && learners == 1:
 		return fmt.Sprintf("There is a quorum, but only one voting server: the loss of %s stops the cluster. The second server votes when a third has joined. %s", leader, thirdServer)
 	case st.Quorum && voters == 2:
@@ -63,6 +65,17 @@ func clusterSummary(st core.Status, nodes []*logv1.Node) string {
 	}
 	return fmt.Sprintf("There is no quorum: %d of %d servers must run and reach each other. Start the missing servers. Until then, nothing can be changed, and VMs run only until their leases expire.",
 		voters/2+1, voters)
+}
+
+// DescribeWait returns why a server at a new address takes no part in the cluster, and the next step.
+func DescribeWait(w core.Wait) string {
+	const confirm = "If they have no quorum without it, and its data directory is not a copy, restart it with 'blixard serve --moved'."
+	return "This server has a new address, and does not vote until the other servers have recorded it. " + map[core.Wait]string{
+		core.WaitsForAnswer:   "No other server responds. If they have moved too, add --servers ADDRESS,... with their new addresses. " + confirm,
+		core.WaitsForQuorum:   "The others have no leader: start the missing servers. " + confirm,
+		core.WaitsForCommit:   "The leader does that within seconds, if it reaches the new address.",
+		core.WaitsForOriginal: "The server was just active at its old address. If this lasts, this data directory is a copy: stop this daemon, or it replaces the original at its next outage.",
+	}[w]
 }
 
 // checkNotMember returns an error if this node is in a cluster.
@@ -140,6 +153,9 @@ func (s members) RenewCertificate(ctx context.Context, _ *connect.Request[logv1.
 	return toResponse(&logv1.RenewCertificateResponse{Certificates: certificates}, "", err)
 }
 
+// IsAddress reports whether a string is a HOST:PORT that other nodes can use.
+func IsAddress(address string) bool { return checkAddress("", address) == nil }
+
 func checkAdvertise(address string) error {
 	if address == "" {
 		return nil
@@ -150,7 +166,7 @@ func checkAdvertise(address string) error {
 func checkAddress(field, address string) error {
 	host, port, err := net.SplitHostPort(address)
 	if n, perr := strconv.ParseUint(port, 10, 16); err != nil || perr != nil || n == 0 || host == "" || len(address) > cluster.MaxAddress {
-		return apierr.Refuse(logv1.ErrorCode_ERROR_CODE_INVALID, field, fmt.Sprintf("%.80q is not a HOST:PORT that other nodes can use", address), "write it like 10.0.0.1:7946 or [fd00::1]:7946")
+		return apierr.Refuse(logv1.ErrorCode_ERROR_CODE_INVALID, field, fmt.Sprintf("%.80q is not a HOST:PORT that other nodes can use", address), "write it like 10.0.0.1:7946, [fd00::1]:7946 or n1.example.org:7946")
 	}
 	return nil
 }

@@ -41,6 +41,8 @@ type Daemon struct {
 	nextID     uint64
 	observedAt int64 // when the latest observation is delivered
 	applied    uint64
+	hasWritten bool
+	mustWait   bool // for its address to be recorded
 }
 
 // startDaemon opens the node from what the disk holds.
@@ -62,7 +64,7 @@ func (m *Machine) startDaemon() {
 	}
 	cfg := core.Config{
 		Tick: int64(w.cfg.Tick), Seed: mutateSeed(m.entropy.Uint64()), KeepEntries: w.cfg.KeepEntries, BootID: m.bootID,
-		Level: m.level, Address: m.movedTo,
+		Level: m.level, Address: m.movedTo, Moved: m.confirmedMove, ServerAddresses: m.serverAddresses,
 	}
 	w.stepping = m
 	node, err := core.Open(cfg, m.disk.Image(), m.coreTime())
@@ -76,6 +78,10 @@ func (m *Machine) startDaemon() {
 		return
 	}
 	d.node, m.daemon = node, d
+	w.judges.starts.onDaemonStart(d, max(cfg.Seed, 1))
+	if m.movedTo != "" {
+		d.superviseMove()
+	}
 	w.judges.contract.onDaemonStart(m)
 	w.judges.levels.recordBinary(m.id, m.level)
 	w.traceText(m, "daemon starts")
@@ -149,6 +155,12 @@ func (d *Daemon) stepNode(in core.Input) {
 	out, err := d.node.Step(m.coreTime(), in)
 	w.stepping = nil
 	w.steps++
+	if errors.Is(err, core.ErrOutdated) {
+		w.judges.starts.onRefusal(w, m, in.(core.Receive).Envelope.GetDirectory())
+		m.stopDaemon(false)
+		m.restartDaemon(int64(5 * time.Second))
+		return
+	}
 	if errors.Is(err, core.ErrBehind) {
 		m.stopDaemon(true)
 		m.retryOutdatedBinary()
@@ -228,6 +240,7 @@ func (m *Machine) finishWrite(life uint64) {
 		return
 	}
 	seq := m.disk.commitOldest()
+	m.daemon.hasWritten = true
 	if m.crashesAt(pointDurable.after) {
 		return
 	}

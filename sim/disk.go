@@ -19,6 +19,8 @@ import (
 // The disk may be slow, stall, or fail a write. A failed write stores nothing of its batch, and
 // stops the daemon.
 type Disk struct {
+	starts []uint64 // the numbers of all daemons that have opened it, for judgeStarts
+
 	tables  [core.Tables]map[string][]byte // sorted only when read
 	log     []core.KV                      // the table core.Log, sorted by key
 	pending []core.Batch
@@ -48,7 +50,7 @@ func (d *Disk) clone() *Disk {
 	for t := range d.tables {
 		c.tables[t] = maps.Clone(d.tables[t])
 	}
-	c.log = slices.Clone(d.log)
+	c.log, c.starts = slices.Clone(d.log), d.starts
 	return c
 }
 

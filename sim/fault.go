@@ -601,5 +601,5 @@ func (w *World) someShim(node, n N) *shimProc {
 
 // FaultNames returns the faults and mishaps that must all occur in a soak.
 func FaultNames() []string {
-	return slices.Concat(mishapNames, []string{"Behind", "Lapse", "QuorumOnly", "WriteError"}, staleMessageNames, faultNames)
+	return slices.Concat(mishapNames, []string{"Behind", "Lapse", "QuorumOnly", "WriteError"}, staleMessageNames, movedServerNames, faultNames)
 }

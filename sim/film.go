@@ -128,7 +128,7 @@ func (f *Film) recordStates(w *World, m *Machine) {
 	if f == nil {
 		return
 	}
-	if m != nil {
+	if m != nil && !m.isServerCopy {
 		f.recordMachine(w.now, m)
 		return
 	}

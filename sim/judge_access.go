@@ -67,7 +67,7 @@ func (j *judgeAccess) entry(w *World, n *newest, entry []cluster.Change) {
 	for i := range entry {
 		switch r := entry[i].Record.(type) {
 		case *logv1.Node:
-			if r.Host.GetFacts().GetVersion() == forged {
+			if r.Host.GetFacts().GetVersion() == forged || r.Address == forged {
 				w.failRun(notForged, "%s has the facts that a traitor has reported", r.Name)
 			}
 		case *logv1.DedupeRecord:

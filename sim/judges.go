@@ -40,6 +40,7 @@ type judges struct {
 	shares      judgeShares
 	warm        judgeWarm
 	snapshots   judgeSnapshots
+	starts      judgeStarts
 	specs       judgeSpecs
 	memory      judgeMemory
 	migrations  judgeMigrations
@@ -56,7 +57,7 @@ type judges struct {
 
 // JudgeNames lists all judges.
 var JudgeNames = []string{
-	"access", "acknowledged", "addresses", "artifacts", "capacity", "conditions", "contract", "copies", "delays", "devices", "disks", "drains", "effects", "events", "grace", "histories", "hostkeys", "images", "layers", "leaders", "leases", "levels", "logs", "memory", "migrations", "placed", "policy", "queries", "quiet", "quorum", "requests", "rest", "roots", "shares", "snapshots", "specs", "states", "undisturbed", "volumes", "warm", "watch", "witness", "words",
+	"access", "acknowledged", "addresses", "artifacts", "capacity", "conditions", "contract", "copies", "delays", "devices", "disks", "drains", "effects", "events", "grace", "histories", "hostkeys", "images", "layers", "leaders", "leases", "levels", "logs", "memory", "migrations", "placed", "policy", "queries", "quiet", "quorum", "requests", "rest", "roots", "shares", "snapshots", "specs", "starts", "states", "undisturbed", "volumes", "warm", "watch", "witness", "words",
 }
 
 func (j *judges) reset() {
@@ -71,6 +72,7 @@ func (j *judges) reset() {
 	j.levels.supported = map[uint64]uint32{}
 	j.leaders.byTerm = map[uint64]string{}
 	j.copies.forks = map[shim.Instance]bool{}
+	j.starts = judgeStarts{map[uint64][]uint64{}, map[uint64][]recordedStart{}, map[recordedStart]string{}}
 	j.specs = newJudgeSpecs()
 	j.snapshots = judgeSnapshots{map[string]bool{}, map[string]content{}, map[uint64]uint64{}}
 	j.addresses.owner = map[string]string{}

@@ -69,6 +69,10 @@ type Machine struct {
 
 	sender  core.Sender // what its connections prove
 	movedTo string      // its address, if that has changed since it joined
+
+	confirmedMove   bool     // serve --moved
+	serverAddresses []string // serve --servers
+	isServerCopy    bool     // of CopyServer, and not in World.machines
 }
 
 func (w *World) newMachine(index int, server, host bool) *Machine {

@@ -125,7 +125,7 @@ func (p *packet) toInput() core.Receive {
 	}{}
 	e, to := p.msg.Envelope, &own.Envelope
 	to.ClusterId, to.Generation, to.From, to.To = e.ClusterId, e.Generation, e.From, e.To
-	to.Snapshot, to.Level, to.Address = e.Snapshot, e.Level, e.Address
+	to.Snapshot, to.Level, to.Address, to.ToStart = e.Snapshot, e.Level, e.Address, e.ToStart
 	copyInto(&own.m, p.msg.Raft)
 	return core.Receive{Envelope: to, Raft: &own.m}
 }

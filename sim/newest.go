@@ -206,6 +206,7 @@ func (j *judges) checkApplied(w *World, v *cluster.State, changes []cluster.Chan
 			j.effects.onEntry(w, n, changes[:k])
 			j.events.onEntry(w, n, changes[:k])
 			j.levels.onEntry(w, n)
+			j.starts.onEntry(w, n)
 			j.capacity.onEntry(w, n, v)
 			j.placed.onEntry(w, n)
 			j.shares.onEntry(w, n)

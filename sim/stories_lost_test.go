@@ -122,6 +122,7 @@ func TestReusedHostNameKeepsLeases(t *testing.T) {
 		t.Fatal(err)
 	}
 	s.waitUntil("three servers vote", 10*time.Second, func() bool { return len(s.leaderView().Meta().Voters) == 3-s.missingVoters(spare) })
+	s.waitUntil("the lease has ended", 15*time.Second, func() bool { return len(host.guests) == 0 })
 	if _, at := s.awaitRunning("web"); at == host {
 		t.Error("it runs where it was")
 	}

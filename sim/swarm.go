@@ -11,7 +11,7 @@ import (
 )
 
 // profiles has the functions that derive a Config from a seed, by name.
-var profiles = map[string]func(seed uint64) Config{"swarm": Swarm, "base": Base, "calm": Calm, "large": Large, "moving": Roaming, "exploring": Explored, "intruded": Betrayed, "containers": Containerized}
+var profiles = map[string]func(seed uint64) Config{"swarm": Swarm, "base": Base, "calm": Calm, "large": Large, "moving": Roaming, "exploring": Explored, "intruded": Betrayed, "relocating": Relocated, "containers": Containerized}
 
 const standardProfile = "swarm"
 

@@ -20,7 +20,7 @@ var themes = []theme{
 	{1, Crashes}, {1, SlowDisksAndCrashes}, {1, ShortLog}, {1, Busy}, {1, BusyAndCrashes}, {1, LossyNetwork}, {3, SlowNetwork}, {1, DeafNetwork},
 	{1, ShortLives}, {1, SoonAtRest}, {1, QuorumOnly}, {1, Hangs}, {1, Deaf}, {1, Crowded}, {1, Fickle}, {1, Renewals}, {1, Lagging}, {1, LateCopies}, {2, BulkySpecs},
 	// These have many steps at which something may go wrong, each of which a soak must see.
-	{2, Upgrades}, {2, Orphans}, {2, Shims}, {3, Ballooning}, {11, Moving}, {10, Saving}, {7, BackingUp}, {3, Warming}, {5, Exploring},
+	{2, Upgrades}, {2, Orphans}, {2, Shims}, {3, Ballooning}, {11, Moving}, {10, Saving}, {7, BackingUp}, {3, Warming}, {5, Exploring}, {3, Relocating},
 }
 
 // drawTheme gives three of four seeds a theme.
@@ -241,6 +241,13 @@ func BackingUp(c *Config) {
 func Intruded(c *Config) {
 	c.Servers, c.Hosts, c.Mix.Intruders = max(c.Servers, 3), max(c.Hosts, 2), true
 	c.Mix.Weights = map[string]int{"Traitor": 4, "Evict": 1, "Replace": 2, "Join": 2, "Leave": 1, "Isolate": 2, "Crash": 1, "Readdress": 1}
+}
+
+// Relocating moves and copies servers, among crashes and partitions.
+func Relocating(c *Config) {
+	c.Servers, c.Hosts = max(c.Servers, 3), max(c.Hosts, 1)
+	c.Mix.Every, c.Mix.Longest = 4*time.Second, 30*time.Second
+	c.Mix.Weights = map[string]int{"CopyServer": 10, "MoveServers": 2, "Readdress": 1, "Crash": 2, "Isolate": 1, "OneWay": 1, "DiskStall": 1, "Join": 1}
 }
 
 // Sharing gives most image VMs a share, which not every host supports.

@@ -2,7 +2,6 @@ package sim
 
 import (
 	"fmt"
-	"time"
 
 	"go.etcd.io/raft/v3/raftpb"
 	"google.golang.org/protobuf/proto"
@@ -71,11 +70,13 @@ func (w *World) forge(state *cluster.State, sender core.Sender, from uint64, to 
 		w.push(event{at: w.now, kind: evArrive, m: to, n: uint64(to.Index), ref: newPacket(sender, &core.Message{Envelope: e, Raft: m})})
 	}
 	for _, kind := range []raftpb.MessageType{raftpb.MsgHeartbeat, raftpb.MsgApp, raftpb.MsgVote, raftpb.MsgTimeoutNow} {
-		send(&logv1.Envelope{}, &raftpb.Message{Type: &kind, From: &from, To: proto.Uint64(to.id), Term: proto.Uint64(forgedTerm)})
+		send(&logv1.Envelope{ToStart: state.Node(to.id).GetStart()}, &raftpb.Message{Type: &kind, From: &from, To: proto.Uint64(to.id), Term: proto.Uint64(forgedTerm)})
 	}
 	send(&logv1.Envelope{Body: &logv1.Envelope_Forward{Forward: &logv1.Forward{Commands: []*logv1.Command{{
 		Principal: forged, RequestId: fmt.Sprintf("%d-%032x", state.Revision(), from), Op: &logv1.Command_DeleteVm{DeleteVm: &logv1.DeleteVMOp{Name: "vm0"}},
 	}}}}}, nil)
+	send(&logv1.Envelope{Body: &logv1.Envelope_Hello{Hello: &logv1.Hello{Address: forged, Starts: []uint64{state.Node(from).GetStart(), forgedTerm}}}}, nil)
+	send(&logv1.Envelope{Body: &logv1.Envelope_Directory{Directory: &logv1.Directory{Revision: forgedTerm, Start: forgedTerm}}}, nil)
 	if h := state.Node(from).GetHost(); h != nil && report {
 		sync := &logv1.Sync{NodeId: from, BootId: h.BootId, Epoch: h.Epoch, News: true, Facts: &logv1.HostFacts{Version: forged}}
 		state.Placed(from, func(vm *logv1.VM) bool {
@@ -108,11 +109,7 @@ func (f Readdress) injectInto(w *World) bool {
 	if m == nil || m.daemon == nil {
 		return false
 	}
-	m.stopDaemon(true)
-	delete(w.byAddress, m.listenAddress)
-	m.listenAddress = w.access.unique(m.Name + "-moved")
-	m.movedTo, w.byAddress[m.listenAddress] = m.listenAddress, m
-	m.restartDaemon(int64(time.Second))
+	m.moveTo(w.access.unique(m.Name + "-moved"))
 	return true
 }
 

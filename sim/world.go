@@ -88,6 +88,8 @@ type World struct {
 	failure *Failure
 
 	access access
+
+	serversMoved bool // a server was moved or copied
 }
 
 // Strike is a fault and when it struck.
@@ -387,6 +389,7 @@ func (w *World) checkStep(d *Daemon, out *core.Output) {
 		return
 	}
 	w.judges.access.stepped(w, d.m, out)
+	w.judges.starts.onStep(w, d, out)
 	if term := d.node.Leads(); term != 0 {
 		w.judges.leaders.onLeader(w, d.m, term)
 	}

@@ -25,7 +25,7 @@ import (
 
 // AdvertiseFlag is for commands that make the local cluster open a port.
 type AdvertiseFlag struct {
-	Advertise string `placeholder:"HOST:PORT" help:"Address of this node, if it has no port yet (default: an address of this machine, port 7946)."`
+	Advertise string `placeholder:"HOST:PORT" help:"Address or DNS name of this node, if it has no port yet (default: its address, port 7946)."`
 }
 
 // NodeFlags configure the node that a command starts if none runs on this machine.

@@ -27,7 +27,7 @@ func (c *ClusterInitCmd) Run(g *Globals, t *terminal, s *session) error {
 	if err != nil {
 		return err
 	}
-	r, err := s.API.Cluster.CreateCluster(s.ctx, connect.NewRequest(&blixardv1.CreateClusterRequest{Settings: settings, Ca: ca}))
+	r, err := s.API.Cluster.CreateCluster(s.ctx, connect.NewRequest(&blixardv1.CreateClusterRequest{Settings: settings, Ca: ca, Advertise: c.Advertise}))
 	if err != nil {
 		return err
 	}

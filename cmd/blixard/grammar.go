@@ -108,6 +108,7 @@ type ClusterRejoinCmd struct {
 
 type ClusterInitCmd struct {
 	CA string `name:"ca" placeholder:"FILE" help:"PEM file with the certificate and the key of your own CA (default: a new CA)." predictor:"file"`
+	AdvertiseFlag
 	NodeFlags
 	SettingsFlags
 }

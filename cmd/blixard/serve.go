@@ -21,6 +21,8 @@ type ServeCmd struct {
 	Cache      string            `env:"BLIXARD_CACHE_DIR" placeholder:"DIR" help:"Directory for files that can be recreated (default DATA_DIR/cache)."`
 	Listen     string            `env:"BLIXARD_LISTEN" placeholder:"HOST:PORT" help:"Address to listen on (default 127.0.0.1:7946). With none, only this machine reaches the node."`
 	Advertise  string            `env:"BLIXARD_ADVERTISE" placeholder:"HOST:PORT" help:"Address or DNS name that other nodes use to reach this one (default: --listen)."`
+	Moved      bool              `env:"BLIXARD_MOVED" help:"Confirm that this server has a new address and is not a copy, if the others have no quorum."`
+	Servers    []string          `env:"BLIXARD_MOVED_SERVERS" placeholder:"HOST:PORT" help:"New addresses of the servers, if they have moved too."`
 	Role       []string          `env:"BLIXARD_ROLES" placeholder:"ROLE" help:"server, host or both (default both)."`
 	Vcpus      uint32            `env:"BLIXARD_VCPUS" help:"vCPUs available to VMs (default: all)."`
 	Memory     uint64            `env:"BLIXARD_MEMORY_MIB" placeholder:"MIB" help:"Memory available to VMs, in MiB (default: all except a reserve)."`
@@ -68,6 +70,7 @@ func (c *ServeCmd) loadConfig(g *Globals) (*daemon.Config, error) {
 	daemon.Set(&cfg.Cache, c.Cache)
 	daemon.Set(&cfg.Listen, c.Listen)
 	daemon.Set(&cfg.Advertise, c.Advertise)
+	cfg.Moved, cfg.Servers = c.Moved, c.Servers
 	if g.TLSCert != "" || g.TLSKey != "" || g.TLSCA != "" {
 		return nil, failure.Usagef("a node gets its certificate from its cluster, not from --tls-cert: 'blixard cluster init --ca FILE' uses your own CA")
 	}

@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"slices"
 
 	"github.com/blixard/blixard/core/text"
@@ -113,15 +114,33 @@ func (s *State) NodeAt(address string) (found *logv1.Node) {
 	return found
 }
 
+// HasOnly reports whether a node is the only one in the cluster.
+func (s *State) HasOnly(id uint64) (only bool) {
+	s.Nodes(func(n *logv1.Node) bool {
+		only = n.Id == id
+		return only
+	})
+	return only
+}
+
+// setAddress records the address of a node, and the start number of a server. Package core
+// predicts from the log which start numbers are recorded, so no other condition may reject one.
 func (s *State) setAddress(e *entry, op *logv1.SetAddressOp) *logv1.Response {
-	n := s.Node(op.NodeId)
-	if n == nil || n.Address == op.Address || s.NodeAt(op.Address) != nil {
+	old := s.Node(op.NodeId)
+	if old == nil || op.Start != 0 && (op.PreviousStart != old.Start || !IsServer(old)) {
 		return nil
 	}
-	n = copyNode(n)
-	n.Address = op.Address
+	n := copyNode(old)
+	n.Address, n.Start = cmp.Or(op.Address, n.Address), cmp.Or(op.Start, n.Start)
+	switch owner := s.NodeAt(n.Address); {
+	case n.Address == old.Address:
+	case owner != nil && !IsServer(n): // the host releases its old address, so that two hosts can swap theirs
+		s.addEvent(e, "NodeMoved", "", n.Name, text.AddressOfOtherNode.With(n.Address, owner.Name))
+		n.Address = ""
+	default:
+		s.addEvent(e, "NodeMoved", "", n.Name, text.At.With(n.Address))
+	}
 	s.putRecord(nodeKey(n.Id), n)
-	s.addEvent(e, "NodeMoved", "", n.Name, text.At.With(n.Address))
 	return nodeResponse(n)
 }
 

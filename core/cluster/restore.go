@@ -56,7 +56,7 @@ func (s *State) restoreCluster(e *entry, op *logv1.RestoreOp) *logv1.Response {
 			continue
 		}
 		n = clone(n)
-		n.Server, n.Revision = logv1.ServerState_SERVER_STATE_UNSPECIFIED, e.index
+		n.Server, n.Start, n.Revision = logv1.ServerState_SERVER_STATE_UNSPECIFIED, 0, e.index
 		if n.Host == nil {
 			s.putRecord(nodeKey(n.Id), n)
 			continue

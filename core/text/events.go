@@ -31,6 +31,7 @@ var (
 	NodeDrained           = define("NodeDrained", "all VMs that could move have left; %[1]s were moved", "")
 	NodeDraining          = define("NodeDraining", "no new VMs are placed here; the existing ones move to other hosts, %[1]s at a time", "")
 	NodeLost              = define("NodeLost", "removed as lost: the node has no vote any more, and can return only as a new node", "")
+	AddressOfOtherNode    = define("AddressOfOtherNode", "has no address, because %[1]s is recorded for the node %[2]s; start or remove that node", "")
 	NodeReadmitted        = define("NodeReadmitted", "from generation %[1]s, address %[2]s", "")
 	NodeRemoved           = define("NodeRemoved", "removed from the cluster", "")
 	NodeRestored          = define("NodeRestored", "the drain has ended; new VMs are placed here again; moved VMs stay where they are", "")

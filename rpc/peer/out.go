@@ -20,8 +20,8 @@ import (
 
 // peer is the queue and outgoing connection to one other node.
 type peer struct {
+	route
 	p       *Peers
-	id      uint64
 	address string
 	key     string
 	queue   Queue
@@ -29,8 +29,8 @@ type peer struct {
 	cancel  context.CancelFunc
 }
 
-func newPeer(p *Peers, id uint64, address, key string) *peer {
-	o := &peer{p: p, id: id, address: address, key: key, queue: Queue{Ready: make(chan struct{}, 1)}}
+func newPeer(p *Peers, r route, address, key string) *peer {
+	o := &peer{p: p, route: r, address: address, key: key, queue: Queue{Ready: make(chan struct{}, 1)}}
 	o.ctx, o.cancel = context.WithCancel(p.ctx)
 	return o
 }
@@ -48,7 +48,7 @@ func (o *peer) sendLoop() {
 			continue
 		}
 		backoff = firstBackoff
-		if o.writeMessages(conn); o.ctx.Err() == nil {
+		if o.writeMessages(conn); o.ctx.Err() == nil && o.tentative == "" {
 			o.probeProcess()
 		}
 	}

@@ -34,8 +34,16 @@ type Peers struct {
 
 	mu   sync.Mutex
 	self core.Identity
-	out  map[uint64]*peer
+	out  map[route]*peer
 	in   map[net.Conn]struct{}
+}
+
+// route identifies an outgoing connection.
+type route struct {
+	id uint64
+	// tentative is the address of a Hello or Directory. These go to guessed addresses and to copies
+	// of a node, so they must not replace the node's connection.
+	tentative string
 }
 
 // PeersConfig holds the dependencies of Peers.
@@ -77,7 +85,7 @@ func NewPeers(cfg PeersConfig) *Peers {
 	ctx, cancel := context.WithCancel(context.Background())
 	return &Peers{
 		cfg: cfg, ctx: ctx, cancel: cancel,
-		out: map[uint64]*peer{}, in: map[net.Conn]struct{}{},
+		out: map[route]*peer{}, in: map[net.Conn]struct{}{},
 	}
 }
 
@@ -105,14 +113,18 @@ func (p *Peers) Send(m core.Message) {
 	if p.self.ClusterID == "" || p.ctx.Err() != nil || m.Address == "" || m.To == p.self.ID {
 		return
 	}
-	o := p.out[m.To]
+	r := route{id: m.To}
+	if m.Envelope.GetHello() != nil || m.Envelope.GetDirectory() != nil {
+		r.tentative = m.Address
+	}
+	o := p.out[r]
 	if o != nil && (o.address != m.Address || o.key != m.Key) {
 		o.cancel()
 		o = nil
 	}
 	if o == nil {
-		o = newPeer(p, m.To, m.Address, m.Key)
-		p.out[m.To] = o
+		o = newPeer(p, r, m.Address, m.Key)
+		p.out[r] = o
 		p.wg.Go(o.sendLoop)
 	}
 	o.queue.Push(m)
@@ -145,8 +157,8 @@ func (p *Peers) removeIfIdle(o *peer) bool {
 	if !o.queue.isEmpty() {
 		return false
 	}
-	if p.out[o.id] == o {
-		delete(p.out, o.id)
+	if p.out[o.route] == o {
+		delete(p.out, o.route)
 	}
 	return true
 }

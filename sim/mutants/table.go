@@ -4,6 +4,10 @@ import "github.com/blixard/blixard/sim"
 
 // The names of the promises that the simulator checks.
 const (
+	oneDisk      = "one copy of a server counts"
+	waitsForMove = "a moved server waits for the others"
+	keepsServer  = "only an outdated copy is refused"
+
 	panics      = "nothing panics"
 	stops       = "a node stops only when its disk does"
 	opens       = "a node opens what its disk holds"
@@ -882,6 +886,43 @@ var All = []Mutant{
 	{
 		Name: "UpdateDropsImageVolumes", What: "an update detaches the volumes of the image",
 		Caught: []string{pathVolume}, Harder: sim.Containers,
+	},
+	// Moved and copied servers.
+	{
+		Name: "MovedServerDoesNotWait", What: "a server at a new address takes part in Raft at once",
+		Caught: []string{waitsForMove}, Harder: sim.Relocating,
+	},
+	{
+		Name: "OldStartIsAccepted", What: "the leader records the start of an outdated copy",
+		Caught: []string{oneDisk}, Harder: sim.Relocating,
+	},
+	{
+		Name: "OriginalCountsUntilApplied", What: "the original gets the entry that replaces it",
+		Caught: []string{oneDisk}, Harder: sim.Relocating,
+	},
+	{
+		Name: "AnyDiskAnswers", What: "a server accepts messages for another copy of its disk",
+		Caught: []string{oneDisk}, Harder: sim.Relocating,
+	},
+	{
+		Name: "AdmittedWithoutSnapshot", What: "a copy continues the log from what the original has acknowledged",
+		Caught: []string{panics, waitsForMove}, Harder: sim.Relocating,
+	},
+	{
+		Name: "ForgetsUnansweredStarts", What: "a server drops start numbers that it has not seen recorded",
+		Caught: []string{keepsServer}, Harder: sim.SlowDisksAndCrashes,
+	},
+	{
+		Name: "StartAnnouncedBeforeWrite", What: "a server announces a start number that is not durable",
+		Caught: []string{keepsServer}, Harder: sim.SlowDisksAndCrashes,
+	},
+	{
+		Name: "LaggingServerRefusesStart", What: "a server takes an old state as proof that it was replaced",
+		Caught: []string{keepsServer}, Harder: sim.SlowDisksAndCrashes,
+	},
+	{
+		Name: "HostsAreNotCalled", What: "hosts do not learn the addresses of servers that have all moved",
+		Caught: []string{atRest, quorum}, Harder: sim.Relocating,
 	},
 	// Shims.
 	{

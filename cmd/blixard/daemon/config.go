@@ -23,6 +23,7 @@ import (
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/rpc"
 	"github.com/blixard/blixard/vmm/runner"
 	"github.com/blixard/blixard/vmm/runner/kvm"
 )
@@ -44,6 +45,10 @@ type Config struct {
 	// the node, by the Unix socket in RunDir.
 	Listen    string `toml:"listen"`
 	Advertise string `toml:"advertise"`
+	// Moved and Servers are core.Config.Moved and ServerAddresses. They are not in the file, which
+	// would be copied with the disk.
+	Moved   bool     `toml:"-"`
+	Servers []string `toml:"-"`
 	// NoInit keeps a node without a port from creating a cluster of its own.
 	NoInit bool `toml:"-"`
 	// Allow lists the kinds of VMs that may run programs on this host: process and nix.
@@ -216,6 +221,14 @@ func (c *Config) Validate() error {
 		if ip := net.ParseIP(host); host == "" || ip != nil && ip.IsUnspecified() {
 			return failure.Usagef("listen %q means all addresses of this machine: set --advertise HOST:PORT to the one that other nodes use", c.Listen)
 		}
+	}
+	for _, a := range c.Servers {
+		if !rpc.IsAddress(a) {
+			return failure.Usagef("--servers %q: want HOST:PORT, such as 10.0.0.1:%s", a, DefaultPort)
+		}
+	}
+	if c.Advertise != "" && !rpc.IsAddress(c.Advertise) {
+		return failure.Usagef("advertise %q: want a HOST:PORT that other nodes can use, such as n1.example.org:%s", c.Advertise, DefaultPort)
 	}
 	for _, kind := range c.Allow {
 		if kind != "process" && kind != "nix" {

@@ -193,7 +193,7 @@ func isNumberedName(name, base string) bool {
 	return ok && err == nil && n > 1
 }
 
-// checkIdentity rejects a data directory whose name, roles or address differ from the configuration.
+// checkIdentity rejects a data directory whose name or roles differ from the configuration.
 func (d *daemon) checkIdentity(id core.Identity) error {
 	what := ""
 	switch {

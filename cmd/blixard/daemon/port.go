@@ -1,7 +1,6 @@
 package daemon
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -10,6 +9,7 @@ import (
 	"path/filepath"
 	"strings"
 	"syscall"
+	"time"
 
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	"github.com/blixard/blixard/core"
@@ -24,13 +24,34 @@ import (
 // A node with Config.Listen = NoPort opens a port when it invites a machine or a user, or joins a
 // cluster. The file DATA/address then has its address, and later starts open the port again.
 
+// detectedMark begins the second line of the file, if no user has chosen the address. The server
+// whose route has given the address may follow.
+const detectedMark = "detected"
+
+// currentAddress returns the address for the content of the file. A detected address is detected
+// again if the machine no longer has it.
+func currentAddress(file string) string {
+	address, origin, _ := strings.Cut(strings.TrimSpace(file), "\n")
+	server, detected := strings.CutPrefix(origin, detectedMark)
+	host, port, _ := net.SplitHostPort(address)
+	if !detected || net.ParseIP(host) == nil {
+		return address
+	}
+	if l, err := net.ListenPacket("udp", net.JoinHostPort(host, "0")); err == nil {
+		l.Close()
+	} else if ip := machineAddress(strings.TrimSpace(server)); ip != nil {
+		return net.JoinHostPort(ip.String(), port)
+	}
+	return address
+}
+
 func (d *daemon) addressFile() string { return filepath.Join(d.cfg.DataDir, "address") }
 
 // OpenPort is rpc.Backend.
 func (d *daemon) OpenPort(ctx context.Context, advertise string) error {
 	d.lifecycleMu.Lock()
 	defer d.lifecycleMu.Unlock()
-	if err := d.openPort(advertise, ""); err != nil {
+	if err := d.openPort(advertise, ""); err != nil || d.world.Load() == nil {
 		return err
 	}
 	return d.publishAddress(ctx)
@@ -42,7 +63,7 @@ func (d *daemon) publishAddress(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if id := d.Status().Identity.ID; view.Node(id).GetAddress() != d.self.Address {
+	if id := d.Status().Identity.ID; view.HasOnly(id) && view.Node(id).GetAddress() != d.self.Address {
 		resp, err := d.Do(ctx, &logv1.Command{RequestId: client.NewRequestID(view.Revision()), Principal: "node/" + d.self.Name,
 			Op: &logv1.Command_SetAddress{SetAddress: &logv1.SetAddressOp{NodeId: id, Address: d.self.Address}}})
 		if err != nil {
@@ -67,7 +88,9 @@ func (d *daemon) openPort(advertise, server string) error {
 		}
 		return nil
 	}
+	origin := ""
 	if advertise == "" {
+		origin = strings.TrimSpace(detectedMark+" "+server) + "\n"
 		ip := machineAddress(server)
 		if ip == nil {
 			return failedPrecondition("this machine has no address that other machines can reach", "set --advertise HOST:PORT")
@@ -78,7 +101,7 @@ func (d *daemon) openPort(advertise, server string) error {
 	if err != nil {
 		return failedPrecondition(err.Error(), "use another --advertise HOST:PORT")
 	}
-	if err := writeDurably(d.addressFile(), advertise+"\n"); err != nil {
+	if err := writeDurably(d.addressFile(), advertise+"\n"+origin); err != nil {
 		port.Close()
 		return err
 	}
@@ -101,7 +124,7 @@ func (d *daemon) reopenPort() ([]net.Listener, error) {
 	if err != nil {
 		return nil, err
 	}
-	d.self.Address = strings.TrimSpace(string(b))
+	d.self.Address = currentAddress(string(b))
 	port, err := d.listenFor(d.self.Address)
 	if err != nil {
 		return nil, listenError(d.self.Address, err)
@@ -165,30 +188,45 @@ func writeDurably(path, content string) error {
 	return errors.Join(os.Rename(f.Name(), path), dir.Sync(), dir.Close())
 }
 
-// checkAddress refuses a server at a new address, unless the cluster has no other node. A copy of
-// a server's disk has the same key, and two voters with one id can lose committed entries.
+// checkAddress refuses a node without a port, unless the cluster has no other node.
 func (d *daemon) checkAddress(id core.Identity, state *cluster.State) error {
-	if !id.Server {
-		if d.self.Address == "" {
-			return failure.Usagef("the host %s needs a port: set --listen HOST:PORT", id.Name)
-		}
-		return nil
+	if d.self.Address == "" && !(id.Server && state.HasOnly(id.ID)) {
+		return failure.Usagef("the node %s needs a port for the other nodes: set --listen HOST:PORT", id.Name)
 	}
-	address := cmp.Or(state.Node(id.ID).GetAddress(), id.Address)
-	if address == d.self.Address || isAlone(state, id.ID) {
-		return nil
-	}
-	return &failure.Failure{Code: failure.ExitError, What: fmt.Sprintf("the data directory %s does not match this node", d.cfg.DataDir),
-		Why:  fmt.Sprintf("the other nodes use the address %s for the server %s, and this node uses %s", address, id.Name, cmp.Or(d.self.Address, NoPort)),
-		Next: "correct --listen or --advertise; a server whose address changes needs a DNS name in --advertise from the start"}
+	return nil
 }
 
-func isAlone(state *cluster.State, id uint64) (alone bool) {
-	state.Nodes(func(n *logv1.Node) bool {
-		alone = n.Id == id
-		return alone
-	})
-	return alone
+// logWait logs each reason for which a server at a new address waits, until the wait or ctx ends.
+func (d *daemon) logWait(ctx context.Context, l *loop) {
+	d.log.Info("this server has a new address, and asks the other servers to record it")
+	var logged core.Wait
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-time.After(4 * time.Second): // longer than a move usually takes
+		}
+		wait := l.status.Load().Wait
+		if wait == 0 {
+			d.log.Info("this server takes part in the cluster at its new address")
+			return
+		}
+		if wait != logged {
+			logged = wait
+			d.log.Warn(rpc.DescribeWait(wait))
+		}
+	}
+}
+
+// explainOutdated adds the next step to core.ErrOutdated, and returns other errors unchanged.
+func (d *daemon) explainOutdated(err error) error {
+	if !errors.Is(err, core.ErrOutdated) {
+		return err
+	}
+	name := d.Status().Identity.Name
+	return &failure.Failure{Code: failure.ExitError, What: fmt.Sprintf("the data directory %s is an outdated copy of the server %s", d.cfg.DataDir, name),
+		Why:  core.ErrOutdated.Error(),
+		Next: fmt.Sprintf("use the other copy; if it is gone, run 'blixard cluster remove --lost %s', delete blixard.db here, and join as a new node", name)}
 }
 
 // IsLoopback reports whether only this machine reaches a HOST:PORT.

@@ -50,13 +50,17 @@ func newWorld(d *daemon, id core.Identity, image core.Image, in *inbox) (*world,
 	if err != nil {
 		return nil, err
 	}
-	cfg := core.Config{Tick: int64(tickInterval), Seed: randomSeed(), BootID: boot, Address: d.self.Address}
+	cfg := core.Config{Tick: int64(tickInterval), Seed: randomSeed(), BootID: boot, Address: d.self.Address, Moved: d.cfg.Moved, ServerAddresses: d.cfg.Servers}
 	node, err := core.Open(cfg, image, readTime(bootClock{}))
 	if err != nil {
 		return nil, fmt.Errorf("the data directory %s: %w", d.cfg.DataDir, err)
 	}
 	if err := d.checkAddress(id, node.State()); err != nil {
 		return nil, err
+	}
+	waits := node.Status().Wait != 0
+	if d.cfg.Moved && !waits {
+		d.log.Warn("--moved is not needed: remove it, or a copy of this machine would confirm itself")
 	}
 	w := &world{inbox: in, log: d.log, stopTicks: make(chan struct{})}
 	env := core.Env{Clock: bootClock{}, Disk: d.disk, Network: d.peers, Clients: &w.clients, Hypervisor: noHost{}}
@@ -83,7 +87,7 @@ func newWorld(d *daemon, id core.Identity, image core.Image, in *inbox) (*world,
 	go func() {
 		<-w.loop.done
 		if w.loop.err != nil {
-			d.reportFatal(w.loop.err)
+			d.reportFatal(d.explainOutdated(w.loop.err))
 		}
 	}()
 	ctx, cancel := context.WithCancel(context.Background())
@@ -94,6 +98,9 @@ func newWorld(d *daemon, id core.Identity, image core.Image, in *inbox) (*world,
 		w.working.Go(func() { d.server.SyncKeyring(ctx) })
 	}
 	w.working.Go(func() { d.keepCertificate(ctx) })
+	if waits {
+		w.working.Go(func() { d.logWait(ctx, w.loop) })
+	}
 	return w, nil
 }
 

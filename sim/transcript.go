@@ -130,6 +130,7 @@ func (w *World) buildTranscript() Transcript {
 			v.Field(i).SetFloat(0)
 		}
 	}
+	mix.Shares = w.mix.Shares // also decides which hosts support shares
 	if w.failure != nil {
 		t.Breaks = w.failure.Promise
 	}

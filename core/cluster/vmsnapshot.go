@@ -66,8 +66,14 @@ func (s *State) KeptSnapshots(node uint64) (uids []string) {
 // kept as applied.
 func (s *State) AwaitsKept(node uint64, kept uint64, missing []string) bool {
 	return kept != 0 && slices.ContainsFunc(s.snapshotsAt(node), func(p *logv1.VMSnapshot) bool {
-		return p.Revision <= kept && (awaitsCleanup(p) || hasLostFiles(p, missing))
+		return keepListCovers(p, s.Node(node), kept) && (awaitsCleanup(p) || hasLostFiles(p, missing))
 	})
+}
+
+// keepListCovers reports whether the host's list with this revision reflects the snapshot's state. The
+// current list reflects each deletion, even if a label or the host's name has changed the record since.
+func keepListCovers(p *logv1.VMSnapshot, host *logv1.Node, revision uint64) bool {
+	return p.Revision <= revision || awaitsCleanup(p) && host.GetHost().GetSnapshotRevision() <= revision
 }
 
 // hasLostFiles reports whether a READY snapshot is missing on its host. Either its files were
@@ -326,7 +332,7 @@ func (s *State) loseSnapshots(e *entry, node *logv1.Node) {
 func (s *State) applyKeepReport(e *entry, node *logv1.Node, revision uint64, missing []string) {
 	for _, p := range s.snapshotsAt(node.Id) {
 		switch {
-		case p.Revision > revision:
+		case !keepListCovers(p, node, revision):
 		case hasLostFiles(p, missing):
 			for _, vm := range s.vmsStartingFrom(p.Uid) {
 				if vm, ok := s.cancelRestore(e, vm, node, text.HasLostFiles.With()); ok {

@@ -690,3 +690,20 @@ func TestSnapshotWithoutHostCanOnlyBeDeleted(t *testing.T) {
 	s.accept(&logv1.DeleteSnapshotOp{Name: "upload"})
 	s.wantRemoved(logv1.Kind_KIND_SNAPSHOT, "upload", uid)
 }
+
+func TestLabelDoesNotStallDeletionOfSnapshot(t *testing.T) {
+	b := newSnapshotBench(t)
+	b.mustAccept(b.takeCmd("s"))
+	b.mustAccept(b.deleteCmd("s"))
+	b.mustAccept(&logv1.Command{
+		Op:   &logv1.Command_TagOnly{TagOnly: &logv1.TagOnlyOp{Kind: logv1.Kind_KIND_SNAPSHOT, Name: "s"}},
+		Tags: &logv1.TagChange{Labels: map[string]string{"a": "b"}},
+	})
+	list := b.Node(1).Host.SnapshotRevision
+	if !b.AwaitsKept(1, list, nil) {
+		t.Error("the leader ignores the host's report")
+	}
+	if b.reportKept(list); b.Snapshot("s") != nil {
+		t.Errorf("the snapshot still exists: %v", b.Snapshot("s"))
+	}
+}

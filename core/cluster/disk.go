@@ -175,8 +175,9 @@ func (s *State) leaveDisks(e *entry, vm *logv1.VM, node *logv1.Node) {
 			left = append(left, d.Name)
 			return s.newDisk(e, d.Name)
 		}
-		d.NodeId, d.Node, d.TakeOver = 0, "", ""
-		return d
+		next := s.newDisk(e, d.Name) // the host may have written the disk without reporting it
+		next.Replaces = d.Replaces
+		return next
 	})
 	if len(left) > 0 {
 		s.addEvent(e, "DisksLeft", vm.Name, node.Name, text.DisksLeft.With(node.Name, strings.Join(left, ", ")))

@@ -559,7 +559,7 @@ func TestLeavingVMLeavesWrittenDisksBehind(t *testing.T) {
 	wantFields(t, s.assigned("ant", "web"), fields{"UnlessRun": false, "Disposal": &logv1.Disposal{Uid: vm.Uid, Incarnation: vm.Placement.Incarnation}})
 	s.observe("web", asRemoved)
 	s.wantEvent("DisksLeft", "web", "ant", text.DisksLeft.With("ant", "data"))
-	s.wantVM("web", fields{"Disks.0": s.freshDisk("data", "bee"), "Disks.1.Uid": vm.Disks[1].Uid, "Disks.1.Node": "bee"})
+	s.wantVM("web", fields{"Disks.0": s.freshDisk("data", "bee"), "Disks.1": s.freshDisk(vm.Disks[1].Name, "bee")})
 }
 
 func TestSourceKeepsDisksUntilTargetReportsThem(t *testing.T) {

@@ -16,11 +16,12 @@ import (
 
 // oneServer makes the first node only a server, and all others only hosts.
 func oneServer(o *options) {
+	flags := o.flags
 	o.flags = func(i int) []string {
 		if i == 1 {
-			return []string{"--role", "server"}
+			return append(flags(i), "--role", "server")
 		}
-		return []string{"--role", "host"}
+		return append(flags(i), "--role", "host")
 	}
 }
 
@@ -79,7 +80,6 @@ func TestOpenStreamsEndWithTheReason(t *testing.T) {
 func TestGuestOnStatelessHostsIsReachedWithTickets(t *testing.T) {
 	skipUnlessSlow(t)
 	guestFiles(t)
-	t.Parallel()
 	c := startCluster(t, 3, oneServer, longLease)
 	pushGuest(c)
 	c.Must("--timeout", "120s", "vm", "create", "web", "--memory", "192", "--kernel", "kernel", "--initrd", "guest", "--health", "agent")
@@ -141,4 +141,17 @@ func TestRemovedServerExplainsHowToJoinAgain(t *testing.T) {
 	n.Start().Join(c.Node(1))
 	c.AwaitReady()
 	c.Must("--server", c.Node(1).Socket(), "cluster", "remove", "-y", "n1") // at its own socket
+}
+
+// One host gets the packed flake from the server. The other one copies the directory with a ticket.
+func TestFlakeOnStatelessHostsIsDeployedAndMoved(t *testing.T) {
+	skipUnlessSlow(t)
+	c := startNixCluster(t, 3, longLease, oneServer)
+	c.Must("deploy", c.fleetFlake(`nixosConfigurations.db = guest { microvm.volumes = [ { image = "data.img"; size = 32; } ]; };`, "boots=no", "marks=yes"))
+	before, _ := c.VM("db")
+	from := c.HostOf("db")
+	c.Must("vm", "migrate", "--offline", "db")
+	if vm, node := c.VM("db"); node == from.Name || len(vm.Disks) != 1 || vm.Disks[0].Uid != before.Disks[0].Uid {
+		t.Errorf("the VM was on %s, and is on %s with %v", from.Name, node, vm.Disks)
+	}
 }

@@ -180,7 +180,7 @@ func (w *World) restoreCluster(m *Machine, off bool) {
 		w.failRun("a cluster can be restored", "on %s: %v", m.Name, err)
 		return
 	}
-	w.generation = id.Generation
+	w.generation, w.restoredAt = id.Generation, w.now
 	w.judges.volumes.onRestore(w)
 	w.backup.VMs("", func(vm *logv1.VM) bool { // the initial values of the new history
 		w.judges.disks.onRestore(vm)

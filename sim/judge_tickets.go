@@ -81,7 +81,7 @@ func needsTicket(state *cluster.State, host uint64, u cluster.Use) (needs bool) 
 // showTicketLate checks that a host rejects a ticket after its life, whatever leaders there were since.
 func (w *World) showTicketLate(ticket *logv1.Ticket, u cluster.Use, host *Machine, generation uint64) {
 	w.runLater(int64(ticketLimit), func() {
-		if d := host.daemon; d != nil && !d.paused && host.generation == generation && cluster.CheckTicket(ticket, u, d.node.Status().LeaderTime) == nil {
+		if d := host.daemon; d != nil && !w.pausedSince(host, w.now-int64(time.Second)) && host.generation == generation && cluster.CheckTicket(ticket, u, d.node.Status().LeaderTime) == nil {
 			w.failRun(ticketExpires, "%s accepts a ticket after %v", host.Name, ticketLimit)
 		}
 	})

@@ -70,6 +70,7 @@ type World struct {
 
 	generation uint64         // of the cluster
 	backup     *cluster.State // nil before takeBackup
+	restoredAt int64          // when the backup was restored
 	watcher    *watcher
 
 	activeFaults map[*ended]uint64 // faults in effect, by when they began

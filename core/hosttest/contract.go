@@ -257,7 +257,9 @@ func (c *Contract) checkReport(r vmm.Report) {
 	if h.mustBeAbsent {
 		c.addViolation("%s was removed, nothing was ordered since, and it is %v", r.Instance, r.Liveness)
 	}
-	if same && was.HandedOver != 0 && r.HandedOver != was.HandedOver {
+	// After a failed offline move, a later one hands the same files over again.
+	again := r.Liveness == vmm.Down && r.HandedOver > was.HandedOver
+	if same && was.HandedOver != 0 && r.HandedOver != was.HandedOver && !again {
 		c.addViolation("%s was handed over by migration %d, and now by %d", r.Instance, was.HandedOver, r.HandedOver)
 	}
 	if same && was.Restored > r.Restored {

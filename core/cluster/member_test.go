@@ -205,3 +205,9 @@ func TestHostWithOldCopyOfVolumeIsNotRemoved(t *testing.T) {
 	s.refuse(&logv1.RemoveNodeOp{Name: "ant"}, codePrecondition, text.NodeHasCopies, "ant", 1)
 	s.loseHost("ant")
 }
+
+func TestEventNamesOwnerOfTakenAddress(t *testing.T) {
+	s := newScene(t, "ant", "bee")
+	s.apply(&logv1.SetAddressOp{NodeId: s.id("bee"), Address: "ant:1"})
+	s.wantEvents(event{"NodeMoved", "", "bee", text.AddressOfOtherNode.With("ant:1", "ant")})
+}

@@ -116,3 +116,20 @@ func TestUnmadeDiskIsMissingOnlyIfLostHostMayHaveIt(t *testing.T) {
 	s.reportFound("ant")
 	s.wantHost("web", "bee")
 }
+
+func TestVolumeIsFoundWithItsVMOrSetAside(t *testing.T) {
+	old := newScene(t, "ant", "bee")
+	uid := old.requestVolume("store", 30, "ant").GetVolume().Uid
+	old.addVM("web", statefulSpec(fields{"Volumes": specWithVolumes("store").Volumes}))
+	old.addVM("db", statefulSpec()) // keeps the record of bee after its loss
+	s := old.restored(hostsOff)
+	s.reportFound("bee", s.filesOf("web", fields{"Incarnation.Index": 900, "Disks": nil}))
+	wantFields(t, s.Volume("store"), fields{"Node": "bee", "Uid": uid})
+
+	s = old.restored(hostsOff)
+	s.loseHost("bee")
+	s.reportFound("ant")
+	s.wantVM("web", fields{"Searching": false, "Volumes.0.Uid": s.Volume("store").Uid})
+	news, _ := s.Since(s.index-1, false)
+	wantFields(t, news.Removed[0], fields{"Kind": logv1.Kind_KIND_VOLUME, "Uid": uid, "Name": "store"})
+}

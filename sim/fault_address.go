@@ -46,15 +46,16 @@ func (m *Machine) moveTo(address string) {
 func (d *Daemon) superviseMove() {
 	m, w := d.m, d.m.w
 	w.runLater(int64(8*time.Second), func() {
-		waits := d.node.Status().Wait != 0
-		if m.daemon != d || !waits && w.judges.newest.nodes[m.id].GetAddress() == m.movedTo && w.Leader() != nil {
+		waits, leader := d.node.Status().Wait != 0, w.Leader()
+		hasLeader := leader != nil && !leader.daemon.paused
+		if m.daemon != d || !waits && w.judges.newest.nodes[m.id].GetAddress() == m.movedTo && hasLeader {
 			return
 		}
 		var addresses []string
 		for _, s := range w.serverMachines() {
 			addresses = append(addresses, s.address())
 		}
-		confirm := waits && !m.confirmedMove && !m.isServerCopy && w.Leader() == nil
+		confirm := waits && !m.confirmedMove && !m.isServerCopy && !hasLeader
 		if d.paused || m.asleepUntil > w.now || !w.serversMoved || !confirm && slices.Equal(addresses, m.serverAddresses) {
 			d.superviseMove()
 			return

@@ -104,7 +104,7 @@ func (c *Contract) Observed(o core.Observed) (broken []string) {
 		c.hasInventory = true
 		for uid, h := range c.vms { // any order: each alike
 			if !slices.ContainsFunc(o.Reports, func(r vmm.Report) bool { return r.Instance.UID == uid }) {
-				h.lastReady = shim.Instance{} // the earlier daemon may not have reported the removal
+				h.files, h.lastReady = shim.Instance{}, shim.Instance{} // the earlier daemon may not have reported the removal
 			}
 		}
 		for _, r := range o.Reports { // started by an earlier daemon, or by the original of a cloned host

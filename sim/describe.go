@@ -57,6 +57,10 @@ func describeEnvelope(env *logv1.Envelope) string {
 		return fmt.Sprintf("%s to %d: epoch %d, nonce %x, assignments (%d, %d] x %d", word, g.NodeId, g.Epoch, g.Nonce, g.From, g.To, len(g.Assignments))
 	case *logv1.Envelope_Forward:
 		return fmt.Sprintf("%d commands passed on by %d", len(b.Forward.Commands), env.From)
+	case *logv1.Envelope_Hello:
+		return fmt.Sprintf("Hello of %d at %s, waiting %t", env.From, b.Hello.GetAddress(), b.Hello.GetWaiting())
+	case *logv1.Envelope_Directory:
+		return fmt.Sprintf("Directory of %d: leader %d", env.From, b.Directory.GetLeaderId())
 	}
 	return fmt.Sprintf("raft message of %d", env.From)
 }

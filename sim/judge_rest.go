@@ -309,6 +309,11 @@ func (w *World) fitsNowhere(v *cluster.State, vm *logv1.VM, now bool) bool {
 			only = append(only, vol.NodeId)
 		}
 	}
+	for _, d := range vm.Disks {
+		if (d.TakeOver != "" || d.Made && staysOnHost(vm)) && v.Node(d.NodeId) != nil {
+			only = append(only, d.NodeId)
+		}
+	}
 	if now {
 		for _, g := range v.History(vm.Name) {
 			vcpus, memory = max(vcpus, g.Spec.Vcpus), max(memory, g.Spec.MemoryMib)

@@ -565,3 +565,21 @@ func TestDeposedLeaderSendsNoEntries(t *testing.T) {
 		t.Errorf("sent %v", a.sent)
 	}
 }
+
+func TestChangeOfNodeDoesNotRepeatAdmission(t *testing.T) {
+	s := newSite(t, 3)
+	s.drop, s.at["a"].sent = func(_ *siteNode, m Message) bool { return hasSnapshot(m) }, nil
+	s.start(s.stop("c"), Config{Address: "x"})
+	s.run(3 * second)
+	begun := s.now
+	for i := range 4 {
+		s.submit(&logv1.Command{
+			Op:   &logv1.Command_TagOnly{TagOnly: &logv1.TagOnlyOp{Kind: logv1.Kind_KIND_NODE, Name: "c"}},
+			Tags: &logv1.TagChange{Labels: map[string]string{"n": fmt.Sprint(i)}},
+		})
+		s.run(helloInterval)
+	}
+	if sent, most := s.at["a"].countSent(hasSnapshot), 2+(s.now-begun)/admissionRetry; sent == 0 || int64(sent) > most {
+		t.Errorf("%d snapshots, want 1 to %d", sent, most)
+	}
+}

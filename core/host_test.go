@@ -236,6 +236,7 @@ func TestHostSearchesForTheLeader(t *testing.T) {
 	r.expect(r.wait(2*renewMs*milli).tick().lastSync.To, peerID)
 	r.expect(r.wait(minSyncInterval).step(Observed{Facts: &logv1.HostFacts{}}).lastSync.To, peerID)
 	visit(func() { r.renew() })
+	visit(func() { r.grant(&logv1.Grant{LeaderId: peerID}).wait(2*renewMs*milli + 1).tick() })
 	r.expect(r.grant(&logv1.Grant{LeaderId: selfID}).renew().lastSync.To, selfID)
 	visit(func() { r.answer(&logv1.Grant{}).wait(refusedRetryInterval).tick() })
 }

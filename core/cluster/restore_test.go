@@ -34,7 +34,7 @@ func TestRestoreStartsNextGeneration(t *testing.T) {
 	})
 	s.wantEvent("ClusterRestored", "", "heir", text.ClusterRestored.With(s.wall/1e9, old.index))
 	wantEqual(t, s.NodeByName("server"), nil)
-	s.wantNode("new", fields{"Server": nil, "Host.Suspect": false, "Host.Unsearched": true})
+	s.wantNode("new", fields{"Server": nil, "ChangeRevision": old.NodeByName("new").ChangeRevision, "Host.Suspect": false, "Host.Unsearched": true})
 	wantFields(t, s.NodeByName("ant").Host, fields{
 		"Suspect": true, "Off": false, "SilentSince": s.wallTime(), "RefusedBoot": "", "RefusedMachineIds": nil,
 		"HeardRevision": s.index, "SnapshotRevision": s.index, "PrepareRevision": s.index,

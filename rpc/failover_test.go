@@ -75,7 +75,10 @@ func startMuteServer(t *testing.T, says string) (address string) {
 				return
 			}
 			t.Cleanup(func() { conn.Close() })
-			io.WriteString(conn, says)
+			go func() {
+				conn.Read(make([]byte, 1)) // net/http rejects a response that arrives before its request
+				io.WriteString(conn, says)
+			}()
 		}
 	}()
 	return l.Addr().String()

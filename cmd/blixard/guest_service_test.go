@@ -194,7 +194,11 @@ func checkConfined(t *testing.T, n *Node, vm *logv1.VM) {
 				return nil
 			}
 			looked++
-			if d.Type()&fs.ModeSocket == 0 && info.Mode().Perm()&0o077 != 0 { // the directory protects a socket
+			others := info.Mode().Perm() & 0o077
+			if gid := info.Sys().(*syscall.Stat_t).Gid; int(gid) != os.Getgid() && strings.Contains(string(status), fmt.Sprintf("Gid:\t%d\t", gid)) {
+				others &^= 0o010 // the VM's own group may enter
+			}
+			if d.Type()&(fs.ModeSocket|fs.ModeSymlink) == 0 && others != 0 { // the directory protects sockets and links
 				t.Errorf("%s is %s: for others, too", path, info.Mode())
 			}
 			return nil

@@ -96,7 +96,7 @@ func (l *localCluster) findOrStart(ctx context.Context, starts startsLocal) (str
 	switch {
 	case started && (!state.Down || starts >= ifItExists):
 	case started:
-		return "", &failure.Failure{Code: failure.ExitError, What: "the cluster of this machine is stopped", Next: "'blixard start VM' or 'blixard run IMAGE' starts it again"}
+		return "", &failure.Failure{Code: failure.ExitError, What: "the node of this machine is stopped", Next: "'blixard start VM' or 'blixard run IMAGE' starts it again; 'blixard serve' runs it in the foreground"}
 	case starts < always:
 		f := &failure.Failure{Code: failure.ExitError, What: "there is no cluster on this machine", Next: "'blixard run IMAGE' starts one; 'blixard login TOKEN' uses another cluster"}
 		if errors.Is(unix.Access(filepath.Join("/run/blixard", socket.Name), unix.W_OK), unix.EACCES) {

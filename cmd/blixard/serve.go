@@ -19,7 +19,7 @@ type ServeCmd struct {
 	DataDir    string            `env:"BLIXARD_DATA_DIR" placeholder:"DIR" help:"Directory for persistent data (default /var/lib/blixard, or ~/.local/share/blixard without root)."`
 	RunDir     string            `env:"BLIXARD_RUN_DIR" placeholder:"DIR" help:"Directory for sockets and runtime files; use a short path in memory (default /run/blixard)."`
 	Cache      string            `env:"BLIXARD_CACHE_DIR" placeholder:"DIR" help:"Directory for files that can be recreated (default DATA_DIR/cache)."`
-	Listen     string            `env:"BLIXARD_LISTEN" placeholder:"HOST:PORT" help:"Address to listen on (default 127.0.0.1:7946). With none, only this machine reaches the node."`
+	Listen     string            `env:"BLIXARD_LISTEN" placeholder:"HOST:PORT" help:"Address to listen on (default: that of invite or join, or 127.0.0.1:7946). With none, only invite and join open a port."`
 	Advertise  string            `env:"BLIXARD_ADVERTISE" placeholder:"HOST:PORT" help:"Address or DNS name that other nodes use to reach this one (default: --listen)."`
 	Moved      bool              `env:"BLIXARD_MOVED" help:"Confirm that this server has a new address and is not a copy, if the others have no quorum."`
 	Servers    []string          `env:"BLIXARD_MOVED_SERVERS" placeholder:"HOST:PORT" help:"New addresses of the servers, if they have moved too."`

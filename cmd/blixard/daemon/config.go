@@ -164,6 +164,9 @@ func (c *Config) Defaults() (err error) {
 		}
 	}
 	c.Cache = cmp.Or(c.Cache, filepath.Join(c.DataDir, "cache"))
+	if _, err := os.Stat(filepath.Join(c.DataDir, addressFileName)); err == nil && c.Listen == "" && c.Advertise == "" {
+		c.Listen = NoPort // reopens the port of 'cluster init' or 'cluster join'
+	}
 	c.Listen = cmp.Or(c.Listen, "127.0.0.1:"+DefaultPort)
 	c.VMUsers = cmp.Or(c.VMUsers, runner.AutoUsers)
 	c.KVM = cmp.Or(c.KVM, kvm.Auto)

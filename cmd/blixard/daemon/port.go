@@ -45,7 +45,9 @@ func currentAddress(file string) string {
 	return address
 }
 
-func (d *daemon) addressFile() string { return filepath.Join(d.cfg.DataDir, "address") }
+const addressFileName = "address"
+
+func (d *daemon) addressFile() string { return filepath.Join(d.cfg.DataDir, addressFileName) }
 
 // OpenPort is rpc.Backend.
 func (d *daemon) OpenPort(ctx context.Context, advertise string) error {

@@ -37,9 +37,9 @@ func (n *Node) accepts(in Receive) bool {
 	case e.GetSync() != nil && in.Raft == nil:
 		return true // a host that the state does not have learns only that it was removed
 	case e.GetHello() != nil && in.Raft == nil:
-		return from != nil
+		return from != nil && (!from.Lost || cluster.IsServer(from))
 	case cluster.IsServer(from):
-		return !from.Lost || e.GetForward() == nil
+		return !from.Lost || e.GetForward() == nil && e.GetDirectory() == nil
 	}
 	return n.endorsed(e.From, in.Sender.Endorsements)
 }

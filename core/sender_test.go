@@ -124,3 +124,15 @@ func TestNewServerKeepsItsFirstListOfServers(t *testing.T) {
 	r.step(Observed{Inventory: true}).answer(&logv1.Grant{Servers: []*logv1.Node{r.peer}})
 	r.expect(r.hear(thirdID, raftpb.MsgHeartbeat, &raftpb.Message{}).recipients(raftpb.MsgHeartbeatResp), thirdID)
 }
+
+func TestEvictedNodeSendsNoAddresses(t *testing.T) {
+	for _, lost := range []bool{false, true} {
+		r := newRig(t)
+		r.peer.Lost, r.host.Lost = lost, lost
+		r.open()
+		for from, e := range map[*logv1.Node]*logv1.Envelope{r.host: helloEnvelope(&logv1.Hello{}), r.peer: directoryEnvelope(&logv1.Directory{})} {
+			e.From = from.Id
+			r.expect(r.node.accepts(Receive{Envelope: e, Sender: Sender{Key: from.Key}}), !lost)
+		}
+	}
+}

@@ -98,15 +98,15 @@ func (s *State) rememberAnswer(cmd *logv1.Command, resp *logv1.Response) {
 	})
 }
 
-// expireAnswers drops a few answers that are older than the window or exceed maxRemembered.
+// expireAnswers drops a few answers that are older than the window, and all that exceed maxRemembered.
 func (s *State) expireAnswers() {
 	window := uint64(s.meta.GetSettings().GetDedupeWindowMs()) * 1e6
-	for range 16 {
+	for i := 0; ; i++ {
 		age, key, ok := s.idx.AnswersByAge.Min()
 		switch {
 		case !ok:
 			return
-		case loggedAt(age)+window < s.meta.LoggedTime:
+		case i < 16 && loggedAt(age)+window < s.meta.LoggedTime:
 			s.forgetAnswer(key, true)
 		case s.answerCount > s.retention.answers:
 			s.forgetAnswer(s.oldestOfBusiest(), false)

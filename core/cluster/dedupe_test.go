@@ -258,3 +258,13 @@ func TestSplitDedupeKeyAcceptsDamagedKeys(t *testing.T) {
 		wantEqual(t, [2]string{user, id}, want)
 	}
 }
+
+func TestOneEntryDropsAllAnswersAboveTheLimit(t *testing.T) {
+	f := newFixture(t)
+	for i := range 100 {
+		f.apply(&logv1.Command{Principal: "ann", RequestId: idOf(f.index, i)})
+	}
+	f.retention.answers = 5
+	f.apply(&logv1.PlaceOp{})
+	wantEqual(t, f.answerCount, 5)
+}

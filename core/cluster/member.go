@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"cmp"
+	"encoding/binary"
 	"slices"
 
 	"github.com/blixard/blixard/core/text"
@@ -140,8 +141,20 @@ func (s *State) setAddress(e *entry, op *logv1.SetAddressOp) *logv1.Response {
 	default:
 		s.addEvent(e, "NodeMoved", "", n.Name, text.At.With(n.Address))
 	}
-	s.putRecord(nodeKey(n.Id), n)
-	return nodeResponse(n)
+	if s.putRecord(nodeKey(n.Id), n); n.Address != old.Address {
+		s.resendAddresses(e)
+	}
+	return nodeResponse(s.Node(n.Id))
+}
+
+// resendAddresses resends the assignments for which a host may have to call another node: those of
+// VMs that move, or whose newest spec is not built yet.
+func (s *State) resendAddresses(e *entry) {
+	for _, key := range s.idx.PlacedVMs.Keys() {
+		if vm := s.VMByUID(key[8:]); isMovingLive(vm) || vm.Status.GetBuiltGeneration() != vm.SpecGeneration {
+			s.putAssignmentOn(e, clone(vm), copyNode(s.Node(binary.BigEndian.Uint64([]byte(key)))))
+		}
+	}
 }
 
 // FirstID is the id of the node that founds a cluster.

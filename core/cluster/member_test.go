@@ -211,3 +211,13 @@ func TestEventNamesOwnerOfTakenAddress(t *testing.T) {
 	s.apply(&logv1.SetAddressOp{NodeId: s.id("bee"), Address: "ant:1"})
 	s.wantEvents(event{"NodeMoved", "", "bee", text.AddressOfOtherNode.With("ant:1", "ant")})
 }
+
+func TestNewAddressReachesTheSourceOfAMove(t *testing.T) {
+	s := webScene(t, statelessSpec())
+	s.accept(&logv1.MigrateVMOp{Name: "web"})
+	before := s.index
+	s.apply(&logv1.SetAddressOp{NodeId: s.id("bee"), Address: "elsewhere:1"})
+	if _, list := s.Assignments(s.id("ant"), before); len(list) != 1 || list[0].Migration.PeerAddress != "elsewhere:1" {
+		t.Errorf("the source gets %v", list)
+	}
+}

@@ -20,7 +20,8 @@ var unitTemplate = template.Must(template.New("").Parse(`# Written by 'blixard r
 [Unit]
 Description=VMs of this machine (blixard run)
 Documentation=https://github.com/blixard/blixard
-After=network.target
+Wants=network-online.target
+After=network-online.target
 
 [Service]
 Type=notify

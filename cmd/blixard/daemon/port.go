@@ -29,7 +29,8 @@ import (
 const detectedMark = "detected"
 
 // currentAddress returns the address for the content of the file. A detected address is detected
-// again if the machine no longer has it.
+// again if the machine no longer has it, and has a route of the same family. Otherwise the machine
+// may still be waiting for DHCP.
 func currentAddress(file string) string {
 	address, origin, _ := strings.Cut(strings.TrimSpace(file), "\n")
 	server, detected := strings.CutPrefix(origin, detectedMark)
@@ -39,7 +40,7 @@ func currentAddress(file string) string {
 	}
 	if l, err := net.ListenPacket("udp", net.JoinHostPort(host, "0")); err == nil {
 		l.Close()
-	} else if ip := machineAddress(strings.TrimSpace(server)); ip != nil {
+	} else if ip := routeAddress(strings.TrimSpace(server)); ip != nil && (ip.To4() == nil) == strings.Contains(host, ":") {
 		return net.JoinHostPort(ip.String(), port)
 	}
 	return address
@@ -156,14 +157,22 @@ func (d *daemon) relayTargets() []string {
 	return nil
 }
 
-// machineAddress returns the source address of the route to a server, or of the default route,
-// or else any address of this machine. No packet is sent.
-func machineAddress(server string) net.IP {
+// routeAddress returns the source address of the route to a server, or of the default route, or nil.
+// No packet is sent.
+func routeAddress(server string) net.IP {
 	for _, to := range []string{server, "192.0.2.1:9", "[2001:db8::1]:9"} {
 		if conn, err := net.Dial("udp", to); err == nil {
 			conn.Close()
 			return conn.LocalAddr().(*net.UDPAddr).IP
 		}
+	}
+	return nil
+}
+
+// machineAddress returns routeAddress, or else any address of this machine.
+func machineAddress(server string) net.IP {
+	if ip := routeAddress(server); ip != nil {
+		return ip
 	}
 	addresses, _ := net.InterfaceAddrs()
 	for _, a := range addresses {

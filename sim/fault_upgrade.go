@@ -2,6 +2,7 @@ package sim
 
 import (
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/blixard/blixard/core/cluster"
@@ -80,4 +81,13 @@ func (m *Machine) retryOutdatedBinary() {
 		m.level = nextLevel
 	}
 	m.restartDaemon(uniformDelay(m.rand, 5*time.Second, 10*time.Second))
+}
+
+// upgradeLagging upgrades the healed hosts whose program is below the cluster's level.
+func (w *World) upgradeLagging() {
+	for _, m := range w.machines {
+		if level := w.judges.levels.level; m.member && m.level < level && !slices.Contains(w.stillBroken, m) {
+			m.installBinary(level)
+		}
+	}
 }

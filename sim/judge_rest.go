@@ -62,6 +62,7 @@ func (w *World) awaitConvergence(promise, healing string) {
 			w.traceText(nil, "all rests that can")
 			return
 		}
+		w.upgradeLagging() // the level may have risen since the healing
 		if long := wanting.findOverdue(w); long != "" {
 			w.failRun(promise, "%s\n%s", long, w.describeNodes())
 		}

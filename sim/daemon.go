@@ -344,7 +344,7 @@ func (d *Daemon) sendObservation(o core.Observed) {
 // in a later one, so every other action includes it.
 func (d *Daemon) reportDone(a vmm.Action, err string) {
 	o := core.Observed{Done: []vmm.Done{{Action: a.ID, UID: a.Instance.UID, Err: err, Image: d.image, Missing: d.missing}}}
-	if dir, ok := d.m.dirs.Get(a.Instance.UID); ok && a.ID%2 == 0 && !d.betweenBoots(dir) {
+	if dir, ok := d.m.dirs.Get(a.Instance.UID); ok && a.ID%2 == 0 && !d.betweenBoots(dir) && !mutant.On("BlindInventory") {
 		o.Reports = []vmm.Report{d.m.buildReport(dir)}
 	}
 	d.sendObservation(o)

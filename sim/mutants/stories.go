@@ -151,7 +151,9 @@ func unknownLeader(s *sim.Story) {
 	cutLink(s, back, s.Machines()[1], time.Minute)
 	cutLink(s, back, s.Machines()[2], time.Minute)
 	s.Until("it is back", time.Minute, func() bool { return back.Applied() != 0 })
-	s.Pass(5 * time.Second)
+	if s.Pass(10 * time.Second); back.Applied() < s.View().NodeByName("n5").Id {
+		s.Fail(atRest, "n1 has not caught up with the leader %s", s.Leader().Name)
+	}
 	s.Heal()
 	s.Rest()
 }
@@ -255,14 +257,15 @@ func grantWhileFencing(s *sim.Story) {
 	vm := sim.ReplaceVM()
 	vm.Require = map[string]string{"name": host.Name}
 	s.Order(sim.Create, "a", vm)
-	at(window - 300*time.Millisecond)
-	// The host's Sync arrives, which delays the fence by a second. The quorum check takes slightly
-	// longer, but the leader doesn't step down.
+	at(window - 281*time.Millisecond)
+	// The host's Sync arrives, and its quorum check lasts until the fence is proposed.
 	for _, m := range s.Machines()[:3] {
 		if m != leader {
-			s.Strike(sim.Clog{From: m.N(), To: leader.N(), For: 1200 * time.Millisecond})
+			s.Strike(sim.Clog{From: m.N(), To: leader.N(), For: 510 * time.Millisecond})
 		}
 	}
+	at(window - 279*time.Millisecond)
+	delayOutgoing(s, host, 2*time.Second) // no further Sync takes part
 	at(30 * time.Second)
 }
 

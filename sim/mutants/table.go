@@ -228,7 +228,7 @@ var All = []Mutant{
 	},
 	{
 		Name: "LabelsForgotten", What: "an update of a spec forgets the labels in the same request",
-		Caught: []string{lost},
+		Caught: []string{"a request has its effect", lost},
 	},
 	{
 		Name: "ClockInRequestID", What: "request ids begin with the time by the client's clock",
@@ -521,7 +521,7 @@ var All = []Mutant{
 	},
 	{
 		Name: "ShorterAtOnce", What: "a shorter lease takes effect before its host has received it",
-		Caught: []string{twoCopies, placed}, Story: shortenLease,
+		Caught: []string{twoCopies, placed, tooLong}, Story: shortenLease,
 	},
 	{
 		Name: "FenceOfOldTerm", What: "a fence counts in whatever term it was appended",
@@ -663,7 +663,7 @@ var All = []Mutant{
 	},
 	{
 		Name: "KillLies", What: "a kill is reported as done while the VM lives",
-		Caught: []string{atRest, twoCopies}, Harder: sim.Deaf,
+		Caught: []string{atRest, twoCopies, keeps}, Harder: sim.Deaf,
 	},
 	{
 		Name: "UnknownIsDeleted", What: "a VM that the backup of a restored cluster does not know is deleted",

@@ -42,6 +42,9 @@ func (w *World) sendMessage(from *Machine, msg *core.Message) {
 	to := w.byAddress[msg.Address]
 	if to == nil { // the sender has no address for this node yet
 		w.countEvent("NoAddress")
+		if msg.State != nil { // Raft sends nothing more to this node until the transport reports the failure
+			w.push(event{at: w.now + int64(time.Second), kind: evSnapshotSent, m: from, life: from.daemon.life, n: msg.To << 1})
+		}
 		return
 	}
 	if msg.State != nil {

@@ -861,7 +861,7 @@ var All = []Mutant{
 	},
 	{
 		Name: "FailedPullDropsTag", What: "a pull takes the tag from the older image before it checks its own file",
-		Caught: []string{keepsTag}, Harder: sim.Containers,
+		Caught: []string{keepsTag, "a refusal or a dry run changes nothing"}, Harder: sim.Containers,
 	},
 	{
 		Name: "UpdateChangesKernel", What: "an update gives a VM the newest kernel",

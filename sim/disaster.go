@@ -117,8 +117,10 @@ func (w *World) isIdle() bool {
 // hasUnboundedGuest reports whether a guest could still run after the waiting time of a restore.
 // Such a guest has no lease, or a longer one than the backup allows for.
 func (w *World) hasUnboundedGuest(m *Machine) bool {
+	s := w.backup.Meta().Settings
+	wait := max(w.backup.SettledAfter(), cluster.Window(s, s.LongLeaseMs)) // the documented wait, also if SettledAfter has a bug
 	binds := func(b bound) bool {
-		return b.class != logv1.LeaseClass_LEASE_CLASS_NONE && cluster.Window(w.backup.Meta().Settings, b.ms) <= w.backup.SettledAfter()
+		return b.class != logv1.LeaseClass_LEASE_CLASS_NONE && cluster.Window(s, b.ms) <= wait
 	}
 	return slices.ContainsFunc(m.guests, func(g *guest) bool {
 		return !binds(g.dir.bound) || g.dir.nextBound != nil && !binds(*g.dir.nextBound)

@@ -67,3 +67,34 @@ func addDiskThenLoseHost(s *sim.Story) {
 	s.Strike(sim.Isolate{Node: host.N(), For: 2 * time.Minute})
 	s.Pass(2 * time.Minute)
 }
+
+// The host of a stopped VM is fenced, and returns with the VM's only disk.
+func stoppedVMOfFencedHost(s *sim.Story) {
+	s.UploadImage()
+	vm := sim.ImageVM()
+	vm.OnHostLoss = logv1.OnHostLoss_ON_HOST_LOSS_REPLACE
+	s.Order(sim.Create, "a", vm)
+	_, host := s.AwaitRunning("a")
+	s.Order(sim.Stop, "a", nil)
+	s.Pass(30 * time.Second)
+	s.Strike(sim.Isolate{Node: host.N(), For: time.Minute})
+	s.Pass(90 * time.Second)
+}
+
+// A VM moves with its disk after the backup from which the cluster is restored.
+func moveAfterBackup(s *sim.Story) {
+	s.UploadImage()
+	s.Order(sim.Cordon, "n1", nil)
+	vm := sim.ImageVM()
+	vm.OnHostLoss = logv1.OnHostLoss_ON_HOST_LOSS_WAIT
+	s.Order(sim.Create, "a", vm)
+	s.AwaitRunning("a")
+	s.RestoreAfter(func() {
+		s.Order(sim.MoveVM, "a", nil)
+		s.Pass(time.Minute)
+	})
+	s.Pass(3 * time.Minute)
+	if uid, _ := s.Running("a"); uid == "" {
+		s.Fail(atRest, "the VM does not run, although a member has its newest disk: %v", s.View().VM("a").GetStatus())
+	}
+}

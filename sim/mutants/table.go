@@ -1,6 +1,9 @@
 package mutants
 
-import "github.com/blixard/blixard/sim"
+import (
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim"
+)
 
 // The names of the promises that the simulator checks.
 const (
@@ -671,7 +674,8 @@ var All = []Mutant{
 	},
 	{
 		Name: "BackupIsBelieved", What: "a restored cluster starts VMs where the backup has them, and asks no host for newer disks",
-		Caught: []string{newestBytes, keepsBytes}, Harder: sim.Disasters,
+		Caught: []string{newestBytes, keepsBytes, atRest}, Story: moveAfterBackup,
+		Config: sim.Config{Servers: 1, Hosts: 2, Settings: &logv1.Settings{LongLeaseMs: 30_000}},
 	},
 	{
 		Name: "OnlyImagesKeepData", What: "what a NixOS system or a process has written does not keep it on its host",
@@ -699,7 +703,7 @@ var All = []Mutant{
 	},
 	{
 		Name: "DeletedBeforeItRan", What: "a host deletes a VM's disks before the VM has others",
-		Caught: []string{keepsBytes, newestBytes},
+		Caught: []string{keepsBytes, newestBytes}, Story: stoppedVMOfFencedHost,
 	},
 	{
 		Name: "RemoveLies", What: "a VM's files are reported as removed while they are there",

@@ -162,6 +162,9 @@ func (w *World) listMismatches() (why []string) {
 		if n.Lost && len(w.stillBroken) == 0 {
 			why = append(why, fmt.Sprintf("%s is lost, and %d VMs are still placed there", n.Name, n.GetHost().GetInstances()))
 		}
+		if w.generation > 1 && n.Host != nil && (v.Meta().Unsettled || n.Host.Suspect || n.Host.EpochState != logv1.EpochState_EPOCH_STATE_ACTIVE) {
+			why = append(why, fmt.Sprintf("%s can't start the VMs of the backup yet", n.Name))
+		}
 		if m := w.byID(n.Id); m != nil {
 			least = min(least, m.level)
 		}

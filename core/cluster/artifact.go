@@ -132,14 +132,7 @@ func (s *State) tagArtifact(e *entry, op *logv1.TagOp) *logv1.Response {
 		}
 	}
 	// Names are unique, so remove this one from its previous artifact.
-	var holder *logv1.ArtifactRecord
-	s.Artifacts(func(a *logv1.ArtifactRecord) bool {
-		if op.Name != "" && a.Name == op.Name {
-			holder = a
-		}
-		return holder == nil
-	})
-	if holder != nil && holder.Digest != op.Digest {
+	if holder := s.Image(op.Name); holder != nil && holder.Name == op.Name {
 		h := clone(holder)
 		h.Name = ""
 		s.putArtifact(e, h)

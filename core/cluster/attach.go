@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"encoding/binary"
 	"fmt"
 	"net/netip"
 	"slices"
@@ -148,7 +149,7 @@ func (s *State) describeOwner(uid string, me *logv1.VM) string {
 func (s *State) newMac(uid string, i int, mine map[string]bool) string {
 	for try := 0; ; try++ {
 		h := recordHash(uid, []byte{byte(i), byte(try), byte(try >> 8)})
-		mac := fmt.Sprintf("02:%02x:%02x:%02x:%02x:%02x", byte(h), byte(h>>8), byte(h>>16), byte(h>>24), byte(h>>32))
+		mac := strings.ReplaceAll(fmt.Sprintf("02 % x", binary.LittleEndian.AppendUint64(nil, h)[:5]), " ", ":")
 		if _, taken := s.idx.MACOwners.Get(mac); !taken && !mine[mac] {
 			return mac
 		}
@@ -172,16 +173,14 @@ func (s *State) interfaceConfigs(vm *logv1.VM) (list []*logv1.InterfaceConfig) {
 
 // hostPorts returns the host ports that a spec forwards, sorted.
 func hostPorts(spec *logv1.VMSpec) (list []*logv1.HostPort) {
-	for _, p := range spec.GetFlake().GetConfig().GetPorts() {
-		list = unionPorts(list, []*logv1.HostPort{{Port: p.HostPort, Protocol: vmspec.ProtocolOf(p)}})
-	}
+	forwards := spec.GetFlake().GetConfig().GetPorts()
 	for _, w := range spec.GetNetworks() {
-		for _, p := range w.Ports {
-			list = append(list, &logv1.HostPort{Port: p.HostPort, Protocol: vmspec.ProtocolOf(p)})
-		}
+		forwards = append(slices.Clip(forwards), w.Ports...)
 	}
-	slices.SortFunc(list, func(a, b *logv1.HostPort) int { return int(vmspec.PortNumber(a)) - int(vmspec.PortNumber(b)) })
-	return list
+	for _, p := range forwards {
+		list = append(list, &logv1.HostPort{Port: p.HostPort, Protocol: vmspec.ProtocolOf(p)})
+	}
+	return unionPorts(list)
 }
 
 func portKey(node uint64, p *logv1.HostPort) string {
@@ -220,16 +219,11 @@ func (s *State) reindexPortSpaces(o, n *logv1.Node) {
 	}
 }
 
-// unionPorts returns the sorted union of a and b.
-func unionPorts(a, b []*logv1.HostPort) []*logv1.HostPort {
-	all := slices.Clone(a)
-	for _, p := range b {
-		if !slices.ContainsFunc(a, func(o *logv1.HostPort) bool { return vmspec.PortNumber(o) == vmspec.PortNumber(p) }) {
-			all = append(all, p)
-		}
-	}
+// unionPorts returns each port of the lists once, sorted.
+func unionPorts(lists ...[]*logv1.HostPort) []*logv1.HostPort {
+	all := slices.Concat(lists...)
 	slices.SortFunc(all, func(a, b *logv1.HostPort) int { return int(vmspec.PortNumber(a)) - int(vmspec.PortNumber(b)) })
-	return all
+	return slices.CompactFunc(all, func(a, b *logv1.HostPort) bool { return vmspec.PortNumber(a) == vmspec.PortNumber(b) })
 }
 
 // reindexPorts updates portOwners when a VM changes from o to n.

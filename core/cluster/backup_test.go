@@ -8,6 +8,7 @@ import (
 	"io"
 	"strings"
 	"testing"
+	"testing/iotest"
 
 	"google.golang.org/protobuf/proto"
 
@@ -136,6 +137,15 @@ func TestReadBackupNamesTheDamage(t *testing.T) {
 	} {
 		if _, _, err := ReadBackup(strings.NewReader(content)); err == nil || !strings.HasPrefix(err.Error(), want) {
 			t.Errorf("%q: got %v, want %s", content, err, want)
+		}
+	}
+}
+
+func TestBackupFromBrokenStreamIsReportedAsTruncated(t *testing.T) {
+	for _, end := range []error{io.EOF, io.ErrUnexpectedEOF} {
+		stream := io.MultiReader(strings.NewReader(backupMagic), iotest.ErrReader(fmt.Errorf("receive: %w", end)))
+		if _, _, err := ReadBackup(stream); !errors.Is(err, ErrBackup) || !strings.HasSuffix(err.Error(), "the file ends here") {
+			t.Errorf("%v: got %v", end, err)
 		}
 	}
 }

@@ -255,3 +255,15 @@ func TestSinceResumesFromItsFloors(t *testing.T) {
 	s.meta.EventFloor = floor + 1
 	wantValues(t, []bool{resumes(floor, false), resumes(floor, true), resumes(floor+1, true)}, true, false, true)
 }
+
+func TestWatchResumesAfterTheDocumentedNumberOfDeletions(t *testing.T) {
+	const seen, kept = 7, 65_536 // docs/api.md
+	s := New()
+	for i := range uint64(kept + 1) {
+		s.addTombstone(&entry{index: seen + i}, &logv1.Removed{})
+	}
+	news, _ := s.Since(seen, false)
+	wantEqual(t, len(news.Removed), kept)
+	_, ok := s.Since(seen-1, false)
+	wantEqual(t, ok, false)
+}

@@ -120,3 +120,14 @@ func TestRespondingHostIsEvictedButNotConfirmedOff(t *testing.T) {
 	s.accept(op)
 	s.wantHost("web", "ant-lost")
 }
+
+func TestVMThatBeginsToWaitOnLostHostStartsOnlyWithNewDisks(t *testing.T) {
+	s := webScene(t, statefulSpec(fields{"OnHostLoss": replace}))
+	s.loseHost("ant")
+	s.accept(updateCmd("web", statefulSpec(fields{"OnHostLoss": wait})))
+	s.fence("ant-lost", epochFenced, epochFencedLong)
+	s.wantVM("web", fields{"Run": false, "Placement": nil})
+	wantRefused(t, s.requestStart("web"), "can't start without")
+	wantAccepted(t, s.requestStart("web", "data", "logs"))
+	s.wantHost("web", "bee")
+}

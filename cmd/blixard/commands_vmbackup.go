@@ -346,9 +346,7 @@ func (s *session) restoreImage(a *blixardv1.ImageRef, b *backupReader) error {
 
 // writeDisk creates a volume from the next disk of a backup.
 func (s *session) writeDisk(session uint64, name, disk, host string, beside *blixardv1.VMSpec, b *backupReader) (*blixardv1.Volume, error) {
-	vm := proto.CloneOf(beside)
-	vm.Volumes = nil
-	opts := &blixardv1.WriteVolumeOptions{Name: name, Node: host, VmSpec: vm, Session: session}
+	opts := &blixardv1.WriteVolumeOptions{Name: name, Node: host, VmSpec: beside, Session: session}
 	stream := s.API.Disk.WriteVolume(s.ctx)
 	for ended := false; !ended; {
 		data, err := b.nextDiskPart(disk)

@@ -77,6 +77,11 @@ func (s *State) createVolume(e *entry, op *logv1.CreateVolumeOp) *logv1.Response
 	if err := vmspec.ValidateVolume(op.Name, op.Spec); err != nil {
 		return &logv1.Response{Error: err}
 	}
+	if op.Beside != nil {
+		if err := vmspec.ValidateVM("a", op.Beside); err != nil {
+			return &logv1.Response{Error: err}
+		}
+	}
 	if old := s.Volume(op.Name); old != nil {
 		if old.Deleting {
 			return refuse(logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, text.VolumeStillDeleting, op.Name, old.Status.GetMessage())

@@ -766,3 +766,13 @@ func TestLostHostLosesItsVolumes(t *testing.T) {
 	wantProto(t, s.Volume("data").Status, &logv1.VolumeStatus{Phase: volumeLost, Message: why})
 	wantList(t, listOf(s.Volumes), s.Volume("data"), other)
 }
+
+func TestUploadedVolumeRequiresValidSpecOfItsVM(t *testing.T) {
+	s := newSite(t)
+	for field, spec := range map[string]*logv1.VMSpec{
+		"spec.networks[0].ports[0].host_port": imageSpec(userInterface(1 << 16)),
+		"spec.image.disks[0].size_mib":        specWithDisks(&logv1.Disk{Name: "root", SizeMib: 1<<64 - 60000}), // the sum with the volume is 0
+	} {
+		s.refuseInvalid(&logv1.CreateVolumeOp{Name: "data", Spec: &logv1.VolumeSpec{SizeMib: 60000}, Written: true, Beside: spec}, field)
+	}
+}

@@ -15,17 +15,18 @@ type retention struct {
 
 // addEvent stores an event. The message is a marker of package text. vm and node may be empty.
 func (s *State) addEvent(e *entry, kind, vm, node, message string) {
-	s.eventBy(e, e.cmd.GetPrincipal(), kind, vm, node, message)
+	subject := s.VM(vm)
+	if e.subjectVM.GetName() == vm {
+		subject = e.subjectVM
+	}
+	s.eventBy(e, e.cmd.GetPrincipal(), kind, vm, subject.GetUid(), node, message)
 }
 
-// eventBy stores an event that a principal has caused, possibly with an earlier entry.
-func (s *State) eventBy(e *entry, principal, kind, vm, node, message string) {
+// eventBy stores an event that a principal has caused, possibly with an earlier entry. The VM with
+// the uid may no longer exist.
+func (s *State) eventBy(e *entry, principal, kind, vm, uid, node, message string) {
 	if e.eventCount > 0xffff {
 		return
-	}
-	uid := s.VM(vm).GetUid()
-	if e.subjectVM.GetName() == vm {
-		uid = e.subjectVM.GetUid()
 	}
 	s.putRecord(eventKey(e.index, e.eventCount), &logv1.Event{
 		Index: e.index, WallTime: e.cmd.GetWallTime(), Type: kind, Vm: vm, Node: node, VmUid: uid,

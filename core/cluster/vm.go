@@ -162,7 +162,7 @@ func (s *State) dropVM(e *entry, vm *logv1.VM) {
 	s.deleteRecord(hostKeyPrefix + vm.Name)
 	s.freeVolumes(e, vm)
 	s.addTombstone(e, &logv1.Removed{Kind: logv1.Kind_KIND_VM, Uid: vm.Uid, Name: vm.Name})
-	s.eventBy(e, vm.DeletedBy, "VMDeleted", vm.Name, "", text.VMDeleted.With())
+	s.eventBy(e, vm.DeletedBy, "VMDeleted", vm.Name, vm.Uid, "", text.VMDeleted.With())
 }
 
 // describeDeletion returns what the deletion of a VM is waiting for.

@@ -310,7 +310,7 @@ func (s *State) dropSnapshot(e *entry, node *logv1.Node, p *logv1.VMSnapshot, wh
 	s.addReferences(e, specArtifacts(p.Spec), -1)
 	s.deleteRecord(snapshotKey(p.Name))
 	s.addTombstone(e, &logv1.Removed{Kind: logv1.Kind_KIND_SNAPSHOT, Uid: p.Uid, Name: p.Name})
-	s.addEvent(e, "SnapshotDeleted", p.Vm, p.Node, text.SnapshotNote.With(p.Name, why))
+	s.eventBy(e, e.cmd.GetPrincipal(), "SnapshotDeleted", p.Vm, p.VmUid, p.Node, text.SnapshotNote.With(p.Name, why))
 	s.retryPending()
 }
 
@@ -381,7 +381,7 @@ func (s *State) failSnapshot(e *entry, node *logv1.Node, p *logv1.VMSnapshot, wh
 	s.putRecord(snapshotKey(p.Name), p)
 	s.markKeepListChanged(e, node)
 	s.retryDrains()
-	s.addEvent(e, "SnapshotFailed", p.Vm, node.Name, text.SnapshotNote.With(p.Name, why))
+	s.eventBy(e, e.cmd.GetPrincipal(), "SnapshotFailed", p.Vm, p.VmUid, node.Name, text.SnapshotNote.With(p.Name, why))
 }
 
 // failPendingSnapshots fails the snapshots still to be taken of a VM on node. The caller must store

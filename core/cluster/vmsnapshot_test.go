@@ -707,3 +707,15 @@ func TestLabelDoesNotStallDeletionOfSnapshot(t *testing.T) {
 		t.Errorf("the snapshot still exists: %v", b.Snapshot("s"))
 	}
 }
+
+func TestSnapshotEventIsNotAboutLaterVMOfTheSameName(t *testing.T) {
+	s := newSite(t)
+	uid := s.runVM("web", snapshotSpec()).Uid
+	s.takeSnapshot("old", "web")
+	s.deleteAndAck("web")
+	s.runVM("web", snapshotSpec())
+	s.accept(&logv1.DeleteSnapshotOp{Name: "old"})
+	s.confirmKeepList(s.ant)
+	news, _ := s.Since(s.index-1, true)
+	wantFields(t, news.Events[0], fields{"Type": "SnapshotDeleted", "Vm": "web", "VmUid": uid})
+}

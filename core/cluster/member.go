@@ -148,8 +148,13 @@ func (s *State) setAddress(e *entry, op *logv1.SetAddressOp) *logv1.Response {
 }
 
 // resendAddresses resends the assignments for which a host may have to call another node: those of
-// VMs that move, or whose newest spec is not built yet.
+// VMs that move, or whose newest spec is not built yet. The lists of runners to prebuild are resent, too.
 func (s *State) resendAddresses(e *entry) {
+	var preparing []uint64
+	for _, key := range s.idx.PreparedRunners.Keys() {
+		preparing = append(preparing, binary.BigEndian.Uint64([]byte(key)))
+	}
+	s.notifyPrebuildHosts(e, preparing)
 	for _, key := range s.idx.PlacedVMs.Keys() {
 		if vm := s.VMByUID(key[8:]); isMovingLive(vm) || vm.Status.GetBuiltGeneration() != vm.SpecGeneration {
 			s.putAssignmentOn(e, clone(vm), copyNode(s.Node(binary.BigEndian.Uint64([]byte(key)))))

@@ -157,5 +157,8 @@ func (s *State) readmitNode(e *entry, op *logv1.ReadmitOp) *logv1.Response {
 	s.putRecord(nodeKey(n.Id), n)
 	s.raiseLevel(e)
 	s.addEvent(e, "NodeReadmitted", "", n.Name, text.NodeReadmitted.With(op.Generation, n.Address))
-	return nodeResponse(n)
+	if n.Address != old.Address {
+		s.resendAddresses(e)
+	}
+	return nodeResponse(s.Node(n.Id))
 }

@@ -133,6 +133,7 @@ func (s *State) choosePrebuildHosts(e *entry, vm *logv1.VM) {
 			if len(nodes) >= want {
 				break
 			}
+			s.fillPortsAndDevices(h, n, vm.Uid)
 			if h.ID != here && !slices.Contains(nodes, h.ID) && len(schedule.Obstacles(nil, h, n)) == 0 {
 				nodes = append(nodes, h.ID)
 			}
@@ -141,16 +142,16 @@ func (s *State) choosePrebuildHosts(e *entry, vm *logv1.VM) {
 	slices.Sort(nodes)
 	old := vm.PreparedNodes
 	vm.PreparedNodes = nodes
-	s.notifyPrebuildHosts(e, vm, slices.Concat(old, nodes))
+	s.notifyPrebuildHosts(e, slices.Concat(old, nodes))
 }
 
 func (s *State) releasePrebuildHosts(e *entry, vm *logv1.VM) {
-	s.notifyPrebuildHosts(e, vm, vm.PreparedNodes)
+	s.notifyPrebuildHosts(e, vm.PreparedNodes)
 }
 
 // notifyPrebuildHosts advances the PrepareRevision of nodes, so that they receive their new list of
 // runners.
-func (s *State) notifyPrebuildHosts(e *entry, vm *logv1.VM, nodes []uint64) {
+func (s *State) notifyPrebuildHosts(e *entry, nodes []uint64) {
 	slices.Sort(nodes)
 	for _, id := range slices.Compact(nodes) {
 		if s.Node(id).GetHost() == nil {

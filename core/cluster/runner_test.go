@@ -203,3 +203,28 @@ func TestPinsApplyToNewSystems(t *testing.T) {
 	s.accept(&logv1.SetPinsOp{Pins: &logv1.Pins{}})
 	wantFields(t, s.assigned("ant", "web"), fields{"Pins": pins, "Sources.0.Artifact": aKernel})
 }
+
+func TestPrebuildHostHasFreeInterfacesAndPorts(t *testing.T) {
+	tap := systemSpec()
+	tap.GetNixos().Networks = []*logv1.Network{{Kind: &logv1.Network_Tap{Tap: &logv1.Tap{Id: "tap0"}}}}
+	for _, spec := range []*logv1.VMSpec{tap, edited(systemSpec(), forwarding(80))} {
+		s := newScene(t, "ant", "bee", "cat")
+		for _, host := range []string{"ant", "cat"} { // the VM's own port is not a conflict
+			s.changeFacts(host, fields{"PortSpace": "shared"})
+		}
+		s.addVM("rival", edited(spec, onlyOn("bee")))
+		s.runVM("web", edited(spec, fields{"Prebuild": 2}))
+		s.wantVM("web", fields{"PreparedNodes": []uint64{s.id("cat")}})
+	}
+}
+
+func TestPrebuildHostGetsNewAddressOfHolder(t *testing.T) {
+	s := webScene(t, edited(systemSpec(), fields{"Prebuild": 1}))
+	s.apply(&logv1.SetAddressOp{NodeId: s.id("ant"), Address: "ant:2"})
+	s.wantNode("bee", fields{"Host.PrepareRevision": s.index})
+	wantValues(t, s.Preparations(s.id("bee"))[0].Addresses, "ant:2")
+
+	s.apply(&logv1.RestoreOp{NodeId: FirstID, Node: &logv1.AddNodeOp{Name: "server", Address: "server:1", Server: true, Level: Level}})
+	wantAccepted(t, s.apply(&logv1.ReadmitOp{NodeId: s.id("ant"), Generation: 7, Node: &logv1.AddNodeOp{Address: "ant:3", Level: Level}}))
+	s.wantNode("bee", fields{"Host.PrepareRevision": s.index})
+}

@@ -155,7 +155,7 @@ func (u *Unit) planIncoming(now int64, c Context) *Action {
 		return u.planKill(now, c)
 	}
 	if u.move.takeOverAt == 0 {
-		u.move.takeOverAt = max(now, 1)
+		u.move.takeOverAt = now
 	}
 	u.move.retryAt = now + second
 	u.setStatus(logv1.Phase_PHASE_STARTING, "TakingOver", "it has arrived, and resumes")

@@ -231,12 +231,12 @@ func (u *Unit) planBuild(now int64, c Context) *Action {
 	w := u.Want
 	lost := w.Runner == nil && (w.Spec.GetNixos() != nil || w.Spec.GetFlake() != nil)
 	if u.builtSpec == u.assignedSpec() || !u.needsRestart() && !lost && w.SpecGeneration == u.specGeneration {
-		u.buildMessage = ""
+		u.failedBuilds.message = ""
 		return nil
 	}
 	if u.buildSpec != u.assignedSpec() {
-		u.buildMessage, u.buildFailures, u.buildRetryAt = "", 0, 0
-	} else if u.buildID != 0 || u.waitsUntil(now, u.buildRetryAt) {
+		u.failedBuilds = failedBuilds{}
+	} else if u.buildID != 0 || u.waitsUntil(now, u.failedBuilds.retryAt) {
 		return nil
 	}
 	return u.orderBuild(c)
@@ -295,7 +295,7 @@ func (u *Unit) planKill(now int64, c Context) *Action {
 	if u.killedAt != 0 && u.waitsUntil(now, u.killedAt+killRetry) {
 		return nil
 	}
-	u.killedAt = max(now, 1)
+	u.killedAt = now
 	if u.stopDeadline == 0 {
 		u.stopDeadline = u.killedAt
 	}
@@ -430,7 +430,7 @@ func (u *Unit) planStart(now int64, c Context) *Action {
 	if u.buildSpec != (spec{}) && u.buildSpec != u.assignedSpec() {
 		// The failures belong to an older spec, and the new spec may fix them.
 		u.failures, u.retryAt = 0, 0
-		u.buildMessage, u.buildFailures, u.buildRetryAt = "", 0, 0
+		u.failedBuilds = failedBuilds{}
 	}
 	if u.waitsUntil(now, u.retryAt) {
 		return nil
@@ -440,7 +440,7 @@ func (u *Unit) planStart(now int64, c Context) *Action {
 		return nil
 	}
 	if u.builtSpec != u.assignedSpec() {
-		if (u.buildID == 0 || u.buildSpec != u.assignedSpec()) && !u.waitsUntil(now, u.buildRetryAt) {
+		if (u.buildID == 0 || u.buildSpec != u.assignedSpec()) && !u.waitsUntil(now, u.failedBuilds.retryAt) {
 			if u.fallbackSpec() == nil {
 				u.setStatus(logv1.Phase_PHASE_BUILDING, "Building", buildingMessage)
 			}

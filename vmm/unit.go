@@ -14,7 +14,7 @@ import (
 // The inputs are the assignment (Want), the runner's reports (Observe) and the results of actions
 // (Finish). The outputs are the next action (Plan) and the status for the cluster (Observation). A
 // Unit is not stored: a restarted daemon rebuilds it from reports. All times are BOOTTIME
-// nanoseconds.
+// nanoseconds, which are positive, so 0 stands for no time.
 type Unit struct {
 	UID string
 	// Want is the VM's assignment; nil when the VM is not assigned here.
@@ -40,11 +40,7 @@ type Unit struct {
 	buildCancelled bool   // a Kill was ordered to cancel it
 	builtSpec      spec   // spec of the newest successful Build
 	builtRunner    *logv1.Runner
-	// The error and backoff of builds that failed while an older spec was running or available as a
-	// fallback.
-	buildMessage  string
-	buildFailures uint32
-	buildRetryAt  int64
+	failedBuilds   failedBuilds
 
 	health  health
 	move    move
@@ -92,6 +88,14 @@ type Unit struct {
 	message     string
 	exitCode    int32
 	lastFailure *logv1.Failure // the newest failed attempt; replaced, never modified
+}
+
+// failedBuilds has the error and backoff of builds that failed while an older spec was running or
+// available as a fallback.
+type failedBuilds struct {
+	message string
+	count   uint32
+	retryAt int64
 }
 
 // bound is the class and length of the lease that limits how long a VM may run.
@@ -160,10 +164,10 @@ func (u *Unit) Observe(now int64, r Report) {
 		u.orderedLease = bound{}
 	}
 	if r.Liveness == Alive && (u.aliveAt == 0 || u.Seen.Incoming != 0 && r.Incoming == 0) {
-		u.aliveAt = max(now, 1)
+		u.aliveAt = now
 	}
 	if r.Liveness == Alive && r.Ready && u.readyAt == 0 {
-		u.readyAt = max(now, 1)
+		u.readyAt = now
 	}
 	if r.Liveness != Absent {
 		u.removed = false
@@ -243,10 +247,10 @@ func (u *Unit) finishBuild(now int64, d Done) {
 		}
 	case d.Err == "":
 		u.builtSpec, u.builtRunner = u.buildSpec, d.Runner
-		u.buildMessage, u.buildFailures, u.buildRetryAt = "", 0, 0
+		u.failedBuilds = failedBuilds{}
 	case u.Seen.Liveness == Alive || u.fallbackSpec() != nil:
-		u.buildFailures++
-		u.buildMessage, u.buildRetryAt = sanitizeMessage(d.Err), now+backoffDelay(u.UID, u.buildFailures)
+		u.failedBuilds.count++
+		u.failedBuilds.message, u.failedBuilds.retryAt = sanitizeMessage(d.Err), now+backoffDelay(u.UID, u.failedBuilds.count)
 	default:
 		u.failWithBackoff(now, "BuildFailed", d.Err)
 	}
@@ -290,7 +294,8 @@ func backoffDelay(uid string, failures uint32) int64 {
 		h = (h ^ uint32(uid[i])) * 16777619
 	}
 	h = (h ^ failures) * 16777619
-	return d - d/10 + int64(h%1000)*(d/5)/1000
+	const steps = 1000
+	return d - d/10 + int64(h%steps)*(d/5)/steps
 }
 
 // Instance returns the reported instance. For an Absent VM, it returns the instance of the newest
@@ -351,7 +356,7 @@ func (u *Unit) Observation() *logv1.Observation {
 		Uid: u.UID, Incarnation: u.Want.GetIncarnation(), Attempt: u.attempt,
 		Phase: u.phase, Reason: u.reason, Message: u.message, ExitCode: u.exitCode, Failures: u.failures,
 		Lease: lease.class, LeaseMs: lease.ms, Removed: u.Removed(), AssignmentRevision: u.Want.GetRevision(),
-		BuildMessage: u.buildMessage, Health: u.health.state, HealthMessage: u.health.message, Migration: u.migrationReport(), LastFailure: u.lastFailure,
+		BuildMessage: u.failedBuilds.message, Health: u.health.state, HealthMessage: u.health.message, Migration: u.migrationReport(), LastFailure: u.lastFailure,
 		Snapshots: u.snapshotResults(), Restored: u.restoredIndex, MissingDisks: u.missingDisks, NeverRun: u.neverRun(),
 	}
 	if u.hasIncarnation(u.Want.GetIncarnation()) { // otherwise the disks still belong to the previous incarnation

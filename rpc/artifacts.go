@@ -86,6 +86,8 @@ func (s artifacts) receiveUpload(ctx context.Context, stream imageUpload) (*logv
 		if record, err = s.announceAndWait(ctx, h); err != nil {
 			return nil, err
 		}
+	} else if h.Name == "" && record.References == 0 {
+		return s.postponeCollection(ctx, view, record)
 	}
 	if h.Name != "" && record.Name != h.Name {
 		resp, _, err := s.submitMutation(ctx, "", &logv1.Command{Op: &logv1.Command_Tag{Tag: &logv1.TagOp{Digest: h.Digest, Name: h.Name}}})
@@ -95,6 +97,17 @@ func (s artifacts) receiveUpload(ctx context.Context, stream imageUpload) (*logv
 		record = resp.GetArtifact()
 	}
 	return record, nil
+}
+
+// postponeCollection restarts the hour for which an unused artifact is kept. This server may have no
+// copy, so it repeats the announcement of a node that has one.
+func (s artifacts) postponeCollection(ctx context.Context, view *cluster.State, r *logv1.ArtifactRecord) (*logv1.ArtifactRecord, error) {
+	for _, id := range r.Nodes {
+		if view.Node(id) != nil {
+			return announceArtifact(ctx, s.cfg.Backend, &logv1.AnnounceOp{Digest: r.Digest, Size: r.Size, NodeId: id, DiskBytes: r.DiskBytes})
+		}
+	}
+	return r, nil
 }
 
 // storeUpload writes an upload to the local store, atomically.

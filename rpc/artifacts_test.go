@@ -174,3 +174,23 @@ func TestFetchReportsMissingArtifact(t *testing.T) {
 		t.Error(err)
 	}
 }
+
+func TestHeaderOfUploadKeepsUnusedImageLonger(t *testing.T) {
+	a, b, without := &node{}, &node{}, &node{}
+	startCluster(t, noTLS, a, b, without)
+	startReplicator(t, b)
+	data := []byte("kernel")
+	upload := func(n *node, content []byte) *logv1.ArtifactRecord {
+		if _, err := uploadImage(t.Context(), dialNodes(t, nil, n), content, digestOf(data), len(data), ""); err != nil {
+			t.Fatal(err)
+		}
+		view, err := n.Read(t.Context(), false)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return view.Artifact(digestOf(data))
+	}
+	if first, second := upload(a, data), upload(without, nil); second.UnusedSince <= first.UnusedSince || len(second.Nodes) != 2 {
+		t.Errorf("the record was %v, and is %v", first, second)
+	}
+}

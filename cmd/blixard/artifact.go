@@ -130,8 +130,12 @@ func uploadImage(ctx context.Context, c *client.Client, t *terminal, f *os.File,
 	a, err := findImage(ctx, c, header.Digest)
 	there := len(a.GetStatus().GetNodes()) > 0
 	switch {
-	case err != nil || there && name == "":
+	case err != nil || there && name == "" && a.GetStatus().GetUseCount() > 0:
 		return a, there, err
+	case there && name == "": // the header alone keeps an unused image for another hour
+		if a, err = c.Upload(ctx, header, strings.NewReader("")); connect.CodeOf(err) != connect.CodeInvalidArgument {
+			return a, true, err
+		} // otherwise the image was just collected
 	case there:
 		r, err := c.API.Image.NameImage(ctx, connect.NewRequest(&blixardv1.NameImageRequest{Uid: header.Digest, Name: name}))
 		if err != nil {

@@ -2,6 +2,7 @@ package main
 
 import (
 	"bytes"
+	"crypto/sha256"
 	"encoding/base64"
 	"errors"
 	"fmt"
@@ -86,6 +87,15 @@ func TestImageCommands(t *testing.T) {
 	}
 	c.Must("image", "push", file)
 	c.Must("vm", "create", "dot", "--validate-only", "--kernel", "debian.img")
+
+	// Each use of an unused file changes its record, which restarts the hour until its collection.
+	useFile := func() string {
+		c.Must("vm", "create", "dot", "--validate-only", "--kernel", "debian.img", "--initrd", "main.go")
+		return c.Must("image", "inspect", fmt.Sprintf("sha256:%x", sha256.Sum256(orPanic(os.ReadFile("main.go")))), "-o", "yaml")
+	}
+	if first := useFile(); useFile() == first {
+		t.Errorf("a second use has not changed the image:\n%s", first)
+	}
 }
 
 func checkImports(t *testing.T, c *Cluster) {

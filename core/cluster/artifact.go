@@ -109,7 +109,12 @@ func (s *State) announceArtifact(e *entry, op *logv1.AnnounceOp) *logv1.Response
 	}
 	r := clone(old)
 	at, has := slices.BinarySearch(r.Nodes, op.NodeId)
+	restartsGrace := !op.Gone && isUnused(old) // a client that uploads a file again is about to use it
+	if restartsGrace {
+		r.UnusedSince = 0
+	}
 	switch {
+	case has && restartsGrace:
 	case has == !op.Gone:
 		return artifactResponse(old)
 	case op.Gone:

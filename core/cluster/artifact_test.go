@@ -102,12 +102,14 @@ func TestArtifactListsTheNodesThatHaveIt(t *testing.T) {
 	wantProto(t, a, &logv1.ArtifactRecord{
 		Digest: digest, Size: 20, DiskBytes: 90, Nodes: []uint64{s.bee}, CreateTime: s.wallTime(), UnusedSince: s.now, Revision: s.index, ChangeRevision: s.index,
 	})
-	wantProto(t, s.ignore(stored(s.bee)).GetArtifact(), a)
 	wantProto(t, s.ignore(gone(s.ant)).GetArtifact(), a)
 	s.refuse(&logv1.AnnounceOp{Digest: digest, Size: 21, NodeId: s.ant}, codeInvalid, text.ArtifactSizeDiffers)
 	s.accept(stored(FirstID))
 	wantValues(t, s.accept(stored(s.ant)).GetArtifact().Nodes, FirstID, s.ant, s.bee)
+	a = s.accept(stored(s.bee)).GetArtifact()
 	wantFields(t, s.accept(gone(s.ant)).GetArtifact(), fields{"Nodes": []uint64{FirstID, s.bee}, "UnusedSince": a.UnusedSince})
+	a = s.accept(&logv1.TagOp{Digest: digest, Name: "kept"}).GetArtifact()
+	wantProto(t, s.ignore(stored(s.bee)).GetArtifact(), a)
 }
 
 func TestNameBelongsToOneArtifact(t *testing.T) {
@@ -151,4 +153,12 @@ func TestVMNeedsEachFileOfItsSpec(t *testing.T) {
 	root.SizeMib = 3
 	s.accept(updateCmd("web", spec))
 	wantEqual(t, s.sourceDiskMiB(&logv1.Disk{Source: &logv1.Artifact{Size: 3<<20 + 1}}), 4)
+}
+
+func TestRepeatedUploadRestartsTheHourOfAnUnusedArtifact(t *testing.T) {
+	s := newSite(t)
+	s.now += uint64(59 * time.Minute)
+	s.accept(&logv1.AnnounceOp{Digest: aKernel.Digest, Size: aKernel.Size, NodeId: FirstID})
+	s.collectAfter(s.now + uint64(time.Hour))
+	s.wantRemoved(logv1.Kind_KIND_IMAGE, "", aKernel.Digest)
 }

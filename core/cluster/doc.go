@@ -19,7 +19,7 @@
 //     of the instance remains (report.go).
 //   - The epoch is fenced, and the instance has a SHORT lease (fence.go).
 //   - An operator declares the host permanently lost, and the fence for the instance's lease class
-//     has been applied. Without a lease, any fence is enough (lost.go).
+//     has been applied. Without a lease, the operator must confirm that the machine is off (lost.go).
 //
 // Placement.lease is the loosest lease class under which the instance may be running. Apply loosens
 // it before the host is notified, and tightens it only after the host's acknowledgement. This lets a

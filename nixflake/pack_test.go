@@ -4,6 +4,7 @@ import (
 	"archive/tar"
 	"bytes"
 	"errors"
+	"fmt"
 	"io/fs"
 	"testing"
 	"testing/fstest"
@@ -68,5 +69,18 @@ func TestUnpackRejectsUnsafeEntries(t *testing.T) {
 	}
 	if err := Unpack(bytes.NewReader([]byte("not a tar, by any means at all")), func(string, bool, []byte) error { return nil }); !errors.Is(err, ErrPack) {
 		t.Error(err)
+	}
+}
+
+func TestPackLimitsNumberOfFiles(t *testing.T) {
+	dir := fstest.MapFS{"flake.nix": {}}
+	for len(dir) < 10_000 { // docs/nix.md
+		dir[fmt.Sprint(len(dir))] = &fstest.MapFile{}
+	}
+	for _, want := range []error{nil, ErrPack} {
+		if _, err := Pack(dir); !errors.Is(err, want) {
+			t.Errorf("%d files: got %v, want %v", len(dir), err, want)
+		}
+		dir["more"] = &fstest.MapFile{}
 	}
 }

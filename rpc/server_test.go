@@ -390,3 +390,17 @@ func TestCheckVMRunsBeforeProposal(t *testing.T) {
 		t.Error(err)
 	}
 }
+
+func TestServersAndHostsServeGRPCWeb(t *testing.T) {
+	server, host := &node{}, &node{hostOnly: true}
+	createVM(startCluster(t, noTLS, server, host), "web")
+	for _, n := range []*node{server, host} {
+		c := blixardv1connect.NewVMServiceClient(http.DefaultClient, "http://"+n.address, connect.WithGRPCWeb())
+		for name, want := range map[string]string{"web": "", "none": "NotFound"} {
+			_, err := c.GetVM(t.Context(), connect.NewRequest(&blixardv1.GetVMRequest{Name: name}))
+			if detail, _ := apierr.Refused(err); detail.GetReason() != want || (err == nil) != (want == "") {
+				t.Errorf("%s at %s: %v", name, n.name, err)
+			}
+		}
+	}
+}

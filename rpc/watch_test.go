@@ -168,3 +168,21 @@ func TestWatchRejectsInvalidRequests(t *testing.T) {
 		t.Fatal(events, err)
 	}
 }
+
+func TestIdleWatchRepeatsItsRevision(t *testing.T) {
+	t.Parallel()
+	n := &node{}
+	revision := startCluster(t, noTLS, n).index
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	stream, err := dialNodes(t, nil, n).API.Watch.Watch(ctx, connect.NewRequest(everything))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer stream.Close()
+	for range 2 {
+		if !stream.Receive() || stream.Msg().Revision != revision {
+			t.Fatalf("got %v (%v), want revision %d", stream.Msg(), stream.Err(), revision)
+		}
+	}
+}

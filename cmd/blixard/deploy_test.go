@@ -15,6 +15,7 @@ import (
 
 	"github.com/blixard/blixard/cmd/blixard/daemon"
 	"github.com/blixard/blixard/cmd/blixard/failure"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
 // fleetFlake returns a directory with testdata/runner-flake and more outputs. The lines are those of its file "here".
@@ -95,6 +96,19 @@ func TestDeployChangesOnlyWhatTheFlakeChanges(t *testing.T) {
 	expectStarts("db 3/1, mail 4/2, manual 1/1")
 	if names := c.Must("vm", "list", "-o", "name"); names != "db\nmail\nmanual\n" {
 		t.Errorf("after --prune: %q", names)
+	}
+
+	c.Must("deploy", c.fleetFlake(shop+strings.Replace(db, "96", "128", 1)+mail, sleepingLines...))
+	state := orPanic(stateOf(testContext(t), c.Client()))
+	var ordered time.Time
+	state.Events(0, func(e *logv1.Event) bool {
+		if e.Type == "VMRestartOrdered" && e.Vm == "mail" {
+			ordered = time.Unix(0, e.WallTime)
+		}
+		return true
+	})
+	if running := state.VM("db").Status.ChangeTime.AsTime(); ordered.Before(running) {
+		t.Errorf("mail was restarted at %v, and db has run only since %v", ordered, running)
 	}
 }
 

@@ -30,7 +30,7 @@ func TestSnapshotRestoreAndClone(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
 	create := pushGuest(c)
-	c.Must(create("web", "--cmdline", "blixard.tick=100ms", "--disk", "name=data,size=8")...)
+	c.Must(create("web", "--label", "app=shop", "--cmdline", "blixard.tick=100ms", "--disk", "name=data,size=8")...)
 	c.Await("web", 90*time.Second, "ticks", func(*logv1.VM, string) bool { return c.lastTick("web") >= 3 })
 	out := c.Must("snapshot", "create", "web", "first")
 	if !strings.Contains(out, "ready") || !strings.Contains(out, "first") {
@@ -76,6 +76,9 @@ func TestSnapshotRestoreAndClone(t *testing.T) {
 		return strings.Contains(c.Run("vm", "logs", "copy").out, "up name=copy")
 	})
 	clone, _ := c.VM("copy")
+	if labels := clone.GetTags().GetLabels(); labels["app"] != "shop" {
+		t.Errorf("the clone has the labels %v", labels)
+	}
 	if clone.GetPlacement().GetNode() != host.Name || clone.GetUid() == vm.GetUid() {
 		t.Errorf("%v", clone)
 	}

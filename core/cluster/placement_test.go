@@ -246,3 +246,23 @@ func TestVMIsNotPlacedBesideItsStandby(t *testing.T) {
 	s.observeOther("web", asRemoved)
 	s.wantHost("web", "bee")
 }
+
+func TestStoppedVMKeepsItsReservation(t *testing.T) {
+	s := webScene(t, statelessSpec(forwarding(8080)))
+	s.accept(&logv1.PowerOp{Name: "web"})
+	s.observe("web", fields{"Phase": vmStopped})
+	s.wantNode("ant", fields{"Host.Allocated.Vcpus": 3, "Host.Allocated.MemoryMib": 300})
+	s.addVM("rival", statelessSpec(forwarding(8080), onlyOn("ant")))
+	s.wantHost("rival", "")
+}
+
+func TestVMStaysWhenEmptierHostAppears(t *testing.T) {
+	s := newScene(t, "ant", "bee")
+	s.accept(&logv1.DrainOp{Name: "bee"})
+	s.runVM("db", statelessSpec())
+	s.runVM("web", statelessSpec())
+	db, web := s.VM("db"), s.VM("web")
+	s.accept(&logv1.RestoreNodeOp{Name: "bee"})
+	s.addHost("cat")
+	wantList(t, []*logv1.VM{s.VM("db"), s.VM("web")}, db, web)
+}

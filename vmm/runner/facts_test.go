@@ -70,3 +70,16 @@ func TestFactsListOnlyUsableHypervisors(t *testing.T) {
 		}
 	}
 }
+
+func TestHostKeepsSixteenthOfItsMemory(t *testing.T) {
+	total, err := memoryMib()
+	if err != nil {
+		t.Fatal(err)
+	}
+	for configured, want := range map[uint64]uint64{0: total - total/16, 700: 700} {
+		h := &Host{cfg: Config{Capacity: &logv1.Resources{MemoryMib: configured, DiskMib: 1}}}
+		if got, err := h.measureCapacity(); got.GetMemoryMib() != want {
+			t.Errorf("with --memory %d: got %v (%v), want %d MiB", configured, got, err, want)
+		}
+	}
+}

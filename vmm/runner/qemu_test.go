@@ -502,3 +502,19 @@ func TestQ35SupportsAllDevices(t *testing.T) {
 	}
 	r.must(vmm.Remove, i, nil)
 }
+
+func TestQEMURestrictsUserNetworkOnRequest(t *testing.T) {
+	for _, restrict := range []bool{false, true} {
+		a, b := &logv1.Assignment{Spec: &logv1.VMSpec{}}, sampleBoot()
+		userNetwork(t, a)
+		a.Spec.Networks[0].GetUser().Restrict = restrict
+		var err error
+		if b.nics, err = nicsOf(a); err != nil {
+			t.Fatal(err)
+		}
+		argv, err := machine{program: "q"}.buildArgv(b)
+		if line := strings.Join(argv, " "); err != nil || strings.Contains(line, ",restrict=on") != restrict {
+			t.Errorf("with restrict %t: %s, %v", restrict, line, err)
+		}
+	}
+}

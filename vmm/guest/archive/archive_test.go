@@ -3,6 +3,7 @@ package archive
 import (
 	"archive/tar"
 	"bytes"
+	"errors"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -132,5 +133,34 @@ func TestExistingDirectoryKeepsItsMode(t *testing.T) {
 	_ = Unpack(archiveOf("./ a/ l>a l/private/ l>."), dest, Options{})
 	if got := listTree(dest); !strings.Contains(got, "drwx------ private") {
 		t.Error(got)
+	}
+}
+
+func TestCopyDropsSetIDBits(t *testing.T) {
+	for _, owners := range []bool{false, true} {
+		dest := t.TempDir()
+		if owners && os.Geteuid() != 0 {
+			continue
+		}
+		err := Unpack(archiveOf("top"), dest, Options{Top: "top", KeepOwners: owners})
+		if got := listTree(dest); err != nil || got != "-rwxrwxrwx top evil" {
+			t.Errorf("with owners %t: %s, %v", owners, got, err)
+		}
+	}
+}
+
+func TestOwnersAreCopiedOnlyOnRequest(t *testing.T) {
+	file := t.TempDir() + "/f"
+	if err := errors.Join(os.WriteFile(file, nil, 0o600), os.Chown(file, 71, 72)); err != nil {
+		t.Skip("only root can change owners:", err)
+	}
+	for owners, want := range map[bool][2]int{false: {os.Geteuid(), os.Getegid()}, true: {71, 72}} {
+		var b bytes.Buffer
+		var st syscall.Stat_t
+		dest := t.TempDir()
+		err := errors.Join(Pack(&b, file, false), Unpack(&b, dest, Options{KeepOwners: owners}), syscall.Stat(dest+"/f", &st))
+		if got := [2]int{int(st.Uid), int(st.Gid)}; err != nil || got != want {
+			t.Errorf("with owners %t: got %v (%v), want %v", owners, got, err, want)
+		}
 	}
 }

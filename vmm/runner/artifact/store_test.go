@@ -6,11 +6,13 @@ import (
 	"crypto/sha256"
 	"encoding/hex"
 	"errors"
+	"fmt"
 	"io"
 	"os"
 	"path/filepath"
 	"strings"
 	"sync"
+	"syscall"
 	"testing"
 	"testing/iotest"
 	"time"
@@ -244,5 +246,21 @@ func TestEnsureSaysWhoSaidWhat(t *testing.T) {
 	source.Artifact.Size++
 	if err := s.Ensure(ctx, p, source); err == nil {
 		t.Fatal("a size that is not the artifact's was taken")
+	}
+}
+
+func TestPutLeavesReserveFree(t *testing.T) {
+	for diskMiB, reserveMiB := range map[uint64]uint64{100: 64, 800: 100, 20_000: 1024} {
+		dir := t.TempDir()
+		if err := syscall.Mount("tmpfs", dir, "tmpfs", 0, fmt.Sprintf("size=%dm", diskMiB)); err != nil {
+			t.Skip("only root can mount a small disk:", err)
+		}
+		t.Cleanup(func() { syscall.Unmount(dir, syscall.MNT_DETACH) })
+		s, most, errAdmitted := open(t, dir), (diskMiB-reserveMiB)<<20, errors.New("the content was read")
+		for size, want := range map[uint64]error{most: errAdmitted, most + 1: ErrFull} {
+			if err := s.Put(ctx, iotest.ErrReader(errAdmitted), digestOf(nil), size); !errors.Is(err, want) {
+				t.Errorf("%d bytes on a disk of %d MiB: got %v, want %v", size, diskMiB, err, want)
+			}
+		}
 	}
 }

@@ -1,0 +1,40 @@
+package failure
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"strings"
+	"testing"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/rpc/apierr"
+)
+
+func TestErrorsHaveDocumentedExitCodes(t *testing.T) {
+	page, err := os.ReadFile("../../../docs/scripts.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	refusal := func(code logv1.ErrorCode) error { return apierr.Wire(apierr.Refuse(code, "", "refused", ""), "") }
+	for meaning, list := range map[string][]error{
+		"done":                            {nil},
+		"error":                           {errors.New("broken")},
+		"wrong usage or input":            {Usagef("wrong"), refusal(logv1.ErrorCode_ERROR_CODE_INVALID)},
+		"not found":                       {refusal(logv1.ErrorCode_ERROR_CODE_NOT_FOUND)},
+		"conflict with the present state": {refusal(logv1.ErrorCode_ERROR_CODE_CONFLICT), refusal(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION)},
+		"no quorum":                       {refusal(logv1.ErrorCode_ERROR_CODE_NO_QUORUM)},
+		"time limit reached":              {context.DeadlineExceeded},
+		"some of several items failed":    {&Failure{Code: ExitPartial}},
+		"not permitted, or not logged in": {refusal(logv1.ErrorCode_ERROR_CODE_PERMISSION_DENIED), refusal(logv1.ErrorCode_ERROR_CODE_UNAUTHENTICATED)},
+		"interrupted":                     {&Failure{Code: ExitInterrupted}},
+	} {
+		for _, err := range list {
+			if row := fmt.Sprintf("| %d | %s |", Explain(io.Discard, err, ""), meaning); !strings.Contains(string(page), row) {
+				t.Errorf("%v: docs/scripts.md lacks the row %s", err, row)
+			}
+		}
+	}
+}

@@ -133,7 +133,6 @@ func (s *volumes) applyOrders() {
 	for _, o := range s.orders {
 		err := checkUID(o.GetUid())
 		if err == nil && !o.Remove && !o.Arriving && s.hasVolume(o.Uid) {
-			s.made[o.Uid] = true
 			err = s.markArrived(o.Uid, o.Copy)
 		}
 		switch {
@@ -144,9 +143,7 @@ func (s *volumes) applyOrders() {
 		case s.isOpen(o.Uid) || s.busy[o.Uid] != "": // a volume in use grows later
 		case o.Written && !o.Made && !s.hasVolume(o.Uid): // an upload creates the volume
 		default:
-			if err = s.ensureVolume(o); err == nil {
-				s.made[o.Uid] = true
-			}
+			err = s.ensureVolume(o)
 		}
 		if err != nil {
 			s.failed[o.Uid] = err.Error()
@@ -376,7 +373,8 @@ func (s *volumes) inspectVolume(uid string) (*logv1.VolumeReport, error) {
 	return out, nil
 }
 
-// listVolumes returns all local volumes, and those that could not be created.
+// listVolumes returns all local volumes, and those that could not be created. A volume that was
+// listed once is never created again.
 func (s *volumes) listVolumes() (*logv1.VolumeInventory, error) {
 	entries, err := os.ReadDir(s.root)
 	if err != nil {
@@ -394,6 +392,7 @@ func (s *volumes) listVolumes() (*logv1.VolumeInventory, error) {
 		if r == nil {
 			r = &logv1.VolumeReport{Uid: uid}
 		}
+		s.made[uid] = !r.Arriving
 		if r.Error = s.failed[uid]; r.Error == "" && err != nil {
 			r.Error = err.Error()
 		}

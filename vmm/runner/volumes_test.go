@@ -298,3 +298,22 @@ func TestVanishedVolumeIsNotRecreated(t *testing.T) {
 		t.Fatal("one that is being written is said to be gone: ", s.last)
 	}
 }
+
+// The orders lack Made until the cluster has recorded the volume.
+func TestVolumeThatVanishesBeforeItsFirstOrderIsNotCreatedAgain(t *testing.T) {
+	state, o := t.TempDir(), volumeOrder("1-1", 8, rawFormat)
+	creator := newShelf(t, state)
+	if _, err := creator.acquireVolumes("a", volumeMount(o, false)); err != nil {
+		t.Fatal(err)
+	}
+	creator.releaseVolumes("a")
+	for name, s := range map[string]*volumeFixture{"the same daemon": creator, "the next daemon": newShelf(t, state)} {
+		if err := os.RemoveAll(s.dirOf(o.Uid)); err != nil {
+			t.Fatal(err)
+		}
+		s.setOrders(orderList(o), 1)
+		if r := s.reportOf(o.Uid); !r.Absent || !strings.Contains(r.Error, "is missing") {
+			t.Errorf("%s reports %v", name, r)
+		}
+	}
+}

@@ -21,7 +21,7 @@ const (
 	Build Verb = iota + 1
 	// Start creates the instance's directory and disks, and starts its shim and hypervisor. Done is sent
 	// as soon as the shim has been spawned or has refused, and reports follow. Starting a running
-	// instance succeeds.
+	// instance succeeds. The Start of a fallback spec may have to build it, which Kill and Remove cancel.
 	Start
 	// Stop presses the guest's power button. A paused guest is resumed first. The guest may ignore the
 	// button, so the manager orders Kill after the grace period.

@@ -258,6 +258,21 @@ func (u *Unit) cancelBuild(c Context) *Action {
 	return u.newAction(c, Kill)
 }
 
+// planCancelStart cancels the pending Start of a fallback spec, if the VM must not run any more. That
+// Start may have to build the spec. The Kill is repeated, because it cancels only a build that has begun.
+func (u *Unit) planCancelStart(now int64, c Context) *Action {
+	w := u.Want
+	wanted := w.GetRun() && !u.shouldRemove() && w.Incarnation.GetIndex() == u.incarnation
+	if u.pendingVerb != Start || u.builtSpec == (spec{u.incarnation, u.specGeneration}) || wanted {
+		return nil
+	}
+	if u.startCancelledAt != 0 && u.waitsUntil(now, u.startCancelledAt+killRetry) {
+		return nil
+	}
+	u.startCancelledAt, u.buildCancelled = max(now, 1), u.buildID != 0
+	return u.newAction(c, Kill)
+}
+
 // isCurrent reports whether the reported instance belongs to the assigned incarnation, or is a
 // stopped predecessor whose files that incarnation reuses.
 func (u *Unit) isCurrent() bool {
@@ -337,7 +352,7 @@ func (u *Unit) hasLease(now int64, c Context) bool {
 
 func (u *Unit) planDown(now int64, c Context) *Action {
 	if u.isBusy() {
-		return nil
+		return u.planCancelStart(now, c)
 	}
 	if u.Want == nil || u.shouldRemove() || !u.isCurrent() {
 		if u.buildID != 0 {
@@ -360,7 +375,7 @@ func (u *Unit) planDown(now int64, c Context) *Action {
 func (u *Unit) planAbsent(now int64, c Context) *Action {
 	switch {
 	case u.isBusy():
-		return nil
+		return u.planCancelStart(now, c)
 	case u.buildID != 0 && (u.Want == nil || u.shouldRemove() || !u.Want.Run && !u.isMoveTarget()):
 		return u.cancelBuild(c)
 	case u.Want == nil:

@@ -483,6 +483,23 @@ func TestFallbackRunsUntilNewSpecIsBuilt(t *testing.T) {
 	wantEqual(t, r.wantOrders(Start).Assignment, r.Want)
 }
 
+// The Start of a fallback spec may have to build it, which can take an hour.
+func TestStartOfFallbackIsCancelled(t *testing.T) {
+	runCases(t, map[string]func(*rig){"stop": (*rig).stopVM, "delete": (*rig).deleteVM, "unassign": (*rig).unassignVM, "replace": (*rig).replaceVM}, func(t *testing.T, end func(*rig)) {
+		r := newRig(t)
+		r.report = Report{Instance: instanceOf(0), Liveness: Down}
+		r.updateWithFallback()
+		r.wantOrders(Build, Start)
+		r.wantNoMoreOrders()
+		end(r)
+		r.wantOrders(Kill)
+		r.wantOrdersAfter(killRetry, Kill)
+		r.finishOrder(Build, "cancelled")
+		r.finishOrder(Start, "cancelled")
+		r.wantFailures(0)
+	})
+}
+
 func TestFallbackStartsOncePerRequest(t *testing.T) {
 	r := runningRig(t)
 	r.Want.Spec.Restart = restartNever

@@ -25,6 +25,8 @@ type Unit struct {
 	// The blocking action in progress. Plan waits for its result before it orders another.
 	pendingVerb Verb // 0 if no action is pending
 	pendingID   uint64
+	// startCancelledAt is when a Kill was last ordered to cancel the pending Start, or 0.
+	startCancelledAt int64
 
 	// orderedLease is the loosest lease of the newest Start and the Rebinds after it. The instance may
 	// have or still get that lease, regardless of the last report. A successful Rebind replaces the
@@ -196,8 +198,8 @@ func (u *Unit) Finish(now int64, d Done) {
 	if d.Action != u.pendingID || u.pendingVerb == 0 {
 		return
 	}
-	verb := u.pendingVerb
-	u.pendingVerb, u.pendingID = 0, 0
+	verb, cancelled := u.pendingVerb, u.startCancelledAt != 0
+	u.pendingVerb, u.pendingID, u.startCancelledAt = 0, 0, 0
 	switch {
 	case verb == Snapshot:
 		u.finishSnapshot(d)
@@ -223,8 +225,11 @@ func (u *Unit) Finish(now int64, d Done) {
 		if u.Seen.Liveness != Absent && u.Seen.Instance.Attempt >= u.attempt {
 			return // the attempt was reported, so a report will show its exit
 		}
-		u.exitedAttempt, u.exitOrdered, u.exitForced = u.attempt, false, false
+		u.exitedAttempt, u.exitOrdered, u.exitForced = u.attempt, cancelled, false
 		u.lastExit = &Exit{Code: 1, Reason: "StartFailed", Message: d.Err}
+		if cancelled {
+			return
+		}
 		if u.missingDisks = d.Missing; len(d.Missing) > 0 {
 			u.lastExit.Reason = "DiskMissing"
 		}

@@ -65,7 +65,8 @@ func (c *client) downloadArchive(o *outcome) {
 		return
 	}
 	host := w.byID(p.NodeId)
-	if by := o.ask.server.daemon; p.State != logv1.SnapshotState_SNAPSHOT_STATE_READY || host == nil || host.daemon == nil || by == nil || !w.canTransfer(by, host.daemon) {
+	if by := o.ask.server.daemon; p.State != logv1.SnapshotState_SNAPSHOT_STATE_READY || host == nil || host.daemon == nil || by == nil || !w.canTransfer(by, host.daemon) ||
+		!by.mayRequest(host, logv1.Purpose_PURPOSE_DISK, p.Uid) {
 		ends(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "it cannot be read")
 		return
 	}
@@ -151,6 +152,8 @@ func (u *upload) startTransfer(id uint64) {
 	case why != "":
 	case m == nil || m.daemon == nil || !w.canTransfer(u.server, m.daemon):
 		why = "its host cannot be reached"
+	case !u.server.mayRequest(m, logv1.Purpose_PURPOSE_DISK, u.record.Uid):
+		why = "the server has no ticket"
 	case m.snapshots[u.record.Uid] != nil:
 		why = "the snapshot is here already, or is just coming"
 	case m.daemon.keepList != nil && !m.daemon.keepList.Wants(u.record.Uid):

@@ -562,7 +562,7 @@ func (c *client) buildRequest(op *Operation) core.Request {
 		cmd.Op = &logv1.Command_CreateNetwork{CreateNetwork: &logv1.CreateNetworkOp{Name: op.Name, Spec: &logv1.NetworkSpec{Cidr: "10.0.0.0/16"}}}
 	case AddVolume:
 		name, mib := parseVolumeName(op.Name)
-		cmd.Op = &logv1.Command_CreateVolume{CreateVolume: &logv1.CreateVolumeOp{Name: name, Spec: &logv1.VolumeSpec{SizeMib: mib}}}
+		cmd.Op = &logv1.Command_CreateVolume{CreateVolume: &logv1.CreateVolumeOp{Name: name, Spec: &logv1.VolumeSpec{SizeMib: mib}, Written: mib == importedMiB}}
 	case GrowVolume:
 		name, mib := parseVolumeName(op.Name)
 		cmd.Op = &logv1.Command_GrowVolume{GrowVolume: &logv1.GrowVolumeOp{Name: name, SizeMib: mib}}

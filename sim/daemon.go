@@ -24,15 +24,19 @@ type Daemon struct {
 	held     []event
 	tickHeld bool // held contains a tick
 
-	work         map[string]*orders // the adapter's pending actions, by uid
-	builds       map[string]vmm.Action
-	volumeOrders vmm.Action           // the newest orders for volumes
-	uploads      []*upload            // of its clients
-	saving       map[string]*saving   // the Snapshots under way, by the VM's uid
-	freezing     map[string]*freezing // the boots that are being saved, by the VM's uid
-	keepList     *vmm.KeepList        // the newest list of snapshots to keep
-	image        *logv1.SnapshotImage // for the answer to a Snapshot
-	missing      []string             // for the answer to a Start
+	work           map[string]*orders // the adapter's pending actions, by uid
+	builds         map[string]vmm.Action
+	volumeOrders   vmm.Action           // the newest orders for volumes
+	seenVolumes    map[string]bool      // by uid: volumes that have existed since the daemon started
+	appliedVolumes vmm.Action           // the newest that were executed
+	volumeErrors   map[string]string    // by uid: why those failed
+	importing      map[string]bool      // by uid: volumes that are being uploaded
+	uploads        []*upload            // of its clients
+	saving         map[string]*saving   // the Snapshots under way, by the VM's uid
+	freezing       map[string]*freezing // the boots that are being saved, by the VM's uid
+	keepList       *vmm.KeepList        // the newest list of snapshots to keep
+	image          *logv1.SnapshotImage // for the answer to a Snapshot
+	missing        []string             // for the answer to a Start
 	// preparing is the newest list of runners to hold ready.
 	preparing  vmm.Action
 	waiting    map[uint64]*request  // by Request.ID
@@ -61,6 +65,7 @@ func (m *Machine) startDaemon() {
 	d := &Daemon{
 		m: m, life: m.nextProcessID(), work: map[string]*orders{}, builds: map[string]vmm.Action{}, waiting: map[uint64]*request{},
 		conns: map[uint64]*shimWait{}, saving: map[string]*saving{}, freezing: map[string]*freezing{},
+		seenVolumes: map[string]bool{}, importing: map[string]bool{},
 	}
 	cfg := core.Config{
 		Tick: int64(w.cfg.Tick), Seed: mutateSeed(m.entropy.Uint64()), KeepEntries: w.cfg.KeepEntries, BootID: m.bootID,
@@ -334,6 +339,11 @@ func (m *Machine) startAsMember(id core.Identity, b core.Batch) {
 	m.startDaemon()
 }
 
+// runLater schedules f after a delay in nanoseconds. A pause of the daemon defers f, and a crash drops it.
+func (d *Daemon) runLater(after int64, f func()) {
+	d.m.w.push(event{at: d.m.w.now + after, kind: evWork, m: d.m, life: d.life, ref: f})
+}
+
 func (d *Daemon) sendObservation(o core.Observed) {
 	w := d.m.w
 	d.observedAt = max(d.observedAt+1, w.now+uniformDelay(d.m.rand, 0, 5*time.Millisecond))
@@ -341,10 +351,10 @@ func (d *Daemon) sendObservation(o core.Observed) {
 }
 
 // reportDone reports the end of an action. The VM's new state may arrive in the same observation or
-// in a later one, so every other action includes it.
+// in a later one, so every other action includes it. A failed start always does.
 func (d *Daemon) reportDone(a vmm.Action, err string) {
 	o := core.Observed{Done: []vmm.Done{{Action: a.ID, UID: a.Instance.UID, Err: err, Image: d.image, Missing: d.missing}}}
-	if dir, ok := d.m.dirs.Get(a.Instance.UID); ok && a.ID%2 == 0 && !d.betweenBoots(dir) && !mutant.On("BlindInventory") {
+	if dir, ok := d.m.dirs.Get(a.Instance.UID); ok && (a.ID%2 == 0 || dir.startFailure != nil) && !d.betweenBoots(dir) && !mutant.On("BlindInventory") {
 		o.Reports = []vmm.Report{d.m.buildReport(dir)}
 	}
 	d.sendObservation(o)

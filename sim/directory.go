@@ -3,6 +3,7 @@ package sim
 import (
 	"slices"
 
+	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm"
 )
@@ -33,6 +34,9 @@ func (d *Daemon) copyDirectory(dir *vmDir, a *logv1.Assignment) (err string) {
 	peer := w.byID(a.Migration.PeerNodeId)
 	if peer == nil || peer.daemon == nil || peer.daemon.paused || w.net.cut[link{peer.Index, m.Index}]+w.net.cut[link{m.Index, peer.Index}] > 0 {
 		return "the VM's host does not respond"
+	}
+	if !d.mayRequest(peer, logv1.Purpose_PURPOSE_DIRECTORY, cluster.MoveObject(a.Uid, a.Migration.Id)) {
+		return "this host has no ticket"
 	}
 	from, ok := peer.dirs.Get(dir.uid)
 	if !ok || from.handedOver != a.Migration.Id {

@@ -18,7 +18,7 @@ import (
 // vmm/action.go specifies. The adapter ends with its daemon. Shims and guests keep running, and the
 // next daemon finds them in its inventory.
 //
-// The adapter may be slow, fail a build, and be killed or paused between any two steps. The adapter
+// The adapter may be slow, fail any action, and be killed or paused between any two steps. The adapter
 // never:
 //   - reorders the actions of one VM;
 //   - reports success for a Start whose VM has not run;
@@ -31,6 +31,8 @@ type orders struct {
 	busy  bool
 	// killing is set while a Kill waits for the VM's processes to exit.
 	killing bool
+	// building is the id of a Start that waits for Nix, or 0.
+	building uint64
 }
 
 // shimWait is an open request to a shim.
@@ -81,6 +83,7 @@ func (d *Daemon) dispatchAction(a vmm.Action) {
 	}
 	if a.Verb == vmm.Kill || a.Verb == vmm.Remove {
 		d.endBuild(a.Instance.UID, "cancelled")
+		d.cancelStart(d.ordersOf(a.Instance.UID))
 	}
 	o := d.ordersOf(a.Instance.UID)
 	o.queue = append(o.queue, a)
@@ -102,6 +105,10 @@ func (d *Daemon) scheduleAction(o *orders) {
 	o.busy = true
 	m, w := d.m, d.m.w
 	after := uniformDelay(m.rand, 100*time.Microsecond, 10*time.Millisecond)
+	if o.queue[0].Verb == vmm.Remove {
+		slow, _ := w.drawMishap("RemoveSlow", m.asPlace(), w.mix.EndFails, time.Second, 10*time.Second)
+		after += int64(slow)
+	}
 	w.push(event{at: w.now + after, kind: evAction, m: m, life: d.life, ref: o})
 }
 
@@ -199,6 +206,10 @@ func (d *Daemon) finishBuild(b built) {
 	if d.builds[a.Instance.UID].ID != a.ID {
 		return
 	}
+	if err := d.fetchImages(a.Assignment); err != "" {
+		d.endBuild(a.Instance.UID, err)
+		return
+	}
 	if nixBuilt(a.Assignment) {
 		d.finishNixBuild(a, b.err)
 		return
@@ -232,7 +243,9 @@ func (d *Daemon) executeAction(o *orders, a vmm.Action) {
 		}
 	}
 	switch a.Verb {
-	case vmm.Start, vmm.Receive:
+	case vmm.Start:
+		d.buildAndStart(o, a, dir)
+	case vmm.Receive:
 		d.startVM(a, dir)
 	case vmm.TakeOver:
 		d.takeOverVM(a, dir)
@@ -272,7 +285,9 @@ func (d *Daemon) executeAction(o *orders, a vmm.Action) {
 	case vmm.Rebind:
 		d.rebindLease(a, dir)
 	case vmm.Remove:
-		switch {
+		switch _, fails := w.drawMishap("RemoveFails", m.asPlace(), w.mix.EndFails, 0, 0); {
+		case fails:
+			d.finishAction(o.uid, a.ID, "device or resource busy")
 		case dir == nil:
 			d.finishAction(o.uid, a.ID, "")
 		case dir.hasProcess():
@@ -318,11 +333,6 @@ func (d *Daemon) startVM(a vmm.Action, dir *vmDir) {
 		dir.incoming = a.Verb == vmm.Receive // the real record has it from the start
 		m.dirs.Set(dir.uid, dir)
 	}
-	if err := m.mountVolumes(a.Assignment); err != "" {
-		dir.mounts = nil
-		d.finishAction(a.Instance.UID, a.ID, err)
-		return
-	}
 	if dir.shares = a.Assignment.GetSpec().GetShares(); len(dir.shares) > 0 && !m.canServeShares(dir.shares) {
 		d.finishAction(a.Instance.UID, a.ID, "nothing here can share such a folder")
 		return
@@ -337,28 +347,39 @@ func (d *Daemon) startVM(a vmm.Action, dir *vmDir) {
 	if nixBuilt(a.Assignment) {
 		d.rootBootRunner(dir, a.Assignment)
 	}
-	if err := d.restoreDisks(dir, a); err != "" {
-		d.finishAction(a.Instance.UID, a.ID, err)
-		m.notifyChange(dir)
-		return
-	}
 	dir.bound, dir.nextBound = boundBy(a), nil
 	dir.exit, dir.state, dir.reason, dir.runGeneration = nil, nil, "", a.Assignment.GetRunGeneration()
 	dir.policy, dir.bootID = a.Assignment.GetSpec().GetRestart(), m.bootID
 	dir.nets, dir.devices = a.Assignment.GetInterfaces(), a.Assignment.GetDevices()
 	dir.incoming, dir.incomingState, dir.handedOver = a.Verb == vmm.Receive, 0, 0
-	dir.mounts = a.Assignment.GetVolumes()
+	dir.mounts, dir.startFailure, dir.warm = a.Assignment.GetVolumes(), nil, warmStart{}
 	dir.recordBootMemory(a)
 	dir.specGeneration, dir.forks = a.Assignment.GetSpecGeneration(), a.Assignment.GetSpec().GetProcess() != nil
-	d.planWarmStart(dir, a)
 	dir.start = &shim.Start{
 		Version: shim.StartVersion, Instance: a.Instance, Host: a.Host, Page: dir.bound.page, Argv: []string{"/bin/vm"},
 	}
 	if err := dir.start.Validate(); err != nil {
 		m.w.failRun("an order to start is valid", "%s: %v: %v", m.Name, a.Instance, err)
 	}
+	if reason, err := d.acquireResources(dir, a); err != "" {
+		dir.startFailure = &vmm.Exit{Code: 1, Reason: reason, Message: err}
+		d.finishAction(a.Instance.UID, a.ID, err)
+		return
+	}
+	d.planWarmStart(dir, a)
 	m.spawnShim(dir, d.life, a.ID)
 	m.notifyChange(dir)
+}
+
+// acquireResources runs the steps of a start that follow the record of the attempt.
+func (d *Daemon) acquireResources(dir *vmDir, a vmm.Action) (reason, err string) {
+	if err := d.m.openPorts(a.Assignment.GetSpec()); err != "" {
+		return portTaken, err
+	}
+	if err = d.mountVolumes(a.Assignment); err == "" {
+		err = d.restoreDisks(dir, a)
+	}
+	return "StartFailed", err
 }
 
 // ownedBy reports whether the files of a directory are those of an order's instance: of the same
@@ -451,6 +472,9 @@ func (m *Machine) maybeLoseReply() string {
 	return ""
 }
 
+// killTimeout is how long the real adapter waits for the processes of a killed VM.
+const killTimeout = 8 * time.Second
+
 func (d *Daemon) killVM(o *orders, a vmm.Action, dir *vmDir) {
 	if dir == nil || !dir.hasProcess() {
 		d.finishAction(o.uid, a.ID, "")
@@ -461,6 +485,10 @@ func (d *Daemon) killVM(o *orders, a vmm.Action, dir *vmDir) {
 		return
 	}
 	o.killing = true
+	d.runLater(int64(killTimeout), func() { d.finishAction(o.uid, a.ID, "it has not ended after SIGKILL") })
+	if _, fails := d.m.w.drawMishap("KillFails", d.m.asPlace(), d.m.w.mix.EndFails, 0, 0); fails {
+		return // for example, the daemon has no file descriptors left
+	}
 	s := dir.shim
 	if s != nil && !s.paused && s.machine.Phase == shim.Running {
 		d.nextConn++
@@ -662,7 +690,7 @@ func (d *Daemon) sendInventory() {
 	for _, p := range sortedValues(d.m.pages) {
 		in.Pages = append(in.Pages, *p)
 	}
-	in.Volumes = d.m.volumeInventory(vmm.Action{}, nil)
+	in.Volumes = d.volumeInventory()
 	d.observedAt = d.m.w.now + uniformDelay(d.m.rand, time.Millisecond, 2*time.Second)
 	d.m.w.push(event{at: d.observedAt, kind: evObserved, m: d.m, life: d.life, ref: in})
 }
@@ -719,6 +747,8 @@ func (m *Machine) buildReport(dir *vmDir) vmm.Report {
 	}
 	r.Liveness, r.HandedOver, r.NeverRun = vmm.Down, dir.handedOver, !dir.ran
 	switch {
+	case dir.startFailure != nil:
+		r.Exit = dir.startFailure
 	case dir.exit == nil && dir.reason == interrupted:
 		r.Exit = &vmm.Exit{Code: 1, Reason: interrupted, Message: "its daemon ended while it was started from its saved boot"}
 	case dir.exit != nil:

@@ -237,7 +237,8 @@ func (w *World) vmMismatch(v *cluster.State, vm *logv1.VM) string {
 			return at("waits, and a host has room")
 		}
 	case n == 0 && st.GetReason() == "DiskMissing" && w.judges.disks.lacksDisk(w, vm): // its owner is to decide
-	case n == 0 && slices.ContainsFunc(vm.Spec.Volumes, func(m *logv1.VolumeMount) bool { return w.isLostSinceBackup(v.Volume(m.Volume)) }):
+	case n == 0 && slices.ContainsFunc(vm.Spec.Volumes, func(m *logv1.VolumeMount) bool { return w.lacksData(v.Volume(m.Volume)) }):
+	case n == 0 && w.waitsForPort(v, vm):
 	case n == 0 && vm.Restore.GetClone() && st.GetPhase() == logv1.Phase_PHASE_FAILED &&
 		v.Snapshot(vm.Restore.Name).GetState() != logv1.SnapshotState_SNAPSHOT_STATE_READY: // the snapshot was deleted
 	case vm.Spec.Restart != logv1.RestartPolicy_RESTART_POLICY_ALWAYS && n == 0:

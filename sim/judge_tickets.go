@@ -13,6 +13,7 @@ import (
 // The checker decides from the records of VMs, whereas the leader decides from assignments.
 const (
 	ticketNeeded  = "a host gets only the tickets that its VMs need"
+	ticketGiven   = "a node gets the tickets that its orders require"
 	ticketExpires = "a ticket expires"
 
 	// ticketLimit is the life of a ticket on the slowest clocks, with a margin.

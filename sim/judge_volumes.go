@@ -14,6 +14,7 @@ import (
 //   - A volume with a writer is open in no other guest.
 //   - A guest runs on the host of its volumes, and its VM holds them in the newest state.
 //   - A guest finds the data that was last written, on any host.
+//   - A vanished volume is reported as lost. No empty file replaces it, or an upload.
 //   - A volume is removed only on request.
 //   - A VM with on_host_loss wait loses its host only if an operator removes that host as lost. The
 //     VM then stays stopped.
@@ -28,6 +29,8 @@ type judgeVolumes struct {
 	deleted      map[string]bool        // uids of volumes that their users have deleted
 	withVolumes  map[string]bool        // uids of VMs that were deleted with --volumes
 	ran          map[shim.Instance]bool // incarnations whose guest has run, with attempt 0
+	imported     map[string]bool        // uids of volumes whose upload has begun
+	vanished     map[string]*simVolume  // by uid: files that VolumeGone has taken
 
 	beforeDisaster newest            // the last state of the earlier generation
 	untraceable    map[string]bool   // uids of volumes whose newest copy a restored cluster can't identify
@@ -37,6 +40,7 @@ type judgeVolumes struct {
 func newJudgeVolumes() judgeVolumes {
 	return judgeVolumes{
 		wrote: map[string]uint64{}, completeCopy: map[string]uint64{}, deleted: map[string]bool{}, withVolumes: map[string]bool{},
+		imported: map[string]bool{}, vanished: map[string]*simVolume{},
 		ran: map[shim.Instance]bool{}, untraceable: map[string]bool{}, survivors: map[string]uint64{},
 	}
 }
@@ -47,6 +51,7 @@ const (
 	stillHolds = "what lives has its volumes"
 	goneByName = "a volume goes by its name only"
 	hasWrites  = "a volume has every acknowledged write"
+	notEmpty   = "an empty volume never replaces data"
 	noVolume   = "an incomplete copy is not used as a volume"
 )
 
@@ -118,7 +123,7 @@ func (j *judgeVolumes) onRestore(w *World) {
 			return true
 		}
 		stayed := last.GetUid() == v.Uid && last.Copy == v.Copy
-		j.untraceable[v.Uid] = !v.Status.GetMade() || !stayed && !followed
+		j.untraceable[v.Uid] = !v.Status.GetMade() || !stayed && (!followed || j.vanished[v.Uid] != nil)
 		return true
 	})
 }
@@ -126,6 +131,13 @@ func (j *judgeVolumes) onRestore(w *World) {
 // writesVolume reports whether the newest spec of a VM has a volume for writing.
 func writesVolume(vm *logv1.VM, uid string) bool {
 	return slices.ContainsFunc(vm.GetVolumes(), func(h *logv1.VolumeHold) bool { return h.Uid == uid && !h.ReadOnly && !h.Leaving })
+}
+
+// onCreation checks that a host may create an empty volume.
+func (j *judgeVolumes) onCreation(w *World, m *Machine, o *logv1.VolumeOrder) {
+	if v := w.judges.newest.volumes[o.Name]; v.GetUid() == o.Uid && (v.Written || j.vanished[o.Uid] != nil && !j.untraceable[o.Uid]) {
+		w.failRun(notEmpty, "%s creates volume %s (%s), which has vanished or is to be uploaded", m.Name, o.Name, o.Uid)
+	}
 }
 
 // onArrival records that a host has marked its copy as complete.
@@ -267,6 +279,18 @@ func hasLocalData(s *logv1.VMSpec) bool {
 	return len(s.GetVolumes()) > 0 || len(s.GetImage().GetDisks()) > 0 || len(s.GetNixos().GetVolumes()) > 0 || s.GetProcess() != nil || s.GetFlake() != nil
 }
 
+// lacksData reports whether a volume can't be used, and its status has the true reason.
+func (w *World) lacksData(v *logv1.ClusterVolume) bool {
+	if m := w.byID(v.GetNodeId()); m != nil && m.volumes[v.Uid] == nil {
+		phase := v.Status.GetPhase()
+		if phase == logv1.VolumePhase_VOLUME_PHASE_LOST && w.judges.volumes.vanished[v.Uid] != nil ||
+			phase == logv1.VolumePhase_VOLUME_PHASE_MAKING && v.Written && m.daemon != nil && !m.daemon.importing[v.Uid] {
+			return true
+		}
+	}
+	return w.isLostSinceBackup(v)
+}
+
 // isLostSinceBackup reports whether a restored cluster is right to show a volume as lost, or as an
 // incomplete copy.
 func (w *World) isLostSinceBackup(v *logv1.ClusterVolume) bool {
@@ -286,7 +310,7 @@ func (w *World) volumeMismatches(v *cluster.State) (why []string) {
 	v.Volumes(func(vol *logv1.ClusterVolume) bool {
 		m := w.byID(vol.NodeId)
 		st := vol.GetStatus()
-		if m == nil || slices.Contains(w.stillBroken, m) || m.keeper.busy && len(w.stillBroken) > 0 || w.isLostSinceBackup(vol) {
+		if m == nil || slices.Contains(w.stillBroken, m) || m.keeper.busy && len(w.stillBroken) > 0 || w.lacksData(vol) {
 			return true
 		}
 		is := m.volumes[vol.Uid]

@@ -29,7 +29,8 @@ type Machine struct {
 	boots          uint64
 	asleepUntil    int64 // real time at which a suspend ends
 	bootID         string
-	diskNearlyFull bool // the disk that VMs are on is nearly full
+	diskNearlyFull bool     // the disk that VMs are on is nearly full
+	takenPorts     []uint32 // by other programs
 	// contract checks this host's observations against its actions.
 	contract   hosttest.Contract
 	clock      clock

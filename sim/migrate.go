@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/mutant"
 	"github.com/blixard/blixard/vmm"
@@ -201,6 +202,8 @@ func (g *guest) transferPiece(s *stream) {
 		why = "nobody takes it there"
 	case breaks, w.net.cut[link{m.Index, to.m.Index}] > 0, w.net.cut[link{to.m.Index, m.Index}] > 0:
 		why = "the stream broke"
+	case to.from == nil && !m.daemon.mayRequest(to.m, logv1.Purpose_PURPOSE_MIGRATION, cluster.MoveObject(g.instance.UID, s.id)):
+		why = "this host has no ticket"
 	case full:
 		why = "its disk does not fit there"
 	case to.runner != g.runner:

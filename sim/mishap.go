@@ -38,6 +38,7 @@ func (p place) String() string {
 var mishapNames = []string{
 	"Drop", "Duplicate", "Late", "ShimSlow", "ForkFails", "Deaf", "BootHangs", "BootSlow", "EarlyExit", "LateExit",
 	"SlowKill", "Zombie", "Orphan", "Disconnect", "CopyLate", "RetryLate", "RevisionAhead", "BuildFails", "BuildSlow", "NixKilled", "NixFull", "NixHangs", "PauseFails", "NixCollects", "ApiHangs", "ReplyLost", "VolumeFull", "DiskGone", "DiskBack", "StreamSlow", "StreamBreaks", "LastPieceLost", "MirrorFull", "SnapshotFails", "RestoreFails", "LoadFails", "DownloadBreaks", "UploadFull", "UploadBreaks", "AnswerLost", "Greedy", "ShareFails", "ShareLost", "BootDamaged", "BootRefused", "WarmCrash",
+	"PortTaken", "PortBusy", "KillFails", "RemoveFails", "RemoveSlow", "VolumeGone", "VolumeBack", "ImportBreaks",
 }
 
 func (f Mishap) String() string {

@@ -135,7 +135,7 @@ func (d *Daemon) isRunnerAvailable(r *logv1.Runner, addresses []string) bool {
 	}
 	for _, m := range d.m.w.machines {
 		if m != d.m && m.daemon != nil && !m.daemon.paused && m.nix.paths[r.StorePath] && slices.Contains(addresses, m.address()) &&
-			d.m.w.net.cut[link{m.Index, d.m.Index}] == 0 && d.m.w.net.cut[link{d.m.Index, m.Index}] == 0 {
+			d.m.w.canTransfer(d, m.daemon) && d.mayRequest(m, logv1.Purpose_PURPOSE_BUILD, r.StorePath) {
 			return true
 		}
 	}
@@ -205,6 +205,38 @@ func (d *Daemon) finishNixBuild(a vmm.Action, err string) {
 	}
 	delete(d.builds, a.Instance.UID)
 	d.sendObservation(core.Observed{Done: []vmm.Done{{Action: a.ID, UID: a.Instance.UID, Runner: r}}})
+}
+
+// buildAndStart executes a Start. A fallback spec had no Build, so its runner may have to be built or
+// copied first. Later actions of the VM wait for that, but Kill and Remove cancel it.
+func (d *Daemon) buildAndStart(o *orders, a vmm.Action, dir *vmDir) {
+	if !nixBuilt(a.Assignment) || dir != nil && (dir.hasProcess() || d.m.nix.paths[dir.nix.ForGeneration(a.Assignment.SpecGeneration)]) {
+		d.startVM(a, dir)
+		return
+	}
+	d.m.w.countEvent("StartBuilds")
+	after, err := d.drawBuildResult(a.Assignment)
+	o.building = a.ID
+	d.runLater(after, func() {
+		if o.building != a.ID {
+			return
+		}
+		if o.building = 0; err != "" {
+			d.finishAction(o.uid, a.ID, err)
+			return
+		}
+		dir, _ := d.m.dirs.Get(o.uid)
+		d.startVM(a, dir)
+	})
+}
+
+// cancelStart fails a Start that is still building.
+func (d *Daemon) cancelStart(o *orders) {
+	if o.building != 0 {
+		d.m.w.countEvent("StartCancelled")
+		d.finishAction(o.uid, o.building, errOvertaken)
+		o.building = 0
+	}
 }
 
 // rootBootRunner adds a root for the runner that an instance starts with.

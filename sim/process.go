@@ -28,6 +28,8 @@ type vmDir struct {
 	exit  *shim.Exit  // exit.json
 	// endedAt is when that was written, by the clock of the machine.
 	endedAt int64
+	// startFailure is the exit of an attempt that failed before it had a shim.
+	startFailure *vmm.Exit
 	// From instance.json: the current lease, and a requested one. Only the shim can report which is in
 	// effect.
 	bound          bound

@@ -26,6 +26,7 @@ const (
 	evSaved      // a snapshot is written
 	evKept       // the adapter prunes its snapshots
 	evSilent     // a call to a shim or hypervisor times out
+	evWork       // calls a scheduled function of the adapter
 
 	// Events of a machine: dropped after a power loss.
 	evDurable // the disk has finished a batch
@@ -56,7 +57,7 @@ const (
 
 var kindNames = [evLastKind]string{
 	"?", "tick", "receive", "peer lost", "snapshot sent", "wrote", "request", "request end", "observe",
-	"observed", "action", "built", "probed", "prepare", "keep", "extend", "saved", "kept", "silent", "durable", "boot", "shim", "look", "timer", "ready", "loaded", "exit",
+	"observed", "action", "built", "probed", "prepare", "keep", "extend", "saved", "kept", "silent", "work", "durable", "boot", "shim", "look", "timer", "ready", "loaded", "exit",
 	"dead", "reap", "arrive", "power", "fault ends", "fault", "client", "ask", "answer", "give up", "joined", "wake", "chore",
 }
 

@@ -78,7 +78,7 @@ func Base(seed uint64) Config {
 		Latency: time.Millisecond, Drop: 0.01, Duplicate: 0.01, Late: 0.005, Lateness: 10 * time.Second,
 		ShimSlow: 0.005, ForkFails: 0.02, Deaf: 0.1, BootHangs: 0.02, BootSlow: 0.05, EarlyExit: 0.05, LateExit: 0.05,
 		SlowKill: 0.1, Zombie: 0.02, Disconnect: 0.02, CopyLate: 0.05, RevisionAhead: 0.01, BuildFails: 0.05, BuildSlow: 0.05, ApiHangs: 0.05, ReplyLost: 0.05, StreamSlow: 0.05, StreamBreaks: 0.03, StreamEnds: 0.03, Collects: 0.1, VolumeFull: 0.1, Fickle: 0.1, Clients: 4, Names: 8, Think: time.Second,
-		Snapshots: 0.1, Backups: 0.2, SnapshotFails: 0.1, Greedy: 0.1, Errands: true, Careful: 20,
+		Snapshots: 0.1, Backups: 0.2, SnapshotFails: 0.1, Greedy: 0.1, EndFails: 0.05, VolumeGone: 0.1, PortTaken: 0.02, Errands: true, Careful: 20,
 		Files: 2, Every: 6 * time.Second, Longest: 30 * time.Second, Safety: time.Minute, Weights: map[string]int{},
 	}
 	mix.Quorum = drawQuorum(seed)
@@ -192,7 +192,8 @@ type Mix struct {
 	ShimSlow, ForkFails, Deaf, BootHangs, BootSlow, EarlyExit, LateExit, SlowKill, Zombie, Orphan float64
 	BuildFails, BuildSlow, PauseFails, ApiHangs, ReplyLost, StreamSlow, StreamBreaks, StreamEnds  float64
 	Collects                                                                                      float64 // Nix collects garbage right after a build
-	VolumeFull, DiskGone                                                                          float64
+	EndFails                                                                                      float64 // a Kill or Remove fails or is slow
+	VolumeFull, DiskGone, VolumeGone, PortTaken                                                   float64
 	SnapshotFails                                                                                 float64 // also restores, loads and transfers
 	Greedy                                                                                        float64 // a guest ignores its balloon
 	// Shares is the probability that an image VM has a share. If it is set, not every host supports
@@ -313,6 +314,8 @@ func drawMix(r *rand.Rand) Mix {
 	m.Files = pickOne(weights.newStream("files"), 0, 1, 3)
 	m.VolumeFull = drawRate(weights.newStream("volumes"), 0.3)
 	m.DiskGone = drawRate(weights.newStream("disks"), 0.1)
+	m.VolumeGone, m.PortTaken = drawRate(weights.newStream("volumes vanish"), 0.4), drawRate(weights.newStream("ports"), 0.15)
+	m.EndFails = drawRate(weights.newStream("ends fail"), 0.3)
 	m.Snapshots, m.SnapshotFails = drawRate(weights.newStream("snapshots"), 0.4), drawRate(weights.newStream("snapshots fail"), 0.3)
 	m.Backups = drawRate(weights.newStream("backups"), 0.5)
 	m.Errands = weights.newStream("errands").IntN(2) == 0

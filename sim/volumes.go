@@ -20,8 +20,9 @@ import (
 // The copy of a migration is marked as arriving until the takeover, or until the cluster confirms
 // it.
 //
-// The adapter may be slow, run out of space (VolumeFull), or crash around each change. As in
-// production, it never:
+// The adapter may be slow, run out of space (VolumeFull), or crash around each change. The file of a
+// closed volume may vanish (VolumeGone) and return (VolumeBack). An upload may never end
+// (ImportBreaks). As in production, the adapter never:
 //   - creates a volume a second time;
 //   - changes an open volume;
 //   - gives a volume to two VMs if one of them writes.
@@ -78,6 +79,9 @@ func (g *guest) writableVolumes() (list []*simVolume) {
 
 // theVolumes are the volume names that clients use in worlds with files.
 var theVolumes = []string{"vol0", "vol1", "vol2"}
+
+// importedMiB is the size of the volumes that clients create with content.
+const importedMiB = 4096
 
 // parseVolumeName splits an operation's name, such as vol1:2048, into name and size.
 func parseVolumeName(text string) (name string, mib uint64) {
@@ -139,7 +143,9 @@ func (d *Daemon) reconcileVolumes(order uint64) {
 		if d.m.crashesAt(pointKeep.before) {
 			return
 		}
-		if err := d.m.reconcileVolume(o); err != "" {
+		if o.Written && !o.Made && !o.Remove && d.m.volumes[o.Uid] == nil {
+			d.importVolume(o)
+		} else if err := d.m.reconcileVolume(o); err != "" {
 			failed[o.Uid] = err
 		}
 		v := d.m.volumes[o.Uid]
@@ -148,16 +154,66 @@ func (d *Daemon) reconcileVolumes(order uint64) {
 			return
 		}
 	}
-	d.sendObservation(core.Observed{Volumes: d.m.volumeInventory(d.volumeOrders, failed)})
+	d.appliedVolumes, d.volumeErrors = d.volumeOrders, failed
+	d.reportVolumes()
 	if len(failed) > 0 || again {
 		d.scheduleReconcile(int64(30 * time.Second))
 	}
 }
 
+// importVolume begins the upload of a volume that is created with content. A client uploads only once.
+func (d *Daemon) importVolume(o *logv1.VolumeOrder) {
+	m, w := d.m, d.m.w
+	if w.judges.volumes.imported[o.Uid] || m.keeper.busy { // of two clones, the one with the data might be wiped
+		return
+	}
+	w.judges.volumes.imported[o.Uid], d.importing[o.Uid] = true, true
+	d.runLater(uniformDelay(m.rand, 50*time.Millisecond, 10*time.Second), func() {
+		delete(d.importing, o.Uid)
+		if _, breaks := w.drawMishap("ImportBreaks", m.asPlace(), w.mix.VolumeFull, 0, 0); !breaks && !m.keeper.busy {
+			data := mixBits(uint64(w.now))
+			m.volumes[o.Uid] = &simVolume{uid: o.Uid, name: o.Name, mib: o.SizeMib, format: o.Format, createdAt: w.now, data: data, durable: data}
+			w.judges.volumes.wrote[o.Uid] = data
+			w.traceText(m, "volume "+o.Name+" ("+o.Uid+") is uploaded")
+			w.countEvent("VolumeImported")
+		}
+		d.reportVolumes()
+		d.scheduleReconcile(int64(30 * time.Second))
+	})
+}
+
+// disturbVolume lets the file of a volume vanish or return. A loss before the cluster has recorded
+// the file can't be detected after a restart of the daemon, and is not simulated.
+func (m *Machine) disturbVolume(o *logv1.VolumeOrder) {
+	w, j := m.w, &m.w.judges.volumes
+	v, record := m.volumes[o.Uid], w.judges.newest.volumes[o.Name]
+	if record.GetUid() != o.Uid || record.NodeId != m.id || !record.Status.GetMade() || record.Deleting || len(record.Copies) > 0 || m.keeper.busy {
+		return
+	}
+	if away := j.vanished[o.Uid]; away != nil {
+		if _, back := w.drawMishap("VolumeBack", m.asPlace(), 0.2, 0, 0); back {
+			w.traceText(m, "volume "+o.Name+" ("+o.Uid+") is back")
+			m.volumes[o.Uid] = away
+			delete(j.vanished, o.Uid)
+			m.daemon.scheduleReconcile(int64(30 * time.Second))
+		}
+	} else if v != nil && m.openedBy(o.Uid, "", false) == "" {
+		if _, gone := w.drawMishap("VolumeGone", m.asPlace(), w.mix.VolumeGone, 0, 0); gone {
+			w.traceText(m, "volume "+o.Name+" ("+o.Uid+") is gone")
+			j.vanished[o.Uid] = v
+			delete(m.volumes, o.Uid)
+		}
+	}
+}
+
+func (d *Daemon) reportVolumes() { d.sendObservation(core.Observed{Volumes: d.volumeInventory()}) }
+
 // volumeInventory returns the report of a machine's volumes.
-func (m *Machine) volumeInventory(a vmm.Action, failed map[string]string) *logv1.VolumeInventory {
+func (d *Daemon) volumeInventory() *logv1.VolumeInventory {
+	m, a, failed := d.m, d.appliedVolumes, d.volumeErrors
 	inv := &logv1.VolumeInventory{Revision: a.Revision}
 	for _, v := range sortedValues(m.volumes) {
+		d.seenVolumes[v.uid] = !v.arriving
 		inv.Volumes = append(inv.Volumes, &logv1.VolumeReport{Uid: v.uid, Name: v.name, Format: v.format, SizeMib: v.mib, Error: failed[v.uid], Copy: v.copy, Arriving: v.arriving})
 	}
 	for _, o := range a.Volumes {
@@ -170,6 +226,7 @@ func (m *Machine) volumeInventory(a vmm.Action, failed map[string]string) *logv1
 
 // reconcileVolume creates, grows or removes a volume as ordered, or returns an error text.
 func (m *Machine) reconcileVolume(o *logv1.VolumeOrder) string {
+	m.disturbVolume(o)
 	v := m.volumes[o.Uid]
 	if v != nil && !o.Remove && !o.Arriving && v.arriving {
 		if v.copy != o.Copy {
@@ -178,6 +235,8 @@ func (m *Machine) reconcileVolume(o *logv1.VolumeOrder) string {
 		m.markArrived(v)
 	}
 	switch {
+	case m.daemon.importing[o.Uid]:
+		return "it is being written"
 	case v == nil && o.Remove:
 	case o.Remove && (v.copy != o.Copy || o.Arriving && !v.arriving): // the order is for another copy
 	case o.Arriving && !o.Remove: // Receive creates it
@@ -187,15 +246,19 @@ func (m *Machine) reconcileVolume(o *logv1.VolumeOrder) string {
 		}
 		m.w.traceText(m, "volume "+v.name+" ("+v.uid+") is removed")
 		delete(m.volumes, o.Uid)
+		delete(m.daemon.seenVolumes, o.Uid)
 		m.w.judges.volumes.onRemoval(m.w, m, v)
-	case v == nil && o.Made:
+	case v == nil && (o.Made || m.daemon.seenVolumes[o.Uid]):
 		return "this host had it, and it is gone"
+	case v == nil && o.Written:
+		return "its data have not arrived yet"
 	case v == nil:
 		if _, full := m.w.drawMishap("VolumeFull", m.asPlace(), m.w.mix.VolumeFull, 0, 0); full {
 			return "no space for a disk of the VM"
 		}
 		m.volumes[o.Uid] = &simVolume{uid: o.Uid, name: o.Name, mib: o.SizeMib, format: o.Format, createdAt: m.w.now}
 		m.w.traceText(m, "volume "+o.Name+" ("+o.Uid+") is made")
+		m.w.judges.volumes.onCreation(m.w, m, o)
 	case v.mib < o.SizeMib && m.openedBy(o.Uid, "", false) == "":
 		v.mib = o.SizeMib
 	}
@@ -217,7 +280,11 @@ func (m *Machine) openedBy(uid, but string, onlyWriters bool) (by string) {
 }
 
 // mountVolumes prepares the volumes of a starting VM, or returns an error text.
-func (m *Machine) mountVolumes(a *logv1.Assignment) string {
+func (d *Daemon) mountVolumes(a *logv1.Assignment) string {
+	m := d.m
+	if len(a.GetVolumes()) > 0 {
+		defer d.reportVolumes()
+	}
 	for _, c := range a.GetVolumes() {
 		if by := m.openedBy(c.Volume.Uid, a.Uid, c.ReadOnly); by != "" {
 			return "volume " + c.Volume.Name + " is open: VM " + by + " has it"

@@ -359,7 +359,7 @@ func (w *World) dispatchEvent(e event) {
 		o.ask.client.handleResponse(o)
 	case evGiveUp:
 		e.ref.(*client).retryAttempt(e.n)
-	case evChore:
+	case evChore, evWork:
 		e.ref.(func())()
 	case evWake:
 	default:

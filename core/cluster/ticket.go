@@ -48,7 +48,9 @@ func (s *State) hostNeeds(host, target uint64, u Use) bool {
 		isMove := m.GetPeerNodeId() == target && MoveObject(a.Uid, m.Id) == u.Object
 		switch u.Purpose {
 		case logv1.Purpose_PURPOSE_IMAGE:
-			return slices.ContainsFunc(a.Sources, func(src *logv1.ArtifactSource) bool { return src.Artifact.Digest == u.Object })
+			return slices.ContainsFunc(a.Sources, func(src *logv1.ArtifactSource) bool {
+				return src.Artifact.Digest == u.Object
+			})
 		case logv1.Purpose_PURPOSE_DIRECTORY:
 			return isMove && m.Offline && m.Role == logv1.MigrationRole_MIGRATION_ROLE_TARGET
 		case logv1.Purpose_PURPOSE_MIGRATION:

@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/blixard/blixard/core"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/shim"
 )
@@ -15,11 +16,13 @@ import (
 // the order of the orders and observations.
 type Contract struct {
 	daemonRun    int
-	hasInventory bool                  // since the daemon started
-	orders       map[uint64]vmm.Action // unanswered, by action id
-	lanes        map[string][]uint64   // ids of the actions that must be answered in order, by VM
-	epochs       map[uint64]bool       // epochs with an Extend action
-	keepLists    []*vmm.KeepList       // ordered since the daemon started
+	hasInventory bool                   // since the daemon started
+	orders       map[uint64]vmm.Action  // unanswered, by action id
+	lanes        map[string][]uint64    // ids of the actions that must be answered in order, by VM
+	epochs       map[uint64]bool        // epochs with an Extend action
+	keepLists    []*vmm.KeepList        // ordered since the daemon started
+	volumeLists  map[uint64]bool        // revisions of the Keep actions since the daemon started
+	volumes      *logv1.VolumeInventory // the newest of this daemon
 	vms          map[string]*history
 	violations   []string
 }
@@ -50,6 +53,7 @@ func (c *Contract) Begins() {
 	c.daemonRun, c.hasInventory = c.daemonRun+1, false
 	c.orders, c.lanes = map[uint64]vmm.Action{}, map[string][]uint64{}
 	c.epochs, c.keepLists = map[uint64]bool{}, nil
+	c.volumeLists, c.volumes = map[uint64]bool{0: true}, nil
 	if c.vms == nil {
 		c.vms = map[string]*history{}
 	}
@@ -73,7 +77,10 @@ func (c *Contract) Ordered(a vmm.Action) {
 	case vmm.KeepSnapshots:
 		c.keepLists = append(c.keepLists, a.Keep)
 		return
-	case vmm.Prepare, vmm.Keep:
+	case vmm.Keep:
+		c.volumeLists[a.Revision] = true
+		return
+	case vmm.Prepare:
 		return
 	}
 	h := c.historyOf(a.Instance.UID)
@@ -113,6 +120,9 @@ func (c *Contract) Observed(o core.Observed) (broken []string) {
 			}
 		}
 	}
+	if o.Volumes != nil {
+		c.checkVolumes(o.Volumes)
+	}
 	for _, d := range o.Done {
 		c.checkDone(d)
 	}
@@ -138,6 +148,27 @@ func (c *Contract) Observed(o core.Observed) (broken []string) {
 
 func (c *Contract) addViolation(format string, args ...any) {
 	c.violations = append(c.violations, fmt.Sprintf(format, args...))
+}
+
+func (c *Contract) checkVolumes(inv *logv1.VolumeInventory) {
+	if !c.volumeLists[inv.Revision] || inv.Revision < c.volumes.GetRevision() {
+		c.addViolation("the volumes are those of revision %d, which is outdated or was not ordered", inv.Revision)
+	}
+	for _, v := range inv.Volumes {
+		if v.Absent && v.Error == "" {
+			c.addViolation("the volume %s is absent without an error", v.Uid)
+		}
+	}
+	c.volumes = inv
+}
+
+// checkMounts checks the volumes of a successful Start.
+func (c *Contract) checkMounts(a vmm.Action) {
+	for _, m := range a.Assignment.GetVolumes() {
+		if !slices.ContainsFunc(c.volumes.GetVolumes(), func(v *logv1.VolumeReport) bool { return v.Uid == m.Volume.GetUid() && !v.Absent && !v.Arriving }) {
+			c.addViolation("%s is started without its volume %s", a.Instance, m.Volume.GetUid())
+		}
+	}
 }
 
 func (c *Contract) checkDone(d vmm.Done) {
@@ -188,6 +219,8 @@ func (c *Contract) checkDone(d vmm.Done) {
 		h.files, h.lastReady = shim.Instance{}, shim.Instance{}
 	}
 	switch a.Verb {
+	case vmm.Start:
+		c.checkMounts(a)
 	case vmm.Kill:
 		h.markEnded(h.last.Instance, a.Instance)
 	case vmm.Remove:

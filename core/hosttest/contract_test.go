@@ -26,6 +26,11 @@ func TestContractReportsEachViolation(t *testing.T) {
 	ended := func(reason string) core.Observed {
 		return says(vmm.Report{Instance: one, Liveness: vmm.Down, Exit: &vmm.Exit{Reason: reason}})
 	}
+	volumes := func(revision uint64, list ...*logv1.VolumeReport) core.Observed {
+		return core.Observed{Volumes: &logv1.VolumeInventory{Revision: revision, Volumes: list}}
+	}
+	mount := start
+	mount.Assignment = &logv1.Assignment{Volumes: []*logv1.VolumeConfig{{Volume: &logv1.VolumeOrder{Uid: "v"}}}}
 	inventory := core.Observed{Inventory: true}
 	type life struct{} // a restart of the daemon
 	for want, story := range map[string][]any{
@@ -53,6 +58,10 @@ func TestContractReportsEachViolation(t *testing.T) {
 		`was "Listening", and is "Opening"`:                 {inventory, receive, done(1), comes(vmm.Listening), comes(vmm.Opening)},
 		"was started with generation 0, spec 0, and now 0,": {inventory, start, done(1), lives, says(vmm.Report{Instance: one, Liveness: vmm.Alive, Ready: true, SpecGeneration: 2})},
 		"had run of the restore at 5, and now of 0":         {inventory, start, done(1), says(vmm.Report{Instance: one, Liveness: vmm.Alive, Restored: 5}), lives},
+		"or was not ordered":                                {inventory, volumes(4)},
+		"revision 0, which is outdated":                     {inventory, vmm.Action{Verb: vmm.Keep, Revision: 4}, volumes(4), volumes(0)},
+		"is absent without an error":                        {inventory, volumes(0, &logv1.VolumeReport{Uid: "v", Absent: true})},
+		"without its volume v":                              {inventory, mount, volumes(0, &logv1.VolumeReport{Uid: "v", Arriving: true}), done(1)},
 		"epoch 3 has lapsed":                                {inventory, core.Observed{Lapsed: 3}},
 		"revision 4 are kept":                               {inventory, core.Observed{Kept: 4}},
 		"the snapshot s is missing":                         {inventory, vmm.Action{Verb: vmm.KeepSnapshots, Keep: &vmm.KeepList{Revision: 4}}, core.Observed{Kept: 4, Missing: []string{"s"}}},

@@ -25,11 +25,13 @@
 //   - An incoming guest passes through Opening, Listening and Loaded, and runs only after TakeOver.
 //   - A handed-over instance stays handed over, and is not ready.
 //   - A removed VM is absent until the next build or start.
+//   - A Start succeeds only after each of its volumes was reported as present and complete.
+//   - A list of volumes has the revision of a Keep, which never falls. An absent volume has an error.
 //   - An epoch lapses only after an Extend for it.
 //   - Kept names an ordered keep list, and Missing is a subset of that list.
 //
 // # Not guaranteed
 //
-// An action may be answered after any delay, or never. States between two reports may be skipped.
-// After a power loss, directories may be gone.
+// An action may be answered after any delay, or never. Each action may fail, also Kill and Remove.
+// States between two reports may be skipped. After a power loss, directories may be gone.
 package hosttest

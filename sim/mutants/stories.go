@@ -5,6 +5,8 @@ import (
 	"slices"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim"
 )
@@ -1014,4 +1016,61 @@ func drainWithoutRoom(s *sim.Story) {
 	s.Pass(20 * time.Second)
 	s.Heal()
 	s.Rest()
+}
+
+// The only host of a Nix VM's runner fails during an update. The next host builds both specs.
+func stopDuringFallbackBuild(s *sim.Story) {
+	s.UploadImage()
+	spec := sim.NixVM()
+	spec.OnHostLoss = logv1.OnHostLoss_ON_HOST_LOSS_REPLACE
+	first := s.Another(s.Leader())
+	others := slices.DeleteFunc(slices.Clone(s.Machines()), func(m *sim.Machine) bool { return m == first })
+	for _, m := range others {
+		s.Order(sim.Cordon, m.Name, nil)
+	}
+	s.Order(sim.Create, "a", spec)
+	s.AwaitRunning("a")
+	s.Strike(sim.PowerLoss{Node: first.N(), For: time.Hour})
+	spec = proto.CloneOf(spec)
+	spec.Vcpus++
+	s.Order(sim.Update, "a", spec)
+	for _, m := range others {
+		s.InjectMishap(m, "NixHangs")
+		s.InjectMishap(m, "NixHangs")
+		s.Order(sim.Uncordon, m.Name, nil)
+	}
+	s.Until("the older spec is started", time.Minute, func() bool { return s.View().VM("a").Status.GetPhase() == logv1.Phase_PHASE_STARTING })
+	s.Order(sim.Stop, "a", nil)
+	s.Pass(15 * time.Second)
+	if st := s.View().VM("a").Status; st.Phase != logv1.Phase_PHASE_STOPPED {
+		s.Fail(stopped, "15 s after its stop, the VM is %v", st)
+	}
+}
+
+// The file of a volume vanishes, and then its host restarts.
+func volumeVanishes(s *sim.Story) {
+	s.UploadImage()
+	s.CreateVolume()
+	s.Order(sim.Create, "a", sim.VolumeVM())
+	_, host := s.AwaitRunning("a")
+	s.AwaitVolume()
+	s.InjectMishap(host, "VolumeGone")
+	host.KillVM("a")
+	s.Until("the volume is lost", time.Minute, func() bool { return s.View().Volume("vol0").Status.Phase == logv1.VolumePhase_VOLUME_PHASE_LOST })
+	s.Strike(sim.PowerLoss{Node: host.N(), For: time.Second})
+	s.Heal()
+	s.Rest()
+}
+
+// A VM with a disk moves offline to a host that is not a server.
+func offlineMoveToHost(s *sim.Story) {
+	s.UploadImage()
+	s.Order(sim.Cordon, "n1", nil)
+	s.Order(sim.Create, "a", sim.OpenVM())
+	_, from := s.AwaitRunning("a")
+	s.Order(sim.LeaveVM, "a", nil)
+	s.Until("it runs on the other host", 2*time.Minute, func() bool {
+		_, at := s.Running("a")
+		return at != nil && at != from
+	})
 }

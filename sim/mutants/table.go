@@ -38,6 +38,7 @@ const (
 	holds       = "what lives has its volumes"
 	hasWrites   = "a volume has every acknowledged write"
 	noVolume    = "an incomplete copy is not used as a volume"
+	notEmpty    = "an empty volume never replaces data"
 	byName      = "a volume goes by its name only"
 	newestBytes = "a VM sees the newest bytes that it has written to its disks"
 	keepsBytes  = "the newest bytes of a disk are kept"
@@ -97,6 +98,7 @@ const (
 	withinRights  = "no right is exceeded"
 	spentOnce     = "an invitation admits one key"
 	ticketNeeded  = "a host gets only the tickets that its VMs need"
+	ticketGiven   = "a node gets the tickets that its orders require"
 	ticketExpires = "a ticket expires"
 	onlyMembers   = "what is removed or unknown does not act"
 	notForged     = "a forged message has no effect"
@@ -848,6 +850,55 @@ var All = []Mutant{
 	{
 		Name: "TicketOutlivesTerm", What: "the ticket of an earlier leader stays valid",
 		Caught: []string{ticketExpires}, Harder: sim.Intruded,
+	},
+	{
+		Name: "NoTicketForMove", What: "the source of a live move gets no ticket",
+		Caught: []string{ticketGiven},
+	},
+	{
+		Name: "NoTicketForDisks", What: "the target of an offline move gets no ticket",
+		Caught: []string{ticketGiven}, Story: offlineMoveToHost, Config: sim.Config{Servers: 1, Hosts: 2},
+	},
+	{
+		Name: "NoTicketForPrebuild", What: "a host gets no ticket for a runner that it must keep ready",
+		Caught: []string{ticketGiven},
+	},
+	{
+		Name: "NoTicketForImage", What: "a host gets no ticket for the image of its VM",
+		Caught: []string{ticketGiven},
+	},
+	{
+		Name: "TicketTimeUnknown", What: "a host doesn't store the leader's term, and rejects all tickets",
+		Caught: []string{ticketGiven},
+	},
+	// Faults of hosts.
+	{
+		Name: "LostVolumeCreated", What: "an order doesn't state that its volume has existed",
+		Caught: []string{notEmpty}, Story: volumeVanishes,
+	},
+	{
+		Name: "UploadNotAwaited", What: "an order doesn't state that its volume is uploaded",
+		Caught: []string{notEmpty},
+	},
+	{
+		Name: "VolumeLossUnreported", What: "a vanished volume is not shown as lost",
+		Caught: []string{atRest, quorum},
+	},
+	{
+		Name: "StaysAtTakenPort", What: "a VM that can't start is not tried on another host",
+		Caught: []string{atRest, quorum},
+	},
+	{
+		Name: "KillNotRepeated", What: "a Kill that has failed is not repeated",
+		Caught: []string{atRest, quorum},
+	},
+	{
+		Name: "RemoveNotRepeated", What: "a Remove that has left the files is not repeated",
+		Caught: []string{atRest, quorum},
+	},
+	{
+		Name: "StartNotCancelled", What: "a stop waits for the build of a fallback spec",
+		Caught: []string{stopped}, Story: stopDuringFallbackBuild,
 	},
 	// Balloons.
 	{

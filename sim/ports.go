@@ -1,0 +1,53 @@
+package sim
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/blixard/blixard/core/cluster"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+// Another program may use a port that a starting VM forwards: during one start (PortBusy), or
+// permanently (PortTaken). Healing doesn't release a port. The cluster has no record of such programs.
+
+// portTaken is the exit reason of that start.
+const portTaken = "PortTaken"
+
+func forwardedPorts(spec *logv1.VMSpec) (ports []uint32) {
+	for _, n := range spec.GetNetworks() {
+		for _, p := range n.Ports {
+			if n.GetUser() != nil {
+				ports = append(ports, p.HostPort)
+			}
+		}
+	}
+	return ports
+}
+
+// openPorts returns an error text if another program uses a port of a spec.
+func (m *Machine) openPorts(spec *logv1.VMSpec) string {
+	for _, port := range forwardedPorts(spec) {
+		if _, taken := m.w.drawMishap("PortTaken", m.asPlace(), m.w.mix.PortTaken, 0, 0); taken {
+			m.takenPorts = append(m.takenPorts, port)
+		}
+		if _, busy := m.w.drawMishap("PortBusy", m.asPlace(), m.w.mix.PortTaken, 0, 0); busy || slices.Contains(m.takenPorts, port) {
+			return fmt.Sprintf("port %d of its host is in use by another program", port)
+		}
+	}
+	return ""
+}
+
+// waitsForPort reports whether a VM is right to stay down because of a taken port. The status must
+// name that cause. A VM that has no data on its host must have been tried on another one.
+func (w *World) waitsForPort(v *cluster.State, vm *logv1.VM) bool {
+	m := w.byID(vm.Placement.NodeId)
+	if m == nil || vm.Status.GetReason() != portTaken || !slices.ContainsFunc(forwardedPorts(vm.Spec), func(p uint32) bool { return slices.Contains(m.takenPorts, p) }) {
+		return false
+	}
+	dir := m.activeDir(vm.Uid)
+	hasData := dir == nil || dir.ran || vm.Placement.HasDisks || vm.Restore != nil || slices.ContainsFunc(vm.Disks, func(d *logv1.VMDisk) bool {
+		return d.Missing != "" || d.WrittenBy != nil && d.WrittenBy.Index != vm.Placement.Incarnation.GetIndex()
+	})
+	return hasData || len(vm.StartFailures) > 0 || v.Node(m.id).GetDrain() != nil || w.fitsNowhere(v, vm, false)
+}

@@ -269,7 +269,7 @@ func (u *Unit) planCancelStart(now int64, c Context) *Action {
 	if u.startCancelledAt != 0 && u.waitsUntil(now, u.startCancelledAt+killRetry) {
 		return nil
 	}
-	u.startCancelledAt, u.buildCancelled = max(now, 1), u.buildID != 0
+	u.startCancelledAt, u.buildCancelled = now, u.buildID != 0
 	return u.newAction(c, Kill)
 }
 

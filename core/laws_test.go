@@ -31,7 +31,7 @@ var allowedImports = map[string][]string{
 	"core":         {"core/cluster", "core/schedule", "core/text", "vmm", "vmm/shim", "proto/blixard/log/v1"},
 	// The simulated world, and the disk's contract.
 	"core/disktest":         {"core"},
-	"core/hosttest":         {"core", "vmm", "vmm/shim"},
+	"core/hosttest":         {"core", "vmm", "vmm/shim", "proto/blixard/log/v1"},
 	"sim/mutant":            {},
 	"sim":                   {"sim/mutant", "core", "core/cluster", "core/disktest", "core/hosttest", "core/hypervisor", "core/text/texttest", "core/vmspec", "vmm", "vmm/shim", "proto/blixard/log/v1"},
 	"sim/mutants/unplant":   {},

@@ -258,7 +258,7 @@ func (u *Unit) cancelBuild(c Context) *Action {
 	return u.newAction(c, Kill)
 }
 
-// planCancelStart cancels the pending Start of a fallback spec, if the VM must not run any more. That
+// planCancelStart cancels the pending Start of a fallback spec, if the VM must not run any more. The
 // Start may have to build the spec. The Kill is repeated, because it cancels only a build that has begun.
 func (u *Unit) planCancelStart(now int64, c Context) *Action {
 	w := u.Want

@@ -1058,15 +1058,16 @@ func volumeVanishes(s *sim.Story) {
 	host.KillVM("a")
 	s.Until("the volume is lost", time.Minute, func() bool { return s.View().Volume("vol0").Status.Phase == logv1.VolumePhase_VOLUME_PHASE_LOST })
 	s.Strike(sim.PowerLoss{Node: host.N(), For: time.Second})
-	s.Heal()
-	s.Rest()
+	s.Pass(time.Minute)
 }
 
 // A VM with a disk moves offline to a host that is not a server.
 func offlineMoveToHost(s *sim.Story) {
 	s.UploadImage()
 	s.Order(sim.Cordon, "n1", nil)
-	s.Order(sim.Create, "a", sim.OpenVM())
+	spec := sim.MigratableNixVM()
+	spec.OnHostLoss = logv1.OnHostLoss_ON_HOST_LOSS_WAIT
+	s.Order(sim.Create, "a", spec)
 	_, from := s.AwaitRunning("a")
 	s.Order(sim.LeaveVM, "a", nil)
 	s.Until("it runs on the other host", 2*time.Minute, func() bool {

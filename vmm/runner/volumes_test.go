@@ -260,6 +260,8 @@ func TestOpenVolumesSurviveDaemonRestart(t *testing.T) {
 	i, a := newInstance("1-1", 1), scriptVM("1-1", "sleep 1000")
 	o := volumeOrder("1-9", 8, rawFormat)
 	a.Volumes = volumeMount(o, false) // a program opens no volumes, but its record lists them
+	b.sendAction(vmm.Action{ID: 1 << 40, Verb: vmm.Keep, Volumes: orderList(o), Revision: 3})
+	b.awaitObserved("the volume", func(o core.Observed) bool { return len(o.Volumes.GetVolumes()) == 1 })
 	b.must(vmm.Start, i, a)
 	b.reopenHost()
 	if _, err := b.h.volumes.acquireVolumes("other", volumeMount(o, true)); err == nil || !strings.Contains(err.Error(), "the VM 1-1 still uses") {
@@ -267,8 +269,6 @@ func TestOpenVolumesSurviveDaemonRestart(t *testing.T) {
 	}
 	b.must(vmm.Kill, i, nil)
 	b.awaitExit(i, Killed)
-	b.sendAction(vmm.Action{ID: 1 << 40, Verb: vmm.Keep, Volumes: orderList(o), Revision: 3})
-	b.awaitObserved("the volume", func(o core.Observed) bool { return len(o.Volumes.GetVolumes()) == 1 })
 	if _, err := b.h.volumes.acquireVolumes("other", volumeMount(o, false)); err != nil {
 		t.Fatal(err)
 	}

@@ -8,6 +8,7 @@ import (
 	"github.com/blixard/blixard/core"
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/shim"
 )
 
@@ -115,15 +116,24 @@ func (w *World) isIdle() bool {
 }
 
 // hasUnboundedGuest reports whether a guest could still run after the waiting time of a restore.
-// Such a guest has no lease, or a longer one than the backup allows for.
+// Such a guest has no lease, or a longer one than the backup allows for. The guest may be yet to start.
 func (w *World) hasUnboundedGuest(m *Machine) bool {
 	s := w.backup.Meta().Settings
 	wait := max(w.backup.SettledAfter(), cluster.Window(s, s.LongLeaseMs)) // the documented wait, also if SettledAfter has a bug
 	binds := func(b bound) bool {
 		return b.class != logv1.LeaseClass_LEASE_CLASS_NONE && cluster.Window(s, b.ms) <= wait
 	}
-	return slices.ContainsFunc(m.guests, func(g *guest) bool {
-		return !binds(g.dir.bound) || g.dir.nextBound != nil && !binds(*g.dir.nextBound)
+	if d := m.daemon; d != nil {
+		pending := sortedValues(d.builds)
+		for _, o := range sortedValues(d.work) {
+			pending = append(pending, o.queue...)
+		}
+		if slices.ContainsFunc(pending, func(a vmm.Action) bool { return a.Assignment != nil && !binds(boundBy(a)) }) {
+			return true
+		}
+	}
+	return slices.ContainsFunc(m.dirs.Values(), func(d *vmDir) bool {
+		return !binds(d.bound) || d.nextBound != nil && !binds(*d.nextBound)
 	})
 }
 

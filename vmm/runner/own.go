@@ -102,6 +102,9 @@ func (v *vm) claimDisks(a vmm.Action, r *record) error {
 		restored := a.Restore != nil && a.Assignment.Spec.GetImage() != nil // the snapshot provides the disk
 		if !had && !restored && (d.Made || own.UID == d.Uid && own.Made) {
 			missing.uids, missing.paths = append(missing.uids, d.Uid), append(missing.paths, file)
+			if err := v.expectDisk(d, path); err != nil {
+				return err
+			}
 			continue
 		}
 		r.Own[d.Name] = ownDisk{UID: d.Uid, Path: path, Made: had}
@@ -110,6 +113,17 @@ func (v *vm) claimDisks(a vmm.Action, r *record) error {
 		return missing
 	}
 	return v.claimCopies(a.Assignment.Spec, r)
+}
+
+// expectDisk records a missing disk, so that a file which a user brings to its path has its uid.
+func (v *vm) expectDisk(d *logv1.DiskOrder, path string) error {
+	if v.rec == nil || v.rec.Own == nil || v.rec.Own[d.Name].UID == d.Uid {
+		return nil
+	}
+	r := *v.rec
+	r.Own = maps.Clone(r.Own)
+	r.Own[d.Name] = ownDisk{UID: d.Uid, Path: path, Made: true}
+	return v.replaceRecord(r)
 }
 
 // claimCopies removes read-only disks that are not copies of the spec's artifacts, and records the

@@ -154,6 +154,27 @@ func TestMissingDiskFailsStart(t *testing.T) {
 	}
 }
 
+// A restored cluster gives a new uid to a disk that may be outdated.
+func TestUserCanBringBackDiskThatWasSetAside(t *testing.T) {
+	t.Parallel()
+	b := newDiskBench(t, &logv1.Disk{Name: "data", SizeMib: 1})
+	b.assignDisks("data=1-5/data")
+	b.startVM()
+	b.writeMark("data")
+	b.killVM()
+	b.assignDisks("data=2-9/data!")
+	b.i.Attempt++
+	if done, _ := b.doAction(vmm.Action{Verb: vmm.Start, Instance: b.i, Assignment: b.a}); len(done.Missing) != 1 {
+		t.Fatalf("a start with the older copy: %+v", done)
+	}
+	if err := os.Rename(b.leftDisks()["data"].GetPath(), b.diskFile("data")); err != nil {
+		t.Fatal(err)
+	}
+	if r := b.startVM(); !slices.Equal(r.Disks, []string{"2-9/data"}) || !hasMark(t, b.diskFile("data")) {
+		t.Errorf("reported %+v", r)
+	}
+}
+
 // A new disk has the content of its source, and nothing of an earlier disk of its name. The
 // earlier one is kept.
 func TestNewDiskHasNoOldContent(t *testing.T) {

@@ -22,7 +22,7 @@ func (u *Unit) Found() *logv1.FoundVM {
 	i := u.Seen.Instance
 	return &logv1.FoundVM{
 		Uid: u.UID, Incarnation: &logv1.Incarnation{Generation: i.Generation, Index: i.Index},
-		Arriving: u.Seen.Arriving, HandedOver: u.Seen.HandedOver, Disks: u.Seen.Disks,
+		Arriving: u.Seen.Arriving, HandedOver: u.Seen.HandedOver, Disks: u.Seen.Disks, NeverRun: u.neverRun(),
 	}
 }
 

@@ -76,8 +76,8 @@ func TestFilesWithoutIncarnationAreUnclaimed(t *testing.T) {
 
 func TestFoundDescribesFiles(t *testing.T) {
 	r := newRig(t)
-	r.Observe(r.now, Report{Instance: instanceOf(4), Liveness: Down, Arriving: true, HandedOver: 61, Disks: []string{"d1"}})
-	wantEqual(t, r.Found(), &logv1.FoundVM{Uid: "2-17", Incarnation: r.Want.Incarnation, Arriving: true, HandedOver: 61, Disks: []string{"d1"}})
+	r.Observe(r.now, Report{Instance: instanceOf(4), Liveness: Down, Arriving: true, HandedOver: 61, Disks: []string{"d1"}, NeverRun: true})
+	wantEqual(t, r.Found(), &logv1.FoundVM{Uid: "2-17", Incarnation: r.Want.Incarnation, Arriving: true, HandedOver: 61, Disks: []string{"d1"}, NeverRun: true})
 }
 
 func TestDiskThatWasSeenIsNeverCreatedAgain(t *testing.T) {

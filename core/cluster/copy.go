@@ -28,6 +28,7 @@ func copyVM(vm *logv1.VM) *logv1.VM {
 		Volumes: slices.Clone(vm.Volumes), DeleteVolumes: vm.DeleteVolumes, Disks: slices.Clone(vm.Disks), Searching: vm.Searching,
 		Tags: vm.Tags, ChangeRevision: vm.ChangeRevision, WrittenSpec: vm.WrittenSpec, RestartMark: vm.RestartMark, SpecRevision: vm.SpecRevision,
 		HostLoss: vm.HostLoss, StartFailures: slices.Clone(vm.StartFailures), Found: vm.Found, SearchIncomplete: vm.SearchIncomplete,
+		FoundHandedOver: vm.FoundHandedOver, FailedMove: vm.FailedMove,
 	}
 	if vm.Runner != nil {
 		c.Runner = clone(vm.Runner)

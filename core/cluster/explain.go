@@ -55,7 +55,7 @@ func (s *State) Explain(name string) (*logv1.Explanation, *logv1.Error) {
 // explainPlacement returns the first line of 'vm explain': where a VM is and why, or what it waits for.
 // The argument fits counts the hosts that could run the VM.
 func (s *State) explainPlacement(vm *logv1.VM, fits, hosts int) string {
-	p := vm.Placement
+	p, lacksData := vm.Placement, s.describeMissingData(vm)
 	if p == nil {
 		if o := vm.GetMigration().GetOther(); o != nil && vm.Deleting {
 			return text.DeletingBecause.With(s.describeDeletion(vm))
@@ -65,6 +65,9 @@ func (s *State) explainPlacement(vm *logv1.VM, fits, hosts int) string {
 		}
 		if s.Unsettled(vm) {
 			return vm.GetStatus().GetMessage() + "; " + s.UnsettledUntil()
+		}
+		if lacksData != "" {
+			return lacksData
 		}
 		if l := s.vmNeed(vm).Local; len(l) > 0 {
 			return text.WaitsForHostWith.With(l[0].Where, l[0].What, fits, hosts)
@@ -89,6 +92,8 @@ func (s *State) explainPlacement(vm *logv1.VM, fits, hosts int) string {
 		why += "; " + text.But.With(s.Held(node))
 	case isUnresponsive(node):
 		why = s.explainHostWait(vm, node)
+	case lacksData != "":
+		why += "; " + text.But.With(lacksData)
 	case isMovingLive(vm):
 		why += "; " + text.BeingMoved.With(s.movingText(vm), vm.Migration.Message)
 	case isMovingOffline(vm) && p.Leaving:
@@ -121,4 +126,17 @@ func (s *State) explainPlacement(vm *logv1.VM, fits, hosts int) string {
 		why += "; " + r
 	}
 	return why
+}
+
+// describeMissingData names the disk or volume without which a VM can't start, or returns "".
+func (s *State) describeMissingData(vm *logv1.VM) string {
+	if _, message := s.whyDisksBlock(vm); message != "" {
+		return message
+	}
+	for _, m := range vm.Spec.GetVolumes() {
+		if st := s.Volume(m.Volume).GetStatus(); st.GetPhase() == logv1.VolumePhase_VOLUME_PHASE_LOST {
+			return text.ItsVolumeNotReady.With(m.Volume, st.Message)
+		}
+	}
+	return ""
 }

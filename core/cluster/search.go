@@ -14,10 +14,9 @@ import (
 // a lease. A VM with data does not start before its disks are found:
 //
 //   - The newest incarnation that a host reports has the VM's disks. The VM is placed there.
-//   - A guest that has left its host in a live migration has newer disks on the target. Those
-//     on the source count only when every host has reported.
-//   - A disk is missing when all hosts have reported and none has it, or when a move had
-//     taken it to another host and a host was removed before it had reported.
+//   - Disks that were handed over for a move count only if the backup or the target shows that the
+//     move has failed. A target that was removed, or that joined after the backup, reports nothing.
+//   - A disk is missing when all hosts have reported, and none has a copy that counts.
 //   - Volumes follow the VM that writes them, and are lost where a disk would be missing.
 //
 // VMs that no other host has wait for a host that does not return, until it is removed with
@@ -39,7 +38,13 @@ func startDiskSearch(vm *logv1.VM) {
 			return d
 		})
 	}
-	vm.Found, vm.SearchIncomplete = nil, false
+	vm.Found, vm.FoundHandedOver, vm.SearchIncomplete = nil, 0, false
+	switch m := vm.Migration; m.GetState() {
+	case logv1.MigrationState_MIGRATION_STATE_CANCELLING, logv1.MigrationState_MIGRATION_STATE_FAILED:
+		if m.Message != text.ClusterWasRestored.With() { // such a move may have continued after the backup
+			vm.FailedMove = m.Id
+		}
+	}
 }
 
 // recordFoundVMs applies a host's list of its VMs after a restore.
@@ -49,7 +54,16 @@ func (s *State) recordFoundVMs(e *entry, op *logv1.FoundOp) *logv1.Response {
 		return nil
 	}
 	for _, f := range op.Found {
-		if vm := s.VMByUID(f.Uid); vm != nil && !f.Arriving && !vm.Deleting {
+		vm := s.VMByUID(f.Uid)
+		if vm == nil || vm.Deleting {
+			continue
+		}
+		if vm.Searching && (f.Arriving || f.NeverRun) { // the incarnation on a target is the id of its move
+			vm = copyVM(vm)
+			vm.FailedMove = max(vm.FailedMove, f.Incarnation.GetIndex())
+			s.putRecord(vmKey(vm.Name), vm)
+		}
+		if !f.Arriving {
 			s.foundVM(e, copyVM(vm), n, f)
 		}
 	}
@@ -85,17 +99,13 @@ func (s *State) foundVM(e *entry, vm *logv1.VM, n *logv1.Node, f *logv1.FoundVM)
 	changeDisks(vm, func(d *logv1.VMDisk) *logv1.VMDisk {
 		switch uid := reportedUID(d, f); {
 		case uid != "":
-			hostLost := d.Missing != "" && d.Missing != notFound // see loseUnsearched and loseDisks
 			d.Uid, d.Made, d.Missing, d.NodeId, d.Node, d.WrittenBy = uid, true, "", n.Id, n.Name, f.Incarnation
-			if hostLost && f.HandedOver != 0 {
-				d.Missing = olderCopy
-			}
 		case !tiedToHost(d) && f.HandedOver == 0: // the disk was never created
 			d.Missing, d.NodeId, d.Node = "", n.Id, n.Name
 		}
 		return d
 	})
-	vm.Searching, vm.Found = f.HandedOver != 0, f.Incarnation
+	vm.Searching, vm.Found, vm.FoundHandedOver = f.HandedOver != 0, f.Incarnation, f.HandedOver
 	if vm.Placement != nil { // the VM may be running, so it keeps its incarnation
 		vm.Placement.Incarnation = f.Incarnation
 		s.putAssignment(e, vm, copyNode(s.Node(n.Id)))
@@ -166,6 +176,18 @@ func (s *State) foundVolumes(e *entry, vm *logv1.VM, node uint64, f *logv1.Found
 	}
 }
 
+// mayHaveMovedAway reports whether a host that has not reported may have a VM's newest data, at the end
+// of the search. The source of a move can delete the VM's files before its copies of the volumes.
+func mayHaveMovedAway(vm *logv1.VM) bool {
+	switch {
+	case vm.Found != nil:
+		return vm.FoundHandedOver != vm.FailedMove
+	case vm.Placement != nil: // unless the guest was still arriving there
+		return vm.Placement.Incarnation.GetIndex() != vm.FailedMove
+	}
+	return vm.SearchIncomplete
+}
+
 // setVolumesAside marks the writable volumes of vm as lost, because they may have moved to a host that
 // never reported. Each gets a new uid, so its host lists the older copy as left behind. The caller must
 // store the modified vm.
@@ -217,6 +239,9 @@ func (s *State) endSearch(e *entry) {
 		vm = copyVM(vm)
 		vm.Searching = false
 		changeDisks(vm, func(d *logv1.VMDisk) *logv1.VMDisk {
+			if d.Missing == "" && d.Made && vm.Found != nil && mayHaveMovedAway(vm) {
+				d.Missing = olderCopy
+			}
 			switch {
 			case d.Missing == "":
 			case d.Missing == olderCopy && waitsForHost(vm): // a new uid makes the host set the outdated copy aside
@@ -231,7 +256,7 @@ func (s *State) endSearch(e *entry) {
 			}
 			return d
 		})
-		if vm.SearchIncomplete && !vm.Deleting {
+		if mayHaveMovedAway(vm) && !vm.Deleting {
 			s.setVolumesAside(e, vm)
 		}
 		for _, d := range missingDisks(vm) {
@@ -249,7 +274,7 @@ func (s *State) endSearch(e *entry) {
 }
 
 // loseUnsearched notes that a host was removed before it had reported what it has. The host may
-// have had any missing disk, and newer content of a disk that had left another host.
+// have had any missing disk.
 func (s *State) loseUnsearched() {
 	var list []*logv1.VM
 	s.VMs("", func(vm *logv1.VM) bool {
@@ -262,13 +287,9 @@ func (s *State) loseUnsearched() {
 		vm = copyVM(vm)
 		vm.SearchIncomplete = true
 		changeDisks(vm, func(d *logv1.VMDisk) *logv1.VMDisk {
-			switch d.Missing {
-			case "":
-				d.Missing = olderCopy
-			case notFound:
-				d.Missing = maybeLost
+			if d.Missing == notFound {
+				d.Made, d.Missing = true, maybeLost
 			}
-			d.Made = true
 			return d
 		})
 		s.putRecord(vmKey(vm.Name), vm)

@@ -1,7 +1,10 @@
 package cluster
 
 import (
+	"strings"
 	"testing"
+
+	"google.golang.org/protobuf/proto"
 
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -132,4 +135,86 @@ func TestVolumeIsFoundWithItsVMOrSetAside(t *testing.T) {
 	s.wantVM("web", fields{"Searching": false, "Volumes.0.Uid": s.Volume("store").Uid})
 	news, _ := s.Since(s.index-1, false)
 	wantFields(t, news.Removed[0], fields{"Kind": logv1.Kind_KIND_VOLUME, "Uid": uid, "Name": "store"})
+}
+
+// The target of a move may have joined after the backup. The restored cluster can't ask such a host.
+func TestHandedOverDisksCountOnlyIfMoveIsKnownToHaveFailed(t *testing.T) {
+	before := webScene(t, systemSpec("db.img"))
+	during := before.fork()
+	move := during.accept(&logv1.MigrateVMOp{Name: "web"}).Revision
+	after := during.fork()
+	after.requestCancel("web", false)
+	target := func(id uint64, change fields) []*logv1.FoundVM {
+		return []*logv1.FoundVM{before.filesOf("web", fields{"Incarnation.Index": id}, change)}
+	}
+	for name, c := range map[string]struct {
+		backup scene
+		move   uint64
+		onBee  []*logv1.FoundVM
+		usable bool
+	}{
+		"unknown target":            {before, move, nil, false},
+		"target has nothing left":   {during, move, nil, false},
+		"backup has the failure":    {after, move, nil, true},
+		"backup has another move":   {after, move + 5, nil, false},
+		"guest is still arriving":   {before, move, target(move, fields{"Arriving": true}), true},
+		"disks were not copied":     {before, move, target(move, fields{"Disks": nil, "NeverRun": true}), true},
+		"target has lost the disks": {before, move, target(move, fields{"Disks": nil}), false},
+		"files of an earlier move":  {before, move + 5, target(move, fields{"Arriving": true}), false},
+	} {
+		found := map[string][]*logv1.FoundVM{"ant": {before.filesOf("web", fields{"HandedOver": c.move})}, "bee": c.onBee}
+		for _, order := range [][]string{{"ant", "bee"}, {"bee", "ant"}} {
+			s := c.backup.restored(hostsOff)
+			for _, host := range order {
+				s.reportFound(host, found[host]...)
+			}
+			want := before.VM("web").Disks[0]
+			if !c.usable {
+				want = edited(s.freshDisk("db.img", "ant"), fields{"Made": true, "Missing": olderCopy})
+			}
+			if got := s.VM("web").Disks[0]; !proto.Equal(got, want) {
+				t.Errorf("%s, reports of %v: got %v, want %v", name, order, got, want)
+			}
+		}
+	}
+}
+
+func TestVolumeThatMayBeOnUnknownHostIsLost(t *testing.T) {
+	old := newScene(t, "ant", "bee")
+	old.requestVolume("store", 30, "ant")
+	old.runVM("web", specWithVolumes("store"))
+	handedOver := []*logv1.FoundVM{old.filesOf("web", fields{"HandedOver": 900})}
+	arriving := []*logv1.FoundVM{old.filesOf("web", fields{"Incarnation.Index": 900, "Arriving": true})}
+	for name, c := range map[string]struct {
+		onAnt, onBee []*logv1.FoundVM
+		lost         bool
+	}{
+		"handed over":                       {handedOver, nil, true},
+		"source has deleted the VM's files": {nil, nil, true},
+		"backup just after a switch":        {[]*logv1.FoundVM{old.filesOf("web", fields{"Arriving": true})}, nil, false},
+		"move has failed":                   {handedOver, arriving, false},
+	} {
+		s := old.restored(hostsOff)
+		s.reportFound("ant", c.onAnt...)
+		s.reportFound("bee", c.onBee...)
+		s.suspect("ant", false)
+		e, _ := s.Explain("web")
+		if v := s.Volume("store"); (v.Uid != old.Volume("store").Uid) != c.lost || strings.Contains(e.Summary, text.Sentence(maybeMoved)) != c.lost {
+			t.Errorf("%s: %v: %s", name, v, e.Summary)
+		}
+	}
+}
+
+func TestExplainNamesOutdatedDisk(t *testing.T) {
+	old := webScene(t, systemSpec("db.img"))
+	for source, other := range map[string]string{"ant": "bee", "bee": "ant"} { // on bee, the VM is not placed
+		s := old.restored(hostsOff)
+		s.reportFound(source, old.filesOf("web", fields{"Incarnation.Index": 900, "HandedOver": 950}))
+		s.reportFound(other)
+		s.suspect(source, false)
+		want := text.Sentence(text.DiskMissingWhy.With("db.img", olderCopy, text.DiskChoices.With("web", "db.img")))
+		if e, _ := s.Explain("web"); !strings.Contains(e.Summary, want) {
+			t.Errorf("handed over by %s: %s", source, e.Summary)
+		}
+	}
 }

@@ -2167,7 +2167,9 @@ type FoundVM struct {
 	// The live migration by which the guest has left this host; 0: none.
 	HandedOver uint64 `protobuf:"varint,4,opt,name=handed_over,json=handedOver,proto3" json:"handed_over,omitempty"`
 	// VMDisk.uid of the disks.
-	Disks         []string `protobuf:"bytes,5,rep,name=disks,proto3" json:"disks,omitempty"`
+	Disks []string `protobuf:"bytes,5,rep,name=disks,proto3" json:"disks,omitempty"`
+	// No guest has run with these files on this host.
+	NeverRun      bool `protobuf:"varint,6,opt,name=never_run,json=neverRun,proto3" json:"never_run,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2235,6 +2237,13 @@ func (x *FoundVM) GetDisks() []string {
 		return x.Disks
 	}
 	return nil
+}
+
+func (x *FoundVM) GetNeverRun() bool {
+	if x != nil {
+		return x.NeverRun
+	}
+	return false
 }
 
 // ReadmitOp admits a node of an earlier generation under its previous identity.
@@ -6415,14 +6424,15 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\taccounted\x18\x03 \x01(\bR\taccounted\"Q\n" +
 	"\aFoundOp\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x12-\n" +
-	"\x05found\x18\x02 \x03(\v2\x17.blixard.log.v1.FoundVMR\x05found\"\xad\x01\n" +
+	"\x05found\x18\x02 \x03(\v2\x17.blixard.log.v1.FoundVMR\x05found\"\xca\x01\n" +
 	"\aFoundVM\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x12=\n" +
 	"\vincarnation\x18\x02 \x01(\v2\x1b.blixard.log.v1.IncarnationR\vincarnation\x12\x1a\n" +
 	"\barriving\x18\x03 \x01(\bR\barriving\x12\x1f\n" +
 	"\vhanded_over\x18\x04 \x01(\x04R\n" +
 	"handedOver\x12\x14\n" +
-	"\x05disks\x18\x05 \x03(\tR\x05disks\"s\n" +
+	"\x05disks\x18\x05 \x03(\tR\x05disks\x12\x1b\n" +
+	"\tnever_run\x18\x06 \x01(\bR\bneverRun\"s\n" +
 	"\tReadmitOp\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x12\x1e\n" +
 	"\n" +

@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_log_proto_rawDesc)-15001) + uint(15001-len(file_blixard_log_v1_log_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_log_proto_rawDesc)-15030) + uint(15030-len(file_blixard_log_v1_log_proto_rawDesc))
 
 func (x *Command) sizeWire() (n int) {
 	if x == nil {
@@ -1219,6 +1219,9 @@ func (x *FoundVM) sizeWire() (n int) {
 	for _, v := range x.Disks {
 		n += 1 + protowire.SizeBytes(len(v))
 	}
+	if x.NeverRun {
+		n += 1 + 1
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -1228,6 +1231,10 @@ func (x *FoundVM) writeWire(b []byte, i int) int {
 		return i
 	}
 	i = putBytes(b, i, x.unknownFields)
+	if x.NeverRun {
+		i = putBool(b, i, x.NeverRun)
+		i = putVarint(b, i, 48)
+	}
 	for k := len(x.Disks) - 1; k >= 0; k-- {
 		i = putString(b, i, x.Disks[k])
 		i = putVarint(b, i, 42)

@@ -4618,8 +4618,12 @@ type VM struct {
 	// The newest incarnation whose files a host has reported in that search.
 	Found *Incarnation `protobuf:"bytes,202,opt,name=found,proto3" json:"found,omitempty"`
 	// A host was removed during that search, before it had reported its files.
-	SearchIncomplete bool  `protobuf:"varint,203,opt,name=search_incomplete,json=searchIncomplete,proto3" json:"search_incomplete,omitempty"`
-	Tags             *Tags `protobuf:"bytes,230,opt,name=tags,proto3" json:"tags,omitempty"`
+	SearchIncomplete bool `protobuf:"varint,203,opt,name=search_incomplete,json=searchIncomplete,proto3" json:"search_incomplete,omitempty"`
+	// The move to which the found files were handed over; 0: none.
+	FoundHandedOver uint64 `protobuf:"varint,204,opt,name=found_handed_over,json=foundHandedOver,proto3" json:"found_handed_over,omitempty"`
+	// The newest move whose target has certainly not run the guest, as far as that search shows.
+	FailedMove uint64 `protobuf:"varint,205,opt,name=failed_move,json=failedMove,proto3" json:"failed_move,omitempty"`
+	Tags       *Tags  `protobuf:"bytes,230,opt,name=tags,proto3" json:"tags,omitempty"`
 	// Log index of the last change by a user.
 	ChangeRevision uint64 `protobuf:"varint,231,opt,name=change_revision,json=changeRevision,proto3" json:"change_revision,omitempty"`
 	// The spec as the user wrote it, without defaults.
@@ -4875,6 +4879,20 @@ func (x *VM) GetSearchIncomplete() bool {
 		return x.SearchIncomplete
 	}
 	return false
+}
+
+func (x *VM) GetFoundHandedOver() uint64 {
+	if x != nil {
+		return x.FoundHandedOver
+	}
+	return 0
+}
+
+func (x *VM) GetFailedMove() uint64 {
+	if x != nil {
+		return x.FailedMove
+	}
+	return 0
 }
 
 func (x *VM) GetTags() *Tags {
@@ -6048,7 +6066,7 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x18\n" +
 	"\amessage\x18\x03 \x01(\tR\amessage\x12\x1b\n" +
 	"\texit_code\x18\x04 \x01(\x05R\bexitCode\x12.\n" +
-	"\x04time\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"\xca\f\n" +
+	"\x04time\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"\x99\r\n" +
 	"\x02VM\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\tR\x03uid\x12*\n" +
@@ -6082,7 +6100,10 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\x05disks\x18\xc8\x01 \x03(\v2\x16.blixard.log.v1.VMDiskR\x05disks\x12\x1d\n" +
 	"\tsearching\x18\xc9\x01 \x01(\bR\tsearching\x122\n" +
 	"\x05found\x18\xca\x01 \x01(\v2\x1b.blixard.log.v1.IncarnationR\x05found\x12,\n" +
-	"\x11search_incomplete\x18\xcb\x01 \x01(\bR\x10searchIncomplete\x12)\n" +
+	"\x11search_incomplete\x18\xcb\x01 \x01(\bR\x10searchIncomplete\x12+\n" +
+	"\x11found_handed_over\x18\xcc\x01 \x01(\x04R\x0ffoundHandedOver\x12 \n" +
+	"\vfailed_move\x18\xcd\x01 \x01(\x04R\n" +
+	"failedMove\x12)\n" +
 	"\x04tags\x18\xe6\x01 \x01(\v2\x14.blixard.log.v1.TagsR\x04tags\x12(\n" +
 	"\x0fchange_revision\x18\xe7\x01 \x01(\x04R\x0echangeRevision\x12:\n" +
 	"\fwritten_spec\x18\xe8\x01 \x01(\v2\x16.blixard.log.v1.VMSpecR\vwrittenSpec\x12?\n" +

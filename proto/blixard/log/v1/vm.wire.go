@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_vm_proto_rawDesc)-14403) + uint(14403-len(file_blixard_log_v1_vm_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_vm_proto_rawDesc)-14482) + uint(14482-len(file_blixard_log_v1_vm_proto_rawDesc))
 
 func (x *Artifact) sizeWire() (n int) {
 	if x == nil {
@@ -2582,6 +2582,12 @@ func (x *VM) sizeWire() (n int) {
 	if x.SearchIncomplete {
 		n += 2 + 1
 	}
+	if x.FoundHandedOver != 0 {
+		n += 2 + protowire.SizeVarint(uint64(x.FoundHandedOver))
+	}
+	if x.FailedMove != 0 {
+		n += 2 + protowire.SizeVarint(uint64(x.FailedMove))
+	}
 	if x.Tags != nil {
 		n += 2 + protowire.SizeBytes(x.Tags.sizeWire())
 	}
@@ -2666,6 +2672,14 @@ func (x *VM) writeWire(b []byte, i int) int {
 			i = putVarint(b, i, uint64(end-i))
 		}
 		i = putVarint(b, i, 1842)
+	}
+	if x.FailedMove != 0 {
+		i = putVarint(b, i, uint64(x.FailedMove))
+		i = putVarint(b, i, 1640)
+	}
+	if x.FoundHandedOver != 0 {
+		i = putVarint(b, i, uint64(x.FoundHandedOver))
+		i = putVarint(b, i, 1632)
 	}
 	if x.SearchIncomplete {
 		i = putBool(b, i, x.SearchIncomplete)

@@ -50,8 +50,8 @@ func backupRoundTrip(view *cluster.State) *cluster.State {
 }
 
 // runDisaster waits until the world is idle, kills all servers, and restores the backup, if one
-// exists.
-func (w *World) runDisaster(draw uint64) {
+// exists. With mishaps, some servers lose their disks, and some hosts rejoin after the cluster has settled.
+func (w *World) runDisaster(draw uint64, mishaps bool) {
 	if w.backup == nil || !w.RunUntil(10*time.Minute, w.isIdle) {
 		return
 	}
@@ -71,7 +71,7 @@ func (w *World) runDisaster(draw uint64) {
 	w.nextGeneration()
 	home := servers[r.IntN(len(servers))]
 	for _, m := range w.machines {
-		lost := slices.Contains(servers, m) && (w.backup.Node(m.id) == nil || r.IntN(3) == 0)
+		lost := slices.Contains(servers, m) && (w.backup.Node(m.id) == nil || mishaps && r.IntN(3) == 0)
 		switch {
 		case lost:
 			m.powerOff()
@@ -102,6 +102,8 @@ func (w *World) runDisaster(draw uint64) {
 		switch {
 		case m == home:
 			k.startChore(func() { k.loseAll(lost) })
+		case m.member && mishaps && r.IntN(8) == 0:
+			k.startChore(k.rejoinLate)
 		case m.member:
 			k.startChore(k.rejoinCluster)
 		case slices.Contains(servers, m):
@@ -159,6 +161,7 @@ func (w *World) nextGeneration() {
 	j.reset()
 	j.judged, j.copies, j.leases, j.levels, j.disks = kept.judged, kept.copies, kept.leases, kept.levels, kept.disks
 	j.words, j.volumes = kept.words, kept.volumes
+	j.migrations.handed, j.migrations.memory, j.migrations.runner = kept.migrations.handed, kept.migrations.memory, kept.migrations.runner
 	j.volumes.beforeDisaster = kept.newest
 	j.snapshots.contents, j.snapshots.restoredUpTo = kept.snapshots.contents, kept.snapshots.restoredUpTo
 	j.levels.level, j.copies.forks = 0, map[shim.Instance]bool{}
@@ -187,12 +190,17 @@ func (w *World) restoreCluster(m *Machine, off bool) {
 		id.Name, id.Key = m.Name, m.newKey()
 	}
 	w.judges.snapshots.onRestore(w.backup.Meta())
+	w.backupSpecs = map[string]uint32{}
+	w.backup.VMs("", func(vm *logv1.VM) bool {
+		w.backupSpecs[vm.Uid] = vm.SpecGeneration
+		return true
+	})
 	id, b, err := core.Restore(id, w.backup, off, m.level, m.coreTime())
 	if err != nil {
 		w.failRun("a cluster can be restored", "on %s: %v", m.Name, err)
 		return
 	}
-	w.generation, w.restoredAt = id.Generation, w.now
+	w.generation = id.Generation
 	w.judges.volumes.onRestore(w)
 	w.backup.VMs("", func(vm *logv1.VM) bool { // the initial values of the new history
 		w.judges.disks.onRestore(vm)
@@ -208,6 +216,15 @@ func (w *World) restoreCluster(m *Machine, off bool) {
 			w.runLater(int64(2*time.Second), w.confirmOldHostsOff)
 		}
 	}
+}
+
+// rejoinLate rejoins when the other hosts have had time to start the VMs of the backup.
+func (k *keeper) rejoinLate() {
+	if meta := k.w.judges.newest.meta; meta == nil || meta.Unsettled {
+		k.runAfter(time.Second, k.rejoinLate)
+		return
+	}
+	k.runAfter(20*time.Second, k.rejoinCluster)
 }
 
 // rejoinCluster readmits the machine to the restored cluster. If that is rejected, the machine is

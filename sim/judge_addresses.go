@@ -147,7 +147,7 @@ func (j *judgeAddresses) checkGuest(w *World, g *guest) {
 	if n.vms == nil || n.meta.GetUnsettled() || g.orphan || w.wronglyOff[g.m.id] && g.dir.looserLease().class == logv1.LeaseClass_LEASE_CLASS_NONE {
 		return // the same exceptions as in judgePlaced
 	}
-	if w.generation > 1 && g.dir.specGeneration > w.backup.VMByUID(g.instance.UID).GetSpecGeneration() && g.forkedAt < w.restoredAt {
+	if w.generation > 1 && g.dir.specGeneration > w.backupSpecs[g.instance.UID] && g.dir.specGeneration < w.backup.VMByUID(g.instance.UID).GetSpecGeneration() {
 		return // the backup lacks the guest's spec, and its host is about to restart it: see docs/backup.md
 	}
 	for _, i := range g.nets {

@@ -20,6 +20,7 @@ type judgeDisks struct {
 	// After a restore:
 	known    map[string]bool   // uids of disks that are in the backup, or that a host has reported in time
 	found    map[string]uint64 // by the uid of a disk: the node that has reported its newest bytes in time
+	written  map[string]bool   // uids of disks that have content in the backup
 	reported map[uint64]bool   // nodes that have reported their disks
 }
 
@@ -34,12 +35,13 @@ type wroteDisk struct {
 const (
 	newestBytes = "a VM sees the newest bytes that it has written to its disks"
 	keepsBytes  = "the newest bytes of a disk are kept"
+	deletesData = "the disks of a VM are deleted with it"
 )
 
 func newJudgeDisks() judgeDisks {
 	return judgeDisks{
 		wrote: map[string]wroteDisk{}, gaveUp: map[string]bool{}, deleted: map[string]bool{}, revived: map[string]bool{},
-		known: map[string]bool{}, found: map[string]uint64{}, reported: map[uint64]bool{},
+		known: map[string]bool{}, written: map[string]bool{}, found: map[string]uint64{}, reported: map[uint64]bool{},
 	}
 }
 
@@ -75,15 +77,15 @@ func (j *judgeDisks) onGuestStart(w *World, g *guest) {
 func (j *judgeDisks) onRestore(vm *logv1.VM) {
 	j.revived[vm.Uid], j.deleted[vm.Uid] = j.deleted[vm.Uid], vm.Deleting
 	for _, d := range vm.Disks {
-		j.known[d.Uid] = true
+		j.known[d.Uid], j.written[d.Uid] = true, d.Made || d.WrittenBy != nil
 	}
 }
 
 // isUntraceable reports whether a restored cluster can't know of a write (docs/backup.md). Either its
-// host is not in the backup, or its disk is not and was not reported in time.
+// disk is not in the backup and was not reported in time, or the backup has neither content of the disk nor its host.
 func (j *judgeDisks) isUntraceable(w *World, d wroteDisk) bool {
 	old := !strings.HasPrefix(d.uid, fmt.Sprint(w.generation, "-"))
-	return w.generation > 1 && (old && !j.known[d.uid] || d.generation < w.generation && w.backup.Node(d.node) == nil)
+	return w.generation > 1 && (old && !j.known[d.uid] || !j.written[d.uid] && d.generation < w.generation && w.backup.Node(d.node) == nil)
 }
 
 // recordReport records the disks that a host has when it reports to a restored cluster. The report is
@@ -144,6 +146,20 @@ func (j *judgeDisks) onDiskRemoval(w *World, m *Machine, dir *vmDir, disk *simDi
 	}
 }
 
+// checkDisksDeleted checks that the host of a deleted VM has not kept its disks as left-behind files.
+func checkDisksDeleted(w *World, vm *logv1.VM) {
+	m := w.liveHost(vm.Placement.GetNodeId())
+	if m == nil || vm.Placement.Leaving || w.generation > 1 {
+		return
+	}
+	for _, left := range m.leftDisks {
+		if wrote := w.judges.disks.wrote[vm.Uid+"/"+left.name]; left.vm == vm.Uid && left.data != 0 && left.data == wrote.data &&
+			slices.ContainsFunc(vm.Disks, func(d *logv1.VMDisk) bool { return d.Uid == left.uid && d.Made && d.Missing == "" }) {
+			w.failRun(deletesData, "%s keeps the disk %s (%s) of the deleted VM %s", m.Name, left.name, left.uid, vm.Name)
+		}
+	}
+}
+
 // onEntry records deleted VMs, and checks that a disk is replaced only if its owner gave it up.
 func (j *judgeDisks) onEntry(w *World, n *newest, accepted *logv1.Command) {
 	for _, id := range n.changedNodes {
@@ -158,11 +174,12 @@ func (j *judgeDisks) onEntry(w *World, n *newest, accepted *logv1.Command) {
 		}
 		if c.was != nil && c.was.Uid != c.is.GetUid() {
 			j.deleted[c.was.Uid] = true
+			checkDisksDeleted(w, c.was)
 			continue
 		}
 		for _, d := range c.was.GetSpec().GetImage().GetDisks() {
-			if !slices.ContainsFunc(c.is.Spec.GetImage().GetDisks(), func(o *logv1.Disk) bool { return o.Name == d.Name }) {
-				w.failRun(keepsBytes, "index %d: %s has lost its disk %s by a change of its spec", n.index, c.name, d.Name)
+			if !slices.ContainsFunc(c.is.Spec.GetImage().GetDisks(), func(o *logv1.Disk) bool { return o.Name == d.Name && o.SizeMib >= d.SizeMib }) {
+				w.failRun(keepsBytes, "index %d: %s has lost its disk %s, or a part of it, by a change of its spec", n.index, c.name, d.Name)
 			}
 		}
 		for _, d := range c.was.GetDisks() {
@@ -172,6 +189,7 @@ func (j *judgeDisks) onEntry(w *World, n *newest, accepted *logv1.Command) {
 			key, wrote := c.was.Uid+"/"+d.Name, j.wrote[c.was.Uid+"/"+d.Name]
 			if i := slices.IndexFunc(c.is.Disks, func(o *logv1.VMDisk) bool { return o.Name == d.Name && o.Missing != "" }); i >= 0 && wrote.uid == d.Uid &&
 				w.generation > 1 && (c.was.Searching || n.meta.GetUnsettled()) && j.found[d.Uid] == 0 && !j.gaveUp[d.Uid] {
+				j.written[c.is.Disks[i].Uid] = true
 				wrote.uid = c.is.Disks[i].Uid // its newest bytes are lost, and its owner is to decide
 				j.wrote[key] = wrote
 				continue
@@ -179,6 +197,10 @@ func (j *judgeDisks) onEntry(w *World, n *newest, accepted *logv1.Command) {
 			named := accepted.GetPower().GetName() == c.name && slices.Contains(accepted.GetPower().NewDisks, d.Name)
 			if wrote.uid == d.Uid && !named && !j.gaveUp[d.Uid] && !choseReplace(c.was.Spec) {
 				w.failRun(newestBytes, "index %d: the disk %s (%s) of %s is replaced, and its owner has not given it up", n.index, d.Name, d.Uid, c.name)
+			}
+			if p := c.was.Placement; wrote.uid == d.Uid && !named && w.generation == 1 && p != nil && !p.Leaving &&
+				n.nodes[p.NodeId].GetHost().GetEpochState() == logv1.EpochState_EPOCH_STATE_ACTIVE && n.nodes[p.NodeId].Host.Epoch == p.Epoch {
+				w.failRun(newestBytes, "index %d: the disk %s (%s) of %s is replaced without a move or the loss of %s", n.index, d.Name, d.Uid, c.name, p.Node)
 			}
 			j.gaveUp[d.Uid] = true
 		}

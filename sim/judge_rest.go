@@ -298,7 +298,8 @@ func (w *World) vmMismatch(v *cluster.State, vm *logv1.VM) string {
 // fitsNowhere reports whether no usable host has enough free resources for a VM, by a simple sum. If
 // now is set, a host also needs an active epoch, and must fit each earlier spec.
 func (w *World) fitsNowhere(v *cluster.State, vm *logv1.VM, now bool) bool {
-	if now && v.Unsettled(vm) {
+	onNetwork := slices.ContainsFunc(vm.Attachments, func(a *logv1.Attachment) bool { return a.Network != "" })
+	if now && v.Meta().Unsettled && (onNetwork || w.backup.VMByUID(vm.Uid) != nil) {
 		return true
 	}
 	if w.generation > 1 && staysOnHost(vm) && w.judges.disks.lacksDisk(w, vm) && vm.GetStatus().GetReason() == "DiskMissing" {

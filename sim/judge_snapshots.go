@@ -77,10 +77,13 @@ func (j *judgeSnapshots) isUploadReady(w *World, op *Operation) bool {
 // onRemoval checks that the files of a snapshot may be deleted.
 func (j *judgeSnapshots) onRemoval(w *World, m *Machine, s *savedVM) {
 	w.judges.judged["snapshots"]++
-	if j.isAfterBackup(w, s.uid) {
+	state := &w.judges.newest
+	if m.generation < w.generation { // a host follows the orders of the old cluster until it rejoins
+		state = &w.judges.volumes.beforeDisaster
+	} else if j.isAfterBackup(w, s.uid) {
 		w.failRun(setAside, "index %d: %s removes %s, which no user has deleted", w.judges.newest.index, m.Name, s.uid)
 	}
-	for _, p := range sortedValues(w.judges.newest.snapshots) {
+	for _, p := range sortedValues(state.snapshots) {
 		if p.Uid == s.uid && w.byID(p.NodeId) == m && p.State == logv1.SnapshotState_SNAPSHOT_STATE_READY {
 			w.failRun("what is ready is there", "index %d: %s removes %s, which is ready", w.judges.newest.index, m.Name, s.uid)
 		}

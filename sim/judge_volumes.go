@@ -105,7 +105,7 @@ func (j *judgeVolumes) checkContent(w *World, g *guest, v *simVolume) {
 }
 
 // onRestore decides what a restored cluster must know of each volume. The cluster follows a volume by
-// the VM that writes it in the backup, and only to hosts in the backup (docs/backup.md).
+// the VM that writes it in the backup. The backup must have the VM's placement or its last host (docs/backup.md).
 func (j *judgeVolumes) onRestore(w *World) {
 	w.backup.Volumes(func(v *logv1.ClusterVolume) bool {
 		last := j.beforeDisaster.volumes[v.Name]
@@ -116,7 +116,7 @@ func (j *judgeVolumes) onRestore(w *World) {
 			}
 			return true
 		})
-		followed := writer != nil && w.backup.Node(last.GetNodeId()) != nil
+		followed := writer != nil && (w.backup.Node(last.GetNodeId()) != nil || w.backup.VMByUID(writer.Uid).Placement != nil)
 		if m := w.byID(last.GetNodeId()); followed && m != nil && m.volumes[v.Uid] != nil && m.activeDir(writer.Uid) != nil &&
 			!slices.ContainsFunc(last.Copies, func(c *logv1.VolumeCopy) bool { return c.Arriving }) {
 			j.survivors[v.Name] = m.id
@@ -126,6 +126,14 @@ func (j *judgeVolumes) onRestore(w *World) {
 		j.untraceable[v.Uid] = !v.Status.GetMade() || !stayed && (!followed || j.vanished[v.Uid] != nil)
 		return true
 	})
+}
+
+// onHandover records that a restored cluster need not find the volumes of a guest. A host of the
+// old cluster can still hand a guest over after the restore.
+func (j *judgeVolumes) onHandover(g *guest) {
+	for _, v := range g.writableVolumes() {
+		delete(j.survivors, v.name)
+	}
 }
 
 // writesVolume reports whether the newest spec of a VM has a volume for writing.

@@ -303,6 +303,7 @@ func (g *guest) finishSend(s *stream) {
 
 func (g *guest) handOver(s *stream) {
 	g.dir.handedOver, g.sending = s.id, nil
+	g.m.w.judges.volumes.onHandover(g)
 	g.m.w.judges.migrations.onHandover(g, s.disks == 0)
 	g.dir.writeDisks(g.currentData())
 	g.m.w.judges.disks.recordWrites(g.m, g.dir)

@@ -121,7 +121,7 @@ func (w *World) runPhases() {
 	}
 	w.Heal()
 	if w.mix.Disaster != 0 {
-		w.runDisaster(w.mix.Disaster)
+		w.runDisaster(w.mix.Disaster, true)
 		w.uploadArchives()
 	}
 	w.Rest()

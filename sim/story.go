@@ -364,10 +364,10 @@ func (m *Machine) Applied() uint64 {
 // N is the machine's number, as faults name it.
 func (m *Machine) N() N { return N(m.Index) }
 
-// RestoreAfter takes a backup and calls change. Then all servers are lost, and the backup is restored.
+// RestoreAfter takes a backup and calls change. Then all servers stop, and the backup is restored.
 func (s *Story) RestoreAfter(change func()) {
 	s.takeBackup()
 	change()
 	s.Heal()
-	s.runDisaster(1)
+	s.runDisaster(1, false)
 }

@@ -70,8 +70,9 @@ type World struct {
 
 	generation uint64         // of the cluster
 	backup     *cluster.State // nil before takeBackup
-	restoredAt int64          // when the backup was restored
-	watcher    *watcher
+	// backupSpecs has the spec generations in the backup, by uid. A restore raises them in backup.
+	backupSpecs map[string]uint32
+	watcher     *watcher
 
 	activeFaults map[*ended]uint64 // faults in effect, by when they began
 	stillBroken  []*Machine        // the machines that HealQuorum has not healed

@@ -81,7 +81,8 @@ func stoppedVMOfFencedHost(s *sim.Story) {
 	s.Pass(90 * time.Second)
 }
 
-// A VM moves with its disk after the backup from which the cluster is restored.
+// A VM moves with its disk after the backup from which the cluster is restored. The target
+// reports only after the cluster has settled, because an earlier report needs no search.
 func moveAfterBackup(s *sim.Story) {
 	s.UploadImage()
 	s.Order(sim.Cordon, "n1", nil)
@@ -89,12 +90,50 @@ func moveAfterBackup(s *sim.Story) {
 	vm.OnHostLoss = logv1.OnHostLoss_ON_HOST_LOSS_WAIT
 	s.Order(sim.Create, "a", vm)
 	s.AwaitRunning("a")
+	var target *sim.Machine
 	s.RestoreAfter(func() {
 		s.Order(sim.MoveVM, "a", nil)
 		s.Pass(time.Minute)
+		_, target = s.AwaitRunning("a")
 	})
-	s.Pass(3 * time.Minute)
+	s.Strike(sim.Isolate{Node: target.N(), For: 2 * time.Minute})
+	s.Pass(5 * time.Minute)
 	if uid, _ := s.Running("a"); uid == "" {
 		s.Fail(atRest, "the VM does not run, although a member has its newest disk: %v", s.View().VM("a").GetStatus())
 	}
+}
+
+// A VM moves to a host that has joined after the backup. The servers are lost before the source has
+// deleted its copy.
+func moveToUnknownHost(s *sim.Story, vm *logv1.VMSpec) {
+	s.UploadImage()
+	s.Order(sim.Cordon, "n1", nil)
+	s.Order(sim.Create, "a", vm)
+	_, source := s.AwaitRunning("a")
+	s.Pass(10 * time.Second) // let the host report the data
+	s.RestoreAfter(func() {
+		s.Strike(sim.Join{Node: 3})
+		s.Pass(20 * time.Second)
+		s.Order(sim.MoveVM, "a", nil)
+		s.Until("it is handed over", time.Minute, func() bool { return source.HandedOver("a") })
+		for _, server := range []sim.N{1, 3} {
+			s.Strike(sim.OneWay{From: server, To: source.N(), For: time.Minute})
+		}
+		s.Until("it runs on the target", time.Minute, func() bool { _, host := s.Running("a"); return host != nil && host != source })
+		s.Pass(time.Second)
+	})
+	s.Rest()
+}
+
+func diskOnUnknownHost(s *sim.Story) {
+	vm := sim.ImageVM()
+	vm.OnHostLoss = logv1.OnHostLoss_ON_HOST_LOSS_WAIT
+	moveToUnknownHost(s, vm)
+}
+
+func volumeOnUnknownHost(s *sim.Story) {
+	s.CreateVolume()
+	vm := sim.VolumeVM()
+	vm.GetImage().Disks = nil
+	moveToUnknownHost(s, vm)
 }

@@ -680,6 +680,24 @@ var All = []Mutant{
 		Config: sim.Config{Servers: 1, Hosts: 2, Settings: &logv1.Settings{LongLeaseMs: 30_000}},
 	},
 	{
+		Name: "HandedOverDiskCounts", What: "a restored cluster uses the disk on the source of a move, if all hosts in the backup have reported",
+		Caught: []string{newestBytes}, Story: diskOnUnknownHost,
+		Config: sim.Config{Servers: 1, Hosts: 1, Spares: 1, Settings: &logv1.Settings{LongLeaseMs: 30_000}},
+	},
+	{
+		Name: "HandedOverVolumeCounts", What: "a restored cluster uses the volume on the source of a move, if all hosts in the backup have reported",
+		Caught: []string{hasWrites}, Story: volumeOnUnknownHost,
+		Config: sim.Config{Servers: 1, Hosts: 1, Spares: 1, Settings: &logv1.Settings{LongLeaseMs: 30_000}},
+	},
+	{
+		Name: "DeleteKeepsDisks", What: "a host keeps the disks of a deleted VM as left-behind files",
+		Caught: []string{"the disks of a VM are deleted with it"}, Harder: sim.Moving,
+	},
+	{
+		Name: "UpdateReplacesDisks", What: "an update gives new disks to a VM with on_host_loss replace",
+		Caught: []string{newestBytes}, Story: rollsBack,
+	},
+	{
 		Name: "OnlyImagesKeepData", What: "what a NixOS system or a process has written does not keep it on its host",
 		Caught: []string{newestBytes, volumes}, Harder: sim.Moving,
 	},

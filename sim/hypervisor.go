@@ -347,7 +347,7 @@ func (d *Daemon) startVM(a vmm.Action, dir *vmDir) {
 	if nixBuilt(a.Assignment) {
 		d.rootBootRunner(dir, a.Assignment)
 	}
-	dir.bound, dir.nextBound = boundBy(a), nil
+	dir.bound, dir.nextBound, dir.pendingMs = boundBy(a), nil, 0
 	dir.exit, dir.state, dir.reason, dir.runGeneration = nil, nil, "", a.Assignment.GetRunGeneration()
 	dir.policy, dir.bootID = a.Assignment.GetSpec().GetRestart(), m.bootID
 	dir.nets, dir.devices = a.Assignment.GetInterfaces(), a.Assignment.GetDevices()
@@ -536,6 +536,7 @@ func (d *Daemon) rebindLease(a vmm.Action, dir *vmDir) {
 	if dir.nextBound == nil || next.class <= dir.nextBound.class {
 		dir.nextBound = &next
 	}
+	dir.pendingMs = max(dir.pendingMs, next.ms)
 	d.askShim(dir, a, next, shim.Request{Type: shim.MsgRebind, Page: next.page})
 	d.m.w.push(event{
 		at: d.m.w.now + int64(3*time.Second), kind: evSilent, m: d.m, life: d.life, n: a.ID, ref: d.work[a.Instance.UID],
@@ -569,10 +570,10 @@ func (m *Machine) shimReply(s *shimProc, out shim.Output) {
 	switch {
 	case q.request == shim.MsgStatus:
 		dir.resolveLease(s.machine.State())
-		dir.nextBound = nil
+		dir.nextBound, dir.pendingMs = nil, 0
 		d.finishAction(q.uid, out.ID, q.refusal)
 	case out.Error == "":
-		dir.bound, dir.nextBound = q.next, nil
+		dir.bound, dir.nextBound, dir.pendingMs = q.next, nil, 0
 		d.finishAction(q.uid, out.ID, "")
 	case strings.HasPrefix(out.Error, shim.ErrorPhase):
 		d.finishAction(q.uid, out.ID, out.Error)
@@ -742,7 +743,7 @@ func (m *Machine) buildReport(dir *vmDir) vmm.Report {
 			r.BootMiB, r.MemoryMiB = dir.bootMiB, dir.memoryMiB
 		}
 		b := dir.looserLease()
-		r.Lease, r.LeaseMs, r.Epoch = b.class, b.ms, b.epoch
+		r.Lease, r.LeaseMs, r.Epoch, r.PendingLeaseMs = b.class, b.ms, b.epoch, dir.pendingMs
 		return r
 	}
 	r.Liveness, r.HandedOver, r.NeverRun = vmm.Down, dir.handedOver, !dir.ran

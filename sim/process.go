@@ -34,6 +34,7 @@ type vmDir struct {
 	// effect.
 	bound          bound
 	nextBound      *bound
+	pendingMs      uint32 // see vmm.Report.PendingLeaseMs
 	runGeneration  uint32 // run generation of the order to start
 	specGeneration uint32 // spec generation of that order
 	nix            vmm.Runners

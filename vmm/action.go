@@ -161,6 +161,9 @@ type Report struct {
 	// LeaseMs and Epoch identify the instance's lease page. Both are 0 without a page.
 	LeaseMs uint32
 	Epoch   uint64
+	// PendingLeaseMs is the longest lease of the Rebinds that the shim may still execute, or 0. They may
+	// come from an earlier daemon.
+	PendingLeaseMs uint32
 	// RunGeneration comes from the assignment that started the instance.
 	RunGeneration uint32
 	// SpecGeneration comes from the same assignment.

@@ -655,6 +655,17 @@ func TestWithdrawnRebindIsUndone(t *testing.T) {
 	}
 }
 
+func TestPendingRebindOfEarlierDaemonIsReportedAndUndone(t *testing.T) {
+	r := adoptedRig(t)
+	r.report.PendingLeaseMs = longLease.ms
+	r.wantOrders(Rebind)
+	r.wantLease(bound{shortLease.class, longLease.ms})
+	r.finishOrder(Rebind, "")
+	r.report.PendingLeaseMs = 0
+	r.wantNoMoreOrders()
+	r.wantLease(shortLease)
+}
+
 func TestNewEpochRebindsOnceHostHasLease(t *testing.T) {
 	r := runningRig(t)
 	r.host.Epoch++

@@ -345,7 +345,7 @@ func (u *Unit) Removed() bool {
 func (u *Unit) effectiveLease() bound {
 	l := u.assignedLease()
 	if u.Seen.Liveness == Alive {
-		l = bound{u.Seen.Lease, u.Seen.LeaseMs}
+		l = bound{u.Seen.Lease, max(u.Seen.LeaseMs, u.Seen.PendingLeaseMs)}
 	}
 	if u.orderedLease.class != 0 {
 		l = loosestBound(l, u.orderedLease)

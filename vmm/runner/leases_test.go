@@ -6,7 +6,11 @@ import (
 	"testing"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/blixard/blixard/core"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/shim"
 )
 
@@ -36,4 +40,31 @@ func TestRestartedHostReportsLeasePages(t *testing.T) {
 	if len(o.Pages) != 2 || found[20_000].Host != b.hostEpoch() || found[60_000].Deadline <= found[20_000].Deadline {
 		t.Errorf("found %+v", o.Pages)
 	}
+}
+
+func TestRestartedHostReportsUnansweredRebind(t *testing.T) {
+	t.Parallel()
+	b := newBench(t)
+	i, a := newInstance("1-1", 1), scriptVM("1-1", `exec sleep 600`)
+	a.Lease, a.LeaseMs = logv1.LeaseClass_LEASE_CLASS_LONG, 300_000
+	b.extendLease(300_000, 5*time.Minute)
+	b.extendLease(600_000, 5*time.Minute)
+	b.must(vmm.Start, i, a)
+	b.awaitReady(i)
+	pid := b.queryShim(i).Shim.PID
+	freezeProcess(t, pid)
+	a.LeaseMs = 600_000
+	if err := b.doVerb(vmm.Rebind, i, a); err == nil {
+		t.Error("a stopped shim has responded")
+	}
+	b.reopenHost()
+	b.awaitReport("the pending lease", i, func(r vmm.Report) bool { return r.LeaseMs == 300_000 && r.PendingLeaseMs == 600_000 })
+	if err := unix.Kill(pid, unix.SIGCONT); err != nil {
+		t.Fatal(err)
+	}
+	for end := time.Now().Add(waitTimeout); b.doVerb(vmm.Rebind, i, a) != nil && time.Now().Before(end); {
+		time.Sleep(10 * time.Millisecond) // the shim refuses while it executes the first Rebind
+	}
+	b.awaitReport("the confirmed lease", i, func(r vmm.Report) bool { return r.LeaseMs == 600_000 && r.PendingLeaseMs == 0 })
+	b.must(vmm.Kill, i, nil)
 }

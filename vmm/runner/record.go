@@ -37,6 +37,8 @@ type record struct {
 	// Next is the target of an unconfirmed Rebind. The instance has either Bound or Next, and only its
 	// shim can tell which.
 	Next *bound `json:"next,omitempty"`
+	// PendingMs is the longest lease of all unconfirmed Rebinds.
+	PendingMs uint32 `json:"pendingMs,omitempty"`
 	// Incoming marks a migration target, whose guest must not run here yet.
 	Incoming bool `json:"incoming,omitempty"`
 	// Offered is the migration by which the guest may have left, and HandedOver the migration by which

@@ -458,13 +458,14 @@ func (v *vm) rebindLease(ctx context.Context, a vmm.Action) error {
 	if before == nil || next.Lease <= before.Lease { // keep the loosest lease that may take effect
 		v.rec.Next = &next
 	}
+	v.rec.PendingMs = max(v.rec.PendingMs, next.Ms)
 	if err := v.rec.writeFile(v.paths.state); err != nil {
 		v.rec.Next = before
 		return err
 	}
 	err := v.withShim(ctx, func(ctx context.Context, s *shims.Shim) error { return s.Rebind(ctx, next.Page) })
 	if err == nil {
-		v.rec.Bound, v.rec.Next = next, nil
+		v.rec.Bound, v.rec.Next, v.rec.PendingMs = next, nil, 0
 		v.saveRecord()
 		return nil
 	}
@@ -475,7 +476,7 @@ func (v *vm) rebindLease(ctx context.Context, a vmm.Action) error {
 			st, err := s.Status(ctx)
 			if err == nil {
 				v.rec.reconcileLease(st)
-				v.rec.Next = nil
+				v.rec.Next, v.rec.PendingMs = nil, 0
 				v.saveRecord()
 			}
 			return err
@@ -561,6 +562,7 @@ func (v *vm) buildReport() vmm.Report {
 			r.Incoming = max(v.incoming, vmm.Opening)
 		}
 		r.Lease, r.LeaseMs, r.Epoch = max(b.Lease, logv1.LeaseClass_LEASE_CLASS_NONE), b.Ms, b.Epoch
+		r.PendingLeaseMs = v.rec.PendingMs
 	}
 	return r
 }

@@ -81,8 +81,9 @@ func (j *judgeDisks) onRestore(vm *logv1.VM) {
 	}
 }
 
-// isUntraceable reports whether a restored cluster can't know of a write (docs/backup.md). Either its
-// disk is not in the backup and was not reported in time, or the backup has neither content of the disk nor its host.
+// isUntraceable reports whether a restored cluster can't know of a write (docs/backup.md). This holds
+// for a disk that is not in the backup, and was not reported in time. The same holds if the backup has
+// neither content of the disk nor the host.
 func (j *judgeDisks) isUntraceable(w *World, d wroteDisk) bool {
 	old := !strings.HasPrefix(d.uid, fmt.Sprint(w.generation, "-"))
 	return w.generation > 1 && (old && !j.known[d.uid] || !j.written[d.uid] && d.generation < w.generation && w.backup.Node(d.node) == nil)

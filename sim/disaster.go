@@ -161,7 +161,7 @@ func (w *World) nextGeneration() {
 	j.reset()
 	j.judged, j.copies, j.leases, j.levels, j.disks = kept.judged, kept.copies, kept.leases, kept.levels, kept.disks
 	j.words, j.volumes = kept.words, kept.volumes
-	j.migrations.handed, j.migrations.memory, j.migrations.runner = kept.migrations.handed, kept.migrations.memory, kept.migrations.runner
+	j.migrations.memory, j.migrations.runner = kept.migrations.memory, kept.migrations.runner
 	j.volumes.beforeDisaster = kept.newest
 	j.snapshots.contents, j.snapshots.restoredUpTo = kept.snapshots.contents, kept.snapshots.restoredUpTo
 	j.levels.level, j.copies.forks = 0, map[shim.Instance]bool{}

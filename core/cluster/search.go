@@ -58,9 +58,9 @@ func (s *State) recordFoundVMs(e *entry, op *logv1.FoundOp) *logv1.Response {
 		if vm == nil || vm.Deleting {
 			continue
 		}
-		if vm.Searching && (f.Arriving || f.NeverRun) { // the incarnation on a target is the id of its move
+		if vm.Searching {
 			vm = copyVM(vm)
-			vm.FailedMove = max(vm.FailedMove, f.Incarnation.GetIndex())
+			s.recordWhetherRun(vm, f)
 			s.putRecord(vmKey(vm.Name), vm)
 		}
 		if !f.Arriving {
@@ -72,6 +72,19 @@ func (s *State) recordFoundVMs(e *entry, op *logv1.FoundOp) *logv1.Response {
 	s.putRecord(nodeKey(n.Id), n)
 	s.endSearch(e)
 	return nil
+}
+
+// recordWhetherRun records what found files show about a VM, even if they don't have its disks.
+func (s *State) recordWhetherRun(vm *logv1.VM, f *logv1.FoundVM) {
+	switch index := f.Incarnation.GetIndex(); {
+	case f.Arriving || f.NeverRun: // the incarnation on a target is the id of its move
+		vm.FailedMove = max(vm.FailedMove, index)
+	case index > s.meta.Restored-RestoreGap: // a start after the backup has created all disks
+		changeDisks(vm, func(d *logv1.VMDisk) *logv1.VMDisk {
+			d.Made = d.Made || d.Missing == notFound
+			return d
+		})
+	}
 }
 
 // foundVM adopts the disks that host n has found, if they are the newest so far. The copy vm is

@@ -218,3 +218,14 @@ func TestExplainNamesOutdatedDisk(t *testing.T) {
 		}
 	}
 }
+
+func TestUnmadeDiskIsMissingIfVMHasRunOnLaterHost(t *testing.T) {
+	old := newScene(t, "ant", "bee")
+	old.addVM("web", systemSpec("db.img"))
+	for neverRun, missing := range map[bool]string{false: notFound, true: ""} {
+		s := old.restored(hostsOff)
+		s.reportFound("ant")
+		s.reportFound("bee", s.filesOf("web", fields{"Incarnation.Index": 900, "Disks": nil, "NeverRun": neverRun}))
+		s.wantVM("web", fields{"Searching": false, "Disks.0.Made": !neverRun, "Disks.0.Missing": missing})
+	}
+}

@@ -23,7 +23,7 @@ type Context struct {
 
 // Plan returns the next action for the VM, or nil, and updates the status that Observation returns.
 func (u *Unit) Plan(now int64, c Context) *Action {
-	u.due, u.starved = never, false
+	u.due, u.starved, u.finished = never, false, false
 	u.recordExit(now)
 	var a *Action
 	switch u.Seen.Liveness {
@@ -440,6 +440,7 @@ func (u *Unit) planStart(now int64, c Context) *Action {
 	case w.RunGeneration > max(u.runGeneration, u.backoffResetRun):
 		u.backoffResetRun, u.failures, u.retryAt = w.RunGeneration, 0, 0
 	case w.RunGeneration <= u.runGeneration && !u.mayRestart():
+		u.finished = true
 		return nil
 	}
 	if u.buildSpec != (spec{}) && u.buildSpec != u.assignedSpec() {

@@ -92,6 +92,7 @@ func TestRestartPolicyDecidesAfterExit(t *testing.T) {
 		r.wantOrders()
 		r.wantStatus(c.phase, c.exit.Reason, c.exit.Message)
 		wantEqual(t, r.Observation().ExitCode, c.exit.Code)
+		wantEqual(t, r.Observation().Finished, !c.restarts)
 		if c.restarts {
 			r.wantBackoff(1, Start)
 		} else {

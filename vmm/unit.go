@@ -75,6 +75,7 @@ type Unit struct {
 	retryAt         int64
 	due             int64 // see Due
 	starved         bool  // see Starved
+	finished        bool  // the newest Plan found that the restart policy forbids another attempt
 
 	// Why the newest Pause or Resume failed.
 	pauseReason, pauseMessage string
@@ -362,7 +363,7 @@ func (u *Unit) Observation() *logv1.Observation {
 		Phase: u.phase, Reason: u.reason, Message: u.message, ExitCode: u.exitCode, Failures: u.failures,
 		Lease: lease.class, LeaseMs: lease.ms, Removed: u.Removed(), AssignmentRevision: u.Want.GetRevision(),
 		BuildMessage: u.failedBuilds.message, Health: u.health.state, HealthMessage: u.health.message, Migration: u.migrationReport(), LastFailure: u.lastFailure,
-		Snapshots: u.snapshotResults(), Restored: u.restoredIndex, MissingDisks: u.missingDisks, NeverRun: u.neverRun(),
+		Snapshots: u.snapshotResults(), Restored: u.restoredIndex, MissingDisks: u.missingDisks, NeverRun: u.neverRun(), Finished: u.finished,
 	}
 	if u.hasIncarnation(u.Want.GetIncarnation()) { // otherwise the disks still belong to the previous incarnation
 		o.Disks = u.Seen.Disks

@@ -556,6 +556,7 @@ func TestDeleteAfterEnd(t *testing.T) {
 		}
 		o := observationOf(d.VM("a"), logv1.Phase_PHASE_STOPPED)
 		test.change(o)
+		o.Finished = test.restart == never && o.Phase != logv1.Phase_PHASE_RUNNING
 		d.sendReport(d.VM("a").Placement.NodeId, o)
 		vm := d.VM("a")
 		if vm.Deleting != test.deleted {

@@ -123,6 +123,7 @@ func (d *driver) runLine(t *testing.T, td *datadriven.TestData) string {
 	case "stopped", "exited", "stopping": // reported by the VM's host
 		vm := d.VM(name)
 		o := observationOf(vm, map[string]logv1.Phase{"stopped": 7, "exited": 7, "stopping": 10}[td.Cmd])
+		o.Finished = td.Cmd == "exited"
 		d.sendReport(vm.Placement.NodeId, o)
 	case "removed", "running":
 		vm := d.VM(name)

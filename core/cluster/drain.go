@@ -36,21 +36,6 @@ const (
 // isBeingRemoved reports whether the VM's host must stop and remove it.
 func isBeingRemoved(vm *logv1.VM) bool { return vm.Deleting || vm.Placement.GetLeaving() }
 
-// hasFinished reports whether a VM has exited by itself, and its restart policy does not restart it.
-func hasFinished(vm *logv1.VM) bool {
-	st := vm.GetStatus()
-	if !vm.Run || !hasEnded(vm) || vm.Placement.GetHeld() || st.Reason == "BuildFailed" {
-		return false
-	}
-	switch vm.Spec.GetRestart() {
-	case logv1.RestartPolicy_RESTART_POLICY_NEVER:
-		return true
-	case logv1.RestartPolicy_RESTART_POLICY_ON_FAILURE:
-		return st.Phase == logv1.Phase_PHASE_STOPPED
-	}
-	return false
-}
-
 // MayDrain returns the error that op would be refused with, or nil.
 func (s *State) MayDrain(op *logv1.DrainOp) *logv1.Error {
 	switch n := s.NodeByName(op.Name); {

@@ -166,7 +166,6 @@ func TestDrainResumesWhenVMCanMigrate(t *testing.T) {
 }
 
 func TestPlanDependsOnStateOfVM(t *testing.T) {
-	const never, onFailure = logv1.RestartPolicy_RESTART_POLICY_NEVER, logv1.RestartPolicy_RESTART_POLICY_ON_FAILURE
 	base := webScene(t, statelessSpec())
 	base.observe("web", fields{"Phase": vmStopped})
 	moves, ended, held := planned{"web", stepNext, "bee", text.WouldMove.With("bee", "")}, planned{"web", stepStopped, "", text.PlanEnded.With()}, planned{"web", stepStopped, "", text.PlanHeld.With()}
@@ -175,12 +174,10 @@ func TestPlanDependsOnStateOfVM(t *testing.T) {
 		want planned
 	}{
 		{nil, moves},
-		{fields{"Spec.Restart": onFailure}, ended},
-		{fields{"Spec.Restart": onFailure, "Status.Phase": vmFailed}, moves},
-		{fields{"Spec.Restart": never, "Status.Phase": vmFailed}, ended},
-		{fields{"Spec.Restart": never, "Status.Phase": vmFailed, "Status.Reason": "BuildFailed"}, moves},
-		{fields{"Spec.Restart": never, "Placement.Held": true}, moves},
-		{fields{"Spec.Restart": never, "Run": false}, planned{"web", stepNext, "", text.PlanStopped.With("")}},
+		{fields{"FinishedRun": 1}, ended},
+		{fields{"FinishedRun": 1, "RunGeneration": 2}, moves},
+		{fields{"Placement.Held": true}, moves},
+		{fields{"FinishedRun": 1, "Run": false}, planned{"web", stepNext, "", text.PlanStopped.With("")}},
 		{fields{"Deleting": true}, planned{"web", stepMoving, "", text.PlanDeleting.With("")}},
 		{fields{"Spec.OnHostLoss": wait}, planned{"web", stepStays, "", text.PlanStays.With(notLive(text.IsNotRunning.With("stopped")))}},
 		{fields{"Spec.OnHostLoss": wait, "Run": false}, held},

@@ -60,7 +60,7 @@ func (s *State) explainPlacement(vm *logv1.VM, fits, hosts int) string {
 		if o := vm.GetMigration().GetOther(); o != nil && vm.Deleting {
 			return text.DeletingBecause.With(s.describeDeletion(vm))
 		}
-		if vm.Deleting || !vm.Run {
+		if !NeedsHost(vm) {
 			return text.StoppedUnplaced.With()
 		}
 		if s.Unsettled(vm) {

@@ -3,7 +3,10 @@ package cluster
 import (
 	"cmp"
 	"testing"
+
 	"time"
+
+	"google.golang.org/protobuf/proto"
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 
@@ -94,4 +97,33 @@ func TestLostHostHasTheSnapshotOfItsVMs(t *testing.T) {
 	s.loseHost("ant")
 	s.fence("ant-lost", epochFencedLong)
 	s.wantVM("db", fields{"Restore": nil})
+}
+
+func TestFinishedVMIsNotRepeatedAfterHostLoss(t *testing.T) {
+	never := fields{"Restart": logv1.RestartPolicy_RESTART_POLICY_NEVER}
+	end := fields{"Phase": vmFailed, "Reason": "Exited", "Message": "code 3", "ExitCode": 3, "Finished": true}
+	ended := fields{"Status.Phase": vmFailed, "Status.Reason": "Exited", "Status.Message": "code 3", "Status.ExitCode": 3}
+	s := webScene(t, statelessSpec(never))
+	s.observe("web", end)
+	s.refuse(&logv1.MigrateVMOp{Name: "web", Offline: true}, logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION,
+		text.CannotMove, "web", "", text.IsStopped.With(), text.StartFirst.With("web"))
+	s.fence("ant", epochFenced)
+	s.wantVM("web", fields{"Placement": nil, "HostLoss": nil})
+	s.wantVM("web", ended)
+	for op, host := range map[proto.Message]string{
+		&logv1.PowerOp{Name: "web", Run: true}:                "bee",
+		&logv1.UpdateVMOp{Name: "web", Spec: statelessSpec()}: "bee",
+		&logv1.UpdateVMOp{Name: "web", Spec: statelessSpec(fields{"Restart": logv1.RestartPolicy_RESTART_POLICY_ON_FAILURE})}: "bee",
+		&logv1.UpdateVMOp{Name: "web", Spec: statelessSpec(never, fields{"Priority": 7})}:                                     "",
+	} {
+		changed := s.fork()
+		changed.accept(op)
+		changed.wantHost("web", host)
+	}
+
+	s = webScene(t, statefulSpec(never))
+	s.observe("web", end)
+	s.fence("ant", epochFenced)
+	s.bootHost(s.id("ant"))
+	s.wantVM("web", ended)
 }

@@ -133,7 +133,7 @@ func (s *State) reindexVM(o, n *logv1.VM) {
 				s.idx.Assignments.Delete(sortKey(at.p.NodeId) + sortKey(at.revision) + o.Uid)
 			}
 		}
-		if needsHost(o) {
+		if NeedsHost(o) {
 			s.idx.PendingVMs.Delete(pendingKey(o))
 		}
 		if o.GetPlacement().GetLeaving() {
@@ -159,7 +159,7 @@ func (s *State) reindexVM(o, n *logv1.VM) {
 				s.idx.Assignments.Set(sortKey(at.p.NodeId)+sortKey(at.revision)+n.Uid, n.Name)
 			}
 		}
-		if needsHost(n) {
+		if NeedsHost(n) {
 			s.idx.PendingVMs.Set(pendingKey(n), n.Name)
 		}
 		if n.GetPlacement().GetLeaving() {
@@ -247,8 +247,10 @@ func isUnused(a *logv1.ArtifactRecord) bool {
 	return a != nil && a.UnusedSince != 0 && a.Name == "" && len(a.GetContainer().GetReferences()) == 0
 }
 
-// needsHost reports whether a VM should run but has no placement.
-func needsHost(vm *logv1.VM) bool { return vm.Placement == nil && vm.Run && !vm.Deleting }
+// NeedsHost reports whether a VM waits to be placed.
+func NeedsHost(vm *logv1.VM) bool {
+	return vm.Placement == nil && vm.Run && !vm.Deleting && !hasFinished(vm)
+}
 
 // pendingKey returns a key that sorts VMs by highest priority, then oldest first.
 func pendingKey(vm *logv1.VM) string {

@@ -388,7 +388,7 @@ func (d *driver) checkQueries() string {
 			return false
 		}
 		for _, v := range e.Verdicts {
-			waits := needsHost(vm) && vm.Status.GetReason() == "NoHostFits" && !d.meta.PlaceMore && vm.GetMigration().GetOther() == nil
+			waits := NeedsHost(vm) && vm.Status.GetReason() == "NoHostFits" && !d.meta.PlaceMore && vm.GetMigration().GetOther() == nil
 			if v.Chosen != (vm.Placement.GetNodeId() == v.NodeId) || v.Fits && waits || strings.Contains(strings.Join(v.Reasons, ""), "%!") {
 				why = fmt.Sprintf("%s is %v on %v, and %s is said to be %v", vm.Name, vm.Status, vm.Placement, v.Node, v)
 			}

@@ -151,9 +151,9 @@ func (s *State) whyNotMovable(vm *logv1.VM) (why, advice string) {
 		return text.IsBeingSnapshotted.With(), text.WaitForSnapshot.With(vm.Name)
 	case isMovingLive(vm), vm.GetMigration().GetOther() != nil, isMovingOffline(vm):
 		return text.IsBeingMoved.With(s.movingText(vm)), text.WatchOrCancelMove.With(vm.Name)
-	case p == nil && vm.Run:
+	case NeedsHost(vm):
 		return text.HasNoHost.With(), text.SeeExplain.With(vm.Name)
-	case p == nil, !vm.Run:
+	case p == nil, !vm.Run, hasFinished(vm):
 		return text.IsStopped.With(), text.StartFirst.With(vm.Name)
 	case p.Leaving:
 		return text.IsLeavingHost.With(p.Node, whyLeft(vm)), ""

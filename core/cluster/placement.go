@@ -514,6 +514,7 @@ func (s *State) releasePlacement(e *entry, vm *logv1.VM, node *logv1.Node, why s
 		s.dropVM(e, vm)
 		return
 	}
+	last := vm.Status
 	vm.Status = &logv1.VMStatus{
 		Phase: logv1.Phase_PHASE_PENDING, Reason: "Released", ChangeTime: e.wallTime(),
 		Message: why,
@@ -523,6 +524,10 @@ func (s *State) releasePlacement(e *entry, vm *logv1.VM, node *logv1.Node, why s
 		vm.Status.Phase = logv1.Phase_PHASE_DELETING
 	case !vm.Run:
 		vm.Status.Phase = logv1.Phase_PHASE_STOPPED
+	case hasFinished(vm):
+		vm.Status = &logv1.VMStatus{
+			Phase: last.Phase, Reason: last.Reason, Message: last.Message, ExitCode: last.ExitCode, ChangeTime: last.ChangeTime,
+		}
 	}
 	s.putRecord(vmKey(vm.Name), vm)
 }

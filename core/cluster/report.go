@@ -95,12 +95,24 @@ func (s *State) observeVM(e *entry, n *logv1.Node, o *logv1.Observation) {
 		s.retryDrains() // a running VM can migrate live
 	}
 	if vm.Status = st; current {
+		s.recordFinished(vm, o.Finished && !vm.Placement.Leaving)
 		s.deleteAfterEnd(e, n, vm)
 	}
 	if vm.Deleting {
 		st.Phase = logv1.Phase_PHASE_DELETING
 	}
 	s.putRecord(vmKey(vm.Name), vm)
+}
+
+// recordFinished records in vm whether its current run is over. A drain doesn't move a finished VM.
+func (s *State) recordFinished(vm *logv1.VM, finished bool) {
+	if finished == hasFinished(vm) {
+		return
+	}
+	if vm.FinishedRun = 0; finished {
+		vm.FinishedRun = vm.RunGeneration
+	}
+	s.retryDrains()
 }
 
 // shrinkPlacement releases what only the earlier specs of a VM needed. The caller must store the

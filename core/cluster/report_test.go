@@ -76,7 +76,7 @@ func TestDeleteAfterEndCancelsMigration(t *testing.T) {
 	stopping.wantVM("web", fields{"Deleting": false})
 
 	s.accept(&logv1.MigrateVMOp{Name: "web"})
-	s.observe("web", fields{"Phase": vmStopped, "Message": "exited"})
+	s.observe("web", fields{"Phase": vmStopped, "Message": "exited", "Finished": true})
 	s.wantStatus("web", vmDeleting, "Deleting", text.DeletedAfterEnd.With("exited"))
 	s.observe("web", fields{"Phase": vmStopped})
 	s.wantVM("web", fields{"Run": false, "Migration.Message": text.WasDeleted.With(), "AssignmentRevision": s.index - 1})

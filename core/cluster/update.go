@@ -185,6 +185,9 @@ func (s *State) replaceSpec(e *entry, old *logv1.VM, next *logv1.Generation, c c
 	vm.Spec, vm.Pins, vm.Runner, vm.Fresh, vm.RestartWhenBuilt = next.Spec, next.Pins, next.Runner, c.fresh, c.restart
 	vm.SpecGeneration = old.SpecGeneration + 1
 	vm.SpecRevision = e.index
+	if r := vm.Spec.Restart; r == logv1.RestartPolicy_RESTART_POLICY_ALWAYS || r == logv1.RestartPolicy_RESTART_POLICY_ON_FAILURE && vm.Status.GetPhase() == logv1.Phase_PHASE_FAILED {
+		vm.FinishedRun = 0
+	}
 	syncSpecLabels(e, vm, old.Spec.GetLabels())
 	if resp := s.attachInterfaces(vm); resp != nil {
 		return resp
@@ -208,7 +211,7 @@ func (s *State) replaceSpec(e *entry, old *logv1.VM, next *logv1.Generation, c c
 	s.addEvent(e, c.event, vm.Name, node.GetName(), text.SpecGeneration.With(vm.SpecGeneration))
 	if node == nil {
 		s.choosePrebuildHosts(e, vm) // the VM may stay unplaced for long, and prebuilt runners are outdated now
-		if vm.Run {
+		if NeedsHost(vm) {
 			s.placeVM(e, vm)
 		} else {
 			s.putRecord(vmKey(vm.Name), vm)

@@ -173,7 +173,7 @@ func collectState(view *cluster.State, gauge func(*prometheus.Desc, float64, ...
 		vm = view.Shown(vm)
 		st := vm.GetStatus()
 		phases[PhaseLabel(st.GetPhase().String())]++
-		if vm.Placement == nil && vm.Run && !vm.Deleting {
+		if cluster.NeedsHost(vm) {
 			waiting[st.GetReason()]++
 		}
 		if st.GetFailures() > 0 {

@@ -4106,7 +4106,9 @@ type Observation struct {
 	// VMDisk.uid of the disks that were made and are not there.
 	MissingDisks []string `protobuf:"bytes,201,rep,name=missing_disks,json=missingDisks,proto3" json:"missing_disks,omitempty"`
 	// The VM has never run on the host, and has no process there.
-	NeverRun      bool `protobuf:"varint,240,opt,name=never_run,json=neverRun,proto3" json:"never_run,omitempty"`
+	NeverRun bool `protobuf:"varint,240,opt,name=never_run,json=neverRun,proto3" json:"never_run,omitempty"`
+	// The VM has ended by itself, and its restart policy does not restart it.
+	Finished      bool `protobuf:"varint,245,opt,name=finished,proto3" json:"finished,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4347,6 +4349,13 @@ func (x *Observation) GetMissingDisks() []string {
 func (x *Observation) GetNeverRun() bool {
 	if x != nil {
 		return x.NeverRun
+	}
+	return false
+}
+
+func (x *Observation) GetFinished() bool {
+	if x != nil {
+		return x.Finished
 	}
 	return false
 }
@@ -6561,7 +6570,7 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\bPrepared\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x12\x1d\n" +
 	"\n" +
-	"store_path\x18\x02 \x01(\tR\tstorePath\"\x85\t\n" +
+	"store_path\x18\x02 \x01(\tR\tstorePath\"\xa2\t\n" +
 	"\vObservation\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x12=\n" +
 	"\vincarnation\x18\x02 \x01(\v2\x1b.blixard.log.v1.IncarnationR\vincarnation\x12\x18\n" +
@@ -6594,7 +6603,8 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\tmigration\x18d \x01(\v2\x1f.blixard.log.v1.MigrationReportR\tmigration\x12\x15\n" +
 	"\x05disks\x18\xc8\x01 \x03(\tR\x05disks\x12$\n" +
 	"\rmissing_disks\x18\xc9\x01 \x03(\tR\fmissingDisks\x12\x1c\n" +
-	"\tnever_run\x18\xf0\x01 \x01(\bR\bneverRun\"\xad\x01\n" +
+	"\tnever_run\x18\xf0\x01 \x01(\bR\bneverRun\x12\x1b\n" +
+	"\bfinished\x18\xf5\x01 \x01(\bR\bfinished\"\xad\x01\n" +
 	"\x0fMigrationReport\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x121\n" +
 	"\x04step\x18\x02 \x01(\x0e2\x1d.blixard.log.v1.MigrationStepR\x04step\x12\x18\n" +

@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_log_proto_rawDesc)-15030) + uint(15030-len(file_blixard_log_v1_log_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_log_proto_rawDesc)-15059) + uint(15059-len(file_blixard_log_v1_log_proto_rawDesc))
 
 func (x *Command) sizeWire() (n int) {
 	if x == nil {
@@ -2513,6 +2513,9 @@ func (x *Observation) sizeWire() (n int) {
 	if x.NeverRun {
 		n += 2 + 1
 	}
+	if x.Finished {
+		n += 2 + 1
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -2522,6 +2525,10 @@ func (x *Observation) writeWire(b []byte, i int) int {
 		return i
 	}
 	i = putBytes(b, i, x.unknownFields)
+	if x.Finished {
+		i = putBool(b, i, x.Finished)
+		i = putVarint(b, i, 1960)
+	}
 	if x.NeverRun {
 		i = putBool(b, i, x.NeverRun)
 		i = putVarint(b, i, 1920)

@@ -4637,6 +4637,8 @@ type VM struct {
 	HostLoss *HostLoss `protobuf:"bytes,240,opt,name=host_loss,json=hostLoss,proto3" json:"host_loss,omitempty"`
 	// Hosts on which the VM did not start, the newest last.
 	StartFailures []*StartFailure `protobuf:"bytes,241,rep,name=start_failures,json=startFailures,proto3" json:"start_failures,omitempty"`
+	// The run generation that its host has reported as finished, or 0. No other host repeats that run.
+	FinishedRun   uint32 `protobuf:"varint,245,opt,name=finished_run,json=finishedRun,proto3" json:"finished_run,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4942,6 +4944,13 @@ func (x *VM) GetStartFailures() []*StartFailure {
 		return x.StartFailures
 	}
 	return nil
+}
+
+func (x *VM) GetFinishedRun() uint32 {
+	if x != nil {
+		return x.FinishedRun
+	}
+	return 0
 }
 
 // HostLoss is the loss of a VM's host.
@@ -6066,7 +6075,7 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x18\n" +
 	"\amessage\x18\x03 \x01(\tR\amessage\x12\x1b\n" +
 	"\texit_code\x18\x04 \x01(\x05R\bexitCode\x12.\n" +
-	"\x04time\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"\x99\r\n" +
+	"\x04time\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"\xbd\r\n" +
 	"\x02VM\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\tR\x03uid\x12*\n" +
@@ -6110,7 +6119,8 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\frestart_mark\x18\xe9\x01 \x01(\v2\x1b.blixard.log.v1.RestartMarkR\vrestartMark\x12$\n" +
 	"\rspec_revision\x18\xea\x01 \x01(\x04R\fspecRevision\x126\n" +
 	"\thost_loss\x18\xf0\x01 \x01(\v2\x18.blixard.log.v1.HostLossR\bhostLoss\x12D\n" +
-	"\x0estart_failures\x18\xf1\x01 \x03(\v2\x1c.blixard.log.v1.StartFailureR\rstartFailuresJ\x04\b\x0f\x10\x10\"N\n" +
+	"\x0estart_failures\x18\xf1\x01 \x03(\v2\x1c.blixard.log.v1.StartFailureR\rstartFailures\x12\"\n" +
+	"\ffinished_run\x18\xf5\x01 \x01(\rR\vfinishedRunJ\x04\b\x0f\x10\x10\"N\n" +
 	"\bHostLoss\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12.\n" +
 	"\x04time\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"v\n" +

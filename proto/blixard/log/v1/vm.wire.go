@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_vm_proto_rawDesc)-14482) + uint(14482-len(file_blixard_log_v1_vm_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_vm_proto_rawDesc)-14518) + uint(14518-len(file_blixard_log_v1_vm_proto_rawDesc))
 
 func (x *Artifact) sizeWire() (n int) {
 	if x == nil {
@@ -2609,6 +2609,9 @@ func (x *VM) sizeWire() (n int) {
 	for _, v := range x.StartFailures {
 		n += 2 + protowire.SizeBytes(v.sizeWire())
 	}
+	if x.FinishedRun != 0 {
+		n += 2 + protowire.SizeVarint(uint64(x.FinishedRun))
+	}
 	if len(x.DeletedBy) > 0 {
 		n += 2 + protowire.SizeBytes(len(x.DeletedBy))
 	}
@@ -2624,6 +2627,10 @@ func (x *VM) writeWire(b []byte, i int) int {
 	if len(x.DeletedBy) > 0 {
 		i = putString(b, i, x.DeletedBy)
 		i = putVarint(b, i, 3202)
+	}
+	if x.FinishedRun != 0 {
+		i = putVarint(b, i, uint64(x.FinishedRun))
+		i = putVarint(b, i, 1960)
 	}
 	for k := len(x.StartFailures) - 1; k >= 0; k-- {
 		{

@@ -782,3 +782,15 @@ func TestEndKillsVMAndKeepsFiles(t *testing.T) {
 	r.Dispose(&logv1.Disposal{Incarnation: r.Found().Incarnation, All: true})
 	r.wantNoMoreOrders()
 }
+
+// A runner may report a VM as alive and not ready while its processes exit.
+func TestExitAfterLongRunIsNotABootTimeout(t *testing.T) {
+	r := runningRig(t)
+	r.Want.Spec.Restart = restartOnFailure
+	r.wantNoOrdersFor(2 * bootTimeout)
+	r.report.Ready = false
+	r.wantOrders()
+	r.endGuest(powerOff)
+	r.wantNoMoreOrders()
+	r.wantStatus(stopped, powerOff.Reason, powerOff.Message)
+}

@@ -65,7 +65,7 @@ type Unit struct {
 	exitOrdered     bool   // Plan ordered that exit, and not for bad health or a boot timeout
 	exitForced      bool   // that exit needed a Kill
 	readyAt         int64  // when the live attempt became ready, or 0
-	aliveAt         int64  // when the live attempt was first reported, or 0
+	aliveAt         int64  // start of the boot timeout of the live attempt, or 0
 	bootTimedOut    bool   // the attempt is being killed because it never became ready
 	stopDeadline    int64  // end of the grace period; 0 unless stopping
 	killedAt        int64  // when Kill was last ordered
@@ -166,7 +166,8 @@ func (u *Unit) Observe(now int64, r Report) {
 	if r.Liveness != Alive && u.pendingVerb == 0 && u.reportDeadline == 0 {
 		u.orderedLease = bound{}
 	}
-	if r.Liveness == Alive && (u.aliveAt == 0 || u.Seen.Incoming != 0 && r.Incoming == 0) {
+	// An instance that exits may not be ready for a moment, which must not look like a boot timeout.
+	if r.Liveness == Alive && (u.aliveAt == 0 || u.Seen.Ready || u.Seen.Incoming != 0 && r.Incoming == 0) {
 		u.aliveAt = now
 	}
 	if r.Liveness == Alive && r.Ready && u.readyAt == 0 {

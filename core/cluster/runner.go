@@ -84,7 +84,10 @@ func (s *State) observeRunner(e *entry, vm *logv1.VM, node uint64, o *logv1.Obse
 		s.choosePrebuildHosts(e, vm)
 		return
 	}
-	s.addHolder(vm, node)
+	if !slices.Contains(vm.Runner.Nodes, node) {
+		s.addHolder(vm, node)
+		s.notifyPrebuildHosts(e, vm.PreparedNodes) // the earlier holders may all be gone
+	}
 }
 
 func (s *State) addHolder(vm *logv1.VM, node uint64) {

@@ -118,6 +118,9 @@ var clientOps = func() (list []protoreflect.FieldDescriptor) {
 // beginExploreOp begins the next operation of an explorer.
 func (c *client) beginExploreOp() {
 	f := pickOne(c.choice, clientOps...)
+	if c.choice.IntN(5) == 0 { // these have most of the fields
+		f = f.ContainingMessage().Fields().ByName(pickOne[protoreflect.Name](c.choice, "create_vm", "update_vm", "update_vm"))
+	}
 	if strings.HasPrefix(string(f.Name()), "delete_") && c.choice.IntN(3) > 0 { // fewer deletions, or few resources would exist
 		f = pickOne(c.choice, clientOps...)
 	}
@@ -130,11 +133,23 @@ func (c *client) beginExploreOp() {
 	if op := cmd.GetCreateVm(); op.GetNamePrefix() != "" && d.IntN(4) == 0 {
 		op.Name = ""
 	}
+	if op := cmd.GetUpdateVm(); op != nil && d.IntN(2) == 0 {
+		d.editSpec(op)
+	}
 	if cmd.GetTagOnly() != nil || d.IntN(4) == 0 {
 		cmd.Tags = &logv1.TagChange{}
 		d.fillMessage(cmd.Tags.ProtoReflect())
 	}
 	c.beginCommand(cmd)
+}
+
+// editSpec makes op send the present spec of its VM with at most one change, as 'vm edit' does. The
+// result may be invalid.
+func (d drawer) editSpec(op *logv1.UpdateVMOp) {
+	if vm := d.w.judges.newest.vms[op.Name]; vm != nil {
+		op.Spec, op.Uid, op.SpecGeneration = proto.CloneOf(vm.WrittenSpec), vm.Uid, vm.SpecGeneration
+		d.varyField(op.Spec.ProtoReflect())
+	}
 }
 
 func (c *client) beginCommand(cmd *logv1.Command) {

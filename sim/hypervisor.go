@@ -210,6 +210,9 @@ func (d *Daemon) finishBuild(b built) {
 		d.endBuild(a.Instance.UID, err)
 		return
 	}
+	if b.err != "" {
+		d.m.w.judges.delays.onBuildFailure(d, a)
+	}
 	if nixBuilt(a.Assignment) {
 		d.finishNixBuild(a, b.err)
 		return

@@ -154,6 +154,9 @@ func (j *judgeCapacity) checkReservations(w *World, v *cluster.State) {
 		if p == nil {
 			continue
 		}
+		if need := plainDiskMiB(vm.Spec); p.DiskMib < need {
+			w.failRun("what is accounted is what was asked", "VM %s has disks of %d MiB, accounted are %d", vm.Name, need, p.DiskMib)
+		}
 		runs := vm.GetStatus().GetSpecGeneration()
 		for _, spec := range j.runnableSpecs(v, vm) {
 			if p.Vcpus < spec.Vcpus || p.MemoryMib < spec.MemoryMib || runs == vm.SpecGeneration && (p.Vcpus != spec.Vcpus || p.MemoryMib != spec.MemoryMib) {
@@ -185,4 +188,18 @@ func (j *judgeCapacity) runnableSpecs(v *cluster.State, vm *logv1.VM) []*logv1.V
 		built = built || g.Runner != nil
 	}
 	return list
+}
+
+// plainDiskMiB returns the size of a spec's disks, without writable layers.
+func plainDiskMiB(s *logv1.VMSpec) uint64 {
+	mib := s.GetFlake().GetConfig().GetDiskMib()
+	for _, d := range s.GetImage().GetDisks() {
+		if d.Name != vmspec.LayerDisk {
+			mib += d.SizeMib
+		}
+	}
+	for _, v := range s.GetNixos().GetVolumes() {
+		mib += v.GetRoot().GetSizeMib() + v.GetData().GetSizeMib()
+	}
+	return mib
 }

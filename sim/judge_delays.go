@@ -11,10 +11,11 @@ import (
 // for a while, or its user asks for another start or another spec.
 //
 // The checker counts at most as many failures as the daemon does: only those of a program that
-// has ended by itself.
+// has ended by itself. A build that fails beside a running guest is repeated with the same delays.
 type judgeDelays struct {
 	newest map[string]attempt // by machine and uid
 	built  map[string]uint32  // by machine and uid: the spec generation of the newest build
+	builds map[string]attempt // by machine and uid: the newest failed build
 }
 
 // attempt is a start of a VM that a daemon has ordered.
@@ -54,6 +55,7 @@ func (j *judgeDelays) onAction(w *World, d *Daemon, a vmm.Action) {
 			delete(j.newest, key)
 		}
 		j.built[key] = spec
+		j.checkBuild(w, d, a)
 		return
 	case vmm.Stop, vmm.Kill, vmm.Remove, vmm.Receive, vmm.Send, vmm.TakeOver:
 		delete(j.newest, key) // a later exit is not a failure
@@ -84,4 +86,32 @@ func (j *judgeDelays) onAction(w *World, d *Daemon, a vmm.Action) {
 func (d *vmDir) hasFailed(i shim.Instance) bool {
 	return d.exit != nil && d.exit.Instance == i && d.askedToStop != i && d.reason == "" &&
 		(d.exit.Reason == shim.ReasonExited || d.exit.Reason == shim.ReasonSignaled)
+}
+
+// failedBuilds returns the failed builds of an action's spec beside the guest that runs now.
+func (j *judgeDelays) failedBuilds(d *Daemon, a vmm.Action) (b attempt, running bool) {
+	dir, ok := d.m.dirs.Get(a.Instance.UID)
+	if !ok || dir.guest == nil || !dir.guest.ready {
+		return b, false
+	}
+	b = attempt{life: d.life, instance: dir.guest.instance, spec: a.Assignment.GetSpecGeneration()}
+	if was := j.builds[d.m.Name+"/"+dir.uid]; was.life == b.life && was.instance == b.instance && was.spec == b.spec {
+		b = was
+	}
+	return b, true
+}
+
+// onBuildFailure records a build that has failed by itself.
+func (j *judgeDelays) onBuildFailure(d *Daemon, a vmm.Action) {
+	if b, running := j.failedBuilds(d, a); running {
+		b.failures, b.at = b.failures+1, d.m.bootTime()
+		j.builds[d.m.Name+"/"+a.Instance.UID] = b
+	}
+}
+
+func (j *judgeDelays) checkBuild(w *World, d *Daemon, a vmm.Action) {
+	b, _ := j.failedBuilds(d, a)
+	if after := time.Duration(d.m.bootTime() - b.at); b.failures > 0 && after < leastDelay(b.failures) {
+		w.failRun("a VM that fails is started later each time", "%s: spec %d of %s is built %v after its failure number %d", d.m.Name, b.spec, a.Instance, after, b.failures)
+	}
 }

@@ -13,10 +13,16 @@ import (
 //     limit.
 //   - A drain never moves a VM with on_host_loss wait.
 //   - An offline migration needs no drain, but must not separate such a VM from its disks.
+//   - A drain is reported as done only if no VM is leaving, and none that can move is left.
 //   - At rest, a drained host has no VM that could move, and runs none that should be stopped.
 type judgeDrains struct{}
 
 func (j *judgeDrains) onEntry(w *World, n *newest) {
+	for _, id := range n.changedNodes {
+		if d := n.nodes[id].GetDrain(); d.GetDone() && !n.meta.DrainMore && slices.ContainsFunc(n.vmsOn(id), func(name string) bool { return n.vms[name].Placement.Leaving && n.vms[name].Migration == nil }) {
+			w.failRun("a drain empties its host", "index %d: the drain of %s is reported as done, and a VM is still leaving", n.index, n.nodes[id].Name)
+		}
+	}
 	for _, c := range n.changed {
 		was, is := c.was.GetPlacement(), c.is.GetPlacement()
 		if was != nil && was.Leaving && is != nil && is.Incarnation.GetIndex() != was.Incarnation.GetIndex() &&
@@ -66,6 +72,8 @@ func (w *World) drainMismatch(v *cluster.State, vm *logv1.VM) string {
 	switch {
 	case p.Leaving:
 		return "is still leaving its host"
+	case d.GetDone() && !ended && !staysOnHost(vm):
+		return "is still on its host, whose drain is reported as done"
 	case d == nil && p.Held:
 		return "is kept stopped on a host that is not drained"
 	case d == nil, ended:
@@ -85,6 +93,6 @@ func (w *World) drainMismatch(v *cluster.State, vm *logv1.VM) string {
 func (n *newest) hasRoomElsewhere(vm *logv1.VM) bool {
 	return slices.ContainsFunc(sortedValues(n.nodes), func(o *logv1.Node) bool {
 		usable := !o.Cordoned && !o.Host.GetSuspect() && o.Host.GetEpochState() == logv1.EpochState_EPOCH_STATE_ACTIVE
-		return usable && o.Id != vm.Placement.NodeId && hasLabels(o, vm) && hasFree(o, n.meta.Settings, vm.Spec.Vcpus, vm.Spec.MemoryMib)
+		return usable && o.Id != vm.Placement.NodeId && hasLabels(o, vm) && hasFeatures(o, vm) && hasFree(o, n.meta.Settings, vm.Spec.Vcpus, vm.Spec.MemoryMib)
 	})
 }

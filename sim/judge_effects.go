@@ -19,6 +19,7 @@ import (
 //   - The result of an accepted request has the requested values, labels and annotations.
 //   - A request that changes a resource advances its change revision.
 //   - The spec, pins and addresses of a VM change only on request.
+//   - An existing resource is not reported as missing.
 //   - Valid settings are refused only because of a VM.
 //
 // The checker covers all clients, including the explorers, for which no sequential model exists.
@@ -54,6 +55,9 @@ func (j *judgeEffects) onEntry(w *World, n *newest, entry []cluster.Change) {
 			w.failRun(hasEffect, "index %d: after %s, %s", n.index, name, why)
 		}
 		return
+	}
+	if deniesExisting(n, cmd, resp.Error) {
+		w.failRun(hasEffect, "index %d: %s %v returns %v", n.index, name, cmd, resp.Error)
 	}
 	if s := cmd.GetSetSettings().GetSettings(); s != nil && resp.Error.GetCode() == logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION && !mayConflict(s, n) {
 		w.failRun(hasEffect, "index %d: the settings %v conflict with no VM, and are refused: %v", n.index, s, resp.Error)
@@ -101,6 +105,27 @@ func oneofValue(of proto.Message, name protoreflect.Name) proto.Message {
 		return nil
 	}
 	return m.Get(f).Message().Interface()
+}
+
+// deniesExisting reports whether an error calls an existing resource missing. A request with a uid may
+// mean an earlier resource of that name.
+func deniesExisting(n *newest, cmd *logv1.Command, err *logv1.Error) bool {
+	if op, ok := oneofValue(cmd, "op").(interface{ GetUid() string }); ok && op.GetUid() != "" || cmd.IfUid != "" || cmd.GetRemoveNode().GetNodeId() != 0 {
+		return false
+	}
+	_, name, _ := strings.Cut(err.GetMessage(), `"`)
+	name, _, _ = strings.Cut(name, `"`)
+	switch err.GetReason() {
+	case "VMNotFound":
+		return n.vms[name] != nil
+	case "NodeNotFound":
+		return n.nodeByName(name).GetHost() != nil && !n.nodeByName(name).Lost
+	case "SnapshotNotFound":
+		return n.snapshots[name] != nil
+	case "VolumeNotFound", "SpecVolumeNotFound":
+		return n.volumes[name] != nil && !n.volumes[name].Deleting
+	}
+	return false
 }
 
 // mayConflict reports whether new settings may be too tight for the existing VMs.

@@ -10,7 +10,7 @@ import (
 )
 
 // judgeEvents checks that each important change of a VM or a node has an event in the same entry.
-// The event of a deletion names the user who asked for it.
+// The event of a deletion names the user who asked for it, and so do those of requestEvents.
 type judgeEvents struct {
 	records map[string]proto.Message // the VMs and nodes before the entry, by key
 }
@@ -59,6 +59,23 @@ var nodeEventRules = []eventRule[logv1.Node]{
 	{[]string{"NodeMoved", "NodeReadmitted", "NodeLost"}, func(was, is *logv1.Node) bool { return is != nil && is.Address != was.Address }},
 }
 
+// requestEvents has the event that each accepted request of a kind must leave, by its operation.
+var requestEvents = map[string]string{
+	"create_token": "TokenCreated", "delete_token": "TokenRevoked", "delete_user": "UserRemoved", "set_pins": "PinsSet",
+	"create_network": "NetworkCreated", "delete_network": "NetworkDeleted", "create_volume": "VolumeCreated",
+	"create_snapshot": "SnapshotOrdered", "restore_snapshot": "RestoreOrdered", "migrate_vm": "VMMigrating",
+}
+
+func (j *judgeEvents) checkRequest(w *World, cmd *logv1.Command, events []*logv1.Event) {
+	if cmd == nil || isDryRun(cmd) {
+		return
+	}
+	name := accessOperation(cmd).Name
+	if want := requestEvents[name]; want != "" && !slices.ContainsFunc(events, func(e *logv1.Event) bool { return e.Type == want && e.Principal != "" }) {
+		w.failRun(hasEvent, "index %d: %s needs the event %s with its user, and has %v", w.judges.newest.index, name, want, events)
+	}
+}
+
 func samePlacement(a, b *logv1.VM) bool {
 	return a.GetPlacement().GetIncarnation().GetIndex() == b.GetPlacement().GetIncarnation().GetIndex()
 }
@@ -80,6 +97,7 @@ func (j *judgeEvents) onEntry(w *World, n *newest, entry []cluster.Change) {
 			events = append(events, e)
 		}
 	}
+	j.checkRequest(w, w.judges.access.acceptedCommand(entry), events)
 	for i := range entry {
 		c := &entry[i]
 		_, isVM := c.VM()

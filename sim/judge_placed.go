@@ -11,7 +11,7 @@ import (
 // judgePlaced checks placements:
 //   - A guest starts and runs only where the newest state has placed it. So its resources and name
 //     aren't released before it exits.
-//   - No VM is placed on a host that is cordoned, suspect, or lacks an epoch or a required label.
+//   - No VM is placed on a host that is cordoned, suspect, or lacks an epoch, a required label or a feature.
 //   - No VM is placed while a VM with a higher priority and no greater needs is waiting.
 type judgePlaced struct{}
 
@@ -44,6 +44,8 @@ func (j *judgePlaced) checkPlacement(w *World, n *newest, vm *logv1.VM, p *logv1
 		why = "is suspect"
 	case h.GetEpochState() != logv1.EpochState_EPOCH_STATE_ACTIVE || h.GetEpoch() != p.Epoch:
 		why = "has no epoch, or another one"
+	case !hasFeatures(node, vm):
+		why = "lacks the Nix, bridges, KVM or hypervisor for it"
 	case h.GetFacts().GetDiskShortage() != nil && !p.HasDisks && len(vm.Volumes) == 0 && vm.Restore == nil:
 		why = "has a nearly full disk"
 	}

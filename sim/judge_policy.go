@@ -8,10 +8,13 @@ import (
 
 // judgePolicy checks that a host restarts a VM after a recorded exit only if the restart policy
 // allows it. A request for another run or spec lifts the restriction.
+//
+// Once the cluster has recorded such a final exit, it must not place the VM on another host either.
 type judgePolicy struct {
 	lastExit map[string]finalExit      // by uid
 	runs     map[string]uint32         // by uid: requestedRuns at the last start
 	policies map[string][]policyRecord // by uid: all restart policies, oldest first
+	finished map[string]*logv1.VM      // by uid: the record with a final exit
 }
 
 // policyRecord is a restart policy, and the first spec generation with it.
@@ -20,9 +23,27 @@ type policyRecord struct {
 	policy     logv1.RestartPolicy
 }
 
-func (j *judgePolicy) onEntry(n *newest) {
+func (j *judgePolicy) onEntry(w *World, n *newest) {
 	for _, c := range n.changed {
-		j.recordPolicy(c.is)
+		if c.is != nil {
+			j.recordPolicy(c.is)
+			j.checkFinished(w, n, c.is)
+		}
+	}
+}
+
+func (j *judgePolicy) checkFinished(w *World, n *newest, vm *logv1.VM) {
+	p, st, exit := vm.Placement, vm.Status, j.lastExit[vm.Uid]
+	switch was := j.finished[vm.Uid]; {
+	case was == nil:
+		reported := st.Reason == "Exited" && st.AssignmentRevision == vm.AssignmentRevision && st.Attempt == exit.instance.Attempt
+		if reported && vm.Run && !p.GetLeaving() && vm.Migration.GetOther() == nil && exit.run == requestedRuns(vm) && forbidsRestart(vm.Spec.Restart, st.Phase == logv1.Phase_PHASE_STOPPED) {
+			j.finished[vm.Uid] = vm
+		}
+	case was.RunGeneration != vm.RunGeneration || was.Spec.Restart != vm.Spec.Restart:
+		delete(j.finished, vm.Uid)
+	case p != nil && !samePlacement(was, vm):
+		w.failRun("restarts follow the policy", "index %d: %s is placed on %s, though it has ended on %s and its policy is %s", n.index, vm.Name, p.Node, was.Placement.Node, vm.Spec.Restart)
 	}
 }
 
@@ -34,9 +55,6 @@ func (j *judgePolicy) loadState(n *newest) {
 }
 
 func (j *judgePolicy) recordPolicy(vm *logv1.VM) {
-	if vm == nil {
-		return
-	}
 	list := j.policies[vm.Uid]
 	if s := (policyRecord{vm.SpecGeneration, vm.GetSpec().GetRestart()}); len(list) == 0 || list[len(list)-1].policy != s.policy {
 		j.policies[vm.Uid] = append(list, s)

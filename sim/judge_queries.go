@@ -76,7 +76,7 @@ func (w *World) predictDrain(v *cluster.State, n *logv1.Node) []*logv1.DrainMove
 	for _, move := range moves {
 		listed = append(listed, move.Vm)
 		to := v.NodeByName(move.Node)
-		if move.From != n.Name || move.Step == logv1.DrainStep_DRAIN_STEP_NEXT && (to == n || to.GetCordoned()) {
+		if move.From != n.Name || move.Message == "" || move.Step == logv1.DrainStep_DRAIN_STEP_NEXT && (to == n || to.GetCordoned()) {
 			w.failRun(explained, "index %d: the dry run of a drain of %s has %v", v.Revision(), n.Name, move)
 		}
 	}

@@ -43,7 +43,7 @@ const placementLimit = time.Minute
 //   - Every VM that should and can run does so exactly once, on its placed host, with a matching
 //     status.
 //   - No other guest runs, and deleted VMs leave no directory.
-//   - Every server has applied every entry.
+//   - Every server has applied every entry, and every node has the list of servers.
 //   - The cluster has the highest level that all members support.
 func judgeRest(w *World) {
 	w.judges.judged["rest"]++
@@ -102,7 +102,7 @@ func (s missingSince) findOverdue(w *World) (long string) {
 		}
 	}
 	v.VMs("", func(vm *logv1.VM) bool {
-		if vm.Run && !vm.Deleting && vm.Placement == nil && !w.fitsNowhere(v, vm, true) {
+		if waitsForPlacement(vm) && !w.fitsNowhere(v, vm, true) {
 			missing(fmt.Sprintf("VM %s (%s) waits, and a host has room", vm.Name, vm.Uid), placementLimit)
 		}
 		return true
@@ -145,7 +145,7 @@ func (w *World) listMismatches() (why []string) {
 			s = w.brokenHostMismatch(v, vm, host)
 		case len(w.stillBroken) > 0 && (host == nil && vm.Placement != nil || host != nil && host.keeper.busy):
 		default:
-			s = w.vmMismatch(v, vm)
+			s = cmp.Or(w.vmMismatch(v, vm), w.statusMismatch(v, vm))
 		}
 		if s != "" {
 			why = append(why, fmt.Sprintf("VM %s (%s): %s", vm.Name, vm.Uid, s))
@@ -162,8 +162,11 @@ func (w *World) listMismatches() (why []string) {
 		if n.Lost && len(w.stillBroken) == 0 {
 			why = append(why, fmt.Sprintf("%s is lost, and %d VMs are still placed there", n.Name, n.GetHost().GetInstances()))
 		}
-		if w.generation > 1 && n.Host != nil && (v.Meta().Unsettled || n.Host.Suspect || n.Host.EpochState != logv1.EpochState_EPOCH_STATE_ACTIVE) {
+		if w.generation > 1 && len(w.stillBroken) == 0 && n.Host != nil && (v.Meta().Unsettled || n.Host.Suspect || n.Host.EpochState != logv1.EpochState_EPOCH_STATE_ACTIVE) {
 			why = append(why, fmt.Sprintf("%s can't start the VMs of the backup yet", n.Name))
+		}
+		if n.Drain != nil && !n.Drain.Done && n.Host.GetInstances() == 0 {
+			why = append(why, n.Name+" is empty, and its drain is not reported as done")
 		}
 		if m := w.byID(n.Id); m != nil {
 			least = min(least, m.level)
@@ -179,6 +182,9 @@ func (w *World) listMismatches() (why []string) {
 		}
 		if m.Server && m.member && v.Node(m.id) != nil && m.Applied() != v.Revision() {
 			why = append(why, fmt.Sprintf("%s has applied %d of %d entries", m.Name, m.Applied(), v.Revision()))
+		}
+		if m.member && m.daemon != nil && v.Node(m.id) != nil && !hasAllVoters(m.daemon.node.Status().Servers, v) {
+			why = append(why, m.Name+" has an outdated list of servers")
 		}
 		why = append(why, w.nixLeaks(v, m)...)
 		why = append(why, w.snapshotMismatches(v, m)...)
@@ -232,7 +238,7 @@ func (w *World) vmMismatch(v *cluster.State, vm *logv1.VM) string {
 		if n != 0 || st.GetPhase() != logv1.Phase_PHASE_STOPPED {
 			return at("is stopped by its user, or for its host's drain")
 		}
-	case vm.Placement == nil:
+	case waitsForPlacement(vm):
 		if !w.fitsNowhere(v, vm, false) {
 			return at("waits, and a host has room")
 		}
@@ -336,7 +342,7 @@ func (w *World) fitsNowhere(v *cluster.State, vm *logv1.VM, now bool) bool {
 		}
 		fits := hasFree(n, v.Settings(), vcpus, memory) && a.GetDiskMib()+disk <= c.GetDiskMib() &&
 			!slices.ContainsFunc(only, func(id uint64) bool { return id != n.Id }) && hasFreePortsAndDevices(v, n, vm) &&
-			hasLabels(n, vm) && (len(vm.Spec.Shares) == 0 || w.byID(n.Id).canServeShares(vm.Spec.Shares))
+			hasLabels(n, vm) && hasFeatures(n, vm) && (len(vm.Spec.Shares) == 0 || w.byID(n.Id).canServeShares(vm.Spec.Shares))
 		ok = ok && !fits
 		return true
 	})

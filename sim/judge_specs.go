@@ -1,8 +1,6 @@
 package sim
 
 import (
-	"slices"
-
 	"google.golang.org/protobuf/proto"
 
 	"github.com/blixard/blixard/core/vmspec"
@@ -12,15 +10,10 @@ import (
 // judgeSpecs checks spec generations:
 //   - A generation always means the same spec.
 //   - The recorded build and the running build of a generation are Nix's output for that spec.
-//   - A rollback restores the previous spec.
 //   - A VM is stopped for a newer spec only on request, and after the build.
-//
-// The judge recognises specs by their content, because clients never write two equal ones.
 type judgeSpecs struct {
 	byGeneration map[specOf]*logv1.VMSpec
-	// history has each VM's rollback targets by uid, the newest last.
-	history map[string][]*logv1.VMSpec
-	newest  map[string]uint32 // spec generation, by uid
+	newest       map[string]uint32 // spec generation, by uid
 	// restart is the newest generation, by uid, for which a restart was asked.
 	restart map[string]uint32
 }
@@ -30,11 +23,8 @@ type specOf struct {
 	generation uint32
 }
 
-// maxHistory is how many specs a VM can go back.
-const maxHistory = 5
-
 func newJudgeSpecs() judgeSpecs {
-	return judgeSpecs{map[specOf]*logv1.VMSpec{}, map[string][]*logv1.VMSpec{}, map[string]uint32{}, map[string]uint32{}}
+	return judgeSpecs{map[specOf]*logv1.VMSpec{}, map[string]uint32{}, map[string]uint32{}}
 }
 
 func (j *judgeSpecs) onEntry(w *World, n *newest) {
@@ -61,7 +51,6 @@ func (j *judgeSpecs) forgetVM(uid string) {
 	for generation := range j.newest[uid] {
 		delete(j.byGeneration, specOf{uid, generation + 1})
 	}
-	delete(j.history, uid)
 	delete(j.newest, uid)
 	delete(j.restart, uid)
 }
@@ -72,16 +61,9 @@ func (j *judgeSpecs) checkVM(w *World, n *newest, vm *logv1.VM) {
 			w.failRun("a disk is as large as its image", "index %d: %s of %s has %d MiB, and its image holds %d", n.index, d.Name, vm.Name, d.SizeMib, imageMib)
 		}
 	}
-	at, before := specOf{vm.Uid, vm.SpecGeneration}, specOf{vm.Uid, vm.SpecGeneration - 1}
-	switch old := j.byGeneration[at]; {
-	case old != nil:
-		if !sameSpec(old, vm.Spec) {
-			w.failRun("a spec generation is one spec", "index %d: spec %d of %s was another", n.index, vm.SpecGeneration, vm.Name)
-		}
-	case j.byGeneration[before] != nil:
-		j.updateHistory(w, n, vm, j.byGeneration[before])
-	case len(j.history[vm.Uid]) > 0:
-		delete(j.history, vm.Uid) // a generation was missed, so the history is unknown
+	at := specOf{vm.Uid, vm.SpecGeneration}
+	if old := j.byGeneration[at]; old != nil && old != vm.Spec && !sameSpec(old, vm.Spec) {
+		w.failRun("a spec generation is one spec", "index %d: spec %d of %s was another", n.index, vm.SpecGeneration, vm.Name)
 	}
 	j.byGeneration[at], j.newest[vm.Uid] = vm.Spec, vm.SpecGeneration
 	if vm.RestartWhenBuilt {
@@ -95,40 +77,6 @@ func (j *judgeSpecs) checkVM(w *World, n *newest, vm *logv1.VM) {
 		w.failRun("a build matches its spec", "index %d: spec %d of %s is recorded as %s, and Nix makes %s of it",
 			n.index, vm.SpecGeneration, vm.Name, vm.Runner.StorePath, want)
 	}
-}
-
-// updateHistory adds the replaced spec to the history. A new spec that equals an earlier one is a
-// rollback, which removes that entry.
-func (j *judgeSpecs) updateHistory(w *World, n *newest, vm *logv1.VM, last *logv1.VMSpec) {
-	list := j.history[vm.Uid]
-	i := len(list) - 1
-	for i >= 0 && !sameSpec(list[i], vm.Spec) {
-		i--
-	}
-	if sameSpec(last, vm.Spec) { // a rebuild with newer inputs, not a rollback
-		i = -1
-	}
-	if i >= 0 {
-		w.judges.judged["specs"]++
-		if i != len(list)-1 && !j.wasChosen(w, vm) {
-			w.failRun("a rollback gives back the spec before", "index %d: spec %d of %s is the one %d before the last", n.index, vm.SpecGeneration, vm.Name, len(list)-1-i)
-		}
-		list = slices.Delete(list, i, i+1)
-	}
-	list = append(list, last)
-	j.history[vm.Uid] = list[max(0, len(list)-maxHistory):]
-}
-
-// wasChosen reports whether a client has named the generation that had the VM's spec first, or has
-// changed single fields. Such a change can lead back to an earlier spec.
-func (j *judgeSpecs) wasChosen(w *World, vm *logv1.VM) bool {
-	return slices.ContainsFunc(w.history, func(op *Operation) bool {
-		if u := op.command.GetUpdateVm(); u.GetName() == vm.Name && len(u.Fields) > 0 {
-			return true
-		}
-		r := op.command.GetRollbackVm()
-		return r.GetName() == vm.Name && r.SpecGeneration != 0 && sameSpec(j.byGeneration[specOf{vm.Uid, r.SpecGeneration}], vm.Spec)
-	})
 }
 
 // sameSpec compares specs without Prebuild, which changes without a new generation, and

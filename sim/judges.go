@@ -46,6 +46,7 @@ type judges struct {
 	migrations  judgeMigrations
 	policy      judgePolicy
 	undisturbed judgeUndisturbed
+	updates     judgeUpdates
 	volumes     judgeVolumes
 	witness     judgeWitness
 	words       judgeWords
@@ -57,7 +58,7 @@ type judges struct {
 
 // JudgeNames lists all judges.
 var JudgeNames = []string{
-	"access", "acknowledged", "addresses", "artifacts", "capacity", "conditions", "contract", "copies", "delays", "devices", "disks", "drains", "effects", "events", "grace", "histories", "hostkeys", "images", "layers", "leaders", "leases", "levels", "logs", "memory", "migrations", "placed", "policy", "queries", "quiet", "quorum", "requests", "rest", "roots", "shares", "snapshots", "specs", "starts", "states", "undisturbed", "volumes", "warm", "watch", "witness", "words",
+	"access", "acknowledged", "addresses", "artifacts", "capacity", "conditions", "contract", "copies", "delays", "devices", "disks", "drains", "drills", "effects", "events", "grace", "histories", "hostkeys", "images", "layers", "leaders", "leases", "levels", "logs", "memory", "migrations", "placed", "policy", "queries", "quiet", "quorum", "requests", "rest", "roots", "shares", "snapshots", "specs", "spread", "starts", "states", "status", "undisturbed", "updates", "volumes", "warm", "watch", "witness", "words",
 }
 
 func (j *judges) reset() {
@@ -65,7 +66,7 @@ func (j *judges) reset() {
 	j.access.commands = map[string]*logv1.Command{}
 	j.capacity.since = map[incarnation]uint32{}
 	j.states.at = map[uint64]stateAt{}
-	j.delays.newest, j.delays.built = map[string]attempt{}, map[string]uint32{}
+	j.delays.newest, j.delays.built, j.delays.builds = map[string]attempt{}, map[string]uint32{}, map[string]attempt{}
 	j.witness.executed = map[string]uint64{}
 	j.requests = judgeRequests{map[string]uint64{}, map[string]uint64{}, map[string]bool{}}
 	j.logs.at = map[logAt]logEntry{}
@@ -79,6 +80,7 @@ func (j *judges) reset() {
 	j.disks = newJudgeDisks()
 	j.volumes = newJudgeVolumes()
 	j.migrations = judgeMigrations{map[shim.Instance]bool{}, map[uint64]string{}, map[uint64]uint64{}, map[uint64]uint64{}}
+	j.policy.finished = map[string]*logv1.VM{}
 	j.policy.lastExit, j.policy.runs, j.policy.policies = map[string]finalExit{}, map[string]uint32{}, map[string][]policyRecord{}
 }
 

@@ -164,7 +164,7 @@ func (m *Machine) hostFacts() *logv1.HostFacts {
 	for i := range (m.Index + 1) % 3 {
 		devices = append(devices, &logv1.Device{Kind: theDevice, Address: fmt.Sprintf("0000:%02x:00.0", i+1)})
 	}
-	return &logv1.HostFacts{
+	return m.removeFeature(&logv1.HostFacts{
 		Capacity: m.capacity, Devices: devices,
 		Hypervisors: []*logv1.HypervisorFact{
 			m.qemuFact(),
@@ -173,7 +173,7 @@ func (m *Machine) hostFacts() *logv1.HostFacts {
 		Labels: m.labels, Version: "sim", MachineIds: m.hardwareIDs(), HoldsForks: m.holdsForks(),
 		Nix: true, Subnets: []string{"192.168.7.0/24"}, Bridges: true, Shares: m.hasVirtiofsd(), SharesWhy: m.sharesWhy(), AllowPaths: m.allowedPaths(), PortSpace: m.portSpace(), Kvm: &logv1.KVM{Usable: true, Why: "sim"},
 		DiskShortage: m.diskShortage(),
-	}
+	})
 }
 
 // hardwareIDs returns the ids of the machine that don't come from its disk. A third of the machines

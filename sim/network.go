@@ -30,6 +30,8 @@ type network struct {
 	echo          map[N]time.Duration
 	proposals     []proposal
 	recordedIndex uint64
+	// lastArrival is when the last of the messages in transit arrives.
+	lastArrival int64
 }
 
 type link struct{ from, to int }
@@ -220,7 +222,9 @@ func (w *World) transmitPacket(from, to *Machine, p *packet) bool {
 		at = max(at, w.net.clog[l])
 		w.film.recordSend(w.now, from, to, p, at, "")
 		w.push(event{at: at, kind: evArrive, m: to, n: uint64(from.Index), ref: p})
-		if later := w.net.echoDelay(from, to, p); later > 0 {
+		later := w.net.echoDelay(from, to, p)
+		w.net.lastArrival = max(w.net.lastArrival, at+int64(later))
+		if later > 0 {
 			w.push(event{at: at + int64(later), kind: evArrive, m: to, n: uint64(from.Index), ref: p})
 		}
 	}

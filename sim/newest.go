@@ -137,6 +137,15 @@ func (n *newest) copiesOn(id uint64) (list []*logv1.VolumeCopy) {
 	return list
 }
 
+// waitsForPlacement reports whether a VM should run and has no host. A VM that has ended for the last
+// time before its host was lost keeps its phase.
+func waitsForPlacement(vm *logv1.VM) bool {
+	phase := vm.Status.GetPhase()
+	good := phase == logv1.Phase_PHASE_STOPPED
+	finished := (good || phase == logv1.Phase_PHASE_FAILED) && forbidsRestart(vm.Spec.Restart, good) && vm.FinishedRun == vm.RunGeneration
+	return vm.Placement == nil && vm.Run && !vm.Deleting && !finished
+}
+
 func (n *newest) setVM(name string, vm *logv1.VM) {
 	if was := n.vms[name]; was != nil && was.Uid != vm.GetUid() {
 		delete(n.names, was.Uid)
@@ -146,7 +155,7 @@ func (n *newest) setVM(name string, vm *logv1.VM) {
 		delete(n.vms, name)
 		return
 	}
-	if vm.Placement == nil && vm.Run && !vm.Deleting {
+	if waitsForPlacement(vm) {
 		n.waiting[name] = vm
 	}
 	n.vms[name] = vm
@@ -209,6 +218,7 @@ func (j *judges) checkApplied(w *World, v *cluster.State, changes []cluster.Chan
 			j.starts.onEntry(w, n)
 			j.capacity.onEntry(w, n, v)
 			j.placed.onEntry(w, n)
+			judgeSpread(w, n)
 			j.shares.onEntry(w, n)
 			j.migrations.onEntry(w, n)
 			accepted := j.access.acceptedCommand(changes[:k])
@@ -218,8 +228,9 @@ func (j *judges) checkApplied(w *World, v *cluster.State, changes []cluster.Chan
 			j.layers.onEntry(w, n)
 			j.drains.onEntry(w, n)
 			j.snapshots.onEntry(w, n)
+			j.updates.onEntry(w, n, changes[:k])
 			j.specs.onEntry(w, n)
-			j.policy.onEntry(n)
+			j.policy.onEntry(w, n)
 			j.addresses.onEntry(w, n)
 			j.memory.onEntry(w, n)
 		}
@@ -242,6 +253,7 @@ func (j *judges) checkApplied(w *World, v *cluster.State, changes []cluster.Chan
 		j.access.load(v)
 		j.words.loadState(v)
 		j.images.loadState(v)
+		j.updates.loadState(v)
 		j.specs.loadState(w, n)
 		j.policy.loadState(n)
 	}

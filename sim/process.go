@@ -124,6 +124,7 @@ type guest struct {
 	ready           bool
 	ignoresShutdown bool
 	dying           bool
+	exits           bool // its exit is scheduled
 	paused          bool
 	diskFull        bool   // it is paused because its host's disk is full
 	overdue         func() // an event that is deferred until the guest resumes
@@ -396,6 +397,7 @@ func (g *guest) scheduleBoot() {
 }
 
 func (g *guest) exitIn(after int64) {
+	g.exits = true
 	code := uint64(g.m.rand.IntN(2))
 	g.m.w.push(event{at: g.m.w.now + after, kind: evExit, m: g.m, life: g.life, n: code, ref: g})
 }

@@ -125,6 +125,9 @@ func (w *World) runPhases() {
 		w.uploadArchives()
 	}
 	w.Rest()
+	if w.mix.Drill != "" && !w.isOver() {
+		w.runDrill(w.mix.Drill)
+	}
 }
 
 // runSafetyPhase runs the phase with faults. If a disaster follows, a backup is taken at a random

@@ -75,6 +75,7 @@ func drawShares(s *logv1.VMSpec, mark uint64, rate float64) {
 func (g *guest) startVirtiofsd() bool {
 	m, w := g.m, g.m.w
 	fails := func(at int64) {
+		g.exits = true
 		w.push(event{at: w.now + at, kind: evExit, m: m, life: g.life, n: shim.StepFailed, ref: g})
 	}
 	if after, ok := w.drawMishap("ShareFails", m.asPlace(), w.mix.ShareFails, 0, 2*time.Second); ok {

@@ -2,6 +2,7 @@ package sim
 
 import (
 	"fmt"
+	"maps"
 	"math/rand/v2"
 	"slices"
 	"strings"
@@ -41,7 +42,7 @@ func Profile(name string, seed uint64) (Config, error) {
 // restrictTo disables all faults except the named ones.
 func (m *Mix) restrictTo(names []string) {
 	m.Only = append([]string{}, names...)
-	m.Quorum, m.Disaster = 0, 0
+	m.Quorum, m.Disaster, m.Drill = 0, 0, ""
 	for _, name := range faultNames {
 		if !slices.Contains(names, name) {
 			delete(m.Weights, name)
@@ -67,6 +68,7 @@ func Swarm(seed uint64) Config {
 	}
 	c.KeepEntries = pickOne[uint64](r, 0, 20, 100, 500)
 	mix.Quorum, mix.Disaster = drawQuorum(seed), drawDisaster(seed)
+	mix.Drill = pickOne(chance{seed}.newStream("drills"), slices.Sorted(maps.Keys(drills))...)
 	c.setDefaults()
 	drawTheme(&c)
 	return c
@@ -148,7 +150,7 @@ func Containerized(seed uint64) Config {
 func (c *Config) scaleUp(vms int) {
 	m := c.Mix
 	m.VMs, m.Names, m.Clients, m.Think, m.Small = vms, vms+vms/10, 16, 100*time.Millisecond, false
-	m.Every, m.Safety, m.Disaster = 500*time.Millisecond, time.Minute, 0
+	m.Every, m.Safety, m.Disaster, m.Drill = 500*time.Millisecond, time.Minute, 0, ""
 	// With hundreds of hosts, the usual rates would always affect one of them.
 	m.Drop, m.Late, m.Duplicate = m.Drop/4, m.Late/4, m.Duplicate/4
 }
@@ -243,6 +245,8 @@ type Mix struct {
 	Files int
 	// Bulky gives some NixOS VMs a large inline module.
 	Bulky bool
+	// Uneven makes most machines lack one of Nix, bridges, KVM and QEMU.
+	Uneven bool
 	// Small makes the machines so small that not all VMs fit.
 	Small bool
 	// Every is the mean time between two faults; 0: none are drawn.
@@ -262,6 +266,8 @@ type Mix struct {
 	Disaster uint64
 	// Quorum, if not 0, is the seed that chooses a quorum to heal before the other machines.
 	Quorum uint64
+	// Drill, if set, names the drill that ends the run: see drills.go.
+	Drill string
 }
 
 // calmMix returns the Mix for stories: network latency, but no faults or random clients.
@@ -327,6 +333,7 @@ func drawMix(r *rand.Rand) Mix {
 	m.Warm, m.WarmFails = drawRate(weights.newStream("warm"), 2), 0.2+0.4*weights.newStream("warm fails").Float64()
 	m.Boots = pickOne(weights.newStream("boots"), 0, 1)
 	m.Explorers = pickOne(weights.newStream("explorers"), 0, 0, 1)
+	m.Uneven = weights.newStream("uneven").IntN(4) == 0
 	m.OneMachine = weights.newStream("ports in common").IntN(3) == 0
 	return m
 }

@@ -18,7 +18,7 @@ type theme struct {
 
 var themes = []theme{
 	{1, Crashes}, {1, SlowDisksAndCrashes}, {1, ShortLog}, {1, Busy}, {1, BusyAndCrashes}, {1, LossyNetwork}, {3, SlowNetwork}, {1, DeafNetwork},
-	{1, ShortLives}, {1, SoonAtRest}, {1, QuorumOnly}, {1, Hangs}, {1, Deaf}, {1, Crowded}, {1, Fickle}, {1, Renewals}, {1, Lagging}, {1, LateCopies}, {2, BulkySpecs},
+	{1, ShortLives}, {1, SoonAtRest}, {1, QuorumOnly}, {1, Hangs}, {1, Deaf}, {1, Crowded}, {1, Fickle}, {1, Renewals}, {1, Lagging}, {1, LateCopies}, {2, BulkySpecs}, {3, Contended},
 	// These have many steps at which something may go wrong, each of which a soak must see.
 	{2, Upgrades}, {2, Orphans}, {2, Shims}, {3, Ballooning}, {11, Moving}, {10, Saving}, {7, BackingUp}, {3, Warming}, {5, Exploring}, {3, Relocating},
 }
@@ -170,6 +170,13 @@ func Crowded(c *Config) {
 	Busy(c)
 	SoonAtRest(c)
 	c.Hosts, c.Mix.Small, c.Mix.Names = min(c.Hosts, 1), true, 16
+}
+
+// Contended has many VMs compete for the devices and ports of two hosts.
+func Contended(c *Config) {
+	c.useImageVMs()
+	c.Servers, c.Hosts, c.Spares = 1, 1, 0
+	c.Mix.Names, c.Mix.Think, c.Mix.Safety, c.Mix.Moves, c.Mix.Backups = 20, 200*time.Millisecond, time.Minute, 0, 0
 }
 
 // Fickle makes clients change a VM again before its host has reported the previous change.

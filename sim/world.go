@@ -63,6 +63,7 @@ type World struct {
 	phase         phase
 	foundedAt     int64
 	healedAt      int64
+	drillAt       int64
 	chores        int             // the number of busy keepers
 	removedAsLost map[uint64]bool // nodes that a keeper has removed as lost
 	wronglyOff    map[uint64]bool // nodes that were wrongly confirmed as off

@@ -1,0 +1,385 @@
+package sim
+
+import (
+	"fmt"
+	"math"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+
+	"github.com/blixard/blixard/core/cluster"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+// While faults overlap, almost any delay and any expired lease has an excuse. So a run ends with a
+// drill: one disturbance of the converged cluster, with an exact expectation. Unlike a story, a drill
+// begins in the state that the random run has left.
+
+// drills has the drills by name.
+var drills = map[string]func(*World, *rand.Rand){
+	"failover": drillFailover, "restart": drillRestart, "outage": drillOutage, "settings": drillSettings, "orders": drillOrders,
+	"sickness": drillSickness, "crash": drillCrash, "drain": drillDrain, "moves": drillMoves, "teardown": drillTeardown,
+}
+
+const (
+	failsOver  = "a failover takes one lease"
+	keepsVMs   = "a short disturbance ends no VM"
+	prompt     = "an order reaches its host at once"
+	reacts     = "a failure of a guest is handled in time"
+	predicts   = "a drain does what its dry run shows"
+	succeeds   = "an accepted move or snapshot succeeds without faults"
+	leavesNone = "deleted resources leave nothing behind"
+
+	// roundTrips is the time for a few messages, ticks and disk writes in a healed world.
+	roundTrips = time.Second
+	// inventoryTime is how long a new daemon may take to find its VMs.
+	inventoryTime = 2 * time.Second
+	// electionLimit allows for several split votes.
+	electionLimit = 15 * time.Second
+)
+
+// runDrill waits until all delayed messages have arrived, and runs a drill.
+func (w *World) runDrill(name string) {
+	if wait := time.Duration(w.net.lastArrival - w.now); wait > roundTrips {
+		w.RunFor(wait)
+	}
+	w.expect("desired equals observed", leaseRecoveryLimit(w.settings), "not all hosts have a lease", func() bool {
+		return w.Leader() != nil && !slices.ContainsFunc(w.memberHosts(), func(m *Machine) bool { return !w.hasFreshLease(m) })
+	})
+	w.awaitConvergence("desired equals observed", "healing")
+	if !w.isOver() {
+		w.judges.judged["drills"]++
+		w.drillAt = w.now
+		w.traceText(nil, "drill: "+name)
+		drills[name](w, w.chance.newStream("drill"))
+	}
+}
+
+// expect fails the run with the text otherwise, unless cond holds within limit.
+func (w *World) expect(promise string, limit time.Duration, otherwise string, cond func() bool) {
+	for end := w.now + int64(limit); !w.isOver() && !cond(); w.RunFor(w.cfg.Tick) {
+		if w.now >= end {
+			w.failRun(promise, "after %v, %s\n%s", limit, otherwise, w.describeNodes())
+		}
+	}
+}
+
+// memberHosts returns the machines that are hosts in the newest state.
+func (w *World) memberHosts() []*Machine {
+	return slices.DeleteFunc(slices.Clone(w.machines), func(m *Machine) bool {
+		return !m.member || w.judges.newest.nodes[m.id].GetHost() == nil
+	})
+}
+
+func (w *World) hasFreshLease(m *Machine) bool {
+	h := w.judges.newest.nodes[m.id].Host
+	if m.daemon == nil || h.Suspect || h.EpochState != logv1.EpochState_EPOCH_STATE_ACTIVE {
+		return false
+	}
+	st := m.daemon.node.Status()
+	return st.Granted && st.Epoch == h.Epoch
+}
+
+// steadyGuests returns the guests that nothing should kill.
+func (w *World) steadyGuests() (list []*guest) {
+	w.eachGuest(func(g *guest) {
+		if s := g.dir.shim; s != nil && !s.busy && g.ready && !g.dying && !g.exits && !g.dir.unhealthy {
+			list = append(list, g)
+		}
+	})
+	return list
+}
+
+// expectNoKill fails the run if one of the guests is killed within d.
+func (w *World) expectNoKill(guests []*guest, d time.Duration, after string) {
+	w.RunFor(d)
+	for _, g := range guests {
+		if g.dying {
+			w.failRun(keepsVMs, "%s: %s was killed after %s\n%s", g.m.Name, g.instance, after, w.describeNodes())
+		}
+	}
+}
+
+// leaseLeft returns the real time until the first of a host's leases ends. Leases that have ended
+// before the drill don't count.
+func (m *Machine) leaseLeft() time.Duration {
+	left, epoch := time.Duration(math.MaxInt64), m.w.judges.newest.nodes[m.id].GetHost().GetEpoch()
+	for _, p := range m.pages { // any order: computes a minimum
+		if d := time.Duration(m.clock.realTimeOf(int64(p.Deadline)) - m.w.now); p.Host.Epoch == epoch && m.w.now+int64(d) > m.w.drillAt {
+			left = min(left, d)
+		}
+	}
+	return left
+}
+
+// awaitLeader waits for an election, and returns the guests whose hosts still have the time to find
+// the leader and renew their leases.
+func (w *World) awaitLeader(guests []*guest) []*guest {
+	w.expect("a quorum is enough", electionLimit, "the cluster has no leader", func() bool { return w.Leader() != nil })
+	return slices.DeleteFunc(guests, func(g *guest) bool { return g.m.leaseLeft() < roundTrips })
+}
+
+// realDuration returns how long ms milliseconds take on the slowest clock.
+func (w *World) realDuration(ms uint32) time.Duration {
+	return time.Duration(float64(ms) * 1e6 / (1 - float64(w.settings.DriftPpm)/1e6))
+}
+
+// failoverTime returns the longest real time from a host's last contact with the leader until its
+// fence. The formula is that of docs/architecture.md.
+func (w *World) failoverTime(m *Machine) time.Duration {
+	n := &w.judges.newest
+	s := n.meta.Settings
+	lease := s.LeaseMs
+	for _, name := range n.vmsOn(m.id) {
+		if p := n.vms[name].Placement; p.Lease == logv1.LeaseClass_LEASE_CLASS_SHORT {
+			lease = max(lease, p.LeaseMs)
+		}
+	}
+	drift := float64(s.DriftPpm) / 1e6
+	return w.realDuration(uint32((float64(lease)/(1-drift)+float64(s.KillMs))*(1+drift))) + roundTrips
+}
+
+// drillFailover switches a host off. The cluster must mark it as suspect after three renewals, and
+// release its VMs with short leases after one lease. The guests of other hosts must continue.
+func drillFailover(w *World, r *rand.Rand) {
+	n := &w.judges.newest
+	hosts := slices.DeleteFunc(w.memberHosts(), func(m *Machine) bool { return len(n.meta.Voters) < 3 && m.Server })
+	if len(hosts) == 0 {
+		return
+	}
+	m := pickOne(r, hosts...)
+	limit := w.failoverTime(m)
+	m.powerOff()
+	others := w.awaitLeader(w.steadyGuests())
+	end := w.now + int64(limit)
+	w.expect(failsOver, w.realDuration(3*n.meta.Settings.RenewMs)+roundTrips, m.Name+" is off, and not suspect", func() bool { return n.nodes[m.id].Host.Suspect })
+	w.expect(failsOver, time.Duration(end-w.now), m.Name+" is suspect, and still has VMs with short leases", func() bool {
+		return !slices.ContainsFunc(n.vmsOn(m.id), func(name string) bool { return n.vms[name].Placement.Lease == logv1.LeaseClass_LEASE_CLASS_SHORT })
+	})
+	w.expectNoKill(others, 0, "the loss of "+m.Name)
+	w.stillBroken = []*Machine{m}
+	w.awaitConvergence(failsOver, "the loss of "+m.Name)
+}
+
+// drillRestart restarts a daemon, as an upgrade does. All guests must continue.
+func drillRestart(w *World, r *rand.Rand) {
+	m := pickOne(r, append(w.memberHosts(), w.Leader())...)
+	guests := w.steadyGuests()
+	m.stopDaemon(true)
+	m.startDaemon()
+	w.RunFor(inventoryTime)
+	w.expectNoKill(w.awaitLeader(guests), w.realDuration(w.judges.newest.meta.Settings.LeaseMs), "the restart of "+m.Name)
+	w.awaitConvergence(keepsVMs, "the restart of "+m.Name)
+}
+
+// drillOutage stops all servers until the short leases have ended. Guests with a long lease must
+// continue, if it lasts until their host has a new epoch.
+func drillOutage(w *World, _ *rand.Rand) {
+	guests, s := w.steadyGuests(), w.judges.newest.meta.Settings
+	for _, m := range w.serverMachines() {
+		m.stopDaemon(true)
+		m.restartDaemon(int64(w.realDuration(s.LeaseMs)))
+	}
+	w.RunFor(w.realDuration(s.LeaseMs) + inventoryTime)
+	w.awaitLeader(nil)
+	var last time.Duration
+	guests = slices.DeleteFunc(guests, func(g *guest) bool {
+		if g.dir.bound.class != logv1.LeaseClass_LEASE_CLASS_LONG {
+			return g.dir.bound.class == logv1.LeaseClass_LEASE_CLASS_SHORT
+		}
+		left := time.Duration(g.m.clock.realTimeOf(int64(g.m.pages[g.dir.bound.page].Deadline)) - w.now)
+		last = max(last, left)
+		return left < w.failoverTime(g.m)+w.realDuration(s.RenewMs)+3*roundTrips
+	})
+	w.expectNoKill(guests, last+roundTrips, "an outage of all servers")
+	w.awaitConvergence(keepsVMs, "an outage of all servers")
+}
+
+// drillSettings changes the lengths of the leases. All guests must continue.
+func drillSettings(w *World, r *rand.Rand) {
+	guests := w.steadyGuests()
+	Settle{}.drawRandom(dice{Rand: r}).injectInto(w)
+	w.expectNoKill(guests, w.realDuration(w.settings.LeaseMs)+roundTrips, "a change of the settings")
+	w.awaitConvergence(keepsVMs, "a change of the settings")
+}
+
+// drillOrders stops, starts and restarts VMs. The host must confirm each order without waiting for
+// its next renewal.
+func drillOrders(w *World, r *rand.Rand) {
+	n := &w.judges.newest
+	for range min(len(n.vms), 8) {
+		op := w.Do(&Operation{Verb: pickOne(r, Stop, Start, Restart), Name: pickOne(r, sortedValues(n.vms)...).Name})
+		w.expect(prompt, roundTrips, fmt.Sprint("the host has not confirmed ", op), func() bool {
+			vm := n.vms[op.Name]
+			return vm.GetPlacement() == nil || vm.Status.AssignmentRevision >= op.VM.GetAssignmentRevision()
+		})
+	}
+	w.awaitConvergence("desired equals observed", "new orders")
+}
+
+// runningVMs returns the steady guests that run the newest spec, and their VMs.
+func (w *World) runningVMs() (guests []*guest, vms []*logv1.VM) {
+	for _, g := range w.steadyGuests() {
+		if vm := w.judges.newest.vmByUID(g.instance.UID); !g.paused && vm.GetSpecGeneration() == g.dir.specGeneration {
+			guests, vms = append(guests, g), append(vms, vm)
+		}
+	}
+	return guests, vms
+}
+
+// drillSickness makes guests fail their health checks, one after the other. Each VM must be shown as
+// unhealthy after the number of probes in its spec, and not before.
+func drillSickness(w *World, _ *rand.Rand) {
+	guests, vms := w.runningVMs()
+	for i, g := range guests {
+		h, start := vms[i].Spec.Health, w.now
+		if vms[i].Status.Health != logv1.HealthState_HEALTH_STATE_HEALTHY || g.dir.guest != g {
+			continue
+		}
+		g.unhealthy, g.dir.unhealthy = true, true
+		limit := time.Duration(h.UnhealthyThreshold+1)*(w.realDuration(max(h.IntervalMs, h.TimeoutMs))+2*w.cfg.Tick) + roundTrips
+		w.expect(reacts, limit, vms[i].Name+" is not shown as unhealthy", func() bool {
+			return g.dir.guest != g || w.judges.newest.vms[vms[i].Name].Status.Health == logv1.HealthState_HEALTH_STATE_UNHEALTHY
+		})
+		least := time.Duration(int(h.UnhealthyThreshold)-2) * time.Duration(float64(h.IntervalMs)*1e6/g.m.clock.rate)
+		if took := time.Duration(w.now - start); g.dir.guest == g && (took < least || g.failedProbes < h.UnhealthyThreshold) {
+			w.failRun(reacts, "%s is shown as unhealthy after %v and %d probes, and has the check %v", vms[i].Name, took, g.failedProbes, h)
+		}
+	}
+	w.awaitConvergence(reacts, "the failure of health checks")
+}
+
+// drillCrash crashes guests, one after the other. Each status must show the failure at once. Unless the
+// policy is never, the next attempt must begin after at most 1.1 s, doubled for each earlier failure.
+func drillCrash(w *World, _ *rand.Rand) {
+	guests, vms := w.runningVMs()
+	for i, g := range guests {
+		name := vms[i].Name
+		status := func() *logv1.VMStatus { return w.judges.newest.vms[name].GetStatus() }
+		failures := status().GetFailures()
+		if g.dir.guest != g || vms[i].Spec.DeleteAfterEnd || failures > 3 {
+			continue
+		}
+		g.terminateWith(signalStatus(11))
+		w.expect(reacts, roundTrips, "the crash of "+name+" is not shown", func() bool {
+			f := status().GetLastFailure()
+			return f.GetAttempt() == g.instance.Attempt && f.Reason == "Crashed" && f.ExitCode == 128+11
+		})
+		if vms[i].Spec.Restart != logv1.RestartPolicy_RESTART_POLICY_NEVER {
+			w.expect(reacts, w.realDuration(1100<<failures)+roundTrips, name+" is not started again", func() bool {
+				return status().Phase != logv1.Phase_PHASE_FAILED || status().Attempt > g.instance.Attempt
+			})
+		}
+	}
+	w.RunFor(stableRun + 10*time.Second) // the failures must then be forgotten
+	w.awaitConvergence(reacts, "the crash of guests")
+}
+
+// drillDrain drains a host, and restores it. The drain must begin as its dry run has shown, up to the
+// first move. Later moves depend on the order in which VMs stop.
+func drillDrain(w *World, r *rand.Rand) {
+	n := &w.judges.newest
+	node := n.nodes[pickOne(r, w.memberHosts()...).id]
+	op := &logv1.DrainOp{Name: node.Name, Parallel: uint32(r.IntN(3)), StopLocal: r.IntN(2) == 0}
+	plan := w.Leader().daemon.node.View().DrainMoves(op.StopLocal, node)
+	w.Do(&Operation{Verb: Drain, Name: node.Name, drain: op})
+	first := true
+	for _, move := range plan {
+		vm := n.vms[move.Vm]
+		leaves := vm.GetPlacement().GetNodeId() != node.Id || vm.Placement.Leaving || vm.Migration.GetOther() != nil
+		next := move.Step == logv1.DrainStep_DRAIN_STEP_NEXT
+		if first && (leaves != next || move.Step == logv1.DrainStep_DRAIN_STEP_STOPPING && !vm.Placement.Held) {
+			w.failRun(predicts, "the dry run has %v, and the placement is %v", move, vm.GetPlacement())
+		}
+		first = first && !next
+	}
+	w.awaitConvergence(predicts, "the drain of "+node.Name)
+	w.Do(&Operation{Verb: Restore, Name: node.Name})
+	w.awaitConvergence(predicts, "the restore of "+node.Name)
+}
+
+// drillMoves takes a snapshot of each running VM, and moves the VM. A request may be refused, but an
+// accepted one must succeed.
+func drillMoves(w *World, r *rand.Rand) {
+	n := &w.judges.newest
+	guests, vms := w.runningVMs()
+	for i, vm := range vms {
+		g := guests[i]
+		if vm.Spec.GetProcess() != nil || g.dir.guest != g {
+			continue
+		}
+		if op := w.Do(&Operation{Verb: TakeSnapshot, Name: vm.Name}); op.Snapshot != nil {
+			w.expect(succeeds, time.Minute, "the snapshot of "+vm.Name+" is not ready", func() bool {
+				return n.snapshots[op.Snapshot.Name].State == logv1.SnapshotState_SNAPSHOT_STATE_READY
+			})
+		}
+		if op := w.Do(&Operation{Verb: pickOne(r, MoveVM, MoveVM, LeaveVM), Name: vm.Name}); op.VM.GetMigration().GetOther() != nil {
+			w.expect(succeeds, 2*time.Minute, fmt.Sprint("the move has not succeeded: ", op), func() bool {
+				return n.vms[vm.Name].Migration.State == logv1.MigrationState_MIGRATION_STATE_DONE
+			})
+		}
+	}
+	w.awaitConvergence(succeeds, "snapshots and moves")
+}
+
+// drillTeardown deletes all VMs, snapshots, volumes and networks. No request may be refused, and no
+// record or reservation may remain. A cluster of one machine also waits until its files are collected.
+func drillTeardown(w *World, _ *rand.Rand) {
+	n := &w.judges.newest
+	for _, vm := range sortedValues(n.vms) {
+		w.mustDelete(&logv1.DeleteVMOp{Name: vm.Name})
+	}
+	w.awaitConvergence(leavesNone, "the deletion of all VMs")
+	for _, p := range sortedValues(n.snapshots) {
+		w.mustDelete(&logv1.DeleteSnapshotOp{Name: p.Name})
+	}
+	for _, v := range sortedValues(n.volumes) {
+		w.mustDelete(&logv1.DeleteVolumeOp{Name: v.Name})
+	}
+	if w.isOver() {
+		return
+	}
+	node := w.Leader().daemon.node
+	node.View().Networks(func(o *logv1.ClusterNetwork) bool {
+		w.mustDelete(&logv1.DeleteNetworkOp{Name: o.Name})
+		return true
+	})
+	w.awaitConvergence(leavesNone, "the deletion of all resources")
+	node.View().Records(func(key string, _ []byte) {
+		if kind, _, _ := strings.Cut(key, "/"); !slices.Contains(lastingRecords, kind) {
+			w.failRun(leavesNone, "the state still has the record %q", key)
+		}
+	})
+	if len(n.nodes) == 1 && w.mix.Files > 0 {
+		w.RunFor(w.realDuration(uint32(keptFor.Milliseconds())) + 2*roundTrips)
+		w.checkCollected(node.View())
+	}
+}
+
+// lastingRecords has the key prefixes of the records that belong to no VM, snapshot, volume or network.
+// SSH host keys are among them, because a key can be created before its VM.
+var lastingRecords = []string{"a", "ca", "d", "e", "f", "i", "k", "m", "n", "r", "token", "user"}
+
+func (w *World) checkCollected(v *cluster.State) {
+	v.Artifacts(func(a *logv1.ArtifactRecord) bool {
+		if a.References == 0 && a.Name == "" && len(a.GetContainer().GetReferences()) == 0 {
+			w.failRun(leavesNone, "the file %.8s is still kept after an hour without use", a.Digest)
+		}
+		return true
+	})
+}
+
+// mustDelete sends an operation, and fails the run unless the resource is deleted or gone already.
+func (w *World) mustDelete(what proto.Message) {
+	m, cmd := what.ProtoReflect(), &logv1.Command{}
+	f := clientOps[slices.IndexFunc(clientOps, func(f protoreflect.FieldDescriptor) bool { return f.Message() == m.Descriptor() })]
+	cmd.ProtoReflect().Set(f, protoreflect.ValueOfMessage(m))
+	op := w.Do(&Operation{Verb: Explore, Name: string(f.Name()), command: cmd})
+	if op.Unknown || op.Error != nil && op.Error.Code != logv1.ErrorCode_ERROR_CODE_NOT_FOUND {
+		w.failRun(leavesNone, "%v: %v", what, op)
+	}
+}

@@ -1,0 +1,58 @@
+package sim
+
+import (
+	"slices"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+// judgeSpread checks that a VM goes to the suitable host with the lowest load. A host that has the
+// VM's Nix build comes first.
+//
+// The checker skips entries that change several VMs, and VMs with other needs than CPUs, memory,
+// labels and features.
+func judgeSpread(w *World, n *newest) {
+	if len(n.changed) != 1 {
+		return
+	}
+	was, vm := n.changed[0].was, n.changed[0].is
+	p := vm.GetPlacement()
+	if p.GetIncarnation().GetIndex() != n.index || was.GetMigration() != nil || len(vm.StartFailures) > 0 || !runsAnywhere(vm) {
+		return
+	}
+	w.judges.judged["spread"]++
+	chosen := n.nodes[p.NodeId]
+	rank := func(o *logv1.Node, without *logv1.Placement) float64 {
+		c, a := o.Host.Facts.Capacity, o.Host.Allocated
+		load := max(
+			float64(a.GetVcpus()-without.GetVcpus())*1000/float64(c.Vcpus*n.meta.Settings.VcpuOvercommitMilli),
+			float64(a.GetMemoryMib()-without.GetMemoryMib())/float64(c.MemoryMib),
+			float64(a.GetDiskMib())/float64(c.DiskMib))
+		if slices.Contains(vm.Runner.GetNodes(), o.Id) {
+			return load - 1
+		}
+		return load
+	}
+	const rounding = 2e-6
+	for _, o := range sortedValues(n.nodes) {
+		if o != chosen && takesVMs(o) && hasLabels(o, vm) && hasFeatures(o, vm) && hasFree(o, n.meta.Settings, p.Vcpus, p.MemoryMib) && rank(o, nil) < rank(chosen, p)-rounding {
+			w.failRun("a VM goes to the emptiest host", "index %d: %s is placed on %s (%v), and not on %s (%v); the nodes %v have its build",
+				n.index, vm.Name, chosen.Name, chosen.Host.Allocated, o.Name, o.Host.Allocated, vm.Runner.GetNodes())
+		}
+	}
+}
+
+// runsAnywhere reports whether each host with the labels, features, CPUs and memory for a placed VM can run it.
+func runsAnywhere(vm *logv1.VM) bool {
+	s := vm.Spec
+	if n := s.GetNixos(); n != nil {
+		return vm.Placement.DiskMib == 0 && len(n.Volumes)+len(n.Shares)+len(n.Networks)+len(s.Shares)+len(s.Volumes)+len(vm.Disks) == 0
+	}
+	return s.GetProcess() != nil
+}
+
+// takesVMs reports whether a node may get new VMs.
+func takesVMs(n *logv1.Node) bool {
+	h := n.Host
+	return h.GetEpochState() == logv1.EpochState_EPOCH_STATE_ACTIVE && !h.Suspect && !n.Cordoned && !n.Lost && h.Facts.GetDiskShortage() == nil
+}

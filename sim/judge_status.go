@@ -1,0 +1,91 @@
+package sim
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+
+	"github.com/blixard/blixard/core/cluster"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+// statusMismatch compares the records of a placed VM with its machine, and describes a difference or
+// returns "". A converged cluster has none:
+//   - The status has the attempt and the spec that run, or the exit code of the last run.
+//   - The recorded lease and the one that the shim enforces are those of the settings.
+//   - Each host that should keep the VM's build has it, if another host can supply it.
+func (w *World) statusMismatch(v *cluster.State, vm *logv1.VM) string {
+	p, st := vm.Placement, vm.Status
+	m := w.byID(p.GetNodeId())
+	if m == nil {
+		return ""
+	}
+	w.judges.judged["status"]++
+	d, _ := m.dirs.Get(vm.Uid)
+	switch {
+	case p.Node != v.Node(p.NodeId).Name:
+		return "is recorded on " + p.Node + ", which has another name"
+	case d == nil:
+		return ""
+	case d.guest == nil:
+		if e := d.exit; e != nil && st.Reason == "Exited" && (st.Attempt != e.Instance.Attempt || st.ExitCode != exitReport(*e).Code || st.Message != exitReport(*e).Message) {
+			return fmt.Sprintf("has ended with %+v, and the status is %v", *e, st)
+		}
+		return ""
+	case st.Attempt != d.guest.instance.Attempt || st.SpecGeneration != d.specGeneration || st.AssignmentRevision != vm.AssignmentRevision || st.BuildMessage != "":
+		return fmt.Sprintf("runs spec %d as %s with the assignment %d, and the status is %v", d.specGeneration, d.guest.instance, vm.AssignmentRevision, st)
+	case d.shim == nil: // the lease of an orphan can't change
+		return ""
+	}
+	want := map[logv1.LeaseClass]uint32{
+		logv1.LeaseClass_LEASE_CLASS_SHORT: cmp.Or(vm.Spec.LeaseMs, v.Settings().LeaseMs), logv1.LeaseClass_LEASE_CLASS_LONG: v.Settings().LongLeaseMs,
+	}[p.Lease]
+	if p.Lease != d.bound.class || p.LeaseMs != want || d.bound.ms != want || p.Lease != w.leaseClassFor(vm, m) {
+		return fmt.Sprintf("runs under the lease %+v, and the placement is %v", d.bound, p)
+	}
+	return w.prebuildMismatch(v, vm)
+}
+
+// leaseClassFor returns the class of lease that docs/architecture.md gives a VM on a machine.
+func (w *World) leaseClassFor(vm *logv1.VM, m *Machine) logv1.LeaseClass {
+	hosts := 0
+	for _, n := range w.judges.newest.nodes { // any order: counts up to two
+		if n.Host != nil {
+			if hosts++; hosts == 2 {
+				break
+			}
+		}
+	}
+	switch {
+	case hosts < 2:
+		return logv1.LeaseClass_LEASE_CLASS_NONE
+	case staysOnHost(vm) || vm.Spec.GetImage() == nil && !m.holdsForks():
+		return logv1.LeaseClass_LEASE_CLASS_LONG
+	case len(vm.Volumes)+len(vm.Disks) > 0: // data of an earlier spec may keep the VM on its host
+		return max(vm.Placement.Lease, logv1.LeaseClass_LEASE_CLASS_LONG)
+	}
+	return logv1.LeaseClass_LEASE_CLASS_SHORT
+}
+
+func (w *World) prebuildMismatch(v *cluster.State, vm *logv1.VM) string {
+	if len(vm.PreparedNodes) > int(vm.Spec.Prebuild) || slices.Contains(vm.PreparedNodes, vm.Placement.NodeId) {
+		return fmt.Sprintf("needs %d prebuilds on other hosts, and has them on the nodes %v", vm.Spec.Prebuild, vm.PreparedNodes)
+	}
+	for _, id := range vm.PreparedNodes {
+		m := w.byID(id)
+		if m == nil || v.Node(id).GetHost() == nil || len(w.stillBroken) > 0 || vm.Runner == nil {
+			continue
+		}
+		if !slices.Contains(m.nix.roots[preparedFor+vm.Uid], vm.Runner.StorePath) || !slices.Contains(vm.Runner.Nodes, id) {
+			return fmt.Sprintf("is not prebuilt on %s; the nodes %v have its build", m.Name, vm.Runner.Nodes)
+		}
+	}
+	return ""
+}
+
+// hasAllVoters reports whether a node's list of servers has each voter with its present address.
+func hasAllVoters(servers []*logv1.Node, v *cluster.State) bool {
+	return !slices.ContainsFunc(v.Meta().Voters, func(id uint64) bool {
+		return !slices.ContainsFunc(servers, func(s *logv1.Node) bool { return s.Id == id && s.Address == v.Node(id).GetAddress() })
+	})
+}

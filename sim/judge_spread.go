@@ -12,10 +12,10 @@ import (
 // The checker skips entries that change several VMs, and VMs with other needs than CPUs, memory,
 // labels and features.
 func judgeSpread(w *World, n *newest) {
-	if len(n.changed) != 1 {
+	if len(n.changed) == 0 || slices.ContainsFunc(n.changed, func(c vmChange) bool { return c.name != n.changed[0].name }) {
 		return
 	}
-	was, vm := n.changed[0].was, n.changed[0].is
+	was, vm := n.changed[0].was, n.vms[n.changed[0].name]
 	p := vm.GetPlacement()
 	if p.GetIncarnation().GetIndex() != n.index || was.GetMigration() != nil || len(vm.StartFailures) > 0 || !runsAnywhere(vm) {
 		return

@@ -24,7 +24,7 @@ type newest struct {
 	artifactsChanged bool // the newest step has touched an artifact
 	meta             *logv1.Meta
 
-	// The changes of the last entry.
+	// The changes of the last entry. An entry can change a record more than once.
 	changed          []vmChange
 	changedNodes     []uint64
 	changedSnapshots []snapshotChange

@@ -997,6 +997,47 @@ var All = []Mutant{
 		Name: "HostsAreNotCalled", What: "hosts do not learn the addresses of servers that have all moved",
 		Caught: []string{atRest, quorum}, Harder: sim.Relocating,
 	},
+	// Drills, placement and updates.
+	{
+		Name: "FenceIsLate", What: "a host is fenced after twice its window",
+		Caught: []string{"a failover takes one lease"}, Harder: drilled("failover"),
+	},
+	{
+		Name: "ChangesNotPushed", What: "a host gets new orders only with its next renewal",
+		Caught: []string{"an order reaches its host at once"}, Harder: drilled("orders"),
+	},
+	{
+		Name: "OldEpochIsKept", What: "a guest with a long lease stays in the previous epoch of its host",
+		Caught: []string{"a short disturbance ends no VM"}, Harder: drilled("outage"),
+	},
+	{
+		Name: "ProbesNeverFail", What: "each failed probe counts as a stall of the host",
+		Caught: []string{"a failure of a guest is handled in time"}, Harder: drilled("sickness"),
+	},
+	{
+		Name: "HistoryIsKept", What: "the earlier specs of a deleted VM stay in the state",
+		Caught: []string{"deleted resources leave nothing behind", needs, rollback}, Harder: drilled("teardown"),
+	},
+	{
+		Name: "FinishedIsRepeated", What: "a VM that has ended runs again when its host is lost",
+		Caught: []string{policy}, Harder: func(c *sim.Config) { sim.ShortLives(c); drilled("failover")(c) },
+	},
+	{
+		Name: "LoadIsIgnored", What: "a VM goes to the host with the fewest VMs",
+		Caught: []string{"a VM goes to the emptiest host"},
+	},
+	{
+		Name: "KVMIsAssumed", What: "a VM that needs KVM is placed on a host without it",
+		Caught: []string{mayBe}, Harder: func(c *sim.Config) { c.Mix.Uneven = true },
+	},
+	{
+		Name: "BuildsAtOnce", What: "a failed build is repeated without a delay",
+		Caught: []string{"a VM that fails is started later each time"}, Harder: func(c *sim.Config) { sim.Renewals(c); c.Mix.BuildFails = 0.1 },
+	},
+	{
+		Name: "EqualSpecIsNew", What: "an update without a change gets a new number",
+		Caught: []string{"a VM has the spec that was written"}, Harder: sim.Exploring,
+	},
 	// Shims.
 	{
 		Name: "CheckBeforeArm", What: "the shim looks at the page, forks, and then arms its timer",
@@ -1010,4 +1051,9 @@ var All = []Mutant{
 		Name: "OutlivesItsShim", What: "a VM outlives its shim",
 		Caught: []string{twoCopies, placed, atRest},
 	},
+}
+
+// drilled returns a change of worlds that ends each run with the named drill.
+func drilled(name string) func(*sim.Config) {
+	return func(c *sim.Config) { c.Mix.Drill = name }
 }

@@ -89,6 +89,7 @@ type World struct {
 	judges  judges
 	used    UsedFields
 	failure *Failure
+	stopped bool // the last event has run, so the remaining steps of a drill or story are not traced
 
 	access access
 
@@ -152,6 +153,9 @@ func (w *World) seqNow() uint64 { return w.queue.seq }
 func (w *World) countEvent(name string) { w.counts[name]++ }
 
 func (w *World) logEvent(m *Machine, what any) {
+	if w.stopped {
+		return
+	}
 	who := ""
 	if m != nil {
 		who = m.Name
@@ -175,6 +179,7 @@ func (w *World) RunFor(d time.Duration) {
 // RunUntil runs the world until cond holds, for at most d, and reports whether it holds. The
 // condition is checked after every event.
 func (w *World) RunUntil(d time.Duration, cond func() bool) bool {
+	defer func() { w.stopped = w.isOver() }()
 	end := w.now + int64(d)
 	if w.cfg.Until > 0 {
 		end = min(end, int64(w.cfg.Until))

@@ -250,7 +250,7 @@ func countHolders(view *cluster.State, r *logv1.ArtifactRecord) (have, want int)
 	return have, min(want, uploadHolders)
 }
 
-// announceArtifact records that this node has an artifact, and retries while the cluster has no
+// announceArtifact records that a node has an artifact, and retries while the cluster has no
 // leader.
 func announceArtifact(ctx context.Context, b Backend, op *logv1.AnnounceOp) (*logv1.ArtifactRecord, error) {
 	for {

@@ -246,7 +246,7 @@ func (s *State) drainStep(n *logv1.Node, vm *logv1.VM, stopLocal bool) logv1.Dra
 	switch {
 	case vm.Deleting, p.GetLeaving(), vm.GetMigration().GetOther() != nil:
 		return logv1.DrainStep_DRAIN_STEP_MOVING
-	case p.Held && phase == logv1.Phase_PHASE_STOPPED && waitsForHost(vm), hasFinished(vm):
+	case p.Held && phase == logv1.Phase_PHASE_STOPPED && waitsForHost(vm), HasFinished(vm):
 		return logv1.DrainStep_DRAIN_STEP_STOPPED
 	case !waitsForHost(vm), s.canDrainLive(n, vm):
 		return logv1.DrainStep_DRAIN_STEP_NEXT
@@ -461,7 +461,7 @@ func (s *State) predictNodeDrain(r *room, n *logv1.Node, stopLocal bool, beside 
 			m.Message = text.PlanStopLocal.With(n.Name, s.notLiveClause(vm, noRoom), lost)
 		case logv1.DrainStep_DRAIN_STEP_STOPPED:
 			m.Message = text.PlanHeld.With()
-			if hasFinished(vm) {
+			if HasFinished(vm) {
 				m.Message = text.PlanEnded.With()
 			}
 		}

@@ -77,7 +77,7 @@ func (s *State) releaseFenced(e *entry, n *logv1.Node, op *logv1.FenceOp) {
 			s.releasePlacement(e, vm, n, text.HostLost.With(n.Name))
 		case s.isFencedFor(n, vm.Placement.Lease) && isBeingRemoved(vm) && !needsHostToLeave(vm):
 			s.releasePlacement(e, vm, n, text.HostLostDeleting.With(n.Name))
-		case !vm.Deleting && !op.Long && !hasFinished(vm):
+		case !vm.Deleting && !op.Long && !HasFinished(vm):
 			vm = clone(vm)
 			vm.HostLoss = lossOf(vm, n)
 			if vm.HostLoss != nil {

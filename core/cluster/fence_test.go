@@ -102,7 +102,7 @@ func TestLostHostHasTheSnapshotOfItsVMs(t *testing.T) {
 func TestFinishedVMIsNotRepeatedAfterHostLoss(t *testing.T) {
 	never := fields{"Restart": logv1.RestartPolicy_RESTART_POLICY_NEVER}
 	end := fields{"Phase": vmFailed, "Reason": "Exited", "Message": "code 3", "ExitCode": 3, "Finished": true}
-	ended := fields{"Status.Phase": vmFailed, "Status.Reason": "Exited", "Status.Message": "code 3", "Status.ExitCode": 3}
+	ended := fields{"Status.Phase": vmFailed, "Status.Reason": "Exited", "Status.Message": "code 3", "Status.ExitCode": 3, "Status.Attempt": 4}
 	s := webScene(t, statelessSpec(never))
 	s.observe("web", end)
 	s.refuse(&logv1.MigrateVMOp{Name: "web", Offline: true}, logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION,

@@ -144,7 +144,7 @@ func (s *State) carryOverVMs(e *entry, n *logv1.Node, reboot bool) {
 			s.putRecord(vmKey(vm.Name), vm)
 			continue
 		}
-		if !vm.Deleting && !hasFinished(vm) {
+		if !vm.Deleting && !HasFinished(vm) {
 			s.setPhase(e, vm, logv1.Phase_PHASE_PENDING, "HostReturned", text.NewEpochUnreported.With())
 		}
 		s.putAssignment(e, vm, nil)

@@ -249,7 +249,7 @@ func isUnused(a *logv1.ArtifactRecord) bool {
 
 // NeedsHost reports whether a VM waits to be placed.
 func NeedsHost(vm *logv1.VM) bool {
-	return vm.Placement == nil && vm.Run && !vm.Deleting && !hasFinished(vm)
+	return vm.Placement == nil && vm.Run && !vm.Deleting && !HasFinished(vm)
 }
 
 // pendingKey returns a key that sorts VMs by highest priority, then oldest first.

@@ -153,7 +153,7 @@ func (s *State) whyNotMovable(vm *logv1.VM) (why, advice string) {
 		return text.IsBeingMoved.With(s.movingText(vm)), text.WatchOrCancelMove.With(vm.Name)
 	case NeedsHost(vm):
 		return text.HasNoHost.With(), text.SeeExplain.With(vm.Name)
-	case p == nil, !vm.Run, hasFinished(vm):
+	case p == nil, !vm.Run, HasFinished(vm):
 		return text.IsStopped.With(), text.StartFirst.With(vm.Name)
 	case p.Leaving:
 		return text.IsLeavingHost.With(p.Node, whyLeft(vm)), ""

@@ -524,10 +524,8 @@ func (s *State) releasePlacement(e *entry, vm *logv1.VM, node *logv1.Node, why s
 		vm.Status.Phase = logv1.Phase_PHASE_DELETING
 	case !vm.Run:
 		vm.Status.Phase = logv1.Phase_PHASE_STOPPED
-	case hasFinished(vm):
-		vm.Status = &logv1.VMStatus{
-			Phase: last.Phase, Reason: last.Reason, Message: last.Message, ExitCode: last.ExitCode, ChangeTime: last.ChangeTime,
-		}
+	case HasFinished(vm):
+		vm.Status, vm.RestartMark = last, nil
 	}
 	s.putRecord(vmKey(vm.Name), vm)
 }

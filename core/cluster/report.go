@@ -106,7 +106,7 @@ func (s *State) observeVM(e *entry, n *logv1.Node, o *logv1.Observation) {
 
 // recordFinished records in vm whether its current run is over. A drain doesn't move a finished VM.
 func (s *State) recordFinished(vm *logv1.VM, finished bool) {
-	if finished == hasFinished(vm) {
+	if finished == HasFinished(vm) {
 		return
 	}
 	if vm.FinishedRun = 0; finished {
@@ -129,7 +129,7 @@ func (s *State) shrinkPlacement(vm *logv1.VM, n *logv1.Node) {
 // the modified vm and n.
 func (s *State) deleteAfterEnd(e *entry, n *logv1.Node, vm *logv1.VM) {
 	st := vm.Status
-	if !vm.Spec.GetDeleteAfterEnd() || vm.Deleting || st.Attempt == 0 || !hasFinished(vm) && (vm.Run || st.Phase != logv1.Phase_PHASE_STOPPED) {
+	if !vm.Spec.GetDeleteAfterEnd() || vm.Deleting || st.Attempt == 0 || !HasFinished(vm) && (vm.Run || st.Phase != logv1.Phase_PHASE_STOPPED) {
 		return
 	}
 	vm.Deleting, vm.Run = true, false

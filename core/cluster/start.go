@@ -123,7 +123,7 @@ func describeEarlierHost(vm *logv1.VM) string {
 
 // lossOf returns the loss of the host that a VM is placed on; nil if the host is not lost.
 func lossOf(vm *logv1.VM, n *logv1.Node) *logv1.HostLoss {
-	if !vm.Run || hasFinished(vm) || n.Host.EpochState == logv1.EpochState_EPOCH_STATE_ACTIVE {
+	if !vm.Run || HasFinished(vm) || n.Host.EpochState == logv1.EpochState_EPOCH_STATE_ACTIVE {
 		return nil
 	}
 	return &logv1.HostLoss{Node: n.Name, Time: n.Host.SilentSince}

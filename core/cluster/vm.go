@@ -238,8 +238,8 @@ func (s *State) powerVM(e *entry, op *logv1.PowerOp) *logv1.Response {
 	return vmResponse(vm)
 }
 
-// hasFinished reports whether a VM has exited by itself, and its restart policy does not restart it.
-func hasFinished(vm *logv1.VM) bool {
+// HasFinished reports whether a VM has exited by itself, and its restart policy does not restart it.
+func HasFinished(vm *logv1.VM) bool {
 	return vm.Run && vm.FinishedRun != 0 && vm.FinishedRun == vm.RunGeneration
 }
 

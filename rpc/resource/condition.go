@@ -130,6 +130,9 @@ func (w waitedVM) isPaused() (bool, *logv1.Error) {
 	if !w.Paused {
 		return w.failWait("is not paused, or was resumed, stopped or restarted", "blixard vm pause NAME")
 	}
+	if cluster.HasFinished(w.VM) {
+		return w.failWait("has ended and will not be restarted: "+w.Status.Message, "blixard vm restart NAME")
+	}
 	// A guest that waits for disk space has the same phase, and continues by itself.
 	return w.isAcknowledged() && w.inPhase(logv1.Phase_PHASE_PAUSED) && w.Status.Reason == "Paused", nil
 }
@@ -150,7 +153,7 @@ func (w waitedVM) isBuilt() (bool, *logv1.Error) {
 	case w.Run && st.GetReason() == cluster.NoHostCan:
 		return w.failWait("was accepted, but no host can run it now: "+st.Message,
 			"the VM starts when a host can run it; 'blixard vm explain NAME' shows what each host lacks, 'blixard vm delete NAME' deletes the VM")
-	case !w.Run || max(st.GetBuiltGeneration(), st.GetSpecGeneration()) >= w.SpecGeneration:
+	case !staysActive(w.VM) || max(st.GetBuiltGeneration(), st.GetSpecGeneration()) >= w.SpecGeneration:
 		return true, nil
 	case !vmspec.NixBuilt(w.Spec) || !w.isAcknowledged(): // a failed download usually succeeds later
 	case st.GetBuildMessage() != "":
@@ -163,7 +166,7 @@ func (w waitedVM) isBuilt() (bool, *logv1.Error) {
 }
 
 func (w waitedVM) isPrebuilt() (bool, *logv1.Error) {
-	if built, err := w.isBuilt(); !built || !w.Run || !vmspec.NixBuilt(w.Spec) {
+	if built, err := w.isBuilt(); !built || !staysActive(w.VM) || !vmspec.NixBuilt(w.Spec) {
 		return built, err
 	}
 	return w.Runner != nil && !slices.ContainsFunc(w.PreparedNodes, func(id uint64) bool { return !slices.Contains(w.Runner.Nodes, id) }), nil

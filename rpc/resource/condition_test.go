@@ -114,3 +114,17 @@ func TestRestartIsPendingUntilNewestSpecRuns(t *testing.T) {
 		}
 	}
 }
+
+// No host builds or starts the new spec of a finished VM.
+func TestNoWaitHangsAfterChangeOfFinishedVM(t *testing.T) {
+	vm := &logv1.VM{
+		Run: true, RunGeneration: 1, FinishedRun: 1, Paused: true, RestartWhenBuilt: true, SpecGeneration: 2, SpecRevision: 9, Revision: 9,
+		Spec:   &logv1.VMSpec{Restart: logv1.RestartPolicy_RESTART_POLICY_NEVER, Source: &logv1.VMSpec_Nixos{Nixos: &logv1.Nixos{}}},
+		Status: &logv1.VMStatus{Phase: logv1.Phase_PHASE_STOPPED, Attempt: 1, SpecGeneration: 1},
+	}
+	for number, name := range blixardv1.VMCondition_name {
+		if done, err := Fulfils(vm, blixardv1.VMCondition(number), 9); !done && err == nil {
+			t.Errorf("the wait for %s never ends", name)
+		}
+	}
+}

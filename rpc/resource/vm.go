@@ -109,10 +109,13 @@ func isResizing(vm *logv1.VM) bool {
 // exitedCleanly reports whether a VM's program exited with code 0.
 func exitedCleanly(reason string, exitCode int32) bool { return reason == "Exited" && exitCode == 0 }
 
+// staysActive reports whether a host will build and run a VM without another request.
+func staysActive(vm *logv1.VM) bool { return vm.Run && !cluster.HasFinished(vm) }
+
 // restartPending reports whether a VM has yet to restart with its newest spec. RestartWhenBuilt stays
 // set after the restart.
 func restartPending(vm *logv1.VM) bool {
-	return vm.RestartWhenBuilt && vm.Run && vm.GetStatus().GetSpecGeneration() < vm.SpecGeneration
+	return vm.RestartWhenBuilt && staysActive(vm) && vm.GetStatus().GetSpecGeneration() < vm.SpecGeneration
 }
 
 // acknowledgedRevision returns a revision whose changes the host of a VM has received.

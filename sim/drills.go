@@ -15,24 +15,24 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// While faults overlap, almost any delay and any expired lease has an excuse. So a run ends with a
+// While faults overlap, almost any delay or expired lease is legitimate. So a run ends with a
 // drill: one disturbance of the converged cluster, with an exact expectation. Unlike a story, a drill
 // begins in the state that the random run has left.
 
 // drills has the drills by name.
 var drills = map[string]func(*World, *rand.Rand){
 	"failover": drillFailover, "restart": drillRestart, "outage": drillOutage, "settings": drillSettings, "orders": drillOrders,
-	"sickness": drillSickness, "crash": drillCrash, "drain": drillDrain, "moves": drillMoves, "teardown": drillTeardown,
+	"health": drillHealth, "crash": drillCrash, "drain": drillDrain, "moves": drillMoves, "teardown": drillTeardown,
 }
 
 const (
-	failsOver  = "a failover takes one lease"
-	keepsVMs   = "a short disturbance ends no VM"
-	prompt     = "an order reaches its host at once"
-	reacts     = "a failure of a guest is handled in time"
-	predicts   = "a drain does what its dry run shows"
-	succeeds   = "an accepted move or snapshot succeeds without faults"
-	leavesNone = "deleted resources leave nothing behind"
+	failsOver       = "a failover takes one lease"
+	keepsVMs        = "a short disturbance ends no VM"
+	ordersArrive    = "an order reaches its host at once"
+	failuresHandled = "a failure of a guest is handled in time"
+	drainAsPlanned  = "a drain does what its dry run shows"
+	requestsSucceed = "an accepted move or snapshot succeeds without faults"
+	noLeftovers     = "deleted resources leave nothing behind"
 
 	// roundTrips is the time for a few messages, ticks and disk writes in a healed world.
 	roundTrips = time.Second
@@ -52,7 +52,6 @@ func (w *World) runDrill(name string) {
 	})
 	w.awaitConvergence("desired equals observed", "healing")
 	if !w.isOver() {
-		w.judges.judged["drills"]++
 		w.drillAt = w.now
 		w.traceText(nil, "drill: "+name)
 		drills[name](w, w.chance.newStream("drill"))
@@ -94,12 +93,13 @@ func (w *World) steadyGuests() (list []*guest) {
 	return list
 }
 
-// expectNoKill fails the run if one of the guests is killed within d.
+// expectNoKill fails the run if one of the guests is stopped or killed within d.
 func (w *World) expectNoKill(guests []*guest, d time.Duration, after string) {
 	w.RunFor(d)
 	for _, g := range guests {
-		if g.dying {
-			w.failRun(keepsVMs, "%s: %s was killed after %s\n%s", g.m.Name, g.instance, after, w.describeNodes())
+		w.judges.judged["drills"]++
+		if g.dying || g.exits {
+			w.failRun(keepsVMs, "%s: %s was ended after %s\n%s", g.m.Name, g.instance, after, w.describeNodes())
 		}
 	}
 }
@@ -213,7 +213,7 @@ func drillOrders(w *World, r *rand.Rand) {
 	n := &w.judges.newest
 	for range min(len(n.vms), 8) {
 		op := w.Do(&Operation{Verb: pickOne(r, Stop, Start, Restart), Name: pickOne(r, sortedValues(n.vms)...).Name})
-		w.expect(prompt, roundTrips, fmt.Sprint("the host has not confirmed ", op), func() bool {
+		w.expect(ordersArrive, roundTrips, fmt.Sprint("the host has not confirmed ", op), func() bool {
 			vm := n.vms[op.Name]
 			return vm.GetPlacement() == nil || vm.Status.AssignmentRevision >= op.VM.GetAssignmentRevision()
 		})
@@ -231,9 +231,9 @@ func (w *World) runningVMs() (guests []*guest, vms []*logv1.VM) {
 	return guests, vms
 }
 
-// drillSickness makes guests fail their health checks, one after the other. Each VM must be shown as
+// drillHealth makes guests fail their health checks, one after the other. Each VM must be shown as
 // unhealthy after the number of probes in its spec, and not before.
-func drillSickness(w *World, _ *rand.Rand) {
+func drillHealth(w *World, _ *rand.Rand) {
 	guests, vms := w.runningVMs()
 	for i, g := range guests {
 		h, start := vms[i].Spec.Health, w.now
@@ -242,15 +242,15 @@ func drillSickness(w *World, _ *rand.Rand) {
 		}
 		g.unhealthy, g.dir.unhealthy = true, true
 		limit := time.Duration(h.UnhealthyThreshold+1)*(w.realDuration(max(h.IntervalMs, h.TimeoutMs))+2*w.cfg.Tick) + roundTrips
-		w.expect(reacts, limit, vms[i].Name+" is not shown as unhealthy", func() bool {
+		w.expect(failuresHandled, limit, vms[i].Name+" is not shown as unhealthy", func() bool {
 			return g.dir.guest != g || w.judges.newest.vms[vms[i].Name].Status.Health == logv1.HealthState_HEALTH_STATE_UNHEALTHY
 		})
 		least := time.Duration(int(h.UnhealthyThreshold)-2) * time.Duration(float64(h.IntervalMs)*1e6/g.m.clock.rate)
 		if took := time.Duration(w.now - start); g.dir.guest == g && (took < least || g.failedProbes < h.UnhealthyThreshold) {
-			w.failRun(reacts, "%s is shown as unhealthy after %v and %d probes, and has the check %v", vms[i].Name, took, g.failedProbes, h)
+			w.failRun(failuresHandled, "%s is shown as unhealthy after %v and %d probes, and has the check %v", vms[i].Name, took, g.failedProbes, h)
 		}
 	}
-	w.awaitConvergence(reacts, "the failure of health checks")
+	w.awaitConvergence(failuresHandled, "the failure of health checks")
 }
 
 // drillCrash crashes guests, one after the other. Each status must show the failure at once. Unless the
@@ -265,18 +265,18 @@ func drillCrash(w *World, _ *rand.Rand) {
 			continue
 		}
 		g.terminateWith(signalStatus(11))
-		w.expect(reacts, roundTrips, "the crash of "+name+" is not shown", func() bool {
+		w.expect(failuresHandled, roundTrips, "the crash of "+name+" is not shown", func() bool {
 			f := status().GetLastFailure()
 			return f.GetAttempt() == g.instance.Attempt && f.Reason == "Crashed" && f.ExitCode == 128+11
 		})
 		if vms[i].Spec.Restart != logv1.RestartPolicy_RESTART_POLICY_NEVER {
-			w.expect(reacts, w.realDuration(1100<<failures)+roundTrips, name+" is not started again", func() bool {
-				return status().Phase != logv1.Phase_PHASE_FAILED || status().Attempt > g.instance.Attempt
+			w.expect(failuresHandled, w.realDuration(1100<<failures)+roundTrips, name+" is not started again", func() bool {
+				return status().Phase == logv1.Phase_PHASE_BUILDING || status().Attempt > g.instance.Attempt
 			})
 		}
 	}
 	w.RunFor(stableRun + 10*time.Second) // the failures must then be forgotten
-	w.awaitConvergence(reacts, "the crash of guests")
+	w.awaitConvergence(failuresHandled, "the crash of guests")
 }
 
 // drillDrain drains a host, and restores it. The drain must begin as its dry run has shown, up to the
@@ -293,13 +293,13 @@ func drillDrain(w *World, r *rand.Rand) {
 		leaves := vm.GetPlacement().GetNodeId() != node.Id || vm.Placement.Leaving || vm.Migration.GetOther() != nil
 		next := move.Step == logv1.DrainStep_DRAIN_STEP_NEXT
 		if first && (leaves != next || move.Step == logv1.DrainStep_DRAIN_STEP_STOPPING && !vm.Placement.Held) {
-			w.failRun(predicts, "the dry run has %v, and the placement is %v", move, vm.GetPlacement())
+			w.failRun(drainAsPlanned, "the dry run has %v, and the placement is %v", move, vm.GetPlacement())
 		}
 		first = first && !next
 	}
-	w.awaitConvergence(predicts, "the drain of "+node.Name)
+	w.awaitConvergence(drainAsPlanned, "the drain of "+node.Name)
 	w.Do(&Operation{Verb: Restore, Name: node.Name})
-	w.awaitConvergence(predicts, "the restore of "+node.Name)
+	w.awaitConvergence(drainAsPlanned, "the restore of "+node.Name)
 }
 
 // drillMoves takes a snapshot of each running VM, and moves the VM. A request may be refused, but an
@@ -313,17 +313,17 @@ func drillMoves(w *World, r *rand.Rand) {
 			continue
 		}
 		if op := w.Do(&Operation{Verb: TakeSnapshot, Name: vm.Name}); op.Snapshot != nil {
-			w.expect(succeeds, time.Minute, "the snapshot of "+vm.Name+" is not ready", func() bool {
+			w.expect(requestsSucceed, time.Minute, "the snapshot of "+vm.Name+" is not ready", func() bool {
 				return n.snapshots[op.Snapshot.Name].State == logv1.SnapshotState_SNAPSHOT_STATE_READY
 			})
 		}
 		if op := w.Do(&Operation{Verb: pickOne(r, MoveVM, MoveVM, LeaveVM), Name: vm.Name}); op.VM.GetMigration().GetOther() != nil {
-			w.expect(succeeds, 2*time.Minute, fmt.Sprint("the move has not succeeded: ", op), func() bool {
+			w.expect(requestsSucceed, 2*time.Minute, fmt.Sprint("the move has not succeeded: ", op), func() bool {
 				return n.vms[vm.Name].Migration.State == logv1.MigrationState_MIGRATION_STATE_DONE
 			})
 		}
 	}
-	w.awaitConvergence(succeeds, "snapshots and moves")
+	w.awaitConvergence(requestsSucceed, "snapshots and moves")
 }
 
 // drillTeardown deletes all VMs, snapshots, volumes and networks. No request may be refused, and no
@@ -333,7 +333,7 @@ func drillTeardown(w *World, _ *rand.Rand) {
 	for _, vm := range sortedValues(n.vms) {
 		w.mustDelete(&logv1.DeleteVMOp{Name: vm.Name})
 	}
-	w.awaitConvergence(leavesNone, "the deletion of all VMs")
+	w.awaitConvergence(noLeftovers, "the deletion of all VMs")
 	for _, p := range sortedValues(n.snapshots) {
 		w.mustDelete(&logv1.DeleteSnapshotOp{Name: p.Name})
 	}
@@ -348,10 +348,10 @@ func drillTeardown(w *World, _ *rand.Rand) {
 		w.mustDelete(&logv1.DeleteNetworkOp{Name: o.Name})
 		return true
 	})
-	w.awaitConvergence(leavesNone, "the deletion of all resources")
+	w.awaitConvergence(noLeftovers, "the deletion of all resources")
 	node.View().Records(func(key string, _ []byte) {
 		if kind, _, _ := strings.Cut(key, "/"); !slices.Contains(lastingRecords, kind) {
-			w.failRun(leavesNone, "the state still has the record %q", key)
+			w.failRun(noLeftovers, "the state still has the record %q", key)
 		}
 	})
 	if len(n.nodes) == 1 && w.mix.Files > 0 {
@@ -367,7 +367,7 @@ var lastingRecords = []string{"a", "ca", "d", "e", "f", "i", "k", "m", "n", "r",
 func (w *World) checkCollected(v *cluster.State) {
 	v.Artifacts(func(a *logv1.ArtifactRecord) bool {
 		if a.References == 0 && a.Name == "" && len(a.GetContainer().GetReferences()) == 0 {
-			w.failRun(leavesNone, "the file %.8s is still kept after an hour without use", a.Digest)
+			w.failRun(noLeftovers, "the file %.8s is still kept after an hour without use", a.Digest)
 		}
 		return true
 	})
@@ -380,6 +380,6 @@ func (w *World) mustDelete(what proto.Message) {
 	cmd.ProtoReflect().Set(f, protoreflect.ValueOfMessage(m))
 	op := w.Do(&Operation{Verb: Explore, Name: string(f.Name()), command: cmd})
 	if op.Unknown || op.Error != nil && op.Error.Code != logv1.ErrorCode_ERROR_CODE_NOT_FOUND {
-		w.failRun(leavesNone, "%v: %v", what, op)
+		w.failRun(noLeftovers, "%v: %v", what, op)
 	}
 }

@@ -74,7 +74,7 @@ var vocabulary = map[protoreflect.FullName][]string{
 	"mount_point":                          {"/mnt/a", "/mnt/b"},
 	"blixard.log.v1.DataVolume.path":       {"a.img", "b.img", "/srv/0/c.img"},
 	"blixard.log.v1.Flake.ref":             {"github:me/infra", "github:me/other"},
-	"blixard.log.v1.UpdateVMOp.fields":     {"vcpus", "memory_mib", "require.rack", "restart"},
+	"blixard.log.v1.UpdateVMOp.fields":     {"vcpus", "memory_mib", "require.rack", "restart", "health.interval_ms"},
 	"blixard.log.v1.AnnounceOp.digest":     {fileOf(fileName(0)).Digest, fileOf(containerFile).Digest},
 	"blixard.log.v1.AddContainerOp.digest": {fileOf(containerFile).Digest},
 	"blixard.log.v1.DeleteImageOp.name":    {"web:1", "db:latest", "sha256:" + fileOf(containerFile).Digest},

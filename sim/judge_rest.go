@@ -231,7 +231,7 @@ func (w *World) vmMismatch(v *cluster.State, vm *logv1.VM) string {
 		return at(w.drainMismatch(v, vm))
 	case st.GetLastFailure().GetReason() == vmm.Rebooted:
 		return at("has a reboot counted as a failure")
-	case vm.Spec.DeleteAfterEnd && n == 0 && st.GetAttempt() > 0 && !vm.Placement.GetHeld() &&
+	case vm.Spec.DeleteAfterEnd && n == 0 && st.GetAttempt() > 0 && vm.Placement != nil && !vm.Placement.Held &&
 		(!vm.Run || vm.Spec.Restart == logv1.RestartPolicy_RESTART_POLICY_NEVER && st.GetReason() == "Exited"):
 		return at("has ended, and is not deleted")
 	case !vm.Run, vm.Placement.GetHeld():

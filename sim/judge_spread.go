@@ -9,8 +9,7 @@ import (
 // judgeSpread checks that a VM goes to the suitable host with the lowest load. A host that has the
 // VM's Nix build comes first.
 //
-// The checker skips entries that change several VMs, and VMs with other needs than CPUs, memory,
-// labels and features.
+// The checker covers process VMs and NixOS VMs without disks, in entries that change no other VM.
 func judgeSpread(w *World, n *newest) {
 	if len(n.changed) == 0 || slices.ContainsFunc(n.changed, func(c vmChange) bool { return c.name != n.changed[0].name }) {
 		return

@@ -6,7 +6,6 @@ import (
 	"strings"
 
 	"google.golang.org/protobuf/proto"
-	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/vmspec"
@@ -26,7 +25,7 @@ type judgeUpdates struct {
 
 const (
 	asWritten = "a VM has the spec that was written"
-	rollsBack = "a rollback gives back the spec before"
+	rollsBack = "a rollback restores the previous spec"
 	// maxHistory is how many specs a VM can go back.
 	maxHistory = 5
 )
@@ -97,7 +96,7 @@ func (j *judgeUpdates) onEntry(w *World, n *newest, entry []cluster.Change) {
 	j.replaceSpec(was, restored)
 }
 
-// replaceSpec adds the spec of was to its history, and removes the entry that a rollback has restored.
+// replaceSpec adds the replaced spec of a VM to its history, and removes the entry that a rollback has restored.
 func (j *judgeUpdates) replaceSpec(was *logv1.VM, restored int) {
 	list := j.history[was.Uid]
 	if restored >= 0 {
@@ -107,22 +106,24 @@ func (j *judgeUpdates) replaceSpec(was *logv1.VM, restored int) {
 	j.history[was.Uid] = list[max(0, len(list)-maxHistory):]
 }
 
-// hasUpdate reports whether each field of is has the value that op gives it, or else that of was.
-// Messages and maps that op changes in part are not compared.
-func hasUpdate(was, is *logv1.VMSpec, op *logv1.UpdateVMOp) bool {
+// hasUpdate reports whether an update has changed the fields that it names, and no others. Messages
+// and maps that it changes in part are not compared.
+func hasUpdate(before, after *logv1.VMSpec, op *logv1.UpdateVMOp) bool {
 	if !op.Merge {
-		return proto.Equal(is, op.Spec)
+		return proto.Equal(after, op.Spec)
 	}
-	fields := is.ProtoReflect().Descriptor().Fields()
+	fields := after.ProtoReflect().Descriptor().Fields()
 	for i := range fields.Len() {
-		f, from := fields.Get(i), was
-		named := slices.ContainsFunc(op.Fields, func(path string) bool { return protoreflect.Name(strings.Split(path, ".")[0]) == f.Name() })
-		if named || len(op.Fields) == 0 && op.Spec.ProtoReflect().Has(f) {
-			if from = op.Spec; f.Message() != nil && !f.IsList() {
+		f, from := fields.Get(i), before
+		whole := slices.Contains(op.Fields, string(f.Name()))
+		part := slices.ContainsFunc(op.Fields, func(path string) bool { return strings.HasPrefix(path, string(f.Name())+".") })
+		if whole || part || len(op.Fields) == 0 && op.Spec.ProtoReflect().Has(f) {
+			if from = op.Spec; !whole && f.Message() != nil && !f.IsList() {
 				continue
 			}
 		}
-		if f.ContainingOneof() == nil && !is.ProtoReflect().Get(f).Equal(from.ProtoReflect().Get(f)) {
+		// Without a mask, the source of op may replace another kind of source.
+		if (f.ContainingOneof() == nil || len(op.Fields) > 0) && !after.ProtoReflect().Get(f).Equal(from.ProtoReflect().Get(f)) {
 			return false
 		}
 	}

@@ -41,7 +41,7 @@ func (m *Machine) openPorts(spec *logv1.VMSpec) string {
 // waitsForPort reports whether a VM is right to stay down because of a taken port. The status must
 // name that cause. A VM that has no data on its host must have been tried on another one.
 func (w *World) waitsForPort(v *cluster.State, vm *logv1.VM) bool {
-	m := w.byID(vm.Placement.NodeId)
+	m := w.byID(vm.Placement.GetNodeId())
 	if m == nil || vm.Status.GetReason() != portTaken || !slices.ContainsFunc(forwardedPorts(vm.Spec), func(p uint32) bool { return slices.Contains(m.takenPorts, p) }) {
 		return false
 	}

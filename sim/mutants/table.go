@@ -44,7 +44,7 @@ const (
 	keepsBytes  = "the newest bytes of a disk are kept"
 	roots       = "what runs keeps its root"
 	builds      = "a build matches its spec"
-	rollback    = "a rollback gives back the spec before"
+	rollback    = "a rollback restores the previous spec"
 	needs       = "what VMs need is known"
 	once        = "an instance is forked once"
 	timer       = "no fork before the timer stands"
@@ -1012,7 +1012,7 @@ var All = []Mutant{
 	},
 	{
 		Name: "ProbesNeverFail", What: "each failed probe counts as a stall of the host",
-		Caught: []string{"a failure of a guest is handled in time"}, Harder: drilled("sickness"),
+		Caught: []string{"a failure of a guest is handled in time"}, Harder: drilled("health"),
 	},
 	{
 		Name: "HistoryIsKept", What: "the earlier specs of a deleted VM stay in the state",

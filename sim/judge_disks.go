@@ -196,7 +196,7 @@ func (j *judgeDisks) onEntry(w *World, n *newest, accepted *logv1.Command) {
 				continue
 			}
 			named := accepted.GetPower().GetName() == c.name && slices.Contains(accepted.GetPower().NewDisks, d.Name)
-			if wrote.uid == d.Uid && !named && !j.gaveUp[d.Uid] && !choseReplace(c.was.Spec) {
+			if wrote.uid == d.Uid && !named && !j.gaveUp[d.Uid] && !choseReplace(c.was.Spec) && !choseReplace(c.is.Spec) {
 				w.failRun(newestBytes, "index %d: the disk %s (%s) of %s is replaced, and its owner has not given it up", n.index, d.Name, d.Uid, c.name)
 			}
 			if p := c.was.Placement; wrote.uid == d.Uid && !named && w.generation == 1 && p != nil && !p.Leaving &&

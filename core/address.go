@@ -50,6 +50,8 @@ const (
 	contactTimeout = 2 * second
 	// admissionRetry is the time between snapshots for a waiting server.
 	admissionRetry = 5 * second
+	// followerCallInterval is the time between a follower's calls to hosts without a lease.
+	followerCallInterval = 10 * second
 )
 
 // starts is a server's state for start numbers and addresses.
@@ -64,6 +66,8 @@ type starts struct {
 	confirmAt   int64       // when Config.Moved ends the wait
 	namedLeader *logv1.Node // from the last Directory with one
 	outdated    bool
+
+	nextCall int64 // of callAbsentHosts
 }
 
 // loggedStart is a log entry that records a start, and may not be applied yet.
@@ -325,6 +329,21 @@ func (l *leader) callHost(n *logv1.Node) {
 		v.calledAt = l.now.Boot
 		l.sendDirectory(n.Id, n.Address)
 	}
+}
+
+// callAbsentHosts is callHost for a follower. A host accepts only the servers that it has stored, and
+// the leader may have joined since.
+func (s *server) callAbsentHosts() {
+	if s.leading != nil || s.now.Boot < s.starts.nextCall || s.activeLeader() == 0 {
+		return
+	}
+	s.starts.nextCall = s.now.Boot + followerCallInterval
+	s.state.Nodes(func(n *logv1.Node) bool {
+		if !cluster.IsServer(n) && (n.Host.GetSuspect() || n.Host.GetEpochState() != logv1.EpochState_EPOCH_STATE_ACTIVE) {
+			s.sendDirectory(n.Id, n.Address)
+		}
+		return true
+	})
 }
 
 // searchServers tries Config.ServerAddresses while no server answers this host.

@@ -460,6 +460,25 @@ func TestLeaderCallsHostThatMissesRenewals(t *testing.T) {
 	}
 }
 
+// The host rejects the calls of a leader that has joined after its last contact.
+func TestFollowerCallsHostThatLacksTheLeader(t *testing.T) {
+	s := newSite(t, 1)
+	s.join("h", false)
+	h := s.stop("h")
+	s.join("b", true)
+	s.join("c", true)
+	s.run(10 * second)
+	s.expectMember(s.start(s.stop("a"), Config{Address: "x"}))
+	h = s.start(h, Config{Address: "h"})
+	if s.run(60 * second); !h.node.Status().Granted || s.leader() == s.at["x"] {
+		t.Fatalf("%+v", h.node.Status())
+	}
+	s.at["x"].sent = nil
+	if s.run(20 * second); s.at["x"].countSent(isDirectory) > 0 {
+		t.Error("the calls continue")
+	}
+}
+
 func TestRequestsForAnotherDiskAreIgnored(t *testing.T) {
 	s := newSite(t, 3)
 	a, c := s.stop("a"), s.stop("c")

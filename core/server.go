@@ -100,6 +100,7 @@ func (s *server) tick() {
 	if s.tickStart(); s.starts.wait == 0 {
 		s.raft.Tick()
 		s.tickCampaign()
+		s.callAbsentHosts()
 	}
 	s.clients.expireAndRetry(s.Node)
 	s.rounds.expireAndRetry(s)

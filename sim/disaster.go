@@ -145,6 +145,10 @@ func (k *keeper) loseAll(names []string) {
 		k.endChore()
 		return
 	}
+	if k.w.judges.newest.nodes == nil { // removeAsLost looks the node up there
+		k.runAfter(time.Millisecond, func() { k.loseAll(names) })
+		return
+	}
 	k.removeAsLost(names[0], func() { k.loseAll(names[1:]) })
 }
 

@@ -180,7 +180,7 @@ func (l *leader) grantOrRefuse(m *logv1.Sync) {
 		l.answerSync(m, &logv1.Grant{Refusal: "the host is being fenced"})
 	default:
 		v.grantedAt = l.now.Boot
-		from := m.Revision
+		from := deltaStart(h, m.Revision)
 		if m.Epoch != h.Epoch {
 			from = 0
 		}
@@ -197,6 +197,15 @@ func (l *leader) grantOrRefuse(m *logv1.Sync) {
 		g.Disposals = l.state.Disposals(m.NodeId, m.Found)
 		l.answerSync(m, g)
 	}
+}
+
+// deltaStart returns Grant.From for a host that has its assignments up to revision. Only a full list
+// shows that an assignment was withdrawn.
+func deltaStart(h *logv1.HostState, revision uint64) uint64 {
+	if revision < h.WithdrawnRevision {
+		return 0
+	}
+	return revision
 }
 
 // addVolumeOrders adds the host's volume orders to g if they are newer than the revision that the
@@ -255,8 +264,8 @@ func (l *leader) pushAssignments() {
 			h.Revision <= v.assignmentRevision && l.state.VolumeRevision(id) <= v.volumeRevision {
 			continue
 		}
-		g := &logv1.Grant{NodeId: id, BootId: h.BootId, Epoch: h.Epoch, Sequence: h.Sequence, From: v.assignmentRevision, LeaderId: l.id.ID, SnapshotRevision: h.SnapshotRevision}
-		g.To, g.Assignments = l.state.Assignments(id, v.assignmentRevision)
+		g := &logv1.Grant{NodeId: id, BootId: h.BootId, Epoch: h.Epoch, Sequence: h.Sequence, From: deltaStart(h, v.assignmentRevision), LeaderId: l.id.ID, SnapshotRevision: h.SnapshotRevision}
+		g.To, g.Assignments = l.state.Assignments(id, g.From)
 		g.VolumeRevision = l.state.VolumeRevision(id)
 		v.volumeRevision = max(v.volumeRevision, g.VolumeRevision)
 		v.assignmentRevision = g.To

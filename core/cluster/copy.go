@@ -55,7 +55,7 @@ func copyNode(n *logv1.Node) *logv1.Node {
 			BootId: h.BootId, Epoch: h.Epoch, EpochState: h.EpochState, Suspect: h.Suspect, Off: h.Off, Facts: h.Facts, RefusedBoot: h.RefusedBoot, RefusedMachineIds: slices.Clone(h.RefusedMachineIds),
 			Instances: h.Instances, Revision: h.Revision, Sequence: h.Sequence,
 			PrepareRevision: h.PrepareRevision, RefusedBoots: slices.Clone(h.RefusedBoots), SilentSince: h.SilentSince,
-			HeardRevision: h.HeardRevision, SnapshotRevision: h.SnapshotRevision, VolumeSequence: h.VolumeSequence, OrphanVolumes: slices.Clone(h.OrphanVolumes), Unsearched: h.Unsearched,
+			HeardRevision: h.HeardRevision, SnapshotRevision: h.SnapshotRevision, VolumeSequence: h.VolumeSequence, OrphanVolumes: slices.Clone(h.OrphanVolumes), Unsearched: h.Unsearched, WithdrawnRevision: h.WithdrawnRevision,
 		}
 		if a := h.Allocated; a != nil {
 			c.Host.Allocated = &logv1.Resources{Vcpus: a.Vcpus, MemoryMib: a.MemoryMib, DiskMib: a.DiskMib}

@@ -104,6 +104,7 @@ func (s *State) foundVM(e *entry, vm *logv1.VM, n *logv1.Node, f *logv1.FoundVM)
 		p.Leaving = false
 		s.putRecord(vmKey(vm.Name), vm)
 		s.releasePlacement(e, vm, from, text.NewestDisksOn.With(n.Name))
+		from.Host.Revision, from.Host.WithdrawnRevision = e.index, e.index
 		s.putRecord(nodeKey(from.Id), from)
 		vm = copyVM(s.VM(vm.Name))
 		vm.HostLoss = nil

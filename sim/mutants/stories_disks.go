@@ -103,24 +103,43 @@ func moveAfterBackup(s *sim.Story) {
 	}
 }
 
+// moveWithoutCleanup moves a VM, and keeps the news of the switch from its source.
+func moveWithoutCleanup(s *sim.Story) (target *sim.Machine) {
+	source := s.StartMigration("a")
+	s.Until("it is handed over", time.Minute, func() bool { return source.HandedOver("a") })
+	s.Strike(sim.OneWay{From: s.Leader().N(), To: source.N(), For: time.Minute})
+	s.Until("it runs on the target", time.Minute, func() bool { _, target = s.Running("a"); return target != nil && target != source })
+	s.Pass(time.Second)
+	return target
+}
+
+// The source of a move has its assignments from the restored cluster before the target reports.
+func targetReportsLate(s *sim.Story) {
+	s.UploadImage()
+	s.Order(sim.Cordon, "n1", nil)
+	vm := sim.ImageVM()
+	vm.OnHostLoss = logv1.OnHostLoss_ON_HOST_LOSS_WAIT
+	s.Order(sim.Create, "a", vm)
+	s.AwaitRunning("a")
+	var target *sim.Machine
+	s.RestoreAfter(func() { target = moveWithoutCleanup(s) })
+	s.Strike(sim.Isolate{Node: target.N(), For: 2 * time.Minute})
+	s.Pass(2 * time.Minute)
+	s.Rest()
+}
+
 // A VM moves to a host that has joined after the backup. The servers are lost before the source has
 // deleted its copy.
 func moveToUnknownHost(s *sim.Story, vm *logv1.VMSpec) {
 	s.UploadImage()
 	s.Order(sim.Cordon, "n1", nil)
 	s.Order(sim.Create, "a", vm)
-	_, source := s.AwaitRunning("a")
+	s.AwaitRunning("a")
 	s.Pass(10 * time.Second) // let the host report the data
 	s.RestoreAfter(func() {
 		s.Strike(sim.Join{Node: 3})
 		s.Pass(20 * time.Second)
-		s.Order(sim.MoveVM, "a", nil)
-		s.Until("it is handed over", time.Minute, func() bool { return source.HandedOver("a") })
-		for _, server := range []sim.N{1, 3} {
-			s.Strike(sim.OneWay{From: server, To: source.N(), For: time.Minute})
-		}
-		s.Until("it runs on the target", time.Minute, func() bool { _, host := s.Running("a"); return host != nil && host != source })
-		s.Pass(time.Second)
+		moveWithoutCleanup(s)
 	})
 	s.Rest()
 }

@@ -698,6 +698,11 @@ var All = []Mutant{
 		Caught: []string{newestBytes}, Story: rollsBack,
 	},
 	{
+		Name: "WithdrawalIsNotSent", What: "a host keeps the assignment of a VM whose newer disks a restored cluster has found elsewhere",
+		Caught: []string{atRest}, Story: targetReportsLate,
+		Config: sim.Config{Servers: 1, Hosts: 2, Settings: &logv1.Settings{LongLeaseMs: 30_000}},
+	},
+	{
 		Name: "OnlyImagesKeepData", What: "what a NixOS system or a process has written does not keep it on its host",
 		Caught: []string{newestBytes, volumes}, Harder: sim.Moving,
 	},

@@ -770,9 +770,11 @@ type HostState struct {
 	// the epoch next. New contact clears the flag.
 	Off bool `protobuf:"varint,141,opt,name=off,proto3" json:"off,omitempty"`
 	// After a restore of the cluster: the host has not reported yet which VMs it has.
-	Unsearched    bool `protobuf:"varint,200,opt,name=unsearched,proto3" json:"unsearched,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Unsearched bool `protobuf:"varint,200,opt,name=unsearched,proto3" json:"unsearched,omitempty"`
+	// Log index of the last entry that took an assignment away without an order to remove the VM.
+	WithdrawnRevision uint64 `protobuf:"varint,201,opt,name=withdrawn_revision,json=withdrawnRevision,proto3" json:"withdrawn_revision,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *HostState) Reset() {
@@ -943,6 +945,13 @@ func (x *HostState) GetUnsearched() bool {
 		return x.Unsearched
 	}
 	return false
+}
+
+func (x *HostState) GetWithdrawnRevision() uint64 {
+	if x != nil {
+		return x.WithdrawnRevision
+	}
+	return 0
 }
 
 // Node is a member of the cluster: a server, a host, or both.
@@ -1360,7 +1369,7 @@ const file_blixard_log_v1_node_proto_rawDesc = "" +
 	"hypervisor\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\tR\aversion\x12\x10\n" +
 	"\x03kvm\x18\x03 \x01(\bR\x03kvm\x12>\n" +
-	"\fcapabilities\x18\x04 \x03(\x0e2\x1a.blixard.log.v1.CapabilityR\fcapabilities\"\xb2\x06\n" +
+	"\fcapabilities\x18\x04 \x03(\x0e2\x1a.blixard.log.v1.CapabilityR\fcapabilities\"\xe2\x06\n" +
 	"\tHostState\x12\x17\n" +
 	"\aboot_id\x18\x01 \x01(\tR\x06bootId\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12;\n" +
@@ -1384,7 +1393,8 @@ const file_blixard_log_v1_node_proto_rawDesc = "" +
 	"\x03off\x18\x8d\x01 \x01(\bR\x03off\x12\x1f\n" +
 	"\n" +
 	"unsearched\x18\xc8\x01 \x01(\bR\n" +
-	"unsearchedJ\x04\b\n" +
+	"unsearched\x12.\n" +
+	"\x12withdrawn_revision\x18\xc9\x01 \x01(\x04R\x11withdrawnRevisionJ\x04\b\n" +
 	"\x10\v\"\xb2\x04\n" +
 	"\x04Node\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +

@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_node_proto_rawDesc)-3726) + uint(3726-len(file_blixard_log_v1_node_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_node_proto_rawDesc)-3774) + uint(3774-len(file_blixard_log_v1_node_proto_rawDesc))
 
 func (x *Resources) sizeWire() (n int) {
 	if x == nil {
@@ -448,6 +448,9 @@ func (x *HostState) sizeWire() (n int) {
 	if x.Unsearched {
 		n += 2 + 1
 	}
+	if x.WithdrawnRevision != 0 {
+		n += 2 + protowire.SizeVarint(uint64(x.WithdrawnRevision))
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -457,6 +460,10 @@ func (x *HostState) writeWire(b []byte, i int) int {
 		return i
 	}
 	i = putBytes(b, i, x.unknownFields)
+	if x.WithdrawnRevision != 0 {
+		i = putVarint(b, i, uint64(x.WithdrawnRevision))
+		i = putVarint(b, i, 1608)
+	}
 	if x.Unsearched {
 		i = putBool(b, i, x.Unsearched)
 		i = putVarint(b, i, 1600)

@@ -78,6 +78,9 @@ func (j *judgeDisks) onRestore(vm *logv1.VM) {
 	j.revived[vm.Uid], j.deleted[vm.Uid] = j.deleted[vm.Uid], vm.Deleting
 	for _, d := range vm.Disks {
 		j.known[d.Uid], j.written[d.Uid] = true, d.Made || d.WrittenBy != nil
+		if key := vm.Uid + "/" + d.Name; j.revived[vm.Uid] && !j.written[d.Uid] && !j.wrote[key].m.hasDisk(vm.Uid, d) {
+			delete(j.wrote, key) // the file was missing when its VM was deleted
+		}
 	}
 }
 

@@ -98,7 +98,12 @@ func (s *State) rollbackVM(e *entry, op *logv1.RollbackVMOp) *logv1.Response {
 	if err := checkNoDiskShrinks(vm.Spec, next.Spec); err != nil {
 		return &logv1.Response{Error: err}
 	}
-	next = withAddedDisks(next, vm)
+	if grown := withAddedDisks(next, vm); grown != next {
+		if err := vmspec.ValidateVM(op.Name, grown.Spec); err != nil { // the disks may not suit the earlier spec
+			return &logv1.Response{Error: err}
+		}
+		next = grown
+	}
 	return s.replaceSpec(e, vm, next, change{event: "VMRolledBack", restart: op.Restart || next.Spec.OnUpdate == logv1.OnUpdate_ON_UPDATE_RESTART})
 }
 

@@ -735,8 +735,8 @@ func (w *World) deliverRequest(a *ask) {
 		w.sendResponse(a, nil) // connection refused
 		return
 	}
-	if a.attempt == a.client.attempt {
-		a.client.arrived++
+	if c := a.client; c.asking != nil && a.request.Command == c.asking.request.Command { // also earlier attempts and late copies
+		c.arrived++
 	}
 	w.runInline(event{kind: evRequest, m: a.server, life: d.life, ref: a})
 }

@@ -303,7 +303,7 @@ func drillDrain(w *World, r *rand.Rand) {
 }
 
 // drillMoves takes a snapshot of each running VM, and moves the VM. A request may be refused, but an
-// accepted one must succeed.
+// accepted one must succeed, unless another program has taken ports of the target.
 func drillMoves(w *World, r *rand.Rand) {
 	n := &w.judges.newest
 	guests, vms := w.runningVMs()
@@ -317,7 +317,7 @@ func drillMoves(w *World, r *rand.Rand) {
 				return n.snapshots[op.Snapshot.Name].State == logv1.SnapshotState_SNAPSHOT_STATE_READY
 			})
 		}
-		if op := w.Do(&Operation{Verb: pickOne(r, MoveVM, MoveVM, LeaveVM), Name: vm.Name}); op.VM.GetMigration().GetOther() != nil {
+		if op := w.Do(&Operation{Verb: pickOne(r, MoveVM, MoveVM, LeaveVM), Name: vm.Name}); op.VM.GetMigration().GetOther() != nil && len(w.byID(op.VM.Migration.Other.NodeId).takenPorts) == 0 {
 			w.expect(requestsSucceed, 2*time.Minute, fmt.Sprint("the move has not succeeded: ", op), func() bool {
 				return n.vms[vm.Name].Migration.State == logv1.MigrationState_MIGRATION_STATE_DONE
 			})

@@ -129,6 +129,20 @@ func (j *judgeDisks) lacksDisk(w *World, vm *logv1.VM) bool {
 	})
 }
 
+// onWipe records that the target of a move had the newest data, before its machine loses it. The
+// source may already have the order to delete its copy.
+func (j *judgeDisks) onWipe(m *Machine) {
+	m.dirs.Scan(func(uid string, dir *vmDir) bool {
+		for _, disk := range sortedValues(dir.disks) {
+			key := uid + "/" + disk.name
+			if was := j.wrote[key]; was.uid == disk.uid && was.data == disk.data && hasDiskOn(m.w.judges.newest.vmByUID(uid), m.id) {
+				j.wrote[key] = wroteDisk{disk.uid, disk.data, m, m.id, m.generation}
+			}
+		}
+		return true
+	})
+}
+
 // onDiskRemoval checks that a disk may be deleted.
 func (j *judgeDisks) onDiskRemoval(w *World, m *Machine, dir *vmDir, disk *simDisk) {
 	w.judges.judged["disks"]++

@@ -84,7 +84,8 @@ func (w *World) drainMismatch(v *cluster.State, vm *logv1.VM) string {
 	case !vm.Run:
 		return "is stopped, and has not left its host, which is drained"
 	case !w.fitsNowhere(v, vm, false):
-		return fmt.Sprintf("has not left %s, which is drained, and another host has room", p.Node)
+		e, _ := v.Explain(vm.Name)
+		return fmt.Sprintf("has not left %s, which is drained, and another host has room: %v", p.Node, e.Verdicts)
 	}
 	return ""
 }

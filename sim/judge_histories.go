@@ -210,7 +210,7 @@ func (s modelVM) stepAnswered(op *Operation, vm *logv1.VM) (bool, modelVM) {
 		if op.Verb == Start && op.Error.Reason == "DiskNotMissing" { // the disk was found, or given up already
 			return s.exists, s
 		}
-		if op.Verb == Update && (op.Error.Reason == "DiskChanged" || strings.Contains(op.Error.Message, "can't start from a saved boot")) { // another client has added a disk
+		if (op.Verb == Update || op.Verb == Rollback) && (op.Error.Reason == "DiskChanged" || strings.Contains(op.Error.Message, "can't start from a saved boot")) { // another client has added a disk
 			return s.exists, s
 		}
 		return (op.Verb == Create || op.Verb == Update) && op.Error.Reason == "LeaseTooShort", s

@@ -64,7 +64,7 @@ func (w *World) awaitConvergence(promise, healing string) {
 		}
 		w.upgradeLagging() // the level may have risen since the healing
 		if long := wanting.findOverdue(w); long != "" {
-			w.failRun(promise, "%s\n%s", long, w.describeNodes())
+			w.failRun(promise, "%s\n  %s\n%s", long, strings.Join(why, "\n  "), w.describeNodes())
 		}
 	}
 	w.failRun(promise, "%v after %s:\n  %s\n%s", limit, healing, strings.Join(why, "\n  "), w.describeNodes())
@@ -240,7 +240,8 @@ func (w *World) vmMismatch(v *cluster.State, vm *logv1.VM) string {
 		}
 	case waitsForPlacement(vm):
 		if !w.fitsNowhere(v, vm, false) {
-			return at("waits, and a host has room")
+			e, _ := v.Explain(vm.Name)
+			return at(fmt.Sprint("waits, and a host has room: ", e.Verdicts))
 		}
 	case n == 0 && st.GetReason() == "DiskMissing" && w.judges.disks.lacksDisk(w, vm): // its owner is to decide
 	case n == 0 && slices.ContainsFunc(vm.Spec.Volumes, func(m *logv1.VolumeMount) bool { return w.lacksData(v.Volume(m.Volume)) }):
@@ -302,17 +303,17 @@ func (w *World) vmMismatch(v *cluster.State, vm *logv1.VM) string {
 }
 
 // fitsNowhere reports whether no usable host has enough free resources for a VM, by a simple sum. If
-// now is set, a host also needs an active epoch, and must fit each earlier spec.
+// now is set, a host also needs an active epoch.
 func (w *World) fitsNowhere(v *cluster.State, vm *logv1.VM, now bool) bool {
 	onNetwork := slices.ContainsFunc(vm.Attachments, func(a *logv1.Attachment) bool { return a.Network != "" })
 	if now && v.Meta().Unsettled && (onNetwork || w.backup.VMByUID(vm.Uid) != nil) {
 		return true
 	}
-	if w.generation > 1 && staysOnHost(vm) && w.judges.disks.lacksDisk(w, vm) && vm.GetStatus().GetReason() == "DiskMissing" {
-		return true // the VM may have run since the backup, so its owner is to decide
+	if staysOnHost(vm) && w.judges.disks.lacksDisk(w, vm) && vm.GetStatus().GetReason() == "DiskMissing" {
+		return true // its owner is to decide
 	}
 	ok, vcpus, memory := true, vm.Spec.Vcpus, vm.Spec.MemoryMib
-	disk, only := reservedDisk(vm.Spec, v.Settings()), []uint64(nil)
+	disk, only := max(reservedDisk(vm.Spec, v.Settings()), plainDiskMiB(vm.Spec)), []uint64(nil)
 	for _, m := range vm.Spec.Volumes {
 		switch vol := v.Volume(m.Volume); vol.GetNodeId() {
 		case 0:
@@ -326,9 +327,12 @@ func (w *World) fitsNowhere(v *cluster.State, vm *logv1.VM, now bool) bool {
 			only = append(only, d.NodeId)
 		}
 	}
-	if now {
-		for _, g := range v.History(vm.Name) {
-			vcpus, memory = max(vcpus, g.Spec.Vcpus), max(memory, g.Spec.MemoryMib)
+	if vm.Runner == nil {
+		for _, g := range slices.Backward(v.History(vm.Name)) {
+			if g.Runner != nil { // this spec runs until the newest is built
+				vcpus, memory = max(vcpus, g.Spec.Vcpus), max(memory, g.Spec.MemoryMib)
+				break
+			}
 		}
 	}
 	v.Nodes(func(n *logv1.Node) bool {
@@ -365,14 +369,18 @@ func hasLabels(n *logv1.Node, vm *logv1.VM) bool {
 	return true
 }
 
-// hasFreePortsAndDevices reports whether the VMs on a host leave the ports and devices that vm
+// hasFreePortsAndDevices reports whether the VMs on a host leave the ports, interfaces and devices that vm
 // needs.
 func hasFreePortsAndDevices(v *cluster.State, n *logv1.Node, vm *logv1.VM) bool {
-	free := map[string]int{} // devices of a kind
+	free := map[string]int{} // devices, by kind and by address
 	for _, d := range n.GetHost().GetFacts().GetDevices() {
 		free[d.Kind]++
+		free[d.Address]++
 	}
 	var ports []uint32
+	for _, p := range vm.Spec.GetFlake().GetConfig().GetPorts() {
+		ports = append(ports, p.HostPort)
+	}
 	for _, w := range vm.Spec.Networks {
 		for _, p := range w.Ports {
 			ports = append(ports, p.HostPort)
@@ -385,15 +393,22 @@ func hasFreePortsAndDevices(v *cluster.State, n *logv1.Node, vm *logv1.VM) bool 
 				if p.GetNodeId() != beside.Id {
 					continue
 				}
+				for _, name := range vmspec.HostInterfaces(vm.Spec) {
+					ok = ok && (beside != n || !slices.Contains(vmspec.HostInterfaces(o.Spec), name))
+				}
 				for _, d := range p.Devices {
 					if beside == n {
 						free[d.Kind]--
+						free[d.Address]--
 					}
 				}
 				ok = ok && !slices.ContainsFunc(p.Ports, func(h *logv1.HostPort) bool { return slices.Contains(ports, h.Port) })
 			}
 			return true
 		})
+	}
+	for _, address := range vm.Spec.GetFlake().GetConfig().GetPciDevices() {
+		ok = ok && free[address] > 0
 	}
 	for _, d := range vm.Spec.Devices {
 		ok = ok && free[d.Kind] >= int(max(1, d.Count))

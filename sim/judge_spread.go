@@ -44,8 +44,11 @@ func judgeSpread(w *World, n *newest) {
 // runsAnywhere reports whether each host with the labels, features, CPUs and memory for a placed VM can run it.
 func runsAnywhere(vm *logv1.VM) bool {
 	s := vm.Spec
+	if vm.Placement.HasDisks {
+		return false
+	}
 	if n := s.GetNixos(); n != nil {
-		return vm.Placement.DiskMib == 0 && len(n.Volumes)+len(n.Shares)+len(n.Networks)+len(s.Shares)+len(s.Volumes)+len(vm.Disks) == 0
+		return vm.Placement.DiskMib == 0 && len(n.Volumes)+len(n.Shares)+len(n.Networks)+len(s.Shares)+len(s.Volumes) == 0
 	}
 	return s.GetProcess() != nil
 }

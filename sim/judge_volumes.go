@@ -284,7 +284,7 @@ func (j *judgeVolumes) onEntry(w *World, n *newest, accepted *logv1.Command) {
 
 // hasLocalData reports whether a simulated VM keeps data on its host.
 func hasLocalData(s *logv1.VMSpec) bool {
-	return len(s.GetVolumes()) > 0 || len(s.GetImage().GetDisks()) > 0 || len(s.GetNixos().GetVolumes()) > 0 || s.GetProcess() != nil || s.GetFlake() != nil
+	return len(s.GetVolumes()) > 0 || hasWritableDisks(s) || s.GetProcess() != nil || s.GetFlake() != nil
 }
 
 // lacksData reports whether a volume can't be used, and its status has the true reason.

@@ -490,7 +490,7 @@ func (h *host) takeAssignments(g *logv1.Grant) {
 
 // takePreparations emits a Prepare action if the list of Nix runners to prepare has changed.
 func (h *host) takePreparations(g *logv1.Grant) {
-	if g.PrepareRevision == h.prepareRevision {
+	if g.PrepareRevision <= h.prepareRevision { // a late Grant may omit its list
 		return
 	}
 	h.prepareRevision = g.PrepareRevision

@@ -309,7 +309,7 @@ func TestHostPassesEachListToTheRunnerOnce(t *testing.T) {
 	r.expect(lists(), vmm.Action{Preparations: g.Preparations}, vmm.Action{Volumes: g.Volumes, Revision: 110},
 		vmm.Action{Keep: &vmm.KeepList{Generation: rigGeneration, Revision: 120, UIDs: g.Snapshots, Known: g.Known}})
 	r.expectNone(lists())
-	g.VolumeRevision, g.SnapshotRevision = 109, 119
+	g.VolumeRevision, g.SnapshotRevision, g.PrepareRevision = 109, 119, 129
 	r.expectNone(lists())
 	g.From, g.To, g.SnapshotRevision = 150, 161, 121 // the assignments stay older than the list
 	r.expectNone(lists())

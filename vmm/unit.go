@@ -176,6 +176,9 @@ func (u *Unit) Observe(now int64, r Report) {
 	if r.Liveness != Absent {
 		u.removed = false
 	}
+	if r.Liveness != Absent && r.Instance.Attempt > u.exitedAttempt { // this attempt has found its disks
+		u.missingDisks = nil
+	}
 	if r.Liveness == Absent || r.Instance.Index != u.Seen.Instance.Index || r.Instance.Generation != u.Seen.Instance.Generation {
 		u.disposal = nil
 	}

@@ -92,6 +92,15 @@ func TestFailedStartIsFailedAttempt(t *testing.T) {
 	}
 }
 
+func TestDiskIsNotMissingAfterLaterAttempt(t *testing.T) {
+	r := builtRig(t)
+	r.finishWith(Start, Done{Err: "the cause", Missing: []string{"d1"}})
+	r.wantBackoff(1, Start)
+	r.bootGuest()
+	r.wantOrders()
+	wantEqual(t, r.Observation().MissingDisks, nil)
+}
+
 func TestReportOfAttemptOverridesResultOfStart(t *testing.T) {
 	for _, err := range []string{"", "timeout"} {
 		r := builtRig(t)

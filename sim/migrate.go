@@ -148,7 +148,7 @@ func (d *Daemon) sendVM(a vmm.Action, dir *vmDir) {
 		return
 	}
 	g.sending = &stream{id: order.Id, daemonLife: d.life, peer: m.w.byID(order.PeerNodeId), left: pieces, disks: -1}
-	if hasWritableDisks(a.Assignment.GetSpec()) || len(g.writableVolumes()) > 0 {
+	if s := a.Assignment.GetSpec(); hasWritableDisks(s) || s.GetFlake() != nil || len(g.writableVolumes()) > 0 {
 		g.sending.disks = diskPieces
 	}
 	m.w.traceText(m, fmt.Sprintf("VM %s is sent to node %d, migration %d", a.Instance, order.PeerNodeId, order.Id))

@@ -138,12 +138,15 @@ func (s *State) fitsNode(n schedule.Need, node *logv1.Node) bool {
 // bindDisks binds the disks of vm to the host of its new placement. Missing disks and disks on
 // another host are replaced, even if that host never reported them. addDiskNeeds allows that only
 // with on_host_loss replace.
+//
+// An unreported disk is also replaced on the same host, because no record names the incarnation of
+// its file.
 func (s *State) bindDisks(e *entry, vm *logv1.VM) {
 	p := vm.Placement
 	var replaced []string
 	vm.Searching = false
 	changeDisks(vm, func(d *logv1.VMDisk) *logv1.VMDisk {
-		if d.NodeId != 0 && d.NodeId != p.NodeId || d.Missing != "" {
+		if d.NodeId != 0 && (d.NodeId != p.NodeId || !tiedToHost(d)) || d.Missing != "" {
 			replaced = append(replaced, d.Name)
 			old := d
 			d = s.newDisk(e, d.Name)

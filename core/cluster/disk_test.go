@@ -311,6 +311,20 @@ func TestReplacedDisksDoNotBlockTheStart(t *testing.T) {
 	}
 }
 
+// The host has created the disk, but was lost before its report. The VM then returns to that host.
+func TestUnreportedDiskDoesNotBlockTheStart(t *testing.T) {
+	s := newScene(t, "ant", "bee")
+	s.requestCordon("bee", true)
+	vm := s.addVM("web", statefulSpec(fields{"OnHostLoss": replace}))
+	old := &logv1.FoundVM{Uid: vm.Uid, Incarnation: vm.Placement.Incarnation, Disks: diskUIDs(vm)}
+	s.fence("ant", epochFenced)
+	s.apply(&logv1.HostBootOp{NodeId: s.id("ant"), BootId: s.NodeByName("ant").Host.BootId, Epoch: vm.Placement.Epoch})
+	s.wantHost("web", "ant")
+	if list := s.Disposals(s.id("ant"), []*logv1.FoundVM{old}); len(list) != 1 || list[0].All || len(list[0].Disks) > 0 {
+		t.Errorf("the host is told %v, and should leave the old disks behind", list)
+	}
+}
+
 // restoreBackup returns the cluster as it was in a backup, restored on a new node.
 func (d *driver) restoreBackup(t *testing.T, backup []byte) *driver {
 	t.Helper()

@@ -35,6 +35,7 @@ type host struct {
 	settings           *logv1.Settings
 	leaseDeadlines     map[uint32]int64 // by lease length in ms
 	inheritedPages     []shim.Page      // lease pages left by the previous daemon
+	expiredLengths     []uint32         // of this epoch's pages that had expired before this daemon got a Grant
 	lapsed             bool             // a lease has expired, so this epoch can't be used any more
 	removed            bool             // removed from the cluster; no new epoch will follow
 
@@ -447,16 +448,20 @@ func (h *host) updateServers(from uint64, g *logv1.Grant) {
 // enterEpoch discards the leases, observations and revisions of the previous epoch.
 //
 // A restarted daemon enters its old epoch again. The host then adopts every unexpired lease page of
-// that epoch, even if no VM uses the page now. An expired page is detected when it is next needed.
+// that epoch. An expired page ends the epoch if it is needed, and is deleted otherwise.
 func (h *host) enterEpoch(epoch uint64) {
 	h.epoch, h.assignmentRevision, h.hasAssignments = epoch, 0, false
 	h.ackedSequence, h.snapshotRevision, h.appliedSnapshotRevision, h.missingSnapshots = 0, 0, 0, nil
 	clear(h.leaseDeadlines)
 	clear(h.observations)
-	h.lapsed = false
+	h.lapsed, h.expiredLengths = false, nil
 	for _, p := range h.inheritedPages {
-		if d := int64(p.Deadline); p.Host == h.shimIdentity() && d > h.now.Boot {
-			h.leaseDeadlines[uint32(p.Lease/milli)] = d
+		switch ms := uint32(p.Lease / milli); {
+		case p.Host != h.shimIdentity():
+		case int64(p.Deadline) > h.now.Boot:
+			h.leaseDeadlines[ms] = int64(p.Deadline)
+		default:
+			h.expiredLengths = append(h.expiredLengths, ms)
 		}
 	}
 	h.inheritedPages = nil
@@ -552,8 +557,7 @@ func (h *host) dropRemovedUnits() {
 // extendLeases extends each lease to its length after sent, the send time of the granted Sync.
 //
 // An expired lease is never extended, and it ends the epoch. The lease page enforces the same rule.
-// Each length is therefore renewed for the rest of the epoch once it has been used, because a later
-// VM may need its page.
+// So each page is renewed until dropUnusedLeases has deleted it.
 func (h *host) extendLeases(sent int64) {
 	lengths := map[uint32]struct{}{h.settings.LeaseMs: {}, h.settings.LongLeaseMs: {}}
 	// any order: collected in a set
@@ -562,11 +566,12 @@ func (h *host) extendLeases(sent int64) {
 			lengths[ms] = struct{}{}
 		}
 	}
+	unused := h.dropUnusedLeases(lengths)
 	// any order: collected in a set
 	for ms := range h.leaseDeadlines {
 		lengths[ms] = struct{}{}
 	}
-	a := vmm.Action{ID: h.nextActionID(), Verb: vmm.Extend, Host: h.shimIdentity()}
+	a := vmm.Action{ID: h.nextActionID(), Verb: vmm.Extend, Host: h.shimIdentity(), Unused: unused}
 	for _, ms := range slices.Sorted(maps.Keys(lengths)) {
 		d := sent + int64(ms)*milli
 		old := h.leaseDeadlines[ms]
@@ -579,7 +584,30 @@ func (h *host) extendLeases(sent int64) {
 		h.leaseDeadlines[ms] = d
 		a.Leases = append(a.Leases, vmm.Lease{Length: ms, Deadline: d})
 	}
-	if len(a.Leases) > 0 {
+	if len(a.Leases)+len(a.Unused) > 0 {
 		h.out.Actions = append(h.out.Actions, a)
 	}
+}
+
+// dropUnusedLeases forgets and returns the lengths of the pages that are not needed, once no instance
+// can be using them. An earlier, shorter lease would otherwise still end the epoch in a short outage.
+func (h *host) dropUnusedLeases(needed map[uint32]struct{}) []uint32 {
+	unused := slices.DeleteFunc(append(slices.Sorted(maps.Keys(h.leaseDeadlines)), h.expiredLengths...), func(ms uint32) bool {
+		_, ok := needed[ms]
+		return ok
+	})
+	if len(unused) == 0 || !h.hasAssignments || h.lapsed {
+		return nil
+	}
+	// any order: one is enough
+	for _, u := range h.units {
+		if u.MayUseOtherLease() {
+			return nil
+		}
+	}
+	for _, ms := range unused {
+		delete(h.leaseDeadlines, ms)
+	}
+	h.expiredLengths = nil
+	return unused
 }

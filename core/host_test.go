@@ -343,7 +343,7 @@ func TestLateAnswerGivesOnlyUnexpiredLeases(t *testing.T) {
 	}
 }
 
-func TestUsedLeaseLengthIsRenewedForTheWholeEpoch(t *testing.T) {
+func TestLeaseLengthIsRenewedWhileItMayBeUsed(t *testing.T) {
 	r, list := newRig(t).runHost(), assign("a")
 	list[0].LeaseMs = 4500
 	r.expectNone(r.push(&logv1.Grant{Epoch: rigEpoch, From: 160, To: 161, Assignments: list}).out.Actions)
@@ -382,7 +382,7 @@ func TestExpiredLeaseEndsTheEpoch(t *testing.T) {
 	})
 }
 
-func TestRestartedHostAdoptsUnexpiredPagesOfItsEpoch(t *testing.T) {
+func TestRestartedHostAdoptsOrDeletesPagesOfItsEpoch(t *testing.T) {
 	r := newRig(t)
 	r.join(r.host, r.peer).step(Observed{Inventory: true, Pages: []shim.Page{
 		{Host: shimHost(rigEpoch), Lease: 20_000 * milli, Deadline: openedAt + 1},
@@ -390,7 +390,9 @@ func TestRestartedHostAdoptsUnexpiredPagesOfItsEpoch(t *testing.T) {
 		{Host: shimHost(rigEpoch), Lease: 22_000 * milli, Deadline: openedAt + 22*second}, // needs no extension
 		{Host: shimHost(rigEpoch - 1), Lease: 23_000 * milli, Deadline: openedAt + 1},
 	}}).step(Observed{})
-	r.expect(r.grant(&logv1.Grant{}).actions(vmm.Extend), extension(openedAt, shortMs, 20_000, longMs))
+	list, want := assign("a"), extension(openedAt, shortMs, longMs)
+	list[0].LeaseMs, want.Unused = 22_000, []uint32{20_000, 21_000}
+	r.expect(r.grant(&logv1.Grant{To: 160, Assignments: list}).actions(vmm.Extend), want)
 }
 
 func TestHostPlansEachVMWhenItsTimerIsDue(t *testing.T) {

@@ -33,9 +33,7 @@ func TestUnusedLeaseLengthKeepsEpoch(t *testing.T) {
 	}
 }
 
-// A restarted daemon must renew an unused lease page, because the next VM with that lease length
-// needs it.
-func TestRestartedDaemonRenewsExistingPages(t *testing.T) {
+func TestLeaseLengthCanBeUsedAgainAfterRestart(t *testing.T) {
 	v := newThreeNodes(t)
 	node := v.createLeased(1, "odd", 20_000).Placement.NodeId
 	v.runFor(5 * second)
@@ -54,6 +52,25 @@ func TestRestartedDaemonRenewsExistingPages(t *testing.T) {
 		t.Fatalf("it is on %d", on)
 	}
 	v.runFor(90 * second)
+	if n := v.nodes[1].node.View().Node(node); n.Host.Epoch != 1 || v.nodes[node].node.host.lapsed {
+		t.Fatalf("the host's epoch ended: %v", n)
+	}
+}
+
+// An operator lengthens the lease to survive longer outages. The old lease must not end the epoch.
+func TestLongerLeaseSurvivesLongerOutage(t *testing.T) {
+	v := newThreeNodes(t)
+	setLease := func(ms uint32) {
+		v.doCommand(1, &logv1.Command{Op: &logv1.Command_SetSettings{SetSettings: &logv1.SetSettingsOp{Settings: &logv1.Settings{LeaseMs: ms}}}})
+		v.runFor(10 * second)
+	}
+	node := v.nodeIDs()[2]
+	setLease(60_000)
+	v.cut[node] = true
+	v.runFor(30 * second)
+	v.cut[node] = false
+	v.runFor(10 * second)
+	setLease(15_000)
 	if n := v.nodes[1].node.View().Node(node); n.Host.Epoch != 1 || v.nodes[node].node.host.lapsed {
 		t.Fatalf("the host's epoch ended: %v", n)
 	}

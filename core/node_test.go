@@ -191,6 +191,9 @@ func (v *testCluster) executeAction(id uint64, a vmm.Action) {
 	case vmm.Remove:
 		r = vmm.Report{Instance: a.Instance}
 	case vmm.Extend:
+		for _, ms := range a.Unused {
+			delete(w.pages, shim.PageName(shim.Page{Host: a.Host, Lease: uint64(ms) * milli}))
+		}
 		for _, l := range a.Leases {
 			p := shim.Page{Host: a.Host, Lease: uint64(l.Length) * milli, Deadline: uint64(l.Deadline)}
 			name := shim.PageName(p)

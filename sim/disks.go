@@ -55,6 +55,7 @@ func (m *Machine) prepareDisks(dir *vmDir, a *logv1.Assignment) (missing []strin
 		if disk != nil && o.Made {
 			if _, gone := m.w.drawMishap("DiskGone", m.asPlace(), m.w.mix.DiskGone, 0, 0); gone {
 				m.w.traceText(m, "disk "+o.Name+" of VM "+dir.uid+" is gone")
+				m.w.judges.disks.onLoss(m, dir)
 				if delete(dir.disks, o.Name); dir.away == nil {
 					dir.away = map[string]*simDisk{}
 				}

@@ -633,6 +633,10 @@ func (d *Daemon) extendLeases(a vmm.Action) {
 	}
 	defer d.m.crashesAt(pointExtend.after)
 	m, now := d.m, uint64(d.m.bootTime())
+	for _, ms := range a.Unused {
+		m.w.judges.leases.onPageDeletion(m, pagePath(a.Host, ms))
+		delete(m.pages, pagePath(a.Host, ms))
+	}
 	for _, l := range a.Leases {
 		path := pagePath(a.Host, l.Length)
 		p := m.pages[path]

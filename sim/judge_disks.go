@@ -129,18 +129,15 @@ func (j *judgeDisks) lacksDisk(w *World, vm *logv1.VM) bool {
 	})
 }
 
-// onWipe records that the target of a move had the newest data, before its machine loses it. The
-// source may already have the order to delete its copy.
-func (j *judgeDisks) onWipe(m *Machine) {
-	m.dirs.Scan(func(uid string, dir *vmDir) bool {
-		for _, disk := range sortedValues(dir.disks) {
-			key := uid + "/" + disk.name
-			if was := j.wrote[key]; was.uid == disk.uid && was.data == disk.data && hasDiskOn(m.w.judges.newest.vmByUID(uid), m.id) {
-				j.wrote[key] = wroteDisk{disk.uid, disk.data, m, m.id, m.generation}
-			}
+// onLoss is called before a fault destroys a file in a directory. If the target of a move had the
+// newest data there, the source may already have the order to delete its copy.
+func (j *judgeDisks) onLoss(m *Machine, dir *vmDir) {
+	for _, disk := range sortedValues(dir.disks) {
+		key := dir.uid + "/" + disk.name
+		if was := j.wrote[key]; was.uid == disk.uid && was.data == disk.data && hasDiskOn(m.w.judges.newest.vmByUID(dir.uid), m.id) {
+			j.wrote[key] = wroteDisk{disk.uid, disk.data, m, m.id, m.generation}
 		}
-		return true
-	})
+	}
 }
 
 // onDiskRemoval checks that a disk may be deleted.

@@ -7,7 +7,8 @@ import (
 
 // judgeLeases checks that the deadline of a lease page only grows, and never changes after it has
 // passed. A deadline is at most one lease length ahead. The state never records a shorter lease than
-// the one that a shim enforces, because a fence waits for the recorded one.
+// the one that a shim enforces, because a fence waits for the recorded one. A page is deleted only
+// while no shim uses it.
 type judgeLeases struct{}
 
 // onPageWrite checks a page after a write. old is the previous deadline, or 0 for a new page.
@@ -33,4 +34,13 @@ func (j *judgeLeases) checkRecorded(w *World, g *guest, p *logv1.Placement) {
 	if page := s.machine.State().Page; page == "" || pageMs(page) > p.LeaseMs {
 		w.failRun("a lease is no longer than it is", "%s: %s runs under the lease %q, and the state records %d ms", g.m.Name, g.instance, page, p.LeaseMs)
 	}
+}
+
+func (j *judgeLeases) onPageDeletion(m *Machine, path string) {
+	m.dirs.Scan(func(uid string, d *vmDir) bool {
+		if d.shim != nil && d.shim.machine.State().Page == path {
+			m.w.failRun("no VM is ended that should run", "%s deletes %s, which the shim of %s uses", m.Name, path, uid)
+		}
+		return true
+	})
 }

@@ -186,6 +186,7 @@ func (w *World) listMismatches() (why []string) {
 		if m.member && m.daemon != nil && v.Node(m.id) != nil && !hasAllVoters(m.daemon.node.Status().Servers, v) {
 			why = append(why, m.Name+" has an outdated list of servers")
 		}
+		why = append(why, w.unusedPages(v, m)...)
 		why = append(why, w.nixLeaks(v, m)...)
 		why = append(why, w.snapshotMismatches(v, m)...)
 		m.dirs.Scan(func(uid string, d *vmDir) bool {

@@ -89,3 +89,24 @@ func hasAllVoters(servers []*logv1.Node, v *cluster.State) bool {
 		return !slices.ContainsFunc(servers, func(s *logv1.Node) bool { return s.Id == id && s.Address == v.Node(id).GetAddress() })
 	})
 }
+
+// unusedPages describes the lease pages of a host's epoch that neither the settings nor a VM need.
+// Such a page ends the epoch if it expires. A host with an orphan keeps its pages.
+func (w *World) unusedPages(v *cluster.State, m *Machine) (why []string) {
+	h := v.Node(m.id).GetHost()
+	if h == nil || slices.ContainsFunc(m.guests, func(g *guest) bool { return g.dir.shim == nil }) {
+		return nil
+	}
+	needed := []uint32{v.Settings().LeaseMs, v.Settings().LongLeaseMs}
+	v.Placed(m.id, func(vm *logv1.VM) bool {
+		needed = append(needed, vm.Placement.GetTargetLeaseMs(), vm.Migration.GetOther().GetTargetLeaseMs())
+		return true
+	})
+	for _, p := range sortedValues(m.pages) {
+		current := p.Host.Epoch == h.Epoch && p.Host.Generation == w.generation && p.Host.ID == fmt.Sprint(m.id)
+		if ms := uint32(p.Lease / 1e6); current && !slices.Contains(needed, ms) {
+			why = append(why, fmt.Sprintf("%s keeps a lease of %d ms that no VM needs", m.Name, ms))
+		}
+	}
+	return why
+}

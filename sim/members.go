@@ -228,7 +228,9 @@ func (k *keeper) purgeNode(name string, then func()) {
 func (m *Machine) wipeDisk() {
 	m.stopDaemon(true)
 	m.w.traceText(m, "disk is empty")
-	m.w.judges.disks.onWipe(m)
+	for _, dir := range m.dirs.Values() {
+		m.w.judges.disks.onLoss(m, dir)
+	}
 	m.setDisk(newDisk(m.disk.rand))
 	m.dirs, m.nix, m.volumes, m.snapshots = btree.NewMap[string, *vmDir](0), newNixStore(), map[string]*simVolume{}, map[string]*savedVM{}
 	m.leftDisks = nil

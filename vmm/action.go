@@ -34,8 +34,8 @@ const (
 	// Remove removes the instance's files, and fails while the instance has a process. Files with data
 	// are deleted only if Action.Disposal names them. Otherwise they are moved to the left-behind files.
 	Remove
-	// Extend raises the deadlines of the lease pages of an epoch. Answered only
-	// when a page has passed already: by Observed.Lapsed.
+	// Extend raises the deadlines of the lease pages of an epoch, and deletes unused pages. The only
+	// answer is Observed.Lapsed, if a page to extend has expired.
 	Extend
 	// Prepare lists all Nix runners to keep ready for VMs that run elsewhere. Other prepared runners are
 	// released. Observed.Prepared reports every change.
@@ -110,6 +110,8 @@ type Action struct {
 	Host shim.Host
 	// Leases are the deadlines that Extend writes, one per page.
 	Leases []Lease
+	// Unused has the lengths of the pages that Extend deletes, in milliseconds. No instance uses them.
+	Unused []uint32
 	// Preparations are the runners that Prepare keeps ready.
 	Preparations []*logv1.Preparation
 	// Health is the check that Probe runs.

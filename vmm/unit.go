@@ -359,6 +359,15 @@ func (u *Unit) effectiveLease() bound {
 	return l
 }
 
+// MayUseOtherLease reports whether an instance may have or get another lease page than that of the
+// assignment.
+func (u *Unit) MayUseOtherLease() bool {
+	if u.isBusy() || u.reportDeadline != 0 {
+		return true
+	}
+	return u.Seen.Liveness == Alive && (u.rebindFailed || u.Seen.PendingLeaseMs != 0 || u.Seen.LeaseMs != u.Want.GetLeaseMs() || u.effectiveLease() != u.assignedLease())
+}
+
 // Observation returns the VM's status for the cluster. The caller sets Sequence.
 func (u *Unit) Observation() *logv1.Observation {
 	lease := u.effectiveLease()

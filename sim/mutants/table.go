@@ -1043,6 +1043,14 @@ var All = []Mutant{
 		Name: "EqualSpecIsNew", What: "an update without a change gets a new number",
 		Caught: []string{"a VM has the spec that was written"}, Harder: sim.Exploring,
 	},
+	{
+		Name: "OldLeaseIsKept", What: "a host still depends on a lease length that the settings have replaced",
+		Caught: []string{atRest, quorum, "a short disturbance ends no VM"}, Harder: drilled("settings"),
+	},
+	{
+		Name: "UsedPageIsDeleted", What: "a lease page is deleted before its VMs have the new one",
+		Caught: []string{undisturbed}, Harder: drilled("settings"),
+	},
 	// Shims.
 	{
 		Name: "CheckBeforeArm", What: "the shim looks at the page, forks, and then arms its timer",

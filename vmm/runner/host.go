@@ -170,6 +170,7 @@ func (h *Host) sendObservation(o core.Observed) { h.observations.push(func() { h
 func (h *Host) Do(a vmm.Action) {
 	if a.Verb == vmm.Extend {
 		h.hostQueue.push(func() {
+			h.leases.deletePages(a.Host, a.Unused)
 			if h.leases.extendAll(a.Host, a.Leases) {
 				h.sendObservation(core.Observed{Lapsed: a.Host.Epoch})
 			}

@@ -11,8 +11,8 @@ import (
 	"github.com/blixard/blixard/vmm/shim/lease"
 )
 
-// leases are this host's lease pages, one per epoch and length. A page is never deleted before a
-// reboot: shims have it mapped, and a recreated page could revive an expired lease.
+// leases are this host's lease pages, one per epoch and length. A page is deleted only on an order,
+// which names no page that a shim uses. A shim that has a page mapped would never see its successor.
 type leases struct {
 	dir   string
 	pages map[string]*lease.Page // by path; used only in Host.hostQueue
@@ -81,6 +81,20 @@ func (l *leases) extendOne(path string, host shim.Host, x vmm.Lease) error {
 		l.pages[path] = p
 	}
 	return p.Extend(uint64(x.Deadline))
+}
+
+// deletePages deletes the pages of an epoch with the given lengths.
+func (l *leases) deletePages(host shim.Host, lengths []uint32) {
+	for _, ms := range lengths {
+		path := l.pagePath(host, ms)
+		if p := l.pages[path]; p != nil {
+			p.Close()
+			delete(l.pages, path)
+		}
+		if err := os.Remove(path); err != nil && !errors.Is(err, os.ErrNotExist) {
+			l.log.Warn("failed to delete an unused lease page", "page", path, "err", err)
+		}
+	}
 }
 
 func (l *leases) close() {

@@ -68,3 +68,16 @@ func TestRestartedHostReportsUnansweredRebind(t *testing.T) {
 	b.awaitReport("the confirmed lease", i, func(r vmm.Report) bool { return r.LeaseMs == 600_000 && r.PendingLeaseMs == 0 })
 	b.must(vmm.Kill, i, nil)
 }
+
+func TestDeletedLeasePageCanBeCreatedAgain(t *testing.T) {
+	t.Parallel()
+	b := newBench(t)
+	b.extendLease(300_000, -time.Second)
+	b.sendAction(vmm.Action{Verb: vmm.Extend, Host: b.hostEpoch(), Unused: []uint32{300_000}})
+	b.extendLease(300_000, 5*time.Minute)
+	i, a := newInstance("1-1", 1), scriptVM("1-1", `exec sleep 600`)
+	a.Lease, a.LeaseMs = logv1.LeaseClass_LEASE_CLASS_LONG, 300_000
+	b.must(vmm.Start, i, a)
+	b.awaitReady(i)
+	b.must(vmm.Kill, i, nil)
+}

@@ -139,14 +139,15 @@ func (s *State) fitsNode(n schedule.Need, node *logv1.Node) bool {
 // another host are replaced, even if that host never reported them. addDiskNeeds allows that only
 // with on_host_loss replace.
 //
-// An unreported disk is also replaced on the same host, because no record names the incarnation of
-// its file.
+// The disks are also replaced on a lost host that returns, if it had reported none of them. No record
+// then names the incarnation of their files.
 func (s *State) bindDisks(e *entry, vm *logv1.VM) {
 	p := vm.Placement
 	var replaced []string
+	unreported := continuedIncarnation(vm, p.NodeId) == nil && (!waitsForHost(vm) || vm.HostLoss != nil)
 	vm.Searching = false
 	changeDisks(vm, func(d *logv1.VMDisk) *logv1.VMDisk {
-		if d.NodeId != 0 && (d.NodeId != p.NodeId || !tiedToHost(d)) || d.Missing != "" {
+		if d.NodeId != 0 && (d.NodeId != p.NodeId || unreported && !tiedToHost(d)) || d.Missing != "" {
 			replaced = append(replaced, d.Name)
 			old := d
 			d = s.newDisk(e, d.Name)
@@ -155,6 +156,10 @@ func (s *State) bindDisks(e *entry, vm *logv1.VM) {
 		d.NodeId, d.Node = p.NodeId, p.Node
 		return d
 	})
+	if len(replaced) > 0 && vm.Restore != nil { // the host may have restored the snapshot to the old disks
+		vm.Restore = clone(vm.Restore)
+		vm.Restore.Index = e.index
+	}
 	if len(replaced) > 0 {
 		s.addEvent(e, "DisksReplaced", vm.Name, p.Node, text.DisksReplaced.With(strings.Join(replaced, ", ")))
 	}

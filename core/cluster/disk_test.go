@@ -317,9 +317,23 @@ func TestUnreportedDiskDoesNotBlockTheStart(t *testing.T) {
 	s.requestCordon("bee", true)
 	vm := s.addVM("web", statefulSpec(fields{"OnHostLoss": replace}))
 	old := &logv1.FoundVM{Uid: vm.Uid, Incarnation: vm.Placement.Incarnation, Disks: diskUIDs(vm)}
-	s.fence("ant", epochFenced)
-	s.apply(&logv1.HostBootOp{NodeId: s.id("ant"), BootId: s.NodeByName("ant").Host.BootId, Epoch: vm.Placement.Epoch})
-	s.wantHost("web", "ant")
+	loseAndReturn := func(s scene) {
+		s.fence("ant", epochFenced)
+		s.apply(&logv1.HostBootOp{NodeId: s.id("ant"), BootId: s.NodeByName("ant").Host.BootId, Epoch: vm.Placement.Epoch})
+		s.wantHost("web", "ant")
+	}
+
+	half := s.fork() // one reported disk is enough to use the directory again
+	half.observe("web", fields{"Disks": old.Disks[:1]})
+	loseAndReturn(half)
+	wantEqual(t, slices.Equal(diskUIDs(half.VM("web")), old.Disks), true)
+
+	cloned := s.fork() // a clone must fill its new disks again
+	cloned.editVM("web", fields{"Restore": &logv1.RestoreFrom{Clone: true, Index: 1, NodeId: s.id("ant")}})
+	loseAndReturn(cloned)
+	cloned.wantVM("web", fields{"Restore.Index": cloned.index})
+
+	loseAndReturn(s)
 	if list := s.Disposals(s.id("ant"), []*logv1.FoundVM{old}); len(list) != 1 || list[0].All || len(list[0].Disks) > 0 {
 		t.Errorf("the host is told %v, and should leave the old disks behind", list)
 	}

@@ -1,6 +1,8 @@
 package mutants
 
 import (
+	"time"
+
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim"
 )
@@ -141,7 +143,7 @@ var All = []Mutant{
 	},
 	{
 		Name: "CopyUnmarked", What: "what comes of a volume bears no mark, and stays when its move has ended",
-		Caught: []string{atRest, noVolume}, Story: volumeStays,
+		Caught: []string{atRest, noVolume}, Story: volumeStays, Config: sim.Config{Patience: storyPatience},
 	},
 	{
 		Name: "LeftBehindEarly", What: "what a source had of a volume goes with the switch, before the target has said that it has all of it",
@@ -257,7 +259,7 @@ var All = []Mutant{
 	},
 	{
 		Name: "AnswersByOrder", What: "an answer goes to the oldest request",
-		Caught: []string{histories, "a request is answered in time", panics},
+		Caught: []string{histories, "a request is answered in time", panics}, Harder: sim.Lagging,
 	},
 	{
 		Name: "StaleRead", What: "linearizable reads are answered from the server's own copy",
@@ -341,11 +343,11 @@ var All = []Mutant{
 	},
 	{
 		Name: "RebootIsFailure", What: "a guest's reboot counts as a failure of its VM",
-		Caught: []string{atRest}, Story: rebootsOnce,
+		Caught: []string{atRest}, Story: rebootsOnce, Config: sim.Config{Patience: storyPatience},
 	},
 	{
 		Name: "WarmUntold", What: "a guest keeps its old identity when the daemon ends during a warm start",
-		Caught: []string{atRest}, Story: crashAfterWarmStart,
+		Caught: []string{atRest}, Story: crashAfterWarmStart, Config: sim.Config{Patience: storyPatience},
 	},
 	{
 		Name: "BootsUnbounded", What: "a host keeps every boot that it has saved",
@@ -433,7 +435,7 @@ var All = []Mutant{
 	},
 	{
 		Name: "MoveWithinOneMachine", What: "a VM is moved live to a node whose ports it needs where it is",
-		Caught: []string{ports}, Harder: sim.Moving,
+		Caught: []string{ports}, Harder: func(c *sim.Config) { sim.Moving(c); c.Mix.OneMachine = true },
 	},
 	{
 		Name: "DeviceTwice", What: "placement does not look whose a device is",
@@ -611,7 +613,7 @@ var All = []Mutant{
 	},
 	{
 		Name: "VolumeSharedForWriting", What: "a volume that a VM writes is given to another one, too",
-		Caught: []string{oneWriter},
+		Caught: []string{oneWriter}, Harder: func(c *sim.Config) { sim.Contended(c); c.Mix.Volumes = true },
 	},
 	{
 		Name: "PlacedAwayFromVolume", What: "a VM is placed where its volume is not",
@@ -740,7 +742,7 @@ var All = []Mutant{
 	},
 	{
 		Name: "AwaitedForever", What: "a word that a hypervisor does not answer is waited for without end",
-		Caught: []string{atRest, quorum},
+		Caught: []string{atRest, quorum}, Harder: func(c *sim.Config) { sim.SoonAtRest(c); c.Mix.ApiHangs = 0.5 },
 	},
 	{
 		Name: "DeadIsAlive", What: "a dead VM is reported as alive",
@@ -860,7 +862,7 @@ var All = []Mutant{
 	},
 	{
 		Name: "RemovedUserStays", What: "the key of a removed user stays valid",
-		Caught: []string{onlyMembers}, Harder: sim.Intruded,
+		Caught: []string{onlyMembers, "an important change has an event"}, Harder: sim.Intruded,
 	},
 	{
 		Name: "TicketForAnyImage", What: "a host with a VM may read all images",
@@ -909,15 +911,15 @@ var All = []Mutant{
 	},
 	{
 		Name: "StaysAtTakenPort", What: "a VM that can't start is not tried on another host",
-		Caught: []string{atRest, quorum},
+		Caught: []string{atRest, quorum}, Harder: func(c *sim.Config) { sim.Contended(c); c.Hosts, c.Mix.PortTaken = 6, 0.2 },
 	},
 	{
 		Name: "KillNotRepeated", What: "a Kill that has failed is not repeated",
-		Caught: []string{atRest, quorum},
+		Caught: []string{atRest, quorum}, Harder: func(c *sim.Config) { sim.Deaf(c); c.Mix.EndFails = 0.5 },
 	},
 	{
 		Name: "RemoveNotRepeated", What: "a Remove that has left the files is not repeated",
-		Caught: []string{atRest, quorum},
+		Caught: []string{atRest, quorum}, Harder: func(c *sim.Config) { sim.SoonAtRest(c); c.Mix.EndFails = 0.5 },
 	},
 	{
 		Name: "StartNotCancelled", What: "a stop waits for the build of a fallback spec",
@@ -1025,7 +1027,11 @@ var All = []Mutant{
 	},
 	{
 		Name: "FinishedIsRepeated", What: "a VM that has ended runs again when its host is lost",
-		Caught: []string{policy}, Harder: func(c *sim.Config) { sim.ShortLives(c); drilled("failover")(c) },
+		Caught: []string{policy}, Harder: func(c *sim.Config) {
+			sim.ShortLives(c)
+			c.Mix.Names, c.Mix.Think, c.Mix.Loose = 40, time.Second/2, false
+			drilled("failover")(c)
+		},
 	},
 	{
 		Name: "LoadIsIgnored", What: "a VM goes to the host with the fewest VMs",
@@ -1070,3 +1076,6 @@ var All = []Mutant{
 func drilled(name string) func(*sim.Config) {
 	return func(c *sim.Config) { c.Mix.Drill = name }
 }
+
+// storyPatience is ample for a story to converge. The default allows for two long leases of an hour.
+const storyPatience = 10 * time.Minute

@@ -411,19 +411,23 @@ func (h *host) handleGrant(from uint64, g *logv1.Grant) {
 	if went {
 		h.countRenewal()
 	}
+	// A late Grant extends nothing, and its settings could bring back a lease length that is about to expire.
+	late := went && sent < h.grantedSyncAt
 	if g.Epoch > h.epoch {
 		h.enterEpoch(g.Epoch)
 	}
 	if sent >= h.grantedSyncAt {
 		h.grantedSyncAt, h.grantedTime = sent, cluster.LeaderTime{Term: g.Term, Logged: g.LoggedTime}
 	}
-	h.settings = g.Settings
 	h.takeVolumeOrders(g)
 	h.takeAssignments(g)
 	h.takeDisposals(g)
 	h.takePreparations(g)
 	h.takeSnapshotList(g)
-	h.extendLeases(sent)
+	if !late {
+		h.settings = g.Settings
+		h.extendLeases(sent)
+	}
 	if went {
 		h.planMatching((*vmm.Unit).Starved)
 	} else {
@@ -448,7 +452,7 @@ func (h *host) updateServers(from uint64, g *logv1.Grant) {
 // enterEpoch discards the leases, observations and revisions of the previous epoch.
 //
 // A restarted daemon enters its old epoch again. The host then adopts every unexpired lease page of
-// that epoch. An expired page ends the epoch if it is needed, and is deleted otherwise.
+// that epoch. An expired page ends the epoch if it is needed before dropUnusedLeases has deleted it.
 func (h *host) enterEpoch(epoch uint64) {
 	h.epoch, h.assignmentRevision, h.hasAssignments = epoch, 0, false
 	h.ackedSequence, h.snapshotRevision, h.appliedSnapshotRevision, h.missingSnapshots = 0, 0, 0, nil

@@ -321,7 +321,7 @@ func TestLeaseCountsFromItsSync(t *testing.T) {
 	overtaken := r.renew().synced().Nonce
 	sent := r.renew().now
 	r.expect(r.wait(second).grant(&logv1.Grant{}).actions(vmm.Extend), extension(sent, shortMs, longMs))
-	r.expectNone(r.grant(&logv1.Grant{Nonce: overtaken}).out.Actions)
+	r.expectNone(r.grant(&logv1.Grant{Nonce: overtaken, Settings: &logv1.Settings{RenewMs: renewMs, LeaseMs: shortMs + 1, LongLeaseMs: longMs}}).out.Actions)
 
 	// A renewal is late after half of the lease.
 	r.wait(shortMs*milli/2 - second).tick().grant(&logv1.Grant{})

@@ -44,6 +44,7 @@ type Daemon struct {
 	nextConn   uint64
 	nextID     uint64
 	observedAt int64 // when the latest observation is delivered
+	extendedAt int64 // when the latest Extend is executed
 	applied    uint64
 	hasWritten bool
 	mustWait   bool // for its address to be recorded

@@ -50,8 +50,8 @@ func (d *Daemon) dispatchAction(a vmm.Action) {
 	w.trace.foldUint(uint64(a.Verb)<<32 ^ a.ID)
 	w.trace.foldString(a.Instance.UID)
 	if a.Verb == vmm.Extend {
-		after := uniformDelay(m.rand, 0, 2*time.Millisecond)
-		w.push(event{at: w.now + after, kind: evExtend, m: m, life: d.life, ref: a})
+		d.extendedAt = max(d.extendedAt, w.now+uniformDelay(m.rand, 0, 2*time.Millisecond))
+		w.push(event{at: d.extendedAt, kind: evExtend, m: m, life: d.life, ref: a})
 		return
 	}
 	if a.Verb == vmm.Prepare {
@@ -766,7 +766,8 @@ func (m *Machine) buildReport(dir *vmDir) vmm.Report {
 		}
 	case dir.bootID != "" && dir.bootID != m.bootID:
 		r.Exit = &vmm.Exit{Code: 137, Reason: "HostRestarted", Message: "its host was restarted, or lost power, while it ran"}
-	case m.hasLapsed(dir):
+	case dir.reason == "Lapsed" || m.hasLapsed(dir):
+		dir.reason = "Lapsed" // the real record keeps the exit, also after the page is deleted
 		r.Exit = &vmm.Exit{Code: 137, Reason: "Lapsed", Message: "the lease of its host passed"}
 	}
 	if dir.bootID == m.bootID {

@@ -386,6 +386,7 @@ const pointTakenOver = "CrashInTakeOver"
 func (g *guest) recordTakeover() {
 	w := g.m.w
 	g.incoming, g.ready, g.paused, g.pausedAt, g.dir.incoming = 0, true, true, w.now, false
+	g.readyAt = g.m.bootTime()
 	for _, v := range g.writableVolumes() {
 		if v.copy == g.instance.Index {
 			g.m.markArrived(v)

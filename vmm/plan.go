@@ -322,7 +322,7 @@ func (u *Unit) planKill(now int64, c Context) *Action {
 func (u *Unit) planRebind(now int64, c Context) *Action {
 	w := u.Want
 	none := w.Lease == logv1.LeaseClass_LEASE_CLASS_NONE
-	if !u.rebindFailed && w.Lease == u.effectiveLease().class && w.Lease == u.Seen.Lease && (none || u.assignedLease() == u.effectiveLease() &&
+	if !u.rebindFailed && u.Seen.PendingLeaseMs == 0 && w.Lease == u.effectiveLease().class && w.Lease == u.Seen.Lease && (none || u.assignedLease() == u.effectiveLease() &&
 		w.LeaseMs == u.Seen.LeaseMs && c.Host.Epoch == u.Seen.Epoch) {
 		return nil
 	}

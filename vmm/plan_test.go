@@ -794,3 +794,16 @@ func TestExitAfterLongRunIsNotABootTimeout(t *testing.T) {
 	r.wantNoMoreOrders()
 	r.wantStatus(stopped, powerOff.Reason, powerOff.Message)
 }
+
+// A Rebind of an earlier daemon may still take effect, until a newer one is confirmed.
+func TestPendingLeaseIsResolvedByRebind(t *testing.T) {
+	r := runningRig(t)
+	wantEqual(t, r.MayUseOtherLease(), false)
+	r.report.PendingLeaseMs = r.Want.LeaseMs
+	r.wantOrders(Rebind)
+	r.finishOrder(Rebind, "")
+	wantEqual(t, r.MayUseOtherLease(), true)
+	r.report.PendingLeaseMs = 0
+	r.wantNoMoreOrders()
+	wantEqual(t, r.MayUseOtherLease(), false)
+}

@@ -362,7 +362,7 @@ func (u *Unit) effectiveLease() bound {
 // MayUseOtherLease reports whether an instance may have or get another lease page than that of the
 // assignment.
 func (u *Unit) MayUseOtherLease() bool {
-	if u.isBusy() || u.reportDeadline != 0 {
+	if u.pendingVerb == Start || u.pendingVerb == Receive || u.pendingVerb == Rebind || u.reportDeadline != 0 {
 		return true
 	}
 	return u.Seen.Liveness == Alive && (u.rebindFailed || u.Seen.PendingLeaseMs != 0 || u.Seen.LeaseMs != u.Want.GetLeaseMs() || u.effectiveLease() != u.assignedLease())

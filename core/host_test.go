@@ -32,7 +32,7 @@ func (r *rig) push(g *logv1.Grant) *rig {
 
 // answer sends g as the answer to a Sync, by default the last one.
 func (r *rig) answer(g *logv1.Grant) *rig {
-	g.Nonce, g.Settings = cmp.Or(g.Nonce, r.synced().Nonce), r.meta.Settings
+	g.Nonce, g.Settings = cmp.Or(g.Nonce, r.synced().Nonce), cmp.Or(g.Settings, r.meta.Settings)
 	return r.push(g)
 }
 

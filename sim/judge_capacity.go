@@ -10,6 +10,9 @@ import (
 
 // judgeCapacity checks at every index that the VMs on a host fit the real machine. The judge keeps
 // its own sums, which must equal the allocation in the state.
+//
+// A restored cluster may find volumes that have grown or moved since its backup. These may exceed a
+// disk, but no VM or snapshot may then add to it.
 type judgeCapacity struct {
 	vms          map[string]held // by name
 	used         map[uint64]held // by node
@@ -17,6 +20,8 @@ type judgeCapacity struct {
 	touchedVMs   []string        // VMs that the step has touched
 	// since has the oldest spec generation that each incarnation has had.
 	since map[incarnation]uint32
+	// lastDisk has the MiB of each node's VMs and snapshots at its last check.
+	lastDisk map[uint64]uint64
 }
 
 type incarnation struct {
@@ -52,7 +57,7 @@ func (j *judgeCapacity) onEntry(w *World, n *newest, v *cluster.State) {
 
 // loadState recomputes and checks all sums from a whole state.
 func (j *judgeCapacity) loadState(w *World, n *newest, v *cluster.State) {
-	*j = judgeCapacity{vms: map[string]held{}, used: map[uint64]held{}, since: j.since}
+	*j = judgeCapacity{vms: map[string]held{}, used: map[uint64]held{}, since: j.since, lastDisk: j.lastDisk}
 	v.VMs("", func(vm *logv1.VM) bool {
 		j.trackVM(vm.Name, vm)
 		j.touchedVMs = append(j.touchedVMs, vm.Name)
@@ -120,6 +125,8 @@ func (j *judgeCapacity) checkNode(w *World, n *newest, v *cluster.State, id uint
 			u.disk += p.DiskMib
 		}
 	}
+	mayExceed := w.generation > 1 && u.disk <= j.lastDisk[id]
+	j.lastDisk[id] = u.disk
 	a := h.GetAllocated()
 	if h == nil && u.vm == 0 {
 		return // no host any more: its volumes are lost
@@ -139,7 +146,7 @@ func (j *judgeCapacity) checkNode(w *World, n *newest, v *cluster.State, id uint
 	}
 	w.judges.judged["capacity"]++
 	factor, c := uint64(n.meta.GetSettings().GetVcpuOvercommitMilli()), w.machineOf(id).capacity
-	if u.vcpus*1000 > uint64(c.Vcpus)*factor || u.memory > c.MemoryMib || u.disk > c.DiskMib {
+	if u.vcpus*1000 > uint64(c.Vcpus)*factor || u.memory > c.MemoryMib || u.disk > c.DiskMib && !mayExceed {
 		w.failRun("capacity is never exceeded", "index %d, %s: placed are %d vcpus, %d MiB memory, %d MiB disk; it has %d (x %d/1000), %d, %d",
 			n.index, node.Name, u.vcpus, u.memory, u.disk, c.Vcpus, factor, c.MemoryMib, c.DiskMib)
 	}

@@ -25,11 +25,11 @@ func (j *judgeDrains) onEntry(w *World, n *newest) {
 	}
 	for _, c := range n.changed {
 		was, is := c.was.GetPlacement(), c.is.GetPlacement()
-		if was != nil && was.Leaving && is != nil && is.Incarnation.GetIndex() != was.Incarnation.GetIndex() &&
+		if was != nil && was.Leaving && is != nil && !keepsPlacement(c.was, c.is) &&
 			is.NodeId == was.NodeId && n.nodes[is.NodeId].GetDrain() != nil {
 			w.failRun("a drain empties its host", "index %d: %s comes back to %s, which is drained", n.index, c.name, is.Node)
 		}
-		if !is.GetLeaving() || was.GetLeaving() && was.Incarnation.GetIndex() == is.Incarnation.GetIndex() {
+		if !is.GetLeaving() || was.GetLeaving() && keepsPlacement(c.was, c.is) {
 			continue
 		}
 		w.judges.judged["drains"]++

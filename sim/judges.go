@@ -64,7 +64,7 @@ var JudgeNames = []string{
 func (j *judges) reset() {
 	*j = judges{judged: map[string]int{}}
 	j.access.commands = map[string]*logv1.Command{}
-	j.capacity.since = map[incarnation]uint32{}
+	j.capacity.since, j.capacity.lastDisk = map[incarnation]uint32{}, map[uint64]uint64{}
 	j.states.at = map[uint64]stateAt{}
 	j.delays.newest, j.delays.built, j.delays.builds = map[string]attempt{}, map[string]uint32{}, map[string]attempt{}
 	j.witness.executed = map[string]uint64{}

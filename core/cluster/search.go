@@ -109,6 +109,9 @@ func (s *State) foundVM(e *entry, vm *logv1.VM, n *logv1.Node, f *logv1.FoundVM)
 		vm = copyVM(s.VM(vm.Name))
 		vm.HostLoss = nil
 	}
+	if vm.Restore.GetNodeId() != n.Id { // a clone has started from its snapshot, and has moved since
+		vm.Restore = nil
+	}
 	s.foundVolumes(e, vm, n.Id, f)
 	changeDisks(vm, func(d *logv1.VMDisk) *logv1.VMDisk {
 		switch uid := reportedUID(d, f); {

@@ -51,7 +51,9 @@ func describeEnvelope(env *logv1.Envelope) string {
 	case *logv1.Envelope_Grant:
 		g := b.Grant
 		word := "Grant"
-		if !g.Granted {
+		if g.Nonce == 0 {
+			word = "push"
+		} else if !g.Granted {
 			word = "refusal (" + g.Refusal + ")"
 		}
 		return fmt.Sprintf("%s to %d: epoch %d, nonce %x, assignments (%d, %d] x %d", word, g.NodeId, g.Epoch, g.Nonce, g.From, g.To, len(g.Assignments))

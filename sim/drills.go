@@ -53,6 +53,7 @@ func (w *World) runDrill(name string) {
 	w.awaitConvergence("desired equals observed", "healing")
 	if !w.isOver() {
 		w.drillAt = w.now
+		w.countEvent("Drill" + upperFirst(name))
 		w.traceText(nil, "drill: "+name)
 		drills[name](w, w.chance.newStream("drill"))
 	}
@@ -232,9 +233,14 @@ func (w *World) runningVMs() (guests []*guest, vms []*logv1.VM) {
 }
 
 // drillHealth makes guests fail their health checks, one after the other. Each VM must be shown as
-// unhealthy after the number of probes in its spec, and not before.
+// unhealthy after the number of probes in its spec, and not before. Single failures between passed
+// probes must not add up.
 func drillHealth(w *World, _ *rand.Rand) {
 	guests, vms := w.runningVMs()
+	for i, g := range guests {
+		g.flaky = vms[i].Spec.Health.GetUnhealthyThreshold() > 1
+	}
+	w.expectNoKill(guests, 30*time.Second, "single failed probes")
 	for i, g := range guests {
 		h, start := vms[i].Spec.Health, w.now
 		if vms[i].Status.Health != logv1.HealthState_HEALTH_STATE_HEALTHY || g.dir.guest != g {
@@ -245,7 +251,7 @@ func drillHealth(w *World, _ *rand.Rand) {
 		w.expect(failuresHandled, limit, vms[i].Name+" is not shown as unhealthy", func() bool {
 			return g.dir.guest != g || w.judges.newest.vms[vms[i].Name].Status.Health == logv1.HealthState_HEALTH_STATE_UNHEALTHY
 		})
-		least := time.Duration(int(h.UnhealthyThreshold)-2) * time.Duration(float64(h.IntervalMs)*1e6/g.m.clock.rate)
+		least := time.Duration(int(h.UnhealthyThreshold)-3) * time.Duration(float64(h.IntervalMs)*1e6/g.m.clock.rate)
 		if took := time.Duration(w.now - start); g.dir.guest == g && (took < least || g.failedProbes < h.UnhealthyThreshold) {
 			w.failRun(failuresHandled, "%s is shown as unhealthy after %v and %d probes, and has the check %v", vms[i].Name, took, g.failedProbes, h)
 		}
@@ -326,11 +332,18 @@ func drillMoves(w *World, r *rand.Rand) {
 	w.awaitConvergence(requestsSucceed, "snapshots and moves")
 }
 
-// drillTeardown deletes all VMs, snapshots, volumes and networks. No request may be refused, and no
-// record or reservation may remain. A cluster of one machine also waits until its files are collected.
+// drillTeardown deletes all VMs, snapshots, volumes and networks. A network must be kept while a VM uses
+// it. No other request may be refused, and no record may remain.
+//
+// A cluster of one machine also waits until its files are collected.
 func drillTeardown(w *World, _ *rand.Rand) {
 	n := &w.judges.newest
 	for _, vm := range sortedValues(n.vms) {
+		for _, a := range n.vms[vm.Name].GetAttachments() {
+			if a.Network != "" && w.tryDelete(&logv1.DeleteNetworkOp{Name: a.Network}).Error == nil && n.vms[vm.Name] != nil {
+				w.failRun("what lives has its address", "the network %s is deleted, and %s is attached to it", a.Network, vm.Name)
+			}
+		}
 		w.mustDelete(&logv1.DeleteVMOp{Name: vm.Name})
 	}
 	w.awaitConvergence(noLeftovers, "the deletion of all VMs")
@@ -366,20 +379,24 @@ var lastingRecords = []string{"a", "ca", "d", "e", "f", "i", "k", "m", "n", "r",
 
 func (w *World) checkCollected(v *cluster.State) {
 	v.Artifacts(func(a *logv1.ArtifactRecord) bool {
-		if a.References == 0 && a.Name == "" && len(a.GetContainer().GetReferences()) == 0 {
+		if isCollectable(a) {
 			w.failRun(noLeftovers, "the file %.8s is still kept after an hour without use", a.Digest)
 		}
 		return true
 	})
 }
 
-// mustDelete sends an operation, and fails the run unless the resource is deleted or gone already.
-func (w *World) mustDelete(what proto.Message) {
+// tryDelete sends an operation of the log, and returns its result.
+func (w *World) tryDelete(what proto.Message) *Operation {
 	m, cmd := what.ProtoReflect(), &logv1.Command{}
 	f := clientOps[slices.IndexFunc(clientOps, func(f protoreflect.FieldDescriptor) bool { return f.Message() == m.Descriptor() })]
 	cmd.ProtoReflect().Set(f, protoreflect.ValueOfMessage(m))
-	op := w.Do(&Operation{Verb: Explore, Name: string(f.Name()), command: cmd})
-	if op.Unknown || op.Error != nil && op.Error.Code != logv1.ErrorCode_ERROR_CODE_NOT_FOUND {
+	return w.Do(&Operation{Verb: Explore, Name: string(f.Name()), command: cmd})
+}
+
+// mustDelete fails the run unless an operation deletes its resource, or finds it gone.
+func (w *World) mustDelete(what proto.Message) {
+	if op := w.tryDelete(what); op.Unknown || op.Error != nil && op.Error.Code != logv1.ErrorCode_ERROR_CODE_NOT_FOUND {
 		w.failRun(noLeftovers, "%v: %v", what, op)
 	}
 }

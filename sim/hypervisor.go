@@ -157,7 +157,7 @@ func (d *Daemon) startProbe(a vmm.Action) {
 	timeout := time.Duration(a.Health.GetTimeoutMs()) * time.Millisecond
 	after := uniformDelay(m.rand, 100*time.Microsecond, timeout/2)
 	dir, ok := m.dirs.Get(a.Instance.UID)
-	fails := !ok || dir.guest == nil || dir.guest.unhealthy || dir.guest.illUntil > w.now
+	fails := !ok || dir.guest == nil || dir.guest.unhealthy || dir.guest.illUntil > w.now || dir.guest.flaky && dir.guest.failedProbes == 0
 	if fails {
 		after = int64(timeout)
 	}

@@ -76,3 +76,8 @@ func (j *judgeArtifacts) checkReferences(w *World, v *cluster.State) {
 	}
 	j.kept = kept
 }
+
+// isCollectable reports whether an artifact has no user, name or tag.
+func isCollectable(a *logv1.ArtifactRecord) bool {
+	return a.References == 0 && a.Name == "" && len(a.GetContainer().GetReferences()) == 0
+}

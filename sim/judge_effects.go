@@ -51,6 +51,9 @@ func (j *judgeEffects) onEntry(w *World, n *newest, entry []cluster.Change) {
 		if !hasRequestedValues(cmd, resp) {
 			w.failRun(hasEffect, "index %d: %s %v returns %v", n.index, name, cmd, resp)
 		}
+		if op, a := cmd.GetAnnounce(), resp.GetArtifact(); op != nil && !op.Gone && isCollectable(a) && a.UnusedSince < n.meta.LoggedTime {
+			w.failRun(hasEffect, "index %d: the upload of the unused file %.8s has not restarted its hour", n.index, a.Digest)
+		}
 		if why := tagsMismatch(cmd, resp); why != "" {
 			w.failRun(hasEffect, "index %d: after %s, %s", n.index, name, why)
 		}

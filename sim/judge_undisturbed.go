@@ -29,8 +29,8 @@ func (j *judgeUndisturbed) onAction(w *World, m *Machine, a vmm.Action) {
 		return
 	}
 	if g.failedProbes == 0 || g.failedProbes < g.failureThreshold {
-		w.failRun("no VM is ended that should run", "%s: %s is ordered for %s, and the state at %d wants it to run there; %d probes in a row have failed, and %d may",
-			m.Name, a.Verb, g.instance, w.judges.newest.index, g.failedProbes, g.failureThreshold)
+		w.failRun("no VM is ended that should run", "%s orders %s for the VM %s (%s), which should run there at index %d. No restart is due, and it is not unhealthy (%d failed probes in a row).",
+			m.Name, a.Verb, w.judges.newest.names[d.uid], g.instance, w.judges.newest.index, g.failedProbes)
 	}
 }
 

@@ -136,6 +136,7 @@ type guest struct {
 	// failureThreshold the number that justifies a stop.
 	illUntil                       int64
 	failedProbes, failureThreshold uint32
+	flaky                          bool  // fails each probe after a passed one
 	answered                       bool  // a probe has succeeded
 	readyAt                        int64 // when it was up, by the clock of its machine
 	pausedAt                       int64

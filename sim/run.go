@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"cmp"
 	"fmt"
 	"io"
 	"runtime/debug"
@@ -211,9 +212,9 @@ func (r Result) Report(out io.Writer, commit string) {
 		fmt.Fprintf(out, "%s:\n  %s\n\n", title, strings.Join(lines, "\n  "))
 	}
 	fmt.Fprintf(out, "BROKEN: %s\n\n%s\n\n", f.Promise, f.Text)
-	list("the faults that struck", r.Struck)
+	list("the faults that struck, without lost messages and other mishaps", r.Struck)
 	list(fmt.Sprintf("the last %d inputs", len(f.Last)), f.Last)
-	fmt.Fprintf(out, "seed %d, profile %s, commit %s, at %v, event %d, trace hash %016x\n", r.Seed, r.Profile, commit, f.At, f.Event, r.Hash)
+	fmt.Fprintf(out, "seed %d, profile %s, commit %s, at %v, event %d, trace hash %016x\n", r.Seed, cmp.Or(r.Profile, "none"), commit, f.At, f.Event, r.Hash)
 	if again := r.Command(); again != "" {
 		fmt.Fprintf(out, "again: %s\n", again)
 	}

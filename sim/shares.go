@@ -68,7 +68,7 @@ func drawShares(s *logv1.VMSpec, mark uint64, rate float64) {
 	if s.GetImage() == nil || float64(lot>>11)/(1<<53) >= rate {
 		return
 	}
-	s.Shares = []*logv1.Share{{Tag: "data", Source: fmt.Sprintf("/srv/%d", lot%4), ReadOnly: lot>>2&1 == 0}}
+	s.Shares = []*logv1.Share{{Tag: "data", Source: []string{"/srv/0", "/srv/1", "/srv/2", "/srv/10"}[lot%4], ReadOnly: lot>>2&1 == 0}}
 }
 
 // startVirtiofsd draws the faults of a guest's virtiofsd, and reports whether it starts.

@@ -16,13 +16,16 @@ var profiles = map[string]func(seed uint64) Config{"swarm": Swarm, "base": Base,
 
 const standardProfile = "swarm"
 
+// ProfileNames returns the names of all profiles, separated by commas.
+func ProfileNames() string { return strings.Join(slices.Sorted(maps.Keys(profiles)), ", ") }
+
 // Profile returns the Config of a seed. The name of the profile may be followed by the only faults
 // to enable: base:Isolate,Drop.
 func Profile(name string, seed uint64) (Config, error) {
 	kind, only, some := strings.Cut(name, ":")
 	draw := profiles[kind]
 	if draw == nil {
-		return Config{}, fmt.Errorf("there is no profile %q: swarm, base, calm, large, moving, exploring and containers are, and base:Isolate,Drop is base with those faults only", kind)
+		return Config{}, fmt.Errorf("the profile %q does not exist; use one of %s", kind, ProfileNames())
 	}
 	c := draw(seed)
 	c.Profile = name

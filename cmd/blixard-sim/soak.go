@@ -52,7 +52,9 @@ func soakCommand(args []string) int {
 		return len(t.failed) < most
 	})
 	fmt.Printf("%d seeds, %v simulated, %d events in %v; %d of them twice\n", t.runs, t.simulated.Round(time.Second), t.events, time.Since(start).Round(time.Second), t.twice)
-	t.printCoverage(os.Stdout)
+	if len(t.failed) == 0 {
+		t.printCoverage(os.Stdout)
+	}
 	if *report != "" {
 		if err := writeReport(*report, &t, time.Since(start)); err != nil {
 			return reportError(err)
@@ -73,7 +75,12 @@ func soakCommand(args []string) int {
 		fmt.Fprintln(os.Stderr, "blixard-sim:", err)
 		return 1
 	}
-	if missing := t.coverageGaps(); len(missing) > 0 {
+	switch missing := t.coverageGaps(); {
+	case len(missing) == 0:
+		fmt.Println("No seed failed.")
+	case t.runs < enoughSeeds:
+		fmt.Printf("No seed failed. Some faults and fields are rare, and need %d seeds.\n", enoughSeeds)
+	default:
 		fmt.Println("INCOMPLETE: " + strings.Join(missing, "; ") + ". Run more seeds.")
 		return 1
 	}

@@ -23,7 +23,7 @@ type worldSelector struct {
 func worldFlags(f *flag.FlagSet) *worldSelector {
 	w := &worldSelector{}
 	f.Uint64Var(&w.seed, "seed", 1, "seed")
-	f.StringVar(&w.profile, "profile", "", "kind of world: swarm, base, calm, large, moving, relocating, exploring or containers; base:Isolate,Drop has only these faults (default: base for each fourth seed, swarm for the others)")
+	f.StringVar(&w.profile, "profile", "", "kind of world: "+sim.ProfileNames()+"; base:Isolate,Drop has only these faults (default: base for each fourth seed, swarm for the others)")
 	f.StringVar(&w.mutant, "mutant", "", "name of a planted bug to activate")
 	f.StringVar(&w.until, "until", "", "stop after this number of events (1234) or at this simulated time (12.5s), without the final checks")
 	return w

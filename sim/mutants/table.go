@@ -1057,6 +1057,18 @@ var All = []Mutant{
 		Name: "UsedPageIsDeleted", What: "a lease page is deleted before its VMs have the new one",
 		Caught: []string{undisturbed}, Harder: drilled("settings"),
 	},
+	{
+		Name: "FailuresAddUp", What: "a passed probe does not reset the count of failed ones",
+		Caught: []string{undisturbed}, Harder: drilled("health"),
+	},
+	{
+		Name: "UploadKeepsHour", What: "a repeated upload does not restart the hour of an unused file",
+		Caught: []string{"a request has its effect"}, Harder: sim.Exploring,
+	},
+	{
+		Name: "LastUserIsIgnored", What: "a network is deleted while one VM uses it",
+		Caught: []string{hasAddress, inUse}, Harder: func(c *sim.Config) { c.Mix.Files, c.Mix.Drill = 1, "teardown" },
+	},
 	// Shims.
 	{
 		Name: "CheckBeforeArm", What: "the shim looks at the page, forks, and then arms its timer",

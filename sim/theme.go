@@ -177,6 +177,7 @@ func Contended(c *Config) {
 	c.useImageVMs()
 	c.Servers, c.Hosts, c.Spares = 1, 1, 0
 	c.Mix.Names, c.Mix.Think, c.Mix.Safety, c.Mix.Moves, c.Mix.Backups = 20, 200*time.Millisecond, time.Minute, 0, 0
+	c.enablePoints(chance{c.Seed}.newStream("contended"), 2, false, actPoints[vmm.Remove].bothNames()...)
 }
 
 // Fickle makes clients change a VM again before its host has reported the previous change.
@@ -224,6 +225,9 @@ func Moving(c *Config) {
 	}
 	c.enablePoints(r, 2, true, points...)
 	c.Mix.Volumes = r.IntN(2) == 0
+	if r.IntN(2) == 0 { // for one crash
+		c.Mix.Points[pickOne(r, leavePoints...)] = false
+	}
 }
 
 // Saving takes and restores snapshots, with failures and daemon crashes.
@@ -241,7 +245,7 @@ func BackingUp(c *Config) {
 	c.Servers, c.Mix.Clients = max(c.Servers, 3), 4
 	c.Mix.Snapshots, c.Mix.Backups, c.Mix.SnapshotFails, c.Mix.Moves, c.Mix.Think = 0.9, 0.6, 0.2, 0, time.Second
 	c.enablePoints(r, 2, true, slices.Concat(pointBrought.bothNames(), actPoints[vmm.Snapshot].bothNames())...)
-	c.Mix.Points[pickOne(r, pointAdded.bothNames()...)] = true // few come that far
+	c.Mix.Points[pointAdded.before], c.Mix.Points[pointAdded.after] = true, true // few come that far
 }
 
 // Intruded has intruders, traitors, and servers that come and go.
@@ -299,7 +303,7 @@ func Containers(c *Config) {
 	c.useImageVMs()
 	c.Servers, c.Hosts = 3, min(c.Hosts, 2)
 	c.Mix.Containers, c.Mix.Clients, c.Mix.Files, c.Mix.Think, c.Mix.Safety = 3, 1, 2, 500*time.Millisecond, 90*time.Second
-	c.Mix.Weights = map[string]int{"Crash": 2, "PowerLoss": 2, "Isolate": 2, "Settle": 6, "HostFull": 1, "GuestDiskFull": 2}
+	c.Mix.Weights = map[string]int{"Crash": 2, "PowerLoss": 2, "Isolate": 2, "Settle": 6, "HostFull": 1, "GuestDiskFull": 2, "Confirmed": 1}
 	c.Mix.Every, c.Mix.Longest, c.Mix.BuildFails = 4*time.Second, time.Minute, 0.1 // a host fails to fetch the image
 }
 
@@ -325,7 +329,7 @@ func Orphans(c *Config) {
 func Ballooning(c *Config) {
 	c.useImageVMs()
 	c.Mix.Names, c.Mix.Renews, c.Mix.Snapshots, c.Mix.Moves, c.Mix.Greedy = 2, 0.6, 0, 0.1, 0.1
-	c.enablePoints(chance{c.Seed}.newStream("ballooning"), 2, true, actPoints[vmm.Balloon].bothNames()...)
+	c.enablePoints(chance{c.Seed}.newStream("ballooning"), 1, true, actPoints[vmm.Balloon].bothNames()...)
 }
 
 // useImageVMs sets up a few image VMs that start reliably, as the base of a theme.

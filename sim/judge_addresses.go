@@ -49,6 +49,9 @@ func (w *World) portsOf(vm *logv1.VM) (list []string) {
 			list = append(list, fmt.Sprintf("%s port %d/%d", where, p.Port, p.Protocol))
 		}
 	}
+	if vm.GetMigration().GetOffline() { // the VM stops before the target opens the ports
+		list = slices.Compact(slices.Sorted(slices.Values(list)))
+	}
 	for _, d := range vm.GetPlacement().GetDevices() {
 		list = append(list, deviceOf(vm, d))
 	}

@@ -86,6 +86,14 @@ func TestStoredCommitIndexIsNotBehindTheState(t *testing.T) {
 	r.expect(r.restart().node.Status().Committed, diskRevision)
 }
 
+// Failed elections can raise the term above the last index.
+func TestVoteAfterRestartKeepsStoredCommitIndex(t *testing.T) {
+	r := newRig(t)
+	r.meta.Applied = diskTerm - 2
+	hard := r.open().campaign().stored().hard
+	r.expect([]uint64{hard.GetVote(), hard.GetCommit()}, selfID, diskTerm-2)
+}
+
 func TestLogKeepsTailBeforeTheDurableState(t *testing.T) {
 	const keep = 3
 	r := newRig(t)

@@ -9,6 +9,7 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -207,6 +208,14 @@ func TestNewLeaderGetsPendingMutationsInOrder(t *testing.T) {
 	r.expect(r.replicate().forwardedTo(r.peer), a, b, c)
 	r.replicate(b).hear(thirdID, raftpb.MsgHeartbeat, &raftpb.Message{Term: proto.Uint64(diskTerm + 1)})
 	r.expect(r.forwardedTo(r.third), a, c)
+}
+
+func TestFirstServerGetsPendingMutationsAsNewLeader(t *testing.T) {
+	r, cmd := newRig(t), cordonCommand(1)
+	first := r.addNode(cluster.FirstID, voting)
+	r.meta.Voters = []uint64{first.Id, selfID, peerID, thirdID}
+	r.open().step(Request{Command: cmd})
+	r.expect(r.hear(first.Id, raftpb.MsgHeartbeat, &raftpb.Message{}).forwardedTo(first), cmd)
 }
 
 func TestOnlyLeaderProposesForwardedClientOperations(t *testing.T) {

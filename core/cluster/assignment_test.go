@@ -43,3 +43,16 @@ func TestUnbuiltSpecIsPlacedWithItsFallback(t *testing.T) {
 	s.observe("web")
 	wantFields(t, s.assigned("bee", "web"), fields{"Runner": s.VM("web").Runner, "Fallback": nil, "RunnerAddresses": nil, "Sources": nil, "Disks.0.Name": "both.img"})
 }
+
+// Load does not require a uid, and the index key of such a VM ends after the revision.
+func TestAssignmentsIncludeLoadedVMWithoutUID(t *testing.T) {
+	s := webScene(t, statelessSpec())
+	loaded, err := Load(func(yield func(key, value []byte) bool) {
+		yield([]byte(metaKey), logv1.Encode(s.Meta()))
+		yield([]byte(nodeKey(s.id("ant"))), logv1.Encode(s.NodeByName("ant")))
+		yield([]byte(vmKey("web")), logv1.Encode(edited(s.VM("web"), fields{"Uid": ""})))
+	})
+	wantEqual(t, err, nil)
+	_, list := loaded.Assignments(s.id("ant"), 0)
+	wantEqual(t, len(list), 1)
+}

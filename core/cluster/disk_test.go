@@ -651,6 +651,17 @@ func TestMissingDiskIsReplacedOnSameHost(t *testing.T) {
 	s.wantEvent("DisksReplaced", "web", "ant", text.DisksReplaced.With("logs"))
 }
 
+func TestCloneIsRestoredAgainWhenOnlyDiskIsReplaced(t *testing.T) {
+	s := newScene(t, "ant", "bee")
+	s.requestCordon("bee", true)
+	s.addVM("web", withDisks(replace, "data"))
+	s.editVM("web", fields{"Restore": &logv1.RestoreFrom{Clone: true, Index: 1, NodeId: s.id("ant")}})
+	s.fence("ant", epochFenced)
+	s.apply(s.bootOf("ant", "boot-ant"))
+	s.wantEvent("DisksReplaced", "web", "ant", text.DisksReplaced.With("data"))
+	s.wantVM("web", fields{"Restore.Index": s.index})
+}
+
 func TestTakeOverTiesVMToHost(t *testing.T) {
 	s := newScene(t, "ant", "bee")
 	op := &logv1.CreateVMOp{Name: "web", Spec: flakeSpec(&logv1.MicrovmConfig{}), TakeOver: &logv1.TakeOver{Node: "bee"}}

@@ -218,6 +218,15 @@ func TestPrebuildHostHasFreeInterfacesAndPorts(t *testing.T) {
 	}
 }
 
+func TestUnplacedVMGetsNoNewPrebuildHosts(t *testing.T) {
+	s := webScene(t, edited(systemSpec(), fields{"OnHostLoss": replace}))
+	s.accept(&logv1.PowerOp{Name: "web"})
+	s.fence("ant", epochFenced)
+	s.accept(&logv1.BuildVMOp{Name: "web", Prebuild: new(uint32(1))})
+	wantEqual(t, s.VM("web").Runner != nil, true)
+	s.wantVM("web", fields{"Placement": nil, "PreparedNodes": nil})
+}
+
 func TestPrebuildHostGetsNewAddressOfHolder(t *testing.T) {
 	s := webScene(t, edited(systemSpec(), fields{"Prebuild": 1}))
 	s.apply(&logv1.SetAddressOp{NodeId: s.id("ant"), Address: "ant:2"})

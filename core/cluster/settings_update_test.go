@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"fmt"
 	"testing"
 
 	"github.com/blixard/blixard/core/text"
@@ -60,4 +61,13 @@ func TestLayerOvercommitReducesReservedDisk(t *testing.T) {
 	s.wantHost("web", "")
 	s.accept(settingsOp(fields{"LayerOvercommitMilli": 20_000}))
 	s.wantVM("web", fields{"Placement.DiskMib": 70 + 600_000/20})
+}
+
+func TestUnrelatedSettingDoesNotRetryPendingVMs(t *testing.T) {
+	s := newScene(t, "ant")
+	for i := range placePerEntry + 1 { // a retry would need a second entry
+		s.addVM(fmt.Sprint("web", i), statelessSpec(onlyOn("bee")))
+	}
+	s.accept(settingsOp(fields{"KillMs": 6000}))
+	wantEqual(t, s.Meta().PlaceMore, false)
 }

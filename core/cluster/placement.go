@@ -161,7 +161,9 @@ func (s *State) fillPortsAndDevices(h *schedule.Host, n schedule.Need, uid strin
 // findTakenInterfaces notes which other VMs of a host have interfaces with the names that a VM needs.
 // The script tap-up of microvm.nix would delete them.
 func (s *State) findTakenInterfaces(h *schedule.Host, n schedule.Need, uid string) {
-	h.Interfaces = map[string]string{}
+	if h.Interfaces = nil; len(n.Interfaces) > 0 {
+		h.Interfaces = map[string]string{}
+	}
 	for _, name := range n.Interfaces {
 		s.Placed(h.ID, func(vm *logv1.VM) bool {
 			if vm.Uid != uid && slices.Contains(vmspec.HostInterfaces(vm.Spec), name) {

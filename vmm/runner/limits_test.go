@@ -1,7 +1,9 @@
 package runner
 
 import (
+	"context"
 	"encoding/json"
+	"maps"
 	"os"
 	"path/filepath"
 	"strconv"
@@ -12,6 +14,7 @@ import (
 	"github.com/blixard/blixard/core"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm"
+	"github.com/blixard/blixard/vmm/runner/qmp"
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/shim/shims"
 	"github.com/blixard/blixard/vmm/shim/vmdir"
@@ -125,7 +128,7 @@ func shimState(t *testing.T, run string) (st shim.State) {
 	return st
 }
 
-// This test measures time with a real guest, so it does not run in parallel.
+// A busy machine also slows a disk without a limit, so the test asks QEMU which disk has which limit.
 func TestDiskLimitThrottlesReads(t *testing.T) {
 	b := newGuestBench(t)
 	a, i := b.imageVM("1-5", "blixard.tick=1s"), newInstance("1-5", 1)
@@ -134,27 +137,36 @@ func TestDiskLimitThrottlesReads(t *testing.T) {
 	}
 	b.must(vmm.Start, i, a)
 	b.awaitReady(i)
-	read := func(device string) time.Duration {
-		t.Helper()
-		begin := time.Now()
-		if _, err := runInGuest(t.Context(), b.h, "1-5", "cat", device); err != nil {
-			t.Fatalf("cat %s: %v", device, err)
-		}
-		return time.Since(begin)
+	if got, want := b.diskRates(i.UID), map[string]uint64{driveID(0): 0, driveID(1): 2 << 20}; !maps.Equal(got, want) {
+		t.Errorf("QEMU has the limits %v, want %v", got, want)
 	}
-	read("/dev/vda")
-	for n := 1; ; n++ {
-		free, bound := read("/dev/vda"), read("/dev/vdb")
-		t.Logf("6 MiB: %v, and %v with 2 MiB/s", free, bound)
-		if bound < 2500*time.Millisecond {
-			t.Fatalf("6 MiB took %v with 2 MiB/s", bound)
-		}
-		if free <= bound/2 {
-			break
-		}
-		if n == 5 { // the retries allow for a busy machine
-			t.Fatalf("6 MiB took %v without a limit, and %v with 2 MiB/s", free, bound)
-		}
+	begin := time.Now()
+	if _, err := runInGuest(t.Context(), b.h, i.UID, "cat", "/dev/vdb"); err != nil {
+		t.Fatal(err)
+	}
+	if took := time.Since(begin); took < 2500*time.Millisecond {
+		t.Errorf("6 MiB took %v with 2 MiB/s", took)
 	}
 	b.must(vmm.Kill, i, a)
+}
+
+// diskRates returns the bytes per second that a running QEMU allows for each drive, or 0 for no limit.
+func (b *bench) diskRates(uid string) map[string]uint64 {
+	b.t.Helper()
+	running := make(chan session, 1)
+	b.h.withVM(uid, func(v *vm) bool { return v.q.push(func() { running <- v.session }) })
+	var drives []struct {
+		Device   string
+		Inserted struct{ BPS uint64 }
+	}
+	if err := (<-running).(*qemuSession).withQMP(b.t.Context(), func(ctx context.Context, c *qmp.Client) error {
+		return c.Execute(ctx, "query-block", nil, &drives)
+	}); err != nil {
+		b.t.Fatal(err)
+	}
+	rates := map[string]uint64{}
+	for _, d := range drives {
+		rates[d.Device] = d.Inserted.BPS
+	}
+	return rates
 }

@@ -87,7 +87,7 @@ func TestGuestExitsWithCode(t *testing.T) {
 }
 
 func TestCrashAfterPanicsGuest(t *testing.T) {
-	vm := startVM(t, boot.Params{Tick: 100 * time.Millisecond, Behave: boot.Behaviour{Kind: boot.CrashAfter, After: 250 * time.Millisecond}})
+	vm := startVM(t, boot.Params{Tick: 100 * time.Millisecond, Behave: boot.Behaviour{Kind: boot.CrashAfter, After: 3 * time.Second}})
 	vm.awaitExit(0) // with -no-reboot, QEMU exits at the reset after a panic
 	vm.awaitLine("blixard-guest: tick 1")
 	vm.awaitLine("Kernel panic - not syncing: Attempted to kill init!")

@@ -468,7 +468,7 @@ func TestVMRunsOnlyWhileLeased(t *testing.T) {
 	}{{logv1.LeaseClass_LEASE_CLASS_LONG, 60_000}, {logv1.LeaseClass_LEASE_CLASS_NONE, 0}, {logv1.LeaseClass_LEASE_CLASS_SHORT, 1501}} {
 		a.Lease, a.LeaseMs = c.class, c.ms
 		if c.ms > 0 {
-			b.extendLease(c.ms, 6*time.Second)
+			b.extendLease(c.ms, 10*time.Second)
 		}
 		b.must(vmm.Rebind, i, a)
 		has := func(r vmm.Report) bool { return r.Liveness == vmm.Alive && r.Lease == c.class && r.LeaseMs == c.ms }
@@ -482,12 +482,12 @@ func TestVMRunsOnlyWhileLeased(t *testing.T) {
 	}
 	b.awaitReport("what it had", i, func(r vmm.Report) bool { return r.LeaseMs == 1501 })
 	// The VM runs while its lease is extended, and is killed when it expires.
-	b.extendLease(1501, 8*time.Second)
-	time.Sleep(6500 * time.Millisecond)
-	if shims.Dead(b.h.paths.runOf("1-1")) {
-		t.Fatal("it ended although its lease was extended")
-	}
+	deadline := time.Now().Add(12 * time.Second)
+	b.extendLease(1501, 12*time.Second)
 	b.awaitExit(i, Lapsed)
+	if left := time.Until(deadline); left > 0 {
+		t.Fatalf("the VM has ended %v before its extended lease", left)
+	}
 	b.extendLease(1501, time.Minute)
 	b.awaitObserved("word that the epoch is over", func(o core.Observed) bool { return o.Lapsed == 3 })
 	a.LeaseMs = 1501

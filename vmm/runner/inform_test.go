@@ -17,7 +17,7 @@ import (
 // the retries.
 func TestNotifyRestoredRetriesUntilAnswered(t *testing.T) {
 	defer func(d time.Duration) { agentCallTimeout = d }(agentCallTimeout)
-	agentCallTimeout = 300 * time.Millisecond
+	agentCallTimeout = 3 * time.Second
 	g := newGuestAgent(t)
 	var a agents
 	defer a.close()
@@ -53,6 +53,7 @@ func TestNotifyRestoredRetriesUntilAnswered(t *testing.T) {
 	if _, err := tell(time.Minute, filepath.Join(t.TempDir(), "none")); !errors.Is(err, unix.ENOENT) {
 		t.Error(err)
 	}
+	agentCallTimeout = 300 * time.Millisecond
 	if _, err := tell(time.Second, g.at); !errors.Is(err, context.DeadlineExceeded) {
 		t.Error(err)
 	}

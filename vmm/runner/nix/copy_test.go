@@ -105,7 +105,9 @@ func init() {
 		if err != nil {
 			return err
 		}
-		b.idleTimeout = 500 * time.Millisecond
+		if slices.Contains(o.Addresses, "silent") { // a real export may start slowly
+			b.idleTimeout = 500 * time.Millisecond
+		}
 		var log bytes.Buffer
 		order := Order{UID: "1-7", Name: "web", Files: []nixflake.File{{Path: "flake.nix", Text: o.Flake}},
 			Want: o.Want, Addresses: o.Addresses, Log: &log}

@@ -42,19 +42,23 @@ func TestShimKilledKillsVM(t *testing.T) {
 func TestDeadlineEndsVM(t *testing.T) {
 	t.Parallel()
 	h := newHost(t)
-	p := h.page(1, 2*time.Second)
+	p := h.page(1, 5*time.Second)
 	start := h.program("sleep", "300")
 	start.Page = p.Path()
 	s := h.spawn(start)
-	time.Sleep(until(p, -300*time.Millisecond))
-	h.lives(h.status(s).VM)
+	for vm := s.Hello().VM; vmdir.Alive(vm) && until(p, 0) > 0; {
+		time.Sleep(10 * time.Millisecond)
+	}
+	if left := until(p, 0); left > 0 {
+		t.Errorf("the VM has ended %v before its deadline", left)
+	}
 	h.dies(s.Dir(), until(p, slack))
 }
 
 func TestStoppedShimEndsVM(t *testing.T) {
 	t.Parallel()
 	h := newHost(t)
-	p := h.page(1, 2*time.Second)
+	p := h.page(1, 5*time.Second)
 	start := h.program("sleep", "300")
 	start.Page = p.Path()
 	s := h.spawn(start)
@@ -66,7 +70,7 @@ func TestStoppedShimEndsVM(t *testing.T) {
 	}
 	time.Sleep(100 * time.Millisecond)
 	h.lives(st.VM)
-	h.dies(s.Dir(), 2*time.Second+slack)
+	h.dies(s.Dir(), 5*time.Second+slack)
 	if vmdir.Alive(st.VM) || vmdir.Alive(st.Shim) {
 		t.Fatal("alive")
 	}

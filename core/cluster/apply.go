@@ -53,7 +53,7 @@ type entry struct {
 	index, term uint64
 	cmd         *logv1.Command
 	eventCount  int
-	// subjectVM is the VM that the entry creates or deletes. Events take its uid from here while it is
+	// subjectVM is the VM that the entry creates. Events take its uid from here while it is
 	// not in the state.
 	subjectVM *logv1.VM
 }

@@ -1,7 +1,6 @@
 package cluster
 
 import (
-	"encoding/binary"
 	"fmt"
 	"net/netip"
 	"slices"
@@ -149,7 +148,7 @@ func (s *State) describeOwner(uid string, me *logv1.VM) string {
 func (s *State) newMac(uid string, i int, mine map[string]bool) string {
 	for try := 0; ; try++ {
 		h := recordHash(uid, []byte{byte(i), byte(try), byte(try >> 8)})
-		mac := strings.ReplaceAll(fmt.Sprintf("02 % x", binary.LittleEndian.AppendUint64(nil, h)[:5]), " ", ":")
+		mac := fmt.Sprintf("02:%02x:%02x:%02x:%02x:%02x", byte(h), byte(h>>8), byte(h>>16), byte(h>>24), byte(h>>32))
 		if _, taken := s.idx.MACOwners.Get(mac); !taken && !mine[mac] {
 			return mac
 		}

@@ -99,8 +99,9 @@ func (s *State) resetVMsAfterRestore(e *entry) {
 		vm = copyVM(vm)
 		vm.RunGeneration += generationGap
 		vm.SpecGeneration += generationGap
-		if isMovingLive(vm) { // the outcome is unknown
+		if isMovingLive(vm) {
 			s.abortMigration(e, vm, nil, text.ClusterWasRestored.With())
+			vm.Migration.OutcomeUnknown = true
 		}
 		if vm.Placement != nil { // the VM may have written disks there since the backup
 			vm.Placement.HasDisks = true

@@ -41,7 +41,7 @@ func startDiskSearch(vm *logv1.VM) {
 	vm.Found, vm.FoundHandedOver, vm.SearchIncomplete = nil, 0, false
 	switch m := vm.Migration; m.GetState() {
 	case logv1.MigrationState_MIGRATION_STATE_CANCELLING, logv1.MigrationState_MIGRATION_STATE_FAILED:
-		if m.Message != text.ClusterWasRestored.With() { // such a move may have continued after the backup
+		if !m.OutcomeUnknown {
 			vm.FailedMove = m.Id
 		}
 	}

@@ -154,7 +154,6 @@ func (s *State) deleteVM(e *entry, op *logv1.DeleteVMOp) *logv1.Response {
 
 // dropVM deletes the record of a VM that has no placement, and releases its artifacts and volumes.
 func (s *State) dropVM(e *entry, vm *logv1.VM) {
-	e.subjectVM = vm
 	s.addReferences(e, inputArtifacts(vm.Spec, vm.Pins), -1)
 	s.setHistory(e, vm.Name, nil)
 	s.releasePrebuildHosts(e, vm)

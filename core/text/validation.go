@@ -72,7 +72,6 @@ var (
 	QEMUTooManyDevices    = define("QEMUTooManyDevices", "QEMU's microvm machine supports at most 20 volumes and networks together", "use fewer, or cloud-hypervisor")
 	RangeInvalid          = define("RangeInvalid", "%[1]q is not a range of IPv4 addresses", "write it like 10.1.0.0/24")
 	RangeReserved         = define("RangeReserved", "%[1]s is a reserved range", "use a private range, such as 10.1.0.0/24")
-	RangeSpelling         = define("RangeSpelling", "%[1]q is not in the usual form", "write %[2]s")
 	RangeStart            = define("RangeStart", "%[1]s is not the first address of its range", "write %[2]s")
 	ReadOnlyBlankDisk     = define("ReadOnlyBlankDisk", "a disk without a source can't be read-only, because it is empty", "add a source, or remove read_only")
 	ReadOnlyBlankVolume   = define("ReadOnlyBlankVolume", "a new volume can't be read-only, because it is empty", "use an existing image without size_mib, or remove read_only")

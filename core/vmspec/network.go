@@ -32,8 +32,6 @@ func ValidateNetwork(name string, spec *logv1.NetworkSpec) *logv1.Error {
 		return invalidField("spec.cidr", text.PrefixOutOfRange, prefix.Bits())
 	case prefix != prefix.Masked():
 		return invalidField("spec.cidr", text.RangeStart, prefix.Addr(), prefix.Masked().String())
-	case prefix.String() != spec.Cidr:
-		return invalidField("spec.cidr", text.RangeSpelling, spec.Cidr, prefix.String())
 	case prefix.Addr().IsLoopback() || prefix.Addr().IsMulticast() || prefix.Addr().IsUnspecified() || prefix.Addr().IsLinkLocalUnicast():
 		return invalidField("spec.cidr", text.RangeReserved, prefix.String())
 	}

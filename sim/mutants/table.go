@@ -1069,6 +1069,22 @@ var All = []Mutant{
 		Name: "LastUserIsIgnored", What: "a network is deleted while one VM uses it",
 		Caught: []string{hasAddress, inUse}, Harder: func(c *sim.Config) { c.Mix.Files, c.Mix.Drill = 1, "teardown" },
 	},
+	{
+		Name: "RestartEndsEpoch", What: "a restarted daemon treats its unexpired leases as expired",
+		Caught: []string{"a short disturbance ends no VM"}, Harder: drilled("restart"),
+	},
+	{
+		Name: "DryRunStopsLocal", What: "the dry run of a drain always shows that VMs with local data are stopped",
+		Caught: []string{"a drain does what its dry run shows"}, Harder: drilled("drain"),
+	},
+	{
+		Name: "DiskShrinks", What: "an update makes a disk smaller",
+		Caught: []string{keepsBytes}, Harder: sim.Exploring,
+	},
+	{
+		Name: "NewVMsWait", What: "after a restore, new VMs also wait for the old leases",
+		Caught: []string{atRest}, Harder: sim.Disasters,
+	},
 	// Shims.
 	{
 		Name: "CheckBeforeArm", What: "the shim looks at the page, forks, and then arms its timer",

@@ -5357,8 +5357,10 @@ type Migration struct {
 	HandedOverAt uint64 `protobuf:"varint,17,opt,name=handed_over_at,json=handedOverAt,proto3" json:"handed_over_at,omitempty"`
 	// Log index at which the assignment of other's host last changed.
 	AssignmentRevision uint64 `protobuf:"varint,18,opt,name=assignment_revision,json=assignmentRevision,proto3" json:"assignment_revision,omitempty"`
-	unknownFields      protoimpl.UnknownFields
-	sizeCache          protoimpl.SizeCache
+	// A restore of the cluster has cancelled the migration, which may have succeeded after the backup.
+	OutcomeUnknown bool `protobuf:"varint,19,opt,name=outcome_unknown,json=outcomeUnknown,proto3" json:"outcome_unknown,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *Migration) Reset() {
@@ -5515,6 +5517,13 @@ func (x *Migration) GetAssignmentRevision() uint64 {
 		return x.AssignmentRevision
 	}
 	return 0
+}
+
+func (x *Migration) GetOutcomeUnknown() bool {
+	if x != nil {
+		return x.OutcomeUnknown
+	}
+	return false
 }
 
 // MigrationProgress shows how much of a guest has been sent.
@@ -6154,7 +6163,7 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"written_by\x18\x06 \x01(\v2\x1b.blixard.log.v1.IncarnationR\twrittenBy\x12\x18\n" +
 	"\amissing\x18\a \x01(\tR\amissing\x12\x1a\n" +
 	"\breplaces\x18\b \x01(\tR\breplaces\x12\x1c\n" +
-	"\ttake_over\x18\xac\x02 \x01(\tR\btakeOver\"\x87\x05\n" +
+	"\ttake_over\x18\xac\x02 \x01(\tR\btakeOver\"\xb0\x05\n" +
 	"\tMigration\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x124\n" +
 	"\x05state\x18\x02 \x01(\x0e2\x1e.blixard.log.v1.MigrationStateR\x05state\x12\x18\n" +
@@ -6176,7 +6185,8 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\vdowntime_ms\x18\x10 \x01(\rR\n" +
 	"downtimeMs\x12$\n" +
 	"\x0ehanded_over_at\x18\x11 \x01(\x04R\fhandedOverAt\x12/\n" +
-	"\x13assignment_revision\x18\x12 \x01(\x04R\x12assignmentRevision\"\x83\x01\n" +
+	"\x13assignment_revision\x18\x12 \x01(\x04R\x12assignmentRevision\x12'\n" +
+	"\x0foutcome_unknown\x18\x13 \x01(\bR\x0eoutcomeUnknown\"\x83\x01\n" +
 	"\x11MigrationProgress\x12\x1d\n" +
 	"\n" +
 	"sent_bytes\x18\x01 \x01(\x04R\tsentBytes\x12\x1d\n" +

@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_vm_proto_rawDesc)-14518) + uint(14518-len(file_blixard_log_v1_vm_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_vm_proto_rawDesc)-14559) + uint(14559-len(file_blixard_log_v1_vm_proto_rawDesc))
 
 func (x *Artifact) sizeWire() (n int) {
 	if x == nil {
@@ -3170,6 +3170,9 @@ func (x *Migration) sizeWire() (n int) {
 	if x.AssignmentRevision != 0 {
 		n += 2 + protowire.SizeVarint(uint64(x.AssignmentRevision))
 	}
+	if x.OutcomeUnknown {
+		n += 2 + 1
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -3179,6 +3182,10 @@ func (x *Migration) writeWire(b []byte, i int) int {
 		return i
 	}
 	i = putBytes(b, i, x.unknownFields)
+	if x.OutcomeUnknown {
+		i = putBool(b, i, x.OutcomeUnknown)
+		i = putVarint(b, i, 152)
+	}
 	if x.AssignmentRevision != 0 {
 		i = putVarint(b, i, uint64(x.AssignmentRevision))
 		i = putVarint(b, i, 144)

@@ -1,7 +1,6 @@
 package mutants
 
 import (
-	"bytes"
 	"go/ast"
 	"go/parser"
 	"go/token"
@@ -134,39 +133,17 @@ func TestTableMatchesPlantedBugs(t *testing.T) {
 	}
 }
 
-// The programs of production carry none of the bugs: not even their names.
+// Each planted bug calls package mutant, so a program that doesn't import it has none. A search for
+// the names in a program would prove nothing: without the build tag, the compiler drops them.
 func TestProductionHasNoPlantedBugs(t *testing.T) {
-	if testing.Short() {
-		t.Skip("builds programs")
-	}
-	dir := t.TempDir()
-	build := func(name string, flags ...string) []byte {
-		out := filepath.Join(dir, "program")
-		cmd := exec.Command("go", append(append([]string{"build", "-o", out}, flags...), "github.com/blixard/blixard/cmd/"+name)...)
-		if b, err := cmd.CombinedOutput(); err != nil {
-			t.Fatalf("%v: %v\n%s", cmd.Args, err, b)
-		}
-		b, err := os.ReadFile(out)
+	const module = "github.com/blixard/blixard/"
+	for program, want := range map[string]bool{"blixard": false, "blixard-guest": false, "blixard-shim": false, "blixard-sim": true} {
+		out, err := exec.Command("go", "list", "-deps", module+"cmd/"+program).CombinedOutput()
 		if err != nil {
-			t.Fatal(err)
+			t.Fatalf("go list: %v\n%s", err, out)
 		}
-		return b
-	}
-	found := func(b []byte) (names []string) {
-		for _, m := range All {
-			if bytes.Contains(b, []byte(m.Name)) {
-				names = append(names, m.Name)
-			}
+		if got := slices.Contains(strings.Fields(string(out)), module+"sim/mutant"); got != want {
+			t.Errorf("%s imports sim/mutant: %t, want %t; scripts/mutants save removes planted bugs", program, got, want)
 		}
-		return names
-	}
-	for _, name := range []string{"blixard", "blixard-shim"} {
-		if names := found(build(name)); len(names) > 0 {
-			t.Errorf("%s carries %v", name, names)
-		}
-	}
-	// Control: the search does find the names in a program with the bugs.
-	if names := found(build("blixard-sim", "-tags", "mutants")); len(names) != len(All) {
-		t.Errorf("a program with all of them seems to carry only %v", names)
 	}
 }

@@ -36,7 +36,7 @@ func (j *judgePolicy) checkFinished(w *World, n *newest, vm *logv1.VM) {
 	p, st, exit := vm.Placement, vm.Status, j.lastExit[vm.Uid]
 	switch was := j.finished[vm.Uid]; {
 	case was == nil:
-		reported := st.Reason == "Exited" && st.AssignmentRevision == vm.AssignmentRevision && st.Attempt == exit.instance.Attempt
+		reported := (st.Reason == "Exited" || st.Reason == "Crashed") && st.AssignmentRevision == vm.AssignmentRevision && st.Attempt == exit.instance.Attempt
 		if reported && vm.Run && !p.GetLeaving() && vm.Migration.GetOther() == nil && exit.run == requestedRuns(vm) && forbidsRestart(vm.Spec.Restart, st.Phase == logv1.Phase_PHASE_STOPPED) {
 			j.finished[vm.Uid] = vm
 		}

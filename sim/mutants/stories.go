@@ -565,6 +565,18 @@ func rebootsOnce(s *sim.Story) {
 	s.Rest()
 }
 
+// A VM with the restart policy never has ended, and then its host is lost.
+func loseHostOfFinishedVM(s *sim.Story) {
+	vm := sim.ReplaceVM()
+	vm.Restart = logv1.RestartPolicy_RESTART_POLICY_NEVER
+	s.Order(sim.Create, "a", vm)
+	_, host := s.AwaitRunning("a")
+	s.Strike(sim.GuestCrash{Node: host.N()})
+	s.Pass(5 * time.Second)
+	s.Strike(sim.Isolate{Node: host.N(), For: time.Minute})
+	s.Pass(time.Minute)
+}
+
 // runOnFourthNode runs a VM on n4, which is not a server.
 func runOnFourthNode(s *sim.Story, vm *logv1.VMSpec) *sim.Machine {
 	host := s.Machines()[3]

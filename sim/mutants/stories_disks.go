@@ -156,3 +156,14 @@ func volumeOnUnknownHost(s *sim.Story) {
 	vm.GetImage().Disks = nil
 	moveToUnknownHost(s, vm)
 }
+
+// An update asks for a smaller disk.
+func shrinkDisk(s *sim.Story) {
+	s.UploadImage()
+	vm := sim.ImageVM()
+	vm.GetImage().Disks[0].SizeMib *= 2
+	s.Order(sim.Create, "a", vm)
+	s.AwaitRunning("a")
+	s.Ask(sim.Update, "a", sim.ImageVM())
+	s.Pass(5 * time.Second)
+}

@@ -1027,11 +1027,7 @@ var All = []Mutant{
 	},
 	{
 		Name: "FinishedIsRepeated", What: "a VM that has ended runs again when its host is lost",
-		Caught: []string{policy}, Harder: func(c *sim.Config) {
-			sim.ShortLives(c)
-			c.Mix.Names, c.Mix.Think, c.Mix.Loose = 40, time.Second/2, false
-			drilled("failover")(c)
-		},
+		Caught: []string{policy}, Story: loseHostOfFinishedVM,
 	},
 	{
 		Name: "LoadIsIgnored", What: "a VM goes to the host with the fewest VMs",
@@ -1079,7 +1075,7 @@ var All = []Mutant{
 	},
 	{
 		Name: "DiskShrinks", What: "an update makes a disk smaller",
-		Caught: []string{keepsBytes}, Harder: sim.Exploring,
+		Caught: []string{keepsBytes}, Story: shrinkDisk,
 	},
 	{
 		Name: "NewVMsWait", What: "after a restore, new VMs also wait for the old leases",

@@ -81,6 +81,8 @@ func describeObserved(o core.Observed) string {
 	var words []string
 	if o.Inventory {
 		words = append(words, "inventory")
+	} else if o.Facts != nil {
+		words = append(words, "the facts of its host")
 	}
 	for _, r := range o.Reports {
 		s := fmt.Sprintf("%s %s", r.Instance, r.Liveness)

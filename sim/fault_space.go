@@ -32,10 +32,15 @@ func (f HostFull) injectInto(w *World) bool {
 	return true
 }
 
-// reportFacts makes a running daemon report its host facts again, unless an observation is pending.
+// reportFacts makes the daemon report its host facts again. A real daemon measures the disk
+// repeatedly, so a pause or a pending observation only delays the report.
 func (m *Machine) reportFacts() {
-	if m.daemon != nil && !m.daemon.paused && m.w.now >= m.daemon.observedAt {
-		m.daemon.sendObservation(core.Observed{Facts: m.w.mutateFacts(m.hostFacts())})
+	switch d := m.daemon; {
+	case d == nil: // the inventory of the next daemon has the facts
+	case d.paused || m.w.now < d.observedAt:
+		d.runLater(max(0, d.observedAt-m.w.now), m.reportFacts)
+	default:
+		d.sendObservation(core.Observed{Facts: m.w.mutateFacts(m.hostFacts())})
 	}
 }
 

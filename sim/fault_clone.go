@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"github.com/tidwall/btree"
+
+	"github.com/blixard/blixard/core/hosttest"
 )
 
 func init() { registerFaults(Clone{}) }
@@ -43,6 +45,7 @@ func (f Clone) injectInto(w *World) bool {
 	c.capacity = m.capacity // the same size, because existing placements are not checked again
 	c.softwareOf = m.softwareIndex()
 	c.dirs = btree.NewMap[string, *vmDir](0)
+	c.contract = hosttest.Contract{} // the earlier reports of c were about other files
 	c.volumes = maps.Clone(m.volumes)
 	// any order: each alike
 	for uid, v := range c.volumes {

@@ -94,7 +94,7 @@ func (s *State) foundVM(e *entry, vm *logv1.VM, n *logv1.Node, f *logv1.FoundVM)
 		return
 	}
 	if isStandbyOn(vm, n.Id) { // the backup was made before its move had ended
-		to := copyNode(n)
+		to := copyNode(s.Node(n.Id)) // an earlier VM of the report may have changed the node
 		s.releaseStandby(e, vm, to, text.MovedBeforeRestore.With(n.Name))
 		s.putRecord(nodeKey(to.Id), to)
 		vm = copyVM(s.VM(vm.Name))

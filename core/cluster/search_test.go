@@ -229,3 +229,21 @@ func TestUnmadeDiskIsMissingIfVMHasRunOnLaterHost(t *testing.T) {
 		s.wantVM("web", fields{"Searching": false, "Disks.0.Made": !neverRun, "Disks.0.Missing": missing})
 	}
 }
+
+func TestOneReportEndsSeveralUnfinishedMoves(t *testing.T) {
+	old := newScene(t, "ant")
+	names := []string{"db", "web"}
+	for _, name := range names {
+		old.runVM(name, statefulSpec())
+	}
+	old.addHost("bee")
+	var files []*logv1.FoundVM
+	for _, name := range names {
+		old.accept(&logv1.MigrateVMOp{Name: name})
+		files = append(files, old.filesOf(name, fields{"Incarnation.Index": old.index}))
+	}
+	s := old.restored()
+	s.reportFound("bee", files...)
+	wantEqual(t, s.NodeByName("bee").Host.Instances, 0)
+	wantEqual(t, s.NodeByName("bee").Host.Allocated.MemoryMib, 0)
+}

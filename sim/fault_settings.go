@@ -12,6 +12,10 @@ import (
 
 func init() { registerFaults(Settle{}, Relabel{}) }
 
+// longestKill is how long a guest can run after its SIGKILL. It is the smallest kill time that the
+// settings allow, so each setting is true of the simulated machines.
+const longestKill = 5 * time.Second
+
 // Settle changes the settings of a running cluster. Drift is in ppm, the overcommits are in
 // thousandths, and 0 keeps a value. The cluster rejects the change if a VM has a shorter lease of
 // its own. Simulated clocks never drift more than the smallest Drift.

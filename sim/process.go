@@ -494,9 +494,9 @@ func (g *guest) kill() {
 		return
 	}
 	g.dying = true
-	w, longest := g.m.w, time.Duration(g.m.w.settings.GetKillMs())*time.Millisecond
+	w := g.m.w
 	after := uniformDelay(g.m.rand, 100*time.Microsecond, 50*time.Millisecond)
-	if slow, ok := w.drawMishap("SlowKill", g.m.asPlace(), w.mix.SlowKill, 0, longest); ok {
+	if slow, ok := w.drawMishap("SlowKill", g.m.asPlace(), w.mix.SlowKill, 0, longestKill); ok {
 		after = int64(slow)
 	}
 	w.push(event{at: w.now + after, kind: evDead, m: g.m, life: g.life, n: 9, ref: g})

@@ -69,11 +69,18 @@ func (j *judgePlaced) checkPriority(w *World, n *newest, vm *logv1.VM) {
 	for _, name := range slices.Sorted(maps.Keys(n.waiting)) {
 		o := n.waiting[name]
 		if o.Spec.GetProcess() != nil && o.Spec.Priority > vm.Spec.Priority &&
-			o.Spec.Vcpus <= vm.Spec.Vcpus && o.Spec.MemoryMib <= vm.Spec.MemoryMib && len(o.Spec.Require) == 0 {
+			o.Spec.Vcpus <= vm.Spec.Vcpus && o.Spec.MemoryMib <= vm.Spec.MemoryMib && len(o.Spec.Require) == 0 && !waitsForDisk(o, vm.Placement.NodeId) {
 			w.failRun("a higher priority is placed first", "index %d: %s (priority %d) is placed on %s, and %s (priority %d), which needs no more, waits",
 				n.index, vm.Name, vm.Spec.Priority, vm.Placement.Node, o.Name, o.Spec.Priority)
 		}
 	}
+}
+
+// waitsForDisk reports whether an unplaced VM can't run on a node, because it needs a disk that is
+// missing or on another host.
+func waitsForDisk(vm *logv1.VM, node uint64) bool {
+	return vm.Spec.OnHostLoss != logv1.OnHostLoss_ON_HOST_LOSS_REPLACE &&
+		slices.ContainsFunc(vm.Disks, func(d *logv1.VMDisk) bool { return d.Missing != "" || d.Made && d.NodeId != node })
 }
 
 func (j *judgePlaced) checkGuestsOf(w *World, uid string) {

@@ -420,9 +420,10 @@ func (d *vmDir) adoptMove() {
 //   - The target's disks have every acknowledged write, whether the guest resumes or restarts.
 type judgeMigrations struct {
 	handed map[shim.Instance]bool
-	runner map[uint64]string // the Nix runner at the handover, by migration id
-	memory map[uint64]uint64 // the memory at the handover, by migration id
-	disks  map[uint64]uint64 // the disk content at the handover, until the target has run
+	// The other maps are by the incarnation on the target, whose index is the id of the migration.
+	runner map[incarnation]string // the Nix runner at the handover
+	memory map[incarnation]uint64 // the memory at the handover
+	disks  map[incarnation]uint64 // the disk content at the handover, until the target has run
 }
 
 const everyWrite = "the running copy has every acknowledged write"
@@ -515,9 +516,10 @@ func (j *judgeMigrations) hasReservation(g *guest, vm *logv1.VM) bool {
 }
 
 func (j *judgeMigrations) onHandover(g *guest, disks bool) {
-	j.handed[g.instance], j.memory[g.dir.handedOver], j.runner[g.dir.handedOver] = true, g.memory, g.runner
+	target := incarnation{g.instance.UID, g.dir.handedOver}
+	j.handed[g.instance], j.memory[target], j.runner[target] = true, g.memory, g.runner
 	if disks {
-		j.disks[g.dir.handedOver] = g.currentData()
+		j.disks[target] = g.currentData()
 	}
 }
 
@@ -531,10 +533,11 @@ func (j *judgeMigrations) onResume(w *World, g *guest) {
 func (j *judgeMigrations) onTakeover(w *World, g *guest) {
 	w.judges.judged["migrations"]++
 	w.countEvent("TakenOver")
-	if memory, ok := j.memory[g.instance.Index]; !ok || memory != g.memory {
+	target := incarnation{g.instance.UID, g.instance.Index}
+	if memory, ok := j.memory[target]; !ok || memory != g.memory {
 		w.failRun("a guest continues with its memory", "%s: %s has memory %d, and what was handed over had %d (%t)", g.m.Name, g.instance, g.memory, memory, ok)
 	}
-	if runner := j.runner[g.instance.Index]; runner != g.runner {
+	if runner := j.runner[target]; runner != g.runner {
 		w.failRun("a guest continues with what was built for it", "%s: %s has %q, and was handed over with %q", g.m.Name, g.instance, g.runner, runner)
 	}
 	if g.runner != "" {
@@ -545,13 +548,14 @@ func (j *judgeMigrations) onTakeover(w *World, g *guest) {
 
 // onGuestStart checks the disks of a migrated VM, and that only the permitted instance runs.
 func (j *judgeMigrations) onGuestStart(w *World, g *guest) {
-	if wrote, ok := j.disks[g.instance.Index]; ok && g.dir.restored == 0 && g.dir.restoring == 0 {
+	target := incarnation{g.instance.UID, g.instance.Index}
+	if wrote, ok := j.disks[target]; ok && g.dir.restored == 0 && g.dir.restoring == 0 {
 		w.judges.judged["migrations"]++
 		w.countEvent("MovedWithDisks")
 		if g.dir.data != wrote {
 			w.failRun(everyWrite, "%s: %s runs with disks that hold %x; %x had been written when it was handed over", g.m.Name, g.instance, g.dir.data, wrote)
 		}
-		delete(j.disks, g.instance.Index)
+		delete(j.disks, target)
 	}
 	if g.memory != 0 && g.incoming == 0 && !g.migratedIn && j.handed[g.instance] {
 		w.failRun("a guest never continues after its hand-over", "%s: %s is started", g.m.Name, g.instance)

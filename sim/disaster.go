@@ -121,21 +121,24 @@ func (w *World) isIdle() bool {
 // Such a guest has no lease, or a longer one than the backup allows for. The guest may be yet to start.
 func (w *World) hasUnboundedGuest(m *Machine) bool {
 	s := w.backup.Meta().Settings
-	wait := max(w.backup.SettledAfter(), cluster.Window(s, s.LongLeaseMs)) // the documented wait, also if SettledAfter has a bug
-	binds := func(b bound) bool {
-		return b.class != logv1.LeaseClass_LEASE_CLASS_NONE && cluster.Window(s, b.ms) <= wait
+	binds := func(uid string, b bound) bool {
+		longest := max(s.LeaseMs, s.LongLeaseMs)
+		if p := w.backup.VMByUID(uid).GetPlacement(); p.GetNodeId() == m.id {
+			longest = max(longest, p.GetLeaseMs())
+		}
+		return b.class != logv1.LeaseClass_LEASE_CLASS_NONE && b.ms <= longest
 	}
 	if d := m.daemon; d != nil {
 		pending := sortedValues(d.builds)
 		for _, o := range sortedValues(d.work) {
 			pending = append(pending, o.queue...)
 		}
-		if slices.ContainsFunc(pending, func(a vmm.Action) bool { return a.Assignment != nil && !binds(boundBy(a)) }) {
+		if slices.ContainsFunc(pending, func(a vmm.Action) bool { return a.Assignment != nil && !binds(a.Instance.UID, boundBy(a)) }) {
 			return true
 		}
 	}
 	return slices.ContainsFunc(m.dirs.Values(), func(d *vmDir) bool {
-		return !binds(d.bound) || d.nextBound != nil && !binds(*d.nextBound)
+		return !binds(d.uid, d.bound) || d.nextBound != nil && !binds(d.uid, *d.nextBound)
 	})
 }
 

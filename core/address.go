@@ -348,7 +348,8 @@ func (s *server) callAbsentHosts() {
 
 // searchServers tries Config.ServerAddresses while no server answers this host.
 func (h *host) searchServers() {
-	if h.server == nil && len(h.cfg.ServerAddresses) > 0 && !h.removed && h.now.Boot-h.lastAnswerAt > 2*defaultRenew {
+	renew := max(defaultRenew, int64(h.settings.GetRenewMs())*milli)
+	if h.server == nil && len(h.cfg.ServerAddresses) > 0 && !h.removed && h.now.Boot-h.lastAnswerAt > 2*renew {
 		h.sendHellos(h.servers, &logv1.Hello{Address: h.ownAddress()})
 	}
 }

@@ -135,6 +135,14 @@ func TestHostWithoutAnswersTriesConfiguredAddresses(t *testing.T) {
 	r.expectNone(r.answer(&logv1.Grant{Removed: true}).wait(helloInterval).tickHellos())
 }
 
+func TestHostSearchesNoServerBetweenSlowRenewals(t *testing.T) {
+	r := newRig(t)
+	r.cfg.ServerAddresses = []string{"new"}
+	slow := &logv1.Settings{RenewMs: 10_000, LeaseMs: 30_000, LongLeaseMs: 60_000}
+	r.join(r.host, r.peer).step(Observed{Inventory: true}).wait(milli).grant(&logv1.Grant{Settings: slow})
+	r.expectAfter(20*second+1, r.tickHellos, "key12 at address12", "key12 at new")
+}
+
 func TestOnlyNodeRecordsItsOwnMove(t *testing.T) {
 	r := newRig(t).with(hasMoved)
 	maps.DeleteFunc(r.records, func(_ string, m proto.Message) bool { return m != r.meta && m != r.self })

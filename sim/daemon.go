@@ -41,6 +41,7 @@ type Daemon struct {
 	preparing  vmm.Action
 	waiting    map[uint64]*request  // by Request.ID
 	conns      map[uint64]*shimWait // the adapter's open requests to shims
+	syncTimes  map[uint64]int64     // by nonce: the boot time at which a Sync was sent
 	nextConn   uint64
 	nextID     uint64
 	observedAt int64 // when the latest observation is delivered
@@ -65,7 +66,7 @@ func (m *Machine) startDaemon() {
 	}
 	d := &Daemon{
 		m: m, life: m.nextProcessID(), work: map[string]*orders{}, builds: map[string]vmm.Action{}, waiting: map[uint64]*request{},
-		conns: map[uint64]*shimWait{}, saving: map[string]*saving{}, freezing: map[string]*freezing{},
+		conns: map[uint64]*shimWait{}, syncTimes: map[uint64]int64{}, saving: map[string]*saving{}, freezing: map[string]*freezing{},
 		seenVolumes: map[string]bool{}, importing: map[string]bool{},
 	}
 	cfg := core.Config{
@@ -177,6 +178,7 @@ func (d *Daemon) stepNode(in core.Input) {
 		m.stopDaemon(true)
 		return
 	}
+	w.judges.leases.onStep(w, d, in, &out)
 	w.checkStep(d, &out)
 	if out.Write != nil && (m.crashesAt(pointWrite.before) || !d.writeBatch(*out.Write) || m.crashesAt(pointWrite.after)) {
 		return

@@ -13,6 +13,7 @@ import (
 
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/shim"
 )
 
 // While faults overlap, almost any delay or expired lease is legitimate. So a run ends with a
@@ -281,8 +282,35 @@ func drillCrash(w *World, _ *rand.Rand) {
 			})
 		}
 	}
+	if i := slices.IndexFunc(vms, func(vm *logv1.VM) bool {
+		return vm.Spec.Restart != logv1.RestartPolicy_RESTART_POLICY_NEVER && !vm.Spec.DeleteAfterEnd
+	}); i >= 0 {
+		w.restartInBackoff(vms[i])
+	}
 	w.RunFor(stableRun + 10*time.Second) // the failures must then be forgotten
 	w.awaitConvergence(failuresHandled, "the crash of guests")
+}
+
+// restartInBackoff crashes a VM until its next attempt is seconds away, and then restarts it. The
+// request must end the delay.
+func (w *World) restartInBackoff(vm *logv1.VM) {
+	status := func() *logv1.VMStatus { return w.judges.newest.vms[vm.Name].GetStatus() }
+	var crashed shim.Instance
+	for range 2 {
+		if !w.RunUntil(time.Minute, func() bool { uid, _ := w.Running(vm.Name); return uid != "" && w.running[uid][0].instance != crashed }) {
+			return // the VM fails for another reason
+		}
+		g := w.running[vm.Uid][0]
+		crashed = g.instance
+		g.terminateWith(signalStatus(11))
+	}
+	w.expect(failuresHandled, roundTrips, "the crash of "+vm.Name+" is not shown", func() bool {
+		return status().GetLastFailure().GetAttempt() == crashed.Attempt
+	})
+	w.Do(&Operation{Verb: Restart, Name: vm.Name})
+	w.expect(ordersArrive, roundTrips, "the restart of "+vm.Name+" has not ended its backoff", func() bool {
+		return status().Phase == logv1.Phase_PHASE_BUILDING || status().Attempt > crashed.Attempt
+	})
 }
 
 // drillDrain drains a host, and restores it. The drain must begin as its dry run has shown, up to the

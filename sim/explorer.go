@@ -245,6 +245,9 @@ func (d drawer) drawVMSpec(name string) *logv1.VMSpec {
 	if len(s.Volumes) > 0 {
 		s.Volumes[0].Volume = pickOne(d.Rand, explored["volume"]...)
 	}
+	if len(s.Networks) > 0 && s.Networks[0].GetNetwork() != "" && d.IntN(2) == 0 {
+		s.Networks[0].Address = pickOne(d.Rand, vocabulary["blixard.log.v1.Interface.address"]...)
+	}
 	if n := s.GetNixos(); n != nil && name == "web-2" {
 		flake := &logv1.Flake{Attribute: pickOne(d.Rand, "", "web"), From: &logv1.Flake_Ref{Ref: "github:me/infra"}}
 		if d.w.mix.Files > 0 && d.IntN(2) == 0 {

@@ -11,7 +11,7 @@ import (
 
 // judgeAddresses checks that each IP address, MAC address, host port and device belongs to one VM. A
 // VM keeps them while it has a guest, and nothing else is marked as used. Nodes on one machine share
-// their ports.
+// their ports. An interface gets the addresses that its spec names.
 //
 // The judge derives its own accounting from the VM records.
 type judgeAddresses struct {
@@ -99,7 +99,21 @@ func (j *judgeAddresses) loadState(w *World, n *newest) {
 	w.eachGuest(func(g *guest) { j.checkGuest(w, g) })
 }
 
+// checkAttachments checks that each interface has the network and the fixed addresses of its spec.
+func checkAttachments(w *World, n *newest, vm *logv1.VM) {
+	for i, want := range vm.GetSpec().GetNetworks() {
+		var a *logv1.Attachment
+		if i < len(vm.Attachments) {
+			a = vm.Attachments[i]
+		}
+		if a == nil || a.Network != want.GetNetwork() || want.Address != "" && a.Address != want.Address || want.Mac != "" && !strings.EqualFold(a.Mac, want.Mac) {
+			w.failRun("an interface has the addresses of its spec", "index %d: interface %d of %s is {%v}, and has {%v}", n.index, i, vm.Name, want, a)
+		}
+	}
+}
+
 func (j *judgeAddresses) claimResources(w *World, n *newest, vm *logv1.VM) {
+	checkAttachments(w, n, vm)
 	for _, what := range w.heldBy(vm) {
 		w.judges.judged["addresses"]++
 		if by := j.owner[what]; by != "" {

@@ -1,6 +1,9 @@
 package sim
 
 import (
+	"time"
+
+	"github.com/blixard/blixard/core"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/shim"
 )
@@ -8,8 +11,31 @@ import (
 // judgeLeases checks that the deadline of a lease page only grows, and never changes after it has
 // passed. A deadline is at most one lease length ahead. The state never records a shorter lease than
 // the one that a shim enforces, because a fence waits for the recorded one. A page is deleted only
-// while no shim uses it.
+// while no shim uses it. A lease counts from the moment at which the host has sent its Sync.
 type judgeLeases struct{}
+
+// onStep records when a host sends each Sync, and compares the leases from its Grant with that time.
+// The Syncs of a leader are not messages, so its leases are not checked here.
+func (j *judgeLeases) onStep(w *World, d *Daemon, in core.Input, out *core.Output) {
+	for _, m := range out.Messages {
+		if s := m.Envelope.GetSync(); s != nil {
+			d.syncTimes[s.Nonce] = d.m.bootTime()
+		}
+	}
+	received, _ := in.(core.Receive)
+	g := received.Envelope.GetGrant()
+	if g == nil || d.node.Leads() != 0 {
+		return
+	}
+	sent, known := d.syncTimes[g.Nonce]
+	for _, a := range out.Actions {
+		for _, l := range a.Leases {
+			if late := time.Duration(l.Deadline-sent) - time.Duration(l.Length)*time.Millisecond; !known || late > 0 {
+				w.failRun("a lease counts from its Sync", "%s: the lease of %d ms begins %v after its Sync (sent by this daemon: %t)", d.m.Name, l.Length, late, known)
+			}
+		}
+	}
+}
 
 // onPageWrite checks a page after a write. old is the previous deadline, or 0 for a new page.
 func (j *judgeLeases) onPageWrite(w *World, m *Machine, p *shim.Page, old uint64) {

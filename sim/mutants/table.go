@@ -484,7 +484,7 @@ var All = []Mutant{
 	},
 	{
 		Name: "LeaseFromAnswer", What: "a lease begins when the Grant arrives, not when the Sync was sent",
-		Caught: []string{twoCopies, placed}, Story: lateGrant, Config: quickRenewal,
+		Caught: []string{"a lease counts from its Sync"},
 	},
 	{
 		Name: "LocalLease", What: "a host chooses the length of its lease",
@@ -1080,6 +1080,14 @@ var All = []Mutant{
 	{
 		Name: "NewVMsWait", What: "after a restore, new VMs also wait for the old leases",
 		Caught: []string{atRest}, Harder: sim.Disasters,
+	},
+	{
+		Name: "OldAddressIsKept", What: "an update to another fixed IP address keeps the old one",
+		Caught: []string{"an interface has the addresses of its spec"}, Harder: sim.Exploring,
+	},
+	{
+		Name: "RestartKeepsBackoff", What: "a restart by a user does not end the delay after a failure",
+		Caught: []string{"an order reaches its host at once"}, Harder: drilled("crash"),
 	},
 	// Shims.
 	{

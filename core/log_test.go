@@ -2,6 +2,7 @@ package core
 
 import (
 	"fmt"
+	"math"
 	"slices"
 	"testing"
 
@@ -113,4 +114,12 @@ func TestLogKeepsTailBeforeTheDurableState(t *testing.T) {
 		first, _ := r.node.server.log.FirstIndex()
 		r.expect([]uint64{d.start.GetIndex(), d.start.GetTerm(), first}, start, diskTerm, start+1)
 	}
+}
+
+// Twice this length overflows, so the cut lies beyond the end of the log.
+func TestHugeTailKeepsWholeLog(t *testing.T) {
+	r := newRig(t)
+	r.cfg.KeepEntries = math.MaxUint64 - 50
+	d := r.follow().replicate(cordonCommand(1)).stored()
+	r.expect([]any{d.start.GetIndex(), len(d.entries)}, diskRevision, 1)
 }

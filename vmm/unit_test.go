@@ -112,6 +112,14 @@ func TestReportOfAttemptOverridesResultOfStart(t *testing.T) {
 	}
 }
 
+func TestAbsentReportDoesNotHideFailedStart(t *testing.T) {
+	r := builtRig(t)
+	r.report = Report{Instance: r.last[Start].Instance, Liveness: Absent}
+	r.finishOrder(Start, "no memory")
+	r.wantStatus(failed, "StartFailed", "no memory")
+	r.wantBackoff(1, Start)
+}
+
 func TestUnexpectedResultIsIgnored(t *testing.T) {
 	for _, r := range []*rig{builtRig(t), runningRig(t), probedRig(t)} {
 		if r.last[Probe] != nil {

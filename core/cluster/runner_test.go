@@ -237,3 +237,12 @@ func TestPrebuildHostGetsNewAddressOfHolder(t *testing.T) {
 	wantAccepted(t, s.apply(&logv1.ReadmitOp{NodeId: s.id("ant"), Generation: 7, Node: &logv1.AddNodeOp{Address: "ant:3", Level: Level}}))
 	s.wantNode("bee", fields{"Host.PrepareRevision": s.index})
 }
+
+func TestRunnerHypervisorAppliesWithoutWrittenSpec(t *testing.T) {
+	s := webScene(t, systemSpec())
+	s.editVM("web", fields{"WrittenSpec": nil})
+	s.observe("web", fields{"Runner.StorePath": "/nix/store/other", "Runner.Hypervisor": logv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR})
+	if e := s.requestMigration("web", "").GetError(); !strings.Contains(e.GetMessage(), "cloud-hypervisor") {
+		t.Errorf("got %v, want a refusal that names cloud-hypervisor", e)
+	}
+}

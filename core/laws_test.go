@@ -33,7 +33,7 @@ var allowedImports = map[string][]string{
 	"core/disktest":         {"core"},
 	"core/hosttest":         {"core", "vmm", "vmm/shim", "proto/blixard/log/v1"},
 	"sim/mutant":            {},
-	"sim":                   {"sim/mutant", "core", "core/cluster", "core/disktest", "core/hosttest", "core/hypervisor", "core/text/texttest", "core/vmspec", "vmm", "vmm/shim", "proto/blixard/log/v1"},
+	"sim":                   {"sim/mutant", "core", "core/cluster", "core/disktest", "core/hosttest", "core/hypervisor", "core/text", "core/text/texttest", "core/vmspec", "vmm", "vmm/shim", "proto/blixard/log/v1"},
 	"sim/mutants/unplant":   {},
 	"sim/mutants/generated": {"sim"},
 	"sim/mutants":           {"sim/mutant", "core", "core/cluster", "sim", "vmm", "vmm/shim", "proto/blixard/log/v1"},

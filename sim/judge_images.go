@@ -16,7 +16,7 @@ type judgeImages struct {
 
 const (
 	oneImage   = "a tag names one image"
-	keepsTag   = "a failed pull changes no tag"
+	keepsTag   = "a tag changes only on request"
 	keepsImage = "a VM keeps its image and its kernel"
 )
 

@@ -4,14 +4,19 @@ import (
 	"cmp"
 	"fmt"
 	"io"
+	"path"
+	"runtime"
 	"runtime/debug"
 	"strings"
 	"time"
+
+	"github.com/blixard/blixard/core/text"
 )
 
 // Failure is a violated guarantee.
 type Failure struct {
 	Promise string
+	Source  string // the file and line of the check
 	Phase   string // of the run: founding, safety or healed
 	Text    string
 	At      time.Duration
@@ -28,7 +33,10 @@ func (w *World) failRun(promise, format string, args ...any) {
 	if w.isOver() {
 		return
 	}
-	f := &Failure{Promise: promise, Text: fmt.Sprintf(format, args...), Phase: w.phase.String(), At: time.Duration(w.now), Event: w.trace.events}
+	f := &Failure{Promise: promise, Text: text.Sentence(fmt.Sprintf(format, args...)), Phase: w.phase.String(), At: time.Duration(w.now), Event: w.trace.events}
+	if _, file, line, ok := runtime.Caller(1); ok {
+		f.Source = fmt.Sprintf("sim/%s:%d", path.Base(file), line)
+	}
 	for _, l := range w.trace.lastLines(30) {
 		f.Last = append(f.Last, l.String())
 	}
@@ -212,7 +220,11 @@ func (r Result) Report(out io.Writer, commit string) {
 		fmt.Fprintf(out, "%s:\n  %s\n\n", title, strings.Join(lines, "\n  "))
 	}
 	fmt.Fprintf(out, "BROKEN: %s\n\n%s\n\n", f.Promise, f.Text)
-	list("the faults that struck, without lost messages and other mishaps", r.Struck)
+	if f.Source != "" {
+		fmt.Fprintf(out, "the check is at %s\n\n", f.Source)
+	}
+	faults := r.Struck[max(0, len(r.Struck)-30):]
+	list(fmt.Sprintf("the last %d of %d faults, without lost messages and other mishaps", len(faults), len(r.Struck)), faults)
 	list(fmt.Sprintf("the last %d inputs", len(f.Last)), f.Last)
 	fmt.Fprintf(out, "seed %d, profile %s, commit %s, at %v, event %d, trace hash %016x\n", r.Seed, cmp.Or(r.Profile, "none"), commit, f.At, f.Event, r.Hash)
 	if again := r.Command(); again != "" {

@@ -82,16 +82,27 @@ func reportError(err error) int {
 	return 2
 }
 
+// parseFlags parses flags that may also follow the other arguments, and returns those arguments.
+func parseFlags(f *flag.FlagSet, args []string) (rest []string, err error) {
+	for {
+		if err := f.Parse(args); err != nil || f.NArg() == 0 {
+			return rest, err
+		}
+		rest, args = append(rest, f.Arg(0)), f.Args()[1:]
+	}
+}
+
 func runCommand(args []string) int {
 	f := flag.NewFlagSet("run", flag.ContinueOnError)
 	which := worldFlags(f)
-	words := f.Bool("words", false, "print each event")
+	words := f.Bool("words", false, "print what happens, without ticks, disk writes and Raft messages")
 	patience := f.Duration("patience", 0, "maximum time until the healed world is at rest (0: the guaranteed time)")
 	asJSON := f.Bool("json", false, "print the result as JSON")
-	if f.Parse(args) != nil {
+	files, err := parseFlags(f, args)
+	if err != nil {
 		return 2
 	}
-	cfg, err := which.loadConfig(f.Args())
+	cfg, err := which.loadConfig(files)
 	if err != nil {
 		return reportError(err)
 	}

@@ -99,15 +99,15 @@ func (t *soakTotals) percentOfRuns(runs int) string {
 // seeds. The rarest come first.
 func (t *soakTotals) printCoverage(out io.Writer) {
 	list := func(title string, names []string, count, runs map[string]int) {
-		fmt.Fprintf(out, "%-20s %9s %8s\n", title, "times", "in seeds")
+		fmt.Fprintf(out, "%-28s %9s %8s\n", title, "times", "in seeds")
 		slices.SortFunc(names, func(a, b string) int { return cmp.Or(cmp.Compare(runs[a], runs[b]), cmp.Compare(a, b)) })
 		for _, name := range names {
-			fmt.Fprintf(out, "  %-18s %9d %8s\n", name, count[name], t.percentOfRuns(runs[name]))
+			fmt.Fprintf(out, "  %-26s %9d %8s\n", name, count[name], t.percentOfRuns(runs[name]))
 		}
 	}
 	list("fault", sim.FaultNames(), t.faults, t.faultsRuns)
-	list("probe", t.probeNames(), t.faults, t.faultsRuns)
-	list("judge", slices.Clone(sim.JudgeNames), t.judged, t.judgedIn)
+	list("situation", t.probeNames(), t.faults, t.faultsRuns)
+	list("checker", slices.Clone(sim.JudgeNames), t.judged, t.judgedIn)
 }
 
 // probeNames returns the entries of t.faults that are not faults. They mark rare code paths that
@@ -134,7 +134,7 @@ func (t *soakTotals) writeMarkdown(out io.Writer, commit string, wall time.Durat
 		fmt.Fprintf(out, "\nINCOMPLETE: %s.\n", strings.Join(missing, "; "))
 	}
 	t.writeTable(out, "Faults", sim.FaultNames(), t.faults, t.faultsRuns)
-	t.writeTable(out, "Probes: rare places that were reached", t.probeNames(), t.faults, t.faultsRuns)
+	t.writeTable(out, "Rare situations that were reached", t.probeNames(), t.faults, t.faultsRuns)
 	t.writeTable(out, "Judges: what each had before it", sim.JudgeNames, t.judged, t.judgedIn)
 }
 

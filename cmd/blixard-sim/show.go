@@ -14,10 +14,11 @@ func showCommand(args []string) int {
 	f := flag.NewFlagSet("show", flag.ContinueOnError)
 	which := worldFlags(f)
 	out := f.String("o", "", "file for the page (default: a temporary file)")
-	if f.Parse(args) != nil {
+	files, err := parseFlags(f, args)
+	if err != nil {
 		return 2
 	}
-	cfg, err := which.loadConfig(f.Args())
+	cfg, err := which.loadConfig(files)
 	if err != nil {
 		return reportError(err)
 	}

@@ -18,14 +18,15 @@ import (
 func shrinkCommand(args []string) int {
 	f := flag.NewFlagSet("shrink", flag.ContinueOnError)
 	which := worldFlags(f)
-	within := f.Duration("within", time.Minute, "stop after this time, and use the best result")
+	within := f.Duration("within", time.Minute, "time for each of at most two passes")
 	jobs := f.Int("jobs", runtime.NumCPU(), "processes")
 	out := f.String("o", "", "write the transcript to this file (default: print it)")
 	quiet := f.Bool("q", false, "do not show the progress")
-	if f.Parse(args) != nil {
+	files, err := parseFlags(f, args)
+	if err != nil {
 		return 2
 	}
-	t, failed, err := recordWorld(which, f.Args())
+	t, failed, err := recordWorld(which, files)
 	if err != nil {
 		return reportError(err)
 	}
@@ -36,6 +37,9 @@ func shrinkCommand(args []string) int {
 	s := &shrinking{jobs: *jobs, quiet: *quiet, timeout: 20 * time.Second}
 	t, failed = s.shrinkFailure(t, failed, *within)
 	fmt.Fprintln(os.Stderr, s.summaryText(t))
+	if s.timedOut {
+		fmt.Fprintln(os.Stderr, "The time is up. Shrink the transcript again, or raise -within, to reduce it further.")
+	}
 	if *out == "" {
 		fmt.Print(t)
 		return 0
@@ -69,6 +73,7 @@ type shrinking struct {
 	cpuUsed       time.Duration
 	initialFaults int
 	tried         int
+	timedOut      bool // the last pass has used all its time
 	start         time.Time
 	shown         time.Time
 }
@@ -94,6 +99,7 @@ func (s *shrinking) shrinkFailure(t sim.Transcript, failed sim.Result, within ti
 func (s *shrinking) runPass(t sim.Transcript, failed sim.Result, within, patience time.Duration) (sim.Transcript, sim.Result) {
 	ctx, cancel := context.WithTimeout(context.Background(), within)
 	defer cancel()
+	defer func() { s.timedOut = ctx.Err() != nil }()
 	return sim.Shrink(t, failed, s.jobs, patience, func(list []sim.Transcript) (int, sim.Result) {
 		for at := 0; at < len(list) && ctx.Err() == nil && (s.cpuLimit == 0 || s.cpuUsed < s.cpuLimit); at += s.jobs {
 			some := list[at:min(at+s.jobs, len(list))]

@@ -76,7 +76,7 @@ const (
 	accounted   = "what runs is accounted"
 	asked       = "what is accounted is what was asked"
 	oneImage    = "a tag names one image"
-	keepsTag    = "a failed pull changes no tag"
+	keepsTag    = "a tag changes only on request"
 	keepsImage  = "a VM keeps its image and its kernel"
 	layerCounts = "a layer counts with the overcommit factor"
 	pathVolume  = "each VOLUME path has a volume"

@@ -2,7 +2,6 @@ package core
 
 import (
 	"fmt"
-	"math"
 	"slices"
 	"testing"
 
@@ -116,10 +115,9 @@ func TestLogKeepsTailBeforeTheDurableState(t *testing.T) {
 	}
 }
 
-// Twice this length overflows, so the cut lies beyond the end of the log.
 func TestHugeTailKeepsWholeLog(t *testing.T) {
 	r := newRig(t)
-	r.cfg.KeepEntries = math.MaxUint64 - 50
+	r.cfg.KeepEntries = 1 << 63
 	d := r.follow().replicate(cordonCommand(1)).stored()
 	r.expect([]any{d.start.GetIndex(), len(d.entries)}, diskRevision, 1)
 }

@@ -94,7 +94,7 @@ func Open(cfg Config, image Image, now Time) (*Node, error) {
 	cfg.Tick = cmp.Or(cfg.Tick, 100*milli)
 	cfg.ElectionTicks = cmp.Or(cfg.ElectionTicks, 10)
 	cfg.HeartbeatTicks = cmp.Or(cfg.HeartbeatTicks, 1)
-	cfg.KeepEntries = cmp.Or(cfg.KeepEntries, defaultKeepEntries)
+	cfg.KeepEntries = min(cmp.Or(cfg.KeepEntries, defaultKeepEntries), 1<<30) // the writer multiplies it
 	cfg.Level = cmp.Or(cfg.Level, cluster.Level)
 	d, err := readDisk(image)
 	if err != nil {

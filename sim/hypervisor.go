@@ -751,6 +751,9 @@ func (m *Machine) buildReport(dir *vmDir) vmm.Report {
 		}
 		b := dir.looserLease()
 		r.Lease, r.LeaseMs, r.Epoch, r.PendingLeaseMs = b.class, b.ms, b.epoch, dir.pendingMs
+		if b != dir.bound {
+			r.PendingLeaseMs = max(r.PendingLeaseMs, dir.bound.ms)
+		}
 		return r
 	}
 	r.Liveness, r.HandedOver, r.NeverRun = vmm.Down, dir.handedOver, !dir.ran

@@ -164,7 +164,7 @@ type Report struct {
 	LeaseMs uint32
 	Epoch   uint64
 	// PendingLeaseMs is the longest lease of the Rebinds that the shim may still execute, or 0. They may
-	// come from an earlier daemon.
+	// come from an earlier daemon. If Lease is that of such a Rebind, the previous lease also counts.
 	PendingLeaseMs uint32
 	// RunGeneration comes from the assignment that started the instance.
 	RunGeneration uint32

@@ -69,6 +69,31 @@ func TestRestartedHostReportsUnansweredRebind(t *testing.T) {
 	b.must(vmm.Kill, i, nil)
 }
 
+func TestUnansweredRebindToLooserClassKeepsLongerLease(t *testing.T) {
+	t.Parallel()
+	b := newBench(t)
+	i, a := newInstance("1-1", 1), scriptVM("1-1", `exec sleep 600`)
+	a.Lease, a.LeaseMs = logv1.LeaseClass_LEASE_CLASS_SHORT, 600_000
+	b.extendLease(300_000, 5*time.Minute)
+	b.extendLease(600_000, 5*time.Minute)
+	b.must(vmm.Start, i, a)
+	b.awaitReady(i)
+	pid := b.queryShim(i).Shim.PID
+	freezeProcess(t, pid)
+	a.Lease, a.LeaseMs = logv1.LeaseClass_LEASE_CLASS_LONG, 300_000
+	if err := b.doVerb(vmm.Rebind, i, a); err == nil {
+		t.Error("a stopped shim has responded")
+	}
+	b.reopenHost()
+	b.awaitReport("the looser class and the longer lease", i, func(r vmm.Report) bool {
+		return r.Lease == logv1.LeaseClass_LEASE_CLASS_LONG && max(r.LeaseMs, r.PendingLeaseMs) == 600_000
+	})
+	if err := unix.Kill(pid, unix.SIGCONT); err != nil {
+		t.Fatal(err)
+	}
+	b.must(vmm.Kill, i, nil)
+}
+
 func TestDeletedLeasePageCanBeCreatedAgain(t *testing.T) {
 	t.Parallel()
 	b := newBench(t)

@@ -548,8 +548,10 @@ func (v *vm) buildReport() vmm.Report {
 	r.NeverRun = !v.alive && !v.recordLost && v.rec.neverRun()
 	if v.alive {
 		b := v.rec.Bound
+		r.PendingLeaseMs = v.rec.PendingMs
 		if n := v.rec.Next; n != nil && n.Lease < b.Lease {
-			b = *n // either may be in effect, so report the looser
+			// Either may be in effect. The lease with the looser class may be the shorter one.
+			b, r.PendingLeaseMs = *n, max(r.PendingLeaseMs, b.Ms)
 		}
 		r.Liveness, r.Exit = vmm.Alive, nil
 		r.Ready = v.ready && v.rec.HandedOver == 0
@@ -562,7 +564,6 @@ func (v *vm) buildReport() vmm.Report {
 			r.Incoming = max(v.incoming, vmm.Opening)
 		}
 		r.Lease, r.LeaseMs, r.Epoch = max(b.Lease, logv1.LeaseClass_LEASE_CLASS_NONE), b.Ms, b.Epoch
-		r.PendingLeaseMs = v.rec.PendingMs
 	}
 	return r
 }

@@ -126,7 +126,7 @@ func hasDiskOn(vm *logv1.VM, node uint64) bool {
 
 // keepsReplacedDisk reports whether a host must keep a directory of a VM that is placed elsewhere:
 // the disk in it was replaced because of on_host_loss, and is deleted once the other host has
-// reported the new one. That report is missing if the VM has not started there, if it has lost its
+// reported the new one. The report is missing if the VM has not started there, if it has lost its
 // placement, or if that host stays broken.
 func (w *World) keepsReplacedDisk(vm *logv1.VM, dir *vmDir) bool {
 	return slices.ContainsFunc(vm.GetDisks(), func(d *logv1.VMDisk) bool {

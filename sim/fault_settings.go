@@ -12,8 +12,8 @@ import (
 
 func init() { registerFaults(Settle{}, Relabel{}) }
 
-// longestKill is how long a guest can run after its SIGKILL. It is the smallest kill time that the
-// settings allow, so each setting is true of the simulated machines.
+// longestKill is how long a guest can run after its SIGKILL. The settings allow no shorter kill time,
+// so each setting is true of the simulated machines.
 const longestKill = 5 * time.Second
 
 // Settle changes the settings of a running cluster. Drift is in ppm, the overcommits are in

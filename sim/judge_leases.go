@@ -11,7 +11,7 @@ import (
 // judgeLeases checks that the deadline of a lease page only grows, and never changes after it has
 // passed. A deadline is at most one lease length ahead. The state never records a shorter lease than
 // the one that a shim enforces, because a fence waits for the recorded one. A page is deleted only
-// while no shim uses it. A lease counts from the moment at which the host has sent its Sync.
+// while no shim uses it. A lease begins when the host sends its Sync.
 type judgeLeases struct{}
 
 // onStep records when a host sends each Sync, and compares the leases from its Grant with that time.
@@ -31,7 +31,7 @@ func (j *judgeLeases) onStep(w *World, d *Daemon, in core.Input, out *core.Outpu
 	for _, a := range out.Actions {
 		for _, l := range a.Leases {
 			if late := time.Duration(l.Deadline-sent) - time.Duration(l.Length)*time.Millisecond; !known || late > 0 {
-				w.failRun("a lease counts from its Sync", "%s: the lease of %d ms begins %v after its Sync (sent by this daemon: %t)", d.m.Name, l.Length, late, known)
+				w.failRun("a lease begins with its Sync", "%s: the lease of %d ms begins %v after its Sync (sent by this daemon: %t)", d.m.Name, l.Length, late, known)
 			}
 		}
 	}

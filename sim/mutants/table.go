@@ -484,7 +484,7 @@ var All = []Mutant{
 	},
 	{
 		Name: "LeaseFromAnswer", What: "a lease begins when the Grant arrives, not when the Sync was sent",
-		Caught: []string{"a lease counts from its Sync"},
+		Caught: []string{"a lease begins with its Sync"},
 	},
 	{
 		Name: "LocalLease", What: "a host chooses the length of its lease",

@@ -128,30 +128,6 @@ func wrongAdvice(root, ran *kong.Node, text string) (wrong []string) {
 	return wrong
 }
 
-// checkAdvice fails the test when a command prints a next step that doesn't exist.
-func checkAdvice(t testing.TB, args []string, stderr string) {
-	t.Helper()
-	root := loadGrammar(t).Node
-	ran := root
-	for _, a := range args {
-		if c := findSubcommand(ran, a); c != nil {
-			ran = c
-		} else if ran != root && !strings.HasPrefix(a, "-") { // before the command, it's the value of a flag
-			break
-		}
-	}
-	if d := ran.DefaultCmd; d != nil && d.Tag.Default == "withargs" {
-		ran = d
-	}
-	for line := range strings.Lines(stderr) {
-		if next, ok := strings.CutPrefix(strings.TrimSpace(line), "next:"); ok {
-			for _, wrong := range wrongAdvice(root, ran, next) {
-				t.Errorf("%q: %s: %s", args, wrong, line)
-			}
-		}
-	}
-}
-
 func TestWrongAdvice(t *testing.T) {
 	root := loadGrammar(t).Node
 	list := findSubcommand(findSubcommand(root, "vm"), "list")

@@ -14,11 +14,12 @@ import (
 	"testing"
 	"text/template"
 
-	"github.com/blixard/blixard/cmd/blixard/daemon"
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/common/model"
 	promql "github.com/prometheus/prometheus/promql/parser"
 	"go.yaml.in/yaml/v3"
+
+	"github.com/blixard/blixard/cmd/blixard/daemon"
 )
 
 // The queries of the dashboard and the alerts are valid PromQL, and use only existing series and

@@ -1,4 +1,4 @@
-package main
+package e2e
 
 import (
 	"os"
@@ -16,7 +16,7 @@ func TestCommandsInAPIDocument(t *testing.T) {
 			t.Skipf("%s is not installed, which scripts/test does", program)
 		}
 	}
-	text, err := os.ReadFile("../../docs/api.md")
+	text, err := os.ReadFile("../../../docs/api.md")
 	if err != nil {
 		t.Fatal(err)
 	}

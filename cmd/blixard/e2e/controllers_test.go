@@ -1,4 +1,4 @@
-package main
+package e2e
 
 import (
 	"fmt"
@@ -21,8 +21,8 @@ var controllers = []struct {
 	command        []string
 }{
 	{"go", ".", []string{"./controller"}},
-	{"python", "../../rpc/client/python", []string{"python3", "controller.py"}},
-	{"typescript", "../../rpc/client/typescript", []string{"node", "controller.js"}},
+	{"python", "../../../rpc/client/python", []string{"python3", "controller.py"}},
+	{"typescript", "../../../rpc/client/typescript", []string{"node", "controller.js"}},
 }
 
 // Controllers in three languages keep their VMs alive while servers are killed.

@@ -1,4 +1,4 @@
-package main
+package e2e
 
 import (
 	"errors"
@@ -13,7 +13,6 @@ import (
 	"time"
 
 	"connectrpc.com/connect"
-	"github.com/alecthomas/kong"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -183,12 +182,9 @@ func everyCellExists(t *testing.T) {
 			tried[name] = true
 		}
 	}
-	k, err := kong.New(new(CLI))
-	if err != nil {
-		t.Fatal(err)
-	}
-	for _, leaf := range k.Model.Leaves(false) {
-		name, _, _ := strings.Cut(strings.TrimPrefix(leaf.FullPath(), k.Model.Name+" "), " (") // aliases
+	grammar := loadGrammar(t)
+	for _, leaf := range grammar.Leaves(false) {
+		name, _, _ := strings.Cut(strings.TrimPrefix(leaf.FullPath(), grammar.Name+" "), " (") // aliases
 		if (harmless[name] == "") != tried[name] {
 			t.Errorf("blixard %s must be in a row of the matrix, or be harmless", name)
 		}

@@ -1,4 +1,4 @@
-package main
+package e2e
 
 import (
 	"bytes"
@@ -32,15 +32,6 @@ import (
 	"github.com/blixard/blixard/vmm/shim/shims"
 	"github.com/blixard/blixard/vmm/shim/vmdir"
 )
-
-// The end-to-end tests run the real programs as real processes:
-//
-//	c := startCluster(t, 3)
-//	c.Must("vm", "create", "web", "--process", "--", "/bin/sleep", "1000")
-//	c.HostOf("web").Kill()
-//
-// Each node has private directories. All remaining processes are killed at the end of a test. A
-// failed test prints the end of every node's log.
 
 // bin is the directory of the programs that TestMain builds.
 var bin string

@@ -1,4 +1,4 @@
-package main
+package e2e
 
 import (
 	"fmt"
@@ -96,7 +96,7 @@ func TestNothingIsLeft(t *testing.T) {
 		t.Errorf("left behind: %s", m)
 	}
 	if t.Failed() {
-		t.Logf("again: %s=%d %s=%d go test ./cmd/blixard -run TestNothingIsLeft", lifecyclesEnv, lives, leakSeedEnv, seed)
+		t.Logf("again: %s=%d %s=%d go test ./cmd/blixard/e2e -run TestNothingIsLeft", lifecyclesEnv, lives, leakSeedEnv, seed)
 	}
 }
 
@@ -344,7 +344,7 @@ func (l *leaks) listResources() map[string]bool {
 	}
 	if l.qemu {
 		if out := l.Must("network", "get", "lan"); !strings.Contains(out, "0 of 253") {
-			add("addresses: %s", oneLine(out))
+			add("addresses: %s", strings.Fields(out))
 		}
 	}
 	return all

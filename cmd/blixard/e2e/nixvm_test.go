@@ -1,4 +1,4 @@
-package main
+package e2e
 
 import (
 	"errors"
@@ -116,7 +116,7 @@ func (c *nixCluster) collectGarbage() {
 func (c *nixCluster) writeFlake(version string, more ...string) string {
 	c.t.Helper()
 	dir := filepath.Join(c.t.TempDir(), "flake")
-	if err := os.CopyFS(dir, os.DirFS("../../testdata/runner-flake")); err != nil {
+	if err := os.CopyFS(dir, os.DirFS("../../../testdata/runner-flake")); err != nil {
 		c.t.Fatal(err)
 	}
 	lines := append([]string{"version=" + version}, more...)

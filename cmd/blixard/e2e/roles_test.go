@@ -1,4 +1,4 @@
-package main
+package e2e
 
 import (
 	"encoding/json"
@@ -251,8 +251,11 @@ func TestUpCleansUpAfterKill(t *testing.T) {
 		t.Fatalf("%s, %v", b, err)
 	}
 	n := state.Nodes[0]
-	t.Cleanup(func() { n.killVMs() })
-	c.Must("--server", n.socket(), "vm", "create", "web", "--process", "--", "/bin/sleep", "1000")
+	t.Cleanup(func() {
+		(&Node{t: t, RunAt: n.Run}).Lose()
+		os.RemoveAll(n.Run)
+	})
+	c.Must("--server", (&Node{RunAt: n.Run}).Socket(), "vm", "create", "web", "--process", "--", "/bin/sleep", "1000")
 	host := &Node{t: t, RunAt: n.Run}
 	cmd.Process.Kill()
 	cmd.Wait()

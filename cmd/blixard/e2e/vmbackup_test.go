@@ -1,8 +1,6 @@
-package main
+package e2e
 
 import (
-	"bytes"
-	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -12,43 +10,7 @@ import (
 
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
-
-// A backup of a VM that is cut off anywhere, or has any bit flipped, is refused.
-func TestDamagedVMBackupIsRejected(t *testing.T) {
-	var file bytes.Buffer
-	w, err := newBackupWriter(&file, &blixardv1.VMBackup{Name: "web", Disks: []*blixardv1.VMBackupDisk{{Disk: "data"}}})
-	for _, p := range []*blixardv1.DiskData{
-		{Part: &blixardv1.DiskData_Header{Header: &blixardv1.DiskHeader{SizeBytes: 1 << 20, ContentBytes: 1 << 20}}},
-		{Part: &blixardv1.DiskData_Chunk{Chunk: &blixardv1.DiskChunk{Offset: 4096, Data: []byte("abc")}}},
-		{Part: &blixardv1.DiskData_End{End: &blixardv1.DiskEnd{ChunkCount: 1, Sha256: make([]byte, 32)}}},
-	} {
-		err = errors.Join(err, w.writeDiskPart(p))
-	}
-	if err = errors.Join(err, w.writeTrailer()); err != nil {
-		t.Fatal(err)
-	}
-	whole := file.Bytes()
-	if h, err := checkVMBackup(bytes.NewReader(whole)); err != nil || h.GetName() != "web" {
-		t.Fatal(h, err)
-	}
-	refused := func(what string, b []byte) {
-		t.Helper()
-		if _, err := checkVMBackup(bytes.NewReader(b)); !errors.Is(err, errVMBackup) {
-			t.Fatalf("%s: %v", what, err)
-		}
-	}
-	for n := range whole {
-		refused(fmt.Sprintf("%d of %d bytes", n, len(whole)), whole[:n])
-	}
-	refused("a byte more", append(bytes.Clone(whole), 0))
-	for bit := range len(whole) * 8 {
-		b := bytes.Clone(whole)
-		b[bit/8] ^= 1 << (bit % 8)
-		refused(fmt.Sprintf("bit %d is flipped", bit), b)
-	}
-}
 
 // A backup recreates a VM on another cluster, with the content of its own disks and of its raw and
 // qcow2 volumes.

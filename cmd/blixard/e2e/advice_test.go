@@ -1,0 +1,166 @@
+package e2e
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"os"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/alecthomas/kong"
+)
+
+// loadGrammar returns the grammar of the command line. testdata/grammar.json stands in for it while
+// the command line is package main, which can't be imported.
+func loadGrammar(t testing.TB) *kong.Application {
+	t.Helper()
+	type command struct {
+		Name, Default  string
+		Aliases, Flags []string
+		Children       []command
+	}
+	var root command
+	b, err := os.ReadFile("testdata/grammar.json")
+	if err := errors.Join(err, json.Unmarshal(b, &root)); err != nil {
+		t.Fatal(err)
+	}
+	var convert func(c command, parent *kong.Node) *kong.Node
+	convert = func(c command, parent *kong.Node) *kong.Node {
+		n := &kong.Node{Type: kong.CommandNode, Name: c.Name, Aliases: c.Aliases, Parent: parent, Tag: &kong.Tag{Default: "withargs"}}
+		for _, f := range c.Flags {
+			name, short, _ := strings.Cut(f, " ")
+			n.Flags = append(n.Flags, &kong.Flag{Value: &kong.Value{Name: name}, Short: rune((short + "\x00")[0])})
+		}
+		for _, child := range c.Children {
+			n.Children = append(n.Children, convert(child, n))
+		}
+		n.DefaultCmd = findSubcommand(n, c.Default)
+		return n
+	}
+	n := convert(root, nil)
+	n.Type = kong.ApplicationNode
+	return &kong.Application{Node: n}
+}
+
+func findSubcommand(n *kong.Node, name string) *kong.Node {
+	for _, c := range n.Children {
+		if c.Name == name || slices.Contains(c.Aliases, name) {
+			return c
+		}
+	}
+	return nil
+}
+
+// hasFlag reports whether a command accepts a flag: its own, or one of all commands.
+func hasFlag(n *kong.Node, flag string) bool {
+	if len(flag) > 2 && flag[1] != '-' { // such as -it
+		return hasFlag(n, flag[:2]) && hasFlag(n, "-"+flag[2:])
+	}
+	for _, group := range n.AllFlags(false) {
+		for _, f := range group {
+			names := append([]string{"--" + f.Name, "-" + string(f.Short)}, "--no-"+f.Name)
+			if slices.Contains(names, flag) {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// anyHasFlag reports whether any command accepts a flag.
+func anyHasFlag(n *kong.Node, flag string) bool {
+	return hasFlag(n, flag) || slices.ContainsFunc(n.Children, func(c *kong.Node) bool { return anyHasFlag(c, flag) })
+}
+
+var (
+	flagWord            = regexp.MustCompile(`^--?[a-z][a-z0-9-]*`)
+	trailingPunctuation = regexp.MustCompile(`[,;:.)'"]+$`)
+)
+
+// wrongAdvice lists the commands and flags in a text that don't exist. A flag without a command
+// before it must belong to ran, or to any command if ran is nil.
+func wrongAdvice(root, ran *kong.Node, text string) (wrong []string) {
+	words := strings.Fields(text)
+	for i := 0; i < len(words); i++ {
+		word := strings.TrimLeft(words[i], `'"(`)
+		n := root
+		if word == "blixard" {
+			if i++; i == len(words) {
+				return wrong
+			}
+		}
+		from := i
+		for ; i < len(words); i++ { // the words that name a command
+			word = words[i]
+			if i == from {
+				word = strings.TrimLeft(word, `'"(`)
+			}
+			c := findSubcommand(n, trailingPunctuation.ReplaceAllString(word, ""))
+			if c == nil || n == root && slices.Contains([]string{"run", "start", "stop"}, c.Name) && (i == 0 || !strings.HasSuffix(words[i-1], "blixard")) { // ordinary verbs
+				break
+			}
+			n = c
+			if trailingPunctuation.MatchString(word) {
+				break
+			}
+		}
+		named := n != root && len(n.Children) == 0
+		if from > 0 && strings.TrimLeft(words[from-1], `'"(`) == "blixard" && n != root && !named && i < len(words) && !trailingPunctuation.MatchString(words[i-1]) && !strings.HasPrefix(words[i], "-") {
+			wrong = append(wrong, fmt.Sprintf("there is no command %q", n.FullPath()+" "+words[i]))
+		}
+		for ; i < len(words); i++ { // its flags and arguments
+			word = strings.TrimLeft(words[i], `'"(`)
+			if word == "blixard" && named {
+				i--
+				break
+			}
+			if word == "--" { // the rest is another program's
+				for i < len(words)-1 && !trailingPunctuation.MatchString(words[i]) {
+					i++
+				}
+				break
+			}
+			if flag := flagWord.FindString(word); flag != "" && (named || strings.HasPrefix(flag, "--")) {
+				switch {
+				case named && !hasFlag(n, flag):
+					wrong = append(wrong, fmt.Sprintf("%s has no flag %s", n.FullPath(), flag))
+				case !named && ran != nil && !hasFlag(ran, flag):
+					wrong = append(wrong, fmt.Sprintf("%s has no flag %s", ran.FullPath(), flag))
+				case !named && !anyHasFlag(root, flag):
+					wrong = append(wrong, fmt.Sprintf("no command has a flag %s", flag))
+				}
+			}
+			if !named || trailingPunctuation.MatchString(words[i]) {
+				break
+			}
+		}
+	}
+	return wrong
+}
+
+// checkAdvice fails the test when a command prints a next step that doesn't exist.
+func checkAdvice(t testing.TB, args []string, stderr string) {
+	t.Helper()
+	root := loadGrammar(t).Node
+	ran := root
+	for _, a := range args {
+		if c := findSubcommand(ran, a); c != nil {
+			ran = c
+		} else if ran != root && !strings.HasPrefix(a, "-") { // before the command, it's the value of a flag
+			break
+		}
+	}
+	if d := ran.DefaultCmd; d != nil && d.Tag.Default == "withargs" {
+		ran = d
+	}
+	for line := range strings.Lines(stderr) {
+		if next, ok := strings.CutPrefix(strings.TrimSpace(line), "next:"); ok {
+			for _, wrong := range wrongAdvice(root, ran, next) {
+				t.Errorf("%q: %s: %s", args, wrong, line)
+			}
+		}
+	}
+}

@@ -1,0 +1,138 @@
+package e2e
+
+import (
+	"bytes"
+	"cmp"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/blixard/blixard/cmd/blixard/daemon"
+)
+
+// runMatrixNix runs the Nix of scripts/nix-matrix.
+func runMatrixNix(t *testing.T, args ...string) []byte {
+	t.Helper()
+	var stderr bytes.Buffer
+	cmd := exec.Command(os.Getenv("BLIXARD_NIX"), append([]string{"--offline"}, args...)...)
+	cmd.Stderr = &stderr
+	out, err := cmd.Output()
+	if err != nil {
+		t.Fatalf("nix %v: %v\n%s", args, err, &stderr)
+	}
+	return out
+}
+
+func putFile(t *testing.T, path, content string) {
+	t.Helper()
+	if err := daemon.WriteFile(path, []byte(content), 0o755); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// writeFleetFlake returns a directory with testdata/fleet-flake and the real inputs.
+func writeFleetFlake(t *testing.T) string {
+	work := os.Getenv("BLIXARD_NIX_WORK")
+	if work == "" {
+		t.Skip("scripts/nix-matrix runs this test")
+	}
+	read := func(path string) string {
+		b, err := os.ReadFile(path)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return string(b)
+	}
+	text := regexp.MustCompile(`@[a-z-]+@`).ReplaceAllStringFunc(read("../../../testdata/fleet-flake/flake.nix"), func(name string) string {
+		if name == "@blixard@" {
+			return "path:" + strings.TrimSpace(string(runMatrixNix(t, "store", "add", "--name", "source", "../../../nixflake/modules")))
+		}
+		return "path:" + strings.TrimSpace(read(filepath.Join(work, strings.Trim(name, "@")+".store-path")))
+	})
+	dir := t.TempDir()
+	putFile(t, dir+"/flake.nix", text)
+	runMatrixNix(t, "flake", "lock", "path:"+dir)
+	return dir
+}
+
+// supervisordConfig returns microvm.nix's configuration for the share of the VM mail, with other commands.
+func supervisordConfig(t *testing.T, host, virtiofsd string) string {
+	context := runMatrixNix(t, "eval", "--raw", host+".microvm.vms.mail.config.config.microvm.binScripts.virtiofsd-run",
+		"--apply", "s: toString (builtins.attrNames (builtins.getContext s))")
+	path := regexp.MustCompile(`\S+supervisord\.conf\.drv`).FindString(string(context))
+	var shown map[string]struct{ Env map[string]string }
+	if err := json.Unmarshal(runMatrixNix(t, "derivation", "show", path+"^*"), &shown); err != nil {
+		t.Fatal(err)
+	}
+	attributes := struct{ Text string }{shown[path].Env["text"]}
+	if err := json.Unmarshal([]byte(cmp.Or(shown[path].Env["__json"], "{}")), &attributes); err != nil {
+		t.Fatal(err)
+	}
+	text := regexp.MustCompile(`command=\S+-virtiofsd-data`).ReplaceAllLiteralString(attributes.Text, "command="+virtiofsd)
+	return regexp.MustCompile(`command=\S+-event-handler`).ReplaceAllLiteralString(text, "command=sleep infinity")
+}
+
+// The test has no systemd, so it creates the mount namespace of the unit itself.
+func TestMatrixHostUnitServesAShare(t *testing.T) {
+	host := "path:" + writeFleetFlake(t) + "#nixosConfigurations.host.config"
+	var unit struct {
+		User, ProtectSystem, Text string
+		ReadWritePaths, Trusted   []string
+	}
+	if err := json.Unmarshal(runMatrixNix(t, "eval", "--json", host, "--apply",
+		`c: c.systemd.services.blixard.serviceConfig // { Text = c.systemd.units."blixard.service".text; Trusted = c.nix.settings.trusted-users; Group = c.users.users.microvm.group; }`), &unit); err != nil {
+		t.Fatal(err)
+	}
+	if unit.User != "" || unit.ProtectSystem != "strict" || slices.Contains(unit.Trusted, "microvm") ||
+		!strings.Contains(unit.Text, "-openssh-") || !strings.Contains(unit.Text, "char-macvtap") || strings.Contains(unit.Text, "CapabilityBoundingSet") {
+		t.Fatalf("%+v", unit)
+	}
+	const virtiofsd, microvm = "/usr/lib/qemu/virtiofsd", 64123
+	supervisord, err := exec.LookPath("supervisord")
+	if err != nil || os.Geteuid() != 0 || !fileExists(virtiofsd) {
+		t.Skip("the rest needs root, supervisord and " + virtiofsd)
+	}
+	dir := t.TempDir()
+	config := supervisordConfig(t, host, virtiofsd+" --socket-path=share.sock --socket-group=kvm -o source=/srv/mail -o sandbox=chroot")
+	t.Log(config)
+	putFile(t, dir+"/supervisord.conf", config)
+	putFile(t, dir+"/virtiofsd-run", "#!/bin/sh\nexec "+supervisord+" --configuration "+dir+"/supervisord.conf\n")
+	putFile(t, dir+"/srv/mail/note-of-the-host", "hello")
+	putFile(t, dir+"/passwd", fmt.Sprintf("root:x:0:0::/root:/bin/sh\nmicrovm:x:%[1]d:%[1]d::/:/bin/false\n", microvm))
+	putFile(t, dir+"/group", fmt.Sprintf("root:x:0:\nkvm:x:%d:\n", microvm))
+	if err := errors.Join(os.Chmod(filepath.Dir(dir), 0o755), os.Chmod(dir, 0o755)); err != nil {
+		t.Fatal(err)
+	}
+	c := startNixCluster(t, 1, func(o *options) {
+		flags, change := o.flags, o.change
+		o.flags = func(i int) []string { return append(flags(i), "--allow-path", "/srv/mail") }
+		o.change = func(i int, n *Node) {
+			change(i, n)
+			script := fmt.Sprintf("set -e; umask 027; mount --bind %[1]s/passwd /etc/passwd; mount --bind %[1]s/group /etc/group; mount --bind %[1]s/srv /srv; ", dir)
+			for _, path := range append(unit.ReadWritePaths, "/tmp", filepath.Dir(dir), n.RunAt) {
+				script += fmt.Sprintf("mount --bind %[1]s %[1]s; ", strings.TrimPrefix(path, "-"))
+			}
+			script += `mount -t tmpfs none /run; ` // QEMU's virtiofsd has its PID file there
+			script += `mount -o remount,bind,ro /srv; mount -o remount,bind,ro /; exec "$@"`
+			n.wrapper = []string{"unshare", "--mount", "--propagation", "private", "/bin/sh", "-c", script, "sh"}
+		}
+	})
+	lines := append(bootingLines(t), `append="$append blixard.share=data"`, "share=/srv/mail", "virtiofsd="+dir+"/virtiofsd-run", "disk=16", "hostkey=yes")
+	c.Must("--timeout", "180s", "vm", "create", "mail", "--memory", "192", "--flake", c.writeFlake("one", lines...))
+	c.awaitBoots("mail", "mail-one", 1)
+	if console := c.Must("vm", "logs", "mail"); !fileExists(dir+"/srv/mail/note-of-the-guest") || !strings.Contains(console, "host key has the hash") {
+		t.Errorf("the guest has not written to its share, or has no key:\n%s", console)
+	}
+	vm, _ := c.VM("mail")
+	if st, err := os.Stat(filepath.Join(c.Node(1).Data, "host", "vms", vm.Uid, "vm", "data.img")); err != nil || st.Sys().(*syscall.Stat_t).Uid != microvm {
+		t.Errorf("the runner has not created its disk as the user microvm (%v)", err)
+	}
+}

@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/blixard/blixard/vmm/guest/agent"
+	"github.com/blixard/blixard/vmm/guestconn"
 )
 
 // guestAgent serves a socket as QEMU does: one connection at a time.
@@ -68,18 +69,18 @@ func runInGuest(ctx context.Context, h *Host, uid string, argv ...string) (strin
 func TestCallersShareAgentConnection(t *testing.T) {
 	t.Parallel()
 	g := newGuestAgent(t)
-	a := new(agents)
-	defer a.close()
-	err := a.withConn(t.Context(), g.at, func(c *agent.Client) error {
+	a := new(guestconn.Agents)
+	defer a.Close()
+	err := a.WithConn(t.Context(), g.at, func(c *agent.Client) error {
 		// A probe that times out must not end the shell of a user.
-		_ = a.withConn(t.Context(), g.at, func(*agent.Client) error { return context.DeadlineExceeded })
-		return errors.Join(a.ping(probeContext(t, ""), g.at), c.Ping(probeContext(t, "")))
+		_ = a.WithConn(t.Context(), g.at, func(*agent.Client) error { return context.DeadlineExceeded })
+		return errors.Join(a.Ping(probeContext(t, ""), g.at), c.Ping(probeContext(t, "")))
 	})
 	if err != nil || len(g.conns) != 1 {
 		t.Fatalf("%v, %d connections", err, len(g.conns))
 	}
 	(<-g.conns).Close()
-	if err := a.ping(probeContext(t, ""), g.at); err != nil {
+	if err := a.Ping(probeContext(t, ""), g.at); err != nil {
 		t.Errorf("after the end of the connection: %v", err)
 	}
 }
@@ -103,12 +104,12 @@ func TestConsoleWritersShareConnection(t *testing.T) {
 			conns <- c
 		}
 	}()
-	k := new(consoleConns)
-	defer k.close()
+	k := new(guestconn.Consoles)
+	defer k.Close()
 	var wait sync.WaitGroup
 	for i := range 8 {
 		wait.Go(func() {
-			if err := k.writeInput(t.Context(), at, bytes.Repeat([]byte{'a' + byte(i)}, 100)); err != nil {
+			if err := k.WriteInput(t.Context(), at, bytes.Repeat([]byte{'a' + byte(i)}, 100)); err != nil {
 				t.Error(err)
 			}
 		})
@@ -133,7 +134,7 @@ func TestConsoleWritersShareConnection(t *testing.T) {
 	}
 	c.Close()
 	for range 2 { // the first write may go to the closed connection
-		_ = k.writeInput(t.Context(), at, []byte("x"))
+		_ = k.WriteInput(t.Context(), at, []byte("x"))
 	}
 	select {
 	case <-conns:

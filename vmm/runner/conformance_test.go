@@ -18,8 +18,10 @@ import (
 	"github.com/blixard/blixard/core/hypervisor"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm"
+	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/runner/kvm"
 	"github.com/blixard/blixard/vmm/shim"
+	"github.com/blixard/blixard/vmm/storage"
 )
 
 // The conformance suite runs the same scenarios against every driver, through the host's actions and
@@ -121,7 +123,7 @@ func processRig(t *testing.T) rig {
 			}
 			return scriptVM(uid, fmt.Sprintf(script, onTerm, first))
 		},
-		exits: map[string]vmm.Exit{"exit": {Reason: Exited}, "exit=7": {Reason: Exited, Code: 7}},
+		exits: map[string]vmm.Exit{"exit": {Reason: driver.Exited}, "exit=7": {Reason: driver.Exited, Code: 7}},
 	}
 }
 
@@ -129,7 +131,7 @@ func qemuRig(t *testing.T) rig {
 	b := newGuestBench(t)
 	return rig{
 		bench: b.bench, kind: hypervisor.Get(logv1.Hypervisor_HYPERVISOR_QEMU), button: "power button",
-		socket: qmpSocket, hasDiskStats: true, agent: true, real: true,
+		socket: driver.QMPSocket, hasDiskStats: true, agent: true, real: true,
 		vm: func(uid, behave string) *logv1.Assignment {
 			cmdline := "blixard.tick=50ms"
 			if behave != "" {
@@ -138,8 +140,8 @@ func qemuRig(t *testing.T) rig {
 			return b.imageVM(uid, cmdline)
 		},
 		exits: map[string]vmm.Exit{
-			"exit": {Reason: Exited}, "exit=7": {Reason: Exited, Code: 7},
-			"panic": {Reason: Panicked, Code: 1}, "reboot": {Reason: Rebooted},
+			"exit": {Reason: driver.Exited}, "exit=7": {Reason: driver.Exited, Code: 7},
+			"panic": {Reason: driver.Panicked, Code: 1}, "reboot": {Reason: driver.Rebooted},
 		},
 	}
 }
@@ -161,7 +163,7 @@ func cloudRig(t *testing.T) rig {
 	r := kvmRig(t, logv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR, fakeBench)
 	r.hasDiskStats = true
 	r.exits = map[string]vmm.Exit{
-		"exit": {Reason: Exited}, "panic": {Reason: Panicked, Code: 1}, "reboot": {Reason: Rebooted},
+		"exit": {Reason: driver.Exited}, "panic": {Reason: driver.Panicked, Code: 1}, "reboot": {Reason: driver.Rebooted},
 	}
 	return r
 }
@@ -172,7 +174,7 @@ func firecrackerRigOn(t *testing.T, fake func(*testing.T, logv1.Hypervisor) *ben
 	r := kvmRig(t, logv1.Hypervisor_HYPERVISOR_FIRECRACKER, fake)
 	r.button = "ctrl-alt-del"
 	// Firecracker cannot distinguish a power-off from a reset.
-	r.exits = map[string]vmm.Exit{"exit": {Reason: Exited}, "panic": {Reason: Panicked, Code: 1}, "reboot": {Reason: Exited}}
+	r.exits = map[string]vmm.Exit{"exit": {Reason: driver.Exited}, "panic": {Reason: driver.Panicked, Code: 1}, "reboot": {Reason: driver.Exited}}
 	return r
 }
 
@@ -192,7 +194,7 @@ func jailedRig(t *testing.T) rig {
 // fake.
 func kvmRig(t *testing.T, h logv1.Hypervisor, fake func(*testing.T, logv1.Hypervisor) *bench) rig {
 	k := hypervisor.Get(h)
-	r := rig{kind: k, button: "power button", socket: apiSocket}
+	r := rig{kind: k, button: "power button", socket: driver.APISocket}
 	var kernel, initrd *logv1.Artifact
 	if program, err := exec.LookPath(k.Program); err == nil && usableKVM(t) {
 		b := newGuestBench(t)
@@ -263,7 +265,7 @@ func testBoot(t *testing.T, r rig) {
 	ticks := r.lastTick(i.UID)
 	r.awaitTicks(i.UID, ticks+3)
 	r.must(vmm.Kill, i, nil)
-	r.awaitExit(i, Killed)
+	r.awaitExit(i, driver.Killed)
 	r.must(vmm.Remove, i, nil)
 	if left, _ := os.ReadDir(r.h.paths.runOf(i.UID)); len(left) != 0 {
 		t.Errorf("left %v", left)
@@ -275,7 +277,7 @@ func testPowerButton(t *testing.T, r rig) {
 	r.must(vmm.Start, i, a)
 	r.awaitConsole(i.UID, "tick 1 ")
 	r.must(vmm.Stop, i, a)
-	if e := r.awaitExit(i, Exited); e.Code != 0 {
+	if e := r.awaitExit(i, driver.Exited); e.Code != 0 {
 		t.Error(e)
 	}
 	r.awaitConsole(i.UID, r.button+", shutting down")
@@ -295,7 +297,7 @@ func testDeafGuest(t *testing.T, r rig) {
 	ticks := r.lastTick(i.UID)
 	r.awaitTicks(i.UID, ticks+3)
 	r.must(vmm.Kill, i, nil)
-	if e := r.awaitExit(i, Killed); e.Code != 137 {
+	if e := r.awaitExit(i, driver.Killed); e.Code != 137 {
 		t.Error(e)
 	}
 	r.must(vmm.Remove, i, nil)
@@ -320,7 +322,7 @@ func testCrash(t *testing.T, r rig) {
 	r.must(vmm.Start, i, a)
 	r.awaitReady(i)
 	killProcess(t, r.hypervisorPID(i))
-	if e := r.awaitExit(i, Crashed); e.Code != 137 {
+	if e := r.awaitExit(i, driver.Crashed); e.Code != 137 {
 		t.Error(e)
 	}
 	i.Attempt = 2
@@ -328,7 +330,7 @@ func testCrash(t *testing.T, r rig) {
 	r.awaitReady(i)
 	r.awaitConsole(i.UID, "attempt=2")
 	r.must(vmm.Kill, i, nil)
-	r.awaitExit(i, Killed)
+	r.awaitExit(i, driver.Killed)
 	r.must(vmm.Remove, i, nil)
 }
 
@@ -367,7 +369,7 @@ func testHungHypervisor(t *testing.T, r rig) {
 	r.reopenHost() // a starting daemon is not blocked either
 	r.awaitReport("alive", i, func(v vmm.Report) bool { return v.Liveness == vmm.Alive && !v.Ready })
 	r.must(vmm.Kill, i, nil)
-	r.awaitExit(i, Killed)
+	r.awaitExit(i, driver.Killed)
 	r.must(vmm.Remove, i, nil)
 }
 
@@ -391,12 +393,12 @@ func testStaleSocket(t *testing.T, r rig) {
 	r.awaitReady(i)
 	r.awaitConsole(i.UID, "tick 1 ")
 	killProcess(t, r.hypervisorPID(i))
-	r.awaitExit(i, Crashed) // the crash leaves another stale socket
+	r.awaitExit(i, driver.Crashed) // the crash leaves another stale socket
 	i.Attempt = 2
 	r.must(vmm.Start, i, a)
 	r.awaitReady(i)
 	r.must(vmm.Kill, i, nil)
-	r.awaitExit(i, Killed)
+	r.awaitExit(i, driver.Killed)
 	r.must(vmm.Remove, i, nil)
 }
 
@@ -431,7 +433,7 @@ func testPause(t *testing.T, r rig) {
 	}
 	r.must(vmm.Pause, i, a)
 	r.must(vmm.Kill, i, nil)
-	r.awaitExit(i, Killed)
+	r.awaitExit(i, driver.Killed)
 	r.must(vmm.Remove, i, nil)
 }
 
@@ -489,7 +491,7 @@ func testBalloon(t *testing.T, r rig) {
 	has(2*boot, boot)
 	r.awaitTicks(i.UID, r.lastTick(i.UID)+2)
 	r.must(vmm.Kill, i, nil)
-	r.awaitExit(i, Killed)
+	r.awaitExit(i, driver.Killed)
 	if r.real {
 		r.must(vmm.Remove, i, nil) // another real boot would test nothing new
 		return
@@ -499,7 +501,7 @@ func testBalloon(t *testing.T, r rig) {
 	r.awaitConsole(i.UID, "attempt=2")
 	r.awaitReport("anew", i, func(v vmm.Report) bool { return v.Ready && v.BootMiB == boot-16 && v.MemoryMiB == boot-16 })
 	r.must(vmm.Kill, i, nil)
-	r.awaitExit(i, Killed)
+	r.awaitExit(i, driver.Killed)
 	i.Attempt, a.Spec.MemoryMib = 3, boot // a guest without a balloon driver
 	a.Spec.GetImage().Cmdline += " fake.greedy=1"
 	r.must(vmm.Start, i, a)
@@ -510,7 +512,7 @@ func testBalloon(t *testing.T, r rig) {
 	}
 	r.awaitReport("all of it", i, func(v vmm.Report) bool { return v.MemoryMiB == boot })
 	r.must(vmm.Kill, i, nil)
-	r.awaitExit(i, Killed)
+	r.awaitExit(i, driver.Killed)
 	r.must(vmm.Remove, i, nil)
 }
 
@@ -521,7 +523,7 @@ func testStopWhilePaused(t *testing.T, r rig) {
 	r.awaitConsole(i.UID, "tick 1 ")
 	r.must(vmm.Pause, i, a)
 	r.must(vmm.Stop, i, a)
-	if e := r.awaitExit(i, Exited); e.Code != 0 {
+	if e := r.awaitExit(i, driver.Exited); e.Code != 0 {
 		t.Error(e)
 	}
 	r.must(vmm.Remove, i, nil)
@@ -536,7 +538,7 @@ func testStopWhilePaused(t *testing.T, r rig) {
 	r.must(vmm.Stop, i, a)
 	r.awaitReport("going on", i, func(v vmm.Report) bool { return v.Ready && !v.Paused })
 	r.must(vmm.Kill, i, nil)
-	r.awaitExit(i, Killed)
+	r.awaitExit(i, driver.Killed)
 	r.must(vmm.Remove, i, nil)
 }
 
@@ -578,7 +580,7 @@ func testUsage(t *testing.T, r rig) {
 		t.Errorf("%+v, and before %+v", u, now)
 	}
 	r.must(vmm.Kill, i, nil)
-	r.awaitExit(i, Killed)
+	r.awaitExit(i, driver.Killed)
 	if u := r.usageOf(i.UID); u != nil {
 		t.Errorf("what has ended takes %+v", u)
 	}
@@ -605,7 +607,7 @@ func testOwnDisks(t *testing.T, r rig) {
 	r.must(vmm.Build, i, a)
 	r.must(vmm.Start, i, a)
 	r.awaitReady(i)
-	path := func(name string) string { return diskPath(r.h.paths.stateOf(i.UID), name) }
+	path := func(name string) string { return storage.DiskPath(r.h.paths.stateOf(i.UID), name) }
 	if st, err := os.Stat(path("blank")); err != nil || st.Size() != 1<<30 {
 		t.Error(st, err)
 	}
@@ -613,7 +615,7 @@ func testOwnDisks(t *testing.T, r rig) {
 		t.Error(len(b), err)
 	}
 	r.must(vmm.Kill, i, nil)
-	r.awaitExit(i, Killed)
+	r.awaitExit(i, driver.Killed)
 	mark := []byte("written during the copy")
 	f, err := os.OpenFile(path("blank"), os.O_WRONLY, 0)
 	if err == nil {
@@ -643,7 +645,7 @@ func testOwnDisks(t *testing.T, r rig) {
 		f.Close()
 	}
 	r.must(vmm.Kill, i, nil)
-	r.awaitExit(i, Killed)
+	r.awaitExit(i, driver.Killed)
 	r.must(vmm.Remove, i, nil)
 	if _, err := os.Stat(path("blank")); err == nil {
 		t.Error("its disk is left")
@@ -677,7 +679,7 @@ func testVolumes(t *testing.T, r rig) {
 		t.Errorf("two have one volume: %v", err)
 	}
 	r.must(vmm.Kill, i, nil)
-	r.awaitExit(i, Killed)
+	r.awaitExit(i, driver.Killed)
 	r.must(vmm.Remove, i, nil)
 	for _, m := range list {
 		m.Volume.Made, m.Volume.SizeMib = true, 32
@@ -690,7 +692,7 @@ func testVolumes(t *testing.T, r rig) {
 		}
 	}
 	r.must(vmm.Kill, i, nil)
-	r.awaitExit(i, Killed)
+	r.awaitExit(i, driver.Killed)
 }
 
 // userNetwork adds a user interface to a VM, and returns the host port that is forwarded to guest
@@ -733,7 +735,7 @@ func testUserNetwork(t *testing.T, r rig) {
 		t.Error(err)
 	}
 	r.must(vmm.Kill, i, nil)
-	r.awaitExit(i, Killed)
+	r.awaitExit(i, driver.Killed)
 	if err := checkEcho(address); err == nil {
 		t.Error("somebody answers still")
 	}
@@ -817,7 +819,7 @@ func testNetwork(t *testing.T, r rig) {
 	r.awaitReady(a)
 	links("with another daemon,", bridge, tapA, tapB)
 	killProcess(t, r.hypervisorPID(a))
-	r.awaitExit(a, Crashed)
+	r.awaitExit(a, driver.Crashed)
 	links("one has crashed:", bridge, tapB)
 	a.Attempt = 2
 	r.must(vmm.Start, a, vms[0])
@@ -830,7 +832,7 @@ func testNetwork(t *testing.T, r rig) {
 	links("one has died unseen:", bridge, tapA)
 	r.must(vmm.Remove, b, nil)
 	r.must(vmm.Kill, a, nil)
-	r.awaitExit(a, Killed)
+	r.awaitExit(a, driver.Killed)
 	links("all have ended:")
 	r.must(vmm.Remove, a, nil)
 }
@@ -862,11 +864,11 @@ func (r rig) clearObservations() {
 // hypervisorPID returns the process that runs the guest.
 func (r rig) hypervisorPID(i shim.Instance) int {
 	r.t.Helper()
-	f, err := readProcessTree(r.h.paths.runOf(i.UID))
+	f, err := driver.ReadProcessTree(r.h.paths.runOf(i.UID))
 	if err != nil {
 		r.t.Fatal(err)
 	}
-	all := f.listPIDs()
+	all := f.ListPIDs()
 	if len(all) == 0 {
 		r.t.Fatal("no process of it is there")
 	}

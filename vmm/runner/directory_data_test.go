@@ -13,6 +13,7 @@ import (
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/runner/nix"
+	"github.com/blixard/blixard/vmm/storage"
 )
 
 func TestDirectoryIsCopiedWholeOrNotAtAll(t *testing.T) {
@@ -26,11 +27,11 @@ func TestDirectoryIsCopiedWholeOrNotAtAll(t *testing.T) {
 	_ = os.Chown(from+"/share/run", 71, 72) // where this is allowed
 	hasAttribute := unix.Setxattr(from+"/share/run", "user.a", []byte("b"), 0) == nil
 	var stream bytes.Buffer
-	if err := writeDirectory(t.Context(), from, &stream, func() error { return nil }); err != nil {
+	if err := storage.WriteDirectory(t.Context(), from, &stream, func() error { return nil }); err != nil {
 		t.Fatal(err)
 	}
 	whole := stream.Bytes()
-	if err := readDirectory(to, bytes.NewReader(whole), nil); err != nil {
+	if err := storage.ReadDirectory(to, bytes.NewReader(whole), nil); err != nil {
 		t.Fatal(err)
 	}
 	for _, name := range []string{"/data.img", "/share", "/share/run"} {
@@ -45,17 +46,17 @@ func TestDirectoryIsCopiedWholeOrNotAtAll(t *testing.T) {
 	if _, err := unix.Getxattr(to+"/share/run", "user.a", nil); hasAttribute && err != nil {
 		t.Error(err)
 	}
-	if target, _ := os.Readlink(to + "/share/link"); target != "/etc/passwd" || pathExists(to+"/"+nix.HostKeyImage) || diskUsage(to) > 1<<20 {
-		t.Errorf("the link leads to %q, the key was copied, or the holes were filled (%d bytes)", target, diskUsage(to))
+	if target, _ := os.Readlink(to + "/share/link"); target != "/etc/passwd" || storage.Exists(to+"/"+nix.HostKeyImage) || storage.Usage(to) > 1<<20 {
+		t.Errorf("the link leads to %q, the key was copied, or the holes were filled (%d bytes)", target, storage.Usage(to))
 	}
 	for name, damaged := range map[string][]byte{
 		"without its end": whole[:len(whole)-5], "cut in a file": whole[:1000], "changed": bytes.Replace(whole, []byte("content"), []byte("Content"), 1),
 	} {
-		if readDirectory(t.TempDir(), bytes.NewReader(damaged), nil) == nil {
+		if storage.ReadDirectory(t.TempDir(), bytes.NewReader(damaged), nil) == nil {
 			t.Errorf("a stream was accepted: %s", name)
 		}
 	}
-	if err := errors.Join(os.Symlink("/srv/db.img", from+"/db.img"), writeDirectory(t.Context(), from, &stream, nil)); err == nil || !strings.Contains(err.Error(), "leaves the directory") {
+	if err := errors.Join(os.Symlink("/srv/db.img", from+"/db.img"), storage.WriteDirectory(t.Context(), from, &stream, nil)); err == nil || !strings.Contains(err.Error(), "leaves the directory") {
 		t.Errorf("a link to an image: %v", err)
 	}
 }
@@ -72,7 +73,7 @@ func TestCopiedDirectoryCannotEscape(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		if err := readDirectory(to, &stream, nil); err == nil || pathExists(filepath.Join(to, "../escaped")) {
+		if err := storage.ReadDirectory(to, &stream, nil); err == nil || storage.Exists(filepath.Join(to, "../escaped")) {
 			t.Errorf("%s was created: %v", name, err)
 		}
 	}

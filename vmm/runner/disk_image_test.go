@@ -8,9 +8,9 @@ import (
 	"path/filepath"
 	"testing"
 
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-
 	"github.com/blixard/blixard/core/diskimage"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/storage"
 )
 
 // imageContent is the disk in testdata/compressed.qcow2, which qemu-img convert -c made.
@@ -32,24 +32,24 @@ func TestMakeDiskConvertsQcow2(t *testing.T) {
 	}
 	source := b.putArtifact(image)
 	state := t.TempDir()
-	if err := makeDisk(t.Context(), b.store, state, &logv1.Disk{Name: "root", Source: source, SizeMib: 10}); err != nil {
+	if err := storage.MakeDisk(t.Context(), b.store, state, &logv1.Disk{Name: "root", Source: source, SizeMib: 10}); err != nil {
 		t.Fatal(err)
 	}
-	got, err := os.ReadFile(diskPath(state, "root"))
+	got, err := os.ReadFile(storage.DiskPath(state, "root"))
 	if err != nil {
 		t.Fatal(err)
 	}
 	if want := append(imageContent(), make([]byte, 2<<20)...); !bytes.Equal(got, want) {
 		t.Errorf("the disk has %d bytes and another content than the image's %d", len(got), len(want))
 	}
-	if err := makeDisk(t.Context(), b.store, state, &logv1.Disk{Name: "small", Source: source, SizeMib: 7}); !errors.Is(err, diskimage.ErrRefused) {
+	if err := storage.MakeDisk(t.Context(), b.store, state, &logv1.Disk{Name: "small", Source: source, SizeMib: 7}); !errors.Is(err, diskimage.ErrRefused) {
 		t.Errorf("a disk smaller than its image: %v", err)
 	}
 
 	// A qcow2 header that a guest writes to its raw disk is not interpreted.
 	head := bytes.Clone(image[:512])
 	head[15] = 100 // the offset of a backing file
-	f, err := os.OpenFile(diskPath(state, "root"), os.O_WRONLY, 0)
+	f, err := os.OpenFile(storage.DiskPath(state, "root"), os.O_WRONLY, 0)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -57,10 +57,10 @@ func TestMakeDiskConvertsQcow2(t *testing.T) {
 		t.Fatal(err)
 	}
 	f.Close()
-	if err := makeDisk(t.Context(), b.store, state, &logv1.Disk{Name: "root", Source: source, SizeMib: 12}); err != nil {
+	if err := storage.MakeDisk(t.Context(), b.store, state, &logv1.Disk{Name: "root", Source: source, SizeMib: 12}); err != nil {
 		t.Fatal(err)
 	}
-	if again, _ := os.ReadFile(diskPath(state, "root")); len(again) != 12<<20 || !bytes.Equal(again[:512], head) {
+	if again, _ := os.ReadFile(storage.DiskPath(state, "root")); len(again) != 12<<20 || !bytes.Equal(again[:512], head) {
 		t.Error("the disk was changed")
 	}
 }
@@ -81,7 +81,7 @@ func TestMakeDiskRejectsDamagedQcow2(t *testing.T) {
 		"another cluster":  func(b []byte) []byte { b[23] = 9; return b },
 	} {
 		state := t.TempDir()
-		err := makeDisk(t.Context(), b.store, state, &logv1.Disk{Name: "root", Source: b.putArtifact(change(bytes.Clone(good))), SizeMib: 8})
+		err := storage.MakeDisk(t.Context(), b.store, state, &logv1.Disk{Name: "root", Source: b.putArtifact(change(bytes.Clone(good))), SizeMib: 8})
 		if err == nil {
 			t.Errorf("%s: a disk was made", name)
 		}

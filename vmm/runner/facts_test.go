@@ -9,6 +9,7 @@ import (
 
 	"github.com/blixard/blixard/core"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/driver"
 )
 
 func TestParseVersion(t *testing.T) {
@@ -19,7 +20,7 @@ func TestParseVersion(t *testing.T) {
 		"nothing of the kind":                        "",
 		"":                                           "",
 	} {
-		if got := parseVersion(out); got != want {
+		if got := driver.ParseVersion(out); got != want {
 			t.Errorf("%q: %q, want %q", out, got, want)
 		}
 	}
@@ -27,7 +28,7 @@ func TestParseVersion(t *testing.T) {
 
 // A hypervisor that fails to start, hangs or is not allowed is left out of the facts.
 func TestFactsListOnlyUsableHypervisors(t *testing.T) {
-	defer func(d time.Duration) { versionTimeout = d }(versionTimeout)
+	defer func(d time.Duration) { driver.VersionTimeout = d }(driver.VersionTimeout)
 	dir := t.TempDir()
 	program := func(name, script string) string {
 		path := filepath.Join(dir, name)
@@ -49,9 +50,9 @@ func TestFactsListOnlyUsableHypervisors(t *testing.T) {
 		{"forbidden", map[logv1.Hypervisor]string{ch: good, fc: good, q: good}, []logv1.Hypervisor{ch}, []logv1.Hypervisor{ch}},
 	} {
 		if c.name == "broken" { // these programs fail with any timeout
-			versionTimeout = time.Second
+			driver.VersionTimeout = time.Second
 		} else {
-			versionTimeout = waitTimeout
+			driver.VersionTimeout = waitTimeout
 		}
 		b := newBench(t, func(cfg *Config) { cfg.Programs, cfg.Hypervisors = c.programs, c.allowed })
 		f := b.awaitObserved("facts", func(o core.Observed) bool { return o.Facts != nil }).Facts

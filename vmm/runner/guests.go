@@ -13,7 +13,9 @@ import (
 
 	"github.com/blixard/blixard/core/hypervisor"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/guest/agent"
+	"github.com/blixard/blixard/vmm/storage"
 )
 
 // This file handles direct requests from users to guests. Such requests bypass the cluster's log and
@@ -24,10 +26,10 @@ var ErrNotRunning = errors.New("it is not running")
 
 // checkRunning returns an error unless the VM is running on this host.
 func (h *Host) checkRunning(uid string) error {
-	if err := checkUID(uid); err != nil {
+	if err := storage.CheckUID(uid); err != nil {
 		return err
 	}
-	if _, err := readProcessTree(h.paths.runOf(uid)); err != nil {
+	if _, err := driver.ReadProcessTree(h.paths.runOf(uid)); err != nil {
 		return ErrNotRunning
 	}
 	return nil
@@ -42,7 +44,7 @@ func (h *Host) whyUnsupported(uid string, c logv1.Capability) string {
 	case rec == nil:
 		return ErrNotRunning.Error()
 	case rec.Nix != nil:
-		if _, err := os.Lstat(filepath.Join(h.paths.runOf(uid), agentSocket)); err != nil {
+		if _, err := os.Lstat(filepath.Join(h.paths.runOf(uid), driver.AgentSocket)); err != nil {
 			return "a NixOS VM needs QEMU and the service blixard-agent, and its host needs the program blixard-guest"
 		}
 		return ""
@@ -67,12 +69,12 @@ func (h *Host) WithAgent(ctx context.Context, uid string, do func(*agent.Client)
 	if why := h.whyUnsupported(uid, logv1.Capability_CAPABILITY_AGENT); why != "" {
 		return fmt.Errorf("%w: %s", ErrNoAgent, why)
 	}
-	socket := filepath.Join(h.paths.runOf(uid), agentSocket)
+	socket := filepath.Join(h.paths.runOf(uid), driver.AgentSocket)
 	waiting, cancel := context.WithTimeout(ctx, agentTimeout)
 	defer cancel()
-	switch err := h.agents.ping(waiting, socket); {
+	switch err := h.agents.Ping(waiting, socket); {
 	case err == nil:
-		return h.agents.withConn(ctx, socket, do)
+		return h.agents.WithConn(ctx, socket, do)
 	case waiting.Err() != nil:
 		return cmp.Or(ctx.Err(), fmt.Errorf("%w within %s", ErrNoAgent, agentTimeout))
 	case errors.Is(err, unix.ENOENT), errors.Is(err, unix.ECONNREFUSED):

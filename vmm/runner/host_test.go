@@ -23,6 +23,7 @@ import (
 	"github.com/blixard/blixard/core/hosttest"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm"
+	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/runner/artifact"
 	"github.com/blixard/blixard/vmm/runner/fakevmm"
 	"github.com/blixard/blixard/vmm/runner/kvm"
@@ -347,7 +348,7 @@ func TestProcessVMStartsStopsAndIsRemoved(t *testing.T) {
 		t.Error("an order for another instance was carried out")
 	}
 	b.must(vmm.Stop, i, a)
-	if e := b.awaitExit(i, Exited); e.Code != 3 {
+	if e := b.awaitExit(i, driver.Exited); e.Code != 3 {
 		t.Errorf("exit %+v", e)
 	}
 	second := newInstance("1-5", 2)
@@ -366,7 +367,7 @@ func TestProcessVMStartsStopsAndIsRemoved(t *testing.T) {
 		ended <- fmt.Sprint(all.String(), err)
 	}()
 	b.must(vmm.Kill, second, nil)
-	if e := b.awaitExit(second, Killed); e.Code != 137 {
+	if e := b.awaitExit(second, driver.Killed); e.Code != 137 {
 		t.Errorf("exit %+v", e)
 	}
 	if err := b.doVerb(vmm.Start, shim.Instance{UID: "1-5", Generation: 1, Index: 8, Attempt: 1}, a); err == nil || !strings.Contains(err.Error(), "removed first") {
@@ -401,7 +402,7 @@ func TestRestartedHostAdoptsAllVMs(t *testing.T) {
 	if err := b.doVerb(vmm.Start, failed, broken); err == nil || !strings.Contains(err.Error(), "/no/such/program") {
 		t.Fatal(err)
 	}
-	b.awaitExit(failed, BootFailed)
+	b.awaitExit(failed, driver.BootFailed)
 	before := b.queryShim(alive)
 	b.h.Close()
 	_ = shims.Sweep(b.h.paths.runOf("1-3")) // kills the shim too
@@ -419,13 +420,13 @@ func TestRestartedHostAdoptsAllVMs(t *testing.T) {
 	if b.queryShim(alive).VM != before.VM {
 		t.Error("the VM was disturbed")
 	}
-	if e := b.awaitExit(died, Exited); e.Code != 5 {
+	if e := b.awaitExit(died, driver.Exited); e.Code != 5 {
 		t.Errorf("%+v", e)
 	}
 	if r := b.awaitDown(lost); r.Exit != nil {
 		t.Errorf("nobody saw it, and yet: %+v", r.Exit)
 	}
-	b.awaitExit(failed, BootFailed)
+	b.awaitExit(failed, driver.BootFailed)
 	b.must(vmm.Stop, alive, nil)
 	b.awaitDown(alive)
 }
@@ -450,7 +451,7 @@ func TestVMRunsOnlyWhileLeased(t *testing.T) {
 	if err := b.doVerb(vmm.Start, i, a); err == nil {
 		t.Fatal("started without a page")
 	}
-	b.awaitExit(i, StartFailed)
+	b.awaitExit(i, driver.StartFailed)
 	if !b.awaitDown(i).NeverRun {
 		t.Error("it has not run, and that is not reported")
 	}
@@ -484,7 +485,7 @@ func TestVMRunsOnlyWhileLeased(t *testing.T) {
 	// The VM runs while its lease is extended, and is killed when it expires.
 	deadline := time.Now().Add(12 * time.Second)
 	b.extendLease(1501, 12*time.Second)
-	b.awaitExit(i, Lapsed)
+	b.awaitExit(i, driver.Lapsed)
 	if left := time.Until(deadline); left > 0 {
 		t.Fatalf("the VM has ended %v before its extended lease", left)
 	}
@@ -495,7 +496,7 @@ func TestVMRunsOnlyWhileLeased(t *testing.T) {
 	if err := b.doVerb(vmm.Start, i, a); err == nil {
 		t.Error("started under a lease that had lapsed")
 	}
-	b.awaitExit(i, Lapsed)
+	b.awaitExit(i, driver.Lapsed)
 }
 
 func TestKillEndsUnresponsiveShim(t *testing.T) {
@@ -508,7 +509,7 @@ func TestKillEndsUnresponsiveShim(t *testing.T) {
 		t.Error("a stopped shim pressed the button")
 	}
 	b.must(vmm.Kill, i, nil)
-	b.awaitExit(i, Killed)
+	b.awaitExit(i, driver.Killed)
 	b.must(vmm.Remove, i, nil)
 }
 
@@ -582,7 +583,7 @@ func TestHostRejectsInvalidActions(t *testing.T) {
 	a.Spec.GetProcess().Argv = []string{"/bin/echo", "$(id)", "--", ";", "\n", "ü"}
 	a.Spec.GetProcess().Env = map[string]string{"A": "$(id) \n", "BLIXARD_NAME": "mine"}
 	b.must(vmm.Start, newInstance("1-1", 1), a)
-	b.awaitExit(newInstance("1-1", 1), Exited)
+	b.awaitExit(newInstance("1-1", 1), driver.Exited)
 	if got := b.readConsole("1-1"); !strings.Contains(got, "$(id) -- ; \n ü\n") {
 		t.Errorf("%q", got)
 	}
@@ -619,7 +620,7 @@ func TestHungBuildBlocksNoOtherVM(t *testing.T) {
 	i := newInstance("1-1", 1)
 	b.sendAction(vmm.Action{ID: 1000, Verb: vmm.Build, Instance: i, Assignment: slow, Host: b.hostEpoch()})
 	b.must(vmm.Start, newInstance("1-2", 1), scriptVM("1-2", "echo hi"))
-	b.awaitExit(newInstance("1-2", 1), Exited)
+	b.awaitExit(newInstance("1-2", 1), driver.Exited)
 	time.Sleep(50 * time.Millisecond)
 	b.must(vmm.Remove, i, nil) // ends the Build
 	b.awaitObserved("the Build's answer", func(o core.Observed) bool {

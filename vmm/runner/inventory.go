@@ -9,9 +9,10 @@ import (
 	"sync"
 
 	"github.com/blixard/blixard/vmm"
+	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/shim/shims"
-	"github.com/blixard/blixard/vmm/shim/vmdir"
+	"github.com/blixard/blixard/vmm/storage"
 )
 
 // adoptVMs recovers every VM that has a directory here, whether or not it is running.
@@ -43,7 +44,7 @@ func (h *Host) listUIDs() ([]string, error) {
 		return nil, err
 	}
 	for _, e := range states {
-		if e.IsDir() && checkUID(e.Name()) == nil {
+		if e.IsDir() && storage.CheckUID(e.Name()) == nil {
 			set[e.Name()] = true
 		}
 	}
@@ -53,7 +54,7 @@ func (h *Host) listUIDs() ([]string, error) {
 	}
 	for _, e := range runs {
 		dir := filepath.Join(h.paths.runsDir(), e.Name())
-		s, err := readStartFile(dir)
+		s, err := driver.ReadStartFile(dir)
 		if err != nil {
 			// Without a start file, the VM is unknown. An unused directory is removed, and a running VM ends
 			// when its lease expires.
@@ -63,7 +64,7 @@ func (h *Host) listUIDs() ([]string, error) {
 			h.cfg.Log.Warn("ignoring a run directory that belongs to no VM", "dir", dir, "err", err)
 			continue
 		}
-		if checkUID(s.Instance.UID) == nil && h.paths.runOf(s.Instance.UID) == dir {
+		if storage.CheckUID(s.Instance.UID) == nil && h.paths.runOf(s.Instance.UID) == dir {
 			set[s.Instance.UID] = true
 		}
 	}
@@ -75,22 +76,14 @@ func (h *Host) listUIDs() ([]string, error) {
 	return uids, nil
 }
 
-func readStartFile(dir string) (shim.Start, error) {
-	b, err := vmdir.ReadFile(filepath.Join(dir, vmdir.StartFile), shim.MaxStart)
-	if err != nil {
-		return shim.Start{}, err
-	}
-	return shim.DecodeStart(b)
-}
-
 // adoptInstance recovers a VM's state from its record, run directory and shim when the daemon
 // starts.
 func (v *vm) adoptInstance() {
-	rec, err := readRecord(v.paths.state)
+	rec, err := readRecord(v.paths.State)
 	if err != nil {
 		v.h.cfg.Log.Warn("failed to read the record of a VM; using its run directory instead", "uid", v.uid, "err", err)
 	}
-	order, orderErr := readStartFile(v.paths.run)
+	order, orderErr := driver.ReadStartFile(v.paths.Run)
 	if v.recordLost = rec == nil; v.recordLost {
 		// Without a record, the guest's right to run is unknown. So a QEMU with -incoming counts as a
 		// migration target, and a stopped guest is not resumed.
@@ -107,10 +100,10 @@ func (v *vm) adoptInstance() {
 	}
 	v.rec = rec
 	if rec.User != nil && v.h.users != nil {
-		_, err := v.h.users.assignUser(v.uid, rec.User)
+		_, err := v.h.users.AssignUser(v.uid, rec.User)
 		v.h.warnIfError("failed to find the user of a VM", err)
 	}
-	s, st, err := shims.Adopt(v.paths.run)
+	s, st, err := shims.Adopt(v.paths.Run)
 	switch {
 	case err != nil:
 		// In doubt, the VM counts as alive.
@@ -127,14 +120,14 @@ func (v *vm) adoptInstance() {
 	case ran && rec.Exit == nil:
 		rec.Exit, rec.Boot = v.readExit(), ""
 	case rec.Exit == nil && rec.HandedOver == 0 && rec.Boot != "" && rec.Boot != v.h.bootID:
-		rec.Exit = &vmm.Exit{Code: 137, Reason: HostRestarted, Message: "its host was restarted, or lost power, while it ran"}
+		rec.Exit = &vmm.Exit{Code: 137, Reason: driver.HostRestarted, Message: "its host was restarted, or lost power, while it ran"}
 	}
 	if !v.alive && orderErr == nil {
 		v.saveRecord() // save the exit before the start file is removed
 		v.cancelStart()
 	}
 	if v.alive {
-		v.h.volumes.adoptVolumes(v.uid, rec.Volumes)
+		v.h.volumes.AdoptVolumes(v.uid, rec.Volumes)
 		rec.Exit, rec.Untried = nil, false
 	} else {
 		v.releaseResources()
@@ -144,7 +137,7 @@ func (v *vm) adoptInstance() {
 // cancelStart prevents a late shim from starting an instance that counts as Down. If that fails, the
 // instance counts as alive.
 func (v *vm) cancelStart() {
-	switch gone, err := withdrawStart(v.paths.run); {
+	switch gone, err := withdrawStart(v.paths.Run); {
 	case err != nil:
 		v.h.cfg.Log.Error("failed to cancel the start of a VM, which counts as running", "vm", v.rec.Instance, "err", err)
 		v.alive = true

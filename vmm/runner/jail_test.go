@@ -18,7 +18,9 @@ import (
 	"github.com/blixard/blixard/core"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm"
+	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/runner/fakevmm"
+	"github.com/blixard/blixard/vmm/storage"
 )
 
 // staticFake builds package fakevmm as a static program, once. TestMain removes its directory.
@@ -48,7 +50,7 @@ func fakeJail(t *testing.T) (firecracker, jailer string) {
 	}
 	dir := t.TempDir()
 	firecracker, jailer = filepath.Join(dir, fakevmm.Firecracker), filepath.Join(dir, fakevmm.Jailer)
-	if err := errors.Join(copyFile(t.Context(), program, firecracker), os.Link(firecracker, jailer), os.Chmod(firecracker, 0o755)); err != nil {
+	if err := errors.Join(storage.CopyFile(t.Context(), program, firecracker), os.Link(firecracker, jailer), os.Chmod(firecracker, 0o755)); err != nil {
 		t.Fatal(err)
 	}
 	return firecracker, jailer
@@ -82,11 +84,11 @@ func TestJailIsolatesFirecracker(t *testing.T) {
 	b.awaitConsole("1-5", "tick 2 ")
 	b.awaitReady(i)
 	run, state := b.h.paths.runOf("1-5"), b.h.paths.stateOf("1-5")
-	all, err := readProcessTree(run)
-	if err != nil || len(all.listPIDs()) != 1 {
-		t.Fatalf("its processes: %v %v", all.listPIDs(), err)
+	all, err := driver.ReadProcessTree(run)
+	if err != nil || len(all.ListPIDs()) != 1 {
+		t.Fatalf("its processes: %v %v", all.ListPIDs(), err)
 	}
-	proc := fmt.Sprintf("/proc/%d/", all.listPIDs()[0])
+	proc := fmt.Sprintf("/proc/%d/", all.ListPIDs()[0])
 	var saw []string
 	err = filepath.WalkDir(proc+"root/", func(path string, e fs.DirEntry, err error) error {
 		if err == nil && !e.IsDir() {
@@ -119,7 +121,7 @@ func TestJailIsolatesFirecracker(t *testing.T) {
 	if err := os.WriteFile(config, []byte("{}"), 0o600); !errors.Is(err, unix.EROFS) {
 		t.Errorf("its configuration is written: %v", err)
 	}
-	if inside, err := os.ReadDir(filepath.Join(run, jailFolder)); err != nil || len(inside) != 0 {
+	if inside, err := os.ReadDir(filepath.Join(run, driver.JailFolder)); err != nil || len(inside) != 0 {
 		t.Errorf("on the host its jail has %v (%v)", inside, err)
 	}
 	if now := b.ownMounts(); now != mounts {
@@ -129,26 +131,26 @@ func TestJailIsolatesFirecracker(t *testing.T) {
 	jailer := b.cfg.Jailer
 	for n, how := range []string{noJailer, jailer} {
 		b.must(vmm.Kill, i, a)
-		b.awaitExit(i, Killed)
+		b.awaitExit(i, driver.Killed)
 		b.cfg.Jailer = how
 		b.reopenHost()
 		i.Attempt++
 		b.must(vmm.Start, i, a)
 		b.awaitConsole("1-5", fmt.Sprintf("attempt=%d", n+2))
 		b.awaitReady(i)
-		if p := (place{run: run}); p.isJailed() != (how == jailer) {
-			t.Errorf("with --jailer %s it is jailed: %v", how, p.isJailed())
+		if p := (driver.Dir{Run: run}); p.IsJailed() != (how == jailer) {
+			t.Errorf("with --jailer %s it is jailed: %v", how, p.IsJailed())
 		}
 	}
-	pids, _ := readProcessTree(run)
-	pid := pids.listPIDs()[0]
+	pids, _ := driver.ReadProcessTree(run)
+	pid := pids.ListPIDs()[0]
 	killProcess(t, b.queryShim(i).Shim.PID)
 	b.awaitDown(i)
 	if _, err := os.Stat(fmt.Sprintf("/proc/%d", pid)); err == nil {
 		t.Error("it outlives its shim")
 	}
 	b.must(vmm.Remove, i, nil)
-	if pathExists(run) || pathExists(state) {
+	if storage.Exists(run) || storage.Exists(state) {
 		t.Error("something of it is left")
 	}
 	if now := b.ownMounts(); now != mounts {
@@ -260,20 +262,20 @@ func TestJailerFailureIsReported(t *testing.T) {
 			b := jailBench(t, firecrackerKind)
 			i := newInstance("1-1", 1)
 			a := b.fakeVM(firecrackerKind, i.UID, c.word)
-			switch jailer := b.h.jailer.program; {
+			switch jailer := b.h.jailer.Program; {
 			case c.jailer != "":
 				fake := filepath.Join(t.TempDir(), "jailer")
 				if err := os.WriteFile(fake, []byte("#!/bin/sh\n"+c.jailer+"\n"), 0o755); err != nil {
 					t.Fatal(err)
 				}
-				b.h.jailer.program = fake
+				b.h.jailer.Program = fake
 			case c.word == "":
 				if err := os.Remove(jailer); err != nil {
 					t.Fatal(err)
 				}
 			}
 			b.must(vmm.Start, i, a)
-			if e := b.awaitExit(i, BootFailed); e.Code != c.code || !strings.Contains(e.Message, c.says) {
+			if e := b.awaitExit(i, driver.BootFailed); e.Code != c.code || !strings.Contains(e.Message, c.says) {
 				t.Errorf("%+v", e)
 			}
 		})
@@ -299,11 +301,11 @@ func TestSnapshotRestoresWithAndWithoutJail(t *testing.T) {
 		if _, err := b.doAction(vmm.Action{Verb: vmm.Snapshot, Instance: i, Assignment: a, Snapshot: c.uid + "0"}); err != nil {
 			t.Fatal(err)
 		}
-		if left, err := filepath.Glob(filepath.Join(b.h.paths.stateOf(c.uid), savedFolder, "*")); err != nil || len(left) != 0 {
+		if left, err := filepath.Glob(filepath.Join(b.h.paths.stateOf(c.uid), driver.SavedFolder, "*")); err != nil || len(left) != 0 {
 			t.Errorf("%v is left where it was written (%v)", left, err)
 		}
 		b.must(vmm.Kill, i, a)
-		b.awaitExit(i, Killed)
+		b.awaitExit(i, driver.Killed)
 		b.cfg.Jailer = c.goesOn
 		b.reopenHost()
 		i.Attempt++

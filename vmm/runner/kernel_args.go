@@ -14,22 +14,6 @@ import (
 	"github.com/blixard/blixard/vmm/shim/vmdir"
 )
 
-// Kernel arguments may contain secrets, and each user of a host can read the arguments of processes.
-
-// maxConfigValue keeps a line within the 1024 bytes that -readconfig accepts.
-const maxConfigValue = 1000
-
-// moveKernelArgs moves the final -append of QEMU's command to a file, if the file's syntax allows that.
-func (c *command) moveKernelArgs(file string) error {
-	last := len(c.argv) - 1
-	if len(c.argv[last]) > maxConfigValue || strings.ContainsAny(c.argv[last], "\"\n") { // the syntax has no escapes
-		return nil
-	}
-	c.kernelArgs = c.argv[last]
-	c.argv[last-1], c.argv[last] = "-readconfig", file
-	return os.WriteFile(file, []byte("[machine]\nappend = \""+c.kernelArgs+"\"\n"), 0o600)
-}
-
 // kernelArgsOption matches the option of QEMU or cloud-hypervisor in /proc/PID/cmdline.
 var kernelArgsOption = regexp.MustCompile(`\x00(?:-append|--cmdline)\x00([^\x00]+)`)
 

@@ -5,36 +5,9 @@ import (
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm"
+	"github.com/blixard/blixard/vmm/isolate"
 	"github.com/blixard/blixard/vmm/runner/cgroup"
 )
-
-// These allowances for the hypervisor are added to the resources in a VM's spec. The limits contain
-// a faulty or compromised hypervisor, and should never slow a busy guest. So they are generous, and
-// placement ignores them.
-const (
-	overheadMib  = 256  // for the hypervisor and its helpers
-	emulatedMib  = 1024 // for QEMU's translation cache, without KVM
-	overheadCPU  = 50   // hundredths of a CPU, for threads other than vCPUs
-	vmTasks      = 1024 // threads and processes, besides the vcpus
-	programTasks = 4096 // threads and processes of a plain program
-)
-
-// limitsOf returns the cgroup limits of a VM.
-func limitsOf(a *logv1.Assignment, emulates bool) cgroup.Limits {
-	memory, cpus := a.GetSpec().GetMemoryMib(), uint64(max(a.GetSpec().GetVcpus(), 1))
-	if memory == 0 {
-		memory = 512
-	}
-	memory += overheadMib
-	if emulates {
-		memory += emulatedMib
-	}
-	l := cgroup.Limits{MemoryBytes: memory << 20, CPUs: cpus*100 + overheadCPU, Weight: cpus * 100, Processes: cpus + vmTasks}
-	if a.GetSpec().GetProcess() != nil {
-		l.Processes = programTasks
-	}
-	return l
-}
 
 // setUpIsolation sets up cgroups and users for VMs, and returns which of them are available.
 func (h *Host) setUpIsolation() (found *logv1.Isolation, err error) {
@@ -59,7 +32,7 @@ func (h *Host) setUpIsolation() (found *logv1.Isolation, err error) {
 		return nil, err
 	}
 	if h.users != nil {
-		found.Users = h.users.text
+		found.Users = h.users.Text
 	}
 	if found.BoundsWhy != "" {
 		h.cfg.Log.Info("some resources of VMs have no limit on this host", "bounds", found.Bounds, "why", found.BoundsWhy)
@@ -75,7 +48,7 @@ func (v *vm) prepareCgroup(a vmm.Action) (string, error) {
 	}
 	i := a.Instance
 	attempt := fmt.Sprintf("%d.%d.%d", i.Generation, i.Index, i.Attempt)
-	return v.h.cgroups.Prepare(v.uid, attempt, limitsOf(a.Assignment, !v.h.hasKVM))
+	return v.h.cgroups.Prepare(v.uid, attempt, isolate.LimitsOf(a.Assignment, !v.h.hasKVM))
 }
 
 func (v *vm) removeCgroup() error {

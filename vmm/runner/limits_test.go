@@ -14,6 +14,9 @@ import (
 	"github.com/blixard/blixard/core"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm"
+	"github.com/blixard/blixard/vmm/driver"
+	"github.com/blixard/blixard/vmm/driver/qemu"
+	"github.com/blixard/blixard/vmm/isolate"
 	"github.com/blixard/blixard/vmm/runner/qmp"
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/shim/shims"
@@ -23,13 +26,13 @@ import (
 func TestLimitsIncludeOverhead(t *testing.T) {
 	spec := &logv1.VMSpec{Vcpus: 2, MemoryMib: 1024}
 	a := &logv1.Assignment{Spec: spec}
-	if l := limitsOf(a, false); l.MemoryBytes != 1280<<20 || l.CPUs != 250 || l.Weight != 200 || l.Processes != 1026 {
+	if l := isolate.LimitsOf(a, false); l.MemoryBytes != 1280<<20 || l.CPUs != 250 || l.Weight != 200 || l.Processes != 1026 {
 		t.Errorf("%+v", l)
 	}
-	if l := limitsOf(a, true); l.MemoryBytes != 2304<<20 {
+	if l := isolate.LimitsOf(a, true); l.MemoryBytes != 2304<<20 {
 		t.Errorf("emulated: %+v", l)
 	}
-	if l := limitsOf(&logv1.Assignment{Spec: &logv1.VMSpec{}}, false); l.MemoryBytes != 768<<20 || l.CPUs != 150 {
+	if l := isolate.LimitsOf(&logv1.Assignment{Spec: &logv1.VMSpec{}}, false); l.MemoryBytes != 768<<20 || l.CPUs != 150 {
 		t.Errorf("what is left out: %+v", l)
 	}
 }
@@ -76,9 +79,9 @@ func TestVMRunsInOwnCgroup(t *testing.T) {
 	b.awaitReady(old)
 	cgroup := st.Cgroup
 	b.must(vmm.Kill, i, a)
-	b.awaitExit(i, Killed)
+	b.awaitExit(i, driver.Killed)
 	b.must(vmm.Kill, old, nil)
-	b.awaitExit(old, Killed)
+	b.awaitExit(old, driver.Killed)
 	if !shims.Dead(b.h.paths.runOf("1-5")) {
 		t.Error("it is not dead")
 	}
@@ -137,7 +140,7 @@ func TestDiskLimitThrottlesReads(t *testing.T) {
 	}
 	b.must(vmm.Start, i, a)
 	b.awaitReady(i)
-	if got, want := b.diskRates(i.UID), map[string]uint64{driveID(0): 0, driveID(1): 2 << 20}; !maps.Equal(got, want) {
+	if got, want := b.diskRates(i.UID), map[string]uint64{qemu.DriveID(0): 0, qemu.DriveID(1): 2 << 20}; !maps.Equal(got, want) {
 		t.Errorf("QEMU has the limits %v, want %v", got, want)
 	}
 	begin := time.Now()
@@ -153,13 +156,13 @@ func TestDiskLimitThrottlesReads(t *testing.T) {
 // diskRates returns the bytes per second that a running QEMU allows for each drive, or 0 for no limit.
 func (b *bench) diskRates(uid string) map[string]uint64 {
 	b.t.Helper()
-	running := make(chan session, 1)
+	running := make(chan driver.Session, 1)
 	b.h.withVM(uid, func(v *vm) bool { return v.q.push(func() { running <- v.session }) })
 	var drives []struct {
 		Device   string
 		Inserted struct{ BPS uint64 }
 	}
-	if err := (<-running).(*qemuSession).withQMP(b.t.Context(), func(ctx context.Context, c *qmp.Client) error {
+	if err := (<-running).(*qemu.Session).WithQMP(b.t.Context(), func(ctx context.Context, c *qmp.Client) error {
 		return c.Execute(ctx, "query-block", nil, &drives)
 	}); err != nil {
 		b.t.Fatal(err)

@@ -8,6 +8,8 @@ import (
 	"strings"
 
 	"github.com/vishvananda/netlink"
+
+	"github.com/blixard/blixard/vmm/storage"
 )
 
 // A returning host proves by its hardware that it is the same machine as before. So an identity must
@@ -39,7 +41,7 @@ func machineIDs(root string) []string {
 }
 
 func hashIdentity(kind, value string) string {
-	return kind + ":" + shortHash(32, "blixard machine", kind, value)
+	return kind + ":" + storage.ShortHash(32, "blixard machine", kind, value)
 }
 
 // readSerial returns the identity in a file, or nil if the file is unreadable or has a placeholder.

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/blixard/blixard/vmm"
+	"github.com/blixard/blixard/vmm/driver"
 )
 
 // A hypervisor cannot redirect the daemon's requests by replacing its socket with a symlink, a file
@@ -28,7 +29,7 @@ func TestDialHypervisorRejectsReplacedSocket(t *testing.T) {
 	b.must(vmm.Start, other, b.fakeVM(firecrackerKind, other.UID, "blixard.tick=50ms"))
 	b.awaitReady(i)
 	b.awaitReady(other)
-	at := filepath.Join(b.h.paths.runOf(i.UID), hypervisorDir, apiSocket)
+	at := filepath.Join(b.h.paths.runOf(i.UID), driver.HypervisorDir, driver.APISocket)
 	kept := at + "-kept"
 	if err := os.Rename(at, kept); err != nil {
 		t.Fatal(err)
@@ -39,7 +40,7 @@ func TestDialHypervisorRejectsReplacedSocket(t *testing.T) {
 		if err == nil || !strings.Contains(err.Error(), why) {
 			t.Errorf("%s: %v", what, err)
 		}
-		if _, err := dialHypervisor(t.Context(), filepath.Join(b.h.paths.runOf(i.UID), apiSocket)); !errors.Is(err, errWrongPeer) {
+		if _, err := driver.DialHypervisor(t.Context(), filepath.Join(b.h.paths.runOf(i.UID), driver.APISocket)); !errors.Is(err, driver.ErrWrongPeer) {
 			t.Errorf("%s: %v", what, err)
 		}
 		if err := os.Remove(at); err != nil {
@@ -47,7 +48,7 @@ func TestDialHypervisorRejectsReplacedSocket(t *testing.T) {
 		}
 	}
 
-	if err := os.Symlink(filepath.Join(b.h.paths.runOf(other.UID), hypervisorDir, apiSocket), at); err != nil {
+	if err := os.Symlink(filepath.Join(b.h.paths.runOf(other.UID), driver.HypervisorDir, driver.APISocket), at); err != nil {
 		t.Fatal(err)
 	}
 	refused("a link to another VM's", "is not a socket")

@@ -12,6 +12,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/shim"
+	"github.com/blixard/blixard/vmm/storage"
 )
 
 // withDisk gives a VM a disk of its own, on which its guest counts.
@@ -47,7 +48,7 @@ func assertDiskCounts(t testing.TB, path string, said int) {
 
 func lastOf(all []int) int { return all[len(all)-1] }
 
-func (b guestBench) dataDisk() string { return diskPath(b.h.paths.stateOf(movingUID), "data") }
+func (b guestBench) dataDisk() string { return storage.DiskPath(b.h.paths.stateOf(movingUID), "data") }
 
 // Failed migrations do not disturb a writing guest. After a successful one, the target has every
 // acknowledged write.

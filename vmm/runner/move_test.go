@@ -19,7 +19,11 @@ import (
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm"
+	"github.com/blixard/blixard/vmm/driver"
+	"github.com/blixard/blixard/vmm/driver/qemu"
+	"github.com/blixard/blixard/vmm/migrate"
 	"github.com/blixard/blixard/vmm/shim"
+	"github.com/blixard/blixard/vmm/storage"
 )
 
 // migrationFixture is a migration fixture: a source host with a guest, a target host, and connections that a
@@ -45,7 +49,7 @@ func init() {
 	moveStepHook = func(run, name string) {
 		roads.Range(func(k, _ any) bool {
 			r := k.(*migrationFixture)
-			if isWithin(run, r.from.cfg.RunRoot) || isWithin(run, r.to.cfg.RunRoot) {
+			if storage.IsWithin(run, r.from.cfg.RunRoot) || storage.IsWithin(run, r.to.cfg.RunRoot) {
 				r.mu.Lock()
 				f := r.onStep
 				r.mu.Unlock()
@@ -102,7 +106,7 @@ func (r *migrationFixture) atStep(name string, f func()) {
 }
 
 // openPassage implements Config.Passage with a socket pair that can be cut.
-func (r *migrationFixture) openPassage(ctx context.Context, p Passage) (Stream, error) {
+func (r *migrationFixture) openPassage(ctx context.Context, p Passage) (migrate.Stream, error) {
 	p.Node = sourceNode // as the target's node sees it
 	carry, err := r.to.h.Admit(ctx, p)
 	if err != nil {
@@ -305,7 +309,7 @@ func TestMigrationNeverRunsGuestTwice(t *testing.T) {
 	}
 	// The migrated VM responds to its power button like any other.
 	r.to.must(vmm.Stop, target, nil)
-	r.to.awaitExit(target, Exited)
+	r.to.awaitExit(target, driver.Exited)
 }
 
 // After each failure, the guest continues on the source without a gap. A later migration succeeds.
@@ -328,7 +332,7 @@ func TestFailedMigrationKeepsGuestOnSource(t *testing.T) {
 		"nobody carries it":              func(shim.Instance) { r.from.h.cfg.Passage = nil },
 		"it is not admitted":             func(i shim.Instance) { r.index++ },
 		"the other way does not answer": func(shim.Instance) {
-			r.from.h.cfg.Passage = func(context.Context, Passage) (Stream, error) { return nil, errors.New("nobody there") }
+			r.from.h.cfg.Passage = func(context.Context, Passage) (migrate.Stream, error) { return nil, errors.New("nobody there") }
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -456,7 +460,7 @@ func TestSourceCrashEndsMigrationTarget(t *testing.T) {
 			if p.HandedOver != 0 {
 				t.Errorf("%+v", p)
 			}
-			r.to.awaitExit(target, NotArrived)
+			r.to.awaitExit(target, driver.NotArrived)
 			assertNoTicks(r.to)
 			// The source host can restart the VM.
 			next := newInstance(movingUID, 2)
@@ -540,23 +544,23 @@ func TestPausedGuestMigrates(t *testing.T) {
 
 func TestAdmitRequiresMatchingShape(t *testing.T) {
 	t.Parallel()
-	m := machine{tscKHz: 1_000_000}
-	shape := m.shapeOf(sampleBoot())
+	m := qemu.Machine{TSCKHz: 1_000_000}
+	shape := m.ShapeOf(sampleBoot())
 	for words, ok := range map[string]bool{
 		shape: true,
-		machine{tscKHz: 1_005_000}.shapeOf(sampleBoot()): true,
-		machine{tscKHz: 1_100_000}.shapeOf(sampleBoot()): false,
-		machine{tscKHz: 0}.shapeOf(sampleBoot()):         false,
-		machine{kvm: true}.shapeOf(sampleBoot()):         false,
-		strings.Replace(shape, "smp=2", "smp=3", 1):      false,
+		qemu.Machine{TSCKHz: 1_005_000}.ShapeOf(sampleBoot()): true,
+		qemu.Machine{TSCKHz: 1_100_000}.ShapeOf(sampleBoot()): false,
+		qemu.Machine{TSCKHz: 0}.ShapeOf(sampleBoot()):         false,
+		qemu.Machine{KVM: true}.ShapeOf(sampleBoot()):         false,
+		strings.Replace(shape, "smp=2", "smp=3", 1):           false,
 		shape + "\nmore": false,
 		"":               false,
 	} {
-		if err := compareShapes(shapeWith("7.2", shape), shapeWith("7.2", words)); (err == nil) != ok {
+		if err := migrate.CompareShapes(migrate.ShapeWith("7.2", shape), migrate.ShapeWith("7.2", words)); (err == nil) != ok {
 			t.Errorf("%q: %v", words, err)
 		}
 	}
-	if err := compareShapes(shapeWith("7.2.1", shape), shapeWith("7.2.2", shape)); err == nil {
+	if err := migrate.CompareShapes(migrate.ShapeWith("7.2.1", shape), migrate.ShapeWith("7.2.2", shape)); err == nil {
 		t.Error("another QEMU")
 	}
 	b := newBench(t)

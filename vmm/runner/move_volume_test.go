@@ -38,7 +38,7 @@ func TestArrivingVolumeIsUnusableUntilConfirmed(t *testing.T) {
 			o := volumeOrder("1-1", 16, format)
 			o.Format = format
 			comes := func(migration uint64) error {
-				_, err := s.acquireVolumes("a", volumeMount(arrivingOrder(o, migration, false), false))
+				_, err := s.AcquireVolumes("a", volumeMount(arrivingOrder(o, migration, false), false))
 				return err
 			}
 			refused := func(what, why string, err error) {
@@ -50,25 +50,25 @@ func TestArrivingVolumeIsUnusableUntilConfirmed(t *testing.T) {
 			if err := comes(10); err != nil {
 				t.Fatal("it comes before the orders of its time have: ", err)
 			}
-			s.releaseVolumes("a")
+			s.ReleaseVolumes("a")
 			if r := s.reportOf("1-1"); !r.Arriving || r.Copy != 10 || r.SizeMib != 16 {
 				t.Fatal(r)
 			}
 			// After the migration has ended, a late Receive is rejected.
-			s.setOrders(orderList(arrivingOrder(o, 10, true)), 12)
+			s.SetOrders(orderList(arrivingOrder(o, 10, true)), 12)
 			if r := s.reportOf("1-1"); !r.Absent {
 				t.Fatal(r)
 			}
 			refused("it comes after its end", "has ended", comes(10))
 
-			s.setOrders(orderList(arrivingOrder(o, 20, false)), 20)
+			s.SetOrders(orderList(arrivingOrder(o, 20, false)), 20)
 			if r := s.reportOf("1-1"); !r.Absent {
 				t.Fatal("it is made before its VM comes: ", r)
 			}
 			if err := comes(20); err != nil {
 				t.Fatal(err)
 			}
-			s.setOrders(orderList(arrivingOrder(o, 20, true)), 22)
+			s.SetOrders(orderList(arrivingOrder(o, 20, true)), 22)
 			if r := s.reportOf("1-1"); !r.Arriving || !strings.Contains(r.Error, "has it open") {
 				t.Fatal(r)
 			}
@@ -77,34 +77,34 @@ func TestArrivingVolumeIsUnusableUntilConfirmed(t *testing.T) {
 			if r := s.reportOf("1-1"); !r.Arriving || r.Copy != 20 {
 				t.Fatal(r)
 			}
-			_, err := s.acquireVolumes("b", volumeMount(confirmedOrder(o, 0), false))
+			_, err := s.AcquireVolumes("b", volumeMount(confirmedOrder(o, 0), false))
 			refused("a VM starts with it", "incomplete copy", err)
-			s.setOrders(orderList(confirmedOrder(o, 7)), 23)
-			refused("it is the volume of another time", "incomplete copy", s.markArrived("1-1", 7))
+			s.SetOrders(orderList(confirmedOrder(o, 7)), 23)
+			refused("it is the volume of another time", "incomplete copy", s.MarkArrived("1-1", 7))
 			if r := s.reportOf("1-1"); !r.Arriving || r.Error == "" {
 				t.Fatal(r)
 			}
 			// The cluster confirms the arrival.
-			s.setOrders(orderList(confirmedOrder(o, 20)), 24)
+			s.SetOrders(orderList(confirmedOrder(o, 20)), 24)
 			if r := s.reportOf("1-1"); r.Arriving || r.Copy != 20 || r.Error != "" {
 				t.Fatal(r)
 			}
 			// Orders for another copy, or for an arriving copy, do not remove the volume.
-			s.setOrders(orderList(removeOrder(o, 0)), 25)
-			s.setOrders(orderList(arrivingOrder(o, 20, true)), 26)
-			s.setOrders(orderList(removeOrder(o, 21)), 27)
+			s.SetOrders(orderList(removeOrder(o, 0)), 25)
+			s.SetOrders(orderList(arrivingOrder(o, 20, true)), 26)
+			s.SetOrders(orderList(removeOrder(o, 21)), 27)
 			if r := s.reportOf("1-1"); r.Absent {
 				t.Fatal("the volume is gone")
 			}
-			s.setOrders(orderList(arrivingOrder(o, 30, false)), 30)
+			s.SetOrders(orderList(arrivingOrder(o, 30, false)), 30)
 			refused("it comes where one is that nobody knows", "move that directory away", comes(30))
-			s.setOrders(orderList(removeOrder(o, 20)), 31)
+			s.SetOrders(orderList(removeOrder(o, 20)), 31)
 			if r := s.reportOf("1-1"); !r.Absent {
 				t.Fatal(r)
 			}
 			big := arrivingOrder(volumeOrder("1-2", 1<<32, format), 40, false)
-			s.setOrders(orderList(big), 40)
-			_, err = s.acquireVolumes("a", volumeMount(big, false))
+			s.SetOrders(orderList(big), 40)
+			_, err = s.AcquireVolumes("a", volumeMount(big, false))
 			refused("it has room for 4 PiB", "not enough disk space", err)
 			if r := s.reportOf("1-2"); !r.Absent {
 				t.Fatal(r)
@@ -200,7 +200,7 @@ func testVolumeMigration(t *testing.T, format logv1.VolumeFormat) {
 	r.from.awaitVolume(o, "open at the source", func(v *logv1.VolumeReport) bool { return v != nil && strings.Contains(v.Error, "has it open") })
 	left := lastOf(parseTicks(t, r.from.readConsole(movingUID)))
 	if format == rawFormat {
-		assertDiskCounts(t, r.from.h.volumes.diskOf(o.Uid), left)
+		assertDiskCounts(t, r.from.h.volumes.DiskOf(o.Uid), left)
 	}
 	r.from.must(vmm.Kill, r.source, nil)
 	r.from.awaitVolume(o, "gone from the source", func(v *logv1.VolumeReport) bool { return v == nil })
@@ -211,7 +211,7 @@ func testVolumeMigration(t *testing.T, format logv1.VolumeFormat) {
 		t.Errorf("it had said %d there, and has said %d here", left, said)
 	}
 	r.to.awaitVolume(o, "still there", func(v *logv1.VolumeReport) bool { return v != nil && v.Error == "" })
-	disk := r.to.h.volumes.diskOf(o.Uid)
+	disk := r.to.h.volumes.DiskOf(o.Uid)
 	if format == qcow2Format {
 		disk = r.to.convertToRaw(o)
 	}
@@ -221,7 +221,7 @@ func testVolumeMigration(t *testing.T, format logv1.VolumeFormat) {
 // convertToRaw converts an unused qcow2 volume to a raw file, and returns its path.
 func (b guestBench) convertToRaw(o *logv1.VolumeOrder) string {
 	b.t.Helper()
-	is, err := os.ReadFile(b.h.volumes.diskOf(o.Uid))
+	is, err := os.ReadFile(b.h.volumes.DiskOf(o.Uid))
 	if err != nil {
 		b.t.Fatal(err)
 	}
@@ -254,9 +254,9 @@ func (b guestBench) awaitVolume(o *logv1.VolumeOrder, what string, is func(*logv
 	b.t.Helper()
 	var inv *logv1.VolumeInventory
 	for end := time.Now().Add(waitTimeout); time.Now().Before(end); time.Sleep(20 * time.Millisecond) {
-		b.h.volumes.mu.Lock()
-		inv, _ = b.h.volumes.listVolumes()
-		b.h.volumes.mu.Unlock()
+		b.h.volumes.Mu.Lock()
+		inv, _ = b.h.volumes.ListVolumes()
+		b.h.volumes.Mu.Unlock()
 		var v *logv1.VolumeReport
 		for _, r := range inv.GetVolumes() {
 			if r.Uid == o.Uid && !r.Absent {

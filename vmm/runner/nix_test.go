@@ -22,9 +22,12 @@ import (
 	"github.com/blixard/blixard/core"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm"
+	"github.com/blixard/blixard/vmm/driver"
+	"github.com/blixard/blixard/vmm/driver/microvm"
 	"github.com/blixard/blixard/vmm/runner/nix"
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/shim/shims"
+	"github.com/blixard/blixard/vmm/storage"
 )
 
 // store is a fake Builder whose runners are shell scripts. A path that no VM holds is deleted at
@@ -243,7 +246,7 @@ func TestNixVMUpdatesRollsBackAndReleasesRoots(t *testing.T) {
 		}
 	}
 	b.must(vmm.Stop, one, nil)
-	if e := b.awaitExit(one, Exited); e.Code != 0 {
+	if e := b.awaitExit(one, driver.Exited); e.Code != 0 {
 		t.Errorf("%+v", e)
 	}
 	b.awaitConsole("1-7", "powered off")
@@ -269,7 +272,7 @@ func TestNixVMUpdatesRollsBackAndReleasesRoots(t *testing.T) {
 		t.Errorf("held %v", got)
 	}
 	b.must(vmm.Kill, two, nil)
-	b.awaitExit(two, Killed)
+	b.awaitExit(two, driver.Killed)
 	b.must(vmm.Remove, two, nil)
 	if got := s.Holding(); len(got) != 0 {
 		t.Errorf("held after the end: %v", got)
@@ -323,7 +326,7 @@ func TestNixVMSurvivesDaemonRestart(t *testing.T) {
 		t.Error("a start built again")
 	}
 	b.must(vmm.Stop, i, nil)
-	b.awaitExit(i, Exited)
+	b.awaitExit(i, driver.Exited)
 	b.reopenHost()
 	b.must(vmm.Remove, i, nil)
 	if got := s.Holding()["1-1"]; got != nil {
@@ -377,7 +380,7 @@ func TestSlowBuildBlocksNoAction(t *testing.T) {
 		t.Errorf("builds %s", text)
 	}
 	b.must(vmm.Stop, i, nil)
-	b.awaitExit(i, Exited)
+	b.awaitExit(i, driver.Exited)
 	i.Attempt = 2
 	b.must(vmm.Start, i, flakeVM("1-1", 1)) // an older spec, while the newer is built
 	b.awaitReady(i)
@@ -401,10 +404,10 @@ func TestSlowBuildBlocksNoAction(t *testing.T) {
 	if text := <-read; text != "--- generation 3 ---\nhard at work\nfailed: context canceled\n" {
 		t.Errorf("the log of the newest build: %q", text)
 	}
-	if d := answer(third); !strings.Contains(d.Err, errSuperseded.Error()) {
+	if d := answer(third); !strings.Contains(d.Err, storage.ErrSuperseded.Error()) {
 		t.Errorf("%+v", d)
 	}
-	b.awaitExit(i, Killed)
+	b.awaitExit(i, driver.Killed)
 	<-ended
 	fourth := order(4)
 	<-began
@@ -484,7 +487,7 @@ func TestKillCancelsBuildAndStart(t *testing.T) {
 	b.must(vmm.Start, i, flakeVM("1-1", 9)) // a new spec that builds at once
 	b.awaitReady(i)
 	b.must(vmm.Kill, i, nil)
-	b.awaitExit(i, Killed)
+	b.awaitExit(i, driver.Killed)
 	fails(build)
 }
 
@@ -531,7 +534,7 @@ func TestNixBootFailureIsExplained(t *testing.T) {
 		i := newInstance("1-1", 1)
 		b.buildRunner(i, flakeVM("1-1", 1))
 		b.must(vmm.Start, i, flakeVM("1-1", 1))
-		if e := b.awaitExit(i, BootFailed); words != "fs.sock" && !strings.Contains(e.Message, words) || strings.Contains(b.readConsole("1-1"), "never") {
+		if e := b.awaitExit(i, driver.BootFailed); words != "fs.sock" && !strings.Contains(e.Message, words) || strings.Contains(b.readConsole("1-1"), "never") {
 			t.Errorf("%+v, not %q\n%s", e, words, b.readConsole("1-1"))
 		}
 	}
@@ -553,9 +556,9 @@ func TestQueryStateUsesEachHypervisorsAPI(t *testing.T) {
 		fmt.Fprint(w, answers[r.URL.Path])
 	}))
 	const cloud, firecracker = logv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR, logv1.Hypervisor_HYPERVISOR_FIRECRACKER
-	state := func(h logv1.Hypervisor, socket string) (state guestState) {
-		_ = callControl(t.Context(), h, filepath.Join(dir, socket), func(ctx context.Context, c control) (err error) {
-			state, err = c.queryState(ctx)
+	state := func(h logv1.Hypervisor, socket string) (state driver.State) {
+		_ = microvm.CallControl(t.Context(), h, filepath.Join(dir, socket), func(ctx context.Context, c driver.Control) (err error) {
+			state, err = c.QueryState(ctx)
 			return err
 		})
 		return state
@@ -563,18 +566,18 @@ func TestQueryStateUsesEachHypervisorsAPI(t *testing.T) {
 	for _, c := range []struct {
 		hypervisor   logv1.Hypervisor
 		path, answer string
-		want         guestState
+		want         driver.State
 	}{
-		{firecracker, "/", `{"id":"a","state":"Running","vmm_version":"1"}`, running},
-		{firecracker, "/", `{"id":"a","state":"Paused"}`, paused},
-		{firecracker, "/", `{"id":"a","state":"Not started"}`, notYet},
-		{firecracker, "/api/v1/vm.info", `{"state":"Running"}`, notYet},
-		{cloud, "/api/v1/vm.info", `{"config":{"cpus":{}},"state":"Running","memory_actual_size":1}`, running},
-		{cloud, "/api/v1/vm.info", `{"state":"Paused"}`, paused},
-		{cloud, "/api/v1/vm.info", `{"state":"Created"}`, notYet},
-		{cloud, "/", `{"state":"Running"}`, notYet},
-		{cloud, "/api/v1/vm.info", `"state"`, notYet},
-		{logv1.Hypervisor_HYPERVISOR_QEMU, "/", `{"state":"Running"}`, notYet},
+		{firecracker, "/", `{"id":"a","state":"Running","vmm_version":"1"}`, driver.Running},
+		{firecracker, "/", `{"id":"a","state":"Paused"}`, driver.Paused},
+		{firecracker, "/", `{"id":"a","state":"Not started"}`, driver.NotYet},
+		{firecracker, "/api/v1/vm.info", `{"state":"Running"}`, driver.NotYet},
+		{cloud, "/api/v1/vm.info", `{"config":{"cpus":{}},"state":"Running","memory_actual_size":1}`, driver.Running},
+		{cloud, "/api/v1/vm.info", `{"state":"Paused"}`, driver.Paused},
+		{cloud, "/api/v1/vm.info", `{"state":"Created"}`, driver.NotYet},
+		{cloud, "/", `{"state":"Running"}`, driver.NotYet},
+		{cloud, "/api/v1/vm.info", `"state"`, driver.NotYet},
+		{logv1.Hypervisor_HYPERVISOR_QEMU, "/", `{"state":"Running"}`, driver.NotYet},
 	} {
 		clear(answers)
 		answers[c.path] = c.answer
@@ -582,7 +585,7 @@ func TestQueryStateUsesEachHypervisorsAPI(t *testing.T) {
 			t.Errorf("%+v: %v", c, got)
 		}
 	}
-	if state(firecracker, "none.sock") != notYet {
+	if state(firecracker, "none.sock") != driver.NotYet {
 		t.Error("nobody runs")
 	}
 }
@@ -607,7 +610,7 @@ func TestNixHypervisorRunsAsMicrovmUser(t *testing.T) {
 		t.Skip("only root can run something as another user")
 	}
 	b, s := nixBench(t)
-	b.h.nix.user = &shim.User{UID: 65534, GID: 65533}
+	b.h.nix.User = &shim.User{UID: 65534, GID: 65533}
 	if err := errors.Join(os.Chmod(filepath.Dir(s.dir), 0o755), os.Chmod(s.dir, 0o755)); err != nil {
 		t.Fatal(err)
 	}
@@ -624,7 +627,7 @@ func TestNixHypervisorRunsAsMicrovmUser(t *testing.T) {
 	b.must(vmm.Stop, i, nil)
 	b.awaitDown(i)
 	b.awaitConsole("1-1", "stop 65534\n")
-	if dir := machineDir(b.h.newVM("1-1").paths); !fileExists(filepath.Join(dir, "mine")) || fileExists(filepath.Join(dir, "..", "theirs")) {
+	if dir := driver.MachineDir(b.h.newVM("1-1").paths); !fileExists(filepath.Join(dir, "mine")) || fileExists(filepath.Join(dir, "..", "theirs")) {
 		t.Error("it may write where it should not, or not where it should")
 	}
 }

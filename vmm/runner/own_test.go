@@ -15,6 +15,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/shim"
+	"github.com/blixard/blixard/vmm/storage"
 )
 
 // diskBench is a host with a fake hypervisor, and a VM with disks.
@@ -56,7 +57,9 @@ func (b *diskBench) killVM() {
 	b.awaitDown(b.i)
 }
 
-func (b *diskBench) diskFile(name string) string { return diskPath(b.h.paths.stateOf(b.i.UID), name) }
+func (b *diskBench) diskFile(name string) string {
+	return storage.DiskPath(b.h.paths.stateOf(b.i.UID), name)
+}
 
 // removeKeepingData removes a VM with a Disposal that allows no deletion.
 func (b *diskBench) removeKeepingData(i shim.Instance) {
@@ -126,7 +129,7 @@ func TestMissingDiskFailsStart(t *testing.T) {
 		if err == nil || !slices.Equal(done.Missing, []string{"1-5/data"}) || !strings.Contains(err.Error(), b.diskFile("data")) {
 			t.Fatalf("a start without its disk: %+v", done)
 		}
-		if pathExists(b.diskFile("data")) {
+		if storage.Exists(b.diskFile("data")) {
 			t.Error("it was created again")
 		}
 		ended := b.i
@@ -231,7 +234,7 @@ func TestRemoveKeepsDisks(t *testing.T) {
 		if _, err := b.doAction(vmm.Action{Verb: vmm.Remove, Instance: b.i, Disposal: d}); err != nil {
 			t.Fatal(err)
 		}
-		if pathExists(b.h.paths.stateOf(b.i.UID)) {
+		if storage.Exists(b.h.paths.stateOf(b.i.UID)) {
 			t.Error("its directory is still there")
 		}
 	}
@@ -271,10 +274,10 @@ func TestRemoveKeepsDisks(t *testing.T) {
 	b.awaitObserved("the volume", func(o core.Observed) bool {
 		return slices.ContainsFunc(o.Volumes.GetVolumes(), func(r *logv1.VolumeReport) bool { return r.Uid == "2-7" && !r.Absent && r.Error == "" })
 	})
-	if !hasMark(t, b.h.volumes.diskOf("2-7")) || b.leftDisks()["only"] != nil {
+	if !hasMark(t, b.h.volumes.DiskOf("2-7")) || b.leftDisks()["only"] != nil {
 		t.Error("it is no volume, or still left behind")
 	}
-	if err := firstError(os.Mkdir(filepath.Dir(only.Path), 0o700), os.Link(b.h.volumes.diskOf("2-7"), only.Path)); err != nil {
+	if err := firstError(os.Mkdir(filepath.Dir(only.Path), 0o700), os.Link(b.h.volumes.DiskOf("2-7"), only.Path)); err != nil {
 		t.Fatal(err)
 	}
 	if b.leftDisks()["only"] != nil || len(b.leftDisks()) != 1 {
@@ -370,13 +373,13 @@ func TestLaterVMCannotReadOldDisks(t *testing.T) {
 	b.assignDisks("data=1-5/data")
 	b.startVM()
 	uid := b.ownerOf(b.diskFile("data"))
-	if uid == 0 || b.ownerOf(b.h.volumes.diskOf("1-1")) != uid {
-		t.Fatalf("while it runs, its disk belongs to %d, and its volume to %d", uid, b.ownerOf(b.h.volumes.diskOf("1-1")))
+	if uid == 0 || b.ownerOf(b.h.volumes.DiskOf("1-1")) != uid {
+		t.Fatalf("while it runs, its disk belongs to %d, and its volume to %d", uid, b.ownerOf(b.h.volumes.DiskOf("1-1")))
 	}
 	b.writeMark("data")
 	b.killVM()
 	b.removeKeepingData(b.i)
-	for _, file := range []string{b.h.volumes.diskOf("1-1"), b.leftDisks()["data"].Path} {
+	for _, file := range []string{b.h.volumes.DiskOf("1-1"), b.leftDisks()["data"].Path} {
 		if b.ownerOf(file) != 0 || accessAs(int(uid), testGroup, file, unix.R_OK) == nil {
 			t.Errorf("%s belongs to %d, and the next VM may read it", file, b.ownerOf(file))
 		}
@@ -432,7 +435,7 @@ func TestUnknownSnapshotsAreLeftBehind(t *testing.T) {
 		if err := os.MkdirAll(dir, 0o700); err != nil {
 			t.Fatal(err)
 		}
-		if err := writeManifest(dir, &manifest{Instance: b.i}); err != nil {
+		if err := storage.WriteManifest(dir, &storage.Manifest{Instance: b.i}); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -440,7 +443,7 @@ func TestUnknownSnapshotsAreLeftBehind(t *testing.T) {
 		Generation: 2, Revision: 70, Known: []*logv1.KnownHistory{{Generation: 1, Revision: 50}},
 	}})
 	b.awaitObserved("the list is carried out", func(o core.Observed) bool { return o.Kept == 70 })
-	if pathExists(b.h.paths.snapshotOf("1-40")) {
+	if storage.Exists(b.h.paths.snapshotOf("1-40")) {
 		t.Error("a deleted snapshot is still there")
 	}
 	list, err := b.h.ListLeft()
@@ -450,7 +453,7 @@ func TestUnknownSnapshotsAreLeftBehind(t *testing.T) {
 	if err := b.h.DeleteLeft("1-60"); err != nil {
 		t.Fatal(err)
 	}
-	if list, err := b.h.ListLeft(); err != nil || len(list) != 0 || pathExists(b.h.paths.snapshotOf("1-60")) {
+	if list, err := b.h.ListLeft(); err != nil || len(list) != 0 || storage.Exists(b.h.paths.snapshotOf("1-60")) {
 		t.Error(list, err)
 	}
 }

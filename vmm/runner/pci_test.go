@@ -8,6 +8,9 @@ import (
 	"testing"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/driver"
+	"github.com/blixard/blixard/vmm/driver/cloudhv"
+	"github.com/blixard/blixard/vmm/driver/qemu"
 )
 
 // Passthrough requires vfio-pci and a separate IOMMU group. Each rejected device has a reason.
@@ -70,24 +73,24 @@ func TestCommandLinePassesDevicesThrough(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	p := place{run: t.TempDir(), state: t.TempDir()}
-	b := boot{name: "a", vcpus: 1, memoryMib: 64, kernel: "/k", place: p, devices: list}
-	argv, err := machine{program: "qemu"}.buildArgv(b)
+	p := driver.Dir{Run: t.TempDir(), State: t.TempDir()}
+	b := driver.Boot{Name: "a", VCPUs: 1, MemoryMiB: 64, Kernel: "/k", Dir: p, Devices: list}
+	argv, err := qemu.Machine{Program: "qemu"}.BuildArgv(b)
 	if err != nil {
 		t.Fatal(err)
 	}
 	line := strings.Join(argv, " ")
-	if !strings.Contains(line, "-M "+machineType+",pcie=on ") || !strings.Contains(line, "-device vfio-pci,host=0000:01:00.0 -device vfio-pci,host=0000:02:00.0") {
+	if !strings.Contains(line, "-M "+qemu.MachineType+",pcie=on ") || !strings.Contains(line, "-device vfio-pci,host=0000:01:00.0 -device vfio-pci,host=0000:02:00.0") {
 		t.Error(line)
 	}
-	if argv, err = (&cloud{program: "ch"}).buildArgv(b); err != nil {
+	if argv, err = (&cloudhv.Driver{Program: "ch"}).BuildArgv(b); err != nil {
 		t.Fatal(err)
 	}
 	if line = strings.Join(argv, " "); !strings.Contains(line, "--device path=/sys/bus/pci/devices/0000:01:00.0 path=/sys/bus/pci/devices/0000:02:00.0") {
 		t.Error(line)
 	}
-	b.devices = nil
-	argv, _ = machine{program: "qemu"}.buildArgv(b)
+	b.Devices = nil
+	argv, _ = qemu.Machine{Program: "qemu"}.BuildArgv(b)
 	if line = strings.Join(argv, " "); strings.Contains(line, "pcie") {
 		t.Error("a VM without devices has a bus: ", line)
 	}
@@ -95,7 +98,7 @@ func TestCommandLinePassesDevicesThrough(t *testing.T) {
 		true:  {Devices: []*logv1.DeviceRequest{{Kind: "gpu"}}},
 		false: {Devices: []*logv1.DeviceRequest{{Kind: "gpu"}}, Machine: logv1.Machine_MACHINE_MICROVM},
 	} {
-		if usesQ35(spec) != want {
+		if driver.UsesQ35(spec) != want {
 			t.Errorf("%v is on a PC: %t", spec, !want)
 		}
 	}

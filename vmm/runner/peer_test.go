@@ -9,12 +9,13 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/blixard/blixard/vmm/isolate"
 	"github.com/blixard/blixard/vmm/runner/cgroup"
 	"github.com/blixard/blixard/vmm/shim/shimproc"
 )
 
 func TestRefuseVMs(t *testing.T) {
-	refuse, err := RefuseVMs("200000-200999")
+	refuse, err := isolate.RefuseVMs("200000-200999")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -22,7 +23,7 @@ func TestRefuseVMs(t *testing.T) {
 		t.Errorf("this process is refused: %v", err)
 	}
 	for _, uid := range []uint32{200000, 200999} {
-		if err := refuse(os.Getpid(), uid); !errors.Is(err, ErrOfVM) {
+		if err := refuse(os.Getpid(), uid); !errors.Is(err, isolate.ErrOfVM) {
 			t.Errorf("user %d: %v", uid, err)
 		}
 	}
@@ -44,10 +45,10 @@ func TestRefuseVMs(t *testing.T) {
 	if err != nil || pid == cmd.Process.Pid {
 		t.Fatalf("the grandchild says %q: %v", line, err)
 	}
-	if err := refuse(pid, uint32(os.Getuid())); !errors.Is(err, ErrOfVM) {
+	if err := refuse(pid, uint32(os.Getuid())); !errors.Is(err, isolate.ErrOfVM) {
 		t.Errorf("a process below a shim: %v", err)
 	}
-	if _, err := RefuseVMs("5-2"); err == nil {
+	if _, err := isolate.RefuseVMs("5-2"); err == nil {
 		t.Error("a range that is none is taken")
 	}
 }
@@ -62,7 +63,7 @@ func TestVMCgroupPatternMatchesOnlyVMs(t *testing.T) {
 		"0::/user.slice/blixard.sh":                 false,
 		"4:memory:/" + ours + "/x\n0::/user.slice/": false,
 	} {
-		if got := vmCgroup.MatchString(path); got != want {
+		if got := isolate.VMCgroup.MatchString(path); got != want {
 			t.Errorf("%q: %t, want %t", path, got, want)
 		}
 	}

@@ -9,6 +9,7 @@ import (
 	"github.com/blixard/blixard/core"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/runner/nix"
+	"github.com/blixard/blixard/vmm/storage"
 )
 
 // preparing tracks the Nix runners that this host keeps ready for VMs on other hosts. Each Prepare
@@ -52,7 +53,7 @@ func (h *Host) startPrepare(list []*logv1.Preparation) {
 func (h *Host) prepareRunners(ctx context.Context, list []*logv1.Preparation) {
 	wanted := map[string]*logv1.Preparation{}
 	for _, p := range list {
-		if checkUID(p.GetUid()) == nil && p.GetRunner().GetStorePath() != "" {
+		if storage.CheckUID(p.GetUid()) == nil && p.GetRunner().GetStorePath() != "" {
 			wanted[p.Uid] = p
 		}
 	}

@@ -4,17 +4,15 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
-	"net/http"
 	"path/filepath"
-	"strconv"
 	"sync"
 	"syscall"
 	"time"
 
 	"github.com/blixard/blixard/core"
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm"
+	"github.com/blixard/blixard/vmm/driver"
+	"github.com/blixard/blixard/vmm/guestconn"
 )
 
 // A probe runs one health check, outside the VM's queue. A failure is reported as unknown if the
@@ -29,7 +27,7 @@ func (h *Host) runProbe(a vmm.Action) {
 	ctx, cancel := context.WithTimeout(h.ctx, timeout)
 	defer cancel()
 	pulse, begun := newPulse(), time.Now()
-	err := h.agents.checkHealth(ctx, a.Health, filepath.Join(h.paths.runOf(a.Instance.UID), agentSocket))
+	err := h.agents.CheckHealth(ctx, a.Health, filepath.Join(h.paths.runOf(a.Instance.UID), driver.AgentSocket))
 	stood := pulse.stopAndMeasure()
 	if h.ctx.Err() != nil {
 		return // the host is closing
@@ -39,7 +37,7 @@ func (h *Host) runProbe(a vmm.Action) {
 		if d.Err = err.Error(); errors.Is(err, context.DeadlineExceeded) || errors.Is(err, syscall.ETIMEDOUT) {
 			d.Err = fmt.Sprintf("no answer within %s", timeout)
 		}
-		d.Unknown = causedByHost(err) || stood > timeout/4 || h.wasPausedSince(a.Instance.UID, begun)
+		d.Unknown = guestconn.CausedByHost(err) || stood > timeout/4 || h.wasPausedSince(a.Instance.UID, begun)
 	}
 	h.sendObservation(core.Observed{Done: []vmm.Done{d}})
 }
@@ -70,73 +68,6 @@ func (s *pauseTracker) pausedSince(t time.Time) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.active || s.changedAt.After(t)
-}
-
-// checkHealth runs one agent, TCP or HTTP check, and returns nil if the guest is healthy.
-func (a *agents) checkHealth(ctx context.Context, h *logv1.Health, agentAt string) error {
-	switch p := h.GetProbe().(type) {
-	case *logv1.Health_Agent:
-		return a.ping(ctx, agentAt)
-	case *logv1.Health_Tcp:
-		c, err := dialTCP(ctx, p.Tcp.Host, p.Tcp.Port)
-		if err == nil {
-			c.Close()
-		}
-		return err
-	case *logv1.Health_Http:
-		return probeHTTP(ctx, p.Http)
-	}
-	return fmt.Errorf("this version does not support the probe %T: %w", h.GetProbe(), errHostSide)
-}
-
-func dialTCP(ctx context.Context, host string, port uint32) (net.Conn, error) {
-	return (&net.Dialer{}).DialContext(ctx, "tcp", net.JoinHostPort(host, strconv.FormatUint(uint64(port), 10)))
-}
-
-// preferContextError returns ctx's error if ctx has ended, and otherwise err.
-func preferContextError(ctx context.Context, err error) error {
-	if ctx.Err() != nil {
-		return ctx.Err()
-	}
-	return err
-}
-
-func probeHTTP(ctx context.Context, p *logv1.HTTPProbe) error {
-	url := "http://" + net.JoinHostPort(p.Host, strconv.FormatUint(uint64(p.Port), 10)) + p.Path
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
-	if err != nil {
-		return fmt.Errorf("%w: %w", err, errHostSide)
-	}
-	req.Header.Set("User-Agent", "blixard-probe")
-	client := http.Client{
-		Transport:     &http.Transport{DisableKeepAlives: true}, // and no proxy
-		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
-	}
-	r, err := client.Do(req)
-	if err != nil {
-		return preferContextError(ctx, err)
-	}
-	r.Body.Close()
-	if want := int(p.Status); want != 0 && r.StatusCode != want || want == 0 && (r.StatusCode < 200 || r.StatusCode >= 400) {
-		return fmt.Errorf("GET %s returned %s", url, r.Status)
-	}
-	return nil
-}
-
-// errHostSide marks a failure of this host, not of the guest.
-var errHostSide = errors.New("the probe could not run")
-
-// causedByHost reports whether a probe failed on this host, before it reached the guest.
-func causedByHost(err error) bool {
-	for _, e := range []error{
-		errHostSide, syscall.EMFILE, syscall.ENFILE, syscall.ENOMEM, syscall.ENOBUFS, syscall.EADDRNOTAVAIL, syscall.ENETUNREACH,
-		syscall.EACCES, syscall.EPERM, syscall.ENOENT, syscall.EAGAIN,
-	} {
-		if errors.Is(err, e) {
-			return true
-		}
-	}
-	return false
 }
 
 // pulse measures how long the daemon stalls, because it is stopped, gets no CPU or the machine

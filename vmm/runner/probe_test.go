@@ -16,6 +16,7 @@ import (
 	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/guestconn"
 )
 
 // probeContext returns a context for a probe. The timeout is long, for busy machines, unless the
@@ -78,16 +79,16 @@ func TestTCPAndHTTPProbesDetectFailures(t *testing.T) {
 		{get("/", 204), "returned 200 OK"},
 		{get("/slow", 0), "deadline exceeded"},
 	} {
-		err := new(agents).checkHealth(probeContext(t, c.want), c.health, "")
+		err := new(guestconn.Agents).CheckHealth(probeContext(t, c.want), c.health, "")
 		if (err == nil) != (c.want == "") || err != nil && !strings.Contains(err.Error(), c.want) {
 			t.Errorf("%v: got %v, want %q", c.health, err, c.want)
 		}
-		if err != nil && causedByHost(err) {
+		if err != nil && guestconn.CausedByHost(err) {
 			t.Errorf("%v: %v is said to be our fault", c.health, err)
 		}
 	}
-	for _, err := range []error{&net.OpError{Err: os.NewSyscallError("socket", syscall.EMFILE)}, fmt.Errorf("dial: %w", syscall.ENETUNREACH), new(agents).checkHealth(probeContext(t, ""), &logv1.Health{}, "")} {
-		if !causedByHost(err) {
+	for _, err := range []error{&net.OpError{Err: os.NewSyscallError("socket", syscall.EMFILE)}, fmt.Errorf("dial: %w", syscall.ENETUNREACH), new(guestconn.Agents).CheckHealth(probeContext(t, ""), &logv1.Health{}, "")} {
+		if !guestconn.CausedByHost(err) {
 			t.Errorf("%v is said to be the guest's fault", err)
 		}
 	}
@@ -96,17 +97,17 @@ func TestTCPAndHTTPProbesDetectFailures(t *testing.T) {
 func TestAgentProbeReconnectsAfterTimeout(t *testing.T) {
 	t.Parallel()
 	at := filepath.Join(t.TempDir(), "agent")
-	if err := new(agents).checkHealth(probeContext(t, ""), agentProbe, at); err == nil || !causedByHost(err) {
+	if err := new(guestconn.Agents).CheckHealth(probeContext(t, ""), agentProbe, at); err == nil || !guestconn.CausedByHost(err) {
 		t.Errorf("without a socket: %v", err)
 	}
-	g, a := newGuestAgent(t), new(agents)
-	defer a.close()
+	g, a := newGuestAgent(t), new(guestconn.Agents)
+	defer a.Close()
 	g.deaf.Store(true)
-	if err := a.checkHealth(probeContext(t, "deadline exceeded"), agentProbe, g.at); !errors.Is(err, context.DeadlineExceeded) || causedByHost(err) {
+	if err := a.CheckHealth(probeContext(t, "deadline exceeded"), agentProbe, g.at); !errors.Is(err, context.DeadlineExceeded) || guestconn.CausedByHost(err) {
 		t.Errorf("without an answer: %v", err)
 	}
 	g.deaf.Store(false)
-	if err := a.checkHealth(probeContext(t, ""), agentProbe, g.at); err != nil {
+	if err := a.CheckHealth(probeContext(t, ""), agentProbe, g.at); err != nil {
 		t.Errorf("over a new connection: %v", err)
 	}
 }

@@ -1,9 +1,7 @@
 package runner
 
 import (
-	"encoding/json"
 	"errors"
-	"fmt"
 	"io"
 	"maps"
 	"os"
@@ -12,28 +10,23 @@ import (
 	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/vmm"
+	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/guest"
-	"github.com/blixard/blixard/vmm/guest/agent"
 	"github.com/blixard/blixard/vmm/guest/container"
-	"github.com/blixard/blixard/vmm/shim/vmdir"
 )
-
-// programFile is the name of the initrd with a container's configuration, in the VM's directory.
-const programFile = "initrd"
 
 // withProgram gives a VM an initrd of its own, if the agent in it is to start a program: a copy of
 // the one in the spec, and an archive behind it. The kernel unpacks both.
-func withProgram(a *logv1.Assignment, b *boot) error {
+func withProgram(a *logv1.Assignment, b *driver.Boot) error {
 	if a.GetSpec().GetImage().GetProgram() == nil {
 		return nil
 	}
-	from, err := os.Open(b.initrd)
+	from, err := os.Open(b.Initrd)
 	if err != nil {
 		return err
 	}
 	defer from.Close()
-	path := filepath.Join(b.place.state, programFile)
+	path := filepath.Join(b.Dir.State, driver.ProgramFile)
 	to, err := os.OpenFile(path+".new", os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
 	if err != nil {
 		return err
@@ -49,7 +42,7 @@ func withProgram(a *logv1.Assignment, b *boot) error {
 	if err := guest.Write(to, []guest.File{{Path: container.ConfigFile, Data: programOf(a).Encode()}}); err != nil {
 		return err
 	}
-	b.initrd, b.program = path, true
+	b.Initrd, b.Program = path, true
 	return errors.Join(to.Close(), os.Rename(path+".new", path))
 }
 
@@ -76,19 +69,4 @@ func programOf(a *logv1.Assignment) *container.Config {
 	}
 	slices.SortStableFunc(c.Mounts, func(a, b container.Mount) int { return len(a.Path) - len(b.Path) }) // parents first
 	return c
-}
-
-// exitLog is the file in a VM's run directory with the data of container.ExitPort.
-const exitLog = "exit"
-
-// programExit returns how the program of a guest has ended, or nil if the guest has not reported it.
-func programExit(p place) *vmm.Exit {
-	var exit agent.Exit
-	if data, err := vmdir.ReadFile(filepath.Join(p.run, exitLog), 16<<10); err != nil || json.Unmarshal(data, &exit) != nil {
-		return nil
-	}
-	if exit.Message != "" {
-		return &vmm.Exit{Code: int32(exit.Code), Reason: Exited, Message: fmt.Sprintf("the program did not start: %.300s", agent.Printable(exit.Message))}
-	}
-	return &vmm.Exit{Code: int32(exit.Code), Reason: Exited, Message: fmt.Sprintf("the program ended with exit code %d", exit.Code)}
 }

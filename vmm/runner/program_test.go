@@ -12,6 +12,7 @@ import (
 	"github.com/cavaliergopher/cpio"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/guest"
 	"github.com/blixard/blixard/vmm/guest/container"
 )
@@ -27,7 +28,7 @@ func TestProgramConfigIsAppendedToInitrd(t *testing.T) {
 	if err := os.WriteFile(shared, append(initrd.Bytes(), 0), 0o600); err != nil { // of an odd length
 		t.Fatal(err)
 	}
-	b := boot{initrd: shared, place: place{state: dir}}
+	b := driver.Boot{Initrd: shared, Dir: driver.Dir{State: dir}}
 	a := &logv1.Assignment{Name: "web", Spec: &logv1.VMSpec{
 		Source: &logv1.VMSpec_Image{Image: &logv1.Image{Program: &logv1.Program{Argv: []string{"nginx", "-g", "daemon off;"}, Env: map[string]string{"B": "2", "A": "1"}, User: "www"}}},
 		Volumes: []*logv1.VolumeMount{
@@ -38,7 +39,7 @@ func TestProgramConfigIsAppendedToInitrd(t *testing.T) {
 	if err := withProgram(a, &b); err != nil {
 		t.Fatal(err)
 	}
-	data, err := os.ReadFile(b.initrd)
+	data, err := os.ReadFile(b.Initrd)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -69,8 +70,8 @@ func TestProgramConfigIsAppendedToInitrd(t *testing.T) {
 	}
 
 	// Other VMs share the initrd.
-	b = boot{initrd: shared}
-	if err := withProgram(&logv1.Assignment{Spec: &logv1.VMSpec{Source: &logv1.VMSpec_Image{Image: &logv1.Image{}}}}, &b); err != nil || b.initrd != shared {
-		t.Errorf("%s, %v", b.initrd, err)
+	b = driver.Boot{Initrd: shared}
+	if err := withProgram(&logv1.Assignment{Spec: &logv1.VMSpec{Source: &logv1.VMSpec_Image{Image: &logv1.Image{}}}}, &b); err != nil || b.Initrd != shared {
+		t.Errorf("%s, %v", b.Initrd, err)
 	}
 }

@@ -5,8 +5,10 @@ import (
 	"testing"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/shim/vmdir"
+	"github.com/blixard/blixard/vmm/storage"
 )
 
 const (
@@ -54,12 +56,12 @@ func TestRunDirectoriesLeaveRoomForSockets(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, name := range []string{qmpSocket, consoleSocket, agentSocket} {
+	for _, name := range []string{driver.QMPSocket, driver.ConsoleSocket, driver.AgentSocket} {
 		if len(name) > len(vmdir.Socket) {
 			t.Errorf("%s is longer than what was checked: %s", name, path)
 		}
 	}
-	if a, b := shortHash(12, "ab", "c"), shortHash(12, "a", "bc"); a == b {
+	if a, b := storage.ShortHash(12, "ab", "c"), storage.ShortHash(12, "a", "bc"); a == b {
 		t.Error("two identities have one run directory")
 	}
 	l = newLayout(&Config{RunRoot: "/" + strings.Repeat("r", 80)})
@@ -76,7 +78,7 @@ func TestLastLines(t *testing.T) {
 		"x\xff":                   "x\ufffd",
 		strings.Repeat("é", 3000): "..." + strings.Repeat("é", 20),
 	} {
-		if got := lastLines(in, 2, 40); got != want {
+		if got := driver.LastLines(in, 2, 40); got != want {
 			t.Errorf("%.20q: %q", in, got)
 		}
 	}

@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	"github.com/blixard/blixard/vmm"
+	"github.com/blixard/blixard/vmm/driver"
 )
 
 // A guest that is stopped while it boots misses the first press, but still powers off.
@@ -14,7 +15,7 @@ func TestStopRepeatsButtonDuringBoot(t *testing.T) {
 	r.must(vmm.Start, i, a)
 	r.awaitReady(i)
 	r.must(vmm.Stop, i, a)
-	if e := r.awaitExit(i, Exited); e.Code != 0 {
+	if e := r.awaitExit(i, driver.Exited); e.Code != 0 {
 		t.Error(e)
 	}
 }

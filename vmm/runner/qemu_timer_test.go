@@ -9,23 +9,25 @@ import (
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm"
+	"github.com/blixard/blixard/vmm/driver"
+	"github.com/blixard/blixard/vmm/driver/qemu"
 )
 
 // A guest that gets no CPU during timer calibration is reset, and then boots normally.
 func TestGuestWithoutTimerIsReset(t *testing.T) {
 	t.Parallel()
 	b := newGuestBench(t)
-	if b.h.drivers[logv1.Hypervisor_HYPERVISOR_QEMU].(*qemu).machine.kvm {
+	if b.h.drivers[logv1.Hypervisor_HYPERVISOR_QEMU].(*qemu.Driver).Machine.KVM {
 		t.Skip("with KVM Linux needs to measure nothing")
 	}
 	for try := uint64(1); try <= 3; try++ {
 		i := newInstance(fmt.Sprint("starved-", try), 1)
 		b.must(vmm.Start, i, b.imageVM(i.UID, "loglevel=7 blixard.tick=50ms"))
-		f, err := readProcessTree(b.h.paths.runOf(i.UID))
-		if err != nil || len(f.listPIDs()) == 0 {
+		f, err := driver.ReadProcessTree(b.h.paths.runOf(i.UID))
+		if err != nil || len(f.ListPIDs()) == 0 {
 			t.Fatal(f, err)
 		}
-		qemu := f.listPIDs()[0]
+		qemu := f.ListPIDs()[0]
 		b.awaitConsole(i.UID, "APIC: Switch to symmetric I/O mode")
 		for begin := time.Now(); !strings.Contains(b.readConsole(i.UID), "smpboot: Max logical") && time.Since(begin) < 30*time.Second; {
 			syscall.Kill(qemu, syscall.SIGSTOP)
@@ -39,7 +41,7 @@ func TestGuestWithoutTimerIsReset(t *testing.T) {
 				t.Errorf("it was not reset, or too often: %s", b.readConsole(i.UID))
 			}
 			b.must(vmm.Kill, i, nil)
-			b.awaitExit(i, Killed)
+			b.awaitExit(i, driver.Killed)
 			return
 		}
 		b.must(vmm.Kill, i, nil)

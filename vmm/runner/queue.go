@@ -1,6 +1,8 @@
 package runner
 
-import "sync"
+import (
+	"sync"
+)
 
 // queue is an unbounded FIFO of functions, so adding one never blocks.
 type queue struct {

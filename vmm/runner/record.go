@@ -12,8 +12,10 @@ import (
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm"
+	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/shim/vmdir"
+	"github.com/blixard/blixard/vmm/storage"
 )
 
 // record is the content of instance.json: the facts about an instance that its lock and shim do not
@@ -31,7 +33,7 @@ type record struct {
 	// Plugs is the number of taps that may exist: see package links.
 	Plugs int `json:"plugs,omitempty"`
 	// Volumes lists the volumes that the instance may have open.
-	Volumes []opened `json:"volumes,omitempty"`
+	Volumes []storage.OpenVolume `json:"volumes,omitempty"`
 	// User is the hypervisor's user, or nil for the daemon's user.
 	User *shim.User `json:"user,omitempty"`
 	// Next is the target of an unconfirmed Rebind. The instance has either Bound or Next, and only its
@@ -88,7 +90,7 @@ type record struct {
 
 // neverRun reports whether a VM that is not alive has never run on this host.
 func (r *record) neverRun() bool {
-	return r.Instance.Attempt == 0 || r.Untried && r.Exit != nil && slices.Contains([]string{StartFailed, PortTaken, BootFailed}, r.Exit.Reason)
+	return r.Instance.Attempt == 0 || r.Untried && r.Exit != nil && slices.Contains([]string{driver.StartFailed, driver.PortTaken, driver.BootFailed}, r.Exit.Reason)
 }
 
 // bound is the lease that limits how long an instance may run.

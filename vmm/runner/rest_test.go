@@ -13,9 +13,14 @@ import (
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm"
+	"github.com/blixard/blixard/vmm/driver"
+	"github.com/blixard/blixard/vmm/driver/cloudhv"
+	"github.com/blixard/blixard/vmm/driver/firecracker"
+	"github.com/blixard/blixard/vmm/driver/httpvm"
 	"github.com/blixard/blixard/vmm/runner/fakevmm"
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/shim/console"
+	"github.com/blixard/blixard/vmm/storage"
 )
 
 const (
@@ -25,8 +30,8 @@ const (
 
 func TestCloudHypervisorCommandLine(t *testing.T) {
 	b := sampleBoot()
-	b.disks[1].path = "/s/a,b/data.raw"
-	argv, err := (&cloud{program: "/usr/bin/cloud-hypervisor"}).buildArgv(b)
+	b.Disks[1].Path = "/s/a,b/data.raw"
+	argv, err := (&cloudhv.Driver{Program: "/usr/bin/cloud-hypervisor"}).BuildArgv(b)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -52,23 +57,23 @@ func TestCloudHypervisorCommandLine(t *testing.T) {
 
 func TestFirecrackerConfig(t *testing.T) {
 	b := sampleBoot()
-	if _, err := (&firecracker{}).buildConfig(b); err == nil || !strings.Contains(err.Error(), "disk data has the format qcow2") {
+	if _, err := (&firecracker.Driver{}).BuildConfig(b); err == nil || !strings.Contains(err.Error(), "disk data has the format qcow2") {
 		t.Error(err)
 	}
-	b.disks[1].format = "raw"
-	b.disks = append(b.disks, disk{name: "a-b", path: "/s/volumes/1-7/disk", format: "raw", ops: 50})
-	c, err := (&firecracker{}).buildConfig(b)
+	b.Disks[1].Format = "raw"
+	b.Disks = append(b.Disks, storage.Disk{Name: "a-b", Path: "/s/volumes/1-7/disk", Format: "raw", OpsPerSecond: 50})
+	c, err := (&firecracker.Driver{}).BuildConfig(b)
 	if err != nil {
 		t.Fatal(err)
 	}
 	if c.Boot.Args != `console=ttyS0 quiet panic=-1 reboot=k pci=off blixard.name=web blixard.uid=1-5 blixard.attempt=2 root=/dev/vda x="a b"` ||
-		c.Boot.Kernel != "/s/kernel" || c.Boot.Initrd != "/s/initrd" || c.Machine != (firecrackerMachine{2, 256}) ||
-		c.Drives[1] != (firecrackerDrive{"data", "disks/data.raw", false, true, nil}) || c.Drives[2].ID != "a_b" || c.Drives[2].Path != "/s/volumes/1-7/disk" || c.Drives[2].ReadOnly ||
-		*c.Drives[0].Limiter.Bandwidth != (firecrackerBucket{1e6, 1000}) || *c.Drives[0].Limiter.Ops != (firecrackerBucket{100, 1000}) || c.Drives[2].Limiter.Bandwidth != nil || c.Drives[2].Limiter.Ops.Size != 50 {
+		c.Boot.Kernel != "/s/kernel" || c.Boot.Initrd != "/s/initrd" || c.Machine != (firecracker.FirecrackerMachine{Vcpus: 2, MemoryMib: 256}) ||
+		c.Drives[1] != (firecracker.FirecrackerDrive{ID: "data", Path: "disks/data.raw", Root: false, ReadOnly: true, Limiter: nil}) || c.Drives[2].ID != "a_b" || c.Drives[2].Path != "/s/volumes/1-7/disk" || c.Drives[2].ReadOnly ||
+		*c.Drives[0].Limiter.Bandwidth != (firecracker.FirecrackerBucket{Size: 1e6, Refill: 1000}) || *c.Drives[0].Limiter.Ops != (firecracker.FirecrackerBucket{Size: 100, Refill: 1000}) || c.Drives[2].Limiter.Bandwidth != nil || c.Drives[2].Limiter.Ops.Size != 50 {
 		t.Errorf("%+v", c)
 	}
-	b.disks = append(b.disks, disk{name: "a_b", path: "/s/other.raw", format: "raw"})
-	if _, err := (&firecracker{}).buildConfig(b); err == nil || !strings.Contains(err.Error(), "rename one") {
+	b.Disks = append(b.Disks, storage.Disk{Name: "a_b", Path: "/s/other.raw", Format: "raw"})
+	if _, err := (&firecracker.Driver{}).BuildConfig(b); err == nil || !strings.Contains(err.Error(), "rename one") {
 		t.Error(err)
 	}
 }
@@ -81,14 +86,14 @@ func TestHypervisorExitCodesAreExplained(t *testing.T) {
 		code         int32
 		says         string
 	}{
-		{firecrackerKind, "fake.exit=148", Crashed, 148, "seccomp"},
-		{firecrackerKind, "fake.exit=149", Crashed, 149, "SIGBUS"},
-		{firecrackerKind, "fake.exit=157", Crashed, 157, "SIGILL"},
-		{firecrackerKind, "fake.exit=77", Crashed, 77, "no known meaning"},
-		{firecrackerKind, "fake.early=153", BootFailed, 153, "invalid arguments"},
-		{firecrackerKind, "fake.early=1", BootFailed, 1, "it ends before its guest is up"},
-		{cloudKind, "fake.exit=1", Crashed, 1, "exit code 1"},
-		{cloudKind, "fake.early=1", BootFailed, 1, "it ends before its guest is up"},
+		{firecrackerKind, "fake.exit=148", driver.Crashed, 148, "seccomp"},
+		{firecrackerKind, "fake.exit=149", driver.Crashed, 149, "SIGBUS"},
+		{firecrackerKind, "fake.exit=157", driver.Crashed, 157, "SIGILL"},
+		{firecrackerKind, "fake.exit=77", driver.Crashed, 77, "no known meaning"},
+		{firecrackerKind, "fake.early=153", driver.BootFailed, 153, "invalid arguments"},
+		{firecrackerKind, "fake.early=1", driver.BootFailed, 1, "it ends before its guest is up"},
+		{cloudKind, "fake.exit=1", driver.Crashed, 1, "exit code 1"},
+		{cloudKind, "fake.early=1", driver.BootFailed, 1, "it ends before its guest is up"},
 	} {
 		t.Run(c.kind.String()+" "+c.word, func(t *testing.T) {
 			b := fakeBench(t, c.kind)
@@ -117,7 +122,7 @@ func TestFirecrackerConfigErrorIsReported(t *testing.T) {
 	a := b.fakeVM(firecrackerKind, i.UID, "")
 	a.Spec.Vcpus = 64
 	b.must(vmm.Start, i, a)
-	if e := b.awaitExit(i, BootFailed); e.Code != 152 || !strings.Contains(e.Message, "an invalid configuration") || !strings.Contains(e.Message, "single json failed") {
+	if e := b.awaitExit(i, driver.BootFailed); e.Code != 152 || !strings.Contains(e.Message, "an invalid configuration") || !strings.Contains(e.Message, "single json failed") {
 		t.Errorf("%+v", e)
 	}
 }
@@ -136,7 +141,7 @@ func TestHungAPITimesOut(t *testing.T) {
 			}
 		}
 		b.must(vmm.Kill, i, nil)
-		b.awaitExit(i, Killed)
+		b.awaitExit(i, driver.Killed)
 	}
 }
 
@@ -150,8 +155,8 @@ func TestFakeRejectsUnknownRequests(t *testing.T) {
 		i := newInstance("1-1", 1)
 		b.must(vmm.Start, i, b.fakeVM(kind, i.UID, ""))
 		b.awaitReady(i)
-		_ = rest{filepath.Join(b.h.paths.runOf(i.UID), apiSocket)}.callAPI(t.Context(), call[0], call[1], nil, nil)
-		if e := b.awaitExit(i, Crashed); e.Code != fakevmm.CodeViolation || !strings.Contains(b.readConsole(i.UID), "VIOLATION: "+call[0]+" "+call[1]) {
+		_ = httpvm.Client{Socket: filepath.Join(b.h.paths.runOf(i.UID), driver.APISocket)}.CallAPI(t.Context(), call[0], call[1], nil, nil)
+		if e := b.awaitExit(i, driver.Crashed); e.Code != fakevmm.CodeViolation || !strings.Contains(b.readConsole(i.UID), "VIOLATION: "+call[0]+" "+call[1]) {
 			t.Errorf("%+v", e)
 		}
 	}
@@ -161,44 +166,44 @@ func TestFakeRejectsUnknownRequests(t *testing.T) {
 func TestOnlyNewResetsEndVM(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	if err := os.WriteFile(filepath.Join(dir, eventsFile), []byte("{\"source\":\"vm\",\"event\":\"rebooting\"}\n\n"), 0o600); err != nil {
+	if err := os.WriteFile(filepath.Join(dir, driver.EventsFile), []byte("{\"source\":\"vm\",\"event\":\"rebooting\"}\n\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	r := &resets{path: filepath.Join(dir, eventsFile), warn: func(string, ...any) {}}
-	r.skipOldEvents()
-	r.shutDownIfReset(t.Context())
-	if r.reset {
+	r := &cloudhv.Resets{Path: filepath.Join(dir, driver.EventsFile), Warn: func(string, ...any) {}}
+	r.SkipOldEvents()
+	r.ShutDownIfReset(t.Context())
+	if r.Reset {
 		t.Error("an old reset counts")
 	}
-	f, err := os.OpenFile(r.path, os.O_APPEND|os.O_WRONLY, 0)
+	f, err := os.OpenFile(r.Path, os.O_APPEND|os.O_WRONLY, 0)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer f.Close()
 	fmt.Fprint(f, "{\n  \"source\": \"guest\",\n  \"event\": \"panic\"\n}\n\n{\n  \"source\": \"v") // the second event is incomplete
-	r.shutDownIfReset(t.Context())
+	r.ShutDownIfReset(t.Context())
 	fmt.Fprint(f, "m\",\n  \"event\": \"rebooting\"\n}\n\n")
-	r.shutDownIfReset(t.Context())
-	if !r.reset || !r.panicked {
+	r.ShutDownIfReset(t.Context())
+	if !r.Reset || !r.Panicked {
 		t.Errorf("%+v", r)
 	}
-	if e := r.classifyExit(shim.Exit{}, true, "Kernel panic - not syncing: x", place{run: dir}); e.Reason != Panicked {
+	if e := r.ClassifyExit(shim.Exit{}, true, "Kernel panic - not syncing: x", driver.Dir{Run: dir}); e.Reason != driver.Panicked {
 		t.Errorf("%+v", e)
 	}
 
 	// A flood of events drops the oldest, but does not hide a later reset.
-	w, err := console.Append(r.path, 1<<16)
+	w, err := console.Append(r.Path, 1<<16)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer w.Close()
-	r = &resets{path: r.path, warn: func(string, ...any) {}}
-	r.skipOldEvents()
+	r = &cloudhv.Resets{Path: r.Path, Warn: func(string, ...any) {}}
+	r.SkipOldEvents()
 	for range 10_000 {
 		fmt.Fprint(w, "{\n  \"source\": \"virtio-device\",\n  \"event\": \"reset\"\n}\n\n")
 	}
 	fmt.Fprint(w, "{\n  \"source\": \"vm\",\n  \"event\": \"rebooting\"\n}\n\n")
-	if r.shutDownIfReset(t.Context()); !r.reset {
+	if r.ShutDownIfReset(t.Context()); !r.Reset {
 		t.Error("a reset after many events was not seen")
 	}
 }
@@ -211,7 +216,7 @@ func TestAPIErrorsAreParsed(t *testing.T) {
 		`["Error pausing VM","InvalidStateTransition"]`:                "Error pausing VM: InvalidStateTransition",
 		"404 nothing": "404 nothing",
 	} {
-		if got := parseErrorBody([]byte(answer)); got != want {
+		if got := httpvm.ParseErrorBody([]byte(answer)); got != want {
 			t.Errorf("%s: %q", answer, got)
 		}
 	}
@@ -226,11 +231,11 @@ func TestAPIErrorsAreParsed(t *testing.T) {
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
 	defer cancel()
-	if err := (rest{filepath.Join(dir, "a")}).callAPI(ctx, "GET", "/", nil, nil); !errors.Is(err, context.DeadlineExceeded) || isNotListening(err) {
+	if err := (httpvm.Client{Socket: filepath.Join(dir, "a")}).CallAPI(ctx, "GET", "/", nil, nil); !errors.Is(err, context.DeadlineExceeded) || httpvm.IsNotListening(err) {
 		t.Error(err)
 	}
 	l.Close()
-	if err := (rest{filepath.Join(dir, "a")}).callAPI(t.Context(), "GET", "/", nil, nil); !isNotListening(err) {
+	if err := (httpvm.Client{Socket: filepath.Join(dir, "a")}).CallAPI(t.Context(), "GET", "/", nil, nil); !httpvm.IsNotListening(err) {
 		t.Error(err)
 	}
 }

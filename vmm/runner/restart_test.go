@@ -8,6 +8,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/blixard/blixard/vmm"
+	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/shim/shims"
 )
 
@@ -39,7 +40,7 @@ func TestPowerCutIsReportedAsHostRestarted(t *testing.T) {
 		t.Fatal(err)
 	}
 	b.openHost()
-	b.awaitExit(i, HostRestarted)
+	b.awaitExit(i, driver.HostRestarted)
 	if b.awaitDown(i).NeverRun {
 		t.Error("it has run, and is reported as one that never did")
 	}
@@ -75,7 +76,7 @@ func TestGuestThatRanIsNotReportedAsNeverRun(t *testing.T) {
 			r.must(vmm.Start, i, r.vm(i.UID, "exit=1"))
 			r.awaitReady(i)
 			run := r.h.paths.runOf(i.UID)
-			if err := os.WriteFile(filepath.Join(run, qemuLog), []byte("qemu: warning\n"), 0o600); err != nil {
+			if err := os.WriteFile(filepath.Join(run, driver.QemuLog), []byte("qemu: warning\n"), 0o600); err != nil {
 				t.Fatal(err)
 			}
 			if watched && r.awaitDown(i).NeverRun {

@@ -13,20 +13,22 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/shim"
+	"github.com/blixard/blixard/vmm/storage"
 )
 
 // writeFakeSnapshot creates a snapshot with dummy data and a manifest that is compatible with this
 // host.
-func (b *bench) writeFakeSnapshot(t *testing.T, uid string, change func(*manifest)) {
+func (b *bench) writeFakeSnapshot(t *testing.T, uid string, change func(*storage.Manifest)) {
 	t.Helper()
 	dir := b.h.paths.snapshotOf(uid)
-	if err := os.MkdirAll(filepath.Join(dir, disksFolder), 0o700); err != nil {
+	if err := os.MkdirAll(filepath.Join(dir, storage.DisksFolder), 0o700); err != nil {
 		t.Fatal(err)
 	}
 	disk := make([]byte, 1<<20)
 	copy(disk[300<<10:], "what the disk holds")
-	for name, data := range map[string][]byte{memoryFile: []byte(strings.Repeat("memory ", 50_000)), disksFolder + "/data.raw": disk} {
+	for name, data := range map[string][]byte{storage.MemoryFile: []byte(strings.Repeat("memory ", 50_000)), storage.DisksFolder + "/data.raw": disk} {
 		if err := os.WriteFile(filepath.Join(dir, name), data, 0o600); err != nil {
 			t.Fatal(err)
 		}
@@ -36,10 +38,10 @@ func (b *bench) writeFakeSnapshot(t *testing.T, uid string, change func(*manifes
 	if err != nil {
 		t.Skip(err)
 	}
-	m := &manifest{Instance: shim.Instance{UID: "1-1", Attempt: 1}, Hypervisor: k, Version: b.h.versions[k], Machine: d.(snapshotLoader).machineName(&logv1.VMSpec{}), Counter: d.(tscReporter).tscFrequency()}
+	m := &storage.Manifest{Instance: shim.Instance{UID: "1-1", Attempt: 1}, Hypervisor: k, Version: b.h.versions[k], Machine: d.(driver.Restorer).MachineName(&logv1.VMSpec{}), Counter: d.(driver.TSCReporter).TSCFrequency()}
 	change(m)
-	if m.Files, err = checksumFiles(t.Context(), dir); err == nil {
-		err = writeManifest(dir, m)
+	if m.Files, err = storage.ChecksumFiles(t.Context(), dir); err == nil {
+		err = storage.WriteManifest(dir, m)
 	}
 	if err != nil {
 		t.Fatal(err)
@@ -61,7 +63,7 @@ func (b *bench) partsOf(t *testing.T, uid string) (parts []*logv1.VolumeData) {
 func TestSnapshotTransferIsAtomic(t *testing.T) {
 	t.Parallel()
 	r := qemuRig(t)
-	r.writeFakeSnapshot(t, "1-50", func(*manifest) {})
+	r.writeFakeSnapshot(t, "1-50", func(*storage.Manifest) {})
 	parts := r.partsOf(t, "1-50")
 	refuses := func(what string, list []*logv1.VolumeData) {
 		t.Helper()
@@ -96,11 +98,11 @@ func TestSnapshotTransferIsAtomic(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	m, was, err := readManifest(r.h.paths.snapshotOf("1-50"))
+	m, was, err := storage.ReadManifest(r.h.paths.snapshotOf("1-50"))
 	if err != nil || image.Sha256 != was.Sha256 {
 		t.Fatal(image, was, err)
 	}
-	if err := verifyChecksums(t.Context(), r.h.paths.snapshotOf("1-51"), m); err != nil {
+	if err := storage.VerifyChecksums(t.Context(), r.h.paths.snapshotOf("1-51"), m); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := r.h.WriteSnapshot(t.Context(), "1-51", streamOf(parts)); err == nil || !strings.Contains(err.Error(), "exists already") {
@@ -113,13 +115,13 @@ func TestSnapshotTransferIsAtomic(t *testing.T) {
 func TestWriteSnapshotRejectsMismatchAndFullDisk(t *testing.T) {
 	t.Parallel()
 	r := qemuRig(t)
-	for word, change := range map[string]func(*manifest){
-		"by 0.9 on ":   func(m *manifest) { m.Version = "0.9" },
-		"on another, ": func(m *manifest) { m.Machine = "another" },
-		"its clock":    func(m *manifest) { m.Counter = "tsc=5" },
+	for word, change := range map[string]func(*storage.Manifest){
+		"by 0.9 on ":   func(m *storage.Manifest) { m.Version = "0.9" },
+		"on another, ": func(m *storage.Manifest) { m.Machine = "another" },
+		"its clock":    func(m *storage.Manifest) { m.Counter = "tsc=5" },
 	} {
 		r.writeFakeSnapshot(t, "1-50", change)
-		if d, _ := r.h.hypervisorDriver(logv1.Hypervisor_HYPERVISOR_QEMU); word == "its clock" && d.(tscReporter).tscFrequency() == "" {
+		if d, _ := r.h.hypervisorDriver(logv1.Hypervisor_HYPERVISOR_QEMU); word == "its clock" && d.(driver.TSCReporter).TSCFrequency() == "" {
 			continue // under KVM, the TSC frequency is irrelevant
 		}
 		parts := r.partsOf(t, "1-50")
@@ -139,7 +141,7 @@ func TestWriteSnapshotRejectsMismatchAndFullDisk(t *testing.T) {
 		t.Skip("no tmpfs can be mounted here (needs root)")
 	}
 	t.Cleanup(func() { unix.Unmount(small, unix.MNT_DETACH) })
-	r.writeFakeSnapshot(t, "1-50", func(*manifest) {})
+	r.writeFakeSnapshot(t, "1-50", func(*storage.Manifest) {})
 	parts := r.partsOf(t, "1-50")
 	r.h.Close()
 	r.cfg.StateDir = small

@@ -14,7 +14,13 @@ import (
 	"github.com/blixard/blixard/core"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm"
+	"github.com/blixard/blixard/vmm/driver"
+	"github.com/blixard/blixard/vmm/driver/cloudhv"
+	"github.com/blixard/blixard/vmm/driver/firecracker"
+	"github.com/blixard/blixard/vmm/driver/httpvm"
+	"github.com/blixard/blixard/vmm/network"
 	"github.com/blixard/blixard/vmm/shim"
+	"github.com/blixard/blixard/vmm/storage"
 )
 
 // A snapshot captures memory and disk at one moment, and the guest continues. A restore resumes both
@@ -45,7 +51,7 @@ func testSnapshot(t *testing.T, r rig) {
 	r.writeDiskWord(i.UID, "after")
 	later := r.lastTick(i.UID)
 	r.must(vmm.Kill, i, nil)
-	r.awaitExit(i, Killed)
+	r.awaitExit(i, driver.Killed)
 
 	from := &logv1.RestoreFrom{Uid: "1-50", Name: "snap", Index: 60, Memory: true}
 	i.Attempt = 2
@@ -66,13 +72,13 @@ func testSnapshot(t *testing.T, r rig) {
 	if r.agent {
 		chance = append(chance, r.awaitResync(i, "vm-c-snap"))
 	}
-	if _, err := os.Stat(filepath.Join(r.h.paths.stateOf(i.UID), disksBefore)); err == nil {
+	if _, err := os.Stat(filepath.Join(r.h.paths.stateOf(i.UID), storage.DisksBefore)); err == nil {
 		t.Error("the disks from before are still there")
 	}
 
 	r.writeDiskWord(i.UID, "since")
 	killProcess(t, r.hypervisorPID(i))
-	r.awaitExit(i, Crashed)
+	r.awaitExit(i, driver.Crashed)
 	r.reopenHost()
 	r.awaitReport("known to be restored", i, func(v vmm.Report) bool { return v.Restored == 60 })
 	i.Attempt = 3
@@ -83,7 +89,7 @@ func testSnapshot(t *testing.T, r rig) {
 		t.Errorf("the disk holds %q", s)
 	}
 	r.must(vmm.Kill, i, nil)
-	r.awaitExit(i, Killed)
+	r.awaitExit(i, driver.Killed)
 	r.must(vmm.Remove, i, nil)
 
 	// Clone the removed VM from its snapshot twice, each with its own disks. The clone with memory
@@ -126,13 +132,13 @@ func testSnapshot(t *testing.T, r rig) {
 	r.writeDiskWord(i.UID, "since")
 	for _, c := range []shim.Instance{c, i} {
 		r.must(vmm.Kill, c, nil)
-		r.awaitExit(c, Killed)
+		r.awaitExit(c, driver.Killed)
 	}
 	r.must(vmm.Remove, c, nil)
 
 	r.sendAction(vmm.Action{ID: 999, Verb: vmm.KeepSnapshots, Host: r.hostEpoch(), Keep: &vmm.KeepList{Generation: 1, Revision: 49, UIDs: []string{"1-50"}}})
 	r.awaitObserved("a list from before it", func(o core.Observed) bool { return o.Kept == 49 && o.Missing == nil })
-	if _, _, err := readManifest(r.h.paths.snapshotOf("1-50")); err != nil {
+	if _, _, err := storage.ReadManifest(r.h.paths.snapshotOf("1-50")); err != nil {
 		t.Error("a list from before it was taken has removed it:", err)
 	}
 	r.sendAction(vmm.Action{ID: 1000, Verb: vmm.KeepSnapshots, Host: r.hostEpoch(), Keep: &vmm.KeepList{Generation: 1, Revision: 70, UIDs: []string{"1-60"}}})
@@ -196,7 +202,7 @@ func (b *bench) firstTick(uid string, mark int) (n int) {
 // writeDiskWord writes a string directly into a VM's disk file.
 func (b *bench) writeDiskWord(uid, word string) {
 	b.t.Helper()
-	f, err := os.OpenFile(diskPath(b.h.paths.stateOf(uid), "data"), os.O_WRONLY, 0)
+	f, err := os.OpenFile(storage.DiskPath(b.h.paths.stateOf(uid), "data"), os.O_WRONLY, 0)
 	if err == nil {
 		_, err = f.WriteAt([]byte(fmt.Sprintf("%-16s", word)), 4096)
 		f.Close()
@@ -208,7 +214,7 @@ func (b *bench) writeDiskWord(uid, word string) {
 
 func (b *bench) readDiskWord(uid string) string {
 	b.t.Helper()
-	f, err := os.Open(diskPath(b.h.paths.stateOf(uid), "data"))
+	f, err := os.Open(storage.DiskPath(b.h.paths.stateOf(uid), "data"))
 	if err != nil {
 		b.t.Fatal(err)
 	}
@@ -226,9 +232,9 @@ var savers = []struct {
 	rig    func(*testing.T) rig
 	memory string // path of the memory file in a snapshot
 }{
-	{"qemu", qemuRig, memoryFile},
-	{"cloud-hypervisor", cloudRig, vmFolder + "/memory-ranges"},
-	{"firecracker", firecrackerRig, vmFolder + "/" + firecrackerMemory},
+	{"qemu", qemuRig, storage.MemoryFile},
+	{"cloud-hypervisor", cloudRig, storage.VMFolder + "/memory-ranges"},
+	{"firecracker", firecrackerRig, storage.VMFolder + "/" + firecracker.FirecrackerMemory},
 }
 
 // The snapshot fails, and the guest continues.
@@ -304,25 +310,25 @@ func TestDamagedSnapshotIsNotRestored(t *testing.T) {
 			}
 			r.writeDiskWord(i.UID, "own")
 			r.must(vmm.Kill, i, nil)
-			r.awaitExit(i, Killed)
+			r.awaitExit(i, driver.Killed)
 			dir := r.h.paths.snapshotOf("1-50")
-			m, _, err := readManifest(dir)
+			m, _, err := storage.ReadManifest(dir)
 			if err != nil {
 				t.Fatal(err)
 			}
-			manifested := func(change func(*manifest)) {
+			manifested := func(change func(*storage.Manifest)) {
 				t.Helper()
 				other := *m
 				change(&other)
-				if err := writeManifest(dir, &other); err != nil {
+				if err := storage.WriteManifest(dir, &other); err != nil {
 					t.Fatal(err)
 				}
 			}
-			manifested(func(m *manifest) { m.Version = "0.9" })
+			manifested(func(m *storage.Manifest) { m.Version = "0.9" })
 			r.assertRestoreFails(&i, a, "taken by 0.9 on ")
-			manifested(func(m *manifest) { m.Machine = "another" })
+			manifested(func(m *storage.Manifest) { m.Machine = "another" })
 			r.assertRestoreFails(&i, a, "on another, and this host has")
-			manifested(func(*manifest) {})
+			manifested(func(*storage.Manifest) {})
 			memory, err := os.OpenFile(filepath.Join(dir, s.memory), os.O_RDWR, 0)
 			if err != nil {
 				t.Fatal(err)
@@ -346,7 +352,7 @@ func TestDamagedSnapshotIsNotRestored(t *testing.T) {
 			flip()
 			r.assertRestoreFails(&i, a, "is damaged")
 			flip()
-			if err := verifyChecksums(t.Context(), dir, m); err != nil {
+			if err := storage.VerifyChecksums(t.Context(), dir, m); err != nil {
 				t.Fatal(err)
 			}
 			// The checksums match, but the hypervisor cannot load the memory.
@@ -366,10 +372,10 @@ func TestDamagedSnapshotIsNotRestored(t *testing.T) {
 // A hypervisor that fails, crashes or hangs during a save leaves no snapshot. A surviving guest
 // continues.
 func TestHypervisorFailureLeavesNoSnapshot(t *testing.T) {
-	defer func(d time.Duration) { stallTimeout = d }(stallTimeout)
+	defer func(d time.Duration) { driver.StallTimeout = d }(driver.StallTimeout)
 	for _, s := range savers[1:] {
 		t.Run(s.name, func(t *testing.T) {
-			stallTimeout = 20 * time.Second
+			driver.StallTimeout = 20 * time.Second
 			r := s.rig(t)
 			if r.real {
 				t.Skip("the real one does not do this when asked")
@@ -393,14 +399,14 @@ func TestHypervisorFailureLeavesNoSnapshot(t *testing.T) {
 			if err := r.takeSnapshot(dies, a); err == nil {
 				t.Error("what died has kept its guest")
 			}
-			r.awaitExit(dies, Crashed)
+			r.awaitExit(dies, driver.Crashed)
 			r.assertNoSnapshot()
 			hangs, a := start("1-3", "fake.save=3")
-			stallTimeout = 500 * time.Millisecond
-			if err := r.takeSnapshot(hangs, a); !errors.Is(err, errStalled) && (err == nil || !strings.Contains(err.Error(), errStalled.Error())) {
+			driver.StallTimeout = 500 * time.Millisecond
+			if err := r.takeSnapshot(hangs, a); !errors.Is(err, httpvm.ErrStalled) && (err == nil || !strings.Contains(err.Error(), httpvm.ErrStalled.Error())) {
 				t.Error(err)
 			}
-			stallTimeout = 20 * time.Second
+			driver.StallTimeout = 20 * time.Second
 			r.assertNoSnapshot()
 			r.awaitTicks(hangs.UID, r.lastTick(hangs.UID)+3)
 
@@ -410,10 +416,10 @@ func TestHypervisorFailureLeavesNoSnapshot(t *testing.T) {
 			}
 			r.writeDiskWord(i.UID, "own")
 			r.must(vmm.Kill, i, nil)
-			r.awaitExit(i, Killed)
+			r.awaitExit(i, driver.Killed)
 			r.assertRestoreFails(&i, a, "can't load its guest")
 			// The state file has another version, which the manifest does not show.
-			state := filepath.Join(r.h.paths.snapshotOf("1-50"), vmFolder, map[string]string{"firecracker": firecrackerState}[s.name])
+			state := filepath.Join(r.h.paths.snapshotOf("1-50"), storage.VMFolder, map[string]string{"firecracker": firecracker.FirecrackerState}[s.name])
 			if s.name == "cloud-hypervisor" {
 				state = filepath.Join(state, "state.json")
 			}
@@ -459,13 +465,13 @@ func TestSnapshotHasDisksOfRunningSpec(t *testing.T) {
 	if err := r.takeSnapshot(i, b); err != nil {
 		t.Fatal(err)
 	}
-	m, _, err := readManifest(r.h.paths.snapshotOf("1-50"))
+	m, _, err := storage.ReadManifest(r.h.paths.snapshotOf("1-50"))
 	if err != nil {
 		t.Fatal(err)
 	}
 	var names []string
 	for _, f := range m.Files {
-		if name, ok := inFolder(f.Name, disksFolder); ok {
+		if name, ok := inFolder(f.Name, storage.DisksFolder); ok {
 			names = append(names, name)
 		}
 	}
@@ -473,7 +479,7 @@ func TestSnapshotHasDisksOfRunningSpec(t *testing.T) {
 		t.Errorf("it has %v", names)
 	}
 	r.must(vmm.Kill, i, nil)
-	r.awaitExit(i, Killed)
+	r.awaitExit(i, driver.Killed)
 	for _, memory := range []bool{true, false} {
 		i.Attempt++
 		from := &logv1.RestoreFrom{Uid: "1-50", Name: "snap", Index: 60, Memory: memory}
@@ -503,23 +509,23 @@ func TestFakesRejectInvalidSnapshotRequests(t *testing.T) {
 			if err := os.Chmod(dir, 0o777); err != nil { // the hypervisor may run as another user
 				t.Fatal(err)
 			}
-			at := rest{filepath.Join(r.h.paths.runOf(i.UID), apiSocket)}
-			save, load := cloudControl{at}.saveSnapshot, cloudControl{at}.loadSnapshot
+			at := httpvm.Client{Socket: filepath.Join(r.h.paths.runOf(i.UID), driver.APISocket)}
+			save, load := cloudhv.Control{Client: at}.SaveSnapshot, cloudhv.Control{Client: at}.LoadSnapshot
 			if s.name == "firecracker" {
-				save = firecrackerControl{at}.saveSnapshot
+				save = firecracker.Control{Client: at}.SaveSnapshot
 				load = func(ctx context.Context, dir string) error {
 					file := filepath.Join(t.TempDir(), "order")
 					order := fmt.Sprintf(`{"snapshot_path":"%[1]s/state","mem_backend":{"backend_type":"File","backend_path":"%[1]s/memory"}}`, dir)
 					if err := os.WriteFile(file, []byte(order), 0o600); err != nil {
 						return err
 					}
-					return firecrackerControl{at}.loadMemory(ctx, file)
+					return firecracker.Control{Client: at}.LoadMemory(ctx, file)
 				}
 			}
 			refused := func(err error, word string) {
 				t.Helper()
-				var why *refusal
-				if !errors.As(err, &why) || !strings.Contains(why.text, word) {
+				var why *httpvm.Refusal
+				if !errors.As(err, &why) || !strings.Contains(why.Text, word) {
 					t.Errorf("%v, want %q", err, word)
 				}
 			}
@@ -540,8 +546,8 @@ func TestFakesRejectInvalidSnapshotRequests(t *testing.T) {
 // Disks are matched by serial, and taps by order. Unknown fields are preserved, and a mismatch is an
 // error.
 func TestRewriteConfigReplacesPaths(t *testing.T) {
-	b := boot{kernel: "/k2", initrd: "/i2", disks: []disk{{name: "b", path: "/2/b"}, {name: "a", path: "/2/a"}}, nics: []nic{{tap: "t2"}}}
-	got, err := b.rewriteConfig([]byte(`{"payload":{"kernel":"/k1","initramfs":"/i1","cmdline":"c","more":1},"cpus":{"boot_vcpus":1},
+	b := driver.Boot{Kernel: "/k2", Initrd: "/i2", Disks: []storage.Disk{{Name: "b", Path: "/2/b"}, {Name: "a", Path: "/2/a"}}, NICs: []network.NIC{{Tap: "t2"}}}
+	got, err := cloudhv.RewriteConfig(b, []byte(`{"payload":{"kernel":"/k1","initramfs":"/i1","cmdline":"c","more":1},"cpus":{"boot_vcpus":1},
 		"memory":{"size":12345678901234567},"disks":[{"path":"/1/a","serial":"a","id":"_disk0"},{"path":"/1/b","serial":"b"}],"net":[{"tap":"t1","mac":"m"}],"vsock":null}`))
 	const want = `{"cpus":{"boot_vcpus":1},"disks":[{"id":"_disk0","path":"/2/a","serial":"a"},{"path":"/2/b","serial":"b"}],` +
 		`"memory":{"size":12345678901234567},"net":[{"mac":"m","tap":"t2"}],"payload":{"cmdline":"c","initramfs":"/i2","kernel":"/k2","more":1},"vsock":null}`
@@ -556,7 +562,7 @@ func TestRewriteConfigReplacesPaths(t *testing.T) {
 		`{"disks":[{"serial":"a"},{"serial":"b"}],"net":[{"tap":"t"}]}`:                         "payload",
 		`{"payload":{},"disks":[{"serial":"a"},{"serial":"b"},{"serial":"b"}],"net":[{"t":1}]}`: "3 entries in disks",
 	} {
-		if got, err := b.rewriteConfig([]byte(text)); err == nil || !strings.Contains(err.Error(), word) {
+		if got, err := cloudhv.RewriteConfig(b, []byte(text)); err == nil || !strings.Contains(err.Error(), word) {
 			t.Errorf("%s: %s, %v", text, got, err)
 		}
 	}
@@ -566,17 +572,17 @@ func TestRewriteConfigReplacesPaths(t *testing.T) {
 func (b *bench) updateChecksums(t *testing.T, uid string) {
 	t.Helper()
 	dir := b.h.paths.snapshotOf(uid)
-	m, _, err := readManifest(dir)
+	m, _, err := storage.ReadManifest(dir)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := os.Remove(filepath.Join(dir, manifestFile)); err != nil {
+	if err := os.Remove(filepath.Join(dir, storage.ManifestFile)); err != nil {
 		t.Fatal(err)
 	}
-	if m.Files, err = checksumFiles(t.Context(), dir); err != nil {
+	if m.Files, err = storage.ChecksumFiles(t.Context(), dir); err != nil {
 		t.Fatal(err)
 	}
-	if err := writeManifest(dir, m); err != nil {
+	if err := storage.WriteManifest(dir, m); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -602,7 +608,7 @@ func TestStopLeavesNoPartialSnapshot(t *testing.T) {
 		}
 		return false
 	})
-	if e := r.awaitExit(i, Exited); e.Code != 0 {
+	if e := r.awaitExit(i, driver.Exited); e.Code != 0 {
 		t.Error(e)
 	}
 	left, _ := os.ReadDir(r.h.paths.snapshotsDir())

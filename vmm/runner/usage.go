@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"github.com/prometheus/procfs"
+
+	"github.com/blixard/blixard/vmm/driver"
 )
 
 // Usage is the resource usage of a VM's hypervisor and its children. Counters begin at the start of
@@ -47,7 +49,7 @@ func (h *Host) Usage() (all []Usage) {
 	found := make([]*Usage, len(vms))
 	var wait sync.WaitGroup
 	for i, v := range vms {
-		f, err := readProcessTree(v.paths.run)
+		f, err := driver.ReadProcessTree(v.paths.Run)
 		if err != nil {
 			continue // the VM is not running
 		}
@@ -62,7 +64,7 @@ func (h *Host) Usage() (all []Usage) {
 					found[i].Disks, found[i].DiskRead, found[i].DiskWritten = true, r, w
 				}
 			}
-			if rec, err := readRecord(v.paths.state); err == nil && rec != nil && rec.Plugs > 0 {
+			if rec, err := readRecord(v.paths.State); err == nil && rec != nil && rec.Plugs > 0 {
 				found[i].Received, found[i].Sent = h.links.Traffic(v.uid, rec.Plugs)
 			}
 		})
@@ -78,8 +80,8 @@ func (h *Host) Usage() (all []Usage) {
 }
 
 // addProcesses adds the usage of all processes of a VM to u.
-func (u *Usage) addProcesses(fs procfs.FS, f family) {
-	for _, pid := range f.listPIDs() {
+func (u *Usage) addProcesses(fs procfs.FS, f driver.ProcessTree) {
+	for _, pid := range f.ListPIDs() {
 		p, err := fs.Proc(pid)
 		if err != nil {
 			continue // it has just ended

@@ -15,22 +15,25 @@ import (
 	"github.com/blixard/blixard/core"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm"
+	"github.com/blixard/blixard/vmm/driver"
+	"github.com/blixard/blixard/vmm/driver/qemu"
+	"github.com/blixard/blixard/vmm/isolate"
 	"github.com/blixard/blixard/vmm/shim"
 )
 
 func TestEachVMGetsOwnUser(t *testing.T) {
 	for _, bad := range []string{"0-5", "9-3", "root", "no-such-user-here", "1-4294967295", "5-"} {
-		if u, err := parseUsers(bad); err == nil {
+		if u, err := isolate.ParseUsers(bad); err == nil {
 			t.Errorf("%s: %+v", bad, u)
 		}
 	}
-	u, err := parseUsers("200-202")
+	u, err := isolate.ParseUsers("200-202")
 	if err != nil {
 		t.Fatal(err)
 	}
 	of := func(uid string, had *shim.User) *shim.User {
 		t.Helper()
-		user, err := u.assignUser(uid, had)
+		user, err := u.AssignUser(uid, had)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -46,8 +49,8 @@ func TestEachVMGetsOwnUser(t *testing.T) {
 	if d := of("d", nil); d.UID < 200 || d.UID > 202 { // more VMs than users
 		t.Errorf("%+v", d)
 	}
-	u.releaseUser("d")
-	u.releaseUser("b")
+	u.ReleaseUser("d")
+	u.ReleaseUser("b")
 	if e := of("e", &shim.User{UID: 9}); e.UID != b.UID {
 		t.Errorf("the one that is free is %d, not %d", b.UID, e.UID)
 	}
@@ -60,7 +63,7 @@ func TestUserGetsOnlyItsPathsAndDevices(t *testing.T) {
 	}
 	dir := t.TempDir()
 	shell := func(u *shim.User, script string) (string, error) {
-		out, err := outputAs(u, exec.Command("/bin/sh", "-ec", "cd "+dir+"; "+script))
+		out, err := qemu.OutputAs(u, exec.Command("/bin/sh", "-ec", "cd "+dir+"; "+script))
 		return string(out), err
 	}
 	if out, err := shell(nil, `umask 022; mkdir -p home/data disk/run; echo a >home/data/a; echo b >disk/run/b; echo c >home/secret
@@ -104,7 +107,7 @@ func TestHypervisorUserAccessesOnlyOwnFiles(t *testing.T) {
 	b.must(vmm.Pause, i, a)
 	b.must(vmm.Resume, i, a)
 	b.must(vmm.Kill, i, a)
-	b.awaitExit(i, Killed)
+	b.awaitExit(i, driver.Killed)
 	second, mark := newInstance("1-5", 2), len(b.readConsole("1-5"))
 	b.must(vmm.Start, second, a)
 	b.awaitConsoleFrom("1-5", mark, "tick 3 ")
@@ -126,16 +129,16 @@ func TestHypervisorUserAccessesOnlyOwnFiles(t *testing.T) {
 		}
 	}
 	may(filepath.Join(state, "disks", "data.raw"), true, unix.R_OK|unix.W_OK)
-	may(filepath.Join(run, hypervisorDir), true, unix.W_OK)
+	may(filepath.Join(run, driver.HypervisorDir), true, unix.W_OK)
 	for _, path := range []string{
 		run, state, filepath.Join(run, "lock"), filepath.Join(run, "start.json"), filepath.Join(run, "shim.json"),
 		filepath.Join(run, "shim.sock"), filepath.Join(state, recordFile), b.h.paths.leasesDir(), b.cfg.StateDir,
-		filepath.Join(b.h.paths.runOf("1-6"), hypervisorDir),
+		filepath.Join(b.h.paths.runOf("1-6"), driver.HypervisorDir),
 	} {
 		may(path, false, unix.W_OK)
 	}
 	for _, path := range []string{
-		filepath.Join(b.h.paths.stateOf("1-6"), "console.log"), filepath.Join(b.h.paths.runOf("1-6"), qmpSocket), filepath.Join(state, recordFile),
+		filepath.Join(b.h.paths.stateOf("1-6"), "console.log"), filepath.Join(b.h.paths.runOf("1-6"), driver.QMPSocket), filepath.Join(state, recordFile),
 	} {
 		may(path, false, unix.R_OK)
 	}
@@ -147,13 +150,13 @@ func TestHypervisorUserAccessesOnlyOwnFiles(t *testing.T) {
 	b.must(vmm.Pause, second, a)
 	b.must(vmm.Resume, second, a)
 	b.must(vmm.Stop, second, a)
-	b.awaitExit(second, Exited)
+	b.awaitExit(second, driver.Exited)
 	// A daemon without --vm-users adopts the running VMs.
 	b.cfg.Users = ""
 	b.reopenHost()
 	b.awaitReady(oi)
 	b.must(vmm.Kill, oi, other)
-	b.awaitExit(oi, Killed)
+	b.awaitExit(oi, driver.Killed)
 	b.must(vmm.Remove, oi, other)
 	b.must(vmm.Remove, second, a)
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/blixard/blixard/core"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm"
+	"github.com/blixard/blixard/vmm/storage"
 )
 
 // streamOf returns a function that yields the parts in order, and then io.EOF.
@@ -39,7 +40,7 @@ func TestVolumeTransferIsAtomic(t *testing.T) {
 			target.Written = true
 			b.sendAction(vmm.Action{ID: 1 << 40, Verb: vmm.Keep, Volumes: orderList(source, target), Revision: 3})
 			b.awaitObserved("the volume", func(o core.Observed) bool { return len(o.Volumes.GetVolumes()) == 1 })
-			f, err := os.OpenFile(b.h.volumes.diskOf("1-1"), os.O_RDWR, 0)
+			f, err := os.OpenFile(b.h.volumes.DiskOf("1-1"), os.O_RDWR, 0)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -63,7 +64,7 @@ func TestVolumeTransferIsAtomic(t *testing.T) {
 			}
 			refuses := func(what string, list []*logv1.VolumeData) {
 				t.Helper()
-				if err := b.h.WriteVolume(context.Background(), "1-2", streamOf(list)); err == nil || b.h.volumes.hasVolume("1-2") {
+				if err := b.h.WriteVolume(context.Background(), "1-2", streamOf(list)); err == nil || b.h.volumes.HasVolume("1-2") {
 					t.Fatalf("%s: %v", what, err)
 				}
 			}
@@ -88,13 +89,13 @@ func TestVolumeTransferIsAtomic(t *testing.T) {
 			if err := b.h.WriteVolume(context.Background(), "1-2", streamOf(parts)); err != nil {
 				t.Fatal(err)
 			}
-			was, _ := os.ReadFile(b.h.volumes.diskOf("1-1"))
-			is, err := os.ReadFile(b.h.volumes.diskOf("1-2"))
+			was, _ := os.ReadFile(b.h.volumes.DiskOf("1-1"))
+			is, err := os.ReadFile(b.h.volumes.DiskOf("1-2"))
 			if err != nil || !bytes.Equal(was, is) {
 				t.Fatal("the copy is another one", err)
 			}
 			refused := b.h.WriteVolume(context.Background(), "1-2", streamOf(parts))
-			if !errors.Is(refused, ErrDisk) {
+			if !errors.Is(refused, storage.ErrDisk) {
 				t.Fatal("it is written twice:", refused)
 			}
 		})
@@ -116,7 +117,7 @@ func TestReadDiskRejectsRunningWriter(t *testing.T) {
 	b.sendAction(vmm.Action{ID: 1 << 40, Verb: vmm.Keep, Volumes: orderList(o), Revision: 3})
 	b.awaitObserved("the volume", func(o core.Observed) bool { return len(o.Volumes.GetVolumes()) == 1 })
 	b.must(vmm.Start, i, a)
-	b.h.volumes.adoptVolumes("1-1", volumesOf(a)) // as an image VM would do
+	b.h.volumes.AdoptVolumes("1-1", storage.VolumesOf(a)) // as an image VM would do
 	b.awaitReady(i)
 	none := func(*logv1.VolumeData) error { return nil }
 	if err := b.h.ReadDisk(context.Background(), "1-9", "", "", none); err == nil || !strings.Contains(err.Error(), "stop or pause the VM first") {

@@ -15,8 +15,11 @@ import (
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm"
+	"github.com/blixard/blixard/vmm/driver"
+	"github.com/blixard/blixard/vmm/guestconn"
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/shim/shims"
+	"github.com/blixard/blixard/vmm/storage"
 )
 
 // A warm VM boots once, and later starts from its saved memory:
@@ -58,7 +61,7 @@ func (b *boots) openCache(all, boot string, uids []string) error {
 	err := keepOnly(all, map[string]bool{boot: true})
 	here := map[string]bool{}
 	for _, uid := range uids {
-		_, lost := os.Lstat(filepath.Join(b.dirOf(uid), manifestFile))
+		_, lost := os.Lstat(filepath.Join(b.dirOf(uid), storage.ManifestFile))
 		here[uid] = lost == nil
 	}
 	return errors.Join(err, keepOnly(b.dir, here))
@@ -88,8 +91,8 @@ func (b *boots) commitBoot(tmp, uid string) error {
 	}
 	var list []vmm.Boot
 	for _, e := range entries {
-		st, err := os.Lstat(filepath.Join(b.dir, e.Name(), manifestFile))
-		if err == nil && filepath.Ext(e.Name()) != newSuffix {
+		st, err := os.Lstat(filepath.Join(b.dir, e.Name(), storage.ManifestFile))
+		if err == nil && filepath.Ext(e.Name()) != storage.NewSuffix {
 			list = append(list, vmm.Boot{UID: e.Name(), Used: st.ModTime().UnixNano()})
 		}
 	}
@@ -103,21 +106,21 @@ func (b *boots) commitBoot(tmp, uid string) error {
 // "" if no boot has this key.
 func (b *boots) lookupBoot(ctx context.Context, uid, key string) (string, error) {
 	dir := b.dirOf(uid)
-	m, _, err := readManifest(dir)
-	if errors.Is(err, errNoSnapshot) {
+	m, _, err := storage.ReadManifest(dir)
+	if errors.Is(err, storage.ErrNoSnapshot) {
 		return "", nil
 	}
 	if err == nil && m.Key != key {
 		return "", nil
 	}
 	if err == nil {
-		err = verifyChecksums(ctx, dir, m)
+		err = storage.VerifyChecksums(ctx, dir, m)
 	}
 	if err != nil {
 		return "", err
 	}
 	now := time.Now()
-	return dir, os.Chtimes(filepath.Join(dir, manifestFile), now, now)
+	return dir, os.Chtimes(filepath.Join(dir, storage.ManifestFile), now, now)
 }
 
 func (b *boots) removeBoot(uid string) error {
@@ -144,10 +147,10 @@ func canStartWarm(a vmm.Action) bool {
 
 // prepareWarm changes c to load the VM's saved boot, if one matches. Otherwise a warm VM starts
 // cold, and its boot is saved later.
-func (v *vm) prepareWarm(ctx context.Context, d driver, a vmm.Action, c command) (command, error) {
+func (v *vm) prepareWarm(ctx context.Context, d driver.Driver, a vmm.Action, c driver.Command) (driver.Command, error) {
 	v.pendingBootKey = ""
-	r, can := d.(snapshotLoader)
-	rc, comes := d.(receiver)
+	r, can := d.(driver.Restorer)
+	rc, comes := d.(driver.Receiver)
 	if !canStartWarm(a) || !can || !comes || v.rec.Machine == "" {
 		if !a.Assignment.GetSpec().GetWarm() {
 			v.forgetBoot()
@@ -162,7 +165,7 @@ func (v *vm) prepareWarm(ctx context.Context, d driver, a vmm.Action, c command)
 	defer cancel()
 	dir, err := v.h.boots.lookupBoot(ctx, v.uid, key)
 	if ctx.Err() != nil {
-		return c, errSuperseded
+		return c, storage.ErrSuperseded
 	}
 	if err != nil {
 		v.h.cfg.Log.Warn("can't use a saved boot; starting the VM cold", "vm", a.Instance, "err", err)
@@ -173,7 +176,7 @@ func (v *vm) prepareWarm(ctx context.Context, d driver, a vmm.Action, c command)
 		return c, nil
 	}
 	v.rec.Warm, v.rec.Warming, v.rec.Untold = true, true, a.Assignment.GetName()
-	return rc.prepareIncoming(ctx, v.placeWithUser(), a.Instance, c)
+	return rc.PrepareIncoming(ctx, v.placeWithUser(), a.Instance, c)
 }
 
 // variableArguments are arguments that differ between equal starts. Each daemon measures the
@@ -181,15 +184,15 @@ func (v *vm) prepareWarm(ctx context.Context, d driver, a vmm.Action, c command)
 var variableArguments = regexp.MustCompile(`\s(blixard\.attempt|tsc_early_khz|tsc)=[0-9]+`)
 
 // bootKey returns a hash that is equal for two starts that can use the same saved boot.
-func (v *vm) bootKey(r snapshotLoader, a vmm.Action, c command) (string, error) {
-	words := []string{"1", v.h.versions[v.rec.Hypervisor], r.machineName(a.Assignment.GetSpec())}
-	for _, w := range append([]string{c.shape, c.kernelArgs}, c.argv...) {
+func (v *vm) bootKey(r driver.Restorer, a vmm.Action, c driver.Command) (string, error) {
+	words := []string{"1", v.h.versions[v.rec.Hypervisor], r.MachineName(a.Assignment.GetSpec())}
+	for _, w := range append([]string{c.Shape, c.KernelArgs}, c.Argv...) {
 		words = append(words, variableArguments.ReplaceAllString(w, " $1"))
 	}
 	image := a.Assignment.GetSpec().GetImage()
 	words = append(words, image.GetKernel().GetDigest(), image.GetInitrd().GetDigest())
 	for _, d := range image.GetDisks() {
-		st, err := os.Stat(diskPath(v.paths.state, d.Name))
+		st, err := os.Stat(storage.DiskPath(v.paths.State, d.Name))
 		if err != nil {
 			return "", err
 		}
@@ -206,19 +209,19 @@ func (v *vm) resumeSavedBoot(ctx context.Context, a vmm.Action) error {
 	load, cancel := v.withCancel(ctx, &v.stopStart)
 	defer cancel()
 	err := errors.New("its hypervisor does not support saved boots")
-	if s, can := v.session.(saver); can {
-		err = s.loadMemory(load, v.h.boots.dirOf(v.uid))
+	if s, can := v.session.(driver.Saver); can {
+		err = s.LoadMemory(load, v.h.boots.dirOf(v.uid))
 	}
 	if v.h.ctx.Err() != nil {
 		return v.h.ctx.Err() // the host is closing: the next daemon checks the instance
 	}
 	if err == nil && load.Err() != nil {
-		err = errSuperseded
+		err = storage.ErrSuperseded
 	}
 	if err == nil { // from here on, a later daemon resumes the paused guest
 		r := *v.rec
 		r.Warming = false
-		if err = r.writeFile(v.paths.state); err == nil {
+		if err = r.writeFile(v.paths.State); err == nil {
 			v.rec = &r
 		}
 	}
@@ -228,13 +231,13 @@ func (v *vm) resumeSavedBoot(ctx context.Context, a vmm.Action) error {
 			return errors.Join(err, end)
 		}
 		if load.Err() != nil {
-			return v.failStart(StartFailed, errSuperseded)
+			return v.failStart(driver.StartFailed, storage.ErrSuperseded)
 		}
 		v.h.cfg.Log.Warn("failed to resume a VM from its saved boot; starting it cold", "vm", a.Instance, "err", err)
 		v.forgetBoot()
 		return v.startInstance(ctx, a)
 	}
-	if err := v.withTimeout(ctx, v.session.resume); err != nil {
+	if err := v.withTimeout(ctx, v.session.Resume); err != nil {
 		v.h.cfg.Log.Warn("failed to resume a VM from its saved boot; trying again", "vm", v.rec.Instance, "err", err)
 	}
 	return nil
@@ -243,7 +246,7 @@ func (v *vm) resumeSavedBoot(ctx context.Context, a vmm.Action) error {
 // interruptedExit is the exit of an instance whose daemon ended while loading its saved boot. The
 // guest has not run, so it restarts at once without a failure. The restart is cold, because the
 // saved boot may have crashed the daemon.
-var interruptedExit = &vmm.Exit{Code: 1, Reason: Interrupted, Message: "the daemon ended while it was started from its saved boot, so it is started again, cold"}
+var interruptedExit = &vmm.Exit{Code: 1, Reason: driver.Interrupted, Message: "the daemon ended while it was started from its saved boot, so it is started again, cold"}
 
 // abortWarmStart kills an instance that still waits for a saved boot from an earlier daemon.
 func (v *vm) abortWarmStart() {
@@ -270,19 +273,19 @@ func (v *vm) saveBootWhenUp() {
 		ctx, cancel := context.WithTimeout(v.h.ctx, warmAgentTimeout)
 		defer cancel()
 		for {
-			ask, done := context.WithTimeout(ctx, agentCallTimeout)
-			err := v.h.agents.ping(ask, filepath.Join(v.paths.run, agentSocket))
+			ask, done := context.WithTimeout(ctx, guestconn.AgentCallTimeout)
+			err := v.h.agents.Ping(ask, filepath.Join(v.paths.Run, driver.AgentSocket))
 			done()
 			if err == nil {
 				break
 			}
-			if ctx.Err() != nil || shims.Dead(v.paths.run) {
+			if ctx.Err() != nil || shims.Dead(v.paths.Run) {
 				v.h.cfg.Log.Info("the boot of a VM is not saved, because no guest agent has responded", "vm", i, "err", err)
 				return
 			}
 			select {
 			case <-ctx.Done():
-			case <-time.After(agentRetry):
+			case <-time.After(guestconn.AgentRetry):
 			}
 		}
 		v.q.push(func() {
@@ -297,28 +300,28 @@ func (v *vm) saveBootWhenUp() {
 
 // saveBoot saves the guest's memory under key. The result is nil if the instance has exited, is
 // paused or is migrating.
-func (v *vm) saveBoot(i shim.Instance, key string) (*manifest, error) {
+func (v *vm) saveBoot(i shim.Instance, key string) (*storage.Manifest, error) {
 	v.checkExit()
-	s, can := v.session.(saver)
+	s, can := v.session.(driver.Saver)
 	if !v.alive || v.rec.Instance != i || !can || !v.ready || v.paused || v.leaving != nil || v.rec.Incoming || v.rec.HandedOver != 0 {
 		return nil, nil
 	}
 	ctx, cancel := v.withCancel(v.h.ctx, &v.stopSave)
 	defer cancel()
 	b := &v.h.boots
-	tmp := b.dirOf(v.uid) + newSuffix
+	tmp := b.dirOf(v.uid) + storage.NewSuffix
 	defer os.RemoveAll(tmp)
 	// No space is reserved for saved boots, so use at most a quarter of the free space.
-	if err := checkFreeSpace(b.dir, 4*int64(max(v.rec.BootMiB, 1))<<20); err != nil {
+	if err := storage.CheckFreeSpace(b.dir, 4*int64(max(v.rec.BootMiB, 1))<<20); err != nil {
 		return nil, err
 	}
-	m := &manifest{Instance: i, Hypervisor: v.rec.Hypervisor, Version: v.h.versions[v.rec.Hypervisor], Machine: v.rec.Machine, Key: key}
+	m := &storage.Manifest{Instance: i, Hypervisor: v.rec.Hypervisor, Version: v.h.versions[v.rec.Hypervisor], Machine: v.rec.Machine, Key: key}
 	err := v.saveGuest(ctx, s, &logv1.VMSpec{}, tmp, m)
 	if err == nil {
-		m.Files, err = checksumFiles(ctx, tmp)
+		m.Files, err = storage.ChecksumFiles(ctx, tmp)
 	}
 	if err == nil {
-		err = writeManifest(tmp, m)
+		err = storage.WriteManifest(tmp, m)
 	}
 	if err == nil {
 		err = b.commitBoot(tmp, v.uid)

@@ -11,15 +11,19 @@ import (
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm"
+	"github.com/blixard/blixard/vmm/driver"
+	"github.com/blixard/blixard/vmm/driver/qemu"
+	"github.com/blixard/blixard/vmm/network"
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/shim/shims"
+	"github.com/blixard/blixard/vmm/storage"
 )
 
 // awaitSavedBoot waits until the VM's boot is saved, and returns its manifest.
-func (b *bench) awaitSavedBoot(uid string) *manifest {
+func (b *bench) awaitSavedBoot(uid string) *storage.Manifest {
 	b.t.Helper()
 	for end := time.Now().Add(waitTimeout); ; time.Sleep(20 * time.Millisecond) {
-		if m, _, err := readManifest(b.h.boots.dirOf(uid)); err == nil {
+		if m, _, err := storage.ReadManifest(b.h.boots.dirOf(uid)); err == nil {
 			return m
 		}
 		if time.Now().After(end) {
@@ -48,7 +52,7 @@ func TestWarmStartResumesSavedBoot(t *testing.T) {
 	end := func() {
 		t.Helper()
 		r.must(vmm.Kill, i, nil)
-		r.awaitExit(i, Killed)
+		r.awaitExit(i, driver.Killed)
 		i.Attempt++
 	}
 	r.must(vmm.Build, i, a)
@@ -62,14 +66,14 @@ func TestWarmStartResumesSavedBoot(t *testing.T) {
 	r.reopenHost()
 	r.awaitReport("warm still", i, func(v vmm.Report) bool { return v.Ready && v.Warm })
 	end()
-	r.h.drivers[logv1.Hypervisor_HYPERVISOR_QEMU].(*qemu).machine.tscKHz += 10 // two measurements can differ
+	r.h.drivers[logv1.Hypervisor_HYPERVISOR_QEMU].(*qemu.Driver).Machine.TSCKHz += 10 // two measurements can differ
 	start(true)
 	if again := r.awaitResync(i, "vm-c-warm"); again == chance {
 		t.Error("two starts draw alike:", again)
 	}
 	end()
 
-	memory := filepath.Join(r.h.boots.dirOf(i.UID), memoryFile)
+	memory := filepath.Join(r.h.boots.dirOf(i.UID), storage.MemoryFile)
 	b, err := os.ReadFile(memory)
 	if err != nil {
 		t.Fatal(err)
@@ -80,16 +84,16 @@ func TestWarmStartResumesSavedBoot(t *testing.T) {
 	}
 	broken := *m
 	broken.Files = nil
-	all, err := checksumFiles(t.Context(), r.h.boots.dirOf(i.UID))
+	all, err := storage.ChecksumFiles(t.Context(), r.h.boots.dirOf(i.UID))
 	if err != nil {
 		t.Fatal(err)
 	}
 	for _, f := range all {
-		if f.Name == memoryFile {
+		if f.Name == storage.MemoryFile {
 			broken.Files = append(broken.Files, f)
 		}
 	}
-	if err := writeManifest(r.h.boots.dirOf(i.UID), &broken); err != nil {
+	if err := storage.WriteManifest(r.h.boots.dirOf(i.UID), &broken); err != nil {
 		t.Fatal(err)
 	}
 	start(false)
@@ -110,7 +114,7 @@ func TestInterruptedWarmStartRestartsCold(t *testing.T) {
 	r.must(vmm.Start, i, a)
 	r.awaitSavedBoot(i.UID)
 	r.must(vmm.Kill, i, nil)
-	r.awaitExit(i, Killed)
+	r.awaitExit(i, driver.Killed)
 	kept := t.TempDir()
 	if err := os.CopyFS(kept, os.DirFS(r.h.boots.dirOf(i.UID))); err != nil {
 		t.Fatal(err)
@@ -131,7 +135,7 @@ func TestInterruptedWarmStartRestartsCold(t *testing.T) {
 		}
 		r.contract.Ordered(vmm.Action{Verb: vmm.Start, Instance: i}) // to match the modified record
 		if half {
-			c, err := net.Dial("unix", filepath.Join(r.h.paths.runOf(i.UID), incomingSocket))
+			c, err := net.Dial("unix", filepath.Join(r.h.paths.runOf(i.UID), driver.IncomingSocket))
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -146,7 +150,7 @@ func TestInterruptedWarmStartRestartsCold(t *testing.T) {
 			}
 		}
 		r.openHost()
-		if e := r.awaitDown(i).Exit; e == nil || e.Reason != Interrupted {
+		if e := r.awaitDown(i).Exit; e == nil || e.Reason != driver.Interrupted {
 			t.Errorf("half of it was there: %t: it ended with %+v", half, e)
 		}
 	}
@@ -162,36 +166,36 @@ func TestInterruptedWarmStartRestartsCold(t *testing.T) {
 // The key covers everything that the guest's memory depends on, but not the attempt.
 func TestBootKeyIgnoresOnlyAttempt(t *testing.T) {
 	h := &Host{versions: map[logv1.Hypervisor]string{logv1.Hypervisor_HYPERVISOR_QEMU: "7.2"}}
-	v := &vm{h: h, rec: &record{Hypervisor: logv1.Hypervisor_HYPERVISOR_QEMU}, paths: place{state: t.TempDir()}}
-	disk := diskPath(v.paths.state, "seed")
+	v := &vm{h: h, rec: &record{Hypervisor: logv1.Hypervisor_HYPERVISOR_QEMU}, paths: driver.Dir{State: t.TempDir()}}
+	disk := storage.DiskPath(v.paths.State, "seed")
 	if err := os.MkdirAll(filepath.Dir(disk), 0o700); err != nil {
 		t.Fatal(err)
 	}
 	if err := os.WriteFile(disk, []byte("x"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	driver := &qemu{machine: machine{program: "qemu"}}
+	d := &qemu.Driver{Machine: qemu.Machine{Program: "qemu"}}
 	image := &logv1.Image{Kernel: &logv1.Artifact{Digest: "k"}, Initrd: &logv1.Artifact{Digest: "i"}, Disks: []*logv1.Disk{{Name: "seed", ReadOnly: true, Source: &logv1.Artifact{Digest: "d"}}}}
-	b := boot{name: "web", instance: shim.Instance{UID: "1-9", Attempt: 1}, vcpus: 1, memoryMib: 128, kernel: "/k", image: &logv1.Image{Cmdline: "a"}}
+	b := driver.Boot{Name: "web", Instance: shim.Instance{UID: "1-9", Attempt: 1}, VCPUs: 1, MemoryMiB: 128, Kernel: "/k", Image: &logv1.Image{Cmdline: "a"}}
 	key := func() string {
 		t.Helper()
-		argv, err := driver.machine.buildArgv(b)
+		argv, err := d.Machine.BuildArgv(b)
 		if err != nil {
 			t.Fatal(err)
 		}
-		a := vmm.Action{Instance: b.instance, Assignment: &logv1.Assignment{Spec: &logv1.VMSpec{Source: &logv1.VMSpec_Image{Image: image}}}}
-		c := command{argv: argv}
-		if err := c.moveKernelArgs(filepath.Join(v.paths.state, qemuConfig)); err != nil {
+		a := vmm.Action{Instance: b.Instance, Assignment: &logv1.Assignment{Spec: &logv1.VMSpec{Source: &logv1.VMSpec_Image{Image: image}}}}
+		c := driver.Command{Argv: argv}
+		if err := qemu.MoveKernelArgs(&c, filepath.Join(v.paths.State, driver.QemuConfig)); err != nil {
 			t.Fatal(err)
 		}
-		k, err := v.bootKey(driver, a, c)
+		k, err := v.bootKey(d, a, c)
 		if err != nil {
 			t.Fatal(err)
 		}
 		return k
 	}
 	first := key()
-	b.instance.Attempt = 12
+	b.Instance.Attempt = 12
 	if key() != first {
 		t.Error("the attempt is in it")
 	}
@@ -200,19 +204,19 @@ func TestBootKeyIgnoresOnlyAttempt(t *testing.T) {
 		what   string
 		change func()
 	}{
-		{"name", func() { b.name = "web2" }},
-		{"uid", func() { b.instance.UID = "1-10" }},
-		{"vcpus", func() { b.vcpus = 2 }},
-		{"memory", func() { b.memoryMib = 256 }},
-		{"cmdline", func() { b.image.Cmdline = "b" }},
-		{"nic", func() { b.nics = []nic{{mac: "52:54:00:00:00:01", user: true}} }},
+		{"name", func() { b.Name = "web2" }},
+		{"uid", func() { b.Instance.UID = "1-10" }},
+		{"vcpus", func() { b.VCPUs = 2 }},
+		{"memory", func() { b.MemoryMiB = 256 }},
+		{"cmdline", func() { b.Image.Cmdline = "b" }},
+		{"nic", func() { b.NICs = []network.NIC{{MAC: "52:54:00:00:00:01", User: true}} }},
 		{"kernel", func() { image.Kernel.Digest = "k2" }},
 		{"initrd", func() { image.Initrd.Digest = "i2" }},
 		{"disk", func() { image.Disks[0].Source.Digest = "d2" }},
 		{"disk's file", func() { _ = os.Chtimes(disk, time.Time{}, time.Unix(1, 0)) }},
 		{"version", func() { h.versions[logv1.Hypervisor_HYPERVISOR_QEMU] = "9.0" }},
-		{"machine", func() { b.q35 = true }},
-		{"accelerator", func() { driver.machine.kvm = true }},
+		{"machine", func() { b.Q35 = true }},
+		{"accelerator", func() { d.Machine.KVM = true }},
 	} {
 		c.change()
 		k := key()
@@ -233,15 +237,15 @@ func TestSavedBootsAreBounded(t *testing.T) {
 	}
 	keep := func(uid string, age time.Duration) {
 		t.Helper()
-		tmp := b.dirOf(uid) + newSuffix
+		tmp := b.dirOf(uid) + storage.NewSuffix
 		if err := os.Mkdir(tmp, 0o700); err != nil {
 			t.Fatal(err)
 		}
-		if err := writeManifest(tmp, &manifest{Key: uid}); err != nil {
+		if err := storage.WriteManifest(tmp, &storage.Manifest{Key: uid}); err != nil {
 			t.Fatal(err)
 		}
 		when := time.Now().Add(-age)
-		if err := os.Chtimes(filepath.Join(tmp, manifestFile), when, when); err != nil {
+		if err := os.Chtimes(filepath.Join(tmp, storage.ManifestFile), when, when); err != nil {
 			t.Fatal(err)
 		}
 		if err := b.commitBoot(tmp, uid); err != nil {
@@ -257,24 +261,24 @@ func TestSavedBootsAreBounded(t *testing.T) {
 	if dir, err := b.lookupBoot(t.Context(), "1-1", "another"); dir != "" || err != nil {
 		t.Error("used with another key:", dir, err)
 	}
-	if err := os.WriteFile(filepath.Join(b.dirOf("1-4"), memoryFile), []byte("tick"), 0o600); err != nil {
+	if err := os.WriteFile(filepath.Join(b.dirOf("1-4"), storage.MemoryFile), []byte("tick"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	all4, err := checksumFiles(t.Context(), b.dirOf("1-4"))
+	all4, err := storage.ChecksumFiles(t.Context(), b.dirOf("1-4"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	whole := &manifest{Key: "1-4", Files: all4[len(all4)-1:]}
-	if whole.Files[0].Name != memoryFile {
+	whole := &storage.Manifest{Key: "1-4", Files: all4[len(all4)-1:]}
+	if whole.Files[0].Name != storage.MemoryFile {
 		t.Fatal(whole.Files)
 	}
-	if err := writeManifest(b.dirOf("1-4"), whole); err != nil {
+	if err := storage.WriteManifest(b.dirOf("1-4"), whole); err != nil {
 		t.Fatal(err)
 	}
 	if dir, err := b.lookupBoot(t.Context(), "1-4", "1-4"); dir == "" || err != nil {
 		t.Error(dir, err)
 	}
-	if err := os.WriteFile(filepath.Join(b.dirOf("1-4"), memoryFile), []byte("tock"), 0o600); err != nil {
+	if err := os.WriteFile(filepath.Join(b.dirOf("1-4"), storage.MemoryFile), []byte("tock"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	if dir, err := b.lookupBoot(t.Context(), "1-4", "1-4"); dir != "" || err == nil {
@@ -286,10 +290,10 @@ func TestSavedBootsAreBounded(t *testing.T) {
 			t.Errorf("%s is kept: %t", uid, !want)
 		}
 	}
-	if err := os.Mkdir(b.dirOf("1-0")+newSuffix, 0o700); err != nil {
+	if err := os.Mkdir(b.dirOf("1-0")+storage.NewSuffix, 0o700); err != nil {
 		t.Fatal(err)
 	}
-	if err := os.Remove(filepath.Join(b.dirOf("1-3"), manifestFile)); err != nil {
+	if err := os.Remove(filepath.Join(b.dirOf("1-3"), storage.ManifestFile)); err != nil {
 		t.Fatal(err)
 	}
 	if err := os.MkdirAll(filepath.Join(all, "yesterday", "1-0"), 0o700); err != nil {
@@ -321,13 +325,13 @@ func BenchmarkWarmStart(t *testing.B) {
 			var word, answer time.Duration
 			for t.Loop() {
 				b.must(vmm.Kill, i, nil)
-				b.awaitExit(i, Killed)
+				b.awaitExit(i, driver.Killed)
 				i.Attempt++
 				mark, begin := len(b.readConsole(i.UID)), time.Now()
 				b.must(vmm.Start, i, a)
 				b.awaitConsoleFrom(i.UID, mark, "tick ")
 				word += time.Since(begin)
-				for b.h.agents.ping(t.Context(), filepath.Join(b.h.paths.runOf(i.UID), agentSocket)) != nil {
+				for b.h.agents.Ping(t.Context(), filepath.Join(b.h.paths.runOf(i.UID), driver.AgentSocket)) != nil {
 					time.Sleep(5 * time.Millisecond)
 				}
 				answer += time.Since(begin)

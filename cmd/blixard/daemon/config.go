@@ -24,6 +24,7 @@ import (
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/rpc"
+	"github.com/blixard/blixard/vmm/isolate"
 	"github.com/blixard/blixard/vmm/runner"
 	"github.com/blixard/blixard/vmm/runner/kvm"
 )
@@ -168,7 +169,7 @@ func (c *Config) Defaults() (err error) {
 		c.Listen = NoPort // reopens the port of 'cluster init' or 'cluster join'
 	}
 	c.Listen = cmp.Or(c.Listen, "127.0.0.1:"+DefaultPort)
-	c.VMUsers = cmp.Or(c.VMUsers, runner.AutoUsers)
+	c.VMUsers = cmp.Or(c.VMUsers, isolate.AutoUsers)
 	c.KVM = cmp.Or(c.KVM, kvm.Auto)
 	c.Log.Level = cmp.Or(c.Log.Level, "info")
 	c.Log.Format = cmp.Or(c.Log.Format, "text")

@@ -25,7 +25,7 @@ import (
 	"github.com/blixard/blixard/rpc/mtls"
 	"github.com/blixard/blixard/rpc/peer"
 	"github.com/blixard/blixard/rpc/socket"
-	"github.com/blixard/blixard/vmm/runner"
+	"github.com/blixard/blixard/vmm/isolate"
 	"github.com/blixard/blixard/vmm/runner/artifact"
 )
 
@@ -268,7 +268,7 @@ func (d *daemon) close(patience time.Duration) error {
 
 // openListeners opens the Unix socket, and the port if the node has one.
 func (d *daemon) openListeners() (listeners []net.Listener, err error) {
-	refuse, err := runner.RefuseVMs(d.cfg.VMUsers)
+	refuse, err := isolate.RefuseVMs(d.cfg.VMUsers)
 	if err != nil {
 		return nil, err
 	}

@@ -16,6 +16,7 @@ import (
 	"github.com/blixard/blixard/rpc"
 	"github.com/blixard/blixard/rpc/peer"
 	"github.com/blixard/blixard/vmm"
+	"github.com/blixard/blixard/vmm/migrate"
 	"github.com/blixard/blixard/vmm/runner"
 	"github.com/blixard/blixard/vmm/runner/nix"
 	"github.com/blixard/blixard/vmm/shim/lease"
@@ -172,7 +173,7 @@ func (d *daemon) openHost(id core.Identity, in *inbox, f *rpc.Fetcher, b *nix.Bu
 		HostKey:       d.server.FetchHostKey,
 		DenyProcess:   !slices.Contains(d.cfg.Allow, "process"),
 		AllowPaths:    d.cfg.Nix.AllowPaths,
-		Passage: func(ctx context.Context, p runner.Passage) (runner.Stream, error) {
+		Passage: func(ctx context.Context, p runner.Passage) (migrate.Stream, error) {
 			s, err := d.peers.Passage(ctx, peer.Passage(p), d.server.WithTicket)
 			if err != nil {
 				return nil, err // not a typed nil

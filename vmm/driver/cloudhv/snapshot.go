@@ -1,0 +1,142 @@
+package cloudhv
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/driver"
+	"github.com/blixard/blixard/vmm/shim/vmdir"
+	"github.com/blixard/blixard/vmm/storage"
+)
+
+// A cloud-hypervisor snapshot has three files: memory, device state and config.json. The
+// configuration contains disk paths and tap names, which a restore cannot override. So each restore
+// gets a directory in the VM's run directory, with a rewritten config.json and symlinks to the other
+// files. The hypervisor reads all files before it answers the restore request.
+
+const (
+	RestoreDir  = "revived"
+	CloudConfig = "config.json"
+)
+
+func (c Control) SaveSnapshot(ctx context.Context, folder string) error {
+	return c.putAPI(ctx, "vm.snapshot", map[string]string{"destination_url": "file://" + folder})
+}
+
+// LoadSnapshot loads a snapshot, and leaves the guest paused.
+func (c Control) LoadSnapshot(ctx context.Context, folder string) error {
+	return c.putAPI(ctx, "vm.restore", map[string]string{"source_url": "file://" + folder})
+}
+
+// MachineName ignores the spec, because cloud-hypervisor has only one machine type.
+func (d *Driver) MachineName(*logv1.VMSpec) string { return driver.KVMMachineName("x86") }
+
+func (d *Driver) PrepareRestore(_ context.Context, b driver.Boot, dir string) (driver.Command, error) {
+	b, err := b.WithELFKernel()
+	if err != nil {
+		return driver.Command{}, err
+	}
+	if err := writeRestoreDir(b, filepath.Join(dir, storage.VMFolder), filepath.Join(b.Dir.Run, RestoreDir)); err != nil {
+		return driver.Command{}, fmt.Errorf("prepare the machine of the snapshot for this VM: %w", err)
+	}
+	return d.newCommand(b, d.baseArgv(b.Dir))
+}
+
+// writeRestoreDir creates the directory to, with the snapshot in from adapted to this VM's paths.
+func writeRestoreDir(b driver.Boot, from, to string) error {
+	if err := errors.Join(os.RemoveAll(to), os.Mkdir(to, 0o700)); err != nil {
+		return err
+	}
+	files, err := os.ReadDir(from)
+	if err != nil {
+		return err
+	}
+	for _, f := range files {
+		if f.Name() != CloudConfig {
+			if err := os.Symlink(filepath.Join(from, f.Name()), filepath.Join(to, f.Name())); err != nil {
+				return err
+			}
+		}
+	}
+	text, err := vmdir.ReadFile(filepath.Join(from, CloudConfig), 1<<20)
+	if err != nil {
+		return err
+	}
+	machine, err := RewriteConfig(b, text)
+	if err != nil {
+		return fmt.Errorf("%s: %w", CloudConfig, err)
+	}
+	return os.WriteFile(filepath.Join(to, CloudConfig), machine, 0o600)
+}
+
+// RewriteConfig replaces the paths and tap names in a config.json with those of b. Unknown fields
+// are preserved.
+func RewriteConfig(b driver.Boot, text []byte) ([]byte, error) {
+	type object = map[string]json.RawMessage
+	var m object
+	if err := json.Unmarshal(text, &m); err != nil {
+		return nil, err
+	}
+	set := func(o object, name, value string) { o[name], _ = json.Marshal(value) } // marshalling a string cannot fail
+	list := func(name string, most int) (all []object, err error) {
+		if text := m[name]; len(text) > 0 && !bytes.Equal(text, []byte("null")) {
+			err = json.Unmarshal(text, &all)
+		}
+		if err == nil && len(all) != most {
+			err = fmt.Errorf("the snapshot has %d entries in %s, and the VM has %d", len(all), name, most)
+		}
+		return all, err
+	}
+	put := func(name string, all []object) (err error) {
+		if len(all) > 0 {
+			m[name], err = json.Marshal(all)
+		}
+		return err
+	}
+
+	var payload object
+	if err := json.Unmarshal(m["payload"], &payload); err != nil {
+		return nil, fmt.Errorf("payload: %w", err)
+	}
+	set(payload, "kernel", b.Kernel)
+	if b.Initrd != "" {
+		set(payload, "initramfs", b.Initrd)
+	}
+	var err error
+	if m["payload"], err = json.Marshal(payload); err != nil {
+		return nil, err
+	}
+	disks, err := list("disks", len(b.Disks))
+	if err != nil {
+		return nil, err
+	}
+	for _, d := range disks {
+		var serial string
+		if err := json.Unmarshal(d["serial"], &serial); err != nil {
+			return nil, fmt.Errorf("serial number of a disk: %w", err)
+		}
+		at := slices.IndexFunc(b.Disks, func(own storage.Disk) bool { return own.Name == serial })
+		if at < 0 {
+			return nil, fmt.Errorf("the snapshot has the disk %.40q, and the VM does not", serial)
+		}
+		set(d, "path", b.Disks[at].Path)
+	}
+	nics, err := list("net", len(b.NICs))
+	if err != nil {
+		return nil, err
+	}
+	for i, n := range nics {
+		set(n, "tap", b.NICs[i].Tap)
+	}
+	if err := errors.Join(put("disks", disks), put("net", nics)); err != nil {
+		return nil, err
+	}
+	return json.Marshal(m)
+}

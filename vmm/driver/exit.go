@@ -1,0 +1,84 @@
+package driver
+
+import (
+	"strings"
+
+	"github.com/blixard/blixard/vmm"
+	"github.com/blixard/blixard/vmm/shim"
+	"github.com/blixard/blixard/vmm/shim/vmdir"
+)
+
+// The values of vmm.Exit.Reason.
+const (
+	Exited      = "Exited"      // the guest or program exited
+	Rebooted    = vmm.Rebooted  // the guest requested a reboot
+	Crashed     = "Crashed"     // the hypervisor failed, or got an unexpected signal
+	Panicked    = "Panicked"    // the guest's kernel panicked
+	Killed      = "Killed"      // the runner killed the instance
+	Lapsed      = "Lapsed"      // the host's lease expired
+	BootFailed  = "BootFailed"  // the hypervisor could not start the guest
+	StartFailed = "StartFailed" // the runner could not start the hypervisor
+	PortTaken   = "PortTaken"   // another program uses a forwarded host port
+	Starved     = "Starved"     // the instance exceeded its memory limit
+	NotArrived  = "NotArrived"  // an incoming migration failed
+	ShareLost   = "ShareLost"   // virtiofsd exited
+	Interrupted = "Interrupted" // the daemon exited while loading the saved boot
+
+	HostRestarted = "HostRestarted" // the host lost power, or was restarted
+)
+
+// StepFailure returns the exit of an instance whose helper step failed, based on the shim's output.
+// The result is nil for any other exit.
+func StepFailure(e shim.Exit, said string) *vmm.Exit {
+	line := ""
+	for l := range strings.Lines(said) {
+		if strings.HasPrefix(l, shim.StepSays) {
+			line = strings.TrimSpace(l)
+		}
+	}
+	switch {
+	case e.Code != shim.StepFailed || line == "":
+		return nil
+	case strings.HasSuffix(line, shim.WhileItRan):
+		return &vmm.Exit{Code: shim.StepFailed, Reason: ShareLost, Message: "virtiofsd, which serves its shared directories, has ended: " +
+			LastLines(strings.TrimPrefix(line, shim.StepSays), 1, 300)}
+	}
+	return &vmm.Exit{Code: shim.StepFailed, Reason: BootFailed, Message: LastLines(said, 3, 600)}
+}
+
+// ShowsReboot reports whether a Linux guest printed that it reboots. The kernel prints this
+// whatever its log level, and not after a panic.
+func ShowsReboot(console string) bool { return strings.Contains(console, "reboot: Restarting system") }
+
+// TailFile returns the last lines of a small file, joined and truncated to most bytes.
+func TailFile(path string, lines, most int) string {
+	b, err := vmdir.ReadFile(path, 8<<20)
+	if err != nil {
+		return ""
+	}
+	return LastLines(string(b), lines, most)
+}
+
+func LastLines(text string, lines, most int) string {
+	text = strings.TrimSpace(strings.Map(func(r rune) rune {
+		if r < ' ' && r != '\n' || r == 0x7f {
+			return -1
+		}
+		return r
+	}, text))
+	all := strings.Split(text, "\n")
+	text = strings.Join(all[max(0, len(all)-lines):], " / ")
+	if len(text) > most {
+		text = "..." + strings.ToValidUTF8(text[len(text)-most:], "")
+	}
+	return text
+}
+
+func LineWith(text, word string) string {
+	for _, line := range strings.Split(text, "\n") {
+		if strings.Contains(line, word) {
+			return line
+		}
+	}
+	return ""
+}

@@ -1,0 +1,52 @@
+package driver
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/blixard/blixard/vmm/shim"
+	"github.com/blixard/blixard/vmm/shim/console"
+)
+
+// All output that a guest can cause goes through its shim, which limits the size of each log. The
+// console log is on disk, and the hypervisor's logs are in memory.
+
+// hypervisorLogSize limits each log in a VM's run directory, in bytes.
+const hypervisorLogSize = 1 << 20
+
+// ConsoleLog returns the VM's console log, which spans all attempts.
+func (p Dir) ConsoleLog() shim.Log { return shim.Log{File: p.Console, Keep: console.Keep} }
+
+// HypervisorLog returns a log in the VM's run directory.
+func (p Dir) HypervisorLog(name string) shim.Log {
+	return shim.Log{File: filepath.Join(p.Run, name), Keep: hypervisorLogSize}
+}
+
+// WithPipe returns l with a FIFO, for a log that the hypervisor opens by path.
+func (p Dir) WithPipe(l shim.Log) shim.Log {
+	l.Pipe = filepath.Join(p.Run, filepath.Base(l.File)+".pipe")
+	return l
+}
+
+// MakePipes creates the FIFOs of logs, which belong to the hypervisor's user.
+func (p Dir) MakePipes(logs []shim.Log) error {
+	for _, l := range logs {
+		if err := os.Remove(l.Pipe); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return err
+		}
+		if err := unix.Mkfifo(l.Pipe, 0o600); err != nil {
+			return fmt.Errorf("create %s: %w", l.Pipe, err)
+		}
+		if p.User != nil {
+			if err := os.Lchown(l.Pipe, int(p.User.UID), int(p.User.GID)); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}

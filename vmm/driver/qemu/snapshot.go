@@ -1,0 +1,192 @@
+package qemu
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"os"
+	"path/filepath"
+	"time"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/driver"
+	"github.com/blixard/blixard/vmm/runner/qmp"
+	"github.com/blixard/blixard/vmm/storage"
+)
+
+// QEMU saves and loads a guest as a migration stream. The daemon copies that stream between a socket
+// and a file.
+
+const saveSocket = "save"
+
+// MachineName returns the machine type and the accelerator, because device state differs between KVM
+// and emulation. The microvm type has no version, so QEMU's version must also match. Raise the
+// number whenever all VMs get another device.
+func (q *Driver) MachineName(spec *logv1.VMSpec) string {
+	name := "microvm 2"
+	if driver.UsesQ35(spec) {
+		name = "q35"
+	}
+	if q.Machine.KVM {
+		return driver.KVMMachineName(name)
+	}
+	return name + ", tcg"
+}
+
+// TSCFrequency returns the host's TSC frequency as a shape entry, or "" under KVM.
+func (q *Driver) TSCFrequency() string {
+	if q.Machine.KVM {
+		return ""
+	}
+	return "tsc=" + fmt.Sprint(q.Machine.TSCKHz)
+}
+
+func (q *Driver) PrepareRestore(ctx context.Context, b driver.Boot, _ string) (driver.Command, error) {
+	c, err := q.PrepareCommand(ctx, b)
+	if err != nil {
+		return driver.Command{}, err
+	}
+	return q.PrepareIncoming(ctx, b.Dir, b.Instance, c)
+}
+
+func (s *Session) SaveMemory(ctx context.Context, dir string) error {
+	socket := filepath.Join(s.place.Run, saveSocket)
+	if err := storage.RemoveStale(s.place.Run, saveSocket); err != nil {
+		return err
+	}
+	l, err := net.ListenUnix("unix", &net.UnixAddr{Name: socket, Net: "unix"})
+	if err != nil {
+		return err
+	}
+	defer l.Close() // which removes the socket
+	if err := s.place.GrantSocket(socket); err != nil {
+		return err
+	}
+	err = s.WithQMP(ctx, func(ctx context.Context, c *qmp.Client) error {
+		return c.SaveTo(ctx, socket)
+	})
+	if err != nil {
+		return err
+	}
+	l.SetDeadline(time.Now().Add(driver.StallTimeout))
+	conn, err := l.Accept()
+	if err != nil {
+		return errors.Join(fmt.Errorf("QEMU can't save its guest: %w", err), s.cancelSave(ctx))
+	}
+	defer conn.Close()
+	defer context.AfterFunc(ctx, func() { conn.Close() })()
+	f, err := os.OpenFile(filepath.Join(dir, storage.MemoryFile), os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
+	if err != nil {
+		return errors.Join(err, s.cancelSave(ctx))
+	}
+	_, err = io.Copy(f, timeoutConn{conn})
+	if err = errors.Join(err, f.Close()); err != nil {
+		return errors.Join(err, s.cancelSave(ctx))
+	}
+	return s.waitForStatus(ctx, "postmigrate", "completed")
+}
+
+// cancelSave cancels a save and waits until QEMU has stopped it. The guest cannot resume earlier.
+func (s *Session) cancelSave(ctx context.Context) error {
+	ctx = context.WithoutCancel(ctx)
+	err := s.WithQMP(ctx, func(ctx context.Context, c *qmp.Client) error { return c.Execute(ctx, "migrate_cancel", nil, nil) })
+	for end := time.Now().Add(driver.RequestTimeout); err == nil && time.Now().Before(end); time.Sleep(20 * time.Millisecond) {
+		status, _, asked := s.transferStatus(ctx)
+		if asked != nil || status != "cancelling" && status != "active" && status != "setup" && status != "device" {
+			return asked
+		}
+	}
+	return err
+}
+
+func (s *Session) LoadMemory(ctx context.Context, dir string) error {
+	f, err := os.Open(filepath.Join(dir, storage.MemoryFile))
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	conn, err := s.dialIncoming(ctx)
+	if err != nil {
+		return err
+	}
+	defer conn.Close()
+	defer context.AfterFunc(ctx, func() { conn.Close() })()
+	if _, err := io.Copy(timeoutConn{conn}, f); err != nil {
+		return fmt.Errorf("QEMU can't load its guest: %w: %s", err, s.q.logTail(s.place))
+	}
+	conn.Close()
+	return s.waitForStatus(ctx, "paused", "completed")
+}
+
+// dialIncoming connects to QEMU's incoming migration socket, and retries while QEMU starts.
+func (s *Session) dialIncoming(ctx context.Context) (net.Conn, error) {
+	for end := time.Now().Add(driver.StallTimeout); ; {
+		c, err := driver.DialHypervisor(ctx, filepath.Join(s.place.Run, driver.IncomingSocket))
+		if err == nil {
+			return c, nil
+		}
+		if errors.Is(err, driver.ErrWrongPeer) || time.Now().After(end) {
+			return nil, err
+		}
+		select {
+		case <-ctx.Done():
+			return nil, ctx.Err()
+		case <-time.After(10 * time.Millisecond):
+		}
+	}
+}
+
+// waitForStatus polls until QEMU reports the given run state and migration status.
+func (s *Session) waitForStatus(ctx context.Context, state, transfer string) error {
+	for end := time.Now().Add(driver.StallTimeout); ; {
+		status, why, err := s.transferStatus(ctx)
+		if err != nil {
+			return fmt.Errorf("%w: %s", err, s.q.logTail(s.place))
+		}
+		if status == "failed" || status == "cancelled" {
+			return fmt.Errorf("QEMU has cancelled it: %s", why)
+		}
+		now := ""
+		err = s.WithQMP(ctx, func(ctx context.Context, c *qmp.Client) (err error) {
+			now, err = c.Status(ctx)
+			return err
+		})
+		switch {
+		case err != nil:
+			return fmt.Errorf("%w: %s", err, s.q.logTail(s.place))
+		case now == state && status == transfer:
+			return nil
+		case time.Now().After(end):
+			return fmt.Errorf("QEMU does not complete it: the state is %s, %s", now, status)
+		}
+		select {
+		case <-ctx.Done():
+			return ctx.Err()
+		case <-time.After(10 * time.Millisecond):
+		}
+	}
+}
+
+func (s *Session) transferStatus(ctx context.Context) (status, why string, err error) {
+	var m struct {
+		Status string `json:"status"`
+		Error  string `json:"error-desc"`
+	}
+	err = s.WithQMP(ctx, func(ctx context.Context, c *qmp.Client) error { return c.Execute(ctx, "query-migrate", nil, &m) })
+	return m.Status, m.Error, err
+}
+
+// timeoutConn is a connection whose reads and writes each time out after stallTimeout.
+type timeoutConn struct{ net.Conn }
+
+func (p timeoutConn) Read(b []byte) (int, error) {
+	p.SetReadDeadline(time.Now().Add(driver.StallTimeout))
+	return p.Conn.Read(b)
+}
+
+func (p timeoutConn) Write(b []byte) (int, error) {
+	p.SetWriteDeadline(time.Now().Add(driver.StallTimeout))
+	return p.Conn.Write(b)
+}

@@ -1,0 +1,34 @@
+package isolate
+
+import (
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/runner/cgroup"
+)
+
+// These allowances for the hypervisor are added to the resources in a VM's spec. The limits contain
+// a faulty or compromised hypervisor, and should never slow a busy guest. So they are generous, and
+// placement ignores them.
+const (
+	overheadMib  = 256  // for the hypervisor and its helpers
+	emulatedMib  = 1024 // for QEMU's translation cache, without KVM
+	overheadCPU  = 50   // hundredths of a CPU, for threads other than vCPUs
+	vmTasks      = 1024 // threads and processes, besides the vcpus
+	programTasks = 4096 // threads and processes of a plain program
+)
+
+// LimitsOf returns the cgroup limits of a VM.
+func LimitsOf(a *logv1.Assignment, emulates bool) cgroup.Limits {
+	memory, cpus := a.GetSpec().GetMemoryMib(), uint64(max(a.GetSpec().GetVcpus(), 1))
+	if memory == 0 {
+		memory = 512
+	}
+	memory += overheadMib
+	if emulates {
+		memory += emulatedMib
+	}
+	l := cgroup.Limits{MemoryBytes: memory << 20, CPUs: cpus*100 + overheadCPU, Weight: cpus * 100, Processes: cpus + vmTasks}
+	if a.GetSpec().GetProcess() != nil {
+		l.Processes = programTasks
+	}
+	return l
+}

@@ -1,0 +1,79 @@
+package isolate
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strconv"
+	"strings"
+	"syscall"
+
+	"github.com/blixard/blixard/vmm/shim/shimproc"
+	"github.com/blixard/blixard/vmm/shim/vmdir"
+)
+
+// ErrOfVM reports that a process belongs to a VM.
+var ErrOfVM = errors.New("the process belongs to a VM")
+
+// RefuseVMs returns a function that fails for processes of VMs: hypervisors, and whatever they or
+// their guests have started. Such a process must not control the cluster, not even as root. users
+// is Config.Users.
+func RefuseVMs(users string) (func(pid int, uid uint32) error, error) {
+	first, last := uint32(1), uint32(0)
+	if users != "" && users != NoUsers {
+		u, err := ParseUsers(users)
+		if err != nil {
+			return nil, err
+		}
+		first, last = u.first, u.Last
+	}
+	return func(pid int, uid uint32) error {
+		if first <= uid && uid <= last {
+			return fmt.Errorf("%w: user %d", ErrOfVM, uid)
+		}
+		cgroups, err := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/cgroup")
+		if err != nil {
+			return err
+		}
+		if VMCgroup.Match(cgroups) {
+			return fmt.Errorf("%w: cgroup %s", ErrOfVM, bytes.TrimSpace(cgroups))
+		}
+		return refuseBelowShim(pid)
+	}, nil
+}
+
+// VMCgroup matches the cgroups that package cgroup creates for VMs and their shims.
+var VMCgroup = regexp.MustCompile(`(?m)^0::/(.*/)?blixard\.[0-9a-f]{12}/`)
+
+// refuseBelowShim fails if a shim is among the ancestors of a process. Orphans of a VM can't leave
+// it: the shim's init adopts them.
+func refuseBelowShim(pid int) error {
+	for try := 0; ; try++ {
+		err := checkAncestors(pid)
+		if try < 10 && (errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.ESRCH)) {
+			continue // an ancestor has ended in between, and the process has another one now
+		}
+		return err
+	}
+}
+
+func checkAncestors(pid int) error {
+	for pid > 0 {
+		line, err := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/cmdline")
+		if err != nil {
+			return err
+		}
+		name, _, _ := strings.Cut(string(line), "\x00")
+		if filepath.Base(name) == shimproc.Name {
+			return fmt.Errorf("%w: its shim is process %d", ErrOfVM, pid)
+		}
+		if pid, err = vmdir.Parent(pid); err != nil {
+			return err
+		}
+	}
+	return nil
+}

@@ -1,0 +1,79 @@
+package migrate
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"sync"
+	"time"
+)
+
+// Stream is a migration connection between two hosts. Each direction can be closed separately.
+type Stream interface {
+	io.ReadWriteCloser
+	CloseWrite() error
+	SetWriteDeadline(time.Time) error
+}
+
+var _ Stream = (*net.UnixConn)(nil)
+
+// relayWriteTimeout is how long one write of a relay may block.
+var relayWriteTimeout = 15 * time.Second
+
+const relayBufferSize = 256 << 10
+
+// RelayStreams copies between two streams in both directions, and then closes both. Copying stops
+// when both directions end, one fails, or ctx ends. Each direction has one buffer, so a slow
+// receiver slows the sender.
+func RelayStreams(ctx context.Context, a, b Stream) error {
+	var once sync.Once
+	var failed error
+	fail := func(err error) {
+		once.Do(func() {
+			failed = err
+			a.Close()
+			b.Close()
+		})
+	}
+	stop := context.AfterFunc(ctx, func() { fail(context.Cause(ctx)) })
+	defer stop()
+	var both sync.WaitGroup
+	way := func(to, from Stream) func() {
+		return func() {
+			if err := copyStream(to, from); err != nil {
+				fail(err)
+			}
+		}
+	}
+	both.Go(way(a, b))
+	both.Go(way(b, a))
+	both.Wait()
+	fail(nil)
+	return failed
+}
+
+// copyStream copies one direction, and forwards EOF.
+func copyStream(to, from Stream) error {
+	buf := make([]byte, relayBufferSize)
+	for {
+		n, err := from.Read(buf)
+		if n > 0 {
+			to.SetWriteDeadline(time.Now().Add(relayWriteTimeout))
+			if _, err := to.Write(buf[:n]); err != nil {
+				return fmt.Errorf("write the data of a guest: %w", err)
+			}
+		}
+		if errors.Is(err, io.EOF) {
+			// A peer that has already closed needs no EOF.
+			if err := to.CloseWrite(); err != nil && !errors.Is(err, net.ErrClosed) && !isNotConnected(err) {
+				return fmt.Errorf("close the data stream of a guest: %w", err)
+			}
+			return nil
+		}
+		if err != nil {
+			return fmt.Errorf("read the data of a guest: %w", err)
+		}
+	}
+}

@@ -1,0 +1,122 @@
+package network
+
+import (
+	"fmt"
+	"net"
+	"net/netip"
+	"strings"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	guestboot "github.com/blixard/blixard/vmm/guest/boot"
+	"github.com/blixard/blixard/vmm/runner/links"
+)
+
+// NIC is one network interface of a guest.
+type NIC struct {
+	MAC string
+	Tap string // empty for a user interface
+	// User is set for an interface behind the hypervisor's own NAT.
+	User     bool
+	Restrict bool
+	Ports    []*logv1.PortForward
+	// GuestConfig is passed to the guest on the kernel command line.
+	GuestConfig guestboot.Net
+}
+
+// userNet is the guest's configuration behind QEMU's NAT.
+var userNet = guestboot.Net{
+	Addr: netip.MustParsePrefix("10.0.2.15/24"), Gateway: netip.MustParseAddr("10.0.2.2"), DNS: [2]netip.Addr{netip.MustParseAddr("10.0.2.3")},
+}
+
+// NICsOf returns the interfaces of an assignment, and validates them, because another version of
+// Blixard may have accepted the spec. Only the first interface gets a default route.
+func NICsOf(a *logv1.Assignment) (list []NIC, err error) {
+	specs, configs := a.GetSpec().GetNetworks(), a.GetInterfaces()
+	if len(specs) != len(configs) || len(specs) > guestboot.MaxNets {
+		return nil, fmt.Errorf("the spec has %d interfaces, and the cluster has sent the configuration of %d: upgrade blixard on all nodes", len(specs), len(configs))
+	}
+	for i, s := range specs {
+		c := configs[i]
+		hw, err := net.ParseMAC(c.Mac)
+		if err != nil || len(hw) != 6 {
+			return nil, fmt.Errorf("interface %d: %.40q is not a MAC address", i, c.Mac)
+		}
+		n := NIC{MAC: hw.String(), Ports: s.Ports}
+		switch k := s.Kind.(type) {
+		case *logv1.Interface_User:
+			n.User, n.Restrict, n.GuestConfig = true, k.User.GetRestrict(), userNet
+			if n.Restrict {
+				n.GuestConfig.Gateway = netip.Addr{}
+			}
+		case *logv1.Interface_Network:
+			if n.GuestConfig, err = parseGuestNet(c); err != nil {
+				return nil, fmt.Errorf("interface %d: %w", i, err)
+			}
+		default:
+			return nil, fmt.Errorf("interface %d has a kind that this host does not support: upgrade it", i)
+		}
+		if n.GuestConfig.Device, n.GuestConfig.MAC = fmt.Sprintf("eth%d", i), n.MAC; i > 0 {
+			n.GuestConfig.Gateway = netip.Addr{}
+		}
+		for _, p := range s.Ports {
+			if err := checkForward(p); err != nil {
+				return nil, fmt.Errorf("interface %d: %w", i, err)
+			}
+		}
+		list = append(list, n)
+	}
+	return list, nil
+}
+
+// parseGuestNet returns the guest's configuration for an interface on a network.
+func parseGuestNet(c *logv1.InterfaceConfig) (n guestboot.Net, err error) {
+	if n.Addr, err = netip.ParsePrefix(c.Address); err != nil || !n.Addr.Addr().Is4() {
+		return n, fmt.Errorf("%.40q is not an IPv4 address with a prefix length", c.Address)
+	}
+	if n.Gateway, err = netip.ParseAddr(c.Gateway); err != nil || !n.Gateway.Is4() {
+		return n, fmt.Errorf("the gateway %.40q is not an IPv4 address", c.Gateway)
+	}
+	for i, text := range c.Dns[:min(len(c.Dns), len(n.DNS))] {
+		if n.DNS[i], err = netip.ParseAddr(text); err != nil || !n.DNS[i].Is4() {
+			return n, fmt.Errorf("the name server %.40q is not an IPv4 address", text)
+		}
+	}
+	return n, nil
+}
+
+// PlugsOf returns the taps that an image VM needs.
+func PlugsOf(a *logv1.Assignment) (list []links.Plug, err error) {
+	if a.GetSpec().GetImage() == nil || len(a.GetInterfaces()) > links.MaxPlugs {
+		return nil, nil
+	}
+	for i, c := range a.GetInterfaces() {
+		if c.Network == "" {
+			continue
+		}
+		if len(c.Bridge) < 1 || len(c.Bridge) > 15 || strings.ContainsAny(c.Bridge, "/ \t\n:") {
+			return nil, fmt.Errorf("interface %d: %.40q is not a valid name of a bridge", i, c.Bridge)
+		}
+		p := links.Plug{Index: i, Bridge: c.Bridge, Address: c.BridgeAddress}
+		if all := a.GetSpec().GetNetworks(); i < len(all) {
+			p.Receive, p.Send = rateOf(all[i].GetReceive()), rateOf(all[i].GetSend())
+		}
+		list = append(list, p)
+	}
+	return list, nil
+}
+
+func rateOf(b *logv1.Bandwidth) links.Rate {
+	return links.Rate{BytesPerSecond: b.GetBytesPerSecond(), BurstBytes: b.GetBurstBytes()}
+}
+
+func checkForward(p *logv1.PortForward) error {
+	if _, err := netip.ParseAddr(p.Address); err != nil && p.Address != "" || strings.Contains(p.Address, "%") {
+		return fmt.Errorf("%.40q is not an IP address", p.Address)
+	}
+	for _, n := range []uint32{p.HostPort, p.GuestPort} {
+		if n < 1 || n > 65535 {
+			return fmt.Errorf("%d is not a valid port", n)
+		}
+	}
+	return nil
+}

@@ -1,0 +1,112 @@
+package network
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"slices"
+	"strconv"
+	"syscall"
+
+	"github.com/prometheus/procfs"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+// The cluster tracks the ports of VMs, but not those of other programs. So the host checks the ports
+// before a start. QEMU would only report "could not set up host forwarding rule".
+
+// CheckPortsFree returns an error if a forwarded host port cannot be opened. The error names the
+// program that uses the port.
+func CheckPortsFree(spec *logv1.VMSpec) error {
+	for _, n := range spec.GetNetworks() {
+		if n.GetUser() == nil {
+			continue
+		}
+		for _, p := range n.Ports {
+			if err := tryPort(p); errors.Is(err, syscall.EADDRINUSE) {
+				return fmt.Errorf("%s of its host is in use by %s: stop that program, or publish another port (vm update --port)", portText(p), portOwner(p))
+			} else if err != nil {
+				return fmt.Errorf("%s of its host can't be opened: %w", portText(p), err)
+			}
+		}
+	}
+	return nil
+}
+
+// tryPort opens a port, and closes it again.
+func tryPort(p *logv1.PortForward) error {
+	at := net.JoinHostPort(p.Address, strconv.FormatUint(uint64(p.HostPort), 10))
+	if p.Protocol == logv1.Protocol_PROTOCOL_UDP {
+		c, err := new(net.ListenConfig).ListenPacket(context.Background(), "udp4", at)
+		if err == nil {
+			err = c.Close()
+		}
+		return err
+	}
+	l, err := new(net.ListenConfig).Listen(context.Background(), "tcp4", at)
+	if err == nil {
+		err = l.Close()
+	}
+	return err
+}
+
+func portText(p *logv1.PortForward) string {
+	protocol := "TCP"
+	if p.Protocol == logv1.Protocol_PROTOCOL_UDP {
+		protocol = "UDP"
+	}
+	text := fmt.Sprintf("%s port %d", protocol, p.HostPort)
+	if p.Address != "" {
+		text += " at " + p.Address
+	}
+	return text
+}
+
+// portOwner describes the process that listens on a port, if the daemon can see it.
+func portOwner(p *logv1.PortForward) string {
+	const unknown = "another program"
+	fs, err := procfs.NewDefaultFS()
+	if err != nil {
+		return unknown
+	}
+	var inodes []string
+	add := func(port, inode uint64) {
+		if port == uint64(p.HostPort) && inode != 0 {
+			inodes = append(inodes, fmt.Sprintf("socket:[%d]", inode))
+		}
+	}
+	const listens = 0x0a
+	if p.Protocol == logv1.Protocol_PROTOCOL_UDP {
+		for _, look := range []func() (procfs.NetUDP, error){fs.NetUDP, fs.NetUDP6} {
+			lines, _ := look()
+			for _, l := range lines {
+				add(l.LocalPort, l.Inode)
+			}
+		}
+	} else {
+		for _, look := range []func() (procfs.NetTCP, error){fs.NetTCP, fs.NetTCP6} {
+			lines, _ := look()
+			for _, l := range lines {
+				if l.St == listens {
+					add(l.LocalPort, l.Inode)
+				}
+			}
+		}
+	}
+	procs, err := fs.AllProcs()
+	if err != nil {
+		return unknown
+	}
+	for _, proc := range procs {
+		files, err := proc.FileDescriptorTargets()
+		if err != nil || !slices.ContainsFunc(files, func(f string) bool { return slices.Contains(inodes, f) }) {
+			continue
+		}
+		if name, err := proc.Comm(); err == nil {
+			return fmt.Sprintf("%s (pid %d)", name, proc.PID)
+		}
+	}
+	return unknown
+}

@@ -1,0 +1,279 @@
+package runner
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm"
+	"github.com/blixard/blixard/vmm/driver"
+	"github.com/blixard/blixard/vmm/storage"
+)
+
+// A VM's own disks are files in its directory. Each has a uid, which the replicated state
+// gives and the VM's record keeps:
+//
+//	STATE/vms/<uid>/disks/NAME.raw   a disk of an image
+//	STATE/vms/<uid>/vm/PATH          a volume of a NixOS system
+//	STATE/vms/<uid>/vm/              all that a flake or a program keeps ("directory")
+//
+// A start takes only files with the uid that its assignment names. A file with another uid
+// is left behind (left.go). A disk that was made before and is missing fails the start: an
+// empty disk in its place would hide the loss.
+
+// directoryDisk is the name of the disk that is the whole working directory.
+const directoryDisk = "directory"
+
+// ownDisk is a disk that belongs to one VM, as its record keeps it.
+type ownDisk struct {
+	UID string `json:"uid"`
+	// Path is relative to the VM's directory, or absolute.
+	Path string `json:"path"`
+	// Made is set once a start has seen the file.
+	Made bool `json:"made,omitempty"`
+}
+
+func (d ownDisk) absPath(state string) string {
+	if filepath.IsAbs(d.Path) {
+		return d.Path
+	}
+	return filepath.Join(state, d.Path)
+}
+
+// pathOfDisk returns the ownDisk.Path of a VM's disk.
+func pathOfDisk(spec *logv1.VMSpec, name string) (string, error) {
+	path := filepath.Join(driver.MachineFolder, name)
+	switch {
+	case spec.GetImage() != nil:
+		return filepath.Join(storage.DisksFolder, name+".raw"), storage.CheckDisk(&logv1.Disk{Name: name, SizeMib: 1})
+	case filepath.IsAbs(name):
+		return name, nil
+	case name == directoryDisk && spec.GetNixos() == nil:
+		return driver.MachineFolder, nil
+	case !filepath.IsLocal(name):
+		return "", fmt.Errorf("the disk %.80q is outside of its VM's directory", name)
+	}
+	return path, nil
+}
+
+// missingDisks is the error of a start that did not find disks which were created earlier.
+type missingDisks struct{ uids, paths []string }
+
+func (m *missingDisks) Error() string {
+	return fmt.Sprintf("this host had %s, and the file is missing; the VM does not start without it", strings.Join(m.paths, " and "))
+}
+
+// claimDisks checks an assignment's disks before a start, and lists them in r. A file with the same
+// name but another uid is moved to the left-behind files.
+func (v *vm) claimDisks(a vmm.Action, r *record) error {
+	r.Own = map[string]ownDisk{}
+	if v.rec != nil {
+		maps.Copy(r.Own, v.rec.Own)
+	}
+	missing := &missingDisks{}
+	for _, d := range a.Assignment.GetDisks() {
+		path, err := pathOfDisk(a.Assignment.Spec, d.Name)
+		if err != nil {
+			return err
+		}
+		own, had := r.Own[d.Name], false
+		file := ownDisk{UID: d.Uid, Path: path}.absPath(v.paths.State)
+		if storage.Exists(file) {
+			had = own.UID == d.Uid || filepath.IsAbs(path)
+			if !had && v.rec != nil && v.rec.Copies[d.Name] != "" { // a read-only copy holds no user data
+				if err := os.Remove(file); err != nil {
+					return err
+				}
+			} else if !had {
+				if err := v.leaveDisk(file, d.Name, own.UID, "another disk of the VM has this name now"); err != nil {
+					return err
+				}
+			}
+		}
+		if !had && d.TakeOver != "" && own.UID != d.Uid {
+			return fmt.Errorf("%s was not taken over yet", d.TakeOver)
+		}
+		restored := a.Restore != nil && a.Assignment.Spec.GetImage() != nil // the snapshot provides the disk
+		if !had && !restored && (d.Made || own.UID == d.Uid && own.Made) {
+			missing.uids, missing.paths = append(missing.uids, d.Uid), append(missing.paths, file)
+			if err := v.expectDisk(d, path); err != nil {
+				return err
+			}
+			continue
+		}
+		r.Own[d.Name] = ownDisk{UID: d.Uid, Path: path, Made: had}
+	}
+	if len(missing.uids) > 0 {
+		return missing
+	}
+	return v.claimCopies(a.Assignment.Spec, r)
+}
+
+// expectDisk records a missing disk, so that a file which a user brings to its path has its uid.
+func (v *vm) expectDisk(d *logv1.DiskOrder, path string) error {
+	if v.rec == nil || v.rec.Own == nil || v.rec.Own[d.Name].UID == d.Uid {
+		return nil
+	}
+	r := *v.rec
+	r.Own = maps.Clone(r.Own)
+	r.Own[d.Name] = ownDisk{UID: d.Uid, Path: path, Made: true}
+	return v.replaceRecord(r)
+}
+
+// claimCopies removes read-only disks that are not copies of the spec's artifacts, and records the
+// digests in r. A file that may hold user data is left behind instead.
+func (v *vm) claimCopies(spec *logv1.VMSpec, r *record) error {
+	r.Copies = map[string]string{}
+	for _, d := range spec.GetImage().GetDisks() {
+		if !d.ReadOnly {
+			continue
+		}
+		digest, file, had := cmp.Or(d.Source.GetDigest(), "none"), storage.DiskPath(v.paths.State, d.Name), ""
+		if v.rec != nil {
+			had = v.rec.Copies[d.Name]
+		}
+		r.Copies[d.Name] = digest
+		var err error
+		switch {
+		case !storage.Exists(file) || had == digest:
+		case had != "":
+			err = os.Remove(file)
+		default:
+			err = v.leaveDisk(file, d.Name, r.Own[d.Name].UID, "a read-only disk of the VM has this name now")
+			delete(r.Own, d.Name)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// markMadeDisks sets Made for each disk whose file exists.
+func (r *record) markMadeDisks(state string) {
+	for name, d := range r.Own {
+		if !d.Made && storage.Exists(d.absPath(state)) {
+			d.Made = true
+			r.Own[name] = d
+		}
+	}
+}
+
+// disksHere returns the uids of the VM's disks that are complete and exist.
+func (v *vm) disksHere() (uids []string) {
+	if v.rec.Incoming && v.incoming != vmm.Loaded {
+		return nil
+	}
+	for _, d := range v.rec.Own {
+		if storage.Exists(d.absPath(v.paths.State)) {
+			uids = append(uids, d.UID)
+		}
+	}
+	slices.Sort(uids)
+	return uids
+}
+
+// diskScanInterval is how often the host checks whether missing disks have reappeared.
+const diskScanInterval = 5 * time.Second
+
+// rescanDisks reports stopped VMs whose disks have changed, because a user may have restored a
+// missing file.
+func (h *Host) rescanDisks() {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	for _, v := range h.vms {
+		v.q.push(func() {
+			if v.rec != nil && !v.alive && !slices.Equal(v.disksHere(), v.reportedDisks) {
+				v.sendReport()
+			}
+		})
+	}
+}
+
+// preserveData moves the data of a VM that is being removed to the left-behind files, except the
+// disks that may be deleted.
+func (v *vm) preserveData(may *logv1.Disposal) error {
+	if may.GetAll() || !storage.Exists(v.paths.State) {
+		return nil
+	}
+	const why = "the VM was removed from this host"
+	r := v.rec
+	if r == nil {
+		r = &record{}
+	}
+	known := map[string]bool{}
+	for _, name := range slices.Sorted(maps.Keys(r.Own)) {
+		d := r.Own[name]
+		file := d.absPath(v.paths.State)
+		if known[file] = true; slices.Contains(may.GetDisks(), d.UID) || filepath.IsAbs(d.Path) {
+			if err := removeOwn(v.paths.State, file); err != nil {
+				return err
+			}
+			continue
+		}
+		if err := v.leaveDisk(file, name, d.UID, why); err != nil {
+			return err
+		}
+	}
+	// A file that no record names may be the only copy of something, too.
+	others, err := filepath.Glob(storage.DiskPath(v.paths.State, "*"))
+	if err != nil {
+		return err
+	}
+	for _, file := range others {
+		name := strings.TrimSuffix(filepath.Base(file), ".raw")
+		if known[file] || r.Copies[name] != "" {
+			continue
+		}
+		if err := v.leaveDisk(file, name, "", why); err != nil {
+			return err
+		}
+	}
+	return v.leaveDisk(driver.MachineDir(v.paths), directoryDisk, "", why)
+}
+
+// removeOwn deletes a disk inside a VM's directory. Files elsewhere belong to the user, and are
+// kept.
+func removeOwn(state, file string) error {
+	if !storage.IsWithin(file, state) {
+		return nil
+	}
+	return os.RemoveAll(file)
+}
+
+// leaveDisk moves a disk of the VM to the left-behind files, if it holds anything.
+func (v *vm) leaveDisk(file, name, uid, why string) error {
+	d := storage.LeftRecord{VMUID: v.uid, Disk: name, UID: uid, Reason: why}
+	if v.rec != nil {
+		d.VM = v.rec.Name
+	}
+	if !holdsData(file) {
+		return os.RemoveAll(file)
+	}
+	return v.h.left.LeaveBehind(file, d)
+}
+
+// holdsData reports whether a file, or any file in a directory, has content.
+func holdsData(path string) bool {
+	some := errors.New("some")
+	return filepath.WalkDir(path, func(p string, e fs.DirEntry, err error) error {
+		if errors.Is(err, fs.ErrNotExist) {
+			return nil
+		}
+		if err != nil {
+			return some // an unreadable file may hold data
+		}
+		if e.Type().IsRegular() && storage.Usage(p) > 0 {
+			return some
+		}
+		return nil
+	}) != nil
+}

@@ -1,0 +1,294 @@
+package runner
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm"
+	"github.com/blixard/blixard/vmm/driver"
+	"github.com/blixard/blixard/vmm/driver/process"
+	"github.com/blixard/blixard/vmm/isolate"
+	"github.com/blixard/blixard/vmm/migrate"
+	"github.com/blixard/blixard/vmm/shim"
+	"github.com/blixard/blixard/vmm/shim/console"
+	"github.com/blixard/blixard/vmm/shim/shims"
+)
+
+// This file spawns an instance, monitors it and records its exit.
+
+// spawnShim starts the shim and monitors the instance. After an error, the instance counts as alive
+// unless it certainly cannot run.
+func (v *vm) spawnShim(ctx context.Context, a vmm.Action, c driver.Command) error {
+	if err := console.Mark(v.paths.Console, a.Instance.Attempt); err != nil {
+		return v.failStart(driver.StartFailed, err)
+	}
+	if err := v.grantFileAccess(a, c.Jailed); err != nil {
+		v.releaseResources()
+		return v.failStart(driver.StartFailed, err)
+	}
+	if v.rec.User != nil && !c.Jailed {
+		c.User = v.h.withAccess(*v.rec.User, c.Argv[0], v.rec.Plugs > 0)
+		c.User.LowPorts = isolate.HasLowPorts(a.Assignment.GetSpec())
+	}
+	if err := v.placeWithUser().MakePipes(c.Logs); err != nil {
+		v.releaseResources()
+		return v.failStart(driver.StartFailed, err)
+	}
+	cgroup, err := v.prepareCgroup(a)
+	if err != nil {
+		v.releaseResources()
+		return v.failStart(driver.StartFailed, err)
+	}
+	ctx, cancel := context.WithTimeout(ctx, driver.SpawnTimeout)
+	defer cancel()
+	s, err := v.h.cfg.Spawner.Spawn(ctx, v.paths.Run, shim.Start{
+		Instance: a.Instance, Host: a.Host, Page: v.rec.Bound.Page,
+		Argv: c.Argv, Env: c.Env, Dir: c.Dir, Console: c.Output, Logs: c.Logs, PIDNamespace: c.PIDNamespace, User: c.User, Steps: c.Steps,
+		Cgroup: cgroup,
+	})
+	if err == nil {
+		v.attachShim(s)
+		return nil
+	}
+	if v.h.ctx.Err() != nil {
+		return err // the host is closing: the next daemon checks the instance
+	}
+	dead := shims.Dead(v.paths.Run)
+	if dead {
+		v.cancelStart()
+		dead = !v.alive
+	}
+	if dead {
+		v.releaseResources()
+	}
+	if !dead { // it may run after all
+		v.alive, v.ready, v.paused = true, false, false
+		v.ensureWatched()
+		return fmt.Errorf("start: %w", err)
+	}
+	switch {
+	case errors.Is(err, shims.ErrLapsed):
+		return v.failStart(driver.Lapsed, err)
+	case errors.Is(err, shims.ErrExec):
+		return v.failStart(driver.BootFailed, err)
+	}
+	return v.failStart(driver.StartFailed, err)
+}
+
+// attachShim marks the instance of a new shim as alive, and monitors it.
+func (v *vm) attachShim(s *shims.Shim) {
+	v.shim, v.alive, v.ready, v.paused = s, true, false, false
+	v.rec.Exit = nil
+	v.watchInstance()
+}
+
+// ensureWatched monitors a live instance that is not monitored yet, such as one from an earlier
+// daemon.
+func (v *vm) ensureWatched() {
+	if v.alive && v.unwatch == nil {
+		v.watchInstance()
+	}
+}
+
+// watchInstance opens a session, and feeds guest state changes and the instance's exit into the VM's
+// queue.
+func (v *vm) watchInstance() {
+	attempt := v.rec.Instance
+	d, err := v.h.driverOf(v.rec)
+	if err != nil { // the hypervisor is no longer allowed or installed, but the VM still needs monitoring
+		d = process.Driver{}
+		if v.rec.Hypervisor != 0 {
+			v.h.cfg.Log.Warn("a running VM could not be started again on this host now", "vm", attempt, "err", err)
+		}
+	}
+	v.sessionID++ // a failed warm start reuses its attempt number, so the number can't identify the session
+	watched := v.sessionID
+	v.session = d.OpenSession(v.paths, func(s driver.State) {
+		v.q.push(func() {
+			if v.alive && v.rec.Instance == attempt && v.sessionID == watched {
+				v.onGuestState(s)
+			}
+		})
+	})
+	if m, ok := v.session.(migrate.Mover); ok && (v.recordLost || v.rec.Offered != 0 || v.rec.HandedOver != 0) {
+		m.ForbidResume()
+	}
+	if s, ok := v.session.(interface {
+		DiskCounters(context.Context) (uint64, uint64, error)
+	}); ok {
+		v.setDiskStats(s.DiskCounters)
+	}
+	ctx, cancel := context.WithCancel(v.h.ctx)
+	v.unwatch = cancel
+	s := v.shim
+	v.h.workers.Go(func() {
+		if s != nil {
+			_, _ = s.Wait(ctx) // checkExit reads the exit, in the queue
+		}
+		for !shims.Dead(v.paths.Run) {
+			select {
+			case <-ctx.Done():
+				return
+			case <-time.After(200 * time.Millisecond):
+			}
+		}
+		v.q.push(func() {
+			if !v.alive || v.rec.Instance != attempt {
+				return
+			}
+			if v.checkExit(); !v.alive {
+				v.sendReport()
+			}
+		})
+	})
+}
+
+// onGuestState handles a state that the hypervisor reported for a live guest.
+func (v *vm) onGuestState(s driver.State) {
+	if !v.ready && v.shim != nil && v.rec.Nix == nil && v.rec.Hypervisor != logv1.Hypervisor_HYPERVISOR_PROCESS {
+		v.h.warnIfError("the kernel arguments of a VM stay visible in ps", eraseKernelArgs(v.shim.Hello().VM))
+	}
+	switch {
+	case v.rec.Incoming:
+		v.onIncomingState(s)
+	case s == driver.Waiting && v.rec.Warming:
+		v.abortWarmStart()
+	case s == driver.Waiting:
+	case v.rec.HandedOver != 0:
+	case s == driver.MigratedOut && v.rec.Offered != 0:
+		v.recordHandover(v.rec.Offered)
+	case v.rec.Offered != 0 && v.leaving == nil: // an earlier daemon began a switchover that did not complete
+		v.clearOffer()
+		if m, ok := v.session.(migrate.Mover); ok {
+			m.EndSend(true)
+		}
+		v.onGuestState(s)
+	case !v.ready || v.paused != (s != driver.Running) || v.diskFull != (s == driver.OutOfSpace):
+		v.diskFull = s == driver.OutOfSpace
+		v.reportBootTime()
+		wasPaused := v.paused
+		if v.ready, v.paused = true, s != driver.Running; !v.paused {
+			if wasPaused {
+				v.resyncAfterPause()
+			}
+			v.resyncGuest()
+			v.saveBootWhenUp()
+		}
+		v.sendReport()
+	}
+}
+
+// reportBootTime calls Config.Booted, once per start.
+func (v *vm) reportBootTime() {
+	if !v.startedAt.IsZero() && v.h.cfg.Booted != nil {
+		v.h.cfg.Booted(v.rec.Hypervisor, time.Since(v.startedAt))
+	}
+	v.startedAt = time.Time{}
+}
+
+// setDiskStats sets the function with which Usage reads the guest's disk counters.
+func (v *vm) setDiskStats(disks func(context.Context) (read, written uint64, err error)) {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	v.diskStats = disks
+}
+
+// checkExit checks whether a live instance has exited. If so, it records the exit and releases the
+// instance's resources.
+func (v *vm) checkExit() {
+	if !v.alive || !shims.Dead(v.paths.Run) {
+		return
+	}
+	v.rec.Exit, v.rec.Untried = v.readExit(), v.rec.Untried && !v.ready
+	v.rec.Next, v.rec.Offered, v.rec.Boot = nil, 0, ""
+	v.stopWatching()
+	v.alive, v.ready, v.paused = false, false, false
+	v.saveRecord()
+	v.releaseResources()
+	v.h.cfg.Log.Info("a VM has ended", "vm", v.rec.Instance, "exit", v.rec.Exit)
+}
+
+// stopWatching closes the connections to an instance, without affecting the instance.
+func (v *vm) stopWatching() {
+	if v.unwatch != nil {
+		v.unwatch()
+		v.unwatch = nil
+	}
+	v.setDiskStats(nil)
+	if v.session != nil {
+		v.session.Close()
+		v.session = nil
+	}
+	if v.shim != nil {
+		v.shim.Close()
+		v.shim = nil
+	}
+}
+
+// readExit returns how an instance ended, or nil if that is unknown.
+func (v *vm) readExit() *vmm.Exit {
+	_, st, err := shims.Adopt(v.paths.Run)
+	if err != nil {
+		v.h.cfg.Log.Warn("failed to read how a VM has ended", "vm", v.rec.Instance, "err", err)
+		return nil
+	}
+	switch {
+	case st.Fate == shims.Ended && st.Exit.Instance == v.rec.Instance:
+		s := v.session
+		if s == nil { // the instance exited while no daemon was running
+			s = v.exitSession()
+			defer s.Close()
+		}
+		e := translateExit(*st.Exit, s, v.ready || st.Shim != nil && v.session == nil)
+		if e.Reason == driver.Crashed && v.wasOOMKilled() {
+			e.Reason, e.Message = driver.Starved, oomMessage
+		}
+		if v.rec.Incoming && e.Reason != driver.Killed && e.Reason != driver.Lapsed {
+			e = &vmm.Exit{Code: 1, Reason: driver.NotArrived, Message: "its guest has not arrived: " + e.Message}
+		}
+		if v.rec.Warming && e.Reason != driver.Killed && e.Reason != driver.Lapsed {
+			e = interruptedExit
+		}
+		return e
+	case v.killed:
+		return &vmm.Exit{Code: 137, Reason: driver.Killed, Message: "it was killed together with its shim, which did not respond"}
+	case st.Shim != nil && st.Shim.Page != "" && isPageExpired(st.Shim.Page):
+		return &vmm.Exit{Code: 137, Reason: driver.Lapsed, Message: "the lease of its host expired, so it was ended and can run elsewhere"}
+	}
+	return nil
+}
+
+// exitSession returns a session for an instance that has exited, only to call classifyExit.
+func (v *vm) exitSession() driver.Session {
+	if d, err := v.h.driverOf(v.rec); err == nil {
+		return d.OpenSession(v.paths, func(driver.State) {})
+	}
+	return process.Session{}
+}
+
+// withShim calls f with a connection to the shim, and reconnects once if the connection is broken.
+func (v *vm) withShim(ctx context.Context, f func(context.Context, *shims.Shim) error) error {
+	for again := false; ; again = true {
+		if v.shim == nil {
+			s, st, err := shims.Adopt(v.paths.Run)
+			if err != nil {
+				return err
+			}
+			if s == nil {
+				return fmt.Errorf("its shim does not respond (%s)", st.Fate)
+			}
+			v.shim = s
+		}
+		ctx, cancel := context.WithTimeout(ctx, driver.RequestTimeout)
+		err := f(ctx, v.shim)
+		cancel()
+		if !errors.Is(err, shims.ErrGone) || again {
+			return err
+		}
+		v.shim.Close()
+		v.shim = nil
+	}
+}

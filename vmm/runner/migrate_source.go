@@ -1,0 +1,246 @@
+package runner
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/blixard/blixard/vmm"
+	"github.com/blixard/blixard/vmm/driver"
+	"github.com/blixard/blixard/vmm/migrate"
+	"github.com/blixard/blixard/vmm/runner/qmp"
+	"github.com/blixard/blixard/vmm/shim"
+	"github.com/blixard/blixard/vmm/shim/shims"
+	"github.com/blixard/blixard/vmm/storage"
+)
+
+// Passage identifies one stream of a live migration: the guest's memory, or one disk.
+type Passage struct {
+	// Node and Address identify the peer: the target for Config.Passage, the source for Admit.
+	Node    uint64
+	Address string
+	// UID is the VM's uid. Migration is the migration's id, which is also the target instance's index.
+	UID       string
+	Migration uint64
+	// Shape describes the source machine, which the target must match.
+	Shape string
+	// Disk is the drive that the stream copies, or "" for the guest's memory.
+	Disk string
+}
+
+var (
+	// errElsewhere rejects an action on a guest that is migrating, or was handed over.
+	errElsewhere = errors.New("this host may not run its guest, which belongs to another host")
+	errNoPassage = errors.New("this host can't send guests to other hosts")
+)
+
+// leaving is an outgoing migration. The transfer runs in its own goroutine, and finishSend handles
+// the result in the VM's queue.
+type leaving struct {
+	migration uint64
+	instance  shim.Instance
+	ctx       context.Context
+	cancel    context.CancelFunc
+	done      chan struct{} // closed when err is set
+	err       error
+}
+
+const progressInterval = 2 * time.Second
+
+// moveStepHook is called with the VM's run directory at each step of a migration. Tests use it to
+// inject faults.
+var moveStepHook = func(run, name string) {}
+
+// startSend starts an outgoing migration in the background.
+func (v *vm) startSend(a vmm.Action) error {
+	v.checkExit()
+	if a.Assignment.GetMigration().GetOffline() {
+		return v.handOverDirectory(a)
+	}
+	if !v.alive {
+		return errors.New("it can't be sent, because it is not running")
+	}
+	if err := v.checkInstance(a.Instance); err != nil {
+		return err
+	}
+	order := a.Assignment.GetMigration()
+	if v.rec.HandedOver != 0 || v.leaving != nil && v.leaving.migration == order.GetId() {
+		return nil
+	}
+	m, ok := v.session.(migrate.Mover)
+	switch {
+	case order.GetId() == 0 || order.GetPeerAddress() == "":
+		return errors.New("it can't be sent, because its new host is not known")
+	case v.leaving != nil:
+		return fmt.Errorf("it is already being sent by another migration (%d)", v.leaving.migration)
+	case v.rec.Incoming:
+		return errElsewhere
+	case !ok || v.rec.Shape == "":
+		return errors.New("it can't be sent: its hypervisor can't move running guests, or an older version of Blixard has started it; stop and start it first")
+	case v.h.cfg.Passage == nil:
+		return errNoPassage
+	}
+	l := &leaving{migration: order.Id, instance: a.Instance, done: make(chan struct{})}
+	l.ctx, l.cancel = context.WithCancel(v.h.ctx)
+	v.leaving, v.outgoing = l, vmm.Outgoing{Migration: order.Id}
+	shape := v.rec.Shape
+	p := Passage{Node: order.PeerNodeId, Address: order.PeerAddress, UID: v.uid, Migration: order.Id}
+	d := migrate.Source{
+		Mover: m, Socket: v.paths.OutgoingPath(), Drives: v.rec.Written,
+		OpenStream: func(ctx context.Context, drive string) (migrate.Stream, error) {
+			version, err := m.QueryVersion(ctx)
+			if err != nil {
+				return nil, err
+			}
+			p := p
+			p.Shape, p.Disk = migrate.ShapeWith(version, shape), drive
+			return v.h.cfg.Passage(ctx, p)
+		},
+		RecordOffer: func(ctx context.Context) error { return v.recordOffer(ctx, l) },
+		OnProgress:  v.progressReporter(l),
+		OnStep:      func(name string) { moveStepHook(v.paths.Run, name) },
+	}
+	v.h.workers.Go(func() {
+		defer l.cancel()
+		l.err = d.MigrateGuest(l.ctx, v.mayBeAlive)
+		close(l.done)
+		v.q.push(func() { v.finishSend(l) })
+	})
+	return nil
+}
+
+// mayBeAlive reports whether the host is open and the VM may have a process. Any goroutine may call
+// it.
+func (v *vm) mayBeAlive() bool { return v.h.ctx.Err() == nil && !shims.Dead(v.paths.Run) }
+
+// progressReporter returns a function that reports a migration's progress, at most once per
+// progressInterval.
+func (v *vm) progressReporter(l *leaving) func(qmp.Migration) {
+	var last time.Time
+	return func(m qmp.Migration) {
+		if time.Since(last) < progressInterval {
+			return
+		}
+		last = time.Now()
+		v.q.push(func() {
+			if v.leaving != l {
+				return
+			}
+			v.outgoing.SentBytes, v.outgoing.LeftBytes = m.RAM.Transferred, m.RAM.Remaining
+			v.outgoing.ExpectedDowntimeMs = uint32(min(max(m.ExpectedDowntime, 0), 1<<31))
+			v.sendReport()
+		})
+	}
+}
+
+// recordOffer durably records that the guest may leave, before the switchover. The call comes from
+// outside the VM's queue, and waits for it.
+func (v *vm) recordOffer(ctx context.Context, l *leaving) error {
+	noted := make(chan error, 1)
+	if !v.q.push(func() {
+		if v.leaving != l || l.ctx.Err() != nil {
+			noted <- storage.ErrSuperseded
+			return
+		}
+		v.rec.Offered = l.migration
+		err := v.rec.writeFile(v.paths.State)
+		if err != nil {
+			v.rec.Offered = 0
+		}
+		noted <- err
+	}) {
+		return storage.ErrSuperseded
+	}
+	select {
+	case err := <-noted:
+		return err
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
+// finishSend records and reports the result of an outgoing migration.
+func (v *vm) finishSend(l *leaving) {
+	if v.leaving != l || v.h.ctx.Err() != nil {
+		return
+	}
+	v.leaving = nil
+	if v.rec == nil || v.rec.Instance != l.instance {
+		return
+	}
+	if l.err == nil {
+		v.recordHandover(l.migration)
+		return
+	}
+	v.clearOffer()
+	v.outgoing = vmm.Outgoing{Migration: l.migration, Failed: true, Message: l.err.Error()}
+	v.checkExit()
+	v.sendReport()
+}
+
+// recordHandover durably records that the guest has left, and only then reports it. A failed write
+// is retried every second, while the guest runs on neither host.
+func (v *vm) recordHandover(migration uint64) {
+	if v.checkExit(); !v.alive || v.rec.HandedOver != 0 {
+		// An instance that has exited was reported as Down, and may be restarted here soon. So it must not
+		// be handed over any more.
+		v.sendReport()
+		return
+	}
+	v.rec.HandedOver = migration
+	if err := v.rec.writeFile(v.paths.State); err != nil {
+		v.rec.HandedOver = 0
+		v.h.cfg.Log.Error("failed to record that a guest was handed over; trying again", "vm", v.rec.Instance, "err", err)
+		instance := v.rec.Instance
+		time.AfterFunc(time.Second, func() {
+			v.q.push(func() {
+				if v.rec != nil && v.rec.Instance == instance && v.alive {
+					v.recordHandover(migration)
+				}
+			})
+		})
+		return
+	}
+	v.outgoing, v.ready, v.paused = vmm.Outgoing{}, true, true
+	v.h.cfg.Log.Info("a guest was handed over", "vm", v.rec.Instance, "migration", migration)
+	v.sendReport()
+}
+
+// clearOffer records that the guest has not left.
+func (v *vm) clearOffer() {
+	if v.rec.Offered == 0 {
+		return
+	}
+	v.rec.Offered = 0
+	v.saveRecord()
+}
+
+// cancelSend cancels an outgoing migration, and returns nil only if the guest certainly stays here.
+// If the hypervisor does not respond within requestTimeout, the outcome is unknown and the result is
+// an error.
+func (v *vm) cancelSend(i shim.Instance) error {
+	l := v.leaving
+	if l != nil {
+		if err := v.checkInstance(i); err != nil {
+			return err
+		}
+		l.cancel()
+		select {
+		case <-l.done:
+			v.finishSend(l)
+		case <-time.After(driver.RequestTimeout):
+			return errors.New("its hypervisor has not reported whether the guest has left")
+		}
+	}
+	switch {
+	case v.rec == nil || v.rec.Instance != i:
+		return nil
+	case v.rec.HandedOver != 0:
+		return fmt.Errorf("it was handed over by migration %d", v.rec.HandedOver)
+	case v.rec.Offered != 0 && v.alive:
+		return errors.New("its hypervisor has not reported yet whether the guest has left")
+	}
+	v.outgoing = vmm.Outgoing{}
+	return nil
+}

@@ -1,0 +1,215 @@
+package runner
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"path/filepath"
+	"slices"
+	"time"
+
+	"github.com/blixard/blixard/vmm"
+	"github.com/blixard/blixard/vmm/driver"
+	"github.com/blixard/blixard/vmm/migrate"
+	"github.com/blixard/blixard/vmm/shim"
+	"github.com/blixard/blixard/vmm/storage"
+)
+
+// startCommand prepares a Start or Receive, saves the machine's properties in the record, and
+// returns the command for the shim.
+func (v *vm) startCommand(ctx context.Context, d driver.Driver, a vmm.Action) (driver.Command, error) {
+	c, err := v.prepareStart(ctx, d, a)
+	if err != nil {
+		return c, err
+	}
+	v.rec.markMadeDisks(v.paths.State)
+	v.rec.Shape, v.rec.Written, v.rec.BootMiB = c.Shape, c.WritableDrives, c.Balloon
+	if a.Verb != vmm.Receive && !a.Restore.GetMemory() && !v.rec.Warming {
+		v.rec.MemoryMiB = c.Balloon
+	}
+	if err := v.rec.writeFile(v.paths.State); err != nil {
+		return c, err
+	}
+	if a.Verb != vmm.Receive {
+		return c, nil
+	}
+	r, ok := d.(driver.Receiver)
+	if !ok || c.Shape == "" {
+		return c, errors.New("this hypervisor can't take over a running guest")
+	}
+	return r.PrepareIncoming(ctx, v.placeWithUser(), a.Instance, c)
+}
+
+// onIncomingState handles a state change of a guest that may not run here yet. The disks are synced
+// before the guest is reported as Loaded.
+func (v *vm) onIncomingState(s driver.State) {
+	now := map[driver.State]vmm.Incoming{driver.Waiting: vmm.Listening, driver.Paused: vmm.Loaded}[s]
+	switch {
+	case s == driver.Running: // without a TakeOver, this could be a second copy
+		v.h.cfg.Log.Error("killing a guest that runs without permission", "vm", v.rec.Instance)
+		if err := v.killInstance(v.h.ctx, v.rec.Instance); err != nil {
+			v.h.cfg.Log.Error("failed to kill a guest that runs without permission", "vm", v.rec.Instance, "err", err)
+		}
+		v.sendReport()
+	case now > v.incoming:
+		if now == vmm.Loaded {
+			if err := v.syncDisks(); err != nil {
+				v.h.cfg.Log.Error("killing a guest that has arrived: failed to write its disks", "vm", v.rec.Instance, "err", err)
+				if err := v.killInstance(v.h.ctx, v.rec.Instance); err != nil {
+					v.h.cfg.Log.Error("failed to kill the guest", "vm", v.rec.Instance, "err", err)
+				}
+				v.sendReport()
+				return
+			}
+			moveStepHook(v.paths.Run, "synced")
+		}
+		v.incoming = now
+		v.sendReport()
+	}
+}
+
+// takeOver resumes a guest that has arrived, after durably clearing the incoming marks of its
+// volumes and record.
+func (v *vm) takeOver(ctx context.Context, i shim.Instance) error {
+	v.checkExit()
+	if v.rec != nil && v.rec.Instance == i && i.Attempt == 0 { // only its disks have arrived
+		r := *v.rec
+		r.Incoming = false
+		return v.replaceRecord(r)
+	}
+	if !v.alive {
+		return errors.New("it can't be taken over, because it is not running")
+	}
+	if err := v.checkInstance(i); err != nil {
+		return err
+	}
+	if !v.rec.Incoming {
+		return nil
+	}
+	m, ok := v.session.(migrate.Mover)
+	if !ok || v.incoming != vmm.Loaded {
+		return fmt.Errorf("it can't be taken over, because its guest has not arrived yet (%v)", v.incoming)
+	}
+	if err := v.h.volumes.MarkAllArrived(v.rec.Volumes, v.rec.Instance.Index); err != nil {
+		return err
+	}
+	moveStepHook(v.paths.Run, "unmarked")
+	v.rec.Incoming = false
+	if err := v.rec.writeFile(v.paths.State); err != nil {
+		v.rec.Incoming = true
+		return err
+	}
+	v.incoming, v.ready, v.paused, v.startedAt = 0, true, true, time.Time{} // don't measure a boot time for a migrated guest
+	moveStepHook(v.paths.Run, "landing")
+	ctx, cancel := context.WithTimeout(ctx, driver.RequestTimeout)
+	defer cancel()
+	if err := m.ResumeIncoming(ctx); err != nil {
+		return fmt.Errorf("resume the guest: %w", err) // Plan sees a paused guest and orders Resume
+	}
+	v.paused = false
+	v.h.cfg.Log.Info("a guest has arrived, and is running", "vm", v.rec.Instance)
+	return nil
+}
+
+// arriveTimeout limits connecting an incoming stream to the hypervisor.
+const arriveTimeout = 10 * time.Second
+
+// Admit checks whether this host expects a migration stream with a guest's memory or disk. The
+// stream must come from the recorded source host, and the machines must be compatible. The returned
+// function relays the stream to QEMU until it ends. QEMU loads the guest, but does not run it.
+func (h *Host) Admit(ctx context.Context, p Passage) (func(context.Context, migrate.Stream) error, error) {
+	if err := storage.CheckUID(p.UID); err != nil {
+		return nil, err
+	}
+	h.mu.Lock()
+	v := h.vms[p.UID]
+	h.mu.Unlock()
+	if v == nil {
+		return nil, fmt.Errorf("this host does not expect a guest of the VM %s", p.UID)
+	}
+	type answer struct {
+		m   migrate.Mover
+		err error
+	}
+	looked := make(chan answer, 1)
+	if !v.q.push(func() {
+		m, err := v.admitStream(p)
+		looked <- answer{m, err}
+	}) {
+		return nil, storage.ErrSuperseded
+	}
+	var m migrate.Mover
+	select {
+	case a := <-looked:
+		if a.err != nil {
+			return nil, a.err
+		}
+		m = a.m
+	case <-ctx.Done():
+		v.q.push(func() {
+			if a := <-looked; a.err == nil && p.Disk == "" { // undo the admission: the caller is gone
+				v.arriving = false
+			}
+		})
+		return nil, ctx.Err()
+	}
+	gone, socket := func() { v.q.push(func() { v.arriving = false }) }, driver.IncomingSocket
+	if p.Disk != "" {
+		gone, socket = func() {}, driver.DiskSocket
+	}
+	version, err := m.QueryVersion(ctx)
+	if err == nil {
+		err = migrate.CompareShapes(p.Shape, migrate.ShapeWith(version, v.readShape()))
+	}
+	if err == nil && p.Disk != "" {
+		err = m.ExportDisk(ctx, p.Disk)
+	}
+	if err != nil {
+		gone()
+		return nil, err
+	}
+	return func(ctx context.Context, from migrate.Stream) error {
+		defer gone()
+		ctx, cancel := context.WithCancel(ctx)
+		defer cancel()
+		defer context.AfterFunc(h.ctx, cancel)()
+		meeting, met := context.WithTimeout(ctx, arriveTimeout)
+		to, err := driver.DialHypervisor(meeting, filepath.Join(v.paths.Run, socket))
+		met()
+		if err != nil {
+			from.Close()
+			return fmt.Errorf("its hypervisor does not accept the guest or its disks: %w", err)
+		}
+		defer m.RefreshState()
+		return migrate.RelayStreams(ctx, to, from)
+	}, nil
+}
+
+// admitStream checks that the instance is waiting for this stream. Only one memory stream is
+// admitted at a time.
+func (v *vm) admitStream(p Passage) (migrate.Mover, error) {
+	v.checkExit()
+	m, ok := v.session.(migrate.Mover)
+	switch {
+	case v.rec == nil || !v.alive || !ok || !v.rec.Incoming || v.rec.Instance.Index != p.Migration:
+		return nil, fmt.Errorf("this host does not expect a guest of the VM %s by migration %d", p.UID, p.Migration)
+	case p.Node != v.rec.From:
+		return nil, fmt.Errorf("this host expects the guest of the VM %s from node %d, not from node %d", p.UID, v.rec.From, p.Node)
+	case v.incoming == vmm.Loaded || v.arriving:
+		return nil, fmt.Errorf("the guest of the VM %s has arrived already, or is on its way", p.UID)
+	case p.Disk != "" && v.rec.Nix == nil && !slices.Contains(v.rec.Written, p.Disk): // nixLive.exportDisk checks the drives of a Nix VM
+		return nil, fmt.Errorf("the VM %s has no writable disk %.20q on this host", p.UID, p.Disk)
+	}
+	v.arriving = p.Disk == ""
+	return m, nil
+}
+
+// readShape reads the machine's shape from instance.json. Any goroutine may call it, because the
+// shape is constant while the hypervisor runs.
+func (v *vm) readShape() string {
+	r, err := readRecord(v.paths.State)
+	if err != nil || r == nil {
+		return ""
+	}
+	return r.Shape
+}

@@ -1,0 +1,272 @@
+package storage
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"syscall"
+	"time"
+
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/shim/vmdir"
+)
+
+// Left-behind files are data that no VM uses on this host and that no user has deleted:
+//
+//	STATE/left/<id>/left.json   which disk of which VM it was, and why it is here
+//	STATE/left/<id>/data        the disk, or the folder
+//
+// Two more kinds stay where they are, and are listed with them: volumes that the cluster
+// does not know, and snapshots that were taken after the backup from which the cluster was
+// restored. Only DeleteLeft deletes any of them.
+
+const (
+	leftFile = "left.json"
+	leftData = "data"
+)
+
+// ErrLeft reports that a left-behind disk cannot be used or deleted.
+var ErrLeft = errors.New("the left-behind disk can't be used")
+
+// Leftovers manages the left-behind files of this host.
+type Leftovers struct {
+	root, trash string
+	log         *slog.Logger
+	volumes     *Volumes
+	snapshots   *Snapshots
+	mu          sync.Mutex // held while a disk is attached or deleted
+}
+
+func NewLeftovers(state, trash string, log *slog.Logger, v *Volumes, s *Snapshots) *Leftovers {
+	return &Leftovers{root: filepath.Join(state, "left"), trash: trash, log: log, volumes: v, snapshots: s}
+}
+
+// LeftRecord is left.json.
+type LeftRecord struct {
+	VM     string    `json:"vm"`
+	VMUID  string    `json:"vmUid"`
+	Disk   string    `json:"disk"`
+	UID    string    `json:"uid,omitempty"`
+	Reason string    `json:"reason"`
+	Bytes  int64     `json:"bytes"` // allocated size
+	Time   time.Time `json:"time"`
+}
+
+// LeaveBehind moves a file or directory to the left-behind files.
+func (l *Leftovers) LeaveBehind(path string, r LeftRecord) error {
+	r.Time, r.Bytes = time.Now().UTC(), Usage(path)
+	id := ShortHash(10, r.VMUID, r.Disk, r.UID, r.Time.String())
+	dir := filepath.Join(l.root, id)
+	tmp := dir + NewSuffix
+	if err := os.MkdirAll(tmp, 0o700); err != nil {
+		return err
+	}
+	if err := vmdir.WriteJSON(tmp, leftFile, r); err != nil {
+		return errors.Join(err, os.RemoveAll(tmp)) // the data is not in there yet
+	}
+	data := filepath.Join(tmp, leftData)
+	if err := os.Rename(path, data); err != nil {
+		return fmt.Errorf("keep the disk %s: %w", r.Disk, errors.Join(err, os.Remove(filepath.Join(tmp, leftFile)), os.Remove(tmp)))
+	}
+	if err := ReclaimFile(data); err != nil {
+		warnIfError(l.log, "failed to change the owner of a left-behind disk", err)
+	}
+	if err := errors.Join(os.Rename(tmp, dir), SyncDir(l.root)); err != nil {
+		return err
+	}
+	l.log.Warn("keeping a disk that no VM uses: 'blixard disk list --left' shows it", "id", id, "vm", r.VM, "uid", r.VMUID, "disk", r.Disk, "why", r.Reason)
+	return nil
+}
+
+// FinishLeaving completes or discards interrupted calls of leaveBehind.
+func (l *Leftovers) FinishLeaving() error {
+	half, err := filepath.Glob(filepath.Join(l.root, "*"+NewSuffix))
+	for _, tmp := range half {
+		if Exists(filepath.Join(tmp, leftData)) {
+			err = errors.Join(err, os.Rename(tmp, strings.TrimSuffix(tmp, NewSuffix)))
+		} else {
+			err = errors.Join(err, os.RemoveAll(tmp))
+		}
+	}
+	return err
+}
+
+// ListLeft returns the left-behind disks of this host.
+func (l *Leftovers) ListLeft() (list []*logv1.LeftDisk, err error) {
+	entries, err := os.ReadDir(l.root)
+	if err != nil {
+		return nil, err
+	}
+	for _, e := range entries {
+		dir := filepath.Join(l.root, e.Name())
+		if !e.IsDir() || filepath.Ext(dir) == NewSuffix {
+			continue
+		}
+		var r LeftRecord
+		if b, err := vmdir.ReadFile(filepath.Join(dir, leftFile), 64<<10); err != nil {
+			r.Reason = err.Error()
+		} else if err := json.Unmarshal(b, &r); err != nil {
+			r.Reason = err.Error()
+		}
+		data := filepath.Join(dir, leftData)
+		d := &logv1.LeftDisk{Id: e.Name(), Vm: r.VM, VmUid: r.VMUID, Disk: r.Disk, Reason: r.Reason, LeftTime: timestamppb.New(r.Time), Path: data, SizeBytes: uint64(r.Bytes)}
+		st, err := os.Lstat(data)
+		if isHardLinked(st) {
+			continue
+		}
+		if err == nil && st.Mode().IsRegular() {
+			d.Format, d.SizeMib = logv1.VolumeFormat_VOLUME_FORMAT_RAW, uint64(st.Size()+1<<20-1)>>20
+		}
+		list = append(list, d)
+	}
+	list = append(list, l.volumes.listUnknown()...)
+	return append(list, l.snapshots.unknownSnapshots()...), nil
+}
+
+// listUnknown returns the volumes that no order names.
+func (s *Volumes) listUnknown() (list []*logv1.LeftDisk) {
+	s.Mu.Lock()
+	defer s.Mu.Unlock()
+	if s.revision == 0 {
+		return nil // the cluster has not sent its list yet
+	}
+	inv, err := s.ListVolumes()
+	if err != nil {
+		s.warn("failed to list the volumes", err)
+	}
+	for _, r := range inv.GetVolumes() {
+		if r.Absent || r.Arriving || slices.ContainsFunc(s.orders, func(o *logv1.VolumeOrder) bool { return o.Uid == r.Uid }) {
+			continue
+		}
+		if st, _ := os.Lstat(s.DiskOf(r.Uid)); isHardLinked(st) {
+			continue
+		}
+		list = append(list, &logv1.LeftDisk{
+			Id: r.Uid, Disk: r.Name, Reason: "the cluster has no record of this volume", Path: s.DiskOf(r.Uid), SizeBytes: uint64(Usage(s.DirOf(r.Uid))),
+			Format: max(r.Format, logv1.VolumeFormat_VOLUME_FORMAT_RAW), SizeMib: r.SizeMib, LeftTime: modTime(s.DiskOf(r.Uid)),
+		})
+	}
+	return list
+}
+
+// isHardLinked reports whether a file has a second name, which means that AttachLeft has made it a
+// volume.
+func isHardLinked(st os.FileInfo) bool {
+	if st == nil || !st.Mode().IsRegular() {
+		return false
+	}
+	is, ok := st.Sys().(*syscall.Stat_t)
+	return ok && is.Nlink > 1
+}
+
+func modTime(path string) *timestamppb.Timestamp {
+	st, err := os.Lstat(path)
+	if err != nil {
+		return nil
+	}
+	return timestamppb.New(st.ModTime())
+}
+
+// unknownSnapshots returns the snapshots that the cluster cannot use, because its backup is
+// older.
+func (s *Snapshots) unknownSnapshots() (list []*logv1.LeftDisk) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	entries, err := os.ReadDir(s.root)
+	warnIfError(s.log, "failed to list the snapshots", err)
+	for _, e := range entries {
+		if filepath.Ext(e.Name()) == NewSuffix || s.keep == nil || !s.keep.Unknown(e.Name()) {
+			continue
+		}
+		dir := s.dirOf(e.Name())
+		d := &logv1.LeftDisk{Id: e.Name(), Reason: "the snapshot was taken after the backup from which the cluster was restored", Path: dir, SizeBytes: uint64(Usage(dir)), LeftTime: modTime(dir)}
+		if m, _, err := ReadManifest(dir); err == nil {
+			d.VmUid = m.Instance.UID
+		}
+		list = append(list, d)
+	}
+	return list
+}
+
+// findLeft returns a left-behind disk, and the directory to remove with it.
+func (l *Leftovers) findLeft(id string) (*logv1.LeftDisk, string, error) {
+	list, err := l.ListLeft()
+	if err != nil {
+		return nil, "", err
+	}
+	for _, d := range list {
+		if d.Id != id {
+			continue
+		}
+		if filepath.Dir(d.Path) == l.snapshots.root {
+			return d, d.Path, nil
+		}
+		return d, filepath.Dir(d.Path), nil
+	}
+	return nil, "", fmt.Errorf("%w: this host has no left-behind disk with the id %.80q", ErrLeft, id)
+}
+
+// DeleteLeft deletes a left-behind disk.
+func (l *Leftovers) DeleteLeft(id string) error {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	_, dir, err := l.findLeft(id)
+	if err != nil {
+		return err
+	}
+	trash := filepath.Join(l.trash, fmt.Sprintf("left.%s.%d", id, time.Now().UnixNano()))
+	if err := errors.Join(os.Rename(dir, trash), SyncDir(filepath.Dir(dir))); err != nil {
+		return err
+	}
+	return os.RemoveAll(trash)
+}
+
+// AttachLeft turns a left-behind disk into a volume that the cluster has ordered, without copying
+// data.
+func (l *Leftovers) AttachLeft(ctx context.Context, id, volume string) error {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	d, dir, err := l.findLeft(id)
+	if err != nil {
+		return err
+	}
+	if d.Format == 0 {
+		return fmt.Errorf("%w: %s is a directory, and a volume must be a file", ErrLeft, d.Path)
+	}
+	o, done, err := l.volumes.reserveVolume(ctx, volume)
+	if err != nil {
+		return err
+	}
+	defer done()
+	if o.Format != d.Format || o.SizeMib != d.SizeMib {
+		return fmt.Errorf("%w: it is %v of %d MiB, and the volume should be %v of %d MiB", ErrLeft, d.Format, d.SizeMib, o.Format, o.SizeMib)
+	}
+	// With a hard link, a crash cannot lose the data. ListLeft skips a file with two names.
+	err = l.volumes.installVolume(o, func(path string) error {
+		if err := os.Link(d.Path, path); err != nil {
+			return err
+		}
+		if d.Format == logv1.VolumeFormat_VOLUME_FORMAT_QCOW2 {
+			return ReclaimFile(path)
+		}
+		st, err := os.Lstat(path)
+		if err != nil {
+			return err
+		}
+		return errors.Join(ReclaimFile(path), growDisk(path, st, int64(d.SizeMib)<<20))
+	})
+	if err != nil {
+		return err
+	}
+	warnIfError(l.log, "failed to remove the old directory of a left-behind disk that is a volume now", os.RemoveAll(dir))
+	return nil
+}

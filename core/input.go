@@ -5,7 +5,6 @@ import (
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm"
-	"github.com/blixard/blixard/vmm/shim"
 )
 
 // Input is an event that a node processes. Inputs are plain data, which can be recorded and replayed
@@ -39,27 +38,7 @@ type SnapshotSent struct {
 type Wrote struct{ Seq uint64 }
 
 // Observed delivers observations from the runner, which executes the VM manager's actions.
-type Observed struct {
-	// Inventory marks the first Observed after the daemon starts. Reports then lists every VM found on
-	// this host. The host emits no action before that.
-	Inventory bool
-	Reports   []vmm.Report
-	Done      []vmm.Done
-	// Facts, when set, replaces the facts of this host.
-	Facts *logv1.HostFacts
-	// Lapsed, when not 0, is an epoch with a lease page that expired before it could be extended.
-	Lapsed uint64
-	// Prepared, when not nil, lists all Nix runners requested by vmm.Prepare that are ready.
-	Prepared []*logv1.Prepared
-	// Kept, when not 0, is the revision of a vmm.KeepList that was applied. Missing lists its snapshots
-	// that are absent or incomplete.
-	Kept    uint64
-	Missing []string
-	// Pages lists the existing lease pages, if Inventory is set.
-	Pages []shim.Page
-	// Volumes, when set, lists all volumes on this host. The node assigns the sequence number.
-	Volumes *logv1.VolumeInventory
-}
+type Observed vmm.Observed
 
 // Request is a client's read or mutation. The node sends exactly one Reply with the same ID within
 // Timeout.

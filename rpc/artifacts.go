@@ -14,12 +14,12 @@ import (
 	"connectrpc.com/connect"
 
 	"github.com/blixard/blixard/core/cluster"
-	"github.com/blixard/blixard/core/diskimage"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/client"
 	"github.com/blixard/blixard/rpc/peer"
+	"github.com/blixard/blixard/vmm/storage/diskimage"
 )
 
 const (

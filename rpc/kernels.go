@@ -8,9 +8,9 @@ import (
 	"errors"
 	"time"
 
-	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/rpc/apierr"
+	"github.com/blixard/blixard/vmm/bootspec"
 	"github.com/blixard/blixard/vmm/guest/hostkernel"
 )
 
@@ -79,7 +79,7 @@ func wantsKernel(stored []*logv1.GuestKernel, version, agent string) bool {
 		if k.Version == version {
 			return k.Agent != agent
 		}
-		newest = newest && vmspec.CompareVersions(version, k.Version) > 0
+		newest = newest && bootspec.CompareVersions(version, k.Version) > 0
 	}
 	return newest
 }

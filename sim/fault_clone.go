@@ -7,7 +7,7 @@ import (
 
 	"github.com/tidwall/btree"
 
-	"github.com/blixard/blixard/core/hosttest"
+	"github.com/blixard/blixard/vmm/hosttest"
 )
 
 func init() { registerFaults(Clone{}) }

@@ -6,6 +6,7 @@ import (
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 // judgeCapacity checks at every index that the VMs on a host fit the real machine. The judge keeps
@@ -201,7 +202,7 @@ func (j *judgeCapacity) runnableSpecs(v *cluster.State, vm *logv1.VM) []*logv1.V
 func plainDiskMiB(s *logv1.VMSpec) uint64 {
 	mib := s.GetFlake().GetConfig().GetDiskMib()
 	for _, d := range s.GetImage().GetDisks() {
-		if d.Name != vmspec.LayerDisk {
+		if d.Name != bootspec.LayerDisk {
 			mib += d.SizeMib
 		}
 	}

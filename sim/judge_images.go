@@ -6,6 +6,7 @@ import (
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 // A tag names one container image. Only a complete pull moves the tag, and only a user removes it. A
@@ -81,13 +82,13 @@ func (j *judgeImages) checkTag(w *World, n *newest, tag, digest string) {
 func (j *judgeImages) checkVM(w *World, n *newest, c vmChange) {
 	w.judges.judged["images"]++
 	was, is := c.was.GetSpec().GetImage(), c.is.Spec.GetImage()
-	root := vmspec.RootOf(is).GetSource().GetDigest()
+	root := bootspec.RootOf(is).GetSource().GetDigest()
 	if c.was.GetUid() != c.is.Uid {
 		tag, _ := vmspec.ImageReference("", c.is.WrittenSpec.GetContainer().Reference)
 		if digests := j.resolveTag(tag); !slices.Contains(digests, root) {
 			w.failRun(oneImage, "index %d: %s is created with %.8s, and %s names %.8s", n.index, c.name, root, tag, digests)
 		}
-	} else if c.was.WrittenSpec.GetContainer() != nil && (root != vmspec.RootOf(was).Source.Digest || is.Kernel.Digest != was.Kernel.Digest) {
+	} else if c.was.WrittenSpec.GetContainer() != nil && (root != bootspec.RootOf(was).Source.Digest || is.Kernel.Digest != was.Kernel.Digest) {
 		w.failRun(keepsImage, "index %d: %s booted %v, and now boots %v", n.index, c.name, was, is)
 	}
 }

@@ -4,8 +4,8 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 // The writable layer of a VM reserves its size divided by the overcommit factor, and each VOLUME path
@@ -30,7 +30,7 @@ func (j *judgeLayers) onEntry(w *World, n *newest) {
 		if !strings.HasPrefix(vm.Name, "app-") { // explorers change the VOLUME paths of an image that is in use
 			continue
 		}
-		for _, path := range w.judges.images.images[vmspec.RootOf(vm.Spec.GetImage()).Source.Digest].GetContainer().GetVolumes() {
+		for _, path := range w.judges.images.images[bootspec.RootOf(vm.Spec.GetImage()).Source.Digest].GetContainer().GetVolumes() {
 			if !slices.ContainsFunc(vm.Spec.Volumes, func(m *logv1.VolumeMount) bool { return m.MountPoint == path }) {
 				w.failRun(pathHasVolume, "index %d: %s has no volume at %s", n.index, vm.Name, path)
 			}
@@ -43,7 +43,7 @@ func reservedDisk(spec *logv1.VMSpec, settings *logv1.Settings) (mib uint64) {
 	for _, d := range spec.GetImage().GetDisks() {
 		switch {
 		case spec.GetImage().Program == nil:
-		case d.Name == vmspec.LayerDisk:
+		case d.Name == bootspec.LayerDisk:
 			mib += d.SizeMib * 1000 / uint64(settings.LayerOvercommitMilli)
 		default:
 			mib += d.SizeMib

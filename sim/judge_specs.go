@@ -5,6 +5,7 @@ import (
 
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 // judgeSpecs checks spec generations:
@@ -57,7 +58,7 @@ func (j *judgeSpecs) forgetVM(uid string) {
 
 func (j *judgeSpecs) checkVM(w *World, n *newest, vm *logv1.VM) {
 	for _, d := range vm.Spec.GetImage().GetDisks() {
-		if d.Source != nil && d.SizeMib < imageMib && d != vmspec.RootOf(vm.Spec.GetImage()) { // the root of a container is not a disk image
+		if d.Source != nil && d.SizeMib < imageMib && d != bootspec.RootOf(vm.Spec.GetImage()) { // the root of a container is not a disk image
 			w.failRun("a disk is as large as its image", "index %d: %s of %s has %d MiB, and its image holds %d", n.index, d.Name, vm.Name, d.SizeMib, imageMib)
 		}
 	}

@@ -9,8 +9,8 @@ import (
 
 	"github.com/blixard/blixard/core"
 	"github.com/blixard/blixard/core/cluster"
-	"github.com/blixard/blixard/core/hosttest"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/hosttest"
 	"github.com/blixard/blixard/vmm/shim"
 )
 

@@ -6,9 +6,9 @@ import (
 	"slices"
 	"time"
 
-	"github.com/blixard/blixard/core/hypervisor"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/mutant"
+	"github.com/blixard/blixard/vmm/hypervisor"
 	"github.com/blixard/blixard/vmm/shim"
 )
 

@@ -14,11 +14,11 @@ import (
 	"connectrpc.com/connect"
 
 	"github.com/blixard/blixard/cmd/blixard/failure"
-	"github.com/blixard/blixard/core/diskimage"
 	"github.com/blixard/blixard/core/vmspec"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/client"
 	"github.com/blixard/blixard/vmm/runner"
+	"github.com/blixard/blixard/vmm/storage/diskimage"
 )
 
 // Kernels, initrds and disks are uploaded before their VM is created, because the cluster never

@@ -14,8 +14,8 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/blixard/blixard/cmd/blixard/failure"
-	"github.com/blixard/blixard/core/vmspec"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 func (c *VMBackupCmd) Run(g *Globals, t *terminal, s *session) error {
@@ -162,7 +162,7 @@ func (s *session) backupVM(vm *blixardv1.VM, to io.Writer) error {
 	}
 	var reads []*blixardv1.ReadDiskRequest
 	for _, d := range image.GetDisks() {
-		if image.GetProgram() != nil && d.GetName() == vmspec.RootDisk { // the VM has no copy of its container image
+		if image.GetProgram() != nil && d.GetName() == bootspec.RootDisk { // the VM has no copy of its container image
 			h.Images = append(h.Images, d.GetSource())
 			continue
 		}

@@ -17,10 +17,10 @@ import (
 
 	"github.com/blixard/blixard/cmd/blixard/daemon"
 	"github.com/blixard/blixard/cmd/blixard/failure"
-	"github.com/blixard/blixard/core/vmspec"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/resource"
-	"github.com/blixard/blixard/vmm/runner/nix"
+	"github.com/blixard/blixard/vmm/bootspec"
+	"github.com/blixard/blixard/vmm/nix"
 )
 
 // evaluatedFlake is the VMs of a flake, and its output blixard.fleet.
@@ -102,7 +102,7 @@ func parseTakeOver(flag, vm string) *blixardv1.TakeOver {
 		return nil
 	}
 	node, dir, _ := strings.Cut(flag, ":")
-	return &blixardv1.TakeOver{Node: node, Directory: filepath.Join(cmp.Or(dir, vmspec.MicrovmStateDir), vm)}
+	return &blixardv1.TakeOver{Node: node, Directory: filepath.Join(cmp.Or(dir, bootspec.MicrovmStateDir), vm)}
 }
 
 // localNix evaluates and builds on this machine, in the same way as a host.

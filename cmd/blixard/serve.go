@@ -8,7 +8,7 @@ import (
 
 	"github.com/blixard/blixard/cmd/blixard/daemon"
 	"github.com/blixard/blixard/cmd/blixard/failure"
-	"github.com/blixard/blixard/vmm/runner/kvm"
+	"github.com/blixard/blixard/vmm/driver/kvm"
 )
 
 // ServeCmd is serve's flags. Each may be in the file, in the environment, or

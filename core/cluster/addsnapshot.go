@@ -4,11 +4,11 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/blixard/blixard/core/hypervisor"
 	"github.com/blixard/blixard/core/schedule"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/hypervisor"
 )
 
 // A snapshot can be uploaded from a backup. The record is created first, on a host that can resume

@@ -7,6 +7,7 @@ import (
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 // unusedGrace is how long an artifact that nothing needs is kept, in
@@ -26,7 +27,7 @@ func specArtifacts(spec *logv1.VMSpec) (list []*logv1.Artifact) {
 			list = append(list, d.Source)
 		}
 	}
-	return append(list, vmspec.NixArtifacts(spec)...)
+	return append(list, bootspec.NixArtifacts(spec)...)
 }
 
 // inputArtifacts returns the artifacts of a spec and the lock file of its pins.

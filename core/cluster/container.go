@@ -9,6 +9,7 @@ import (
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 // Users name a container image, such as nginx:1.29, and the registry may give that name to
@@ -33,7 +34,7 @@ func (s *State) resolveContainer(spec *logv1.VMSpec, old *logv1.VM) (*logv1.VMSp
 	if was := WrittenSpec(old).GetContainer(); was != nil {
 		now := old.GetSpec().GetImage()
 		kernel = []*logv1.GuestKernel{{Kernel: now.GetKernel(), Initrd: now.GetInitrd()}}
-		root := vmspec.RootOf(now).GetSource().GetDigest()
+		root := bootspec.RootOf(now).GetSource().GetDigest()
 		if was.Reference == c.Reference {
 			image = s.Artifact(root)
 		} else if image.GetDigest() != root {
@@ -206,7 +207,7 @@ func (s *State) setKernel(e *entry, op *logv1.SetKernelOp) *logv1.Response {
 		case b.Pinned:
 			return 1
 		}
-		return vmspec.CompareVersions(b.Version, a.Version)
+		return bootspec.CompareVersions(b.Version, a.Version)
 	})
 	next = next[:min(len(next), keptKernels)]
 	for _, o := range next {

@@ -9,6 +9,7 @@ import (
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 // containers is a single-node state for tests of container images.
@@ -255,7 +256,7 @@ func TestFileWithTheSameNameDoesNotHideAContainerImage(t *testing.T) {
 		s := newContainerSite(t)
 		file := s.accept(&logv1.TagOp{Digest: s.addFile(digit).Digest, Name: "web"}).GetArtifact()
 		wantProto(t, s.Image("web"), file)
-		wantProto(t, vmspec.RootOf(s.runVM("app", referenceSpec("web")).Spec.GetImage()).Source, fileNamed("1"))
+		wantProto(t, bootspec.RootOf(s.runVM("app", referenceSpec("web")).Spec.GetImage()).Source, fileNamed("1"))
 	}
 }
 

@@ -7,6 +7,7 @@ import (
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 // Each path that a container image declares as VOLUME gets a volume when a VM is created, unless the
@@ -23,7 +24,7 @@ func (s *State) addImageVolumes(e *entry, vm *logv1.VM) (volumes []*logv1.Cluste
 		return nil, nil
 	}
 	image := vm.Spec.GetImage()
-	for i, path := range vmspec.VolumePaths(s.Artifact(vmspec.RootOf(image).Source.Digest).Container) {
+	for i, path := range vmspec.VolumePaths(s.Artifact(bootspec.RootOf(image).Source.Digest).Container) {
 		name := fmt.Sprintf("%.36s-%s-%d", vm.Name, vm.Uid, i)
 		if !addImageMount(vm.Spec, &logv1.VolumeMount{Volume: name, Disk: fmt.Sprint("image-volume-", i), MountPoint: path}) {
 			continue
@@ -31,7 +32,7 @@ func (s *State) addImageVolumes(e *entry, vm *logv1.VM) (volumes []*logv1.Cluste
 		if s.Volume(name) != nil {
 			return nil, refuse(logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, text.VolumeExists, name)
 		}
-		v := newVolume(e, name, fmt.Sprintf("%s.%d", vm.Uid, i), &logv1.VolumeSpec{SizeMib: min(imageVolumeMiB, vmspec.LayerMiB(image))})
+		v := newVolume(e, name, fmt.Sprintf("%s.%d", vm.Uid, i), &logv1.VolumeSpec{SizeMib: min(imageVolumeMiB, bootspec.LayerMiB(image))})
 		vm.Volumes = append(vm.Volumes, &logv1.VolumeHold{Volume: name, Uid: v.Uid})
 		volumes = append(volumes, v)
 	}

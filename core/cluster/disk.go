@@ -10,6 +10,7 @@ import (
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 // A disk that belongs to one VM has a record in that VM. The record exists from the first spec
@@ -48,7 +49,7 @@ func (s *State) recordTakeOver(vm *logv1.VM, t *logv1.TakeOver) *logv1.Response 
 	if t == nil {
 		return nil
 	}
-	directory := cmp.Or(t.Directory, vmspec.MicrovmStateDir+"/"+vm.Name)
+	directory := cmp.Or(t.Directory, bootspec.MicrovmStateDir+"/"+vm.Name)
 	if err := vmspec.ValidateTakeOver(vm.Spec, directory); err != nil {
 		return &logv1.Response{Error: err}
 	}

@@ -4,10 +4,10 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/blixard/blixard/core/hypervisor"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/hypervisor"
 )
 
 func TestHealthIsValidatedAndRecorded(t *testing.T) {

@@ -3,10 +3,10 @@ package cluster
 import (
 	"cmp"
 
-	"github.com/blixard/blixard/core/hypervisor"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/hypervisor"
 )
 
 // pauseVM pauses or resumes a VM. A pause applies to the VM and not to one instance, so a new

@@ -3,9 +3,9 @@ package cluster
 import (
 	"testing"
 
-	"github.com/blixard/blixard/core/hypervisor"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/hypervisor"
 )
 
 func TestPauseIsOrderedOnce(t *testing.T) {

@@ -7,11 +7,12 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/blixard/blixard/core/hypervisor"
 	"github.com/blixard/blixard/core/schedule"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/bootspec"
+	"github.com/blixard/blixard/vmm/hypervisor"
 )
 
 // scheduleHost converts a node's record to the scheduler's form.
@@ -84,7 +85,7 @@ func (s *State) specNeed(spec *logv1.VMSpec) schedule.Need {
 	for _, d := range spec.GetImage().GetDisks() {
 		n.DiskMiB += d.GetSizeMib()
 	}
-	if layers := vmspec.LayerMiB(spec.GetImage()); layers > 0 {
+	if layers := bootspec.LayerMiB(spec.GetImage()); layers > 0 {
 		n.DiskMiB -= layers - layers*1000/s.layerOvercommit()
 	}
 	n.DiskMiB += vmspec.NixosDiskMiB(spec.GetNixos()) + spec.GetFlake().GetConfig().GetDiskMib()

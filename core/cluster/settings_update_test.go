@@ -5,8 +5,8 @@ import (
 	"testing"
 
 	"github.com/blixard/blixard/core/text"
-	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 func settingsOp(change fields) *logv1.SetSettingsOp {
@@ -56,7 +56,7 @@ func TestLayerOvercommitReducesReservedDisk(t *testing.T) {
 	s, spec := newScene(t, "ant"), statelessSpec()
 	image := spec.GetImage()
 	image.Initrd, image.Program, image.Disks[0].Name = aKernel, &logv1.Program{Argv: []string{"/bin/true"}}, "root"
-	image.Disks = append(image.Disks, &logv1.Disk{Name: vmspec.LayerDisk, SizeMib: 600_000})
+	image.Disks = append(image.Disks, &logv1.Disk{Name: bootspec.LayerDisk, SizeMib: 600_000})
 	s.addVM("web", spec)
 	s.wantHost("web", "")
 	s.accept(settingsOp(fields{"LayerOvercommitMilli": 20_000}))

@@ -4,8 +4,8 @@ import (
 	"path"
 	"slices"
 
-	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 // Shares are host directories that a guest mounts. A host's facts list the allowed directories. Only
@@ -14,7 +14,7 @@ import (
 // hostPaths returns the paths on the host that a spec uses.
 func hostPaths(spec *logv1.VMSpec) (list []string) {
 	for _, s := range slices.Concat(spec.GetShares(), spec.GetNixos().GetShares()) {
-		if !vmspec.SharesStore(s) {
+		if !bootspec.SharesStore(s) {
 			list = append(list, s.Source)
 		}
 	}

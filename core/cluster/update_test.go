@@ -9,8 +9,8 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/blixard/blixard/core/text"
-	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 const lock1, lock2 = "1111111111111111111111111111111111111111111111111111111111111111", "2222222222222222222222222222222222222222222222222222222222222222"
@@ -546,7 +546,7 @@ func TestUpdatesWorkWithTheEffectiveSpec(t *testing.T) {
 	wantEqual(t, s.ignore(updateCmd("app", layer(310))).Error.GetReason(), text.UpdateDoesNotFit.Name)
 	wantEqual(t, s.accept(updateCmd("app", layer(300))).GetVm().Placement.DiskMib, 3+30)
 	for _, cmd := range []*logv1.Command{updateCmd("app", layer(200)), rollbackCmd("app", 0)} {
-		s.refuseField(cmd, codeInvalid, "spec.image.disks[1].size_mib", text.DiskShrinks, vmspec.LayerDisk, 300, 200)
+		s.refuseField(cmd, codeInvalid, "spec.image.disks[1].size_mib", text.DiskShrinks, bootspec.LayerDisk, 300, 200)
 	}
 	s.reportRunning("app")
 	wantFields(t, s.VM("app").Placement, fields{"Vcpus": 1, "MemoryMib": 512})

@@ -6,10 +6,10 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/blixard/blixard/core/hypervisor"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/hypervisor"
 )
 
 // A VM snapshot is a record in the state, and files on one host:

@@ -3,12 +3,12 @@ package schedule
 import (
 	"fmt"
 	"maps"
-	"path"
 	"slices"
 	"strconv"
 	"strings"
 
 	"github.com/blixard/blixard/core/text"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 // Kind is the category of an Obstacle.
@@ -177,7 +177,7 @@ func Obstacles(to []Obstacle, h *Host, need Need) []Obstacle {
 		to = append(to, Obstacle{Kind: Shares, Have: h.SharesWhy})
 	}
 	for _, f := range need.Folders {
-		if !Within(f, h.Folders) {
+		if !bootspec.Within(f, h.Folders) {
 			to = append(to, Obstacle{Kind: Folder, Want: f, Have: strings.Join(h.Folders, ", ")})
 		}
 	}
@@ -214,15 +214,6 @@ func (o Obstacle) Forever() bool {
 		return o.All
 	}
 	return false
-}
-
-// Within reports whether the path name is one of folders, or below one.
-func Within(name string, folders []string) bool {
-	name = path.Clean(name)
-	return slices.ContainsFunc(folders, func(f string) bool {
-		f = path.Clean(f)
-		return name == f || strings.HasPrefix(name, strings.TrimSuffix(f, "/")+"/")
-	})
 }
 
 // appendHypervisorObstacles appends why each accepted hypervisor on h can't run the VM, or that h

@@ -9,6 +9,8 @@ import (
 	"testing"
 
 	"pgregory.net/rapid"
+
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 func genHost(t *rapid.T, id uint64) *Host {
@@ -256,11 +258,11 @@ func BenchmarkChoose(b *testing.B) {
 
 func TestWithin(t *testing.T) {
 	for name, want := range map[string]bool{"/srv": true, "/srv/": true, "/srv/a": true, "/srv/../srv/a": true, "/srv/../etc": false, "/srva": false, "/": false} {
-		if got := Within(name, []string{"/data", "/srv/"}); got != want {
+		if got := bootspec.Within(name, []string{"/data", "/srv/"}); got != want {
 			t.Errorf("%s is within: %v", name, got)
 		}
 	}
-	if !Within("/x", []string{"/"}) || Within("/x", nil) {
+	if !bootspec.Within("/x", []string{"/"}) || bootspec.Within("/x", nil) {
 		t.Error("everything is within /, and nothing is within nothing")
 	}
 }

@@ -1,22 +1,15 @@
 package vmspec
 
 import (
-	"cmp"
 	"fmt"
 	"maps"
 	"path"
 	"slices"
-	"strconv"
 	"strings"
 
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-)
-
-// The disks of a VM with a program, by their names: the guest mounts LayerDisk over RootDisk.
-const (
-	RootDisk  = "root"
-	LayerDisk = "layer"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 const (
@@ -117,7 +110,7 @@ func WithImage(spec *logv1.VMSpec, root *logv1.Artifact, config *logv1.Container
 	out := shallowCopy(spec)
 	out.Source = &logv1.VMSpec_Image{Image: &logv1.Image{
 		Kernel: kernel.GetKernel(), Initrd: kernel.GetInitrd(), Program: p,
-		Disks: []*logv1.Disk{{Name: RootDisk, Source: root, ReadOnly: true}, {Name: LayerDisk, SizeMib: size}},
+		Disks: []*logv1.Disk{{Name: bootspec.RootDisk, Source: root, ReadOnly: true}, {Name: bootspec.LayerDisk, SizeMib: size}},
 	}}
 	return out
 }
@@ -227,13 +220,13 @@ func checkProgramWords(field string, argv []string, env map[string]string) *logv
 // a backup, the layer is a volume.
 func checkProgramDisks(s *logv1.VMSpec) *logv1.Error {
 	const field = "spec.image.disks"
-	isLayer := func(m *logv1.VolumeMount) bool { return DiskOf(m) == LayerDisk && !m.GetReadOnly() }
+	isLayer := func(m *logv1.VolumeMount) bool { return DiskOf(m) == bootspec.LayerDisk && !m.GetReadOnly() }
 	switch {
 	case s.GetImage().GetProgram() == nil:
-	case !RootOf(s.GetImage()).GetReadOnly():
-		return invalidField(field, text.ProgramNeedsDisk, RootDisk)
-	case !slices.Contains(OwnDisks(s), LayerDisk) && !slices.ContainsFunc(s.Volumes, isLayer):
-		return invalidField(field, text.ProgramNeedsDisk, LayerDisk)
+	case !bootspec.RootOf(s.GetImage()).GetReadOnly():
+		return invalidField(field, text.ProgramNeedsDisk, bootspec.RootDisk)
+	case !slices.Contains(OwnDisks(s), bootspec.LayerDisk) && !slices.ContainsFunc(s.Volumes, isLayer):
+		return invalidField(field, text.ProgramNeedsDisk, bootspec.LayerDisk)
 	}
 	return nil
 }
@@ -268,17 +261,6 @@ func checkGuestMounts(s *logv1.VMSpec) *logv1.Error {
 	return nil
 }
 
-// LayerMiB returns the size of an image's writable layers. The files grow as the guest writes, so
-// hosts overcommit this space.
-func LayerMiB(i *logv1.Image) (mib uint64) {
-	for _, d := range i.GetDisks() {
-		if i.GetProgram() != nil && d.GetName() == LayerDisk && d.GetSource() == nil {
-			mib += d.GetSizeMib()
-		}
-	}
-	return mib
-}
-
 // ValidateKernel checks a kernel for VMs with container images.
 func ValidateKernel(k *logv1.GuestKernel) *logv1.Error {
 	if v := k.GetVersion(); v == "" || len(v) > maxLabel || !consistsOf(v, func(r rune) bool { return labelRune(r) || r == '+' || r == '~' }) {
@@ -294,28 +276,6 @@ func ValidateKernel(k *logv1.GuestKernel) *logv1.Error {
 		return nil
 	}
 	return ValidateDigest("kernel.agent", k.GetAgent())
-}
-
-// CompareVersions compares the versions of two kernels by their numbers.
-func CompareVersions(a, b string) int {
-	numbers := func(version string) (list []int) {
-		for _, digits := range strings.FieldsFunc(version, func(r rune) bool { return r < '0' || r > '9' }) {
-			n, _ := strconv.Atoi(digits) // the largest int after an overflow
-			list = append(list, n)
-		}
-		return list
-	}
-	return cmp.Or(slices.Compare(numbers(a), numbers(b)), strings.Compare(a, b))
-}
-
-// RootOf returns the disk with the container image of a VM, or nil.
-func RootOf(i *logv1.Image) *logv1.Disk {
-	for _, d := range i.GetDisks() {
-		if i.Program != nil && d.Name == RootDisk && d.Source != nil {
-			return d
-		}
-	}
-	return nil
 }
 
 // VolumePaths returns the VOLUME paths of an image at which a volume can be mounted. Images with

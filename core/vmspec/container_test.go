@@ -6,6 +6,7 @@ import (
 
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 const (
@@ -125,12 +126,12 @@ func TestSpecOverridesConfigOfImage(t *testing.T) {
 func TestOnlyProgramHasRootAndLayer(t *testing.T) {
 	const disks = `disks {name: "seed" source {}} disks {name: "data" size_mib: 5}` + rootDisk + layerDisk
 	i := parseText[*logv1.Image](t, "program {}"+disks)
-	wantEqual(t, RootOf(i), i.Disks[2])
-	wantEqual(t, LayerMiB(i), 64)
+	wantEqual(t, bootspec.RootOf(i), i.Disks[2])
+	wantEqual(t, bootspec.LayerMiB(i), 64)
 	for _, other := range []string{disks, `program {} disks {name: "root"} disks {name: "layer" size_mib: 64 source {}}`} {
 		i := parseText[*logv1.Image](t, other)
-		wantEqual(t, RootOf(i), nil)
-		wantEqual(t, LayerMiB(i), 0)
+		wantEqual(t, bootspec.RootOf(i), nil)
+		wantEqual(t, bootspec.LayerMiB(i), 0)
 	}
 }
 
@@ -148,7 +149,7 @@ func TestVersionsAreOrderedByNumbers(t *testing.T) {
 	ascending := []string{"6.1", "6.1.0-9-amd64", "6.1.0-9-cloud-amd64", "6.1.0-10", "6.2rc1", "6.8", "6.9", "6.10", "10.0"}
 	for i, a := range ascending {
 		for j, b := range ascending {
-			if got := CompareVersions(a, b); got < 0 != (i < j) || got > 0 != (i > j) {
+			if got := bootspec.CompareVersions(a, b); got < 0 != (i < j) || got > 0 != (i > j) {
 				t.Errorf("CompareVersions(%q, %q) = %d", a, b, got)
 			}
 		}

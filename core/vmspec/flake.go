@@ -7,9 +7,9 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/blixard/blixard/core/hypervisor"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/hypervisor"
 )
 
 // maxConfigItems limits each list of a MicrovmConfig.
@@ -70,9 +70,6 @@ func checkConfigPorts(field string, ports []*logv1.PortForward) *logv1.Error {
 	return nil
 }
 
-// MicrovmStateDir is where microvm.nix's host module has the directories of its VMs.
-const MicrovmStateDir = "/var/lib/microvms"
-
 // ValidateTakeOver checks that a VM can take over a directory.
 func ValidateTakeOver(spec *logv1.VMSpec, directory string) *logv1.Error {
 	if spec.GetFlake() == nil || !WaitsForHost(spec) {
@@ -80,9 +77,6 @@ func ValidateTakeOver(spec *logv1.VMSpec, directory string) *logv1.Error {
 	}
 	return checkPath("take_over.directory", directory)
 }
-
-// SharesStore reports whether a share is the host's Nix store, read-only. Every host allows that.
-func SharesStore(s *logv1.Share) bool { return s.ReadOnly && s.Source == "/nix/store" }
 
 // HostInterfaces returns the names that a NixOS VM chooses for interfaces of its host.
 func HostInterfaces(spec *logv1.VMSpec) []string {

@@ -5,6 +5,7 @@ import (
 
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 const configuredFlake = `flake {ref: "github:me/infra" config {` + qemu + `vcpus: 2 memory_mib: 512}} `
@@ -47,7 +48,7 @@ func TestSpecMustNotContradictFlake(t *testing.T) {
 }
 
 func TestTakeOverNeedsFlakeThatWaitsForHost(t *testing.T) {
-	f := newForm(t, "take_over", func(s *logv1.VMSpec) *logv1.Error { return ValidateTakeOver(s, MicrovmStateDir+"/web") })
+	f := newForm(t, "take_over", func(s *logv1.VMSpec) *logv1.Error { return ValidateTakeOver(s, bootspec.MicrovmStateDir+"/web") })
 	f.wantValid(flake)
 	f.wantError(process, text.TakeOverNeedsFlake)
 	f.wantError(flake+"on_host_loss: ON_HOST_LOSS_REPLACE", text.TakeOverNeedsFlake)
@@ -55,9 +56,9 @@ func TestTakeOverNeedsFlakeThatWaitsForHost(t *testing.T) {
 }
 
 func TestOnlyReadOnlyStoreCountsAsSharedStore(t *testing.T) {
-	wantEqual(t, SharesStore(&logv1.Share{Source: "/nix/store", ReadOnly: true}), true)
-	wantEqual(t, SharesStore(&logv1.Share{Source: "/nix/store"}), false)
-	wantEqual(t, SharesStore(&logv1.Share{Source: "/nix", ReadOnly: true}), false)
+	wantEqual(t, bootspec.SharesStore(&logv1.Share{Source: "/nix/store", ReadOnly: true}), true)
+	wantEqual(t, bootspec.SharesStore(&logv1.Share{Source: "/nix/store"}), false)
+	wantEqual(t, bootspec.SharesStore(&logv1.Share{Source: "/nix", ReadOnly: true}), false)
 }
 
 func TestHostInterfacesAreChosenNames(t *testing.T) {

@@ -4,9 +4,9 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/blixard/blixard/core/hypervisor"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/hypervisor"
 )
 
 // want is a required capability, with the field of the spec that requires it.

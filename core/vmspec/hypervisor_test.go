@@ -4,8 +4,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/blixard/blixard/core/hypervisor"
 	"github.com/blixard/blixard/core/text"
+	"github.com/blixard/blixard/vmm/hypervisor"
 )
 
 func TestEachFeatureRequiresItsCapability(t *testing.T) {

@@ -1,7 +1,6 @@
 package vmspec
 
 import (
-	"cmp"
 	"fmt"
 	"path"
 	"strconv"
@@ -426,19 +425,6 @@ func NixosDiskMiB(n *logv1.Nixos) (mib uint64) {
 		mib += v.GetRoot().GetSizeMib() + v.GetData().GetSizeMib()
 	}
 	return mib
-}
-
-// NixArtifacts returns the files that a NixOS system or a flake is built from.
-func NixArtifacts(spec *logv1.VMSpec) (list []*logv1.Artifact) {
-	for _, m := range spec.GetNixos().GetModules() {
-		if f := m.GetFile(); f != nil {
-			list = append(list, f)
-		}
-	}
-	if p := cmp.Or(spec.GetFlake().GetPacked(), spec.GetFlake().GetClosure()); p != nil {
-		list = append(list, p)
-	}
-	return list
 }
 
 // ValidatePins checks the sources of the inputs of NixOS VMs. Unlike a spec, pins may name a local

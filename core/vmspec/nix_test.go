@@ -6,6 +6,7 @@ import (
 
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 func nixosForm(t *testing.T, field, layout string) form {
@@ -192,7 +193,7 @@ func TestNixArtifactsAreUploadedFiles(t *testing.T) {
 		`nixos {modules: [{file {size: 5}}, {inline: "{ }"}, {file {size: 6}}]}`: {5, 6},
 	} {
 		var sizes []uint64
-		for _, a := range NixArtifacts(parseSpec(t, spec)) {
+		for _, a := range bootspec.NixArtifacts(parseSpec(t, spec)) {
 			sizes = append(sizes, a.Size)
 		}
 		wantEqual(t, sizes, want)

@@ -4,8 +4,8 @@ import (
 	"fmt"
 	"strings"
 
-	"github.com/blixard/blixard/core/hypervisor"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/hypervisor"
 )
 
 // NodeDetails returns sentences for people about what a host can run.

@@ -4,8 +4,8 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/blixard/blixard/core/hypervisor"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/hypervisor"
 )
 
 func TestNodeDetailsListHypervisors(t *testing.T) {

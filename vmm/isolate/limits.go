@@ -2,7 +2,7 @@ package isolate
 
 import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/vmm/runner/cgroup"
+	"github.com/blixard/blixard/vmm/isolate/cgroup"
 )
 
 // These allowances for the hypervisor are added to the resources in a VM's spec. The limits contain

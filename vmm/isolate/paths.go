@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"strings"
 
-	"github.com/blixard/blixard/core/schedule"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 // AllowedPaths are the host directories that guests may use.
@@ -12,7 +12,7 @@ type AllowedPaths []string
 
 // AllowsPath reports whether guests may use a host path.
 func (a AllowedPaths) AllowsPath(path string) bool {
-	return schedule.Within(path, a)
+	return bootspec.Within(path, a)
 }
 
 func (a AllowedPaths) ForbiddenPathError(what, path string) error {

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/blixard/blixard/vmm/driver"
-	"github.com/blixard/blixard/vmm/runner/qmp"
+	"github.com/blixard/blixard/vmm/driver/qmp"
 )
 
 // This file drives the source side of a live migration:

@@ -8,7 +8,7 @@ import (
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	guestboot "github.com/blixard/blixard/vmm/guest/boot"
-	"github.com/blixard/blixard/vmm/runner/links"
+	"github.com/blixard/blixard/vmm/network/links"
 )
 
 // NIC is one network interface of a guest.

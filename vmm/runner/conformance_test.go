@@ -15,11 +15,11 @@ import (
 	"testing"
 	"time"
 
-	"github.com/blixard/blixard/core/hypervisor"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver"
-	"github.com/blixard/blixard/vmm/runner/kvm"
+	"github.com/blixard/blixard/vmm/driver/kvm"
+	"github.com/blixard/blixard/vmm/hypervisor"
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/storage"
 )
@@ -30,7 +30,7 @@ import (
 //	up name=NAME uid=UID attempt=N
 //	tick 1 ...
 //
-// The table in core/hypervisor determines which scenarios a hypervisor skips.
+// The table in vmm/hypervisor determines which scenarios a hypervisor skips.
 
 // rig is one driver under test.
 type rig struct {

@@ -12,7 +12,7 @@ import (
 	"google.golang.org/protobuf/encoding/protodelim"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/vmm/runner/nix"
+	"github.com/blixard/blixard/vmm/nix"
 	"github.com/blixard/blixard/vmm/storage"
 )
 

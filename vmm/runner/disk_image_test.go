@@ -8,9 +8,9 @@ import (
 	"path/filepath"
 	"testing"
 
-	"github.com/blixard/blixard/core/diskimage"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/storage"
+	"github.com/blixard/blixard/vmm/storage/diskimage"
 )
 
 // imageContent is the disk in testdata/compressed.qcow2, which qemu-img convert -c made.

@@ -7,8 +7,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/blixard/blixard/core"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver"
 )
 
@@ -55,7 +55,7 @@ func TestFactsListOnlyUsableHypervisors(t *testing.T) {
 			driver.VersionTimeout = waitTimeout
 		}
 		b := newBench(t, func(cfg *Config) { cfg.Programs, cfg.Hypervisors = c.programs, c.allowed })
-		f := b.awaitObserved("facts", func(o core.Observed) bool { return o.Facts != nil }).Facts
+		f := b.awaitObserved("facts", func(o vmm.Observed) bool { return o.Facts != nil }).Facts
 		var got []logv1.Hypervisor
 		for _, h := range f.Hypervisors {
 			got = append(got, h.Hypervisor)

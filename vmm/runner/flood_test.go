@@ -10,7 +10,6 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/blixard/blixard/core"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/shim"
 )
@@ -64,12 +63,12 @@ func TestHostReportsNearlyFullDisk(t *testing.T) {
 	t.Cleanup(func() { spaceCheckInterval = every })
 	b := newBench(t, func(c *Config) { smallDisk(t, c.StateDir, 64) })
 	t.Cleanup(b.h.Close) // before spaceCheckInterval is restored
-	b.awaitObserved("facts", func(o core.Observed) bool { return o.Facts != nil && o.Facts.DiskShortage == nil })
+	b.awaitObserved("facts", func(o vmm.Observed) bool { return o.Facts != nil && o.Facts.DiskShortage == nil })
 	filler := filepath.Join(b.cfg.StateDir, "filler")
 	if err := os.WriteFile(filler, make([]byte, 62<<20), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	full := b.awaitObserved("shortage", func(o core.Observed) bool { return o.Facts.GetDiskShortage() != nil })
+	full := b.awaitObserved("shortage", func(o vmm.Observed) bool { return o.Facts.GetDiskShortage() != nil })
 	if s := full.Facts.DiskShortage; s.FreeMib > 3 || s.NeededMib < 3 || full.Facts.Capacity == nil {
 		t.Errorf("%+v", full.Facts)
 	}
@@ -79,5 +78,5 @@ func TestHostReportsNearlyFullDisk(t *testing.T) {
 	if err := os.Remove(filler); err != nil {
 		t.Fatal(err)
 	}
-	b.awaitObserved("end of the shortage", func(o core.Observed) bool { return o.Facts != nil && o.Facts.DiskShortage == nil })
+	b.awaitObserved("end of the shortage", func(o vmm.Observed) bool { return o.Facts != nil && o.Facts.DiskShortage == nil })
 }

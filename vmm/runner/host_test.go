@@ -19,17 +19,16 @@ import (
 	"testing"
 	"time"
 
-	"github.com/blixard/blixard/core"
-	"github.com/blixard/blixard/core/hosttest"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver"
-	"github.com/blixard/blixard/vmm/runner/artifact"
-	"github.com/blixard/blixard/vmm/runner/fakevmm"
-	"github.com/blixard/blixard/vmm/runner/kvm"
+	"github.com/blixard/blixard/vmm/driver/fakevmm"
+	"github.com/blixard/blixard/vmm/driver/kvm"
+	"github.com/blixard/blixard/vmm/hosttest"
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/shim/lease"
 	"github.com/blixard/blixard/vmm/shim/shims"
+	"github.com/blixard/blixard/vmm/storage/artifact"
 )
 
 // TestMain lets the test binary also act as the shim and as a hypervisor.
@@ -80,7 +79,7 @@ type bench struct {
 	lastID uint64
 
 	mu       sync.Mutex
-	seen     []core.Observed
+	seen     []vmm.Observed
 	more     chan struct{}
 	contract hosttest.Contract // checked in every test
 }
@@ -141,7 +140,7 @@ func (b *bench) openHost() {
 	b.seen, b.more = nil, make(chan struct{}, 1)
 	b.contract.Begins()
 	b.mu.Unlock()
-	b.cfg.Observe = func(o core.Observed) {
+	b.cfg.Observe = func(o vmm.Observed) {
 		b.mu.Lock()
 		b.seen = append(b.seen, o)
 		for _, why := range b.contract.Observed(o) {
@@ -175,7 +174,7 @@ func (b *bench) reopenHost() {
 }
 
 // awaitObserved waits for the first observation since openHost that satisfies f, and returns it.
-func (b *bench) awaitObserved(what string, f func(core.Observed) bool) core.Observed {
+func (b *bench) awaitObserved(what string, f func(vmm.Observed) bool) vmm.Observed {
 	b.t.Helper()
 	end := time.After(waitTimeout)
 	for {
@@ -207,7 +206,7 @@ func (b *bench) doAction(a vmm.Action) (done vmm.Done, err error) {
 	b.lastID++
 	a.ID, a.Host = b.lastID, b.hostEpoch()
 	b.sendAction(a)
-	b.awaitObserved(fmt.Sprintf("answer to %v", a.Verb), func(o core.Observed) bool {
+	b.awaitObserved(fmt.Sprintf("answer to %v", a.Verb), func(o vmm.Observed) bool {
 		for _, d := range o.Done {
 			if d.Action == a.ID {
 				done = d
@@ -232,7 +231,7 @@ func (b *bench) must(verb vmm.Verb, i shim.Instance, a *logv1.Assignment) {
 // awaitReport waits for a report of an instance that satisfies f.
 func (b *bench) awaitReport(what string, i shim.Instance, f func(vmm.Report) bool) (found vmm.Report) {
 	b.t.Helper()
-	b.awaitObserved(what, func(o core.Observed) bool {
+	b.awaitObserved(what, func(o vmm.Observed) bool {
 		for _, r := range o.Reports {
 			if r.Instance == i && f(r) {
 				found = r
@@ -320,7 +319,7 @@ func scriptVM(uid, script string) *logv1.Assignment {
 func TestProcessVMStartsStopsAndIsRemoved(t *testing.T) {
 	t.Parallel()
 	b := newBench(t)
-	first := b.awaitObserved("inventory", func(o core.Observed) bool { return o.Inventory })
+	first := b.awaitObserved("inventory", func(o vmm.Observed) bool { return o.Inventory })
 	if len(first.Reports) != 0 || first.Facts.GetCapacity().GetMemoryMib() != 4096 || first.Facts.Version != "test" {
 		t.Errorf("inventory %+v", first)
 	}
@@ -410,7 +409,7 @@ func TestRestartedHostAdoptsAllVMs(t *testing.T) {
 		time.Sleep(10 * time.Millisecond)
 	}
 	b.openHost()
-	first := b.awaitObserved("inventory", func(o core.Observed) bool { return o.Inventory })
+	first := b.awaitObserved("inventory", func(o vmm.Observed) bool { return o.Inventory })
 	if len(first.Reports) != 4 {
 		t.Fatalf("%+v", first.Reports)
 	}
@@ -490,7 +489,7 @@ func TestVMRunsOnlyWhileLeased(t *testing.T) {
 		t.Fatalf("the VM has ended %v before its extended lease", left)
 	}
 	b.extendLease(1501, time.Minute)
-	b.awaitObserved("word that the epoch is over", func(o core.Observed) bool { return o.Lapsed == 3 })
+	b.awaitObserved("word that the epoch is over", func(o vmm.Observed) bool { return o.Lapsed == 3 })
 	a.LeaseMs = 1501
 	i.Attempt = 3
 	if err := b.doVerb(vmm.Start, i, a); err == nil {
@@ -623,7 +622,7 @@ func TestHungBuildBlocksNoOtherVM(t *testing.T) {
 	b.awaitExit(newInstance("1-2", 1), driver.Exited)
 	time.Sleep(50 * time.Millisecond)
 	b.must(vmm.Remove, i, nil) // ends the Build
-	b.awaitObserved("the Build's answer", func(o core.Observed) bool {
+	b.awaitObserved("the Build's answer", func(o vmm.Observed) bool {
 		return len(o.Done) == 1 && o.Done[0].Action == 1000 && strings.Contains(o.Done[0].Err, "canceled")
 	})
 }

@@ -15,11 +15,10 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/blixard/blixard/core"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver"
-	"github.com/blixard/blixard/vmm/runner/fakevmm"
+	"github.com/blixard/blixard/vmm/driver/fakevmm"
 	"github.com/blixard/blixard/vmm/storage"
 )
 
@@ -73,7 +72,7 @@ func TestJailIsolatesFirecracker(t *testing.T) {
 		t.Skip("only root can use Firecracker's jailer")
 	}
 	b := jailBench(t, firecrackerKind)
-	if f := b.awaitObserved("inventory", func(o core.Observed) bool { return o.Inventory }).Facts; f.Isolation.Jailer != "1.16.1" || f.Isolation.JailerWhy != "" {
+	if f := b.awaitObserved("inventory", func(o vmm.Observed) bool { return o.Inventory }).Facts; f.Isolation.Jailer != "1.16.1" || f.Isolation.JailerWhy != "" {
 		t.Errorf("facts %v", f.Isolation)
 	}
 	a, i := b.fakeVM(firecrackerKind, "1-5", "blixard.tick=50ms"), newInstance("1-5", 1)
@@ -209,7 +208,7 @@ func TestUnusableJailerIsExplained(t *testing.T) {
 			cfg.HostID, cfg.Users, cfg.Jailer = "2", c.users, c.jailer
 			cfg.Programs = map[logv1.Hypervisor]string{firecrackerKind: c.program}
 			facts := make(chan *logv1.HostFacts, 1)
-			cfg.Observe = func(o core.Observed) {
+			cfg.Observe = func(o vmm.Observed) {
 				if o.Inventory {
 					facts <- o.Facts
 				}
@@ -233,7 +232,7 @@ func TestUnusableJailerIsExplained(t *testing.T) {
 	t.Run("none in PATH", func(t *testing.T) {
 		t.Setenv("PATH", t.TempDir())
 		b := newBench(t, func(c *Config) { c.Programs = map[logv1.Hypervisor]string{firecrackerKind: firecracker} })
-		f := b.awaitObserved("inventory", func(o core.Observed) bool { return o.Inventory }).Facts
+		f := b.awaitObserved("inventory", func(o vmm.Observed) bool { return o.Inventory }).Facts
 		if b.h.jailer != nil || !strings.Contains(f.Isolation.JailerWhy, "executable file not found") {
 			t.Errorf("facts %v", f.Isolation)
 		}

@@ -8,7 +8,6 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/blixard/blixard/core"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/shim"
@@ -32,7 +31,7 @@ func TestRestartedHostReportsLeasePages(t *testing.T) {
 		t.Fatal(err)
 	}
 	b.openHost()
-	o := b.awaitObserved("inventory", func(o core.Observed) bool { return o.Inventory })
+	o := b.awaitObserved("inventory", func(o vmm.Observed) bool { return o.Inventory })
 	found := map[uint64]shim.Page{}
 	for _, p := range o.Pages {
 		found[p.Lease/1e6] = p

@@ -6,7 +6,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/isolate"
-	"github.com/blixard/blixard/vmm/runner/cgroup"
+	"github.com/blixard/blixard/vmm/isolate/cgroup"
 )
 
 // setUpIsolation sets up cgroups and users for VMs, and returns which of them are available.

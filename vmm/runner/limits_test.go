@@ -11,13 +11,12 @@ import (
 	"testing"
 	"time"
 
-	"github.com/blixard/blixard/core"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/driver/qemu"
+	"github.com/blixard/blixard/vmm/driver/qmp"
 	"github.com/blixard/blixard/vmm/isolate"
-	"github.com/blixard/blixard/vmm/runner/qmp"
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/shim/shims"
 	"github.com/blixard/blixard/vmm/shim/vmdir"
@@ -43,7 +42,7 @@ func TestVMRunsInOwnCgroup(t *testing.T) {
 	t.Parallel()
 	b := newBench(t)
 	if b.h.cgroups == nil {
-		t.Skip("this host has no cgroups for us: ", b.awaitObserved("inventory", func(o core.Observed) bool { return o.Inventory }).Facts.Isolation.BoundsWhy)
+		t.Skip("this host has no cgroups for us: ", b.awaitObserved("inventory", func(o vmm.Observed) bool { return o.Inventory }).Facts.Isolation.BoundsWhy)
 	}
 	in := func(uid string) string {
 		t.Helper()

@@ -19,12 +19,11 @@ import (
 	"testing"
 	"time"
 
-	"github.com/blixard/blixard/core"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/driver/microvm"
-	"github.com/blixard/blixard/vmm/runner/nix"
+	"github.com/blixard/blixard/vmm/nix"
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/shim/shims"
 	"github.com/blixard/blixard/vmm/storage"
@@ -197,7 +196,7 @@ func (b *bench) buildRunner(i shim.Instance, a *logv1.Assignment) string {
 	b.t.Helper()
 	b.must(vmm.Build, i, a)
 	path := ""
-	b.awaitObserved("the runner", func(o core.Observed) bool {
+	b.awaitObserved("the runner", func(o vmm.Observed) bool {
 		for _, d := range o.Done {
 			if d.Action == b.lastID {
 				path = d.Runner.GetStorePath()
@@ -216,7 +215,7 @@ func fileExists(path string) bool {
 
 func TestNixVMUpdatesRollsBackAndReleasesRoots(t *testing.T) {
 	b, s := nixBench(t)
-	if first := b.awaitObserved("inventory", func(o core.Observed) bool { return o.Inventory }); !first.Facts.Nix {
+	if first := b.awaitObserved("inventory", func(o vmm.Observed) bool { return o.Inventory }); !first.Facts.Nix {
 		t.Error("a host with Nix does not say so")
 	}
 	tap := filepath.Join(t.TempDir(), "tap")
@@ -359,7 +358,7 @@ func TestSlowBuildBlocksNoAction(t *testing.T) {
 		return b.lastID
 	}
 	answer := func(id uint64) (found vmm.Done) {
-		b.awaitObserved("an answer", func(o core.Observed) bool {
+		b.awaitObserved("an answer", func(o vmm.Observed) bool {
 			for _, d := range o.Done {
 				if found = d; d.Action == id {
 					return true
@@ -464,7 +463,7 @@ func TestKillCancelsBuildAndStart(t *testing.T) {
 	}
 	fails := func(id uint64) {
 		t.Helper()
-		b.awaitObserved("an answer", func(o core.Observed) bool {
+		b.awaitObserved("an answer", func(o vmm.Observed) bool {
 			for _, d := range o.Done {
 				if d.Action == id {
 					return d.Err != ""
@@ -683,7 +682,7 @@ func TestPrepareHoldsListedRunners(t *testing.T) {
 	}
 	says := func(want ...string) {
 		t.Helper()
-		b.awaitObserved(fmt.Sprint("prepared ", want), func(o core.Observed) bool {
+		b.awaitObserved(fmt.Sprint("prepared ", want), func(o vmm.Observed) bool {
 			var got []string
 			for _, p := range o.Prepared {
 				got = append(got, p.Uid+" "+filepath.Base(p.StorePath))

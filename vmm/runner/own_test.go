@@ -11,7 +11,6 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/blixard/blixard/core"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/shim"
@@ -271,7 +270,7 @@ func TestRemoveKeepsDisks(t *testing.T) {
 	if err := b.h.AttachLeft(t.Context(), only.Id, "2-7"); err != nil {
 		t.Fatal(err)
 	}
-	b.awaitObserved("the volume", func(o core.Observed) bool {
+	b.awaitObserved("the volume", func(o vmm.Observed) bool {
 		return slices.ContainsFunc(o.Volumes.GetVolumes(), func(r *logv1.VolumeReport) bool { return r.Uid == "2-7" && !r.Absent && r.Error == "" })
 	})
 	if !hasMark(t, b.h.volumes.DiskOf("2-7")) || b.leftDisks()["only"] != nil {
@@ -285,7 +284,7 @@ func TestRemoveKeepsDisks(t *testing.T) {
 	}
 	// A volume that the cluster does not know is listed with them.
 	b.sendAction(vmm.Action{Verb: vmm.Keep, Revision: 6})
-	b.awaitObserved("the answer", func(o core.Observed) bool { return o.Volumes.GetRevision() == 6 })
+	b.awaitObserved("the answer", func(o vmm.Observed) bool { return o.Volumes.GetRevision() == 6 })
 }
 
 func firstError(list ...error) error {
@@ -442,7 +441,7 @@ func TestUnknownSnapshotsAreLeftBehind(t *testing.T) {
 	b.sendAction(vmm.Action{ID: 999, Verb: vmm.KeepSnapshots, Host: b.hostEpoch(), Keep: &vmm.KeepList{
 		Generation: 2, Revision: 70, Known: []*logv1.KnownHistory{{Generation: 1, Revision: 50}},
 	}})
-	b.awaitObserved("the list is carried out", func(o core.Observed) bool { return o.Kept == 70 })
+	b.awaitObserved("the list is carried out", func(o vmm.Observed) bool { return o.Kept == 70 })
 	if storage.Exists(b.h.paths.snapshotOf("1-40")) {
 		t.Error("a deleted snapshot is still there")
 	}

@@ -10,7 +10,7 @@ import (
 	"testing"
 
 	"github.com/blixard/blixard/vmm/isolate"
-	"github.com/blixard/blixard/vmm/runner/cgroup"
+	"github.com/blixard/blixard/vmm/isolate/cgroup"
 	"github.com/blixard/blixard/vmm/shim/shimproc"
 )
 

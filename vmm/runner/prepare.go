@@ -6,9 +6,9 @@ import (
 	"strings"
 	"time"
 
-	"github.com/blixard/blixard/core"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/vmm/runner/nix"
+	"github.com/blixard/blixard/vmm"
+	"github.com/blixard/blixard/vmm/nix"
 	"github.com/blixard/blixard/vmm/storage"
 )
 
@@ -121,7 +121,7 @@ func (h *Host) reportPrepared(have map[string]string) {
 	}
 	p.ready = said
 	slices.SortFunc(all, func(a, b *logv1.Prepared) int { return strings.Compare(a.Uid, b.Uid) })
-	h.sendObservation(core.Observed{Prepared: all})
+	h.sendObservation(vmm.Observed{Prepared: all})
 }
 
 func (h *Host) warnIfError(what string, err error) {

@@ -9,7 +9,6 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/blixard/blixard/core"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/guestconn"
@@ -39,7 +38,7 @@ func (h *Host) runProbe(a vmm.Action) {
 		}
 		d.Unknown = guestconn.CausedByHost(err) || stood > timeout/4 || h.wasPausedSince(a.Instance.UID, begun)
 	}
-	h.sendObservation(core.Observed{Done: []vmm.Done{d}})
+	h.sendObservation(vmm.Observed{Done: []vmm.Done{d}})
 }
 
 // wasPausedSince reports whether a guest was paused to save its memory at any time after since.

@@ -11,7 +11,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/blixard/blixard/core"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver"
@@ -137,12 +136,12 @@ func testSnapshot(t *testing.T, r rig) {
 	r.must(vmm.Remove, c, nil)
 
 	r.sendAction(vmm.Action{ID: 999, Verb: vmm.KeepSnapshots, Host: r.hostEpoch(), Keep: &vmm.KeepList{Generation: 1, Revision: 49, UIDs: []string{"1-50"}}})
-	r.awaitObserved("a list from before it", func(o core.Observed) bool { return o.Kept == 49 && o.Missing == nil })
+	r.awaitObserved("a list from before it", func(o vmm.Observed) bool { return o.Kept == 49 && o.Missing == nil })
 	if _, _, err := storage.ReadManifest(r.h.paths.snapshotOf("1-50")); err != nil {
 		t.Error("a list from before it was taken has removed it:", err)
 	}
 	r.sendAction(vmm.Action{ID: 1000, Verb: vmm.KeepSnapshots, Host: r.hostEpoch(), Keep: &vmm.KeepList{Generation: 1, Revision: 70, UIDs: []string{"1-60"}}})
-	r.awaitObserved("its end, and what is missing", func(o core.Observed) bool { return o.Kept == 70 && slices.Equal(o.Missing, []string{"1-60"}) })
+	r.awaitObserved("its end, and what is missing", func(o vmm.Observed) bool { return o.Kept == 70 && slices.Equal(o.Missing, []string{"1-60"}) })
 	if left, _ := os.ReadDir(r.h.paths.snapshotsDir()); len(left) != 0 {
 		t.Errorf("left %v", left)
 	}
@@ -599,7 +598,7 @@ func TestStopLeavesNoPartialSnapshot(t *testing.T) {
 	r.sendAction(vmm.Action{ID: snap, Verb: vmm.Snapshot, Instance: i, Assignment: a, Snapshot: "1-50", Host: r.hostEpoch()})
 	r.sendAction(vmm.Action{ID: stop, Verb: vmm.Stop, Instance: i, Assignment: a, Host: r.hostEpoch()})
 	var err string
-	r.awaitObserved("the snapshot's end", func(o core.Observed) bool {
+	r.awaitObserved("the snapshot's end", func(o vmm.Observed) bool {
 		for _, d := range o.Done {
 			if d.Action == snap {
 				err = d.Err

@@ -5,8 +5,8 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/blixard/blixard/core"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/storage"
 )
 
@@ -27,6 +27,6 @@ func (h *Host) watchSpace(facts *logv1.HostFacts) {
 		} else {
 			h.cfg.Log.Info("the disk has enough free space again: new VMs are placed on this host")
 		}
-		h.sendObservation(core.Observed{Facts: facts})
+		h.sendObservation(vmm.Observed{Facts: facts})
 	})
 }

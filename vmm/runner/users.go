@@ -10,9 +10,9 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm"
+	"github.com/blixard/blixard/vmm/bootspec"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/driver/cloudhv"
 	"github.com/blixard/blixard/vmm/driver/firecracker"
@@ -160,7 +160,7 @@ func (v *vm) grantFileAccess(a vmm.Action, jailed bool) error {
 	}
 	// Read-only files, which other VMs may also use.
 	image := a.Assignment.GetSpec().GetImage()
-	for _, artifact := range []*logv1.Artifact{image.GetKernel(), image.GetInitrd(), vmspec.RootOf(image).GetSource()} {
+	for _, artifact := range []*logv1.Artifact{image.GetKernel(), image.GetInitrd(), bootspec.RootOf(image).GetSource()} {
 		if artifact == nil {
 			continue
 		}

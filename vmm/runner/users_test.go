@@ -12,7 +12,6 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/blixard/blixard/core"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver"
@@ -89,7 +88,7 @@ func TestHypervisorUserAccessesOnlyOwnFiles(t *testing.T) {
 		t.Skip("only root can run VMs as other users")
 	}
 	b := newGuestBench(t)
-	if f := b.awaitObserved("inventory", func(o core.Observed) bool { return o.Inventory }).Facts; f.Isolation.Users != testUsers {
+	if f := b.awaitObserved("inventory", func(o vmm.Observed) bool { return o.Inventory }).Facts; f.Isolation.Users != testUsers {
 		t.Errorf("facts %v", f.Isolation)
 	}
 	b.cfg.Users = "" // like an older daemon

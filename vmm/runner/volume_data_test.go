@@ -11,7 +11,6 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/blixard/blixard/core"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/storage"
@@ -39,7 +38,7 @@ func TestVolumeTransferIsAtomic(t *testing.T) {
 			source, target := volumeOrder("1-1", 4, format), volumeOrder("1-2", 4, format)
 			target.Written = true
 			b.sendAction(vmm.Action{ID: 1 << 40, Verb: vmm.Keep, Volumes: orderList(source, target), Revision: 3})
-			b.awaitObserved("the volume", func(o core.Observed) bool { return len(o.Volumes.GetVolumes()) == 1 })
+			b.awaitObserved("the volume", func(o vmm.Observed) bool { return len(o.Volumes.GetVolumes()) == 1 })
 			f, err := os.OpenFile(b.h.volumes.DiskOf("1-1"), os.O_RDWR, 0)
 			if err != nil {
 				t.Fatal(err)
@@ -115,7 +114,7 @@ func TestReadDiskRejectsRunningWriter(t *testing.T) {
 	o := volumeOrder("1-9", 1, rawFormat)
 	a.Volumes = volumeMount(o, false)
 	b.sendAction(vmm.Action{ID: 1 << 40, Verb: vmm.Keep, Volumes: orderList(o), Revision: 3})
-	b.awaitObserved("the volume", func(o core.Observed) bool { return len(o.Volumes.GetVolumes()) == 1 })
+	b.awaitObserved("the volume", func(o vmm.Observed) bool { return len(o.Volumes.GetVolumes()) == 1 })
 	b.must(vmm.Start, i, a)
 	b.h.volumes.AdoptVolumes("1-1", storage.VolumesOf(a)) // as an image VM would do
 	b.awaitReady(i)

@@ -10,9 +10,9 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/vmm/runner/artifact"
+	"github.com/blixard/blixard/vmm/bootspec"
+	"github.com/blixard/blixard/vmm/storage/artifact"
 )
 
 var ErrDiskFull = errors.New("not enough disk space for a disk of the VM: free space on the host")
@@ -44,7 +44,7 @@ func CheckSpaceForImage(state string, image *logv1.Image) error {
 	if len(image.Disks) == 0 {
 		return nil
 	}
-	need := -int64(vmspec.LayerMiB(image)) << 20
+	need := -int64(bootspec.LayerMiB(image)) << 20
 	for _, d := range image.Disks {
 		need += max(int64(d.SizeMib)<<20, int64(d.Source.GetSize()))
 	}

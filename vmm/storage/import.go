@@ -11,7 +11,7 @@ import (
 	"github.com/lima-vm/go-qcow2reader/image"
 	"github.com/lima-vm/go-qcow2reader/image/qcow2"
 
-	"github.com/blixard/blixard/core/diskimage"
+	"github.com/blixard/blixard/vmm/storage/diskimage"
 )
 
 // errBackingFile can't happen: Recognise has refused the image.

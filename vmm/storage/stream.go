@@ -14,7 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/vmm/runner/qcow2"
+	"github.com/blixard/blixard/vmm/storage/qcow2"
 )
 
 // A disk is transferred as a header, its non-zero chunks in ascending order, and an end message with

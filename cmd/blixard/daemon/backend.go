@@ -23,8 +23,8 @@ import (
 	"github.com/blixard/blixard/rpc/client"
 	"github.com/blixard/blixard/rpc/mtls"
 	"github.com/blixard/blixard/rpc/peer"
+	"github.com/blixard/blixard/vmm/nix"
 	"github.com/blixard/blixard/vmm/runner"
-	"github.com/blixard/blixard/vmm/runner/nix"
 )
 
 // The daemon implements rpc.Backend and rpc.Logs by delegating to its node.

@@ -14,7 +14,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/resource"
-	"github.com/blixard/blixard/vmm/runner/nix"
+	"github.com/blixard/blixard/vmm/nix"
 )
 
 var errNoNix = errors.New("this node is not a host with Nix")

@@ -26,7 +26,7 @@ import (
 	"github.com/blixard/blixard/rpc/peer"
 	"github.com/blixard/blixard/rpc/socket"
 	"github.com/blixard/blixard/vmm/isolate"
-	"github.com/blixard/blixard/vmm/runner/artifact"
+	"github.com/blixard/blixard/vmm/storage/artifact"
 )
 
 // daemon is one run of 'blixard serve':

@@ -17,8 +17,8 @@ import (
 	"github.com/blixard/blixard/rpc/peer"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/migrate"
+	"github.com/blixard/blixard/vmm/nix"
 	"github.com/blixard/blixard/vmm/runner"
-	"github.com/blixard/blixard/vmm/runner/nix"
 	"github.com/blixard/blixard/vmm/shim/lease"
 )
 
@@ -156,7 +156,7 @@ func (d *daemon) openHost(id core.Identity, in *inbox, f *rpc.Fetcher, b *nix.Bu
 		Store:     d.store,
 		Fetcher:   f,
 		Agent:     agentPath(),
-		Observe:   func(o core.Observed) { in.put(o) },
+		Observe:   func(o vmm.Observed) { in.put(core.Observed(o)) },
 		Log:       d.log,
 		Answered:  d.metrics.observeOrder,
 		Booted:    d.metrics.observeBoot,

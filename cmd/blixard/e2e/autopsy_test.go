@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/blixard/blixard/vmm/runner/qmp"
+	"github.com/blixard/blixard/vmm/driver/qmp"
 	"github.com/blixard/blixard/vmm/shim/shims"
 )
 

@@ -16,8 +16,8 @@ import (
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/vmm/driver/fakevmm"
 	"github.com/blixard/blixard/vmm/guest/marks"
-	"github.com/blixard/blixard/vmm/runner/fakevmm"
 )
 
 // TestDiskMatrix tries each kind of storage against each command and event that can

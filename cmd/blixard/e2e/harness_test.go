@@ -27,7 +27,7 @@ import (
 	"github.com/blixard/blixard/rpc/mtls"
 	"github.com/blixard/blixard/rpc/resource"
 	"github.com/blixard/blixard/rpc/socket"
-	"github.com/blixard/blixard/vmm/runner/fakevmm"
+	"github.com/blixard/blixard/vmm/driver/fakevmm"
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/shim/shims"
 	"github.com/blixard/blixard/vmm/shim/vmdir"

@@ -21,7 +21,7 @@ import (
 
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
-	"github.com/blixard/blixard/vmm/runner/cgroup"
+	"github.com/blixard/blixard/vmm/isolate/cgroup"
 )
 
 // These variables set the number of lifecycles and the seed of TestNothingIsLeft. 'scripts/soak

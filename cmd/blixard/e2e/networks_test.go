@@ -13,7 +13,7 @@ import (
 
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/vmm/runner/links"
+	"github.com/blixard/blixard/vmm/network/links"
 )
 
 // freeSubnet returns the prefix of a /24 in which this machine has no address. A killed test may

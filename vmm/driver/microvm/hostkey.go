@@ -9,8 +9,8 @@ import (
 	"path/filepath"
 
 	"github.com/blixard/blixard/vmm/driver"
+	"github.com/blixard/blixard/vmm/nix"
 	"github.com/blixard/blixard/vmm/oci/erofs"
-	"github.com/blixard/blixard/vmm/runner/nix"
 )
 
 // HostKeyFile is the name of the private key, on the guest's disk and in the VM's state directory.

@@ -13,15 +13,15 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/blixard/blixard/core/vmspec"
 	"github.com/blixard/blixard/nixflake"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/bootspec"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/isolate"
-	"github.com/blixard/blixard/vmm/runner/artifact"
-	"github.com/blixard/blixard/vmm/runner/nix"
+	"github.com/blixard/blixard/vmm/nix"
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/storage"
+	"github.com/blixard/blixard/vmm/storage/artifact"
 )
 
 // Driver runs a microvm.nix runner, with any hypervisor. The shim's steps replace the systemd
@@ -95,7 +95,7 @@ func (n *Driver) RequiredArtifacts(a *logv1.Assignment) ([]*logv1.Artifact, erro
 		}
 	}
 	for _, s := range spec.GetNixos().GetShares() {
-		if !vmspec.SharesStore(s) && !n.Allowed.AllowsPath(s.Source) {
+		if !bootspec.SharesStore(s) && !n.Allowed.AllowsPath(s.Source) {
 			return nil, n.Allowed.ForbiddenPathError("the share "+s.Tag, s.Source)
 		}
 	}
@@ -104,7 +104,7 @@ func (n *Driver) RequiredArtifacts(a *logv1.Assignment) ([]*logv1.Artifact, erro
 			return nil, n.Allowed.ForbiddenPathError("a share or volume", p)
 		}
 	}
-	all := vmspec.NixArtifacts(spec)
+	all := bootspec.NixArtifacts(spec)
 	if l := a.GetPins().GetLock(); l != nil && spec.GetNixos() != nil {
 		all = append(all, l)
 	}

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/blixard/blixard/vmm/driver"
-	"github.com/blixard/blixard/vmm/runner/qmp"
+	"github.com/blixard/blixard/vmm/driver/qmp"
 )
 
 // buttonRetry is the interval at which the power button is pressed again while a guest may be

@@ -4,7 +4,7 @@ import (
 	"context"
 
 	"github.com/blixard/blixard/vmm/driver"
-	"github.com/blixard/blixard/vmm/runner/qmp"
+	"github.com/blixard/blixard/vmm/driver/qmp"
 )
 
 func (s *Session) SetGuestMemory(ctx context.Context, leave, _ uint64) error {

@@ -4,9 +4,9 @@ import (
 	"context"
 	"path/filepath"
 
-	"github.com/blixard/blixard/core/vmspec"
+	"github.com/blixard/blixard/vmm/bootspec"
 	"github.com/blixard/blixard/vmm/driver"
-	"github.com/blixard/blixard/vmm/runner/qmp"
+	"github.com/blixard/blixard/vmm/driver/qmp"
 	"github.com/blixard/blixard/vmm/storage"
 )
 
@@ -15,7 +15,7 @@ func (s *Session) measureLayer() int64 {
 	if !storage.Exists(filepath.Join(s.place.State, driver.ProgramFile)) {
 		return 0
 	}
-	return storage.Usage(storage.DiskPath(s.place.State, vmspec.LayerDisk))
+	return storage.Usage(storage.DiskPath(s.place.State, bootspec.LayerDisk))
 }
 
 // guardLayer pauses a guest whose writable layer grows while the disk of the host is nearly full.

@@ -7,7 +7,7 @@ import (
 	"path/filepath"
 
 	"github.com/blixard/blixard/vmm/driver"
-	"github.com/blixard/blixard/vmm/runner/qmp"
+	"github.com/blixard/blixard/vmm/driver/qmp"
 )
 
 // This file implements mover for QEMU. The QMP command cont could create a second copy of the guest

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/blixard/blixard/vmm/driver"
-	"github.com/blixard/blixard/vmm/runner/qmp"
+	"github.com/blixard/blixard/vmm/driver/qmp"
 )
 
 // bootWatch resets an emulated guest that hangs at boot without a timer.

@@ -23,7 +23,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/blixard/blixard/core/vmspec"
+	"github.com/blixard/blixard/vmm/bootspec"
 	"github.com/blixard/blixard/vmm/guest"
 )
 
@@ -82,7 +82,7 @@ func Find(root fs.FS, release string, accept func(*Kernel) error, caches ...stri
 		if (a.Version == release) != (b.Version == release) {
 			return map[bool]int{true: -1, false: 1}[a.Version == release]
 		}
-		return vmspec.CompareVersions(b.Version, a.Version)
+		return bootspec.CompareVersions(b.Version, a.Version)
 	})
 	for _, c := range caches {
 		c = strings.Trim(c, "/")

@@ -80,7 +80,7 @@ func (Hypervisor) EnumDescriptor() ([]byte, []int) {
 	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{0}
 }
 
-// Capability is a feature that only some hypervisors support. Package core/hypervisor has the
+// Capability is a feature that only some hypervisors support. Package vmm/hypervisor has the
 // table, and docs/hypervisors.md shows it.
 type Capability int32
 

@@ -6,7 +6,6 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/blixard/blixard/core"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/shim"
@@ -102,7 +101,7 @@ func (c *Contract) Ordered(a vmm.Action) {
 }
 
 // Observed records an observation, and returns its violations of the contract.
-func (c *Contract) Observed(o core.Observed) (broken []string) {
+func (c *Contract) Observed(o vmm.Observed) (broken []string) {
 	c.violations = nil
 	if o.Inventory == c.hasInventory {
 		c.addViolation("the inventory must come first, and once: this is an inventory: %v", o.Inventory)

@@ -13,14 +13,14 @@ import (
 
 var rewrite = flag.Bool("rewrite", false, "write the table into docs/hypervisors.md")
 
-// Update docs/hypervisors.md with go test ./core/hypervisor -rewrite.
+// Update docs/hypervisors.md with go test ./vmm/hypervisor -rewrite.
 func TestDocsMatchTable(t *testing.T) {
 	path := filepath.Join("..", "..", "docs", "hypervisors.md")
 	b, err := os.ReadFile(path)
 	if err != nil {
 		t.Fatal(err)
 	}
-	const begin, end = "<!-- table: written by go test ./core/hypervisor -rewrite -->\n", "<!-- end of the table -->"
+	const begin, end = "<!-- table: written by go test ./vmm/hypervisor -rewrite -->\n", "<!-- end of the table -->"
 	before, rest, ok := strings.Cut(string(b), begin)
 	_, after, ended := strings.Cut(rest, end)
 	if !ok || !ended {
@@ -34,7 +34,7 @@ func TestDocsMatchTable(t *testing.T) {
 		return
 	}
 	if string(b) != want {
-		t.Errorf("%s does not say what the table says: go test ./core/hypervisor -rewrite", path)
+		t.Errorf("%s does not say what the table says: go test ./vmm/hypervisor -rewrite", path)
 	}
 }
 

@@ -1,4 +1,4 @@
-// Package hosttest monitors the contract of core.Hypervisor. A [Contract] compares the actions sent
+// Package hosttest monitors the contract of a runner. A [Contract] compares the actions sent
 // to a host's runner with the runner's observations, and reports violations. The simulator uses it
 // at every event, and the real runner in each test, so both follow the same rules.
 //
@@ -6,7 +6,7 @@
 //
 //	Node ── Do(vmm.Action) ──► runner
 //	  ▲                          │
-//	  └──── core.Observed ◄──────┘      one Contract sees both, across daemon restarts
+//	  └───── vmm.Observed ◄──────┘      one Contract sees both, across daemon restarts
 //
 // A Contract tracks the unanswered actions of the current daemon, and the last report about each VM.
 //

@@ -4,7 +4,6 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/blixard/blixard/core"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/shim"
@@ -17,36 +16,36 @@ func TestContractReportsEachViolation(t *testing.T) {
 	moved := shim.Instance{UID: "1-1", Generation: 1, Index: 9, Attempt: 1}
 	start := vmm.Action{ID: 1, Verb: vmm.Start, Instance: one}
 	receive := vmm.Action{ID: 1, Verb: vmm.Receive, Instance: one}
-	done := func(id uint64) core.Observed { return core.Observed{Done: []vmm.Done{{Action: id, UID: "1-1"}}} }
-	says := func(r vmm.Report) core.Observed { return core.Observed{Reports: []vmm.Report{r}} }
+	done := func(id uint64) vmm.Observed { return vmm.Observed{Done: []vmm.Done{{Action: id, UID: "1-1"}}} }
+	says := func(r vmm.Report) vmm.Observed { return vmm.Observed{Reports: []vmm.Report{r}} }
 	lives := says(vmm.Report{Instance: one, Liveness: vmm.Alive, Ready: true})
-	comes := func(i vmm.Incoming) core.Observed {
+	comes := func(i vmm.Incoming) vmm.Observed {
 		return says(vmm.Report{Instance: one, Liveness: vmm.Alive, Incoming: i})
 	}
-	ended := func(reason string) core.Observed {
+	ended := func(reason string) vmm.Observed {
 		return says(vmm.Report{Instance: one, Liveness: vmm.Down, Exit: &vmm.Exit{Reason: reason}})
 	}
-	volumes := func(revision uint64, list ...*logv1.VolumeReport) core.Observed {
-		return core.Observed{Volumes: &logv1.VolumeInventory{Revision: revision, Volumes: list}}
+	volumes := func(revision uint64, list ...*logv1.VolumeReport) vmm.Observed {
+		return vmm.Observed{Volumes: &logv1.VolumeInventory{Revision: revision, Volumes: list}}
 	}
 	mount := start
 	mount.Assignment = &logv1.Assignment{Volumes: []*logv1.VolumeConfig{{Volume: &logv1.VolumeOrder{Uid: "v"}}}}
-	inventory := core.Observed{Inventory: true}
+	inventory := vmm.Observed{Inventory: true}
 	type life struct{} // a restart of the daemon
 	for want, story := range map[string][]any{
 		"the inventory must come first":                     {done(1)},
 		"and once":                                          {inventory, inventory},
 		"not given in this life":                            {inventory, start, life{}, inventory, done(1)},
 		"was answered already":                              {inventory, start, done(1), done(1)},
-		"is one for 1-2":                                    {inventory, start, core.Observed{Done: []vmm.Done{{Action: 1, UID: "1-2"}}}},
+		"is one for 1-2":                                    {inventory, start, vmm.Observed{Done: []vmm.Done{{Action: 1, UID: "1-2"}}}},
 		"is answered before Start (1)":                      {inventory, start, vmm.Action{ID: 2, Verb: vmm.Kill, Instance: one}, done(2)},
-		"Start of 1-1 gave a runner":                        {inventory, start, core.Observed{Done: []vmm.Done{{Action: 1, UID: "1-1", Runner: &logv1.Runner{}}}}},
+		"Start of 1-1 gave a runner":                        {inventory, start, vmm.Observed{Done: []vmm.Done{{Action: 1, UID: "1-1", Runner: &logv1.Runner{}}}}},
 		"gave no image":                                     {inventory, start, done(1), lives, vmm.Action{ID: 2, Verb: vmm.Snapshot, Instance: one}, done(2)},
-		"has an unknown result":                             {inventory, start, core.Observed{Done: []vmm.Done{{Action: 1, UID: "1-1", Unknown: true}}}},
+		"has an unknown result":                             {inventory, start, vmm.Observed{Done: []vmm.Done{{Action: 1, UID: "1-1", Unknown: true}}}},
 		"without an order to run":                           {inventory, lives},
 		"1-1@1.7#1 was dead already":                        {inventory, start, done(1), lives, vmm.Action{ID: 2, Verb: vmm.Kill, Instance: one}, done(2), lives},
 		"1-1@1.7#1 is alive, and 1-1@1.7#1 was dead":        {inventory, start, done(1), ended("Exited"), life{}, inventory, lives},
-		"has never run, and 1-1@1.7#1 was ready":            {inventory, start, done(1), lives, life{}, core.Observed{Inventory: true, Reports: []vmm.Report{{Instance: two, Liveness: vmm.Down, NeverRun: true}}}},
+		"has never run, and 1-1@1.7#1 was ready":            {inventory, start, done(1), lives, life{}, vmm.Observed{Inventory: true, Reports: []vmm.Report{{Instance: two, Liveness: vmm.Down, NeverRun: true}}}},
 		"had ended by":                                      {inventory, start, done(1), ended("Exited"), ended("Crashed")},
 		"is down, and yet":                                  {inventory, start, done(1), says(vmm.Report{Instance: one, Liveness: vmm.Down, Ready: true})},
 		"is absent, and yet":                                {inventory, says(vmm.Report{Instance: one, Paused: true})},
@@ -62,15 +61,15 @@ func TestContractReportsEachViolation(t *testing.T) {
 		"revision 0, which is outdated":                     {inventory, vmm.Action{Verb: vmm.Keep, Revision: 4}, volumes(4), volumes(0)},
 		"is absent without an error":                        {inventory, volumes(0, &logv1.VolumeReport{Uid: "v", Absent: true})},
 		"without its volume v":                              {inventory, mount, volumes(0, &logv1.VolumeReport{Uid: "v", Arriving: true}), done(1)},
-		"epoch 3 has lapsed":                                {inventory, core.Observed{Lapsed: 3}},
-		"revision 4 are kept":                               {inventory, core.Observed{Kept: 4}},
-		"the snapshot s is missing":                         {inventory, vmm.Action{Verb: vmm.KeepSnapshots, Keep: &vmm.KeepList{Revision: 4}}, core.Observed{Kept: 4, Missing: []string{"s"}}},
+		"epoch 3 has lapsed":                                {inventory, vmm.Observed{Lapsed: 3}},
+		"revision 4 are kept":                               {inventory, vmm.Observed{Kept: 4}},
+		"the snapshot s is missing":                         {inventory, vmm.Action{Verb: vmm.KeepSnapshots, Keep: &vmm.KeepList{Revision: 4}}, vmm.Observed{Kept: 4, Missing: []string{"s"}}},
 		"is carried out, and 1-1@1.7#1 is alive":            {inventory, start, done(1), lives, vmm.Action{ID: 2, Verb: vmm.Pause, Instance: two}, done(2)},
 		"is started in the files of 1-1@1.7#1":              {inventory, start, done(1), ended("Exited"), vmm.Action{ID: 2, Verb: vmm.Start, Instance: moved}, done(2)},
 		"are removed by an order for 1-1@1.9#1":             {inventory, start, done(1), ended("Exited"), vmm.Action{ID: 2, Verb: vmm.Remove, Instance: moved}, done(2)},
 		"": { // no violation
 			inventory, vmm.Action{ID: 1, Verb: vmm.Build, Instance: one}, vmm.Action{ID: 2, Verb: vmm.Receive, Instance: one}, done(2), done(1),
-			comes(vmm.Opening), comes(vmm.Loaded), life{}, core.Observed{Inventory: true, Reports: comes(vmm.Opening).Reports}, comes(vmm.Loaded),
+			comes(vmm.Opening), comes(vmm.Loaded), life{}, vmm.Observed{Inventory: true, Reports: comes(vmm.Opening).Reports}, comes(vmm.Loaded),
 			vmm.Action{ID: 1, Verb: vmm.TakeOver, Instance: one}, lives, done(1), ended("Crashed"), ended("Crashed"),
 			vmm.Action{ID: 2, Verb: vmm.Start, Instance: two}, done(2), says(vmm.Report{Instance: two, Liveness: vmm.Alive}),
 			says(vmm.Report{Instance: two, Liveness: vmm.Alive, HandedOver: 9}), says(vmm.Report{Instance: two, Liveness: vmm.Down, HandedOver: 9}),
@@ -91,7 +90,7 @@ func TestContractReportsEachViolation(t *testing.T) {
 				c.Begins()
 			case vmm.Action:
 				c.Ordered(s)
-			case core.Observed:
+			case vmm.Observed:
 				told = c.Observed(s)
 			}
 			if i == len(story)-1 && (want == "" && len(told) > 0 || want != "" && (len(told) == 0 || !strings.Contains(told[0], want))) {

@@ -1,0 +1,68 @@
+package bootspec
+
+import (
+	"cmp"
+	"slices"
+	"strconv"
+	"strings"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+// The disks of a VM with a program, by their names: the guest mounts LayerDisk over RootDisk.
+const (
+	RootDisk  = "root"
+	LayerDisk = "layer"
+)
+
+// LayerMiB returns the size of an image's writable layers. The files grow as the guest writes, so
+// hosts overcommit this space.
+func LayerMiB(i *logv1.Image) (mib uint64) {
+	for _, d := range i.GetDisks() {
+		if i.GetProgram() != nil && d.GetName() == LayerDisk && d.GetSource() == nil {
+			mib += d.GetSizeMib()
+		}
+	}
+	return mib
+}
+
+// CompareVersions compares the versions of two kernels by their numbers.
+func CompareVersions(a, b string) int {
+	numbers := func(version string) (list []int) {
+		for _, digits := range strings.FieldsFunc(version, func(r rune) bool { return r < '0' || r > '9' }) {
+			n, _ := strconv.Atoi(digits) // the largest int after an overflow
+			list = append(list, n)
+		}
+		return list
+	}
+	return cmp.Or(slices.Compare(numbers(a), numbers(b)), strings.Compare(a, b))
+}
+
+// RootOf returns the disk with the container image of a VM, or nil.
+func RootOf(i *logv1.Image) *logv1.Disk {
+	for _, d := range i.GetDisks() {
+		if i.Program != nil && d.Name == RootDisk && d.Source != nil {
+			return d
+		}
+	}
+	return nil
+}
+
+// MicrovmStateDir is where microvm.nix's host module has the directories of its VMs.
+const MicrovmStateDir = "/var/lib/microvms"
+
+// SharesStore reports whether a share is the host's Nix store, read-only. Every host allows that.
+func SharesStore(s *logv1.Share) bool { return s.ReadOnly && s.Source == "/nix/store" }
+
+// NixArtifacts returns the files that a NixOS system or a flake is built from.
+func NixArtifacts(spec *logv1.VMSpec) (list []*logv1.Artifact) {
+	for _, m := range spec.GetNixos().GetModules() {
+		if f := m.GetFile(); f != nil {
+			list = append(list, f)
+		}
+	}
+	if p := cmp.Or(spec.GetFlake().GetPacked(), spec.GetFlake().GetClosure()); p != nil {
+		list = append(list, p)
+	}
+	return list
+}

@@ -1,0 +1,29 @@
+package vmm
+
+import (
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/shim"
+)
+
+// Observed holds observations of the runner, which executes each Action.
+type Observed struct {
+	// Inventory marks the first Observed after the daemon starts. Reports then lists every VM found on
+	// this host. The host emits no action before that.
+	Inventory bool
+	Reports   []Report
+	Done      []Done
+	// Facts, when set, replaces the facts of this host.
+	Facts *logv1.HostFacts
+	// Lapsed, when not 0, is an epoch with a lease page that expired before it could be extended.
+	Lapsed uint64
+	// Prepared, when not nil, lists all Nix runners requested by Prepare that are ready.
+	Prepared []*logv1.Prepared
+	// Kept, when not 0, is the revision of a KeepList that was applied. Missing lists its snapshots
+	// that are absent or incomplete.
+	Kept    uint64
+	Missing []string
+	// Pages lists the existing lease pages, if Inventory is set.
+	Pages []shim.Page
+	// Volumes, when set, lists all volumes on this host. The node assigns the sequence number.
+	Volumes *logv1.VolumeInventory
+}

@@ -5,7 +5,9 @@ plugins:
     opt: paths=source_relative
   - local: ["go", "tool", "protoc-gen-connect-go"]
     out: proto
-    opt: paths=source_relative
+    opt:
+      - paths=source_relative
+      - simple
   - local: ["go", "run", "./proto/protoc-gen-go-wire"]
     out: proto
     opt: paths=source_relative

@@ -8,7 +8,6 @@ import (
 	"slices"
 	"time"
 
-	"connectrpc.com/connect"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/blixard/blixard/core"
@@ -29,8 +28,8 @@ var defaultLifetimes = map[blixardv1.TokenKind]time.Duration{
 	blixardv1.TokenKind_TOKEN_KIND_API:  90 * 24 * time.Hour,
 }
 
-func (s accessService) CreateToken(ctx context.Context, req *connect.Request[blixardv1.CreateTokenRequest]) (*connect.Response[blixardv1.Token], error) {
-	out, err := s.createToken(ctx, req.Msg)
+func (s accessService) CreateToken(ctx context.Context, req *blixardv1.CreateTokenRequest) (*blixardv1.Token, error) {
+	out, err := s.createToken(ctx, req)
 	return toResponse(out, "", err)
 }
 
@@ -84,7 +83,7 @@ func (s accessService) checkInvitedRole(ctx context.Context, op *logv1.CreateTok
 	return nil
 }
 
-func (s accessService) ListTokens(ctx context.Context, _ *connect.Request[blixardv1.ListTokensRequest]) (*connect.Response[blixardv1.ListTokensResponse], error) {
+func (s accessService) ListTokens(ctx context.Context, _ *blixardv1.ListTokensRequest) (*blixardv1.ListTokensResponse, error) {
 	view, err := s.readState(ctx, false)
 	if err != nil {
 		return toResponse[blixardv1.ListTokensResponse](nil, "", err)
@@ -94,12 +93,12 @@ func (s accessService) ListTokens(ctx context.Context, _ *connect.Request[blixar
 	return toResponse(&blixardv1.ListTokensResponse{Tokens: list}, "", nil)
 }
 
-func (s accessService) DeleteToken(ctx context.Context, req *connect.Request[blixardv1.DeleteTokenRequest]) (*connect.Response[blixardv1.Token], error) {
-	return submitChange(ctx, s.Server, req.Msg, &logv1.Command{Op: &logv1.Command_DeleteToken{DeleteToken: &logv1.DeleteTokenOp{Id: req.Msg.Id}}},
+func (s accessService) DeleteToken(ctx context.Context, req *blixardv1.DeleteTokenRequest) (*blixardv1.Token, error) {
+	return submitChange(ctx, s.Server, req, &logv1.Command{Op: &logv1.Command_DeleteToken{DeleteToken: &logv1.DeleteTokenOp{Id: req.Id}}},
 		func(resp *logv1.Response) *blixardv1.Token { return resource.Token(resp.GetToken()) })
 }
 
-func (s accessService) Login(ctx context.Context, _ *connect.Request[blixardv1.LoginRequest]) (*connect.Response[blixardv1.LoginResponse], error) {
+func (s accessService) Login(ctx context.Context, _ *blixardv1.LoginRequest) (*blixardv1.LoginResponse, error) {
 	resp, _, err := s.submitMutation(ctx, "", &logv1.Command{Op: &logv1.Command_Login{Login: &logv1.LoginOp{}}})
 	if err != nil {
 		return toResponse[blixardv1.LoginResponse](nil, "", err)
@@ -111,7 +110,7 @@ func (s accessService) Login(ctx context.Context, _ *connect.Request[blixardv1.L
 
 func userOf(resp *logv1.Response) *blixardv1.User { return resource.User(resp.GetUser()) }
 
-func (s accessService) ListUsers(ctx context.Context, _ *connect.Request[blixardv1.ListUsersRequest]) (*connect.Response[blixardv1.ListUsersResponse], error) {
+func (s accessService) ListUsers(ctx context.Context, _ *blixardv1.ListUsersRequest) (*blixardv1.ListUsersResponse, error) {
 	view, err := s.readState(ctx, false)
 	if err != nil {
 		return toResponse[blixardv1.ListUsersResponse](nil, "", err)
@@ -119,17 +118,17 @@ func (s accessService) ListUsers(ctx context.Context, _ *connect.Request[blixard
 	return toResponse(&blixardv1.ListUsersResponse{Users: resource.Each(view.Users(), resource.User)}, "", nil)
 }
 
-func (s accessService) SetUserRole(ctx context.Context, req *connect.Request[blixardv1.SetUserRoleRequest]) (*connect.Response[blixardv1.User], error) {
-	op := &logv1.SetRoleOp{Name: truncateForLog(req.Msg.Name), Role: logv1.Role(req.Msg.Role)}
-	return submitChange(ctx, s.Server, req.Msg, &logv1.Command{Op: &logv1.Command_SetRole{SetRole: op}}, userOf)
+func (s accessService) SetUserRole(ctx context.Context, req *blixardv1.SetUserRoleRequest) (*blixardv1.User, error) {
+	op := &logv1.SetRoleOp{Name: truncateForLog(req.Name), Role: logv1.Role(req.Role)}
+	return submitChange(ctx, s.Server, req, &logv1.Command{Op: &logv1.Command_SetRole{SetRole: op}}, userOf)
 }
 
-func (s accessService) DeleteUser(ctx context.Context, req *connect.Request[blixardv1.DeleteUserRequest]) (*connect.Response[blixardv1.User], error) {
-	return submitChange(ctx, s.Server, req.Msg, &logv1.Command{Op: &logv1.Command_DeleteUser{DeleteUser: &logv1.DeleteUserOp{Name: truncateForLog(req.Msg.Name)}}}, userOf)
+func (s accessService) DeleteUser(ctx context.Context, req *blixardv1.DeleteUserRequest) (*blixardv1.User, error) {
+	return submitChange(ctx, s.Server, req, &logv1.Command{Op: &logv1.Command_DeleteUser{DeleteUser: &logv1.DeleteUserOp{Name: truncateForLog(req.Name)}}}, userOf)
 }
 
-func (s accessService) CheckAccess(ctx context.Context, req *connect.Request[blixardv1.CheckAccessRequest]) (*connect.Response[blixardv1.CheckAccessResponse], error) {
-	right := cluster.Right(req.Msg.Verb)
+func (s accessService) CheckAccess(ctx context.Context, req *blixardv1.CheckAccessRequest) (*blixardv1.CheckAccessResponse, error) {
+	right := cluster.Right(req.Verb)
 	if right.Role() == logv1.Role_ROLE_UNSPECIFIED {
 		return toResponse[blixardv1.CheckAccessResponse](nil, "", apierr.Refuse(logv1.ErrorCode_ERROR_CODE_INVALID, "verb",
 			fmt.Sprintf("%.40q is not a right", right), "use view, operate, edit, exec, reach-host or administer"))
@@ -144,7 +143,7 @@ func (s accessService) CheckAccess(ctx context.Context, req *connect.Request[bli
 	}, "", refusalError(p.Allowed(cluster.Known)))
 }
 
-func (s accessService) GetAuthority(ctx context.Context, _ *connect.Request[blixardv1.GetAuthorityRequest]) (*connect.Response[blixardv1.Authority], error) {
+func (s accessService) GetAuthority(ctx context.Context, _ *blixardv1.GetAuthorityRequest) (*blixardv1.Authority, error) {
 	view, err := s.readState(ctx, true)
 	if err != nil {
 		return toResponse[blixardv1.Authority](nil, "", err)
@@ -157,8 +156,8 @@ func (s accessService) GetAuthority(ctx context.Context, _ *connect.Request[blix
 	return toResponse(&blixardv1.Authority{Certificate: string(ca.PEM()), ExpireTime: timestamppb.New(certificate.NotAfter)}, "", nil)
 }
 
-func (s accessService) ReplaceAuthority(ctx context.Context, req *connect.Request[blixardv1.ReplaceAuthorityRequest]) (*connect.Response[blixardv1.Authority], error) {
-	ca, err := NewAuthority(req.Msg.Ca)
+func (s accessService) ReplaceAuthority(ctx context.Context, req *blixardv1.ReplaceAuthorityRequest) (*blixardv1.Authority, error) {
+	ca, err := NewAuthority(req.Ca)
 	if err == nil {
 		_, _, err = s.submitMutation(ctx, "", &logv1.Command{Op: &logv1.Command_SetAuthority{SetAuthority: &logv1.SetAuthorityOp{Authority: ca}}})
 	}

@@ -38,11 +38,11 @@ func trusting(t *mtls.TLS) *mtls.TLS {
 
 func createToken(t *testing.T, n *node, kind blixardv1.TokenKind, name string, role blixardv1.Role) *mtls.Token {
 	t.Helper()
-	r, err := dialNodes(t, n.tls, n).API.Access.CreateToken(t.Context(), connect.NewRequest(&blixardv1.CreateTokenRequest{Kind: kind, Name: name, Role: role}))
+	r, err := dialNodes(t, n.tls, n).API.Access.CreateToken(t.Context(), &blixardv1.CreateTokenRequest{Kind: kind, Name: name, Role: role})
 	if err != nil {
 		t.Fatal(err)
 	}
-	token, err := mtls.ParseToken(r.Msg.Secret)
+	token, err := mtls.ParseToken(r.Secret)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -52,7 +52,7 @@ func createToken(t *testing.T, n *node, kind blixardv1.TokenKind, name string, r
 func loginAs(t *testing.T, n *node, name string, role blixardv1.Role) *mtls.TLS {
 	t.Helper()
 	key, token := newAuthority(t).userCert(name), createToken(t, n, blixardv1.TokenKind_TOKEN_KIND_USER, name, role)
-	if _, err := dialNodes(t, key.WithToken(token), n).API.Access.Login(t.Context(), connect.NewRequest(&blixardv1.LoginRequest{})); err != nil {
+	if _, err := dialNodes(t, key.WithToken(token), n).API.Access.Login(t.Context(), &blixardv1.LoginRequest{}); err != nil {
 		t.Fatal(err)
 	}
 	return key
@@ -113,7 +113,7 @@ func TestGateOpensOnlyThePathsOfACaller(t *testing.T) {
 	server, host, other, removed := &node{log: quiet}, &node{hostOnly: true, log: quiet}, &node{hostOnly: true}, &node{hostOnly: true}
 	startCluster(t, ca.nodeCert, server, host, other, removed)
 	admin := loginAs(t, server, "ann", blixardv1.Role_ROLE_ADMIN)
-	if _, err := dialNodes(t, admin, server).API.Cluster.RemoveNode(t.Context(), connect.NewRequest(&blixardv1.RemoveNodeRequest{Name: removed.name})); err != nil {
+	if _, err := dialNodes(t, admin, server).API.Cluster.RemoveNode(t.Context(), &blixardv1.RemoveNodeRequest{Name: removed.name}); err != nil {
 		t.Fatal(err)
 	}
 	invitation := createToken(t, server, blixardv1.TokenKind_TOKEN_KIND_NODE, "", 0)
@@ -175,7 +175,7 @@ func TestLogHasOnlyTheHashOfAToken(t *testing.T) {
 	n := &node{}
 	w := startCluster(t, newAuthority(t).nodeCert, n)
 	token := createToken(t, n, blixardv1.TokenKind_TOKEN_KIND_API, "ci", blixardv1.Role_ROLE_EDITOR)
-	_, err := dialNodes(t, token.TLS(), n).API.VM.DeleteVM(t.Context(), connect.NewRequest(&blixardv1.DeleteVMRequest{Name: "web"}))
+	_, err := dialNodes(t, token.TLS(), n).API.VM.DeleteVM(t.Context(), &blixardv1.DeleteVMRequest{Name: "web"})
 	if log := fmt.Sprint(w.cmds); strings.Count(log, token.Hash()) != 2 || strings.Contains(log, token.Secret) || strings.Contains(log, token.String()) {
 		t.Errorf("the log after the answer %v: %s", err, log)
 	}
@@ -185,7 +185,7 @@ func TestHostPassesUsersOnAndCannotSpeakForThem(t *testing.T) {
 	t.Parallel()
 	server, host := &node{}, &node{hostOnly: true}
 	w := startCluster(t, newAuthority(t).nodeCert, server, host)
-	create := connect.NewRequest(&blixardv1.CreateVMRequest{Name: "web", Spec: publicSpec()})
+	create := &blixardv1.CreateVMRequest{Name: "web", Spec: publicSpec()}
 	if _, err := dialNodes(t, loginAs(t, server, "ann", blixardv1.Role_ROLE_ADMIN), host).API.VM.CreateVM(t.Context(), create); err != nil {
 		t.Fatal(err)
 	}
@@ -194,8 +194,9 @@ func TestHostPassesUsersOnAndCannotSpeakForThem(t *testing.T) {
 		t.Errorf("the principal is %q", got)
 	}
 	for _, user := range []string{"", "0", "ann", "../n1/0"} {
-		create.Header().Set(localUserHeader, user)
-		if _, err := dialNodes(t, host.tls, server).API.VM.CreateVM(t.Context(), create); !isDenial(err) {
+		ctx, call := connect.NewClientContext(t.Context())
+		call.RequestHeader().Set(localUserHeader, user)
+		if _, err := dialNodes(t, host.tls, server).API.VM.CreateVM(ctx, create); !isDenial(err) {
 			t.Errorf("a host as %q: %v", user, err)
 		}
 	}
@@ -226,12 +227,12 @@ func TestInvitationIsSpentByTheFirstKey(t *testing.T) {
 	startCluster(t, ca.nodeCert, n)
 	token, first := createToken(t, n, blixardv1.TokenKind_TOKEN_KIND_NODE, "", 0), ca.userCert("new")
 	join := func(key *mtls.TLS, address string) (uint64, error) {
-		r, err := memberClient(dialNodes(t, key.WithToken(token), n)).AddMember(t.Context(), connect.NewRequest(&logv1.AddMemberRequest{
-			Name: "n2", AnyName: true, Address: address, Host: true, Level: cluster.Level}))
+		r, err := memberClient(dialNodes(t, key.WithToken(token), n)).AddMember(t.Context(), &logv1.AddMemberRequest{
+			Name: "n2", AnyName: true, Address: address, Host: true, Level: cluster.Level})
 		if err != nil {
 			return 0, err
 		}
-		return r.Msg.NodeId, key.Install(r.Msg.Certificates)
+		return r.NodeId, key.Install(r.Certificates)
 	}
 	if _, err := join(first, n.address); connect.CodeOf(err) != connect.CodeAlreadyExists {
 		t.Errorf("the address of a server: %v", err)
@@ -252,11 +253,11 @@ func TestStreamEndsWhenItsUserIsRemoved(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	stream, err := dialNodes(t, loginAs(t, n, "ann", blixardv1.Role_ROLE_VIEWER), n).API.Watch.Watch(ctx,
-		connect.NewRequest(&blixardv1.WatchRequest{Kinds: []blixardv1.Kind{blixardv1.Kind_KIND_NODE}}))
+		&blixardv1.WatchRequest{Kinds: []blixardv1.Kind{blixardv1.Kind_KIND_NODE}})
 	if err != nil || !stream.Receive() {
 		t.Fatal(err, stream.Err())
 	}
-	if _, err := dialNodes(t, n.tls, n).API.Access.DeleteUser(ctx, connect.NewRequest(&blixardv1.DeleteUserRequest{Name: "ann"})); err != nil {
+	if _, err := dialNodes(t, n.tls, n).API.Access.DeleteUser(ctx, &blixardv1.DeleteUserRequest{Name: "ann"}); err != nil {
 		t.Fatal(err)
 	}
 	for stream.Receive() {
@@ -272,7 +273,7 @@ func TestLargeChangesOfOneUserStayOutOfTheLog(t *testing.T) {
 	w := startCluster(t, newAuthority(t).nodeCert, n)
 	ann, bob := dialNodes(t, loginAs(t, n, "ann", blixardv1.Role_ROLE_ADMIN), n), dialNodes(t, loginAs(t, n, "bob", blixardv1.Role_ROLE_ADMIN), n)
 	send := func(c *client.Client, size int) connect.Code {
-		_, err := c.API.VM.DeleteVM(t.Context(), connect.NewRequest(&blixardv1.DeleteVMRequest{Name: "web", Uid: strings.Repeat("x", size)}))
+		_, err := c.API.VM.DeleteVM(t.Context(), &blixardv1.DeleteVMRequest{Name: "web", Uid: strings.Repeat("x", size)})
 		return connect.CodeOf(err)
 	}
 	before, sent := len(w.cmds), 0
@@ -299,7 +300,7 @@ func TestPatientUserCannotFillTheState(t *testing.T) {
 		large.Annotations[fmt.Sprint("a", i)] = strings.Repeat("x", 4096)
 	}
 	create := func(name string) error {
-		_, err := ann.CreateVolume(t.Context(), connect.NewRequest(&blixardv1.CreateVolumeRequest{Name: name, Spec: &blixardv1.VolumeSpec{SizeBytes: 1 << 20}}))
+		_, err := ann.CreateVolume(t.Context(), &blixardv1.CreateVolumeRequest{Name: name, Spec: &blixardv1.VolumeSpec{SizeBytes: 1 << 20}})
 		return err
 	}
 	for i := range 511 { // 128 MiB, without the hours that the rate limit requires
@@ -312,7 +313,7 @@ func TestPatientUserCannotFillTheState(t *testing.T) {
 	if err := create("more"); connect.CodeOf(err) != connect.CodeResourceExhausted || len(w.cmds) != entries {
 		t.Fatalf("%d new entries: %v", len(w.cmds)-entries, err)
 	}
-	if _, err := ann.DeleteVolume(t.Context(), connect.NewRequest(&blixardv1.DeleteVolumeRequest{Name: "v0"})); err != nil {
+	if _, err := ann.DeleteVolume(t.Context(), &blixardv1.DeleteVolumeRequest{Name: "v0"}); err != nil {
 		t.Fatal(err)
 	}
 	if err := create("more"); err != nil {
@@ -345,7 +346,7 @@ func TestRefusedCredentialIsReportedAtOnce(t *testing.T) {
 		"400 Bad Request":      nil,
 	} {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-		_, err := dialNodes(t, tls, n, n).API.VM.DeleteVM(ctx, connect.NewRequest(&blixardv1.DeleteVMRequest{Name: "web"}))
+		_, err := dialNodes(t, tls, n, n).API.VM.DeleteVM(ctx, &blixardv1.DeleteVMRequest{Name: "web"})
 		if err == nil || ctx.Err() != nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("want %q: %v, %v", want, err, ctx.Err())
 		}

@@ -98,7 +98,7 @@ func TestRequestsAreInTheLog(t *testing.T) {
 
 	id := client.NewRequestID(w.index)
 	create := &blixardv1.CreateVMRequest{Name: "web", Spec: publicSpec(), RequestId: strings.ToUpper(id)}
-	created, err := c.API.VM.CreateVM(ctx, connect.NewRequest(create))
+	created, err := c.API.VM.CreateVM(ctx, create)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -119,11 +119,11 @@ func TestRequestsAreInTheLog(t *testing.T) {
 		}
 	}
 	if placed == 0 {
-		t.Errorf("no event of %v has the revision of %v: %v", created.Msg, l[0], news.Events)
+		t.Errorf("no event of %v has the revision of %v: %v", created, l[0], news.Events)
 	}
 
 	// A rejected request without an id from the caller.
-	_, err = c.API.VM.CreateVM(ctx, connect.NewRequest(&blixardv1.CreateVMRequest{Name: "web", Spec: publicSpec()}))
+	_, err = c.API.VM.CreateVM(ctx, &blixardv1.CreateVMRequest{Name: "web", Spec: publicSpec()})
 	_, given := apierr.Refused(err)
 	l = log.awaitRequests(t, "CreateVM", 2)
 	has(l[1], map[string]any{"level": "INFO", "request_id": given, "code": "already_exists"})
@@ -131,13 +131,13 @@ func TestRequestsAreInTheLog(t *testing.T) {
 		t.Errorf("a refusal under %q: %v", given, l[1])
 	}
 	// A request that is rejected before it is submitted is logged with its truncated id.
-	if _, err = c.API.VM.StopVM(ctx, connect.NewRequest(&blixardv1.StopVMRequest{Name: "web", RequestId: strings.Repeat("x", 5000)})); err == nil {
+	if _, err = c.API.VM.StopVM(ctx, &blixardv1.StopVMRequest{Name: "web", RequestId: strings.Repeat("x", 5000)}); err == nil {
 		t.Error("that is no request id")
 	}
 	l = log.awaitRequests(t, "StopVM", 1)
 	has(l[0], map[string]any{"level": "INFO", "request_id": strings.Repeat("x", 1000) + "...", "code": "invalid_argument"})
 
-	if _, err := c.API.VM.GetVM(ctx, connect.NewRequest(&blixardv1.GetVMRequest{Name: "web"})); err != nil {
+	if _, err := c.API.VM.GetVM(ctx, &blixardv1.GetVMRequest{Name: "web"}); err != nil {
 		t.Fatal(err)
 	}
 	has(log.awaitRequests(t, "GetVM", 1)[0], map[string]any{"level": "DEBUG", "code": "ok", "request_id": nil})
@@ -145,12 +145,12 @@ func TestRequestsAreInTheLog(t *testing.T) {
 	n.outside = true
 	n.mu.Unlock()
 	c = dialNodes(t, nil, n) // a new connection counts as a local one
-	if _, err := c.API.Cluster.JoinCluster(ctx, connect.NewRequest(&blixardv1.JoinClusterRequest{Token: mtls.NewToken(testCA, []string{"127.0.0.1:1"}).String()})); connect.CodeOf(err) != connect.CodeInternal {
+	if _, err := c.API.Cluster.JoinCluster(ctx, &blixardv1.JoinClusterRequest{Token: mtls.NewToken(testCA, []string{"127.0.0.1:1"}).String()}); connect.CodeOf(err) != connect.CodeInternal {
 		t.Fatalf("join: %v", err)
 	}
 	has(log.awaitRequests(t, "JoinCluster", 1)[0], map[string]any{"level": "WARN", "code": "internal", "error": "not here"})
 
-	watching, err := c.API.Watch.Watch(ctx, connect.NewRequest(&blixardv1.WatchRequest{}))
+	watching, err := c.API.Watch.Watch(ctx, &blixardv1.WatchRequest{})
 	if err == nil {
 		watching.Receive()
 		err = watching.Err()
@@ -171,7 +171,7 @@ func TestHandlerPanicIsLogged(t *testing.T) {
 	startCluster(t, noTLS, n)
 	one, cancel := context.WithTimeout(t.Context(), 3*time.Second)
 	defer cancel()
-	_, err := dialNodes(t, nil, n).API.VM.CreateVM(one, connect.NewRequest(&blixardv1.CreateVMRequest{Name: "web", Spec: publicSpec()}))
+	_, err := dialNodes(t, nil, n).API.VM.CreateVM(one, &blixardv1.CreateVMRequest{Name: "web", Spec: publicSpec()})
 	n.server.http.ErrorLog.Print("http: TLS handshake error from 127.0.0.1:1: EOF")
 	log.mu.Lock()
 	defer log.mu.Unlock()

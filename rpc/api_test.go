@@ -45,11 +45,11 @@ func TestUpdateVMChangesOnlyGivenFields(t *testing.T) {
 	c, ctx := vmClient(n), t.Context()
 	update := func(m *blixardv1.UpdateVMRequest) (*blixardv1.VM, error) {
 		m.Name = "web"
-		resp, err := c.UpdateVM(ctx, connect.NewRequest(m))
+		resp, err := c.UpdateVM(ctx, m)
 		if err != nil {
 			return nil, err
 		}
-		return resp.Msg, nil
+		return resp, nil
 	}
 	must := func(m *blixardv1.UpdateVMRequest) *blixardv1.VM {
 		t.Helper()
@@ -60,11 +60,10 @@ func TestUpdateVMChangesOnlyGivenFields(t *testing.T) {
 		return vm
 	}
 	spec := publicSpec()
-	created, err := c.CreateVM(ctx, connect.NewRequest(&blixardv1.CreateVMRequest{Name: "web", Spec: spec, Labels: map[string]string{"app": "web", "env": "test"}}))
+	vm, err := c.CreateVM(ctx, &blixardv1.CreateVMRequest{Name: "web", Spec: spec, Labels: map[string]string{"app": "web", "env": "test"}})
 	if err != nil {
 		t.Fatal(err)
 	}
-	vm := created.Msg
 	if !proto.Equal(vm.Spec, spec) || vm.EffectiveSpec.Vcpus != 1 || vm.EffectiveSpec.MemoryBytes != 512<<20 {
 		t.Errorf("the spec is %v, with defaults %v", vm.Spec, vm.EffectiveSpec)
 	}
@@ -110,12 +109,12 @@ func TestUpdateVMChangesOnlyGivenFields(t *testing.T) {
 	}
 
 	// A request with another uid doesn't change a VM of the same name.
-	_, err = c.StopVM(ctx, connect.NewRequest(&blixardv1.StopVMRequest{Name: "web", Uid: "1-1"}))
+	_, err = c.StopVM(ctx, &blixardv1.StopVMRequest{Name: "web", Uid: "1-1"})
 	refusedAs(t, err, connect.CodeAborted, "Conflict")
 
 	checked := must(&blixardv1.UpdateVMRequest{Labels: map[string]string{"x": "y"}, ValidateOnly: true})
-	now, err := c.GetVM(ctx, connect.NewRequest(&blixardv1.GetVMRequest{Name: "web"}))
-	if err != nil || checked.Labels["x"] != "y" || now.Msg.Labels["x"] != "" {
+	now, err := c.GetVM(ctx, &blixardv1.GetVMRequest{Name: "web"})
+	if err != nil || checked.Labels["x"] != "y" || now.Labels["x"] != "" {
 		t.Errorf("validate_only: %v, and then %v (%v)", checked.Labels, now, err)
 	}
 }
@@ -128,18 +127,18 @@ func TestLargestVMIsReadable(t *testing.T) {
 	c := blixardv1connect.NewVMServiceClient(h2cClient(), "http://"+n.address, connect.WithGRPC(), connect.WithReadMaxBytes(4<<20))
 	module := &blixardv1.NixosModule{Source: &blixardv1.NixosModule_Inline{Inline: "{ }" + strings.Repeat(" ", 256<<10-3)}}
 	spec := &blixardv1.VMSpec{Source: &blixardv1.VMSpec_Nixos{Nixos: &blixardv1.Nixos{Modules: []*blixardv1.NixosModule{module}, Init: strings.Repeat("#", 64<<10)}}}
-	if _, err := c.CreateVM(ctx, connect.NewRequest(&blixardv1.CreateVMRequest{Name: "web", Spec: spec})); err != nil {
+	if _, err := c.CreateVM(ctx, &blixardv1.CreateVMRequest{Name: "web", Spec: spec}); err != nil {
 		t.Fatal(err)
 	}
 	for i := range uint32(6) {
-		if _, err := c.UpdateVM(ctx, connect.NewRequest(&blixardv1.UpdateVMRequest{Name: "web", Spec: &blixardv1.VMSpec{Vcpus: 2 + i}})); err != nil {
+		if _, err := c.UpdateVM(ctx, &blixardv1.UpdateVMRequest{Name: "web", Spec: &blixardv1.VMSpec{Vcpus: 2 + i}}); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if r, err := c.ListVMs(ctx, connect.NewRequest(&blixardv1.ListVMsRequest{})); err != nil || len(r.Msg.Vms) != 1 {
+	if r, err := c.ListVMs(ctx, &blixardv1.ListVMsRequest{}); err != nil || len(r.Vms) != 1 {
 		t.Error(r, err)
 	}
-	if r, err := c.ListVMGenerations(ctx, connect.NewRequest(&blixardv1.ListVMGenerationsRequest{Name: "web"})); err != nil || len(r.Msg.Generations) != 6 {
+	if r, err := c.ListVMGenerations(ctx, &blixardv1.ListVMGenerationsRequest{Name: "web"}); err != nil || len(r.Generations) != 6 {
 		t.Error(r, err)
 	}
 }
@@ -150,11 +149,11 @@ func TestServerChoosesNames(t *testing.T) {
 	c := vmClient(n)
 	names := map[string]bool{}
 	for range 3 {
-		resp, err := c.CreateVM(t.Context(), connect.NewRequest(&blixardv1.CreateVMRequest{NamePrefix: "job-", Spec: publicSpec()}))
+		resp, err := c.CreateVM(t.Context(), &blixardv1.CreateVMRequest{NamePrefix: "job-", Spec: publicSpec()})
 		if err != nil {
 			t.Fatal(err)
 		}
-		names[resp.Msg.Name] = strings.HasPrefix(resp.Msg.Name, "job-")
+		names[resp.Name] = strings.HasPrefix(resp.Name, "job-")
 	}
 	if len(names) != 3 || slices.Contains(slices.Collect(maps.Values(names)), false) {
 		t.Errorf("names %v", names)
@@ -172,13 +171,13 @@ func TestListsHavePages(t *testing.T) {
 	events := blixardv1connect.NewEventServiceClient(http.DefaultClient, base)
 	for i := range 5 {
 		labels := map[string]string{"even": fmt.Sprint(i%2 == 0)}
-		if _, err := vms.CreateVM(ctx, connect.NewRequest(&blixardv1.CreateVMRequest{Name: fmt.Sprint("vm", i), Labels: labels, Spec: publicSpec()})); err != nil {
+		if _, err := vms.CreateVM(ctx, &blixardv1.CreateVMRequest{Name: fmt.Sprint("vm", i), Labels: labels, Spec: publicSpec()}); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := volumes.CreateVolume(ctx, connect.NewRequest(&blixardv1.CreateVolumeRequest{Name: fmt.Sprint("vol", i), Labels: labels, Spec: &blixardv1.VolumeSpec{SizeBytes: 1 << 20}})); err != nil {
+		if _, err := volumes.CreateVolume(ctx, &blixardv1.CreateVolumeRequest{Name: fmt.Sprint("vol", i), Labels: labels, Spec: &blixardv1.VolumeSpec{SizeBytes: 1 << 20}}); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := networks.CreateNetwork(ctx, connect.NewRequest(&blixardv1.CreateNetworkRequest{Name: fmt.Sprint("net", i), Labels: labels, Spec: &blixardv1.NetworkSpec{Cidr: fmt.Sprintf("10.%d.0.0/24", i)}})); err != nil {
+		if _, err := networks.CreateNetwork(ctx, &blixardv1.CreateNetworkRequest{Name: fmt.Sprint("net", i), Labels: labels, Spec: &blixardv1.NetworkSpec{Cidr: fmt.Sprintf("10.%d.0.0/24", i)}}); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -196,65 +195,65 @@ func TestListsHavePages(t *testing.T) {
 			if token == "" {
 				return all
 			}
-			vms.UpdateVM(ctx, connect.NewRequest(&blixardv1.UpdateVMRequest{Name: "vm1", Labels: map[string]string{"at": fmt.Sprint(revision)}}))
+			vms.UpdateVM(ctx, &blixardv1.UpdateVMRequest{Name: "vm1", Labels: map[string]string{"at": fmt.Sprint(revision)}})
 		}
 	}
 	got := pages(func(token string) (names []string, next string, revision uint64, err error) {
-		r, err := vms.ListVMs(ctx, connect.NewRequest(&blixardv1.ListVMsRequest{PageSize: 2, PageToken: token, Labels: even}))
+		r, err := vms.ListVMs(ctx, &blixardv1.ListVMsRequest{PageSize: 2, PageToken: token, Labels: even})
 		if err != nil {
 			return nil, "", 0, err
 		}
-		for _, vm := range r.Msg.Vms {
+		for _, vm := range r.Vms {
 			names = append(names, vm.Name)
 		}
-		return names, r.Msg.NextPageToken, r.Msg.Revision, nil
+		return names, r.NextPageToken, r.Revision, nil
 	})
 	if want := []string{"vm0", "vm2", "vm4"}; !slices.Equal(got, want) {
 		t.Errorf("VMs %v, want %v", got, want)
 	}
 	got = pages(func(token string) (names []string, next string, revision uint64, err error) {
-		r, err := volumes.ListVolumes(ctx, connect.NewRequest(&blixardv1.ListVolumesRequest{PageSize: 2, PageToken: token, Labels: even}))
+		r, err := volumes.ListVolumes(ctx, &blixardv1.ListVolumesRequest{PageSize: 2, PageToken: token, Labels: even})
 		if err != nil {
 			return nil, "", 0, err
 		}
-		for _, v := range r.Msg.Volumes {
+		for _, v := range r.Volumes {
 			names = append(names, v.Name)
 		}
-		return names, r.Msg.NextPageToken, r.Msg.Revision, nil
+		return names, r.NextPageToken, r.Revision, nil
 	})
 	if want := []string{"vol0", "vol2", "vol4"}; !slices.Equal(got, want) {
 		t.Errorf("volumes %v, want %v", got, want)
 	}
 	got = pages(func(token string) (names []string, next string, revision uint64, err error) {
-		r, err := networks.ListNetworks(ctx, connect.NewRequest(&blixardv1.ListNetworksRequest{PageSize: 2, PageToken: token}))
+		r, err := networks.ListNetworks(ctx, &blixardv1.ListNetworksRequest{PageSize: 2, PageToken: token})
 		if err != nil {
 			return nil, "", 0, err
 		}
-		for _, v := range r.Msg.Networks {
+		for _, v := range r.Networks {
 			names = append(names, v.Name)
 		}
-		return names, r.Msg.NextPageToken, r.Msg.Revision, nil
+		return names, r.NextPageToken, r.Revision, nil
 	})
 	if want := []string{"net0", "net1", "net2", "net3", "net4"}; !slices.Equal(got, want) {
 		t.Errorf("networks %v, want %v", got, want)
 	}
 	got = pages(func(token string) (names []string, next string, revision uint64, err error) {
-		r, err := events.ListEvents(ctx, connect.NewRequest(&blixardv1.ListEventsRequest{PageSize: 2, PageToken: token}))
+		r, err := events.ListEvents(ctx, &blixardv1.ListEventsRequest{PageSize: 2, PageToken: token})
 		if err != nil {
 			return nil, "", 0, err
 		}
-		for _, e := range r.Msg.Events {
+		for _, e := range r.Events {
 			if e.Vm != "" && e.VmUid == "" {
 				t.Errorf("%s of %s has no uid", e.Type, e.Vm)
 			}
 			names = append(names, fmt.Sprint(e.Revision, e.Type, e.Vm, e.Message))
 		}
-		return names, r.Msg.NextPageToken, r.Msg.Revision, nil
+		return names, r.NextPageToken, r.Revision, nil
 	})
 	if len(got) < 15 || len(slices.Compact(slices.Clone(got))) != len(got) || !slices.ContainsFunc(got, func(s string) bool { return strings.Contains(s, "VMPlacedvm4") }) {
 		t.Errorf("events %v", got)
 	}
-	_, err := vms.ListVMs(ctx, connect.NewRequest(&blixardv1.ListVMsRequest{PageToken: "?"}))
+	_, err := vms.ListVMs(ctx, &blixardv1.ListVMsRequest{PageToken: "?"})
 	refusedAs(t, err, connect.CodeInvalidArgument, "Invalid")
 }
 
@@ -265,7 +264,7 @@ func TestWatchFollowsLabels(t *testing.T) {
 	c := vmClient(n)
 	web := map[string]string{"app": "web"}
 	for name, labels := range map[string]map[string]string{"a": web, "b": nil} {
-		if _, err := c.CreateVM(t.Context(), connect.NewRequest(&blixardv1.CreateVMRequest{Name: name, Labels: labels, Spec: publicSpec()})); err != nil {
+		if _, err := c.CreateVM(t.Context(), &blixardv1.CreateVMRequest{Name: name, Labels: labels, Spec: publicSpec()}); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -295,16 +294,16 @@ func TestWatchFollowsLabels(t *testing.T) {
 		}
 	}
 	until(`"name":"a"`)
-	c.UpdateVM(t.Context(), connect.NewRequest(&blixardv1.UpdateVMRequest{Name: "b", Labels: web}))
+	c.UpdateVM(t.Context(), &blixardv1.UpdateVMRequest{Name: "b", Labels: web})
 	until(`"vms":[{"name":"b"`)
-	c.UpdateVM(t.Context(), connect.NewRequest(&blixardv1.UpdateVMRequest{Name: "a", UpdateMask: []string{"labels.app"}}))
+	c.UpdateVM(t.Context(), &blixardv1.UpdateVMRequest{Name: "a", UpdateMask: []string{"labels.app"}})
 	until(`"removed":[{"kind":"KIND_VM","name":"a"`)
 	volumes := blixardv1connect.NewVolumeServiceClient(http.DefaultClient, "http://"+n.address)
-	volumes.CreateVolume(t.Context(), connect.NewRequest(&blixardv1.CreateVolumeRequest{Name: "data", Labels: web, Spec: &blixardv1.VolumeSpec{SizeBytes: 1 << 30}}))
+	volumes.CreateVolume(t.Context(), &blixardv1.CreateVolumeRequest{Name: "data", Labels: web, Spec: &blixardv1.VolumeSpec{SizeBytes: 1 << 30}})
 	until(`"volumes":[{"name":"data"`)
-	volumes.DeleteVolume(t.Context(), connect.NewRequest(&blixardv1.DeleteVolumeRequest{Name: "data"}))
+	volumes.DeleteVolume(t.Context(), &blixardv1.DeleteVolumeRequest{Name: "data"})
 	until(`"removed":[{"kind":"KIND_VOLUME","name":"data"`)
-	c.DeleteVM(t.Context(), connect.NewRequest(&blixardv1.DeleteVMRequest{Name: "b"}))
+	c.DeleteVM(t.Context(), &blixardv1.DeleteVMRequest{Name: "b"})
 	until(`"removed":[{"kind":"KIND_VM","name":"b"`)
 
 	bad, err := http.Get("http://" + n.address + "/v1/watch?kind=vms")
@@ -325,17 +324,17 @@ func TestWatchFollowsNode(t *testing.T) {
 	w.bootHost(b.id)
 	spec := publicSpec()
 	spec.OnHostLoss = blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE
-	vm, err := vmClient(a).CreateVM(t.Context(), connect.NewRequest(&blixardv1.CreateVMRequest{Name: "web", Spec: spec}))
+	vm, err := vmClient(a).CreateVM(t.Context(), &blixardv1.CreateVMRequest{Name: "web", Spec: spec})
 	if err != nil {
 		t.Fatal(err)
 	}
 	from, to := a, b
-	if vm.Msg.Status.Node == b.name {
+	if vm.Status.Node == b.name {
 		from, to = b, a
 	}
 	watch := func(n *node) *connect.ServerStreamForClient[blixardv1.WatchResponse] {
 		stream, err := blixardv1connect.NewWatchServiceClient(http.DefaultClient, "http://"+a.address).Watch(t.Context(),
-			connect.NewRequest(&blixardv1.WatchRequest{Kinds: []blixardv1.Kind{blixardv1.Kind_KIND_VM}, Node: n.name}))
+			&blixardv1.WatchRequest{Kinds: []blixardv1.Kind{blixardv1.Kind_KIND_VM}, Node: n.name})
 		if err != nil || !stream.Receive() {
 			t.Fatal(err, stream.Err())
 		}
@@ -351,7 +350,7 @@ func TestWatchFollowsNode(t *testing.T) {
 	w.mu.Unlock()
 	for len(leaves.Msg().Removed) == 0 && leaves.Receive() {
 	}
-	if r := leaves.Msg().Removed; len(r) != 1 || r[0].Uid != vm.Msg.Uid {
+	if r := leaves.Msg().Removed; len(r) != 1 || r[0].Uid != vm.Uid {
 		t.Errorf("the node that is lost removes %v (%v)", r, leaves.Err())
 	}
 	for len(comes.Msg().Vms) == 0 && comes.Receive() {
@@ -366,17 +365,16 @@ func TestWaitVM(t *testing.T) {
 	w := startCluster(t, noTLS, n)
 	w.bootHost(n.id)
 	c, ctx := vmClient(n), t.Context()
-	created, err := c.CreateVM(ctx, connect.NewRequest(&blixardv1.CreateVMRequest{Name: "web", Spec: publicSpec()}))
+	vm, err := c.CreateVM(ctx, &blixardv1.CreateVMRequest{Name: "web", Spec: publicSpec()})
 	if err != nil {
 		t.Fatal(err)
 	}
-	vm := created.Msg
 	wait := func(condition blixardv1.VMCondition, revision uint64, timeout time.Duration) (*blixardv1.VM, error) {
-		r, err := c.WaitVM(ctx, connect.NewRequest(&blixardv1.WaitVMRequest{Name: "web", Uid: vm.Uid, Revision: revision, Condition: condition, Timeout: durationpb.New(timeout)}))
+		r, err := c.WaitVM(ctx, &blixardv1.WaitVMRequest{Name: "web", Uid: vm.Uid, Revision: revision, Condition: condition, Timeout: durationpb.New(timeout)})
 		if err != nil {
 			return nil, err
 		}
-		return r.Msg, nil
+		return r, nil
 	}
 	// report has the host report that it has acted on the VM's newest assignment.
 	report := func(phase logv1.Phase, attempt uint32) {
@@ -408,21 +406,21 @@ func TestWaitVM(t *testing.T) {
 	refusedAs(t, err, connect.CodeInvalidArgument, "Invalid")
 
 	// A restart is observed when the VM has been started again.
-	restarted, err := c.RestartVM(ctx, connect.NewRequest(&blixardv1.RestartVMRequest{Name: "web"}))
+	restarted, err := c.RestartVM(ctx, &blixardv1.RestartVMRequest{Name: "web"})
 	if err != nil {
 		t.Fatal(err)
 	}
 	report(logv1.Phase_PHASE_RUNNING, 1)
-	_, err = wait(blixardv1.VMCondition_VM_CONDITION_RUNNING, restarted.Msg.Revision, 100*time.Millisecond)
+	_, err = wait(blixardv1.VMCondition_VM_CONDITION_RUNNING, restarted.Revision, 100*time.Millisecond)
 	refusedAs(t, err, connect.CodeDeadlineExceeded, "TimedOut")
 	report(logv1.Phase_PHASE_RUNNING, 2)
-	if _, err := wait(blixardv1.VMCondition_VM_CONDITION_RUNNING, restarted.Msg.Revision, time.Minute); err != nil {
+	if _, err := wait(blixardv1.VMCondition_VM_CONDITION_RUNNING, restarted.Revision, time.Minute); err != nil {
 		t.Fatal(err)
 	}
 
 	_, err = wait(blixardv1.VMCondition_VM_CONDITION_STOPPED, 0, time.Minute)
 	refusedAs(t, err, connect.CodeFailedPrecondition, "FailedPrecondition")
-	if _, err := c.DeleteVM(ctx, connect.NewRequest(&blixardv1.DeleteVMRequest{Name: "web"})); err != nil {
+	if _, err := c.DeleteVM(ctx, &blixardv1.DeleteVMRequest{Name: "web"}); err != nil {
 		t.Fatal(err)
 	}
 	_, err = wait(blixardv1.VMCondition_VM_CONDITION_RUNNING, 0, time.Minute)
@@ -437,29 +435,29 @@ func TestRequestIDsBelongToCalls(t *testing.T) {
 	startCluster(t, noTLS, n)
 	c, ctx := dialNodes(t, nil, n), t.Context()
 	createVM(n.world, "web")
-	stop, start := connect.NewRequest(&blixardv1.StopVMRequest{Name: "web"}), connect.NewRequest(&blixardv1.StartVMRequest{Name: "web"})
+	stop, start := &blixardv1.StopVMRequest{Name: "web"}, &blixardv1.StartVMRequest{Name: "web"}
 	for range 2 {
-		if vm, err := c.API.VM.StopVM(ctx, stop); err != nil || vm.Msg.DesiredState != blixardv1.DesiredState_DESIRED_STATE_STOPPED {
+		if vm, err := c.API.VM.StopVM(ctx, stop); err != nil || vm.DesiredState != blixardv1.DesiredState_DESIRED_STATE_STOPPED {
 			t.Fatal(vm, err)
 		}
-		if vm, err := c.API.VM.StartVM(ctx, start); err != nil || vm.Msg.DesiredState != blixardv1.DesiredState_DESIRED_STATE_RUNNING {
+		if vm, err := c.API.VM.StartVM(ctx, start); err != nil || vm.DesiredState != blixardv1.DesiredState_DESIRED_STATE_RUNNING {
 			t.Fatal(vm, err)
 		}
 	}
-	if stop.Msg.RequestId != "" {
-		t.Errorf("the message has the request id %s", stop.Msg.RequestId)
+	if stop.RequestId != "" {
+		t.Errorf("the message has the request id %s", stop.RequestId)
 	}
 	const calls = 20
 	message, names := &blixardv1.CreateVMRequest{NamePrefix: "job-", Spec: publicSpec()}, make(chan string, calls)
 	for range calls {
 		go func() {
-			vm, err := c.API.VM.CreateVM(ctx, connect.NewRequest(message))
+			vm, err := c.API.VM.CreateVM(ctx, message)
 			if err != nil {
 				t.Error(err)
 				names <- ""
 				return
 			}
-			names <- vm.Msg.Name
+			names <- vm.Name
 		}()
 	}
 	different := map[string]bool{}
@@ -543,6 +541,6 @@ func TestPublicAPIImportsNothingInternal(t *testing.T) {
 func TestConfirmNodeOffChecksUID(t *testing.T) {
 	n := &node{}
 	startCluster(t, noTLS, n).bootHost(n.id)
-	_, err := dialNodes(t, nil, n).API.Node.ConfirmNodeOff(t.Context(), connect.NewRequest(&blixardv1.ConfirmNodeOffRequest{Name: n.name, Uid: "99"}))
+	_, err := dialNodes(t, nil, n).API.Node.ConfirmNodeOff(t.Context(), &blixardv1.ConfirmNodeOffRequest{Name: n.name, Uid: "99"})
 	refusedAs(t, err, connect.CodeAborted, "Conflict")
 }

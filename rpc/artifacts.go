@@ -269,11 +269,11 @@ func announceArtifact(ctx context.Context, b Backend, op *logv1.AnnounceOp) (*lo
 	}
 }
 
-func (s artifacts) Download(ctx context.Context, req *connect.Request[logv1.DownloadRequest], stream *connect.ServerStream[logv1.DownloadResponse]) error {
-	if req.Msg.Digest != callerOf(ctx).use.Object {
+func (s artifacts) Download(ctx context.Context, req *logv1.DownloadRequest, stream *connect.ServerStream[logv1.DownloadResponse]) error {
+	if req.Digest != callerOf(ctx).use.Object {
 		return invalidField("digest", "the header "+imageHeader+" has another digest", "")
 	}
-	return apierr.Wire(s.sendArtifact(ctx, req.Msg.Digest, req.Msg.Offset, func(b []byte) error {
+	return apierr.Wire(s.sendArtifact(ctx, req.Digest, req.Offset, func(b []byte) error {
 		return stream.Send(&logv1.DownloadResponse{Data: b})
 	}), "")
 }

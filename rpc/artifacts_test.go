@@ -17,8 +17,11 @@ import (
 )
 
 func uploadImage(ctx context.Context, c *client.Client, data []byte, digest string, size int, name string) (*blixardv1.Image, error) {
-	stream := c.API.Image.UploadImage(ctx)
-	err := stream.Send(&blixardv1.UploadImageRequest{Part: &blixardv1.UploadImageRequest_Header{
+	stream, err := c.API.Image.UploadImage(ctx)
+	if err != nil {
+		return nil, err
+	}
+	err = stream.Send(&blixardv1.UploadImageRequest{Part: &blixardv1.UploadImageRequest_Header{
 		Header: &blixardv1.UploadImageHeader{Digest: digest, SizeBytes: uint64(size), Name: name}}})
 	for len(data) > 0 && err == nil {
 		n := min(len(data), 1<<20)
@@ -32,7 +35,7 @@ func uploadImage(ctx context.Context, c *client.Client, data []byte, digest stri
 	if err != nil {
 		return nil, err
 	}
-	return resp.Msg, nil
+	return resp, nil
 }
 
 func startReplicator(t *testing.T, n *node) {
@@ -106,8 +109,8 @@ func TestUploadIsStoredOnTwoServers(t *testing.T) {
 	if _, err := uploadImage(ctx, c, data, digestOf(data), len(data)+1, ""); connect.CodeOf(err) != connect.CodeInvalidArgument {
 		t.Errorf("again, with another size: %v", err)
 	}
-	list, err := c.API.Image.ListImages(ctx, connect.NewRequest(&blixardv1.ListImagesRequest{}))
-	if err != nil || len(list.Msg.Images) != 1 {
+	list, err := c.API.Image.ListImages(ctx, &blixardv1.ListImagesRequest{})
+	if err != nil || len(list.Images) != 1 {
 		t.Errorf("list: %v, %v", list, err)
 	}
 	r, err := fetcherWith(nil).Fetch(ctx, &logv1.ArtifactSource{Artifact: &logv1.Artifact{Digest: digestOf(data)}, Addresses: []string{"127.0.0.1:1", c3.address, b.address}})
@@ -146,14 +149,20 @@ func TestInvalidUploadsLeaveNothing(t *testing.T) {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
-	stream := c.API.Image.UploadImage(t.Context())
+	stream, err := c.API.Image.UploadImage(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
 	stream.Send(&blixardv1.UploadImageRequest{Part: &blixardv1.UploadImageRequest_Data{Data: data[:1]}})
 	if _, err := stream.CloseAndReceive(); connect.CodeOf(err) != connect.CodeInvalidArgument {
 		t.Errorf("no header: %v", err)
 	}
 	// Interrupted in the middle.
 	ctx, cancel := context.WithCancel(t.Context())
-	stream = c.API.Image.UploadImage(ctx)
+	stream, err = c.API.Image.UploadImage(ctx)
+	if err != nil {
+		t.Fatal(err)
+	}
 	stream.Send(&blixardv1.UploadImageRequest{Part: &blixardv1.UploadImageRequest_Header{Header: &blixardv1.UploadImageHeader{Digest: good, SizeBytes: uint64(len(data))}}})
 	stream.Send(&blixardv1.UploadImageRequest{Part: &blixardv1.UploadImageRequest_Data{Data: data[:1<<20]}})
 	cancel()

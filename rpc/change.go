@@ -6,8 +6,6 @@ import (
 	"slices"
 	"strings"
 
-	"connectrpc.com/connect"
-
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -18,7 +16,7 @@ import (
 
 // submitChange submits an operation for a request of the public API, and answers with the resource
 // in the response. A request for an existing resource has a uid and a revision.
-func submitChange[T any](ctx context.Context, s *Server, m interface{ GetRequestId() string }, cmd *logv1.Command, convert func(*logv1.Response) *T) (*connect.Response[T], error) {
+func submitChange[T any](ctx context.Context, s *Server, m interface{ GetRequestId() string }, cmd *logv1.Command, convert func(*logv1.Response) *T) (*T, error) {
 	if m, ok := m.(interface {
 		GetUid() string
 		GetRevision() uint64
@@ -39,7 +37,7 @@ type named interface {
 }
 
 // changeVM is submitChange for an existing VM.
-func (s *Server) changeVM(ctx context.Context, m named, cmd *logv1.Command) (*connect.Response[blixardv1.VM], error) {
+func (s *Server) changeVM(ctx context.Context, m named, cmd *logv1.Command) (*blixardv1.VM, error) {
 	if err := refusalError(vmspec.ValidateName(m.GetName())); err != nil {
 		return toResponse[blixardv1.VM](nil, "", err)
 	}
@@ -51,7 +49,7 @@ func (s *Server) vmOf(ctx context.Context) func(*logv1.Response) *blixardv1.VM {
 }
 
 // changeNode is submitChange for an existing node.
-func (s *Server) changeNode(ctx context.Context, m named, cmd *logv1.Command) (*connect.Response[blixardv1.Node], error) {
+func (s *Server) changeNode(ctx context.Context, m named, cmd *logv1.Command) (*blixardv1.Node, error) {
 	if err := refusalError(vmspec.ValidateName(m.GetName())); err != nil {
 		return toResponse[blixardv1.Node](nil, "", err)
 	}

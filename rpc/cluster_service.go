@@ -24,7 +24,7 @@ import (
 // clusterService is ClusterService of the public API.
 type clusterService struct{ *Server }
 
-func (s clusterService) GetCluster(ctx context.Context, _ *connect.Request[blixardv1.GetClusterRequest]) (*connect.Response[blixardv1.Cluster], error) {
+func (s clusterService) GetCluster(ctx context.Context, _ *blixardv1.GetClusterRequest) (*blixardv1.Cluster, error) {
 	return toResponse(s.describeCluster(), "", s.checkLocalViewer(ctx))
 }
 
@@ -58,13 +58,13 @@ func (s clusterService) checkViewerAtServer(ctx context.Context, localUser strin
 	servers := client.Dial(ServerAddresses(s.cfg.Backend.Status()), s.cfg.TLS)
 	defer servers.Close()
 	servers.Silent = statusTimeout / 2
-	req := connect.NewRequest(&blixardv1.CheckAccessRequest{Verb: string(cluster.View)})
-	req.Header().Set(localUserHeader, localUser)
-	r, err := servers.API.Access.CheckAccess(ctx, req)
+	ctx, call := connect.NewClientContext(ctx)
+	call.RequestHeader().Set(localUserHeader, localUser)
+	r, err := servers.API.Access.CheckAccess(ctx, &blixardv1.CheckAccessRequest{Verb: string(cluster.View)})
 	if err != nil {
 		return apierr.Refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "", "this host can't ask a server about your role", "run the command as root")
 	}
-	return refusalError(cluster.Principal{Name: r.Msg.Principal, Role: logv1.Role(r.Msg.Role)}.Allowed(cluster.View))
+	return refusalError(cluster.Principal{Name: r.Principal, Role: logv1.Role(r.Role)}.Allowed(cluster.View))
 }
 
 // describeCluster returns this node's view of its cluster.
@@ -97,21 +97,21 @@ func (s clusterService) describeCluster() *blixardv1.Cluster {
 	return out
 }
 
-func (s clusterService) GetRevision(context.Context, *connect.Request[blixardv1.GetRevisionRequest]) (*connect.Response[blixardv1.GetRevisionResponse], error) {
+func (s clusterService) GetRevision(context.Context, *blixardv1.GetRevisionRequest) (*blixardv1.GetRevisionResponse, error) {
 	return toResponse(&blixardv1.GetRevisionResponse{Revision: s.cfg.Backend.Status().Applied}, "", s.checkMember())
 }
 
-func (s clusterService) CreateCluster(ctx context.Context, req *connect.Request[blixardv1.CreateClusterRequest]) (*connect.Response[blixardv1.Cluster], error) {
-	settings, refusal := resource.SettingsRecord(req.Msg.Settings)
-	if err := cmp.Or(refusalError(refusal), s.checkNotMember(), checkAdvertise(req.Msg.Advertise)); err != nil {
+func (s clusterService) CreateCluster(ctx context.Context, req *blixardv1.CreateClusterRequest) (*blixardv1.Cluster, error) {
+	settings, refusal := resource.SettingsRecord(req.Settings)
+	if err := cmp.Or(refusalError(refusal), s.checkNotMember(), checkAdvertise(req.Advertise)); err != nil {
 		return toResponse[blixardv1.Cluster](nil, "", err)
 	}
 	if _, err := cluster.CompleteSettings(settings); err != nil {
 		return toResponse[blixardv1.Cluster](nil, "", apierr.Refuse(logv1.ErrorCode_ERROR_CODE_INVALID, "settings", err.Error(), "leave a field empty for its default"))
 	}
-	ca, err := NewAuthority(req.Msg.Ca)
-	if err == nil && req.Msg.Advertise != "" {
-		err = s.cfg.Backend.OpenPort(ctx, req.Msg.Advertise)
+	ca, err := NewAuthority(req.Ca)
+	if err == nil && req.Advertise != "" {
+		err = s.cfg.Backend.OpenPort(ctx, req.Advertise)
 	}
 	if err == nil {
 		err = s.cfg.Backend.Init(ctx, settings, ca)
@@ -119,32 +119,31 @@ func (s clusterService) CreateCluster(ctx context.Context, req *connect.Request[
 	return toResponse(s.describeCluster(), "", err)
 }
 
-func (s clusterService) JoinCluster(ctx context.Context, req *connect.Request[blixardv1.JoinClusterRequest]) (*connect.Response[blixardv1.Cluster], error) {
-	invitation, err := mtls.ParseToken(req.Msg.Token)
+func (s clusterService) JoinCluster(ctx context.Context, req *blixardv1.JoinClusterRequest) (*blixardv1.Cluster, error) {
+	invitation, err := mtls.ParseToken(req.Token)
 	if err != nil {
 		err = apierr.Refuse(logv1.ErrorCode_ERROR_CODE_INVALID, "token", err.Error(), "copy the whole line that 'blixard node invite' prints")
 	}
-	if err = cmp.Or(s.checkNotMember(), err, checkAdvertise(req.Msg.Advertise)); err == nil {
-		err = s.cfg.Backend.Join(ctx, invitation, req.Msg.Advertise)
+	if err = cmp.Or(s.checkNotMember(), err, checkAdvertise(req.Advertise)); err == nil {
+		err = s.cfg.Backend.Join(ctx, invitation, req.Advertise)
 	}
 	return toResponse(s.describeCluster(), "", err)
 }
 
-func (s clusterService) RejoinCluster(ctx context.Context, req *connect.Request[blixardv1.RejoinClusterRequest]) (*connect.Response[blixardv1.Cluster], error) {
-	err := checkAddress("server", req.Msg.Server)
+func (s clusterService) RejoinCluster(ctx context.Context, req *blixardv1.RejoinClusterRequest) (*blixardv1.Cluster, error) {
+	err := checkAddress("server", req.Server)
 	if err == nil {
-		err = s.cfg.Backend.Rejoin(ctx, req.Msg.Server)
+		err = s.cfg.Backend.Rejoin(ctx, req.Server)
 	}
 	return toResponse(s.describeCluster(), "", err)
 }
 
-func (s clusterService) RemoveNode(ctx context.Context, req *connect.Request[blixardv1.RemoveNodeRequest]) (*connect.Response[blixardv1.Node], error) {
-	m := req.Msg
-	return nodeService(s).changeNode(ctx, m, &logv1.Command{Op: &logv1.Command_RemoveNode{
-		RemoveNode: &logv1.RemoveNodeOp{Name: m.Name, Lost: m.Lost || m.Evict, Off: m.Off, Evict: m.Evict}}})
+func (s clusterService) RemoveNode(ctx context.Context, req *blixardv1.RemoveNodeRequest) (*blixardv1.Node, error) {
+	return nodeService(s).changeNode(ctx, req, &logv1.Command{Op: &logv1.Command_RemoveNode{
+		RemoveNode: &logv1.RemoveNodeOp{Name: req.Name, Lost: req.Lost || req.Evict, Off: req.Off, Evict: req.Evict}}})
 }
 
-func (s clusterService) GetSettings(ctx context.Context, _ *connect.Request[blixardv1.GetSettingsRequest]) (*connect.Response[blixardv1.Settings], error) {
+func (s clusterService) GetSettings(ctx context.Context, _ *blixardv1.GetSettingsRequest) (*blixardv1.Settings, error) {
 	view, err := s.readState(ctx, true) // also without a quorum
 	if err != nil {
 		return toResponse[blixardv1.Settings](nil, "", err)
@@ -152,45 +151,45 @@ func (s clusterService) GetSettings(ctx context.Context, _ *connect.Request[blix
 	return toResponse(resource.Settings(view.Settings()), "", nil)
 }
 
-func (s clusterService) UpdateSettings(ctx context.Context, req *connect.Request[blixardv1.UpdateSettingsRequest]) (*connect.Response[blixardv1.Settings], error) {
-	settings, refusal := resource.SettingsRecord(req.Msg.Settings)
+func (s clusterService) UpdateSettings(ctx context.Context, req *blixardv1.UpdateSettingsRequest) (*blixardv1.Settings, error) {
+	settings, refusal := resource.SettingsRecord(req.Settings)
 	if refusal != nil {
 		return toResponse[blixardv1.Settings](nil, "", refusalError(refusal))
 	}
-	return submitChange(ctx, s.Server, req.Msg, &logv1.Command{Op: &logv1.Command_SetSettings{SetSettings: &logv1.SetSettingsOp{Settings: settings}}},
+	return submitChange(ctx, s.Server, req, &logv1.Command{Op: &logv1.Command_SetSettings{SetSettings: &logv1.SetSettingsOp{Settings: settings}}},
 		func(resp *logv1.Response) *blixardv1.Settings { return resource.Settings(resp.GetSettings()) })
 }
 
-func (s clusterService) GetPins(ctx context.Context, req *connect.Request[blixardv1.GetPinsRequest]) (*connect.Response[blixardv1.Pins], error) {
-	view, err := s.readState(ctx, req.Msg.Stale)
+func (s clusterService) GetPins(ctx context.Context, req *blixardv1.GetPinsRequest) (*blixardv1.Pins, error) {
+	view, err := s.readState(ctx, req.Stale)
 	if err != nil {
 		return toResponse[blixardv1.Pins](nil, "", err)
 	}
 	return toResponse(resource.Pins(view.Meta().GetPins()), "", nil)
 }
 
-func (s clusterService) SetPins(ctx context.Context, req *connect.Request[blixardv1.SetPinsRequest]) (*connect.Response[blixardv1.Pins], error) {
-	pins := resource.PinsRecord(req.Msg.Pins)
+func (s clusterService) SetPins(ctx context.Context, req *blixardv1.SetPinsRequest) (*blixardv1.Pins, error) {
+	pins := resource.PinsRecord(req.Pins)
 	if err := refusalError(vmspec.ValidatePins(pins)); err != nil {
 		return toResponse[blixardv1.Pins](nil, "", err)
 	}
-	return submitChange(ctx, s.Server, req.Msg, &logv1.Command{Op: &logv1.Command_SetPins{SetPins: &logv1.SetPinsOp{Pins: pins}}},
+	return submitChange(ctx, s.Server, req, &logv1.Command{Op: &logv1.Command_SetPins{SetPins: &logv1.SetPinsOp{Pins: pins}}},
 		func(*logv1.Response) *blixardv1.Pins { return resource.Pins(pins) })
 }
 
-func (s clusterService) BackupCluster(ctx context.Context, req *connect.Request[blixardv1.BackupClusterRequest], stream *connect.ServerStream[blixardv1.BackupClusterResponse]) error {
-	return apierr.Wire(s.sendBackup(ctx, req.Msg.Stale, func(b []byte) error {
+func (s clusterService) BackupCluster(ctx context.Context, req *blixardv1.BackupClusterRequest, stream *connect.ServerStream[blixardv1.BackupClusterResponse]) error {
+	return apierr.Wire(s.sendBackup(ctx, req.Stale, func(b []byte) error {
 		return stream.Send(&blixardv1.BackupClusterResponse{Data: b})
 	}), "")
 }
 
-func (s clusterService) RestoreCluster(ctx context.Context, stream *connect.ClientStream[blixardv1.RestoreClusterRequest]) (*connect.Response[blixardv1.RestoreClusterResponse], error) {
+func (s clusterService) RestoreCluster(ctx context.Context, stream *connect.ClientStream[blixardv1.RestoreClusterRequest]) (*blixardv1.RestoreClusterResponse, error) {
 	out, err := s.restoreBackup(ctx, stream)
 	drainStream(ctx, s.Server, stream)
 	return toResponse(out, "", err)
 }
 
-func (s clusterService) ConfirmClusterOff(ctx context.Context, req *connect.Request[blixardv1.ConfirmClusterOffRequest]) (*connect.Response[blixardv1.ConfirmClusterOffResponse], error) {
+func (s clusterService) ConfirmClusterOff(ctx context.Context, req *blixardv1.ConfirmClusterOffRequest) (*blixardv1.ConfirmClusterOffResponse, error) {
 	view, err := s.readState(ctx, false)
 	if err != nil {
 		return toResponse[blixardv1.ConfirmClusterOffResponse](nil, "", err)
@@ -203,15 +202,15 @@ func (s clusterService) ConfirmClusterOff(ctx context.Context, req *connect.Requ
 	off, responding := view.OldHosts()
 	node := func(n *logv1.Node) *blixardv1.Node { return resource.Node(n, view.Unready(n)) }
 	out := &blixardv1.ConfirmClusterOffResponse{Off: resource.Each(off, node), Responding: resource.Each(responding, node)}
-	if req.Msg.ValidateOnly {
+	if req.ValidateOnly {
 		return toResponse(out, "", nil)
 	}
 	op := &logv1.ConfirmOldOffOp{}
 	for _, n := range nodesOf(view) {
-		if slices.Contains(req.Msg.NodeUids, cluster.UIDOf(n)) {
+		if slices.Contains(req.NodeUids, cluster.UIDOf(n)) {
 			op.NodeIds = append(op.NodeIds, n.Id)
 		}
 	}
-	_, id, err := s.submitMutation(ctx, req.Msg.RequestId, &logv1.Command{Op: &logv1.Command_ConfirmOldOff{ConfirmOldOff: op}})
+	_, id, err := s.submitMutation(ctx, req.RequestId, &logv1.Command{Op: &logv1.Command_ConfirmOldOff{ConfirmOldOff: op}})
 	return toResponse(out, id, err)
 }

@@ -7,8 +7,6 @@ import (
 	"strings"
 	"testing"
 
-	"connectrpc.com/connect"
-
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
@@ -50,12 +48,12 @@ func TestSmallAnswersAreNotCompressed(t *testing.T) {
 	}
 	c, names := dialNodes(t, nil, n), 0
 	for token := ""; ; {
-		r, err := c.API.VM.ListVMs(t.Context(), connect.NewRequest(&blixardv1.ListVMsRequest{PageSize: 1000, PageToken: token}))
+		r, err := c.API.VM.ListVMs(t.Context(), &blixardv1.ListVMsRequest{PageSize: 1000, PageToken: token})
 		if err != nil {
 			t.Fatal(err)
 		}
-		names += len(r.Msg.Vms)
-		if token = r.Msg.NextPageToken; token == "" {
+		names += len(r.Vms)
+		if token = r.NextPageToken; token == "" {
 			break
 		}
 	}

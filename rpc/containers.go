@@ -41,11 +41,11 @@ type Containers struct {
 // reservedDiskBytes is the disk space that images must leave free.
 const reservedDiskBytes = 512 << 20
 
-func (s imageService) PullImage(ctx context.Context, req *connect.Request[blixardv1.PullImageRequest], stream *connect.ServerStream[blixardv1.PullImageResponse]) error {
+func (s imageService) PullImage(ctx context.Context, req *blixardv1.PullImageRequest, stream *connect.ServerStream[blixardv1.PullImageResponse]) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	defer context.AfterFunc(s.stopping, func() { cancel(s.stoppingError()) })()
-	image, err := s.pullImage(ctx, req.Msg, stream)
+	image, err := s.pullImage(ctx, req, stream)
 	if err == nil {
 		err = stream.Send(&blixardv1.PullImageResponse{Image: resource.Image(image, s.nodeNames(ctx))})
 	}
@@ -113,7 +113,7 @@ func pullError(name string, err error) error {
 	return apierr.Refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "", fmt.Sprintf("the image %s could not be stored: %v", name, err), "try again")
 }
 
-func (s imageService) ImportImage(ctx context.Context, stream *connect.ClientStream[blixardv1.ImportImageRequest]) (*connect.Response[blixardv1.Image], error) {
+func (s imageService) ImportImage(ctx context.Context, stream *connect.ClientStream[blixardv1.ImportImageRequest]) (*blixardv1.Image, error) {
 	image, err := s.importImage(ctx, stream)
 	drainUpload(stream, func() bool { return ctx.Err() == nil && s.stopping.Err() == nil })
 	if err != nil {

@@ -58,7 +58,7 @@ func containerImage(t *testing.T, path, data string) v1.Image {
 // pullImage returns the image, and the other messages.
 func pullImage(t *testing.T, c *client.Client, m *blixardv1.PullImageRequest) (*blixardv1.Image, []*blixardv1.PullImageResponse, error) {
 	t.Helper()
-	stream, err := c.API.Image.PullImage(t.Context(), connect.NewRequest(m))
+	stream, err := c.API.Image.PullImage(t.Context(), m)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -111,12 +111,12 @@ func TestContainerImages(t *testing.T) {
 	}
 
 	// An image that a VM uses can't be deleted.
-	_, err = c.API.VM.CreateVM(t.Context(), connect.NewRequest(&blixardv1.CreateVMRequest{Name: "app", Spec: &blixardv1.VMSpec{
-		Source: &blixardv1.VMSpec_Image{Image: &blixardv1.ContainerImage{Reference: reference}}}}))
+	_, err = c.API.VM.CreateVM(t.Context(), &blixardv1.CreateVMRequest{Name: "app", Spec: &blixardv1.VMSpec{
+		Source: &blixardv1.VMSpec_Image{Image: &blixardv1.ContainerImage{Reference: reference}}}})
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := c.API.Image.DeleteImage(t.Context(), connect.NewRequest(&blixardv1.DeleteImageRequest{Name: reference})); connect.CodeOf(err) != connect.CodeFailedPrecondition || !strings.Contains(err.Error(), "app") {
+	if _, err := c.API.Image.DeleteImage(t.Context(), &blixardv1.DeleteImageRequest{Name: reference}); connect.CodeOf(err) != connect.CodeFailedPrecondition || !strings.Contains(err.Error(), "app") {
 		t.Errorf("an image in use: %v", err)
 	}
 
@@ -147,14 +147,17 @@ func TestContainerImages(t *testing.T) {
 		t.Fatal(err)
 	}
 	load := func(data []byte) (*blixardv1.Image, error) {
-		stream := c.API.Image.ImportImage(t.Context())
+		stream, err := c.API.Image.ImportImage(t.Context())
+		if err != nil {
+			return nil, err
+		}
 		_ = stream.Send(&blixardv1.ImportImageRequest{Part: &blixardv1.ImportImageRequest_Header{Header: &blixardv1.ImportImageHeader{}}})
 		_ = stream.Send(&blixardv1.ImportImageRequest{Part: &blixardv1.ImportImageRequest_Data{Data: data}})
 		r, err := stream.CloseAndReceive()
 		if err != nil {
 			return nil, err
 		}
-		return r.Msg, nil
+		return r, nil
 	}
 	if image, err := load(archive.Bytes()); err != nil || !slices.Equal(image.GetSpec().GetContainer().GetReferences(), []string{"me/other:2"}) {
 		t.Errorf("an archive: %v, %v", image, err)

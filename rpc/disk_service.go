@@ -19,14 +19,13 @@ import (
 // diskService is DiskService of the public API.
 type diskService struct{ *Server }
 
-func (s diskService) ReadDisk(ctx context.Context, req *connect.Request[blixardv1.ReadDiskRequest], stream *connect.ServerStream[blixardv1.ReadDiskResponse]) error {
-	m := req.Msg
-	return apierr.Wire(volumes(s).readDisk(ctx, m.Volume, m.Vm, m.Disk, func(p *logv1.VolumeData) error {
+func (s diskService) ReadDisk(ctx context.Context, req *blixardv1.ReadDiskRequest, stream *connect.ServerStream[blixardv1.ReadDiskResponse]) error {
+	return apierr.Wire(volumes(s).readDisk(ctx, req.Volume, req.Vm, req.Disk, func(p *logv1.VolumeData) error {
 		return stream.Send(&blixardv1.ReadDiskResponse{Data: resource.DiskData(p)})
 	}), "")
 }
 
-func (s diskService) WriteVolume(ctx context.Context, stream *connect.ClientStream[blixardv1.WriteVolumeRequest]) (*connect.Response[blixardv1.Volume], error) {
+func (s diskService) WriteVolume(ctx context.Context, stream *connect.ClientStream[blixardv1.WriteVolumeRequest]) (*blixardv1.Volume, error) {
 	v, err := s.receiveVolume(ctx, stream)
 	if err != nil {
 		drainStream(ctx, s.Server, stream)
@@ -93,21 +92,21 @@ func drainStream[M any](ctx context.Context, s *Server, stream *connect.ClientSt
 	}
 }
 
-func (s diskService) ListLeftDisks(ctx context.Context, _ *connect.Request[blixardv1.ListLeftDisksRequest]) (*connect.Response[blixardv1.ListLeftDisksResponse], error) {
+func (s diskService) ListLeftDisks(ctx context.Context, _ *blixardv1.ListLeftDisksRequest) (*blixardv1.ListLeftDisksResponse, error) {
 	list, _, silent, err := disks(s).listLeftDisks(ctx)
 	return toResponse(&blixardv1.ListLeftDisksResponse{Disks: resource.Each(list, resource.LeftDisk), UnreachableNodes: silent}, "", err)
 }
 
-func (s diskService) AttachLeftDisk(ctx context.Context, req *connect.Request[blixardv1.AttachLeftDiskRequest]) (*connect.Response[blixardv1.Volume], error) {
-	v, err := disks(s).attachDisk(ctx, req.Msg)
+func (s diskService) AttachLeftDisk(ctx context.Context, req *blixardv1.AttachLeftDiskRequest) (*blixardv1.Volume, error) {
+	v, err := disks(s).attachDisk(ctx, req)
 	if err != nil {
 		return toResponse[blixardv1.Volume](nil, "", err)
 	}
 	return toResponse(resource.Volume(v, nil), "", nil)
 }
 
-func (s diskService) DeleteLeftDisk(ctx context.Context, req *connect.Request[blixardv1.DeleteLeftDiskRequest]) (*connect.Response[blixardv1.LeftDisk], error) {
-	d, host, err := disks(s).findDisk(ctx, req.Msg.Id)
+func (s diskService) DeleteLeftDisk(ctx context.Context, req *blixardv1.DeleteLeftDiskRequest) (*blixardv1.LeftDisk, error) {
+	d, host, err := disks(s).findDisk(ctx, req.Id)
 	if err == nil {
 		_, err = disks(s).leftDisksOnHost(ctx, host, http.MethodDelete, url.Values{"id": {d.Id}})
 	}
@@ -124,8 +123,8 @@ type snapshotWrite struct {
 	snapshot              *logv1.VMSnapshot
 }
 
-func (s snapshotService) ReadSnapshot(ctx context.Context, req *connect.Request[blixardv1.ReadSnapshotRequest], stream *connect.ServerStream[blixardv1.ReadSnapshotResponse]) error {
-	return apierr.Wire(snapshots(s).sendSnapshot(ctx, req.Msg.Name, func(p *logv1.VMSnapshot, d *logv1.VolumeData) error {
+func (s snapshotService) ReadSnapshot(ctx context.Context, req *blixardv1.ReadSnapshotRequest, stream *connect.ServerStream[blixardv1.ReadSnapshotResponse]) error {
+	return apierr.Wire(snapshots(s).sendSnapshot(ctx, req.Name, func(p *logv1.VMSnapshot, d *logv1.VolumeData) error {
 		out := &blixardv1.ReadSnapshotResponse{Data: resource.DiskData(d)}
 		if p != nil {
 			out.Snapshot = resource.Snapshot(p)
@@ -134,7 +133,7 @@ func (s snapshotService) ReadSnapshot(ctx context.Context, req *connect.Request[
 	}), "")
 }
 
-func (s snapshotService) WriteSnapshot(ctx context.Context, stream *connect.ClientStream[blixardv1.WriteSnapshotRequest]) (*connect.Response[blixardv1.Snapshot], error) {
+func (s snapshotService) WriteSnapshot(ctx context.Context, stream *connect.ClientStream[blixardv1.WriteSnapshotRequest]) (*blixardv1.Snapshot, error) {
 	p, err := s.receiveSnapshot(ctx, stream)
 	if err != nil {
 		drainStream(ctx, s.Server, stream)
@@ -166,8 +165,8 @@ func (s snapshotService) receiveSnapshot(ctx context.Context, stream *connect.Cl
 }
 
 // DownloadImage streams an image from this node, or from another one that has it.
-func (s imageService) DownloadImage(ctx context.Context, req *connect.Request[blixardv1.DownloadImageRequest], stream *connect.ServerStream[blixardv1.DownloadImageResponse]) error {
-	return apierr.Wire(s.sendImage(ctx, req.Msg, func(b []byte) error {
+func (s imageService) DownloadImage(ctx context.Context, req *blixardv1.DownloadImageRequest, stream *connect.ServerStream[blixardv1.DownloadImageResponse]) error {
+	return apierr.Wire(s.sendImage(ctx, req, func(b []byte) error {
 		return stream.Send(&blixardv1.DownloadImageResponse{Data: b})
 	}), "")
 }

@@ -4,8 +4,6 @@ import (
 	"context"
 	"encoding/binary"
 
-	"connectrpc.com/connect"
-
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -15,11 +13,10 @@ import (
 // eventService is EventService of the public API.
 type eventService struct{ *Server }
 
-func (s eventService) ListEvents(ctx context.Context, req *connect.Request[blixardv1.ListEventsRequest]) (*connect.Response[blixardv1.ListEventsResponse], error) {
-	m := req.Msg
-	p, err := listPage(ctx, s.Server, m, func(view *cluster.State, after string, add func(string, *blixardv1.Event) bool) {
+func (s eventService) ListEvents(ctx context.Context, req *blixardv1.ListEventsRequest) (*blixardv1.ListEventsResponse, error) {
+	p, err := listPage(ctx, s.Server, req, func(view *cluster.State, after string, add func(string, *blixardv1.Event) bool) {
 		// The key of an event is its revision, and its place among those of that revision.
-		from, place := m.AfterRevision, uint32(0)
+		from, place := req.AfterRevision, uint32(0)
 		if len(after) == 12 {
 			from = max(from, binary.BigEndian.Uint64([]byte(after))-1)
 		}
@@ -29,7 +26,7 @@ func (s eventService) ListEvents(ctx context.Context, req *connect.Request[blixa
 				revision, place = e.Index, 0
 			}
 			key := string(binary.BigEndian.AppendUint32(binary.BigEndian.AppendUint64(nil, e.Index), place))
-			if key <= after || m.Vm != "" && e.Vm != m.Vm || m.VmUid != "" && e.VmUid != m.VmUid || m.Node != "" && e.Node != m.Node {
+			if key <= after || req.Vm != "" && e.Vm != req.Vm || req.VmUid != "" && e.VmUid != req.VmUid || req.Node != "" && e.Node != req.Node {
 				return true
 			}
 			return add(key, resource.Event(e))

@@ -34,10 +34,10 @@ func TestClientSkipsUnresponsiveServer(t *testing.T) {
 	c.Silent = 3 * time.Second
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
-	if _, err := c.API.VM.CreateVM(ctx, connect.NewRequest(&blixardv1.CreateVMRequest{Name: "web", Spec: publicSpec()})); err != nil {
+	if _, err := c.API.VM.CreateVM(ctx, &blixardv1.CreateVMRequest{Name: "web", Spec: publicSpec()}); err != nil {
 		t.Errorf("create: %v", err)
 	}
-	if _, err := c.API.VM.GetVM(ctx, connect.NewRequest(&blixardv1.GetVMRequest{Name: "web"})); err != nil {
+	if _, err := c.API.VM.GetVM(ctx, &blixardv1.GetVMRequest{Name: "web"}); err != nil {
 		t.Errorf("get: %v", err)
 	}
 	// The client prefers one server's refusal to another's timeout.
@@ -46,7 +46,7 @@ func TestClientSkipsUnresponsiveServer(t *testing.T) {
 	n.mu.Unlock()
 	short, cancel := context.WithTimeout(t.Context(), 5*time.Second)
 	defer cancel()
-	_, err = c.API.VM.DeleteVM(short, connect.NewRequest(&blixardv1.DeleteVMRequest{Name: "web"}))
+	_, err = c.API.VM.DeleteVM(short, &blixardv1.DeleteVMRequest{Name: "web"})
 	if detail, _ := apierr.Refused(err); detail.GetCode() != logv1.ErrorCode_ERROR_CODE_NO_QUORUM {
 		t.Errorf("no quorum: %v", err)
 	}
@@ -55,7 +55,7 @@ func TestClientSkipsUnresponsiveServer(t *testing.T) {
 	defer alone.Close()
 	short, cancel = context.WithTimeout(t.Context(), 200*time.Millisecond)
 	defer cancel()
-	_, err = alone.API.VM.GetVM(short, connect.NewRequest(&blixardv1.GetVMRequest{Name: "web"}))
+	_, err = alone.API.VM.GetVM(short, &blixardv1.GetVMRequest{Name: "web"})
 	if connect.CodeOf(err) != connect.CodeDeadlineExceeded || !strings.Contains(err.Error(), mute.Addr().String()) {
 		t.Errorf("alone: %v", err)
 	}
@@ -96,7 +96,7 @@ func TestStreamDetectsUnresponsiveServer(t *testing.T) {
 		c.Silent, c.Quiet = patience, patience
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
-		stream, err := c.API.VM.StreamVMLogs(ctx, connect.NewRequest(&blixardv1.StreamVMLogsRequest{Name: "web"}))
+		stream, err := c.API.VM.StreamVMLogs(ctx, &blixardv1.StreamVMLogsRequest{Name: "web"})
 		if err != nil {
 			return "", err
 		}
@@ -108,7 +108,7 @@ func TestStreamDetectsUnresponsiveServer(t *testing.T) {
 	}
 	c := client.Dial([]string{n.address}, nil)
 	defer c.Close()
-	if _, err := c.API.VM.CreateVM(t.Context(), connect.NewRequest(&blixardv1.CreateVMRequest{Name: "web", Spec: publicSpec()})); err != nil {
+	if _, err := c.API.VM.CreateVM(t.Context(), &blixardv1.CreateVMRequest{Name: "web", Spec: publicSpec()}); err != nil {
 		t.Fatal(err)
 	}
 	n.logs.appendText("hello")

@@ -51,9 +51,9 @@ func (f *Fetcher) openDownload(ctx context.Context, address, digest string) (io.
 	d.watchdog = time.AfterFunc(fetchIdleTimeout, func() { cancel(fmt.Errorf("received no data for %s", fetchIdleTimeout)) })
 	d.ctx = ctx
 	c := logv1connect.NewArtifactServiceClient(f.http, f.tls.Scheme()+"://"+address, client.Plain())
-	req := connect.NewRequest(&logv1.DownloadRequest{Digest: digest})
-	req.Header().Set(imageHeader, digest)
-	stream, err := c.Download(ctx, req)
+	ctx, call := connect.NewClientContext(ctx)
+	call.RequestHeader().Set(imageHeader, digest)
+	stream, err := c.Download(ctx, &logv1.DownloadRequest{Digest: digest})
 	if err != nil {
 		d.Close()
 		return nil, err

@@ -44,14 +44,14 @@ const (
 // flakeService is FlakeService of the public API.
 type flakeService struct{ *Server }
 
-func (s flakeService) EvaluateFlake(ctx context.Context, req *connect.Request[blixardv1.EvaluateFlakeRequest], stream *connect.ServerStream[blixardv1.EvaluateFlakeResponse]) error {
+func (s flakeService) EvaluateFlake(ctx context.Context, req *blixardv1.EvaluateFlakeRequest, stream *connect.ServerStream[blixardv1.EvaluateFlakeResponse]) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	var results []*blixardv1.EvaluateFlakeResponse
 	done := make(chan error, 1)
 	go func() {
 		var err error
-		results, err = s.evaluateOnHost(ctx, req.Msg)
+		results, err = s.evaluateOnHost(ctx, req)
 		done <- err
 	}()
 	for {

@@ -43,7 +43,7 @@ func TestForwardSurvivesEarlyResponse(t *testing.T) {
 	a, host := &node{}, &node{hostOnly: true}
 	w := startCluster(t, noTLS, a, host)
 	w.bootHost(host.id)
-	if _, err := dialNodes(t, nil, a).API.VM.CreateVM(t.Context(), connect.NewRequest(&blixardv1.CreateVMRequest{Name: "web", Spec: publicSpec()})); err != nil {
+	if _, err := dialNodes(t, nil, a).API.VM.CreateVM(t.Context(), &blixardv1.CreateVMRequest{Name: "web", Spec: publicSpec()}); err != nil {
 		t.Fatal(err)
 	}
 	host.logs.appendText("hello")
@@ -54,7 +54,7 @@ func TestForwardSurvivesEarlyResponse(t *testing.T) {
 	defer front.Close()
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
-	stream, err := dialNodes(t, nil, &node{address: front.Listener.Addr().String()}).API.VM.StreamVMLogs(ctx, connect.NewRequest(&blixardv1.StreamVMLogsRequest{Name: "web", Follow: true}))
+	stream, err := dialNodes(t, nil, &node{address: front.Listener.Addr().String()}).API.VM.StreamVMLogs(ctx, &blixardv1.StreamVMLogsRequest{Name: "web", Follow: true})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -32,10 +32,14 @@ func (s guests) ExecVM(ctx context.Context, stream *execStream) error {
 		return err
 	}
 	return s.callGuest(ctx, guestCall{
-		name: start.Name, uid: start.Uid, header: stream.RequestHeader(),
+		name: start.Name, uid: start.Uid,
 		withAgent: func(ctx context.Context, c *agent.Client) error { return execLocally(ctx, c, start, stream) },
 		remote: func(ctx context.Context, host blixardv1connect.GuestServiceClient) error {
-			return relayExec(host.ExecVM(ctx), first, stream)
+			to, err := host.ExecVM(ctx)
+			if err != nil {
+				return err
+			}
+			return relayExec(to, first, stream)
 		},
 	})
 }
@@ -137,7 +141,7 @@ func forwardInput(stream *execStream, session agent.Session) error {
 }
 
 // relayExec copies messages between a client and the host of its VM.
-func relayExec(host *connect.BidiStreamForClient[blixardv1.ExecVMRequest, blixardv1.ExecVMResponse], first *blixardv1.ExecVMRequest, stream *execStream) error {
+func relayExec(host *connect.BidiStreamForClientSimple[blixardv1.ExecVMRequest, blixardv1.ExecVMResponse], first *blixardv1.ExecVMRequest, stream *execStream) error {
 	broken := make(chan error, 1)
 	go func() {
 		var err error
@@ -167,45 +171,47 @@ func relayExec(host *connect.BidiStreamForClient[blixardv1.ExecVMRequest, blixar
 	}
 }
 
-func (s guests) CopyToVM(ctx context.Context, stream *connect.ClientStream[blixardv1.CopyToVMRequest]) (*connect.Response[blixardv1.CopyToVMResponse], error) {
+func (s guests) CopyToVM(ctx context.Context, stream *connect.ClientStream[blixardv1.CopyToVMRequest]) (*blixardv1.CopyToVMResponse, error) {
 	stream.Receive()
 	h := stream.Msg().GetHeader()
 	if err := cmp.Or(stream.Err(), checkGuestPath("header.path", h.GetPath())); err != nil {
 		return nil, err
 	}
 	err := s.callGuest(ctx, guestCall{
-		name: h.Name, uid: h.Uid, header: stream.RequestHeader(),
+		name: h.Name, uid: h.Uid,
 		withAgent: func(ctx context.Context, c *agent.Client) error {
 			return c.CopyTo(ctx, agent.Copy{Path: h.Path, Directory: h.Directory, KeepOwners: h.KeepOwners}, &copyReader{stream: stream})
 		},
 		remote: func(ctx context.Context, host blixardv1connect.GuestServiceClient) error {
-			to := host.CopyToVM(ctx)
+			to, err := host.CopyToVM(ctx)
+			if err != nil {
+				return err
+			}
 			for to.Send(stream.Msg()) == nil && stream.Receive() { // CloseAndReceive reports why Send failed
 			}
 			if err := stream.Err(); err != nil {
 				return err
 			}
-			_, err := to.CloseAndReceive()
+			_, err = to.CloseAndReceive()
 			return err
 		},
 	})
-	return connect.NewResponse(&blixardv1.CopyToVMResponse{}), err
+	return &blixardv1.CopyToVMResponse{}, err
 }
 
-func (s guests) CopyFromVM(ctx context.Context, req *connect.Request[blixardv1.CopyFromVMRequest], stream *connect.ServerStream[blixardv1.CopyFromVMResponse]) error {
-	m := req.Msg
-	if err := checkGuestPath("path", m.Path); err != nil {
+func (s guests) CopyFromVM(ctx context.Context, req *blixardv1.CopyFromVMRequest, stream *connect.ServerStream[blixardv1.CopyFromVMResponse]) error {
+	if err := checkGuestPath("path", req.Path); err != nil {
 		return err
 	}
 	return s.callGuest(ctx, guestCall{
-		name: m.Name, uid: m.Uid, header: req.Header(),
+		name: req.Name, uid: req.Uid,
 		withAgent: func(ctx context.Context, c *agent.Client) error {
-			return c.CopyFrom(ctx, agent.Copy{Path: m.Path, FollowLink: m.FollowLink}, messageWriter(func(b []byte) error {
+			return c.CopyFrom(ctx, agent.Copy{Path: req.Path, FollowLink: req.FollowLink}, messageWriter(func(b []byte) error {
 				return stream.Send(&blixardv1.CopyFromVMResponse{Data: b})
 			}))
 		},
 		remote: func(ctx context.Context, host blixardv1connect.GuestServiceClient) error {
-			from, err := host.CopyFromVM(ctx, connect.NewRequest(m))
+			from, err := host.CopyFromVM(ctx, req)
 			if err != nil {
 				return err
 			}

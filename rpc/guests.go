@@ -49,17 +49,23 @@ func forwardedUID(ctx context.Context, h http.Header) (uid string) {
 	return uid
 }
 
+// requestHeader returns the header of the call that a handler serves.
+func requestHeader(ctx context.Context) http.Header {
+	call, _ := connect.CallInfoForHandlerContext(ctx)
+	return call.RequestHeader()
+}
+
 const maxConsoleInput = 64 << 10
 
-func (s guests) WriteVMConsole(ctx context.Context, req *connect.Request[blixardv1.WriteVMConsoleRequest]) (*connect.Response[blixardv1.WriteVMConsoleResponse], error) {
-	if n := len(req.Msg.Data); n > maxConsoleInput {
+func (s guests) WriteVMConsole(ctx context.Context, req *blixardv1.WriteVMConsoleRequest) (*blixardv1.WriteVMConsoleResponse, error) {
+	if n := len(req.Data); n > maxConsoleInput {
 		return nil, invalidField("data", fmt.Sprintf("%d bytes are too many", n), "send at most 65536 at a time")
 	}
-	return connect.NewResponse(&blixardv1.WriteVMConsoleResponse{}), s.callGuest(ctx, guestCall{
-		name: req.Msg.Name, header: req.Header(),
-		local: func(ctx context.Context, uid string) error { return s.cfg.Guests.WriteConsole(ctx, uid, req.Msg.Data) },
+	return &blixardv1.WriteVMConsoleResponse{}, s.callGuest(ctx, guestCall{
+		name:  req.Name,
+		local: func(ctx context.Context, uid string) error { return s.cfg.Guests.WriteConsole(ctx, uid, req.Data) },
 		remote: func(ctx context.Context, host blixardv1connect.GuestServiceClient) error {
-			_, err := host.WriteVMConsole(ctx, connect.NewRequest(req.Msg))
+			_, err := host.WriteVMConsole(ctx, req)
 			return err
 		},
 	})
@@ -84,7 +90,6 @@ func isPaused(vm *logv1.VM) bool {
 // guestCall is a call that the host of a VM carries out.
 type guestCall struct {
 	name, uid string // an empty uid matches each VM
-	header    http.Header
 	// One of local and withAgent is set, and is called on the host.
 	local     func(ctx context.Context, uid string) error
 	withAgent func(context.Context, *agent.Client) error
@@ -108,7 +113,7 @@ func (s guests) callGuest(ctx context.Context, call guestCall) error {
 }
 
 func (s guests) routeCall(ctx context.Context, call guestCall) error {
-	if uid := forwardedUID(ctx, call.header); uid != "" {
+	if uid := forwardedUID(ctx, requestHeader(ctx)); uid != "" {
 		return s.callLocally(ctx, uid, call)
 	}
 	vm, host, err := s.findGuest(ctx, call.name, call.uid)
@@ -207,19 +212,19 @@ func (c hostCaller) Do(r *http.Request) (*http.Response, error) {
 // statsTimeout limits the wait for hosts that don't respond.
 const statsTimeout = 3 * time.Second
 
-func (s guests) ListVMStats(ctx context.Context, req *connect.Request[blixardv1.ListVMStatsRequest]) (*connect.Response[blixardv1.ListVMStatsResponse], error) {
-	if forwardedUID(ctx, req.Header()) != "" {
+func (s guests) ListVMStats(ctx context.Context, req *blixardv1.ListVMStatsRequest) (*blixardv1.ListVMStatsResponse, error) {
+	if forwardedUID(ctx, requestHeader(ctx)) != "" {
 		out := &blixardv1.ListVMStatsResponse{}
 		if s.cfg.Guests != nil {
 			out.Vms = s.cfg.Guests.Stats(ctx)
 		}
-		return connect.NewResponse(out), nil
+		return out, nil
 	}
 	view, err := s.readState(ctx, true)
 	if err != nil {
 		return nil, apierr.Wire(err, "")
 	}
-	out, err := s.collectStats(ctx, view, req.Msg.Names)
+	out, err := s.collectStats(ctx, view, req.Names)
 	return toResponse(out, "", err)
 }
 
@@ -279,9 +284,9 @@ func (s guests) statsOf(ctx context.Context, host *logv1.Node) ([]*blixardv1.VMS
 		}
 		return s.cfg.Guests.Stats(ctx), nil
 	}
-	r, err := s.hostClient(host, allGuests).ListVMStats(ctx, connect.NewRequest(&blixardv1.ListVMStatsRequest{}))
+	r, err := s.hostClient(host, allGuests).ListVMStats(ctx, &blixardv1.ListVMStatsRequest{})
 	if err != nil {
 		return nil, err
 	}
-	return r.Msg.Vms, nil
+	return r.Vms, nil
 }

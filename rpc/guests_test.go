@@ -37,7 +37,10 @@ func (g *fakeGuests) WithAgent(_ context.Context, uid string, do func(*agent.Cli
 
 // execVM returns the output of a program, followed by its exit code.
 func execVM(ctx context.Context, c *client.Client, start *blixardv1.ExecVMStart, input string) (string, error) {
-	stream := c.API.Guest.ExecVM(ctx)
+	stream, err := c.API.Guest.ExecVM(ctx)
+	if err != nil {
+		return "", err
+	}
 	defer stream.CloseResponse()
 	stream.Send(&blixardv1.ExecVMRequest{Part: &blixardv1.ExecVMRequest_Start{Start: start}})
 	for out := ""; ; {
@@ -69,14 +72,14 @@ func TestGuestCallsReachHostThroughAnyNode(t *testing.T) {
 	ctx := t.Context()
 	names := map[string]*node{} // hosts by VM name
 	for _, name := range []string{"x", "y", "z"} {
-		r, err := client(a).API.VM.CreateVM(ctx, connect.NewRequest(&blixardv1.CreateVMRequest{Name: name, Spec: publicSpec()}))
+		r, err := client(a).API.VM.CreateVM(ctx, &blixardv1.CreateVMRequest{Name: name, Spec: publicSpec()})
 		if err != nil {
 			t.Fatal(err)
 		}
 		for _, n := range all {
-			if n.id == w.state.VM(r.Msg.Name).Placement.NodeId {
+			if n.id == w.state.VM(r.Name).Placement.NodeId {
 				names[name] = n
-				n.guests.stats = append(n.guests.stats, &blixardv1.VMStats{Uid: r.Msg.Uid, ProcessCount: 5})
+				n.guests.stats = append(n.guests.stats, &blixardv1.VMStats{Uid: r.Uid, ProcessCount: 5})
 			}
 		}
 	}
@@ -91,10 +94,13 @@ func TestGuestCallsReachHostThroughAnyNode(t *testing.T) {
 			if _, err := execVM(ctx, client(asked), start, ""); connect.CodeOf(err) != connect.CodeNotFound {
 				t.Errorf("with another uid: %v", err)
 			}
-			if _, err := k.WriteVMConsole(ctx, connect.NewRequest(&blixardv1.WriteVMConsoleRequest{Name: name, Data: []byte(asked.name)})); err != nil {
+			if _, err := k.WriteVMConsole(ctx, &blixardv1.WriteVMConsoleRequest{Name: name, Data: []byte(asked.name)}); err != nil {
 				t.Error(err)
 			}
-			upload := k.CopyToVM(ctx)
+			upload, err := k.CopyToVM(ctx)
+			if err != nil {
+				t.Fatal(err)
+			}
 			upload.Send(&blixardv1.CopyToVMRequest{Part: &blixardv1.CopyToVMRequest_Header{Header: &blixardv1.CopyToVMHeader{Name: name, Path: t.TempDir()}}})
 			for upload.Send(&blixardv1.CopyToVMRequest{Part: &blixardv1.CopyToVMRequest_Data{Data: bytes.Repeat([]byte("x"), 100_000)}}) == nil {
 			}
@@ -102,16 +108,16 @@ func TestGuestCallsReachHostThroughAnyNode(t *testing.T) {
 				t.Errorf("%s, an endless invalid archive for %s: %v", asked.name, name, err)
 			}
 		}
-		r, err := k.ListVMStats(ctx, connect.NewRequest(&blixardv1.ListVMStatsRequest{}))
-		if err != nil || len(r.Msg.Vms) != 3 || r.Msg.Vms[0].Name != "x" || r.Msg.Vms[2].Node != names["z"].name || r.Msg.Vms[1].Vcpus != 1 || r.Msg.Vms[1].ProcessCount != 5 {
+		r, err := k.ListVMStats(ctx, &blixardv1.ListVMStatsRequest{})
+		if err != nil || len(r.Vms) != 3 || r.Vms[0].Name != "x" || r.Vms[2].Node != names["z"].name || r.Vms[1].Vcpus != 1 || r.Vms[1].ProcessCount != 5 {
 			t.Errorf("stats of all, by %s: %v, %v", asked.name, r, err)
 		}
-		r, err = k.ListVMStats(ctx, connect.NewRequest(&blixardv1.ListVMStatsRequest{Names: []string{"y"}}))
-		if err != nil || len(r.Msg.Vms) != 1 || r.Msg.Vms[0].Name != "y" {
+		r, err = k.ListVMStats(ctx, &blixardv1.ListVMStatsRequest{Names: []string{"y"}})
+		if err != nil || len(r.Vms) != 1 || r.Vms[0].Name != "y" {
 			t.Errorf("stats of one: %v, %v", r, err)
 		}
 		for want, err := range map[connect.Code]error{
-			connect.CodeNotFound:        errorOnly(k.ListVMStats(ctx, connect.NewRequest(&blixardv1.ListVMStatsRequest{Names: []string{"q"}}))),
+			connect.CodeNotFound:        errorOnly(k.ListVMStats(ctx, &blixardv1.ListVMStatsRequest{Names: []string{"q"}})),
 			connect.CodeInvalidArgument: errorOnly(execVM(ctx, client(asked), &blixardv1.ExecVMStart{Name: "x"}, "")),
 		} {
 			if connect.CodeOf(err) != want {
@@ -130,8 +136,8 @@ func TestGuestCallsReachHostThroughAnyNode(t *testing.T) {
 		gone = names["y"]
 	}
 	gone.server.http.Close()
-	r, err := client(a).API.Guest.ListVMStats(ctx, connect.NewRequest(&blixardv1.ListVMStatsRequest{}))
-	if err != nil || len(r.Msg.Vms) != 2 || len(r.Msg.UnreachableNodes) != 1 || r.Msg.UnreachableNodes[0] != gone.name {
+	r, err := client(a).API.Guest.ListVMStats(ctx, &blixardv1.ListVMStatsRequest{})
+	if err != nil || len(r.Vms) != 2 || len(r.UnreachableNodes) != 1 || r.UnreachableNodes[0] != gone.name {
 		t.Errorf("one host is gone: %v, %v", r, err)
 	}
 }

@@ -13,8 +13,6 @@ import (
 	"sync"
 	"time"
 
-	"connectrpc.com/connect"
-
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -35,8 +33,8 @@ const (
 	keyringPatience = 3 * time.Second
 )
 
-func (s flakeService) EnsureHostKey(ctx context.Context, req *connect.Request[blixardv1.EnsureHostKeyRequest]) (*connect.Response[blixardv1.HostKey], error) {
-	k, err := s.ensureHostKey(ctx, req.Msg.Name, req.Msg.ReplacePublicKey)
+func (s flakeService) EnsureHostKey(ctx context.Context, req *blixardv1.EnsureHostKeyRequest) (*blixardv1.HostKey, error) {
+	k, err := s.ensureHostKey(ctx, req.Name, req.ReplacePublicKey)
 	return toResponse(&blixardv1.HostKey{Name: k.GetVm(), PublicKey: k.GetPublicKey(), AgeRecipient: k.GetAgeRecipient()}, "", err)
 }
 

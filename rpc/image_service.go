@@ -19,8 +19,8 @@ type imageService struct{ *Server }
 // maxImageUsers is how many VMs the status of an image names.
 const maxImageUsers = 100
 
-func (s imageService) GetImage(ctx context.Context, req *connect.Request[blixardv1.GetImageRequest]) (*connect.Response[blixardv1.Image], error) {
-	view, a, err := s.findImage(ctx, req.Msg.Name, req.Msg.Stale)
+func (s imageService) GetImage(ctx context.Context, req *blixardv1.GetImageRequest) (*blixardv1.Image, error) {
+	view, a, err := s.findImage(ctx, req.Name, req.Stale)
 	if err != nil {
 		return toResponse[blixardv1.Image](nil, "", err)
 	}
@@ -45,11 +45,11 @@ func (s imageService) findImage(ctx context.Context, name string, stale bool) (*
 	return view, found, nil
 }
 
-func (s imageService) ListImages(ctx context.Context, req *connect.Request[blixardv1.ListImagesRequest]) (*connect.Response[blixardv1.ListImagesResponse], error) {
-	p, err := listPage(ctx, s.Server, req.Msg, func(view *cluster.State, after string, add func(string, *blixardv1.Image) bool) {
+func (s imageService) ListImages(ctx context.Context, req *blixardv1.ListImagesRequest) (*blixardv1.ListImagesResponse, error) {
+	p, err := listPage(ctx, s.Server, req, func(view *cluster.State, after string, add func(string, *blixardv1.Image) bool) {
 		users := view.ImageUsers(maxImageUsers)
 		view.Artifacts(func(a *logv1.ArtifactRecord) bool {
-			if a.Digest <= after || !matchesLabels(a.GetTags().GetLabels(), req.Msg.Labels) {
+			if a.Digest <= after || !matchesLabels(a.GetTags().GetLabels(), req.Labels) {
 				return true
 			}
 			image := resource.Image(a, nameIn(view))
@@ -77,7 +77,7 @@ func (u imageUpload) header() *logv1.UploadHeader {
 	return &logv1.UploadHeader{Digest: h.Digest, Size: h.SizeBytes, Name: h.Name}
 }
 
-func (s imageService) UploadImage(ctx context.Context, stream *connect.ClientStream[blixardv1.UploadImageRequest]) (*connect.Response[blixardv1.Image], error) {
+func (s imageService) UploadImage(ctx context.Context, stream *connect.ClientStream[blixardv1.UploadImageRequest]) (*blixardv1.Image, error) {
 	out, err := artifacts(s).receiveUpload(ctx, imageUpload{stream})
 	drainUpload(stream, func() bool { return ctx.Err() == nil && s.stopping.Err() == nil })
 	if err != nil {
@@ -86,37 +86,36 @@ func (s imageService) UploadImage(ctx context.Context, stream *connect.ClientStr
 	return toResponse(resource.Image(out, s.nodeNames(ctx)), "", nil)
 }
 
-func (s imageService) NameImage(ctx context.Context, req *connect.Request[blixardv1.NameImageRequest]) (*connect.Response[blixardv1.Image], error) {
-	m := req.Msg
-	err := refusalError(vmspec.ValidateDigest("uid", m.Uid))
-	if err == nil && m.Name != "" {
-		err = refusalError(vmspec.ValidateImageName(m.Name))
+func (s imageService) NameImage(ctx context.Context, req *blixardv1.NameImageRequest) (*blixardv1.Image, error) {
+	err := refusalError(vmspec.ValidateDigest("uid", req.Uid))
+	if err == nil && req.Name != "" {
+		err = refusalError(vmspec.ValidateImageName(req.Name))
 	}
 	if err != nil {
 		return toResponse[blixardv1.Image](nil, "", err)
 	}
-	return submitChange(ctx, s.Server, m, &logv1.Command{Op: &logv1.Command_Tag{Tag: &logv1.TagOp{Digest: m.Uid, Name: m.Name}}},
+	return submitChange(ctx, s.Server, req, &logv1.Command{Op: &logv1.Command_Tag{Tag: &logv1.TagOp{Digest: req.Uid, Name: req.Name}}},
 		func(resp *logv1.Response) *blixardv1.Image {
 			return resource.Image(resp.GetArtifact(), s.nodeNames(ctx))
 		})
 }
 
-func (s imageService) DeleteImage(ctx context.Context, req *connect.Request[blixardv1.DeleteImageRequest]) (*connect.Response[blixardv1.Image], error) {
-	return submitChange(ctx, s.Server, req.Msg, &logv1.Command{Op: &logv1.Command_DeleteImage{DeleteImage: &logv1.DeleteImageOp{Name: req.Msg.Name}}},
+func (s imageService) DeleteImage(ctx context.Context, req *blixardv1.DeleteImageRequest) (*blixardv1.Image, error) {
+	return submitChange(ctx, s.Server, req, &logv1.Command{Op: &logv1.Command_DeleteImage{DeleteImage: &logv1.DeleteImageOp{Name: req.Name}}},
 		func(resp *logv1.Response) *blixardv1.Image {
 			return resource.Image(resp.GetArtifact(), s.nodeNames(ctx))
 		})
 }
 
-func (s imageService) ListKernels(ctx context.Context, req *connect.Request[blixardv1.ListKernelsRequest]) (*connect.Response[blixardv1.ListKernelsResponse], error) {
-	view, err := s.readState(ctx, req.Msg.Stale)
+func (s imageService) ListKernels(ctx context.Context, req *blixardv1.ListKernelsRequest) (*blixardv1.ListKernelsResponse, error) {
+	view, err := s.readState(ctx, req.Stale)
 	if err != nil {
 		return toResponse[blixardv1.ListKernelsResponse](nil, "", err)
 	}
 	return toResponse(&blixardv1.ListKernelsResponse{Kernels: resource.Each(view.Kernels(), resource.GuestKernel)}, "", nil)
 }
 
-func (s imageService) SetKernel(ctx context.Context, req *connect.Request[blixardv1.SetKernelRequest]) (*connect.Response[blixardv1.GuestKernel], error) {
-	return submitChange(ctx, s.Server, req.Msg, &logv1.Command{Op: &logv1.Command_SetKernel{SetKernel: &logv1.SetKernelOp{Kernel: &logv1.GuestKernel{Version: req.Msg.Version}}}},
+func (s imageService) SetKernel(ctx context.Context, req *blixardv1.SetKernelRequest) (*blixardv1.GuestKernel, error) {
+	return submitChange(ctx, s.Server, req, &logv1.Command{Op: &logv1.Command_SetKernel{SetKernel: &logv1.SetKernelOp{Kernel: &logv1.GuestKernel{Version: req.Version}}}},
 		func(resp *logv1.Response) *blixardv1.GuestKernel { return resource.GuestKernel(resp.GetKernel()) })
 }

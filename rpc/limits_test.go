@@ -32,17 +32,17 @@ func TestWatchAfterListMissesNothing(t *testing.T) {
 	createVM(w, "b")
 	createVM(w, "c")
 	req := &blixardv1.ListVMsRequest{PageSize: 1}
-	first, err := c.API.VM.ListVMs(t.Context(), connect.NewRequest(req))
+	first, err := c.API.VM.ListVMs(t.Context(), req)
 	if err != nil {
 		t.Fatal(err)
 	}
 	createVM(w, "a") // behind the page that has just been read
-	req.PageToken = first.Msg.NextPageToken
-	last, err := c.API.VM.ListVMs(t.Context(), connect.NewRequest(req))
-	if err != nil || last.Msg.NextPageToken != "" {
+	req.PageToken = first.NextPageToken
+	last, err := c.API.VM.ListVMs(t.Context(), req)
+	if err != nil || last.NextPageToken != "" {
 		t.Fatal(last, err)
 	}
-	steps, _ := followWatch(t, c, &blixardv1.WatchRequest{Kinds: []blixardv1.Kind{blixardv1.Kind_KIND_VM}, Revision: last.Msg.Revision})
+	steps, _ := followWatch(t, c, &blixardv1.WatchRequest{Kinds: []blixardv1.Kind{blixardv1.Kind_KIND_VM}, Revision: last.Revision})
 	awaitStep(t, steps, hasVM("a"))
 }
 
@@ -56,19 +56,19 @@ func TestLargeAnswersArriveInPieces(t *testing.T) {
 	}
 	listed, req := 0, &blixardv1.ListVMsRequest{PageSize: 1000}
 	for {
-		page, err := c.API.VM.ListVMs(t.Context(), connect.NewRequest(req))
+		page, err := c.API.VM.ListVMs(t.Context(), req)
 		if err != nil {
 			t.Fatal(err)
 		}
-		if size := proto.Size(page.Msg); size > largestGRPC {
+		if size := proto.Size(page); size > largestGRPC {
 			t.Errorf("a page has %d bytes", size)
 		}
-		listed += len(page.Msg.Vms)
-		if req.PageToken = page.Msg.NextPageToken; req.PageToken == "" {
+		listed += len(page.Vms)
+		if req.PageToken = page.NextPageToken; req.PageToken == "" {
 			break
 		}
 	}
-	stream, err := c.API.Watch.Watch(t.Context(), connect.NewRequest(&blixardv1.WatchRequest{Kinds: []blixardv1.Kind{blixardv1.Kind_KIND_VM}}))
+	stream, err := c.API.Watch.Watch(t.Context(), &blixardv1.WatchRequest{Kinds: []blixardv1.Kind{blixardv1.Kind_KIND_VM}})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -95,14 +95,14 @@ func TestManyStreamsOnOneConnection(t *testing.T) {
 	h.Transport.(*http.Transport).HTTP2 = &http.HTTP2Config{StrictMaxConcurrentRequests: true} // as a gRPC channel
 	watch := blixardv1connect.NewWatchServiceClient(h, "http://"+n.address, connect.WithGRPC())
 	for range 300 {
-		stream, err := watch.Watch(t.Context(), connect.NewRequest(everything))
+		stream, err := watch.Watch(t.Context(), everything)
 		if err != nil || !stream.Receive() {
 			t.Fatal(err, stream.Err())
 		}
 		defer stream.Close()
 	}
 	vm := blixardv1connect.NewVMServiceClient(h, "http://"+n.address, connect.WithGRPC())
-	if _, err := vm.ListVMs(t.Context(), connect.NewRequest(&blixardv1.ListVMsRequest{})); err != nil {
+	if _, err := vm.ListVMs(t.Context(), &blixardv1.ListVMsRequest{}); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -113,7 +113,7 @@ func TestStreamRefusesUnknownField(t *testing.T) {
 	c := dialNodes(t, nil, n)
 	req := proto.CloneOf(everything)
 	req.ProtoReflect().SetUnknown(protowire.AppendVarint(protowire.AppendTag(nil, 99, protowire.VarintType), 1))
-	stream, err := c.API.Watch.Watch(t.Context(), connect.NewRequest(req))
+	stream, err := c.API.Watch.Watch(t.Context(), req)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -128,7 +128,7 @@ func TestStreamRefusesUnknownField(t *testing.T) {
 func TestStreamIsNotBufferedByProxies(t *testing.T) {
 	n := &node{}
 	startCluster(t, noTLS, n)
-	stream, err := dialNodes(t, nil, n).API.Watch.Watch(t.Context(), connect.NewRequest(everything))
+	stream, err := dialNodes(t, nil, n).API.Watch.Watch(t.Context(), everything)
 	if err != nil {
 		t.Fatal(err)
 	}

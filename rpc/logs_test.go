@@ -18,11 +18,11 @@ func TestLogsFromAnyServer(t *testing.T) {
 	w.bootHost(b.id)
 	ctx := t.Context()
 	c := dialNodes(t, nil, a)
-	if _, err := c.API.VM.CreateVM(ctx, connect.NewRequest(&blixardv1.CreateVMRequest{Name: "web", Spec: publicSpec()})); err != nil {
+	if _, err := c.API.VM.CreateVM(ctx, &blixardv1.CreateVMRequest{Name: "web", Spec: publicSpec()}); err != nil {
 		t.Fatal(err)
 	}
 	read := func(n *node, req *blixardv1.StreamVMLogsRequest) (string, error) {
-		stream, err := dialNodes(t, nil, n).API.VM.StreamVMLogs(ctx, connect.NewRequest(req))
+		stream, err := dialNodes(t, nil, n).API.VM.StreamVMLogs(ctx, req)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -38,7 +38,7 @@ func TestLogsFromAnyServer(t *testing.T) {
 		}
 	}
 	// A follower waits for the console log, and receives new output.
-	stream, err := c.API.VM.StreamVMLogs(ctx, connect.NewRequest(&blixardv1.StreamVMLogsRequest{Name: "web", Follow: true}))
+	stream, err := c.API.VM.StreamVMLogs(ctx, &blixardv1.StreamVMLogsRequest{Name: "web", Follow: true})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -92,7 +92,7 @@ func TestFollowedLogsContinue(t *testing.T) {
 	cl := dialNodes(t, nil, a, b, c)
 	spec := publicSpec()
 	spec.OnHostLoss = blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE
-	if _, err := cl.API.VM.CreateVM(ctx, connect.NewRequest(&blixardv1.CreateVMRequest{Name: "web", Spec: spec})); err != nil {
+	if _, err := cl.API.VM.CreateVM(ctx, &blixardv1.CreateVMRequest{Name: "web", Spec: spec}); err != nil {
 		t.Fatal(err)
 	}
 	b.logs.appendText("cut off|one ")
@@ -139,7 +139,7 @@ func TestFollowedLogsContinue(t *testing.T) {
 	c.logs.appendText("three ")
 	await("one two three ")
 
-	if _, err := cl.API.VM.DeleteVM(ctx, connect.NewRequest(&blixardv1.DeleteVMRequest{Name: "web"})); err != nil {
+	if _, err := cl.API.VM.DeleteVM(ctx, &blixardv1.DeleteVMRequest{Name: "web"}); err != nil {
 		t.Fatal(err)
 	}
 	c.logs.appendText("last")
@@ -159,10 +159,10 @@ func TestLogsRejectVMWithoutHost(t *testing.T) {
 	n := &node{}
 	startCluster(t, noTLS, n)
 	c := dialNodes(t, nil, n)
-	if _, err := c.API.VM.CreateVM(t.Context(), connect.NewRequest(&blixardv1.CreateVMRequest{Name: "web", Spec: publicSpec()})); err != nil {
+	if _, err := c.API.VM.CreateVM(t.Context(), &blixardv1.CreateVMRequest{Name: "web", Spec: publicSpec()}); err != nil {
 		t.Fatal(err)
 	}
-	stream, err := c.API.VM.StreamVMLogs(t.Context(), connect.NewRequest(&blixardv1.StreamVMLogsRequest{Name: "web"}))
+	stream, err := c.API.VM.StreamVMLogs(t.Context(), &blixardv1.StreamVMLogsRequest{Name: "web"})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -183,12 +183,12 @@ func TestBuildLogsFromAnyServer(t *testing.T) {
 	ctx := t.Context()
 	flake := &blixardv1.VMSpec{Source: &blixardv1.VMSpec_Flake{Flake: &blixardv1.Flake{From: &blixardv1.Flake_Ref{Ref: "github:me/infra"}}}}
 	for name, spec := range map[string]*blixardv1.VMSpec{"web": flake, "run": publicSpec()} {
-		if _, err := dialNodes(t, nil, a).API.VM.CreateVM(ctx, connect.NewRequest(&blixardv1.CreateVMRequest{Name: name, Spec: spec})); err != nil {
+		if _, err := dialNodes(t, nil, a).API.VM.CreateVM(ctx, &blixardv1.CreateVMRequest{Name: name, Spec: spec}); err != nil {
 			t.Fatal(err)
 		}
 	}
 	read := func(n *node, req *blixardv1.StreamVMLogsRequest) (string, error) {
-		stream, err := dialNodes(t, nil, n).API.VM.StreamVMLogs(ctx, connect.NewRequest(req))
+		stream, err := dialNodes(t, nil, n).API.VM.StreamVMLogs(ctx, req)
 		if err != nil {
 			t.Fatal(err)
 		}

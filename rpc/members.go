@@ -6,8 +6,6 @@ import (
 	"net"
 	"strconv"
 
-	"connectrpc.com/connect"
-
 	"github.com/blixard/blixard/core"
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/vmspec"
@@ -92,8 +90,8 @@ func (s *Server) checkNotMember() error {
 		"to move it, remove it there with 'blixard cluster remove' and start it with an empty data directory")
 }
 
-func (s members) AddMember(ctx context.Context, req *connect.Request[logv1.AddMemberRequest]) (*connect.Response[logv1.AddMemberResponse], error) {
-	out, id, err := s.addMember(ctx, req.Msg)
+func (s members) AddMember(ctx context.Context, req *logv1.AddMemberRequest) (*logv1.AddMemberResponse, error) {
+	out, id, err := s.addMember(ctx, req)
 	return toResponse(out, id, err)
 }
 
@@ -148,7 +146,7 @@ func NodeSubject(member core.Identity, n *logv1.Node) mtls.Subject {
 	return s
 }
 
-func (s members) RenewCertificate(ctx context.Context, _ *connect.Request[logv1.RenewCertificateRequest]) (*connect.Response[logv1.RenewCertificateResponse], error) {
+func (s members) RenewCertificate(ctx context.Context, _ *logv1.RenewCertificateRequest) (*logv1.RenewCertificateResponse, error) {
 	certificates, err := s.certifyCaller(ctx, NodeSubject(s.cfg.Backend.Status().Identity, callerOf(ctx).Node))
 	return toResponse(&logv1.RenewCertificateResponse{Certificates: certificates}, "", err)
 }
@@ -171,8 +169,8 @@ func checkAddress(field, address string) error {
 	return nil
 }
 
-func (s members) Readmit(ctx context.Context, req *connect.Request[logv1.ReadmitRequest]) (*connect.Response[logv1.ReadmitResponse], error) {
-	out, id, err := s.readmitMember(ctx, req.Msg)
+func (s members) Readmit(ctx context.Context, req *logv1.ReadmitRequest) (*logv1.ReadmitResponse, error) {
+	out, id, err := s.readmitMember(ctx, req)
 	return toResponse(out, id, err)
 }
 

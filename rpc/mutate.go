@@ -40,6 +40,9 @@ func (s *Server) submitMutation(ctx context.Context, givenID string, cmd *logv1.
 	if first {
 		n.id, n.revision = id, resp.GetRevision()
 	}
+	if call, ok := connect.CallInfoForHandlerContext(ctx); ok && first && err == nil {
+		call.ResponseHeader().Set(apierr.RequestIDHeader, id)
+	}
 	return resp, id, err
 }
 
@@ -112,16 +115,12 @@ func findNamed[T any](ctx context.Context, s *Server, name string, stale bool, g
 	return view, record, nil
 }
 
-// toResponse converts the result of a handler into a Connect response or error, with the request id.
-func toResponse[T any](msg *T, id string, err error) (*connect.Response[T], error) {
+// toResponse converts the result of a handler for Connect. An error carries the request id.
+func toResponse[T any](msg *T, id string, err error) (*T, error) {
 	if err != nil {
 		return nil, apierr.Wire(err, id)
 	}
-	r := connect.NewResponse(msg)
-	if id != "" {
-		r.Header().Set(apierr.RequestIDHeader, id)
-	}
-	return r, nil
+	return msg, nil
 }
 
 // notFound returns the error of core/cluster for a resource that does not exist.

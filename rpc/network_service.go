@@ -3,8 +3,6 @@ package rpc
 import (
 	"context"
 
-	"connectrpc.com/connect"
-
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
@@ -16,14 +14,13 @@ import (
 // networkService is NetworkService of the public API.
 type networkService struct{ *Server }
 
-func (s networkService) CreateNetwork(ctx context.Context, req *connect.Request[blixardv1.CreateNetworkRequest]) (*connect.Response[blixardv1.Network], error) {
-	m := req.Msg
-	spec := &logv1.NetworkSpec{Cidr: m.GetSpec().GetCidr(), Gateway: m.GetSpec().GetGateway(), Bridge: m.GetSpec().GetBridge(), Dns: m.GetSpec().GetDns()}
-	if err := refusalError(vmspec.ValidateNetwork(m.Name, spec)); err != nil {
+func (s networkService) CreateNetwork(ctx context.Context, req *blixardv1.CreateNetworkRequest) (*blixardv1.Network, error) {
+	spec := &logv1.NetworkSpec{Cidr: req.GetSpec().GetCidr(), Gateway: req.GetSpec().GetGateway(), Bridge: req.GetSpec().GetBridge(), Dns: req.GetSpec().GetDns()}
+	if err := refusalError(vmspec.ValidateNetwork(req.Name, spec)); err != nil {
 		return toResponse[blixardv1.Network](nil, "", err)
 	}
-	return submitChange(ctx, s.Server, m, &logv1.Command{Tags: tagsOf(m.Labels, m.Annotations), Op: &logv1.Command_CreateNetwork{
-		CreateNetwork: &logv1.CreateNetworkOp{Name: m.Name, Spec: spec}}}, s.networkOf(ctx))
+	return submitChange(ctx, s.Server, req, &logv1.Command{Tags: tagsOf(req.Labels, req.Annotations), Op: &logv1.Command_CreateNetwork{
+		CreateNetwork: &logv1.CreateNetworkOp{Name: req.Name, Spec: spec}}}, s.networkOf(ctx))
 }
 
 func (s networkService) networkOf(ctx context.Context) func(*logv1.Response) *blixardv1.Network {
@@ -41,8 +38,8 @@ func networkIn(view *cluster.State, n *logv1.ClusterNetwork) *blixardv1.Network 
 	return resource.Network(n, size, used)
 }
 
-func (s networkService) GetNetwork(ctx context.Context, req *connect.Request[blixardv1.GetNetworkRequest]) (*connect.Response[blixardv1.Network], error) {
-	view, record, err := findNamed(ctx, s.Server, req.Msg.Name, req.Msg.Stale, (*cluster.State).Network, text.NetworkNotFound)
+func (s networkService) GetNetwork(ctx context.Context, req *blixardv1.GetNetworkRequest) (*blixardv1.Network, error) {
+	view, record, err := findNamed(ctx, s.Server, req.Name, req.Stale, (*cluster.State).Network, text.NetworkNotFound)
 	if err != nil {
 		return toResponse[blixardv1.Network](nil, "", err)
 	}
@@ -54,10 +51,10 @@ func (s networkService) GetNetwork(ctx context.Context, req *connect.Request[bli
 	return toResponse(n, "", nil)
 }
 
-func (s networkService) ListNetworks(ctx context.Context, req *connect.Request[blixardv1.ListNetworksRequest]) (*connect.Response[blixardv1.ListNetworksResponse], error) {
-	p, err := listPage(ctx, s.Server, req.Msg, func(view *cluster.State, after string, add func(string, *blixardv1.Network) bool) {
+func (s networkService) ListNetworks(ctx context.Context, req *blixardv1.ListNetworksRequest) (*blixardv1.ListNetworksResponse, error) {
+	p, err := listPage(ctx, s.Server, req, func(view *cluster.State, after string, add func(string, *blixardv1.Network) bool) {
 		view.Networks(func(n *logv1.ClusterNetwork) bool {
-			return n.Name <= after || !matchesLabels(n.GetTags().GetLabels(), req.Msg.Labels) || add(n.Name, networkIn(view, n))
+			return n.Name <= after || !matchesLabels(n.GetTags().GetLabels(), req.Labels) || add(n.Name, networkIn(view, n))
 		})
 	})
 	if err != nil {
@@ -66,18 +63,18 @@ func (s networkService) ListNetworks(ctx context.Context, req *connect.Request[b
 	return toResponse(&blixardv1.ListNetworksResponse{Networks: p.items, NextPageToken: p.next, Revision: p.revision}, "", nil)
 }
 
-func (s networkService) UpdateNetwork(ctx context.Context, req *connect.Request[blixardv1.UpdateNetworkRequest]) (*connect.Response[blixardv1.Network], error) {
-	cmd, err := tagCommand(logv1.Kind_KIND_NETWORK, req.Msg)
+func (s networkService) UpdateNetwork(ctx context.Context, req *blixardv1.UpdateNetworkRequest) (*blixardv1.Network, error) {
+	cmd, err := tagCommand(logv1.Kind_KIND_NETWORK, req)
 	if err != nil {
 		return toResponse[blixardv1.Network](nil, "", err)
 	}
-	return submitChange(ctx, s.Server, req.Msg, cmd, s.networkOf(ctx))
+	return submitChange(ctx, s.Server, req, cmd, s.networkOf(ctx))
 }
 
-func (s networkService) DeleteNetwork(ctx context.Context, req *connect.Request[blixardv1.DeleteNetworkRequest]) (*connect.Response[blixardv1.Network], error) {
-	if err := refusalError(vmspec.ValidateName(req.Msg.Name)); err != nil {
+func (s networkService) DeleteNetwork(ctx context.Context, req *blixardv1.DeleteNetworkRequest) (*blixardv1.Network, error) {
+	if err := refusalError(vmspec.ValidateName(req.Name)); err != nil {
 		return toResponse[blixardv1.Network](nil, "", err)
 	}
-	return submitChange(ctx, s.Server, req.Msg, &logv1.Command{Op: &logv1.Command_DeleteNetwork{
-		DeleteNetwork: &logv1.DeleteNetworkOp{Name: req.Msg.Name}}}, s.networkOf(ctx))
+	return submitChange(ctx, s.Server, req, &logv1.Command{Op: &logv1.Command_DeleteNetwork{
+		DeleteNetwork: &logv1.DeleteNetworkOp{Name: req.Name}}}, s.networkOf(ctx))
 }

@@ -7,8 +7,6 @@ import (
 	"slices"
 	"strings"
 
-	"connectrpc.com/connect"
-
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
@@ -21,8 +19,8 @@ import (
 // nodeService is NodeService of the public API.
 type nodeService struct{ *Server }
 
-func (s nodeService) GetNode(ctx context.Context, req *connect.Request[blixardv1.GetNodeRequest]) (*connect.Response[blixardv1.Node], error) {
-	view, record, err := findNamed(ctx, s.Server, req.Msg.Name, req.Msg.Stale, (*cluster.State).NodeByName, text.NodeNotFound)
+func (s nodeService) GetNode(ctx context.Context, req *blixardv1.GetNodeRequest) (*blixardv1.Node, error) {
+	view, record, err := findNamed(ctx, s.Server, req.Name, req.Stale, (*cluster.State).NodeByName, text.NodeNotFound)
 	if err != nil {
 		return toResponse[blixardv1.Node](nil, "", err)
 	}
@@ -34,12 +32,12 @@ func (s nodeService) GetNode(ctx context.Context, req *connect.Request[blixardv1
 	return toResponse(n, "", nil)
 }
 
-func (s nodeService) ListNodes(ctx context.Context, req *connect.Request[blixardv1.ListNodesRequest]) (*connect.Response[blixardv1.ListNodesResponse], error) {
-	p, err := listPage(ctx, s.Server, req.Msg, func(view *cluster.State, after string, add func(string, *blixardv1.Node) bool) {
+func (s nodeService) ListNodes(ctx context.Context, req *blixardv1.ListNodesRequest) (*blixardv1.ListNodesResponse, error) {
+	p, err := listPage(ctx, s.Server, req, func(view *cluster.State, after string, add func(string, *blixardv1.Node) bool) {
 		all := nodesOf(view)
 		slices.SortFunc(all, func(a, b *logv1.Node) int { return cmp.Compare(a.Name, b.Name) })
 		for _, n := range all {
-			if n.Name > after && matchesLabels(cluster.LabelsOf(n), req.Msg.Labels) && !add(n.Name, resource.Node(n, view.Unready(n))) {
+			if n.Name > after && matchesLabels(cluster.LabelsOf(n), req.Labels) && !add(n.Name, resource.Node(n, view.Unready(n))) {
 				return
 			}
 		}
@@ -50,32 +48,31 @@ func (s nodeService) ListNodes(ctx context.Context, req *connect.Request[blixard
 	return toResponse(&blixardv1.ListNodesResponse{Nodes: p.items, NextPageToken: p.next, Revision: p.revision}, "", nil)
 }
 
-func (s nodeService) UpdateNode(ctx context.Context, req *connect.Request[blixardv1.UpdateNodeRequest]) (*connect.Response[blixardv1.Node], error) {
-	cmd, err := tagCommand(logv1.Kind_KIND_NODE, req.Msg)
+func (s nodeService) UpdateNode(ctx context.Context, req *blixardv1.UpdateNodeRequest) (*blixardv1.Node, error) {
+	cmd, err := tagCommand(logv1.Kind_KIND_NODE, req)
 	if err == nil {
-		err = s.checkLabelRemoval(ctx, req.Msg)
+		err = s.checkLabelRemoval(ctx, req)
 	}
 	if err != nil {
 		return toResponse[blixardv1.Node](nil, "", err)
 	}
-	return s.changeNode(ctx, req.Msg, cmd)
+	return s.changeNode(ctx, req, cmd)
 }
 
-func (s nodeService) CordonNode(ctx context.Context, req *connect.Request[blixardv1.CordonNodeRequest]) (*connect.Response[blixardv1.Node], error) {
-	return s.changeNode(ctx, req.Msg, &logv1.Command{Op: &logv1.Command_Cordon{Cordon: &logv1.CordonOp{Name: req.Msg.Name, Cordoned: true}}})
+func (s nodeService) CordonNode(ctx context.Context, req *blixardv1.CordonNodeRequest) (*blixardv1.Node, error) {
+	return s.changeNode(ctx, req, &logv1.Command{Op: &logv1.Command_Cordon{Cordon: &logv1.CordonOp{Name: req.Name, Cordoned: true}}})
 }
 
-func (s nodeService) UncordonNode(ctx context.Context, req *connect.Request[blixardv1.UncordonNodeRequest]) (*connect.Response[blixardv1.Node], error) {
-	return s.changeNode(ctx, req.Msg, &logv1.Command{Op: &logv1.Command_Cordon{Cordon: &logv1.CordonOp{Name: req.Msg.Name}}})
+func (s nodeService) UncordonNode(ctx context.Context, req *blixardv1.UncordonNodeRequest) (*blixardv1.Node, error) {
+	return s.changeNode(ctx, req, &logv1.Command{Op: &logv1.Command_Cordon{Cordon: &logv1.CordonOp{Name: req.Name}}})
 }
 
-func (s nodeService) DrainNode(ctx context.Context, req *connect.Request[blixardv1.DrainNodeRequest]) (*connect.Response[blixardv1.Node], error) {
-	m := req.Msg
-	return s.changeNode(ctx, m, &logv1.Command{Op: &logv1.Command_Drain{Drain: &logv1.DrainOp{Name: m.Name, Parallel: m.Parallel, StopLocal: m.StopLocal}}})
+func (s nodeService) DrainNode(ctx context.Context, req *blixardv1.DrainNodeRequest) (*blixardv1.Node, error) {
+	return s.changeNode(ctx, req, &logv1.Command{Op: &logv1.Command_Drain{Drain: &logv1.DrainOp{Name: req.Name, Parallel: req.Parallel, StopLocal: req.StopLocal}}})
 }
 
-func (s nodeService) RestoreNode(ctx context.Context, req *connect.Request[blixardv1.RestoreNodeRequest]) (*connect.Response[blixardv1.Node], error) {
-	return s.changeNode(ctx, req.Msg, &logv1.Command{Op: &logv1.Command_RestoreNode{RestoreNode: &logv1.RestoreNodeOp{Name: req.Msg.Name}}})
+func (s nodeService) RestoreNode(ctx context.Context, req *blixardv1.RestoreNodeRequest) (*blixardv1.Node, error) {
+	return s.changeNode(ctx, req, &logv1.Command{Op: &logv1.Command_RestoreNode{RestoreNode: &logv1.RestoreNodeOp{Name: req.Name}}})
 }
 
 func nodesOf(view *cluster.State) (list []*logv1.Node) {
@@ -87,9 +84,8 @@ func nodesOf(view *cluster.State) (list []*logv1.Node) {
 }
 
 // PlanNodeDrain returns what would become of the VMs of nodes.
-func (s nodeService) PlanNodeDrain(ctx context.Context, req *connect.Request[blixardv1.PlanNodeDrainRequest]) (*connect.Response[blixardv1.PlanNodeDrainResponse], error) {
-	m := req.Msg
-	if len(m.Names) == 0 {
+func (s nodeService) PlanNodeDrain(ctx context.Context, req *blixardv1.PlanNodeDrainRequest) (*blixardv1.PlanNodeDrainResponse, error) {
+	if len(req.Names) == 0 {
 		return toResponse[blixardv1.PlanNodeDrainResponse](nil, "", apierr.Refuse(logv1.ErrorCode_ERROR_CODE_INVALID, "names", "the request names no node", "name at least one"))
 	}
 	view, err := s.readState(ctx, false)
@@ -97,33 +93,32 @@ func (s nodeService) PlanNodeDrain(ctx context.Context, req *connect.Request[bli
 		return toResponse[blixardv1.PlanNodeDrainResponse](nil, "", err)
 	}
 	var nodes []*logv1.Node
-	for _, name := range m.Names {
-		if bad := cmp.Or(vmspec.ValidateName(name), view.MayDrain(&logv1.DrainOp{Name: name, StopLocal: m.StopLocal})); bad != nil {
+	for _, name := range req.Names {
+		if bad := cmp.Or(vmspec.ValidateName(name), view.MayDrain(&logv1.DrainOp{Name: name, StopLocal: req.StopLocal})); bad != nil {
 			return toResponse[blixardv1.PlanNodeDrainResponse](nil, "", refusalError(bad))
 		}
 		if n := view.NodeByName(name); !slices.Contains(nodes, n) {
 			nodes = append(nodes, n)
 		}
 	}
-	return toResponse(&blixardv1.PlanNodeDrainResponse{Moves: resource.Each(view.DrainMoves(m.StopLocal, nodes...), resource.DrainMove)}, "", nil)
+	return toResponse(&blixardv1.PlanNodeDrainResponse{Moves: resource.Each(view.DrainMoves(req.StopLocal, nodes...), resource.DrainMove)}, "", nil)
 }
 
-func (s nodeService) ConfirmNodeOff(ctx context.Context, req *connect.Request[blixardv1.ConfirmNodeOffRequest]) (*connect.Response[blixardv1.Node], error) {
-	m := req.Msg
-	op := &logv1.ConfirmOffOp{Name: m.Name}
+func (s nodeService) ConfirmNodeOff(ctx context.Context, req *blixardv1.ConfirmNodeOffRequest) (*blixardv1.Node, error) {
+	op := &logv1.ConfirmOffOp{Name: req.Name}
 	view, err := s.readState(ctx, false)
 	if err == nil {
-		n := view.NodeByName(m.Name)
+		n := view.NodeByName(req.Name)
 		op.Epoch = n.GetHost().GetEpoch() // the confirmation covers no later one
-		since := m.UnreachableSince
+		since := req.UnreachableSince
 		if n != nil && since != nil && !since.AsTime().Equal(n.GetHost().GetSilentSince().AsTime()) {
-			err = apierr.Refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "unreachable_since", m.Name+" has responded in the meantime", "'blixard node get "+m.Name+"' shows its state")
+			err = apierr.Refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "unreachable_since", req.Name+" has responded in the meantime", "'blixard node get "+req.Name+"' shows its state")
 		}
 	}
 	if err != nil {
 		return toResponse[blixardv1.Node](nil, "", err)
 	}
-	return s.changeNode(ctx, m, &logv1.Command{Op: &logv1.Command_ConfirmOff{ConfirmOff: op}})
+	return s.changeNode(ctx, req, &logv1.Command{Op: &logv1.Command_ConfirmOff{ConfirmOff: op}})
 }
 
 // checkLabelRemoval refuses to remove labels that a host was started with: they would remain.

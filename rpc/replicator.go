@@ -9,8 +9,6 @@ import (
 	"sync"
 	"time"
 
-	"connectrpc.com/connect"
-
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -200,14 +198,14 @@ func (r *Replicator) knownToServers(ctx context.Context) (func(digest string) bo
 	defer cancel()
 	digests := map[string]bool{}
 	for token := ""; ; {
-		page, err := c.API.Image.ListImages(ctx, connect.NewRequest(&blixardv1.ListImagesRequest{PageToken: token}))
+		page, err := c.API.Image.ListImages(ctx, &blixardv1.ListImagesRequest{PageToken: token})
 		if err != nil {
 			return nil, err
 		}
-		for _, image := range page.Msg.Images {
+		for _, image := range page.Images {
 			digests[image.Uid] = true
 		}
-		if token = page.Msg.NextPageToken; token == "" {
+		if token = page.NextPageToken; token == "" {
 			return func(digest string) bool { return digests[digest] }, nil
 		}
 	}

@@ -4,8 +4,6 @@ import (
 	"strings"
 	"testing"
 
-	"connectrpc.com/connect"
-
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -32,7 +30,7 @@ func TestClientRenewsExpiredRequestID(t *testing.T) {
 	w.bootHost(n.id)
 	sleeper, user, other, ctx := dialNodes(t, nil, n), dialNodes(t, nil, n), dialNodes(t, nil, n), t.Context()
 	create := func(c *client.Client, name, id string) error {
-		_, err := c.API.VM.CreateVM(ctx, connect.NewRequest(&blixardv1.CreateVMRequest{Name: name, Spec: publicSpec(), RequestId: id}))
+		_, err := c.API.VM.CreateVM(ctx, &blixardv1.CreateVMRequest{Name: name, Spec: publicSpec(), RequestId: id})
 		return err
 	}
 	old, err := user.NewRequestID(ctx)
@@ -77,7 +75,7 @@ func TestClientRenewsOnlyUnexecutedRequests(t *testing.T) {
 		w.mu.Lock()
 		w.refusals = x.refusals
 		w.mu.Unlock()
-		_, err := c.API.VM.CreateVM(ctx, connect.NewRequest(&blixardv1.CreateVMRequest{Name: x.name, Spec: publicSpec()}))
+		_, err := c.API.VM.CreateVM(ctx, &blixardv1.CreateVMRequest{Name: x.name, Spec: publicSpec()})
 		if detail, _ := apierr.Refused(err); detail.GetCode() != x.want || (err == nil) != (x.want == 0) {
 			t.Errorf("refused at the %s attempt: %v", x.name, err)
 		}

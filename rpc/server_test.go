@@ -26,47 +26,48 @@ func TestVMLifecycle(t *testing.T) {
 	w.bootHost(n.id)
 	c, ctx := dialNodes(t, nil, n), t.Context()
 	create := &blixardv1.CreateVMRequest{Name: "web-1", Spec: publicSpec(), RequestId: strings.ToUpper(client.NewRequestID(w.index))}
-	got, err := c.API.VM.CreateVM(ctx, connect.NewRequest(create))
+	first, call := connect.NewClientContext(ctx)
+	got, err := c.API.VM.CreateVM(first, create)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if id := got.Header().Get(apierr.RequestIDHeader); id != strings.ToLower(create.RequestId) {
+	if id := call.ResponseHeader().Get(apierr.RequestIDHeader); id != strings.ToLower(create.RequestId) {
 		t.Errorf("request id %q comes back as %q", create.RequestId, id)
 	}
-	again, err := c.API.VM.CreateVM(ctx, connect.NewRequest(create))
-	if err != nil || again.Msg.Uid != got.Msg.Uid {
+	again, err := c.API.VM.CreateVM(ctx, create)
+	if err != nil || again.Uid != got.Uid {
 		t.Fatalf("the same request twice: %v, %v", again, err)
 	}
 	create.Spec.Vcpus = 2
-	if _, err = c.API.VM.CreateVM(ctx, connect.NewRequest(create)); connect.CodeOf(err) != connect.CodeAborted {
+	if _, err = c.API.VM.CreateVM(ctx, create); connect.CodeOf(err) != connect.CodeAborted {
 		t.Fatalf("a request id with another payload: %v", err)
 	}
-	_, err = c.API.VM.CreateVM(ctx, connect.NewRequest(&blixardv1.CreateVMRequest{Name: "web-1", Spec: publicSpec()}))
+	_, err = c.API.VM.CreateVM(ctx, &blixardv1.CreateVMRequest{Name: "web-1", Spec: publicSpec()})
 	if d, id := apierr.Refused(err); connect.CodeOf(err) != connect.CodeAlreadyExists || d.GetCode() != logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS || id == "" {
 		t.Fatalf("a name twice: %v, %v, %q", err, d, id)
 	}
-	get, err := c.API.VM.GetVM(ctx, connect.NewRequest(&blixardv1.GetVMRequest{Name: "web-1"}))
-	if err != nil || get.Msg.Status.Node != "n1" {
+	get, err := c.API.VM.GetVM(ctx, &blixardv1.GetVMRequest{Name: "web-1"})
+	if err != nil || get.Status.Node != "n1" {
 		t.Fatalf("get: %v, %v", get, err)
 	}
-	stop, err := c.API.VM.StopVM(ctx, connect.NewRequest(&blixardv1.StopVMRequest{Name: "web-1"}))
-	if err != nil || stop.Msg.DesiredState != blixardv1.DesiredState_DESIRED_STATE_STOPPED {
+	stop, err := c.API.VM.StopVM(ctx, &blixardv1.StopVMRequest{Name: "web-1"})
+	if err != nil || stop.DesiredState != blixardv1.DesiredState_DESIRED_STATE_STOPPED {
 		t.Fatalf("stop: %v, %v", stop, err)
 	}
-	start, err := c.API.VM.StartVM(ctx, connect.NewRequest(&blixardv1.StartVMRequest{Name: "web-1"}))
-	if err != nil || start.Msg.DesiredState != blixardv1.DesiredState_DESIRED_STATE_RUNNING {
+	start, err := c.API.VM.StartVM(ctx, &blixardv1.StartVMRequest{Name: "web-1"})
+	if err != nil || start.DesiredState != blixardv1.DesiredState_DESIRED_STATE_RUNNING {
 		t.Fatalf("start: %v, %v", start, err)
 	}
-	restart, err := c.API.VM.RestartVM(ctx, connect.NewRequest(&blixardv1.RestartVMRequest{Name: "web-1"}))
+	restart, err := c.API.VM.RestartVM(ctx, &blixardv1.RestartVMRequest{Name: "web-1"})
 	if err != nil || w.state.VM("web-1").RunGeneration != 3 {
 		t.Fatalf("restart: %v, %v", restart, err)
 	}
-	explain, err := c.API.VM.ExplainVM(ctx, connect.NewRequest(&blixardv1.ExplainVMRequest{Name: "web-1"}))
-	if err != nil || len(explain.Msg.Verdicts) != 1 {
+	explain, err := c.API.VM.ExplainVM(ctx, &blixardv1.ExplainVMRequest{Name: "web-1"})
+	if err != nil || len(explain.Verdicts) != 1 {
 		t.Fatalf("explain: %v, %v", explain, err)
 	}
-	del, err := c.API.VM.DeleteVM(ctx, connect.NewRequest(&blixardv1.DeleteVMRequest{Name: "web-1"}))
-	if err != nil || del.Msg.DesiredState != blixardv1.DesiredState_DESIRED_STATE_DELETED {
+	del, err := c.API.VM.DeleteVM(ctx, &blixardv1.DeleteVMRequest{Name: "web-1"})
+	if err != nil || del.DesiredState != blixardv1.DesiredState_DESIRED_STATE_DELETED {
 		t.Fatalf("delete: %v, %v", del, err)
 	}
 	for _, cmd := range w.cmds {
@@ -80,34 +81,34 @@ func TestNodesAndMembers(t *testing.T) {
 	a, b := &node{}, &node{hostOnly: true}
 	startCluster(t, noTLS, a, b)
 	c, ctx := dialNodes(t, nil, a), t.Context()
-	list, err := c.API.Node.ListNodes(ctx, connect.NewRequest(&blixardv1.ListNodesRequest{}))
-	if err != nil || len(list.Msg.Nodes) != 2 {
+	list, err := c.API.Node.ListNodes(ctx, &blixardv1.ListNodesRequest{})
+	if err != nil || len(list.Nodes) != 2 {
 		t.Fatalf("list: %v, %v", list, err)
 	}
-	cordon, err := c.API.Node.CordonNode(ctx, connect.NewRequest(&blixardv1.CordonNodeRequest{Name: "n2"}))
-	if err != nil || !cordon.Msg.Spec.Cordoned {
+	cordon, err := c.API.Node.CordonNode(ctx, &blixardv1.CordonNodeRequest{Name: "n2"})
+	if err != nil || !cordon.Spec.Cordoned {
 		t.Fatalf("cordon: %v, %v", cordon, err)
 	}
-	uncordon, err := c.API.Node.UncordonNode(ctx, connect.NewRequest(&blixardv1.UncordonNodeRequest{Name: "n2"}))
-	if err != nil || uncordon.Msg.Spec.Cordoned {
+	uncordon, err := c.API.Node.UncordonNode(ctx, &blixardv1.UncordonNodeRequest{Name: "n2"})
+	if err != nil || uncordon.Spec.Cordoned {
 		t.Fatalf("uncordon: %v, %v", uncordon, err)
 	}
-	if _, err := c.API.Node.GetNode(ctx, connect.NewRequest(&blixardv1.GetNodeRequest{Name: "nope"})); connect.CodeOf(err) != connect.CodeNotFound {
+	if _, err := c.API.Node.GetNode(ctx, &blixardv1.GetNodeRequest{Name: "nope"}); connect.CodeOf(err) != connect.CodeNotFound {
 		t.Errorf("a node that is not there: %v", err)
 	}
 	for _, address := range []string{"", "x", "x:0", ":7420", "x:99999", "x:y"} {
-		if _, err := memberClient(c).AddMember(ctx, connect.NewRequest(&logv1.AddMemberRequest{Name: "n4", Address: address, Host: true})); connect.CodeOf(err) != connect.CodeInvalidArgument {
+		if _, err := memberClient(c).AddMember(ctx, &logv1.AddMemberRequest{Name: "n4", Address: address, Host: true}); connect.CodeOf(err) != connect.CodeInvalidArgument {
 			t.Errorf("address %q: %v", address, err)
 		}
 	}
-	if _, err := c.API.Cluster.RemoveNode(ctx, connect.NewRequest(&blixardv1.RemoveNodeRequest{Name: "n2"})); err != nil {
+	if _, err := c.API.Cluster.RemoveNode(ctx, &blixardv1.RemoveNodeRequest{Name: "n2"}); err != nil {
 		t.Error(err)
 	}
-	st, err := c.API.Cluster.GetCluster(ctx, connect.NewRequest(&blixardv1.GetClusterRequest{}))
-	if err != nil || st.Msg.Status.StateHash == "" || st.Msg.Status.Message == "" || st.Msg.Revision == 0 {
+	st, err := c.API.Cluster.GetCluster(ctx, &blixardv1.GetClusterRequest{})
+	if err != nil || st.Status.StateHash == "" || st.Status.Message == "" || st.Revision == 0 {
 		t.Errorf("status: %v, %v", st, err)
 	}
-	if _, err := c.API.Cluster.CreateCluster(ctx, connect.NewRequest(&blixardv1.CreateClusterRequest{})); connect.CodeOf(err) != connect.CodeFailedPrecondition {
+	if _, err := c.API.Cluster.CreateCluster(ctx, &blixardv1.CreateClusterRequest{}); connect.CodeOf(err) != connect.CodeFailedPrecondition {
 		t.Errorf("init of a member: %v", err)
 	}
 }
@@ -117,21 +118,21 @@ func TestNodeWithoutClusterAdvisesInit(t *testing.T) {
 	startCluster(t, noTLS, n)
 	n.outside = true
 	c, ctx := dialNodes(t, nil, n), t.Context()
-	_, err := c.API.VM.GetVM(ctx, connect.NewRequest(&blixardv1.GetVMRequest{Name: "a"}))
+	_, err := c.API.VM.GetVM(ctx, &blixardv1.GetVMRequest{Name: "a"})
 	if d, _ := apierr.Refused(err); connect.CodeOf(err) != connect.CodeFailedPrecondition || !strings.Contains(d.GetAdvice(), "cluster init") {
 		t.Errorf("get: %v", err)
 	}
-	st, err := c.API.Cluster.GetCluster(ctx, connect.NewRequest(&blixardv1.GetClusterRequest{}))
-	if err != nil || st.Msg.Id != "" || !strings.Contains(st.Msg.Status.Message, "cluster init") {
+	st, err := c.API.Cluster.GetCluster(ctx, &blixardv1.GetClusterRequest{})
+	if err != nil || st.Id != "" || !strings.Contains(st.Status.Message, "cluster init") {
 		t.Errorf("status: %v, %v", st, err)
 	}
-	if _, err := c.API.Cluster.CreateCluster(ctx, connect.NewRequest(&blixardv1.CreateClusterRequest{Settings: &blixardv1.Settings{Lease: durationpb.New(time.Millisecond)}})); connect.CodeOf(err) != connect.CodeInvalidArgument {
+	if _, err := c.API.Cluster.CreateCluster(ctx, &blixardv1.CreateClusterRequest{Settings: &blixardv1.Settings{Lease: durationpb.New(time.Millisecond)}}); connect.CodeOf(err) != connect.CodeInvalidArgument {
 		t.Errorf("init with nonsense: %v", err)
 	}
-	if _, err := c.API.Cluster.JoinCluster(ctx, connect.NewRequest(&blixardv1.JoinClusterRequest{Token: "nonsense"})); connect.CodeOf(err) != connect.CodeInvalidArgument {
+	if _, err := c.API.Cluster.JoinCluster(ctx, &blixardv1.JoinClusterRequest{Token: "nonsense"}); connect.CodeOf(err) != connect.CodeInvalidArgument {
 		t.Errorf("join nowhere: %v", err)
 	}
-	if _, err := c.API.Cluster.CreateCluster(ctx, connect.NewRequest(&blixardv1.CreateClusterRequest{})); err != nil {
+	if _, err := c.API.Cluster.CreateCluster(ctx, &blixardv1.CreateClusterRequest{}); err != nil {
 		t.Errorf("init: %v", err)
 	}
 }
@@ -148,14 +149,14 @@ func TestListPages(t *testing.T) {
 	pages := func(labels map[string]string) (names string) {
 		req := &blixardv1.ListVMsRequest{PageSize: 2, Labels: labels}
 		for {
-			got, err := c.API.VM.ListVMs(ctx, connect.NewRequest(req))
+			got, err := c.API.VM.ListVMs(ctx, req)
 			if err != nil {
 				t.Fatal(err)
 			}
-			for _, vm := range got.Msg.Vms {
+			for _, vm := range got.Vms {
 				names += vm.Name
 			}
-			if req.PageToken = got.Msg.NextPageToken; req.PageToken == "" {
+			if req.PageToken = got.NextPageToken; req.PageToken == "" {
 				return names
 			}
 			names += " "
@@ -168,7 +169,7 @@ func TestListPages(t *testing.T) {
 		t.Errorf("pages %q", got)
 	}
 	for _, req := range []*blixardv1.ListVMsRequest{{PageToken: "!"}, {PageToken: "aaaa"}, {PageSize: 1001}, {Labels: map[string]string{"": ""}}} {
-		if _, err := c.API.VM.ListVMs(ctx, connect.NewRequest(req)); connect.CodeOf(err) != connect.CodeInvalidArgument {
+		if _, err := c.API.VM.ListVMs(ctx, req); connect.CodeOf(err) != connect.CodeInvalidArgument {
 			t.Errorf("%v: %v", req, err)
 		}
 	}
@@ -233,7 +234,7 @@ func TestUnknownBinaryFieldIsRejected(t *testing.T) {
 	c := dialNodes(t, nil, n)
 	spec := publicSpec()
 	spec.GetProcess().ProtoReflect().SetUnknown(protowire.AppendVarint(protowire.AppendTag(nil, 99, protowire.VarintType), 1))
-	_, err := c.API.VM.CreateVM(t.Context(), connect.NewRequest(&blixardv1.CreateVMRequest{Name: "a", Spec: spec}))
+	_, err := c.API.VM.CreateVM(t.Context(), &blixardv1.CreateVMRequest{Name: "a", Spec: spec})
 	if d, _ := apierr.Refused(err); d.GetField() != "spec.process" {
 		t.Errorf("an unknown field: %v", err)
 	}
@@ -250,10 +251,10 @@ func TestServersAndHostsServeGRPC(t *testing.T) {
 	startCluster(t, noTLS, a, host)
 	for _, n := range []*node{a, host} {
 		c := blixardv1connect.NewVMServiceClient(h2cClient(), "http://"+n.address, connect.WithGRPC())
-		if _, err := c.CreateVM(t.Context(), connect.NewRequest(&blixardv1.CreateVMRequest{Name: n.name, Spec: publicSpec()})); err != nil {
+		if _, err := c.CreateVM(t.Context(), &blixardv1.CreateVMRequest{Name: n.name, Spec: publicSpec()}); err != nil {
 			t.Errorf("%s: %v", n.name, err)
 		}
-		_, err := c.GetVM(t.Context(), connect.NewRequest(&blixardv1.GetVMRequest{Name: "nope"}))
+		_, err := c.GetVM(t.Context(), &blixardv1.GetVMRequest{Name: "nope"})
 		if d, _ := apierr.Refused(err); connect.CodeOf(err) != connect.CodeNotFound || d == nil {
 			t.Errorf("%s: %v", n.name, err)
 		}
@@ -273,11 +274,11 @@ func TestHostForwards(t *testing.T) {
 	down, cancel := context.WithTimeout(ctx, 20*time.Second)
 	defer cancel()
 	a.server.Shutdown(down)
-	if _, err := c.API.VM.CreateVM(ctx, connect.NewRequest(&blixardv1.CreateVMRequest{Name: "a", Spec: publicSpec()})); err != nil {
+	if _, err := c.API.VM.CreateVM(ctx, &blixardv1.CreateVMRequest{Name: "a", Spec: publicSpec()}); err != nil {
 		t.Fatal(err)
 	}
-	st, err := c.API.Cluster.GetCluster(ctx, connect.NewRequest(&blixardv1.GetClusterRequest{}))
-	if err != nil || st.Msg.Status.Node != "n3" {
+	st, err := c.API.Cluster.GetCluster(ctx, &blixardv1.GetClusterRequest{})
+	if err != nil || st.Status.Node != "n3" {
 		t.Errorf("status: %v, %v", st, err)
 	}
 	data := bytes.Repeat([]byte("x"), 3<<20)
@@ -295,7 +296,7 @@ func TestHostForwards(t *testing.T) {
 	}
 	stop()
 	b.server.Shutdown(down)
-	_, err = c.API.VM.GetVM(ctx, connect.NewRequest(&blixardv1.GetVMRequest{Name: "a"}))
+	_, err = c.API.VM.GetVM(ctx, &blixardv1.GetVMRequest{Name: "a"})
 	if d, _ := apierr.Refused(err); connect.CodeOf(err) != connect.CodeUnavailable || d.GetAdvice() == "" {
 		t.Errorf("no server left: %v", err)
 	}
@@ -313,21 +314,21 @@ func TestClientRetriesUnderOneID(t *testing.T) {
 		w.down = false
 		w.mu.Unlock()
 	})
-	if _, err := c.API.VM.CreateVM(t.Context(), connect.NewRequest(&blixardv1.CreateVMRequest{Name: "a", Spec: publicSpec()})); err != nil {
+	if _, err := c.API.VM.CreateVM(t.Context(), &blixardv1.CreateVMRequest{Name: "a", Spec: publicSpec()}); err != nil {
 		t.Fatal(err)
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 	defer cancel()
 	a.server.Shutdown(ctx)
 	for range 3 {
-		if _, err := c.API.VM.GetVM(t.Context(), connect.NewRequest(&blixardv1.GetVMRequest{Name: "a"})); err != nil {
+		if _, err := c.API.VM.GetVM(t.Context(), &blixardv1.GetVMRequest{Name: "a"}); err != nil {
 			t.Fatal(err)
 		}
 	}
 	b.server.Shutdown(ctx)
 	long, cancel := context.WithTimeout(t.Context(), 24*time.Hour) // which the client must not use up
 	defer cancel()
-	if _, err := c.API.VM.GetVM(long, connect.NewRequest(&blixardv1.GetVMRequest{Name: "a"})); connect.CodeOf(err) != connect.CodeUnavailable {
+	if _, err := c.API.VM.GetVM(long, &blixardv1.GetVMRequest{Name: "a"}); connect.CodeOf(err) != connect.CodeUnavailable {
 		t.Errorf("nobody there: %v", err)
 	}
 }
@@ -338,11 +339,11 @@ func TestCancelEndsOnlyItsCall(t *testing.T) {
 	w := startCluster(t, noTLS, n)
 	w.bootHost(n.id)
 	c := dialNodes(t, nil, n)
-	if _, err := c.API.VM.CreateVM(t.Context(), connect.NewRequest(&blixardv1.CreateVMRequest{Name: "a", Spec: publicSpec()})); err != nil {
+	if _, err := c.API.VM.CreateVM(t.Context(), &blixardv1.CreateVMRequest{Name: "a", Spec: publicSpec()}); err != nil {
 		t.Fatal(err)
 	}
 	ctx, cancel := context.WithCancel(t.Context())
-	stream, err := c.API.VM.StreamVMLogs(ctx, connect.NewRequest(&blixardv1.StreamVMLogsRequest{Name: "a", Follow: true}))
+	stream, err := c.API.VM.StreamVMLogs(ctx, &blixardv1.StreamVMLogsRequest{Name: "a", Follow: true})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -352,7 +353,7 @@ func TestCancelEndsOnlyItsCall(t *testing.T) {
 	if connect.CodeOf(stream.Err()) != connect.CodeCanceled {
 		t.Errorf("a stream that was left: %v", stream.Err())
 	}
-	if _, err := c.API.VM.GetVM(t.Context(), connect.NewRequest(&blixardv1.GetVMRequest{Name: "a"})); err != nil {
+	if _, err := c.API.VM.GetVM(t.Context(), &blixardv1.GetVMRequest{Name: "a"}); err != nil {
 		t.Error(err)
 	}
 }
@@ -379,14 +380,14 @@ func TestCheckVMRunsBeforeProposal(t *testing.T) {
 	}
 	createVM(w, "old")
 	before := len(w.cmds)
-	_, err := c.API.VM.CreateVM(t.Context(), connect.NewRequest(&blixardv1.CreateVMRequest{Name: "web", Spec: bad}))
+	_, err := c.API.VM.CreateVM(t.Context(), &blixardv1.CreateVMRequest{Name: "web", Spec: bad})
 	refused(err)
-	_, err = c.API.VM.UpdateVM(t.Context(), connect.NewRequest(&blixardv1.UpdateVMRequest{Name: "old", Spec: bad, ValidateOnly: true}))
+	_, err = c.API.VM.UpdateVM(t.Context(), &blixardv1.UpdateVMRequest{Name: "old", Spec: bad, ValidateOnly: true})
 	refused(err)
 	if len(w.cmds) != before {
 		t.Errorf("%d commands", len(w.cmds)-before)
 	}
-	if _, err := c.API.VM.CreateVM(t.Context(), connect.NewRequest(&blixardv1.CreateVMRequest{Name: "web", Spec: publicSpec()})); err != nil {
+	if _, err := c.API.VM.CreateVM(t.Context(), &blixardv1.CreateVMRequest{Name: "web", Spec: publicSpec()}); err != nil {
 		t.Error(err)
 	}
 }
@@ -397,7 +398,7 @@ func TestServersAndHostsServeGRPCWeb(t *testing.T) {
 	for _, n := range []*node{server, host} {
 		c := blixardv1connect.NewVMServiceClient(http.DefaultClient, "http://"+n.address, connect.WithGRPCWeb())
 		for name, want := range map[string]string{"web": "", "none": "NotFound"} {
-			_, err := c.GetVM(t.Context(), connect.NewRequest(&blixardv1.GetVMRequest{Name: name}))
+			_, err := c.GetVM(t.Context(), &blixardv1.GetVMRequest{Name: name})
 			if detail, _ := apierr.Refused(err); detail.GetReason() != want || (err == nil) != (want == "") {
 				t.Errorf("%s at %s: %v", name, n.name, err)
 			}

@@ -3,8 +3,6 @@ package rpc
 import (
 	"context"
 
-	"connectrpc.com/connect"
-
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -13,27 +11,27 @@ import (
 // sessionService is SessionService of the public API.
 type sessionService struct{ *Server }
 
-func (s sessionService) CreateSession(ctx context.Context, req *connect.Request[blixardv1.CreateSessionRequest]) (*connect.Response[blixardv1.Session], error) {
-	return submitChange(ctx, s.Server, req.Msg, sessionCommand(0, false), sessionOf)
+func (s sessionService) CreateSession(ctx context.Context, req *blixardv1.CreateSessionRequest) (*blixardv1.Session, error) {
+	return submitChange(ctx, s.Server, req, sessionCommand(0, false), sessionOf)
 }
 
 func sessionOf(resp *logv1.Response) *blixardv1.Session {
 	return &blixardv1.Session{Id: resp.GetSession().GetId()}
 }
 
-func (s sessionService) RenewSession(ctx context.Context, req *connect.Request[blixardv1.RenewSessionRequest]) (*connect.Response[blixardv1.Session], error) {
-	if err := checkSessionID(req.Msg.Id); err != nil {
+func (s sessionService) RenewSession(ctx context.Context, req *blixardv1.RenewSessionRequest) (*blixardv1.Session, error) {
+	if err := checkSessionID(req.Id); err != nil {
 		return toResponse[blixardv1.Session](nil, "", err)
 	}
-	return submitChange(ctx, s.Server, req.Msg, sessionCommand(req.Msg.Id, false), sessionOf)
+	return submitChange(ctx, s.Server, req, sessionCommand(req.Id, false), sessionOf)
 }
 
-func (s sessionService) DeleteSession(ctx context.Context, req *connect.Request[blixardv1.DeleteSessionRequest]) (*connect.Response[blixardv1.Session], error) {
-	if err := checkSessionID(req.Msg.Id); err != nil {
+func (s sessionService) DeleteSession(ctx context.Context, req *blixardv1.DeleteSessionRequest) (*blixardv1.Session, error) {
+	if err := checkSessionID(req.Id); err != nil {
 		return toResponse[blixardv1.Session](nil, "", err)
 	}
-	return submitChange(ctx, s.Server, req.Msg, sessionCommand(req.Msg.Id, true), func(*logv1.Response) *blixardv1.Session {
-		return &blixardv1.Session{Id: req.Msg.Id}
+	return submitChange(ctx, s.Server, req, sessionCommand(req.Id, true), func(*logv1.Response) *blixardv1.Session {
+		return &blixardv1.Session{Id: req.Id}
 	})
 }
 

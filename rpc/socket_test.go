@@ -8,8 +8,6 @@ import (
 	"testing"
 	"time"
 
-	"connectrpc.com/connect"
-
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/client"
@@ -34,7 +32,7 @@ func TestClientOfUnixSocket(t *testing.T) {
 	t.Cleanup(c.Close)
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 	defer cancel()
-	if _, err := c.API.VM.CreateVM(ctx, connect.NewRequest(&blixardv1.CreateVMRequest{Name: "web", Spec: publicSpec()})); err != nil {
+	if _, err := c.API.VM.CreateVM(ctx, &blixardv1.CreateVMRequest{Name: "web", Spec: publicSpec()}); err != nil {
 		t.Fatal(err)
 	}
 	w.mu.Lock()
@@ -52,7 +50,7 @@ func TestClientOfUnixSocket(t *testing.T) {
 	if err != stop {
 		t.Errorf("the watch ended with %v", err)
 	}
-	_, err = memberClient(c).RenewCertificate(ctx, connect.NewRequest(&logv1.RenewCertificateRequest{}))
+	_, err = memberClient(c).RenewCertificate(ctx, &logv1.RenewCertificateRequest{})
 	if err == nil || !strings.Contains(err.Error(), "only a node") {
 		t.Errorf("a local program acts as a node: %v", err)
 	}

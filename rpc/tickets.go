@@ -8,7 +8,6 @@ import (
 	"strconv"
 	"time"
 
-	"connectrpc.com/connect"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/blixard/blixard/core/cluster"
@@ -70,8 +69,8 @@ func useOf(r *http.Request) cluster.Use {
 	return u
 }
 
-func (s members) IssueTicket(ctx context.Context, req *connect.Request[logv1.IssueTicketRequest]) (*connect.Response[logv1.IssueTicketResponse], error) {
-	out, err := s.issueTicket(ctx, callerOf(ctx).credential.Key, req.Msg)
+func (s members) IssueTicket(ctx context.Context, req *logv1.IssueTicketRequest) (*logv1.IssueTicketResponse, error) {
+	out, err := s.issueTicket(ctx, callerOf(ctx).credential.Key, req)
 	return toResponse(out, "", err)
 }
 
@@ -125,11 +124,11 @@ func (s *Server) askForTicket(ctx context.Context, m *logv1.IssueTicketRequest, 
 	if st.Leading || len(servers) == 0 {
 		return s.issueTicket(ctx, st.Identity.Key, m)
 	}
-	r, err := logv1connect.NewMemberServiceClient(s.nodeClient, "https://"+servers[attempt%len(servers)], client.Plain()).IssueTicket(ctx, connect.NewRequest(m))
+	r, err := logv1connect.NewMemberServiceClient(s.nodeClient, "https://"+servers[attempt%len(servers)], client.Plain()).IssueTicket(ctx, m)
 	if err != nil {
 		return nil, err
 	}
-	return r.Msg, nil
+	return r, nil
 }
 
 // targetKey is the context key of Ticket.target_key, for verifyNode.

@@ -198,9 +198,10 @@ func TestHostDownloadsOnlyTheImagesOfItsVMs(t *testing.T) {
 			}
 		}
 	}
-	req := connect.NewRequest(&logv1.DownloadRequest{Digest: b.unused.Digest})
-	req.Header().Set(imageHeader, b.kernel.Digest)
-	stream, err := client.Service(dialNodes(t, b.first.tls, b.leader), logv1connect.NewArtifactServiceClient).Download(t.Context(), req)
+	req := &logv1.DownloadRequest{Digest: b.unused.Digest}
+	ctx, call := connect.NewClientContext(t.Context())
+	call.RequestHeader().Set(imageHeader, b.kernel.Digest)
+	stream, err := client.Service(dialNodes(t, b.first.tls, b.leader), logv1connect.NewArtifactServiceClient).Download(ctx, req)
 	if err != nil || stream.Receive() {
 		t.Errorf("a header with another digest: %v", err)
 	}

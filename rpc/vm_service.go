@@ -19,13 +19,12 @@ import (
 // vmService is VMService of the public API.
 type vmService struct{ *Server }
 
-func (s vmService) CreateVM(ctx context.Context, req *connect.Request[blixardv1.CreateVMRequest]) (*connect.Response[blixardv1.VM], error) {
-	m := req.Msg
-	name := m.Name
-	if name == "" && m.NamePrefix != "" {
-		name = m.NamePrefix + "0123456789" // about as long as what is appended
+func (s vmService) CreateVM(ctx context.Context, req *blixardv1.CreateVMRequest) (*blixardv1.VM, error) {
+	name := req.Name
+	if name == "" && req.NamePrefix != "" {
+		name = req.NamePrefix + "0123456789" // about as long as what is appended
 	}
-	spec, refusal := resource.SpecRecord(m.Spec, false)
+	spec, refusal := resource.SpecRecord(req.Spec, false)
 	err := refusalError(refusal)
 	if err == nil {
 		err = vms(s).validateSpec(ctx, name, spec)
@@ -34,26 +33,25 @@ func (s vmService) CreateVM(ctx context.Context, req *connect.Request[blixardv1.
 		return toResponse[blixardv1.VM](nil, "", err)
 	}
 	var takeOver *logv1.TakeOver
-	if t := m.TakeOver; t != nil {
+	if t := req.TakeOver; t != nil {
 		takeOver = &logv1.TakeOver{Node: t.Node, Directory: t.Directory}
 	}
-	return submitChange(ctx, s.Server, m, &logv1.Command{Tags: tagsOf(m.Labels, m.Annotations), Op: &logv1.Command_CreateVm{
-		CreateVm: &logv1.CreateVMOp{Name: m.Name, NamePrefix: m.NamePrefix, Spec: spec, ValidateOnly: m.ValidateOnly, TakeOver: takeOver}}}, s.vmOf(ctx))
+	return submitChange(ctx, s.Server, req, &logv1.Command{Tags: tagsOf(req.Labels, req.Annotations), Op: &logv1.Command_CreateVm{
+		CreateVm: &logv1.CreateVMOp{Name: req.Name, NamePrefix: req.NamePrefix, Spec: spec, ValidateOnly: req.ValidateOnly, TakeOver: takeOver}}}, s.vmOf(ctx))
 }
 
-func (s vmService) GetVM(ctx context.Context, req *connect.Request[blixardv1.GetVMRequest]) (*connect.Response[blixardv1.VM], error) {
-	one, err := vms(s).findVM(ctx, req.Msg.Name, req.Msg.Stale)
+func (s vmService) GetVM(ctx context.Context, req *blixardv1.GetVMRequest) (*blixardv1.VM, error) {
+	one, err := vms(s).findVM(ctx, req.Name, req.Stale)
 	if err != nil {
 		return toResponse[blixardv1.VM](nil, "", err)
 	}
 	return toResponse(resource.VM(one.VM, s.nodeNames(ctx)), "", nil)
 }
 
-func (s vmService) ListVMs(ctx context.Context, req *connect.Request[blixardv1.ListVMsRequest]) (*connect.Response[blixardv1.ListVMsResponse], error) {
-	m := req.Msg
-	p, err := listPage(ctx, s.Server, m, func(view *cluster.State, after string, add func(string, *blixardv1.VM) bool) {
+func (s vmService) ListVMs(ctx context.Context, req *blixardv1.ListVMsRequest) (*blixardv1.ListVMsResponse, error) {
+	p, err := listPage(ctx, s.Server, req, func(view *cluster.State, after string, add func(string, *blixardv1.VM) bool) {
 		view.VMs(after, func(vm *logv1.VM) bool {
-			if !matchesLabels(vm.GetTags().GetLabels(), m.Labels) || m.Node != "" && vm.GetPlacement().GetNode() != m.Node {
+			if !matchesLabels(vm.GetTags().GetLabels(), req.Labels) || req.Node != "" && vm.GetPlacement().GetNode() != req.Node {
 				return true
 			}
 			return add(vm.Name, resource.VM(view.Shown(vm), nameIn(view)))
@@ -69,21 +67,20 @@ func nameIn(view *cluster.State) func(uint64) string {
 	return func(id uint64) string { return view.Node(id).GetName() }
 }
 
-func (s vmService) UpdateVM(ctx context.Context, req *connect.Request[blixardv1.UpdateVMRequest]) (*connect.Response[blixardv1.VM], error) {
-	m := req.Msg
-	tags, fields, changesSpec, err := splitUpdate(m, m.Spec != nil)
+func (s vmService) UpdateVM(ctx context.Context, req *blixardv1.UpdateVMRequest) (*blixardv1.VM, error) {
+	tags, fields, changesSpec, err := splitUpdate(req, req.Spec != nil)
 	if err != nil {
 		return toResponse[blixardv1.VM](nil, "", err)
 	}
-	if !changesSpec && !m.ValidateOnly {
-		return s.changeVM(ctx, m, tagOnly(logv1.Kind_KIND_VM, m.Name, tags))
+	if !changesSpec && !req.ValidateOnly {
+		return s.changeVM(ctx, req, tagOnly(logv1.Kind_KIND_VM, req.Name, tags))
 	}
-	spec, fields, err := s.validateUpdate(ctx, m, fields)
+	spec, fields, err := s.validateUpdate(ctx, req, fields)
 	if err != nil {
 		return toResponse[blixardv1.VM](nil, "", err)
 	}
-	return s.changeVM(ctx, m, &logv1.Command{Tags: tags, Op: &logv1.Command_UpdateVm{UpdateVm: &logv1.UpdateVMOp{
-		Name: m.Name, Spec: spec, Merge: true, Fields: fields, ValidateOnly: m.ValidateOnly, Restart: m.Restart}}})
+	return s.changeVM(ctx, req, &logv1.Command{Tags: tags, Op: &logv1.Command_UpdateVm{UpdateVm: &logv1.UpdateVMOp{
+		Name: req.Name, Spec: spec, Merge: true, Fields: fields, ValidateOnly: req.ValidateOnly, Restart: req.Restart}}})
 }
 
 // validateUpdate converts the change of a spec, and rejects an invalid one early. The final check is
@@ -119,72 +116,69 @@ func (s vmService) validateUpdate(ctx context.Context, m *blixardv1.UpdateVMRequ
 	return spec, fields, vms(s).validateSpec(ctx, m.Name, merged)
 }
 
-func (s vmService) DeleteVM(ctx context.Context, req *connect.Request[blixardv1.DeleteVMRequest]) (*connect.Response[blixardv1.VM], error) {
-	return s.changeVM(ctx, req.Msg, &logv1.Command{Op: &logv1.Command_DeleteVm{
-		DeleteVm: &logv1.DeleteVMOp{Name: req.Msg.Name, Volumes: req.Msg.DeleteVolumes}}})
+func (s vmService) DeleteVM(ctx context.Context, req *blixardv1.DeleteVMRequest) (*blixardv1.VM, error) {
+	return s.changeVM(ctx, req, &logv1.Command{Op: &logv1.Command_DeleteVm{
+		DeleteVm: &logv1.DeleteVMOp{Name: req.Name, Volumes: req.DeleteVolumes}}})
 }
 
-func (s vmService) StartVM(ctx context.Context, req *connect.Request[blixardv1.StartVMRequest]) (*connect.Response[blixardv1.VM], error) {
-	return s.changeVM(ctx, req.Msg, powerCommand(&logv1.PowerOp{Name: req.Msg.Name, Run: true, NewDisks: req.Msg.NewDisks}))
+func (s vmService) StartVM(ctx context.Context, req *blixardv1.StartVMRequest) (*blixardv1.VM, error) {
+	return s.changeVM(ctx, req, powerCommand(&logv1.PowerOp{Name: req.Name, Run: true, NewDisks: req.NewDisks}))
 }
 
-func (s vmService) StopVM(ctx context.Context, req *connect.Request[blixardv1.StopVMRequest]) (*connect.Response[blixardv1.VM], error) {
-	return s.changeVM(ctx, req.Msg, powerCommand(&logv1.PowerOp{Name: req.Msg.Name}))
+func (s vmService) StopVM(ctx context.Context, req *blixardv1.StopVMRequest) (*blixardv1.VM, error) {
+	return s.changeVM(ctx, req, powerCommand(&logv1.PowerOp{Name: req.Name}))
 }
 
-func (s vmService) RestartVM(ctx context.Context, req *connect.Request[blixardv1.RestartVMRequest]) (*connect.Response[blixardv1.VM], error) {
-	return s.changeVM(ctx, req.Msg, powerCommand(&logv1.PowerOp{Name: req.Msg.Name, Run: true, Restart: true}))
+func (s vmService) RestartVM(ctx context.Context, req *blixardv1.RestartVMRequest) (*blixardv1.VM, error) {
+	return s.changeVM(ctx, req, powerCommand(&logv1.PowerOp{Name: req.Name, Run: true, Restart: true}))
 }
 
 func powerCommand(op *logv1.PowerOp) *logv1.Command {
 	return &logv1.Command{Op: &logv1.Command_Power{Power: op}}
 }
 
-func (s vmService) PauseVM(ctx context.Context, req *connect.Request[blixardv1.PauseVMRequest]) (*connect.Response[blixardv1.VM], error) {
-	return s.changeVM(ctx, req.Msg, &logv1.Command{Session: req.Msg.Session, Op: &logv1.Command_Pause{Pause: &logv1.PauseOp{Name: req.Msg.Name, Paused: true}}})
+func (s vmService) PauseVM(ctx context.Context, req *blixardv1.PauseVMRequest) (*blixardv1.VM, error) {
+	return s.changeVM(ctx, req, &logv1.Command{Session: req.Session, Op: &logv1.Command_Pause{Pause: &logv1.PauseOp{Name: req.Name, Paused: true}}})
 }
 
-func (s vmService) ResumeVM(ctx context.Context, req *connect.Request[blixardv1.ResumeVMRequest]) (*connect.Response[blixardv1.VM], error) {
-	return s.changeVM(ctx, req.Msg, &logv1.Command{Op: &logv1.Command_Pause{Pause: &logv1.PauseOp{Name: req.Msg.Name}}})
+func (s vmService) ResumeVM(ctx context.Context, req *blixardv1.ResumeVMRequest) (*blixardv1.VM, error) {
+	return s.changeVM(ctx, req, &logv1.Command{Op: &logv1.Command_Pause{Pause: &logv1.PauseOp{Name: req.Name}}})
 }
 
-func (s vmService) RollbackVM(ctx context.Context, req *connect.Request[blixardv1.RollbackVMRequest]) (*connect.Response[blixardv1.VM], error) {
-	m := req.Msg
-	return s.changeVM(ctx, m, &logv1.Command{Op: &logv1.Command_RollbackVm{
-		RollbackVm: &logv1.RollbackVMOp{Name: m.Name, SpecGeneration: m.Generation, Restart: m.Restart}}})
+func (s vmService) RollbackVM(ctx context.Context, req *blixardv1.RollbackVMRequest) (*blixardv1.VM, error) {
+	return s.changeVM(ctx, req, &logv1.Command{Op: &logv1.Command_RollbackVm{
+		RollbackVm: &logv1.RollbackVMOp{Name: req.Name, SpecGeneration: req.Generation, Restart: req.Restart}}})
 }
 
-func (s vmService) BuildVM(ctx context.Context, req *connect.Request[blixardv1.BuildVMRequest]) (*connect.Response[blixardv1.VM], error) {
-	m := req.Msg
-	return s.changeVM(ctx, m, &logv1.Command{Op: &logv1.Command_BuildVm{
-		BuildVm: &logv1.BuildVMOp{Name: m.Name, Refresh: m.Refresh, Prebuild: m.Prebuild, Restart: m.Restart}}})
+func (s vmService) BuildVM(ctx context.Context, req *blixardv1.BuildVMRequest) (*blixardv1.VM, error) {
+	return s.changeVM(ctx, req, &logv1.Command{Op: &logv1.Command_BuildVm{
+		BuildVm: &logv1.BuildVMOp{Name: req.Name, Refresh: req.Refresh, Prebuild: req.Prebuild, Restart: req.Restart}}})
 }
 
-func (s vmService) MigrateVM(ctx context.Context, req *connect.Request[blixardv1.MigrateVMRequest]) (*connect.Response[blixardv1.VM], error) {
-	m := req.Msg
-	timeout := m.GetTimeout().AsDuration().Milliseconds()
+func (s vmService) MigrateVM(ctx context.Context, req *blixardv1.MigrateVMRequest) (*blixardv1.VM, error) {
+	timeout := req.GetTimeout().AsDuration().Milliseconds()
 	if timeout < 0 || timeout > 86_400_000 {
 		return toResponse[blixardv1.VM](nil, "", apierr.Refuse(logv1.ErrorCode_ERROR_CODE_INVALID, "timeout", "the value is out of range", "use 1 s to 24 h"))
 	}
-	return s.changeVM(ctx, m, &logv1.Command{Op: &logv1.Command_MigrateVm{MigrateVm: &logv1.MigrateVMOp{
-		Name: m.Name, To: m.Node, Offline: m.Offline, TimeoutMs: uint32(timeout), ValidateOnly: m.ValidateOnly}}})
+	return s.changeVM(ctx, req, &logv1.Command{Op: &logv1.Command_MigrateVm{MigrateVm: &logv1.MigrateVMOp{
+		Name: req.Name, To: req.Node, Offline: req.Offline, TimeoutMs: uint32(timeout), ValidateOnly: req.ValidateOnly}}})
 }
 
-func (s vmService) CancelVMMigration(ctx context.Context, req *connect.Request[blixardv1.CancelVMMigrationRequest]) (*connect.Response[blixardv1.VM], error) {
-	return s.changeVM(ctx, req.Msg, &logv1.Command{Op: &logv1.Command_CancelMigration{
-		CancelMigration: &logv1.CancelMigrationOp{Name: req.Msg.Name, Id: req.Msg.MigrationId}}})
+func (s vmService) CancelVMMigration(ctx context.Context, req *blixardv1.CancelVMMigrationRequest) (*blixardv1.VM, error) {
+	return s.changeVM(ctx, req, &logv1.Command{Op: &logv1.Command_CancelMigration{
+		CancelMigration: &logv1.CancelMigrationOp{Name: req.Name, Id: req.MigrationId}}})
 }
 
-func (s vmService) ListVMGenerations(ctx context.Context, req *connect.Request[blixardv1.ListVMGenerationsRequest]) (*connect.Response[blixardv1.ListVMGenerationsResponse], error) {
-	one, err := vms(s).findVM(ctx, req.Msg.Name, req.Msg.Stale)
+func (s vmService) ListVMGenerations(ctx context.Context, req *blixardv1.ListVMGenerationsRequest) (*blixardv1.ListVMGenerationsResponse, error) {
+	one, err := vms(s).findVM(ctx, req.Name, req.Stale)
 	if err != nil {
 		return toResponse[blixardv1.ListVMGenerationsResponse](nil, "", err)
 	}
 	return toResponse(&blixardv1.ListVMGenerationsResponse{Generations: resource.Generations(one.VM, one.History, s.nodeNames(ctx))}, "", nil)
 }
 
-func (s vmService) ExplainVM(ctx context.Context, req *connect.Request[blixardv1.ExplainVMRequest]) (*connect.Response[blixardv1.ExplainVMResponse], error) {
-	view, vm, err := findNamed(ctx, s.Server, req.Msg.Name, req.Msg.Stale, (*cluster.State).VM, text.VMNotFound)
+func (s vmService) ExplainVM(ctx context.Context, req *blixardv1.ExplainVMRequest) (*blixardv1.ExplainVMResponse, error) {
+	view, vm, err := findNamed(ctx, s.Server, req.Name, req.Stale, (*cluster.State).VM, text.VMNotFound)
 	if err != nil {
 		return toResponse[blixardv1.ExplainVMResponse](nil, "", err)
 	}
@@ -192,8 +186,8 @@ func (s vmService) ExplainVM(ctx context.Context, req *connect.Request[blixardv1
 	return toResponse(&blixardv1.ExplainVMResponse{Summary: out.GetSummary(), Verdicts: resource.Verdicts(out.GetVerdicts())}, "", refusalError(refusal))
 }
 
-func (s vmService) StreamVMLogs(ctx context.Context, req *connect.Request[blixardv1.StreamVMLogsRequest], stream *connect.ServerStream[blixardv1.StreamVMLogsResponse]) error {
-	return apierr.Wire(vms(s).streamLogs(ctx, req.Msg, func(b []byte, position string) error {
+func (s vmService) StreamVMLogs(ctx context.Context, req *blixardv1.StreamVMLogsRequest, stream *connect.ServerStream[blixardv1.StreamVMLogsResponse]) error {
+	return apierr.Wire(vms(s).streamLogs(ctx, req, func(b []byte, position string) error {
 		return stream.Send(&blixardv1.StreamVMLogsResponse{Data: b, Position: position})
 	}), "")
 }

@@ -4,8 +4,6 @@ import (
 	"context"
 	"fmt"
 
-	"connectrpc.com/connect"
-
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
@@ -18,18 +16,17 @@ import (
 // volumeService is VolumeService of the public API.
 type volumeService struct{ *Server }
 
-func (s volumeService) CreateVolume(ctx context.Context, req *connect.Request[blixardv1.CreateVolumeRequest]) (*connect.Response[blixardv1.Volume], error) {
-	m := req.Msg
-	spec := &logv1.VolumeSpec{Format: logv1.VolumeFormat(m.GetSpec().GetFormat())}
+func (s volumeService) CreateVolume(ctx context.Context, req *blixardv1.CreateVolumeRequest) (*blixardv1.Volume, error) {
+	spec := &logv1.VolumeSpec{Format: logv1.VolumeFormat(req.GetSpec().GetFormat())}
 	var err error
-	if spec.SizeMib, err = wholeMiB(m.GetSpec().GetSizeBytes()); err == nil {
-		err = refusalError(vmspec.ValidateVolume(m.Name, spec))
+	if spec.SizeMib, err = wholeMiB(req.GetSpec().GetSizeBytes()); err == nil {
+		err = refusalError(vmspec.ValidateVolume(req.Name, spec))
 	}
 	if err != nil {
 		return toResponse[blixardv1.Volume](nil, "", err)
 	}
-	return submitChange(ctx, s.Server, m, &logv1.Command{Tags: tagsOf(m.Labels, m.Annotations), Op: &logv1.Command_CreateVolume{
-		CreateVolume: &logv1.CreateVolumeOp{Name: m.Name, Spec: spec, Host: m.Node}}}, s.volumeOf(ctx))
+	return submitChange(ctx, s.Server, req, &logv1.Command{Tags: tagsOf(req.Labels, req.Annotations), Op: &logv1.Command_CreateVolume{
+		CreateVolume: &logv1.CreateVolumeOp{Name: req.Name, Spec: spec, Host: req.Node}}}, s.volumeOf(ctx))
 }
 
 // wholeMiB converts a size to MiB.
@@ -50,17 +47,17 @@ func (s volumeService) volumeOf(ctx context.Context) func(*logv1.Response) *blix
 	}
 }
 
-func (s volumeService) GetVolume(ctx context.Context, req *connect.Request[blixardv1.GetVolumeRequest]) (*connect.Response[blixardv1.Volume], error) {
-	view, v, err := findNamed(ctx, s.Server, req.Msg.Name, req.Msg.Stale, (*cluster.State).Volume, text.VolumeNotFound)
+func (s volumeService) GetVolume(ctx context.Context, req *blixardv1.GetVolumeRequest) (*blixardv1.Volume, error) {
+	view, v, err := findNamed(ctx, s.Server, req.Name, req.Stale, (*cluster.State).Volume, text.VolumeNotFound)
 	if err != nil {
 		return toResponse[blixardv1.Volume](nil, "", err)
 	}
 	return toResponse(resource.Volume(v, view.VolumeUses), "", nil)
 }
 
-func (s volumeService) ListVolumes(ctx context.Context, req *connect.Request[blixardv1.ListVolumesRequest]) (*connect.Response[blixardv1.ListVolumesResponse], error) {
+func (s volumeService) ListVolumes(ctx context.Context, req *blixardv1.ListVolumesRequest) (*blixardv1.ListVolumesResponse, error) {
 	var unknown []*blixardv1.UnknownVolume
-	p, err := listPage(ctx, s.Server, req.Msg, func(view *cluster.State, after string, add func(string, *blixardv1.Volume) bool) {
+	p, err := listPage(ctx, s.Server, req, func(view *cluster.State, after string, add func(string, *blixardv1.Volume) bool) {
 		view.Nodes(func(n *logv1.Node) bool {
 			for _, v := range n.GetHost().GetOrphanVolumes() {
 				unknown = append(unknown, &blixardv1.UnknownVolume{Id: v.Uid, Name: v.Name, Node: n.Name, SizeBytes: v.SizeMib << 20})
@@ -68,7 +65,7 @@ func (s volumeService) ListVolumes(ctx context.Context, req *connect.Request[bli
 			return true
 		})
 		view.Volumes(func(v *logv1.ClusterVolume) bool {
-			return v.Name <= after || !matchesLabels(v.GetTags().GetLabels(), req.Msg.Labels) || add(v.Name, resource.Volume(v, view.VolumeUses))
+			return v.Name <= after || !matchesLabels(v.GetTags().GetLabels(), req.Labels) || add(v.Name, resource.Volume(v, view.VolumeUses))
 		})
 	})
 	if err != nil {
@@ -81,32 +78,31 @@ func (s volumeService) ListVolumes(ctx context.Context, req *connect.Request[bli
 	return toResponse(out, "", nil)
 }
 
-func (s volumeService) UpdateVolume(ctx context.Context, req *connect.Request[blixardv1.UpdateVolumeRequest]) (*connect.Response[blixardv1.Volume], error) {
-	m := req.Msg
-	tags, fields, spec, err := splitUpdate(m, m.GetSpec().GetSizeBytes() != 0)
+func (s volumeService) UpdateVolume(ctx context.Context, req *blixardv1.UpdateVolumeRequest) (*blixardv1.Volume, error) {
+	tags, fields, spec, err := splitUpdate(req, req.GetSpec().GetSizeBytes() != 0)
 	for _, f := range fields {
 		if f != "size_bytes" && err == nil {
 			err = apierr.Refuse(logv1.ErrorCode_ERROR_CODE_INVALID, "update_mask", "spec."+f+" of a volume can't be changed", "change spec.size_bytes, or create another volume")
 		}
 	}
-	cmd := tagOnly(logv1.Kind_KIND_VOLUME, m.Name, tags)
+	cmd := tagOnly(logv1.Kind_KIND_VOLUME, req.Name, tags)
 	if spec && err == nil {
 		var mib uint64
-		if mib, err = wholeMiB(m.GetSpec().GetSizeBytes()); err == nil {
-			err = refusalError(vmspec.ValidateVolume(m.Name, &logv1.VolumeSpec{SizeMib: mib}))
+		if mib, err = wholeMiB(req.GetSpec().GetSizeBytes()); err == nil {
+			err = refusalError(vmspec.ValidateVolume(req.Name, &logv1.VolumeSpec{SizeMib: mib}))
 		}
-		cmd.Op = &logv1.Command_GrowVolume{GrowVolume: &logv1.GrowVolumeOp{Name: m.Name, SizeMib: mib}}
+		cmd.Op = &logv1.Command_GrowVolume{GrowVolume: &logv1.GrowVolumeOp{Name: req.Name, SizeMib: mib}}
 	}
 	if err != nil {
 		return toResponse[blixardv1.Volume](nil, "", err)
 	}
-	return submitChange(ctx, s.Server, m, cmd, s.volumeOf(ctx))
+	return submitChange(ctx, s.Server, req, cmd, s.volumeOf(ctx))
 }
 
-func (s volumeService) DeleteVolume(ctx context.Context, req *connect.Request[blixardv1.DeleteVolumeRequest]) (*connect.Response[blixardv1.Volume], error) {
-	if err := refusalError(vmspec.ValidateName(req.Msg.Name)); err != nil {
+func (s volumeService) DeleteVolume(ctx context.Context, req *blixardv1.DeleteVolumeRequest) (*blixardv1.Volume, error) {
+	if err := refusalError(vmspec.ValidateName(req.Name)); err != nil {
 		return toResponse[blixardv1.Volume](nil, "", err)
 	}
-	return submitChange(ctx, s.Server, req.Msg, &logv1.Command{Op: &logv1.Command_DeleteVolume{
-		DeleteVolume: &logv1.DeleteVolumeOp{Name: req.Msg.Name}}}, s.volumeOf(ctx))
+	return submitChange(ctx, s.Server, req, &logv1.Command{Op: &logv1.Command_DeleteVolume{
+		DeleteVolume: &logv1.DeleteVolumeOp{Name: req.Name}}}, s.volumeOf(ctx))
 }

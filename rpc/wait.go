@@ -6,8 +6,6 @@ import (
 	"fmt"
 	"time"
 
-	"connectrpc.com/connect"
-
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -21,8 +19,8 @@ const (
 	maxWait     = 10 * time.Minute
 )
 
-func (s vmService) WaitVM(ctx context.Context, req *connect.Request[blixardv1.WaitVMRequest]) (*connect.Response[blixardv1.VM], error) {
-	vm, err := s.waitForCondition(ctx, req.Msg)
+func (s vmService) WaitVM(ctx context.Context, req *blixardv1.WaitVMRequest) (*blixardv1.VM, error) {
+	vm, err := s.waitForCondition(ctx, req)
 	return toResponse(vm, "", err)
 }
 

@@ -22,8 +22,8 @@ import (
 // watchService is WatchService of the public API.
 type watchService struct{ *Server }
 
-func (s watchService) Watch(ctx context.Context, req *connect.Request[blixardv1.WatchRequest], stream *connect.ServerStream[blixardv1.WatchResponse]) error {
-	return apierr.Wire(s.streamWatch(ctx, req.Msg, stream.Send), "")
+func (s watchService) Watch(ctx context.Context, req *blixardv1.WatchRequest, stream *connect.ServerStream[blixardv1.WatchResponse]) error {
+	return apierr.Wire(s.streamWatch(ctx, req, stream.Send), "")
 }
 
 func (s watchService) streamWatch(ctx context.Context, m *blixardv1.WatchRequest, send func(*blixardv1.WatchResponse) error) error {

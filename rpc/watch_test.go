@@ -67,7 +67,7 @@ func TestWatchResumesWithoutDuplicates(t *testing.T) {
 	c, ctx := dialNodes(t, nil, a, b), t.Context()
 	create := func(name string) {
 		t.Helper()
-		if _, err := c.API.VM.CreateVM(ctx, connect.NewRequest(&blixardv1.CreateVMRequest{Name: name, Spec: publicSpec()})); err != nil {
+		if _, err := c.API.VM.CreateVM(ctx, &blixardv1.CreateVMRequest{Name: name, Spec: publicSpec()}); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -98,7 +98,7 @@ func TestWatchResumesWithoutDuplicates(t *testing.T) {
 	if seen["VMPlaced one"] != 1 || seen["VMPlaced two"] != 1 || seen["VMPlaced before"] != 0 {
 		t.Fatal("events are missing or told twice", seen)
 	}
-	if _, err := c.API.VM.StopVM(ctx, connect.NewRequest(&blixardv1.StopVMRequest{Name: "two"})); err != nil {
+	if _, err := c.API.VM.StopVM(ctx, &blixardv1.StopVMRequest{Name: "two"}); err != nil {
 		t.Fatal(err)
 	}
 	awaitStep(t, steps, func(r *blixardv1.WatchResponse) bool {
@@ -111,7 +111,7 @@ func TestWatchEndsWithoutQuorum(t *testing.T) {
 	n := &node{}
 	w := startCluster(t, noTLS, n)
 	c := dialNodes(t, nil, n)
-	stream, err := c.API.Watch.Watch(t.Context(), connect.NewRequest(everything))
+	stream, err := c.API.Watch.Watch(t.Context(), everything)
 	if err != nil || !stream.Receive() {
 		t.Fatal(err, stream.Err())
 	}
@@ -175,7 +175,7 @@ func TestIdleWatchRepeatsItsRevision(t *testing.T) {
 	revision := startCluster(t, noTLS, n).index
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
-	stream, err := dialNodes(t, nil, n).API.Watch.Watch(ctx, connect.NewRequest(everything))
+	stream, err := dialNodes(t, nil, n).API.Watch.Watch(ctx, everything)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -98,14 +98,14 @@ func (r ref) findOrUpload(ctx context.Context, c *client.Client, t *terminal) (*
 
 // findImage returns the image with a name or digest, or nil.
 func findImage(ctx context.Context, c *client.Client, name string) (*blixardv1.Image, error) {
-	r, err := c.API.Image.GetImage(ctx, connect.NewRequest(&blixardv1.GetImageRequest{Name: name}))
+	r, err := c.API.Image.GetImage(ctx, &blixardv1.GetImageRequest{Name: name})
 	switch {
 	case connect.CodeOf(err) == connect.CodeNotFound:
 		return nil, nil
 	case err != nil:
 		return nil, fmt.Errorf("the images of the cluster cannot be read: %w", err)
 	}
-	return r.Msg, nil
+	return r, nil
 }
 
 // uploadImage uploads a file unless the cluster already has its content, and names the image unless
@@ -137,11 +137,11 @@ func uploadImage(ctx context.Context, c *client.Client, t *terminal, f *os.File,
 			return a, true, err
 		} // otherwise the image was just collected
 	case there:
-		r, err := c.API.Image.NameImage(ctx, connect.NewRequest(&blixardv1.NameImageRequest{Uid: header.Digest, Name: name}))
+		r, err := c.API.Image.NameImage(ctx, &blixardv1.NameImageRequest{Uid: header.Digest, Name: name})
 		if err != nil {
 			return nil, true, err
 		}
-		return r.Msg, true, nil
+		return r, true, nil
 	}
 	a, err = c.Upload(ctx, header, &meter{r: f, total: size, p: p, what: "uploading " + filepath.Base(f.Name())})
 	return a, false, err

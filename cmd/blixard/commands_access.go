@@ -11,7 +11,6 @@ import (
 	"time"
 	"unicode/utf8"
 
-	"connectrpc.com/connect"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/timestamppb"
@@ -148,15 +147,15 @@ func (t *terminal) showOr(g *Globals, m proto.Message, name, text string) error 
 
 // printToken creates a token, and prints it after a command. Standard output has only that line.
 func (s *session) printToken(m *blixardv1.CreateTokenRequest, intro, command string) error {
-	r, err := s.API.Access.CreateToken(s.ctx, connect.NewRequest(m))
+	r, err := s.API.Access.CreateToken(s.ctx, m)
 	if err != nil {
 		return err
 	}
-	if token, err := mtls.ParseToken(r.Msg.Secret); err == nil && daemon.IsLoopback(token.Addresses[0]) {
+	if token, err := mtls.ParseToken(r.Secret); err == nil && daemon.IsLoopback(token.Addresses[0]) {
 		fmt.Fprintf(s.err, "Only this machine reaches %s. For other machines, restart the node with --listen HOST:PORT.\n", token.Addresses[0])
 	}
-	fmt.Fprintf(s.err, "The token is valid until %s. %s\n", dateText(r.Msg.ExpireTime), intro)
-	return s.showOr(s.g, r.Msg, r.Msg.Secret, command+r.Msg.Secret+"\n")
+	fmt.Fprintf(s.err, "The token is valid until %s. %s\n", dateText(r.ExpireTime), intro)
+	return s.showOr(s.g, r, r.Secret, command+r.Secret+"\n")
 }
 
 func dateText(t *timestamppb.Timestamp) string { return t.AsTime().Format("2006-01-02 15:04 UTC") }
@@ -174,12 +173,12 @@ func (c *NodeInviteCmd) Run(s *session) error {
 }
 
 func (c *UserInviteCmd) Run(s *session) error {
-	r, err := s.API.Access.ListUsers(s.ctx, connect.NewRequest(&blixardv1.ListUsersRequest{}))
+	r, err := s.API.Access.ListUsers(s.ctx, &blixardv1.ListUsersRequest{})
 	if err != nil {
 		return err
 	}
 	role, note := blixardv1.Role_ROLE_VIEWER, ""
-	for _, u := range r.Msg.Users {
+	for _, u := range r.Users {
 		if u.Name == c.Name {
 			role, note = u.Role, "The user exists: the login replaces the key, and keeps the role "+roleText(u.Role)+". "
 		}
@@ -199,12 +198,12 @@ func (c *TokenCreateCmd) Run(s *session) error {
 }
 
 func (c *TokenListCmd) Run(g *Globals, s *session) error {
-	r, err := s.API.Access.ListTokens(s.ctx, connect.NewRequest(&blixardv1.ListTokensRequest{}))
+	r, err := s.API.Access.ListTokens(s.ctx, &blixardv1.ListTokensRequest{})
 	if err != nil {
 		return err
 	}
 	tab := table{head: []string{"ID", "KIND", "NAME", "ROLE", "EXPIRES", "CREATOR"}}
-	for _, t := range r.Msg.Tokens {
+	for _, t := range r.Tokens {
 		id, role := fmt.Sprint(t.Id), roleText(t.Role)
 		if t.Kind == blixardv1.TokenKind_TOKEN_KIND_NODE {
 			if role = "auto"; t.NodeRole != 0 {
@@ -214,16 +213,16 @@ func (c *TokenListCmd) Run(g *Globals, s *session) error {
 		tab.names = append(tab.names, id)
 		tab.rows = append(tab.rows, []string{id, kebabCase(t.Kind.String(), "TOKEN_KIND_"), cmp.Or(t.Name, "-"), role, dateText(t.ExpireTime), t.Creator})
 	}
-	return s.printResult(g, r.Msg, func() table { return tab })
+	return s.printResult(g, r, func() table { return tab })
 }
 
 func (c *TokenRevokeCmd) Run(g *Globals, s *session) error {
 	return s.runChange(func(id string) error {
-		r, err := s.API.Access.DeleteToken(s.ctx, connect.NewRequest(&blixardv1.DeleteTokenRequest{RequestId: id, Id: c.ID}))
+		r, err := s.API.Access.DeleteToken(s.ctx, &blixardv1.DeleteTokenRequest{RequestId: id, Id: c.ID})
 		if err != nil {
 			return err
 		}
-		return s.showOr(g, r.Msg, fmt.Sprint(c.ID), fmt.Sprintf("Token %d is revoked\n", c.ID))
+		return s.showOr(g, r, fmt.Sprint(c.ID), fmt.Sprintf("Token %d is revoked\n", c.ID))
 	})
 }
 
@@ -237,20 +236,20 @@ func userTable(users ...*blixardv1.User) table {
 }
 
 func (c *UserListCmd) Run(g *Globals, s *session) error {
-	r, err := s.API.Access.ListUsers(s.ctx, connect.NewRequest(&blixardv1.ListUsersRequest{}))
+	r, err := s.API.Access.ListUsers(s.ctx, &blixardv1.ListUsersRequest{})
 	if err != nil {
 		return err
 	}
-	return s.printResult(g, r.Msg, func() table { return userTable(r.Msg.Users...) })
+	return s.printResult(g, r, func() table { return userTable(r.Users...) })
 }
 
 func (c *UserSetRoleCmd) Run(g *Globals, s *session) error {
 	return s.runChange(func(id string) error {
-		r, err := s.API.Access.SetUserRole(s.ctx, connect.NewRequest(&blixardv1.SetUserRoleRequest{RequestId: id, Name: c.Name, Role: parseRole(c.Role)}))
+		r, err := s.API.Access.SetUserRole(s.ctx, &blixardv1.SetUserRoleRequest{RequestId: id, Name: c.Name, Role: parseRole(c.Role)})
 		if err != nil {
 			return err
 		}
-		return s.printResult(g, r.Msg, func() table { return userTable(r.Msg) })
+		return s.printResult(g, r, func() table { return userTable(r) })
 	})
 }
 
@@ -259,20 +258,20 @@ func (c *UserRemoveCmd) Run(g *Globals, s *session) error {
 		return err
 	}
 	return s.runChange(func(id string) error {
-		r, err := s.API.Access.DeleteUser(s.ctx, connect.NewRequest(&blixardv1.DeleteUserRequest{RequestId: id, Name: c.Name}))
+		r, err := s.API.Access.DeleteUser(s.ctx, &blixardv1.DeleteUserRequest{RequestId: id, Name: c.Name})
 		if err != nil {
 			return err
 		}
-		return s.showOr(g, r.Msg, c.Name, "User "+c.Name+" is removed\n")
+		return s.showOr(g, r, c.Name, "User "+c.Name+" is removed\n")
 	})
 }
 
 func (c *AuthCanICmd) Run(g *Globals, s *session) error {
-	r, err := s.API.Access.CheckAccess(s.ctx, connect.NewRequest(&blixardv1.CheckAccessRequest{Verb: c.Verb}))
+	r, err := s.API.Access.CheckAccess(s.ctx, &blixardv1.CheckAccessRequest{Verb: c.Verb})
 	if err != nil {
 		return err
 	}
-	m, answer := r.Msg, "no"
+	m, answer := r, "no"
 	if m.Allowed {
 		answer = "yes"
 	}
@@ -284,11 +283,11 @@ func (c *AuthCanICmd) Run(g *Globals, s *session) error {
 }
 
 func (c *ClusterCAShowCmd) Run(g *Globals, s *session) error {
-	r, err := s.API.Access.GetAuthority(s.ctx, connect.NewRequest(&blixardv1.GetAuthorityRequest{}))
+	r, err := s.API.Access.GetAuthority(s.ctx, &blixardv1.GetAuthorityRequest{})
 	if err != nil {
 		return err
 	}
-	return s.showOr(g, r.Msg, "ca", r.Msg.Certificate)
+	return s.showOr(g, r, "ca", r.Certificate)
 }
 
 func (c *ClusterCAReplaceCmd) Run(g *Globals, s *session) error {
@@ -303,11 +302,11 @@ func (c *ClusterCAReplaceCmd) Run(g *Globals, s *session) error {
 	if err := s.confirm(g, "Replace the CA? All tokens are revoked, and each user must log in again."); err != nil {
 		return err
 	}
-	r, err := s.API.Access.ReplaceAuthority(s.ctx, connect.NewRequest(&blixardv1.ReplaceAuthorityRequest{Ca: ca}))
+	r, err := s.API.Access.ReplaceAuthority(s.ctx, &blixardv1.ReplaceAuthorityRequest{Ca: ca})
 	if err != nil {
 		return err
 	}
-	return s.showOr(g, r.Msg, "ca", "The cluster has a new CA, valid until "+dateText(r.Msg.ExpireTime)+".\n")
+	return s.showOr(g, r, "ca", "The cluster has a new CA, valid until "+dateText(r.ExpireTime)+".\n")
 }
 
 // readCA returns the content of the file in --ca, or "" without one.

@@ -8,8 +8,6 @@ import (
 	"strings"
 	"time"
 
-	"connectrpc.com/connect"
-
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -76,7 +74,7 @@ func confirmOverwrite(g *Globals, t *terminal, path string) error {
 
 // downloadBackup streams a backup of the cluster from a server to a writer.
 func (s *session) downloadBackup(stale bool, to io.Writer) error {
-	stream, err := s.API.Cluster.BackupCluster(s.ctx, connect.NewRequest(&blixardv1.BackupClusterRequest{Stale: stale}))
+	stream, err := s.API.Cluster.BackupCluster(s.ctx, &blixardv1.BackupClusterRequest{Stale: stale})
 	if err != nil {
 		return err
 	}
@@ -105,7 +103,10 @@ func (c *ClusterRestoreCmd) Run(g *Globals, t *terminal, s *session) error {
 	if err := c.confirmRestore(g, t, header); err != nil {
 		return err
 	}
-	stream := s.API.Cluster.RestoreCluster(s.ctx)
+	stream, err := s.API.Cluster.RestoreCluster(s.ctx)
+	if err != nil {
+		return err
+	}
 	buf := make([]byte, 256<<10)
 	for {
 		n, err := f.Read(buf)
@@ -118,14 +119,13 @@ func (c *ClusterRestoreCmd) Run(g *Globals, t *terminal, s *session) error {
 			break // CloseAndReceive returns the cause
 		}
 	}
-	r, err := stream.CloseAndReceive()
+	m, err := stream.CloseAndReceive()
 	if err != nil {
 		return err
 	}
 	if g.Output == "json" || g.Output == "yaml" {
-		return s.printResult(g, r.Msg, nil)
+		return s.printResult(g, m, nil)
 	}
-	m := r.Msg
 	fmt.Fprintf(t.out, "Cluster %s starts generation %d with this node and %d VMs.\n", m.GetCluster().GetId(), m.GetCluster().GetGeneration(), m.GetVmCount())
 	if m.GetWait().AsDuration() > 0 {
 		fmt.Fprintf(t.out, "These VMs may still run on other machines, so they start in %s. New VMs start at once.\nIf all machines of the old cluster are off, 'blixard cluster confirm-off' ends the wait.\n",
@@ -159,18 +159,18 @@ func (c *ClusterRestoreCmd) confirmRestore(g *Globals, t *terminal, h *logv1.Bac
 }
 
 func (c *ClusterOffCmd) Run(g *Globals, t *terminal, s *session) error {
-	r, err := s.API.Cluster.ConfirmClusterOff(s.ctx, connect.NewRequest(&blixardv1.ConfirmClusterOffRequest{ValidateOnly: true}))
+	r, err := s.API.Cluster.ConfirmClusterOff(s.ctx, &blixardv1.ConfirmClusterOffRequest{ValidateOnly: true})
 	if err != nil {
 		return err
 	}
 	fmt.Fprint(t.err, "These machines must be off, or must have been rebooted since the old cluster was lost:\n")
 	var uids []string
-	for _, n := range r.Msg.GetOff() {
+	for _, n := range r.GetOff() {
 		uids = append(uids, n.GetUid())
 		fmt.Fprintf(t.err, "  %s (%s)\n", n.GetName(), oneLine(n.GetStatus().GetAddress()))
 	}
 	fmt.Fprint(t.err, "  each machine that joined after the backup, or was removed from the restored cluster\n")
-	if list := r.Msg.GetResponding(); len(list) > 0 {
+	if list := r.GetResponding(); len(list) > 0 {
 		fmt.Fprintf(t.err, "These respond, and need not be off: %s. VMs that are placed there continue.\n", strings.Join(resourceNames(list), ", "))
 	}
 	fmt.Fprint(t.err, "If one of them still runs a VM, that VM runs twice. On a machine that is on, restart the daemon. Then 'pgrep blixard-shim' must find nothing.\n")
@@ -182,7 +182,7 @@ func (c *ClusterOffCmd) Run(g *Globals, t *terminal, s *session) error {
 		return err
 	}
 	return s.runChange(func(id string) error {
-		_, err := s.API.Cluster.ConfirmClusterOff(s.ctx, connect.NewRequest(&blixardv1.ConfirmClusterOffRequest{RequestId: id, NodeUids: uids}))
+		_, err := s.API.Cluster.ConfirmClusterOff(s.ctx, &blixardv1.ConfirmClusterOffRequest{RequestId: id, NodeUids: uids})
 		if err == nil {
 			fmt.Fprintln(t.out, "Confirmed. VMs start as soon as the hosts that respond have reported what they run.")
 		}
@@ -195,15 +195,15 @@ func (c *ClusterRejoinCmd) Run(g *Globals, t *terminal, s *session) error {
 	if err != nil {
 		return err
 	}
-	r, err := s.API.Cluster.RejoinCluster(s.ctx, connect.NewRequest(&blixardv1.RejoinClusterRequest{Server: c.To}))
+	r, err := s.API.Cluster.RejoinCluster(s.ctx, &blixardv1.RejoinClusterRequest{Server: c.To})
 	if err != nil {
 		return err
 	}
 	if g.Output == "json" || g.Output == "yaml" {
-		return s.printResult(g, r.Msg, nil)
+		return s.printResult(g, r, nil)
 	}
-	name := r.Msg.GetStatus().GetNode()
-	fmt.Fprintf(t.out, "Rejoined cluster %s, generation %d, as %s.\n", r.Msg.GetId(), r.Msg.GetGeneration(), name)
+	name := r.GetStatus().GetNode()
+	fmt.Fprintf(t.out, "Rejoined cluster %s, generation %d, as %s.\n", r.GetId(), r.GetGeneration(), name)
 	if name != before.GetStatus().GetNode() {
 		fmt.Fprintf(t.out, "The node is now called %s. Start it with --name %s from now on.\n", name, name)
 	}

@@ -27,15 +27,15 @@ func (c *ClusterInitCmd) Run(g *Globals, t *terminal, s *session) error {
 	if err != nil {
 		return err
 	}
-	r, err := s.API.Cluster.CreateCluster(s.ctx, connect.NewRequest(&blixardv1.CreateClusterRequest{Settings: settings, Ca: ca, Advertise: c.Advertise}))
+	r, err := s.API.Cluster.CreateCluster(s.ctx, &blixardv1.CreateClusterRequest{Settings: settings, Ca: ca, Advertise: c.Advertise})
 	if err != nil {
 		return err
 	}
 	if g.Output != "json" && g.Output != "yaml" {
-		fmt.Fprintf(t.out, "Cluster %s has its first node. 'blixard node invite' adds a machine, and 'blixard user invite NAME' a user.\n", r.Msg.GetId())
+		fmt.Fprintf(t.out, "Cluster %s has its first node. 'blixard node invite' adds a machine, and 'blixard user invite NAME' a user.\n", r.GetId())
 		return nil
 	}
-	return s.printResult(g, r.Msg, nil)
+	return s.printResult(g, r, nil)
 }
 
 func (c *ClusterJoinCmd) Run(g *Globals, t *terminal, ctx *runContext) error {
@@ -48,23 +48,23 @@ func (c *ClusterJoinCmd) Run(g *Globals, t *terminal, ctx *runContext) error {
 		return err
 	}
 	defer s.close()
-	r, err := s.API.Cluster.JoinCluster(s.ctx, connect.NewRequest(&blixardv1.JoinClusterRequest{Token: token.String(), Advertise: c.Advertise}))
+	r, err := s.API.Cluster.JoinCluster(s.ctx, &blixardv1.JoinClusterRequest{Token: token.String(), Advertise: c.Advertise})
 	if err != nil {
 		return err
 	}
 	if g.Output != "json" && g.Output != "yaml" {
-		fmt.Fprintf(t.out, "Joined cluster %s as %s.\n", r.Msg.GetId(), r.Msg.GetStatus().GetNode())
+		fmt.Fprintf(t.out, "Joined cluster %s as %s.\n", r.GetId(), r.GetStatus().GetNode())
 		return nil
 	}
-	return s.printResult(g, r.Msg, nil)
+	return s.printResult(g, r, nil)
 }
 
 func (s *session) getCluster() (*blixardv1.Cluster, error) {
-	r, err := s.API.Cluster.GetCluster(s.ctx, connect.NewRequest(&blixardv1.GetClusterRequest{}))
+	r, err := s.API.Cluster.GetCluster(s.ctx, &blixardv1.GetClusterRequest{})
 	if err != nil {
 		return nil, err
 	}
-	return r.Msg, nil
+	return r, nil
 }
 
 func (c *ClusterStatusCmd) Run(g *Globals, t *terminal, s *session) error {
@@ -116,12 +116,11 @@ func (c *ClusterRemoveCmd) Run(g *Globals, t *terminal, s *session) error {
 		}
 	}
 	return s.runChange(func(request string) error {
-		r, err := s.API.Cluster.RemoveNode(s.ctx, connect.NewRequest(&blixardv1.RemoveNodeRequest{
-			RequestId: request, Name: c.Name, Uid: uid, Lost: c.Lost, Off: c.Off, Evict: c.Evict}))
+		n, err := s.API.Cluster.RemoveNode(s.ctx, &blixardv1.RemoveNodeRequest{
+			RequestId: request, Name: c.Name, Uid: uid, Lost: c.Lost, Off: c.Off, Evict: c.Evict})
 		if err != nil {
 			return err
 		}
-		n := r.Msg
 		if g.Wait {
 			if err := s.awaitRemoved(n); err != nil {
 				return err
@@ -140,11 +139,11 @@ func (c *ClusterRemoveCmd) Run(g *Globals, t *terminal, s *session) error {
 
 // printTokensOf lists the tokens and invitations that were created on a node, and what its removal does to them.
 func (s *session) printTokensOf(node, outcome string) error {
-	r, err := s.API.Access.ListTokens(s.ctx, connect.NewRequest(&blixardv1.ListTokensRequest{}))
+	r, err := s.API.Access.ListTokens(s.ctx, &blixardv1.ListTokensRequest{})
 	if err != nil {
 		return err
 	}
-	tokens := slices.DeleteFunc(r.Msg.Tokens, func(t *blixardv1.Token) bool { return !cluster.ActsAtNode(t.Creator, node) })
+	tokens := slices.DeleteFunc(r.Tokens, func(t *blixardv1.Token) bool { return !cluster.ActsAtNode(t.Creator, node) })
 	if len(tokens) > 0 {
 		fmt.Fprintf(s.err, "These tokens were created on %s. They %s:\n", node, outcome)
 	}
@@ -161,10 +160,10 @@ func (s *session) awaitRemoved(n *blixardv1.Node) error {
 	defer p.clearLine()
 	for start := time.Now(); ; {
 		ctx, cancel := context.WithTimeout(s.ctx, 2*time.Second)
-		now, err := s.API.Node.GetNode(ctx, connect.NewRequest(&blixardv1.GetNodeRequest{Name: n.GetName()}))
+		now, err := s.API.Node.GetNode(ctx, &blixardv1.GetNodeRequest{Name: n.GetName()})
 		cancel()
 		switch {
-		case connect.CodeOf(err) == connect.CodeNotFound, err == nil && (now.Msg.GetUid() != n.GetUid() || !now.Msg.GetStatus().GetServer()):
+		case connect.CodeOf(err) == connect.CodeNotFound, err == nil && (now.GetUid() != n.GetUid() || !now.GetStatus().GetServer()):
 			return nil
 		case connect.CodeOf(err) == connect.CodeUnauthenticated: // the removal has revoked the caller
 			return nil

@@ -9,7 +9,6 @@ import (
 	"os"
 	"sync"
 
-	"connectrpc.com/connect"
 	"golang.org/x/term"
 
 	"github.com/blixard/blixard/cmd/blixard/failure"
@@ -81,7 +80,7 @@ func (s *session) forwardConsoleInput(ctx context.Context, name string, in io.Re
 		}
 		if len(data) > 0 {
 			one, cancel := context.WithTimeout(ctx, s.g.timeoutOrDefault())
-			_, werr := s.API.Guest.WriteVMConsole(one, connect.NewRequest(&blixardv1.WriteVMConsoleRequest{Name: name, Data: data}))
+			_, werr := s.API.Guest.WriteVMConsole(one, &blixardv1.WriteVMConsoleRequest{Name: name, Data: data})
 			cancel()
 			if werr != nil && keyboard && ctx.Err() == nil {
 				fmt.Fprintf(s.err, "\r\nNot typed: %s\r\n", oneLine(failure.AsFailure(werr).What))

@@ -87,7 +87,7 @@ func (s *session) pullMissingImage(d *draft) error {
 func (s *session) sendPull(t *terminal, request *blixardv1.PullImageRequest) (*blixardv1.Image, error) {
 	p := t.newProgress()
 	defer p.clearLine()
-	stream, err := s.API.Image.PullImage(s.ctx, connect.NewRequest(request))
+	stream, err := s.API.Image.PullImage(s.ctx, request)
 	if err != nil {
 		return nil, err
 	}
@@ -115,7 +115,10 @@ func (c *ImageImportCmd) Run(g *Globals, t *terminal, s *session) error {
 	defer s.suspendTimeout()()
 	p := t.newProgress()
 	defer p.clearLine()
-	stream := s.API.Image.ImportImage(s.ctx)
+	stream, err := s.API.Image.ImportImage(s.ctx)
+	if err != nil {
+		return err
+	}
 	err = stream.Send(&blixardv1.ImportImageRequest{Part: &blixardv1.ImportImageRequest_Header{Header: &blixardv1.ImportImageHeader{Reference: c.Name}}})
 	buf, done := make([]byte, 1<<20), int64(0)
 	for err == nil {
@@ -144,7 +147,7 @@ func (c *ImageImportCmd) Run(g *Globals, t *terminal, s *session) error {
 		return err
 	}
 	p.clearLine()
-	return s.printResult(g, image.Msg, func() table { return imageTable([]*blixardv1.Image{image.Msg}, time.Now()) })
+	return s.printResult(g, image, func() table { return imageTable([]*blixardv1.Image{image}, time.Now()) })
 }
 
 // openArchive opens an archive, or packs the directory of an image layout. The size is 0 if it is
@@ -202,20 +205,20 @@ func (c *ImageInspectCmd) Run(g *Globals, s *session) error {
 }
 
 func (s *session) getImage(name string) (*blixardv1.Image, error) {
-	r, err := s.API.Image.GetImage(s.ctx, connect.NewRequest(&blixardv1.GetImageRequest{Name: name}))
+	r, err := s.API.Image.GetImage(s.ctx, &blixardv1.GetImageRequest{Name: name})
 	if err != nil {
 		return nil, err
 	}
-	return r.Msg, nil
+	return r, nil
 }
 
 func (c *ImageDeleteCmd) Run(g *Globals, s *session) error {
 	var deleted []*blixardv1.Image
 	for _, name := range c.Name {
 		err := s.runChange(func(id string) error {
-			r, err := s.API.Image.DeleteImage(s.ctx, connect.NewRequest(&blixardv1.DeleteImageRequest{RequestId: id, Name: name}))
+			r, err := s.API.Image.DeleteImage(s.ctx, &blixardv1.DeleteImageRequest{RequestId: id, Name: name})
 			if err == nil {
-				deleted = append(deleted, r.Msg)
+				deleted = append(deleted, r)
 			}
 			return err
 		})
@@ -237,7 +240,7 @@ func (c *ImagePruneCmd) Run(g *Globals, s *session) error {
 			continue
 		}
 		err := s.runChange(func(id string) error {
-			_, err := s.API.Image.DeleteImage(s.ctx, connect.NewRequest(&blixardv1.DeleteImageRequest{RequestId: id, Name: "sha256:" + i.GetUid()}))
+			_, err := s.API.Image.DeleteImage(s.ctx, &blixardv1.DeleteImageRequest{RequestId: id, Name: "sha256:" + i.GetUid()})
 			return err
 		})
 		switch connect.CodeOf(err) {
@@ -262,11 +265,11 @@ func imageNames(i *blixardv1.Image) []string {
 }
 
 func (c *KernelListCmd) Run(g *Globals, s *session) error {
-	r, err := s.API.Image.ListKernels(s.ctx, connect.NewRequest(&blixardv1.ListKernelsRequest{}))
+	r, err := s.API.Image.ListKernels(s.ctx, &blixardv1.ListKernelsRequest{})
 	if err != nil {
 		return err
 	}
-	return s.printResult(g, r.Msg, func() table { return kernelTable(r.Msg.GetKernels()) })
+	return s.printResult(g, r, func() table { return kernelTable(r.GetKernels()) })
 }
 
 func (c *KernelSetCmd) Run(g *Globals, s *session) error {
@@ -274,11 +277,11 @@ func (c *KernelSetCmd) Run(g *Globals, s *session) error {
 		c.Version = ""
 	}
 	return s.runChange(func(id string) error {
-		r, err := s.API.Image.SetKernel(s.ctx, connect.NewRequest(&blixardv1.SetKernelRequest{RequestId: id, Version: c.Version}))
+		r, err := s.API.Image.SetKernel(s.ctx, &blixardv1.SetKernelRequest{RequestId: id, Version: c.Version})
 		if err != nil {
 			return err
 		}
-		return s.printResult(g, r.Msg, func() table { return kernelTable([]*blixardv1.GuestKernel{r.Msg}) })
+		return s.printResult(g, r, func() table { return kernelTable([]*blixardv1.GuestKernel{r}) })
 	})
 }
 

@@ -43,7 +43,7 @@ func splitGuestPath(word string) (vm, path string) {
 }
 
 func (c *VMCopyCmd) copyFromVM(ctx context.Context, s *session, vm, from, to string) error {
-	stream, err := s.API.Guest.CopyFromVM(ctx, connect.NewRequest(&blixardv1.CopyFromVMRequest{Name: vm, Path: from, FollowLink: c.FollowLink}))
+	stream, err := s.API.Guest.CopyFromVM(ctx, &blixardv1.CopyFromVMRequest{Name: vm, Path: from, FollowLink: c.FollowLink})
 	if err != nil {
 		return err
 	}
@@ -95,7 +95,10 @@ func (c *VMCopyCmd) copyToVM(ctx context.Context, s *session, from, vm, to strin
 	}
 	p := s.newProgress()
 	defer p.clearLine()
-	stream := s.API.Guest.CopyToVM(ctx)
+	stream, err := s.API.Guest.CopyToVM(ctx)
+	if err != nil {
+		return err
+	}
 	next := &blixardv1.CopyToVMRequest{Part: &blixardv1.CopyToVMRequest_Header{
 		Header: &blixardv1.CopyToVMHeader{Name: vm, Path: to, Directory: from == "-", KeepOwners: c.Archive}}}
 	buf := make([]byte, 256<<10)
@@ -110,6 +113,6 @@ func (c *VMCopyCmd) copyToVM(ctx context.Context, s *session, from, vm, to strin
 		total += uint64(n)
 		p.setLine("copied %s", bytesText(total))
 	}
-	_, err := stream.CloseAndReceive()
+	_, err = stream.CloseAndReceive()
 	return err
 }

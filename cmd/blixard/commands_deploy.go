@@ -7,8 +7,6 @@ import (
 	"strings"
 	"time"
 
-	"connectrpc.com/connect"
-
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -163,18 +161,18 @@ func (c *DeployCmd) submitSpec(s *session, st *deployStep, spec *blixardv1.VMSpe
 	annotations := map[string]string{fleetAnnotation: c.Fleet}
 	var r vmResponse
 	if st.create {
-		r, err = s.API.VM.CreateVM(s.ctx, connect.NewRequest(&blixardv1.CreateVMRequest{
-			Name: st.name, Spec: spec, Annotations: annotations, TakeOver: st.takeOver, ValidateOnly: validateOnly}))
+		r, err = s.API.VM.CreateVM(s.ctx, &blixardv1.CreateVMRequest{
+			Name: st.name, Spec: spec, Annotations: annotations, TakeOver: st.takeOver, ValidateOnly: validateOnly})
 	} else {
-		r, err = s.API.VM.UpdateVM(s.ctx, connect.NewRequest(&blixardv1.UpdateVMRequest{
+		r, err = s.API.VM.UpdateVM(s.ctx, &blixardv1.UpdateVMRequest{
 			Name: st.name, Uid: st.vm.Uid, Revision: st.vm.Revision, Spec: spec, Annotations: annotations,
-			UpdateMask: []string{"spec", "annotations." + fleetAnnotation}, ValidateOnly: validateOnly}))
+			UpdateMask: []string{"spec", "annotations." + fleetAnnotation}, ValidateOnly: validateOnly})
 	}
 	if err != nil {
 		return fmt.Errorf("cannot deploy the VM %s: %w", oneLine(st.name), err)
 	}
 	if !validateOnly {
-		st.vm = r.Msg
+		st.vm = r
 	}
 	return nil
 }
@@ -231,22 +229,22 @@ func (c *DeployCmd) undoUpdates(s *session, plan []*deployStep) {
 
 // activateStep restarts or deletes a VM if the plan says so, and waits for the result.
 func activateStep(s *session, st *deployStep) (err error) {
-	what, goal, r := "start", []blixardv1.VMCondition{vmStarted}, connect.NewResponse(st.vm)
+	what, goal, r := "start", []blixardv1.VMCondition{vmStarted}, st.vm
 	if st.spec.GetHealth() != nil {
 		goal = append(goal, blixardv1.VMCondition_VM_CONDITION_HEALTHY)
 	}
 	switch {
 	case st.prune:
 		what, goal = "delete", []blixardv1.VMCondition{vmDeleted}
-		r, err = s.API.VM.DeleteVM(s.ctx, connect.NewRequest(&blixardv1.DeleteVMRequest{Name: st.name, Uid: st.vm.Uid, Revision: st.vm.Revision}))
+		r, err = s.API.VM.DeleteVM(s.ctx, &blixardv1.DeleteVMRequest{Name: st.name, Uid: st.vm.Uid, Revision: st.vm.Revision})
 	case st.restart:
 		what = "restart"
-		r, err = s.API.VM.RestartVM(s.ctx, connect.NewRequest(&blixardv1.RestartVMRequest{Name: st.name, Uid: st.vm.Uid, Revision: st.vm.Revision}))
+		r, err = s.API.VM.RestartVM(s.ctx, &blixardv1.RestartVMRequest{Name: st.name, Uid: st.vm.Uid, Revision: st.vm.Revision})
 	case !st.changesCluster() || st.vm.DesiredState != blixardv1.DesiredState_DESIRED_STATE_RUNNING:
 		return nil
 	}
 	if err == nil {
-		st.vm, err = s.awaitVM(what, r.Msg, goal...)
+		st.vm, err = s.awaitVM(what, r, goal...)
 	}
 	return err
 }

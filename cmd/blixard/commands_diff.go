@@ -9,7 +9,6 @@ import (
 	"strconv"
 	"strings"
 
-	"connectrpc.com/connect"
 	"google.golang.org/protobuf/encoding/protojson"
 
 	"github.com/blixard/blixard/cmd/blixard/failure"
@@ -62,11 +61,11 @@ func diffTable(from, to *blixardv1.VMGeneration) table {
 }
 
 func (s *session) listGenerations(vm string) ([]*blixardv1.VMGeneration, error) {
-	r, err := s.API.VM.ListVMGenerations(s.ctx, connect.NewRequest(&blixardv1.ListVMGenerationsRequest{Name: vm}))
+	r, err := s.API.VM.ListVMGenerations(s.ctx, &blixardv1.ListVMGenerationsRequest{Name: vm})
 	if err != nil {
 		return nil, err
 	}
-	return r.Msg.Generations, nil
+	return r.Generations, nil
 }
 
 func findGeneration(all []*blixardv1.VMGeneration, n uint32) *blixardv1.VMGeneration {

@@ -6,30 +6,28 @@ import (
 	"strings"
 	"time"
 
-	"connectrpc.com/connect"
-
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 func (c *DiskListCmd) Run(g *Globals, s *session) error {
 	if !c.Left {
-		all, err := fetchAllPages(func(token string) (*connect.Response[blixardv1.ListVMsResponse], error) {
-			return s.API.VM.ListVMs(s.ctx, connect.NewRequest(&blixardv1.ListVMsRequest{PageToken: token}))
+		all, err := fetchAllPages(func(token string) (*blixardv1.ListVMsResponse, error) {
+			return s.API.VM.ListVMs(s.ctx, &blixardv1.ListVMsRequest{PageToken: token})
 		})
 		if err != nil {
 			return err
 		}
 		return s.printResult(g, all, func() table { return diskTable(all.GetVms()) })
 	}
-	r, err := s.API.Disk.ListLeftDisks(s.ctx, connect.NewRequest(&blixardv1.ListLeftDisksRequest{}))
+	r, err := s.API.Disk.ListLeftDisks(s.ctx, &blixardv1.ListLeftDisksRequest{})
 	if err != nil {
 		return err
 	}
-	if err := s.printResult(g, r.Msg, func() table { return leftDiskTable(r.Msg.GetDisks(), time.Now()) }); err != nil {
+	if err := s.printResult(g, r, func() table { return leftDiskTable(r.GetDisks(), time.Now()) }); err != nil {
 		return err
 	}
-	if silent := r.Msg.GetUnreachableNodes(); len(silent) > 0 {
+	if silent := r.GetUnreachableNodes(); len(silent) > 0 {
 		return &failure.Failure{Code: failure.ExitPartial, What: "the list is incomplete", Why: strings.Join(silent, ", ") + " did not answer", Next: "blixard node list"}
 	}
 	return nil
@@ -68,11 +66,11 @@ func leftDiskTable(list []*blixardv1.LeftDisk, now time.Time) table {
 
 func (c *DiskAttachCmd) Run(s *session) error {
 	return s.runChange(func(id string) error {
-		r, err := s.API.Disk.AttachLeftDisk(s.ctx, connect.NewRequest(&blixardv1.AttachLeftDiskRequest{RequestId: id, Id: c.ID, Volume: c.Volume}))
+		r, err := s.API.Disk.AttachLeftDisk(s.ctx, &blixardv1.AttachLeftDiskRequest{RequestId: id, Id: c.ID, Volume: c.Volume})
 		if err != nil {
 			return err
 		}
-		return s.awaitAndShowVolume("attach", r.Msg)
+		return s.awaitAndShowVolume("attach", r)
 	})
 }
 
@@ -82,9 +80,9 @@ func (c *DiskDeleteCmd) Run(g *Globals, t *terminal, s *session) error {
 	}
 	var deleted []commandOutput
 	err := s.changeEach(c.IDs, func(id string) error {
-		r, err := s.API.Disk.DeleteLeftDisk(s.ctx, connect.NewRequest(&blixardv1.DeleteLeftDiskRequest{Id: id}))
+		r, err := s.API.Disk.DeleteLeftDisk(s.ctx, &blixardv1.DeleteLeftDiskRequest{Id: id})
 		if err == nil {
-			deleted = append(deleted, commandOutput{message: r.Msg, table: leftDiskTable([]*blixardv1.LeftDisk{r.Msg}, time.Now())})
+			deleted = append(deleted, commandOutput{message: r, table: leftDiskTable([]*blixardv1.LeftDisk{r}, time.Now())})
 		}
 		return err
 	})

@@ -34,15 +34,15 @@ func (c *NodeDrainCmd) Run(g *Globals, s *session) error {
 		// Cordon all nodes first, so that no VM moves from one of them to another.
 		if err := s.changeEach(names, func(name string) error {
 			return s.runChange(func(id string) error {
-				_, err := s.API.Node.CordonNode(s.ctx, connect.NewRequest(&blixardv1.CordonNodeRequest{RequestId: id, Name: name}))
+				_, err := s.API.Node.CordonNode(s.ctx, &blixardv1.CordonNodeRequest{RequestId: id, Name: name})
 				return err
 			})
 		}); err != nil {
 			return err
 		}
 	}
-	drain := func(id, name string) (*connect.Response[blixardv1.Node], error) {
-		return s.API.Node.DrainNode(s.ctx, connect.NewRequest(&blixardv1.DrainNodeRequest{RequestId: id, Name: name, Parallel: parallel, StopLocal: c.StopLocal}))
+	drain := func(id, name string) (*blixardv1.Node, error) {
+		return s.API.Node.DrainNode(s.ctx, &blixardv1.DrainNodeRequest{RequestId: id, Name: name, Parallel: parallel, StopLocal: c.StopLocal})
 	}
 	if !g.Wait {
 		return changeNodes(s, names, drain)
@@ -75,16 +75,16 @@ func (c *NodeDrainCmd) Run(g *Globals, s *session) error {
 
 // dryRun prints the plan for draining all the nodes together.
 func (c *NodeDrainCmd) dryRun(s *session, names []string) error {
-	r, err := s.API.Node.PlanNodeDrain(s.ctx, connect.NewRequest(&blixardv1.PlanNodeDrainRequest{Names: names, StopLocal: c.StopLocal}))
+	r, err := s.API.Node.PlanNodeDrain(s.ctx, &blixardv1.PlanNodeDrainRequest{Names: names, StopLocal: c.StopLocal})
 	if err != nil {
 		return err
 	}
-	return s.printResult(s.g, r.Msg, func() table { return moveTable(r.Msg.GetMoves(), names) })
+	return s.printResult(s.g, r, func() table { return moveTable(r.GetMoves(), names) })
 }
 
 func (c *NodeRestoreCmd) Run(s *session) error {
-	return changeNodes(s, c.Names, func(id, name string) (*connect.Response[blixardv1.Node], error) {
-		return s.API.Node.RestoreNode(s.ctx, connect.NewRequest(&blixardv1.RestoreNodeRequest{RequestId: id, Name: name}))
+	return changeNodes(s, c.Names, func(id, name string) (*blixardv1.Node, error) {
+		return s.API.Node.RestoreNode(s.ctx, &blixardv1.RestoreNodeRequest{RequestId: id, Name: name})
 	})
 }
 

@@ -116,7 +116,7 @@ type remoteProgram struct {
 	ctx    context.Context
 	cancel context.CancelCauseFunc
 	mu     sync.Mutex // for Send
-	stream *connect.BidiStreamForClient[blixardv1.ExecVMRequest, blixardv1.ExecVMResponse]
+	stream *connect.BidiStreamForClientSimple[blixardv1.ExecVMRequest, blixardv1.ExecVMResponse]
 }
 
 // runProgram runs a program to its end, which it returns as nil or a failure.ProgramExit. Only an
@@ -136,7 +136,11 @@ func (s *session) runProgram(start *blixardv1.ExecVMStart, input, tty bool) erro
 	}
 	// The server gets no deadline, so that the client always reports the timeout itself.
 	call, endCall := context.WithCancel(context.WithoutCancel(p.ctx))
-	p.stream = s.API.Guest.ExecVM(call)
+	var err error
+	if p.stream, err = s.API.Guest.ExecVM(call); err != nil {
+		endCall()
+		return err
+	}
 	p.sendMessage(&blixardv1.ExecVMRequest{Part: &blixardv1.ExecVMRequest_Start{Start: start}})
 	context.AfterFunc(p.ctx, func() {
 		endCall()

@@ -7,8 +7,6 @@ import (
 	"strings"
 	"time"
 
-	"connectrpc.com/connect"
-
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	"github.com/blixard/blixard/core/vmspec"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -62,8 +60,8 @@ func (c *ImageListCmd) Run(g *Globals, s *session) error {
 }
 
 func (s *session) listImages(stale bool) (*blixardv1.ListImagesResponse, error) {
-	return fetchAllPages(func(token string) (*connect.Response[blixardv1.ListImagesResponse], error) {
-		return s.API.Image.ListImages(s.ctx, connect.NewRequest(&blixardv1.ListImagesRequest{PageToken: token, Stale: stale}))
+	return fetchAllPages(func(token string) (*blixardv1.ListImagesResponse, error) {
+		return s.API.Image.ListImages(s.ctx, &blixardv1.ListImagesRequest{PageToken: token, Stale: stale})
 	})
 }
 

@@ -1,8 +1,6 @@
 package main
 
 import (
-	"connectrpc.com/connect"
-
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
@@ -14,17 +12,17 @@ type VMKeyCmd struct {
 func (c *VMKeyCmd) startsLocal() startsLocal { return always }
 
 func (c *VMKeyCmd) Run(g *Globals, s *session) error {
-	r, err := s.API.Flake.EnsureHostKey(s.ctx, connect.NewRequest(&blixardv1.EnsureHostKeyRequest{Name: c.Name}))
+	r, err := s.API.Flake.EnsureHostKey(s.ctx, &blixardv1.EnsureHostKeyRequest{Name: c.Name})
 	if err == nil && c.Replace {
 		if err := s.confirm(g, "Replace the key of "+c.Name+"? The VM can't decrypt its present secrets with the new key."); err != nil {
 			return err
 		}
-		r, err = s.API.Flake.EnsureHostKey(s.ctx, connect.NewRequest(&blixardv1.EnsureHostKeyRequest{Name: c.Name, ReplacePublicKey: r.Msg.PublicKey}))
+		r, err = s.API.Flake.EnsureHostKey(s.ctx, &blixardv1.EnsureHostKeyRequest{Name: c.Name, ReplacePublicKey: r.PublicKey})
 	}
 	if err != nil {
 		return err
 	}
-	return s.printResult(g, r.Msg, func() table {
-		return table{head: []string{"KIND", "PUBLIC KEY"}, rows: [][]string{{"ssh", r.Msg.PublicKey}, {"age", r.Msg.AgeRecipient}}, names: []string{c.Name}}
+	return s.printResult(g, r, func() table {
+		return table{head: []string{"KIND", "PUBLIC KEY"}, rows: [][]string{{"ssh", r.PublicKey}, {"age", r.AgeRecipient}}, names: []string{c.Name}}
 	})
 }

@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"strings"
 
-	"connectrpc.com/connect"
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/blixard/blixard/cmd/blixard/failure"
@@ -17,12 +16,12 @@ func (c *VMMigrateCmd) Run(s *session) error {
 			return failure.Usagef("--cancel cannot be combined with --to, --offline or --within")
 		}
 		return s.changeVMs("cancel the move of", c.Names, nil, func(id, name string) (vmResponse, error) {
-			return s.API.VM.CancelVMMigration(s.ctx, connect.NewRequest(&blixardv1.CancelVMMigrationRequest{RequestId: id, Name: name}))
+			return s.API.VM.CancelVMMigration(s.ctx, &blixardv1.CancelVMMigrationRequest{RequestId: id, Name: name})
 		}, untilConditions(blixardv1.VMCondition_VM_CONDITION_NOT_MIGRATING))
 	}
 	return s.changeVMs("move", c.Names, nil, func(id, name string) (vmResponse, error) {
-		return s.API.VM.MigrateVM(s.ctx, connect.NewRequest(&blixardv1.MigrateVMRequest{
-			RequestId: id, Name: name, Node: c.To, Offline: c.Offline, Timeout: durationpb.New(c.Within)}))
+		return s.API.VM.MigrateVM(s.ctx, &blixardv1.MigrateVMRequest{
+			RequestId: id, Name: name, Node: c.To, Offline: c.Offline, Timeout: durationpb.New(c.Within)})
 	}, untilConditions(blixardv1.VMCondition_VM_CONDITION_MIGRATED))
 }
 

@@ -5,20 +5,18 @@ import (
 	"strings"
 	"time"
 
-	"connectrpc.com/connect"
-
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 func (c *NetworkCreateCmd) Run(s *session) error {
 	return s.runChange(func(id string) error {
-		r, err := s.API.Network.CreateNetwork(s.ctx, connect.NewRequest(&blixardv1.CreateNetworkRequest{
+		r, err := s.API.Network.CreateNetwork(s.ctx, &blixardv1.CreateNetworkRequest{
 			RequestId: id, Name: c.Name, Spec: &blixardv1.NetworkSpec{Cidr: c.CIDR, Gateway: c.Gateway, Bridge: c.Bridge, Dns: c.DNS},
-		}))
+		})
 		if err != nil {
 			return err
 		}
-		return s.showNetwork(r.Msg)
+		return s.showNetwork(r)
 	})
 }
 
@@ -46,18 +44,18 @@ func (c *NetworkListCmd) Run(g *Globals, s *session) error {
 }
 
 func (s *session) listNetworks(stale bool) (*blixardv1.ListNetworksResponse, error) {
-	return fetchAllPages(func(token string) (*connect.Response[blixardv1.ListNetworksResponse], error) {
-		return s.API.Network.ListNetworks(s.ctx, connect.NewRequest(&blixardv1.ListNetworksRequest{PageToken: token, Stale: stale}))
+	return fetchAllPages(func(token string) (*blixardv1.ListNetworksResponse, error) {
+		return s.API.Network.ListNetworks(s.ctx, &blixardv1.ListNetworksRequest{PageToken: token, Stale: stale})
 	})
 }
 
 func (c *NetworkGetCmd) Run(g *Globals, s *session) error {
-	r, err := s.API.Network.GetNetwork(s.ctx, connect.NewRequest(&blixardv1.GetNetworkRequest{Name: c.Name, Stale: c.Stale}))
+	r, err := s.API.Network.GetNetwork(s.ctx, &blixardv1.GetNetworkRequest{Name: c.Name, Stale: c.Stale})
 	if err != nil {
 		return err
 	}
-	return s.printResult(g, r.Msg, func() table {
-		tab, st := networkTable([]*blixardv1.Network{r.Msg}, time.Now()), r.Msg.GetStatus()
+	return s.printResult(g, r, func() table {
+		tab, st := networkTable([]*blixardv1.Network{r}, time.Now()), r.GetStatus()
 		tab.notes = append(tab.notes, fmt.Sprintf("%d of %d addresses are in use", st.GetUsedAddresses(), st.GetAddressCount()))
 		for _, a := range st.GetAddresses() {
 			tab.notes = append(tab.notes, a.GetAddress()+" "+a.GetVm())
@@ -72,7 +70,7 @@ func (c *NetworkGetCmd) Run(g *Globals, s *session) error {
 func (c *NetworkDeleteCmd) Run(g *Globals, t *terminal, s *session) error {
 	return s.changeEach(c.Names, func(name string) error {
 		return s.runChange(func(id string) error {
-			r, err := s.API.Network.DeleteNetwork(s.ctx, connect.NewRequest(&blixardv1.DeleteNetworkRequest{RequestId: id, Name: name}))
+			r, err := s.API.Network.DeleteNetwork(s.ctx, &blixardv1.DeleteNetworkRequest{RequestId: id, Name: name})
 			if err != nil {
 				return err
 			}
@@ -80,7 +78,7 @@ func (c *NetworkDeleteCmd) Run(g *Globals, t *terminal, s *session) error {
 				fmt.Fprintf(t.out, "Network %s is deleted\n", name)
 				return nil
 			}
-			return s.showNetwork(r.Msg)
+			return s.showNetwork(r)
 		})
 	})
 }

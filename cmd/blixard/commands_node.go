@@ -5,8 +5,6 @@ import (
 	"strings"
 	"time"
 
-	"connectrpc.com/connect"
-
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
@@ -20,33 +18,32 @@ func (c *NodeListCmd) Run(g *Globals, s *session) error {
 }
 
 func (s *session) listNodes(stale bool) (*blixardv1.ListNodesResponse, error) {
-	return fetchAllPages(func(token string) (*connect.Response[blixardv1.ListNodesResponse], error) {
-		return s.API.Node.ListNodes(s.ctx, connect.NewRequest(&blixardv1.ListNodesRequest{PageToken: token, Stale: stale}))
+	return fetchAllPages(func(token string) (*blixardv1.ListNodesResponse, error) {
+		return s.API.Node.ListNodes(s.ctx, &blixardv1.ListNodesRequest{PageToken: token, Stale: stale})
 	})
 }
 
 func (s *session) getNode(name string) (*blixardv1.Node, error) {
-	r, err := s.API.Node.GetNode(s.ctx, connect.NewRequest(&blixardv1.GetNodeRequest{Name: name}))
+	r, err := s.API.Node.GetNode(s.ctx, &blixardv1.GetNodeRequest{Name: name})
 	if err != nil {
 		return nil, err
 	}
-	return r.Msg, nil
+	return r, nil
 }
 
 // vmsOn returns the names of the VMs on a node.
 func (s *session) vmsOn(node string, stale bool) ([]string, error) {
-	all, err := fetchAllPages(func(token string) (*connect.Response[blixardv1.ListVMsResponse], error) {
-		return s.API.VM.ListVMs(s.ctx, connect.NewRequest(&blixardv1.ListVMsRequest{PageToken: token, Node: node, Stale: stale}))
+	all, err := fetchAllPages(func(token string) (*blixardv1.ListVMsResponse, error) {
+		return s.API.VM.ListVMs(s.ctx, &blixardv1.ListVMsRequest{PageToken: token, Node: node, Stale: stale})
 	})
 	return resourceNames(all.GetVms()), err
 }
 
 func (c *NodeGetCmd) Run(g *Globals, t *terminal, s *session) error {
-	r, err := s.API.Node.GetNode(s.ctx, connect.NewRequest(&blixardv1.GetNodeRequest{Name: c.Name, Stale: c.Stale}))
+	n, err := s.API.Node.GetNode(s.ctx, &blixardv1.GetNodeRequest{Name: c.Name, Stale: c.Stale})
 	if err != nil {
 		return err
 	}
-	n := r.Msg
 	err = s.printResult(g, n, func() table {
 		tab := nodeTable([]*blixardv1.Node{n}, time.Now())
 		if why := n.GetStatus().GetMessage(); why != "" {
@@ -69,14 +66,14 @@ func (c *NodeGetCmd) Run(g *Globals, t *terminal, s *session) error {
 }
 
 func (c *NodeCordonCmd) Run(s *session) error {
-	return changeNodes(s, c.Names, func(id, name string) (*connect.Response[blixardv1.Node], error) {
-		return s.API.Node.CordonNode(s.ctx, connect.NewRequest(&blixardv1.CordonNodeRequest{RequestId: id, Name: name}))
+	return changeNodes(s, c.Names, func(id, name string) (*blixardv1.Node, error) {
+		return s.API.Node.CordonNode(s.ctx, &blixardv1.CordonNodeRequest{RequestId: id, Name: name})
 	})
 }
 
 func (c *NodeUncordonCmd) Run(s *session) error {
-	return changeNodes(s, c.Names, func(id, name string) (*connect.Response[blixardv1.Node], error) {
-		return s.API.Node.UncordonNode(s.ctx, connect.NewRequest(&blixardv1.UncordonNodeRequest{RequestId: id, Name: name}))
+	return changeNodes(s, c.Names, func(id, name string) (*blixardv1.Node, error) {
+		return s.API.Node.UncordonNode(s.ctx, &blixardv1.UncordonNodeRequest{RequestId: id, Name: name})
 	})
 }
 
@@ -91,8 +88,8 @@ func (c *NodeLabelCmd) Run(s *session) error {
 		}
 		mask = append(mask, "labels."+key)
 	}
-	return changeNodes(s, []string{c.Name}, func(id, name string) (*connect.Response[blixardv1.Node], error) {
-		return s.API.Node.UpdateNode(s.ctx, connect.NewRequest(&blixardv1.UpdateNodeRequest{RequestId: id, Name: name, Labels: set, UpdateMask: mask}))
+	return changeNodes(s, []string{c.Name}, func(id, name string) (*blixardv1.Node, error) {
+		return s.API.Node.UpdateNode(s.ctx, &blixardv1.UpdateNodeRequest{RequestId: id, Name: name, Labels: set, UpdateMask: mask})
 	})
 }
 
@@ -110,21 +107,21 @@ func (c *NodeOffCmd) Run(g *Globals, t *terminal, s *session) error {
 	if err := t.confirm(g, fmt.Sprintf("Is the machine of %s off?", c.Name)); err != nil {
 		return err
 	}
-	return changeNodes(s, []string{c.Name}, func(id, name string) (*connect.Response[blixardv1.Node], error) {
-		return s.API.Node.ConfirmNodeOff(s.ctx, connect.NewRequest(&blixardv1.ConfirmNodeOffRequest{
-			RequestId: id, Name: name, Uid: n.GetUid(), UnreachableSince: n.GetStatus().GetUnreachableSince()}))
+	return changeNodes(s, []string{c.Name}, func(id, name string) (*blixardv1.Node, error) {
+		return s.API.Node.ConfirmNodeOff(s.ctx, &blixardv1.ConfirmNodeOffRequest{
+			RequestId: id, Name: name, Uid: n.GetUid(), UnreachableSince: n.GetStatus().GetUnreachableSince()})
 	})
 }
 
 // changeNodes requests a change of each node, and prints the nodes.
-func changeNodes(s *session, names []string, ask func(id, name string) (*connect.Response[blixardv1.Node], error)) error {
+func changeNodes(s *session, names []string, ask func(id, name string) (*blixardv1.Node, error)) error {
 	return s.changeAll(names, nil, func(id, name string) (*acceptedChange, error) {
 		r, err := ask(id, name)
 		if err != nil {
 			return nil, err
 		}
 		return &acceptedChange{show: func() commandOutput {
-			return commandOutput{message: r.Msg, table: nodeTable([]*blixardv1.Node{r.Msg}, time.Now())}
+			return commandOutput{message: r, table: nodeTable([]*blixardv1.Node{r}, time.Now())}
 		}}, nil
 	})
 }

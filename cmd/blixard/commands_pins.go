@@ -7,8 +7,6 @@ import (
 	"fmt"
 	"strings"
 
-	"connectrpc.com/connect"
-
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	"github.com/blixard/blixard/nixflake"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -19,11 +17,11 @@ import (
 // against the references.
 
 func (c *ClusterPinsShowCmd) Run(s *session) error {
-	r, err := s.API.Cluster.GetPins(s.ctx, connect.NewRequest(&blixardv1.GetPinsRequest{Stale: c.Stale}))
+	r, err := s.API.Cluster.GetPins(s.ctx, &blixardv1.GetPinsRequest{Stale: c.Stale})
 	if err != nil {
 		return err
 	}
-	return s.showPins(r.Msg)
+	return s.showPins(r)
 }
 
 func (s *session) showPins(p *blixardv1.Pins) error {
@@ -79,11 +77,11 @@ func (c *ClusterPinsSetCmd) Run(t *terminal, s *session) error {
 		}
 	}
 	if c.File == "" {
-		r, err := s.API.Cluster.GetPins(s.ctx, connect.NewRequest(&blixardv1.GetPinsRequest{}))
+		r, err := s.API.Cluster.GetPins(s.ctx, &blixardv1.GetPinsRequest{})
 		if err != nil {
 			return err
 		}
-		pins = r.Msg
+		pins = r
 		c.applyFlags(d, pins)
 	}
 	if err := d.resolveImages(s.ctx, s.Client, s.terminal); err != nil {
@@ -99,11 +97,11 @@ func (c *ClusterPinsSetCmd) Run(t *terminal, s *session) error {
 		}
 	}
 	return s.runChange(func(id string) error {
-		r, err := s.API.Cluster.SetPins(s.ctx, connect.NewRequest(&blixardv1.SetPinsRequest{RequestId: id, Pins: pins}))
+		r, err := s.API.Cluster.SetPins(s.ctx, &blixardv1.SetPinsRequest{RequestId: id, Pins: pins})
 		if err != nil {
 			return err
 		}
-		return s.showPins(r.Msg)
+		return s.showPins(r)
 	})
 }
 
@@ -124,7 +122,7 @@ func (c *ClusterPinsSetCmd) applyFlags(d *draft, p *blixardv1.Pins) {
 
 // downloadImage reads a small image into memory, and verifies its digest.
 func (s *session) downloadImage(a *blixardv1.ImageRef) ([]byte, error) {
-	stream, err := s.API.Image.DownloadImage(s.ctx, connect.NewRequest(&blixardv1.DownloadImageRequest{Name: a.GetDigest()}))
+	stream, err := s.API.Image.DownloadImage(s.ctx, &blixardv1.DownloadImageRequest{Name: a.GetDigest()})
 	if err != nil {
 		return nil, err
 	}

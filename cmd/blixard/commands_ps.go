@@ -85,7 +85,7 @@ func (c *RmCmd) Run(g *Globals, s *session) error {
 		}
 		return err
 	}, func(id, name string) (vmResponse, error) {
-		return s.API.VM.DeleteVM(s.ctx, connect.NewRequest(&blixardv1.DeleteVMRequest{RequestId: id, Name: name, Uid: found[name].GetUid()}))
+		return s.API.VM.DeleteVM(s.ctx, &blixardv1.DeleteVMRequest{RequestId: id, Name: name, Uid: found[name].GetUid()})
 	}, untilConditions(vmDeleted))
 }
 
@@ -123,7 +123,7 @@ func (c *LogsCmd) Run(s *session) error {
 
 // copyLog writes the existing part of a log, and moves the position of the request to its end.
 func (s *session) copyLog(ctx context.Context, w io.Writer, req *blixardv1.StreamVMLogsRequest) error {
-	stream, err := s.API.VM.StreamVMLogs(ctx, connect.NewRequest(req))
+	stream, err := s.API.VM.StreamVMLogs(ctx, req)
 	if err != nil {
 		return err
 	}

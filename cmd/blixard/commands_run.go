@@ -136,7 +136,7 @@ func (c *VMRunCmd) createVM(s *session, d *draft) (vm *blixardv1.VM, err error) 
 		if mount.ReadOnly {
 			continue // a new volume has no file system
 		}
-		_, err := s.API.Volume.CreateVolume(s.ctx, connect.NewRequest(&blixardv1.CreateVolumeRequest{Name: mount.Volume, Spec: &blixardv1.VolumeSpec{SizeBytes: newVolumeBytes}}))
+		_, err := s.API.Volume.CreateVolume(s.ctx, &blixardv1.CreateVolumeRequest{Name: mount.Volume, Spec: &blixardv1.VolumeSpec{SizeBytes: newVolumeBytes}})
 		if err != nil && connect.CodeOf(err) != connect.CodeAlreadyExists {
 			return nil, err
 		}
@@ -145,7 +145,7 @@ func (c *VMRunCmd) createVM(s *session, d *draft) (vm *blixardv1.VM, err error) 
 		err := s.runChange(func(id string) error {
 			r, err := s.createVM(id, d, false)
 			if err == nil {
-				vm = r.Msg
+				vm = r
 			}
 			return err
 		})
@@ -182,7 +182,7 @@ func (c *VMRunCmd) awaitStart(s *session, vm *blixardv1.VM) (now *blixardv1.VM, 
 	if why := s.findFailure(ctx, vm); why != "" {
 		err = &failure.Failure{What: "the VM did not start", Why: why}
 	}
-	if _, gone := s.API.VM.DeleteVM(ctx, connect.NewRequest(&blixardv1.DeleteVMRequest{Name: vm.Name, Uid: vm.Uid})); gone == nil {
+	if _, gone := s.API.VM.DeleteVM(ctx, &blixardv1.DeleteVMRequest{Name: vm.Name, Uid: vm.Uid}); gone == nil {
 		_, _ = s.WaitVM(ctx, &blixardv1.WaitVMRequest{Name: vm.Name, Uid: vm.Uid, Condition: vmDeleted}) // the first error matters
 	}
 	return nil, err
@@ -191,8 +191,8 @@ func (c *VMRunCmd) awaitStart(s *session, vm *blixardv1.VM) (now *blixardv1.VM, 
 // explainRejections returns why the first hosts can't run a VM.
 func (s *session) explainRejections(vm *blixardv1.VM) string {
 	var hosts []string
-	if r, err := s.API.VM.ExplainVM(s.ctx, connect.NewRequest(&blixardv1.ExplainVMRequest{Name: vm.Name})); err == nil {
-		for _, v := range r.Msg.Verdicts[:min(len(r.Msg.Verdicts), 3)] {
+	if r, err := s.API.VM.ExplainVM(s.ctx, &blixardv1.ExplainVMRequest{Name: vm.Name}); err == nil {
+		for _, v := range r.Verdicts[:min(len(r.Verdicts), 3)] {
 			hosts = append(hosts, "the host "+v.Node+" "+strings.Join(v.Reasons, ", "))
 		}
 	}
@@ -201,8 +201,8 @@ func (s *session) explainRejections(vm *blixardv1.VM) string {
 
 // findFailure returns why a VM has failed, or "". The events remain when --rm has deleted the VM.
 func (s *session) findFailure(ctx context.Context, vm *blixardv1.VM) string {
-	if r, err := s.API.Event.ListEvents(ctx, connect.NewRequest(&blixardv1.ListEventsRequest{VmUid: vm.Uid, AfterRevision: vm.Revision})); err == nil {
-		for _, e := range r.Msg.Events {
+	if r, err := s.API.Event.ListEvents(ctx, &blixardv1.ListEventsRequest{VmUid: vm.Uid, AfterRevision: vm.Revision}); err == nil {
+		for _, e := range r.Events {
 			if e.Type == "VMFailed" {
 				return e.Message
 			}
@@ -261,7 +261,7 @@ func (s *session) finishVM(ctx context.Context, vm *blixardv1.VM, stop bool) err
 		p := s.newProgress()
 		defer p.clearLine()
 		p.setLine("stopping %s", vm.GetName())
-		if _, err := s.API.VM.StopVM(ctx, connect.NewRequest(&blixardv1.StopVMRequest{Name: vm.GetName(), Uid: vm.GetUid()})); err != nil {
+		if _, err := s.API.VM.StopVM(ctx, &blixardv1.StopVMRequest{Name: vm.GetName(), Uid: vm.GetUid()}); err != nil {
 			return err
 		}
 	} else if vm.GetEffectiveSpec().GetRestartPolicy() != blixardv1.RestartPolicy_RESTART_POLICY_NEVER {

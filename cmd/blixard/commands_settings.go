@@ -5,7 +5,6 @@ import (
 	"math"
 	"time"
 
-	"connectrpc.com/connect"
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/blixard/blixard/cmd/blixard/failure"
@@ -86,20 +85,20 @@ func (c *ClusterSettingsSetCmd) Run(g *Globals, s *session) error {
 		return err
 	}
 	return s.runChange(func(id string) error {
-		r, err := s.API.Cluster.UpdateSettings(s.ctx, connect.NewRequest(&blixardv1.UpdateSettingsRequest{RequestId: id, Settings: given}))
+		r, err := s.API.Cluster.UpdateSettings(s.ctx, &blixardv1.UpdateSettingsRequest{RequestId: id, Settings: given})
 		if err != nil {
 			return err
 		}
-		return s.showSettings(g, r.Msg)
+		return s.showSettings(g, r)
 	})
 }
 
 func (s *session) getSettings() (*blixardv1.Settings, error) {
-	r, err := s.API.Cluster.GetSettings(s.ctx, connect.NewRequest(&blixardv1.GetSettingsRequest{}))
+	r, err := s.API.Cluster.GetSettings(s.ctx, &blixardv1.GetSettingsRequest{})
 	if err != nil {
 		return nil, err
 	}
-	return r.Msg, nil
+	return r, nil
 }
 
 func (s *session) showSettings(g *Globals, m *blixardv1.Settings) error {

@@ -16,11 +16,10 @@ func (c *SnapshotCreateCmd) Run(g *Globals, s *session) error {
 	stamp := time.Now().UTC().Format("-20060102-150405")
 	name := cmp.Or(c.Name, c.VM[:min(len(c.VM), 63-len(stamp))]+stamp)
 	return s.runChange(func(id string) error {
-		r, err := s.API.Snapshot.CreateSnapshot(s.ctx, connect.NewRequest(&blixardv1.CreateSnapshotRequest{RequestId: id, Name: name, Vm: c.VM}))
+		p, err := s.API.Snapshot.CreateSnapshot(s.ctx, &blixardv1.CreateSnapshotRequest{RequestId: id, Name: name, Vm: c.VM})
 		if err != nil {
 			return err
 		}
-		p := r.Msg
 		if g.Wait {
 			if p, err = awaitChange(s, s.snapshotWait(p, "snapshot create", blixardv1.SnapshotPhase_SNAPSHOT_PHASE_CREATING)); err != nil {
 				return err
@@ -40,11 +39,11 @@ func (c *SnapshotCreateCmd) Run(g *Globals, s *session) error {
 // snapshot was deleted.
 func (s *session) snapshotWait(p *blixardv1.Snapshot, what string, while blixardv1.SnapshotPhase) *waitFor[*blixardv1.Snapshot] {
 	return newWait(what+" "+p.GetName(), "blixard snapshot get "+p.GetName(), func() (*blixardv1.Snapshot, error) {
-		r, err := s.API.Snapshot.GetSnapshot(s.ctx, connect.NewRequest(&blixardv1.GetSnapshotRequest{Name: p.GetName()}))
-		if err != nil || r.Msg.GetUid() != p.GetUid() {
+		r, err := s.API.Snapshot.GetSnapshot(s.ctx, &blixardv1.GetSnapshotRequest{Name: p.GetName()})
+		if err != nil || r.GetUid() != p.GetUid() {
 			return nil, err
 		}
-		return r.Msg, nil
+		return r, nil
 	}, func(now *blixardv1.Snapshot) (string, bool, error) {
 		return "on " + p.GetStatus().GetNode(), now == nil || now.GetStatus().GetPhase() != while, nil
 	})
@@ -75,11 +74,11 @@ func snapshotTable(list []*blixardv1.Snapshot, now time.Time) table {
 }
 
 func (c *SnapshotGetCmd) Run(s *session) error {
-	r, err := s.API.Snapshot.GetSnapshot(s.ctx, connect.NewRequest(&blixardv1.GetSnapshotRequest{Name: c.Name, Stale: c.Stale}))
+	r, err := s.API.Snapshot.GetSnapshot(s.ctx, &blixardv1.GetSnapshotRequest{Name: c.Name, Stale: c.Stale})
 	if err != nil {
 		return err
 	}
-	return s.showSnapshot(r.Msg)
+	return s.showSnapshot(r)
 }
 
 func (c *SnapshotListCmd) Run(g *Globals, s *session) error {
@@ -91,8 +90,8 @@ func (c *SnapshotListCmd) Run(g *Globals, s *session) error {
 }
 
 func (s *session) listSnapshots(vm string, stale bool) (*blixardv1.ListSnapshotsResponse, error) {
-	return fetchAllPages(func(token string) (*connect.Response[blixardv1.ListSnapshotsResponse], error) {
-		return s.API.Snapshot.ListSnapshots(s.ctx, connect.NewRequest(&blixardv1.ListSnapshotsRequest{PageToken: token, Vm: vm, Stale: stale}))
+	return fetchAllPages(func(token string) (*blixardv1.ListSnapshotsResponse, error) {
+		return s.API.Snapshot.ListSnapshots(s.ctx, &blixardv1.ListSnapshotsRequest{PageToken: token, Vm: vm, Stale: stale})
 	})
 }
 
@@ -105,16 +104,16 @@ func (c *SnapshotDeleteCmd) Run(g *Globals, t *terminal, s *session) error {
 		return err
 	}
 	return s.changeAll(c.Names, nil, func(id, name string) (*acceptedChange, error) {
-		r, err := s.API.Snapshot.DeleteSnapshot(s.ctx, connect.NewRequest(&blixardv1.DeleteSnapshotRequest{RequestId: id, Name: name}))
+		r, err := s.API.Snapshot.DeleteSnapshot(s.ctx, &blixardv1.DeleteSnapshotRequest{RequestId: id, Name: name})
 		if err != nil {
 			return nil, err
 		}
-		w := s.snapshotWait(r.Msg, "snapshot delete", blixardv1.SnapshotPhase_SNAPSHOT_PHASE_DELETING)
+		w := s.snapshotWait(r, "snapshot delete", blixardv1.SnapshotPhase_SNAPSHOT_PHASE_DELETING)
 		return &acceptedChange{wait: &w.wait, show: func() commandOutput {
 			if w.ended && (g.Output == "table" || g.Output == "wide") {
 				return commandOutput{text: fmt.Sprintf("Snapshot %s is deleted\n", name)}
 			}
-			return commandOutput{message: r.Msg, table: snapshotTable([]*blixardv1.Snapshot{r.Msg}, time.Now())}
+			return commandOutput{message: r, table: snapshotTable([]*blixardv1.Snapshot{r}, time.Now())}
 		}}, nil
 	})
 }
@@ -124,22 +123,22 @@ func (c *SnapshotRestoreCmd) Run(g *Globals, t *terminal, s *session) error {
 		return err
 	}
 	return s.changeVMs("snapshot restore", []string{c.Name}, nil, func(id, name string) (vmResponse, error) {
-		return s.API.Snapshot.RestoreSnapshot(s.ctx, connect.NewRequest(&blixardv1.RestoreSnapshotRequest{RequestId: id, Name: name}))
+		return s.API.Snapshot.RestoreSnapshot(s.ctx, &blixardv1.RestoreSnapshotRequest{RequestId: id, Name: name})
 	}, untilConditions(vmStarted))
 }
 
 func (c *VMCloneCmd) Run(s *session) error {
-	r, err := s.API.Snapshot.GetSnapshot(s.ctx, connect.NewRequest(&blixardv1.GetSnapshotRequest{Name: c.Snapshot}))
+	r, err := s.API.Snapshot.GetSnapshot(s.ctx, &blixardv1.GetSnapshotRequest{Name: c.Snapshot})
 	if err != nil {
 		return err
 	}
-	original, err := s.vmOfSnapshot(r.Msg)
+	original, err := s.vmOfSnapshot(r)
 	if err != nil {
 		return err
 	}
 	return s.changeVMs("clone", []string{c.Name}, nil, func(id, name string) (vmResponse, error) {
-		return s.API.Snapshot.CloneSnapshot(s.ctx, connect.NewRequest(&blixardv1.CloneSnapshotRequest{
-			RequestId: id, Name: c.Snapshot, Vm: name, Memory: c.Memory, Labels: original.GetLabels()}))
+		return s.API.Snapshot.CloneSnapshot(s.ctx, &blixardv1.CloneSnapshotRequest{
+			RequestId: id, Name: c.Snapshot, Vm: name, Memory: c.Memory, Labels: original.GetLabels()})
 	}, untilConditions(vmStarted))
 }
 

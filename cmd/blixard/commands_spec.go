@@ -9,8 +9,6 @@ import (
 	"strings"
 	"time"
 
-	"connectrpc.com/connect"
-
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -118,9 +116,9 @@ func (s *session) updateVM(requestID string, d *draft, validateOnly, restart boo
 	if err != nil {
 		return nil, err
 	}
-	r, err := s.API.VM.UpdateVM(s.ctx, connect.NewRequest(&blixardv1.UpdateVMRequest{
+	r, err := s.API.VM.UpdateVM(s.ctx, &blixardv1.UpdateVMRequest{
 		RequestId: requestID, Name: d.name, Uid: d.existing.GetUid(), Revision: d.existing.GetRevision(),
-		Spec: spec, Labels: d.spec.Labels, UpdateMask: []string{"spec", "labels"}, ValidateOnly: validateOnly, Restart: restart}))
+		Spec: spec, Labels: d.spec.Labels, UpdateMask: []string{"spec", "labels"}, ValidateOnly: validateOnly, Restart: restart})
 	removed := maps.Clone(d.existing.GetLabels())
 	for key := range d.spec.Labels {
 		delete(removed, key)
@@ -149,7 +147,7 @@ func upToDate(vm *blixardv1.VM) []blixardv1.VMCondition {
 
 func (c *VMRollbackCmd) Run(s *session) error {
 	return s.changeVMs("rollback", []string{c.Name}, nil, func(id, name string) (vmResponse, error) {
-		return s.API.VM.RollbackVM(s.ctx, connect.NewRequest(&blixardv1.RollbackVMRequest{RequestId: id, Name: name, Generation: c.To, Restart: c.Restart}))
+		return s.API.VM.RollbackVM(s.ctx, &blixardv1.RollbackVMRequest{RequestId: id, Name: name, Generation: c.To, Restart: c.Restart})
 	}, upToDate)
 }
 
@@ -158,8 +156,8 @@ func (c *VMBuildCmd) Run(s *session) error {
 		return failure.Usagef("--restart needs --refresh; 'blixard vm restart' restarts a VM with its newest build")
 	}
 	return s.changeVMs("build", c.Names, nil, func(id, name string) (vmResponse, error) {
-		return s.API.VM.BuildVM(s.ctx, connect.NewRequest(&blixardv1.BuildVMRequest{
-			RequestId: id, Name: name, Refresh: c.Refresh, Prebuild: c.Prebuild, Restart: c.Restart}))
+		return s.API.VM.BuildVM(s.ctx, &blixardv1.BuildVMRequest{
+			RequestId: id, Name: name, Refresh: c.Refresh, Prebuild: c.Prebuild, Restart: c.Restart})
 	}, func(vm *blixardv1.VM) []blixardv1.VMCondition {
 		if c.Prebuild != nil {
 			return append(upToDate(vm), blixardv1.VMCondition_VM_CONDITION_PREBUILT)
@@ -173,11 +171,11 @@ func (c *VMHistoryCmd) Run(g *Globals, s *session) error {
 	if err != nil {
 		return err
 	}
-	r, err := s.API.VM.ListVMGenerations(s.ctx, connect.NewRequest(&blixardv1.ListVMGenerationsRequest{Name: c.Name}))
+	r, err := s.API.VM.ListVMGenerations(s.ctx, &blixardv1.ListVMGenerationsRequest{Name: c.Name})
 	if err != nil {
 		return err
 	}
-	return s.printResult(g, r.Msg, func() table { return historyTable(vm, r.Msg.GetGenerations(), time.Now()) })
+	return s.printResult(g, r, func() table { return historyTable(vm, r.GetGenerations(), time.Now()) })
 }
 
 // historyTable lists the generations of a VM, newest first.

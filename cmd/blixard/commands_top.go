@@ -7,7 +7,6 @@ import (
 	"strings"
 	"time"
 
-	"connectrpc.com/connect"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/blixard/blixard/cmd/blixard/failure"
@@ -19,11 +18,11 @@ import (
 
 func (c *VMTopCmd) Run(ctx *runContext, s *session) error {
 	return runTop(s, ctx, c.Interval, c.Once, func(s *session) (*blixardv1.ListVMStatsResponse, error) {
-		r, err := s.API.Guest.ListVMStats(s.ctx, connect.NewRequest(&blixardv1.ListVMStatsRequest{Names: c.Names}))
+		r, err := s.API.Guest.ListVMStats(s.ctx, &blixardv1.ListVMStatsRequest{Names: c.Names})
 		if err != nil {
 			return nil, err
 		}
-		return r.Msg, nil
+		return r, nil
 	}, func(last, now *blixardv1.ListVMStatsResponse) table { return topTable(last, now, c.Sort) })
 }
 
@@ -72,8 +71,8 @@ func runTop[T proto.Message](s *session, ctx *runContext, interval time.Duration
 func (c *NodeTopCmd) Run(ctx *runContext, s *session) error {
 	var nodes []*blixardv1.Node
 	return runTop(s, ctx, c.Interval, c.Once, func(s *session) (*blixardv1.ListVMStatsResponse, error) {
-		r, err := fetchAllPages(func(token string) (*connect.Response[blixardv1.ListNodesResponse], error) {
-			return s.API.Node.ListNodes(s.ctx, connect.NewRequest(&blixardv1.ListNodesRequest{PageToken: token, Stale: true}))
+		r, err := fetchAllPages(func(token string) (*blixardv1.ListNodesResponse, error) {
+			return s.API.Node.ListNodes(s.ctx, &blixardv1.ListNodesRequest{PageToken: token, Stale: true})
 		})
 		if err != nil {
 			return nil, err
@@ -86,14 +85,14 @@ func (c *NodeTopCmd) Run(ctx *runContext, s *session) error {
 				return nil, &failure.Failure{Code: failure.ExitNotFound, What: fmt.Sprintf("found no host named %q", name), Next: "'blixard node list' shows the nodes"}
 			}
 		}
-		stats, err := s.API.Guest.ListVMStats(s.ctx, connect.NewRequest(&blixardv1.ListVMStatsRequest{}))
+		stats, err := s.API.Guest.ListVMStats(s.ctx, &blixardv1.ListVMStatsRequest{})
 		if err != nil {
 			return nil, err
 		}
-		stats.Msg.Vms = slices.DeleteFunc(stats.Msg.GetVms(), func(v *blixardv1.VMStats) bool {
+		stats.Vms = slices.DeleteFunc(stats.GetVms(), func(v *blixardv1.VMStats) bool {
 			return !slices.ContainsFunc(nodes, func(n *blixardv1.Node) bool { return n.GetName() == v.GetNode() })
 		})
-		return stats.Msg, nil
+		return stats, nil
 	}, func(last, now *blixardv1.ListVMStatsResponse) table { return nodeTopTable(nodes, last, now) })
 }
 

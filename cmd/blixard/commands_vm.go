@@ -10,8 +10,6 @@ import (
 	"strings"
 	"time"
 
-	"connectrpc.com/connect"
-
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
@@ -44,8 +42,8 @@ func (s *session) createVM(requestID string, d *draft, validateOnly bool) (vmRes
 	if err != nil {
 		return nil, err
 	}
-	return s.API.VM.CreateVM(s.ctx, connect.NewRequest(&blixardv1.CreateVMRequest{
-		RequestId: requestID, Name: d.name, Labels: d.spec.Labels, Spec: spec, TakeOver: d.takeOver, ValidateOnly: validateOnly}))
+	return s.API.VM.CreateVM(s.ctx, &blixardv1.CreateVMRequest{
+		RequestId: requestID, Name: d.name, Labels: d.spec.Labels, Spec: spec, TakeOver: d.takeOver, ValidateOnly: validateOnly})
 }
 
 func (c *VMCreateCmd) readDrafts(t *terminal) ([]*draft, error) {
@@ -95,7 +93,7 @@ func (s *session) validateVMs(what string, names []string, prepare func(name str
 			if err != nil {
 				return err
 			}
-			return s.showValid(r.Msg, what)
+			return s.showValid(r, what)
 		})
 	})
 }
@@ -122,22 +120,22 @@ func vmDetails(vm *blixardv1.VM, more ...string) table {
 }
 
 func (s *session) getVM(name string) (*blixardv1.VM, error) {
-	r, err := s.API.VM.GetVM(s.ctx, connect.NewRequest(&blixardv1.GetVMRequest{Name: name}))
+	r, err := s.API.VM.GetVM(s.ctx, &blixardv1.GetVMRequest{Name: name})
 	if err != nil {
 		return nil, err
 	}
-	return r.Msg, nil
+	return r, nil
 }
 
 func (c *VMGetCmd) Run(s *session) error {
-	r, err := s.API.VM.GetVM(s.ctx, connect.NewRequest(&blixardv1.GetVMRequest{Name: c.Name, Stale: c.Stale}))
+	r, err := s.API.VM.GetVM(s.ctx, &blixardv1.GetVMRequest{Name: c.Name, Stale: c.Stale})
 	if err != nil {
 		return err
 	}
 	if c.Spec {
-		return s.printSpecFile(r.Msg)
+		return s.printSpecFile(r)
 	}
-	return s.showVM(r.Msg, warmNotes(r.Msg)...)
+	return s.showVM(r, warmNotes(r)...)
 }
 
 // printSpecFile prints a VM as a file for 'vm create -f' and 'vm update -f'.
@@ -166,8 +164,8 @@ func (c *VMListCmd) Run(g *Globals, ctx *runContext, s *session) error {
 
 // listVMs returns all pages of a list.
 func (s *session) listVMs(labels map[string]string, stale bool) (*blixardv1.ListVMsResponse, error) {
-	return fetchAllPages(func(token string) (*connect.Response[blixardv1.ListVMsResponse], error) {
-		return s.API.VM.ListVMs(s.ctx, connect.NewRequest(&blixardv1.ListVMsRequest{PageToken: token, Stale: stale, Labels: labels}))
+	return fetchAllPages(func(token string) (*blixardv1.ListVMsResponse, error) {
+		return s.API.VM.ListVMs(s.ctx, &blixardv1.ListVMsRequest{PageToken: token, Stale: stale, Labels: labels})
 	})
 }
 
@@ -178,31 +176,31 @@ func (c *VMStartCmd) Run(g *Globals, t *terminal, s *session) error {
 		}
 	}
 	return s.changeVMs("start", c.Names, nil, func(id, name string) (vmResponse, error) {
-		return s.API.VM.StartVM(s.ctx, connect.NewRequest(&blixardv1.StartVMRequest{RequestId: id, Name: name, NewDisks: c.NewDisks}))
+		return s.API.VM.StartVM(s.ctx, &blixardv1.StartVMRequest{RequestId: id, Name: name, NewDisks: c.NewDisks})
 	}, untilConditions(vmStarted))
 }
 
 func (c *VMStopCmd) Run(s *session) error {
 	return s.changeVMs("stop", c.Names, nil, func(id, name string) (vmResponse, error) {
-		return s.API.VM.StopVM(s.ctx, connect.NewRequest(&blixardv1.StopVMRequest{RequestId: id, Name: name}))
+		return s.API.VM.StopVM(s.ctx, &blixardv1.StopVMRequest{RequestId: id, Name: name})
 	}, untilConditions(vmStopped))
 }
 
 func (c *VMRestartCmd) Run(s *session) error {
 	return s.changeVMs("restart", c.Names, nil, func(id, name string) (vmResponse, error) {
-		return s.API.VM.RestartVM(s.ctx, connect.NewRequest(&blixardv1.RestartVMRequest{RequestId: id, Name: name}))
+		return s.API.VM.RestartVM(s.ctx, &blixardv1.RestartVMRequest{RequestId: id, Name: name})
 	}, untilConditions(vmStarted))
 }
 
 func (c *VMPauseCmd) Run(s *session) error {
 	return s.changeVMs("pause", c.Names, nil, func(id, name string) (vmResponse, error) {
-		return s.API.VM.PauseVM(s.ctx, connect.NewRequest(&blixardv1.PauseVMRequest{RequestId: id, Name: name}))
+		return s.API.VM.PauseVM(s.ctx, &blixardv1.PauseVMRequest{RequestId: id, Name: name})
 	}, untilConditions(vmPaused))
 }
 
 func (c *VMResumeCmd) Run(s *session) error {
 	return s.changeVMs("resume", c.Names, nil, func(id, name string) (vmResponse, error) {
-		return s.API.VM.ResumeVM(s.ctx, connect.NewRequest(&blixardv1.ResumeVMRequest{RequestId: id, Name: name}))
+		return s.API.VM.ResumeVM(s.ctx, &blixardv1.ResumeVMRequest{RequestId: id, Name: name})
 	}, untilConditions(vmStarted))
 }
 
@@ -241,16 +239,16 @@ func (c *VMDeleteCmd) Run(g *Globals, t *terminal, s *session) error {
 		return err
 	}
 	return s.changeAll(c.Names, nil, func(id, name string) (*acceptedChange, error) {
-		r, err := s.API.VM.DeleteVM(s.ctx, connect.NewRequest(&blixardv1.DeleteVMRequest{RequestId: id, Name: name, Uid: cmp.Or(c.UID, uids[name]), DeleteVolumes: c.Volumes}))
+		r, err := s.API.VM.DeleteVM(s.ctx, &blixardv1.DeleteVMRequest{RequestId: id, Name: name, Uid: cmp.Or(c.UID, uids[name]), DeleteVolumes: c.Volumes})
 		if err != nil {
 			return nil, err
 		}
-		w := s.vmWait("delete", r.Msg, vmDeleted)
+		w := s.vmWait("delete", r, vmDeleted)
 		return &acceptedChange{wait: &w.wait, show: func() commandOutput {
 			if w.ended && (g.Output == "table" || g.Output == "wide") {
-				return commandOutput{text: fmt.Sprintf("VM %s is deleted\n", name) + deletedVMVolumesText(r.Msg, c.Volumes)}
+				return commandOutput{text: fmt.Sprintf("VM %s is deleted\n", name) + deletedVMVolumesText(r, c.Volumes)}
 			}
-			return vmResult(r.Msg, len(c.Names) > 1)
+			return vmResult(r, len(c.Names) > 1)
 		}}, nil
 	})
 }
@@ -274,21 +272,21 @@ func (s *session) followLogs(ctx context.Context, req *blixardv1.StreamVMLogsReq
 }
 
 func (c *VMExplainCmd) Run(g *Globals, t *terminal, s *session) error {
-	r, err := s.API.VM.ExplainVM(s.ctx, connect.NewRequest(&blixardv1.ExplainVMRequest{Name: c.Name, Stale: c.Stale}))
+	r, err := s.API.VM.ExplainVM(s.ctx, &blixardv1.ExplainVMRequest{Name: c.Name, Stale: c.Stale})
 	if err != nil {
 		return err
 	}
 	if g.Output == "table" || g.Output == "wide" {
-		vm, err := s.API.VM.GetVM(s.ctx, connect.NewRequest(&blixardv1.GetVMRequest{Name: c.Name, Stale: c.Stale}))
+		vm, err := s.API.VM.GetVM(s.ctx, &blixardv1.GetVMRequest{Name: c.Name, Stale: c.Stale})
 		if err != nil {
 			return err
 		}
-		fmt.Fprintf(t.out, "%s\n", oneLine(r.Msg.GetSummary()))
-		for _, n := range statusNotes(vm.Msg) {
+		fmt.Fprintf(t.out, "%s\n", oneLine(r.GetSummary()))
+		for _, n := range statusNotes(vm) {
 			n = strings.TrimSuffix(n, "; 'blixard vm explain "+c.Name+"' shows the reason") // don't recommend the running command
-			fmt.Fprintf(t.out, "%s: %s\n", phaseText(vm.Msg), oneLine(strings.TrimPrefix(n, phaseText(vm.Msg)+": ")))
+			fmt.Fprintf(t.out, "%s: %s\n", phaseText(vm), oneLine(strings.TrimPrefix(n, phaseText(vm)+": ")))
 		}
 		fmt.Fprintln(t.out)
 	}
-	return s.printResult(g, r.Msg, func() table { return verdictTable(r.Msg.GetVerdicts()) })
+	return s.printResult(g, r, func() table { return verdictTable(r.GetVerdicts()) })
 }

@@ -117,11 +117,11 @@ func (s *session) getQuiescedVM(name string) (*blixardv1.VM, error) {
 		if runs == vm.GetGeneration() {
 			return vm, nil
 		}
-		r, err := s.API.VM.ListVMGenerations(s.ctx, connect.NewRequest(&blixardv1.ListVMGenerationsRequest{Name: name}))
+		r, err := s.API.VM.ListVMGenerations(s.ctx, &blixardv1.ListVMGenerationsRequest{Name: name})
 		if err != nil {
 			return nil, err
 		}
-		for _, g := range r.Msg.GetGenerations() {
+		for _, g := range r.GetGenerations() {
 			if g.GetGeneration() == runs {
 				vm.EffectiveSpec = g.EffectiveSpec
 				return vm, nil
@@ -138,22 +138,22 @@ func (s *session) getQuiescedVM(name string) (*blixardv1.VM, error) {
 // pauseFor pauses a VM for as long as a session lasts, and waits until it is paused.
 func (s *session) pauseFor(name string, id uint64) error {
 	return s.runChange(func(request string) error {
-		r, err := s.API.VM.PauseVM(s.ctx, connect.NewRequest(&blixardv1.PauseVMRequest{RequestId: request, Name: name, Session: id}))
+		r, err := s.API.VM.PauseVM(s.ctx, &blixardv1.PauseVMRequest{RequestId: request, Name: name, Session: id})
 		if err == nil {
-			_, err = s.awaitVM("pause", r.Msg, vmPaused)
+			_, err = s.awaitVM("pause", r, vmPaused)
 		}
 		return err
 	})
 }
 
 func (s *session) backupVM(vm *blixardv1.VM, to io.Writer) error {
-	status, err := s.API.Cluster.GetCluster(s.ctx, connect.NewRequest(&blixardv1.GetClusterRequest{}))
+	status, err := s.API.Cluster.GetCluster(s.ctx, &blixardv1.GetClusterRequest{})
 	if err != nil {
 		return err
 	}
 	image := vm.GetEffectiveSpec().GetBoot()
 	h := &blixardv1.VMBackup{
-		Name: vm.GetName(), Uid: vm.GetUid(), ClusterId: status.Msg.GetId(), Spec: vm.GetEffectiveSpec(), CreateTime: timestamppb.Now(),
+		Name: vm.GetName(), Uid: vm.GetUid(), ClusterId: status.GetId(), Spec: vm.GetEffectiveSpec(), CreateTime: timestamppb.Now(),
 		Version: versionText(), Images: []*blixardv1.ImageRef{image.GetKernel()}, Paused: shouldPause(vm),
 		Labels: vm.GetLabels(), Annotations: vm.GetAnnotations(),
 	}
@@ -191,7 +191,7 @@ func (s *session) backupVM(vm *blixardv1.VM, to io.Writer) error {
 }
 
 func (s *session) backupImage(a *blixardv1.ImageRef, w *backupWriter) error {
-	stream, err := s.API.Image.DownloadImage(s.ctx, connect.NewRequest(&blixardv1.DownloadImageRequest{Name: a.GetDigest()}))
+	stream, err := s.API.Image.DownloadImage(s.ctx, &blixardv1.DownloadImageRequest{Name: a.GetDigest()})
 	if err != nil {
 		return err
 	}
@@ -214,7 +214,7 @@ func (s *session) backupImage(a *blixardv1.ImageRef, w *backupWriter) error {
 }
 
 func (s *session) readDisk(r *blixardv1.ReadDiskRequest, w *backupWriter) error {
-	stream, err := s.API.Disk.ReadDisk(s.ctx, connect.NewRequest(r))
+	stream, err := s.API.Disk.ReadDisk(s.ctx, r)
 	if err != nil {
 		return err
 	}
@@ -289,8 +289,8 @@ func (c *VMRestoreCmd) runRestore(s *session, id uint64, head *blixardv1.VMBacku
 		host = is.GetStatus().GetNode()
 	}
 	return s.changeVMs("restore", []string{name}, nil, func(request, name string) (vmResponse, error) {
-		return s.API.VM.CreateVM(s.ctx, connect.NewRequest(&blixardv1.CreateVMRequest{
-			RequestId: request, Name: name, Labels: head.GetLabels(), Annotations: head.GetAnnotations(), Spec: spec}))
+		return s.API.VM.CreateVM(s.ctx, &blixardv1.CreateVMRequest{
+			RequestId: request, Name: name, Labels: head.GetLabels(), Annotations: head.GetAnnotations(), Spec: spec})
 	}, untilConditions(vmStarted))
 }
 
@@ -347,7 +347,10 @@ func (s *session) restoreImage(a *blixardv1.ImageRef, b *backupReader) error {
 // writeDisk creates a volume from the next disk of a backup.
 func (s *session) writeDisk(session uint64, name, disk, host string, beside *blixardv1.VMSpec, b *backupReader) (*blixardv1.Volume, error) {
 	opts := &blixardv1.WriteVolumeOptions{Name: name, Node: host, VmSpec: beside, Session: session}
-	stream := s.API.Disk.WriteVolume(s.ctx)
+	stream, err := s.API.Disk.WriteVolume(s.ctx)
+	if err != nil {
+		return nil, err
+	}
 	for ended := false; !ended; {
 		data, err := b.nextDiskPart(disk)
 		if err != nil {
@@ -363,5 +366,5 @@ func (s *session) writeDisk(session uint64, name, disk, host string, beside *bli
 	if err != nil {
 		return nil, err
 	}
-	return r.Msg, nil
+	return r, nil
 }

@@ -81,11 +81,11 @@ func (c *VMBackupCmd) advisePause(s *session, err error) error {
 
 func (s *session) takeSnapshot(session uint64, name, vm string) error {
 	return s.runChange(func(request string) error {
-		r, err := s.API.Snapshot.CreateSnapshot(s.ctx, connect.NewRequest(&blixardv1.CreateSnapshotRequest{RequestId: request, Name: name, Vm: vm, Session: session}))
+		r, err := s.API.Snapshot.CreateSnapshot(s.ctx, &blixardv1.CreateSnapshotRequest{RequestId: request, Name: name, Vm: vm, Session: session})
 		if err != nil {
 			return err
 		}
-		p, err := awaitChange(s, s.snapshotWait(r.Msg, "backup", blixardv1.SnapshotPhase_SNAPSHOT_PHASE_CREATING))
+		p, err := awaitChange(s, s.snapshotWait(r, "backup", blixardv1.SnapshotPhase_SNAPSHOT_PHASE_CREATING))
 		if err == nil && p.GetStatus().GetPhase() != blixardv1.SnapshotPhase_SNAPSHOT_PHASE_READY {
 			err = &failure.Failure{Code: failure.ExitError, What: "the snapshot of VM " + vm + " failed", Why: cmp.Or(p.GetStatus().GetMessage(), "the snapshot was deleted"), Next: "see 'blixard vm get " + vm + "', and try again"}
 		}
@@ -94,11 +94,11 @@ func (s *session) takeSnapshot(session uint64, name, vm string) error {
 }
 
 func (s *session) backupSnapshot(name, vm string, to *os.File) error {
-	status, err := s.API.Cluster.GetCluster(s.ctx, connect.NewRequest(&blixardv1.GetClusterRequest{}))
+	status, err := s.API.Cluster.GetCluster(s.ctx, &blixardv1.GetClusterRequest{})
 	if err != nil {
 		return err
 	}
-	stream, err := s.API.Snapshot.ReadSnapshot(s.ctx, connect.NewRequest(&blixardv1.ReadSnapshotRequest{Name: name}))
+	stream, err := s.API.Snapshot.ReadSnapshot(s.ctx, &blixardv1.ReadSnapshotRequest{Name: name})
 	if err != nil {
 		return err
 	}
@@ -117,7 +117,7 @@ func (s *session) backupSnapshot(name, vm string, to *os.File) error {
 	}
 	image := p.GetVmSpec().GetBoot()
 	h := &blixardv1.VMBackup{
-		Name: vm, Uid: p.GetVmUid(), ClusterId: status.Msg.GetId(), Spec: p.GetVmSpec(), CreateTime: timestamppb.Now(), Version: versionText(),
+		Name: vm, Uid: p.GetVmUid(), ClusterId: status.GetId(), Spec: p.GetVmSpec(), CreateTime: timestamppb.Now(), Version: versionText(),
 		Labels: original.GetLabels(), Annotations: original.GetAnnotations(),
 		Memory: &blixardv1.VMBackupMemory{Hypervisor: st.GetHypervisor(), HypervisorVersion: st.GetHypervisorVersion(), Machine: st.GetMachine(), SizeBytes: st.GetSizeBytes()},
 	}
@@ -178,8 +178,8 @@ func (c *VMRestoreCmd) restoreWithMemory(s *session, session uint64, name string
 		return c.adviseNoMemory(err)
 	}
 	err := s.changeVMs("restore", []string{name}, nil, func(request, name string) (vmResponse, error) {
-		r, err := s.API.Snapshot.CloneSnapshot(s.ctx, connect.NewRequest(&blixardv1.CloneSnapshotRequest{
-			RequestId: request, Name: snapshot, Vm: name, Memory: true, Labels: h.GetLabels(), Annotations: h.GetAnnotations()}))
+		r, err := s.API.Snapshot.CloneSnapshot(s.ctx, &blixardv1.CloneSnapshotRequest{
+			RequestId: request, Name: snapshot, Vm: name, Memory: true, Labels: h.GetLabels(), Annotations: h.GetAnnotations()})
 		return r, c.adviseNoMemory(err)
 	}, untilConditions(vmStarted))
 	var f *failure.Failure
@@ -205,7 +205,10 @@ func (s *session) writeSnapshot(session uint64, name, vm, host string, h *blixar
 		Name: name, Node: host, Session: session, Vm: vm, VmSpec: h.GetSpec(),
 		Hypervisor: m.GetHypervisor(), HypervisorVersion: m.GetHypervisorVersion(), Machine: m.GetMachine(),
 	}
-	stream := s.API.Snapshot.WriteSnapshot(s.ctx)
+	stream, err := s.API.Snapshot.WriteSnapshot(s.ctx)
+	if err != nil {
+		return err
+	}
 	for {
 		p, err := b.nextPart()
 		if errors.Is(err, io.EOF) {
@@ -222,6 +225,6 @@ func (s *session) writeSnapshot(session uint64, name, vm, host string, h *blixar
 		}
 		opts = nil
 	}
-	_, err := stream.CloseAndReceive()
+	_, err = stream.CloseAndReceive()
 	return err
 }

@@ -8,8 +8,6 @@ import (
 	"strings"
 	"time"
 
-	"connectrpc.com/connect"
-
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -21,21 +19,21 @@ func (c *VolumeCreateCmd) Run(s *session) error {
 		return err
 	}
 	return s.runChange(func(id string) error {
-		r, err := s.API.Volume.CreateVolume(s.ctx, connect.NewRequest(&blixardv1.CreateVolumeRequest{RequestId: id, Name: c.Name, Spec: spec, Node: c.Host}))
+		r, err := s.API.Volume.CreateVolume(s.ctx, &blixardv1.CreateVolumeRequest{RequestId: id, Name: c.Name, Spec: spec, Node: c.Host})
 		if err != nil {
 			return err
 		}
-		return s.awaitAndShowVolume("create", r.Msg)
+		return s.awaitAndShowVolume("create", r)
 	})
 }
 
 func (c *VolumeGrowCmd) Run(s *session) error {
 	return s.runChange(func(id string) error {
-		r, err := s.API.Volume.UpdateVolume(s.ctx, connect.NewRequest(&blixardv1.UpdateVolumeRequest{RequestId: id, Name: c.Name, Spec: &blixardv1.VolumeSpec{SizeBytes: c.Size << 20}}))
+		r, err := s.API.Volume.UpdateVolume(s.ctx, &blixardv1.UpdateVolumeRequest{RequestId: id, Name: c.Name, Spec: &blixardv1.VolumeSpec{SizeBytes: c.Size << 20}})
 		if err != nil {
 			return err
 		}
-		return s.awaitAndShowVolume("grow", r.Msg)
+		return s.awaitAndShowVolume("grow", r)
 	})
 }
 
@@ -48,26 +46,26 @@ func (c *VolumeDeleteCmd) Run(g *Globals, t *terminal, s *session) error {
 		return err
 	}
 	return s.changeAll(c.Names, nil, func(id, name string) (*acceptedChange, error) {
-		r, err := s.API.Volume.DeleteVolume(s.ctx, connect.NewRequest(&blixardv1.DeleteVolumeRequest{RequestId: id, Name: name}))
+		r, err := s.API.Volume.DeleteVolume(s.ctx, &blixardv1.DeleteVolumeRequest{RequestId: id, Name: name})
 		if err != nil {
 			return nil, err
 		}
-		w := s.volumeWait("delete", r.Msg, func(v *blixardv1.Volume) (bool, error) { return v == nil, nil })
+		w := s.volumeWait("delete", r, func(v *blixardv1.Volume) (bool, error) { return v == nil, nil })
 		return &acceptedChange{wait: &w.wait, show: func() commandOutput {
 			if w.ended && (g.Output == "table" || g.Output == "wide") {
 				return commandOutput{text: fmt.Sprintf("Volume %s is deleted\n", name)}
 			}
-			return commandOutput{message: r.Msg, table: volumeDetails(r.Msg)}
+			return commandOutput{message: r, table: volumeDetails(r)}
 		}}, nil
 	})
 }
 
 func (c *VolumeGetCmd) Run(s *session) error {
-	r, err := s.API.Volume.GetVolume(s.ctx, connect.NewRequest(&blixardv1.GetVolumeRequest{Name: c.Name, Stale: c.Stale}))
+	r, err := s.API.Volume.GetVolume(s.ctx, &blixardv1.GetVolumeRequest{Name: c.Name, Stale: c.Stale})
 	if err != nil {
 		return err
 	}
-	return s.showVolume(r.Msg)
+	return s.showVolume(r)
 }
 
 func (c *VolumeListCmd) Run(g *Globals, s *session) error {
@@ -86,8 +84,8 @@ func (c *VolumeListCmd) Run(g *Globals, s *session) error {
 }
 
 func (s *session) listVolumes(stale bool) (*blixardv1.ListVolumesResponse, error) {
-	return fetchAllPages(func(token string) (*connect.Response[blixardv1.ListVolumesResponse], error) {
-		return s.API.Volume.ListVolumes(s.ctx, connect.NewRequest(&blixardv1.ListVolumesRequest{PageToken: token, Stale: stale}))
+	return fetchAllPages(func(token string) (*blixardv1.ListVolumesResponse, error) {
+		return s.API.Volume.ListVolumes(s.ctx, &blixardv1.ListVolumesRequest{PageToken: token, Stale: stale})
 	})
 }
 
@@ -120,11 +118,11 @@ func volumeReady(v *blixardv1.Volume) (bool, error) {
 
 func (s *session) volumeWait(what string, v *blixardv1.Volume, done func(*blixardv1.Volume) (bool, error)) *waitFor[*blixardv1.Volume] {
 	return newWait(what+" volume "+v.GetName(), "blixard volume get "+v.GetName(), func() (*blixardv1.Volume, error) {
-		r, err := s.API.Volume.GetVolume(s.ctx, connect.NewRequest(&blixardv1.GetVolumeRequest{Name: v.GetName()}))
-		if err != nil || r.Msg.GetUid() != v.GetUid() {
+		r, err := s.API.Volume.GetVolume(s.ctx, &blixardv1.GetVolumeRequest{Name: v.GetName()})
+		if err != nil || r.GetUid() != v.GetUid() {
 			return nil, err
 		}
-		return r.Msg, nil
+		return r, nil
 	}, func(v *blixardv1.Volume) (string, bool, error) {
 		ended, err := done(v)
 		return strings.TrimSuffix(volumePhase(v)+": "+v.GetStatus().GetMessage(), ": "), ended, err

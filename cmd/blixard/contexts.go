@@ -14,8 +14,6 @@ import (
 	"strings"
 	"time"
 
-	"connectrpc.com/connect"
-
 	"github.com/blixard/blixard/cmd/blixard/daemon"
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -157,19 +155,19 @@ func (c *LoginCmd) Run(g *Globals, t *terminal, ctx *runContext) error {
 	defer cancel()
 	remote := client.Dial(servers, key.WithToken(token))
 	defer remote.Close()
-	r, err := remote.API.Access.Login(limited, connect.NewRequest(&blixardv1.LoginRequest{}))
+	r, err := remote.API.Access.Login(limited, &blixardv1.LoginRequest{})
 	if err != nil {
 		return err
 	}
-	l := login{User: r.Msg.GetUser().GetName(), Cluster: r.Msg.ClusterId, Servers: servers, Invitation: token.Hash()}
+	l := login{User: r.GetUser().GetName(), Cluster: r.ClusterId, Servers: servers, Invitation: token.Hash()}
 	name := cmp.Or(c.Name, earlier, fmt.Sprintf("%s@%.8s", l.User, l.Cluster))
-	if err := key.Install([]byte(r.Msg.Certificates)); err != nil {
+	if err := key.Install([]byte(r.Certificates)); err != nil {
 		return err
 	}
 	if err := store.add(name, pending, l); err != nil {
 		return err
 	}
-	return t.showOr(g, r.Msg.User, name, fmt.Sprintf("Logged in as %s, with the role %s. Commands now use the context %s.\n", oneLine(l.User), roleText(r.Msg.User.GetRole()), name))
+	return t.showOr(g, r.User, name, fmt.Sprintf("Logged in as %s, with the role %s. Commands now use the context %s.\n", oneLine(l.User), roleText(r.User.GetRole()), name))
 }
 
 // renewalTimeout limits how long a command waits for a new certificate.
@@ -183,8 +181,8 @@ func (s *session) renewCertificate() {
 	}
 	ctx, cancel := context.WithTimeout(s.ctx, renewalTimeout)
 	defer cancel()
-	if r, err := s.API.Access.Login(ctx, connect.NewRequest(&blixardv1.LoginRequest{})); err == nil {
-		_ = s.tls.Install([]byte(r.Msg.Certificates))
+	if r, err := s.API.Access.Login(ctx, &blixardv1.LoginRequest{}); err == nil {
+		_ = s.tls.Install([]byte(r.Certificates))
 	}
 }
 

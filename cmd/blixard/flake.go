@@ -13,8 +13,6 @@ import (
 	"slices"
 	"strings"
 
-	"connectrpc.com/connect"
-
 	"github.com/blixard/blixard/cmd/blixard/daemon"
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -32,14 +30,14 @@ type evaluatedFlake struct {
 // evaluateFlake has a host evaluate a flake whose files are in the cluster.
 func (s *session) evaluateFlake(flake *blixardv1.Flake, require map[string]string) (e evaluatedFlake, err error) {
 	// A stream fails at once during an election. This read waits for a leader.
-	if _, err := s.API.VM.ListVMs(s.ctx, connect.NewRequest(&blixardv1.ListVMsRequest{PageSize: 1})); err != nil {
+	if _, err := s.API.VM.ListVMs(s.ctx, &blixardv1.ListVMsRequest{PageSize: 1}); err != nil {
 		return e, err
 	}
 	s.extendTimeout(buildTimeout)
 	p := s.newProgress()
 	defer p.clearLine()
 	p.setLine("evaluating the flake")
-	stream, err := s.API.Flake.EvaluateFlake(s.ctx, connect.NewRequest(&blixardv1.EvaluateFlakeRequest{Flake: flake, Require: require}))
+	stream, err := s.API.Flake.EvaluateFlake(s.ctx, &blixardv1.EvaluateFlakeRequest{Flake: flake, Require: require})
 	if err != nil {
 		return e, err
 	}

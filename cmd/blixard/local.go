@@ -281,13 +281,13 @@ func (l *localCluster) awaitReady(ctx context.Context, ended chan struct{}) erro
 	last := errors.New("no answer")
 	for {
 		try, cancel := context.WithTimeout(ctx, 2*time.Second)
-		r, err := c.API.Cluster.GetCluster(try, connect.NewRequest(&blixardv1.GetClusterRequest{}))
+		r, err := c.API.Cluster.GetCluster(try, &blixardv1.GetClusterRequest{})
 		cancel()
 		if connect.CodeOf(err) == connect.CodePermissionDenied {
 			return nil
 		} else if err != nil {
 			last = err
-		} else if st := r.Msg.GetStatus(); !isOnlyNode(r.Msg) || st.GetQuorum() && st.Nodes[0].GetStatus().GetPhase() == blixardv1.NodePhase_NODE_PHASE_READY {
+		} else if st := r.GetStatus(); !isOnlyNode(r) || st.GetQuorum() && st.Nodes[0].GetStatus().GetPhase() == blixardv1.NodePhase_NODE_PHASE_READY {
 			return nil
 		}
 		select {
@@ -306,7 +306,7 @@ func (l *localCluster) restartVMs(ctx context.Context, vms map[string]string) er
 	c := l.dial()
 	defer c.Close()
 	for name, uid := range vms {
-		_, err := c.API.VM.StartVM(ctx, connect.NewRequest(&blixardv1.StartVMRequest{Name: name, Uid: uid}))
+		_, err := c.API.VM.StartVM(ctx, &blixardv1.StartVMRequest{Name: name, Uid: uid})
 		if err != nil && connect.CodeOf(err) != connect.CodeNotFound {
 			fmt.Fprintf(l.err, "VM %s was not started again: %s\n", name, oneLine(failure.AsFailure(err).What))
 		}
@@ -349,15 +349,15 @@ func (l *localCluster) stopCluster(ctx context.Context, state *localState) error
 	defer c.Close()
 	p := l.newProgress()
 	defer p.clearLine()
-	self, err := c.API.Cluster.GetCluster(ctx, connect.NewRequest(&blixardv1.GetClusterRequest{}))
+	self, err := c.API.Cluster.GetCluster(ctx, &blixardv1.GetClusterRequest{})
 	if connect.CodeOf(err) == connect.CodePermissionDenied && !l.hasLiveVMs() {
 		return l.stopDaemon(ctx)
 	}
 	if err != nil {
 		return err
 	}
-	if !isOnlyNode(self.Msg) { // the VMs of other machines must continue
-		if name := self.Msg.GetStatus().GetNode(); l.hasLiveVMs() {
+	if !isOnlyNode(self) { // the VMs of other machines must continue
+		if name := self.GetStatus().GetNode(); l.hasLiveVMs() {
 			return &failure.Failure{Code: failure.ExitConflict, What: "the node " + name + " runs VMs of a cluster with other machines", Next: "blixard node drain --stop-local " + name}
 		}
 		return l.stopDaemon(ctx)
@@ -378,9 +378,9 @@ func (l *localCluster) stopCluster(ctx context.Context, state *localState) error
 	}
 	var errs []error
 	for _, vm := range running {
-		r, err := c.API.VM.StopVM(ctx, connect.NewRequest(&blixardv1.StopVMRequest{Name: vm.GetName(), Uid: vm.GetUid()}))
+		r, err := c.API.VM.StopVM(ctx, &blixardv1.StopVMRequest{Name: vm.GetName(), Uid: vm.GetUid()})
 		if err == nil {
-			vm.Revision = r.Msg.GetRevision()
+			vm.Revision = r.GetRevision()
 		} else if connect.CodeOf(err) != connect.CodeNotFound {
 			errs = append(errs, err)
 		}
@@ -399,18 +399,18 @@ func (l *localCluster) stopCluster(ctx context.Context, state *localState) error
 // runningVMs returns the VMs that run, or will run without another command.
 func runningVMs(ctx context.Context, c *client.Client) (list []*blixardv1.VM, err error) {
 	for token := ""; ; {
-		r, err := c.API.VM.ListVMs(ctx, connect.NewRequest(&blixardv1.ListVMsRequest{PageToken: token}))
+		r, err := c.API.VM.ListVMs(ctx, &blixardv1.ListVMsRequest{PageToken: token})
 		if err != nil {
 			return nil, err
 		}
-		for _, vm := range r.Msg.GetVms() {
+		for _, vm := range r.GetVms() {
 			phase, wanted := vm.GetStatus().GetPhase(), vm.GetDesiredState()
 			if (wanted == blixardv1.DesiredState_DESIRED_STATE_RUNNING || wanted == blixardv1.DesiredState_DESIRED_STATE_PAUSED) &&
 				phase != blixardv1.VMPhase_VM_PHASE_STOPPED && phase != blixardv1.VMPhase_VM_PHASE_FAILED {
 				list = append(list, vm)
 			}
 		}
-		if token = r.Msg.GetNextPageToken(); token == "" {
+		if token = r.GetNextPageToken(); token == "" {
 			return list, nil
 		}
 	}

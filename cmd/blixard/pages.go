@@ -1,7 +1,6 @@
 package main
 
 import (
-	"connectrpc.com/connect"
 	"google.golang.org/protobuf/proto"
 )
 
@@ -13,17 +12,17 @@ type page[T any] interface {
 }
 
 // fetchAllPages returns all pages of a list as one message. get returns the page of a token.
-func fetchAllPages[T any, P page[T]](get func(token string) (*connect.Response[T], error)) (*T, error) {
+func fetchAllPages[T any, P page[T]](get func(token string) (*T, error)) (*T, error) {
 	all := new(T)
 	for token := ""; ; {
 		r, err := get(token)
 		if err != nil {
 			return nil, err
 		}
-		token = P(r.Msg).GetNextPageToken()
-		m := P(r.Msg).ProtoReflect()
+		token = P(r).GetNextPageToken()
+		m := P(r).ProtoReflect()
 		m.Clear(m.Descriptor().Fields().ByName("next_page_token"))
-		proto.Merge(P(all), P(r.Msg))
+		proto.Merge(P(all), P(r))
 		if token == "" {
 			return all, nil
 		}

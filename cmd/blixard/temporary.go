@@ -20,16 +20,16 @@ var errSessionEnded = errors.New("the command did not reach the cluster for 20 s
 // snapshot or a volume that belongs to the session ends when do returns, or when this
 // process is killed.
 func (s *session) withClusterSession(do func(id uint64) error) error {
-	r, err := s.API.Session.CreateSession(s.ctx, connect.NewRequest(&blixardv1.CreateSessionRequest{}))
+	r, err := s.API.Session.CreateSession(s.ctx, &blixardv1.CreateSessionRequest{})
 	if err != nil {
 		return err
 	}
-	id := r.Msg.GetId()
+	id := r.GetId()
 	defer func() {
 		ctx, cancel := s.cleanupContext()
 		defer cancel()
 		// If the cluster can't be reached now, it ends the session by itself.
-		_, _ = s.API.Session.DeleteSession(ctx, connect.NewRequest(&blixardv1.DeleteSessionRequest{Id: id}))
+		_, _ = s.API.Session.DeleteSession(ctx, &blixardv1.DeleteSessionRequest{Id: id})
 	}()
 	outer := s.ctx
 	ctx, cancel := context.WithCancelCause(outer)
@@ -54,7 +54,7 @@ func (s *session) renewSession(ctx context.Context, lost context.CancelCauseFunc
 			return
 		case <-time.After(sessionRenewal):
 		}
-		_, err := s.API.Session.RenewSession(ctx, connect.NewRequest(&blixardv1.RenewSessionRequest{Id: id}))
+		_, err := s.API.Session.RenewSession(ctx, &blixardv1.RenewSessionRequest{Id: id})
 		if connect.CodeOf(err) == connect.CodeFailedPrecondition {
 			lost(errSessionEnded)
 			return

@@ -15,7 +15,6 @@ import (
 	"syscall"
 	"time"
 
-	"connectrpc.com/connect"
 	"golang.org/x/sys/unix"
 	"google.golang.org/protobuf/types/known/durationpb"
 
@@ -289,7 +288,7 @@ func (u *upCluster) initOrJoin(ctx context.Context, i int) error {
 		if u.Lease != 0 {
 			s.Lease, s.Renew = durationpb.New(u.Lease), durationpb.New((u.Lease / 5).Truncate(time.Millisecond))
 		}
-		_, err = c.API.Cluster.CreateCluster(ctx, connect.NewRequest(&blixardv1.CreateClusterRequest{Settings: s}))
+		_, err = c.API.Cluster.CreateCluster(ctx, &blixardv1.CreateClusterRequest{Settings: s})
 		if err != nil {
 			return fmt.Errorf("init %s: %w", n.Name, err)
 		}
@@ -305,14 +304,14 @@ func (u *upCluster) initOrJoin(ctx context.Context, i int) error {
 func (u *upCluster) join(ctx context.Context, c *client.Client, n *upNode) error {
 	first := client.Dial(u.nodeAddresses()[:1], nil)
 	defer first.Close()
-	invitation, err := first.API.Access.CreateToken(ctx, connect.NewRequest(&blixardv1.CreateTokenRequest{Kind: blixardv1.TokenKind_TOKEN_KIND_NODE}))
+	invitation, err := first.API.Access.CreateToken(ctx, &blixardv1.CreateTokenRequest{Kind: blixardv1.TokenKind_TOKEN_KIND_NODE})
 	if err != nil {
 		return err
 	}
-	if _, err := c.API.Cluster.JoinCluster(ctx, connect.NewRequest(&blixardv1.JoinClusterRequest{Token: invitation.Msg.Secret})); err != nil {
+	if _, err := c.API.Cluster.JoinCluster(ctx, &blixardv1.JoinClusterRequest{Token: invitation.Secret}); err != nil {
 		return err
 	}
-	_, err = first.API.Access.SetUserRole(ctx, connect.NewRequest(&blixardv1.SetUserRoleRequest{Name: "local/" + n.Name, Role: blixardv1.Role_ROLE_ADMIN}))
+	_, err = first.API.Access.SetUserRole(ctx, &blixardv1.SetUserRoleRequest{Name: "local/" + n.Name, Role: blixardv1.Role_ROLE_ADMIN})
 	return err
 }
 
@@ -321,10 +320,10 @@ func (n *upNode) socket() string { return client.UnixScheme + filepath.Join(n.Ru
 func (u *upCluster) awaitResponse(ctx context.Context, c *client.Client, n *upNode) (*blixardv1.Cluster, error) {
 	for {
 		try, cancel := context.WithTimeout(ctx, 2*time.Second)
-		r, err := c.API.Cluster.GetCluster(try, connect.NewRequest(&blixardv1.GetClusterRequest{}))
+		r, err := c.API.Cluster.GetCluster(try, &blixardv1.GetClusterRequest{})
 		cancel()
 		if err == nil {
-			return r.Msg, nil
+			return r, nil
 		}
 		select {
 		case <-n.ended:
@@ -341,17 +340,17 @@ func (u *upCluster) awaitReady(ctx context.Context) ([]*blixardv1.Node, error) {
 	c := client.Dial(u.nodeAddresses(), nil)
 	defer c.Close()
 	for {
-		r, err := c.API.Node.ListNodes(ctx, connect.NewRequest(&blixardv1.ListNodesRequest{}))
+		r, err := c.API.Node.ListNodes(ctx, &blixardv1.ListNodesRequest{})
 		waits := "no answer"
 		if err == nil {
 			waits = ""
-			for _, n := range r.Msg.GetNodes() {
+			for _, n := range r.GetNodes() {
 				if n.GetStatus().GetServer() && !n.GetStatus().GetVoter() && len(u.state.Nodes) > 2 || nodeStatus(n) != "Ready" {
 					waits = fmt.Sprintf("%s is %s, server: %s", n.GetName(), nodeStatus(n), serverText(n))
 				}
 			}
-			if waits == "" && len(r.Msg.GetNodes()) >= len(u.state.Nodes) {
-				return r.Msg.GetNodes(), nil
+			if waits == "" && len(r.GetNodes()) >= len(u.state.Nodes) {
+				return r.GetNodes(), nil
 			}
 		}
 		select {

@@ -25,7 +25,7 @@ const (
 )
 
 // vmResponse is the answer to a change of a VM.
-type vmResponse = *connect.Response[blixardv1.VM]
+type vmResponse = *blixardv1.VM
 
 // vmChange requests a change of a VM.
 type vmChange func(requestID, name string) (vmResponse, error)
@@ -45,7 +45,7 @@ func (s *session) changeVMs(what string, names []string, prepare func(name strin
 		if err != nil {
 			return nil, err
 		}
-		w := s.vmWait(what, r.Msg, goal(r.Msg)...)
+		w := s.vmWait(what, r, goal(r)...)
 		return &acceptedChange{wait: &w.wait, show: func() commandOutput { return vmResult(w.last, len(names) > 1) }}, nil
 	})
 }
@@ -92,10 +92,10 @@ func (s *session) vmWait(what string, vm *blixardv1.VM, conditions ...blixardv1.
 // checkCondition waits for a condition for at most patience. checkCondition also returns the current
 // state of the VM, or nil.
 func (s *session) checkCondition(vm *blixardv1.VM, condition blixardv1.VMCondition, patience time.Duration) (now *blixardv1.VM, reached bool, err error) {
-	r, err := s.API.VM.WaitVM(s.ctx, connect.NewRequest(&blixardv1.WaitVMRequest{
-		Name: vm.GetName(), Uid: vm.GetUid(), Revision: vm.GetRevision(), Condition: condition, Timeout: durationpb.New(patience)}))
+	r, err := s.API.VM.WaitVM(s.ctx, &blixardv1.WaitVMRequest{
+		Name: vm.GetName(), Uid: vm.GetUid(), Revision: vm.GetRevision(), Condition: condition, Timeout: durationpb.New(patience)})
 	if err == nil {
-		return r.Msg, true, nil
+		return r, true, nil
 	}
 	detail := client.ErrorDetail(err)
 	switch detail.GetReason() {

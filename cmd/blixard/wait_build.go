@@ -8,8 +8,6 @@ import (
 	"sync"
 	"time"
 
-	"connectrpc.com/connect"
-
 	"github.com/blixard/blixard/cmd/blixard/daemon"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
@@ -96,7 +94,7 @@ func (s *session) followBuild(name string) *buildLines {
 // readLog records the last line of the log until the stream ends. readLog ignores errors, because
 // the log exists only once the build has begun.
 func (b *buildLines) readLog(ctx context.Context, s *session, name string) {
-	stream, err := s.API.VM.StreamVMLogs(ctx, connect.NewRequest(&blixardv1.StreamVMLogsRequest{Name: name, Build: true, Follow: true, TailBytes: 4096}))
+	stream, err := s.API.VM.StreamVMLogs(ctx, &blixardv1.StreamVMLogsRequest{Name: name, Build: true, Follow: true, TailBytes: 4096})
 	if err != nil {
 		return
 	}

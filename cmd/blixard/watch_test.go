@@ -27,14 +27,14 @@ type forgetful struct {
 	calls atomic.Int32
 }
 
-func (f *forgetful) Watch(ctx context.Context, req *connect.Request[blixardv1.WatchRequest], stream *connect.ServerStream[blixardv1.WatchResponse]) error {
+func (f *forgetful) Watch(ctx context.Context, req *blixardv1.WatchRequest, stream *connect.ServerStream[blixardv1.WatchResponse]) error {
 	switch f.calls.Add(1) {
 	case 1:
 		return stream.Send(&blixardv1.WatchResponse{Revision: 5, Vms: []*blixardv1.VM{{Name: "kept", Uid: "1"}, {Name: "deleted", Uid: "2"}}})
 	case 2:
 		return apierr.Wire(apierr.Refuse(logv1.ErrorCode_ERROR_CODE_COMPACTED, "revision", "not all is known", ""), "")
 	}
-	if req.Msg.Revision != 0 {
+	if req.Revision != 0 {
 		return errors.New("it does not begin again")
 	}
 	if err := stream.Send(&blixardv1.WatchResponse{Revision: 9, Vms: []*blixardv1.VM{{Name: "kept", Uid: "1"}, {Name: "new", Uid: "3"}}}); err != nil {

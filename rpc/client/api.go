@@ -61,9 +61,9 @@ func (c *Client) WaitVM(ctx context.Context, m *blixardv1.WaitVMRequest) (*blixa
 	m = proto.CloneOf(m)
 	m.Timeout = durationpb.New(waitPiece)
 	for {
-		resp, err := c.API.VM.WaitVM(ctx, connect.NewRequest(m))
+		resp, err := c.API.VM.WaitVM(ctx, m)
 		if err == nil {
-			return resp.Msg, nil
+			return resp, nil
 		}
 		if detail := ErrorDetail(err); detail.GetReason() != "TimedOut" || ctx.Err() != nil {
 			return nil, err

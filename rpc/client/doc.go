@@ -3,7 +3,7 @@
 //	token, err := mtls.ParseToken(os.Getenv("BLIXARD_TOKEN"))
 //	c := client.Dial(token.Addresses, token.TLS())
 //	defer c.Close()
-//	resp, err := c.API.VM.ListVMs(ctx, connect.NewRequest(&blixardv1.ListVMsRequest{}))
+//	resp, err := c.API.VM.ListVMs(ctx, &blixardv1.ListVMsRequest{})
 //
 // The client stays with one server while it answers, and then tries the next one. Changes
 // carry a request id, so that a repeated one is executed once. WaitVM waits for a VM, and a

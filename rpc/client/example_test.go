@@ -8,8 +8,6 @@ import (
 	"net/http/httptest"
 	"time"
 
-	"connectrpc.com/connect"
-
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/proto/blixard/v1/blixardv1connect"
 	"github.com/blixard/blixard/rpc/client"
@@ -21,22 +19,22 @@ type server struct {
 	blixardv1connect.UnimplementedClusterServiceHandler
 }
 
-func (server) GetRevision(context.Context, *connect.Request[blixardv1.GetRevisionRequest]) (*connect.Response[blixardv1.GetRevisionResponse], error) {
-	return connect.NewResponse(&blixardv1.GetRevisionResponse{Revision: 6}), nil
+func (server) GetRevision(context.Context, *blixardv1.GetRevisionRequest) (*blixardv1.GetRevisionResponse, error) {
+	return &blixardv1.GetRevisionResponse{Revision: 6}, nil
 }
 
-func (server) ListVMs(context.Context, *connect.Request[blixardv1.ListVMsRequest]) (*connect.Response[blixardv1.ListVMsResponse], error) {
-	return connect.NewResponse(&blixardv1.ListVMsResponse{Vms: []*blixardv1.VM{
+func (server) ListVMs(context.Context, *blixardv1.ListVMsRequest) (*blixardv1.ListVMsResponse, error) {
+	return &blixardv1.ListVMsResponse{Vms: []*blixardv1.VM{
 		{Name: "db", Status: &blixardv1.VMStatus{Node: "n2"}}, {Name: "web", Status: &blixardv1.VMStatus{Node: "n1"}},
-	}}), nil
+	}}, nil
 }
 
-func (server) CreateVM(_ context.Context, r *connect.Request[blixardv1.CreateVMRequest]) (*connect.Response[blixardv1.VM], error) {
-	return connect.NewResponse(&blixardv1.VM{Name: r.Msg.Name, Revision: 7}), nil
+func (server) CreateVM(_ context.Context, r *blixardv1.CreateVMRequest) (*blixardv1.VM, error) {
+	return &blixardv1.VM{Name: r.Name, Revision: 7}, nil
 }
 
-func (server) WaitVM(_ context.Context, r *connect.Request[blixardv1.WaitVMRequest]) (*connect.Response[blixardv1.VM], error) {
-	return connect.NewResponse(&blixardv1.VM{Name: r.Msg.Name, Status: &blixardv1.VMStatus{Node: "n1"}}), nil
+func (server) WaitVM(_ context.Context, r *blixardv1.WaitVMRequest) (*blixardv1.VM, error) {
+	return &blixardv1.VM{Name: r.Name, Status: &blixardv1.VMStatus{Node: "n1"}}, nil
 }
 
 func startServer() (address string, stop func()) {
@@ -53,11 +51,11 @@ func ExampleDial() {
 
 	c := client.Dial([]string{address}, nil) // with several servers, the client uses the next one after a failure
 	defer c.Close()
-	list, err := c.API.VM.ListVMs(context.Background(), connect.NewRequest(&blixardv1.ListVMsRequest{}))
+	list, err := c.API.VM.ListVMs(context.Background(), &blixardv1.ListVMsRequest{})
 	if err != nil {
 		log.Fatal(err)
 	}
-	for _, vm := range list.Msg.Vms {
+	for _, vm := range list.Vms {
 		fmt.Println(vm.Name, "on", vm.Status.Node)
 	}
 	// Output:
@@ -73,15 +71,15 @@ func ExampleClient_WaitVM() {
 
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
-	vm, err := c.API.VM.CreateVM(ctx, connect.NewRequest(&blixardv1.CreateVMRequest{
+	vm, err := c.API.VM.CreateVM(ctx, &blixardv1.CreateVMRequest{
 		Name: "web",
 		Spec: &blixardv1.VMSpec{Source: &blixardv1.VMSpec_Process{Process: &blixardv1.Process{Argv: []string{"/bin/sleep", "1000"}}}},
-	}))
+	})
 	if err != nil {
 		log.Fatal(err)
 	}
 	running, err := c.WaitVM(ctx, &blixardv1.WaitVMRequest{
-		Name: "web", Revision: vm.Msg.Revision, Condition: blixardv1.VMCondition_VM_CONDITION_RUNNING,
+		Name: "web", Revision: vm.Revision, Condition: blixardv1.VMCondition_VM_CONDITION_RUNNING,
 	})
 	if err != nil {
 		log.Fatal(err)

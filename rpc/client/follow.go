@@ -59,7 +59,7 @@ func (c *Client) FollowResources(ctx context.Context, req *blixardv1.WatchReques
 func (c *Client) followOnce(ctx context.Context, req *blixardv1.WatchRequest, f func(*blixardv1.WatchResponse) error) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	stream, err := c.API.Watch.Watch(ctx, connect.NewRequest(req))
+	stream, err := c.API.Watch.Watch(ctx, req)
 	if err != nil {
 		return err
 	}

@@ -55,7 +55,7 @@ var permanentCodes = map[connect.Code]bool{
 func (c *Client) logsOnce(ctx context.Context, req *blixardv1.StreamVMLogsRequest, f func(*blixardv1.StreamVMLogsResponse) error) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	stream, err := c.API.VM.StreamVMLogs(ctx, connect.NewRequest(req))
+	stream, err := c.API.VM.StreamVMLogs(ctx, req)
 	if err != nil {
 		return err
 	}

@@ -6,8 +6,6 @@ import (
 	"errors"
 	"fmt"
 
-	"connectrpc.com/connect"
-
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
@@ -24,11 +22,11 @@ func NewRequestID(revision uint64) string {
 func (c *Client) NewRequestID(ctx context.Context) (string, error) {
 	revision := c.revision.Load()
 	if revision == 0 {
-		r, err := c.API.Cluster.GetRevision(ctx, connect.NewRequest(&blixardv1.GetRevisionRequest{}))
+		r, err := c.API.Cluster.GetRevision(ctx, &blixardv1.GetRevisionRequest{})
 		if err != nil {
 			return "", err
 		}
-		revision = r.Msg.GetRevision()
+		revision = r.GetRevision()
 	}
 	return NewRequestID(revision), nil
 }

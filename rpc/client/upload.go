@@ -40,8 +40,11 @@ func (c *Client) uploadOnce(ctx context.Context, header *blixardv1.UploadImageHe
 	defer cancel(nil)
 	timer := time.AfterFunc(c.Stuck, func() { cancel(stuck) })
 	defer timer.Stop()
-	stream := c.API.Image.UploadImage(ctx)
-	err := stream.Send(&blixardv1.UploadImageRequest{Part: &blixardv1.UploadImageRequest_Header{Header: header}})
+	stream, err := c.API.Image.UploadImage(ctx)
+	if err != nil {
+		return nil, err
+	}
+	err = stream.Send(&blixardv1.UploadImageRequest{Part: &blixardv1.UploadImageRequest_Header{Header: header}})
 	var broken error // reading the content failed: nothing to do with the cluster
 	for buf := make([]byte, 256<<10); err == nil && broken == nil; {
 		timer.Stop() // our own disk may be slow
@@ -63,7 +66,7 @@ func (c *Client) uploadOnce(ctx context.Context, header *blixardv1.UploadImageHe
 	case broken != nil:
 		return nil, broken
 	case err == nil:
-		return resp.Msg, nil
+		return resp, nil
 	case context.Cause(ctx) == stuck:
 		return nil, connect.NewError(connect.CodeUnavailable, stuck)
 	}

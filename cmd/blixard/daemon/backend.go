@@ -12,8 +12,6 @@ import (
 	"strings"
 	"time"
 
-	"connectrpc.com/connect"
-
 	"github.com/blixard/blixard/core"
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -235,17 +233,17 @@ func (d *daemon) Join(ctx context.Context, invitation *mtls.Token, advertise str
 	}
 	c := client.Dial(invitation.Addresses, d.tls.WithToken(invitation))
 	defer c.Close()
-	r, err := client.Service(c, logv1connect.NewMemberServiceClient).AddMember(ctx, connect.NewRequest(&logv1.AddMemberRequest{
+	r, err := client.Service(c, logv1connect.NewMemberServiceClient).AddMember(ctx, &logv1.AddMemberRequest{
 		Name: d.self.Name, AnyName: d.cfg.AnyName, Address: d.self.Address,
-		Server: d.self.Server, Host: d.self.Host, Level: cluster.Level}))
+		Server: d.self.Server, Host: d.self.Host, Level: cluster.Level})
 	if err != nil {
 		return notAdmitted(strings.Join(invitation.Addresses, ", "), err)
 	}
-	batch, err := d.takeAdmission(d.self, r.Msg)
+	batch, err := d.takeAdmission(d.self, r)
 	if err != nil {
 		return err
 	}
-	d.self.Name = r.Msg.Name
+	d.self.Name = r.Name
 	return d.enterCluster(batch)
 }
 

@@ -131,10 +131,10 @@ func (d *daemon) Rejoin(ctx context.Context, server string) error {
 	id := was.loop.status.Load().Identity
 	c := client.Dial([]string{server}, d.tls.WithToken(nil)) // the server may be new, so the CA verifies it
 	defer c.Close()
-	r, err := client.Service(c, logv1connect.NewMemberServiceClient).Readmit(ctx, connect.NewRequest(&logv1.ReadmitRequest{
+	r, err := client.Service(c, logv1connect.NewMemberServiceClient).Readmit(ctx, &logv1.ReadmitRequest{
 		ClusterId: id.ClusterID, NodeId: id.ID, Generation: id.Generation,
 		Member: &logv1.AddMemberRequest{Name: id.Name, Address: d.self.Address, Server: id.Server, Host: id.Host, Level: cluster.Level},
-	}))
+	})
 	if connect.CodeOf(err) == connect.CodeUnauthenticated {
 		return &apierr.Refusal{Detail: text.Error(logv1.ErrorCode_ERROR_CODE_NOT_FOUND, "", text.RejoinUnknown, id.ID, id.Generation)}
 	}
@@ -142,7 +142,7 @@ func (d *daemon) Rejoin(ctx context.Context, server string) error {
 		return notAdmitted(server, err)
 	}
 	id.Address = d.self.Address
-	batch, err := d.takeAdmission(id, r.Msg.GetMember())
+	batch, err := d.takeAdmission(id, r.GetMember())
 	if err != nil {
 		return err
 	}

@@ -9,8 +9,6 @@ import (
 	"path/filepath"
 	"time"
 
-	"connectrpc.com/connect"
-
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	"github.com/blixard/blixard/core"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -109,14 +107,14 @@ func (d *daemon) renewAtServer(ctx context.Context, st core.Status) error {
 	d.askedForCertificate = time.Now()
 	c := client.Dial(rpc.ServerAddresses(st), d.tls)
 	defer c.Close()
-	r, err := client.Service(c, logv1connect.NewMemberServiceClient).RenewCertificate(ctx, connect.NewRequest(&logv1.RenewCertificateRequest{}))
+	r, err := client.Service(c, logv1connect.NewMemberServiceClient).RenewCertificate(ctx, &logv1.RenewCertificateRequest{})
 	if err != nil {
 		return err
 	}
-	if ca := d.tls.CA(); !due && ca != nil && bytes.HasSuffix(r.Msg.Certificates, mtls.Authority{Certificate: ca.Raw}.PEM()) {
+	if ca := d.tls.CA(); !due && ca != nil && bytes.HasSuffix(r.Certificates, mtls.Authority{Certificate: ca.Raw}.PEM()) {
 		return nil
 	}
-	return d.tls.Install(r.Msg.Certificates)
+	return d.tls.Install(r.Certificates)
 }
 
 // takeAdmission stores the credentials in the answer of a server, and returns the node's first batch.

@@ -24,7 +24,7 @@ func BenchmarkCluster(b *testing.B) {
 	for _, clients := range []int{1, 64, 256} {
 		b.Run(fmt.Sprintf("create/clients=%d", clients), func(b *testing.B) {
 			runLoad(b, c, clients, func(ctx context.Context, r *client.Client, name string) error {
-				_, err := r.API.VM.CreateVM(ctx, connect.NewRequest(&blixardv1.CreateVMRequest{Name: name, Spec: oversizedSpec()}))
+				_, err := r.API.VM.CreateVM(ctx, &blixardv1.CreateVMRequest{Name: name, Spec: oversizedSpec()})
 				return err
 			})
 		})
@@ -32,7 +32,7 @@ func BenchmarkCluster(b *testing.B) {
 	for _, clients := range []int{1, 64, 256} {
 		b.Run(fmt.Sprintf("get/clients=%d", clients), func(b *testing.B) {
 			runLoad(b, c, clients, func(ctx context.Context, r *client.Client, _ string) error {
-				_, err := r.API.VM.GetVM(ctx, connect.NewRequest(&blixardv1.GetVMRequest{Name: "warm"}))
+				_, err := r.API.VM.GetVM(ctx, &blixardv1.GetVMRequest{Name: "warm"})
 				return err
 			})
 		})
@@ -51,11 +51,11 @@ func BenchmarkCreateToExec(b *testing.B) {
 		start := time.Now()
 		spec := &blixardv1.VMSpec{MemoryBytes: 32 << 20, RestartPolicy: blixardv1.RestartPolicy_RESTART_POLICY_NEVER,
 			Source: &blixardv1.VMSpec_Process{Process: &blixardv1.Process{Argv: []string{"/bin/date", "+%s.%N"}}}}
-		if _, err := r.API.VM.CreateVM(testContext(b), connect.NewRequest(&blixardv1.CreateVMRequest{Name: name, Spec: spec})); err != nil {
+		if _, err := r.API.VM.CreateVM(testContext(b), &blixardv1.CreateVMRequest{Name: name, Spec: spec}); err != nil {
 			b.Fatal(err)
 		}
 		took = append(took, executedAt(b, r, name).Sub(start))
-		if _, err := r.API.VM.DeleteVM(testContext(b), connect.NewRequest(&blixardv1.DeleteVMRequest{Name: name})); err != nil {
+		if _, err := r.API.VM.DeleteVM(testContext(b), &blixardv1.DeleteVMRequest{Name: name}); err != nil {
 			b.Fatal(err)
 		}
 	}
@@ -67,7 +67,7 @@ func executedAt(b *testing.B, r *client.Client, name string) (at time.Time) {
 	eventually(b, 20*time.Second, name+" printed the time", func() error {
 		short, cancel := context.WithTimeout(testContext(b), 5*time.Second)
 		defer cancel()
-		stream, err := r.API.VM.StreamVMLogs(short, connect.NewRequest(&blixardv1.StreamVMLogsRequest{Name: name}))
+		stream, err := r.API.VM.StreamVMLogs(short, &blixardv1.StreamVMLogsRequest{Name: name})
 		if err != nil {
 			return err
 		}
@@ -107,7 +107,7 @@ func oversizedSpec() *blixardv1.VMSpec {
 }
 
 func warmUp(b *testing.B, c *Cluster) {
-	if _, err := c.Client().API.VM.CreateVM(testContext(b), connect.NewRequest(&blixardv1.CreateVMRequest{Name: "warm", Spec: oversizedSpec()})); err != nil && connect.CodeOf(err) != connect.CodeAlreadyExists {
+	if _, err := c.Client().API.VM.CreateVM(testContext(b), &blixardv1.CreateVMRequest{Name: "warm", Spec: oversizedSpec()}); err != nil && connect.CodeOf(err) != connect.CodeAlreadyExists {
 		b.Fatal(err)
 	}
 }

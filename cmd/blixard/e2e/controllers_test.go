@@ -9,8 +9,6 @@ import (
 	"testing"
 	"time"
 
-	"connectrpc.com/connect"
-
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/client"
 )
@@ -76,12 +74,12 @@ func TestControllersSurviveLeaderCrashes(t *testing.T) {
 			}
 			some = nil
 			for _, app := range apps {
-				r, err := all.API.VM.ListVMs(testContext(t), connect.NewRequest(&blixardv1.ListVMsRequest{Labels: map[string]string{"app": app}}))
+				r, err := all.API.VM.ListVMs(testContext(t), &blixardv1.ListVMsRequest{Labels: map[string]string{"app": app}})
 				if err != nil {
 					return err
 				}
 				wanted, up := 0, 0
-				for _, vm := range r.Msg.Vms {
+				for _, vm := range r.Vms {
 					if vm.DesiredState == blixardv1.DesiredState_DESIRED_STATE_DELETED {
 						continue
 					}
@@ -108,7 +106,7 @@ func TestControllersSurviveLeaderCrashes(t *testing.T) {
 		n := c.Leader()
 		n.Kill()
 		for _, vm := range some {
-			if _, err := all.API.VM.DeleteVM(testContext(t), connect.NewRequest(&blixardv1.DeleteVMRequest{Name: vm.Name, Uid: vm.Uid})); err != nil {
+			if _, err := all.API.VM.DeleteVM(testContext(t), &blixardv1.DeleteVMRequest{Name: vm.Name, Uid: vm.Uid}); err != nil {
 				t.Fatal(err)
 			}
 		}

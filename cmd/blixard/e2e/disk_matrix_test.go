@@ -12,8 +12,6 @@ import (
 	"testing"
 	"time"
 
-	"connectrpc.com/connect"
-
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/driver/fakevmm"
@@ -651,9 +649,9 @@ func (m *matrix) loseHost() {
 	for _, n := range m.nodes {
 		n.Lose()
 		m.Eventually(90*time.Second, n.Name+" is fenced", func() error {
-			r, err := m.Client().API.Node.GetNode(testContext(m.t), connect.NewRequest(&blixardv1.GetNodeRequest{Name: n.Name}))
-			if err == nil && r.Msg.GetStatus().GetPhase() != blixardv1.NodePhase_NODE_PHASE_LOST {
-				err = fmt.Errorf("it is %s", nodeStatus(r.Msg))
+			r, err := m.Client().API.Node.GetNode(testContext(m.t), &blixardv1.GetNodeRequest{Name: n.Name})
+			if err == nil && r.GetStatus().GetPhase() != blixardv1.NodePhase_NODE_PHASE_LOST {
+				err = fmt.Errorf("it is %s", nodeStatus(r))
 			}
 			return err
 		})

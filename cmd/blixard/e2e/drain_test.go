@@ -10,8 +10,6 @@ import (
 	"testing"
 	"time"
 
-	"connectrpc.com/connect"
-
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -57,11 +55,11 @@ func TestDrainSurvivesLeaderCrash(t *testing.T) {
 	}
 	draining := func() (d *blixardv1.NodeDrain) {
 		c.Eventually(20*time.Second, "an answer about n1", func() error {
-			r, err := c.Client().API.Node.GetNode(testContext(t), connect.NewRequest(&blixardv1.GetNodeRequest{Name: "n1"}))
+			r, err := c.Client().API.Node.GetNode(testContext(t), &blixardv1.GetNodeRequest{Name: "n1"})
 			if err != nil {
 				return err
 			}
-			d = r.Msg.GetSpec().GetDrain()
+			d = r.GetSpec().GetDrain()
 			return nil
 		})
 		return d

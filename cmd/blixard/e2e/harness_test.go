@@ -17,8 +17,6 @@ import (
 	"testing"
 	"time"
 
-	"connectrpc.com/connect"
-
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -150,7 +148,7 @@ func startCluster(t testing.TB, n int, change ...func(*options)) *Cluster {
 		n.Start()
 	}
 	c.nodes[0].Await()
-	if _, err := c.Node(1).Local().API.Cluster.CreateCluster(testContext(t), connect.NewRequest(&blixardv1.CreateClusterRequest{Settings: resource.Settings(o.settings)})); err != nil {
+	if _, err := c.Node(1).Local().API.Cluster.CreateCluster(testContext(t), &blixardv1.CreateClusterRequest{Settings: resource.Settings(o.settings)}); err != nil {
 		t.Fatalf("init: %v", err)
 	}
 	c.Authorize()
@@ -340,7 +338,7 @@ func (c *Cluster) VM(name string) (*logv1.VM, string) {
 
 // stateOf reads the state of a cluster from a backup, because the API shows only part of it.
 func stateOf(ctx context.Context, c *client.Client) (*cluster.State, error) {
-	stream, err := c.API.Cluster.BackupCluster(ctx, connect.NewRequest(&blixardv1.BackupClusterRequest{}))
+	stream, err := c.API.Cluster.BackupCluster(ctx, &blixardv1.BackupClusterRequest{})
 	if err != nil {
 		return nil, err
 	}
@@ -409,18 +407,18 @@ func (c *Cluster) AwaitReady() {
 	c.Eventually(60*time.Second, "all nodes ready", func() error {
 		client := c.dial()
 		defer client.Close()
-		r, err := client.API.Node.ListNodes(testContext(c.t), connect.NewRequest(&blixardv1.ListNodesRequest{}))
+		r, err := client.API.Node.ListNodes(testContext(c.t), &blixardv1.ListNodesRequest{})
 		if err != nil {
 			return err
 		}
-		for _, n := range r.Msg.GetNodes() {
+		for _, n := range r.GetNodes() {
 			if c.Named(n.GetName()).Alive() && (strings.TrimSuffix(nodeStatus(n), ",Cordoned") != "Ready" ||
 				n.GetStatus().GetServer() && !n.GetStatus().GetVoter()) {
 				return fmt.Errorf("%s is %s, server: %s", n.GetName(), nodeStatus(n), serverText(n))
 			}
 		}
-		if len(r.Msg.GetNodes()) != len(c.nodes) {
-			return fmt.Errorf("%d nodes of %d", len(r.Msg.GetNodes()), len(c.nodes))
+		if len(r.GetNodes()) != len(c.nodes) {
+			return fmt.Errorf("%d nodes of %d", len(r.GetNodes()), len(c.nodes))
 		}
 		return nil
 	})
@@ -498,12 +496,12 @@ func (n *Node) Await() *Node {
 func (n *Node) Join(other *Node) {
 	n.t.Helper()
 	n.Await()
-	invitation, err := other.Client().API.Access.CreateToken(testContext(n.t), connect.NewRequest(&blixardv1.CreateTokenRequest{
-		Kind: blixardv1.TokenKind_TOKEN_KIND_NODE, NodeRole: blixardv1.NodeRole_NODE_ROLE_SERVER}))
+	invitation, err := other.Client().API.Access.CreateToken(testContext(n.t), &blixardv1.CreateTokenRequest{
+		Kind: blixardv1.TokenKind_TOKEN_KIND_NODE, NodeRole: blixardv1.NodeRole_NODE_ROLE_SERVER})
 	if err != nil {
 		n.t.Fatalf("invite %s: %v", n.Name, err)
 	}
-	if _, err := n.Local().API.Cluster.JoinCluster(testContext(n.t), connect.NewRequest(&blixardv1.JoinClusterRequest{Token: invitation.Msg.Secret})); err != nil {
+	if _, err := n.Local().API.Cluster.JoinCluster(testContext(n.t), &blixardv1.JoinClusterRequest{Token: invitation.Secret}); err != nil {
 		n.t.Fatalf("join %s: %v", n.Name, err)
 	}
 }
@@ -511,12 +509,12 @@ func (n *Node) Join(other *Node) {
 // Authorize gives the test an admin's token. The clients use the ports from then on, and Unix sockets before.
 func (c *Cluster) Authorize() {
 	c.t.Helper()
-	r, err := c.Node(1).Local().API.Access.CreateToken(testContext(c.t), connect.NewRequest(&blixardv1.CreateTokenRequest{
-		Kind: blixardv1.TokenKind_TOKEN_KIND_API, Name: "test", Role: blixardv1.Role_ROLE_ADMIN}))
+	r, err := c.Node(1).Local().API.Access.CreateToken(testContext(c.t), &blixardv1.CreateTokenRequest{
+		Kind: blixardv1.TokenKind_TOKEN_KIND_API, Name: "test", Role: blixardv1.Role_ROLE_ADMIN})
 	if err != nil {
 		c.t.Fatal(err)
 	}
-	token, err := mtls.ParseToken(r.Msg.Secret)
+	token, err := mtls.ParseToken(r.Secret)
 	if err != nil {
 		c.t.Fatal(err)
 	}
@@ -556,11 +554,11 @@ func (n *Node) Status() (*blixardv1.Cluster, error) {
 	defer cancel()
 	client := client.Dial([]string{n.Socket()}, nil)
 	defer client.Close()
-	r, err := client.API.Cluster.GetCluster(short, connect.NewRequest(&blixardv1.GetClusterRequest{}))
+	r, err := client.API.Cluster.GetCluster(short, &blixardv1.GetClusterRequest{})
 	if err != nil {
 		return nil, err
 	}
-	return r.Msg, nil
+	return r, nil
 }
 
 // Identity returns the string from which a host derives the names of its cgroups and links.

@@ -17,8 +17,6 @@ import (
 	"testing"
 	"time"
 
-	"connectrpc.com/connect"
-
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/isolate/cgroup"
@@ -225,12 +223,12 @@ func (l *leaks) tryCommand(what string, args ...string) {
 func (l *leaks) killProcess(name, what string) {
 	l.daemon.RLock()
 	defer l.daemon.RUnlock()
-	r, err := l.Client().API.VM.GetVM(testContext(l.t), connect.NewRequest(&blixardv1.GetVMRequest{Name: name, Stale: true}))
+	r, err := l.Client().API.VM.GetVM(testContext(l.t), &blixardv1.GetVMRequest{Name: name, Stale: true})
 	if err != nil {
 		return
 	}
 	for _, n := range l.nodes {
-		s, ok := n.Running()[r.Msg.GetUid()]
+		s, ok := n.Running()[r.GetUid()]
 		if !ok {
 			continue
 		}
@@ -333,11 +331,11 @@ func (l *leaks) listResources() map[string]bool {
 		}
 		return nil
 	})
-	r, err := l.Client().API.Node.ListNodes(testContext(l.t), connect.NewRequest(&blixardv1.ListNodesRequest{}))
+	r, err := l.Client().API.Node.ListNodes(testContext(l.t), &blixardv1.ListNodesRequest{})
 	if err != nil {
 		l.t.Fatal(err)
 	}
-	for _, n := range r.Msg.GetNodes() {
+	for _, n := range r.GetNodes() {
 		if a := n.GetStatus().GetAllocated(); a.GetVcpus() != 0 || a.GetMemoryBytes() != 0 || a.GetDiskBytes() != 0 || n.GetStatus().GetVmCount() != 0 {
 			add("room on %s: %v, %d instances", n.GetName(), a, n.GetStatus().GetVmCount())
 		}

@@ -13,8 +13,6 @@ import (
 	"testing"
 	"time"
 
-	"connectrpc.com/connect"
-
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -429,8 +427,8 @@ func TestRealVMStopsAndFailsOver(t *testing.T) {
 func TestAPIAcceptsPlainJSON(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 1)
-	r, err := c.Client().API.VM.ListVMs(testContext(t), connect.NewRequest(&blixardv1.ListVMsRequest{}))
-	if err != nil || len(r.Msg.GetVms()) != 0 {
+	r, err := c.Client().API.VM.ListVMs(testContext(t), &blixardv1.ListVMsRequest{})
+	if err != nil || len(r.GetVms()) != 0 {
 		t.Fatal(r, err)
 	}
 	body := postJSON(t, c.Node(1), "/blixard.v1.VMService/ListVMs", `{}`)

@@ -15,8 +15,6 @@ import (
 	"testing"
 	"time"
 
-	"connectrpc.com/connect"
-
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
@@ -173,11 +171,11 @@ func (r *roamer) checkNoLostWrites() {
 // migrateTo migrates the guest, and waits until the migration is done or has failed.
 func (r *roamer) migrateTo(to string) *logv1.Migration {
 	r.t.Helper()
-	resp, err := r.Client().API.VM.MigrateVM(testContext(r.t), connect.NewRequest(&blixardv1.MigrateVMRequest{Name: "roamer", Node: to}))
+	resp, err := r.Client().API.VM.MigrateVM(testContext(r.t), &blixardv1.MigrateVMRequest{Name: "roamer", Node: to})
 	if err != nil {
 		r.t.Fatalf("migrate: %v", err)
 	}
-	id := resp.Msg.GetStatus().GetMigration().GetId()
+	id := resp.GetStatus().GetMigration().GetId()
 	var m *logv1.Migration
 	r.Eventually(120*time.Second, "the end of the move", func() error {
 		v, _ := r.VM("roamer")
@@ -356,11 +354,11 @@ func TestKillWhileItMoves(t *testing.T) {
 				source := r.HostOf("roamer")
 				target := c.Named(r.otherHost())
 				leader := c.Leader()
-				resp, err := c.Client().API.VM.MigrateVM(testContext(t), connect.NewRequest(&blixardv1.MigrateVMRequest{Name: "roamer", Node: target.Name}))
+				resp, err := c.Client().API.VM.MigrateVM(testContext(t), &blixardv1.MigrateVMRequest{Name: "roamer", Node: target.Name})
 				if err != nil {
 					t.Fatal(err)
 				}
-				id, reached := resp.Msg.GetStatus().GetMigration().GetId(), state(0)
+				id, reached := resp.GetStatus().GetMigration().GetId(), state(0)
 				for end := time.Now().Add(60 * time.Second); reached < at && time.Now().Before(end); {
 					v, _ := c.VM("roamer")
 					if v.GetMigration().GetId() != id {

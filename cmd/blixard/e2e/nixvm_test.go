@@ -14,8 +14,6 @@ import (
 	"testing"
 	"time"
 
-	"connectrpc.com/connect"
-
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -406,17 +404,17 @@ func TestTenFlakeVMsRecover(t *testing.T) {
 		c.Must("vm", "create", fmt.Sprint("vm", i), "--no-wait", "--on-host-loss", "replace", "--memory", "64", "--flake", ref)
 	}
 	all := func(is func(*logv1.VM, string) bool) error {
-		r, err := c.Client().API.VM.ListVMs(testContext(t), connect.NewRequest(&blixardv1.ListVMsRequest{}))
+		r, err := c.Client().API.VM.ListVMs(testContext(t), &blixardv1.ListVMsRequest{})
 		if err != nil {
 			return err
 		}
-		for _, listed := range r.Msg.Vms {
+		for _, listed := range r.Vms {
 			if v, node := c.VM(listed.Name); !is(v, node) {
 				return fmt.Errorf("%s is %s on %q: %s", v.Name, recordPhase(v), node, v.GetStatus().GetMessage())
 			}
 		}
-		if len(r.Msg.Vms) != vms {
-			return fmt.Errorf("%d VMs", len(r.Msg.Vms))
+		if len(r.Vms) != vms {
+			return fmt.Errorf("%d VMs", len(r.Vms))
 		}
 		return nil
 	}

@@ -10,8 +10,6 @@ import (
 	"testing"
 	"time"
 
-	"connectrpc.com/connect"
-
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -181,10 +179,10 @@ func TestRestoreKeepsDisksOfUnknownHosts(t *testing.T) {
 	c.Must("cluster", "restore", "-y", file)
 	late.Start().Await()
 	rejoin := &blixardv1.RejoinClusterRequest{Server: c.Node(1).Addr}
-	if r, err := c.Node(2).Local().API.Cluster.RejoinCluster(testContext(t), connect.NewRequest(rejoin)); err != nil || r.Msg.GetStatus().GetNode() != "n2" {
+	if r, err := c.Node(2).Local().API.Cluster.RejoinCluster(testContext(t), rejoin); err != nil || r.GetStatus().GetNode() != "n2" {
 		t.Errorf("a host that the backup knows: %v, %v", r, err)
 	}
-	_, err := late.Local().API.Cluster.RejoinCluster(testContext(t), connect.NewRequest(rejoin))
+	_, err := late.Local().API.Cluster.RejoinCluster(testContext(t), rejoin)
 	if detail, _ := apierr.Refused(err); !strings.Contains(detail.GetAdvice(), "delete blixard.db") {
 		t.Errorf("rejoin: %v, %v", err, detail)
 	}
@@ -194,15 +192,15 @@ func TestRestoreKeepsDisksOfUnknownHosts(t *testing.T) {
 	}
 	late.Start().Join(c.Node(1))
 	c.Eventually(90*time.Second, "the directory of the VM is left behind", func() error {
-		r, err := c.Client().API.Disk.ListLeftDisks(testContext(t), connect.NewRequest(&blixardv1.ListLeftDisksRequest{}))
+		r, err := c.Client().API.Disk.ListLeftDisks(testContext(t), &blixardv1.ListLeftDisksRequest{})
 		if err != nil {
 			return err
 		}
-		for _, d := range r.Msg.GetDisks() {
+		for _, d := range r.GetDisks() {
 			if data, err := os.ReadFile(filepath.Join(d.GetPath(), "data")); err == nil && string(data) == "content\n" && d.GetVm() == "web" {
 				return nil
 			}
 		}
-		return fmt.Errorf("left behind: %v", r.Msg.GetDisks())
+		return fmt.Errorf("left behind: %v", r.GetDisks())
 	})
 }

@@ -11,8 +11,6 @@ import (
 	"strconv"
 	"strings"
 
-	"connectrpc.com/connect"
-
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/client"
 	"github.com/blixard/blixard/rpc/mtls"
@@ -56,11 +54,11 @@ func keepAlive(ctx context.Context, c *client.Client, app string, count int) err
 			}
 		}
 		for range count - alive {
-			vm, err := c.API.VM.CreateVM(ctx, connect.NewRequest(&blixardv1.CreateVMRequest{NamePrefix: app + "-", Labels: labels, Spec: spec}))
+			vm, err := c.API.VM.CreateVM(ctx, &blixardv1.CreateVMRequest{NamePrefix: app + "-", Labels: labels, Spec: spec})
 			if err != nil {
 				return err
 			}
-			revision = vm.Msg.Revision - 1 // wait until the cache has the VM
+			revision = vm.Revision - 1 // wait until the cache has the VM
 		}
 	}
 }

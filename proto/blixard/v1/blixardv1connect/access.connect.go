@@ -67,27 +67,27 @@ const (
 type AccessServiceClient interface {
 	// CreateToken creates an invitation or an API token. Only this answer contains the secret, so a
 	// repeated call creates another token.
-	CreateToken(context.Context, *connect.Request[v1.CreateTokenRequest]) (*connect.Response[v1.Token], error)
+	CreateToken(context.Context, *v1.CreateTokenRequest) (*v1.Token, error)
 	// ListTokens returns the tokens that can still be used, at most 1000.
-	ListTokens(context.Context, *connect.Request[v1.ListTokensRequest]) (*connect.Response[v1.ListTokensResponse], error)
+	ListTokens(context.Context, *v1.ListTokensRequest) (*v1.ListTokensResponse, error)
 	// DeleteToken revokes a token.
-	DeleteToken(context.Context, *connect.Request[v1.DeleteTokenRequest]) (*connect.Response[v1.Token], error)
+	DeleteToken(context.Context, *v1.DeleteTokenRequest) (*v1.Token, error)
 	// Login spends the invitation in the Authorization header for the key of the client's TLS
 	// certificate, which may be self-signed. The same key can repeat the call.
-	Login(context.Context, *connect.Request[v1.LoginRequest]) (*connect.Response[v1.LoginResponse], error)
+	Login(context.Context, *v1.LoginRequest) (*v1.LoginResponse, error)
 	// ListUsers returns all users, at most 10000.
-	ListUsers(context.Context, *connect.Request[v1.ListUsersRequest]) (*connect.Response[v1.ListUsersResponse], error)
+	ListUsers(context.Context, *v1.ListUsersRequest) (*v1.ListUsersResponse, error)
 	// SetUserRole changes the role of a user, or gives one to local users of a node.
-	SetUserRole(context.Context, *connect.Request[v1.SetUserRoleRequest]) (*connect.Response[v1.User], error)
+	SetUserRole(context.Context, *v1.SetUserRoleRequest) (*v1.User, error)
 	// DeleteUser removes a user, and revokes the tokens that the user has created.
-	DeleteUser(context.Context, *connect.Request[v1.DeleteUserRequest]) (*connect.Response[v1.User], error)
+	DeleteUser(context.Context, *v1.DeleteUserRequest) (*v1.User, error)
 	// CheckAccess returns who the caller is, and whether the caller has a right.
-	CheckAccess(context.Context, *connect.Request[v1.CheckAccessRequest]) (*connect.Response[v1.CheckAccessResponse], error)
+	CheckAccess(context.Context, *v1.CheckAccessRequest) (*v1.CheckAccessResponse, error)
 	// GetAuthority returns the certificate of the cluster's CA.
-	GetAuthority(context.Context, *connect.Request[v1.GetAuthorityRequest]) (*connect.Response[v1.Authority], error)
+	GetAuthority(context.Context, *v1.GetAuthorityRequest) (*v1.Authority, error)
 	// ReplaceAuthority gives the cluster another CA, and revokes all tokens. Nodes renew their
 	// certificates. Clients need the certificate of the new CA.
-	ReplaceAuthority(context.Context, *connect.Request[v1.ReplaceAuthorityRequest]) (*connect.Response[v1.Authority], error)
+	ReplaceAuthority(context.Context, *v1.ReplaceAuthorityRequest) (*v1.Authority, error)
 }
 
 // NewAccessServiceClient constructs a client for the blixard.v1.AccessService service. By default,
@@ -183,80 +183,120 @@ type accessServiceClient struct {
 }
 
 // CreateToken calls blixard.v1.AccessService.CreateToken.
-func (c *accessServiceClient) CreateToken(ctx context.Context, req *connect.Request[v1.CreateTokenRequest]) (*connect.Response[v1.Token], error) {
-	return c.createToken.CallUnary(ctx, req)
+func (c *accessServiceClient) CreateToken(ctx context.Context, req *v1.CreateTokenRequest) (*v1.Token, error) {
+	response, err := c.createToken.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ListTokens calls blixard.v1.AccessService.ListTokens.
-func (c *accessServiceClient) ListTokens(ctx context.Context, req *connect.Request[v1.ListTokensRequest]) (*connect.Response[v1.ListTokensResponse], error) {
-	return c.listTokens.CallUnary(ctx, req)
+func (c *accessServiceClient) ListTokens(ctx context.Context, req *v1.ListTokensRequest) (*v1.ListTokensResponse, error) {
+	response, err := c.listTokens.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // DeleteToken calls blixard.v1.AccessService.DeleteToken.
-func (c *accessServiceClient) DeleteToken(ctx context.Context, req *connect.Request[v1.DeleteTokenRequest]) (*connect.Response[v1.Token], error) {
-	return c.deleteToken.CallUnary(ctx, req)
+func (c *accessServiceClient) DeleteToken(ctx context.Context, req *v1.DeleteTokenRequest) (*v1.Token, error) {
+	response, err := c.deleteToken.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // Login calls blixard.v1.AccessService.Login.
-func (c *accessServiceClient) Login(ctx context.Context, req *connect.Request[v1.LoginRequest]) (*connect.Response[v1.LoginResponse], error) {
-	return c.login.CallUnary(ctx, req)
+func (c *accessServiceClient) Login(ctx context.Context, req *v1.LoginRequest) (*v1.LoginResponse, error) {
+	response, err := c.login.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ListUsers calls blixard.v1.AccessService.ListUsers.
-func (c *accessServiceClient) ListUsers(ctx context.Context, req *connect.Request[v1.ListUsersRequest]) (*connect.Response[v1.ListUsersResponse], error) {
-	return c.listUsers.CallUnary(ctx, req)
+func (c *accessServiceClient) ListUsers(ctx context.Context, req *v1.ListUsersRequest) (*v1.ListUsersResponse, error) {
+	response, err := c.listUsers.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // SetUserRole calls blixard.v1.AccessService.SetUserRole.
-func (c *accessServiceClient) SetUserRole(ctx context.Context, req *connect.Request[v1.SetUserRoleRequest]) (*connect.Response[v1.User], error) {
-	return c.setUserRole.CallUnary(ctx, req)
+func (c *accessServiceClient) SetUserRole(ctx context.Context, req *v1.SetUserRoleRequest) (*v1.User, error) {
+	response, err := c.setUserRole.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // DeleteUser calls blixard.v1.AccessService.DeleteUser.
-func (c *accessServiceClient) DeleteUser(ctx context.Context, req *connect.Request[v1.DeleteUserRequest]) (*connect.Response[v1.User], error) {
-	return c.deleteUser.CallUnary(ctx, req)
+func (c *accessServiceClient) DeleteUser(ctx context.Context, req *v1.DeleteUserRequest) (*v1.User, error) {
+	response, err := c.deleteUser.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // CheckAccess calls blixard.v1.AccessService.CheckAccess.
-func (c *accessServiceClient) CheckAccess(ctx context.Context, req *connect.Request[v1.CheckAccessRequest]) (*connect.Response[v1.CheckAccessResponse], error) {
-	return c.checkAccess.CallUnary(ctx, req)
+func (c *accessServiceClient) CheckAccess(ctx context.Context, req *v1.CheckAccessRequest) (*v1.CheckAccessResponse, error) {
+	response, err := c.checkAccess.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // GetAuthority calls blixard.v1.AccessService.GetAuthority.
-func (c *accessServiceClient) GetAuthority(ctx context.Context, req *connect.Request[v1.GetAuthorityRequest]) (*connect.Response[v1.Authority], error) {
-	return c.getAuthority.CallUnary(ctx, req)
+func (c *accessServiceClient) GetAuthority(ctx context.Context, req *v1.GetAuthorityRequest) (*v1.Authority, error) {
+	response, err := c.getAuthority.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ReplaceAuthority calls blixard.v1.AccessService.ReplaceAuthority.
-func (c *accessServiceClient) ReplaceAuthority(ctx context.Context, req *connect.Request[v1.ReplaceAuthorityRequest]) (*connect.Response[v1.Authority], error) {
-	return c.replaceAuthority.CallUnary(ctx, req)
+func (c *accessServiceClient) ReplaceAuthority(ctx context.Context, req *v1.ReplaceAuthorityRequest) (*v1.Authority, error) {
+	response, err := c.replaceAuthority.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // AccessServiceHandler is an implementation of the blixard.v1.AccessService service.
 type AccessServiceHandler interface {
 	// CreateToken creates an invitation or an API token. Only this answer contains the secret, so a
 	// repeated call creates another token.
-	CreateToken(context.Context, *connect.Request[v1.CreateTokenRequest]) (*connect.Response[v1.Token], error)
+	CreateToken(context.Context, *v1.CreateTokenRequest) (*v1.Token, error)
 	// ListTokens returns the tokens that can still be used, at most 1000.
-	ListTokens(context.Context, *connect.Request[v1.ListTokensRequest]) (*connect.Response[v1.ListTokensResponse], error)
+	ListTokens(context.Context, *v1.ListTokensRequest) (*v1.ListTokensResponse, error)
 	// DeleteToken revokes a token.
-	DeleteToken(context.Context, *connect.Request[v1.DeleteTokenRequest]) (*connect.Response[v1.Token], error)
+	DeleteToken(context.Context, *v1.DeleteTokenRequest) (*v1.Token, error)
 	// Login spends the invitation in the Authorization header for the key of the client's TLS
 	// certificate, which may be self-signed. The same key can repeat the call.
-	Login(context.Context, *connect.Request[v1.LoginRequest]) (*connect.Response[v1.LoginResponse], error)
+	Login(context.Context, *v1.LoginRequest) (*v1.LoginResponse, error)
 	// ListUsers returns all users, at most 10000.
-	ListUsers(context.Context, *connect.Request[v1.ListUsersRequest]) (*connect.Response[v1.ListUsersResponse], error)
+	ListUsers(context.Context, *v1.ListUsersRequest) (*v1.ListUsersResponse, error)
 	// SetUserRole changes the role of a user, or gives one to local users of a node.
-	SetUserRole(context.Context, *connect.Request[v1.SetUserRoleRequest]) (*connect.Response[v1.User], error)
+	SetUserRole(context.Context, *v1.SetUserRoleRequest) (*v1.User, error)
 	// DeleteUser removes a user, and revokes the tokens that the user has created.
-	DeleteUser(context.Context, *connect.Request[v1.DeleteUserRequest]) (*connect.Response[v1.User], error)
+	DeleteUser(context.Context, *v1.DeleteUserRequest) (*v1.User, error)
 	// CheckAccess returns who the caller is, and whether the caller has a right.
-	CheckAccess(context.Context, *connect.Request[v1.CheckAccessRequest]) (*connect.Response[v1.CheckAccessResponse], error)
+	CheckAccess(context.Context, *v1.CheckAccessRequest) (*v1.CheckAccessResponse, error)
 	// GetAuthority returns the certificate of the cluster's CA.
-	GetAuthority(context.Context, *connect.Request[v1.GetAuthorityRequest]) (*connect.Response[v1.Authority], error)
+	GetAuthority(context.Context, *v1.GetAuthorityRequest) (*v1.Authority, error)
 	// ReplaceAuthority gives the cluster another CA, and revokes all tokens. Nodes renew their
 	// certificates. Clients need the certificate of the new CA.
-	ReplaceAuthority(context.Context, *connect.Request[v1.ReplaceAuthorityRequest]) (*connect.Response[v1.Authority], error)
+	ReplaceAuthority(context.Context, *v1.ReplaceAuthorityRequest) (*v1.Authority, error)
 }
 
 // NewAccessServiceHandler builds an HTTP handler from the service implementation. It returns the
@@ -266,65 +306,65 @@ type AccessServiceHandler interface {
 // and JSON codecs. They also support gzip compression.
 func NewAccessServiceHandler(svc AccessServiceHandler, opts ...connect.HandlerOption) (string, http.Handler) {
 	accessServiceMethods := v1.File_blixard_v1_access_proto.Services().ByName("AccessService").Methods()
-	accessServiceCreateTokenHandler := connect.NewUnaryHandler(
+	accessServiceCreateTokenHandler := connect.NewUnaryHandlerSimple(
 		AccessServiceCreateTokenProcedure,
 		svc.CreateToken,
 		connect.WithSchema(accessServiceMethods.ByName("CreateToken")),
 		connect.WithHandlerOptions(opts...),
 	)
-	accessServiceListTokensHandler := connect.NewUnaryHandler(
+	accessServiceListTokensHandler := connect.NewUnaryHandlerSimple(
 		AccessServiceListTokensProcedure,
 		svc.ListTokens,
 		connect.WithSchema(accessServiceMethods.ByName("ListTokens")),
 		connect.WithIdempotency(connect.IdempotencyNoSideEffects),
 		connect.WithHandlerOptions(opts...),
 	)
-	accessServiceDeleteTokenHandler := connect.NewUnaryHandler(
+	accessServiceDeleteTokenHandler := connect.NewUnaryHandlerSimple(
 		AccessServiceDeleteTokenProcedure,
 		svc.DeleteToken,
 		connect.WithSchema(accessServiceMethods.ByName("DeleteToken")),
 		connect.WithHandlerOptions(opts...),
 	)
-	accessServiceLoginHandler := connect.NewUnaryHandler(
+	accessServiceLoginHandler := connect.NewUnaryHandlerSimple(
 		AccessServiceLoginProcedure,
 		svc.Login,
 		connect.WithSchema(accessServiceMethods.ByName("Login")),
 		connect.WithHandlerOptions(opts...),
 	)
-	accessServiceListUsersHandler := connect.NewUnaryHandler(
+	accessServiceListUsersHandler := connect.NewUnaryHandlerSimple(
 		AccessServiceListUsersProcedure,
 		svc.ListUsers,
 		connect.WithSchema(accessServiceMethods.ByName("ListUsers")),
 		connect.WithIdempotency(connect.IdempotencyNoSideEffects),
 		connect.WithHandlerOptions(opts...),
 	)
-	accessServiceSetUserRoleHandler := connect.NewUnaryHandler(
+	accessServiceSetUserRoleHandler := connect.NewUnaryHandlerSimple(
 		AccessServiceSetUserRoleProcedure,
 		svc.SetUserRole,
 		connect.WithSchema(accessServiceMethods.ByName("SetUserRole")),
 		connect.WithHandlerOptions(opts...),
 	)
-	accessServiceDeleteUserHandler := connect.NewUnaryHandler(
+	accessServiceDeleteUserHandler := connect.NewUnaryHandlerSimple(
 		AccessServiceDeleteUserProcedure,
 		svc.DeleteUser,
 		connect.WithSchema(accessServiceMethods.ByName("DeleteUser")),
 		connect.WithHandlerOptions(opts...),
 	)
-	accessServiceCheckAccessHandler := connect.NewUnaryHandler(
+	accessServiceCheckAccessHandler := connect.NewUnaryHandlerSimple(
 		AccessServiceCheckAccessProcedure,
 		svc.CheckAccess,
 		connect.WithSchema(accessServiceMethods.ByName("CheckAccess")),
 		connect.WithIdempotency(connect.IdempotencyNoSideEffects),
 		connect.WithHandlerOptions(opts...),
 	)
-	accessServiceGetAuthorityHandler := connect.NewUnaryHandler(
+	accessServiceGetAuthorityHandler := connect.NewUnaryHandlerSimple(
 		AccessServiceGetAuthorityProcedure,
 		svc.GetAuthority,
 		connect.WithSchema(accessServiceMethods.ByName("GetAuthority")),
 		connect.WithIdempotency(connect.IdempotencyNoSideEffects),
 		connect.WithHandlerOptions(opts...),
 	)
-	accessServiceReplaceAuthorityHandler := connect.NewUnaryHandler(
+	accessServiceReplaceAuthorityHandler := connect.NewUnaryHandlerSimple(
 		AccessServiceReplaceAuthorityProcedure,
 		svc.ReplaceAuthority,
 		connect.WithSchema(accessServiceMethods.ByName("ReplaceAuthority")),
@@ -361,42 +401,42 @@ func NewAccessServiceHandler(svc AccessServiceHandler, opts ...connect.HandlerOp
 // UnimplementedAccessServiceHandler returns CodeUnimplemented from all methods.
 type UnimplementedAccessServiceHandler struct{}
 
-func (UnimplementedAccessServiceHandler) CreateToken(context.Context, *connect.Request[v1.CreateTokenRequest]) (*connect.Response[v1.Token], error) {
+func (UnimplementedAccessServiceHandler) CreateToken(context.Context, *v1.CreateTokenRequest) (*v1.Token, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.AccessService.CreateToken is not implemented"))
 }
 
-func (UnimplementedAccessServiceHandler) ListTokens(context.Context, *connect.Request[v1.ListTokensRequest]) (*connect.Response[v1.ListTokensResponse], error) {
+func (UnimplementedAccessServiceHandler) ListTokens(context.Context, *v1.ListTokensRequest) (*v1.ListTokensResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.AccessService.ListTokens is not implemented"))
 }
 
-func (UnimplementedAccessServiceHandler) DeleteToken(context.Context, *connect.Request[v1.DeleteTokenRequest]) (*connect.Response[v1.Token], error) {
+func (UnimplementedAccessServiceHandler) DeleteToken(context.Context, *v1.DeleteTokenRequest) (*v1.Token, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.AccessService.DeleteToken is not implemented"))
 }
 
-func (UnimplementedAccessServiceHandler) Login(context.Context, *connect.Request[v1.LoginRequest]) (*connect.Response[v1.LoginResponse], error) {
+func (UnimplementedAccessServiceHandler) Login(context.Context, *v1.LoginRequest) (*v1.LoginResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.AccessService.Login is not implemented"))
 }
 
-func (UnimplementedAccessServiceHandler) ListUsers(context.Context, *connect.Request[v1.ListUsersRequest]) (*connect.Response[v1.ListUsersResponse], error) {
+func (UnimplementedAccessServiceHandler) ListUsers(context.Context, *v1.ListUsersRequest) (*v1.ListUsersResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.AccessService.ListUsers is not implemented"))
 }
 
-func (UnimplementedAccessServiceHandler) SetUserRole(context.Context, *connect.Request[v1.SetUserRoleRequest]) (*connect.Response[v1.User], error) {
+func (UnimplementedAccessServiceHandler) SetUserRole(context.Context, *v1.SetUserRoleRequest) (*v1.User, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.AccessService.SetUserRole is not implemented"))
 }
 
-func (UnimplementedAccessServiceHandler) DeleteUser(context.Context, *connect.Request[v1.DeleteUserRequest]) (*connect.Response[v1.User], error) {
+func (UnimplementedAccessServiceHandler) DeleteUser(context.Context, *v1.DeleteUserRequest) (*v1.User, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.AccessService.DeleteUser is not implemented"))
 }
 
-func (UnimplementedAccessServiceHandler) CheckAccess(context.Context, *connect.Request[v1.CheckAccessRequest]) (*connect.Response[v1.CheckAccessResponse], error) {
+func (UnimplementedAccessServiceHandler) CheckAccess(context.Context, *v1.CheckAccessRequest) (*v1.CheckAccessResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.AccessService.CheckAccess is not implemented"))
 }
 
-func (UnimplementedAccessServiceHandler) GetAuthority(context.Context, *connect.Request[v1.GetAuthorityRequest]) (*connect.Response[v1.Authority], error) {
+func (UnimplementedAccessServiceHandler) GetAuthority(context.Context, *v1.GetAuthorityRequest) (*v1.Authority, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.AccessService.GetAuthority is not implemented"))
 }
 
-func (UnimplementedAccessServiceHandler) ReplaceAuthority(context.Context, *connect.Request[v1.ReplaceAuthorityRequest]) (*connect.Response[v1.Authority], error) {
+func (UnimplementedAccessServiceHandler) ReplaceAuthority(context.Context, *v1.ReplaceAuthorityRequest) (*v1.Authority, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.AccessService.ReplaceAuthority is not implemented"))
 }

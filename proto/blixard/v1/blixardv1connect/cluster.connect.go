@@ -75,39 +75,39 @@ const (
 // ClusterServiceClient is a client for the blixard.v1.ClusterService service.
 type ClusterServiceClient interface {
 	// GetCluster returns the called node's view of its cluster. It needs no quorum.
-	GetCluster(context.Context, *connect.Request[v1.GetClusterRequest]) (*connect.Response[v1.Cluster], error)
+	GetCluster(context.Context, *v1.GetClusterRequest) (*v1.Cluster, error)
 	// GetRevision returns the newest revision that the called server has applied. Request ids
 	// begin with such a revision.
-	GetRevision(context.Context, *connect.Request[v1.GetRevisionRequest]) (*connect.Response[v1.GetRevisionResponse], error)
+	GetRevision(context.Context, *v1.GetRevisionRequest) (*v1.GetRevisionResponse, error)
 	// CreateCluster makes the called node the only member of a new cluster.
-	CreateCluster(context.Context, *connect.Request[v1.CreateClusterRequest]) (*connect.Response[v1.Cluster], error)
+	CreateCluster(context.Context, *v1.CreateClusterRequest) (*v1.Cluster, error)
 	// JoinCluster makes the called node a member of an existing cluster.
-	JoinCluster(context.Context, *connect.Request[v1.JoinClusterRequest]) (*connect.Response[v1.Cluster], error)
+	JoinCluster(context.Context, *v1.JoinClusterRequest) (*v1.Cluster, error)
 	// RemoveNode removes a node from the cluster. FAILED_PRECONDITION: VMs may still run on the
 	// node, or it is the last server.
-	RemoveNode(context.Context, *connect.Request[v1.RemoveNodeRequest]) (*connect.Response[v1.Node], error)
+	RemoveNode(context.Context, *v1.RemoveNodeRequest) (*v1.Node, error)
 	// GetSettings returns the settings as the called server has applied them. It needs no quorum.
-	GetSettings(context.Context, *connect.Request[v1.GetSettingsRequest]) (*connect.Response[v1.Settings], error)
+	GetSettings(context.Context, *v1.GetSettingsRequest) (*v1.Settings, error)
 	// UpdateSettings changes the settings that are set in the request. VMs keep running. A
 	// shorter lease applies to a VM as soon as its host has confirmed it.
-	UpdateSettings(context.Context, *connect.Request[v1.UpdateSettingsRequest]) (*connect.Response[v1.Settings], error)
+	UpdateSettings(context.Context, *v1.UpdateSettingsRequest) (*v1.Settings, error)
 	// GetPins returns where new NixOS VMs get their flake inputs.
-	GetPins(context.Context, *connect.Request[v1.GetPinsRequest]) (*connect.Response[v1.Pins], error)
+	GetPins(context.Context, *v1.GetPinsRequest) (*v1.Pins, error)
 	// SetPins replaces the pins. Existing VMs keep theirs until they are updated, or built with
 	// refresh.
-	SetPins(context.Context, *connect.Request[v1.SetPinsRequest]) (*connect.Response[v1.Pins], error)
+	SetPins(context.Context, *v1.SetPinsRequest) (*v1.Pins, error)
 	// BackupCluster streams a file with the state of the cluster, without disks and images.
-	BackupCluster(context.Context, *connect.Request[v1.BackupClusterRequest]) (*connect.ServerStreamForClient[v1.BackupClusterResponse], error)
+	BackupCluster(context.Context, *v1.BackupClusterRequest) (*connect.ServerStreamForClient[v1.BackupClusterResponse], error)
 	// RestoreCluster makes the called node the first server of the cluster in a backup.
 	// FAILED_PRECONDITION: another server of the old cluster responds.
-	RestoreCluster(context.Context) *connect.ClientStreamForClient[v1.RestoreClusterRequest, v1.RestoreClusterResponse]
+	RestoreCluster(context.Context) (*connect.ClientStreamForClientSimple[v1.RestoreClusterRequest, v1.RestoreClusterResponse], error)
 	// RejoinCluster makes the called node, which was in the old cluster, a member of the restored
 	// one. The files of its VMs are kept.
-	RejoinCluster(context.Context, *connect.Request[v1.RejoinClusterRequest]) (*connect.Response[v1.Cluster], error)
+	RejoinCluster(context.Context, *v1.RejoinClusterRequest) (*v1.Cluster, error)
 	// ConfirmClusterOff records that the machines of the old cluster are off, except those that
 	// respond. The VMs of a restored cluster then start at once. FAILED_PRECONDITION: a machine
 	// responds that has not rejoined.
-	ConfirmClusterOff(context.Context, *connect.Request[v1.ConfirmClusterOffRequest]) (*connect.Response[v1.ConfirmClusterOffResponse], error)
+	ConfirmClusterOff(context.Context, *v1.ConfirmClusterOffRequest) (*v1.ConfirmClusterOffResponse, error)
 }
 
 // NewClusterServiceClient constructs a client for the blixard.v1.ClusterService service. By
@@ -225,106 +225,150 @@ type clusterServiceClient struct {
 }
 
 // GetCluster calls blixard.v1.ClusterService.GetCluster.
-func (c *clusterServiceClient) GetCluster(ctx context.Context, req *connect.Request[v1.GetClusterRequest]) (*connect.Response[v1.Cluster], error) {
-	return c.getCluster.CallUnary(ctx, req)
+func (c *clusterServiceClient) GetCluster(ctx context.Context, req *v1.GetClusterRequest) (*v1.Cluster, error) {
+	response, err := c.getCluster.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // GetRevision calls blixard.v1.ClusterService.GetRevision.
-func (c *clusterServiceClient) GetRevision(ctx context.Context, req *connect.Request[v1.GetRevisionRequest]) (*connect.Response[v1.GetRevisionResponse], error) {
-	return c.getRevision.CallUnary(ctx, req)
+func (c *clusterServiceClient) GetRevision(ctx context.Context, req *v1.GetRevisionRequest) (*v1.GetRevisionResponse, error) {
+	response, err := c.getRevision.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // CreateCluster calls blixard.v1.ClusterService.CreateCluster.
-func (c *clusterServiceClient) CreateCluster(ctx context.Context, req *connect.Request[v1.CreateClusterRequest]) (*connect.Response[v1.Cluster], error) {
-	return c.createCluster.CallUnary(ctx, req)
+func (c *clusterServiceClient) CreateCluster(ctx context.Context, req *v1.CreateClusterRequest) (*v1.Cluster, error) {
+	response, err := c.createCluster.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // JoinCluster calls blixard.v1.ClusterService.JoinCluster.
-func (c *clusterServiceClient) JoinCluster(ctx context.Context, req *connect.Request[v1.JoinClusterRequest]) (*connect.Response[v1.Cluster], error) {
-	return c.joinCluster.CallUnary(ctx, req)
+func (c *clusterServiceClient) JoinCluster(ctx context.Context, req *v1.JoinClusterRequest) (*v1.Cluster, error) {
+	response, err := c.joinCluster.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // RemoveNode calls blixard.v1.ClusterService.RemoveNode.
-func (c *clusterServiceClient) RemoveNode(ctx context.Context, req *connect.Request[v1.RemoveNodeRequest]) (*connect.Response[v1.Node], error) {
-	return c.removeNode.CallUnary(ctx, req)
+func (c *clusterServiceClient) RemoveNode(ctx context.Context, req *v1.RemoveNodeRequest) (*v1.Node, error) {
+	response, err := c.removeNode.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // GetSettings calls blixard.v1.ClusterService.GetSettings.
-func (c *clusterServiceClient) GetSettings(ctx context.Context, req *connect.Request[v1.GetSettingsRequest]) (*connect.Response[v1.Settings], error) {
-	return c.getSettings.CallUnary(ctx, req)
+func (c *clusterServiceClient) GetSettings(ctx context.Context, req *v1.GetSettingsRequest) (*v1.Settings, error) {
+	response, err := c.getSettings.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // UpdateSettings calls blixard.v1.ClusterService.UpdateSettings.
-func (c *clusterServiceClient) UpdateSettings(ctx context.Context, req *connect.Request[v1.UpdateSettingsRequest]) (*connect.Response[v1.Settings], error) {
-	return c.updateSettings.CallUnary(ctx, req)
+func (c *clusterServiceClient) UpdateSettings(ctx context.Context, req *v1.UpdateSettingsRequest) (*v1.Settings, error) {
+	response, err := c.updateSettings.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // GetPins calls blixard.v1.ClusterService.GetPins.
-func (c *clusterServiceClient) GetPins(ctx context.Context, req *connect.Request[v1.GetPinsRequest]) (*connect.Response[v1.Pins], error) {
-	return c.getPins.CallUnary(ctx, req)
+func (c *clusterServiceClient) GetPins(ctx context.Context, req *v1.GetPinsRequest) (*v1.Pins, error) {
+	response, err := c.getPins.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // SetPins calls blixard.v1.ClusterService.SetPins.
-func (c *clusterServiceClient) SetPins(ctx context.Context, req *connect.Request[v1.SetPinsRequest]) (*connect.Response[v1.Pins], error) {
-	return c.setPins.CallUnary(ctx, req)
+func (c *clusterServiceClient) SetPins(ctx context.Context, req *v1.SetPinsRequest) (*v1.Pins, error) {
+	response, err := c.setPins.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // BackupCluster calls blixard.v1.ClusterService.BackupCluster.
-func (c *clusterServiceClient) BackupCluster(ctx context.Context, req *connect.Request[v1.BackupClusterRequest]) (*connect.ServerStreamForClient[v1.BackupClusterResponse], error) {
-	return c.backupCluster.CallServerStream(ctx, req)
+func (c *clusterServiceClient) BackupCluster(ctx context.Context, req *v1.BackupClusterRequest) (*connect.ServerStreamForClient[v1.BackupClusterResponse], error) {
+	return c.backupCluster.CallServerStream(ctx, connect.NewRequest(req))
 }
 
 // RestoreCluster calls blixard.v1.ClusterService.RestoreCluster.
-func (c *clusterServiceClient) RestoreCluster(ctx context.Context) *connect.ClientStreamForClient[v1.RestoreClusterRequest, v1.RestoreClusterResponse] {
-	return c.restoreCluster.CallClientStream(ctx)
+func (c *clusterServiceClient) RestoreCluster(ctx context.Context) (*connect.ClientStreamForClientSimple[v1.RestoreClusterRequest, v1.RestoreClusterResponse], error) {
+	return c.restoreCluster.CallClientStreamSimple(ctx)
 }
 
 // RejoinCluster calls blixard.v1.ClusterService.RejoinCluster.
-func (c *clusterServiceClient) RejoinCluster(ctx context.Context, req *connect.Request[v1.RejoinClusterRequest]) (*connect.Response[v1.Cluster], error) {
-	return c.rejoinCluster.CallUnary(ctx, req)
+func (c *clusterServiceClient) RejoinCluster(ctx context.Context, req *v1.RejoinClusterRequest) (*v1.Cluster, error) {
+	response, err := c.rejoinCluster.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ConfirmClusterOff calls blixard.v1.ClusterService.ConfirmClusterOff.
-func (c *clusterServiceClient) ConfirmClusterOff(ctx context.Context, req *connect.Request[v1.ConfirmClusterOffRequest]) (*connect.Response[v1.ConfirmClusterOffResponse], error) {
-	return c.confirmClusterOff.CallUnary(ctx, req)
+func (c *clusterServiceClient) ConfirmClusterOff(ctx context.Context, req *v1.ConfirmClusterOffRequest) (*v1.ConfirmClusterOffResponse, error) {
+	response, err := c.confirmClusterOff.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ClusterServiceHandler is an implementation of the blixard.v1.ClusterService service.
 type ClusterServiceHandler interface {
 	// GetCluster returns the called node's view of its cluster. It needs no quorum.
-	GetCluster(context.Context, *connect.Request[v1.GetClusterRequest]) (*connect.Response[v1.Cluster], error)
+	GetCluster(context.Context, *v1.GetClusterRequest) (*v1.Cluster, error)
 	// GetRevision returns the newest revision that the called server has applied. Request ids
 	// begin with such a revision.
-	GetRevision(context.Context, *connect.Request[v1.GetRevisionRequest]) (*connect.Response[v1.GetRevisionResponse], error)
+	GetRevision(context.Context, *v1.GetRevisionRequest) (*v1.GetRevisionResponse, error)
 	// CreateCluster makes the called node the only member of a new cluster.
-	CreateCluster(context.Context, *connect.Request[v1.CreateClusterRequest]) (*connect.Response[v1.Cluster], error)
+	CreateCluster(context.Context, *v1.CreateClusterRequest) (*v1.Cluster, error)
 	// JoinCluster makes the called node a member of an existing cluster.
-	JoinCluster(context.Context, *connect.Request[v1.JoinClusterRequest]) (*connect.Response[v1.Cluster], error)
+	JoinCluster(context.Context, *v1.JoinClusterRequest) (*v1.Cluster, error)
 	// RemoveNode removes a node from the cluster. FAILED_PRECONDITION: VMs may still run on the
 	// node, or it is the last server.
-	RemoveNode(context.Context, *connect.Request[v1.RemoveNodeRequest]) (*connect.Response[v1.Node], error)
+	RemoveNode(context.Context, *v1.RemoveNodeRequest) (*v1.Node, error)
 	// GetSettings returns the settings as the called server has applied them. It needs no quorum.
-	GetSettings(context.Context, *connect.Request[v1.GetSettingsRequest]) (*connect.Response[v1.Settings], error)
+	GetSettings(context.Context, *v1.GetSettingsRequest) (*v1.Settings, error)
 	// UpdateSettings changes the settings that are set in the request. VMs keep running. A
 	// shorter lease applies to a VM as soon as its host has confirmed it.
-	UpdateSettings(context.Context, *connect.Request[v1.UpdateSettingsRequest]) (*connect.Response[v1.Settings], error)
+	UpdateSettings(context.Context, *v1.UpdateSettingsRequest) (*v1.Settings, error)
 	// GetPins returns where new NixOS VMs get their flake inputs.
-	GetPins(context.Context, *connect.Request[v1.GetPinsRequest]) (*connect.Response[v1.Pins], error)
+	GetPins(context.Context, *v1.GetPinsRequest) (*v1.Pins, error)
 	// SetPins replaces the pins. Existing VMs keep theirs until they are updated, or built with
 	// refresh.
-	SetPins(context.Context, *connect.Request[v1.SetPinsRequest]) (*connect.Response[v1.Pins], error)
+	SetPins(context.Context, *v1.SetPinsRequest) (*v1.Pins, error)
 	// BackupCluster streams a file with the state of the cluster, without disks and images.
-	BackupCluster(context.Context, *connect.Request[v1.BackupClusterRequest], *connect.ServerStream[v1.BackupClusterResponse]) error
+	BackupCluster(context.Context, *v1.BackupClusterRequest, *connect.ServerStream[v1.BackupClusterResponse]) error
 	// RestoreCluster makes the called node the first server of the cluster in a backup.
 	// FAILED_PRECONDITION: another server of the old cluster responds.
-	RestoreCluster(context.Context, *connect.ClientStream[v1.RestoreClusterRequest]) (*connect.Response[v1.RestoreClusterResponse], error)
+	RestoreCluster(context.Context, *connect.ClientStream[v1.RestoreClusterRequest]) (*v1.RestoreClusterResponse, error)
 	// RejoinCluster makes the called node, which was in the old cluster, a member of the restored
 	// one. The files of its VMs are kept.
-	RejoinCluster(context.Context, *connect.Request[v1.RejoinClusterRequest]) (*connect.Response[v1.Cluster], error)
+	RejoinCluster(context.Context, *v1.RejoinClusterRequest) (*v1.Cluster, error)
 	// ConfirmClusterOff records that the machines of the old cluster are off, except those that
 	// respond. The VMs of a restored cluster then start at once. FAILED_PRECONDITION: a machine
 	// responds that has not rejoined.
-	ConfirmClusterOff(context.Context, *connect.Request[v1.ConfirmClusterOffRequest]) (*connect.Response[v1.ConfirmClusterOffResponse], error)
+	ConfirmClusterOff(context.Context, *v1.ConfirmClusterOffRequest) (*v1.ConfirmClusterOffResponse, error)
 }
 
 // NewClusterServiceHandler builds an HTTP handler from the service implementation. It returns the
@@ -334,84 +378,84 @@ type ClusterServiceHandler interface {
 // and JSON codecs. They also support gzip compression.
 func NewClusterServiceHandler(svc ClusterServiceHandler, opts ...connect.HandlerOption) (string, http.Handler) {
 	clusterServiceMethods := v1.File_blixard_v1_cluster_proto.Services().ByName("ClusterService").Methods()
-	clusterServiceGetClusterHandler := connect.NewUnaryHandler(
+	clusterServiceGetClusterHandler := connect.NewUnaryHandlerSimple(
 		ClusterServiceGetClusterProcedure,
 		svc.GetCluster,
 		connect.WithSchema(clusterServiceMethods.ByName("GetCluster")),
 		connect.WithIdempotency(connect.IdempotencyNoSideEffects),
 		connect.WithHandlerOptions(opts...),
 	)
-	clusterServiceGetRevisionHandler := connect.NewUnaryHandler(
+	clusterServiceGetRevisionHandler := connect.NewUnaryHandlerSimple(
 		ClusterServiceGetRevisionProcedure,
 		svc.GetRevision,
 		connect.WithSchema(clusterServiceMethods.ByName("GetRevision")),
 		connect.WithIdempotency(connect.IdempotencyNoSideEffects),
 		connect.WithHandlerOptions(opts...),
 	)
-	clusterServiceCreateClusterHandler := connect.NewUnaryHandler(
+	clusterServiceCreateClusterHandler := connect.NewUnaryHandlerSimple(
 		ClusterServiceCreateClusterProcedure,
 		svc.CreateCluster,
 		connect.WithSchema(clusterServiceMethods.ByName("CreateCluster")),
 		connect.WithHandlerOptions(opts...),
 	)
-	clusterServiceJoinClusterHandler := connect.NewUnaryHandler(
+	clusterServiceJoinClusterHandler := connect.NewUnaryHandlerSimple(
 		ClusterServiceJoinClusterProcedure,
 		svc.JoinCluster,
 		connect.WithSchema(clusterServiceMethods.ByName("JoinCluster")),
 		connect.WithHandlerOptions(opts...),
 	)
-	clusterServiceRemoveNodeHandler := connect.NewUnaryHandler(
+	clusterServiceRemoveNodeHandler := connect.NewUnaryHandlerSimple(
 		ClusterServiceRemoveNodeProcedure,
 		svc.RemoveNode,
 		connect.WithSchema(clusterServiceMethods.ByName("RemoveNode")),
 		connect.WithHandlerOptions(opts...),
 	)
-	clusterServiceGetSettingsHandler := connect.NewUnaryHandler(
+	clusterServiceGetSettingsHandler := connect.NewUnaryHandlerSimple(
 		ClusterServiceGetSettingsProcedure,
 		svc.GetSettings,
 		connect.WithSchema(clusterServiceMethods.ByName("GetSettings")),
 		connect.WithIdempotency(connect.IdempotencyNoSideEffects),
 		connect.WithHandlerOptions(opts...),
 	)
-	clusterServiceUpdateSettingsHandler := connect.NewUnaryHandler(
+	clusterServiceUpdateSettingsHandler := connect.NewUnaryHandlerSimple(
 		ClusterServiceUpdateSettingsProcedure,
 		svc.UpdateSettings,
 		connect.WithSchema(clusterServiceMethods.ByName("UpdateSettings")),
 		connect.WithHandlerOptions(opts...),
 	)
-	clusterServiceGetPinsHandler := connect.NewUnaryHandler(
+	clusterServiceGetPinsHandler := connect.NewUnaryHandlerSimple(
 		ClusterServiceGetPinsProcedure,
 		svc.GetPins,
 		connect.WithSchema(clusterServiceMethods.ByName("GetPins")),
 		connect.WithIdempotency(connect.IdempotencyNoSideEffects),
 		connect.WithHandlerOptions(opts...),
 	)
-	clusterServiceSetPinsHandler := connect.NewUnaryHandler(
+	clusterServiceSetPinsHandler := connect.NewUnaryHandlerSimple(
 		ClusterServiceSetPinsProcedure,
 		svc.SetPins,
 		connect.WithSchema(clusterServiceMethods.ByName("SetPins")),
 		connect.WithHandlerOptions(opts...),
 	)
-	clusterServiceBackupClusterHandler := connect.NewServerStreamHandler(
+	clusterServiceBackupClusterHandler := connect.NewServerStreamHandlerSimple(
 		ClusterServiceBackupClusterProcedure,
 		svc.BackupCluster,
 		connect.WithSchema(clusterServiceMethods.ByName("BackupCluster")),
 		connect.WithIdempotency(connect.IdempotencyNoSideEffects),
 		connect.WithHandlerOptions(opts...),
 	)
-	clusterServiceRestoreClusterHandler := connect.NewClientStreamHandler(
+	clusterServiceRestoreClusterHandler := connect.NewClientStreamHandlerSimple(
 		ClusterServiceRestoreClusterProcedure,
 		svc.RestoreCluster,
 		connect.WithSchema(clusterServiceMethods.ByName("RestoreCluster")),
 		connect.WithHandlerOptions(opts...),
 	)
-	clusterServiceRejoinClusterHandler := connect.NewUnaryHandler(
+	clusterServiceRejoinClusterHandler := connect.NewUnaryHandlerSimple(
 		ClusterServiceRejoinClusterProcedure,
 		svc.RejoinCluster,
 		connect.WithSchema(clusterServiceMethods.ByName("RejoinCluster")),
 		connect.WithHandlerOptions(opts...),
 	)
-	clusterServiceConfirmClusterOffHandler := connect.NewUnaryHandler(
+	clusterServiceConfirmClusterOffHandler := connect.NewUnaryHandlerSimple(
 		ClusterServiceConfirmClusterOffProcedure,
 		svc.ConfirmClusterOff,
 		connect.WithSchema(clusterServiceMethods.ByName("ConfirmClusterOff")),
@@ -454,54 +498,54 @@ func NewClusterServiceHandler(svc ClusterServiceHandler, opts ...connect.Handler
 // UnimplementedClusterServiceHandler returns CodeUnimplemented from all methods.
 type UnimplementedClusterServiceHandler struct{}
 
-func (UnimplementedClusterServiceHandler) GetCluster(context.Context, *connect.Request[v1.GetClusterRequest]) (*connect.Response[v1.Cluster], error) {
+func (UnimplementedClusterServiceHandler) GetCluster(context.Context, *v1.GetClusterRequest) (*v1.Cluster, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.ClusterService.GetCluster is not implemented"))
 }
 
-func (UnimplementedClusterServiceHandler) GetRevision(context.Context, *connect.Request[v1.GetRevisionRequest]) (*connect.Response[v1.GetRevisionResponse], error) {
+func (UnimplementedClusterServiceHandler) GetRevision(context.Context, *v1.GetRevisionRequest) (*v1.GetRevisionResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.ClusterService.GetRevision is not implemented"))
 }
 
-func (UnimplementedClusterServiceHandler) CreateCluster(context.Context, *connect.Request[v1.CreateClusterRequest]) (*connect.Response[v1.Cluster], error) {
+func (UnimplementedClusterServiceHandler) CreateCluster(context.Context, *v1.CreateClusterRequest) (*v1.Cluster, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.ClusterService.CreateCluster is not implemented"))
 }
 
-func (UnimplementedClusterServiceHandler) JoinCluster(context.Context, *connect.Request[v1.JoinClusterRequest]) (*connect.Response[v1.Cluster], error) {
+func (UnimplementedClusterServiceHandler) JoinCluster(context.Context, *v1.JoinClusterRequest) (*v1.Cluster, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.ClusterService.JoinCluster is not implemented"))
 }
 
-func (UnimplementedClusterServiceHandler) RemoveNode(context.Context, *connect.Request[v1.RemoveNodeRequest]) (*connect.Response[v1.Node], error) {
+func (UnimplementedClusterServiceHandler) RemoveNode(context.Context, *v1.RemoveNodeRequest) (*v1.Node, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.ClusterService.RemoveNode is not implemented"))
 }
 
-func (UnimplementedClusterServiceHandler) GetSettings(context.Context, *connect.Request[v1.GetSettingsRequest]) (*connect.Response[v1.Settings], error) {
+func (UnimplementedClusterServiceHandler) GetSettings(context.Context, *v1.GetSettingsRequest) (*v1.Settings, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.ClusterService.GetSettings is not implemented"))
 }
 
-func (UnimplementedClusterServiceHandler) UpdateSettings(context.Context, *connect.Request[v1.UpdateSettingsRequest]) (*connect.Response[v1.Settings], error) {
+func (UnimplementedClusterServiceHandler) UpdateSettings(context.Context, *v1.UpdateSettingsRequest) (*v1.Settings, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.ClusterService.UpdateSettings is not implemented"))
 }
 
-func (UnimplementedClusterServiceHandler) GetPins(context.Context, *connect.Request[v1.GetPinsRequest]) (*connect.Response[v1.Pins], error) {
+func (UnimplementedClusterServiceHandler) GetPins(context.Context, *v1.GetPinsRequest) (*v1.Pins, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.ClusterService.GetPins is not implemented"))
 }
 
-func (UnimplementedClusterServiceHandler) SetPins(context.Context, *connect.Request[v1.SetPinsRequest]) (*connect.Response[v1.Pins], error) {
+func (UnimplementedClusterServiceHandler) SetPins(context.Context, *v1.SetPinsRequest) (*v1.Pins, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.ClusterService.SetPins is not implemented"))
 }
 
-func (UnimplementedClusterServiceHandler) BackupCluster(context.Context, *connect.Request[v1.BackupClusterRequest], *connect.ServerStream[v1.BackupClusterResponse]) error {
+func (UnimplementedClusterServiceHandler) BackupCluster(context.Context, *v1.BackupClusterRequest, *connect.ServerStream[v1.BackupClusterResponse]) error {
 	return connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.ClusterService.BackupCluster is not implemented"))
 }
 
-func (UnimplementedClusterServiceHandler) RestoreCluster(context.Context, *connect.ClientStream[v1.RestoreClusterRequest]) (*connect.Response[v1.RestoreClusterResponse], error) {
+func (UnimplementedClusterServiceHandler) RestoreCluster(context.Context, *connect.ClientStream[v1.RestoreClusterRequest]) (*v1.RestoreClusterResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.ClusterService.RestoreCluster is not implemented"))
 }
 
-func (UnimplementedClusterServiceHandler) RejoinCluster(context.Context, *connect.Request[v1.RejoinClusterRequest]) (*connect.Response[v1.Cluster], error) {
+func (UnimplementedClusterServiceHandler) RejoinCluster(context.Context, *v1.RejoinClusterRequest) (*v1.Cluster, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.ClusterService.RejoinCluster is not implemented"))
 }
 
-func (UnimplementedClusterServiceHandler) ConfirmClusterOff(context.Context, *connect.Request[v1.ConfirmClusterOffRequest]) (*connect.Response[v1.ConfirmClusterOffResponse], error) {
+func (UnimplementedClusterServiceHandler) ConfirmClusterOff(context.Context, *v1.ConfirmClusterOffRequest) (*v1.ConfirmClusterOffResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.ClusterService.ConfirmClusterOff is not implemented"))
 }

@@ -52,17 +52,17 @@ const (
 type DiskServiceClient interface {
 	// ReadDisk streams the content of a volume, or of a disk that belongs to a VM.
 	// FAILED_PRECONDITION: a running VM may write to the disk.
-	ReadDisk(context.Context, *connect.Request[v1.ReadDiskRequest]) (*connect.ServerStreamForClient[v1.ReadDiskResponse], error)
+	ReadDisk(context.Context, *v1.ReadDiskRequest) (*connect.ServerStreamForClient[v1.ReadDiskResponse], error)
 	// WriteVolume creates a volume with the content that follows. The volume exists only if
 	// all content has arrived.
-	WriteVolume(context.Context) *connect.ClientStreamForClient[v1.WriteVolumeRequest, v1.Volume]
+	WriteVolume(context.Context) (*connect.ClientStreamForClientSimple[v1.WriteVolumeRequest, v1.Volume], error)
 	// ListLeftDisks asks every host for its left-behind disks.
-	ListLeftDisks(context.Context, *connect.Request[v1.ListLeftDisksRequest]) (*connect.Response[v1.ListLeftDisksResponse], error)
+	ListLeftDisks(context.Context, *v1.ListLeftDisksRequest) (*v1.ListLeftDisksResponse, error)
 	// AttachLeftDisk makes a volume of a left-behind disk, on the host that has the disk.
 	// FAILED_PRECONDITION: the data is a directory or a snapshot.
-	AttachLeftDisk(context.Context, *connect.Request[v1.AttachLeftDiskRequest]) (*connect.Response[v1.Volume], error)
+	AttachLeftDisk(context.Context, *v1.AttachLeftDiskRequest) (*v1.Volume, error)
 	// DeleteLeftDisk deletes a left-behind disk and its content.
-	DeleteLeftDisk(context.Context, *connect.Request[v1.DeleteLeftDiskRequest]) (*connect.Response[v1.LeftDisk], error)
+	DeleteLeftDisk(context.Context, *v1.DeleteLeftDiskRequest) (*v1.LeftDisk, error)
 }
 
 // NewDiskServiceClient constructs a client for the blixard.v1.DiskService service. By default, it
@@ -120,45 +120,57 @@ type diskServiceClient struct {
 }
 
 // ReadDisk calls blixard.v1.DiskService.ReadDisk.
-func (c *diskServiceClient) ReadDisk(ctx context.Context, req *connect.Request[v1.ReadDiskRequest]) (*connect.ServerStreamForClient[v1.ReadDiskResponse], error) {
-	return c.readDisk.CallServerStream(ctx, req)
+func (c *diskServiceClient) ReadDisk(ctx context.Context, req *v1.ReadDiskRequest) (*connect.ServerStreamForClient[v1.ReadDiskResponse], error) {
+	return c.readDisk.CallServerStream(ctx, connect.NewRequest(req))
 }
 
 // WriteVolume calls blixard.v1.DiskService.WriteVolume.
-func (c *diskServiceClient) WriteVolume(ctx context.Context) *connect.ClientStreamForClient[v1.WriteVolumeRequest, v1.Volume] {
-	return c.writeVolume.CallClientStream(ctx)
+func (c *diskServiceClient) WriteVolume(ctx context.Context) (*connect.ClientStreamForClientSimple[v1.WriteVolumeRequest, v1.Volume], error) {
+	return c.writeVolume.CallClientStreamSimple(ctx)
 }
 
 // ListLeftDisks calls blixard.v1.DiskService.ListLeftDisks.
-func (c *diskServiceClient) ListLeftDisks(ctx context.Context, req *connect.Request[v1.ListLeftDisksRequest]) (*connect.Response[v1.ListLeftDisksResponse], error) {
-	return c.listLeftDisks.CallUnary(ctx, req)
+func (c *diskServiceClient) ListLeftDisks(ctx context.Context, req *v1.ListLeftDisksRequest) (*v1.ListLeftDisksResponse, error) {
+	response, err := c.listLeftDisks.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // AttachLeftDisk calls blixard.v1.DiskService.AttachLeftDisk.
-func (c *diskServiceClient) AttachLeftDisk(ctx context.Context, req *connect.Request[v1.AttachLeftDiskRequest]) (*connect.Response[v1.Volume], error) {
-	return c.attachLeftDisk.CallUnary(ctx, req)
+func (c *diskServiceClient) AttachLeftDisk(ctx context.Context, req *v1.AttachLeftDiskRequest) (*v1.Volume, error) {
+	response, err := c.attachLeftDisk.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // DeleteLeftDisk calls blixard.v1.DiskService.DeleteLeftDisk.
-func (c *diskServiceClient) DeleteLeftDisk(ctx context.Context, req *connect.Request[v1.DeleteLeftDiskRequest]) (*connect.Response[v1.LeftDisk], error) {
-	return c.deleteLeftDisk.CallUnary(ctx, req)
+func (c *diskServiceClient) DeleteLeftDisk(ctx context.Context, req *v1.DeleteLeftDiskRequest) (*v1.LeftDisk, error) {
+	response, err := c.deleteLeftDisk.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // DiskServiceHandler is an implementation of the blixard.v1.DiskService service.
 type DiskServiceHandler interface {
 	// ReadDisk streams the content of a volume, or of a disk that belongs to a VM.
 	// FAILED_PRECONDITION: a running VM may write to the disk.
-	ReadDisk(context.Context, *connect.Request[v1.ReadDiskRequest], *connect.ServerStream[v1.ReadDiskResponse]) error
+	ReadDisk(context.Context, *v1.ReadDiskRequest, *connect.ServerStream[v1.ReadDiskResponse]) error
 	// WriteVolume creates a volume with the content that follows. The volume exists only if
 	// all content has arrived.
-	WriteVolume(context.Context, *connect.ClientStream[v1.WriteVolumeRequest]) (*connect.Response[v1.Volume], error)
+	WriteVolume(context.Context, *connect.ClientStream[v1.WriteVolumeRequest]) (*v1.Volume, error)
 	// ListLeftDisks asks every host for its left-behind disks.
-	ListLeftDisks(context.Context, *connect.Request[v1.ListLeftDisksRequest]) (*connect.Response[v1.ListLeftDisksResponse], error)
+	ListLeftDisks(context.Context, *v1.ListLeftDisksRequest) (*v1.ListLeftDisksResponse, error)
 	// AttachLeftDisk makes a volume of a left-behind disk, on the host that has the disk.
 	// FAILED_PRECONDITION: the data is a directory or a snapshot.
-	AttachLeftDisk(context.Context, *connect.Request[v1.AttachLeftDiskRequest]) (*connect.Response[v1.Volume], error)
+	AttachLeftDisk(context.Context, *v1.AttachLeftDiskRequest) (*v1.Volume, error)
 	// DeleteLeftDisk deletes a left-behind disk and its content.
-	DeleteLeftDisk(context.Context, *connect.Request[v1.DeleteLeftDiskRequest]) (*connect.Response[v1.LeftDisk], error)
+	DeleteLeftDisk(context.Context, *v1.DeleteLeftDiskRequest) (*v1.LeftDisk, error)
 }
 
 // NewDiskServiceHandler builds an HTTP handler from the service implementation. It returns the path
@@ -168,32 +180,32 @@ type DiskServiceHandler interface {
 // and JSON codecs. They also support gzip compression.
 func NewDiskServiceHandler(svc DiskServiceHandler, opts ...connect.HandlerOption) (string, http.Handler) {
 	diskServiceMethods := v1.File_blixard_v1_disk_proto.Services().ByName("DiskService").Methods()
-	diskServiceReadDiskHandler := connect.NewServerStreamHandler(
+	diskServiceReadDiskHandler := connect.NewServerStreamHandlerSimple(
 		DiskServiceReadDiskProcedure,
 		svc.ReadDisk,
 		connect.WithSchema(diskServiceMethods.ByName("ReadDisk")),
 		connect.WithHandlerOptions(opts...),
 	)
-	diskServiceWriteVolumeHandler := connect.NewClientStreamHandler(
+	diskServiceWriteVolumeHandler := connect.NewClientStreamHandlerSimple(
 		DiskServiceWriteVolumeProcedure,
 		svc.WriteVolume,
 		connect.WithSchema(diskServiceMethods.ByName("WriteVolume")),
 		connect.WithHandlerOptions(opts...),
 	)
-	diskServiceListLeftDisksHandler := connect.NewUnaryHandler(
+	diskServiceListLeftDisksHandler := connect.NewUnaryHandlerSimple(
 		DiskServiceListLeftDisksProcedure,
 		svc.ListLeftDisks,
 		connect.WithSchema(diskServiceMethods.ByName("ListLeftDisks")),
 		connect.WithIdempotency(connect.IdempotencyNoSideEffects),
 		connect.WithHandlerOptions(opts...),
 	)
-	diskServiceAttachLeftDiskHandler := connect.NewUnaryHandler(
+	diskServiceAttachLeftDiskHandler := connect.NewUnaryHandlerSimple(
 		DiskServiceAttachLeftDiskProcedure,
 		svc.AttachLeftDisk,
 		connect.WithSchema(diskServiceMethods.ByName("AttachLeftDisk")),
 		connect.WithHandlerOptions(opts...),
 	)
-	diskServiceDeleteLeftDiskHandler := connect.NewUnaryHandler(
+	diskServiceDeleteLeftDiskHandler := connect.NewUnaryHandlerSimple(
 		DiskServiceDeleteLeftDiskProcedure,
 		svc.DeleteLeftDisk,
 		connect.WithSchema(diskServiceMethods.ByName("DeleteLeftDisk")),
@@ -220,22 +232,22 @@ func NewDiskServiceHandler(svc DiskServiceHandler, opts ...connect.HandlerOption
 // UnimplementedDiskServiceHandler returns CodeUnimplemented from all methods.
 type UnimplementedDiskServiceHandler struct{}
 
-func (UnimplementedDiskServiceHandler) ReadDisk(context.Context, *connect.Request[v1.ReadDiskRequest], *connect.ServerStream[v1.ReadDiskResponse]) error {
+func (UnimplementedDiskServiceHandler) ReadDisk(context.Context, *v1.ReadDiskRequest, *connect.ServerStream[v1.ReadDiskResponse]) error {
 	return connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.DiskService.ReadDisk is not implemented"))
 }
 
-func (UnimplementedDiskServiceHandler) WriteVolume(context.Context, *connect.ClientStream[v1.WriteVolumeRequest]) (*connect.Response[v1.Volume], error) {
+func (UnimplementedDiskServiceHandler) WriteVolume(context.Context, *connect.ClientStream[v1.WriteVolumeRequest]) (*v1.Volume, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.DiskService.WriteVolume is not implemented"))
 }
 
-func (UnimplementedDiskServiceHandler) ListLeftDisks(context.Context, *connect.Request[v1.ListLeftDisksRequest]) (*connect.Response[v1.ListLeftDisksResponse], error) {
+func (UnimplementedDiskServiceHandler) ListLeftDisks(context.Context, *v1.ListLeftDisksRequest) (*v1.ListLeftDisksResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.DiskService.ListLeftDisks is not implemented"))
 }
 
-func (UnimplementedDiskServiceHandler) AttachLeftDisk(context.Context, *connect.Request[v1.AttachLeftDiskRequest]) (*connect.Response[v1.Volume], error) {
+func (UnimplementedDiskServiceHandler) AttachLeftDisk(context.Context, *v1.AttachLeftDiskRequest) (*v1.Volume, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.DiskService.AttachLeftDisk is not implemented"))
 }
 
-func (UnimplementedDiskServiceHandler) DeleteLeftDisk(context.Context, *connect.Request[v1.DeleteLeftDiskRequest]) (*connect.Response[v1.LeftDisk], error) {
+func (UnimplementedDiskServiceHandler) DeleteLeftDisk(context.Context, *v1.DeleteLeftDiskRequest) (*v1.LeftDisk, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.DiskService.DeleteLeftDisk is not implemented"))
 }

@@ -45,10 +45,10 @@ const (
 type FlakeServiceClient interface {
 	// EvaluateFlake returns the specs of the VMs in a flake. A host evaluates the flake, and builds no VM.
 	// FAILED_PRECONDITION: no host has Nix, or the evaluation has failed.
-	EvaluateFlake(context.Context, *connect.Request[v1.EvaluateFlakeRequest]) (*connect.ServerStreamForClient[v1.EvaluateFlakeResponse], error)
+	EvaluateFlake(context.Context, *v1.EvaluateFlakeRequest) (*connect.ServerStreamForClient[v1.EvaluateFlakeResponse], error)
 	// EnsureHostKey returns the public SSH host key for the name of a VM, and creates the key if
 	// necessary. The VM need not exist. The key is deleted with the VM.
-	EnsureHostKey(context.Context, *connect.Request[v1.EnsureHostKeyRequest]) (*connect.Response[v1.HostKey], error)
+	EnsureHostKey(context.Context, *v1.EnsureHostKeyRequest) (*v1.HostKey, error)
 }
 
 // NewFlakeServiceClient constructs a client for the blixard.v1.FlakeService service. By default, it
@@ -85,23 +85,27 @@ type flakeServiceClient struct {
 }
 
 // EvaluateFlake calls blixard.v1.FlakeService.EvaluateFlake.
-func (c *flakeServiceClient) EvaluateFlake(ctx context.Context, req *connect.Request[v1.EvaluateFlakeRequest]) (*connect.ServerStreamForClient[v1.EvaluateFlakeResponse], error) {
-	return c.evaluateFlake.CallServerStream(ctx, req)
+func (c *flakeServiceClient) EvaluateFlake(ctx context.Context, req *v1.EvaluateFlakeRequest) (*connect.ServerStreamForClient[v1.EvaluateFlakeResponse], error) {
+	return c.evaluateFlake.CallServerStream(ctx, connect.NewRequest(req))
 }
 
 // EnsureHostKey calls blixard.v1.FlakeService.EnsureHostKey.
-func (c *flakeServiceClient) EnsureHostKey(ctx context.Context, req *connect.Request[v1.EnsureHostKeyRequest]) (*connect.Response[v1.HostKey], error) {
-	return c.ensureHostKey.CallUnary(ctx, req)
+func (c *flakeServiceClient) EnsureHostKey(ctx context.Context, req *v1.EnsureHostKeyRequest) (*v1.HostKey, error) {
+	response, err := c.ensureHostKey.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // FlakeServiceHandler is an implementation of the blixard.v1.FlakeService service.
 type FlakeServiceHandler interface {
 	// EvaluateFlake returns the specs of the VMs in a flake. A host evaluates the flake, and builds no VM.
 	// FAILED_PRECONDITION: no host has Nix, or the evaluation has failed.
-	EvaluateFlake(context.Context, *connect.Request[v1.EvaluateFlakeRequest], *connect.ServerStream[v1.EvaluateFlakeResponse]) error
+	EvaluateFlake(context.Context, *v1.EvaluateFlakeRequest, *connect.ServerStream[v1.EvaluateFlakeResponse]) error
 	// EnsureHostKey returns the public SSH host key for the name of a VM, and creates the key if
 	// necessary. The VM need not exist. The key is deleted with the VM.
-	EnsureHostKey(context.Context, *connect.Request[v1.EnsureHostKeyRequest]) (*connect.Response[v1.HostKey], error)
+	EnsureHostKey(context.Context, *v1.EnsureHostKeyRequest) (*v1.HostKey, error)
 }
 
 // NewFlakeServiceHandler builds an HTTP handler from the service implementation. It returns the
@@ -111,13 +115,13 @@ type FlakeServiceHandler interface {
 // and JSON codecs. They also support gzip compression.
 func NewFlakeServiceHandler(svc FlakeServiceHandler, opts ...connect.HandlerOption) (string, http.Handler) {
 	flakeServiceMethods := v1.File_blixard_v1_flake_proto.Services().ByName("FlakeService").Methods()
-	flakeServiceEvaluateFlakeHandler := connect.NewServerStreamHandler(
+	flakeServiceEvaluateFlakeHandler := connect.NewServerStreamHandlerSimple(
 		FlakeServiceEvaluateFlakeProcedure,
 		svc.EvaluateFlake,
 		connect.WithSchema(flakeServiceMethods.ByName("EvaluateFlake")),
 		connect.WithHandlerOptions(opts...),
 	)
-	flakeServiceEnsureHostKeyHandler := connect.NewUnaryHandler(
+	flakeServiceEnsureHostKeyHandler := connect.NewUnaryHandlerSimple(
 		FlakeServiceEnsureHostKeyProcedure,
 		svc.EnsureHostKey,
 		connect.WithSchema(flakeServiceMethods.ByName("EnsureHostKey")),
@@ -139,10 +143,10 @@ func NewFlakeServiceHandler(svc FlakeServiceHandler, opts ...connect.HandlerOpti
 // UnimplementedFlakeServiceHandler returns CodeUnimplemented from all methods.
 type UnimplementedFlakeServiceHandler struct{}
 
-func (UnimplementedFlakeServiceHandler) EvaluateFlake(context.Context, *connect.Request[v1.EvaluateFlakeRequest], *connect.ServerStream[v1.EvaluateFlakeResponse]) error {
+func (UnimplementedFlakeServiceHandler) EvaluateFlake(context.Context, *v1.EvaluateFlakeRequest, *connect.ServerStream[v1.EvaluateFlakeResponse]) error {
 	return connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.FlakeService.EvaluateFlake is not implemented"))
 }
 
-func (UnimplementedFlakeServiceHandler) EnsureHostKey(context.Context, *connect.Request[v1.EnsureHostKeyRequest]) (*connect.Response[v1.HostKey], error) {
+func (UnimplementedFlakeServiceHandler) EnsureHostKey(context.Context, *v1.EnsureHostKeyRequest) (*v1.HostKey, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.FlakeService.EnsureHostKey is not implemented"))
 }

@@ -53,16 +53,16 @@ type GuestServiceClient interface {
 	// message of the server is exit. When a client leaves earlier, the program is ended.
 	//
 	// Both sides send at the same time, which requires HTTP/2.
-	ExecVM(context.Context) *connect.BidiStreamForClient[v1.ExecVMRequest, v1.ExecVMResponse]
+	ExecVM(context.Context) (*connect.BidiStreamForClientSimple[v1.ExecVMRequest, v1.ExecVMResponse], error)
 	// CopyToVM unpacks a tar archive in a VM. The first message has the header, the others the
 	// archive.
-	CopyToVM(context.Context) *connect.ClientStreamForClient[v1.CopyToVMRequest, v1.CopyToVMResponse]
+	CopyToVM(context.Context) (*connect.ClientStreamForClientSimple[v1.CopyToVMRequest, v1.CopyToVMResponse], error)
 	// CopyFromVM returns a file or a directory of a VM as a tar archive.
-	CopyFromVM(context.Context, *connect.Request[v1.CopyFromVMRequest]) (*connect.ServerStreamForClient[v1.CopyFromVMResponse], error)
+	CopyFromVM(context.Context, *v1.CopyFromVMRequest) (*connect.ServerStreamForClient[v1.CopyFromVMResponse], error)
 	// WriteVMConsole types on a VM's console. VMService.StreamVMLogs returns what it shows.
-	WriteVMConsole(context.Context, *connect.Request[v1.WriteVMConsoleRequest]) (*connect.Response[v1.WriteVMConsoleResponse], error)
+	WriteVMConsole(context.Context, *v1.WriteVMConsoleRequest) (*v1.WriteVMConsoleResponse, error)
 	// ListVMStats returns what running VMs use of their hosts, in the order of their names.
-	ListVMStats(context.Context, *connect.Request[v1.ListVMStatsRequest]) (*connect.Response[v1.ListVMStatsResponse], error)
+	ListVMStats(context.Context, *v1.ListVMStatsRequest) (*v1.ListVMStatsResponse, error)
 }
 
 // NewGuestServiceClient constructs a client for the blixard.v1.GuestService service. By default, it
@@ -120,28 +120,36 @@ type guestServiceClient struct {
 }
 
 // ExecVM calls blixard.v1.GuestService.ExecVM.
-func (c *guestServiceClient) ExecVM(ctx context.Context) *connect.BidiStreamForClient[v1.ExecVMRequest, v1.ExecVMResponse] {
-	return c.execVM.CallBidiStream(ctx)
+func (c *guestServiceClient) ExecVM(ctx context.Context) (*connect.BidiStreamForClientSimple[v1.ExecVMRequest, v1.ExecVMResponse], error) {
+	return c.execVM.CallBidiStreamSimple(ctx)
 }
 
 // CopyToVM calls blixard.v1.GuestService.CopyToVM.
-func (c *guestServiceClient) CopyToVM(ctx context.Context) *connect.ClientStreamForClient[v1.CopyToVMRequest, v1.CopyToVMResponse] {
-	return c.copyToVM.CallClientStream(ctx)
+func (c *guestServiceClient) CopyToVM(ctx context.Context) (*connect.ClientStreamForClientSimple[v1.CopyToVMRequest, v1.CopyToVMResponse], error) {
+	return c.copyToVM.CallClientStreamSimple(ctx)
 }
 
 // CopyFromVM calls blixard.v1.GuestService.CopyFromVM.
-func (c *guestServiceClient) CopyFromVM(ctx context.Context, req *connect.Request[v1.CopyFromVMRequest]) (*connect.ServerStreamForClient[v1.CopyFromVMResponse], error) {
-	return c.copyFromVM.CallServerStream(ctx, req)
+func (c *guestServiceClient) CopyFromVM(ctx context.Context, req *v1.CopyFromVMRequest) (*connect.ServerStreamForClient[v1.CopyFromVMResponse], error) {
+	return c.copyFromVM.CallServerStream(ctx, connect.NewRequest(req))
 }
 
 // WriteVMConsole calls blixard.v1.GuestService.WriteVMConsole.
-func (c *guestServiceClient) WriteVMConsole(ctx context.Context, req *connect.Request[v1.WriteVMConsoleRequest]) (*connect.Response[v1.WriteVMConsoleResponse], error) {
-	return c.writeVMConsole.CallUnary(ctx, req)
+func (c *guestServiceClient) WriteVMConsole(ctx context.Context, req *v1.WriteVMConsoleRequest) (*v1.WriteVMConsoleResponse, error) {
+	response, err := c.writeVMConsole.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ListVMStats calls blixard.v1.GuestService.ListVMStats.
-func (c *guestServiceClient) ListVMStats(ctx context.Context, req *connect.Request[v1.ListVMStatsRequest]) (*connect.Response[v1.ListVMStatsResponse], error) {
-	return c.listVMStats.CallUnary(ctx, req)
+func (c *guestServiceClient) ListVMStats(ctx context.Context, req *v1.ListVMStatsRequest) (*v1.ListVMStatsResponse, error) {
+	response, err := c.listVMStats.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // GuestServiceHandler is an implementation of the blixard.v1.GuestService service.
@@ -153,13 +161,13 @@ type GuestServiceHandler interface {
 	ExecVM(context.Context, *connect.BidiStream[v1.ExecVMRequest, v1.ExecVMResponse]) error
 	// CopyToVM unpacks a tar archive in a VM. The first message has the header, the others the
 	// archive.
-	CopyToVM(context.Context, *connect.ClientStream[v1.CopyToVMRequest]) (*connect.Response[v1.CopyToVMResponse], error)
+	CopyToVM(context.Context, *connect.ClientStream[v1.CopyToVMRequest]) (*v1.CopyToVMResponse, error)
 	// CopyFromVM returns a file or a directory of a VM as a tar archive.
-	CopyFromVM(context.Context, *connect.Request[v1.CopyFromVMRequest], *connect.ServerStream[v1.CopyFromVMResponse]) error
+	CopyFromVM(context.Context, *v1.CopyFromVMRequest, *connect.ServerStream[v1.CopyFromVMResponse]) error
 	// WriteVMConsole types on a VM's console. VMService.StreamVMLogs returns what it shows.
-	WriteVMConsole(context.Context, *connect.Request[v1.WriteVMConsoleRequest]) (*connect.Response[v1.WriteVMConsoleResponse], error)
+	WriteVMConsole(context.Context, *v1.WriteVMConsoleRequest) (*v1.WriteVMConsoleResponse, error)
 	// ListVMStats returns what running VMs use of their hosts, in the order of their names.
-	ListVMStats(context.Context, *connect.Request[v1.ListVMStatsRequest]) (*connect.Response[v1.ListVMStatsResponse], error)
+	ListVMStats(context.Context, *v1.ListVMStatsRequest) (*v1.ListVMStatsResponse, error)
 }
 
 // NewGuestServiceHandler builds an HTTP handler from the service implementation. It returns the
@@ -175,25 +183,25 @@ func NewGuestServiceHandler(svc GuestServiceHandler, opts ...connect.HandlerOpti
 		connect.WithSchema(guestServiceMethods.ByName("ExecVM")),
 		connect.WithHandlerOptions(opts...),
 	)
-	guestServiceCopyToVMHandler := connect.NewClientStreamHandler(
+	guestServiceCopyToVMHandler := connect.NewClientStreamHandlerSimple(
 		GuestServiceCopyToVMProcedure,
 		svc.CopyToVM,
 		connect.WithSchema(guestServiceMethods.ByName("CopyToVM")),
 		connect.WithHandlerOptions(opts...),
 	)
-	guestServiceCopyFromVMHandler := connect.NewServerStreamHandler(
+	guestServiceCopyFromVMHandler := connect.NewServerStreamHandlerSimple(
 		GuestServiceCopyFromVMProcedure,
 		svc.CopyFromVM,
 		connect.WithSchema(guestServiceMethods.ByName("CopyFromVM")),
 		connect.WithHandlerOptions(opts...),
 	)
-	guestServiceWriteVMConsoleHandler := connect.NewUnaryHandler(
+	guestServiceWriteVMConsoleHandler := connect.NewUnaryHandlerSimple(
 		GuestServiceWriteVMConsoleProcedure,
 		svc.WriteVMConsole,
 		connect.WithSchema(guestServiceMethods.ByName("WriteVMConsole")),
 		connect.WithHandlerOptions(opts...),
 	)
-	guestServiceListVMStatsHandler := connect.NewUnaryHandler(
+	guestServiceListVMStatsHandler := connect.NewUnaryHandlerSimple(
 		GuestServiceListVMStatsProcedure,
 		svc.ListVMStats,
 		connect.WithSchema(guestServiceMethods.ByName("ListVMStats")),
@@ -225,18 +233,18 @@ func (UnimplementedGuestServiceHandler) ExecVM(context.Context, *connect.BidiStr
 	return connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.GuestService.ExecVM is not implemented"))
 }
 
-func (UnimplementedGuestServiceHandler) CopyToVM(context.Context, *connect.ClientStream[v1.CopyToVMRequest]) (*connect.Response[v1.CopyToVMResponse], error) {
+func (UnimplementedGuestServiceHandler) CopyToVM(context.Context, *connect.ClientStream[v1.CopyToVMRequest]) (*v1.CopyToVMResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.GuestService.CopyToVM is not implemented"))
 }
 
-func (UnimplementedGuestServiceHandler) CopyFromVM(context.Context, *connect.Request[v1.CopyFromVMRequest], *connect.ServerStream[v1.CopyFromVMResponse]) error {
+func (UnimplementedGuestServiceHandler) CopyFromVM(context.Context, *v1.CopyFromVMRequest, *connect.ServerStream[v1.CopyFromVMResponse]) error {
 	return connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.GuestService.CopyFromVM is not implemented"))
 }
 
-func (UnimplementedGuestServiceHandler) WriteVMConsole(context.Context, *connect.Request[v1.WriteVMConsoleRequest]) (*connect.Response[v1.WriteVMConsoleResponse], error) {
+func (UnimplementedGuestServiceHandler) WriteVMConsole(context.Context, *v1.WriteVMConsoleRequest) (*v1.WriteVMConsoleResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.GuestService.WriteVMConsole is not implemented"))
 }
 
-func (UnimplementedGuestServiceHandler) ListVMStats(context.Context, *connect.Request[v1.ListVMStatsRequest]) (*connect.Response[v1.ListVMStatsResponse], error) {
+func (UnimplementedGuestServiceHandler) ListVMStats(context.Context, *v1.ListVMStatsRequest) (*v1.ListVMStatsResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.GuestService.ListVMStats is not implemented"))
 }

@@ -62,29 +62,29 @@ const (
 
 // ImageServiceClient is a client for the blixard.v1.ImageService service.
 type ImageServiceClient interface {
-	GetImage(context.Context, *connect.Request[v1.GetImageRequest]) (*connect.Response[v1.Image], error)
+	GetImage(context.Context, *v1.GetImageRequest) (*v1.Image, error)
 	// ListImages returns images in the order of their digests.
-	ListImages(context.Context, *connect.Request[v1.ListImagesRequest]) (*connect.Response[v1.ListImagesResponse], error)
+	ListImages(context.Context, *v1.ListImagesRequest) (*v1.ListImagesResponse, error)
 	// UploadImage stores a file. The first message has the header, the others the content.
-	UploadImage(context.Context) *connect.ClientStreamForClient[v1.UploadImageRequest, v1.Image]
+	UploadImage(context.Context) (*connect.ClientStreamForClientSimple[v1.UploadImageRequest, v1.Image], error)
 	// NameImage gives an image a name. Images with a name are kept; others are deleted an
 	// hour after their last use.
-	NameImage(context.Context, *connect.Request[v1.NameImageRequest]) (*connect.Response[v1.Image], error)
+	NameImage(context.Context, *v1.NameImageRequest) (*v1.Image, error)
 	// DownloadImage streams the content of an image.
-	DownloadImage(context.Context, *connect.Request[v1.DownloadImageRequest]) (*connect.ServerStreamForClient[v1.DownloadImageResponse], error)
+	DownloadImage(context.Context, *v1.DownloadImageRequest) (*connect.ServerStreamForClient[v1.DownloadImageResponse], error)
 	// PullImage stores a container image of a registry. The last message has the image, those
 	// before it show the progress.
-	PullImage(context.Context, *connect.Request[v1.PullImageRequest]) (*connect.ServerStreamForClient[v1.PullImageResponse], error)
+	PullImage(context.Context, *v1.PullImageRequest) (*connect.ServerStreamForClient[v1.PullImageResponse], error)
 	// ImportImage stores a container image of a tar archive: one of 'docker save', or one with an
 	// OCI image layout. The first message has the header, the others the content.
-	ImportImage(context.Context) *connect.ClientStreamForClient[v1.ImportImageRequest, v1.Image]
+	ImportImage(context.Context) (*connect.ClientStreamForClientSimple[v1.ImportImageRequest, v1.Image], error)
 	// DeleteImage deletes an image, or only a name of an image with several.
 	// FAILED_PRECONDITION: a VM uses the image.
-	DeleteImage(context.Context, *connect.Request[v1.DeleteImageRequest]) (*connect.Response[v1.Image], error)
+	DeleteImage(context.Context, *v1.DeleteImageRequest) (*v1.Image, error)
 	// ListKernels returns the kernels for VMs with container images. New VMs get the first one.
-	ListKernels(context.Context, *connect.Request[v1.ListKernelsRequest]) (*connect.Response[v1.ListKernelsResponse], error)
+	ListKernels(context.Context, *v1.ListKernelsRequest) (*v1.ListKernelsResponse, error)
 	// SetKernel chooses the kernel for new VMs with container images.
-	SetKernel(context.Context, *connect.Request[v1.SetKernelRequest]) (*connect.Response[v1.GuestKernel], error)
+	SetKernel(context.Context, *v1.SetKernelRequest) (*v1.GuestKernel, error)
 }
 
 // NewImageServiceClient constructs a client for the blixard.v1.ImageService service. By default, it
@@ -179,80 +179,104 @@ type imageServiceClient struct {
 }
 
 // GetImage calls blixard.v1.ImageService.GetImage.
-func (c *imageServiceClient) GetImage(ctx context.Context, req *connect.Request[v1.GetImageRequest]) (*connect.Response[v1.Image], error) {
-	return c.getImage.CallUnary(ctx, req)
+func (c *imageServiceClient) GetImage(ctx context.Context, req *v1.GetImageRequest) (*v1.Image, error) {
+	response, err := c.getImage.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ListImages calls blixard.v1.ImageService.ListImages.
-func (c *imageServiceClient) ListImages(ctx context.Context, req *connect.Request[v1.ListImagesRequest]) (*connect.Response[v1.ListImagesResponse], error) {
-	return c.listImages.CallUnary(ctx, req)
+func (c *imageServiceClient) ListImages(ctx context.Context, req *v1.ListImagesRequest) (*v1.ListImagesResponse, error) {
+	response, err := c.listImages.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // UploadImage calls blixard.v1.ImageService.UploadImage.
-func (c *imageServiceClient) UploadImage(ctx context.Context) *connect.ClientStreamForClient[v1.UploadImageRequest, v1.Image] {
-	return c.uploadImage.CallClientStream(ctx)
+func (c *imageServiceClient) UploadImage(ctx context.Context) (*connect.ClientStreamForClientSimple[v1.UploadImageRequest, v1.Image], error) {
+	return c.uploadImage.CallClientStreamSimple(ctx)
 }
 
 // NameImage calls blixard.v1.ImageService.NameImage.
-func (c *imageServiceClient) NameImage(ctx context.Context, req *connect.Request[v1.NameImageRequest]) (*connect.Response[v1.Image], error) {
-	return c.nameImage.CallUnary(ctx, req)
+func (c *imageServiceClient) NameImage(ctx context.Context, req *v1.NameImageRequest) (*v1.Image, error) {
+	response, err := c.nameImage.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // DownloadImage calls blixard.v1.ImageService.DownloadImage.
-func (c *imageServiceClient) DownloadImage(ctx context.Context, req *connect.Request[v1.DownloadImageRequest]) (*connect.ServerStreamForClient[v1.DownloadImageResponse], error) {
-	return c.downloadImage.CallServerStream(ctx, req)
+func (c *imageServiceClient) DownloadImage(ctx context.Context, req *v1.DownloadImageRequest) (*connect.ServerStreamForClient[v1.DownloadImageResponse], error) {
+	return c.downloadImage.CallServerStream(ctx, connect.NewRequest(req))
 }
 
 // PullImage calls blixard.v1.ImageService.PullImage.
-func (c *imageServiceClient) PullImage(ctx context.Context, req *connect.Request[v1.PullImageRequest]) (*connect.ServerStreamForClient[v1.PullImageResponse], error) {
-	return c.pullImage.CallServerStream(ctx, req)
+func (c *imageServiceClient) PullImage(ctx context.Context, req *v1.PullImageRequest) (*connect.ServerStreamForClient[v1.PullImageResponse], error) {
+	return c.pullImage.CallServerStream(ctx, connect.NewRequest(req))
 }
 
 // ImportImage calls blixard.v1.ImageService.ImportImage.
-func (c *imageServiceClient) ImportImage(ctx context.Context) *connect.ClientStreamForClient[v1.ImportImageRequest, v1.Image] {
-	return c.importImage.CallClientStream(ctx)
+func (c *imageServiceClient) ImportImage(ctx context.Context) (*connect.ClientStreamForClientSimple[v1.ImportImageRequest, v1.Image], error) {
+	return c.importImage.CallClientStreamSimple(ctx)
 }
 
 // DeleteImage calls blixard.v1.ImageService.DeleteImage.
-func (c *imageServiceClient) DeleteImage(ctx context.Context, req *connect.Request[v1.DeleteImageRequest]) (*connect.Response[v1.Image], error) {
-	return c.deleteImage.CallUnary(ctx, req)
+func (c *imageServiceClient) DeleteImage(ctx context.Context, req *v1.DeleteImageRequest) (*v1.Image, error) {
+	response, err := c.deleteImage.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ListKernels calls blixard.v1.ImageService.ListKernels.
-func (c *imageServiceClient) ListKernels(ctx context.Context, req *connect.Request[v1.ListKernelsRequest]) (*connect.Response[v1.ListKernelsResponse], error) {
-	return c.listKernels.CallUnary(ctx, req)
+func (c *imageServiceClient) ListKernels(ctx context.Context, req *v1.ListKernelsRequest) (*v1.ListKernelsResponse, error) {
+	response, err := c.listKernels.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // SetKernel calls blixard.v1.ImageService.SetKernel.
-func (c *imageServiceClient) SetKernel(ctx context.Context, req *connect.Request[v1.SetKernelRequest]) (*connect.Response[v1.GuestKernel], error) {
-	return c.setKernel.CallUnary(ctx, req)
+func (c *imageServiceClient) SetKernel(ctx context.Context, req *v1.SetKernelRequest) (*v1.GuestKernel, error) {
+	response, err := c.setKernel.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ImageServiceHandler is an implementation of the blixard.v1.ImageService service.
 type ImageServiceHandler interface {
-	GetImage(context.Context, *connect.Request[v1.GetImageRequest]) (*connect.Response[v1.Image], error)
+	GetImage(context.Context, *v1.GetImageRequest) (*v1.Image, error)
 	// ListImages returns images in the order of their digests.
-	ListImages(context.Context, *connect.Request[v1.ListImagesRequest]) (*connect.Response[v1.ListImagesResponse], error)
+	ListImages(context.Context, *v1.ListImagesRequest) (*v1.ListImagesResponse, error)
 	// UploadImage stores a file. The first message has the header, the others the content.
-	UploadImage(context.Context, *connect.ClientStream[v1.UploadImageRequest]) (*connect.Response[v1.Image], error)
+	UploadImage(context.Context, *connect.ClientStream[v1.UploadImageRequest]) (*v1.Image, error)
 	// NameImage gives an image a name. Images with a name are kept; others are deleted an
 	// hour after their last use.
-	NameImage(context.Context, *connect.Request[v1.NameImageRequest]) (*connect.Response[v1.Image], error)
+	NameImage(context.Context, *v1.NameImageRequest) (*v1.Image, error)
 	// DownloadImage streams the content of an image.
-	DownloadImage(context.Context, *connect.Request[v1.DownloadImageRequest], *connect.ServerStream[v1.DownloadImageResponse]) error
+	DownloadImage(context.Context, *v1.DownloadImageRequest, *connect.ServerStream[v1.DownloadImageResponse]) error
 	// PullImage stores a container image of a registry. The last message has the image, those
 	// before it show the progress.
-	PullImage(context.Context, *connect.Request[v1.PullImageRequest], *connect.ServerStream[v1.PullImageResponse]) error
+	PullImage(context.Context, *v1.PullImageRequest, *connect.ServerStream[v1.PullImageResponse]) error
 	// ImportImage stores a container image of a tar archive: one of 'docker save', or one with an
 	// OCI image layout. The first message has the header, the others the content.
-	ImportImage(context.Context, *connect.ClientStream[v1.ImportImageRequest]) (*connect.Response[v1.Image], error)
+	ImportImage(context.Context, *connect.ClientStream[v1.ImportImageRequest]) (*v1.Image, error)
 	// DeleteImage deletes an image, or only a name of an image with several.
 	// FAILED_PRECONDITION: a VM uses the image.
-	DeleteImage(context.Context, *connect.Request[v1.DeleteImageRequest]) (*connect.Response[v1.Image], error)
+	DeleteImage(context.Context, *v1.DeleteImageRequest) (*v1.Image, error)
 	// ListKernels returns the kernels for VMs with container images. New VMs get the first one.
-	ListKernels(context.Context, *connect.Request[v1.ListKernelsRequest]) (*connect.Response[v1.ListKernelsResponse], error)
+	ListKernels(context.Context, *v1.ListKernelsRequest) (*v1.ListKernelsResponse, error)
 	// SetKernel chooses the kernel for new VMs with container images.
-	SetKernel(context.Context, *connect.Request[v1.SetKernelRequest]) (*connect.Response[v1.GuestKernel], error)
+	SetKernel(context.Context, *v1.SetKernelRequest) (*v1.GuestKernel, error)
 }
 
 // NewImageServiceHandler builds an HTTP handler from the service implementation. It returns the
@@ -262,64 +286,64 @@ type ImageServiceHandler interface {
 // and JSON codecs. They also support gzip compression.
 func NewImageServiceHandler(svc ImageServiceHandler, opts ...connect.HandlerOption) (string, http.Handler) {
 	imageServiceMethods := v1.File_blixard_v1_image_proto.Services().ByName("ImageService").Methods()
-	imageServiceGetImageHandler := connect.NewUnaryHandler(
+	imageServiceGetImageHandler := connect.NewUnaryHandlerSimple(
 		ImageServiceGetImageProcedure,
 		svc.GetImage,
 		connect.WithSchema(imageServiceMethods.ByName("GetImage")),
 		connect.WithIdempotency(connect.IdempotencyNoSideEffects),
 		connect.WithHandlerOptions(opts...),
 	)
-	imageServiceListImagesHandler := connect.NewUnaryHandler(
+	imageServiceListImagesHandler := connect.NewUnaryHandlerSimple(
 		ImageServiceListImagesProcedure,
 		svc.ListImages,
 		connect.WithSchema(imageServiceMethods.ByName("ListImages")),
 		connect.WithIdempotency(connect.IdempotencyNoSideEffects),
 		connect.WithHandlerOptions(opts...),
 	)
-	imageServiceUploadImageHandler := connect.NewClientStreamHandler(
+	imageServiceUploadImageHandler := connect.NewClientStreamHandlerSimple(
 		ImageServiceUploadImageProcedure,
 		svc.UploadImage,
 		connect.WithSchema(imageServiceMethods.ByName("UploadImage")),
 		connect.WithHandlerOptions(opts...),
 	)
-	imageServiceNameImageHandler := connect.NewUnaryHandler(
+	imageServiceNameImageHandler := connect.NewUnaryHandlerSimple(
 		ImageServiceNameImageProcedure,
 		svc.NameImage,
 		connect.WithSchema(imageServiceMethods.ByName("NameImage")),
 		connect.WithHandlerOptions(opts...),
 	)
-	imageServiceDownloadImageHandler := connect.NewServerStreamHandler(
+	imageServiceDownloadImageHandler := connect.NewServerStreamHandlerSimple(
 		ImageServiceDownloadImageProcedure,
 		svc.DownloadImage,
 		connect.WithSchema(imageServiceMethods.ByName("DownloadImage")),
 		connect.WithHandlerOptions(opts...),
 	)
-	imageServicePullImageHandler := connect.NewServerStreamHandler(
+	imageServicePullImageHandler := connect.NewServerStreamHandlerSimple(
 		ImageServicePullImageProcedure,
 		svc.PullImage,
 		connect.WithSchema(imageServiceMethods.ByName("PullImage")),
 		connect.WithHandlerOptions(opts...),
 	)
-	imageServiceImportImageHandler := connect.NewClientStreamHandler(
+	imageServiceImportImageHandler := connect.NewClientStreamHandlerSimple(
 		ImageServiceImportImageProcedure,
 		svc.ImportImage,
 		connect.WithSchema(imageServiceMethods.ByName("ImportImage")),
 		connect.WithHandlerOptions(opts...),
 	)
-	imageServiceDeleteImageHandler := connect.NewUnaryHandler(
+	imageServiceDeleteImageHandler := connect.NewUnaryHandlerSimple(
 		ImageServiceDeleteImageProcedure,
 		svc.DeleteImage,
 		connect.WithSchema(imageServiceMethods.ByName("DeleteImage")),
 		connect.WithHandlerOptions(opts...),
 	)
-	imageServiceListKernelsHandler := connect.NewUnaryHandler(
+	imageServiceListKernelsHandler := connect.NewUnaryHandlerSimple(
 		ImageServiceListKernelsProcedure,
 		svc.ListKernels,
 		connect.WithSchema(imageServiceMethods.ByName("ListKernels")),
 		connect.WithIdempotency(connect.IdempotencyNoSideEffects),
 		connect.WithHandlerOptions(opts...),
 	)
-	imageServiceSetKernelHandler := connect.NewUnaryHandler(
+	imageServiceSetKernelHandler := connect.NewUnaryHandlerSimple(
 		ImageServiceSetKernelProcedure,
 		svc.SetKernel,
 		connect.WithSchema(imageServiceMethods.ByName("SetKernel")),
@@ -356,42 +380,42 @@ func NewImageServiceHandler(svc ImageServiceHandler, opts ...connect.HandlerOpti
 // UnimplementedImageServiceHandler returns CodeUnimplemented from all methods.
 type UnimplementedImageServiceHandler struct{}
 
-func (UnimplementedImageServiceHandler) GetImage(context.Context, *connect.Request[v1.GetImageRequest]) (*connect.Response[v1.Image], error) {
+func (UnimplementedImageServiceHandler) GetImage(context.Context, *v1.GetImageRequest) (*v1.Image, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.ImageService.GetImage is not implemented"))
 }
 
-func (UnimplementedImageServiceHandler) ListImages(context.Context, *connect.Request[v1.ListImagesRequest]) (*connect.Response[v1.ListImagesResponse], error) {
+func (UnimplementedImageServiceHandler) ListImages(context.Context, *v1.ListImagesRequest) (*v1.ListImagesResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.ImageService.ListImages is not implemented"))
 }
 
-func (UnimplementedImageServiceHandler) UploadImage(context.Context, *connect.ClientStream[v1.UploadImageRequest]) (*connect.Response[v1.Image], error) {
+func (UnimplementedImageServiceHandler) UploadImage(context.Context, *connect.ClientStream[v1.UploadImageRequest]) (*v1.Image, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.ImageService.UploadImage is not implemented"))
 }
 
-func (UnimplementedImageServiceHandler) NameImage(context.Context, *connect.Request[v1.NameImageRequest]) (*connect.Response[v1.Image], error) {
+func (UnimplementedImageServiceHandler) NameImage(context.Context, *v1.NameImageRequest) (*v1.Image, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.ImageService.NameImage is not implemented"))
 }
 
-func (UnimplementedImageServiceHandler) DownloadImage(context.Context, *connect.Request[v1.DownloadImageRequest], *connect.ServerStream[v1.DownloadImageResponse]) error {
+func (UnimplementedImageServiceHandler) DownloadImage(context.Context, *v1.DownloadImageRequest, *connect.ServerStream[v1.DownloadImageResponse]) error {
 	return connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.ImageService.DownloadImage is not implemented"))
 }
 
-func (UnimplementedImageServiceHandler) PullImage(context.Context, *connect.Request[v1.PullImageRequest], *connect.ServerStream[v1.PullImageResponse]) error {
+func (UnimplementedImageServiceHandler) PullImage(context.Context, *v1.PullImageRequest, *connect.ServerStream[v1.PullImageResponse]) error {
 	return connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.ImageService.PullImage is not implemented"))
 }
 
-func (UnimplementedImageServiceHandler) ImportImage(context.Context, *connect.ClientStream[v1.ImportImageRequest]) (*connect.Response[v1.Image], error) {
+func (UnimplementedImageServiceHandler) ImportImage(context.Context, *connect.ClientStream[v1.ImportImageRequest]) (*v1.Image, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.ImageService.ImportImage is not implemented"))
 }
 
-func (UnimplementedImageServiceHandler) DeleteImage(context.Context, *connect.Request[v1.DeleteImageRequest]) (*connect.Response[v1.Image], error) {
+func (UnimplementedImageServiceHandler) DeleteImage(context.Context, *v1.DeleteImageRequest) (*v1.Image, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.ImageService.DeleteImage is not implemented"))
 }
 
-func (UnimplementedImageServiceHandler) ListKernels(context.Context, *connect.Request[v1.ListKernelsRequest]) (*connect.Response[v1.ListKernelsResponse], error) {
+func (UnimplementedImageServiceHandler) ListKernels(context.Context, *v1.ListKernelsRequest) (*v1.ListKernelsResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.ImageService.ListKernels is not implemented"))
 }
 
-func (UnimplementedImageServiceHandler) SetKernel(context.Context, *connect.Request[v1.SetKernelRequest]) (*connect.Response[v1.GuestKernel], error) {
+func (UnimplementedImageServiceHandler) SetKernel(context.Context, *v1.SetKernelRequest) (*v1.GuestKernel, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.ImageService.SetKernel is not implemented"))
 }

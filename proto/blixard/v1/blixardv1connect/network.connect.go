@@ -52,14 +52,14 @@ const (
 
 // NetworkServiceClient is a client for the blixard.v1.NetworkService service.
 type NetworkServiceClient interface {
-	CreateNetwork(context.Context, *connect.Request[v1.CreateNetworkRequest]) (*connect.Response[v1.Network], error)
-	GetNetwork(context.Context, *connect.Request[v1.GetNetworkRequest]) (*connect.Response[v1.Network], error)
+	CreateNetwork(context.Context, *v1.CreateNetworkRequest) (*v1.Network, error)
+	GetNetwork(context.Context, *v1.GetNetworkRequest) (*v1.Network, error)
 	// ListNetworks returns networks in the order of their names.
-	ListNetworks(context.Context, *connect.Request[v1.ListNetworksRequest]) (*connect.Response[v1.ListNetworksResponse], error)
+	ListNetworks(context.Context, *v1.ListNetworksRequest) (*v1.ListNetworksResponse, error)
 	// UpdateNetwork changes a network's labels and annotations.
-	UpdateNetwork(context.Context, *connect.Request[v1.UpdateNetworkRequest]) (*connect.Response[v1.Network], error)
+	UpdateNetwork(context.Context, *v1.UpdateNetworkRequest) (*v1.Network, error)
 	// DeleteNetwork deletes a network. FAILED_PRECONDITION: a VM has one of its addresses.
-	DeleteNetwork(context.Context, *connect.Request[v1.DeleteNetworkRequest]) (*connect.Response[v1.Network], error)
+	DeleteNetwork(context.Context, *v1.DeleteNetworkRequest) (*v1.Network, error)
 }
 
 // NewNetworkServiceClient constructs a client for the blixard.v1.NetworkService service. By
@@ -118,40 +118,60 @@ type networkServiceClient struct {
 }
 
 // CreateNetwork calls blixard.v1.NetworkService.CreateNetwork.
-func (c *networkServiceClient) CreateNetwork(ctx context.Context, req *connect.Request[v1.CreateNetworkRequest]) (*connect.Response[v1.Network], error) {
-	return c.createNetwork.CallUnary(ctx, req)
+func (c *networkServiceClient) CreateNetwork(ctx context.Context, req *v1.CreateNetworkRequest) (*v1.Network, error) {
+	response, err := c.createNetwork.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // GetNetwork calls blixard.v1.NetworkService.GetNetwork.
-func (c *networkServiceClient) GetNetwork(ctx context.Context, req *connect.Request[v1.GetNetworkRequest]) (*connect.Response[v1.Network], error) {
-	return c.getNetwork.CallUnary(ctx, req)
+func (c *networkServiceClient) GetNetwork(ctx context.Context, req *v1.GetNetworkRequest) (*v1.Network, error) {
+	response, err := c.getNetwork.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ListNetworks calls blixard.v1.NetworkService.ListNetworks.
-func (c *networkServiceClient) ListNetworks(ctx context.Context, req *connect.Request[v1.ListNetworksRequest]) (*connect.Response[v1.ListNetworksResponse], error) {
-	return c.listNetworks.CallUnary(ctx, req)
+func (c *networkServiceClient) ListNetworks(ctx context.Context, req *v1.ListNetworksRequest) (*v1.ListNetworksResponse, error) {
+	response, err := c.listNetworks.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // UpdateNetwork calls blixard.v1.NetworkService.UpdateNetwork.
-func (c *networkServiceClient) UpdateNetwork(ctx context.Context, req *connect.Request[v1.UpdateNetworkRequest]) (*connect.Response[v1.Network], error) {
-	return c.updateNetwork.CallUnary(ctx, req)
+func (c *networkServiceClient) UpdateNetwork(ctx context.Context, req *v1.UpdateNetworkRequest) (*v1.Network, error) {
+	response, err := c.updateNetwork.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // DeleteNetwork calls blixard.v1.NetworkService.DeleteNetwork.
-func (c *networkServiceClient) DeleteNetwork(ctx context.Context, req *connect.Request[v1.DeleteNetworkRequest]) (*connect.Response[v1.Network], error) {
-	return c.deleteNetwork.CallUnary(ctx, req)
+func (c *networkServiceClient) DeleteNetwork(ctx context.Context, req *v1.DeleteNetworkRequest) (*v1.Network, error) {
+	response, err := c.deleteNetwork.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // NetworkServiceHandler is an implementation of the blixard.v1.NetworkService service.
 type NetworkServiceHandler interface {
-	CreateNetwork(context.Context, *connect.Request[v1.CreateNetworkRequest]) (*connect.Response[v1.Network], error)
-	GetNetwork(context.Context, *connect.Request[v1.GetNetworkRequest]) (*connect.Response[v1.Network], error)
+	CreateNetwork(context.Context, *v1.CreateNetworkRequest) (*v1.Network, error)
+	GetNetwork(context.Context, *v1.GetNetworkRequest) (*v1.Network, error)
 	// ListNetworks returns networks in the order of their names.
-	ListNetworks(context.Context, *connect.Request[v1.ListNetworksRequest]) (*connect.Response[v1.ListNetworksResponse], error)
+	ListNetworks(context.Context, *v1.ListNetworksRequest) (*v1.ListNetworksResponse, error)
 	// UpdateNetwork changes a network's labels and annotations.
-	UpdateNetwork(context.Context, *connect.Request[v1.UpdateNetworkRequest]) (*connect.Response[v1.Network], error)
+	UpdateNetwork(context.Context, *v1.UpdateNetworkRequest) (*v1.Network, error)
 	// DeleteNetwork deletes a network. FAILED_PRECONDITION: a VM has one of its addresses.
-	DeleteNetwork(context.Context, *connect.Request[v1.DeleteNetworkRequest]) (*connect.Response[v1.Network], error)
+	DeleteNetwork(context.Context, *v1.DeleteNetworkRequest) (*v1.Network, error)
 }
 
 // NewNetworkServiceHandler builds an HTTP handler from the service implementation. It returns the
@@ -161,33 +181,33 @@ type NetworkServiceHandler interface {
 // and JSON codecs. They also support gzip compression.
 func NewNetworkServiceHandler(svc NetworkServiceHandler, opts ...connect.HandlerOption) (string, http.Handler) {
 	networkServiceMethods := v1.File_blixard_v1_network_proto.Services().ByName("NetworkService").Methods()
-	networkServiceCreateNetworkHandler := connect.NewUnaryHandler(
+	networkServiceCreateNetworkHandler := connect.NewUnaryHandlerSimple(
 		NetworkServiceCreateNetworkProcedure,
 		svc.CreateNetwork,
 		connect.WithSchema(networkServiceMethods.ByName("CreateNetwork")),
 		connect.WithHandlerOptions(opts...),
 	)
-	networkServiceGetNetworkHandler := connect.NewUnaryHandler(
+	networkServiceGetNetworkHandler := connect.NewUnaryHandlerSimple(
 		NetworkServiceGetNetworkProcedure,
 		svc.GetNetwork,
 		connect.WithSchema(networkServiceMethods.ByName("GetNetwork")),
 		connect.WithIdempotency(connect.IdempotencyNoSideEffects),
 		connect.WithHandlerOptions(opts...),
 	)
-	networkServiceListNetworksHandler := connect.NewUnaryHandler(
+	networkServiceListNetworksHandler := connect.NewUnaryHandlerSimple(
 		NetworkServiceListNetworksProcedure,
 		svc.ListNetworks,
 		connect.WithSchema(networkServiceMethods.ByName("ListNetworks")),
 		connect.WithIdempotency(connect.IdempotencyNoSideEffects),
 		connect.WithHandlerOptions(opts...),
 	)
-	networkServiceUpdateNetworkHandler := connect.NewUnaryHandler(
+	networkServiceUpdateNetworkHandler := connect.NewUnaryHandlerSimple(
 		NetworkServiceUpdateNetworkProcedure,
 		svc.UpdateNetwork,
 		connect.WithSchema(networkServiceMethods.ByName("UpdateNetwork")),
 		connect.WithHandlerOptions(opts...),
 	)
-	networkServiceDeleteNetworkHandler := connect.NewUnaryHandler(
+	networkServiceDeleteNetworkHandler := connect.NewUnaryHandlerSimple(
 		NetworkServiceDeleteNetworkProcedure,
 		svc.DeleteNetwork,
 		connect.WithSchema(networkServiceMethods.ByName("DeleteNetwork")),
@@ -214,22 +234,22 @@ func NewNetworkServiceHandler(svc NetworkServiceHandler, opts ...connect.Handler
 // UnimplementedNetworkServiceHandler returns CodeUnimplemented from all methods.
 type UnimplementedNetworkServiceHandler struct{}
 
-func (UnimplementedNetworkServiceHandler) CreateNetwork(context.Context, *connect.Request[v1.CreateNetworkRequest]) (*connect.Response[v1.Network], error) {
+func (UnimplementedNetworkServiceHandler) CreateNetwork(context.Context, *v1.CreateNetworkRequest) (*v1.Network, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.NetworkService.CreateNetwork is not implemented"))
 }
 
-func (UnimplementedNetworkServiceHandler) GetNetwork(context.Context, *connect.Request[v1.GetNetworkRequest]) (*connect.Response[v1.Network], error) {
+func (UnimplementedNetworkServiceHandler) GetNetwork(context.Context, *v1.GetNetworkRequest) (*v1.Network, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.NetworkService.GetNetwork is not implemented"))
 }
 
-func (UnimplementedNetworkServiceHandler) ListNetworks(context.Context, *connect.Request[v1.ListNetworksRequest]) (*connect.Response[v1.ListNetworksResponse], error) {
+func (UnimplementedNetworkServiceHandler) ListNetworks(context.Context, *v1.ListNetworksRequest) (*v1.ListNetworksResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.NetworkService.ListNetworks is not implemented"))
 }
 
-func (UnimplementedNetworkServiceHandler) UpdateNetwork(context.Context, *connect.Request[v1.UpdateNetworkRequest]) (*connect.Response[v1.Network], error) {
+func (UnimplementedNetworkServiceHandler) UpdateNetwork(context.Context, *v1.UpdateNetworkRequest) (*v1.Network, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.NetworkService.UpdateNetwork is not implemented"))
 }
 
-func (UnimplementedNetworkServiceHandler) DeleteNetwork(context.Context, *connect.Request[v1.DeleteNetworkRequest]) (*connect.Response[v1.Network], error) {
+func (UnimplementedNetworkServiceHandler) DeleteNetwork(context.Context, *v1.DeleteNetworkRequest) (*v1.Network, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.NetworkService.DeleteNetwork is not implemented"))
 }

@@ -58,25 +58,25 @@ const (
 
 // NodeServiceClient is a client for the blixard.v1.NodeService service.
 type NodeServiceClient interface {
-	GetNode(context.Context, *connect.Request[v1.GetNodeRequest]) (*connect.Response[v1.Node], error)
+	GetNode(context.Context, *v1.GetNodeRequest) (*v1.Node, error)
 	// ListNodes returns nodes in the order of their names.
-	ListNodes(context.Context, *connect.Request[v1.ListNodesRequest]) (*connect.Response[v1.ListNodesResponse], error)
+	ListNodes(context.Context, *v1.ListNodesRequest) (*v1.ListNodesResponse, error)
 	// UpdateNode changes a node's labels and annotations.
-	UpdateNode(context.Context, *connect.Request[v1.UpdateNodeRequest]) (*connect.Response[v1.Node], error)
+	UpdateNode(context.Context, *v1.UpdateNodeRequest) (*v1.Node, error)
 	// CordonNode keeps new VMs off a node. Its VMs continue to run.
-	CordonNode(context.Context, *connect.Request[v1.CordonNodeRequest]) (*connect.Response[v1.Node], error)
+	CordonNode(context.Context, *v1.CordonNodeRequest) (*v1.Node, error)
 	// UncordonNode allows new VMs on a node.
-	UncordonNode(context.Context, *connect.Request[v1.UncordonNodeRequest]) (*connect.Response[v1.Node], error)
+	UncordonNode(context.Context, *v1.UncordonNodeRequest) (*v1.Node, error)
 	// DrainNode moves a node's VMs to other hosts, a few at a time.
-	DrainNode(context.Context, *connect.Request[v1.DrainNodeRequest]) (*connect.Response[v1.Node], error)
+	DrainNode(context.Context, *v1.DrainNodeRequest) (*v1.Node, error)
 	// RestoreNode ends a drain. VMs that have moved stay where they are.
-	RestoreNode(context.Context, *connect.Request[v1.RestoreNodeRequest]) (*connect.Response[v1.Node], error)
+	RestoreNode(context.Context, *v1.RestoreNodeRequest) (*v1.Node, error)
 	// PlanNodeDrain returns what would happen to each VM if nodes were drained together.
-	PlanNodeDrain(context.Context, *connect.Request[v1.PlanNodeDrainRequest]) (*connect.Response[v1.PlanNodeDrainResponse], error)
+	PlanNodeDrain(context.Context, *v1.PlanNodeDrainRequest) (*v1.PlanNodeDrainResponse, error)
 	// ConfirmNodeOff records that a machine was off, or has rebooted, since its host last responded.
 	// The VMs of the host start elsewhere without waiting for the end of their leases. If the
 	// machine was not off, they run twice. FAILED_PRECONDITION: the host responds.
-	ConfirmNodeOff(context.Context, *connect.Request[v1.ConfirmNodeOffRequest]) (*connect.Response[v1.Node], error)
+	ConfirmNodeOff(context.Context, *v1.ConfirmNodeOffRequest) (*v1.Node, error)
 }
 
 // NewNodeServiceClient constructs a client for the blixard.v1.NodeService service. By default, it
@@ -164,71 +164,107 @@ type nodeServiceClient struct {
 }
 
 // GetNode calls blixard.v1.NodeService.GetNode.
-func (c *nodeServiceClient) GetNode(ctx context.Context, req *connect.Request[v1.GetNodeRequest]) (*connect.Response[v1.Node], error) {
-	return c.getNode.CallUnary(ctx, req)
+func (c *nodeServiceClient) GetNode(ctx context.Context, req *v1.GetNodeRequest) (*v1.Node, error) {
+	response, err := c.getNode.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ListNodes calls blixard.v1.NodeService.ListNodes.
-func (c *nodeServiceClient) ListNodes(ctx context.Context, req *connect.Request[v1.ListNodesRequest]) (*connect.Response[v1.ListNodesResponse], error) {
-	return c.listNodes.CallUnary(ctx, req)
+func (c *nodeServiceClient) ListNodes(ctx context.Context, req *v1.ListNodesRequest) (*v1.ListNodesResponse, error) {
+	response, err := c.listNodes.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // UpdateNode calls blixard.v1.NodeService.UpdateNode.
-func (c *nodeServiceClient) UpdateNode(ctx context.Context, req *connect.Request[v1.UpdateNodeRequest]) (*connect.Response[v1.Node], error) {
-	return c.updateNode.CallUnary(ctx, req)
+func (c *nodeServiceClient) UpdateNode(ctx context.Context, req *v1.UpdateNodeRequest) (*v1.Node, error) {
+	response, err := c.updateNode.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // CordonNode calls blixard.v1.NodeService.CordonNode.
-func (c *nodeServiceClient) CordonNode(ctx context.Context, req *connect.Request[v1.CordonNodeRequest]) (*connect.Response[v1.Node], error) {
-	return c.cordonNode.CallUnary(ctx, req)
+func (c *nodeServiceClient) CordonNode(ctx context.Context, req *v1.CordonNodeRequest) (*v1.Node, error) {
+	response, err := c.cordonNode.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // UncordonNode calls blixard.v1.NodeService.UncordonNode.
-func (c *nodeServiceClient) UncordonNode(ctx context.Context, req *connect.Request[v1.UncordonNodeRequest]) (*connect.Response[v1.Node], error) {
-	return c.uncordonNode.CallUnary(ctx, req)
+func (c *nodeServiceClient) UncordonNode(ctx context.Context, req *v1.UncordonNodeRequest) (*v1.Node, error) {
+	response, err := c.uncordonNode.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // DrainNode calls blixard.v1.NodeService.DrainNode.
-func (c *nodeServiceClient) DrainNode(ctx context.Context, req *connect.Request[v1.DrainNodeRequest]) (*connect.Response[v1.Node], error) {
-	return c.drainNode.CallUnary(ctx, req)
+func (c *nodeServiceClient) DrainNode(ctx context.Context, req *v1.DrainNodeRequest) (*v1.Node, error) {
+	response, err := c.drainNode.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // RestoreNode calls blixard.v1.NodeService.RestoreNode.
-func (c *nodeServiceClient) RestoreNode(ctx context.Context, req *connect.Request[v1.RestoreNodeRequest]) (*connect.Response[v1.Node], error) {
-	return c.restoreNode.CallUnary(ctx, req)
+func (c *nodeServiceClient) RestoreNode(ctx context.Context, req *v1.RestoreNodeRequest) (*v1.Node, error) {
+	response, err := c.restoreNode.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // PlanNodeDrain calls blixard.v1.NodeService.PlanNodeDrain.
-func (c *nodeServiceClient) PlanNodeDrain(ctx context.Context, req *connect.Request[v1.PlanNodeDrainRequest]) (*connect.Response[v1.PlanNodeDrainResponse], error) {
-	return c.planNodeDrain.CallUnary(ctx, req)
+func (c *nodeServiceClient) PlanNodeDrain(ctx context.Context, req *v1.PlanNodeDrainRequest) (*v1.PlanNodeDrainResponse, error) {
+	response, err := c.planNodeDrain.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ConfirmNodeOff calls blixard.v1.NodeService.ConfirmNodeOff.
-func (c *nodeServiceClient) ConfirmNodeOff(ctx context.Context, req *connect.Request[v1.ConfirmNodeOffRequest]) (*connect.Response[v1.Node], error) {
-	return c.confirmNodeOff.CallUnary(ctx, req)
+func (c *nodeServiceClient) ConfirmNodeOff(ctx context.Context, req *v1.ConfirmNodeOffRequest) (*v1.Node, error) {
+	response, err := c.confirmNodeOff.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // NodeServiceHandler is an implementation of the blixard.v1.NodeService service.
 type NodeServiceHandler interface {
-	GetNode(context.Context, *connect.Request[v1.GetNodeRequest]) (*connect.Response[v1.Node], error)
+	GetNode(context.Context, *v1.GetNodeRequest) (*v1.Node, error)
 	// ListNodes returns nodes in the order of their names.
-	ListNodes(context.Context, *connect.Request[v1.ListNodesRequest]) (*connect.Response[v1.ListNodesResponse], error)
+	ListNodes(context.Context, *v1.ListNodesRequest) (*v1.ListNodesResponse, error)
 	// UpdateNode changes a node's labels and annotations.
-	UpdateNode(context.Context, *connect.Request[v1.UpdateNodeRequest]) (*connect.Response[v1.Node], error)
+	UpdateNode(context.Context, *v1.UpdateNodeRequest) (*v1.Node, error)
 	// CordonNode keeps new VMs off a node. Its VMs continue to run.
-	CordonNode(context.Context, *connect.Request[v1.CordonNodeRequest]) (*connect.Response[v1.Node], error)
+	CordonNode(context.Context, *v1.CordonNodeRequest) (*v1.Node, error)
 	// UncordonNode allows new VMs on a node.
-	UncordonNode(context.Context, *connect.Request[v1.UncordonNodeRequest]) (*connect.Response[v1.Node], error)
+	UncordonNode(context.Context, *v1.UncordonNodeRequest) (*v1.Node, error)
 	// DrainNode moves a node's VMs to other hosts, a few at a time.
-	DrainNode(context.Context, *connect.Request[v1.DrainNodeRequest]) (*connect.Response[v1.Node], error)
+	DrainNode(context.Context, *v1.DrainNodeRequest) (*v1.Node, error)
 	// RestoreNode ends a drain. VMs that have moved stay where they are.
-	RestoreNode(context.Context, *connect.Request[v1.RestoreNodeRequest]) (*connect.Response[v1.Node], error)
+	RestoreNode(context.Context, *v1.RestoreNodeRequest) (*v1.Node, error)
 	// PlanNodeDrain returns what would happen to each VM if nodes were drained together.
-	PlanNodeDrain(context.Context, *connect.Request[v1.PlanNodeDrainRequest]) (*connect.Response[v1.PlanNodeDrainResponse], error)
+	PlanNodeDrain(context.Context, *v1.PlanNodeDrainRequest) (*v1.PlanNodeDrainResponse, error)
 	// ConfirmNodeOff records that a machine was off, or has rebooted, since its host last responded.
 	// The VMs of the host start elsewhere without waiting for the end of their leases. If the
 	// machine was not off, they run twice. FAILED_PRECONDITION: the host responds.
-	ConfirmNodeOff(context.Context, *connect.Request[v1.ConfirmNodeOffRequest]) (*connect.Response[v1.Node], error)
+	ConfirmNodeOff(context.Context, *v1.ConfirmNodeOffRequest) (*v1.Node, error)
 }
 
 // NewNodeServiceHandler builds an HTTP handler from the service implementation. It returns the path
@@ -238,58 +274,58 @@ type NodeServiceHandler interface {
 // and JSON codecs. They also support gzip compression.
 func NewNodeServiceHandler(svc NodeServiceHandler, opts ...connect.HandlerOption) (string, http.Handler) {
 	nodeServiceMethods := v1.File_blixard_v1_node_proto.Services().ByName("NodeService").Methods()
-	nodeServiceGetNodeHandler := connect.NewUnaryHandler(
+	nodeServiceGetNodeHandler := connect.NewUnaryHandlerSimple(
 		NodeServiceGetNodeProcedure,
 		svc.GetNode,
 		connect.WithSchema(nodeServiceMethods.ByName("GetNode")),
 		connect.WithIdempotency(connect.IdempotencyNoSideEffects),
 		connect.WithHandlerOptions(opts...),
 	)
-	nodeServiceListNodesHandler := connect.NewUnaryHandler(
+	nodeServiceListNodesHandler := connect.NewUnaryHandlerSimple(
 		NodeServiceListNodesProcedure,
 		svc.ListNodes,
 		connect.WithSchema(nodeServiceMethods.ByName("ListNodes")),
 		connect.WithIdempotency(connect.IdempotencyNoSideEffects),
 		connect.WithHandlerOptions(opts...),
 	)
-	nodeServiceUpdateNodeHandler := connect.NewUnaryHandler(
+	nodeServiceUpdateNodeHandler := connect.NewUnaryHandlerSimple(
 		NodeServiceUpdateNodeProcedure,
 		svc.UpdateNode,
 		connect.WithSchema(nodeServiceMethods.ByName("UpdateNode")),
 		connect.WithHandlerOptions(opts...),
 	)
-	nodeServiceCordonNodeHandler := connect.NewUnaryHandler(
+	nodeServiceCordonNodeHandler := connect.NewUnaryHandlerSimple(
 		NodeServiceCordonNodeProcedure,
 		svc.CordonNode,
 		connect.WithSchema(nodeServiceMethods.ByName("CordonNode")),
 		connect.WithHandlerOptions(opts...),
 	)
-	nodeServiceUncordonNodeHandler := connect.NewUnaryHandler(
+	nodeServiceUncordonNodeHandler := connect.NewUnaryHandlerSimple(
 		NodeServiceUncordonNodeProcedure,
 		svc.UncordonNode,
 		connect.WithSchema(nodeServiceMethods.ByName("UncordonNode")),
 		connect.WithHandlerOptions(opts...),
 	)
-	nodeServiceDrainNodeHandler := connect.NewUnaryHandler(
+	nodeServiceDrainNodeHandler := connect.NewUnaryHandlerSimple(
 		NodeServiceDrainNodeProcedure,
 		svc.DrainNode,
 		connect.WithSchema(nodeServiceMethods.ByName("DrainNode")),
 		connect.WithHandlerOptions(opts...),
 	)
-	nodeServiceRestoreNodeHandler := connect.NewUnaryHandler(
+	nodeServiceRestoreNodeHandler := connect.NewUnaryHandlerSimple(
 		NodeServiceRestoreNodeProcedure,
 		svc.RestoreNode,
 		connect.WithSchema(nodeServiceMethods.ByName("RestoreNode")),
 		connect.WithHandlerOptions(opts...),
 	)
-	nodeServicePlanNodeDrainHandler := connect.NewUnaryHandler(
+	nodeServicePlanNodeDrainHandler := connect.NewUnaryHandlerSimple(
 		NodeServicePlanNodeDrainProcedure,
 		svc.PlanNodeDrain,
 		connect.WithSchema(nodeServiceMethods.ByName("PlanNodeDrain")),
 		connect.WithIdempotency(connect.IdempotencyNoSideEffects),
 		connect.WithHandlerOptions(opts...),
 	)
-	nodeServiceConfirmNodeOffHandler := connect.NewUnaryHandler(
+	nodeServiceConfirmNodeOffHandler := connect.NewUnaryHandlerSimple(
 		NodeServiceConfirmNodeOffProcedure,
 		svc.ConfirmNodeOff,
 		connect.WithSchema(nodeServiceMethods.ByName("ConfirmNodeOff")),
@@ -324,38 +360,38 @@ func NewNodeServiceHandler(svc NodeServiceHandler, opts ...connect.HandlerOption
 // UnimplementedNodeServiceHandler returns CodeUnimplemented from all methods.
 type UnimplementedNodeServiceHandler struct{}
 
-func (UnimplementedNodeServiceHandler) GetNode(context.Context, *connect.Request[v1.GetNodeRequest]) (*connect.Response[v1.Node], error) {
+func (UnimplementedNodeServiceHandler) GetNode(context.Context, *v1.GetNodeRequest) (*v1.Node, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.NodeService.GetNode is not implemented"))
 }
 
-func (UnimplementedNodeServiceHandler) ListNodes(context.Context, *connect.Request[v1.ListNodesRequest]) (*connect.Response[v1.ListNodesResponse], error) {
+func (UnimplementedNodeServiceHandler) ListNodes(context.Context, *v1.ListNodesRequest) (*v1.ListNodesResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.NodeService.ListNodes is not implemented"))
 }
 
-func (UnimplementedNodeServiceHandler) UpdateNode(context.Context, *connect.Request[v1.UpdateNodeRequest]) (*connect.Response[v1.Node], error) {
+func (UnimplementedNodeServiceHandler) UpdateNode(context.Context, *v1.UpdateNodeRequest) (*v1.Node, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.NodeService.UpdateNode is not implemented"))
 }
 
-func (UnimplementedNodeServiceHandler) CordonNode(context.Context, *connect.Request[v1.CordonNodeRequest]) (*connect.Response[v1.Node], error) {
+func (UnimplementedNodeServiceHandler) CordonNode(context.Context, *v1.CordonNodeRequest) (*v1.Node, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.NodeService.CordonNode is not implemented"))
 }
 
-func (UnimplementedNodeServiceHandler) UncordonNode(context.Context, *connect.Request[v1.UncordonNodeRequest]) (*connect.Response[v1.Node], error) {
+func (UnimplementedNodeServiceHandler) UncordonNode(context.Context, *v1.UncordonNodeRequest) (*v1.Node, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.NodeService.UncordonNode is not implemented"))
 }
 
-func (UnimplementedNodeServiceHandler) DrainNode(context.Context, *connect.Request[v1.DrainNodeRequest]) (*connect.Response[v1.Node], error) {
+func (UnimplementedNodeServiceHandler) DrainNode(context.Context, *v1.DrainNodeRequest) (*v1.Node, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.NodeService.DrainNode is not implemented"))
 }
 
-func (UnimplementedNodeServiceHandler) RestoreNode(context.Context, *connect.Request[v1.RestoreNodeRequest]) (*connect.Response[v1.Node], error) {
+func (UnimplementedNodeServiceHandler) RestoreNode(context.Context, *v1.RestoreNodeRequest) (*v1.Node, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.NodeService.RestoreNode is not implemented"))
 }
 
-func (UnimplementedNodeServiceHandler) PlanNodeDrain(context.Context, *connect.Request[v1.PlanNodeDrainRequest]) (*connect.Response[v1.PlanNodeDrainResponse], error) {
+func (UnimplementedNodeServiceHandler) PlanNodeDrain(context.Context, *v1.PlanNodeDrainRequest) (*v1.PlanNodeDrainResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.NodeService.PlanNodeDrain is not implemented"))
 }
 
-func (UnimplementedNodeServiceHandler) ConfirmNodeOff(context.Context, *connect.Request[v1.ConfirmNodeOffRequest]) (*connect.Response[v1.Node], error) {
+func (UnimplementedNodeServiceHandler) ConfirmNodeOff(context.Context, *v1.ConfirmNodeOffRequest) (*v1.Node, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.NodeService.ConfirmNodeOff is not implemented"))
 }

@@ -47,11 +47,11 @@ const (
 // SessionServiceClient is a client for the blixard.v1.SessionService service.
 type SessionServiceClient interface {
 	// CreateSession begins a session. The session ends 20 s after its last renewal.
-	CreateSession(context.Context, *connect.Request[v1.CreateSessionRequest]) (*connect.Response[v1.Session], error)
+	CreateSession(context.Context, *v1.CreateSessionRequest) (*v1.Session, error)
 	// RenewSession keeps a session. FAILED_PRECONDITION: the session has ended.
-	RenewSession(context.Context, *connect.Request[v1.RenewSessionRequest]) (*connect.Response[v1.Session], error)
+	RenewSession(context.Context, *v1.RenewSessionRequest) (*v1.Session, error)
 	// DeleteSession ends a session. A session that has already ended is not an error.
-	DeleteSession(context.Context, *connect.Request[v1.DeleteSessionRequest]) (*connect.Response[v1.Session], error)
+	DeleteSession(context.Context, *v1.DeleteSessionRequest) (*v1.Session, error)
 }
 
 // NewSessionServiceClient constructs a client for the blixard.v1.SessionService service. By
@@ -94,28 +94,40 @@ type sessionServiceClient struct {
 }
 
 // CreateSession calls blixard.v1.SessionService.CreateSession.
-func (c *sessionServiceClient) CreateSession(ctx context.Context, req *connect.Request[v1.CreateSessionRequest]) (*connect.Response[v1.Session], error) {
-	return c.createSession.CallUnary(ctx, req)
+func (c *sessionServiceClient) CreateSession(ctx context.Context, req *v1.CreateSessionRequest) (*v1.Session, error) {
+	response, err := c.createSession.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // RenewSession calls blixard.v1.SessionService.RenewSession.
-func (c *sessionServiceClient) RenewSession(ctx context.Context, req *connect.Request[v1.RenewSessionRequest]) (*connect.Response[v1.Session], error) {
-	return c.renewSession.CallUnary(ctx, req)
+func (c *sessionServiceClient) RenewSession(ctx context.Context, req *v1.RenewSessionRequest) (*v1.Session, error) {
+	response, err := c.renewSession.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // DeleteSession calls blixard.v1.SessionService.DeleteSession.
-func (c *sessionServiceClient) DeleteSession(ctx context.Context, req *connect.Request[v1.DeleteSessionRequest]) (*connect.Response[v1.Session], error) {
-	return c.deleteSession.CallUnary(ctx, req)
+func (c *sessionServiceClient) DeleteSession(ctx context.Context, req *v1.DeleteSessionRequest) (*v1.Session, error) {
+	response, err := c.deleteSession.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // SessionServiceHandler is an implementation of the blixard.v1.SessionService service.
 type SessionServiceHandler interface {
 	// CreateSession begins a session. The session ends 20 s after its last renewal.
-	CreateSession(context.Context, *connect.Request[v1.CreateSessionRequest]) (*connect.Response[v1.Session], error)
+	CreateSession(context.Context, *v1.CreateSessionRequest) (*v1.Session, error)
 	// RenewSession keeps a session. FAILED_PRECONDITION: the session has ended.
-	RenewSession(context.Context, *connect.Request[v1.RenewSessionRequest]) (*connect.Response[v1.Session], error)
+	RenewSession(context.Context, *v1.RenewSessionRequest) (*v1.Session, error)
 	// DeleteSession ends a session. A session that has already ended is not an error.
-	DeleteSession(context.Context, *connect.Request[v1.DeleteSessionRequest]) (*connect.Response[v1.Session], error)
+	DeleteSession(context.Context, *v1.DeleteSessionRequest) (*v1.Session, error)
 }
 
 // NewSessionServiceHandler builds an HTTP handler from the service implementation. It returns the
@@ -125,19 +137,19 @@ type SessionServiceHandler interface {
 // and JSON codecs. They also support gzip compression.
 func NewSessionServiceHandler(svc SessionServiceHandler, opts ...connect.HandlerOption) (string, http.Handler) {
 	sessionServiceMethods := v1.File_blixard_v1_session_proto.Services().ByName("SessionService").Methods()
-	sessionServiceCreateSessionHandler := connect.NewUnaryHandler(
+	sessionServiceCreateSessionHandler := connect.NewUnaryHandlerSimple(
 		SessionServiceCreateSessionProcedure,
 		svc.CreateSession,
 		connect.WithSchema(sessionServiceMethods.ByName("CreateSession")),
 		connect.WithHandlerOptions(opts...),
 	)
-	sessionServiceRenewSessionHandler := connect.NewUnaryHandler(
+	sessionServiceRenewSessionHandler := connect.NewUnaryHandlerSimple(
 		SessionServiceRenewSessionProcedure,
 		svc.RenewSession,
 		connect.WithSchema(sessionServiceMethods.ByName("RenewSession")),
 		connect.WithHandlerOptions(opts...),
 	)
-	sessionServiceDeleteSessionHandler := connect.NewUnaryHandler(
+	sessionServiceDeleteSessionHandler := connect.NewUnaryHandlerSimple(
 		SessionServiceDeleteSessionProcedure,
 		svc.DeleteSession,
 		connect.WithSchema(sessionServiceMethods.ByName("DeleteSession")),
@@ -160,14 +172,14 @@ func NewSessionServiceHandler(svc SessionServiceHandler, opts ...connect.Handler
 // UnimplementedSessionServiceHandler returns CodeUnimplemented from all methods.
 type UnimplementedSessionServiceHandler struct{}
 
-func (UnimplementedSessionServiceHandler) CreateSession(context.Context, *connect.Request[v1.CreateSessionRequest]) (*connect.Response[v1.Session], error) {
+func (UnimplementedSessionServiceHandler) CreateSession(context.Context, *v1.CreateSessionRequest) (*v1.Session, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.SessionService.CreateSession is not implemented"))
 }
 
-func (UnimplementedSessionServiceHandler) RenewSession(context.Context, *connect.Request[v1.RenewSessionRequest]) (*connect.Response[v1.Session], error) {
+func (UnimplementedSessionServiceHandler) RenewSession(context.Context, *v1.RenewSessionRequest) (*v1.Session, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.SessionService.RenewSession is not implemented"))
 }
 
-func (UnimplementedSessionServiceHandler) DeleteSession(context.Context, *connect.Request[v1.DeleteSessionRequest]) (*connect.Response[v1.Session], error) {
+func (UnimplementedSessionServiceHandler) DeleteSession(context.Context, *v1.DeleteSessionRequest) (*v1.Session, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.SessionService.DeleteSession is not implemented"))
 }

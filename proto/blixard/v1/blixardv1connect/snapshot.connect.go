@@ -65,26 +65,26 @@ const (
 // SnapshotServiceClient is a client for the blixard.v1.SnapshotService service.
 type SnapshotServiceClient interface {
 	// CreateSnapshot saves a running or paused VM. The guest is paused meanwhile.
-	CreateSnapshot(context.Context, *connect.Request[v1.CreateSnapshotRequest]) (*connect.Response[v1.Snapshot], error)
-	GetSnapshot(context.Context, *connect.Request[v1.GetSnapshotRequest]) (*connect.Response[v1.Snapshot], error)
+	CreateSnapshot(context.Context, *v1.CreateSnapshotRequest) (*v1.Snapshot, error)
+	GetSnapshot(context.Context, *v1.GetSnapshotRequest) (*v1.Snapshot, error)
 	// ListSnapshots returns snapshots in the order of their names.
-	ListSnapshots(context.Context, *connect.Request[v1.ListSnapshotsRequest]) (*connect.Response[v1.ListSnapshotsResponse], error)
+	ListSnapshots(context.Context, *v1.ListSnapshotsRequest) (*v1.ListSnapshotsResponse, error)
 	// UpdateSnapshot changes a snapshot's labels and annotations.
-	UpdateSnapshot(context.Context, *connect.Request[v1.UpdateSnapshotRequest]) (*connect.Response[v1.Snapshot], error)
+	UpdateSnapshot(context.Context, *v1.UpdateSnapshotRequest) (*v1.Snapshot, error)
 	// DeleteSnapshot deletes a snapshot and its files.
-	DeleteSnapshot(context.Context, *connect.Request[v1.DeleteSnapshotRequest]) (*connect.Response[v1.Snapshot], error)
+	DeleteSnapshot(context.Context, *v1.DeleteSnapshotRequest) (*v1.Snapshot, error)
 	// RestoreSnapshot returns a VM to the state of its snapshot. Later changes of its disks
 	// are lost.
-	RestoreSnapshot(context.Context, *connect.Request[v1.RestoreSnapshotRequest]) (*connect.Response[v1.VM], error)
+	RestoreSnapshot(context.Context, *v1.RestoreSnapshotRequest) (*v1.VM, error)
 	// CloneSnapshot creates a VM from a snapshot, on the host that has the snapshot.
-	CloneSnapshot(context.Context, *connect.Request[v1.CloneSnapshotRequest]) (*connect.Response[v1.VM], error)
+	CloneSnapshot(context.Context, *v1.CloneSnapshotRequest) (*v1.VM, error)
 	// ReadSnapshot streams the files of a snapshot: its manifest, and then every file that the
 	// manifest names. The first message has the snapshot.
-	ReadSnapshot(context.Context, *connect.Request[v1.ReadSnapshotRequest]) (*connect.ServerStreamForClient[v1.ReadSnapshotResponse], error)
+	ReadSnapshot(context.Context, *v1.ReadSnapshotRequest) (*connect.ServerStreamForClient[v1.ReadSnapshotResponse], error)
 	// WriteSnapshot creates a snapshot from the files that ReadSnapshot returned, also in another
 	// cluster. The snapshot belongs to no VM, and only CloneSnapshot can use it.
 	// FAILED_PRECONDITION: no host can continue from it.
-	WriteSnapshot(context.Context) *connect.ClientStreamForClient[v1.WriteSnapshotRequest, v1.Snapshot]
+	WriteSnapshot(context.Context) (*connect.ClientStreamForClientSimple[v1.WriteSnapshotRequest, v1.Snapshot], error)
 }
 
 // NewSnapshotServiceClient constructs a client for the blixard.v1.SnapshotService service. By
@@ -171,73 +171,101 @@ type snapshotServiceClient struct {
 }
 
 // CreateSnapshot calls blixard.v1.SnapshotService.CreateSnapshot.
-func (c *snapshotServiceClient) CreateSnapshot(ctx context.Context, req *connect.Request[v1.CreateSnapshotRequest]) (*connect.Response[v1.Snapshot], error) {
-	return c.createSnapshot.CallUnary(ctx, req)
+func (c *snapshotServiceClient) CreateSnapshot(ctx context.Context, req *v1.CreateSnapshotRequest) (*v1.Snapshot, error) {
+	response, err := c.createSnapshot.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // GetSnapshot calls blixard.v1.SnapshotService.GetSnapshot.
-func (c *snapshotServiceClient) GetSnapshot(ctx context.Context, req *connect.Request[v1.GetSnapshotRequest]) (*connect.Response[v1.Snapshot], error) {
-	return c.getSnapshot.CallUnary(ctx, req)
+func (c *snapshotServiceClient) GetSnapshot(ctx context.Context, req *v1.GetSnapshotRequest) (*v1.Snapshot, error) {
+	response, err := c.getSnapshot.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ListSnapshots calls blixard.v1.SnapshotService.ListSnapshots.
-func (c *snapshotServiceClient) ListSnapshots(ctx context.Context, req *connect.Request[v1.ListSnapshotsRequest]) (*connect.Response[v1.ListSnapshotsResponse], error) {
-	return c.listSnapshots.CallUnary(ctx, req)
+func (c *snapshotServiceClient) ListSnapshots(ctx context.Context, req *v1.ListSnapshotsRequest) (*v1.ListSnapshotsResponse, error) {
+	response, err := c.listSnapshots.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // UpdateSnapshot calls blixard.v1.SnapshotService.UpdateSnapshot.
-func (c *snapshotServiceClient) UpdateSnapshot(ctx context.Context, req *connect.Request[v1.UpdateSnapshotRequest]) (*connect.Response[v1.Snapshot], error) {
-	return c.updateSnapshot.CallUnary(ctx, req)
+func (c *snapshotServiceClient) UpdateSnapshot(ctx context.Context, req *v1.UpdateSnapshotRequest) (*v1.Snapshot, error) {
+	response, err := c.updateSnapshot.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // DeleteSnapshot calls blixard.v1.SnapshotService.DeleteSnapshot.
-func (c *snapshotServiceClient) DeleteSnapshot(ctx context.Context, req *connect.Request[v1.DeleteSnapshotRequest]) (*connect.Response[v1.Snapshot], error) {
-	return c.deleteSnapshot.CallUnary(ctx, req)
+func (c *snapshotServiceClient) DeleteSnapshot(ctx context.Context, req *v1.DeleteSnapshotRequest) (*v1.Snapshot, error) {
+	response, err := c.deleteSnapshot.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // RestoreSnapshot calls blixard.v1.SnapshotService.RestoreSnapshot.
-func (c *snapshotServiceClient) RestoreSnapshot(ctx context.Context, req *connect.Request[v1.RestoreSnapshotRequest]) (*connect.Response[v1.VM], error) {
-	return c.restoreSnapshot.CallUnary(ctx, req)
+func (c *snapshotServiceClient) RestoreSnapshot(ctx context.Context, req *v1.RestoreSnapshotRequest) (*v1.VM, error) {
+	response, err := c.restoreSnapshot.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // CloneSnapshot calls blixard.v1.SnapshotService.CloneSnapshot.
-func (c *snapshotServiceClient) CloneSnapshot(ctx context.Context, req *connect.Request[v1.CloneSnapshotRequest]) (*connect.Response[v1.VM], error) {
-	return c.cloneSnapshot.CallUnary(ctx, req)
+func (c *snapshotServiceClient) CloneSnapshot(ctx context.Context, req *v1.CloneSnapshotRequest) (*v1.VM, error) {
+	response, err := c.cloneSnapshot.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ReadSnapshot calls blixard.v1.SnapshotService.ReadSnapshot.
-func (c *snapshotServiceClient) ReadSnapshot(ctx context.Context, req *connect.Request[v1.ReadSnapshotRequest]) (*connect.ServerStreamForClient[v1.ReadSnapshotResponse], error) {
-	return c.readSnapshot.CallServerStream(ctx, req)
+func (c *snapshotServiceClient) ReadSnapshot(ctx context.Context, req *v1.ReadSnapshotRequest) (*connect.ServerStreamForClient[v1.ReadSnapshotResponse], error) {
+	return c.readSnapshot.CallServerStream(ctx, connect.NewRequest(req))
 }
 
 // WriteSnapshot calls blixard.v1.SnapshotService.WriteSnapshot.
-func (c *snapshotServiceClient) WriteSnapshot(ctx context.Context) *connect.ClientStreamForClient[v1.WriteSnapshotRequest, v1.Snapshot] {
-	return c.writeSnapshot.CallClientStream(ctx)
+func (c *snapshotServiceClient) WriteSnapshot(ctx context.Context) (*connect.ClientStreamForClientSimple[v1.WriteSnapshotRequest, v1.Snapshot], error) {
+	return c.writeSnapshot.CallClientStreamSimple(ctx)
 }
 
 // SnapshotServiceHandler is an implementation of the blixard.v1.SnapshotService service.
 type SnapshotServiceHandler interface {
 	// CreateSnapshot saves a running or paused VM. The guest is paused meanwhile.
-	CreateSnapshot(context.Context, *connect.Request[v1.CreateSnapshotRequest]) (*connect.Response[v1.Snapshot], error)
-	GetSnapshot(context.Context, *connect.Request[v1.GetSnapshotRequest]) (*connect.Response[v1.Snapshot], error)
+	CreateSnapshot(context.Context, *v1.CreateSnapshotRequest) (*v1.Snapshot, error)
+	GetSnapshot(context.Context, *v1.GetSnapshotRequest) (*v1.Snapshot, error)
 	// ListSnapshots returns snapshots in the order of their names.
-	ListSnapshots(context.Context, *connect.Request[v1.ListSnapshotsRequest]) (*connect.Response[v1.ListSnapshotsResponse], error)
+	ListSnapshots(context.Context, *v1.ListSnapshotsRequest) (*v1.ListSnapshotsResponse, error)
 	// UpdateSnapshot changes a snapshot's labels and annotations.
-	UpdateSnapshot(context.Context, *connect.Request[v1.UpdateSnapshotRequest]) (*connect.Response[v1.Snapshot], error)
+	UpdateSnapshot(context.Context, *v1.UpdateSnapshotRequest) (*v1.Snapshot, error)
 	// DeleteSnapshot deletes a snapshot and its files.
-	DeleteSnapshot(context.Context, *connect.Request[v1.DeleteSnapshotRequest]) (*connect.Response[v1.Snapshot], error)
+	DeleteSnapshot(context.Context, *v1.DeleteSnapshotRequest) (*v1.Snapshot, error)
 	// RestoreSnapshot returns a VM to the state of its snapshot. Later changes of its disks
 	// are lost.
-	RestoreSnapshot(context.Context, *connect.Request[v1.RestoreSnapshotRequest]) (*connect.Response[v1.VM], error)
+	RestoreSnapshot(context.Context, *v1.RestoreSnapshotRequest) (*v1.VM, error)
 	// CloneSnapshot creates a VM from a snapshot, on the host that has the snapshot.
-	CloneSnapshot(context.Context, *connect.Request[v1.CloneSnapshotRequest]) (*connect.Response[v1.VM], error)
+	CloneSnapshot(context.Context, *v1.CloneSnapshotRequest) (*v1.VM, error)
 	// ReadSnapshot streams the files of a snapshot: its manifest, and then every file that the
 	// manifest names. The first message has the snapshot.
-	ReadSnapshot(context.Context, *connect.Request[v1.ReadSnapshotRequest], *connect.ServerStream[v1.ReadSnapshotResponse]) error
+	ReadSnapshot(context.Context, *v1.ReadSnapshotRequest, *connect.ServerStream[v1.ReadSnapshotResponse]) error
 	// WriteSnapshot creates a snapshot from the files that ReadSnapshot returned, also in another
 	// cluster. The snapshot belongs to no VM, and only CloneSnapshot can use it.
 	// FAILED_PRECONDITION: no host can continue from it.
-	WriteSnapshot(context.Context, *connect.ClientStream[v1.WriteSnapshotRequest]) (*connect.Response[v1.Snapshot], error)
+	WriteSnapshot(context.Context, *connect.ClientStream[v1.WriteSnapshotRequest]) (*v1.Snapshot, error)
 }
 
 // NewSnapshotServiceHandler builds an HTTP handler from the service implementation. It returns the
@@ -247,57 +275,57 @@ type SnapshotServiceHandler interface {
 // and JSON codecs. They also support gzip compression.
 func NewSnapshotServiceHandler(svc SnapshotServiceHandler, opts ...connect.HandlerOption) (string, http.Handler) {
 	snapshotServiceMethods := v1.File_blixard_v1_snapshot_proto.Services().ByName("SnapshotService").Methods()
-	snapshotServiceCreateSnapshotHandler := connect.NewUnaryHandler(
+	snapshotServiceCreateSnapshotHandler := connect.NewUnaryHandlerSimple(
 		SnapshotServiceCreateSnapshotProcedure,
 		svc.CreateSnapshot,
 		connect.WithSchema(snapshotServiceMethods.ByName("CreateSnapshot")),
 		connect.WithHandlerOptions(opts...),
 	)
-	snapshotServiceGetSnapshotHandler := connect.NewUnaryHandler(
+	snapshotServiceGetSnapshotHandler := connect.NewUnaryHandlerSimple(
 		SnapshotServiceGetSnapshotProcedure,
 		svc.GetSnapshot,
 		connect.WithSchema(snapshotServiceMethods.ByName("GetSnapshot")),
 		connect.WithIdempotency(connect.IdempotencyNoSideEffects),
 		connect.WithHandlerOptions(opts...),
 	)
-	snapshotServiceListSnapshotsHandler := connect.NewUnaryHandler(
+	snapshotServiceListSnapshotsHandler := connect.NewUnaryHandlerSimple(
 		SnapshotServiceListSnapshotsProcedure,
 		svc.ListSnapshots,
 		connect.WithSchema(snapshotServiceMethods.ByName("ListSnapshots")),
 		connect.WithIdempotency(connect.IdempotencyNoSideEffects),
 		connect.WithHandlerOptions(opts...),
 	)
-	snapshotServiceUpdateSnapshotHandler := connect.NewUnaryHandler(
+	snapshotServiceUpdateSnapshotHandler := connect.NewUnaryHandlerSimple(
 		SnapshotServiceUpdateSnapshotProcedure,
 		svc.UpdateSnapshot,
 		connect.WithSchema(snapshotServiceMethods.ByName("UpdateSnapshot")),
 		connect.WithHandlerOptions(opts...),
 	)
-	snapshotServiceDeleteSnapshotHandler := connect.NewUnaryHandler(
+	snapshotServiceDeleteSnapshotHandler := connect.NewUnaryHandlerSimple(
 		SnapshotServiceDeleteSnapshotProcedure,
 		svc.DeleteSnapshot,
 		connect.WithSchema(snapshotServiceMethods.ByName("DeleteSnapshot")),
 		connect.WithHandlerOptions(opts...),
 	)
-	snapshotServiceRestoreSnapshotHandler := connect.NewUnaryHandler(
+	snapshotServiceRestoreSnapshotHandler := connect.NewUnaryHandlerSimple(
 		SnapshotServiceRestoreSnapshotProcedure,
 		svc.RestoreSnapshot,
 		connect.WithSchema(snapshotServiceMethods.ByName("RestoreSnapshot")),
 		connect.WithHandlerOptions(opts...),
 	)
-	snapshotServiceCloneSnapshotHandler := connect.NewUnaryHandler(
+	snapshotServiceCloneSnapshotHandler := connect.NewUnaryHandlerSimple(
 		SnapshotServiceCloneSnapshotProcedure,
 		svc.CloneSnapshot,
 		connect.WithSchema(snapshotServiceMethods.ByName("CloneSnapshot")),
 		connect.WithHandlerOptions(opts...),
 	)
-	snapshotServiceReadSnapshotHandler := connect.NewServerStreamHandler(
+	snapshotServiceReadSnapshotHandler := connect.NewServerStreamHandlerSimple(
 		SnapshotServiceReadSnapshotProcedure,
 		svc.ReadSnapshot,
 		connect.WithSchema(snapshotServiceMethods.ByName("ReadSnapshot")),
 		connect.WithHandlerOptions(opts...),
 	)
-	snapshotServiceWriteSnapshotHandler := connect.NewClientStreamHandler(
+	snapshotServiceWriteSnapshotHandler := connect.NewClientStreamHandlerSimple(
 		SnapshotServiceWriteSnapshotProcedure,
 		svc.WriteSnapshot,
 		connect.WithSchema(snapshotServiceMethods.ByName("WriteSnapshot")),
@@ -332,38 +360,38 @@ func NewSnapshotServiceHandler(svc SnapshotServiceHandler, opts ...connect.Handl
 // UnimplementedSnapshotServiceHandler returns CodeUnimplemented from all methods.
 type UnimplementedSnapshotServiceHandler struct{}
 
-func (UnimplementedSnapshotServiceHandler) CreateSnapshot(context.Context, *connect.Request[v1.CreateSnapshotRequest]) (*connect.Response[v1.Snapshot], error) {
+func (UnimplementedSnapshotServiceHandler) CreateSnapshot(context.Context, *v1.CreateSnapshotRequest) (*v1.Snapshot, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.SnapshotService.CreateSnapshot is not implemented"))
 }
 
-func (UnimplementedSnapshotServiceHandler) GetSnapshot(context.Context, *connect.Request[v1.GetSnapshotRequest]) (*connect.Response[v1.Snapshot], error) {
+func (UnimplementedSnapshotServiceHandler) GetSnapshot(context.Context, *v1.GetSnapshotRequest) (*v1.Snapshot, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.SnapshotService.GetSnapshot is not implemented"))
 }
 
-func (UnimplementedSnapshotServiceHandler) ListSnapshots(context.Context, *connect.Request[v1.ListSnapshotsRequest]) (*connect.Response[v1.ListSnapshotsResponse], error) {
+func (UnimplementedSnapshotServiceHandler) ListSnapshots(context.Context, *v1.ListSnapshotsRequest) (*v1.ListSnapshotsResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.SnapshotService.ListSnapshots is not implemented"))
 }
 
-func (UnimplementedSnapshotServiceHandler) UpdateSnapshot(context.Context, *connect.Request[v1.UpdateSnapshotRequest]) (*connect.Response[v1.Snapshot], error) {
+func (UnimplementedSnapshotServiceHandler) UpdateSnapshot(context.Context, *v1.UpdateSnapshotRequest) (*v1.Snapshot, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.SnapshotService.UpdateSnapshot is not implemented"))
 }
 
-func (UnimplementedSnapshotServiceHandler) DeleteSnapshot(context.Context, *connect.Request[v1.DeleteSnapshotRequest]) (*connect.Response[v1.Snapshot], error) {
+func (UnimplementedSnapshotServiceHandler) DeleteSnapshot(context.Context, *v1.DeleteSnapshotRequest) (*v1.Snapshot, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.SnapshotService.DeleteSnapshot is not implemented"))
 }
 
-func (UnimplementedSnapshotServiceHandler) RestoreSnapshot(context.Context, *connect.Request[v1.RestoreSnapshotRequest]) (*connect.Response[v1.VM], error) {
+func (UnimplementedSnapshotServiceHandler) RestoreSnapshot(context.Context, *v1.RestoreSnapshotRequest) (*v1.VM, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.SnapshotService.RestoreSnapshot is not implemented"))
 }
 
-func (UnimplementedSnapshotServiceHandler) CloneSnapshot(context.Context, *connect.Request[v1.CloneSnapshotRequest]) (*connect.Response[v1.VM], error) {
+func (UnimplementedSnapshotServiceHandler) CloneSnapshot(context.Context, *v1.CloneSnapshotRequest) (*v1.VM, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.SnapshotService.CloneSnapshot is not implemented"))
 }
 
-func (UnimplementedSnapshotServiceHandler) ReadSnapshot(context.Context, *connect.Request[v1.ReadSnapshotRequest], *connect.ServerStream[v1.ReadSnapshotResponse]) error {
+func (UnimplementedSnapshotServiceHandler) ReadSnapshot(context.Context, *v1.ReadSnapshotRequest, *connect.ServerStream[v1.ReadSnapshotResponse]) error {
 	return connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.SnapshotService.ReadSnapshot is not implemented"))
 }
 
-func (UnimplementedSnapshotServiceHandler) WriteSnapshot(context.Context, *connect.ClientStream[v1.WriteSnapshotRequest]) (*connect.Response[v1.Snapshot], error) {
+func (UnimplementedSnapshotServiceHandler) WriteSnapshot(context.Context, *connect.ClientStream[v1.WriteSnapshotRequest]) (*v1.Snapshot, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.SnapshotService.WriteSnapshot is not implemented"))
 }

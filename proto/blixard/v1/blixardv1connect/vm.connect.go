@@ -77,43 +77,43 @@ const (
 type VMServiceClient interface {
 	// CreateVM stores a VM and chooses its host. The VM starts by itself.
 	// ALREADY_EXISTS: another VM has the name, or is still being deleted.
-	CreateVM(context.Context, *connect.Request[v1.CreateVMRequest]) (*connect.Response[v1.VM], error)
-	GetVM(context.Context, *connect.Request[v1.GetVMRequest]) (*connect.Response[v1.VM], error)
+	CreateVM(context.Context, *v1.CreateVMRequest) (*v1.VM, error)
+	GetVM(context.Context, *v1.GetVMRequest) (*v1.VM, error)
 	// ListVMs returns VMs in the order of their names.
-	ListVMs(context.Context, *connect.Request[v1.ListVMsRequest]) (*connect.Response[v1.ListVMsResponse], error)
+	ListVMs(context.Context, *v1.ListVMsRequest) (*v1.ListVMsResponse, error)
 	// UpdateVM changes a VM's spec, labels and annotations. Labels and annotations change
 	// at once. A changed spec takes effect at the next start.
-	UpdateVM(context.Context, *connect.Request[v1.UpdateVMRequest]) (*connect.Response[v1.VM], error)
+	UpdateVM(context.Context, *v1.UpdateVMRequest) (*v1.VM, error)
 	// DeleteVM deletes a VM and its own disks. The VM exists until its host has removed it.
-	DeleteVM(context.Context, *connect.Request[v1.DeleteVMRequest]) (*connect.Response[v1.VM], error)
+	DeleteVM(context.Context, *v1.DeleteVMRequest) (*v1.VM, error)
 	// StartVM starts a stopped VM.
-	StartVM(context.Context, *connect.Request[v1.StartVMRequest]) (*connect.Response[v1.VM], error)
+	StartVM(context.Context, *v1.StartVMRequest) (*v1.VM, error)
 	// StopVM shuts a VM down. The VM stays stopped until StartVM or RestartVM.
-	StopVM(context.Context, *connect.Request[v1.StopVMRequest]) (*connect.Response[v1.VM], error)
+	StopVM(context.Context, *v1.StopVMRequest) (*v1.VM, error)
 	// RestartVM shuts a VM down and starts it on the same host.
-	RestartVM(context.Context, *connect.Request[v1.RestartVMRequest]) (*connect.Response[v1.VM], error)
+	RestartVM(context.Context, *v1.RestartVMRequest) (*v1.VM, error)
 	// PauseVM stops a VM's guest without shutting it down.
-	PauseVM(context.Context, *connect.Request[v1.PauseVMRequest]) (*connect.Response[v1.VM], error)
+	PauseVM(context.Context, *v1.PauseVMRequest) (*v1.VM, error)
 	// ResumeVM continues a paused VM.
-	ResumeVM(context.Context, *connect.Request[v1.ResumeVMRequest]) (*connect.Response[v1.VM], error)
+	ResumeVM(context.Context, *v1.ResumeVMRequest) (*v1.VM, error)
 	// RollbackVM gives a VM one of its earlier specs.
-	RollbackVM(context.Context, *connect.Request[v1.RollbackVMRequest]) (*connect.Response[v1.VM], error)
+	RollbackVM(context.Context, *v1.RollbackVMRequest) (*v1.VM, error)
 	// BuildVM builds a NixOS VM again, from the newest version of its inputs.
-	BuildVM(context.Context, *connect.Request[v1.BuildVMRequest]) (*connect.Response[v1.VM], error)
+	BuildVM(context.Context, *v1.BuildVMRequest) (*v1.VM, error)
 	// MigrateVM moves a VM to another host. VMStatus.migration shows the progress.
-	MigrateVM(context.Context, *connect.Request[v1.MigrateVMRequest]) (*connect.Response[v1.VM], error)
+	MigrateVM(context.Context, *v1.MigrateVMRequest) (*v1.VM, error)
 	// CancelVMMigration keeps a VM on its host, if its guest has not left yet.
-	CancelVMMigration(context.Context, *connect.Request[v1.CancelVMMigrationRequest]) (*connect.Response[v1.VM], error)
+	CancelVMMigration(context.Context, *v1.CancelVMMigrationRequest) (*v1.VM, error)
 	// WaitVM returns a VM as soon as a condition is true.
 	// DEADLINE_EXCEEDED: the condition was not true in time.
 	// FAILED_PRECONDITION: the condition cannot become true without another change.
-	WaitVM(context.Context, *connect.Request[v1.WaitVMRequest]) (*connect.Response[v1.VM], error)
+	WaitVM(context.Context, *v1.WaitVMRequest) (*v1.VM, error)
 	// ListVMGenerations returns the specs that a VM had, the newest first.
-	ListVMGenerations(context.Context, *connect.Request[v1.ListVMGenerationsRequest]) (*connect.Response[v1.ListVMGenerationsResponse], error)
+	ListVMGenerations(context.Context, *v1.ListVMGenerationsRequest) (*v1.ListVMGenerationsResponse, error)
 	// ExplainVM returns for every host why the VM is there, or why it is not.
-	ExplainVM(context.Context, *connect.Request[v1.ExplainVMRequest]) (*connect.Response[v1.ExplainVMResponse], error)
+	ExplainVM(context.Context, *v1.ExplainVMRequest) (*v1.ExplainVMResponse, error)
 	// StreamVMLogs streams a VM's console, or the log of its newest build.
-	StreamVMLogs(context.Context, *connect.Request[v1.StreamVMLogsRequest]) (*connect.ServerStreamForClient[v1.StreamVMLogsResponse], error)
+	StreamVMLogs(context.Context, *v1.StreamVMLogsRequest) (*connect.ServerStreamForClient[v1.StreamVMLogsResponse], error)
 }
 
 // NewVMServiceClient constructs a client for the blixard.v1.VMService service. By default, it uses
@@ -266,136 +266,204 @@ type vMServiceClient struct {
 }
 
 // CreateVM calls blixard.v1.VMService.CreateVM.
-func (c *vMServiceClient) CreateVM(ctx context.Context, req *connect.Request[v1.CreateVMRequest]) (*connect.Response[v1.VM], error) {
-	return c.createVM.CallUnary(ctx, req)
+func (c *vMServiceClient) CreateVM(ctx context.Context, req *v1.CreateVMRequest) (*v1.VM, error) {
+	response, err := c.createVM.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // GetVM calls blixard.v1.VMService.GetVM.
-func (c *vMServiceClient) GetVM(ctx context.Context, req *connect.Request[v1.GetVMRequest]) (*connect.Response[v1.VM], error) {
-	return c.getVM.CallUnary(ctx, req)
+func (c *vMServiceClient) GetVM(ctx context.Context, req *v1.GetVMRequest) (*v1.VM, error) {
+	response, err := c.getVM.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ListVMs calls blixard.v1.VMService.ListVMs.
-func (c *vMServiceClient) ListVMs(ctx context.Context, req *connect.Request[v1.ListVMsRequest]) (*connect.Response[v1.ListVMsResponse], error) {
-	return c.listVMs.CallUnary(ctx, req)
+func (c *vMServiceClient) ListVMs(ctx context.Context, req *v1.ListVMsRequest) (*v1.ListVMsResponse, error) {
+	response, err := c.listVMs.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // UpdateVM calls blixard.v1.VMService.UpdateVM.
-func (c *vMServiceClient) UpdateVM(ctx context.Context, req *connect.Request[v1.UpdateVMRequest]) (*connect.Response[v1.VM], error) {
-	return c.updateVM.CallUnary(ctx, req)
+func (c *vMServiceClient) UpdateVM(ctx context.Context, req *v1.UpdateVMRequest) (*v1.VM, error) {
+	response, err := c.updateVM.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // DeleteVM calls blixard.v1.VMService.DeleteVM.
-func (c *vMServiceClient) DeleteVM(ctx context.Context, req *connect.Request[v1.DeleteVMRequest]) (*connect.Response[v1.VM], error) {
-	return c.deleteVM.CallUnary(ctx, req)
+func (c *vMServiceClient) DeleteVM(ctx context.Context, req *v1.DeleteVMRequest) (*v1.VM, error) {
+	response, err := c.deleteVM.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // StartVM calls blixard.v1.VMService.StartVM.
-func (c *vMServiceClient) StartVM(ctx context.Context, req *connect.Request[v1.StartVMRequest]) (*connect.Response[v1.VM], error) {
-	return c.startVM.CallUnary(ctx, req)
+func (c *vMServiceClient) StartVM(ctx context.Context, req *v1.StartVMRequest) (*v1.VM, error) {
+	response, err := c.startVM.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // StopVM calls blixard.v1.VMService.StopVM.
-func (c *vMServiceClient) StopVM(ctx context.Context, req *connect.Request[v1.StopVMRequest]) (*connect.Response[v1.VM], error) {
-	return c.stopVM.CallUnary(ctx, req)
+func (c *vMServiceClient) StopVM(ctx context.Context, req *v1.StopVMRequest) (*v1.VM, error) {
+	response, err := c.stopVM.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // RestartVM calls blixard.v1.VMService.RestartVM.
-func (c *vMServiceClient) RestartVM(ctx context.Context, req *connect.Request[v1.RestartVMRequest]) (*connect.Response[v1.VM], error) {
-	return c.restartVM.CallUnary(ctx, req)
+func (c *vMServiceClient) RestartVM(ctx context.Context, req *v1.RestartVMRequest) (*v1.VM, error) {
+	response, err := c.restartVM.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // PauseVM calls blixard.v1.VMService.PauseVM.
-func (c *vMServiceClient) PauseVM(ctx context.Context, req *connect.Request[v1.PauseVMRequest]) (*connect.Response[v1.VM], error) {
-	return c.pauseVM.CallUnary(ctx, req)
+func (c *vMServiceClient) PauseVM(ctx context.Context, req *v1.PauseVMRequest) (*v1.VM, error) {
+	response, err := c.pauseVM.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ResumeVM calls blixard.v1.VMService.ResumeVM.
-func (c *vMServiceClient) ResumeVM(ctx context.Context, req *connect.Request[v1.ResumeVMRequest]) (*connect.Response[v1.VM], error) {
-	return c.resumeVM.CallUnary(ctx, req)
+func (c *vMServiceClient) ResumeVM(ctx context.Context, req *v1.ResumeVMRequest) (*v1.VM, error) {
+	response, err := c.resumeVM.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // RollbackVM calls blixard.v1.VMService.RollbackVM.
-func (c *vMServiceClient) RollbackVM(ctx context.Context, req *connect.Request[v1.RollbackVMRequest]) (*connect.Response[v1.VM], error) {
-	return c.rollbackVM.CallUnary(ctx, req)
+func (c *vMServiceClient) RollbackVM(ctx context.Context, req *v1.RollbackVMRequest) (*v1.VM, error) {
+	response, err := c.rollbackVM.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // BuildVM calls blixard.v1.VMService.BuildVM.
-func (c *vMServiceClient) BuildVM(ctx context.Context, req *connect.Request[v1.BuildVMRequest]) (*connect.Response[v1.VM], error) {
-	return c.buildVM.CallUnary(ctx, req)
+func (c *vMServiceClient) BuildVM(ctx context.Context, req *v1.BuildVMRequest) (*v1.VM, error) {
+	response, err := c.buildVM.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // MigrateVM calls blixard.v1.VMService.MigrateVM.
-func (c *vMServiceClient) MigrateVM(ctx context.Context, req *connect.Request[v1.MigrateVMRequest]) (*connect.Response[v1.VM], error) {
-	return c.migrateVM.CallUnary(ctx, req)
+func (c *vMServiceClient) MigrateVM(ctx context.Context, req *v1.MigrateVMRequest) (*v1.VM, error) {
+	response, err := c.migrateVM.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // CancelVMMigration calls blixard.v1.VMService.CancelVMMigration.
-func (c *vMServiceClient) CancelVMMigration(ctx context.Context, req *connect.Request[v1.CancelVMMigrationRequest]) (*connect.Response[v1.VM], error) {
-	return c.cancelVMMigration.CallUnary(ctx, req)
+func (c *vMServiceClient) CancelVMMigration(ctx context.Context, req *v1.CancelVMMigrationRequest) (*v1.VM, error) {
+	response, err := c.cancelVMMigration.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // WaitVM calls blixard.v1.VMService.WaitVM.
-func (c *vMServiceClient) WaitVM(ctx context.Context, req *connect.Request[v1.WaitVMRequest]) (*connect.Response[v1.VM], error) {
-	return c.waitVM.CallUnary(ctx, req)
+func (c *vMServiceClient) WaitVM(ctx context.Context, req *v1.WaitVMRequest) (*v1.VM, error) {
+	response, err := c.waitVM.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ListVMGenerations calls blixard.v1.VMService.ListVMGenerations.
-func (c *vMServiceClient) ListVMGenerations(ctx context.Context, req *connect.Request[v1.ListVMGenerationsRequest]) (*connect.Response[v1.ListVMGenerationsResponse], error) {
-	return c.listVMGenerations.CallUnary(ctx, req)
+func (c *vMServiceClient) ListVMGenerations(ctx context.Context, req *v1.ListVMGenerationsRequest) (*v1.ListVMGenerationsResponse, error) {
+	response, err := c.listVMGenerations.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ExplainVM calls blixard.v1.VMService.ExplainVM.
-func (c *vMServiceClient) ExplainVM(ctx context.Context, req *connect.Request[v1.ExplainVMRequest]) (*connect.Response[v1.ExplainVMResponse], error) {
-	return c.explainVM.CallUnary(ctx, req)
+func (c *vMServiceClient) ExplainVM(ctx context.Context, req *v1.ExplainVMRequest) (*v1.ExplainVMResponse, error) {
+	response, err := c.explainVM.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // StreamVMLogs calls blixard.v1.VMService.StreamVMLogs.
-func (c *vMServiceClient) StreamVMLogs(ctx context.Context, req *connect.Request[v1.StreamVMLogsRequest]) (*connect.ServerStreamForClient[v1.StreamVMLogsResponse], error) {
-	return c.streamVMLogs.CallServerStream(ctx, req)
+func (c *vMServiceClient) StreamVMLogs(ctx context.Context, req *v1.StreamVMLogsRequest) (*connect.ServerStreamForClient[v1.StreamVMLogsResponse], error) {
+	return c.streamVMLogs.CallServerStream(ctx, connect.NewRequest(req))
 }
 
 // VMServiceHandler is an implementation of the blixard.v1.VMService service.
 type VMServiceHandler interface {
 	// CreateVM stores a VM and chooses its host. The VM starts by itself.
 	// ALREADY_EXISTS: another VM has the name, or is still being deleted.
-	CreateVM(context.Context, *connect.Request[v1.CreateVMRequest]) (*connect.Response[v1.VM], error)
-	GetVM(context.Context, *connect.Request[v1.GetVMRequest]) (*connect.Response[v1.VM], error)
+	CreateVM(context.Context, *v1.CreateVMRequest) (*v1.VM, error)
+	GetVM(context.Context, *v1.GetVMRequest) (*v1.VM, error)
 	// ListVMs returns VMs in the order of their names.
-	ListVMs(context.Context, *connect.Request[v1.ListVMsRequest]) (*connect.Response[v1.ListVMsResponse], error)
+	ListVMs(context.Context, *v1.ListVMsRequest) (*v1.ListVMsResponse, error)
 	// UpdateVM changes a VM's spec, labels and annotations. Labels and annotations change
 	// at once. A changed spec takes effect at the next start.
-	UpdateVM(context.Context, *connect.Request[v1.UpdateVMRequest]) (*connect.Response[v1.VM], error)
+	UpdateVM(context.Context, *v1.UpdateVMRequest) (*v1.VM, error)
 	// DeleteVM deletes a VM and its own disks. The VM exists until its host has removed it.
-	DeleteVM(context.Context, *connect.Request[v1.DeleteVMRequest]) (*connect.Response[v1.VM], error)
+	DeleteVM(context.Context, *v1.DeleteVMRequest) (*v1.VM, error)
 	// StartVM starts a stopped VM.
-	StartVM(context.Context, *connect.Request[v1.StartVMRequest]) (*connect.Response[v1.VM], error)
+	StartVM(context.Context, *v1.StartVMRequest) (*v1.VM, error)
 	// StopVM shuts a VM down. The VM stays stopped until StartVM or RestartVM.
-	StopVM(context.Context, *connect.Request[v1.StopVMRequest]) (*connect.Response[v1.VM], error)
+	StopVM(context.Context, *v1.StopVMRequest) (*v1.VM, error)
 	// RestartVM shuts a VM down and starts it on the same host.
-	RestartVM(context.Context, *connect.Request[v1.RestartVMRequest]) (*connect.Response[v1.VM], error)
+	RestartVM(context.Context, *v1.RestartVMRequest) (*v1.VM, error)
 	// PauseVM stops a VM's guest without shutting it down.
-	PauseVM(context.Context, *connect.Request[v1.PauseVMRequest]) (*connect.Response[v1.VM], error)
+	PauseVM(context.Context, *v1.PauseVMRequest) (*v1.VM, error)
 	// ResumeVM continues a paused VM.
-	ResumeVM(context.Context, *connect.Request[v1.ResumeVMRequest]) (*connect.Response[v1.VM], error)
+	ResumeVM(context.Context, *v1.ResumeVMRequest) (*v1.VM, error)
 	// RollbackVM gives a VM one of its earlier specs.
-	RollbackVM(context.Context, *connect.Request[v1.RollbackVMRequest]) (*connect.Response[v1.VM], error)
+	RollbackVM(context.Context, *v1.RollbackVMRequest) (*v1.VM, error)
 	// BuildVM builds a NixOS VM again, from the newest version of its inputs.
-	BuildVM(context.Context, *connect.Request[v1.BuildVMRequest]) (*connect.Response[v1.VM], error)
+	BuildVM(context.Context, *v1.BuildVMRequest) (*v1.VM, error)
 	// MigrateVM moves a VM to another host. VMStatus.migration shows the progress.
-	MigrateVM(context.Context, *connect.Request[v1.MigrateVMRequest]) (*connect.Response[v1.VM], error)
+	MigrateVM(context.Context, *v1.MigrateVMRequest) (*v1.VM, error)
 	// CancelVMMigration keeps a VM on its host, if its guest has not left yet.
-	CancelVMMigration(context.Context, *connect.Request[v1.CancelVMMigrationRequest]) (*connect.Response[v1.VM], error)
+	CancelVMMigration(context.Context, *v1.CancelVMMigrationRequest) (*v1.VM, error)
 	// WaitVM returns a VM as soon as a condition is true.
 	// DEADLINE_EXCEEDED: the condition was not true in time.
 	// FAILED_PRECONDITION: the condition cannot become true without another change.
-	WaitVM(context.Context, *connect.Request[v1.WaitVMRequest]) (*connect.Response[v1.VM], error)
+	WaitVM(context.Context, *v1.WaitVMRequest) (*v1.VM, error)
 	// ListVMGenerations returns the specs that a VM had, the newest first.
-	ListVMGenerations(context.Context, *connect.Request[v1.ListVMGenerationsRequest]) (*connect.Response[v1.ListVMGenerationsResponse], error)
+	ListVMGenerations(context.Context, *v1.ListVMGenerationsRequest) (*v1.ListVMGenerationsResponse, error)
 	// ExplainVM returns for every host why the VM is there, or why it is not.
-	ExplainVM(context.Context, *connect.Request[v1.ExplainVMRequest]) (*connect.Response[v1.ExplainVMResponse], error)
+	ExplainVM(context.Context, *v1.ExplainVMRequest) (*v1.ExplainVMResponse, error)
 	// StreamVMLogs streams a VM's console, or the log of its newest build.
-	StreamVMLogs(context.Context, *connect.Request[v1.StreamVMLogsRequest], *connect.ServerStream[v1.StreamVMLogsResponse]) error
+	StreamVMLogs(context.Context, *v1.StreamVMLogsRequest, *connect.ServerStream[v1.StreamVMLogsResponse]) error
 }
 
 // NewVMServiceHandler builds an HTTP handler from the service implementation. It returns the path
@@ -405,114 +473,114 @@ type VMServiceHandler interface {
 // and JSON codecs. They also support gzip compression.
 func NewVMServiceHandler(svc VMServiceHandler, opts ...connect.HandlerOption) (string, http.Handler) {
 	vMServiceMethods := v1.File_blixard_v1_vm_proto.Services().ByName("VMService").Methods()
-	vMServiceCreateVMHandler := connect.NewUnaryHandler(
+	vMServiceCreateVMHandler := connect.NewUnaryHandlerSimple(
 		VMServiceCreateVMProcedure,
 		svc.CreateVM,
 		connect.WithSchema(vMServiceMethods.ByName("CreateVM")),
 		connect.WithHandlerOptions(opts...),
 	)
-	vMServiceGetVMHandler := connect.NewUnaryHandler(
+	vMServiceGetVMHandler := connect.NewUnaryHandlerSimple(
 		VMServiceGetVMProcedure,
 		svc.GetVM,
 		connect.WithSchema(vMServiceMethods.ByName("GetVM")),
 		connect.WithIdempotency(connect.IdempotencyNoSideEffects),
 		connect.WithHandlerOptions(opts...),
 	)
-	vMServiceListVMsHandler := connect.NewUnaryHandler(
+	vMServiceListVMsHandler := connect.NewUnaryHandlerSimple(
 		VMServiceListVMsProcedure,
 		svc.ListVMs,
 		connect.WithSchema(vMServiceMethods.ByName("ListVMs")),
 		connect.WithIdempotency(connect.IdempotencyNoSideEffects),
 		connect.WithHandlerOptions(opts...),
 	)
-	vMServiceUpdateVMHandler := connect.NewUnaryHandler(
+	vMServiceUpdateVMHandler := connect.NewUnaryHandlerSimple(
 		VMServiceUpdateVMProcedure,
 		svc.UpdateVM,
 		connect.WithSchema(vMServiceMethods.ByName("UpdateVM")),
 		connect.WithHandlerOptions(opts...),
 	)
-	vMServiceDeleteVMHandler := connect.NewUnaryHandler(
+	vMServiceDeleteVMHandler := connect.NewUnaryHandlerSimple(
 		VMServiceDeleteVMProcedure,
 		svc.DeleteVM,
 		connect.WithSchema(vMServiceMethods.ByName("DeleteVM")),
 		connect.WithHandlerOptions(opts...),
 	)
-	vMServiceStartVMHandler := connect.NewUnaryHandler(
+	vMServiceStartVMHandler := connect.NewUnaryHandlerSimple(
 		VMServiceStartVMProcedure,
 		svc.StartVM,
 		connect.WithSchema(vMServiceMethods.ByName("StartVM")),
 		connect.WithHandlerOptions(opts...),
 	)
-	vMServiceStopVMHandler := connect.NewUnaryHandler(
+	vMServiceStopVMHandler := connect.NewUnaryHandlerSimple(
 		VMServiceStopVMProcedure,
 		svc.StopVM,
 		connect.WithSchema(vMServiceMethods.ByName("StopVM")),
 		connect.WithHandlerOptions(opts...),
 	)
-	vMServiceRestartVMHandler := connect.NewUnaryHandler(
+	vMServiceRestartVMHandler := connect.NewUnaryHandlerSimple(
 		VMServiceRestartVMProcedure,
 		svc.RestartVM,
 		connect.WithSchema(vMServiceMethods.ByName("RestartVM")),
 		connect.WithHandlerOptions(opts...),
 	)
-	vMServicePauseVMHandler := connect.NewUnaryHandler(
+	vMServicePauseVMHandler := connect.NewUnaryHandlerSimple(
 		VMServicePauseVMProcedure,
 		svc.PauseVM,
 		connect.WithSchema(vMServiceMethods.ByName("PauseVM")),
 		connect.WithHandlerOptions(opts...),
 	)
-	vMServiceResumeVMHandler := connect.NewUnaryHandler(
+	vMServiceResumeVMHandler := connect.NewUnaryHandlerSimple(
 		VMServiceResumeVMProcedure,
 		svc.ResumeVM,
 		connect.WithSchema(vMServiceMethods.ByName("ResumeVM")),
 		connect.WithHandlerOptions(opts...),
 	)
-	vMServiceRollbackVMHandler := connect.NewUnaryHandler(
+	vMServiceRollbackVMHandler := connect.NewUnaryHandlerSimple(
 		VMServiceRollbackVMProcedure,
 		svc.RollbackVM,
 		connect.WithSchema(vMServiceMethods.ByName("RollbackVM")),
 		connect.WithHandlerOptions(opts...),
 	)
-	vMServiceBuildVMHandler := connect.NewUnaryHandler(
+	vMServiceBuildVMHandler := connect.NewUnaryHandlerSimple(
 		VMServiceBuildVMProcedure,
 		svc.BuildVM,
 		connect.WithSchema(vMServiceMethods.ByName("BuildVM")),
 		connect.WithHandlerOptions(opts...),
 	)
-	vMServiceMigrateVMHandler := connect.NewUnaryHandler(
+	vMServiceMigrateVMHandler := connect.NewUnaryHandlerSimple(
 		VMServiceMigrateVMProcedure,
 		svc.MigrateVM,
 		connect.WithSchema(vMServiceMethods.ByName("MigrateVM")),
 		connect.WithHandlerOptions(opts...),
 	)
-	vMServiceCancelVMMigrationHandler := connect.NewUnaryHandler(
+	vMServiceCancelVMMigrationHandler := connect.NewUnaryHandlerSimple(
 		VMServiceCancelVMMigrationProcedure,
 		svc.CancelVMMigration,
 		connect.WithSchema(vMServiceMethods.ByName("CancelVMMigration")),
 		connect.WithHandlerOptions(opts...),
 	)
-	vMServiceWaitVMHandler := connect.NewUnaryHandler(
+	vMServiceWaitVMHandler := connect.NewUnaryHandlerSimple(
 		VMServiceWaitVMProcedure,
 		svc.WaitVM,
 		connect.WithSchema(vMServiceMethods.ByName("WaitVM")),
 		connect.WithIdempotency(connect.IdempotencyNoSideEffects),
 		connect.WithHandlerOptions(opts...),
 	)
-	vMServiceListVMGenerationsHandler := connect.NewUnaryHandler(
+	vMServiceListVMGenerationsHandler := connect.NewUnaryHandlerSimple(
 		VMServiceListVMGenerationsProcedure,
 		svc.ListVMGenerations,
 		connect.WithSchema(vMServiceMethods.ByName("ListVMGenerations")),
 		connect.WithIdempotency(connect.IdempotencyNoSideEffects),
 		connect.WithHandlerOptions(opts...),
 	)
-	vMServiceExplainVMHandler := connect.NewUnaryHandler(
+	vMServiceExplainVMHandler := connect.NewUnaryHandlerSimple(
 		VMServiceExplainVMProcedure,
 		svc.ExplainVM,
 		connect.WithSchema(vMServiceMethods.ByName("ExplainVM")),
 		connect.WithIdempotency(connect.IdempotencyNoSideEffects),
 		connect.WithHandlerOptions(opts...),
 	)
-	vMServiceStreamVMLogsHandler := connect.NewServerStreamHandler(
+	vMServiceStreamVMLogsHandler := connect.NewServerStreamHandlerSimple(
 		VMServiceStreamVMLogsProcedure,
 		svc.StreamVMLogs,
 		connect.WithSchema(vMServiceMethods.ByName("StreamVMLogs")),
@@ -565,74 +633,74 @@ func NewVMServiceHandler(svc VMServiceHandler, opts ...connect.HandlerOption) (s
 // UnimplementedVMServiceHandler returns CodeUnimplemented from all methods.
 type UnimplementedVMServiceHandler struct{}
 
-func (UnimplementedVMServiceHandler) CreateVM(context.Context, *connect.Request[v1.CreateVMRequest]) (*connect.Response[v1.VM], error) {
+func (UnimplementedVMServiceHandler) CreateVM(context.Context, *v1.CreateVMRequest) (*v1.VM, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.VMService.CreateVM is not implemented"))
 }
 
-func (UnimplementedVMServiceHandler) GetVM(context.Context, *connect.Request[v1.GetVMRequest]) (*connect.Response[v1.VM], error) {
+func (UnimplementedVMServiceHandler) GetVM(context.Context, *v1.GetVMRequest) (*v1.VM, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.VMService.GetVM is not implemented"))
 }
 
-func (UnimplementedVMServiceHandler) ListVMs(context.Context, *connect.Request[v1.ListVMsRequest]) (*connect.Response[v1.ListVMsResponse], error) {
+func (UnimplementedVMServiceHandler) ListVMs(context.Context, *v1.ListVMsRequest) (*v1.ListVMsResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.VMService.ListVMs is not implemented"))
 }
 
-func (UnimplementedVMServiceHandler) UpdateVM(context.Context, *connect.Request[v1.UpdateVMRequest]) (*connect.Response[v1.VM], error) {
+func (UnimplementedVMServiceHandler) UpdateVM(context.Context, *v1.UpdateVMRequest) (*v1.VM, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.VMService.UpdateVM is not implemented"))
 }
 
-func (UnimplementedVMServiceHandler) DeleteVM(context.Context, *connect.Request[v1.DeleteVMRequest]) (*connect.Response[v1.VM], error) {
+func (UnimplementedVMServiceHandler) DeleteVM(context.Context, *v1.DeleteVMRequest) (*v1.VM, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.VMService.DeleteVM is not implemented"))
 }
 
-func (UnimplementedVMServiceHandler) StartVM(context.Context, *connect.Request[v1.StartVMRequest]) (*connect.Response[v1.VM], error) {
+func (UnimplementedVMServiceHandler) StartVM(context.Context, *v1.StartVMRequest) (*v1.VM, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.VMService.StartVM is not implemented"))
 }
 
-func (UnimplementedVMServiceHandler) StopVM(context.Context, *connect.Request[v1.StopVMRequest]) (*connect.Response[v1.VM], error) {
+func (UnimplementedVMServiceHandler) StopVM(context.Context, *v1.StopVMRequest) (*v1.VM, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.VMService.StopVM is not implemented"))
 }
 
-func (UnimplementedVMServiceHandler) RestartVM(context.Context, *connect.Request[v1.RestartVMRequest]) (*connect.Response[v1.VM], error) {
+func (UnimplementedVMServiceHandler) RestartVM(context.Context, *v1.RestartVMRequest) (*v1.VM, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.VMService.RestartVM is not implemented"))
 }
 
-func (UnimplementedVMServiceHandler) PauseVM(context.Context, *connect.Request[v1.PauseVMRequest]) (*connect.Response[v1.VM], error) {
+func (UnimplementedVMServiceHandler) PauseVM(context.Context, *v1.PauseVMRequest) (*v1.VM, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.VMService.PauseVM is not implemented"))
 }
 
-func (UnimplementedVMServiceHandler) ResumeVM(context.Context, *connect.Request[v1.ResumeVMRequest]) (*connect.Response[v1.VM], error) {
+func (UnimplementedVMServiceHandler) ResumeVM(context.Context, *v1.ResumeVMRequest) (*v1.VM, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.VMService.ResumeVM is not implemented"))
 }
 
-func (UnimplementedVMServiceHandler) RollbackVM(context.Context, *connect.Request[v1.RollbackVMRequest]) (*connect.Response[v1.VM], error) {
+func (UnimplementedVMServiceHandler) RollbackVM(context.Context, *v1.RollbackVMRequest) (*v1.VM, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.VMService.RollbackVM is not implemented"))
 }
 
-func (UnimplementedVMServiceHandler) BuildVM(context.Context, *connect.Request[v1.BuildVMRequest]) (*connect.Response[v1.VM], error) {
+func (UnimplementedVMServiceHandler) BuildVM(context.Context, *v1.BuildVMRequest) (*v1.VM, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.VMService.BuildVM is not implemented"))
 }
 
-func (UnimplementedVMServiceHandler) MigrateVM(context.Context, *connect.Request[v1.MigrateVMRequest]) (*connect.Response[v1.VM], error) {
+func (UnimplementedVMServiceHandler) MigrateVM(context.Context, *v1.MigrateVMRequest) (*v1.VM, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.VMService.MigrateVM is not implemented"))
 }
 
-func (UnimplementedVMServiceHandler) CancelVMMigration(context.Context, *connect.Request[v1.CancelVMMigrationRequest]) (*connect.Response[v1.VM], error) {
+func (UnimplementedVMServiceHandler) CancelVMMigration(context.Context, *v1.CancelVMMigrationRequest) (*v1.VM, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.VMService.CancelVMMigration is not implemented"))
 }
 
-func (UnimplementedVMServiceHandler) WaitVM(context.Context, *connect.Request[v1.WaitVMRequest]) (*connect.Response[v1.VM], error) {
+func (UnimplementedVMServiceHandler) WaitVM(context.Context, *v1.WaitVMRequest) (*v1.VM, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.VMService.WaitVM is not implemented"))
 }
 
-func (UnimplementedVMServiceHandler) ListVMGenerations(context.Context, *connect.Request[v1.ListVMGenerationsRequest]) (*connect.Response[v1.ListVMGenerationsResponse], error) {
+func (UnimplementedVMServiceHandler) ListVMGenerations(context.Context, *v1.ListVMGenerationsRequest) (*v1.ListVMGenerationsResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.VMService.ListVMGenerations is not implemented"))
 }
 
-func (UnimplementedVMServiceHandler) ExplainVM(context.Context, *connect.Request[v1.ExplainVMRequest]) (*connect.Response[v1.ExplainVMResponse], error) {
+func (UnimplementedVMServiceHandler) ExplainVM(context.Context, *v1.ExplainVMRequest) (*v1.ExplainVMResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.VMService.ExplainVM is not implemented"))
 }
 
-func (UnimplementedVMServiceHandler) StreamVMLogs(context.Context, *connect.Request[v1.StreamVMLogsRequest], *connect.ServerStream[v1.StreamVMLogsResponse]) error {
+func (UnimplementedVMServiceHandler) StreamVMLogs(context.Context, *v1.StreamVMLogsRequest, *connect.ServerStream[v1.StreamVMLogsResponse]) error {
 	return connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.VMService.StreamVMLogs is not implemented"))
 }

@@ -52,15 +52,15 @@ const (
 // VolumeServiceClient is a client for the blixard.v1.VolumeService service.
 type VolumeServiceClient interface {
 	// CreateVolume creates a volume on a host, or on the host of the first VM that uses it.
-	CreateVolume(context.Context, *connect.Request[v1.CreateVolumeRequest]) (*connect.Response[v1.Volume], error)
-	GetVolume(context.Context, *connect.Request[v1.GetVolumeRequest]) (*connect.Response[v1.Volume], error)
+	CreateVolume(context.Context, *v1.CreateVolumeRequest) (*v1.Volume, error)
+	GetVolume(context.Context, *v1.GetVolumeRequest) (*v1.Volume, error)
 	// ListVolumes returns volumes in the order of their names.
-	ListVolumes(context.Context, *connect.Request[v1.ListVolumesRequest]) (*connect.Response[v1.ListVolumesResponse], error)
+	ListVolumes(context.Context, *v1.ListVolumesRequest) (*v1.ListVolumesResponse, error)
 	// UpdateVolume makes a volume larger, or changes its labels and annotations. A VM that
 	// uses the volume sees the new size at its next start.
-	UpdateVolume(context.Context, *connect.Request[v1.UpdateVolumeRequest]) (*connect.Response[v1.Volume], error)
+	UpdateVolume(context.Context, *v1.UpdateVolumeRequest) (*v1.Volume, error)
 	// DeleteVolume deletes a volume and its data. FAILED_PRECONDITION: a VM uses it.
-	DeleteVolume(context.Context, *connect.Request[v1.DeleteVolumeRequest]) (*connect.Response[v1.Volume], error)
+	DeleteVolume(context.Context, *v1.DeleteVolumeRequest) (*v1.Volume, error)
 }
 
 // NewVolumeServiceClient constructs a client for the blixard.v1.VolumeService service. By default,
@@ -119,42 +119,62 @@ type volumeServiceClient struct {
 }
 
 // CreateVolume calls blixard.v1.VolumeService.CreateVolume.
-func (c *volumeServiceClient) CreateVolume(ctx context.Context, req *connect.Request[v1.CreateVolumeRequest]) (*connect.Response[v1.Volume], error) {
-	return c.createVolume.CallUnary(ctx, req)
+func (c *volumeServiceClient) CreateVolume(ctx context.Context, req *v1.CreateVolumeRequest) (*v1.Volume, error) {
+	response, err := c.createVolume.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // GetVolume calls blixard.v1.VolumeService.GetVolume.
-func (c *volumeServiceClient) GetVolume(ctx context.Context, req *connect.Request[v1.GetVolumeRequest]) (*connect.Response[v1.Volume], error) {
-	return c.getVolume.CallUnary(ctx, req)
+func (c *volumeServiceClient) GetVolume(ctx context.Context, req *v1.GetVolumeRequest) (*v1.Volume, error) {
+	response, err := c.getVolume.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ListVolumes calls blixard.v1.VolumeService.ListVolumes.
-func (c *volumeServiceClient) ListVolumes(ctx context.Context, req *connect.Request[v1.ListVolumesRequest]) (*connect.Response[v1.ListVolumesResponse], error) {
-	return c.listVolumes.CallUnary(ctx, req)
+func (c *volumeServiceClient) ListVolumes(ctx context.Context, req *v1.ListVolumesRequest) (*v1.ListVolumesResponse, error) {
+	response, err := c.listVolumes.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // UpdateVolume calls blixard.v1.VolumeService.UpdateVolume.
-func (c *volumeServiceClient) UpdateVolume(ctx context.Context, req *connect.Request[v1.UpdateVolumeRequest]) (*connect.Response[v1.Volume], error) {
-	return c.updateVolume.CallUnary(ctx, req)
+func (c *volumeServiceClient) UpdateVolume(ctx context.Context, req *v1.UpdateVolumeRequest) (*v1.Volume, error) {
+	response, err := c.updateVolume.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // DeleteVolume calls blixard.v1.VolumeService.DeleteVolume.
-func (c *volumeServiceClient) DeleteVolume(ctx context.Context, req *connect.Request[v1.DeleteVolumeRequest]) (*connect.Response[v1.Volume], error) {
-	return c.deleteVolume.CallUnary(ctx, req)
+func (c *volumeServiceClient) DeleteVolume(ctx context.Context, req *v1.DeleteVolumeRequest) (*v1.Volume, error) {
+	response, err := c.deleteVolume.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // VolumeServiceHandler is an implementation of the blixard.v1.VolumeService service.
 type VolumeServiceHandler interface {
 	// CreateVolume creates a volume on a host, or on the host of the first VM that uses it.
-	CreateVolume(context.Context, *connect.Request[v1.CreateVolumeRequest]) (*connect.Response[v1.Volume], error)
-	GetVolume(context.Context, *connect.Request[v1.GetVolumeRequest]) (*connect.Response[v1.Volume], error)
+	CreateVolume(context.Context, *v1.CreateVolumeRequest) (*v1.Volume, error)
+	GetVolume(context.Context, *v1.GetVolumeRequest) (*v1.Volume, error)
 	// ListVolumes returns volumes in the order of their names.
-	ListVolumes(context.Context, *connect.Request[v1.ListVolumesRequest]) (*connect.Response[v1.ListVolumesResponse], error)
+	ListVolumes(context.Context, *v1.ListVolumesRequest) (*v1.ListVolumesResponse, error)
 	// UpdateVolume makes a volume larger, or changes its labels and annotations. A VM that
 	// uses the volume sees the new size at its next start.
-	UpdateVolume(context.Context, *connect.Request[v1.UpdateVolumeRequest]) (*connect.Response[v1.Volume], error)
+	UpdateVolume(context.Context, *v1.UpdateVolumeRequest) (*v1.Volume, error)
 	// DeleteVolume deletes a volume and its data. FAILED_PRECONDITION: a VM uses it.
-	DeleteVolume(context.Context, *connect.Request[v1.DeleteVolumeRequest]) (*connect.Response[v1.Volume], error)
+	DeleteVolume(context.Context, *v1.DeleteVolumeRequest) (*v1.Volume, error)
 }
 
 // NewVolumeServiceHandler builds an HTTP handler from the service implementation. It returns the
@@ -164,33 +184,33 @@ type VolumeServiceHandler interface {
 // and JSON codecs. They also support gzip compression.
 func NewVolumeServiceHandler(svc VolumeServiceHandler, opts ...connect.HandlerOption) (string, http.Handler) {
 	volumeServiceMethods := v1.File_blixard_v1_volume_proto.Services().ByName("VolumeService").Methods()
-	volumeServiceCreateVolumeHandler := connect.NewUnaryHandler(
+	volumeServiceCreateVolumeHandler := connect.NewUnaryHandlerSimple(
 		VolumeServiceCreateVolumeProcedure,
 		svc.CreateVolume,
 		connect.WithSchema(volumeServiceMethods.ByName("CreateVolume")),
 		connect.WithHandlerOptions(opts...),
 	)
-	volumeServiceGetVolumeHandler := connect.NewUnaryHandler(
+	volumeServiceGetVolumeHandler := connect.NewUnaryHandlerSimple(
 		VolumeServiceGetVolumeProcedure,
 		svc.GetVolume,
 		connect.WithSchema(volumeServiceMethods.ByName("GetVolume")),
 		connect.WithIdempotency(connect.IdempotencyNoSideEffects),
 		connect.WithHandlerOptions(opts...),
 	)
-	volumeServiceListVolumesHandler := connect.NewUnaryHandler(
+	volumeServiceListVolumesHandler := connect.NewUnaryHandlerSimple(
 		VolumeServiceListVolumesProcedure,
 		svc.ListVolumes,
 		connect.WithSchema(volumeServiceMethods.ByName("ListVolumes")),
 		connect.WithIdempotency(connect.IdempotencyNoSideEffects),
 		connect.WithHandlerOptions(opts...),
 	)
-	volumeServiceUpdateVolumeHandler := connect.NewUnaryHandler(
+	volumeServiceUpdateVolumeHandler := connect.NewUnaryHandlerSimple(
 		VolumeServiceUpdateVolumeProcedure,
 		svc.UpdateVolume,
 		connect.WithSchema(volumeServiceMethods.ByName("UpdateVolume")),
 		connect.WithHandlerOptions(opts...),
 	)
-	volumeServiceDeleteVolumeHandler := connect.NewUnaryHandler(
+	volumeServiceDeleteVolumeHandler := connect.NewUnaryHandlerSimple(
 		VolumeServiceDeleteVolumeProcedure,
 		svc.DeleteVolume,
 		connect.WithSchema(volumeServiceMethods.ByName("DeleteVolume")),
@@ -217,22 +237,22 @@ func NewVolumeServiceHandler(svc VolumeServiceHandler, opts ...connect.HandlerOp
 // UnimplementedVolumeServiceHandler returns CodeUnimplemented from all methods.
 type UnimplementedVolumeServiceHandler struct{}
 
-func (UnimplementedVolumeServiceHandler) CreateVolume(context.Context, *connect.Request[v1.CreateVolumeRequest]) (*connect.Response[v1.Volume], error) {
+func (UnimplementedVolumeServiceHandler) CreateVolume(context.Context, *v1.CreateVolumeRequest) (*v1.Volume, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.VolumeService.CreateVolume is not implemented"))
 }
 
-func (UnimplementedVolumeServiceHandler) GetVolume(context.Context, *connect.Request[v1.GetVolumeRequest]) (*connect.Response[v1.Volume], error) {
+func (UnimplementedVolumeServiceHandler) GetVolume(context.Context, *v1.GetVolumeRequest) (*v1.Volume, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.VolumeService.GetVolume is not implemented"))
 }
 
-func (UnimplementedVolumeServiceHandler) ListVolumes(context.Context, *connect.Request[v1.ListVolumesRequest]) (*connect.Response[v1.ListVolumesResponse], error) {
+func (UnimplementedVolumeServiceHandler) ListVolumes(context.Context, *v1.ListVolumesRequest) (*v1.ListVolumesResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.VolumeService.ListVolumes is not implemented"))
 }
 
-func (UnimplementedVolumeServiceHandler) UpdateVolume(context.Context, *connect.Request[v1.UpdateVolumeRequest]) (*connect.Response[v1.Volume], error) {
+func (UnimplementedVolumeServiceHandler) UpdateVolume(context.Context, *v1.UpdateVolumeRequest) (*v1.Volume, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.VolumeService.UpdateVolume is not implemented"))
 }
 
-func (UnimplementedVolumeServiceHandler) DeleteVolume(context.Context, *connect.Request[v1.DeleteVolumeRequest]) (*connect.Response[v1.Volume], error) {
+func (UnimplementedVolumeServiceHandler) DeleteVolume(context.Context, *v1.DeleteVolumeRequest) (*v1.Volume, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.VolumeService.DeleteVolume is not implemented"))
 }

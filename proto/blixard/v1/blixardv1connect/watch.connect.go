@@ -47,7 +47,7 @@ type WatchServiceClient interface {
 	//
 	// OUT_OF_RANGE: the cluster no longer has all changes since the revision. List again.
 	// GET /v1/watch returns the same answers, one JSON document a line.
-	Watch(context.Context, *connect.Request[v1.WatchRequest]) (*connect.ServerStreamForClient[v1.WatchResponse], error)
+	Watch(context.Context, *v1.WatchRequest) (*connect.ServerStreamForClient[v1.WatchResponse], error)
 }
 
 // NewWatchServiceClient constructs a client for the blixard.v1.WatchService service. By default, it
@@ -76,8 +76,8 @@ type watchServiceClient struct {
 }
 
 // Watch calls blixard.v1.WatchService.Watch.
-func (c *watchServiceClient) Watch(ctx context.Context, req *connect.Request[v1.WatchRequest]) (*connect.ServerStreamForClient[v1.WatchResponse], error) {
-	return c.watch.CallServerStream(ctx, req)
+func (c *watchServiceClient) Watch(ctx context.Context, req *v1.WatchRequest) (*connect.ServerStreamForClient[v1.WatchResponse], error) {
+	return c.watch.CallServerStream(ctx, connect.NewRequest(req))
 }
 
 // WatchServiceHandler is an implementation of the blixard.v1.WatchService service.
@@ -90,7 +90,7 @@ type WatchServiceHandler interface {
 	//
 	// OUT_OF_RANGE: the cluster no longer has all changes since the revision. List again.
 	// GET /v1/watch returns the same answers, one JSON document a line.
-	Watch(context.Context, *connect.Request[v1.WatchRequest], *connect.ServerStream[v1.WatchResponse]) error
+	Watch(context.Context, *v1.WatchRequest, *connect.ServerStream[v1.WatchResponse]) error
 }
 
 // NewWatchServiceHandler builds an HTTP handler from the service implementation. It returns the
@@ -100,7 +100,7 @@ type WatchServiceHandler interface {
 // and JSON codecs. They also support gzip compression.
 func NewWatchServiceHandler(svc WatchServiceHandler, opts ...connect.HandlerOption) (string, http.Handler) {
 	watchServiceMethods := v1.File_blixard_v1_watch_proto.Services().ByName("WatchService").Methods()
-	watchServiceWatchHandler := connect.NewServerStreamHandler(
+	watchServiceWatchHandler := connect.NewServerStreamHandlerSimple(
 		WatchServiceWatchProcedure,
 		svc.Watch,
 		connect.WithSchema(watchServiceMethods.ByName("Watch")),
@@ -119,6 +119,6 @@ func NewWatchServiceHandler(svc WatchServiceHandler, opts ...connect.HandlerOpti
 // UnimplementedWatchServiceHandler returns CodeUnimplemented from all methods.
 type UnimplementedWatchServiceHandler struct{}
 
-func (UnimplementedWatchServiceHandler) Watch(context.Context, *connect.Request[v1.WatchRequest], *connect.ServerStream[v1.WatchResponse]) error {
+func (UnimplementedWatchServiceHandler) Watch(context.Context, *v1.WatchRequest, *connect.ServerStream[v1.WatchResponse]) error {
 	return connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.WatchService.Watch is not implemented"))
 }

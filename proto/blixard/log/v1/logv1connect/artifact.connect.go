@@ -41,7 +41,7 @@ const (
 // ArtifactServiceClient is a client for the blixard.log.v1.ArtifactService service.
 type ArtifactServiceClient interface {
 	// Download streams an artifact that this node stores.
-	Download(context.Context, *connect.Request[v1.DownloadRequest]) (*connect.ServerStreamForClient[v1.DownloadResponse], error)
+	Download(context.Context, *v1.DownloadRequest) (*connect.ServerStreamForClient[v1.DownloadResponse], error)
 }
 
 // NewArtifactServiceClient constructs a client for the blixard.log.v1.ArtifactService service. By
@@ -70,14 +70,14 @@ type artifactServiceClient struct {
 }
 
 // Download calls blixard.log.v1.ArtifactService.Download.
-func (c *artifactServiceClient) Download(ctx context.Context, req *connect.Request[v1.DownloadRequest]) (*connect.ServerStreamForClient[v1.DownloadResponse], error) {
-	return c.download.CallServerStream(ctx, req)
+func (c *artifactServiceClient) Download(ctx context.Context, req *v1.DownloadRequest) (*connect.ServerStreamForClient[v1.DownloadResponse], error) {
+	return c.download.CallServerStream(ctx, connect.NewRequest(req))
 }
 
 // ArtifactServiceHandler is an implementation of the blixard.log.v1.ArtifactService service.
 type ArtifactServiceHandler interface {
 	// Download streams an artifact that this node stores.
-	Download(context.Context, *connect.Request[v1.DownloadRequest], *connect.ServerStream[v1.DownloadResponse]) error
+	Download(context.Context, *v1.DownloadRequest, *connect.ServerStream[v1.DownloadResponse]) error
 }
 
 // NewArtifactServiceHandler builds an HTTP handler from the service implementation. It returns the
@@ -87,7 +87,7 @@ type ArtifactServiceHandler interface {
 // and JSON codecs. They also support gzip compression.
 func NewArtifactServiceHandler(svc ArtifactServiceHandler, opts ...connect.HandlerOption) (string, http.Handler) {
 	artifactServiceMethods := v1.File_blixard_log_v1_artifact_proto.Services().ByName("ArtifactService").Methods()
-	artifactServiceDownloadHandler := connect.NewServerStreamHandler(
+	artifactServiceDownloadHandler := connect.NewServerStreamHandlerSimple(
 		ArtifactServiceDownloadProcedure,
 		svc.Download,
 		connect.WithSchema(artifactServiceMethods.ByName("Download")),
@@ -106,6 +106,6 @@ func NewArtifactServiceHandler(svc ArtifactServiceHandler, opts ...connect.Handl
 // UnimplementedArtifactServiceHandler returns CodeUnimplemented from all methods.
 type UnimplementedArtifactServiceHandler struct{}
 
-func (UnimplementedArtifactServiceHandler) Download(context.Context, *connect.Request[v1.DownloadRequest], *connect.ServerStream[v1.DownloadResponse]) error {
+func (UnimplementedArtifactServiceHandler) Download(context.Context, *v1.DownloadRequest, *connect.ServerStream[v1.DownloadResponse]) error {
 	return connect.NewError(connect.CodeUnimplemented, errors.New("blixard.log.v1.ArtifactService.Download is not implemented"))
 }

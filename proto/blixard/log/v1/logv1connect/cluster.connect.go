@@ -48,13 +48,13 @@ const (
 // MemberServiceClient is a client for the blixard.log.v1.MemberService service.
 type MemberServiceClient interface {
 	// AddMember admits the calling node, which shows an invitation. The same key can repeat the call.
-	AddMember(context.Context, *connect.Request[v1.AddMemberRequest]) (*connect.Response[v1.AddMemberResponse], error)
+	AddMember(context.Context, *v1.AddMemberRequest) (*v1.AddMemberResponse, error)
 	// Readmit admits the calling node to a restored cluster. The node was a member before the restore.
-	Readmit(context.Context, *connect.Request[v1.ReadmitRequest]) (*connect.Response[v1.ReadmitResponse], error)
+	Readmit(context.Context, *v1.ReadmitRequest) (*v1.ReadmitResponse, error)
 	// RenewCertificate returns a new certificate for the calling node.
-	RenewCertificate(context.Context, *connect.Request[v1.RenewCertificateRequest]) (*connect.Response[v1.RenewCertificateResponse], error)
+	RenewCertificate(context.Context, *v1.RenewCertificateRequest) (*v1.RenewCertificateResponse, error)
 	// IssueTicket returns a ticket to its holder, or a new one to its target. Only the leader answers.
-	IssueTicket(context.Context, *connect.Request[v1.IssueTicketRequest]) (*connect.Response[v1.IssueTicketResponse], error)
+	IssueTicket(context.Context, *v1.IssueTicketRequest) (*v1.IssueTicketResponse, error)
 }
 
 // NewMemberServiceClient constructs a client for the blixard.log.v1.MemberService service. By
@@ -106,35 +106,51 @@ type memberServiceClient struct {
 }
 
 // AddMember calls blixard.log.v1.MemberService.AddMember.
-func (c *memberServiceClient) AddMember(ctx context.Context, req *connect.Request[v1.AddMemberRequest]) (*connect.Response[v1.AddMemberResponse], error) {
-	return c.addMember.CallUnary(ctx, req)
+func (c *memberServiceClient) AddMember(ctx context.Context, req *v1.AddMemberRequest) (*v1.AddMemberResponse, error) {
+	response, err := c.addMember.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // Readmit calls blixard.log.v1.MemberService.Readmit.
-func (c *memberServiceClient) Readmit(ctx context.Context, req *connect.Request[v1.ReadmitRequest]) (*connect.Response[v1.ReadmitResponse], error) {
-	return c.readmit.CallUnary(ctx, req)
+func (c *memberServiceClient) Readmit(ctx context.Context, req *v1.ReadmitRequest) (*v1.ReadmitResponse, error) {
+	response, err := c.readmit.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // RenewCertificate calls blixard.log.v1.MemberService.RenewCertificate.
-func (c *memberServiceClient) RenewCertificate(ctx context.Context, req *connect.Request[v1.RenewCertificateRequest]) (*connect.Response[v1.RenewCertificateResponse], error) {
-	return c.renewCertificate.CallUnary(ctx, req)
+func (c *memberServiceClient) RenewCertificate(ctx context.Context, req *v1.RenewCertificateRequest) (*v1.RenewCertificateResponse, error) {
+	response, err := c.renewCertificate.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // IssueTicket calls blixard.log.v1.MemberService.IssueTicket.
-func (c *memberServiceClient) IssueTicket(ctx context.Context, req *connect.Request[v1.IssueTicketRequest]) (*connect.Response[v1.IssueTicketResponse], error) {
-	return c.issueTicket.CallUnary(ctx, req)
+func (c *memberServiceClient) IssueTicket(ctx context.Context, req *v1.IssueTicketRequest) (*v1.IssueTicketResponse, error) {
+	response, err := c.issueTicket.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // MemberServiceHandler is an implementation of the blixard.log.v1.MemberService service.
 type MemberServiceHandler interface {
 	// AddMember admits the calling node, which shows an invitation. The same key can repeat the call.
-	AddMember(context.Context, *connect.Request[v1.AddMemberRequest]) (*connect.Response[v1.AddMemberResponse], error)
+	AddMember(context.Context, *v1.AddMemberRequest) (*v1.AddMemberResponse, error)
 	// Readmit admits the calling node to a restored cluster. The node was a member before the restore.
-	Readmit(context.Context, *connect.Request[v1.ReadmitRequest]) (*connect.Response[v1.ReadmitResponse], error)
+	Readmit(context.Context, *v1.ReadmitRequest) (*v1.ReadmitResponse, error)
 	// RenewCertificate returns a new certificate for the calling node.
-	RenewCertificate(context.Context, *connect.Request[v1.RenewCertificateRequest]) (*connect.Response[v1.RenewCertificateResponse], error)
+	RenewCertificate(context.Context, *v1.RenewCertificateRequest) (*v1.RenewCertificateResponse, error)
 	// IssueTicket returns a ticket to its holder, or a new one to its target. Only the leader answers.
-	IssueTicket(context.Context, *connect.Request[v1.IssueTicketRequest]) (*connect.Response[v1.IssueTicketResponse], error)
+	IssueTicket(context.Context, *v1.IssueTicketRequest) (*v1.IssueTicketResponse, error)
 }
 
 // NewMemberServiceHandler builds an HTTP handler from the service implementation. It returns the
@@ -144,26 +160,26 @@ type MemberServiceHandler interface {
 // and JSON codecs. They also support gzip compression.
 func NewMemberServiceHandler(svc MemberServiceHandler, opts ...connect.HandlerOption) (string, http.Handler) {
 	memberServiceMethods := v1.File_blixard_log_v1_cluster_proto.Services().ByName("MemberService").Methods()
-	memberServiceAddMemberHandler := connect.NewUnaryHandler(
+	memberServiceAddMemberHandler := connect.NewUnaryHandlerSimple(
 		MemberServiceAddMemberProcedure,
 		svc.AddMember,
 		connect.WithSchema(memberServiceMethods.ByName("AddMember")),
 		connect.WithHandlerOptions(opts...),
 	)
-	memberServiceReadmitHandler := connect.NewUnaryHandler(
+	memberServiceReadmitHandler := connect.NewUnaryHandlerSimple(
 		MemberServiceReadmitProcedure,
 		svc.Readmit,
 		connect.WithSchema(memberServiceMethods.ByName("Readmit")),
 		connect.WithHandlerOptions(opts...),
 	)
-	memberServiceRenewCertificateHandler := connect.NewUnaryHandler(
+	memberServiceRenewCertificateHandler := connect.NewUnaryHandlerSimple(
 		MemberServiceRenewCertificateProcedure,
 		svc.RenewCertificate,
 		connect.WithSchema(memberServiceMethods.ByName("RenewCertificate")),
 		connect.WithIdempotency(connect.IdempotencyNoSideEffects),
 		connect.WithHandlerOptions(opts...),
 	)
-	memberServiceIssueTicketHandler := connect.NewUnaryHandler(
+	memberServiceIssueTicketHandler := connect.NewUnaryHandlerSimple(
 		MemberServiceIssueTicketProcedure,
 		svc.IssueTicket,
 		connect.WithSchema(memberServiceMethods.ByName("IssueTicket")),
@@ -189,18 +205,18 @@ func NewMemberServiceHandler(svc MemberServiceHandler, opts ...connect.HandlerOp
 // UnimplementedMemberServiceHandler returns CodeUnimplemented from all methods.
 type UnimplementedMemberServiceHandler struct{}
 
-func (UnimplementedMemberServiceHandler) AddMember(context.Context, *connect.Request[v1.AddMemberRequest]) (*connect.Response[v1.AddMemberResponse], error) {
+func (UnimplementedMemberServiceHandler) AddMember(context.Context, *v1.AddMemberRequest) (*v1.AddMemberResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.log.v1.MemberService.AddMember is not implemented"))
 }
 
-func (UnimplementedMemberServiceHandler) Readmit(context.Context, *connect.Request[v1.ReadmitRequest]) (*connect.Response[v1.ReadmitResponse], error) {
+func (UnimplementedMemberServiceHandler) Readmit(context.Context, *v1.ReadmitRequest) (*v1.ReadmitResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.log.v1.MemberService.Readmit is not implemented"))
 }
 
-func (UnimplementedMemberServiceHandler) RenewCertificate(context.Context, *connect.Request[v1.RenewCertificateRequest]) (*connect.Response[v1.RenewCertificateResponse], error) {
+func (UnimplementedMemberServiceHandler) RenewCertificate(context.Context, *v1.RenewCertificateRequest) (*v1.RenewCertificateResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.log.v1.MemberService.RenewCertificate is not implemented"))
 }
 
-func (UnimplementedMemberServiceHandler) IssueTicket(context.Context, *connect.Request[v1.IssueTicketRequest]) (*connect.Response[v1.IssueTicketResponse], error) {
+func (UnimplementedMemberServiceHandler) IssueTicket(context.Context, *v1.IssueTicketRequest) (*v1.IssueTicketResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.log.v1.MemberService.IssueTicket is not implemented"))
 }

@@ -10,6 +10,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/blixard/blixard/cmd/blixard/local"
+
 	"github.com/blixard/blixard/cmd/blixard/daemon"
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	"github.com/blixard/blixard/rpc/client"
@@ -50,7 +52,7 @@ func openSession(g *Globals, t *terminal, ctx context.Context) (*session, error)
 		return nil, err
 	}
 	if flags := g.node.serveFlags(); len(flags) > 0 && len(g.Server) > 0 {
-		return nil, runningNodeError(flags)
+		return nil, local.AlreadyRunningError(flags)
 	}
 	if len(g.Server) == 0 {
 		g.Server = servers
@@ -58,9 +60,7 @@ func openSession(g *Globals, t *terminal, ctx context.Context) (*session, error)
 	if len(g.Server) == 0 {
 		limited, cancel := context.WithTimeout(ctx, g.timeoutOrDefault())
 		defer cancel()
-		local := newLocalCluster(t)
-		local.node = g.node
-		server, err := local.findOrStart(limited, g.local)
+		server, err := localMachine(t).FindOrStart(limited, local.Demand{Policy: g.local, NoInit: g.node != nil, Flags: g.node.serveFlags()})
 		if err != nil {
 			return nil, err
 		}

@@ -11,6 +11,8 @@ import (
 	"time"
 	"unicode/utf8"
 
+	"github.com/blixard/blixard/cmd/blixard/local"
+
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/timestamppb"
@@ -33,8 +35,8 @@ type NodeFlags struct {
 	AllowInput []string `placeholder:"PATH|HOST" help:"If this command starts the node: path or internal server for the inputs of flakes, or any."`
 }
 
-func (f *NodeFlags) nodeFlags() *NodeFlags    { return f }
-func (f *NodeFlags) startsLocal() startsLocal { return always }
+func (f *NodeFlags) nodeFlags() *NodeFlags          { return f }
+func (f *NodeFlags) startsLocal() local.StartPolicy { return local.StartAlways }
 
 // serveFlags returns the flags for serve, sorted. f may be nil.
 func (f *NodeFlags) serveFlags() (flags []string) {
@@ -49,13 +51,6 @@ func (f *NodeFlags) serveFlags() (flags []string) {
 	}
 	slices.Sort(flags)
 	return flags
-}
-
-// runningNodeError returns the error for flags that a running node can't get.
-func runningNodeError(flags []string) error {
-	list := strings.Join(flags, " ")
-	return &failure.Failure{Code: failure.ExitConflict, What: list + " can't be applied", Why: "the node is already running",
-		Next: "run 'blixard down' and repeat the command, or move " + list + " to the node's 'blixard serve'"}
 }
 
 func (c *ClusterRestoreCmd) nodeFlags() *NodeFlags { return &NodeFlags{} }

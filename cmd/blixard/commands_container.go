@@ -11,6 +11,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/blixard/blixard/cmd/blixard/local"
+
 	"connectrpc.com/connect"
 
 	"github.com/blixard/blixard/cmd/blixard/failure"
@@ -30,8 +32,8 @@ func (c *ImagePullCmd) Run(g *Globals, t *terminal, s *session) error {
 	return s.printResult(g, image, func() table { return imageTable([]*blixardv1.Image{image}, time.Now()) })
 }
 
-func (c *ImagePullCmd) startsLocal() startsLocal   { return always }
-func (c *ImageImportCmd) startsLocal() startsLocal { return always }
+func (c *ImagePullCmd) startsLocal() local.StartPolicy   { return local.StartAlways }
+func (c *ImageImportCmd) startsLocal() local.StartPolicy { return local.StartAlways }
 
 // suspendTimeout lifts the default time limit during the transfer of an image, which can take any
 // time. The limit starts again afterwards.

@@ -7,6 +7,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/blixard/blixard/cmd/blixard/local"
+
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -25,7 +27,7 @@ type DeployCmd struct {
 	Nix       string            `env:"BLIXARD_NIX" placeholder:"FILE" help:"The program nix for --build-here (default: found in PATH)." predictor:"file"`
 }
 
-func (c *DeployCmd) startsLocal() startsLocal { return always }
+func (c *DeployCmd) startsLocal() local.StartPolicy { return local.StartAlways }
 
 // startPatience is how long a deploy waits for each VM that was built.
 const startPatience = 15 * time.Minute

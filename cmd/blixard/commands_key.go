@@ -1,6 +1,7 @@
 package main
 
 import (
+	"github.com/blixard/blixard/cmd/blixard/local"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
@@ -9,7 +10,7 @@ type VMKeyCmd struct {
 	Replace bool   `help:"Create a new key, which takes effect at the next start."`
 }
 
-func (c *VMKeyCmd) startsLocal() startsLocal { return always }
+func (c *VMKeyCmd) startsLocal() local.StartPolicy { return local.StartAlways }
 
 func (c *VMKeyCmd) Run(g *Globals, s *session) error {
 	r, err := s.API.Flake.EnsureHostKey(s.ctx, &blixardv1.EnsureHostKeyRequest{Name: c.Name})

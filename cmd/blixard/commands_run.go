@@ -16,6 +16,8 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/blixard/blixard/cmd/blixard/local"
+
 	"connectrpc.com/connect"
 
 	"github.com/blixard/blixard/cmd/blixard/failure"
@@ -23,7 +25,7 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
-func (c *VMRunCmd) startsLocal() startsLocal { return always }
+func (c *VMRunCmd) startsLocal() local.StartPolicy { return local.StartAlways }
 
 func (c *VMRunCmd) Run(g *Globals, t *terminal, ctx *runContext) error {
 	d, err := c.draftVM(t)

@@ -1,6 +1,10 @@
 package main
 
-import "time"
+import (
+	"time"
+
+	"github.com/blixard/blixard/cmd/blixard/local"
+)
 
 // CLI is the grammar of the command line, for kong.
 type CLI struct {
@@ -64,7 +68,7 @@ type Globals struct {
 
 	// node is set for a command that makes this machine a node. Such a command ignores contexts.
 	node  *NodeFlags
-	local startsLocal // whether the command starts the local cluster
+	local local.StartPolicy // whether the command starts the local cluster
 }
 
 type EventsCmd struct {

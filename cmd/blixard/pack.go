@@ -138,3 +138,8 @@ func (f filtered) Open(name string) (fs.File, error) {
 	}
 	return f.FS.Open(name)
 }
+
+func fileExists(path string) bool {
+	_, err := os.Stat(path)
+	return err == nil
+}

@@ -1,4 +1,4 @@
-package main
+package local
 
 import (
 	"bytes"
@@ -11,8 +11,8 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/daemon"
 )
 
-// localUnit is the service of the local cluster.
-const localUnit = "blixard-local.service"
+// Unit is the name of the systemd service of a Machine.
+const Unit = "blixard-local.service"
 
 // unitTemplate mirrors the service in nixflake/modules/host/blixard.nix. VMs survive the daemon, and
 // their cgroups are siblings of the daemon's.
@@ -45,8 +45,8 @@ WantedBy=multi-user.target
 `))
 
 // unitText returns the unit for a command. Hypervisors are found in path.
-func unitText(path, program string, args []string) string {
-	command := []string{unitQuote(program)}
+func unitText(path string, args []string) string {
+	var command []string
 	for _, a := range args {
 		command = append(command, unitQuote(a))
 	}
@@ -62,9 +62,9 @@ func unitQuote(s string) string {
 	return `"` + strings.NewReplacer(`\`, `\\`, `"`, `\"`, `%`, `%%`, `$`, `$$`, "\n", `\n`).Replace(s) + `"`
 }
 
-// usesSystemd reports whether the local cluster is a service.
-func (l *localCluster) usesSystemd() bool {
-	return os.Geteuid() == 0 && fileExists("/run/systemd/system") && isWritable("/etc/systemd/system")
+// usesSystemd reports whether a Machine is a service.
+func usesSystemd() bool {
+	return os.Geteuid() == 0 && exists("/run/systemd/system") && isWritable("/etc/systemd/system")
 }
 
 // isWritable reports whether files can be created in a directory. On NixOS, units can't be.
@@ -77,22 +77,22 @@ func isWritable(dir string) bool {
 	return os.Remove(f.Name()) == nil
 }
 
-func startUnit(program string, args []string) error {
-	if err := os.WriteFile("/etc/systemd/system/"+localUnit, []byte(unitText(os.Getenv("PATH"), program, args)), 0o644); err != nil {
+func startUnit(args []string) error {
+	if err := os.WriteFile("/etc/systemd/system/"+Unit, []byte(unitText(os.Getenv("PATH"), args)), 0o644); err != nil {
 		return err
 	}
 	if err := systemctl("daemon-reload"); err != nil {
 		return err
 	}
-	return systemctl("enable", "--now", localUnit)
+	return systemctl("enable", "--now", Unit)
 }
 
-func stopUnit() error { return systemctl("disable", "--now", localUnit) }
+func stopUnit() error { return systemctl("disable", "--now", Unit) }
 
 func systemctl(args ...string) error {
 	out, err := exec.Command("systemctl", args...).CombinedOutput()
 	if err != nil {
-		return fmt.Errorf("systemctl %s: %w: %s", strings.Join(args, " "), err, oneLine(string(out)))
+		return fmt.Errorf("systemctl %s: %w: %s", strings.Join(args, " "), err, strings.Join(strings.Fields(string(out)), " "))
 	}
 	return nil
 }

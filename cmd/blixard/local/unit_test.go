@@ -1,4 +1,4 @@
-package main
+package local
 
 import (
 	"os"
@@ -10,7 +10,7 @@ import (
 
 func TestUnitText(t *testing.T) {
 	t.Parallel()
-	text := unitText("/usr/bin:/opt/a b", `/opt/100% "x"/blixard`, []string{"serve", "--data-dir", "/var/$lib"})
+	text := unitText("/usr/bin:/opt/a b", []string{`/opt/100% "x"/blixard`, "serve", "--data-dir", "/var/$lib"})
 	for _, line := range []string{
 		`ExecStart="/opt/100%% \"x\"/blixard" "serve" "--data-dir" "/var/$$lib"`,
 		`Environment="PATH=/usr/bin:/opt/a b"`,
@@ -23,8 +23,8 @@ func TestUnitText(t *testing.T) {
 	if err != nil {
 		t.Skip(err)
 	}
-	file := filepath.Join(t.TempDir(), localUnit)
-	if err := os.WriteFile(file, []byte(unitText("/usr/bin", "/bin/true", []string{"serve"})), 0o600); err != nil {
+	file := filepath.Join(t.TempDir(), Unit)
+	if err := os.WriteFile(file, []byte(unitText("/usr/bin", []string{"/bin/true", "serve"})), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	out, err := exec.Command(analyze, "verify", "--man=no", file).CombinedOutput()
@@ -32,7 +32,7 @@ func TestUnitText(t *testing.T) {
 		t.Errorf("systemd-analyze verify: %v\n%s", err, out)
 	}
 	for line := range strings.Lines(string(out)) {
-		if strings.Contains(line, localUnit) && !strings.Contains(line, "DelegateSubgroup") { // new in systemd 254
+		if strings.Contains(line, Unit) && !strings.Contains(line, "DelegateSubgroup") { // new in systemd 254
 			t.Error(line)
 		}
 	}

@@ -1,4 +1,4 @@
-package main
+package local
 
 import (
 	"fmt"
@@ -7,13 +7,13 @@ import (
 	"sync"
 )
 
-// chosenAddresses holds the results of freeAddress, whose listeners may not have started yet.
+// chosenAddresses holds the results of FreeAddress, whose listeners may not have started yet.
 var chosenAddresses sync.Map
 
-// freeAddress returns an unused loopback address, a different one on each call. The port is outside
+// FreeAddress returns an unused loopback address, a different one on each call. The port is outside
 // the ephemeral range (32768 to 60999 by default, see ip_local_port_range). The kernel could give an
 // ephemeral port to another socket before the node listens, or while it restarts.
-func freeAddress() (string, error) {
+func FreeAddress() (string, error) {
 	var last error
 	for range 1000 {
 		address := fmt.Sprintf("127.0.0.1:%d", 10_000+rand.IntN(10_000))

@@ -1,4 +1,4 @@
-package main
+package local
 
 import (
 	"net"
@@ -10,7 +10,7 @@ func TestFreeAddressesAreDistinct(t *testing.T) {
 	t.Parallel()
 	seen := map[string]bool{}
 	for range 500 {
-		address, err := freeAddress()
+		address, err := FreeAddress()
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -1,0 +1,66 @@
+package specfile
+
+import (
+	"fmt"
+	"strings"
+
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+)
+
+// Position is the place of a value. Parts that are not known are empty.
+type Position struct {
+	File  string // or the flag that has the value
+	Line  int
+	Field string // such as boot.disks[0].size
+}
+
+// String returns a text such as "web.yaml:4: memory".
+func (p Position) String() string {
+	if p.Line > 0 {
+		p.File = fmt.Sprintf("%s:%d", p.File, p.Line)
+	}
+	return join(": ", p.File, p.Field)
+}
+
+// Error is a mistake in a spec.
+type Error struct {
+	Position
+	Message string // what is wrong
+	Advice  string // what to do
+}
+
+// Error returns the summary and the advice.
+func (e *Error) Error() string { return join("; ", e.Summary(), e.Advice) }
+
+// Summary returns the position and the message.
+func (e *Error) Summary() string { return join(": ", e.Position.String(), e.Message) }
+
+func invalid(message, advice string) *Error { return &Error{Message: message, Advice: advice} }
+
+// Locate translates an error of the API about this VM into the names of a file. The line is that of
+// the field, or of the nearest parent if the file lacks the field.
+func (vm *VM) Locate(e *blixardv1.Error) *Error {
+	field := strings.TrimSuffix(strings.TrimPrefix(e.GetField(), "spec."), sizeSuffix)
+	if field == "spec" || field == "source" { // the whole document, and its oneof
+		field = ""
+	}
+	known := field
+	for known != "" && vm.lines[known] == 0 {
+		known = known[:max(0, strings.LastIndexAny(known, ".["))]
+	}
+	return &Error{Position{vm.file, vm.lines[known], field}, withEnumWords(e.GetMessage()), withEnumWords(e.GetAdvice())}
+}
+
+// join returns a and b with a separator, unless one of them is empty.
+func join(separator, a, b string) string {
+	if a == "" || b == "" {
+		return a + b
+	}
+	return a + separator + b
+}
+
+// alternatives returns a text such as "a, b or c".
+func alternatives(words []string) string {
+	last := len(words) - 1
+	return join(" or ", strings.Join(words[:last], ", "), words[last])
+}

@@ -1,0 +1,217 @@
+package specfile
+
+import (
+	"fmt"
+	"strings"
+
+	"go.yaml.in/yaml/v3"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+)
+
+// Read returns the VMs of a file, of which there is at least one. The name of the file is only used
+// in positions. Each error is an [*Error].
+func Read(file string, content []byte) ([]*VM, error) {
+	docs, err := parseDocuments(file, content)
+	if err != nil {
+		return nil, err
+	}
+	var vms []*VM
+	for _, doc := range docs {
+		if hasOnlyExtensions(doc) {
+			continue
+		}
+		r, m := newReader(file, document), &blixardv1.VM{Spec: &blixardv1.VMSpec{}}
+		if err := r.readMapping(doc, m.ProtoReflect(), ""); err != nil {
+			return nil, err
+		}
+		if m.Name == "" {
+			return nil, r.errorAt(doc, "", "the VM has no name", "add a line such as name: web")
+		}
+		r.lines[""] = doc.Line
+		vms = append(vms, &VM{Name: m.Name, Labels: m.Labels, Spec: m.Spec, References: r.references, file: file, lines: r.lines})
+	}
+	if len(vms) == 0 {
+		return nil, &Error{Position{File: file}, "the file does not define a VM", "begin one with a line such as name: web"}
+	}
+	return vms, nil
+}
+
+// ReadMessage fills another message of the API from a file with one document, by the rules for specs.
+func ReadMessage(file string, content []byte, m proto.Message) ([]Reference, error) {
+	docs, err := parseDocuments(file, content)
+	if err != nil {
+		return nil, err
+	}
+	if len(docs) != 1 {
+		return nil, &Error{Position{File: file}, fmt.Sprintf("the file has %d documents", len(docs)), "write exactly one"}
+	}
+	r := newReader(file, m.ProtoReflect().Descriptor())
+	if err := r.readMapping(docs[0], m.ProtoReflect(), ""); err != nil {
+		return nil, err
+	}
+	return r.references, nil
+}
+
+// extensionPrefix begins the top-level keys that are ignored. They exist to define anchors.
+const extensionPrefix = "x-"
+
+func hasOnlyExtensions(doc *yaml.Node) bool {
+	for key := range pairs(doc) {
+		if !strings.HasPrefix(key.Value, extensionPrefix) {
+			return false
+		}
+	}
+	return doc.Kind == yaml.MappingNode && len(doc.Content) > 0
+}
+
+// A reader fills a message from one document. Each path is that of the node beside it.
+type reader struct {
+	file       string
+	root       protoreflect.MessageDescriptor
+	lines      map[string]int
+	references []Reference
+}
+
+func newReader(file string, root protoreflect.MessageDescriptor) *reader {
+	return &reader{file: file, root: root, lines: map[string]int{}}
+}
+
+func (r *reader) errorAt(n *yaml.Node, path, message, advice string) error {
+	return &Error{Position{r.file, n.Line, path}, message, advice}
+}
+
+// require returns an error unless a node has a value of a kind.
+func (r *reader) require(n *yaml.Node, kind yaml.Kind, path, expected string) error {
+	switch {
+	case isNull(n):
+		return r.errorAt(n, path, "the value is missing", "write "+expected+", or remove the field")
+	case n.Kind != kind:
+		found := map[yaml.Kind]string{yaml.MappingNode: "a mapping", yaml.SequenceNode: "a list", yaml.ScalarNode: fmt.Sprintf("%.40q", n.Value)}[n.Kind]
+		return r.errorAt(n, path, found+" is not allowed here", "write "+expected)
+	}
+	return nil
+}
+
+func (r *reader) readMapping(n *yaml.Node, m protoreflect.Message, path string) error {
+	if err := r.require(n, yaml.MappingNode, path, join(", or ", shortForms[m.Descriptor().FullName()].syntax, mappingExample(m.Descriptor()))); err != nil {
+		return err
+	}
+	for key, value := range pairs(n) {
+		if err := r.require(key, yaml.ScalarNode, path, "the name of a field"); err != nil {
+			return err
+		}
+		if path == "" && strings.HasPrefix(key.Value, extensionPrefix) {
+			continue
+		}
+		f, at := findField(m.Descriptor(), key.Value), join(".", path, fmt.Sprintf("%.80s", key.Value))
+		if f == nil {
+			return r.errorAt(key, at, "unknown field", r.suggest(m.Descriptor(), key.Value, value.Value))
+		}
+		if line, ok := r.lines[at]; ok {
+			return r.errorAt(key, at, "the field occurs twice", fmt.Sprintf("remove it here or in line %d", max(line, 1)))
+		}
+		r.lines[at] = key.Line
+		if o := f.ContainingOneof(); o != nil {
+			if other := holder(m, f).WhichOneof(o); other != nil {
+				return r.errorAt(key, at, "the field can't be combined with "+keyOf(other), "remove one of them")
+			}
+		}
+		if err := r.readField(value, holder(m, f), f, at); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func mappingExample(m protoreflect.MessageDescriptor) string {
+	if m.Fields().Len() == 0 {
+		return "{}"
+	}
+	return fmt.Sprintf("a mapping such as {%s: ...}", keyOf(fieldsOf(m)[0]))
+}
+
+func (r *reader) readField(n *yaml.Node, m protoreflect.Message, f protoreflect.FieldDescriptor, path string) error {
+	switch {
+	case f.IsMap():
+		return r.readMap(n, m.Mutable(f).Map(), f, path)
+	case f.IsList():
+		return r.readList(n, m.Mutable(f).List(), f, path)
+	}
+	v, err := r.readValue(n, m.NewField(f), f, path)
+	if err == nil {
+		m.Set(f, v)
+	}
+	return err
+}
+
+func (r *reader) readList(n *yaml.Node, list protoreflect.List, f protoreflect.FieldDescriptor, path string) error {
+	if err := r.require(n, yaml.SequenceNode, path, "a list such as [a, b]"); err != nil {
+		return err
+	}
+	for i, item := range n.Content {
+		at := fmt.Sprintf("%s[%d]", path, i)
+		r.lines[at] = item.Line
+		v, err := r.readValue(item, list.NewElement(), f, at)
+		if err != nil {
+			return err
+		}
+		list.Append(v)
+	}
+	return nil
+}
+
+func (r *reader) readMap(n *yaml.Node, entries protoreflect.Map, f protoreflect.FieldDescriptor, path string) error {
+	if err := r.require(n, yaml.MappingNode, path, "a mapping such as {key: value}"); err != nil {
+		return err
+	}
+	for key, value := range pairs(n) {
+		k, err := r.readScalar(key, f.MapKey(), path)
+		if err != nil {
+			return err
+		}
+		at := fmt.Sprintf("%s.%.80s", path, key.Value)
+		if entries.Has(k.MapKey()) {
+			return r.errorAt(key, at, "the key occurs twice", "remove one of them")
+		}
+		v, err := r.readValue(value, entries.NewValue(), f.MapValue(), at)
+		if err != nil {
+			return err
+		}
+		entries.Set(k.MapKey(), v)
+	}
+	return nil
+}
+
+// readValue returns one value of a field. For a mapping, it fills and returns empty.
+func (r *reader) readValue(n *yaml.Node, empty protoreflect.Value, f protoreflect.FieldDescriptor, path string) (protoreflect.Value, error) {
+	if !isMapping(f) {
+		return r.readScalar(n, f, path)
+	}
+	form, ok := shortForms[f.Message().FullName()]
+	if !ok || n.Kind != yaml.ScalarNode || isNull(n) {
+		return empty, r.readMapping(n, empty.Message(), path)
+	}
+	m, err := form.parse(n.Value)
+	if err != nil {
+		return empty, r.errorAt(n, path, err.Error(), "write "+form.syntax)
+	}
+	if target, ok := m.(*blixardv1.ImageRef); ok {
+		r.references = append(r.references, Reference{Position{r.file, n.Line, path}, n.Value, f.FullName(), target})
+	}
+	return protoreflect.ValueOfMessage(m.ProtoReflect()), nil
+}
+
+func (r *reader) readScalar(n *yaml.Node, f protoreflect.FieldDescriptor, path string) (protoreflect.Value, error) {
+	s := scalarOf(f)
+	if err := r.require(n, yaml.ScalarNode, path, s.expected); err != nil {
+		return protoreflect.Value{}, err
+	}
+	v, err := s.parse(n.Value)
+	if err != nil {
+		return v, r.errorAt(n, path, err.Message, err.Advice)
+	}
+	return v, nil
+}

@@ -1,0 +1,112 @@
+package specfile
+
+import (
+	"maps"
+	"strings"
+
+	"google.golang.org/protobuf/reflect/protoreflect"
+
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+)
+
+type object = map[string]any
+
+// Schema returns the JSON schema of one document of a spec file, for encoding/json. The schema uses
+// draft 7, which editors support best. Its descriptions are the comments of the API.
+func Schema() map[string]any {
+	c := parseComments(blixardv1.SpecSource)
+	c["VM.name"], c["VM.labels"] = "The name of the VM, unique in the cluster.", "Labels that select the VM, as in 'blixard vm list -l'."
+	s := c.mappingSchema(document)
+	s["$schema"], s["title"] = "http://json-schema.org/draft-07/schema#", "Blixard VM"
+	s["patternProperties"] = object{"^" + extensionPrefix: object{"description": "Ignored. Use it to define anchors."}}
+	s["anyOf"] = []object{{"required": []string{"name"}}, {"propertyNames": object{"pattern": "^" + extensionPrefix}, "minProperties": 1}}
+	return s
+}
+
+// comments has the comments of a .proto file, by names such as Disk and Disk.name.
+type comments map[string]string
+
+// parseComments reads a formatted .proto file without nested messages. Descriptors in Go have no comments.
+func parseComments(source string) comments {
+	c := comments{}
+	var parent, comment string
+	for line := range strings.Lines(source) {
+		if text, ok := strings.CutPrefix(strings.TrimSpace(line), "//"); ok {
+			comment = join(" ", comment, withEnumWords(strings.TrimSpace(text)))
+			continue
+		}
+		declaration, _, isField := strings.Cut(line, " = ")
+		switch words := strings.Fields(declaration); {
+		case isField:
+			c[parent+"."+words[len(words)-1]] = comment
+		case len(words) > 1 && (words[0] == "message" || words[0] == "enum"):
+			parent = words[1]
+			c[parent] = comment
+		}
+		comment = ""
+	}
+	return c
+}
+
+func (c comments) of(d protoreflect.Descriptor) string {
+	return c[string(d.Parent().Name())+"."+string(d.Name())]
+}
+
+// describe returns the comment of a field, or else of its message. Those of enum values follow it.
+func (c comments) describe(f protoreflect.FieldDescriptor) string {
+	text := c.of(f)
+	if text == "" && f.Message() != nil {
+		return c[string(f.Message().Name())]
+	}
+	for i := 0; f.Enum() != nil && i < f.Enum().Values().Len(); i++ {
+		if v := f.Enum().Values().Get(i); c.of(v) != "" {
+			text = join("\n", text, strings.Replace(enumWord(v), "unspecified", "not set", 1)+": "+c.of(v))
+		}
+	}
+	return text
+}
+
+func (c comments) mappingSchema(m protoreflect.MessageDescriptor) object {
+	properties, exclusions := object{}, object{}
+	for _, f := range fieldsOf(m) {
+		s := c.fieldSchema(f)
+		if text := c.describe(f); text != "" {
+			s["description"] = text
+		}
+		properties[keyOf(f)] = s
+		if o := f.ContainingOneof(); o != nil {
+			others := object{}
+			for i := range o.Fields().Len() {
+				others[keyOf(o.Fields().Get(i))] = false
+			}
+			delete(others, keyOf(f))
+			exclusions[keyOf(f)] = object{"properties": others}
+		}
+	}
+	s := object{"type": "object", "properties": properties, "additionalProperties": false}
+	if len(exclusions) > 0 {
+		s["dependencies"] = exclusions
+	}
+	return s
+}
+
+func (c comments) fieldSchema(f protoreflect.FieldDescriptor) object {
+	switch {
+	case f.IsMap():
+		return object{"type": "object", "additionalProperties": c.valueSchema(f.MapValue())}
+	case f.IsList():
+		return object{"type": "array", "items": c.valueSchema(f)}
+	}
+	return c.valueSchema(f)
+}
+
+func (c comments) valueSchema(f protoreflect.FieldDescriptor) object {
+	if !isMapping(f) {
+		return maps.Clone(scalarOf(f).schema)
+	}
+	s := c.mappingSchema(f.Message())
+	if form, ok := shortForms[f.Message().FullName()]; ok {
+		return object{"anyOf": []object{{"type": "string", "minLength": 1, "description": "Short form: " + form.syntax + "."}, s}}
+	}
+	return s
+}

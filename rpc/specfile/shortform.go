@@ -1,0 +1,117 @@
+package specfile
+
+import (
+	"errors"
+	"fmt"
+	"strconv"
+	"strings"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+)
+
+// A shortForm is a string that a file may have instead of a mapping.
+type shortForm struct {
+	syntax string // for people
+	parse  func(text string) (proto.Message, error)
+	format func(proto.Message) string // may lose fields
+}
+
+// shortForms has the short forms by the names of their messages.
+var shortForms = map[protoreflect.FullName]shortForm{
+	"blixard.v1.PortForward":    newShortForm(portSyntax, ParsePort, formatPort),
+	"blixard.v1.VolumeMount":    newShortForm("NAME or NAME:ro", ParseMount, formatMount),
+	"blixard.v1.ContainerImage": newShortForm("a name such as nginx:1.29", parseContainerImage, (*blixardv1.ContainerImage).GetReference),
+	"blixard.v1.ImageRef":       newShortForm(referenceSyntax, parseReference, func(*blixardv1.ImageRef) string { return "" }),
+}
+
+func newShortForm[M proto.Message](syntax string, parse func(string) (M, error), format func(M) string) shortForm {
+	return shortForm{syntax, func(text string) (proto.Message, error) { return parse(text) }, func(m proto.Message) string { return format(m.(M)) }}
+}
+
+// shorten returns the short form of a message, and reports whether that has all fields of the message.
+func shorten(m protoreflect.Message) (string, bool) {
+	form, ok := shortForms[m.Descriptor().FullName()]
+	if !ok {
+		return "", false
+	}
+	text := form.format(m.Interface())
+	parsed, err := form.parse(text)
+	return text, err == nil && proto.Equal(parsed, m.Interface())
+}
+
+const portSyntax = "[ADDRESS:]HOST:GUEST[/udp]"
+
+// ParsePort parses [ADDRESS:]HOST:GUEST[/tcp|/udp].
+func ParsePort(text string) (*blixardv1.PortForward, error) {
+	p := &blixardv1.PortForward{}
+	rest, protocol, hasProtocol := strings.Cut(text, "/")
+	switch {
+	case protocol == "udp":
+		p.Protocol = blixardv1.Protocol_PROTOCOL_UDP
+	case protocol == "tcp":
+		p.Protocol = blixardv1.Protocol_PROTOCOL_TCP
+	case hasProtocol:
+		return nil, fmt.Errorf("%.40q is neither tcp nor udp", protocol)
+	}
+	parts := strings.Split(rest, ":")
+	if len(parts) == 3 {
+		p.Address, parts = parts[0], parts[1:]
+	}
+	if len(parts) != 2 {
+		return nil, fmt.Errorf("%.40q is not a pair of ports such as 8080:80", rest)
+	}
+	for i, port := range []*uint32{&p.HostPort, &p.GuestPort} {
+		n, err := strconv.ParseUint(parts[i], 10, 16)
+		if err != nil || n == 0 {
+			return nil, fmt.Errorf("%.40q is not a port", parts[i])
+		}
+		*port = uint32(n)
+	}
+	return p, nil
+}
+
+func formatPort(p *blixardv1.PortForward) string {
+	text := join(":", p.Address, fmt.Sprintf("%d:%d", p.HostPort, p.GuestPort))
+	if p.Protocol != blixardv1.Protocol_PROTOCOL_UNSPECIFIED {
+		text += "/" + strings.ToLower(strings.TrimPrefix(p.Protocol.String(), "PROTOCOL_"))
+	}
+	return text
+}
+
+// ParseMount parses NAME[:ro|:rw].
+func ParseMount(text string) (*blixardv1.VolumeMount, error) {
+	name, mode, hasMode := strings.Cut(text, ":")
+	if name == "" || hasMode && mode != "ro" && mode != "rw" {
+		return nil, fmt.Errorf("%.80q is not NAME or NAME:ro", text)
+	}
+	return &blixardv1.VolumeMount{Volume: name, ReadOnly: mode == "ro"}, nil
+}
+
+func formatMount(m *blixardv1.VolumeMount) string {
+	if m.ReadOnly {
+		return m.Volume + ":ro"
+	}
+	return m.Volume
+}
+
+func parseContainerImage(text string) (*blixardv1.ContainerImage, error) {
+	if text == "" {
+		return nil, errEmpty
+	}
+	return &blixardv1.ContainerImage{Reference: text}, nil
+}
+
+const referenceSyntax = "a path, sha256:DIGEST or the name of an image"
+
+// parseReference returns the empty target of a [Reference].
+func parseReference(text string) (*blixardv1.ImageRef, error) {
+	if text == "" {
+		return nil, errEmpty
+	}
+	return &blixardv1.ImageRef{}, nil
+}
+
+var errEmpty = errors.New("the value is empty")

@@ -1,0 +1,92 @@
+package specfile
+
+import (
+	"fmt"
+	"math/big"
+	"regexp"
+	"strconv"
+	"strings"
+)
+
+// sizeSuffix ends the name of each size in the API.
+const sizeSuffix = "_bytes"
+
+// Units are powers of 1024 in each spelling, as in Docker and Compose: 2g, 2Gi, 2GB and 2GiB are equal.
+const sizeSyntax = `^([0-9]{1,30}(?:\.[0-9]{1,40})?) ?([Bb]|[KkMmGgTt][Ii]?[Bb]?)$`
+
+var (
+	sizePattern = regexp.MustCompile(sizeSyntax)
+	bareNumber  = regexp.MustCompile(`^[0-9.]+$`)
+	units       = []string{"B", "KiB", "MiB", "GiB", "TiB"}
+)
+
+// parseSize returns the bytes of a size. Only 0 needs no unit.
+func parseSize(text string) (uint64, *Error) {
+	m := sizePattern.FindStringSubmatch(text)
+	switch {
+	case text == "0":
+		return 0, nil
+	case bareNumber.MatchString(text):
+		return 0, invalid(fmt.Sprintf("%.40s has no unit", text), "add "+alternatives(units)+", as in 512MiB")
+	case m == nil:
+		return 0, invalid(fmt.Sprintf("%.40q is not a size", text), "write a number and a unit, such as 512MiB or 2GiB")
+	}
+	size, _ := new(big.Rat).SetString(m[1]) // the pattern has checked the number
+	size.Mul(size, big.NewRat(1<<(10*strings.Index("BKMGT", strings.ToUpper(m[2][:1]))), 1))
+	switch {
+	case !size.IsInt():
+		return 0, invalid(text+" is not a whole number of bytes", "use a whole number, with a smaller unit if necessary")
+	case !size.Num().IsUint64():
+		return 0, invalid(text+" is too large", "use a smaller size")
+	}
+	return size.Num().Uint64(), nil
+}
+
+// formatSize returns a size in the largest unit that is exact.
+func formatSize(bytes uint64) string {
+	unit := 0
+	for ; bytes != 0 && bytes%1024 == 0 && unit < len(units)-1; unit++ {
+		bytes /= 1024
+	}
+	return strconv.FormatUint(bytes, 10) + units[unit]
+}
+
+// Size is a flag for memory or disk space, in bytes. It has the units of a file, and is a multiple of
+// 1 MiB. A number without a unit means MiB.
+type Size uint64
+
+// UnmarshalText implements [encoding.TextUnmarshaler].
+func (s *Size) UnmarshalText(text []byte) error {
+	bytes, err := parseSizeFlag(string(text), "MiB")
+	if err != nil {
+		return err
+	}
+	if bytes%(1<<20) != 0 {
+		return invalid(fmt.Sprintf("%s is not a multiple of 1MiB", text), fmt.Sprintf("use %dMiB", bytes>>20+1))
+	}
+	*s = Size(bytes)
+	return nil
+}
+
+// MiB returns the size in MiB.
+func (s Size) MiB() uint64 { return uint64(s) >> 20 }
+
+// Bytes is a flag for an amount of data. It has the units of a file. A number without a unit means bytes.
+type Bytes uint64
+
+// UnmarshalText implements [encoding.TextUnmarshaler].
+func (b *Bytes) UnmarshalText(text []byte) error {
+	bytes, err := parseSizeFlag(string(text), "B")
+	if err != nil {
+		return err
+	}
+	*b = Bytes(bytes)
+	return nil
+}
+
+func parseSizeFlag(text, defaultUnit string) (uint64, *Error) {
+	if bareNumber.MatchString(text) {
+		text += defaultUnit
+	}
+	return parseSize(text)
+}

@@ -1,0 +1,97 @@
+// Package spectest generates random specs for property tests.
+//
+// The generator reads the descriptors of the API, so it also sets each field that is added later.
+package spectest
+
+import (
+	"math"
+	"strings"
+	"time"
+
+	"google.golang.org/protobuf/reflect/protoreflect"
+	"google.golang.org/protobuf/types/known/durationpb"
+	"pgregory.net/rapid"
+
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+)
+
+// Spec generates specs that have the right form, but rarely a meaning. Most sizes are whole MiB, and
+// most durations are whole milliseconds.
+func Spec() *rapid.Generator[*blixardv1.VMSpec] {
+	return rapid.Custom(func(t *rapid.T) *blixardv1.VMSpec {
+		spec := &blixardv1.VMSpec{}
+		fill(t, spec.ProtoReflect())
+		return spec
+	})
+}
+
+// Text generates strings, of which many have a meaning in YAML.
+func Text() *rapid.Generator[string] {
+	pieces := rapid.SampledFrom([]string{
+		"a", "/", "web", " ", "\n", "\t", "\r", "#", ":", "-", "'", `"`, `\`, "|", ">", "*", "&", "!", "%", "[", "{", ",", "?", "~", "---", "...", "<<",
+		"null", "true", "no", "1.10", "010", "22:22", "2026-01-01", "x-", "ro", "é", "\u0085", "\u00a0", "\u2028", "\ufeff", "\x00", "😀",
+	})
+	return rapid.OneOf(rapid.Map(rapid.SliceOfN(pieces, 0, 4), func(s []string) string { return strings.Join(s, "") }), rapid.String())
+}
+
+var text = Text()
+
+func fill(t *rapid.T, m protoreflect.Message) {
+	for i := range m.Descriptor().Fields().Len() {
+		f := m.Descriptor().Fields().Get(i)
+		name := string(f.Name())
+		if o := f.ContainingOneof(); o != nil && m.WhichOneof(o) != nil || !rapid.Bool().Draw(t, "has "+name) {
+			continue
+		}
+		switch {
+		case f.IsMap():
+			entries := m.Mutable(f).Map()
+			for range rapid.IntRange(1, 3).Draw(t, "entries of "+name) {
+				entries.Set(drawValue(t, f.MapKey(), protoreflect.Value{}).MapKey(), drawValue(t, f.MapValue(), entries.NewValue()))
+			}
+		case f.IsList():
+			list := m.Mutable(f).List()
+			for range rapid.IntRange(1, 3).Draw(t, "length of "+name) {
+				list.Append(drawValue(t, f, list.NewElement()))
+			}
+		default:
+			m.Set(f, drawValue(t, f, m.NewField(f)))
+		}
+	}
+}
+
+func drawValue(t *rapid.T, f protoreflect.FieldDescriptor, empty protoreflect.Value) protoreflect.Value {
+	name := string(f.Name())
+	switch kind := f.Kind(); {
+	case kind == protoreflect.MessageKind && f.Message().FullName() == "google.protobuf.Duration":
+		d := time.Duration(min(drawMultiple(t, name, uint64(time.Millisecond)), math.MaxInt64))
+		return protoreflect.ValueOfMessage(durationpb.New(d).ProtoReflect())
+	case kind == protoreflect.MessageKind:
+		fill(t, empty.Message())
+		return empty
+	case kind == protoreflect.EnumKind:
+		values := f.Enum().Values()
+		return protoreflect.ValueOfEnum(values.Get(rapid.IntRange(1, values.Len()-1).Draw(t, name)).Number())
+	case kind == protoreflect.StringKind:
+		return protoreflect.ValueOfString(text.Draw(t, name))
+	case kind == protoreflect.BoolKind:
+		return protoreflect.ValueOfBool(true)
+	case kind == protoreflect.Int32Kind:
+		return protoreflect.ValueOfInt32(rapid.Int32().Draw(t, name))
+	case kind == protoreflect.Uint32Kind:
+		return protoreflect.ValueOfUint32(rapid.Uint32().Draw(t, name))
+	case kind == protoreflect.Int64Kind:
+		return protoreflect.ValueOfInt64(rapid.Int64().Draw(t, name))
+	case kind == protoreflect.Uint64Kind:
+		return protoreflect.ValueOfUint64(drawMultiple(t, name, 1<<20))
+	}
+	panic("spectest: " + string(f.FullName()) + " has an unsupported type")
+}
+
+// drawMultiple returns a multiple of a unit, and sometimes any number.
+func drawMultiple(t *rapid.T, name string, unit uint64) uint64 {
+	if rapid.IntRange(0, 30).Draw(t, "form of "+name) == 17 { // rapid prefers the ends of a range
+		return rapid.Uint64().Draw(t, name)
+	}
+	return uint64(rapid.Uint32Min(1).Draw(t, name)) * unit
+}

@@ -1,0 +1,100 @@
+package specfile
+
+import (
+	"iter"
+	"slices"
+	"strings"
+
+	"google.golang.org/protobuf/reflect/protoreflect"
+
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+)
+
+// VM is one document of a spec file.
+type VM struct {
+	Name   string
+	Labels map[string]string
+	Spec   *blixardv1.VMSpec
+	// References are the ImageRefs of Spec that are still empty.
+	References []Reference
+
+	file  string
+	lines map[string]int // by the path of a field
+}
+
+// Reference is an ImageRef that was written as a string, such as "kernel: ./vmlinuz". The caller
+// finds or uploads the content, and then fills Target.
+type Reference struct {
+	Position Position
+	Text     string                // a path, sha256:DIGEST or the name of an image
+	Field    protoreflect.FullName // such as blixard.v1.BootImage.kernel
+	Target   *blixardv1.ImageRef
+}
+
+// A document is the API's VM with only a name and labels, and with the fields of the spec at the top.
+var (
+	document  = (&blixardv1.VM{}).ProtoReflect().Descriptor()
+	specField = document.Fields().ByName("spec")
+)
+
+func (vm *VM) message() *blixardv1.VM {
+	return &blixardv1.VM{Name: vm.Name, Labels: vm.Labels, Spec: vm.Spec}
+}
+
+// fieldsOf returns the fields that a message has in a file.
+func fieldsOf(m protoreflect.MessageDescriptor) (fields []protoreflect.FieldDescriptor) {
+	if m == document {
+		fields = append(fields, m.Fields().ByName("name"), m.Fields().ByName("labels"))
+		m = specField.Message()
+	}
+	for i := range m.Fields().Len() {
+		fields = append(fields, m.Fields().Get(i))
+	}
+	return fields
+}
+
+// holder returns the message that holds one of the fields of m: the spec of a document, or else m.
+func holder(m protoreflect.Message, f protoreflect.FieldDescriptor) protoreflect.Message {
+	if f.ContainingMessage() != m.Descriptor() {
+		return m.Mutable(specField).Message()
+	}
+	return m
+}
+
+// keyOf returns the name of a field in a file.
+func keyOf(f protoreflect.FieldDescriptor) string {
+	return strings.TrimSuffix(string(f.Name()), sizeSuffix)
+}
+
+// findField returns the field of a key, or nil.
+func findField(m protoreflect.MessageDescriptor, key string) protoreflect.FieldDescriptor {
+	fields := fieldsOf(m)
+	if i := slices.IndexFunc(fields, func(f protoreflect.FieldDescriptor) bool { return keyOf(f) == key }); i >= 0 {
+		return fields[i]
+	}
+	return nil
+}
+
+// isMapping reports whether the values of a field are messages that a file writes as mappings.
+func isMapping(f protoreflect.FieldDescriptor) bool {
+	return f.Message() != nil && !f.IsMap() && f.Message().FullName() != durationName
+}
+
+// allFields yields the fields of a message at any depth, each with the path of its parent.
+func allFields(m protoreflect.MessageDescriptor) iter.Seq2[string, protoreflect.FieldDescriptor] {
+	return func(yield func(string, protoreflect.FieldDescriptor) bool) {
+		for _, f := range fieldsOf(m) {
+			if !yield("", f) {
+				return
+			}
+			if !isMapping(f) {
+				continue
+			}
+			for parent, child := range allFields(f.Message()) {
+				if !yield(join(".", keyOf(f), parent), child) {
+					return
+				}
+			}
+		}
+	}
+}

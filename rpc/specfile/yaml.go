@@ -1,0 +1,134 @@
+package specfile
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"io"
+	"iter"
+	"regexp"
+	"strconv"
+
+	"go.yaml.in/yaml/v3"
+)
+
+var syntaxError = regexp.MustCompile(`(?s)^(?:yaml: )?(?:line (\d+): )?(.*)`)
+
+// parseDocuments returns the documents of a file that are not empty, without aliases and merge keys.
+// Anchors stay valid in later documents, so the VMs of a file can share fields.
+func parseDocuments(file string, content []byte) (docs []*yaml.Node, err error) {
+	e := &expander{file: file, open: map[*yaml.Node]bool{}}
+	for d := yaml.NewDecoder(bytes.NewReader(content)); ; {
+		var doc yaml.Node
+		err := d.Decode(&doc)
+		if errors.Is(err, io.EOF) {
+			return docs, nil
+		}
+		if err != nil {
+			m := syntaxError.FindStringSubmatch(err.Error())
+			line, _ := strconv.Atoi(m[1]) // 0 if the parser reports no line
+			return nil, &Error{Position{File: file, Line: line}, m[2], "check the YAML syntax, such as indentation, quotes and brackets"}
+		}
+		if len(doc.Content) == 0 || isNull(doc.Content[0]) {
+			continue
+		}
+		root, err := e.expand(doc.Content[0])
+		if err != nil {
+			return nil, err
+		}
+		docs = append(docs, root)
+	}
+}
+
+func isNull(n *yaml.Node) bool { return n.ShortTag() == "!!null" }
+
+// maxCopies limits the values that the aliases of a file copy. Without a limit, a few lines of nested
+// aliases would fill the memory. A string counts once more for each 64 bytes.
+const maxCopies = 1_000_000
+
+// An expander replaces aliases (*common) and merge keys (<<: *common) with their values.
+type expander struct {
+	file   string
+	open   map[*yaml.Node]bool // the ancestors of the current node
+	depth  int                 // the number of aliases being expanded
+	copies int
+}
+
+func (e *expander) expand(n *yaml.Node) (*yaml.Node, error) {
+	if n.Kind == yaml.AliasNode {
+		if e.open[n.Alias] {
+			return nil, e.errorAt(n, fmt.Sprintf("*%s contains itself", n.Value), "remove the alias")
+		}
+		e.depth++
+		defer func() { e.depth-- }()
+		return e.expand(n.Alias)
+	}
+	if e.depth > 0 {
+		if e.copies += 1 + len(n.Value)/64; e.copies > maxCopies {
+			return nil, e.errorAt(n, fmt.Sprintf("aliases copy more than %d values", maxCopies), "use fewer aliases, or divide the file")
+		}
+	}
+	if n.Style&yaml.TaggedStyle != 0 && n.ShortTag() != "!!str" {
+		return nil, e.errorAt(n, fmt.Sprintf("the tag %.40s is not supported", n.ShortTag()), "remove the tag, or quote a string that begins with !")
+	}
+	if len(n.Content) == 0 {
+		return n, nil
+	}
+	e.open[n] = true
+	defer delete(e.open, n)
+	expanded := *n
+	expanded.Content = make([]*yaml.Node, len(n.Content))
+	for i, child := range n.Content {
+		var err error
+		if expanded.Content[i], err = e.expand(child); err != nil {
+			return nil, err
+		}
+	}
+	if n.Kind == yaml.MappingNode {
+		return &expanded, e.merge(&expanded)
+	}
+	return &expanded, nil
+}
+
+// merge replaces the merge key of a mapping with the fields that the mapping lacks.
+func (e *expander) merge(n *yaml.Node) error {
+	var own, sources []*yaml.Node
+	var mergeKey *yaml.Node
+	origin := map[string]*yaml.Node{} // the mapping that provides a key
+	for key, value := range pairs(n) {
+		switch {
+		case key.ShortTag() != "!!merge":
+			own, origin[key.Value] = append(own, key, value), n
+		case mergeKey != nil:
+			return e.errorAt(key, "<< occurs twice", "merge several mappings with <<: [*a, *b]")
+		case value.Kind == yaml.SequenceNode:
+			mergeKey, sources = key, value.Content
+		default:
+			mergeKey, sources = key, []*yaml.Node{value}
+		}
+	}
+	for _, source := range sources {
+		if source.Kind != yaml.MappingNode {
+			return e.errorAt(mergeKey, "<< has a value that is not a mapping", "write <<: *NAME or <<: [*a, *b]")
+		}
+		for key, value := range pairs(source) {
+			if o := origin[key.Value]; o == nil || o == source { // the reader reports a key that one source has twice
+				own, origin[key.Value] = append(own, key, value), source
+			}
+		}
+	}
+	n.Content = own
+	return nil
+}
+
+func (e *expander) errorAt(n *yaml.Node, message, advice string) error {
+	return &Error{Position{File: e.file, Line: n.Line}, message, advice}
+}
+
+// pairs yields the keys and values of a mapping.
+func pairs(n *yaml.Node) iter.Seq2[*yaml.Node, *yaml.Node] {
+	return func(yield func(key, value *yaml.Node) bool) {
+		for i := 0; i+1 < len(n.Content) && yield(n.Content[i], n.Content[i+1]); i += 2 {
+		}
+	}
+}

@@ -22,6 +22,7 @@
         subPackages = [ "cmd/blixard" "cmd/blixard-shim" "cmd/blixard-sim" ]
           ++ lib.optional stdenv.hostPlatform.isx86_64 "cmd/blixard-guest";
         env.CGO_ENABLED = 0;
+        ldflags = [ "-s" "-w" ];
         meta = {
           description = "One machine out of many, for microVMs";
           homepage = "https://github.com/blixard/blixard";

@@ -1,4 +1,6 @@
-package main
+// Package monitoring tests the alerts and the dashboard with Prometheus's own engine. The package is a
+// separate module, so that users of Blixard's packages don't depend on Prometheus.
+package monitoring
 
 import (
 	"context"
@@ -23,12 +25,12 @@ import (
 // evaluates the rules over an hour, as 'promtool test rules' does.
 func TestAlertsFire(t *testing.T) {
 	rules, fired := alertRules(t), map[string]bool{}
-	for _, of := range []struct {
+	for _, test := range []struct {
 		name  string
 		world func(w scraped)
 		want  []string
 	}{
-		{"all is well", func(scraped) {}, nil},
+		{"the cluster is healthy", func(scraped) {}, nil},
 		{"one node is down", func(w scraped) {
 			w.takeDown("n3")
 			w.setOnUpNodes(`blixard_nodes{state="lost"}`, "1x120")
@@ -81,15 +83,15 @@ func TestAlertsFire(t *testing.T) {
 		} {
 			w.setOnAllNodes(series, values)
 		}
-		of.world(w)
+		test.world(w)
 		var fires []string
 		for _, r := range rules {
 			list := w.firingAlerts(t, r)
 			fires = append(fires, list...)
 			fired[r.Alert] = fired[r.Alert] || len(list) > 0
 		}
-		if slices.Sort(fires); !slices.Equal(fires, of.want) {
-			t.Errorf("%s: these fire: %q, want %q", of.name, fires, of.want)
+		if slices.Sort(fires); !slices.Equal(fires, test.want) {
+			t.Errorf("%s: these fire: %q, want %q", test.name, fires, test.want)
 		}
 	}
 	for _, r := range rules {

@@ -1,4 +1,4 @@
-package main
+package monitoring
 
 import (
 	"bytes"
@@ -8,47 +8,27 @@ import (
 	"io"
 	"maps"
 	"os"
-	"regexp"
 	"slices"
 	"strings"
 	"testing"
 	"text/template"
 
-	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/common/model"
 	promql "github.com/prometheus/prometheus/promql/parser"
 	"go.yaml.in/yaml/v3"
-
-	"github.com/blixard/blixard/cmd/blixard/daemon"
 )
 
 // The queries of the dashboard and the alerts are valid PromQL, and use only existing series and
 // labels. The texts of an alert use only labels of its query's result.
 func TestMonitoringQueriesUseExistingMetrics(t *testing.T) {
 	series := map[string][]string{"up": nil} // Prometheus adds this for every target
-	read := func(d *prometheus.Desc) (name string, labels []string) {
-		// Desc{fqName: "x", help: "...", constLabels: {}, variableLabels: {a,b}}
-		m := regexp.MustCompile(`fqName: "([^"]*)".*variableLabels: \{([^}]*)\}`).FindStringSubmatch(d.String())
-		if m == nil {
-			t.Fatalf("not understood: %v", d)
-		}
-		return m[1], strings.FieldsFunc(m[2], func(r rune) bool { return r == ',' })
+	table, err := os.ReadFile("series.txt")
+	if err != nil {
+		t.Fatal(err)
 	}
-	for _, d := range daemon.Descriptions {
-		name, labels := read(d)
-		series[name] = labels
-	}
-	for _, c := range daemon.NewCounted().All() {
-		about := make(chan *prometheus.Desc, 1)
-		c.Describe(about)
-		name, labels := read(<-about)
-		if !strings.HasSuffix(name, "_seconds") {
-			series[name] = labels
-			continue
-		}
-		for suffix, more := range map[string][]string{"_bucket": {"le"}, "_count": nil, "_sum": nil} {
-			series[name+suffix] = slices.Concat(labels, more)
-		}
+	for line := range strings.Lines(string(table)) {
+		words := strings.Fields(line)
+		series[words[0]] = words[1:]
 	}
 	used := map[string]bool{}
 	// check validates an expression, and returns the labels of its result.
@@ -77,11 +57,11 @@ func TestMonitoringQueriesUseExistingMetrics(t *testing.T) {
 			}
 		}
 		if r.Alert == "" || r.For == "" || r.Labels["severity"] == "" || r.Annotations["summary"] == "" || r.Annotations["description"] == "" {
-			t.Errorf("%s lacks something: %+v", r.Alert, r)
+			t.Errorf("%s lacks a required field: %+v", r.Alert, r)
 		}
 	}
 
-	b, err := os.ReadFile("../../docs/monitoring/dashboard.json")
+	b, err := os.ReadFile("dashboard.json")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -130,7 +110,7 @@ type alertRule struct {
 
 func alertRules(t *testing.T) (list []alertRule) {
 	t.Helper()
-	b, err := os.ReadFile("../../docs/monitoring/alerts.yaml")
+	b, err := os.ReadFile("alerts.yaml")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -241,7 +221,7 @@ func resultLabels(e promql.Expr, series map[string][]string, used map[string]boo
 		}
 		return have, nil
 	}
-	return nil, fmt.Errorf("nobody has thought of a %T", e)
+	return nil, fmt.Errorf("unsupported expression %T", e)
 }
 
 // checkAlertTemplate expands the text of an alert as Prometheus does, and fails if it uses a missing

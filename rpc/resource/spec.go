@@ -1,6 +1,7 @@
 package resource
 
 import (
+	"cmp"
 	"fmt"
 	"strings"
 	"time"
@@ -86,6 +87,19 @@ func SpecRecord(s *blixardv1.VMSpec, nixos bool) (*logv1.VMSpec, *logv1.Error) {
 	return out, nixosRecord(out, s)
 }
 
+// ValidateVM returns the first error that a cluster finds in a VM without reading its state, or nil.
+// Clients call it to fail early.
+func ValidateVM(name string, labels map[string]string, s *blixardv1.VMSpec) *blixardv1.Error {
+	record, err := SpecRecord(s, false)
+	if err != nil {
+		return &blixardv1.Error{Field: err.Field, Message: err.Message, Advice: err.Advice}
+	}
+	if err := cmp.Or(vmspec.ValidateVM(name, record), vmspec.ValidateLabels("labels", labels)); err != nil {
+		return &blixardv1.Error{Field: PublicPath(err.Field), Message: err.Message, Advice: err.Advice}
+	}
+	return nil
+}
+
 // nixosRecord moves the interfaces, shares and disks of a NixOS VM into the record's Nixos message.
 func nixosRecord(out *logv1.VMSpec, s *blixardv1.VMSpec) *logv1.Error {
 	n := out.GetNixos()
@@ -134,7 +148,7 @@ func nixosRecord(out *logv1.VMSpec, s *blixardv1.VMSpec) *logv1.Error {
 }
 
 func notWholeMiB(field string, bytes uint64) *logv1.Error {
-	return vmspec.Invalid(field, fmt.Sprintf("%d is not a multiple of 1 MiB", bytes), fmt.Sprintf("use %d", (bytes/mib+1)*mib))
+	return vmspec.Invalid(field, fmt.Sprintf("%d bytes are not a multiple of 1 MiB", bytes), fmt.Sprintf("use %d MiB", bytes/mib+1))
 }
 
 // copyFields sets the fields of a record's message to those of the public one at a path.
@@ -181,6 +195,9 @@ func inUnitOf(t protoreflect.FieldDescriptor, v protoreflect.Value, path string)
 	case strings.HasSuffix(string(t.Name()), "_ms"):
 		d := v.Message().Interface().(*durationpb.Duration)
 		ms := d.AsDuration() / time.Millisecond
+		if d.AsDuration() == 0 { // a record would take it for the default
+			return v, vmspec.Invalid(path, "the duration is 0", "use at least 1ms, or remove the field to get its default")
+		}
 		if !d.IsValid() || d.AsDuration()%time.Millisecond != 0 || ms < 0 || ms >= 1<<32 {
 			return v, vmspec.Invalid(path, fmt.Sprintf("%s is out of range or has a fraction of a millisecond", d.AsDuration()), "use a duration such as 10s")
 		}
@@ -189,7 +206,7 @@ func inUnitOf(t protoreflect.FieldDescriptor, v protoreflect.Value, path string)
 	return v, nil
 }
 
-// RecordPath converts a path in an update mask, such as memory_bytes or image.disks, and reports
+// RecordPath converts a path in an update mask, such as memory_bytes or boot.disks, and reports
 // whether the field exists.
 func RecordPath(path string, nixos bool) (string, bool) {
 	if path == "*" {

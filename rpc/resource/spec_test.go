@@ -1,6 +1,8 @@
 package resource
 
 import (
+	"fmt"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -9,9 +11,11 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/types/known/durationpb"
+	"pgregory.net/rapid"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/rpc/specfile/spectest"
 )
 
 // fillMessage sets all fields of a message, and the field of each oneof that choose returns.
@@ -69,6 +73,46 @@ func TestSpecsAreConvertedWhole(t *testing.T) {
 		}
 		if !proto.Equal(got, spec) {
 			t.Errorf("the spec\n%v\nreturns as\n%v", prototext.Format(spec), prototext.Format(got))
+		}
+	}
+}
+
+// A spec of the API is rejected with the name of a field, or returns from its record unchanged.
+func TestSpecsSurviveTheirRecords(t *testing.T) {
+	accepted := map[string]int{} // by the kind of source
+	rapid.Check(t, func(t *rapid.T) {
+		for _, spec := range rapid.SliceOfN(spectest.Spec(), 30, 30).Draw(t, "specs") {
+			record, err := SpecRecord(spec, false)
+			if err != nil {
+				if !strings.HasPrefix(err.Field, "spec.") {
+					t.Fatalf("%v is rejected with %v", spec, err)
+				}
+				continue
+			}
+			accepted[fmt.Sprintf("%T", spec.Source)]++
+			if spec.GetNixos() != nil { // the interface with the ports is returned last
+				slices.SortStableFunc(spec.Interfaces, func(a, b *blixardv1.Interface) int { return min(len(a.Ports), 1) - min(len(b.Ports), 1) })
+			}
+			if got := Spec(record); !proto.Equal(got, spec) {
+				t.Fatalf("the spec\n%v\nreturns as\n%v", prototext.Format(spec), prototext.Format(got))
+			}
+		}
+	})
+	if kinds := publicSpec.Oneofs().ByName("source").Fields().Len(); len(accepted) != kinds+1 {
+		t.Errorf("only these kinds were accepted: %v", accepted)
+	}
+}
+
+func TestValidateVMUsesPublicNames(t *testing.T) {
+	process := &blixardv1.VMSpec_Process{Process: &blixardv1.Process{Argv: []string{"/bin/true"}}}
+	for field, vm := range map[string]*blixardv1.VM{
+		"":                      {Name: "a", Spec: &blixardv1.VMSpec{Source: process}},
+		"labels":                {Name: "a", Spec: &blixardv1.VMSpec{Source: process}, Labels: map[string]string{"a": "?"}},
+		"spec.memory_bytes":     {Name: "a", Spec: &blixardv1.VMSpec{Source: process, MemoryBytes: mib}},
+		"spec.image.size_bytes": {Name: "a", Spec: &blixardv1.VMSpec{Source: &blixardv1.VMSpec_Image{Image: &blixardv1.ContainerImage{SizeBytes: 1}}}},
+	} {
+		if err := ValidateVM(vm.Name, vm.Labels, vm.Spec); err.GetField() != field {
+			t.Errorf("%v: got %v, want an error for %q", vm, err, field)
 		}
 	}
 }
@@ -134,6 +178,7 @@ func TestSpecRecordRejectsUnconvertibleSpecs(t *testing.T) {
 	}{
 		{&blixardv1.VMSpec{MemoryBytes: 1000}, "spec.memory_bytes"},
 		{&blixardv1.VMSpec{StopGrace: durationpb.New(-time.Second)}, "spec.stop_grace"},
+		{&blixardv1.VMSpec{StopGrace: durationpb.New(0)}, "spec.stop_grace"},
 		{&blixardv1.VMSpec{Health: &blixardv1.Health{Interval: durationpb.New(time.Microsecond)}}, "spec.health.interval"},
 		{&blixardv1.VMSpec{Interfaces: []*blixardv1.Interface{{Kind: &blixardv1.Interface_Tap{Tap: &blixardv1.TapInterface{}}}}}, "spec.interfaces[0].tap"},
 		{&blixardv1.VMSpec{Source: nixos, Interfaces: []*blixardv1.Interface{{Kind: &blixardv1.Interface_Network{Network: "lan"}}}}, "spec.interfaces[0]"},

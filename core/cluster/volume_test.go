@@ -313,7 +313,7 @@ func TestWrongVolumesAreRefused(t *testing.T) {
 	wantRefused(t, d.sendRequest(&logv1.Command{Op: &logv1.Command_CreateVm{CreateVm: &logv1.CreateVMOp{Name: "web", Spec: s}}}), "runs only on the host that has them")
 	s = specWithVolumes("a")
 	s.Source = &logv1.VMSpec_Process{Process: &logv1.Process{Argv: []string{"/bin/true"}}}
-	wantRefused(t, d.sendRequest(&logv1.Command{Op: &logv1.Command_CreateVm{CreateVm: &logv1.CreateVMOp{Name: "web", Spec: s}}}), "only VMs of an image can have volumes")
+	wantRefused(t, d.sendRequest(&logv1.Command{Op: &logv1.Command_CreateVm{CreateVm: &logv1.CreateVMOp{Name: "web", Spec: s}}}), "only VMs with image or boot can have volumes")
 	wantAccepted(t, d.sendRequest(&logv1.Command{Op: &logv1.Command_CreateVolume{CreateVolume: &logv1.CreateVolumeOp{
 		Name: "q", Spec: &logv1.VolumeSpec{SizeMib: 1, Format: logv1.VolumeFormat_VOLUME_FORMAT_QCOW2}}}}))
 	s = specWithVolumes("q")

@@ -28,15 +28,16 @@ func checkHealth(s *logv1.VMSpec) *logv1.Error {
 	for _, f := range []struct {
 		field            string
 		value, low, high uint32
+		refusal          *text.Template
 	}{
-		{"start_period_ms", h.StartPeriodMs, 0, maxProbeInterval},
-		{"interval_ms", interval, minProbeInterval, maxProbeInterval},
-		{"timeout_ms", cmp.Or(h.TimeoutMs, minProbeTimeout), minProbeTimeout, min(maxProbeTimeout, interval)},
-		{"healthy_threshold", h.HealthyThreshold, 0, maxProbeThreshold},
-		{"unhealthy_threshold", h.UnhealthyThreshold, 0, maxProbeThreshold},
+		{"start_period_ms", h.StartPeriodMs, 0, maxProbeInterval, text.DurationOutOfRange},
+		{"interval_ms", interval, minProbeInterval, maxProbeInterval, text.DurationOutOfRange},
+		{"timeout_ms", cmp.Or(h.TimeoutMs, minProbeTimeout), minProbeTimeout, min(maxProbeTimeout, interval), text.DurationOutOfRange},
+		{"healthy_threshold", h.HealthyThreshold, 0, maxProbeThreshold, text.OutOfRange},
+		{"unhealthy_threshold", h.UnhealthyThreshold, 0, maxProbeThreshold, text.OutOfRange},
 	} {
 		if f.value < f.low || f.value > f.high {
-			return invalidField("spec.health."+f.field, text.OutOfRange, f.value, f.low, f.high)
+			return invalidField("spec.health."+f.field, f.refusal, f.value, f.low, f.high)
 		}
 	}
 	switch p := h.Probe.(type) {

@@ -10,12 +10,12 @@ import (
 
 func TestHealthCheckHasLimits(t *testing.T) {
 	f := vmForm(t, ".health", image+"health {agent {} %s}")
-	f.subForm(".start_period_ms", "start_period_ms: %d").wantRange(text.OutOfRange, 0, 3600000)
-	f.subForm(".interval_ms", "interval_ms: %d").wantRange(text.OutOfRange, 1000, 3600000)
+	f.subForm(".start_period_ms", "start_period_ms: %d").wantRange(text.DurationOutOfRange, 0, 3600000)
+	f.subForm(".interval_ms", "interval_ms: %d").wantRange(text.DurationOutOfRange, 1000, 3600000)
 	f.subForm(".healthy_threshold", "healthy_threshold: %d").wantRange(text.OutOfRange, 0, 100)
 	f.subForm(".unhealthy_threshold", "unhealthy_threshold: %d").wantRange(text.OutOfRange, 0, 100)
 	for interval, most := range map[string]int64{"0": 10000, "2000": 2000, "90000": 60000} {
-		f.subForm(".timeout_ms", "timeout_ms: %d interval_ms: "+interval).wantRange(text.OutOfRange, 100, most)
+		f.subForm(".timeout_ms", "timeout_ms: %d interval_ms: "+interval).wantRange(text.DurationOutOfRange, 100, most)
 	}
 }
 

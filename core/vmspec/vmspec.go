@@ -329,10 +329,10 @@ func ValidateLabels(field string, labels map[string]string) *logv1.Error {
 
 func checkTimes(s *logv1.VMSpec) *logv1.Error {
 	if n := s.GetLeaseMs(); n != 0 && (n < minLeaseMs || n > maxLeaseMs) {
-		return invalidField("spec.lease_ms", text.OutOfRange, n, minLeaseMs, maxLeaseMs)
+		return invalidField("spec.lease_ms", text.DurationOutOfRange, n, minLeaseMs, maxLeaseMs)
 	}
 	if n := s.GetStopGraceMs(); n > maxGraceMs {
-		return invalidField("spec.stop_grace_ms", text.OutOfRange, n, 0, maxGraceMs)
+		return invalidField("spec.stop_grace_ms", text.DurationOutOfRange, n, 0, maxGraceMs)
 	}
 	if n := s.GetPriority(); n < -maxPriority || n > maxPriority {
 		return invalidField("spec.priority", text.OutOfRange, n, -maxPriority, maxPriority)

@@ -27,8 +27,8 @@ func TestVMNeedsSpecWithSource(t *testing.T) {
 func TestNumbersOfVMHaveLimits(t *testing.T) {
 	vmForm(t, ".vcpus", image+"vcpus: %d").wantRange(text.OutOfRange, 1, 256)
 	vmForm(t, ".memory_mib", image+"memory_mib: %d").wantRange(text.SizeOutOfRange, 32, 16777216)
-	vmForm(t, ".lease_ms", image+"lease_ms: %d").wantRange(text.OutOfRange, 1000, 3600000)
-	vmForm(t, ".stop_grace_ms", image+"stop_grace_ms: %d").wantRange(text.OutOfRange, 0, 600000)
+	vmForm(t, ".lease_ms", image+"lease_ms: %d").wantRange(text.DurationOutOfRange, 1000, 3600000)
+	vmForm(t, ".stop_grace_ms", image+"stop_grace_ms: %d").wantRange(text.DurationOutOfRange, 0, 600000)
 	vmForm(t, ".priority", image+"priority: %d").wantRange(text.OutOfRange, -1000, 1000)
 	vmForm(t, ".prebuild", nixos+"prebuild: %d").wantRange(text.OutOfRange, 0, 16)
 	vmForm(t, ".prebuild", image+"prebuild: %d").wantError(1, text.PrebuildNeedsNix)

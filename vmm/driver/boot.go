@@ -95,7 +95,7 @@ func (b Boot) CommandLine(words ...string) (string, error) {
 	}
 	line := strings.Join(words, " ")
 	if len(line) > maxCmdline {
-		return "", fmt.Errorf("the kernel command line has %d bytes, including the arguments that Blixard adds, and the limit is %d: shorten image.cmdline", len(line), maxCmdline)
+		return "", fmt.Errorf("the kernel command line has %d bytes, including the arguments that Blixard adds, and the limit is %d: shorten boot.cmdline", len(line), maxCmdline)
 	}
 	return line, nil
 }

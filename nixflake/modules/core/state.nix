@@ -51,9 +51,9 @@ in
       {
         assertion = cfg.enable && cfg.volume.enable && vm.accounted -> held;
         message = ''
-          VM ${config.networking.hostName}: the profile ${name} keeps its state in ${mountPoint}, and the spec has no volume for it. Add
-            - data: {path: ${cfg.volume.image}, size_mib: ${toString cfg.volume.size}, mount_point: ${mountPoint}}
-          to its volumes, or a root volume, or set blixard.profiles.${name}.volume.enable = false in a module to begin anew at each boot.
+          VM ${config.networking.hostName}: the profile ${name} keeps its state in ${mountPoint}, and the spec has no disk for it. Add
+            - {path: ${cfg.volume.image}, size: ${toString cfg.volume.size}MiB, mount_point: ${mountPoint}}
+          to nixos.disks, or a disk that is mounted at /, or set blixard.profiles.${name}.volume.enable = false in a module to begin anew at each boot.
         '';
       }
     ];

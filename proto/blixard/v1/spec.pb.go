@@ -363,18 +363,19 @@ type VMSpec struct {
 	//	*VMSpec_Nixos
 	//	*VMSpec_Flake
 	Source isVMSpec_Source `protobuf_oneof:"source"`
-	// Network interfaces of a VM with an image or NixOS. At most 8.
+	// Network interfaces, at most 8. With nixos, a user interface with ports has no other fields,
+	// and is returned last. With flake, only such an interface is allowed.
 	Interfaces []*Interface `protobuf:"bytes,8,rep,name=interfaces,proto3" json:"interfaces,omitempty"`
-	// Volumes of a VM with an image, as disks. At most 16 with the disks of the image. The VM
-	// runs on the host that has them.
+	// Volumes, which the guest sees as disks. Only with image or boot. At most 16, with the VM's own
+	// disks. The VM runs on the host that has them.
 	Volumes []*VolumeMount `protobuf:"bytes,9,rep,name=volumes,proto3" json:"volumes,omitempty"`
 	// Directories of the host. At most 8, or 16 with NixOS.
 	Shares []*Share `protobuf:"bytes,10,rep,name=shares,proto3" json:"shares,omitempty"`
-	// PCI devices of the host that no other VM uses. Only with an image. At most 8 kinds.
+	// PCI devices of the host that no other VM uses. Only with image or boot. At most 8 kinds.
 	Devices []*DeviceRequest `protobuf:"bytes,11,rep,name=devices,proto3" json:"devices,omitempty"`
-	// The type of machine that QEMU emulates. Only with an image.
+	// The type of machine that QEMU emulates. Only with image or boot.
 	Machine Machine `protobuf:"varint,12,opt,name=machine,proto3,enum=blixard.v1.Machine" json:"machine,omitempty"`
-	// Save the state of the first boot, and start the VM from it later. Only with an image
+	// Save the state of the first boot, and start the VM from it later. Only with boot,
 	// without writable disks, volumes, shares and devices.
 	Warm bool `protobuf:"varint,13,opt,name=warm,proto3" json:"warm,omitempty"`
 	// When Blixard starts the VM again after its end.
@@ -624,10 +625,12 @@ type isVMSpec_Source interface {
 }
 
 type VMSpec_Image struct {
+	// A container image, such as nginx:1.29.
 	Image *ContainerImage `protobuf:"bytes,23,opt,name=image,proto3,oneof"`
 }
 
 type VMSpec_Boot struct {
+	// A kernel, with an initrd and disks.
 	Boot *BootImage `protobuf:"bytes,4,opt,name=boot,proto3,oneof"`
 }
 
@@ -653,7 +656,7 @@ func (*VMSpec_Nixos) isVMSpec_Source() {}
 
 func (*VMSpec_Flake) isVMSpec_Source() {}
 
-// ImageRef refers to an image by its content.
+// ImageRef refers to an uploaded file, such as a kernel, by its content.
 type ImageRef struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The SHA-256 of the content, 64 lowercase hexadecimal digits.
@@ -2533,7 +2536,7 @@ func (*ProcessProbe) Descriptor() ([]byte, []int) {
 	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{23}
 }
 
-// AgentProbe succeeds when the agent in the guest answers. Only with an image and QEMU.
+// AgentProbe succeeds when the agent in the guest answers. Only with image or boot, and QEMU.
 type AgentProbe struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields

@@ -542,23 +542,26 @@ class VMSpec(TypedDict, total=False):
     vcpus: int
     # A multiple of 1 MiB, from 32 MiB to 16 TiB (default 512 MiB).
     memoryBytes: Int64
+    # A container image, such as nginx:1.29.
     image: ContainerImage
+    # A kernel, with an initrd and disks.
     boot: BootImage
     process: Process
     nixos: Nixos
     flake: Flake
-    # Network interfaces of a VM with an image or NixOS. At most 8.
+    # Network interfaces, at most 8. With nixos, a user interface with ports has no other fields,
+    # and is returned last. With flake, only such an interface is allowed.
     interfaces: list[Interface]
-    # Volumes of a VM with an image, as disks. At most 16 with the disks of the image. The VM
-    # runs on the host that has them.
+    # Volumes, which the guest sees as disks. Only with image or boot. At most 16, with the VM's own
+    # disks. The VM runs on the host that has them.
     volumes: list[VolumeMount]
     # Directories of the host. At most 8, or 16 with NixOS.
     shares: list[Share]
-    # PCI devices of the host that no other VM uses. Only with an image. At most 8 kinds.
+    # PCI devices of the host that no other VM uses. Only with image or boot. At most 8 kinds.
     devices: list[DeviceRequest]
-    # The type of machine that QEMU emulates. Only with an image.
+    # The type of machine that QEMU emulates. Only with image or boot.
     machine: Machine
-    # Save the state of the first boot, and start the VM from it later. Only with an image
+    # Save the state of the first boot, and start the VM from it later. Only with boot,
     # without writable disks, volumes, shares and devices.
     warm: bool
     # When Blixard starts the VM again after its end.
@@ -623,7 +626,7 @@ class BootImage(TypedDict, total=False):
 
 
 class ImageRef(TypedDict, total=False):
-    """ImageRef refers to an image by its content."""
+    """ImageRef refers to an uploaded file, such as a kernel, by its content."""
     # The SHA-256 of the content, 64 lowercase hexadecimal digits.
     digest: str
     sizeBytes: Int64
@@ -862,7 +865,7 @@ class ProcessProbe(TypedDict, total=False):
 
 
 class AgentProbe(TypedDict, total=False):
-    """AgentProbe succeeds when the agent in the guest answers. Only with an image and QEMU."""
+    """AgentProbe succeeds when the agent in the guest answers. Only with image or boot, and QEMU."""
 
 
 class TCPProbe(TypedDict, total=False):

@@ -1,0 +1,137 @@
+package backupfile
+
+import (
+	"bufio"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"hash"
+	"io"
+
+	"google.golang.org/protobuf/encoding/protodelim"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/blixard/blixard/core/cluster"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+)
+
+// vmBackupMagic begins the backup file of a VM, which has this format:
+//
+//	magic  VMBackup  VMBackupPart ... VMBackupPart  SHA-256 of all before
+//
+// Messages are prefixed with their length, and the last part is an end marker. The file is written
+// and read one part at a time, so it can have any size.
+const vmBackupMagic = "blixard vm backup 2\n"
+
+var ErrIncomplete = errors.New("the file is not a complete VM backup")
+
+// Writer writes the backup file of a VM.
+type Writer struct {
+	to  *bufio.Writer
+	sum hash.Hash
+	all io.Writer
+}
+
+func NewWriter(w io.Writer, h *blixardv1.VMBackup) (*Writer, error) {
+	b := &Writer{to: bufio.NewWriter(w), sum: sha256.New()}
+	b.all = io.MultiWriter(b.to, b.sum)
+	if _, err := io.WriteString(b.all, vmBackupMagic); err != nil {
+		return nil, err
+	}
+	return b, b.WriteMessage(h)
+}
+
+func (b *Writer) WriteMessage(m proto.Message) error {
+	_, err := protodelim.MarshalTo(b.all, m)
+	return err
+}
+
+func (b *Writer) WriteDiskPart(p *blixardv1.DiskData) error {
+	return b.WriteMessage(&blixardv1.VMBackupPart{Part: &blixardv1.VMBackupPart_Disk{Disk: p}})
+}
+
+func (b *Writer) WriteFilePart(p *blixardv1.DiskData) error {
+	return b.WriteMessage(&blixardv1.VMBackupPart{Part: &blixardv1.VMBackupPart_File{File: p}})
+}
+
+func (b *Writer) WriteTrailer() error {
+	err := b.WriteMessage(&blixardv1.VMBackupPart{Part: &blixardv1.VMBackupPart_End{End: true}})
+	if err == nil {
+		_, err = b.to.Write(b.sum.Sum(nil))
+	}
+	if err == nil {
+		err = b.to.Flush()
+	}
+	return err
+}
+
+// Reader reads the backup file of a VM.
+type Reader struct {
+	r      *cluster.Summed
+	head   *blixardv1.VMBackup
+	inDisk bool // the current snapshot file is the requested disk
+}
+
+func NewReader(r io.Reader) (*Reader, error) {
+	b := &Reader{r: cluster.NewSummed(r), head: &blixardv1.VMBackup{}}
+	if !b.r.Begins(vmBackupMagic) {
+		return nil, fmt.Errorf("%w: the header is missing or of another version", ErrIncomplete)
+	}
+	if err := b.r.Message(b.head, 4<<20); err != nil {
+		return nil, fmt.Errorf("%w: decode its header: %w", ErrIncomplete, err)
+	}
+	return b, nil
+}
+
+// NextPart returns the next part. After the last one, it verifies the checksum and returns io.EOF.
+func (b *Reader) NextPart() (*blixardv1.VMBackupPart, error) {
+	p := &blixardv1.VMBackupPart{}
+	if err := b.r.Message(p, 1<<20); err != nil {
+		return nil, fmt.Errorf("%w: decode a part: %w", ErrIncomplete, err)
+	}
+	if p.Part == nil {
+		return nil, fmt.Errorf("%w: a part has an unknown type", ErrIncomplete)
+	}
+	if !p.GetEnd() {
+		return p, nil
+	}
+	if !b.r.Ends() {
+		return nil, fmt.Errorf("%w: the checksum does not match", ErrIncomplete)
+	}
+	return nil, io.EOF
+}
+
+// NextDiskPart returns the next part of a disk. In a backup with memory, it skips the snapshot's
+// other files.
+func (b *Reader) NextDiskPart(disk string) (*blixardv1.DiskData, error) {
+	for {
+		p, err := b.NextPart()
+		if err != nil {
+			return nil, errors.Join(err, ErrIncomplete)
+		}
+		if p.GetDisk() != nil {
+			return p.GetDisk(), nil
+		}
+		if p.GetFile() == nil {
+			return nil, ErrIncomplete
+		}
+		if h := p.GetFile().GetHeader(); h != nil {
+			b.inDisk = h.GetPath() == "disks/"+disk+".raw"
+		}
+		if b.inDisk {
+			return p.GetFile(), nil
+		}
+	}
+}
+
+// VerifyVM verifies a backup by reading all of it, and returns its header.
+func VerifyVM(r io.Reader) (*blixardv1.VMBackup, error) {
+	b, err := NewReader(r)
+	for err == nil {
+		_, err = b.NextPart()
+	}
+	if !errors.Is(err, io.EOF) {
+		return nil, err
+	}
+	return b.head, nil
+}

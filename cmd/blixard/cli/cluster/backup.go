@@ -1,0 +1,237 @@
+package cluster
+
+import (
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"strings"
+	"time"
+
+	"github.com/blixard/blixard/cmd/blixard/cli/backupfile"
+	"github.com/blixard/blixard/cmd/blixard/cli/output"
+	"github.com/blixard/blixard/cmd/blixard/cli/session"
+	"github.com/blixard/blixard/cmd/blixard/failure"
+	"github.com/blixard/blixard/cmd/blixard/local"
+	"github.com/blixard/blixard/core/cluster"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+)
+
+type backupCmd struct {
+	File  string `arg:"" help:"File to write, or - for standard output."`
+	Stale bool   `help:"Read the local copy of the server. Works without a quorum."`
+}
+
+func (c *backupCmd) Run(s *session.Session) error {
+	if c.File == "-" {
+		return downloadBackup(s, c.Stale, s.Out)
+	}
+	if err := confirmOverwrite(s.Terminal, c.File); err != nil {
+		return err
+	}
+	f, err := backupfile.Create(c.File)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	err = downloadBackup(s, c.Stale, f)
+	var header *logv1.BackupHeader
+	if err == nil { // verify the backup by reading all of it
+		if _, err = f.Seek(0, io.SeekStart); err == nil {
+			header, _, err = cluster.ReadBackup(f)
+		}
+	}
+	if err != nil {
+		return err
+	}
+	if err := f.Commit(); err != nil {
+		return err
+	}
+	if s.Format.IsData() {
+		return s.Print(backupfile.DescribeBackup(header), nil)
+	}
+	fmt.Fprintf(s.Out, "%s contains cluster %s, generation %d, at revision %d: %d VMs on %d nodes.\nThe backup does not include disks or images.\n",
+		c.File, header.GetClusterId(), header.GetGeneration(), header.GetRevision(), header.GetVms(), len(header.GetNodes()))
+	return nil
+}
+
+// confirmOverwrite returns an error if path is a directory, or a file that the user does not agree
+// to overwrite.
+func confirmOverwrite(t *output.Terminal, path string) error {
+	info, err := os.Stat(path)
+	switch {
+	case err != nil: // the write reports any real problem
+		return nil
+	case info.IsDir():
+		return &failure.Failure{Code: failure.ExitUsage, What: path + " is a directory", Why: "a backup is a single file", Next: "blixard cluster backup " + filepath.Join(path, "cluster.backup")}
+	case t.Yes:
+		return nil
+	case !t.IsInteractive():
+		return &failure.Failure{Code: failure.ExitConflict, What: path + " exists", Why: "it may be the only good backup of this cluster", Next: "use another file name, or overwrite the file with -y"}
+	}
+	return t.Confirm("Overwrite " + path + "?")
+}
+
+// downloadBackup streams a backup of the cluster from a server to a writer.
+func downloadBackup(s *session.Session, stale bool, to io.Writer) error {
+	stream, err := s.API.Cluster.BackupCluster(s.Context(), &blixardv1.BackupClusterRequest{Stale: stale})
+	if err != nil {
+		return err
+	}
+	defer stream.Close()
+	for stream.Receive() {
+		if _, err := to.Write(stream.Msg().GetData()); err != nil {
+			return &failure.Failure{Code: failure.ExitError, What: "cannot write the backup", Why: err.Error(), Next: "free some space, or use another file"}
+		}
+	}
+	return stream.Err()
+}
+
+type restoreCmd struct {
+	File     string `arg:"" help:"File written by 'blixard cluster backup'." predictor:"file"`
+	HostsOff bool   `help:"Confirm that no VM of the old cluster runs on any machine, so that VMs start without waiting."`
+}
+
+func (*restoreCmd) LocalNode() local.Demand { return local.Demand{NoInit: true} }
+
+func (c *restoreCmd) Run(s *session.Session) error {
+	f, err := os.Open(c.File)
+	if err != nil {
+		return &failure.Failure{Code: failure.ExitUsage, What: "cannot read the backup", Why: err.Error(), Next: "use a file written by 'blixard cluster backup'"}
+	}
+	defer f.Close()
+	header, _, err := cluster.ReadBackup(f)
+	if err != nil {
+		return &failure.Failure{Code: failure.ExitUsage, What: "cannot restore " + c.File, Why: err.Error(), Next: "use a complete file written by 'blixard cluster backup'"}
+	}
+	if _, err := f.Seek(0, io.SeekStart); err != nil {
+		return err
+	}
+	if err := c.confirmRestore(s.Terminal, header); err != nil {
+		return err
+	}
+	stream, err := s.API.Cluster.RestoreCluster(s.Context())
+	if err != nil {
+		return err
+	}
+	buf := make([]byte, 256<<10)
+	for {
+		n, err := f.Read(buf)
+		if err == io.EOF {
+			break
+		} else if err != nil {
+			return err
+		}
+		if stream.Send(&blixardv1.RestoreClusterRequest{HostsOff: c.HostsOff, Data: buf[:n]}) != nil {
+			break // CloseAndReceive returns the cause
+		}
+	}
+	m, err := stream.CloseAndReceive()
+	if err != nil {
+		return err
+	}
+	if s.Format.IsData() {
+		return s.Print(m, nil)
+	}
+	fmt.Fprintf(s.Out, "Cluster %s starts generation %d with this node and %d VMs.\n", m.GetCluster().GetId(), m.GetCluster().GetGeneration(), m.GetVmCount())
+	if m.GetWait().AsDuration() > 0 {
+		fmt.Fprintf(s.Out, "These VMs may still run on other machines, so they start in %s. New VMs start at once.\nIf all machines of the old cluster are off, 'blixard cluster confirm-off' ends the wait.\n",
+			m.GetWait().AsDuration().Round(time.Second))
+	}
+	fmt.Fprintf(s.Out, "On each surviving node of the old cluster:\n  blixard cluster rejoin %s\nfor each new one:\n  blixard node invite\nand for each lost machine:\n  blixard cluster remove --lost NODE\n", ownAddress(m.GetCluster()))
+	return nil
+}
+
+// confirmRestore has the user confirm the assumptions that make a restore safe.
+func (c *restoreCmd) confirmRestore(t *output.Terminal, h *logv1.BackupHeader) error {
+	if !t.CanConfirm() {
+		why := "(1) no server of the old cluster will run again: otherwise, old hosts continue to run VMs that also start here; " +
+			"(2) its leases were not made longer after the backup; (3) it never had only one host, where VMs need no lease. If no VM of it is running on any machine, --hosts-off replaces (2) and (3)"
+		if c.HostsOff {
+			why = "(1) no server of the old cluster will run again: otherwise, old hosts continue to run VMs that also start here; " +
+				"(2) no VM of the old cluster is running on any machine: such a VM would run twice (restart the daemon there, and then 'pgrep blixard-shim' must find nothing)"
+		}
+		return &failure.Failure{Code: failure.ExitUsage, What: "a restore needs a confirmation", Why: why,
+			Next: "check all of this, then confirm it with -y"}
+	}
+	fmt.Fprintf(t.Err, "%s contains cluster %s, generation %d: %d VMs on %d nodes, written %s.\nLater changes are lost. You confirm that no server of that cluster will run again",
+		c.File, h.GetClusterId(), h.GetGeneration(), h.GetVms(), len(h.GetNodes()), h.GetCreateTime().AsTime().Local().Format(time.DateTime))
+	if c.HostsOff {
+		fmt.Fprint(t.Err, ",\nand with --hosts-off that no VM of it is running on any machine. Such a VM would run twice.\nOn each machine that is on, restart the daemon, which may still start a VM. Then 'pgrep blixard-shim' must find nothing")
+	} else {
+		fmt.Fprint(t.Err, ",\nthat its leases were not made longer after the backup, and that it never had only one host, where VMs need no lease")
+	}
+	fmt.Fprintln(t.Err, ".")
+	return t.Confirm("Restore it?")
+}
+
+type confirmOffCmd struct{}
+
+func (c *confirmOffCmd) Run(s *session.Session) error {
+	r, err := s.API.Cluster.ConfirmClusterOff(s.Context(), &blixardv1.ConfirmClusterOffRequest{ValidateOnly: true})
+	if err != nil {
+		return err
+	}
+	fmt.Fprint(s.Err, "These machines must be off, or must have been rebooted since the old cluster was lost:\n")
+	var uids []string
+	for _, n := range r.GetOff() {
+		uids = append(uids, n.GetUid())
+		fmt.Fprintf(s.Err, "  %s (%s)\n", n.GetName(), output.OneLine(n.GetStatus().GetAddress()))
+	}
+	fmt.Fprint(s.Err, "  each machine that joined after the backup, or was removed from the restored cluster\n")
+	if list := r.GetResponding(); len(list) > 0 {
+		fmt.Fprintf(s.Err, "These respond, and need not be off: %s. VMs that are placed there continue.\n", strings.Join(session.Names(list), ", "))
+	}
+	fmt.Fprint(s.Err, "If one of them still runs a VM, that VM runs twice. On a machine that is on, restart the daemon. Then 'pgrep blixard-shim' must find nothing.\n")
+	if !s.CanConfirm() {
+		return &failure.Failure{Code: failure.ExitUsage, What: "confirm-off needs a confirmation", Why: "the cluster cannot check these machines",
+			Next: "check them; then blixard cluster confirm-off -y confirms it in a script"}
+	}
+	if err := s.Confirm("Are they off?"); err != nil {
+		return err
+	}
+	return s.RunChange(func(id string) error {
+		_, err := s.API.Cluster.ConfirmClusterOff(s.Context(), &blixardv1.ConfirmClusterOffRequest{RequestId: id, NodeUids: uids})
+		if err == nil {
+			fmt.Fprintln(s.Out, "Confirmed. VMs start as soon as the hosts that respond have reported what they run.")
+		}
+		return err
+	})
+}
+
+type rejoinCmd struct {
+	To string `arg:"" name:"server" help:"Address (HOST:PORT) of any server of the restored cluster."`
+}
+
+func (*rejoinCmd) LocalNode() local.Demand { return local.Demand{NoInit: true} }
+
+func (c *rejoinCmd) Run(s *session.Session) error {
+	before, err := getCluster(s)
+	if err != nil {
+		return err
+	}
+	r, err := s.API.Cluster.RejoinCluster(s.Context(), &blixardv1.RejoinClusterRequest{Server: c.To})
+	if err != nil {
+		return err
+	}
+	if s.Format.IsData() {
+		return s.Print(r, nil)
+	}
+	name := r.GetStatus().GetNode()
+	fmt.Fprintf(s.Out, "Rejoined cluster %s, generation %d, as %s.\n", r.GetId(), r.GetGeneration(), name)
+	if name != before.GetStatus().GetNode() {
+		fmt.Fprintf(s.Out, "The node is now called %s. Start it with --name %s from now on.\n", name, name)
+	}
+	return nil
+}
+
+// ownAddress returns where other nodes reach the node that has answered.
+func ownAddress(c *blixardv1.Cluster) string {
+	for _, n := range c.GetStatus().GetNodes() {
+		if n.GetName() == c.GetStatus().GetNode() && n.GetStatus().GetAddress() != "" {
+			return n.GetStatus().GetAddress()
+		}
+	}
+	return "ADDRESS"
+}

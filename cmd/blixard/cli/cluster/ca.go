@@ -1,0 +1,65 @@
+package cluster
+
+import (
+	"cmp"
+	"errors"
+	"os"
+	"strings"
+	"unicode/utf8"
+
+	"github.com/blixard/blixard/cmd/blixard/cli/output"
+	"github.com/blixard/blixard/cmd/blixard/cli/session"
+	"github.com/blixard/blixard/cmd/blixard/failure"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/rpc/client"
+)
+
+type caCmd struct {
+	Show    caShowCmd    `cmd:"" default:"withargs" help:"Print the certificate of the CA."`
+	Replace caReplaceCmd `cmd:"" help:"Replace the CA. VMs keep running; users and scripts need new tokens."`
+}
+
+type caShowCmd struct{}
+
+func (c *caShowCmd) Run(s *session.Session) error {
+	r, err := s.API.Access.GetAuthority(s.Context(), &blixardv1.GetAuthorityRequest{})
+	if err != nil {
+		return err
+	}
+	return s.PrintText(r, "ca", r.Certificate)
+}
+
+type caReplaceCmd struct {
+	CA string `name:"ca" placeholder:"FILE" help:"PEM file with the certificate and the key of your own CA (default: a new CA)." predictor:"file"`
+}
+
+func (c *caReplaceCmd) Run(s *session.Session) error {
+	ca, err := readCA(c.CA)
+	if err != nil {
+		return err
+	}
+	if !strings.HasPrefix(s.Flags.Server[0], client.UnixScheme) {
+		return &failure.Failure{Code: failure.ExitUsage, What: "the CA can only be replaced on a node", Why: "this client would not accept the servers afterwards",
+			Next: "run 'blixard --context local cluster ca replace' on a server"}
+	}
+	if err := s.Confirm("Replace the CA? All tokens are revoked, and each user must log in again."); err != nil {
+		return err
+	}
+	r, err := s.API.Access.ReplaceAuthority(s.Context(), &blixardv1.ReplaceAuthorityRequest{Ca: ca})
+	if err != nil {
+		return err
+	}
+	return s.PrintText(r, "ca", "The cluster has a new CA, valid until "+output.Date(r.ExpireTime)+".\n")
+}
+
+// readCA returns the content of the file in --ca, or "" without one.
+func readCA(file string) (string, error) {
+	if file == "" {
+		return "", nil
+	}
+	b, err := os.ReadFile(file)
+	if err != nil || len(b) == 0 || !utf8.Valid(b) {
+		return "", failure.Usagef("--ca: %v", cmp.Or(err, errors.New(file+" is not a PEM file")))
+	}
+	return string(b), nil
+}

@@ -1,0 +1,160 @@
+package cluster
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/blixard/blixard/cmd/blixard/cli/output"
+	"github.com/blixard/blixard/cmd/blixard/cli/session"
+	"github.com/blixard/blixard/cmd/blixard/local"
+	"github.com/blixard/blixard/core/cluster"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/rpc/resource"
+)
+
+type Cmd struct {
+	Init   initCmd   `cmd:"" help:"Create a cluster with this node as its first member."`
+	Join   joinCmd   `cmd:"" help:"Add this node to an existing cluster."`
+	Status statusCmd `cmd:"" help:"Show cluster members and health."`
+	Remove removeCmd `cmd:"" help:"Remove a node from the cluster."`
+	CA     caCmd     `cmd:"" name:"ca" help:"Show or replace the cluster's CA."`
+	Pins   pinsCmd   `cmd:"" help:"Show or change the flake inputs of NixOS VMs."`
+
+	Backup  backupCmd     `cmd:"" help:"Back up the cluster state (no disks) to a file."`
+	Restore restoreCmd    `cmd:"" help:"Restore a cluster from a backup after permanent loss of quorum."`
+	Off     confirmOffCmd `cmd:"" name:"confirm-off" help:"Confirm after a restore that the old machines are off, so that VMs start at once."`
+	Rejoin  rejoinCmd     `cmd:"" help:"Add a surviving node to the restored cluster."`
+
+	Settings settingsCmd `cmd:"" help:"Show or change leases and CPU overcommit."`
+}
+
+type initCmd struct {
+	CA string `name:"ca" placeholder:"FILE" help:"PEM file with the certificate and the key of your own CA (default: a new CA)." predictor:"file"`
+	AdvertiseFlag
+	NodeFlags
+	SettingsFlags
+}
+
+func (c *initCmd) LocalNode() local.Demand { return c.demand() }
+
+func (c *initCmd) Run(s *session.Session) error {
+	settings, err := c.toSettings("blixard cluster init", resource.Settings(cluster.DefaultSettings()))
+	if err != nil {
+		return err
+	}
+	ca, err := readCA(c.CA)
+	if err != nil {
+		return err
+	}
+	r, err := s.API.Cluster.CreateCluster(s.Context(), &blixardv1.CreateClusterRequest{Settings: settings, Ca: ca, Advertise: c.Advertise})
+	if err != nil {
+		return err
+	}
+	if !s.Format.IsData() {
+		fmt.Fprintf(s.Out, "Cluster %s has its first node. 'blixard node invite' adds a machine, and 'blixard user invite NAME' a user.\n", r.GetId())
+		return nil
+	}
+	return s.Print(r, nil)
+}
+
+type joinCmd struct {
+	Token string `arg:"" help:"Token from 'blixard node invite', or - for standard input."`
+	AdvertiseFlag
+	NodeFlags
+}
+
+func (c *joinCmd) LocalNode() local.Demand { return c.demand() }
+
+func (c *joinCmd) Run(t *output.Terminal, open session.Opener) error {
+	token, err := readToken(t, c.Token)
+	if err != nil {
+		return err
+	}
+	s, err := open()
+	if err != nil {
+		return err
+	}
+	r, err := s.API.Cluster.JoinCluster(s.Context(), &blixardv1.JoinClusterRequest{Token: token.String(), Advertise: c.Advertise})
+	if err != nil {
+		return err
+	}
+	if !t.Format.IsData() {
+		fmt.Fprintf(t.Out, "Joined cluster %s as %s.\n", r.GetId(), r.GetStatus().GetNode())
+		return nil
+	}
+	return s.Print(r, nil)
+}
+
+func getCluster(s *session.Session) (*blixardv1.Cluster, error) {
+	r, err := s.API.Cluster.GetCluster(s.Context(), &blixardv1.GetClusterRequest{})
+	if err != nil {
+		return nil, err
+	}
+	return r, nil
+}
+
+type statusCmd struct{}
+
+func (c *statusCmd) Run(s *session.Session) error {
+	m, err := getCluster(s)
+	if err != nil {
+		return err
+	}
+	st := m.GetStatus()
+	if s.Format.IsTable() {
+		fmt.Fprintf(s.Out, "Cluster:  %s\nAsked:    %s (%s)\nLeader:   %s",
+			cmp.Or(m.GetId(), "none"), cmp.Or(st.GetNode(), "?"), st.GetVersion(), cmp.Or(st.GetLeader(), "none known"))
+		if m.GetRevision() != 0 { // only servers have a revision
+			fmt.Fprintf(s.Out, "\nRevision: %d of %d, state %s", m.GetRevision(), st.GetCommittedRevision(), cmp.Or(st.GetStateHash(), "-"))
+		}
+		if st.GetCaExpireTime() != nil {
+			fmt.Fprintf(s.Out, "\nExpires:  this node's certificate %s (renews itself), the CA %s", output.Date(st.CertificateExpireTime), output.Date(st.CaExpireTime))
+		}
+		fmt.Fprintf(s.Out, "\n%s\n\n", output.OneLine(st.GetMessage()))
+		if len(st.GetNodes()) == 0 {
+			return nil
+		}
+	}
+	return s.Print(m, func() output.Table {
+		if m.GetRevision() == 0 { // a host has only the list of servers
+			return serverTable(st.GetNodes())
+		}
+		return nodeTable(st.GetNodes(), time.Now())
+	})
+}
+
+// AdvertiseFlag is for commands that make the local cluster open a port.
+type AdvertiseFlag struct {
+	Advertise string `placeholder:"HOST:PORT" help:"Address or DNS name of this node, if it has no port yet (default: its address, port 7946)."`
+}
+
+// NodeFlags configure the node that a command starts if none runs on this machine.
+type NodeFlags struct {
+	Allow      []string `enum:"process,nix" placeholder:"KIND" help:"If this command starts the node: VMs that may run programs on this host (process, nix)."`
+	AllowInput []string `placeholder:"PATH|HOST" help:"If this command starts the node: path or internal server for the inputs of flakes, or any."`
+}
+
+// demand returns the node to start for a command that creates or joins a cluster.
+func (f *NodeFlags) demand() local.Demand {
+	var flags []string
+	for _, kind := range f.Allow {
+		flags = append(flags, "--allow="+kind)
+	}
+	for _, input := range f.AllowInput {
+		flags = append(flags, "--allow-input="+input)
+	}
+	slices.Sort(flags)
+	return local.Demand{Policy: local.StartAlways, NoInit: true, Flags: flags}
+}
+
+// serverTable lists servers with the few fields that a host stores about them.
+func serverTable(nodes []*blixardv1.Node) output.Table {
+	t := output.Table{Head: []string{"NAME", "SERVER", "ADDRESS"}, Wide: []string{"UID"}}
+	for _, n := range nodes {
+		t.Names = append(t.Names, n.GetName())
+		t.Rows = append(t.Rows, []string{n.GetName(), serverText(n), n.GetStatus().GetAddress(), n.GetUid()})
+	}
+	return t
+}

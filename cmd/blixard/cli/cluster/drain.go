@@ -1,0 +1,284 @@
+package cluster
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"connectrpc.com/connect"
+
+	"github.com/blixard/blixard/cmd/blixard/cli/output"
+	"github.com/blixard/blixard/cmd/blixard/cli/session"
+	"github.com/blixard/blixard/cmd/blixard/failure"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+)
+
+// drainTimeout is the default --timeout of a drain. Each of many moves can take a stop grace period
+// and a boot.
+const drainTimeout = time.Hour
+
+type nodeDrainCmd struct {
+	Names     []string `arg:"" name:"name" help:"Names of nodes." predictor:"node"`
+	Parallel  *uint32  `placeholder:"2" help:"Number of VMs to move at the same time (default 2)."`
+	StopLocal bool     `help:"Stop VMs that cannot be moved because of their disks, until 'blixard node restore'."`
+	DryRun    bool     `help:"Show where each VM would move, without changing anything."`
+}
+
+func (c *nodeDrainCmd) Run(s *session.Session) error {
+	parallel := uint32(0)
+	if c.Parallel != nil {
+		if parallel = *c.Parallel; parallel == 0 {
+			return failure.Usagef("--parallel 0 is out of range: want 1 to 1000")
+		}
+	}
+	names := slices.Compact(slices.Sorted(slices.Values(c.Names)))
+	if c.DryRun {
+		return c.dryRun(s, names)
+	}
+	if len(names) > 1 {
+		// Cordon all nodes first, so that no VM moves from one of them to another.
+		if err := s.ChangeEach(names, func(name string) error {
+			return s.RunChange(func(id string) error {
+				_, err := s.API.Node.CordonNode(s.Context(), &blixardv1.CordonNodeRequest{RequestId: id, Name: name})
+				return err
+			})
+		}); err != nil {
+			return err
+		}
+	}
+	drain := func(id, name string) (*blixardv1.Node, error) {
+		return s.API.Node.DrainNode(s.Context(), &blixardv1.DrainNodeRequest{RequestId: id, Name: name, Parallel: parallel, StopLocal: c.StopLocal})
+	}
+	if !s.Flags.Wait {
+		return changeNodes(s, names, drain)
+	}
+	if err := s.ChangeEach(names, func(name string) error {
+		return s.RunChange(func(id string) error {
+			_, err := drain(id, name)
+			return err
+		})
+	}); err != nil {
+		return err
+	}
+	s.ExtendTimeout(drainTimeout)
+	d := awaitDrains(s, names)
+	var results []output.Result
+	err := s.ForEachName(names, func(name string) error {
+		if d[name].err != nil {
+			return d[name].err
+		}
+		n := d[name].seen
+		tab := nodeTable([]*blixardv1.Node{n}, time.Now())
+		if tab.Notes = drainNotes(n); len(names) > 1 && len(tab.Notes) > 0 {
+			tab.Notes[0] = name + ": " + tab.Notes[0]
+		}
+		results = append(results, output.Result{Message: n, Table: tab})
+		return checkDrained(n)
+	})
+	return cmp.Or(s.PrintAll(results), err)
+}
+
+// dryRun prints the plan for draining all the nodes together.
+func (c *nodeDrainCmd) dryRun(s *session.Session, names []string) error {
+	r, err := s.API.Node.PlanNodeDrain(s.Context(), &blixardv1.PlanNodeDrainRequest{Names: names, StopLocal: c.StopLocal})
+	if err != nil {
+		return err
+	}
+	return s.Print(r, func() output.Table { return moveTable(r.GetMoves(), names) })
+}
+
+type nodeRestoreCmd struct {
+	Names []string `arg:"" name:"name" help:"Names of nodes." predictor:"node"`
+}
+
+func (c *nodeRestoreCmd) Run(s *session.Session) error {
+	return changeNodes(s, c.Names, func(id, name string) (*blixardv1.Node, error) {
+		return s.API.Node.RestoreNode(s.Context(), &blixardv1.RestoreNodeRequest{RequestId: id, Name: name})
+	})
+}
+
+// drainState is the progress of one node's drain. The drain is over when done or err is set.
+type drainState struct {
+	seen *blixardv1.Node
+	last string
+	done bool
+	err  error
+}
+
+// awaitDrains waits until no VM of these nodes moves, or can move.
+func awaitDrains(s *session.Session, names []string) map[string]*drainState {
+	p := s.NewProgress()
+	defer p.Clear()
+	start := time.Now()
+	all := map[string]*drainState{}
+	for _, name := range names {
+		all[name] = &drainState{last: "nothing yet"}
+	}
+	var said output.Throttle
+	for pause := 50 * time.Millisecond; ; pause = min(pause*3/2, time.Second) {
+		var under []string
+		for _, name := range names {
+			if d := all[name]; !d.done && d.err == nil {
+				pollDrain(s, name, d)
+			}
+			if d := all[name]; !d.done && d.err == nil {
+				under = append(under, name+": "+d.last)
+			}
+		}
+		if len(under) == 0 {
+			return all
+		}
+		text := strings.Join(under, " | ")
+		p.Set("draining %s (%ds)", text, int(time.Since(start).Seconds()))
+		if !p.IsVisible() && said.ShouldPrint(text, time.Now()) {
+			fmt.Fprintf(s.Err, "draining %s\n", text)
+		}
+		select {
+		case <-time.After(pause):
+			continue
+		case <-s.Context().Done():
+		}
+		for _, name := range names {
+			d := all[name]
+			if d.done || d.err != nil {
+				continue
+			}
+			f := &failure.Failure{Code: failure.ExitTimeout,
+				What: fmt.Sprintf("node %s: not drained within %s; the cluster continues", name, s.TimeLimit()),
+				Why:  "last seen: " + d.last,
+				Next: fmt.Sprintf("'blixard node get %s' shows the progress, 'blixard node restore %s' ends the drain", name, name)}
+			if errors.Is(s.Context().Err(), context.Canceled) {
+				f.Code, f.What = failure.ExitInterrupted, fmt.Sprintf("node %s: interrupted; the cluster continues the drain", name)
+			}
+			d.err = f
+		}
+		return all
+	}
+}
+
+// pollDrain fetches the progress of a drain once, and updates d.
+func pollDrain(s *session.Session, name string, d *drainState) {
+	n, err := getNode(s, name)
+	switch {
+	case err == nil && n.GetSpec().GetDrain() == nil:
+		d.err = &failure.Failure{Code: failure.ExitConflict, What: fmt.Sprintf("node %s is not drained any more", name), Why: "the node was restored during the drain"}
+	case err == nil:
+		d.seen, d.last, d.done = n, drainText(n), true
+		for _, m := range n.GetStatus().GetDrain().GetMoves() {
+			d.done = d.done && isFinalStep(m.GetStep())
+		}
+	case s.IsTimeUp(err):
+	case connect.CodeOf(err) != connect.CodeUnavailable:
+		d.err = err
+	default:
+		d.last = failure.AsFailure(err).What
+	}
+}
+
+// isFinalStep reports whether a drain takes no further action for a VM. A VM that fits on no other
+// host moves only after another change in the cluster, so the command doesn't wait for it.
+func isFinalStep(s blixardv1.DrainStep) bool {
+	switch s {
+	case blixardv1.DrainStep_DRAIN_STEP_STAYS, blixardv1.DrainStep_DRAIN_STEP_STOPPED, blixardv1.DrainStep_DRAIN_STEP_WAITS:
+		return true
+	}
+	return false
+}
+
+// drainText returns the progress of a drain in one line.
+func drainText(n *blixardv1.Node) string {
+	moved := int(n.GetStatus().GetDrain().GetMovedVms())
+	by, left := map[blixardv1.DrainStep][]string{}, 0
+	for _, m := range n.GetStatus().GetDrain().GetMoves() {
+		by[m.GetStep()] = append(by[m.GetStep()], m.GetVm())
+		switch m.GetStep() {
+		case blixardv1.DrainStep_DRAIN_STEP_MOVING, blixardv1.DrainStep_DRAIN_STEP_NEXT, blixardv1.DrainStep_DRAIN_STEP_WAITS:
+			left++
+		}
+	}
+	text := fmt.Sprintf("%d of %d moved", moved, moved+left)
+	for _, w := range []struct {
+		step blixardv1.DrainStep
+		word string
+	}{
+		{blixardv1.DrainStep_DRAIN_STEP_MOVING, "moving"},
+		{blixardv1.DrainStep_DRAIN_STEP_STOPPING, "stopping"},
+		{blixardv1.DrainStep_DRAIN_STEP_WAITS, "no other host for"},
+	} {
+		if names := by[w.step]; len(names) > 0 {
+			text += "; " + w.word + " " + abbreviateNames(names)
+		}
+	}
+	return text
+}
+
+// abbreviateNames lists the first few names and counts the rest.
+func abbreviateNames(names []string) string {
+	const most = 4
+	if len(names) > most {
+		return fmt.Sprintf("%s and %d more", strings.Join(names[:most], ", "), len(names)-most)
+	}
+	return strings.Join(names, ", ")
+}
+
+// drainNotes returns the progress of a drain, and a line for each remaining VM.
+func drainNotes(n *blixardv1.Node) (notes []string) {
+	if n.GetSpec().GetDrain() == nil {
+		return nil
+	}
+	notes = append(notes, "drain: "+drainText(n))
+	for _, m := range n.GetStatus().GetDrain().GetMoves() {
+		notes = append(notes, fmt.Sprintf("  %s: %s", m.GetVm(), m.GetMessage()))
+	}
+	return notes
+}
+
+// checkDrained returns an error with the VMs that a drain has left running.
+func checkDrained(n *blixardv1.Node) error {
+	var stay, wait, why []string
+	for _, m := range n.GetStatus().GetDrain().GetMoves() {
+		switch m.GetStep() {
+		case blixardv1.DrainStep_DRAIN_STEP_STAYS:
+			stay = append(stay, m.GetVm())
+		case blixardv1.DrainStep_DRAIN_STEP_WAITS:
+			wait = append(wait, m.GetVm())
+			why = append(why, m.GetVm()+": "+m.GetMessage())
+		}
+	}
+	name := n.GetName()
+	if len(wait) > 0 {
+		f := &failure.Failure{Code: failure.ExitPartial, What: fmt.Sprintf("%s still runs %s", name, abbreviateNames(append(wait, stay...))),
+			Why:  "no other host can run " + abbreviateNames(wait) + " now (" + why[0] + ")",
+			Next: fmt.Sprintf("add a host, or free resources on another one: the VMs then move automatically; 'blixard node restore %s' ends the drain", name)}
+		if len(stay) > 0 {
+			f.Why += "; " + abbreviateNames(stay) + " cannot leave the host: see --stop-local"
+		}
+		return f
+	}
+	if len(stay) == 0 {
+		return nil
+	}
+	return &failure.Failure{Code: failure.ExitPartial, What: fmt.Sprintf("%s still runs %s", name, abbreviateNames(stay)),
+		Why:  "their disks keep them on this host, and they can't move while running (blixard node drain " + name + " --dry-run shows the reason)",
+		Next: fmt.Sprintf("blixard node drain %s --stop-local stops them there, until blixard node restore %s", name, name)}
+}
+
+func moveTable(moves []*blixardv1.DrainMove, nodes []string) output.Table {
+	t := output.Table{Head: []string{"VM", "FROM", "STEP", "TO", "WHY"}}
+	has := map[string]bool{}
+	for _, m := range moves {
+		has[m.GetNode()] = true
+		t.Names = append(t.Names, m.GetVm())
+		t.Rows = append(t.Rows, []string{m.GetVm(), m.GetNode(), output.KebabCase(m.GetStep().String(), "DRAIN_STEP_"), m.GetTarget(), m.GetMessage()})
+	}
+	for _, n := range nodes {
+		if !has[n] {
+			t.Notes = append(t.Notes, n+" has no VM")
+		}
+	}
+	return t
+}

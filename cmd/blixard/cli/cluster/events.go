@@ -1,0 +1,104 @@
+package cluster
+
+import (
+	"errors"
+	"fmt"
+	"strconv"
+	"time"
+
+	"github.com/blixard/blixard/cmd/blixard/cli/session"
+	"github.com/blixard/blixard/cmd/blixard/failure"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+)
+
+// Commands that follow the cluster print each change as it arrives, in fixed-width columns or as one
+// JSON document per line.
+
+// errShown ends a watch without --follow after the existing events.
+var errShown = errors.New("all is shown")
+
+type EventsCmd struct {
+	Follow bool   `short:"f" help:"Show new events as they occur."`
+	VM     string `name:"vm" placeholder:"NAME" help:"Only events of this VM." predictor:"vm"`
+	Node   string `placeholder:"NAME" help:"Only events of this node and its VMs." predictor:"node"`
+	Since  string `placeholder:"TIME" help:"Only events after this revision, or of this last period, such as 1h (default: all that are kept)."`
+}
+
+func (c *EventsCmd) Run(s *session.Session) error {
+	revision, from, err := c.parseSince(time.Now())
+	if err != nil {
+		return err
+	}
+	w, err := session.NewWatch(s)
+	if err != nil {
+		return err
+	}
+	use := w.Context()
+	if c.Follow {
+		use = s.CommandContext()
+	}
+	shown := 0
+	err = w.FollowChanges(use, &blixardv1.WatchRequest{Kinds: []blixardv1.Kind{blixardv1.Kind_KIND_EVENT}, Name: c.VM, Node: c.Node, Revision: revision}, func(step *blixardv1.WatchResponse, since uint64) error {
+		for _, e := range step.Events {
+			if e.GetTime().AsTime().UnixNano() < from || e.Revision <= since {
+				continue
+			}
+			if err := w.PrintLine(e, eventLine(e)); err != nil {
+				return err
+			}
+			shown++
+		}
+		if !c.Follow {
+			return errShown
+		}
+		return nil
+	})
+	if errors.Is(err, errShown) {
+		if shown == 0 && c.VM != "" {
+			return explainNoEvents(w, c.VM)
+		}
+		return nil
+	}
+	return err
+}
+
+// parseSince returns the revision and the time (in Unix nanoseconds) after which events are
+// shown: --since is a revision or a period.
+func (c *EventsCmd) parseSince(now time.Time) (revision uint64, from int64, err error) {
+	if c.Since == "" {
+		return 0, 0, nil
+	}
+	if revision, err := strconv.ParseUint(c.Since, 10, 64); err == nil {
+		return revision, 0, nil
+	}
+	period, err := time.ParseDuration(c.Since)
+	if err != nil || period <= 0 {
+		return 0, 0, failure.Usagef("--since %s is neither a revision nor a period: want 4711, 90s or 1h", c.Since)
+	}
+	return 0, now.Add(-period).UnixNano(), nil
+}
+
+// explainNoEvents prints that a VM has no matching events, or returns an error if the VM does not
+// exist.
+func explainNoEvents(w *session.Watch, name string) error {
+	_, err := w.GetVM(name)
+	if err == nil {
+		fmt.Fprintf(w.Err, "No such events of %s are stored.\n", name)
+	}
+	return err
+}
+
+func eventLine(e *blixardv1.Event) string {
+	about := e.GetVm()
+	if n := e.GetNode(); n != "" && about != "" {
+		about += " on " + n
+	} else if n != "" {
+		about = n
+	}
+	who := ""
+	if p := e.GetPrincipal(); p != "" {
+		who = "  (" + p + ")"
+	}
+	return fmt.Sprintf("%s  %6d  %-16s  %-20s  %s%s", e.GetTime().AsTime().Local().Format("2006-01-02 15:04:05"),
+		e.GetRevision(), e.GetType(), about, e.GetMessage(), who)
+}

@@ -1,0 +1,119 @@
+package cluster
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"os"
+	"strings"
+
+	"github.com/blixard/blixard/cmd/blixard/cli/output"
+	"github.com/blixard/blixard/cmd/blixard/cli/session"
+	"github.com/blixard/blixard/cmd/blixard/failure"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/rpc/client"
+	"github.com/blixard/blixard/rpc/mtls"
+)
+
+// ContextCmd manages the user's logins.
+type ContextCmd struct {
+	List   contextListCmd   `cmd:"" aliases:"ls" help:"List contexts."`
+	Use    contextUseCmd    `cmd:"" help:"Choose the context for later commands."`
+	Delete contextDeleteCmd `cmd:"" aliases:"rm" help:"Delete a context and its key."`
+}
+
+// LoginCmd spends the invitation of a user.
+type LoginCmd struct {
+	Token string `arg:"" help:"Token from 'blixard user invite', or - for standard input."`
+	Name  string `help:"Name of the new context (default USER@CLUSTER)."`
+}
+
+func (c *LoginCmd) Run(ctx context.Context, g *session.Flags, t *output.Terminal) error {
+	token, err := readToken(t, c.Token)
+	if err != nil {
+		return err
+	}
+	store, servers := session.OpenContexts(), token.Addresses
+	if c.Name != "" && (!session.ContextName.MatchString(c.Name) || c.Name == session.LocalContext || c.Name == session.CurrentFile) {
+		return failure.Usagef("--name %q: use letters, digits and @._-, but not %s or %s", c.Name, session.LocalContext, session.CurrentFile)
+	}
+	if len(g.Server) > 0 && !strings.HasPrefix(g.Server[0], client.UnixScheme) {
+		if servers, err = session.ParseServers(g.Server); err != nil {
+			return err
+		}
+	}
+	earlier := store.FindByInvitation(token.Hash())
+	pending := store.Path(cmp.Or(earlier, ".login-"+token.Hash()[:16])) // a repeated command must show the same key
+	key, err := mtls.Open(pending)
+	if err != nil {
+		return err
+	}
+	limited, cancel := context.WithTimeout(ctx, g.TimeLimit())
+	defer cancel()
+	remote := client.Dial(servers, key.WithToken(token))
+	defer remote.Close()
+	r, err := remote.API.Access.Login(limited, &blixardv1.LoginRequest{})
+	if err != nil {
+		return err
+	}
+	l := session.Login{User: r.GetUser().GetName(), Cluster: r.ClusterId, Servers: servers, Invitation: token.Hash()}
+	name := cmp.Or(c.Name, earlier, fmt.Sprintf("%s@%.8s", l.User, l.Cluster))
+	if err := key.Install([]byte(r.Certificates)); err != nil {
+		return err
+	}
+	if err := store.Add(name, pending, l); err != nil {
+		return err
+	}
+	return t.PrintText(r.User, name, fmt.Sprintf("Logged in as %s, with the role %s. Commands now use the context %s.\n", output.OneLine(l.User), roleText(r.User.GetRole()), name))
+}
+
+type contextListCmd struct{}
+
+func (c *contextListCmd) Run(t *output.Terminal) error {
+	if t.Format.IsData() {
+		return failure.Usagef("--output %s is not available for contexts: use table or name", t.Format)
+	}
+	store := session.OpenContexts()
+	tab := output.Table{Head: []string{"NAME", "CURRENT", "USER", "SERVERS"}}
+	row := func(name, user, servers string) {
+		tab.Names = append(tab.Names, name)
+		tab.Rows = append(tab.Rows, []string{name, map[bool]string{true: "yes", false: "no"}[name == store.Current()], user, servers})
+	}
+	row(session.LocalContext, "-", "this machine")
+	entries, _ := os.ReadDir(store.Path()) // there is no directory before the first login
+	for _, e := range entries {
+		if l, err := store.Read(e.Name()); err == nil {
+			row(e.Name(), l.User, strings.Join(l.Servers, ","))
+		}
+	}
+	return t.Print(nil, func() output.Table { return tab })
+}
+
+type contextUseCmd struct {
+	Name string `arg:"" help:"Name of the context, or local for the node of this machine."`
+}
+
+func (c *contextUseCmd) Run() error {
+	if _, err := session.OpenContexts().Read(c.Name); err != nil && c.Name != session.LocalContext {
+		return err
+	}
+	return session.OpenContexts().Use(c.Name)
+}
+
+type contextDeleteCmd struct {
+	Name string `arg:"" help:"Name of the context."`
+}
+
+func (c *contextDeleteCmd) Run(t *output.Terminal) error {
+	store := session.OpenContexts()
+	if _, err := store.Read(c.Name); err != nil {
+		return err
+	}
+	if err := t.Confirm(fmt.Sprintf("Delete the context %s? Another login needs a new invitation.", c.Name)); err != nil {
+		return err
+	}
+	if err := os.RemoveAll(store.Path(c.Name)); err != nil || store.Current() != c.Name {
+		return err
+	}
+	return store.Use(session.LocalContext)
+}

@@ -1,0 +1,224 @@
+package cluster
+
+import (
+	"fmt"
+	"strings"
+	"time"
+
+	"google.golang.org/protobuf/types/known/durationpb"
+
+	"github.com/blixard/blixard/cmd/blixard/cli/output"
+	"github.com/blixard/blixard/cmd/blixard/cli/session"
+	"github.com/blixard/blixard/cmd/blixard/failure"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+)
+
+type NodeCmd struct {
+	List     nodeListCmd       `cmd:"" aliases:"ls" help:"List nodes."`
+	Get      nodeGetCmd        `cmd:"" help:"Show a node."`
+	Invite   nodeInviteCmd     `cmd:"" help:"Print the command that adds another machine to the cluster."`
+	Top      nodeTopCmd        `cmd:"" help:"Show live resource usage of nodes."`
+	Cordon   nodeCordonCmd     `cmd:"" help:"Stop placing new VMs on nodes. Their VMs stay."`
+	Uncordon nodeUncordonCmd   `cmd:"" help:"Allow new VMs on nodes again."`
+	Drain    nodeDrainCmd      `cmd:"" help:"Move all VMs to other nodes. The drain continues if this command ends."`
+	Off      nodeConfirmOffCmd `cmd:"" name:"confirm-off" help:"Confirm that a machine is off, so that VMs without data restart elsewhere at once."`
+	Label    nodeLabelCmd      `cmd:"" help:"Change the labels of a node. VMs that run there stay."`
+	Restore  nodeRestoreCmd    `cmd:"" help:"End a drain. VMs that it stopped are started; moved VMs stay where they are."`
+}
+
+type nodeListCmd struct {
+	Stale bool `help:"Read the local copy of the server, which may lag behind."`
+}
+
+func (c *nodeListCmd) Run(s *session.Session) error {
+	all, err := s.ListNodes(c.Stale)
+	if err != nil {
+		return err
+	}
+	return s.Print(all, func() output.Table { return nodeTable(all.GetNodes(), time.Now()) })
+}
+
+func getNode(s *session.Session, name string) (*blixardv1.Node, error) {
+	r, err := s.API.Node.GetNode(s.Context(), &blixardv1.GetNodeRequest{Name: name})
+	if err != nil {
+		return nil, err
+	}
+	return r, nil
+}
+
+// vmsOn returns the names of the VMs on a node.
+func vmsOn(s *session.Session, node string, stale bool) ([]string, error) {
+	all, err := session.AllPages(func(token string) (*blixardv1.ListVMsResponse, error) {
+		return s.API.VM.ListVMs(s.Context(), &blixardv1.ListVMsRequest{PageToken: token, Node: node, Stale: stale})
+	})
+	return session.Names(all.GetVms()), err
+}
+
+type nodeGetCmd struct {
+	Name  string `arg:"" help:"Name of the node." predictor:"node"`
+	Stale bool   `help:"Read the local copy of the server, which may lag behind."`
+}
+
+func (c *nodeGetCmd) Run(s *session.Session) error {
+	n, err := s.API.Node.GetNode(s.Context(), &blixardv1.GetNodeRequest{Name: c.Name, Stale: c.Stale})
+	if err != nil {
+		return err
+	}
+	err = s.Print(n, func() output.Table {
+		tab := nodeTable([]*blixardv1.Node{n}, time.Now())
+		if why := n.GetStatus().GetMessage(); why != "" {
+			tab.Notes = append(tab.Notes, "accepts no new VMs: "+why)
+		}
+		if labels := output.Labels(n.GetLabels()); labels != "" {
+			tab.Notes = append(tab.Notes, "labels: "+labels)
+		}
+		tab.Notes = append(append(tab.Notes, drainNotes(n)...), n.GetStatus().GetDetails()...)
+		return tab
+	})
+	if err != nil || !s.Format.IsTable() || n.GetStatus().GetVmCount() == 0 {
+		return err
+	}
+	vms, err := vmsOn(s, n.GetName(), c.Stale)
+	if err == nil && len(vms) > 0 {
+		fmt.Fprintf(s.Out, "\nVMs: %s\n", strings.Join(vms, " "))
+	}
+	return err
+}
+
+type nodeCordonCmd struct {
+	Names []string `arg:"" name:"name" help:"Names of nodes." predictor:"node"`
+}
+
+func (c *nodeCordonCmd) Run(s *session.Session) error {
+	return changeNodes(s, c.Names, func(id, name string) (*blixardv1.Node, error) {
+		return s.API.Node.CordonNode(s.Context(), &blixardv1.CordonNodeRequest{RequestId: id, Name: name})
+	})
+}
+
+type nodeUncordonCmd struct {
+	Names []string `arg:"" name:"name" help:"Names of nodes." predictor:"node"`
+}
+
+func (c *nodeUncordonCmd) Run(s *session.Session) error {
+	return changeNodes(s, c.Names, func(id, name string) (*blixardv1.Node, error) {
+		return s.API.Node.UncordonNode(s.Context(), &blixardv1.UncordonNodeRequest{RequestId: id, Name: name})
+	})
+}
+
+type nodeLabelCmd struct {
+	Name   string   `arg:"" help:"Name of the node." predictor:"node"`
+	Labels []string `arg:"" name:"label" help:"KEY=VALUE sets a label, and KEY- removes it."`
+}
+
+func (c *nodeLabelCmd) Run(s *session.Session) error {
+	set, mask := map[string]string{}, []string{}
+	for _, text := range c.Labels {
+		key, value, sets := strings.Cut(text, "=")
+		if sets {
+			set[key] = value
+		} else if key, sets = strings.CutSuffix(text, "-"); !sets || key == "" {
+			return failure.Usagef("%s: want KEY=VALUE to set a label, or KEY- to remove it", text)
+		}
+		mask = append(mask, "labels."+key)
+	}
+	return changeNodes(s, []string{c.Name}, func(id, name string) (*blixardv1.Node, error) {
+		return s.API.Node.UpdateNode(s.Context(), &blixardv1.UpdateNodeRequest{RequestId: id, Name: name, Labels: set, UpdateMask: mask})
+	})
+}
+
+// changeNodes requests a change of each node, and prints the nodes.
+func changeNodes(s *session.Session, names []string, ask func(id, name string) (*blixardv1.Node, error)) error {
+	return s.ChangeAll(names, nil, func(id, name string) (*session.Change, error) {
+		r, err := ask(id, name)
+		if err != nil {
+			return nil, err
+		}
+		return &session.Change{Show: func() output.Result {
+			return output.Result{Message: r, Table: nodeTable([]*blixardv1.Node{r}, time.Now())}
+		}}, nil
+	})
+}
+
+type nodeInviteCmd struct {
+	Role string        `enum:"auto,server,host" default:"auto" help:"server, host or auto: a server until the cluster has three (default auto)."`
+	TTL  time.Duration `name:"ttl" default:"1h" help:"How long the invitation is valid."`
+	AdvertiseFlag
+}
+
+func (c *nodeInviteCmd) Run(s *session.Session) error {
+	m, err := getCluster(s)
+	if err != nil {
+		return err
+	}
+	fmt.Fprintln(s.Err, output.OneLine(m.GetStatus().GetMessage()))
+	return printToken(s, &blixardv1.CreateTokenRequest{
+		Kind: blixardv1.TokenKind_TOKEN_KIND_NODE, Lifetime: durationpb.New(c.TTL), Advertise: c.Advertise,
+		NodeRole: blixardv1.NodeRole(blixardv1.NodeRole_value["NODE_ROLE_"+strings.ToUpper(c.Role)]),
+	}, "Run this on one other machine:", "blixard cluster join ")
+}
+
+func nodeTable(nodes []*blixardv1.Node, now time.Time) output.Table {
+	t := output.Table{
+		Head: []string{"NAME", "STATUS", "SERVER", "HOST", "VMS", "VCPUS", "MEMORY", "AGE"},
+		Wide: []string{"UID", "ADDRESS", "DISK", "HYPERVISORS", "LABELS", "VERSION"},
+	}
+	for _, n := range nodes {
+		st := n.GetStatus()
+		host, vms, vcpus, memory, disk := "no", "", "", "", ""
+		if st.GetHost() {
+			host = "yes"
+			c, a := st.GetCapacity(), st.GetAllocated()
+			vms = fmt.Sprint(st.GetVmCount())
+			vcpus = fmt.Sprintf("%d/%d", a.GetVcpus(), c.GetVcpus())
+			memory = output.Size(a.GetMemoryBytes()) + "/" + output.Size(c.GetMemoryBytes())
+			disk = output.Size(a.GetDiskBytes()) + "/" + output.Size(c.GetDiskBytes())
+		}
+		t.Names = append(t.Names, n.GetName())
+		t.Rows = append(t.Rows, []string{
+			n.GetName(), nodeStatus(n), serverText(n), host, vms, vcpus, memory, output.Age(n.GetCreateTime(), now),
+			n.GetUid(), st.GetAddress(), disk, hypervisorsText(st.GetHypervisors()), output.Labels(n.GetLabels()), st.GetVersion(),
+		})
+	}
+	return t
+}
+
+func serverText(n *blixardv1.Node) string {
+	switch st := n.GetStatus(); {
+	case !st.GetServer():
+		return "no"
+	case st.GetVoter():
+		return "voter"
+	case st.GetPhase() == blixardv1.NodePhase_NODE_PHASE_LEAVING:
+		return "leaving"
+	}
+	return "no vote"
+}
+
+func nodeStatus(n *blixardv1.Node) string {
+	st := n.GetStatus()
+	s := []string{output.CamelCase(st.GetPhase().String(), "NODE_PHASE_")}
+	if r := st.GetReason(); r != "" {
+		s = append(s, r)
+	}
+	switch {
+	case st.GetDrain().GetDone():
+		s = append(s, "Drained")
+	case n.GetSpec().GetDrain() != nil:
+		s = append(s, "Draining")
+	case n.GetSpec().GetCordoned() && st.GetReason() != "Removed":
+		s = append(s, "Cordoned")
+	}
+	return strings.Join(s, ",")
+}
+
+func hypervisorsText(list []*blixardv1.NodeHypervisor) string {
+	var s []string
+	for _, h := range list {
+		name := output.KebabCase(h.GetHypervisor().String(), "HYPERVISOR_")
+		if h.GetKvm() {
+			name += "+kvm"
+		}
+		s = append(s, name)
+	}
+	return strings.Join(s, ",")
+}

@@ -1,0 +1,123 @@
+package cluster
+
+import (
+	"context"
+	"maps"
+	"os"
+	"slices"
+	"strings"
+
+	"github.com/blixard/blixard/cmd/blixard/cli/output"
+	"github.com/blixard/blixard/cmd/blixard/cli/session"
+	"github.com/blixard/blixard/cmd/blixard/daemon"
+	"github.com/blixard/blixard/cmd/blixard/failure"
+	"github.com/blixard/blixard/cmd/blixard/version"
+	"github.com/blixard/blixard/vmm/driver/kvm"
+)
+
+// ServeCmd is serve's flags. Each may be in the file, in the environment, or
+// here; the later wins.
+type ServeCmd struct {
+	Config     string            `short:"c" env:"BLIXARD_CONFIG" placeholder:"FILE" help:"Configuration file (TOML)."`
+	Name       string            `env:"BLIXARD_NAME" help:"Name of the node (default: the host name)."`
+	DataDir    string            `env:"BLIXARD_DATA_DIR" placeholder:"DIR" help:"Directory for persistent data (default /var/lib/blixard, or ~/.local/share/blixard without root)."`
+	RunDir     string            `env:"BLIXARD_RUN_DIR" placeholder:"DIR" help:"Directory for sockets and runtime files; use a short path in memory (default /run/blixard)."`
+	Cache      string            `env:"BLIXARD_CACHE_DIR" placeholder:"DIR" help:"Directory for files that can be recreated (default DATA_DIR/cache)."`
+	Listen     string            `env:"BLIXARD_LISTEN" placeholder:"HOST:PORT" help:"Address to listen on (default: that of invite or join, or 127.0.0.1:7946). With none, only invite and join open a port."`
+	Advertise  string            `env:"BLIXARD_ADVERTISE" placeholder:"HOST:PORT" help:"Address or DNS name that other nodes use to reach this one (default: --listen)."`
+	Moved      bool              `env:"BLIXARD_MOVED" help:"Confirm that this server has a new address and is not a copy, if the others have no quorum."`
+	Servers    []string          `env:"BLIXARD_MOVED_SERVERS" placeholder:"HOST:PORT" help:"New addresses of the servers, if they have moved too."`
+	Role       []string          `env:"BLIXARD_ROLES" placeholder:"ROLE" help:"server, host or both (default both)."`
+	Vcpus      uint32            `env:"BLIXARD_VCPUS" help:"vCPUs available to VMs (default: all)."`
+	Memory     uint64            `env:"BLIXARD_MEMORY_MIB" placeholder:"MIB" help:"Memory available to VMs, in MiB (default: all except a reserve)."`
+	Disk       uint64            `env:"BLIXARD_DISK_MIB" placeholder:"MIB" help:"Disk space available to VMs, in MiB (default: the free space)."`
+	Label      map[string]string `env:"BLIXARD_LABELS" mapsep:"," placeholder:"KEY=VALUE" help:"Label that VMs can require. Repeatable."`
+	Device     []string          `env:"BLIXARD_DEVICES" placeholder:"KIND=ADDRESS" help:"PCI device for VMs, bound to vfio-pci (gpu=0000:65:00.0). Repeatable."`
+	Cgroup     string            `env:"BLIXARD_CGROUP" placeholder:"DIR" help:"Parent cgroup of VMs, or none (default: the one delegated by systemd, or the root)."`
+	VMUsers    string            `name:"vm-users" env:"BLIXARD_VM_USERS" placeholder:"FIRST-LAST" help:"User ids for hypervisor processes: a range, one user name, or none (default 1900000000-1900009999, if root)."`
+	Jailer     string            `env:"BLIXARD_JAILER" placeholder:"FILE" help:"Firecracker's jailer program, or none (default: jailer in PATH, if root)."`
+	KVM        string            `name:"kvm" env:"BLIXARD_KVM" placeholder:"auto|yes|no" help:"Run VMs with KVM: auto tests its speed, yes requires it without a test (default auto)."`
+	Nix        string            `env:"BLIXARD_NIX" placeholder:"FILE" help:"Nix program that builds NixOS VMs (default: nix in PATH)."`
+	Allow      []string          `env:"BLIXARD_ALLOW" placeholder:"KIND" help:"VMs that may run programs on this host: process, nix or both (default: neither)."`
+	NoInit     bool              `hidden:"" help:"With --listen none: do not create a cluster."`
+	AllowPath  []string          `env:"BLIXARD_ALLOW_PATHS" placeholder:"DIR" help:"Directory that VMs may share. Repeatable."`
+	AllowInput []string          `env:"BLIXARD_ALLOW_INPUTS" placeholder:"PATH|HOST" help:"Path or internal server that flakes may use as an input, or any. Repeatable."`
+	Registry   []string          `env:"BLIXARD_REGISTRIES" placeholder:"HOST[:PORT]" help:"Registry that may have a private address, and may lack TLS. Repeatable."`
+	LogLevel   string            `env:"BLIXARD_LOG_LEVEL" placeholder:"LEVEL" help:"Log level: debug, info, warn or error (default info)."`
+	LogFormat  string            `env:"BLIXARD_LOG_FORMAT" placeholder:"FORMAT" help:"Log format: text or json (default text)."`
+}
+
+func (c *ServeCmd) Run(ctx context.Context, g *session.Flags, t *output.Terminal) error {
+	cfg, err := c.loadConfig(g)
+	if err != nil {
+		return err
+	}
+	return daemon.RunDaemon(ctx, cfg, t.Err)
+}
+
+// loadConfig reads the configuration file, applies the environment and the flags (which kong has
+// merged), and fills in defaults.
+func (c *ServeCmd) loadConfig(g *session.Flags) (*daemon.Config, error) {
+	cfg := &daemon.Config{Version: version.String()}
+	if c.Config != "" {
+		b, err := os.ReadFile(c.Config)
+		if err != nil {
+			return nil, failure.Usagef("configuration: %v", err)
+		}
+		if err := daemon.ParseConfig(b, cfg); err != nil {
+			return nil, failure.Usagef("configuration: %s: %v", c.Config, err)
+		}
+	}
+	daemon.Set(&cfg.Name, c.Name)
+	daemon.Set(&cfg.DataDir, c.DataDir)
+	daemon.Set(&cfg.RunDir, c.RunDir)
+	daemon.Set(&cfg.Cache, c.Cache)
+	daemon.Set(&cfg.Listen, c.Listen)
+	daemon.Set(&cfg.Advertise, c.Advertise)
+	cfg.Moved, cfg.Servers = c.Moved, c.Servers
+	if g.TLSCert != "" || g.TLSKey != "" || g.TLSCA != "" {
+		return nil, failure.Usagef("a node gets its certificate from its cluster, not from --tls-cert: 'blixard cluster init --ca FILE' uses your own CA")
+	}
+	cfg.Allow, cfg.NoInit = append(cfg.Allow, c.Allow...), c.NoInit
+	daemon.Set(&cfg.Capacity.Vcpus, c.Vcpus)
+	daemon.Set(&cfg.Capacity.MemoryMib, c.Memory)
+	daemon.Set(&cfg.Capacity.DiskMib, c.Disk)
+	daemon.Set(&cfg.Cgroup, c.Cgroup)
+	daemon.Set(&cfg.VMUsers, c.VMUsers)
+	daemon.Set(&cfg.Jailer, c.Jailer)
+	daemon.Set(&cfg.KVM, kvm.Use(c.KVM))
+	daemon.Set(&cfg.Nix.Path, c.Nix)
+	daemon.Set(&cfg.Log.Level, c.LogLevel)
+	daemon.Set(&cfg.Log.Format, c.LogFormat)
+	if len(c.Role) > 0 {
+		cfg.Roles = c.Role
+	}
+	if len(c.Label) > 0 {
+		labels := maps.Clone(cfg.Labels)
+		if labels == nil {
+			labels = map[string]string{}
+		}
+		maps.Copy(labels, c.Label)
+		cfg.Labels = labels
+	}
+	for _, d := range c.Device {
+		kind, address, _ := strings.Cut(d, "=")
+		if cfg.Devices == nil {
+			cfg.Devices = map[string][]string{}
+		}
+		if !slices.Contains(cfg.Devices[kind], address) {
+			cfg.Devices[kind] = append(cfg.Devices[kind], address)
+		}
+	}
+	cfg.Nix.AllowInputs = append(cfg.Nix.AllowInputs, c.AllowInput...)
+	cfg.Registries = append(cfg.Registries, c.Registry...)
+	for _, p := range c.AllowPath {
+		if !slices.Contains(cfg.Nix.AllowPaths, p) {
+			cfg.Nix.AllowPaths = append(cfg.Nix.AllowPaths, p)
+		}
+	}
+	if err := cfg.Defaults(); err != nil {
+		return nil, err
+	}
+	return cfg, cfg.Validate()
+}

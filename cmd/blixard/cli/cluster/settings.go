@@ -1,0 +1,142 @@
+package cluster
+
+import (
+	"fmt"
+	"math"
+	"time"
+
+	"google.golang.org/protobuf/types/known/durationpb"
+
+	"github.com/blixard/blixard/cmd/blixard/cli/output"
+	"github.com/blixard/blixard/cmd/blixard/cli/session"
+	"github.com/blixard/blixard/cmd/blixard/failure"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+)
+
+type settingsCmd struct {
+	Show settingsShowCmd `cmd:"" default:"withargs" help:"Show the settings, and how soon VMs of a lost host restart elsewhere."`
+	Set  settingsSetCmd  `cmd:"" help:"Change the settings. VMs keep running."`
+}
+
+// SettingsFlags are changes to the settings of a cluster. A nil field leaves its setting unchanged.
+type SettingsFlags struct {
+	Lease           *time.Duration `placeholder:"15s" help:"How long a host may run VMs without contact to the cluster (default 15s)."`
+	Renew           *time.Duration `placeholder:"3s" help:"Interval at which hosts renew their lease (default 3s)."`
+	LongLease       *time.Duration `placeholder:"1h" help:"Lease of VMs that stay on their host when it is lost (default 1h)."`
+	Overcommit      *float64       `placeholder:"4" help:"vCPUs allowed per physical CPU (default 4)."`
+	LayerOvercommit *float64       `placeholder:"10" help:"GiB of writable layers allowed per GiB of disk (default 10)."`
+}
+
+// toSettings returns the settings in the flags, which will override those in over. If the lease is
+// too short, the error suggests a valid command.
+func (f *SettingsFlags) toSettings(command string, over *blixardv1.Settings) (*blixardv1.Settings, error) {
+	s := &blixardv1.Settings{}
+	for _, given := range []struct {
+		flag  string
+		value *time.Duration
+		field **durationpb.Duration
+		most  string
+	}{
+		{"--lease", f.Lease, &s.Lease, "1s to 1h"}, {"--renew", f.Renew, &s.Renew, "100ms to 1m"}, {"--long-lease", f.LongLease, &s.LongLease, "10s to 24h"},
+	} {
+		switch {
+		case given.value == nil:
+		case *given.value <= 0:
+			return nil, failure.Usagef("%s %s is out of range: want %s", given.flag, durationAsTyped(*given.value), given.most)
+		default:
+			*given.field = durationpb.New(*given.value)
+		}
+	}
+	if f.Overcommit != nil {
+		if s.VcpuOvercommit = *f.Overcommit; !(s.VcpuOvercommit > 0) || math.IsInf(s.VcpuOvercommit, 0) {
+			return nil, failure.Usagef("--overcommit %v is out of range: want a number from 1 to 100", *f.Overcommit)
+		}
+	}
+	if f.LayerOvercommit != nil {
+		if s.LayerOvercommit = *f.LayerOvercommit; !(s.LayerOvercommit > 0) || math.IsInf(s.LayerOvercommit, 0) {
+			return nil, failure.Usagef("--layer-overcommit %v is out of range: want a number from 1 to 100", *f.LayerOvercommit)
+		}
+	}
+	lease, renew := over.GetLease().AsDuration(), over.GetRenew().AsDuration()
+	if s.Lease != nil {
+		lease = s.Lease.AsDuration()
+	}
+	if s.Renew != nil {
+		renew = s.Renew.AsDuration()
+	}
+	if lease < 3*renew {
+		return nil, &failure.Failure{Code: failure.ExitUsage, What: fmt.Sprintf("--lease %s is too short for --renew %s", lease, renew),
+			Why:  "a lease must be at least three times as long as the time between renewals, so that one lost message ends no VM",
+			Next: fmt.Sprintf("%s --lease %s --renew %s", command, lease, lease/5)}
+	}
+	return s, nil
+}
+
+// durationAsTyped returns a duration as people type it: 0, not 0s.
+func durationAsTyped(d time.Duration) string {
+	if d == 0 {
+		return "0"
+	}
+	return d.String()
+}
+
+type settingsShowCmd struct{}
+
+func (c *settingsShowCmd) Run(s *session.Session) error {
+	settings, err := getSettings(s)
+	if err != nil {
+		return err
+	}
+	return showSettings(s, settings)
+}
+
+type settingsSetCmd struct {
+	SettingsFlags
+}
+
+func (c *settingsSetCmd) Run(s *session.Session) error {
+	if *c == (settingsSetCmd{}) {
+		return &failure.Failure{Code: failure.ExitUsage, What: "nothing to change", Next: "use flags such as --lease 30s, or --lease 6s --renew 1s"}
+	}
+	old, err := getSettings(s)
+	if err != nil {
+		return err
+	}
+	given, err := c.toSettings("blixard cluster settings set", old)
+	if err != nil {
+		return err
+	}
+	return s.RunChange(func(id string) error {
+		r, err := s.API.Cluster.UpdateSettings(s.Context(), &blixardv1.UpdateSettingsRequest{RequestId: id, Settings: given})
+		if err != nil {
+			return err
+		}
+		return showSettings(s, r)
+	})
+}
+
+func getSettings(s *session.Session) (*blixardv1.Settings, error) {
+	r, err := s.API.Cluster.GetSettings(s.Context(), &blixardv1.GetSettingsRequest{})
+	if err != nil {
+		return nil, err
+	}
+	return r, nil
+}
+
+func showSettings(s *session.Session, m *blixardv1.Settings) error {
+	return s.Print(m, func() output.Table {
+		t := output.Table{Head: []string{"SETTING", "VALUE", "MEANS"}}
+		row := func(name, value, means string) { t.Rows = append(t.Rows, []string{name, value, means}) }
+		text := func(d *durationpb.Duration) string { return d.AsDuration().Round(100 * time.Millisecond).String() }
+		row("renew", text(m.GetRenew()), "how often hosts renew their leases")
+		row("lease", text(m.GetLease()), "for VMs that are replaced; after the loss of a host, they run elsewhere within "+text(m.GetReplaceTime()))
+		row("long lease", text(m.GetLongLease()), "for VMs that stay on their host; they have certainly ended after "+text(m.GetEndTime()))
+		row("kill time", text(m.GetKillTime()), "the longest time that a guest runs after a SIGKILL")
+		row("clock drift", fmt.Sprintf("%.3g%%", m.GetClockDriftPercent()), "the largest error of a host's clock")
+		row("overcommit", fmt.Sprintf("%.3g", m.GetVcpuOvercommit()), "vCPUs for each physical CPU")
+		row("layer-overcommit", fmt.Sprintf("%.3g", m.GetLayerOvercommit()), "GiB of writable layers for each GiB of disk")
+		row("request memory", text(m.GetRequestMemory()), "how long a repeated request gets the first answer")
+		row("level", fmt.Sprint(m.GetLevel()), "the features that all members support")
+		return t
+	})
+}

@@ -1,0 +1,129 @@
+package cluster
+
+import (
+	"cmp"
+	"fmt"
+	"strings"
+	"time"
+
+	"google.golang.org/protobuf/types/known/durationpb"
+
+	"github.com/blixard/blixard/cmd/blixard/cli/output"
+	"github.com/blixard/blixard/cmd/blixard/cli/session"
+	"github.com/blixard/blixard/cmd/blixard/failure"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+)
+
+type UserCmd struct {
+	Invite  userInviteCmd  `cmd:"" help:"Print the command with which a user logs in."`
+	List    userListCmd    `cmd:"" aliases:"ls" help:"List users."`
+	SetRole userSetRoleCmd `cmd:"" help:"Change the role of a user."`
+	Remove  userRemoveCmd  `cmd:"" aliases:"rm" help:"Remove a user, and revoke the tokens that the user has created."`
+}
+
+type AuthCmd struct {
+	CanI authCanICmd `cmd:"" name:"can-i" help:"Show whether you have a right, and why."`
+}
+
+func parseRole(name string) blixardv1.Role {
+	return blixardv1.Role(blixardv1.Role_value["ROLE_"+strings.ToUpper(name)])
+}
+
+func roleText(r blixardv1.Role) string { return output.KebabCase(r.String(), "ROLE_") }
+
+type userInviteCmd struct {
+	Name string        `arg:"" help:"Name of the user. The login replaces the key of an existing user."`
+	Role *string       `enum:"viewer,operator,editor,admin" help:"viewer, operator, editor or admin (default: viewer, or the role of an existing user)."`
+	TTL  time.Duration `name:"ttl" default:"24h" help:"How long the invitation is valid."`
+	AdvertiseFlag
+}
+
+func (c *userInviteCmd) Run(s *session.Session) error {
+	r, err := s.API.Access.ListUsers(s.Context(), &blixardv1.ListUsersRequest{})
+	if err != nil {
+		return err
+	}
+	role, note := blixardv1.Role_ROLE_VIEWER, ""
+	for _, u := range r.Users {
+		if u.Name == c.Name {
+			role, note = u.Role, "The user exists: the login replaces the key, and keeps the role "+roleText(u.Role)+". "
+		}
+	}
+	if c.Role != nil {
+		role = parseRole(*c.Role)
+	}
+	return printToken(s, &blixardv1.CreateTokenRequest{
+		Kind: blixardv1.TokenKind_TOKEN_KIND_USER, Name: c.Name, Role: role, Lifetime: durationpb.New(c.TTL), Advertise: c.Advertise,
+	}, note+"Send this line to "+c.Name+", who can use it once:", "blixard login ")
+}
+
+func userTable(users ...*blixardv1.User) output.Table {
+	tab := output.Table{Head: []string{"NAME", "ROLE", "AGE"}, Wide: []string{"KEY"}}
+	for _, u := range users {
+		tab.Names = append(tab.Names, u.Name)
+		tab.Rows = append(tab.Rows, []string{u.Name, roleText(u.Role), output.Age(u.CreateTime, time.Now()), cmp.Or(u.Key, "-")})
+	}
+	return tab
+}
+
+type userListCmd struct{}
+
+func (c *userListCmd) Run(s *session.Session) error {
+	r, err := s.API.Access.ListUsers(s.Context(), &blixardv1.ListUsersRequest{})
+	if err != nil {
+		return err
+	}
+	return s.Print(r, func() output.Table { return userTable(r.Users...) })
+}
+
+type userSetRoleCmd struct {
+	Name string `arg:"" help:"Name of the user, or local/NODE or local/NODE/UID for users at the Unix socket of a node."`
+	Role string `arg:"" enum:"none,viewer,operator,editor,admin" help:"none, viewer, operator, editor or admin."`
+}
+
+func (c *userSetRoleCmd) Run(s *session.Session) error {
+	return s.RunChange(func(id string) error {
+		r, err := s.API.Access.SetUserRole(s.Context(), &blixardv1.SetUserRoleRequest{RequestId: id, Name: c.Name, Role: parseRole(c.Role)})
+		if err != nil {
+			return err
+		}
+		return s.Print(r, func() output.Table { return userTable(r) })
+	})
+}
+
+type userRemoveCmd struct {
+	Name string `arg:"" help:"Name of the user."`
+}
+
+func (c *userRemoveCmd) Run(s *session.Session) error {
+	if err := s.Confirm(fmt.Sprintf("Remove %s, and revoke the tokens that this user has created?", c.Name)); err != nil {
+		return err
+	}
+	return s.RunChange(func(id string) error {
+		r, err := s.API.Access.DeleteUser(s.Context(), &blixardv1.DeleteUserRequest{RequestId: id, Name: c.Name})
+		if err != nil {
+			return err
+		}
+		return s.PrintText(r, c.Name, "User "+c.Name+" is removed\n")
+	})
+}
+
+type authCanICmd struct {
+	Verb string `arg:"" help:"view, operate, edit, exec, reach-host or administer."`
+}
+
+func (c *authCanICmd) Run(s *session.Session) error {
+	r, err := s.API.Access.CheckAccess(s.Context(), &blixardv1.CheckAccessRequest{Verb: c.Verb})
+	if err != nil {
+		return err
+	}
+	m, answer := r, "no"
+	if m.Allowed {
+		answer = "yes"
+	}
+	err = s.PrintText(m, answer, fmt.Sprintf("%s: %s has the role %s, and '%s' requires at least %s\n", answer, m.Principal, roleText(m.Role), c.Verb, roleText(m.RequiredRole)))
+	if err == nil && !m.Allowed {
+		return failure.ProgramExit(failure.ExitDenied)
+	}
+	return err
+}

@@ -1,0 +1,139 @@
+package cli
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"os"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/alecthomas/kong"
+	kongcompletion "github.com/jotaen/kong-completion"
+	"github.com/posener/complete"
+
+	"github.com/blixard/blixard/cmd/blixard/cli/output"
+	"github.com/blixard/blixard/cmd/blixard/cli/session"
+	"github.com/blixard/blixard/cmd/blixard/local"
+)
+
+// A shell completes a command line by running this program with the line in COMP_LINE.
+// The grammar's tag `predictor` names what an argument can be: a file, or one of the
+// names in the cluster.
+
+// completionCmd prints the shell code that registers the completion.
+type completionCmd struct {
+	Shell string `arg:"" enum:"bash,zsh,fish" help:"bash, zsh or fish."`
+}
+
+// Help returns the detailed help text.
+func (c *completionCmd) Help() string {
+	return `Add one of these lines to the start-up file of your shell:
+
+  source <(blixard completion bash)
+  source <(blixard completion zsh)
+  blixard completion fish | source`
+}
+
+func (c *completionCmd) Run(k *kong.Context, t *output.Terminal) error {
+	if c.Shell == "zsh" { // zsh completes nothing before compinit, which start-up files may call or not
+		fmt.Fprintln(t.Out, "(( $+functions[compdef] )) || { autoload -Uz compinit && compinit; }")
+	}
+	return (&kongcompletion.Completion{Shell: c.Shell, Code: true}).Run(k)
+}
+
+// completionTimeout is short, because the shell blocks during a completion.
+const completionTimeout = 2 * time.Second
+
+// runCompletion prints completions if a shell has requested them, and reports whether it did.
+func runCompletion(parser *kong.Kong) bool {
+	if os.Getenv("COMP_LINE") == "" {
+		return false
+	}
+	predictors := map[string]complete.Predictor{"file": complete.PredictFiles("*")}
+	for kind, list := range nameListers {
+		predictors[kind] = complete.PredictFunc(func(a complete.Args) []string { return completeNames(a.All, list) })
+	}
+	command, err := kongcompletion.Command(parser, kongcompletion.WithPredictors(predictors))
+	if err != nil {
+		panic(err) // the grammar itself is wrong
+	}
+	repeatLast(parser.Model.Node, command)
+	c := complete.New(parser.Model.Name, command)
+	c.Out = parser.Stdout
+	return c.Complete()
+}
+
+// repeatLast completes each of several names, not only the first.
+func repeatLast(node *kong.Node, command complete.Command) {
+	p, _ := command.Args.(*kongcompletion.PositionalPredictor)
+	if n := len(node.Positional); p != nil && n > 0 && node.Positional[n-1].IsCumulative() {
+		p.Predictors = append(p.Predictors, slices.Repeat(p.Predictors[n-1:], 100)...)
+	}
+	for _, child := range node.Children {
+		if sub, ok := command.Sub[child.Name]; ok {
+			repeatLast(child, sub)
+		}
+	}
+}
+
+// completeNames lists names from the server that a command line selects, or returns nil on any
+// error.
+func completeNames(line []string, list func(*session.Session) ([]string, error)) []string {
+	var flags []string
+	for i, word := range line {
+		name, _, whole := strings.Cut(word, "=")
+		if !slices.Contains([]string{"--server", "--context", "--tls-cert", "--tls-key", "--tls-ca"}, name) {
+			continue
+		}
+		if flags = append(flags, word); !whole && i+1 < len(line) {
+			flags = append(flags, line[i+1])
+		}
+	}
+	var g session.Flags
+	parser, err := kong.New(&g, kong.Exit(func(int) {}), kong.Writers(io.Discard, io.Discard))
+	if err != nil {
+		return nil
+	}
+	if _, err := parser.Parse(flags); err != nil {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), completionTimeout)
+	defer cancel()
+	s, err := session.Open(ctx, &g, &output.Terminal{In: strings.NewReader(""), Out: io.Discard, Err: io.Discard}, local.Demand{})
+	if err != nil {
+		return nil
+	}
+	defer s.Close()
+	names, _ := list(s) // a completion cannot show errors
+	return names
+}
+
+// nameListers maps each predictor to the function that lists its names.
+var nameListers = map[string]func(*session.Session) ([]string, error){
+	"vm": func(s *session.Session) ([]string, error) {
+		r, err := s.ListVMs(nil, true)
+		return session.Names(r.GetVms()), err
+	},
+	"node": func(s *session.Session) ([]string, error) {
+		all, err := s.ListNodes(true)
+		return session.Names(all.GetNodes()), err
+	},
+	"volume": func(s *session.Session) ([]string, error) {
+		all, err := s.ListVolumes(true)
+		return session.Names(all.GetVolumes()), err
+	},
+	"snapshot": func(s *session.Session) ([]string, error) {
+		all, err := s.ListSnapshots("", true)
+		return session.Names(all.GetSnapshots()), err
+	},
+	"network": func(s *session.Session) ([]string, error) {
+		all, err := s.ListNetworks(true)
+		return session.Names(all.GetNetworks()), err
+	},
+	"image": func(s *session.Session) ([]string, error) {
+		all, err := s.ListImages(true)
+		return session.Names(all.GetImages()), err
+	},
+}

@@ -1,0 +1,97 @@
+package draft
+
+import (
+	"cmp"
+	"fmt"
+	"path/filepath"
+	"strings"
+
+	"github.com/blixard/blixard/cmd/blixard/cli/output"
+	"github.com/blixard/blixard/cmd/blixard/cli/session"
+	"github.com/blixard/blixard/cmd/blixard/failure"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/rpc/resource"
+	"github.com/blixard/blixard/vmm/bootspec"
+)
+
+// EvaluatedFlake is the VMs of a flake, and its output blixard.fleet.
+type EvaluatedFlake struct {
+	Fleet string
+	Vms   []*blixardv1.FlakeVM
+}
+
+// EvaluateFlake has a host evaluate a flake whose files are in the cluster.
+func EvaluateFlake(s *session.Session, flake *blixardv1.Flake, require map[string]string) (e EvaluatedFlake, err error) {
+	// A stream fails at once during an election. This read waits for a leader.
+	if _, err := s.API.VM.ListVMs(s.Context(), &blixardv1.ListVMsRequest{PageSize: 1}); err != nil {
+		return e, err
+	}
+	s.ExtendTimeout(session.BuildTimeout)
+	p := s.NewProgress()
+	defer p.Clear()
+	p.Set("evaluating the flake")
+	stream, err := s.API.Flake.EvaluateFlake(s.Context(), &blixardv1.EvaluateFlakeRequest{Flake: flake, Require: require})
+	if err != nil {
+		return e, err
+	}
+	defer stream.Close()
+	for stream.Receive() {
+		e.Fleet = cmp.Or(e.Fleet, stream.Msg().Fleet)
+		if vm := stream.Msg().Vm; vm != nil {
+			e.Vms = append(e.Vms, vm)
+		}
+	}
+	return e, NixFailure(stream.Err())
+}
+
+// NixFailure shortens the output of Nix in an error.
+func NixFailure(err error) error {
+	if err == nil || !strings.Contains(err.Error(), "\n") {
+		return err
+	}
+	f := failure.AsFailure(err)
+	what, details, _ := strings.Cut(f.What, "\n")
+	return &failure.Failure{Code: failure.ExitError, What: output.OneLine(what), Why: output.ElideLines(details, 12), Next: f.Next}
+}
+
+// Prepare uploads the files of a draft, and adds the values of a flake that the user has named.
+func Prepare(s *session.Session, d *VM) error {
+	if err := d.ResolveImages(s); err != nil {
+		return err
+	}
+	f := d.Spec.GetFlake()
+	if f == nil || f.GetClosure() != nil || d.Existing != nil && !d.HasNewFlake {
+		return nil
+	}
+	if old := d.Existing.GetSpec(); old != nil && old.GetFlake() == nil && old.GetNixos() == nil {
+		return nil // the server rejects the change of kind, so an evaluation would only delay that
+	}
+	f.Config, f.StorePath = nil, ""
+	spec, err := d.PublicSpec()
+	if err != nil {
+		return err
+	}
+	spec.GetFlake().Attribute = cmp.Or(f.Attribute, d.Name)
+	e, err := EvaluateFlake(s, spec.GetFlake(), spec.Require)
+	if err != nil {
+		return err
+	}
+	if len(e.Vms) != 1 {
+		return fmt.Errorf("the evaluation has returned %d VMs instead of one", len(e.Vms))
+	}
+	evaluated, bad := resource.SpecRecord(e.Vms[0].Spec, false)
+	if bad != nil {
+		return validationFailure(bad)
+	}
+	f.Config = evaluated.GetFlake().GetConfig()
+	return nil
+}
+
+// ParseTakeOver returns the directory of a VM for --take-over NODE[:DIR], or nil.
+func ParseTakeOver(flag, vm string) *blixardv1.TakeOver {
+	if flag == "" {
+		return nil
+	}
+	node, dir, _ := strings.Cut(flag, ":")
+	return &blixardv1.TakeOver{Node: node, Directory: filepath.Join(cmp.Or(dir, bootspec.MicrovmStateDir), vm)}
+}

@@ -1,0 +1,125 @@
+package draft
+
+import (
+	"bytes"
+	"context"
+	"crypto/sha256"
+	"encoding/hex"
+	"errors"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"strings"
+
+	"github.com/blixard/blixard/cmd/blixard/cli/output"
+	"github.com/blixard/blixard/cmd/blixard/daemon"
+	"github.com/blixard/blixard/cmd/blixard/failure"
+	"github.com/blixard/blixard/core/vmspec"
+	"github.com/blixard/blixard/nixflake"
+)
+
+// RenderFlake writes the flake of a VM to dir. An empty uid stands for the name. parser may be nil.
+func (d *VM) RenderFlake(ctx context.Context, clusterID, uid string, pins nixflake.Pins, parser *daemon.Parser, dir string) error {
+	contents, err := d.readLocally()
+	if err != nil {
+		return err
+	}
+	if bad := vmspec.ValidateVM(d.Name, d.Spec); bad != nil {
+		return validationFailure(bad)
+	}
+	if uid == "" {
+		uid = d.Name
+	}
+	files, err := nixflake.Render(clusterID, nixflake.VM{Name: d.Name, UID: uid, Spec: d.Spec}, pins)
+	if errors.Is(err, nixflake.ErrSource) {
+		return failure.Usagef("the VM is not built by Nix: render needs nixos or flake in the spec")
+	}
+	if err != nil {
+		return err
+	}
+	if parser != nil {
+		err := parser.Parse(ctx, nixflake.InlineModules(files))
+		var bad *daemon.SyntaxError
+		if errors.As(err, &bad) {
+			return validationFailure(bad.Refusal())
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return WriteFiles(dir, files, contents)
+}
+
+// readLocally resolves the artifacts of a draft from local files, and returns their contents by
+// digest.
+func (d *VM) readLocally() (map[string][]byte, error) {
+	contents := map[string][]byte{}
+	for _, r := range d.Refs {
+		if strings.HasPrefix(r.Text, "sha256:") {
+			return nil, r.UsageError("'vm render' works offline and can't read images of a cluster; use the path of the file")
+		}
+		f, _, err := r.OpenLocal()
+		if err != nil {
+			return nil, r.UsageError("%v", err)
+		}
+		b, err := io.ReadAll(io.LimitReader(f, nixflake.MaxPacked+1))
+		f.Close()
+		if err != nil {
+			return nil, r.UsageError("%v", err)
+		}
+		if len(b) > nixflake.MaxPacked {
+			return nil, r.UsageError("it is larger than %s", output.Bytes(nixflake.MaxPacked))
+		}
+		sum := sha256.Sum256(b)
+		digest := hex.EncodeToString(sum[:])
+		r.SetDigest(digest, uint64(len(b)))
+		contents[digest] = b
+	}
+	return contents, nil
+}
+
+// generatedNames are the top-level entries that 'vm render' and 'modules' write. They are replaced
+// as a whole, so a module that was removed from the spec also leaves the directory.
+var generatedNames = []string{"flake.nix", "flake.lock", "modules", nixflake.ModulesDir, nixflake.SourceDir,
+	"flake-module.nix", "checks-module.nix", "core", "profiles", "host"}
+
+// WriteFiles writes files to dir, which must be missing, empty, or the output of an earlier call.
+func WriteFiles(dir string, files []nixflake.File, contents map[string][]byte) error {
+	entries, err := os.ReadDir(dir)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return failure.Usagef("%v", err)
+	}
+	if len(entries) > 0 {
+		b, err := os.ReadFile(filepath.Join(dir, "flake.nix"))
+		if err != nil || !nixflake.IsGenerated(b) {
+			return failure.Usagef("%s is not empty: use a new or empty directory", dir)
+		}
+		for _, name := range generatedNames {
+			if err := os.RemoveAll(filepath.Join(dir, name)); err != nil {
+				return err
+			}
+		}
+	}
+	for _, f := range files {
+		path := filepath.Join(dir, filepath.FromSlash(f.Path))
+		switch {
+		case f.Unpack:
+			err = nixflake.Unpack(bytes.NewReader(contents[f.Digest]), func(name string, executable bool, content []byte) error {
+				mode := fs.FileMode(0o644)
+				if executable {
+					mode = 0o755
+				}
+				return daemon.WriteFile(filepath.Join(path, filepath.FromSlash(name)), content, mode)
+			})
+		case f.Digest != "":
+			err = daemon.WriteFile(path, contents[f.Digest], 0o644)
+		default:
+			err = daemon.WriteFile(path, []byte(f.Text), 0o644)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}

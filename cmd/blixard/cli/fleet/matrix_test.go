@@ -1,0 +1,115 @@
+package fleet
+
+import (
+	"bytes"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	"google.golang.org/protobuf/encoding/prototext"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/blixard/blixard/cmd/blixard/daemon"
+	"github.com/blixard/blixard/nixflake"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/rpc/resource"
+)
+
+// runMatrixNix runs the Nix of scripts/nix-matrix.
+func runMatrixNix(t *testing.T, args ...string) []byte {
+	t.Helper()
+	var stderr bytes.Buffer
+	cmd := exec.Command(os.Getenv("BLIXARD_NIX"), append([]string{"--offline"}, args...)...)
+	cmd.Stderr = &stderr
+	out, err := cmd.Output()
+	if err != nil {
+		t.Fatalf("nix %v: %v\n%s", args, err, stderr.Bytes()[max(0, stderr.Len()-3000):])
+	}
+	return out
+}
+
+func putFile(t *testing.T, path, content string) {
+	t.Helper()
+	if err := daemon.WriteFile(path, []byte(content), 0o755); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// writeFleetFlake returns a directory with testdata/fleet-flake and the real inputs.
+func writeFleetFlake(t *testing.T) string {
+	work := os.Getenv("BLIXARD_NIX_WORK")
+	if work == "" {
+		t.Skip("scripts/nix-matrix runs this test")
+	}
+	read := func(path string) string {
+		b, err := os.ReadFile(path)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return string(b)
+	}
+	text := regexp.MustCompile(`@[a-z-]+@`).ReplaceAllStringFunc(read("../../../../testdata/fleet-flake/flake.nix"), func(name string) string {
+		if name == "@blixard@" {
+			return "path:" + strings.TrimSpace(string(runMatrixNix(t, "store", "add", "--name", "source", "../../../../nixflake/modules")))
+		}
+		return "path:" + strings.TrimSpace(read(filepath.Join(work, strings.Trim(name, "@")+".store-path")))
+	})
+	dir := t.TempDir()
+	putFile(t, dir+"/flake.nix", text)
+	runMatrixNix(t, "flake", "lock", "path:"+dir)
+	return dir
+}
+
+func TestMatrixFleet(t *testing.T) {
+	dir := writeFleetFlake(t)
+	local, err := openLocalNix(os.Getenv("BLIXARD_NIX"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer local.close()
+	e, err := local.evaluateFlake(t.Context(), dir)
+	if err != nil || e.Fleet != "shop" || len(e.Vms) != 3 {
+		t.Fatalf("the fleet %q has %d VMs: %v", e.Fleet, len(e.Vms), err)
+	}
+	if !slices.ContainsFunc(e.Vms[2].BuildInputs, func(p string) bool { return strings.HasPrefix(p, "nginx 1.") }) {
+		t.Errorf("web is built from %q", e.Vms[2].BuildInputs)
+	}
+
+	// The flake that a host builds accepts the evaluated values.
+	mail, _ := resource.SpecRecord(e.Vms[1].Spec, false)
+	mail.GetFlake().From = &logv1.Flake_Ref{Ref: "path:" + dir}
+	files, err := nixflake.Render("c", nixflake.VM{Name: "mail", Spec: mail}, nixflake.Pins{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	rendered := t.TempDir()
+	for _, f := range files {
+		putFile(t, filepath.Join(rendered, f.Path), f.Text)
+	}
+	if path := runMatrixNix(t, "eval", "--raw", "path:"+rendered+"#mail.outPath"); string(path) != mail.GetFlake().StorePath {
+		t.Errorf("a host would build %s, and the plan has %s", path, mail.GetFlake().StorePath)
+	}
+
+	for i, text := range []string{
+		`flake { attribute: "db" config { hypervisor: HYPERVISOR_FIRECRACKER vcpus: 1 memory_bytes: 0x30000000 disk_bytes: 0x80000000 } }`,
+		`flake { attribute: "nixosConfigurations.host.config.microvm.vms.mail" config { hypervisor: HYPERVISOR_QEMU vcpus: 1 memory_bytes: 0x20000000
+			host_paths: "/srv/mail" ports { host_port: 2525 guest_port: 25 protocol: PROTOCOL_TCP } } }`,
+		`flake { attribute: "web" config { hypervisor: HYPERVISOR_CLOUD_HYPERVISOR vcpus: 2 memory_bytes: 0x40000000 host_interfaces: ["vm-web", "vm-web2"] } }
+			require { key: "zone" value: "a" } health { tcp { host: "10.0.0.5" port: 80 } interval { seconds: 5 } }`,
+	} {
+		got, want := e.Vms[i].Spec, &blixardv1.VMSpec{}
+		got.GetFlake().From, got.GetFlake().StorePath = nil, ""
+		if err := prototext.Unmarshal([]byte(text), want); err != nil || !proto.Equal(got, want) {
+			t.Errorf("%s has %v, want %v (%v)", e.Vms[i].Name, got, want, err)
+		}
+	}
+	_, err = local.evaluateFlake(t.Context(), dir+"#failing.typo")
+	if want := "the evaluation of the VM typo failed: Failed assertions: - the port is missing"; err == nil || !strings.HasPrefix(err.Error(), want) {
+		t.Errorf("%v, want %s", err, want)
+	}
+}

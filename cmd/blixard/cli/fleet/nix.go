@@ -1,0 +1,97 @@
+package fleet
+
+import (
+	"bytes"
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"slices"
+
+	"github.com/blixard/blixard/cmd/blixard/cli/draft"
+	"github.com/blixard/blixard/cmd/blixard/cli/session"
+	"github.com/blixard/blixard/cmd/blixard/daemon"
+	"github.com/blixard/blixard/cmd/blixard/failure"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/vmm/nix"
+)
+
+// localNix evaluates and builds on this machine, in the same way as a host.
+type localNix struct {
+	builder *nix.Builder
+	dir     string
+	fleet   *nix.Fleet
+}
+
+func openLocalNix(program string) (*localNix, error) {
+	dir, err := os.MkdirTemp("", "blixard-nix-")
+	if err != nil {
+		return nil, err
+	}
+	cfg := nix.Config{Dir: dir}
+	cfg.Path, _ = filepath.Split(program)
+	b, err := nix.Open(cfg)
+	if err != nil {
+		os.RemoveAll(dir)
+		return nil, &failure.Failure{Code: failure.ExitError, What: "--build-here needs Nix on this machine", Why: err.Error(), Next: "set --nix, or leave out --build-here"}
+	}
+	return &localNix{builder: b, dir: dir}, nil
+}
+
+func (l *localNix) close() {
+	l.builder.Close()
+	os.RemoveAll(l.dir)
+}
+
+// evaluateFlake evaluates a flake. The files are not uploaded.
+func (l *localNix) evaluateFlake(ctx context.Context, reference string) (e draft.EvaluatedFlake, err error) {
+	d := &draft.VM{Spec: &logv1.VMSpec{}}
+	if err := d.SetFlake("deploy", reference); err != nil {
+		return e, err
+	}
+	var packed []byte
+	for _, r := range d.Refs {
+		f, _, err := r.OpenLocal()
+		if err != nil {
+			return e, r.UsageError("%v", err)
+		}
+		packed, err = io.ReadAll(f)
+		if err := errors.Join(err, f.Close()); err != nil {
+			return e, err
+		}
+		r.SetDigest(fmt.Sprintf("%x", sha256.Sum256(packed)), uint64(len(packed)))
+	}
+	l.fleet, err = l.builder.Evaluate(ctx, d.Spec.GetFlake(), func(string) (io.ReadCloser, error) { return io.NopCloser(bytes.NewReader(packed)), nil })
+	if err != nil {
+		return e, draft.NixFailure(err)
+	}
+	vms, err := daemon.FlakeVMs(d.Spec.GetFlake(), l.fleet)
+	return draft.EvaluatedFlake{Fleet: l.fleet.Name, Vms: vms}, err
+}
+
+// uploadClosure builds an evaluated VM, and makes the result the source of its spec.
+func (l *localNix) uploadClosure(s *session.Session, name string, flake *blixardv1.Flake) error {
+	f, err := os.Create(filepath.Join(l.dir, name+".closure"))
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	os.Remove(f.Name())
+	vm := l.fleet.VMs[slices.IndexFunc(l.fleet.VMs, func(vm nix.FleetVM) bool { return vm.Name == name })]
+	if err := l.builder.BuildClosure(s.Context(), vm, f, s.Err); err != nil {
+		return draft.NixFailure(err)
+	}
+	if _, err := f.Seek(0, io.SeekStart); err != nil {
+		return err
+	}
+	image, _, err := draft.UploadImage(s, f, "")
+	if err != nil {
+		return fmt.Errorf("cannot upload the build of %s: %w", name, err)
+	}
+	flake.From = &blixardv1.Flake_Closure{Closure: &blixardv1.ImageRef{Digest: image.GetSpec().GetDigest(), SizeBytes: image.GetSpec().GetSizeBytes()}}
+	return nil
+}

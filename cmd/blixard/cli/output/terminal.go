@@ -1,0 +1,52 @@
+package output
+
+import (
+	"bufio"
+	"fmt"
+	"io"
+	"os"
+	"strings"
+
+	"golang.org/x/term"
+
+	"github.com/blixard/blixard/cmd/blixard/failure"
+)
+
+// Terminal holds the standard files of a command, and the flags that control their use.
+type Terminal struct {
+	In       io.Reader
+	Out, Err io.Writer
+	Format   Format
+	Yes      bool // -y answers all questions
+	// OnAnswer is called when the user has answered a question; it may be nil.
+	OnAnswer func()
+}
+
+// IsTerminal reports whether a reader or a writer is a terminal device.
+func IsTerminal(w any) bool {
+	f, ok := w.(*os.File)
+	return ok && term.IsTerminal(int(f.Fd()))
+}
+
+// IsInteractive reports whether the user can answer a prompt.
+func (t *Terminal) IsInteractive() bool { return IsTerminal(t.Err) && IsTerminal(t.In) }
+
+// CanConfirm reports whether confirm gets a real answer, from -y or from the user.
+func (t *Terminal) CanConfirm() bool { return t.Yes || t.IsInteractive() }
+
+// Confirm prompts the user, and returns an error unless the answer is yes. With -y or without a
+// terminal, it returns nil.
+func (t *Terminal) Confirm(what string) error {
+	if t.Yes || !t.IsInteractive() {
+		return nil
+	}
+	fmt.Fprintf(t.Err, "%s [y/N] ", what)
+	line, _ := bufio.NewReader(t.In).ReadString('\n')
+	if t.OnAnswer != nil {
+		t.OnAnswer()
+	}
+	if a := strings.ToLower(strings.TrimSpace(line)); a == "y" || a == "yes" {
+		return nil
+	}
+	return &failure.Failure{Code: failure.ExitError, What: "nothing was changed", Next: "-y skips the question"}
+}

@@ -1,0 +1,123 @@
+package output
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"google.golang.org/protobuf/types/known/timestamppb"
+)
+
+func Date(t *timestamppb.Timestamp) string { return t.AsTime().Format("2006-01-02 15:04 UTC") }
+
+// OneLine replaces newlines and other control characters with spaces, so that untrusted text cannot
+// control the terminal.
+func OneLine(s string) string { return strings.ReplaceAll(stripControls(s), "\n", " ") }
+
+// stripControls is like oneLine, but keeps newlines.
+func stripControls(s string) string {
+	return strings.Map(func(r rune) rune {
+		if r < ' ' && r != '\n' || r == 0x7f || r >= 0x80 && r < 0xa0 {
+			return ' '
+		}
+		return r
+	}, s)
+}
+
+func Labels(m map[string]string) string {
+	var s []string
+	for _, k := range slices.Sorted(maps.Keys(m)) {
+		s = append(s, k+"="+m[k])
+	}
+	return strings.Join(s, ",")
+}
+
+// CamelCase converts PREFIX_ROAD_RUNNER to RoadRunner.
+func CamelCase(s, prefix string) string {
+	s = strings.TrimPrefix(s, prefix)
+	if s == "UNSPECIFIED" {
+		return ""
+	}
+	var b strings.Builder
+	for p := range strings.SplitSeq(s, "_") {
+		b.WriteString(p[:1] + strings.ToLower(p[1:]))
+	}
+	return b.String()
+}
+
+// KebabCase converts PREFIX_ROAD_RUNNER to road-runner.
+func KebabCase(s, prefix string) string {
+	return strings.ReplaceAll(strings.ToLower(strings.TrimPrefix(s, prefix)), "_", "-")
+}
+
+func mibText(n uint64) string {
+	switch {
+	case n == 0:
+		return "0"
+	case n%(1<<20) == 0:
+		return fmt.Sprintf("%dTi", n>>20)
+	case n >= 10<<10:
+		return fmt.Sprintf("%.0fGi", float64(n)/(1<<10))
+	}
+	return fmt.Sprintf("%dMi", n)
+}
+
+// Size formats a size, rounded down to whole MiB.
+func Size(bytes uint64) string { return mibText(bytes >> 20) }
+
+// Count returns a count with its noun, such as "1 disk" or "2 disks".
+func Count(n int, what string) string {
+	if n != 1 {
+		what += "s"
+	}
+	return fmt.Sprintf("%d %s", n, what)
+}
+
+func Bytes(n uint64) string {
+	switch {
+	case n < 1<<10:
+		return fmt.Sprintf("%d B", n)
+	case n < 1<<20:
+		return fmt.Sprintf("%.1f KiB", float64(n)/(1<<10))
+	case n < 1<<30:
+		return fmt.Sprintf("%.1f MiB", float64(n)/(1<<20))
+	}
+	return fmt.Sprintf("%.1f GiB", float64(n)/(1<<30))
+}
+
+func Age(t *timestamppb.Timestamp, now time.Time) string {
+	if t == nil {
+		return ""
+	}
+	d := max(now.Sub(t.AsTime()), 0)
+	switch {
+	case d < 2*time.Minute:
+		return fmt.Sprintf("%ds", int(d.Seconds()))
+	case d < 2*time.Hour:
+		return fmt.Sprintf("%dm", int(d.Minutes()))
+	case d < 48*time.Hour:
+		return fmt.Sprintf("%dh", int(d.Hours()))
+	}
+	return fmt.Sprintf("%dd", int(d.Hours()/24))
+}
+
+// ElideLines indents a text for an error message, and cuts it to most lines. elideLines drops the
+// middle, because Nix prints the failure first and the cause last.
+func ElideLines(s string, most int) string {
+	lines := strings.Split(stripControls(strings.TrimSpace(s)), "\n")
+	if len(lines) > most {
+		lines = slices.Concat(lines[:1], []string{"..."}, lines[len(lines)-most+2:])
+	}
+	return strings.Join(lines, "\n           ")
+}
+
+// FirstLine returns the first line of s, followed by "..." if there are more.
+func FirstLine(s string) string {
+	first, rest, _ := strings.Cut(strings.TrimSpace(s), "\n")
+	if rest != "" {
+		first += " ..."
+	}
+	return first
+}

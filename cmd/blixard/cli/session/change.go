@@ -1,0 +1,157 @@
+package session
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/blixard/blixard/cmd/blixard/cli/output"
+	"github.com/blixard/blixard/cmd/blixard/failure"
+)
+
+// A command with several names requests all changes, waits for all of them, and prints one table. So
+// the changes run in parallel, and a failure affects only its own name.
+
+// Change is a change that the cluster has accepted.
+type Change struct {
+	name    string
+	request string // the id of the change
+	Wait    *Wait  // nil if nothing is left to wait for
+	Show    func() output.Result
+}
+
+// ChangeAll requests a change for each name, waits if --wait is set, and prints the results. If
+// prepare is not nil, it runs before each request, for example to upload files.
+func (s *Session) ChangeAll(names []string, prepare func(name string) error, ask func(requestID, name string) (*Change, error)) error {
+	var accepted []*Change
+	refused := s.ChangeEach(names, func(name string) error {
+		if prepare != nil {
+			if err := prepare(name); err != nil {
+				return err
+			}
+		}
+		return s.RunChange(func(id string) error {
+			c, err := ask(id, name)
+			if err == nil {
+				c.name, c.request = name, id
+				accepted = append(accepted, c)
+			}
+			return err
+		})
+	})
+	if s.Flags.Wait {
+		var waits []*Wait
+		for _, c := range accepted {
+			if c.Wait != nil {
+				waits = append(waits, c.Wait)
+			}
+		}
+		s.awaitAll(waits)
+	}
+	var results []output.Result
+	failed := map[string]error{}
+	for _, c := range accepted {
+		if c.Wait != nil && c.Wait.err != nil {
+			failed[c.name] = &failure.RequestError{Id: c.request, Err: c.Wait.err}
+			continue
+		}
+		results = append(results, c.Show())
+	}
+	if err := s.PrintAll(results); err != nil {
+		return err
+	}
+	if len(accepted) == 0 || s.parent.Err() != nil && refused != nil {
+		return refused
+	}
+	return s.summarizeFailures(names, len(names)-len(accepted), failed)
+}
+
+// summarizeFailures prints the failures of several names and returns one error. The exit code is 7
+// if some names failed, and that of the first failure if all did. explained counts the failures that
+// were already printed.
+func (s *Session) summarizeFailures(names []string, explained int, failed map[string]error) error {
+	var first error
+	for _, name := range names {
+		err := failed[name]
+		if err == nil {
+			continue
+		}
+		if len(names) == 1 || s.parent.Err() != nil { // an interruption concerns all of them
+			return err
+		}
+		if first == nil {
+			first = err
+		}
+		failure.Explain(s.Err, err, "")
+	}
+	count := explained + len(failed)
+	if count == 0 {
+		return nil
+	}
+	code := failure.ExitPartial
+	if count == len(names) && first != nil {
+		code = failure.AsFailure(first).Code
+	}
+	return &failure.Failure{Code: code, What: fmt.Sprintf("%d of %d failed", count, len(names))}
+}
+
+// RunChange runs one mutation with the user's request id or a new one. Errors include the id.
+func (s *Session) RunChange(do func(requestID string) error) error {
+	named := func(id string) error {
+		if err := do(id); err != nil {
+			return &failure.RequestError{Id: id, Err: err}
+		}
+		return nil
+	}
+	if s.Flags.RequestID != "" {
+		return named(s.Flags.RequestID)
+	}
+	return s.Change(s.ctx, named)
+}
+
+// ChangeEach is like forEachName for mutations, but rejects --request-id with several names, and
+// fails the remaining names after the time limit.
+func (s *Session) ChangeEach(names []string, do func(name string) error) error {
+	if len(names) > 1 && s.Flags.RequestID != "" {
+		return failure.Usagef("--request-id identifies one change, but the command has %d names", len(names))
+	}
+	return s.ForEachName(names, func(name string) error {
+		if name != names[0] && errors.Is(s.ctx.Err(), context.DeadlineExceeded) {
+			return &failure.Failure{Code: failure.ExitTimeout, What: name + " was not changed",
+				Why: fmt.Sprintf("the time limit of %s for all names was reached", s.timeLimit), Next: "increase --timeout, or use fewer names"}
+		}
+		return do(name)
+	})
+}
+
+// ForEachName calls do for each name, prints the failures, and returns one error. The exit code is 7
+// if some names failed, and that of the first failure if all did.
+func (s *Session) ForEachName(names []string, do func(name string) error) error {
+	var first error
+	failed := 0
+	for _, n := range names {
+		if err := do(n); err != nil {
+			failed++
+			if errors.Is(s.ctx.Err(), context.Canceled) {
+				return err // interrupted: skip the remaining names
+			}
+			if first == nil {
+				first = err
+			}
+			if len(names) > 1 {
+				failure.Explain(s.Err, err, "")
+			}
+		}
+	}
+	switch {
+	case failed == 0:
+		return nil
+	case len(names) == 1:
+		return first
+	}
+	code := failure.ExitPartial
+	if failed == len(names) {
+		code = failure.AsFailure(first).Code
+	}
+	return &failure.Failure{Code: code, What: fmt.Sprintf("%d of %d failed", failed, len(names))}
+}

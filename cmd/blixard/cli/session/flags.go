@@ -1,0 +1,110 @@
+package session
+
+import (
+	"cmp"
+	"net"
+	"os"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/blixard/blixard/cmd/blixard/cli/output"
+	"github.com/blixard/blixard/cmd/blixard/daemon"
+	"github.com/blixard/blixard/cmd/blixard/failure"
+	"github.com/blixard/blixard/cmd/blixard/local"
+	"github.com/blixard/blixard/rpc/client"
+	"github.com/blixard/blixard/rpc/mtls"
+)
+
+// defaultTimeout is the default of --timeout.
+const defaultTimeout = 2 * time.Minute
+
+func (g *Flags) TimeLimit() time.Duration {
+	if g.Timeout == nil {
+		return defaultTimeout
+	}
+	return *g.Timeout
+}
+
+// ParseServers validates the values of --server, and adds the default port where it is missing.
+func ParseServers(given []string) ([]string, error) {
+	var list []string
+	for _, a := range given {
+		if a = strings.TrimSpace(a); a == "" {
+			continue
+		}
+		if path, ok := strings.CutPrefix(a, client.UnixScheme); ok {
+			if !filepath.IsAbs(path) {
+				return nil, failure.Usagef("--server %s: want unix:///PATH, with an absolute path", a)
+			}
+			list = append(list, a)
+			continue
+		}
+		host, port, err := net.SplitHostPort(a)
+		if err != nil {
+			host, port = strings.Trim(a, "[]"), daemon.DefaultPort
+		}
+		if n, err := strconv.ParseUint(port, 10, 16); err != nil || n == 0 || strings.ContainsAny(host, "/ ") {
+			return nil, failure.Usagef("--server %s: want HOST:PORT, such as 10.0.0.1:%s", a, daemon.DefaultPort)
+		}
+		list = append(list, net.JoinHostPort(host, port))
+	}
+	if len(list) == 0 {
+		return nil, failure.Usagef("--server is empty: want HOST:PORT, such as 10.0.0.1:%s", daemon.DefaultPort)
+	}
+	return list, nil
+}
+
+// OutputDir returns the absolute path of the directory in -o.
+func (g *Flags) OutputDir() (string, error) {
+	if output.Format(g.Output) == output.FormatTable {
+		return "", failure.Usagef("the output directory is missing: -o DIR")
+	}
+	return filepath.Abs(g.Output)
+}
+
+// credentials returns what a command shows to servers, and the servers that belong to that.
+func (g *Flags) credentials(node local.Demand) (*mtls.TLS, []string, error) {
+	if node.NoInit && len(g.Server) == 0 {
+		return nil, nil, nil
+	}
+	tls, err := mtls.LoadTLS(g.TLSCert, g.TLSKey, g.TLSCA)
+	if err != nil {
+		return nil, nil, failure.Usagef("%v", err)
+	}
+	if tls != nil {
+		return tls, nil, nil
+	}
+	if text := os.Getenv("BLIXARD_TOKEN"); text != "" && g.Context == "" {
+		token, err := mtls.ParseToken(text)
+		if err != nil {
+			return nil, nil, failure.Usagef("BLIXARD_TOKEN: %v", err)
+		}
+		return token.TLS(), token.Addresses, nil
+	}
+	store := OpenContexts()
+	if g.Context = cmp.Or(g.Context, store.Current()); g.Context == LocalContext {
+		return nil, nil, nil
+	}
+	l, err := store.Read(g.Context)
+	if err != nil {
+		return nil, nil, err
+	}
+	tls, err = mtls.Open(store.Path(g.Context))
+	return tls, l.Servers, err
+}
+
+// Flags are the flags of every command.
+type Flags struct {
+	Server    []string       `env:"BLIXARD_SERVER" placeholder:"ADDRESS" help:"Cluster node: HOST:PORT or unix:///PATH (default: the node of this machine). Repeat to add fallbacks."`
+	Context   string         `name:"context" env:"BLIXARD_CONTEXT" placeholder:"NAME" help:"Context to use (default: the API token in BLIXARD_TOKEN, or the current context)."`
+	TLSCert   string         `name:"tls-cert" env:"BLIXARD_TLS_CERT" placeholder:"FILE" help:"Client certificate file (PEM)." predictor:"file"`
+	TLSKey    string         `name:"tls-key" env:"BLIXARD_TLS_KEY" placeholder:"FILE" help:"Private key file for --tls-cert (PEM)." predictor:"file"`
+	TLSCA     string         `name:"tls-ca" env:"BLIXARD_TLS_CA" placeholder:"FILE" help:"CA certificate file (PEM)." predictor:"file"`
+	Output    string         `short:"o" default:"table" help:"Output format: table, wide, json, yaml or name."`
+	Timeout   *time.Duration `env:"BLIXARD_TIMEOUT" placeholder:"2m" help:"Maximum time to wait (default 2m, or 1h if Nix builds the VM)."`
+	RequestID string         `name:"request-id" placeholder:"ID" help:"Retry a failed change with the id from its error. The change is made at most once."`
+	Wait      bool           `negatable:"" default:"true" help:"Wait until the operation is complete."`
+	Yes       bool           `short:"y" help:"Answer yes to all questions."`
+}

@@ -1,0 +1,106 @@
+package session
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"os/signal"
+	"slices"
+	"syscall"
+	"time"
+
+	"github.com/blixard/blixard/cmd/blixard/cli/output"
+	"github.com/blixard/blixard/cmd/blixard/failure"
+	"github.com/blixard/blixard/cmd/blixard/local"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/rpc/client"
+	"github.com/blixard/blixard/rpc/mtls"
+)
+
+// Session is the connection of one command to the cluster.
+type Session struct {
+	*client.Client
+	*output.Terminal
+	Flags *Flags
+	tls   *mtls.TLS
+	// parent is the context of the command. ctx is derived from it, and expires after timeLimit.
+	ctx, parent context.Context
+	cancel      context.CancelFunc
+	began       time.Time
+	timeLimit   time.Duration
+}
+
+// Opener opens the session of a command that checks its input first. The command must not
+// close the session.
+type Opener func() (*Session, error)
+
+// Open connects to the servers in the flags, or to the local cluster. --timeout limits all
+// calls of the session except streams, which use the context of the command.
+func Open(ctx context.Context, g *Flags, t *output.Terminal, node local.Demand) (*Session, error) {
+	if g.TimeLimit() <= 0 {
+		return nil, failure.Usagef("--timeout must be greater than 0, got %s", g.TimeLimit())
+	}
+	tls, servers, err := g.credentials(node)
+	if err != nil {
+		return nil, err
+	}
+	if len(node.Flags) > 0 && len(g.Server) > 0 {
+		return nil, local.AlreadyRunningError(node.Flags)
+	}
+	if len(g.Server) == 0 {
+		g.Server = servers
+	}
+	if len(g.Server) == 0 {
+		limited, cancel := context.WithTimeout(ctx, g.TimeLimit())
+		defer cancel()
+		server, err := LocalMachine(t).FindOrStart(limited, node)
+		if err != nil {
+			return nil, err
+		}
+		g.Server = []string{server}
+	}
+	if g.Server, err = ParseServers(g.Server); err != nil {
+		return nil, err
+	}
+	s := &Session{Client: client.Dial(g.Server, tls), Terminal: t, Flags: g, tls: tls, parent: ctx, began: time.Now(), cancel: func() {}}
+	s.Interrupted = func(err error) {
+		fmt.Fprintf(t.Err, "Waiting for an answer: %s\n", output.OneLine(failure.AsFailure(err).What))
+	}
+	s.endAfter(g.TimeLimit())
+	t.OnAnswer = s.restartTimeout // time spent at a prompt does not count
+	if len(servers) > 0 {         // of a context or a token
+		s.renewCertificate()
+	}
+	return s, nil
+}
+
+func (s *Session) Close() {
+	s.cancel()
+	s.Client.Close()
+}
+
+// renewalTimeout limits how long a command waits for a new certificate.
+const renewalTimeout = 2 * time.Second
+
+// renewCertificate replaces the certificate of a context if that is due. Servers accept the key at
+// any date, so a failure is left to the next command.
+func (s *Session) renewCertificate() {
+	if s.tls.CA() == nil || !s.tls.NeedsRenewal(mtls.SubjectOf(s.tls.Certificate()), time.Now()) {
+		return
+	}
+	ctx, cancel := context.WithTimeout(s.ctx, renewalTimeout)
+	defer cancel()
+	if r, err := s.API.Access.Login(ctx, &blixardv1.LoginRequest{}); err == nil {
+		_ = s.tls.Install([]byte(r.Certificates))
+	}
+}
+
+// EndSignals returns the signals that end a command. They include SIGHUP, except for the daemon and
+// under nohup.
+func EndSignals(args []string) []os.Signal {
+	ends := []os.Signal{os.Interrupt, syscall.SIGTERM}
+	if !slices.Contains(args, "serve") && !signal.Ignored(syscall.SIGHUP) {
+		ends = append(ends, syscall.SIGHUP)
+	}
+	return ends
+}

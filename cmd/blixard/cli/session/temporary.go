@@ -1,0 +1,68 @@
+package session
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"connectrpc.com/connect"
+
+	"github.com/blixard/blixard/cmd/blixard/failure"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+)
+
+// sessionRenewal is a quarter of the time after which the cluster ends a session.
+const sessionRenewal = 5 * time.Second
+
+var errSessionEnded = errors.New("the command did not reach the cluster for 20 s, so the cluster ended its pause or temporary data")
+
+// WithClusterSession runs do with the id of a session in the cluster. A pause, a
+// snapshot or a volume that belongs to the session ends when do returns, or when this
+// process is killed.
+func (s *Session) WithClusterSession(do func(id uint64) error) error {
+	r, err := s.API.Session.CreateSession(s.ctx, &blixardv1.CreateSessionRequest{})
+	if err != nil {
+		return err
+	}
+	id := r.GetId()
+	defer func() {
+		ctx, cancel := s.cleanupContext()
+		defer cancel()
+		// If the cluster can't be reached now, it ends the session by itself.
+		_, _ = s.API.Session.DeleteSession(ctx, &blixardv1.DeleteSessionRequest{Id: id})
+	}()
+	outer := s.ctx
+	ctx, cancel := context.WithCancelCause(outer)
+	defer cancel(nil)
+	s.ctx = ctx
+	defer func() { s.ctx = outer }()
+	go s.renewSession(ctx, cancel, id)
+	if err := do(id); err != nil {
+		if context.Cause(ctx) == errSessionEnded {
+			return &failure.Failure{Code: failure.ExitConflict, What: "the command was interrupted", Why: errSessionEnded.Error(), Next: "run it again"}
+		}
+		return err
+	}
+	return nil
+}
+
+// renewSession renews a cluster session until ctx ends, and calls lost if the session has expired.
+func (s *Session) renewSession(ctx context.Context, lost context.CancelCauseFunc, id uint64) {
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-time.After(sessionRenewal):
+		}
+		_, err := s.API.Session.RenewSession(ctx, &blixardv1.RenewSessionRequest{Id: id})
+		if connect.CodeOf(err) == connect.CodeFailedPrecondition {
+			lost(errSessionEnded)
+			return
+		}
+	}
+}
+
+// cleanupContext returns a short context that stays valid after the command is canceled.
+func (s *Session) cleanupContext() (context.Context, context.CancelFunc) {
+	return context.WithTimeout(context.WithoutCancel(s.ctx), 10*time.Second)
+}

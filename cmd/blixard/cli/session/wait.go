@@ -1,0 +1,164 @@
+package session
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+
+	"connectrpc.com/connect"
+
+	"github.com/blixard/blixard/cmd/blixard/cli/output"
+	"github.com/blixard/blixard/cmd/blixard/failure"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+)
+
+// Wait describes how to poll a change until it is complete.
+type Wait struct {
+	what string // such as "create web"
+	next string // the advice if the wait ends early
+	// get fetches the current state, and may block until the state changes, for at most patience.
+	get  func(patience time.Duration) error
+	done func() (state string, done bool, err error) // evaluates the result of get
+	// detail returns extra progress text, shown on a terminal if this is the only wait. close releases
+	// its resources. Both may be nil.
+	detail func() string
+	close  func()
+
+	state    string // as last seen
+	throttle output.Throttle
+	Ended    bool
+	err      error
+}
+
+// WaitFor is a wait for a resource of type T.
+type WaitFor[T any] struct {
+	Wait
+	last T // as last seen; the zero value once it is gone
+}
+
+// NewWait returns a wait that calls get and then done. For a deleted resource, get returns the zero
+// value or a NotFound error.
+func NewWait[T any](what, next string, get func() (T, error), done func(T) (state string, ended bool, err error)) *WaitFor[T] {
+	w := &WaitFor[T]{Wait: Wait{what: what, next: next}}
+	w.get = func(time.Duration) error {
+		now, err := get()
+		if connect.CodeOf(err) == connect.CodeNotFound {
+			err = nil
+		}
+		if err == nil {
+			w.last = now
+		}
+		return err
+	}
+	w.done = func() (string, bool, error) { return done(w.last) }
+	return w
+}
+
+// longestPause is the longest time between two updates of the progress.
+const longestPause = 500 * time.Millisecond
+
+// awaitAll waits until each change is done or has failed, and shows the progress. The wait continues
+// while no server answers or the cluster has no leader.
+func (s *Session) awaitAll(all []*Wait) {
+	p := s.NewProgress()
+	defer p.Clear()
+	defer func() {
+		for _, w := range all {
+			if w.close != nil {
+				w.close()
+			}
+		}
+	}()
+	start := time.Now()
+	for pause := 20 * time.Millisecond; ; pause = min(pause*3/2, longestPause) {
+		round := time.Now()
+		var waiting []*Wait
+		var states []string
+		for _, w := range all {
+			if !w.Ended {
+				s.pollChange(w, max(0, longestPause-time.Since(round)))
+			}
+			if !w.Ended {
+				waiting = append(waiting, w)
+				states = append(states, w.what+": "+w.state)
+			}
+		}
+		if len(waiting) == 0 {
+			return
+		}
+		text := strings.Join(states, " | ")
+		if len(all) > 1 {
+			text = fmt.Sprintf("%d of %d done | %s", len(all)-len(waiting), len(all), text)
+		}
+		more := ""
+		if w := waiting[0]; p.IsVisible() && len(all) == 1 && w.detail != nil {
+			more = w.detail()
+		}
+		p.Set("%s (%ds)%s", text, int(time.Since(start).Seconds()), more)
+		for _, w := range waiting {
+			if !p.IsVisible() && w.throttle.ShouldPrint(w.state, time.Now()) {
+				fmt.Fprintf(s.Err, "%s: %s\n", w.what, w.state)
+			}
+		}
+		select {
+		case <-time.After(pause - time.Since(round)):
+			continue
+		case <-s.ctx.Done():
+		}
+		for _, w := range waiting {
+			w.Ended, w.err = true, s.unfinishedError(w)
+		}
+		return
+	}
+}
+
+// pollChange fetches the state of a change once, and updates w.
+func (s *Session) pollChange(w *Wait, patience time.Duration) {
+	if w.state == "" {
+		w.state = "no answer yet"
+	}
+	switch err := w.get(patience); {
+	case err == nil:
+		w.state, w.Ended, w.err = w.done()
+		w.Ended = w.Ended || w.err != nil
+	case s.IsTimeUp(err):
+	case connect.CodeOf(err) == connect.CodeUnavailable:
+		w.state = failure.AsFailure(err).What
+	default:
+		w.Ended, w.err = true, err
+	}
+}
+
+// unfinishedError returns the error for a wait that timed out or was interrupted.
+func (s *Session) unfinishedError(w *Wait) error {
+	f := &failure.Failure{Code: failure.ExitTimeout,
+		What: fmt.Sprintf("%s: not done within %s; the cluster continues", w.what, s.timeLimit),
+		Why:  "last seen: " + w.state, Next: w.next}
+	if s.parent.Err() != nil {
+		f.Code, f.What = failure.ExitInterrupted, w.what+": interrupted; the cluster continues"
+	}
+	return f
+}
+
+// Await waits for one change, and returns the changed resource.
+func Await[T any](s *Session, w *WaitFor[T]) (T, error) {
+	s.awaitAll([]*Wait{&w.Wait})
+	return w.last, w.err
+}
+
+// SnapshotWait returns a wait that ends when a snapshot has left a phase. The result is nil if the
+// snapshot was deleted.
+func (s *Session) SnapshotWait(p *blixardv1.Snapshot, what string, while blixardv1.SnapshotPhase) *WaitFor[*blixardv1.Snapshot] {
+	return NewWait(what+" "+p.GetName(), "blixard snapshot get "+p.GetName(), func() (*blixardv1.Snapshot, error) {
+		r, err := s.API.Snapshot.GetSnapshot(s.ctx, &blixardv1.GetSnapshotRequest{Name: p.GetName()})
+		if err != nil || r.GetUid() != p.GetUid() {
+			return nil, err
+		}
+		return r, nil
+	}, func(now *blixardv1.Snapshot) (string, bool, error) {
+		return "on " + p.GetStatus().GetNode(), now == nil || now.GetStatus().GetPhase() != while, nil
+	})
+}
+
+var ErrGone = errors.New("it was deleted during the wait")

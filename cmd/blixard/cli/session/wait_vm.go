@@ -1,0 +1,117 @@
+package session
+
+import (
+	"cmp"
+	"fmt"
+	"strings"
+	"time"
+
+	"google.golang.org/protobuf/types/known/durationpb"
+
+	"github.com/blixard/blixard/cmd/blixard/cli/output"
+	"github.com/blixard/blixard/cmd/blixard/cli/vmview"
+	"github.com/blixard/blixard/cmd/blixard/failure"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/rpc/client"
+)
+
+const (
+	VMStarted = blixardv1.VMCondition_VM_CONDITION_STARTED
+	VMStopped = blixardv1.VMCondition_VM_CONDITION_STOPPED
+	VMPaused  = blixardv1.VMCondition_VM_CONDITION_PAUSED
+	VMDeleted = blixardv1.VMCondition_VM_CONDITION_DELETED
+	VMBuilt   = blixardv1.VMCondition_VM_CONDITION_BUILT
+)
+
+// VMChange requests a change of a VM.
+type VMChange func(requestID, name string) (*blixardv1.VM, error)
+
+// vmGoal returns the conditions to wait for after a change, in their order.
+type vmGoal func(changed *blixardv1.VM) []blixardv1.VMCondition
+
+// Until returns a goal that is the same for all VMs.
+func Until(conditions ...blixardv1.VMCondition) vmGoal {
+	return func(*blixardv1.VM) []blixardv1.VMCondition { return conditions }
+}
+
+// ChangeVMs requests a change of each VM, waits for all of them, and shows them in one table.
+func (s *Session) ChangeVMs(what string, names []string, prepare func(name string) error, ask VMChange, goal vmGoal) error {
+	return s.ChangeAll(names, prepare, func(id, name string) (*Change, error) {
+		r, err := ask(id, name)
+		if err != nil {
+			return nil, err
+		}
+		w := s.VMWait(what, r, goal(r)...)
+		return &Change{Wait: &w.Wait, Show: func() output.Result { return vmview.Result(w.last, len(names) > 1) }}, nil
+	})
+}
+
+// VMWait returns a wait for some conditions, one after the other. vm is the answer to the change.
+func (s *Session) VMWait(what string, vm *blixardv1.VM, conditions ...blixardv1.VMCondition) *WaitFor[*blixardv1.VM] {
+	name := vm.GetName()
+	w := &WaitFor[*blixardv1.VM]{last: vm, Wait: Wait{what: what + " " + name, next: fmt.Sprintf("blixard vm get %s -o wide, or blixard vm explain %s", name, name)}}
+	w.state = vmview.Progress(vm)
+	w.get = func(patience time.Duration) error {
+		for ; len(conditions) > 0; conditions = conditions[1:] {
+			now, reached, err := s.CheckCondition(vm, conditions[0], patience)
+			if w.last = cmp.Or(now, w.last); !reached {
+				return err
+			}
+		}
+		return nil
+	}
+	w.done = func() (string, bool, error) {
+		if vmview.NeedsBuild(w.last) {
+			s.ExtendTimeout(BuildTimeout)
+		}
+		return vmview.Progress(w.last), len(conditions) == 0, nil
+	}
+	var build *buildLines
+	w.detail = func() string {
+		if build == nil && vmview.NeedsBuild(w.last) {
+			build = s.followBuild(name)
+		}
+		return build.progressSuffix()
+	}
+	w.close = func() { build.close() }
+	return w
+}
+
+// CheckCondition waits for a condition for at most patience. checkCondition also returns the current
+// state of the VM, or nil.
+func (s *Session) CheckCondition(vm *blixardv1.VM, condition blixardv1.VMCondition, patience time.Duration) (now *blixardv1.VM, reached bool, err error) {
+	r, err := s.API.VM.WaitVM(s.ctx, &blixardv1.WaitVMRequest{
+		Name: vm.GetName(), Uid: vm.GetUid(), Revision: vm.GetRevision(), Condition: condition, Timeout: durationpb.New(patience)})
+	if err == nil {
+		return r, true, nil
+	}
+	detail := client.ErrorDetail(err)
+	switch detail.GetReason() {
+	case "TimedOut":
+		now, _ = s.GetVM(vm.GetName()) // only for the progress: the next WaitVM reports an error
+		return now, false, nil
+	case "NotFound":
+		err = &failure.Failure{Code: failure.ExitConflict, What: "VM " + vm.GetName() + " is gone", Why: ErrGone.Error()}
+	case "FailedPrecondition":
+		now, _ = s.GetVM(vm.GetName())
+		what, why, _ := strings.Cut(detail.Message, ": ")
+		f := &failure.Failure{Code: failure.ExitConflict, What: what, Why: output.ElideLines(why, 12), Next: detail.Advice}
+		if hasFailedSince(now, vm.GetRevision()) {
+			f.Code = failure.ExitError
+		}
+		err = f
+	}
+	return now, false, err
+}
+
+// hasFailedSince reports whether a VM or its build is failing, or a migration since a revision has failed.
+func hasFailedSince(vm *blixardv1.VM, revision uint64) bool {
+	st := vm.GetStatus()
+	return st.GetPhase() == blixardv1.VMPhase_VM_PHASE_FAILED || st.GetBuild().GetMessage() != "" ||
+		st.GetMigration().GetState() == blixardv1.MigrationState_MIGRATION_STATE_FAILED && st.GetMigration().GetId() >= revision
+}
+
+// AwaitVM waits for a change of one VM, and shows the progress. vm is the answer to the change.
+func (s *Session) AwaitVM(what string, vm *blixardv1.VM, conditions ...blixardv1.VMCondition) (*blixardv1.VM, error) {
+	return Await(s, s.VMWait(what, vm, conditions...))
+}

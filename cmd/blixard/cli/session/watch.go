@@ -1,0 +1,63 @@
+package session
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+
+	"connectrpc.com/connect"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/blixard/blixard/cmd/blixard/cli/output"
+	"github.com/blixard/blixard/cmd/blixard/failure"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+)
+
+// Watch is a session that prints a line at a time.
+type Watch struct {
+	*Session
+	json *json.Encoder
+}
+
+func NewWatch(s *Session) (*Watch, error) {
+	w := &Watch{Session: s}
+	switch s.Format {
+	case output.FormatJSON:
+		w.json = json.NewEncoder(s.Out)
+	case output.FormatTable, output.FormatWide:
+	default:
+		return nil, failure.Usagef("-o %s is not supported here: use table or json", s.Format)
+	}
+	return w, nil
+}
+
+// FollowChanges is like Client.FollowResources, but starts over if the cluster has compacted changes
+// during an interruption. The next step then contains all resources, and since is the last revision
+// shown before. Otherwise, since is 0.
+func (w *Watch) FollowChanges(ctx context.Context, req *blixardv1.WatchRequest, f func(step *blixardv1.WatchResponse, since uint64) error) error {
+	shown, since := uint64(0), uint64(0)
+	for {
+		err := w.FollowResources(ctx, req, func(step *blixardv1.WatchResponse) error {
+			err := f(step, since)
+			shown, since = step.Revision, 0
+			return err
+		})
+		if shown == 0 || connect.CodeOf(err) != connect.CodeOutOfRange { // ERROR_CODE_COMPACTED
+			return err
+		}
+		fmt.Fprintln(w.Err, "Some changes during the interruption are not shown: the cluster doesn't keep them any more.")
+		req.Revision, since = 0, shown
+	}
+}
+
+func (w *Watch) PrintLine(m proto.Message, text string) error {
+	if w.json == nil {
+		_, err := fmt.Fprintln(w.Out, output.OneLine(text))
+		return err
+	}
+	b, err := output.Marshal(output.FormatJSON, m)
+	if err != nil {
+		return err
+	}
+	return w.json.Encode(json.RawMessage(b))
+}

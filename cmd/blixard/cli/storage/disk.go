@@ -1,0 +1,111 @@
+package storage
+
+import (
+	"cmp"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/blixard/blixard/cmd/blixard/cli/output"
+	"github.com/blixard/blixard/cmd/blixard/cli/session"
+	"github.com/blixard/blixard/cmd/blixard/failure"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+)
+
+type DiskCmd struct {
+	List   diskListCmd   `cmd:"" aliases:"ls" help:"List the disks that belong to VMs, or left-behind disks."`
+	Attach diskAttachCmd `cmd:"" help:"Turn a left-behind disk into a volume on the same host."`
+	Delete diskDeleteCmd `cmd:"" aliases:"rm" help:"Delete left-behind disks and their content."`
+}
+
+type diskListCmd struct {
+	Left bool `help:"List the disks that no VM uses and no user has deleted."`
+}
+
+func (c *diskListCmd) Run(s *session.Session) error {
+	if !c.Left {
+		all, err := session.AllPages(func(token string) (*blixardv1.ListVMsResponse, error) {
+			return s.API.VM.ListVMs(s.Context(), &blixardv1.ListVMsRequest{PageToken: token})
+		})
+		if err != nil {
+			return err
+		}
+		return s.Print(all, func() output.Table { return diskTable(all.GetVms()) })
+	}
+	r, err := s.API.Disk.ListLeftDisks(s.Context(), &blixardv1.ListLeftDisksRequest{})
+	if err != nil {
+		return err
+	}
+	if err := s.Print(r, func() output.Table { return leftDiskTable(r.GetDisks(), time.Now()) }); err != nil {
+		return err
+	}
+	if silent := r.GetUnreachableNodes(); len(silent) > 0 {
+		return &failure.Failure{Code: failure.ExitPartial, What: "the list is incomplete", Why: strings.Join(silent, ", ") + " did not answer", Next: "blixard node list"}
+	}
+	return nil
+}
+
+// diskTable lists the disks that VMs own, as opposed to volumes.
+func diskTable(vms []*blixardv1.VM) output.Table {
+	t := output.Table{Head: []string{"VM", "DISK", "HOST", "STATE"}, Wide: []string{"UID", "MESSAGE"}}
+	for _, vm := range vms {
+		for _, d := range vm.GetStatus().GetDisks() {
+			state := "waiting"
+			switch {
+			case d.GetMissing() != "":
+				state = "missing"
+			case d.GetCreated():
+				state = "ready"
+			}
+			t.Names = append(t.Names, vm.GetName()+"/"+d.GetName())
+			t.Rows = append(t.Rows, []string{vm.GetName(), d.GetName(), d.GetNode(), state, d.GetUid(), d.GetMissing()})
+		}
+	}
+	return t
+}
+
+func leftDiskTable(list []*blixardv1.LeftDisk, now time.Time) output.Table {
+	t := output.Table{Head: []string{"ID", "HOST", "VM", "DISK", "SPACE", "AGE", "REASON"}, Wide: []string{"VM UID", "PATH"}}
+	for _, d := range list {
+		t.Names = append(t.Names, d.GetId())
+		t.Rows = append(t.Rows, []string{
+			d.GetId(), d.GetNode(), cmp.Or(d.GetVm(), "-"), cmp.Or(d.GetDisk(), "-"), output.Bytes(d.GetUsedBytes()), output.Age(d.GetLeaveTime(), now), d.GetReason(),
+			d.GetVmUid(), d.GetPath(),
+		})
+	}
+	return t
+}
+
+type diskAttachCmd struct {
+	ID     string `arg:"" name:"id" help:"The disk, as 'disk list --left' shows it."`
+	Volume string `arg:"" help:"Name of the new volume."`
+}
+
+func (c *diskAttachCmd) Run(s *session.Session) error {
+	return s.RunChange(func(id string) error {
+		r, err := s.API.Disk.AttachLeftDisk(s.Context(), &blixardv1.AttachLeftDiskRequest{RequestId: id, Id: c.ID, Volume: c.Volume})
+		if err != nil {
+			return err
+		}
+		return awaitAndShowVolume(s, "attach", r)
+	})
+}
+
+type diskDeleteCmd struct {
+	IDs []string `arg:"" name:"id" help:"The disks, as 'disk list --left' shows them."`
+}
+
+func (c *diskDeleteCmd) Run(s *session.Session) error {
+	if err := s.Confirm(fmt.Sprintf("Delete %s and all content? No other copy may exist.", output.Count(len(c.IDs), "disk"))); err != nil {
+		return err
+	}
+	var deleted []output.Result
+	err := s.ChangeEach(c.IDs, func(id string) error {
+		r, err := s.API.Disk.DeleteLeftDisk(s.Context(), &blixardv1.DeleteLeftDiskRequest{Id: id})
+		if err == nil {
+			deleted = append(deleted, output.Result{Message: r, Table: leftDiskTable([]*blixardv1.LeftDisk{r}, time.Now())})
+		}
+		return err
+	})
+	return cmp.Or(err, s.PrintAll(deleted))
+}

@@ -1,0 +1,209 @@
+package storage
+
+import (
+	"cmp"
+	"fmt"
+	"path/filepath"
+	"strings"
+	"time"
+
+	"connectrpc.com/connect"
+
+	"github.com/blixard/blixard/cmd/blixard/cli/draft"
+	"github.com/blixard/blixard/cmd/blixard/cli/output"
+	"github.com/blixard/blixard/cmd/blixard/cli/session"
+	"github.com/blixard/blixard/cmd/blixard/failure"
+	"github.com/blixard/blixard/core/vmspec"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+)
+
+type ImageCmd struct {
+	Pull    imagePullCmd    `cmd:"" help:"Get a container image from a registry."`
+	Import  imageImportCmd  `cmd:"" help:"Store a container image from an archive or a directory."`
+	Push    imagePushCmd    `cmd:"" help:"Upload a kernel, an initrd or a disk image."`
+	List    imageListCmd    `cmd:"" aliases:"ls" help:"List images."`
+	Inspect imageInspectCmd `cmd:"" help:"Show an image and the VMs that use it."`
+	Delete  imageDeleteCmd  `cmd:"" aliases:"rm" help:"Delete images that no VM uses."`
+	Prune   imagePruneCmd   `cmd:"" help:"Delete all container images that no VM uses."`
+}
+
+type imagePushCmd struct {
+	File string `arg:"" help:"Kernel, initrd or disk image." predictor:"file"`
+	Name string `arg:"" optional:"" help:"Name of the image (default: the file name)."`
+}
+
+func (c *imagePushCmd) Run(s *session.Session) error {
+	f, err := draft.OpenRegular(c.File)
+	if err != nil {
+		return &failure.Failure{Code: failure.ExitUsage, What: "cannot push " + c.File, Why: err.Error(), Next: "use a readable file, such as a kernel, an initrd or a disk image"}
+	}
+	defer f.Close()
+	name := cmp.Or(c.Name, filepath.Base(c.File))
+	if refused := vmspec.ValidateImageName(name); refused != nil && c.Name == "" {
+		f := failure.Usagef("%s is not a valid image name: %s", name, refused.GetMessage())
+		f.Next = fmt.Sprintf("choose a name: blixard image push %s NAME; %s", c.File, refused.GetAdvice())
+		return f
+	}
+	before, err := s.ListImages(false)
+	if err != nil {
+		return err
+	}
+	a, _, err := draft.UploadImage(s, f, name)
+	if err != nil {
+		return fmt.Errorf("cannot push %s: %w", c.File, err)
+	}
+	for _, b := range before.GetImages() {
+		noteRename(s.Terminal, b, a)
+	}
+	return s.Print(a, func() output.Table { return imageTable([]*blixardv1.Image{a}, time.Now()) })
+}
+
+// noteRename prints a note if a push has renamed the image before, or has given its name to another
+// image. An image has one name, and names are unique.
+func noteRename(t *output.Terminal, before, after *blixardv1.Image) {
+	same := before.GetUid() == after.GetUid()
+	switch {
+	case before.GetName() == "" || same == (before.GetName() == after.GetName()):
+	case same:
+		fmt.Fprintf(t.Err, "note: this image was called %s before; the name %s is free now\n", before.GetName(), before.GetName())
+	case before.GetName() == after.GetName():
+		fmt.Fprintf(t.Err, "note: %s was sha256:%s before; existing VMs keep using that\n", before.GetName(), before.GetUid())
+	}
+}
+
+type imageListCmd struct {
+	Stale bool `help:"Read the local copy of the server, which may lag behind."`
+}
+
+func (c *imageListCmd) Run(s *session.Session) error {
+	all, err := s.ListImages(c.Stale)
+	if err != nil {
+		return err
+	}
+	return s.Print(all, func() output.Table { return imageTable(all.GetImages(), time.Now()) })
+}
+
+func imageTable(images []*blixardv1.Image, now time.Time) output.Table {
+	t := output.Table{Head: []string{"NAME", "DIGEST", "SIZE", "NODES", "USED BY", "AGE"}}
+	for _, a := range images {
+		id := "sha256:" + a.GetUid()
+		names := strings.Join(imageNames(a), ", ")
+		t.Names = append(t.Names, cmp.Or(a.GetName(), id))
+		t.Rows = append(t.Rows, []string{names, id, output.Bytes(a.GetSpec().GetSizeBytes()),
+			fmt.Sprint(len(a.GetStatus().GetNodes())), imageUsersText(a.GetStatus()), output.Age(a.GetCreateTime(), now)})
+	}
+	return t
+}
+
+func imageUsersText(status *blixardv1.ImageStatus) string {
+	const shown = 3
+	switch vms := status.GetVms(); {
+	case len(vms) > shown:
+		return strings.Join(vms[:shown], ",") + ",..."
+	case len(vms) == 0 && status.GetUseCount() > 0:
+		return "(cluster)" // a guest kernel, or a file of a snapshot or of the pins
+	default:
+		return strings.Join(vms, ",")
+	}
+}
+
+type imageInspectCmd struct {
+	Name string `arg:"" help:"Name of the image, or sha256:DIGEST." predictor:"image"`
+}
+
+func (c *imageInspectCmd) Run(s *session.Session) error {
+	image, err := getImage(s, c.Name)
+	if err != nil {
+		return err
+	}
+	return s.Print(image, func() output.Table {
+		t := output.Table{Head: []string{"FIELD", "VALUE"}}
+		row := func(name, value string) {
+			if value != "" {
+				t.Rows = append(t.Rows, []string{name, value})
+			}
+		}
+		o := image.GetSpec().GetContainer()
+		row("name", strings.Join(imageNames(image), ", "))
+		row("digest", "sha256:"+image.GetUid())
+		row("size", output.Bytes(image.GetSpec().GetSizeBytes()))
+		row("nodes", strings.Join(image.GetStatus().GetNodes(), ", "))
+		row("used by", strings.Join(image.GetStatus().GetVms(), ", "))
+		row("entry point", strings.Join(o.GetEntrypoint(), " "))
+		row("command", strings.Join(o.GetCommand(), " "))
+		row("user", o.GetUser())
+		row("directory", o.GetWorkingDir())
+		row("stop signal", o.GetStopSignal())
+		row("architecture", o.GetArchitecture())
+		row("volumes", strings.Join(o.GetVolumes(), ", "))
+		return t
+	})
+}
+
+func getImage(s *session.Session, name string) (*blixardv1.Image, error) {
+	r, err := s.API.Image.GetImage(s.Context(), &blixardv1.GetImageRequest{Name: name})
+	if err != nil {
+		return nil, err
+	}
+	return r, nil
+}
+
+type imageDeleteCmd struct {
+	Name []string `arg:"" help:"Names of images, or sha256:DIGEST." predictor:"image"`
+}
+
+func (c *imageDeleteCmd) Run(s *session.Session) error {
+	var deleted []*blixardv1.Image
+	for _, name := range c.Name {
+		err := s.RunChange(func(id string) error {
+			r, err := s.API.Image.DeleteImage(s.Context(), &blixardv1.DeleteImageRequest{RequestId: id, Name: name})
+			if err == nil {
+				deleted = append(deleted, r)
+			}
+			return err
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return s.Print(&blixardv1.ListImagesResponse{Images: deleted}, func() output.Table { return imageTable(deleted, time.Now()) })
+}
+
+type imagePruneCmd struct {
+	All bool `help:"Also delete kernels, initrds and disk images."`
+}
+
+func (c *imagePruneCmd) Run(s *session.Session) error {
+	all, err := s.ListImages(false)
+	if err != nil {
+		return err
+	}
+	var deleted []*blixardv1.Image
+	for _, i := range all.GetImages() {
+		if i.GetStatus().GetUseCount() > 0 || !c.All && i.GetSpec().GetContainer() == nil {
+			continue
+		}
+		err := s.RunChange(func(id string) error {
+			_, err := s.API.Image.DeleteImage(s.Context(), &blixardv1.DeleteImageRequest{RequestId: id, Name: "sha256:" + i.GetUid()})
+			return err
+		})
+		switch connect.CodeOf(err) {
+		case connect.CodeFailedPrecondition, connect.CodeNotFound: // in use or deleted since the listing
+		default:
+			if err != nil {
+				return err
+			}
+			deleted = append(deleted, i)
+		}
+	}
+	return s.Print(&blixardv1.ListImagesResponse{Images: deleted}, func() output.Table { return imageTable(deleted, time.Now()) })
+}
+
+// imageNames returns all names of an image.
+func imageNames(i *blixardv1.Image) []string {
+	names := i.GetSpec().GetContainer().GetReferences()
+	if i.GetName() != "" {
+		names = append([]string{i.GetName()}, names...)
+	}
+	return names
+}

@@ -1,0 +1,56 @@
+package storage
+
+import (
+	"time"
+
+	"github.com/blixard/blixard/cmd/blixard/cli/output"
+	"github.com/blixard/blixard/cmd/blixard/cli/session"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+)
+
+type KernelCmd struct {
+	List kernelListCmd `cmd:"" aliases:"ls" help:"List the kernels for VMs with container images."`
+	Set  kernelSetCmd  `cmd:"" help:"Choose the kernel for new VMs with container images."`
+}
+
+type kernelListCmd struct{}
+
+func (c *kernelListCmd) Run(s *session.Session) error {
+	r, err := s.API.Image.ListKernels(s.Context(), &blixardv1.ListKernelsRequest{})
+	if err != nil {
+		return err
+	}
+	return s.Print(r, func() output.Table { return kernelTable(r.GetKernels()) })
+}
+
+type kernelSetCmd struct {
+	Version string `arg:"" help:"Version of the kernel, as 'blixard kernel list' shows it, or newest."`
+}
+
+func (c *kernelSetCmd) Run(s *session.Session) error {
+	if c.Version == "newest" {
+		c.Version = ""
+	}
+	return s.RunChange(func(id string) error {
+		r, err := s.API.Image.SetKernel(s.Context(), &blixardv1.SetKernelRequest{RequestId: id, Version: c.Version})
+		if err != nil {
+			return err
+		}
+		return s.Print(r, func() output.Table { return kernelTable([]*blixardv1.GuestKernel{r}) })
+	})
+}
+
+func kernelTable(kernels []*blixardv1.GuestKernel) output.Table {
+	t := output.Table{Head: []string{"VERSION", "NEW VMS", "KERNEL", "INITRD", "AGE"}}
+	for i, k := range kernels {
+		used := ""
+		if k.GetPinned() {
+			used = "yes (pinned)"
+		} else if i == 0 {
+			used = "yes (newest)"
+		}
+		t.Names = append(t.Names, k.GetVersion())
+		t.Rows = append(t.Rows, []string{k.GetVersion(), used, output.Bytes(k.GetKernel().GetSizeBytes()), output.Bytes(k.GetInitrd().GetSizeBytes()), output.Age(k.GetCreateTime(), time.Now())})
+	}
+	return t
+}

@@ -1,0 +1,139 @@
+package storage
+
+import (
+	"cmp"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/blixard/blixard/cmd/blixard/cli/output"
+	"github.com/blixard/blixard/cmd/blixard/cli/session"
+	"github.com/blixard/blixard/cmd/blixard/failure"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+)
+
+type SnapshotCmd struct {
+	Create  snapshotCreateCmd  `cmd:"" help:"Take a snapshot of a VM. The VM is paused during the snapshot."`
+	Get     snapshotGetCmd     `cmd:"" help:"Show a snapshot."`
+	List    snapshotListCmd    `cmd:"" aliases:"ls" help:"List snapshots."`
+	Restore snapshotRestoreCmd `cmd:"" aliases:"revert" help:"Revert a VM to a snapshot. Later changes are lost."`
+	Delete  snapshotDeleteCmd  `cmd:"" aliases:"rm" help:"Delete snapshots."`
+}
+
+type snapshotCreateCmd struct {
+	VM   string `arg:"" name:"vm" help:"Name of the VM." predictor:"vm"`
+	Name string `arg:"" optional:"" help:"Name of the snapshot (default: the VM's name and the time)."`
+}
+
+func (c *snapshotCreateCmd) Run(s *session.Session) error {
+	stamp := time.Now().UTC().Format("-20060102-150405")
+	name := cmp.Or(c.Name, c.VM[:min(len(c.VM), 63-len(stamp))]+stamp)
+	return s.RunChange(func(id string) error {
+		p, err := s.API.Snapshot.CreateSnapshot(s.Context(), &blixardv1.CreateSnapshotRequest{RequestId: id, Name: name, Vm: c.VM})
+		if err != nil {
+			return err
+		}
+		if s.Flags.Wait {
+			if p, err = session.Await(s, s.SnapshotWait(p, "snapshot create", blixardv1.SnapshotPhase_SNAPSHOT_PHASE_CREATING)); err != nil {
+				return err
+			}
+			switch {
+			case p == nil:
+				return &failure.Failure{Code: failure.ExitConflict, What: "the snapshot " + name + " is gone", Why: session.ErrGone.Error()}
+			case p.GetStatus().GetPhase() != blixardv1.SnapshotPhase_SNAPSHOT_PHASE_READY:
+				return &failure.Failure{Code: failure.ExitError, What: "no snapshot of the VM " + c.VM + " was taken", Why: p.GetStatus().GetMessage(), Next: "blixard snapshot delete " + name + ", and try again"}
+			}
+		}
+		return showSnapshot(s, p)
+	})
+}
+
+func showSnapshot(s *session.Session, p *blixardv1.Snapshot) error {
+	return s.Print(p, func() output.Table { return snapshotTable([]*blixardv1.Snapshot{p}, time.Now()) })
+}
+
+func snapshotTable(list []*blixardv1.Snapshot, now time.Time) output.Table {
+	t := output.Table{Head: []string{"NAME", "VM", "STATE", "SIZE", "PAUSED", "NODE", "AGE"}, Wide: []string{"UID", "HYPERVISOR", "SHA256"}}
+	for _, p := range list {
+		st := p.GetStatus()
+		size, paused := "-", "-"
+		if st.GetPause() != nil {
+			size, paused = fmt.Sprintf("%d MiB", (st.GetSizeBytes()+1<<20-1)>>20), fmt.Sprintf("%d ms", st.GetPause().AsDuration().Milliseconds())
+		}
+		t.Names = append(t.Names, p.GetName())
+		t.Rows = append(t.Rows, []string{
+			p.GetName(), p.GetSpec().GetVm(), output.KebabCase(st.GetPhase().String(), "SNAPSHOT_PHASE_"), size, paused, st.GetNode(), output.Age(p.GetCreateTime(), now),
+			p.GetUid(), strings.TrimSpace(output.KebabCase(st.GetHypervisor().String(), "HYPERVISOR_") + " " + st.GetHypervisorVersion()), st.GetDigest(),
+		})
+		if st.GetMessage() != "" {
+			t.Notes = append(t.Notes, p.GetName()+": "+st.GetMessage())
+		}
+	}
+	return t
+}
+
+type snapshotGetCmd struct {
+	Name  string `arg:"" help:"Name of the snapshot." predictor:"snapshot"`
+	Stale bool   `help:"Read the local copy of the server, which may lag behind."`
+}
+
+func (c *snapshotGetCmd) Run(s *session.Session) error {
+	r, err := s.API.Snapshot.GetSnapshot(s.Context(), &blixardv1.GetSnapshotRequest{Name: c.Name, Stale: c.Stale})
+	if err != nil {
+		return err
+	}
+	return showSnapshot(s, r)
+}
+
+type snapshotListCmd struct {
+	VM    string `arg:"" name:"vm" optional:"" help:"Only snapshots of this VM." predictor:"vm"`
+	Stale bool   `help:"Read the local copy of the server, which may lag behind."`
+}
+
+func (c *snapshotListCmd) Run(s *session.Session) error {
+	all, err := s.ListSnapshots(c.VM, c.Stale)
+	if err != nil {
+		return err
+	}
+	return s.Print(all, func() output.Table { return snapshotTable(all.GetSnapshots(), time.Now()) })
+}
+
+type snapshotDeleteCmd struct {
+	Names []string `arg:"" name:"name" help:"Names of snapshots." predictor:"snapshot"`
+}
+
+func (c *snapshotDeleteCmd) Run(s *session.Session) error {
+	what := "Delete the snapshot " + c.Names[0] + "?"
+	if k := len(c.Names); k > 1 {
+		what = fmt.Sprintf("Delete %d snapshots?", k)
+	}
+	if err := s.Confirm(what); err != nil {
+		return err
+	}
+	return s.ChangeAll(c.Names, nil, func(id, name string) (*session.Change, error) {
+		r, err := s.API.Snapshot.DeleteSnapshot(s.Context(), &blixardv1.DeleteSnapshotRequest{RequestId: id, Name: name})
+		if err != nil {
+			return nil, err
+		}
+		w := s.SnapshotWait(r, "snapshot delete", blixardv1.SnapshotPhase_SNAPSHOT_PHASE_DELETING)
+		return &session.Change{Wait: &w.Wait, Show: func() output.Result {
+			if w.Ended && s.Format.IsTable() {
+				return output.Result{Text: fmt.Sprintf("Snapshot %s is deleted\n", name)}
+			}
+			return output.Result{Message: r, Table: snapshotTable([]*blixardv1.Snapshot{r}, time.Now())}
+		}}, nil
+	})
+}
+
+type snapshotRestoreCmd struct {
+	Name string `arg:"" help:"Name of the snapshot." predictor:"snapshot"`
+}
+
+func (c *snapshotRestoreCmd) Run(s *session.Session) error {
+	if err := s.Confirm("Revert the VM to the snapshot " + c.Name + "? Later changes are lost, also on its disks."); err != nil {
+		return err
+	}
+	return s.ChangeVMs("snapshot restore", []string{c.Name}, nil, func(id, name string) (*blixardv1.VM, error) {
+		return s.API.Snapshot.RestoreSnapshot(s.Context(), &blixardv1.RestoreSnapshotRequest{RequestId: id, Name: name})
+	}, session.Until(session.VMStarted))
+}

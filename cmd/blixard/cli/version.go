@@ -1,0 +1,23 @@
+package cli
+
+import (
+	"fmt"
+
+	"github.com/blixard/blixard/cmd/blixard/cli/output"
+	"github.com/blixard/blixard/cmd/blixard/version"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+)
+
+type versionCmd struct{}
+
+func (c *versionCmd) Run(t *output.Terminal) error {
+	switch t.Format {
+	case output.FormatJSON, output.FormatYAML:
+		return t.Print(&blixardv1.ClusterStatus{Version: version.String()}, nil)
+	case output.FormatName:
+		fmt.Fprintln(t.Out, version.String())
+		return nil
+	}
+	fmt.Fprintf(t.Out, "blixard %s\n", version.String())
+	return nil
+}

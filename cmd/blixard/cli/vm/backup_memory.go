@@ -1,0 +1,173 @@
+package vm
+
+import (
+	"cmp"
+	"fmt"
+	"os"
+	"slices"
+	"time"
+
+	"connectrpc.com/connect"
+	"golang.org/x/sys/unix"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	"github.com/blixard/blixard/cmd/blixard/cli/backupfile"
+	"github.com/blixard/blixard/cmd/blixard/cli/output"
+	"github.com/blixard/blixard/cmd/blixard/cli/session"
+	"github.com/blixard/blixard/cmd/blixard/failure"
+	"github.com/blixard/blixard/cmd/blixard/version"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/vmm/hypervisor"
+)
+
+// A backup with memory is a snapshot in a file, either a temporary snapshot or an existing one. A
+// restore uploads it as a temporary snapshot to a compatible host, and clones the VM from that.
+
+// tempSnapshotName returns a name made of a purpose, the name of a VM and the time.
+func tempSnapshotName(what, vm string) string {
+	s := time.Now().UTC().Format("-20060102-150405")
+	name := what + "-" + vm
+	return name[:min(len(name), 63-len(s))] + s
+}
+
+func (c *backupCmd) backupWithMemory(s *session.Session) error {
+	if c.Snapshot != "" {
+		return c.saveSnapshot(s, c.Snapshot)
+	}
+	return s.WithClusterSession(func(id uint64) error {
+		name := tempSnapshotName("backup", c.Name)
+		if err := takeSnapshot(s, id, name, c.Name); err != nil {
+			return c.advisePause(s, err)
+		}
+		return c.saveSnapshot(s, name)
+	})
+}
+
+func (c *backupCmd) saveSnapshot(s *session.Session, name string) error {
+	f, err := backupfile.Create(c.File)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	if err := backupSnapshot(s, name, c.Name, f.File); err != nil {
+		return err
+	}
+	head, err := commitBackup(f)
+	if err != nil {
+		return err
+	}
+	if s.Format.IsData() {
+		return s.Print(head, nil)
+	}
+	m := head.GetMemory()
+	fmt.Fprintf(s.Out, "%s contains VM %s with its memory and %s.\n", c.File, head.GetName(), output.Count(len(head.GetDisks()), "disk"))
+	fmt.Fprintf(s.Out, "It can only be restored with its memory by %s %s, on %s.\n", hypervisor.NameOf(logv1.Hypervisor(m.GetHypervisor())), m.GetHypervisorVersion(), m.GetMachine())
+	return nil
+}
+
+// advisePause adds the advice to use --pause if a snapshot was refused for a VM that boots from an
+// image.
+func (c *backupCmd) advisePause(s *session.Session, err error) error {
+	f := *failure.AsFailure(err)
+	if connect.CodeOf(err) != connect.CodeFailedPrecondition || f.Next != "" {
+		return err
+	}
+	vm, gone := s.GetVM(c.Name)
+	if gone != nil || vm.GetEffectiveSpec().GetBoot() == nil || vm.GetDesiredState() == blixardv1.DesiredState_DESIRED_STATE_DELETED {
+		return err
+	}
+	f.Next = fmt.Sprintf("'blixard vm backup --pause %s %s' copies the disks and volumes, without the memory", c.Name, c.File)
+	return &f
+}
+
+func takeSnapshot(s *session.Session, sessionID uint64, name, vm string) error {
+	return s.RunChange(func(request string) error {
+		r, err := s.API.Snapshot.CreateSnapshot(s.Context(), &blixardv1.CreateSnapshotRequest{RequestId: request, Name: name, Vm: vm, Session: sessionID})
+		if err != nil {
+			return err
+		}
+		p, err := session.Await(s, s.SnapshotWait(r, "backup", blixardv1.SnapshotPhase_SNAPSHOT_PHASE_CREATING))
+		if err == nil && p.GetStatus().GetPhase() != blixardv1.SnapshotPhase_SNAPSHOT_PHASE_READY {
+			err = &failure.Failure{Code: failure.ExitError, What: "the snapshot of VM " + vm + " failed", Why: cmp.Or(p.GetStatus().GetMessage(), "the snapshot was deleted"), Next: "see 'blixard vm get " + vm + "', and try again"}
+		}
+		return err
+	})
+}
+
+func backupSnapshot(s *session.Session, name, vm string, to *os.File) error {
+	status, err := s.API.Cluster.GetCluster(s.Context(), &blixardv1.GetClusterRequest{})
+	if err != nil {
+		return err
+	}
+	stream, err := s.API.Snapshot.ReadSnapshot(s.Context(), &blixardv1.ReadSnapshotRequest{Name: name})
+	if err != nil {
+		return err
+	}
+	defer stream.Close()
+	if !stream.Receive() {
+		return cmp.Or(stream.Err(), error(backupfile.ErrIncomplete))
+	}
+	snapshot := stream.Msg().GetSnapshot()
+	p, st := snapshot.GetSpec(), snapshot.GetStatus()
+	if p.GetVm() != vm {
+		return &failure.Failure{Code: failure.ExitUsage, What: fmt.Sprintf("the snapshot %s belongs to the VM %s", name, p.GetVm()), Next: "'blixard snapshot list " + vm + "' shows the snapshots of " + vm}
+	}
+	original, err := vmOfSnapshot(s, snapshot)
+	if err != nil {
+		return err
+	}
+	image := p.GetVmSpec().GetBoot()
+	h := &blixardv1.VMBackup{
+		Name: vm, Uid: p.GetVmUid(), ClusterId: status.GetId(), Spec: p.GetVmSpec(), CreateTime: timestamppb.Now(), Version: version.String(),
+		Labels: original.GetLabels(), Annotations: original.GetAnnotations(),
+		Memory: &blixardv1.VMBackupMemory{Hypervisor: st.GetHypervisor(), HypervisorVersion: st.GetHypervisorVersion(), Machine: st.GetMachine(), SizeBytes: st.GetSizeBytes()},
+	}
+	for _, a := range []*blixardv1.ImageRef{image.GetKernel(), image.GetInitrd()} {
+		if a != nil {
+			h.Images = append(h.Images, a)
+		}
+	}
+	for _, d := range image.GetDisks() {
+		if d.GetSource() != nil {
+			h.Images = append(h.Images, d.GetSource())
+		}
+		if !d.GetReadOnly() {
+			h.Disks = append(h.Disks, &blixardv1.VMBackupDisk{Disk: d.GetName()})
+		}
+	}
+	// Use the order in which the stream delivers the files.
+	slices.SortFunc(h.Disks, func(a, b *blixardv1.VMBackupDisk) int { return cmp.Compare(a.Disk+".raw", b.Disk+".raw") })
+	need := st.GetSizeBytes()
+	for _, a := range h.Images {
+		need += a.GetSizeBytes()
+	}
+	if err := checkFreeSpace(to, need); err != nil {
+		return err
+	}
+	w, err := backupfile.NewWriter(to, h)
+	if err != nil {
+		return err
+	}
+	for _, a := range h.Images {
+		if err := backupImage(s, a, w); err != nil {
+			return err
+		}
+	}
+	if err := copyDiskStream(stream, w.WriteFilePart); err != nil {
+		return err
+	}
+	return w.WriteTrailer()
+}
+
+// checkFreeSpace returns an error if the file system of f has less than need bytes free.
+func checkFreeSpace(f *os.File, need uint64) error {
+	var st unix.Statfs_t
+	if err := unix.Fstatfs(int(f.Fd()), &st); err != nil {
+		return err
+	}
+	if free := st.Bavail * uint64(st.Bsize); free < need {
+		return &failure.Failure{Code: failure.ExitError, What: "no space for the backup", Why: fmt.Sprintf("the backup needs about %d MiB, and %d MiB are free", need>>20, free>>20), Next: "use a file on another disk"}
+	}
+	return nil
+}

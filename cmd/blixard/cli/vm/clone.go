@@ -1,0 +1,38 @@
+package vm
+
+import (
+	"connectrpc.com/connect"
+
+	"github.com/blixard/blixard/cmd/blixard/cli/session"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+)
+
+type cloneCmd struct {
+	Snapshot string `arg:"" help:"Snapshot to clone." predictor:"snapshot"`
+	Name     string `arg:"" help:"Name of the new VM."`
+	Memory   bool   `help:"Continue from the saved memory instead of booting."`
+}
+
+func (c *cloneCmd) Run(s *session.Session) error {
+	r, err := s.API.Snapshot.GetSnapshot(s.Context(), &blixardv1.GetSnapshotRequest{Name: c.Snapshot})
+	if err != nil {
+		return err
+	}
+	original, err := vmOfSnapshot(s, r)
+	if err != nil {
+		return err
+	}
+	return s.ChangeVMs("clone", []string{c.Name}, nil, func(id, name string) (*blixardv1.VM, error) {
+		return s.API.Snapshot.CloneSnapshot(s.Context(), &blixardv1.CloneSnapshotRequest{
+			RequestId: id, Name: c.Snapshot, Vm: name, Memory: c.Memory, Labels: original.GetLabels()})
+	}, session.Until(session.VMStarted))
+}
+
+// vmOfSnapshot returns the VM of which a snapshot was taken, or nil if the VM was deleted.
+func vmOfSnapshot(s *session.Session, p *blixardv1.Snapshot) (*blixardv1.VM, error) {
+	vm, err := s.GetVM(p.GetSpec().GetVm())
+	if connect.CodeOf(err) == connect.CodeNotFound || err == nil && vm.GetUid() != p.GetSpec().GetVmUid() {
+		return nil, nil
+	}
+	return vm, err
+}

@@ -1,0 +1,106 @@
+package vm
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"sync"
+
+	"golang.org/x/term"
+
+	"github.com/blixard/blixard/cmd/blixard/cli/output"
+	"github.com/blixard/blixard/cmd/blixard/cli/session"
+	"github.com/blixard/blixard/cmd/blixard/failure"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+)
+
+// A console consists of the VM's log as output and WriteVMConsole as input. Any number of clients
+// can share both.
+
+// consoleEscape leaves a console, as it does in telnet and virsh.
+const (
+	consoleEscape     = 0x1d
+	consoleEscapeName = "Ctrl-]"
+)
+
+type consoleCmd struct {
+	Name     string `arg:"" help:"Name of the VM." predictor:"vm"`
+	ReadOnly bool   `short:"r" help:"Do not send any input."`
+	Tail     uint64 `default:"4096" placeholder:"BYTES" help:"Bytes of earlier output to show first."`
+}
+
+func (c *consoleCmd) Run(s *session.Session) error {
+	both, end := context.WithCancel(s.CommandContext())
+	defer end()
+	typed, restore := make(chan error, 1), func() {}
+	defer func() { restore() }()
+	begin := sync.OnceValue(func() error {
+		if c.ReadOnly {
+			return nil
+		}
+		f, ok := s.In.(*os.File)
+		keyboard := ok && output.IsTerminal(f)
+		if keyboard {
+			fmt.Fprintf(s.Err, "The console of %s. %s leaves it.\n", c.Name, consoleEscapeName)
+			old, err := term.MakeRaw(int(f.Fd()))
+			if err != nil {
+				return err
+			}
+			restore = func() { _ = term.Restore(int(f.Fd()), old) }
+		}
+		go func() {
+			typed <- forwardConsoleInput(both, s, c.Name, s.In, keyboard)
+			end()
+		}()
+		return nil
+	})
+	out := output.FilterEscapes(s.Out, output.ScreenEscapes)
+	err := s.FollowLogs(both, &blixardv1.StreamVMLogsRequest{Name: c.Name, TailBytes: c.Tail}, func(m *blixardv1.StreamVMLogsResponse) error {
+		if err := begin(); err != nil { // a server has answered
+			return err
+		}
+		_, err := out.Write(m.Data)
+		return err
+	})
+	select {
+	case err := <-typed:
+		return err
+	default:
+	}
+	if s.CommandContext().Err() != nil {
+		return errors.Join(s.CommandContext().Err(), err)
+	}
+	return err
+}
+
+// forwardConsoleInput sends input to a console until EOF or consoleEscape. If the input is a
+// keyboard, a failed write (as during a migration) is only printed, and the user can type again.
+func forwardConsoleInput(ctx context.Context, s *session.Session, name string, in io.Reader, keyboard bool) error {
+	buf := make([]byte, 4096)
+	for {
+		n, err := in.Read(buf)
+		data, left := buf[:n], false
+		if i := bytes.IndexByte(data, consoleEscape); i >= 0 {
+			data, left = data[:i], true
+		}
+		if len(data) > 0 {
+			one, cancel := context.WithTimeout(ctx, s.Flags.TimeLimit())
+			_, werr := s.API.Guest.WriteVMConsole(one, &blixardv1.WriteVMConsoleRequest{Name: name, Data: data})
+			cancel()
+			if werr != nil && keyboard && ctx.Err() == nil {
+				fmt.Fprintf(s.Err, "\r\nNot typed: %s\r\n", output.OneLine(failure.AsFailure(werr).What))
+			} else if werr != nil {
+				return werr
+			}
+		}
+		switch {
+		case left || err == io.EOF:
+			return nil
+		case err != nil:
+			return err
+		}
+	}
+}

@@ -1,0 +1,143 @@
+package vm
+
+import (
+	"fmt"
+	"reflect"
+
+	"github.com/blixard/blixard/cmd/blixard/cli/draft"
+	"github.com/blixard/blixard/cmd/blixard/cli/output"
+	"github.com/blixard/blixard/cmd/blixard/cli/session"
+	"github.com/blixard/blixard/cmd/blixard/failure"
+	"github.com/blixard/blixard/cmd/blixard/local"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+)
+
+type createCmd struct {
+	Name string   `arg:"" optional:"" help:"Name of the VM (default: the name in the file)." predictor:"vm"`
+	Argv []string `arg:"" optional:"" help:"With --process: the program and its arguments, after --."`
+
+	File         []string `short:"f" sep:"none" placeholder:"FILE" help:"YAML file with one or more VM specs, or - for standard input. Repeatable." predictor:"file"`
+	ValidateOnly bool     `help:"Validate the request without changing anything."`
+	TakeOver     string   `placeholder:"NODE[:DIR]" help:"With --flake: start on this host, with a copy of DIR/NAME (default /var/lib/microvms)."`
+
+	SpecFlags
+	Restart string `aliases:"restart-policy" placeholder:"POLICY" help:"Restart policy: always, on-failure or never (default always)."`
+}
+
+func (*createCmd) LocalNode() local.Demand { return local.Demand{Policy: local.StartAlways} }
+
+func (c *createCmd) Run(s *session.Session) error {
+	drafts, err := c.readDrafts(s.Terminal)
+	if err != nil {
+		return err
+	}
+	byName, names, err := draftsByName(drafts)
+	if err != nil {
+		return err
+	}
+	for _, d := range drafts {
+		if err := draft.PullMissingImage(s, d); err != nil {
+			return err
+		}
+	}
+	prepare := func(name string) error { return draft.Prepare(s, byName[name]) }
+	create := func(id, name string) (*blixardv1.VM, error) { return create(s, id, byName[name], c.ValidateOnly) }
+	if c.ValidateOnly {
+		return validateVMs(s, "created", names, prepare, create)
+	}
+	return s.ChangeVMs("create", names, prepare, create, session.Until(session.VMStarted))
+}
+
+// create creates the VM of a draft whose files are in the cluster.
+func create(s *session.Session, requestID string, d *draft.VM, validateOnly bool) (*blixardv1.VM, error) {
+	spec, err := d.PublicSpec()
+	if err != nil {
+		return nil, err
+	}
+	return s.API.VM.CreateVM(s.Context(), &blixardv1.CreateVMRequest{
+		RequestId: requestID, Name: d.Name, Labels: d.Spec.Labels, Spec: spec, TakeOver: d.TakeOver, ValidateOnly: validateOnly})
+}
+
+func (c *createCmd) readDrafts(t *output.Terminal) ([]*draft.VM, error) {
+	if len(c.File) == 0 {
+		d, err := c.draftFromFlags()
+		return []*draft.VM{d}, err
+	}
+	alone := createCmd{File: c.File, ValidateOnly: c.ValidateOnly}
+	if !reflect.DeepEqual(alone, *c) {
+		return nil, failure.Usagef("-f contains the whole VM, and can't be combined with a name or other flags")
+	}
+	return readAllSpecs(c.File, t)
+}
+
+func readAllSpecs(files []string, t *output.Terminal) (all []*draft.VM, err error) {
+	for _, f := range files {
+		d, err := draft.ReadSpecs(f, t.In)
+		if err != nil {
+			return nil, err
+		}
+		all = append(all, d...)
+	}
+	return all, nil
+}
+
+// draftsByName returns drafts by their names, and the names in their order.
+func draftsByName(drafts []*draft.VM) (byName map[string]*draft.VM, names []string, err error) {
+	byName = map[string]*draft.VM{}
+	for _, d := range drafts {
+		if byName[d.Name] != nil {
+			return nil, nil, failure.Usagef("VM %s is described twice", d.Name)
+		}
+		byName[d.Name] = d
+		names = append(names, d.Name)
+	}
+	return byName, names, nil
+}
+
+// validateVMs has the cluster check the changes of VMs, without making them.
+func validateVMs(s *session.Session, what string, names []string, prepare func(name string) error, ask session.VMChange) error {
+	return s.ChangeEach(names, func(name string) error {
+		if err := prepare(name); err != nil {
+			return err
+		}
+		return s.RunChange(func(id string) error {
+			r, err := ask(id, name)
+			if err != nil {
+				return err
+			}
+			return showValid(s, r, what)
+		})
+	})
+}
+
+// showValid prints the result of --validate-only, where the VM has no status to show.
+func showValid(s *session.Session, vm *blixardv1.VM, done string) error {
+	if s.Format.IsTable() {
+		_, err := fmt.Fprintf(s.Out, "VM %s is valid; nothing was %s\n", vm.GetName(), done)
+		return err
+	}
+	return showVM(s, vm)
+}
+
+// draftFromFlags returns the VM that the flags describe. draftFromFlags checks only the flags
+// themselves; the spec is validated later.
+func (c *createCmd) draftFromFlags() (*draft.VM, error) {
+	if c.Name == "" {
+		return nil, failure.Usagef("a VM needs a name, or -f FILE")
+	}
+	d := &draft.VM{Name: c.Name, Spec: &logv1.VMSpec{}, TakeOver: draft.ParseTakeOver(c.TakeOver, c.Name)}
+	if err := c.SpecFlags.applyFlags(d, "--restart", c.Restart); err != nil {
+		return nil, err
+	}
+	if err := c.SpecFlags.applySource(d, c.Argv); err != nil {
+		return nil, err
+	}
+	if err := c.setFields(d); err != nil {
+		return nil, err
+	}
+	if d.Spec.Source == nil {
+		return nil, failure.Usagef("a VM needs one of --image NAME, --flake REF, --kernel FILE, --process -- PROGRAM and -f FILE")
+	}
+	return d, nil
+}

@@ -1,0 +1,112 @@
+package vm
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/blixard/blixard/cmd/blixard/cli/output"
+	"github.com/blixard/blixard/cmd/blixard/cli/session"
+	"github.com/blixard/blixard/cmd/blixard/cli/vmview"
+	"github.com/blixard/blixard/cmd/blixard/failure"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+)
+
+type RmCmd struct {
+	Names []string `arg:"" name:"name" help:"Names of VMs." predictor:"vm"`
+	Force bool     `short:"f" help:"Also delete VMs that are running."`
+}
+
+func (c *RmCmd) Run(s *session.Session) error {
+	if s.Format == output.FormatTable {
+		s.Format = output.FormatName
+	}
+	found := map[string]*blixardv1.VM{}
+	return s.ChangeVMs("delete", c.Names, func(name string) (err error) {
+		if found[name], err = s.GetVM(name); err == nil && !c.Force && !hasEnded(found[name]) {
+			return &failure.Failure{Code: failure.ExitConflict, What: "the VM " + name + " has not ended", Next: fmt.Sprintf("run 'blixard stop %s' first, or 'blixard rm -f %[1]s'", name)}
+		}
+		return err
+	}, func(id, name string) (*blixardv1.VM, error) {
+		return s.API.VM.DeleteVM(s.Context(), &blixardv1.DeleteVMRequest{RequestId: id, Name: name, Uid: found[name].GetUid()})
+	}, session.Until(session.VMDeleted))
+}
+
+type deleteCmd struct {
+	Names []string          `arg:"" optional:"" name:"name" help:"Names of VMs." predictor:"vm"`
+	Label map[string]string `short:"l" mapsep:"none" placeholder:"KEY=VALUE" help:"Delete all VMs with this label. Repeatable. Asks first."`
+	UID   string            `name:"uid" help:"Only if the VM has this uid."`
+
+	Volumes bool `help:"Also delete the volumes that they could write, unless other VMs use them."`
+}
+
+func (c *deleteCmd) Run(s *session.Session) error {
+	switch {
+	case len(c.Label) > 0 && (len(c.Names) > 0 || c.UID != ""):
+		return failure.Usagef("--label cannot be combined with names or --uid")
+	case len(c.Label) == 0 && len(c.Names) == 0:
+		return failure.Usagef("want the names of VMs, or --label KEY=VALUE")
+	case c.UID != "" && len(c.Names) > 1:
+		return failure.Usagef("--uid requires exactly one name")
+	}
+	uids := map[string]string{} // a name may pass to another VM during the prompt
+	if len(c.Label) > 0 {
+		list, err := s.ListVMs(c.Label, false)
+		if err != nil {
+			return err
+		}
+		for _, vm := range list.GetVms() {
+			c.Names = append(c.Names, vm.GetName())
+			uids[vm.GetName()] = vm.GetUid()
+		}
+		if len(c.Names) == 0 {
+			fmt.Fprintln(s.Err, "No VM has these labels.")
+			return nil
+		}
+		if s.IsInteractive() && !s.Yes {
+			fmt.Fprintln(s.Err, strings.Join(c.Names, " "))
+		}
+	}
+	what := "Delete VM " + c.Names[0] + " and its disks?"
+	if k := len(c.Names); k > 1 {
+		what = fmt.Sprintf("Delete %d VMs and their disks?", k)
+	}
+	if err := s.Confirm(what); err != nil {
+		return err
+	}
+	return s.ChangeAll(c.Names, nil, func(id, name string) (*session.Change, error) {
+		r, err := s.API.VM.DeleteVM(s.Context(), &blixardv1.DeleteVMRequest{RequestId: id, Name: name, Uid: cmp.Or(c.UID, uids[name]), DeleteVolumes: c.Volumes})
+		if err != nil {
+			return nil, err
+		}
+		w := s.VMWait("delete", r, session.VMDeleted)
+		return &session.Change{Wait: &w.Wait, Show: func() output.Result {
+			if w.Ended && s.Format.IsTable() {
+				return output.Result{Text: fmt.Sprintf("VM %s is deleted\n", name) + deletedVMVolumesText(r, c.Volumes)}
+			}
+			return vmview.Result(r, len(c.Names) > 1)
+		}}, nil
+	})
+}
+
+// deletedVMVolumesText lists which volumes of a deleted VM are kept, and which are deleted.
+func deletedVMVolumesText(vm *blixardv1.VM, deleted bool) (text string) {
+	var kept, gone []string
+	for _, h := range vm.GetStatus().GetVolumes() {
+		list := &kept
+		if deleted && !h.GetReadOnly() && !h.GetDetaching() {
+			list = &gone
+		}
+		if !slices.Contains(*list, h.GetVolume()) {
+			*list = append(*list, h.GetVolume())
+		}
+	}
+	if len(gone) > 0 {
+		text += fmt.Sprintf("Deleted, unless another VM uses it: volume %s\n", strings.Join(gone, ", volume "))
+	}
+	if len(kept) > 0 {
+		text += fmt.Sprintf("Kept: volume %s. 'blixard volume delete %s' deletes them\n", strings.Join(kept, ", volume "), strings.Join(kept, " "))
+	}
+	return text
+}

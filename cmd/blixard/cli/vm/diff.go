@@ -1,0 +1,56 @@
+package vm
+
+import (
+	"cmp"
+	"fmt"
+
+	"github.com/blixard/blixard/cmd/blixard/cli/output"
+	"github.com/blixard/blixard/cmd/blixard/cli/session"
+	"github.com/blixard/blixard/cmd/blixard/cli/vmview"
+	"github.com/blixard/blixard/cmd/blixard/failure"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+)
+
+type diffCmd struct {
+	Name string `arg:"" help:"Name of the VM." predictor:"vm"`
+	From uint32 `arg:"" optional:"" help:"The first generation (default: the one before the newest)."`
+	To   uint32 `arg:"" optional:"" help:"The second generation (default: the newest)."`
+}
+
+func (c *diffCmd) Run(s *session.Session) error {
+	all, err := s.ListGenerations(c.Name)
+	if err != nil {
+		return err
+	}
+	if len(all) < 2 {
+		return &failure.Failure{Code: failure.ExitNotFound, What: "the VM " + c.Name + " has only one generation", Next: "'blixard deploy --dry-run' compares it with a flake"}
+	}
+	var pair []*blixardv1.VMGeneration
+	for _, n := range []uint32{cmp.Or(c.From, all[1].Generation), cmp.Or(c.To, all[0].Generation)} {
+		found := vmview.FindGeneration(all, n)
+		if found == nil {
+			return &failure.Failure{Code: failure.ExitNotFound, What: fmt.Sprintf("the VM %s has no generation %d", c.Name, n), Next: "blixard vm history " + c.Name}
+		}
+		pair = append(pair, found)
+	}
+	return s.Print(&blixardv1.ListVMGenerationsResponse{Generations: pair}, func() output.Table { return diffTable(pair[0], pair[1]) })
+}
+
+func diffTable(from, to *blixardv1.VMGeneration) output.Table {
+	t := output.Table{Head: []string{"WHAT", fmt.Sprint("GENERATION ", from.Generation), fmt.Sprint("GENERATION ", to.Generation)}}
+	list := vmview.DiffSpecs(from.Spec, to.Spec)
+	switch a, b := from.Build.GetPath(), to.Build.GetPath(); {
+	case to.Spec.GetFlake() == nil && to.Spec.GetNixos() == nil:
+	case a == "" || b == "":
+		t.Notes = []string{"The packages can't be compared, because a generation was not built."}
+	case a == b:
+		t.Notes = []string{"Both generations have the same system."}
+	default:
+		list = append(list, vmview.DiffPackages(from.Packages, to.Packages)...)
+		t.Notes = []string{"Runners: " + a + " → " + b}
+	}
+	for _, d := range list {
+		t.Names, t.Rows = append(t.Names, d.What), append(t.Rows, []string{d.What, d.From, d.To})
+	}
+	return t
+}

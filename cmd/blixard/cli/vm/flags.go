@@ -1,0 +1,362 @@
+package vm
+
+import (
+	"cmp"
+	"maps"
+	"net/url"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/blixard/blixard/cmd/blixard/cli/draft"
+	"github.com/blixard/blixard/cmd/blixard/failure"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+// SpecFlags are the flags that describe a VM. A missing flag leaves its field unset, or unchanged in
+// an update.
+type SpecFlags struct {
+	Flake      string            `placeholder:"REF[#ATTR]" help:"Flake that defines the VM: a local directory (./infra#web) or a reference that every host can reach."`
+	Hypervisor string            `placeholder:"NAME" help:"qemu, cloud-hypervisor, firecracker or process (default: any that supports the spec)."`
+	Machine    string            `placeholder:"TYPE" help:"QEMU machine type: microvm (default, boots fastest) or q35 (default with PCI devices)."`
+	Warm       *bool             `negatable:"" help:"Start from a saved boot if the host has one. Needs the guest agent and no writable disks."`
+	Health     string            `placeholder:"PROBE" help:"Health check: agent, process, tcp://HOST:PORT or http://HOST:PORT/PATH. Unhealthy VMs are restarted."`
+	Image      string            `placeholder:"NAME" help:"Container image, such as nginx:1.29. Arguments after -- replace its command." predictor:"image"`
+	Kernel     string            `placeholder:"WHAT" help:"Kernel: a file, sha256:DIGEST or an image name." predictor:"image"`
+	Initrd     string            `placeholder:"WHAT" help:"Initial ramdisk: a file, sha256:DIGEST or an image name." predictor:"image"`
+	Cmdline    *string           `placeholder:"TEXT" help:"Additional kernel arguments."`
+	Disk       []string          `sep:"none" placeholder:"name=N,source=WHAT,size=MIB" help:"Disk of the VM: name=N[,source=IMAGE][,size=MIB][,ro]. Repeatable."`
+	Network    []string          `sep:"none" placeholder:"NAME[,ADDRESS]" help:"Network to attach, or user for the hypervisor's NAT. Repeatable."`
+	Port       []string          `short:"p" sep:"none" placeholder:"[ADDRESS:]HOST:GUEST[/udp]" help:"Forward a host port to a guest port. Repeatable."`
+	Volume     []string          `sep:"none" placeholder:"NAME[:ro]" help:"Volume to attach as a disk. Repeatable."`
+	Device     []string          `placeholder:"KIND[=COUNT]" help:"PCI devices of the host to pass through; none removes them. Repeatable."`
+	Share      []string          `sep:"none" placeholder:"TAG=/FOLDER[:ro]" help:"Host directory to share with the guest (mount -t virtiofs TAG DIR); none removes all. Repeatable."`
+	Process    bool              `help:"Run a program without isolation instead of a VM."`
+	Env        map[string]string `mapsep:"none" placeholder:"NAME=VALUE" help:"Environment variable for --process or --image. Repeatable."`
+	Vcpus      *uint32           `placeholder:"N" help:"Number of vCPUs (default 1)."`
+	Memory     *uint64           `placeholder:"MIB" help:"Memory in MiB (default 512)."`
+	OnHostLoss string            `placeholder:"WHAT" help:"If the host is lost: replace (restart elsewhere) or wait for the host (default with disks)."`
+	OnUpdate   string            `placeholder:"WHAT" help:"When an update takes effect: next-start or restart (default next-start)."`
+	Prebuild   *uint32           `placeholder:"N" help:"Number of additional hosts that keep the Nix build ready (default 0)."`
+	Label      map[string]string `mapsep:"none" placeholder:"KEY=VALUE" help:"Label of the VM. Repeatable."`
+	Require    map[string]string `mapsep:"none" placeholder:"KEY=VALUE" help:"Label that the host must have. Repeatable."`
+	Lease      *time.Duration    `placeholder:"TIME" help:"Lease duration for this VM (default: the cluster's)."`
+	StopGrace  *time.Duration    `placeholder:"TIME" help:"Time to shut down before the VM is killed (default 20s)."`
+	Priority   *int32            `placeholder:"N" help:"Priority from -1000 to 1000. VMs with a higher one are placed first (default 0)."`
+	Set        []string          `sep:"none" placeholder:"KEY=VALUE" help:"Any field of a spec file, such as health.interval_ms=500. An empty value removes it. Repeatable."`
+}
+
+// applyDevices sets the devices of a spec from --device: gpu, gpu=2, or none.
+func (c *SpecFlags) applyDevices(s *logv1.VMSpec) error {
+	if len(c.Device) == 0 {
+		return nil
+	}
+	s.Devices = nil
+	if slices.Equal(c.Device, []string{"none"}) {
+		return nil
+	}
+	for _, text := range c.Device {
+		kind, count, counted := strings.Cut(text, "=")
+		d := &logv1.DeviceRequest{Kind: kind}
+		if counted {
+			n, err := strconv.ParseUint(count, 10, 32)
+			if err != nil || n == 0 {
+				return failure.Usagef("--device %s: want KIND or KIND=COUNT, with a number above 0", text)
+			}
+			d.Count = uint32(n)
+		}
+		s.Devices = append(s.Devices, d)
+	}
+	return nil
+}
+
+// applyShares sets the shares of a spec from --share: TAG=/DIR, TAG=/DIR:ro, or none.
+func (c *SpecFlags) applyShares(s *logv1.VMSpec) error {
+	if len(c.Share) == 0 {
+		return nil
+	}
+	s.Shares = nil
+	if slices.Equal(c.Share, []string{"none"}) {
+		return nil
+	}
+	for _, text := range c.Share {
+		tag, folder, ok := strings.Cut(text, "=")
+		folder, readOnly := strings.CutSuffix(folder, ":ro")
+		if !ok || tag == "" || !strings.HasPrefix(folder, "/") {
+			return failure.Usagef("--share %s: want TAG=/DIRECTORY or TAG=/DIRECTORY:ro, with a directory of the host", text)
+		}
+		s.Shares = append(s.Shares, &logv1.Share{Tag: tag, Source: folder, ReadOnly: readOnly})
+	}
+	return nil
+}
+
+// applyVolumes adds the volumes of --volume to those that a spec already has.
+func (c *SpecFlags) applyVolumes(s *logv1.VMSpec) error {
+	for _, text := range c.Volume {
+		m, err := draft.ParseMount(text)
+		if err != nil {
+			return failure.Usagef("--volume %s: %v", text, err)
+		}
+		i := slices.IndexFunc(s.Volumes, func(o *logv1.VolumeMount) bool { return o.Volume == m.Volume })
+		if i >= 0 {
+			s.Volumes[i].ReadOnly = m.ReadOnly
+			continue
+		}
+		s.Volumes = append(s.Volumes, m)
+	}
+	return nil
+}
+
+// applyFlags applies the flags to a draft, except for those of applySource.
+func (c *SpecFlags) applyFlags(d *draft.VM, policyFlag, policy string) (err error) {
+	s := d.Spec
+	draft.SetIfGiven(&s.Vcpus, c.Vcpus)
+	draft.SetIfGiven(&s.MemoryMib, c.Memory)
+	draft.SetIfGiven(&s.Priority, c.Priority)
+	draft.SetIfGiven(&s.Warm, c.Warm)
+	draft.SetIfGiven(&s.Prebuild, c.Prebuild)
+	s.Labels = mergeMaps(s.Labels, c.Label)
+	s.Require = mergeMaps(s.Require, c.Require)
+	if c.Lease != nil {
+		if s.LeaseMs, err = toMilliseconds("--lease", *c.Lease); err != nil {
+			return err
+		}
+	}
+	if c.StopGrace != nil {
+		if s.StopGraceMs, err = toMilliseconds("--stop-grace", *c.StopGrace); err != nil {
+			return err
+		}
+	}
+	if err := c.applyNetworks(s); err != nil {
+		return err
+	}
+	if err := c.applyVolumes(s); err != nil {
+		return err
+	}
+	if err := c.applyDevices(s); err != nil {
+		return err
+	}
+	if err := c.applyShares(s); err != nil {
+		return err
+	}
+	if c.Health != "" {
+		if s.Health, err = healthFlag(c.Health, s.Health); err != nil {
+			return err
+		}
+	}
+	if err := draft.EnumFlag(&s.Hypervisor, "--hypervisor", c.Hypervisor); err != nil {
+		return err
+	}
+	if err := draft.EnumFlag(&s.Machine, "--machine", c.Machine); err != nil {
+		return err
+	}
+	if err := draft.EnumFlag(&s.Restart, policyFlag, policy); err != nil {
+		return err
+	}
+	if err := draft.EnumFlag(&s.OnUpdate, "--on-update", c.OnUpdate); err != nil {
+		return err
+	}
+	return draft.EnumFlag(&s.OnHostLoss, "--on-host-loss", c.OnHostLoss)
+}
+
+// healthFlag parses --health, and keeps the timing fields of old.
+func healthFlag(text string, old *logv1.Health) (*logv1.Health, error) {
+	h := &logv1.Health{}
+	if old != nil {
+		h = proto.CloneOf(old)
+	}
+	u, err := url.Parse(text)
+	if err != nil {
+		return nil, failure.Usagef("--health %s: %v", text, err)
+	}
+	var port uint64
+	if u.Scheme == "tcp" || u.Scheme == "http" {
+		if port, err = strconv.ParseUint(cmp.Or(u.Port(), map[string]string{"http": "80"}[u.Scheme]), 10, 16); err != nil {
+			return nil, failure.Usagef("--health %s: want a port, as in %s://127.0.0.1:8080", text, u.Scheme)
+		}
+	}
+	switch {
+	case text == "process":
+		h.Probe = &logv1.Health_Process{Process: &logv1.ProcessProbe{}}
+	case text == "agent":
+		h.Probe = &logv1.Health_Agent{Agent: &logv1.AgentProbe{}}
+	case u.Scheme == "tcp" && u.Path == "":
+		h.Probe = &logv1.Health_Tcp{Tcp: &logv1.TCPProbe{Host: u.Hostname(), Port: uint32(port)}}
+	case u.Scheme == "http":
+		h.Probe = &logv1.Health_Http{Http: &logv1.HTTPProbe{Host: u.Hostname(), Port: uint32(port), Path: u.RequestURI()}}
+	default:
+		return nil, failure.Usagef("--health %s: want agent, tcp://HOST:PORT, http://HOST:PORT/PATH or process", text)
+	}
+	return h, nil
+}
+
+func mergeMaps(old, more map[string]string) map[string]string {
+	if len(more) == 0 {
+		return old
+	}
+	all := maps.Clone(old)
+	if all == nil {
+		all = map[string]string{}
+	}
+	maps.Copy(all, more)
+	return all
+}
+
+// applySource applies the flags that select what a VM boots.
+func (c *SpecFlags) applySource(d *draft.VM, argv []string) error {
+	image := c.Kernel != "" || c.Initrd != "" || c.Cmdline != nil || len(c.Disk) > 0
+	switch {
+	case c.Image != "" && (image || c.Process || c.Flake != ""):
+		return failure.Usagef("--image cannot be combined with --kernel, --initrd, --cmdline, --disk, --flake or --process")
+	case c.Image != "":
+		i := cmp.Or(d.Spec.GetContainer(), &logv1.ContainerImage{}) // an update keeps the other fields
+		i.Reference, i.Env = c.Image, mergeMaps(i.Env, c.Env)
+		if len(argv) > 0 {
+			i.Args = argv
+		}
+		d.Spec.Source = &logv1.VMSpec_Container{Container: i}
+		return nil
+	case c.Flake != "" && (image || c.Process):
+		return failure.Usagef("--flake cannot be combined with --kernel, --initrd, --cmdline, --disk or --process")
+	case c.Process && image:
+		return failure.Usagef("--process cannot be combined with --kernel, --initrd, --cmdline or --disk")
+	case c.Process && len(argv) == 0:
+		return failure.Usagef("--process needs a program after --: --process -- /bin/sleep 1000")
+	case !c.Process && len(argv) > 0:
+		return failure.Usagef("unexpected argument %s; to run a program, use --image NAME -- PROGRAM", argv[0])
+	case !c.Process && len(c.Env) > 0:
+		return failure.Usagef("--env is for --image and --process only")
+	case c.Process:
+		d.Spec.Source = &logv1.VMSpec_Process{Process: &logv1.Process{Argv: argv, Env: c.Env}}
+	case c.Flake != "":
+		if d.Spec.GetFlake().GetConfig() != nil { // earlier flags have only repeated the old flake
+			d.Spec.Vcpus, d.Spec.MemoryMib, d.Spec.Hypervisor = 0, 0, 0
+			sizes := SpecFlags{Vcpus: c.Vcpus, Memory: c.Memory, Hypervisor: c.Hypervisor}
+			if err := sizes.applyFlags(d, "", ""); err != nil {
+				return err
+			}
+		}
+		d.HasNewFlake = true
+		return d.SetFlake("--flake", c.Flake)
+	case image:
+		return c.applyBootImage(d)
+	}
+	return nil
+}
+
+func (c *SpecFlags) applyBootImage(d *draft.VM) error {
+	i := d.Spec.GetImage()
+	if i == nil {
+		if c.Kernel == "" {
+			return failure.Usagef("--initrd, --cmdline and --disk need --kernel")
+		}
+		i = &logv1.Image{}
+		d.Spec.Source = &logv1.VMSpec_Image{Image: i}
+	}
+	draft.SetIfGiven(&i.Cmdline, c.Cmdline)
+	if c.Kernel != "" {
+		i.Kernel = d.ReferArtifact("--kernel", c.Kernel, "")
+		d.Refs[len(d.Refs)-1].Kernel = true
+	}
+	if c.Initrd != "" {
+		i.Initrd = d.ReferArtifact("--initrd", c.Initrd, "")
+	}
+	for _, text := range c.Disk {
+		disk, err := parseDisk(d, text)
+		if err != nil {
+			return err
+		}
+		i.Disks = append(i.Disks, disk)
+	}
+	return nil
+}
+
+// applyNetworks applies --network and --port. Ports belong to the user interface, which is added if
+// it is missing.
+func (c *SpecFlags) applyNetworks(s *logv1.VMSpec) error {
+	if len(c.Network) == 0 && len(c.Port) == 0 {
+		return nil
+	}
+	if len(c.Network) > 0 {
+		s.Networks = nil
+	}
+	for _, text := range c.Network {
+		name, address, _ := strings.Cut(text, ",")
+		n := &logv1.Interface{Kind: &logv1.Interface_Network{Network: name}, Address: address}
+		if name == userNetwork {
+			n.Kind = &logv1.Interface_User{User: &logv1.UserInterface{}}
+		}
+		s.Networks = append(s.Networks, n)
+	}
+	if len(c.Port) == 0 {
+		return nil
+	}
+	i := slices.IndexFunc(s.Networks, func(n *logv1.Interface) bool { return n.GetUser() != nil })
+	if i < 0 {
+		i = len(s.Networks)
+		s.Networks = append(s.Networks, &logv1.Interface{Kind: &logv1.Interface_User{User: &logv1.UserInterface{}}})
+	}
+	s.Networks[i].Ports = nil
+	for _, text := range c.Port {
+		p, err := draft.ParsePort(text)
+		if err != nil {
+			return failure.Usagef("-p %s: %v", text, err)
+		}
+		s.Networks[i].Ports = append(s.Networks[i].Ports, p)
+	}
+	return nil
+}
+
+// userNetwork is the value of --network that selects the hypervisor's NAT.
+const userNetwork = "user"
+
+// parseDisk parses name=N[,source=WHAT][,size=MIB][,ro].
+func parseDisk(d *draft.VM, text string) (*logv1.Disk, error) {
+	disk := &logv1.Disk{}
+	for part := range strings.SplitSeq(text, ",") {
+		key, value, given := strings.Cut(part, "=")
+		switch {
+		case key == "ro" && !given:
+			disk.ReadOnly = true
+		case key == "name" && given:
+			disk.Name = value
+		case key == "source" && given:
+			disk.Source = d.ReferArtifact("--disk source", value, "")
+			d.Refs[len(d.Refs)-1].Disk = true
+		case key == "size" && given:
+			n, err := strconv.ParseUint(value, 10, 64)
+			if err != nil {
+				return nil, failure.Usagef("--disk %s: size=%s is not a number of MiB", text, value)
+			}
+			disk.SizeMib = n
+		default:
+			return nil, failure.Usagef("--disk %s: %q is not one of name=N, source=IMAGE, size=MIB, ro", text, part)
+		}
+	}
+	return disk, nil
+}
+
+func toMilliseconds(flag string, d time.Duration) (uint32, error) {
+	ms := d.Milliseconds()
+	if d < 0 || ms > 1<<32-1 || d != time.Duration(ms)*time.Millisecond {
+		return 0, failure.Usagef("%s %s: want whole milliseconds, from 1ms to 1193h", flag, d)
+	}
+	return uint32(ms), nil
+}
+
+// setFields applies the --set flags in their order. Their keys are the fields of a spec file, joined with dots.
+func (c *SpecFlags) setFields(d *draft.VM) error {
+	for _, flag := range c.Set {
+		key, value, ok := strings.Cut(flag, "=")
+		if !ok {
+			return failure.Usagef("--set %s: want KEY=VALUE", flag)
+		}
+		if err := d.SetField(key, value); err != nil {
+			return err
+		}
+	}
+	return nil
+}

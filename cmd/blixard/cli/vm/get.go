@@ -1,0 +1,58 @@
+package vm
+
+import (
+	"fmt"
+
+	"github.com/blixard/blixard/cmd/blixard/cli/draft"
+	"github.com/blixard/blixard/cmd/blixard/cli/output"
+	"github.com/blixard/blixard/cmd/blixard/cli/session"
+	"github.com/blixard/blixard/cmd/blixard/cli/vmview"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+)
+
+// showVM prints one VM with its standard notes and those in more.
+func showVM(s *session.Session, vm *blixardv1.VM, more ...string) error {
+	return s.Print(vm, func() output.Table { return vmview.Details(vm, more...) })
+}
+
+type getCmd struct {
+	Name  string `arg:"" help:"Name of the VM." predictor:"vm"`
+	Spec  bool   `help:"Print the VM as a file for 'vm create -f' and 'vm update -f'."`
+	Stale bool   `help:"Read the local copy of the server, which may lag behind."`
+}
+
+func (c *getCmd) Run(s *session.Session) error {
+	r, err := s.API.VM.GetVM(s.Context(), &blixardv1.GetVMRequest{Name: c.Name, Stale: c.Stale})
+	if err != nil {
+		return err
+	}
+	if c.Spec {
+		return printSpecFile(s, r)
+	}
+	return showVM(s, r, warmNotes(r)...)
+}
+
+// printSpecFile prints a VM as a file for 'vm create -f' and 'vm update -f'.
+func printSpecFile(s *session.Session, vm *blixardv1.VM) error {
+	d, err := draft.Of(vm)
+	if err != nil {
+		return err
+	}
+	b, err := output.Marshal(output.FormatYAML, d.Spec)
+	if err == nil {
+		_, err = fmt.Fprintf(s.Out, "name: %s\n%s", d.Name, b)
+	}
+	return err
+}
+
+// warmNotes returns whether a running VM with warm starts has used its saved boot, as a note.
+func warmNotes(v *blixardv1.VM) []string {
+	st := v.GetStatus()
+	switch {
+	case !v.GetEffectiveSpec().GetWarm() || st.GetPhase() != blixardv1.VMPhase_VM_PHASE_RUNNING:
+		return nil
+	case st.GetWarm():
+		return []string{"Started warm: from its saved boot"}
+	}
+	return []string{"Started cold: with a normal boot"}
+}

@@ -1,0 +1,99 @@
+package vm
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"io"
+	"slices"
+	"time"
+
+	"connectrpc.com/connect"
+
+	"github.com/blixard/blixard/cmd/blixard/cli/output"
+	"github.com/blixard/blixard/cmd/blixard/cli/session"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+)
+
+type LogsCmd struct {
+	Name   string `arg:"" help:"Name of the VM." predictor:"vm"`
+	Follow bool   `short:"f" help:"Show new output until the VM ends."`
+	Tail   *uint  `short:"n" placeholder:"LINES" help:"Number of lines to show from the end (default: all)."`
+}
+
+func (c *LogsCmd) Run(s *session.Session) error {
+	var log bytes.Buffer // a host keeps only some MiB of a log
+	req, out := &blixardv1.StreamVMLogsRequest{Name: c.Name}, output.FilterEscapes(s.Out, output.ColorEscapes)
+	if err := copyLog(s.Context(), s, &log, req); err != nil {
+		return err
+	}
+	lines := slices.Collect(bytes.Lines(log.Bytes()))
+	if c.Tail != nil && *c.Tail < uint(len(lines)) {
+		lines = lines[len(lines)-int(*c.Tail):]
+	}
+	if _, err := out.Write(bytes.Join(lines, nil)); err != nil || !c.Follow {
+		return err
+	}
+	running, ended := context.WithCancel(s.CommandContext())
+	defer ended()
+	go func() {
+		for ; running.Err() == nil; time.Sleep(time.Second) { // WaitVM fails at once for a VM that always restarts
+			if _, err := s.WaitVM(running, &blixardv1.WaitVMRequest{Name: c.Name, Condition: session.VMStopped}); err == nil {
+				ended()
+			}
+		}
+	}()
+	err := s.FollowLogs(running, req, func(m *blixardv1.StreamVMLogsResponse) error { return writeLogPiece(out, req, m) })
+	if running.Err() == nil || s.CommandContext().Err() != nil {
+		return cmp.Or(s.CommandContext().Err(), err)
+	}
+	if err := copyLog(s.CommandContext(), s, out, req); connect.CodeOf(err) != connect.CodeNotFound { // the last output
+		return err
+	}
+	return nil
+}
+
+// copyLog writes the existing part of a log, and moves the position of the request to its end.
+func copyLog(ctx context.Context, s *session.Session, w io.Writer, req *blixardv1.StreamVMLogsRequest) error {
+	stream, err := s.API.VM.StreamVMLogs(ctx, req)
+	if err != nil {
+		return err
+	}
+	defer stream.Close()
+	for err == nil && stream.Receive() {
+		err = writeLogPiece(w, req, stream.Msg())
+	}
+	return cmp.Or(err, stream.Err())
+}
+
+func writeLogPiece(w io.Writer, req *blixardv1.StreamVMLogsRequest, m *blixardv1.StreamVMLogsResponse) error {
+	req.Position = cmp.Or(m.Position, req.Position)
+	_, err := w.Write(m.Data)
+	return err
+}
+
+type consoleLogCmd struct {
+	Name   string `arg:"" help:"Name of the VM." predictor:"vm"`
+	Follow bool   `short:"f" help:"Show new output as it arrives."`
+	Tail   uint64 `placeholder:"BYTES" help:"Number of bytes to show from the end."`
+	Build  bool   `help:"Show the log of the newest build."`
+}
+
+func (c *consoleLogCmd) Run(s *session.Session) error {
+	req := &blixardv1.StreamVMLogsRequest{Name: c.Name, Follow: c.Follow, TailBytes: c.Tail, Build: c.Build}
+	if c.Follow {
+		return followLogs(s.CommandContext(), s, req)
+	}
+	return copyLog(s.Context(), s, output.FilterEscapes(s.Out, output.ColorEscapes), req)
+}
+
+// followLogs prints a log until it ends, or ctx does.
+func followLogs(ctx context.Context, s *session.Session, req *blixardv1.StreamVMLogsRequest) error {
+	out := output.FilterEscapes(s.Out, output.ColorEscapes)
+	err := s.FollowLogs(ctx, req, func(m *blixardv1.StreamVMLogsResponse) error { return writeLogPiece(out, req, m) })
+	if ctx.Err() != nil {
+		return errors.Join(ctx.Err(), err)
+	}
+	return err
+}

@@ -1,0 +1,34 @@
+package vm
+
+import (
+	"time"
+
+	"google.golang.org/protobuf/types/known/durationpb"
+
+	"github.com/blixard/blixard/cmd/blixard/cli/session"
+	"github.com/blixard/blixard/cmd/blixard/failure"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+)
+
+type migrateCmd struct {
+	Names   []string      `arg:"" name:"name" help:"Names of VMs." predictor:"vm"`
+	To      string        `placeholder:"NODE" help:"Target host (default: the host with the most free resources)." predictor:"node"`
+	Offline bool          `help:"Stop the VM, and start it on the target host."`
+	Cancel  bool          `help:"Cancel a move. The VM stays on its host."`
+	Within  time.Duration `placeholder:"TIME" help:"Maximum duration of a live move (default 10m)."`
+}
+
+func (c *migrateCmd) Run(s *session.Session) error {
+	if c.Cancel {
+		if c.To != "" || c.Offline || c.Within != 0 {
+			return failure.Usagef("--cancel cannot be combined with --to, --offline or --within")
+		}
+		return s.ChangeVMs("cancel the move of", c.Names, nil, func(id, name string) (*blixardv1.VM, error) {
+			return s.API.VM.CancelVMMigration(s.Context(), &blixardv1.CancelVMMigrationRequest{RequestId: id, Name: name})
+		}, session.Until(blixardv1.VMCondition_VM_CONDITION_NOT_MIGRATING))
+	}
+	return s.ChangeVMs("move", c.Names, nil, func(id, name string) (*blixardv1.VM, error) {
+		return s.API.VM.MigrateVM(s.Context(), &blixardv1.MigrateVMRequest{
+			RequestId: id, Name: name, Node: c.To, Offline: c.Offline, Timeout: durationpb.New(c.Within)})
+	}, session.Until(blixardv1.VMCondition_VM_CONDITION_MIGRATED))
+}

@@ -1,0 +1,77 @@
+package vm
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/blixard/blixard/cmd/blixard/cli/output"
+	"github.com/blixard/blixard/cmd/blixard/cli/session"
+	"github.com/blixard/blixard/cmd/blixard/cli/vmview"
+	"github.com/blixard/blixard/cmd/blixard/daemon"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+)
+
+type PsCmd struct {
+	All   bool `short:"a" help:"Also list VMs that have ended."`
+	Quiet bool `short:"q" help:"Print only the names."`
+}
+
+func (c *PsCmd) Run(s *session.Session) error {
+	list, err := s.ListVMs(nil, false)
+	if err != nil {
+		return err
+	}
+	if !c.All {
+		list.Vms = slices.DeleteFunc(list.Vms, hasEnded)
+	}
+	if c.Quiet {
+		s.Format = output.FormatName
+	}
+	return s.Print(list, func() output.Table {
+		t := output.Table{Head: []string{"NAME", "IMAGE", "COMMAND", "STATUS", "PORTS", "NODE", "AGE"}}
+		for _, vm := range list.Vms {
+			spec := vm.GetEffectiveSpec()
+			command := strings.Join(slices.Concat(spec.GetBoot().GetProgram().GetArgv(), spec.GetProcess().GetArgv()), " ")
+			if s.Format != output.FormatWide {
+				command = daemon.Shorten(command, 24)
+			}
+			t.Names = append(t.Names, vm.GetName())
+			t.Rows = append(t.Rows, []string{vm.GetName(), vm.GetSpec().GetImage().GetReference(), output.OneLine(command),
+				programStatus(vm), publishedPorts(spec), vm.GetStatus().GetNode(), output.Age(vm.GetCreateTime(), time.Now())})
+		}
+		return t
+	})
+}
+
+// hasEnded reports whether a VM does not run, and does not start without a command.
+func hasEnded(vm *blixardv1.VM) bool {
+	policy := vm.GetEffectiveSpec().GetRestartPolicy()
+	switch vm.GetStatus().GetPhase() {
+	case blixardv1.VMPhase_VM_PHASE_STOPPED:
+		return vm.GetDesiredState() == blixardv1.DesiredState_DESIRED_STATE_STOPPED || policy != blixardv1.RestartPolicy_RESTART_POLICY_ALWAYS
+	case blixardv1.VMPhase_VM_PHASE_FAILED:
+		return policy == blixardv1.RestartPolicy_RESTART_POLICY_NEVER
+	}
+	return false
+}
+
+func programStatus(vm *blixardv1.VM) string {
+	if st := vm.GetStatus(); hasEnded(vm) && st.ExitCode != nil {
+		return fmt.Sprintf("Exited (%d)", st.GetExitCode())
+	}
+	return vmview.Phase(vm)
+}
+
+func publishedPorts(spec *blixardv1.VMSpec) string {
+	var ports []string
+	for _, i := range spec.GetInterfaces() {
+		for _, p := range i.GetPorts() {
+			protocol := output.KebabCase(cmp.Or(p.Protocol, blixardv1.Protocol_PROTOCOL_TCP).String(), "PROTOCOL_")
+			ports = append(ports, fmt.Sprintf("%s:%d->%d/%s", cmp.Or(p.Address, "0.0.0.0"), p.HostPort, p.GuestPort, protocol))
+		}
+	}
+	return strings.Join(ports, ", ")
+}

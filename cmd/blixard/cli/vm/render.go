@@ -1,0 +1,67 @@
+package vm
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"os"
+	"path/filepath"
+
+	"github.com/blixard/blixard/cmd/blixard/cli/draft"
+	"github.com/blixard/blixard/cmd/blixard/cli/output"
+	"github.com/blixard/blixard/cmd/blixard/cli/session"
+	"github.com/blixard/blixard/cmd/blixard/daemon"
+	"github.com/blixard/blixard/cmd/blixard/failure"
+	"github.com/blixard/blixard/nixflake"
+)
+
+// These commands write the input for Nix without contacting a cluster. The files that a spec refers
+// to are read locally, and written where the daemon would put them.
+
+type renderCmd struct {
+	File           string `short:"f" required:"" placeholder:"FILE" help:"YAML file with one or more VM specs, or - for standard input." predictor:"file"`
+	UID            string `name:"uid" help:"VM uid from which addresses are derived (default: the name)."`
+	ClusterID      string `name:"cluster-id" help:"Cluster id from which addresses are derived."`
+	Nixpkgs        string `placeholder:"FLAKE" help:"Flake reference of nixpkgs (default: its unstable branch)."`
+	FlakeParts     string `placeholder:"FLAKE" help:"Flake reference of flake-parts."`
+	Microvm        string `placeholder:"FLAKE" help:"Flake reference of microvm.nix."`
+	BlixardModules string `placeholder:"FLAKE" help:"Flake reference of Blixard's modules (default: written next to the flake)."`
+	Lock           string `placeholder:"FILE" help:"flake.lock file to include." predictor:"file"`
+	Nix            string `env:"BLIXARD_NIX" placeholder:"FILE" help:"Nix program that checks inline modules (default: nix in PATH)." predictor:"file"`
+}
+
+func (*renderCmd) WritesFolder() {}
+
+func (c *renderCmd) Run(ctx context.Context, g *session.Flags, t *output.Terminal) error {
+	dir, err := g.OutputDir()
+	if err != nil {
+		return err
+	}
+	drafts, err := draft.ReadSpecs(c.File, t.In)
+	if err != nil {
+		return err
+	}
+	pins := nixflake.Pins{Nixpkgs: c.Nixpkgs, FlakeParts: c.FlakeParts, Microvm: c.Microvm, Modules: c.BlixardModules}
+	if c.Lock != "" {
+		b, err := os.ReadFile(c.Lock)
+		if err != nil {
+			return failure.Usagef("--lock: %v", err)
+		}
+		pins.Lock = string(b)
+	}
+	parser := daemon.FindParser(c.Nix, slog.New(slog.DiscardHandler))
+	if c.Nix != "" && parser == nil {
+		return failure.Usagef("--nix %s: there is no nix-instantiate beside it", c.Nix)
+	}
+	for _, d := range drafts {
+		to := dir
+		if len(drafts) > 1 {
+			to = filepath.Join(dir, d.Name)
+		}
+		if err := d.RenderFlake(ctx, c.ClusterID, c.UID, pins, parser, to); err != nil {
+			return fmt.Errorf("VM %s: %w", d.Name, err)
+		}
+		fmt.Fprintf(t.Out, "%s: nix build '%s#packages.x86_64-linux.%s'\n", d.Name, "path:"+to, d.Name)
+	}
+	return nil
+}

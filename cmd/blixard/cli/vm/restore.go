@@ -1,0 +1,207 @@
+package vm
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"slices"
+
+	"connectrpc.com/connect"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/blixard/blixard/cmd/blixard/cli/backupfile"
+	"github.com/blixard/blixard/cmd/blixard/cli/draft"
+	"github.com/blixard/blixard/cmd/blixard/cli/session"
+	"github.com/blixard/blixard/cmd/blixard/failure"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+)
+
+type restoreCmd struct {
+	File string `arg:"" help:"File written by 'blixard vm backup'." predictor:"file"`
+	Name string `placeholder:"NAME" help:"Name of the restored VM (default: its old name)."`
+	Host string `placeholder:"NODE" help:"Host to restore to (default: any suitable host)." predictor:"node"`
+
+	Memory bool `negatable:"" default:"true" help:"Continue from the saved memory, if the backup includes it."`
+}
+
+func (c *restoreCmd) Run(s *session.Session) error {
+	f, err := os.Open(c.File)
+	if err != nil {
+		return &failure.Failure{Code: failure.ExitUsage, What: "cannot read the backup", Why: err.Error(), Next: "use a file written by 'blixard vm backup'"}
+	}
+	defer f.Close()
+	head, err := backupfile.VerifyVM(f)
+	if err == nil {
+		_, err = f.Seek(0, io.SeekStart)
+	}
+	if err != nil {
+		return &failure.Failure{Code: failure.ExitUsage, What: "cannot restore " + c.File, Why: err.Error(), Next: "use a complete file written by 'blixard vm backup'"}
+	}
+	s.ExtendTimeout(session.BuildTimeout)
+	return s.WithClusterSession(func(id uint64) error { return c.runRestore(s, id, head, f) })
+}
+
+func (c *restoreCmd) runRestore(s *session.Session, id uint64, head *blixardv1.VMBackup, f io.Reader) error {
+	name := cmp.Or(c.Name, head.GetName())
+	b, err := backupfile.NewReader(f)
+	if err != nil {
+		return err
+	}
+	for _, a := range head.GetImages() {
+		if err := restoreImage(s, a, b); err != nil {
+			return err
+		}
+	}
+	if head.GetMemory() != nil && c.Memory {
+		return c.restoreWithMemory(s, id, name, head, b)
+	}
+	spec, volumes := restoredSpec(name, head)
+	host := c.Host
+	for i, v := range volumes {
+		is, err := writeDisk(s, id, v, head.GetDisks()[i].GetDisk(), host, spec, b)
+		if err != nil {
+			return err
+		}
+		host = is.GetStatus().GetNode()
+	}
+	return s.ChangeVMs("restore", []string{name}, nil, func(request, name string) (*blixardv1.VM, error) {
+		return s.API.VM.CreateVM(s.Context(), &blixardv1.CreateVMRequest{
+			RequestId: request, Name: name, Labels: head.GetLabels(), Annotations: head.GetAnnotations(), Spec: spec})
+	}, session.Until(session.VMStarted))
+}
+
+// restoredSpec returns the spec of a restored VM, in which the saved disks are volumes, and the
+// names of these volumes.
+func restoredSpec(name string, h *blixardv1.VMBackup) (*blixardv1.VMSpec, []string) {
+	spec := proto.CloneOf(h.GetSpec())
+	readOnly, mountPoints := map[string]bool{}, map[string]string{}
+	for _, d := range spec.GetBoot().GetDisks() {
+		readOnly[d.GetName()] = d.GetReadOnly()
+	}
+	for _, m := range spec.GetVolumes() {
+		readOnly[m.GetDisk()], mountPoints[m.GetDisk()] = m.GetReadOnly(), m.GetMountPoint()
+	}
+	if i := spec.GetBoot(); i != nil {
+		i.Disks = slices.DeleteFunc(i.Disks, func(d *blixardv1.Disk) bool {
+			return slices.ContainsFunc(h.GetDisks(), func(b *blixardv1.VMBackupDisk) bool { return b.GetDisk() == d.GetName() })
+		})
+	}
+	spec.Volumes = nil
+	var names []string
+	for _, d := range h.GetDisks() {
+		v := name[:min(len(name), 42)] + "-" + d.GetDisk()
+		spec.Volumes = append(spec.Volumes, &blixardv1.VolumeMount{Volume: v, Disk: d.GetDisk(), ReadOnly: readOnly[d.GetDisk()], MountPoint: mountPoints[d.GetDisk()]})
+		names = append(names, v)
+	}
+	if len(names) > 0 {
+		spec.OnHostLoss = blixardv1.OnHostLoss_ON_HOST_LOSS_WAIT
+	}
+	return spec, names
+}
+
+// restoreImage uploads the next image of a backup.
+func restoreImage(s *session.Session, a *blixardv1.ImageRef, b *backupfile.Reader) error {
+	f, err := draft.ScratchFile()
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	for n := uint64(0); n < a.GetSizeBytes(); {
+		p, err := b.NextPart()
+		if err != nil {
+			return err
+		}
+		if _, err := f.Write(p.GetImage()); err != nil || len(p.GetImage()) == 0 {
+			return errors.Join(err, backupfile.ErrIncomplete)
+		}
+		n += uint64(len(p.GetImage()))
+	}
+	_, err = s.Upload(s.Context(), &blixardv1.UploadImageHeader{Digest: a.GetDigest(), SizeBytes: a.GetSizeBytes()}, f)
+	return err
+}
+
+// writeDisk creates a volume from the next disk of a backup.
+func writeDisk(s *session.Session, session uint64, name, disk, host string, beside *blixardv1.VMSpec, b *backupfile.Reader) (*blixardv1.Volume, error) {
+	opts := &blixardv1.WriteVolumeOptions{Name: name, Node: host, VmSpec: beside, Session: session}
+	stream, err := s.API.Disk.WriteVolume(s.Context())
+	if err != nil {
+		return nil, err
+	}
+	for ended := false; !ended; {
+		data, err := b.NextDiskPart(disk)
+		if err != nil {
+			return nil, err
+		}
+		ended = data.GetEnd() != nil
+		if stream.Send(&blixardv1.WriteVolumeRequest{Options: opts, Data: data}) != nil {
+			break // CloseAndReceive returns the cause
+		}
+		opts = nil
+	}
+	r, err := stream.CloseAndReceive()
+	if err != nil {
+		return nil, err
+	}
+	return r, nil
+}
+
+// restoreWithMemory creates a VM that resumes from the memory in a backup. The temporary snapshot is
+// deleted once the VM runs.
+func (c *restoreCmd) restoreWithMemory(s *session.Session, sessionID uint64, name string, h *blixardv1.VMBackup, b *backupfile.Reader) error {
+	snapshot := tempSnapshotName("restore", name)
+	if err := writeSnapshot(s, sessionID, snapshot, name, c.Host, h, b); err != nil {
+		return c.adviseNoMemory(err)
+	}
+	err := s.ChangeVMs("restore", []string{name}, nil, func(request, name string) (*blixardv1.VM, error) {
+		r, err := s.API.Snapshot.CloneSnapshot(s.Context(), &blixardv1.CloneSnapshotRequest{
+			RequestId: request, Name: snapshot, Vm: name, Memory: true, Labels: h.GetLabels(), Annotations: h.GetAnnotations()})
+		return r, c.adviseNoMemory(err)
+	}, session.Until(session.VMStarted))
+	var f *failure.Failure
+	if errors.As(err, &f) && f.Code == failure.ExitError {
+		f.Next = fmt.Sprintf("Blixard tries again; 'blixard vm delete %s' and 'blixard vm restore --no-memory %s' boot it from its disks", name, c.File)
+	}
+	return err
+}
+
+// adviseNoMemory adds the advice to use --no-memory to a FailedPrecondition error.
+func (c *restoreCmd) adviseNoMemory(err error) error {
+	if connect.CodeOf(err) != connect.CodeFailedPrecondition {
+		return err
+	}
+	f := *failure.AsFailure(err)
+	f.Next = "'blixard vm restore --no-memory " + c.File + "' boots the VM from its disks, on any suitable host"
+	return &f
+}
+
+func writeSnapshot(s *session.Session, session uint64, name, vm, host string, h *blixardv1.VMBackup, b *backupfile.Reader) error {
+	m := h.GetMemory()
+	opts := &blixardv1.WriteSnapshotOptions{
+		Name: name, Node: host, Session: session, Vm: vm, VmSpec: h.GetSpec(),
+		Hypervisor: m.GetHypervisor(), HypervisorVersion: m.GetHypervisorVersion(), Machine: m.GetMachine(),
+	}
+	stream, err := s.API.Snapshot.WriteSnapshot(s.Context())
+	if err != nil {
+		return err
+	}
+	for {
+		p, err := b.NextPart()
+		if errors.Is(err, io.EOF) {
+			break
+		}
+		if err == nil && p.GetFile() == nil {
+			err = backupfile.ErrIncomplete
+		}
+		if err != nil {
+			return err
+		}
+		if stream.Send(&blixardv1.WriteSnapshotRequest{Options: opts, Data: p.GetFile()}) != nil {
+			break // CloseAndReceive returns the cause
+		}
+		opts = nil
+	}
+	_, err = stream.CloseAndReceive()
+	return err
+}

@@ -1,0 +1,195 @@
+package vm
+
+import (
+	"fmt"
+	"maps"
+	"reflect"
+	"slices"
+	"strings"
+
+	"github.com/blixard/blixard/cmd/blixard/cli/draft"
+	"github.com/blixard/blixard/cmd/blixard/cli/output"
+	"github.com/blixard/blixard/cmd/blixard/cli/session"
+	"github.com/blixard/blixard/cmd/blixard/cli/vmview"
+	"github.com/blixard/blixard/cmd/blixard/failure"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+)
+
+// These commands change the spec of an existing VM. Each version of the spec is a generation. Nix
+// builds a new generation while the VM continues to run the old one.
+
+type updateCmd struct {
+	Name string   `arg:"" optional:"" help:"Name of the VM (default: the name in the file)." predictor:"vm"`
+	Argv []string `arg:"" optional:"" help:"With --process: the program and its arguments, after --."`
+
+	File         []string `short:"f" sep:"none" placeholder:"FILE" help:"YAML file with complete new specs, or - for standard input. Repeatable." predictor:"file"`
+	ValidateOnly bool     `help:"Validate the request without changing anything."`
+	Restart      bool     `help:"Restart the VM when the new spec is built."`
+
+	SpecFlags
+	RestartPolicy string   `placeholder:"POLICY" help:"Restart policy: always, on-failure or never."`
+	Detach        []string `sep:"none" placeholder:"VOLUME" help:"Volume to detach. Repeatable." predictor:"volume"`
+}
+
+func (c *updateCmd) Run(s *session.Session) error {
+	drafts, err := c.readDrafts(s.Terminal)
+	if err != nil {
+		return err
+	}
+	if drafts != nil {
+		return updateAll(s, drafts, c)
+	}
+	vm, err := s.GetVM(c.Name)
+	if err != nil {
+		return err
+	}
+	d, err := c.draftFromFlags(vm)
+	if err != nil {
+		return err
+	}
+	return updateAll(s, []*draft.VM{d}, c)
+}
+
+// readDrafts returns the specs in the files of -f, or nil if flags describe the change.
+func (c *updateCmd) readDrafts(t *output.Terminal) ([]*draft.VM, error) {
+	how := updateCmd{Name: c.Name, File: c.File, ValidateOnly: c.ValidateOnly, Restart: c.Restart}
+	same := reflect.DeepEqual(how, *c)
+	switch {
+	case len(c.File) == 0 && c.Name == "":
+		return nil, failure.Usagef("the name of the VM is missing: name the VM and what to change, or use -f FILE")
+	case len(c.File) == 0 && same:
+		return nil, &failure.Failure{Code: failure.ExitUsage, What: "nothing to change",
+			Next: fmt.Sprintf("use -f FILE with the whole new spec, or flags such as --memory or --flake; 'blixard vm get %s --spec' prints the spec", c.Name)}
+	case len(c.File) == 0:
+		return nil, nil
+	case !same:
+		return nil, failure.Usagef("-f replaces the whole spec, and can't be combined with flags of the spec")
+	}
+	drafts, err := readAllSpecs(c.File, t)
+	if err == nil && c.Name != "" && (len(drafts) != 1 || drafts[0].Name != c.Name) {
+		return nil, failure.Usagef("%s describes %s, not %s alone: leave out the name, or correct it", strings.Join(c.File, " and "), draftNames(drafts), c.Name)
+	}
+	return drafts, err
+}
+
+func draftNames(drafts []*draft.VM) string {
+	var s []string
+	for _, d := range drafts {
+		s = append(s, d.Name)
+	}
+	return strings.Join(s, ", ")
+}
+
+// draftFromFlags returns the current spec of a VM with the flags applied.
+func (c *updateCmd) draftFromFlags(vm *blixardv1.VM) (*draft.VM, error) {
+	d, err := draft.Of(vm)
+	if err != nil {
+		return nil, err
+	}
+	if err := c.SpecFlags.applyFlags(d, "--restart-policy", c.RestartPolicy); err != nil {
+		return nil, err
+	}
+	if err := c.detachVolumes(d.Spec); err != nil {
+		return nil, err
+	}
+	if len(c.Disk)+len(c.Volume)+len(c.Share) > 0 && c.OnHostLoss == "" {
+		// Reset the policy to its default: the old one could lose the data of the new disk or share.
+		d.Spec.OnHostLoss = logv1.OnHostLoss_ON_HOST_LOSS_UNSPECIFIED
+	}
+	err = c.SpecFlags.applySource(d, c.Argv)
+	if err != nil && len(c.Argv) > 0 && c.Restart && !c.Process {
+		return nil, failure.Usagef("unexpected argument %s; --restart restarts now, and --restart-policy sets the policy", c.Argv[0])
+	}
+	if err != nil {
+		return nil, err
+	}
+	return d, c.setFields(d)
+}
+
+func updateAll(s *session.Session, drafts []*draft.VM, c *updateCmd) error {
+	byName, names, err := draftsByName(drafts)
+	if err != nil {
+		return err
+	}
+	prepare := func(name string) error { return draft.Prepare(s, byName[name]) }
+	update := func(id, name string) (*blixardv1.VM, error) {
+		return update(s, id, byName[name], c.ValidateOnly, c.Restart)
+	}
+	if c.ValidateOnly {
+		return validateVMs(s, "changed", names, prepare, update)
+	}
+	return s.ChangeVMs("update", names, prepare, update, upToDate)
+}
+
+// update replaces the spec and the labels of a VM with those of a draft.
+func update(s *session.Session, requestID string, d *draft.VM, validateOnly, restart bool) (*blixardv1.VM, error) {
+	spec, err := d.PublicSpec()
+	if err == nil && d.Existing == nil {
+		d.Existing, err = s.GetVM(d.Name)
+	}
+	if err != nil {
+		return nil, err
+	}
+	r, err := s.API.VM.UpdateVM(s.Context(), &blixardv1.UpdateVMRequest{
+		RequestId: requestID, Name: d.Name, Uid: d.Existing.GetUid(), Revision: d.Existing.GetRevision(),
+		Spec: spec, Labels: d.Spec.Labels, UpdateMask: []string{"spec", "labels"}, ValidateOnly: validateOnly, Restart: restart})
+	removed := maps.Clone(d.Existing.GetLabels())
+	for key := range d.Spec.Labels {
+		delete(removed, key)
+	}
+	if err == nil && len(removed) > 0 {
+		fmt.Fprintf(s.Err, "The update removes these labels of %s: %s\n", d.Name, output.Labels(removed))
+	}
+	return r, err
+}
+
+// upToDate returns the conditions to wait for after a change of a spec. The host must have built the
+// spec. A VM that restarts for the change, or does not run yet, must also have started.
+func upToDate(vm *blixardv1.VM) []blixardv1.VMCondition {
+	phase := vm.GetStatus().GetPhase()
+	retries := vm.GetEffectiveSpec().GetRestartPolicy() != blixardv1.RestartPolicy_RESTART_POLICY_NEVER || vm.GetStatus().GetReason() == "BuildFailed"
+	switch {
+	case !vmview.ShouldRun(vm):
+		return nil
+	case vm.GetStatus().GetRestartPending():
+		return []blixardv1.VMCondition{session.VMStarted}
+	case phase == blixardv1.VMPhase_VM_PHASE_PENDING, phase == blixardv1.VMPhase_VM_PHASE_BUILDING, phase == blixardv1.VMPhase_VM_PHASE_FAILED && retries:
+		return []blixardv1.VMCondition{session.VMBuilt, session.VMStarted}
+	}
+	return []blixardv1.VMCondition{session.VMBuilt}
+}
+
+type buildCmd struct {
+	Names    []string `arg:"" name:"name" help:"Names of VMs." predictor:"vm"`
+	Refresh  bool     `help:"Rebuild with the newest version of all flake inputs."`
+	Prebuild *uint32  `placeholder:"N" help:"Number of additional hosts that keep the build ready."`
+	Restart  bool     `help:"Restart the VMs with the new build."`
+}
+
+func (c *buildCmd) Run(s *session.Session) error {
+	if c.Restart && !c.Refresh {
+		return failure.Usagef("--restart needs --refresh; 'blixard vm restart' restarts a VM with its newest build")
+	}
+	return s.ChangeVMs("build", c.Names, nil, func(id, name string) (*blixardv1.VM, error) {
+		return s.API.VM.BuildVM(s.Context(), &blixardv1.BuildVMRequest{
+			RequestId: id, Name: name, Refresh: c.Refresh, Prebuild: c.Prebuild, Restart: c.Restart})
+	}, func(vm *blixardv1.VM) []blixardv1.VMCondition {
+		if c.Prebuild != nil {
+			return append(upToDate(vm), blixardv1.VMCondition_VM_CONDITION_PREBUILT)
+		}
+		return upToDate(vm)
+	})
+}
+
+// detachVolumes removes the volumes of --detach from a spec.
+func (c *updateCmd) detachVolumes(s *logv1.VMSpec) error {
+	for _, name := range c.Detach {
+		i := slices.IndexFunc(s.Volumes, func(o *logv1.VolumeMount) bool { return o.Volume == name })
+		if i < 0 {
+			return failure.Usagef("--detach %s: the VM has no such volume", name)
+		}
+		s.Volumes = slices.Delete(s.Volumes, i, i+1)
+	}
+	return nil
+}

@@ -1,0 +1,33 @@
+package vm
+
+type Cmd struct {
+	Create   createCmd     `cmd:"" help:"Create and start a VM."`
+	Get      getCmd        `cmd:"" help:"Show a VM."`
+	List     listCmd       `cmd:"" aliases:"ls" help:"List VMs."`
+	Start    StartCmd      `cmd:"" help:"Start stopped VMs."`
+	Stop     StopCmd       `cmd:"" help:"Shut down VMs. A VM that does not shut down is killed after its grace period."`
+	Restart  restartCmd    `cmd:"" help:"Restart VMs on their hosts, with their newest spec."`
+	Pause    pauseCmd      `cmd:"" help:"Pause VMs."`
+	Resume   resumeCmd     `cmd:"" help:"Resume paused VMs."`
+	Resize   resizeCmd     `cmd:"" help:"Change a VM's memory or CPUs."`
+	Migrate  migrateCmd    `cmd:"" aliases:"move" help:"Move VMs to another host."`
+	Update   updateCmd     `cmd:"" help:"Change a VM's spec. The change takes effect at the next start."`
+	Rollback rollbackCmd   `cmd:"" help:"Return a VM to an earlier spec."`
+	Build    buildCmd      `cmd:"" help:"Wait for the Nix build of VMs, or rebuild them."`
+	History  historyCmd    `cmd:"" help:"Show earlier specs of a VM."`
+	Diff     diffCmd       `cmd:"" help:"Compare the specs and packages of two generations of a VM."`
+	Key      keyCmd        `cmd:"" help:"Show the public SSH host key and the age recipient of a NixOS VM."`
+	Clone    cloneCmd      `cmd:"" help:"Create a VM from a snapshot."`
+	Delete   deleteCmd     `cmd:"" aliases:"rm" help:"Delete VMs and their disks. Volumes are kept unless --volumes is set."`
+	Backup   backupCmd     `cmd:"" help:"Back up a VM to a file."`
+	Restore  restoreCmd    `cmd:"" help:"Restore a VM from a backup file."`
+	Logs     consoleLogCmd `cmd:"" help:"Show the console output of a VM, or its build log."`
+	Console  consoleCmd    `cmd:"" help:"Open the console of a VM. Ctrl-] closes it."`
+	Top      topCmd        `cmd:"" help:"Show live resource usage of VMs."`
+	Run      RunCmd        `cmd:"" help:"Run a container image in a new VM."`
+	Exec     ExecCmd       `cmd:"" help:"Run a command in a VM."`
+	Attach   AttachCmd     `cmd:"" help:"Connect to the main program of a VM. Ctrl-P Ctrl-Q disconnects."`
+	Copy     CopyCmd       `cmd:"" aliases:"cp" help:"Copy files to or from a VM."`
+	Explain  explainCmd    `cmd:"" help:"Explain why a VM is on its host, or why it has none."`
+	Render   renderCmd     `cmd:"" help:"Write a VM's Nix flake to a directory (-o DIR). Works offline."`
+}

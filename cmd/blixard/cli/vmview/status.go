@@ -1,0 +1,77 @@
+package vmview
+
+import (
+	"fmt"
+
+	"github.com/blixard/blixard/cmd/blixard/cli/output"
+	"github.com/blixard/blixard/core/cluster"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+)
+
+// ShouldRun reports whether a VM was neither stopped nor deleted.
+func ShouldRun(v *blixardv1.VM) bool {
+	return v.GetDesiredState() == blixardv1.DesiredState_DESIRED_STATE_RUNNING || ShouldPause(v)
+}
+
+func ShouldPause(v *blixardv1.VM) bool {
+	return v.GetDesiredState() == blixardv1.DesiredState_DESIRED_STATE_PAUSED
+}
+
+func Phase(v *blixardv1.VM) string {
+	return output.CamelCase(v.GetStatus().GetPhase().String(), "VM_PHASE_")
+}
+
+// healthText returns the HEALTH column: the result of the probes, or CrashLoop.
+func healthText(v *blixardv1.VM) string {
+	if isCrashLooping(v) {
+		return "CrashLoop"
+	}
+	return output.CamelCase(v.GetStatus().GetHealth().String(), "HEALTH_STATE_")
+}
+
+// isCrashLooping reports whether a VM that should run fails repeatedly.
+func isCrashLooping(v *blixardv1.VM) bool {
+	return ShouldRun(v) && v.GetStatus().GetFailureCount() >= cluster.CrashLoops
+}
+
+func hypervisorText(v *blixardv1.VM) string {
+	h := v.GetStatus().GetHypervisor()
+	if h == 0 {
+		h = v.GetEffectiveSpec().GetHypervisor()
+	}
+	if h == blixardv1.Hypervisor_HYPERVISOR_PROCESS || v.GetEffectiveSpec().GetProcess() != nil {
+		return "process (no isolation)"
+	}
+	if h == 0 {
+		return ""
+	}
+	return output.KebabCase(h.String(), "HYPERVISOR_")
+}
+
+func UsesNix(v *blixardv1.VM) bool {
+	return v.GetEffectiveSpec().GetNixos() != nil || v.GetEffectiveSpec().GetFlake() != nil
+}
+
+// isBuilt reports whether the host has everything that the newest spec needs.
+func isBuilt(v *blixardv1.VM) bool { return v.GetStatus().GetReadyGeneration() >= v.GetGeneration() }
+
+// NeedsBuild reports whether the host still has to build or fetch the Nix output of the newest spec.
+func NeedsBuild(v *blixardv1.VM) bool {
+	return UsesNix(v) && ShouldRun(v) && v.GetStatus().GetNode() != "" && !isBuilt(v)
+}
+
+// Progress returns the state of a VM for a progress line.
+func Progress(v *blixardv1.VM) string {
+	s := Phase(v)
+	if node := v.GetStatus().GetNode(); node != "" {
+		s += " on " + node
+	}
+	st := v.GetStatus()
+	if NeedsBuild(v) && st.GetPhase() != blixardv1.VMPhase_VM_PHASE_BUILDING && st.GetPhase() != blixardv1.VMPhase_VM_PHASE_FAILED {
+		s += fmt.Sprintf(", building spec generation %d", v.GetGeneration())
+	}
+	if m := st.GetMessage(); m != "" {
+		s += ": " + output.OneLine(output.FirstLine(m))
+	}
+	return s
+}

@@ -1,0 +1,16 @@
+package vmview
+
+import (
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+)
+
+// RatePerSecond returns the increase of a counter per second, or 0 if a restart between the samples
+// has reset the counter.
+func RatePerSecond(old, now *blixardv1.VMStats, of func(*blixardv1.VMStats) uint64) float64 {
+	if old == nil || of(now) < of(old) || now.GetClock().AsDuration() <= old.GetClock().AsDuration() {
+		return 0
+	}
+	return float64(of(now)-of(old)) / (float64(now.GetClock().AsDuration()-old.GetClock().AsDuration()) / 1e9)
+}
+
+func CPUNanoseconds(v *blixardv1.VMStats) uint64 { return uint64(v.GetCpuTime().AsDuration()) }

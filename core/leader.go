@@ -193,7 +193,7 @@ func (l *leader) maybeSettle() {
 	first := l.settleCheckedAt == 0
 	l.settleCheckedAt = l.now.Boot
 	accounted := meta.OldOff && l.allHostsAccounted()
-	if first || accounted || waited >= l.state.SettledAfter() { // last, because it scans all hosts
+	if first || accounted || waited >= l.state.SettledAfter() {
 		l.propose(&logv1.Command{Op: &logv1.Command_Settle{Settle: &logv1.SettleOp{Term: l.term, WaitedNs: waited, Accounted: accounted}}})
 	}
 }

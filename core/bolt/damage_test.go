@@ -104,7 +104,7 @@ func TestRefused(t *testing.T) {
 	whole, image := database(t, 3, 20)
 	used := highWater(t, whole)
 	newer := reseal(t, whole, func(b *bbolt.Bucket) {
-		v, _ := sealValue(ownTable, versionKey, binary.BigEndian.AppendUint32(nil, version+6))
+		v, _ := sealValue(ownTable, versionKey, binary.BigEndian.AppendUint32(nil, 7))
 		b.Put(versionKey, v)
 	})
 	foreign := func() []byte {

@@ -69,7 +69,8 @@ func copyMeta(m *logv1.Meta) *logv1.Meta {
 		ClusterId: m.ClusterId, Generation: m.Generation, Settings: m.Settings, LoggedTime: m.LoggedTime,
 		Applied: m.Applied, AppliedTerm: m.AppliedTerm, PlaceMore: m.PlaceMore, PlaceAfter: m.PlaceAfter,
 		PlaceAgain: m.PlaceAgain, Voters: m.Voters, Learners: m.Learners, Pins: m.Pins,
-		RemovedFloor: m.RemovedFloor, EventFloor: m.EventFloor, DrainMore: m.DrainMore, Restored: m.Restored, Unsettled: m.Unsettled, OldOff: m.OldOff, SettlesAbout: m.SettlesAbout, Known: m.Known,
+		RemovedFloor: m.RemovedFloor, EventFloor: m.EventFloor, DrainMore: m.DrainMore, Restored: m.Restored, Unsettled: m.Unsettled, OldOff: m.OldOff, SettlesAbout: m.SettlesAbout,
+		OldLeaseMs: m.OldLeaseMs, OldWindowNs: m.OldWindowNs, Known: m.Known,
 	}
 }
 

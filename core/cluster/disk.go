@@ -257,6 +257,7 @@ func (s *State) observeDisks(e *entry, n *logv1.Node, vm *logv1.VM, o *logv1.Obs
 				s.addEvent(e, "DiskFound", vm.Name, n.Name, text.DiskFound.With(d.Name))
 			}
 			d.Made, d.Missing, d.NodeId, d.Node, d.WrittenBy = true, "", n.Id, n.Name, vm.Placement.Incarnation
+			d.Started = d.Started || isFirstRun(d, o)
 		default:
 			d.Made, d.Missing = true, text.HostLacksIt.With(n.Name)
 			s.addEvent(e, "DiskMissing", vm.Name, n.Name, text.DiskMissing.With(d.Name, d.Missing))
@@ -278,9 +279,16 @@ func (s *State) renewRemoval(e *entry, vm *logv1.VM, own *logv1.Node) {
 // changesDiskRecord reports whether an observation changes the record of a disk.
 func changesDiskRecord(vm *logv1.VM, d *logv1.VMDisk, o *logv1.Observation) bool {
 	if slices.Contains(o.Disks, d.Uid) {
-		return !d.Made || d.Missing != "" && !vm.Searching || !sameIncarnation(d.WrittenBy, vm.Placement.Incarnation)
+		return !d.Made || isFirstRun(d, o) || d.Missing != "" && !vm.Searching || !sameIncarnation(d.WrittenBy, vm.Placement.Incarnation)
 	}
 	return slices.Contains(o.MissingDisks, d.Uid) && d.Missing == ""
+}
+
+// isFirstRun reports whether an observation is the first to show that a guest has run with a disk
+// that replaces another. The files of a VM also exist after a start that has failed.
+func isFirstRun(d *logv1.VMDisk, o *logv1.Observation) bool {
+	ran := o.Phase == logv1.Phase_PHASE_RUNNING || o.Phase == logv1.Phase_PHASE_PAUSED || o.Finished && !o.NeverRun
+	return d.Replaces != "" && !d.Started && ran
 }
 
 // missingDisks returns the disks that a VM needs for its next start and that are missing.
@@ -437,10 +445,11 @@ func (s *State) disposalOf(node uint64, f *logv1.FoundVM) *logv1.Disposal {
 		}
 		disk := vm.Disks[i]
 		here := disk.NodeId == node && disk.Uid == uid
-		needed := here || !disk.Made
+		superseded := disk.Uid == uid && disk.Made || disk.Uid != uid && disk.Started
+		needed := here || !superseded
 		switch {
 		case disk.Missing != "", // may be the last copy
-			disk.NodeId == node && disk.Uid != uid && !disk.Made,        // the VM has returned: its new disk needs the place
+			disk.NodeId == node && disk.Uid != uid && !superseded,       // the VM has returned: its new disk needs the place
 			here && disk.Made && isNewer(disk.WrittenBy, f.Incarnation): // the host's files were replaced by older ones
 		case needed:
 			return nil

@@ -694,7 +694,9 @@ func TestDisposalDeletesOnlySupersededCopies(t *testing.T) {
 	vm := base.VM("web")
 	uid, now := vm.Disks[0].Uid, vm.Placement.Incarnation
 	keep, all, disk := &logv1.Disposal{}, &logv1.Disposal{All: true}, &logv1.Disposal{Disks: []string{uid}}
-	replaced, unmade := fields{"Disks.0.Uid": "new", "Disks.0.Replaces": uid}, fields{"Disks.0.Uid": "new", "Disks.0.Replaces": uid, "Disks.0.Made": false}
+	replaced := fields{"Disks.0.Uid": "new", "Disks.0.Replaces": uid, "Disks.0.Started": true}
+	unstarted := fields{"Disks.0.Uid": "new", "Disks.0.Replaces": uid}
+	unmade := fields{"Disks.0.Uid": "new", "Disks.0.Replaces": uid, "Disks.0.Made": false}
 	newer := fields{"Incarnation.Index": now.Index + 1}
 	for i, c := range []struct {
 		host      string
@@ -714,12 +716,14 @@ func TestDisposalDeletesOnlySupersededCopies(t *testing.T) {
 		{"bee", fields{"Disks.0.Missing": "lost"}, nil, keep},
 		{"bee", fields{"Disks.0.Made": false}, nil, nil},
 		{"bee", replaced, newer, disk},
+		{"bee", unstarted, nil, nil},
 		{"bee", unmade, nil, nil},
 		{"ant", nil, nil, keep},
 		{"ant", nil, newer, nil},
 		{"ant", nil, fields{"Incarnation": now, "Arriving": true}, nil},
 		{"ant", fields{"Disks.0.Made": false}, nil, nil},
 		{"ant", replaced, nil, disk},
+		{"ant", unstarted, nil, keep},
 		{"ant", unmade, nil, keep},
 	} {
 		s := base.fork()

@@ -40,6 +40,7 @@ func (s *State) restoreCluster(e *entry, op *logv1.RestoreOp) *logv1.Response {
 	s.meta.Generation = s.nextGeneration(e)
 	s.meta.Restored, s.meta.Unsettled = e.index, !op.HostsOff
 	s.meta.OldOff, s.meta.SettlesAbout = false, 0
+	s.recordOldLeases()
 	s.meta.Voters, s.meta.Learners = nil, nil
 	// Watchers may have seen changes that are now lost, so they must start over.
 	s.meta.RemovedFloor, s.meta.EventFloor = e.index, e.index

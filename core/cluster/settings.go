@@ -10,7 +10,7 @@ import (
 // DefaultSettings returns the default settings of a new cluster.
 func DefaultSettings() *logv1.Settings {
 	return &logv1.Settings{
-		RenewMs: 3_000, LeaseMs: 15_000, LongLeaseMs: 3_600_000, KillMs: 5_000, DriftPpm: 100_000,
+		RenewMs: 3_000, LeaseMs: 15_000, LongLeaseMs: 3_600_000, MaxVmLeaseMs: 3_600_000, KillMs: 5_000, DriftPpm: 100_000,
 		VcpuOvercommitMilli: 4_000, LayerOvercommitMilli: 10_000, DedupeWindowMs: 600_000, Level: Level,
 	}
 }
@@ -62,6 +62,7 @@ func settingsOf(s *logv1.Settings) []setting {
 		{"renew", func(s *logv1.Settings) *uint32 { return &s.RenewMs }, nil, 100, 60_000, msText},
 		{"lease", func(s *logv1.Settings) *uint32 { return &s.LeaseMs }, nil, 1_000, 3_600_000, msText},
 		{"long lease", func(s *logv1.Settings) *uint32 { return &s.LongLeaseMs }, nil, 10_000, 86_400_000, msText},
+		{"max VM lease", func(s *logv1.Settings) *uint32 { return &s.MaxVmLeaseMs }, nil, 1_000, 3_600_000, msText},
 		{"kill time", func(s *logv1.Settings) *uint32 { return &s.KillMs }, nil, 5_000, 60_000, msText},
 		{"clock drift", func(s *logv1.Settings) *uint32 { return &s.DriftPpm }, nil, 1_000, 500_000, times(1e4, "%")},
 		{"overcommit", func(s *logv1.Settings) *uint32 { return &s.VcpuOvercommitMilli }, nil, 1_000, 100_000, times(1e3, "")},

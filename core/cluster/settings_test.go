@@ -39,6 +39,7 @@ func TestSettingsHaveDefaultsAndRanges(t *testing.T) {
 		"RenewMs":              {100, 3000, 60_000, "100ms to 1m"},
 		"LeaseMs":              {1000, 15_000, 3_600_000, "1s to 1h"},
 		"LongLeaseMs":          {10_000, 3_600_000, 86_400_000, "10s to 24h"},
+		"MaxVmLeaseMs":         {1000, 3_600_000, 3_600_000, "1s to 1h"},
 		"KillMs":               {5000, 5000, 60_000, "5s to 1m"},
 		"DriftPpm":             {1000, 100_000, 500_000, "0.1% to 50%"},
 		"VcpuOvercommitMilli":  {1000, 4000, 100_000, "1 to 100"},

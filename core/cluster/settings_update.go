@@ -55,15 +55,20 @@ func MergeSettings(old, given *logv1.Settings) (*logv1.Settings, error) {
 
 // checkSettings refuses settings that conflict with the leases or vCPU reservations of existing VMs.
 func (s *State) checkSettings(next *logv1.Settings) *logv1.Response {
-	var short, full []string
+	var short, long, full []string
 	s.VMs("", func(vm *logv1.VM) bool {
 		if l := vm.Spec.GetLeaseMs(); l != 0 && l < 3*next.RenewMs {
 			short = append(short, vm.Name)
+		} else if l > next.MaxVmLeaseMs {
+			long = append(long, vm.Name)
 		}
 		return true
 	})
 	if len(short) > 0 {
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.LeasesTooShort, abbreviateNames(short), msText(next.RenewMs))
+	}
+	if len(long) > 0 {
+		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.LeasesTooLong, abbreviateNames(long), msText(next.MaxVmLeaseMs))
 	}
 	s.Nodes(func(n *logv1.Node) bool {
 		h := loadOf(n, uint64(next.VcpuOvercommitMilli))

@@ -14,7 +14,7 @@ import (
 // After a restore, a VM of the earlier generation may run on any machine, even one that is not in
 // the backup. The cluster is unsettled until that is ruled out in one of two ways:
 //
-//	wait      a leader has been in office for the longest window of any host in the backup
+//	wait      a leader has been in office for the window of the longest lease that the backup allows
 //	account   an operator has confirmed that the machines which do not respond are off, and
 //	          each host that responds has reported that it runs only VMs placed on it
 //
@@ -63,17 +63,28 @@ func (s *State) UnsettledUntil() string {
 	return text.OrAfterConfirmOff.With(why)
 }
 
-// SettledAfter returns how long the leader of a restored cluster must wait until all old leases have
-// expired, in nanoseconds.
-func (s *State) SettledAfter() int64 {
-	longest := s.LeastWindow(true)
-	s.Nodes(func(n *logv1.Node) bool {
-		if n.Host != nil {
-			longest = max(longest, s.WindowOf(n, true))
-		}
+// recordOldLeases records the longest lease that an earlier generation can have granted, at a restore.
+// The specs and placements of the backup are not a bound: any VM may have been created, updated or
+// moved since. A placement counts if its host has not acknowledged a lowered setting yet.
+func (s *State) recordOldLeases() {
+	m := s.meta
+	if !m.Unsettled {
+		m.OldLeaseMs, m.OldWindowNs = 0, 0
+		return
+	}
+	m.OldLeaseMs = max(m.OldLeaseMs, s.baseLeaseMs(true))
+	m.OldLeaseMs = max(m.OldLeaseMs, m.Settings.GetMaxVmLeaseMs())
+	s.VMs("", func(vm *logv1.VM) bool {
+		m.OldLeaseMs = max(m.OldLeaseMs, vm.Placement.GetLeaseMs(), vm.Migration.GetOther().GetLeaseMs())
 		return true
 	})
-	return longest
+	m.OldWindowNs = s.SettledAfter()
+}
+
+// SettledAfter returns how long the leader of an unsettled cluster must wait until all old leases have
+// expired, in nanoseconds. A change after the restore can lengthen this time, but never shorten it.
+func (s *State) SettledAfter() int64 {
+	return max(s.meta.OldWindowNs, Window(s.meta.Settings, s.meta.OldLeaseMs))
 }
 
 // OldHosts returns the hosts of the earlier generation: those that do not respond, and those that do.
@@ -136,6 +147,7 @@ func (s *State) settleCluster(e *entry, op *logv1.SettleOp) *logv1.Response {
 		s.loosenOldLeases(e)
 	}
 	s.meta.Unsettled, s.meta.OldOff, s.meta.SettlesAbout = false, false, 0
+	s.meta.OldLeaseMs, s.meta.OldWindowNs = 0, 0
 	s.endSearch(e)
 	s.addEvent(e, "ClusterSettled", "", "", text.ClusterSettled.With(s.earlierGeneration()))
 	s.retryPending()
@@ -150,7 +162,7 @@ func (s *State) loosenOldLeases(e *entry) {
 		for _, vm := range s.placedOn(old.Id) {
 			vm = clone(vm)
 			p := placementOn(vm, old.Id)
-			p.Lease, p.LeaseMs = logv1.LeaseClass_LEASE_CLASS_NONE, s.baseLeaseMs(true)
+			p.Lease, p.LeaseMs = logv1.LeaseClass_LEASE_CLASS_NONE, max(p.LeaseMs, s.meta.OldLeaseMs)
 			s.putAssignmentOn(e, vm, copyNode(s.Node(old.Id)))
 		}
 	}

@@ -78,3 +78,41 @@ func TestConfirmationCoversExactlyTheSilentHosts(t *testing.T) {
 	wantFields(t, s.Meta(), fields{"Unsettled": false, "OldOff": false, "SettlesAbout": 0})
 	s.wantVM("web", fields{"Placement.Lease": leaseNone, "Placement.LeaseMs": 3_600_000, "AssignmentRevision": s.index})
 }
+
+func TestRestoreWaitsForLongestLeaseThatBackupAllows(t *testing.T) {
+	old := webScene(t, statelessSpec())
+	old.accept(&logv1.SetSettingsOp{Settings: &logv1.Settings{LongLeaseMs: 60_000, MaxVmLeaseMs: 600_000}})
+	s := old.restored()
+	want := Window(s.Settings(), 600_000)
+	wantEqual(t, s.SettledAfter(), want)
+
+	// Lower settings, a lost host and a second restore shorten nothing.
+	s.accept(&logv1.SetSettingsOp{Settings: &logv1.Settings{LongLeaseMs: 20_000, MaxVmLeaseMs: 10_000, DriftPpm: 1000}})
+	s.fence("ant", epochFenced)
+	s.loseHost("ant")
+	wantEqual(t, s.SettledAfter(), want)
+	wantEqual(t, s.restored().SettledAfter(), want)
+	s.accept(&logv1.SetSettingsOp{Settings: &logv1.Settings{KillMs: 60_000, DriftPpm: 100_000}})
+	wantEqual(t, s.SettledAfter(), Window(s.Settings(), 600_000))
+
+	s.apply(&logv1.SettleOp{Term: s.term, WaitedNs: s.SettledAfter()})
+	wantEqual(t, s.restored().SettledAfter(), Window(s.Settings(), 20_000))
+}
+
+func TestRestoreWaitsForLeaseThatHostHasNotShortenedYet(t *testing.T) {
+	old := webScene(t, statefulSpec())
+	old.accept(&logv1.SetSettingsOp{Settings: &logv1.Settings{LongLeaseMs: 60_000, MaxVmLeaseMs: 60_000}})
+	wantEqual(t, old.restored().SettledAfter(), Window(old.Settings(), 3_600_000))
+}
+
+func TestOwnLeaseStaysWithinSettings(t *testing.T) {
+	s := webScene(t, statelessSpec(fields{"LeaseMs": 600_000}))
+	lower := &logv1.SetSettingsOp{Settings: &logv1.Settings{MaxVmLeaseMs: 60_000}}
+	s.refuse(lower, codePrecondition, text.LeasesTooLong, "web", "1m")
+	s.accept(&logv1.UpdateVMOp{Name: "web", Spec: statelessSpec(fields{"LeaseMs": 60_000})})
+	s.accept(lower)
+	tooLong := statelessSpec(fields{"LeaseMs": 61_000})
+	s.refuse(createCmd("db", tooLong), codeInvalid, text.LeaseTooLong, "1m1s", "1m")
+	s.refuse(&logv1.UpdateVMOp{Name: "web", Spec: tooLong}, codeInvalid, text.LeaseTooLong, "1m1s", "1m")
+	s.refuse(&logv1.RollbackVMOp{Name: "web"}, codeInvalid, text.LeaseTooLong, "10m", "1m")
+}

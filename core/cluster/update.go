@@ -98,6 +98,9 @@ func (s *State) rollbackVM(e *entry, op *logv1.RollbackVMOp) *logv1.Response {
 	if err := checkNoDiskShrinks(vm.Spec, next.Spec); err != nil {
 		return &logv1.Response{Error: err}
 	}
+	if resp := s.checkLeaseLength(next.Spec); resp != nil { // the settings may have changed since
+		return resp
+	}
 	if grown := withAddedDisks(next, vm); grown != next {
 		if err := vmspec.ValidateVM(op.Name, grown.Spec); err != nil { // the disks may not suit the earlier spec
 			return &logv1.Response{Error: err}

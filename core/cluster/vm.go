@@ -73,12 +73,15 @@ func (s *State) createFrom(e *entry, op *logv1.CreateVMOp, from *logv1.RestoreFr
 	return vmResponse(vm)
 }
 
+// checkLeaseLength refuses a spec whose own lease is outside the limits of the settings.
 func (s *State) checkLeaseLength(spec *logv1.VMSpec) *logv1.Response {
-	l, renew := spec.LeaseMs, s.meta.Settings.GetRenewMs()
-	if l == 0 || l >= 3*renew {
-		return nil
+	switch l, renew, limit := spec.LeaseMs, s.meta.Settings.GetRenewMs(), s.meta.Settings.GetMaxVmLeaseMs(); {
+	case l != 0 && l < 3*renew:
+		return refuse(logv1.ErrorCode_ERROR_CODE_INVALID, text.LeaseTooShort, l, renew, 3*renew)
+	case l > limit:
+		return refuse(logv1.ErrorCode_ERROR_CODE_INVALID, text.LeaseTooLong, msText(l), msText(limit))
 	}
-	return refuse(logv1.ErrorCode_ERROR_CODE_INVALID, text.LeaseTooShort, l, renew, 3*renew)
+	return nil
 }
 
 // withDefaults returns a copy of spec with the defaults filled in, so that a later change of

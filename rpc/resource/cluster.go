@@ -21,7 +21,8 @@ func Settings(s *logv1.Settings) *blixardv1.Settings {
 	return &blixardv1.Settings{
 		Renew: optionalDuration(s.GetRenewMs()), Lease: optionalDuration(s.GetLeaseMs()), LongLease: optionalDuration(s.GetLongLeaseMs()), KillTime: optionalDuration(s.GetKillMs()),
 		ClockDriftPercent: float64(s.GetDriftPpm()) / 1e4, VcpuOvercommit: float64(s.GetVcpuOvercommitMilli()) / 1000, LayerOvercommit: float64(s.GetLayerOvercommitMilli()) / 1000, RequestMemory: optionalDuration(s.GetDedupeWindowMs()),
-		Level: s.GetLevel(), ReplaceTime: window(s.GetLeaseMs()), EndTime: window(max(s.GetLongLeaseMs(), s.GetLeaseMs())),
+		MaxVmLease: optionalDuration(s.GetMaxVmLeaseMs()),
+		Level:      s.GetLevel(), ReplaceTime: window(s.GetLeaseMs()), EndTime: window(max(s.GetLongLeaseMs(), s.GetLeaseMs())),
 	}
 }
 
@@ -34,6 +35,7 @@ func SettingsRecord(s *blixardv1.Settings) (*logv1.Settings, *logv1.Error) {
 		to    *uint32
 	}{
 		{"renew", s.GetRenew(), &out.RenewMs}, {"lease", s.GetLease(), &out.LeaseMs}, {"long_lease", s.GetLongLease(), &out.LongLeaseMs},
+		{"max_vm_lease", s.GetMaxVmLease(), &out.MaxVmLeaseMs},
 		{"kill_time", s.GetKillTime(), &out.KillMs}, {"request_memory", s.GetRequestMemory(), &out.DedupeWindowMs},
 	} {
 		if f.given == nil {

@@ -233,7 +233,7 @@ func newMatrix(t *testing.T) *matrix {
 		t.Fatal(err)
 	}
 	m.nixCluster = startNixCluster(t, 3, func(o *options) {
-		o.settings = &logv1.Settings{LeaseMs: 6000, RenewMs: 800, LongLeaseMs: 10_000}
+		o.settings = &logv1.Settings{LeaseMs: 6000, RenewMs: 800, LongLeaseMs: 10_000, MaxVmLeaseMs: 10_000}
 		change := o.change
 		o.change = func(i int, n *Node) {
 			change(i, n)

@@ -23,7 +23,7 @@ func TestClusterRestoreWaitsForOldLeases(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, func(o *options) {
 		o.settings = shortLease()
-		o.settings.LongLeaseMs = 10_000
+		o.settings.LongLeaseMs, o.settings.MaxVmLeaseMs = 10_000, 10_000
 	})
 	n1, n3 := c.Node(1), c.Node(3)
 	here, there := c.createOnNode(3, "here"), c.createOnNode(1, "there")

@@ -249,8 +249,10 @@ type Settings struct {
 	// How much larger the writable layers of container images may be than the host's disk
 	// (default 10).
 	LayerOvercommit float64 `protobuf:"fixed64,11,opt,name=layer_overcommit,json=layerOvercommit,proto3" json:"layer_overcommit,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// The longest lease that the spec of a VM may set (default 1 h). A restored cluster waits for it.
+	MaxVmLease    *durationpb.Duration `protobuf:"bytes,12,opt,name=max_vm_lease,json=maxVmLease,proto3" json:"max_vm_lease,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Settings) Reset() {
@@ -358,6 +360,13 @@ func (x *Settings) GetLayerOvercommit() float64 {
 		return x.LayerOvercommit
 	}
 	return 0
+}
+
+func (x *Settings) GetMaxVmLease() *durationpb.Duration {
+	if x != nil {
+		return x.MaxVmLease
+	}
+	return nil
 }
 
 // Pins are the flake references from which NixOS VMs get their inputs.
@@ -1441,7 +1450,7 @@ const file_blixard_v1_cluster_proto_rawDesc = "" +
 	"state_hash\x18\a \x01(\tR\tstateHash\x12&\n" +
 	"\x05nodes\x18\b \x03(\v2\x10.blixard.v1.NodeR\x05nodes\x12R\n" +
 	"\x17certificate_expire_time\x18\x14 \x01(\v2\x1a.google.protobuf.TimestampR\x15certificateExpireTime\x12@\n" +
-	"\x0eca_expire_time\x18\x15 \x01(\v2\x1a.google.protobuf.TimestampR\fcaExpireTime\"\xae\x04\n" +
+	"\x0eca_expire_time\x18\x15 \x01(\v2\x1a.google.protobuf.TimestampR\fcaExpireTime\"\xeb\x04\n" +
 	"\bSettings\x12/\n" +
 	"\x05renew\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\x05renew\x12/\n" +
 	"\x05lease\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x05lease\x128\n" +
@@ -1455,7 +1464,9 @@ const file_blixard_v1_cluster_proto_rawDesc = "" +
 	"\freplace_time\x18\t \x01(\v2\x19.google.protobuf.DurationR\vreplaceTime\x124\n" +
 	"\bend_time\x18\n" +
 	" \x01(\v2\x19.google.protobuf.DurationR\aendTime\x12)\n" +
-	"\x10layer_overcommit\x18\v \x01(\x01R\x0flayerOvercommit\"\x9f\x01\n" +
+	"\x10layer_overcommit\x18\v \x01(\x01R\x0flayerOvercommit\x12;\n" +
+	"\fmax_vm_lease\x18\f \x01(\v2\x19.google.protobuf.DurationR\n" +
+	"maxVmLease\"\x9f\x01\n" +
 	"\x04Pins\x12\x18\n" +
 	"\anixpkgs\x18\x01 \x01(\tR\anixpkgs\x12\x1f\n" +
 	"\vflake_parts\x18\x02 \x01(\tR\n" +
@@ -1599,46 +1610,47 @@ var file_blixard_v1_cluster_proto_depIdxs = []int32{
 	24, // 8: blixard.v1.Settings.request_memory:type_name -> google.protobuf.Duration
 	24, // 9: blixard.v1.Settings.replace_time:type_name -> google.protobuf.Duration
 	24, // 10: blixard.v1.Settings.end_time:type_name -> google.protobuf.Duration
-	25, // 11: blixard.v1.Pins.lock:type_name -> blixard.v1.ImageRef
-	2,  // 12: blixard.v1.CreateClusterRequest.settings:type_name -> blixard.v1.Settings
-	2,  // 13: blixard.v1.UpdateSettingsRequest.settings:type_name -> blixard.v1.Settings
-	3,  // 14: blixard.v1.SetPinsRequest.pins:type_name -> blixard.v1.Pins
-	23, // 15: blixard.v1.ClusterBackup.create_time:type_name -> google.protobuf.Timestamp
-	0,  // 16: blixard.v1.RestoreClusterResponse.cluster:type_name -> blixard.v1.Cluster
-	24, // 17: blixard.v1.RestoreClusterResponse.wait:type_name -> google.protobuf.Duration
-	22, // 18: blixard.v1.ConfirmClusterOffResponse.off:type_name -> blixard.v1.Node
-	22, // 19: blixard.v1.ConfirmClusterOffResponse.responding:type_name -> blixard.v1.Node
-	4,  // 20: blixard.v1.ClusterService.GetCluster:input_type -> blixard.v1.GetClusterRequest
-	5,  // 21: blixard.v1.ClusterService.GetRevision:input_type -> blixard.v1.GetRevisionRequest
-	7,  // 22: blixard.v1.ClusterService.CreateCluster:input_type -> blixard.v1.CreateClusterRequest
-	8,  // 23: blixard.v1.ClusterService.JoinCluster:input_type -> blixard.v1.JoinClusterRequest
-	9,  // 24: blixard.v1.ClusterService.RemoveNode:input_type -> blixard.v1.RemoveNodeRequest
-	10, // 25: blixard.v1.ClusterService.GetSettings:input_type -> blixard.v1.GetSettingsRequest
-	11, // 26: blixard.v1.ClusterService.UpdateSettings:input_type -> blixard.v1.UpdateSettingsRequest
-	12, // 27: blixard.v1.ClusterService.GetPins:input_type -> blixard.v1.GetPinsRequest
-	13, // 28: blixard.v1.ClusterService.SetPins:input_type -> blixard.v1.SetPinsRequest
-	14, // 29: blixard.v1.ClusterService.BackupCluster:input_type -> blixard.v1.BackupClusterRequest
-	17, // 30: blixard.v1.ClusterService.RestoreCluster:input_type -> blixard.v1.RestoreClusterRequest
-	19, // 31: blixard.v1.ClusterService.RejoinCluster:input_type -> blixard.v1.RejoinClusterRequest
-	20, // 32: blixard.v1.ClusterService.ConfirmClusterOff:input_type -> blixard.v1.ConfirmClusterOffRequest
-	0,  // 33: blixard.v1.ClusterService.GetCluster:output_type -> blixard.v1.Cluster
-	6,  // 34: blixard.v1.ClusterService.GetRevision:output_type -> blixard.v1.GetRevisionResponse
-	0,  // 35: blixard.v1.ClusterService.CreateCluster:output_type -> blixard.v1.Cluster
-	0,  // 36: blixard.v1.ClusterService.JoinCluster:output_type -> blixard.v1.Cluster
-	22, // 37: blixard.v1.ClusterService.RemoveNode:output_type -> blixard.v1.Node
-	2,  // 38: blixard.v1.ClusterService.GetSettings:output_type -> blixard.v1.Settings
-	2,  // 39: blixard.v1.ClusterService.UpdateSettings:output_type -> blixard.v1.Settings
-	3,  // 40: blixard.v1.ClusterService.GetPins:output_type -> blixard.v1.Pins
-	3,  // 41: blixard.v1.ClusterService.SetPins:output_type -> blixard.v1.Pins
-	15, // 42: blixard.v1.ClusterService.BackupCluster:output_type -> blixard.v1.BackupClusterResponse
-	18, // 43: blixard.v1.ClusterService.RestoreCluster:output_type -> blixard.v1.RestoreClusterResponse
-	0,  // 44: blixard.v1.ClusterService.RejoinCluster:output_type -> blixard.v1.Cluster
-	21, // 45: blixard.v1.ClusterService.ConfirmClusterOff:output_type -> blixard.v1.ConfirmClusterOffResponse
-	33, // [33:46] is the sub-list for method output_type
-	20, // [20:33] is the sub-list for method input_type
-	20, // [20:20] is the sub-list for extension type_name
-	20, // [20:20] is the sub-list for extension extendee
-	0,  // [0:20] is the sub-list for field type_name
+	24, // 11: blixard.v1.Settings.max_vm_lease:type_name -> google.protobuf.Duration
+	25, // 12: blixard.v1.Pins.lock:type_name -> blixard.v1.ImageRef
+	2,  // 13: blixard.v1.CreateClusterRequest.settings:type_name -> blixard.v1.Settings
+	2,  // 14: blixard.v1.UpdateSettingsRequest.settings:type_name -> blixard.v1.Settings
+	3,  // 15: blixard.v1.SetPinsRequest.pins:type_name -> blixard.v1.Pins
+	23, // 16: blixard.v1.ClusterBackup.create_time:type_name -> google.protobuf.Timestamp
+	0,  // 17: blixard.v1.RestoreClusterResponse.cluster:type_name -> blixard.v1.Cluster
+	24, // 18: blixard.v1.RestoreClusterResponse.wait:type_name -> google.protobuf.Duration
+	22, // 19: blixard.v1.ConfirmClusterOffResponse.off:type_name -> blixard.v1.Node
+	22, // 20: blixard.v1.ConfirmClusterOffResponse.responding:type_name -> blixard.v1.Node
+	4,  // 21: blixard.v1.ClusterService.GetCluster:input_type -> blixard.v1.GetClusterRequest
+	5,  // 22: blixard.v1.ClusterService.GetRevision:input_type -> blixard.v1.GetRevisionRequest
+	7,  // 23: blixard.v1.ClusterService.CreateCluster:input_type -> blixard.v1.CreateClusterRequest
+	8,  // 24: blixard.v1.ClusterService.JoinCluster:input_type -> blixard.v1.JoinClusterRequest
+	9,  // 25: blixard.v1.ClusterService.RemoveNode:input_type -> blixard.v1.RemoveNodeRequest
+	10, // 26: blixard.v1.ClusterService.GetSettings:input_type -> blixard.v1.GetSettingsRequest
+	11, // 27: blixard.v1.ClusterService.UpdateSettings:input_type -> blixard.v1.UpdateSettingsRequest
+	12, // 28: blixard.v1.ClusterService.GetPins:input_type -> blixard.v1.GetPinsRequest
+	13, // 29: blixard.v1.ClusterService.SetPins:input_type -> blixard.v1.SetPinsRequest
+	14, // 30: blixard.v1.ClusterService.BackupCluster:input_type -> blixard.v1.BackupClusterRequest
+	17, // 31: blixard.v1.ClusterService.RestoreCluster:input_type -> blixard.v1.RestoreClusterRequest
+	19, // 32: blixard.v1.ClusterService.RejoinCluster:input_type -> blixard.v1.RejoinClusterRequest
+	20, // 33: blixard.v1.ClusterService.ConfirmClusterOff:input_type -> blixard.v1.ConfirmClusterOffRequest
+	0,  // 34: blixard.v1.ClusterService.GetCluster:output_type -> blixard.v1.Cluster
+	6,  // 35: blixard.v1.ClusterService.GetRevision:output_type -> blixard.v1.GetRevisionResponse
+	0,  // 36: blixard.v1.ClusterService.CreateCluster:output_type -> blixard.v1.Cluster
+	0,  // 37: blixard.v1.ClusterService.JoinCluster:output_type -> blixard.v1.Cluster
+	22, // 38: blixard.v1.ClusterService.RemoveNode:output_type -> blixard.v1.Node
+	2,  // 39: blixard.v1.ClusterService.GetSettings:output_type -> blixard.v1.Settings
+	2,  // 40: blixard.v1.ClusterService.UpdateSettings:output_type -> blixard.v1.Settings
+	3,  // 41: blixard.v1.ClusterService.GetPins:output_type -> blixard.v1.Pins
+	3,  // 42: blixard.v1.ClusterService.SetPins:output_type -> blixard.v1.Pins
+	15, // 43: blixard.v1.ClusterService.BackupCluster:output_type -> blixard.v1.BackupClusterResponse
+	18, // 44: blixard.v1.ClusterService.RestoreCluster:output_type -> blixard.v1.RestoreClusterResponse
+	0,  // 45: blixard.v1.ClusterService.RejoinCluster:output_type -> blixard.v1.Cluster
+	21, // 46: blixard.v1.ClusterService.ConfirmClusterOff:output_type -> blixard.v1.ConfirmClusterOffResponse
+	34, // [34:47] is the sub-list for method output_type
+	21, // [21:34] is the sub-list for method input_type
+	21, // [21:21] is the sub-list for extension type_name
+	21, // [21:21] is the sub-list for extension extendee
+	0,  // [0:21] is the sub-list for field type_name
 }
 
 func init() { file_blixard_v1_cluster_proto_init() }

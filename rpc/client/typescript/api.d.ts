@@ -1505,6 +1505,8 @@ export interface Settings {
   /** How much larger the writable layers of container images may be than the host's disk
    * (default 10). */
   layerOvercommit?: number;
+  /** The longest lease that the spec of a VM may set (default 1 h). A restored cluster waits for it. */
+  maxVmLease?: string;
 }
 
 export interface JoinClusterRequest {

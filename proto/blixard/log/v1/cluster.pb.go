@@ -125,8 +125,10 @@ type Settings struct {
 	// MiB of writable layers of container images that may be placed on one MiB, in thousandths;
 	// 1000 to 100000.
 	LayerOvercommitMilli uint32 `protobuf:"varint,250,opt,name=layer_overcommit_milli,json=layerOvercommitMilli,proto3" json:"layer_overcommit_milli,omitempty"`
-	unknownFields        protoimpl.UnknownFields
-	sizeCache            protoimpl.SizeCache
+	// The upper limit of VMSpec.lease_ms, in milliseconds.
+	MaxVmLeaseMs  uint32 `protobuf:"varint,9,opt,name=max_vm_lease_ms,json=maxVmLeaseMs,proto3" json:"max_vm_lease_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Settings) Reset() {
@@ -218,6 +220,13 @@ func (x *Settings) GetLevel() uint32 {
 func (x *Settings) GetLayerOvercommitMilli() uint32 {
 	if x != nil {
 		return x.LayerOvercommitMilli
+	}
+	return 0
+}
+
+func (x *Settings) GetMaxVmLeaseMs() uint32 {
+	if x != nil {
+		return x.MaxVmLeaseMs
 	}
 	return 0
 }
@@ -822,7 +831,7 @@ var File_blixard_log_v1_cluster_proto protoreflect.FileDescriptor
 
 const file_blixard_log_v1_cluster_proto_rawDesc = "" +
 	"\n" +
-	"\x1cblixard/log/v1/cluster.proto\x12\x0eblixard.log.v1\x1a\x19blixard/log/v1/node.proto\"\xc5\x02\n" +
+	"\x1cblixard/log/v1/cluster.proto\x12\x0eblixard.log.v1\x1a\x19blixard/log/v1/node.proto\"\xec\x02\n" +
 	"\bSettings\x12\x19\n" +
 	"\brenew_ms\x18\x01 \x01(\rR\arenewMs\x12\x19\n" +
 	"\blease_ms\x18\x02 \x01(\rR\aleaseMs\x12\"\n" +
@@ -832,7 +841,8 @@ const file_blixard_log_v1_cluster_proto_rawDesc = "" +
 	"\x15vcpu_overcommit_milli\x18\x06 \x01(\rR\x13vcpuOvercommitMilli\x12(\n" +
 	"\x10dedupe_window_ms\x18\a \x01(\rR\x0ededupeWindowMs\x12\x14\n" +
 	"\x05level\x18\b \x01(\rR\x05level\x125\n" +
-	"\x16layer_overcommit_milli\x18\xfa\x01 \x01(\rR\x14layerOvercommitMilli\"\x9d\x01\n" +
+	"\x16layer_overcommit_milli\x18\xfa\x01 \x01(\rR\x14layerOvercommitMilli\x12%\n" +
+	"\x0fmax_vm_lease_ms\x18\t \x01(\rR\fmaxVmLeaseMs\"\x9d\x01\n" +
 	"\x10AddMemberRequest\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x18\n" +
 	"\aaddress\x18\x03 \x01(\tR\aaddress\x12\x16\n" +

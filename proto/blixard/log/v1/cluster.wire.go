@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_cluster_proto_rawDesc)-2298) + uint(2298-len(file_blixard_log_v1_cluster_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_cluster_proto_rawDesc)-2337) + uint(2337-len(file_blixard_log_v1_cluster_proto_rawDesc))
 
 func (x *Settings) sizeWire() (n int) {
 	if x == nil {
@@ -37,6 +37,9 @@ func (x *Settings) sizeWire() (n int) {
 	if x.Level != 0 {
 		n += 1 + protowire.SizeVarint(uint64(x.Level))
 	}
+	if x.MaxVmLeaseMs != 0 {
+		n += 1 + protowire.SizeVarint(uint64(x.MaxVmLeaseMs))
+	}
 	if x.LayerOvercommitMilli != 0 {
 		n += 2 + protowire.SizeVarint(uint64(x.LayerOvercommitMilli))
 	}
@@ -52,6 +55,10 @@ func (x *Settings) writeWire(b []byte, i int) int {
 	if x.LayerOvercommitMilli != 0 {
 		i = putVarint(b, i, uint64(x.LayerOvercommitMilli))
 		i = putVarint(b, i, 2000)
+	}
+	if x.MaxVmLeaseMs != 0 {
+		i = putVarint(b, i, uint64(x.MaxVmLeaseMs))
+		i = putVarint(b, i, 72)
 	}
 	if x.Level != 0 {
 		i = putVarint(b, i, uint64(x.Level))

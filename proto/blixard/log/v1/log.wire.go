@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_log_proto_rawDesc)-15059) + uint(15059-len(file_blixard_log_v1_log_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_log_proto_rawDesc)-15129) + uint(15129-len(file_blixard_log_v1_log_proto_rawDesc))
 
 func (x *Command) sizeWire() (n int) {
 	if x == nil {
@@ -3509,6 +3509,12 @@ func (x *Meta) sizeWire() (n int) {
 	if x.SettlesAbout != 0 {
 		n += 2 + protowire.SizeVarint(uint64(x.SettlesAbout))
 	}
+	if x.OldLeaseMs != 0 {
+		n += 2 + protowire.SizeVarint(uint64(x.OldLeaseMs))
+	}
+	if x.OldWindowNs != 0 {
+		n += 2 + protowire.SizeVarint(uint64(x.OldWindowNs))
+	}
 	if x.DrainMore {
 		n += 2 + 1
 	}
@@ -3535,6 +3541,14 @@ func (x *Meta) writeWire(b []byte, i int) int {
 	if x.DrainMore {
 		i = putBool(b, i, x.DrainMore)
 		i = putVarint(b, i, 480)
+	}
+	if x.OldWindowNs != 0 {
+		i = putVarint(b, i, uint64(x.OldWindowNs))
+		i = putVarint(b, i, 168)
+	}
+	if x.OldLeaseMs != 0 {
+		i = putVarint(b, i, uint64(x.OldLeaseMs))
+		i = putVarint(b, i, 160)
 	}
 	if x.SettlesAbout != 0 {
 		i = putVarint(b, i, uint64(x.SettlesAbout))

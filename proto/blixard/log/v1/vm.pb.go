@@ -5220,8 +5220,10 @@ type VMDisk struct {
 	// Why the disk cannot be used; empty: it can.
 	Missing string `protobuf:"bytes,7,opt,name=missing,proto3" json:"missing,omitempty"`
 	// VMDisk.uid of the disk that this one replaces because of on_host_loss. The host that
-	// was lost deletes it when it returns, once the new disk is made.
+	// was lost deletes it when it returns, once the VM has started with the new disk.
 	Replaces string `protobuf:"bytes,8,opt,name=replaces,proto3" json:"replaces,omitempty"`
+	// With replaces: a host has reported that the guest has run with this disk.
+	Started bool `protobuf:"varint,9,opt,name=started,proto3" json:"started,omitempty"`
 	// A directory of microvm.nix on the host, which the disk is a copy of when it is made.
 	TakeOver      string `protobuf:"bytes,300,opt,name=take_over,json=takeOver,proto3" json:"take_over,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -5312,6 +5314,13 @@ func (x *VMDisk) GetReplaces() string {
 		return x.Replaces
 	}
 	return ""
+}
+
+func (x *VMDisk) GetStarted() bool {
+	if x != nil {
+		return x.Started
+	}
+	return false
 }
 
 func (x *VMDisk) GetTakeOver() string {
@@ -6152,7 +6161,7 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\vRestartMark\x12 \n" +
 	"\vincarnation\x18\x01 \x01(\x04R\vincarnation\x12\x18\n" +
 	"\aattempt\x18\x02 \x01(\rR\aattempt\x12\x1a\n" +
-	"\brevision\x18\x03 \x01(\x04R\brevision\"\xff\x01\n" +
+	"\brevision\x18\x03 \x01(\x04R\brevision\"\x99\x02\n" +
 	"\x06VMDisk\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\tR\x03uid\x12\x17\n" +
@@ -6162,7 +6171,8 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\n" +
 	"written_by\x18\x06 \x01(\v2\x1b.blixard.log.v1.IncarnationR\twrittenBy\x12\x18\n" +
 	"\amissing\x18\a \x01(\tR\amissing\x12\x1a\n" +
-	"\breplaces\x18\b \x01(\tR\breplaces\x12\x1c\n" +
+	"\breplaces\x18\b \x01(\tR\breplaces\x12\x18\n" +
+	"\astarted\x18\t \x01(\bR\astarted\x12\x1c\n" +
 	"\ttake_over\x18\xac\x02 \x01(\tR\btakeOver\"\xb0\x05\n" +
 	"\tMigration\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x124\n" +

@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_vm_proto_rawDesc)-14559) + uint(14559-len(file_blixard_log_v1_vm_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_vm_proto_rawDesc)-14585) + uint(14585-len(file_blixard_log_v1_vm_proto_rawDesc))
 
 func (x *Artifact) sizeWire() (n int) {
 	if x == nil {
@@ -3057,6 +3057,9 @@ func (x *VMDisk) sizeWire() (n int) {
 	if len(x.Replaces) > 0 {
 		n += 1 + protowire.SizeBytes(len(x.Replaces))
 	}
+	if x.Started {
+		n += 1 + 1
+	}
 	if len(x.TakeOver) > 0 {
 		n += 2 + protowire.SizeBytes(len(x.TakeOver))
 	}
@@ -3072,6 +3075,10 @@ func (x *VMDisk) writeWire(b []byte, i int) int {
 	if len(x.TakeOver) > 0 {
 		i = putString(b, i, x.TakeOver)
 		i = putVarint(b, i, 2402)
+	}
+	if x.Started {
+		i = putBool(b, i, x.Started)
+		i = putVarint(b, i, 72)
 	}
 	if len(x.Replaces) > 0 {
 		i = putString(b, i, x.Replaces)

@@ -1536,6 +1536,8 @@ class Settings(TypedDict, total=False):
     # How much larger the writable layers of container images may be than the host's disk
     # (default 10).
     layerOvercommit: float
+    # The longest lease that the spec of a VM may set (default 1 h). A restored cluster waits for it.
+    maxVmLease: str
 
 
 class JoinClusterRequest(TypedDict, total=False):

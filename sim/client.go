@@ -388,6 +388,9 @@ func originOf(vm string) string {
 // bulkyModule makes an entry change more than one batch of the disk holds.
 var bulkyModule = `{ a = "` + strings.Repeat("a", 70<<10) + `"; }`
 
+// longOwnLeaseMs is a lease for specs that is longer than each long lease of a random world.
+const longOwnLeaseMs = 120_000
+
 // drawSpec returns a random spec. The name determines the kind of source, so updates never change
 // it.
 func drawSpec(r *rand.Rand, client int, name string, lease uint32, mix *Mix) *logv1.VMSpec {
@@ -439,7 +442,9 @@ func drawSpec(r *rand.Rand, client int, name string, lease uint32, mix *Mix) *lo
 	case 2, 3:
 		s.Restart = logv1.RestartPolicy_RESTART_POLICY_ON_FAILURE
 	case 4:
-		s.LeaseMs = lease + uint32(r.IntN(10))*1000
+		if s.LeaseMs = longOwnLeaseMs; mark>>40%4 != 0 {
+			s.LeaseMs = lease + uint32(r.IntN(10))*1000
+		}
 	}
 	return s
 }
@@ -461,6 +466,7 @@ func fileModule(i int) *logv1.NixosModule {
 
 // beginOp starts an operation. If done is set, it is called when the operation ends.
 func (c *client) beginOp(op *Operation, done func(*Operation)) {
+	c.w.longestOwnLeaseMs = max(c.w.longestOwnLeaseMs, op.Spec.GetLeaseMs())
 	op.Client, op.Call = c.index, c.w.now
 	if op.Verb == LoseMember || op.Verb == ConfirmOff {
 		if op.node = c.w.judges.newest.nodeByName(op.Name).GetId(); op.node == 0 && c.w.backup != nil {

@@ -117,28 +117,28 @@ func (w *World) isIdle() bool {
 	return w.chores == 0 && w.serversStable() && !slices.ContainsFunc(w.clients, func(c *client) bool { return c.op != nil })
 }
 
-// hasUnboundedGuest reports whether a guest could still run after the waiting time of a restore.
-// Such a guest has no lease, or a longer one than the backup allows for. The guest may be yet to start.
+// hasUnboundedGuest reports whether a guest contradicts what the operator of a restore confirms
+// (docs/backup.md). Such a guest has no lease, or its lease comes from a setting that was raised after
+// the backup. The guest may be yet to start.
 func (w *World) hasUnboundedGuest(m *Machine) bool {
 	s := w.backup.Meta().Settings
-	binds := func(uid string, b bound) bool {
-		longest := max(s.LeaseMs, s.LongLeaseMs)
-		if p := w.backup.VMByUID(uid).GetPlacement(); p.GetNodeId() == m.id {
-			longest = max(longest, p.GetLeaseMs())
-		}
-		return b.class != logv1.LeaseClass_LEASE_CLASS_NONE && b.ms <= longest
-	}
+	longest := max(s.LongLeaseMs, s.MaxVmLeaseMs)
+	w.backup.VMs("", func(vm *logv1.VM) bool { // a lease from a setting that was lowered before the backup
+		longest = max(longest, vm.Placement.GetLeaseMs(), vm.Migration.GetOther().GetLeaseMs())
+		return true
+	})
+	binds := func(b bound) bool { return b.class != logv1.LeaseClass_LEASE_CLASS_NONE && b.ms <= longest }
 	if d := m.daemon; d != nil {
 		pending := sortedValues(d.builds)
 		for _, o := range sortedValues(d.work) {
 			pending = append(pending, o.queue...)
 		}
-		if slices.ContainsFunc(pending, func(a vmm.Action) bool { return a.Assignment != nil && !binds(a.Instance.UID, boundBy(a)) }) {
+		if slices.ContainsFunc(pending, func(a vmm.Action) bool { return a.Assignment != nil && !binds(boundBy(a)) }) {
 			return true
 		}
 	}
 	return slices.ContainsFunc(m.dirs.Values(), func(d *vmDir) bool {
-		return !binds(d.uid, d.bound) || d.nextBound != nil && !binds(d.uid, *d.nextBound)
+		return !binds(d.bound) || d.nextBound != nil && !binds(*d.nextBound)
 	})
 }
 
@@ -168,7 +168,7 @@ func (w *World) nextGeneration() {
 	j.reset()
 	j.judged, j.copies, j.leases, j.levels, j.disks = kept.judged, kept.copies, kept.leases, kept.levels, kept.disks
 	j.words, j.volumes = kept.words, kept.volumes
-	j.migrations.memory, j.migrations.runner = kept.migrations.memory, kept.migrations.runner
+	j.migrations.handed, j.migrations.memory, j.migrations.runner = kept.migrations.handed, kept.migrations.memory, kept.migrations.runner
 	j.volumes.beforeDisaster = kept.newest
 	j.snapshots.contents, j.snapshots.restoredUpTo = kept.snapshots.contents, kept.snapshots.restoredUpTo
 	j.levels.level, j.copies.forks = 0, map[shim.Instance]bool{}
@@ -197,6 +197,12 @@ func (w *World) restoreCluster(m *Machine, off bool) {
 		id.Name, id.Key = m.Name, m.newKey()
 	}
 	w.judges.snapshots.onRestore(w.backup.Meta())
+	w.longestOwnLeaseMs = max(w.longestOwnLeaseMs, w.backup.Settings().MaxVmLeaseMs)
+	w.backupVolumes = map[string]*logv1.ClusterVolume{}
+	w.backup.Volumes(func(v *logv1.ClusterVolume) bool {
+		w.backupVolumes[v.Name] = v
+		return true
+	})
 	w.backupSpecs = map[string]uint32{}
 	w.backup.VMs("", func(vm *logv1.VM) bool {
 		w.backupSpecs[vm.Uid] = vm.SpecGeneration

@@ -55,7 +55,7 @@ func (m *Machine) prepareDisks(dir *vmDir, a *logv1.Assignment) (missing []strin
 		if disk != nil && o.Made {
 			if _, gone := m.w.drawMishap("DiskGone", m.asPlace(), m.w.mix.DiskGone, 0, 0); gone {
 				m.w.traceText(m, "disk "+o.Name+" of VM "+dir.uid+" is gone")
-				m.w.judges.disks.onLoss(m, dir)
+				m.w.judges.disks.onLoss(m, dir, disk)
 				if delete(dir.disks, o.Name); dir.away == nil {
 					dir.away = map[string]*simDisk{}
 				}
@@ -125,14 +125,13 @@ func hasDiskOn(vm *logv1.VM, node uint64) bool {
 }
 
 // keepsReplacedDisk reports whether a host must keep a directory of a VM that is placed elsewhere:
-// the disk in it was replaced because of on_host_loss, and is deleted once the other host has
-// reported the new one. The report is missing if the VM has not started there, if it has lost its
-// placement, or if that host stays broken.
+// the disk in it was replaced because of on_host_loss, and is deleted once another host has reported
+// that the VM runs with the new one. The report is missing if the VM does not run, or if that host stays broken.
 func (w *World) keepsReplacedDisk(vm *logv1.VM, dir *vmDir) bool {
 	return slices.ContainsFunc(vm.GetDisks(), func(d *logv1.VMDisk) bool {
 		old, host := dir.disks[d.Name], w.byID(d.NodeId)
-		return old != nil && old.uid == d.Replaces && !d.Made && d.Missing == "" &&
-			(vm.Placement == nil || slices.Contains(w.stillBroken, host) || !host.hasDisk(vm.Uid, d))
+		runs := host.hasDisk(vm.Uid, d) && slices.ContainsFunc(w.running[vm.Uid], func(g *guest) bool { return g.ready })
+		return old != nil && old.uid == d.Replaces && !d.Started && d.Missing == "" && (!runs || slices.Contains(w.stillBroken, host))
 	})
 }
 

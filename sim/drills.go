@@ -48,7 +48,7 @@ func (w *World) runDrill(name string) {
 	if wait := time.Duration(w.net.lastArrival - w.now); wait > roundTrips {
 		w.RunFor(wait)
 	}
-	w.expect("desired equals observed", leaseRecoveryLimit(w.settings), "not all hosts have a lease", func() bool {
+	w.expect("desired equals observed", w.leaseRecoveryLimit(), "not all hosts have a lease", func() bool {
 		return w.Leader() != nil && !slices.ContainsFunc(w.memberHosts(), func(m *Machine) bool { return !w.hasFreshLease(m) })
 	})
 	w.awaitConvergence("desired equals observed", "healing")
@@ -337,7 +337,7 @@ func drillDrain(w *World, r *rand.Rand) {
 }
 
 // drillMoves takes a snapshot of each running VM, and moves the VM. A request may be refused, but an
-// accepted one must succeed, unless another program has taken ports of the target.
+// accepted one must succeed, unless another program on the target has taken one of the VM's ports.
 func drillMoves(w *World, r *rand.Rand) {
 	n := &w.judges.newest
 	guests, vms := w.runningVMs()
@@ -351,7 +351,8 @@ func drillMoves(w *World, r *rand.Rand) {
 				return n.snapshots[op.Snapshot.Name].State == logv1.SnapshotState_SNAPSHOT_STATE_READY
 			})
 		}
-		if op := w.Do(&Operation{Verb: pickOne(r, MoveVM, MoveVM, LeaveVM), Name: vm.Name}); op.VM.GetMigration().GetOther() != nil && len(w.byID(op.VM.Migration.Other.NodeId).takenPorts) == 0 {
+		op := w.Do(&Operation{Verb: pickOne(r, MoveVM, MoveVM, LeaveVM), Name: vm.Name})
+		if target := op.VM.GetMigration().GetOther(); target != nil && !w.byID(target.NodeId).hasTakenPort(op.VM.Spec) {
 			w.expect(requestsSucceed, 2*time.Minute, fmt.Sprint("the move has not succeeded: ", op), func() bool {
 				return n.vms[vm.Name].Migration.State == logv1.MigrationState_MIGRATION_STATE_DONE
 			})

@@ -12,17 +12,17 @@ import (
 
 func init() { registerFaults(Settle{}, Relabel{}) }
 
-// longestKill is how long a guest can run after its SIGKILL. The settings allow no shorter kill time,
-// so each setting is true of the simulated machines.
-const longestKill = 5 * time.Second
-
 // Settle changes the settings of a running cluster. Drift is in ppm, the overcommits are in
-// thousandths, and 0 keeps a value. The cluster rejects the change if a VM has a shorter lease of
-// its own. Simulated clocks never drift more than the smallest Drift.
+// thousandths, and 0 keeps a value. The cluster rejects the change if the lease of a VM is outside
+// the new limits.
+//
+// The settings stay true of the machines. Clocks never drift more than the smallest Drift, and Kill is
+// never below World.slowestKill. Kills become slower once a raised Kill can't be undone any more.
 type Settle struct {
 	Lease, Renew, Long, Kill time.Duration
 	Drift, Overcommit        int
-	Layers                   int // the overcommit of the writable layers of container images
+	Layers                   int           // the overcommit of the writable layers of container images
+	MaxVM                    time.Duration // the limit for the lease in a spec
 }
 
 func (Settle) drawRandom(d dice) Fault {
@@ -30,19 +30,25 @@ func (Settle) drawRandom(d dice) Fault {
 	f := Settle{Lease: lease, Renew: (lease / time.Duration(3+d.IntN(4))).Truncate(time.Millisecond), Long: time.Duration(uniformDelay(d.Rand, 25, 90)) * time.Second}
 	switch d.IntN(4) {
 	case 0:
-		f.Kill = time.Duration(uniformDelay(d.Rand, 5, 9)) * time.Second
+		f.Kill = time.Duration(uniformDelay(d.Rand, 5, 20)) * time.Second
 	case 1:
 		f.Drift = 100_000 + 10_000*d.IntN(10)
 	case 2:
 		f.Overcommit = 1000 * (1 + d.IntN(8))
 		f.Layers = 1000 * (2 + d.IntN(8))
+	case 3:
+		f.MaxVM = time.Duration(uniformDelay(d.Rand, 30, 120)) * time.Second
 	}
 	return f
 }
 
 func (f Settle) injectInto(w *World) bool {
+	if f.Kill != 0 {
+		f.Kill = max(f.Kill, w.slowestKill)
+	}
 	given := &logv1.Settings{
-		LeaseMs: uint32(f.Lease.Milliseconds()), RenewMs: uint32(f.Renew.Milliseconds()), LongLeaseMs: uint32(f.Long.Milliseconds()),
+		MaxVmLeaseMs: uint32(f.MaxVM.Milliseconds()),
+		LeaseMs:      uint32(f.Lease.Milliseconds()), RenewMs: uint32(f.Renew.Milliseconds()), LongLeaseMs: uint32(f.Long.Milliseconds()),
 		KillMs: uint32(f.Kill.Milliseconds()), DriftPpm: uint32(f.Drift), VcpuOvercommitMilli: uint32(f.Overcommit), LayerOvercommitMilli: uint32(f.Layers),
 	}
 	next, err := cluster.MergeSettings(w.settings, given)
@@ -57,8 +63,12 @@ func (f Settle) injectInto(w *World) bool {
 		longest.KillMs, longest.DriftPpm = max(longest.KillMs, next.KillMs), max(longest.DriftPpm, next.DriftPpm)
 		w.settings = longest
 		k.runOp(&Operation{Verb: SetSettings, Settings: given}, func(op *Operation) {
+			w.killTimeInDoubt = w.killTimeInDoubt || op.Unknown && f.Kill != 0
 			if op.Error == nil && !op.Unknown {
 				w.countEvent("Settled")
+				if !w.killTimeInDoubt && w.mix.Disaster == 0 { // a restore brings the earlier setting back
+					w.slowestKill = max(w.slowestKill, f.Kill)
+				}
 			}
 			k.endChore()
 		})

@@ -12,8 +12,8 @@ import (
 // judgeCapacity checks at every index that the VMs on a host fit the real machine. The judge keeps
 // its own sums, which must equal the allocation in the state.
 //
-// A restored cluster may find volumes that have grown or moved since its backup. These may exceed a
-// disk, but no VM or snapshot may then add to it.
+// A restored cluster may find volumes that have grown or moved since its backup. Only that difference
+// may exceed a disk, and nothing else may then add to it.
 type judgeCapacity struct {
 	vms          map[string]held // by name
 	used         map[uint64]held // by node
@@ -21,7 +21,7 @@ type judgeCapacity struct {
 	touchedVMs   []string        // VMs that the step has touched
 	// since has the oldest spec generation that each incarnation has had.
 	since map[incarnation]uint32
-	// lastDisk has the MiB of each node's VMs and snapshots at its last check.
+	// lastDisk has the MiB of each node at its last check, without what a restored cluster has found.
 	lastDisk map[uint64]uint64
 }
 
@@ -126,18 +126,20 @@ func (j *judgeCapacity) checkNode(w *World, n *newest, v *cluster.State, id uint
 			u.disk += p.DiskMib
 		}
 	}
-	mayExceed := w.generation > 1 && u.disk <= j.lastDisk[id]
-	j.lastDisk[id] = u.disk
 	a := h.GetAllocated()
 	if h == nil && u.vm == 0 {
 		return // no host any more: its volumes are lost
 	}
+	var found uint64
 	for _, name := range n.volumesOn(id) { // accounted beside VMs
 		u.disk += n.volumes[name].Spec.SizeMib
+		found += w.foundMiB(n.volumes[name])
 	}
 	for _, c := range n.copiesOn(id) {
 		u.disk += c.SizeMib
 	}
+	decided, before := u.disk-found, j.lastDisk[id]
+	j.lastDisk[id] = decided
 	if uint64(a.GetVcpus()) != u.vcpus || a.GetMemoryMib() != u.memory || a.GetDiskMib() != u.disk || uint64(h.GetInstances()) != u.vm {
 		w.failRun("the ledger is the sum of the VMs", "index %d, %s: the ledger says %d vcpus, %d MiB, %d VMs; placed are %d, %d, %d",
 			n.index, node.Name, a.GetVcpus(), a.GetMemoryMib(), h.GetInstances(), u.vcpus, u.memory, u.vm)
@@ -147,10 +149,24 @@ func (j *judgeCapacity) checkNode(w *World, n *newest, v *cluster.State, id uint
 	}
 	w.judges.judged["capacity"]++
 	factor, c := uint64(n.meta.GetSettings().GetVcpuOvercommitMilli()), w.machineOf(id).capacity
+	mayExceed := decided <= min(before, c.DiskMib)
 	if u.vcpus*1000 > uint64(c.Vcpus)*factor || u.memory > c.MemoryMib || u.disk > c.DiskMib && !mayExceed {
 		w.failRun("capacity is never exceeded", "index %d, %s: placed are %d vcpus, %d MiB memory, %d MiB disk; it has %d (x %d/1000), %d, %d",
 			n.index, node.Name, u.vcpus, u.memory, u.disk, c.Vcpus, factor, c.MemoryMib, c.DiskMib)
 	}
+}
+
+// foundMiB returns how much of a volume came to its host between the backup and the restore.
+func (w *World) foundMiB(v *logv1.ClusterVolume) uint64 {
+	last := w.judges.volumes.beforeDisaster.volumes[v.Name]
+	if last.GetNodeId() != v.NodeId && !slices.ContainsFunc(last.GetCopies(), func(c *logv1.VolumeCopy) bool { return c.NodeId == v.NodeId }) {
+		return 0
+	}
+	mib := min(v.Spec.SizeMib, last.Spec.SizeMib)
+	if saved := w.backupVolumes[v.Name]; saved.GetNodeId() == v.NodeId {
+		mib -= min(mib, saved.Spec.SizeMib)
+	}
+	return mib
 }
 
 // checkReservations checks that each VM changed by this step reserves enough for every spec that it

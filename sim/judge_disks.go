@@ -10,12 +10,15 @@ import (
 
 // judgeDisks checks that a VM starts with the newest data on each disk, unless its owner gave the
 // disk up. Owners do so with on_host_loss replace, by naming the disk, or by reverting to a
-// snapshot. Otherwise the newest data is deleted only with the VM.
+// snapshot. The newest data is deleted only with the VM, or after the loss of its host once the VM has
+// started with a new disk. Each other replaced disk must be left behind (docs/disks.md).
 type judgeDisks struct {
-	wrote   map[string]wroteDisk // by VM's uid and disk's name
-	gaveUp  map[string]bool      // uids of disks that their owners have given up
-	deleted map[string]bool      // uids of VMs that their users have deleted
-	revived map[string]bool      // uids of VMs that were deleted after the backup of a restored cluster
+	wrote     map[string]wroteDisk     // by VM's uid and disk's name
+	gaveUp    map[string]bool          // uids of disks that their owners have given up
+	replaced  map[string]*replacedDisk // by uid: those of gaveUp that a guest has written
+	destroyed map[string]bool          // uids of disks whose file a fault has taken
+	deleted   map[string]bool          // uids of VMs that their users have deleted
+	revived   map[string]bool          // uids of VMs that were deleted after the backup of a restored cluster
 
 	// After a restore:
 	known    map[string]bool   // uids of disks that are in the backup, or that a host has reported in time
@@ -32,6 +35,13 @@ type wroteDisk struct {
 	node, generation uint64
 }
 
+// replacedDisk is a disk with data that its VM no longer uses.
+type replacedDisk struct {
+	wroteDisk
+	hostLost   bool // the VM has lost the disk's host; otherwise it has left, or its owner has named the disk
+	superseded bool // the VM has started with a later disk
+}
+
 const (
 	newestBytes = "a VM sees the newest bytes that it has written to its disks"
 	keepsBytes  = "the newest bytes of a disk are kept"
@@ -41,6 +51,7 @@ const (
 func newJudgeDisks() judgeDisks {
 	return judgeDisks{
 		wrote: map[string]wroteDisk{}, gaveUp: map[string]bool{}, deleted: map[string]bool{}, revived: map[string]bool{},
+		replaced: map[string]*replacedDisk{}, destroyed: map[string]bool{},
 		known: map[string]bool{}, written: map[string]bool{}, found: map[string]uint64{}, reported: map[uint64]bool{},
 	}
 }
@@ -65,6 +76,10 @@ func (j *judgeDisks) onGuestStart(w *World, g *guest) {
 		if ok && was.data != disk.data && (was.uid == disk.uid || !j.gaveUp[was.uid]) && !j.isUntraceable(w, was) {
 			w.failRun(newestBytes, "%s runs on %s with disk %s (%s), which holds %x; %x had been written on %s", g.instance, g.m.Name, disk.name, disk.uid, disk.data, was.data, was.m.Name)
 		}
+		if r := j.replaced[was.uid]; r != nil && was.uid != disk.uid {
+			r.superseded = true
+		}
+		delete(j.replaced, disk.uid) // a restored cluster may use it again
 		if ok && was.data == disk.data && was.m == g.m {
 			w.countEvent("FoundItsDisk")
 		}
@@ -113,26 +128,37 @@ func (j *judgeDisks) recordReport(n *newest, m *Machine) {
 	}
 }
 
-// lacksDisk reports whether a disk that the cluster shows as missing is really not available.
+// lacksDisk reports whether a disk that the cluster shows as missing is really not available, because
+// of a fault, the removal of its host, or a limit of restores.
 func (j *judgeDisks) lacksDisk(w *World, vm *logv1.VM) bool {
 	return slices.ContainsFunc(vm.Disks, func(d *logv1.VMDisk) bool {
 		if m := w.liveHost(d.NodeId); d.Missing == "" || m.hasDisk(vm.Uid, d) && m.activeDir(vm.Uid) != nil {
 			return false
 		}
 		was := j.wrote[vm.Uid+"/"+d.Name]
-		m := w.liveHost(j.found[was.uid])
-		if m == nil || m != was.m || j.gaveUp[was.uid] {
-			return true
+		if m := w.liveHost(j.found[was.uid]); m != nil && m == was.m && !j.gaveUp[was.uid] {
+			dir, ok := m.dirs.Get(vm.Uid)
+			return ok && dir.away[d.Name] != nil // the file was found, and has disappeared since
 		}
-		dir, ok := m.dirs.Get(vm.Uid)
-		return ok && dir.away[d.Name] != nil // the file was found, and has disappeared since
+		return j.destroyed[d.Uid] || w.removedAsLost[d.NodeId] || j.isLostSinceBackup(w, vm, d)
 	})
 }
 
-// onLoss is called before a fault destroys a file in a directory. If the target of a move had the
+// isLostSinceBackup reports whether a restored cluster is right to miss a disk of its backup. Since the
+// backup, the disk was deleted, replaced or destroyed, or has moved to a host that did not report in time.
+func (j *judgeDisks) isLostSinceBackup(w *World, vm *logv1.VM, d *logv1.VMDisk) bool {
+	if w.generation == 1 || strings.HasPrefix(d.Uid, fmt.Sprint(w.generation, "-")) {
+		return false
+	}
+	was := j.wrote[vm.Uid+"/"+d.Name]
+	return j.revived[vm.Uid] || j.gaveUp[d.Uid] || j.gaveUp[was.uid] || j.destroyed[was.uid] || j.found[was.uid] == 0 || w.liveHost(j.found[was.uid]) == nil
+}
+
+// onLoss is called before a fault destroys some disks in a directory. If the target of a move had the
 // newest data there, the source may already have the order to delete its copy.
-func (j *judgeDisks) onLoss(m *Machine, dir *vmDir) {
-	for _, disk := range sortedValues(dir.disks) {
+func (j *judgeDisks) onLoss(m *Machine, dir *vmDir, disks ...*simDisk) {
+	for _, disk := range disks {
+		j.destroyed[disk.uid] = true
 		key := dir.uid + "/" + disk.name
 		if was := j.wrote[key]; was.uid == disk.uid && was.data == disk.data && hasDiskOn(m.w.judges.newest.vmByUID(dir.uid), m.id) {
 			j.wrote[key] = wroteDisk{disk.uid, disk.data, m, m.id, m.generation}
@@ -156,7 +182,14 @@ func (j *judgeDisks) onDiskRemoval(w *World, m *Machine, dir *vmDir, disk *simDi
 			elsewhere = elsewhere || copied != nil && copied.uid == disk.uid && copied.data == disk.data
 		}
 	}
-	if was.m == m && was.data == disk.data && disk.data != 0 && !dir.incoming && !elsewhere && !j.gaveUp[disk.uid] {
+	if disk.data == 0 || dir.incoming || elsewhere {
+		return
+	}
+	if r := j.replaced[disk.uid]; r != nil && r.m == m && !(r.hostLost && r.superseded) {
+		w.failRun(keepsBytes, "%s deletes the replaced disk %s (%s) of VM %s (its host was lost: %t; the VM has started since: %t)",
+			m.Name, disk.name, disk.uid, dir.uid, r.hostLost, r.superseded)
+	}
+	if was.m == m && was.data == disk.data && !j.gaveUp[disk.uid] {
 		w.failRun(keepsBytes, "%s deletes disk %s (%s) of VM %s, and no other host has its newest bytes", m.Name, disk.name, disk.uid, dir.uid)
 	}
 }
@@ -216,6 +249,10 @@ func (j *judgeDisks) onEntry(w *World, n *newest, accepted *logv1.Command) {
 			if p := c.was.Placement; wrote.uid == d.Uid && !named && w.generation == 1 && p != nil && !p.Leaving &&
 				n.nodes[p.NodeId].GetHost().GetEpochState() == logv1.EpochState_EPOCH_STATE_ACTIVE && n.nodes[p.NodeId].Host.Epoch == p.Epoch {
 				w.failRun(newestBytes, "index %d: the disk %s (%s) of %s is replaced without a move or the loss of %s", n.index, d.Name, d.Uid, c.name, p.Node)
+			}
+			if p := c.was.Placement; wrote.uid == d.Uid && !j.gaveUp[d.Uid] {
+				left := p.GetLeaving() && n.nodes[p.NodeId].GetHost().GetEpochState() == logv1.EpochState_EPOCH_STATE_ACTIVE
+				j.replaced[d.Uid] = &replacedDisk{wroteDisk: wrote, hostLost: !named && !left}
 			}
 			j.gaveUp[d.Uid] = true
 		}

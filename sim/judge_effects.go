@@ -134,7 +134,7 @@ func deniesExisting(n *newest, cmd *logv1.Command, err *logv1.Error) bool {
 // mayConflict reports whether new settings may be too tight for the existing VMs.
 func mayConflict(s *logv1.Settings, n *newest) bool {
 	return s.VcpuOvercommitMilli != 0 || slices.ContainsFunc(sortedValues(n.vms), func(vm *logv1.VM) bool {
-		return vm.Spec.LeaseMs != 0 && vm.Spec.LeaseMs < 3*s.RenewMs
+		return vm.Spec.LeaseMs != 0 && vm.Spec.LeaseMs < 3*s.RenewMs || s.MaxVmLeaseMs != 0 && vm.Spec.LeaseMs > s.MaxVmLeaseMs
 	})
 }
 

@@ -213,7 +213,8 @@ func (s modelVM) stepAnswered(op *Operation, vm *logv1.VM) (bool, modelVM) {
 		if (op.Verb == Update || op.Verb == Rollback) && (op.Error.Reason == "DiskChanged" || strings.Contains(op.Error.Message, "can't start from a saved boot")) { // another client has added a disk
 			return s.exists, s
 		}
-		return (op.Verb == Create || op.Verb == Update) && op.Error.Reason == "LeaseTooShort", s
+		outside := op.Error.Reason == "LeaseTooShort" || op.Error.Reason == "LeaseTooLong"
+		return outside && (op.Verb == Create || op.Verb == Update || op.Verb == Rollback), s
 	case logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION:
 		// Valid reasons:
 		//   - The new spec doesn't fit the host, or a rollback has no earlier spec.

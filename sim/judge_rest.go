@@ -28,12 +28,12 @@ func (w *World) lateMessageWindow() time.Duration {
 
 // convergenceLimit returns how long a healed world may take to converge. The limit adds time for
 // backoff, slow or hung boots and stop grace periods to leaseRecoveryLimit.
-func convergenceLimit(s *logv1.Settings) time.Duration { return leaseRecoveryLimit(s) + 11*time.Minute }
+func (w *World) convergenceLimit() time.Duration { return w.leaseRecoveryLimit() + 11*time.Minute }
 
-// leaseRecoveryLimit returns how long a connected host may be without a lease. The long lease window
+// leaseRecoveryLimit returns how long a connected host may be without a lease. The longest window
 // counts twice, because a new leader starts it again.
-func leaseRecoveryLimit(s *logv1.Settings) time.Duration {
-	return 2*time.Duration(cluster.Window(s, s.LongLeaseMs)) + time.Minute
+func (w *World) leaseRecoveryLimit() time.Duration {
+	return 2*time.Duration(cluster.Window(w.settings, max(w.settings.LongLeaseMs, w.longestOwnLeaseMs))) + time.Minute
 }
 
 // placementLimit is how long a VM may wait although a host is suitable.
@@ -56,7 +56,7 @@ func judgeRest(w *World) {
 // limits than the rest.
 func (w *World) awaitConvergence(promise, healing string) {
 	var why []string
-	limit, wanting := cmp.Or(w.cfg.Patience, convergenceLimit(w.settings)), missingSince{}
+	limit, wanting := cmp.Or(w.cfg.Patience, w.convergenceLimit()), missingSince{}
 	for deadline := w.now + int64(limit); w.now < deadline && !w.isOver(); w.RunFor(time.Second) {
 		if why = w.listMismatches(); len(why) == 0 {
 			w.traceText(nil, "all rests that can")
@@ -98,7 +98,7 @@ func (s missingSince) findOverdue(w *World) (long string) {
 			continue
 		}
 		if m.daemon == nil || !m.daemon.node.Status().Granted || n.Host.GetSuspect() || n.Host.GetEpochState() != logv1.EpochState_EPOCH_STATE_ACTIVE {
-			missing(fmt.Sprintf("%s (boot %d) has no lease", m.Name, m.boots), leaseRecoveryLimit(w.settings))
+			missing(fmt.Sprintf("%s (boot %d) has no lease", m.Name, m.boots), w.leaseRecoveryLimit())
 		}
 	}
 	v.VMs("", func(vm *logv1.VM) bool {

@@ -79,7 +79,7 @@ func (j *judges) reset() {
 	j.addresses.owner = map[string]string{}
 	j.disks = newJudgeDisks()
 	j.volumes = newJudgeVolumes()
-	j.migrations = judgeMigrations{map[shim.Instance]bool{}, map[incarnation]string{}, map[incarnation]uint64{}, map[incarnation]uint64{}}
+	j.migrations = judgeMigrations{map[shim.Instance]handover{}, map[incarnation]string{}, map[incarnation]uint64{}, map[incarnation]uint64{}}
 	j.policy.finished = map[string]*logv1.VM{}
 	j.policy.lastExit, j.policy.runs, j.policy.policies = map[string]finalExit{}, map[string]uint32{}, map[string][]policyRecord{}
 }

@@ -229,7 +229,7 @@ func (m *Machine) wipeDisk() {
 	m.stopDaemon(true)
 	m.w.traceText(m, "disk is empty")
 	for _, dir := range m.dirs.Values() {
-		m.w.judges.disks.onLoss(m, dir)
+		m.w.judges.disks.onLoss(m, dir, sortedValues(dir.disks)...)
 	}
 	m.setDisk(newDisk(m.disk.rand))
 	m.dirs, m.nix, m.volumes, m.snapshots = btree.NewMap[string, *vmDir](0), newNixStore(), map[string]*simVolume{}, map[string]*savedVM{}

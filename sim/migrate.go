@@ -419,11 +419,24 @@ func (d *vmDir) adoptMove() {
 //   - The target resumes with the memory of the handover, and only after the state allows it to run.
 //   - The target's disks have every acknowledged write, whether the guest resumes or restarts.
 type judgeMigrations struct {
-	handed map[shim.Instance]bool
+	handed map[shim.Instance]handover
 	// The other maps are by the incarnation on the target, whose index is the id of the migration.
 	runner map[incarnation]string // the Nix runner at the handover
 	memory map[incarnation]uint64 // the memory at the handover
 	disks  map[incarnation]uint64 // the disk content at the handover, until the target has run
+}
+
+// handover identifies a guest that was handed over, and the generation of its machine at that time.
+type handover struct {
+	guest      *guest
+	generation uint64
+}
+
+// wasHandedOver reports whether a guest was handed over. A restored cluster may give the name of that
+// instance to a new guest, once the host has rejoined.
+func (j *judgeMigrations) wasHandedOver(g *guest) bool {
+	h, ok := j.handed[g.instance]
+	return ok && (h.guest == g || h.generation == g.m.generation)
 }
 
 const everyWrite = "the running copy has every acknowledged write"
@@ -517,7 +530,7 @@ func (j *judgeMigrations) hasReservation(g *guest, vm *logv1.VM) bool {
 
 func (j *judgeMigrations) onHandover(g *guest, disks bool) {
 	target := incarnation{g.instance.UID, g.dir.handedOver}
-	j.handed[g.instance], j.memory[target], j.runner[target] = true, g.memory, g.runner
+	j.handed[g.instance], j.memory[target], j.runner[target] = handover{g, g.m.generation}, g.memory, g.runner
 	if disks {
 		j.disks[target] = g.currentData()
 	}
@@ -525,7 +538,7 @@ func (j *judgeMigrations) onHandover(g *guest, disks bool) {
 
 func (j *judgeMigrations) onResume(w *World, g *guest) {
 	w.judges.judged["migrations"]++
-	if j.handed[g.instance] || g.dir.handedOver != 0 {
+	if j.wasHandedOver(g) || g.dir.handedOver != 0 {
 		w.failRun("a guest never continues after its hand-over", "%s: %s runs again", g.m.Name, g.instance)
 	}
 }
@@ -557,7 +570,7 @@ func (j *judgeMigrations) onGuestStart(w *World, g *guest) {
 		}
 		delete(j.disks, target)
 	}
-	if g.memory != 0 && g.incoming == 0 && !g.migratedIn && j.handed[g.instance] {
+	if g.memory != 0 && g.incoming == 0 && !g.migratedIn && j.wasHandedOver(g) {
 		w.failRun("a guest never continues after its hand-over", "%s: %s is started", g.m.Name, g.instance)
 	}
 	if n := &w.judges.newest; n.vms != nil {

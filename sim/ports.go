@@ -38,11 +38,16 @@ func (m *Machine) openPorts(spec *logv1.VMSpec) string {
 	return ""
 }
 
+// hasTakenPort reports whether another program permanently uses a port that a spec forwards.
+func (m *Machine) hasTakenPort(spec *logv1.VMSpec) bool {
+	return slices.ContainsFunc(forwardedPorts(spec), func(p uint32) bool { return slices.Contains(m.takenPorts, p) })
+}
+
 // waitsForPort reports whether a VM is right to stay down because of a taken port. The status must
 // name that cause. A VM that has no data on its host must have been tried on another one.
 func (w *World) waitsForPort(v *cluster.State, vm *logv1.VM) bool {
 	m := w.byID(vm.Placement.GetNodeId())
-	if m == nil || vm.Status.GetReason() != portTaken || !slices.ContainsFunc(forwardedPorts(vm.Spec), func(p uint32) bool { return slices.Contains(m.takenPorts, p) }) {
+	if m == nil || vm.Status.GetReason() != portTaken || !m.hasTakenPort(vm.Spec) {
 		return false
 	}
 	dir := m.activeDir(vm.Uid)

@@ -496,7 +496,7 @@ func (g *guest) kill() {
 	g.dying = true
 	w := g.m.w
 	after := uniformDelay(g.m.rand, 100*time.Microsecond, 50*time.Millisecond)
-	if slow, ok := w.drawMishap("SlowKill", g.m.asPlace(), w.mix.SlowKill, 0, longestKill); ok {
+	if slow, ok := w.drawMishap("SlowKill", g.m.asPlace(), w.mix.SlowKill, 0, w.slowestKill); ok {
 		after = int64(slow)
 	}
 	w.push(event{at: w.now + after, kind: evDead, m: g.m, life: g.life, n: 9, ref: g})

@@ -68,6 +68,8 @@ func Swarm(seed uint64) Config {
 		LeaseMs: lease, RenewMs: lease / uint32(3+r.IntN(4)),
 		LongLeaseMs:    uint32(uniformDelay(r, 30, 90)) * 1000,
 		DedupeWindowMs: uint32(uniformDelay(r, 60, 600)) * 1000,
+		MaxVmLeaseMs:   pickOne[uint32](chance{seed}.newStream("max lease"), 30_000, longOwnLeaseMs, longOwnLeaseMs),
+		KillMs:         pickOne[uint32](chance{seed}.newStream("kill time"), 0, 0, 0, 10_000, 20_000),
 	}
 	c.KeepEntries = pickOne[uint64](r, 0, 20, 100, 500)
 	mix.Quorum, mix.Disaster = drawQuorum(seed), drawDisaster(seed)
@@ -92,7 +94,7 @@ func Base(seed uint64) Config {
 	}
 	c := Config{
 		Seed: seed, Servers: 3, Hosts: 1, Spares: 1, Profile: "base", Mix: &mix,
-		Settings: &logv1.Settings{LongLeaseMs: 60_000, DedupeWindowMs: 300_000},
+		Settings: &logv1.Settings{LongLeaseMs: 60_000, MaxVmLeaseMs: longOwnLeaseMs, DedupeWindowMs: 300_000},
 	}
 	c.setDefaults()
 	return c

@@ -33,7 +33,13 @@ func (p phase) String() string { return [...]string{"founding", "safety", "heale
 type World struct {
 	cfg      Config
 	settings *logv1.Settings
-	mix      *Mix
+	// slowestKill is how long a guest can run after its SIGKILL.
+	slowestKill time.Duration
+	// killTimeInDoubt is set if a request without an answer may still change the kill time.
+	killTimeInDoubt bool
+	// longestOwnLeaseMs is the longest lease in any spec, or the limit for it after a restore.
+	longestOwnLeaseMs uint32
+	mix               *Mix
 
 	now    int64 // real time, ns since the start
 	queue  queue
@@ -69,8 +75,9 @@ type World struct {
 	wronglyOff    map[uint64]bool // nodes that were wrongly confirmed as off
 	lastUnready   uint64          // the node that isFormed last found not ready
 
-	generation uint64         // of the cluster
-	backup     *cluster.State // nil before takeBackup
+	generation    uint64                          // of the cluster
+	backup        *cluster.State                  // nil before takeBackup
+	backupVolumes map[string]*logv1.ClusterVolume // by name
 	// backupSpecs has the spec generations in the backup, by uid. A restore raises them in backup.
 	backupSpecs map[string]uint32
 	watcher     *watcher
@@ -108,7 +115,7 @@ func (s Strike) String() string { return fmt.Sprintf("%v %s", s.At, FaultString(
 func New(cfg Config) *World {
 	cfg.setDefaults()
 	w := &World{
-		cfg: cfg, settings: cfg.Settings, mix: cfg.Mix, chance: chance{cfg.Seed},
+		cfg: cfg, settings: cfg.Settings, slowestKill: time.Duration(cfg.Settings.KillMs) * time.Millisecond, mix: cfg.Mix, chance: chance{cfg.Seed},
 		byAddress: map[string]*Machine{}, activeFaults: map[*ended]uint64{}, unpaused: map[int]int64{},
 		machinesByID: map[uint64][]*Machine{}, hearsay: newHearsay(), counts: map[string]int{}, running: map[string][]*guest{}, removedAsLost: map[uint64]bool{}, wronglyOff: map[uint64]bool{}, record: cfg.Record || cfg.Script != nil, clusterID: "11111111-2222-4333-8444-555555555555",
 	}

@@ -323,6 +323,13 @@ func slowKills(s *sim.Story) {
 	}
 }
 
+// Like slowKills, after the kill time was raised.
+func slowerKills(s *sim.Story) {
+	s.Strike(sim.Settle{Kill: 20 * time.Second})
+	s.Pass(5 * time.Second)
+	slowKills(s)
+}
+
 // Like slowKills, but both machines reboot until the host's clock is slow and the leader's is fast.
 func clocksDiffer(s *sim.Story) {
 	leader, host := s.Machines()[0], s.Machines()[1]

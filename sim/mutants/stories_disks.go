@@ -167,3 +167,52 @@ func shrinkDisk(s *sim.Story) {
 	s.Ask(sim.Update, "a", sim.ImageVM())
 	s.Pass(5 * time.Second)
 }
+
+// A VM gets a lease of ten minutes and its first host after the backup. That host stays silent after the restore.
+func ownLeaseAfterBackup(s *sim.Story) {
+	for _, m := range s.Machines() {
+		s.Order(sim.Cordon, m.Name, nil)
+	}
+	vm := sim.ReplaceVM()
+	s.Order(sim.Create, "a", vm)
+	var host *sim.Machine
+	s.RestoreAfter(func() {
+		vm = proto.CloneOf(vm)
+		vm.LeaseMs = 600_000
+		s.Order(sim.Update, "a", vm)
+		s.Order(sim.Uncordon, "n2", nil)
+		_, host = s.AwaitRunning("a")
+	})
+	s.Strike(sim.Isolate{Node: host.N(), For: 5 * time.Minute})
+	s.Pass(5 * time.Second)
+	s.Strike(sim.Settle{MaxVM: 10 * time.Second})
+	s.Order(sim.Uncordon, "n1", nil)
+	s.Pass(2 * time.Minute)
+}
+
+var shortLongLease = sim.Config{Servers: 1, Hosts: 1, Settings: &logv1.Settings{LongLeaseMs: 30_000}}
+
+// A VM with on_host_loss replace moves offline, and leaves its disk behind.
+func leavesDiskBehind(s *sim.Story) {
+	s.UploadImage()
+	s.Order(sim.Create, "a", sim.ImageVM())
+	s.AwaitRunning("a")
+	s.Pass(5 * time.Second)
+	s.Order(sim.LeaveVM, "a", nil)
+	s.Pass(time.Minute)
+}
+
+// A VM with on_host_loss replace loses its host, and can't start on the next. The first host returns.
+func failoverWithoutStart(s *sim.Story) {
+	s.UploadImage()
+	s.Order(sim.Cordon, "n1", nil)
+	s.Order(sim.Create, "a", sim.ImageVM())
+	_, host := s.AwaitRunning("a")
+	s.Pass(5 * time.Second)
+	s.Order(sim.Uncordon, "n1", nil)
+	for range 10 {
+		s.InjectMishap(s.Machines()[0], "ForkFails")
+	}
+	s.Strike(sim.Isolate{Node: host.N(), For: 27 * time.Second})
+	s.Pass(time.Minute)
+}

@@ -519,6 +519,14 @@ var All = []Mutant{
 		Caught: []string{twoCopies, placed}, Harder: sim.Disasters,
 	},
 	{
+		Name: "OwnLeaseForgotten", What: "the wait after a restore covers only those leases of VMs that are placed in the backup",
+		Caught: []string{twoCopies, placed}, Story: ownLeaseAfterBackup, Config: shortLongLease,
+	},
+	{
+		Name: "SettingsShortenRestore", What: "the wait after a restore follows the present settings",
+		Caught: []string{twoCopies, placed}, Story: ownLeaseAfterBackup, Config: shortLongLease,
+	},
+	{
 		Name: "SettledTooSoon", What: "the wait after a restore ends with the first leader's short window",
 		Caught: []string{twoCopies, placed}, Harder: sim.Disasters,
 	},
@@ -541,6 +549,10 @@ var All = []Mutant{
 	{
 		Name: "DriftForgotten", What: "the window is too short for clocks that differ",
 		Caught: []string{twoCopies, placed}, Story: clocksDiffer, Config: oneServerSlowDeaths,
+	},
+	{
+		Name: "RaisedKillTimeIgnored", What: "the window leaves the default time for a kill, whatever the setting is",
+		Caught: []string{twoCopies, placed}, Story: slowerKills, Config: oneServerSlowDeaths,
 	},
 	{
 		Name: "KillTimeForgotten", What: "the window leaves no time for what was killed to die",
@@ -679,21 +691,29 @@ var All = []Mutant{
 	{
 		Name: "BackupIsBelieved", What: "a restored cluster starts VMs where the backup has them, and asks no host for newer disks",
 		Caught: []string{newestBytes, keepsBytes, atRest}, Story: moveAfterBackup,
-		Config: sim.Config{Servers: 1, Hosts: 2, Settings: &logv1.Settings{LongLeaseMs: 30_000}},
+		Config: sim.Config{Servers: 1, Hosts: 2, Settings: &logv1.Settings{LongLeaseMs: 30_000, MaxVmLeaseMs: 30_000}},
 	},
 	{
 		Name: "HandedOverDiskCounts", What: "a restored cluster uses the disk on the source of a move, if all hosts in the backup have reported",
 		Caught: []string{newestBytes}, Story: diskOnUnknownHost,
-		Config: sim.Config{Servers: 1, Hosts: 1, Spares: 1, Settings: &logv1.Settings{LongLeaseMs: 30_000}},
+		Config: sim.Config{Servers: 1, Hosts: 1, Spares: 1, Settings: &logv1.Settings{LongLeaseMs: 30_000, MaxVmLeaseMs: 30_000}},
 	},
 	{
 		Name: "HandedOverVolumeCounts", What: "a restored cluster uses the volume on the source of a move, if all hosts in the backup have reported",
 		Caught: []string{hasWrites}, Story: volumeOnUnknownHost,
-		Config: sim.Config{Servers: 1, Hosts: 1, Spares: 1, Settings: &logv1.Settings{LongLeaseMs: 30_000}},
+		Config: sim.Config{Servers: 1, Hosts: 1, Spares: 1, Settings: &logv1.Settings{LongLeaseMs: 30_000, MaxVmLeaseMs: 30_000}},
 	},
 	{
 		Name: "DeleteKeepsDisks", What: "a host keeps the disks of a deleted VM as left-behind files",
 		Caught: []string{"the disks of a VM are deleted with it"}, Harder: sim.Moving,
+	},
+	{
+		Name: "LeftDisksAreDeleted", What: "a host deletes the disks that a VM leaves behind in an offline move",
+		Caught: []string{keepsBytes}, Story: leavesDiskBehind,
+	},
+	{
+		Name: "FailedStartDeletesDisk", What: "a returning host deletes a replaced disk, although the VM has failed to start with the new one",
+		Caught: []string{keepsBytes}, Story: failoverWithoutStart, Config: sim.Config{Servers: 1, Hosts: 1},
 	},
 	{
 		Name: "UpdateReplacesDisks", What: "an update gives new disks to a VM with on_host_loss replace",
@@ -702,7 +722,7 @@ var All = []Mutant{
 	{
 		Name: "WithdrawalIsNotSent", What: "a host keeps the assignment of a VM whose newer disks a restored cluster has found elsewhere",
 		Caught: []string{atRest}, Story: targetReportsLate,
-		Config: sim.Config{Servers: 1, Hosts: 2, Settings: &logv1.Settings{LongLeaseMs: 30_000}},
+		Config: sim.Config{Servers: 1, Hosts: 2, Settings: &logv1.Settings{LongLeaseMs: 30_000, MaxVmLeaseMs: 30_000}},
 	},
 	{
 		Name: "OnlyImagesKeepData", What: "what a NixOS system or a process has written does not keep it on its host",

@@ -109,8 +109,6 @@ func (s schemas) valueSchema(f protoreflect.FieldDescriptor) object {
 		return object{"type": "boolean"}
 	case protoreflect.StringKind, protoreflect.BytesKind:
 		return object{"type": "string"}
-	case protoreflect.Int64Kind, protoreflect.Sint64Kind, protoreflect.Sfixed64Kind, protoreflect.Uint64Kind, protoreflect.Fixed64Kind:
-		return object{"type": "string", "pattern": "^-?[0-9]+$"}
 	case protoreflect.FloatKind, protoreflect.DoubleKind:
 		return object{"type": []string{"number", "string"}} // "NaN" is a string
 	}

@@ -27,13 +27,13 @@ func TestTopShowsUsageFromAnyNode(t *testing.T) {
 		var out struct {
 			Vms []struct {
 				Name, Node  string
-				MemoryBytes string `json:"memory_used_bytes"`
+				MemoryBytes uint64 `json:"memory_used_bytes"`
 				CPUTime     string `json:"cpu_time"`
 			}
 		}
 		text := c.Must("--server", n.Addr, "vm", "top", "-o", "json")
 		if err := json.Unmarshal([]byte(text), &out); err != nil || len(out.Vms) != 2 || out.Vms[0].Name != "busy" || out.Vms[1].Name != "idle" ||
-			out.Vms[0].Node != c.HostOf("busy").Name || len(out.Vms[1].MemoryBytes) < 5 || out.Vms[0].CPUTime == "" {
+			out.Vms[0].Node != c.HostOf("busy").Name || out.Vms[1].MemoryBytes < 10_000 || out.Vms[0].CPUTime == "" {
 			t.Errorf("%s says %v:\n%s", n.Name, err, text)
 		}
 	}

@@ -115,12 +115,12 @@ func TestSnapshotRestoreAndClone(t *testing.T) {
 		var r struct {
 			Status struct {
 				Allocated struct {
-					Disk string `json:"disk_bytes"`
+					Disk json.RawMessage `json:"disk_bytes"`
 				}
 			}
 		}
 		out := c.Must("node", "get", host.Name, "-o", "json")
-		if err := json.Unmarshal([]byte(out), &r); err != nil || r.Status.Allocated.Disk != "0" {
+		if err := json.Unmarshal([]byte(out), &r); err != nil || string(r.Status.Allocated.Disk) != "0" {
 			return fmt.Errorf("%v: %s", err, tailOf(out, 500))
 		}
 		return nil

@@ -60,7 +60,7 @@ func TestProcessVMUpdatesAndRollsBack(t *testing.T) {
 	}
 	c.Fails(failure.ExitUsage, []string{"describes web, not other alone"}, "vm", "update", "other", "-f", file)
 	before, _ := c.VM("web")
-	if out := c.Must("vm", "update", "-f", file, "--validate-only", "-o", "json"); !strings.Contains(out, `"memory_bytes": "100663296"`) {
+	if out := c.Must("vm", "update", "-f", file, "--validate-only", "-o", "json"); !strings.Contains(out, `"memory_bytes": 100663296,`) {
 		t.Errorf("--validate-only: %s", out)
 	}
 	if v, _ := c.VM("web"); v.GetSpecGeneration() != before.GetSpecGeneration() {

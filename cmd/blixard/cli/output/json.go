@@ -14,107 +14,123 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 )
 
-// Marshal returns the same bytes for the same message, which protojson alone does not.
-// JSON has every field, empty or not, so that scripts find it. YAML is for people, and
-// has only the fields that are set. docs/output.schema.json describes the JSON.
+// Marshal returns a message as JSON or YAML. The result is protobuf's JSON, with these differences:
+//   - The same message always gives the same bytes.
+//   - 64-bit integers are numbers, so that jq can compare them.
+//   - JSON has every field, so that scripts find it. An optional field that is not set is null.
+//   - YAML is for people, and has only the fields that are set.
+//
+// docs/output.schema.json describes the JSON.
 func Marshal(format Format, m proto.Message) ([]byte, error) {
-	b, err := protojson.MarshalOptions{UseProtoNames: true, EmitUnpopulated: format == FormatJSON}.Marshal(m)
+	r := jsonRewriter{allFields: format == FormatJSON}
+	b, err := protojson.MarshalOptions{UseProtoNames: true, EmitUnpopulated: r.allFields}.Marshal(m)
 	if err != nil {
 		return nil, err
 	}
+	if err := r.writeMessage(m.ProtoReflect().Descriptor(), b); err != nil {
+		return nil, err
+	}
 	if format == FormatYAML {
-		// JSON is YAML: parsing it as such keeps the order of the fields.
-		var n yaml.Node
-		if err := yaml.Unmarshal(b, &n); err != nil {
-			return nil, err
-		}
-		useBlockStyle(&n)
-		var out bytes.Buffer
-		e := yaml.NewEncoder(&out)
-		e.SetIndent(2)
-		if err := e.Encode(&n); err != nil {
-			return nil, err
-		}
-		return out.Bytes(), nil
+		return toYAML(r.Bytes())
 	}
-	var whole, out bytes.Buffer
-	if err := withNulls(&whole, m.ProtoReflect().Descriptor(), b); err != nil {
-		return nil, err
-	}
-	if err := json.Indent(&out, whole.Bytes(), "", "  "); err != nil {
-		return nil, err
-	}
-	out.WriteByte('\n')
-	return out.Bytes(), nil
+	var out bytes.Buffer
+	err = json.Indent(&out, r.Bytes(), "", "  ")
+	return append(out.Bytes(), '\n'), err
 }
 
-// withNulls writes a message in JSON, with null for each optional number or string that is
-// not set: protojson leaves these out.
-func withNulls(out *bytes.Buffer, d protoreflect.MessageDescriptor, text json.RawMessage) error {
-	var fields map[string]json.RawMessage
-	if string(text) == "null" || json.Unmarshal(text, &fields) != nil { // not an object: a timestamp, for example
-		_, err := out.Write(text)
+// jsonRewriter converts the output of protojson to that of Marshal.
+type jsonRewriter struct {
+	bytes.Buffer
+	allFields bool
+}
+
+func (r *jsonRewriter) writeMessage(d protoreflect.MessageDescriptor, text json.RawMessage) error {
+	var values map[string]json.RawMessage
+	if err := json.Unmarshal(text, &values); err != nil {
 		return err
 	}
-	separator := "{"
+	var names []string
 	for i := range d.Fields().Len() {
 		f := d.Fields().Get(i)
-		value, set := fields[string(f.Name())]
-		switch {
-		case set:
-		case f.HasOptionalKeyword():
-			value = json.RawMessage("null")
-		default:
-			continue
+		name := string(f.Name())
+		if values[name] == nil && r.allFields && f.HasOptionalKeyword() {
+			values[name] = json.RawMessage("null")
 		}
-		fmt.Fprintf(out, "%s%q:", separator, f.Name())
-		separator = ","
-		if err := fieldWithNulls(out, f, value); err != nil {
-			return err
+		if values[name] != nil {
+			names = append(names, name)
 		}
 	}
-	if separator == "{" {
-		out.WriteString(separator)
-	}
-	return out.WriteByte('}')
+	return r.writeObject(names, func(name string) error {
+		return r.writeField(d.Fields().ByName(protoreflect.Name(name)), values[name])
+	})
 }
 
-func fieldWithNulls(out *bytes.Buffer, f protoreflect.FieldDescriptor, value json.RawMessage) error {
+func (r *jsonRewriter) writeField(f protoreflect.FieldDescriptor, text json.RawMessage) error {
 	switch {
-	case f.IsMap() && f.MapValue().Message() != nil:
+	case f.IsMap():
 		var values map[string]json.RawMessage
-		if err := json.Unmarshal(value, &values); err != nil {
+		if err := json.Unmarshal(text, &values); err != nil {
 			return err
 		}
-		out.WriteByte('{')
-		for i, k := range slices.Sorted(maps.Keys(values)) {
-			key, _ := json.Marshal(k) // cannot fail for a string
-			fmt.Fprintf(out, "%s%s:", map[bool]string{true: ","}[i > 0], key)
-			if err := withNulls(out, f.MapValue().Message(), values[k]); err != nil {
-				return err
-			}
-		}
-		return out.WriteByte('}')
-	case f.Message() == nil || f.IsMap():
-		_, err := out.Write(value)
-		return err
+		return r.writeObject(slices.Sorted(maps.Keys(values)), func(key string) error { return r.writeValue(f.MapValue(), values[key]) })
 	case f.IsList():
 		var values []json.RawMessage
-		if err := json.Unmarshal(value, &values); err != nil {
+		if err := json.Unmarshal(text, &values); err != nil {
 			return err
 		}
-		out.WriteByte('[')
-		for i, v := range values {
-			if i > 0 {
-				out.WriteByte(',')
-			}
-			if err := withNulls(out, f.Message(), v); err != nil {
-				return err
-			}
-		}
-		return out.WriteByte(']')
+		return r.writeSequence("[]", len(values), func(i int) error { return r.writeValue(f, values[i]) })
 	}
-	return withNulls(out, f.Message(), value)
+	return r.writeValue(f, text)
+}
+
+// writeValue writes a single value: a field, an item of a list, or a value of a map.
+func (r *jsonRewriter) writeValue(f protoreflect.FieldDescriptor, text json.RawMessage) error {
+	switch f.Kind() {
+	case protoreflect.MessageKind:
+		if text[0] == '{' { // null, times and durations are not objects
+			return r.writeMessage(f.Message(), text)
+		}
+	case protoreflect.Int64Kind, protoreflect.Uint64Kind, protoreflect.Sint64Kind, protoreflect.Fixed64Kind, protoreflect.Sfixed64Kind:
+		text = bytes.Trim(text, `"`)
+	}
+	_, err := r.Write(text)
+	return err
+}
+
+func (r *jsonRewriter) writeObject(keys []string, writeValue func(key string) error) error {
+	return r.writeSequence("{}", len(keys), func(i int) error {
+		key, _ := json.Marshal(keys[i]) // cannot fail for a string
+		fmt.Fprintf(r, "%s:", key)
+		return writeValue(keys[i])
+	})
+}
+
+// writeSequence writes n items with commas between them, inside a pair of brackets.
+func (r *jsonRewriter) writeSequence(brackets string, n int, writeItem func(i int) error) error {
+	r.WriteByte(brackets[0])
+	for i := range n {
+		if i > 0 {
+			r.WriteByte(',')
+		}
+		if err := writeItem(i); err != nil {
+			return err
+		}
+	}
+	return r.WriteByte(brackets[1])
+}
+
+// toYAML converts JSON to YAML. JSON is valid YAML, and parsing it as such keeps the order of the fields.
+func toYAML(text []byte) ([]byte, error) {
+	var n yaml.Node
+	if err := yaml.Unmarshal(text, &n); err != nil {
+		return nil, err
+	}
+	useBlockStyle(&n)
+	var out bytes.Buffer
+	e := yaml.NewEncoder(&out)
+	e.SetIndent(2)
+	err := e.Encode(&n)
+	return out.Bytes(), err
 }
 
 // useBlockStyle converts parsed JSON to YAML's block style, without needless quotes.

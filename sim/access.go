@@ -1,10 +1,8 @@
 package sim
 
 import (
-	"fmt"
 	"math/rand/v2"
 
-	"github.com/blixard/blixard/core"
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
@@ -12,59 +10,20 @@ import (
 // An admin invites, changes and removes a few users. Intruders know every token and every
 // user's key that there ever was, and the keys of hosts. They try requests of all roles with them.
 
-// access is what the world records about credentials.
-type access struct {
-	count  int
+// secrets are the credentials that intruders try.
+type secrets struct {
 	tokens []*logv1.Token // as the admin has requested them
 	keys   []string       // with which a login has succeeded
 	spent  string         // the newest invitation with which a machine has joined
-
-	members    []member             // all that there ever were
-	admissions map[string]admission // by key
-}
-
-type member struct {
-	core.Identity
-	sender core.Sender
-}
-
-// admission is what a new server gets from the server that has admitted it.
-type admission struct {
-	endorsements []core.Endorsement
-	servers      []*logv1.Node
-}
-
-func (a *access) unique(prefix string) string {
-	a.count++
-	return fmt.Sprint(prefix, "-", a.count)
-}
-
-func (m *Machine) newKey() string { return m.w.access.unique("key-" + m.Name) }
-
-// endorse does what the API does when a server answers a node that joins.
-func (w *World) endorse(by *Machine, cmd *logv1.Command, n *logv1.Node) {
-	if cmd.GetAddNode() == nil && cmd.GetReadmit() == nil || !cluster.IsServer(n) || by.daemon == nil {
-		return
-	}
-	a := admission{endorsements: append([]core.Endorsement{{Node: n.Id, Since: n.ServerSince, Signer: by.sender.Key}}, by.sender.Endorsements...)}
-	by.daemon.node.State().Servers(func(s *logv1.Node) bool {
-		a.servers = append(a.servers, core.Contact(s))
-		return true
-	})
-	if w.access.admissions == nil {
-		w.access.admissions = map[string]admission{}
-	}
-	w.access.admissions[n.Key] = a
 }
 
 func accessOperation(cmd *logv1.Command) *Operation {
-	m := cmd.ProtoReflect()
-	return &Operation{Verb: Access, Name: string(m.WhichOneof(m.Descriptor().Oneofs().ByName("op")).Name()), command: cmd}
+	return &Operation{Verb: Access, Name: OpName(cmd), command: cmd}
 }
 
 // invite creates an invitation for the keeper's machine.
 func (k *keeper) invite(then func(hash string)) {
-	token := &logv1.CreateTokenOp{Hash: k.w.access.unique("token"), Kind: logv1.TokenKind_TOKEN_KIND_NODE, NodeRole: logv1.NodeRole_NODE_ROLE_HOST, LifetimeMs: 3_600_000}
+	token := &logv1.CreateTokenOp{Hash: k.w.uniqueName("token"), Kind: logv1.TokenKind_TOKEN_KIND_NODE, NodeRole: logv1.NodeRole_NODE_ROLE_HOST, LifetimeMs: 3_600_000}
 	if k.m.Server {
 		token.NodeRole = logv1.NodeRole_NODE_ROLE_SERVER
 	}
@@ -75,12 +34,6 @@ func (k *keeper) invite(then func(hash string)) {
 		}
 		then(token.Hash)
 	})
-}
-
-func (w *World) startIntruders() {
-	w.namedClient(-len(w.machines)-3000, "admin").administer()
-	w.namedClient(-len(w.machines)-3002, "intruder 1").intrude()
-	w.namedClient(-len(w.machines)-3004, "intruder 2").intrude()
 }
 
 var userNames = []string{"ann", "bob"}
@@ -95,12 +48,12 @@ func recent[T any](r *rand.Rand, list []T) (none T) {
 
 func (c *client) administer() {
 	c.afterThinking(func() {
-		r, a, cmd := c.choice, &c.w.access, &logv1.Command{}
+		r, a, cmd := c.choice, &c.pool.secrets, &logv1.Command{}
 		name, role := pickOne(r, userNames...), logv1.Role(1+r.IntN(int(logv1.Role_ROLE_ADMIN)))
 		token := &logv1.Token{}
 		switch x := r.IntN(20); {
 		case x < 10:
-			token.Hash = a.unique("token")
+			token.Hash = c.w.uniqueName("token")
 			a.tokens = append(a.tokens, token)
 			cmd.Op = &logv1.Command_CreateToken{CreateToken: &logv1.CreateTokenOp{
 				Hash: token.Hash, Name: name, Role: role, LifetimeMs: pickOne[uint64](r, 2000, 60_000),
@@ -127,7 +80,7 @@ func (c *client) intrude() {
 		cmd := c.drawIntrusion()
 		c.beginOp(accessOperation(cmd), func(op *Operation) {
 			if cmd.GetLogin() != nil && op.Error == nil {
-				c.w.access.keys = append(c.w.access.keys, cmd.Credential.Key)
+				c.pool.secrets.keys = append(c.pool.secrets.keys, cmd.Credential.Key)
 			}
 			c.intrude()
 		})
@@ -136,13 +89,13 @@ func (c *client) intrude() {
 
 // drawIntrusion returns a command that disturbs no other client if it is rightly allowed.
 func (c *client) drawIntrusion() *logv1.Command {
-	r, a := c.choice, &c.w.access
+	r, a := c.choice, &c.pool.secrets
 	token := recent(r, a.tokens).GetHash()
 	switch r.IntN(8) {
 	case 0, 1:
-		return &logv1.Command{Credential: &logv1.Credential{Key: a.unique("key"), Token: token}, Op: &logv1.Command_Login{Login: &logv1.LoginOp{}}}
+		return &logv1.Command{Credential: &logv1.Credential{Key: c.w.uniqueName("key"), Token: token}, Op: &logv1.Command_Login{Login: &logv1.LoginOp{}}}
 	case 2:
-		return &logv1.Command{Credential: &logv1.Credential{Key: a.unique("key"), Token: pickOne(r, token, a.spent)},
+		return &logv1.Command{Credential: &logv1.Credential{Key: c.w.uniqueName("key"), Token: pickOne(r, token, a.spent)},
 			Op: &logv1.Command_AddNode{AddNode: &logv1.AddNodeOp{Name: "intruder", Address: "intruder", Host: true, Level: cluster.Level}}}
 	}
 	cmd := pickOne(r,
@@ -152,8 +105,14 @@ func (c *client) drawIntrusion() *logv1.Command {
 		&logv1.Command{Op: &logv1.Command_SetRole{SetRole: &logv1.SetRoleOp{Name: pickOne(r, userNames...), Role: logv1.Role_ROLE_ADMIN}}},
 	)
 	cmd.Credential = pickOne(r, &logv1.Credential{Token: token}, &logv1.Credential{Key: recent(r, a.keys)})
-	if m := pickOne(r, a.members...); !m.Server && r.IntN(3) == 0 {
+	if m := pickOne(r, c.w.members...); !m.Server && r.IntN(3) == 0 {
 		cmd.Credential = &logv1.Credential{Key: m.Key, LocalUser: pickOne(r, "", "0")}
 	}
 	return cmd
+}
+
+func (p *Pool) startIntruders() {
+	p.namedClient(-len(p.w.machines)-3000, "admin").administer()
+	p.namedClient(-len(p.w.machines)-3002, "intruder 1").intrude()
+	p.namedClient(-len(p.w.machines)-3004, "intruder 2").intrude()
 }

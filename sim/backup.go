@@ -1,7 +1,7 @@
 package sim
 
 import (
-	"maps"
+	"math/rand/v2"
 	"slices"
 	"time"
 
@@ -31,6 +31,17 @@ type archive struct {
 	hypervisorVersion string
 }
 
+// An Upload is the client's side of the transfer of an archive.
+type Upload struct {
+	Archive *archive
+	// IsOpen reports whether the client still waits for the response.
+	IsOpen func() bool
+	// OnRecord is called with the record of the new snapshot, while the client waits.
+	OnRecord func(*logv1.VMSnapshot)
+	// Stamp gives a command the principal of the client, and a request id with a revision.
+	Stamp func(cmd *logv1.Command, revision uint64)
+}
+
 // upload is the transfer of an archive from a client through a server to a host.
 type upload struct {
 	ask    *ask
@@ -52,59 +63,39 @@ func (w *World) anyPaused(of ...*Daemon) bool {
 	return slices.ContainsFunc(of, func(d *Daemon) bool { return d.m.daemon == d && (d.paused || d.m.asleepUntil > w.now) })
 }
 
-// downloadArchive finishes a BackUp: the client downloads the snapshot that the server's response
-// lists.
-func (c *client) downloadArchive(o *outcome) {
-	w, op, view, attempt := c.w, c.op, o.reply.View, c.attempt
-	ends := func(code logv1.ErrorCode, why string) {
-		c.finishOp(&core.Reply{Response: &logv1.Response{Revision: view.Revision(), Error: &logv1.Error{Code: code, Message: why}}})
-	}
-	p := view.Snapshot(snapshotName(op.Name))
-	if p == nil {
-		ends(logv1.ErrorCode_ERROR_CODE_NOT_FOUND, "there is no such snapshot")
-		return
-	}
-	host := w.byID(p.NodeId)
-	if by := o.ask.server.daemon; p.State != logv1.SnapshotState_SNAPSHOT_STATE_READY || host == nil || host.daemon == nil || by == nil || !w.canTransfer(by, host.daemon) ||
+// downloadArchive transfers a snapshot from its host through a server to a client, while isOpen
+// holds. done gets the archive, or else the cause of the failure.
+func (w *World) downloadArchive(server *Machine, p *logv1.VMSnapshot, r *rand.Rand, isOpen func() bool, done func(a *archive, err string)) {
+	host, by := w.byID(p.NodeId), server.daemon
+	if p.State != logv1.SnapshotState_SNAPSHOT_STATE_READY || host == nil || host.daemon == nil || by == nil || !w.canTransfer(by, host.daemon) ||
 		!by.mayRequest(host, logv1.Purpose_PURPOSE_DISK, p.Uid) {
-		ends(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "it cannot be read")
+		done(nil, "it cannot be read")
 		return
 	}
-	by, at := o.ask.server.daemon, host.daemon
-	var come func()
-	come = func() {
+	at := host.daemon
+	var finish func()
+	finish = func() {
 		s := host.snapshots[p.Uid]
 		switch {
-		case c.op != op || c.attempt != attempt: // the client has timed out
+		case !isOpen():
 			return
 		case w.anyPaused(by, at):
-			w.runLater(int64(time.Second), come)
+			w.runLater(int64(time.Second), finish)
 			return
 		case !w.canTransfer(by, at) || s == nil || !s.complete:
-			ends(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, errTransferBroke)
+			done(nil, errTransferBroke)
 			return
 		}
 		if _, cut := w.drawMishap("DownloadBreaks", host.asPlace(), w.mix.SnapshotFails, 0, 0); cut {
-			ends(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, errTransferBroke)
+			done(nil, errTransferBroke)
 			return
 		}
-		a := &archive{*s, p.Spec, p.Hypervisor, p.Image.GetVersion()}
 		w.traceText(host, "an archive of snapshot "+p.Uid+" is made")
 		w.countEvent("BackedUp")
-		w.judges.snapshots.onBackup(w, host, a)
-		w.hearsay.archives[op.Name] = a
-		c.finishOp(&core.Reply{View: view})
+		Emit(w, SnapshotDownloaded{host, s})
+		done(&archive{*s, p.Spec, p.Hypervisor, p.Image.GetVersion()}, "")
 	}
-	w.runLater(uniformDelay(c.rand, 50*time.Millisecond, 3*time.Second), come)
-}
-
-// addCommand returns the command that begins an upload. An empty host lets the cluster choose.
-func (a *archive) addCommand(vm, host string) *logv1.Command {
-	op := &logv1.AddSnapshotOp{Name: snapshotName(vm), Vm: vm, Host: host}
-	if a != nil {
-		op.Spec, op.Hypervisor, op.Version = a.spec, a.hypervisor, a.hypervisorVersion
-	}
-	return &logv1.Command{Op: &logv1.Command_AddSnapshot{AddSnapshot: op}}
+	w.runLater(uniformDelay(r, 50*time.Millisecond, 3*time.Second), finish)
 }
 
 // startUpload continues a client's BringBack after the snapshot record was created.
@@ -112,10 +103,7 @@ func (d *Daemon) startUpload(a *ask, p *logv1.VMSnapshot) {
 	u := &upload{ask: a, server: d, record: p}
 	d.uploads = append(d.uploads, u)
 	if u.abortReason() == "" {
-		a.client.op.uploadUID = p.Uid
-	}
-	if op := a.client.op; u.abortReason() == "" && op.host != "" && p.Node != op.host && d.m.w.judges.newest.nodes[p.NodeId].GetName() != op.host {
-		d.m.w.failRun("a snapshot is brought to the host that was chosen", "%v: %s was chosen, and it is brought to %s", op, op.host, p.Node)
+		a.upload.OnRecord(p)
 	}
 	to, ready := d.node.View().UploadTarget(p)
 	switch {
@@ -132,8 +120,7 @@ func (d *Daemon) startUpload(a *ask, p *logv1.VMSnapshot) {
 // abortReason returns errTransferBroke if the server has crashed or the client has timed out, and
 // otherwise "".
 func (u *upload) abortReason() string {
-	c := u.ask.client
-	if u.server.m.daemon != u.server || c.op == nil || c.attempt != u.ask.attempt {
+	if u.server.m.daemon != u.server || !u.ask.upload.IsOpen() {
 		return errTransferBroke
 	}
 	return ""
@@ -174,7 +161,7 @@ func (u *upload) startTransfer(id uint64) {
 
 // finishTransfer completes or discards the host's copy, and records the result in the cluster.
 func (u *upload) finishTransfer() {
-	w, m, from := u.server.m.w, u.host.m, u.ask.archive
+	w, m, from := u.server.m.w, u.host.m, u.ask.upload.Archive
 	if w.anyPaused(u.server, u.host) {
 		w.runLater(int64(time.Second), u.finishTransfer)
 		return
@@ -204,7 +191,7 @@ func (u *upload) finishTransfer() {
 	default:
 		u.saved.complete, u.saved.memory, u.saved.disk, u.saved.memoryMiB = true, from.memory, from.disk, from.memoryMiB
 	}
-	w.judges.snapshots.contents[u.record.Uid] = content{from.memory, from.disk}
+	Emit(w, SnapshotUploaded{u.record.Uid, &from.savedVM})
 	w.traceText(m, "snapshot "+u.record.Uid+" has come")
 	w.countEvent("Brought")
 	if m.crashesAt(pointBrought.after) {
@@ -227,10 +214,10 @@ func (u *upload) finishTransfer() {
 // submitCommand submits a command on the client's behalf. The callback gets nil if the outcome is
 // unknown.
 func (u *upload) submitCommand(cmd *logv1.Command, then func(*logv1.Response)) {
-	d, c := u.server, u.ask.client
-	c.stampRequest(cmd, d.node.State().Revision())
+	d := u.server
+	u.ask.upload.Stamp(cmd, d.node.State().Revision())
 	d.m.w.runInline(event{kind: evRequest, m: d.m, life: d.life, ref: &ask{
-		client: c, server: d.m, request: core.Request{Timeout: int64(attemptTimeout), Command: cmd}, onResponse: func(o *outcome) {
+		server: d.m, rand: u.ask.rand, request: core.Request{Timeout: int64(attemptTimeout), Command: cmd}, onResponse: func(o outcome) {
 			switch {
 			case d.m.daemon != d:
 			case o.reply == nil:
@@ -270,7 +257,7 @@ func (u *upload) sendResponse(r *logv1.Response) {
 // abandonedUpload returns an uploaded snapshot that is incomplete and has no server working on it,
 // or nil.
 func (w *World) abandonedUpload() *logv1.VMSnapshot {
-	for _, p := range sortedValues(w.judges.newest.snapshots) {
+	for _, p := range sortedValues(w.newest.snapshots) {
 		if p.VmUid == "" && p.State == logv1.SnapshotState_SNAPSHOT_STATE_CREATING && !slices.ContainsFunc(w.machines, func(m *Machine) bool {
 			return m.daemon != nil && slices.ContainsFunc(m.daemon.uploads, func(u *upload) bool { return u.record.Uid == p.Uid })
 		}) {
@@ -278,26 +265,4 @@ func (w *World) abandonedUpload() *logv1.VMSnapshot {
 		}
 	}
 	return nil
-}
-
-// deleteAbandoned deletes one abandoned upload every 5 s.
-func (w *World) deleteAbandoned() {
-	if p := w.abandonedUpload(); p != nil && w.tidier.op == nil {
-		w.countEvent("Abandoned")
-		w.tidier.beginOp(&Operation{Verb: DropSnapshot, Name: p.Vm}, nil)
-	}
-	w.runLater(int64(5*time.Second), w.deleteAbandoned)
-}
-
-// uploadArchives makes the operator upload all archives to a restored cluster.
-func (w *World) uploadArchives() {
-	if len(w.hearsay.archives) > 0 {
-		w.RunUntil(2*time.Minute, w.isFormed)
-	}
-	for _, vm := range slices.Sorted(maps.Keys(w.hearsay.archives)) {
-		op := w.Do(&Operation{Verb: BringBack, Name: "old-" + vm, archive: w.hearsay.archives[vm]})
-		if !w.isOver() && !op.Unknown && op.Error == nil {
-			w.countEvent("BroughtAfterDisaster")
-		}
-	}
 }

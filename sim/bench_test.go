@@ -3,20 +3,10 @@ package sim
 import (
 	"fmt"
 	"math/rand/v2"
-	"os"
-	"runtime/debug"
 	"syscall"
 	"testing"
 	"time"
 )
-
-// TestMain collects garbage as blixard-sim does.
-func TestMain(m *testing.M) {
-	if os.Getenv("GOGC") == "" {
-		debug.SetGCPercent(400)
-	}
-	os.Exit(m.Run())
-}
 
 // coreSeconds returns the CPU time of this process, including its garbage collector. Unlike wall
 // time, it doesn't depend on other load.
@@ -29,10 +19,10 @@ func coreSeconds(b *testing.B) float64 {
 }
 
 // measureSpeed simulates b.N seconds, and reports simulated seconds per CPU second.
-func measureSpeed(b *testing.B, w *World) {
+func measureSpeed(b *testing.B, w *Simulation) {
 	b.Helper()
 	w.RunFor(10 * time.Second)
-	done, at := len(w.history), w.now
+	done, at := len(w.Clients.history), w.now
 	begun := coreSeconds(b)
 	b.ResetTimer()
 	for range b.N {
@@ -43,7 +33,7 @@ func measureSpeed(b *testing.B, w *World) {
 		b.Fatal(w.failure.Promise, w.failure.Text)
 	}
 	simulated := time.Duration(w.now - at).Seconds()
-	ops := float64(len(w.history)-done) / simulated
+	ops := float64(len(w.Clients.history)-done) / simulated
 	if b.N > 10 && ops < 80 {
 		b.Fatalf("%.0f operations a second: clients wait for something", ops)
 	}
@@ -83,20 +73,20 @@ func drawMostlyReads(r *rand.Rand) Verb {
 }
 
 func benchmarkFullSystem(b *testing.B, verb func(*rand.Rand) Verb) {
-	mix := calmMix()
+	mix := CalmMix()
 	mix.Names = 200
 	w := New(Config{Seed: 1, Servers: 3, Hosts: 20, Mix: &mix})
 	defer w.Close()
 	w.Found()
 	w.phase = safety
 	for i := range mix.Names {
-		w.Do(&Operation{Verb: Create, Name: fmt.Sprintf("vm%d", i), Spec: replaceVM()})
+		w.Clients.Do(&Operation{Verb: Create, Name: fmt.Sprintf("vm%d", i), Spec: ReplaceVM()})
 	}
-	for range 10 {
-		w.newClient(false).runWorkload(100*time.Millisecond, func(c *client) *Operation {
-			op := &Operation{Verb: verb(c.choice), Name: fmt.Sprintf("vm%d", c.choice.IntN(mix.Names))}
+	for i := range 10 {
+		runWorkload(w, newStream(1, fmt.Sprint("client", i)), func(r *rand.Rand) *Operation {
+			op := &Operation{Verb: verb(r), Name: fmt.Sprintf("vm%d", r.IntN(mix.Names))}
 			if op.Verb == Create || op.Verb == Update {
-				op.Spec = drawSpec(c.choice, c.index, op.Name, w.settings.GetLeaseMs(), &mix)
+				op.Spec = drawSpec(r, i, op.Name, w.settings.GetLeaseMs(), &mix.Workload)
 			}
 			return op
 		})
@@ -104,19 +94,18 @@ func benchmarkFullSystem(b *testing.B, verb func(*rand.Rand) Verb) {
 	measureSpeed(b, w)
 }
 
-// runWorkload makes a client run operations from next, with random pauses between them.
-func (c *client) runWorkload(think time.Duration, next func(*client) *Operation) {
-	after := expDelay(c.choice, think, 20*think)
-	c.w.push(event{at: c.w.now + after, kind: evChore, ref: func() {
-		c.beginOp(next(c), func(*Operation) { c.runWorkload(think, next) })
-	}})
+// runWorkload runs operations from next one after the other, with pauses of 100 ms on average.
+func runWorkload(s *Simulation, r *rand.Rand, next func(*rand.Rand) *Operation) {
+	s.runLater(expDelay(r, 100*time.Millisecond, 2*time.Second), func() {
+		s.Clients.Begin(next(r), func(*Operation) { runWorkload(s, r, next) })
+	})
 }
 
 // BenchmarkBareRaft measures simulated seconds per CPU second for three servers without hosts. A
 // tick is 10 ms. Clients add 100 of the cheapest entries per second: deletions of a missing VM. The
 // result is the base cost of every world: queue, network, disks, Raft, core.Node and their judges.
 func BenchmarkBareRaft(b *testing.B) {
-	mix := calmMix()
+	mix := CalmMix()
 	w := New(Config{Seed: 1, Servers: 3, Mix: &mix, Tick: 10 * time.Millisecond})
 	defer w.Close()
 	for _, m := range w.machines {
@@ -124,8 +113,8 @@ func BenchmarkBareRaft(b *testing.B) {
 	}
 	w.Found()
 	w.phase = safety
-	for range 10 {
-		w.newClient(false).runWorkload(100*time.Millisecond, func(*client) *Operation {
+	for i := range 10 {
+		runWorkload(w, newStream(1, fmt.Sprint("client", i)), func(*rand.Rand) *Operation {
 			return &Operation{Verb: Delete, Name: "none"}
 		})
 	}

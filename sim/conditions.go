@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"math/rand/v2"
 
-	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -57,7 +56,7 @@ func (c *client) addCondition(op *Operation, cmd *logv1.Command) {
 	}
 	// With this source, all other draws are the same as without a condition.
 	r := rand.New(rand.NewPCG(c.w.cfg.Seed+1, mixBits(uint64(c.w.now)^uint64(c.index)<<56)))
-	if vm == nil || r.IntN(100) >= c.w.mix.Careful {
+	if vm == nil || r.IntN(100) >= c.mix.Careful {
 		return
 	}
 	op.condition = condition{vm.Uid, vm.Revision, ""}
@@ -76,79 +75,4 @@ func (c *client) rememberVM(op *Operation) {
 		}
 		c.lastRead[op.Name] = op.VM
 	}
-}
-
-// judgeConditions checks that a conditional change was rejected exactly if the VM had changed since
-// the read.
-func judgeConditions(w *World) {
-	type change struct {
-		at  uint64
-		uid string // empty: unknown
-	}
-	changes := map[string][]change{}
-	for _, op := range w.history {
-		if op.Verb.isRead() {
-			continue
-		}
-		switch at := w.judges.witness.executed[op.key]; {
-		case op.Unknown || op.Return == 0:
-			if at != 0 {
-				changes[op.Name] = append(changes[op.Name], change{at: at})
-			}
-		case op.Error == nil && op.VM != nil && op.VM.Revision == op.Revision:
-			changes[op.Name] = append(changes[op.Name], change{op.Revision, op.VM.Uid})
-		}
-	}
-	for _, op := range w.history {
-		c := op.condition
-		if c.uid == "" || op.Unknown || op.Return == 0 {
-			continue
-		}
-		w.judges.judged["conditions"]++
-		heard, perhaps := false, false
-		for _, other := range changes[op.Name] {
-			between := other.at > c.revision && other.at < op.Revision
-			heard = heard || between && other.uid == c.uid
-			perhaps = perhaps || between
-		}
-		switch refused := op.Error.GetCode() == logv1.ErrorCode_ERROR_CODE_CONFLICT; {
-		case refused && !perhaps:
-			w.failRun("a condition is checked", "%v: it was read at %d, and was not changed since", op, c.revision)
-		case op.Error == nil && (heard || op.VM.GetUid() != c.uid):
-			w.failRun("a condition is checked", "%v: it was read as %s at %d, and was changed since", op, c.uid, c.revision)
-		}
-	}
-}
-
-// judgeLabels checks that each VM ends with the labels of its newest acknowledged change.
-func judgeLabels(w *World, v *cluster.State) {
-	newest := map[string]*Operation{} // by uid
-	unheard := map[string]uint64{}    // the newest change by name whose answer was lost
-	for _, op := range w.history {
-		if op.condition.label == "" {
-			continue
-		}
-		if op.Unknown || op.Return == 0 {
-			unheard[op.Name] = max(unheard[op.Name], w.judges.witness.executed[op.key])
-			continue
-		}
-		if old := newest[op.VM.GetUid()]; op.Error == nil && (old == nil || old.Revision < op.Revision) {
-			newest[op.VM.GetUid()] = op
-		}
-	}
-	v.VMs("", func(vm *logv1.VM) bool {
-		if op := newest[vm.Uid]; op != nil && unheard[op.Name] < op.Revision {
-			w.judges.judged["conditions"]++
-			labels, annotations := op.condition.expectedTags()
-			for _, name := range []string{carefulLabel, oddLabel} {
-				if is, want := vm.GetTags().GetLabels()[name], labels[name]; is != want {
-					w.failRun("acknowledged is never lost", "%v: the label %s should be %q, and is %q", op, name, want, is)
-				}
-				if is, want := vm.GetTags().GetAnnotations()[name], annotations[name]; is != want {
-					w.failRun("acknowledged is never lost", "%v: the annotation %s should be %q, and is %q", op, name, want, is)
-				}
-			}
-		}
-		return true
-	})
 }

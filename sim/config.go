@@ -35,8 +35,6 @@ type Config struct {
 	// Mutant plants a bug by its name, in a build that carries them: see package
 	// sim/mutants.
 	Mutant string
-	// onMark is called for each event. If it returns false, the event is not handled.
-	onMark func(Mark) bool
 	// Log, if set, receives every line of the trace.
 	Log io.Writer
 }
@@ -51,7 +49,7 @@ func (c *Config) setDefaults() {
 		c.Tick = standardTick
 	}
 	if c.Mix == nil {
-		m := calmMix()
+		m := CalmMix()
 		c.Mix = &m
 	}
 	settings, err := cluster.CompleteSettings(c.Settings)
@@ -59,4 +57,36 @@ func (c *Config) setDefaults() {
 		panic("sim: settings: " + err.Error())
 	}
 	c.Settings = settings
+}
+
+// world returns the part of c that describes the machines.
+func (c *Config) world() WorldConfig {
+	return WorldConfig{
+		Seed: c.Seed, Servers: c.Servers, Hosts: c.Hosts, Spares: c.Spares, Settings: c.Settings, Tick: c.Tick, KeepEntries: c.KeepEntries,
+		Hardware: c.Mix.Hardware, LargeMachines: c.Mix.VMs > 0, LimitedShares: c.Mix.Shares > 0, Rates: &c.Mix.Rates,
+		Scripted: c.Script != nil, Record: c.Record || c.Script != nil, Until: c.Until, UntilEvent: c.UntilEvent, Mutant: c.Mutant, Log: c.Log,
+	}
+}
+
+// Mix holds the workload and the fault rates of a run. drawMix has the range of each field. The
+// zero Mix has no faults.
+type Mix struct {
+	Hardware
+	Rates
+	Workload
+	Schedule
+
+	// Safety is the length of the phase with faults.
+	Safety time.Duration
+	// Disaster, if not 0, is the seed for a loss of all servers after healing, followed by a restore.
+	Disaster uint64
+	// Quorum, if not 0, is the seed that chooses a quorum to heal before the other machines.
+	Quorum uint64
+	// Drill, if set, names the drill that ends the run: see package sim/drill.
+	Drill string
+}
+
+// CalmMix returns the Mix for stories: network latency, but no faults or random clients.
+func CalmMix() Mix {
+	return Mix{Rates: Rates{Latency: 500 * time.Microsecond}, Workload: Workload{Names: 8, Think: time.Second}}
 }

@@ -17,14 +17,14 @@ import (
 func (c *client) useContainers() {
 	r := c.choice
 	name, tag := fmt.Sprint("app-", r.IntN(4)), pickOne(r, "app:1", "app:2")
-	vm, cmd := c.w.judges.newest.vms[name], &logv1.Command{}
+	vm, cmd := c.w.newest.vms[name], &logv1.Command{}
 	switch n := r.IntN(40); {
 	case c.pulled != nil:
 		cmd.Op, c.pulled = &logv1.Command_AddContainer{AddContainer: c.pulled}, nil
 	case n < 6:
 		cmd.Op = c.beginPull(tag)
 	case n < 8:
-		file := fileOf(fileName(r.IntN(max(c.w.mix.Files, 1))))
+		file := fileOf(fileName(r.IntN(max(c.mix.Files, 1))))
 		cmd.Op = &logv1.Command_SetKernel{SetKernel: &logv1.SetKernelOp{Kernel: &logv1.GuestKernel{Version: fmt.Sprint("6.", r.IntN(20)), Kernel: file, Initrd: file}}}
 	case n < 10:
 		cmd.Op = &logv1.Command_DeleteImage{DeleteImage: &logv1.DeleteImageOp{Name: pickOne(r, "app:2", "sha256:"+imageFile(0).Digest)}}

@@ -146,7 +146,7 @@ func (m *Machine) drawCrash(name string) (time.Duration, bool) {
 	if w.phase != safety {
 		return 0, false
 	}
-	w.points.recordPoint(w, m, name)
+	Emit(w, CrashPointPassed{m, name})
 	after, ok := w.drawMishap(name, m.asPlace(), m.crashChance(name), 100*time.Millisecond, 5*time.Second)
 	if ok && busyPoints[name] {
 		m.noCrashUntil = w.now + expDelay(w.luck, w.mix.CrashGap, 10*w.mix.CrashGap)

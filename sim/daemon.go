@@ -3,11 +3,11 @@ package sim
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
-	"google.golang.org/protobuf/proto"
-
 	"github.com/blixard/blixard/core"
+	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/mutant"
 	"github.com/blixard/blixard/vmm"
@@ -41,14 +41,12 @@ type Daemon struct {
 	preparing  vmm.Action
 	waiting    map[uint64]*request  // by Request.ID
 	conns      map[uint64]*shimWait // the adapter's open requests to shims
-	syncTimes  map[uint64]int64     // by nonce: the boot time at which a Sync was sent
 	nextConn   uint64
 	nextID     uint64
 	observedAt int64 // when the latest observation is delivered
 	extendedAt int64 // when the latest Extend is executed
 	applied    uint64
 	hasWritten bool
-	mustWait   bool // for its address to be recorded
 }
 
 // startDaemon opens the node from what the disk holds.
@@ -66,7 +64,7 @@ func (m *Machine) startDaemon() {
 	}
 	d := &Daemon{
 		m: m, life: m.nextProcessID(), work: map[string]*orders{}, builds: map[string]vmm.Action{}, waiting: map[uint64]*request{},
-		conns: map[uint64]*shimWait{}, syncTimes: map[uint64]int64{}, saving: map[string]*saving{}, freezing: map[string]*freezing{},
+		conns: map[uint64]*shimWait{}, saving: map[string]*saving{}, freezing: map[string]*freezing{},
 		seenVolumes: map[string]bool{}, importing: map[string]bool{},
 	}
 	cfg := core.Config{
@@ -85,12 +83,13 @@ func (m *Machine) startDaemon() {
 		return
 	}
 	d.node, m.daemon = node, d
-	w.judges.starts.onDaemonStart(d, max(cfg.Seed, 1))
+	number := max(cfg.Seed, 1)
+	m.disk.starts = append(slices.Clip(m.disk.starts), number)
+	Emit(w, DaemonStarted{d, number})
 	if m.movedTo != "" {
 		d.superviseMove()
 	}
-	w.judges.contract.onDaemonStart(m)
-	w.judges.levels.recordBinary(m.id, m.level)
+	Emit(w, LevelDeclared{m.id, m.level})
 	w.traceText(m, "daemon starts")
 	w.push(event{at: w.now + m.rand.Int64N(int64(w.cfg.Tick)), kind: evTick, m: m, life: d.life})
 	if m.Host {
@@ -105,12 +104,12 @@ func (m *Machine) stopDaemon(hangUp bool) {
 		return
 	}
 	m.w.traceText(m, "daemon dies")
-	m.w.judges.migrations.onDaemonCrash(m.w, m, m.w.Leader() == m)
+	Emit(m.w, DaemonStopping{m})
 	m.daemon = nil
 	m.disk.losePending()
 	m.disk.broken = false
 	for _, r := range sortedValues(d.waiting) {
-		m.w.dropRequest(r)
+		m.w.sendResponse(r.ask, nil)
 	}
 	for _, u := range d.uploads {
 		m.w.sendResponse(u.ask, nil)
@@ -163,7 +162,7 @@ func (d *Daemon) stepNode(in core.Input) {
 	w.stepping = nil
 	w.steps++
 	if errors.Is(err, core.ErrOutdated) {
-		w.judges.starts.onRefusal(w, m, in.(core.Receive).Envelope.GetDirectory())
+		Emit(w, ServerRefused{m, in.(core.Receive).Envelope.GetDirectory()})
 		m.stopDaemon(false)
 		m.restartDaemon(int64(5 * time.Second))
 		return
@@ -178,8 +177,8 @@ func (d *Daemon) stepNode(in core.Input) {
 		m.stopDaemon(true)
 		return
 	}
-	w.judges.leases.onStep(w, d, in, &out)
-	w.checkStep(d, &out)
+	Emit(w, NodeStepped{d, in, out})
+	d.publishState(out.Applied)
 	if out.Write != nil && (m.crashesAt(pointWrite.before) || !d.writeBatch(*out.Write) || m.crashesAt(pointWrite.after)) {
 		return
 	}
@@ -196,7 +195,6 @@ func (d *Daemon) stepNode(in core.Input) {
 		if m.crashesAt(pointOrder.before) {
 			return
 		}
-		w.judges.contract.onAction(m, a)
 		d.dispatchAction(a)
 		if m.crashesAt(pointOrder.after) {
 			return
@@ -213,10 +211,29 @@ func (d *Daemon) stepNode(in core.Input) {
 	}
 }
 
+// publishState passes the state of a server to the world, if its step has applied entries.
+func (d *Daemon) publishState(changes []cluster.Change) {
+	if !d.m.Server {
+		return
+	}
+	if v := d.node.State(); v != nil && v.Revision() != d.applied {
+		d.applied = v.Revision()
+		d.m.hashState(v, true)
+		d.m.w.followState(v, changes)
+	}
+}
+
+// hashState adds a state of this machine to the trace.
+func (m *Machine) hashState(v *cluster.State, applied bool) {
+	hash := v.Hash()
+	m.w.trace.foldUint(hash)
+	Emit(m.w, StateSeen{m, v, hash, applied})
+}
+
 // writeBatch submits a batch to the disk. If the write fails, it stops the daemon and returns false.
 func (d *Daemon) writeBatch(b core.Batch) bool {
 	m, w := d.m, d.m.w
-	b = m.mutateBatch(b)
+	b = m.disk.mutateBatch(b)
 	w.trace.foldUint(b.Seq)
 	for _, op := range b.Ops {
 		w.trace.foldUint(uint64(op.Table))
@@ -257,55 +274,6 @@ func (m *Machine) finishWrite(life uint64) {
 	}
 }
 
-// request is an open client request at a server.
-type request struct {
-	ask      *ask
-	in       core.Request
-	accepted int64
-	ended    bool
-}
-
-// maxReplyDelay is how long after its timeout a request may be answered: a tick, and
-// what a step may take.
-const maxReplyDelay = 2 * time.Second
-
-func (d *Daemon) acceptRequest(a *ask) {
-	d.nextID++
-	in := a.request
-	in.ID = d.nextID
-	if in.Command != nil {
-		in.Command = proto.CloneOf(in.Command)
-	}
-	d.mutateRequest(&in)
-	d.m.w.judges.access.requested(in.Command)
-	d.waiting[in.ID] = &request{ask: a, in: in, accepted: d.m.w.now}
-	// The node times by its own clock, which may be slow.
-	due := int64(float64(in.Timeout)*1.2) + int64(maxReplyDelay)
-	d.m.w.push(event{at: d.m.w.now + due, kind: evRequestEnd, m: d.m, life: d.life, n: in.ID})
-	d.stepNode(in)
-}
-
-func (d *Daemon) sendReply(r core.Reply) {
-	r = d.mutateReply(r)
-	q := d.waiting[r.ID]
-	if q == nil {
-		d.m.w.failRun("a request is answered once", "%s answered request %d, which is not open", d.m.Name, r.ID)
-		return
-	}
-	delete(d.waiting, r.ID)
-	d.m.w.handleReply(d.m, q, r)
-}
-
-// checkAnswered fails the run if a request is still open after its deadline, unless the daemon was
-// paused.
-func (d *Daemon) checkAnswered(id uint64) {
-	q := d.waiting[id]
-	if q == nil || d.m.w.pausedSince(d.m, q.accepted) {
-		return
-	}
-	d.m.w.failRun("a request is answered in time", "%s did not answer request %d: %s", d.m.Name, id, describeEvent(q.in))
-}
-
 var errNoMember = errors.New("not admitted")
 
 // joinCluster gives a machine the identity that the cluster admitted it under.
@@ -317,17 +285,17 @@ func (m *Machine) joinCluster(node *logv1.Node, servers []*logv1.Node) error {
 		m.nodeName, m.namesUsed = m.Name, 1
 	}
 	id := core.Identity{
-		ClusterID: m.w.clusterID, Generation: m.w.generation, ID: node.GetId(), Name: m.nodeName,
+		ClusterID: clusterID, Generation: m.w.generation, ID: node.GetId(), Name: m.nodeName,
 		Address: m.address(), Server: m.Server, Host: m.Host, Key: node.Key,
 	}
-	if a, ok := m.w.access.admissions[node.Key]; ok && m.Server {
+	if a, ok := m.w.admissions[node.Key]; ok && m.Server {
 		servers = a.servers
 	}
 	b, err := core.Join(id, servers)
 	if err != nil {
 		return fmt.Errorf("join %s: %w", m.Name, err)
 	}
-	m.w.judges.levels.recordBinary(id.ID, node.Level)
+	Emit(m.w, LevelDeclared{id.ID, node.Level})
 	m.startAsMember(id, b)
 	return nil
 }
@@ -336,8 +304,8 @@ func (m *Machine) startAsMember(id core.Identity, b core.Batch) {
 	m.disk.applyBatch(b)
 	m.member, m.generation = true, id.Generation
 	m.setNodeID(id.ID)
-	m.sender, m.movedTo = core.Sender{Key: id.Key, Endorsements: m.w.access.admissions[id.Key].endorsements}, ""
-	m.w.access.members = append(m.w.access.members, member{id, m.sender})
+	m.sender, m.movedTo = core.Sender{Key: id.Key, Endorsements: m.w.admissions[id.Key].endorsements}, ""
+	m.w.members = append(m.w.members, member{id, m.sender})
 	m.w.traceText(m, fmt.Sprintf("is member %d", id.ID))
 	m.startDaemon()
 }

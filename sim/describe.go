@@ -10,7 +10,6 @@ import (
 	"github.com/blixard/blixard/core"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm"
-	"github.com/blixard/blixard/vmm/shim"
 )
 
 // describeEvent formats an item of the trace. Protobuf's String is avoided, because its output
@@ -19,10 +18,6 @@ func describeEvent(what any) string {
 	switch x := what.(type) {
 	case string:
 		return x
-	case begun:
-		return x.String()
-	case *Operation:
-		return x.String()
 	case []byte:
 		env := &logv1.Envelope{}
 		if proto.Unmarshal(x, env) != nil {
@@ -39,6 +34,8 @@ func describeEvent(what any) string {
 		return describeObserved(x)
 	case vmm.Action:
 		return fmt.Sprintf("orders %s %s (%d)", x.Verb, x.Instance, x.ID)
+	case fmt.Stringer:
+		return x.String()
 	}
 	return strings.TrimPrefix(reflect.TypeOf(what).String(), "core.")
 }
@@ -106,7 +103,41 @@ func describeObserved(o core.Observed) string {
 	return "observes " + strings.Join(words, "; ")
 }
 
-func faultName(f Fault) string { return reflect.TypeOf(f).Name() }
-
-func exitStatus(code int) shim.Status  { return shim.Status{Code: code} }
-func signalStatus(sig int) shim.Status { return shim.Status{Signal: sig} }
+// kindAndLabel returns the class of a message, such as heartbeat or sync, and a description.
+func (p *packet) kindAndLabel() (kind, label string) {
+	if p.msg == nil {
+		env := &logv1.Envelope{}
+		if proto.Unmarshal(p.encoded, env) != nil {
+			return "other", "an envelope that does not decode"
+		}
+		switch env.GetBody().(type) {
+		case *logv1.Envelope_Sync:
+			kind = "sync"
+		case *logv1.Envelope_Grant:
+			kind = "grant"
+		default:
+			kind = "other"
+		}
+		return kind, describeEnvelope(env)
+	}
+	m := p.msg.Raft
+	name := strings.TrimPrefix(m.GetType().String(), "Msg")
+	label = fmt.Sprintf("%s, term %d, index %d, commit %d", name, m.GetTerm(), m.GetIndex(), m.GetCommit())
+	if n := len(m.Entries); n > 0 {
+		label += fmt.Sprintf(", %d entries", n)
+	}
+	if m.GetReject() {
+		label += ", rejects"
+	}
+	switch {
+	case strings.HasPrefix(name, "Heartbeat"):
+		kind = "heartbeat"
+	case strings.HasPrefix(name, "App"), strings.HasPrefix(name, "Snap"):
+		kind = "log"
+	case strings.Contains(name, "Vote"):
+		kind = "vote"
+	default:
+		kind = "other"
+	}
+	return kind, label
+}

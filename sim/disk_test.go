@@ -53,6 +53,6 @@ func (h *diskHarness) Close() {
 
 func TestDiskKeepsTheContract(t *testing.T) {
 	disktest.Contract(t, func(*testing.T) disktest.Harness {
-		return &diskHarness{disk: newDisk(chance{1}.newStream("disk"))}
+		return &diskHarness{disk: newDisk(newStream(1, "disk"))}
 	})
 }

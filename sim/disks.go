@@ -55,7 +55,7 @@ func (m *Machine) prepareDisks(dir *vmDir, a *logv1.Assignment) (missing []strin
 		if disk != nil && o.Made {
 			if _, gone := m.w.drawMishap("DiskGone", m.asPlace(), m.w.mix.DiskGone, 0, 0); gone {
 				m.w.traceText(m, "disk "+o.Name+" of VM "+dir.uid+" is gone")
-				m.w.judges.disks.onLoss(m, dir, disk)
+				Emit(m.w, DisksVanishing{m, dir, []*simDisk{disk}})
 				if delete(dir.disks, o.Name); dir.away == nil {
 					dir.away = map[string]*simDisk{}
 				}
@@ -91,7 +91,7 @@ type leftDisk struct {
 func (m *Machine) disposeDisks(dir *vmDir, d *logv1.Disposal) {
 	for _, disk := range sortedValues(dir.disks) {
 		if d.GetAll() || slices.Contains(d.GetDisks(), disk.uid) || mutant.On("RemoveDeletesAll") {
-			m.w.judges.disks.onDiskRemoval(m.w, m, dir, disk)
+			Emit(m.w, DiskDeleting{m, dir, disk})
 			continue
 		}
 		m.w.countEvent("DiskLeft")
@@ -109,32 +109,6 @@ func (d *vmDir) describeDisks(r *vmm.Report) {
 	}
 }
 
-// missingDisks returns the names of the disks that a VM's record marks as missing.
-func missingDisks(vm *logv1.VM) (names []string) {
-	for _, d := range vm.GetDisks() {
-		if d.Missing != "" {
-			names = append(names, d.Name)
-		}
-	}
-	return names
-}
-
-// hasDiskOn reports whether a disk of a VM is on a node, whether the VM is placed or not.
-func hasDiskOn(vm *logv1.VM, node uint64) bool {
-	return slices.ContainsFunc(vm.GetDisks(), func(d *logv1.VMDisk) bool { return d.NodeId == node })
-}
-
-// keepsReplacedDisk reports whether a host must keep a directory of a VM that is placed elsewhere:
-// the disk in it was replaced because of on_host_loss, and is deleted once another host has reported
-// that the VM runs with the new one. The report is missing if the VM does not run, or if that host stays broken.
-func (w *World) keepsReplacedDisk(vm *logv1.VM, dir *vmDir) bool {
-	return slices.ContainsFunc(vm.GetDisks(), func(d *logv1.VMDisk) bool {
-		old, host := dir.disks[d.Name], w.byID(d.NodeId)
-		runs := host.hasDisk(vm.Uid, d) && slices.ContainsFunc(w.running[vm.Uid], func(g *guest) bool { return g.ready })
-		return old != nil && old.uid == d.Replaces && !d.Started && d.Missing == "" && (!runs || slices.Contains(w.stillBroken, host))
-	})
-}
-
 // hasDisk reports whether a disk of a VM is on a machine. The machine may be nil.
 func (m *Machine) hasDisk(vm string, d *logv1.VMDisk) bool {
 	if m == nil {
@@ -150,55 +124,4 @@ func (m *Machine) activeDir(vm string) *vmDir {
 		return dir
 	}
 	return nil
-}
-
-// liveHost returns the machine of a host, or nil if it was wiped or removed.
-func (w *World) liveHost(id uint64) *Machine {
-	if n := w.judges.newest.nodes[id]; n.GetHost() == nil || n.Lost {
-		return nil
-	}
-	return w.byID(id)
-}
-
-// leftOpen is the label of specs whose author has not set on_host_loss.
-const leftOpen = "loss-left-open"
-
-// drawDisks gives some image VMs no disk or a second one, and leaves on_host_loss unset for some.
-// The choices derive from mark.
-func drawDisks(s *logv1.VMSpec, mark uint64) {
-	i := s.GetImage()
-	if i == nil || len(s.Volumes)+len(s.Shares) > 0 || s.Warm {
-		return
-	}
-	if mark>>24%3 == 0 {
-		s.OnHostLoss, s.Labels[leftOpen] = logv1.OnHostLoss_ON_HOST_LOSS_UNSPECIFIED, "yes"
-	}
-	switch mark >> 32 % 4 {
-	case 0:
-		i.Disks = nil
-	case 1:
-		i.Disks = append(i.Disks, &logv1.Disk{Name: "more", SizeMib: 64})
-	}
-}
-
-// inheritDisks turns s into an update of the spec that the client has read. The update keeps the
-// disks, and an on_host_loss that the author never set.
-func inheritDisks(s, read *logv1.VMSpec) {
-	if s.GetImage() == nil || read.GetImage() == nil {
-		return
-	}
-	for _, d := range read.GetImage().Disks {
-		if !slices.ContainsFunc(s.GetImage().Disks, func(o *logv1.Disk) bool { return o.Name == d.Name }) {
-			s.GetImage().Disks = append(s.GetImage().Disks, d)
-		}
-	}
-	if read.Labels[leftOpen] != "" && len(s.Volumes) == 0 {
-		s.OnHostLoss, s.Labels[leftOpen] = read.OnHostLoss, "yes"
-	}
-}
-
-// choseReplace reports whether the owner of a VM has chosen that it starts with new disks when
-// its host is lost.
-func choseReplace(s *logv1.VMSpec) bool {
-	return s.GetOnHostLoss() == logv1.OnHostLoss_ON_HOST_LOSS_REPLACE && s.Labels[leftOpen] == ""
 }

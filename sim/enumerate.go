@@ -13,7 +13,8 @@ import (
 // passes collects the crash points that a story passes while enumeration is on.
 type passes struct {
 	on   bool
-	seen mishaps
+	now  int64
+	seen map[Mishap]int // how often each point was passed at now
 	list []Strike
 	last Strike
 }
@@ -21,11 +22,13 @@ type passes struct {
 // recordPoint adds a crash point to the list. A "before" point directly after an "after" point of
 // the same process is the same state, and is skipped.
 func (p *passes) recordPoint(w *World, m *Machine, name string) {
-	if p == nil {
-		return
+	if p.now != w.now {
+		p.now = w.now
+		clear(p.seen)
 	}
 	f := Mishap{Name: name, At: m.asPlace(), For: 2 * time.Second}
-	f.Skip = p.seen.countPass(mishapKey{f.Name, f.At}, w.now)
+	p.seen[f]++
+	f.Skip = p.seen[f] - 1
 	if !p.on {
 		return
 	}
@@ -53,10 +56,10 @@ func (s *Story) Enumerate(on bool) {
 // is on.
 func CrashPoints(cfg Config, tell func(*Story)) (list []Strike, r Result) {
 	cfg.Seed = max(cfg.Seed, 1)
-	w := New(cfg)
-	w.points = &passes{}
-	r = w.runStory(tell)
-	return w.points.list, r
+	s, points := New(cfg), &passes{seen: map[Mishap]int{}}
+	Observe(s.World, func(e CrashPointPassed) { points.recordPoint(s.World, e.Machine, e.Name) })
+	r = s.runStory(points, tell)
+	return points.list, r
 }
 
 // TellWithCrash runs a story with a crash at one point.

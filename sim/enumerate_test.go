@@ -10,22 +10,16 @@ import (
 // A process may crash at any point of a create: before and after each effect of
 // each process, of all machines.
 func TestCrashAtEveryPointOfACreate(t *testing.T) {
-	if *oneSeed != 0 {
-		t.Skip("a child")
-	}
 	crashEverywhere(t, "create")
 }
 
 func TestCrashAtEveryPointOfAnElection(t *testing.T) {
-	if *oneSeed != 0 {
-		t.Skip("a child")
-	}
 	crashEverywhere(t, "leader")
 }
 
 // The story includes the removal of the VM, and its start on another host.
 func TestCrashAtEveryPointOfAFence(t *testing.T) {
-	if *oneSeed != 0 || testing.Short() {
+	if testing.Short() {
 		t.Skip("long")
 	}
 	crashEverywhere(t, "fence")
@@ -33,15 +27,12 @@ func TestCrashAtEveryPointOfAFence(t *testing.T) {
 
 // The second last server leaves.
 func TestCrashAtEveryPointOfALeave(t *testing.T) {
-	if *oneSeed != 0 {
-		t.Skip("a child")
-	}
 	crashEverywhere(t, "leave")
 }
 
 // Whichever process crashes, the VM runs afterwards, on the source or the target.
 func TestCrashAtEveryPointOfAMigration(t *testing.T) {
-	if *oneSeed != 0 || testing.Short() {
+	if testing.Short() {
 		t.Skip("long")
 	}
 	crashEverywhere(t, "migration")
@@ -49,7 +40,7 @@ func TestCrashAtEveryPointOfAMigration(t *testing.T) {
 
 // This is the longest enumeration. `scripts/soak moving` runs it.
 func TestCrashAtEveryPointOfAMigrationWithAVolume(t *testing.T) {
-	if *oneSeed != 0 || os.Getenv("BLIXARD_ENUMERATE") == "" {
+	if os.Getenv("BLIXARD_ENUMERATE") == "" {
 		t.Skip("long: BLIXARD_ENUMERATE=all")
 	}
 	crashEverywhere(t, "volume")
@@ -85,9 +76,6 @@ func crashEverywhere(t *testing.T, name string) {
 }
 
 func TestCrashPointsAreDifferent(t *testing.T) {
-	if *oneSeed != 0 {
-		t.Skip("a child")
-	}
 	points, _ := CrashPoints(Config{Seed: 1}, Small["create"])
 	if len(points) < 50 {
 		t.Errorf("only %d", len(points))

@@ -146,17 +146,29 @@ func (c *client) beginExploreOp() {
 // editSpec makes op send the present spec of its VM with at most one change, as 'vm edit' does. The
 // result may be invalid.
 func (d drawer) editSpec(op *logv1.UpdateVMOp) {
-	if vm := d.w.judges.newest.vms[op.Name]; vm != nil {
+	if vm := d.w.newest.vms[op.Name]; vm != nil {
 		op.Spec, op.Uid, op.SpecGeneration = proto.CloneOf(vm.WrittenSpec), vm.Uid, vm.SpecGeneration
 		d.varyField(op.Spec.ProtoReflect())
 	}
 }
 
 func (c *client) beginCommand(cmd *logv1.Command) {
-	m := cmd.ProtoReflect()
-	f := m.WhichOneof(m.Descriptor().Oneofs().ByName("op"))
-	c.w.recordDecision(Ask{Client: c.index, Verb: Explore, Name: string(f.Name()), Command: cmd})
-	c.beginOp(&Operation{Verb: Explore, Name: string(f.Name()), command: cmd}, nil)
+	Emit(c.w, CallBegun{Call: call{Client: c.index, Verb: Explore, Name: OpName(cmd), Command: cmd}})
+	c.beginOp(&Operation{Verb: Explore, Name: OpName(cmd), command: cmd}, nil)
+}
+
+// NewOperation returns the operation for a message of Command.op, such as a DeleteVMOp.
+func NewOperation(op proto.Message) *Operation {
+	m, cmd := op.ProtoReflect(), &logv1.Command{}
+	f := clientOps[slices.IndexFunc(clientOps, func(f protoreflect.FieldDescriptor) bool { return f.Message() == m.Descriptor() })]
+	cmd.ProtoReflect().Set(f, protoreflect.ValueOfMessage(m))
+	return &Operation{Verb: Explore, Name: string(f.Name()), command: cmd}
+}
+
+// IsExplored reports whether a VM belongs to explorers or to the clients with containers, whose
+// operations have no sequential model.
+func IsExplored(name string) bool {
+	return slices.Contains(explored["vm"], name) || strings.HasPrefix(name, generatedPrefix) || strings.HasPrefix(name, "app-")
 }
 
 // drawer draws the fields of a message.
@@ -222,7 +234,7 @@ func (d drawer) fillField(m protoreflect.Message, f protoreflect.FieldDescriptor
 		case *logv1.VMSpec:
 			proto.Merge(x, d.drawVMSpec(nameOf(m)))
 		case *logv1.Artifact:
-			proto.Merge(x, fileOf(fileName(d.IntN(max(d.w.mix.Files, 1)))))
+			proto.Merge(x, fileOf(fileName(d.IntN(max(d.c.mix.Files, 1)))))
 		default:
 			d.fillMessage(x.ProtoReflect())
 		}
@@ -241,7 +253,7 @@ func nameOf(m protoreflect.Message) string {
 
 // drawVMSpec draws a spec for a VM of that name.
 func (d drawer) drawVMSpec(name string) *logv1.VMSpec {
-	s := drawSpec(d.Rand, d.c.index, name, d.w.settings.GetLeaseMs(), d.w.mix)
+	s := drawSpec(d.Rand, d.c.index, name, d.w.settings.GetLeaseMs(), d.c.mix)
 	if len(s.Volumes) > 0 {
 		s.Volumes[0].Volume = pickOne(d.Rand, explored["volume"]...)
 	}
@@ -250,7 +262,7 @@ func (d drawer) drawVMSpec(name string) *logv1.VMSpec {
 	}
 	if n := s.GetNixos(); n != nil && name == "web-2" {
 		flake := &logv1.Flake{Attribute: pickOne(d.Rand, "", "web"), From: &logv1.Flake_Ref{Ref: "github:me/infra"}}
-		if d.w.mix.Files > 0 && d.IntN(2) == 0 {
+		if d.c.mix.Files > 0 && d.IntN(2) == 0 {
 			flake.From = &logv1.Flake_Packed{Packed: fileOf(fileName(0))}
 		}
 		if d.IntN(2) == 0 {
@@ -401,7 +413,7 @@ func (d drawer) drawString(f protoreflect.FieldDescriptor) string {
 
 // drawUID returns the uid of a resource of the operation's kind, not necessarily the named one.
 func (d drawer) drawUID() string {
-	n, name := &d.w.judges.newest, pickOne(d.Rand, explored[d.resourceKind(d.op)]...)
+	n, name := &d.w.newest, pickOne(d.Rand, explored[d.resourceKind(d.op)]...)
 	uid := ""
 	switch d.resourceKind(d.op) {
 	case "vm":

@@ -16,11 +16,8 @@ import (
 // prints one as (Isolate n2 40s), and ParseFault reads that back.
 type Fault interface {
 	// injectInto applies the fault, and returns false if it has no suitable target.
-	injectInto(w *World) bool
+	injectInto(w *target) bool
 }
-
-// N is a machine by its number; it prints as n2.
-type N int
 
 // drawable is a fault that seeds draw.
 type drawable interface {
@@ -29,23 +26,22 @@ type drawable interface {
 	drawRandom(d dice) Fault
 }
 
-// faultKinds has the registered faults by name. faultNames lists them in a fixed order, for drawing.
-var (
-	faultKinds = map[string]drawable{}
-	faultNames []string
-)
+// faultKinds has a value of each fault that seeds draw. A new fault goes last, so that existing seeds keep their runs.
+var faultKinds = []drawable{
+	Isolate{}, Split{}, Bridge{}, Partial{}, OneWay{}, Clog{}, Capacity{}, Crash{}, Pause{}, Freeze{}, PowerLoss{}, ShimKill{},
+	ShimPause{}, GuestCrash{}, GuestReboot{}, GuestSick{}, GuestIll{}, GuestDiskFull{}, DiskSlow{}, DiskStall{}, DiskError{},
+	DiskFull{}, WallJump{}, MoveServers{}, CopyServer{}, Clone{}, Echo{}, Reproposal{}, Settle{}, Relabel{}, Suspend{}, Reboot{},
+	HostFull{}, Upgrade{}, Rolling{}, Join{}, Leave{}, Replace{}, Namesake{}, Evict{}, Confirmed{}, Corrupt{}, Cordoned{}, Drained{},
+	NixCollect{}, Traitor{}, Readdress{},
+}
 
-func registerFaults(kinds ...drawable) {
-	for _, k := range kinds {
-		faultKinds[faultName(k)] = k
-		faultNames = append(faultNames, faultName(k))
+// faultNames has the names of faultKinds, in the same order.
+var faultNames = func() (names []string) {
+	for _, k := range faultKinds {
+		names = append(names, faultName(k))
 	}
-}
-
-func init() {
-	registerFaults(Isolate{}, Split{}, Bridge{}, Partial{}, OneWay{}, Clog{}, Capacity{}, Crash{}, Pause{}, Freeze{}, PowerLoss{}, ShimKill{}, ShimPause{}, GuestCrash{}, GuestReboot{}, GuestSick{}, GuestIll{}, GuestDiskFull{},
-		DiskSlow{}, DiskStall{}, DiskError{}, DiskFull{}, WallJump{})
-}
+	return names
+}()
 
 // FaultString prints a fault.
 func FaultString(f Fault) string {
@@ -85,11 +81,11 @@ func ParseFault(s string) (Fault, error) {
 		}
 		return f, nil
 	}
-	k, ok := faultKinds[words[0]]
-	if !ok {
+	kind := slices.Index(faultNames, words[0])
+	if kind < 0 {
 		return nil, fmt.Errorf("fault %q: there is no %s", s, words[0])
 	}
-	t := reflect.TypeOf(k)
+	t := reflect.TypeOf(faultKinds[kind])
 	if len(words)-1 != t.NumField() {
 		return nil, fmt.Errorf("fault %q: %s has %d fields", s, words[0], t.NumField())
 	}
@@ -121,28 +117,6 @@ func parseField(v reflect.Value, word string) error {
 	return nil
 }
 
-// ended is an active fault, with the function that undoes it.
-type ended struct {
-	fault Fault
-	undo  func()
-}
-
-// undoAfter undoes a fault after a while, or when the world is healed.
-func (w *World) undoAfter(f Fault, after time.Duration, undo func()) {
-	e := &ended{f, undo}
-	w.activeFaults[e] = w.seqNow()
-	w.push(event{at: w.now + int64(after), kind: evEnd, ref: e})
-}
-
-func (w *World) endFault(e *ended) {
-	if _, ok := w.activeFaults[e]; !ok {
-		return
-	}
-	delete(w.activeFaults, e)
-	w.traceText(nil, FaultString(e.fault)+" ends")
-	e.undo()
-}
-
 // Isolate cuts one machine off from all others.
 type Isolate struct {
 	Node N
@@ -151,7 +125,7 @@ type Isolate struct {
 
 func (Isolate) drawRandom(d dice) Fault { return Isolate{d.drawNode(), d.drawDuration()} }
 
-func (f Isolate) injectInto(w *World) bool {
+func (f Isolate) injectInto(w *target) bool {
 	var links []link
 	for _, m := range w.machines {
 		if m.Index != int(f.Node) {
@@ -169,7 +143,7 @@ type Split struct {
 
 func (Split) drawRandom(d dice) Fault { return Split{d.drawSide(), d.drawDuration()} }
 
-func (f Split) injectInto(w *World) bool {
+func (f Split) injectInto(w *target) bool {
 	var links []link
 	for _, a := range w.machines {
 		for _, b := range w.machines {
@@ -190,7 +164,7 @@ type Bridge struct {
 
 func (Bridge) drawRandom(d dice) Fault { return Bridge{d.drawNode(), d.drawSide(), d.drawDuration()} }
 
-func (f Bridge) injectInto(w *World) bool {
+func (f Bridge) injectInto(w *target) bool {
 	var links []link
 	for _, a := range w.machines {
 		for _, b := range w.machines {
@@ -212,8 +186,8 @@ func (Partial) drawRandom(d dice) Fault {
 	return Partial{d.IntN(1000), 10 + d.IntN(60), d.drawDuration()}
 }
 
-func (f Partial) injectInto(w *World) bool {
-	r := chance{uint64(f.Draw)}.newStream("partial")
+func (f Partial) injectInto(w *target) bool {
+	r := newStream(uint64(f.Draw), "partial")
 	var links []link
 	for _, a := range w.machines {
 		for _, b := range w.machines {
@@ -233,11 +207,11 @@ type OneWay struct {
 
 func (OneWay) drawRandom(d dice) Fault { return OneWay{d.drawNode(), d.drawNode(), d.drawDuration()} }
 
-func (f OneWay) injectInto(w *World) bool {
+func (f OneWay) injectInto(w *target) bool {
 	return w.cutLinks(f, f.For, []link{{int(f.From), int(f.To)}})
 }
 
-func (w *World) cutLinks(f Fault, d time.Duration, links []link) bool {
+func (w *target) cutLinks(f Fault, d time.Duration, links []link) bool {
 	for _, l := range links {
 		w.net.cut[l]++
 	}
@@ -257,7 +231,7 @@ type Clog struct {
 
 func (Clog) drawRandom(d dice) Fault { return Clog{d.drawNode(), d.drawNode(), d.drawDuration()} }
 
-func (f Clog) injectInto(w *World) bool {
+func (f Clog) injectInto(w *target) bool {
 	w.net.clog[link{int(f.From), int(f.To)}] = w.now + int64(f.For)
 	return f.From != f.To
 }
@@ -273,7 +247,7 @@ func (Capacity) drawRandom(d dice) Fault {
 	return Capacity{d.drawNode(), 1 << d.IntN(8), d.drawDuration()}
 }
 
-func (f Capacity) injectInto(w *World) bool {
+func (f Capacity) injectInto(w *target) bool {
 	if w.machineAt(f.Node) == nil || w.net.throttled[int(f.Node)] != nil {
 		return false
 	}
@@ -290,7 +264,7 @@ type Crash struct {
 
 func (Crash) drawRandom(d dice) Fault { return Crash{d.drawNode(), d.drawDuration() / 5} }
 
-func (f Crash) injectInto(w *World) bool {
+func (f Crash) injectInto(w *target) bool {
 	m := w.machineAt(f.Node)
 	if m == nil || m.daemon == nil {
 		return false
@@ -308,7 +282,7 @@ type Pause struct {
 
 func (Pause) drawRandom(d dice) Fault { return Pause{d.drawNode(), d.drawDuration()} }
 
-func (f Pause) injectInto(w *World) bool {
+func (f Pause) injectInto(w *target) bool {
 	m := w.machineAt(f.Node)
 	if m == nil || m.daemon == nil || m.daemon.paused {
 		return false
@@ -333,7 +307,7 @@ type Freeze struct {
 
 func (Freeze) drawRandom(d dice) Fault { return Freeze{d.drawNode(), d.drawDuration()} }
 
-func (f Freeze) injectInto(w *World) bool {
+func (f Freeze) injectInto(w *target) bool {
 	m := w.machineAt(f.Node)
 	if m == nil || !m.on || !Pause(f).injectInto(w) {
 		return false
@@ -356,7 +330,7 @@ type PowerLoss struct {
 
 func (PowerLoss) drawRandom(d dice) Fault { return PowerLoss{d.drawNode(), d.drawDuration()} }
 
-func (f PowerLoss) injectInto(w *World) bool {
+func (f PowerLoss) injectInto(w *target) bool {
 	m := w.machineAt(f.Node)
 	if m == nil || !m.on {
 		return false
@@ -371,7 +345,7 @@ type ShimKill struct{ Node, VM N }
 
 func (ShimKill) drawRandom(d dice) Fault { return ShimKill{d.drawNode(), N(d.IntN(20))} }
 
-func (f ShimKill) injectInto(w *World) bool {
+func (f ShimKill) injectInto(w *target) bool {
 	s := w.someShim(f.Node, f.VM)
 	if s == nil {
 		return false
@@ -390,7 +364,7 @@ func (ShimPause) drawRandom(d dice) Fault {
 	return ShimPause{d.drawNode(), N(d.IntN(20)), d.drawDuration()}
 }
 
-func (f ShimPause) injectInto(w *World) bool {
+func (f ShimPause) injectInto(w *target) bool {
 	s := w.someShim(f.Node, f.VM)
 	if s == nil || s.paused {
 		return false
@@ -405,7 +379,7 @@ type GuestCrash struct{ Node, VM N }
 
 func (GuestCrash) drawRandom(d dice) Fault { return GuestCrash{d.drawNode(), N(d.IntN(20))} }
 
-func (f GuestCrash) injectInto(w *World) bool {
+func (f GuestCrash) injectInto(w *target) bool {
 	s := w.someShim(f.Node, f.VM)
 	if s == nil || s.dir.guest == nil {
 		return false
@@ -419,13 +393,13 @@ type GuestReboot struct{ Node, VM N }
 
 func (GuestReboot) drawRandom(d dice) Fault { return GuestReboot{d.drawNode(), N(d.IntN(20))} }
 
-func (f GuestReboot) injectInto(w *World) bool {
+func (f GuestReboot) injectInto(w *target) bool {
 	s := w.someShim(f.Node, f.VM)
 	if s == nil || s.dir.guest == nil || s.dir.guest.paused || s.dir.guest.halted {
 		return false
 	}
 	s.dir.reason = vmm.Rebooted
-	s.dir.guest.terminateWith(exitStatus(0))
+	s.dir.guest.terminateWith(shim.Status{Code: 0})
 	return true
 }
 
@@ -439,7 +413,7 @@ func (GuestDiskFull) drawRandom(d dice) Fault {
 	return GuestDiskFull{d.drawNode(), N(d.IntN(20)), d.drawDuration()}
 }
 
-func (f GuestDiskFull) injectInto(w *World) bool {
+func (f GuestDiskFull) injectInto(w *target) bool {
 	s := w.someShim(f.Node, f.VM)
 	if s == nil || s.dir.guest == nil {
 		return false
@@ -465,7 +439,7 @@ type GuestSick struct{ Node, VM N }
 
 func (GuestSick) drawRandom(d dice) Fault { return GuestSick{d.drawNode(), N(d.IntN(20))} }
 
-func (f GuestSick) injectInto(w *World) bool {
+func (f GuestSick) injectInto(w *target) bool {
 	s := w.someShim(f.Node, f.VM)
 	if s == nil || s.dir.guest == nil || s.dir.guest.unhealthy {
 		return false
@@ -484,7 +458,7 @@ func (GuestIll) drawRandom(d dice) Fault {
 	return GuestIll{d.drawNode(), N(d.IntN(20)), d.drawDuration() / 2}
 }
 
-func (f GuestIll) injectInto(w *World) bool {
+func (f GuestIll) injectInto(w *target) bool {
 	s := w.someShim(f.Node, f.VM)
 	if s == nil || s.dir.guest == nil || s.dir.guest.unhealthy {
 		return false
@@ -504,7 +478,7 @@ func (DiskSlow) drawRandom(d dice) Fault {
 	return DiskSlow{d.drawNode(), 2 + d.IntN(100), d.drawDuration()}
 }
 
-func (f DiskSlow) injectInto(w *World) bool {
+func (f DiskSlow) injectInto(w *target) bool {
 	d := w.machineAt(f.Node).disk
 	d.slow = float64(f.Times)
 	w.undoAfter(f, f.For, func() { d.slow = 0 })
@@ -519,7 +493,7 @@ type DiskStall struct {
 
 func (DiskStall) drawRandom(d dice) Fault { return DiskStall{d.drawNode(), d.drawDuration() / 2} }
 
-func (f DiskStall) injectInto(w *World) bool {
+func (f DiskStall) injectInto(w *target) bool {
 	d := w.machineAt(f.Node).disk
 	d.stalledUntil = w.now + int64(f.For)
 	return true
@@ -530,7 +504,7 @@ type DiskError struct{ Node N }
 
 func (DiskError) drawRandom(d dice) Fault { return DiskError{d.drawNode()} }
 
-func (f DiskError) injectInto(w *World) bool {
+func (f DiskError) injectInto(w *target) bool {
 	m := w.machineAt(f.Node)
 	if m == nil || m.daemon == nil {
 		return false
@@ -547,7 +521,7 @@ type DiskFull struct {
 
 func (DiskFull) drawRandom(d dice) Fault { return DiskFull{d.drawNode(), d.drawDuration() / 2} }
 
-func (f DiskFull) injectInto(w *World) bool {
+func (f DiskFull) injectInto(w *target) bool {
 	m := w.machineAt(f.Node)
 	if m == nil || m.disk.full {
 		return false
@@ -568,20 +542,13 @@ func (WallJump) drawRandom(d dice) Fault {
 	return WallJump{d.drawNode(), time.Duration(uniformDelay(d.Rand, -1000*time.Hour, 1000*time.Hour)).Truncate(time.Second)}
 }
 
-func (f WallJump) injectInto(w *World) bool {
+func (f WallJump) injectInto(w *target) bool {
 	w.machineAt(f.Node).clock.wall += int64(f.By)
 	return true
 }
 
-func (w *World) machineAt(n N) *Machine {
-	if n < 1 || int(n) > len(w.machines) {
-		return nil
-	}
-	return w.machines[n-1]
-}
-
 // someShim returns the n-th running shim of a machine, modulo their number, or nil.
-func (w *World) someShim(node, n N) *shimProc {
+func (w *target) someShim(node, n N) *shimProc {
 	m := w.machineAt(node)
 	if m == nil {
 		return nil
@@ -602,4 +569,14 @@ func (w *World) someShim(node, n N) *shimProc {
 // FaultNames returns the faults and mishaps that must all occur in a soak.
 func FaultNames() []string {
 	return slices.Concat(mishapNames, []string{"Behind", "Lapse", "QuorumOnly", "WriteError"}, staleMessageNames, movedServerNames, faultNames)
+}
+
+func faultName(f Fault) string { return reflect.TypeOf(f).Name() }
+
+func strikeName(f Fault) string {
+	switch f.(type) {
+	case Mishap, Ask:
+		return ""
+	}
+	return faultName(f)
 }

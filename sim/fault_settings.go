@@ -5,12 +5,9 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/blixard/blixard/core"
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
-
-func init() { registerFaults(Settle{}, Relabel{}) }
 
 // Settle changes the settings of a running cluster. Drift is in ppm, the overcommits are in
 // thousandths, and 0 keeps a value. The cluster rejects the change if the lease of a VM is outside
@@ -42,7 +39,7 @@ func (Settle) drawRandom(d dice) Fault {
 	return f
 }
 
-func (f Settle) injectInto(w *World) bool {
+func (f Settle) injectInto(w *target) bool {
 	if f.Kill != 0 {
 		f.Kill = max(f.Kill, w.slowestKill)
 	}
@@ -55,7 +52,7 @@ func (f Settle) injectInto(w *World) bool {
 	if err != nil {
 		return false
 	}
-	k := w.machines[0].keeper
+	k := w.clients.keeperOf(w.machines[0])
 	return k.startChore(func() {
 		// The time limits of the judges use the largest settings of the run.
 		longest := proto.CloneOf(w.settings)
@@ -66,7 +63,7 @@ func (f Settle) injectInto(w *World) bool {
 			w.killTimeInDoubt = w.killTimeInDoubt || op.Unknown && f.Kill != 0
 			if op.Error == nil && !op.Unknown {
 				w.countEvent("Settled")
-				if !w.killTimeInDoubt && w.mix.Disaster == 0 { // a restore brings the earlier setting back
+				if !w.killTimeInDoubt {
 					w.slowestKill = max(w.slowestKill, f.Kill)
 				}
 			}
@@ -81,12 +78,12 @@ type Relabel struct{ Node N }
 
 func (Relabel) drawRandom(d dice) Fault { return Relabel{d.drawNode()} }
 
-func (f Relabel) injectInto(w *World) bool {
+func (f Relabel) injectInto(w *target) bool {
 	m := w.machineAt(f.Node)
 	if m == nil || m.daemon == nil || m.daemon.paused || w.now < m.daemon.observedAt {
 		return false
 	}
 	m.labels = map[string]string{"name": m.Name, "rack": map[string]string{"": "a", "a": "b", "b": "a"}[m.labels["rack"]]}
-	m.daemon.sendObservation(core.Observed{Facts: w.mutateFacts(m.hostFacts())})
+	m.reportFacts()
 	return true
 }

@@ -2,8 +2,6 @@ package sim
 
 import "time"
 
-func init() { registerFaults(Suspend{}, Reboot{}) }
-
 // Suspend stops a whole machine, including its guests, while BOOTTIME continues. The machine never
 // sleeps past the deadline of a VM, because production inhibits sleep.
 type Suspend struct {
@@ -13,7 +11,7 @@ type Suspend struct {
 
 func (Suspend) drawRandom(d dice) Fault { return Suspend{d.drawNode(), d.drawDuration() / 2} }
 
-func (f Suspend) injectInto(w *World) bool {
+func (f Suspend) injectInto(w *target) bool {
 	m := w.machineAt(f.Node)
 	if m == nil || !m.on || m.asleepUntil > w.now {
 		return false
@@ -42,18 +40,18 @@ type Reboot struct {
 
 func (Reboot) drawRandom(d dice) Fault { return Reboot{d.drawNode(), d.drawDuration() / 4} }
 
-func (f Reboot) injectInto(w *World) bool {
+func (f Reboot) injectInto(w *target) bool {
 	m := w.machineAt(f.Node)
 	if m == nil || !m.on || m.daemon == nil || m.daemon.paused {
 		return false
 	}
 	m.daemon.node.Resign()
 	boots := m.boots
-	w.push(event{at: w.now + int64(500*time.Millisecond), kind: evChore, m: m, ref: func() {
+	m.runLater(int64(500*time.Millisecond), func() {
 		if m.on && m.boots == boots && w.phase == safety {
 			m.powerOff()
 			w.undoAfter(f, f.For, m.powerOn)
 		}
-	}})
+	})
 	return true
 }

@@ -1,13 +1,6 @@
 package sim
 
-import (
-	"time"
-
-	"github.com/blixard/blixard/core"
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-)
-
-func init() { registerFaults(HostFull{}) }
+import "time"
 
 // HostFull nearly fills the disk on which a host has its VMs. The host reports that, and new VMs do not start
 // there.
@@ -18,7 +11,7 @@ type HostFull struct {
 
 func (HostFull) drawRandom(d dice) Fault { return HostFull{d.drawNode(), d.drawDuration()} }
 
-func (f HostFull) injectInto(w *World) bool {
+func (f HostFull) injectInto(w *target) bool {
 	m := w.machineAt(f.Node)
 	if m == nil || m.diskNearlyFull {
 		return false
@@ -32,22 +25,16 @@ func (f HostFull) injectInto(w *World) bool {
 	return true
 }
 
-// reportFacts makes the daemon report its host facts again. A real daemon measures the disk
-// repeatedly, so a pause or a pending observation only delays the report.
-func (m *Machine) reportFacts() {
-	switch d := m.daemon; {
-	case d == nil: // the inventory of the next daemon has the facts
-	case d.paused || m.w.now < d.observedAt:
-		d.runLater(max(0, d.observedAt-m.w.now), m.reportFacts)
-	default:
-		d.sendObservation(core.Observed{Facts: m.w.mutateFacts(m.hostFacts())})
-	}
-}
+// NixCollect runs Nix's garbage collector on a machine.
+type NixCollect struct{ Node N }
 
-// diskShortage returns the shortage that the machine reports, or nil.
-func (m *Machine) diskShortage() *logv1.DiskShortage {
-	if !m.diskNearlyFull {
-		return nil
+func (NixCollect) drawRandom(d dice) Fault { return NixCollect{d.drawNode()} }
+
+func (f NixCollect) injectInto(w *target) bool {
+	m := w.machineAt(f.Node)
+	if m == nil || len(m.nix.paths) == 0 {
+		return false
 	}
-	return &logv1.DiskShortage{FreeMib: 100, NeededMib: 300}
+	m.nixCollect()
+	return true
 }

@@ -7,8 +7,6 @@ import (
 	"strings"
 	"time"
 
-	"google.golang.org/protobuf/proto"
-
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -125,9 +123,6 @@ func (f *Film) setState(now int64, node int, row, state, label string) {
 
 // recordStates records the state of a machine after an event, or of all machines if m is nil.
 func (f *Film) recordStates(w *World, m *Machine) {
-	if f == nil {
-		return
-	}
 	if m != nil && !m.isServerCopy {
 		f.recordMachine(w.now, m)
 		return
@@ -205,9 +200,6 @@ func (f *Film) recordVM(now int64, node int, uid string, d *vmDir) {
 
 // recordSend records a message. lost is the reason if it will not arrive.
 func (f *Film) recordSend(now int64, from, to *Machine, p *packet, due int64, lost string) {
-	if f == nil {
-		return
-	}
 	kind, label := p.kindAndLabel()
 	if lost == "" {
 		f.letters[p] = append(f.letters[p], len(f.Letters))
@@ -217,9 +209,6 @@ func (f *Film) recordSend(now int64, from, to *Machine, p *packet, due int64, lo
 
 // recordArrival records whether a message that is due now was delivered.
 func (f *Film) recordArrival(now int64, to *Machine, p *packet, lost string) {
-	if f == nil {
-		return
-	}
 	for i, n := range f.letters[p] {
 		if l := &f.Letters[n]; l.To == to.Index && l.Due == now {
 			l.Lost = lost
@@ -232,44 +221,6 @@ func (f *Film) recordArrival(now int64, to *Machine, p *packet, lost string) {
 	}
 }
 
-func (p *packet) kindAndLabel() (kind, label string) {
-	if p.msg == nil {
-		env := &logv1.Envelope{}
-		if proto.Unmarshal(p.encoded, env) != nil {
-			return "other", "an envelope that does not decode"
-		}
-		switch env.GetBody().(type) {
-		case *logv1.Envelope_Sync:
-			kind = "sync"
-		case *logv1.Envelope_Grant:
-			kind = "grant"
-		default:
-			kind = "other"
-		}
-		return kind, describeEnvelope(env)
-	}
-	m := p.msg.Raft
-	name := strings.TrimPrefix(m.GetType().String(), "Msg")
-	label = fmt.Sprintf("%s, term %d, index %d, commit %d", name, m.GetTerm(), m.GetIndex(), m.GetCommit())
-	if n := len(m.Entries); n > 0 {
-		label += fmt.Sprintf(", %d entries", n)
-	}
-	if m.GetReject() {
-		label += ", rejects"
-	}
-	switch {
-	case strings.HasPrefix(name, "Heartbeat"):
-		kind = "heartbeat"
-	case strings.HasPrefix(name, "App"), strings.HasPrefix(name, "Snap"):
-		kind = "log"
-	case strings.Contains(name, "Vote"):
-		kind = "vote"
-	default:
-		kind = "other"
-	}
-	return kind, label
-}
-
 func (f *Film) recordLine(l line) {
 	f.Lines = append(f.Lines, FilmLine{l.at, l.who, describeEvent(l.what)})
 	if len(f.Lines) >= 2*maxLines {
@@ -278,14 +229,14 @@ func (f *Film) recordLine(l line) {
 }
 
 // addResults adds the data that exists only at the end of the run.
-func (f *Film) addResults(w *World) {
+func (f *Film) addResults(w *Simulation) {
 	f.Result, f.End, f.Healed = w.Result(), w.now, w.healedAt
 	f.Command = f.Result.Command()
 	f.Result.Struck = nil // they are shown as faults
 	for _, m := range w.machines {
 		f.Nodes = append(f.Nodes, FilmNode{m.Name, m.Server})
 	}
-	for _, s := range w.struck {
+	for _, s := range w.Faults.struck {
 		if _, ask := s.Fault.(Ask); !ask {
 			fault := filmFault(s)
 			if w.healedAt > 0 {
@@ -295,7 +246,7 @@ func (f *Film) addResults(w *World) {
 		}
 	}
 	names := map[string]string{}
-	for _, op := range w.history {
+	for _, op := range w.Clients.history {
 		f.Asks = append(f.Asks, filmAsk(op))
 		if op.VM != nil {
 			names[op.VM.Uid] = op.Name
@@ -312,7 +263,7 @@ func (f *Film) addResults(w *World) {
 			f.VMs = append(f.VMs, FilmVM{s.Row, names[s.Row]})
 		}
 	}
-	f.Picture = w.historyPage()
+	f.Picture = historyPage(w)
 	f.dropOldest()
 }
 
@@ -372,8 +323,12 @@ func RecordFilm(cfg Config) *Film {
 	cfg.Record = true
 	w := New(cfg)
 	defer w.Close()
-	w.film = newFilm()
+	f := newFilm()
+	Observe(w.World, func(e EventHandled) { f.recordStates(w.World, e.Machine) })
+	Observe(w.World, func(e LineLogged) { f.recordLine(e.Line) })
+	Observe(w.World, func(e PacketSent) { f.recordSend(w.now, e.From, e.To, e.Packet, e.Due, e.Lost) })
+	Observe(w.World, func(e PacketArrived) { f.recordArrival(w.now, e.To, e.Packet, e.Lost) })
 	w.runPhases()
-	w.film.addResults(w)
-	return w.film
+	f.addResults(w)
+	return f
 }

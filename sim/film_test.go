@@ -63,9 +63,6 @@ func TestFilmIsGolden(t *testing.T) {
 
 // A film shows what happened, and filming changes nothing.
 func TestFilmRecordsRunWithoutChangingIt(t *testing.T) {
-	if *oneSeed != 0 {
-		t.Skip("a child")
-	}
 	told, err := ParseTranscript(`
 		world seed=1
 		mix clients=1 names=2 safety=30s

@@ -6,9 +6,8 @@ import (
 	"strings"
 	"time"
 
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-
 	"github.com/blixard/blixard/core"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/mutant"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/shim"
@@ -49,6 +48,10 @@ func (d *Daemon) dispatchAction(a vmm.Action) {
 	w, m := d.m.w, d.m
 	w.trace.foldUint(uint64(a.Verb)<<32 ^ a.ID)
 	w.trace.foldString(a.Instance.UID)
+	if a.Verb != vmm.Extend && a.Verb != vmm.Prepare && a.Verb != vmm.Keep {
+		w.logEvent(m, a)
+	}
+	Emit(w, ActionOrdered{d, a})
 	if a.Verb == vmm.Extend {
 		d.extendedAt = max(d.extendedAt, w.now+uniformDelay(m.rand, 0, 2*time.Millisecond))
 		w.push(event{at: d.extendedAt, kind: evExtend, m: m, life: d.life, ref: a})
@@ -62,7 +65,6 @@ func (d *Daemon) dispatchAction(a vmm.Action) {
 		d.setVolumeOrders(a)
 		return
 	}
-	w.logEvent(m, a)
 	if a.Verb == vmm.KeepSnapshots {
 		d.keepSnapshots(a)
 		return
@@ -71,9 +73,6 @@ func (d *Daemon) dispatchAction(a vmm.Action) {
 		d.startProbe(a)
 		return
 	}
-	w.judges.undisturbed.onAction(w, m, a)
-	w.judges.delays.onAction(w, d, a)
-	w.judges.grace.onAction(w, d, a)
 	if a.Verb == vmm.Build {
 		d.startBuild(a)
 		return
@@ -211,7 +210,7 @@ func (d *Daemon) finishBuild(b built) {
 		return
 	}
 	if b.err != "" {
-		d.m.w.judges.delays.onBuildFailure(d, a)
+		Emit(d.m.w, BuildFailed{d, a})
 	}
 	if nixBuilt(a.Assignment) {
 		d.finishNixBuild(a, b.err)
@@ -634,7 +633,7 @@ func (d *Daemon) extendLeases(a vmm.Action) {
 	defer d.m.crashesAt(pointExtend.after)
 	m, now := d.m, uint64(d.m.bootTime())
 	for _, ms := range a.Unused {
-		m.w.judges.leases.onPageDeletion(m, pagePath(a.Host, ms))
+		Emit(m.w, PageDeleting{m, pagePath(a.Host, ms)})
 		delete(m.pages, pagePath(a.Host, ms))
 	}
 	for _, l := range a.Leases {
@@ -643,7 +642,7 @@ func (d *Daemon) extendLeases(a vmm.Action) {
 		if p == nil {
 			p = &shim.Page{Host: a.Host, Lease: uint64(l.Length) * 1e6, Deadline: uint64(l.Deadline)}
 			m.pages[path] = p
-			m.w.judges.leases.onPageWrite(m.w, m, p, 0)
+			Emit(m.w, PageWritten{m, p, 0})
 			continue
 		}
 		if now >= p.Deadline && !mutant.On("ReviveLease") {
@@ -653,7 +652,7 @@ func (d *Daemon) extendLeases(a vmm.Action) {
 		}
 		old := p.Deadline
 		p.Deadline = max(old, uint64(l.Deadline))
-		m.w.judges.leases.onPageWrite(m.w, m, p, old)
+		Emit(m.w, PageWritten{m, p, old})
 	}
 }
 
@@ -808,4 +807,18 @@ func exitReport(e shim.Exit) *vmm.Exit {
 		out.Message = fmt.Sprintf("the guest ended with code %d", out.Code)
 	}
 	return out
+}
+
+// countProbe records the result of a probe. Failures during the start period count only after a
+// first success. Failures that the host may have caused never count.
+func (g *guest) countProbe(h *logv1.Health, d vmm.Done) {
+	const late = int64(time.Second) // the daemon may get the result this much later
+	g.failureThreshold = h.GetUnhealthyThreshold()
+	switch {
+	case d.Err == "":
+		g.failedProbes, g.answered = 0, true
+	case d.Unknown, !g.answered && g.m.bootTime()-g.readyAt+late < int64(h.GetStartPeriodMs())*int64(time.Millisecond):
+	default:
+		g.failedProbes++
+	}
 }

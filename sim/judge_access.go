@@ -27,7 +27,15 @@ const (
 	notForged    = "a forged message has no effect"
 )
 
-func (j *judgeAccess) requested(cmd *logv1.Command) {
+func (j *judgeAccess) subscribe(w *env) {
+	eachGeneration(w, func() { *j = judgeAccess{commands: map[string]*logv1.Command{}} })
+	on(w, func(e RequestAccepted) { j.onRequest(e.Command) })
+	on(w, func(e NodeStepped) { j.onStep(w, e.Daemon.m, &e.Output) })
+	on(w, func(e EntryApplied) { j.onEntry(w, &w.newest, e.Changes) })
+	onGap(w, j.loadState)
+}
+
+func (j *judgeAccess) onRequest(cmd *logv1.Command) {
 	if cmd != nil {
 		j.commands[cmd.Principal+"\x00"+cmd.RequestId] = cmd
 	}
@@ -43,8 +51,8 @@ func (j *judgeAccess) acceptedCommand(entry []cluster.Change) *logv1.Command {
 	return nil
 }
 
-// load starts the model from a state whose entries the checker has not seen.
-func (j *judgeAccess) load(v *cluster.State) {
+// loadState starts the model from a state whose entries the checker has not seen.
+func (j *judgeAccess) loadState(v *cluster.State) {
 	j.tokens, j.keys, j.roles = map[string]*logv1.Token{}, map[string]string{}, map[string]logv1.Role{}
 	for _, t := range v.Tokens() {
 		j.tokens[t.Hash] = t
@@ -54,16 +62,16 @@ func (j *judgeAccess) load(v *cluster.State) {
 	}
 }
 
-// stepped looks for the answer of a server to a forged Raft message.
-func (j *judgeAccess) stepped(w *World, m *Machine, out *core.Output) {
+// onStep looks for the answer of a server to a forged Raft message.
+func (j *judgeAccess) onStep(w *env, m *Machine, out *core.Output) {
 	for i := range out.Messages {
-		if out.Messages[i].Raft.GetTerm() >= forgedTerm {
+		if m.Server && out.Messages[i].Raft.GetTerm() >= forgedTerm {
 			w.failRun(notForged, "%s has the term of a traitor", m.Name)
 		}
 	}
 }
 
-func (j *judgeAccess) entry(w *World, n *newest, entry []cluster.Change) {
+func (j *judgeAccess) onEntry(w *env, n *newest, entry []cluster.Change) {
 	for i := range entry {
 		switch r := entry[i].Record.(type) {
 		case *logv1.Node:
@@ -81,10 +89,10 @@ func (j *judgeAccess) entry(w *World, n *newest, entry []cluster.Change) {
 	}
 }
 
-func (j *judgeAccess) answered(w *World, n *newest, cmd *logv1.Command, code logv1.ErrorCode) {
+func (j *judgeAccess) answered(w *env, n *newest, cmd *logv1.Command, code logv1.ErrorCode) {
 	maps.DeleteFunc(j.tokens, func(_ string, t *logv1.Token) bool { return t.Deadline < n.meta.LoggedTime })
 	if cmd.Credential != nil {
-		w.judges.judged["access"]++
+		w.checks["access"]++
 		switch code {
 		case logv1.ErrorCode_ERROR_CODE_UNAUTHENTICATED, logv1.ErrorCode_ERROR_CODE_PERMISSION_DENIED, logv1.ErrorCode_ERROR_CODE_REQUEST_ID_EXPIRED:
 		default:
@@ -116,7 +124,7 @@ func (j *judgeAccess) answered(w *World, n *newest, cmd *logv1.Command, code log
 }
 
 // allowed checks a command that the cluster has not denied.
-func (j *judgeAccess) allowed(w *World, cmd *logv1.Command) {
+func (j *judgeAccess) allowed(w *env, cmd *logv1.Command) {
 	c, needs := cmd.Credential, logv1.Role_ROLE_ADMIN
 	token := j.tokens[c.Token]
 	switch cmd.Op.(type) {
@@ -143,7 +151,7 @@ func (j *judgeAccess) allowed(w *World, cmd *logv1.Command) {
 			has = j.roles[name]
 		}
 	}
-	switch op := accessOperation(cmd).Name; {
+	switch op := OpName(cmd); {
 	case has == 0:
 		w.failRun(onlyMembers, "%s is allowed with the key %q and the token %q", op, c.Key, c.Token)
 	case has < needs:

@@ -8,9 +8,9 @@ import (
 
 // judgeAcknowledged checks that the final state contains every acknowledged change. A created VM
 // exists with its uid, unless a client may have deleted it. A deleted VM is gone or being deleted.
-func judgeAcknowledged(w *World, v *cluster.State) {
+func judgeAcknowledged(w *env, v *cluster.State) {
 	deletes := map[string]int64{} // the latest time at which a Delete may have taken effect
-	for _, op := range w.history {
+	for _, op := range w.clients.history {
 		if op.Verb == Delete {
 			end := op.Return
 			if op.Unknown || end == 0 {
@@ -21,11 +21,11 @@ func judgeAcknowledged(w *World, v *cluster.State) {
 	}
 	judgeSnapshotsKept(w, v)
 	judgeLabels(w, v)
-	for _, op := range w.history {
+	for _, op := range w.clients.history {
 		if op.Error != nil || op.Return == 0 || op.VM == nil {
 			continue
 		}
-		w.judges.judged["acknowledged"]++
+		w.checks["acknowledged"]++
 		if op.Revision > v.Revision() {
 			w.failRun("acknowledged is never lost", "%v: the state ends at %d", op, v.Revision())
 		}
@@ -40,9 +40,9 @@ func judgeAcknowledged(w *World, v *cluster.State) {
 
 // judgeSnapshotsKept checks that each acknowledged snapshot exists, unless a client may have deleted
 // it or its host was removed.
-func judgeSnapshotsKept(w *World, v *cluster.State) {
+func judgeSnapshotsKept(w *env, v *cluster.State) {
 	drops := map[string]int64{}
-	for _, op := range w.history {
+	for _, op := range w.clients.history {
 		if op.Verb == DropSnapshot {
 			end := op.Return
 			if op.Unknown || end == 0 {
@@ -51,12 +51,12 @@ func judgeSnapshotsKept(w *World, v *cluster.State) {
 			drops[op.Name] = max(drops[op.Name], end)
 		}
 	}
-	for _, op := range w.history {
+	for _, op := range w.clients.history {
 		p := op.Snapshot
 		if op.Verb != TakeSnapshot && op.Verb != BringBack || op.Error != nil || op.Return == 0 || p == nil || drops[op.Name] >= op.Call || v.Node(p.NodeId).GetHost() == nil {
 			continue
 		}
-		w.judges.judged["acknowledged"]++
+		w.checks["acknowledged"]++
 		if now := v.Snapshot(p.Name); now.GetUid() != p.Uid {
 			w.failRun("acknowledged is never lost", "%v: the snapshot %s is missing, and was not deleted", op, p.Uid)
 		}

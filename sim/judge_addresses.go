@@ -18,6 +18,8 @@ type judgeAddresses struct {
 	owner     map[string]string   // "lan 10.0.0.2", "02:...", "node 3 port 8080/1" -> uid
 	byVM      map[string][]string // the same, by uid
 	usedCount uint32              // addresses of theNetwork that VMs have in the newest state
+	// backupSpecs has the spec generations in the backup, by uid. A restore raises them.
+	backupSpecs map[string]uint32
 }
 
 const (
@@ -27,8 +29,22 @@ const (
 	inUse      = "addresses in use are those that VMs have"
 )
 
+func (j *judgeAddresses) subscribe(w *env) {
+	eachGeneration(w, func() { *j = judgeAddresses{owner: map[string]string{}, backupSpecs: map[string]uint32{}} })
+	onEntry(w, j.onEntry)
+	on(w, func(e StateFollowed) { j.checkUsage(w, e.State) })
+	on(w, func(StateLoaded) { j.loadState(w, &w.newest) })
+	on(w, func(e GuestStarted) { j.checkGuest(w, e.Guest) })
+	on(w, func(RestoreBegun) {
+		w.backup.VMs("", func(vm *logv1.VM) bool {
+			j.backupSpecs[vm.Uid] = vm.SpecGeneration
+			return true
+		})
+	})
+}
+
 // heldBy returns the addresses, ports and devices in a VM's record.
-func (w *World) heldBy(vm *logv1.VM) (list []string) {
+func (w *env) heldBy(vm *logv1.VM) (list []string) {
 	for _, a := range vm.GetAttachments() {
 		list = append(list, a.Mac)
 		if a.Network != "" {
@@ -39,7 +55,7 @@ func (w *World) heldBy(vm *logv1.VM) (list []string) {
 }
 
 // portsOf returns a VM's host ports, on both hosts of a migration, and its devices.
-func (w *World) portsOf(vm *logv1.VM) (list []string) {
+func (w *env) portsOf(vm *logv1.VM) (list []string) {
 	for _, at := range []*logv1.Placement{vm.GetPlacement(), vm.GetMigration().GetOther()} {
 		for _, p := range at.GetPorts() {
 			where := fmt.Sprintf("node %d", at.NodeId)
@@ -62,7 +78,7 @@ func deviceOf(vm *logv1.VM, d *logv1.Device) string {
 	return fmt.Sprintf("node %d device %s", vm.Placement.NodeId, d.Address)
 }
 
-func (j *judgeAddresses) onEntry(w *World, n *newest) {
+func (j *judgeAddresses) onEntry(w *env, n *newest) {
 	for _, c := range n.changed {
 		j.usedCount += addressesOf(c.is) - addressesOf(c.was)
 		for _, what := range j.byVM[c.was.GetUid()] {
@@ -90,7 +106,7 @@ func (j *judgeAddresses) onEntry(w *World, n *newest) {
 }
 
 // loadState rebuilds the accounting from a whole state.
-func (j *judgeAddresses) loadState(w *World, n *newest) {
+func (j *judgeAddresses) loadState(w *env, n *newest) {
 	j.owner, j.byVM, j.usedCount = map[string]string{}, map[string][]string{}, 0
 	for _, vm := range sortedValues(n.vms) {
 		j.usedCount += addressesOf(vm)
@@ -100,7 +116,7 @@ func (j *judgeAddresses) loadState(w *World, n *newest) {
 }
 
 // checkAttachments checks that each interface has the network and the fixed addresses of its spec.
-func checkAttachments(w *World, n *newest, vm *logv1.VM) {
+func checkAttachments(w *env, n *newest, vm *logv1.VM) {
 	for i, want := range vm.GetSpec().GetNetworks() {
 		var a *logv1.Attachment
 		if i < len(vm.Attachments) {
@@ -112,10 +128,10 @@ func checkAttachments(w *World, n *newest, vm *logv1.VM) {
 	}
 }
 
-func (j *judgeAddresses) claimResources(w *World, n *newest, vm *logv1.VM) {
+func (j *judgeAddresses) claimResources(w *env, n *newest, vm *logv1.VM) {
 	checkAttachments(w, n, vm)
 	for _, what := range w.heldBy(vm) {
-		w.judges.judged["addresses"]++
+		w.checks["addresses"]++
 		if by := j.owner[what]; by != "" {
 			rule := oneAddress
 			if slices.Contains(w.portsOf(vm), what) {
@@ -142,9 +158,9 @@ func addressesOf(vm *logv1.VM) (n uint32) {
 
 // checkUsage compares the cluster's count of used addresses with the judge's. For an older state, it
 // counts again.
-func (j *judgeAddresses) checkUsage(w *World, v *cluster.State) {
+func (j *judgeAddresses) checkUsage(w *env, v *cluster.State) {
 	have := j.usedCount
-	if n := &w.judges.newest; n.vms == nil || n.index != v.Revision() {
+	if n := &w.newest; n.vms == nil || n.index != v.Revision() {
 		have = 0
 		v.VMs("", func(vm *logv1.VM) bool {
 			have += addressesOf(vm)
@@ -156,19 +172,17 @@ func (j *judgeAddresses) checkUsage(w *World, v *cluster.State) {
 	}
 }
 
-func (j *judgeAddresses) onGuestStart(w *World, g *guest) { j.checkGuest(w, g) }
-
 // checkGuest checks that a guest's addresses still belong to its VM.
-func (j *judgeAddresses) checkGuest(w *World, g *guest) {
-	n := &w.judges.newest
-	if n.vms == nil || n.meta.GetUnsettled() || g.orphan || w.wronglyOff[g.m.id] && g.dir.looserLease().class == logv1.LeaseClass_LEASE_CLASS_NONE {
+func (j *judgeAddresses) checkGuest(w *env, g *guest) {
+	n := &w.newest
+	if n.vms == nil || n.meta.GetUnsettled() || g.orphan || w.clients.wronglyOff[g.m.id] && g.dir.looserLease().class == logv1.LeaseClass_LEASE_CLASS_NONE {
 		return // the same exceptions as in judgePlaced
 	}
-	if w.generation > 1 && g.dir.specGeneration > w.backupSpecs[g.instance.UID] && g.dir.specGeneration < w.backup.VMByUID(g.instance.UID).GetSpecGeneration() {
+	if w.generation > 1 && g.dir.specGeneration > j.backupSpecs[g.instance.UID] && g.dir.specGeneration < w.backup.VMByUID(g.instance.UID).GetSpecGeneration() {
 		return // the backup lacks the guest's spec, and its host is about to restart it: see docs/backup.md
 	}
 	for _, i := range g.nets {
-		w.judges.judged["addresses"]++
+		w.checks["addresses"]++
 		if by := j.owner[i.Mac]; by != g.instance.UID {
 			w.failRun(stillHas, "index %d: %s lives on %s with %s, which is %q's", n.index, g.instance, g.m.Name, i.Mac, by)
 		}

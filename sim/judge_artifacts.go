@@ -19,7 +19,16 @@ type judgeArtifacts struct {
 // keptFor is how long an unused artifact is kept.
 const keptFor = time.Hour
 
-func (j *judgeArtifacts) checkReferences(w *World, v *cluster.State) {
+func (j *judgeArtifacts) subscribe(w *env) {
+	eachGeneration(w, func() { j.kept = nil })
+	on(w, func(e StateFollowed) {
+		if n := &w.newest; e.Gap || n.artifactsChanged && n.index == e.State.Revision() {
+			j.checkReferences(w, e.State)
+		}
+	})
+}
+
+func (j *judgeArtifacts) checkReferences(w *env, v *cluster.State) {
 	kept := map[string]*logv1.ArtifactRecord{}
 	v.Artifacts(func(a *logv1.ArtifactRecord) bool {
 		kept[a.Digest] = a
@@ -28,7 +37,7 @@ func (j *judgeArtifacts) checkReferences(w *World, v *cluster.State) {
 	if len(kept) == 0 && len(j.kept) == 0 {
 		return
 	}
-	w.judges.judged["artifacts"]++
+	w.checks["artifacts"]++
 	needed := map[string]uint32{}
 	need := func(spec *logv1.VMSpec, pins *logv1.Pins) {
 		image := spec.GetImage()
@@ -61,7 +70,7 @@ func (j *judgeArtifacts) checkReferences(w *World, v *cluster.State) {
 		needed[k.Kernel.Digest]++
 		needed[k.Initrd.Digest]++
 	}
-	deletes := slices.ContainsFunc(w.history, func(op *Operation) bool { return op.command.GetDeleteImage() != nil })
+	deletes := slices.ContainsFunc(w.clients.history, func(op *Operation) bool { return op.command.GetDeleteImage() != nil })
 	for _, a := range sortedValues(kept) {
 		if a.References != needed[a.Digest] {
 			w.failRun("what VMs need is known", "index %d: artifact %.8s counts %d needs, and there are %d", v.Revision(), a.Digest, a.References, needed[a.Digest])

@@ -23,6 +23,8 @@ type judgeCapacity struct {
 	since map[incarnation]uint32
 	// lastDisk has the MiB of each node at its last check, without what a restored cluster has found.
 	lastDisk map[uint64]uint64
+	// backupVolumes has the volumes in the backup of a restored cluster, by name.
+	backupVolumes map[string]*logv1.ClusterVolume
 }
 
 type incarnation struct {
@@ -36,6 +38,20 @@ type held struct {
 	vcpus, memory, disk, vm uint64
 }
 
+func (j *judgeCapacity) subscribe(w *env) {
+	eachGeneration(w, func() { *j = judgeCapacity{since: map[incarnation]uint32{}, lastDisk: map[uint64]uint64{}} })
+	on(w, func(e EntryApplied) { j.onEntry(w, &w.newest, e.State) })
+	on(w, func(e StateFollowed) { j.checkReservations(w, e.State) })
+	on(w, func(e StateLoaded) { j.loadState(w, &w.newest, e.State) })
+	on(w, func(RestoreBegun) {
+		j.backupVolumes = map[string]*logv1.ClusterVolume{}
+		w.backup.Volumes(func(v *logv1.ClusterVolume) bool {
+			j.backupVolumes[v.Name] = v
+			return true
+		})
+	})
+}
+
 func (h held) plus(o held) held {
 	return held{h.node, h.vcpus + o.vcpus, h.memory + o.memory, h.disk + o.disk, h.vm + o.vm}
 }
@@ -45,7 +61,7 @@ func (h held) minus(o held) held {
 }
 
 // onEntry judges every node that one entry has touched.
-func (j *judgeCapacity) onEntry(w *World, n *newest, v *cluster.State) {
+func (j *judgeCapacity) onEntry(w *env, n *newest, v *cluster.State) {
 	j.touchedNodes = append(j.touchedNodes[:0], n.changedNodes...)
 	for _, c := range n.changed {
 		j.trackVM(c.name, c.is)
@@ -57,8 +73,8 @@ func (j *judgeCapacity) onEntry(w *World, n *newest, v *cluster.State) {
 }
 
 // loadState recomputes and checks all sums from a whole state.
-func (j *judgeCapacity) loadState(w *World, n *newest, v *cluster.State) {
-	*j = judgeCapacity{vms: map[string]held{}, used: map[uint64]held{}, since: j.since, lastDisk: j.lastDisk}
+func (j *judgeCapacity) loadState(w *env, n *newest, v *cluster.State) {
+	j.vms, j.used, j.touchedNodes, j.touchedVMs = map[string]held{}, map[uint64]held{}, nil, nil
 	v.VMs("", func(vm *logv1.VM) bool {
 		j.trackVM(vm.Name, vm)
 		j.touchedVMs = append(j.touchedVMs, vm.Name)
@@ -112,7 +128,7 @@ func (j *judgeCapacity) touchNode(node uint64) {
 }
 
 // checkNode compares the sums for a node with its recorded allocation and its real capacity.
-func (j *judgeCapacity) checkNode(w *World, n *newest, v *cluster.State, id uint64) {
+func (j *judgeCapacity) checkNode(w *env, n *newest, v *cluster.State, id uint64) {
 	node, u := n.nodes[id], j.used[id]
 	if node == nil {
 		if u.vm > 0 {
@@ -133,7 +149,7 @@ func (j *judgeCapacity) checkNode(w *World, n *newest, v *cluster.State, id uint
 	var found uint64
 	for _, name := range n.volumesOn(id) { // accounted beside VMs
 		u.disk += n.volumes[name].Spec.SizeMib
-		found += w.foundMiB(n.volumes[name])
+		found += j.foundMiB(w, n.volumes[name])
 	}
 	for _, c := range n.copiesOn(id) {
 		u.disk += c.SizeMib
@@ -147,7 +163,7 @@ func (j *judgeCapacity) checkNode(w *World, n *newest, v *cluster.State, id uint
 	if u.vm == 0 && u.disk == 0 {
 		return
 	}
-	w.judges.judged["capacity"]++
+	w.checks["capacity"]++
 	factor, c := uint64(n.meta.GetSettings().GetVcpuOvercommitMilli()), w.machineOf(id).capacity
 	mayExceed := decided <= min(before, c.DiskMib)
 	if u.vcpus*1000 > uint64(c.Vcpus)*factor || u.memory > c.MemoryMib || u.disk > c.DiskMib && !mayExceed {
@@ -157,13 +173,13 @@ func (j *judgeCapacity) checkNode(w *World, n *newest, v *cluster.State, id uint
 }
 
 // foundMiB returns how much of a volume came to its host between the backup and the restore.
-func (w *World) foundMiB(v *logv1.ClusterVolume) uint64 {
-	last := w.judges.volumes.beforeDisaster.volumes[v.Name]
+func (j *judgeCapacity) foundMiB(w *env, v *logv1.ClusterVolume) uint64 {
+	last := w.beforeDisaster.volumes[v.Name]
 	if last.GetNodeId() != v.NodeId && !slices.ContainsFunc(last.GetCopies(), func(c *logv1.VolumeCopy) bool { return c.NodeId == v.NodeId }) {
 		return 0
 	}
 	mib := min(v.Spec.SizeMib, last.Spec.SizeMib)
-	if saved := w.backupVolumes[v.Name]; saved.GetNodeId() == v.NodeId {
+	if saved := j.backupVolumes[v.Name]; saved.GetNodeId() == v.NodeId {
 		mib -= min(mib, saved.Spec.SizeMib)
 	}
 	return mib
@@ -171,7 +187,7 @@ func (w *World) foundMiB(v *logv1.ClusterVolume) uint64 {
 
 // checkReservations checks that each VM changed by this step reserves enough for every spec that it
 // may run.
-func (j *judgeCapacity) checkReservations(w *World, v *cluster.State) {
+func (j *judgeCapacity) checkReservations(w *env, v *cluster.State) {
 	for _, name := range j.touchedVMs {
 		vm := v.VM(name)
 		p := vm.GetPlacement()
@@ -189,6 +205,7 @@ func (j *judgeCapacity) checkReservations(w *World, v *cluster.State) {
 			}
 		}
 	}
+	j.touchedVMs = j.touchedVMs[:0]
 }
 
 // runnableSpecs returns the specs that a VM may run: the newest, the running one and those between.

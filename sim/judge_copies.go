@@ -14,7 +14,13 @@ type judgeCopies struct {
 	forks map[shim.Instance]bool
 }
 
-func (j *judgeCopies) onGuestStart(w *World, g *guest) {
+func (j *judgeCopies) subscribe(w *env) {
+	eachGeneration(w, func() { j.forks = map[shim.Instance]bool{} })
+	on(w, func(e GuestStarted) { j.onGuestStart(w, e.Guest) })
+	on(w, func(e GuestResumed) { j.checkSingleCopy(w, e.Guest) })
+}
+
+func (j *judgeCopies) onGuestStart(w *env, g *guest) {
 	j.checkSingleCopy(w, g)
 	if j.forks[g.instance] {
 		w.failRun("an instance is forked once", "%s: %s runs a second time", g.m.Name, g.instance)
@@ -26,8 +32,8 @@ func (j *judgeCopies) onGuestStart(w *World, g *guest) {
 }
 
 // checkSingleCopy counts the running instances of a VM whose guest starts or resumes.
-func (j *judgeCopies) checkSingleCopy(w *World, g *guest) {
-	w.judges.judged["copies"]++
+func (j *judgeCopies) checkSingleCopy(w *env, g *guest) {
+	w.checks["copies"]++
 	n, where := 0, ""
 	w.eachGuest(func(o *guest) {
 		if o.instance.UID == g.instance.UID && o.mayRunCode() {

@@ -36,6 +36,12 @@ const (
 	longestDelay = 270 * time.Second
 )
 
+func (j *judgeDelays) subscribe(w *env) {
+	eachGeneration(w, func() { *j = judgeDelays{map[string]attempt{}, map[string]uint32{}, map[string]attempt{}} })
+	on(w, func(e ActionOrdered) { j.onAction(w, e.Daemon, e.Action) })
+	on(w, func(e BuildFailed) { j.onBuildFailure(e.Daemon, e.Action) })
+}
+
 // leastDelay returns the shortest time between a failure and the next start. The delay doubles
 // with each failure, and is up to a tenth shorter.
 func leastDelay(failures uint32) time.Duration {
@@ -43,7 +49,7 @@ func leastDelay(failures uint32) time.Duration {
 }
 
 // onAction checks the delay before a Start.
-func (j *judgeDelays) onAction(w *World, d *Daemon, a vmm.Action) {
+func (j *judgeDelays) onAction(w *env, d *Daemon, a vmm.Action) {
 	m := d.m
 	key := m.Name + "/" + a.Instance.UID
 	switch a.Verb {
@@ -67,13 +73,13 @@ func (j *judgeDelays) onAction(w *World, d *Daemon, a vmm.Action) {
 	is := attempt{life: d.life, instance: a.Instance, run: a.Assignment.GetRunGeneration(), spec: a.Assignment.GetSpecGeneration(), begun: w.now, at: m.bootTime()}
 	dir, _ := m.dirs.Get(a.Instance.UID)
 	// An earlier spec that stands in for an unbuilt one has its old run, also after a start by its user.
-	restarted := requestedRuns(w.judges.newest.vmByUID(a.Instance.UID)) > is.run
-	if known && !restarted && was.life == is.life && was.instance.Index == is.instance.Index && was.run == is.run && was.spec == is.spec && dir != nil && dir.hasFailed(was.instance) {
+	restarted := requestedRuns(w.newest.vmByUID(a.Instance.UID)) > is.run
+	if known && !restarted && was.life == is.life && was.instance.Index == is.instance.Index && was.run == is.run && was.spec == is.spec && dir != nil && hasFailed(dir, was.instance) {
 		is.failures = was.failures + 1
 		if time.Duration(dir.endedAt-was.at) >= stableRun || w.pausedSince(m, was.begun) {
 			is.failures = 1
 		}
-		w.judges.judged["delays"]++
+		w.checks["delays"]++
 		if after, least := time.Duration(is.at-dir.endedAt), leastDelay(is.failures); after < least {
 			w.failRun("a VM that fails is started later each time", "%s: %s is started %v after its end, and has failed %d times in a row: the delay is at least %v",
 				m.Name, a.Instance, after, is.failures, least)
@@ -83,7 +89,7 @@ func (j *judgeDelays) onAction(w *World, d *Daemon, a vmm.Action) {
 }
 
 // hasFailed reports whether an instance was the last one here, and has ended by itself.
-func (d *vmDir) hasFailed(i shim.Instance) bool {
+func hasFailed(d *vmDir, i shim.Instance) bool {
 	return d.exit != nil && d.exit.Instance == i && d.askedToStop != i && d.reason == "" &&
 		(d.exit.Reason == shim.ReasonExited || d.exit.Reason == shim.ReasonSignaled)
 }
@@ -109,7 +115,7 @@ func (j *judgeDelays) onBuildFailure(d *Daemon, a vmm.Action) {
 	}
 }
 
-func (j *judgeDelays) checkBuild(w *World, d *Daemon, a vmm.Action) {
+func (j *judgeDelays) checkBuild(w *env, d *Daemon, a vmm.Action) {
 	b, _ := j.failedBuilds(d, a)
 	if after := time.Duration(d.m.bootTime() - b.at); b.failures > 0 && after < leastDelay(b.failures) {
 		w.failRun("a VM that fails is started later each time", "%s: spec %d of %s is built %v after its failure number %d", d.m.Name, b.spec, a.Instance, after, b.failures)

@@ -6,9 +6,13 @@ type judgeDevices struct{}
 
 const oneDevice = "a device is one VM's"
 
-func (j *judgeDevices) onGuestStart(w *World, g *guest) {
+func (j *judgeDevices) subscribe(w *env) {
+	on(w, func(e GuestStarted) { j.onGuestStart(w, e.Guest) })
+}
+
+func (j *judgeDevices) onGuestStart(w *env, g *guest) {
 	for _, d := range g.devices {
-		w.judges.judged["devices"]++
+		w.checks["devices"]++
 		for _, other := range g.m.guests {
 			for _, o := range other.devices {
 				if other != g && o.Address == d.Address {

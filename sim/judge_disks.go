@@ -48,6 +48,21 @@ const (
 	deletesData = "the disks of a VM are deleted with it"
 )
 
+func (j *judgeDisks) subscribe(w *env) {
+	*j = newJudgeDisks()
+	on(w, func(e EntryApplied) { j.onEntry(w, &w.newest, w.access.acceptedCommand(e.Changes)) })
+	on(w, func(e GuestStarted) { j.onGuestStart(w, e.Guest) })
+	on(w, func(e DisksWritten) { j.recordWrites(e.Machine, e.Dir) })
+	on(w, func(e DisksVanishing) { j.onLoss(w, e.Machine, e.Dir, e.Disks) })
+	on(w, func(e DiskDeleting) { j.onDiskRemoval(w, e.Machine, e.Dir, e.Disk) })
+	on(w, func(ClusterRestored) {
+		w.backup.VMs("", func(vm *logv1.VM) bool {
+			j.onRestore(vm)
+			return true
+		})
+	})
+}
+
 func newJudgeDisks() judgeDisks {
 	return judgeDisks{
 		wrote: map[string]wroteDisk{}, gaveUp: map[string]bool{}, deleted: map[string]bool{}, revived: map[string]bool{},
@@ -65,9 +80,9 @@ func (j *judgeDisks) recordWrites(m *Machine, dir *vmDir) {
 }
 
 // onGuestStart checks the content of a starting guest's disks.
-func (j *judgeDisks) onGuestStart(w *World, g *guest) {
+func (j *judgeDisks) onGuestStart(w *env, g *guest) {
 	for _, disk := range sortedValues(g.dir.disks) {
-		w.judges.judged["disks"]++
+		w.checks["disks"]++
 		key := g.dir.uid + "/" + disk.name
 		was, ok := j.wrote[key]
 		if uid := g.dir.ordered[disk.name]; uid != "" && uid != disk.uid {
@@ -102,7 +117,7 @@ func (j *judgeDisks) onRestore(vm *logv1.VM) {
 // isUntraceable reports whether a restored cluster can't know of a write (docs/backup.md). This holds
 // for a disk that is not in the backup, and was not reported in time. The same holds if the backup has
 // neither content of the disk nor the host.
-func (j *judgeDisks) isUntraceable(w *World, d wroteDisk) bool {
+func (j *judgeDisks) isUntraceable(w *env, d wroteDisk) bool {
 	old := !strings.HasPrefix(d.uid, fmt.Sprint(w.generation, "-"))
 	return w.generation > 1 && (old && !j.known[d.uid] || !j.written[d.uid] && d.generation < w.generation && w.backup.Node(d.node) == nil)
 }
@@ -130,7 +145,7 @@ func (j *judgeDisks) recordReport(n *newest, m *Machine) {
 
 // lacksDisk reports whether a disk that the cluster shows as missing is really not available, because
 // of a fault, the removal of its host, or a limit of restores.
-func (j *judgeDisks) lacksDisk(w *World, vm *logv1.VM) bool {
+func (j *judgeDisks) lacksDisk(w *env, vm *logv1.VM) bool {
 	return slices.ContainsFunc(vm.Disks, func(d *logv1.VMDisk) bool {
 		if m := w.liveHost(d.NodeId); d.Missing == "" || m.hasDisk(vm.Uid, d) && m.activeDir(vm.Uid) != nil {
 			return false
@@ -140,13 +155,13 @@ func (j *judgeDisks) lacksDisk(w *World, vm *logv1.VM) bool {
 			dir, ok := m.dirs.Get(vm.Uid)
 			return ok && dir.away[d.Name] != nil // the file was found, and has disappeared since
 		}
-		return j.destroyed[d.Uid] || w.removedAsLost[d.NodeId] || j.isLostSinceBackup(w, vm, d)
+		return j.destroyed[d.Uid] || w.clients.removedAsLost[d.NodeId] || j.isLostSinceBackup(w, vm, d)
 	})
 }
 
 // isLostSinceBackup reports whether a restored cluster is right to miss a disk of its backup. Since the
 // backup, the disk was deleted, replaced or destroyed, or has moved to a host that did not report in time.
-func (j *judgeDisks) isLostSinceBackup(w *World, vm *logv1.VM, d *logv1.VMDisk) bool {
+func (j *judgeDisks) isLostSinceBackup(w *env, vm *logv1.VM, d *logv1.VMDisk) bool {
 	if w.generation == 1 || strings.HasPrefix(d.Uid, fmt.Sprint(w.generation, "-")) {
 		return false
 	}
@@ -156,19 +171,19 @@ func (j *judgeDisks) isLostSinceBackup(w *World, vm *logv1.VM, d *logv1.VMDisk) 
 
 // onLoss is called before a fault destroys some disks in a directory. If the target of a move had the
 // newest data there, the source may already have the order to delete its copy.
-func (j *judgeDisks) onLoss(m *Machine, dir *vmDir, disks ...*simDisk) {
+func (j *judgeDisks) onLoss(w *env, m *Machine, dir *vmDir, disks []*simDisk) {
 	for _, disk := range disks {
 		j.destroyed[disk.uid] = true
 		key := dir.uid + "/" + disk.name
-		if was := j.wrote[key]; was.uid == disk.uid && was.data == disk.data && hasDiskOn(m.w.judges.newest.vmByUID(dir.uid), m.id) {
+		if was := j.wrote[key]; was.uid == disk.uid && was.data == disk.data && hasDiskOn(w.newest.vmByUID(dir.uid), m.id) {
 			j.wrote[key] = wroteDisk{disk.uid, disk.data, m, m.id, m.generation}
 		}
 	}
 }
 
 // onDiskRemoval checks that a disk may be deleted.
-func (j *judgeDisks) onDiskRemoval(w *World, m *Machine, dir *vmDir, disk *simDisk) {
-	w.judges.judged["disks"]++
+func (j *judgeDisks) onDiskRemoval(w *env, m *Machine, dir *vmDir, disk *simDisk) {
+	w.checks["disks"]++
 	key := dir.uid + "/" + disk.name
 	was, elsewhere := j.wrote[key], false
 	// A host follows the orders of the old cluster until it rejoins.
@@ -195,13 +210,13 @@ func (j *judgeDisks) onDiskRemoval(w *World, m *Machine, dir *vmDir, disk *simDi
 }
 
 // checkDisksDeleted checks that the host of a deleted VM has not kept its disks as left-behind files.
-func checkDisksDeleted(w *World, vm *logv1.VM) {
+func checkDisksDeleted(w *env, vm *logv1.VM) {
 	m := w.liveHost(vm.Placement.GetNodeId())
 	if m == nil || vm.Placement.Leaving || w.generation > 1 {
 		return
 	}
 	for _, left := range m.leftDisks {
-		if wrote := w.judges.disks.wrote[vm.Uid+"/"+left.name]; left.vm == vm.Uid && left.data != 0 && left.data == wrote.data &&
+		if wrote := w.disks.wrote[vm.Uid+"/"+left.name]; left.vm == vm.Uid && left.data != 0 && left.data == wrote.data &&
 			slices.ContainsFunc(vm.Disks, func(d *logv1.VMDisk) bool { return d.Uid == left.uid && d.Made && d.Missing == "" }) {
 			w.failRun(deletesData, "%s keeps the disk %s (%s) of the deleted VM %s", m.Name, left.name, left.uid, vm.Name)
 		}
@@ -209,7 +224,7 @@ func checkDisksDeleted(w *World, vm *logv1.VM) {
 }
 
 // onEntry records deleted VMs, and checks that a disk is replaced only if its owner gave it up.
-func (j *judgeDisks) onEntry(w *World, n *newest, accepted *logv1.Command) {
+func (j *judgeDisks) onEntry(w *env, n *newest, accepted *logv1.Command) {
 	for _, id := range n.changedNodes {
 		if m := w.liveHost(id); m != nil && id < n.meta.GetRestored() && !n.nodes[id].Host.Unsearched && !j.reported[id] {
 			j.reported[id] = true
@@ -257,4 +272,20 @@ func (j *judgeDisks) onEntry(w *World, n *newest, accepted *logv1.Command) {
 			j.gaveUp[d.Uid] = true
 		}
 	}
+}
+
+// hasDiskOn reports whether a disk of a VM is on a node, whether the VM is placed or not.
+func hasDiskOn(vm *logv1.VM, node uint64) bool {
+	return slices.ContainsFunc(vm.GetDisks(), func(d *logv1.VMDisk) bool { return d.NodeId == node })
+}
+
+// keepsReplacedDisk reports whether a host must keep a directory of a VM that is placed elsewhere:
+// the disk in it was replaced because of on_host_loss, and is deleted once another host has reported
+// that the VM runs with the new one. The report is missing if the VM does not run, or if that host stays broken.
+func (w *env) keepsReplacedDisk(vm *logv1.VM, dir *vmDir) bool {
+	return slices.ContainsFunc(vm.GetDisks(), func(d *logv1.VMDisk) bool {
+		old, host := dir.disks[d.Name], w.byID(d.NodeId)
+		runs := host.hasDisk(vm.Uid, d) && slices.ContainsFunc(w.running[vm.Uid], func(g *guest) bool { return g.ready })
+		return old != nil && old.uid == d.Replaces && !d.Started && d.Missing == "" && (!runs || slices.Contains(w.stillBroken, host))
+	})
 }

@@ -17,7 +17,11 @@ import (
 //   - At rest, a drained host has no VM that could move, and runs none that should be stopped.
 type judgeDrains struct{}
 
-func (j *judgeDrains) onEntry(w *World, n *newest) {
+func (j *judgeDrains) subscribe(w *env) {
+	onEntry(w, j.onEntry)
+}
+
+func (j *judgeDrains) onEntry(w *env, n *newest) {
 	for _, id := range n.changedNodes {
 		if d := n.nodes[id].GetDrain(); d.GetDone() && !n.meta.DrainMore && slices.ContainsFunc(n.vmsOn(id), func(name string) bool { return n.vms[name].Placement.Leaving && n.vms[name].Migration == nil }) {
 			w.failRun("a drain empties its host", "index %d: the drain of %s is reported as done, and a VM is still leaving", n.index, n.nodes[id].Name)
@@ -32,7 +36,7 @@ func (j *judgeDrains) onEntry(w *World, n *newest) {
 		if !is.GetLeaving() || was.GetLeaving() && keepsPlacement(c.was, c.is) {
 			continue
 		}
-		w.judges.judged["drains"]++
+		w.checks["drains"]++
 		node, under := n.nodes[is.NodeId], 0
 		// any order: a number
 		for _, vm := range n.vms {
@@ -52,7 +56,7 @@ func (j *judgeDrains) onEntry(w *World, n *newest) {
 			w.failRun("a drain moves what it may", "index %d: %s leaves %s, which is not drained", n.index, c.name, is.Node)
 		case staysOnHost(c.is):
 			w.failRun("a drain moves what it may", "index %d: %s leaves %s, for which it waits", n.index, c.name, is.Node)
-		case c.is.Run && !n.hasRoomElsewhere(c.is):
+		case c.is.Run && !hasRoomElsewhere(n, c.is):
 			w.failRun("a drain moves what it may", "index %d: %s is stopped on %s, and no other host has enough free resources", n.index, c.name, is.Node)
 		case under > bound:
 			w.failRun("a drain keeps to its bound", "index %d: %d VMs are leaving %s at a time, and %d may", n.index, under, is.Node, bound)
@@ -61,7 +65,7 @@ func (j *judgeDrains) onEntry(w *World, n *newest) {
 }
 
 // drainMismatch describes the unfinished drain work for a placed VM, or returns "".
-func (w *World) drainMismatch(v *cluster.State, vm *logv1.VM) string {
+func (w *env) drainMismatch(v *cluster.State, vm *logv1.VM) string {
 	p := vm.GetPlacement()
 	if p == nil {
 		return ""
@@ -91,7 +95,7 @@ func (w *World) drainMismatch(v *cluster.State, vm *logv1.VM) string {
 }
 
 // hasRoomElsewhere reports whether another usable host has the labels, CPUs and memory for a VM.
-func (n *newest) hasRoomElsewhere(vm *logv1.VM) bool {
+func hasRoomElsewhere(n *newest, vm *logv1.VM) bool {
 	return slices.ContainsFunc(sortedValues(n.nodes), func(o *logv1.Node) bool {
 		usable := !o.Cordoned && !o.Host.GetSuspect() && o.Host.GetEpochState() == logv1.EpochState_EPOCH_STATE_ACTIVE
 		return usable && o.Id != vm.Placement.NodeId && hasLabels(o, vm) && hasFeatures(o, vm) && hasFree(o, n.meta.Settings, vm.Spec.Vcpus, vm.Spec.MemoryMib)

@@ -33,7 +33,12 @@ const (
 	hasEffect = "a request has its effect"
 )
 
-func (j *judgeEffects) onEntry(w *World, n *newest, entry []cluster.Change) {
+func (j *judgeEffects) subscribe(w *env) {
+	on(w, func(e EntryApplied) { j.onEntry(w, &w.newest, e.Changes) })
+	onGap(w, func(*cluster.State) { j.idle = false })
+}
+
+func (j *judgeEffects) onEntry(w *env, n *newest, entry []cluster.Change) {
 	idle := j.idle
 	j.idle = !n.meta.PlaceMore && !n.meta.DrainMore
 	cmd, resp := w.requestOf(entry)
@@ -45,8 +50,8 @@ func (j *judgeEffects) onEntry(w *World, n *newest, entry []cluster.Change) {
 		}
 		return
 	}
-	w.judges.judged["effects"]++
-	name := accessOperation(cmd).Name
+	w.checks["effects"]++
+	name := OpName(cmd)
 	if resp.Error == nil && !isDryRun(cmd) {
 		if !hasRequestedValues(cmd, resp) {
 			w.failRun(hasEffect, "index %d: %s %v returns %v", n.index, name, cmd, resp)
@@ -85,10 +90,10 @@ func userFields(vm *logv1.VM) *logv1.VM {
 }
 
 // requestOf returns the client's request that an entry has answered for the first time, or nil.
-func (w *World) requestOf(entry []cluster.Change) (*logv1.Command, *logv1.Response) {
+func (w *env) requestOf(entry []cluster.Change) (*logv1.Command, *logv1.Response) {
 	for i := range entry {
 		if r, ok := entry[i].Record.(*logv1.DedupeRecord); ok && r.Index == entry[i].Index {
-			return w.judges.access.commands[r.Key], r.Response
+			return w.access.commands[r.Key], r.Response
 		}
 	}
 	return nil, nil

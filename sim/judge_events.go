@@ -24,6 +24,11 @@ type eventRule[T any] struct {
 	applies func(was, is *T) bool
 }
 
+func (j *judgeEvents) subscribe(w *env) {
+	on(w, func(e EntryApplied) { j.onEntry(w, &w.newest, e.Changes) })
+	onGap(w, func(*cluster.State) { j.records = map[string]proto.Message{} })
+}
+
 // keepsPlacement reports whether a VM stays where it is placed. After a restore, the placement takes
 // the incarnation that its host has found.
 func keepsPlacement(was, is *logv1.VM) bool {
@@ -66,13 +71,13 @@ var requestEvents = map[string]string{
 	"create_snapshot": "SnapshotOrdered", "restore_snapshot": "RestoreOrdered", "migrate_vm": "VMMigrating",
 }
 
-func (j *judgeEvents) checkRequest(w *World, cmd *logv1.Command, events []*logv1.Event) {
+func (j *judgeEvents) checkRequest(w *env, cmd *logv1.Command, events []*logv1.Event) {
 	if cmd == nil || isDryRun(cmd) {
 		return
 	}
-	name := accessOperation(cmd).Name
+	name := OpName(cmd)
 	if want := requestEvents[name]; want != "" && !slices.ContainsFunc(events, func(e *logv1.Event) bool { return e.Type == want && e.Principal != "" }) {
-		w.failRun(hasEvent, "index %d: %s needs the event %s with its user, and has %v", w.judges.newest.index, name, want, events)
+		w.failRun(hasEvent, "index %d: %s needs the event %s with its user, and has %v", w.newest.index, name, want, events)
 	}
 }
 
@@ -90,14 +95,14 @@ func missingEvent[T any](rules []eventRule[T], was, is *T, events []*logv1.Event
 	return nil
 }
 
-func (j *judgeEvents) onEntry(w *World, n *newest, entry []cluster.Change) {
+func (j *judgeEvents) onEntry(w *env, n *newest, entry []cluster.Change) {
 	var events []*logv1.Event
 	for i := range entry {
 		if e, ok := entry[i].Record.(*logv1.Event); ok {
 			events = append(events, e)
 		}
 	}
-	j.checkRequest(w, w.judges.access.acceptedCommand(entry), events)
+	j.checkRequest(w, w.access.acceptedCommand(entry), events)
 	for i := range entry {
 		c := &entry[i]
 		_, isVM := c.VM()
@@ -118,7 +123,7 @@ func (j *judgeEvents) onEntry(w *World, n *newest, entry []cluster.Change) {
 				return e.Node == was.Name || is != nil && e.Node == is.Name
 			})
 		}
-		w.judges.judged["events"]++
+		w.checks["events"]++
 		if j.records[c.Key] = c.Record; missing != nil {
 			w.failRun(hasEvent, "index %d: the change of %s needs one of the events %v, and has %v", n.index, name, missing, events)
 		}

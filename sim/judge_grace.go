@@ -11,7 +11,7 @@ import (
 // spec, before it kills the guest. These guests may be killed at once:
 //   - a guest that has not booted, or is no longer assigned to the host
 //   - a guest that is being moved, or that a snapshot replaces
-type judgeGrace struct{}
+type judgeGrace struct{ shutdowns map[*vmDir]*shutdown }
 
 // shutdown is the progress of one daemon in ending a guest.
 type shutdown struct {
@@ -21,22 +21,29 @@ type shutdown struct {
 	killed   bool
 }
 
-func (judgeGrace) onAction(w *World, d *Daemon, a vmm.Action) {
+func (j *judgeGrace) subscribe(w *env) {
+	j.shutdowns = map[*vmDir]*shutdown{}
+	on(w, func(e ActionOrdered) { j.onAction(w, e.Daemon, e.Action) })
+}
+
+func (j *judgeGrace) onAction(w *env, d *Daemon, a vmm.Action) {
 	dir, ok := d.m.dirs.Get(a.Instance.UID)
 	if !ok || a.Verb != vmm.Stop && a.Verb != vmm.Kill {
 		return
 	}
 	g, as, now := dir.guest, a.Assignment, d.m.bootTime()
-	if dir.shutdown.life != d.life || dir.shutdown.instance != a.Instance {
-		dir.shutdown = shutdown{life: d.life, instance: a.Instance}
+	s := j.shutdowns[dir]
+	if s == nil || s.life != d.life || s.instance != a.Instance {
+		s = &shutdown{life: d.life, instance: a.Instance}
+		j.shutdowns[dir] = s
 	}
 	if a.Verb == vmm.Stop {
-		dir.shutdown.deadline = now + int64(as.GetSpec().GetStopGraceMs())*int64(time.Millisecond)
+		s.deadline = now + int64(as.GetSpec().GetStopGraceMs())*int64(time.Millisecond)
 	}
-	if a.Verb != vmm.Kill || dir.shutdown.killed {
+	if a.Verb != vmm.Kill || s.killed {
 		return
 	}
-	dir.shutdown.killed = true
+	s.killed = true
 	if g == nil || g.instance != a.Instance {
 		return
 	}
@@ -46,9 +53,9 @@ func (judgeGrace) onAction(w *World, d *Daemon, a vmm.Action) {
 	if !booted || g.dying || moving || as.GetIncarnation().GetIndex() != g.instance.Index || as.Restore != nil {
 		return
 	}
-	w.judges.judged["grace"]++
-	if dir.shutdown.deadline == 0 || now < dir.shutdown.deadline {
+	w.checks["grace"]++
+	if s.deadline == 0 || now < s.deadline {
 		w.failRun("a guest gets its grace period", "%s kills %s at %v; its grace period ends at %v (0: it was not asked to power off)",
-			d.m.Name, g.instance, time.Duration(now), time.Duration(dir.shutdown.deadline))
+			d.m.Name, g.instance, time.Duration(now), time.Duration(s.deadline))
 	}
 }

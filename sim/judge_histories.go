@@ -18,15 +18,15 @@ import (
 // outcome may take effect at any later time, or never.
 //
 // The search skips the names that judgeWitness has proven, except in every sixteenth seed.
-func judgeHistories(w *World) {
-	w.judges.witness.checkRealTimeOrder(w)
+func judgeHistories(w *env) {
+	checkRealTimeOrder(w)
 	judgeConditions(w)
-	byName := w.operationsByName()
+	byName := operationsByName(w.clients.history)
 	for _, name := range slices.Sorted(maps.Keys(byName)) {
-		if w.judges.witness.provesLinearizable(byName[name]) && w.cfg.Seed%16 != 0 {
+		if provesLinearizable(w.requests.executed, byName[name]) && w.cfg.Seed%16 != 0 {
 			continue
 		}
-		w.judges.judged["histories"] += len(byName[name])
+		w.checks["histories"] += len(byName[name])
 		switch porcupine.CheckOperationsTimeout(vmModel, byName[name], 30*time.Second) {
 		case porcupine.Illegal:
 			w.failRun("histories are linearizable", "VM %s:\n%s", name, historyText(byName[name]))
@@ -37,7 +37,7 @@ func judgeHistories(w *World) {
 }
 
 // operationsByName returns the history of each VM name, in porcupine's format.
-func (w *World) operationsByName() map[string][]porcupine.Operation {
+func operationsByName(history []*Operation) map[string][]porcupine.Operation {
 	byName := map[string][]porcupine.Operation{}
 	add := func(name string, op *Operation, seen *logv1.VM) {
 		ret := op.Return
@@ -49,14 +49,12 @@ func (w *World) operationsByName() map[string][]porcupine.Operation {
 		})
 	}
 	names := map[string]bool{}
-	for _, op := range w.history {
-		// The model has no operations of explorers and of the client with containers. A keeper may delete their VMs.
-		modelled := !slices.Contains(explored["vm"], op.Name) && !strings.HasPrefix(op.Name, generatedPrefix) && !strings.HasPrefix(op.Name, "app-")
-		if op.Verb < AddMember && op.Verb != List && op.Verb != StaleGet && modelled {
+	for _, op := range history {
+		if op.Verb < AddMember && op.Verb != List && op.Verb != StaleGet && !IsExplored(op.Name) { // an operator may delete the VMs of explorers
 			names[op.Name] = true
 		}
 	}
-	for _, op := range w.history {
+	for _, op := range history {
 		switch {
 		case op.Verb == LoseMember && op.Error == nil:
 			for _, name := range slices.Sorted(maps.Keys(names)) {
@@ -284,3 +282,6 @@ func historyText(ops []porcupine.Operation) string {
 	}
 	return s
 }
+
+// userPaused reports whether a VM was paused outside a session.
+func userPaused(vm *logv1.VM) bool { return vm.GetPaused() && vm.GetPauseSession() == 0 }

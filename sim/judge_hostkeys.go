@@ -16,7 +16,12 @@ type judgeHostKeys struct {
 
 const oneHostKey = "a VM has one host key for life"
 
-func (j *judgeHostKeys) entry(w *World, n *newest, entry []cluster.Change) {
+func (j *judgeHostKeys) subscribe(w *env) {
+	eachGeneration(w, func() { *j = judgeHostKeys{} })
+	on(w, func(e EntryApplied) { j.onEntry(w, &w.newest, e.Changes) })
+}
+
+func (j *judgeHostKeys) onEntry(w *env, n *newest, entry []cluster.Change) {
 	if j.public == nil || j.index+1 != n.index {
 		j.public = map[string]string{}
 	}
@@ -26,7 +31,7 @@ func (j *judgeHostKeys) entry(w *World, n *newest, entry []cluster.Change) {
 		if !ok {
 			continue
 		}
-		w.judges.judged["hostkeys"]++
+		w.checks["hostkeys"]++
 		key, _ := entry[i].Record.(*logv1.HostKey)
 		replaces := func(o *Operation) bool {
 			op := o.command.GetSetHostKey()
@@ -35,7 +40,7 @@ func (j *judgeHostKeys) entry(w *World, n *newest, entry []cluster.Change) {
 		switch {
 		case key == nil && !slices.ContainsFunc(n.changed, func(c vmChange) bool { return c.name == name && c.is == nil }):
 			w.failRun(oneHostKey, "index %d: the key of %s is deleted without the VM", n.index, name)
-		case key != nil && j.public[name] != "" && !slices.ContainsFunc(w.history, replaces):
+		case key != nil && j.public[name] != "" && !slices.ContainsFunc(w.clients.history, replaces):
 			w.failRun(oneHostKey, "index %d: the key of %s is replaced, and no user has asked for that", n.index, name)
 		}
 		j.public[name] = key.GetPublicKey()

@@ -21,6 +21,11 @@ const (
 	keepsImage = "a VM keeps its image and its kernel"
 )
 
+func (j *judgeImages) subscribe(w *env) {
+	on(w, func(e EntryApplied) { j.onEntry(w, &w.newest, e.Changes) })
+	onGap(w, j.loadState)
+}
+
 func (j *judgeImages) loadState(v *cluster.State) {
 	j.images = map[string]*logv1.ArtifactRecord{}
 	v.Artifacts(func(a *logv1.ArtifactRecord) bool {
@@ -41,7 +46,7 @@ func (j *judgeImages) resolveTag(tag string) (digests []string) {
 	return digests
 }
 
-func (j *judgeImages) onEntry(w *World, n *newest, changes []cluster.Change) {
+func (j *judgeImages) onEntry(w *env, n *newest, changes []cluster.Change) {
 	var touched []*logv1.ArtifactRecord // before and after the entry
 	for i := range changes {
 		if digest, ok := changes[i].Artifact(); ok {
@@ -65,8 +70,8 @@ func (j *judgeImages) onEntry(w *World, n *newest, changes []cluster.Change) {
 }
 
 // checkTag checks a tag that an image has, or had before the entry.
-func (j *judgeImages) checkTag(w *World, n *newest, tag, digest string) {
-	w.judges.judged["images"]++
+func (j *judgeImages) checkTag(w *env, n *newest, tag, digest string) {
+	w.checks["images"]++
 	deletes := func(op *Operation) bool {
 		name := op.command.GetDeleteImage().GetName()
 		return name == tag || name == "sha256:"+digest
@@ -74,13 +79,13 @@ func (j *judgeImages) checkTag(w *World, n *newest, tag, digest string) {
 	switch digests := j.resolveTag(tag); {
 	case len(digests) > 1:
 		w.failRun(oneImage, "index %d: %s names %.8s", n.index, tag, digests)
-	case len(digests) == 0 && !slices.ContainsFunc(w.history, deletes):
+	case len(digests) == 0 && !slices.ContainsFunc(w.clients.history, deletes):
 		w.failRun(keepsTag, "index %d: %s no longer names an image, and no user has deleted it", n.index, tag)
 	}
 }
 
-func (j *judgeImages) checkVM(w *World, n *newest, c vmChange) {
-	w.judges.judged["images"]++
+func (j *judgeImages) checkVM(w *env, n *newest, c vmChange) {
+	w.checks["images"]++
 	was, is := c.was.GetSpec().GetImage(), c.is.Spec.GetImage()
 	root := bootspec.RootOf(is).GetSource().GetDigest()
 	if c.was.GetUid() != c.is.Uid {

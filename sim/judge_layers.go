@@ -17,20 +17,24 @@ const (
 	pathHasVolume = "each VOLUME path has a volume"
 )
 
-func (j *judgeLayers) onEntry(w *World, n *newest) {
+func (j *judgeLayers) subscribe(w *env) {
+	onEntry(w, j.onEntry)
+}
+
+func (j *judgeLayers) onEntry(w *env, n *newest) {
 	for _, c := range n.changed {
 		vm := c.is
 		if vm.GetWrittenSpec().GetContainer() == nil {
 			continue
 		}
-		w.judges.judged["layers"]++
+		w.checks["layers"]++
 		if p, want := vm.Placement, reservedDisk(vm.Spec, n.meta.Settings); p.GetIncarnation().GetIndex() == n.index && p.DiskMib != want {
 			w.failRun(layerCounted, "index %d: %s reserves %d MiB on %s, want %d", n.index, vm.Name, p.DiskMib, p.Node, want)
 		}
 		if !strings.HasPrefix(vm.Name, "app-") { // explorers change the VOLUME paths of an image that is in use
 			continue
 		}
-		for _, path := range w.judges.images.images[bootspec.RootOf(vm.Spec.GetImage()).Source.Digest].GetContainer().GetVolumes() {
+		for _, path := range w.images.images[bootspec.RootOf(vm.Spec.GetImage()).Source.Digest].GetContainer().GetVolumes() {
 			if !slices.ContainsFunc(vm.Spec.Volumes, func(m *logv1.VolumeMount) bool { return m.MountPoint == path }) {
 				w.failRun(pathHasVolume, "index %d: %s has no volume at %s", n.index, vm.Name, path)
 			}

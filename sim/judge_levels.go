@@ -12,12 +12,20 @@ type judgeLevels struct {
 	supported map[uint64]uint32 // by node: the highest level of any of its binaries
 }
 
-// recordBinary records the level that a node's binary supports.
-func (j *judgeLevels) recordBinary(id uint64, level uint32) {
-	j.supported[id] = max(j.supported[id], level)
+func (j *judgeLevels) subscribe(w *env) {
+	j.supported = map[uint64]uint32{}
+	eachGeneration(w, func() { j.level = 0 })
+	onEntry(w, j.onEntry)
+	on(w, func(StateLoaded) { j.onEntry(w, &w.newest) })
+	on(w, func(e LevelDeclared) { j.supported[e.Node] = max(j.supported[e.Node], e.Level) })
+	on(w, func(e StateSeen) {
+		if e.Applied {
+			j.onApply(w, e.Machine, e.State)
+		}
+	})
 }
 
-func (j *judgeLevels) onEntry(w *World, n *newest) {
+func (j *judgeLevels) onEntry(w *env, n *newest) {
 	is, was := n.meta.GetSettings().GetLevel(), j.level
 	if is == was {
 		return
@@ -26,7 +34,7 @@ func (j *judgeLevels) onEntry(w *World, n *newest) {
 	if was == 0 {
 		return
 	}
-	w.judges.judged["levels"]++
+	w.checks["levels"]++
 	if is < was {
 		w.failRun("a level never goes back", "index %d: from %d to %d", n.index, was, is)
 	}
@@ -39,7 +47,7 @@ func (j *judgeLevels) onEntry(w *World, n *newest) {
 }
 
 // onApply checks a server that has applied entries.
-func (j *judgeLevels) onApply(w *World, m *Machine, v *cluster.State) {
+func (j *judgeLevels) onApply(w *env, m *Machine, v *cluster.State) {
 	if level := v.Settings().GetLevel(); level > m.level {
 		w.failRun("no server applies beyond its level", "%s applies index %d at level %d, and its binary supports %d", m.Name, v.Revision(), level, m.level)
 	}

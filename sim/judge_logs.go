@@ -24,11 +24,14 @@ type logEntry struct {
 	who    string
 }
 
-func (j *judgeLogs) onDurableEntry(w *World, m *Machine, d *Disk, key, value []byte) {
+func (j *judgeLogs) subscribe(w *env) {
+	eachGeneration(w, func() { j.at = map[logAt]logEntry{} })
+	on(w, func(e EntryStored) { j.onDurableEntry(w, e.Machine, e.Disk, e.Key, e.Value) })
+}
+
+func (j *judgeLogs) onDurableEntry(w *env, m *Machine, d *Disk, key, value []byte) {
 	at := logAt{binary.BigEndian.Uint64(key), termOf(value)}
-	var t trace
-	t.foldBytes(value)
-	e := logEntry{hash: t.hash, who: m.Name}
+	e := logEntry{hash: hashBytes(value), who: m.Name}
 	if b := d.valueOf(core.Log, binary.BigEndian.AppendUint64(nil, at.index-1)); b != nil {
 		e.before = termOf(b)
 	}
@@ -38,7 +41,7 @@ func (j *judgeLogs) onDurableEntry(w *World, m *Machine, d *Disk, key, value []b
 		w.used.addEntry(value)
 		return
 	}
-	w.judges.judged["logs"]++
+	w.checks["logs"]++
 	switch {
 	case old.hash != e.hash:
 		w.failRun("logs match", "entry %d of term %d is one thing on %s and another on %s", at.index, at.term, old.who, e.who)

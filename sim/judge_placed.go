@@ -4,7 +4,6 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -15,8 +14,15 @@ import (
 //   - No VM is placed while a VM with a higher priority and no greater needs is waiting.
 type judgePlaced struct{}
 
+func (j *judgePlaced) subscribe(w *env) {
+	onEntry(w, j.onEntry)
+	on(w, func(StateLoaded) { j.checkAllGuests(w) })
+	on(w, func(e GuestStarted) { j.checkGuest(w, e.Guest, "is started") })
+	on(w, func(e GuestResumed) { j.checkGuest(w, e.Guest, "continues") })
+}
+
 // onEntry checks the guests and new placements of the changed VMs.
-func (j *judgePlaced) onEntry(w *World, n *newest) {
+func (j *judgePlaced) onEntry(w *env, n *newest) {
 	for _, c := range n.changed {
 		if c.was != nil {
 			j.checkGuestsOf(w, c.was.Uid)
@@ -33,7 +39,7 @@ func (j *judgePlaced) onEntry(w *World, n *newest) {
 }
 
 // checkPlacement checks the host of a VM that the last entry has placed.
-func (j *judgePlaced) checkPlacement(w *World, n *newest, vm *logv1.VM, p *logv1.Placement) {
+func (j *judgePlaced) checkPlacement(w *env, n *newest, vm *logv1.VM, p *logv1.Placement) {
 	node := n.nodes[p.NodeId]
 	h := node.GetHost()
 	why := ""
@@ -62,7 +68,7 @@ func (j *judgePlaced) checkPlacement(w *World, n *newest, vm *logv1.VM, p *logv1
 
 // checkPriority checks that no waiting VM has a higher priority and no greater needs. Only process
 // VMs are compared, because every host can run them.
-func (j *judgePlaced) checkPriority(w *World, n *newest, vm *logv1.VM) {
+func (j *judgePlaced) checkPriority(w *env, n *newest, vm *logv1.VM) {
 	if vm.Spec.GetProcess() == nil || n.meta.GetPlaceMore() {
 		return
 	}
@@ -83,13 +89,13 @@ func waitsForDisk(vm *logv1.VM, node uint64) bool {
 		slices.ContainsFunc(vm.Disks, func(d *logv1.VMDisk) bool { return d.Missing != "" || d.Made && d.NodeId != node })
 }
 
-func (j *judgePlaced) checkGuestsOf(w *World, uid string) {
+func (j *judgePlaced) checkGuestsOf(w *env, uid string) {
 	for _, g := range w.running[uid] {
 		j.checkGuest(w, g, "lives")
 	}
 }
 
-func (j *judgePlaced) checkAllGuests(w *World) {
+func (j *judgePlaced) checkAllGuests(w *env) {
 	w.eachGuest(func(g *guest) {
 		if g.mayRunCode() {
 			j.checkGuest(w, g, "lives")
@@ -97,17 +103,15 @@ func (j *judgePlaced) checkAllGuests(w *World) {
 	})
 }
 
-func (j *judgePlaced) onGuestStart(w *World, g *guest) { j.checkGuest(w, g, "is started") }
-
-func (j *judgePlaced) checkGuest(w *World, g *guest, what string) {
-	n := &w.judges.newest
+func (j *judgePlaced) checkGuest(w *env, g *guest, what string) {
+	n := &w.newest
 	if n.vms == nil || n.meta.GetUnsettled() { // after a restore, placements may be outdated
 		return
 	}
-	if g.orphan || w.wronglyOff[g.m.id] && g.dir.looserLease().class == logv1.LeaseClass_LEASE_CLASS_NONE {
+	if g.orphan || w.clients.wronglyOff[g.m.id] && g.dir.looserLease().class == logv1.LeaseClass_LEASE_CLASS_NONE {
 		return // an orphan, or an operator has wrongly confirmed that the machine is off
 	}
-	w.judges.judged["placed"]++
+	w.checks["placed"]++
 	i := g.instance
 	vm := n.vmByUID(i.UID)
 	switch p := vm.GetPlacement(); {
@@ -119,21 +123,8 @@ func (j *judgePlaced) checkGuest(w *World, g *guest, what string) {
 		w.failRun("a live VM is where it is placed", "index %d: %s %s on %s, and %s is placed on node %d by entry %d",
 			n.index, i, what, g.m.Name, vm.Name, p.NodeId, p.Incarnation.GetIndex())
 	default:
-		w.judges.leases.checkRecorded(w, g, p)
+		checkRecordedLease(w, g, p)
 	}
-}
-
-// shouldKeepRunning reports whether the newest state requires this very instance to run here, with
-// no restart pending.
-func (j *judgePlaced) shouldKeepRunning(w *World, m *Machine, d *vmDir) bool {
-	i := d.guest.instance
-	vm := w.judges.newest.vmByUID(i.UID)
-	p := vm.GetPlacement()
-	if w.judges.newest.nodes[p.GetNodeId()].GetLost() {
-		return false // a host that was removed as lost stops its VMs when it returns
-	}
-	return p != nil && vm.Run && !vm.Deleting && !p.Leaving && !p.Held && !cluster.StoppedForMove(vm) && requestedRuns(vm) == d.runGeneration && !w.judges.specs.mayRestartForSpec(vm, d) && w.byID(p.NodeId) == m &&
-		p.Incarnation.GetIndex() == i.Index && p.Incarnation.GetGeneration() == i.Generation
 }
 
 // requestedRuns returns how many runs of a VM were requested, by its user or on behalf of its host.

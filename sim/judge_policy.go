@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/shim"
@@ -23,7 +24,17 @@ type policyRecord struct {
 	policy     logv1.RestartPolicy
 }
 
-func (j *judgePolicy) onEntry(w *World, n *newest) {
+func (j *judgePolicy) subscribe(w *env) {
+	eachGeneration(w, func() {
+		*j = judgePolicy{map[string]finalExit{}, map[string]uint32{}, map[string][]policyRecord{}, map[string]*logv1.VM{}}
+	})
+	onEntry(w, j.onEntry)
+	on(w, func(e GuestStarted) { j.onGuestStart(w, e.Guest) })
+	onGap(w, func(*cluster.State) { j.loadState(&w.newest) })
+	on(w, func(e ExitRecorded) { j.onExit(w, e.Dir) })
+}
+
+func (j *judgePolicy) onEntry(w *env, n *newest) {
 	for _, c := range n.changed {
 		if c.is != nil {
 			j.recordPolicy(c.is)
@@ -32,7 +43,7 @@ func (j *judgePolicy) onEntry(w *World, n *newest) {
 	}
 }
 
-func (j *judgePolicy) checkFinished(w *World, n *newest, vm *logv1.VM) {
+func (j *judgePolicy) checkFinished(w *env, n *newest, vm *logv1.VM) {
 	p, st, exit := vm.Placement, vm.Status, j.lastExit[vm.Uid]
 	switch was := j.finished[vm.Uid]; {
 	case was == nil:
@@ -86,7 +97,7 @@ type finalExit struct {
 }
 
 // onExit records the exit that a shim has written.
-func (j *judgePolicy) onExit(w *World, d *vmDir) {
+func (j *judgePolicy) onExit(w *env, d *vmDir) {
 	if d.askedToStop == d.exit.Instance || d.reason == interrupted || d.reason == vmm.Rebooted { // the restart policy doesn't apply to these exits
 		delete(j.lastExit, d.uid)
 		return
@@ -95,7 +106,7 @@ func (j *judgePolicy) onExit(w *World, d *vmDir) {
 	case shim.ReasonExited, shim.ReasonSignaled:
 		o := finalExit{instance: d.exit.Instance, run: d.runGeneration, spec: d.specGeneration, asked: j.runs[d.uid]}
 		o.exitedCleanly = !d.unhealthy && d.exit.Reason == shim.ReasonExited && d.exit.Code == 0
-		if n := &w.judges.newest; n.vms != nil {
+		if n := &w.newest; n.vms != nil {
 			vm := n.vmByUID(d.uid)
 			o.generation, o.policy = vm.GetSpecGeneration(), vm.GetSpec().GetRestart()
 		}
@@ -103,9 +114,9 @@ func (j *judgePolicy) onExit(w *World, d *vmDir) {
 	}
 }
 
-func (j *judgePolicy) onGuestStart(w *World, g *guest) {
+func (j *judgePolicy) onGuestStart(w *env, g *guest) {
 	o, ok := j.lastExit[g.instance.UID]
-	n := &w.judges.newest
+	n := &w.newest
 	if n.vms == nil {
 		return
 	}
@@ -125,14 +136,10 @@ func (j *judgePolicy) onGuestStart(w *World, g *guest) {
 	if vm.GetSpecGeneration() > g.dir.specGeneration && j.anyPolicyRestarts(g.instance.UID, g.dir.specGeneration+1, o.exitedCleanly) {
 		return
 	}
-	w.judges.judged["policy"]++
+	w.checks["policy"]++
 	// The host may not have the newest spec yet, so all three policies must forbid the restart.
 	if forbidsRestart(g.dir.policy, o.exitedCleanly) && forbidsRestart(o.policy, o.exitedCleanly) && forbidsRestart(vm.GetSpec().GetRestart(), o.exitedCleanly) {
 		w.failRun("restarts follow the policy", "%s: %s is started, though run %d of it ended as %s (good: %t) and its policy is %s",
 			g.m.Name, g.instance, o.run, o.instance, o.exitedCleanly, o.policy)
 	}
-}
-
-func forbidsRestart(policy logv1.RestartPolicy, good bool) bool {
-	return policy == logv1.RestartPolicy_RESTART_POLICY_NEVER || policy == logv1.RestartPolicy_RESTART_POLICY_ON_FAILURE && good
 }

@@ -19,8 +19,22 @@ const (
 //   - 'vm explain' marks the VM's host, and finds no suitable host for a VM that waits for one.
 //   - The dry run of a drain lists each VM of the host once, and moves none to a cordoned host.
 //   - A server that has just loaded the state gives the same answers, also to hosts.
-func judgeQueries(w *World, v *cluster.State) {
-	w.judges.judged["queries"]++
+type judgeQueries struct {
+	queriedAt uint64 // the index of the last check
+}
+
+func (j *judgeQueries) subscribe(w *env) {
+	eachGeneration(w, func() { j.queriedAt = 0 })
+	on(w, func(e StateLoaded) {
+		if index := w.newest.index; index > j.queriedAt+j.queriedAt/2 { // less often as the state grows
+			j.queriedAt = index
+			checkQueries(w, e.State)
+		}
+	})
+}
+
+func checkQueries(w *env, v *cluster.State) {
+	w.checks["queries"]++
 	loaded, err := cluster.Load(func(yield func(key, value []byte) bool) {
 		more := true
 		v.Records(func(key string, value []byte) { more = more && yield([]byte(key), value) })
@@ -38,7 +52,7 @@ func judgeQueries(w *World, v *cluster.State) {
 }
 
 // askQueries checks and returns the answers about the first VMs and hosts.
-func (w *World) askQueries(v *cluster.State) (answers []proto.Message) {
+func (w *env) askQueries(v *cluster.State) (answers []proto.Message) {
 	v.VMs("", func(vm *logv1.VM) bool {
 		e, _ := v.Explain(vm.Name)
 		reason := vm.Status.GetReason()
@@ -70,7 +84,7 @@ func (w *World) askQueries(v *cluster.State) (answers []proto.Message) {
 }
 
 // predictDrain checks and returns the dry run of a host's drain.
-func (w *World) predictDrain(v *cluster.State, n *logv1.Node) []*logv1.DrainMove {
+func (w *env) predictDrain(v *cluster.State, n *logv1.Node) []*logv1.DrainMove {
 	var listed, placed []string
 	moves := v.DrainMoves(n.Id%2 == 0, n)
 	for _, move := range moves {

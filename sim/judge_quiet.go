@@ -26,18 +26,22 @@ const (
 	minRenewal = 500 * time.Millisecond
 )
 
+func (j *judgeQuiet) subscribe(w *env) {
+	on(w, func(e NodeStepped) { j.onStep(w, e.Daemon.m, &e.Output) })
+}
+
 // awaitQuiet runs the world until each host has renewed its lease, and nothing else has happened.
-func (j *judgeQuiet) awaitQuiet(w *World) {
-	w.judges.judged["quiet"]++
+func (j *judgeQuiet) awaitQuiet(w *env) {
+	w.checks["quiet"]++
 	*j = judgeQuiet{watching: true, busyAt: w.now, syncedAt: map[*Machine]int64{}}
-	period := time.Duration(w.judges.newest.meta.GetSettings().GetRenewMs())*time.Millisecond + 2*time.Second
+	period := time.Duration(w.newest.meta.GetSettings().GetRenewMs())*time.Millisecond + 2*time.Second
 	if !w.RunUntil(quietLimit, func() bool { return w.now-j.busyAt > int64(period) }) {
 		w.failRun("a converged cluster is quiet", "%v after the cluster has converged, %s still %s", quietLimit, machineName(j.who), j.what)
 	}
 	j.watching = false
 }
 
-func (j *judgeQuiet) onStep(w *World, m *Machine, out *core.Output) {
+func (j *judgeQuiet) onStep(w *env, m *Machine, out *core.Output) {
 	if !j.watching {
 		return
 	}
@@ -47,7 +51,7 @@ func (j *judgeQuiet) onStep(w *World, m *Machine, out *core.Output) {
 }
 
 // describeWork returns what a step does beyond renewals and probes, or "".
-func (j *judgeQuiet) describeWork(w *World, m *Machine, out *core.Output) string {
+func (j *judgeQuiet) describeWork(w *env, m *Machine, out *core.Output) string {
 	if len(out.Applied) > 0 {
 		return "applies entries"
 	}

@@ -10,11 +10,14 @@ import (
 // A request is executed at most once. A request that was refused because its id had
 // expired is never executed, nor is one from before a restore.
 type judgeRequests struct {
-	answered map[string]uint64 // by principal and id: the index of the first answer
+	executed map[string]uint64 // by principal and id: the index of the execution
 	expired  map[string]uint64 // by the same: the index of the first refusal
-	// ahead are the users whose clients have sent a revision that the cluster had not
-	// reached.
-	ahead map[string]bool
+}
+
+func (j *judgeRequests) subscribe(w *env) {
+	eachGeneration(w, func() { *j = judgeRequests{map[string]uint64{}, map[string]uint64{}} })
+	on(w, func(e EntryApplied) { j.onEntry(w, &w.newest, e.Changes) })
+	on(w, func(e RequestExpired) { j.recordExpired(e.Key, e.Revision) })
 }
 
 // recordExpired records the first index at which a request was rejected for its expired id.
@@ -24,20 +27,19 @@ func (j *judgeRequests) recordExpired(key string, at uint64) {
 	}
 }
 
-// onEntry checks the requests of an entry, and adds their index to executed.
-func (j *judgeRequests) onEntry(w *World, n *newest, entry []cluster.Change, executed map[string]uint64) {
+// onEntry checks the requests of an entry, and records their index.
+func (j *judgeRequests) onEntry(w *env, n *newest, entry []cluster.Change) {
 	for i := range entry {
 		d, _ := entry[i].Record.(*logv1.DedupeRecord)
 		if d == nil || d.Index != entry[i].Index {
 			continue
 		}
-		w.judges.judged["requests"]++
+		w.checks["requests"]++
 		if d.Response.GetError().GetCode() == logv1.ErrorCode_ERROR_CODE_REQUEST_ID_EXPIRED {
 			j.recordExpired(d.Key, d.Index)
 			continue
 		}
-		executed[d.Key] = d.Index
-		if at := j.answered[d.Key]; at != 0 {
+		if at := j.executed[d.Key]; at != 0 {
 			w.failRun("a request is executed once", "%q, which was executed at index %d, is executed at %d", d.Key, at, d.Index)
 		}
 		if at := j.expired[d.Key]; at != 0 {
@@ -46,6 +48,6 @@ func (j *judgeRequests) onEntry(w *World, n *newest, entry []cluster.Change, exe
 		if revision, _ := cluster.RequestRevision(d.Key[strings.LastIndexByte(d.Key, 0)+1:]); revision < n.meta.GetRestored() {
 			w.failRun("a request is executed once", "%q, which is from before the restore at index %d, is executed at %d", d.Key, n.meta.Restored, d.Index)
 		}
-		j.answered[d.Key] = d.Index
+		j.executed[d.Key] = d.Index
 	}
 }

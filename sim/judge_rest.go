@@ -19,7 +19,7 @@ const writeTimeLimit = 30 * time.Second
 
 // lateMessageWindow returns how long messages from before the healing may still arrive. Those of a
 // partitioned or paused leader delay an election.
-func (w *World) lateMessageWindow() time.Duration {
+func (w *env) lateMessageWindow() time.Duration {
 	if w.mix.Late == 0 {
 		return 0
 	}
@@ -28,12 +28,12 @@ func (w *World) lateMessageWindow() time.Duration {
 
 // convergenceLimit returns how long a healed world may take to converge. The limit adds time for
 // backoff, slow or hung boots and stop grace periods to leaseRecoveryLimit.
-func (w *World) convergenceLimit() time.Duration { return w.leaseRecoveryLimit() + 11*time.Minute }
+func (w *env) convergenceLimit() time.Duration { return w.leaseRecoveryLimit() + 11*time.Minute }
 
 // leaseRecoveryLimit returns how long a connected host may be without a lease. The longest window
 // counts twice, because a new leader starts it again.
-func (w *World) leaseRecoveryLimit() time.Duration {
-	return 2*time.Duration(cluster.Window(w.settings, max(w.settings.LongLeaseMs, w.longestOwnLeaseMs))) + time.Minute
+func (w *env) leaseRecoveryLimit() time.Duration {
+	return 2*time.Duration(cluster.Window(w.settings, max(w.settings.LongLeaseMs, w.clients.longestOwnLeaseMs))) + time.Minute
 }
 
 // placementLimit is how long a VM may wait although a host is suitable.
@@ -45,8 +45,8 @@ const placementLimit = time.Minute
 //   - No other guest runs, and deleted VMs leave no directory.
 //   - Every server has applied every entry, and every node has the list of servers.
 //   - The cluster has the highest level that all members support.
-func judgeRest(w *World) {
-	w.judges.judged["rest"]++
+func judgeRest(w *env) {
+	w.checks["rest"]++
 	if w.checkWrite("healed") {
 		w.awaitConvergence("desired equals observed", "healing")
 	}
@@ -54,9 +54,9 @@ func judgeRest(w *World) {
 
 // awaitConvergence runs the world until no mismatch is left. Leases and placements have shorter time
 // limits than the rest.
-func (w *World) awaitConvergence(promise, healing string) {
+func (w *env) awaitConvergence(promise, healing string) {
 	var why []string
-	limit, wanting := cmp.Or(w.cfg.Patience, w.convergenceLimit()), missingSince{}
+	limit, wanting := cmp.Or(w.patience, w.convergenceLimit()), missingSince{}
 	for deadline := w.now + int64(limit); w.now < deadline && !w.isOver(); w.RunFor(time.Second) {
 		if why = w.listMismatches(); len(why) == 0 {
 			w.traceText(nil, "all rests that can")
@@ -75,7 +75,7 @@ type missingSince map[string]int64
 
 // findOverdue describes a lease or placement that has been missing continuously for too long, or
 // returns "".
-func (s missingSince) findOverdue(w *World) (long string) {
+func (s missingSince) findOverdue(w *env) (long string) {
 	leader := w.Leader()
 	if leader == nil {
 		return ""
@@ -94,7 +94,7 @@ func (s missingSince) findOverdue(w *World) (long string) {
 	}
 	for _, m := range w.machines {
 		n := v.Node(m.id)
-		if !m.member || !m.Host || n == nil || m.keeper.busy || slices.Contains(w.stillBroken, m) {
+		if !m.member || !m.Host || n == nil || m.busy || slices.Contains(w.stillBroken, m) {
 			continue
 		}
 		if m.daemon == nil || !m.daemon.node.Status().Granted || n.Host.GetSuspect() || n.Host.GetEpochState() != logv1.EpochState_EPOCH_STATE_ACTIVE {
@@ -116,9 +116,9 @@ func (s missingSince) findOverdue(w *World) (long string) {
 // The operator may have been idle for minutes. An id with its old revision could expire during a
 // retry, which leaves the outcome unknown. So the operator reads the current revision first, as each
 // blixard command does.
-func (w *World) checkWrite(name string) bool {
-	w.operator.revision, w.operator.revisionTime = w.judges.newest.index, revisionStamp{}
-	op := w.Do(&Operation{Verb: Create, Name: name, Spec: &logv1.VMSpec{
+func (w *env) checkWrite(name string) bool {
+	w.clients.RefreshRevision()
+	op := w.clients.Do(&Operation{Verb: Create, Name: name, Spec: &logv1.VMSpec{
 		Vcpus: 1, MemoryMib: 32, Hypervisor: logv1.Hypervisor_HYPERVISOR_PROCESS,
 		Source: &logv1.VMSpec_Process{Process: &logv1.Process{Argv: []string{"/bin/vm"}}},
 	}})
@@ -130,7 +130,7 @@ func (w *World) checkWrite(name string) bool {
 
 // listMismatches returns all differences between the desired and the actual state. While machines
 // stay broken, it ignores them and those with busy keepers.
-func (w *World) listMismatches() (why []string) {
+func (w *env) listMismatches() (why []string) {
 	leader := w.Leader()
 	if leader == nil {
 		return []string{"there is no leader"}
@@ -143,7 +143,7 @@ func (w *World) listMismatches() (why []string) {
 		switch host := w.byID(vm.GetPlacement().GetNodeId()); {
 		case slices.Contains(w.stillBroken, host):
 			s = w.brokenHostMismatch(v, vm, host)
-		case len(w.stillBroken) > 0 && (host == nil && vm.Placement != nil || host != nil && host.keeper.busy):
+		case len(w.stillBroken) > 0 && (host == nil && vm.Placement != nil || host != nil && host.busy):
 		default:
 			s = cmp.Or(w.vmMismatch(v, vm), w.statusMismatch(v, vm))
 		}
@@ -154,8 +154,8 @@ func (w *World) listMismatches() (why []string) {
 	})
 	why = append(why, w.volumeMismatches(v)...)
 	why = append(why, w.sessionsLeft(v)...)
-	if w.chores > 0 && len(w.stillBroken) == 0 {
-		why = append(why, fmt.Sprintf("%d keepers are not done", w.chores))
+	if w.clients.chores > 0 && len(w.stillBroken) == 0 {
+		why = append(why, fmt.Sprintf("%d keepers are not done", w.clients.chores))
 	}
 	least := ^uint32(0)
 	v.Nodes(func(n *logv1.Node) bool {
@@ -177,7 +177,7 @@ func (w *World) listMismatches() (why []string) {
 		why = append(why, fmt.Sprintf("the cluster is at level %d, and every member knows %d", level, least))
 	}
 	for _, m := range w.machines {
-		if slices.Contains(w.stillBroken, m) || len(w.stillBroken) > 0 && m.keeper.busy {
+		if slices.Contains(w.stillBroken, m) || len(w.stillBroken) > 0 && m.busy {
 			continue
 		}
 		if m.Server && m.member && v.Node(m.id) != nil && m.Applied() != v.Revision() {
@@ -211,13 +211,13 @@ func (w *World) listMismatches() (why []string) {
 
 // awaitsTarget reports whether a machine keeps the disks of a VM after a live move. The source
 // keeps them until the target has reported that it has them. Here the target stays broken.
-func (w *World) awaitsTarget(vm *logv1.VM, m *Machine) bool {
+func (w *env) awaitsTarget(vm *logv1.VM, m *Machine) bool {
 	return vm.GetMigration().GetState() == logv1.MigrationState_MIGRATION_STATE_SWITCHED && vm.Migration.Other.GetNodeId() == m.id &&
 		slices.Contains(w.stillBroken, w.byID(vm.GetPlacement().GetNodeId())) &&
 		slices.ContainsFunc(vm.Disks, func(d *logv1.VMDisk) bool { return !d.Made && d.WrittenBy != nil })
 }
 
-func (w *World) vmMismatch(v *cluster.State, vm *logv1.VM) string {
+func (w *env) vmMismatch(v *cluster.State, vm *logv1.VM) string {
 	n, where := w.Live(vm.Uid)
 	st := vm.GetStatus()
 	at := func(what string) string {
@@ -244,7 +244,7 @@ func (w *World) vmMismatch(v *cluster.State, vm *logv1.VM) string {
 			e, _ := v.Explain(vm.Name)
 			return at(fmt.Sprint("waits, and a host has room: ", e.Verdicts))
 		}
-	case n == 0 && st.GetReason() == "DiskMissing" && w.judges.disks.lacksDisk(w, vm): // its owner is to decide
+	case n == 0 && st.GetReason() == "DiskMissing" && w.disks.lacksDisk(w, vm): // its owner is to decide
 	case n == 0 && slices.ContainsFunc(vm.Spec.Volumes, func(m *logv1.VolumeMount) bool { return w.lacksData(v.Volume(m.Volume)) }):
 	case n == 0 && w.waitsForPort(v, vm):
 	case n == 0 && vm.Restore.GetClone() && st.GetPhase() == logv1.Phase_PHASE_FAILED &&
@@ -303,135 +303,6 @@ func (w *World) vmMismatch(v *cluster.State, vm *logv1.VM) string {
 	return ""
 }
 
-// fitsNowhere reports whether no usable host has enough free resources for a VM, by a simple sum. If
-// now is set, a host also needs an active epoch.
-func (w *World) fitsNowhere(v *cluster.State, vm *logv1.VM, now bool) bool {
-	onNetwork := slices.ContainsFunc(vm.Attachments, func(a *logv1.Attachment) bool { return a.Network != "" })
-	if now && v.Meta().Unsettled && (onNetwork || w.backup.VMByUID(vm.Uid) != nil) {
-		return true
-	}
-	if staysOnHost(vm) && w.judges.disks.lacksDisk(w, vm) && vm.GetStatus().GetReason() == "DiskMissing" {
-		return true // its owner is to decide
-	}
-	ok, vcpus, memory := true, vm.Spec.Vcpus, vm.Spec.MemoryMib
-	disk, only := max(reservedDisk(vm.Spec, v.Settings()), plainDiskMiB(vm.Spec)), []uint64(nil)
-	for _, m := range vm.Spec.Volumes {
-		switch vol := v.Volume(m.Volume); vol.GetNodeId() {
-		case 0:
-			disk += vol.GetSpec().GetSizeMib()
-		default:
-			only = append(only, vol.NodeId)
-		}
-	}
-	for _, d := range vm.Disks {
-		if (d.TakeOver != "" || d.Made && staysOnHost(vm)) && v.Node(d.NodeId) != nil {
-			only = append(only, d.NodeId)
-		}
-	}
-	if vm.Runner == nil {
-		for _, g := range slices.Backward(v.History(vm.Name)) {
-			if g.Runner != nil { // this spec runs until the newest is built
-				vcpus, memory = max(vcpus, g.Spec.Vcpus), max(memory, g.Spec.MemoryMib)
-				break
-			}
-		}
-	}
-	v.Nodes(func(n *logv1.Node) bool {
-		c, a := n.GetHost().GetFacts().GetCapacity(), n.GetHost().GetAllocated()
-		if vm.Restore != nil && vm.Restore.NodeId != n.Id {
-			return true // the snapshot is on another host
-		}
-		if n.Host == nil || n.Cordoned || n.Host.Suspect || slices.Contains(w.stillBroken, w.byID(n.Id)) ||
-			now && n.Host.EpochState != logv1.EpochState_EPOCH_STATE_ACTIVE {
-			return true
-		}
-		fits := hasFree(n, v.Settings(), vcpus, memory) && a.GetDiskMib()+disk <= c.GetDiskMib() &&
-			!slices.ContainsFunc(only, func(id uint64) bool { return id != n.Id }) && hasFreePortsAndDevices(v, n, vm) &&
-			hasLabels(n, vm) && hasFeatures(n, vm) && (len(vm.Spec.Shares) == 0 || w.byID(n.Id).canServeShares(vm.Spec.Shares))
-		ok = ok && !fits
-		return true
-	})
-	return ok
-}
-
-// hasFree reports whether a host has so many free CPUs, with overcommit, and so much free memory.
-func hasFree(n *logv1.Node, s *logv1.Settings, vcpus uint32, memoryMiB uint64) bool {
-	c, a := n.GetHost().GetFacts().GetCapacity(), n.GetHost().GetAllocated()
-	return uint64(a.GetVcpus()+vcpus)*1000 <= uint64(c.GetVcpus())*uint64(s.GetVcpuOvercommitMilli()) && a.GetMemoryMib()+memoryMiB <= c.GetMemoryMib()
-}
-
-// hasLabels reports whether a host has the labels that a VM requires.
-func hasLabels(n *logv1.Node, vm *logv1.VM) bool {
-	for k, v := range vm.Spec.Require { // any order: all must fit
-		if n.GetHost().GetFacts().GetLabels()[k] != v {
-			return false
-		}
-	}
-	return true
-}
-
-// hasFreePortsAndDevices reports whether the VMs on a host leave the ports, interfaces and devices that vm
-// needs.
-func hasFreePortsAndDevices(v *cluster.State, n *logv1.Node, vm *logv1.VM) bool {
-	free := map[string]int{} // devices, by kind and by address
-	for _, d := range n.GetHost().GetFacts().GetDevices() {
-		free[d.Kind]++
-		free[d.Address]++
-	}
-	var ports []uint32
-	for _, p := range vm.Spec.GetFlake().GetConfig().GetPorts() {
-		ports = append(ports, p.HostPort)
-	}
-	for _, w := range vm.Spec.Networks {
-		for _, p := range w.Ports {
-			ports = append(ports, p.HostPort)
-		}
-	}
-	ok := true
-	for _, beside := range nodesSharingPorts(v, n) {
-		v.Placed(beside.Id, func(o *logv1.VM) bool {
-			for _, p := range []*logv1.Placement{o.GetPlacement(), o.GetMigration().GetOther()} {
-				if p.GetNodeId() != beside.Id {
-					continue
-				}
-				for _, name := range vmspec.HostInterfaces(vm.Spec) {
-					ok = ok && (beside != n || !slices.Contains(vmspec.HostInterfaces(o.Spec), name))
-				}
-				for _, d := range p.Devices {
-					if beside == n {
-						free[d.Kind]--
-						free[d.Address]--
-					}
-				}
-				ok = ok && !slices.ContainsFunc(p.Ports, func(h *logv1.HostPort) bool { return slices.Contains(ports, h.Port) })
-			}
-			return true
-		})
-	}
-	for _, address := range vm.Spec.GetFlake().GetConfig().GetPciDevices() {
-		ok = ok && free[address] > 0
-	}
-	for _, d := range vm.Spec.Devices {
-		ok = ok && free[d.Kind] >= int(max(1, d.Count))
-	}
-	return ok
-}
-
-// nodesSharingPorts returns n and the other nodes on its machine.
-func nodesSharingPorts(v *cluster.State, n *logv1.Node) []*logv1.Node {
-	list, space := []*logv1.Node{n}, n.GetHost().GetFacts().GetPortSpace()
-	if space == "" {
-		return list
-	}
-	v.Nodes(func(o *logv1.Node) bool {
-		if o.Id != n.Id && o.GetHost().GetFacts().GetPortSpace() == space {
-			list = append(list, o)
-		}
-		return true
-	})
-	return list
-}
-
 // healthMismatch describes a wrong health status or a missing restart, or returns "".
 func healthMismatch(vm *logv1.VM, g *guest) string {
 	st := vm.GetStatus()
@@ -449,4 +320,45 @@ func healthMismatch(vm *logv1.VM, g *guest) string {
 		return fmt.Sprintf("is said to be %s, and sick is %t", st.Health, g.unhealthy)
 	}
 	return ""
+}
+
+// sessionsLeft returns what is left of sessions, except on machines that stay broken.
+func (w *env) sessionsLeft(v *cluster.State) (why []string) {
+	v.Sessions(func(p *logv1.Session) bool {
+		why = append(why, fmt.Sprintf("the session %d is still there, with %v", p.Id, p.Items))
+		return true
+	})
+	v.VMs("", func(vm *logv1.VM) bool {
+		if vm.PauseSession != 0 && v.Session(vm.PauseSession) == nil {
+			why = append(why, fmt.Sprintf("the VM %s is paused for the session %d, which has ended", vm.Name, vm.PauseSession))
+		}
+		return true
+	})
+	v.Snapshots(func(p *logv1.VMSnapshot) bool {
+		if strings.Contains(p.Name, "-for-") && !slices.Contains(w.stillBroken, w.byID(p.NodeId)) {
+			why = append(why, "the snapshot "+p.Name+" has outlived its session")
+		}
+		return true
+	})
+	v.Volumes(func(p *logv1.ClusterVolume) bool {
+		if strings.Contains(p.Name, "-for-") && !slices.Contains(w.stillBroken, w.byID(p.NodeId)) {
+			why = append(why, "the volume "+p.Name+" has outlived its session")
+		}
+		return true
+	})
+	return why
+}
+
+// waitsForPort reports whether a VM is right to stay down because of a taken port. The status must
+// name that cause. A VM that has no data on its host must have been tried on another one.
+func (w *env) waitsForPort(v *cluster.State, vm *logv1.VM) bool {
+	m := w.byID(vm.Placement.GetNodeId())
+	if m == nil || vm.Status.GetReason() != portTaken || !m.hasTakenPort(vm.Spec) {
+		return false
+	}
+	dir := m.activeDir(vm.Uid)
+	hasData := dir == nil || dir.ran || vm.Placement.HasDisks || vm.Restore != nil || slices.ContainsFunc(vm.Disks, func(d *logv1.VMDisk) bool {
+		return d.Missing != "" || d.WrittenBy != nil && d.WrittenBy.Index != vm.Placement.Incarnation.GetIndex()
+	})
+	return hasData || len(vm.StartFailures) > 0 || v.Node(m.id).GetDrain() != nil || w.fitsNowhere(v, vm, false)
 }

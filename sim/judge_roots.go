@@ -11,12 +11,18 @@ import (
 
 // judgeRoots checks that the runner of every guest, including incoming ones, is in the Nix store and
 // has a GC root. The host needs the runner to stop the guest.
-func judgeRoots(w *World, m *Machine) {
+type judgeRoots struct{}
+
+func (j *judgeRoots) subscribe(w *env) {
+	on(w, func(e RootsChanged) { checkRoots(w, e.Machine) })
+}
+
+func checkRoots(w *env, m *Machine) {
 	m.dirs.Scan(func(uid string, d *vmDir) bool {
 		if d.guest == nil || d.guest.runner == "" {
 			return true
 		}
-		w.judges.judged["roots"]++
+		w.checks["roots"]++
 		if !m.nix.paths[d.guest.runner] {
 			w.failRun("what runs keeps its root", "%s: %s of %s was collected", m.Name, d.guest.runner, d.guest.instance)
 		}
@@ -28,7 +34,7 @@ func judgeRoots(w *World, m *Machine) {
 }
 
 // nixLeaks lists the GC roots of VMs that the machine neither has nor prebuilds.
-func (w *World) nixLeaks(v *cluster.State, m *Machine) (why []string) {
+func (w *env) nixLeaks(v *cluster.State, m *Machine) (why []string) {
 	ready := map[string]bool{}
 	for _, p := range v.Preparations(m.id) {
 		ready[p.Uid] = true

@@ -26,6 +26,18 @@ const (
 	setAside = "a snapshot that a restored cluster does not know is kept"
 )
 
+func (j *judgeSnapshots) subscribe(w *env) {
+	j.contents = map[string]content{}
+	eachGeneration(w, func() { j.done = map[string]bool{} })
+	onEntry(w, j.onEntry)
+	on(w, func(e SnapshotTaken) { j.onTaken(w, e.Machine, e.Snapshot) })
+	on(w, func(e SnapshotRestored) { j.onResume(w, e.Machine, e.Dir) })
+	on(w, func(e SnapshotDownloaded) { j.checkContent(w, e.Machine, e.Snapshot) })
+	on(w, func(e SnapshotUploaded) { j.contents[e.UID] = content{e.Content.memory, e.Content.disk} })
+	on(w, func(e SnapshotDeleting) { j.onRemoval(w, e.Machine, e.Snapshot) })
+	on(w, func(RestoreBegun) { j.onRestore(w.backup.Meta()) })
+}
+
 // onRestore records which revisions a restored cluster contains.
 func (j *judgeSnapshots) onRestore(backup *logv1.Meta) {
 	knows := map[uint64]uint64{backup.Generation: backup.Applied}
@@ -40,7 +52,7 @@ func (j *judgeSnapshots) onRestore(backup *logv1.Meta) {
 
 // isAfterBackup reports whether a snapshot was ordered after the backup from which the cluster was
 // restored. No user of the restored cluster can have deleted it.
-func (j *judgeSnapshots) isAfterBackup(w *World, uid string) bool {
+func (j *judgeSnapshots) isAfterBackup(w *env, uid string) bool {
 	var generation, index uint64
 	if n, _ := fmt.Sscanf(uid, "%d-%d", &generation, &index); n != 2 {
 		panic("sim: a snapshot has the uid " + uid)
@@ -49,50 +61,41 @@ func (j *judgeSnapshots) isAfterBackup(w *World, uid string) bool {
 }
 
 // onTaken checks and records the content of a new snapshot.
-func (j *judgeSnapshots) onTaken(w *World, m *Machine, s *savedVM) {
-	w.judges.judged["snapshots"]++
+func (j *judgeSnapshots) onTaken(w *env, m *Machine, s *savedVM) {
+	w.checks["snapshots"]++
 	if s.memory != s.disk {
 		w.failRun("a snapshot is of one moment", "%s: the disks of %s are not of the moment of its memory", m.Name, s.uid)
 	}
 	j.contents[s.uid] = content{s.memory, s.disk}
 }
 
-// onBackup checks the content of a new archive.
-func (j *judgeSnapshots) onBackup(w *World, m *Machine, a *archive) { j.checkContent(w, m, &a.savedVM) }
-
 // checkContent compares a snapshot's data with its expected content.
-func (j *judgeSnapshots) checkContent(w *World, m *Machine, s *savedVM) {
-	w.judges.judged["snapshots"]++
+func (j *judgeSnapshots) checkContent(w *env, m *Machine, s *savedVM) {
+	w.checks["snapshots"]++
 	if is := (content{s.memory, s.disk}); is != j.contents[s.uid] {
 		w.failRun(backedUp, "%s: the snapshot %s holds %x, and was to hold %x", m.Name, s.uid, is, j.contents[s.uid])
 	}
 }
 
-// isUploadReady reports whether the snapshot that op uploads is ready.
-func (j *judgeSnapshots) isUploadReady(w *World, op *Operation) bool {
-	p := w.judges.newest.snapshots[snapshotName(op.Name)]
-	return op.uploadUID != "" && p.GetUid() == op.uploadUID && p.State == logv1.SnapshotState_SNAPSHOT_STATE_READY
-}
-
 // onRemoval checks that the files of a snapshot may be deleted.
-func (j *judgeSnapshots) onRemoval(w *World, m *Machine, s *savedVM) {
-	w.judges.judged["snapshots"]++
-	state := &w.judges.newest
+func (j *judgeSnapshots) onRemoval(w *env, m *Machine, s *savedVM) {
+	w.checks["snapshots"]++
+	state := &w.newest
 	if m.generation < w.generation { // a host follows the orders of the old cluster until it rejoins
-		state = &w.judges.volumes.beforeDisaster
+		state = &w.beforeDisaster
 	} else if j.isAfterBackup(w, s.uid) {
-		w.failRun(setAside, "index %d: %s removes %s, which no user has deleted", w.judges.newest.index, m.Name, s.uid)
+		w.failRun(setAside, "index %d: %s removes %s, which no user has deleted", w.newest.index, m.Name, s.uid)
 	}
 	for _, p := range sortedValues(state.snapshots) {
 		if p.Uid == s.uid && w.byID(p.NodeId) == m && p.State == logv1.SnapshotState_SNAPSHOT_STATE_READY {
-			w.failRun("what is ready is there", "index %d: %s removes %s, which is ready", w.judges.newest.index, m.Name, s.uid)
+			w.failRun("what is ready is there", "index %d: %s removes %s, which is ready", w.newest.index, m.Name, s.uid)
 		}
 	}
 }
 
 // onResume checks a VM that is about to run from a snapshot.
-func (j *judgeSnapshots) onResume(w *World, m *Machine, d *vmDir) {
-	w.judges.judged["snapshots"]++
+func (j *judgeSnapshots) onResume(w *env, m *Machine, d *vmDir) {
+	w.checks["snapshots"]++
 	w.countEvent("WentOn")
 	key := fmt.Sprintf("%s/%d", d.uid, d.restoring)
 	if j.done[key] {
@@ -108,18 +111,18 @@ func (j *judgeSnapshots) onResume(w *World, m *Machine, d *vmDir) {
 }
 
 // onEntry compares changed snapshot records with the files of their hosts.
-func (j *judgeSnapshots) onEntry(w *World, n *newest) {
+func (j *judgeSnapshots) onEntry(w *env, n *newest) {
 	for _, c := range n.changedSnapshots {
 		const ready = logv1.SnapshotState_SNAPSHOT_STATE_READY
 		switch {
 		case c.is == nil:
-			w.judges.judged["snapshots"]++
+			w.checks["snapshots"]++
 			m := w.byID(c.was.NodeId)
 			if m != nil && m.member && n.nodes[c.was.NodeId].GetHost() != nil && m.snapshots[c.was.Uid] != nil {
 				w.failRun("what is forgotten is gone", "index %d: the snapshot %s is forgotten, and %s has its bytes", n.index, c.was.Uid, m.Name)
 			}
 		case c.is.State == ready && c.was.GetState() != ready:
-			w.judges.judged["snapshots"]++
+			w.checks["snapshots"]++
 			if m := w.byID(c.is.NodeId); m != nil && (m.snapshots[c.is.Uid] == nil || !m.snapshots[c.is.Uid].complete) {
 				w.failRun("what is ready is there", "index %d: the snapshot %s is ready, and %s does not have it", n.index, c.is.Uid, m.Name)
 			} else if m != nil {
@@ -130,7 +133,7 @@ func (j *judgeSnapshots) onEntry(w *World, n *newest) {
 }
 
 // snapshotMismatches lists the unfinished, missing and leftover snapshots of a machine.
-func (w *World) snapshotMismatches(v *cluster.State, m *Machine) (why []string) {
+func (w *env) snapshotMismatches(v *cluster.State, m *Machine) (why []string) {
 	mine := map[string]*logv1.VMSnapshot{}
 	v.Snapshots(func(p *logv1.VMSnapshot) bool {
 		if p.NodeId == m.id {
@@ -139,7 +142,7 @@ func (w *World) snapshotMismatches(v *cluster.State, m *Machine) (why []string) 
 		return true
 	})
 	for _, s := range sortedValues(m.snapshots) {
-		if s.complete && w.judges.snapshots.isAfterBackup(w, s.uid) && m.listsLeft(s.uid) {
+		if s.complete && w.snapshots.isAfterBackup(w, s.uid) && m.listsLeft(s.uid) {
 			continue
 		}
 		if p := mine[s.uid]; !s.complete || p.GetState() != logv1.SnapshotState_SNAPSHOT_STATE_READY && m.member && v.Node(m.id) != nil {

@@ -3,6 +3,7 @@ package sim
 import (
 	"google.golang.org/protobuf/proto"
 
+	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/bootspec"
@@ -24,11 +25,18 @@ type specOf struct {
 	generation uint32
 }
 
+func (j *judgeSpecs) subscribe(w *env) {
+	eachGeneration(w, func() { *j = newJudgeSpecs() })
+	onEntry(w, j.onEntry)
+	on(w, func(e GuestStarted) { j.onGuestStart(w, e.Guest) })
+	onGap(w, func(*cluster.State) { j.loadState(w, &w.newest) })
+}
+
 func newJudgeSpecs() judgeSpecs {
 	return judgeSpecs{map[specOf]*logv1.VMSpec{}, map[string]uint32{}, map[string]uint32{}}
 }
 
-func (j *judgeSpecs) onEntry(w *World, n *newest) {
+func (j *judgeSpecs) onEntry(w *env, n *newest) {
 	for _, c := range n.changed {
 		if c.is == nil || c.was != nil && c.was.Uid != c.is.Uid {
 			j.forgetVM(c.was.GetUid())
@@ -40,7 +48,7 @@ func (j *judgeSpecs) onEntry(w *World, n *newest) {
 }
 
 // loadState resets the judge to a whole state.
-func (j *judgeSpecs) loadState(w *World, n *newest) {
+func (j *judgeSpecs) loadState(w *env, n *newest) {
 	*j = newJudgeSpecs()
 	for _, vm := range sortedValues(n.vms) {
 		j.checkVM(w, n, vm)
@@ -56,7 +64,7 @@ func (j *judgeSpecs) forgetVM(uid string) {
 	delete(j.restart, uid)
 }
 
-func (j *judgeSpecs) checkVM(w *World, n *newest, vm *logv1.VM) {
+func (j *judgeSpecs) checkVM(w *env, n *newest, vm *logv1.VM) {
 	for _, d := range vm.Spec.GetImage().GetDisks() {
 		if d.Source != nil && d.SizeMib < imageMib && d != bootspec.RootOf(vm.Spec.GetImage()) { // the root of a container is not a disk image
 			w.failRun("a disk is as large as its image", "index %d: %s of %s has %d MiB, and its image holds %d", n.index, d.Name, vm.Name, d.SizeMib, imageMib)
@@ -73,7 +81,7 @@ func (j *judgeSpecs) checkVM(w *World, n *newest, vm *logv1.VM) {
 	if vm.Runner == nil || !vmspec.NixBuilt(vm.Spec) {
 		return
 	}
-	w.judges.judged["specs"]++
+	w.checks["specs"]++
 	if want := nixPath(vm.Uid, vm.Spec); vm.Runner.StorePath != want {
 		w.failRun("a build matches its spec", "index %d: spec %d of %s is recorded as %s, and Nix makes %s of it",
 			n.index, vm.SpecGeneration, vm.Name, vm.Runner.StorePath, want)
@@ -94,12 +102,12 @@ func sameSpec(a, b *logv1.VMSpec) bool {
 	return proto.Equal(a, b)
 }
 
-func (j *judgeSpecs) onGuestStart(w *World, g *guest) {
+func (j *judgeSpecs) onGuestStart(w *env, g *guest) {
 	spec := j.byGeneration[specOf{g.instance.UID, g.dir.specGeneration}]
 	if g.runner == "" || !vmspec.NixBuilt(spec) {
 		return
 	}
-	w.judges.judged["specs"]++
+	w.checks["specs"]++
 	if want := nixPath(g.instance.UID, spec); g.runner != want {
 		w.failRun("a build matches its spec", "%s: %s runs %s as spec %d, and Nix makes %s of that",
 			g.m.Name, g.instance, g.runner, g.dir.specGeneration, want)

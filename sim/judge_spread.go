@@ -10,7 +10,13 @@ import (
 // VM's Nix build comes first.
 //
 // The checker covers process VMs and NixOS VMs without disks, in entries that change no other VM.
-func judgeSpread(w *World, n *newest) {
+type judgeSpread struct{}
+
+func (j *judgeSpread) subscribe(w *env) {
+	onEntry(w, j.onEntry)
+}
+
+func (j *judgeSpread) onEntry(w *env, n *newest) {
 	if len(n.changed) == 0 || slices.ContainsFunc(n.changed, func(c vmChange) bool { return c.name != n.changed[0].name }) {
 		return
 	}
@@ -19,7 +25,7 @@ func judgeSpread(w *World, n *newest) {
 	if p.GetIncarnation().GetIndex() != n.index || was.GetMigration() != nil || len(vm.StartFailures) > 0 || !runsAnywhere(vm) {
 		return
 	}
-	w.judges.judged["spread"]++
+	w.checks["spread"]++
 	chosen := n.nodes[p.NodeId]
 	rank := func(o *logv1.Node, without *logv1.Placement) float64 {
 		c, a := o.Host.Facts.Capacity, o.Host.Allocated

@@ -14,13 +14,13 @@ import (
 //   - The status has the attempt and the spec that run, or the exit code of the last run.
 //   - The recorded lease and the one that the shim enforces are those of the settings.
 //   - Each host that should keep the VM's build has it, if another host can supply it.
-func (w *World) statusMismatch(v *cluster.State, vm *logv1.VM) string {
+func (w *env) statusMismatch(v *cluster.State, vm *logv1.VM) string {
 	p, st := vm.Placement, vm.Status
 	m := w.byID(p.GetNodeId())
 	if m == nil {
 		return ""
 	}
-	w.judges.judged["status"]++
+	w.checks["status"]++
 	d, _ := m.dirs.Get(vm.Uid)
 	switch {
 	case p.Node != v.Node(p.NodeId).Name:
@@ -47,9 +47,9 @@ func (w *World) statusMismatch(v *cluster.State, vm *logv1.VM) string {
 }
 
 // leaseClassFor returns the class of lease that docs/architecture.md gives a VM on a machine.
-func (w *World) leaseClassFor(vm *logv1.VM, m *Machine) logv1.LeaseClass {
+func (w *env) leaseClassFor(vm *logv1.VM, m *Machine) logv1.LeaseClass {
 	hosts := 0
-	for _, n := range w.judges.newest.nodes { // any order: counts up to two
+	for _, n := range w.newest.nodes { // any order: counts up to two
 		if n.Host != nil {
 			if hosts++; hosts == 2 {
 				break
@@ -67,7 +67,7 @@ func (w *World) leaseClassFor(vm *logv1.VM, m *Machine) logv1.LeaseClass {
 	return logv1.LeaseClass_LEASE_CLASS_SHORT
 }
 
-func (w *World) prebuildMismatch(v *cluster.State, vm *logv1.VM) string {
+func (w *env) prebuildMismatch(v *cluster.State, vm *logv1.VM) string {
 	if len(vm.PreparedNodes) > int(vm.Spec.Prebuild) || slices.Contains(vm.PreparedNodes, vm.Placement.NodeId) {
 		return fmt.Sprintf("needs %d prebuilds on other hosts, and has them on the nodes %v", vm.Spec.Prebuild, vm.PreparedNodes)
 	}
@@ -92,7 +92,7 @@ func hasAllVoters(servers []*logv1.Node, v *cluster.State) bool {
 
 // unusedPages describes the lease pages of a host's epoch that neither the settings nor a VM need.
 // Such a page ends the epoch if it expires. A host with an orphan keeps its pages.
-func (w *World) unusedPages(v *cluster.State, m *Machine) (why []string) {
+func (w *env) unusedPages(v *cluster.State, m *Machine) (why []string) {
 	h := v.Node(m.id).GetHost()
 	if h == nil || slices.ContainsFunc(m.guests, func(g *guest) bool { return g.dir.shim == nil }) {
 		return nil

@@ -9,8 +9,13 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
+// judgeTickets is the part of the checker access for requests between nodes. A node gets the tickets that its
+// orders require, and no others.
+//
 // A traitor requests tickets for the objects of all VMs, with the keys of hosts and removed nodes.
 // The checker decides from the records of VMs, whereas the leader decides from assignments.
+type judgeTickets struct{}
+
 const (
 	ticketNeeded  = "a host gets only the tickets that its VMs need"
 	ticketGiven   = "a node gets the tickets that its orders require"
@@ -20,7 +25,23 @@ const (
 	ticketLimit = 75 * time.Second
 )
 
-func (w *World) requestTickets(leader *Machine) {
+func (j *judgeTickets) subscribe(w *env) {
+	on(w, func(e TicketsRequested) { w.requestTickets(e.Leader) })
+	on(w, func(e UseDecided) {
+		w.checks["access"]++
+		if e.Refusal != nil && ordersUse(e.State, e.Use) {
+			w.failRun(ticketGiven, "the state at %d orders a request, and refuses it: %s", e.State.Revision(), e.Refusal.Message)
+		}
+	})
+	on(w, func(e TicketRejected) {
+		host := e.Host.daemon.node.Status()
+		if host.Granted && host.LeaderTime.Term <= e.Ticket.Term && !w.pausedSince(e.Leader, w.now-int64(time.Second)) {
+			w.failRun(ticketGiven, "%s has a lease, and rejects a new ticket of %s: %s", e.Host.Name, e.Holder.Name, e.Refusal.Message)
+		}
+	})
+}
+
+func (w *env) requestTickets(leader *Machine) {
 	state, now := leader.daemon.node.State(), leader.daemon.node.Status().LeaderTime
 	var uses []cluster.Use
 	state.VMs("", func(vm *logv1.VM) bool {
@@ -34,7 +55,7 @@ func (w *World) requestTickets(leader *Machine) {
 		return len(uses) < 40
 	})
 	for _, target := range w.machines[:min(len(w.machines), 8)] {
-		for _, holder := range w.access.members[max(0, len(w.access.members)-8):] {
+		for _, holder := range w.members[max(0, len(w.members)-8):] {
 			n := state.Node(holder.ID)
 			isMember := n.GetKey() == holder.Key && !n.GetLost()
 			if holder.Generation != state.Meta().Generation || isMember && cluster.IsServer(n) {
@@ -42,7 +63,7 @@ func (w *World) requestTickets(leader *Machine) {
 			}
 			for _, u := range uses {
 				u.Holder, u.Target = holder.Key, target.sender.Key
-				w.judges.judged["access"]++
+				w.checks["access"]++
 				if ticket, _ := state.IssueTicket(u, now); ticket != nil && !(isMember && needsTicket(state, holder.ID, u)) {
 					w.failRun(ticketNeeded, "%s gets %v of %q at %s", holder.Name, u.Purpose, u.Object, target.Name)
 				}
@@ -80,10 +101,27 @@ func needsTicket(state *cluster.State, host uint64, u cluster.Use) (needs bool) 
 }
 
 // showTicketLate checks that a host rejects a ticket after its life, whatever leaders there were since.
-func (w *World) showTicketLate(ticket *logv1.Ticket, u cluster.Use, host *Machine, generation uint64) {
+func (w *env) showTicketLate(ticket *logv1.Ticket, u cluster.Use, host *Machine, generation uint64) {
 	w.runLater(int64(ticketLimit), func() {
 		if d := host.daemon; d != nil && !w.pausedSince(host, w.now-int64(time.Second)) && host.generation == generation && cluster.CheckTicket(ticket, u, d.node.Status().LeaderTime) == nil {
 			w.failRun(ticketExpires, "%s accepts a ticket after %v", host.Name, ticketLimit)
 		}
 	})
+}
+
+// ordersUse reports whether the orders of a state make a node send a request.
+func ordersUse(state *cluster.State, u cluster.Use) bool {
+	holder, target := state.Member(u.Holder), state.Member(u.Target)
+	if holder == nil || target == nil {
+		return false
+	}
+	is := func(object string, addresses ...string) bool {
+		return object == u.Object && slices.Contains(addresses, target.Address) && state.NodeAt(target.Address).GetId() == target.Id
+	}
+	_, assignments := state.Assignments(holder.Id, 0)
+	return cluster.IsServer(holder) || slices.ContainsFunc(assignments, func(a *logv1.Assignment) bool {
+		return is(cluster.MoveObject(a.Uid, a.Migration.GetId()), a.Migration.GetPeerAddress()) ||
+			is(a.Runner.GetStorePath(), a.RunnerAddresses...) || is(a.Fallback.GetRunner().GetStorePath(), a.RunnerAddresses...) ||
+			slices.ContainsFunc(a.Sources, func(s *logv1.ArtifactSource) bool { return is(s.Artifact.Digest, s.Addresses...) })
+	}) || slices.ContainsFunc(state.Preparations(holder.Id), func(p *logv1.Preparation) bool { return is(p.Runner.GetStorePath(), p.Addresses...) })
 }

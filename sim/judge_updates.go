@@ -30,6 +30,11 @@ const (
 	maxHistory = 5
 )
 
+func (j *judgeUpdates) subscribe(w *env) {
+	on(w, func(e EntryApplied) { j.onEntry(w, &w.newest, e.Changes) })
+	onGap(w, j.loadState)
+}
+
 func (j *judgeUpdates) loadState(v *cluster.State) {
 	j.history = map[string][]*logv1.Generation{}
 	v.VMs("", func(vm *logv1.VM) bool {
@@ -38,7 +43,7 @@ func (j *judgeUpdates) loadState(v *cluster.State) {
 	})
 }
 
-func (j *judgeUpdates) onEntry(w *World, n *newest, entry []cluster.Change) {
+func (j *judgeUpdates) onEntry(w *env, n *newest, entry []cluster.Change) {
 	cmd, resp := w.requestOf(entry)
 	is := resp.GetVm()
 	if cmd == nil || is == nil || isDryRun(cmd) {
@@ -80,7 +85,7 @@ func (j *judgeUpdates) onEntry(w *World, n *newest, entry []cluster.Change) {
 	default:
 		return
 	}
-	w.judges.judged["updates"]++
+	w.checks["updates"]++
 	require(vmspec.ValidateVM(is.Name, is.WrittenSpec) == nil, asWritten, "the spec is invalid")
 	require(hasDefaults(is.WrittenSpec, is.Spec), asWritten, "a value is neither written nor the default")
 	require(is.Spec.GetNixos() == nil || proto.Equal(is.Pins, pins), asWritten, "the pins are wrong")

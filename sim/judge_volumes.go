@@ -29,18 +29,26 @@ type judgeVolumes struct {
 	deleted      map[string]bool        // uids of volumes that their users have deleted
 	withVolumes  map[string]bool        // uids of VMs that were deleted with --volumes
 	ran          map[shim.Instance]bool // incarnations whose guest has run, with attempt 0
-	imported     map[string]bool        // uids of volumes whose upload has begun
-	vanished     map[string]*simVolume  // by uid: files that VolumeGone has taken
 
-	beforeDisaster newest            // the last state of the earlier generation
-	untraceable    map[string]bool   // uids of volumes whose newest copy a restored cluster can't identify
-	survivors      map[string]uint64 // by name: the node on which a restored cluster must find a volume
+	untraceable map[string]bool   // uids of volumes whose newest copy a restored cluster can't identify
+	survivors   map[string]uint64 // by name: the node on which a restored cluster must find a volume
+}
+
+func (j *judgeVolumes) subscribe(w *env) {
+	*j = newJudgeVolumes()
+	on(w, func(e EntryApplied) { j.onEntry(w, &w.newest, w.access.acceptedCommand(e.Changes)) })
+	on(w, func(e GuestStarted) { j.onGuestStart(w, e.Guest) })
+	on(w, func(e GuestHandedOver) { j.onHandover(e.Guest) })
+	on(w, func(e VolumeCreated) { j.onCreation(w, e.Machine, e.Order) })
+	on(w, func(e VolumeWritten) { j.wrote[e.UID] = e.Data })
+	on(w, func(e VolumeReceived) { j.onArrival(e.Volume) })
+	on(w, func(e VolumeDeleted) { j.onRemoval(w, e.Machine, e.Volume) })
+	on(w, func(ClusterRestored) { j.onRestore(w) })
 }
 
 func newJudgeVolumes() judgeVolumes {
 	return judgeVolumes{
 		wrote: map[string]uint64{}, completeCopy: map[string]uint64{}, deleted: map[string]bool{}, withVolumes: map[string]bool{},
-		imported: map[string]bool{}, vanished: map[string]*simVolume{},
 		ran: map[shim.Instance]bool{}, untraceable: map[string]bool{}, survivors: map[string]uint64{},
 	}
 }
@@ -55,8 +63,8 @@ const (
 	noVolume   = "an incomplete copy is not used as a volume"
 )
 
-func (j *judgeVolumes) onGuestStart(w *World, g *guest) {
-	w.judges.judged["volumes"]++
+func (j *judgeVolumes) onGuestStart(w *env, g *guest) {
+	w.checks["volumes"]++
 	j.ran[shim.Instance{UID: g.instance.UID, Generation: g.instance.Generation, Index: g.instance.Index}] = true
 	for _, o := range g.m.guests {
 		if o != g && o.dir == g.dir {
@@ -89,7 +97,7 @@ func (j *judgeVolumes) onGuestStart(w *World, g *guest) {
 }
 
 // checkContent checks that a guest's volume is complete and has the newest data.
-func (j *judgeVolumes) checkContent(w *World, g *guest, v *simVolume) {
+func (j *judgeVolumes) checkContent(w *env, g *guest, v *simVolume) {
 	if v.arriving {
 		w.failRun(noVolume, "%s runs on %s with what has come of volume %s by migration %d, and may be less than all", g.instance, g.m.Name, v.name, v.copy)
 	}
@@ -106,12 +114,12 @@ func (j *judgeVolumes) checkContent(w *World, g *guest, v *simVolume) {
 
 // onRestore decides what a restored cluster must know of each volume. The cluster follows a volume by
 // the VM that writes it in the backup. The backup must have the VM's placement or its last host (docs/backup.md).
-func (j *judgeVolumes) onRestore(w *World) {
+func (j *judgeVolumes) onRestore(w *env) {
 	w.backup.Volumes(func(v *logv1.ClusterVolume) bool {
-		last := j.beforeDisaster.volumes[v.Name]
+		last := w.beforeDisaster.volumes[v.Name]
 		var writer *logv1.VM // from the backup until the disaster
 		w.backup.VolumeUses(v.Uid, func(vm *logv1.VM, _ bool) bool {
-			if now := j.beforeDisaster.vmByUID(vm.Uid); writesVolume(vm, v.Uid) && writesVolume(now, v.Uid) && !now.Deleting {
+			if now := w.beforeDisaster.vmByUID(vm.Uid); writesVolume(vm, v.Uid) && writesVolume(now, v.Uid) && !now.Deleting {
 				writer = now
 			}
 			return true
@@ -123,7 +131,7 @@ func (j *judgeVolumes) onRestore(w *World) {
 			return true
 		}
 		stayed := last.GetUid() == v.Uid && last.Copy == v.Copy
-		j.untraceable[v.Uid] = !v.Status.GetMade() || !stayed && (!followed || j.vanished[v.Uid] != nil)
+		j.untraceable[v.Uid] = !v.Status.GetMade() || !stayed && (!followed || w.vanished[v.Uid] != nil)
 		return true
 	})
 }
@@ -142,8 +150,8 @@ func writesVolume(vm *logv1.VM, uid string) bool {
 }
 
 // onCreation checks that a host may create an empty volume.
-func (j *judgeVolumes) onCreation(w *World, m *Machine, o *logv1.VolumeOrder) {
-	if v := w.judges.newest.volumes[o.Name]; v.GetUid() == o.Uid && (v.Written || j.vanished[o.Uid] != nil && !j.untraceable[o.Uid]) {
+func (j *judgeVolumes) onCreation(w *env, m *Machine, o *logv1.VolumeOrder) {
+	if v := w.newest.volumes[o.Name]; v.GetUid() == o.Uid && (v.Written || w.vanished[o.Uid] != nil && !j.untraceable[o.Uid]) {
 		w.failRun(notEmpty, "%s creates volume %s (%s), which has vanished or is to be uploaded", m.Name, o.Name, o.Uid)
 	}
 }
@@ -154,9 +162,9 @@ func (j *judgeVolumes) onArrival(v *simVolume) {
 }
 
 // checkGuest checks that a guest's VM holds its open volumes in the newest state.
-func (j *judgeVolumes) checkGuest(w *World, g *guest) {
-	n := &w.judges.newest
-	if n.vms == nil || n.meta.GetUnsettled() || g.orphan || w.wronglyOff[g.m.id] && g.dir.looserLease().class == logv1.LeaseClass_LEASE_CLASS_NONE {
+func (j *judgeVolumes) checkGuest(w *env, g *guest) {
+	n := &w.newest
+	if n.vms == nil || n.meta.GetUnsettled() || g.orphan || w.clients.wronglyOff[g.m.id] && g.dir.looserLease().class == logv1.LeaseClass_LEASE_CLASS_NONE {
 		return // the same exceptions as in judgePlaced
 	}
 	if g.dir.handedOver != 0 && g.instance.Generation < w.generation {
@@ -171,8 +179,8 @@ func (j *judgeVolumes) checkGuest(w *World, g *guest) {
 }
 
 // onRemoval checks that a user has deleted a volume, unless the file is only a copy.
-func (j *judgeVolumes) onRemoval(w *World, m *Machine, v *simVolume) {
-	w.judges.judged["volumes"]++
+func (j *judgeVolumes) onRemoval(w *env, m *Machine, v *simVolume) {
+	w.checks["volumes"]++
 	switch {
 	case v.arriving: // only an incomplete copy
 	case j.completeCopy[v.uid] > v.copy:
@@ -205,7 +213,7 @@ func (j *judgeVolumes) recordDeletions(n *newest, accepted *logv1.Command) {
 }
 
 // checkHolds checks which VMs hold which volumes in the newest state.
-func (j *judgeVolumes) checkHolds(w *World, n *newest) {
+func (j *judgeVolumes) checkHolds(w *env, n *newest) {
 	type holder struct {
 		vm       string
 		readOnly bool
@@ -213,7 +221,7 @@ func (j *judgeVolumes) checkHolds(w *World, n *newest) {
 	holders := map[string]holder{} // by uid: the writer, or the first reader
 	for _, vm := range sortedValues(n.vms) {
 		for _, h := range vm.GetVolumes() {
-			w.judges.judged["volumes"]++
+			w.checks["volumes"]++
 			v := n.volumes[h.Volume]
 			if v.GetUid() != h.Uid || v.GetDeleting() {
 				w.failRun(stillHolds, "index %d: %s has volume %s (%s), which is gone or is going", n.index, vm.Name, h.Volume, h.Uid)
@@ -233,7 +241,7 @@ func (j *judgeVolumes) checkHolds(w *World, n *newest) {
 }
 
 // onEntry checks changed holds, and that VMs with on_host_loss wait keep their hosts.
-func (j *judgeVolumes) onEntry(w *World, n *newest, accepted *logv1.Command) {
+func (j *judgeVolumes) onEntry(w *env, n *newest, accepted *logv1.Command) {
 	j.recordDeletions(n, accepted)
 	looked := false
 	for _, c := range n.changed {
@@ -253,7 +261,7 @@ func (j *judgeVolumes) onEntry(w *World, n *newest, accepted *logv1.Command) {
 		if was.Incarnation.GetGeneration() < w.generation && !hasLocalData(c.was.Spec) {
 			continue // it was placed before the cluster was restored, and has run elsewhere since
 		}
-		w.judges.judged["volumes"]++
+		w.checks["volumes"]++
 		if is.GetNodeId() == was.NodeId && is.Incarnation.GetIndex() == was.Incarnation.GetIndex() {
 			continue
 		}
@@ -275,7 +283,7 @@ func (j *judgeVolumes) onEntry(w *World, n *newest, accepted *logv1.Command) {
 		if c.is.Run {
 			w.failRun("a VM that waits is not taken from its host", "index %d: %s starts without its volumes, on node %d", n.index, c.is.Name, is.GetNodeId())
 		}
-		if !w.removedAsLost[was.NodeId] {
+		if !w.clients.removedAsLost[was.NodeId] {
 			w.failRun("a VM that waits is not taken from its host", "index %d: %s waits for node %d, which was not removed, and is not placed there any more",
 				n.index, c.is.Name, was.NodeId)
 		}
@@ -288,10 +296,10 @@ func hasLocalData(s *logv1.VMSpec) bool {
 }
 
 // lacksData reports whether a volume can't be used, and its status has the true reason.
-func (w *World) lacksData(v *logv1.ClusterVolume) bool {
+func (w *env) lacksData(v *logv1.ClusterVolume) bool {
 	if m := w.byID(v.GetNodeId()); m != nil && m.volumes[v.Uid] == nil {
 		phase := v.Status.GetPhase()
-		if phase == logv1.VolumePhase_VOLUME_PHASE_LOST && w.judges.volumes.vanished[v.Uid] != nil ||
+		if phase == logv1.VolumePhase_VOLUME_PHASE_LOST && w.vanished[v.Uid] != nil ||
 			phase == logv1.VolumePhase_VOLUME_PHASE_MAKING && v.Written && m.daemon != nil && !m.daemon.importing[v.Uid] {
 			return true
 		}
@@ -301,8 +309,8 @@ func (w *World) lacksData(v *logv1.ClusterVolume) bool {
 
 // isLostSinceBackup reports whether a restored cluster is right to show a volume as lost, or as an
 // incomplete copy.
-func (w *World) isLostSinceBackup(v *logv1.ClusterVolume) bool {
-	if w.generation == 1 || w.liveHost(w.judges.volumes.survivors[v.GetName()]) != nil {
+func (w *env) isLostSinceBackup(v *logv1.ClusterVolume) bool {
+	if w.generation == 1 || w.liveHost(w.volumes.survivors[v.GetName()]) != nil {
 		return false
 	}
 	if m := w.liveHost(v.GetNodeId()); m != nil && m.volumes[v.Uid] != nil {
@@ -314,11 +322,11 @@ func (w *World) isLostSinceBackup(v *logv1.ClusterVolume) bool {
 // volumeMismatches lists the volumes that have not converged. A placed volume must exist and be
 // ready, with its full size unless it is open. Hosts must have no other volumes, except after a
 // restore.
-func (w *World) volumeMismatches(v *cluster.State) (why []string) {
+func (w *env) volumeMismatches(v *cluster.State) (why []string) {
 	v.Volumes(func(vol *logv1.ClusterVolume) bool {
 		m := w.byID(vol.NodeId)
 		st := vol.GetStatus()
-		if m == nil || slices.Contains(w.stillBroken, m) || m.keeper.busy && len(w.stillBroken) > 0 || w.lacksData(vol) {
+		if m == nil || slices.Contains(w.stillBroken, m) || m.busy && len(w.stillBroken) > 0 || w.lacksData(vol) {
 			return true
 		}
 		is := m.volumes[vol.Uid]

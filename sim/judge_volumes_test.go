@@ -29,3 +29,29 @@ func TestVolumeMayGoOnlyWithItsOwnDeletedVM(t *testing.T) {
 		}
 	}
 }
+
+func TestOnlyReadersShareAVolumeBetweenVMs(t *testing.T) {
+	for _, c := range []struct {
+		a, b  []bool // ReadOnly of each hold
+		alarm bool
+	}{
+		{[]bool{false, true}, nil, false},
+		{[]bool{true}, []bool{true}, false},
+		{[]bool{true}, []bool{false}, true},
+		{[]bool{false, true}, []bool{true}, true},
+		{[]bool{false}, []bool{false}, true},
+	} {
+		w := newEnv(t)
+		n := &newest{vms: map[string]*logv1.VM{}, volumes: map[string]*logv1.ClusterVolume{"v": {Uid: "1-5"}}}
+		for name, holds := range map[string][]bool{"a": c.a, "b": c.b} {
+			n.vms[name] = &logv1.VM{Name: name}
+			for _, readOnly := range holds {
+				n.vms[name].Volumes = append(n.vms[name].Volumes, &logv1.VolumeHold{Volume: "v", Uid: "1-5", ReadOnly: readOnly})
+			}
+		}
+		if w.volumes.checkHolds(w, n); (w.failure != nil) != c.alarm {
+			t.Errorf("%+v: the failure is %v", c, w.failure)
+		}
+		w.Close()
+	}
+}

@@ -2,6 +2,7 @@ package sim
 
 import (
 	"fmt"
+	"math/rand/v2"
 	"time"
 
 	"github.com/blixard/blixard/core"
@@ -17,7 +18,9 @@ import (
 // waits for changes in the server's local state. The watcher is sometimes slow, and changes servers
 // after a timeout or at random.
 type watcher struct {
-	*client
+	w               *env
+	rand            *rand.Rand
+	server          int // the index of its server
 	watchedRevision uint64
 	vms             map[string]watchedVM // by uid
 	nodes           map[uint64]uint64    // revision by id
@@ -36,9 +39,8 @@ func shownOf(vm *logv1.VM) watchedVM { return watchedVM{vm.Revision, vm.GetStatu
 
 const watchTimeout = 4 * time.Second
 
-func (w *World) newWatcher() {
-	x := &watcher{client: w.namedClient(-len(w.machines)-1, "watcher")}
-	w.watcher = x
+func startWatcher(w *env) {
+	x := &watcher{w: w, rand: rand.New(&rand.PCG{})}
 	x.resetCopy()
 	x.schedulePoll(0)
 }
@@ -51,7 +53,7 @@ func (x *watcher) schedulePoll(after time.Duration) {
 	if withChance(x.rand, 0.02) { // a slow consumer
 		after += time.Duration(uniformDelay(x.rand, time.Second, time.Minute))
 	}
-	x.w.push(event{at: x.w.now + int64(after) + expDelay(x.rand, 50*time.Millisecond, 10*time.Second), kind: evChore, ref: x.pollServer})
+	x.w.runLater(int64(after)+expDelay(x.rand, 50*time.Millisecond, 10*time.Second), x.pollServer)
 }
 
 func (x *watcher) pollServer() {
@@ -64,23 +66,22 @@ func (x *watcher) pollServer() {
 	if x.needsQuorum {
 		in.After = 0
 	}
-	w.attempts++
-	x.waiting = w.attempts
-	a := &ask{client: x.client, attempt: x.waiting, server: servers[x.server%len(servers)], request: in, onResponse: x.handlePoll}
-	w.push(event{at: w.now + uniformDelay(x.rand, 100*time.Microsecond, 2*time.Millisecond), kind: evAsk, ref: a})
-	attempt := x.waiting
-	w.push(event{at: w.now + int64(2*watchTimeout), kind: evChore, ref: func() {
+	attempt, server := w.nextAttempt(), servers[x.server%len(servers)]
+	x.waiting = attempt
+	w.sendRequest(&ask{server: server, request: in, rand: x.rand, onResponse: func(o outcome) {
+		if x.waiting == attempt {
+			x.handlePoll(server, o)
+		}
+	}})
+	w.runLater(int64(2*watchTimeout), func() {
 		if x.waiting == attempt { // the server has not responded
 			x.needsQuorum = true
 			x.pollServer()
 		}
-	}})
+	})
 }
 
-func (x *watcher) handlePoll(o *outcome) {
-	if o.ask.attempt != x.waiting {
-		return
-	}
+func (x *watcher) handlePoll(server *Machine, o outcome) {
 	x.waiting = 0
 	if o.reply == nil || o.reply.View == nil {
 		x.needsQuorum = true // refused, or the connection broke
@@ -89,7 +90,7 @@ func (x *watcher) handlePoll(o *outcome) {
 	}
 	v := o.reply.View
 	if x.needsQuorum && v.Revision() < x.watchedRevision {
-		x.w.failRun("a watcher knows what is there", "%s is at %d, as a quorum has it, and the watcher has received %d before", o.ask.server.Name, v.Revision(), x.watchedRevision)
+		x.w.failRun("a watcher knows what is there", "%s is at %d, as a quorum has it, and the watcher has received %d before", server.Name, v.Revision(), x.watchedRevision)
 		return
 	}
 	// If nothing has changed, check next that the server still has a quorum.
@@ -145,7 +146,7 @@ func (x *watcher) applyChanges(v *cluster.State) {
 	}
 	from := x.watchedRevision
 	x.watchedRevision = v.Revision()
-	x.w.judges.judged["watch"]++
+	x.w.checks["watch"]++
 	if why := x.findDifference(v); why != "" || twice != "" {
 		x.w.failRun("a watcher knows what is there", "from revision %d to %d: %s%s", from, x.watchedRevision, why, twice)
 	}

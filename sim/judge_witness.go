@@ -8,21 +8,17 @@ import (
 	"github.com/anishathalye/porcupine"
 )
 
-// judgeWitness proves linearizability cheaply, with the log order as the witness. No response may be
+// The witness checker proves linearizability cheaply, with the log order as the witness. No response may be
 // older than one that arrived before its request. In log order, the history of each name must fit
 // the sequential model.
 //
 // Names without such a proof need the search in judge_histories.go.
-type judgeWitness struct {
-	// executed has the log index of each request, by principal and id.
-	executed map[string]uint64
-}
 
 // checkRealTimeOrder checks that no response has an older revision than one that preceded its
 // request.
-func (j *judgeWitness) checkRealTimeOrder(w *World) {
+func checkRealTimeOrder(w *env) {
 	var answered []*Operation
-	for _, op := range w.history {
+	for _, op := range w.clients.history {
 		if op.Verb != StaleGet && op.Return != 0 && !op.Unknown && op.Revision != 0 {
 			answered = append(answered, op)
 		}
@@ -43,13 +39,13 @@ func (j *judgeWitness) checkRealTimeOrder(w *World) {
 				op, formatTime(op.Call), op.Revision, formatTime(newest.Return), newest)
 			return
 		}
-		w.judges.judged["witness"]++
+		w.checks["witness"]++
 	}
 }
 
 // provesLinearizable reports whether a name's history fits the sequential model in log order. A
-// false result proves nothing.
-func (j *judgeWitness) provesLinearizable(ops []porcupine.Operation) bool {
+// false result proves nothing. executed has the log index of each request.
+func provesLinearizable(executed map[string]uint64, ops []porcupine.Operation) bool {
 	type step struct {
 		at   uint64
 		read bool
@@ -60,7 +56,7 @@ func (j *judgeWitness) provesLinearizable(ops []porcupine.Operation) bool {
 		op := o.Input.(*Operation)
 		at := op.Revision
 		if op.Unknown || op.Return == 0 {
-			if at = j.executed[op.key]; at == 0 {
+			if at = executed[op.key]; at == 0 {
 				continue // no execution was observed
 			}
 		}

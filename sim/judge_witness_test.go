@@ -12,9 +12,6 @@ import (
 // The witness detects a stale response across VM names, and proves only histories that fit the model
 // in log order.
 func TestWitnessProvesOnlyValidHistories(t *testing.T) {
-	if *oneSeed != 0 {
-		t.Skip("a child")
-	}
 	s := int64(time.Second)
 	made := &Operation{Client: 1, Verb: Create, Name: "a", Call: s, Return: 2 * s, Revision: 9,
 		VM: &logv1.VM{Uid: "1-9", Run: true, RunGeneration: 1, SpecGeneration: 1}}
@@ -31,10 +28,10 @@ func TestWitnessProvesOnlyValidHistories(t *testing.T) {
 		{"a stale read that was asked for", []*Operation{made, {Verb: StaleGet, Name: "b", Call: 3 * s, Return: 4 * s, Revision: 8}}, false},
 		{"too old", []*Operation{made, none(3*s, 8)}, true},
 	} {
-		w := New(Calm(1))
-		w.history = c.history
+		w := newEnv(t)
+		w.clients.history = c.history
 		judgeHistories(w)
-		if (w.failure != nil) != c.broken || w.judges.judged["witness"] == 0 && !c.broken {
+		if (w.failure != nil) != c.broken || w.checks["witness"] == 0 && !c.broken {
 			t.Errorf("%s: %v", c.what, w.failure)
 		}
 		w.Close()
@@ -42,20 +39,17 @@ func TestWitnessProvesOnlyValidHistories(t *testing.T) {
 
 	lost := &Operation{Client: 1, Verb: Delete, Name: "a", Call: 3 * s, Unknown: true, key: "done"}
 	gone := &Operation{Client: 2, Verb: Get, Name: "a", Call: 5 * s, Return: 6 * s, Revision: 12}
-	w := New(Calm(1))
-	defer w.Close()
-	w.history = []*Operation{made, lost, gone}
-	ops := w.operationsByName()["a"]
-	j := &judgeWitness{executed: map[string]uint64{}}
-	if j.provesLinearizable(ops) {
+	ops := operationsByName([]*Operation{made, lost, gone})["a"]
+	executed := map[string]uint64{}
+	if provesLinearizable(executed, ops) {
 		t.Error("it is gone, and nothing is known to have deleted it: that is proven")
 	}
-	j.executed["done"] = 11
-	if !j.provesLinearizable(ops) {
+	executed["done"] = 11
+	if !provesLinearizable(executed, ops) {
 		t.Error("created, deleted in nobody's hearing, and gone is not proven")
 	}
-	j.executed["done"] = 13
-	if j.provesLinearizable(ops) {
+	executed["done"] = 13
+	if provesLinearizable(executed, ops) {
 		t.Error("gone before it was deleted is proven")
 	}
 	if porcupine.CheckOperations(vmModel, ops) != true {

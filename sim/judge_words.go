@@ -11,8 +11,14 @@ import (
 // follows.
 type judgeWords struct{ names texttest.Names }
 
+func (j *judgeWords) subscribe(w *env) {
+	on(w, func(e EntryApplied) { j.onEntry(w, e.Changes) })
+	onGap(w, j.loadState)
+	on(w, func(e OperationEnded) { j.onError(w, e.Operation.Error) })
+}
+
 // onEntry checks the events and statuses of an entry.
-func (j *judgeWords) onEntry(w *World, entry []cluster.Change) {
+func (j *judgeWords) onEntry(w *env, entry []cluster.Change) {
 	for i := range entry {
 		if entry[i].Record != nil {
 			j.names.Add(entry[i].Record)
@@ -38,15 +44,15 @@ func (j *judgeWords) loadState(v *cluster.State) {
 }
 
 // onError checks an error that a client gets.
-func (j *judgeWords) onError(w *World, err *logv1.Error) {
+func (j *judgeWords) onError(w *env, err *logv1.Error) {
 	if err != nil {
 		j.failIf(w, j.names.Error(err))
 	}
 }
 
-func (j *judgeWords) failIf(w *World, why string) {
-	w.judges.judged["words"]++
+func (j *judgeWords) failIf(w *env, why string) {
+	w.checks["words"]++
 	if why != "" {
-		w.failRun("a sentence is about what it names", "index %d: %s", w.judges.newest.index, why)
+		w.failRun("a sentence is about what it names", "index %d: %s", w.newest.index, why)
 	}
 }

@@ -1,87 +1,130 @@
 package sim
 
 import (
+	"fmt"
 	"maps"
+	"time"
 
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/vmm/shim"
+	"github.com/blixard/blixard/core/cluster"
 )
 
-// judges holds the state of all checkers. Most have some of these methods:
-//   - onEntry is called once for each log entry, after newest has applied it.
-//   - loadState is called with a whole state, if entries were missed or as a cross-check.
-//   - onGuestStart is called when a guest begins to run.
-//   - onAction is called before a host executes an action.
-type judges struct {
-	access      judgeAccess
-	addresses   judgeAddresses
-	devices     judgeDevices
-	artifacts   judgeArtifacts
-	states      judgeStates
-	capacity    judgeCapacity
-	contract    judgeContract
-	delays      judgeDelays
-	copies      judgeCopies
-	disks       judgeDisks
-	drains      judgeDrains
-	effects     judgeEffects
-	events      judgeEvents
-	grace       judgeGrace
-	quiet       judgeQuiet
-	hostKeys    judgeHostKeys
-	images      judgeImages
-	layers      judgeLayers
-	leaders     judgeLeaders
-	leases      judgeLeases
-	levels      judgeLevels
-	logs        judgeLogs
-	placed      judgePlaced
-	requests    judgeRequests
-	shares      judgeShares
-	warm        judgeWarm
-	snapshots   judgeSnapshots
-	starts      judgeStarts
-	specs       judgeSpecs
-	memory      judgeMemory
-	migrations  judgeMigrations
-	policy      judgePolicy
-	undisturbed judgeUndisturbed
-	updates     judgeUpdates
-	volumes     judgeVolumes
-	witness     judgeWitness
-	words       judgeWords
-	newest      newest // shared by several judges
-	queriedAt   uint64 // the index of the last judgeQueries
-	// judged counts the checks of each judge. A judge without checks has proved nothing.
-	judged map[string]int
+// Checkers has all checkers of a world. Most of them observe events. The others run when a method is called.
+type Checkers struct{ w *env }
+
+// env is a world as checkers see it: with its clients, and with the checkers whose records others read.
+type env struct {
+	*World
+	clients *Pool
+	checks  map[string]int // by the name of the checker
+	used    UsedFields
+	// patience, if set, replaces convergenceLimit.
+	patience time.Duration
+
+	access    judgeAccess
+	requests  judgeRequests
+	disks     judgeDisks
+	volumes   judgeVolumes
+	snapshots judgeSnapshots
+	images    judgeImages
+	specs     judgeSpecs
+	quiet     judgeQuiet
 }
 
-// JudgeNames lists all judges.
+// A checker subscribes to the events that it needs.
+type checker interface{ subscribe(*env) }
+
+// JudgeNames lists all checkers.
 var JudgeNames = []string{
-	"access", "acknowledged", "addresses", "artifacts", "capacity", "conditions", "contract", "copies", "delays", "devices", "disks", "drains", "drills", "effects", "events", "grace", "histories", "hostkeys", "images", "layers", "leaders", "leases", "levels", "logs", "memory", "migrations", "placed", "policy", "queries", "quiet", "quorum", "requests", "rest", "roots", "shares", "snapshots", "specs", "spread", "starts", "states", "status", "undisturbed", "updates", "volumes", "warm", "watch", "witness", "words",
+	"access", "acknowledged", "addresses", "artifacts", "capacity", "conditions", "contract", "copies", "delays", "devices", "disks",
+	"drains", "drills", "effects", "events", "grace", "histories", "hostkeys", "images", "layers", "leaders", "leases", "levels",
+	"logs", "memory", "migrations", "placed", "policy", "queries", "quiet", "quorum", "requests", "rest", "roots", "shares",
+	"snapshots", "specs", "spread", "starts", "states", "status", "undisturbed", "updates", "volumes", "warm", "watch", "witness",
+	"words",
 }
 
-func (j *judges) reset() {
-	*j = judges{judged: map[string]int{}}
-	j.access.commands = map[string]*logv1.Command{}
-	j.capacity.since, j.capacity.lastDisk = map[incarnation]uint32{}, map[uint64]uint64{}
-	j.states.at = map[uint64]stateAt{}
-	j.delays.newest, j.delays.built, j.delays.builds = map[string]attempt{}, map[string]uint32{}, map[string]attempt{}
-	j.witness.executed = map[string]uint64{}
-	j.requests = judgeRequests{map[string]uint64{}, map[string]uint64{}, map[string]bool{}}
-	j.logs.at = map[logAt]logEntry{}
-	j.levels.supported = map[uint64]uint32{}
-	j.leaders.byTerm = map[uint64]string{}
-	j.copies.forks = map[shim.Instance]bool{}
-	j.starts = judgeStarts{map[uint64][]uint64{}, map[uint64][]recordedStart{}, map[recordedStart]string{}}
-	j.specs = newJudgeSpecs()
-	j.snapshots = judgeSnapshots{map[string]bool{}, map[string]content{}, map[uint64]uint64{}}
-	j.addresses.owner = map[string]string{}
-	j.disks = newJudgeDisks()
-	j.volumes = newJudgeVolumes()
-	j.migrations = judgeMigrations{map[shim.Instance]handover{}, map[incarnation]string{}, map[incarnation]uint64{}, map[incarnation]uint64{}}
-	j.policy.finished = map[string]*logv1.VM{}
-	j.policy.lastExit, j.policy.runs, j.policy.policies = map[string]finalExit{}, map[string]uint32{}, map[string][]policyRecord{}
+// NewCheckers subscribes all checkers to a new world. patience, if set, overrides how long a healed world may
+// take to converge.
+func NewCheckers(w *World, clients *Pool, patience time.Duration) *Checkers {
+	e := &env{World: w, clients: clients, checks: map[string]int{}, used: UsedFields{}, patience: patience}
+	// Only the first failure of a run is reported, so the checkers of causes precede those of their consequences.
+	// layers reads what images has recorded for the same entry.
+	for _, c := range []checker{
+		&judgeCopies{}, &judgeLeases{}, &judgeContract{}, &e.quiet, &judgeLogs{}, &judgeStates{},
+		&e.requests, &judgeHostKeys{}, &e.access, &judgeTickets{}, &judgeWords{}, &judgeEffects{}, &judgeEvents{},
+		&judgeLevels{}, &judgeStarts{}, &judgeLeaders{}, &judgeCapacity{}, &judgeQueries{}, &judgePlaced{}, &judgeSpread{},
+		&e.volumes, &e.disks, &e.images, &judgeLayers{}, &judgeDrains{}, &e.snapshots, &judgeUpdates{}, &e.specs, &judgePolicy{},
+		&judgeAddresses{}, &judgeArtifacts{}, &judgeDevices{}, &judgeShares{}, &judgeMigrations{}, &judgeMemory{},
+		&judgeRoots{}, &judgeWarm{}, &judgeUndisturbed{}, &judgeDelays{}, &judgeGrace{},
+	} {
+		c.subscribe(e)
+	}
+	return &Checkers{e}
 }
 
-func (j *judges) checkCounts() map[string]int { return maps.Clone(j.judged) }
+// on subscribes to an event.
+func on[E Event](w *env, f func(E)) { Observe(w.World, f) }
+
+// onEntry subscribes to each log entry, for a checker that only reads the newest state.
+func onEntry(w *env, f func(*env, *newest)) {
+	on(w, func(EntryApplied) { f(w, &w.newest) })
+}
+
+// onGap subscribes to the states that are loaded because entries were missed.
+func onGap(w *env, f func(*cluster.State)) {
+	on(w, func(e StateLoaded) {
+		if e.Gap {
+			f(e.State)
+		}
+	})
+}
+
+// eachGeneration calls reset now, and whenever the cluster is lost. Records of the log can't span a restore.
+func eachGeneration(w *env, reset func()) {
+	reset()
+	on(w, func(ClusterLost) { reset() })
+}
+
+// CheckEnd waits for a healed world to converge, and checks the whole run.
+func (c *Checkers) CheckEnd() {
+	w := c.w
+	if judgeRest(w); w.isOver() {
+		return
+	}
+	w.quiet.awaitQuiet(w)
+	for i := range w.clients.mix.Names {
+		if !w.isOver() {
+			w.clients.Do(&Operation{Verb: Get, Name: fmt.Sprintf("vm%d", i)})
+		}
+	}
+	if !w.isOver() {
+		judgeHistories(w)
+	}
+	if v := w.View(); !w.isOver() && v != nil {
+		judgeAcknowledged(w, v)
+		checkQueries(w, v)
+	}
+}
+
+// CheckHistories checks the operations of the clients so far.
+func (c *Checkers) CheckHistories() { judgeHistories(c.w) }
+
+// CheckQuorum checks that a world makes progress while only a quorum is healed.
+func (c *Checkers) CheckQuorum() { judgeQuorum(c.w) }
+
+// AwaitConvergence breaks a promise unless the world converges in time. since names the last disturbance.
+func (c *Checkers) AwaitConvergence(promise, since string) { c.w.awaitConvergence(promise, since) }
+
+// LeaseRecoveryLimit returns how long a connected host may be without a lease.
+func (c *Checkers) LeaseRecoveryLimit() time.Duration { return c.w.leaseRecoveryLimit() }
+
+// StartWatcher starts a client that watches the cluster, and checks what it receives.
+func (c *Checkers) StartWatcher() { startWatcher(c.w) }
+
+// Count counts a check that another package has made.
+func (c *Checkers) Count(checker string) { c.w.checks[checker]++ }
+
+// Counts returns the number of checks, by checker. A checker without checks has proved nothing.
+func (c *Checkers) Counts() map[string]int { return maps.Clone(c.w.checks) }
+
+// Used returns the fields that the commands in the log have set.
+func (c *Checkers) Used() UsedFields { return c.w.used }

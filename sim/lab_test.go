@@ -16,9 +16,8 @@ import (
 // tick is 10 ms, and the leader proposes 100 entries of 100 bytes per second. There is no state,
 // client, encoding, hash or judge.
 func BenchmarkRaftAlone(b *testing.B) {
-	w := New(Config{Seed: 1, Servers: 1}) // for Raft's entropy
-	defer w.Close()
-	l := &lab{rand: w.chance.newStream("lab")}
+	w := newTestWorld(b) // for Raft's entropy
+	l := &lab{rand: w.stream("lab")}
 	for id := uint64(1); id <= 3; id++ {
 		n := &labNode{id: id, log: raft.NewMemoryStorage()}
 		err := n.log.ApplySnapshot(&raftpb.Snapshot{Metadata: &raftpb.SnapshotMetadata{
@@ -39,12 +38,12 @@ func BenchmarkRaftAlone(b *testing.B) {
 	}
 	l.queue.push(event{kind: evClient})
 	l.runFor(10 * time.Second)
-	begun, before := coreSeconds(b), l.nodes[0].applied
+	before := l.nodes[0].applied
 	b.ResetTimer()
 	for range b.N {
 		l.runFor(time.Second)
 	}
-	b.ReportMetric(float64(b.N)/(coreSeconds(b)-begun), "sim-s/core-s")
+	b.ReportMetric(float64(b.N)/b.Elapsed().Seconds(), "sim-s/s")
 	b.ReportMetric(float64(l.nodes[0].applied-before)/float64(b.N), "ops/s")
 }
 

@@ -3,6 +3,7 @@ package sim
 import (
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"time"
 
 	"github.com/tidwall/btree"
@@ -10,19 +11,18 @@ import (
 	"github.com/blixard/blixard/core"
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/vmm/hosttest"
 	"github.com/blixard/blixard/vmm/shim"
 )
 
 // Machine is one simulated computer. The disk and the VM directories survive a power loss.
 // Processes, timers and lease pages don't.
 type Machine struct {
-	Index         int
-	Name          string
-	Server        bool
-	Host          bool
-	listenAddress string
-	spare         bool // in no cluster at first
+	Index  int
+	Name   string
+	Server bool
+	Host   bool
+	location
+	spare bool // in no cluster at first
 
 	w              *World
 	on             bool
@@ -31,30 +31,23 @@ type Machine struct {
 	bootID         string
 	diskNearlyFull bool     // the disk that VMs are on is nearly full
 	takenPorts     []uint32 // by other programs
-	// contract checks this host's observations against its actions.
-	contract   hosttest.Contract
-	clock      clock
-	disk       *Disk
-	member     bool // its disk holds an identity
-	id         uint64
-	level      uint32 // the highest level that its binary supports
-	generation uint64 // of the cluster that it is a member of
-	nodeName   string // its name in the cluster, new for each join
-	namesUsed  int    // how many node names it has used
-	keeper     *keeper
-	cloneOf    *Machine // the original, during a Clone fault
+	clock          clock
+	disk           *Disk
+	member         bool // its disk holds an identity
+	id             uint64
+	level          uint32   // the highest level that its binary supports
+	generation     uint64   // of the cluster that it is a member of
+	nodeName       string   // its name in the cluster, new for each join
+	namesUsed      int      // how many node names it has used
+	busy           bool     // an operator is changing its membership
+	cloneOf        *Machine // the original, during a Clone fault
 
 	daemon *Daemon // nil: not running
 	lives  uint64  // the last id of a daemon, shim or guest
 
-	dirs      *btree.Map[string, *vmDir] // by uid
-	guests    []*guest                   // the process table that judges check
-	pages     map[string]*shim.Page      // by path; in memory
-	nix       nixStore
-	snapshots map[string]*savedVM // snapshots, by uid
-
-	volumes   map[string]*simVolume // by uid
-	leftDisks []leftDisk            // its left-behind files
+	vmFiles
+	guests []*guest              // the process table that judges check
+	pages  map[string]*shim.Page // by path; in memory
 
 	savedBoots map[string]*savedBoot // by uid; lost at a reboot
 
@@ -68,30 +61,46 @@ type Machine struct {
 	capacity *logv1.Resources
 	labels   map[string]string
 
-	sender  core.Sender // what its connections prove
-	movedTo string      // its address, if that has changed since it joined
+	sender core.Sender // what its connections prove
 
+	isServerCopy bool // of CopyServer, and not in World.machines
+}
+
+// location has the address of a machine, and the flags that its daemon gets after a change of it.
+type location struct {
+	listenAddress   string
+	movedTo         string   // its address, if that has changed since it joined
 	confirmedMove   bool     // serve --moved
 	serverAddresses []string // serve --servers
-	isServerCopy    bool     // of CopyServer, and not in World.machines
+}
+
+// vmFiles are the files of VMs on a machine, which survive a power loss.
+type vmFiles struct {
+	dirs      *btree.Map[string, *vmDir] // by uid
+	nix       nixStore
+	snapshots map[string]*savedVM   // snapshots, by uid
+	volumes   map[string]*simVolume // by uid
+	leftDisks []leftDisk            // its left-behind files
+}
+
+func newVMFiles() vmFiles {
+	return vmFiles{dirs: btree.NewMap[string, *vmDir](0), nix: newNixStore(), snapshots: map[string]*savedVM{}, volumes: map[string]*simVolume{}}
 }
 
 func (w *World) newMachine(index int, server, host bool) *Machine {
 	m := &Machine{
 		Index: index, Name: fmt.Sprintf("n%d", index), Server: server, Host: host, w: w,
-		dirs: btree.NewMap[string, *vmDir](0), pages: map[string]*shim.Page{},
-		nix: newNixStore(), snapshots: map[string]*savedVM{}, level: cluster.Level, volumes: map[string]*simVolume{},
-		savedBoots: map[string]*savedBoot{},
+		vmFiles: newVMFiles(), pages: map[string]*shim.Page{}, savedBoots: map[string]*savedBoot{}, level: cluster.Level,
 	}
-	m.rand = w.chance.newStream(m.Name + "/process")
-	m.entropy = w.chance.newStream(m.Name + "/entropy")
+	m.rand = w.stream(m.Name + "/process")
+	m.entropy = w.stream(m.Name + "/entropy")
 	m.listenAddress = m.Name + ":7000"
-	m.setDisk(newDisk(w.chance.newStream(m.Name + "/disk")))
+	m.setDisk(newDisk(w.stream(m.Name + "/disk")))
 	m.capacity = &logv1.Resources{Vcpus: 8, MemoryMib: 8192, DiskMib: 100 << 10}
-	if w.mix.VMs > 0 { // large clusters have large machines
+	if w.cfg.LargeMachines {
 		m.capacity.Vcpus, m.capacity.MemoryMib = 16, 16384
 	}
-	if w.mix.Small {
+	if w.cfg.Small {
 		m.capacity.Vcpus, m.capacity.MemoryMib = uint32(1+m.rand.IntN(4)), uint64(1024<<m.rand.IntN(3))
 	}
 	m.labels = map[string]string{"name": m.Name}
@@ -100,7 +109,7 @@ func (w *World) newMachine(index int, server, host bool) *Machine {
 
 func (m *Machine) setDisk(d *Disk) {
 	m.disk = d
-	d.logged = func(key, value []byte) { m.w.judges.logs.onDurableEntry(m.w, m, d, key, value) }
+	d.logged = func(key, value []byte) { Emit(m.w, EntryStored{m, d, key, value}) }
 }
 
 func (m *Machine) address() string { return m.listenAddress }
@@ -197,16 +206,63 @@ func (m *Machine) sharesWhy() string {
 
 // portSpace identifies the nodes that share host ports with this one.
 func (m *Machine) portSpace() string {
-	if !m.w.mix.OneMachine {
+	if !m.w.cfg.OneMachine {
 		return ""
 	}
 	return fmt.Sprintf("ports-%d", (m.softwareIndex()+1)/2)
 }
 
 // holdsForks reports whether a namespace can contain the children of a process VM here.
-func (m *Machine) holdsForks() bool { return !m.w.mix.Loose || m.Index%2 == 0 }
+func (m *Machine) holdsForks() bool { return !m.w.cfg.Loose || m.Index%2 == 0 }
 
 func (m *Machine) nextProcessID() uint64 {
 	m.lives++
 	return m.lives
 }
+
+// N is a machine by its number; it prints as n2.
+type N int
+
+// N is the machine's number, as faults name it.
+func (m *Machine) N() N { return N(m.Index) }
+
+// Applied is the newest entry that a server has applied; 0 without a daemon.
+func (m *Machine) Applied() uint64 {
+	if m.daemon == nil {
+		return 0
+	}
+	return m.daemon.node.Status().Applied
+}
+
+// Deadline returns the latest deadline of the machine's lease pages.
+func (m *Machine) Deadline() (d uint64) {
+	for _, p := range m.pages {
+		d = max(d, p.Deadline)
+	}
+	return d
+}
+
+// wipeDisk stops the daemon, and erases the machine's identity and files.
+func (m *Machine) wipeDisk() {
+	m.stopDaemon(true)
+	m.w.traceText(m, "disk is empty")
+	for _, dir := range m.dirs.Values() {
+		Emit(m.w, DisksVanishing{m, dir, sortedValues(dir.disks)})
+	}
+	m.setDisk(newDisk(m.disk.rand))
+	m.vmFiles = newVMFiles()
+	clear(m.savedBoots)
+	m.member, m.id = false, 0
+}
+
+// isOutdated reports whether the recorded start of a server was made with another disk.
+func (m *Machine) isOutdated() bool {
+	number := m.w.newest.nodes[m.id].GetStart()
+	return number != 0 && !slices.Contains(m.disk.starts, number)
+}
+
+// theDevice is a kind of device that some hosts have a few of.
+const theDevice = "gpu"
+
+// Rate is how fast the machine's clock is, in this boot.
+func (m *Machine) Rate() float64 { return m.clock.rate }

@@ -12,13 +12,13 @@ func TestServerLeavesWhileAnotherIsDown(t *testing.T) {
 	down, leaver := s.machines[1], s.machines[2]
 	s.Strike(PowerLoss{N(down.Index), 2 * time.Minute})
 	s.RunFor(10 * time.Second)
-	s.mustDo(RemoveMember, leaver.nodeName, nil)
+	s.Order(RemoveMember, leaver.nodeName, nil)
 	for range 20 {
 		s.RunFor(4 * time.Second)
-		s.mustDo(Get, "a", nil)
+		s.Order(Get, "a", nil)
 	}
-	s.waitUntil("it has left", 3*time.Minute, func() bool { return s.leaderView() != nil && s.leaderView().NodeByName(leaver.nodeName) == nil })
-	s.mustDo(Create, "a", replaceVM())
+	s.Until("it has left", 3*time.Minute, func() bool { return s.View() != nil && s.View().NodeByName(leaver.nodeName) == nil })
+	s.Order(Create, "a", ReplaceVM())
 	s.Heal()
 	s.Rest()
 }

@@ -9,7 +9,6 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/mutant"
 	"github.com/blixard/blixard/vmm"
-	"github.com/blixard/blixard/vmm/shim"
 )
 
 // This file simulates live migration: see vmm.Send and vmm.Receive. The data passes through both
@@ -67,9 +66,7 @@ func (g *guest) resumeHalted() {
 	g.halted = false
 	w.running[g.instance.UID] = append(w.running[g.instance.UID], g)
 	w.traceText(g.m, fmt.Sprintf("VM %s goes on", g.instance))
-	w.judges.copies.checkSingleCopy(w, g)
-	w.judges.placed.checkGuest(w, g, "goes on")
-	w.judges.migrations.onResume(w, g)
+	Emit(w, GuestResumed{g})
 	g.runOverdue()
 }
 
@@ -114,11 +111,6 @@ func (g *guest) mirrorDisks(data uint64) {
 			g.m.w.countEvent("VolumeMirrored")
 		}
 	}
-}
-
-// runLater schedules f after a delay in nanoseconds.
-func (w *World) runLater(after int64, f func()) {
-	w.push(event{at: w.now + after, kind: evChore, ref: f})
 }
 
 // sendVM begins to send a guest.
@@ -303,18 +295,17 @@ func (g *guest) finishSend(s *stream) {
 
 func (g *guest) handOver(s *stream) {
 	g.dir.handedOver, g.sending = s.id, nil
-	g.m.w.judges.volumes.onHandover(g)
-	g.m.w.judges.migrations.onHandover(g, s.disks == 0)
+	Emit(g.m.w, GuestHandedOver{g, s.disks == 0})
 	g.dir.writeDisks(g.currentData())
-	g.m.w.judges.disks.recordWrites(g.m, g.dir)
+	Emit(g.m.w, DisksWritten{g.m, g.dir})
 	for _, v := range g.writableVolumes() {
-		g.m.w.judges.volumes.wrote[v.uid] = g.currentData()
+		Emit(g.m.w, VolumeWritten{v.uid, g.currentData()})
 	}
 	g.m.w.traceText(g.m, fmt.Sprintf("VM %s is handed over, migration %d", g.instance, s.id))
 	if mutant.On("RootLeftEarly") {
 		g.m.nix.setRoots(g.dir.uid)
 	}
-	judgeRoots(g.m.w, g.m)
+	Emit(g.m.w, RootsChanged{g.m})
 }
 
 // endSend cancels an outgoing migration, if any, and resumes the guest.
@@ -394,8 +385,8 @@ func (g *guest) recordTakeover() {
 	}
 	w.running[g.instance.UID] = append(w.running[g.instance.UID], g)
 	w.traceText(g.m, fmt.Sprintf("VM %s is taken over", g.instance))
-	w.checkGuestStart(g)
-	w.judges.migrations.onTakeover(w, g)
+	Emit(w, GuestStarted{g})
+	Emit(w, GuestTakenOver{g})
 	if late, ok := w.drawMishap("LateExit", g.m.asPlace(), w.mix.LateExit, 0, 30*time.Second); ok {
 		g.exitIn(int64(late))
 	}
@@ -414,174 +405,6 @@ func (d *vmDir) adoptMove() {
 	d.endSend()
 }
 
-// judgeMigrations checks live migrations:
-//   - An instance never runs again after its handover.
-//   - The target resumes with the memory of the handover, and only after the state allows it to run.
-//   - The target's disks have every acknowledged write, whether the guest resumes or restarts.
-type judgeMigrations struct {
-	handed map[shim.Instance]handover
-	// The other maps are by the incarnation on the target, whose index is the id of the migration.
-	runner map[incarnation]string // the Nix runner at the handover
-	memory map[incarnation]uint64 // the memory at the handover
-	disks  map[incarnation]uint64 // the disk content at the handover, until the target has run
-}
-
-// handover identifies a guest that was handed over, and the generation of its machine at that time.
-type handover struct {
-	guest      *guest
-	generation uint64
-}
-
-// wasHandedOver reports whether a guest was handed over. A restored cluster may give the name of that
-// instance to a new guest, once the host has rejoined.
-func (j *judgeMigrations) wasHandedOver(g *guest) bool {
-	h, ok := j.handed[g.instance]
-	return ok && (h.guest == g || h.generation == g.m.generation)
-}
-
-const everyWrite = "the running copy has every acknowledged write"
-
-// MoveProbes are the migration steps and crashes that a soak of migrations must reach.
-// MoveEndedWhileHandedOver and TargetDiedWhileHandedOver are also counted, but are too rare to
-// require.
-var MoveProbes = []string{
-	"MoveBegun", "MoveSending", "MoveHandedOver", "MoveSwitched", "MoveDone", "MoveFailed", "MirrorReady", "MovedWithDisks", "NixMoved", "VolumeMirrored", "MovedWithVolume", "LeftBehindRemoved",
-	"LeavesOffline", "LeftOffline", "DisksCopied", "MoveEndedWhilePreparing", "MoveEndedWhileSending",
-	"SourceDiedWhilePreparing", "SourceDiedWhileSending", "SourceDiedWhileHandedOver", "SourceDiedWhileSwitched",
-	"TargetDiedWhilePreparing", "TargetDiedWhileSending", "TargetDiedWhileSwitched",
-	"LeaderDiedWhilePreparing", "LeaderDiedWhileSending", "LeaderDiedWhileHandedOver", "LeaderDiedWhileSwitched",
-}
-
-// stepNames are the states of a live move, as MoveProbes have them.
-var stepNames = map[logv1.MigrationState]string{
-	logv1.MigrationState_MIGRATION_STATE_PREPARING: "Preparing", logv1.MigrationState_MIGRATION_STATE_SENDING: "Sending",
-	logv1.MigrationState_MIGRATION_STATE_HANDED_OVER: "HandedOver", logv1.MigrationState_MIGRATION_STATE_SWITCHED: "Switched",
-	logv1.MigrationState_MIGRATION_STATE_DONE: "Done", logv1.MigrationState_MIGRATION_STATE_FAILED: "Failed",
-}
-
-// countTransition counts a change of a migration's state, for MoveProbes.
-func (j *judgeMigrations) countTransition(w *World, c vmChange) {
-	was, is := c.was.GetMigration(), c.is.GetMigration()
-	switch {
-	case is.GetOffline() && is.State != was.GetState() && is.State == logv1.MigrationState_MIGRATION_STATE_DONE:
-		w.countEvent("LeftOffline")
-	case is.GetOffline() || is == nil:
-	case is.Id != was.GetId():
-		w.countEvent("MoveBegun")
-	case is.State == was.State:
-	case is.State == logv1.MigrationState_MIGRATION_STATE_CANCELLING:
-		w.countEvent("MoveEndedWhile" + stepNames[was.State])
-	default:
-		w.countEvent("Move" + stepNames[is.State])
-	}
-}
-
-// onDaemonCrash counts the crash of a migration's source, target or leader, for MoveProbes.
-func (j *judgeMigrations) onDaemonCrash(w *World, m *Machine, leads bool) {
-	// any order: numbers
-	for _, vm := range w.judges.newest.vms {
-		o, step := vm.GetMigration().GetOther(), stepNames[vm.GetMigration().GetState()]
-		if o == nil || step == "" || vm.Placement == nil {
-			continue
-		}
-		source, target := vm.Placement.NodeId, o.NodeId
-		if vm.Migration.State == logv1.MigrationState_MIGRATION_STATE_SWITCHED {
-			source, target = target, source
-		}
-		// The handover happens on the host before the state shows it.
-		if from := w.byID(source); from != nil && step == "Sending" {
-			if dir, ok := from.dirs.Get(vm.Uid); ok && dir.handedOver == vm.Migration.Id {
-				step = "HandedOver"
-			}
-		}
-		for who, is := range map[string]bool{"Source": m.id == source, "Target": m.id == target, "Leader": leads} {
-			if is {
-				w.countEvent(who + "DiedWhile" + step)
-			}
-		}
-	}
-}
-
-// onEntry checks that each halted or incoming guest of a migration still has a reservation.
-func (j *judgeMigrations) onEntry(w *World, n *newest) {
-	for _, c := range n.changed {
-		j.countTransition(w, c)
-		j.checkTarget(w, n, c.is)
-		if c.was.GetMigration().GetOther() == nil || n.meta.GetUnsettled() {
-			continue
-		}
-		w.judges.judged["migrations"]++
-		w.eachGuest(func(g *guest) {
-			if g.instance.UID == c.was.Uid && !g.mayRunCode() && !j.hasReservation(g, c.is) && !w.removedAsLost[g.m.id] {
-				w.failRun("what is left of a VM is held", "index %d: %s is alive on %s, and nothing of %s is held there", n.index, g.instance, g.m.Name, c.name)
-			}
-		})
-	}
-}
-
-func (j *judgeMigrations) hasReservation(g *guest, vm *logv1.VM) bool {
-	for _, p := range []*logv1.Placement{vm.GetPlacement(), vm.GetMigration().GetOther()} {
-		if p != nil && vm.Uid == g.instance.UID && p.Incarnation.GetIndex() == g.instance.Index && p.Incarnation.GetGeneration() == g.instance.Generation {
-			return true
-		}
-	}
-	return false
-}
-
-func (j *judgeMigrations) onHandover(g *guest, disks bool) {
-	target := incarnation{g.instance.UID, g.dir.handedOver}
-	j.handed[g.instance], j.memory[target], j.runner[target] = handover{g, g.m.generation}, g.memory, g.runner
-	if disks {
-		j.disks[target] = g.currentData()
-	}
-}
-
-func (j *judgeMigrations) onResume(w *World, g *guest) {
-	w.judges.judged["migrations"]++
-	if j.wasHandedOver(g) || g.dir.handedOver != 0 {
-		w.failRun("a guest never continues after its hand-over", "%s: %s runs again", g.m.Name, g.instance)
-	}
-}
-
-func (j *judgeMigrations) onTakeover(w *World, g *guest) {
-	w.judges.judged["migrations"]++
-	w.countEvent("TakenOver")
-	target := incarnation{g.instance.UID, g.instance.Index}
-	if memory, ok := j.memory[target]; !ok || memory != g.memory {
-		w.failRun("a guest continues with its memory", "%s: %s has memory %d, and what was handed over had %d (%t)", g.m.Name, g.instance, g.memory, memory, ok)
-	}
-	if runner := j.runner[target]; runner != g.runner {
-		w.failRun("a guest continues with what was built for it", "%s: %s has %q, and was handed over with %q", g.m.Name, g.instance, g.runner, runner)
-	}
-	if g.runner != "" {
-		w.countEvent("NixMoved")
-		judgeRoots(w, g.m)
-	}
-}
-
-// onGuestStart checks the disks of a migrated VM, and that only the permitted instance runs.
-func (j *judgeMigrations) onGuestStart(w *World, g *guest) {
-	target := incarnation{g.instance.UID, g.instance.Index}
-	if wrote, ok := j.disks[target]; ok && g.dir.restored == 0 && g.dir.restoring == 0 {
-		w.judges.judged["migrations"]++
-		w.countEvent("MovedWithDisks")
-		if g.dir.data != wrote {
-			w.failRun(everyWrite, "%s: %s runs with disks that hold %x; %x had been written when it was handed over", g.m.Name, g.instance, g.dir.data, wrote)
-		}
-		delete(j.disks, target)
-	}
-	if g.memory != 0 && g.incoming == 0 && !g.migratedIn && j.wasHandedOver(g) {
-		w.failRun("a guest never continues after its hand-over", "%s: %s is started", g.m.Name, g.instance)
-	}
-	if n := &w.judges.newest; n.vms != nil {
-		vm := n.vmByUID(g.instance.UID)
-		if m := vm.GetMigration(); m.GetState() != 0 && m.HandedOverAt != 0 && m.Other != nil && vm.Placement != nil &&
-			g.instance.Index == m.Other.Incarnation.GetIndex() {
-			w.failRun("who has no right to run does not", "%s: %s runs, and the right to run is %s's", g.m.Name, g.instance, vm.Placement.Node)
-		}
-	}
-}
-
 // qemuVersion returns the version of the machine's QEMU. Every fifth machine has another one, so
 // images can't move live between it and the others.
 func (m *Machine) qemuVersion() string {
@@ -589,16 +412,4 @@ func (m *Machine) qemuVersion() string {
 		return "sim-2"
 	}
 	return "sim"
-}
-
-// checkTarget checks that a live move of an image begins only between equal versions of QEMU.
-func (j *judgeMigrations) checkTarget(w *World, n *newest, vm *logv1.VM) {
-	m := vm.GetMigration()
-	if m.GetId() != n.index || m.Offline || vm.Spec.GetImage() == nil {
-		return
-	}
-	version := func(p *logv1.Placement) string { return n.nodes[p.NodeId].Host.Facts.Hypervisors[0].Version }
-	if from, to := version(vm.Placement), version(m.Other); from != to {
-		w.failRun("a VM is placed where it may be", "index %d: %s moves live from QEMU %s to QEMU %s", n.index, vm.Name, from, to)
-	}
 }

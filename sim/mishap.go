@@ -4,16 +4,14 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
-	"strconv"
-	"strings"
 	"time"
 )
 
-// A Mishap is a fault of a single operation: a message is lost, a build fails, a guest hangs at
+// A opFault is a fault of a single operation: a message is lost, a build fails, a guest hangs at
 // boot. In random runs, Mix has its probability. Each occurrence is recorded like any other fault,
 // so the shrinker can remove it. In a script, a mishap affects the first matching operation at or
 // after its time, once.
-type Mishap struct {
+type opFault struct {
 	Name string
 	At   place
 	For  time.Duration // how long or how late; 0 for those that have no length
@@ -41,7 +39,7 @@ var mishapNames = []string{
 	"PortTaken", "PortBusy", "KillFails", "RemoveFails", "RemoveSlow", "VolumeGone", "VolumeBack", "ImportBreaks",
 }
 
-func (f Mishap) String() string {
+func (f opFault) String() string {
 	s := "(" + f.Name + " " + f.At.String()
 	if f.For != 0 || f.Skip != 0 {
 		s += " " + f.For.String()
@@ -52,42 +50,7 @@ func (f Mishap) String() string {
 	return s + ")"
 }
 
-func parseMishap(words []string) (Fault, error) {
-	f := Mishap{Name: words[0]}
-	words = words[1:]
-	if len(words) < 1 || len(words) > 3 {
-		return nil, fmt.Errorf("want a place, and perhaps how long and how many to skip")
-	}
-	for i, to := range []*N{&f.At.From, &f.At.To} {
-		ends := strings.Split(words[0], ">")
-		if i >= len(ends) {
-			break
-		}
-		n, err := strconv.Atoi(strings.TrimPrefix(ends[i], "n"))
-		if err != nil || len(ends) > 2 {
-			return nil, fmt.Errorf("place %q: want n1, or n1>n2", words[0])
-		}
-		*to = N(n)
-	}
-	var err error
-	if len(words) > 1 {
-		if f.For, err = time.ParseDuration(words[1]); err != nil {
-			return nil, err
-		}
-	}
-	if len(words) > 2 {
-		f.Skip, err = strconv.Atoi(strings.TrimPrefix(words[2], "+"))
-	}
-	return f, err
-}
-
-// injectInto arms the mishap for the next matching operation.
-func (f Mishap) injectInto(w *World) bool {
-	w.mishaps.armMishap(w.now, f)
-	return true
-}
-
-// mishaps holds the armed mishaps, and counts the operations of the current instant for Mishap.Skip.
+// mishaps holds the armed mishaps, and counts the operations of the current instant for opFault.Skip.
 type mishaps struct {
 	armed map[mishapKey][]armed
 	seen  map[mishapKey]*instant
@@ -100,7 +63,7 @@ type mishapKey struct {
 
 type armed struct {
 	at    int64
-	fault Mishap
+	fault opFault
 }
 
 type instant struct {
@@ -108,7 +71,9 @@ type instant struct {
 	n  int
 }
 
-func (s *mishaps) armMishap(at int64, f Mishap) {
+// armMishap makes a failpoint fire once, at its first operation at or after a time.
+func (w *World) armMishap(at int64, f opFault) {
+	s := &w.mishaps
 	if s.armed == nil {
 		s.armed = map[mishapKey][]armed{}
 	}
@@ -144,15 +109,15 @@ func (w *World) drawMishap(name string, at place, p float64, lo, hi time.Duratio
 		return 0, false
 	}
 	k, passed := mishapKey{name, at}, 0
-	if w.record || len(w.mishaps.armed) > 0 {
+	if w.cfg.Record || len(w.mishaps.armed) > 0 {
 		passed = w.mishaps.countPass(k, w.now)
 		if f, ok := w.mishaps.takeArmed(k, w.now, passed); ok {
 			w.countEvent(name)
-			w.recordDecision(f)
+			Emit(w, FailpointFired{f})
 			return f.For, true
 		}
 	}
-	if w.cfg.Script != nil || !withChance(w.luck, p) || w.mix.Only != nil && !slices.Contains(w.mix.Only, name) {
+	if w.cfg.Scripted || !withChance(w.luck, p) || w.mix.Only != nil && !slices.Contains(w.mix.Only, name) {
 		return 0, false
 	}
 	if !slices.Contains(mishapNames, name) {
@@ -160,23 +125,16 @@ func (w *World) drawMishap(name string, at place, p float64, lo, hi time.Duratio
 	}
 	w.countEvent(name)
 	d := time.Duration(uniformDelay(w.luck, lo, hi))
-	w.recordDecision(Mishap{name, at, d, passed})
+	Emit(w, FailpointFired{opFault{name, at, d, passed}})
 	return d, true
 }
 
 // takeArmed removes and returns the oldest armed mishap that is due.
-func (s *mishaps) takeArmed(k mishapKey, now int64, passed int) (Mishap, bool) {
+func (s *mishaps) takeArmed(k mishapKey, now int64, passed int) (opFault, bool) {
 	queue := s.armed[k]
 	if len(queue) == 0 || queue[0].at > now || queue[0].at == now && queue[0].fault.Skip > passed {
-		return Mishap{}, false
+		return opFault{}, false
 	}
 	s.armed[k] = queue[1:]
 	return queue[0].fault, true
-}
-
-// recordDecision adds a step to the transcript, if the run is recorded.
-func (w *World) recordDecision(f Fault) {
-	if w.record {
-		w.struck = append(w.struck, Strike{time.Duration(w.now), f})
-	}
 }

@@ -1,17 +1,15 @@
 package sim
 
 import (
-	"bytes"
 	"fmt"
 	"slices"
-	"time"
 
+	"go.etcd.io/raft/v3/raftpb"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/blixard/blixard/core"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/mutant"
-	"go.etcd.io/raft/v3/raftpb"
 )
 
 // This file has planted bugs of the simulated environment. Others are in the files of the affected
@@ -44,15 +42,6 @@ func (d *Daemon) mutateRequest(in *core.Request) {
 		mutant.On("LeaderReadsLocally") && in.Command == nil && d.node.Status().Leading:
 		in.Stale = true
 	}
-}
-
-// mutateRevision replaces the revision of a request id by the client's wall time if ClockInRequestID
-// is planted.
-func (c *client) mutateRevision(revision uint64) uint64 {
-	if mutant.On("ClockInRequestID") && c.random {
-		return uint64(c.clock.wallTime(c.w.now) / int64(time.Millisecond))
-	}
-	return revision
 }
 
 // mutateReply directs a reply to the oldest request of its kind if AnswersByOrder is planted.
@@ -137,58 +126,6 @@ func corruptEntries(m *raftpb.Message) {
 	}
 }
 
-// Disks.
-
-// mutateBatch changes what a node writes.
-func (m *Machine) mutateBatch(b core.Batch) core.Batch {
-	switch {
-	case mutant.On("BatchOutOfOrder"):
-		b.Ops = slices.Clone(b.Ops)
-		slices.Reverse(b.Ops)
-	case mutant.On("RestoreMerges"):
-		b.Ops = slices.DeleteFunc(slices.Clone(b.Ops), func(op core.Op) bool { return op.Table == core.State && op.Range })
-	case mutant.On("VoteForgotten"):
-		b.Ops = slices.Clone(b.Ops)
-		for i, op := range b.Ops {
-			if hard := hardState(op); hard != nil {
-				hard.Vote = nil
-				b.Ops[i].Value = logv1.Encode(hard)
-			}
-		}
-	case mutant.On("AppliedBeyondCommit") && !slices.ContainsFunc(b.Ops, func(op core.Op) bool { return op.Table == core.Log }):
-		// Raft requires no sync of the hard state without a new entry, vote or term.
-		b.Ops = slices.DeleteFunc(slices.Clone(b.Ops), func(op core.Op) bool {
-			hard := hardState(op)
-			if hard == nil {
-				return false
-			}
-			old := hardState(core.Op{Table: core.Meta, Key: op.Key, Value: m.disk.valueOf(core.Meta, op.Key)})
-			return old.GetTerm() == hard.GetTerm() && old.GetVote() == hard.GetVote()
-		})
-	}
-	return b
-}
-
-// mutateLoss returns the part of a lost batch that survives a crash. Without a planted bug, that is
-// nothing.
-func mutateLoss(b core.Batch) core.Batch {
-	return core.Batch{Ops: slices.DeleteFunc(slices.Clone(b.Ops), func(op core.Op) bool {
-		return !(mutant.On("HardStateFirst") && hardState(op) != nil ||
-			mutant.On("AppliedApart") && op.Table == core.State && string(op.Key) == "m")
-	})}
-}
-
-func hardState(op core.Op) *raftpb.HardState {
-	if op.Table != core.Meta || !bytes.Equal(op.Key, []byte("hardstate")) {
-		return nil
-	}
-	hard := &raftpb.HardState{}
-	if proto.Unmarshal(op.Value, hard) != nil {
-		return nil
-	}
-	return hard
-}
-
 // Hosts.
 
 // mutateFacts doubles the reported memory if BigFacts is planted.
@@ -206,16 +143,4 @@ func mutateSeed(seed uint64) uint64 {
 		return 0
 	}
 	return seed
-}
-
-// Forge submits a command directly to the leader. Stories use it to simulate the late proposal of an
-// old leader.
-func (w *World) Forge(cmd *logv1.Command) {
-	l := w.Leader()
-	if l == nil {
-		return
-	}
-	cmd.PayloadHash = logv1.Encode(cmd)
-	cmd.RequestId, cmd.Principal = w.operator.requestID(l.daemon.node.State().Revision()), "an old leader"
-	l.daemon.acceptRequest(&ask{client: w.operator, server: l, request: core.Request{Command: cmd}})
 }

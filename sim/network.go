@@ -194,19 +194,19 @@ func (w *World) transmitPacket(from, to *Machine, p *packet) bool {
 	r, mix := w.net.rand, w.mix
 	l := link{from.Index, to.Index}
 	if w.net.cut[l] > 0 {
-		w.film.recordSend(w.now, from, to, p, w.now, "cut off")
+		Emit(w, PacketSent{from, to, p, w.now, "cut off"})
 		return false
 	}
 	way := place{N(from.Index), N(to.Index)}
 	if _, lost := w.drawMishap("Drop", way, mix.Drop, 0, 0); lost {
-		w.film.recordSend(w.now, from, to, p, w.now, "dropped")
+		Emit(w, PacketSent{from, to, p, w.now, "dropped"})
 		return false
 	}
 	through := w.now
 	if pipe := w.net.throttled[from.Index]; pipe != nil {
 		var room bool
 		if through, room = pipe.enqueuePacket(w.now, p.wireSize()); !room {
-			w.film.recordSend(w.now, from, to, p, w.now, "dropped")
+			Emit(w, PacketSent{from, to, p, w.now, "dropped"})
 			return false
 		}
 	}
@@ -220,7 +220,7 @@ func (w *World) transmitPacket(from, to *Machine, p *packet) bool {
 			at += int64(late)
 		}
 		at = max(at, w.net.clog[l])
-		w.film.recordSend(w.now, from, to, p, at, "")
+		Emit(w, PacketSent{from, to, p, at, ""})
 		w.push(event{at: at, kind: evArrive, m: to, n: uint64(from.Index), ref: p})
 		later := w.net.echoDelay(from, to, p)
 		w.net.lastArrival = max(w.net.lastArrival, at+int64(later))
@@ -231,6 +231,11 @@ func (w *World) transmitPacket(from, to *Machine, p *packet) bool {
 	return true
 }
 
+// injectMessage makes a message arrive at a machine now, whatever the faults of the network are.
+func (w *World) injectMessage(to *Machine, sender core.Sender, msg *core.Message) {
+	w.push(event{at: w.now, kind: evArrive, m: to, n: uint64(to.Index), ref: newPacket(sender, msg)})
+}
+
 // deliverPacket hands a packet to its recipient's daemon, if that is reachable.
 func (w *World) deliverPacket(to *Machine, from int, p *packet) {
 	w.trace.foldBytes(p.encoded)
@@ -239,10 +244,10 @@ func (w *World) deliverPacket(to *Machine, from int, p *packet) {
 		w.failRun("a message arrives as it was sent", "from n%d to %s: a message of Raft was changed under way", from, to.Name)
 	}
 	if w.net.cut[link{from, to.Index}] > 0 || to.daemon == nil || to.asleepUntil > w.now || p.key != "" && p.key != to.sender.Key {
-		w.film.recordArrival(w.now, to, p, "nobody there")
+		Emit(w, PacketArrived{to, p, "nobody there"})
 		return
 	}
-	w.film.recordArrival(w.now, to, p, "")
+	Emit(w, PacketArrived{to, p, ""})
 	w.runInline(event{kind: evReceive, m: to, life: to.daemon.life, ref: p})
 }
 

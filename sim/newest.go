@@ -3,8 +3,6 @@ package sim
 import (
 	"slices"
 
-	"google.golang.org/protobuf/proto"
-
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
@@ -196,11 +194,10 @@ func (n *newest) loadState(v *cluster.State) (same bool) {
 	return same && len(old.volumes) == len(n.volumes) && len(old.vms) == len(n.vms) && len(old.nodes) == len(n.nodes)
 }
 
-// checkApplied runs the judges on each new entry that a node has applied. v is the resulting state.
-func (j *judges) checkApplied(w *World, v *cluster.State, changes []cluster.Change) {
-	n := &j.newest
+// followState applies the entries of a server's step to the newest state. v is the server's state after them.
+func (w *World) followState(v *cluster.State, changes []cluster.Change) {
+	n := &w.newest
 	n.artifactsChanged = n.vms == nil
-	j.capacity.touchedVMs = j.capacity.touchedVMs[:0]
 	for len(changes) > 0 {
 		k := 1
 		for k < len(changes) && changes[k].Index == changes[0].Index {
@@ -208,61 +205,24 @@ func (j *judges) checkApplied(w *World, v *cluster.State, changes []cluster.Chan
 		}
 		if n.vms != nil && changes[0].Index == n.index+1 {
 			n.applyEntry(changes[:k])
-			j.requests.onEntry(w, n, changes[:k], j.witness.executed)
-			j.hostKeys.entry(w, n, changes[:k])
-			j.access.entry(w, n, changes[:k])
-			j.words.onEntry(w, changes[:k])
-			j.effects.onEntry(w, n, changes[:k])
-			j.events.onEntry(w, n, changes[:k])
-			j.levels.onEntry(w, n)
-			j.starts.onEntry(w, n)
-			j.capacity.onEntry(w, n, v)
-			j.placed.onEntry(w, n)
-			judgeSpread(w, n)
-			j.shares.onEntry(w, n)
-			j.migrations.onEntry(w, n)
-			accepted := j.access.acceptedCommand(changes[:k])
-			j.volumes.onEntry(w, n, accepted)
-			j.disks.onEntry(w, n, accepted)
-			j.images.onEntry(w, n, changes[:k])
-			j.layers.onEntry(w, n)
-			j.drains.onEntry(w, n)
-			j.snapshots.onEntry(w, n)
-			j.updates.onEntry(w, n, changes[:k])
-			j.specs.onEntry(w, n)
-			j.policy.onEntry(w, n)
-			j.addresses.onEntry(w, n)
-			j.memory.onEntry(w, n)
+			Emit(w, EntryApplied{changes[:k], v})
 		}
 		changes = changes[k:]
 	}
-	j.addresses.checkUsage(w, v)
-	known := n.vms != nil && n.index >= v.Revision()
-	if n.artifactsChanged && n.index == v.Revision() || !known {
-		j.artifacts.checkReferences(w, v)
-	}
-	if known && (n.index > v.Revision() || n.index%reloadEvery != 0) {
-		j.capacity.checkReservations(w, v)
+	gap := n.vms == nil || n.index < v.Revision()
+	Emit(w, StateFollowed{v, gap})
+	if !gap && (n.index > v.Revision() || n.index%reloadEvery != 0) {
 		return
 	}
-	if same := n.loadState(v); known && !same {
+	if same := n.loadState(v); !gap && !same {
 		w.failRun("the changes that entries tell of are all there are", "at index %d the state is not what was followed entry by entry", n.index)
 	}
-	if !known {
-		j.effects, j.events = judgeEffects{}, judgeEvents{map[string]proto.Message{}}
-		j.access.load(v)
-		j.words.loadState(v)
-		j.images.loadState(v)
-		j.updates.loadState(v)
-		j.specs.loadState(w, n)
-		j.policy.loadState(n)
-	}
-	j.levels.onEntry(w, n)
-	j.capacity.loadState(w, n, v)
-	if n.index > j.queriedAt+j.queriedAt/2 { // less often as the state grows
-		j.queriedAt = n.index
-		judgeQueries(w, v)
-	}
-	j.placed.checkAllGuests(w)
-	j.addresses.loadState(w, n)
+	Emit(w, StateLoaded{v, gap})
+}
+
+// level returns the level of the cluster, or 0 if no state is known.
+func (n *newest) level() uint32 { return n.meta.GetSettings().GetLevel() }
+
+func forbidsRestart(policy logv1.RestartPolicy, good bool) bool {
+	return policy == logv1.RestartPolicy_RESTART_POLICY_NEVER || policy == logv1.RestartPolicy_RESTART_POLICY_ON_FAILURE && good
 }

@@ -8,10 +8,9 @@ import (
 	"slices"
 	"time"
 
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-
 	"github.com/blixard/blixard/core"
 	"github.com/blixard/blixard/core/vmspec"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/mutant"
 	"github.com/blixard/blixard/vmm"
 )
@@ -73,27 +72,11 @@ func (s *nixStore) unrootedPaths() (list []string) {
 	return list
 }
 
-// NixCollect runs Nix's garbage collector on a machine.
-type NixCollect struct{ Node N }
-
-func init() { registerFaults(NixCollect{}) }
-
-func (NixCollect) drawRandom(d dice) Fault { return NixCollect{d.drawNode()} }
-
-func (f NixCollect) injectInto(w *World) bool {
-	m := w.machineAt(f.Node)
-	if m == nil || len(m.nix.paths) == 0 {
-		return false
-	}
-	m.nixCollect()
-	return true
-}
-
 func (m *Machine) nixCollect() {
 	for _, p := range m.nix.unrootedPaths() {
 		delete(m.nix.paths, p)
 	}
-	judgeRoots(m.w, m)
+	Emit(m.w, RootsChanged{m})
 }
 
 // drawBuildResult draws the duration and error of a build. A runner that is local or can be copied
@@ -155,7 +138,7 @@ func (d *Daemon) obtainRunner(a *logv1.Assignment) *logv1.Runner {
 		path = a.Runner.StorePath
 	default:
 		path = nixPath(a.Uid, a.Spec)
-		m.w.evaluations++
+		m.w.countEvent("Evaluated")
 	}
 	m.nix.paths[path] = true
 	r := &logv1.Runner{StorePath: path, ClosureBytes: 1 << 20, SharesHost: len(a.Spec.GetNixos().GetShares()) > 0, Hypervisor: a.Spec.GetHypervisor()}

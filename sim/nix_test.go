@@ -22,15 +22,15 @@ func TestNixBuildsOnce(t *testing.T) {
 	for i := range 10 {
 		spec := nixVM("{ }")
 		spec.Prebuild = 1
-		s.mustDo(Create, fmt.Sprintf("vm%d", i), spec)
+		s.Order(Create, fmt.Sprintf("vm%d", i), spec)
 	}
 	for i := range 10 {
-		s.awaitRunning(fmt.Sprintf("vm%d", i))
+		s.AwaitRunning(fmt.Sprintf("vm%d", i))
 	}
-	if s.evaluations != 10 {
-		t.Fatalf("%d evaluations for ten VMs", s.evaluations)
+	if s.counts["Evaluated"] != 10 {
+		t.Fatalf("%d evaluations for ten VMs", s.counts["Evaluated"])
 	}
-	s.waitUntil("runners held ready", time.Minute, func() bool { return s.counts["Prepared"] >= 10 })
+	s.Until("runners held ready", time.Minute, func() bool { return s.counts["Prepared"] >= 10 })
 	s.RunFor(20 * time.Second) // the counter may count a VM twice, so wait for all reports
 	moved := 0
 	for n := range 4 {
@@ -42,8 +42,8 @@ func TestNixBuildsOnce(t *testing.T) {
 	}
 	s.Heal()
 	s.Rest()
-	if s.evaluations != 10 || moved < 10 {
-		t.Fatalf("%d evaluations when %d VMs had moved", s.evaluations, moved)
+	if s.counts["Evaluated"] != 10 || moved < 10 {
+		t.Fatalf("%d evaluations when %d VMs had moved", s.counts["Evaluated"], moved)
 	}
 }
 
@@ -51,34 +51,34 @@ func TestNixBuildsOnce(t *testing.T) {
 // previous build are never collected.
 func TestNixUpdateAndRollback(t *testing.T) {
 	s := newStory(t, Config{})
-	s.mustDo(Create, "a", nixVM("{ a = 1; }"))
-	uid, host := s.awaitRunning("a")
+	s.Order(Create, "a", nixVM("{ a = 1; }"))
+	uid, host := s.AwaitRunning("a")
 	runner := func() string { d, _ := host.dirs.Get(uid); return d.guest.runner }
 	first := runner()
 
 	next := nixVM("{ a = 2; }")
 	next.OnUpdate = logv1.OnUpdate_ON_UPDATE_RESTART
-	s.mustDo(Update, "a", next)
+	s.Order(Update, "a", next)
 	if n, _ := s.Live(uid); n != 1 || runner() != first {
 		t.Fatal("the update disturbed it before it was built")
 	}
-	s.waitUntil("the newer one", 2*time.Minute, func() bool { n, _ := s.Live(uid); return n == 1 && runner() != first })
+	s.Until("the newer one", 2*time.Minute, func() bool { n, _ := s.Live(uid); return n == 1 && runner() != first })
 	second := runner()
-	s.awaitRunning("a")
+	s.AwaitRunning("a")
 
 	s.Strike(NixCollect{N(host.Index)})
-	s.mustDo(Rollback, "a", nil)
-	s.awaitRunning("a")
+	s.Order(Rollback, "a", nil)
+	s.AwaitRunning("a")
 	s.Strike(NixCollect{N(host.Index)})
-	if s.evaluations != 2 {
-		t.Fatalf("%d evaluations: the rollback built something", s.evaluations)
+	if s.counts["Evaluated"] != 2 {
+		t.Fatalf("%d evaluations: the rollback built something", s.counts["Evaluated"])
 	}
 	// The old spec takes effect at the next start.
 	if runner() != second {
 		t.Fatal("the rollback restarted it")
 	}
-	s.mustDo(Restart, "a", nil)
-	s.waitUntil("the older one", time.Minute, func() bool { n, _ := s.Live(uid); return n == 1 && runner() == first })
+	s.Order(Restart, "a", nil)
+	s.Until("the older one", time.Minute, func() bool { n, _ := s.Live(uid); return n == 1 && runner() == first })
 	s.Heal()
 	s.Rest()
 }

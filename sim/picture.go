@@ -16,8 +16,8 @@ const maxPictured = 500
 
 // historyPage returns porcupine's HTML view of the client histories, or "" if there are no
 // operations. Each VM name has a partition, and a VM that the failure mentions comes first.
-func (w *World) historyPage() string {
-	byName := w.operationsByName()
+func historyPage(w *Simulation) string {
+	byName := operationsByName(w.Clients.history)
 	names := slices.Sorted(maps.Keys(byName))
 	if w.failure != nil {
 		slices.SortStableFunc(names, func(a, b string) int { return mentionsVM(w.failure, b) - mentionsVM(w.failure, a) })
@@ -44,7 +44,7 @@ func (w *World) historyPage() string {
 	model.Partition = func([]porcupine.Operation) [][]porcupine.Operation { return parts }
 	_, info := porcupine.CheckOperationsVerbose(model, all, 5*time.Second)
 	var notes []porcupine.Annotation
-	for _, s := range w.struck {
+	for _, s := range w.Faults.struck {
 		if f := filmFault(s); strikeName(s.Fault) != "" {
 			notes = append(notes, porcupine.Annotation{Tag: "faults", Start: f.From, End: f.To, Description: f.Label})
 		}

@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -41,18 +40,4 @@ func (m *Machine) openPorts(spec *logv1.VMSpec) string {
 // hasTakenPort reports whether another program permanently uses a port that a spec forwards.
 func (m *Machine) hasTakenPort(spec *logv1.VMSpec) bool {
 	return slices.ContainsFunc(forwardedPorts(spec), func(p uint32) bool { return slices.Contains(m.takenPorts, p) })
-}
-
-// waitsForPort reports whether a VM is right to stay down because of a taken port. The status must
-// name that cause. A VM that has no data on its host must have been tried on another one.
-func (w *World) waitsForPort(v *cluster.State, vm *logv1.VM) bool {
-	m := w.byID(vm.Placement.GetNodeId())
-	if m == nil || vm.Status.GetReason() != portTaken || !m.hasTakenPort(vm.Spec) {
-		return false
-	}
-	dir := m.activeDir(vm.Uid)
-	hasData := dir == nil || dir.ran || vm.Placement.HasDisks || vm.Restore != nil || slices.ContainsFunc(vm.Disks, func(d *logv1.VMDisk) bool {
-		return d.Missing != "" || d.WrittenBy != nil && d.WrittenBy.Index != vm.Placement.Incarnation.GetIndex()
-	})
-	return hasData || len(vm.StartFailures) > 0 || v.Node(m.id).GetDrain() != nil || w.fitsNowhere(v, vm, false)
 }

@@ -38,18 +38,8 @@ type vmDir struct {
 	runGeneration  uint32 // run generation of the order to start
 	specGeneration uint32 // spec generation of that order
 	nix            vmm.Runners
-	// data is the content of the disks, and before their content before an unfinished restore. restoring
-	// is the log index of that restore, and restored that of the last finished one.
-	data, before        uint64
-	disks               map[string]*simDisk // by name
-	away                map[string]*simDisk // by name: files that were moved away
-	ordered             map[string]string   // the disk uids of the last start, by name
-	written             []string            // of instance.json: uids of the disks that were ever made here
-	restoring, restored uint64
-	fromSnapshot        *savedVM // the snapshot whose memory the newest attempt loads
-	loader              uint64   // the daemon that loads it
-	keepPaused          bool
-	nets                []*logv1.InterfaceConfig
+	dirDisks
+	nets []*logv1.InterfaceConfig
 	// devices are those of the newest start.
 	devices []*logv1.Device
 	// From instance.json: whether Receive started the instance, and the migration that it was handed
@@ -65,7 +55,6 @@ type vmDir struct {
 	balloon   bool
 	memoryMiB uint64
 
-	shutdown    shutdown
 	shim        *shimProc
 	guest       *guest
 	zombie      *guest              // dead, and not yet gone from the process table
@@ -80,8 +69,23 @@ type vmDir struct {
 	reason      string         // why the newest guest exited, if the host can detect it
 }
 
+// dirDisks has the disks of a VM, and the state of their restore from a snapshot.
+type dirDisks struct {
+	// data is the content of the disks, and before their content before an unfinished restore. restoring
+	// is the log index of that restore, and restored that of the last finished one.
+	data, before        uint64
+	disks               map[string]*simDisk // by name
+	away                map[string]*simDisk // by name: files that were moved away
+	ordered             map[string]string   // the disk uids of the last start, by name
+	written             []string            // of instance.json: uids of the disks that were ever made here
+	restoring, restored uint64
+	fromSnapshot        *savedVM // the snapshot whose memory the newest attempt loads
+	loader              uint64   // the daemon that loads it
+	keepPaused          bool
+}
+
 func newDir(i shim.Instance) *vmDir {
-	return &vmDir{uid: i.UID, start: &shim.Start{Instance: i}, disks: map[string]*simDisk{}}
+	return &vmDir{uid: i.UID, start: &shim.Start{Instance: i}, dirDisks: dirDisks{disks: map[string]*simDisk{}}}
 }
 
 // hasIncarnation reports whether the directory belongs to an instance's incarnation.
@@ -131,18 +135,12 @@ type guest struct {
 	orphan          bool   // the guest has survived its shim
 	status          shim.Status
 	forkedAt        int64
-	unhealthy       bool // fails all probes
-	// Probes fail until illUntil. failedProbes is an upper bound of the consecutive failures, and
-	// failureThreshold the number that justifies a stop.
-	illUntil                       int64
-	failedProbes, failureThreshold uint32
-	flaky                          bool  // fails each probe after a passed one
-	answered                       bool  // a probe has succeeded
-	readyAt                        int64 // when it was up, by the clock of its machine
-	pausedAt                       int64
-	bootSaveEnd                    int64  // when the unreported pause for saving its boot ended
-	frozen                         bool   // has loaded a snapshot's memory, but not resumed yet
-	snapshotMemory                 uint64 // that memory
+	guestHealth
+	readyAt        int64 // when it was up, by the clock of its machine
+	pausedAt       int64
+	bootSaveEnd    int64  // when the unreported pause for saving its boot ended
+	frozen         bool   // has loaded a snapshot's memory, but not resumed yet
+	snapshotMemory uint64 // that memory
 
 	bootMiB, memoryMiB uint64 // memory at boot, and after ballooning
 	greedy             bool   // ignores its balloon
@@ -160,6 +158,17 @@ type guest struct {
 	halted     bool    // stopped for the last piece of a migration
 	haltedAt   int64
 	sending    *stream
+}
+
+// guestHealth decides the results of the health probes of a guest, and records them.
+type guestHealth struct {
+	unhealthy bool // fails all probes
+	// Probes fail until illUntil. failedProbes is an upper bound of the consecutive failures, and
+	// failureThreshold the number that justifies a stop.
+	illUntil                       int64
+	failedProbes, failureThreshold uint32
+	flaky                          bool // fails each probe after a passed one
+	answered                       bool // a probe has succeeded
 }
 
 // spawnShim starts a shim in a directory.
@@ -253,7 +262,7 @@ func (s *shimProc) executeOutput(out shim.Output) {
 			d.reason = interrupted // its guest has not run
 			delete(m.savedBoots, d.uid)
 		}
-		w.judges.policy.onExit(w, d)
+		Emit(w, ExitRecorded{d})
 	case shim.Reply:
 		m.shimReply(s, out)
 	case shim.Die:
@@ -334,7 +343,7 @@ func (s *shimProc) fireTimer(n uint64) {
 	}
 	s.m.w.traceText(s.m, fmt.Sprintf("deadline of %s: the kernel kills its shim", s.dir.uid))
 	s.m.w.countEvent("Lapse")
-	s.m.w.judges.undisturbed.onTimer(s)
+	Emit(s.m.w, TimerExpired{s})
 	s.kill()
 }
 
@@ -355,7 +364,7 @@ func (s *shimProc) forkGuest() {
 	if s.dir.incoming {
 		w.traceText(m, fmt.Sprintf("VM %s waits for its guest", g.instance))
 		g.migratedIn = true
-		judgeRoots(w, m)
+		Emit(w, RootsChanged{m})
 		g.startListening()
 		s.queueInput(shim.Input{Kind: shim.Forked, PID: int(g.life)})
 		return
@@ -364,8 +373,8 @@ func (s *shimProc) forkGuest() {
 	g.memory = w.memories
 	w.running[g.instance.UID] = append(w.running[g.instance.UID], g)
 	w.traceText(m, fmt.Sprintf("VM %s runs", g.instance))
-	w.checkGuestStart(g)
-	judgeRoots(w, m)
+	Emit(w, GuestStarted{g})
+	Emit(w, RootsChanged{m})
 	_, g.ignoresShutdown = w.drawMishap("Deaf", here, w.mix.Deaf, 0, 0)
 	if s.dir.balloon {
 		_, g.greedy = w.drawMishap("Greedy", here, w.mix.Greedy, 0, 0)
@@ -485,7 +494,7 @@ func (g *guest) handleExit(code int) {
 		g.overdue = func() { g.exitIn(uniformDelay(g.m.rand, time.Millisecond, time.Second)) }
 		return
 	}
-	g.terminateWith(exitStatus(code))
+	g.terminateWith(shim.Status{Code: code})
 }
 
 // kill simulates SIGKILL: the guest exits within the kill time.

@@ -1,8 +1,11 @@
 package sim
 
 import (
+	"slices"
 	"testing"
 	"time"
+
+	"pgregory.net/rapid"
 )
 
 // A machine that wakes early gets its deferred events first, in their original order.
@@ -35,18 +38,16 @@ func TestMoveEventsKeepsOrder(t *testing.T) {
 
 // Otherwise a healed machine could see an old inventory after a newer report.
 func TestHealingWakesInOrder(t *testing.T) {
-	c := Calm(1)
-	w := New(c)
-	defer w.Close()
-	w.Found()
-	m := w.machines[1]
-	w.Strike(Suspend{Node: m.N(), For: 20 * time.Second})
-	if m.asleepUntil <= w.now {
-		t.Fatal("it does not sleep")
+	w := newTestWorld(t)
+	m := w.machines[0]
+	m.powerOn()
+	if err := w.Bootstrap(); err != nil {
+		t.Fatal(err)
 	}
+	m.asleepUntil = int64(20 * time.Second)
 	w.RunFor(2 * time.Second)
 	late := 0
-	w.Heal()
+	w.endFaults("healed")
 	for i := range w.queue.h {
 		if e := &w.queue.h[i]; e.m == m && e.kind == evTick && e.at > w.now+int64(time.Second) {
 			late++
@@ -55,4 +56,29 @@ func TestHealingWakesInOrder(t *testing.T) {
 	if late > 0 {
 		t.Errorf("%d ticks that it put off come long after it has woken", late)
 	}
+}
+
+func TestQueueIsInOrder(t *testing.T) {
+	rapid.Check(t, func(t *rapid.T) {
+		var q queue
+		var want []event
+		for range rapid.IntRange(1, 300).Draw(t, "n") {
+			if len(want) > 0 && rapid.IntRange(0, 2).Draw(t, "pop") == 0 {
+				slices.SortFunc(want, func(a, b event) int {
+					if a.before(&b) {
+						return -1
+					}
+					return 1
+				})
+				if e := q.pop(); e.at != want[0].at || e.seq != want[0].seq {
+					t.Fatalf("got %d/%d, want %d/%d", e.at, e.seq, want[0].at, want[0].seq)
+				}
+				want = want[1:]
+				continue
+			}
+			at := rapid.Int64Range(0, 20).Draw(t, "at")
+			q.push(event{at: at})
+			want = append(want, event{at: at, seq: q.seq})
+		}
+	})
 }

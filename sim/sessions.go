@@ -2,11 +2,7 @@ package sim
 
 import (
 	"fmt"
-	"slices"
-	"strings"
-	"time"
 
-	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -35,15 +31,6 @@ func (c *client) runErrands() {
 	})
 }
 
-// afterThinking calls do after a random delay, if the safety phase still lasts.
-func (c *client) afterThinking(do func()) {
-	c.w.runLater(expDelay(c.choice, 2*time.Second, 40*time.Second), func() {
-		if c.w.phase == safety && !c.w.isOver() {
-			do()
-		}
-	})
-}
-
 func (e *errand) nextSessionStep() {
 	e.afterThinking(func() {
 		if e.steps--; e.steps < 0 {
@@ -55,7 +42,7 @@ func (e *errand) nextSessionStep() {
 			e.beginOp(&Operation{Verb: EndSession, session: e.id}, func(*Operation) { e.runErrands() })
 			return
 		}
-		vm := fmt.Sprintf("vm%d", e.choice.IntN(e.w.mix.Names))
+		vm := fmt.Sprintf("vm%d", e.choice.IntN(e.mix.Names))
 		op := &Operation{Verb: pickOne(e.choice, RenewSession, PauseFor, PauseFor, SnapshotFor, VolumeFor), Name: vm, session: e.id}
 		e.beginOp(op, func(op *Operation) {
 			if op.Verb == PauseFor && op.VM.GetPauseSession() == e.id {
@@ -85,33 +72,3 @@ func (op *Operation) sessionCommand() *logv1.Command {
 	}
 	return cmd
 }
-
-// sessionsLeft returns what is left of sessions, except on machines that stay broken.
-func (w *World) sessionsLeft(v *cluster.State) (why []string) {
-	v.Sessions(func(p *logv1.Session) bool {
-		why = append(why, fmt.Sprintf("the session %d is still there, with %v", p.Id, p.Items))
-		return true
-	})
-	v.VMs("", func(vm *logv1.VM) bool {
-		if vm.PauseSession != 0 && v.Session(vm.PauseSession) == nil {
-			why = append(why, fmt.Sprintf("the VM %s is paused for the session %d, which has ended", vm.Name, vm.PauseSession))
-		}
-		return true
-	})
-	v.Snapshots(func(p *logv1.VMSnapshot) bool {
-		if strings.Contains(p.Name, "-for-") && !slices.Contains(w.stillBroken, w.byID(p.NodeId)) {
-			why = append(why, "the snapshot "+p.Name+" has outlived its session")
-		}
-		return true
-	})
-	v.Volumes(func(p *logv1.ClusterVolume) bool {
-		if strings.Contains(p.Name, "-for-") && !slices.Contains(w.stillBroken, w.byID(p.NodeId)) {
-			why = append(why, "the volume "+p.Name+" has outlived its session")
-		}
-		return true
-	})
-	return why
-}
-
-// userPaused reports whether a VM was paused outside a session.
-func userPaused(vm *logv1.VM) bool { return vm.GetPaused() && vm.GetPauseSession() == 0 }

@@ -33,15 +33,15 @@ func (m *Machine) canServeShares(shares []*logv1.Share) bool {
 
 // allowedPaths returns the directories that VMs may share, including their subdirectories.
 func (m *Machine) allowedPaths() []string {
-	if m.w.mix.Shares > 0 && m.softwareIndex()%3 == 0 {
+	if m.w.cfg.LimitedShares && m.softwareIndex()%3 == 0 {
 		return []string{"/srv/0", "/srv/1"}
 	}
 	return []string{"/srv"}
 }
 
-func (m *Machine) hasVirtiofsd() bool { return m.w.mix.Shares == 0 || m.softwareIndex()%3 != 2 }
+func (m *Machine) hasVirtiofsd() bool { return !m.w.cfg.LimitedShares || m.softwareIndex()%3 != 2 }
 
-func (m *Machine) qemuShares() bool { return m.w.mix.Shares == 0 || m.softwareIndex()%4 != 0 }
+func (m *Machine) qemuShares() bool { return !m.w.cfg.LimitedShares || m.softwareIndex()%4 != 0 }
 
 // softwareIndex returns the index that determines the machine's software. A clone has that of its
 // original.
@@ -60,15 +60,6 @@ func (m *Machine) qemuFact() *logv1.HypervisorFact {
 		f.Capabilities = (hypervisor.Get(f.Hypervisor).Can() &^ hypervisor.Of(logv1.Capability_CAPABILITY_SHARES)).List()
 	}
 	return f
-}
-
-// drawShares gives some image VMs a share. The choice derives from mark.
-func drawShares(s *logv1.VMSpec, mark uint64, rate float64) {
-	lot := mixBits(mark ^ 0x5a5a)
-	if s.GetImage() == nil || float64(lot>>11)/(1<<53) >= rate {
-		return
-	}
-	s.Shares = []*logv1.Share{{Tag: "data", Source: []string{"/srv/0", "/srv/1", "/srv/2", "/srv/10"}[lot%4], ReadOnly: lot>>2&1 == 0}}
 }
 
 // startVirtiofsd draws the faults of a guest's virtiofsd, and reports whether it starts.
@@ -99,5 +90,5 @@ func (g *guest) handleShareLoss() {
 	if g.ready {
 		g.dir.reason = "ShareLost"
 	}
-	g.terminateWith(exitStatus(shim.StepFailed))
+	g.terminateWith(shim.Status{Code: shim.StepFailed})
 }

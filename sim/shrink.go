@@ -83,14 +83,6 @@ func mishapName(f Fault) string {
 	return m.Name
 }
 
-func strikeName(f Fault) string {
-	switch f.(type) {
-	case Mishap, Ask:
-		return ""
-	}
-	return faultName(f)
-}
-
 func askedVM(f Fault) string {
 	a, _ := f.(Ask)
 	return a.Name
@@ -245,7 +237,7 @@ func simplerWorlds(t Transcript) (list []Transcript) {
 			list = append(list, v)
 		}
 	}
-	plain := calmMix()
+	plain := CalmMix()
 	add(func(c *Config, _ *Mix) { c.Hosts = 0 })
 	add(func(c *Config, _ *Mix) { c.Hosts = max(0, c.Hosts-1) })
 	add(func(c *Config, _ *Mix) { c.Servers = min(c.Servers, 3) })
@@ -295,7 +287,7 @@ func simplerSteps(t Transcript) (list []Transcript) {
 // simplerFaults returns variants of f with a simpler spec, or half of a duration.
 func simplerFaults(f Fault) (list []Fault) {
 	if a, ok := f.(Ask); ok {
-		return a.simplerVariants()
+		return simplerAsks(a)
 	}
 	v := reflect.New(reflect.TypeOf(f)).Elem()
 	v.Set(reflect.ValueOf(f))
@@ -367,4 +359,37 @@ func roundDurations(f Fault, unit time.Duration) Fault {
 		}
 	}
 	return v.Interface().(Fault)
+}
+
+// simplerAsks returns copies of a with the plain spec, or with one field less. An Update keeps
+// its revision label, possibly shortened, because an update without a change behaves differently.
+func simplerAsks(a Ask) (list []Fault) {
+	if a.Spec == nil {
+		return nil
+	}
+	const mark, digits = "labels.revision=", 3
+	words, kept := messageWords(a.Spec, plainVM()), []string(nil)
+	if i := slices.IndexFunc(words, func(w string) bool { return strings.HasPrefix(w, mark) }); i >= 0 && a.Verb == Update {
+		kept = []string{words[i]}
+		words = slices.Delete(words, i, i+1)
+	}
+	with := func(words []string, more ...string) {
+		b := a
+		b.Spec = plainVM()
+		if setMessage(b.Spec, append(words, more...)) == nil {
+			list = append(list, b)
+		}
+	}
+	if len(words) > 0 {
+		with(nil, kept...)
+	}
+	if len(kept) > 0 && len(kept[0]) > len(mark)+digits {
+		with(slices.Clone(words), mark+kept[0][len(kept[0])-digits:])
+	}
+	for i := range words {
+		if len(words) > 1 {
+			with(slices.Delete(slices.Clone(words), i, i+1), kept...)
+		}
+	}
+	return list
 }

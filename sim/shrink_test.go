@@ -67,7 +67,8 @@ func TestShrinkKeepsOnlyNecessarySteps(t *testing.T) {
 
 func TestShrinkKeepsUntriedSteps(t *testing.T) {
 	story := Transcript{Config: Config{Script: []Strike{{time.Second, Crash{1, time.Second}}, {time.Second, Crash{2, time.Second}}}}}
-	story.Config.setDefaults()
+	mix := CalmMix()
+	story.Config.Mix = &mix
 	small, _ := Shrink(story, Result{Failure: &Failure{At: time.Minute}}, 1, 0, func([]Transcript) (int, Result) { return -1, Result{} })
 	if fmt.Sprint(small.Config.Script) != fmt.Sprint(story.Config.Script) {
 		t.Errorf("something was left out that nobody tried:\n%s", small)

@@ -2,122 +2,18 @@ package sim
 
 import (
 	"bytes"
-	"cmp"
-	"errors"
-	"flag"
-	"fmt"
 	"os"
-	"os/exec"
-	"path/filepath"
 	"slices"
-	"strconv"
 	"strings"
 	"testing"
 	"time"
 )
 
-var (
-	oneSeed = flag.Uint64("seed", 0, "run this seed only, and with -v print its trace hash")
-	seeds   = flag.Uint64("seeds", 60, "how many seeds TestSeeds runs")
-	first   = flag.Uint64("first", 1, "first seed")
-	profile = flag.String("profile", "", "the kind of world: swarm, base, calm, exploring, or one with some faults only, as base:Isolate,Drop; empty: swarm, base and exploring")
-	until   = flag.String("until", "", "stop a seed after so many events (1234) or at a simulated time (12.5s), before any judgement of the end")
-	words   = flag.Bool("words", false, "print each event")
-	planted = flag.String("mutant", "", "plant a bug for FuzzChoices, with -tags mutants")
-)
-
-func configOf(t *testing.T, profile string, seed uint64) Config {
-	t.Helper()
-	cfg, err := Profile(profile, seed)
-	if err == nil && *until != "" {
-		if cfg.UntilEvent, err = strconv.ParseUint(*until, 10, 64); err != nil {
-			cfg.Until, err = time.ParseDuration(*until)
-		}
-	}
-	if err != nil {
-		t.Fatal(err)
-	}
-	if *words {
-		cfg.Log = os.Stdout
-	}
-	return cfg
-}
-
-func runSeed(t *testing.T, profile string, seed uint64) Result {
-	t.Helper()
-	run := Run
-	if *oneSeed == 0 && seed%20 == 0 {
-		run = Twice
-	}
-	r := run(configOf(t, profile, seed))
-	if r.Failure != nil {
-		reportFailure(t, configOf(t, profile, seed), r)
-	}
-	return r
-}
-
-// reportFailure fails the test with a report, and writes the run's HTML page.
-func reportFailure(t *testing.T, cfg Config, r Result) {
-	t.Helper()
-	var b strings.Builder
-	r.Report(&b, gitCommit())
-	cfg.Log = nil
-	film := RecordFilm(cfg)
-	film.Commit = gitCommit()
-	name := filepath.Join(os.TempDir(), fmt.Sprintf("blixard-sim-%d.html", r.Seed))
-	page, err := os.Create(name)
-	if err == nil {
-		err = errors.Join(film.Page(page), page.Close())
-	}
-	t.Errorf("%sshown: %s (%v)", b.String(), name, cmp.Or(err, errors.New("open it in a browser")))
-}
-
-// gitCommit returns the tested commit, with a star if files have changed since.
-func gitCommit() string {
-	out, err := exec.Command("git", "describe", "--always", "--abbrev=12", "--dirty=*", "--exclude=*").Output()
-	if err != nil {
-		return ""
-	}
-	return strings.TrimSpace(string(out))
-}
-
-// TestSeeds runs random seeds: most with the profile swarm, and some with base, exploring and
-// containers.
-func TestSeeds(t *testing.T) {
-	if *oneSeed != 0 {
-		r := runSeed(t, cmp.Or(*profile, "swarm"), *oneSeed)
-		t.Logf("trace hash: %016x", r.Hash)
-		t.Logf("%v simulated, %d events, faults %v, judged %v", r.Simulated, r.Events, r.Faults, r.Judged)
-		return
-	}
-	n := *seeds
-	if testing.Short() {
-		n = min(n, 3)
-	}
-	run := func(profile string, n uint64) {
-		for seed := *first; seed < *first+n; seed++ {
-			t.Run(fmt.Sprintf("%s/%d", profile, seed), func(t *testing.T) {
-				start := time.Now()
-				r := runSeed(t, profile, seed)
-				t.Logf("%v simulated in %v, %d events", r.Simulated, time.Since(start).Round(time.Millisecond), r.Events)
-			})
-		}
-	}
-	if *profile != "" {
-		run(*profile, n)
-		return
-	}
-	run("swarm", n-n/4)
-	run("base", n/4)
-	run("exploring", n/6)
-	run("containers", n/12)
-}
-
 // Hundreds of hosts and a thousand VMs, for a few seconds of faults: the smallest
 // of the worlds that -profile=large makes.
 func TestLargeClusterConverges(t *testing.T) {
-	if *oneSeed != 0 || testing.Short() {
-		t.Skip("a child, or in a hurry")
+	if testing.Short() {
+		t.Skip("long")
 	}
 	c := Large(1)
 	c.Servers, c.Hosts, c.Spares = 3, 200, 2
@@ -136,9 +32,6 @@ func TestLargeClusterConverges(t *testing.T) {
 
 // A run that is stopped early is the beginning of the whole run.
 func TestUntilGivesPrefixOfRun(t *testing.T) {
-	if *oneSeed != 0 {
-		t.Skip("a child")
-	}
 	var b strings.Builder
 	cfg := Swarm(3)
 	cfg.Log = &b
@@ -179,9 +72,6 @@ func TestReportSufficesToRepeatFailure(t *testing.T) {
 
 // The second run stops at the first difference, and reports it.
 func TestTwiceFindsDivergence(t *testing.T) {
-	if *oneSeed != 0 {
-		t.Skip("a child")
-	}
 	cfg := Calm(5)
 	cfg.Until = 5 * time.Second
 	if r := Twice(cfg); r.Failure != nil {
@@ -209,31 +99,6 @@ func TestTwiceFindsDivergence(t *testing.T) {
 	}
 	if back, err := ReadMarks(&b); err != nil || !slices.Equal(back, marks) {
 		t.Errorf("marks do not come back: %v", err)
-	}
-}
-
-// TestSameSeedSameHash runs a seed in processes that differ in everything that
-// must not matter.
-func TestSameSeedSameHash(t *testing.T) {
-	if *oneSeed != 0 {
-		t.Skip("a child")
-	}
-	var hashes []string
-	for _, env := range []string{"GOMAXPROCS=1 GOGC=20", "GOMAXPROCS=4 GOGC=400"} {
-		cmd := exec.Command(os.Args[0], "-test.run=^TestSeeds$", "-test.v", "-seed=3")
-		cmd.Env = append(os.Environ(), strings.Fields(env)...)
-		out, err := cmd.CombinedOutput()
-		if err != nil {
-			t.Fatalf("%s: %v\n%s", env, err, out)
-		}
-		_, rest, ok := strings.Cut(string(out), "trace hash: ")
-		if !ok || len(rest) < 16 {
-			t.Fatalf("%s: no hash in\n%s", env, out)
-		}
-		hashes = append(hashes, rest[:16])
-	}
-	if hashes[0] != hashes[1] {
-		t.Fatalf("one seed, two worlds: %v", hashes)
 	}
 }
 

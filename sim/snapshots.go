@@ -8,6 +8,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/mutant"
 	"github.com/blixard/blixard/vmm"
+	"github.com/blixard/blixard/vmm/shim"
 )
 
 // savedVM is a snapshot on a machine's disk. Memory and disks are each modelled as one number, which
@@ -56,13 +57,13 @@ func (g *guest) flushDisks() {
 	}
 	g.dir.writeDisks(g.currentData())
 	if g.dir.handedOver == 0 {
-		g.m.w.judges.disks.recordWrites(g.m, g.dir)
+		Emit(g.m.w, DisksWritten{g.m, g.dir})
 	}
 	for _, v := range g.writableVolumes() {
 		v.data = g.currentData()
 		v.syncData()
 		if g.dir.handedOver == 0 {
-			g.m.w.judges.volumes.wrote[v.uid] = v.data
+			Emit(g.m.w, VolumeWritten{v.uid, v.data})
 		}
 	}
 }
@@ -133,7 +134,7 @@ func (d *Daemon) finishSnapshot(s *saving, err string) {
 		s.saved.memory, s.saved.disk, s.saved.complete = s.memory, g.currentData(), true
 		w.traceText(m, fmt.Sprintf("snapshot %s of VM %s is taken", s.saved.uid, g.instance))
 		w.countEvent("SnapshotTaken")
-		w.judges.snapshots.onTaken(w, m, s.saved)
+		Emit(w, SnapshotTaken{m, s.saved})
 	}
 	if !gone && !s.wasPaused {
 		g.resume()
@@ -190,7 +191,7 @@ func (d *Daemon) pruneSnapshots(a vmm.Action) {
 			}
 			continue
 		}
-		w.judges.snapshots.onRemoval(w, m, s)
+		Emit(w, SnapshotDeleting{m, s})
 		delete(m.snapshots, s.uid)
 		w.traceText(m, "snapshot "+s.uid+" is removed")
 		w.countEvent("SnapshotRemoved")
@@ -225,7 +226,7 @@ func (d *Daemon) restoreDisks(dir *vmDir, a vmm.Action) (err string) {
 	if dir.restoring != 0 { // undo an earlier restore whose guest never ran
 		dir.restoring = 0
 		dir.writeDisks(dir.before)
-		w.judges.disks.recordWrites(m, dir)
+		Emit(w, DisksWritten{m, dir})
 	}
 	dir.fromSnapshot, dir.loader = nil, d.life
 	from := a.Restore
@@ -242,7 +243,7 @@ func (d *Daemon) restoreDisks(dir *vmDir, a vmm.Action) (err string) {
 	dir.before, dir.restoring = dir.data, from.Index
 	if !mutant.On("RestoreKeepsDisks") {
 		dir.writeDisks(s.disk)
-		w.judges.disks.recordWrites(m, dir)
+		Emit(w, DisksWritten{m, dir})
 	}
 	if from.Memory {
 		dir.fromSnapshot, dir.keepPaused = s, a.Assignment.GetPaused()
@@ -254,7 +255,7 @@ func (d *Daemon) restoreDisks(dir *vmDir, a vmm.Action) (err string) {
 
 // commitRestore makes a restore final, because its guest runs from now on.
 func (d *vmDir) commitRestore(w *World, m *Machine) {
-	w.judges.snapshots.onResume(w, m, d)
+	Emit(w, SnapshotRestored{m, d})
 	d.restored, d.restoring = d.restoring, 0
 }
 
@@ -278,7 +279,7 @@ func (g *guest) finishLoad() {
 		return
 	case d == nil || d.life != g.dir.loader:
 		if m.rand.IntN(2) == 0 {
-			g.terminateWith(exitStatus(1)) // the daemon that sent the memory has crashed
+			g.terminateWith(shim.Status{Code: 1}) // the daemon that sent the memory has crashed
 			return
 		}
 		g.ready = true

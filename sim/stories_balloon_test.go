@@ -16,10 +16,10 @@ func vmWithMemory(mib uint64) *logv1.VMSpec {
 // awaitMemory waits until a guest and its status have the given current and boot memory.
 func (s *story) awaitMemory(name string, mib, boot uint64) {
 	s.t.Helper()
-	uid, host := s.awaitRunning(name)
-	s.waitUntil(name+" has its memory", time.Minute, func() bool {
+	uid, host := s.AwaitRunning(name)
+	s.Until(name+" has its memory", time.Minute, func() bool {
 		d, ok := host.dirs.Get(uid)
-		st := s.leaderView().VM(name).GetStatus()
+		st := s.View().VM(name).GetStatus()
 		return ok && d.guest != nil && d.guest.memoryMiB == mib && d.guest.bootMiB == boot && st.MemoryMib == mib && st.BootedMemoryMib == boot
 	})
 }
@@ -29,33 +29,33 @@ func (s *story) awaitMemory(name string, mib, boot uint64) {
 func TestBalloonResizesRunningGuest(t *testing.T) {
 	s := newStory(t, Config{})
 	s.UploadImage()
-	s.mustDo(Create, "a", vmWithMemory(1024))
+	s.Order(Create, "a", vmWithMemory(1024))
 	s.awaitMemory("a", 1024, 1024)
-	uid, host := s.awaitRunning("a")
+	uid, host := s.AwaitRunning("a")
 	d, _ := host.dirs.Get(uid)
 	before := d.guest
 	accounts := func(mib uint64) {
 		t.Helper()
-		if got := s.leaderView().VM("a").Placement.MemoryMib; got != mib {
+		if got := s.View().VM("a").Placement.MemoryMib; got != mib {
 			t.Errorf("accounted are %d MiB, want %d", got, mib)
 		}
 	}
-	s.mustDo(Update, "a", vmWithMemory(256))
+	s.Order(Update, "a", vmWithMemory(256))
 	s.awaitMemory("a", 256, 1024)
 	accounts(1024)
 	s.Strike(Crash{N(host.Index), time.Second})
-	s.mustDo(Update, "a", vmWithMemory(512))
+	s.Order(Update, "a", vmWithMemory(512))
 	s.awaitMemory("a", 512, 1024)
-	s.mustDo(Update, "a", vmWithMemory(2048))
+	s.Order(Update, "a", vmWithMemory(2048))
 	s.awaitMemory("a", 1024, 1024)
 	accounts(2048)
 	if d.guest != before {
 		t.Error("it was started anew")
 	}
-	s.mustDo(Update, "a", vmWithMemory(128))
+	s.Order(Update, "a", vmWithMemory(128))
 	s.awaitMemory("a", 128, 1024)
 	accounts(2048)
-	s.mustDo(Restart, "a", nil)
+	s.Order(Restart, "a", nil)
 	s.awaitMemory("a", 128, 128)
 	accounts(128)
 	s.Heal()
@@ -64,17 +64,17 @@ func TestBalloonResizesRunningGuest(t *testing.T) {
 
 // The status reports a guest that ignores its balloon, until the spec matches again.
 func TestStatusReportsIgnoredBalloon(t *testing.T) {
-	s := newStory(t, Config{Mix: &Mix{Latency: time.Millisecond, Greedy: 1}})
+	s := newStory(t, Config{Mix: &Mix{Rates: Rates{Latency: time.Millisecond, Greedy: 1}}})
 	s.UploadImage()
-	s.mustDo(Create, "a", vmWithMemory(1024))
-	s.awaitRunning("a")
-	s.mustDo(Update, "a", vmWithMemory(256))
-	s.waitUntil("it says so", time.Minute, func() bool {
-		return s.leaderView().VM("a").GetStatus().GetMemoryMessage() != ""
+	s.Order(Create, "a", vmWithMemory(1024))
+	s.AwaitRunning("a")
+	s.Order(Update, "a", vmWithMemory(256))
+	s.Until("it says so", time.Minute, func() bool {
+		return s.View().VM("a").GetStatus().GetMemoryMessage() != ""
 	})
-	s.mustDo(Update, "a", vmWithMemory(1024))
-	s.waitUntil("nothing is left to say", time.Minute, func() bool {
-		return s.leaderView().VM("a").GetStatus().GetMemoryMessage() == ""
+	s.Order(Update, "a", vmWithMemory(1024))
+	s.Until("nothing is left to say", time.Minute, func() bool {
+		return s.View().VM("a").GetStatus().GetMemoryMessage() == ""
 	})
 	s.Heal()
 	s.Rest()

@@ -17,24 +17,24 @@ func loseUnleasedHost(t *testing.T, cut func(host *Machine) Fault) (s *story, ho
 		late = w.machines[3]
 		w.machines = w.machines[:3]
 	})
-	s.mustDo(Create, "web", replaceVM())
-	s.mustDo(Create, "db", waitVM())
-	s.mustDo(Create, "old", replaceVM())
+	s.Order(Create, "web", ReplaceVM())
+	s.Order(Create, "db", WaitVM())
+	s.Order(Create, "old", ReplaceVM())
 	for _, name := range []string{"web", "db", "old"} {
-		_, host = s.awaitRunning(name)
-		if l := s.leaderView().VM(name).Placement.Lease; l != logv1.LeaseClass_LEASE_CLASS_NONE {
+		_, host = s.AwaitRunning(name)
+		if l := s.View().VM(name).Placement.Lease; l != logv1.LeaseClass_LEASE_CLASS_NONE {
 			t.Fatalf("%s is bound: %v", name, l)
 		}
 	}
 	s.Strike(cut(host))
 	s.machines = append(s.machines, late)
 	late.powerOn()
-	op := s.mustDo(AddMember, late.Name, nil)
+	op := s.Order(AddMember, late.Name, nil)
 	if err := late.joinCluster(op.Node, s.serverList()); err != nil {
 		t.Fatal(err)
 	}
-	s.waitUntil("the second host's epoch", time.Minute, func() bool {
-		v := s.leaderView()
+	s.Until("the second host's epoch", time.Minute, func() bool {
+		v := s.View()
 		return v != nil && v.Node(late.id).GetHost().GetEpochState() == logv1.EpochState_EPOCH_STATE_ACTIVE
 	})
 	return s, host
@@ -54,8 +54,8 @@ func (s *story) mustBeRefused(verb Verb, name string) string {
 // awaitSuspect waits until the leader marks a host as suspect.
 func (s *story) awaitSuspect(host *Machine) {
 	s.t.Helper()
-	s.waitUntil("its silence is noticed", time.Minute, func() bool {
-		v := s.leaderView()
+	s.Until("its silence is noticed", time.Minute, func() bool {
+		v := s.View()
 		return v != nil && v.Node(host.id).GetHost().GetSuspect()
 	})
 }
@@ -67,31 +67,31 @@ func TestUnleasedVMsOfLostHostNeedConfirmation(t *testing.T) {
 	t.Log(s.mustBeRefused(RemoveMember, host.Name))
 	t.Log(s.mustBeRefused(LoseMember, host.Name))
 	t.Log(s.mustBeRefused(ConfirmOff, host.Name))
-	s.mustDo(Delete, "old", nil)
+	s.Order(Delete, "old", nil)
 	s.awaitSuspect(host)
-	s.mustDo(LoseMember, host.Name, nil)
-	if s.leaderView().NodeByName(host.Name) != nil {
+	s.Order(LoseMember, host.Name, nil)
+	if s.View().NodeByName(host.Name) != nil {
 		t.Error("its name is not free")
 	}
-	s.waitUntil("it does not vote", 5*time.Second, func() bool { return !slices.Contains(s.leaderView().Meta().Voters, host.id) })
+	s.Until("it does not vote", 5*time.Second, func() bool { return !slices.Contains(s.View().Meta().Voters, host.id) })
 	s.RunFor(5 * time.Minute)
-	if v := s.leaderView(); v.VM("old") == nil || v.VM("web").GetPlacement().GetNodeId() != host.id {
+	if v := s.View(); v.VM("old") == nil || v.VM("web").GetPlacement().GetNodeId() != host.id {
 		t.Fatal("a window released what nothing binds")
 	}
-	s.mustDo(ConfirmOff, s.leaderView().Node(host.id).Name, nil)
-	s.waitUntil("all of it is released", 5*time.Second, func() bool { return s.leaderView().Node(host.id) == nil })
-	if _, at := s.awaitRunning("web"); at.Name != "n4" {
+	s.Order(ConfirmOff, s.View().Node(host.id).Name, nil)
+	s.Until("all of it is released", 5*time.Second, func() bool { return s.View().Node(host.id) == nil })
+	if _, at := s.AwaitRunning("web"); at.Name != "n4" {
 		t.Errorf("it runs on %s", at.Name)
 	}
-	v := s.leaderView()
+	v := s.View()
 	if v.VM("old") != nil || v.VM("db").GetRun() || v.VM("db").GetStatus().GetPhase() != logv1.Phase_PHASE_STOPPED {
 		t.Errorf("old %v, db %v", v.VM("old"), v.VM("db"))
 	}
-	s.mustDo(Get, "db", nil) // the response names the missing disk, which Start then gives up
-	s.mustDo(Start, "db", nil)
-	s.awaitRunning("db")
+	s.Order(Get, "db", nil) // the response names the missing disk, which Start then gives up
+	s.Order(Start, "db", nil)
+	s.AwaitRunning("db")
 	s.Heal()
-	s.waitUntil("the returned machine is told", time.Minute, func() bool { return host.daemon != nil && host.daemon.node.Status().Removed })
+	s.Until("the returned machine is told", time.Minute, func() bool { return host.daemon != nil && host.daemon.node.Status().Removed })
 	s.Rest()
 }
 
@@ -103,13 +103,13 @@ func TestReusedHostNameKeepsLeases(t *testing.T) {
 		spare = w.machines[3]
 		w.machines = w.machines[:3]
 	})
-	s.mustDo(Create, "web", replaceVM())
-	vm, host := s.awaitRunning("web")
+	s.Order(Create, "web", ReplaceVM())
+	vm, host := s.AwaitRunning("web")
 	s.Strike(Isolate{N(host.Index), time.Hour})
 	s.awaitSuspect(host)
-	s.mustDo(LoseMember, host.Name, nil)
-	if n, _ := s.Live(vm); n != 1 || s.leaderView().VM("web").GetPlacement().GetNodeId() != host.id {
-		t.Fatalf("%d live, placed on %d", n, s.leaderView().VM("web").GetPlacement().GetNodeId())
+	s.Order(LoseMember, host.Name, nil)
+	if n, _ := s.Live(vm); n != 1 || s.View().VM("web").GetPlacement().GetNodeId() != host.id {
+		t.Fatalf("%d live, placed on %d", n, s.View().VM("web").GetPlacement().GetNodeId())
 	}
 	s.machines = append(s.machines, spare)
 	spare.powerOn()
@@ -121,13 +121,13 @@ func TestReusedHostNameKeepsLeases(t *testing.T) {
 	if err := spare.joinCluster(op.Node, s.serverList()); err != nil {
 		t.Fatal(err)
 	}
-	s.waitUntil("three servers vote", 10*time.Second, func() bool { return len(s.leaderView().Meta().Voters) == 3-s.missingVoters(spare) })
-	s.waitUntil("the lease has ended", 15*time.Second, func() bool { return len(host.guests) == 0 })
-	if _, at := s.awaitRunning("web"); at == host {
+	s.Until("three servers vote", 10*time.Second, func() bool { return len(s.View().Meta().Voters) == 3-s.missingVoters(spare) })
+	s.Until("the lease has ended", 15*time.Second, func() bool { return len(host.guests) == 0 })
+	if _, at := s.AwaitRunning("web"); at == host {
 		t.Error("it runs where it was")
 	}
 	s.Heal()
-	s.waitUntil("the returned machine is told", time.Minute, func() bool { return host.daemon.node.Status().Removed })
+	s.Until("the returned machine is told", time.Minute, func() bool { return host.daemon.node.Status().Removed })
 	s.Rest()
 }
 
@@ -149,11 +149,11 @@ func TestRemovedHostStopsItsVMs(t *testing.T) {
 func testRemovedHost(t *testing.T, restart bool) {
 	s, host := loseUnleasedHost(t, func(m *Machine) Fault { return Isolate{N(m.Index), 24 * time.Hour} })
 	for _, name := range []string{"web", "db", "old"} {
-		s.mustDo(Delete, name, nil) // otherwise the wrong confirmation would cause two copies
+		s.Order(Delete, name, nil) // otherwise the wrong confirmation would cause two copies
 	}
 	s.awaitSuspect(host)
 	s.Do(&Operation{Verb: LoseMember, Name: host.Name, off: true})
-	s.waitUntil("it is given up", 20*time.Second, func() bool { return s.leaderView() != nil && s.leaderView().Node(host.id) == nil })
+	s.Until("it is given up", 20*time.Second, func() bool { return s.View() != nil && s.View().Node(host.id) == nil })
 	if restart {
 		s.Strike(Crash{N(host.Index), time.Second})
 		s.RunFor(10 * time.Second)
@@ -173,7 +173,7 @@ func testRemovedHost(t *testing.T, restart bool) {
 		t.Fatalf("%d are alive while the host hears nothing", alive)
 	}
 	s.Heal()
-	s.waitUntil("their end", time.Minute, func() bool { count(); return alive == 0 })
+	s.Until("their end", time.Minute, func() bool { count(); return alive == 0 })
 	s.RunFor(time.Minute)
 	if count(); alive != 0 || files != 3 {
 		t.Errorf("%d are alive, %d have files", alive, files)

@@ -10,8 +10,8 @@ import (
 // awaitMigration waits until a VM's migration has a state.
 func (s *story) awaitMigration(name string, state logv1.MigrationState) {
 	s.t.Helper()
-	s.waitUntil(state.String(), 3*time.Minute, func() bool {
-		v := s.leaderView()
+	s.Until(state.String(), 3*time.Minute, func() bool {
+		v := s.View()
 		return v != nil && v.VM(name).GetMigration().GetState() == state
 	})
 }
@@ -25,11 +25,11 @@ const (
 // migrationStory returns a story in which the live migration of VM a has just begun.
 func migrationStory(t *testing.T) (s *story, memory uint64, from *Machine) {
 	s = newStory(t, Config{})
-	s.mustDo(Announce, fileName(0), nil)
-	s.mustDo(Create, "a", ImageVM())
-	_, from = s.awaitRunning("a")
+	s.Order(Announce, fileName(0), nil)
+	s.Order(Create, "a", ImageVM())
+	_, from = s.AwaitRunning("a")
 	memory = s.Memory("a")
-	s.mustDo(MoveVM, "a", nil)
+	s.Order(MoveVM, "a", nil)
 	return s, memory, from
 }
 
@@ -37,7 +37,7 @@ func migrationStory(t *testing.T) (s *story, memory uint64, from *Machine) {
 func TestLiveMigrationKeepsMemory(t *testing.T) {
 	s, memory, from := migrationStory(t)
 	s.awaitMigration("a", doneState)
-	_, to := s.awaitRunning("a")
+	_, to := s.AwaitRunning("a")
 	if s.Memory("a") != memory || to == from {
 		t.Errorf("it runs on %s with memory %d; before on %s with %d", to.Name, s.Memory("a"), from.Name, memory)
 	}
@@ -53,10 +53,10 @@ func TestFailedMigrationKeepsGuestRunning(t *testing.T) {
 	for name, strike := range map[string]func(*story, *Machine){
 		"the stream breaks":  func(s *story, from *Machine) { s.Strike(Mishap{Name: "StreamBreaks", At: from.asPlace()}) },
 		"at its end":         func(s *story, from *Machine) { s.Strike(Mishap{Name: "LastPieceLost", At: from.asPlace()}) },
-		"its user cancels":   func(s *story, from *Machine) { s.mustDo(StayVM, "a", nil) },
-		"its target is lost": func(s *story, from *Machine) { s.byID(s.leaderView().VM("a").Migration.Other.NodeId).powerOff() },
+		"its user cancels":   func(s *story, from *Machine) { s.Order(StayVM, "a", nil) },
+		"its target is lost": func(s *story, from *Machine) { s.byID(s.View().VM("a").Migration.Other.NodeId).powerOff() },
 		"the target is cut off": func(s *story, from *Machine) {
-			s.Strike(Isolate{N(s.byID(s.leaderView().VM("a").Migration.Other.NodeId).Index), time.Minute})
+			s.Strike(Isolate{N(s.byID(s.View().VM("a").Migration.Other.NodeId).Index), time.Minute})
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -64,7 +64,7 @@ func TestFailedMigrationKeepsGuestRunning(t *testing.T) {
 			s.awaitMigration("a", sendingState)
 			strike(s, from)
 			s.awaitMigration("a", failedState)
-			if _, host := s.awaitRunning("a"); s.Memory("a") != memory || host != from {
+			if _, host := s.AwaitRunning("a"); s.Memory("a") != memory || host != from {
 				t.Errorf("it runs on %s with memory %d; before on %s with %d", host.Name, s.Memory("a"), from.Name, memory)
 			}
 			s.Heal()
@@ -79,15 +79,15 @@ func TestGuestSurvivesDaemonCrashInMigration(t *testing.T) {
 	s, memory, from := migrationStory(t)
 	s.awaitMigration("a", sendingState)
 	s.Strike(Crash{N(from.Index), time.Second})
-	s.waitUntil("it has ended", 3*time.Minute, func() bool {
-		v := s.leaderView()
+	s.Until("it has ended", 3*time.Minute, func() bool {
+		v := s.View()
 		if v == nil {
 			return false
 		}
 		st := v.VM("a").GetMigration().GetState()
 		return st == doneState || st == failedState
 	})
-	if s.awaitRunning("a"); s.Memory("a") != memory {
+	if s.AwaitRunning("a"); s.Memory("a") != memory {
 		t.Errorf("it runs with memory %d; before with %d", s.Memory("a"), memory)
 	}
 	s.Heal()
@@ -97,11 +97,11 @@ func TestGuestSurvivesDaemonCrashInMigration(t *testing.T) {
 func TestStalledMigrationTimesOut(t *testing.T) {
 	s, memory, from := migrationStory(t)
 	s.Strike(Mishap{Name: "StreamSlow", At: from.asPlace(), For: time.Hour})
-	s.waitUntil("it has ended", 3*time.Minute, func() bool {
-		v := s.leaderView()
+	s.Until("it has ended", 3*time.Minute, func() bool {
+		v := s.View()
 		return v != nil && v.VM("a").GetMigration().GetState() == failedState
 	})
-	if _, host := s.awaitRunning("a"); s.Memory("a") != memory || host != from {
+	if _, host := s.AwaitRunning("a"); s.Memory("a") != memory || host != from {
 		t.Errorf("it runs on %s with memory %d", host.Name, s.Memory("a"))
 	}
 }
@@ -111,7 +111,7 @@ func TestLostMigrationSourceRestartsVM(t *testing.T) {
 	s, memory, from := migrationStory(t)
 	s.awaitMigration("a", sendingState)
 	from.powerOff()
-	s.waitUntil("a runs elsewhere", 3*time.Minute, func() bool {
+	s.Until("a runs elsewhere", 3*time.Minute, func() bool {
 		_, host := s.Running("a")
 		return host != nil && host != from
 	})
@@ -124,12 +124,12 @@ func TestLostMigrationSourceRestartsVM(t *testing.T) {
 
 func TestDrainMigratesLive(t *testing.T) {
 	s := newStory(t, Config{})
-	s.mustDo(Announce, fileName(0), nil)
-	s.mustDo(Create, "a", ImageVM())
-	_, from := s.awaitRunning("a")
+	s.Order(Announce, fileName(0), nil)
+	s.Order(Create, "a", ImageVM())
+	_, from := s.AwaitRunning("a")
 	memory := s.Memory("a")
 	s.Do(&Operation{Verb: Drain, Name: from.nodeName, drain: &logv1.DrainOp{Name: from.nodeName}})
-	s.waitUntil("a runs elsewhere", 2*time.Minute, func() bool {
+	s.Until("a runs elsewhere", 2*time.Minute, func() bool {
 		_, host := s.Running("a")
 		return host != nil && host != from
 	})
@@ -140,12 +140,12 @@ func TestDrainMigratesLive(t *testing.T) {
 
 func TestOfflineMigrationStartsVMElsewhere(t *testing.T) {
 	s := newStory(t, Config{})
-	s.mustDo(Announce, fileName(0), nil)
-	s.mustDo(Create, "a", ImageVM())
-	_, from := s.awaitRunning("a")
-	s.mustDo(LeaveVM, "a", nil)
+	s.Order(Announce, fileName(0), nil)
+	s.Order(Create, "a", ImageVM())
+	_, from := s.AwaitRunning("a")
+	s.Order(LeaveVM, "a", nil)
 	s.awaitMigration("a", doneState)
-	if _, to := s.awaitRunning("a"); to == from {
+	if _, to := s.AwaitRunning("a"); to == from {
 		t.Errorf("it runs on %s again", to.Name)
 	}
 	s.Heal()
@@ -175,21 +175,21 @@ func TestInterruptedDrainLeavesOneCopy(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := newStory(t, Config{})
-			s.mustDo(Announce, fileName(0), nil)
-			s.mustDo(Create, "a", ImageVM())
-			_, from := s.awaitRunning("a")
+			s.Order(Announce, fileName(0), nil)
+			s.Order(Create, "a", ImageVM())
+			_, from := s.AwaitRunning("a")
 			memory := s.Memory("a")
 			s.Do(&Operation{Verb: Drain, Name: from.nodeName, drain: &logv1.DrainOp{Name: from.nodeName}})
 			s.awaitMigration("a", sendingState)
-			to := s.byID(s.leaderView().VM("a").Migration.Other.NodeId)
+			to := s.byID(s.View().VM("a").Migration.Other.NodeId)
 			c.disturb(s, from, to)
-			s.waitUntil("its move has ended", 3*time.Minute, func() bool {
-				v := s.leaderView()
+			s.Until("its move has ended", 3*time.Minute, func() bool {
+				v := s.View()
 				return v != nil && v.VM("a").GetMigration().GetOther() == nil && v.VM("a").Placement != nil
 			})
 			s.Heal()
 			s.Rest()
-			_, host := s.awaitRunning("a")
+			_, host := s.AwaitRunning("a")
 			if c.empties && host == from {
 				t.Errorf("it is still on %s, which is drained", from.Name)
 			}

@@ -15,13 +15,13 @@ import (
 func rebootStory(t *testing.T, index int) (s *story, host *Machine) {
 	s = newStory(t, Config{Servers: 3, Hosts: 1})
 	host = s.machines[index-1]
-	vm := waitVM()
+	vm := WaitVM()
 	vm.Require = map[string]string{"name": host.Name}
-	s.mustDo(Create, "db", vm)
-	s.awaitRunning("db")
+	s.Order(Create, "db", vm)
+	s.AwaitRunning("db")
 	s.Strike(PowerLoss{host.N(), 10 * time.Second})
-	s.waitUntil("its fence", 2*time.Minute, func() bool {
-		return s.leaderView() != nil && s.leaderView().Node(host.id).GetHost().GetEpochState() != logv1.EpochState_EPOCH_STATE_ACTIVE
+	s.Until("its fence", 2*time.Minute, func() bool {
+		return s.View() != nil && s.View().Node(host.id).GetHost().GetEpochState() != logv1.EpochState_EPOCH_STATE_ACTIVE
 	})
 	s.RunFor(10 * time.Second)
 	return s, host
@@ -32,7 +32,7 @@ func TestRecognisedHostRunsItsVMsAfterAReboot(t *testing.T) {
 	for _, index := range []int{1, 2} {
 		t.Run(fmt.Sprint(index), func(t *testing.T) {
 			s, host := rebootStory(t, index)
-			if h := s.leaderView().Node(host.id).Host; h.Epoch != 2 {
+			if h := s.View().Node(host.id).Host; h.Epoch != 2 {
 				t.Errorf("epoch %d, refused %q", h.Epoch, h.RefusedBoot)
 			}
 		})
@@ -43,7 +43,7 @@ func TestRecognisedHostRunsItsVMsAfterAReboot(t *testing.T) {
 // again.
 func TestUnrecognisedHostNeedsConfirmation(t *testing.T) {
 	s, host := rebootStory(t, 3)
-	v := s.leaderView()
+	v := s.View()
 	n := v.Node(host.id)
 	if n.Host.Epoch != 1 || n.Host.RefusedBoot != host.bootID {
 		t.Fatalf("epoch %d, refused boot %q", n.Host.Epoch, n.Host.RefusedBoot)
@@ -58,7 +58,7 @@ func TestUnrecognisedHostNeedsConfirmation(t *testing.T) {
 	}
 	s.Do(&Operation{Verb: ConfirmOff, Name: host.Name, epoch: 1})
 	s.checkNoFailure()
-	if _, at := s.awaitRunning("db"); at != host {
+	if _, at := s.AwaitRunning("db"); at != host {
 		t.Errorf("it runs on %s", at.Name)
 	}
 	s.Rest()
@@ -70,16 +70,16 @@ func TestRebootedHostGetsNoVMBeforeItsNextEpoch(t *testing.T) {
 	s := newStory(t, Config{Servers: 3, Hosts: 1})
 	host := s.machines[2]
 	s.Strike(PowerLoss{host.N(), 4 * time.Second})
-	s.waitUntil("the new boot asks", 20*time.Second, func() bool { return host.daemon != nil && host.daemon.node.Status().Refusal != "" })
+	s.Until("the new boot asks", 20*time.Second, func() bool { return host.daemon != nil && host.daemon.node.Status().Refusal != "" })
 	s.RunFor(time.Second)
-	vm := waitVM()
+	vm := WaitVM()
 	vm.Require = map[string]string{"name": host.Name}
-	s.mustDo(Create, "db", vm)
-	if p := s.leaderView().VM("db").Placement; p != nil {
+	s.Order(Create, "db", vm)
+	if p := s.View().VM("db").Placement; p != nil {
 		t.Fatalf("it is placed in epoch %d", p.Epoch)
 	}
 	begin := s.now
-	s.awaitRunning("db")
+	s.AwaitRunning("db")
 	if took := time.Duration(s.now - begin); took > 40*time.Second {
 		t.Errorf("it runs after %v", took)
 	}
@@ -91,10 +91,10 @@ func TestShimWithoutGuestCountsAsLiveVM(t *testing.T) {
 	s := newStory(t, Config{Servers: 3, Hosts: 1})
 	host := s.machines[1]
 	s.InjectMishapFor(host, "ShimSlow", 20*time.Second)
-	vm := waitVM()
+	vm := WaitVM()
 	vm.Require = map[string]string{"name": host.Name}
-	s.mustDo(Create, "db", vm)
-	s.waitUntil("its shim is started", 10*time.Second, func() bool {
+	s.Order(Create, "db", vm)
+	s.Until("its shim is started", 10*time.Second, func() bool {
 		started := false
 		host.dirs.Scan(func(_ string, d *vmDir) bool {
 			started = d.shim != nil
@@ -102,7 +102,7 @@ func TestShimWithoutGuestCountsAsLiveVM(t *testing.T) {
 		})
 		return started
 	})
-	if n, _ := s.Live(s.leaderView().VM("db").Uid); n != 0 {
+	if n, _ := s.Live(s.View().VM("db").Uid); n != 0 {
 		t.Fatal("the shim is not slow")
 	}
 	for _, m := range s.machines {

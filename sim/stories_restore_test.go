@@ -15,46 +15,46 @@ func TestRestoreWaitsForOwnLeaseOfVM(t *testing.T) {
 			s := newStory(t, Config{Servers: 1, Hosts: 2, Settings: &logv1.Settings{LongLeaseMs: 60_000}})
 			home, first, last := s.machines[0], s.machines[1], s.machines[2]
 			for _, m := range s.machines {
-				s.mustDo(Cordon, m.Name, nil)
+				s.Order(Cordon, m.Name, nil)
 			}
-			spec := replaceVM()
+			spec := ReplaceVM()
 			spec.LeaseMs = 600_000
 			raisedLater := name == "lease raised since the backup" || name == "limit lowered after the restore"
 			if raisedLater {
-				s.mustDo(Create, "web", replaceVM())
+				s.Order(Create, "web", ReplaceVM())
 			} else {
-				s.mustDo(Create, "web", spec)
+				s.Order(Create, "web", spec)
 			}
 			switch name {
 			case "lease raised since the backup", "limit lowered after the restore":
 				s.takeBackup()
-				s.mustDo(Update, "web", spec)
-				s.mustDo(Uncordon, last.Name, nil)
+				s.Order(Update, "web", spec)
+				s.Order(Uncordon, last.Name, nil)
 			case "unplaced in the backup":
 				s.takeBackup()
-				s.mustDo(Uncordon, last.Name, nil)
+				s.Order(Uncordon, last.Name, nil)
 			case "failed over since the backup":
-				s.mustDo(Uncordon, first.Name, nil)
-				s.awaitRunning("web")
+				s.Order(Uncordon, first.Name, nil)
+				s.AwaitRunning("web")
 				s.takeBackup()
-				s.mustDo(Uncordon, last.Name, nil)
+				s.Order(Uncordon, last.Name, nil)
 				s.Strike(PowerLoss{first.N(), 24 * time.Hour})
 				s.Pass(15 * time.Minute)
 			default:
-				s.mustDo(Uncordon, last.Name, nil)
-				s.awaitRunning("web")
+				s.Order(Uncordon, last.Name, nil)
+				s.AwaitRunning("web")
 				s.takeBackup()
 			}
-			uid, host := s.awaitRunning("web")
+			uid, host := s.AwaitRunning("web")
 			if host != last {
 				t.Fatalf("the VM runs on %s", host.Name)
 			}
 			home.stopDaemon(true)
 			s.nextGeneration()
 			s.restoreCluster(home, false)
-			began := s.Now()
+			began := s.Elapsed()
 			s.Pass(5 * time.Second)
-			s.mustDo(Uncordon, home.Name, nil)
+			s.Order(Uncordon, home.Name, nil)
 			if name == "limit lowered after the restore" {
 				if op := s.Do(&Operation{Verb: SetSettings, Settings: &logv1.Settings{MaxVmLeaseMs: 10_000}}); op.Error != nil {
 					t.Fatal(op.Error)
@@ -66,9 +66,9 @@ func TestRestoreWaitsForOwnLeaseOfVM(t *testing.T) {
 				}
 			}
 			// The checker placed objects first. The run continues, to show the second copy.
-			for s.Now()-began < 12*time.Minute && (s.failure == nil || s.failure.Promise == "a live VM is where it is placed") {
+			for s.Elapsed()-began < 12*time.Minute && (s.failure == nil || s.failure.Promise == "a live VM is where it is placed") {
 				if s.failure != nil {
-					t.Errorf("%v after the restore: %s", (s.Now() - began).Round(time.Second), s.failure.Text)
+					t.Errorf("%v after the restore: %s", (s.Elapsed() - began).Round(time.Second), s.failure.Text)
 					s.failure = nil
 				}
 				s.RunFor(time.Second)
@@ -76,7 +76,7 @@ func TestRestoreWaitsForOwnLeaseOfVM(t *testing.T) {
 			if f := s.failure; f != nil {
 				s.failure = nil
 				n, where := s.Live(uid)
-				t.Fatalf("%v after the restore: %d copies, on %v: %s: %s", (s.Now() - began).Round(time.Second), n, where, f.Promise, f.Text)
+				t.Fatalf("%v after the restore: %d copies, on %v: %s: %s", (s.Elapsed() - began).Round(time.Second), n, where, f.Promise, f.Text)
 			}
 		})
 	}

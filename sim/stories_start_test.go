@@ -15,9 +15,9 @@ func TestVMIsTriedWhereItHasNotFailed(t *testing.T) {
 		s.InjectMishap(m, "ForkFails")
 		s.InjectMishap(m, "ForkFails")
 	}
-	s.mustDo(Create, "web", ReplaceVM())
-	_, at := s.awaitRunning("web")
-	vm := s.leaderView().VM("web")
+	s.Order(Create, "web", ReplaceVM())
+	_, at := s.AwaitRunning("web")
+	vm := s.View().VM("web")
 	if len(vm.StartFailures) != 2 {
 		t.Fatalf("it failed on %v, and runs on %s", vm.StartFailures, at.Name)
 	}
@@ -36,26 +36,26 @@ func TestVMThatHasStartedIsNotRemoved(t *testing.T) {
 	vm := ReplaceVM()
 	for _, m := range s.machines {
 		if m != host {
-			s.mustDo(Cordon, m.Name, nil)
+			s.Order(Cordon, m.Name, nil)
 		}
 	}
 	s.InjectMishap(host, "ForkFails")
 	s.InjectMishap(host, "ForkFails")
 	s.Ask(Create, "web", vm)
-	s.waitUntil("it is placed", 10*time.Second, func() bool { return s.leaderView() != nil && s.leaderView().VM("web").GetPlacement() != nil })
-	s.waitUntil("its host has heard of it", 10*time.Second, func() bool { return host.dirs.Len() == 1 })
+	s.Until("it is placed", 10*time.Second, func() bool { return s.View() != nil && s.View().VM("web").GetPlacement() != nil })
+	s.Until("its host has heard of it", 10*time.Second, func() bool { return host.dirs.Len() == 1 })
 	for _, m := range s.machines {
 		if m != host {
-			s.mustDo(Uncordon, m.Name, nil)
+			s.Order(Uncordon, m.Name, nil)
 			s.Strike(OneWay{m.N(), host.N(), 8 * time.Second})
 		}
 	}
-	s.waitUntil("it is to leave", 10*time.Second, func() bool { return s.leaderView() != nil && s.leaderView().VM("web").Placement.GetLeaving() })
-	s.waitUntil("it runs", 8*time.Second, func() bool { n, _ := s.Live(s.leaderView().VM("web").Uid); return n == 1 })
+	s.Until("it is to leave", 10*time.Second, func() bool { return s.View() != nil && s.View().VM("web").Placement.GetLeaving() })
+	s.Until("it runs", 8*time.Second, func() bool { n, _ := s.Live(s.View().VM("web").Uid); return n == 1 })
 	memory := s.Memory("web")
 	s.RunFor(30 * time.Second)
-	if _, at := s.Running("web"); at != host || s.Memory("web") != memory || s.leaderView().VM("web").Placement.Leaving {
-		t.Errorf("it was taken from its host: %v", s.leaderView().VM("web"))
+	if _, at := s.Running("web"); at != host || s.Memory("web") != memory || s.View().VM("web").Placement.Leaving {
+		t.Errorf("it was taken from its host: %v", s.View().VM("web"))
 	}
 }
 
@@ -64,18 +64,18 @@ func TestFullHostAttractsNoVMs(t *testing.T) {
 	s := newStory(t, Config{Servers: 3})
 	full := s.machines[1]
 	s.Strike(HostFull{full.N(), time.Minute})
-	s.waitUntil("it reports that", 10*time.Second, func() bool {
-		return s.leaderView() != nil && strings.Contains(text.Sentence(s.leaderView().Unready(s.leaderView().Node(full.id))), "nearly full")
+	s.Until("it reports that", 10*time.Second, func() bool {
+		return s.View() != nil && strings.Contains(text.Sentence(s.View().Unready(s.View().Node(full.id))), "nearly full")
 	})
 	for _, name := range []string{"a", "b", "c"} {
-		s.mustDo(Create, name, ReplaceVM())
-		if _, at := s.awaitRunning(name); at == full {
+		s.Order(Create, name, ReplaceVM())
+		if _, at := s.AwaitRunning(name); at == full {
 			t.Errorf("%s runs on the full host", name)
 		}
 	}
 	s.RunFor(time.Minute)
-	s.mustDo(Create, "d", ReplaceVM())
-	if _, at := s.awaitRunning("d"); at != full {
+	s.Order(Create, "d", ReplaceVM())
+	if _, at := s.AwaitRunning("d"); at != full {
 		t.Errorf("d runs on %s, and the emptiest host has free space again", at.Name)
 	}
 }

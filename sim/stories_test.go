@@ -2,10 +2,10 @@ package sim
 
 import (
 	"fmt"
+	"strings"
 	"testing"
 	"time"
 
-	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -20,18 +20,15 @@ func newStory(t *testing.T, cfg Config) *story { return newStoryWith(t, cfg, fun
 
 // newStoryWith is newStory with a function that changes the world before the cluster is founded.
 func newStoryWith(t *testing.T, cfg Config, arrange func(*World)) *story {
-	if *oneSeed != 0 {
-		t.Skip("a child")
-	}
 	cfg.Seed = max(cfg.Seed, 1)
 	w := New(cfg)
 	s := &story{t: t}
-	s.Story = &Story{w, s.checkNoFailure}
+	s.Story = &Story{Simulation: w, abort: s.checkNoFailure}
 	t.Cleanup(func() {
 		w.Close()
 		s.checkNoFailure()
 	})
-	arrange(w)
+	arrange(w.World)
 	s.Begin()
 	return s
 }
@@ -39,29 +36,8 @@ func newStoryWith(t *testing.T, cfg Config, arrange func(*World)) *story {
 func (s *story) checkNoFailure() {
 	s.t.Helper()
 	if s.failure != nil {
-		s.t.Fatalf("%s: %s\n%v", s.failure.Promise, s.failure.Text, s.trace.lastLines(40))
+		s.t.Fatalf("%s: %s\n%s", s.failure.Promise, s.failure.Text, strings.Join(s.failure.Last, "\n"))
 	}
-}
-
-func (s *story) mustDo(verb Verb, name string, spec *logv1.VMSpec) *Operation {
-	s.t.Helper()
-	return s.Order(verb, name, spec)
-}
-
-func replaceVM() *logv1.VMSpec { return ReplaceVM() }
-
-func waitVM() *logv1.VMSpec { return WaitVM() }
-
-func (s *story) leaderView() *cluster.State { return s.View() }
-
-func (s *story) waitUntil(what string, d time.Duration, cond func() bool) {
-	s.t.Helper()
-	s.Until(what, d, cond)
-}
-
-func (s *story) awaitRunning(name string) (uid string, host *Machine) {
-	s.t.Helper()
-	return s.AwaitRunning(name)
 }
 
 // Three nodes, five VMs: every node gets at least one.
@@ -70,8 +46,8 @@ func TestVMsSpreadOverAllNodes(t *testing.T) {
 	on := map[string]int{}
 	for i := range 5 {
 		name := fmt.Sprintf("vm%d", i)
-		s.mustDo(Create, name, replaceVM())
-		_, host := s.awaitRunning(name)
+		s.Order(Create, name, ReplaceVM())
+		_, host := s.AwaitRunning(name)
 		on[host.Name]++
 	}
 	if len(on) != 3 {
@@ -85,13 +61,13 @@ func TestVMsSpreadOverAllNodes(t *testing.T) {
 // passed, because its peers saw it hang up, and a write goes through.
 func TestLeaderCrashKeepsVMsRunning(t *testing.T) {
 	s := newStory(t, Config{})
-	s.mustDo(Create, "a", replaceVM())
-	uid, _ := s.awaitRunning("a")
+	s.Order(Create, "a", ReplaceVM())
+	uid, _ := s.AwaitRunning("a")
 	old, at := s.Leader(), s.now
 	s.Strike(Crash{N(old.Index), 10 * time.Second})
-	s.waitUntil("another leader", 10*time.Second, func() bool { l := s.Leader(); return l != nil && l != old })
+	s.Until("another leader", 10*time.Second, func() bool { l := s.Leader(); return l != nil && l != old })
 	t.Logf("another leader after %v", time.Duration(s.now-at))
-	s.mustDo(Create, "b", replaceVM())
+	s.Order(Create, "b", ReplaceVM())
 	if n, where := s.Live(uid); n != 1 {
 		t.Errorf("the leader's crash disturbed a VM: %v", where)
 	}
@@ -103,17 +79,17 @@ func TestLeaderCrashKeepsVMsRunning(t *testing.T) {
 // judgeCopies checks that the two never overlap.
 func TestIsolatedHostLosesItsVM(t *testing.T) {
 	s := newStory(t, Config{})
-	s.mustDo(Create, "a", replaceVM())
-	uid, host := s.awaitRunning("a")
+	s.Order(Create, "a", ReplaceVM())
+	uid, host := s.AwaitRunning("a")
 	cut := s.now
 	s.Strike(Isolate{N(host.Index), 5 * time.Minute})
-	s.waitUntil("its end", 60*time.Second, func() bool { n, _ := s.Live(uid); return n == 0 })
+	s.Until("its end", 60*time.Second, func() bool { n, _ := s.Live(uid); return n == 0 })
 	died := time.Duration(s.now - cut)
 	longest := time.Duration(float64(s.settings.LeaseMs)/0.9)*time.Millisecond + 200*time.Millisecond
 	if died > longest {
 		t.Errorf("it lived for %v after the cut, longer than %v", died, longest)
 	}
-	s.waitUntil("its return", 2*time.Minute, func() bool { n, _ := s.Live(uid); return n == 1 })
+	s.Until("its return", 2*time.Minute, func() bool { n, _ := s.Live(uid); return n == 1 })
 	moved := time.Duration(s.now - cut)
 	t.Logf("it ended %v after the cut and was back after %v", died, moved)
 	if _, at := s.Live(uid); at[0] == host.Name {
@@ -129,10 +105,10 @@ func TestIsolatedHostLosesItsVM(t *testing.T) {
 // A VM with on_host_loss wait keeps running through two minutes without a quorum.
 func TestWaitVMOutlivesAnOutage(t *testing.T) {
 	s := newStory(t, Config{})
-	s.mustDo(Create, "w", waitVM())
-	s.mustDo(Create, "r", replaceVM())
-	wait, _ := s.awaitRunning("w")
-	replace, _ := s.awaitRunning("r")
+	s.Order(Create, "w", WaitVM())
+	s.Order(Create, "r", ReplaceVM())
+	wait, _ := s.AwaitRunning("w")
+	replace, _ := s.AwaitRunning("r")
 	for _, m := range s.machines {
 		s.Strike(Isolate{N(m.Index), 2 * time.Minute})
 	}
@@ -148,7 +124,7 @@ func TestWaitVMOutlivesAnOutage(t *testing.T) {
 	}
 	s.Heal()
 	s.Rest()
-	if got, _ := s.awaitRunning("w"); got != wait {
+	if got, _ := s.AwaitRunning("w"); got != wait {
 		t.Errorf("the wait VM is another one: %s", got)
 	}
 }
@@ -156,14 +132,14 @@ func TestWaitVMOutlivesAnOutage(t *testing.T) {
 // A shim that is stopped past its deadline does not keep its VM alive.
 func TestStoppedShimEndsAtItsDeadline(t *testing.T) {
 	s := newStory(t, Config{})
-	s.mustDo(Create, "a", replaceVM())
-	uid, host := s.awaitRunning("a")
+	s.Order(Create, "a", ReplaceVM())
+	uid, host := s.AwaitRunning("a")
 	s.Strike(ShimPause{N(host.Index), 0, 5 * time.Minute})
-	s.waitUntil("its end", 60*time.Second, func() bool { n, _ := s.Live(uid); return n == 0 })
+	s.Until("its end", 60*time.Second, func() bool { n, _ := s.Live(uid); return n == 0 })
 	if s.counts["Lapse"] != 1 {
 		t.Errorf("the kernel's timer rang %d times", s.counts["Lapse"])
 	}
-	s.awaitRunning("a")
+	s.AwaitRunning("a")
 	s.Heal()
 	s.Rest()
 }
@@ -172,22 +148,22 @@ func TestStoppedShimEndsAtItsDeadline(t *testing.T) {
 // the new VM has another uid.
 func TestNameIsReusedOnlyAfterLeaseExpires(t *testing.T) {
 	s := newStory(t, Config{})
-	s.mustDo(Create, "a", replaceVM())
-	old, host := s.awaitRunning("a")
+	s.Order(Create, "a", ReplaceVM())
+	old, host := s.AwaitRunning("a")
 	s.Strike(Isolate{N(host.Index), 3 * time.Minute})
-	s.mustDo(Delete, "a", nil)
+	s.Order(Delete, "a", nil)
 	var op *Operation
 	start := s.now
-	s.waitUntil("the name is free", 2*time.Minute, func() bool { return s.leaderView() != nil && s.leaderView().VM("a") == nil })
+	s.Until("the name is free", 2*time.Minute, func() bool { return s.View() != nil && s.View().VM("a") == nil })
 	t.Logf("the name was free after %v", time.Duration(s.now-start))
 	if n, _ := s.Live(old); n != 0 {
 		t.Error("the name is free while its VM lives")
 	}
-	op = s.mustDo(Create, "a", replaceVM())
+	op = s.Order(Create, "a", ReplaceVM())
 	if op.VM.Uid == old {
 		t.Errorf("the new VM has the old uid %s", old)
 	}
-	s.awaitRunning("a")
+	s.AwaitRunning("a")
 	s.Heal()
 	s.Rest()
 }
@@ -195,8 +171,8 @@ func TestNameIsReusedOnlyAfterLeaseExpires(t *testing.T) {
 // A restarted daemon adopts the running VMs without disturbing them.
 func TestRestartedDaemonAdopts(t *testing.T) {
 	s := newStory(t, Config{})
-	s.mustDo(Create, "a", replaceVM())
-	uid, host := s.awaitRunning("a")
+	s.Order(Create, "a", ReplaceVM())
+	uid, host := s.AwaitRunning("a")
 	d, _ := host.dirs.Get(uid)
 	before := d.guest
 	s.Strike(Crash{N(host.Index), 2 * time.Second})
@@ -206,17 +182,17 @@ func TestRestartedDaemonAdopts(t *testing.T) {
 			t.Fatalf("the VM was disturbed at %v", time.Duration(s.now))
 		}
 	}
-	s.awaitRunning("a")
+	s.AwaitRunning("a")
 	s.Heal()
 	s.Rest()
 }
 
 func TestVMRestartsAfterPowerLoss(t *testing.T) {
 	s := newStory(t, Config{})
-	s.mustDo(Create, "a", replaceVM())
-	uid, host := s.awaitRunning("a")
+	s.Order(Create, "a", ReplaceVM())
+	uid, host := s.AwaitRunning("a")
 	s.Strike(PowerLoss{N(host.Index), 10 * time.Second})
-	s.waitUntil("it runs again", 2*time.Minute, func() bool { n, _ := s.Live(uid); return n == 1 })
+	s.Until("it runs again", 2*time.Minute, func() bool { n, _ := s.Live(uid); return n == 1 })
 	s.Heal()
 	s.Rest()
 }
@@ -224,10 +200,10 @@ func TestVMRestartsAfterPowerLoss(t *testing.T) {
 func TestHostFindsNewLeaderWithinShortLease(t *testing.T) {
 	s := newStory(t, Config{Servers: 3, Hosts: 1, Settings: &logv1.Settings{LeaseMs: 6000, RenewMs: 1000}})
 	for _, m := range s.serverMachines() {
-		s.mustDo(Cordon, m.Name, nil)
+		s.Order(Cordon, m.Name, nil)
 	}
-	s.mustDo(Create, "a", ReplaceVM())
-	s.awaitRunning("a")
+	s.Order(Create, "a", ReplaceVM())
+	s.AwaitRunning("a")
 	memory := s.Memory("a")
 	s.Strike(Isolate{s.Leader().N(), time.Minute})
 	if s.Pass(30 * time.Second); s.Memory("a") != memory {

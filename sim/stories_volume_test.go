@@ -10,13 +10,13 @@ import (
 // volumeMigrationStory is migrationStory for a VM with a volume.
 func volumeMigrationStory(t *testing.T) (s *story, memory uint64, from *Machine) {
 	s = newStory(t, Config{})
-	s.mustDo(Announce, fileName(0), nil)
-	s.mustDo(AddVolume, theVolumes[0]+":1024", nil)
-	s.mustDo(Create, "a", VolumeVM())
-	_, from = s.awaitRunning("a")
+	s.Order(Announce, fileName(0), nil)
+	s.Order(AddVolume, theVolumes[0]+":1024", nil)
+	s.Order(Create, "a", VolumeVM())
+	_, from = s.AwaitRunning("a")
 	s.AwaitVolume()
 	memory = s.Memory("a")
-	s.mustDo(MoveVM, "a", nil)
+	s.Order(MoveVM, "a", nil)
 	return s, memory, from
 }
 
@@ -34,22 +34,22 @@ func (s *story) volumeHosts() (list []string) {
 func TestVolumeMigratesWithVM(t *testing.T) {
 	s, memory, from := volumeMigrationStory(t)
 	s.awaitMigration("a", doneState)
-	_, to := s.awaitRunning("a")
+	_, to := s.AwaitRunning("a")
 	if s.Memory("a") != memory || to == from {
 		t.Errorf("it runs on %s with memory %d; before on %s with %d", to.Name, s.Memory("a"), from.Name, memory)
 	}
-	s.waitUntil("nothing of it is left there", time.Minute, func() bool { return len(s.volumeHosts()) == 1 })
-	if v := s.leaderView().Volume(theVolumes[0]); v.NodeId != to.id || to.volumes[v.Uid] == nil {
+	s.Until("nothing of it is left there", time.Minute, func() bool { return len(s.volumeHosts()) == 1 })
+	if v := s.View().Volume(theVolumes[0]); v.NodeId != to.id || to.volumes[v.Uid] == nil {
 		t.Errorf("it is on node %d of the state; %v have it", v.NodeId, s.volumeHosts())
 	}
 	// Migrate again after a restart on the target.
-	to.KillVM("a")
+	s.KillVM(to, "a")
 	s.Pass(20 * time.Second)
-	s.awaitRunning("a")
-	s.mustDo(MoveVM, "a", nil)
-	s.waitUntil("it has left", 3*time.Minute, func() bool {
+	s.AwaitRunning("a")
+	s.Order(MoveVM, "a", nil)
+	s.Until("it has left", 3*time.Minute, func() bool {
 		_, host := s.Running("a")
-		return host != nil && host != to && s.leaderView().VM("a").Migration.State == doneState
+		return host != nil && host != to && s.View().VM("a").Migration.State == doneState
 	})
 	s.Heal()
 	s.Rest()
@@ -61,11 +61,11 @@ func TestVolumeMigratesWithVM(t *testing.T) {
 // After any failure before the handover, the volume stays on the source, and the partial copy is
 // deleted.
 func TestFailedMigrationKeepsVolume(t *testing.T) {
-	target := func(s *story) *Machine { return s.byID(s.leaderView().VM("a").Migration.Other.NodeId) }
+	target := func(s *story) *Machine { return s.byID(s.View().VM("a").Migration.Other.NodeId) }
 	for name, strike := range map[string]func(*story, *Machine){
 		"the stream breaks":    func(s *story, from *Machine) { s.Strike(Mishap{Name: "StreamBreaks", At: from.asPlace()}) },
 		"at its end":           func(s *story, from *Machine) { s.Strike(Mishap{Name: "LastPieceLost", At: from.asPlace()}) },
-		"its user cancels":     func(s *story, from *Machine) { s.mustDo(StayVM, "a", nil) },
+		"its user cancels":     func(s *story, from *Machine) { s.Order(StayVM, "a", nil) },
 		"its target goes down": func(s *story, from *Machine) { s.Strike(PowerLoss{N(target(s).Index), 20 * time.Second}) },
 		"the disk there fills": func(s *story, from *Machine) { s.Strike(Mishap{Name: "MirrorFull", At: target(s).asPlace()}) },
 	} {
@@ -74,12 +74,12 @@ func TestFailedMigrationKeepsVolume(t *testing.T) {
 			s.awaitMigration("a", sendingState)
 			strike(s, from)
 			s.awaitMigration("a", failedState)
-			if _, host := s.awaitRunning("a"); s.Memory("a") != memory || host != from {
+			if _, host := s.AwaitRunning("a"); s.Memory("a") != memory || host != from {
 				t.Errorf("it runs on %s with memory %d; before on %s with %d", host.Name, s.Memory("a"), from.Name, memory)
 			}
 			s.Heal()
 			s.Rest()
-			if v := s.leaderView().Volume(theVolumes[0]); v.NodeId != from.id || len(s.volumeHosts()) != 1 {
+			if v := s.View().Volume(theVolumes[0]); v.NodeId != from.id || len(s.volumeHosts()) != 1 {
 				t.Errorf("it is on node %d of the state; %v have it", v.NodeId, s.volumeHosts())
 			}
 		})
@@ -90,16 +90,16 @@ func TestFailedMigrationKeepsVolume(t *testing.T) {
 // there.
 func TestMigratedVolumeSurvivesPowerLoss(t *testing.T) {
 	s, _, from := volumeMigrationStory(t)
-	s.waitUntil("it is there", 3*time.Minute, func() bool {
-		v := s.leaderView()
+	s.Until("it is there", 3*time.Minute, func() bool {
+		v := s.View()
 		return v != nil && v.VM("a").GetMigration().GetState() >= logv1.MigrationState_MIGRATION_STATE_SWITCHED && v.Volume(theVolumes[0]).NodeId != from.id
 	})
-	to := s.byID(s.leaderView().Volume(theVolumes[0]).NodeId)
+	to := s.byID(s.View().Volume(theVolumes[0]).NodeId)
 	to.powerOff()
 	s.Pass(2 * time.Minute)
 	s.Heal()
 	s.Rest()
-	if _, host := s.awaitRunning("a"); host != to {
+	if _, host := s.AwaitRunning("a"); host != to {
 		t.Errorf("it runs on %s", host.Name)
 	}
 }
@@ -107,14 +107,14 @@ func TestMigratedVolumeSurvivesPowerLoss(t *testing.T) {
 // A drain can migrate a VM with on_host_loss wait live, with its volume.
 func TestDrainMigratesVolume(t *testing.T) {
 	s := newStory(t, Config{})
-	s.mustDo(Announce, fileName(0), nil)
-	s.mustDo(AddVolume, theVolumes[0]+":1024", nil)
-	s.mustDo(Create, "a", VolumeVM())
-	_, from := s.awaitRunning("a")
+	s.Order(Announce, fileName(0), nil)
+	s.Order(AddVolume, theVolumes[0]+":1024", nil)
+	s.Order(Create, "a", VolumeVM())
+	_, from := s.AwaitRunning("a")
 	s.AwaitVolume()
 	memory := s.Memory("a")
 	s.Do(&Operation{Verb: Drain, Name: from.nodeName, drain: &logv1.DrainOp{Name: from.nodeName, StopLocal: true}})
-	s.waitUntil("a runs elsewhere", 2*time.Minute, func() bool {
+	s.Until("a runs elsewhere", 2*time.Minute, func() bool {
 		_, host := s.Running("a")
 		return host != nil && host != from
 	})

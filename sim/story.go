@@ -4,36 +4,36 @@ import (
 	"slices"
 	"time"
 
-	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
 // A Story is a world that a function drives step by step, with only the faults that it injects. A
 // wait that times out is a failure, and ends the story.
 type Story struct {
-	*World
-	abort func() // does not return
+	*Simulation
+	abort  func()  // does not return
+	points *passes // nil outside CrashPoints
 }
 
 // Tell founds a cluster, runs a story in it, and returns the result. A nil Mix means no random
 // faults.
 func Tell(cfg Config, tell func(*Story)) Result {
 	cfg.Seed = max(cfg.Seed, 1)
-	return New(cfg).runStory(tell)
+	return New(cfg).runStory(nil, tell)
 }
 
-func (w *World) runStory(tell func(*Story)) (r Result) {
-	defer w.Close()
+func (s *Simulation) runStory(points *passes, tell func(*Story)) (r Result) {
+	defer s.Close()
 	type over struct{}
 	defer func() {
 		if p := recover(); p != nil && p != any(over{}) {
 			panic(p)
 		}
-		r = w.Result()
+		r = s.Result()
 	}()
-	s := &Story{w, func() { panic(over{}) }}
-	s.Begin()
-	tell(s)
+	story := &Story{s, func() { panic(over{}) }, points}
+	story.Begin()
+	tell(story)
 	return r
 }
 
@@ -56,6 +56,18 @@ func (s *Story) Fail(promise, format string, args ...any) {
 	s.abort()
 }
 
+// Strike injects a fault now.
+func (s *Story) Strike(f Fault) { s.Faults.Strike(f) }
+
+// Heal ends every fault, and starts all machines and daemons.
+func (s *Story) Heal() { s.Faults.Heal() }
+
+// Rest waits for a healed world to converge, and runs the final checks.
+func (s *Story) Rest() { s.Checkers.CheckEnd() }
+
+// Do runs an operation, and waits for its end.
+func (s *Story) Do(op *Operation) *Operation { return s.Clients.Do(op) }
+
 // Order runs an operation, and fails the story unless it succeeds.
 func (s *Story) Order(verb Verb, name string, spec *logv1.VMSpec) *Operation {
 	op := s.Do(&Operation{Verb: verb, Name: name, Spec: spec})
@@ -68,14 +80,11 @@ func (s *Story) Order(verb Verb, name string, spec *logv1.VMSpec) *Operation {
 
 // Ask starts an operation on a new client, without waiting. The result appears in the returned
 // Operation.
-func (w *World) Ask(verb Verb, name string, spec *logv1.VMSpec) *Operation {
+func (s *Story) Ask(verb Verb, name string, spec *logv1.VMSpec) *Operation {
 	op := &Operation{Verb: verb, Name: name, Spec: spec}
-	w.newClient(false).beginOp(op, nil)
+	s.Clients.Begin(op, nil)
 	return op
 }
-
-// Ended reports whether the client has a response or has given up.
-func (o *Operation) Ended() bool { return o.Return != 0 || o.Unknown }
 
 // Until runs the world until cond holds, and fails the story after d.
 func (s *Story) Until(what string, d time.Duration, cond func() bool) {
@@ -92,32 +101,6 @@ func (s *Story) Pass(d time.Duration) {
 	s.abortIfFailed()
 }
 
-// View returns the leader's state, or nil without a leader.
-func (w *World) View() *cluster.State {
-	if l := w.Leader(); l != nil {
-		return l.daemon.node.View()
-	}
-	return nil
-}
-
-// Running returns the uid and host of a VM that runs and is reported as running. Otherwise the uid
-// is empty.
-func (w *World) Running(name string) (uid string, host *Machine) {
-	v := w.View()
-	if v == nil {
-		return "", nil
-	}
-	vm := v.VM(name)
-	if vm == nil || vm.Status.GetPhase() != logv1.Phase_PHASE_RUNNING || vm.Placement == nil {
-		return "", nil
-	}
-	host = w.byID(vm.Placement.NodeId)
-	if n, where := w.Live(vm.Uid); n != 1 || where[0] != host.Name {
-		return "", nil
-	}
-	return vm.Uid, host
-}
-
 // AwaitRunning waits until Running returns the VM.
 func (s *Story) AwaitRunning(name string) (uid string, host *Machine) {
 	s.Until(name+" runs", 2*time.Minute, func() bool {
@@ -127,30 +110,21 @@ func (s *Story) AwaitRunning(name string) (uid string, host *Machine) {
 	return uid, host
 }
 
+// Machines returns all machines, n1 first.
+func (s *Story) Machines() []*Machine { return s.machines }
+
+// Elapsed returns the simulated time since the start.
+func (s *Story) Elapsed() time.Duration { return time.Duration(s.now) }
+
 // Another returns the first machine that is not among the arguments.
-func (w *World) Another(than ...*Machine) *Machine {
-	for _, m := range w.machines {
-		if !isAmong(m, than) {
+func (s *Story) Another(than ...*Machine) *Machine {
+	for _, m := range s.machines {
+		if !slices.Contains(than, m) {
 			return m
 		}
 	}
 	return nil
 }
-
-func isAmong(m *Machine, list []*Machine) bool {
-	for _, o := range list {
-		if m == o {
-			return true
-		}
-	}
-	return false
-}
-
-// Machines returns all machines, n1 first.
-func (w *World) Machines() []*Machine { return w.machines }
-
-// Now returns the simulated time since the start.
-func (w *World) Now() time.Duration { return time.Duration(w.now) }
 
 // ReplaceVM returns the spec of a VM that is placed elsewhere when its host is lost.
 func ReplaceVM() *logv1.VMSpec {
@@ -203,14 +177,14 @@ func WarmVM() *logv1.VMSpec {
 }
 
 // HasSavedBoot reports whether a machine has the saved boot of a VM.
-func (m *Machine) HasSavedBoot(name string) bool {
-	v := m.w.View()
+func (s *Story) HasSavedBoot(m *Machine, name string) bool {
+	v := s.View()
 	return v != nil && m.savedBoots[v.VM(name).GetUid()] != nil
 }
 
 // UploadingServer returns a server that is relaying an archive to a host, or nil.
-func (w *World) UploadingServer() *Machine {
-	for _, m := range w.machines {
+func (s *Story) UploadingServer() *Machine {
+	for _, m := range s.machines {
 		if m.daemon != nil && len(m.daemon.uploads) > 0 {
 			return m
 		}
@@ -219,8 +193,8 @@ func (w *World) UploadingServer() *Machine {
 }
 
 // Snapshot returns a VM's snapshot in the leader's state, or nil.
-func (w *World) Snapshot(name string) *logv1.VMSnapshot {
-	if v := w.View(); v != nil {
+func (s *Story) Snapshot(name string) *logv1.VMSnapshot {
+	if v := s.View(); v != nil {
 		return v.Snapshot(snapshotName(name))
 	}
 	return nil
@@ -234,9 +208,9 @@ func (s *Story) DeleteSnapshot(name string) {
 
 // NeedsIdentity reports whether a VM has resumed from its saved boot, but not received its identity
 // yet.
-func (w *World) NeedsIdentity(name string) bool {
-	v := w.View()
-	return v != nil && slices.ContainsFunc(w.running[v.VM(name).GetUid()], func(g *guest) bool { return g.needsIdentity })
+func (s *Story) NeedsIdentity(name string) bool {
+	v := s.View()
+	return v != nil && slices.ContainsFunc(s.running[v.VM(name).GetUid()], func(g *guest) bool { return g.needsIdentity })
 }
 
 // VolumeVM is an ImageVM with a volume, beside its own disk.
@@ -269,9 +243,9 @@ func (s *Story) StartMigration(name string) (from *Machine) {
 func (s *Story) UploadImage() { s.Order(Announce, fileName(0), nil) }
 
 // Memory identifies the boot that a VM's running guest comes from, or returns 0.
-func (w *World) Memory(name string) uint64 {
-	if v := w.View(); v != nil {
-		for _, g := range w.running[v.VM(name).GetUid()] {
+func (s *Story) Memory(name string) uint64 {
+	if v := s.View(); v != nil {
+		for _, g := range s.running[v.VM(name).GetUid()] {
 			return g.memory
 		}
 	}
@@ -279,8 +253,8 @@ func (w *World) Memory(name string) uint64 {
 }
 
 // Move returns a VM's last migration in the leader's state, or nil.
-func (w *World) Move(name string) *logv1.Migration {
-	if v := w.View(); v != nil {
+func (s *Story) Move(name string) *logv1.Migration {
+	if v := s.View(); v != nil {
 		return v.VM(name).GetMigration()
 	}
 	return nil
@@ -288,8 +262,8 @@ func (w *World) Move(name string) *logv1.Migration {
 
 // MigrationPeer returns the host of a migration on which the VM may not run: first the target, then
 // the source.
-func (w *World) MigrationPeer(name string) *Machine {
-	return w.byID(w.Move(name).GetOther().GetNodeId())
+func (s *Story) MigrationPeer(name string) *Machine {
+	return s.byID(s.Move(name).GetOther().GetNodeId())
 }
 
 // InjectMishap arms a mishap for the next matching operation on a machine.
@@ -301,9 +275,9 @@ func (s *Story) InjectMishapFor(m *Machine, name string, d time.Duration) {
 }
 
 // HandedOver reports whether a machine has handed a VM over.
-func (m *Machine) HandedOver(name string) (handed bool) {
+func (s *Story) HandedOver(m *Machine, name string) (handed bool) {
 	uid := ""
-	if v := m.w.View(); v != nil {
+	if v := s.View(); v != nil {
 		uid = v.VM(name).GetUid()
 	}
 	d, ok := m.dirs.Get(uid)
@@ -311,8 +285,8 @@ func (m *Machine) HandedOver(name string) (handed bool) {
 }
 
 // KillVM kills a VM's processes on this machine.
-func (m *Machine) KillVM(name string) {
-	if v := m.w.View(); v != nil {
+func (s *Story) KillVM(m *Machine, name string) {
+	if v := s.View(); v != nil {
 		if d, ok := m.dirs.Get(v.VM(name).GetUid()); ok {
 			d.killProcesses()
 		}
@@ -333,36 +307,6 @@ func MigratableNixVM() *logv1.VMSpec {
 	makeNixMigratable(s, "vm2")
 	return s
 }
-
-// Deadline returns the latest deadline of the machine's lease pages.
-func (m *Machine) Deadline() (d uint64) {
-	for _, p := range m.pages {
-		d = max(d, p.Deadline)
-	}
-	return d
-}
-
-// Rate is how fast the machine's clock is, in this boot.
-func (m *Machine) Rate() float64 { return m.clock.rate }
-
-// Term returns the leader's term, or 0 without a leader.
-func (w *World) Term() uint64 {
-	if l := w.Leader(); l != nil {
-		return l.daemon.node.Status().Term
-	}
-	return 0
-}
-
-// Applied is the newest entry that a server has applied; 0 without a daemon.
-func (m *Machine) Applied() uint64 {
-	if m.daemon == nil {
-		return 0
-	}
-	return m.daemon.node.Status().Applied
-}
-
-// N is the machine's number, as faults name it.
-func (m *Machine) N() N { return N(m.Index) }
 
 // RestoreAfter takes a backup and calls change. Then all servers stop, and the backup is restored.
 func (s *Story) RestoreAfter(change func()) {

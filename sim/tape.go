@@ -34,7 +34,7 @@ const maxTapeSteps = 120
 func FromBytes(b []byte) Config {
 	t := &tape{left: b, fallback: rand.NewPCG(1, 2)}
 	r := rand.New(t)
-	m := calmMix()
+	m := CalmMix()
 	m.Clients, m.Names = 1+r.IntN(4), 1+r.IntN(4)
 	m.Latency = pickOne(r, 500*time.Microsecond, 5*time.Millisecond, 50*time.Millisecond)
 	m.Small = r.IntN(3) == 0
@@ -45,18 +45,18 @@ func FromBytes(b []byte) Config {
 	}
 	lease := uint32(6+r.IntN(10)) * 1000
 	c.Settings = &logv1.Settings{LeaseMs: lease, RenewMs: lease / uint32(3+r.IntN(4)), LongLeaseMs: 60_000, MaxVmLeaseMs: longOwnLeaseMs, DedupeWindowMs: 300_000}
-	d := dice{r, &m, c.Servers + c.Hosts + c.Spares}
+	machines := c.Servers + c.Hosts + c.Spares
 	at := 3 * time.Second
 	for len(t.left) > 0 && len(c.Script) < maxTapeSteps {
 		at += pickOne(r, 0, time.Millisecond, 10*time.Millisecond, 100*time.Millisecond, time.Second, time.Second, 3*time.Second, 10*time.Second)
 		var f Fault
 		switch r.IntN(4) {
 		case 0:
-			f = faultKinds[pickOne(r, faultNames...)].drawRandom(d)
+			f = DrawAny(r, &m.Schedule, machines)
 		case 1:
-			f = d.drawMishap()
+			f = DrawMishap(r, &m.Schedule, machines)
 		default:
-			f = d.drawAsk(lease, len(c.Script))
+			f = drawAsk(r, &m.Workload, lease, len(c.Script))
 		}
 		c.Script = append(c.Script, Strike{at, f})
 	}
@@ -65,23 +65,11 @@ func FromBytes(b []byte) Config {
 	return c
 }
 
-func (d dice) drawMishap() Mishap {
-	f := Mishap{Name: pickOne(d.Rand, mishapNames...), At: place{From: d.drawNode()}}
-	switch f.Name {
-	case "Drop", "Duplicate", "Late":
-		f.At.To = d.drawNode()
-	}
-	if f.For = d.drawDuration(); f.Name == "SlowKill" {
-		f.For = min(f.For, 5*time.Second) // the kill time, which the guarantees assume
-	}
-	return f
-}
-
 // drawAsk draws a client operation. step makes its spec unique.
-func (d dice) drawAsk(lease uint32, step int) Ask {
-	a := Ask{Client: 1 + d.IntN(d.mix.Clients), Verb: drawVerb(d.Rand), Name: fmt.Sprintf("vm%d", d.IntN(d.mix.Names))}
+func drawAsk(r *rand.Rand, mix *Workload, lease uint32, step int) Ask {
+	a := Ask{Client: 1 + r.IntN(mix.Clients), Verb: drawVerb(r), Name: fmt.Sprintf("vm%d", r.IntN(mix.Names))}
 	if a.Verb == Create || a.Verb == Update {
-		a.Spec = drawSpec(d.Rand, a.Client, a.Name, lease, d.mix)
+		a.Spec = drawSpec(r, a.Client, a.Name, lease, mix)
 		a.Spec.Labels["revision"] = fmt.Sprint(step)
 	}
 	return a

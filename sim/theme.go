@@ -29,7 +29,7 @@ func drawTheme(c *Config) {
 	for _, t := range themes {
 		all += t.weight
 	}
-	i := (chance{c.Seed}).newStream("theme").IntN(3 * all)
+	i := newStream(c.Seed, "theme").IntN(3 * all)
 	for _, t := range themes {
 		if i -= 2 * t.weight; i < 0 {
 			t.set(c)
@@ -177,7 +177,7 @@ func Contended(c *Config) {
 	c.useImageVMs()
 	c.Servers, c.Hosts, c.Spares = 1, 1, 0
 	c.Mix.Names, c.Mix.Think, c.Mix.Safety, c.Mix.Moves, c.Mix.Backups = 20, 200*time.Millisecond, time.Minute, 0, 0
-	c.enablePoints(chance{c.Seed}.newStream("contended"), 2, false, actPoints[vmm.Remove].bothNames()...)
+	c.enablePoints(newStream(c.Seed, "contended"), 2, false, actPoints[vmm.Remove].bothNames()...)
 }
 
 // Fickle makes clients change a VM again before its host has reported the previous change.
@@ -216,7 +216,7 @@ func Moving(c *Config) {
 	c.useImageVMs()
 	c.Hosts = max(c.Hosts, 2)
 	c.Mix.Moves, c.Mix.Snapshots, c.Mix.Think = 0.6, 0, time.Second
-	r := chance{c.Seed}.newStream("moving")
+	r := newStream(c.Seed, "moving")
 	points := landPoints
 	c.Mix.StreamBreaks, c.Mix.StreamEnds, c.Mix.StreamSlow = 0, 0, pickOne(r, 0, 0.2)
 	if r.IntN(3) == 0 {
@@ -233,7 +233,7 @@ func Moving(c *Config) {
 // Saving takes and restores snapshots, with failures and daemon crashes.
 func Saving(c *Config) {
 	c.useImageVMs()
-	r := chance{c.Seed}.newStream("saving")
+	r := newStream(c.Seed, "saving")
 	c.Mix.Snapshots, c.Mix.SnapshotFails, c.Mix.Moves, c.Mix.Think = 0.8, 0.4, 0, time.Second
 	c.enablePoints(r, 2, true, pickOne(r, actPoints[vmm.Snapshot], pointSaved, pointSaved).bothNames()...)
 }
@@ -241,7 +241,7 @@ func Saving(c *Config) {
 // BackingUp downloads and uploads snapshots, with broken transfers and crashes at their end.
 func BackingUp(c *Config) {
 	c.useImageVMs()
-	r := chance{c.Seed}.newStream("backing up")
+	r := newStream(c.Seed, "backing up")
 	c.Servers, c.Mix.Clients = max(c.Servers, 3), 4
 	c.Mix.Snapshots, c.Mix.Backups, c.Mix.SnapshotFails, c.Mix.Moves, c.Mix.Think = 0.9, 0.6, 0.2, 0, time.Second
 	c.enablePoints(r, 2, true, slices.Concat(pointBrought.bothNames(), actPoints[vmm.Snapshot].bothNames())...)
@@ -274,7 +274,7 @@ func Warming(c *Config) {
 	c.useImageVMs()
 	c.Mix.Names, c.Mix.Clients, c.Mix.Think, c.Mix.Boots = 8, 4, time.Second, 1
 	c.Mix.Warm, c.Mix.WarmFails, c.Mix.LateExit, c.Mix.Snapshots, c.Mix.Moves = 1, 0.3, 0.5, 0, 0
-	c.enablePoints(chance{c.Seed}.newStream("warming"), 2, true, slices.Concat(pointBooted.bothNames(), pointExtend.bothNames())...)
+	c.enablePoints(newStream(c.Seed, "warming"), 2, true, slices.Concat(pointBooted.bothNames(), pointExtend.bothNames())...)
 	c.Mix.CrashGap = 15 * time.Second
 }
 
@@ -309,7 +309,7 @@ func Containers(c *Config) {
 
 // Shims crashes shims at some of their crash points.
 func Shims(c *Config) {
-	r := chance{c.Seed}.newStream("shims")
+	r := newStream(c.Seed, "shims")
 	var names []string
 	for _, k := range slices.Sorted(maps.Keys(shimPoints)) {
 		names = append(names, shimPoints[k].bothNames()...)
@@ -329,7 +329,7 @@ func Orphans(c *Config) {
 func Ballooning(c *Config) {
 	c.useImageVMs()
 	c.Mix.Names, c.Mix.Renews, c.Mix.Snapshots, c.Mix.Moves, c.Mix.Greedy = 2, 0.6, 0, 0.1, 0.1
-	c.enablePoints(chance{c.Seed}.newStream("ballooning"), 1, true, actPoints[vmm.Balloon].bothNames()...)
+	c.enablePoints(newStream(c.Seed, "ballooning"), 1, true, actPoints[vmm.Balloon].bothNames()...)
 }
 
 // useImageVMs sets up a few image VMs that start reliably, as the base of a theme.

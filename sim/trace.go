@@ -48,6 +48,13 @@ func (t *trace) foldString(s string) {
 	}
 }
 
+// hashBytes returns the hash that the trace would have after only b.
+func hashBytes(b []byte) uint64 {
+	var t trace
+	t.foldBytes(b)
+	return t.hash
+}
+
 func (t *trace) addLine(l line) {
 	t.last[t.n%lastKept] = l
 	t.n++
@@ -72,3 +79,29 @@ func (l line) String() string {
 
 // formatTime formats a real time as seconds.
 func formatTime(at int64) string { return fmt.Sprintf("%.6fs", time.Duration(at).Seconds()) }
+
+// Mark identifies an event. Hash covers the effects of all earlier events, but not of this one.
+type Mark struct {
+	Hash uint64
+	At   int64
+	Kind uint8
+	Who  uint8 // a machine's number; 0: the world
+	N    uint32
+}
+
+// markOf returns the mark of the event that was just hashed.
+func (w *World) markOf(e *event) Mark {
+	m := Mark{Hash: w.trace.hash, At: e.at, Kind: uint8(e.kind), N: uint32(e.n)}
+	if e.m != nil {
+		m.Who = uint8(e.m.Index)
+	}
+	return m
+}
+
+func (m Mark) String() string {
+	who := "the world"
+	if m.Who > 0 {
+		who = fmt.Sprintf("n%d", m.Who)
+	}
+	return fmt.Sprintf("%s, %s of %s (%d)", formatTime(m.At), kind(m.Kind), who, m.N)
+}

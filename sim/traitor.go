@@ -11,14 +11,6 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-func init() { registerFaults(Traitor{}, Readdress{}) }
-
-// forged and forgedTerm mark the content of forged messages.
-const (
-	forged     = "forged"
-	forgedTerm = 1 << 63
-)
-
 // Traitor sends forged messages of every kind to all nodes. The traitor has the key of a host, of a removed
 // server, or of a stranger with a certificate. Key counts through all keys that there ever were.
 // The traitor knows the whole state, and claims to be itself, each other node and a new server.
@@ -27,16 +19,16 @@ type Traitor struct{ Key int }
 
 func (Traitor) drawRandom(d dice) Fault { return Traitor{d.IntN(100)} }
 
-func (f Traitor) injectInto(w *World) bool {
+func (f Traitor) injectInto(w *target) bool {
 	leader := w.Leader()
 	if leader == nil {
 		return false
 	}
-	state, traitor := leader.daemon.node.State(), w.access.members[f.Key%len(w.access.members)]
+	state, traitor := leader.daemon.node.State(), w.members[f.Key%len(w.members)]
 	if traitor.Server && (state.Node(traitor.ID) != nil || traitor.Generation != w.generation) { // servers are trusted
 		traitor = member{core.Identity{ID: state.Revision() + 1<<20}, core.Sender{Key: forged}}
 	}
-	w.requestTickets(leader)
+	Emit(w.World, TicketsRequested{leader})
 	// With its own key, the traitor can endorse another one.
 	future := state.Revision() + 1<<21
 	accomplice := core.Sender{Key: "accomplice", Endorsements: append([]core.Endorsement{{Node: future, Since: future, Signer: traitor.sender.Key}}, traitor.sender.Endorsements...)}
@@ -64,10 +56,10 @@ func hasRemoved(m *Machine, id uint64) bool {
 
 // forge delivers messages that claim to come from a node. A host may report about itself, so
 // there is a report only for another node.
-func (w *World) forge(state *cluster.State, sender core.Sender, from uint64, to *Machine, report bool) {
+func (w *target) forge(state *cluster.State, sender core.Sender, from uint64, to *Machine, report bool) {
 	send := func(e *logv1.Envelope, m *raftpb.Message) {
-		e.ClusterId, e.Generation, e.From, e.To = w.clusterID, w.generation, from, to.id
-		w.push(event{at: w.now, kind: evArrive, m: to, n: uint64(to.Index), ref: newPacket(sender, &core.Message{Envelope: e, Raft: m})})
+		e.ClusterId, e.Generation, e.From, e.To = clusterID, w.generation, from, to.id
+		w.injectMessage(to, sender, &core.Message{Envelope: e, Raft: m})
 	}
 	for _, kind := range []raftpb.MessageType{raftpb.MsgHeartbeat, raftpb.MsgApp, raftpb.MsgVote, raftpb.MsgTimeoutNow} {
 		send(&logv1.Envelope{ToStart: state.Node(to.id).GetStart()}, &raftpb.Message{Type: &kind, From: &from, To: proto.Uint64(to.id), Term: proto.Uint64(forgedTerm)})
@@ -104,19 +96,11 @@ type Readdress struct{ Node N }
 
 func (Readdress) drawRandom(d dice) Fault { return Readdress{d.drawNode()} }
 
-func (f Readdress) injectInto(w *World) bool {
+func (f Readdress) injectInto(w *target) bool {
 	m := w.idleHost(f.Node, true)
 	if m == nil || m.daemon == nil {
 		return false
 	}
-	m.moveTo(w.access.unique(m.Name + "-moved"))
+	m.moveTo(w.uniqueName(m.Name + "-moved"))
 	return true
-}
-
-// Betrayed returns a world in which traitors and intruders are active all the time.
-func Betrayed(seed uint64) Config {
-	c := Swarm(seed)
-	c.Profile = "intruded"
-	Intruded(&c)
-	return c
 }

@@ -47,7 +47,7 @@ func (t Transcript) String() string {
 	}
 	head("world", structWords(c, Config{Tick: standardTick}, "Until", "UntilEvent", "Record", "Patience", "Profile"))
 	head("settings", messageWords(c.Settings, standardSettings()))
-	head("mix", structWords(*c.Mix, calmMix()))
+	head("mix", structWords(*c.Mix, CalmMix()))
 	if t.Breaks != "" {
 		head("breaks", []string{t.Breaks})
 	}
@@ -67,7 +67,7 @@ func standardSettings() *logv1.Settings {
 
 // ParseTranscript reads what Transcript prints.
 func ParseTranscript(text string) (Transcript, error) {
-	mix := calmMix()
+	mix := CalmMix()
 	t := Transcript{Config: Config{Settings: standardSettings(), Mix: &mix, Script: []Strike{}}}
 	for i, line := range strings.Split(text, "\n") {
 		if err := t.parseLine(strings.TrimSpace(line)); err != nil {
@@ -108,31 +108,31 @@ func (t *Transcript) parseLine(line string) error {
 // Record runs a world, and returns its transcript and result.
 func Record(cfg Config) (Transcript, Result) {
 	cfg.Record = true
-	w := New(cfg)
-	defer w.Close()
-	w.runPhases()
-	r := w.Result()
-	return w.buildTranscript(), r
+	s := New(cfg)
+	defer s.Close()
+	s.runPhases()
+	return s.buildTranscript(), s.Result()
 }
 
 // buildTranscript returns the transcript of the run so far.
-func (w *World) buildTranscript() Transcript {
-	t := Transcript{Config: w.cfg}
-	t.Config.Settings = proto.CloneOf(w.cfg.Settings)
-	t.Config.Script = append([]Strike{}, w.struck...)
+func (s *Simulation) buildTranscript() Transcript {
+	t := Transcript{Config: s.config}
+	t.Config.Settings = proto.CloneOf(s.config.Settings)
+	t.Config.Script = append([]Strike{}, s.Faults.struck...)
 	t.Config.Log, t.Config.Record, t.Config.Profile = nil, false, ""
-	mix := *w.mix
+	mix := *s.config.Mix
 	t.Config.Mix = &mix
 	mix.Points, mix.CrashGap = nil, 0
-	mix.Every, mix.Think, mix.Longest, mix.Lateness, mix.Weights, mix.Only = 0, calmMix().Think, 0, 0, nil, nil
-	for v, i := reflect.ValueOf(&mix).Elem(), 0; i < v.NumField(); i++ {
-		if v.Field(i).Kind() == reflect.Float64 { // probabilities are not used with a script
-			v.Field(i).SetFloat(0)
+	mix.Every, mix.Think, mix.Longest, mix.Lateness, mix.Weights, mix.Only = 0, CalmMix().Think, 0, 0, nil, nil
+	v := reflect.ValueOf(&mix).Elem()
+	for _, f := range reflect.VisibleFields(v.Type()) {
+		if f.Type.Kind() == reflect.Float64 { // probabilities are not used with a script
+			v.FieldByIndex(f.Index).SetFloat(0)
 		}
 	}
-	mix.Shares = w.mix.Shares // also decides which hosts support shares
-	if w.failure != nil {
-		t.Breaks = w.failure.Promise
+	mix.Shares = s.config.Mix.Shares // also decides which hosts support shares
+	if s.failure != nil {
+		t.Breaks = s.failure.Promise
 	}
 	return t
 }

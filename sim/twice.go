@@ -10,33 +10,7 @@ import (
 // A seed must give the same run in every process, regardless of build flags and load. Each event
 // leaves a mark, to find where two runs diverge.
 
-// Mark identifies an event. Hash covers the effects of all earlier events, but not of this one.
-type Mark struct {
-	Hash uint64
-	At   int64
-	Kind uint8
-	Who  uint8 // a machine's number; 0: the world
-	N    uint32
-}
-
-// markOf returns the mark of the event that was just hashed.
-func (w *World) markOf(e *event) Mark {
-	m := Mark{Hash: w.trace.hash, At: e.at, Kind: uint8(e.kind), N: uint32(e.n)}
-	if e.m != nil {
-		m.Who = uint8(e.m.Index)
-	}
-	return m
-}
-
-func (m Mark) String() string {
-	who := "the world"
-	if m.Who > 0 {
-		who = fmt.Sprintf("n%d", m.Who)
-	}
-	return fmt.Sprintf("%s, %s of %s (%d)", formatTime(m.At), kind(m.Kind), who, m.N)
-}
-
-func (m Mark) sameEvent(o Mark) bool {
+func sameEvent(m, o Mark) bool {
 	return m.At == o.At && m.Kind == o.Kind && m.Who == o.Who && m.N == o.N
 }
 
@@ -58,7 +32,7 @@ func FindDivergence(a, b []Mark) (event uint64, text string) {
 			before = a[i-1].String()
 		}
 		text = fmt.Sprintf("the first %d events are the same. The last of them is\n  %s\nand what came of it differs; then came\n  %s\n  %s", i, before, at(a), at(b))
-		if i < len(a) && i < len(b) && a[i].sameEvent(b[i]) {
+		if i < len(a) && i < len(b) && sameEvent(a[i], b[i]) {
 			text += "\nwhich looks the same"
 		}
 		return uint64(max(i, 1)), text
@@ -66,13 +40,13 @@ func FindDivergence(a, b []Mark) (event uint64, text string) {
 	return 0, ""
 }
 
-// Marks runs a world and gives its marks.
+// Marks runs a simulation, and returns the marks of its events.
 func Marks(cfg Config) (r Result, marks []Mark) {
-	cfg.onMark = func(m Mark) bool {
-		marks = append(marks, m)
-		return true
-	}
-	return Run(cfg), marks
+	s := New(cfg)
+	defer s.Close()
+	Observe(s.World, func(e EventBegun) { marks = append(marks, e.Mark) })
+	s.runPhases()
+	return s.Result(), marks
 }
 
 // repeatable is the promise of determinism.
@@ -89,24 +63,24 @@ func Twice(cfg Config) Result {
 
 // runAgainst runs a world, and fails at the first difference from marks.
 func runAgainst(cfg Config, marks []Mark) Result {
-	w := New(cfg)
-	defer w.Close()
+	s := New(cfg)
+	defer s.Close()
 	n := 0
-	w.cfg.onMark = func(m Mark) bool {
+	Observe(s.World, func(e EventBegun) {
+		m := e.Mark
 		if n < len(marks) && marks[n] == m {
 			n++
-			return true
+			return
 		}
 		_, text := FindDivergence(marks, append(marks[:n:n], m))
-		w.failRun(repeatable, "%s", text)
-		return false
-	}
-	w.runPhases()
-	if n < len(marks) && w.failure == nil {
+		s.failRun(repeatable, "%s", text)
+	})
+	s.runPhases()
+	if n < len(marks) && s.failure == nil {
 		_, text := FindDivergence(marks, marks[:n])
-		w.failRun(repeatable, "%s", text)
+		s.failRun(repeatable, "%s", text)
 	}
-	return w.Result()
+	return s.Result()
 }
 
 // WriteMarks and ReadMarks carry marks from one process to another.

@@ -1,16 +1,14 @@
 package sim
 
 import (
-	"cmp"
-	"slices"
-
+	"github.com/blixard/blixard/core"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
 // missingFeature returns what a machine lacks in a world with Mix.Uneven, or "". The first machine has
 // everything.
 func (m *Machine) missingFeature() string {
-	if !m.w.mix.Uneven || m.softwareIndex() == 1 {
+	if !m.w.cfg.Uneven || m.softwareIndex() == 1 {
 		return ""
 	}
 	features := []string{"Nix", "bridges", "KVM", "QEMU", ""}
@@ -32,17 +30,22 @@ func (m *Machine) removeFeature(f *logv1.HostFacts) *logv1.HostFacts {
 	return f
 }
 
-// hasFeatures reports whether a host has the Nix, bridges, KVM and hypervisor that a VM needs.
-func hasFeatures(n *logv1.Node, vm *logv1.VM) bool {
-	f, s := n.GetHost().GetFacts(), vm.Spec
-	if !f.GetBridges() && slices.ContainsFunc(s.Networks, func(i *logv1.Interface) bool { return i.GetNetwork() != "" }) {
-		return false
+// reportFacts makes the daemon report its host facts again. A real daemon measures the disk
+// repeatedly, so a pause or a pending observation only delays the report.
+func (m *Machine) reportFacts() {
+	switch d := m.daemon; {
+	case d == nil: // the inventory of the next daemon has the facts
+	case d.paused || m.w.now < d.observedAt:
+		d.runLater(max(0, d.observedAt-m.w.now), m.reportFacts)
+	default:
+		d.sendObservation(core.Observed{Facts: m.w.mutateFacts(m.hostFacts())})
 	}
-	if s.GetNixos() == nil && s.GetFlake() == nil {
-		return slices.ContainsFunc(f.GetHypervisors(), func(h *logv1.HypervisorFact) bool {
-			return h.Hypervisor == cmp.Or(s.Hypervisor, logv1.Hypervisor_HYPERVISOR_QEMU)
-		})
+}
+
+// diskShortage returns the shortage that the machine reports, or nil.
+func (m *Machine) diskShortage() *logv1.DiskShortage {
+	if !m.diskNearlyFull {
+		return nil
 	}
-	// Nix brings the hypervisor, and only QEMU runs without KVM.
-	return f.GetNix() && (f.GetKvm().GetUsable() || cmp.Or(s.Hypervisor, logv1.Hypervisor_HYPERVISOR_QEMU) == logv1.Hypervisor_HYPERVISOR_QEMU)
+	return &logv1.DiskShortage{FreeMib: 100, NeededMib: 300}
 }

@@ -1,10 +1,9 @@
 package sim
 
 import (
+	"go.etcd.io/raft/v3/raftpb"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
-
-	"go.etcd.io/raft/v3/raftpb"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
@@ -56,10 +55,14 @@ var unusedReasons = map[protoreflect.FullName]string{
 	"blixard.log.v1.VolumeReport.arriving":     "a log has it only for what is left of a failed move on a host that the state has no copy on",
 }
 
-// UnusedFields returns the fields of commands that are not among those used and have no
-// reason for that, in the order of the schema.
-func UnusedFields(used UsedFields) (unused []protoreflect.FullName) {
-	return unusedIn((&logv1.Command{}).ProtoReflect().Descriptor(), used, map[protoreflect.FullName]bool{})
+// Missing returns the fields of messages, and of their nested messages, that are not in u and have no
+// reason for that. The order is that of the schema.
+func (u UsedFields) Missing(messages ...protoreflect.MessageDescriptor) (names []protoreflect.FullName) {
+	seen := map[protoreflect.FullName]bool{}
+	for _, d := range messages {
+		names = append(names, unusedIn(d, u, seen)...)
+	}
+	return names
 }
 
 func unusedIn(d protoreflect.MessageDescriptor, used UsedFields, seen map[protoreflect.FullName]bool) (unused []protoreflect.FullName) {

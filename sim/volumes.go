@@ -3,8 +3,6 @@ package sim
 import (
 	"fmt"
 	"slices"
-	"strconv"
-	"strings"
 	"time"
 
 	"github.com/blixard/blixard/core"
@@ -46,7 +44,7 @@ func (m *Machine) markArrived(v *simVolume) {
 	if v != nil && v.arriving {
 		v.arriving = false
 		m.w.traceText(m, fmt.Sprintf("volume %s (%s) has come by migration %d", v.name, v.uid, v.copy))
-		m.w.judges.volumes.onArrival(v)
+		Emit(m.w, VolumeReceived{v})
 	}
 }
 
@@ -75,49 +73,6 @@ func (g *guest) writableVolumes() (list []*simVolume) {
 		}
 	}
 	return list
-}
-
-// theVolumes are the volume names that clients use in worlds with files.
-var theVolumes = []string{"vol0", "vol1", "vol2"}
-
-// importedMiB is the size of the volumes that clients create with content.
-const importedMiB = 4096
-
-// parseVolumeName splits an operation's name, such as vol1:2048, into name and size.
-func parseVolumeName(text string) (name string, mib uint64) {
-	name, size, _ := strings.Cut(text, ":")
-	mib, _ = strconv.ParseUint(size, 10, 64)
-	return name, mib
-}
-
-// drawVolumes gives half of the image VMs a volume or, with most, each a writable one. The choices
-// derive from mark.
-func drawVolumes(s *logv1.VMSpec, mark uint64, most bool) {
-	if s.GetImage() == nil || mark%2 != 0 && !most {
-		return
-	}
-	s.Volumes = []*logv1.VolumeMount{{Volume: theVolumes[mark>>8%uint64(len(theVolumes))], ReadOnly: mark>>16%3 == 0 && !most}}
-	s.OnHostLoss = logv1.OnHostLoss_ON_HOST_LOSS_WAIT
-}
-
-// nextVolume begins the next operation of the client that manages volumes.
-func (c *client) nextVolume() {
-	name := pickOne(c.choice, theVolumes...)
-	op := &Operation{Verb: AddVolume, Name: name}
-	kind := c.choice.IntN(5)
-	if c.w.mix.Volumes && c.choice.IntN(4) > 0 {
-		kind = 4 // a volume that is being grown can't migrate
-	}
-	switch size := 1024 << c.choice.IntN(6); kind {
-	case 0:
-		op.Verb = DropVolume
-	case 1, 2:
-		op.Verb, op.Name = GrowVolume, fmt.Sprintf("%s:%d", name, size)
-	default:
-		op.Name = fmt.Sprintf("%s:%d", name, size)
-	}
-	c.w.recordDecision(Ask{Client: c.index, Verb: op.Verb, Name: op.Name})
-	c.beginOp(op, nil)
 }
 
 // setVolumeOrders stores the newest orders, and schedules reconcileVolumes.
@@ -164,16 +119,16 @@ func (d *Daemon) reconcileVolumes(order uint64) {
 // importVolume begins the upload of a volume that is created with content. A client uploads only once.
 func (d *Daemon) importVolume(o *logv1.VolumeOrder) {
 	m, w := d.m, d.m.w
-	if w.judges.volumes.imported[o.Uid] || m.keeper.busy { // of two clones, the one with the data might be wiped
+	if w.imported[o.Uid] || m.busy { // of two clones, the one with the data might be wiped
 		return
 	}
-	w.judges.volumes.imported[o.Uid], d.importing[o.Uid] = true, true
+	w.imported[o.Uid], d.importing[o.Uid] = true, true
 	d.runLater(uniformDelay(m.rand, 50*time.Millisecond, 10*time.Second), func() {
 		delete(d.importing, o.Uid)
-		if _, breaks := w.drawMishap("ImportBreaks", m.asPlace(), w.mix.VolumeFull, 0, 0); !breaks && !m.keeper.busy {
+		if _, breaks := w.drawMishap("ImportBreaks", m.asPlace(), w.mix.VolumeFull, 0, 0); !breaks && !m.busy {
 			data := mixBits(uint64(w.now))
 			m.volumes[o.Uid] = &simVolume{uid: o.Uid, name: o.Name, mib: o.SizeMib, format: o.Format, createdAt: w.now, data: data, durable: data}
-			w.judges.volumes.wrote[o.Uid] = data
+			Emit(w, VolumeWritten{o.Uid, data})
 			w.traceText(m, "volume "+o.Name+" ("+o.Uid+") is uploaded")
 			w.countEvent("VolumeImported")
 		}
@@ -185,22 +140,22 @@ func (d *Daemon) importVolume(o *logv1.VolumeOrder) {
 // disturbVolume lets the file of a volume vanish or return. A loss before the cluster has recorded
 // the file can't be detected after a restart of the daemon, and is not simulated.
 func (m *Machine) disturbVolume(o *logv1.VolumeOrder) {
-	w, j := m.w, &m.w.judges.volumes
-	v, record := m.volumes[o.Uid], w.judges.newest.volumes[o.Name]
-	if record.GetUid() != o.Uid || record.NodeId != m.id || !record.Status.GetMade() || record.Deleting || len(record.Copies) > 0 || m.keeper.busy {
+	w := m.w
+	v, record := m.volumes[o.Uid], w.newest.volumes[o.Name]
+	if record.GetUid() != o.Uid || record.NodeId != m.id || !record.Status.GetMade() || record.Deleting || len(record.Copies) > 0 || m.busy {
 		return
 	}
-	if away := j.vanished[o.Uid]; away != nil {
+	if away := w.vanished[o.Uid]; away != nil {
 		if _, back := w.drawMishap("VolumeBack", m.asPlace(), 0.2, 0, 0); back {
 			w.traceText(m, "volume "+o.Name+" ("+o.Uid+") is back")
 			m.volumes[o.Uid] = away
-			delete(j.vanished, o.Uid)
+			delete(w.vanished, o.Uid)
 			m.daemon.scheduleReconcile(int64(30 * time.Second))
 		}
 	} else if v != nil && m.openedBy(o.Uid, "", false) == "" {
 		if _, gone := w.drawMishap("VolumeGone", m.asPlace(), w.mix.VolumeGone, 0, 0); gone {
 			w.traceText(m, "volume "+o.Name+" ("+o.Uid+") is gone")
-			j.vanished[o.Uid] = v
+			w.vanished[o.Uid] = v
 			delete(m.volumes, o.Uid)
 		}
 	}
@@ -247,7 +202,7 @@ func (m *Machine) reconcileVolume(o *logv1.VolumeOrder) string {
 		m.w.traceText(m, "volume "+v.name+" ("+v.uid+") is removed")
 		delete(m.volumes, o.Uid)
 		delete(m.daemon.seenVolumes, o.Uid)
-		m.w.judges.volumes.onRemoval(m.w, m, v)
+		Emit(m.w, VolumeDeleted{m, v})
 	case v == nil && (o.Made || m.daemon.seenVolumes[o.Uid]):
 		return "this host had it, and it is gone"
 	case v == nil && o.Written:
@@ -258,7 +213,7 @@ func (m *Machine) reconcileVolume(o *logv1.VolumeOrder) string {
 		}
 		m.volumes[o.Uid] = &simVolume{uid: o.Uid, name: o.Name, mib: o.SizeMib, format: o.Format, createdAt: m.w.now}
 		m.w.traceText(m, "volume "+o.Name+" ("+o.Uid+") is made")
-		m.w.judges.volumes.onCreation(m.w, m, o)
+		Emit(m.w, VolumeCreated{m, o})
 	case v.mib < o.SizeMib && m.openedBy(o.Uid, "", false) == "":
 		v.mib = o.SizeMib
 	}

@@ -68,21 +68,6 @@ func bootKey(a *logv1.Assignment) string {
 	return key
 }
 
-// startsWarm reports whether the VM with this name may use warm starts.
-func startsWarm(name string, mx *Mix) bool {
-	return mx.Warm > 0 && mx.Files > 0 && (name[len(name)-1]-'0')%4 == 3
-}
-
-// drawWarm turns eligible VMs into image VMs, most with warm starts. The choice derives from mark.
-func drawWarm(s *logv1.VMSpec, name string, mark uint64, mx *Mix) {
-	if !startsWarm(name, mx) {
-		return
-	}
-	s.Source = &logv1.VMSpec_Image{Image: &logv1.Image{Kernel: fileOf(fileName(0))}}
-	s.Hypervisor = logv1.Hypervisor_HYPERVISOR_QEMU
-	s.Warm = float64(mixBits(mark^0xa5a5)>>11)/(1<<53) < mx.Warm
-}
-
 // planWarmStart decides whether a new instance loads a saved boot, saves one, or does neither.
 func (d *Daemon) planWarmStart(dir *vmDir, a vmm.Action) {
 	m, w, s := d.m, d.m.w, a.Assignment.GetSpec()
@@ -178,11 +163,11 @@ func (m *Machine) storeBoot(g *guest, b *savedBoot) {
 		w.traceText(m, "the saved boot of VM "+oldest+" goes")
 		w.countEvent("BootSpared")
 	}
-	w.judges.warm.onBootSaved(w, m, g.dir.uid)
+	Emit(w, BootSaved{m, g.dir.uid})
 }
 
 // maxSavedBoots is how many saved boots a host keeps.
-func (w *World) maxSavedBoots() int { return cmp.Or(w.mix.Boots, vmm.MostBoots) }
+func (w *World) maxSavedBoots() int { return cmp.Or(w.cfg.Boots, vmm.MostBoots) }
 
 // startBootLoad makes a new guest load its saved boot.
 func (g *guest) startBootLoad() {
@@ -217,8 +202,8 @@ func (g *guest) finishBootLoad() {
 	w.running[g.instance.UID] = append(w.running[g.instance.UID], g)
 	w.traceText(m, fmt.Sprintf("VM %s goes on from its saved boot", g.instance))
 	w.countEvent("WarmStart")
-	w.checkGuestStart(g)
-	w.judges.warm.onWarmStart(w, g, b)
+	Emit(w, GuestStarted{g})
+	Emit(w, WarmStarted{g, b})
 	if late, ok := w.drawMishap("LateExit", m.asPlace(), w.mix.LateExit, 0, 30*time.Second); ok {
 		g.exitIn(int64(late))
 	}
@@ -290,15 +275,4 @@ func (d *Daemon) adoptWarm(dir *vmDir) {
 	case g.needsIdentity && !mutant.On("WarmUntold"):
 		d.sendIdentity(g)
 	}
-}
-
-// warmMismatch describes a wrong status or a missing identity after a warm start, or returns "".
-func warmMismatch(vm *logv1.VM, g *guest) string {
-	switch {
-	case vm.GetStatus().GetWarm() != g.warm:
-		return fmt.Sprintf("is said to have gone on from its saved boot: %t, and has: %t", vm.Status.Warm, g.warm)
-	case g.needsIdentity && !vm.Paused:
-		return "continues from its saved boot with an old identity"
-	}
-	return ""
 }

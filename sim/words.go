@@ -230,12 +230,11 @@ func parseScalar(f protoreflect.FieldDescriptor, text string) (protoreflect.Valu
 // leftOut.
 func structWords(x, base any, leftOut ...string) (words []string) {
 	v, b := reflect.ValueOf(x), reflect.ValueOf(base)
-	for i := range v.NumField() {
-		name := v.Type().Field(i).Name
-		if !isScalar(v.Field(i)) || v.Field(i).Interface() == b.Field(i).Interface() || slices.Contains(leftOut, name) {
-			continue
+	for _, f := range reflect.VisibleFields(v.Type()) {
+		value := v.FieldByIndex(f.Index)
+		if isScalar(value) && !value.Equal(b.FieldByIndex(f.Index)) && !slices.Contains(leftOut, f.Name) {
+			words = append(words, fmt.Sprintf("%s=%v", strings.ToLower(f.Name), value.Interface()))
 		}
-		words = append(words, fmt.Sprintf("%s=%v", strings.ToLower(name), v.Field(i).Interface()))
 	}
 	return words
 }

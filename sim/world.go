@@ -5,8 +5,10 @@ import (
 	"fmt"
 	"maps"
 	"math/rand/v2"
+	"reflect"
 	"runtime/debug"
 	"slices"
+	"strings"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -16,6 +18,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/mutant"
 	"github.com/blixard/blixard/vmm"
+	"github.com/blixard/blixard/vmm/shim"
 )
 
 // phase is a stage of a run.
@@ -29,101 +32,71 @@ const (
 
 func (p phase) String() string { return [...]string{"founding", "safety", "healed"}[p] }
 
-// World is one simulation.
+// World is a set of machines with their network, on one thread. [New] creates a world.
 type World struct {
-	cfg      Config
+	cfg WorldConfig
+	// settings has the largest value of each setting of the run so far, for time limits.
 	settings *logv1.Settings
 	// slowestKill is how long a guest can run after its SIGKILL.
 	slowestKill time.Duration
-	// killTimeInDoubt is set if a request without an answer may still change the kill time.
-	killTimeInDoubt bool
-	// longestOwnLeaseMs is the longest lease in any spec, or the limit for it after a restore.
-	longestOwnLeaseMs uint32
-	mix               *Mix
+	mix         *Rates
 
-	now    int64 // real time, ns since the start
-	queue  queue
-	trace  trace
-	chance chance
+	now       int64 // real time, ns since the start
+	phase     phase
+	healedAt  int64
+	queue     queue
+	trace     trace
+	observers map[reflect.Type]any // []func(E), by the type E
 
 	entropy  *rand.Rand
-	nemesis  *rand.Rand
-	luck     *rand.Rand // mishaps
+	luck     *rand.Rand // failpoints
 	stepping *Machine
 
 	machines     []*Machine
 	running      map[string][]*guest // the guests of all machines that may run code, by uid
-	memories     uint64              // counts guest boots, for guest.memory
 	byAddress    map[string]*Machine
 	machinesByID map[uint64][]*Machine // all machines that ever had a node id, in index order
-	clusterID    string
 	net          *network
-	clients      []*client
-	hearsay      knownVMs
-	tidier       *client // deletes abandoned uploads
-	operator     *client // founds the cluster, and runs the operations of Do
-	history      []*Operation
-	attempts     uint64
-	// evaluations counts the Nix builds of all machines.
-	evaluations   int
-	phase         phase
-	foundedAt     int64
-	healedAt      int64
-	drillAt       int64
-	chores        int             // the number of busy keepers
-	removedAsLost map[uint64]bool // nodes that a keeper has removed as lost
-	wronglyOff    map[uint64]bool // nodes that were wrongly confirmed as off
-	lastUnready   uint64          // the node that isFormed last found not ready
+	serversMoved bool                 // a server was moved or copied
+	members      []member             // all that there ever were
+	admissions   map[string]admission // by key
 
-	generation    uint64                          // of the cluster
-	backup        *cluster.State                  // nil before takeBackup
-	backupVolumes map[string]*logv1.ClusterVolume // by name
-	// backupSpecs has the spec generations in the backup, by uid. A restore raises them in backup.
-	backupSpecs map[string]uint32
-	watcher     *watcher
+	generation     uint64         // of the cluster
+	newest         newest         // the newest state that any server has reached
+	backup         *cluster.State // nil before takeBackup
+	beforeDisaster newest         // the last state of the previous generation
 
 	activeFaults map[*ended]uint64 // faults in effect, by when they began
-	stillBroken  []*Machine        // the machines that HealQuorum has not healed
+	stillBroken  []*Machine        // machines that stay broken, although the world is healed
 	unpaused     map[int]int64
-	counts       map[string]int
 	mishaps      mishaps
-	points       *passes // nil outside CrashPoints
-	struck       []Strike
-	record       bool  // also record mishaps and client operations
-	film         *Film // nil outside RecordFilm
-	steps        uint64
+	imported     map[string]bool       // uids of volumes whose upload has begun
+	vanished     map[string]*simVolume // by uid: files that VolumeGone has taken
 
-	judges  judges
-	used    UsedFields
+	// counts has how often each fault and each notable situation has occurred.
+	counts   map[string]int
+	steps    uint64 // of all nodes
+	memories uint64 // counts guest boots, for guest.memory
+	attempts uint64 // counts requests, for nextAttempt
+	names    int    // counts the results of uniqueName
+
 	failure *Failure
 	stopped bool // the last event has run, so the remaining steps of a drill or story are not traced
-
-	access access
-
-	serversMoved bool // a server was moved or copied
 }
 
-// Strike is a fault and when it struck.
-type Strike struct {
-	At    time.Duration
-	Fault Fault
-}
+// clusterID is the id of each simulated cluster.
+const clusterID = "11111111-2222-4333-8444-555555555555"
 
-func (s Strike) String() string { return fmt.Sprintf("%v %s", s.At, FaultString(s.Fault)) }
-
-// New returns a world whose machines are off. The caller must close it.
-func New(cfg Config) *World {
-	cfg.setDefaults()
+// NewWorld returns a world whose machines are off. The caller must close the world.
+func NewWorld(cfg WorldConfig) *World {
 	w := &World{
-		cfg: cfg, settings: cfg.Settings, slowestKill: time.Duration(cfg.Settings.KillMs) * time.Millisecond, mix: cfg.Mix, chance: chance{cfg.Seed},
-		byAddress: map[string]*Machine{}, activeFaults: map[*ended]uint64{}, unpaused: map[int]int64{},
-		machinesByID: map[uint64][]*Machine{}, hearsay: newHearsay(), counts: map[string]int{}, running: map[string][]*guest{}, removedAsLost: map[uint64]bool{}, wronglyOff: map[uint64]bool{}, record: cfg.Record || cfg.Script != nil, clusterID: "11111111-2222-4333-8444-555555555555",
+		cfg: cfg, settings: cfg.Settings, mix: cfg.Rates, generation: 1, observers: map[reflect.Type]any{},
+		running: map[string][]*guest{}, byAddress: map[string]*Machine{}, machinesByID: map[uint64][]*Machine{}, admissions: map[string]admission{},
+		activeFaults: map[*ended]uint64{}, unpaused: map[int]int64{}, imported: map[string]bool{}, vanished: map[string]*simVolume{},
+		counts: map[string]int{}, slowestKill: time.Duration(cfg.Settings.KillMs) * time.Millisecond,
 	}
-	w.generation, w.used = 1, UsedFields{}
 	w.trace.log = cfg.Log
-	w.entropy, w.nemesis, w.luck = w.chance.newStream("entropy"), w.chance.newStream("nemesis"), w.chance.newStream("luck")
-	w.net = newNetwork(w.chance.newStream("network"))
-	w.judges.reset()
+	w.entropy, w.luck, w.net = w.stream("entropy"), w.stream("luck"), newNetwork(w.stream("network"))
 	for i := 1; i <= cfg.Servers+cfg.Hosts+cfg.Spares; i++ {
 		spare := i - cfg.Servers - cfg.Hosts
 		m := w.newMachine(i, i <= cfg.Servers || spare > 0 && (spare+cfg.Hosts)%2 == 0, true)
@@ -131,20 +104,13 @@ func New(cfg Config) *World {
 		w.machines = append(w.machines, m)
 		w.byAddress[m.address()] = m
 	}
-	w.operator = w.newClient(false)
-	for _, s := range cfg.Script {
-		if f, ok := s.Fault.(Mishap); ok {
-			w.mishaps.armMishap(int64(s.At), f)
-		}
-	}
-	for _, m := range w.machines {
-		m.keeper = &keeper{client: w.namedClient(-m.Index, m.Name+"/keeper"), m: m}
-	}
-	w.tidier = w.namedClient(-cfg.Servers-cfg.Hosts-cfg.Spares-1000, "tidier")
 	takeEntropy(w)
 	mutant.Plant(cfg.Mutant)
 	return w
 }
+
+// stream returns the random stream of the world's seed with a name.
+func (w *World) stream(name string) *rand.Rand { return newStream(w.cfg.Seed, name) }
 
 // Close restores the global state, so that another World can be created.
 func (w *World) Close() {
@@ -155,7 +121,30 @@ func (w *World) Close() {
 
 func (w *World) push(e event) { w.queue.push(e) }
 
-func (w *World) seqNow() uint64 { return w.queue.seq }
+// runLater schedules f after a delay in nanoseconds.
+func (w *World) runLater(after int64, f func()) {
+	w.push(event{at: w.now + after, kind: evChore, ref: f})
+}
+
+// scheduleFault is like runLater, for a function that injects a fault.
+func (w *World) scheduleFault(after int64, f func()) {
+	w.push(event{at: w.now + after, kind: evStrike, ref: f})
+}
+
+// scheduleOperation is like runLater, for a function that begins an operation of a client.
+func (w *World) scheduleOperation(after int64, f func()) {
+	w.push(event{at: w.now + after, kind: evClient, ref: f})
+}
+
+// scheduleTimeout is like runLater, for a function that ends an attempt of a client.
+func (w *World) scheduleTimeout(after int64, attempt uint64, f func()) {
+	w.push(event{at: w.now + after, kind: evGiveUp, n: attempt, ref: f})
+}
+
+// runLater calls f after a delay in nanoseconds, whatever happens to the machine. The trace names the machine.
+func (m *Machine) runLater(after int64, f func()) {
+	m.w.push(event{at: m.w.now + after, kind: evChore, m: m, ref: f})
+}
 
 func (w *World) countEvent(name string) { w.counts[name]++ }
 
@@ -168,9 +157,7 @@ func (w *World) logEvent(m *Machine, what any) {
 		who = m.Name
 	}
 	w.trace.addLine(line{w.now, who, what})
-	if w.film != nil {
-		w.film.recordLine(line{w.now, who, what})
-	}
+	Emit(w, LineLogged{line{w.now, who, what}})
 }
 
 func (w *World) traceText(m *Machine, what string) {
@@ -225,7 +212,7 @@ func (w *World) runEvent(e event) {
 	}
 	w.trace.events++
 	w.hashEvent(&e)
-	if w.cfg.onMark != nil && !w.cfg.onMark(w.markOf(&e)) {
+	if Emit(w, EventBegun{w.markOf(&e)}); w.failure != nil {
 		return
 	}
 	defer func() {
@@ -235,7 +222,7 @@ func (w *World) runEvent(e event) {
 		}
 	}()
 	w.dispatchEvent(e)
-	w.film.recordStates(w, e.m)
+	Emit(w, EventHandled{e.m})
 }
 
 // runInline handles an event immediately, as the last effect of the current one. admitEvent may drop
@@ -316,7 +303,7 @@ func (w *World) dispatchEvent(e event) {
 	case evObserved:
 		in := e.ref.(core.Observed)
 		w.logEvent(m, in)
-		w.judges.contract.onObservation(w, m, in)
+		Emit(w, HostObserved{m, in})
 		m.daemon.stepNode(in)
 	case evAction:
 		m.daemon.runNextAction(e.ref.(*orders))
@@ -355,25 +342,16 @@ func (w *World) dispatchEvent(e event) {
 	case evExit:
 		e.ref.(*guest).handleExit(int(e.n))
 	case evDead:
-		e.ref.(*guest).terminateWith(signalStatus(int(e.n)))
+		e.ref.(*guest).terminateWith(shim.Status{Signal: int(e.n)})
 	case evReap:
 		e.ref.(*guest).reapProcess()
 	case evArrive:
 		w.deliverPacket(m, int(e.n), e.ref.(*packet))
 	case evEnd:
 		w.endFault(e.ref.(*ended))
-	case evStrike:
-		w.handleFaultEvent(e)
-	case evClient:
-		e.ref.(*client).beginRandomOp()
 	case evAsk:
 		w.deliverRequest(e.ref.(*ask))
-	case evAnswer:
-		o := e.ref.(*outcome)
-		o.ask.client.handleResponse(o)
-	case evGiveUp:
-		e.ref.(*client).retryAttempt(e.n)
-	case evChore, evWork:
+	case evChore, evWork, evStrike, evClient, evAnswer, evGiveUp:
 		e.ref.(func())()
 	case evWake:
 	default:
@@ -397,87 +375,30 @@ func (w *World) receivePacket(m *Machine, p *packet) {
 	m.daemon.stepNode(in)
 }
 
-// checkStep runs the judges on a node after its step.
-func (w *World) checkStep(d *Daemon, out *core.Output) {
-	w.judges.quiet.onStep(w, d.m, out)
-	if !d.m.Server {
+// ended is an active fault, with the function that undoes it.
+type ended struct {
+	name string
+	undo func()
+}
+
+// beginFault registers an active fault. undo is called after d, or when the world is healed.
+func (w *World) beginFault(name string, d time.Duration, undo func()) {
+	e := &ended{name, undo}
+	w.activeFaults[e] = w.queue.seq
+	w.push(event{at: w.now + int64(d), kind: evEnd, ref: e})
+}
+
+func (w *World) endFault(e *ended) {
+	if _, ok := w.activeFaults[e]; !ok {
 		return
 	}
-	w.judges.access.stepped(w, d.m, out)
-	w.judges.starts.onStep(w, d, out)
-	if term := d.node.Leads(); term != 0 {
-		w.judges.leaders.onLeader(w, d.m, term)
-	}
-	v := d.node.State()
-	if v == nil || v.Revision() == d.applied {
-		return
-	}
-	d.applied = v.Revision()
-	w.judges.states.checkHash(w, d.m, v)
-	w.judges.levels.onApply(w, d.m, v)
-	w.judges.checkApplied(w, v, out.Applied)
+	delete(w.activeFaults, e)
+	w.traceText(nil, e.name+" ends")
+	e.undo()
 }
 
-func (w *World) checkGuestStart(g *guest) {
-	w.judges.copies.onGuestStart(w, g)
-	w.judges.placed.onGuestStart(w, g)
-	w.judges.policy.onGuestStart(w, g)
-	w.judges.volumes.onGuestStart(w, g)
-	w.judges.disks.onGuestStart(w, g)
-	w.judges.specs.onGuestStart(w, g)
-	w.judges.addresses.onGuestStart(w, g)
-	w.judges.devices.onGuestStart(w, g)
-	w.judges.shares.onGuestStart(w, g)
-	w.judges.migrations.onGuestStart(w, g)
-	w.judges.memory.onGuestStart(w, g)
-}
-
-func (w *World) handleFaultEvent(e event) {
-	if w.phase != safety {
-		return
-	}
-	f, scripted := e.ref.(Fault)
-	if a, ok := f.(Ask); ok {
-		a.injectInto(w)
-		return
-	}
-	if !scripted {
-		f = drawFault(w.nemesis, w.mix, len(w.machines))
-		w.scheduleFault()
-	}
-	if f != nil {
-		w.Strike(f)
-	}
-}
-
-// Strike makes a fault happen now.
-func (w *World) Strike(f Fault) {
-	if !f.injectInto(w) {
-		return
-	}
-	w.struck = append(w.struck, Strike{time.Duration(w.now), f})
-	name := FaultString(f)
-	w.traceText(nil, name)
-	w.countEvent(faultName(f))
-}
-
-func (w *World) scheduleFault() {
-	if w.mix.Every > 0 {
-		w.push(event{at: w.now + expDelay(w.nemesis, w.mix.Every, 10*w.mix.Every), kind: evStrike})
-	}
-}
-
-// Heal ends every fault, and starts all machines and daemons.
-func (w *World) Heal() {
-	w.stillBroken = nil
-	w.healFaults("everything is healed")
-}
-
-func (w *World) healFaults(what string) {
-	if w.phase != healed {
-		w.runLater(int64(5*time.Second), w.deleteAbandoned)
-		w.runLater(int64(5*time.Second), w.confirmRefusedBoots)
-	}
+// endFaults ends every fault, and starts all machines and daemons. what is the line for the trace.
+func (w *World) endFaults(what string) {
 	w.phase, w.healedAt = healed, w.now
 	w.traceText(nil, what)
 	for _, e := range slices.SortedFunc(maps.Keys(w.activeFaults), func(a, b *ended) int {
@@ -487,7 +408,7 @@ func (w *World) healFaults(what string) {
 	}
 	clear(w.net.clog)
 	for _, m := range w.machines {
-		if level := w.judges.levels.level; m.level < level {
+		if level := w.newest.level(); m.level < level {
 			m.installBinary(level)
 		}
 		m.disk.stalledUntil, m.disk.broken, m.disk.full, m.disk.slow = 0, false, false, 0
@@ -559,114 +480,6 @@ func (m *Machine) setNodeID(id uint64) {
 	}
 }
 
-// Do runs an operation as the operator, and waits for its end.
-func (w *World) Do(op *Operation) *Operation {
-	var ended bool
-	w.operator.beginOp(op, func(*Operation) { ended = true })
-	w.RunUntil(5*time.Minute, func() bool { return ended })
-	if !ended && !w.isOver() {
-		w.failRun("an operator is answered", "%v", op)
-	}
-	return op
-}
-
-// Found creates the cluster as in production: the first node founds it, and the others join one by
-// one. Found returns when all servers vote and all hosts have an epoch.
-func (w *World) Found() {
-	founders := w.initialMembers()
-	for _, m := range founders {
-		m.powerOn()
-		m.nodeName, m.namesUsed = m.Name, 1
-	}
-	first := w.machines[0]
-	id := core.Identity{
-		ClusterID: w.clusterID, Generation: 1, ID: 1, Name: first.Name, Address: first.address(), Server: true, Host: first.Host, Key: first.newKey(),
-	}
-	b, err := core.Found(id, proto.CloneOf(w.settings), nil, first.coreTime())
-	if err != nil {
-		w.failRun("a cluster can be founded", "%v", err)
-		return
-	}
-	first.startAsMember(id, b)
-	for _, m := range founders[1:] {
-		op := w.Do(&Operation{Verb: AddMember, Name: m.Name, machine: m})
-		if w.isOver() {
-			return
-		}
-		if op.Unknown || op.Error != nil {
-			w.failRun("a node can be added", "%v: %v", op, op.Error)
-			return
-		}
-		if err := m.joinCluster(op.Node, w.serverList()); err != nil {
-			w.failRun("an admitted node can join", "%v", err)
-			return
-		}
-	}
-	// Where much is lost or late, leases lapse: it takes longer until all have one at
-	// the same time.
-	limit := 2 * time.Minute
-	if w.mix.Drop > 0 || w.mix.Late > 0 {
-		limit = 10 * time.Minute
-	}
-	if !w.RunUntil(limit, w.isFormed) {
-		w.failRun("a cluster forms", "not all servers vote or not all hosts have an epoch after %v:\n%s", limit, w.describeNodes())
-	}
-	for i := range w.mix.Files {
-		if w.isOver() {
-			return
-		}
-		if op := w.Do(&Operation{Verb: Announce, Name: fileName(i)}); !w.isOver() && (op.Unknown || op.Error != nil) {
-			w.failRun("a file can be uploaded", "%v: %v", op, op.Error)
-		}
-	}
-	if w.mix.Files > 0 {
-		if op := w.Do(&Operation{Verb: AddNetwork, Name: theNetwork}); !w.isOver() && (op.Unknown || op.Error != nil) {
-			w.failRun("a network can be made", "%v: %v", op, op.Error)
-		}
-		for _, name := range theVolumes {
-			if op := w.Do(&Operation{Verb: AddVolume, Name: name + ":1024"}); !w.isOver() && (op.Unknown || op.Error != nil) {
-				w.failRun("a volume can be made", "%v: %v", op, op.Error)
-			}
-		}
-	}
-}
-
-// initialMembers are the machines that are in the cluster from the start.
-func (w *World) initialMembers() []*Machine {
-	return slices.DeleteFunc(slices.Clone(w.machines), func(m *Machine) bool { return m.spare })
-}
-
-// isFormed reports whether every server votes and every host has a lease. The check runs after every
-// event, so it begins with the node that failed it last.
-func (w *World) isFormed() bool {
-	v := w.Leader()
-	if v == nil {
-		return false
-	}
-	state := v.daemon.node.View()
-	if n := state.Node(w.lastUnready); n != nil && !w.isNodeReady(n) {
-		return false
-	}
-	n := 0
-	state.Nodes(func(node *logv1.Node) bool {
-		if w.isNodeReady(node) {
-			n++
-			return true
-		}
-		w.lastUnready = node.Id
-		return false
-	})
-	return n == len(w.initialMembers())
-}
-
-func (w *World) isNodeReady(node *logv1.Node) bool {
-	m := w.byID(node.Id)
-	return m != nil && m.daemon != nil &&
-		(!m.Server || node.Server == logv1.ServerState_SERVER_STATE_VOTER) &&
-		(!m.Host || m.daemon.node.Status().Granted &&
-			node.Host.GetEpochState() == logv1.EpochState_EPOCH_STATE_ACTIVE && !node.Host.GetSuspect())
-}
-
 func (w *World) byID(id uint64) *Machine {
 	var found *Machine
 	for _, m := range w.machinesByID[id] {
@@ -674,7 +487,7 @@ func (w *World) byID(id uint64) *Machine {
 			continue
 		}
 		// Among clones with the same id, prefer the one whose boot id the cluster has recorded.
-		if found == nil || w.judges.newest.nodes[id].GetHost().GetBootId() == m.bootID {
+		if found == nil || w.newest.nodes[id].GetHost().GetBootId() == m.bootID {
 			found = m
 		}
 	}
@@ -723,6 +536,23 @@ func (w *World) removeRunning(g *guest) {
 	}
 }
 
+// hashValue adds a number to the trace hash.
+func (w *World) hashValue(x uint64) { w.trace.foldUint(x) }
+
+// Progress returns the trace hash and the number of events so far.
+func (w *World) Progress() (hash, events uint64) { return w.trace.hash, w.trace.events }
+
+// Bootstrap founds the cluster on the first machine, which must be on.
+func (w *World) Bootstrap() error {
+	m := w.machines[0]
+	id := core.Identity{ClusterID: clusterID, Generation: 1, ID: 1, Name: m.Name, Address: m.address(), Server: true, Host: m.Host, Key: m.newKey()}
+	b, err := core.Found(id, proto.CloneOf(w.settings), nil, m.coreTime())
+	if err == nil {
+		m.startAsMember(id, b)
+	}
+	return err
+}
+
 func (w *World) describeNodes() string {
 	var s string
 	for _, m := range w.machines {
@@ -744,4 +574,84 @@ func sortedValues[K cmp.Ordered, V any](m map[K]V) []V {
 		out = append(out, m[k])
 	}
 	return out
+}
+
+func (w *World) machineAt(n N) *Machine {
+	if n < 1 || int(n) > len(w.machines) {
+		return nil
+	}
+	return w.machines[n-1]
+}
+
+// View returns the leader's state, or nil without a leader.
+func (w *World) View() *cluster.State {
+	if l := w.Leader(); l != nil {
+		return l.daemon.node.View()
+	}
+	return nil
+}
+
+// Term returns the leader's term, or 0 without a leader.
+func (w *World) Term() uint64 {
+	if l := w.Leader(); l != nil {
+		return l.daemon.node.Status().Term
+	}
+	return 0
+}
+
+// Running returns the uid and host of a VM that runs and is reported as running. Otherwise the uid
+// is empty.
+func (w *World) Running(name string) (uid string, host *Machine) {
+	v := w.View()
+	if v == nil {
+		return "", nil
+	}
+	vm := v.VM(name)
+	if vm == nil || vm.Status.GetPhase() != logv1.Phase_PHASE_RUNNING || vm.Placement == nil {
+		return "", nil
+	}
+	host = w.byID(vm.Placement.NodeId)
+	if n, where := w.Live(vm.Uid); n != 1 || where[0] != host.Name {
+		return "", nil
+	}
+	return vm.Uid, host
+}
+
+// isRemoved reports whether another server's state has no node of that name.
+func (w *World) isRemoved(name string) bool {
+	return slices.ContainsFunc(w.machines, func(m *Machine) bool {
+		return m.daemon != nil && m.Server && m.member && m.nodeName != name && m.daemon.node.View().NodeByName(name) == nil
+	})
+}
+
+// serversStable reports whether no server is joining, leaving or lost.
+func (w *World) serversStable() bool {
+	for _, o := range w.machines {
+		if o.Server && o.busy {
+			return false
+		}
+	}
+	for _, n := range w.newest.nodes {
+		if n.Server != logv1.ServerState_SERVER_STATE_VOTER && n.Server != logv1.ServerState_SERVER_STATE_UNSPECIFIED {
+			return false
+		}
+	}
+	return true
+}
+
+// liveHost returns the machine of a host, or nil if it was wiped or removed.
+func (w *World) liveHost(id uint64) *Machine {
+	if n := w.newest.nodes[id]; n.GetHost() == nil || n.Lost {
+		return nil
+	}
+	return w.byID(id)
+}
+
+func machineNames(list []*Machine) string {
+	var s []string
+	for _, m := range list {
+		s = append(s, m.Name)
+	}
+	slices.Sort(s)
+	return strings.Join(s, ", ")
 }

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim"
 )
 
@@ -81,7 +82,7 @@ func (t *soakTotals) coverageGaps() (missing []string) {
 	look("fault", sim.FaultNames(), t.faultsRuns)
 	look("judge of", sim.JudgeNames, t.judgedIn)
 	if t.runs >= enoughSeeds {
-		for _, name := range sim.UnusedFields(t.used) {
+		for _, name := range t.used.Missing((&logv1.Command{}).ProtoReflect().Descriptor()) {
 			missing = append(missing, fmt.Sprintf("no client, host or leader has set %s", name))
 		}
 	}

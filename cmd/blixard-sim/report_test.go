@@ -5,6 +5,7 @@ import (
 	"strings"
 	"testing"
 
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim"
 )
 
@@ -19,7 +20,7 @@ func TestSoakReportsCoverageGaps(t *testing.T) {
 		full.Judged[name] = 3
 	}
 	full.Used = sim.UsedFields{}
-	for unused := sim.UnusedFields(full.Used); len(unused) > 0; unused = sim.UnusedFields(full.Used) {
+	for unused := full.Used.Missing((&logv1.Command{}).ProtoReflect().Descriptor()); len(unused) > 0; unused = full.Used.Missing((&logv1.Command{}).ProtoReflect().Descriptor()) {
 		for _, name := range unused {
 			full.Used[name] = true
 		}

@@ -99,11 +99,11 @@ func oldLeaderReads(s *sim.Story) {
 	old := s.Leader()
 	s.Strike(sim.Isolate{Node: old.N(), For: 20 * time.Second})
 	s.Strike(sim.Pause{Node: old.N(), For: 8 * time.Second})
-	goesOn := s.Now() + 8*time.Second
+	goesOn := s.Elapsed() + 8*time.Second
 	s.Until("another leader", 6*time.Second, func() bool { l := s.Leader(); return l != nil && l != old })
 	s.Order(sim.Delete, "a", nil)
 	s.Order(sim.Create, "b", sim.ReplaceVM())
-	s.Pass(goesOn - s.Now() - 2*time.Second) // earlier reads would time out before the resume
+	s.Pass(goesOn - s.Elapsed() - 2*time.Second) // earlier reads would time out before the resume
 	for range 8 {
 		s.Ask(sim.Get, "a", nil)
 		s.Ask(sim.Get, "b", nil)
@@ -205,7 +205,7 @@ func oldFence(s *sim.Story) {
 	s.Order(sim.Create, "a", sim.ReplaceVM())
 	_, host := s.AwaitRunning("a")
 	node := s.View().NodeByName(host.Name)
-	s.Forge(&logv1.Command{Op: &logv1.Command_Fence{Fence: &logv1.FenceOp{WaitedNs: 1 << 60,
+	s.Clients.Forge(&logv1.Command{Op: &logv1.Command_Fence{Fence: &logv1.FenceOp{WaitedNs: 1 << 60,
 		NodeId: node.Id, Epoch: node.Host.Epoch, Term: s.Term() - 1,
 	}}})
 	s.Pass(20 * time.Second)
@@ -216,7 +216,7 @@ func hastyFence(s *sim.Story) {
 	s.Order(sim.Create, "a", sim.ReplaceVM())
 	_, host := s.AwaitRunning("a")
 	node := s.View().NodeByName(host.Name)
-	s.Forge(&logv1.Command{Op: &logv1.Command_Fence{Fence: &logv1.FenceOp{
+	s.Clients.Forge(&logv1.Command{Op: &logv1.Command_Fence{Fence: &logv1.FenceOp{
 		NodeId: node.Id, Epoch: node.Host.Epoch, Term: s.Term(), WaitedNs: int64(5 * time.Second),
 	}}})
 	s.Pass(20 * time.Second)
@@ -252,8 +252,8 @@ func grantWhileFencing(s *sim.Story) {
 	s.Strike(sim.PowerLoss{Node: host.N(), For: time.Second})
 	delayIncoming(s, host, time.Minute)
 	s.Until("its next epoch", 30*time.Second, func() bool { return s.View().NodeByName(host.Name).Host.Epoch == 2 })
-	begun := s.Now()
-	at := func(d time.Duration) { s.Pass(begun + d - s.Now()) }
+	begun := s.Elapsed()
+	at := func(d time.Duration) { s.Pass(begun + d - s.Elapsed()) }
 	delayOutgoing(s, host, window-280*time.Millisecond)
 	delayIncoming(s, host, window-280*time.Millisecond)
 	vm := sim.ReplaceVM()
@@ -297,7 +297,7 @@ func stopDeaf(s *sim.Story) {
 	}
 }
 
-var deafVMs = sim.Config{Mix: &sim.Mix{Latency: time.Millisecond, Deaf: 1}}
+var deafVMs = sim.Config{Mix: &sim.Mix{Rates: sim.Rates{Latency: time.Millisecond, Deaf: 1}}}
 
 // A host is partitioned for longer than its lease, and its daemon restarts. Only the lease page
 // shows that the lease has expired.
@@ -345,7 +345,7 @@ func clocksDiffer(s *sim.Story) {
 }
 
 var oneServerSlowDeaths = sim.Config{
-	Servers: 1, Hosts: 2, Mix: &sim.Mix{Latency: time.Millisecond, SlowKill: 1},
+	Servers: 1, Hosts: 2, Mix: &sim.Mix{Rates: sim.Rates{Latency: time.Millisecond, SlowKill: 1}},
 	Settings: &logv1.Settings{RenewMs: 1000, LeaseMs: 6000},
 }
 
@@ -711,7 +711,7 @@ func twoHours(s *sim.Story) {
 	s.Pass(2 * time.Hour)
 }
 
-var oneFile = sim.Config{Servers: 1, Mix: &sim.Mix{Latency: time.Millisecond, Names: 1, Files: 1}}
+var oneFile = sim.Config{Servers: 1, Mix: &sim.Mix{Rates: sim.Rates{Latency: time.Millisecond}, Workload: sim.Workload{Names: 1, Files: 1}}}
 
 func liveMigration(s *sim.Story) {
 	beginMigration(s)
@@ -793,7 +793,7 @@ func volumeStays(s *sim.Story) {
 func volumeTargetLags(s *sim.Story) {
 	from, to := beginVolumeMigration(s)
 	awaitSending(s)
-	s.Until("it is handed over", time.Minute, func() bool { return from.HandedOver("a") })
+	s.Until("it is handed over", time.Minute, func() bool { return s.HandedOver(from, "a") })
 	delayIncoming(s, to, 8*time.Second)
 	s.Pass(30 * time.Second)
 	s.AwaitRunning("a")
@@ -803,7 +803,7 @@ func volumeTargetLags(s *sim.Story) {
 func volumeLosesPower(s *sim.Story) {
 	from, to := beginVolumeMigration(s)
 	awaitSending(s)
-	s.Until("it is handed over", time.Minute, func() bool { return from.HandedOver("a") })
+	s.Until("it is handed over", time.Minute, func() bool { return s.HandedOver(from, "a") })
 	delayIncoming(s, to, 8*time.Second)
 	s.Until("it has switched", time.Minute, func() bool {
 		return s.Move("a").GetState() >= logv1.MigrationState_MIGRATION_STATE_SWITCHED
@@ -835,14 +835,14 @@ func migrateUntilHandover(s *sim.Story) (from, to *sim.Machine) {
 	from, to = beginMigration(s)
 	awaitSending(s)
 	delayOutgoing(s, to, 7*time.Second)
-	s.Until("it is handed over", time.Minute, func() bool { return from.HandedOver("a") })
+	s.Until("it is handed over", time.Minute, func() bool { return s.HandedOver(from, "a") })
 	return from, to
 }
 
 // The source's guest is killed between the handover and the switch.
 func sourceDiesHandedOver(s *sim.Story) {
 	from, _ := migrateUntilHandover(s)
-	from.KillVM("a")
+	s.KillVM(from, "a")
 	s.Pass(20 * time.Second)
 	s.AwaitRunning("a")
 }
@@ -851,7 +851,7 @@ func sourceDiesHandedOver(s *sim.Story) {
 func targetDiesLoaded(s *sim.Story) {
 	_, to := migrateUntilHandover(s)
 	s.Pass(500 * time.Millisecond)
-	to.KillVM("a")
+	s.KillVM(to, "a")
 	s.Pass(20 * time.Second)
 	s.AwaitRunning("a")
 }
@@ -955,10 +955,10 @@ func crashInWarmStart(s *sim.Story) {
 	s.UploadImage()
 	s.Order(sim.Create, "a", sim.WarmVM())
 	_, host := s.AwaitRunning("a")
-	s.Until("its boot is saved", time.Minute, func() bool { return host.HasSavedBoot("a") })
+	s.Until("its boot is saved", time.Minute, func() bool { return s.HasSavedBoot(host, "a") })
 	s.InjectMishapFor(host, "WarmCrash", 2*time.Second)
 	s.Order(sim.Restart, "a", nil)
-	s.Until("the daemon has died of it", time.Minute, func() bool { return !host.HasSavedBoot("a") })
+	s.Until("the daemon has died of it", time.Minute, func() bool { return !s.HasSavedBoot(host, "a") })
 	s.Pass(40 * time.Second)
 	if uid, _ := s.Running("a"); uid == "" {
 		s.Fail(resumed, "a does not run on %s, whose daemon has died in its warm start", host.Name)
@@ -992,7 +992,7 @@ func crashAfterWarmStart(s *sim.Story) {
 	s.UploadImage()
 	s.Order(sim.Create, "a", sim.WarmVM())
 	_, host := s.AwaitRunning("a")
-	s.Until("its boot is saved", time.Minute, func() bool { return host.HasSavedBoot("a") })
+	s.Until("its boot is saved", time.Minute, func() bool { return s.HasSavedBoot(host, "a") })
 	s.Order(sim.Restart, "a", nil)
 	s.Until("it has gone on from that", time.Minute, func() bool { return s.NeedsIdentity("a") })
 	s.Strike(sim.Crash{Node: host.N(), After: time.Second})
@@ -1019,7 +1019,7 @@ func crashAfterRevert(s *sim.Story) {
 	dropOutgoing(s, host, 8*time.Second)
 	s.Until("it has begun", 4*time.Second, func() bool { return s.Memory(name) != 0 && s.Memory(name) != boot })
 	s.Pass(3 * time.Second) // let the guest resume
-	host.KillVM(name)
+	s.KillVM(host, name)
 	s.Pass(20 * time.Second)
 	s.AwaitRunning(name)
 }
@@ -1074,7 +1074,7 @@ func volumeVanishes(s *sim.Story) {
 	_, host := s.AwaitRunning("a")
 	s.AwaitVolume()
 	s.InjectMishap(host, "VolumeGone")
-	host.KillVM("a")
+	s.KillVM(host, "a")
 	s.Until("the volume is lost", time.Minute, func() bool { return s.View().Volume("vol0").Status.Phase == logv1.VolumePhase_VOLUME_PHASE_LOST })
 	s.Strike(sim.PowerLoss{Node: host.N(), For: time.Second})
 	s.Pass(time.Minute)

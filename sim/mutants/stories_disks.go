@@ -106,7 +106,7 @@ func moveAfterBackup(s *sim.Story) {
 // moveWithoutCleanup moves a VM, and keeps the news of the switch from its source.
 func moveWithoutCleanup(s *sim.Story) (target *sim.Machine) {
 	source := s.StartMigration("a")
-	s.Until("it is handed over", time.Minute, func() bool { return source.HandedOver("a") })
+	s.Until("it is handed over", time.Minute, func() bool { return s.HandedOver(source, "a") })
 	s.Strike(sim.OneWay{From: s.Leader().N(), To: source.N(), For: time.Minute})
 	s.Until("it runs on the target", time.Minute, func() bool { _, target = s.Running("a"); return target != nil && target != source })
 	s.Pass(time.Second)

@@ -1,111 +1,10 @@
 package sim
 
 import (
-	"slices"
-	"strings"
 	"testing"
-	"time"
-
-	"pgregory.net/rapid"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
-
-func TestQueueIsInOrder(t *testing.T) {
-	rapid.Check(t, func(t *rapid.T) {
-		var q queue
-		var want []event
-		for range rapid.IntRange(1, 300).Draw(t, "n") {
-			if len(want) > 0 && rapid.IntRange(0, 2).Draw(t, "pop") == 0 {
-				slices.SortFunc(want, func(a, b event) int {
-					if a.before(&b) {
-						return -1
-					}
-					return 1
-				})
-				if e := q.pop(); e.at != want[0].at || e.seq != want[0].seq {
-					t.Fatalf("got %d/%d, want %d/%d", e.at, e.seq, want[0].at, want[0].seq)
-				}
-				want = want[1:]
-				continue
-			}
-			at := rapid.Int64Range(0, 20).Draw(t, "at")
-			q.push(event{at: at})
-			want = append(want, event{at: at, seq: q.seq})
-		}
-	})
-}
-
-func TestStreamsDoNotDisturbEachOther(t *testing.T) {
-	c := chance{7}
-	a, b := c.newStream("a"), c.newStream("a")
-	other := c.newStream("b")
-	same := 0
-	for range 100 {
-		x := a.Uint64()
-		if x != b.Uint64() {
-			t.Fatal("one name gives two streams")
-		}
-		if x == other.Uint64() {
-			same++
-		}
-	}
-	if same > 0 {
-		t.Fatal("two names give one stream")
-	}
-}
-
-func TestRealTimeOfInvertsClock(t *testing.T) {
-	rapid.Check(t, func(t *rapid.T) {
-		c := clock{
-			booted: rapid.Int64Range(0, 1e15).Draw(t, "booted"), start: rapid.Int64Range(0, 1e11).Draw(t, "start"),
-			rate: rapid.Float64Range(0.9, 1.1).Draw(t, "rate"),
-		}
-		boot := c.start + rapid.Int64Range(0, 1e13).Draw(t, "boot")
-		at := c.realTimeOf(boot)
-		if c.bootTime(at) < boot {
-			t.Fatalf("at %d the clock shows %d, not %d", at, c.bootTime(at), boot)
-		}
-		if before := c.bootTime(at - 3); before > boot {
-			t.Fatalf("3 ns before %d the clock shows %d, after %d already", at, before, boot)
-		}
-	})
-}
-
-func TestFaultsPrintAndParse(t *testing.T) {
-	mix := drawMix(chance{1}.newStream("x"))
-	for _, name := range faultNames {
-		mix.Weights[name] = 1
-	}
-	r := chance{2}.newStream("x")
-	seen := map[string]bool{}
-	for range 1000 {
-		f := drawFault(r, &mix, 3)
-		back, err := ParseFault(FaultString(f))
-		if err != nil || back != f {
-			t.Fatalf("%s parses to %v: %v", FaultString(f), back, err)
-		}
-		seen[faultName(f)] = true
-	}
-	if len(seen) != len(faultKinds) {
-		t.Errorf("of %d faults %d are drawn", len(faultKinds), len(seen))
-	}
-	for _, f := range []Mishap{
-		{Name: "Drop", At: place{1, 2}}, {Name: "Late", At: place{1, 12}, For: 1500 * time.Millisecond},
-		{Name: "Deaf", At: place{From: 3}}, {Name: "Duplicate", At: place{2, 1}, Skip: 2}, {Name: "SlowKill", At: place{From: 1}, For: 1},
-	} {
-		if back, err := ParseFault(f.String()); err != nil || back != f {
-			t.Errorf("%s parses to %v: %v", f, back, err)
-		}
-	}
-	for _, bad := range []string{"", "(Nothing n1)", "(Crash n1)", "(Crash x 1s)", "(Isolate n1 soon)", "(Drop)", "(Drop x)", "(Drop n1>n2>n3)", "(Late n1>n2 soon)", "(Late n1>n2 1s +x)"} {
-		if _, err := ParseFault(bad); err == nil {
-			t.Errorf("%q parses", bad)
-		}
-	}
-}
-
-// Tests of judgeHistories, with hand-made histories.
 
 func vmOf(uid string, run bool, gen uint32, deleting bool) *logv1.VM {
 	return &logv1.VM{Name: "a", Uid: uid, Run: run, RunGeneration: gen, SpecGeneration: 1, Deleting: deleting}
@@ -118,8 +17,10 @@ func withNextSpec(vm *logv1.VM) *logv1.VM {
 
 func errorWithCode(code logv1.ErrorCode) *logv1.Error { return &logv1.Error{Code: code} }
 
-func checkHistory(ops ...*Operation) *Failure {
-	w := &World{history: ops, counts: map[string]int{}, judges: judges{judged: map[string]int{}}}
+func checkHistory(t *testing.T, ops ...*Operation) *Failure {
+	w := newEnv(t)
+	defer w.Close()
+	w.clients.history = ops
 	for i, op := range ops {
 		op.Name = "a"
 		if op.Call == 0 {
@@ -176,25 +77,8 @@ func TestJudgeHistories(t *testing.T) {
 			{Verb: Create, VM: vmOf("1", true, 1, false), Call: 10, Return: 30}, {Verb: Get, Call: 10, Return: 30},
 		}},
 	} {
-		if f := checkHistory(c.ops...); (f == nil) != c.ok {
+		if f := checkHistory(t, c.ops...); (f == nil) != c.ok {
 			t.Errorf("%s: %v", c.what, f)
 		}
-	}
-}
-
-func TestJudgeCopies(t *testing.T) {
-	w := New(Config{Seed: 1})
-	defer w.Close()
-	for _, m := range w.machines[:2] {
-		m.powerOn()
-		d := &vmDir{uid: "1-2"}
-		d.guest = &guest{dir: d, m: m}
-		d.guest.instance.UID = d.uid
-		m.dirs.Set(d.uid, d)
-		m.guests = append(m.guests, d.guest)
-		w.checkGuestStart(d.guest)
-	}
-	if w.failure == nil || !strings.Contains(w.failure.Text, "n1:") || !strings.Contains(w.failure.Text, "n2:") {
-		t.Fatalf("two copies are not seen: %v", w.failure)
 	}
 }

@@ -1,0 +1,21 @@
+package sim
+
+import "testing"
+
+func TestStreamsDoNotDisturbEachOther(t *testing.T) {
+	a, b := newStream(7, "a"), newStream(7, "a")
+	other := newStream(7, "b")
+	same := 0
+	for range 100 {
+		x := a.Uint64()
+		if x != b.Uint64() {
+			t.Fatal("one name gives two streams")
+		}
+		if x == other.Uint64() {
+			same++
+		}
+	}
+	if same > 0 {
+		t.Fatal("two names give one stream")
+	}
+}

@@ -1,0 +1,52 @@
+package sim
+
+import (
+	"fmt"
+	"time"
+)
+
+// Result is the outcome of a run.
+type Result struct {
+	Seed      uint64         `json:"seed"`
+	Profile   string         `json:"profile"`
+	Mutant    string         `json:"mutant,omitempty"`
+	Hash      uint64         `json:"hash"`
+	Events    uint64         `json:"events"`
+	Steps     uint64         `json:"steps"`
+	Founded   time.Duration  `json:"founded"` // how long it took to found the cluster
+	Simulated time.Duration  `json:"simulated"`
+	Faults    map[string]int `json:"faults"`
+	Judged    map[string]int `json:"judged"`
+	Struck    []string       `json:"struck,omitempty"`
+	Failure   *Failure       `json:"failure,omitempty"`
+	Used      UsedFields     `json:"used,omitempty"`
+}
+
+// Result returns the outcome so far.
+func (s *Simulation) Result() Result {
+	r := Result{
+		Seed: s.config.Seed, Profile: s.config.Profile, Mutant: s.config.Mutant, Steps: s.steps,
+		Founded: time.Duration(s.foundedAt), Simulated: time.Duration(s.now),
+		Faults: s.counts, Judged: s.Checkers.Counts(), Failure: s.failure, Used: s.Checkers.Used(),
+	}
+	r.Hash, r.Events = s.Progress()
+	for _, step := range s.Faults.struck {
+		r.Struck = append(r.Struck, step.String())
+	}
+	return r
+}
+
+// Command returns the shell command that repeats the run.
+func (r Result) Command() string {
+	profile := ""
+	if r.Profile == "" {
+		return "" // a seed alone doesn't repeat a story or transcript
+	}
+	if r.Profile != standardProfile {
+		profile = " -profile=" + r.Profile
+	}
+	if r.Mutant != "" {
+		return fmt.Sprintf("go run ./cmd/blixard-sim run -seed=%d%s -mutant=%s", r.Seed, profile, r.Mutant)
+	}
+	return fmt.Sprintf("go test ./sim -run TestSeeds -seed=%d%s -v", r.Seed, profile)
+}
